@@ -1,0 +1,152 @@
+package combine
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/rcrowley/go-metrics"
+	"github.com/sirupsen/logrus"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/testutil"
+)
+
+const ms = time.Millisecond
+
+var (
+	bg      = context.Background()
+	errDown = errors.New("the dependency is down")
+	none    marshal.ControlOptions
+)
+
+func TestMain(m *testing.M) {
+	metrics.UseNilMetrics = true // sarama's would start a goroutine that never ends
+	m.Run()
+}
+
+// bubble runs f on the fake clock. It panics if f leaves a goroutine behind.
+func bubble(t *testing.T, f func(*testing.T)) {
+	synctest.Test(t, func(t *testing.T) {
+		t.Cleanup(func() { time.Sleep(time.Minute) }) // timers may still end goroutines
+		f(t)
+	})
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// sleep waits for d, and returns the context's error if that ends first.
+func sleep(ctx context.Context, d time.Duration) error {
+	if d == 0 {
+		return ctx.Err()
+	}
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(d):
+		return nil
+	}
+}
+
+// within reports whether ok returns true within d.
+func within(d time.Duration, ok func() bool) bool {
+	end := time.Now().Add(d)
+	for !ok() {
+		if time.Now().After(end) {
+			return false
+		}
+		time.Sleep(20 * ms)
+	}
+	return true
+}
+
+// newCluster starts brokers on a network in memory.
+func newCluster(t *testing.T, options ...testutil.Option) *testutil.Cluster {
+	return testutil.NewCluster(t, append(options, testutil.WithNetwork(new(kfake.VirtualNetwork)))...)
+}
+
+// link is a worker's network, which can be unplugged.
+type link struct {
+	k    *testutil.Cluster
+	down atomic.Bool
+}
+
+func (l *link) Dial(network, addr string) (net.Conn, error) {
+	if l.down.Load() {
+		return nil, errors.New("the network is unplugged")
+	}
+	return l.k.DialContext(bg, network, addr)
+}
+
+// quiet returns a logger that writes nothing.
+func quiet() *logrus.Logger {
+	logger := logrus.New()
+	logger.SetOutput(io.Discard)
+	return logger
+}
+
+// refuse makes the brokers deny writes to a topic, as they would without the ACL.
+func refuse(k *testutil.Cluster, topic string) (allow func()) {
+	denial := kfake.Fault{Keys: testutil.Writes, Topic: topic, Err: kerr.TopicAuthorizationFailed, Count: -1}
+	return k.Kfake().Fault(denial).Remove
+}
+
+// member joins group g with the client ID id. Network faults know its connections by the name client.
+func member(l *link, client, id string, log io.Writer, options ...marshal.Option) (*marshal.Marshaler, error) {
+	logger := logrus.New()
+	logger.SetFormatter(&logrus.TextFormatter{DisableTimestamp: true})
+	logger.SetOutput(log)
+	config := l.k.Config(client)
+	config.Net.Proxy.Enable = true
+	config.Net.Proxy.Dialer = l
+	options = append(options, marshal.WithLogger(logger), marshal.WithSaramaConfig(config))
+	return marshal.NewMarshaler(id, "g", l.k.Addrs(), options...)
+}
+
+// readCommitted returns a topic as a franz-go reader sees it, up to a marker that it appends.
+func readCommitted(k *testutil.Cluster, topic string, partitions int32) ([]*kgo.Record, error) {
+	const markerPrefix = "end "
+	marker := fmt.Sprint(markerPrefix, time.Now().UnixNano())
+	for p := range partitions {
+		if _, err := k.Produce(topic, p, testutil.Text(marker)); err != nil {
+			return nil, err
+		}
+	}
+	client, err := kgo.NewClient(kgo.SeedBrokers(k.Addrs()...), kgo.Dialer(k.DialContext), kgo.ConsumeTopics(topic),
+		kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.DisableClientMetrics(), kgo.FetchMaxWait(200*ms))
+	if err != nil {
+		return nil, err
+	}
+	defer client.Close()
+	ctx, cancel := context.WithTimeout(bg, 2*time.Minute)
+	defer cancel()
+	var all []*kgo.Record
+	for left := partitions; left > 0; {
+		if ctx.Err() != nil {
+			return all, fmt.Errorf("the end of %s is not visible after 2 minutes", topic)
+		}
+		for _, r := range client.PollFetches(ctx).Records() {
+			if string(r.Value) == marker {
+				left--
+			} else if !bytes.HasPrefix(r.Value, []byte(markerPrefix)) {
+				all = append(all, r)
+			}
+		}
+	}
+	return all, nil
+}

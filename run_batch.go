@@ -65,10 +65,23 @@ func (b BatchOptions) Validate() error {
 // value is no failure. The other messages are committed, except later ones with the key of a failed
 // message: they are delivered again after it, so that the key ends on its newest message.
 //
+// Return the result of [BatchErrors.Err], not the map. A map without failures is still a non-nil error:
+// it means success only when it is returned directly, and fails the whole batch if middleware wraps it.
+//
 // It may be wrapped. [Permanent], [RetryAfter] or [Unavailable] around it applies to the values that have
-// none of these. If it holds no failure, it means success only when it is returned directly. If it is
-// joined with another error or names a message outside the batch, the whole batch fails.
+// none of these. If it is joined with another error or names a message outside the batch, the whole batch
+// fails.
 type BatchErrors map[*Message]error
+
+// Err returns e if a message has failed. It returns nil if e is nil, is empty or has only nil values.
+func (e BatchErrors) Err() error {
+	for _, err := range e {
+		if err != nil {
+			return e
+		}
+	}
+	return nil
+}
 
 // Error returns the number of failures, and the start of the one with the lowest topic, partition and
 // offset.

@@ -72,3 +72,12 @@ func TestTheTextOfBatchErrorsIsShortAndAlwaysTheSame(t *testing.T) {
 	assert.EqualError(t, failed, "1000 messages of the batch failed, the first at t/2 offset 7: row 0"+strings.Repeat("x", 495))
 	assert.EqualError(t, BatchErrors{nil: errors.New("bad row")}, "1 message of the batch failed: /0 offset 0: bad row")
 }
+
+func TestErrIsNilUnlessAMessageFailed(t *testing.T) {
+	good, bad := new(Message), new(Message)
+	for _, none := range []BatchErrors{nil, {}, {good: nil}, {good: Permanent(nil), bad: nil}} {
+		assert.True(t, none.Err() == nil, "%#v", none)
+	}
+	failed := BatchErrors{good: nil, bad: errors.New("bad row")}
+	assert.Equal(t, failed, failed.Err())
+}

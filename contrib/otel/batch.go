@@ -72,11 +72,8 @@ func (c *config) batchLinks(ctx context.Context, ms []*marshal.Message) (links [
 
 // isFailure reports whether RunBatch takes a handler's result for a failure of any message.
 func isFailure(err error) bool {
-	failed, direct := err.(marshal.BatchErrors)
-	for _, cause := range failed {
-		if cause != nil {
-			return true
-		}
+	if failed, direct := err.(marshal.BatchErrors); direct {
+		return failed.Err() != nil
 	}
-	return err != nil && !direct
+	return err != nil
 }

@@ -116,7 +116,7 @@ func (h *handler) handleBatch(ctx context.Context, ms []*marshal.Message) error 
 	if failsAll {
 		return errInjected
 	}
-	return failed
+	return failed.Err()
 }
 
 // startBatch checks a batch and records its deliveries. It returns the messages by key, and those that

@@ -3,7 +3,7 @@ package extension
 import "github.com/kafka-marshal/marshal/internal/lease"
 
 // Level is the feature level that this release states in Join.MaxVersion.
-const Level = levelTrials
+const Level = levelSets
 
 const (
 	levelRanges = 3 // finished ranges
@@ -12,6 +12,8 @@ const (
 	levelReplay = 5
 
 	levelSeekMarks = 5
+
+	levelSets = 6 // the assignment accounts for each partition of a co-partitioned set
 )
 
 // Supports reports whether a member knows the features of level 4. It is false for an instance
@@ -25,4 +27,10 @@ func Supports(w *lease.World, id lease.InstanceID) bool {
 func SupportsTrials(w *lease.World, id lease.InstanceID) bool {
 	in := w.Instance(id)
 	return in != nil && in.MaxVersion >= levelTrials
+}
+
+// SupportsSetMoves reports whether a member computes the assignment of level 6.
+func SupportsSetMoves(w *lease.World, id lease.InstanceID) bool {
+	in := w.Instance(id)
+	return in != nil && in.MaxVersion >= levelSets
 }

@@ -61,5 +61,5 @@ func TestNobodyWritesAboveTheLowestVersionOfTheJoined(t *testing.T) {
 	for _, r := range p.written {
 		assert.EqualValues(t, 2, r.Version)
 	}
-	assert.EqualValues(t, 5, p.written[0].Join.MaxVersion, "the feature level")
+	assert.EqualValues(t, 6, p.written[0].Join.MaxVersion, "the feature level")
 }

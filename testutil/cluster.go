@@ -14,7 +14,9 @@ import (
 	"time"
 
 	"github.com/IBM/sarama"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 )
 
@@ -143,8 +145,25 @@ func (c *Cluster) Close() {
 	}
 	clear(c.idle)
 	c.mu.Unlock()
+	if c.set.dataDir != "" {
+		c.refuseWrites()
+	}
 	c.k.Close()
 	c.faults.closeAll()
+}
+
+// refuseWrites keeps kfake from appending to its files after its Close has returned. kfake can shut down
+// while a request is in a control function, and then still carries that request out. A cluster that has
+// opened the directory meanwhile would look for its own batches at the wrong positions. kfake checks
+// faults after the control functions, so these stop such a request.
+func (c *Cluster) refuseWrites() {
+	c.k.Fault(
+		kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.NotLeaderForPartition, Count: -1},
+		kfake.Fault{
+			Keys: []kmsg.Key{kmsg.OffsetCommit, kmsg.TxnOffsetCommit, kmsg.InitProducerID, kmsg.EndTxn},
+			Err:  kerr.CoordinatorNotAvailable, Count: -1,
+		},
+	)
 }
 
 // Addrs returns the brokers' addresses as host:port, ordered by node ID.

@@ -3,6 +3,8 @@ package testutil
 import (
 	"fmt"
 	"net"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -448,4 +450,35 @@ func BenchmarkFill(b *testing.B) {
 	b.SetBytes(100)
 	_, err := c.Fill("t", 0, b.N, 100)
 	require.NoError(b, err)
+}
+
+// kfake can shut down while a request is in a control function, and then still carries that request out.
+func TestAClosedClusterDoesNotWriteToItsDataDir(t *testing.T) {
+	dir := t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		old := NewCluster(t, WithDataDir(dir), WithTopic("t", 1), WithNetwork(new(kfake.VirtualNetwork)))
+		_, err := old.Produce("t", 0, Text("first"))
+		require.NoError(t, err)
+		arrived, proceed := make(chan struct{}), make(chan struct{})
+		old.Kfake().ControlKey(int16(kmsg.Produce), func(kmsg.Request) (kmsg.Response, error, bool) {
+			close(arrived)
+			<-proceed
+			return nil, nil, false
+		})
+		go func() {
+			_, err := old.Produce("t", 0, Text("a record that is never acknowledged"))
+			assert.Error(t, err)
+		}()
+		<-arrived
+		old.Close()
+
+		segment := filepath.Join(dir, "partitions", "t-0", "0.dat")
+		atClose, err := os.ReadFile(segment)
+		require.NoError(t, err)
+		close(proceed)
+		synctest.Wait()
+		later, err := os.ReadFile(segment)
+		require.NoError(t, err)
+		assert.Equal(t, len(atClose), len(later), "bytes in the segment")
+	})
 }

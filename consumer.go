@@ -349,7 +349,7 @@ func (c *Consumer) Terminated() bool {
 func (c *Consumer) Terminate(release bool) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), callLimit)
 	defer cancel()
-	if err := c.terminate(ctx, release); err != nil {
+	if err := c.terminate(ctx, release, ErrTerminated); err != nil {
 		c.m.emit(logrus.WarnLevel, c.trouble(time.Now(), "consumer terminated without confirmation", err))
 		return false
 	}
@@ -363,12 +363,17 @@ func (c *Consumer) Close(ctx context.Context) error {
 	if ctx == nil {
 		return ErrNilContext
 	}
-	return c.terminate(ctx, true)
+	return c.terminate(ctx, true, ErrTerminated)
 }
 
-func (c *Consumer) terminate(ctx context.Context, release bool) error {
+// errKeptAfterDrain ends a claim that Run keeps for a restart although handlers are still running.
+var errKeptAfterDrain = fmt.Errorf("%w after DrainTimeout expired", ErrTerminated)
+
+// terminate stops the consumer. Without release, messages in flight end with cause, which is ErrTerminated
+// or errKeptAfterDrain.
+func (c *Consumer) terminate(ctx context.Context, release bool, cause error) error {
 	m := c.m
-	if m.cluster.hooks.Detach(ctx, c, func(ctx context.Context) error { return c.terminate(ctx, release) }) {
+	if m.cluster.hooks.Detach(ctx, c, func(ctx context.Context) error { return c.terminate(ctx, release, cause) }) {
 		return nil
 	}
 	m.group.mu.Lock()
@@ -409,7 +414,7 @@ func (c *Consumer) terminate(ctx context.Context, release bool) error {
 	if release {
 		err = c.release(ctx)
 	} else {
-		err = c.keep(ctx)
+		err = c.keep(ctx, cause)
 	}
 	c.cancel()
 	c.fetcher.Close()
@@ -446,7 +451,7 @@ func (c *Consumer) release(ctx context.Context) error {
 }
 
 // keep makes the offsets durable and keeps the claims for the next run.
-func (c *Consumer) keep(ctx context.Context) (err error) {
+func (c *Consumer) keep(ctx context.Context, cause error) (err error) {
 	if c.lifecycle == nil { // otherwise a slow broker could use up the time for OnRevoked
 		err = c.flush(ctx)
 	}
@@ -454,11 +459,14 @@ func (c *Consumer) keep(ctx context.Context) (err error) {
 	m.group.mu.Lock()
 	for cl := range c.claims {
 		busy := cl.inFlight()
-		if busy > 0 {
+		switch {
+		case busy > 0 && cause == errKeptAfterDrain:
+			cl.emitDrainCut(fmt.Sprintf("drain timed out: keeping %s with %d messages uncommitted; they will be redelivered", diag.KeyName(cl.key), busy))
+		case busy > 0:
 			cl.emitDrainCut(fmt.Sprintf("keeping %s with %d messages uncommitted; Terminate(false) does not wait for them, so they will be redelivered", diag.KeyName(cl.key), busy))
 		}
 		cl.life.Load().Drain()
-		cl.settle(busy, ErrTerminated)
+		cl.settle(busy, cause)
 	}
 	if c.lifecycle != nil {
 		m.group.mu.Unlock()

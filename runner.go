@@ -27,7 +27,9 @@ import (
 // ctx has the values of Run's context, and ends when the handler returns. Work that outlives the
 // handler needs [context.WithoutCancel]. ctx ends earlier at RunOptions.Timeout, at a Seek, when the
 // claim is lost, when a drain times out, when an operator skips the message (see [ErrSkipped]), or as
-// RunOptions.CancelOnLeaseExpiry describes. Only the first of these counts as a failed attempt.
+// RunOptions.CancelOnLeaseExpiry describes. Only the first of these counts as a failed attempt. After
+// a drain, [context.Cause] names DrainTimeout and wraps [ErrClaimLost], or [ErrTerminated] if the
+// partition is kept for a restart.
 //
 // A handler may change or keep the message; retries and dead letters get it as it was fetched.
 // Calling Commit on it has no effect, and CommitMessages returns ErrCommitPending: only the
@@ -62,8 +64,9 @@ type RunOptions struct {
 	Key func(m *Message) []byte
 
 	// Timeout cancels the context of a handler or OnDeadLetter call that takes longer. The call
-	// occupies its key and its worker until it returns, and nil still counts as success. Defaults to
-	// 0, no limit.
+	// occupies its key and its worker until it returns, and nil still counts as success. Set
+	// ConsumerOptions.DrainTimeout a few seconds higher, or a handover or shutdown cancels calls sooner.
+	// Defaults to 0, no limit.
 	Timeout time.Duration
 	// MaxAttempts is the number of failed attempts after which a message is a dead letter. The count
 	// restarts with each claim. Defaults to 0, which retries forever.
@@ -209,24 +212,33 @@ func (c *Consumer) runHandler(ctx context.Context, handler Handler, batch *run.B
 	return r.Run()
 }
 
-// Permanent marks an error that no retry can fix, such as a malformed message. If a [Handler]
-// returns it, wrapped or not, the message is a dead letter at once. Permanent(nil) is nil.
+// Permanent returns nil if err is nil, which commits the message, so pass an error that you know to be
+// non-nil.
+//
+// It marks an error that no retry can fix, such as a malformed message. If a [Handler] returns it,
+// wrapped or not, the message is a dead letter at once.
 func Permanent(err error) error { return run.Permanent(err) }
 
 // IsPermanent reports whether err, or an error that it wraps, came from [Permanent].
 func IsPermanent(err error) bool { return run.IsPermanent(err) }
 
-// RetryAfter makes only this message's key wait for d, and then retries the message. If a [Handler]
-// returns it, wrapped or not, no attempt is counted, so the message never becomes a dead letter for it.
-// Use it when a part of a dependency refuses, such as one tenant's quota or one shard.
+// RetryAfter returns nil if err is nil, which commits the message. An HTTP client returns a nil error with
+// a status such as 429, so build an error from the response first.
+//
+// It makes only this message's key wait for d, and then retries the message. If a [Handler] returns it,
+// wrapped or not, no attempt is counted, so the message never becomes a dead letter for it. Use it when a
+// part of a dependency refuses, such as one tenant's quota or one shard.
 //
 // If d is not positive the usual backoff applies, and the longest wait is 24 hours. [Permanent] takes
-// precedence. RetryAfter(nil, d) is nil.
+// precedence.
 func RetryAfter(err error, d time.Duration) error { return run.Delay(err, d, false) }
 
-// Unavailable is like [RetryAfter], but the whole worker starts no call for d. It then starts one, and
-// one more at a time with each result that is not Unavailable. Use it when a dependency is down or
-// throttles all requests. The worker keeps its partitions and stays live.
+// Unavailable returns nil if err is nil, which commits the message. An HTTP client returns a nil error with
+// a status such as 503, so build an error from the response first.
+//
+// It is like [RetryAfter], but the whole worker starts no call for d. It then starts one, and one more at
+// a time with each result that is not Unavailable. Use it when a dependency is down or throttles all
+// requests. The worker keeps its partitions and stays live.
 func Unavailable(err error, d time.Duration) error { return run.Delay(err, d, true) }
 
 // IsRetryAfter reports whether err, or an error that it wraps, came from [RetryAfter], and returns the
@@ -346,7 +358,7 @@ func (h *runHost) NextReady() *run.Partition[Message] {
 
 func (h *runHost) Terminate(ctx context.Context, release bool) {
 	c := (*Consumer)(h)
-	if err := c.terminate(ctx, release); err != nil {
+	if err := c.terminate(ctx, release, errKeptAfterDrain); err != nil {
 		c.m.emit(logrus.WarnLevel, c.trouble(time.Now(), "consumer terminated without confirmation", err))
 	}
 }

@@ -6,6 +6,7 @@ SHELL := bash
 
 SEEDS ?= 1000
 FIRST ?= 0
+COUNT ?= 1
 RESULTS ?=
 BREAK ?=
 CONFIG ?=
@@ -91,6 +92,11 @@ soak: ## Look for leaks in eight workers on Kafka, with a fault every 20 s | MIN
 sim: ## Simulate the protocol under random faults | SEEDS=1000 FIRST=seed BREAK=rule|list RESULTS=file (records the run; the next one resumes after it)
 	@go -C dev run -tags marshalbreak ./sim/run -seeds $(SEEDS) -first $(FIRST) -break "$(BREAK)" -results "$(abspath $(RESULTS))"
 	@[[ -z "$(RESULTS)" || -n "$(BREAK)" ]] || go -C dev run ./sim/run -sum -results "$(abspath $(RESULTS))"
+
+.PHONY: combine
+combine: ## Simulate the whole library under random options and faults | SEEDS=1000 FIRST=seed COUNT=1 (runs of each seed) LOGS=dir TESTFLAGS=-race
+	@GODEBUG=tracebacklabels=1 go test ./test/combine -run '^TestSimulation$$' -count $(COUNT) -timeout $$((300 + 20 * $(SEEDS) * $(COUNT)))s \
+		$(TESTFLAGS) -seeds $(SEEDS) -first $(FIRST) -logs "$(abspath $(LOGS))"
 
 .PHONY: fuzz
 fuzz: ## Run every fuzz target | TIME=30s (per target)

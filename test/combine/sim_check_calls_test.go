@@ -1,0 +1,213 @@
+package combine
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/kafka-marshal/marshal"
+)
+
+// This file checks each call and hook as it starts. The caller holds the simulation's lock.
+
+func (s *simulation) checkCall(ctx context.Context, c *call) {
+	s.checkSize(c)
+	s.checkWorkerLimits(c)
+	for _, part := range c.parts {
+		s.checkOwner(c, part)
+		if s.Hooks != noHooks && ctx.Err() == nil {
+			s.checkStateIsLoaded(c, part)
+		}
+	}
+	earlier := map[*input]bool{}
+	for _, in := range c.inputs {
+		if !c.replay {
+			s.checkOrder(c, in, earlier)
+		}
+		s.checkKeyIsFree(c, in)
+		s.checkIsDue(c, in)
+		earlier[in] = true
+	}
+}
+
+func (s *simulation) checkSize(c *call) {
+	if !s.Batches {
+		return
+	}
+	size := 0
+	for _, in := range c.inputs {
+		size += len(in.key) + len(in.value)
+	}
+	tooLarge := len(c.inputs) > 1 && s.Batch.Bytes > 0 && size > s.Batch.Bytes
+	if tooLarge || len(c.inputs) > s.Batch.Size || s.Batch.ByPartition && len(c.parts) > 1 {
+		s.violate("batch limits", fmt.Sprintf("%v has %d messages of %d partitions, and %d bytes", c, len(c.inputs), len(c.parts), size))
+	}
+}
+
+func (s *simulation) checkWorkerLimits(c *call) {
+	w := c.worker
+	if len(w.running) >= w.concurrency {
+		s.violate("Concurrency", fmt.Sprintf("%v starts beside %d others", c, len(w.running)))
+	}
+	now := time.Now()
+	switch {
+	case s.Callback, !now.After(w.pause.began): // the worker had decided on the call already
+	case now.Before(w.pause.ends):
+		s.violate("pause after Unavailable", fmt.Sprintf("%v starts %v early", c, w.pause.ends.Sub(now)))
+	case !w.pause.admit():
+		s.violate("one call after Unavailable", fmt.Sprintf("%v starts before the earlier ones have a result", c))
+	}
+}
+
+// pause follows what the godoc of Unavailable promises: no call for a time, then one, and one more at a
+// time with each other result.
+type pause struct {
+	began, ends time.Time
+	allowed     int // calls that may still start
+}
+
+func (p *pause) begin(d time.Duration) {
+	p.began = time.Now()
+	p.ends = p.began.Add(d)
+	p.allowed = 1
+}
+
+// noteResult allows a call in place of the one that has returned, and one more.
+func (p *pause) noteResult() { p.allowed += 2 }
+
+func (p *pause) admit() bool {
+	p.allowed--
+	return p.began.IsZero() || p.allowed >= 0
+}
+
+// exclusive reports whether the calls of two workers must not overlap. A call can outlive its claim if
+// its worker was cut off, or if its drain timed out.
+func (s *simulation) exclusive(a, b *worker) bool {
+	return a == b || !a.cutOff && !b.cutOff && s.drainsComplete()
+}
+
+func (s *simulation) checkOwner(c *call, part part) {
+	for _, other := range s.workers {
+		if other == c.worker || len(other.running) == 0 || !s.exclusive(c.worker, other) || s.count(eventRecreate) > 0 {
+			continue
+		}
+		for p, running := range other.runningIn {
+			if running > 0 && slices.Contains(s.setOf(part.place), s.claimOf(p)) {
+				s.violate("one owner", fmt.Sprintf("%v has %v while %v runs a call of %v", c, part.place, other, p))
+			}
+		}
+	}
+	pausedAt, paused := s.pausedAt[part.place]
+	if paused && c.began.After(pausedAt) && !c.worker.cutOff && !c.letter {
+		s.violate("group pause", fmt.Sprintf("%v has the paused %v", c, part.place))
+	}
+}
+
+func (s *simulation) checkStateIsLoaded(c *call, part part) {
+	needed := s.setOf(part.place)
+	if c.letter {
+		needed = []place{s.claimOf(part.place)}
+	}
+	for _, p := range needed {
+		if c.worker.claims[p] == nil {
+			s.violate("calls between hooks", fmt.Sprintf("%v starts without the state of %v", c, p))
+		}
+	}
+	if part.state != nil && part.state.claim.Token() != part.token {
+		s.violate("calls between hooks", fmt.Sprintf("%v has token %d, and its claim %d", c, part.token, part.state.claim.Token()))
+	}
+}
+
+// checkOrder checks that a message overtakes no unfinished one of its key. earlier holds the messages
+// before it in the call.
+func (s *simulation) checkOrder(c *call, in *input, earlier map[*input]bool) {
+	if earlier[in] {
+		s.violate("key order", fmt.Sprintf("%v has %v twice", c, in))
+	}
+	for before := in.previous; before != nil; before = before.previous {
+		if earlier[before] || len(before.successes)+len(before.letters) > 0 {
+			return
+		}
+		// The simulation does not see when a message goes to DeadLetterTopic.
+		mayBeLetter := !s.Callback && (before.bad() && before.hasFailed() || s.mayBlameInnocents())
+		if !before.skipAsked && !mayBeLetter {
+			s.violate("key order", fmt.Sprintf("%v: %v overtakes %v", c, in, before))
+		}
+	}
+}
+
+// mayBlameInnocents reports whether so many workers have vanished that a good message can have been
+// blamed for MaxCrashes crashes.
+func (s *simulation) mayBlameInnocents() bool {
+	return s.Run.MaxCrashes > 0 && s.count(eventCrash, eventCut, eventLose) >= s.Run.MaxCrashes
+}
+
+func (s *simulation) checkKeyIsFree(c *call, in *input) {
+	if in.lane == nil {
+		return
+	}
+	for _, other := range in.lane.running {
+		if s.exclusive(c.worker, other.worker) && (other.worker == c.worker || !in.deleted) {
+			s.violate("one call for a key", fmt.Sprintf("%v has %v, whose key is running in %v", c, in, other))
+		}
+	}
+}
+
+// checkIsDue checks that a message is neither skipped nor waiting for a delay that it has asked for.
+func (s *simulation) checkIsDue(c *call, in *input) {
+	skipped := !in.skippedAt.IsZero() && c.began.After(in.skippedAt)
+	if skipped && !c.replay && !c.worker.cutOff && s.count(eventSeek, eventSeekInHook) == 0 {
+		s.violate("skip", fmt.Sprintf("%v has the skipped %v", c, in))
+	}
+	last := in.delayedBy
+	if last == nil || !c.began.Before(in.notBefore) || in.skipAsked || !s.drainsComplete() {
+		return
+	}
+	if last.worker == c.worker && last.replay == c.replay && last.partOf(in.place) == c.partOf(in.place) {
+		s.violate("RetryAfter", fmt.Sprintf("%v retries %v %v early", c, in, in.notBefore.Sub(c.began)))
+	}
+}
+
+func (s *simulation) checkHook(w *worker, name string, c *marshal.Claim) {
+	if w.dead {
+		return
+	}
+	p := placeOf(c)
+	hook := fmt.Sprintf("%s of %v on %v", name, p, w)
+	if running := w.inHook[p]; running != "" {
+		s.violate("hooks do not overlap", hook+" starts during "+running)
+	}
+	state := w.claims[p]
+	if name == onAssigned && state != nil || name != onAssigned && (state == nil || state.claim != c) {
+		s.violate("hooks come in pairs", hook)
+	}
+	for q, running := range w.runningIn {
+		waitsForSet := name == onRevoked && slices.Contains(s.setOf(q), p)
+		if running > 0 && (s.claimOf(q) == p || waitsForSet) {
+			s.violate("hooks wait for calls", fmt.Sprintf("%s starts beside a call of %v", hook, q))
+		}
+	}
+	if !s.handoversClean() {
+		return
+	}
+	if name == onLost {
+		s.violate("OnLost needs a cause", hook)
+	}
+	for _, other := range s.workers {
+		if name == onAssigned && other != w && (other.claims[p] != nil || other.inHook[p] == onRevoked) {
+			s.violate("OnAssigned waits for OnRevoked", fmt.Sprintf("%s starts while %v has the state", hook, other))
+		}
+	}
+}
+
+// checkCrashLoop ends a crash loop, with a violation. Anything that interrupts the search for a killer
+// can cost further crashes; checkCrashes has the exact bound for a search that is left alone.
+func (s *simulation) checkCrashLoop(in *input) {
+	search := s.Run.MaxCrashes + 2
+	interruptions := s.count(eventStop, eventStopAll, eventSeek, eventCrash, eventCut)
+	if len(in.kills) > 2*search+2*interruptions+search*s.count(eventReplay) {
+		s.violate("no crash loop", fmt.Sprintf("%v has killed %d workers", in, len(in.kills)))
+		in.fate = fatePermanent
+	}
+}

@@ -1,0 +1,283 @@
+package combine
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+// This file checks, after the last worker has stopped, what has become of each message.
+
+// written is what a read_committed reader finds in Kafka.
+type written struct {
+	outputs map[origin]int
+	letters map[*input][]letter
+}
+
+// origin is the call that has emitted some outputs of a message.
+type origin struct {
+	input *input
+	call  *call
+}
+
+// letter is a record of the dead-letter topic.
+type letter struct {
+	call *call // whose error it has; nil after a timeout, a Goexit or crashes
+	at   time.Time
+}
+
+// checkResults is told whether the workers have caught up. If not, it does not look for lost messages.
+func (s *simulation) checkResults(complete bool) {
+	outputs, outputsErr := readCommitted(s.broker.Cluster, "out", outputPartitions)
+	letters, lettersErr := readCommitted(s.broker.Cluster, "dlq", 1)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := errors.Join(outputsErr, lettersErr); err != nil {
+		s.violate("outputs are readable", err.Error())
+		return
+	}
+	w := written{outputs: s.checkOutputs(outputs), letters: s.checkLetters(letters)}
+	for _, in := range s.inputs {
+		s.checkRepeats(in, w)
+		if complete && !in.mayBeDropped() {
+			s.checkNotLost(in, w)
+			s.checkEndsOnNewest(in, w)
+		}
+	}
+	if complete {
+		s.checkSavedState(w)
+	}
+	s.checkRate()
+}
+
+// checkOutputs checks that outputs come from successful calls, and first appear in the order of their key.
+func (s *simulation) checkOutputs(records []*kgo.Record) map[origin]int {
+	type position struct{ input, index int }
+	counts := map[origin]int{}
+	seen := map[position]bool{}
+	newest := map[*lane]position{}
+	for _, record := range records {
+		var at position
+		var callID int
+		_, err := fmt.Fscan(bytes.NewReader(record.Value), &at.input, &callID, &at.index)
+		must(s.t, err)
+		in, c := s.inputs[at.input], s.calls[callID]
+		counts[origin{in, c}]++
+		if !slices.Contains(in.successes, c) && !slices.Contains(in.letters, c) {
+			s.violate("failed calls have no outputs", fmt.Sprintf("%v has an output of %v", in, c))
+		}
+		// After a seek, a bad message can have outputs that it did not have the first time.
+		if c.replay || seen[at] || in.lane == nil || in.skipAsked || in.bad() && s.count(eventSeek) > 0 {
+			continue
+		}
+		last := newest[in.lane]
+		if cmp.Or(cmp.Compare(at.input, last.input), cmp.Compare(at.index, last.index)) < 0 {
+			s.violate("output order", fmt.Sprintf("output %d of %v follows output %d of %v", at.index, in, last.index, s.inputs[last.input]))
+		}
+		seen[at] = true
+		newest[in.lane] = at
+	}
+	return counts
+}
+
+// checkLetters checks that each dead letter is a bad message, intact and with an error of its own.
+func (s *simulation) checkLetters(records []*kgo.Record) map[*input][]letter {
+	letters := map[*input][]letter{}
+	for _, record := range records {
+		in := s.inputOf(record.Value)
+		if in == nil || !bytes.Equal(record.Key, in.key) {
+			s.violate("intact messages", fmt.Sprintf("a dead letter has key %q and value %.20q", record.Key, record.Value))
+			continue
+		}
+		var cause string
+		for _, header := range record.Headers {
+			if header.Key == "marshal-error" {
+				cause = string(header.Value)
+			}
+		}
+		letters[in] = append(letters[in], letter{call: s.checkLetterCause(in, cause), at: record.Timestamp})
+	}
+	return letters
+}
+
+// checkLetterCause checks that a message deserves its dead letter. It returns the call that the cause
+// names, if any.
+func (s *simulation) checkLetterCause(in *input, cause string) *call {
+	if !in.bad() && !(strings.Contains(cause, "crashed") && s.mayBlameInnocents()) {
+		s.violate("only bad messages are dead letters", fmt.Sprintf("%v: %.200s", in, cause))
+	}
+	prefix, _, _ := strings.Cut(failureFormat, "%")
+	start := strings.Index(cause, prefix)
+	if start < 0 {
+		return nil
+	}
+	var callID, inputID int
+	_, err := fmt.Sscanf(cause[start:], failureFormat, &callID, &inputID)
+	if err != nil || inputID != in.id {
+		s.violate("dead letters have their own error", fmt.Sprintf("%v: %.200s", in, cause))
+		return nil
+	}
+	return s.calls[callID]
+}
+
+// originals leaves out the calls of replays.
+func originals(calls []*call) []*call {
+	return slices.DeleteFunc(slices.Clone(calls), func(c *call) bool { return c.replay })
+}
+
+// visible returns the successful calls of a message whose outputs, if it has any, are in Kafka.
+func (w written) visible(in *input) []*call {
+	return slices.DeleteFunc(slices.Concat(in.successes, in.letters), func(c *call) bool {
+		return in.outputs > 0 && w.outputs[origin{in, c}] == 0
+	})
+}
+
+// originalLetters counts the dead letters of a message that cannot be from a replay.
+func (s *simulation) originalLetters(in *input, w written) (n int) {
+	for _, l := range w.letters[in] {
+		if l.call != nil && !l.call.replay || l.call == nil && s.count(eventReplay) == 0 {
+			n++
+		}
+	}
+	return n
+}
+
+// seeksOver returns how many seeks may have repeated a message, and when the last certain one began.
+func (s *simulation) seeksOver(in *input) (n int, last time.Time) {
+	for _, seek := range s.seeks {
+		if seek.place != in.place || seek.offset > in.offset {
+			continue
+		}
+		n++
+		if seek.done {
+			last = seek.began
+		}
+	}
+	return n, last
+}
+
+func (s *simulation) checkNotLost(in *input, w written) {
+	_, since := s.seeksOver(in)
+	visible := w.visible(in)
+	handled := slices.ContainsFunc(visible, func(c *call) bool { return !c.replay && !c.began.Before(since) })
+	lettered := slices.ContainsFunc(w.letters[in], func(l letter) bool { return !l.at.Before(since.Truncate(ms)) })
+	if !handled && !lettered {
+		s.violate("at least once", fmt.Sprintf("%v has no result after %d calls and %d successes", in, in.calls, len(in.successes)))
+	}
+	replayed := slices.ContainsFunc(visible, func(c *call) bool { return c.replay })
+	if in.bad() && len(w.letters[in]) > 0 && !replayed {
+		s.violate("replay", fmt.Sprintf("the dead letter of %v was not replayed", in))
+	}
+}
+
+func (s *simulation) checkRepeats(in *input, w written) {
+	finished := slices.Concat(in.successes, in.letters)
+	letters := s.originalLetters(in, w)
+	noWriteRetried := s.repeatsRuledOut() && s.kafkaReliable()
+	for _, c := range finished {
+		n := w.outputs[origin{in, c}]
+		if s.Consumer.ExactlyOnce && n != 0 && n != in.outputs {
+			s.violate("exactly once", fmt.Sprintf("%v has %d of the %d outputs of %v", in, n, in.outputs, c))
+		}
+		if noWriteRetried && n > in.outputs {
+			s.violate("no repeats", fmt.Sprintf("%v has %d outputs of %v", in, n, c))
+		}
+	}
+	if s.Consumer.ExactlyOnce {
+		results := letters
+		if in.outputs > 0 {
+			results += len(originals(w.visible(in)))
+		}
+		if seeks, _ := s.seeksOver(in); results > 1+seeks {
+			s.violate("exactly once", fmt.Sprintf("%v has %d results in Kafka", in, results))
+		}
+	}
+	if n := len(originals(finished)); n > 1 && s.repeatsRuledOut() {
+		s.violate("no repeats", fmt.Sprintf("%v was finished %d times", in, n))
+	}
+	if letters > 1 && noWriteRetried {
+		s.violate("no repeats", fmt.Sprintf("%v has %d dead letters", in, letters))
+	}
+	if n := len(in.successes) - len(originals(in.successes)); n > 1 && s.repeatsRuledOut() && !s.Callback {
+		s.violate("no repeats", fmt.Sprintf("%v was replayed %d times", in, n))
+	}
+}
+
+// checkEndsOnNewest checks that a message was repeated if the one before it in its key was.
+func (s *simulation) checkEndsOnNewest(in *input, w written) {
+	if s.Consumer.ExactlyOnce || in.previous == nil || in.bad() || len(w.letters[in])+len(in.letters) > 0 {
+		return
+	}
+	// A store that checks tokens rejects the writes of an earlier claim, even if they come later.
+	byClaim := func(a, b *call) int {
+		return cmp.Or(cmp.Compare(a.partOf(in.place).token, b.partOf(in.place).token), cmp.Compare(a.id, b.id))
+	}
+	older, newer := originals(in.previous.successes), originals(in.successes)
+	if len(older) == 0 || len(newer) == 0 {
+		return
+	}
+	lastOlder, lastNewer := slices.MaxFunc(older, byClaim), slices.MaxFunc(newer, byClaim)
+	if byClaim(lastOlder, lastNewer) > 0 && !lastOlder.worker.cutOff {
+		s.violate("a key ends on its newest message", fmt.Sprintf("%v ran in %v, after %v ran in %v", in.previous, lastOlder, in, lastNewer))
+	}
+}
+
+// checkCrashes checks the number of crashes that it takes to find a killer, if nothing else has happened.
+func (s *simulation) checkCrashes(in *input, w written) {
+	if s.KillerAt == 0 || in.fate != fateKiller {
+		return
+	}
+	if n := len(in.kills); n > s.Run.MaxCrashes+2 {
+		s.violate("MaxCrashes + 2", fmt.Sprintf("%v has killed %d workers, and has %d dead letters", in, n, len(w.letters[in])+len(in.letters)))
+	}
+}
+
+// checkSavedState checks that the application's state has each good message exactly once.
+func (s *simulation) checkSavedState(w written) {
+	if s.Hooks == noHooks || s.Hooks == hooksAtHandover && !s.repeatsRuledOut() {
+		return
+	}
+	if s.SaveEvery > 1 && !s.drainsComplete() { // the last OnRevoked may have had no time
+		return
+	}
+	counts := map[*input]int{}
+	for _, stored := range s.store {
+		for _, in := range stored.applied {
+			counts[in]++
+		}
+	}
+	for _, in := range s.inputs {
+		due := !in.mayBeDropped() && !in.bad() && len(w.letters[in])+len(in.letters) == 0
+		if n := counts[in]; n > 1 || n == 0 && due {
+			s.violate("exact state", fmt.Sprintf("the saved state has %v %d times", in, n))
+		}
+	}
+}
+
+// checkRate checks RateLimit over every period of 5 s. It allows for what workers have saved up, and
+// for their shares to overlap while partitions move.
+func (s *simulation) checkRate() {
+	if s.Run.RateLimit == 0 || s.count(eventRate, eventCut, eventCrash, eventKill) > 0 {
+		return
+	}
+	const period = 5 * time.Second
+	limit := int(1.25*period.Seconds()*s.Run.RateLimit) + 2*maxWorkers
+	calls := slices.DeleteFunc(slices.Clone(s.calls), func(c *call) bool { return c.letter })
+	messages, first := 0, 0
+	for _, c := range calls {
+		messages += len(c.inputs)
+		for c.began.Sub(calls[first].began) >= period {
+			messages -= len(calls[first].inputs)
+			first++
+		}
+		if messages > limit {
+			s.violate("RateLimit", fmt.Sprintf("%d messages in the %v up to %v", messages, period, c))
+		}
+	}
+}

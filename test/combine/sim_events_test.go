@@ -1,0 +1,362 @@
+package combine
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/testutil"
+)
+
+// event is something that happens to the group.
+type event string
+
+const (
+	eventNothing event = "nothing"
+	eventJoin    event = "join"
+	eventStop    event = "stop"
+	eventStopAll event = "stop all" // soon after a slow worker has joined
+
+	eventPause       event = "pause"
+	eventLocalPause  event = "local pause"
+	eventDrain       event = "drain"
+	eventSkip        event = "skip"
+	eventReplay      event = "replay"
+	eventSeek        event = "seek"
+	eventConcurrency event = "SetConcurrency"
+	eventRate        event = "SetRateLimit"
+
+	eventOutage       event = "outage"        // of the handler's dependency
+	eventLetterOutage event = "letter outage" // of the store of OnDeadLetter
+
+	eventCrash    event = "crash"
+	eventCut      event = "cut"    // a worker loses its network, sometimes for longer than its lease
+	eventLose     event = "lose"   // a few responses to writes are lost
+	eventReset    event = "reset"  // a worker's connections are closed
+	eventRefuse   event = "refuse" // the brokers deny writes to a topic
+	eventElect    event = "elect"  // all leaders and coordinators move
+	eventRecreate event = "recreate"
+
+	// No plan has these, which follow from the others.
+	eventKill       event = "kill" // by a message
+	eventDrainCut   event = "drain cut"
+	eventSeekInHook event = "seek in OnAssigned"
+)
+
+const maxWorkers = 4
+
+// target is what an event applies to. Each event uses the fields that it needs.
+type target struct {
+	worker *worker
+	place  place
+	lasts  time.Duration
+	dice   *rand.Rand
+}
+
+// seek is a call of Consumer.Seek.
+type seek struct {
+	place
+	offset int64
+	began  time.Time
+	done   bool
+}
+
+// cause makes an event happen. Most events go on in the background.
+func (s *simulation) cause(e event, r *rand.Rand) {
+	live := s.liveWorkers()
+	if len(live) == 0 {
+		return
+	}
+	t := target{worker: pick(r, live...), place: pick(r, s.places...), lasts: pick(r, 30*ms, 300*ms, time.Second, 3*time.Second), dice: r}
+	s.history.Printf("event: %s (%v, %v, %v)", e, t.worker, t.place, t.lasts)
+	s.locked(func() { s.happened[e]++ })
+	switch e {
+	case eventJoin:
+		if len(live) < maxWorkers {
+			s.join()
+		}
+	case eventStopAll:
+		s.abortRollout(t)
+	case eventElect:
+		s.broker.Kfake().ShufflePartitionLeaders()
+		s.broker.Kfake().RehashCoordinators()
+	case eventRecreate:
+		s.locked(func() { s.forgetTopic(t.place.Topic) })
+		must(s.t, s.broker.RecreateTopic(t.place.Topic, int32(s.Partitions), nil))
+	default:
+		s.locked(func() { s.launch(e, t) })
+	}
+}
+
+// launch starts an event that does not block. The caller holds the lock.
+func (s *simulation) launch(e event, t target) {
+	switch e {
+	case eventStop:
+		s.stop(t.worker)
+	case eventCrash:
+		s.crash(t.worker)
+	case eventReset:
+		s.broker.Faults().Kill(t.worker.name)
+	case eventCut:
+		s.cut(t)
+	case eventLose:
+		s.loseResponses(t)
+	case eventRefuse:
+		s.refuseWrites(t)
+	case eventOutage:
+		if s.happened[e] == 1 { // each outage may cost a message one attempt
+			s.takeDown(e, &s.down, 4*t.lasts)
+		}
+	case eventLetterOutage:
+		s.takeDown(e, &s.storeDown, 2*t.lasts)
+	case eventConcurrency:
+		n := pick(t.dice, 1, 2, 5, 100)
+		t.worker.concurrency = max(t.worker.concurrency, n)
+		s.command(string(e), func(context.Context) error { return t.worker.c.SetConcurrency(n) })
+	case eventRate:
+		limit := pick(t.dice, 0, 10., 100., 1000.)
+		s.command(string(e), func(context.Context) error { return t.worker.c.SetRateLimit(limit) })
+	case eventPause:
+		s.pauseGroup(t)
+	case eventLocalPause:
+		s.pauseWorker(t)
+	case eventDrain:
+		s.drain(t)
+	case eventSkip:
+		s.skip(t)
+	case eventSeek:
+		s.seekBack(t)
+	case eventReplay:
+		s.replay(t)
+	}
+}
+
+// command runs f in the background, unless one of that name is under way. An error only goes into the
+// history, because a command may fail when its worker stops. The caller holds the lock.
+func (s *simulation) command(name string, f func(context.Context) error) {
+	if s.underWay[name] {
+		return
+	}
+	s.underWay[name] = true
+	s.commands.Go(func() {
+		ctx, cancel := context.WithTimeout(bg, 2*time.Minute)
+		defer cancel()
+		err := f(ctx)
+		s.history.Printf("%s returns %v", name, err)
+		s.locked(func() { delete(s.underWay, name) })
+	})
+}
+
+// abortRollout starts a worker that is slow to start partitions, and stops all workers soon after.
+func (s *simulation) abortRollout(t target) {
+	old := s.liveWorkers()
+	s.locked(func() {
+		next := fmt.Sprint("w", len(s.workers))
+		s.inject(testutil.Fault{Client: next, Do: testutil.DelayAnswers, Delay: 3 * time.Second, Keys: []kmsg.Key{kmsg.OffsetFetch}}, 3*time.Second)
+	})
+	s.join()
+	time.Sleep(pick(t.dice, 0, 30*ms, 300*ms, 1500*ms))
+	s.locked(func() {
+		for _, w := range old {
+			s.stop(w)
+		}
+	})
+	time.Sleep(pick(t.dice, 0, 30*ms, 300*ms))
+	s.stopAll()
+}
+
+// stopAll stops every worker, waits for them, and checks what they have left in Kafka.
+func (s *simulation) stopAll() {
+	s.locked(func() {
+		for _, w := range slices.Clone(s.live) {
+			s.stop(w)
+		}
+	})
+	for _, w := range s.allWorkers() {
+		var stopping bool // a killed worker may have been replaced meanwhile
+		s.locked(func() { stopping = !w.stoppedAt.IsZero() })
+		if stopping {
+			s.awaitExit(w)
+		}
+	}
+}
+
+// addLatency delays the responses to all workers. The caller holds the lock.
+func (s *simulation) addLatency() {
+	s.latency = s.broker.Faults().Add(testutil.Fault{Do: testutil.DelayAnswers, Delay: s.Latency, Keys: []kmsg.Key{
+		kmsg.Produce, kmsg.Fetch, kmsg.Metadata, kmsg.ListOffsets, kmsg.OffsetFetch, kmsg.OffsetCommit,
+		kmsg.AddOffsetsToTxn, kmsg.TxnOffsetCommit, kmsg.EndTxn,
+	}})
+}
+
+// inject adds a network fault for a time. Only the first fault that matches applies, so the latency
+// moves behind it. The caller holds the lock.
+func (s *simulation) inject(f testutil.Fault, d time.Duration) {
+	s.history.Printf("fault for %v: %+v", d, f)
+	active := s.broker.Faults().Add(f)
+	earlier := s.latency
+	s.addLatency()
+	earlier.Remove()
+	s.commands.Go(func() {
+		time.Sleep(d)
+		active.Remove()
+	})
+}
+
+func (s *simulation) cut(t target) {
+	t.worker.cutOff = true
+	effect := pick(t.dice, testutil.Cut, testutil.Freeze, testutil.Drop)
+	s.inject(testutil.Fault{Client: t.worker.name, Do: effect}, pick(t.dice, t.lasts, 9*time.Second, 14*time.Second))
+}
+
+func (s *simulation) loseResponses(t target) {
+	t.worker.cutOff = true
+	s.inject(testutil.Fault{
+		Client: t.worker.name,
+		Do:     pick(t.dice, testutil.CutAnswers, testutil.LoseAnswers),
+		Keys:   []kmsg.Key{pick(t.dice, kmsg.Produce, kmsg.EndTxn, kmsg.TxnOffsetCommit, kmsg.AddPartitionsToTxn)},
+		Count:  1 + t.dice.IntN(3),
+	}, 3*time.Second)
+}
+
+func (s *simulation) refuseWrites(t target) {
+	topic := pick(t.dice, "out", "dlq")
+	s.command("refusal of "+topic, func(ctx context.Context) error {
+		allow := refuse(s.broker.Cluster, topic)
+		defer allow()
+		return sleep(ctx, 2*t.lasts)
+	})
+}
+
+// takeDown sets a dependency's flag for a time.
+func (s *simulation) takeDown(e event, down *bool, d time.Duration) {
+	s.command(string(e), func(ctx context.Context) error {
+		s.locked(func() { *down = true })
+		defer s.locked(func() { *down = false })
+		return sleep(ctx, d)
+	})
+}
+
+func (s *simulation) pauseGroup(t target) {
+	p := t.place
+	s.command("pause", func(ctx context.Context) error {
+		_, err := s.admin.Pause(ctx, "g", p.Topic, p.Partition, none)
+		s.requireSuccess("pause", err)
+		s.locked(func() { s.pausedAt[p] = time.Now() })
+		time.Sleep(t.lasts)
+		s.locked(func() { delete(s.pausedAt, p) })
+		_, err = s.admin.Resume(ctx, "g", p.Topic, p.Partition, none)
+		s.requireSuccess("resume", err)
+		return err
+	})
+}
+
+func (s *simulation) requireSuccess(what string, err error) {
+	if err != nil {
+		s.locked(func() { s.violate("commands succeed", fmt.Sprintf("%s: %v", what, err)) })
+	}
+}
+
+func (s *simulation) pauseWorker(t target) {
+	s.command("local pause", func(ctx context.Context) error {
+		t.worker.c.Pause(t.place.Topic, t.place.Partition)
+		defer t.worker.c.Resume(t.place.Topic, t.place.Partition)
+		return sleep(ctx, t.lasts)
+	})
+}
+
+// drain orders a worker to hand over its partitions, and often calls that off before it is complete.
+func (s *simulation) drain(t target) {
+	s.command("drain", func(ctx context.Context) error {
+		short, cancel := context.WithTimeout(ctx, t.lasts+300*ms)
+		defer cancel()
+		_, err := s.admin.Drain(short, "g", t.worker.clientID, none)
+		s.history.Printf("drain of %v: %v", t.worker, err)
+		_, err = s.admin.Undrain(ctx, "g", t.worker.clientID, none)
+		return err
+	})
+}
+
+// skip skips a message that is running, or one of the first that are unfinished.
+func (s *simulation) skip(t target) {
+	var candidates []*input
+	for c := range t.worker.running {
+		candidates = append(candidates, c.inputs...)
+	}
+	slices.SortFunc(candidates, func(a, b *input) int { return a.id - b.id })
+	if len(candidates) == 0 || oneIn(t.dice, 2) {
+		committed := s.committed(t.place)
+		candidates = slices.DeleteFunc(slices.Clone(s.logs[t.place]), func(in *input) bool {
+			return len(in.successes) > 0 || in.offset < committed
+		})
+	}
+	if len(candidates) == 0 {
+		return
+	}
+	in := pick(t.dice, candidates[:min(len(candidates), 6)]...)
+	in.skipAsked = true
+	s.command(fmt.Sprint("skip of ", in), func(ctx context.Context) error {
+		_, err := s.admin.Skip(ctx, "g", in.Topic, in.Partition, in.offset, none)
+		if err == nil {
+			s.locked(func() { in.skippedAt = time.Now() })
+		}
+		return err
+	})
+}
+
+// seekBack never moves a partition forwards, so every message is still due.
+func (s *simulation) seekBack(t target) {
+	next := &seek{place: t.place, offset: max(s.committed(t.place)-t.dice.Int64N(20), 0), began: time.Now()}
+	for _, earlier := range s.seeks {
+		if earlier.place != t.place {
+			continue
+		}
+		if !earlier.done {
+			return
+		}
+		next.offset = min(next.offset, earlier.offset) // Kafka's offset may not show it yet
+	}
+	s.seeks = append(s.seeks, next)
+	s.command(fmt.Sprintf("seek %d of %v to %d", len(s.seeks), t.place, next.offset), func(ctx context.Context) error {
+		err := t.worker.c.Seek(ctx, t.place.Topic, t.place.Partition, next.offset)
+		s.locked(func() { next.done = err == nil })
+		return err
+	})
+}
+
+// replay replays the dead-letter topic, or one message that OnDeadLetter has accepted.
+func (s *simulation) replay(t target) {
+	letters := slices.DeleteFunc(slices.Clone(s.logs[t.place]), func(in *input) bool { return len(in.letters) == 0 })
+	if s.Callback && len(letters) == 0 {
+		return
+	}
+	s.command("replay", func(ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(ctx, 8*time.Second) // what is recorded by then goes on
+		defer cancel()
+		if s.Callback {
+			in := pick(t.dice, letters...)
+			_, err := s.admin.ReplayMessage(ctx, "g", in.Topic, in.Partition, in.offset, marshal.ReplayOptions{})
+			return err
+		}
+		_, err := s.replayLetters(ctx)
+		return err
+	})
+}
+
+func (s *simulation) replayLetters(ctx context.Context) (marshal.ReplayResult, error) {
+	result, err := s.admin.Replay(ctx, "g", marshal.DeadLetterFilter{DeadLetterTopic: "dlq"}, marshal.ReplayOptions{})
+	s.history.Printf("replay: %+v, %v", result, err)
+	return result, err
+}
+
+// committed returns the group's offset in Kafka, or -1 if it has none.
+func (s *simulation) committed(p place) int64 {
+	offset, _, err := s.broker.Committed("g", p.Topic, p.Partition)
+	must(s.t, err)
+	return offset
+}

@@ -1,0 +1,222 @@
+package combine
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/testutil"
+)
+
+// fate is what the handler does with a message.
+type fate string
+
+const (
+	fateGood fate = "good"
+	fateSlow fate = "slow" // its calls take slowCall
+
+	// These fail a few times, too few for a dead letter, and then succeed.
+	fateError       fate = "error"
+	fatePanic       fate = "panic"
+	fateGoexit      fate = "goexit"
+	fateTimeout     fate = "timeout"
+	fateRetryAfter  fate = "RetryAfter"
+	fateUnavailable fate = "Unavailable"
+
+	fateThrottled fate = "throttled" // RetryAfter until the calm
+
+	// These are bad messages, which must become dead letters.
+	fatePoison    fate = "poison"
+	fatePermanent fate = "Permanent"
+	fateKiller    fate = "killer"
+)
+
+const busyKey = "busy"
+
+// input is a produced message, its fate, and what has happened to it.
+type input struct {
+	place
+	id         int
+	offset     int64
+	key, value []byte
+	lane       *lane  // nil if it is unordered
+	previous   *input // in its lane
+	outputs    int    // that a call emits for it
+
+	fate         fate
+	failuresLeft int
+
+	deleted   bool      // with its topic
+	skipAsked bool      // an operator may have skipped it
+	skippedAt time.Time // when the skip was known to be in effect
+
+	calls     int
+	failedAt  time.Time // last
+	successes []*call
+	letters   []*call // successful calls of OnDeadLetter
+	kills     []*call
+	delayedBy *call // the last call that returned RetryAfter or Unavailable for it
+	notBefore time.Time
+}
+
+// lane is a sequence of messages that must be handled in order.
+type lane struct {
+	name    string
+	newest  *input
+	running []*call
+}
+
+type laneID struct {
+	place
+	key string
+}
+
+func (in *input) String() string {
+	return fmt.Sprintf("%v@%d(%s %s)", in.place, in.offset, in.key, in.fate)
+}
+
+func (in *input) bad() bool {
+	return in.fate == fatePoison || in.fate == fatePermanent || in.fate == fateKiller
+}
+
+func (in *input) hasFailed() bool { return !in.failedAt.IsZero() }
+
+// mayBeDropped reports whether the message needs no result.
+func (in *input) mayBeDropped() bool { return in.skipAsked || in.deleted }
+
+// inputOf returns the input that has a value, or nil.
+func (s *simulation) inputOf(value []byte) *input {
+	number, _, _ := bytes.Cut(value, []byte(" "))
+	id, err := strconv.Atoi(string(number))
+	if err != nil || id < 0 || id >= len(s.inputs) || !bytes.Equal(value, s.inputs[id].value) {
+		return nil
+	}
+	return s.inputs[id]
+}
+
+// produce appends n messages to a partition.
+func (s *simulation) produce(p place, n int) {
+	records := make([]testutil.Message, n)
+	s.locked(func() {
+		for i := range records {
+			in := s.addInput(p)
+			records[i] = testutil.Message{Key: in.key, Value: in.value}
+		}
+	})
+	for batch := range slices.Chunk(records, 2000) {
+		_, err := s.broker.Produce(p.Topic, p.Partition, batch...)
+		must(s.t, err)
+	}
+}
+
+func (s *simulation) addInput(p place) *input {
+	in := &input{place: p, id: len(s.inputs), offset: int64(len(s.logs[p]))}
+	r := s.dice(decideInput, in.id, 0)
+	in.value = append(fmt.Appendf(nil, "%d ", in.id), make([]byte, r.IntN(s.Padding+1))...)
+	in.key = s.chooseKey(r, in.offset)
+	in.outputs = s.chooseOutputs(r)
+	in.fate = s.chooseFate(r, in)
+	switch in.fate {
+	case fateError, fatePanic, fateGoexit, fateTimeout: // one attempt is left for the outage, and one to succeed
+		in.failuresLeft = 1 + r.IntN(cmp.Or(s.Run.MaxAttempts, 4)-2)
+	case fateRetryAfter, fateUnavailable: // these use no attempts
+		in.failuresLeft = 1 + r.IntN(5)
+	}
+	in.lane = s.laneOf(in)
+	if in.lane != nil {
+		in.previous = in.lane.newest
+		in.lane.newest = in
+	}
+	s.inputs = append(s.inputs, in)
+	s.logs[p] = append(s.logs[p], in)
+	return in
+}
+
+func (s *simulation) chooseKey(r *rand.Rand, offset int64) []byte {
+	switch {
+	case s.BusyKey && offset%4 < 2: // ranges of two take the most bits for each message
+		return []byte(busyKey)
+	case s.Blocker && offset == 0, oneIn(r, 12):
+		return nil
+	}
+	return fmt.Append(nil, "k", r.IntN(s.Keys))
+}
+
+func (s *simulation) chooseOutputs(r *rand.Rand) int {
+	switch {
+	case !s.Emit, s.BusyKey && !oneIn(r, 10): // a large backlog emits little, to save time
+		return 0
+	default:
+		return pick(r, 1, 1, 1, 0, 2)
+	}
+}
+
+func (s *simulation) chooseFate(r *rand.Rand, in *input) fate {
+	switch {
+	case s.KillerAt > 0 && in.id == s.KillerAt:
+		return fateKiller
+	case s.Blocker && in.offset == 0:
+		return fateThrottled
+	case s.BusyKey && s.Batches && in.offset == 0: // a batch would take the key's messages all at once
+		return fateThrottled
+	case s.killers < s.Killers && oneIn(r, 60):
+		s.killers++
+		return fateKiller
+	case s.Trouble == 0 || !oneIn(r, s.Trouble):
+		return fateGood
+	}
+	f := pick(r, fateSlow, fateError, fateError, fatePanic, fateGoexit, fateTimeout, fateRetryAfter, fateUnavailable,
+		fatePoison, fatePermanent, fatePermanent)
+	if f == fateTimeout && s.Run.Timeout == 0 || f == fatePoison && s.Run.MaxAttempts == 0 {
+		return fateError
+	}
+	return f
+}
+
+func (s *simulation) laneOf(in *input) *lane {
+	id := laneID{place: in.place}
+	switch {
+	case s.Run.Order == marshal.OrderByPartition:
+	case s.Run.Order == marshal.OrderNone || in.key == nil:
+		return nil
+	case s.KeyFunc:
+		id.key = string(mergedKey(in.key))
+	default:
+		id.key = string(in.key)
+	}
+	if s.lanes[id] == nil {
+		s.lanes[id] = &lane{name: fmt.Sprint(id.place, " ", id.key)}
+	}
+	return s.lanes[id]
+}
+
+// mergedKey is the result of RunOptions.Key. It maps the record keys to four.
+func mergedKey(key []byte) []byte {
+	if key == nil {
+		return nil
+	}
+	return []byte{'0' + key[len(key)-1]%4}
+}
+
+// forgetTopic notes that a topic's messages are gone, and that its offsets start again.
+func (s *simulation) forgetTopic(topic string) {
+	for p, inputs := range s.logs {
+		if p.Topic != topic {
+			continue
+		}
+		for _, in := range inputs {
+			in.deleted = true
+		}
+		delete(s.logs, p)
+	}
+	for id := range s.lanes {
+		if id.Topic == topic {
+			delete(s.lanes, id)
+		}
+	}
+}

@@ -1,0 +1,209 @@
+package combine
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/testutil"
+)
+
+const outputPartitions = 2
+
+// play runs the simulation from start to end, on the fake clock.
+func (s *simulation) play(t *testing.T) {
+	s.t = t
+	s.startBrokers()
+	s.join()
+	operator, err := marshal.Dial("operator", s.broker.Addrs(),
+		marshal.WithSaramaConfig(s.broker.Config("operator")), marshal.WithLogger(quiet()))
+	must(t, err)
+	defer operator.Terminate()
+	s.admin = operator.Admin()
+	time.Sleep(time.Second)
+
+	for step := range s.Steps {
+		s.step(step)
+	}
+	s.calmDown()
+	complete := s.await("the workers do not catch up", s.caughtUp) && s.replayEverything()
+	if complete {
+		s.checkNothingIsLeft()
+	}
+	s.enter(phaseOver)
+	s.stopAll()
+	s.runs.Wait()
+
+	s.broker.Faults().Clear()
+	s.checkResults(complete)
+	s.checkOwnership()
+	s.checkCoordinationTopic(operator)
+}
+
+func (s *simulation) startBrokers() {
+	s.history.Printf("seed %d: %+v", s.seed, s.plan)
+	s.broker = testenv.NewBroker(s.t, testutil.WithNetwork(new(kfake.VirtualNetwork)), testutil.WithBrokers(s.Brokers),
+		testutil.WithTopic("out", outputPartitions), testutil.WithTopic("dlq", 1))
+	s.broker.OnResponse(reportEpochEnds)
+	for _, topic := range s.topics() {
+		must(s.t, s.broker.CreateTopic(topic, int32(s.Partitions), nil))
+		for partition := range int32(s.Partitions) {
+			p := place{Topic: topic, Partition: partition}
+			s.places = append(s.places, p)
+			s.produce(p, s.Backlog)
+		}
+	}
+	s.locked(s.addLatency)
+}
+
+// reportEpochEnds corrects kfake, which unlike Kafka knows no end of a leader epoch until the next has
+// a record. No election of the simulation loses records.
+func reportEpochEnds(response kmsg.Response) {
+	ends, ok := response.(*kmsg.OffsetForLeaderEpochResponse)
+	if !ok {
+		return
+	}
+	for _, topic := range ends.Topics {
+		for i := range topic.Partitions {
+			p := &topic.Partitions[i]
+			if p.ErrorCode == 0 && p.EndOffset == -1 && topic.Topic != marshal.MarshalTopic {
+				p.LeaderEpoch, p.EndOffset = 0, 1<<40
+			}
+		}
+	}
+}
+
+// step produces some messages and causes one event.
+func (s *simulation) step(number int) {
+	r := s.dice(decideStep, number, 0)
+	for range r.IntN(3) {
+		s.produce(pick(r, s.places...), 1+r.IntN(s.Burst))
+	}
+	before, after := pick(r, 0, 3*ms, 40*ms, 200*ms), pick(r, 0, 10*ms, 100*ms, 500*ms, 1500*ms)
+	time.Sleep(before)
+	s.cause(pick(r, s.Events...), r)
+	if len(s.liveWorkers()) == 0 && !s.restartIsDue() {
+		s.join()
+	}
+	time.Sleep(after)
+	s.checkLimits()
+}
+
+// restartIsDue reports whether a worker that a message has killed has yet to be replaced.
+func (s *simulation) restartIsDue() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.restarts > 0
+}
+
+func (s *simulation) enter(next phase) {
+	s.history.Printf("phase %d", next)
+	s.locked(func() { s.phase = next })
+}
+
+// calmDown waits for the events to end, and leaves a worker that can take partitions.
+func (s *simulation) calmDown() {
+	s.commands.Wait()
+	state, err := s.admin.State(bg, "g")
+	s.requireSuccess("state", err)
+	for _, drain := range state.Drains {
+		_, err := s.admin.Undrain(bg, "g", drain.Client, none)
+		s.requireSuccess("undrain", err)
+	}
+	if len(s.liveWorkers()) == 0 && !s.restartIsDue() {
+		s.join()
+	}
+	s.enter(phaseCalm)
+}
+
+// caughtUp reports whether the live workers have finished every partition, and Kafka's offsets say so.
+func (s *simulation) caughtUp() bool {
+	state, err := s.admin.State(bg, "g")
+	s.requireSuccess("state", err)
+	if slices.ContainsFunc(state.Keys, func(key marshal.KeyLag) bool { return key.Lag > 0 }) {
+		return false
+	}
+	finished := map[place]bool{}
+	for _, w := range s.liveWorkers() {
+		for _, stats := range w.c.Stats().Partitions {
+			p := place{Topic: stats.Topic, Partition: stats.Partition}
+			s.locked(func() {
+				end := int64(len(s.logs[p]))
+				state := w.claims[s.claimOf(p)]
+				loaded := s.Hooks == noHooks || state != nil && !state.behind
+				finished[p] = loaded && stats.Position == end && max(s.committed(p), 0) == end
+			})
+		}
+	}
+	return !slices.ContainsFunc(s.places, func(p place) bool { return !finished[p] })
+}
+
+// replayEverything fixes the handler and replays the dead-letter topic. It reports whether that ends.
+func (s *simulation) replayEverything() bool {
+	s.enter(phaseFixed)
+	if s.Callback {
+		return true
+	}
+	ctx, cancel := context.WithCancel(bg)
+	defer cancel()
+	done := make(chan struct{})
+	s.runs.Go(func() {
+		defer close(done)
+		for range 3 { // a replay that began before the fix may still fail, and write a new dead letter
+			result, err := s.replayLetters(ctx)
+			if ctx.Err() != nil {
+				return
+			}
+			s.locked(func() { s.checkReplay(result, err) })
+			time.Sleep(time.Second)
+		}
+	})
+	return s.await("the replay does not end", func() bool { return testenv.IsClosed(done) })
+}
+
+// await waits for as long as the workers make progress, and reports whether done has returned true.
+func (s *simulation) await(problem string, done func() bool) bool {
+	s.locked(func() { s.lastProgress = time.Now() })
+	for interval := 200 * ms; !done(); interval = min(2*interval, 3*time.Second) {
+		time.Sleep(interval)
+		s.checkLimits()
+		if s.isStalled() {
+			diagnosis := s.diagnose()
+			s.locked(func() { s.violate("progress", problem+": "+diagnosis) })
+			return false
+		}
+	}
+	return true
+}
+
+// isStalled reports whether nothing has been finished for longer than the longest backoff, a lease and
+// RestartGrace together. A bad message with no other traffic may also wait for MaxOutage.
+func (s *simulation) isStalled() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	const patience = time.Minute
+	idle := time.Since(s.lastProgress)
+	if idle <= patience {
+		return false
+	}
+	retrying := slices.ContainsFunc(s.inputs, func(in *input) bool {
+		return in.fate == fatePoison && time.Since(in.failedAt) < patience
+	})
+	return !retrying || idle > patience+4*s.Run.MaxOutage
+}
+
+func (s *simulation) diagnose() string {
+	state, err := s.admin.State(bg, "g")
+	text := fmt.Sprintf("problems %+v (%v)", state.Problems, err)
+	for _, w := range s.liveWorkers() {
+		text += fmt.Sprintf("; %v: %v, %+v", w, w.c.Healthy(), w.c.Stats().Partitions)
+	}
+	return text
+}

@@ -1,0 +1,67 @@
+package combine
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime/pprof"
+	"strconv"
+	"testing"
+)
+
+var (
+	seedCount  = flag.Uint64("seeds", 10, "how many seeds TestSimulation plays")
+	firstSeed  = flag.Uint64("first", 0, "the first of those seeds")
+	historyDir = flag.String("logs", "", "a directory for the histories of failed seeds, which are otherwise printed")
+)
+
+// TestSimulation plays random options, handler results and faults, and checks what the manual promises.
+//
+// A seed becomes a plan (sim_plan_test.go). The script (sim_script_test.go) produces messages and causes
+// events while workers run the application (sim_handler_test.go and sim_hooks_test.go). The checks are in
+// the files sim_check_*_test.go.
+func TestSimulation(t *testing.T) {
+	for i := range *seedCount {
+		seed := *firstSeed + i
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+			t.Parallel()
+			s := newSimulation(seed, newPlan(seed))
+			defer s.report(t)
+			s.playInBubble(t)
+		})
+	}
+}
+
+// playInBubble plays the simulation on the fake clock. Its goroutines have the seed as a label, so the
+// traceback of a panic or a timeout names it.
+func (s *simulation) playInBubble(t *testing.T) {
+	defer func() {
+		if problem := recover(); problem != nil { // synctest panics if goroutines stay blocked
+			s.locked(func() { s.violate("no goroutine is left", fmt.Sprint(problem)) })
+		}
+	}()
+	pprof.Do(bg, pprof.Labels("seed", strconv.FormatUint(s.seed, 10)), func(context.Context) {
+		bubble(t, s.play)
+	})
+}
+
+// report fails the test for each violation, and then prints the history.
+func (s *simulation) report(t *testing.T) {
+	for _, v := range s.violations {
+		t.Errorf("seed %d (%s) violates %q: %.1000s", s.seed, s.Theme, v.rule, v.text)
+	}
+	if !t.Failed() {
+		return
+	}
+	t.Logf("to repeat it: make combine FIRST=%d SEEDS=1 COUNT=20", s.seed)
+	if *historyDir == "" {
+		t.Logf("history:\n%s", &s.record)
+		return
+	}
+	name := filepath.Join(*historyDir, fmt.Sprintf("seed-%d.txt", s.seed))
+	must(t, os.MkdirAll(*historyDir, 0o755))
+	must(t, os.WriteFile(name, []byte(s.record.String()), 0o644))
+	t.Logf("history: %s", name)
+}

@@ -29,13 +29,14 @@ type assigner struct {
 
 // assign chooses the moves, and the claimant of each free key.
 func (r *planReader) assign() {
-	if len(r.gaps)+len(r.mustMove)+len(r.free) == 0 {
+	if len(r.gaps)+len(r.mustMove)+len(r.free)+len(r.splits) == 0 {
 		return
 	}
 	a := &assigner{planReader: r, room: r.rooms(), ahead: slices.Clone(r.Plan.ahead), to: make([]int32, len(r.mustMove))}
 	for i := range a.to {
 		a.to[i] = stays
 	}
+	a.gatherSplits()
 	gapAt, mustMoveAt, freeAt := 0, 0, 0
 	for j := range r.names {
 		gaps, mustMove, free := gapAt, mustMoveAt, freeAt
@@ -106,14 +107,13 @@ func (a *assigner) assignPool(j int32, gaps []gap, from, to int, free []freeKey)
 			a.to[i] = leaves // unless assignRest finds a successor
 		}
 	}
+	a.placeSplits(j, t)
 	for _, h := range a.surplus(j, gaps) {
-		to := stays
 		u, ok := t.next()
 		if !ok {
 			break
 		}
-		a.give(&to, u)
-		a.move(&h, to)
+		a.moveTo(&h, u)
 	}
 	for i := range free {
 		if f := &free[i]; a.freeShared(f) {
@@ -132,8 +132,16 @@ func (a *assigner) give(to *int32, u int32) {
 	a.ahead[*to] += unit
 }
 
+// moveTo moves a held key to subscriber u's member.
+func (a *assigner) moveTo(h *heldKey, u int32) {
+	to := stays
+	a.give(&to, u)
+	a.move(h, to)
+}
+
 // surplus returns the leases of a pool that their holders should give up, sorted by key. Each
-// holder gives up its newest: those with the largest (epoch, key).
+// holder gives up its newest: those with the largest (epoch, key). Where keys are counted, smaller
+// sets go before those.
 func (a *assigner) surplus(j int32, gaps []gap) []heldKey {
 	var givers []lease.InstanceID
 	walk := 0 // the number of keys that they hold in all pools
@@ -174,6 +182,9 @@ func (a *assigner) surplus(j int32, gaps []gap) []heldKey {
 	slices.SortFunc(all, func(x, y heldKey) int {
 		return cmp.Or(cmp.Compare(y.epoch, x.epoch), compareKeys(y.key, x.key))
 	})
+	if a.byKeys {
+		all = a.smallestFirst(all)
+	}
 	all = slices.DeleteFunc(all, func(h heldKey) bool {
 		a.count[h.subscriber]--
 		return a.count[h.subscriber] < 0

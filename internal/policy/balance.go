@@ -58,8 +58,7 @@ func (s *stake) add() cost {
 func (s *stake) remove() cost {
 	t := *s
 	t.x--
-	c := t.add()
-	return cost{pool: -c.pool, move: -c.move}
+	return t.add().negated()
 }
 
 // expandNode relaxes the edges from a node. It returns the node at which a cycle closes, or none.

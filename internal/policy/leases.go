@@ -47,6 +47,9 @@ type planReader struct {
 	mustMove []heldKey // the unwanted and overflowing keys, sorted
 	gaps     []gap     // between the solution and the current holdings
 
+	byKeys bool       // the solution is that of a keyProblem
+	splits []splitSet // if so, the balanced sets that are split, sorted
+
 	over   map[lease.Key]struct{} // the keys held above a maximum
 	pinned []lease.Key            // the free keys that are pinned, sorted
 	places []holderRef            // by instance, in the order of the world state
@@ -74,6 +77,7 @@ func (r *planReader) begin(w *lease.World, old *Plan) {
 		r.roster = newRoster(w.Instances(), previous)
 	}
 	r.mustMove, r.gaps, r.over, r.client = r.mustMove[:0], r.gaps[:0], nil, ""
+	r.byKeys, r.splits = false, r.splits[:0]
 }
 
 // zeroed returns a slice of n zero values, reusing the memory of list if it is large enough.

@@ -59,6 +59,7 @@ func (r *planReader) balanceLoad() {
 		return
 	}
 	r.gaps = slices.DeleteFunc(r.gaps, func(g gap) bool { return replaced[g.pool] })
+	r.splits = slices.DeleteFunc(r.splits, func(s splitSet) bool { return replaced[s.pool] })
 	r.mustMove = slices.DeleteFunc(r.mustMove, func(h heldKey) bool { return h.pool >= 0 && replaced[h.pool] && !r.isMarked(h.key) })
 	r.indexMoves()
 }

@@ -54,6 +54,8 @@ type loadProblem struct {
 	binOf []int32 // by subscriber
 	older *member // a subscriber of level 4, whose assignment then applies; nil if there is none
 
+	followsSets bool // every subscriber has level 6; see origin
+
 	busy, wasBusy bool // some partition is not idle; see also extension.Demand.WasBusy
 	reliable      bool // the figures justify moves that are not forced
 	restarting    bool // some keys are parked
@@ -71,6 +73,9 @@ func (l *loadProblem) read(r *planReader, d domain) bool {
 		l.binOf[u] = int32(b)
 	}
 	l.older = l.findOlder()
+	l.followsSets = !slices.ContainsFunc(d.subscribers, func(u int32) bool {
+		return !extension.SupportsSetMoves(r.w, r.members[r.subscribers[u].member].id)
+	})
 	for _, j := range d.pools {
 		if r.shared[j] && !l.readPool(j) {
 			return false
@@ -148,7 +153,7 @@ func (l *loadProblem) addUnit(h heldKey, free *freeKey) {
 	} else {
 		l.addDemand(u, r.ext.Demand(h.key))
 	}
-	origin, moved := r.ext.Origin(h.key)
+	origin, moved := l.origin(h)
 	// Another owner would resume a paused unit, or restart its retries. Its demand still counts, or
 	// else a member that has stopped would look idle and attract more.
 	if u.paused && u.state == shared && free == nil && !moved {
@@ -162,6 +167,30 @@ func (l *loadProblem) addUnit(h heldKey, free *freeKey) {
 	case u.subscriber >= 0:
 		u.home = l.binOf[u.subscriber]
 	}
+}
+
+// origin reports whether a unit has changed owner in this round, and returns its owner at the start.
+//
+// A set's owner at the start is the first subscriber that held one of its keys then, which no handover
+// or claim can change. Below level 6 only the lead key counts. A set whose lead is free then seems to
+// start from each member that it reaches, and the plan can send it back and forth without end.
+func (l *loadProblem) origin(h heldKey) (owner lease.InstanceID, moved bool) {
+	r := l.r
+	if !l.followsSets || !r.inSet(h.key) {
+		return r.ext.Origin(h.key)
+	}
+	for _, k := range r.Set(h.key) {
+		holder, changed := r.ext.Origin(k)
+		if !changed {
+			held, _ := r.w.Lease(k)
+			holder = held.Instance
+		}
+		if l.binAt(h.pool, holder) != none {
+			return holder, changed || holder != r.members[h.member].id
+		}
+		moved = moved || changed
+	}
+	return lease.InstanceID{}, moved
 }
 
 func (l *loadProblem) addDemand(u *loadUnit, d *extension.Demand) {

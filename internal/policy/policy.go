@@ -9,7 +9,8 @@
 //  1. Read who subscribes to what (subscription.go, read.go) and who holds what (leases.go,
 //     pools.go).
 //  2. Compute how many keys each subscriber should have (solve.go). The usual case, in which no
-//     maximum limits the result, is in even.go, and the general case in problem.go.
+//     maximum limits the result, is in even.go, and the general case in problem.go. Sets of
+//     different sizes and split sets need keyproblem.go.
 //  3. Replace that result where all subscribers ask for balancing by load (load.go).
 //  4. Turn the counts into moves and claims of particular keys (assign.go).
 //  5. Expand co-partitioned sets, which the earlier steps see as one key (copartition_plan.go).

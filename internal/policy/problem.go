@@ -22,7 +22,7 @@ const noLimit int32 = math.MaxInt32
 // There are two caveats. The next plan may choose another of several equally good solutions, so a
 // member must not act on it while one of its Releases from an older plan is unresolved. And a key
 // that reaches a member that has pinned it is no longer balanced, which changes the best solution
-// and may cost one more move.
+// and may cost one more move. Where units differ in their number of keys, see keyProblem.
 type problem struct {
 	members   int
 	consumers []consumer

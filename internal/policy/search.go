@@ -8,6 +8,8 @@ func (a cost) plus(b cost) cost {
 	return cost{a.pool + b.pool, a.total + b.total, a.move + b.move}
 }
 
+func (a cost) negated() cost { return cost{-a.pool, -a.total, -a.move} }
+
 func (a cost) less(b cost) bool {
 	if a.pool != b.pool {
 		return a.pool < b.pool

@@ -15,7 +15,7 @@ import (
 const maxStakes = 1 << 20
 
 // solve computes how many keys of each pool each subscriber should have. It uses the even solution
-// unless a maximum gets in its way.
+// unless a maximum gets in its way, or co-partitioned sets make some moves cheaper than others.
 func (r *planReader) solve() {
 	e := &r.even
 	e.member, e.weight = zeroed(e.member, len(r.subscribers)), zeroed(e.weight, len(r.subscribers))
@@ -37,9 +37,15 @@ func (r *planReader) solve() {
 	for _, h := range e.holds {
 		r.ahead[e.member[h.subscriber]] += fix(h.held)
 	}
+	if r.needsKeyProblem() {
+		r.solveByKeys()
+		return
+	}
 	e.solve(len(r.members))
 	if r.maximumBinds() && r.stakes() <= maxStakes {
-		r.solveWithMaxima()
+		p := r.generalProblem()
+		p.solve()
+		r.takeSolution(p)
 		return
 	}
 	for m := range r.ahead {
@@ -130,9 +136,8 @@ func (r *planReader) evenGaps(j int32) {
 	slices.SortFunc(r.gaps[from:], func(a, b gap) int { return cmp.Compare(a.subscriber, b.subscriber) })
 }
 
-// solveWithMaxima solves the general problem, which has a stake for each subscriber in each of its
-// pools.
-func (r *planReader) solveWithMaxima() {
+// generalProblem returns the problem that has a stake for each subscriber in each of its pools.
+func (r *planReader) generalProblem() *problem {
 	p := &problem{members: len(r.members), consumers: make([]consumer, len(r.subscribers)), pools: make([]pool, len(r.names))}
 	seeds := make([]uint64, len(r.members))
 	for i := range seeds {
@@ -165,7 +170,11 @@ func (r *planReader) solveWithMaxima() {
 		pl.to = int32(len(p.stakes))
 		slices.SortFunc(p.stakesOf(j), func(a, b stake) int { return cmp.Compare(a.consumer, b.consumer) })
 	}
-	p.solve()
+	return p
+}
+
+// takeSolution appends the gaps of a solved problem.
+func (r *planReader) takeSolution(p *problem) {
 	for i := range p.stakes {
 		s := &p.stakes[i]
 		r.ahead[r.subscribers[s.consumer].member] -= s.share

@@ -66,6 +66,7 @@ func (c *moveCount) read(plan *policy.Plan) (news []policy.Move) {
 func (s *simulation) beginMoves() {
 	c := &s.ref.moved
 	c.read(s.ref.plan())
+	s.tracePlan(c.plan)
 	s.live.MovesBound = c.open
 	c.changes = []change{{offset: s.log.end() - 1}}
 }
@@ -131,6 +132,7 @@ func (s *simulation) noteMoves(e *entry) {
 	}
 	before := c.open
 	news := c.read(plan)
+	s.tracePlan(plan)
 	if len(news) > 0 || !moved {
 		ch := change{offset: e.offset}
 		if e.rec.Kind == lease.KindRelease && !pinned && c.revived == 0 && !s.haunted() {

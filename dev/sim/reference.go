@@ -36,6 +36,7 @@ type reference struct {
 	baseAt        int64                     // offset of the newest valid Base; -1: none
 	tokensFell    bool                      // the author of a Base had a clock behind: tokens may have gone back (S5)
 	moved         moveCount
+	reversals     reversals
 	moves         int64 // Claims and Releases so far
 }
 
@@ -110,6 +111,9 @@ func (s *simulation) refer(e *entry) {
 		plan = r.plan()
 		s.noteClaim(plan, rec)
 	}
+	if rec.Kind == lease.KindRelease {
+		plan = r.plan()
+	}
 	if s.quiet && rec.Kind == lease.KindRelease {
 		s.beforeRelease(rec)
 	}
@@ -140,6 +144,9 @@ func (s *simulation) refer(e *entry) {
 	s.checkRecord(e)
 	s.referControls(e)
 	s.referReplays(e)
+	if rec.Kind == lease.KindRelease {
+		s.checkReversals(e, plan)
+	}
 	if s.quiet {
 		s.noteMoves(e)
 	}

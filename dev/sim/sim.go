@@ -14,6 +14,7 @@ import (
 type Config struct {
 	Schedule
 	Broken rule.Rule         // chooses the faults that the rule protects from; the rule itself is broken by rule.Break
+	Level  uint8             // the feature level that members state, and so plan by; 0: that of this release
 	Trace  func(line string) // nil: no trace
 	Limits func(*scenario)   // tests narrow the scenario; nil: as the seed says
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/extension"
 	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/policy"
 )
 
 var kindNames = [...]string{
@@ -87,4 +88,16 @@ func recordDetail(rec *lease.Record) string {
 		fmt.Fprintf(&b, " wants base %t", rec.Probe.WantsBase)
 	}
 	return b.String()
+}
+
+// tracePlan writes the moves that a plan asks for, with the counts that L2 compares.
+func (s *simulation) tracePlan(plan *policy.Plan) {
+	if !s.tracing() {
+		return
+	}
+	var moves strings.Builder
+	for _, mv := range plan.Moves() {
+		fmt.Fprintf(&moves, " %s %s>%s", keyString(mv.Key), s.names[mv.From], s.names[mv.To])
+	}
+	s.tracef("  plan after %d of %d moves:%s", s.live.Moves, s.live.MovesBound, moves.String())
 }

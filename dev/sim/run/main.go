@@ -29,6 +29,7 @@ func main() { os.Exit(run(os.Args[1:], os.Stdout)) }
 type options struct {
 	seeds, first uint64
 	broken       rule.Rule
+	level        uint
 	workers      int
 	lines        int
 	all          bool
@@ -53,6 +54,7 @@ func run(args []string, out io.Writer) int {
 	flags.StringVar(&o.results, "results", "", "add a line to this file")
 	flags.BoolVar(&sum, "sum", false, "add up the results file, and run nothing")
 	flags.BoolVar(&trace, "trace", false, "print the trace of each seed")
+	flags.UintVar(&o.level, "level", 0, "the feature level that members state, such as 5 for the older assignment; 0: that of this release")
 	flags.IntVar(&o.workers, "workers", runtime.GOMAXPROCS(0), "schedules at a time")
 	flags.BoolVar(&o.all, "all", false, "go on after a violation, and list all of them without their traces")
 	flags.IntVar(&o.lines, "lines", 400, "lines of trace before a violation; 0: all")
@@ -117,7 +119,7 @@ func (o options) trace(out io.Writer, schedules []sim.Schedule) int {
 	defer w.Flush()
 	code := 0
 	for _, sc := range schedules {
-		res := sim.Run(sim.Config{Schedule: sc, Broken: o.broken, Trace: func(line string) { fmt.Fprintln(w, line) }})
+		res := sim.Run(sim.Config{Schedule: sc, Broken: o.broken, Level: uint8(o.level), Trace: func(line string) { fmt.Fprintln(w, line) }})
 		fmt.Fprintf(w, "schedule=%s steps=%d records=%d violation=%v\n", sc, res.Steps, res.Records, res.Violation)
 		if res.Violation != nil {
 			code = 1

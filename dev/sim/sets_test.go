@@ -1,0 +1,31 @@
+package sim
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// Each schedule must still break L2 with the assignment of level 5, which remains in use beside older
+// members. That shows that it still reaches its scenario. If a change to the simulator ends that, find
+// another schedule that fails in the same way with "go -C dev run ./sim/run -level 5 -all".
+func TestSetsSettleWhereLevel5DoesNot(t *testing.T) {
+	for _, c := range []struct {
+		seed              uint64
+		scenario, symptom string
+	}{
+		{21345258, "an eviction starts balancing by load, and frees the lead key of a set", "back and forth"},
+		{30111609, "either a set or a single partition can move", "keys were moved"},
+		{21346689, "a Join makes sets out of scattered partitions", "keys were moved"},
+	} {
+		t.Run(c.scenario, func(t *testing.T) {
+			assert.Nil(t, Run(Config{Schedule: Schedule{Seed: c.seed}}).Violation)
+
+			old := Run(Config{Schedule: Schedule{Seed: c.seed}, Level: 5}).Violation
+			require.NotNil(t, old, "schedule %d no longer reaches its scenario", c.seed)
+			assert.Equal(t, "L2", old.Invariant)
+			assert.Contains(t, old.Text, c.symptom)
+		})
+	}
+}

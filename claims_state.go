@@ -208,24 +208,56 @@ func (c *claim) drained(now time.Duration) (done bool, deadline time.Duration) {
 		}
 		if busy > 0 && !c.skipDrain {
 			c.drainTimedOut = true
-			c.emitDrainCut(fmt.Sprintf(
-				"drain timed out: handing %s over with %d messages uncommitted; they will be redelivered", diag.KeyName(c.key), busy))
+			c.emitDrainCut(c.describeTimeout(busy))
 		}
 		c.settle(busy, errDrainTimeout)
 	}
-	if done = c.life.Load().Released(); done {
-		c.draining.Store(false)
+	if !c.life.Load().Released() {
+		return false, 0
 	}
-	return done, 0
+	for _, p := range c.partitions() {
+		if p.ctx.Err() != nil { // no commit may succeed after the final offsets are read
+			p.end(context.Cause(p.ctx))
+		}
+	}
+	c.draining.Store(false)
+	return true, 0
 }
 
-// settle ends the wait for messages in flight, and lets OnRevoked run. If there are any, they will be
-// redelivered, so their commits return err. The caller holds the group's lock.
+// describeTimeout returns the warning for a drain that has timed out with messages in flight.
+func (c *claim) describeTimeout(inFlight int) string {
+	text := fmt.Sprintf("drain timed out: handing %s over with %d messages uncommitted; %s", diag.KeyName(c.key), inFlight, c.describeRedelivery())
+	if c.consumer.runner.Load() == nil {
+		text += "; to avoid the wait, commit when Claim.Draining is closed"
+	}
+	return text
+}
+
+// describeRedelivery says what becomes of the messages that a drain gives up on.
+func (c *claim) describeRedelivery() string {
+	if c.commitsWhileRevoking() {
+		return "they will be redelivered unless OnRevoked commits them"
+	}
+	return "they will be redelivered"
+}
+
+// commitsWhileRevoking reports whether messages can still be committed after the drain has given up on
+// them, until OnRevoked returns. Run cancels its calls instead, and Release names its own offset.
+func (c *claim) commitsWhileRevoking() bool {
+	return c.consumer.hooks.OnRevoked != nil && c.consumer.runner.Load() == nil && !c.skipDrain
+}
+
+// settle ends the wait for messages in flight, and lets OnRevoked run. If there are any, their contexts
+// end with err, and so do their commits unless commitsWhileRevoking. The caller holds the group's lock.
 func (c *claim) settle(inFlight int, err error) {
 	var handlers func() bool
 	if inFlight > 0 {
 		for _, p := range c.partitions() {
-			p.end(err)
+			if c.commitsWhileRevoking() {
+				p.interrupt(err)
+			} else {
+				p.end(err)
+			}
 		}
 		handlers = c.handlersRunning(c.partitions())
 	}

@@ -339,7 +339,8 @@ func (c *Consumer) Terminated() bool {
 //
 // Without release, the partitions stay claimed and unread for RestartGrace, so that the next run of
 // this client id gets them back. Finish the messages in flight first: Terminate does not wait for
-// them, their commits return ErrTerminated, and they are redelivered (see DrainCut).
+// them, their commits return ErrTerminated, and they are redelivered (see DrainCut). Outside Run,
+// commits count until OnRevoked returns.
 //
 // In both cases it runs the last [ClaimHooks] and waits for them, within the same 10 s. A call from one
 // of those hooks only starts the termination, and returns true.
@@ -463,7 +464,7 @@ func (c *Consumer) keep(ctx context.Context, cause error) (err error) {
 		case busy > 0 && cause == errKeptAfterDrain:
 			cl.emitDrainCut(fmt.Sprintf("drain timed out: keeping %s with %d messages uncommitted; they will be redelivered", diag.KeyName(cl.key), busy))
 		case busy > 0:
-			cl.emitDrainCut(fmt.Sprintf("keeping %s with %d messages uncommitted; Terminate(false) does not wait for them, so they will be redelivered", diag.KeyName(cl.key), busy))
+			cl.emitDrainCut(fmt.Sprintf("keeping %s with %d messages uncommitted; Terminate(false) does not wait for them, so %s", diag.KeyName(cl.key), busy, cl.describeRedelivery()))
 		}
 		cl.life.Load().Drain()
 		cl.settle(busy, cause)

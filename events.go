@@ -51,7 +51,7 @@ const (
 	// ClaimLost reports that a claim ended without this member releasing it.
 	ClaimLost
 	// DrainCut reports that a claim ended with uncommitted messages, because DrainTimeout expired
-	// or Terminate(false) reserved it.
+	// or Terminate(false) reserved it. Outside Run, OnRevoked can still commit them.
 	DrainCut
 	// ClaimStalled reports that a claim reached MaxInFlight, or that its oldest message is still
 	// uncommitted after StallTimeout (20 s if that is not set).

@@ -59,6 +59,10 @@ type ClaimHooks struct {
 	// second to return first; if one does not, OnLost runs instead. A drain does not wait for messages whose
 	// outputs Kafka has refused, so the state may include those too.
 	//
+	// Outside Run, the contexts of those messages have ended, but their commits count until OnRevoked
+	// returns, except after [Claim.Release]. So it can flush a buffer and commit its messages. The drain
+	// first waits all of DrainTimeout for them; to avoid that, flush when [Claim.Draining] is closed.
+	//
 	// If the handover is called off after OnRevoked has started, the partition restarts here as a new
 	// Claim with the same token.
 	OnRevoked func(ctx context.Context, c *Claim) error

@@ -78,7 +78,8 @@ func (m *Message) Token() int64 {
 // Context returns a context that is cancelled when the message's claim ends. [context.Cause] then
 // returns the same error as Commit: [ErrClaimLost] after a loss or handover, or [ErrTerminated]
 // after Terminate(false). It is not cancelled while a handover waits for the message or while
-// delivery is suspended. For a message without a claim it is never cancelled.
+// delivery is suspended. For a message without a claim it is never cancelled. Outside Run, a drain that
+// gives up on the message cancels it, but Commit still succeeds until [ClaimHooks.OnRevoked] returns.
 func (m *Message) Context() context.Context {
 	if !m.delivered() {
 		return context.Background()

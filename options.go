@@ -286,8 +286,12 @@ type ConsumerOptions struct {
 	// Defaults to 1 s.
 	CommitInterval time.Duration
 	// DrainTimeout is how long a handover waits for the partition's messages in flight. After that,
-	// the next owner redelivers the uncommitted ones, and committing them here returns
-	// ErrClaimLost. The timeout of Terminate or Close can cut the wait short: Marshaler.Terminate
+	// their contexts end and the next owner redelivers the uncommitted ones. Committing them here then
+	// returns ErrClaimLost, except that outside Run commits count until [ClaimHooks.OnRevoked] returns.
+	// An application that buffers messages avoids the wait by committing them when [Claim.Draining] is
+	// closed.
+	//
+	// The timeout of Terminate or Close can cut the wait short: Marshaler.Terminate
 	// drains for 8 s at most, so use Close for longer drains. It must be between 1 ms and 1 hour.
 	//
 	// Defaults to 5 s.

@@ -158,13 +158,22 @@ func (p *partition) end(err error) {
 	hang := p.claim.consumer.monitor.HangOf(&p.monitor, p.claim.m.cluster.clock.Mono())
 	d := p.claim.lockDispatcher() // or a reader could get a decoded message after its context has ended
 	defer d.mu.Unlock()
-	p.buffer.Close(err, func() {
-		if hang != nil {
-			p.liveness.NoteHang(hang)
-		}
-		p.cancel(err) // a caller whose commit fails must find the context cancelled
-	})
+	p.buffer.Close(err, func() { p.cancelMessages(err, hang) }) // a caller whose commit fails must find the context cancelled
 	d.delivery.drop(p)
+}
+
+// interrupt ends the context of the messages, but still accepts their commits. Delivery must have
+// stopped for good.
+func (p *partition) interrupt(cause error) {
+	p.cancelMessages(cause, p.claim.consumer.monitor.HangOf(&p.monitor, p.claim.m.cluster.clock.Mono()))
+}
+
+// cancelMessages ends the context of the messages once. It first notes a hang, which that may end.
+func (p *partition) cancelMessages(cause error, hang *monitor.Hang) {
+	if hang != nil && p.ctx.Err() == nil {
+		p.liveness.NoteHang(hang)
+	}
+	p.cancel(cause)
 }
 
 func (p *partition) ended() bool { return p.buffer.Closed() }

@@ -236,9 +236,11 @@ func TestHooksRunWhenPartitionsAreKept(t *testing.T) {
 	held := hold(t, c, 1)[0]
 	confirmed := terminating(c, false)
 	save = script.expect("OnRevoked")
-	assert.ErrorIs(t, held.Commit(), marshal.ErrTerminated)
+	assert.ErrorIs(t, context.Cause(held.Context()), marshal.ErrTerminated)
+	assert.NoError(t, held.Commit())
 	save.result <- nil
 	assert.True(t, awaitValue(t, confirmed, "Terminate"))
+	assert.ErrorIs(t, held.Commit(), marshal.ErrTerminated)
 	assert.Empty(t, script.calls)
 }
 

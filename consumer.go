@@ -417,6 +417,7 @@ func (c *Consumer) terminate(ctx context.Context, release bool, cause error) err
 	} else {
 		err = c.keep(ctx, cause)
 	}
+	m.commitReceived(ctx)
 	c.cancel()
 	c.fetcher.Close()
 	c.wg.Wait()

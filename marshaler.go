@@ -16,6 +16,7 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
+	"github.com/kafka-marshal/marshal/internal/commit"
 	"github.com/kafka-marshal/marshal/internal/coordlog"
 	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/event"
@@ -51,7 +52,8 @@ type Marshaler struct {
 	closing bool
 	closed  chan struct{}
 
-	group *group // set once, before the Marshaler is shared
+	group    *group // set once, before the Marshaler is shared
+	received *commit.Received
 
 	// The remaining fields are guarded by group.mu.
 	member    *member.Member // nil before the first instance and between instances
@@ -131,6 +133,7 @@ func newMarshaler(c *KafkaCluster, clientID, groupID string) *Marshaler {
 		joined:  make(chan struct{}), left: make(chan struct{}), changed: make(chan struct{}),
 	}
 	m.notices = newMembershipNotices(m)
+	m.received = commit.NewReceived(m.offsetStore())
 	m.ctx, m.cancel = context.WithCancel(c.ctx)
 	m.host, _ = os.Hostname() // for display only, so it may be empty
 	return m
@@ -154,6 +157,7 @@ func (m *Marshaler) join(ctx context.Context) error {
 	}
 	m.wg.Go(func() { m.runProducer(m.ctx) })
 	m.wg.Go(func() { m.loop(m.ctx) })
+	m.wg.Go(func() { m.received.Run(m.ctx) })
 	m.group.members = append(m.group.members, m)
 	m.rejoin()
 	m.group.mu.Unlock()
@@ -267,6 +271,7 @@ func (m *Marshaler) Close(ctx context.Context) error {
 	m.closing = true
 	m.mu.Unlock()
 	err := m.leave(ctx)
+	m.commitReceived(ctx)
 	m.cancel()
 	m.wg.Wait()
 	m.group.mu.Lock()

@@ -95,6 +95,7 @@ func (m *Marshaler) step(events []lease.Event, now member.Now) {
 		c.orphans.Observe(events)
 	}
 	m.transactions.Observe(events, m.instance)
+	m.received.Observe(m.group.Log().World(), events, m.instance)
 	ours := false
 	for i := range events {
 		e := &events[i]

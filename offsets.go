@@ -14,6 +14,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/commit"
 	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/extension"
+	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/lease"
 	"github.com/kafka-marshal/marshal/internal/output"
 	"github.com/kafka-marshal/marshal/internal/start"
@@ -25,6 +26,16 @@ import (
 // offsetStore returns the group's offsets in Kafka's own offset store.
 func (m *Marshaler) offsetStore() *commit.Store {
 	return &commit.Store{Client: m.cluster.client, Group: (*memberGroup)(m), Reporter: reporter{m, &m.problems}, GroupID: m.groupID, ClientID: m.clientID}
+}
+
+// commitReceived commits the offsets of partitions that were handed over and have not started, before a
+// shutdown. They are safe in the coordination topic, so a failure is only logged.
+func (m *Marshaler) commitReceived(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, kafka.IOLimit)
+	defer cancel()
+	if err := m.received.Commit(ctx); err != nil {
+		m.cluster.logger.Info(m.fields(), "marshal: Kafka's offsets may stay behind for partitions that had not started: "+err.Error())
+	}
 }
 
 // memberGroup is the commit.Group of a Marshaler.
@@ -180,6 +191,7 @@ func (c *Consumer) enter(cl *claim, id int32, at start.Position) *partition {
 		p.cancel(ErrClaimLost)
 		return nil
 	}
+	c.m.received.Started(p.key())
 	if c.tracksRanges.Load() {
 		p.buffer.TrackFinished()
 	}

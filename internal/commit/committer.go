@@ -104,9 +104,9 @@ func (c *Committer) Finish(p *Partition) {
 	c.finals[p.key] = final
 }
 
-// Leave notes that the consumer is releasing all its partitions. Their next owners may be leaving too, and
-// never start them. So a final offset is now committed unless its next owner has reported another. The
-// caller may hold the group lock.
+// Leave notes that the consumer is releasing all its partitions. A successor of an older release has no
+// Received, so it commits nothing if it is leaving too. A final offset is therefore now committed unless its
+// next owner has reported another. The caller may hold the group lock.
 func (c *Committer) Leave() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -209,9 +209,7 @@ func (c *Committer) pendingFinals() (finals []Offset) {
 		defer c.mu.Unlock()
 		maps.DeleteFunc(c.finals, func(key lease.Key, final Offset) bool {
 			_, _, owned := w.Owner(key.Topic, key.Partition)
-			progress, _ := w.Progress(key.Topic, key.Partition)
-			unmoved := progress.Next == final.Offset && progress.TopicID == final.topicID
-			return live && owned && !(c.leaving && unmoved)
+			return live && owned && !(c.leaving && isRecorded(w, key, final.topicID, final.Offset))
 		})
 		finals = slices.Collect(maps.Values(c.finals))
 		return nil
@@ -221,7 +219,7 @@ func (c *Committer) pendingFinals() (finals []Offset) {
 
 // forgetFinal drops a final offset that was committed, or whose topic refuses it for good.
 func (c *Committer) forgetFinal(commit Offset) {
-	if commit.Err != nil && !errors.Is(commit.Err, kafka.ErrUnknownTopic) && !errors.Is(commit.Err, kafka.ErrTopicAuthorization) {
+	if !commit.settled() {
 		return
 	}
 	c.mu.Lock()

@@ -5,12 +5,14 @@
 // that stays down longer than that topic's retention.
 //
 // A [Store] reads and writes the offsets in Kafka, and records stray clients in the coordination
-// topic. A [Committer] uses it to commit the offsets of one consumer. Read committer.go first.
+// topic. A [Committer] uses it to commit the offsets of one consumer, and [Received] those that a member
+// was handed for partitions that it has not started. Read committer.go first.
 package commit
 
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -58,6 +60,11 @@ type Offset struct {
 	topicID lease.TopicID
 	from    *Partition // nil if this process does not own the partition
 	due     bool       // Kafka may have another offset
+}
+
+// settled reports whether an attempt has committed the offset, or its topic refuses it for good.
+func (o *Offset) settled() bool {
+	return o.Err == nil || errors.Is(o.Err, kafka.ErrUnknownTopic) || errors.Is(o.Err, kafka.ErrTopicAuthorization)
 }
 
 func offsetsOfCommits(commits []Offset) []kafka.Committed {

@@ -1,0 +1,188 @@
+package commit
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/kafka-marshal/marshal/internal/clock"
+	"github.com/kafka-marshal/marshal/internal/extension"
+	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/offsets"
+)
+
+const (
+	// startGrace is how long a partition may take to start before its received offset is committed. One
+	// that starts commits its own offset, so an ordinary handover costs no request.
+	startGrace = time.Second
+	// maxReceivedPause is the longest pause between attempts that fail.
+	maxReceivedPause = time.Minute
+)
+
+// Received commits the offsets that handovers have brought to a member, for partitions that it has not
+// started. The previous owner leaves that commit to its successor. It is safe for concurrent use.
+type Received struct {
+	store      *Store
+	arrived    chan struct{}
+	committing chan struct{} // holds one token while offsets are committed
+
+	mu      sync.Mutex // may be taken under the group lock
+	offsets map[lease.Key]received
+}
+
+// received is the final offset of a partition's previous owner.
+type received struct {
+	next    int64
+	topicID lease.TopicID
+	token   int64 // of that owner
+}
+
+// NewReceived returns a Received. It commits nothing until Run or Commit is called.
+func NewReceived(store *Store) *Received {
+	return &Received{store: store, arrived: make(chan struct{}, 1), committing: make(chan struct{}, 1), offsets: map[lease.Key]received{}}
+}
+
+// Observe notes the offsets that Releases have handed over to self. The caller holds the group lock.
+func (r *Received) Observe(w *lease.World, events []lease.Event, self lease.InstanceID) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for i := range events {
+		handover := &events[i]
+		if handover.Kind != lease.HandedOver || handover.Instance != self {
+			continue
+		}
+		for _, e := range slices.Backward(events[:i]) { // the offsets of a key come right before its handover
+			if e.Kind == lease.Progressed && e.Offset == handover.Offset {
+				progress, _ := w.Progress(e.Key.Topic, e.Key.Partition)
+				r.offsets[e.Key] = received{next: e.Next, topicID: progress.TopicID, token: w.TokenBase() + e.Epoch}
+				clock.Notify(r.arrived)
+			} else if e.Reason == lease.NoReason {
+				break
+			}
+		}
+	}
+}
+
+// Started forgets the offset of a partition, because a Committer now has it.
+func (r *Received) Started(key lease.Key) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.offsets, key)
+}
+
+// Run commits the offsets of partitions that are slow to start, until ctx ends. It does not report
+// failures: the start needs the same broker, and says why it waits.
+func (r *Received) Run(ctx context.Context) {
+	backoff := kafka.Backoff{Min: startGrace, Max: maxReceivedPause}
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-r.arrived:
+		}
+		clock.Sleep(ctx, startGrace)
+		attempt, cancel := context.WithTimeout(ctx, r.store.Client.RequestTimeout())
+		err := r.Commit(attempt)
+		cancel()
+		if err == nil {
+			backoff.Reset()
+			continue
+		}
+		clock.Sleep(ctx, backoff.Next())
+		clock.Notify(r.arrived)
+	}
+}
+
+// Commit commits the received offsets that are still the group's. It leaves alone what another client or a
+// later owner has committed, and topics that a consumer group reads.
+func (r *Received) Commit(ctx context.Context) error {
+	if r.isEmpty() { // the member may never have joined
+		return nil
+	}
+	select {
+	case r.committing <- struct{}{}:
+		defer func() { <-r.committing }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	asked := r.current()
+	var partitions []kafka.Committed
+	for key := range asked {
+		partitions = append(partitions, kafka.Committed{Topic: key.Topic, Partition: key.Partition})
+	}
+	if len(partitions) == 0 {
+		return nil
+	}
+	slices.SortFunc(partitions, func(a, b kafka.Committed) int { return cmp.Compare(a.Topic, b.Topic) })
+	group, err := r.store.DescribeGroup(ctx, partitions)
+	if err != nil {
+		return err
+	}
+	var commits []Offset
+	current := r.current() // a partition may have started during the request
+	for _, stored := range group.Committed {
+		key := lease.Key{Topic: stored.Topic, Partition: stored.Partition}
+		o := asked[key]
+		switch {
+		case stored.Err != nil:
+			err = stored.Err
+		case current[key] == o && len(group.members) == 0 && r.replaces(o, &stored):
+			commits = append(commits, Offset{topicID: o.topicID, Committed: kafka.Committed{
+				Topic: key.Topic, Partition: key.Partition, Offset: o.next, Metadata: r.store.Metadata(o.topicID, o.token),
+			}})
+		default:
+			r.forget(key, o)
+		}
+	}
+	err = cmp.Or(r.store.Commit(ctx, commits), err)
+	for _, commit := range commits {
+		key := lease.Key{Topic: commit.Topic, Partition: commit.Partition}
+		if commit.settled() {
+			r.forget(key, asked[key])
+		}
+	}
+	return err
+}
+
+func (r *Received) isEmpty() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.offsets) == 0
+}
+
+// replaces reports whether o is newer than what Kafka has, and may overwrite it.
+func (r *Received) replaces(o received, stored *kafka.Committed) bool {
+	origin := r.store.OriginOf(stored, o.topicID)
+	return !origin.External() && offsets.TokenOf(stored.Metadata) <= o.token && (origin != offsets.Own || stored.Offset != o.next)
+}
+
+// current forgets the offsets that a Seek or a later owner has moved, and returns the others.
+func (r *Received) current() (current map[lease.Key]received) {
+	r.store.Group.Update(func(w *lease.World, _ *extension.State, live bool) []lease.Directive {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		maps.DeleteFunc(r.offsets, func(key lease.Key, o received) bool { return live && !isRecorded(w, key, o.topicID, o.next) })
+		current = maps.Clone(r.offsets)
+		return nil
+	})
+	return current
+}
+
+// forget drops an offset, unless another handover has replaced it.
+func (r *Received) forget(key lease.Key, o received) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.offsets[key] == o {
+		delete(r.offsets, key)
+	}
+}
+
+// isRecorded reports whether the coordination topic has exactly this offset for a partition.
+func isRecorded(w *lease.World, key lease.Key, topicID lease.TopicID, next int64) bool {
+	progress, _ := w.Progress(key.Topic, key.Partition)
+	return progress.Next == next && progress.TopicID == topicID
+}

@@ -1,0 +1,94 @@
+package combine
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/testutil"
+)
+
+// finishWithoutKafka starts worker a, which finishes ten messages of each of two partitions, and whose
+// commits never reach Kafka.
+func (s *scene) finishWithoutKafka(options marshal.ConsumerOptions) *reader {
+	s.k.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.OffsetCommit}, Do: testutil.Cut})
+	s.put(0, 10, distinct)
+	s.put(1, 10, distinct)
+	a := s.join("a", options)
+	for range 20 {
+		m, err := a.c.FetchMessage(bg)
+		must(s.t, err)
+		must(s.t, m.Commit())
+	}
+	return a
+}
+
+// joinUnableToStart starts a worker that gets partitions, but cannot load their checkpoints.
+func (s *scene) joinUnableToStart(id string, options marshal.ConsumerOptions) *reader {
+	s.k.OnResponse(func(r kmsg.Response) {
+		if r, ok := r.(*kmsg.OffsetFetchResponse); ok && r.Groups[0].Group == "g.marshal-txn" {
+			r.Groups[0].ErrorCode = kerr.GroupAuthorizationFailed.Code
+		}
+	})
+	options.ExactlyOnce = true
+	b := s.join(id, options)
+	require.True(s.t, within(time.Minute, func() bool { return s.logged(`holds t [1]" client=` + id) }))
+	return b
+}
+
+func TestASuccessorThatNeverStartsCommitsWhatItReceived(t *testing.T) {
+	for name, then := range map[string]func(b *reader){
+		"it stops":          func(b *reader) { b.m.Terminate() },
+		"its consumer ends": func(b *reader) { b.c.Terminate(true) },
+		"it restarts":       func(b *reader) { b.c.Terminate(false) },
+		"it keeps trying":   func(*reader) { time.Sleep(2 * time.Second) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			play(t, 2, func(t *testing.T, s *scene) {
+				s.finishWithoutKafka(s.co)
+				then(s.joinUnableToStart("b", s.co))
+				assert.EqualValues(t, 10, s.committed(1))
+			})
+		})
+	}
+}
+
+// The successor's shutdown has begun when the Release is written, but the group does not know yet.
+func TestASuccessorThatIsLeavingCommitsWhatItReceived(t *testing.T) {
+	for name, whole := range map[string]bool{"partition": false, "whole topic": true} {
+		t.Run(name, func(t *testing.T) {
+			play(t, 2, func(t *testing.T, s *scene) {
+				s.co.ClaimEntireTopic = whole
+				successor, stopped := make(chan *reader, 1), make(chan struct{})
+				options := s.co
+				options.Hooks = &marshal.ClaimHooks{OnRevoked: func(context.Context, *marshal.Claim) error {
+					select {
+					case b := <-successor:
+						s.k.Faults().Add(testutil.Fault{Client: "b", Keys: testutil.Writes, Do: testutil.DelayRequests, Delay: 200 * ms})
+						go func() {
+							b.m.Terminate()
+							close(stopped)
+						}()
+						time.Sleep(10 * ms)
+					default:
+					}
+					return nil
+				}}
+				a := s.finishWithoutKafka(options)
+				successor <- s.join("b", s.co)
+				if whole {
+					time.Sleep(time.Second)
+					go a.m.Terminate()
+				}
+				<-stopped
+				assert.EqualValues(t, 10, s.committed(1))
+			})
+		})
+	}
+}

@@ -90,8 +90,10 @@ func TestLateWritesChangeNothing(t *testing.T) {
 	}
 
 	require.NoError(t, s.load(ctx, claimID{topic, 0, oldToken}))
-	require.Empty(t, s.add(ctx, ones(oldToken, 0, 1, 2)))
-	require.NoError(t, s.save(ctx, counter{claimID{topic, 0, oldToken}, 1, 1}))
+	late := s.get(ones(oldToken, 0)[0])
+	late.counted, late.total = offsets{0, 1}, 1
+	require.NoError(t, s.add(ctx, ones(oldToken, 0, 1, 2)))
+	assert.ErrorIs(t, s.save(ctx, late), errFenced)
 	assert.Equal(t, []int64{3}, totals(t, db), "an earlier save that arrives late")
 
 	assert.ErrorIs(t, s.add(ctx, ones(newToken, 3)), errFenced, "a claim that is not loaded")
@@ -100,8 +102,20 @@ func TestLateWritesChangeNothing(t *testing.T) {
 	assert.ErrorIs(t, s.load(ctx, claimID{topic, 0, oldToken}), errFenced)
 	assert.Equal(t, []int64{3}, totals(t, db), "a former owner")
 
-	require.Empty(t, s.add(ctx, ones(newToken, 1, 2, 3)))
+	require.NoError(t, s.add(ctx, ones(newToken, 1, 2, 3)))
 	assert.Equal(t, []int64{4}, totals(t, db), "a redelivery")
+
+	late = s.get(ones(newToken, 4)[0])
+	late.counted, late.total = offsets{0, 5}, 5
+	require.NoError(t, s.load(ctx, claimID{topic, 0, newToken}))
+	assert.ErrorIs(t, s.save(ctx, late), errFenced, "a save from before a handover that was called off")
+
+	require.NoError(t, s.add(ctx, ones(newToken, 9)))
+	require.NoError(t, s.add(ctx, ones(newToken, 6, 4, 6)))
+	successor := newStore(db)
+	require.NoError(t, successor.load(ctx, claimID{topic, 0, newToken + 1}))
+	require.NoError(t, successor.add(ctx, ones(newToken+1, 4, 5, 6, 9)))
+	assert.Equal(t, []int64{8}, totals(t, db), "replays in any order")
 }
 
 // fleet adds each partition's expected total to a pgtest.Fleet.

@@ -1,5 +1,5 @@
 // Command counter keeps a total for each partition of the topic "clicks", in memory and in
-// PostgreSQL. The totals stay exact even when workers crash or freeze.
+// PostgreSQL. The totals stay exact even when workers crash or freeze, and when dead letters are replayed.
 package main
 
 import (
@@ -53,16 +53,21 @@ func run(config *pgxpool.Config) error {
 		return err
 	}
 	defer m.Terminate()
+	return consume(ctx, m, newStore(db))
+}
 
-	s := newStore(db)
-	hooks := &marshal.ClaimHooks{OnAssigned: s.assigned, OnRevoked: s.revoked, OnLost: s.lost}
-	c, err := m.NewConsumer([]string{topic}, marshal.ConsumerOptions{Hooks: hooks})
+// consume counts the topic's messages until ctx ends.
+func consume(ctx context.Context, m *marshal.Marshaler, s *store) error {
+	c, err := m.NewConsumer([]string{topic}, marshal.ConsumerOptions{
+		Hooks:        &marshal.ClaimHooks{OnAssigned: s.assigned, OnRevoked: s.revoked, OnLost: s.lost},
+		DrainTimeout: 35 * time.Second, // above Timeout, so that running handlers can finish
+	})
 	if err != nil {
 		return err
 	}
 	return c.RunBatch(ctx, s.add, marshal.BatchOptions{ByPartition: true}, marshal.RunOptions{
 		Order:           marshal.OrderByPartition,
-		Timeout:         time.Minute,
+		Timeout:         30 * time.Second,
 		MaxOutage:       time.Hour,
 		DeadLetterTopic: topic + ".dlq", // for malformed messages only: there is no MaxAttempts
 	})
@@ -73,14 +78,17 @@ func run(config *pgxpool.Config) error {
 func (s *store) add(ctx context.Context, ms []*marshal.Message) error {
 	c, malformed := s.get(ms[0]), marshal.BatchErrors{}
 	for _, m := range ms {
-		if n, err := strconv.ParseInt(string(m.Value), 10, 32); err != nil {
-			malformed[m] = marshal.Permanent(err)
-		} else if m.Offset >= c.nextOffset { // otherwise it was counted before
-			c.total, c.nextOffset = c.total+n, m.Offset+1
+		n, err := strconv.ParseInt(string(m.Value), 10, 32)
+		if err != nil {
+			malformed[m] = marshal.Permanent(err) // its offset stays uncounted, for a replay
+			continue
+		}
+		if c.counted.add(m.Offset) { // false if it was counted before
+			c.total += n
 		}
 	}
 	if err := s.save(ctx, c); err != nil {
 		return err
 	}
-	return malformed
+	return malformed.Err()
 }

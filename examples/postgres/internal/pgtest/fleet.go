@@ -50,14 +50,23 @@ type Fleet struct {
 	wantExits    []string
 }
 
-// StartFleet starts a broker with the topic and its dead-letter topic, and one worker.
+// StartFleet is NewFleet with one worker.
 func StartFleet(t *testing.T, db *pgxpool.Pool, group, topic string, args ...string) *Fleet {
-	f := &Fleet{t: t, group: group, topic: topic, faultDir: t.TempDir()}
-	f.kafka = testutil.NewCluster(t, testutil.WithTopic(topic, Partitions), testutil.WithTopic(topic+".dlq", 1))
-	f.args = append(args, "-faults", f.faultDir, "-broker", f.kafka.Addrs()[0], "-database", db.Config().ConnString(), "-lease", "2s")
+	f := NewFleet(t, db, group, topic, args...)
 	f.StartWorker()
 	return f
 }
+
+// NewFleet starts a broker with the topic and its dead-letter topic.
+func NewFleet(t *testing.T, db *pgxpool.Pool, group, topic string, args ...string) *Fleet {
+	f := &Fleet{t: t, group: group, topic: topic, faultDir: t.TempDir()}
+	f.kafka = testutil.NewCluster(t, testutil.WithTopic(topic, Partitions), testutil.WithTopic(topic+".dlq", 1))
+	f.args = append(args, "-faults", f.faultDir, "-broker", f.kafka.Addrs()[0], "-database", db.Config().ConnString(), "-lease", "2s")
+	return f
+}
+
+// Brokers returns the broker's address.
+func (f *Fleet) Brokers() []string { return f.kafka.Addrs() }
 
 // StartWorker adds a worker.
 func (f *Fleet) StartWorker() {

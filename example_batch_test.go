@@ -7,11 +7,13 @@ import (
 	"log"
 	"time"
 
+	"github.com/IBM/sarama"
+
 	"github.com/kafka-marshal/marshal"
 )
 
 // The database rejects a whole statement for one bad row, so RunBatch splits the batch to find that row.
-// A handler that knows which rows failed returns BatchErrors instead.
+// A handler that knows which rows failed reports them with BatchErrors instead.
 func ExampleConsumer_RunBatch() {
 	broker := brokerWithOrders()
 	defer broker.Close()
@@ -46,4 +48,31 @@ func ExampleConsumer_RunBatch() {
 	// inserted [one]
 	// inserted [two]
 	// dead letter three: a row violates a constraint
+}
+
+// Err is nil when no message has failed, so middleware can wrap the handler's result like any other.
+func ExampleBatchErrors_Err() {
+	store := func(_ context.Context, ms []*marshal.Message) error {
+		failed := marshal.BatchErrors{}
+		for _, msg := range ms {
+			if len(msg.Value) == 0 {
+				failed[msg] = marshal.Permanent(errors.New("the order is empty"))
+			}
+		}
+		return failed.Err()
+	}
+	withContext := func(ctx context.Context, ms []*marshal.Message) error {
+		if err := store(ctx, ms); err != nil {
+			return fmt.Errorf("storing orders: %w", err)
+		}
+		return nil
+	}
+
+	good := marshal.NewTestMessage(sarama.ConsumerMessage{Topic: "orders", Offset: 0, Value: []byte("tea")}, 1)
+	bad := marshal.NewTestMessage(sarama.ConsumerMessage{Topic: "orders", Offset: 1}, 1)
+	fmt.Println(withContext(context.Background(), []*marshal.Message{good}))
+	fmt.Println(withContext(context.Background(), []*marshal.Message{good, bad}))
+	// Output:
+	// <nil>
+	// storing orders: 1 message of the batch failed: orders/0 offset 1: the order is empty
 }

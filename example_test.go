@@ -551,18 +551,21 @@ func ExampleConsumerOptions_topicPattern() {
 	// Output: [orders]
 }
 
-// A handler can outlive its claim. A store that keeps each partition's highest token and next
-// offset, in the same transaction as the data, rejects former owners and applies each message once.
+// A handler can outlive its claim. A store that keeps each partition's highest token and the offsets
+// that it has applied, in the same transaction as the data, rejects former owners and applies each
+// message once. The highest offset alone would drop messages that finish out of order or are replayed.
 func ExampleMessage_Token() {
-	var row struct{ token, next int64 } // one per partition
+	var highestToken int64 // both for each partition
+	applied := map[int64]bool{}
 	store := func(msg *marshal.Message) string {
-		switch {
-		case msg.Token() < row.token:
+		if msg.Token() < highestToken {
 			return "rejected"
-		case msg.Offset < row.next:
+		}
+		highestToken = msg.Token()
+		if applied[msg.Offset] {
 			return "already stored"
 		}
-		row.token, row.next = msg.Token(), msg.Offset+1
+		applied[msg.Offset] = true
 		return "stored"
 	}
 
@@ -667,6 +670,7 @@ func ExampleConsumer_Run_deadLetters() {
 		return nil
 	}, marshal.RunOptions{
 		MaxAttempts: 5,
+		MaxOutage:   time.Hour, // or an outage would turn good messages into dead letters
 		OnDeadLetter: func(_ context.Context, msg *marshal.Message, cause error) error {
 			fmt.Printf("offset %d: %v\n", msg.Offset, cause)
 			stop()
@@ -680,7 +684,8 @@ func ExampleConsumer_Run_deadLetters() {
 }
 
 // KeepPartitions reserves the partitions for the next process with the same client ID, so a restart
-// moves nothing and repeats nothing.
+// moves nothing and repeats nothing. Use it only if client IDs survive a restart: otherwise the
+// partitions stay unread for RestartGrace.
 func ExampleConsumer_Run_restart() {
 	broker := brokerWithOrders()
 	defer broker.Close()

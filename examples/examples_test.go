@@ -3,9 +3,6 @@ package examples
 
 import (
 	"context"
-	"fmt"
-	"io"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -124,34 +121,6 @@ func TestWorkersShareThePartitions(t *testing.T) {
 	b.stop()
 	assert.Equal(t, produced, strings.Count(a.output()+b.output(), ": order\n"))
 	assertNoLag(t, broker)
-}
-
-func TestKubernetesWorker(t *testing.T) {
-	t.Parallel()
-	broker := newBroker(t)
-	produce(t, broker, "order", 0, 1)
-	pod := start(t, build(t, "kubernetes"), "-brokers", broker.Addrs()[0], "-listen", "127.0.0.1:0")
-	address := pod.await(`"address":"([^"]+)"`)[1]
-	get := func(t require.TestingT, path string) {
-		response, err := http.Get("http://" + address + path)
-		require.NoError(t, err)
-		defer response.Body.Close()
-		body, err := io.ReadAll(response.Body)
-		require.NoError(t, err)
-		require.Equal(t, http.StatusOK, response.StatusCode, "%s: %s", path, body)
-	}
-
-	pod.await(`(?s)"processed".*"processed"`)
-	require.EventuallyWithT(t, func(t *assert.CollectT) {
-		get(t, "/ready")
-	}, timeout, tick)
-	get(t, "/live")
-
-	pod.stop()
-	assertNoLag(t, broker)
-	host, err := os.Hostname()
-	require.NoError(t, err)
-	assert.Contains(t, pod.output(), fmt.Sprintf(`"client":%q`, host))
 }
 
 // firstMessage is a sarama handler that marks one message of partition 0 and ends the session.

@@ -1,6 +1,6 @@
 // Package marshalotel traces the handler of [marshal.Consumer.Run] with OpenTelemetry:
 //
-//	err := consumer.Run(ctx, marshalotel.Trace(consumer, handler), marshal.RunOptions{})
+//	return consumer.Run(ctx, marshalotel.Trace(consumer, handler), options)
 //
 // [TraceBatch] does the same for [marshal.Consumer.RunBatch].
 package marshalotel

@@ -12,7 +12,12 @@ import (
 
 var consumer *marshal.Consumer
 
+// serveMetrics adds a consumer's metrics to the default registry, and serves that on mux.
+func serveMetrics(mux *http.ServeMux, c *marshal.Consumer) {
+	prometheus.MustRegister(marshalprom.NewCollector(c))
+	mux.Handle("/metrics", promhttp.Handler())
+}
+
 func ExampleNewCollector() {
-	prometheus.MustRegister(marshalprom.NewCollector(consumer))
-	http.Handle("/metrics", promhttp.Handler())
+	serveMetrics(http.DefaultServeMux, consumer)
 }

@@ -32,14 +32,18 @@ func run(id, broker string) error {
 	}
 	defer m.Terminate()
 
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	context.AfterFunc(ctx, stop) // a second signal kills the process
+	return consume(ctx, m)
+}
+
+// consume writes an invoice for each order until ctx ends.
+func consume(ctx context.Context, m *marshal.Marshaler) error {
 	// Without ExactlyOnce, a crash could repeat invoices. With it, their readers need read_committed.
 	c, err := m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{ExactlyOnce: true})
 	if err != nil {
 		return err
 	}
-
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, stop) // a second signal kills the process
 	return c.Run(ctx, handle, marshal.RunOptions{Concurrency: 256, DeadLetterTopic: "orders.dlq"})
 }
 

@@ -12,11 +12,11 @@ spec:
     metadata:
       labels: {app: billing}
     spec:
-      terminationGracePeriodSeconds: 30 # DrainTimeout, plus 21 s if Kafka is down
+      terminationGracePeriodSeconds: 60 # DrainTimeout, plus 21 s if Kafka is down
       containers:
         - name: worker
           image: billing-worker # your image of main.go
-          args: ["-brokers", "kafka:9092"]
+          args: ["-brokers", "kafka:9092", "-keep-partitions"] # the next pod has the same name
           ports:
             - {name: http, containerPort: 8080}
           startupProbe: # the port opens once the worker has joined its group

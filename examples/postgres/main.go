@@ -54,15 +54,18 @@ func run(newHandler func(*pgxpool.Pool) marshal.Handler) error {
 	}
 	defer m.Terminate()
 
-	c, err := m.NewConsumer([]string{topic}, marshal.ConsumerOptions{})
+	c, err := m.NewConsumer([]string{topic}, marshal.ConsumerOptions{
+		DrainTimeout: 35 * time.Second, // above Timeout, so that running handlers can finish
+	})
 	if err != nil {
 		return err
 	}
 	return c.Run(ctx, newHandler(db), marshal.RunOptions{
 		Concurrency:     concurrency,
-		Timeout:         time.Minute,
+		Timeout:         30 * time.Second,
 		MaxAttempts:     5,
 		MaxOutage:       time.Hour, // failures while the database is down are not attempts
+		MaxCrashes:      3,
 		DeadLetterTopic: topic + ".dlq",
 	})
 }

@@ -41,8 +41,14 @@ func run(ctx context.Context, id, broker, url string) error {
 		return err
 	}
 	defer m.Terminate()
+	return consume(ctx, m, url)
+}
 
-	c, err := m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{})
+// consume posts the messages of "orders" to url until ctx ends.
+func consume(ctx context.Context, m *marshal.Marshaler, url string) error {
+	c, err := m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{
+		DrainTimeout: 35 * time.Second, // above Timeout, so that running handlers can finish
+	})
 	if err != nil {
 		return err
 	}
@@ -59,6 +65,7 @@ func run(ctx context.Context, id, broker, url string) error {
 	})
 }
 
+// newClient returns a client that does not follow redirects.
 func newClient() *http.Client {
 	transport := http.DefaultTransport.(*http.Transport).Clone()
 	transport.MaxIdleConnsPerHost = concurrency
@@ -69,6 +76,7 @@ func newClient() *http.Client {
 	}
 }
 
+// post returns a handler that sends each message to url.
 func post(client *http.Client, url string) marshal.Handler {
 	return func(ctx context.Context, m *marshal.Message) error {
 		req, err := http.NewRequestWithContext(ctx, http.MethodPost, url, bytes.NewReader(m.Value))
@@ -86,7 +94,8 @@ func post(client *http.Client, url string) marshal.Handler {
 	}
 }
 
-// result tells Run what to do after a response.
+// result tells Run what to do after a response. It builds its own error, because the client returns
+// none for a status such as 429, and wrapping a nil error would commit the message.
 func result(resp *http.Response) error {
 	if resp.StatusCode/100 == 2 {
 		return nil

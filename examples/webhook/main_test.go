@@ -2,9 +2,11 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -41,6 +43,7 @@ func TestResult(t *testing.T) {
 }
 
 func TestPostsAgainUntilTheServiceAccepts(t *testing.T) {
+	t.Parallel()
 	statuses := []int{429, 503, 302, 200}
 	var mu sync.Mutex
 	var requests []string
@@ -58,18 +61,62 @@ func TestPostsAgainUntilTheServiceAccepts(t *testing.T) {
 	_, err := broker.Produce("orders", 0, testutil.Text("order"))
 	require.NoError(t, err)
 
-	ctx, stop := context.WithCancel(t.Context())
-	var worker sync.WaitGroup
-	worker.Go(func() { assert.NoError(t, run(ctx, "a", broker.Addrs()[0], service.URL)) })
-	assert.Eventually(t, func() bool {
-		committed, _, err := broker.Committed("webhook", "orders", 0)
-		return err == nil && committed == 1
-	}, time.Minute, 50*time.Millisecond)
-	stop()
-	worker.Wait()
+	runUntilCommitted(t, broker, service.URL, 1)
 
 	mu.Lock()
 	defer mu.Unlock()
 	const request = "POST orders/0/0 order"
 	assert.Equal(t, []string{request, request, request, request}, requests)
+}
+
+// The service fails most first requests, each kind of failure in turn.
+func TestLosesNoMessageWhileTheServiceFails(t *testing.T) {
+	t.Parallel()
+	const messages, hangUp = 42, 0
+	statuses := []int{200, 429, 500, 302, 404, 503, hangUp}
+	var mu sync.Mutex
+	tried, accepted := map[string]bool{}, map[string]bool{}
+	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		mu.Lock()
+		defer mu.Unlock()
+		key, status := r.Header.Get("Idempotency-Key"), http.StatusOK
+		if !tried[key] {
+			status = statuses[len(tried)%len(statuses)]
+		}
+		tried[key] = true
+		switch status {
+		case hangUp:
+			panic(http.ErrAbortHandler)
+		case http.StatusOK:
+			accepted[r.Method+" "+key] = true
+		}
+		w.Header().Set("Location", "/login")
+		w.WriteHeader(status)
+	}))
+	defer service.Close()
+	broker := testutil.NewCluster(t, testutil.WithTopic("orders", 1), testutil.WithTopic("orders.dlq", 1))
+	_, err := broker.Produce("orders", 0, slices.Repeat([]testutil.Message{testutil.Text("order")}, messages)...)
+	require.NoError(t, err)
+
+	runUntilCommitted(t, broker, service.URL, messages)
+
+	mu.Lock()
+	defer mu.Unlock()
+	want := map[string]bool{}
+	for offset := range messages {
+		want[fmt.Sprint("POST orders/0/", offset)] = true
+	}
+	assert.Equal(t, want, accepted)
+}
+
+func runUntilCommitted(t *testing.T, broker *testutil.Cluster, url string, end int64) {
+	ctx, stop := context.WithCancel(t.Context())
+	var worker sync.WaitGroup
+	worker.Go(func() { assert.NoError(t, run(ctx, "a", broker.Addrs()[0], url)) })
+	assert.Eventually(t, func() bool {
+		committed, _, err := broker.Committed("webhook", "orders", 0)
+		return err == nil && committed == end
+	}, time.Minute, 50*time.Millisecond)
+	stop()
+	worker.Wait()
 }

@@ -29,7 +29,9 @@ func run(id, broker string) error {
 	}
 	defer m.Terminate() // leaves the group
 
-	c, err := m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{})
+	c, err := m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{
+		DrainTimeout: 35 * time.Second, // above Timeout, so that running handlers can finish
+	})
 	if err != nil {
 		return err
 	}

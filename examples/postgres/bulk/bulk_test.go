@@ -9,11 +9,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/IBM/sarama"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/examples/postgres/internal/pgtest"
 	"github.com/kafka-marshal/marshal/testutil"
 )
@@ -75,6 +77,23 @@ func TestOnlyBadReadingsAreDeadLettersInAnOutage(t *testing.T) {
 	f.Stop()
 	f.checkRows(t, db)
 	assert.Equal(t, bad, f.DeadLetters())
+}
+
+// Middleware wraps every non-nil result, so success must be nil.
+func TestAStoredBatchReturnsNil(t *testing.T) {
+	t.Parallel()
+	server, _ := pgtest.StartServer(t, schema)
+	db, err := connect(t.Context(), server.Config(), time.Minute)
+	require.NoError(t, err)
+	defer db.Close()
+	good := marshal.NewTestMessage(sarama.ConsumerMessage{Value: []byte(`{"sensor": "a", "humidity": 1}`)}, 1)
+	bad := marshal.NewTestMessage(sarama.ConsumerMessage{Offset: 1, Value: []byte(`not JSON`)}, 1)
+	require.NoError(t, write(db)(t.Context(), []*marshal.Message{good}))
+
+	var failed marshal.BatchErrors
+	require.ErrorAs(t, write(db)(t.Context(), []*marshal.Message{good, bad}), &failed)
+	assert.Len(t, failed, 1)
+	assert.True(t, marshal.IsPermanent(failed[bad]))
 }
 
 // fleet adds the valid readings that were produced to a pgtest.Fleet.

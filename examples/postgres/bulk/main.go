@@ -56,35 +56,42 @@ func run(config *pgxpool.Config) error {
 		return err
 	}
 	defer m.Terminate()
+	return consume(ctx, m, db)
+}
 
-	c, err := m.NewConsumer([]string{topic}, marshal.ConsumerOptions{})
+// consume writes the topic's messages to db until ctx ends.
+func consume(ctx context.Context, m *marshal.Marshaler, db *pgxpool.Pool) error {
+	c, err := m.NewConsumer([]string{topic}, marshal.ConsumerOptions{
+		DrainTimeout: 35 * time.Second, // above Timeout, so that running handlers can finish
+	})
 	if err != nil {
 		return err
 	}
-	return consume(ctx, c, db)
-}
-
-func consume(ctx context.Context, c *marshal.Consumer, db *pgxpool.Pool) error {
-	write := func(ctx context.Context, ms []*marshal.Message) error {
-		rows, malformed := [][]any{}, marshal.BatchErrors{}
-		for _, m := range ms {
-			if row, err := parse(m); err != nil {
-				malformed[m] = marshal.Permanent(err)
-			} else {
-				rows = append(rows, row)
-			}
-		}
-		if err := insert(ctx, db, rows); err != nil {
-			return err // RunBatch splits the batch to find a bad row
-		}
-		return malformed // commits the others
-	}
-	return c.RunBatch(ctx, write, marshal.BatchOptions{Size: 1000, Wait: time.Second}, marshal.RunOptions{
+	return c.RunBatch(ctx, write(db), marshal.BatchOptions{Size: 1000, Wait: time.Second}, marshal.RunOptions{
 		Concurrency:     concurrency, // one connection each
-		Timeout:         time.Minute,
+		Timeout:         30 * time.Second,
 		MaxAttempts:     5,
 		MaxOutage:       time.Hour,
 		MaxCrashes:      3,
 		DeadLetterTopic: topic + ".dlq",
 	})
+}
+
+// write returns a handler that inserts a batch in one transaction.
+func write(db *pgxpool.Pool) marshal.BatchHandler {
+	return func(ctx context.Context, ms []*marshal.Message) error {
+		rows, malformed := [][]any{}, marshal.BatchErrors{}
+		for _, m := range ms {
+			row, err := parse(m)
+			if err != nil {
+				malformed[m] = marshal.Permanent(err)
+				continue
+			}
+			rows = append(rows, row)
+		}
+		if err := insert(ctx, db, rows); err != nil {
+			return err // RunBatch splits the batch to find a bad row
+		}
+		return malformed.Err() // nil if there are none; the other messages are committed
+	}
 }

@@ -1,0 +1,27 @@
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: billing
+spec:
+  replicas: 3
+  selector:
+    matchLabels: {app: billing}
+  template:
+    metadata:
+      labels: {app: billing}
+    spec:
+      terminationGracePeriodSeconds: 60 # DrainTimeout, plus 21 s if Kafka is down
+      containers:
+        - name: worker
+          image: billing-worker # your image of main.go
+          args: ["-brokers", "kafka:9092"] # no -keep-partitions: the next pod has another name
+          ports:
+            - {name: http, containerPort: 8080}
+          startupProbe: # the port opens once the worker has joined its group
+            httpGet: {path: /live, port: http}
+            periodSeconds: 2
+            failureThreshold: 60
+          livenessProbe:
+            httpGet: {path: /live, port: http}
+          readinessProbe:
+            httpGet: {path: /ready, port: http}

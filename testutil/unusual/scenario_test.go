@@ -39,6 +39,11 @@ var delayed = []kmsg.Key{
 	kmsg.FindCoordinator, kmsg.DescribeGroups, kmsg.OffsetForLeaderEpoch,
 }
 
+// readings lists the ways in which a worker may read. The last two are RunBatch.
+var readings = []workers.Reading{
+	workers.Fetch, workers.Channel, workers.Messages, workers.Batches, workers.Run, "run-batch", "run-batch-by-partition",
+}
+
 // result is the outcome of one seed.
 type result struct {
 	testutil.Verdict
@@ -164,15 +169,15 @@ func (s *scenario) join() {
 	if len(s.stopped) > 0 && s.random.IntN(3) == 0 {
 		client, s.stopped = s.stopped[0], s.stopped[1:]
 	}
-	s.note(name + " joins as " + client)
+	read := pick(s.random, readings...)
+	s.note(fmt.Sprintf("%s joins as %s and reads with %s", name, client, read))
 	w := &worker{cluster: s.cluster}
 	cfg := s.cluster.Config(client)
 	cfg.Net.Proxy.Dialer, cfg.RackID = w, pick(s.random, "", "east")
 	var err error
 	w.Member, err = workers.Open(workers.Worker{
 		Brokers: s.cluster.Addrs(), Config: cfg, Process: name, Client: client, Group: group, Topics: []string{topic},
-		Dir: s.dir, Pace: 10 * time.Millisecond,
-		Read:    pick(s.random, workers.Fetch, workers.Channel, workers.Messages, workers.Batches),
+		Dir: s.dir, Pace: 10 * time.Millisecond, Read: read,
 		Options: marshal.ConsumerOptions{IsolationLevel: pick(s.random, sarama.ReadUncommitted, sarama.ReadCommitted)},
 	})
 	if !s.failed("start "+name, err) {

@@ -116,20 +116,94 @@ func TestTheRulesEndAfterMaxOutage(t *testing.T) {
 	assert.True(t, p.Failed(old, 62*s).MayBeBad, "for one message")
 }
 
-func TestAPauseEndsWithOneCall(t *testing.T) {
-	var p Pause
-	p.Begin(5 * s)
-	p.Begin(2 * s)
-	p.Ended(0, 3, 1*s) // it started before the pause
-	assert.Equal(t, 5*s, p.StartAt())
+func TestAMessageIsInDoubtUntilProofOrMaxOutage(t *testing.T) {
+	p, m := New[int](60*s, 30*s), new(Message[int])
+	assert.False(t, p.Failing())
+	p.Failed(m, 2*s)
+	assert.True(t, p.Failing())
 
-	first := p.Started(5 * s)
-	assert.Equal(t, 5*s+slowCall, p.StartAt())
-	p.Ended(first, 3, 6*s)
-	p.Started(6 * s)
-	assert.Equal(t, 5*s, p.StartAt())
-	last := p.Started(6 * s)
-	assert.Equal(t, 6*s+slowCall, p.StartAt())
-	p.Ended(last, 3, 7*s)
-	assert.False(t, p.Active())
+	assert.False(t, p.Succeeded(2*s, 3*s), "no message waits")
+	assert.False(t, p.Failing())
+	assert.True(t, p.InDoubt(m, 62*s-1), "the success did not start after the failure")
+	assert.False(t, p.InDoubt(m, 62*s))
+
+	p.Succeeded(2*s+1, 3*s)
+	assert.False(t, p.InDoubt(m, 3*s))
+}
+
+func TestProofCoversOnlyTheRetryThatStartedWithIt(t *testing.T) {
+	p, m := New[int](time.Hour, 30*s), new(Message[int])
+	p.Succeeded(1*s, 1*s)
+	p.Starting(m)
+	assert.Equal(t, Verdict{Counts: true}, p.Failed(m, 2*s), "a first call has no proof")
+
+	p.Succeeded(3*s, 3*s)
+	p.Starting(m)
+	assert.True(t, p.Failed(m, 4*s).MayBeBad)
+	assert.Equal(t, Verdict{}, p.Failed(m, 5*s))
+}
+
+func TestABatchsSuccessesOnlyMakeUpForItsFailures(t *testing.T) {
+	for _, c := range []struct{ succeeded, failed, counted int }{
+		{succeeded: 1000, failed: 0, counted: 1},
+		{succeeded: 1000, failed: 4, counted: 2},
+		{succeeded: 1000, failed: 5, counted: 3},
+		{succeeded: 1000, failed: 1000, counted: 10},
+		{succeeded: 2, failed: 8, counted: 2},
+		{succeeded: 2, failed: 9, counted: 0},
+	} {
+		p := New[int](time.Hour, 30*s)
+		for i := range maxScore {
+			fail(p, i, 0)
+		}
+		p.Next(100 * ms) // they wait for proof now
+		due := p.SucceededAmong(c.succeeded, c.failed, 1*s, 1*s)
+		assert.Equal(t, maxScore-c.counted*successWeight, p.score, "%+v", c)
+		assert.Equal(t, c.counted > 0, due, "%+v", c)
+	}
+}
+
+func TestASuccessSendsTheNextProbe(t *testing.T) {
+	p := New[int](time.Hour, 30*s)
+	for i := range 20 {
+		fail(p, i, 0)
+	}
+	now := time.Duration(0)
+	for range 5 {
+		_, now = next(t, p, now)
+	}
+	p.Succeeded(now, now) // not enough for proof
+	_, first := next(t, p, now)
+	_, second := next(t, p, first)
+	assert.Equal(t, []time.Duration{now, now + minProbeGap}, []time.Duration{first, second})
+}
+
+func TestARetryWithProofStillWaitsForItsBackoff(t *testing.T) {
+	p := New[int](time.Hour, 30*s)
+	early, late := fail(p, 0, 1*s), fail(p, 1, 2*s)
+	p.Succeeded(2*s+1, 2*s+1)
+	m, _ := p.Next(2*s + 1)
+	assert.Same(t, early, m)
+
+	m, again := p.Next(2*s + 1)
+	assert.Nil(t, m)
+	assert.Equal(t, 2*s+100*ms, again)
+	m, at := p.Next(again)
+	assert.Same(t, late, m)
+	assert.Equal(t, again, at)
+}
+
+func TestTheEndOfMaxOutageReleasesARetryAheadOfProbes(t *testing.T) {
+	p, old := New[int](60*s, 30*s), new(Message[int])
+	p.Failed(old, 0)
+	p.Reset()
+	probe := fail(p, 1, 59*s)
+	p.Failed(old, 60*s-100*ms)
+	p.Wait(old, 100*ms)
+
+	for _, want := range []*Message[int]{old, probe} {
+		m, at := p.Next(60 * s)
+		assert.Same(t, want, m)
+		assert.Equal(t, 60*s, at)
+	}
 }

@@ -161,6 +161,13 @@ func (q *Queue[P, T]) Detach(p *Partition[P, T], t *Task[T]) {
 	q.update(p)
 }
 
+// Attach undoes Detach.
+func (q *Queue[P, T]) Attach(p *Partition[P, T], t *Task[T]) {
+	t.detached = false
+	p.workers++
+	q.update(p)
+}
+
 // Done removes a running task and frees its key.
 func (q *Queue[P, T]) Done(p *Partition[P, T], t *Task[T]) {
 	p.done(t)

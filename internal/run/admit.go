@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
+	"github.com/kafka-marshal/marshal/internal/outage"
 )
 
 // leaseCheck is a result of Host.LeaseValid.
@@ -19,64 +20,93 @@ func (r *Runner[M]) checkLease() leaseCheck {
 	return leaseCheck{now, valid}
 }
 
-// admit reports whether a worker may start on another message. Nothing slow may have happened since
-// the check. The message's partition must also be open.
-func (r *Runner[M]) admit(c leaseCheck) bool {
-	if !c.valid || r.stopping() || r.workers > r.concurrency {
-		return false
-	}
-	at := r.rateAllowsAt(c.now)
-	if r.pause.Active() {
-		at = max(at, r.pause.StartAt())
-	}
-	if at > c.now {
-		r.heldBackAt = c.now
-		r.wakeBy(at)
-		return false
-	}
-	return r.cpuAdmits(c.now)
-}
+// verdict is a result of Runner.admit.
+type verdict uint8
 
-// admitted counts a call that starts against the limits.
-func (r *Runner[M]) admitted(j *job[M], now time.Duration) {
-	if j.pauseRound = 0; !j.handlerRuns() {
-		return
-	}
-	if r.rate.perSecond > 0 {
-		r.rate.started(now)
-	}
-	if r.pause.Active() {
-		j.pauseRound = r.pause.Started(now)
-	}
-	if j.retry != nil {
-		r.outage.Starting(j.retry)
-	}
-}
+const (
+	mayStart        verdict = iota
+	workerWaits             // for the lease, the rate limit or the end of a pause, or it is stopping
+	cpuWaits                // the governor holds calls back
+	letterWaits             // OnDeadLetter has returned Unavailable, and has all the calls that it may have
+	partitionClosed         // it will be made ready when it reopens
+	suspectWaits            // crash isolation will wake the partition
+	condemned               // the message has crashed too many processes, and has now failed for the last time
+)
 
-// cpuAdmits asks the governor. After a refusal, watchScheduler recruits a worker to try again.
-func (r *Runner[M]) cpuAdmits(now time.Duration) bool {
-	before := r.governor.probeDue
-	ok := r.governor.admits(r.busy, now)
-	if r.governor.probeDue != before {
-		clock.Notify(r.probesDue)
+// admit is the only function that decides whether a call may start. Nothing slow may have happened since
+// the check.
+//
+// A worker asks with a nil s and t before it chooses messages, and again for those that it has chosen.
+// t may be nil for new messages while crash isolation is not active, because it then treats them alike.
+//
+// A dead letter belongs to the call that has failed. A drain or a shutdown waits for it, and so does not
+// keep it from starting. It does not count towards the rate limit either.
+func (r *Runner[M]) admit(check leaseCheck, s *source[M], t *task[M]) verdict {
+	now, limits := check.now, &r.throttle
+	isLetter := t != nil && t.Value.state == stateDeadLetter
+	target, at := outage.Handler, now
+	switch {
+	case !check.valid:
+		return workerWaits
+	case isLetter && r.config.DeadLetterTopic != "":
+		return mayStart // no application code runs for it
+	case isLetter && limits.pauses.Room(outage.DeadLetters, now) == 0:
+		return letterWaits
+	case isLetter:
+		target = outage.DeadLetters
+	case r.stopping(), r.pool.hasSurplus():
+		return workerWaits
+	case limits.rate.perSecond > 0:
+		at = limits.rate.startAt(r.config.Fetcher.Partitions(), now)
 	}
-	return ok
+	at = max(at, limits.pauses.StartAt(target))
+	switch {
+	case at > now:
+		r.diagnosis.heldBackAt = now
+		r.alarm.set(at)
+		return workerWaits
+	case !limits.cpuAdmits(r.pool.busy, now):
+		return cpuWaits
+	case s != nil && !isLetter && !s.open():
+		return partitionClosed
+	case t != nil && r.isolation.active:
+		return r.askIsolation(t, now)
+	}
+	return mayStart
 }
 
 // open reports whether the claim and the pending outputs allow calls to start.
 func (s *source[M]) open() bool { return s.partition.Owner.Open() && !s.ended() && !s.congested }
 
+// throttle holds the limits that all calls of a worker share.
+type throttle struct {
+	governor  governor
+	probesDue chan struct{} // signalled when the governor schedules a probe
+	rate      rateLimit
+	pauses    outage.Pauses
+}
+
+// cpuAdmits asks the governor. After a refusal, Runner.watchScheduler makes a worker try again.
+func (l *throttle) cpuAdmits(busy int, now time.Duration) bool {
+	before := l.governor.probeDue
+	ok := l.governor.admits(busy, now)
+	if l.governor.probeDue != before {
+		clock.Notify(l.probesDue)
+	}
+	return ok
+}
+
 // watchScheduler carries out the governor's probes until the runner is closed. It is called without
 // the lock.
 func (r *Runner[M]) watchScheduler() {
+	governor := &r.throttle.governor
 	for r.ctx.Err() == nil {
-		r.mu.Lock()
-		calls := r.delivered
-		due := r.governor.probeDue
-		r.mu.Unlock()
+		r.lock()
+		calls, due := r.pool.calls, governor.probeDue
+		r.unlock()
 		if due == 0 {
 			select {
-			case <-r.probesDue:
+			case <-r.throttle.probesDue:
 			case <-r.ctx.Done():
 			}
 			continue
@@ -85,14 +115,14 @@ func (r *Runner[M]) watchScheduler() {
 		runtime.Gosched() // a timer puts its goroutine ahead of the others, but the network does not
 		p := probe{at: r.config.Clock.Mono(), runnable: clock.Runnable()}
 
-		r.mu.Lock()
-		if p.busy, p.calls = r.busy, int(r.delivered-calls); r.governor.observe(p) {
+		r.lock()
+		p.busy, p.calls = r.pool.busy, int(r.pool.calls-calls)
+		if governor.observe(p) {
 			r.host.Warn(fmt.Sprintf("CPU starvation: goroutines wait %v for a CPU (GOMAXPROCS is %d), so Run starts fewer handlers than "+
 				"Concurrency (%d) allows, to keep the lease; add CPUs or workers to handle more",
-				(p.at - due).Round(time.Millisecond), runtime.GOMAXPROCS(0), r.concurrency))
+				(p.at - due).Round(time.Millisecond), runtime.GOMAXPROCS(0), r.pool.concurrency))
 		}
-		r.recruit()
-		r.mu.Unlock()
+		r.unlock()
 	}
 }
 
@@ -105,12 +135,12 @@ func (r *Runner[M]) watchLease() {
 	for r.ctx.Err() == nil {
 		// After a suspend of the machine, the lease is invalid before its monotonic deadline.
 		wait := min(r.config.Clock.Until(r.host.LeaseDeadline()), reviewEvery)
-		r.mu.Lock()
+		r.lock()
 		if !r.checkLease().valid {
 			r.interrupt(cause)
 			wait = recheckLease
 		}
-		r.mu.Unlock()
+		r.unlock()
 		clock.Sleep(r.ctx, wait)
 	}
 }
@@ -120,9 +150,9 @@ func (r *Runner[M]) interrupt(cause error) {
 	for _, l := range r.lanes {
 		r.expand(l.Value)
 		for _, t := range l.Running() {
-			if j := &t.Value; j.call != nil && !j.interrupted {
-				j.interrupted = true
-				j.call.cancel(cause)
+			if t.Value.state == stateRunning {
+				r.move(stateInterrupted, t)
+				t.Value.call.ctx.cancel(cause)
 			}
 		}
 	}

@@ -9,11 +9,10 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/keyqueue"
-	"github.com/kafka-marshal/marshal/internal/output"
 )
 
-// Consumer.RunBatch uses the same workers, queue and limits as Run. Only the calls of the handler
-// differ. Runner.stepBatch takes the place of Runner.step, and a batch comes about in one of three ways:
+// Consumer.RunBatch uses the same workers, queue, limits and calls as Run. Only the choice of a call's messages
+// differs. Runner.stepBatch takes the place of Runner.step, and a batch comes about in one of three ways:
 //
 //   - New messages are gathered until the batch is due (batch_gather.go). A backlog often takes a
 //     shortcut (batch_direct.go).
@@ -36,13 +35,11 @@ type BatchConfig[M any] struct {
 	MaxInFlight int
 }
 
-// taskBatch is a batch that is being gathered, is running, or waits for a retry. The tasks of a key are
+// taskBatch is a batch that is being gathered, or waits for a retry. The tasks of a key are
 // in the order of the queue.
 type taskBatch[M any] struct {
 	tasks []*keyqueue.Task[job[M]]
-	size  int  // messages, unless it waits for a retry
-	bytes int  // see payload
-	full  bool // it has reached a limit
+	fill  // unless it waits for a retry
 
 	dueAt time.Duration // Mono; its rank in the agenda
 	seq   int64         // orders those with the same dueAt
@@ -56,37 +53,35 @@ type taskBatch[M any] struct {
 	passed    bool          // another call has started while it was due
 
 	// after a failure; tasks then also lists those that have left, whose job.batch differs
-	history   history[M]
+	history   history
 	scheduled bool // the agenda, the outage policy or a probe will bring it back
-
-	// while it is running
-	direct     directBatch[M] // zero unless it started without tasks
-	call       *callContext
-	startedAt  time.Duration // Mono
-	calledAt   time.Duration // Mono when the handler was entered
-	attempt    int
-	pauseRound int
-	backup     *batchBackup
-	probeOf    *taskBatch[M]   // the batch whose message it tries; see Runner.startProbe
-	skips      int             // messages that were skipped
-	abandoned  bool            // all were, and its worker has been replaced
-	emitted    []*output.Entry // see Call.collect
 }
 
 // batchLimits are the most messages and bytes in a batch.
-type batchLimits struct{ size, bytes int }
+type batchLimits struct {
+	size, bytes int
+	span        int64 // the offsets over which a batch follows a key; 0 for no limit
+}
 
 // add adds a task if it fits.
 func (b *taskBatch[M]) add(t *task[M], limits batchLimits) bool {
 	if !b.reserve(t.Value.record, limits) {
 		return false
 	}
-	b.tasks, t.Value.batch = append(b.tasks, t), b
+	b.tasks = append(b.tasks, t)
+	t.Value.hold(b)
 	return true
 }
 
+// fill is how much of its limits a batch has used.
+type fill struct {
+	size  int  // messages
+	bytes int  // see payload
+	full  bool // it has reached a limit
+}
+
 // reserve counts a message if it fits. The first always does.
-func (b *taskBatch[M]) reserve(m *record, limits batchLimits) bool {
+func (b *fill) reserve(m *record, limits batchLimits) bool {
 	if b.full {
 		return false
 	}
@@ -120,18 +115,20 @@ func bySource[M any](tasks []*task[M]) iter.Seq2[*source[M], []*task[M]] {
 	}
 }
 
-// batcher is a Runner's state for RunBatch.
+// batcher keeps the batches that have not started, and the memory that running ones reuse.
 type batcher[M any] struct {
 	BatchConfig[M]
+	queue *keyqueue.Queue[*source[M], job[M]]
+	alarm *alarm
+
 	shared      *taskBatch[M] // the batch that is being gathered, unless ByPartition is set
 	agenda      agenda[M]
 	seq         int64
 	now         time.Duration // Mono; the latest reading
 	retriedLast bool          // the last call was for a batch that had failed
-	letters     []*task[M]    // running, but waiting for a worker; see Runner.startLetter
 
 	spare   []*task[M] // the array of a finished batch
-	offsets []int64    // scratch space of commitBatch
+	offsets []int64    // scratch space of Runner.commitAll
 	backups sync.Pool  // of *batchBackup; needs no lock
 }
 
@@ -145,37 +142,74 @@ func (q *batcher[M]) due() *taskBatch[M] {
 
 // advance notes the time, and returns when a batch becomes due if none is.
 func (q *batcher[M]) advance(now time.Duration) time.Duration {
-	if q.now = max(q.now, now); len(q.agenda) == 0 || q.due() != nil {
+	q.now = max(q.now, now)
+	if len(q.agenda) == 0 || q.due() != nil {
 		return clock.Never
 	}
 	return q.agenda[0].dueAt
 }
 
 // schedule adds b to the agenda, or changes its time.
-func (r *Runner[M]) schedule(b *taskBatch[M], at time.Duration) {
-	q := r.batches
-	if b.dueAt, b.scheduled = at, true; b.slot == 0 {
+func (q *batcher[M]) schedule(b *taskBatch[M], at time.Duration) {
+	b.dueAt, b.scheduled = at, true
+	if b.slot == 0 {
 		q.seq++
 		b.seq = q.seq
 		heap.Push(&q.agenda, b)
 	} else {
 		heap.Fix(&q.agenda, b.slot-1)
 	}
-	r.wakeBy(q.advance(q.now))
+	q.alarm.set(q.advance(q.now))
 }
 
 // unschedule takes b off the agenda.
-func (r *Runner[M]) unschedule(b *taskBatch[M]) {
-	q := r.batches
-	if b.scheduled = false; b.slot != 0 {
+func (q *batcher[M]) unschedule(b *taskBatch[M]) {
+	b.scheduled = false
+	if b.slot != 0 {
 		heap.Remove(&q.agenda, b.slot-1)
-		r.wakeBy(q.advance(q.now))
+		q.alarm.set(q.advance(q.now))
 	}
+}
+
+// messages returns the messages of c in a new slice, and saves a copy of them. It is called without the lock.
+func (q *batcher[M]) messages(c *call[M]) []*M {
+	if c.direct.source != nil {
+		return c.direct.messages(c.size)
+	}
+	c.backup = q.newBackup()
+	messages := make([]*M, c.size)
+	for i, t := range c.tasks {
+		messages[i] = t.Value.message
+		c.backup.add(t.Value.record)
+	}
+	c.backup.trim()
+	return messages
+}
+
+// reclaim takes back what c has used as a batch.
+func (q *batcher[M]) reclaim(c *call[M]) {
+	c.backup.reset()
+	q.backups.Put(c.backup)
+	if c.tasks != nil {
+		q.spare = c.tasks[:0]
+	}
+	c.tasks, c.backup, c.direct, c.history, c.probeOf = nil, nil, directBatch[M]{}, history{}, nil
+}
+
+func (q *batcher[M]) newBackup() *batchBackup {
+	if b, ok := q.backups.Get().(*batchBackup); ok {
+		return b
+	}
+	return new(batchBackup)
 }
 
 // batchLimits returns the current limits, which follow the worker's share of RateLimit and its pending outputs.
 func (r *Runner[M]) batchLimits() batchLimits {
-	return batchLimits{size: r.outbox.limitBatch(r.rate.limitBatch(r.batches.Size)), bytes: r.batches.Bytes}
+	limits := batchLimits{size: r.outbox.limitBatch(r.throttle.rate.limitBatch(r.batches.Size)), bytes: r.batches.Bytes}
+	if r.isolation.active {
+		limits.span = watchedSpan
+	}
+	return limits
 }
 
 // agenda is a heap of the batches that wait for a time or a worker.

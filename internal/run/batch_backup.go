@@ -92,10 +92,8 @@ func trimmed[T any](s []T) []T {
 	return append([]T(nil), s...)
 }
 
-func (r *Runner[M]) freeBackup(of *taskBatch[M]) {
-	b := of.backup
-	b.offsets, b.records, b.headers, b.bytes, of.backup = b.offsets[:0], b.records[:0], b.headers[:0], b.bytes[:0], nil
-	r.batches.backups.Put(b)
+func (b *batchBackup) reset() {
+	b.offsets, b.records, b.headers, b.bytes = b.offsets[:0], b.records[:0], b.headers[:0], b.bytes[:0]
 }
 
 // restore replaces the message with a copy of record i of a backup.

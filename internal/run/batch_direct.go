@@ -1,7 +1,5 @@
 package run
 
-import "time"
-
 // Tasks cost more than the rest of a delivery. They are needed only to order messages against others, and
 // to treat some of a batch differently. So if a partition has nothing in the queue and enough for a full
 // batch, that batch starts without tasks. Runner.expand makes them later if anything needs them: another
@@ -10,6 +8,7 @@ import "time"
 // directBatch is the content of a batch that has no tasks. Its backup describes the messages, because the
 // handler may be changing them.
 type directBatch[M any] struct {
+	fill
 	source *source[M]
 	chunks []directChunk[M]
 	held   int // the sum of what job.bytes would be
@@ -29,57 +28,63 @@ func (r *Runner[M]) mayStartDirect(s *source[M], limits batchLimits) bool {
 	return status.Next-status.Position >= int64(limits.size) || limits.bytes > 0 && status.Bytes >= limits.bytes
 }
 
+// isDirect reports whether c is a batch that has no tasks so far.
+func (c *call[M]) isDirect() bool { return c.direct.source != nil && c.tasks == nil }
+
 // startDirect decodes a batch of s and starts it. If it is not full or may no longer start, its messages go
 // to the queue instead. It returns false if there were none.
 func (r *Runner[M]) startDirect(w *worker[M], s *source[M], limits batchLimits) bool {
-	b := &taskBatch[M]{direct: directBatch[M]{source: s}, backup: r.batches.backups.Get().(*batchBackup)}
-	for !b.full {
+	c := &w.call
+	c.tasks, c.direct, c.backup = nil, directBatch[M]{source: s}, r.batches.newBackup()
+	for !c.direct.full {
 		if len(s.decoded) == 0 {
 			r.decode(s)
 		}
 		if len(s.decoded) == 0 || s.slab == nil {
 			break
 		}
-		b.takeDecoded(limits)
+		c.direct.takeDecoded(c.backup, limits)
 	}
-	b.backup.trim()
+	c.backup.trim()
 	check := r.checkLease() // decoding takes a while
-	if !b.full || !s.open() || !r.admit(check) {
-		tasks := r.makeTasks(b)
+	if !c.direct.full || r.admit(check, s, nil) != mayStart {
+		tasks := r.makeTasks(c)
 		for _, t := range tasks {
 			t.Value.record = s.partition.Owner.Bind(t.Value.message)
 		}
-		r.addToBatch(s, tasks)
-		r.freeBackup(b)
+		r.add(s, tasks)
+		r.batches.reclaim(c)
 		if len(s.decoded) > 0 && s.slab == nil { // see loadInto
 			r.enqueue(s, len(s.decoded))
 		}
 		r.queue.Wake(s.lane)
 		return s.lane.Len() > 0
 	}
-	b.call, b.startedAt, b.attempt, s.direct = &callContext{parent: r.batchCtx}, check.now, 1, b
-	r.running++
-	r.assignBatch(w, b, check.now)
+	c.prepare(callBatch, r.batchCtx, false, check.now)
+	s.direct = c
+	r.active++
+	r.launch(w, c.direct.size)
 	r.queue.Wake(s.lane)
 	r.queue.Served(s.lane, false)
 	return true
 }
 
-// takeDecoded moves as many of its source's decoded messages to b as fit.
-func (b *taskBatch[M]) takeDecoded(limits batchLimits) {
-	d, s, n := &b.direct, b.direct.source, 0
+// takeDecoded moves as many of its source's decoded messages to d as fit.
+func (d *directBatch[M]) takeDecoded(backup *batchBackup, limits batchLimits) {
+	s, n := d.source, 0
 	for ; n < len(s.decoded); n++ {
 		m := s.partition.Owner.Bind(&s.decoded[n])
-		if !b.reserve(m, limits) {
+		if !d.reserve(m, limits) {
 			break
 		}
-		d.held += b.backup.add(m)
+		d.held += backup.add(m)
 	}
 	d.held += n * taskBytes[M]()
 	if n > 0 {
 		d.chunks = append(d.chunks, directChunk[M]{s.decoded[:n], s.slab})
 	}
-	if s.decoded = s.decoded[n:]; len(s.decoded) == 0 {
+	s.decoded = s.decoded[n:]
+	if len(s.decoded) == 0 {
 		s.decoded = nil // even an empty slice keeps the chunk in memory
 	}
 }
@@ -97,15 +102,15 @@ func (d *directBatch[M]) messages(size int) []*M {
 
 // makeTasks returns a task for each message of a direct batch. They lack job.record, which only Bind can
 // tell, and Bind writes to the message. A running task gets it when it is restored.
-func (r *Runner[M]) makeTasks(b *taskBatch[M]) []*task[M] {
-	tasks := make([]*task[M], 0, b.size)
-	for _, c := range b.direct.chunks {
-		for i := range c.messages {
-			t, saved := r.newTask(), len(tasks)
+func (r *Runner[M]) makeTasks(c *call[M]) []*task[M] {
+	tasks := make([]*task[M], 0, c.direct.size)
+	for _, chunk := range c.direct.chunks {
+		for i := range chunk.messages {
+			t, saved := r.memory.newTask(), len(tasks)
 			j := &t.Value
-			j.message, j.source, j.slab = &c.messages[i], b.direct.source, c.slab
-			j.offset, j.bytes = b.backup.offsets[saved], b.backup.records[saved].size+taskBytes[M]()
-			t.Key = r.orderKey(b.backup.key(saved))
+			j.message, j.source, j.slab = &chunk.messages[i], c.direct.source, chunk.slab
+			j.offset, j.bytes = c.backup.offsets[saved], c.backup.records[saved].size+taskBytes[M]()
+			t.Key = r.orderKey(c.backup.key(saved))
 			tasks = append(tasks, t)
 		}
 	}
@@ -114,35 +119,35 @@ func (r *Runner[M]) makeTasks(b *taskBatch[M]) []*task[M] {
 
 // expand gives the direct batch of s its tasks, if there is one. s may be nil.
 func (r *Runner[M]) expand(s *source[M]) {
-	if s == nil || s.direct == nil {
-		return
+	if s != nil && s.direct != nil {
+		r.expandCall(s.direct)
 	}
-	b := s.direct
-	b.tasks, s.direct = r.makeTasks(b), nil
-	for _, t := range b.tasks {
-		t.Value.batch = b
-		r.queue.Append(s.lane, t)
-	}
-	r.startTasks(b, s, b.tasks...)
-	r.running--
 }
 
-// commitDirect is commitBatch for a batch without tasks.
-func (r *Runner[M]) commitDirect(b *taskBatch[M], took time.Duration) {
-	s := b.direct.source
+// expandCall gives c its tasks, unless it has them.
+func (r *Runner[M]) expandCall(c *call[M]) {
+	if !c.isDirect() {
+		return
+	}
+	s, tasks := c.direct.source, r.makeTasks(c)
 	s.direct = nil
-	r.stats.Handled += int64(b.size)
-	if r.config.BalanceByLoad {
-		for range b.size {
-			s.partition.cost.Add(took/time.Duration(b.size), true)
-		}
+	for _, t := range tasks {
+		r.queue.Append(s.lane, t)
 	}
-	if reopened, _ := s.partition.Buffer.DoneMany(b.backup.offsets); reopened {
-		r.resume(s)
+	r.queue.StartBatch(s.lane, tasks...)
+	c.tasks = tasks[:0] // enter appends them in place
+	r.enter(c, tasks...)
+	r.active--
+}
+
+// commitDirect is commitAll for a batch without tasks.
+func (r *Runner[M]) commitDirect(c *call[M]) {
+	s := c.direct.source
+	s.direct = nil
+	for _, chunk := range c.direct.chunks {
+		s.unpin(chunk.slab, len(chunk.messages))
 	}
-	for _, c := range b.direct.chunks {
-		s.unpin(c.slab, len(c.messages))
-	}
-	r.releaseBytes(s, b.direct.held)
-	r.stopped(s)
+	r.commitOffsets(s, c.backup.offsets, c.direct.held)
+	r.active--
+	r.notifyDrains(s)
 }

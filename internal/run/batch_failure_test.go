@@ -186,12 +186,47 @@ func TestBatchErrorsRedeliverTheRestOfAFailedKey(t *testing.T) {
 func TestNamedMessagesAreRetriedTogetherAndUseTheirAttempts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startBatches(t, batchSetup{Config: withOptions(Options{MaxAttempts: 3})}, naming(func(context.Context, int64) error { return errDeclined }))
-		h.produce(0, 12, 4)
+		h.produce(0, 12, 12)
 		settle(5 * time.Second)
 		h.requireFinished()
 		assert.Equal(t, []int{12, 12, 12}, h.sizes())
 		assert.Equal(t, 3, h.called()[2].attempt)
 		assert.Len(t, h.dead(), 12)
+	})
+}
+
+func TestAMessageBehindAFailureUsesNoAttempt(t *testing.T) {
+	for _, maxOutage := range []time.Duration{0, time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			config := withOptions(Options{MaxAttempts: 3, MaxOutage: maxOutage})
+			h := startBatches(t, batchSetup{Config: config}, naming(func(context.Context, int64) error { return errDeclined }))
+			h.produceKeys(0, "a", "a")
+			settle(time.Minute)
+			h.requireFinished()
+			assert.Equal(t, []position{{0, 0}, {0, 1}}, h.dead())
+			calls := h.called()
+			i := slices.IndexFunc(calls, func(c batchCall) bool { return c.messages[0].offset == 1 })
+			require.Positive(t, i, "the second message is tried once the first is gone")
+			assert.Equal(t, []int{1, 3}, []int{calls[i].attempt, calls[len(calls)-1].attempt})
+		})
+	}
+}
+
+func TestPermanentAppliesBehindAFailure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := startBatches(t, batchSetup{}, naming(func(ctx context.Context, offset int64) error {
+			if offset == 1 {
+				return Permanent(errDeclined)
+			} else if Attempt(ctx) == 1 {
+				return errDeclined
+			}
+			return nil
+		}))
+		h.produceKeys(0, "a", "a")
+		settle(time.Minute)
+		h.requireFinished()
+		assert.Equal(t, []string{"[0 1]", "[0]"}, h.offsets())
+		assert.Equal(t, []position{{0, 1}}, h.dead())
 	})
 }
 

@@ -21,8 +21,7 @@ const (
 )
 
 // gathering returns the batch that gathers the new messages of s.
-func (r *Runner[M]) gathering(s *source[M]) *taskBatch[M] {
-	q := r.batches
+func (q *batcher[M]) gathering(s *source[M]) *taskBatch[M] {
 	current := &q.shared
 	if q.ByPartition {
 		current = &s.gatheredIn
@@ -33,45 +32,53 @@ func (r *Runner[M]) gathering(s *source[M]) *taskBatch[M] {
 	return *current
 }
 
+// close ends the gathering of b, and returns its tasks.
+func (q *batcher[M]) close(b *taskBatch[M]) []*task[M] {
+	q.unschedule(b)
+	tasks := b.tasks
+	b.gathering, b.sources, b.tasks = false, nil, nil // a source may still refer to b
+	return tasks
+}
+
 // noteArrival records since when s may have messages that are not in the queue. They are decoded only
 // when a worker is free, but the time until then counts towards Wait.
-func (r *Runner[M]) noteArrival(s *source[M]) {
+func (s *source[M]) noteArrival(c clock.Clock) {
 	if !s.arrived {
-		s.arrived, s.arrivedAt = true, r.config.Clock.Mono()
+		s.arrived, s.arrivedAt = true, c.Mono()
 	}
 }
 
 // gather gives s a turn at filling its batch. It starts the batch if that is full already.
-func (r *Runner[M]) gather(w *worker[M], s *source[M], now time.Duration) {
-	l, b, limits := s.lane, r.gathering(s), r.batchLimits()
+func (r *Runner[M]) gather(w *worker[M], s *source[M], check leaseCheck) {
+	l, b, limits, now := s.lane, r.batches.gathering(s), r.batchLimits(), check.now
 	if b.full || len(b.tasks) >= limits.size {
-		r.startGathered(w, b, now)
+		r.startGathered(w, b, check)
 		return
 	}
 	if t := l.First(); t != nil && t.Value.kind(now) != kindNew {
-		r.startAtOnce(w, s, t, now)
+		r.startAtOnce(w, s, t, check)
 		return
 	}
 	if len(b.tasks) == 0 && r.mayStartDirect(s, limits) && r.startDirect(w, s, limits) {
 		return
 	}
 	before, oldest := len(b.tasks), clock.Never
-	for t := l.First(); t != nil && t.Value.kind(now) == kindNew && r.addKey(b, t, limits, now); t = l.First() {
+	for t := l.First(); t != nil && t.Value.kind(now) == kindNew && b.addKey(t, limits, now); t = l.First() {
 		oldest = min(oldest, t.Value.queuedAt)
 	}
-	r.gathered(b, s, len(b.tasks) > before, oldest)
+	r.batches.gathered(b, s, len(b.tasks) > before, oldest)
 	r.queue.Served(l, !b.full && l.First() == nil && !r.loadInto(b, s, limits, now))
 }
 
 // addKey adds a task that can start to b, and as many of its successors as fit and are of its kind.
-func (r *Runner[M]) addKey(b *taskBatch[M], first *task[M], limits batchLimits, now time.Duration) bool {
+func (b *taskBatch[M]) addKey(first *task[M], limits batchLimits, now time.Duration) bool {
 	kind := first.Value.kind(now)
 	if !b.add(first, limits) {
 		return false
 	}
 	first.Value.source.lane.Hold(first)
 	for t := first.Successor(); t != nil && t.Value.kind(now) == kind; t = t.Successor() {
-		if r.isolation.active && t.Value.offset-first.Value.offset >= watchedSpan || !b.add(t, limits) {
+		if limits.span > 0 && t.Value.offset-first.Value.offset >= limits.span || !b.add(t, limits) {
 			break
 		}
 	}
@@ -94,75 +101,73 @@ func (r *Runner[M]) loadInto(b *taskBatch[M], s *source[M], limits batchLimits, 
 		s.arrived = s.arrived && status.Batches > 0
 		if s.gatheredIn == b && len(b.tasks) > 0 && (status.Taken >= r.batches.MaxInFlight || s.cramped || buffer.Room() <= 0) {
 			b.deadline, b.keysDue = min(b.deadline, now), 0 // the partition would stall until Wait ends
-			r.reschedule(b)
+			r.batches.reschedule(b)
 		}
 		return false
 	case r.config.Key != nil:
 		if buffer.Status().Batches > 0 {
 			b.keysDue = now + keyingGrace
-			r.reschedule(b)
+			r.batches.reschedule(b)
 		}
 		r.enqueue(s, len(s.decoded))
 	case len(s.replayed) > 0, s.slab == nil: // messages without a slab must be copied at once
 		r.enqueue(s, len(s.decoded))
 	default:
-		for len(s.decoded) > 0 && !b.full && len(b.tasks) < limits.size { // addToBatch may see a higher limit
+		for len(s.decoded) > 0 && !b.full && len(b.tasks) < limits.size { // enqueue may see a higher limit
 			r.enqueue(s, min(len(s.decoded), limits.size-len(b.tasks)))
 		}
 	}
 	return true
 }
 
-// addToBatch adds new tasks to the queue. Those that can start go straight into the batch of s, unless
-// older ones are waiting for that.
-func (r *Runner[M]) addToBatch(s *source[M], tasks []*task[M]) {
-	r.expand(s)
-	r.noteArrival(s)
-	l, b, limits := s.lane, r.gathering(s), r.batchLimits()
+// add adds new tasks to the queue. Those that can start go straight into the batch of s, unless older
+// ones are waiting for that.
+func (q *batcher[M]) add(s *source[M], tasks []*task[M], limits batchLimits) {
+	l, b := s.lane, q.gathering(s)
 	before, noneOlder := len(b.tasks), l.First() == nil
 	for _, t := range tasks {
 		j := &t.Value
 		j.queuedAt = s.arrivedAt
 		isNew := j.failure == nil && j.replayed == nil
-		if previous := r.queue.Append(l, t); previous != nil {
+		if previous := q.queue.Append(l, t); previous != nil {
 			if isNew && previous.Value.batch == b {
 				b.add(t, limits)
 			}
 		} else if !isNew || !noneOlder || !b.add(t, limits) {
-			r.queue.Offer(l, t)
+			q.queue.Offer(l, t)
 		}
 	}
-	r.gathered(b, s, len(b.tasks) > before, s.arrivedAt)
+	q.gathered(b, s, len(b.tasks) > before, s.arrivedAt)
 }
 
 // gathered updates b after a turn of s, in which it may have grown by messages that have waited since
 // oldest.
-func (r *Runner[M]) gathered(b *taskBatch[M], s *source[M], grew bool, oldest time.Duration) {
+func (q *batcher[M]) gathered(b *taskBatch[M], s *source[M], grew bool, oldest time.Duration) {
 	if grew {
-		b.deadline = min(b.deadline, oldest+r.batches.Wait)
+		b.deadline = min(b.deadline, oldest+q.Wait)
 		if s.gatheredIn != b || len(b.sources) == 0 {
 			s.gatheredIn, b.sources = b, append(b.sources, s)
 		}
 	}
-	r.reschedule(b)
+	q.reschedule(b)
 }
 
 // reschedule gives a batch that is being gathered its place in the agenda.
-func (r *Runner[M]) reschedule(b *taskBatch[M]) {
+func (q *batcher[M]) reschedule(b *taskBatch[M]) {
 	switch {
 	case len(b.tasks) == 0:
-		r.unschedule(b)
+		q.unschedule(b)
 	case b.full:
-		b.deadline = min(b.deadline, r.batches.now)
-		r.schedule(b, b.deadline)
+		b.deadline = min(b.deadline, q.now)
+		q.schedule(b, b.deadline)
 	default:
-		r.schedule(b, max(b.deadline, b.keysDue))
+		q.schedule(b, max(b.deadline, b.keysDue))
 	}
 }
 
 // withdraw returns the tasks of s from the batch that is being gathered to the queue. It must precede
 // the removal of any waiting task. Without RunBatch it does nothing.
-func (r *Runner[M]) withdraw(s *source[M]) {
+func (q *batcher[M]) withdraw(s *source[M]) {
 	b := s.gatheredIn
 	if b == nil || !b.gathering {
 		return
@@ -174,16 +179,16 @@ func (r *Runner[M]) withdraw(s *source[M]) {
 	b.tasks = b.tasks[:0]
 	for _, t := range all {
 		if j := &t.Value; j.source == s {
-			j.batch = nil
-			r.queue.Offer(s.lane, t)
+			j.hold(nil)
+			q.queue.Offer(s.lane, t)
 		} else {
 			b.tasks, b.bytes = append(b.tasks, t), b.bytes+payload(j.record)
-			b.deadline = min(b.deadline, j.queuedAt+r.batches.Wait)
+			b.deadline = min(b.deadline, j.queuedAt+q.Wait)
 		}
 	}
 	b.size = len(b.tasks)
 	for _, other := range b.sources { // they may be at their limits
-		r.queue.Wake(other.lane)
+		q.queue.Wake(other.lane)
 	}
-	r.reschedule(b)
+	q.reschedule(b)
 }

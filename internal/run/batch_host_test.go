@@ -304,8 +304,8 @@ func (h *batchHost) requireFinished() {
 	r := h.runner
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	require.Zero(h.t, r.running)
-	require.Zero(h.t, r.busy)
+	require.Zero(h.t, r.active)
+	require.Zero(h.t, r.pool.busy)
 	for _, l := range r.lanes {
 		require.Zero(h.t, l.Len())
 		require.Empty(h.t, l.Value.failing)

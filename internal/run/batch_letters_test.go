@@ -20,7 +20,7 @@ func TestTheGovernorLimitsOnDeadLetterCallsOfABatch(t *testing.T) {
 			<-release
 			return nil
 		}
-		oneCPU := func(h *batchHost) { h.runner.governor = newGovernor(1, 100*time.Millisecond) }
+		oneCPU := func(h *batchHost) { h.runner.throttle.governor = newGovernor(1, 100*time.Millisecond) }
 		h := startBatches(t, batchSetup{Config: config, BatchConfig: BatchConfig[message]{Size: 200}, prepare: oneCPU},
 			func(_ context.Context, ms []*message) error {
 				failed := failures{}

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/keyqueue"
 	"github.com/kafka-marshal/marshal/internal/outage"
 )
 
@@ -18,59 +17,74 @@ import (
 const maxFruitless = 2
 
 // history is what a batch inherits from the failed batches that it comes from.
-type history[M any] struct {
+type history struct {
 	split     bool  // it is a part of one
 	fruitless int   // splits in a row before the last, between which nothing succeeded
 	handled   int64 // Stats.Handled at the last split
 
-	// retry is nil unless the outage policy has held it. Its task only stands for the batch, and has no
-	// source.
-	retry  *outage.Message[*keyqueue.Task[job[M]]]
+	retry  *retry // nil unless the outage policy has held it
 	probes int
 }
 
-// regroup makes a batch of held tasks. The caller must schedule it.
-func regroup[M any](tasks []*task[M], h history[M]) *taskBatch[M] {
+// regroup makes a batch of waiting tasks. The caller must schedule it.
+func (q *batcher[M]) regroup(tasks []*task[M], h history) *taskBatch[M] {
 	b := &taskBatch[M]{tasks: tasks, history: h, scheduled: true}
 	for _, t := range tasks {
-		t.Value.batch = b
+		t.Value.hold(b)
 	}
 	if h.retry != nil {
-		h.retry.Value.Value.batch = b
+		h.retry.Value = func(now time.Duration) { q.schedule(b, now) }
 	}
 	return b
 }
 
 // failBatch decides what follows after several messages have failed together. Their tasks are held.
-func (r *Runner[M]) failBatch(tasks []*task[M], h history[M], err *callError, now time.Duration) {
-	f := r.reportBatch(tasks, err, now)
+func (r *Runner[M]) failBatch(tasks []*task[M], h history, err *callError, now time.Duration) {
+	q, f := r.batches, r.reportBatch(tasks, err, now)
 	if err.delay != nil {
-		r.schedule(regroup(tasks, h), now+r.honour(err, f, now))
+		q.schedule(q.regroup(tasks, h), now+r.honour(err, f, now))
 		return
 	}
-	next := history[M]{split: true, handled: r.stats.Handled}
+	next := history{split: true, handled: r.stats.Handled}
 	if h.split && h.handled == next.handled && !err.permanent {
 		next.fruitless = h.fruitless + 1
 	}
 	doubtful := next.fruitless >= maxFruitless
 	if r.outage != nil && !err.permanent && (!h.split || doubtful || h.retry != nil) {
-		h.retry = cmp.Or(h.retry, &outage.Message[*task[M]]{Value: new(task[M])})
+		h.retry = cmp.Or(h.retry, new(retry))
 		if !r.outage.Failed(h.retry, now).MayBeBad {
-			regroup(tasks, h)
-			r.outage.Wait(h.retry, r.backoff(1, err))
-			r.wakeBy(r.releaseRetries(now))
+			q.regroup(tasks, h)
+			r.awaitProof(h.retry, r.config.backoff(1, err), now)
 			return
 		}
 	}
 	at := now
 	if doubtful && r.config.MaxAttempts == 0 { // no dead letter is waiting for the result
-		at += r.backoff(next.fruitless-maxFruitless+1, err)
+		at += r.config.backoff(next.fruitless-maxFruitless+1, err)
 	} else if doubtful {
-		at += r.backoff(1, err)
+		at += r.config.backoff(1, err)
 	}
 	for _, half := range halve(tasks, keyOf[M]) {
-		r.schedule(regroup(half, next), at)
+		q.schedule(q.regroup(half, next), at)
 	}
+}
+
+// reportBatch makes the failure of a whole batch show in the log and in each partition's status. It
+// does so with the partition's first message, which uses up no attempt. It returns one of those records.
+func (r *Runner[M]) reportBatch(tasks []*task[M], err *callError, now time.Duration) (first *failure) {
+	uncounted := *err
+	uncounted.permanent = false
+	seen := map[*source[M]]bool{}
+	for s, run := range bySource(tasks) {
+		if seen[s] {
+			continue
+		}
+		seen[s] = true
+		if f := r.recordFailure(run[0], &uncounted, outage.Verdict{}, now); first == nil {
+			first = f
+		}
+	}
+	return first
 }
 
 // halve splits two or more items into parts of about the same size, and keeps their order. It divides a
@@ -82,9 +96,11 @@ func halve[T any, K comparable](items []T, key func(T) (K, bool)) (halves [2][]T
 	byKey, byItem := map[K]*group{}, make([]*group, len(items))
 	for i, item := range items {
 		k, ordered := key(item)
-		if byItem[i] = byKey[k]; !ordered || byItem[i] == nil {
+		byItem[i] = byKey[k]
+		if !ordered || byItem[i] == nil {
 			byItem[i] = new(group)
-			if groups = append(groups, byItem[i]); ordered {
+			groups = append(groups, byItem[i])
+			if ordered {
 				byKey[k] = byItem[i]
 			}
 		}
@@ -109,15 +125,15 @@ func halve[T any, K comparable](items []T, key func(T) (K, bool)) (halves [2][]T
 
 // startRetry starts what is left of a batch that has failed. Messages that cannot start now stay in it,
 // and the queue brings it back with them.
-func (r *Runner[M]) startRetry(w *worker[M], b *taskBatch[M], now time.Duration) {
-	r.unschedule(b)
+func (r *Runner[M]) startRetry(w *worker[M], b *taskBatch[M], check leaseCheck) {
+	r.batches.unschedule(b)
 	b.tasks = slices.DeleteFunc(b.tasks, func(t *task[M]) bool { return t.Value.batch != b })
-	if len(b.tasks) == 0 || r.startProbe(w, b, now) {
+	if len(b.tasks) == 0 || r.startProbe(w, b, check) {
 		return
 	}
-	if started := r.startSome(w, b.tasks, b, now); started != nil {
-		started.history, b.history.retry, r.batches.retriedLast = b.history, nil, true
-		if retry := started.history.retry; retry != nil {
+	if r.startSome(w, b.tasks, b, check) {
+		w.call.history, b.history.retry, r.batches.retriedLast = b.history, nil, true
+		if retry := w.call.history.retry; retry != nil {
 			r.outage.Starting(retry)
 		}
 	}
@@ -136,7 +152,8 @@ func (r *Runner[M]) dropRetries(s *source[M]) {
 		if slices.ContainsFunc(b.tasks, func(t *task[M]) bool { return t.Value.batch == b && t.Value.source != s }) {
 			continue
 		}
-		if r.unschedule(b); b.history.retry != nil {
+		r.batches.unschedule(b)
+		if b.history.retry != nil {
 			r.outage.Remove(b.history.retry)
 		}
 	}
@@ -145,30 +162,30 @@ func (r *Runner[M]) dropRetries(s *source[M]) {
 // startProbe replaces every second retry of a batch during an outage with a call for one of its
 // messages, which stays in the batch if it fails. A batch can hold all keys of a worker. No other call
 // could then show that the dependency works, and one bad message would stop the worker for MaxOutage.
-func (r *Runner[M]) startProbe(w *worker[M], b *taskBatch[M], now time.Duration) bool {
+func (r *Runner[M]) startProbe(w *worker[M], b *taskBatch[M], check leaseCheck) bool {
 	h := &b.history
-	if h.retry == nil || len(b.tasks) == 1 || !r.outage.InDoubt(h.retry, now) {
+	if h.retry == nil || len(b.tasks) == 1 || !r.outage.InDoubt(h.retry, check.now) {
 		return false
 	}
-	if h.probes++; h.probes%2 == 1 {
+	h.probes++
+	if h.probes%2 == 1 {
 		return false
 	}
 	free := slices.DeleteFunc(slices.Clone(b.tasks), func(t *task[M]) bool { return t.Behind() || !t.Value.source.open() })
 	if len(free) == 0 {
 		return false
 	}
-	probe := r.startSome(w, []*task[M]{free[rand.IntN(len(free))]}, b, now)
-	if probe != nil {
-		probe.probeOf, b.scheduled, r.batches.retriedLast = b, true, true
+	if !r.startSome(w, []*task[M]{free[rand.IntN(len(free))]}, b, check) {
+		return false
 	}
-	return probe != nil
+	w.call.probeOf, b.scheduled, r.batches.retriedLast = b, true, true
+	return true
 }
 
-// resumeProbed hands a batch back to the outage policy, if b was its probe.
-func (r *Runner[M]) resumeProbed(b *taskBatch[M]) {
-	if b.probeOf != nil {
-		b.probeOf.scheduled = true
-		r.outage.Wait(b.probeOf.history.retry, r.config.RetryBackoffMin)
-		r.wakeBy(r.releaseRetries(r.config.Clock.Mono()))
+// resumeProbed hands a batch back to the outage policy, if c was its probe.
+func (r *Runner[M]) resumeProbed(c *call[M]) {
+	if b := c.probeOf; b != nil {
+		b.scheduled = true
+		r.awaitProof(b.history.retry, r.config.RetryBackoffMin, r.config.Clock.Mono())
 	}
 }

@@ -2,12 +2,8 @@ package run
 
 import (
 	"cmp"
-	"context"
 	"slices"
 	"time"
-
-	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/isolate"
 )
 
 // kind says which waiting messages may share a batch: those with the same value.
@@ -27,7 +23,7 @@ func (j *job[M]) kind(now time.Duration) (k kind) {
 		k = kindReplay
 	}
 	switch f := j.failure; {
-	case j.batch != nil:
+	case j.state == stateHeld:
 		return kindTaken
 	case f == nil:
 		return k
@@ -43,20 +39,20 @@ func (j *job[M]) kind(now time.Duration) (k kind) {
 
 // stepBatch is step for RunBatch. A batch that is due first takes what is ready, unless it is full.
 // Batches that have failed alternate with other calls, so that neither starves.
-func (r *Runner[M]) stepBatch(w *worker[M], now time.Duration) bool {
+func (r *Runner[M]) stepBatch(w *worker[M], check leaseCheck) bool {
 	q, l := r.batches, r.queue.Next()
-	q.advance(now)
+	q.advance(check.now)
 	switch b := q.due(); {
 	case b == nil:
 	case !b.gathering:
 		// After a crash, other calls may all have to wait. b would then displace a suspect that is about
 		// to run alone, again and again.
 		if l == nil || !q.retriedLast || r.isolation.active {
-			r.startRetry(w, b, now)
+			r.startRetry(w, b, check)
 			return true
 		}
 	case b.full, b.passed, l == nil, q.ByPartition && !b.sources[0].lane.Ready():
-		r.startGathered(w, b, now)
+		r.startGathered(w, b, check)
 		return true
 	case q.ByPartition:
 		l = b.sources[0].lane
@@ -65,182 +61,120 @@ func (r *Runner[M]) stepBatch(w *worker[M], now time.Duration) bool {
 		return false
 	}
 	if s := l.Value; !s.open() {
-		r.withdraw(s)
+		q.withdraw(s)
 		r.queue.Suspend(l) // reopening makes the partition ready again
 	} else if t := l.NextRetry(); t != nil {
-		r.startAtOnce(w, s, t, now)
+		r.startAtOnce(w, s, t, check)
 	} else {
-		r.gather(w, s, now)
+		r.gather(w, s, check)
 	}
 	return true
 }
 
 // startGathered starts a batch of new messages, without those whose partitions have closed.
-func (r *Runner[M]) startGathered(w *worker[M], b *taskBatch[M], now time.Duration) {
-	if i := slices.IndexFunc(b.sources, func(s *source[M]) bool { return !s.open() }); i >= 0 {
-		r.withdraw(b.sources[i])
-		return // it may no longer be due
+func (r *Runner[M]) startGathered(w *worker[M], b *taskBatch[M], check leaseCheck) {
+	for _, s := range b.sources {
+		if v := r.admit(check, s, nil); v != mayStart {
+			if v == partitionClosed {
+				r.batches.withdraw(s)
+			}
+			return // it may no longer be due
+		}
 	}
-	r.unschedule(b)
-	b.gathering, b.sources = false, nil
-	if r.isolation.active || len(b.tasks) > r.batchLimits().size { // the rate limit may have been lowered
-		r.startSome(w, b.tasks, nil, now)
+	tasks := r.batches.close(b)
+	if r.isolation.active || len(tasks) > r.batchLimits().size { // the rate limit may have been lowered
+		r.startSome(w, tasks, nil, check)
 		return
 	}
-	b.call, b.startedAt, b.attempt = &callContext{parent: r.batchCtx}, now, 1
-	for s, tasks := range bySource(b.tasks) {
-		r.startTasks(b, s, tasks...)
+	c := &w.call
+	c.tasks = tasks // enter appends them in place
+	c.prepare(callBatch, r.batchCtx, false, check.now)
+	for s, run := range bySource(tasks) {
+		r.queue.StartBatch(s.lane, run...)
+		r.enter(c, run...)
 	}
-	r.assignBatch(w, b, now)
+	r.launch(w, len(tasks))
 }
 
 // startAtOnce deals with a task that can start and does not wait for new messages. If the handler is
 // to get it, it takes along the others of its kind that are next in its partition.
-func (r *Runner[M]) startAtOnce(w *worker[M], s *source[M], t *task[M], now time.Duration) {
-	l, j := s.lane, &t.Value
+func (r *Runner[M]) startAtOnce(w *worker[M], s *source[M], t *task[M], check leaseCheck) {
+	q, l, j, now := r.batches, s.lane, &t.Value, check.now
 	switch kind := j.kind(now); {
 	case kind == kindTaken:
-		if l.Hold(t); !j.batch.scheduled {
-			r.schedule(j.batch, now)
+		l.Hold(t)
+		if !j.batch.scheduled {
+			q.schedule(j.batch, now)
 		}
 	case kind == kindLater:
 		l.Hold(t)
 		r.queue.Delay(l, t, j.failure.notBefore)
-		r.wakeBy(j.failure.notBefore)
+		r.alarm.set(j.failure.notBefore)
 	case !j.handlerRuns():
 		l.Hold(t)
 		r.queue.StartBatch(l, t)
-		r.running++
-		r.assign(w, t, now)
+		r.giveUp(t)
 	default:
 		b, limits := new(taskBatch[M]), r.batchLimits()
 		if kind == kindAlone {
 			limits.size = 1
 		}
-		for t != nil && t.Value.kind(now) == kind && r.addKey(b, t, limits, now) {
+		for t != nil && t.Value.kind(now) == kind && b.addKey(t, limits, now) {
 			t = cmp.Or(l.FirstDue(), l.First())
 		}
-		r.startSome(w, b.tasks, nil, now)
+		r.startSome(w, b.tasks, nil, check)
 	}
 	r.queue.Served(l, false)
-	if b := r.batches.due(); b != nil && (w.batch != nil || w.task != nil) {
-		b.passed, r.batches.retriedLast = true, false
+	if b := q.due(); b != nil && (w.hasCall() || len(r.letters.due) > 0) {
+		b.passed = true
 	}
 }
 
-// startSome starts a batch of those candidates that may start, and returns it, or nil if there are none.
-// The others go back to the queue as members of rest, which may be nil.
-func (r *Runner[M]) startSome(w *worker[M], candidates []*task[M], rest *taskBatch[M], now time.Duration) *taskBatch[M] {
+// startSome starts a batch of those candidates that may start, and reports whether there were any. The
+// others go back to the queue as members of rest, which may be nil.
+func (r *Runner[M]) startSome(w *worker[M], candidates []*task[M], rest *taskBatch[M], check leaseCheck) bool {
 	if r.isolation.active { // the recorded range moves forward in small steps
 		candidates = slices.Clone(candidates)
 		slices.SortStableFunc(candidates, func(a, b *task[M]) int { return cmp.Compare(a.Value.offset, b.Value.offset) })
 	}
-	b := &taskBatch[M]{call: &callContext{parent: r.batchCtx, replay: candidates[0].Value.replayed != nil}, startedAt: now, attempt: 1}
+	c := &w.call
+	c.prepare(callBatch, r.batchCtx, candidates[0].Value.replayed != nil, check.now)
 	follows, refused, limit := map[*task[M]]bool{}, map[*source[M]]bool{}, r.batchLimits().size
 	for _, t := range candidates {
 		j, s := &t.Value, t.Value.source
 		s.lane.Hold(t)
-		if j.batch = rest; len(b.tasks) >= limit || t.Behind() && !follows[t] || refused[s] || !s.open() {
+		j.hold(rest)
+		if len(c.tasks) >= limit || t.Behind() && !follows[t] || refused[s] {
 			r.queue.Offer(s.lane, t)
 			continue
 		}
-		if r.isolation.active { // once a suspect has started, the policy refuses all others
-			if refused[s] = !r.admitToBatch(t, now); refused[s] {
-				continue
-			}
+		if v := r.admit(check, s, t); v != mayStart { // once a suspect has started, it refuses all others
+			refused[s] = true
+			r.refuseHeld(t, v)
+			continue
 		}
-		if j.failure != nil {
-			b.attempt = max(b.attempt, j.failure.attempts+1)
-		}
-		if j.retry != nil {
-			r.outage.Starting(j.retry)
-		}
-		b.tasks, j.batch, follows[t.Successor()] = append(b.tasks, t), b, true
-		r.startTasks(b, s, t)
+		follows[t.Successor()] = true
+		r.queue.StartBatch(s.lane, t)
+		r.enter(c, t)
 	}
-	if len(b.tasks) == 0 {
-		return nil
-	}
-	b.size = len(b.tasks)
-	r.assignBatch(w, b, now)
-	return b
-}
-
-// admitToBatch is admitAfterCrash for a held task. If it returns false, the task is no longer held.
-func (r *Runner[M]) admitToBatch(t *task[M], now time.Duration) bool {
-	l := t.Value.source.lane
-	switch verdict, blames := r.isolation.policy.Admit(t.Value.isolateCall(), now); verdict {
-	case isolate.Condemn:
-		t.Value.batch = nil
-		r.condemn(t, blames, now)
-		r.queue.Offer(l, t)
-		return false
-	case isolate.Wait:
-		if !t.Behind() {
-			r.queue.StartBatch(l, t)
-			r.queue.PutBack(l, t)
-		}
-		clock.Notify(r.isolation.due)
+	if len(c.tasks) == 0 {
+		c.clear()
 		return false
 	}
+	r.launch(w, len(c.tasks))
 	return true
 }
 
-// startTasks makes held tasks of s part of the call of b.
-func (r *Runner[M]) startTasks(b *taskBatch[M], s *source[M], tasks ...*task[M]) {
-	for _, t := range tasks {
-		j := &t.Value
-		if j.call, j.startedAt = b.call, b.startedAt; j.repeated {
-			r.stats.Retried++
-		}
+// refuseHeld is refuse for a task that the queue holds for a batch.
+func (r *Runner[M]) refuseHeld(t *task[M], v verdict) {
+	l := t.Value.source.lane
+	if v == condemned {
+		t.Value.hold(nil)
 	}
-	r.queue.StartBatch(s.lane, tasks...)
-	r.running += len(tasks)
-}
-
-// assignBatch gives a batch of running tasks to w, and counts it against the limits.
-func (r *Runner[M]) assignBatch(w *worker[M], b *taskBatch[M], now time.Duration) {
-	w.batch, r.lead, r.batches.retriedLast = b, w, false
-	if r.rate.perSecond > 0 {
-		r.rate.startedBatch(b.size, now)
-	}
-	if r.pause.Active() {
-		b.pauseRound = r.pause.Started(now)
-	}
-	r.delivered++
-	r.addBusy(1)
-}
-
-// callBatch is call for RunBatch. It is called without the lock.
-func (r *Runner[M]) callBatch(w *worker[M]) error {
-	b := w.batch
-	if b == nil {
-		return r.call(w) // OnDeadLetter
-	}
-	defer b.endCall()
-	var messages []*M // the handler may keep it
-	if b.direct.source != nil {
-		messages = b.direct.messages(b.size)
+	if v == suspectWaits && !t.Behind() {
+		r.queue.StartBatch(l, t)
+		r.queue.PutBack(l, t)
 	} else {
-		b.backup, messages = r.batches.backups.Get().(*batchBackup), make([]*M, b.size)
-		for i, t := range b.tasks {
-			messages[i] = t.Value.message
-			b.backup.add(t.Value.record)
-		}
-		b.backup.trim()
+		r.queue.Offer(l, t)
 	}
-	for i, m := range messages {
-		r.config.Join(m, b.call, i)
-	}
-	var ctx context.Context = b.call
-	if r.config.Timeout > 0 {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, r.config.Timeout)
-		defer cancel()
-	}
-	if b.attempt > 1 {
-		ctx = WithAttempt(ctx, b.attempt)
-	}
-	b.calledAt = r.config.Clock.Mono()
-	return r.batches.Handler(ctx, messages)
 }

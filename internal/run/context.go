@@ -33,7 +33,8 @@ func (c *callContext) real() *cancellable {
 			return old
 		}
 		made := new(cancellable)
-		if made.ctx, made.cancel = context.WithCancelCause(c.parent); old == returned {
+		made.ctx, made.cancel = context.WithCancelCause(c.parent)
+		if old == returned {
 			made.returned.Store(true)
 			made.cancel(nil)
 		}

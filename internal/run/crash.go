@@ -73,28 +73,21 @@ func (r *Runner[M]) unwatchCrashes(p *Partition[M]) {
 	}
 }
 
-// admitAfterCrash asks the policy about a running task that is about to get a worker. If it returns
-// false, the task has been put back. It may also turn the task into a dead letter.
-func (r *Runner[M]) admitAfterCrash(t *task[M], now time.Duration) bool {
+// askIsolation is the last check of admit.
+func (r *Runner[M]) askIsolation(t *task[M], now time.Duration) verdict {
 	j := &t.Value
-	if !j.handlerRuns() && (j.failure.state == blocked || r.config.DeadLetterTopic != "") {
-		return true // no application code runs for it
+	c := isolate.Call{
+		Claim: j.source.partition.claim(), Offset: j.offset, Handler: j.handlerRuns(), Retry: j.failure != nil, Replay: j.replayed != nil,
 	}
-	switch verdict, blames := r.isolation.policy.Admit(j.isolateCall(), now); verdict {
+	switch v, blames := r.isolation.policy.Admit(c, now); v {
 	case isolate.Condemn:
 		r.condemn(t, blames, now)
-		return r.admitAfterCrash(t, now)
+		return condemned
 	case isolate.Wait:
-		r.queue.PutBack(j.source.lane, t)
-		r.stopped(j.source)
 		clock.Notify(r.isolation.due)
-		return false
+		return suspectWaits
 	}
-	return true
-}
-
-func (j *job[M]) isolateCall() isolate.Call {
-	return isolate.Call{Claim: j.source.partition.claim(), Offset: j.offset, Handler: j.handlerRuns(), Retry: j.failure != nil, Replay: j.replayed != nil}
+	return mayStart
 }
 
 // condemn makes a message fail for the last time, with an attempt for each crash.
@@ -105,17 +98,16 @@ func (r *Runner[M]) condemn(t *task[M], crashes int, now time.Duration) {
 	j.own(j.record)
 	j.unpin()
 	if j.failure == nil {
-		j.failure = &failure{since: now, attempts: crashes - 1}
-		j.source.failing[t] = struct{}{}
+		failureOf(t, now).attempts = crashes - 1
 	}
-	r.recordFailure(t, err, outage.Verdict{Counts: true, MayBeBad: true}, now)
+	r.recordFailure(t, err, countsAsAttempt(), now)
 	r.isolation.graceEnds = now + letterGrace
 }
 
-// noteIdleWorker lets the next suspect start once the last call has returned.
-func (r *Runner[M]) noteIdleWorker() {
-	if r.isolation.active && r.busy == 0 && r.isolation.policy.Isolating() {
-		clock.Notify(r.isolation.due)
+// noteBusy lets the next suspect start once the last call has returned.
+func (i *isolation) noteBusy(calls int) {
+	if i.active && calls == 0 && i.policy.Isolating() {
+		clock.Notify(i.due)
 	}
 }
 
@@ -133,16 +125,17 @@ func (r *Runner[M]) recordCrashes() {
 		case <-r.ctx.Done():
 			closed = true // the member may keep its leases, so withdraw the last record
 		}
-		r.mu.Lock()
+		r.lock()
 		active, flush := r.isolation.active, r.isolation.graceEnds != 0 && (*isolatedWorker[M])(r).Idle()
 		if flush {
 			r.isolation.graceEnds = 0
 		}
-		r.mu.Unlock()
+		r.unlock()
 		if flush {
 			r.config.Coordination.Flush()
 		}
-		if readBack = nil; active {
+		readBack = nil
+		if active {
 			readBack = r.config.Coordination.Update(r.syncCrashes)
 			timer.Reset(syncEvery)
 		}
@@ -151,8 +144,8 @@ func (r *Runner[M]) recordCrashes() {
 
 // syncCrashes is called without the lock.
 func (r *Runner[M]) syncCrashes(w *lease.World, s *extension.State) []lease.Directive {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	r.lock()
+	defer r.unlock()
 	directives, changed := r.isolation.policy.Sync(isolate.Log{World: w, State: s}, r.config.Clock.Mono())
 	r.isolation.active = r.isolation.policy.Active()
 	if changed {
@@ -161,7 +154,6 @@ func (r *Runner[M]) syncCrashes(w *lease.World, s *extension.State) []lease.Dire
 				r.queue.Wake(l)
 			}
 		}
-		r.recruit()
 	}
 	return directives
 }
@@ -170,11 +162,11 @@ func (r *Runner[M]) syncCrashes(w *lease.World, s *extension.State) []lease.Dire
 type isolatedWorker[M any] Runner[M]
 
 func (w *isolatedWorker[M]) Idle() bool {
-	return w.busy == 0 && ((*Runner[M])(w).awaited() == 0 || w.config.Clock.Mono() >= w.isolation.graceEnds)
+	return w.pool.busy == 0 && ((*Runner[M])(w).awaited() == 0 || w.config.Clock.Mono() >= w.isolation.graceEnds)
 }
 
 func (w *isolatedWorker[M]) Paused() bool {
-	return w.pause.Active() && w.pause.StartAt() > w.config.Clock.Mono()
+	return w.throttle.pauses.StartAt(outage.Handler) > w.config.Clock.Mono()
 }
 
 func (w *isolatedWorker[M]) Retrying(c isolate.Claim, upTo int64) bool {
@@ -208,9 +200,9 @@ func (w *isolatedWorker[M]) Running(c isolate.Claim) (lowest int64, since time.D
 		switch j := &t.Value; {
 		case j.call == nil:
 		case ok:
-			lowest, since = min(lowest, j.offset), min(since, j.startedAt)
+			lowest, since = min(lowest, j.offset), min(since, j.call.startedAt)
 		default:
-			lowest, since, ok = j.offset, j.startedAt, true
+			lowest, since, ok = j.offset, j.call.startedAt, true
 		}
 	}
 	return lowest, since, ok

@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/deadletter"
 	"github.com/kafka-marshal/marshal/internal/extension"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/outage"
 	"github.com/kafka-marshal/marshal/internal/output"
 )
 
@@ -20,16 +22,107 @@ const (
 	maxLetterRetryDelay = 30 * time.Second
 )
 
-// writeDeadLetters writes r.letters to the dead-letter topic until the runner is closed. It is not
+// letterQueue holds the messages that have failed for the last time.
+type letterQueue[M any] struct {
+	due       []*task[M]    // waiting for Runner.startLetter
+	parked    []*task[M]    // in stateParked, unless they have been skipped or dropped meanwhile
+	unwritten []*task[M]    // waiting for Runner.writeDeadLetters
+	writesDue chan struct{} // signalled when unwritten grows
+	nearest   string        // the name that a missing DeadLetterTopic resembles
+}
+
+// shift removes and returns the first task of a list.
+func shift[M any](tasks *[]*task[M]) *task[M] {
+	t := (*tasks)[0]
+	*tasks = (*tasks)[1:]
+	return t
+}
+
+// isMoot reports whether a dead letter is no longer wanted, because of a skip or the end of its claim.
+func (j *job[M]) isMoot() bool { return j.state == stateAbandoned || j.source.ended() }
+
+// giveUp sends a message that the handler will not get again on its way to a dead letter, or blocks its
+// key if there is nowhere to send it. The queue must count the task as running.
+func (r *Runner[M]) giveUp(t *task[M]) {
+	if t.Value.failure.state == blocked {
+		r.block(t)
+		return
+	}
+	r.queue.Detach(t.Value.source.lane, t)
+	r.move(stateDeadLetter, t)
+	r.letters.due = append(r.letters.due, t)
+}
+
+// startLetter passes the next dead letter on to its destination, which may give w a call. It returns false
+// if there is none, or no CPU for it.
+func (r *Runner[M]) startLetter(w *worker[M], check leaseCheck) bool {
+	q := &r.letters
+	if len(q.due) == 0 {
+		return false
+	}
+	j := &q.due[0].Value
+	if j.isMoot() {
+		r.settle(shift(&q.due), outcome{err: j.failure.last}, check.now)
+		return true
+	}
+	v := r.admit(check, j.source, q.due[0])
+	if v == cpuWaits { // one batch may have a letter for every worker
+		return false
+	}
+	switch t := shift(&q.due); {
+	case v != mayStart:
+		r.refuse(t, v)
+	case r.config.DeadLetterTopic == "":
+		r.queue.Attach(j.source.lane, t)
+		r.launchOne(w, callLetter, t, check)
+	case r.config.Transactions != nil:
+		r.settle(t, outcome{outputs: r.letterOutput(j), startedAt: check.now}, check.now)
+	default:
+		q.unwritten = append(q.unwritten, t)
+		clock.Notify(q.writesDue)
+	}
+	return true
+}
+
+// releaseLetters lets as many parked dead letters start as OnDeadLetter may get. It returns when to call
+// it again, unless a call of OnDeadLetter ends before that.
+func (r *Runner[M]) releaseLetters(now time.Duration) time.Duration {
+	q, pauses := &r.letters, &r.throttle.pauses
+	if len(q.parked) == 0 {
+		return clock.Never
+	}
+	room := pauses.Room(outage.DeadLetters, now)
+	if room == 0 {
+		return pauses.StartAt(outage.DeadLetters)
+	}
+	for room > 0 && len(q.parked) > 0 {
+		if t := shift(&q.parked); t.Value.state == stateParked {
+			r.queue.Unblock(t.Value.source.lane, t)
+			r.move(stateQueued, t)
+			room--
+		}
+	}
+	return now + reviewEvery
+}
+
+// letterOutput returns a dead letter as the output of its message.
+func (r *Runner[M]) letterOutput(j *job[M]) *output.Entry {
+	headers := deadletter.Headers(j.record, r.config.letterFailure(j.failure))
+	e := output.NewEntry()
+	e.Records = append(e.Records, kafka.Record{Topic: r.config.DeadLetterTopic, Key: j.record.Key, Value: j.record.Value, Headers: headers})
+	return e
+}
+
+// writeDeadLetters writes the unwritten letters to the dead-letter topic until the runner is closed. It is not
 // a worker, so a slow topic delays only the keys of its dead letters.
 func (r *Runner[M]) writeDeadLetters() {
 	name := r.config.DeadLetterTopic
 	topic := deadletter.NewTopic(r.config.Client, name, r.config.ReservedTopics)
 	if err := topic.Check(r.ctx); err != nil && r.ctx.Err() == nil {
 		if missing, ok := errors.AsType[*deadletter.MissingError](err); ok {
-			r.mu.Lock()
-			r.nearest = missing.Nearest
-			r.mu.Unlock()
+			r.lock()
+			r.letters.nearest = missing.Nearest
+			r.unlock()
 		}
 		r.host.Warn(fmt.Sprintf("dead-letter topic %s is not available, so dead letters will block their keys: %v", name, err))
 	}
@@ -37,14 +130,15 @@ func (r *Runner[M]) writeDeadLetters() {
 		tasks, letters := r.takeLetters()
 		if len(tasks) == 0 {
 			select {
-			case <-r.lettersDue:
+			case <-r.letters.writesDue:
 			case <-r.ctx.Done():
 			}
 			continue
 		}
 		results := make([]*callError, len(tasks))
 		for i, err := range topic.Write(r.ctx, letters) {
-			if results[i] = inspect(err); err != nil {
+			results[i] = inspect(err)
+			if err != nil {
 				results[i].reason = deadletter.Reason(err, extension.MaxConditionReason)
 				if delay, shared := topic.RetryIn(err); shared {
 					results[i].retryAt = r.config.Clock.Mono() + delay
@@ -57,26 +151,25 @@ func (r *Runner[M]) writeDeadLetters() {
 
 // takeLetters returns the next batch of dead letters that this member may still write.
 func (r *Runner[M]) takeLetters() (tasks []*task[M], letters []deadletter.Letter) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	r.lock()
+	defer r.unlock()
 	now, valid := r.host.LeaseValid()
-	for bytes := 0; len(r.letters) > 0 && bytes < letterBatchBytes; r.letters = r.letters[1:] {
-		t := r.letters[0]
+	for bytes := 0; len(r.letters.unwritten) > 0 && bytes < letterBatchBytes; {
+		t := shift(&r.letters.unwritten)
 		j := &t.Value
-		if !valid || j.skipped || j.source.ended() {
-			r.finish(t, inspect(r.config.ErrSuspended), now)
+		if !valid || j.isMoot() {
+			r.settle(t, outcome{err: inspect(r.config.ErrSuspended)}, now)
 			continue
 		}
-		failure := r.letterFailure(j)
+		failure := r.config.letterFailure(j.failure)
 		tasks, letters = append(tasks, t), append(letters, deadletter.Letter{Message: j.record, Failure: failure})
 		bytes += j.bytes + len(failure.Error)
 	}
-	r.recruit()
 	return tasks, letters
 }
 
-func (r *Runner[M]) letterFailure(j *job[M]) deadletter.Failure {
-	return deadletter.Failure{Group: r.config.Group, Attempts: j.failure.attempts, Error: j.failure.cause.Error()}
+func (o *Options) letterFailure(f *failure) deadletter.Failure {
+	return deadletter.Failure{Group: o.Group, Attempts: f.attempts, Error: f.cause.Error()}
 }
 
 // explainLetter describes a dead letter that a transaction could not write like any other dead letter.
@@ -86,7 +179,7 @@ func (r *Runner[M]) explainLetter(f output.Failure) output.Failure {
 	}
 	err := f.Err
 	if _, inMetadata := errors.AsType[*kafka.TopicError](err); inMetadata && (errors.Is(err, kafka.ErrUnknownTopic) || kafka.Unauthorized(err)) {
-		err = &deadletter.MissingError{Topic: f.Topic, Nearest: r.nearest, Err: err}
+		err = &deadletter.MissingError{Topic: f.Topic, Nearest: r.letters.nearest, Err: err}
 		f.Problem = deadletter.Reason(err, extension.MaxConditionReason)
 	}
 	return f
@@ -94,8 +187,8 @@ func (r *Runner[M]) explainLetter(f output.Failure) output.Failure {
 
 // finishLetters applies the results of a write.
 func (r *Runner[M]) finishLetters(tasks []*task[M], results []*callError) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	r.lock()
+	defer r.unlock()
 	var backlog time.Duration
 	for _, l := range r.lanes {
 		if l.Value != nil {
@@ -107,7 +200,6 @@ func (r *Runner[M]) finishLetters(tasks []*task[M], results []*callError) {
 		if err := results[i]; err != nil && err.retryAt != 0 {
 			err.retryAt += min(backlog, maxLetterRetryDelay)
 		}
-		r.finish(t, results[i], now)
+		r.settle(t, outcome{err: results[i], startedAt: now}, now)
 	}
-	r.recruit()
 }

@@ -81,30 +81,3 @@ func (c *Call) collect(entries []*output.Entry) []*output.Entry {
 	spareEmitted.Put(all)
 	return entries
 }
-
-// endCall ends the call of a single message. It is called without the lock.
-func (j *job[M]) endCall() {
-	if j.call.end(); j.call.emitted.Load() != nil {
-		var only [1]*output.Entry
-		j.call.collect(only[:0])
-		j.emitted = only[0]
-	}
-}
-
-// endCall is job.endCall for a batch.
-func (b *taskBatch[M]) endCall() {
-	if b.call.end(); b.call.emitted.Load() != nil {
-		b.emitted = b.call.collect(nil)
-	}
-}
-
-// attachOutputs gives each message of a batch a task with its outputs.
-func (r *Runner[M]) attachOutputs(b *taskBatch[M]) {
-	if b.tasks == nil {
-		r.expand(b.direct.source)
-	}
-	for i, e := range b.emitted {
-		b.tasks[i].Value.emitted = e
-	}
-	b.emitted = nil
-}

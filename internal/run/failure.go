@@ -3,10 +3,8 @@ package run
 import (
 	"cmp"
 	"fmt"
-	"slices"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/deadletter"
 	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/outage"
 )
@@ -32,6 +30,7 @@ type failure struct {
 	rejects   int           // failed attempts to dead-letter it
 	cause     *callError    // the handler's last error
 	last      *callError    // the last error of either kind
+	retry     *retry        // nil until it fails under MaxOutage
 	streak    *streak       // in which it last failed, if any
 	loop      error         // why it is blocked despite a DeadLetterTopic
 }
@@ -49,7 +48,8 @@ func (f *failure) size() int {
 
 // record adds a failed call and moves to the next state.
 func (f *failure) record(err *callError, v outage.Verdict, o *Options) {
-	if f.last = err; f.state == retrying {
+	f.last = err
+	if f.state == retrying {
 		f.cause = err
 	}
 	if err.delay != nil {
@@ -61,7 +61,8 @@ func (f *failure) record(err *callError, v outage.Verdict, o *Options) {
 		f.rejects++
 		return
 	}
-	if f.uncounted = !v.Counts; v.Counts {
+	f.uncounted = !v.Counts
+	if v.Counts {
 		f.attempts++
 	}
 	switch {
@@ -123,80 +124,13 @@ func (f *failure) report(o *Options) error {
 	return fmt.Errorf("%w, %s: %w", o.ErrHandlerFailed, f.describe(o), f.last)
 }
 
-// logKind is what the failures that share a logLimit have in common.
-type logKind struct {
-	state failureState
-	class string // see errorClass
-}
-
-// logLimit allows one log line per cause and diag.ReportEvery. It stops at maxLoggedCauses, because
-// an application's error may have a different text for every message.
-type logLimit struct {
-	until   time.Duration // Mono
-	causes  []uint64      // those logged in this interval
-	skipped int           // failures since the last line
-}
-
-const maxLoggedCauses = 8
-
-func (l *logLimit) allow(cause uint64, now time.Duration) bool {
-	if now >= l.until {
-		l.until, l.causes = now+diag.ReportEvery, l.causes[:0]
-	}
-	if len(l.causes) == maxLoggedCauses || slices.Contains(l.causes, cause) {
-		l.skipped++
-		return false
-	}
-	l.causes = append(l.causes, cause)
-	return true
-}
-
-// recordFailure adds err to t's history and logs it.
-func (r *Runner[M]) recordFailure(t *task[M], err *callError, v outage.Verdict, now time.Duration) *failure {
-	j := &t.Value
-	if j.failure == nil {
-		j.failure = &failure{since: now}
-		j.source.failing[t] = struct{}{}
-	}
-	r.noteFailure(j.failure, now)
-	before := j.failure.size()
-	j.failure.record(err, v, &r.config.Options)
-	j.source.partition.Buffer.Hold(j.failure.size() - before)
-	j.bytes += j.failure.size() - before
-	if f := j.failure; f.state == deadLettering && r.config.DeadLetterTopic != "" {
-		if f.loop = deadletter.CheckLoop(j.record); f.loop != nil {
-			f.state = blocked
+// failures yields the histories of the messages of s that have failed.
+func (s *source[M]) failures(yield func(*failure) bool) {
+	for t := range s.failing {
+		if !yield(t.Value.failure) {
+			return
 		}
 	}
-	r.logFailure(j, now)
-	err.stack = nil
-	return j.failure
-}
-
-// logFailure emits an event, unless it repeats a recent one.
-func (r *Runner[M]) logFailure(j *job[M], now time.Duration) {
-	f, m := j.failure, j.record
-	kind := logKind{f.state, f.last.class}
-	limit := r.logs[kind]
-	if limit == nil {
-		limit = new(logLimit)
-		r.logs[kind] = limit
-	}
-	if !limit.allow(f.last.cause, now) {
-		return
-	}
-	if f.state == blocked {
-		r.blockedLoggedAt = now
-	}
-	text := fmt.Sprintf("%s/%d: offset %d failed, %s: %s", m.Topic, m.Partition, m.Offset, f.describe(&r.config.Options), f.last.redacted(m))
-	if limit.skipped > 0 {
-		text += fmt.Sprintf(" (%d similar failures were not logged)", limit.skipped)
-	}
-	if f.last.stack != nil {
-		text += "\n" + string(f.last.stack)
-	}
-	limit.skipped = 0
-	j.source.partition.Owner.Trouble(m.Offset, f.report(&r.config.Options), text)
 }
 
 // worstFailure returns the first message in the most serious state among the lasting failures, or

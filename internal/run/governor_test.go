@@ -85,7 +85,7 @@ func TestBlockedHandlersReachConcurrency(t *testing.T) {
 		assert.Equal(t, 5000, h.runner.InFlight(&h.partition).Calls)
 		h.runner.mu.Lock()
 		defer h.runner.mu.Unlock()
-		assert.Zero(t, h.runner.governor.probeDue, "nothing is left to measure")
+		assert.Zero(t, h.runner.throttle.governor.probeDue, "nothing is left to measure")
 	})
 }
 

@@ -3,8 +3,10 @@
 // of groups or claims: a Host says whether the lease is valid, and each partition's Owner whether it
 // may be read. internal/keyqueue decides the order.
 //
-// Read host.go first, then Runner.next in pool.go, which is a worker's whole loop. batch.go describes
-// what differs for Consumer.RunBatch, and outbox.go what happens to a message with outputs.
+// Read host.go first, then the states of a message in job.go, and then Runner.next in worker.go, which is a
+// worker's whole loop. Runner.admit decides whether any call may start, and Runner.settle what becomes of
+// each message afterwards. batch.go describes how the calls of Consumer.RunBatch get their messages, and
+// outbox.go what happens to a message with outputs.
 //
 // The lock order is the caller's locks, then Runner.mu, then those of internal/fetch. Application
 // code never runs under Runner.mu. A drain closes the partition and then calls InFlight, which counts
@@ -116,8 +118,8 @@ type Partition[M any] struct {
 	Ctx     context.Context // cancelled when the claim ends
 	Buffer  *fetch.Partition
 
-	cost   extension.HandlerCost // only with BalanceByLoad; guarded by Runner.mu
-	replay *replay               // nil until there is a request; guarded by Runner.mu
+	cost    extension.HandlerCost // only with BalanceByLoad; guarded by Runner.mu
+	replays *replayBook           // nil until there is a request; guarded by Runner.mu
 
 	epoch   int64              // of the lease; see InheritCrashes
 	crashes *extension.Crashes // nil unless an earlier owner crashed

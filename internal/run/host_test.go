@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -138,6 +139,7 @@ func (h *fakeHost) Changed() <-chan struct{} {
 }
 
 func (h *fakeHost) Warn(text string) {
+	assert.NotContains(h.t, text, "internal error")
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.log = append(h.log, text)

@@ -1,6 +1,10 @@
 package run
 
-import "github.com/kafka-marshal/marshal/internal/batch"
+import (
+	"github.com/kafka-marshal/marshal/internal/batch"
+	"github.com/kafka-marshal/marshal/internal/fetch"
+	"github.com/kafka-marshal/marshal/internal/keyqueue"
+)
 
 // Every unfinished message counts against MaxBufferedBytes with its own size (fetch.Partition.Hold).
 //
@@ -9,21 +13,50 @@ import "github.com/kafka-marshal/marshal/internal/batch"
 // of them when it has waited a second. A running message cannot be, because the handler has it, and the
 // error of its first call may point into it too. Once too much is pinned, new messages are therefore copied as they are decoded.
 
+// memory accounts for the messages of all partitions, and reuses their tasks.
+type memory[M any] struct {
+	fetcher *fetch.Fetcher
+	queue   *keyqueue.Queue[*source[M], job[M]]
+	cramped []*source[M] // waiting for other partitions to release memory
+	reviews int64        // counts the calls of Runner.review
+	free    []*task[M]
+	scratch []*task[M] // of Runner.enqueue
+}
+
+func (m *memory[M]) newTask() *task[M] {
+	if len(m.free) == 0 {
+		block := make([]task[M], 64)
+		for i := range block {
+			m.free = append(m.free, &block[i])
+		}
+	}
+	t := m.free[len(m.free)-1]
+	m.free = m.free[:len(m.free)-1]
+	t.Value.state = stateQueued
+	return t
+}
+
+func (m *memory[M]) freeTask(t *task[M]) {
+	m.release(&t.Value)
+	*t = task[M]{}
+	m.free = append(m.free, t)
+}
+
 // slab is a set of record batches, and the chunks that were decoded from them.
 type slab struct {
 	messages        int   // unfinished ones that point into it
 	batches, chunks int   // bytes
-	review          int64 // Runner.reviews when it was made
+	review          int64 // memory.reviews when it was made
 }
 
 // room returns how many bytes of messages s may decode. Usually the last one may exceed that, so that
 // any size makes progress. If strict is true it must fit, and s is woken when that changes.
-func (r *Runner[M]) room(s *source[M]) (bytes int, strict bool) {
-	if !r.config.Fetcher.HoldsTooMuch() {
+func (m *memory[M]) room(s *source[M]) (bytes int, strict bool) {
+	if !m.fetcher.HoldsTooMuch() {
 		return s.partition.Buffer.Room(), false
 	}
 	if !s.cramped {
-		s.cramped, r.cramped = true, append(r.cramped, s)
+		s.cramped, m.cramped = true, append(m.cramped, s)
 	}
 	return s.partition.Buffer.OwnRoom(), true
 }
@@ -36,12 +69,12 @@ func fits[M any](records batch.Cursor, room int) bool {
 
 // pin sets s.slab for the newly decoded messages, or to nil if they must be copied. If s.slab is set,
 // they come from the same record batch as the previous ones.
-func (r *Runner[M]) pin(s *source[M], chunkBytes, batchBytes int) {
+func (m *memory[M]) pin(s *source[M], chunkBytes, batchBytes int) {
 	buffer := s.partition.Buffer
 	switch {
 	case s.slab != nil && s.slab.chunks < s.slab.batches && buffer.Pin(chunkBytes):
 	case buffer.Pin(chunkBytes + batchBytes):
-		s.slab = &slab{batches: batchBytes, review: r.reviews}
+		s.slab = &slab{batches: batchBytes, review: m.reviews}
 		s.slabs++
 	default:
 		s.slab = nil
@@ -60,7 +93,8 @@ func (j *job[M]) unpin() {
 }
 
 func (s *source[M]) unpin(slab *slab, messages int) {
-	if slab.messages -= messages; slab.messages > 0 {
+	slab.messages -= messages
+	if slab.messages > 0 {
 		return
 	}
 	s.partition.Buffer.Unpin(slab.batches + slab.chunks)
@@ -72,33 +106,33 @@ func (s *source[M]) unpin(slab *slab, messages int) {
 
 // release frees the memory of a message, and wakes the partitions that were waiting for it. It may be
 // repeated.
-func (r *Runner[M]) release(j *job[M]) {
+func (m *memory[M]) release(j *job[M]) {
 	if j.bytes == 0 {
 		return
 	}
 	j.unpin()
-	r.releaseBytes(j.source, j.bytes)
+	m.releaseBytes(j.source, j.bytes)
 	j.bytes = 0
 }
 
-func (r *Runner[M]) releaseBytes(of *source[M], bytes int) {
+func (m *memory[M]) releaseBytes(of *source[M], bytes int) {
 	if of.partition.Buffer.Release(bytes) {
-		r.resume(of)
+		m.resume(of)
 	}
-	if len(r.cramped) > 0 && !r.config.Fetcher.HoldsTooMuch() {
-		for _, s := range r.cramped {
+	if len(m.cramped) > 0 && !m.fetcher.HoldsTooMuch() {
+		for _, s := range m.cramped {
 			s.cramped = false
-			r.resume(s)
+			m.resume(s)
 		}
-		r.cramped = nil
+		m.cramped = nil
 	}
 }
 
 // resume lets s decode and fetch again, unless it has been dropped.
-func (r *Runner[M]) resume(s *source[M]) {
+func (m *memory[M]) resume(s *source[M]) {
 	if s.lane.Value == s {
-		r.queue.Wake(s.lane)
-		r.config.Fetcher.Wake(s.partition.Buffer)
+		m.queue.Wake(s.lane)
+		m.fetcher.Wake(s.partition.Buffer)
 	}
 }
 
@@ -107,11 +141,11 @@ func (r *Runner[M]) compact(s *source[M]) {
 	if s.slabs == 0 {
 		return
 	}
-	if len(s.decoded) > 0 && s.slab.review < r.reviews {
+	if len(s.decoded) > 0 && s.slab.review < r.memory.reviews {
 		r.enqueue(s, len(s.decoded))
 	}
 	for _, t := range s.lane.Waiting() {
-		if j := &t.Value; j.slab != nil && j.slab.review < r.reviews && j.failure == nil {
+		if j := &t.Value; j.slab != nil && j.slab.review < r.memory.reviews && j.failure == nil {
 			j.own(j.record)
 			j.unpin()
 		}

@@ -25,7 +25,7 @@ type scenario struct {
 	recovery time.Duration                               // when the dependency is back
 }
 
-type outcome struct {
+type outageResult struct {
 	failed, deadLetters int
 	normalAt            time.Duration // since the recovery, when 100 messages were handled, or all that had waited
 	caughtUp            time.Duration // since the recovery, when the last of those that had waited was handled
@@ -33,7 +33,7 @@ type outcome struct {
 	slowestLetter       time.Duration // from a message's first call to its dead letter
 }
 
-func (s scenario) run(t *testing.T) (o outcome) {
+func (s scenario) run(t *testing.T) (o outageResult) {
 	synctest.Test(t, func(t *testing.T) {
 		var mu sync.Mutex
 		var arrivals []time.Duration

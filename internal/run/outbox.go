@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/deadletter"
 	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/extension"
 	"github.com/kafka-marshal/marshal/internal/kafka"
@@ -76,9 +75,9 @@ func (r *Runner[M]) addOutputs(s *source[M]) {
 
 // submit passes a message whose call has succeeded to the outbox. It returns false if the message need
 // not wait for anything, so that the caller must finish it.
-func (r *Runner[M]) submit(t *task[M]) bool {
-	j, s, e := &t.Value, t.Value.source, t.Value.emitted
-	if j.emitted = nil; s.outputs == nil {
+func (r *Runner[M]) submit(t *task[M], result outcome) bool {
+	j, s, e := &t.Value, t.Value.source, result.outputs
+	if s.outputs == nil {
 		r.addOutputs(s)
 	}
 	if s.ended() { // even without outputs, because those of an earlier message of its key may be lost
@@ -96,7 +95,7 @@ func (r *Runner[M]) submit(t *task[M]) bool {
 		o.replayed[e], j.replayed = j.replayed, nil
 	}
 	r.outbox.messages++
-	r.outbox.queue.Add(e, uint64(t.Key), j.startedAt)
+	r.outbox.queue.Add(e, uint64(t.Key), result.startedAt)
 	o.account()
 	r.outbox.wake(s.hurryNext || s.waitsForOutputs())
 	s.hurryNext = false
@@ -104,16 +103,6 @@ func (r *Runner[M]) submit(t *task[M]) bool {
 		r.isolation.graceEnds = r.config.Clock.Mono() + letterGrace
 	}
 	return true
-}
-
-// submitLetter makes the dead letter of a running task its output.
-func (r *Runner[M]) submitLetter(t *task[M], now time.Duration) {
-	j := &t.Value
-	headers := deadletter.Headers(j.record, r.letterFailure(j))
-	j.emitted = output.NewEntry()
-	j.emitted.Records = append(j.emitted.Records, kafka.Record{Topic: r.config.DeadLetterTopic, Key: j.record.Key, Value: j.record.Value, Headers: headers})
-	j.startedAt = now
-	r.finish(t, nil, now)
 }
 
 // dropOutputs gives up the entries of s that match.
@@ -131,9 +120,9 @@ func (s *source[M]) waitsForOutputs() bool { return s.congested || !s.partition.
 // awaited returns the number of messages that the drain of a shutdown waits for.
 func (r *Runner[M]) awaited() int {
 	if r.outbox == nil {
-		return r.running
+		return r.active
 	}
-	return r.running + r.outbox.queue.Awaited()
+	return r.active + r.outbox.queue.Awaited()
 }
 
 // account brings the partition's memory up to date. Outputs can be far larger than their messages, so a
@@ -144,13 +133,13 @@ func (o *sourceOutputs[M]) account() {
 	if bytes > o.held {
 		s.partition.Buffer.Hold(bytes - o.held)
 	} else if bytes < o.held {
-		r.releaseBytes(s, o.held-bytes)
+		r.memory.releaseBytes(s, o.held-bytes)
 	}
 	r.outbox.bytes += bytes - o.held
 	was := s.congested
 	o.held, s.congested = bytes, bytes-o.input.HeldBytes() > r.config.Fetcher.Share() && s.partition.Buffer.Room() <= 0
 	if was && !s.congested {
-		r.resume(s)
+		r.memory.resume(s)
 	}
 }
 
@@ -186,14 +175,14 @@ func (o *sourceOutputs[M]) Removed(e *output.Entry, finished bool) {
 	reopened := false
 	switch offsets := e.Bundled(); {
 	case e.Replay:
-		p.replay.finish(m, replayOutcome(!e.DeadLetter))
+		p.replays.finish(m, replayOutcome(!e.DeadLetter))
 	case offsets != nil:
 		reopened, _ = p.Buffer.DoneMany(offsets)
 	default:
 		reopened, _ = p.Buffer.Done(e.Offset)
 	}
 	if reopened {
-		r.resume(o.source)
+		r.memory.resume(o.source)
 	}
 }
 
@@ -211,11 +200,7 @@ func (o *sourceOutputs[M]) Failed(f output.Failure) {
 	}
 	err := r.config.outputError(f)
 	text := fmt.Sprintf("%s: offset %d is not finished: %s", diag.KeyName(p.Key), f.Offset, diag.Printable(truncate(err.Error())))
-	if limit.skipped > 0 {
-		text += fmt.Sprintf(" (%d similar failures were not logged)", limit.skipped)
-	}
-	limit.skipped = 0
-	p.Owner.Trouble(f.Offset, err, text)
+	p.Owner.Trouble(f.Offset, err, text+limit.summary())
 }
 
 func (o *sourceOutputs[M]) Drained() {
@@ -224,7 +209,7 @@ func (o *sourceOutputs[M]) Drained() {
 	if r.awaited() == 0 && r.stop.Err() != nil {
 		clock.Notify(r.drained)
 	}
-	r.noteIdleWorker()
+	r.isolation.noteBusy(r.pool.busy)
 }
 
 // wake tells the sink if there is something to take.
@@ -244,8 +229,8 @@ func (o *outbox[M]) wakeBy(at, now time.Duration) {
 
 // advance passes due retries to the sink. It is called without the lock.
 func (o *outbox[M]) advance() {
-	o.runner.mu.Lock()
-	defer o.runner.mu.Unlock()
+	o.runner.lock()
+	defer o.runner.unlock()
 	o.timerAt = clock.Never
 	o.schedule(o.runner.config.Clock.Mono())
 	o.wake(false)
@@ -260,8 +245,8 @@ func (o *outbox[M]) schedule(now time.Duration) {
 func (o *outbox[M]) LeaseValid() bool { return o.runner.checkLease().valid }
 
 func (o *outbox[M]) Take(maxBytes int, accept func(*output.Input) bool) []*output.Entry {
-	o.runner.mu.Lock()
-	defer o.runner.mu.Unlock()
+	o.runner.lock()
+	defer o.runner.unlock()
 	if !o.queue.Ready() {
 		return nil
 	}
@@ -276,19 +261,20 @@ func (o *outbox[M]) Take(maxBytes int, accept func(*output.Input) bool) []*outpu
 }
 
 func (o *outbox[M]) Unpack(entries []*output.Entry) []*output.Entry {
-	o.runner.mu.Lock()
-	defer o.runner.mu.Unlock()
+	o.runner.lock()
+	defer o.runner.unlock()
 	return o.queue.Unpack(entries)
 }
 
 func (o *outbox[M]) Settle(entries []*output.Entry) {
 	r := o.runner
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	r.lock()
+	defer r.unlock()
 	now, urgent := r.config.Clock.Mono(), false
 	for i, e := range entries {
 		in := e.Input
-		if o.queue.Settle(e, now); i == len(entries)-1 || entries[i+1].Input != in {
+		o.queue.Settle(e, now)
+		if i == len(entries)-1 || entries[i+1].Input != in {
 			of := in.Owner.(*sourceOutputs[M])
 			of.account()
 			urgent = urgent || of.input.Awaited() > 0 && of.source.waitsForOutputs()
@@ -296,7 +282,6 @@ func (o *outbox[M]) Settle(entries []*output.Entry) {
 	}
 	o.schedule(now)
 	o.wake(urgent)
-	r.recruit()
 }
 
 // unwrittenError is ErrHandlerFailed for a message whose outputs are not written. Its text does not blame
@@ -327,7 +312,7 @@ func (t *Trouble[M]) addOutputFailure(o *sourceOutputs[M], now time.Duration) {
 	} else if failing+t.Failing == 0 && now-o.idleSince >= unacceptedAfter {
 		f, failing = output.Failure{Offset: t.Partition.Buffer.Position(), Err: errUnaccepted, Since: o.idleSince}, o.input.Awaited()
 	}
-	if failing == 0 || f.Err == output.ErrNoRoom && o.runner.hasSlowCall(o.source, now) { // that call is the cause
+	if failing == 0 || f.Err == output.ErrNoRoom && o.source.hasSlowCall(now) { // that call is the cause
 		return
 	}
 	f = o.runner.explainLetter(f)

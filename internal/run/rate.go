@@ -47,12 +47,15 @@ func (l *rateLimit) share(owned, all int, now time.Duration) {
 	l.bucket.SetLimitAt(l.at(now), rate.Limit(limit))
 	l.bucket.SetBurstAt(l.at(now), burst)
 	if capDebt {
-		l.startedBatch(int(limit*rateDebt.Seconds())+1, now)
+		l.started(int(limit*rateDebt.Seconds())+1, now)
 	}
 }
 
-// startAt returns the earliest time at which another call may start.
-func (l *rateLimit) startAt(now time.Duration) time.Duration {
+// startAt returns the earliest time at which another call may start, for a worker with so many partitions.
+func (l *rateLimit) startAt(owned int, now time.Duration) time.Duration {
+	if owned != l.owned { // the next owner may already be running
+		l.share(owned, l.all, now)
+	}
 	missing := 1 - l.bucket.TokensAt(l.at(now))
 	if missing <= 0 {
 		return now
@@ -60,11 +63,11 @@ func (l *rateLimit) startAt(now time.Duration) time.Duration {
 	return now + time.Duration(min(missing/float64(l.bucket.Limit()), reviewEvery.Seconds())*1e9) + 1
 }
 
-// started counts a call.
-func (l *rateLimit) started(now time.Duration) { l.bucket.ReserveN(l.at(now), 1) }
-
-// startedBatch counts n messages. What exceeds the saved rate delays the next call.
-func (l *rateLimit) startedBatch(n int, now time.Duration) {
+// started counts n messages. What exceeds the saved rate delays the next call.
+func (l *rateLimit) started(n int, now time.Duration) {
+	if l.perSecond == 0 {
+		return
+	}
 	for burst := l.bucket.Burst(); n > 0; n -= burst {
 		l.bucket.ReserveN(l.at(now), min(n, burst))
 	}
@@ -78,43 +81,34 @@ func (l *rateLimit) limitBatch(size int) int {
 	return max(int(min(float64(l.bucket.Limit())*rateBatch.Seconds(), float64(size))), 1)
 }
 
-// rateAllowsAt returns the earliest time at which the rate limit lets another call start.
-func (r *Runner[M]) rateAllowsAt(now time.Duration) time.Duration {
-	if r.rate.perSecond == 0 {
-		return now
-	}
-	if owned := r.config.Fetcher.Partitions(); owned != r.rate.owned { // the next owner may already be running
-		r.rate.share(owned, r.rate.all, now)
-	}
-	return r.rate.startAt(now)
-}
-
 // SetRateLimit replaces Options.RateLimit.
 func (r *Runner[M]) SetRateLimit(perSecond float64) {
 	all := r.host.Partitions()
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.rate.perSecond = perSecond; perSecond == 0 {
-		r.rate = rateLimit{}
-	} else {
-		r.rate.share(r.config.Fetcher.Partitions(), all, r.config.Clock.Mono())
+	r.lock()
+	defer r.unlock()
+	l := &r.throttle.rate
+	if perSecond == 0 {
+		*l = rateLimit{}
+		return
 	}
-	r.recruit()
+	l.perSecond = perSecond
+	l.share(r.config.Fetcher.Partitions(), all, r.config.Clock.Mono())
 }
 
 // watchPartitions keeps the rate limit's count of all partitions up to date. It is called without the
 // lock.
 func (r *Runner[M]) watchPartitions() {
-	r.mu.Lock()
-	limited := r.rate.perSecond > 0
-	r.mu.Unlock()
+	l := &r.throttle.rate
+	r.lock()
+	limited := l.perSecond > 0
+	r.unlock()
 	if !limited {
 		return
 	}
 	all := r.host.Partitions()
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.rate.perSecond > 0 && all != r.rate.all {
-		r.rate.share(r.rate.owned, all, r.config.Clock.Mono())
+	r.lock()
+	defer r.unlock()
+	if l.perSecond > 0 && all != l.all {
+		l.share(l.owned, all, r.config.Clock.Mono())
 	}
 }

@@ -6,53 +6,92 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
+	"github.com/kafka-marshal/marshal/internal/deadletter"
 	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/keyqueue"
 	"github.com/kafka-marshal/marshal/internal/outage"
 )
 
-// fail applies a failed call or dead-letter write. It returns true if the task must go on to its dead
-// letter at once. Otherwise it has made the task wait.
-func (r *Runner[M]) fail(t *task[M], err *callError, now time.Duration) bool {
+// retry is a message or a batch as the outage policy sees it. Its Value lets that start again.
+type retry = outage.Message[func(now time.Duration)]
+
+// countsAsAttempt is the verdict on a failure that the outage policy has no say in.
+func countsAsAttempt() outage.Verdict { return outage.Verdict{Counts: true, MayBeBad: true} }
+
+// fail applies a failed call or dead-letter write to an active task.
+func (r *Runner[M]) fail(t *task[M], err *callError, now time.Duration) {
 	j := &t.Value
-	f, watched := r.judge(t, err, now)
+	if j.failure != nil && j.handlerRuns() {
+		j.unpin() // err replaces the error of the first call, which may point into the record batch
+	}
+	f, verdict := failureOf(t, now), countsAsAttempt()
+	watched := r.outage != nil && j.handlerRuns() && err.mayBeOutage()
+	if watched {
+		if f.retry == nil {
+			f.retry = &retry{Value: func(time.Duration) { r.queue.Unblock(j.source.lane, t) }}
+		}
+		verdict = r.outage.Failed(f.retry, now)
+	}
+	r.recordFailure(t, err, verdict, now)
 	switch {
 	case err.retryAt != 0:
 		r.retryAt(t, err.retryAt)
 	case err.delay != nil:
 		r.retryAt(t, now+r.honour(err, f, now))
 	case f.state == retrying && watched:
-		r.queue.Block(j.source.lane, t)
-		r.outage.Wait(j.retry, r.backoff(f.attempts, err))
-		r.wakeBy(r.releaseRetries(now))
+		r.block(t)
+		r.awaitProof(f.retry, r.config.backoff(f.attempts, err), now)
 	case f.state == retrying, f.state == deadLetterFailed:
-		r.retryAt(t, now+r.backoff(cmp.Or(f.rejects, f.attempts), err))
-	case r.checkLease().valid:
-		return true
+		r.retryAt(t, now+r.config.backoff(cmp.Or(f.rejects, f.attempts), err))
 	default:
-		r.retryAt(t, now)
+		r.giveUp(t)
 	}
-	return false
 }
 
-// judge records a failure, and reports whether the outage policy had a say in it.
-func (r *Runner[M]) judge(t *task[M], err *callError, now time.Duration) (f *failure, watched bool) {
+// failBehind applies the error of a message that waits for an earlier one of its key. The earlier failure
+// may be its cause, and Run would not have made the call. So only what the handler has asked for counts:
+// a delay, or a dead letter.
+func (r *Runner[M]) failBehind(t *task[M], err *callError, now time.Duration) {
+	if err.mayBeOutage() {
+		return
+	}
+	f := r.recordFailure(t, err, countsAsAttempt(), now)
+	if err.delay != nil {
+		f.notBefore = now + r.honour(err, f, now)
+	}
+}
+
+// failureOf returns the history of a task, which begins now if it has none.
+func failureOf[M any](t *task[M], now time.Duration) *failure {
 	j := &t.Value
-	verdict := outage.Verdict{Counts: true, MayBeBad: true}
-	if r.outage != nil && j.handlerRuns() && err.mayBeOutage() {
-		if j.retry == nil {
-			j.retry = &outage.Message[*task[M]]{Value: t}
-		}
-		verdict, watched = r.outage.Failed(j.retry, now), true
+	if j.failure == nil {
+		j.failure = &failure{since: now}
+		j.source.failing[t] = struct{}{}
 	}
-	return r.recordFailure(t, err, verdict, now), watched
+	return j.failure
 }
 
-// handlerRuns reports whether the message's calls go to the handler, and not to a dead letter.
-func (j *job[M]) handlerRuns() bool { return j.failure == nil || j.failure.state == retrying }
+// recordFailure adds err to t's history and logs it.
+func (r *Runner[M]) recordFailure(t *task[M], err *callError, v outage.Verdict, now time.Duration) *failure {
+	j, f := &t.Value, failureOf(t, now)
+	r.diagnosis.noteFailure(f, r.stats.Handled, now)
+	before := f.size()
+	f.record(err, v, &r.config.Options)
+	j.source.partition.Buffer.Hold(f.size() - before)
+	j.bytes += f.size() - before
+	if f.state == deadLettering && r.config.DeadLetterTopic != "" {
+		f.loop = deadletter.CheckLoop(j.record)
+		if f.loop != nil {
+			f.state = blocked
+		}
+	}
+	r.failureLog.add(f, j.record, j.source.partition.Owner.Trouble, now)
+	err.stack = nil
+	return f
+}
 
-func (r *Runner[M]) backoff(failures int, err *callError) time.Duration {
-	return keyqueue.Backoff(r.config.RetryBackoffMin, r.config.RetryBackoffMax, failures, err.jitter)
+func (o *Options) backoff(failures int, err *callError) time.Duration {
+	return keyqueue.Backoff(o.RetryBackoffMin, o.RetryBackoffMax, failures, err.jitter)
 }
 
 // honour carries out RetryAfter or Unavailable, and returns how long the message waits.
@@ -60,43 +99,44 @@ func (r *Runner[M]) honour(err *callError, f *failure, now time.Duration) time.D
 	e := err.delay
 	delay := min(e.delay, maxDelay)
 	if delay <= 0 {
-		delay = r.backoff(f.delays, err)
+		delay = r.config.backoff(f.delays, err)
 	}
 	if !e.worker {
 		r.stats.Postponed++
 		return delay
 	}
 	r.stats.Unavailable++
-	if !r.pause.Active() {
-		r.pausedAt = now
+	target := outage.Handler
+	if f.state != retrying {
+		target = outage.DeadLetters
 	}
-	r.pause.Begin(now + delay)
-	return delay + r.backoff(max(f.attempts, 1), err) // another message tries first, in case this one is at fault
+	r.throttle.pauses.Begin(target, now, now+delay)
+	return delay + r.config.backoff(max(f.attempts, 1), err) // another message tries first, in case this one is at fault
 }
 
 // PauseError describes a lasting pause after Unavailable, or returns nil. The pause outlives the message
 // that caused it, if that is skipped or its partition moves.
 func (r *Runner[M]) PauseError(now time.Duration) error {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if left := r.pause.Until() - now; left > 0 && now-r.pausedAt >= diag.LastsAfter {
+	r.lock()
+	defer r.unlock()
+	since, until := r.throttle.pauses.Period()
+	if left := until - now; left > 0 && now-since >= diag.LastsAfter {
 		return fmt.Errorf("marshal: %w: it paused the worker with Unavailable, for another %v", r.config.ErrHandlerFailed, left.Round(time.Millisecond))
 	}
 	return nil
 }
 
-// retryAt stops a running task until the given time.
+// retryAt makes an active task wait until the given time.
 func (r *Runner[M]) retryAt(t *task[M], at time.Duration) {
 	r.queue.Retry(t.Value.source.lane, t, at)
-	r.wakeBy(at)
+	r.move(stateQueued, t)
+	r.alarm.set(at)
 }
 
-// wakeBy makes supervise run no later than the given time.
-func (r *Runner[M]) wakeBy(at time.Duration) {
-	if at < r.wakeAt {
-		r.wakeAt = at
-		clock.Notify(r.wakeSooner)
-	}
+// awaitProof leaves it to the outage policy when a message or a batch is retried.
+func (r *Runner[M]) awaitProof(m *retry, backoff, now time.Duration) {
+	r.outage.Wait(m, backoff)
+	r.alarm.set(r.releaseRetries(now))
 }
 
 // releaseRetries lets the retries start that the outage policy allows. It returns when to call it again.
@@ -109,11 +149,7 @@ func (r *Runner[M]) releaseRetries(now time.Duration) time.Duration {
 		if m == nil {
 			return again
 		}
-		if j := &m.Value.Value; j.source == nil { // see history.retry
-			r.schedule(j.batch, now)
-		} else {
-			r.queue.Unblock(j.source.lane, m.Value)
-		}
+		m.Value(now)
 	}
 }
 

@@ -24,68 +24,56 @@ import (
 //
 // Exported methods take the lock. The others require it, unless they say otherwise.
 type Runner[M any] struct {
-	config     Config[M]
-	host       Host[M]
-	seed       maphash.Seed
-	stop       context.Context // ends Run
-	ctx        context.Context // the parent of the sources' contexts
-	batchCtx   context.Context // the parent of the batches' contexts
-	cancel     context.CancelCauseFunc
-	wg         sync.WaitGroup
-	drained    chan struct{}                                                              // signalled when running drops to 0 during shutdown
-	lettersDue chan struct{}                                                              // signalled when letters grows
-	probesDue  chan struct{}                                                              // signalled when the governor schedules a probe
-	wakeSooner chan struct{}                                                              // signalled when wakeAt is lowered
-	reread     func(*fetch.Partition, context.Context, []int64, func(*record) bool) error // tests replace it
-	newSink    func(*kafka.Client) output.Sink                                            // likewise
+	config   Config[M]
+	host     Host[M]
+	seed     maphash.Seed
+	stop     context.Context // ends Run
+	ctx      context.Context // the parent of the sources' contexts
+	batchCtx context.Context // the parent of the batches' contexts
+	cancel   context.CancelCauseFunc
+	wg       sync.WaitGroup
+	drained  chan struct{}                                                              // signalled when nothing is left to wait for in a shutdown
+	reread   func(*fetch.Partition, context.Context, []int64, func(*record) bool) error // tests replace it
+	newSink  func(*kafka.Client) output.Sink                                            // likewise
 
-	mu          sync.Mutex
-	queue       keyqueue.Queue[*source[M], job[M]]
-	batches     *batcher[M] // nil without Config.Batch
-	outbox      *outbox[M]  // nil until a message needs it
-	lanes       map[lease.Key]*lane[M]
+	mu          sync.Mutex // use lock and unlock
 	started     bool       // Run has been called
 	terminating bool       // Stop has been called
-	running     int        // started tasks, including letters
-	delivered   int64      // counts the calls
-	letters     []*task[M] // waiting for writeDeadLetters
-	nearest     string     // the name that a missing DeadLetterTopic resembles
-	free        []*task[M]
-	loaded      []*task[M]   // scratch space of enqueue
-	cramped     []*source[M] // waiting for other partitions to release memory
-	reviews     int64        // counts the calls of review
+	alarm       alarm
 
-	workers int          // goroutines, started on demand
-	busy    int          // workers that have a task
-	idle    []*worker[M] // a stack
-	waking  bool         // a worker has been woken and has not looked for a task yet
+	// the messages
+	lanes   map[lease.Key]*lane[M]
+	queue   keyqueue.Queue[*source[M], job[M]]
+	active  int // tasks in an active state, and direct batches
+	memory  memory[M]
+	batches *batcher[M] // nil without Config.Batch
+	letters letterQueue[M]
+	outbox  *outbox[M] // nil until a message needs it
 
-	// These limit when calls start; see admit.
-	concurrency int
-	asking      bool // the last value given to Host.Asking
-	governor    governor
-	rate        rateLimit
-	pause       outage.Pause
-	pausedAt    time.Duration            // Mono when it became active
-	outage      *outage.Policy[*task[M]] // nil without MaxOutage
-	isolation   isolation
-	wakeAt      time.Duration // Mono when supervise runs next
+	// when calls start
+	pool      pool[M]
+	throttle  throttle
+	outage    *outage.Policy[func(now time.Duration)] // nil without MaxOutage; see retry
+	isolation isolation
 
-	// see solo
-	lead     *worker[M] // the last worker to start a task, unless it is idle
-	slowness time.Duration
-	watching bool     // checkLead is scheduled
-	turn     *lane[M] // the lead stays with it until delivered reaches turnEnds
-	turnEnds int64
+	// what is reported
+	stats      Stats
+	diagnosis  diagnosis
+	failureLog failureLog
+}
 
-	// see diagnosis.go
-	streaks     streakMeter
-	deadLetters letterMeter
-	heldBackAt  time.Duration // Mono when the rate limit or a pause last kept a call from starting
+// alarm is the time at which supervise runs next.
+type alarm struct {
+	at     time.Duration // Mono
+	sooner chan struct{} // signalled when at is lowered
+}
 
-	stats           Stats
-	logs            map[logKind]*logLimit
-	blockedLoggedAt time.Duration // Mono
+// set makes supervise run no later than the given time.
+func (a *alarm) set(at time.Duration) {
+	if at < a.at {
+		a.at = at
+		clock.Notify(a.sooner)
+	}
 }
 
 // source spells these out, because the compiler crashes on a generic alias in a cycle of types.
@@ -105,21 +93,30 @@ const (
 // New returns a Runner whose Run ends with ctx. Handlers get the values of ctx.
 func New[M any](ctx context.Context, host Host[M], config Config[M]) *Runner[M] {
 	config.hasCallback = config.OnDeadLetter != nil
+	if config.Join == nil {
+		config.Join = func(*M, *Call, int) {}
+	}
 	r := &Runner[M]{
-		config: config, host: host, seed: maphash.MakeSeed(), stop: ctx, lanes: map[lease.Key]*lane[M]{}, slowness: maxSlowness, concurrency: config.Concurrency,
-		drained: make(chan struct{}, 1), lettersDue: make(chan struct{}, 1), wakeSooner: make(chan struct{}, 1),
-		probesDue: make(chan struct{}, 1), logs: map[logKind]*logLimit{}, reread: (*fetch.Partition).Reread,
-		governor: newGovernor(runtime.GOMAXPROCS(0), max(config.Lease/100, 50*time.Millisecond)),
+		config: config, host: host, seed: maphash.MakeSeed(), stop: ctx, drained: make(chan struct{}, 1),
+		reread: (*fetch.Partition).Reread, newSink: newAtLeastOnce,
+		alarm:   alarm{sooner: make(chan struct{}, 1)},
+		lanes:   map[lease.Key]*lane[M]{},
+		letters: letterQueue[M]{writesDue: make(chan struct{}, 1)},
+		pool:    pool[M]{concurrency: config.Concurrency, slowness: maxSlowness, setAsking: host.Asking},
+		throttle: throttle{
+			governor:  newGovernor(runtime.GOMAXPROCS(0), max(config.Lease/100, 50*time.Millisecond)),
+			probesDue: make(chan struct{}, 1),
+		},
 	}
-	if r.newSink = newAtLeastOnce; config.Join == nil {
-		r.config.Join = func(*M, *Call, int) {}
-	}
+	r.memory = memory[M]{fetcher: config.Fetcher, queue: &r.queue}
+	r.diagnosis = diagnosis{options: &r.config.Options}
+	r.failureLog = failureLog{options: &r.config.Options, limits: map[logKind]*logLimit{}}
 	r.makeContexts(WithAttempt(context.WithoutCancel(ctx), 1))
 	if config.Batch != nil {
-		r.batches = &batcher[M]{BatchConfig: *config.Batch, backups: sync.Pool{New: func() any { return new(batchBackup) }}}
+		r.batches = &batcher[M]{BatchConfig: *config.Batch, queue: &r.queue, alarm: &r.alarm}
 	}
 	if config.MaxOutage > 0 {
-		r.outage = outage.New[*task[M]](config.MaxOutage, config.RetryBackoffMax)
+		r.outage = outage.New[func(time.Duration)](config.MaxOutage, config.RetryBackoffMax)
 	}
 	if config.MaxCrashes > 0 {
 		r.isolation = isolation{policy: isolate.New(config.MaxCrashes, (*isolatedWorker[M])(r)), due: make(chan struct{}, 1)}
@@ -142,13 +139,13 @@ func (r *Runner[M]) Run() error {
 	}
 	r.wg.Go(r.watchScheduler)
 	defer r.close()
-	r.mu.Lock()
+	r.lock()
 	r.started = true
 	if r.config.Transactions != nil {
 		r.startSink()
 	}
-	r.addBusy(0)
-	r.mu.Unlock()
+	r.pool.addBusy(0)
+	r.unlock()
 	r.supervise()
 	if r.stop.Err() == nil {
 		return r.config.ErrTerminated
@@ -159,8 +156,8 @@ func (r *Runner[M]) Run() error {
 
 // Stop keeps any further call from starting. The host must then signal Changed.
 func (r *Runner[M]) Stop() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	r.lock()
+	defer r.unlock()
 	r.terminating = true
 }
 
@@ -170,7 +167,7 @@ func (r *Runner[M]) TryAttach() bool {
 	if !r.mu.TryLock() {
 		return false
 	}
-	defer r.mu.Unlock()
+	defer r.unlock()
 	return r.attachReady()
 }
 
@@ -185,7 +182,6 @@ func (r *Runner[M]) attachReady() bool {
 	for p := r.host.NextReady(); p != nil; p = r.host.NextReady() {
 		r.attach(p)
 	}
-	r.recruit()
 	return true
 }
 
@@ -199,9 +195,9 @@ func (r *Runner[M]) supervise() {
 		if r.config.Clock.Mono() >= reviewAt {
 			r.watchPartitions()
 		}
-		r.mu.Lock()
+		r.lock()
 		if !r.attachReady() {
-			r.mu.Unlock()
+			r.unlock()
 			return
 		}
 		now := r.config.Clock.Mono()
@@ -209,24 +205,23 @@ func (r *Runner[M]) supervise() {
 			reviewAt = now + reviewEvery
 			r.review(now)
 		}
-		next := min(reviewAt, r.releaseRetries(now))
+		next := min(reviewAt, r.releaseRetries(now), r.releaseLetters(now))
 		if due, ok := r.queue.Advance(now); ok {
 			next = min(next, due)
 		}
 		if r.batches != nil {
 			next = min(next, r.batches.advance(now))
 		}
-		if r.wakeAt > now { // admit has asked for it
-			next = min(next, r.wakeAt)
+		if r.alarm.at > now { // admit has asked for it
+			next = min(next, r.alarm.at)
 		}
-		r.wakeAt = next
-		r.recruit()
-		r.mu.Unlock()
+		r.alarm.at = next
+		r.unlock()
 
 		timer.Reset(next - now)
 		select {
 		case <-changed:
-		case <-r.wakeSooner:
+		case <-r.alarm.sooner:
 		case <-timer.C:
 		case <-r.stop.Done():
 		}
@@ -266,12 +261,12 @@ func (r *Runner[M]) shutDown() {
 
 // awaitDrain waits until no task is running and no output is pending, for at most DrainTimeout.
 func (r *Runner[M]) awaitDrain() {
-	r.mu.Lock()
+	r.lock()
 	running := r.awaited()
 	if r.outbox != nil {
 		r.outbox.wake(true)
 	}
-	r.mu.Unlock()
+	r.unlock()
 	if running > 0 {
 		select {
 		case <-r.drained:
@@ -285,12 +280,12 @@ func (r *Runner[M]) awaitDrain() {
 func (r *Runner[M]) close() {
 	<-r.config.Closed
 	r.cancel(r.config.ErrTerminated)
-	r.mu.Lock()
-	for _, w := range r.idle {
-		clock.Notify(w.wake)
+	r.lock()
+	for len(r.pool.idle) > 0 {
+		r.pool.wakeIdle()
 	}
-	r.idle, r.free = nil, nil
-	r.mu.Unlock()
+	r.memory.free = nil
+	r.unlock()
 
 	done := make(chan struct{})
 	go func() {

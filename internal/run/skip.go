@@ -12,8 +12,8 @@ import (
 // Skip drops a message that the runner has decoded. The partition must be closed until the caller has
 // also excluded the offset from its buffer.
 func (r *Runner[M]) Skip(p *Partition[M], offset int64) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	r.lock()
+	defer r.unlock()
 	r.skip(p, offset)
 }
 
@@ -30,9 +30,8 @@ func (r *Runner[M]) skip(p *Partition[M], offset int64) {
 			r.enqueue(s, len(s.decoded))
 		}
 		r.expand(s)
-		r.withdraw(s)
+		r.batches.withdraw(s)
 		r.dropOutputs(s, func(e *output.Entry) bool { return e.Offset == offset })
-		defer r.recruit()
 	}
 	matches := func(t *task[M]) bool {
 		return t.Value.offset == offset && t.Value.source.partition.TopicID == p.TopicID
@@ -43,62 +42,62 @@ func (r *Runner[M]) skip(p *Partition[M], offset int64) {
 		r.recycle(t)
 	}
 	for _, t := range slices.Clone(l.Running()) { // one may be left from an earlier claim
-		if matches(t) && !t.Value.skipped {
-			r.skipRunning(t)
+		if matches(t) {
+			r.skipActive(t)
 		}
 	}
 }
 
-// skipRunning cancels a task's call. As in a handover, the key waits for it for a limited time.
-// After that the call no longer counts towards Concurrency, and its worker ends when it returns.
-func (r *Runner[M]) skipRunning(t *task[M]) {
-	j := &t.Value
-	j.skipped = true
-	delete(j.source.failing, t)
-	call, limit := j.call, max(r.config.DrainTimeout, abandonAfter)
-	if call == nil { // it is on its way to the dead-letter topic
-		r.dequeueSkipped(t)
+// skipActive cancels a task's call. As in a handover, the key waits for it for a limited time.
+func (r *Runner[M]) skipActive(t *task[M]) {
+	j, c := &t.Value, t.Value.call
+	if j.state == stateSkipped {
 		return
 	}
-	if j.batch != nil {
-		j.batch.skips++
+	delete(j.source.failing, t)
+	if j.state == stateDeadLetter {
+		r.abandon(t)
+		return
 	}
-	call.cancel(r.config.ErrSkipped)
+	r.move(stateSkipped, t)
+	c.skips++
+	ctx, limit := c.ctx, max(r.config.DrainTimeout, abandonAfter)
+	ctx.cancel(r.config.ErrSkipped)
 	time.AfterFunc(limit, func() {
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		if j.call != call || r.ctx.Err() != nil { // the call or Run has returned
-			return
+		r.lock()
+		defer r.unlock()
+		if c.ctx == ctx && !c.abandoned && r.ctx.Err() == nil { // neither the call nor Run has returned
+			r.abandonCall(c, j, limit)
 		}
-		if j.batch != nil {
-			r.abandonBatch(j, limit)
-			return
-		}
-		p := j.source.partition
-		p.Owner.Trouble(j.offset, nil, fmt.Sprintf("%s: the handler of skipped offset %d has not returned after %v, so its key "+
-			"continues without it; handlers should return when their context ends", diag.KeyName(p.Key), j.offset, limit))
-		r.dequeueSkipped(t)
-		r.replaceWorker()
 	})
 }
 
-// replaceWorker stops counting a worker whose call has been abandoned.
-func (r *Runner[M]) replaceWorker() {
-	r.workers--
-	r.addBusy(-1)
-	r.recruit()
+// abandonCall is called when c has ignored the skip of j for a time. Its keys continue without it only if
+// all its messages were skipped, because the others must not run twice at once. The call then no longer
+// counts towards Concurrency, and its worker ends when it returns.
+func (r *Runner[M]) abandonCall(c *call[M], j *job[M], after time.Duration) {
+	consequence := "and the other messages of the batch still wait for it"
+	if c.skips == c.size {
+		consequence = "so its key continues without it"
+		c.abandoned = true
+		for _, t := range c.tasks {
+			r.abandon(t)
+		}
+		r.resumeProbed(c)
+		r.pool.workers--
+		r.freeWorker()
+	}
+	p := j.source.partition
+	p.Owner.Trouble(j.offset, nil, fmt.Sprintf("%s: the handler of skipped offset %d has not returned after %v, %s; "+
+		"handlers should return when their context ends", diag.KeyName(p.Key), j.offset, after, consequence))
 }
 
-// dequeueSkipped frees the key and the memory of a running task that was skipped.
-func (r *Runner[M]) dequeueSkipped(t *task[M]) {
-	j, s := &t.Value, t.Value.source
-	if j.dequeued {
-		return
-	}
-	j.dequeued = true
-	r.queue.Done(s.lane, t)
-	r.release(j)
-	r.stopped(s)
+// abandon frees the key and the memory of an active task that was skipped. The call or the write that has
+// the task recycles it.
+func (r *Runner[M]) abandon(t *task[M]) {
+	r.queue.Done(t.Value.source.lane, t)
+	r.memory.release(&t.Value)
+	r.move(stateAbandoned, t)
 }
 
 // applyLateSkips repeats the skips that came while the key function had the source's newest tasks.

@@ -7,10 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/fetch"
 	"github.com/kafka-marshal/marshal/internal/keyqueue"
-	"github.com/kafka-marshal/marshal/internal/outage"
 	"github.com/kafka-marshal/marshal/internal/output"
 	"github.com/kafka-marshal/marshal/internal/window"
 )
@@ -37,39 +35,16 @@ type source[M any] struct {
 	decoded []M   // in the window, but not yet in the queue
 	slab    *slab // that of the newest chunk while it is in use; nil if its messages were copied
 	slabs   int   // in use
-	cramped bool  // it is in Runner.cramped
+	cramped bool  // it is in memory.cramped
 
 	// only for RunBatch
-	direct     *taskBatch[M] // its running batch that has no tasks, if any
+	direct     *call[M]      // its running batch that has no tasks, if any
 	gatheredIn *taskBatch[M] // the last batch that has gathered its messages
 	arrived    bool          // see noteArrival
 	arrivedAt  time.Duration // Mono
 }
 
 func (s *source[M]) ended() bool { return s.partition.Ctx.Err() != nil || s.ctx.Err() != nil }
-
-// job is an unfinished message.
-type job[M any] struct {
-	message     *M      // the first attempt may change it; a failure restores it
-	record      *record // within message
-	offset      int64
-	source      *source[M]
-	bytes       int                                     // counted against the partition's share of memory
-	slab        *slab                                   // what the message points into; nil if it has memory of its own
-	startedAt   time.Duration                           // Mono of the current call
-	failure     *failure                                // nil until it fails
-	call        *callContext                            // nil unless a worker has the task
-	emitted     *output.Entry                           // by the call that has just returned, if any
-	retry       *outage.Message[*keyqueue.Task[job[M]]] // nil until it fails under MaxOutage
-	replayed    *replayed                               // nil unless it is being replayed
-	batch       *taskBatch[M]                           // that it is in, if any
-	queuedAt    time.Duration                           // Mono since when it has waited for a batch
-	pauseRound  int                                     // of the current call; see outage.Pause
-	interrupted bool                                    // its last call was cancelled because the lease had expired
-	repeated    bool                                    // it has been in a batch that has returned
-	skipped     bool                                    // by an operator, while it was running
-	dequeued    bool                                    // it was skipped and has left the queue
-}
 
 // attach schedules a partition that has new batches or has reopened.
 func (r *Runner[M]) attach(p *Partition[M]) {
@@ -95,15 +70,15 @@ func (r *Runner[M]) attach(p *Partition[M]) {
 		return
 	}
 	if r.batches != nil {
-		r.noteArrival(l.Value)
+		l.Value.noteArrival(r.config.Clock)
 	}
 	r.queue.Wake(l)
 }
 
 // Drop cancels the running tasks of a partition that has ended, and forgets the others.
 func (r *Runner[M]) Drop(p *Partition[M]) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	r.lock()
+	defer r.unlock()
 	l := r.lanes[p.Key]
 	if l == nil || l.Value == nil || l.Value.partition != p {
 		return
@@ -112,8 +87,8 @@ func (r *Runner[M]) Drop(p *Partition[M]) {
 	s.cancel(context.Cause(p.Ctx))
 	if r.batches != nil {
 		r.expand(s)
-		r.withdraw(s)
-		r.cancelBatches(s)
+		r.batches.withdraw(s)
+		s.cancelCalls()
 		r.dropRetries(s)
 	}
 	l.Value = nil
@@ -122,20 +97,30 @@ func (r *Runner[M]) Drop(p *Partition[M]) {
 	for len(s.decoded) > 0 {
 		var j job[M]
 		s.pop(&j)
-		r.release(&j)
+		r.memory.release(&j)
 	}
 	r.recycle(s.replayed...)
 	r.recycle(r.queue.Reset(l)...)
 	if len(l.Running()) == 0 {
 		delete(r.lanes, p.Key)
 	}
-	r.recruit() // other partitions may have waited for its memory
+}
+
+// cancelCalls cancels the batches that have messages of s, which has ended.
+func (s *source[M]) cancelCalls() {
+	var last *call[M]
+	for _, t := range s.lane.Running() {
+		if c := t.Value.call; c != nil && c != last {
+			c.ctx.cancel(context.Cause(s.ctx))
+			last = c
+		}
+	}
 }
 
 // decode fills s.decoded from the partition's buffer, as far as MaxInFlight and memory allow.
 func (r *Runner[M]) decode(s *source[M]) {
 	p := s.partition
-	room, strict := r.room(s)
+	room, strict := r.memory.room(s)
 	if room <= 0 {
 		r.noteFull(s)
 		return
@@ -178,7 +163,7 @@ func (r *Runner[M]) decode(s *source[M]) {
 	if n > 0 {
 		s.decoded = chunk[:n]
 		p.Buffer.Hold(bytes)
-		r.pin(s, len(chunk)*messageBytes[M](), batches)
+		r.memory.pin(s, len(chunk)*messageBytes[M](), batches)
 	} else {
 		r.noteFull(s)
 	}
@@ -201,6 +186,7 @@ func (s *source[M]) pop(j *job[M]) {
 	}
 	j.record = s.partition.Owner.Bind(j.message)
 	j.offset, j.source, j.slab, j.bytes = j.record.Offset, s, s.slab, size(j.record)+taskBytes[M]()
+	j.calls = 0
 }
 
 // load adds the next messages of s to the queue.
@@ -215,7 +201,7 @@ func (r *Runner[M]) load(s *source[M]) {
 	if n+len(s.replayed) == 0 {
 		return
 	}
-	if r.solo() && r.config.Key == nil && s.lane.Len() == 0 && s.slab != nil {
+	if r.pool.solo() && r.config.Key == nil && s.lane.Len() == 0 && s.slab != nil {
 		n = min(n, 1) // see proceed
 	}
 	r.enqueue(s, n)
@@ -227,31 +213,35 @@ func (r *Runner[M]) enqueue(s *source[M], n int) {
 	if r.batches != nil {
 		replays = max(replays, r.batches.Size)
 	}
-	r.loaded = s.takeReplayed(r.loaded[:0], replays)
+	loaded := s.takeReplayed(r.memory.scratch[:0], replays)
 	for range n {
-		t := r.newTask()
-		if s.pop(&t.Value); t.Value.slab == nil {
+		t := r.memory.newTask()
+		s.pop(&t.Value)
+		if t.Value.slab == nil {
 			t.Value.own(t.Value.record)
 		}
-		r.loaded = append(r.loaded, t)
+		loaded = append(loaded, t)
 	}
+	r.memory.scratch = loaded
 	if r.config.Key != nil {
 		s.keyingAt = r.config.Clock.Mono()
-		tasks := slices.Clone(r.loaded)
+		tasks := slices.Clone(loaded)
 		r.wg.Go(func() { r.assignKeys(s, tasks, 0) })
 		return
 	}
-	for _, t := range r.loaded {
+	for _, t := range loaded {
 		t.Key = r.orderKey(t.Value.record.Key)
 	}
-	r.add(s, r.loaded)
+	r.add(s, loaded)
 	r.queue.Wake(s.lane)
 }
 
 // add queues tasks that have their keys. The caller must then wake the lane.
 func (r *Runner[M]) add(s *source[M], tasks []*task[M]) {
 	if r.batches != nil {
-		r.addToBatch(s, tasks)
+		r.expand(s)
+		s.noteArrival(r.config.Clock)
+		r.batches.add(s, tasks, r.batchLimits())
 	} else {
 		r.queue.Add(s.lane, tasks...)
 	}
@@ -275,12 +265,12 @@ func (r *Runner[M]) assignKeys(s *source[M], tasks []*task[M], next int) {
 	defer func() {
 		if next < len(tasks) {
 			err := inspect(Permanent(fmt.Errorf("key function: %w", newPanicError(recover()))))
-			r.mu.Lock()
-			defer r.mu.Unlock()
+			r.lock()
+			defer r.unlock()
 			j := &tasks[next].Value
 			j.own(j.record)
 			j.unpin()
-			r.recordFailure(tasks[next], err, outage.Verdict{Counts: true, MayBeBad: true}, r.config.Clock.Mono())
+			r.recordFailure(tasks[next], err, countsAsAttempt(), r.config.Clock.Mono())
 			r.wg.Go(func() { r.assignKeys(s, tasks, next+1) })
 		}
 	}()
@@ -291,8 +281,8 @@ func (r *Runner[M]) assignKeys(s *source[M], tasks []*task[M], next int) {
 	}
 	next = len(tasks)
 
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	r.lock()
+	defer r.unlock()
 	s.keyingAt = 0
 	if s.ended() {
 		r.recycle(tasks...)
@@ -301,39 +291,25 @@ func (r *Runner[M]) assignKeys(s *source[M], tasks []*task[M], next int) {
 	r.add(s, tasks)
 	r.applyLateSkips(s)
 	r.queue.Wake(s.lane)
-	r.recruit()
 }
 
-func (r *Runner[M]) newTask() *task[M] {
-	if len(r.free) == 0 {
-		block := make([]task[M], 64)
-		for i := range block {
-			r.free = append(r.free, &block[i])
-		}
-	}
-	t := r.free[len(r.free)-1]
-	r.free = r.free[:len(r.free)-1]
-	return t
-}
-
+// recycle forgets tasks that are not in the queue, and keeps them for reuse.
 func (r *Runner[M]) recycle(tasks ...*task[M]) {
 	for _, t := range tasks {
-		if j := &t.Value; j.failure != nil {
-			delete(j.source.failing, t)
+		if f := t.Value.failure; f != nil {
+			delete(t.Value.source.failing, t)
+			if f.retry != nil {
+				r.outage.Remove(f.retry)
+			}
 		}
-		if t.Value.retry != nil {
-			r.outage.Remove(t.Value.retry)
-		}
-		r.release(&t.Value)
-		*t = task[M]{}
-		r.free = append(r.free, t)
+		r.memory.freeTask(t)
 	}
 }
 
 // review frees the record batches of waiting messages, repeats the warning about blocked keys, and
 // resumes partitions that have room again because others have released memory or left.
 func (r *Runner[M]) review(now time.Duration) {
-	defer func() { r.reviews++ }()
+	defer func() { r.memory.reviews++ }()
 	r.resetOutage()
 	for _, l := range r.lanes {
 		s := l.Value
@@ -348,10 +324,10 @@ func (r *Runner[M]) review(now time.Duration) {
 			continue
 		}
 		r.compact(s)
-		r.resume(s)
-		if now >= r.blockedLoggedAt+diag.RemindEvery {
+		r.memory.resume(s)
+		if r.failureLog.reminderDue(now) {
 			if j := s.worstFailure(now); j != nil && j.failure.state == blocked {
-				r.logFailure(j, now)
+				r.failureLog.add(j.failure, j.record, s.partition.Owner.Trouble, now)
 			}
 		}
 	}

@@ -1,6 +1,7 @@
 package run
 
 import (
+	"math/bits"
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/extension"
@@ -31,10 +32,23 @@ func (s *Durations) add(d time.Duration) {
 	s.Count++
 }
 
+// Histogram counts durations. Bucket i holds those above BucketLimit(i-1), up to BucketLimit(i).
+type Histogram [64]int64
+
+const firstBucket = 125 * time.Microsecond
+
+// Buckets is the number of buckets that are worth showing. They reach a little over two minutes.
+const Buckets = 21
+
+// BucketLimit returns the longest duration in a bucket.
+func BucketLimit(i int) time.Duration { return firstBucket << i }
+
+func (h *Histogram) add(d time.Duration) { h[bits.Len64(uint64(max(d-1, 0)/firstBucket))&63]++ }
+
 // Stats returns the counters.
 func (r *Runner[M]) Stats() Stats {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	r.lock()
+	defer r.unlock()
 	if r.outbox != nil {
 		r.stats.PendingOutputs = int64(r.outbox.queue.Outputs())
 	}
@@ -43,8 +57,8 @@ func (r *Runner[M]) Stats() Stats {
 
 // Cost returns what the handler calls of p have taken so far.
 func (r *Runner[M]) Cost(p *Partition[M]) extension.HandlerCost {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	r.lock()
+	defer r.unlock()
 	return p.cost
 }
 
@@ -60,8 +74,8 @@ type InFlight struct {
 
 // InFlight describes the running tasks of p, including those left from an earlier claim.
 func (r *Runner[M]) InFlight(p *Partition[M]) InFlight {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	r.lock()
+	defer r.unlock()
 	f := InFlight{Oldest: p.Buffer.Position()}
 	l := r.lanes[p.Key]
 	if l == nil {
@@ -69,16 +83,20 @@ func (r *Runner[M]) InFlight(p *Partition[M]) InFlight {
 	}
 	r.expand(l.Value)
 	if s := l.Value; s != nil && s.outputs != nil {
-		if f.InTransit = s.outputs.input.Awaited(); f.InTransit > 0 && s.waitsForOutputs() {
+		f.InTransit = s.outputs.input.Awaited()
+		if f.InTransit > 0 && s.waitsForOutputs() {
 			r.outbox.wake(true)
 		}
 	}
 	for _, t := range l.Running() {
-		if t.Detached() || t.Value.skipped {
+		j := &t.Value
+		if j.state.in(stateDeadLetter | stateSkipped) {
 			f.InTransit++
-		} else if f.Calls++; f.Calls == 1 || t.Value.startedAt < f.Since {
-			f.Oldest, f.Since = t.Value.offset, t.Value.startedAt
-			f.Batch = t.Value.batch != nil && t.Value.batch.size > 1
+			continue
+		}
+		f.Calls++
+		if f.Calls == 1 || j.call.startedAt < f.Since {
+			f.Oldest, f.Since, f.Batch = j.offset, j.call.startedAt, j.call.size > 1
 		}
 	}
 	return f
@@ -86,10 +104,10 @@ func (r *Runner[M]) InFlight(p *Partition[M]) InFlight {
 
 // Starved returns the number of calls so far, and whether p has work while every worker is busy.
 func (r *Runner[M]) Starved(p *Partition[M]) (calls int64, starved bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	r.lock()
+	defer r.unlock()
 	l := r.lanes[p.Key]
-	return r.delivered, l != nil && l.Ready() && r.busy >= r.concurrency
+	return r.pool.calls, l != nil && l.Ready() && r.pool.allBusy()
 }
 
 // Trouble is a copy of what holds one partition back.
@@ -108,9 +126,9 @@ type Trouble[M any] struct {
 // Troubles returns the partitions with a lasting failure or a running key function, in no order.
 // Heartbeats wait for the lock, so the caller does the sorting and formatting.
 func (r *Runner[M]) Troubles(now time.Duration) (all []Trouble[M]) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.streaks.update(false, r.stats.Handled, now)
+	r.lock()
+	defer r.unlock()
+	r.diagnosis.streaks.update(false, r.stats.Handled, now)
 	for _, l := range r.lanes {
 		s := l.Value
 		if s == nil {
@@ -119,7 +137,7 @@ func (r *Runner[M]) Troubles(now time.Duration) (all []Trouble[M]) {
 		t := Trouble[M]{Partition: s.partition, KeyingAt: s.keyingAt, options: &r.config.Options}
 		if j := s.worstFailure(now); j != nil {
 			t.Failing, t.Offset, t.failure = len(s.failing), j.offset, *j.failure
-			t.cause = r.causeOf(s, j.failure)
+			t.cause = r.diagnosis.causeOf(j.failure, s.failures)
 		}
 		if s.outputs != nil {
 			t.addOutputFailure(s.outputs, now)
@@ -154,7 +172,8 @@ func (t *Trouble[M]) Condition() (c extension.Condition, since time.Duration) {
 	}
 	switch f.state {
 	case retrying:
-		if c.Kind = extension.ConditionRetrying; f.cause.delay != nil {
+		c.Kind = extension.ConditionRetrying
+		if f.cause.delay != nil {
 			c.Reason += " and " + f.cause.delay.request()
 		}
 		if f.last.batch != nil {

@@ -1,0 +1,210 @@
+package run
+
+import (
+	"context"
+	"time"
+
+	"github.com/kafka-marshal/marshal/internal/outage"
+	"github.com/kafka-marshal/marshal/internal/output"
+)
+
+// callKind says which function of the application a call goes to.
+type callKind uint8
+
+const (
+	callHandler callKind = iota // the handler of Run
+	callBatch                   // the handler of RunBatch
+	callLetter                  // OnDeadLetter
+)
+
+func (k callKind) target() outage.Target {
+	if k == callLetter {
+		return outage.DeadLetters
+	}
+	return outage.Handler
+}
+
+// call is one call of the application, with one or many messages. Each worker has one, which it reuses.
+//
+// A call starts in three steps: prepare, Runner.enter for the messages that Runner.admit allows, and
+// Runner.launch. It ends with Runner.endCall and Runner.settleCall.
+type call[M any] struct {
+	ctx       *callContext // nil between calls
+	kind      callKind
+	tasks     []*task[M] // those of a key are in the order of the queue; nil in a direct batch
+	size      int        // messages
+	attempt   int
+	startedAt time.Duration // Mono
+	calledAt  time.Duration // Mono when the application was entered; only the worker uses it
+	round     outage.Round
+	skips     int             // messages that were skipped
+	abandoned bool            // all were, and the worker has been replaced
+	emitted   []*output.Entry // by the index of the message; may be shorter, or have gaps
+
+	// only for callBatch
+	direct  directBatch[M] // zero unless it started without tasks
+	backup  *batchBackup
+	history history
+	probeOf *taskBatch[M] // the batch whose message it tries; see Runner.startProbe
+}
+
+// prepare makes c an empty call, whose context ends with parent.
+func (c *call[M]) prepare(kind callKind, parent context.Context, replay bool, now time.Duration) {
+	c.ctx = &callContext{parent: parent, replay: replay}
+	c.kind, c.tasks, c.attempt, c.skips = kind, c.tasks[:0], 1, 0
+	c.startedAt, c.calledAt = now, now
+}
+
+// enter makes tasks of one source part of c. The queue must already count them as running.
+func (r *Runner[M]) enter(c *call[M], tasks ...*task[M]) {
+	r.move(stateRunning, tasks...)
+	c.tasks = append(c.tasks, tasks...)
+	for _, t := range tasks {
+		j := &t.Value
+		j.call = c
+		if c.kind == callLetter {
+			c.attempt = j.failure.attempts
+			continue
+		}
+		if j.calls > 0 {
+			r.stats.Retried++
+		}
+		j.calls++
+		if f := j.failure; f != nil {
+			c.attempt = max(c.attempt, f.attempts+1)
+			if f.retry != nil {
+				r.outage.Starting(f.retry)
+			}
+		}
+	}
+}
+
+// launch counts the call of w against the limits. w makes the call once it has released the lock.
+func (r *Runner[M]) launch(w *worker[M], messages int) {
+	c := &w.call
+	c.size = messages
+	if c.kind != callLetter {
+		r.throttle.rate.started(messages, c.startedAt)
+	}
+	c.round = r.throttle.pauses.Started(c.kind.target(), c.startedAt)
+	if r.batches != nil {
+		r.batches.retriedLast = false
+	}
+	r.pool.lead = w
+	r.pool.calls++
+	r.pool.addBusy(1)
+}
+
+// invoke makes the call of w. It is called without the lock.
+func (r *Runner[M]) invoke(w *worker[M]) error {
+	c := &w.call
+	defer c.end()
+	var messages []*M // the handler may keep it
+	if c.kind == callBatch {
+		messages = r.batches.messages(c)
+		for i, m := range messages {
+			r.config.Join(m, c.ctx, i)
+		}
+		c.calledAt = r.config.Clock.Mono()
+	}
+	var ctx context.Context = c.ctx
+	if r.config.Timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, r.config.Timeout)
+		defer cancel()
+	}
+	if c.attempt > 1 {
+		ctx = WithAttempt(ctx, c.attempt)
+	}
+	if c.kind == callBatch {
+		return r.batches.Handler(ctx, messages)
+	}
+	j := &c.tasks[0].Value
+	m := j.message
+	if j.failure == nil {
+		w.backup.save(j.record)
+	} else {
+		m = j.copy()
+	}
+	r.config.Join(m, c.ctx, 0)
+	if c.kind == callLetter {
+		return r.config.OnDeadLetter(ctx, m, j.failure.cause.err)
+	}
+	return r.config.Handler(ctx, m)
+}
+
+// end ends the context, and takes the outputs. It is called without the lock.
+func (c *call[M]) end() {
+	c.ctx.end()
+	if c.ctx.emitted.Load() != nil {
+		c.emitted = c.ctx.collect(c.emitted)
+	}
+}
+
+// outputs returns what message i has emitted, or nil.
+func (c *call[M]) outputs(i int) *output.Entry {
+	if i < len(c.emitted) {
+		return c.emitted[i]
+	}
+	return nil
+}
+
+// inspectCall classifies the error of the call of w, and restores the messages that will be needed again.
+// It is called without the lock.
+func (r *Runner[M]) inspectCall(w *worker[M], err error) result {
+	c := &w.call
+	if c.kind == callBatch {
+		r.lock()
+		r.expandCall(c)
+		r.unlock()
+		return r.batches.inspect(c, err)
+	}
+	if j := &c.tasks[0].Value; j.failure == nil {
+		j.own(w.backup.saved())
+	}
+	return result{whole: inspect(err)}
+}
+
+// endCall frees the worker of c, and records how long the call took.
+func (r *Runner[M]) endCall(c *call[M], now time.Duration) {
+	took := now - c.calledAt
+	r.throttle.pauses.Ended(c.kind.target(), c.round, r.pool.concurrency, now)
+	if c.kind != callLetter {
+		r.stats.HandlerTime.add(took)
+		r.stats.HandlerTimes.add(took)
+		if r.config.BalanceByLoad {
+			c.addCost(took)
+		}
+	}
+	r.pool.noteDuration(took, c.size)
+	r.host.Touch()
+	r.freeWorker()
+}
+
+// freeWorker stops counting a call.
+func (r *Runner[M]) freeWorker() {
+	r.pool.addBusy(-1)
+	r.isolation.noteBusy(r.pool.busy)
+}
+
+// addCost divides the duration of c among the partitions of its messages.
+func (c *call[M]) addCost(took time.Duration) {
+	each := took / time.Duration(c.size)
+	if c.isDirect() {
+		for range c.size {
+			c.direct.source.partition.cost.Add(each, true)
+		}
+	}
+	for _, t := range c.tasks {
+		t.Value.source.partition.cost.Add(each, t.Value.calls == 1)
+	}
+}
+
+// clear makes c let go of what it refers to, after its messages have been settled.
+func (c *call[M]) clear() {
+	c.ctx = nil
+	if len(c.emitted) > 0 {
+		clear(c.emitted)
+		c.emitted = c.emitted[:0]
+	}
+}

@@ -1,0 +1,181 @@
+package run
+
+// work makes calls until the runner stops. After a panic or runtime.Goexit in a call, a new goroutine
+// takes over w with that failure as err. It is called without the lock.
+func (r *Runner[M]) work(w *worker[M], err error) {
+	calling := false
+	defer func() {
+		if calling {
+			err := newPanicError(recover())
+			r.wg.Go(func() { r.work(w, err) })
+		}
+	}()
+	for r.next(w, err) {
+		calling = true
+		err = r.invoke(w)
+		calling = false
+	}
+}
+
+// next settles the call of w, which has returned err, and waits for another. It returns false when w must
+// end. It is called without the lock.
+func (r *Runner[M]) next(w *worker[M], err error) bool {
+	c := &w.call
+	var res result
+	if err != nil {
+		res = r.inspectCall(w, err)
+	}
+	w.backup.trim()
+
+	// Reading the clock is a large part of a message's cost. Unless something slow intervenes, one
+	// reading both times the last call and checks the lease for the next.
+	check := r.checkLease()
+	fresh := err == nil && c.kind != callBatch
+	if !r.mu.TryLock() {
+		fresh = false
+		r.lock()
+	}
+	defer r.unlock()
+
+	switch {
+	case !w.hasCall(): // w is new
+		r.pool.waking = false
+	case c.abandoned:
+		r.recycle(c.tasks...)
+		return false
+	default:
+		r.endCall(c, check.now)
+		if !fresh || !r.proceed(w, check) {
+			r.settleCall(c, res, check.now)
+		}
+	}
+	if !r.await(w, check, fresh) {
+		return false
+	}
+	if r.outbox != nil && r.pool.slowness > maxSlowness/4 {
+		// Queueing the last call's outputs can take as long as a quick call. It holds the lock, so more workers
+		// would not help, and it must not make the next call look slow.
+		c.calledAt = r.config.Clock.Mono()
+	}
+	return true
+}
+
+// proceed is a shortcut for the lead after a success. If the message was its partition's only task, there
+// is nothing to schedule: proceed commits it, reuses the task for the next decoded message and returns
+// true. Other partitions get their turn when the chunk ends.
+func (r *Runner[M]) proceed(w *worker[M], check leaseCheck) bool {
+	c := &w.call
+	t := c.tasks[0]
+	j, s := &t.Value, t.Value.source
+	if len(s.decoded) == 0 || s.lane.Len() != 1 || j.failure != nil || j.state != stateRunning || r.pool.lead != w || !r.pool.solo() {
+		return false
+	}
+	r.commit(t, outcome{outputs: c.outputs(0), startedAt: c.startedAt})
+	r.noteSuccesses(c, 1, 0, check.now)
+	c.clear()
+	s.pop(j)
+	s.lane.Rekey(t, r.orderKey(j.record.Key))
+	r.startOne(w, t, check)
+	return true
+}
+
+// await waits until w has a call to make, and returns false if w must end instead. fresh says that
+// nothing slow has happened since check.
+func (r *Runner[M]) await(w *worker[M], check leaseCheck, fresh bool) bool {
+	p := &r.pool
+	for ; !w.hasCall(); fresh = false {
+		if !fresh || !check.valid { // a renewal may have come before the lock was taken
+			check = r.checkLease()
+		}
+		switch {
+		case r.startLetter(w, check):
+		case r.stopping() && len(r.letters.due) == 0, p.hasSurplus():
+			p.workers--
+			p.stepDown(w)
+			return false
+		case p.solo() && p.lead != w:
+			r.recruit() // so that the lead is watched
+			r.park(w)
+		case !r.hasWork() || r.admit(check, nil, nil) != mayStart || !r.step(w, check):
+			r.park(w)
+		}
+	}
+	return true
+}
+
+// park releases the lock until w is recruited. It wakes no other worker, which could do no more than w.
+func (r *Runner[M]) park(w *worker[M]) {
+	p := &r.pool
+	p.stepDown(w)
+	p.idle = append(p.idle, w)
+	r.mu.Unlock()
+	<-w.wake
+	r.mu.Lock()
+	p.waking = false
+}
+
+// step does what the queue asks for next, which may give w a call. It returns false if there is
+// nothing to do.
+func (r *Runner[M]) step(w *worker[M], check leaseCheck) bool {
+	if r.batches != nil {
+		return r.stepBatch(w, check)
+	}
+	p := &r.pool
+	if !p.solo() || p.turn == nil || !p.turn.Ready() || p.calls >= p.turnEnds {
+		p.turn, p.turnEnds = r.queue.Next(), p.calls+int64(chunkSize[M]())
+	}
+	l := p.turn
+	if l == nil {
+		return false
+	}
+	if !l.Value.open() {
+		r.queue.Suspend(l) // reopening makes the partition ready again
+		return true
+	}
+	switch t := r.queue.Start(l); {
+	case t == nil:
+		r.load(l.Value)
+	case t.Value.handlerRuns():
+		r.startOne(w, t, check)
+	default:
+		r.giveUp(t)
+	}
+	return true
+}
+
+// startOne gives w a call of the handler for a task that the queue counts as running, if that may start.
+func (r *Runner[M]) startOne(w *worker[M], t *task[M], check leaseCheck) {
+	if v := r.admit(check, t.Value.source, t); v != mayStart {
+		r.refuse(t, v)
+		return
+	}
+	r.launchOne(w, callHandler, t, check)
+}
+
+// launchOne gives w a call for one task that has been admitted.
+func (r *Runner[M]) launchOne(w *worker[M], kind callKind, t *task[M], check leaseCheck) {
+	w.call.prepare(kind, t.Value.source.ctx, t.Value.replayed != nil, check.now)
+	r.enter(&w.call, t)
+	r.launch(w, 1)
+}
+
+// refuse carries out a verdict other than mayStart, for a task that the queue counts as running.
+func (r *Runner[M]) refuse(t *task[M], v verdict) {
+	l := t.Value.source.lane
+	switch v {
+	case condemned:
+		r.giveUp(t)
+	case letterWaits:
+		r.queue.Block(l, t)
+		r.move(stateParked, t)
+		r.letters.parked = append(r.letters.parked, t)
+		r.alarm.set(r.throttle.pauses.StartAt(callLetter.target()))
+	case suspectWaits:
+		r.queue.PutBack(l, t)
+		r.move(stateQueued, t)
+	default:
+		r.queue.Block(l, t)
+		r.queue.Unblock(l, t)
+		r.move(stateQueued, t)
+	}
+}

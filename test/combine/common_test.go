@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"runtime/debug"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -32,6 +33,9 @@ var (
 
 func TestMain(m *testing.M) {
 	metrics.UseNilMetrics = true // sarama's would start a goroutine that never ends
+	// The simulation's heap is small and short-lived, so by default it would be collected all the time.
+	debug.SetGCPercent(800)
+	debug.SetMemoryLimit(768 << 20)
 	m.Run()
 }
 

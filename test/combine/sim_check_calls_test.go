@@ -24,6 +24,7 @@ func (s *simulation) checkCall(ctx context.Context, c *call) {
 	for _, in := range c.inputs {
 		if !c.replay {
 			s.checkOrder(c, in, earlier)
+			s.checkInFlight(c, in)
 		}
 		s.checkKeyIsFree(c, in)
 		s.checkIsDue(c, in)
@@ -137,6 +138,23 @@ func (s *simulation) checkOrder(c *call, in *input, earlier map[*input]bool) {
 	}
 }
 
+// checkInFlight checks that a partition has paused at MaxInFlight unfinished messages. It would take too
+// long for a large backlog.
+func (s *simulation) checkInFlight(c *call, in *input) {
+	if s.Consumer.MaxInFlight == 0 || s.BusyKey || in.deleted || s.mayBlameInnocents() {
+		return
+	}
+	unfinished := 0
+	for _, before := range s.logs[in.place][:in.offset] {
+		if len(before.successes) == 0 && !before.bad() && !before.skipAsked {
+			unfinished++
+		}
+	}
+	if unfinished >= s.Consumer.MaxInFlight {
+		s.violate("MaxInFlight", fmt.Sprintf("%v has %v, which follows %d unfinished messages", c, in, unfinished))
+	}
+}
+
 // mayBlameInnocents reports whether so many workers have vanished that a good message can have been
 // blamed for MaxCrashes crashes.
 func (s *simulation) mayBlameInnocents() bool {
@@ -204,9 +222,12 @@ func (s *simulation) checkHook(w *worker, name string, c *marshal.Claim) {
 // checkCrashLoop ends a crash loop, with a violation. Anything that interrupts the search for a killer
 // can cost further crashes; checkCrashes has the exact bound for a search that is left alone.
 func (s *simulation) checkCrashLoop(in *input) {
-	search := s.Run.MaxCrashes + 2
-	interruptions := s.count(eventStop, eventStopAll, eventSeek, eventCrash, eventCut)
-	if len(in.kills) > 2*search+2*interruptions+search*s.count(eventReplay) {
+	searches := 2 + s.count(eventReplay, eventSeek)
+	if s.Hooks == hooksWithOffset { // each new claim may seek back to before the dead letter
+		searches += s.count(eventJoin, eventDrain, eventStop, eventStopAll, eventCrash, eventCut)
+	}
+	interruptions := s.count(eventStop, eventStopAll, eventCrash, eventCut)
+	if len(in.kills) > searches*(s.Run.MaxCrashes+2)+2*interruptions {
 		s.violate("no crash loop", fmt.Sprintf("%v has killed %d workers", in, len(in.kills)))
 		in.fate = fatePermanent
 	}

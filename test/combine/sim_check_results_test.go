@@ -45,6 +45,7 @@ func (s *simulation) checkResults(complete bool) {
 	w := written{outputs: s.checkOutputs(outputs), letters: s.checkLetters(letters)}
 	for _, in := range s.inputs {
 		s.checkRepeats(in, w)
+		s.checkCrashes(in, w)
 		if complete && !in.mayBeDropped() {
 			s.checkNotLost(in, w)
 			s.checkEndsOnNewest(in, w)
@@ -230,11 +231,24 @@ func (s *simulation) checkEndsOnNewest(in *input, w written) {
 
 // checkCrashes checks the number of crashes that it takes to find a killer, if nothing else has happened.
 func (s *simulation) checkCrashes(in *input, w written) {
-	if s.KillerAt == 0 || in.fate != fateKiller {
+	if s.Batches || s.KillerAt == 0 || in.fate != fateKiller {
 		return
 	}
-	if n := len(in.kills); n > s.Run.MaxCrashes+2 {
-		s.violate("MaxCrashes + 2", fmt.Sprintf("%v has killed %d workers, and has %d dead letters", in, n, len(w.letters[in])+len(in.letters)))
+	// A seek to a stored offset can bring the message back after its dead letter.
+	found := time.Now()
+	if len(in.letters) > 0 {
+		found = in.letters[0].began
+	} else if len(w.letters[in]) > 0 {
+		found = w.letters[in][0].at
+	}
+	crashes := 0
+	for _, c := range in.kills {
+		if s.Hooks != hooksWithOffset || c.began.Before(found) {
+			crashes++
+		}
+	}
+	if crashes > s.Run.MaxCrashes+2 {
+		s.violate("MaxCrashes + 2", fmt.Sprintf("%v has killed %d workers", in, crashes))
 	}
 }
 

@@ -106,19 +106,9 @@ func (s *simulation) checkLimits() {
 				s.violate("no false stall", fmt.Sprintf("%v: %v", w, health))
 			}
 			if s.count(eventReplay) == 0 && s.phase < phaseFixed { // replayed messages have limits of their own
-				s.checkInFlight(w, stats)
 				s.checkMemory(w, stats)
 			}
 		})
-	}
-}
-
-func (s *simulation) checkInFlight(w *worker, stats marshal.Stats) {
-	limit := cmp.Or(s.Consumer.MaxInFlight, 10_000)
-	for _, p := range stats.Partitions {
-		if p.InFlight > limit {
-			s.violate("MaxInFlight", fmt.Sprintf("%v has %d messages of %s/%d in flight", w, p.InFlight, p.Topic, p.Partition))
-		}
 	}
 }
 

@@ -184,6 +184,7 @@ func (s *simulation) stopAll() {
 			s.awaitExit(w)
 		}
 	}
+	s.checkKafkaOffsets()
 }
 
 // addLatency delays the responses to all workers. The caller holds the lock.

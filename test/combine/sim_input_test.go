@@ -148,12 +148,10 @@ func (s *simulation) chooseKey(r *rand.Rand, offset int64) []byte {
 }
 
 func (s *simulation) chooseOutputs(r *rand.Rand) int {
-	switch {
-	case !s.Emit, s.BusyKey && !oneIn(r, 10): // a large backlog emits little, to save time
+	if !s.Emit || s.BusyKey && !oneIn(r, 10) { // a large backlog emits little, to save time
 		return 0
-	default:
-		return pick(r, 1, 1, 1, 0, 2)
 	}
+	return pick(r, 1, 1, 1, 0, 2)
 }
 
 func (s *simulation) chooseFate(r *rand.Rand, in *input) fate {

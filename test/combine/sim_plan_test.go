@@ -84,7 +84,7 @@ func newPlan(seed uint64) plan {
 	case seed%10 == 6:
 		p.storeOffsets(r)
 	case seed%10 == 8:
-		p.recreateTopics(r)
+		p.recreateTopics()
 	}
 	return p
 }
@@ -238,15 +238,20 @@ func (p *plan) crashRepeatedly(r *rand.Rand) {
 	p.Theme = "crashes"
 	p.liftLimits()
 	p.Partitions = pick(r, 1, 1, 2)
-	p.Backlog = 150
-	p.KillerAt = 1 + r.IntN(p.Backlog-1)
+	p.Backlog = 200
+	p.KillerAt = pick(r, 1, 100, 100) + r.IntN(100)
 	p.Killers = 0
 	p.Trouble = 0
 	p.Run.MaxCrashes = pick(r, 2, 3)
-	p.Batch.Size = pick(r, 8, 200, 200)
-	if p.Batches {
-		p.MinWork = pick(r, 0, time.Second, time.Second)
-		p.MaxWork = max(p.MinWork, p.MaxWork)
+	if p.Batches && !oneIn(r, 3) { // one bulk load at a time, which takes a second whatever its size
+		p.orderBy(pick(r, marshal.OrderByKey, marshal.OrderByPartition))
+		p.Keys = 8
+		p.Batch.Size = 200
+		p.MinWork = time.Second
+		p.MaxWork = time.Second
+	}
+	if oneIn(r, 4) {
+		p.resumeAtStoredOffsets(r)
 	}
 	p.Burst = 4
 	p.Steps = 6
@@ -271,22 +276,29 @@ func (p *plan) dropRanges(r *rand.Rand) {
 	p.Events = append([]event{eventJoin, eventStop, eventElect, eventElect}, someOf(r, eventCrash, eventStopAll)...)
 }
 
-// storeOffsets resumes each claim at the offset that is stored with its state.
+// storeOffsets crashes workers whose state must stay exact.
 func (p *plan) storeOffsets(r *rand.Rand) {
 	p.Theme = "stored offsets"
-	p.orderBy(marshal.OrderByPartition)
-	p.Hooks = hooksWithOffset
-	p.SaveEvery = pick(r, 1, 10)
-	p.Killers = 0
-	p.Consumer.ClaimEntireTopic = false
-	p.Emit = false // stored state and outputs do not commit together
-	p.Consumer.ExactlyOnce = false
+	p.resumeAtStoredOffsets(r)
+	p.Killers = min(p.Killers, 1) // the crashes of a second one could rewind past the first, again and again
 	p.Events = append(p.Events, eventCrash)
 	p.without(eventSeek) // OnAssigned would undo it
 }
 
+func (p *plan) resumeAtStoredOffsets(r *rand.Rand) {
+	p.orderBy(marshal.OrderByPartition)
+	p.Hooks = hooksWithOffset
+	p.SaveEvery = pick(r, 1, 10)
+	if p.Run.MaxCrashes > 0 {
+		p.SaveEvery = 1
+	}
+	p.Consumer.ClaimEntireTopic = false
+	p.Emit = false // stored state and outputs do not commit together
+	p.Consumer.ExactlyOnce = false
+}
+
 // recreateTopics deletes and creates the input topics under the workers.
-func (p *plan) recreateTopics(*rand.Rand) {
+func (p *plan) recreateTopics() {
 	p.Theme = "re-created topics"
 	p.Events = append(p.Events, eventRecreate)
 	p.without(eventSkip, eventSeek) // their offsets could mean either topic

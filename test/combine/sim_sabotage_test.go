@@ -1,0 +1,113 @@
+package combine
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/kafka-marshal/marshal"
+)
+
+// The checks must notice when workers are set up so that a promise of the plan cannot hold.
+func TestSimulationNoticesBrokenPromises(t *testing.T) {
+	type (
+		consumer = marshal.ConsumerOptions
+		run      = marshal.RunOptions
+	)
+	tests := map[string]struct {
+		plan     func(*plan)
+		sabotage func(*consumer, *run)
+		want     []string
+	}{
+		"no order": {
+			sabotage: func(_ *consumer, r *run) { r.Order = marshal.OrderNone },
+			want:     []string{"key order", "one call for a key", "output order"},
+		},
+		"too many calls": {
+			plan:     func(p *plan) { p.Run.Concurrency = 1 },
+			sabotage: func(_ *consumer, r *run) { r.Concurrency = 8 },
+			want:     []string{"Concurrency"},
+		},
+		"no rate limit": {
+			plan:     func(p *plan) { p.Run.RateLimit = 5 },
+			sabotage: func(_ *consumer, r *run) { r.RateLimit = 0 },
+			want:     []string{"RateLimit"},
+		},
+		"too many unfinished messages": {
+			plan:     func(p *plan) { p.Consumer.MaxInFlight = 2 },
+			sabotage: func(c *consumer, _ *run) { c.MaxInFlight = 0 },
+			want:     []string{"MaxInFlight"},
+		},
+		"too much memory": {
+			plan: func(p *plan) {
+				p.Consumer.MaxBufferedBytes = 2 << 10
+				p.Backlog, p.Burst, p.Padding, p.Steps = 4, 4, 3000, 80
+				p.Run.Order, p.Blocker, p.Emit = marshal.OrderByPartition, true, false
+			},
+			sabotage: func(c *consumer, _ *run) { c.MaxBufferedBytes = 0 },
+			want:     []string{"MaxBufferedBytes"},
+		},
+		"no transactions": {
+			plan: func(p *plan) {
+				p.Consumer.ExactlyOnce = true
+				p.KillerAt, p.Run.MaxCrashes = 30, 2
+			},
+			sabotage: func(c *consumer, _ *run) { c.ExactlyOnce = false },
+			want:     []string{"exactly once"},
+		},
+		"one attempt": {
+			plan:     func(p *plan) { p.Trouble = 2 },
+			sabotage: func(_ *consumer, r *run) { r.MaxAttempts = 1 },
+			want:     []string{"only bad messages are dead letters"},
+		},
+		"no dead letters": {
+			plan:     func(p *plan) { p.Trouble = 2 },
+			sabotage: func(_ *consumer, r *run) { r.DeadLetterTopic = "" },
+			want:     []string{"progress"},
+		},
+		"skipped backlog": {
+			sabotage: func(c *consumer, _ *run) { c.StartOffset = marshal.StartLatest },
+			want:     []string{"at least once"},
+		},
+		"more crashes": {
+			plan:     func(p *plan) { p.KillerAt, p.Run.MaxCrashes = 5, 2 },
+			sabotage: func(_ *consumer, r *run) { r.MaxCrashes = 5 },
+			want:     []string{"MaxCrashes + 2"},
+		},
+		"short drains": {
+			plan: func(p *plan) {
+				p.MinWork, p.MaxWork = time.Second, time.Second
+				p.Events = []event{eventStop}
+			},
+			sabotage: func(c *consumer, _ *run) { c.DrainTimeout = ms },
+			want:     []string{"drains end in time"},
+		},
+		"unsaved state": {
+			plan: func(p *plan) { p.Hooks = hooksAtHandover },
+			sabotage: func(c *consumer, _ *run) {
+				c.Hooks.OnRevoked = func(context.Context, *marshal.Claim) error { return nil }
+			},
+			want: []string{"exact state"},
+		},
+	}
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			p := plan{
+				Brokers: 1, Topics: 1, Partitions: 1, Latency: ms, Backlog: 60, Burst: 12, Keys: 4,
+				Run:     marshal.RunOptions{Concurrency: 8, MaxAttempts: 3},
+				MaxWork: 60 * ms, Emit: true, Steps: 5, Events: []event{eventNothing},
+			}
+			if test.plan != nil {
+				test.plan(&p)
+			}
+			s := newSimulation(1, p)
+			s.sabotage = test.sabotage
+			s.playInBubble(t)
+			for _, rule := range test.want {
+				assert.True(t, s.violated(rule), "no violation of %q, only %v", rule, s.violations)
+			}
+		})
+	}
+}

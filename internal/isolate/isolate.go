@@ -11,7 +11,8 @@
 //     all its partitions, and records it first.
 //  3. A crash during such a call is blamed on the message. With enough blames it is condemned.
 //
-// A partition is no longer watched once it has run for a while without a suspect.
+// A partition is no longer watched once it has run for a while without a suspect. The short ranges make
+// batches small, so with batches the watch also lasts until it has caught up with the crashed owner.
 package isolate
 
 import (
@@ -36,6 +37,8 @@ type Call struct {
 	Handler bool // false for OnDeadLetter
 	Retry   bool // the handler has returned an error for the message under this claim
 	Replay  bool
+
+	Preceding int // messages of the partition that are already in its batch
 }
 
 // Verdict is the result of Policy.Admit.
@@ -59,6 +62,8 @@ type Worker interface {
 	// Retrying reports whether a message at or below an offset has failed and will be tried again, or
 	// the partition is paused.
 	Retrying(c Claim, upTo int64) bool
+	// Ready reports whether a partition has messages that wait only for a worker or for their batch.
+	Ready(Claim) bool
 	// Paused reports whether no call may start for now, because a handler has returned Unavailable.
 	Paused() bool
 }
@@ -103,6 +108,13 @@ func (p *Policy) Watch(c Claim, topicID lease.TopicID, history extension.Crashes
 	p.partitions[c] = part
 }
 
+// CatchUp makes the watch of a partition last until so many messages have started, or all below end. The
+// crashed owner may have got that far in much less time than the watch takes.
+func (p *Policy) CatchUp(c Claim, messages int, end int64) {
+	part := p.partitions[c]
+	part.behindBy, part.end = messages, end
+}
+
 // End notes that a claim has ended. Its record is then withdrawn, or retracted if it led to a blame.
 func (p *Policy) End(c Claim) {
 	if part := p.partitions[c]; part != nil {
@@ -131,7 +143,7 @@ func (p *Policy) Admit(c Call, now time.Duration) (v Verdict, blames int) {
 			return p.admitAlone(part, c, now), 0
 		}
 	}
-	if p.turn != nil || p.standing > 0 || watched && !part.covers(c.Offset, p.worker, now) {
+	if p.turn != nil || p.standing > 0 || watched && !part.covers(c, p.worker, now) {
 		return Wait, 0
 	}
 	return Start, 0
@@ -219,7 +231,8 @@ func (p *Policy) updateReport(part *partition, now time.Duration) {
 		return
 	}
 	r, t := part.report, p.turn
-	if r.Alone, r.Offset = false, 0; t != nil && t.partition == part && t.drained {
+	r.Alone, r.Offset = false, 0
+	if t != nil && t.partition == part && t.drained {
 		r.Alone, r.Offset = true, t.offset
 	}
 	end := max(part.firstCall, p.lastTurn) + watchFor
@@ -228,6 +241,8 @@ func (p *Policy) updateReport(part *partition, now time.Duration) {
 	} else if part.called && (p.worker.Retrying(part.claim, part.watchedTo) || part.highest+1 < part.suspects.To && p.worker.Paused()) {
 		// The message that crashes may be waiting behind it. Later failures do not count, or a steady
 		// trickle of them would keep the watch from ending.
+		part.lastRetry = now
+	} else if part.catchingUp(p.worker) {
 		part.lastRetry = now
 	}
 	if t == nil && part.confirmed && part.called && !part.standing {

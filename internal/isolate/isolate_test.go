@@ -34,6 +34,7 @@ type worker struct {
 	claim   Claim
 	next    int64 // the offset that waits or runs
 	busy    bool
+	ready   bool
 	cutOff  bool
 	written int
 }
@@ -42,6 +43,7 @@ func (w *worker) Idle() bool                                 { return !w.busy }
 func (w *worker) Waiting(Claim) (int64, bool)                { return w.next, !w.busy }
 func (w *worker) Running(Claim) (int64, time.Duration, bool) { return w.next, 0, w.busy }
 func (w *worker) Retrying(Claim, int64) bool                 { return false }
+func (w *worker) Ready(Claim) bool                           { return w.ready }
 func (w *worker) Paused() bool                               { return false }
 
 func (w *worker) write(r lease.Record) {

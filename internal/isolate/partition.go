@@ -16,7 +16,8 @@ const (
 	watchFor = 10 * time.Second
 
 	// A recorded range reaches this many offsets ahead. A longer one needs fewer round trips, and leaves
-	// more suspects. So it doubles if it was used up within quickStep, and is halved otherwise.
+	// more suspects. So it doubles if it was used up within quickStep, and is halved otherwise. It also
+	// doubles if one batch has used most of it, however slow the calls are.
 	minStep   = 8
 	maxStep   = 256
 	quickStep = 200 * time.Millisecond
@@ -58,8 +59,13 @@ type partition struct {
 
 	highest       int64         // offset that has started
 	watchedTo     int64         // the same, until watchFor after the first call or the last suspect
-	lastRetry     time.Duration // when a message up to watchedTo was last seen failing
+	lastRetry     time.Duration // when a message up to watchedTo was last seen failing, or catchingUp held
 	replayedAlone int
+
+	// see Policy.CatchUp
+	behindBy int   // messages that have yet to start
+	end      int64 // of the partition when the watch began
+	horizon  int64 // the messages that were counted are below it
 }
 
 func newPartition(c Claim, topicID lease.TopicID, history extension.Crashes) *partition {
@@ -95,14 +101,27 @@ func (p *partition) condemn(offset int64) { p.condemned = append(p.condemned, of
 
 func (p *partition) noteCall(offset int64, now time.Duration) {
 	p.highest = max(p.highest, offset)
+	if p.behindBy > 0 && offset < p.end {
+		p.behindBy--
+		p.horizon = max(p.horizon, offset+1)
+	}
 	if !p.called {
 		p.called, p.firstCall = true, now
 	}
 }
 
-// covers reports whether the log has a range with the offset. If none is on its way, it asks for one.
-func (p *partition) covers(offset int64, w Worker, now time.Duration) bool {
-	r := p.report
+// catchingUp reports whether messages that the crashed owner may have had in a batch are running or can start.
+func (p *partition) catchingUp(w Worker) bool {
+	lowest, _, running := w.Running(p.claim)
+	if running && lowest < p.horizon {
+		return true
+	}
+	return p.behindBy > 0 && p.highest+1 < p.end && (running || w.Ready(p.claim))
+}
+
+// covers reports whether the log has a range with the call's offset. If none is on its way, it asks for one.
+func (p *partition) covers(c Call, w Worker, now time.Duration) bool {
+	r, offset := p.report, c.Offset
 	if contains(r.Running, offset) {
 		if p.confirmed {
 			p.noteCall(offset, now)
@@ -110,7 +129,7 @@ func (p *partition) covers(offset int64, w Worker, now time.Duration) bool {
 		return p.confirmed
 	}
 	if offset >= r.Running.To {
-		if p.called && now-p.extendedAt < quickStep {
+		if p.called && now-p.extendedAt < quickStep || int64(c.Preceding) > p.step/2 {
 			p.step = min(2*p.step, maxStep)
 		} else {
 			p.step = max(p.step/2, minStep)
@@ -144,7 +163,8 @@ func (p *partition) compare(log Log, isOwn func(Claim) bool) (settled bool) {
 	if p.report.Done {
 		return history.Author.IsZero()
 	}
-	if p.confirmed = history.Report == p.report; p.confirmed {
+	p.confirmed = history.Report == p.report
+	if p.confirmed {
 		p.standing, p.resendAt = p.report.Alone, 0
 	}
 	return p.ended && p.confirmed

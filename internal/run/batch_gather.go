@@ -32,6 +32,12 @@ func (q *batcher[M]) gathering(s *source[M]) *taskBatch[M] {
 	return *current
 }
 
+// isGathering reports whether s has messages in a batch that is being gathered.
+func (s *source[M]) isGathering() bool {
+	b := s.gatheredIn
+	return b != nil && b.gathering && len(b.tasks) > 0
+}
+
 // close ends the gathering of b, and returns its tasks.
 func (q *batcher[M]) close(b *taskBatch[M]) []*task[M] {
 	q.unschedule(b)

@@ -156,6 +156,10 @@ func (r *Runner[M]) startSome(w *worker[M], candidates []*task[M], rest *taskBat
 		follows[t.Successor()] = true
 		r.queue.StartBatch(s.lane, t)
 		r.enter(c, t)
+		s.admitted++
+	}
+	for s := range bySource(c.tasks) {
+		s.admitted = 0
 	}
 	if len(c.tasks) == 0 {
 		c.clear()

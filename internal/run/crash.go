@@ -2,6 +2,7 @@ package run
 
 import (
 	"fmt"
+	"math"
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
@@ -29,6 +30,10 @@ const (
 	// The next suspect may crash the process too. It waits this long for the dead letter of a condemned
 	// message to be written and committed, because the next owner would otherwise write it again.
 	letterGrace = 2 * time.Second
+
+	// An owner's running batches are ahead of its last heartbeat by the batches that it has finished since.
+	// The watch after a crash covers this many times what can run at once.
+	watchedRounds = 4
 )
 
 // isolation is a Runner's state for MaxCrashes.
@@ -57,12 +62,32 @@ func (r *Runner[M]) watchCrashes(p *Partition[M]) {
 		return
 	}
 	r.isolation.policy.Watch(p.claim(), p.TopicID, *history)
+	if r.batches != nil {
+		r.isolation.policy.CatchUp(p.claim(), watchedRounds*r.mostInBatches(), p.knownEnd())
+	}
 	r.isolation.active = true
 	clock.Notify(r.isolation.due)
 	if s := history.Suspects; s.From < s.To {
 		p.Owner.Trouble(s.From, nil, fmt.Sprintf("%s: earlier owners crashed repeatedly, so the unfinished messages from offset %d to %d run "+
 			"one at a time, with no other handler beside them", diag.KeyName(p.Key), s.From, s.To-1))
 	}
+}
+
+// mostInBatches returns how many messages of one partition can be in running batches at once.
+func (r *Runner[M]) mostInBatches() int {
+	batches := r.pool.concurrency
+	if r.config.Order == OrderByPartition {
+		batches = 1
+	}
+	return int(min(int64(batches)*int64(r.batches.Size), int64(r.batches.MaxInFlight)))
+}
+
+// knownEnd returns the partition's end offset as last seen, or the highest offset if it is unknown.
+func (p *Partition[M]) knownEnd() int64 {
+	if status := p.Buffer.Status(); status.End >= 0 {
+		return status.End
+	}
+	return math.MaxInt64
 }
 
 // unwatchCrashes tells the policy that a source has ended.
@@ -78,6 +103,7 @@ func (r *Runner[M]) askIsolation(t *task[M], now time.Duration) verdict {
 	j := &t.Value
 	c := isolate.Call{
 		Claim: j.source.partition.claim(), Offset: j.offset, Handler: j.handlerRuns(), Retry: j.failure != nil, Replay: j.replayed != nil,
+		Preceding: j.source.admitted,
 	}
 	switch v, blames := r.isolation.policy.Admit(c, now); v {
 	case isolate.Condemn:
@@ -181,6 +207,11 @@ func (w *isolatedWorker[M]) Retrying(c isolate.Claim, upTo int64) bool {
 		}
 	}
 	return false
+}
+
+func (w *isolatedWorker[M]) Ready(c isolate.Claim) bool {
+	l := w.lanes[c.Key]
+	return l != nil && l.Value != nil && (l.Ready() || l.Value.isGathering())
 }
 
 func (w *isolatedWorker[M]) Waiting(c isolate.Claim) (int64, bool) {

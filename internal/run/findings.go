@@ -92,7 +92,7 @@ func (s *source[M]) throttled(w workerView) (extension.Condition, bool) {
 // waitsForBatch reports whether s has messages in a batch that has gathered for long, and is not due yet.
 func (s *source[M]) waitsForBatch(w workerView) bool {
 	b := s.gatheredIn
-	return b != nil && b.gathering && len(b.tasks) > 0 && w.now < b.deadline && w.now-(b.deadline-w.batchWait) >= extension.MinStall &&
+	return s.isGathering() && w.now < b.deadline && w.now-(b.deadline-w.batchWait) >= extension.MinStall &&
 		s.open() && !s.hasSlowCall(w.now)
 }
 

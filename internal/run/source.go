@@ -40,6 +40,7 @@ type source[M any] struct {
 	// only for RunBatch
 	direct     *call[M]      // its running batch that has no tasks, if any
 	gatheredIn *taskBatch[M] // the last batch that has gathered its messages
+	admitted   int           // its messages in the batch that Runner.startSome is putting together
 	arrived    bool          // see noteArrival
 	arrivedAt  time.Duration // Mono
 }

@@ -1,0 +1,63 @@
+package combine
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/kafka-marshal/marshal"
+)
+
+// A call takes the same time whatever its size, as a bulk load does, and one message kills the process.
+// Finding it takes MaxCrashes + 2 crashes, although the watch after a crash makes the batches small.
+func TestCrashesWithSlowBatches(t *testing.T) {
+	for name, c := range map[string]struct {
+		order      marshal.Order
+		keys, size int
+		call       time.Duration
+		poison     int64
+	}{
+		"quick calls":       {marshal.OrderByPartition, 10, 1000, 5 * ms, 900},
+		"by partition":      {marshal.OrderByPartition, 10, 1000, time.Second, 900},
+		"ten keys":          {marshal.OrderByKey, 10, 1000, time.Second, 900},
+		"one key":           {marshal.OrderByKey, 1, 1000, 3 * time.Second, 770},
+		"outlast the watch": {marshal.OrderByPartition, 10, 100, 12 * time.Second, 60},
+		"large batches":     {marshal.OrderByPartition, 10, 5000, time.Second, 4600},
+	} {
+		t.Run(name, func(t *testing.T) {
+			play(t, 1, func(t *testing.T, s *scene) {
+				s.bo = &marshal.BatchOptions{Size: c.size}
+				s.ro = marshal.RunOptions{Order: c.order, MaxCrashes: 3, DeadLetterTopic: "dlq"}
+				s.put(0, c.size, func(i int) string { return distinct(i % c.keys) })
+				handler := func(ctx context.Context, p *process, batch []*marshal.Message) error {
+					_ = sleep(ctx, c.call)
+					if slices.ContainsFunc(batch, func(m *marshal.Message) bool { return m.Offset == c.poison }) {
+						p.kill()
+					}
+					if p.down.Load() {
+						<-ctx.Done()
+					}
+					return ctx.Err()
+				}
+				var crashedAt []int64
+				for len(crashedAt) < 20 {
+					p := s.start(fmt.Sprint("w", len(crashedAt)), handler)
+					within(time.Hour, func() bool {
+						time.Sleep(time.Second)
+						return p.down.Load() || s.letters() > 0
+					})
+					if !p.down.Load() {
+						break
+					}
+					crashedAt = append(crashedAt, s.committed(0))
+				}
+				assert.Len(t, crashedAt, 5, "the committed offset at each crash")
+				assert.EqualValues(t, 1, s.letters())
+			})
+		})
+	}
+}

@@ -32,7 +32,7 @@ import (
 const enough = 90
 
 // purePackages are the packages that decide.
-var purePackages = []string{"window", "history", "lease", "policy", "member", "keyqueue", "extension", "offsets", "outage"}
+var purePackages = []string{"window", "history", "lease", "policy", "member", "keyqueue", "extension", "offsets", "outage", "isolate"}
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)

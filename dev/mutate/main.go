@@ -32,7 +32,9 @@ import (
 const enough = 90
 
 // purePackages are the packages that decide.
-var purePackages = []string{"window", "history", "lease", "policy", "member", "keyqueue", "extension", "offsets", "outage", "isolate"}
+var purePackages = []string{
+	"window", "history", "lease", "policy", "member", "keyqueue", "extension", "offsets", "outage", "isolate", "txn",
+}
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)

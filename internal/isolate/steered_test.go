@@ -27,8 +27,8 @@ func steer(t *testing.T, w *worker) *steered {
 	return s
 }
 
-// watching returns the owner after one crash.
-func watching(t *testing.T) *steered {
+// afterOneCrash returns the owner after one crash.
+func afterOneCrash(t *testing.T) *steered {
 	g := newGroup()
 	g.takeOver()
 	return steer(t, g.takeOver())

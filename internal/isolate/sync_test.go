@@ -39,7 +39,7 @@ func (s *steered) expect(want ...outcome) {
 }
 
 func TestSyncWakesAWatchedCallOnlyWhenItMayProceed(t *testing.T) {
-	w := watching(t)
+	w := afterOneCrash(t)
 	require.Equal(t, Wait, w.ask(7))
 	w.expect(firstWrite, wakes, rests)
 	require.Equal(t, w.claim.Epoch, w.history().Report.Epoch)
@@ -89,7 +89,7 @@ func TestAnEvictionEndsTheHoldOfARecord(t *testing.T) {
 }
 
 func TestAReportIsWrittenAgainEachSecondUntilItIsReadBack(t *testing.T) {
-	w := watching(t)
+	w := afterOneCrash(t)
 	w.cutOff = true
 	w.expect(firstWrite, rests)
 	w.now += time.Second - 1
@@ -101,7 +101,7 @@ func TestAReportIsWrittenAgainEachSecondUntilItIsReadBack(t *testing.T) {
 }
 
 func TestARangeGrowsWhileCallsAreQuick(t *testing.T) {
-	w := watching(t)
+	w := afterOneCrash(t)
 	w.now = time.Minute
 	var next int64
 	var lengths []int64
@@ -115,7 +115,7 @@ func TestARangeGrowsWhileCallsAreQuick(t *testing.T) {
 }
 
 func TestARangeCoversTheCallsThatStillRun(t *testing.T) {
-	w := watching(t)
+	w := afterOneCrash(t)
 	require.Equal(t, Start, w.start(Call{Offset: 3}))
 	require.Equal(t, Wait, w.ask(100))
 	w.settle()

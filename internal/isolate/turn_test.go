@@ -52,7 +52,7 @@ func TestATurnEndsIfItsSuspectIsGone(t *testing.T) {
 }
 
 func TestAnEarlierReportDoesNotConfirmThatOfARestartedClaim(t *testing.T) {
-	w := watching(t)
+	w := afterOneCrash(t)
 	w.settle()
 	before := w.history().Report.Serial
 	w.Watch(w.claim, lease.TopicID{}, w.history())

@@ -19,7 +19,7 @@ func (s *steered) requireWatchEndsAt(end time.Duration) {
 }
 
 func TestAWatchEndsTenSecondsAfterTheFirstCallStarts(t *testing.T) {
-	w := watching(t)
+	w := afterOneCrash(t)
 	require.True(t, w.runUntil(30*time.Second))
 	w.cutOff = true
 	require.Equal(t, Wait, w.start(Call{Offset: 0}))
@@ -37,7 +37,7 @@ func TestAWatchEndsTenSecondsAfterTheLastSuspect(t *testing.T) {
 }
 
 func TestAWatchWaitsOnlyForTheRetriesOfItsOwnMessages(t *testing.T) {
-	w := watching(t)
+	w := afterOneCrash(t)
 	w.finish(5)
 	w.failing = []int64{5, 6}
 	w.runUntil(9 * time.Second)
@@ -64,14 +64,14 @@ func TestAWatchWaitsForAPauseOnlyIfSuspectsAreLeft(t *testing.T) {
 }
 
 func TestAWatchDoesNotWaitForACallThatStartedAfterItsTime(t *testing.T) {
-	w := watching(t)
+	w := afterOneCrash(t)
 	w.finish(0)
 	w.busy, w.since = true, 10*time.Second
 	w.requireWatchEndsAt(10 * time.Second)
 }
 
 func TestAWatchDoesNotEndWhileAReportIsUnconfirmed(t *testing.T) {
-	w := watching(t)
+	w := afterOneCrash(t)
 	w.finish(0)
 	w.cutOff = true
 	require.Equal(t, Wait, w.ask(100))
@@ -80,7 +80,7 @@ func TestAWatchDoesNotEndWhileAReportIsUnconfirmed(t *testing.T) {
 }
 
 func TestARangeIsVoidAfterAnEviction(t *testing.T) {
-	w := watching(t)
+	w := afterOneCrash(t)
 	w.finish(0)
 	w.takeOver()
 	w.cutOff = true

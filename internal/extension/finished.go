@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/progress"
 	"github.com/kafka-marshal/marshal/internal/rule"
 )
 
@@ -33,7 +34,7 @@ func finishedSize(topic string, e finishedEntry) int { return len(topic) + len(e
 
 // Finished returns the encoded finished ranges of a partition. An unknown topic ID matches none.
 func (s *State) Finished(key lease.Key, topicID lease.TopicID) string {
-	if e := s.finished.topics[key.Topic][key.Partition]; e.topicID == topicID {
+	if e := s.finished.topics[key.Topic][key.Partition]; progress.Ranges.Applies(e.topicID, topicID) {
 		return e.ranges
 	}
 	return ""

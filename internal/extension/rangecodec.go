@@ -4,6 +4,7 @@ import (
 	"math"
 	"math/bits"
 
+	"github.com/kafka-marshal/marshal/internal/progress"
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
@@ -14,9 +15,8 @@ import (
 // Every prefix of an encoding is valid and holds the lowest ranges, so a writer that is short of
 // space just cuts it.
 
-// MaxRangeBytes limits the encoded ranges of one partition. It holds 10,000 unfinished offsets
-// with up to 8,191 finished ones after each, or 130,000 that alternate with finished ones.
-const MaxRangeBytes = 32 << 10
+// MaxRangeBytes limits the encoded ranges of one partition.
+const MaxRangeBytes = progress.MaxRangeBytes
 
 // EncodeRanges encodes the lowest ranges that fit in MaxRangeBytes. leaderEpoch is an epoch in
 // which the partition held all their records. If it is unknown, the result is empty, because the

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/progress"
 	"github.com/kafka-marshal/marshal/internal/rule"
 )
 
@@ -20,10 +21,7 @@ const (
 )
 
 // SeekMark says when a partition was last sought. The zero value means never.
-type SeekMark struct {
-	Offset int64 // no Seek of the partition is at a higher offset of the coordination topic
-	Exact  bool  // there is one at Offset; otherwise the mark was lost, and there may be none
-}
+type SeekMark = progress.SeekMark
 
 // seekMarks remembers Seeks, because the world state cannot tell a rewind from progress that trails a
 // transaction's checkpoint.

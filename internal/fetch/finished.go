@@ -1,28 +1,18 @@
 package fetch
 
 import (
-	"math"
-
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/window"
+	"github.com/kafka-marshal/marshal/internal/progress"
 )
 
 // Finished is the offsets at or above a partition's position that need no delivery.
-type Finished struct {
-	Ranges      window.Ranges
-	LeaderEpoch int32 // in which the partition held all their records, or -1 if unknown
-
-	// Withdrawing means that the group may still have ranges on record that this owner has dropped.
-	// The partition is not fetched until ConfirmWithdrawal.
-	Withdrawing bool
-}
+type Finished = progress.Finished
 
 // TrackFinished makes Progress report finished ranges, and stops counting finished messages
 // towards MaxInFlight.
 func (p *Partition) TrackFinished() {
 	p.mu.Lock()
-	p.reportBelow = math.MaxInt64
-	p.win.LimitPending()
+	p.record.TrackRanges()
 	p.finish()
 }
 
@@ -31,15 +21,7 @@ func (p *Partition) TrackFinished() {
 func (p *Partition) Progress() (position int64, finished Finished) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	position, finished.LeaderEpoch = p.win.Position(), p.reached-1
-	finished.Withdrawing = p.withdrawing
-	if position < p.reportBelow {
-		finished.Ranges = p.win.Finished()
-	}
-	if p.win.Inherited() != nil {
-		finished.LeaderEpoch = p.inheritedEpoch
-	}
-	return position, finished
+	return p.win.Position(), p.record.Finished(p.reached - 1)
 }
 
 // RestateFinished raises the flag of SwapMoved if the partition may have ranges to report.
@@ -50,27 +32,18 @@ func (p *Partition) RestateFinished() {
 }
 
 func (p *Partition) restateFinished() {
-	if p.win.Position() < p.reportBelow {
+	if p.record.ReportsRanges() {
 		p.moved.Store(true)
 	}
 }
 
-// Two rules keep a key from ending on an older message when inherited ranges are dropped:
-//
-//   - Only the highest offsets are dropped, and none below the next offset to fetch. Batches below it
-//     may have been left out of the queue, so their keys could not be repeated to the end.
-//   - Nothing more is fetched until the owner has recorded the drop. Otherwise it could repeat part
-//     of a key and crash, and its successor would use the old ranges and skip the rest.
-
-// checkFinished compares the ranges with a response, before any of its records is queued. If the
-// partition may have been truncated, it drops the inherited ranges that have not been fetched yet,
-// and returns false to discard the response. The caller holds p.mu.
+// checkFinished compares the inherited ranges with a response, before any of its records is queued. It
+// returns false to discard the response. The caller holds p.mu.
 func (p *Partition) checkFinished(leaderEpoch int32, end int64) bool {
-	if inherited := p.win.Inherited(); inherited != nil && (leaderEpoch != p.inheritedEpoch || end < inherited.End()) {
-		if p.dropInherited() {
-			return false
-		}
-		p.inheritedEpoch = leaderEpoch // the leader would have reported a truncation below p.next
+	step := p.record.Fetched(p.next, end, leaderEpoch)
+	if step != progress.Proceed {
+		p.follow(step)
+		return false
 	}
 	if leaderEpoch != p.reached-1 {
 		p.restateFinished()
@@ -78,26 +51,20 @@ func (p *Partition) checkFinished(leaderEpoch int32, end int64) bool {
 	return true
 }
 
-// dropInherited drops the inherited ranges from the next offset to fetch, and reports whether there
-// were any. The caller holds p.mu.
-func (p *Partition) dropInherited() bool {
-	inherited := p.win.Inherited()
-	if inherited.End() <= p.next {
-		return false
+// follow carries out a step of the partition's record. The caller holds p.mu.
+func (p *Partition) follow(step progress.Step) {
+	if step == progress.Withdraw {
+		p.generation++
+		p.moved.Store(true)
+		clock.Notify(p.withdrawals)
 	}
-	p.win.Inherit(inherited.Below(p.next))
-	p.withdrawing = true
-	p.generation++
-	p.moved.Store(true)
-	clock.Notify(p.withdrawals)
-	return true
 }
 
 // ConfirmWithdrawal resumes fetching. The owner calls it once the ranges that were dropped are no
 // longer recorded; see Finished.Withdrawing.
 func (p *Partition) ConfirmWithdrawal() {
 	p.mu.Lock()
-	p.withdrawing = false
+	p.record.ConfirmWithdrawal()
 	p.mu.Unlock()
 	p.fetcher.Wake(p)
 }
@@ -106,7 +73,7 @@ func (p *Partition) ConfirmWithdrawal() {
 func (p *Partition) Withdrawing() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.withdrawing
+	return p.record.Withdrawing()
 }
 
 // skipFinished continues fetching after the inherited range in which a response has ended. That
@@ -119,7 +86,7 @@ func (in *appender) skipFinished(requested int64) {
 		return
 	}
 	if to := p.win.Inherited().Next(p.next); to-p.next > p.next-requested {
-		p.next, p.lastEpoch = to, p.inheritedEpoch
+		p.next, p.lastEpoch = to, p.record.InheritedEpoch()
 		p.generation++
 		p.settle()
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/batch"
+	"github.com/kafka-marshal/marshal/internal/progress"
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
@@ -46,10 +47,8 @@ type Partition struct {
 	fetchedEnd int64     // the end offset according to Fetch
 	verifiedAt time.Time // when a batch last arrived or the watchdog last checked
 
-	reportBelow    int64         // Progress reports ranges while the position is below this
-	inheritedEpoch int32         // the leader epoch for which the inherited ranges are valid
-	withdrawing    bool          // see Finished
-	withdrawals    chan struct{} // see Start
+	record      progress.Record // decides about the ranges in win
+	withdrawals chan struct{}   // see Start
 
 	backlog backlog
 
@@ -91,10 +90,9 @@ func (p *Partition) Init(f *Fetcher, owner Owner, s Start) {
 	*p = Partition{
 		fetcher: f, owner: owner, topic: s.Topic, id: s.Partition, topicID: s.TopicID, lockOrder: partitionsMade.Add(1),
 		win: window.New(s.Offset, s.MaxInFlight), next: s.Offset, lastEpoch: s.Reached - 1, reached: s.Reached,
-		logEnd: -1, malformed: -1, reportBelow: s.Finished.Ranges.End(), inheritedEpoch: s.Finished.LeaderEpoch,
-		withdrawing: s.Finished.Withdrawing, withdrawals: s.Withdrawals,
+		logEnd: -1, malformed: -1, withdrawals: s.Withdrawals,
 	}
-	p.win.Inherit(s.Finished.Ranges)
+	p.record = progress.NewRecord(p.win, s.Finished)
 }
 
 // String returns "topic/partition".
@@ -220,11 +218,8 @@ func (p *Partition) Advance(next int64) (previous int64, err error) {
 		p.mu.Unlock()
 		return previous, err
 	}
-	p.win.DoneBelow(next)
+	p.follow(p.record.Advance(next, p.next, p.accepted))
 	p.dropBelow(next)
-	if !p.accepted && next > previous { // the caller reads by other means, and so repeats finished messages
-		p.dropInherited()
-	}
 	p.finish()
 	p.fetcher.Wake(p)
 	return previous, nil
@@ -451,7 +446,7 @@ func (p *Partition) discard() {
 // refetch drops the queued batches and resumes fetching at next. The caller holds p.mu.
 func (p *Partition) refetch(next int64) {
 	p.lastEpoch = -1
-	if next <= p.next && p.win.Position() < p.reportBelow { // ranges must not outlive a truncation
+	if next <= p.next && p.record.ReportsRanges() { // ranges must not outlive a truncation
 		p.lastEpoch = p.reached - 1
 	}
 	p.next = next

@@ -322,7 +322,7 @@ func (p *Partition) nextRequest(pending projection, now time.Duration) (candidat
 		}
 	}
 	c.buffered = p.queued + int(float64(pending.raw)*max(p.route.growth, 1))
-	c.room = p.closed == nil && !p.withdrawing && c.buffered < min(p.Room(), p.fetcher.Share(), 2*maxPartBytes) && !(p.stalled && p.queued == 0)
+	c.room = p.closed == nil && p.record.MayFetch() && c.buffered < min(p.Room(), p.fetcher.Share(), 2*maxPartBytes) && !(p.stalled && p.queued == 0)
 	c.behind = c.offset < p.fetchedEnd || pending.raw > 0 // a response that is not queued may tell of more
 	return c, kafka.FetchPart{
 		Topic: p.topic, TopicID: p.topicID, Partition: p.id, Offset: c.offset, LeaderEpoch: c.epoch, LastEpoch: lastEpoch,

@@ -46,7 +46,7 @@ func (f *Fetcher) stuck(p *Partition) (next, reported, end int64, ok bool) {
 	defer p.mu.Unlock()
 	p.verifiedAt = time.Now()
 	wanted := p.closed == nil && p.owner.Open() && !p.outOfRange && p.queued == 0 && !p.stalled && p.Room() > 0 && !f.full()
-	fetching := p.route.broker != nil && !p.route.failing && !p.withdrawing // a failure is reported elsewhere
+	fetching := p.route.broker != nil && !p.route.failing && p.record.MayFetch() // a failure is reported elsewhere
 	return p.next, p.fetchedEnd, p.logEnd, wanted && fetching && p.next < p.logEnd
 }
 

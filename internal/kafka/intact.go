@@ -7,32 +7,27 @@ import (
 	"sync"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal/internal/progress"
 )
 
-// Intact reports for each partition whether the leader of LeaderEpoch confirms that its log below
-// Offset is the same as in LastEpoch. Any failure counts as no confirmation.
-func (c *Client) Intact(ctx context.Context, parts []FetchPart) []bool {
-	intact := make([]bool, len(parts))
-	c.queryEpochs(ctx, parts, func(i int, epoch int32, end int64, err error) {
-		// A leader that names an earlier epoch may hold other records at the same offsets.
-		intact[i] = err == nil && epoch == parts[i].LastEpoch && end >= parts[i].Offset
-	})
-	return intact
+// EpochEnd is where a leader epoch ends in a leader's log. Records from there on have been replaced.
+type EpochEnd struct {
+	progress.EpochEnd
+	Err error
 }
 
 // EpochEnds returns for each partition where LastEpoch ends in the log of the leader of LeaderEpoch.
-// Records from there on have been replaced. It is math.MaxInt64 if the leader cannot tell, which is no
-// evidence of truncation.
-func (c *Client) EpochEnds(ctx context.Context, parts []FetchPart) []OffsetResult {
-	results := make([]OffsetResult, len(parts))
+func (c *Client) EpochEnds(ctx context.Context, parts []FetchPart) []EpochEnd {
+	results := make([]EpochEnd, len(parts))
 	for i := range results {
 		results[i].Err = ErrNotLeader
 	}
-	c.queryEpochs(ctx, parts, func(i int, _ int32, end int64, err error) {
+	c.queryEpochs(ctx, parts, func(i int, epoch int32, end int64, err error) {
 		if errors.Is(err, ErrUnsupportedVersion) || err == nil && end < 0 {
-			end, err = math.MaxInt64, nil
+			epoch, end, err = -1, math.MaxInt64, nil
 		}
-		results[i].Offset, results[i].Err = end, err
+		results[i] = EpochEnd{progress.EpochEnd{Asked: parts[i].LeaderEpoch, Epoch: epoch, Offset: end}, err}
 	})
 	return results
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/lease"
 	"github.com/kafka-marshal/marshal/internal/offsets"
+	"github.com/kafka-marshal/marshal/internal/progress"
 	"github.com/kafka-marshal/marshal/internal/txn"
 )
 
@@ -21,7 +22,6 @@ const unstableInterval = 100 * time.Millisecond
 // CheckpointClient is the part of kafka.Client that loads the checkpoints of transactions.
 type CheckpointClient interface {
 	FetchStableOffsets(ctx context.Context, group string, cs []kafka.Committed) error
-	EpochEnds(ctx context.Context, parts []kafka.FetchPart) []kafka.OffsetResult
 }
 
 var (
@@ -33,7 +33,7 @@ var (
 type load struct {
 	*start
 	found *txn.Checkpoint // nil if there is none
-	facts txn.Facts
+	facts progress.Facts
 	err   error // why the partition cannot start yet
 }
 
@@ -51,11 +51,11 @@ func (c *Starter) loadCheckpoints(ctx context.Context, starts []*start) (loaded 
 	found := slices.DeleteFunc(slices.Clone(loads), func(l *load) bool { return l.found == nil })
 	c.gatherFacts(ctx, found)
 	for _, l := range found {
-		switch txn.Judge(*l.found, l.facts) {
-		case txn.Use:
-			l.checkpoint = &l.found.Progress
-		case txn.Unproven:
-			l.unproven = &l.found.Progress
+		switch progress.Judge(l.found.TopicID, l.found.Mark, l.facts) {
+		case progress.Use:
+			l.checkpoint = &l.found.Set
+		case progress.Unproven:
+			l.unproven = &l.found.Set
 		}
 	}
 	c.verifyCheckpoints(ctx, found)
@@ -109,7 +109,7 @@ func (c *Starter) gatherFacts(ctx context.Context, loads []*load) {
 				l.err = errNotLive
 				continue
 			}
-			l.facts = txn.Facts{TopicID: l.TopicID, TokenBase: w.TokenBase(), Seek: ext.SeekMark(l.Key)}
+			l.facts = progress.Facts{TopicID: l.TopicID, TokenBase: w.TokenBase(), Seek: ext.SeekMark(l.Key)}
 			if l.found.Mark.TokenBase != w.TokenBase() {
 				earlier, ordinary = append(earlier, l), append(ordinary, kafka.Committed{Topic: l.Key.Topic, Partition: l.Key.Partition})
 			}
@@ -142,19 +142,19 @@ func (c *Starter) verifyCheckpoints(ctx context.Context, loads []*load) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, kafka.IOLimit) // one slow leader must not hold up every start
 	defer cancel()
-	for i, end := range c.config.Checkpoints.EpochEnds(ctx, parts) {
+	for i, end := range c.config.Client.EpochEnds(ctx, parts) {
 		l := doubted[i]
 		if l.err = end.Err; l.err != nil {
 			c.config.Host.RefreshMetadata()
 			continue
 		}
-		*l.checkpoint = l.checkpoint.Verified(end.Offset, parts[i].LeaderEpoch)
+		*l.checkpoint = progress.Checkpoint.Confirm(*l.checkpoint, end.EpochEnd)
 	}
 }
 
 // applyCheckpoint makes a start position the union with the checkpoint, or warns if one is ignored.
 func (c *Starter) applyCheckpoint(s *start, at *Position) {
-	usual := txn.Progress{Next: at.Next, Ranges: at.Finished.Ranges, LeaderEpoch: at.Reached - 1}
+	usual := progress.Set{Next: at.Next, Ranges: at.Finished.Ranges, LeaderEpoch: at.Reached - 1}
 	if s.unproven != nil && !usual.Includes(*s.unproven) {
 		c.offsetChanged(s, at.Next, fmt.Sprintf("starting %s at offset %d, although outputs were committed up to offset %d: the record of "+
 			"seeks was lost with the group's history or in an older release's snapshot, and one may have followed; those outputs are repeated",

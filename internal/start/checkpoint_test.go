@@ -3,7 +3,6 @@ package start
 import (
 	"context"
 	"fmt"
-	"math"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -15,6 +14,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/fetch"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/progress"
 	"github.com/kafka-marshal/marshal/internal/txn"
 	"github.com/kafka-marshal/marshal/internal/window"
 )
@@ -24,17 +24,16 @@ type onceFake struct {
 	*fake
 	stored   kafka.Committed
 	stableAt time.Time
-	epochEnd kafka.OffsetResult
 }
 
 func newOnceFake() *onceFake {
-	return &onceFake{fake: &fake{group: committest.NewGroup(), leaderEpoch: 1}, stored: kafka.Committed{Offset: -1}, epochEnd: kafka.OffsetResult{Offset: math.MaxInt64}}
+	return &onceFake{fake: &fake{group: committest.NewGroup(), leaderEpoch: 1}, stored: kafka.Committed{Offset: -1}}
 }
 
 func (f *onceFake) commit(id lease.TopicID, next int64, ranges ...window.Range) {
-	c := txn.Checkpoint{Progress: txn.Progress{Next: next, Ranges: ranges, LeaderEpoch: 1}, TopicID: id}
+	c := txn.Checkpoint{Set: progress.Set{Next: next, Ranges: ranges, LeaderEpoch: 1}, TopicID: id}
 	f.group.Update(func(w *lease.World, _ *extension.State, _ bool) []lease.Directive {
-		c.Mark = txn.MarkOf(w)
+		c.Mark = progress.MarkOf(w)
 		return nil
 	})
 	f.stored = kafka.Committed{Offset: next, Metadata: c.Metadata()}
@@ -52,10 +51,6 @@ func (f *onceFake) FetchStableOffsets(_ context.Context, _ string, cs []kafka.Co
 		}
 	}
 	return nil
-}
-
-func (f *onceFake) EpochEnds(context.Context, []kafka.FetchPart) []kafka.OffsetResult {
-	return []kafka.OffsetResult{f.epochEnd}
 }
 
 func (f *onceFake) run(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/progress"
 )
 
 // newLeaderEpoch returns the partition's leader epoch if it has finished ranges from an earlier
@@ -25,7 +26,7 @@ func (c *Starter) validateRanges(ctx context.Context, starts []*start) {
 		if epoch, ok := c.newLeaderEpoch(s); ok {
 			doubted = append(doubted, s)
 			parts = append(parts, kafka.FetchPart{
-				Topic: s.Key.Topic, Partition: s.Key.Partition, LeaderEpoch: epoch, LastEpoch: s.finished.LeaderEpoch, Offset: s.finished.Ranges.End(),
+				Topic: s.Key.Topic, Partition: s.Key.Partition, LeaderEpoch: epoch, LastEpoch: s.finished.LeaderEpoch,
 			})
 		}
 	}
@@ -34,9 +35,10 @@ func (c *Starter) validateRanges(ctx context.Context, starts []*start) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, kafka.IOLimit) // one slow leader must not hold up every start
 	defer cancel()
-	for i, intact := range c.config.Client.Intact(ctx, parts) {
-		if intact {
-			doubted[i].finished.LeaderEpoch = parts[i].LeaderEpoch
+	for i, end := range c.config.Client.EpochEnds(ctx, parts) {
+		finished := &doubted[i].finished
+		if end.Err == nil && progress.Ranges.Confirm(progress.Set{Ranges: finished.Ranges, LeaderEpoch: finished.LeaderEpoch}, end.EpochEnd).Ranges != nil {
+			finished.LeaderEpoch = end.Asked
 		}
 	}
 }

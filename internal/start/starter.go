@@ -21,7 +21,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/fetch"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/txn"
+	"github.com/kafka-marshal/marshal/internal/progress"
 )
 
 // Client is the part of kafka.Client that talks to partition leaders.
@@ -29,7 +29,7 @@ type Client interface {
 	RequestTimeout() time.Duration
 	Leader(topic string, partition int32) (kafka.Partition, bool)
 	Serves(ctx context.Context, broker int32, topic string, id [16]byte, partition int32) (bool, error)
-	Intact(ctx context.Context, parts []kafka.FetchPart) []bool
+	EpochEnds(ctx context.Context, parts []kafka.FetchPart) []kafka.EpochEnd
 	OffsetsOrEnd(ctx context.Context, queries []kafka.OffsetQuery) []kafka.OffsetResult
 }
 
@@ -79,7 +79,7 @@ type Position struct {
 	Reached  int32          // 1 + the leader epoch in which the partition reached Next, or 0
 	Finished fetch.Finished // by earlier owners
 
-	Committed txn.Progress // what the checkpoint covers; the other fields include it
+	Committed progress.Set // what the checkpoint covers; the other fields include it
 }
 
 // Config configures a Starter.
@@ -135,8 +135,8 @@ type start struct {
 	stray     *extension.Stray // as recorded in the coordination topic, and later as seen in Kafka
 	warning   string           // logged when it starts
 
-	checkpoint *txn.Progress // nil unless one applies
-	unproven   *txn.Progress // one that is ignored because a seek mark was lost
+	checkpoint *progress.Set // nil unless one applies
+	unproven   *progress.Set // one that is ignored because a seek mark was lost
 }
 
 // begin starts the partition at s.next.
@@ -266,7 +266,7 @@ func (s *start) readCarried() {
 	}
 	s.unrecorded = s.next == lease.NoProgress
 	s.next, s.reached = at.Next, at.Reached
-	if at.TopicID == s.TopicID && !s.TopicID.IsZero() && at.Finished.LeaderEpoch >= 0 {
+	if progress.Ranges.Applies(at.TopicID, s.TopicID) && at.Finished.LeaderEpoch >= 0 {
 		s.finished, s.hasRanges = at.Finished, s.hasRanges || len(at.Finished.Ranges) > 0
 	}
 	s.finished.Withdrawing = s.finished.Withdrawing || at.Finished.Withdrawing

@@ -1,8 +1,10 @@
 package start
 
 import (
+	"cmp"
 	"context"
 	"io"
+	"math"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -18,6 +20,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/fetch"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/progress"
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
@@ -40,6 +43,7 @@ type fake struct {
 	carried     map[int32]Position
 	leaderEpoch int32
 	intact      bool
+	epochEnd    kafka.OffsetResult
 
 	mu     sync.Mutex
 	result result
@@ -98,7 +102,14 @@ func (f *fake) Leader(string, int32) (kafka.Partition, bool) {
 
 func (*fake) Serves(context.Context, int32, string, [16]byte, int32) (bool, error) { return true, nil }
 
-func (f *fake) Intact(context.Context, []kafka.FetchPart) []bool { return []bool{f.intact} }
+// EpochEnds responds that the epoch has no end, unless the test has set one or an error.
+func (f *fake) EpochEnds(_ context.Context, parts []kafka.FetchPart) []kafka.EpochEnd {
+	end := progress.EpochEnd{Asked: parts[0].LeaderEpoch, Epoch: -1, Offset: cmp.Or(f.epochEnd.Offset, math.MaxInt64)}
+	if f.intact {
+		end.Epoch = parts[0].LastEpoch
+	}
+	return []kafka.EpochEnd{{EpochEnd: end, Err: f.epochEnd.Err}}
+}
 
 func (*fake) OffsetsOrEnd(context.Context, []kafka.OffsetQuery) []kafka.OffsetResult {
 	return []kafka.OffsetResult{{Offset: policyOffset}}

@@ -11,7 +11,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/fetch"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/output"
-	"github.com/kafka-marshal/marshal/internal/txn"
+	"github.com/kafka-marshal/marshal/internal/progress"
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
@@ -28,7 +28,7 @@ type busyRig struct {
 
 const busyKeys = 10
 
-func withBusyRig(t *testing.T, committed txn.Progress, test func(r *busyRig)) {
+func withBusyRig(t *testing.T, committed progress.Set, test func(r *busyRig)) {
 	withRig(t, func(plain *rig) {
 		r := &busyRig{rig: plain, began: time.Now(), input: plain.claim(0, fetch.Start{}, committed)}
 		r.queue = output.Queue{TakeAll: true, CoordinationTopic: "__marshal", Backoff: func(int) time.Duration { return time.Second }}
@@ -101,7 +101,7 @@ func (r *busyRig) expect(end int64, except ...int64) {
 
 func TestABundleCommitsAllItsMessagesOnceAfterEachFailure(t *testing.T) {
 	for _, failing := range []string{"nothing", "write", "offsets", "heartbeat", "end"} {
-		withBusyRig(t, txn.Progress{}, func(r *busyRig) {
+		withBusyRig(t, progress.Set{}, func(r *busyRig) {
 			r.on(failing, func() error { return errLost })
 			r.emit(0, 200, 1)
 			r.expect(200)
@@ -112,7 +112,7 @@ func TestABundleCommitsAllItsMessagesOnceAfterEachFailure(t *testing.T) {
 }
 
 func TestARefusedOutputInABundleStopsOnlyItsKey(t *testing.T) {
-	withBusyRig(t, txn.Progress{}, func(r *busyRig) {
+	withBusyRig(t, progress.Set{}, func(r *busyRig) {
 		r.do(func() { r.refuse["0/175"] = kafka.ErrTooLarge })
 		r.emit(0, 200, 1)
 		r.expect(200, 175, 185, 195)
@@ -124,7 +124,7 @@ func TestARefusedOutputInABundleStopsOnlyItsKey(t *testing.T) {
 }
 
 func TestTheMessagesOfABundleThatTheCheckpointCoversAreNotWritten(t *testing.T) {
-	withBusyRig(t, txn.Progress{Ranges: window.Ranges{{From: 50, To: 52}}}, func(r *busyRig) {
+	withBusyRig(t, progress.Set{Ranges: window.Ranges{{From: 50, To: 52}}}, func(r *busyRig) {
 		r.emit(0, 200, 1)
 		r.expect(200, 50, 51)
 		assert.EqualValues(t, 200, r.checkpoint(0).Next)
@@ -132,7 +132,7 @@ func TestTheMessagesOfABundleThatTheCheckpointCoversAreNotWritten(t *testing.T) 
 }
 
 func TestAMessageThatIsSkippedAfterItsBundleWasTakenIsNotWritten(t *testing.T) {
-	withBusyRig(t, txn.Progress{}, func(r *busyRig) {
+	withBusyRig(t, progress.Set{}, func(r *busyRig) {
 		r.do(func() {
 			r.afterTake = func() { r.queue.Drop(r.input.Input, func(e *output.Entry) bool { return e.Offset == 50 }) }
 		})
@@ -142,7 +142,7 @@ func TestAMessageThatIsSkippedAfterItsBundleWasTakenIsNotWritten(t *testing.T) {
 }
 
 func TestOnlyTheMessagesOfABundleThatFitInTheCheckpointAreWritten(t *testing.T) {
-	withBusyRig(t, txn.Progress{}, func(r *busyRig) {
+	withBusyRig(t, progress.Set{}, func(r *busyRig) {
 		const end = 60_000
 		r.emit(1, end, 2)
 		n := len(r.outputs)

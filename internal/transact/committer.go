@@ -22,6 +22,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/lease"
 	"github.com/kafka-marshal/marshal/internal/output"
+	"github.com/kafka-marshal/marshal/internal/progress"
 	"github.com/kafka-marshal/marshal/internal/txn"
 )
 
@@ -37,7 +38,7 @@ type Producer interface {
 type Client interface {
 	FetchStableOffsets(ctx context.Context, group string, cs []kafka.Committed) error
 	Leader(topic string, partition int32) (kafka.Partition, bool)
-	EpochEnds(ctx context.Context, parts []kafka.FetchPart) []kafka.OffsetResult
+	EpochEnds(ctx context.Context, parts []kafka.FetchPart) []kafka.EpochEnd
 	Fence(ctx context.Context, id string, timeout time.Duration) error
 }
 
@@ -107,7 +108,7 @@ type input struct {
 	source *Source
 	epoch  int64
 
-	committed txn.Progress // what its checkpoint covers
+	committed progress.Set // what its checkpoint covers
 	refreshAt time.Time    // when to commit even without entries
 	refusedTo time.Time    // see refusedFor
 	unknown   *part        // its part of a transaction whose outcome is not known yet

@@ -15,6 +15,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/lease"
 	"github.com/kafka-marshal/marshal/internal/output"
+	"github.com/kafka-marshal/marshal/internal/progress"
 	"github.com/kafka-marshal/marshal/internal/txn"
 	"github.com/kafka-marshal/marshal/internal/window"
 )
@@ -108,7 +109,7 @@ func TestEachFailureEndsWithOneOutput(t *testing.T) {
 			r.pass(settled)
 			assert.Equal(t, []string{"0/0", "0/7"}, r.outputs, call)
 			assert.Equal(t, []string{"0/0", "0/7"}, r.finished, call)
-			assert.Equal(t, txn.Progress{Next: 1, LeaderEpoch: -1}, r.checkpoint(0), call)
+			assert.Equal(t, progress.Set{Next: 1, LeaderEpoch: -1}, r.checkpoint(0), call)
 			failed, _, _ := strings.Cut(call, ",")
 			assert.Equal(t, "reset", r.calls[slices.Index(r.calls, failed)+1], call)
 			assert.Empty(t, r.problems, call)
@@ -161,7 +162,7 @@ func TestARefusedOutputStopsOnlyItsKey(t *testing.T) {
 		}
 		r.pass(settled)
 		assert.Len(t, r.outputs, 33)
-		assert.Equal(t, txn.Progress{Next: 1, Ranges: window.Ranges{{From: 2, To: 3}}, LeaderEpoch: -1}, r.checkpoint(0))
+		assert.Equal(t, progress.Set{Next: 1, Ranges: window.Ranges{{From: 2, To: 3}}, LeaderEpoch: -1}, r.checkpoint(0))
 		assert.ErrorIs(t, guilty.Err, kafka.ErrTooLarge)
 		assert.Equal(t, guilty.Refusals, r.count("reset"))
 		assert.Greater(t, guilty.Refusals, 3)
@@ -217,7 +218,7 @@ func TestInheritedRangesThatDoNotFitLeaveRoomForThePosition(t *testing.T) {
 		for offset := int64(1); offset < 60_000; offset += 2 {
 			inherited = append(inherited, window.Range{From: offset, To: offset + 1})
 		}
-		a := r.claim(0, fetch.Start{Finished: fetch.Finished{Ranges: inherited}}, txn.Progress{})
+		a := r.claim(0, fetch.Start{Finished: fetch.Finished{Ranges: inherited}}, progress.Set{})
 		r.add(a.entry(0), a.entry(59_998))
 		r.pass(settled)
 		assert.Equal(t, []string{"0/0"}, r.outputs)
@@ -229,7 +230,7 @@ func TestOutputsThatTheCheckpointCoversAreDroppedUnlessTruncationIsProved(t *tes
 	for end, want := range map[int64][]string{100: {"0/0"}, 5: {"0/0", "0/5"}} {
 		withRig(t, func(r *rig) {
 			r.do(func() { r.epochEnd.Err = kafka.ErrNotLeader })
-			a := r.claim(0, fetch.Start{Reached: 4}, txn.Progress{Ranges: window.Ranges{{From: 4, To: 6}}, LeaderEpoch: 2})
+			a := r.claim(0, fetch.Start{Reached: 4}, progress.Set{Ranges: window.Ranges{{From: 4, To: 6}}, LeaderEpoch: 2})
 			r.add(a.entry(0), a.entry(4), a.entry(5))
 			r.pass(settled)
 			assert.Empty(t, r.finished, "nothing is decided without an answer")
@@ -237,14 +238,14 @@ func TestOutputsThatTheCheckpointCoversAreDroppedUnlessTruncationIsProved(t *tes
 			r.pass(settled)
 			assert.Equal(t, want, r.outputs)
 			assert.Len(t, r.finished, 3)
-			assert.Equal(t, txn.Progress{Next: 1, Ranges: window.Ranges{{From: 4, To: 6}}, LeaderEpoch: 3}, r.checkpoint(0))
+			assert.Equal(t, progress.Set{Next: 1, Ranges: window.Ranges{{From: 4, To: 6}}, LeaderEpoch: 3}, r.checkpoint(0))
 		})
 	}
 }
 
 func TestAnIdleCheckpointIsCommittedAfterTheLoadAndHourly(t *testing.T) {
 	withRig(t, func(r *rig) {
-		r.claim(0, fetch.Start{Offset: 42}, txn.Progress{})
+		r.claim(0, fetch.Start{Offset: 42}, progress.Set{})
 		r.pass(settled)
 		assert.EqualValues(t, 42, r.checkpoint(0).Next)
 		r.pass(2 * time.Hour)

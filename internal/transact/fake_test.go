@@ -22,6 +22,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/lease"
 	"github.com/kafka-marshal/marshal/internal/output"
+	"github.com/kafka-marshal/marshal/internal/progress"
 	"github.com/kafka-marshal/marshal/internal/txn"
 )
 
@@ -115,10 +116,10 @@ func (r *rig) count(call string) int {
 	return len(slices.DeleteFunc(slices.Clone(r.calls), func(c string) bool { return c != call }))
 }
 
-func (r *rig) checkpoint(partition int32) txn.Progress {
+func (r *rig) checkpoint(partition int32) progress.Set {
 	c, err := txn.Parse(r.stored[partition].Offset, r.stored[partition].Metadata)
 	require.NoError(r.t, err)
-	return c.Progress
+	return c.Set
 }
 
 // The brokers.
@@ -196,9 +197,9 @@ func (r *rig) FetchStableOffsets(_ context.Context, _ string, cs []kafka.Committ
 	return err
 }
 
-func (r *rig) EpochEnds(_ context.Context, parts []kafka.FetchPart) (results []kafka.OffsetResult) {
+func (r *rig) EpochEnds(_ context.Context, parts []kafka.FetchPart) (results []kafka.EpochEnd) {
 	r.do(func() {
-		results = slices.Repeat([]kafka.OffsetResult{r.epochEnd}, len(parts))
+		results = slices.Repeat([]kafka.EpochEnd{{EpochEnd: progress.EpochEnd{Offset: r.epochEnd.Offset}, Err: r.epochEnd.Err}}, len(parts))
 		for i, p := range parts {
 			if p.LeaderEpoch < r.leaderEpoch {
 				results[i].Err = kafka.ErrNotLeader
@@ -279,7 +280,7 @@ type claim struct {
 }
 
 // claim starts a partition whose buffer stays as it is at the start.
-func (r *rig) claim(partition int32, at fetch.Start, committed txn.Progress) claim {
+func (r *rig) claim(partition int32, at fetch.Start, committed progress.Set) claim {
 	ctx, cancel := context.WithCancel(r.t.Context())
 	in := &output.Input{Key: lease.Key{Topic: "in", Partition: partition}, TopicID: lease.TopicID{1}, Ctx: ctx, Buffer: new(fetch.Partition)}
 	in.Buffer.Init(nil, nil, at)
@@ -294,7 +295,7 @@ func (r *rig) claim(partition int32, at fetch.Start, committed txn.Progress) cla
 
 // start claims a new partition, and waits for the commit after its load.
 func (r *rig) start(partition int32) claim {
-	c := r.claim(partition, fetch.Start{}, txn.Progress{})
+	c := r.claim(partition, fetch.Start{}, progress.Set{})
 	r.pass(300 * time.Millisecond)
 	r.do(func() { r.calls = nil })
 	return c

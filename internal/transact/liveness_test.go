@@ -9,6 +9,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/fetch"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/progress"
 	"github.com/kafka-marshal/marshal/internal/txn"
 	"github.com/kafka-marshal/marshal/internal/window"
 )
@@ -18,7 +19,7 @@ func TestAPartitionThatHasMissedAnElectionStillCommits(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.do(func() { r.leaderEpoch = 4 })
 		lastFetch := fetch.Start{Reached: 1 + 3}
-		a := r.claim(0, lastFetch, txn.Progress{Ranges: window.Ranges{{From: 4, To: 6}}, LeaderEpoch: 2})
+		a := r.claim(0, lastFetch, progress.Set{Ranges: window.Ranges{{From: 4, To: 6}}, LeaderEpoch: 2})
 		r.add(a.entry(0), a.entry(4))
 		r.pass(settled)
 		assert.Equal(t, []string{"0/0"}, r.outputs)
@@ -53,7 +54,7 @@ func TestTheRetryAfterARefusalKeepsTheOrderOfTheKey(t *testing.T) {
 		r.add(before, guilty, after, a.entry(3))
 		r.pass(50 * time.Millisecond) // less than it takes to take entries again
 		assert.Equal(t, []string{"0/0", "0/3"}, r.outputs)
-		assert.Equal(t, txn.Progress{Next: 1, Ranges: window.Ranges{{From: 3, To: 4}}, LeaderEpoch: -1}, r.checkpoint(0))
+		assert.Equal(t, progress.Set{Next: 1, Ranges: window.Ranges{{From: 3, To: 4}}, LeaderEpoch: -1}, r.checkpoint(0))
 		assert.Zero(t, r.taken)
 	})
 }

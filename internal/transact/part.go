@@ -10,6 +10,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/fetch"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/output"
+	"github.com/kafka-marshal/marshal/internal/progress"
 	"github.com/kafka-marshal/marshal/internal/txn"
 )
 
@@ -21,7 +22,7 @@ type part struct {
 	input   *input
 	entries []*output.Entry
 
-	progress txn.Progress    // what the checkpoint will cover
+	progress progress.Set    // what the checkpoint will cover
 	offset   kafka.Committed // the checkpoint
 }
 
@@ -82,10 +83,10 @@ func (s *partSet) of(in *input) *part {
 
 // plan works out the checkpoint of each part, and settles the entries that need not or cannot be written.
 // It returns the parts that have something to commit.
-func (c *Committer) plan(ctx context.Context, parts []*part, mark txn.Mark) []*part {
+func (c *Committer) plan(ctx context.Context, parts []*part, mark progress.Mark) []*part {
 	for _, p := range parts {
 		next, finished := p.input.Buffer.Progress()
-		p.progress = txn.Progress{Next: next, Ranges: finished.Ranges, LeaderEpoch: finished.LeaderEpoch}
+		p.progress = progress.Set{Next: next, Ranges: finished.Ranges, LeaderEpoch: finished.LeaderEpoch}
 	}
 	return slices.DeleteFunc(c.verify(ctx, parts), func(p *part) bool { return !p.plan(mark, c.metadataSize) })
 }
@@ -120,7 +121,8 @@ func (c *Committer) verify(ctx context.Context, parts []*part) (verified []*part
 			p.settle(output.Again, fmt.Errorf("cannot check whether the partition was truncated: %w", end.Err))
 			continue
 		}
-		p.input.committed = p.input.committed.Verified(end.Offset, p.progress.LeaderEpoch)
+		end.Asked = p.progress.LeaderEpoch // what the partition has fetched is no newer
+		p.input.committed = progress.Checkpoint.Confirm(p.input.committed, end.EpochEnd)
 		verified = append(verified, p)
 	}
 	return verified
@@ -128,7 +130,7 @@ func (c *Committer) verify(ctx context.Context, parts []*part) (verified []*part
 
 // plan adds the entries to p.progress, which is what the partition's buffer regards as finished. It
 // reports whether there is anything to commit.
-func (p *part) plan(mark txn.Mark, metadataSize int) bool {
+func (p *part) plan(mark progress.Mark, metadataSize int) bool {
 	in := p.input
 	ended := in.Ctx.Err() != nil
 	messages := 0
@@ -158,10 +160,10 @@ func (p *part) plan(mark txn.Mark, metadataSize int) bool {
 	})
 	slices.Sort(offsets)
 	wanted := p.progress.With(offsets)
-	if p.progress = txn.Fit(in.committed, wanted, metadataSize); !p.progress.Includes(wanted) {
+	if p.progress = progress.Fit(in.committed, wanted, txn.Capacity(metadataSize)); !p.progress.Includes(wanted) {
 		p.holdUncovered()
 	}
-	checkpoint := txn.Checkpoint{Progress: p.progress, TopicID: in.TopicID, Mark: mark}
+	checkpoint := txn.Checkpoint{Set: p.progress, TopicID: in.TopicID, Mark: mark}
 	p.offset = kafka.Committed{Topic: in.Key.Topic, Partition: in.Key.Partition, Offset: checkpoint.Next, Metadata: checkpoint.Metadata()}
 	return len(p.entries) > 0 || !ended && !time.Now().Before(in.refreshAt)
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/extension"
 	"github.com/kafka-marshal/marshal/internal/lease"
 	"github.com/kafka-marshal/marshal/internal/output"
+	"github.com/kafka-marshal/marshal/internal/progress"
 	"github.com/kafka-marshal/marshal/internal/txn"
 )
 
@@ -31,7 +32,7 @@ func (c *Committer) NewSource(reporter event.Reporter, subscribes func(topic str
 
 // Begin adds a partition whose checkpoint has been loaded under a lease with this epoch. No entry of a
 // partition is taken before that.
-func (s *Source) Begin(in output.Input, epoch int64, committed txn.Progress) {
+func (s *Source) Begin(in output.Input, epoch int64, committed progress.Set) {
 	c := s.committer
 	c.mu.Lock()
 	c.inputs[in.Buffer] = &input{Input: in, source: s, epoch: epoch, committed: committed}

@@ -11,6 +11,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/lease"
 	"github.com/kafka-marshal/marshal/internal/output"
+	"github.com/kafka-marshal/marshal/internal/progress"
 	"github.com/kafka-marshal/marshal/internal/txn"
 )
 
@@ -40,8 +41,8 @@ func (c *Committer) commit(ctx context.Context, parts []*part) error {
 
 // attempt carries out one transaction. If outputs are refused, it returns what is left to commit.
 func (c *Committer) attempt(ctx context.Context, parts []*part) (left []*part, err error) {
-	var mark txn.Mark
-	if err := view(ctx, c.config.Member, func(v View) { mark = txn.MarkOf(v.Log.World()) }); err != nil {
+	var mark progress.Mark
+	if err := view(ctx, c.config.Member, func(v View) { mark = progress.MarkOf(v.Log.World()) }); err != nil {
 		settleAll(parts, output.Again, nil)
 		return nil, err
 	}

@@ -1,3 +1,9 @@
+// Package txn makes the decisions behind ConsumerOptions.ExactlyOnce (docs/protocol.md §8). It does no
+// I/O: internal/start loads checkpoints, and internal/transact commits them.
+//
+// A [Checkpoint] says which messages of a partition have their outputs committed. It is written in the
+// transaction that holds those outputs. Read step.go first, which has the order of a commit. Package
+// progress decides what fits in a checkpoint, and whether a new owner uses the one that it finds.
 package txn
 
 import (
@@ -6,11 +12,11 @@ import (
 	"encoding/hex"
 	"errors"
 	"math"
-	"sort"
 	"strings"
 
 	"github.com/kafka-marshal/marshal/internal/extension"
 	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/progress"
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
@@ -24,20 +30,10 @@ func ID(group string, instance lease.InstanceID) string {
 
 // Checkpoint is an offset of [Group] with its metadata. Next is the offset.
 type Checkpoint struct {
-	Progress
+	progress.Set
 	TopicID lease.TopicID
-	Mark    Mark
+	Mark    progress.Mark
 }
-
-// Mark is a place in the coordination topic. A checkpoint's author had read up to its mark, and so had
-// obeyed every Seek up to there.
-type Mark struct {
-	TokenBase int64 // identifies the group's history
-	Offset    int64
-}
-
-// MarkOf returns the place up to which w has been read.
-func MarkOf(w *lease.World) Mark { return Mark{TokenBase: w.TokenBase(), Offset: w.Last()} }
 
 // The metadata is text, because brokers corrupt anything else: the prefix, then base64 of the topic ID,
 // the mark, 1 + the leader epoch, and the ranges relative to Next. Readers ignore what follows a space.
@@ -57,10 +53,10 @@ func (c Checkpoint) Metadata() string {
 	b = binary.BigEndian.AppendUint64(b, uint64(c.Mark.TokenBase))
 	b = binary.BigEndian.AppendUint64(b, uint64(c.Mark.Offset))
 	b = binary.BigEndian.AppendUint32(b, uint32(c.LeaderEpoch)+1)
-	return metadataPrefix + base64.RawURLEncoding.EncodeToString(append(b, encodeRanges(c.Progress)...))
+	return metadataPrefix + base64.RawURLEncoding.EncodeToString(append(b, encodeRanges(c.Set)...))
 }
 
-func encodeRanges(p Progress) string {
+func encodeRanges(p progress.Set) string {
 	relative := make(window.Ranges, len(p.Ranges))
 	for i, r := range p.Ranges {
 		relative[i] = window.Range{From: r.From - p.Next, To: r.To - p.Next}
@@ -78,7 +74,8 @@ func Parse(offset int64, metadata string) (Checkpoint, error) {
 	if !known || err != nil || len(b) < headerSize || len(b) >= headerSize+extension.MaxRangeBytes || offset < 0 {
 		return Checkpoint{}, errMalformed
 	}
-	c := Checkpoint{TopicID: lease.TopicID(b[:16]), Mark: Mark{int64(binary.BigEndian.Uint64(b[16:])), int64(binary.BigEndian.Uint64(b[24:]))}}
+	c := Checkpoint{TopicID: lease.TopicID(b[:16])}
+	c.Mark = progress.Mark{TokenBase: int64(binary.BigEndian.Uint64(b[16:])), Offset: int64(binary.BigEndian.Uint64(b[24:]))}
 	c.Next, c.LeaderEpoch = offset, int32(binary.BigEndian.Uint32(b[32:])-1)
 	_, c.Ranges = extension.DecodeRanges(string(b[headerSize:]))
 	if c.LeaderEpoch < -1 || c.Mark.TokenBase < 0 || c.Mark.Offset < 0 || c.Ranges.End() > math.MaxInt64-offset ||
@@ -92,21 +89,7 @@ func Parse(offset int64, metadata string) (Checkpoint, error) {
 	return c, nil
 }
 
-// Fit returns the progress to commit, whose metadata takes at most limit bytes. It keeps all of
-// committed, the previous checkpoint, and adds the lowest offsets of wanted. A key's messages are
-// therefore added in order. The message at the position always fits, because finishing it makes no
-// number in the encoding larger.
-func Fit(committed, wanted Progress, limit int) Progress {
-	fits := func(p Progress) bool {
-		return len(metadataPrefix)+base64.RawURLEncoding.EncodedLen(headerSize+len(encodeRanges(p))) <= limit
-	}
-	all := committed.Union(wanted)
-	if fits(all) {
-		return all
-	}
-	lowest := func(ranges int) Progress {
-		return committed.Union(Progress{Next: all.Next, Ranges: all.Ranges[:ranges], LeaderEpoch: all.LeaderEpoch})
-	}
-	// The size need not grow with the count, but the search only ends after a count that fits, or at 0.
-	return lowest(sort.Search(len(all.Ranges), func(i int) bool { return !fits(lowest(i + 1)) }))
+// Capacity returns how many bytes of ranges fit in metadata of the given length.
+func Capacity(metadataSize int) int {
+	return base64.RawURLEncoding.DecodedLen(metadataSize-len(metadataPrefix)) - headerSize
 }

@@ -42,6 +42,10 @@ func (s Step) Next(succeeded bool) Step {
 	return s + 1
 }
 
+// LoadWaits reports whether a load waits while a transaction has offsets pending for the partition. It
+// is true unless that rule is broken on purpose.
+func LoadWaits() bool { return !rule.Broken(rule.Stable) }
+
 // Claim is the lease under which an input was loaded.
 type Claim struct {
 	Partition lease.Key

@@ -10,23 +10,23 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/kafka-marshal/marshal/internal/extension"
 	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/progress"
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
 // random returns progress in which each offset from start to end is finished with probability p.
-func random(r *rand.Rand, start, end int64, p float64) Progress {
+func random(r *rand.Rand, start, end int64, p float64) progress.Set {
 	var offsets []int64
 	for offset := start; offset < end; offset++ {
 		if r.Float64() < p {
 			offsets = append(offsets, offset)
 		}
 	}
-	return Progress{Next: start}.With(offsets)
+	return progress.Set{Next: start}.With(offsets)
 }
 
-func requireNormal(t *testing.T, p Progress) {
+func requireNormal(t *testing.T, p progress.Set) {
 	end := p.Next
 	for _, r := range p.Ranges {
 		require.True(t, end < r.From && r.From < r.To, "%v", p)
@@ -34,32 +34,11 @@ func requireNormal(t *testing.T, p Progress) {
 	}
 }
 
-func TestUnionAgreesWithSets(t *testing.T) {
-	r := rand.New(rand.NewPCG(1, 2))
-	for range 2000 {
-		a, b := random(r, r.Int64N(8), 16, r.Float64()), random(r, r.Int64N(8), 16, r.Float64())
-		u, includes := a.Union(b), true
-		requireNormal(t, u)
-		for offset := range int64(18) {
-			require.Equal(t, a.Covers(offset) || b.Covers(offset), u.Covers(offset), "%v and %v at %d", a, b, offset)
-			includes = includes && (a.Covers(offset) || !b.Covers(offset))
-		}
-		require.Equal(t, includes, a.Includes(b), "%v and %v", a, b)
-	}
-}
-
-func TestUnionHasTheEpochOfTheOneThatReachesFurther(t *testing.T) {
-	near, far := Progress{Next: 5, LeaderEpoch: 3}, Progress{Next: 2, Ranges: window.Ranges{{From: 7, To: 9}}, LeaderEpoch: -1}
-	assert.EqualValues(t, -1, near.Union(far).LeaderEpoch, "epoch 3 may end at offset 5")
-	assert.EqualValues(t, -1, far.Union(near).LeaderEpoch)
-	assert.EqualValues(t, 3, Progress{Next: 5, LeaderEpoch: -1}.Union(near).LeaderEpoch)
-}
-
 // The text is stored in users' clusters, so it must never change.
 func TestTheMetadataIsStable(t *testing.T) {
 	c := Checkpoint{
-		Progress: Progress{Next: 100, Ranges: window.Ranges{{From: 101, To: 105}}, LeaderEpoch: 7},
-		TopicID:  lease.TopicID{0: 1, 15: 2}, Mark: Mark{TokenBase: 3, Offset: 4},
+		Set:     progress.Set{Next: 100, Ranges: window.Ranges{{From: 101, To: 105}}, LeaderEpoch: 7},
+		TopicID: lease.TopicID{0: 1, 15: 2}, Mark: progress.Mark{TokenBase: 3, Offset: 4},
 	}
 	const text = "marshal-txn/1:AQAAAAAAAAAAAAAAAAAAAgAAAAAAAAADAAAAAAAAAAQAAAAIogA"
 	assert.Equal(t, text, c.Metadata())
@@ -79,7 +58,7 @@ func TestTheMetadataIsStable(t *testing.T) {
 func FuzzParse(f *testing.F) {
 	r := rand.New(rand.NewPCG(3, 4))
 	for _, end := range []int64{0, 20, 500} {
-		c := Checkpoint{Progress: random(r, 10, end, 0.5)}
+		c := Checkpoint{Set: random(r, 10, end, 0.5)}
 		f.Add(c.Next, c.Metadata())
 	}
 	f.Fuzz(func(t *testing.T, offset int64, metadata string) {
@@ -87,7 +66,7 @@ func FuzzParse(f *testing.F) {
 		if err != nil {
 			return
 		}
-		requireNormal(t, c.Progress)
+		requireNormal(t, c.Set)
 		require.True(t, utf8.ValidString(c.Metadata()))
 		again, err := Parse(c.Next, c.Metadata())
 		require.NoError(t, err)
@@ -99,12 +78,12 @@ func TestFitKeepsWhatIsCommittedAndAddsTheLowestOffsets(t *testing.T) {
 	r := rand.New(rand.NewPCG(5, 6))
 	for range 100 {
 		limit := MinMetadata + r.IntN(30)
-		committed := Progress{Next: math.MaxInt64 / 2}
+		committed := progress.Set{Next: math.MaxInt64 / 2}
 		for start, end := committed.Next, committed.Next+400; committed.Next < end; {
 			wanted := random(r, start, end, r.Float64()/4).With([]int64{committed.Next})
-			next := Fit(committed, wanted, limit)
+			next := progress.Fit(committed, wanted, Capacity(limit))
 			requireNormal(t, next)
-			require.LessOrEqual(t, len(Checkpoint{Progress: next}.Metadata()), limit)
+			require.LessOrEqual(t, len(Checkpoint{Set: next}.Metadata()), limit)
 			require.True(t, next.Includes(committed) && committed.Union(wanted).Includes(next))
 			require.Greater(t, next.Next, committed.Next, "the message at the position always fits")
 			held := false
@@ -121,32 +100,7 @@ func TestFitKeepsWhatIsCommittedAndAddsTheLowestOffsets(t *testing.T) {
 
 func TestOneFailingKeyOfAHundredFitsAmong100000Messages(t *testing.T) {
 	wanted := random(rand.New(rand.NewPCG(7, 8)), 0, 100_000, 0.99)
-	assert.Equal(t, wanted, Fit(Progress{}, wanted, MaxMetadata))
-}
-
-func TestJudge(t *testing.T) {
-	id := lease.TopicID{1}
-	c := Checkpoint{TopicID: id, Mark: Mark{TokenBase: 1000, Offset: 50}}
-	sought, lost := func(at int64) extension.SeekMark { return extension.SeekMark{Offset: at, Exact: true} }, func(at int64) extension.SeekMark { return extension.SeekMark{Offset: at} }
-	for name, test := range map[string]struct {
-		facts Facts
-		want  Verdict
-	}{
-		"never sought":                       {Facts{id, 1000, lost(0), 0}, Use},
-		"sought before":                      {Facts{id, 1000, sought(50), 0}, Use},
-		"sought after":                       {Facts{id, 1000, sought(51), 0}, Obsolete},
-		"marks lost before":                  {Facts{id, 1000, lost(50), 0}, Use},
-		"marks lost after":                   {Facts{id, 1000, lost(51), 0}, Unproven},
-		"re-created topic":                   {Facts{lease.TopicID{2}, 1000, lost(0), 0}, Obsolete},
-		"new history":                        {Facts{id, 2000, lost(0), 1050}, Use},
-		"new history without Kafka's offset": {Facts{id, 2000, lost(0), 0}, Use},
-		"new history after a later commit":   {Facts{id, 2000, lost(0), 1051}, Unproven},
-		"new history with a Seek":            {Facts{id, 2000, sought(3), 1050}, Obsolete},
-		"new history with a slow clock":      {Facts{id, 500, sought(3), 1050}, Obsolete},
-		"new history with lost marks":        {Facts{id, 2000, lost(3), 1050}, Unproven},
-	} {
-		assert.Equal(t, test.want, Judge(c, test.facts), name)
-	}
+	assert.Equal(t, wanted, progress.Fit(progress.Set{}, wanted, Capacity(MaxMetadata)))
 }
 
 func TestAGroupWritesAtMost1000RecordsASecond(t *testing.T) {

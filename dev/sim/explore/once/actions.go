@@ -1,6 +1,7 @@
 package once
 
 import (
+	"github.com/kafka-marshal/marshal/internal/progress"
 	"github.com/kafka-marshal/marshal/internal/txn"
 )
 
@@ -155,9 +156,9 @@ func (w *worker) conclude(committed bool) {
 }
 
 func (m *model) begin(w *worker, batch set) {
-	progress := txn.Fit(w.finished.progress(), batch.progress(), txn.MaxMetadata)
+	covered := progress.Fit(w.finished.progress(), batch.progress(), txn.Capacity(txn.MaxMetadata))
 	w.step, w.batch, w.open = txn.WriteOutputs.Next(true), batch, true
-	w.attempt = m.store(txn.Checkpoint{Progress: progress, TopicID: topicID, Mark: txn.MarkOf(m.logs.at(w.view).world)})
+	w.attempt = m.store(txn.Checkpoint{Set: covered, TopicID: topicID, Mark: progress.MarkOf(m.logs.at(w.view).world)})
 }
 
 func (m *model) load(s *state, w *worker) {
@@ -166,10 +167,10 @@ func (m *model) load(s *state, w *worker) {
 		return
 	}
 	log, c := m.logs.at(w.view), m.checkpoints[s.checkpoint-1]
-	switch txn.Judge(c, txn.Facts{TopicID: topicID, TokenBase: log.world.TokenBase(), Seek: log.extension.SeekMark(partition)}) {
-	case txn.Use:
-		w.finished = setOf(w.finished.progress().Union(c.Progress))
-	case txn.Unproven:
+	switch progress.Judge(c.TopicID, c.Mark, progress.Facts{TopicID: topicID, TokenBase: log.world.TokenBase(), Seek: log.extension.SeekMark(partition)}) {
+	case progress.Use:
+		w.finished = setOf(w.finished.progress().Union(c.Set))
+	case progress.Unproven:
 		if s.warned = true; !s.lostMarks {
 			m.violation = "needless warning: a checkpoint was ignored although no mark was lost"
 		}

@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/kafka-marshal/marshal/internal/progress"
 	"github.com/kafka-marshal/marshal/internal/txn"
 )
 
@@ -44,7 +45,7 @@ const (
 // set has a bit for each message.
 type set uint8
 
-func setOf(p txn.Progress) (s set) {
+func setOf(p progress.Set) (s set) {
 	for offset := range int64(messages) {
 		if p.Covers(offset) {
 			s |= 1 << offset
@@ -53,14 +54,14 @@ func setOf(p txn.Progress) (s set) {
 	return s
 }
 
-func (s set) progress() txn.Progress {
+func (s set) progress() progress.Set {
 	var offsets []int64
 	for offset := range int64(messages) {
 		if s&(1<<offset) != 0 {
 			offsets = append(offsets, offset)
 		}
 	}
-	return txn.Progress{}.With(offsets)
+	return progress.Set{}.With(offsets)
 }
 
 type phase uint8

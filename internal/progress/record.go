@@ -1,0 +1,120 @@
+package progress
+
+import (
+	"math"
+
+	"github.com/kafka-marshal/marshal/internal/window"
+)
+
+// Finished is the offsets at or above a partition's position that need no delivery.
+type Finished struct {
+	Ranges      window.Ranges
+	LeaderEpoch int32 // in which the partition held all their records, or -1 if unknown
+
+	// Withdrawing means that the group may still have ranges on record that this owner has dropped.
+	// The partition is not fetched until Record.ConfirmWithdrawal.
+	Withdrawing bool
+}
+
+// Record is the progress of one partition under one claim: its window, and the ranges that it has inherited
+// from earlier owners. It is not safe for concurrent use.
+//
+// These rules keep a key from ending on an older message when inherited ranges are dropped:
+//
+//   - Only the highest offsets are dropped, and none below the next offset to fetch. Batches below it
+//     may have been left out of the queue, so their keys could not be repeated to the end.
+//   - Nothing more is fetched until the owner has recorded the drop. Otherwise it could repeat part
+//     of a key and crash, and its successor would use the old ranges and skip the rest.
+type Record struct {
+	window      *window.Window
+	reportBelow int64 // Finished reports ranges while the position is below this
+	epoch       int32 // the leader epoch for which the inherited ranges are valid
+	withdrawing bool
+}
+
+// NewRecord returns the Record of a partition that starts at the position of w.
+func NewRecord(w *window.Window, inherited Finished) Record {
+	w.Inherit(inherited.Ranges)
+	return Record{window: w, reportBelow: inherited.Ranges.End(), epoch: inherited.LeaderEpoch, withdrawing: inherited.Withdrawing}
+}
+
+// TrackRanges makes Finished report ranges from now on, and stops counting finished messages towards the
+// window's limit.
+func (r *Record) TrackRanges() {
+	r.reportBelow = math.MaxInt64
+	r.window.LimitPending()
+}
+
+// ReportsRanges reports whether Finished may return ranges. Without TrackRanges, it does only until the
+// position has passed the inherited ones.
+func (r *Record) ReportsRanges() bool { return r.window.Position() < r.reportBelow }
+
+// Finished returns what to record above the position, given the leader epoch of the last fetch.
+func (r *Record) Finished(fetchedIn int32) Finished {
+	finished := Finished{LeaderEpoch: fetchedIn, Withdrawing: r.withdrawing}
+	if r.ReportsRanges() {
+		finished.Ranges = r.window.Finished()
+	}
+	if r.window.Inherited() != nil {
+		finished.LeaderEpoch = r.epoch
+	}
+	return finished
+}
+
+// InheritedEpoch returns the leader epoch for which the inherited ranges are valid.
+func (r *Record) InheritedEpoch() int32 { return r.epoch }
+
+// Step is what the owner of a Record must do next.
+type Step uint8
+
+// The steps.
+const (
+	Proceed  Step = iota // go on
+	Withdraw             // discard what was fetched, record Finished, and call ConfirmWithdrawal
+)
+
+// Fetched compares the inherited ranges with a fetch response, before any of its records is queued. next is
+// the next offset to fetch, and end is where the partition ends.
+func (r *Record) Fetched(next, end int64, leaderEpoch int32) Step {
+	inherited := r.window.Inherited()
+	if inherited == nil || leaderEpoch == r.epoch && end >= inherited.End() {
+		return Proceed
+	}
+	step := r.dropFrom(next)
+	if step == Proceed {
+		r.epoch = leaderEpoch // the leader would have reported a truncation below next
+	}
+	return step
+}
+
+// Advance finishes every offset below to, which the application has stored elsewhere. next is the next offset
+// to fetch. If nothing has been fetched, the application may be reading by other means. It then repeats finished
+// messages, so the inherited ranges are dropped.
+func (r *Record) Advance(to, next int64, fetched bool) Step {
+	moves := to > r.window.Position()
+	r.window.DoneBelow(to)
+	if fetched || !moves {
+		return Proceed
+	}
+	return r.dropFrom(max(to, next))
+}
+
+// dropFrom drops the inherited ranges from an offset that is not below the next one to fetch.
+func (r *Record) dropFrom(offset int64) Step {
+	inherited := r.window.Inherited()
+	if inherited.End() <= offset {
+		return Proceed
+	}
+	r.window.Inherit(inherited.Below(offset))
+	r.withdrawing = true
+	return Withdraw
+}
+
+// Withdrawing is Finished.Withdrawing.
+func (r *Record) Withdrawing() bool { return r.withdrawing }
+
+// ConfirmWithdrawal notes that the dropped ranges are no longer recorded.
+func (r *Record) ConfirmWithdrawal() { r.withdrawing = false }
+
+// MayFetch reports whether the partition may be fetched.
+func (r *Record) MayFetch() bool { return !r.withdrawing }

@@ -74,14 +74,14 @@ func TestRunDoesNotEndAKeyOnAnOlderMessageAfterALeaderChange(t *testing.T) {
 func TestRangesThatAnOwnerDroppedDoNotReturnAfterItsCrash(t *testing.T) {
 	t.Parallel()
 	for name, doubt := range map[string]func(b *testEnv) (heal func()){
-		"the validation fails": func(b *testEnv) func() {
+		"the leader names another epoch": func(b *testEnv) func() {
 			var healed atomic.Bool
 			require.NoError(b.t, b.Kfake().MoveTopicPartition("t", 0, 0))
 			b.OnResponse(func(r kmsg.Response) {
 				if r, ok := r.(*kmsg.OffsetForLeaderEpochResponse); ok {
 					p := &r.Topics[0].Partitions[0]
 					if p.LeaderEpoch, p.EndOffset = 0, 10; !healed.Load() {
-						p.ErrorCode = kerr.NotLeaderForPartition.Code
+						p.LeaderEpoch = -1
 					}
 				}
 			})

@@ -180,7 +180,6 @@ func TestFinishedRangesInDoubtAreDropped(t *testing.T) {
 			b.ProduceNumbered("t", 1, 0, 12)
 		}, 0, 12},
 		"coordination topic deleted":     {func(t *testing.T, b *testEnv) { require.NoError(t, b.DeleteTopic(testenv.Topic)) }, 2, 10},
-		"truncated above the position":   {func(_ *testing.T, b *testEnv) { b.elect(0, 9) }, 2, 10},
 		"leader does not know the epoch": {func(_ *testing.T, b *testEnv) { b.elect(-1, 10) }, 2, 10},
 		"partition ends within a range": {func(_ *testing.T, b *testEnv) {
 			b.OnFetch("t", 0, func(p *kmsg.FetchResponseTopicPartition) { p.HighWatermark, p.LastStableOffset = 9, 9 })
@@ -196,6 +195,16 @@ func TestFinishedRangesInDoubtAreDropped(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestFinishedRangesAreKeptBelowATruncation(t *testing.T) {
+	t.Parallel()
+	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
+		a := newRangesOwner(t, withRanges(whole))
+		a.m.Terminate()
+		a.elect(0, 8)
+		assert.Equal(t, []int64{2, 6, 8, 9}, a.remaining(a.nextOwner("b", whole)))
+	})
 }
 
 func TestFinishedRangesNeedTheOptionAndTopicIDs(t *testing.T) {

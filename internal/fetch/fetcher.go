@@ -37,6 +37,7 @@ type Fetcher struct {
 	wg         sync.WaitGroup
 	refreshes  chan struct{} // wakes watchMetadata
 	rejections chan struct{} // wakes watchOffsets
+	questions  chan struct{} // wakes watchElections
 	rereads    chan struct{} // has an element for each running Reread
 	buffered   atomic.Int64  // bytes queued in all partitions
 	held       atomic.Int64  // the sum of Partition.held
@@ -108,16 +109,17 @@ func New(ctx context.Context, config Config) *Fetcher {
 	config.MaxBytes = min(config.MaxBytes, config.MaxBufferedBytes)
 	f := &Fetcher{
 		config: config, refreshes: make(chan struct{}, 1), rejections: make(chan struct{}, 1), rereads: make(chan struct{}, maxRereads),
-		partitions: map[*Partition]struct{}{}, brokers: map[int32]*broker{}, suspects: map[*Partition]*suspectOffset{},
+		questions: make(chan struct{}, 1), partitions: map[*Partition]struct{}{}, brokers: map[int32]*broker{}, suspects: map[*Partition]*suspectOffset{},
 	}
 	f.ctx, f.cancel = context.WithCancel(ctx)
 	return f
 }
 
-// Start starts the background checks of metadata, rejected offsets and end offsets.
+// Start starts the background checks of metadata, rejected offsets, elections and end offsets.
 func (f *Fetcher) Start() {
 	f.wg.Go(func() { f.watchMetadata(f.ctx) })
 	f.wg.Go(func() { f.watchOffsets(f.ctx) })
+	f.wg.Go(func() { f.watchElections(f.ctx) })
 	f.wg.Go(func() { f.watchEnds(f.ctx) })
 }
 

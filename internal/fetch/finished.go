@@ -16,6 +16,14 @@ func (p *Partition) TrackFinished() {
 	p.finish()
 }
 
+// InheritCheckpoint says which of the inherited ranges transactions have committed. It must precede
+// Fetcher.Add and Advance.
+func (p *Partition) InheritCheckpoint(committed progress.Set) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.record.InheritCheckpoint(committed.Ranges)
+}
+
 // Progress returns the position and the finished ranges at one instant. Without TrackFinished it
 // returns ranges only until the position has passed the inherited ones.
 func (p *Partition) Progress() (position int64, finished Finished) {
@@ -53,10 +61,14 @@ func (p *Partition) checkFinished(leaderEpoch int32, end int64) bool {
 
 // follow carries out a step of the partition's record. The caller holds p.mu.
 func (p *Partition) follow(step progress.Step) {
-	if step == progress.Withdraw {
+	switch step {
+	case progress.Withdraw:
 		p.generation++
 		p.moved.Store(true)
 		clock.Notify(p.withdrawals)
+	case progress.Ask:
+		p.generation++
+		clock.Notify(p.fetcher.questions)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/kafka-marshal/marshal/internal/progress"
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
@@ -23,8 +24,10 @@ func TestDroppingRangesKeepsThoseAlreadyFetchedAndWaitsForTheOwner(t *testing.T)
 
 	in.epoch = 4
 	assert.False(t, in.put(&Batch{}, 12, 3), "the response must be discarded")
+	assert.False(t, p.record.MayFetch(), "until the leader has responded")
+	p.follow(p.record.Answered(p.next, progress.EpochEnd{Asked: 4, Epoch: 2, Offset: 12}))
 	_, finished := p.Progress()
-	assert.Equal(t, Finished{Ranges: window.Ranges{{From: 2, To: 5}}, LeaderEpoch: 3, Withdrawing: true}, finished)
+	assert.Equal(t, Finished{Ranges: window.Ranges{{From: 2, To: 5}}, LeaderEpoch: 4, Withdrawing: true}, finished)
 	assert.Len(t, withdrawals, 1)
 
 	p.ConfirmWithdrawal()
@@ -54,6 +57,9 @@ func TestRepeatedOffsetsAreASuffixOfTheInheritedOnes(t *testing.T) {
 			in := appender{p: &p, generation: p.generation, epoch: epoch, next: from, end: end}
 			in.put(&Batch{}, to, 0)
 			in.skipFinished(from)
+			if last, _, asking := p.record.Question(); asking {
+				p.follow(p.record.Answered(p.next, progress.EpochEnd{Asked: epoch, Epoch: last - rng.Int32N(2), Offset: rng.Int64N(2 * end)}))
+			}
 			p.ConfirmWithdrawal()
 			for offset := from; offset < to && len(p.queue) > batches; offset++ {
 				queued = append(queued, offset)

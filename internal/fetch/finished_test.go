@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/kafka-marshal/marshal/internal/progress"
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
@@ -45,9 +46,10 @@ func TestInheritedRangesAreSkippedOnlyUnderTheirLeaderEpoch(t *testing.T) {
 		"shorter log":            {3, 1e8 - 1, 10, 10},
 	} {
 		var p Partition
-		p.Init(nil, nil, Start{Offset: 1, Finished: Finished{Ranges: window.Ranges{{From: 1, To: 1e8}}, LeaderEpoch: 3}})
+		p.Init(&Fetcher{}, nil, Start{Offset: 1, Finished: Finished{Ranges: window.Ranges{{From: 1, To: 1e8}}, LeaderEpoch: 3}})
 		in := appender{p: &p, epoch: test.epoch, next: 1, end: test.end}
 		if !in.put(nil, test.read, 0) { // the ranges were dropped, and the batch is fetched again
+			p.record.Answered(p.next, progress.EpochEnd{Asked: test.epoch, Epoch: -1})
 			in.generation = p.generation
 			in.put(nil, test.read, 0)
 		}

@@ -1,6 +1,10 @@
 package progress
 
-import "github.com/kafka-marshal/marshal/internal/lease"
+import (
+	"math"
+
+	"github.com/kafka-marshal/marshal/internal/lease"
+)
 
 // Kind is a place where a group stores what it has done with a partition's messages.
 //
@@ -31,14 +35,15 @@ type EpochEnd struct {
 	Offset int64 // where that epoch ends, and records may have been replaced; math.MaxInt64 if it cannot tell
 }
 
+// noEnd is the EpochEnd that confirms and disproves nothing.
+func noEnd(asked int32) EpochEnd { return EpochEnd{Asked: asked, Epoch: -1, Offset: math.MaxInt64} }
+
 // Confirm returns what is left of s after an election, given where the leader epoch of s ends.
 func (k Kind) Confirm(s Set, end EpochEnd) Set {
-	if k == Ranges && (end.Epoch != s.LeaderEpoch || end.Offset < s.End()) { // an earlier epoch may have other records at the same offsets
+	if k == Ranges && end.Epoch != s.LeaderEpoch { // an earlier epoch may have other records at the same offsets
 		s.Ranges = nil
 	}
-	if k == Checkpoint {
-		s = s.Below(end.Offset)
-	}
+	s = s.Below(end.Offset)
 	s.LeaderEpoch = end.Asked
 	return s
 }

@@ -125,31 +125,48 @@ func (c *Starter) gatherFacts(ctx context.Context, loads []*load) {
 	}
 }
 
-// verifyCheckpoints removes from each checkpoint what an election has truncated. Unlike ordinary ranges,
-// a checkpoint is not dropped when a request fails, because that would repeat outputs.
+// verifyCheckpoints removes from each checkpoint what an election has truncated, because it can move the
+// start. It does the same for the usual ranges, so that their union has one leader epoch. Without a checkpoint
+// that is left to the fetcher.
 func (c *Starter) verifyCheckpoints(ctx context.Context, loads []*load) {
+	for l, end := range c.epochEnds(ctx, loads, func(l *load) progress.Set { return *l.checkpoint }) {
+		*l.checkpoint = progress.Checkpoint.Confirm(*l.checkpoint, end)
+	}
+	usual := func(l *load) progress.Set {
+		return progress.Set{Ranges: l.finished.Ranges, LeaderEpoch: l.finished.LeaderEpoch}
+	}
+	for l, end := range c.epochEnds(ctx, loads, usual) {
+		l.finished = l.finished.Confirm(end)
+	}
+}
+
+// epochEnds asks where the leader epoch of a set ends, for each load with a checkpoint whose set an election has
+// put in doubt. A load whose request fails gets the error, and is tried again.
+func (c *Starter) epochEnds(ctx context.Context, loads []*load, setOf func(*load) progress.Set) map[*load]progress.EpochEnd {
 	var doubted []*load
 	var parts []kafka.FetchPart
 	for _, l := range loads {
 		leader, _ := c.config.Client.Leader(l.Key.Topic, l.Key.Partition)
-		if l.err == nil && l.checkpoint != nil && l.checkpoint.Doubted(0, leader.LeaderEpoch) {
+		if l.err == nil && l.checkpoint != nil && setOf(l).Doubted(0, leader.LeaderEpoch) {
 			doubted = append(doubted, l)
-			parts = append(parts, kafka.FetchPart{Topic: l.Key.Topic, Partition: l.Key.Partition, LeaderEpoch: leader.LeaderEpoch, LastEpoch: l.checkpoint.LeaderEpoch})
+			parts = append(parts, kafka.FetchPart{Topic: l.Key.Topic, Partition: l.Key.Partition, LeaderEpoch: leader.LeaderEpoch, LastEpoch: setOf(l).LeaderEpoch})
 		}
 	}
 	if len(parts) == 0 {
-		return
+		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, kafka.IOLimit) // one slow leader must not hold up every start
 	defer cancel()
+	ends := map[*load]progress.EpochEnd{}
 	for i, end := range c.config.Client.EpochEnds(ctx, parts) {
-		l := doubted[i]
-		if l.err = end.Err; l.err != nil {
+		if end.Err != nil {
+			doubted[i].err = end.Err
 			c.config.Host.RefreshMetadata()
-			continue
+		} else {
+			ends[doubted[i]] = end.EpochEnd
 		}
-		*l.checkpoint = progress.Checkpoint.Confirm(*l.checkpoint, end.EpochEnd)
 	}
+	return ends
 }
 
 // applyCheckpoint makes a start position the union with the checkpoint, or warns if one is ignored.
@@ -163,12 +180,11 @@ func (c *Starter) applyCheckpoint(s *start, at *Position) {
 	if s.checkpoint == nil {
 		return
 	}
-	if at.Committed = *s.checkpoint; usual.Includes(at.Committed) {
+	at.Committed = *s.checkpoint
+	if usual.Includes(at.Committed) {
 		return
 	}
-	if _, elected := c.newLeaderEpoch(s); elected { // the leader has not confirmed the usual ranges
-		usual.Ranges, at.Finished.Withdrawing = nil, true
-	} else if len(usual.Ranges) > 0 {
+	if len(usual.Ranges) > 0 {
 		usual.LeaderEpoch = at.Finished.LeaderEpoch
 	}
 	union := usual.Union(at.Committed)

@@ -27,7 +27,6 @@ func (c *Starter) startAll(ctx context.Context) error {
 		c.config.Host.RefreshMetadata()
 	}
 	c.consultWorld(starts)
-	c.validateRanges(ctx, starts)
 	if c.config.ExactlyOnce {
 		var unloaded error
 		starts, unloaded = c.loadCheckpoints(ctx, starts)

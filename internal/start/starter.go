@@ -162,7 +162,7 @@ func (c *Starter) RunStarter(ctx context.Context) {
 		starts, _ := c.pendingStarts()
 		c.consultWorld(starts)
 		for _, s := range starts {
-			if _, elected := c.newLeaderEpoch(s); s.certain && !elected {
+			if s.certain {
 				c.begin(s)
 			}
 		}

@@ -164,11 +164,7 @@ func TestWhereAPartitionStarts(t *testing.T) {
 			withRanges(f)
 			carry(f, Position{TopicID: topicID, Next: 10, Finished: fetch.Finished{LeaderEpoch: -1, Withdrawing: true}})
 		}, result{begun: true, next: 10, finished: fetch.Finished{Ranges: ranges, LeaderEpoch: 1, Withdrawing: true}}},
-		"ranges that a new leader confirms": {func(f *fake) {
-			withRanges(f)
-			f.handedOver, f.leaderEpoch, f.intact = true, 2, true
-		}, result{begun: true, next: 10, finished: fetch.Finished{Ranges: ranges, LeaderEpoch: 2}}},
-		"ranges that it does not confirm": {func(f *fake) {
+		"ranges of an earlier leader, which the fetcher checks": {func(f *fake) {
 			withRanges(f)
 			f.handedOver, f.leaderEpoch = true, 2
 		}, result{begun: true, next: 10, finished: fetch.Finished{Ranges: ranges, LeaderEpoch: 1}}},

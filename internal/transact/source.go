@@ -33,6 +33,7 @@ func (c *Committer) NewSource(reporter event.Reporter, subscribes func(topic str
 // Begin adds a partition whose checkpoint has been loaded under a lease with this epoch. No entry of a
 // partition is taken before that.
 func (s *Source) Begin(in output.Input, epoch int64, committed progress.Set) {
+	in.Buffer.InheritCheckpoint(committed)
 	c := s.committer
 	c.mu.Lock()
 	c.inputs[in.Buffer] = &input{Input: in, source: s, epoch: epoch, committed: committed}

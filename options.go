@@ -396,7 +396,8 @@ type ConsumerOptions struct {
 	//
 	// A worker commits every 100 ms, or every 2 ms for each member of a larger group. A message counts
 	// towards MaxInFlight until then. An output partition that is unavailable stalls all of the worker's
-	// partitions. If some 1,500 scattered messages of a partition are unfinished, later ones wait for
+	// partitions. No call starts whose result might not fit in the record. So if some 1,500 scattered
+	// messages of a partition are unfinished, or 16,000 in a row with different keys, later ones wait for
 	// them. docs/guarantees.md has the assumptions.
 	//
 	// Defaults to false.

@@ -441,7 +441,9 @@ func (c *Consumer) runErrors(now time.Duration) (errs []error) {
 		}
 		if t.Failing > 0 {
 			detail := fmt.Sprintf("%d failing in this partition", t.Failing)
-			if t.Partition.Buffer.Full() {
+			if t.Partition.Buffer.Status().Unrecordable {
+				detail += ", which is paused because it cannot record more finished messages after them"
+			} else if t.Partition.Buffer.Full() {
 				detail += ", which is paused at MaxInFlight or its share of MaxBufferedBytes"
 			}
 			errs = append(errs, fmt.Errorf("%w (%s)", &PartitionError{Topic: key.Topic, Partition: key.Partition, Offset: t.Offset, Err: t.Err()}, detail))

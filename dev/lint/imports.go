@@ -65,7 +65,7 @@ var layout = map[string]placement{
 	"internal/lifecycle":  {layer: runtimeLayer, only: internal("kafka", "lease", "extension", "diag", "event")},
 	"internal/monitor":    {layer: runtimeLayer, only: internal("fetch", "lease", "extension", "clock", "diag")},
 	"internal/output":     {layer: runtimeLayer, only: internal("kafka", "fetch", "lease", "clock")},
-	"internal/run":        {layer: runtimeLayer, only: internal("output", "keyqueue", "outage", "isolate", "deadletter", "fetch", "batch", "window", "kafka", "lease", "extension", "clock", "diag")},
+	"internal/run":        {layer: runtimeLayer, only: internal("output", "keyqueue", "outage", "isolate", "deadletter", "fetch", "batch", "window", "kafka", "lease", "extension", "clock", "diag", "progress")},
 	"internal/stream":     {layer: runtimeLayer, only: internal("kafka", "batch", "fetch", "clock", "diag")},
 	"internal/control":    {layer: runtimeLayer, only: internal("kafka", "lease", "extension", "history", "policy", "diagnose", "clock", "diag")},
 	"internal/fetch":      {layer: runtimeLayer, only: internal("kafka", "batch", "window", "clock", "diag", "progress")},

@@ -34,7 +34,7 @@ type Partition struct {
 	storage    []Batch   // the start of the queue's array if that is small, for reuse
 	queued     int       // bytes in queue
 	next       int64     // the next offset to fetch
-	stalled    bool      // messages are queued, but the window is full
+	stalled    bool      // messages are queued, but the window is full or has reached its horizon
 	accepted   bool      // see Status
 	outOfRange bool      // next is outside logStart to logEnd
 	generation int       // incremented to make the requests in flight obsolete
@@ -61,6 +61,7 @@ type Batch struct {
 	batch.Cursor
 	bytes   int
 	started bool
+	horizon int64
 }
 
 // Size returns the memory that the batch occupies for as long as one of its messages is kept.
@@ -120,12 +121,12 @@ func (p *Partition) take(limit, maxBytes int, decode Decoder) (freed bool) {
 	defer p.mu.Unlock()
 	before, position, taken := len(p.queue), p.win.Position(), 0
 	for p.closed == nil && len(p.queue) > 0 && taken == 0 {
-		if p.win.Full() && p.queue[0].Left() > 0 {
-			p.stalled = true
+		p.stalled = p.win.Full() && p.queue[0].Left() > 0 || !p.mayDecode(&p.queue[0])
+		if p.stalled {
 			break
 		}
 		batches, total := p.measure(min(limit, p.win.Room()), maxBytes)
-		for ; batches > 0 && len(p.queue) > 0; batches-- {
+		for ; batches > 0 && len(p.queue) > 0 && p.mayDecode(&p.queue[0]); batches-- {
 			records := &p.queue[0]
 			taken = decode(records, p.win, total)
 			records.started = true
@@ -272,7 +273,9 @@ type Status struct {
 	Taken    int   // messages that count towards MaxInFlight
 	Pending  int   // those of them that are not finished
 	Passed   bool  // a message above the position is finished
-	Blocked  bool  // messages are waiting for room in the window
+	Blocked  bool  // messages are waiting for room in the window, or in the ranges
+	// Unrecordable means the latter; see LimitToRecordable.
+	Unrecordable bool
 }
 
 // Status returns the current state.
@@ -285,7 +288,7 @@ func (p *Partition) Status() Status {
 		Reached: p.reached, Accepted: p.accepted,
 		Batches: len(p.queue), Bytes: p.queued - len(p.queue)*batchOverhead, Kept: int(p.held.Load() + p.pinned.Load()),
 		Taken: p.win.Used(), Pending: p.win.Pending(), Passed: p.win.Len() > p.win.Pending(),
-		Blocked: p.win.Full() && (p.stalled || len(p.queue) > 0),
+		Blocked: p.stalled || p.win.Full() && len(p.queue) > 0, Unrecordable: p.stalled && !p.win.Full(),
 	}
 }
 

@@ -4,5 +4,5 @@
 // Finished work is stored in several places, each a [Kind]. rules.go says what a seek, an election and a
 // re-created topic do to each of them; read it first. A [Record] applies those rules for the owner of a
 // partition, to its window of unfinished offsets and to what earlier owners have finished. capacity.go has
-// the limits of the places that store ranges.
+// the limits of the places that store ranges, and horizon.go keeps an owner within them.
 package progress

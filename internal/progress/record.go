@@ -37,6 +37,7 @@ type Record struct {
 	window      *window.Window
 	reportBelow int64 // Finished reports ranges while the position is below this
 	withdrawing bool
+	horizon     horizon
 
 	// the inherited ranges, which the window has
 	epoch      int32         // the leader epoch for which they are valid
@@ -56,6 +57,7 @@ func NewRecord(w *window.Window, inherited Finished) Record {
 	w.Inherit(inherited.Ranges)
 	return Record{
 		window: w, reportBelow: inherited.Ranges.End(), withdrawing: inherited.Withdrawing, epoch: inherited.LeaderEpoch,
+		horizon: horizon{bits: 8*MaxRangeBytes - spareBits},
 	}
 }
 
@@ -162,6 +164,7 @@ func (r *Record) dropFrom(offset int64) Step {
 		return Proceed
 	}
 	r.window.Inherit(kept)
+	r.horizon.offset = 0 // it has counted on those ranges
 	r.withdrawing = true
 	return Withdraw
 }

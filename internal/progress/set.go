@@ -47,15 +47,20 @@ func (s Set) Union(other Set) Set {
 // With returns s with more finished offsets, which must be in ascending order. The partition must have
 // held them in the leader epoch of s.
 func (s Set) With(offsets []int64) Set {
-	var added window.Ranges
+	return s.Union(Set{Ranges: RangesOf(offsets), LeaderEpoch: s.LeaderEpoch})
+}
+
+// RangesOf returns the ranges that ascending offsets form.
+func RangesOf(offsets []int64) (ranges window.Ranges) {
 	for _, offset := range offsets {
-		if last := len(added) - 1; last >= 0 && offset <= added[last].To {
-			added[last].To = offset + 1
+		last := len(ranges) - 1
+		if last >= 0 && offset <= ranges[last].To {
+			ranges[last].To = offset + 1
 		} else {
-			added = append(added, window.Range{From: offset, To: offset + 1})
+			ranges = append(ranges, window.Range{From: offset, To: offset + 1})
 		}
 	}
-	return s.Union(Set{Ranges: added, LeaderEpoch: s.LeaderEpoch})
+	return ranges
 }
 
 // Below returns the finished offsets that are lower than end.

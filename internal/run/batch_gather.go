@@ -105,7 +105,7 @@ func (r *Runner[M]) loadInto(b *taskBatch[M], s *source[M], limits batchLimits, 
 	case len(s.decoded)+len(s.replayed) == 0:
 		status := buffer.Status()
 		s.arrived = s.arrived && status.Batches > 0
-		if s.gatheredIn == b && len(b.tasks) > 0 && (status.Taken >= r.batches.MaxInFlight || s.cramped || buffer.Room() <= 0) {
+		if s.gatheredIn == b && len(b.tasks) > 0 && (status.Taken >= r.batches.MaxInFlight || status.Unrecordable || s.cramped || buffer.Room() <= 0) {
 			b.deadline, b.keysDue = min(b.deadline, now), 0 // the partition would stall until Wait ends
 			r.batches.reschedule(b)
 		}

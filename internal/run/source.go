@@ -62,6 +62,7 @@ func (r *Runner[M]) attach(p *Partition[M]) {
 		s.ctx, s.cancel = context.WithCancelCause(r.ctx)
 		l.Value = s
 		r.watchCrashes(p)
+		s.limitToRecordable(r.config.Order)
 		if r.config.Transactions != nil {
 			r.addOutputs(s)
 		}
@@ -118,7 +119,8 @@ func (s *source[M]) cancelCalls() {
 	}
 }
 
-// decode fills s.decoded from the partition's buffer, as far as MaxInFlight and memory allow.
+// decode fills s.decoded from the partition's buffer, as far as MaxInFlight and memory allow, and as
+// the results could be recorded.
 func (r *Runner[M]) decode(s *source[M]) {
 	p := s.partition
 	room, strict := r.memory.room(s)
@@ -136,7 +138,7 @@ func (r *Runner[M]) decode(s *source[M]) {
 			s.slab = nil
 		}
 		before, finished := n, win.Omitted()
-		for n < total && bytes < room {
+		for n < total && bytes < room && records.Next() < records.Horizon() {
 			if strict && !fits[M](records.Cursor, room-bytes) {
 				room = 0
 				break

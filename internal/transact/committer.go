@@ -84,7 +84,7 @@ type Committer struct {
 	fencesDue    chan struct{}
 	crowded      atomic.Bool
 
-	mu      sync.Mutex // a leaf
+	mu      sync.Mutex // taken before the lock of a partition, and no other
 	sources []*Source  // those that are being served
 	inputs  map[*fetch.Partition]*input
 	fences  txn.Fences
@@ -99,7 +99,7 @@ type Committer struct {
 	began        time.Time         // when the last transaction began
 	pace         txn.Pace
 	bytes        int // see maxBytes
-	metadataSize int // the most that the brokers are known or assumed to accept
+	metadataSize int // the most that the brokers are known or assumed to accept; changes under mu
 }
 
 // input is a partition under one local claim. After Source.Begin it is owned by Committer.Run.
@@ -212,6 +212,16 @@ func (c *Committer) runningInputs() map[*fetch.Partition]*input {
 	c.mu.Unlock()
 	settleAll(abandoned, output.Again, nil)
 	return inputs
+}
+
+// limitMetadata lowers the size of checkpoints, after the brokers have refused one.
+func (c *Committer) limitMetadata(size int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.metadataSize = min(c.metadataSize, size)
+	for buffer := range c.inputs {
+		buffer.UseCheckpoint(txn.Capacity(c.metadataSize))
+	}
 }
 
 // view calls f with the member's state.

@@ -212,17 +212,17 @@ func TestRangesThatDoNotFitAreHeldUntilThePositionMoves(t *testing.T) {
 	})
 }
 
-func TestInheritedRangesThatDoNotFitLeaveRoomForThePosition(t *testing.T) {
+func TestInheritedRangesTakeNoRoomBeforeTheyAreReached(t *testing.T) {
 	withRig(t, func(r *rig) {
 		var inherited window.Ranges
 		for offset := int64(1); offset < 60_000; offset += 2 {
 			inherited = append(inherited, window.Range{From: offset, To: offset + 1})
 		}
 		a := r.claim(0, fetch.Start{Finished: fetch.Finished{Ranges: inherited}}, progress.Set{})
-		r.add(a.entry(0), a.entry(59_998))
+		r.add(a.entry(0))
 		r.pass(settled)
 		assert.Equal(t, []string{"0/0"}, r.outputs)
-		assert.EqualValues(t, 2, r.checkpoint(0).Next)
+		assert.Equal(t, progress.Set{Next: 1}, r.checkpoint(0))
 	})
 }
 

@@ -85,8 +85,7 @@ func (s *partSet) of(in *input) *part {
 // It returns the parts that have something to commit.
 func (c *Committer) plan(ctx context.Context, parts []*part, mark progress.Mark) []*part {
 	for _, p := range parts {
-		next, finished := p.input.Buffer.Progress()
-		p.progress = progress.Set{Next: next, Ranges: finished.Ranges, LeaderEpoch: finished.LeaderEpoch}
+		p.progress = p.input.Buffer.ForCheckpoint()
 	}
 	return slices.DeleteFunc(c.verify(ctx, parts), func(p *part) bool { return !p.plan(mark, c.metadataSize) })
 }
@@ -169,6 +168,7 @@ func (p *part) plan(mark progress.Mark, metadataSize int) bool {
 }
 
 // holdUncovered hands back the entries that the checkpoint has no room for, and the later ones of their keys.
+// The partition's horizon prevents that, unless the brokers accept less metadata than it had assumed.
 func (p *part) holdUncovered() {
 	held := map[uint64]bool{}
 	p.unpack()

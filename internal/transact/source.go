@@ -36,6 +36,7 @@ func (s *Source) Begin(in output.Input, epoch int64, committed progress.Set) {
 	in.Buffer.InheritCheckpoint(committed)
 	c := s.committer
 	c.mu.Lock()
+	in.Buffer.UseCheckpoint(txn.Capacity(c.metadataSize))
 	c.inputs[in.Buffer] = &input{Input: in, source: s, epoch: epoch, committed: committed}
 	c.mu.Unlock()
 	s.Wake(false)

@@ -143,7 +143,7 @@ func (c *Committer) writeCheckpoints(ctx context.Context, parts []*part) error {
 		}
 		if err = errCheckpointRefused; errors.Is(refusal, kafka.ErrTooLarge) {
 			if size > txn.MinMetadata && size <= assumed {
-				c.metadataSize = min(c.metadataSize, max(size/2, txn.MinMetadata))
+				c.limitMetadata(max(size/2, txn.MinMetadata))
 				continue
 			}
 			refusal = fmt.Errorf("%w: raise the brokers' offset.metadata.max.bytes to %d", refusal, txn.MaxMetadata)

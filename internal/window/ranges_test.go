@@ -47,6 +47,7 @@ func TestFinishedIsEverythingButThePendingOffsets(t *testing.T) {
 		}
 		require.Equal(t, want, w.Finished())
 		require.Equal(t, bounds[0], w.Position())
+		require.Equal(t, next, w.Next())
 		require.Equal(t, limit-len(pending), w.Room())
 	}
 }

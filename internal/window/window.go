@@ -113,6 +113,9 @@ func (w *Window) Position() int64 {
 	return *w.at(w.head)
 }
 
+// Next returns the lowest offset that can be added.
+func (w *Window) Next() int64 { return w.next }
+
 // Len returns the number of added offsets at or above the position, including finished ones. After
 // LimitPending, it may leave out finished ones.
 func (w *Window) Len() int { return int(w.tail - w.head) }

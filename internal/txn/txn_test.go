@@ -1,6 +1,7 @@
 package txn
 
 import (
+	"encoding/base64"
 	"math"
 	"math/rand/v2"
 	"testing"
@@ -130,5 +131,15 @@ func TestTheEvictorAndTheNewOwnerFence(t *testing.T) {
 		var f Fences
 		assert.Equal(t, want, [2][]lease.InstanceID{f.Observe(eviction, self), f.Observe(claim, self)})
 		assert.Empty(t, f.orphans)
+	}
+}
+
+func TestCapacityIsTheMostRangeBytesThatFit(t *testing.T) {
+	length := func(rangeBytes int) int {
+		return len(metadataPrefix) + base64.RawURLEncoding.EncodedLen(headerSize+rangeBytes)
+	}
+	for size := MinMetadata; size <= MaxMetadata; size++ {
+		require.LessOrEqual(t, length(Capacity(size)), size)
+		require.Greater(t, length(Capacity(size)+1), size)
 	}
 }

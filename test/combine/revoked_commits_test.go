@@ -187,9 +187,8 @@ func TestCommitsEndWithTheDrainWithoutOnRevoked(t *testing.T) {
 func TestCommitsEndWhenOnRevokedTimesOut(t *testing.T) {
 	play(t, 2, func(t *testing.T, s *scene) {
 		result := make(chan error, 3)
-		s.buffer(waysToRead["channel"], func(ctx context.Context, a *reader, c *marshal.Claim) error {
-			<-ctx.Done()
-			time.Sleep(ms)
+		s.buffer(waysToRead["channel"], func(_ context.Context, a *reader, c *marshal.Claim) error {
+			<-c.Context().Done() // the handover has gone on without the hook
 			result <- a.of(c.Partition)[0].Commit()
 			return nil
 		})

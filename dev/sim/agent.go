@@ -174,6 +174,7 @@ func (a *agent) onTimer(wake time.Duration) {
 	a.publishConditions(now)
 	a.followReplays(now)
 	a.publishCrashReports(now)
+	a.followRestores(now)
 	if !a.over {
 		a.arm(a.m.Tick(now))
 	}

@@ -30,6 +30,7 @@ type partition struct {
 	holder    lease.InstanceID
 	handing   []listed // who hands it out by itself
 	sought    int64    // offset of the newest Seek of it, or of the Base that came after
+	cancelled int64    // offset of the newest Seek of it that was not a restoring one
 	openUntil time.Duration
 	gap       time.Duration // longest standstill
 }

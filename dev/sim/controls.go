@@ -59,7 +59,9 @@ func (s *simulation) referControls(e *entry) {
 		return
 	}
 	if c, ok := extension.ParseControl(&e.rec); ok {
-		o.commands = append(o.commands, c)
+		if c.Kind != extension.Skip || s.ref.extension.Controls().Latest() == c.At { // progress may have passed it
+			o.commands = append(o.commands, c)
+		}
 		s.rearm()
 	}
 	in, d := w.Instance(e.rec.Instance), &e.rec.Directive
@@ -86,7 +88,7 @@ func ofClient(client string) func(extension.Control) bool {
 }
 
 // obey does what a worker does before a delivery, and reports whether the partition may deliver. A
-// skipped message counts as finished at its command's offset, so S4 fails if it outlives a Seek.
+// skipped message counts as finished at its command's offset, so S4 fails if it outlives an ordinary Seek.
 func (a *agent) obey(r *read) bool {
 	controls := a.p.log.Extension().Controls()
 	for _, skip := range controls.Skips(r.part.key) {
@@ -94,7 +96,7 @@ func (a *agent) obey(r *read) bool {
 			a.sim.table.branch(skippedBranch)
 			r.win.Exclude(skip.Offset)
 			r.flying = slices.DeleteFunc(r.flying, func(offset int64) bool { return offset == skip.Offset })
-			r.part.finished(r.topicID).mark(skip.Offset, skip.At)
+			r.part.finished(r.topicID).mark(skip.Offset, r.part.skippedAt(skip))
 		}
 	}
 	_, paused := controls.Paused(r.part.key)
@@ -115,7 +117,8 @@ func (s *simulation) checkObeyed(a *agent, r *read) {
 		return c.Kind != extension.Skip && (c.Key == k || c.Key == lease.Key{Topic: k.Topic, Partition: lease.WholeTopic})
 	}
 	skips := func(c extension.Control) bool {
-		return c.Kind == extension.Skip && c.Key == k && c.TopicID == r.topicID && c.Offset == r.next && c.At > r.part.sought
+		stands := c.At > r.part.sought || c.At > r.part.cancelled && readTo >= r.part.sought
+		return c.Kind == extension.Skip && c.Key == k && c.TopicID == r.topicID && c.Offset == r.next && stands
 	}
 	for _, c := range []extension.Control{o.last(readTo, pauses), o.last(s.log.end(), pauses), o.last(s.log.end(), skips)} {
 		if c.Kind != extension.Pause && c.Kind != extension.Skip {

@@ -306,6 +306,9 @@ func (s *simulation) noteSeek(e *entry, k lease.Key) {
 	for i, p := range t.parts {
 		if k.Partition == lease.WholeTopic || k.Partition == int32(i) {
 			p.sought = e.offset
+			if !extension.IsRestoringSeek(&e.rec.Directive) {
+				p.cancelled = e.offset
+			}
 		}
 	}
 }

@@ -163,6 +163,10 @@ func (a *agent) seek(k faultKind) bool {
 	case k == seekFault:
 		return false
 	}
+	if s.restores() && k != seekTopicFault && s.chance(0.5) {
+		a.do(a.m.Restore(key, t.id, s.rng.Int64N(30), now))
+		return true
+	}
 	a.do(a.m.Seek(key, t.id, s.rng.Int64N(30), lease.NoEpoch, now))
 	return true
 }

@@ -167,9 +167,14 @@ func (a *Audit) describe(m Message) string {
 			return describeReplay(d, who)
 		case extension.ReportCrashes:
 			return who + describeCrashReports(d)
+		case extension.ReportInterruptions:
+			return who + describeInterruptions(d)
 		case extension.Acknowledge:
 			return fmt.Sprintf("%s obeys the operators' commands up to offset %d", who, d.Next)
 		case lease.Seek:
+			if extension.IsRestoringSeek(d) {
+				return fmt.Sprintf("%s seeks %s to offset %d in OnAssigned", who, keyName(d.Key), d.Next)
+			}
 			return fmt.Sprintf("%s seeks %s to offset %d", who, keyName(d.Key), d.Next)
 		case lease.Consuming:
 			return fmt.Sprintf("%s resumes topic %q", who, d.Key.Topic)

@@ -51,7 +51,9 @@ func (s *State) Checkpoint() string {
 	}
 	b = s.options.appendSection(b)
 	b = s.replays.appendSection(b)
-	b = s.crashes.appendSection(b)
+	b = s.crashes.appendSections(b)
+	b = s.controls.appendKeptSkips(b)
+	b = s.interrupted.appendSection(b, &s.crashes.crashTable)
 	return string(b)
 }
 
@@ -60,7 +62,7 @@ func (s *State) Checkpoint() string {
 // and finished ranges are unknown until their owners record them again.
 func Restore(w *lease.World, checkpoint string) State {
 	var s State
-	hasConsuming, hasSeekMarks := false, false
+	hasConsuming, hasSeekMarks, hasInterruptions := false, false, false
 	for r := (reader{rest: []byte(checkpoint)}); len(r.rest) > 0; {
 		tag, section := r.uint(math.MaxUint64), reader{rest: r.bytes()}
 		switch tag {
@@ -83,6 +85,15 @@ func Restore(w *lease.World, checkpoint string) State {
 			s.options.restore(w, &section)
 		case sectionCrashes:
 			s.crashes.restore(w, &section)
+		case sectionKeptCrashes:
+			s.crashes.restoreKept(w, &section)
+		case sectionPassedBlames:
+			s.crashes.restorePassed(&section)
+		case sectionKeptSkips:
+			s.controls.restoreKeptSkips(&section)
+		case sectionInterrupted:
+			s.interrupted.restore(&section)
+			hasInterruptions = true
 		case sectionSeekMarks:
 			hasSeekMarks = s.seeks.restore(&section)
 		case sectionStrays:
@@ -95,6 +106,9 @@ func Restore(w *lease.World, checkpoint string) State {
 		}
 	}
 	s.crashes.restoreParked(w)
+	if !hasInterruptions {
+		s.interrupted.lose(&s.crashes.crashTable)
+	}
 	if !hasSeekMarks {
 		s.seeks.lose(w, &s.options)
 	}

@@ -34,6 +34,9 @@ type Controls struct {
 	drains map[string]Control
 	size   int
 
+	keptSize int       // the part of size that is for kept skips
+	passed   []Control // skips that progress has passed, oldest first; never modified
+
 	recent []Control // never modified
 	acked  map[lease.InstanceID]int64
 }
@@ -59,7 +62,7 @@ func (t *Controls) Latest() int64 {
 // ControlRevision changes whenever the standing controls do.
 type ControlRevision struct {
 	Latest int64
-	Size   int // only falls between commands
+	Size   int // between commands, only a restoring Seek raises it
 }
 
 // Revision returns the current revision. That of a group without commands is the zero value.
@@ -120,7 +123,9 @@ func (t *Controls) Acknowledged(in *lease.Instance, at int64) bool {
 }
 
 // Fits reports whether there is room for a command; see MaxControlBytes.
-func (t *Controls) Fits(c Control) bool { return !t.stands(c) || t.size+c.size() <= MaxControlBytes }
+func (t *Controls) Fits(c Control) bool {
+	return !t.stands(c) || t.size-t.keptSize+c.size() <= MaxControlBytes
+}
 
 // stands reports whether c has to be stored, as opposed to only removing other controls.
 func (t *Controls) stands(c Control) bool {
@@ -148,15 +153,12 @@ func (t *Controls) applyEvents(w *lease.World, rec *lease.Record, events []lease
 		case lease.Left, lease.Parked, lease.Evicted:
 			delete(t.acked, e.Instance)
 		case lease.Progressed:
-			t.dropSkips(e.Key, func(c Control) bool {
-				p, _ := w.Progress(c.Key.Topic, c.Key.Partition)
-				return passed(w, c) || !p.TopicID.Same(c.TopicID)
-			})
-		case lease.Sought: // an operator who rewinds expects every message again
-			for id := range t.skips[e.Key.Topic] {
-				if (e.Key.Partition == id || e.Key.Partition == lease.WholeTopic) && !rule.Broken(rule.SeekSkips) {
-					t.dropSkips(lease.Key{Topic: e.Key.Topic, Partition: id}, func(Control) bool { return true })
-				}
+			t.progressed(w, e.Key)
+		case lease.Sought:
+			if IsRestoringSeek(&rec.Directive) {
+				t.keepSkips(w, e.Key)
+			} else if !rule.Broken(rule.SeekSkips) {
+				t.cancelSkips(e.Key)
 			}
 		}
 	}
@@ -208,6 +210,9 @@ func (t *Controls) set(c Control) {
 		return
 	}
 	t.size += c.size()
+	if c.kept {
+		t.keptSize += c.size()
+	}
 	switch topic := c.Key.Topic; c.Kind {
 	case Pause, Resume:
 		t.pauses = withEntry(t.pauses, topic, withEntry(t.pauses[topic], c.Key.Partition, c))
@@ -241,23 +246,29 @@ func (t *Controls) dropPauses(k lease.Key) {
 	}
 }
 
-func (t *Controls) dropSkips(k lease.Key, drop func(Control) bool) {
+// dropSkips removes the skips of a partition that match, and returns them.
+func (t *Controls) dropSkips(k lease.Key, drop func(Control) bool) (dropped []Control) {
 	if !slices.ContainsFunc(t.Skips(k), drop) {
-		return
+		return nil
 	}
-	var kept []Control
+	var rest []Control
 	for _, c := range t.Skips(k) {
-		if drop(c) {
-			t.size -= c.size()
-		} else {
-			kept = append(kept, c)
+		if !drop(c) {
+			rest = append(rest, c)
+			continue
+		}
+		dropped = append(dropped, c)
+		t.size -= c.size()
+		if c.kept {
+			t.keptSize -= c.size()
 		}
 	}
-	if partitions := t.skips[k.Topic]; kept != nil {
-		partitions[k.Partition] = kept
+	if partitions := t.skips[k.Topic]; rest != nil {
+		partitions[k.Partition] = rest
 	} else if delete(partitions, k.Partition); len(partitions) == 0 {
 		delete(t.skips, k.Topic)
 	}
+	return dropped
 }
 
 // withEntry sets an entry of a map that may be nil.
@@ -270,7 +281,7 @@ func withEntry[K comparable, V any](m map[K]V, key K, value V) map[K]V {
 }
 
 func (t *Controls) clone() Controls {
-	c := Controls{recent: t.recent, acked: maps.Clone(t.acked)}
+	c := Controls{recent: t.recent, passed: t.passed, acked: maps.Clone(t.acked)}
 	if !t.Empty() {
 		for _, control := range t.Standing() {
 			c.set(control)
@@ -280,7 +291,8 @@ func (t *Controls) clone() Controls {
 }
 
 func (t *Controls) section() []byte {
-	b := appendControls(appendControls(nil, t.Standing()), t.recent)
+	standing := slices.DeleteFunc(t.Standing(), func(c Control) bool { return c.kept })
+	b := appendControls(appendControls(nil, standing), t.recent)
 	for _, id := range slices.SortedFunc(maps.Keys(t.acked), func(a, b lease.InstanceID) int { return bytes.Compare(a[:], b[:]) }) {
 		b = binary.AppendUvarint(appendBytes(b, id[:]), uint64(t.acked[id]))
 	}

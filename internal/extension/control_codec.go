@@ -38,6 +38,8 @@ type Control struct {
 	// These come from the record, and are zero in a command that has not been written.
 	At   int64 // its offset in the coordination topic
 	Time int64 // its timestamp, Unix ms
+
+	kept bool // a Skip that stands only for readers of level 6; see restore.go
 }
 
 // Validate reports why members would ignore c.

@@ -54,7 +54,7 @@ func (t *Controls) Effect(w *lease.World, c Control, successor SuccessorFunc) Ef
 	if c.Kind == Skip && passed(w, c) {
 		return Effect{Recorded: true, Passed: true}
 	}
-	e := Effect{Recorded: t.recorded(c)}
+	e := Effect{Recorded: t.recorded(c) && !t.unknownToOwner(w, c)}
 	at := cmp.Or(c.At, t.Latest())
 	owners, vacant := t.owners(w, c)
 	for in := range w.Instances() {

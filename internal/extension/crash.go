@@ -27,6 +27,7 @@ type Crashes struct {
 	Count    int          // crashes in a row that no message was blamed for
 	Suspects window.Range // the offsets that may have been running at such a crash
 	Blames   []Blame      // oldest first; shared, so never changed in place
+	Reach    Reach        // zero unless a restoring Seek has kept the history
 
 	Author lease.InstanceID // of Report; zero if the current owner has written none
 	Report CrashReport
@@ -60,10 +61,11 @@ func (s *State) CrashesFull() bool { return len(s.crashes.entries) >= maxCrashEn
 type crashTable struct {
 	entries map[lease.Key]Crashes
 	parked  map[lease.InstanceID]bool // their eviction is no crash; Restore takes them from the world state
+	passed  []passedBlame             // oldest first; never modified
 }
 
 func (t *crashTable) clone() crashTable {
-	return crashTable{entries: maps.Clone(t.entries), parked: maps.Clone(t.parked)}
+	return crashTable{entries: maps.Clone(t.entries), parked: maps.Clone(t.parked), passed: t.passed}
 }
 
 // set stores a history if it fits, or removes it if nothing is left of it.
@@ -167,6 +169,7 @@ func holdsLease(w *lease.World, k lease.Key, id lease.InstanceID, epoch int64) b
 // acquit ends the series of crashes. Blames remain, because their messages may be unfinished.
 func (c *Crashes) acquit() {
 	c.Count, c.Suspects, c.Author, c.Report = 0, window.Range{}, lease.InstanceID{}, CrashReport{}
+	c.Reach = Reach{}
 }
 
 func (c *Crashes) dropBlames(drop func(Blame) bool) {
@@ -175,8 +178,8 @@ func (c *Crashes) dropBlames(drop func(Blame) bool) {
 	}
 }
 
-// progress applies a committed offset. One that has moved ends the series of crashes, unless the owner
-// writes reports: it then says itself when it is done.
+// progress applies a committed offset. One that is higher than any before ends the series of crashes, unless
+// the owner writes reports: it then says itself when it is done.
 func (t *crashTable) progress(w *lease.World, e *lease.Event) {
 	c, ok := t.entries[e.Key]
 	if !ok {
@@ -187,11 +190,11 @@ func (t *crashTable) progress(w *lease.World, e *lease.Event) {
 		t.set(e.Key, Crashes{})
 		return
 	}
-	if c.Next != lease.NoProgress && e.Next > c.Next && c.Author.IsZero() {
+	if c.Next != lease.NoProgress && e.Next > max(c.Next, c.Reach.Committed) && c.Author.IsZero() {
 		c.acquit()
 	}
-	c.dropBlames(func(b Blame) bool { return c.Next <= b.Offset && b.Offset < e.Next })
-	if c.Next = e.Next; !p.TopicID.IsZero() {
+	t.pass(e.Key, &c, e.Next)
+	if !p.TopicID.IsZero() {
 		c.TopicID = p.TopicID
 	}
 	t.set(e.Key, c)
@@ -236,21 +239,27 @@ func (t *crashTable) crash(w *lease.World, id lease.InstanceID, following []leas
 		t.set(alone[0], c)
 		return
 	}
+	for _, k := range evictedPartitions(w, following) {
+		c := t.get(w, k)
+		c.Count, c.At = min(c.Count+1, maxCrashCount), crashTime(at)
+		if c.Report.Running != (window.Range{}) {
+			c.Suspects = c.Report.Running
+		}
+		t.set(k, c)
+	}
+}
+
+// evictedPartitions returns the partitions of an evicted member, given the events that follow its eviction.
+func evictedPartitions(w *lease.World, following []lease.Event) (keys []lease.Key) {
 	for _, e := range following {
 		if e.Kind == lease.Evicted {
-			return
+			break
 		}
-		if e.Kind != lease.Released && e.Kind != lease.TakenOver {
-			continue
-		}
-		for _, k := range coveredPartitions(w, e.Key) {
-			c := t.get(w, k)
-			if c.Count, c.At = min(c.Count+1, maxCrashCount), crashTime(at); c.Report.Running != (window.Range{}) {
-				c.Suspects = c.Report.Running
-			}
-			t.set(k, c)
+		if e.Kind == lease.Released || e.Kind == lease.TakenOver {
+			keys = append(keys, coveredPartitions(w, e.Key)...)
 		}
 	}
+	return keys
 }
 
 // coveredPartitions returns the known partitions that a lease on k covers, as far as the table could hold them.
@@ -270,10 +279,11 @@ func coveredPartitions(w *lease.World, k lease.Key) (keys []lease.Key) {
 // forget drops the history of a partition or of a whole topic.
 func (t *crashTable) forget(scope lease.Key) {
 	for k := range t.entries {
-		if k == scope || k.Topic == scope.Topic && scope.Partition == lease.WholeTopic {
+		if inScope(k, scope) {
 			t.set(k, Crashes{})
 		}
 	}
+	t.takePassed(func(b passedBlame) bool { return inScope(b.key, scope) })
 }
 
 // dropStaleReports drops the reports whose lease has ended, so that a handover blames no message.

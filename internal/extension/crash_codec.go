@@ -1,7 +1,6 @@
 package extension
 
 import (
-	"cmp"
 	"encoding/binary"
 	"maps"
 	"math"
@@ -84,15 +83,17 @@ func DecodeCrashReports(body string) (reports []CrashReport) {
 	return reports
 }
 
-// appendSection adds the table to a checkpoint, unless it is empty. Each history has a length prefix.
+// appendSection adds the table to a checkpoint, unless it is empty.
 func (t *crashTable) appendSection(checkpoint []byte) []byte {
 	if t.entries == nil {
 		return checkpoint
 	}
-	var section []byte
-	for _, k := range slices.SortedFunc(maps.Keys(t.entries), func(a, b lease.Key) int {
-		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
-	}) {
+	return appendBytes(binary.AppendUvarint(checkpoint, sectionCrashes), t.section())
+}
+
+// section encodes the histories. Each has a length prefix.
+func (t *crashTable) section() (section []byte) {
+	for _, k := range slices.SortedFunc(maps.Keys(t.entries), compareKeys) {
 		c := t.entries[k]
 		b := appendBytes(appendBytes(nil, []byte(k.Topic)), c.TopicID[:])
 		b = binary.AppendUvarint(appendNonNegative(b, int64(k.Partition)), uint64(c.Next+1))
@@ -105,9 +106,12 @@ func (t *crashTable) appendSection(checkpoint []byte) []byte {
 		} else {
 			b = appendCrashReport(appendBytes(b, c.Author[:]), c.Report)
 		}
+		if c.Reach != (Reach{}) {
+			b = appendNonNegative(b, c.Reach.Committed, c.Reach.Finished)
+		}
 		section = appendBytes(section, b)
 	}
-	return appendBytes(binary.AppendUvarint(checkpoint, sectionCrashes), section)
+	return section
 }
 
 func (t *crashTable) restore(w *lease.World, section *reader) {
@@ -124,6 +128,9 @@ func (t *crashTable) restore(w *lease.World, section *reader) {
 		}
 		if copy(c.Author[:], e.bytes()); !c.Author.IsZero() {
 			c.Report = e.crashReport()
+		}
+		if len(e.rest) > 0 {
+			c.Reach = Reach{Committed: e.nonNegative(), Finished: e.nonNegative()}
 		}
 		if e.failed || len(k.Topic) > lease.MaxTopicName {
 			*section = reader{failed: true}

@@ -35,7 +35,7 @@ func TestWhatAReplayDoesToABlame(t *testing.T) {
 			}
 			c.event(g)
 			assert.Len(t, g.history().Blames, c.blames, name)
-			states = append(states, g.crashes)
+			states = append(states, g.crashes.crashTable)
 		}
 		assert.Equal(t, states[0], states[1], name)
 	}

@@ -24,13 +24,19 @@ type State struct {
 	replays    Replays
 	load       loadTable
 	conditions conditionTable
-	crashes    crashTable
+	crashes    crashRecords
 	seeks      seekMarks
+
+	interrupted interruptions
 }
 
 // Clone returns an independent copy.
 func (s *State) Clone() State {
-	return State{consuming: maps.Clone(s.consuming), strays: maps.Clone(s.strays), finished: s.finished.clone(), options: s.options.clone(), conditions: maps.Clone(s.conditions), controls: s.controls.clone(), replays: s.replays, load: s.load.clone(), crashes: s.crashes.clone(), seeks: s.seeks.clone()}
+	return State{
+		consuming: maps.Clone(s.consuming), strays: maps.Clone(s.strays), finished: s.finished.clone(), options: s.options.clone(),
+		conditions: maps.Clone(s.conditions), controls: s.controls.clone(), replays: s.replays, load: s.load.clone(),
+		crashes: s.crashes.clone(), seeks: s.seeks.clone(), interrupted: s.interrupted.clone(),
+	}
 }
 
 // Version changes whenever a part of the state that steers the plan changes.
@@ -41,7 +47,8 @@ func (s *State) Version() uint64 {
 
 // Apply updates the state with a record that has just been applied to w and caused events.
 func (s *State) Apply(w *lease.World, rec *lease.Record, events []lease.Event) {
-	progressed := false
+	progressed, announced := false, false
+	var crashed []lease.Key
 	for i := range events {
 		switch e := &events[i]; e.Kind {
 		case lease.Progressed:
@@ -51,6 +58,9 @@ func (s *State) Apply(w *lease.World, rec *lease.Record, events []lease.Event) {
 			if e.Key.Topic != s.lastTopic {
 				s.startConsuming(e.Key.Topic)
 			}
+			if s.interrupted.keys != nil {
+				s.interrupted.progressed(w, rec, e)
+			}
 		case lease.Released:
 			if e.Instance == e.Author && !isClaimed(w, e.Key.Topic) {
 				delete(s.consuming, e.Key.Topic)
@@ -58,7 +68,7 @@ func (s *State) Apply(w *lease.World, rec *lease.Record, events []lease.Event) {
 			}
 		case lease.Renewed: // the record is from a live member, and is not a duplicate
 			if rec.Kind == lease.KindDirective {
-				s.applyDirective(w, &rec.Directive)
+				s.applyDirective(w, rec)
 				before := s.replays.requests
 				s.replays.apply(w, rec)
 				s.crashes.replayed(rec.Directive.Key, before, s.replays.requests)
@@ -69,11 +79,18 @@ func (s *State) Apply(w *lease.World, rec *lease.Record, events []lease.Event) {
 			s.options.declare(e.Instance, rec.Join.Interests)
 		case lease.Left, lease.Parked, lease.Evicted:
 			s.options.set(e.Instance, nil)
+			if e.Kind == lease.Evicted && !s.crashes.parked[e.Instance] {
+				crashed = append(crashed, evictedPartitions(w, events[i+1:])...)
+			}
 		case lease.Announced:
+			announced = true
 			s.replays.announced(w, rec)
 			s.seeks.announced(w, e.Instance, &s.options)
 		case lease.Sought:
 			s.seeks.sought(e)
+			if !IsRestoringSeek(&rec.Directive) {
+				s.interrupted.forgetSeries(e.Key)
+			}
 		case lease.Rebased:
 			*s = State{}
 		}
@@ -82,7 +99,13 @@ func (s *State) Apply(w *lease.World, rec *lease.Record, events []lease.Event) {
 		s.load.observe(w, events)
 	}
 	s.controls.apply(w, rec, events)
-	s.crashes.apply(w, rec, events)
+	s.crashes.apply(w, rec, events, &s.finished, &s.interrupted)
+	for _, k := range crashed {
+		s.interrupted.mark(k, seriesOf(s.crashes.entries[k]))
+	}
+	if announced {
+		s.announced(w, rec.Instance)
+	}
 	if rec.Kind == lease.KindDirective || len(s.conditions) > 0 {
 		s.applyConditions(rec, events)
 	}
@@ -94,8 +117,23 @@ func (s *State) Apply(w *lease.World, rec *lease.Record, events []lease.Event) {
 	}
 }
 
-func (s *State) applyDirective(w *lease.World, d *lease.Directive) {
-	switch d.Kind {
+// announced drops the state of level 6 if the announced snapshot will lack it, to agree with the readers
+// that start from that snapshot.
+func (s *State) announced(w *lease.World, author lease.InstanceID) {
+	s.crashes.announced(w, author)
+	if knowsRestore(w, author) {
+		return
+	}
+	s.interrupted.lose(&s.crashes.crashTable)
+	if Supports(w, author) { // readers replay the controls through an older member's snapshot
+		s.controls.dropKeptSkips()
+	}
+}
+
+func (s *State) applyDirective(w *lease.World, rec *lease.Record) {
+	switch d := &rec.Directive; d.Kind {
+	case ReportInterruptions:
+		s.interrupted.report(w, rec)
 	case lease.Consuming:
 		if isClaimed(w, d.Key.Topic) {
 			s.startConsuming(d.Key.Topic)

@@ -16,6 +16,7 @@ type group struct {
 	world *lease.World
 	seq   map[byte]uint64
 	epoch int64
+	also  func(lease.Record, []lease.Event) // another reader; may be nil
 }
 
 var key = lease.Key{Topic: "t"}
@@ -32,7 +33,11 @@ func newGroup() *group {
 func (g *group) write(author byte, rec lease.Record) {
 	g.seq[author]++
 	rec.Instance, rec.Seq, rec.Offset = lease.InstanceID{author}, g.seq[author], g.world.Last()+1
-	g.Apply(g.world, &rec, g.world.Apply(&rec, nil))
+	events := g.world.Apply(&rec, nil)
+	g.Apply(g.world, &rec, events)
+	if g.also != nil {
+		g.also(rec, events)
+	}
 }
 
 func (g *group) direct(author byte, directives ...lease.Directive) {

@@ -14,6 +14,8 @@ const (
 	levelSeekMarks = 5
 
 	levelSets = 6 // the assignment accounts for each partition of a co-partitioned set
+
+	levelRestore = 6 // restoring Seeks and interrupted partitions
 )
 
 // Supports reports whether a member knows the features of level 4. It is false for an instance

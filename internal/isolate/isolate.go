@@ -13,6 +13,8 @@
 //
 // A partition is no longer watched once it has run for a while without a suspect. The short ranges make
 // batches small, so with batches the watch also lasts until it has caught up with the crashed owner.
+// If OnAssigned has sought back to a stored offset, that time begins only where the crashed owners had
+// come to.
 package isolate
 
 import (
@@ -180,6 +182,9 @@ func (p *Policy) Sync(log Log, now time.Duration) (directives []lease.Directive,
 	stood := p.standing > 0
 	p.standing = 0
 	for c, part := range p.partitions {
+		if part.repeating(log) {
+			part.lastRepeat = now
+		}
 		if !keepRecord {
 			p.updateReport(part, now)
 		}
@@ -235,7 +240,7 @@ func (p *Policy) updateReport(part *partition, now time.Duration) {
 	if t != nil && t.partition == part && t.drained {
 		r.Alone, r.Offset = true, t.offset
 	}
-	end := max(part.firstCall, p.lastTurn) + watchFor
+	end := max(part.firstCall, part.lastRepeat, p.lastTurn) + watchFor
 	if now < end {
 		part.watchedTo = part.highest
 	} else if part.called && (p.worker.Retrying(part.claim, part.watchedTo) || part.highest+1 < part.suspects.To && p.worker.Paused()) {

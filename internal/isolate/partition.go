@@ -40,6 +40,7 @@ type partition struct {
 	topicID  lease.TopicID
 	suspects window.Range
 	crashes  int
+	reach    extension.Reach
 	ended    bool
 
 	synced    bool // blames has been read from the log
@@ -60,6 +61,7 @@ type partition struct {
 	highest       int64         // offset that has started
 	watchedTo     int64         // the same, until watchFor after the first call or the last suspect
 	lastRetry     time.Duration // when a message up to watchedTo was last seen failing, or catchingUp held
+	lastRepeat    time.Duration // when it was last seen short of its reach
 	replayedAlone int
 
 	// see Policy.CatchUp
@@ -69,7 +71,7 @@ type partition struct {
 }
 
 func newPartition(c Claim, topicID lease.TopicID, history extension.Crashes) *partition {
-	part := &partition{claim: c, topicID: topicID, suspects: history.Suspects, crashes: history.Count, step: minStep}
+	part := &partition{claim: c, topicID: topicID, suspects: history.Suspects, crashes: history.Count, reach: history.Reach, step: minStep}
 	part.change(extension.CrashReport{})
 	return part
 }
@@ -142,6 +144,12 @@ func (p *partition) covers(c Call, w Worker, now time.Duration) bool {
 	}
 	p.change(r)
 	return false
+}
+
+// repeating reports whether the partition is still redelivering what a restoring Seek has taken back.
+func (p *partition) repeating(log Log) bool {
+	progress, _ := log.World.Progress(p.claim.Key.Topic, p.claim.Key.Partition)
+	return p.reach != (extension.Reach{}) && (progress.Next < p.reach.Committed || max(progress.Next, p.highest+1) < p.reach.Finished)
 }
 
 // compare reads the partition's history. It reports whether there is nothing left to do or to write.

@@ -23,6 +23,7 @@ var calls = map[string]func(m *Member, now Now) Output{
 	"ReleaseStalled": func(m *Member, now Now) Output { return m.ReleaseStalled(part(9), 1, now) },
 	"ReleaseUnfit":   func(m *Member, now Now) Output { return m.ReleaseUnfit(part(9), 1, now) },
 	"Seek":           func(m *Member, now Now) Output { return m.Seek(part(9), lease.TopicID{}, 1, 1, now) },
+	"Restore":        func(m *Member, now Now) Output { return m.Restore(part(9), lease.TopicID{}, 1, now) },
 	"Publish":        func(m *Member, now Now) Output { return m.Publish(lease.Directive{}, now) },
 	"Acked":          func(m *Member, now Now) Output { return m.Acked(1000, now) },
 	"Rejected":       func(m *Member, now Now) Output { return m.Rejected(1000, now) },

@@ -40,6 +40,7 @@ func (m *Member) Clone(s *Shared) *Member {
 	c.pending.requested = maps.Clone(m.pending.requested)
 	c.pending.backoff = maps.Clone(m.pending.backoff)
 	c.seeks = slices.Clone(m.seeks)
+	c.interruptions = maps.Clone(m.interruptions)
 	return &c
 }
 
@@ -91,7 +92,12 @@ func (m *Member) AppendBinary(b []byte, now, horizon, grain time.Duration) []byt
 		e.num(s.seq, uint64(s.d.Next), uint64(s.d.Epoch))
 		e.key(s.d.Key)
 		e.topic(s.d.TopicID)
+		e.str(s.d.Body)
 	}
+	each(&e, m.interruptions, func(i interruption) {
+		e.bit(i.marked)
+		e.num(i.seq)
+	})
 	e.bit(m.leaving.active, m.leaving.keep, m.leaving.abandon)
 	e.span(m.leaving.grace)
 	e.num(m.leaving.seq, m.applied.ack, uint64(m.applied.revision.Latest), uint64(m.applied.revision.Size))

@@ -123,6 +123,7 @@ func (m *Member) resolve(r resolution) {
 	m.resolveClaims(r)
 	m.resolveReleases(r)
 	m.resolveSeeks(r)
+	m.resolveInterruptions(r)
 	m.resolveLeave(r)
 	m.resolveEvictions(r)
 	m.resolveTakeOver(r)

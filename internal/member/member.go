@@ -98,6 +98,8 @@ type Member struct {
 	seeks     []seek          // Seeks that have not been read back
 	leaving   leaveRequest    // set by Leave and Abandon
 	applied   appliedControls // operator controls
+
+	interruptions map[lease.Key]interruption // by partition
 }
 
 // New returns a member. The output of the first call to it contains its Join, unless that call ends
@@ -274,6 +276,7 @@ func (m *Member) advance(now Now) Output {
 		}
 		m.countUnprovenSilence()
 		m.noteControls()
+		m.writeInterruptions(now)
 		m.reconcile(now)
 		m.confirmControls(now)
 		m.leaveIfDue(now)

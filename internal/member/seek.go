@@ -3,6 +3,7 @@ package member
 import (
 	"slices"
 
+	"github.com/kafka-marshal/marshal/internal/extension"
 	"github.com/kafka-marshal/marshal/internal/lease"
 )
 
@@ -15,11 +16,22 @@ type seek struct {
 // Seek sets the progress of a key. It applies only while the key has the given epoch, or
 // unconditionally if epoch is NoEpoch.
 func (m *Member) Seek(k lease.Key, topicID lease.TopicID, next, epoch int64, now Now) Output {
+	return m.seek(lease.Directive{Kind: lease.Seek, Key: k, TopicID: topicID, Next: next, Epoch: epoch}, now)
+}
+
+// Restore is an unconditional Seek that keeps the partition's skips and crash history.
+func (m *Member) Restore(k lease.Key, topicID lease.TopicID, next int64, now Now) Output {
+	return m.seek(lease.Directive{Kind: lease.Seek, Key: k, TopicID: topicID, Next: next, Epoch: lease.NoEpoch, Body: extension.RestoringSeek}, now)
+}
+
+func (m *Member) seek(d lease.Directive, now Now) Output {
 	if m.stage == ended {
 		return m.finalOutput()
 	}
 	m.observeTime(now)
-	d := lease.Directive{Kind: lease.Seek, Key: k, TopicID: topicID, Next: next, Epoch: epoch}
+	if slices.ContainsFunc(m.seeks, func(s seek) bool { return s.seq == 0 && supersedes(d, s.d) && s.d.Body == "" }) {
+		d.Body = "" // it also stands for an ordinary Seek
+	}
 	m.seeks = slices.DeleteFunc(m.seeks, func(s seek) bool { return s.seq == 0 && supersedes(d, s.d) })
 	m.seeks = append(m.seeks, seek{d: d})
 	return m.advance(now)

@@ -162,6 +162,7 @@ func (c *claim) redeliver(err error) {
 // end stops the claim. Later commits return err. The caller holds the group's lock.
 func (c *claim) end(err error) {
 	c.open.Store(false)
+	c.noteInterruption()
 	c.mu.Lock()
 	c.over = err
 	parts := c.parts
@@ -177,9 +178,10 @@ func (c *claim) end(err error) {
 	}
 }
 
-// leave stops delivery because the consumer was terminated.
+// leave stops delivery because the consumer was terminated. The caller holds the group's lock.
 func (c *claim) leave() {
 	c.open.Store(false)
+	c.noteInterruption()
 	for _, p := range c.partitions() {
 		p.end(ErrTerminated)
 	}
@@ -250,6 +252,7 @@ func (c *claim) commitsWhileRevoking() bool {
 // settle ends the wait for messages in flight, and lets OnRevoked run. If there are any, their contexts
 // end with err, and so do their commits unless commitsWhileRevoking. The caller holds the group's lock.
 func (c *claim) settle(inFlight int, err error) {
+	c.noteInterruption()
 	var handlers func() bool
 	if inFlight > 0 {
 		for _, p := range c.partitions() {

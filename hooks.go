@@ -26,6 +26,11 @@ import (
 // in OnRevoked therefore survives only clean handovers. To keep it exact, also save it with each message
 // or batch, together with the offset, and let the store reject writes with an older [Claim.Token].
 //
+// Stored state and outputs do not commit together, even under ExactlyOnce. After a crash, the store can
+// have a message whose outputs were never committed. A handler that emits must therefore get that message
+// again: store its result with its offset before the handler returns, and when the offset is redelivered,
+// emit the stored result without changing the state. The example "ExactlyOnce" does this.
+//
 // Hooks can start before NewConsumer has returned, so one that uses the Consumer must wait until the
 // variable is set. They may call any method. On the hook's own goroutine, Terminate and Close of its Consumer,
 // Marshaler or KafkaCluster only start the termination, and a read that would wait without a deadline of its
@@ -41,8 +46,17 @@ type ClaimHooks struct {
 	// ctx is cancelled if the claim ends, a handover begins or the consumer terminates. A handover then
 	// waits up to DrainTimeout for OnAssigned to return.
 	//
-	// To continue from an offset that is stored with the state, compare it with [Claim.Start]. Call
-	// [Claim.Progress] if it is higher. Call [Consumer.Seek] if it is lower, which starts a new claim.
+	// If the handler emits nothing, OnAssigned can continue from an offset that is stored with the state.
+	// Compare it with [Claim.Start]. Call [Claim.Progress] if it is higher. Call [Consumer.Seek] if it is
+	// lower, which starts a new claim.
+	//
+	// Unlike other seeks, one that is made during the partition's OnAssigned keeps its skips and the crash
+	// records of [RunOptions.MaxCrashes], including those that the group had passed. So a message that has
+	// killed the process does not run again, but its dead letter is written again.
+	//
+	// If the handler emits, skipping ahead loses outputs, and seeking back repeats them. Under ExactlyOnce,
+	// Progress, Seek and Release therefore refuse to skip ahead here if an earlier owner crashed or gave up
+	// on messages in flight, as at a drain timeout, and no owner has delivered from the partition since.
 	OnAssigned func(ctx context.Context, c *Claim) error
 
 	// OnRevoked runs before the claim is handed over, released, or kept for a restart, while its lease and

@@ -469,6 +469,7 @@ func (m *Marshaler) runOnce() time.Duration {
 			next = min(next, deadline)
 		}
 	}
+	m.noteResumptions()
 	if m.member != nil && (m.flush && m.flushed == 0 || due && len(positions) > 0) {
 		m.flush, m.flushed = false, now.Mono
 		m.handle(m.member.Flush(now))

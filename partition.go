@@ -34,6 +34,7 @@ type partition struct {
 	paused   atomic.Bool // by Consumer.Pause or by an operator
 
 	groupPaused atomic.Bool // by an operator; changes under the group's lock
+	storedAhead int64       // the highest offset that checkSkipAhead has refused; guarded by the group's lock
 
 	buffer  fetch.Partition
 	run     run.Partition[Message]

@@ -33,11 +33,17 @@ import (
 // this one, delivers from the old offset. If a second Seek of the partition in this process
 // supersedes one that is not written yet, both return together, as if they had run in order. A
 // terminated consumer returns [ErrTerminated].
+//
+// A seek cancels the partition's skips and the crash records of [RunOptions.MaxCrashes], unless it is
+// made during that partition's OnAssigned; see [ClaimHooks].
 func (c *Consumer) Seek(ctx context.Context, topic string, partition int32, offset int64) error {
+	if ctx == nil {
+		return ErrNilContext
+	}
 	if err := c.checkSeek(topic); err != nil {
 		return err
 	}
-	return c.m.Seek(ctx, topic, partition, offset)
+	return c.m.seek(ctx, c, topic, partition, offset)
 }
 
 // Seek is like [Consumer.Seek], but needs no consumer. It works on any topic, whether or not the
@@ -48,6 +54,17 @@ func (m *Marshaler) Seek(ctx context.Context, topic string, partition int32, off
 	if ctx == nil {
 		return ErrNilContext
 	}
+	m.group.mu.Lock()
+	c := m.consumerOf(topic)
+	m.group.mu.Unlock()
+	if c != nil && !c.lifecycle.InHook(ctx) {
+		c = nil
+	}
+	return m.seek(ctx, c, topic, partition, offset)
+}
+
+// seek checks an offset and seeks to it. caller is the consumer whose hooks may have asked for it, or nil.
+func (m *Marshaler) seek(ctx context.Context, caller *Consumer, topic string, partition int32, offset int64) error {
 	known, err := m.seekMetadata(ctx, topic)
 	if err != nil {
 		return err
@@ -75,7 +92,7 @@ func (m *Marshaler) Seek(ctx context.Context, topic string, partition int32, off
 	case offset < first || offset > end:
 		return fmt.Errorf("marshal: seek %s/%d to %d: valid offsets are %d to %d: %w", topic, partition, offset, first, end, kafka.ErrOutOfRange)
 	}
-	return m.seekAll(ctx, []*pendingSeek{newPendingSeek(known, partition, next)})
+	return m.seekAll(ctx, caller, []*pendingSeek{newPendingSeek(known, partition, next)})
 }
 
 // SeekTime moves every partition of one of the consumer's topics to its first record with a
@@ -106,7 +123,7 @@ func (c *Consumer) SeekTime(ctx context.Context, topic string, t time.Time) erro
 	if err := failed.Err(); err != nil {
 		return fmt.Errorf("marshal: seek %w", err)
 	}
-	return c.m.seekAll(ctx, seeks)
+	return c.m.seekAll(ctx, c, seeks)
 }
 
 // checkSeek returns an error unless the consumer is running and subscribes to the topic.
@@ -139,24 +156,34 @@ var (
 
 // pendingSeek is a seek that a caller is waiting for. The group lock guards its fields.
 type pendingSeek struct {
-	key     lease.Key
-	topicID lease.TopicID
-	next    int64
-	by      lease.InstanceID // the instance it was submitted to; a new one must submit it again
-	seq     uint64           // its first record, or the one that superseded it; 0 until written
-	token   int64            // the fencing token of its record
-	free    bool             // the partition had no owner
-	newest  bool             // no later seek superseded it
-	over    bool
-	err     error // why it was refused
+	key      lease.Key
+	topicID  lease.TopicID
+	next     int64
+	restores bool             // it comes from the partition's OnAssigned
+	by       lease.InstanceID // the instance it was submitted to; a new one must submit it again
+	seq      uint64           // its first record, or the one that superseded it; 0 until written
+	token    int64            // the fencing token of its record
+	free     bool             // the partition had no owner
+	newest   bool             // no later seek superseded it
+	over     bool
+	err      error // why it was refused
 }
 
 func newPendingSeek(t kafka.Topic, partition int32, next int64) *pendingSeek {
 	return &pendingSeek{key: lease.Key{Topic: t.Name, Partition: partition}, topicID: t.ID, next: next}
 }
 
-// seekAll submits seeks and waits until they are read back.
-func (m *Marshaler) seekAll(ctx context.Context, seeks []*pendingSeek) error {
+// seekAll submits seeks and waits until they are read back. caller is as in seek.
+func (m *Marshaler) seekAll(ctx context.Context, caller *Consumer, seeks []*pendingSeek) error {
+	for _, s := range seeks {
+		s.restores = caller != nil && caller.lifecycle.Assigning(ctx, s.key)
+		if !s.restores {
+			continue
+		}
+		if err := caller.checkSkipAhead(ctx, s.key, s.next); err != nil {
+			return err
+		}
+	}
 	ctx, cancel := lifecycle.OutliveClaim(ctx)
 	defer cancel()
 	m.group.mu.Lock()
@@ -200,8 +227,13 @@ func (m *Marshaler) submitSeeks(seeks []*pendingSeek) (open []string) {
 			continue
 		}
 		open = append(open, fmt.Sprintf("%s/%d", s.key.Topic, s.key.Partition))
-		if m.member != nil && s.by != m.instance {
-			s.by, s.seq = m.instance, 0
+		if m.member == nil || s.by == m.instance {
+			continue
+		}
+		s.by, s.seq = m.instance, 0
+		if s.restores {
+			m.handle(m.member.Restore(s.key, s.topicID, s.next, m.cluster.clock.Now()))
+		} else {
 			m.handle(m.member.Seek(s.key, s.topicID, s.next, lease.NoEpoch, m.cluster.clock.Now()))
 		}
 	}
@@ -226,6 +258,7 @@ func (m *Marshaler) sought(e *lease.Event) {
 	ours := e.Author == m.instance
 	if ours {
 		m.seeks.applied(e, w.TokenBase())
+		m.warnIfRestoreIsCancelled(e.Key)
 	}
 	reported := false // true for an external or out-of-range reset, which has its own event
 	if e.Instance == m.instance {

@@ -3,6 +3,7 @@ package combine
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"sync"
@@ -107,6 +108,7 @@ type process struct {
 	c      *marshal.Consumer
 	cancel func()        // begins a clean shutdown
 	done   chan struct{} // closed when the shutdown is complete
+	ends   error         // what Run may return besides nil
 }
 
 // start starts a process that calls h with Run, or with RunBatch if s.bo is set.
@@ -124,7 +126,7 @@ func (s *scene) start(id string, h func(context.Context, *process, []*marshal.Me
 		defer close(p.done)
 		defer p.m.Terminate()
 		handler := func(ctx context.Context, batch []*marshal.Message) error { return h(ctx, p, batch) }
-		if err := runEitherWay(ctx, p.c, handler, batchOptions, runOptions); err != nil {
+		if err := runEitherWay(ctx, p.c, handler, batchOptions, runOptions); err != nil && !errors.Is(err, p.ends) {
 			s.t.Errorf("Run of %s: %v", id, err)
 		}
 	}()

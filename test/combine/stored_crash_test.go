@@ -1,0 +1,254 @@
+package combine
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/kafka-marshal/marshal"
+)
+
+// crashLoop is a scene whose workers save their offset of t/0 now and then, and seek back to it in
+// OnAssigned. A supervisor restarts the worker whenever a message kills it.
+type crashLoop struct {
+	*scene
+	end     int64
+	poison  []int64
+	every   int64         // the offset is saved after each so many messages
+	call    time.Duration // what a call takes
+	loading time.Duration // what OnAssigned takes before it seeks
+	seek    func(ctx context.Context, p *process, to int64) error
+
+	stored  atomic.Int64
+	started int
+	current *process
+}
+
+const maxCrashes = 3
+
+func newCrashLoop(s *scene) *crashLoop {
+	s.ro = marshal.RunOptions{Order: marshal.OrderByPartition, MaxCrashes: maxCrashes, DeadLetterTopic: "dlq"}
+	return &crashLoop{scene: s, end: 195, poison: []int64{190}, every: 100, call: 30 * ms, seek: consumerSeek}
+}
+
+func consumerSeek(ctx context.Context, p *process, to int64) error { return p.c.Seek(ctx, "t", 0, to) }
+
+func (l *crashLoop) handle(ctx context.Context, p *process, batch []*marshal.Message) error {
+	time.Sleep(l.call)
+	for _, m := range batch {
+		if slices.Contains(l.poison, m.Offset) {
+			p.kill()
+			<-ctx.Done()
+			return ctx.Err()
+		}
+		if (m.Offset+1)%l.every == 0 && !p.down.Load() {
+			l.stored.Store(m.Offset + 1)
+		}
+	}
+	return nil
+}
+
+// restart starts a worker, and reports whether it crashes before it has finished the partition.
+func (l *crashLoop) restart() (crashed bool) {
+	if l.started == 0 {
+		l.put(0, int(l.end), distinct)
+	}
+	var p *process
+	var assigned atomic.Bool
+	known := make(chan struct{})
+	l.co.Hooks = &marshal.ClaimHooks{OnAssigned: func(ctx context.Context, c *marshal.Claim) error {
+		<-known
+		time.Sleep(l.loading)
+		at, _ := p.c.Position("t", 0)
+		stored := l.stored.Load()
+		switch {
+		case stored < at:
+			return l.seek(ctx, p, stored)
+		case stored > at && !l.co.ExactlyOnce && c.Partition == 0:
+			return c.Progress(ctx, stored)
+		}
+		assigned.Store(true)
+		return nil
+	}}
+	l.started++
+	p = l.start(fmt.Sprint("w", l.started), l.handle)
+	l.current = p
+	close(known)
+	finished := func() bool {
+		at, _ := p.c.Position("t", 0)
+		return at == l.end && (assigned.Load() || l.every == 1) && l.committed(0) == l.end
+	}
+	if !within(10*time.Minute, func() bool { time.Sleep(200 * ms); return p.down.Load() || finished() }) {
+		l.t.Fatalf("%s is stuck at offset %d", p.id, l.committed(0))
+	}
+	return p.down.Load()
+}
+
+// expectCrashes restarts the worker until it has finished the partition.
+func (l *crashLoop) expectCrashes(want int) {
+	l.t.Helper()
+	crashes := 0
+	for crashes <= want && l.restart() {
+		crashes++
+	}
+	if crashes != want {
+		l.t.Fatalf("%d crashes, want %d", crashes, want)
+	}
+}
+
+// operate calls f with the Marshaler of a tool.
+func (s *scene) operate(f func(*marshal.Marshaler) error) {
+	m, err := member(&link{k: s.k}, "operator", "operator", s)
+	must(s.t, err)
+	defer m.Terminate()
+	must(s.t, f(m))
+}
+
+func (s *scene) skip(offset int64) {
+	operator, err := marshal.Dial("operator", s.k.Addrs(), marshal.WithSaramaConfig(s.k.Config("operator")), marshal.WithLogger(quiet()))
+	must(s.t, err)
+	defer operator.Terminate()
+	_, err = operator.Admin().Skip(bg, "g", "t", 0, offset, none)
+	must(s.t, err)
+}
+
+func TestCrashesWithAStoredOffset(t *testing.T) {
+	for name, change := range map[string]func(*crashLoop){
+		"saved every 100": func(*crashLoop) {},
+		"saved always":    func(l *crashLoop) { l.every = 1 },
+		"never saved":     func(l *crashLoop) { l.every = 1000 },
+		"slow calls":      func(l *crashLoop) { l.call = 400 * ms },
+		"batches":         func(l *crashLoop) { l.bo = &marshal.BatchOptions{Size: 10} },
+		"whole topic":     func(l *crashLoop) { l.co.ClaimEntireTopic = true },
+		"co-partitioned":  func(l *crashLoop) { l.co.CoPartition = true },
+		"exactly once":    func(l *crashLoop) { l.co.ExactlyOnce = true },
+		"exactly once and a slow hook": func(l *crashLoop) {
+			l.co.ExactlyOnce, l.loading = true, 3*time.Second
+		},
+		"Marshaler.Seek": func(l *crashLoop) {
+			l.seek = func(ctx context.Context, p *process, to int64) error { return p.m.Seek(ctx, "t", 0, to) }
+		},
+		"another goroutine and context": func(l *crashLoop) {
+			l.seek = func(_ context.Context, p *process, to int64) (err error) {
+				var wg sync.WaitGroup
+				wg.Go(func() { err = consumerSeek(bg, p, to) })
+				wg.Wait()
+				return err
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			play(t, 1, func(t *testing.T, s *scene) {
+				l := newCrashLoop(s)
+				change(l)
+				l.expectCrashes(maxCrashes + 2)
+				letters, err := readCommitted(s.k, "dlq", 1)
+				must(t, err)
+				if len(letters) != 1 {
+					t.Errorf("%d dead letters, want 1", len(letters))
+				}
+			})
+		})
+	}
+}
+
+// The stored offset is still 100 when the message has become a dead letter, or has been skipped.
+func TestAStoredOffsetBehindAFinishedBadMessage(t *testing.T) {
+	for _, skipped := range []bool{false, true} {
+		t.Run(fmt.Sprint("skipped=", skipped), func(t *testing.T) {
+			play(t, 1, func(t *testing.T, s *scene) {
+				l := newCrashLoop(s)
+				if skipped {
+					s.ro.MaxCrashes = 0
+					l.restart()
+					s.skip(190)
+					l.expectCrashes(0)
+				} else {
+					l.expectCrashes(maxCrashes + 2)
+				}
+				l.current.stop()
+				l.expectCrashes(0)
+				l.current.kill()
+				l.expectCrashes(0)
+
+				l.current.stop()
+				s.operate(func(m *marshal.Marshaler) error { return m.Seek(bg, "t", 0, 100) })
+				if !l.restart() {
+					t.Error("an operator's seek did not deliver the message again")
+				}
+			})
+		})
+	}
+}
+
+func TestTwoBadMessagesAfterAStoredOffset(t *testing.T) {
+	play(t, 1, func(t *testing.T, s *scene) {
+		l := newCrashLoop(s)
+		l.poison = []int64{110, 190}
+		crashes, limit := 0, 2*(maxCrashes+2)
+		for crashes <= limit && l.restart() {
+			crashes++
+		}
+		if crashes > limit {
+			t.Errorf("more than %d crashes", limit)
+		}
+	})
+}
+
+func TestOnlyThePartitionsOwnOnAssignedKeepsASkip(t *testing.T) {
+	for _, from := range []string{"its OnAssigned", "another partition's OnAssigned", "its OnRevoked", "outside"} {
+		t.Run(from, func(t *testing.T) {
+			play(t, 2, func(t *testing.T, s *scene) {
+				var p *process
+				var once sync.Once
+				var delivered atomic.Bool
+				known := make(chan struct{})
+				seek := func(ctx context.Context, where string) {
+					if where == from {
+						<-known
+						once.Do(func() { must(t, consumerSeek(ctx, p, 0)) })
+					}
+				}
+				s.put(0, 1, distinct)
+				s.operate(func(m *marshal.Marshaler) error { return m.Seek(bg, "t", 0, 0) })
+				s.put(0, 4, distinct)
+				s.skip(3)
+				var revoked *marshal.Claim
+				s.co.Hooks = &marshal.ClaimHooks{
+					OnAssigned: func(ctx context.Context, c *marshal.Claim) error {
+						seek(ctx, []string{"its OnAssigned", "another partition's OnAssigned"}[c.Partition])
+						if c.Partition == 0 {
+							revoked = c
+							return sleep(ctx, time.Second) // it is running during the other partition's seek
+						}
+						return nil
+					},
+					OnRevoked: func(ctx context.Context, c *marshal.Claim) error {
+						if c.Partition == 0 {
+							seek(ctx, "its OnRevoked")
+						}
+						return nil
+					},
+				}
+				p = s.start("a", func(_ context.Context, _ *process, batch []*marshal.Message) error {
+					delivered.CompareAndSwap(false, batch[0].Offset == 3)
+					return nil
+				})
+				close(known)
+				time.Sleep(20 * time.Second)
+				seek(bg, "outside")
+				if from == "its OnRevoked" {
+					_ = revoked.Release(bg, -1) // the seek may end the claim first
+				}
+				time.Sleep(20 * time.Second)
+				if want := from != "its OnAssigned"; delivered.Load() != want || s.committed(0) != 5 {
+					t.Errorf("delivered: %v, want %v; committed offset %d", delivered.Load(), want, s.committed(0))
+				}
+			})
+		})
+	}
+}

@@ -1,0 +1,246 @@
+package combine
+
+import (
+	"context"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/kafka-marshal/marshal"
+)
+
+// storedOnce is a scene with ExactlyOnce whose handler saves its offset with each message, and emits.
+type storedOnce struct {
+	*scene
+	stored  atomic.Int64
+	stuck   chan struct{} // closed when worker a has saved offset stuckAt
+	refusal atomic.Value  // the text of the last error of skipAhead
+}
+
+const stuckAt, storedEnd = 130, 200
+
+func newStoredOnce(s *scene) *storedOnce {
+	s.co = marshal.ConsumerOptions{ExactlyOnce: true, Hooks: &marshal.ClaimHooks{}}
+	s.ro.Order = marshal.OrderByPartition
+	s.put(0, storedEnd, distinct)
+	o := &storedOnce{scene: s, stuck: make(chan struct{})}
+	o.refusal.Store("")
+	return o
+}
+
+func (o *storedOnce) handle(_ context.Context, _ *process, batch []*marshal.Message) error {
+	time.Sleep(2 * ms)
+	o.stored.Store(max(o.stored.Load(), batch[0].Offset+1))
+	return batch[0].Emit(marshal.Output{Topic: "out", Key: batch[0].Key})
+}
+
+// startStuck starts worker a, and waits until its call for stuckAt has saved the offset. That call lasts
+// until it is cancelled.
+func (o *storedOnce) startStuck() *process {
+	a := o.start("a", func(ctx context.Context, p *process, batch []*marshal.Message) error {
+		err := o.handle(ctx, p, batch)
+		if batch[0].Offset != stuckAt {
+			return err
+		}
+		close(o.stuck)
+		<-ctx.Done()
+		return ctx.Err()
+	})
+	<-o.stuck
+	return a
+}
+
+type skipAhead func(ctx context.Context, p *process, c *marshal.Claim, to int64) error
+
+func byProgress(ctx context.Context, _ *process, c *marshal.Claim, to int64) error {
+	return c.Progress(ctx, to)
+}
+
+// startResuming starts a worker whose OnAssigned skips ahead to the stored offset.
+func (o *storedOnce) startResuming(id string, skip skipAhead) *process {
+	var p *process
+	known := make(chan struct{})
+	o.co.Hooks = &marshal.ClaimHooks{OnAssigned: func(ctx context.Context, c *marshal.Claim) error {
+		<-known
+		at, _ := p.c.Position("t", 0)
+		if o.stored.Load() <= at {
+			return nil
+		}
+		err := skip(ctx, p, c, o.stored.Load())
+		if err != nil {
+			o.refusal.Store(err.Error())
+		}
+		return err
+	}}
+	p = o.start(id, o.handle)
+	close(known)
+	return p
+}
+
+func (o *storedOnce) refused() bool {
+	return strings.Contains(o.refusal.Load().(string), "ExactlyOnce")
+}
+
+// expectRefusal checks that a worker cannot skip ahead, and that one that does not try loses no output.
+func (o *storedOnce) expectRefusal(id string, skip skipAhead) {
+	o.t.Helper()
+	p := o.startResuming(id, skip)
+	within(2*time.Minute, func() bool { return o.refused() || o.committed(0) == storedEnd })
+	time.Sleep(5 * time.Second)
+	if !o.refused() || p.c.Healthy() == nil {
+		o.t.Errorf("it was not refused; Healthy returns %v", p.c.Healthy())
+	}
+	p.stop()
+	o.co.Hooks = nil
+	last := o.start("last", o.handle)
+	within(2*time.Minute, func() bool { return o.committed(0) == storedEnd })
+	last.stop()
+	outputs, err := readCommitted(o.k, "out", 1)
+	must(o.t, err)
+	if len(outputs) != storedEnd {
+		o.t.Errorf("%d outputs for %d messages", len(outputs), storedEnd)
+	}
+}
+
+// expectSkip checks that a worker can skip ten new messages.
+func (o *storedOnce) expectSkip() {
+	o.t.Helper()
+	o.put(0, 10, distinct)
+	o.stored.Store(storedEnd + 10)
+	o.refusal.Store("")
+	o.startResuming("skipper", byProgress)
+	if !within(time.Minute, func() bool { return o.committed(0) == storedEnd+10 }) || o.refused() {
+		o.t.Errorf("the committed offset is %d: %s", o.committed(0), o.refusal.Load())
+	}
+}
+
+func crash(p *process) {
+	p.kill()
+	<-p.done
+}
+
+func TestExactlyOnceWithAStoredOffset(t *testing.T) {
+	for name, interrupt := range map[string]func(*storedOnce){
+		"crash":         func(o *storedOnce) { crash(o.startStuck()) },
+		"drain timeout": func(o *storedOnce) { o.startStuck().stop() },
+		"drain timeout with KeepPartitions": func(o *storedOnce) {
+			o.ro.KeepPartitions = true
+			o.startStuck().stop()
+			o.ro.KeepPartitions = false
+		},
+		"Terminate(false)": func(o *storedOnce) {
+			a := o.startStuck()
+			a.ends = marshal.ErrTerminated
+			a.c.Terminate(false)
+			a.stop()
+		},
+		"Close without time": func(o *storedOnce) {
+			a := o.startStuck()
+			ctx, cancel := context.WithCancel(bg)
+			cancel()
+			a.ends = marshal.ErrTerminated
+			_ = a.c.Close(ctx) // nothing is confirmed
+			a.stop()
+		},
+		"crash during a drain": func(o *storedOnce) {
+			a := o.startStuck()
+			a.cancel()
+			time.Sleep(time.Second)
+			crash(a)
+		},
+		"crash without ExactlyOnce": func(o *storedOnce) {
+			o.co.ExactlyOnce = false
+			a := o.startStuck()
+			time.Sleep(5 * time.Second) // so that no output is repeated
+			crash(a)
+			o.co.ExactlyOnce = true
+		},
+		"crash, and an owner that never starts": func(o *storedOnce) {
+			crash(o.startStuck())
+			o.co.Hooks = &marshal.ClaimHooks{OnAssigned: func(ctx context.Context, _ *marshal.Claim) error { return sleep(ctx, time.Hour) }}
+			b := o.start("b", o.handle)
+			time.Sleep(time.Minute)
+			b.stop()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			play(t, 1, func(t *testing.T, s *scene) {
+				o := newStoredOnce(s)
+				interrupt(o)
+				o.expectRefusal("c", byProgress)
+				o.expectSkip()
+			})
+		})
+	}
+}
+
+func TestExactlyOnceRefusesEveryWayToSkipAhead(t *testing.T) {
+	seek := func(ctx context.Context, p *process, _ *marshal.Claim, to int64) error {
+		return consumerSeek(ctx, p, to)
+	}
+	for name, skip := range map[string]skipAhead{
+		"Seek":             seek,
+		"Seek whole topic": seek,
+		"Release":          func(ctx context.Context, _ *process, c *marshal.Claim, to int64) error { return c.Release(ctx, to) },
+		"another goroutine": func(_ context.Context, _ *process, c *marshal.Claim, to int64) error {
+			result := make(chan error)
+			go func() { result <- c.Progress(bg, to) }()
+			return <-result
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			play(t, 1, func(t *testing.T, s *scene) {
+				o := newStoredOnce(s)
+				s.co.ClaimEntireTopic = strings.HasSuffix(name, "whole topic")
+				crash(o.startStuck())
+				o.expectRefusal("a", skip) // it reclaims the partition
+			})
+		})
+	}
+}
+
+func TestAStoredOffsetIsAcceptedOtherwise(t *testing.T) {
+	for name, before := range map[string]func(*storedOnce){
+		"first start": func(*storedOnce) {},
+		"clean stop": func(o *storedOnce) {
+			a := o.start("a", o.handle)
+			within(time.Minute, func() bool { return o.stored.Load() > 50 })
+			a.stop()
+		},
+		"clean stop with KeepPartitions": func(o *storedOnce) {
+			o.ro.KeepPartitions = true
+			a := o.start("a", o.handle)
+			within(time.Minute, func() bool { return o.stored.Load() > 50 })
+			a.stop()
+		},
+		"crash without ExactlyOnce": func(o *storedOnce) {
+			o.co.ExactlyOnce = false
+			crash(o.startStuck())
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			play(t, 1, func(t *testing.T, s *scene) {
+				o := newStoredOnce(s)
+				before(o)
+				o.expectSkip()
+			})
+		})
+	}
+}
+
+func TestProgressOutsideOnAssignedIsAcceptedAfterACrash(t *testing.T) {
+	play(t, 1, func(t *testing.T, s *scene) {
+		o := newStoredOnce(s)
+		crash(o.startStuck())
+		claims := make(chan *marshal.Claim, 1)
+		s.co.Hooks = &marshal.ClaimHooks{OnAssigned: func(_ context.Context, c *marshal.Claim) error {
+			claims <- c
+			return nil
+		}}
+		s.start("b", func(ctx context.Context, _ *process, _ []*marshal.Message) error { return sleep(ctx, time.Second) })
+		c := <-claims
+		time.Sleep(ms)
+		must(t, c.Progress(bg, storedEnd))
+	})
+}

@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/progress"
 	"github.com/kafka-marshal/marshal/internal/rule"
 )
 
@@ -155,7 +156,7 @@ func (t *Controls) applyEvents(w *lease.World, rec *lease.Record, events []lease
 		case lease.Progressed:
 			t.progressed(w, e.Key)
 		case lease.Sought:
-			if IsRestoringSeek(&rec.Directive) {
+			if progress.Obstacles.SurvivesSeek(IsRestoringSeek(&rec.Directive)) {
 				t.keepSkips(w, e.Key)
 			} else if !rule.Broken(rule.SeekSkips) {
 				t.cancelSkips(e.Key)
@@ -182,7 +183,7 @@ func (t *Controls) applyDirective(w *lease.World, rec *lease.Record) {
 // passed reports whether the committed offset is above the message of a skip.
 func passed(w *lease.World, skip Control) bool {
 	p, _ := w.Progress(skip.Key.Topic, skip.Key.Partition)
-	return p.TopicID.Same(skip.TopicID) && p.Next > skip.Offset
+	return progress.Obstacles.Applies(skip.TopicID, p.TopicID) && p.Next > skip.Offset
 }
 
 func (t *Controls) acknowledge(id lease.InstanceID, upTo int64) {

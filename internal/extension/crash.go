@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/progress"
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
@@ -147,7 +148,7 @@ func (t *crashTable) report(w *lease.World, rec *lease.Record, r CrashReport) {
 	c := t.get(w, k)
 	c.dropBlames(func(b Blame) bool { return b.Epoch == r.Epoch })
 	if holdsLease(w, k, rec.Instance, r.Epoch) {
-		if !topicID.Same(c.TopicID) {
+		if !progress.Obstacles.Applies(c.TopicID, topicID) {
 			c = Crashes{Next: lease.NoProgress}
 		}
 		if !topicID.IsZero() {
@@ -186,7 +187,7 @@ func (t *crashTable) progress(w *lease.World, e *lease.Event) {
 		return
 	}
 	p, _ := w.Progress(e.Key.Topic, e.Key.Partition)
-	if !p.TopicID.Same(c.TopicID) {
+	if !progress.Obstacles.Applies(c.TopicID, p.TopicID) {
 		t.set(e.Key, Crashes{})
 		return
 	}
@@ -208,7 +209,7 @@ func (t *crashTable) replayed(k lease.Key, before, after []*ReplayRequest) {
 		return
 	}
 	for _, q := range after {
-		if q.Key != k || !q.TopicID.Same(c.TopicID) {
+		if q.Key != k || !progress.Obstacles.Applies(c.TopicID, q.TopicID) {
 			continue
 		}
 		old := slices.IndexFunc(before, func(b *ReplayRequest) bool { return b.ID == q.ID })

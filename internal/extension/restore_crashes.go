@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/progress"
 )
 
 const (
@@ -45,7 +46,8 @@ func (r *crashRecords) clone() crashRecords {
 
 // apply updates the histories with a record and its events. finished must not have been updated yet.
 func (r *crashRecords) apply(w *lease.World, rec *lease.Record, events []lease.Event, finished *finishedTable, interrupted *interruptions) {
-	restored := IsRestoringSeek(&rec.Directive) && slices.ContainsFunc(events, func(e lease.Event) bool { return e.Kind == lease.Sought })
+	restored := progress.Obstacles.SurvivesSeek(IsRestoringSeek(&rec.Directive)) &&
+		slices.ContainsFunc(events, func(e lease.Event) bool { return e.Kind == lease.Sought })
 	if restored {
 		r.resumeSeries(w, rec, interrupted)
 		r.keep(w, rec, finished)

@@ -21,12 +21,24 @@ const (
 	// Checkpoint is what transactions have committed. After an election it is kept unless disproved, because
 	// a missing range repeats outputs.
 	Checkpoint
+	// Obstacles are the crash history and the operator's skips. They name messages that must not run as usual.
+	Obstacles
 )
 
 // Applies reports whether work that was recorded for one topic ID holds for the topic as it is now.
 func (k Kind) Applies(recorded, current lease.TopicID) bool {
-	return recorded == current && (k == Checkpoint || !current.IsZero())
+	switch k {
+	case Ranges:
+		return recorded == current && !current.IsZero()
+	case Obstacles: // they must also work with brokers that have no topic IDs
+		return recorded.Same(current)
+	}
+	return recorded == current
 }
+
+// SurvivesSeek reports whether a Seek leaves the kind in place. Whoever seeks expects every message again. A
+// restoring Seek only returns to the application's stored offset, so the same obstacles still lie ahead.
+func (k Kind) SurvivesSeek(restoring bool) bool { return k == Obstacles && restoring }
 
 // EpochEnd is a leader's response to OffsetForLeaderEpoch.
 type EpochEnd struct {

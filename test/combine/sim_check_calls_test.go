@@ -3,6 +3,7 @@ package combine
 import (
 	"context"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -53,7 +54,7 @@ func (s *simulation) checkWorkerLimits(c *call) {
 	}
 	now := time.Now()
 	switch {
-	case s.Callback, !now.After(w.pause.began): // the worker had decided on the call already
+	case !now.After(w.pause.began): // the worker had decided on the call already
 	case now.Before(w.pause.ends):
 		s.violate("pause after Unavailable", fmt.Sprintf("%v starts %v early", c, w.pause.ends.Sub(now)))
 	case !w.pause.admit():
@@ -76,6 +77,10 @@ func (p *pause) begin(d time.Duration) {
 
 // noteResult allows a call in place of the one that has returned, and one more.
 func (p *pause) noteResult() { p.allowed += 2 }
+
+// lift allows any number of calls after the pause. A worker that is back at its old concurrency has
+// recovered, and may use a higher one at once.
+func (p *pause) lift() { p.allowed = math.MaxInt32 / 2 }
 
 func (p *pause) admit() bool {
 	p.allowed--

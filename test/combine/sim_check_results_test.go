@@ -212,7 +212,7 @@ func (s *simulation) checkRepeats(in *input, w written) {
 
 // checkEndsOnNewest checks that a message was repeated if the one before it in its key was.
 func (s *simulation) checkEndsOnNewest(in *input, w written) {
-	if s.Consumer.ExactlyOnce || in.previous == nil || in.bad() || len(w.letters[in])+len(in.letters) > 0 {
+	if in.previous == nil || in.bad() || len(w.letters[in])+len(in.letters) > 0 {
 		return
 	}
 	// A store that checks tokens rejects the writes of an earlier claim, even if they come later.
@@ -231,7 +231,7 @@ func (s *simulation) checkEndsOnNewest(in *input, w written) {
 
 // checkCrashes checks the number of crashes that it takes to find a killer, if nothing else has happened.
 func (s *simulation) checkCrashes(in *input, w written) {
-	if s.Batches || s.KillerAt == 0 || in.fate != fateKiller {
+	if s.KillerAt == 0 || in.fate != fateKiller {
 		return
 	}
 	// A seek to a stored offset can bring the message back after its dead letter.

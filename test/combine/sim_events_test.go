@@ -117,6 +117,7 @@ func (s *simulation) launch(e event, t target) {
 	case eventConcurrency:
 		n := pick(t.dice, 1, 2, 5, 100)
 		t.worker.concurrency = max(t.worker.concurrency, n)
+		t.worker.pause.lift()
 		s.command(string(e), func(context.Context) error { return t.worker.c.SetConcurrency(n) })
 	case eventRate:
 		limit := pick(t.dice, 0, 10., 100., 1000.)

@@ -327,6 +327,8 @@ func (s *simulation) resultBehindFailure(c *call, in *input) error {
 		s.history.Printf("%v: %v fails behind a failure", c, in)
 		s.noteFailure(in)
 		return marshal.Permanent(failureOf(c, in))
+	case in.id%2 == 0:
+		return errBehindFailure
 	}
 	return nil
 }

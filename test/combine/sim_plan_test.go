@@ -75,6 +75,8 @@ func newPlan(seed uint64) plan {
 	switch {
 	case seed%200 == 150:
 		p.fillHeartbeat(r)
+	case seed%20 == 10:
+		p.fillCheckpoint(r)
 	case seed%20 == 11:
 		p.fillMemory(r)
 	case seed%10 == 2:
@@ -289,9 +291,6 @@ func (p *plan) resumeAtStoredOffsets(r *rand.Rand) {
 	p.orderBy(marshal.OrderByPartition)
 	p.Hooks = hooksWithOffset
 	p.SaveEvery = pick(r, 1, 10)
-	if p.Run.MaxCrashes > 0 {
-		p.SaveEvery = 1
-	}
 	p.Consumer.ClaimEntireTopic = false
 	p.Emit = false // stored state and outputs do not commit together
 	p.Consumer.ExactlyOnce = false

@@ -10,7 +10,7 @@ type Pause struct {
 	running int // those calls
 	round   int // counts the pauses
 	until   time.Duration
-	grewAt  time.Duration
+	fullAt  time.Duration // when a call last reached the limit
 }
 
 // slowCall is how long a call may keep the limit from growing.
@@ -19,7 +19,7 @@ const slowCall = 5 * time.Second
 // Begin pauses until the given time, or extends the current pause.
 func (p *Pause) Begin(until time.Duration) {
 	p.until = max(p.until, until)
-	p.limit, p.running, p.grewAt = 1, 0, p.until
+	p.limit, p.running = 1, 0
 	p.round++
 }
 
@@ -34,24 +34,26 @@ func (p *Pause) StartAt() time.Duration {
 	if p.running < p.limit {
 		return p.until
 	}
-	return p.grewAt + slowCall
+	return p.fullAt + slowCall
 }
 
 // Started records a call, and returns the value for its Ended.
 func (p *Pause) Started(now time.Duration) (round int) {
-	if p.running++; p.running > p.limit {
-		p.limit, p.grewAt = p.running, now
+	p.running++
+	if p.running >= p.limit {
+		p.limit, p.fullAt = p.running, now
 	}
 	return p.round
 }
 
 // Ended records the end of a call. If it returned Unavailable, call Begin afterwards.
-func (p *Pause) Ended(round, concurrency int, now time.Duration) {
+func (p *Pause) Ended(round, concurrency int) {
 	if round != p.round || !p.Active() {
 		return
 	}
 	p.running--
-	if p.limit, p.grewAt = p.limit+1, now; p.limit >= concurrency {
+	p.limit++
+	if p.limit >= concurrency {
 		p.limit = 0
 	}
 }

@@ -10,17 +10,17 @@ func TestAPauseEndsWithOneCall(t *testing.T) {
 	var p Pause
 	p.Begin(5 * s)
 	p.Begin(2 * s)
-	p.Ended(0, 3, 1*s) // it started before the pause
+	p.Ended(0, 3) // it started before the pause
 	assert.Equal(t, 5*s, p.StartAt())
 
 	first := p.Started(5 * s)
 	assert.Equal(t, 5*s+slowCall, p.StartAt())
-	p.Ended(first, 3, 6*s)
+	p.Ended(first, 3)
 	p.Started(6 * s)
 	assert.Equal(t, 5*s, p.StartAt())
 	last := p.Started(6 * s)
 	assert.Equal(t, 6*s+slowCall, p.StartAt())
-	p.Ended(last, 3, 7*s)
+	p.Ended(last, 3)
 	assert.False(t, p.Active())
 }
 
@@ -31,7 +31,7 @@ func TestASlowCallLetsAnotherStart(t *testing.T) {
 	assert.Equal(t, 5*s, p.Until())
 
 	p.Started(6 * s)
-	assert.Equal(t, 5*s+slowCall, p.StartAt(), "a call within the limit does not put off its growth")
+	assert.Equal(t, 6*s+slowCall, p.StartAt(), "the time in which the worker was idle does not count")
 	p.Started(11 * s)
 	assert.Equal(t, 11*s+slowCall, p.StartAt())
 }
@@ -39,12 +39,12 @@ func TestASlowCallLetsAnotherStart(t *testing.T) {
 func TestANewPauseAllowsOneCallAgain(t *testing.T) {
 	var p Pause
 	p.Begin(1 * s)
-	p.Ended(p.Started(1*s), 10, 2*s)
+	p.Ended(p.Started(1*s), 10)
 	earlier := p.Started(2 * s)
 
 	p.Begin(4 * s)
 	assert.Equal(t, 4*s, p.StartAt())
 	p.Started(4 * s)
-	p.Ended(earlier, 10, 5*s)
+	p.Ended(earlier, 10)
 	assert.Equal(t, 4*s+slowCall, p.StartAt())
 }

@@ -74,9 +74,9 @@ func (p *Pauses) Started(target Target, now time.Duration) (round Round) {
 }
 
 // Ended records the end of a call. If it returned Unavailable, call Begin afterwards.
-func (p *Pauses) Ended(target Target, round Round, concurrency int, now time.Duration) {
+func (p *Pauses) Ended(target Target, round Round, concurrency int) {
 	if round != (Round{}) {
-		p.all.Ended(round.all, concurrency, now)
-		p.of[target].Ended(round.own, concurrency, now)
+		p.all.Ended(round.all, concurrency)
+		p.of[target].Ended(round.own, concurrency)
 	}
 }

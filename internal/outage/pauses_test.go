@@ -16,7 +16,7 @@ func TestOnlyItsOwnResultsGiveATargetMoreCalls(t *testing.T) {
 		early := p.Started(down, 0)
 		p.Begin(down, since, until-1)
 		p.Begin(down, since+1, until)
-		p.Ended(down, early, concurrency, since+2)
+		p.Ended(down, early, concurrency)
 		from, to := p.Period()
 		assert.Equal(t, []time.Duration{since, until}, []time.Duration{from, to})
 		assert.Equal(t, until, p.StartAt(other), "the whole worker waits")
@@ -26,9 +26,9 @@ func TestOnlyItsOwnResultsGiveATargetMoreCalls(t *testing.T) {
 
 		first := p.Started(other, until)
 		assert.Equal(t, until+slowCall, p.StartAt(down), "one call in all after the pause")
-		p.Ended(other, first, concurrency, until)
+		p.Ended(other, first, concurrency)
 		for range concurrency {
-			p.Ended(other, p.Started(other, until), concurrency, until)
+			p.Ended(other, p.Started(other, until), concurrency)
 		}
 		assert.Zero(t, p.StartAt(other))
 
@@ -36,7 +36,7 @@ func TestOnlyItsOwnResultsGiveATargetMoreCalls(t *testing.T) {
 		assert.Zero(t, p.Room(down, until))
 		assert.Equal(t, until+slowCall, p.StartAt(down))
 		assert.Equal(t, 1, p.Room(down, until+slowCall), "a call that hangs does not stop the others")
-		p.Ended(down, probe, concurrency, until)
+		p.Ended(down, probe, concurrency)
 		assert.Equal(t, 2, p.Room(down, until))
 		p.Started(down, until)
 		assert.Equal(t, 1, p.Room(down, until))

@@ -168,7 +168,7 @@ func (r *Runner[M]) inspectCall(w *worker[M], err error) result {
 // endCall frees the worker of c, and records how long the call took.
 func (r *Runner[M]) endCall(c *call[M], now time.Duration) {
 	took := now - c.calledAt
-	r.throttle.pauses.Ended(c.kind.target(), c.round, r.pool.concurrency, now)
+	r.throttle.pauses.Ended(c.kind.target(), c.round, r.pool.concurrency)
 	if c.kind != callLetter {
 		r.stats.HandlerTime.add(took)
 		r.stats.HandlerTimes.add(took)

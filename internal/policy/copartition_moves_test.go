@@ -82,6 +82,40 @@ func TestTheSmallestSetMovesFirst(t *testing.T) {
 	assert.Equal(t, []Move{{Key: key("a", 1), From: id("p"), To: id("q")}}, g.plan().Moves())
 }
 
+// extraMovesOfScatteredSets returns the most moves beyond its first plan that a group makes, over many
+// orders of its handovers. A subscriber of b and c has just left, so a and b have become a family. Its
+// lead is b, which has the most partitions, but a split set counts as owned by the holder of a.
+func extraMovesOfScatteredSets(t *testing.T, level uint8) (extra int) {
+	for seed := range uint64(100) {
+		f, all := newFleet(t, seed, 0, nil), coPartitioned(4, "a", "b", "c")
+		all.Topics[1].Partitions, all.Options = 5, lease.CoPartition|lease.BalanceByLoad
+		narrow, limited := all, all
+		narrow.Topics, limited.Max = all.Topics[:2], 4
+		f.claim(f.join("0", level, narrow), key("b", 1), key("b", 3))
+		f.claim(f.join("1", level, all), key("a", 0), key("b", 0))
+		f.join("2", level, limited)
+		f.claim(f.join("3", level, all), key("a", 1), key("c", 3))
+		f.claim(f.join("4", level, all), key("a", 2), key("b", 4))
+		f.claim(f.join("5", level, all), key("a", 3), key("c", 2))
+		f.claim(f.join("6", level, all), key("b", 2))
+		last := f.join("7", level, all)
+		last.pinned = []lease.Key{key("c", 1)}
+		f.claim(last, key("c", 0), key("c", 1))
+		f.publish(func(k lease.Key) int64 { return 1e6 / (1 + (int64(k.Partition)+int64(seed))%5) })
+		f.subscribe(last)
+		planned := len(f.plan().Moves())
+		moved, settled := f.settleSets()
+		require.True(t, settled)
+		extra = max(extra, moved-planned)
+	}
+	return extra
+}
+
+func TestScatteredSetsComeTogetherWithoutExtraMoves(t *testing.T) {
+	assert.Zero(t, extraMovesOfScatteredSets(t, extension.Level))
+	assert.Positive(t, extraMovesOfScatteredSets(t, 5), "the assignment of level 5 makes some")
+}
+
 // However the members interleave, they move no more keys than the first plan names.
 func TestSetsNeedNoMoreMovesThanPlanned(t *testing.T) {
 	for _, scene := range []setScene{{}, {free: true}, {byLoad: true}, {byLoad: true, free: true}} {

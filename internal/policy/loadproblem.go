@@ -171,15 +171,24 @@ func (l *loadProblem) addUnit(h heldKey, free *freeKey) {
 
 // origin reports whether a unit has changed owner in this round, and returns its owner at the start.
 //
-// A set's owner at the start is the first subscriber that held one of its keys then, which no handover
-// or claim can change. Below level 6 only the lead key counts. A set whose lead is free then seems to
-// start from each member that it reaches, and the plan can send it back and forth without end.
+// A set's owner at the start is the subscriber that held its first key then, in the order of readSets.
+// No handover or claim can change that. Below level 6 only the lead key counts. If the owner did not
+// hold that key, the set's starting point changes as it moves, and so does the plan, perhaps without end.
 func (l *loadProblem) origin(h heldKey) (owner lease.InstanceID, moved bool) {
 	r := l.r
 	if !l.followsSets || !r.inSet(h.key) {
 		return r.ext.Origin(h.key)
 	}
-	for _, k := range r.Set(h.key) {
+	hasMoved := func(t lease.TopicInterest) bool {
+		_, changed := r.ext.Origin(lease.Key{Topic: t.Topic, Partition: h.key.Partition})
+		return changed
+	}
+	if !slices.ContainsFunc(r.SetOf(h.key.Topic), hasMoved) {
+		return lease.InstanceID{}, false
+	}
+	keys := r.Set(h.key)
+	slices.SortFunc(keys, compareKeys)
+	for _, k := range keys {
 		holder, changed := r.ext.Origin(k)
 		if !changed {
 			held, _ := r.w.Lease(k)
@@ -188,9 +197,8 @@ func (l *loadProblem) origin(h heldKey) (owner lease.InstanceID, moved bool) {
 		if l.binAt(h.pool, holder) != none {
 			return holder, changed || holder != r.members[h.member].id
 		}
-		moved = moved || changed
 	}
-	return lease.InstanceID{}, moved
+	return lease.InstanceID{}, true
 }
 
 func (l *loadProblem) addDemand(u *loadUnit, d *extension.Demand) {

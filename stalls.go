@@ -176,6 +176,9 @@ func conditionReport(consumers []*Consumer) extension.ConditionReport {
 	for _, c := range consumers {
 		lasting = append(lasting, c.monitor.Conditions()...)
 	}
+	if len(consumers) > 0 {
+		lasting = append(lasting, consumers[0].m.passedBack()...)
+	}
 	return extension.NewConditionReport(lasting)
 }
 

@@ -154,7 +154,7 @@ type Condition struct {
 	Partition int32         `json:"partition"`
 	Kind      ConditionKind `json:"kind"`
 	// Offset is the message at fault, or else the committed offset. It is -1 if unknown, and for
-	// dead letters and throttling.
+	// dead letters, throttling and a partition that was passed back.
 	Offset int64 `json:"offset"`
 	// Since is when the condition began under this claim, by the owner's clock.
 	Since time.Time `json:"since"`
@@ -185,6 +185,7 @@ const (
 	ConditionDeadLettering ConditionKind = "dead_lettering" // many of the messages become dead letters
 	ConditionHotKey        ConditionKind = "hot_key"        // many messages wait for the key of the one at Offset
 	ConditionThrottled     ConditionKind = "throttled"      // messages wait for RateLimit or BatchOptions.Wait, or after Unavailable
+	ConditionPassedBack    ConditionKind = "passed_back"    // it came back after a handover, and is read here while the next one waits
 )
 
 // String returns a one-line description without the partition.

@@ -104,7 +104,7 @@ var (
 	conditionKinds = []marshal.ConditionKind{
 		marshal.ConditionFailed, marshal.ConditionBlocked, marshal.ConditionRetrying, marshal.ConditionStalled,
 		marshal.ConditionNotStarted, marshal.ConditionUnread, marshal.ConditionPaused,
-		marshal.ConditionDeadLettering, marshal.ConditionHotKey, marshal.ConditionThrottled,
+		marshal.ConditionDeadLettering, marshal.ConditionHotKey, marshal.ConditionThrottled, marshal.ConditionPassedBack,
 	}
 	problemKinds = map[string]error{
 		"terminated": marshal.ErrTerminated, "stalled": marshal.ErrStalled, "suspended": marshal.ErrSuspended,

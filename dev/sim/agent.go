@@ -44,6 +44,7 @@ type agent struct {
 	held     bool // trust has ended under a claim and has not come back
 
 	wrote    map[lease.Key]int64 // releases written: the epoch by key, to see void ones written anew
+	cameBack map[lease.Key]bool  // the keys whose handover it has delayed since the end of all faults
 	evicted  bool                // its instance has ended in the reference
 	firstAt  int64               // offset of its first Join in the reference; -1: not there
 	joinedAt time.Duration
@@ -94,6 +95,12 @@ func (a *agent) step(events []lease.Event, now member.Now) {
 	if a.sim.overMax(a, a.p.log.World()) {
 		a.sim.table.branch(overflowBranch)
 	}
+	for i := range events {
+		// Members that share a history which the log has lost can apply a takeover that the reference refuses.
+		if e := &events[i]; a.sim.lost && e.Kind == lease.TakenOver {
+			a.sim.ref.takenOver[e.By] = true
+		}
+	}
 	if !a.over {
 		a.do(a.m.Step(events, now))
 	}
@@ -123,6 +130,9 @@ func (a *agent) do(out member.Output) {
 		a.act(out.Actions[i])
 	}
 	for _, n := range out.Notices {
+		a.notice(n)
+	}
+	if n, ok := a.m.TakePassNotice(); ok {
 		a.notice(n)
 	}
 	if out.Reopen {
@@ -288,6 +298,8 @@ func (a *agent) notice(n member.Notice) {
 	switch n.Kind {
 	case member.ClientInUse:
 		t.branch(clientInUseBranch)
+	case member.PassedBack:
+		a.sim.notePassedBack(a, n)
 	case member.UpgradeNeeded:
 		t.branch(upgradeBranch)
 		a.outdated = true

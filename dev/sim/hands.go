@@ -153,6 +153,10 @@ func (s *simulation) excepted(a *agent, h hand, b *agent, o hand) bool {
 	if s.now < s.lossUntil {
 		return true
 	}
+	if h.key.Topic != o.key.Topic && (s.ref.takenOver[a.id] || s.ref.takenOver[b.id]) {
+		s.table.branch(exceptNamesakeBranch) // within a set, the epochs are of different keys and say nothing
+		return true
+	}
 	older := b
 	if h.epoch < o.epoch {
 		older = a

@@ -14,6 +14,7 @@ type Liveness struct {
 	Balanced, BalancedBound time.Duration // until nothing moved any more, and each holder handed out
 	Moves                   int64         // keys that one who lives handed to another although it wanted and might keep them
 	MovesBound              int64         // what the plans needed, and what had been begun when a plan changed
+	Delayed                 int64         // how often, also during faults, a member delayed the handover of keys that had come back
 }
 
 // moveCount holds what is moved against what the plan needs. Open is how many moves the plan of the log's newest world has: a
@@ -104,12 +105,24 @@ func (a *agent) limited() bool {
 	return slices.ContainsFunc(a.plan.wanted.Interests, func(in lease.Interest) bool { return in.Max > 0 })
 }
 
+// madeRoomFor counts the new moves to an agent with a maximum that has just released keys. A plan leaves out the moves for
+// which there is no room yet. The agent may be nil.
+func madeRoomFor(a *agent, news []policy.Move) (moves int64) {
+	for _, mv := range news {
+		if a != nil && mv.To == a.id && a.limited() {
+			moves++
+		}
+	}
+	return moves
+}
+
 // noteMoves counts the moves of a record against the plan that it was decided by.
 func (s *simulation) noteMoves(e *entry) {
 	c := &s.ref.moved
-	moved, pinned, planned := false, false, int64(0)
+	moved, freed, pinned, planned := false, false, false, int64(0)
 	for i := range s.ref.events {
 		ev := &s.ref.events[i]
+		freed = freed || ev.Kind == lease.Released && e.rec.Kind == lease.KindRelease && !c.key[ev.Key].IsZero()
 		if a := e.origin.by; ev.Kind != lease.HandedOver || a == nil || a.leaving || e.rec.Release.Unfit || !a.wantsKey(ev.Key) {
 			continue // what is handed over otherwise is given up, not moved
 		}
@@ -141,18 +154,16 @@ func (s *simulation) noteMoves(e *entry) {
 		c.changes = append(c.changes, ch)
 	}
 	switch {
+	case !moved && freed:
+		// Keys that are freed for a swap leave the plan without being counted as moves, and make room as a handover does.
+		s.live.MovesBound += max(c.open-before, madeRoomFor(e.origin.by, news))
 	case !moved:
 		s.live.MovesBound += max(0, c.open-before)
 	case pinned || s.haunted():
 		// What came to somebody who claims it by hand is in nobody's share any more: the shares of the rest are others.
 		s.live.MovesBound += max(0, c.open-(before-planned))
 	default:
-		s.live.MovesBound += c.revived
-		for _, mv := range news {
-			if a := e.origin.by; mv.To == a.id && a.limited() {
-				s.live.MovesBound++ // it had no room for what it should have
-			}
-		}
+		s.live.MovesBound += c.revived + madeRoomFor(e.origin.by, news)
 	}
 	if s.live.Moves > s.live.MovesBound && !s.lost && !s.upgrade {
 		s.fail("L2", "@%d: since the end of all faults %d keys were moved, and the plans needed %d", e.offset, s.live.Moves, s.live.MovesBound)
@@ -326,7 +337,7 @@ func (s *simulation) rest(since time.Duration, moves int64) {
 			s.rest(s.now, s.ref.moves)
 			return
 		}
-		if s.now-max(since, s.lastWish) < 2*s.maxTTL+time.Second {
+		if s.now-max(since, s.lastWish, s.replays.retryBy) < 2*s.maxTTL+time.Second {
 			s.rest(since, moves)
 			return
 		}

@@ -62,6 +62,9 @@ func (s *simulation) unrest(moving bool) string {
 			if a.leaving {
 				return a.name + " is still leaving"
 			}
+			if !moving && len(a.m.PassedBack()) > 0 {
+				return a.name + " delays the handover of a key that came back"
+			}
 			if i := w.Instance(a.id); i == nil || i.Status != lease.Alive {
 				return a.name + " is not in the world"
 			}

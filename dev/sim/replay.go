@@ -2,6 +2,7 @@ package sim
 
 import (
 	"reflect"
+	"time"
 
 	"github.com/kafka-marshal/marshal/internal/extension"
 	"github.com/kafka-marshal/marshal/internal/lease"
@@ -17,7 +18,14 @@ type replayModel struct {
 	active  bool
 	letters int64          // requested so far; each entry has the next offset as its dead letter
 	done    map[int64]bool // the letters that the reference has marked
+
+	overtaken int           // reports that a later record has overtaken since the end of all faults
+	retryBy   time.Duration // when the last of them is written again at the latest
 }
+
+// maxOvertaken is how many overtaken reports delay the check of L4. The network reorders records even without faults, and
+// a heartbeat that is written together with a report overtakes it at most half of the time.
+const maxOvertaken = 64
 
 func (s *simulation) setUpReplays() {
 	if n := s.cfg.Seed % 5; n == 1 || n == 2 {
@@ -96,6 +104,10 @@ func (s *simulation) referReplays(e *entry) {
 		return
 	}
 	d := &e.rec.Directive
+	if s.quiet && d.Kind == extension.ReportReplay && !e.took && !e.copyOf && s.replays.overtaken < maxOvertaken {
+		s.replays.overtaken++
+		s.replays.retryBy = s.now + slowly(2*time.Second)
+	}
 	_, owner, _ := s.ref.world.Owner(d.Key.Topic, d.Key.Partition)
 	for offset := range s.replays.letters {
 		if s.replays.done[offset] || !s.ref.extension.Replays().Done(extension.Letter{Topic: "dead", Offset: offset}) {

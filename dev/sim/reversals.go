@@ -2,6 +2,7 @@ package sim
 
 import (
 	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/member"
 	"github.com/kafka-marshal/marshal/internal/policy"
 )
 
@@ -30,6 +31,23 @@ func (s *simulation) checkReversals(e *entry, before *policy.Plan) {
 			s.fail("L2", "@%d: the plan sends %s back and forth between %s and %s", e.offset, keyString(ev.Key), s.names[ev.By], s.names[ev.Instance])
 		}
 	}
+}
+
+// notePassedBack fails if a key has come back to a member twice in a row without faults (L2). The member
+// now slows its handovers, so the bound on moves might never be reached. A single return can be due to
+// concurrent Releases.
+func (s *simulation) notePassedBack(a *agent, n member.Notice) {
+	s.live.Delayed++
+	if !s.quiet || s.lost || s.upgrade {
+		return
+	}
+	if a.cameBack[n.Key] && n.Returns > 1 {
+		s.fail("L2", "%s came back to %s %d times in a row", keyString(n.Key), a.name, n.Returns)
+	}
+	if a.cameBack == nil {
+		a.cameBack = map[lease.Key]bool{}
+	}
+	a.cameBack[n.Key] = true
 }
 
 // asksFor reports whether a plan moves a key from one instance to another.

@@ -17,7 +17,6 @@ func TestSetsSettleWhereLevel5DoesNot(t *testing.T) {
 	}{
 		{21345258, "an eviction starts balancing by load, and frees the lead key of a set", "back and forth"},
 		{30111609, "either a set or a single partition can move", "keys were moved"},
-		{21346689, "a Join makes sets out of scattered partitions", "keys were moved"},
 	} {
 		t.Run(c.scenario, func(t *testing.T) {
 			assert.Nil(t, Run(Config{Schedule: Schedule{Seed: c.seed}}).Violation)

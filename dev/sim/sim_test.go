@@ -106,6 +106,10 @@ var failed = []struct {
 	{5006312, "a move was decided before its author's own late heartbeat came, which changed the plan: the simulator had taken it for one that its author knew of"},
 	{5008074, "the later of two Releases came first; what the earlier had been about went by the newer plan to where the older had just brought another key"},
 	{5507485, "two Releases were decided at once; when the first had come, an equally good plan took the place of theirs: the simulator had taken the second for one that knew"},
+	{21346689, "the load plan took a split set to start from its lead key's holder; policy.TestScatteredSetsComeTogetherWithoutExtraMoves has its state"},
+	{60002885, "a key was freed for a swap, and the move that this made room for was not counted as needed"},
+	{60005636, "heartbeats overtook the report of a replay ten times in a row, and the simulator did not wait for the next"},
+	{70001526, "a fast reclaim took part of a set from a running instance, and the simulator told the victim by the epochs of different keys"},
 	{102705, "a token handed out under a lost record was held against those after it, although the loss is an exception"},
 }
 
@@ -118,6 +122,8 @@ func TestSeedsThatOnceFailed(t *testing.T) {
 
 // failedSchedules are those that were found near seeds.
 var failedSchedules = map[string]string{
+	"80000873,often3=tool-asks-for-a-snapshot,fork=3,forkto=686008": "a fast reclaim took effect only in a history that the log had lost, " +
+		"so the simulator did not allow its exception",
 	"5508619,often2=log-loses-its-tail-fetch-is-blind,fork=9,forkto=285912": "who was frozen while the brokers lost its Join woke up, read its own " +
 		"heartbeat back among records of unknown authors, and handed out until it had read the log a second time",
 	"5292808,pace=2,often=log-loses-its-tail,fork=5,forkto=73863": "who is alone and whose heartbeat the brokers had acknowledged and lost waited for it for ever",

@@ -127,6 +127,7 @@ func TestDiagnosis(t *testing.T) {
 		{"nothing fetched", reporting("failed", "no data"), "^failed .*no data.*leader"},
 		{"corrupt batch", reporting("failed", "bad checksum"), "^failed .*bad checksum.*marshal seek"},
 		{"paused by the application", reporting("paused", ""), "^paused_locally "},
+		{"passed back", func(s *scene) { reporting("passed_back", "it came back once")(s); s.Late = false }, "^passed_back .*disagree.*came back once.*same release"},
 		{"condition of a later release", reporting("other", "details"), "^notice .*details"},
 		{"paused topic", func(s *scene) { s.owner(); s.Late = true; s.pause(whole) }, "^paused .*ops.*outage.*resume .*-topic orders$"},
 		{"resumed partition of a paused topic", func(s *scene) { s.owner(); s.pause(whole); s.Resumed = map[lease.Key]bool{first: true} }, ""},
@@ -171,4 +172,14 @@ func TestFlagSurvivesAShell(t *testing.T) {
 		require.NoError(t, err, flag)
 		assert.Equal(t, "<-group><"+value+">", string(out))
 	}
+}
+
+func TestAPartitionThatIsPassedBackCanAlsoBeBehind(t *testing.T) {
+	s := &scene{Partition: Partition{Key: first, Next: 5, End: 100}, w: lease.NewWorld(lease.TopicID{}), now: time.Unix(1e9, 0), level: extension.Level}
+	reporting("passed_back", "")(s)
+	var codes []string
+	for _, p := range NewGroup("g", s.w, s.Reports, policy.Compute(s.w), s.now).Partition(s.Partition) {
+		codes = append(codes, p.Code)
+	}
+	assert.Equal(t, []string{"behind", "passed_back"}, codes)
 }

@@ -123,7 +123,10 @@ func (g *Group) owned(p Partition, owner *lease.Instance) []Problem {
 		problems = append(problems, cmp.Or(g.shared[p.Key], g.condition(p)))
 	}
 	if cmp.Or(problems...).Code == "" {
-		return []Problem{cmp.Or(g.splitSet(p.Key), g.progress(p, owner))}
+		problems = []Problem{cmp.Or(g.splitSet(p.Key), g.progress(p, owner))}
+	}
+	if g.running(owner) {
+		problems = append(problems, g.passing(p.Key))
 	}
 	return problems
 }

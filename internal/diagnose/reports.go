@@ -126,6 +126,24 @@ func (g *Group) drain(in *lease.Instance) Problem {
 	return p
 }
 
+// passedBack is the kind of condition, and the code, of a partition whose next handover waits.
+const passedBack = "passed_back"
+
+// passing reports a partition that members pass back and forth. Its owner reads it meanwhile, so this
+// does not explain a backlog.
+func (g *Group) passing(k lease.Key) Problem {
+	c := g.reports.Conditions[k]
+	if c.Kind != passedBack {
+		return Problem{}
+	}
+	return Problem{
+		Code: passedBack, Severity: Warning, Offset: c.Offset,
+		Text: "the workers disagree about who should own it: " + c.Reason,
+		Advice: "Its owner reads it meanwhile. If this lasts, run the same release with the same options on all workers; " +
+			"a worker that joins or leaves also makes the group plan again.",
+	}
+}
+
 // soften corrects the problem of a condition whose message may not be at fault.
 func (c Condition) soften(p *Problem, k lease.Key, age time.Duration) {
 	switch c.Cause {
@@ -151,7 +169,7 @@ func (c Condition) soften(p *Problem, k lease.Key, age time.Duration) {
 func (g *Group) condition(of Partition) Problem {
 	k := of.Key
 	c, reported := g.reports.Conditions[k]
-	if !reported || c.blamesMessage() && c.Offset < of.Next && !c.Replayed {
+	if !reported || c.Kind == passedBack || c.blamesMessage() && c.Offset < of.Next && !c.Replayed {
 		return Problem{}
 	}
 	p, age := Problem{Code: c.Kind, Severity: Error, Offset: c.Offset}, seconds(g.now.Sub(c.Since))

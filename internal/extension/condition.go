@@ -33,6 +33,7 @@ const (
 	ConditionDeadLettering
 	ConditionHotKey
 	ConditionThrottled
+	ConditionPassedBack
 )
 
 // The reasons of a ConditionNotStarted that is due to the application's hooks.
@@ -65,10 +66,13 @@ const (
 
 // String returns the kind's public name, or "" if it is unknown.
 func (k ConditionKind) String() string {
-	if k > ConditionThrottled {
+	if k > ConditionPassedBack {
 		return ""
 	}
-	return [...]string{"", "failed", "blocked", "retrying", "stalled", "not_started", "unread", "paused", "dead_lettering", "hot_key", "throttled"}[k]
+	return [...]string{
+		"", "failed", "blocked", "retrying", "stalled", "not_started", "unread", "paused", "dead_lettering", "hot_key", "throttled",
+		"passed_back",
+	}[k]
 }
 
 // NamesMessage reports whether the condition is about the one message at its offset.

@@ -39,6 +39,7 @@ func (m *Member) Clone(s *Shared) *Member {
 	c.pending.free = maps.Clone(m.pending.free)
 	c.pending.requested = maps.Clone(m.pending.requested)
 	c.pending.backoff = maps.Clone(m.pending.backoff)
+	c.passes = passes{maps.Clone(m.passes.byKey), maps.Clone(m.passes.held), m.passes.notice}
 	c.seeks = slices.Clone(m.seeks)
 	c.interruptions = maps.Clone(m.interruptions)
 	return &c
@@ -87,6 +88,7 @@ func (m *Member) AppendBinary(b []byte, now, horizon, grain time.Duration) []byt
 	e.bit(m.claims.version != m.planVersion())
 	e.bit(len(m.claims.releasing) > 0 && m.claims.releaseVersion != m.claims.version)
 	e.pending(&m.pending)
+	e.passes(&m.passes)
 	e.num(uint64(len(m.seeks)))
 	for _, s := range m.seeks {
 		e.num(s.seq, uint64(s.d.Next), uint64(s.d.Epoch))
@@ -280,6 +282,15 @@ func (e *encoder) pending(t *pendingClaims) {
 		e.time(r.at)
 		e.span(r.wait)
 	})
+}
+
+func (e *encoder) passes(t *passes) {
+	each(e, t.byKey, func(p pass) {
+		e.time(p.at)
+		e.num(uint64(p.returns))
+		e.bit(p.away, p.reported)
+	})
+	each(e, t.held, func(held bool) { e.bit(held) })
 }
 
 // each appends a map in the order of its keys.

@@ -132,6 +132,8 @@ var derived = map[string]string{
 	".claims.surplus":           "of plan",
 	".claims.subscribed":        "of want",
 	".claims.pinned":            "of want",
+	".passes.byKey.since":       "for display only",
+	".passes.notice":            "for display only",
 	".seeks.d.Body":             "a Seek has none",
 	".seeks.d.Kind":             "all are Seeks",
 }

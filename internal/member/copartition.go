@@ -130,6 +130,9 @@ func (m *Member) claimSets(keys []lease.Key, now Now) (others []lease.Key) {
 			add(lead)
 		}
 	}
+	for _, lead := range m.waitingSets() {
+		add(lead)
+	}
 	for _, part := range split(sets, m.own.maxSize, total(claimSize)) {
 		claimed := slices.Concat(part...)
 		slices.SortFunc(claimed, compareKeys)

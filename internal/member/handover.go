@@ -241,6 +241,7 @@ func (m *Member) writeRelease(p releaseGroup, keys []lease.ReleasedKey, now Now)
 		c.byKey[r.Key].release = seq
 		c.releasing[r.Key] = seq
 		delete(c.ready, r.Key)
+		m.notePass(r.Key, p.unfit)
 	}
 }
 

@@ -131,6 +131,9 @@ func (p *proc) do(out Output) {
 		}
 	}
 	p.notices = append(p.notices, out.Notices...)
+	if n, ok := p.m.TakePassNotice(); ok {
+		p.notices = append(p.notices, n)
+	}
 	if out.Reopen {
 		p.reopens++
 	}

@@ -25,6 +25,7 @@
 //   - reconcile.go: decides what to do with each key that the instance holds.
 //   - claim.go: claims free keys.
 //   - handover.go: drains keys and releases them to their successors.
+//   - passback.go: slows the handovers of a key that keeps coming back.
 //   - reclaim.go and park.go: take over the keys of an earlier instance with the same client ID.
 //   - leave.go: leaves the group.
 package member
@@ -95,6 +96,7 @@ type Member struct {
 	challenge challenge       // checks whether an earlier instance with our client ID is alive
 	claims    claims          // the keys that we hold, and what our consumers subscribe to
 	pending   pendingClaims   // free keys, and our Claims that await read-back
+	passes    passes          // keys that we have recently handed over, or got back
 	seeks     []seek          // Seeks that have not been read back
 	leaving   leaveRequest    // set by Leave and Abandon
 	applied   appliedControls // operator controls
@@ -177,12 +179,17 @@ const (
 	ReadBackOverdue                       // a record of ours was acknowledged, but has not been read back
 	Rejoining                             // our instance was ended; Other is the evictor, our own ID for a forged Leave, or zero for a Base
 	JoinRefused                           // our Join was rejected, usually for its size, so the group lacks our subscriptions
+	PassedBack                            // Key came back after a handover, so it waits here before it goes to Other; see TakePassNotice
 )
 
 // Notice reports one such event. Other is the instance involved, if there is one.
 type Notice struct {
 	Kind  NoticeKind
 	Other lease.InstanceID
+
+	Key     lease.Key     // for PassedBack, like the next two fields
+	Returns int           // how often in a row it has come back
+	Wait    time.Duration // from its return until the next handover
 }
 
 // Append is a record to append to the coordination topic. Pass its seq to Acked or Rejected when

@@ -9,6 +9,7 @@ func (m *Member) read(events []lease.Event, now Now) {
 	for i := range events {
 		e := &events[i]
 		mine := e.Instance == m.cfg.Instance
+		m.followPasses(e, now)
 		switch e.Kind {
 		case lease.Renewed:
 			if mine {

@@ -183,6 +183,7 @@ func (m *Member) reconcile(now Now) {
 		if !rule.Broken(rule.Reconcile) {
 			m.stopLost()
 		}
+		m.holdPassedKeys()
 		m.reconcileHeld()
 		m.claimKeys(now)
 		m.claims.unsent = true
@@ -352,7 +353,7 @@ func (m *Member) decide(k lease.Key) decision {
 			return toKeep
 		}
 		return toHoldIdle
-	case !moving, !m.isLive(mv.To), !m.mayReceive(mv.To, k):
+	case !moving, m.passes.held[k], !m.isLive(mv.To), !m.mayReceive(mv.To, k):
 		return toRun
 	case slices.Contains(c.want.Stalled, k) && !m.drainedByOperator(): // the assignment does not include the pin yet
 		return toRun

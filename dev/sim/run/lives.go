@@ -12,6 +12,7 @@ import (
 type lives struct {
 	owned, balanced times
 	moves, needed   int64
+	delayed         int64
 	most            int64 // of one run
 }
 
@@ -41,11 +42,12 @@ func (l *lives) add(live *sim.Liveness) {
 	l.balanced.add(live.Balanced, live.BalancedBound)
 	l.moves += live.Moves
 	l.needed += live.MovesBound
+	l.delayed += live.Delayed
 	l.most = max(l.most, live.Moves)
 }
 
 func (l *lives) print(out io.Writer) {
 	l.owned.print(out, "owned")
 	l.balanced.print(out, "balanced")
-	fmt.Fprintf(out, "sim: moves=%d moves_bound=%d moves_max=%d\n", l.moves, l.needed, l.most)
+	fmt.Fprintf(out, "sim: moves=%d moves_bound=%d moves_max=%d delayed=%d\n", l.moves, l.needed, l.most, l.delayed)
 }

@@ -21,12 +21,13 @@ func TestAPartitionThatIsPassedBackIsReportedInTheLogAndByWhy(t *testing.T) {
 	old.TTL = lease.MaxTTL
 	old.Join("old", lease.Interest{Topics: []lease.TopicInterest{{Topic: "t", Partitions: 4}}})
 
-	reported := false
+	reported, released := false, map[int32]int64{}
 	for deadline := time.Now().Add(patience); !reported && time.Now().Before(deadline); {
 		old.Heartbeat()
 		for _, k := range m.State().Keys {
-			if k.Client == "old" { // it frees the partition, and so a claims it again
+			if k.Client == "old" && k.Epoch > released[k.Partition] { // it frees the partition, and so a claims it again
 				old.ReleaseAt(lease.Key{Topic: k.Topic, Partition: k.Partition}, k.Epoch, 0)
+				released[k.Partition] = k.Epoch
 			}
 		}
 		s, err := admin.State(t.Context(), testGroup)

@@ -11,7 +11,8 @@ import (
 
 // This worker counts the messages of each partition in memory. It loads the count when it gets a
 // partition, and saves it before the next owner starts. That is exact for clean handovers. To survive
-// crashes too, the handler must also save the count together with the offset.
+// crashes too, the handler must also save the count with the offsets that it covers, as
+// examples/postgres/counter does. The highest offset is not enough: a replayed dead letter has a lower one.
 func ExampleClaimHooks() {
 	broker := brokerWithOrders()
 	defer broker.Close()
@@ -62,26 +63,40 @@ func ExampleClaimHooks() {
 	// saved 103
 }
 
-// invoiceBook stands for a database that numbers the invoices of each partition without gaps.
-type invoiceBook struct {
-	mu      sync.Mutex
-	numbers map[int32]map[int64]int // by partition and offset
+// messageID identifies a message. It stays the same when the message is redelivered or replayed.
+type messageID struct {
+	topic     string
+	partition int32
+	offset    int64
 }
 
-// number returns the invoice number of a message. Only the first call for an offset takes a new one. A
-// database would do this in one transaction, and also check m.Token().
-func (b *invoiceBook) number(m *marshal.Message) int {
+// invoiceBook stands for a database that numbers invoices without gaps.
+type invoiceBook struct {
+	mu      sync.Mutex
+	numbers map[messageID]int
+}
+
+// handle emits a message's invoice. A redelivered or replayed message gets the number that it had before.
+func (b *invoiceBook) handle(ctx context.Context, m *marshal.Message) error {
+	number, err := b.number(ctx, m)
+	if err != nil {
+		return err
+	}
+	return m.Emit(marshal.Output{Topic: "invoices", Key: m.Key, Value: fmt.Append(nil, "invoice ", number)})
+}
+
+// number returns the number that is saved for a message, or else takes the next one and saves it. A
+// database would do this in one transaction, and reject an m.Token() below the partition's highest.
+func (b *invoiceBook) number(_ context.Context, m *marshal.Message) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.numbers[m.Partition] == nil {
-		b.numbers[m.Partition] = map[int64]int{}
+	id := messageID{m.Topic, m.Partition, m.Offset}
+	number, saved := b.numbers[id]
+	if !saved {
+		number = len(b.numbers) + 1
+		b.numbers[id] = number
 	}
-	numbers := b.numbers[m.Partition]
-	if numbers[m.Offset] == 0 {
-		next := len(numbers) + 1
-		numbers[m.Offset] = next
-	}
-	return numbers[m.Offset]
+	return number, nil
 }
 
 // This worker has state of its own and also emits. The two do not commit together, so OnAssigned must not
@@ -94,27 +109,30 @@ func ExampleClaimHooks_exactlyOnce() {
 		log.Fatal(err)
 	}
 
-	// An earlier owner stored two results, and crashed before their outputs were committed.
-	book := &invoiceBook{numbers: map[int32]map[int64]int{0: {0: 1, 1: 2}}}
+	// An earlier owner stored the results of offsets 0 and 2, and crashed before their outputs were committed.
+	book := &invoiceBook{numbers: map[messageID]int{{"orders", 0, 0}: 1, {"orders", 0, 2}: 2}}
 
 	m, consumer := consumeOrders(broker, "worker-2", marshal.ConsumerOptions{ExactlyOnce: true})
 	defer m.Terminate()
 
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
-	err := consumer.Run(ctx, func(_ context.Context, msg *marshal.Message) error {
-		invoice := fmt.Sprint("invoice ", book.number(msg))
-		fmt.Println("offset", msg.Offset, "emits", invoice)
+	err := consumer.Run(ctx, func(ctx context.Context, msg *marshal.Message) error {
 		if msg.Offset == 2 {
-			stop()
+			defer stop() // the last message of this example
 		}
-		return msg.Emit(marshal.Output{Topic: "invoices", Key: msg.Key, Value: []byte(invoice)})
+		return book.handle(ctx, msg)
 	}, marshal.RunOptions{Order: marshal.OrderByPartition})
 	if err != nil {
 		log.Fatal(err)
 	}
+	for offset := range int64(3) {
+		fmt.Println("offset", offset, "has invoice", book.numbers[messageID{"orders", 0, offset}])
+	}
+	fmt.Println(consumer.Stats().Emitted, "outputs")
 	// Output:
-	// offset 0 emits invoice 1
-	// offset 1 emits invoice 2
-	// offset 2 emits invoice 3
+	// offset 0 has invoice 1
+	// offset 1 has invoice 3
+	// offset 2 has invoice 2
+	// 3 outputs
 }

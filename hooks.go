@@ -24,7 +24,10 @@ import (
 //
 // Offsets are committed independently of the hooks, and no hook runs in a crash. State that is saved only
 // in OnRevoked therefore survives only clean handovers. To keep it exact, also save it with each message
-// or batch, together with the offset, and let the store reject writes with an older [Claim.Token].
+// or batch, together with the offsets that it covers, and let the store reject writes with an older
+// [Claim.Token]. Do not keep only the highest offset and ignore every message below it. That drops replayed
+// dead letters, which keep their old offsets, and messages that finish out of order. The program
+// examples/postgres/counter stores ranges of offsets instead.
 //
 // Stored state and outputs do not commit together, even under ExactlyOnce. After a crash, the store can
 // have a message whose outputs were never committed. A handler that emits must therefore get that message

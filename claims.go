@@ -80,8 +80,8 @@ func (c *Claim) Messages(ctx context.Context) iter.Seq2[*Message, error] {
 // It returns the cause of Context if the claim has ended. It fails if next is below the committed
 // offset (use [Consumer.Seek]) or the claim is of a whole topic (commit its messages).
 //
-// Under ExactlyOnce it also fails in OnAssigned, if it would skip messages after a crash or a drain
-// timeout. Their outputs would be lost; see [ClaimHooks].
+// Under ExactlyOnce it also fails in OnAssigned, if it would skip messages after a crash, a drain
+// timeout or a handover that left refused outputs. Their outputs would be lost; see [ClaimHooks].
 func (c *Claim) Progress(ctx context.Context, next int64) error {
 	if ctx == nil {
 		return ErrNilContext

@@ -58,8 +58,9 @@ type ClaimHooks struct {
 	// killed the process does not run again, but its dead letter is written again.
 	//
 	// If the handler emits, skipping ahead loses outputs, and seeking back repeats them. Under ExactlyOnce,
-	// Progress, Seek and Release therefore refuse to skip ahead here if an earlier owner crashed or gave up
-	// on messages in flight, as at a drain timeout, and no owner has delivered from the partition since.
+	// Progress, Seek and Release therefore refuse to skip ahead here if an earlier owner crashed, gave up
+	// on messages in flight, as at a drain timeout or a seek, or left outputs that Kafka had refused. That
+	// lasts until an owner delivers from the partition again.
 	OnAssigned func(ctx context.Context, c *Claim) error
 
 	// OnRevoked runs before the claim is handed over, released, or kept for a restart, while its lease and

@@ -42,7 +42,7 @@ func (c *Consumer) checkSkipAhead(ctx context.Context, k lease.Key, next int64) 
 		m.member.SetInterrupted(k, true) // an older member's snapshot may have dropped the mark
 	}
 	return fmt.Errorf("marshal: OnAssigned cannot skip %s from offset %d to %d under ExactlyOnce: an earlier owner crashed or gave up on "+
-		"messages in flight, so their outputs may be missing; let them be redelivered and emit the outputs again, as ClaimHooks describes",
+		"messages in flight or refused outputs, so outputs may be missing; let the messages be redelivered and emit the outputs again, as ClaimHooks describes",
 		diag.KeyName(k), at, next)
 }
 
@@ -59,14 +59,14 @@ func (c *claim) partition(id int32) *partition {
 	return nil
 }
 
-// noteInterruption marks the partitions whose messages in flight the claim is about to give up on. The
-// caller holds the group's lock.
+// noteInterruption marks the partitions whose messages in flight or refused outputs the claim is about to
+// give up on. The caller holds the group's lock.
 func (c *claim) noteInterruption() {
 	if c.consumer == nil || !c.consumer.options.ExactlyOnce || c.m.member == nil {
 		return
 	}
 	for _, p := range c.partitions() {
-		if !p.ended() && p.inFlight() > 0 {
+		if !p.ended() && (p.inFlight() > 0 || c.consumer.runner.Load().HasUnwritten(&p.run)) {
 			c.m.member.SetInterrupted(p.key(), true)
 			clock.Notify(c.m.kick)
 		}

@@ -102,6 +102,18 @@ func (r *Runner[M]) InFlight(p *Partition[M]) InFlight {
 	return f
 }
 
+// HasUnwritten reports whether outputs or dead letters of p wait in the outbox. Unlike InFlight, it includes
+// those that Kafka has refused. It is false for nil.
+func (r *Runner[M]) HasUnwritten(p *Partition[M]) bool {
+	if r == nil {
+		return false
+	}
+	r.lock()
+	defer r.unlock()
+	l := r.lanes[p.Key]
+	return l != nil && l.Value != nil && l.Value.outputs != nil && l.Value.outputs.input.Bytes() > 0
+}
+
 // Starved returns the number of calls so far, and whether p has work while every worker is busy.
 func (r *Runner[M]) Starved(p *Partition[M]) (calls int64, starved bool) {
 	r.lock()

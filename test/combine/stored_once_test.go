@@ -244,3 +244,77 @@ func TestProgressOutsideOnAssignedIsAcceptedAfterACrash(t *testing.T) {
 		must(t, c.Progress(bg, storedEnd))
 	})
 }
+
+// startRefused starts worker a, and waits until it has saved every offset while Kafka refuses its outputs.
+func (o *storedOnce) startRefused() (a *process, allow func()) {
+	o.t.Helper()
+	allow = refuse(o.k, "out")
+	a = o.start("a", o.handle)
+	if !within(time.Minute, func() bool { return o.stored.Load() == storedEnd && a.c.Healthy() != nil }) {
+		o.t.Fatalf("the stored offset is %d; Healthy returns %v", o.stored.Load(), a.c.Healthy())
+	}
+	time.Sleep(time.Minute) // Kafka refuses each key's output in turn
+	return a, allow
+}
+
+func TestRefusedOutputsAreAnInterruption(t *testing.T) {
+	for name, handOver := range map[string]func(*testing.T, *process, *marshal.Claim){
+		"clean stop":                     func(_ *testing.T, a *process, _ *marshal.Claim) { a.stop() },
+		"clean stop with KeepPartitions": func(_ *testing.T, a *process, _ *marshal.Claim) { a.stop() },
+		"Release": func(t *testing.T, a *process, c *marshal.Claim) {
+			must(t, c.Release(bg, -1))
+			a.stop()
+		},
+		"Terminate": func(_ *testing.T, a *process, _ *marshal.Claim) {
+			a.ends = marshal.ErrTerminated
+			a.c.Terminate(true)
+			a.stop()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			play(t, 1, func(t *testing.T, s *scene) {
+				o := newStoredOnce(s)
+				s.co.DrainTimeout = time.Minute
+				s.ro.KeepPartitions = strings.HasSuffix(name, "KeepPartitions")
+				var claim atomic.Pointer[marshal.Claim]
+				s.co.Hooks.OnAssigned = func(_ context.Context, c *marshal.Claim) error {
+					claim.Store(c)
+					return nil
+				}
+				a, allow := o.startRefused()
+				s.ro.KeepPartitions = false
+				began := time.Now()
+				handOver(t, a, claim.Load())
+				took := time.Since(began)
+				if took > 5*time.Second {
+					t.Errorf("the drain waited %v for refused outputs", took)
+				}
+				allow()
+				o.expectRefusal("c", byProgress)
+				o.expectSkip()
+			})
+		})
+	}
+}
+
+func TestASeekThatDropsMessagesInFlightIsAnInterruption(t *testing.T) {
+	play(t, 1, func(t *testing.T, s *scene) {
+		o := newStoredOnce(s)
+		var assigned atomic.Int32
+		s.co.Hooks = &marshal.ClaimHooks{OnAssigned: func(ctx context.Context, _ *marshal.Claim) error {
+			if assigned.Add(1) == 1 {
+				return nil
+			}
+			return sleep(ctx, time.Hour) // a delivery after the seek would end the interruption
+		}}
+		a := o.startStuck()
+		time.Sleep(5 * time.Second) // so that no output is repeated
+		must(t, consumerSeek(bg, a, stuckAt))
+		if !within(time.Minute, func() bool { return assigned.Load() == 2 }) {
+			t.Fatal("the seek has not started a new claim")
+		}
+		a.stop()
+		o.expectRefusal("c", byProgress)
+		o.expectSkip()
+	})
+}

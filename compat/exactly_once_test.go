@@ -5,37 +5,61 @@ package compat
 import (
 	"context"
 	"fmt"
+	"os"
 	"strings"
 	"sync"
 	"testing"
 
+	"github.com/sirupsen/logrus"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/testutil"
+	"github.com/kafka-marshal/marshal/testutil/workers"
 )
 
 const outputTopic = "invoices"
 
 // startExactlyOnce starts a worker in this process that emits each message's partition and offset.
 func (f *fleet) startExactlyOnce(name string) (c *marshal.Consumer, stop func()) {
-	m, err := marshal.NewMarshaler(name, group, f.Addrs(), marshal.WithLease(leaseTTL, 0), marshal.WithLogger(testutil.Logger(f.t)))
+	return f.startExactlyOnceWith(name, nil, marshal.RunOptions{})
+}
+
+// startExactlyOnceWith is like startExactlyOnce, with hooks and options.
+func (f *fleet) startExactlyOnceWith(name string, hooks *marshal.ClaimHooks, options marshal.RunOptions) (c *marshal.Consumer, stop func()) {
+	m, err := marshal.NewMarshaler(name, group, f.Addrs(), marshal.WithLease(leaseTTL, 0), marshal.WithLogger(f.logger(name)))
 	require.NoError(f.t, err)
 	f.t.Cleanup(m.Terminate)
-	c, err = m.NewConsumer([]string{topic}, marshal.ConsumerOptions{ExactlyOnce: true, CommitInterval: f.template.Options.CommitInterval})
+	c, err = m.NewConsumer([]string{topic}, marshal.ConsumerOptions{ExactlyOnce: true, Hooks: hooks, CommitInterval: f.template.Options.CommitInterval})
 	require.NoError(f.t, err)
 	ctx, cancel := context.WithCancel(f.t.Context())
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		assert.NoError(f.t, c.Run(ctx, func(_ context.Context, m *marshal.Message) error {
 			return m.Emit(marshal.Output{Topic: outputTopic, Value: fmt.Appendf(nil, "%d/%d", m.Partition, m.Offset)})
-		}, marshal.RunOptions{}))
+		}, options))
 	})
 	stop = func() { cancel(); wg.Wait(); m.Terminate() }
 	f.t.Cleanup(stop)
 	return c, stop
+}
+
+// logger returns the logger of a worker in this process. The fleet checks its log like any other.
+func (f *fleet) logger(name string) *logrus.Logger {
+	file, err := os.Create(workers.LogFile(f.template.Dir, name))
+	require.NoError(f.t, err)
+	f.t.Cleanup(func() {
+		assert.NoError(f.t, file.Close())
+		if f.t.Failed() {
+			f.t.Logf("log of %s:\n%s", name, f.applicationLog(name))
+		}
+	})
+	f.started = append(f.started, name)
+	log := logrus.New()
+	log.Out = file
+	return log
 }
 
 // countHandled counts how often each message was emitted in a committed transaction, or finished by one of
@@ -71,9 +95,12 @@ func (f *runFleet) countHandled() map[string]int {
 
 // Clean handovers in both directions neither lose nor repeat a message. A Seek is obeyed even if only a
 // released worker's snapshot is left of it.
-func TestExactlyOnceSharesAGroupWithTheLastRelease(t *testing.T) {
-	t.Parallel()
-	f := withRun(newFleet(t, lastRelease, testutil.WithTopic(outputTopic, 1)))
+func TestExactlyOnceSharesAGroupWithARelease(t *testing.T) {
+	inParallelAgainst(t, laterReleases, testExactlyOnceSharesAGroup)
+}
+
+func testExactlyOnceSharesAGroup(t *testing.T, release version) {
+	f := withRun(newFleet(t, release, testutil.WithTopic(outputTopic, 1)))
 	f.start("released-1")
 	c, stop := f.startExactlyOnce("once-1")
 	f.await("a share, and Healthy to name the released worker", func() bool {
@@ -97,8 +124,8 @@ func TestExactlyOnceSharesAGroupWithTheLastRelease(t *testing.T) {
 		require.Equal(t, 1, n, message)
 	}
 
-	t.Log("a released Seek, and a released snapshot without its mark")
-	f.cli(lastRelease, fmt.Sprintf("seek -topic %s -partition 0 -offset 0", topic))
+	t.Log("a released Seek, and a released snapshot, which lacks its mark below level 5")
+	f.cli(release, fmt.Sprintf("seek -topic %s -partition 0 -offset 0", topic))
 	f.verify()
 	require.NoError(t, f.DeleteRecords(marshal.MarshalTopic, shard, f.requestSnapshot()))
 	f.startExactlyOnce("once-2")

@@ -19,6 +19,7 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/wire"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -217,4 +218,26 @@ func (x *fixture) readNewRecords(f *fleet) {
 			x.Records = append(x.Records, r.Value)
 		}
 	}
+}
+
+// decoded returns the fixture's records, without timestamps.
+func (x fixture) decoded() []lease.Record {
+	records := make([]lease.Record, len(x.Records))
+	for i, value := range x.Records {
+		records[i].Offset = int64(i)
+		new(wire.Decoder).Decode(value, &records[i])
+	}
+	return records
+}
+
+// directives returns the directives of one kind. No coordination record may have been deleted.
+func (f *fleet) directives(kind lease.DirectiveKind) (directives []lease.Directive) {
+	var x fixture
+	x.readNewRecords(f)
+	for _, r := range x.decoded() {
+		if r.Kind == lease.KindDirective && r.Directive.Kind == kind {
+			directives = append(directives, r.Directive)
+		}
+	}
+	return directives
 }

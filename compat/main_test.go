@@ -23,8 +23,10 @@ import (
 type version string
 
 const (
-	firstRelease version = "8d3e094" // feature level 2
-	current      version = "current"
+	firstRelease  version = "8d3e094" // feature level 2
+	secondRelease version = "291f842" // feature level 4
+	thirdRelease  version = "4e61078" // feature level 5
+	current       version = "current"
 )
 
 var (
@@ -32,6 +34,7 @@ var (
 
 	releases      []version // oldest first
 	laterReleases []version // those with Run, controls, load balancing and the contrib modules
+	level5OrLater []version // those with replay, MaxCrashes and ExactlyOnce
 	lastRelease   version
 )
 
@@ -47,7 +50,7 @@ func TestMain(m *testing.M) {
 	for name := range strings.FieldsSeq(os.Getenv("COMPAT_RELEASES")) {
 		releases = append(releases, version(name))
 	}
-	laterReleases, lastRelease = releases[1:], releases[len(releases)-1]
+	laterReleases, level5OrLater, lastRelease = releases[1:], releases[2:], releases[len(releases)-1]
 	m.Run()
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/extension"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -63,8 +64,31 @@ func (f *fleet) snapshotByRelease() {
 	}
 }
 
-func TestReplayBesideAReleasedWorker(t *testing.T) {
-	inParallelAgainst(t, releases, func(t *testing.T, release version) {
+// requestReplay runs a replay command that cannot finish, and kills it once its request is recorded.
+func (f *fleet) requestReplay(v version, args string) {
+	f.t.Helper()
+	before := len(f.directives(extension.RequestReplay))
+	ctx, kill := context.WithCancel(f.t.Context())
+	defer kill()
+	command := exec.CommandContext(ctx, v.binary("marshal"), strings.Fields(fmt.Sprint(args, " -group ", group, " -brokers ", f.Addrs()[0]))...)
+	require.NoError(f.t, command.Start())
+	f.await("the request", func() bool { return len(f.directives(extension.RequestReplay)) > before })
+	kill()
+	require.Error(f.t, command.Wait())
+}
+
+func TestReplayIsCarriedOutByTheOtherVersion(t *testing.T) {
+	inBothDirections(t, level5OrLater, func(f *fleet, command, worker string) {
+		withRun(f).start(worker)
+		f.cli(f.versionOf(command), "replay -topic orders -partition 0 -offset 0")
+		assert.Equal(f.t, 2, f.deliveriesOf(worker, 0))
+		f.checkWorkers()
+		f.verify()
+	})
+}
+
+func TestReplayBesideAReleaseWithoutIt(t *testing.T) {
+	inParallelAgainst(t, []version{firstRelease, secondRelease}, func(t *testing.T, release version) {
 		const first = " -topic orders -partition 0"
 		const replay = "replay" + first + " -offset 0"
 		f := newRunFleet(t, release)
@@ -79,12 +103,7 @@ func TestReplayBesideAReleasedWorker(t *testing.T) {
 		f.terminate("released-1")
 		f.start("current-1")
 		f.cli(current, "pause"+first)
-		ctx, kill := context.WithCancel(t.Context())
-		command := exec.CommandContext(ctx, current.binary("marshal"), strings.Fields(fmt.Sprint(replay, " -group ", group, " -brokers ", f.Addrs()[0]))...)
-		require.NoError(t, command.Start())
-		f.await("the request", func() bool { return f.countInLog("replays offset 0") > 0 })
-		kill()
-		require.Error(t, command.Wait())
+		f.requestReplay(current, replay)
 
 		t.Log("a released member writes a snapshot, which lacks the request")
 		f.snapshotByRelease()

@@ -1,0 +1,71 @@
+//go:build compat
+
+package compat
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/extension"
+	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/testutil"
+)
+
+// Level 6 adds the restoring Seek, a directive about interrupted partitions, and checkpoint sections.
+// A worker of level 5 reads the records as they are written, and another one starts from the snapshot.
+func TestStoredOffsetsBesideTheThirdRelease(t *testing.T) {
+	t.Parallel()
+	f := withRun(newFleet(t, thirdRelease, testutil.WithTopic(outputTopic, 1)))
+	f.start("released-1")
+	f.startBystander("released-2")
+	f.produce(afterPoison)
+	f.awaitCommits()
+	f.kill("released-1")
+
+	t.Log("the successor of an evicted worker seeks back to a stored offset")
+	const stored = 1
+	var consumer *marshal.Consumer
+	var sought atomic.Bool
+	started := make(chan struct{})
+	hooks := &marshal.ClaimHooks{OnAssigned: func(ctx context.Context, c *marshal.Claim) error {
+		if c.Partition != 0 || sought.Swap(true) {
+			return nil
+		}
+		<-started
+		return consumer.Seek(ctx, topic, 0, stored)
+	}}
+	consumer, stop := f.startExactlyOnceWith("current-1", hooks, marshal.RunOptions{MaxCrashes: 2})
+	close(started)
+	f.produce(1)
+	f.awaitCommits()
+	f.await("a directive about interruptions", func() bool { return len(f.directives(extension.ReportInterruptions)) > 0 })
+	seeks := f.directives(lease.Seek)
+	require.Len(t, seeks, 1)
+	assert.True(t, extension.IsRestoringSeek(&seeks[0]))
+	assert.Contains(t, f.applicationLog("current-1"), "member released-2 is too old to keep them")
+	counts := f.countHandled()
+	assert.Equal(t, []int{1, 2}, []int{counts[fmt.Sprint("0/", stored-1)], counts[fmt.Sprint("0/", stored)]})
+	f.requestSnapshot()
+	f.terminate("released-2")
+	f.verify()
+
+	t.Log("rollback from a snapshot of level 6")
+	start := f.requestSnapshot()
+	stop()
+	require.NoError(t, f.DeleteRecords(marshal.MarshalTopic, shard, start))
+	from := f.produced
+	f.start("released-3")
+	f.terminate("released-3")
+	for p, finished := range f.finished("released-3") {
+		assert.Equal(t, offsetsBetween(from, f.produced), finished, "partition %d", p)
+	}
+	assert.Zero(t, f.count("base", start), "released-3 reset the group's history")
+	f.checkWorkers()
+	f.verify()
+}

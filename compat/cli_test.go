@@ -104,6 +104,28 @@ func TestCLIDiagnosisAndControls(t *testing.T) {
 	})
 }
 
+// The commands of level 5, on a group with crash records and a pending replay.
+func TestCLIPeekAndReplay(t *testing.T) {
+	against(t, level5OrLater, func(t *testing.T, release version) {
+		x := loadFixture(t, recoveryFixtures, release)
+		f := x.restore(t, x.Records)
+		const orders = " -group billing -topic orders "
+		for code, commands := range [][]string{
+			0: {
+				"log -group billing -no-heartbeats -o json", fmt.Sprint("why", orders, "-partition ", crashPartition, " -o json"),
+				"peek -topic orders -partition 2 -offset 1 -o json", "deadletters -group billing -o json",
+				"replay -n -group billing -by ops -o json", "replay -n" + orders + "-by ops -partition 2 -offset 1 -o json",
+			},
+			1: {"peek -topic orders -partition 2 -offset 99999", "replay -n" + orders + "-partition 2 -offset 99999"},
+			2: {"peek", "deadletters", "replay", "replay -group billing -offset 1"},
+		} {
+			for _, args := range commands {
+				f.assertSameOutput(t, args, code)
+			}
+		}
+	})
+}
+
 // assertSameOutput checks the exit code of a command in both versions, and compares their output.
 func (f *fleet) assertSameOutput(t *testing.T, args string, code int) {
 	t.Run(args, func(t *testing.T) {
@@ -119,7 +141,7 @@ func (f *fleet) assertSameOutput(t *testing.T, args string, code int) {
 }
 
 // unstable matches the paths of JSON values that are prose or depend on the clock.
-var unstable = regexp.MustCompile(`\.(text|why|reason|advice|error|stays|status|overdue|(effects|findings|notes|notices)\[\d+\])$|^(\[\d+\])+\.time$`)
+var unstable = regexp.MustCompile(`\.(text|why|reason|advice|error|stays|status|overdue|lag_ns|(effects|findings|notes|notices)\[\d+\])$|^(\[\d+\])+\.time$`)
 
 // flatten returns a line for each value in decoded JSON. Unstable values contribute only their type.
 func flatten(path string, value any) (lines []string) {

@@ -6,8 +6,9 @@
 //   - the assignment, with and without BalanceByLoad and CoPartition;
 //   - the flags, exit codes and JSON output of the marshal command;
 //   - workers of several versions in one group, through an upgrade and a rollback;
-//   - what the current version makes of the records, snapshots, checkpoints, offset metadata and
-//     dead letters that a release wrote. These fixtures are in testdata.
+//   - what the current version makes of the records, snapshots, checkpoints, offset metadata, dead
+//     letters, crash records, replay records, seek marks and transaction checkpoints that a release
+//     wrote. These fixtures are in testdata.
 //
 // Additions are allowed, and the wording of messages is never compared.
 //

@@ -35,7 +35,8 @@ type fixture struct {
 	Running  int64            // after this many records, workers own partitions
 	Records  [][]byte         // the group's coordination records, from offset 0
 
-	Held *heldBack `json:",omitempty"` // only in a checkpoint fixture
+	Held     *heldBack `json:",omitempty"` // only in a checkpoint fixture
+	Recovery *recovery `json:",omitempty"` // only in a recovery fixture
 }
 
 // The kinds of fixtures. Each is a directory with one file per release.
@@ -43,6 +44,7 @@ const (
 	groupFixtures      = "testdata"
 	checkpointFixtures = "testdata/checkpoints"
 	letterFixtures     = "testdata/letters"
+	recoveryFixtures   = "testdata/recovery"
 )
 
 func readFixture(t *testing.T, kind string, release version, into any) {
@@ -83,9 +85,13 @@ func (x fixture) restore(t *testing.T, records [][]byte) *fleet {
 		_, err := f.Produce(marshal.MarshalTopic, shard, testutil.Message{Key: []byte(group), Value: value, Time: written})
 		require.NoError(t, err)
 	}
-	if x.Held != nil {
+	switch {
+	case x.Held != nil:
 		f.produce(x.Held.End)
-	} else {
+	case x.Recovery != nil:
+		f.produceInvoices()
+		f.produceInvoice(crashPartition, crashOffset)
+	default:
 		f.produce(x.Offsets[0].Offset)
 	}
 	return f

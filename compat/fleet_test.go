@@ -214,9 +214,11 @@ func (o committedOffset) owner() string {
 	return ""
 }
 
-func (f *fleet) offsets() (all []committedOffset) {
+func (f *fleet) offsets() []committedOffset { return f.offsetsOf(group) }
+
+func (f *fleet) offsetsOf(kafkaGroup string) (all []committedOffset) {
 	for p := range int32(partitions) {
-		offset, metadata, err := f.Committed(group, topic, p)
+		offset, metadata, err := f.Committed(kafkaGroup, topic, p)
 		require.NoError(f.t, err)
 		all = append(all, committedOffset{p, offset, metadata})
 	}
@@ -224,12 +226,14 @@ func (f *fleet) offsets() (all []committedOffset) {
 }
 
 // commit commits under the group id from a client that is not a worker.
-func (f *fleet) commit(o committedOffset) {
+func (f *fleet) commit(o committedOffset) { f.commitAs(group, o) }
+
+func (f *fleet) commitAs(kafkaGroup string, o committedOffset) {
 	client, err := kafka.Dial(f.t.Context(), "test", f.Addrs(), nil)
 	require.NoError(f.t, err)
 	defer client.Close()
 	commits := []kafka.Committed{{Topic: topic, Partition: o.Partition, Offset: o.Offset, Metadata: o.Metadata}}
-	require.NoError(f.t, client.CommitOffsets(f.t.Context(), group, commits))
+	require.NoError(f.t, client.CommitOffsets(f.t.Context(), kafkaGroup, commits))
 	require.NoError(f.t, commits[0].Err)
 }
 

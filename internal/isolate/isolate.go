@@ -130,7 +130,8 @@ func (p *Policy) Admit(c Call, now time.Duration) (v Verdict, blames int) {
 	part := p.partitions[c.Claim]
 	watched := part != nil && !part.ended && c.Handler && !part.report.Done
 	if watched {
-		switch blames = part.blamesOf(c.Offset); {
+		blames = part.blamesOf(c.Offset)
+		switch {
 		case !part.synced:
 			return Wait, 0
 		case blames >= p.maxCrashes && !slices.Contains(part.rechecked, c.Offset):

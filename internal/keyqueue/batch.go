@@ -23,7 +23,8 @@ func (q *Queue[P, T]) Append(p *Partition[P, T], t *Task[T]) (previous *Task[T])
 	if t.Key == Unordered {
 		return nil
 	}
-	if previous = p.newest.swap(t); previous != nil {
+	previous = p.newest.swap(t)
+	if previous != nil {
 		previous.successor, t.behind = t, true
 	}
 	return previous
@@ -39,7 +40,8 @@ func (p *Partition[P, T]) First() *Task[T] {
 
 // NextRetry returns FirstDue if it is the turn of p's retries, and otherwise nil.
 func (p *Partition[P, T]) NextRetry() *Task[T] {
-	if p.retried = p.due.head != nil && !(p.retried && p.hasNewWork()); p.retried {
+	p.retried = p.due.head != nil && !(p.retried && p.hasNewWork())
+	if p.retried {
 		return p.due.head
 	}
 	return nil

@@ -5,7 +5,8 @@ package keyqueue
 func (q *Queue[P, T]) PutBack(p *Partition[P, T], t *Task[T]) {
 	p.stop(t)
 	p.waiting.add(t)
-	if t.next, p.due.head = p.due.head, t; t.next == nil {
+	t.next, p.due.head = p.due.head, t
+	if t.next == nil {
 		p.due.tail = t
 	}
 	p.retried = false

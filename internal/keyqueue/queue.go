@@ -58,7 +58,8 @@ func (p *Partition[P, T]) Rekey(t *Task[T], key Key) {
 	if t.Key != Unordered {
 		p.newest.remove(t)
 	}
-	if t.Key = key; key != Unordered {
+	t.Key = key
+	if key != Unordered {
 		p.newest.swap(t)
 	}
 }
@@ -177,7 +178,8 @@ func (q *Queue[P, T]) Done(p *Partition[P, T], t *Task[T]) {
 func (p *Partition[P, T]) done(t *Task[T]) {
 	p.stop(t)
 	if next := t.successor; next != nil {
-		if next.behind = false; !p.running.has(next) { // it may be in the same batch
+		next.behind = false
+		if !p.running.has(next) { // it may be in the same batch
 			p.unblocked.set(&next.slot, next, rank{major: next.seq})
 		}
 	} else if t.Key != Unordered {

@@ -8,7 +8,8 @@ func (q *Queue[P, T]) Remove(p *Partition[P, T], t *Task[T]) {
 	p.waiting.remove(t)
 	for _, previous := range slices.Concat(p.running, p.waiting) {
 		if previous.successor == t {
-			if previous.successor = t.successor; t.successor == nil {
+			previous.successor = t.successor
+			if t.successor == nil {
 				p.newest.swap(previous)
 			}
 			return

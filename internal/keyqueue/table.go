@@ -23,7 +23,8 @@ func (k *keyTable[T]) swap(t *Task[T]) *Task[T] {
 	}
 	link := k.find(t.Key)
 	old := *link
-	if *link = t; old != nil {
+	*link = t
+	if old != nil {
 		t.collision = old.collision
 	} else {
 		t.collision = nil

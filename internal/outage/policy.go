@@ -76,7 +76,8 @@ func (p *Policy[T]) Failing() bool { return p.failing }
 
 // Succeeded records a successful call. It reports whether Next may have become due.
 func (p *Policy[T]) Succeeded(started, now time.Duration) bool {
-	if p.score = max(p.score-successWeight, 0); p.score == 0 {
+	p.score = max(p.score-successWeight, 0)
+	if p.score == 0 {
 		p.provenAt, p.failing = max(p.provenAt, started), false
 	}
 	p.probeAt, p.probeGap = now, minProbeGap
@@ -114,7 +115,8 @@ func (p *Policy[T]) Failed(m *Message[T], now time.Duration) Verdict {
 	if !p.failing {
 		p.failing, p.since = true, now
 	}
-	if m.failures++; m.failures == 1 {
+	m.failures++
+	if m.failures == 1 {
 		m.first, p.score = now, min(p.score+1, maxScore)
 	}
 	m.last = now
@@ -153,7 +155,8 @@ func (p *Policy[T]) Next(now time.Duration) (*Message[T], time.Duration) {
 			again = m.wake
 			break
 		}
-		if p.backingOff.remove(m); p.waitEnds(m) <= now {
+		p.backingOff.remove(m)
+		if p.waitEnds(m) <= now {
 			return m, now
 		}
 		if p.unproven.Len() == 0 { // on a busy topic, proof usually comes first

@@ -14,9 +14,21 @@ func TestPartitionListsItsRunningAndWaitingTasks(t *testing.T) {
 	q.Start(&p)
 	assert.Equal(t, []*Task[int]{first}, p.Running())
 	assert.Equal(t, []*Task[int]{second}, p.Waiting())
-	assert.False(t, first.Detached())
-	q.Detach(&p, first)
-	assert.True(t, first.Detached())
+}
+
+func TestADetachedTaskOccupiesNoWorkerUntilItIsAttached(t *testing.T) {
+	var q Queue[int, int]
+	var p, other Partition[int, int]
+	q.Add(&p, new(Task[int]), new(Task[int]))
+	q.Add(&other, new(Task[int]), new(Task[int]))
+	q.Start(&other)
+	task := q.Start(&p)
+	q.Detach(&p, task)
+	assert.Same(t, &p, q.Next())
+	q.Attach(&p, task)
+	assert.Same(t, &other, q.Next())
+	q.Done(&p, task)
+	assert.Same(t, &p, q.Next())
 }
 
 func TestKeyTableGrowsWithItsKeys(t *testing.T) {

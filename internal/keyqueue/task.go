@@ -22,9 +22,6 @@ type Task[T any] struct {
 	behind    bool // see Behind
 }
 
-// Detached reports whether the task is running without a worker; see Queue.Detach.
-func (t *Task[T]) Detached() bool { return t.detached }
-
 type fifo[T any] struct{ head, tail *Task[T] }
 
 func (f *fifo[T]) push(t *Task[T]) {

@@ -357,7 +357,7 @@ func (s *State) addConditions(w *lease.World, ext *extension.State) {
 			})
 			s.Keys[at].Conditions = append(s.Keys[at].Conditions, Condition{
 				Partition: c.Key.Partition, Kind: ConditionKind(c.Kind.String()), Offset: c.Offset, Since: time.UnixMilli(c.Since),
-				Attempts: c.Attempts, Failing: c.Failing, Full: c.Full, Reason: c.Reason,
+				Attempts: c.Attempts, Failing: c.Failing, Full: c.Full, Reason: c.Text(),
 			})
 		}
 	}

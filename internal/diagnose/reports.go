@@ -2,7 +2,6 @@ package diagnose
 
 import (
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/extension"
@@ -26,7 +25,7 @@ func (r *Reports) AddConditions(w *lease.World, ext *extension.State) {
 		for _, c := range conditions {
 			r.Conditions[c.Key] = Condition{
 				Kind: c.Kind.String(), Reason: c.Reason, Offset: c.Offset, Since: time.UnixMilli(c.Since), Attempts: c.Attempts, Failing: c.Failing,
-				Full: c.Full, Cause: c.Cause, PerHour: c.PerHour, Percent: c.Percent,
+				Full: c.Full, Batch: c.Batch, Cause: c.Cause, PerHour: c.PerHour, Percent: c.Percent,
 				Replayed: c.Kind.NamesMessage() && ext.Replays().Pending(c.Key, c.Offset),
 			}
 		}
@@ -58,7 +57,7 @@ type Condition struct {
 	Offset            int64
 	Since             time.Time
 	Attempts, Failing int
-	Full              bool
+	Full, Batch       bool
 	Cause             extension.Cause
 	PerHour, Percent  int
 	Replayed          bool // its message is being replayed, so it may be below the committed offset
@@ -231,7 +230,7 @@ func (g *Group) condition(of Partition) Problem {
 	default:
 		p.Code, p.Severity, p.Text = "notice", Warning, "the owner reports a condition that this release does not know"
 	}
-	if strings.HasPrefix(c.Reason, extension.ReasonBatch) {
+	if c.Batch {
 		p.Advice, p.Command = "Any message of the batch may be at fault, so do not skip this one. Read the owner's log. "+
 			"A batch that fails is split until the bad message is alone; set RunOptions.Timeout to make a hung one fail.", ""
 	}
@@ -244,7 +243,7 @@ func (g *Group) condition(of Partition) Problem {
 		p.Text += " during a replay"
 	}
 	if c.Reason != "" {
-		p.Text += ": " + c.Reason
+		p.Text += ": " + extension.Condition{Batch: c.Batch, Reason: c.Reason}.Text()
 	}
 	if c.Failing > 1 {
 		p.Text += fmt.Sprintf("; %d messages are failing", c.Failing)

@@ -123,7 +123,7 @@ func (g *Group) outage(s *sharing) Problem {
 	}
 	p.Text = fmt.Sprintf("a dependency is probably down: %s for %v in %s", what, seconds(g.now.Sub(s.since())), s.where())
 	if example.Reason != "" {
-		p.Text += ": " + strings.TrimPrefix(example.Reason, extension.ReasonBatch)
+		p.Text += ": " + example.Reason
 	}
 	return p
 }

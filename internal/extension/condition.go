@@ -44,8 +44,9 @@ const (
 	ReasonHookBlocked = "a hook of the previous claim has not returned"
 )
 
-// ReasonBatch begins the reason of a condition whose message only stands for a batch of several.
-const ReasonBatch = "it is one of a batch, for which "
+// batchPrefix begins the text of a condition whose message only stands for a batch. At feature level 5 it is
+// the only sign of that, so it is also written and read beside the flag.
+const batchPrefix = "it is one of a batch, for which "
 
 // Cause refines a kind. Older releases ignore it, and a cause that is unknown counts as none.
 type Cause uint8
@@ -91,10 +92,19 @@ type Condition struct {
 	Since             int64 // Unix ms by the owner's clock
 	Attempts, Failing int
 	Full              bool
+	Batch             bool // the message only stands for a batch of several, any of which may be at fault
 	Reason            string
 	Cause             Cause
 	PerHour           int // dead letters
 	Percent           int // of the worker's messages that are dead letters, or of the waiting ones that have the hot key
+}
+
+// Text returns the reason for display.
+func (c Condition) Text() string {
+	if c.Batch {
+		return batchPrefix + c.Reason
+	}
+	return c.Reason
 }
 
 // conditionTable holds each running member's last report, undecoded. It is not part of a
@@ -165,6 +175,8 @@ const (
 
 	causeShift = 3 // the next five bits are the Cause
 	causeMask  = 1<<5 - 1
+
+	conditionBatch = 1 << 8
 )
 
 // ConditionReport is the encoded conditions of a member. The zero value says that all is well.
@@ -185,7 +197,8 @@ func NewConditionReport(conditions []Condition) ConditionReport {
 	var previous Condition
 	omitted := len(conditions)
 	for _, c := range conditions {
-		c.Reason = strings.ToValidUTF8(c.Reason[:min(len(c.Reason), MaxConditionReason)], "")
+		text := c.Text()
+		c.Reason = strings.ToValidUTF8(text[:min(len(text), MaxConditionReason)], "")
 		longer := appendCondition(entries, &c, &previous)
 		if len(longer) > maxConditionBytes-binary.MaxVarintLen32 {
 			break
@@ -205,6 +218,9 @@ func appendCondition(b []byte, c, previous *Condition) []byte {
 	var texts []byte
 	if c.Full {
 		flags |= conditionFull
+	}
+	if c.Batch {
+		flags |= conditionBatch
 	}
 	if c.Key.Topic != previous.Key.Topic {
 		flags, texts = flags|conditionHasTopic, appendBytes(texts, []byte(c.Key.Topic))
@@ -248,7 +264,10 @@ func DecodeConditions(body string) (conditions []Condition, omitted int) {
 			return nil, 0
 		}
 		if c.Kind.String() != "" {
-			conditions = append(conditions, c)
+			decoded := c // the next entry may repeat the whole text
+			decoded.Reason, decoded.Batch = strings.CutPrefix(c.Reason, batchPrefix)
+			decoded.Batch = decoded.Batch || flags&conditionBatch != 0
+			conditions = append(conditions, decoded)
 		}
 	}
 	return conditions, omitted

@@ -20,3 +20,22 @@ func TestCausesAndRatesUseTheReleasedLayout(t *testing.T) {
 	conditions[1].PerHour++
 	assert.Equal(t, report.outline, NewConditionReport(conditions).outline)
 }
+
+func TestABatchIsKnownByItsFlagOrByTheTextOfLevel5(t *testing.T) {
+	c := Condition{Key: key, Kind: ConditionRetrying, Batch: true, Reason: "why"}
+	const numbers, text = "\x03\x00\x00\x01\x00\x00\x00\x01t", "\x23it is one of a batch, for which why"
+	assert.Equal(t, "\x00\x86\x02"+numbers+text, NewConditionReport([]Condition{c}).body)
+	for name, body := range map[string]string{
+		"both":          "\x00\x86\x02" + numbers + text,
+		"only the text": "\x00\x06" + numbers + text,
+		"only the flag": "\x00\x86\x02" + numbers + "\x03why",
+	} {
+		decoded, _ := DecodeConditions(body)
+		assert.Equal(t, []Condition{c}, decoded, name)
+	}
+
+	second, single := c, c
+	second.Key.Partition, single.Key.Partition, single.Batch = 1, 2, false
+	decoded, _ := DecodeConditions(NewConditionReport([]Condition{c, second, single}).body)
+	assert.Equal(t, []Condition{c, second, single}, decoded)
+}

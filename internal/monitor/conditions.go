@@ -94,10 +94,7 @@ func (p *Partition) wait(now time.Duration) (Found, bool) {
 			if d.Calls {
 				reason = "the handler has not returned"
 			}
-			if d.Batch {
-				reason = extension.ReasonBatch + reason
-			}
-			return p.Condition(began, extension.Condition{Kind: extension.ConditionStalled, Offset: d.Oldest, Reason: reason}), true
+			return p.Condition(began, extension.Condition{Kind: extension.ConditionStalled, Offset: d.Oldest, Batch: d.Batch, Reason: reason}), true
 		}
 	}
 	switch {

@@ -158,7 +158,7 @@ func TestAMessageIsNotBlamedForItsBatch(t *testing.T) {
 		troubles := h.runner.Troubles(h.runner.config.Clock.Mono())
 		require.Len(t, troubles, 1)
 		c, _ := troubles[0].Condition()
-		assert.Contains(t, c.Reason, extension.ReasonBatch)
+		assert.True(t, c.Batch)
 	})
 }
 

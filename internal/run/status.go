@@ -188,9 +188,7 @@ func (t *Trouble[M]) Condition() (c extension.Condition, since time.Duration) {
 		if f.cause.delay != nil {
 			c.Reason += " and " + f.cause.delay.request()
 		}
-		if f.last.batch != nil {
-			c.Reason = extension.ReasonBatch + c.Reason
-		}
+		c.Batch = f.last.batch != nil
 	case deadLettering:
 		c.Kind, c.Reason = extension.ConditionRetrying, c.Reason+"; "+f.describe(t.options)
 	case deadLetterFailed, blocked:

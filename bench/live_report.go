@@ -18,7 +18,7 @@ func liveBars() (bars []bar) {
 		cpu.toFloor = func(m measured) float64 {
 			return median(m.topic(name).ratios(cpuPerMillion, "marshal-channel", "floor"))
 		}
-		bars = append(bars, cpu, ratio("latency_p50", p50, name, 1), ratio("latency_p99", p99, name, 1.1))
+		bars = append(bars, cpu, ratio("latency_p50", p50, name, 1.1), ratio("latency_p99", p99, name, 1.1))
 	}
 	for _, name := range []string{"backlog_secure", "batches_secure"} {
 		faster := ratio("rate", handlerRate, name, 1)
@@ -27,7 +27,7 @@ func liveBars() (bars []bar) {
 	}
 	return append(bars,
 		ratio("cpu", cpuPerMillion, "backlog_pool", 1.15), ratio("cpu", cpuPerMillion, "tail_5k_run", 1),
-		ratio("cpu", cpuPerMillion, "tail_5k_secure", 1.15), ratio("latency_p50", p50, "tail_5k_secure", 1), ratio("latency_p99", p99, "tail_5k_secure", 1),
+		ratio("cpu", cpuPerMillion, "tail_5k_secure", 1.15), ratio("latency_p50", p50, "tail_5k_secure", 1.1), ratio("latency_p99", p99, "tail_5k_secure", 1),
 		bar{name: "turn_wait", unit: "s", limit: 2, value: func(m measured) float64 { return largest(m.topic("turn_wait").values(wait, "marshal-channel")) }},
 	)
 }

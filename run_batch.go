@@ -63,7 +63,9 @@ func (b BatchOptions) Validate() error {
 // BatchErrors is the error of a [BatchHandler] for which only some messages have failed. Its keys are
 // the pointers that the handler was given, and each value is treated like the error of a [Handler]. A nil
 // value is no failure. The other messages are committed, except later ones with the key of a failed
-// message: they are delivered again after it, so that the key ends on its newest message.
+// message: they are delivered again after it, so that the key ends on its newest message. If such a
+// later message is named too, the earlier failure may be the cause, so it uses no attempt. [Permanent]
+// still makes it a dead letter.
 //
 // Return the result of [BatchErrors.Err], not the map. A map without failures is still a non-nil error:
 // it means success only when it is returned directly, and fails the whole batch if middleware wraps it.

@@ -30,7 +30,7 @@ func (f *runFleet) holdBack(worker string) *heldBack {
 	h := &heldBack{PoisonAt: f.poisonAt, PausedAt: f.produced, Skipped: f.produced + 1}
 	f.cli(f.versionOf(worker), "pause -topic orders -partition 0 -by ops -reason maintenance")
 	f.produce(3)
-	f.cli(f.versionOf(worker), fmt.Sprint("skip -topic orders -partition 0 -offset ", h.Skipped))
+	f.cli(f.versionOf(worker), fmt.Sprint("skip -by ops -topic orders -partition 0 -offset ", h.Skipped))
 	f.catchUp(worker, h, h.PausedAt)
 	return h
 }

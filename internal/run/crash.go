@@ -11,6 +11,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/isolate"
 	"github.com/kafka-marshal/marshal/internal/lease"
 	"github.com/kafka-marshal/marshal/internal/outage"
+	"github.com/kafka-marshal/marshal/internal/progress"
 )
 
 // This file carries out MaxCrashes. internal/isolate makes the decisions.
@@ -50,8 +51,14 @@ func (p *Partition[M]) claim() isolate.Claim { return isolate.Claim{Key: p.Key, 
 // may end that history.
 func (p *Partition[M]) InheritCrashes(epoch int64, s *extension.State) {
 	p.epoch = epoch
-	if history, ok := s.Crashes(p.Key); ok && history.TopicID.Same(p.TopicID) {
+	switch history, ok := s.Crashes(p.Key); {
+	case !ok:
+	case progress.Obstacles.Applies(history.TopicID, p.TopicID):
 		p.crashes = new(history)
+	default:
+		// The offsets are those of an earlier topic. But the crash may have come before its owner could
+		// report the new topic ID, and so would every later one.
+		p.crashes = new(extension.Crashes)
 	}
 }
 

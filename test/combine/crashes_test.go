@@ -8,9 +8,52 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal"
 )
+
+// crashUntilDeadLetter starts one process after another, whose calls take the given time and kill it if
+// they have the offset poison. It returns the committed offset at each crash.
+func (s *scene) crashUntilDeadLetter(poison int64, call time.Duration) (crashedAt []int64) {
+	handler := func(ctx context.Context, p *process, batch []*marshal.Message) error {
+		_ = sleep(ctx, call)
+		if slices.ContainsFunc(batch, func(m *marshal.Message) bool { return m.Offset == poison }) {
+			p.kill()
+		}
+		if p.down.Load() {
+			<-ctx.Done()
+		}
+		return ctx.Err()
+	}
+	for len(crashedAt) < 20 {
+		p := s.start(fmt.Sprint("w", len(crashedAt)), handler)
+		within(time.Hour, func() bool {
+			time.Sleep(time.Second)
+			return p.down.Load() || s.letters() > 0
+		})
+		if !p.down.Load() {
+			break
+		}
+		crashedAt = append(crashedAt, s.committed(0))
+	}
+	return crashedAt
+}
+
+// The first message of a re-created topic kills each owner before it has reported the new topic ID.
+func TestCrashesAtTheStartOfARecreatedTopic(t *testing.T) {
+	bothWays(t, 1, func(t *testing.T, s *scene) {
+		s.ro = marshal.RunOptions{MaxCrashes: 3, DeadLetterTopic: "dlq"}
+		s.put(0, 5, distinct)
+		first := s.start("first", func(context.Context, *process, []*marshal.Message) error { return nil })
+		require.True(t, within(time.Minute, func() bool { return s.committed(0) == 5 }))
+		first.stop()
+		require.NoError(t, s.k.RecreateTopic("t", 1, nil))
+		s.put(0, 3, distinct)
+		assert.Len(t, s.crashUntilDeadLetter(0, 0), 5)
+		assert.EqualValues(t, 1, s.letters())
+	})
+}
 
 // A call takes the same time whatever its size, as a bulk load does, and one message kills the process.
 // Finding it takes MaxCrashes + 2 crashes, although the watch after a crash makes the batches small.
@@ -33,28 +76,7 @@ func TestCrashesWithSlowBatches(t *testing.T) {
 				s.bo = &marshal.BatchOptions{Size: c.size}
 				s.ro = marshal.RunOptions{Order: c.order, MaxCrashes: 3, DeadLetterTopic: "dlq"}
 				s.put(0, c.size, func(i int) string { return distinct(i % c.keys) })
-				handler := func(ctx context.Context, p *process, batch []*marshal.Message) error {
-					_ = sleep(ctx, c.call)
-					if slices.ContainsFunc(batch, func(m *marshal.Message) bool { return m.Offset == c.poison }) {
-						p.kill()
-					}
-					if p.down.Load() {
-						<-ctx.Done()
-					}
-					return ctx.Err()
-				}
-				var crashedAt []int64
-				for len(crashedAt) < 20 {
-					p := s.start(fmt.Sprint("w", len(crashedAt)), handler)
-					within(time.Hour, func() bool {
-						time.Sleep(time.Second)
-						return p.down.Load() || s.letters() > 0
-					})
-					if !p.down.Load() {
-						break
-					}
-					crashedAt = append(crashedAt, s.committed(0))
-				}
+				crashedAt := s.crashUntilDeadLetter(c.poison, c.call)
 				assert.Len(t, crashedAt, 5, "the committed offset at each crash")
 				assert.EqualValues(t, 1, s.letters())
 			})

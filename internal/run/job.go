@@ -53,8 +53,8 @@ func (s state) origins() state {
 		return stateQueued | stateHeld
 	case stateParked:
 		return stateDeadLetter
-	case stateRunning: // from stateRunning when Runner.proceed reuses the task
-		return stateQueued | stateHeld | stateDeadLetter | stateRunning
+	case stateRunning:
+		return stateQueued | stateHeld | stateDeadLetter
 	case stateInterrupted:
 		return stateRunning
 	case stateSkipped:

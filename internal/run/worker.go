@@ -61,8 +61,8 @@ func (r *Runner[M]) next(w *worker[M], err error) bool {
 }
 
 // proceed is a shortcut for the lead after a success. If the message was its partition's only task, there
-// is nothing to schedule: proceed commits it, reuses the task for the next decoded message and returns
-// true. Other partitions get their turn when the chunk ends.
+// is nothing to schedule: proceed commits it, reuses the task and the call for the next decoded message
+// and returns true. Other partitions get their turn when the chunk ends.
 func (r *Runner[M]) proceed(w *worker[M], check leaseCheck) bool {
 	c := &w.call
 	t := c.tasks[0]
@@ -75,7 +75,14 @@ func (r *Runner[M]) proceed(w *worker[M], check leaseCheck) bool {
 	c.clear()
 	s.pop(j)
 	s.lane.Rekey(t, r.orderKey(j.record.Key))
-	r.startOne(w, t, check)
+	if v := r.admit(check, s, t); v != mayStart {
+		r.refuse(t, v)
+		return true
+	}
+	// The task is still running in c, which was a first attempt too. So only this differs:
+	c.ctx = &callContext{parent: s.ctx}
+	c.startedAt, c.calledAt, j.calls = check.now, check.now, 1
+	r.launch(w, 1)
 	return true
 }
 

@@ -217,12 +217,12 @@ func TestOnlyThePartitionsOwnOnAssignedKeepsASkip(t *testing.T) {
 				s.operate(func(m *marshal.Marshaler) error { return m.Seek(bg, "t", 0, 0) })
 				s.put(0, 4, distinct)
 				s.skip(3)
-				var revoked *marshal.Claim
+				var revoked atomic.Pointer[marshal.Claim]
 				s.co.Hooks = &marshal.ClaimHooks{
 					OnAssigned: func(ctx context.Context, c *marshal.Claim) error {
 						seek(ctx, []string{"its OnAssigned", "another partition's OnAssigned"}[c.Partition])
 						if c.Partition == 0 {
-							revoked = c
+							revoked.Store(c)
 							return sleep(ctx, time.Second) // it is running during the other partition's seek
 						}
 						return nil
@@ -242,7 +242,7 @@ func TestOnlyThePartitionsOwnOnAssignedKeepsASkip(t *testing.T) {
 				time.Sleep(20 * time.Second)
 				seek(bg, "outside")
 				if from == "its OnRevoked" {
-					_ = revoked.Release(bg, -1) // the seek may end the claim first
+					_ = revoked.Load().Release(bg, -1) // the seek may end the claim first
 				}
 				time.Sleep(20 * time.Second)
 				if want := from != "its OnAssigned"; delivered.Load() != want || s.committed(0) != 5 {

@@ -72,8 +72,11 @@ func (c *config) batchLinks(ctx context.Context, ms []*marshal.Message) (links [
 
 // isFailure reports whether RunBatch takes a handler's result for a failure of any message.
 func isFailure(err error) bool {
-	if failed, direct := err.(marshal.BatchErrors); direct {
-		return failed.Err() != nil
+	failed, direct := err.(marshal.BatchErrors)
+	for _, cause := range failed {
+		if cause != nil {
+			return true
+		}
 	}
-	return err != nil
+	return err != nil && !direct
 }

@@ -277,7 +277,7 @@ func (s *scrape) conditions(state *marshal.State) {
 	for kind, n := range count {
 		s.gauge(conditionCount, n, string(kind))
 		// Alerts take this age for the time that a partition is stuck, and these partitions make progress.
-		if kind != marshal.ConditionHotKey && kind != marshal.ConditionThrottled && kind != marshal.ConditionPassedBack {
+		if kind != marshal.ConditionHotKey && kind != marshal.ConditionThrottled && kind != conditionPassedBack {
 			s.gauge(oldestCondition, oldest[kind], string(kind))
 		}
 	}

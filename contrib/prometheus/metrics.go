@@ -104,10 +104,13 @@ var (
 	conditionKinds = []marshal.ConditionKind{
 		marshal.ConditionFailed, marshal.ConditionBlocked, marshal.ConditionRetrying, marshal.ConditionStalled,
 		marshal.ConditionNotStarted, marshal.ConditionUnread, marshal.ConditionPaused,
-		marshal.ConditionDeadLettering, marshal.ConditionHotKey, marshal.ConditionThrottled, marshal.ConditionPassedBack,
+		marshal.ConditionDeadLettering, marshal.ConditionHotKey, marshal.ConditionThrottled, conditionPassedBack,
 	}
 	problemKinds = map[string]error{
 		"terminated": marshal.ErrTerminated, "stalled": marshal.ErrStalled, "suspended": marshal.ErrSuspended,
 		"upgrade_needed": marshal.ErrUpgradeNeeded, "handler_failed": marshal.ErrHandlerFailed,
 	}
 )
+
+// conditionPassedBack is marshal.ConditionPassedBack, which the version of Marshal in go.mod lacks.
+const conditionPassedBack marshal.ConditionKind = "passed_back"

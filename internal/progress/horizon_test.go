@@ -125,5 +125,5 @@ func TestWithoutRoomTheMessageAtThePositionIsTaken(t *testing.T) {
 func TestTheHorizonIsOffUnlessItIsAskedFor(t *testing.T) {
 	r := NewRecord(window.New(0, 1), Finished{})
 	r.UseCheckpoint(0)
-	assert.EqualValues(t, math.MaxInt64, r.Horizon(0))
+	assert.EqualValues(t, int64(math.MaxInt64), r.Horizon(0))
 }

@@ -125,6 +125,9 @@ func FuzzCrashes(f *testing.F) {
 	g.blameSeven(false)
 	f.Add(string(g.crashes.appendSection(nil)))
 	f.Add(CrashDirectives("t", topicID, []CrashReport{g.history().Report})[0].Body)
+	g.crashes.diverge()
+	g.crashes.rememberPassed(passedBlame{key, topicID, Blame{Offset: 3, Epoch: 2}})
+	f.Add(string(g.crashes.appendSections(nil)))
 	f.Fuzz(func(t *testing.T, text string) {
 		g := newCrashGroup(key)
 		g.blameSeven(false)
@@ -132,6 +135,6 @@ func FuzzCrashes(f *testing.F) {
 		g.crash(false)
 		require.Equal(t, g.crashes, Restore(g.world, g.Checkpoint()).crashes)
 		s := Restore(g.world, text)
-		require.Equal(t, s.crashes, Restore(g.world, string(s.crashes.appendSection(nil))).crashes)
+		require.Equal(t, s.crashes, Restore(g.world, string(s.crashes.appendSections(nil))).crashes)
 	})
 }

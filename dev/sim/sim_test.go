@@ -122,6 +122,9 @@ func TestSeedsThatOnceFailed(t *testing.T) {
 
 // failedSchedules are those that were found near seeds.
 var failedSchedules = map[string]string{
+	"100073225,often2=crash-restart-with-the-same-client-id": "a late Release put a member above its maximum, and the load plan " +
+		"sent that set back by way of a third member",
+	"100160740,foreign=5": "a partition above a member's maximum went back by way of a third member",
 	"80000873,often3=tool-asks-for-a-snapshot,fork=3,forkto=686008": "a fast reclaim took effect only in a history that the log had lost, " +
 		"so the simulator did not allow its exception",
 	"5508619,often2=log-loses-its-tail-fetch-is-blind,fork=9,forkto=285912": "who was frozen while the brokers lost its Join woke up, read its own " +

@@ -41,6 +41,7 @@ type loadUnit struct {
 	timedBy         lease.InstanceID // see extension.Demand
 
 	measured, settling, paused bool
+	moved                      bool // it has changed owner in this round
 }
 
 // loadProblem translates a domain into a packing, whose bins are the domain's subscribers. It
@@ -54,7 +55,7 @@ type loadProblem struct {
 	binOf []int32 // by subscriber
 	older *member // a subscriber of level 4, whose assignment then applies; nil if there is none
 
-	followsSets bool // every subscriber has level 6; see origin
+	keepsStart bool // every subscriber has level 6, so no handover changes the starting point; see origin and overfull
 
 	busy, wasBusy bool // some partition is not idle; see also extension.Demand.WasBusy
 	reliable      bool // the figures justify moves that are not forced
@@ -73,7 +74,7 @@ func (l *loadProblem) read(r *planReader, d domain) bool {
 		l.binOf[u] = int32(b)
 	}
 	l.older = l.findOlder()
-	l.followsSets = !slices.ContainsFunc(d.subscribers, func(u int32) bool {
+	l.keepsStart = !slices.ContainsFunc(d.subscribers, func(u int32) bool {
 		return !extension.SupportsSetMoves(r.w, r.members[r.subscribers[u].member].id)
 	})
 	for _, j := range d.pools {
@@ -154,6 +155,7 @@ func (l *loadProblem) addUnit(h heldKey, free *freeKey) {
 		l.addDemand(u, r.ext.Demand(h.key))
 	}
 	origin, moved := l.origin(h)
+	u.moved = moved
 	// Another owner would resume a paused unit, or restart its retries. Its demand still counts, or
 	// else a member that has stopped would look idle and attract more.
 	if u.paused && u.state == shared && free == nil && !moved {
@@ -176,7 +178,7 @@ func (l *loadProblem) addUnit(h heldKey, free *freeKey) {
 // hold that key, the set's starting point changes as it moves, and so does the plan, perhaps without end.
 func (l *loadProblem) origin(h heldKey) (owner lease.InstanceID, moved bool) {
 	r := l.r
-	if !l.followsSets || !r.inSet(h.key) {
+	if !l.keepsStart || !r.inSet(h.key) {
 		return r.ext.Origin(h.key)
 	}
 	hasMoved := func(t lease.TopicInterest) bool {
@@ -288,11 +290,15 @@ func (l *loadProblem) makeBins(trust int64) {
 }
 
 // overfull reports whether a member is above its maximum, or was when the round began.
+//
+// From level 6, a unit that arrived above the maximum in this round does not count. It has a home like
+// any other, so it goes straight to its place in the round's solution. Below level 6 it is shed to the
+// least loaded member, and moves again once the solution applies.
 func (l *loadProblem) overfull() bool {
 	counts := make([]int32, len(l.bins))
 	for i := range l.units {
 		u := &l.units[i]
-		if u.state == overflowing {
+		if u.state == overflowing && !(l.keepsStart && u.moved) {
 			return true
 		}
 		if pinned := u.state == setAside && u.subscriber < 0; u.home != none && !pinned {

@@ -110,8 +110,10 @@ func (sc Schedule) Mutate(rng *rand.Rand, partner Schedule) Schedule {
 		for _, s := range partner.Set {
 			sc = sc.with(s.Parameter, s.Value)
 		}
-		sc.Seed = rng.Uint64() >> 24
-		return sc
+		if len(sc.Set) > 0 { // without settings, another seed would not be near this schedule
+			sc.Seed = rng.Uint64() >> 24
+			return sc
+		}
 	}
 	p := Parameter(rng.IntN(int(often1)))
 	kind := small

@@ -68,3 +68,10 @@ func TestAForkGoesAnotherWayFromThereOn(t *testing.T) {
 	assert.Greater(t, same, 10, "the beginning is the same")
 	assert.NotEqual(t, plain, forked)
 }
+
+func TestAMutatedScheduleIsNeverAPlainSeed(t *testing.T) {
+	rng := rand.New(rand.NewPCG(1, 2))
+	for seed := range uint64(200) {
+		assert.NotEmpty(t, Schedule{Seed: seed}.Mutate(rng, Schedule{Seed: seed + 1}).Set, "seed %d", seed)
+	}
+}

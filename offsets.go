@@ -62,7 +62,8 @@ func (m *Marshaler) publishDirectives(directives ...lease.Directive) {
 
 func (c *Consumer) newCommitter() *commit.Committer {
 	return commit.New(commit.Config{
-		Store: c.store, Reporter: c.reporter(), Interval: c.options.CommitInterval, RetryAfter: retryAfter, Manual: c.pins != nil,
+		Store: c.store, Received: c.m.received, Reporter: c.reporter(),
+		Interval: c.options.CommitInterval, RetryAfter: retryAfter, Manual: c.pins != nil,
 		Partitions: func() (all []*commit.Partition) {
 			for _, p := range c.startedPartitions() {
 				all = append(all, &p.inKafka)

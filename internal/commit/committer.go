@@ -64,6 +64,7 @@ func (p *Partition) noteCommitted(offset int64) {
 // Config configures a Committer.
 type Config struct {
 	Store      *Store
+	Received   *Received // of the consumer's member
 	Reporter   event.Reporter
 	Interval   time.Duration
 	Partitions func() []*Partition       // returns those that have started; called without any lock
@@ -102,11 +103,15 @@ func (c *Committer) Finish(p *Partition) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.finals[p.key] = final
+	if c.leaving {
+		c.config.Received.follow(p.key)
+	}
 }
 
 // Leave notes that the consumer is releasing all its partitions. A successor of an older release has no
 // Received, so it commits nothing if it is leaving too. A final offset is therefore now committed unless its
-// next owner has reported another. The caller may hold the group lock.
+// next owner has reported another. If that commit arrives after the next owner's last one, Received
+// repairs it. The caller may hold the group lock.
 func (c *Committer) Leave() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -201,15 +206,22 @@ func (c *Committer) Commit(ctx context.Context, scope Scope) error {
 	return cmp.Or(err, unchecked)
 }
 
-// pendingFinals returns the final offsets of released partitions. It drops those that have an owner
-// again, whose commits ours would overwrite; see Leave for the exception.
+// pendingFinals returns the final offsets of released partitions. It drops those whose commit would
+// overwrite a later owner's: the group has moved past them, or they have an owner again. See Leave for
+// the exception.
 func (c *Committer) pendingFinals() (finals []Offset) {
 	c.store.Group.Update(func(w *lease.World, _ *extension.State, live bool) []lease.Directive {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		maps.DeleteFunc(c.finals, func(key lease.Key, final Offset) bool {
-			_, _, owned := w.Owner(key.Topic, key.Partition)
-			return live && owned && !(c.leaving && isRecorded(w, key, final.topicID, final.Offset))
+			if !live {
+				return false
+			}
+			if _, _, owned := w.Owner(key.Topic, key.Partition); owned {
+				return !c.leaving || !isRecorded(w, key, final.topicID, final.Offset)
+			}
+			progress, _ := w.Progress(key.Topic, key.Partition)
+			return progress.TopicID == final.topicID && progress.Next > final.Offset
 		})
 		finals = slices.Collect(maps.Values(c.finals))
 		return nil

@@ -35,15 +35,19 @@ func partitionAt(next int64) (*Partition, *position) {
 
 type fixture struct {
 	*Committer
-	kafka   committest.Coordinator
-	group   *committest.Group
-	reports eventtest.Recorder
+	kafka    committest.Coordinator
+	group    *committest.Group
+	reports  eventtest.Recorder
+	received *Received
 }
 
 func newFixture(owned ...*Partition) *fixture {
 	f := &fixture{group: committest.NewGroup()}
+	store := &Store{Client: &f.kafka, Group: f.group, Reporter: &f.reports, GroupID: "g", ClientID: "a"}
+	f.received = NewReceived(store)
 	f.Committer = New(Config{
-		Store:    &Store{Client: &f.kafka, Group: f.group, Reporter: &f.reports, GroupID: "g", ClientID: "a"},
+		Store:    store,
+		Received: f.received,
 		Reporter: &f.reports,
 		Interval: time.Second, Partitions: func() []*Partition { return owned }, RetryAfter: func(error) time.Duration { return time.Millisecond },
 	})
@@ -121,6 +125,18 @@ func TestALeavingConsumerCommitsAFinalOffsetUnlessTheNextOwnerHasMovedOn(t *test
 		f.group.Claim(key, topicID, next, "")
 		require.NoError(t, f.Commit(t.Context(), Moved))
 		assert.Equal(t, want, f.kafka.Commits(), "the next owner is at %d", next)
+	}
+}
+
+func TestAFinalOffsetIsDroppedOnceALaterOwnerHasReleasedAHigherOne(t *testing.T) {
+	for next, want := range map[int64][]int64{5: {5}, 6: nil} {
+		f := newFixture()
+		p, _ := partitionAt(5)
+		f.Finish(p)
+		f.group.Claim(key, topicID, next, "")
+		f.group.Release(key)
+		require.NoError(t, f.Commit(t.Context(), Moved))
+		assert.Equal(t, want, f.kafka.Commits(), "the later owner stopped at %d", next)
 	}
 }
 

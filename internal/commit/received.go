@@ -24,14 +24,19 @@ const (
 )
 
 // Received commits the offsets that handovers have brought to a member, for partitions that it has not
-// started. The previous owner leaves that commit to its successor. It is safe for concurrent use.
+// started. The previous owner leaves that commit to its successor.
+//
+// It also follows the partitions that a leaving consumer has released. That consumer's commit can overwrite
+// the final offset of a successor that stops right after it, so Received commits that offset again if Kafka
+// has an older one. It is safe for concurrent use.
 type Received struct {
 	store      *Store
 	arrived    chan struct{}
 	committing chan struct{} // holds one token while offsets are committed
 
-	mu      sync.Mutex // may be taken under the group lock
-	offsets map[lease.Key]received
+	mu       sync.Mutex // may be taken under the group lock
+	offsets  map[lease.Key]received
+	followed map[lease.Key]bool
 }
 
 // received is the final offset of a partition's previous owner.
@@ -43,28 +48,49 @@ type received struct {
 
 // NewReceived returns a Received. It commits nothing until Run or Commit is called.
 func NewReceived(store *Store) *Received {
-	return &Received{store: store, arrived: make(chan struct{}, 1), committing: make(chan struct{}, 1), offsets: map[lease.Key]received{}}
+	return &Received{
+		store: store, arrived: make(chan struct{}, 1), committing: make(chan struct{}, 1),
+		offsets: map[lease.Key]received{}, followed: map[lease.Key]bool{},
+	}
 }
 
-// Observe notes the offsets that Releases have handed over to self. The caller holds the group lock.
+// Observe notes the offsets that Releases have handed over to self, and the final offsets that other members
+// write for followed partitions. The caller holds the group lock.
 func (r *Received) Observe(w *lease.World, events []lease.Event, self lease.InstanceID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i := range events {
-		handover := &events[i]
-		if handover.Kind != lease.HandedOver || handover.Instance != self {
-			continue
-		}
-		for _, e := range slices.Backward(events[:i]) { // the offsets of a key come right before its handover
-			if e.Kind == lease.Progressed && e.Offset == handover.Offset {
-				progress, _ := w.Progress(e.Key.Topic, e.Key.Partition)
-				r.offsets[e.Key] = received{next: e.Next, topicID: progress.TopicID, token: w.TokenBase() + e.Epoch}
-				clock.Notify(r.arrived)
-			} else if e.Reason == lease.NoReason {
-				break
-			}
+		switch e := &events[i]; {
+		case e.Kind == lease.HandedOver && e.Instance == self:
+			r.noteHandover(w, e, events[:i])
+		case e.Kind == lease.Progressed && e.Record != lease.KindHeartbeat && e.Instance != self && r.followed[e.Key]:
+			r.note(w, e)
 		}
 	}
+}
+
+// noteHandover notes the offsets of a key, which come right before its handover.
+func (r *Received) noteHandover(w *lease.World, handover *lease.Event, before []lease.Event) {
+	for _, e := range slices.Backward(before) {
+		if e.Kind == lease.Progressed && e.Offset == handover.Offset {
+			r.note(w, &e)
+		} else if e.Reason == lease.NoReason {
+			break
+		}
+	}
+}
+
+func (r *Received) note(w *lease.World, final *lease.Event) {
+	progress, _ := w.Progress(final.Key.Topic, final.Key.Partition)
+	r.offsets[final.Key] = received{next: final.Next, topicID: progress.TopicID, token: w.TokenBase() + final.Epoch}
+	clock.Notify(r.arrived)
+}
+
+// follow makes Observe note the final offsets of a partition's later owners, until this member starts it again.
+func (r *Received) follow(key lease.Key) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.followed[key] = true
 }
 
 // Started forgets the offset of a partition, because a Committer now has it.
@@ -72,6 +98,7 @@ func (r *Received) Started(key lease.Key) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.offsets, key)
+	delete(r.followed, key)
 }
 
 // Run commits the offsets of partitions that are slow to start, until ctx ends. It does not report

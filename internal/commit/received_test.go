@@ -16,7 +16,7 @@ import (
 
 // receive returns a Received of a member to which an owner with epoch 7 has handed offset 5.
 func (f *fixture) receive(recorded int64) (r *Received, token int64) {
-	r, self := NewReceived(f.store), lease.InstanceID{1}
+	r, self := f.received, lease.InstanceID{1}
 	f.group.Claim(key, topicID, recorded, "")
 	f.group.Update(func(w *lease.World, _ *extension.State, _ bool) []lease.Directive {
 		token = w.TokenBase() + 7
@@ -66,4 +66,34 @@ func TestAReceivedOffsetIsRetriedUntilKafkaTakesIt(t *testing.T) {
 		pass(2 * maxReceivedPause)
 		assert.Equal(t, []int64{5}, f.kafka.Commits())
 	})
+}
+
+// The successor handles offset 5 and stops, while the leaving consumer's commit of 5 is on its way.
+func TestALeavingConsumerRestoresALaterFinalOffsetThatItHasOverwritten(t *testing.T) {
+	for name, test := range map[string]struct {
+		given func(f *fixture)
+		want  []int64
+	}{
+		"its commit came last": {func(*fixture) {}, []int64{5, 6}},
+		"its commit came first": {func(f *fixture) {
+			f.kafka.Set(kafka.Committed{Topic: "t", Offset: 6, Metadata: f.store.Metadata(topicID, 1)})
+		}, []int64{5}},
+		"it has the partition again": {func(f *fixture) { f.received.Started(key) }, []int64{5}},
+	} {
+		f := newFixture()
+		p, _ := partitionAt(5)
+		f.Leave()
+		f.Finish(p)
+		require.NoError(t, f.Commit(t.Context(), Moved), name)
+		test.given(f)
+
+		f.group.Claim(key, topicID, 6, "")
+		f.group.Update(func(w *lease.World, _ *extension.State, _ bool) []lease.Directive {
+			final := lease.Event{Kind: lease.Progressed, Record: lease.KindRelease, Instance: lease.InstanceID{2}, Key: key, Epoch: 7, Next: 6}
+			f.received.Observe(w, []lease.Event{final}, lease.InstanceID{1})
+			return nil
+		})
+		require.NoError(t, f.received.Commit(t.Context()), name)
+		assert.Equal(t, test.want, f.kafka.Commits(), name)
+	}
 }

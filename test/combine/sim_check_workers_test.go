@@ -68,7 +68,6 @@ func (s *simulation) checkShutdown(w *worker, err error) {
 const promptly = 2 * time.Second
 
 // checkKafkaOffsets checks that the workers, which have all stopped, have copied their offsets to Kafka.
-// Those commits are not fenced, so a late one of an earlier owner may have replaced the copy since.
 func (s *simulation) checkKafkaOffsets() {
 	state, err := s.admin.State(bg, "g")
 	s.requireSuccess("state", err)
@@ -79,8 +78,8 @@ func (s *simulation) checkKafkaOffsets() {
 	}
 	for _, key := range state.Keys {
 		for p, offset := range offsetsOf(key.KeyState) {
-			if offset > 0 && !slices.Contains(s.commits[p.Topic]()[p.Partition], offset) {
-				s.violate("Kafka's offsets after a shutdown", fmt.Sprintf("%v is at %d, but Kafka has %d", p, offset, s.committed(p)))
+			if committed := s.committed(p); offset > 0 && committed != offset {
+				s.violate("Kafka's offsets after a shutdown", fmt.Sprintf("%v is at %d, but Kafka has %d", p, offset, committed))
 			}
 		}
 	}

@@ -54,7 +54,6 @@ func (s *simulation) startBrokers() {
 	s.broker.OnResponse(reportEpochEnds)
 	for _, topic := range s.topics() {
 		must(s.t, s.broker.CreateTopic(topic, int32(s.Partitions), nil))
-		s.commits[topic] = s.broker.WatchCommits(topic)
 		for partition := range int32(s.Partitions) {
 			p := place{Topic: topic, Partition: partition}
 			s.places = append(s.places, p)

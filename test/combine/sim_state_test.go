@@ -23,7 +23,6 @@ type simulation struct {
 	broker  *testenv.Broker
 	admin   *marshal.Admin
 	places  []place
-	commits map[string]func() map[int32][]int64 // by topic, the offsets that Kafka has received
 	record  timedText
 	history *log.Logger // writes to record
 
@@ -80,7 +79,6 @@ func newSimulation(seed uint64, p plan) *simulation {
 	s := &simulation{
 		plan:     p,
 		seed:     seed,
-		commits:  map[string]func() map[int32][]int64{},
 		logs:     map[place][]*input{},
 		lanes:    map[laneID]*lane{},
 		store:    map[place]*storedState{},

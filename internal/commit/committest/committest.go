@@ -135,6 +135,14 @@ func (g *Group) Claim(key lease.Key, topicID lease.TopicID, next int64, finished
 	}
 }
 
+// Release frees a partition that was claimed.
+func (g *Group) Release(key lease.Key) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	held, _ := g.world.Lease(key)
+	g.write(lease.Record{Kind: lease.KindRelease, Release: lease.Release{Keys: []lease.ReleasedKey{{Key: key, Epoch: held.Epoch}}}})
+}
+
 // Update calls f and applies its directives.
 func (g *Group) Update(f func(*lease.World, *extension.State, bool) []lease.Directive) {
 	g.mu.Lock()

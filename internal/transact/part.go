@@ -159,7 +159,8 @@ func (p *part) plan(mark progress.Mark, metadataSize int) bool {
 	})
 	slices.Sort(offsets)
 	wanted := p.progress.With(offsets)
-	if p.progress = progress.Fit(in.committed, wanted, txn.Capacity(metadataSize)); !p.progress.Includes(wanted) {
+	p.progress = progress.Fit(in.committed, wanted, txn.Capacity(metadataSize))
+	if !p.progress.Includes(wanted) {
 		p.holdUncovered()
 	}
 	checkpoint := txn.Checkpoint{Set: p.progress, TopicID: in.TopicID, Mark: mark}

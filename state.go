@@ -340,7 +340,7 @@ func stateOf(name string, w *lease.World, ext *extension.State, planner *policy.
 	s.addControls(w, ext.Controls())
 	s.addLoad(ext, plan)
 	s.addSets(w, plan)
-	s.Notices = append(s.Notices, transact.Notices(w, ext)...)
+	s.Notices = slices.Concat(s.Notices, transact.Notices(w, ext), ext.RestoreNotices(w))
 	s.sumLoad()
 	return s
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/extension"
 	"github.com/kafka-marshal/marshal/internal/lease"
 )
 
@@ -98,7 +99,6 @@ func (m *Marshaler) noteResumptions() {
 func (m *Marshaler) warnIfRestoreIsCancelled(k lease.Key) {
 	old := m.group.Log().Extension().CancelsRestore(m.group.Log().World(), k)
 	if old != nil {
-		m.emitMember(logrus.WarnLevel, Trouble, old.ID, fmt.Sprintf("the Seek in OnAssigned has kept the crash records and skips of %s, "+
-			"but member %s is too old to keep them, so they can still be lost; upgrade or stop it", diag.KeyName(k), diag.Printable(old.Client)))
+		m.emitMember(logrus.WarnLevel, Trouble, old.ID, diag.Printable(extension.DescribeCancelledRestore(k, old)))
 	}
 }

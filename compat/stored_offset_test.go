@@ -5,6 +5,7 @@ package compat
 import (
 	"context"
 	"fmt"
+	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -32,9 +33,16 @@ func TestStoredOffsetsBesideTheThirdRelease(t *testing.T) {
 	const stored = 1
 	var consumer *marshal.Consumer
 	var sought atomic.Bool
-	started := make(chan struct{})
+	started, noticed := make(chan struct{}), make(chan struct{})
 	hooks := &marshal.ClaimHooks{OnAssigned: func(ctx context.Context, c *marshal.Claim) error {
-		if c.Partition != 0 || sought.Swap(true) {
+		if c.Partition != 0 {
+			return nil
+		}
+		if sought.Swap(true) {
+			select { // progress would end the crash history, and with it the notice
+			case <-noticed:
+			case <-ctx.Done():
+			}
 			return nil
 		}
 		<-started
@@ -42,6 +50,10 @@ func TestStoredOffsetsBesideTheThirdRelease(t *testing.T) {
 	}}
 	consumer, stop := f.startExactlyOnceWith("current-1", hooks, marshal.RunOptions{MaxCrashes: 2})
 	close(started)
+	f.await("a notice that names the older member", func() bool {
+		return strings.Contains(fmt.Sprint(f.state(current).Notices), "member released-2 is too old to keep them")
+	})
+	close(noticed)
 	f.produce(1)
 	f.awaitCommits()
 	f.await("a directive about interruptions", func() bool { return len(f.directives(extension.ReportInterruptions)) > 0 })

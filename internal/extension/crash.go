@@ -284,7 +284,7 @@ func (t *crashTable) forget(scope lease.Key) {
 			t.set(k, Crashes{})
 		}
 	}
-	t.takePassed(func(b passedBlame) bool { return inScope(b.key, scope) })
+	takeMatching(&t.passed, func(b passedBlame) bool { return inScope(b.key, scope) })
 }
 
 // dropStaleReports drops the reports whose lease has ended, so that a handover blames no message.

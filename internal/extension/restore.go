@@ -1,6 +1,11 @@
 package extension
 
-import "github.com/kafka-marshal/marshal/internal/lease"
+import (
+	"fmt"
+	"slices"
+
+	"github.com/kafka-marshal/marshal/internal/lease"
+)
 
 // A restoring Seek returns a partition to the offset that the application has stored with its state.
 // Every owner may write one, so unlike other Seeks it keeps the partition's skips (restore_skips.go) and
@@ -43,6 +48,43 @@ func (s *State) CancelsRestore(w *lease.World, k lease.Key) *lease.Instance {
 		}
 	}
 	return nil
+}
+
+// DescribeCancelledRestore is the warning about a member that CancelsRestore has returned.
+func DescribeCancelledRestore(k lease.Key, old *lease.Instance) string {
+	return fmt.Sprintf("a Seek in OnAssigned has kept the crash records and skips of %s/%d, but member %s is too old to keep them, "+
+		"so they can still be lost; upgrade or stop it", k.Topic, k.Partition, old.Client)
+}
+
+// RestoreNotices names a running member that lacks what a restoring Seek has kept, if there is one.
+func (s *State) RestoreNotices(w *lease.World) []string {
+	kept := s.crashes.keptKeys()
+	for _, skip := range s.controls.keptSkips() {
+		kept = append(kept, skip.Key)
+	}
+	if len(kept) == 0 {
+		return nil
+	}
+	first := slices.MinFunc(kept, compareKeys)
+	if old := s.CancelsRestore(w, first); old != nil {
+		return []string{DescribeCancelledRestore(first, old)}
+	}
+	return nil
+}
+
+// takeMatching removes the elements that match from a list, and returns them. Clones may share the
+// list's memory, so it is not changed in place.
+func takeMatching[T Control | passedBlame](list *[]T, matches func(T) bool) (taken []T) {
+	var rest []T
+	for _, element := range *list {
+		if matches(element) {
+			taken = append(taken, element)
+		} else {
+			rest = append(rest, element)
+		}
+	}
+	*list = rest
+	return taken
 }
 
 // inScope reports whether a partition is scope, or belongs to the topic that scope names as a whole.

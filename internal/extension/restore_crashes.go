@@ -88,7 +88,7 @@ func (r *crashRecords) replayed(k lease.Key, before, after []*ReplayRequest) {
 		old := slices.IndexFunc(before, func(b *ReplayRequest) bool { return b.ID == q.ID })
 		for i, outcome := range q.Outcomes {
 			if old >= 0 && outcome == ReplayHandled && before[old].Outcomes[i] == ReplayPending {
-				r.takePassed(func(b passedBlame) bool { return b.key == k && b.Offset == q.Entries[i].Offset })
+				takeMatching(&r.passed, func(b passedBlame) bool { return b.key == k && b.Offset == q.Entries[i].Offset })
 			}
 		}
 	}
@@ -122,7 +122,7 @@ func (r *crashRecords) resumeSeries(w *lease.World, rec *lease.Record, interrupt
 func (r *crashRecords) keep(w *lease.World, rec *lease.Record, finished *finishedTable) {
 	k := rec.Directive.Key
 	p, _ := w.Progress(k.Topic, k.Partition)
-	again := r.takePassed(func(b passedBlame) bool { return b.key == k && p.TopicID.Same(b.topicID) && b.Offset >= p.Next })
+	again := takeMatching(&r.passed, func(b passedBlame) bool { return b.key == k && p.TopicID.Same(b.topicID) && b.Offset >= p.Next })
 	c, known := r.entries[k]
 	if known || again != nil {
 		r.diverge()
@@ -168,18 +168,17 @@ func (t *crashTable) rememberPassed(b passedBlame) {
 	t.passed = append(slices.Clip(t.passed[max(len(t.passed)+1-maxPassedBlames, 0):]), b)
 }
 
-// takePassed removes the passed blames that match, and returns them.
-func (t *crashTable) takePassed(matches func(passedBlame) bool) (taken []passedBlame) {
-	var rest []passedBlame
-	for _, b := range t.passed {
-		if matches(b) {
-			taken = append(taken, b)
-		} else {
-			rest = append(rest, b)
+// keptKeys returns the partitions whose history a reader of level 5 has dropped, in no order.
+func (r *crashRecords) keptKeys() (kept []lease.Key) {
+	if r.level5 == nil {
+		return nil
+	}
+	for k := range r.entries {
+		if _, known := r.level5.entries[k]; !known {
+			kept = append(kept, k)
 		}
 	}
-	t.passed = rest
-	return taken
+	return kept
 }
 
 // appendSections adds the sections that are needed to a checkpoint.

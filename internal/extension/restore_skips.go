@@ -32,20 +32,6 @@ func (t *Controls) rememberPassed(skips []Control) {
 	t.passed = list
 }
 
-// takePassed removes the passed skips that match, and returns them.
-func (t *Controls) takePassed(matches func(Control) bool) (taken []Control) {
-	var rest []Control
-	for _, c := range t.passed {
-		if matches(c) {
-			taken = append(taken, c)
-		} else {
-			rest = append(rest, c)
-		}
-	}
-	t.passed = rest
-	return taken
-}
-
 // progressed ends the skips of a partition that its committed offset has passed, or that are for an
 // earlier topic of the same name.
 func (t *Controls) progressed(w *lease.World, k lease.Key) {
@@ -68,14 +54,14 @@ func (t *Controls) cancelSkips(scope lease.Key) {
 			t.dropSkips(k, func(Control) bool { return true })
 		}
 	}
-	t.takePassed(func(c Control) bool { return inScope(c.Key, scope) })
+	takeMatching(&t.passed, func(c Control) bool { return inScope(c.Key, scope) })
 }
 
 // keepSkips applies a restoring Seek. Every skip at or above its offset stands, even if it had been passed.
 func (t *Controls) keepSkips(w *lease.World, k lease.Key) {
 	t.progressed(w, k)
 	p, _ := w.Progress(k.Topic, k.Partition)
-	again := t.takePassed(func(c Control) bool { return c.Key == k && p.TopicID.Same(c.TopicID) && c.Offset >= p.Next })
+	again := takeMatching(&t.passed, func(c Control) bool { return c.Key == k && p.TopicID.Same(c.TopicID) && c.Offset >= p.Next })
 	for _, c := range append(again, t.dropSkips(k, func(Control) bool { return true })...) {
 		t.setKept(c)
 	}

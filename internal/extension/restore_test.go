@@ -86,6 +86,35 @@ func TestOnlyAnOwnerEndsAnInterruption(t *testing.T) {
 	assert.False(t, g.HasInterruptions())
 }
 
+func TestANoticeNamesAnOlderMemberWhileARestoringSeekKeepsSomething(t *testing.T) {
+	const older = 9
+	for name, prepare := range map[string]func(*crashGroup){
+		"a blame": func(g *crashGroup) { g.blameSeven(false) },
+		"a skip": func(g *crashGroup) {
+			g.crash(false)
+			g.commit(1) // ends the series of crashes
+			g.direct(peer, skipOf(8))
+		},
+	} {
+		g := newCrashGroup(key)
+		prepare(g)
+		assert.Empty(t, g.RestoreNotices(g.world), "%s, before the Seek", name)
+		g.seekOwn(2, RestoringSeek)
+		for _, in := range slices.Collect(g.world.Instances()) {
+			if in.MaxVersion < levelRestore {
+				g.write(in.ID[0], lease.Record{Kind: lease.KindLeave})
+			}
+		}
+		assert.Empty(t, g.RestoreNotices(g.world), "%s, with no older member", name)
+
+		g.join(older, "older", levelCrashes)
+		require.Len(t, g.RestoreNotices(g.world), 1, name)
+		assert.Contains(t, g.RestoreNotices(g.world)[0], "t/0, but member older is too old", name)
+		g.commit(20)
+		assert.Empty(t, g.RestoreNotices(g.world), "%s, once it is passed", name)
+	}
+}
+
 // withoutLevel6 removes the sections that a reader of level 5 skips.
 func withoutLevel6(checkpoint string) string {
 	var b []byte

@@ -47,3 +47,21 @@ func TestAKeyAboveAMaximumGoesToTheLeastLoadedMemberBesideAnOlderOne(t *testing.
 		assert.Equal(t, []Move{{Key: k, From: f.workers[0].id, To: f.workers[1].id, Forced: true}}, f.plan().Moves(), "seed %d", seed)
 	}
 }
+
+// A greedy member lowers its maximum, so the group has more to balance than the round's owners show.
+func TestLoadKeepsItsPlanWhileAGreedyMemberShedsKeys(t *testing.T) {
+	for seed := range uint64(40) {
+		f := newFleet(t, seed, 4, byRank(16))
+		f.run(10 * time.Minute)
+		greedy := slices.MaxFunc(f.workers, func(a, b *worker) int { return f.w.HeldCount(a.id) - f.w.HeldCount(b.id) })
+		greedy.interest.Greedy, greedy.interest.Max = true, 1
+		f.subscribe(greedy)
+		planned := slices.Clone(f.plan().Moves())
+		require.NotEmpty(t, planned)
+
+		f.moves = nil
+		f.settle()
+		assert.Equal(t, len(planned), len(f.moves), "seed %d", seed)
+		assert.Equal(t, 1, f.w.HeldCount(greedy.id), "seed %d", seed)
+	}
+}

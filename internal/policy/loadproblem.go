@@ -166,6 +166,8 @@ func (l *loadProblem) addUnit(h heldKey, free *freeKey) {
 		u.home = l.binAt(h.pool, r.members[h.member].id)
 	case moved:
 		u.home = l.binAt(h.pool, origin)
+	case u.subscriber >= 0 && l.keepsStart: // a greedy member's surplus has no home, as after its Release
+		u.home = l.binAt(h.pool, r.members[h.member].id)
 	case u.subscriber >= 0:
 		u.home = l.binOf[u.subscriber]
 	}
@@ -291,14 +293,14 @@ func (l *loadProblem) makeBins(trust int64) {
 
 // overfull reports whether a member is above its maximum, or was when the round began.
 //
-// From level 6, a unit that arrived above the maximum in this round does not count. It has a home like
-// any other, so it goes straight to its place in the round's solution. Below level 6 it is shed to the
-// least loaded member, and moves again once the solution applies.
+// From level 6, a surplus unit does not count if it arrived in this round or its holder is greedy. Its home
+// is elsewhere or none, so it goes straight to its place in the round's solution. Below level 6 it is shed to
+// the least loaded member, and may move again once the solution applies.
 func (l *loadProblem) overfull() bool {
 	counts := make([]int32, len(l.bins))
 	for i := range l.units {
 		u := &l.units[i]
-		if u.state == overflowing && !(l.keepsStart && u.moved) {
+		if placed := l.keepsStart && (u.moved || u.home == none); u.state == overflowing && !placed {
 			return true
 		}
 		if pinned := u.state == setAside && u.subscriber < 0; u.home != none && !pinned {

@@ -116,10 +116,28 @@ func madeRoomFor(a *agent, news []policy.Move) (moves int64) {
 	return moves
 }
 
+// waitingAt counts the new moves from a member that has just become full. A plan leaves out a move whose target has no
+// room, until its holder is full too and has to free the key.
+func waitingAt(receiver lease.InstanceID, news []policy.Move) (moves int64) {
+	for _, mv := range news {
+		if mv.From == receiver && mv.Indirect && !mv.Forced {
+			moves++
+		}
+	}
+	return moves
+}
+
+// addsFixedLoad reports whether a key that was handed over counts towards its new owner's load without being balanced.
+// The load plan treats a key or set with an unfit mark so, and evens out the other keys around it.
+func (s *simulation) addsFixedLoad(k lease.Key) bool {
+	return s.options&lease.BalanceByLoad != 0 && s.ref.world.HasMark(k)
+}
+
 // noteMoves counts the moves of a record against the plan that it was decided by.
 func (s *simulation) noteMoves(e *entry) {
 	c := &s.ref.moved
 	moved, freed, pinned, planned := false, false, false, int64(0)
+	var receiver lease.InstanceID
 	for i := range s.ref.events {
 		ev := &s.ref.events[i]
 		freed = freed || ev.Kind == lease.Released && e.rec.Kind == lease.KindRelease && !c.key[ev.Key].IsZero()
@@ -129,8 +147,8 @@ func (s *simulation) noteMoves(e *entry) {
 		if c.key[ev.Key] != ev.Instance && slices.Contains(c.plan.Overflow(e.rec.Instance), ev.Key) {
 			continue // so is what its holder must not run, where the plan would rather have it wait until something else has gone
 		}
-		moved = true
-		pinned = pinned || slices.Contains(s.ref.world.Instance(ev.Instance).Pinned, ev.Key)
+		moved, receiver = true, ev.Instance
+		pinned = pinned || slices.Contains(s.ref.world.Instance(ev.Instance).Pinned, ev.Key) || s.addsFixedLoad(ev.Key)
 		s.live.Moves++
 		if c.key[ev.Key] == ev.Instance {
 			planned++
@@ -160,10 +178,10 @@ func (s *simulation) noteMoves(e *entry) {
 	case !moved:
 		s.live.MovesBound += max(0, c.open-before)
 	case pinned || s.haunted():
-		// What came to somebody who claims it by hand is in nobody's share any more: the shares of the rest are others.
+		// A key that its new owner pins, or that adds a fixed load, changes the shares of the other keys.
 		s.live.MovesBound += max(0, c.open-(before-planned))
 	default:
-		s.live.MovesBound += c.revived + madeRoomFor(e.origin.by, news)
+		s.live.MovesBound += c.revived + madeRoomFor(e.origin.by, news) + waitingAt(receiver, news)
 	}
 	if s.live.Moves > s.live.MovesBound && !s.lost && !s.upgrade {
 		s.fail("L2", "@%d: since the end of all faults %d keys were moved, and the plans needed %d", e.offset, s.live.Moves, s.live.MovesBound)

@@ -110,6 +110,7 @@ var failed = []struct {
 	{60002885, "a key was freed for a swap, and the move that this made room for was not counted as needed"},
 	{60005636, "heartbeats overtook the report of a replay ten times in a row, and the simulator did not wait for the next"},
 	{70001526, "a fast reclaim took part of a set from a running instance, and the simulator told the victim by the epochs of different keys"},
+	{110022644, "a move that waited for room appeared in the plan when its holder became full, and was not counted as needed"},
 	{102705, "a token handed out under a lost record was held against those after it, although the loss is an exception"},
 }
 
@@ -124,6 +125,9 @@ func TestSeedsThatOnceFailed(t *testing.T) {
 var failedSchedules = map[string]string{
 	"100073225,often2=crash-restart-with-the-same-client-id": "a late Release put a member above its maximum, and the load plan " +
 		"sent that set back by way of a third member",
+	"110000602,topics=2,fork=6,forkto=842783": "the load plan changed once a greedy member had shed its surplus",
+	"915163632686,often2=junk-snapshot,fork=4,forkto=131784": "a set with an unfit mark brought its load to a member, and the " +
+		"simulator did not count the moves that even this out as needed",
 	"100160740,foreign=5": "a partition above a member's maximum went back by way of a third member",
 	"80000873,often3=tool-asks-for-a-snapshot,fork=3,forkto=686008": "a fast reclaim took effect only in a history that the log had lost, " +
 		"so the simulator did not allow its exception",

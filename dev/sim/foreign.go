@@ -62,7 +62,8 @@ func (s *simulation) causeRecord(k faultKind) bool {
 		if a == nil || w.Instance(a.id) == nil {
 			return false
 		}
-		s.raw(rawJump, 0, s.someRecord(a.id, w.Instance(a.id).Seq+lease.MaxSeqJump+1+s.rng.Uint64N(1000)))
+		const laterRecords = 1 << 24 // more than a member writes in a run, so that a late copy jumps too far as well
+		s.raw(rawJump, 0, s.someRecord(a.id, w.Instance(a.id).Seq+lease.MaxSeqJump+laterRecords+s.rng.Uint64N(1000)))
 	case absurdJoinFault:
 		rec := s.someRecord(s.randomID(), 1)
 		rec.Kind = lease.KindJoin

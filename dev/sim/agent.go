@@ -43,6 +43,8 @@ type agent struct {
 	outdated bool // a newer version is written in the group: joining again is no use
 	held     bool // trust has ended under a claim and has not come back
 
+	missedBoot bool // the machine was suspended after its latest tick
+
 	wrote    map[lease.Key]int64 // releases written: the epoch by key, to see void ones written anew
 	cameBack map[lease.Key]bool  // the keys whose handover it has delayed since the end of all faults
 	evicted  bool                // its instance has ended in the reference
@@ -180,6 +182,7 @@ func (a *agent) onTimer(wake time.Duration) {
 		a.setTimer(wake)
 		return
 	}
+	a.missedBoot = false
 	a.report(now)
 	a.publishConditions(now)
 	a.followReplays(now)

@@ -71,6 +71,9 @@ func (s *simulation) causeFreeze(k faultKind) bool {
 		p.clock.wall += s.between(0, 2*s.ttl)
 		p.touchUntil(s.now + s.ttl)
 	case wallBackFault:
+		if p.suspensionUnread() {
+			return false // the same exception, in the other order
+		}
 		p.clock.wall -= s.between(0, 10*time.Minute)
 		p.stepBack = s.now
 	}

@@ -127,6 +127,11 @@ func (p *process) touchUntil(t time.Duration) { p.touched = max(p.touched, t) }
 
 func (p *process) nowClocks() member.Now { return p.clock.at(p.sim.now, false) }
 
+// suspensionUnread reports whether a member of the process has not read the boot clock since the machine was suspended.
+func (p *process) suspensionUnread() bool {
+	return p.suspended || slices.ContainsFunc(p.agents, func(a *agent) bool { return !a.over && a.missedBoot })
+}
+
 // start begins a run: look for a base, each time further back.
 func (p *process) start() {
 	p.run++
@@ -338,6 +343,9 @@ func (p *process) wake() {
 	s := p.sim
 	if p.suspended {
 		p.clock.suspended += s.now - p.frozeAt
+		for _, a := range p.agents {
+			a.missedBoot = true
+		}
 	}
 	p.frozen, p.suspended = false, false
 	p.touchUntil(s.now)

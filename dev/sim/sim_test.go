@@ -111,6 +111,7 @@ var failed = []struct {
 	{60005636, "heartbeats overtook the report of a replay ten times in a row, and the simulator did not wait for the next"},
 	{70001526, "a fast reclaim took part of a set from a running instance, and the simulator told the victim by the epochs of different keys"},
 	{110022644, "a move that waited for room appeared in the plan when its holder became full, and was not counted as needed"},
+	{150018638, "the wall clock was set back between a suspension and the next tick, which is exception 3 of S3"},
 	{102705, "a token handed out under a lost record was held against those after it, although the loss is an exception"},
 }
 

@@ -44,6 +44,7 @@ type agent struct {
 	held     bool // trust has ended under a claim and has not come back
 
 	missedBoot bool // the machine was suspended after its latest tick
+	heir       bool // it has claimed keys that were parked for its client ID
 
 	wrote    map[lease.Key]int64 // releases written: the epoch by key, to see void ones written anew
 	cameBack map[lease.Key]bool  // the keys whose handover it has delayed since the end of all faults
@@ -98,10 +99,12 @@ func (a *agent) step(events []lease.Event, now member.Now) {
 		a.sim.table.branch(overflowBranch)
 	}
 	for i := range events {
+		e := &events[i]
 		// Members that share a history which the log has lost can apply a takeover that the reference refuses.
-		if e := &events[i]; a.sim.lost && e.Kind == lease.TakenOver {
+		if a.sim.lost && e.Kind == lease.TakenOver {
 			a.sim.ref.takenOver[e.By] = true
 		}
+		a.heir = a.heir || e.Kind == lease.Granted && e.Instance == a.id && !e.By.IsZero()
 	}
 	if !a.over {
 		a.do(a.m.Step(events, now))

@@ -232,7 +232,7 @@ func (s *simulation) bounds() (owned, balanced time.Duration) {
 	if reclaims {
 		owned += slowly(time.Second)
 	}
-	if reclaims || s.inherits(w) {
+	if reclaims || s.inherits(w) || s.heirKeepsUnwanted(w) {
 		owned += slowly(5 * time.Second)
 	}
 	// Who gave a key up takes it again a minute later at most.
@@ -374,6 +374,16 @@ func (s *simulation) inherits(w *lease.World) bool {
 			return true
 		}
 		clients[i.Client] = clients[i.Client] || i.Status != lease.Ended
+	}
+	return false
+}
+
+// heirKeepsUnwanted reports whether a member that has already claimed its parked keys holds one that it does not want.
+func (s *simulation) heirKeepsUnwanted(w *lease.World) bool {
+	for k, l := range w.Leases() {
+		if a := s.byID[l.Instance]; a != nil && a.heir && !a.wantsKey(k) {
+			return true
+		}
 	}
 	return false
 }

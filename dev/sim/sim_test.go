@@ -130,6 +130,7 @@ var failedSchedules = map[string]string{
 	"915163632686,often2=junk-snapshot,fork=4,forkto=131784": "a set with an unfit mark brought its load to a member, and the " +
 		"simulator did not count the moves that even this out as needed",
 	"130011452,topics=3":  "the simulator's record with too high a seq was within the limit by the time that its copy arrived",
+	"170000686,keys=16":   "a restarted member kept inherited keys for the specified 5 s, which the bound allowed only before its Claim",
 	"100160740,foreign=5": "a partition above a member's maximum went back by way of a third member",
 	"80000873,often3=tool-asks-for-a-snapshot,fork=3,forkto=686008": "a fast reclaim took effect only in a history that the log had lost, " +
 		"so the simulator did not allow its exception",

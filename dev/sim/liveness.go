@@ -164,7 +164,7 @@ func (s *simulation) noteMoves(e *entry) {
 	before := c.open
 	news := c.read(plan)
 	s.tracePlan(plan)
-	if len(news) > 0 || !moved {
+	if len(news) > 0 || !moved || pinned { // a key that leaves the shares can also make a move unnecessary
 		ch := change{offset: e.offset}
 		if e.rec.Kind == lease.KindRelease && !pinned && c.revived == 0 && !s.haunted() {
 			ch.known, ch.readTo = e.rec.Instance, e.origin.readTo

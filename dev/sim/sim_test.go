@@ -112,6 +112,7 @@ var failed = []struct {
 	{70001526, "a fast reclaim took part of a set from a running instance, and the simulator told the victim by the epochs of different keys"},
 	{110022644, "a move that waited for room appeared in the plan when its holder became full, and was not counted as needed"},
 	{150018638, "the wall clock was set back between a suspension and the next tick, which is exception 3 of S3"},
+	{180087325, "a key went to a member that pins it, which withdrew a move that was under way; the simulator noted no change of plan"},
 	{102705, "a token handed out under a lost record was held against those after it, although the loss is an exception"},
 }
 

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
+	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/event"
 	"github.com/kafka-marshal/marshal/internal/fetch"
 	"github.com/kafka-marshal/marshal/internal/history"
@@ -37,6 +38,7 @@ type Producer interface {
 // Client is the part of kafka.Client that a Committer needs beside its Producer.
 type Client interface {
 	FetchStableOffsets(ctx context.Context, group string, cs []kafka.Committed) error
+	Topics(ctx context.Context, names ...string) (map[string]kafka.Topic, error)
 	Leader(topic string, partition int32) (kafka.Partition, bool)
 	EpochEnds(ctx context.Context, parts []kafka.FetchPart) []kafka.EpochEnd
 	Fence(ctx context.Context, id string, timeout time.Duration) error
@@ -321,6 +323,9 @@ func (c *Committer) reload(ctx context.Context, inputs map[*fetch.Partition]*inp
 	if err := c.config.Client.FetchStableOffsets(ctx, txn.Group(c.config.Group), stored); err != nil {
 		return true, err
 	}
+	if err := c.checkMissing(ctx, parts, stored); err != nil {
+		return true, err
+	}
 	for i, p := range parts {
 		switch s := stored[i]; {
 		case s.Err != nil:
@@ -333,6 +338,36 @@ func (c *Committer) reload(ctx context.Context, inputs map[*fetch.Partition]*inp
 		}
 	}
 	return waiting, nil
+}
+
+// checkMissing sets an error for each checkpoint that may be missing only because its topic was deleted, which
+// deletes the topic's offsets too. The transaction may then have committed, so its outputs must not be written
+// again. The input waits until the fetcher notices the change and ends it.
+func (c *Committer) checkMissing(ctx context.Context, parts []*part, stored []kafka.Committed) error {
+	missing := func(s kafka.Committed) bool { return s.Err == nil && s.Offset < 0 }
+	var names []string
+	for _, s := range stored {
+		if missing(s) {
+			names = append(names, s.Topic)
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	topics, err := c.config.Client.Topics(ctx, slices.Compact(names)...) // offsetsOf has sorted them
+	if err != nil {
+		return err
+	}
+	for i, p := range parts {
+		switch topic := topics[stored[i].Topic]; {
+		case !missing(stored[i]):
+		case topic.Err != nil:
+			stored[i].Err = topic.Err
+		case !p.input.TopicID.Same(topic.ID):
+			stored[i].Err = fmt.Errorf("topic %s was re-created", diag.Printable(stored[i].Topic))
+		}
+	}
+	return nil
 }
 
 func (c *Committer) report(began time.Time, err error) {

@@ -136,6 +136,25 @@ func TestAnUnstableInputWaitsAloneForItsOutcome(t *testing.T) {
 	})
 }
 
+// Kafka deletes a topic's offsets with the topic, so a missing checkpoint does not prove an abort then.
+func TestOutputsAreNotWrittenAgainIfTheirCheckpointWasDeletedWithItsTopic(t *testing.T) {
+	for name, topic := range map[string]kafka.Topic{"deleted": {Err: kafka.ErrUnknownTopic}, "re-created": {ID: [16]byte{99}}} {
+		withRig(t, func(r *rig) {
+			a := r.start(0)
+			r.on("end", func() error {
+				r.applyCommit()
+				clear(r.stored)
+				r.topic = topic
+				return errLost
+			})
+			r.add(a.entry(0))
+			r.pass(2 * settled)
+			assert.Equal(t, []string{"0/0"}, r.outputs, name)
+			assert.Contains(t, r.problems["outcome"], "cannot learn the outcome", name)
+		})
+	}
+}
+
 func TestATransactionWaitsUntilThePreviousOneIsVisible(t *testing.T) {
 	withRig(t, func(r *rig) {
 		a, b := r.start(0), r.start(1)

@@ -49,6 +49,7 @@ type rig struct {
 	epochEnd          kafka.OffsetResult
 	leaderEpoch       int32 // of every input; requests with an earlier one are fenced
 	writeTakesPerByte time.Duration
+	topic             kafka.Topic // the metadata of the input topic
 
 	// the group
 	log     *history.Log
@@ -207,6 +208,11 @@ func (r *rig) EpochEnds(_ context.Context, parts []kafka.FetchPart) (results []k
 		}
 	})
 	return results
+}
+
+func (r *rig) Topics(context.Context, ...string) (topics map[string]kafka.Topic, err error) {
+	r.do(func() { topics = map[string]kafka.Topic{"in": r.topic} })
+	return topics, nil
 }
 
 func (r *rig) Leader(string, int32) (p kafka.Partition, known bool) {

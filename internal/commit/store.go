@@ -30,6 +30,7 @@ type Client interface {
 	RequestTimeout() time.Duration
 	CommitOffsets(ctx context.Context, group string, cs []kafka.Committed) error
 	FetchOffsets(ctx context.Context, group string, cs []kafka.Committed) error
+	FetchStableOffsetsIfSupported(ctx context.Context, group string, cs []kafka.Committed) error
 	GroupMembers(ctx context.Context, group string) ([]kafka.GroupMember, error)
 }
 
@@ -85,7 +86,7 @@ func (s *Store) OriginOf(o *kafka.Committed, topicID lease.TopicID) offsets.Orig
 	return offsets.OriginOf(o.Offset, o.Metadata, topicID, s.Client.ClusterID())
 }
 
-// Fetch fills in the committed offsets of the given partitions.
+// Fetch fills in the committed offsets of the given partitions. It does not see unfinished transactions.
 func (s *Store) Fetch(ctx context.Context, partitions []kafka.Committed) error {
 	return s.Client.FetchOffsets(ctx, s.GroupID, partitions)
 }

@@ -32,12 +32,24 @@ type KafkaGroup struct {
 // DescribeGroup returns the group's members and the committed offsets of the given partitions. It
 // asks for the members first: if there are none, the offsets include their last commits.
 func (s *Store) DescribeGroup(ctx context.Context, partitions []kafka.Committed) (KafkaGroup, error) {
+	return s.describe(ctx, partitions, s.Client.FetchOffsets)
+}
+
+// DescribeStableGroup is like DescribeGroup, but a partition gets kafka.ErrUnstable while another client's
+// transaction has a pending offset for it (KIP-447). Such a transaction can outlast the client's membership.
+func (s *Store) DescribeStableGroup(ctx context.Context, partitions []kafka.Committed) (KafkaGroup, error) {
+	return s.describe(ctx, partitions, s.Client.FetchStableOffsetsIfSupported)
+}
+
+type fetchFunc func(ctx context.Context, group string, cs []kafka.Committed) error
+
+func (s *Store) describe(ctx context.Context, partitions []kafka.Committed, fetch fetchFunc) (KafkaGroup, error) {
 	members, refused := s.Client.GroupMembers(ctx, s.GroupID)
 	if refused != nil && ctx.Err() != nil {
 		return KafkaGroup{}, refused
 	}
 	g := KafkaGroup{members: members, Committed: slices.Clone(partitions)}
-	if err := s.Fetch(ctx, g.Committed); err != nil {
+	if err := fetch(ctx, s.GroupID, g.Committed); err != nil {
 		return KafkaGroup{}, err
 	}
 	if refused != nil && s.remind("describe group: "+diag.CauseOf(refused)) {

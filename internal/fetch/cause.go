@@ -22,7 +22,7 @@ func PublicCause(err error) string {
 	if e, ok := errors.AsType[*kafka.BrokerError](err); ok {
 		return (&kafka.BrokerError{Code: e.Code}).Error()
 	}
-	for _, known := range []error{kafka.ErrOutOfRange, kafka.ErrUnknownTopic, errNoLeader, errSilent} {
+	for _, known := range []error{kafka.ErrOutOfRange, kafka.ErrUnknownTopic, kafka.ErrUnstable, errNoLeader, errSilent} {
 		if errors.Is(err, known) {
 			return known.Error()
 		}

@@ -58,25 +58,29 @@ func (c *Client) CommitOffsets(ctx context.Context, group string, cs []Committed
 // of -1 without an Err means that the group has certainly committed none. If a response omits a
 // partition or the coordinator is still loading, FetchOffsets retries until ctx ends.
 func (c *Client) FetchOffsets(ctx context.Context, group string, cs []Committed) error {
-	return c.fetchOffsets(ctx, group, cs, false)
+	return c.fetchOffsets(ctx, group, cs, false, oldestOffsetFetch)
 }
 
 // FetchStableOffsets is like FetchOffsets, but a partition for which an unfinished transaction has
 // committed an offset gets ErrUnstable. That neither delays nor fails the other partitions.
 func (c *Client) FetchStableOffsets(ctx context.Context, group string, cs []Committed) error {
-	return c.fetchOffsets(ctx, group, cs, true)
+	return c.fetchOffsets(ctx, group, cs, true, firstStableOffsetFetch)
 }
 
-func (c *Client) fetchOffsets(ctx context.Context, group string, cs []Committed, stable bool) error {
+// FetchStableOffsetsIfSupported is FetchStableOffsets from Kafka 2.5 on. An older broker cannot reveal
+// unfinished transactions, so there it is FetchOffsets.
+func (c *Client) FetchStableOffsetsIfSupported(ctx context.Context, group string, cs []Committed) error {
+	return c.fetchOffsets(ctx, group, cs, true, oldestOffsetFetch)
+}
+
+const oldestOffsetFetch = 2
+
+func (c *Client) fetchOffsets(ctx context.Context, group string, cs []Committed, stable bool, oldest int16) error {
 	if len(cs) == 0 {
 		return nil // a request that names no partition asks for all
 	}
 	req := kmsg.NewPtrOffsetFetchRequest()
 	req.Group, req.RequireStable = group, stable
-	oldest := int16(2)
-	if stable {
-		oldest = firstStableOffsetFetch
-	}
 	g := kmsg.NewOffsetFetchRequestGroup()
 	g.Group = group
 	for i := range cs {

@@ -65,7 +65,7 @@ func Decide(f Facts) Start {
 	s := Start{Action: Resume, Offset: f.Progress, LeaderEpoch: -1}
 	known := f.Progress != lease.NoProgress
 	switch {
-	case f.Members != NoMembers && !f.Incumbent:
+	case f.StandsBy():
 		s.Action = StandBy
 	case f.Origin == Own:
 		if !known || f.Committed == f.Progress {
@@ -90,6 +90,15 @@ func Decide(f Facts) Start {
 		s.Action = UsePolicy
 	}
 	return s
+}
+
+// StandsBy reports whether the topic is left to a consumer group, whatever Kafka's offset is.
+func (f Facts) StandsBy() bool { return f.Members != NoMembers && !f.Incumbent }
+
+// KeepsProgress reports whether the partition starts at Progress whatever another client commits, so that
+// there is no need to wait for that client's transaction.
+func (f Facts) KeepsProgress() bool {
+	return f.Progress != lease.NoProgress && !f.StandsBy() && (f.Sought || f.Incumbent && f.Orphaned || f.Members != NoMembers)
 }
 
 // resetsCheckpoint reports whether a reset would otherwise be adopted without a Seek, although the

@@ -79,30 +79,25 @@ func (c *Starter) startFromKafka(ctx context.Context, starts []*start) error {
 	for i, s := range starts {
 		partitions[i] = kafka.Committed{Topic: s.Key.Topic, Partition: s.Key.Partition}
 	}
-	g, err := c.config.Store.DescribeGroup(ctx, partitions)
+	g, err := c.config.Store.DescribeStableGroup(ctx, partitions)
 	if err != nil {
 		c.reportUnauthorized(starts, err)
 		return fmt.Errorf("committed offsets: %w", err)
 	}
+	c.overlookPending(ctx, starts, g)
 	var failed diag.PartitionErrors
 	var resumed, fresh []*start
 	standby := map[string]string{}
 	restarting := map[Claim]bool{} // by a Seek; none of their partitions starts before that
 	for i, s := range starts {
 		stored := &g.Committed[i]
-		if stored.Err != nil {
+		members, name := g.ConsumersOf(stored.Topic)
+		facts := c.factsOf(s, stored, members)
+		// A pending offset is no problem while the consumer group that commits it is still running.
+		if stored.Err != nil && !(errors.Is(stored.Err, kafka.ErrUnstable) && facts.StandsBy()) {
 			c.reportUnauthorized(starts[i:i+1], stored.Err)
 			failed.Add(stored.Topic, stored.Partition, stored.Err)
 			continue
-		}
-		members, name := g.ConsumersOf(stored.Topic)
-		facts := offsets.Facts{
-			Progress: s.next, Sought: s.Sought, Incumbent: s.incumbent || c.consumed[stored.Topic], Orphaned: s.orphaned, Stray: s.stray,
-			Origin: c.config.Store.OriginOf(stored, s.TopicID), Committed: stored.Offset, LeaderEpoch: stored.Reached - 1,
-			Members: members, HasRanges: s.hasRanges, AtEnd: c.config.Host.StartTime(s.Key) == sarama.OffsetNewest,
-		}
-		if s.checkpoint != nil {
-			facts.CheckpointEnd = s.checkpoint.End()
 		}
 		decision := offsets.Decide(facts)
 		if s.checkpoint != nil && decision.Action == offsets.UsePolicy {
@@ -126,6 +121,41 @@ func (c *Starter) startFromKafka(ctx context.Context, starts []*start) error {
 	restarts := func(s *start) bool { return restarting[s.Claim] }
 	return errors.Join(failed.Wrap("committed offset of"),
 		c.resumeAll(ctx, slices.DeleteFunc(resumed, restarts)), c.startFresh(ctx, slices.DeleteFunc(fresh, restarts)))
+}
+
+func (c *Starter) factsOf(s *start, stored *kafka.Committed, members offsets.Members) offsets.Facts {
+	facts := offsets.Facts{
+		Progress: s.next, Sought: s.Sought, Incumbent: s.incumbent || c.consumed[stored.Topic], Orphaned: s.orphaned, Stray: s.stray,
+		Origin: c.config.Store.OriginOf(stored, s.TopicID), Committed: stored.Offset, LeaderEpoch: stored.Reached - 1,
+		Members: members, HasRanges: s.hasRanges, AtEnd: c.config.Host.StartTime(s.Key) == sarama.OffsetNewest,
+	}
+	if s.checkpoint != nil {
+		facts.CheckpointEnd = s.checkpoint.End()
+	}
+	return facts
+}
+
+// overlookPending puts the last committed offset into g for each partition whose pending offset would be
+// ignored anyway. A stray client's open transaction thus delays no takeover and no seek.
+func (c *Starter) overlookPending(ctx context.Context, starts []*start, g commit.KafkaGroup) {
+	var indexes []int
+	var last []kafka.Committed
+	for i, s := range starts {
+		stored := &g.Committed[i]
+		if !errors.Is(stored.Err, kafka.ErrUnstable) {
+			continue
+		}
+		if members, _ := g.ConsumersOf(stored.Topic); c.factsOf(s, stored, members).KeepsProgress() {
+			indexes, last = append(indexes, i), append(last, kafka.Committed{Topic: stored.Topic, Partition: stored.Partition})
+		}
+	}
+	if len(last) == 0 {
+		return
+	}
+	_ = c.config.Store.Fetch(ctx, last) // each offset has its own error
+	for n, i := range indexes {
+		g.Committed[i] = last[n]
+	}
 }
 
 // startWarning explains a start that an operator may not expect, or returns "".

@@ -64,6 +64,11 @@ func (c *Coordinator) FetchOffsets(_ context.Context, _ string, cs []kafka.Commi
 	return c.err
 }
 
+// FetchStableOffsetsIfSupported is FetchOffsets, because the fake has no transactions.
+func (c *Coordinator) FetchStableOffsetsIfSupported(ctx context.Context, group string, cs []kafka.Committed) error {
+	return c.FetchOffsets(ctx, group, cs)
+}
+
 // GroupMembers returns what SetMembers was given.
 func (c *Coordinator) GroupMembers(context.Context, string) ([]kafka.GroupMember, error) {
 	c.mu.Lock()

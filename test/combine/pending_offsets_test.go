@@ -1,0 +1,234 @@
+package combine
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/testutil"
+)
+
+// successor is a scene in which Marshal replaces a transactional consumer group.
+type successor struct {
+	*scene
+	seenMu sync.Mutex
+	seen   map[int32][]int64 // the offsets that were delivered, by partition
+}
+
+func newSuccessor(s *scene) *successor { return &successor{scene: s, seen: map[int32][]int64{}} }
+
+func (s *successor) handle(_ context.Context, _ *process, batch []*marshal.Message) error {
+	s.seenMu.Lock()
+	defer s.seenMu.Unlock()
+	s.seen[batch[0].Partition] = append(s.seen[batch[0].Partition], batch[0].Offset)
+	return nil
+}
+
+func (s *successor) delivered(partition int32) []int64 {
+	s.seenMu.Lock()
+	defer s.seenMu.Unlock()
+	return slices.Sorted(slices.Values(s.seen[partition]))
+}
+
+// leavePending commits offset next of t/0 for group g in a transaction, and returns what ends that.
+func (s *successor) leavePending(next int64) (end func(commit bool)) {
+	const id = "predecessor"
+	client, err := kgo.NewClient(kgo.SeedBrokers(s.k.Addrs()...), kgo.Dialer(s.k.DialContext), kgo.DisableClientMetrics(),
+		kgo.TransactionalID(id), kgo.TransactionTimeout(10*time.Minute))
+	must(s.t, err)
+	s.t.Cleanup(client.Close)
+	producer, epoch, err := client.ProducerID(bg)
+	must(s.t, err)
+
+	add := kmsg.NewPtrAddOffsetsToTxnRequest()
+	add.TransactionalID, add.ProducerID, add.ProducerEpoch, add.Group = id, producer, epoch, "g"
+	added, err := add.RequestWith(bg, client)
+	must(s.t, err)
+	must(s.t, kerr.ErrorForCode(added.ErrorCode))
+
+	offset := kmsg.NewTxnOffsetCommitRequestTopicPartition()
+	offset.Offset = next
+	commit := kmsg.NewPtrTxnOffsetCommitRequest()
+	commit.TransactionalID, commit.ProducerID, commit.ProducerEpoch, commit.Group = id, producer, epoch, "g"
+	commit.Topics = []kmsg.TxnOffsetCommitRequestTopic{{
+		Topic: "t", TopicID: s.k.Kfake().TopicInfo("t").TopicID, Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{offset},
+	}}
+	committed, err := commit.RequestWith(bg, client)
+	must(s.t, err)
+	must(s.t, kerr.ErrorForCode(committed.Topics[0].Partitions[0].ErrorCode))
+
+	return func(commit bool) {
+		end := kmsg.NewPtrEndTxnRequest()
+		end.TransactionalID, end.ProducerID, end.ProducerEpoch, end.Commit = id, producer, epoch, commit
+		ended, err := end.RequestWith(bg, client)
+		must(s.t, err)
+		must(s.t, kerr.ErrorForCode(ended.ErrorCode))
+	}
+}
+
+func offsetsFrom(first, end int64) (all []int64) {
+	for offset := first; offset < end; offset++ {
+		all = append(all, offset)
+	}
+	return all
+}
+
+// operator connects an operator to the scene's cluster.
+func (s *scene) operator() *marshal.Admin {
+	cluster, err := marshal.Dial("operator", s.k.Addrs(), marshal.WithSaramaConfig(s.k.Config("operator")), marshal.WithLogger(quiet()))
+	must(s.t, err)
+	s.t.Cleanup(cluster.Terminate)
+	return cluster.Admin()
+}
+
+func TestAPartitionWaitsForThePendingOffsetOfItsPredecessor(t *testing.T) {
+	const pending = "a transaction that commits this offset has not ended yet"
+	for _, c := range []struct{ commits, exactlyOnce, ranBefore bool }{
+		{true, false, false}, {false, false, false}, {true, true, false}, {false, true, false},
+		{true, false, true}, {false, false, true}, {true, true, true},
+	} {
+		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
+			play(t, 1, func(t *testing.T, scene *scene) {
+				s := newSuccessor(scene)
+				s.co.ExactlyOnce = c.exactlyOnce
+				s.put(0, 2, distinct)
+				if c.ranBefore { // and was rolled back
+					first := s.start("first", func(context.Context, *process, []*marshal.Message) error { return nil })
+					require.True(t, within(time.Minute, func() bool { return s.committed(0) == 2 }))
+					first.stop()
+				}
+				s.put(0, 9, distinct)
+				s.leavePending(4)(true)
+				end := s.leavePending(10)
+
+				a := s.start("a", s.handle)
+				time.Sleep(30 * time.Second)
+				assert.ErrorContains(t, a.c.Healthy(), "t/0: "+pending)
+				assert.True(t, s.logged(pending))
+				offsets, err := a.m.GetPartitionOffsets("t", 0)
+				must(t, err)
+				assert.EqualValues(t, 4, offsets.Committed)
+				why, err := s.operator().Why(bg, "g", "t", 0)
+				must(t, err)
+				assert.True(t, slices.ContainsFunc(why.Problems, func(p marshal.Problem) bool { return strings.Contains(p.Text, pending) }), why.Problems)
+
+				b := s.start("b", s.handle)
+				time.Sleep(5 * time.Second)
+				a.stop()
+				time.Sleep(10 * time.Second)
+				assert.Empty(t, s.delivered(0))
+				assert.EqualValues(t, 4, s.committed(0))
+
+				end(c.commits)
+				time.Sleep(5 * time.Second)
+				assert.Equal(t, offsetsFrom(map[bool]int64{true: 10, false: 4}[c.commits], 11), s.delivered(0))
+				assert.EqualValues(t, 11, s.committed(0))
+				assert.NoError(t, b.c.Healthy())
+			})
+		})
+	}
+}
+
+// The embedded broker would report every partition of the group as unstable; Kafka does not.
+func TestAPartitionWithAPendingOffsetWaitsAlone(t *testing.T) {
+	for _, whole := range []bool{false, true} {
+		play(t, 2, func(t *testing.T, scene *scene) {
+			s := newSuccessor(scene)
+			s.co.ClaimEntireTopic = whole
+			s.put(0, 5, distinct)
+			s.put(1, 5, distinct)
+			s.leavePending(3)(true)
+			pending := s.k.Kfake().Fault(kfake.Fault{
+				Keys: []kmsg.Key{kmsg.OffsetFetch}, Topic: "t", Partitions: []int32{0}, Err: kerr.UnstableOffsetCommit, Count: -1,
+			})
+			s.start("a", s.handle)
+			time.Sleep(5 * time.Second)
+			assert.Empty(t, s.delivered(0))
+			assert.Equal(t, offsetsFrom(0, 5), s.delivered(1))
+			assert.EqualValues(t, 5, s.committed(1))
+			pending.Remove()
+			time.Sleep(time.Second)
+			assert.Equal(t, offsetsFrom(3, 5), s.delivered(0))
+		})
+	}
+}
+
+func TestAWorkerThatStandsByIsNotTroubledByPendingOffsets(t *testing.T) {
+	play(t, 1, func(t *testing.T, scene *scene) {
+		s := newSuccessor(scene)
+		s.put(0, 11, distinct)
+		end := s.leavePending(10)
+		old, err := kgo.NewClient(kgo.SeedBrokers(s.k.Addrs()...), kgo.Dialer(s.k.DialContext), kgo.DisableClientMetrics(),
+			kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"), kgo.DisableAutoCommit())
+		must(t, err)
+		time.Sleep(10 * time.Second)
+		a := s.start("a", s.handle)
+		time.Sleep(30 * time.Second)
+		assert.True(t, s.logged("standing by"))
+		assert.False(t, s.logged("cannot start"))
+		assert.NoError(t, a.c.Healthy())
+
+		old.Close()
+		time.Sleep(5 * time.Second)
+		end(true)
+		time.Sleep(5 * time.Second)
+		assert.Equal(t, []int64{10}, s.delivered(0))
+	})
+}
+
+func TestAPendingOffsetThatWouldBeIgnoredDelaysNothing(t *testing.T) {
+	t.Run("takeover", func(t *testing.T) {
+		play(t, 1, func(t *testing.T, scene *scene) {
+			s := newSuccessor(scene)
+			s.put(0, 2, distinct)
+			a := s.start("a", s.handle)
+			time.Sleep(5 * time.Second)
+			s.start("b", s.handle)
+			time.Sleep(5 * time.Second)
+			s.leavePending(3)
+			crash(a)
+			s.put(0, 2, distinct)
+			time.Sleep(20 * time.Second)
+			assert.Equal(t, offsetsFrom(0, 4), s.delivered(0))
+		})
+	})
+	t.Run("seek", func(t *testing.T) {
+		play(t, 1, func(t *testing.T, scene *scene) {
+			s := newSuccessor(scene)
+			s.put(0, 11, distinct)
+			s.leavePending(4)(true)
+			s.leavePending(10)
+			a := s.start("a", s.handle)
+			time.Sleep(5 * time.Second)
+			must(t, consumerSeek(bg, a, 7))
+			time.Sleep(5 * time.Second)
+			assert.Equal(t, offsetsFrom(7, 11), s.delivered(0))
+		})
+	})
+}
+
+func TestAGroupResumesOnABrokerWithoutStableFetches(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		k := newCluster(t, testutil.WithTopic("t", 1), testutil.WithKafkaVersion("2.4"))
+		s := newSuccessor(&scene{t: t, k: k, began: time.Now()})
+		for _, id := range []string{"a", "b"} {
+			s.put(0, 2, distinct)
+			p := s.start(id, s.handle)
+			time.Sleep(5 * time.Second)
+			p.stop()
+		}
+		assert.Equal(t, offsetsFrom(0, 4), s.delivered(0))
+	})
+}

@@ -47,14 +47,15 @@ type Group struct {
 	plan    *policy.Plan
 	now     time.Time
 
-	topics      map[string]subscribers
-	stalled     map[lease.InstanceID]lease.Key // for each owner, a partition with a stalled message
-	shared      map[lease.Key]Problem          // see findShared
-	outputsDown bool                           // too many outputs are unwritten to blame their messages
-	underused   map[lease.InstanceID]policy.Underused
-	slow        *lease.Instance // a running member that is too slow to be given work, if any
-	workers     int             // running members with a subscription
-	drained     *lease.Instance // a running member that is drained, if any
+	topics    map[string]subscribers
+	stalled   map[lease.InstanceID]lease.Key // for each owner, a partition with a stalled message
+	shared    map[lease.Key]Problem          // see findShared
+	outputs   map[lease.Key]Problem          // stands for the conditions of several partitions in a list; see findOutputs
+	blameless map[lease.Key]bool             // too many outputs are unwritten to blame the partition's message
+	underused map[lease.InstanceID]policy.Underused
+	slow      *lease.Instance // a running member that is too slow to be given work, if any
+	workers   int             // running members with a subscription
+	drained   *lease.Instance // a running member that is drained, if any
 }
 
 // subscribers summarizes the subscriptions to one topic.

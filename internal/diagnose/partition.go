@@ -76,14 +76,17 @@ func (g *Group) Backlog(partitions ...Partition) (unfinished int64, age time.Dur
 
 // Partitions returns the problems of partitions. One that several of them share is listed once.
 func (g *Group) Partitions(partitions []Partition) (problems []Problem) {
-	listed := map[string]bool{}
+	listed := map[Problem]bool{}
 	for _, p := range partitions {
 		for _, problem := range g.Partition(p) {
+			if merged, ok := g.outputs[p.Key]; ok && problem.Code == g.reports.Conditions[p.Key].Kind {
+				problem = merged
+			}
 			if problem.Topic == "" {
-				if listed[problem.Code] {
+				if listed[problem] {
 					continue
 				}
-				listed[problem.Code] = true
+				listed[problem] = true
 			}
 			problems = append(problems, problem)
 		}

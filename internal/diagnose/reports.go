@@ -236,7 +236,7 @@ func (g *Group) condition(of Partition) Problem {
 	}
 	c.soften(&p, k, age)
 	// Only a refusal of a few outputs can be due to their messages.
-	if c.Cause == extension.CauseOutput && (c.Kind != "blocked" || g.outputsDown) {
+	if c.Cause == extension.CauseOutput && (c.Kind != "blocked" || g.blameless[k]) {
 		p.Advice, p.Command = "The messages are probably not at fault. The owner's log has the error, and the owner keeps retrying the write.", ""
 	}
 	if c.Replayed {

@@ -47,6 +47,14 @@ func (s *sharing) since() time.Time {
 	return slices.MinFunc(s.conditions, func(a, b Condition) int { return a.Since.Compare(b.Since) }).Since
 }
 
+// messages returns how many messages are failing.
+func (s *sharing) messages() (n int) {
+	for _, c := range s.conditions {
+		n += max(c.Failing, 1)
+	}
+	return n
+}
+
 // findShared sets g.shared.
 func (g *Group) findShared() {
 	var failing, letters, outputs sharing
@@ -64,7 +72,7 @@ func (g *Group) findShared() {
 			outputs.add(k, c, client)
 		}
 	}
-	g.outputsDown = g.isOutage(&outputs)
+	g.findOutputs(&outputs)
 	g.shared = map[lease.Key]Problem{}
 	share := func(s *sharing, p Problem) {
 		p.Partition, p.Offset = lease.WholeTopic, lease.NoProgress
@@ -86,13 +94,10 @@ func compareKeys(a, b lease.Key) int {
 
 // isOutage reports whether there are too many failures to blame the messages.
 func (g *Group) isOutage(s *sharing) bool {
-	messages, partitions := 0, 0
-	for _, c := range s.conditions {
-		if c.Cause == extension.CauseUnavailable {
-			return true
-		}
-		messages += max(c.Failing, 1)
+	if slices.ContainsFunc(s.conditions, func(c Condition) bool { return c.Cause == extension.CauseUnavailable }) {
+		return true
 	}
+	messages, partitions := s.messages(), 0
 	for topic := range g.topics {
 		partitions += int(g.w.Partitions(topic))
 	}

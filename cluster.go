@@ -118,8 +118,8 @@ func clientLogger(logger *diag.AsyncLogger) kafka.Logger {
 // reach connects to a broker. It warns about ignored settings, and if connecting takes long.
 func reach(ctx context.Context, name string, brokers []string, set settings) (*kafka.Client, error) {
 	log := set.log.WithField("process", name)
-	if ignored := ignoredSettings(set.sarama); len(ignored) > 0 {
-		log.Warnf("marshal: only connection settings are taken from the sarama configuration; ignoring %s", strings.Join(ignored, "; "))
+	if ignored := kafka.IgnoredSettings(set.sarama); len(ignored) > 0 {
+		log.Warnf("marshal: only connection settings and compression are taken from the sarama configuration; ignoring %s", strings.Join(ignored, "; "))
 	}
 	set.sarama = logFileProblems(set.sarama, log)
 	var warnings diag.Limiter

@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"reflect"
 	"regexp"
-	"slices"
 	"time"
 	"unicode/utf8"
 
@@ -52,10 +51,13 @@ type settings struct {
 	pumpPoll       time.Duration // how often ConsumeChannel checks a full channel for space
 }
 
-// WithSaramaConfig takes connection settings from a sarama configuration: ClientID, RackID, and
-// Net's TLS, SASL, Proxy, LocalAddr, KeepAlive, DialTimeout, ReadTimeout and WriteTimeout. Dial
-// copies them and does not modify c. All other settings are ignored. Dial logs one warning that
-// names the changed Consumer settings, such as IsolationLevel; set those in [ConsumerOptions].
+// WithSaramaConfig takes connection settings and compression from a sarama configuration: ClientID,
+// RackID, Net's TLS, SASL, Proxy, LocalAddr, KeepAlive, DialTimeout, ReadTimeout and WriteTimeout, and
+// Producer's Compression and CompressionLevel, which apply to outputs and dead letters. Dial copies
+// them and does not modify c.
+//
+// All other settings are ignored. Dial logs one warning that names the changed Consumer and Producer
+// settings, such as IsolationLevel or Partitioner; set those in [ConsumerOptions] and [RunOptions].
 // The exception is a configuration from package clientconfig, whose isolation.level applies.
 //
 // The timeouts decide when a request fails. ReadTimeout limits silence, not the total time of a
@@ -66,7 +68,7 @@ type settings struct {
 // replica.selector.class on the brokers, each partition is fetched from the replica that its leader
 // chooses, for 5 minutes at a time.
 //
-// Defaults to plaintext connections without authentication, and timeouts of 30 s.
+// Defaults to plaintext connections without authentication, timeouts of 30 s, and no compression.
 func WithSaramaConfig(c *sarama.Config) Option { return func(s *settings) { s.sarama = c } }
 
 // WithLogger sets the logger. Dial returns an error if l is nil.
@@ -121,7 +123,7 @@ func newSettings(options []Option) (settings, error) {
 	}
 	s.dialTimeout = dialLimit
 	if s.sarama != nil {
-		s.readCommitted = fileReadsCommitted(s.sarama)
+		s.readCommitted = kafka.FileReadsCommitted(s.sarama)
 		s.dialTimeout = min(max(dialLimit, s.sarama.Net.DialTimeout), 24*time.Hour)
 	}
 	s.ttl = cmp.Or(s.ttl, LeaseTTL)
@@ -139,12 +141,6 @@ func newSettings(options []Option) (settings, error) {
 		return s, fmt.Errorf("marshal: coordination topic: %w", err)
 	}
 	return s, nil
-}
-
-// fileReadsCommitted reports whether c comes from a properties file that asks for read_committed,
-// and the application has not changed that since.
-func fileReadsCommitted(c *sarama.Config) bool {
-	return kafka.FileSettingsOf(c).ReadCommitted && c.Consumer.IsolationLevel == sarama.ReadCommitted
 }
 
 // isolation returns the level that applies to a consumer or Reader whose options ask for level.
@@ -497,40 +493,4 @@ func checkName(what, name string) error {
 		return fmt.Errorf("marshal: %s %.40q must have 1 to %d bytes of UTF-8", what, name, lease.MaxLabel)
 	}
 	return nil
-}
-
-// ignoredSettings lists the consumer settings of c that differ from sarama's defaults and have no
-// effect in Marshal, each with its replacement. c may be nil.
-func ignoredSettings(c *sarama.Config) []string {
-	if c == nil {
-		return nil
-	}
-	got, std := &c.Consumer, &sarama.NewConfig().Consumer
-	var ignored []string
-	check := func(changed bool, name, advice string) {
-		if changed {
-			ignored = append(ignored, "Consumer."+name+" ("+advice+")")
-		}
-	}
-	const use = "use ConsumerOptions."
-	check(got.IsolationLevel != std.IsolationLevel && !fileReadsCommitted(c), "IsolationLevel", use+"IsolationLevel, or aborted records are delivered")
-	check(got.Offsets.Initial != std.Offsets.Initial, "Offsets.Initial", use+"StartOffset")
-	check(got.Offsets.AutoCommit != std.Offsets.AutoCommit, "Offsets.AutoCommit", use+"CommitInterval")
-	check(got.Offsets.Retention != std.Offsets.Retention, "Offsets.Retention", "the broker's retention applies")
-	check(got.Offsets.Retry != std.Offsets.Retry, "Offsets.Retry", "commits are always retried")
-	check(got.Fetch != std.Fetch, "Fetch", use+"MinBytes, MaxBytes and MaxBatchBytes")
-	check(got.MaxWaitTime != std.MaxWaitTime, "MaxWaitTime", use+"MaxWait")
-	check(got.MaxProcessingTime != std.MaxProcessingTime, "MaxProcessingTime", "see ConsumerOptions.StallTimeout")
-	check(got.Retry.Backoff != std.Retry.Backoff || got.Retry.BackoffFunc != nil || got.Retry.Max != std.Retry.Max,
-		"Retry", use+"RetryBackoffMin and RetryBackoffMax")
-	check(len(slices.DeleteFunc(slices.Clone(got.Interceptors), kafka.IsFileSettings)) > 0, "Interceptors", "call them from the handler")
-	check(got.Group.Session != std.Group.Session, "Group.Session.Timeout", "use WithLease")
-	check(got.Group.Heartbeat != std.Group.Heartbeat, "Group.Heartbeat.Interval", "use WithLease")
-	check(got.Group.Rebalance.Timeout != std.Group.Rebalance.Timeout, "Group.Rebalance.Timeout", use+"DrainTimeout")
-	strategies := got.Group.Rebalance.GroupStrategies
-	check(len(strategies) != 1 || strategies[0] == nil || strategies[0].Name() != sarama.RangeBalanceStrategyName,
-		"Group.Rebalance.GroupStrategies", "see ConsumerOptions.Weight and MaximumClaims")
-	check(got.Group.InstanceId != "", "Group.InstanceId", "use a stable client ID and ConsumerOptions.FastReclaim")
-	check(got.Group.ResetInvalidOffsets != std.Group.ResetInvalidOffsets, "Group.ResetInvalidOffsets", use+"OnOutOfRange")
-	return ignored
 }

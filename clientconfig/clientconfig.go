@@ -3,10 +3,11 @@
 //
 //	cluster, err := clientconfig.Dial(ctx, "billing", "client.properties")
 //
-// The package reads the brokers, client.id, client.rack, isolation.level, and the TLS and SASL
-// settings. It ignores all other properties, and connecting logs a warning about those that would
-// change what a consumer receives, such as auto.offset.reset. A security setting that it cannot
-// honour is an error. Errors name lines and properties, and never contain a password, key or token.
+// The package reads the brokers, client.id, client.rack, isolation.level, compression.type with its
+// level, and the TLS and SASL settings. It ignores all other properties. Connecting logs a warning about
+// those that would change what a consumer receives, such as auto.offset.reset, and about producer
+// settings, such as partitioner.class. A security setting that the package cannot honour is an error.
+// Errors name lines and properties, and never contain a password, key or token.
 //
 // Certificates, keys and trust stores are read again for each new connection, so they can be renewed
 // while the process runs. That also covers the stores of a token endpoint, and inline PEM and store
@@ -43,7 +44,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/scram"
 )
 
-// Config holds the connection settings of a file. Printing it reveals no secrets.
+// Config holds the settings of a file. Printing it reveals no secrets.
 type Config struct {
 	// Brokers lists the bootstrap addresses as host:port. It is empty if the file has none.
 	Brokers []string
@@ -113,7 +114,8 @@ func parse(path string, data []byte) (*Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	file := kafka.FileSettings{Warnings: consumerWarnings(all)}
+	file := kafka.FileSettings{Warnings: append(consumerWarnings(all), producerWarnings(all)...)}
+	warn := func(text string) { file.Warnings = append(file.Warnings, text) }
 	if file.ReadCommitted, err = readsCommitted(s); err != nil {
 		return nil, err
 	}
@@ -121,6 +123,7 @@ func parse(path string, data []byte) (*Config, error) {
 	if file.ReadCommitted {
 		c.Consumer.IsolationLevel = sarama.ReadCommitted
 	}
+	configureCompression(all, c, warn)
 	c.ClientID, c.RackID = cmp.Or(s["client.id"].value, c.ClientID), s["client.rack"].value
 	brokers, err := brokerList(s["bootstrap.servers"], protocol)
 	if err == nil && strings.HasSuffix(protocol, "SSL") {
@@ -129,7 +132,7 @@ func parse(path string, data []byte) (*Config, error) {
 		c.Net.TLS.Enable, file.RenewTLS = true, cr.renew
 	}
 	if err == nil && strings.HasPrefix(protocol, "SASL") {
-		err = configureSASL(s, c, func(text string) { file.Warnings = append(file.Warnings, text) })
+		err = configureSASL(s, c, warn)
 	}
 	if err != nil {
 		return nil, err

@@ -70,7 +70,7 @@ func TestIsolationLevelApplies(t *testing.T) {
 func TestIgnoredConsumerPropertiesAreNamedInOneWarning(t *testing.T) {
 	log, logs := testenv.CaptureLogs(t)
 	path := tempFile(t, "bootstrap.servers="+testutil.NewCluster(t).Addrs()[0]+
-		"\nauto.offset.reset=latest\nspring.kafka.consumer.enable-auto-commit=true\nconsumer.isolation.level=read_committed\ngroup.id=hunter2\nlinger.ms=5")
+		"\nauto.offset.reset=latest\nspring.kafka.consumer.enable-auto-commit=true\nconsumer.isolation.level=read_committed\ngroup.id=hunter2\nsend.buffer.bytes=5")
 	cluster, err := Dial(testContext(t), "test", path, marshal.WithLogger(log))
 	require.NoError(t, err)
 	cluster.Terminate()
@@ -79,6 +79,6 @@ func TestIgnoredConsumerPropertiesAreNamedInOneWarning(t *testing.T) {
 	for _, name := range []string{"auto.offset.reset (use ConsumerOptions.StartOffset", "enable.auto.commit", "isolation.level", "group.id"} {
 		assert.Contains(t, all, name)
 	}
-	assert.NotContains(t, all, "linger.ms")
+	assert.NotContains(t, all, "send.buffer.bytes")
 	assert.NotContains(t, all, secret)
 }

@@ -43,6 +43,12 @@ func FileSettingsOf(c *sarama.Config) FileSettings {
 	return FileSettings{}
 }
 
+// FileReadsCommitted reports whether c comes from a properties file that asks for read_committed,
+// and the application has not changed that since.
+func FileReadsCommitted(c *sarama.Config) bool {
+	return FileSettingsOf(c).ReadCommitted && c.Consumer.IsolationLevel == sarama.ReadCommitted
+}
+
 // AttachTo returns a copy of c that carries f.
 func (f FileSettings) AttachTo(c *sarama.Config) *sarama.Config {
 	attached := *c

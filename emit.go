@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"time"
 
 	"github.com/IBM/sarama"
 
@@ -11,14 +12,18 @@ import (
 	"github.com/kafka-marshal/marshal/internal/run"
 )
 
-// Output is a record for [Message.Emit]. Its timestamp is the time at which it is sent.
+// Output is a record for [Message.Emit].
 type Output struct {
 	// Topic must exist, because Marshal does not create it. The worker needs the Write ACL on it.
 	Topic string
-	// Key selects the partition, as in Java's producer. With a nil key, outputs that are sent together
-	// go to one random partition, so they have no order. A nil Value is a tombstone.
+	// Key selects the partition, as in Java's producer, unless [RunOptions.Partitioner] is set. With a nil
+	// key, outputs that are sent together go to one random partition, so they have no order. A nil Value is
+	// a tombstone.
 	Key, Value []byte
 	Headers    []*sarama.RecordHeader
+	// Timestamp is the record's time, to the millisecond and not before 1970. Retention counts from it, and a
+	// topic with message.timestamp.type=LogAppendTime replaces it. The zero value means the time of sending.
+	Timestamp time.Time
 }
 
 // Emit adds outputs to a message of [Consumer.Run] or [Consumer.RunBatch]. It keeps a copy, does no I/O
@@ -32,16 +37,17 @@ type Output struct {
 // The outputs of a call that is still running do not count yet, and have no limit.
 //
 // In each output partition, the outputs of one input key are in the order of their messages and of the
-// Emit calls. A crash or a lost response can repeat outputs, also after later ones, unless
-// [ConsumerOptions.ExactlyOnce] is set.
+// Emit calls. Writes are idempotent, so a lost response does not repeat an output. A message that is
+// redelivered, as after a crash, repeats its outputs unless [ConsumerOptions.ExactlyOnce] is set.
 //
 // A failed write is retried without calling the handler again. It never makes the message a dead
 // letter, and holds back only the outputs of its input key. If it lasts, as with a missing topic or ACL
 // or an output that is too large, it shows in Healthy, the log and [Admin.Why]. Remove the cause, or use
 // [Admin.Skip] to drop the message's unwritten outputs.
 //
-// Emit returns an error, and adds nothing, if a topic name is invalid, a header is nil, the call has
-// returned, or the message was read in another way. A copy or Clone of the message shares its outputs.
+// Emit returns an error, and adds nothing, if a topic name is invalid, a header is nil, a timestamp is
+// before 1970, the call has returned, or the message was read in another way. A copy or Clone of the
+// message shares its outputs.
 // In a unit test, Emit works on a [NewTestMessage] or a Message literal; see [Message.Emitted].
 func (m *Message) Emit(outputs ...Output) error {
 	call, index := m.emitter()

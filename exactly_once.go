@@ -7,7 +7,6 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/kafka-marshal/marshal/internal/transact"
-	"github.com/kafka-marshal/marshal/internal/txn"
 )
 
 // This file connects ConsumerOptions.ExactlyOnce to package transact, which commits the transactions.
@@ -29,7 +28,7 @@ func (c *Consumer) useTransactions(ctx context.Context) error {
 	case m.transactions == nil:
 		m.transactions = transact.New(transact.Config{
 			Group: m.groupID, Member: (*memberGroup)(m), Client: client,
-			NewProducer: func(id string) transact.Producer { return client.NewTransactor(id, txn.Timeout) },
+			NewProducer: func(id string) transact.Producer { return client.NewTransactor(id) },
 		})
 		m.wg.Go(func() { m.transactions.Run(m.ctx) })
 	}

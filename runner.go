@@ -16,6 +16,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/extension"
+	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/lease"
 	"github.com/kafka-marshal/marshal/internal/monitor"
 	"github.com/kafka-marshal/marshal/internal/run"
@@ -90,6 +91,17 @@ type RunOptions struct {
 	// OnDeadLetter is the alternative to DeadLetterTopic. It runs like a handler and also receives
 	// the last attempt's error. It is retried until it returns nil, which commits the message.
 	OnDeadLetter func(ctx context.Context, m *Message, cause error) error
+
+	// Partitioner chooses the partitions of the outputs of [Message.Emit]. Set it to the one that your producer
+	// has used so far, such as sarama.NewHashPartitioner, or most keys move to other partitions. Dead letters
+	// for DeadLetterTopic always use the default.
+	//
+	// As in sarama, it is called once for each topic, and the partitioner that it returns is not called
+	// concurrently. That may see an output again after a failed write. It must not block, or change or keep the
+	// message. An error, a panic or a partition out of range is treated like an output that Kafka refuses.
+	//
+	// Defaults to the partitioning of Java's producer.
+	Partitioner sarama.PartitionerConstructor
 
 	// KeepPartitions reserves the partitions for the next process with the same client ID when Run's
 	// context ends, for ConsumerOptions.RestartGrace. By default they are handed over.
@@ -307,7 +319,7 @@ func (c *Consumer) runConfig(handler Handler, batch *run.BatchConfig[Message], o
 	cluster := c.m.cluster
 	return run.Config[Message]{
 		Handler: handler, Batch: batch, Key: o.Key, OnDeadLetter: o.OnDeadLetter, Join: joinCall, Transactions: c.transactions.Sink(), Coordination: runGroup{c.m},
-		Clock: cluster.clock, Fetcher: c.fetcher, Client: cluster.client, Closed: c.closed,
+		Clock: cluster.clock, Fetcher: c.fetcher, Client: cluster.client, Closed: c.closed, Partitioner: kafka.NewPartitioner(o.Partitioner),
 		Options: run.Options{
 			Concurrency: o.Concurrency, MaxAttempts: o.MaxAttempts, Order: run.Order(o.Order), Timeout: o.Timeout,
 			RetryBackoffMin: o.RetryBackoffMin, RetryBackoffMax: o.RetryBackoffMax, DeadLetterTopic: o.DeadLetterTopic,

@@ -18,8 +18,8 @@ import (
 // These tests check what exactly-once processing assumes about a broker, where the embedded one differs.
 
 func (s *stage) transactor() *kafka.Transactor {
-	tx := s.client.NewTransactor(s.checkpointGroup()+"/test", patience)
-	require.NoError(s.t, tx.Reset(s.within(patience)))
+	tx := s.client.NewTransactor(s.checkpointGroup()+"/test")
+	require.NoError(s.t, tx.Reset(s.within(patience), patience))
 	return tx
 }
 
@@ -52,7 +52,7 @@ func TestOnceAPendingOffsetIsUnstable(t *testing.T) {
 		require.NoError(t, pending[1].Err, "an unstable partition waits alone")
 		want := offset
 		if offset%10 == 9 {
-			want, err = offset-1, tx.Reset(ctx)
+			want, err = offset-1, tx.Reset(ctx, patience)
 		} else {
 			err = tx.Commit(ctx)
 		}
@@ -74,7 +74,7 @@ func TestOnceARefusedCheckpointCommitsNothing(t *testing.T) {
 		require.NoError(t, cs[0].Err)
 		require.ErrorContains(t, cs[1].Err, advice)
 		require.Error(t, tx.Commit(ctx))
-		require.NoError(t, tx.Reset(ctx))
+		require.NoError(t, tx.Reset(ctx, patience))
 	}
 	assert.Empty(t, p.committedOutputs())
 	assert.EqualValues(t, -1, p.stableOffsets(p.checkpointGroup(), p.everyInput())[0].Offset)

@@ -161,7 +161,7 @@ func TestLagIsUnknownWhereNobodyTellsTheEndForLong(t *testing.T) {
 	assert.EqualValues(t, 0, lag(1)[0])
 	assert.Zero(t, c.Lag(), "of the others, as they are told")
 	n, err := c.ReadLag(within(t, patience))
-	require.EqualError(t, err, "marshal: lag of t/2: not authorized for the topic: broker error 29 (The client is not authorized to access this topic): grant Read on topic t")
+	require.EqualError(t, err, "marshal: lag of t/2: not authorized for the topic: broker error 29 TOPIC_AUTHORIZATION_FAILED (The client is not authorized to access this topic): grant Read on topic t")
 	require.ErrorIs(t, err, marshal.ErrAuthorization)
 	assert.Zero(t, n)
 }

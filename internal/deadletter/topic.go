@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/IBM/sarama"
@@ -25,6 +26,8 @@ type Topic struct {
 
 	nearest  string
 	listedAt time.Time
+
+	deliveries uint64
 }
 
 // NewTopic returns a Topic without contacting the cluster. reserved are the topics that cannot
@@ -42,18 +45,46 @@ func (t *Topic) Check(ctx context.Context) error {
 type Letter struct {
 	Message *sarama.ConsumerMessage
 	Failure
+	Delivery *Delivery // may be nil if the letter is not tried again
 }
+
+// Delivery connects the attempts to write one letter, so that it is written only once. It is a kafka.Origin.
+type Delivery struct {
+	claim   context.Context
+	key     uint64
+	ended   atomic.Bool
+	receipt *kafka.Receipt // belongs to Topic.Write
+}
+
+// NewDelivery returns the Delivery for a letter that may be written until claim ends.
+func (t *Topic) NewDelivery(claim context.Context) *Delivery {
+	t.deliveries++
+	return &Delivery{claim: claim, key: t.deliveries}
+}
+
+// End says that the letter must no longer be written. It is safe for concurrent use.
+func (d *Delivery) End() { d.ended.Store(true) }
+
+func (d *Delivery) OrderKey() uint64 { return d.key }
+func (d *Delivery) Dropped() bool    { return d.ended.Load() || d.claim.Err() != nil }
+func (d *Delivery) Keep()            {}
 
 // Write writes letters and returns the error of each. A letter with an error may have been written.
 func (t *Topic) Write(ctx context.Context, letters []Letter) []error {
 	records := make([]kafka.Record, len(letters))
 	for i, l := range letters {
 		records[i] = kafka.Record{Topic: t.name, Key: l.Message.Key, Value: l.Message.Value, Headers: Headers(l.Message, l.Failure)}
+		if d := l.Delivery; d != nil {
+			records[i].Origin, records[i].Receipt = d, d.receipt
+		}
 	}
 	t.writer.Write(ctx, records)
 	errs := make([]error, len(records))
 	for i := range records {
 		errs[i] = t.explain(ctx, records[i].Err)
+		if d := letters[i].Delivery; d != nil {
+			d.receipt = records[i].Receipt
+		}
 	}
 	return errs
 }
@@ -130,6 +161,8 @@ func Reason(err error, limit int) string {
 		return "the dead-letter topic " + problem + e.hint()
 	}
 	switch {
+	case errors.Is(err, kafka.ErrRequestTooLarge):
+		return "the dead letter is too large; the broker closes the connection on a request of its size"
 	case errors.Is(err, kafka.ErrTooLarge):
 		return "the dead letter exceeds its topic's max.message.bytes"
 	case errors.Is(err, sarama.ErrInvalidRecord), errors.Is(err, sarama.ErrInvalidMessage):

@@ -17,7 +17,7 @@ const IOLimit = 2 * time.Second
 type settings struct {
 	clientID string
 	rack     string
-	user     *sarama.Config // never nil; only Net is read
+	user     *sarama.Config // never nil; only Net and the Producer's compression are read
 
 	dialTimeout, readTimeout, writeTimeout time.Duration
 }

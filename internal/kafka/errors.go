@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/IBM/sarama"
+	"github.com/twmb/franz-go/pkg/kerr"
 )
 
 // The errors that callers act on. With errors.Is, a *BrokerError matches both the error here for
@@ -30,6 +31,7 @@ var (
 	ErrTxnIDAuthorization   = fmt.Errorf("%w for the transactional ID", ErrAuthorization)
 	ErrAuthentication       = errors.New("authentication failed")
 	ErrTooLarge             = errors.New("too large for the broker")
+	ErrRequestTooLarge      = fmt.Errorf("%w, which closes the connection", ErrTooLarge)
 	ErrCorrupt              = errors.New("corrupt data")
 	ErrCoordinator          = errors.New("coordinator not available")
 	ErrUnknownMember        = errors.New("a Kafka consumer group is using this group id")
@@ -38,6 +40,7 @@ var (
 	ErrIncomplete           = errors.New("incomplete response from the broker")
 	ErrUnstable             = errors.New("a transaction that commits this offset has not ended yet")
 	ErrProducerFenced       = errors.New("the transaction was aborted: it timed out, or another worker fenced this one")
+	ErrTransactionTimeout   = errors.New("the transaction timeout is above the brokers' limit")
 	ErrNeedsReset           = errors.New("the transactional producer must be reset first")
 )
 
@@ -92,6 +95,7 @@ var errorClasses = map[int16]errorClass{
 	43:  {notWritten: true},                                            // UNSUPPORTED_FOR_MESSAGE_FORMAT
 	44:  {notWritten: true},                                            // POLICY_VIOLATION
 	47:  {is: ErrProducerFenced},                                       // INVALID_PRODUCER_EPOCH
+	50:  {is: ErrTransactionTimeout},                                   // INVALID_TRANSACTION_TIMEOUT
 	51:  {retriable: true},                                             // CONCURRENT_TRANSACTIONS
 	53:  {is: ErrTxnIDAuthorization, notWritten: true},                 //
 	56:  {is: ErrNotLeader, retriable: true, staleMetadata: true},      // KAFKA_STORAGE_ERROR: the broker lost the disk
@@ -125,7 +129,6 @@ type BrokerError struct {
 }
 
 func (e *BrokerError) Error() string {
-	k := sarama.KError(e.Code)
 	var b strings.Builder
 	if c := errorClasses[e.Code]; c.is != nil {
 		fmt.Fprintf(&b, "%v: ", c.is)
@@ -133,8 +136,33 @@ func (e *BrokerError) Error() string {
 	if e.Message != "" {
 		fmt.Fprintf(&b, "%s: ", e.Message)
 	}
-	fmt.Fprintf(&b, "broker error %d (%s)", e.Code, strings.TrimPrefix(k.Error(), "kafka server: "))
+	fmt.Fprintf(&b, "broker error %d ", e.Code)
+	description, described := strings.CutPrefix(sarama.KError(e.Code).Error(), "kafka server: ")
+	switch known := e.known(); {
+	case known == nil:
+		b.WriteString("(not a known code)")
+	case described:
+		fmt.Fprintf(&b, "%s (%s)", known.Message, description)
+	default:
+		fmt.Fprintf(&b, "%s (%s)", known.Message, strings.TrimSuffix(known.Description, "."))
+	}
 	return b.String()
+}
+
+// Name returns the name of the code in Kafka's protocol, such as INVALID_TIMESTAMP, or else its number.
+func (e *BrokerError) Name() string {
+	if known := e.known(); known != nil {
+		return known.Message
+	}
+	return fmt.Sprint("broker error ", e.Code)
+}
+
+// known returns the name and description of the code, or nil.
+func (e *BrokerError) known() *kerr.Error {
+	if known := kerr.TypedErrorForCode(e.Code); known != nil && known.Code == e.Code {
+		return known
+	}
+	return nil
 }
 
 // Unwrap returns this package's error for the code, if there is one, and the sarama.KError.

@@ -56,13 +56,14 @@ type Client struct {
 	histories    map[string]*dialHistory   // by address
 	log          Logger
 	loggedAt     map[string]time.Time // by subject
+	warned       []string             // the subjects of warnOnce
 }
 
 // Dial connects to one of brokers. It retries until ctx ends, unless the brokers reject the
 // credentials or are too old. The error lists each address tried, with its reason.
 //
-// user may be nil. Dial copies its ClientID, RackID and Net settings; name is the default client ID.
-// A SASL token provider that never returns blocks Close.
+// user may be nil. Dial copies its ClientID, RackID, Net and compression settings; name is the default
+// client ID. A SASL token provider that never returns blocks Close.
 func Dial(ctx context.Context, name string, brokers []string, user *sarama.Config) (*Client, error) {
 	seeds, err := seeds(brokers)
 	if err != nil {

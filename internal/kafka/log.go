@@ -1,6 +1,9 @@
 package kafka
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // Logger receives what a Client has to say outside of the result of a call. Neither function may
 // block.
@@ -33,4 +36,17 @@ func (c *Client) loggerFor(subject string) Logger {
 	}
 	c.loggedAt[subject] = time.Now()
 	return c.log
+}
+
+// warnOnce logs a warning, unless the client has logged one with this subject before.
+func (c *Client) warnOnce(subject, text string) {
+	c.mu.Lock()
+	warn := c.log.Warn
+	if warn == nil || slices.Contains(c.warned, subject) {
+		c.mu.Unlock()
+		return
+	}
+	c.warned = append(c.warned, subject)
+	c.mu.Unlock()
+	warn(text)
 }

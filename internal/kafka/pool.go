@@ -47,12 +47,13 @@ type pool struct {
 type need struct {
 	dedicated  bool      // the caller keeps it for long polls
 	aliveSince time.Time // it must have carried a response since then
+	prompt     bool      // it must not be throttled for so long that the request would be overdue
 }
 
-// metBy reports whether an idle connection will do. A caller that asks for a recent response wants a
-// prompt one, so it gets no connection whose throttle would make a request overdue.
+// metBy reports whether an idle connection will do. A caller that asks for a recent response also wants a
+// prompt one.
 func (want need) metBy(n *conn) bool {
-	return want.aliveSince.IsZero() || !n.aliveAt.Before(want.aliveSince) && n.throttle.remaining() < IOLimit
+	return want.aliveSince.IsZero() && !want.prompt || !n.aliveAt.Before(want.aliveSince) && n.throttle.remaining() < IOLimit
 }
 
 type waiter struct {

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/IBM/sarama"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
@@ -31,56 +30,54 @@ const (
 //
 // Temporary refusals are retried until the context ends, and reported to its OnDelay handler.
 type Transactor struct {
-	client  *Client
-	id      string
-	timeout time.Duration
-	router  *Writer // chooses partitions and holds the buffers; it never writes
+	client *Client
+	id     string
+	writer *Writer // its sender holds the producer ID
 
-	ready      bool
-	producerID int64
-	epoch      int16
-	sequences  map[topicPartition]int32 // of the next record, in this epoch
+	ready        bool
+	timeout      time.Duration
+	failingSince map[topicPartition]time.Time // of the partitions whose last write has failed
 
 	// What the open transaction includes.
 	partitions map[topicPartition]bool
 	groups     map[string]bool
 }
 
-// NewTransactor returns a transactor, which need not be closed. The coordinator aborts a transaction
-// that has been open for longer than timeout.
-func (c *Client) NewTransactor(id string, timeout time.Duration) *Transactor {
-	router := c.NewWriter()
-	router.buffers = new(batchBuffers)
+// NewTransactor returns a transactor, which need not be closed.
+func (c *Client) NewTransactor(id string) *Transactor {
+	writer := c.NewWriter()
+	writer.sender.transactional, writer.sender.transactionID = true, id
 	return &Transactor{
-		client: c, id: id, timeout: timeout, router: router,
-		sequences: map[topicPartition]int32{}, partitions: map[topicPartition]bool{}, groups: map[string]bool{},
+		client: c, id: id, writer: writer,
+		failingSince: map[topicPartition]time.Time{}, partitions: map[topicPartition]bool{}, groups: map[string]bool{},
 	}
 }
 
 // Fence aborts the open transaction of another producer, which must then reset before it can write
 // again. It creates the transactional ID if that does not exist.
 func (c *Client) Fence(ctx context.Context, id string, timeout time.Duration) error {
-	t := c.NewTransactor(id, timeout)
+	t := c.NewTransactor(id)
 	defer c.forgetCoordinator(t.coordinator())
-	return t.Reset(ctx)
+	return t.Reset(ctx, timeout)
 }
 
 // Ready reports whether Reset has succeeded and nothing has failed since.
 func (t *Transactor) Ready() bool { return t.ready }
 
 // Reset starts a new producer epoch. When it succeeds, every earlier transaction of the ID has ended:
-// it was committed if the coordinator had accepted its EndTxn, and aborted otherwise.
-func (t *Transactor) Reset(ctx context.Context) error {
-	t.ready = true
+// it was committed if the coordinator had accepted its EndTxn, and aborted otherwise. From then on, the
+// coordinator aborts a transaction that has been open for longer than timeout.
+func (t *Transactor) Reset(ctx context.Context, timeout time.Duration) error {
+	t.ready, t.timeout = true, timeout
 	return t.step(ctx, "start transactional producer", func(ctx context.Context) error {
-		clear(t.sequences)
+		clear(t.writer.sender.sequences)
 		clear(t.partitions)
 		clear(t.groups)
 		req := kmsg.NewPtrInitProducerIDRequest() // without a previous epoch, so it cannot be fenced
 		req.TransactionalID, req.TransactionTimeoutMillis = &t.id, int32(t.timeout.Milliseconds())
 		return t.send(ctx, t.coordinator(), &request{msg: req, hi: maxInitProducerIDVersion}, busyOrMoved, func(resp kmsg.Response) error {
 			r := resp.(*kmsg.InitProducerIDResponse)
-			t.producerID, t.epoch = r.ProducerID, r.ProducerEpoch
+			t.writer.sender.transaction = producer{r.ProducerID, r.ProducerEpoch}
 			return brokerError(r.ErrorCode, nil)
 		})
 	})
@@ -96,12 +93,18 @@ func (t *Transactor) Commit(ctx context.Context) error {
 		clear(t.partitions)
 		clear(t.groups)
 		req := kmsg.NewPtrEndTxnRequest()
-		req.TransactionalID, req.ProducerID, req.ProducerEpoch, req.Commit = t.id, t.producerID, t.epoch, true
+		req.TransactionalID, req.ProducerID, req.ProducerEpoch, req.Commit = t.id, t.producer().id, t.producer().epoch, true
 		return t.send(ctx, t.coordinator(), &request{msg: req, hi: maxTxnVersion}, busy, func(resp kmsg.Response) error {
 			return brokerError(resp.(*kmsg.EndTxnResponse).ErrorCode, nil)
 		})
 	})
 }
+
+// Throttle returns how long the brokers have asked it to wait before it writes more records. Write waits
+// for that, so the caller should do so before it opens a transaction.
+func (t *Transactor) Throttle() time.Duration { return t.writer.sender.throttle() }
+
+func (t *Transactor) producer() producer { return t.writer.sender.transaction }
 
 func (t *Transactor) coordinator() coordinatorKey {
 	return coordinatorKey{name: t.id, transactional: true}
@@ -122,7 +125,7 @@ func (t *Transactor) step(ctx context.Context, what string, do func(context.Cont
 	switch {
 	case errors.Is(err, ErrTxnIDAuthorization):
 		err = fmt.Errorf("%w: grant Write on %s", err, aclResource(t.id))
-	case errors.Is(err, sarama.ErrInvalidTransactionTimeout):
+	case errors.Is(err, ErrTransactionTimeout):
 		err = fmt.Errorf("%w: raise the brokers' transaction.max.timeout.ms to at least %d", err, t.timeout.Milliseconds())
 	case errors.Is(err, ErrUnsupportedVersion):
 		err = fmt.Errorf("%w: %s", err, hintTransactions)

@@ -61,7 +61,7 @@ func (t *Transactor) addGroup(ctx context.Context, group string) error {
 	}
 	t.groups[group] = true
 	req := kmsg.NewPtrAddOffsetsToTxnRequest()
-	req.TransactionalID, req.ProducerID, req.ProducerEpoch, req.Group = t.id, t.producerID, t.epoch, group
+	req.TransactionalID, req.ProducerID, req.ProducerEpoch, req.Group = t.id, t.producer().id, t.producer().epoch, group
 	return t.send(ctx, t.coordinator(), &request{msg: req, hi: maxTxnVersion}, busyOrMoved, func(resp kmsg.Response) error {
 		return withACLHint(brokerError(resp.(*kmsg.AddOffsetsToTxnResponse).ErrorCode, nil), "Read", "group", group)
 	})
@@ -69,7 +69,7 @@ func (t *Transactor) addGroup(ctx context.Context, group string) error {
 
 func (t *Transactor) commitOffsets(ctx context.Context, group string, cs []Committed) error {
 	req := kmsg.NewPtrTxnOffsetCommitRequest()
-	req.TransactionalID, req.ProducerID, req.ProducerEpoch = t.id, t.producerID, t.epoch
+	req.TransactionalID, req.ProducerID, req.ProducerEpoch = t.id, t.producer().id, t.producer().epoch
 	req.Group, req.Generation = group, -1
 	for i := range cs {
 		p := kmsg.NewTxnOffsetCommitRequestTopicPartition()

@@ -86,15 +86,19 @@ func (t *Transactor) send(ctx context.Context, to coordinatorKey, r *request, re
 
 // sendOnce sends r to the broker at addr, and never repeats it. The error is Refused if nothing was
 // sent.
-func (c *Client) sendOnce(ctx context.Context, addr string, r *request) (resp kmsg.Response, err error) {
-	p := c.pool(addr)
-	n, err := c.connect(ctx, p, need{}, r.obsolete)
+func (c *Client) sendOnce(ctx context.Context, addr string, r *request) (kmsg.Response, error) {
+	n, err := c.connect(ctx, c.pool(addr), need{prompt: true}, r.obsolete)
 	if err != nil {
 		return nil, refused{err}
 	}
-	began := time.Now()
+	return c.roundTripOnce(ctx, n, r)
+}
+
+// roundTripOnce sends r on n and releases n. Unlike roundTrip, it never repeats r.
+func (c *Client) roundTripOnce(ctx context.Context, n *conn, r *request) (resp kmsg.Response, err error) {
+	p, began := n.pool, time.Now()
 	f := failover{
-		addr: addr, op: kmsg.NameForKey(r.msg.Key()) + " at",
+		addr: n.addr, op: kmsg.NameForKey(r.msg.Key()) + " at",
 		overdueIn: IOLimit + r.wait, obsolete: r.obsolete, throttle: n.throttle,
 	}
 	err = c.withFailover(ctx, f, func(ctx context.Context) (err error) {

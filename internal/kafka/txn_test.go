@@ -3,12 +3,12 @@ package kafka
 import (
 	"context"
 	"fmt"
-	"math"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -21,8 +21,8 @@ import (
 const testTxnID = "g.txn/1"
 
 func newTransactor(t *testing.T, k *kfake.Cluster) *Transactor {
-	tx := dial(t, nil, k.ListenAddrs()...).NewTransactor(testTxnID, 10*time.Minute)
-	require.NoError(t, tx.Reset(within(t, time.Minute)))
+	tx := dial(t, nil, k.ListenAddrs()...).NewTransactor(testTxnID)
+	require.NoError(t, tx.Reset(within(t, time.Minute), 10*time.Minute))
 	return tx
 }
 
@@ -104,7 +104,7 @@ func TestOnlyCommittedTransactionsShow(t *testing.T) {
 	require.NoError(t, tx.client.FetchStableOffsets(ctx, "g", offsets))
 	assert.Equal(t, []Committed{{Topic: "t", Offset: 2}, {Topic: "other", Offset: -1}}, offsets)
 
-	require.NoError(t, tx.Reset(ctx))
+	require.NoError(t, tx.Reset(ctx, time.Minute))
 	require.NoError(t, transact(ctx, tx, "end", 4))
 	assert.Equal(t, []string{"a", "1", "bbbbbbbbbb", "2", "c"}, committedValues(t, k))
 }
@@ -173,8 +173,8 @@ func TestTransactorRetriesOnlyTemporaryRefusals(t *testing.T) {
 				}
 				return txnRefusal(req, c.code.Code)
 			})
-			tx, ctx := dial(t, nil, k.ListenAddrs()...).NewTransactor(testTxnID, time.Minute), within(t, time.Minute)
-			err := tx.Reset(ctx)
+			tx, ctx := dial(t, nil, k.ListenAddrs()...).NewTransactor(testTxnID), within(t, time.Minute)
+			err := tx.Reset(ctx, time.Minute)
 			if err == nil {
 				err = transact(ctx, tx, "a", 1)
 			}
@@ -201,7 +201,7 @@ func TestTransactorBlamesOnlyTheRefusedRecord(t *testing.T) {
 		simulateSubtest(t, name, func(t *testing.T) {
 			k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t", "deleted"))
 			tx, ctx := newTransactor(t, k), within(t, time.Minute)
-			require.NoError(t, tx.router.Check(ctx, "deleted"))
+			require.NoError(t, tx.writer.Check(ctx, "deleted"))
 			del := kmsg.NewPtrDeleteTopicsRequest()
 			del.TopicNames = []string{"deleted"}
 			_, err := tx.client.sendToAny(ctx, del, 0, 5)
@@ -213,22 +213,29 @@ func TestTransactorBlamesOnlyTheRefusedRecord(t *testing.T) {
 			require.NoError(t, records[0].Err)
 			require.NoError(t, records[2].Err)
 			require.ErrorIs(t, tx.Commit(ctx), ErrNeedsReset)
-			require.NoError(t, tx.Reset(ctx))
+			require.NoError(t, tx.Reset(ctx, time.Minute))
 			require.NoError(t, transact(ctx, tx, "a", 1))
 		})
 	}
 }
 
-func TestUnavailablePartitionBlamesNoRecord(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
-		control(k, kmsg.Produce, func(req kmsg.Request) kmsg.Response { return txnRefusal(req, kerr.NotLeaderForPartition.Code) })
-		records := []*Record{{Topic: "t"}}
-		err := newTransactor(t, k).Write(within(t, 10*time.Second), records)
-		require.ErrorIs(t, err, ErrNotLeader)
-		require.ErrorContains(t, err, "t/0")
-		require.NoError(t, records[0].Err)
-	})
+func TestOnlyTheRecordsOfAPartitionThatStaysUnavailableAreBlamed(t *testing.T) {
+	for _, code := range []*kerr.Error{kerr.NotLeaderForPartition, kerr.NotEnoughReplicas, kerr.NotEnoughReplicasAfterAppend, kerr.UnknownServerError} {
+		simulateSubtest(t, code.Message, func(t *testing.T) {
+			k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t", "healthy"))
+			k.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: "t", Err: code, Count: -1})
+			tx, records, began := newTransactor(t, k), []*Record{{Topic: "t"}, {Topic: "healthy"}}, time.Now()
+			for records[0].Err == nil && time.Since(began) < time.Minute {
+				time.Sleep(100 * time.Millisecond)
+				require.NoError(t, tx.Reset(t.Context(), time.Minute))
+				require.ErrorContains(t, tx.Write(within(t, 10*time.Second), records), "t/0")
+			}
+			assert.InDelta(t, partitionPatience.Seconds(), time.Since(began).Seconds(), 0.5)
+			assert.ErrorIs(t, records[0].Err, sarama.KError(code.Code))
+			assert.False(t, Lasting(records[0].Err))
+			assert.NoError(t, records[1].Err)
+		})
+	}
 }
 
 func TestTransactionFollowsALeaderThatMoves(t *testing.T) {
@@ -240,12 +247,6 @@ func TestTransactionFollowsALeaderThatMoves(t *testing.T) {
 	}
 	require.NoError(t, transact(ctx, tx, "end", 1))
 	assert.Equal(t, []string{"0", "1", "2"}, committedValues(t, k))
-}
-
-func TestSequenceNumbersWrapAround(t *testing.T) {
-	tx := &Transactor{sequences: map[topicPartition]int32{{}: math.MaxInt32 - 1}}
-	assert.EqualValues(t, math.MaxInt32, tx.nextSequence(&produceQueue{written: 1}))
-	assert.EqualValues(t, 1, tx.nextSequence(&produceQueue{written: 3}))
 }
 
 func TestLargeTransactionalCommitIsSplit(t *testing.T) {
@@ -277,7 +278,7 @@ func TestSingleBrokerWithoutTransactionTopicIsExplained(t *testing.T) {
 		control(k, kmsg.FindCoordinator, func(req kmsg.Request) kmsg.Response { return txnRefusal(req, kerr.CoordinatorNotAvailable.Code) })
 		var reported error
 		ctx := OnDelay(within(t, 10*time.Second), func(reason error) { reported = reason })
-		err := dial(t, nil, k.ListenAddrs()...).NewTransactor(testTxnID, time.Minute).Reset(ctx)
+		err := dial(t, nil, k.ListenAddrs()...).NewTransactor(testTxnID).Reset(ctx, time.Minute)
 		const advice = "transaction.state.log.replication.factor=1 and transaction.state.log.min.isr=1"
 		require.ErrorContains(t, err, advice)
 		require.ErrorContains(t, reported, advice)

@@ -3,24 +3,38 @@ package kafka
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
+	"time"
 
 	"github.com/IBM/sarama"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
+// partitionPatience is how long a partition may fail before its records are blamed, so that a transaction
+// can go on without them.
+const partitionPatience = IOLimit
+
+// unavailable marks the error of a partition that has failed for longer than partitionPatience.
+type unavailable struct{ error }
+
+func (u unavailable) Unwrap() error { return u.error }
+
 // Write adds records to the open transaction, or opens one. It partitions and orders them as a Writer
-// does.
+// does, and has a Writer's backoff.
 //
-// If it fails, Err is set only on the records that are to blame, and that would fail again: those
-// that are Rejected, and those whose topic is missing (a *TopicError) or lacks an ACL.
+// If it fails, Err is set only on the records that are to blame, and that would fail again: those whose
+// error is Lasting, and those whose partition has been unavailable for some time.
 func (t *Transactor) Write(ctx context.Context, records []*Record) error {
 	return t.step(ctx, "write in transaction", func(ctx context.Context) error {
-		err := t.write(ctx, records)
+		t.writer.endBackoff()
+		t.writer.sender.buffers.early = maxEarlyBytes
+		queues := t.writer.route(ctx, records)
+		var err error
+		if queued(queues) == len(records) {
+			err = t.write(ctx, queues)
+		}
 		var blamed error
 		for _, r := range records {
 			if r.Err != nil {
@@ -33,34 +47,61 @@ func (t *Transactor) Write(ctx context.Context, records []*Record) error {
 	})
 }
 
-// blame returns the error of a record if the record or its topic is the cause, and otherwise nil.
+func queued(queues []*produceQueue) (records int) {
+	for _, q := range queues {
+		for _, b := range q.batches {
+			records += len(b.records)
+		}
+	}
+	return records
+}
+
+// blame returns the error of a record if the record or its destination is the cause, and otherwise nil.
 func blame(r *Record) error {
 	_, ofTopic := errors.AsType[*TopicError](r.Err)
+	_, ofPartition := errors.AsType[unavailable](r.Err)
 	switch {
 	case ofTopic && errors.Is(r.Err, ErrUnknownTopic):
 		return fmt.Errorf("%w: create the topic %s", r.Err, r.Topic)
-	case ofTopic && !Retriable(r.Err), Rejected(r.Err), errors.Is(r.Err, ErrTopicAuthorization):
+	case ofPartition, Lasting(r.Err):
 		return r.Err
 	}
 	return nil
 }
 
 // write has failed if it returns an error or leaves one on a record.
-func (t *Transactor) write(ctx context.Context, records []*Record) error {
-	clear(t.router.failed) // the caller backs off
-	t.router.buffers.early = maxEarlyBytes
-	queues := t.router.route(ctx, records)
-	if len(t.router.failed) > 0 {
-		return nil
+//
+// It waits for leaders before it adds their partitions. A transaction cannot end, and its ID cannot begin
+// another, while one of its partitions has no leader.
+func (t *Transactor) write(ctx context.Context, queues []*produceQueue) error {
+	err := retryTemporary(ctx, func() error {
+		t.findLeaders(queues)
+		return t.review(ctx, queues)
+	})
+	if err == nil {
+		err = t.addPartitions(ctx, queues)
 	}
-	if err := t.addPartitions(ctx, queues); err != nil {
+	if err != nil {
 		return err
 	}
-	err := retryTemporary(ctx, func() error { return t.produceAll(ctx, queues) })
+	return retryTemporary(ctx, func() error {
+		t.findLeaders(queues)
+		t.writer.sender.produceAll(ctx, queues)
+		for _, q := range queues {
+			if q.err == nil {
+				delete(t.failingSince, q.topicPartition)
+			}
+		}
+		return t.review(ctx, queues)
+	})
+}
+
+func (t *Transactor) findLeaders(queues []*produceQueue) {
 	for _, q := range queues {
-		t.sequences[q.topicPartition] = t.nextSequence(q)
+		if q.err = nil; !q.finished() {
+			q.addr, q.err = t.client.addressOfLeader(q.topicPartition)
+		}
 	}
-	return err
 }
 
 // addPartitions tells the coordinator about the partitions that the transaction does not include yet.
@@ -71,7 +112,7 @@ func (t *Transactor) addPartitions(ctx context.Context, queues []*produceQueue) 
 	}
 	slices.SortFunc(queues, func(a, b *produceQueue) int { return cmp.Compare(a.topic, b.topic) })
 	req := kmsg.NewPtrAddPartitionsToTxnRequest()
-	req.TransactionalID, req.ProducerID, req.ProducerEpoch = t.id, t.producerID, t.epoch
+	req.TransactionalID, req.ProducerID, req.ProducerEpoch = t.id, t.producer().id, t.producer().epoch
 	for _, q := range queues {
 		if n := len(req.Topics); n == 0 || req.Topics[n-1].Topic != q.topic {
 			req.Topics = append(req.Topics, kmsg.AddPartitionsToTxnRequestTopic{Topic: q.topic})
@@ -98,7 +139,7 @@ func (t *Transactor) addPartitions(ctx context.Context, queues []*produceQueue) 
 		return cmp.Or(cause, notAttempted)
 	})
 	if err != nil {
-		t.diagnose(ctx, queues)
+		t.blameTopics(ctx, queues)
 	}
 	return err
 }
@@ -114,25 +155,40 @@ func (codes partitionCodes) err(tp topicPartition) error {
 	return brokerError(code, nil)
 }
 
-// produceAll tries once to empty the queues.
-func (t *Transactor) produceAll(ctx context.Context, queues []*produceQueue) error {
+// review blames the records of the queues that cannot be written for now. It returns the error of one queue,
+// which is temporary if all that have failed may be tried again in this transaction.
+func (t *Transactor) review(ctx context.Context, queues []*produceQueue) error {
+	hopeless := t.blameTopics(ctx, queues)
+	var reason, fatal error
 	for _, q := range queues {
-		if q.err = nil; !q.finished() {
-			q.addr, q.err = t.client.addressOfLeader(q.topicPartition)
+		if q.err == nil {
+			continue
+		}
+		if reason = q.describe(q.err); !mayProduceAgain(q.err) {
+			fatal = cmp.Or(fatal, reason)
+		}
+		if Lasting(q.err) {
+			t.writer.giveUp(q)
+		} else if !hopeless && ctx.Err() == nil && t.outOfPatience(q) {
+			q.err = unavailable{q.err}
+			t.writer.giveUp(q)
+			fatal = cmp.Or(fatal, reason)
 		}
 	}
-	t.client.produceAll(ctx, queues, t.produce)
-	hopeless := t.diagnose(ctx, queues)
-	var reason error
-	for _, q := range queues {
-		if q.err != nil && !mayProduceAgain(q.err) {
-			return q.describe(q.err)
-		}
-		if q.err != nil {
-			reason = q.describe(q.err)
-		}
+	return cmp.Or(fatal, temporaryIf(!hopeless, reason))
+}
+
+// outOfPatience notes that q has failed, and reports whether its partition has done so for too long. A request
+// without a response does not count, because it may only have been too large for the time that it had.
+func (t *Transactor) outOfPatience(q *produceQueue) bool {
+	_, ofConnection := errors.AsType[*ConnError](q.err)
+	if refusalOf(q.err) != passing || ofConnection && !unsent(q.err) {
+		return false
 	}
-	return temporaryIf(!hopeless, reason)
+	if t.failingSince[q.topicPartition].IsZero() {
+		t.failingSince[q.topicPartition] = time.Now()
+	}
+	return time.Since(t.failingSince[q.topicPartition]) >= partitionPatience
 }
 
 // mayProduceAgain reports whether a batch may be sent again after err: it was not sent, or the broker
@@ -152,20 +208,20 @@ func mayProduceAgain(err error) bool {
 	return unsent(err)
 }
 
-// diagnose refreshes the metadata that the errors of the queues suggest is stale. If a topic turns out
+// blameTopics refreshes the metadata that the errors of the queues suggest is stale. If a topic turns out
 // to be missing or forbidden, it sets the error on its records and returns true.
-func (t *Transactor) diagnose(ctx context.Context, queues []*produceQueue) (blamed bool) {
+func (t *Transactor) blameTopics(ctx context.Context, queues []*produceQueue) (blamed bool) {
 	checked := map[string]error{}
 	for _, q := range queues {
 		err := q.err
 		if StaleMetadata(err) && (errors.Is(err, ErrUnknownTopic) || !t.client.leaderMoved(q.topicPartition, q.addr)) {
 			if _, ok := checked[q.topic]; !ok {
-				delete(t.router.topics, q.topic) // in case ctx has ended
-				checked[q.topic] = t.router.Check(ctx, q.topic)
+				delete(t.writer.topics, q.topic) // in case ctx has ended
+				checked[q.topic] = t.writer.Check(ctx, q.topic)
 			}
 			err = checked[q.topic]
 		}
-		if err == nil || blame(&Record{Err: err}) == nil {
+		if _, inMetadata := errors.AsType[*TopicError](err); !(inMetadata && Lasting(err) || refusalOf(err) == ofTopic) {
 			continue
 		}
 		blamed = true
@@ -174,35 +230,4 @@ func (t *Transactor) diagnose(ctx context.Context, queues []*produceQueue) (blam
 		}
 	}
 	return blamed
-}
-
-// produce is the produceFunc of a Transactor. It runs on one goroutine for each leader.
-func (t *Transactor) produce(ctx context.Context, addr string, queues []*produceQueue) (*kmsg.ProduceResponse, error) {
-	for _, q := range queues {
-		markTransactional(q.head().encoded, t.producerID, t.epoch, t.nextSequence(q))
-	}
-	r, upload := t.client.produceRequest(addr, queues)
-	r.msg.(*kmsg.ProduceRequest).TransactionID, r.wait = &t.id, upload
-	resp, err := t.client.sendOnce(ctx, addr, r)
-	if err != nil {
-		return nil, err
-	}
-	return resp.(*kmsg.ProduceResponse), nil
-}
-
-// nextSequence returns the sequence number of the first unwritten record of q. Kafka's sequence
-// numbers wrap around to 0.
-func (t *Transactor) nextSequence(q *produceQueue) int32 {
-	return int32((int64(t.sequences[q.topicPartition]) + int64(q.written)) & math.MaxInt32)
-}
-
-// markTransactional makes an encoded batch part of a producer's transaction.
-func markTransactional(batch []byte, producerID int64, epoch int16, sequence int32) {
-	const transactional = 1 << 4
-	be := binary.BigEndian
-	be.PutUint16(batch[batchAttributes:], be.Uint16(batch[batchAttributes:])|transactional)
-	be.PutUint64(batch[batchProducer:], uint64(producerID))
-	be.PutUint16(batch[batchProducer+8:], uint16(epoch))
-	be.PutUint32(batch[batchProducer+10:], uint32(sequence))
-	sealBatch(batch)
 }

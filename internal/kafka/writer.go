@@ -1,16 +1,11 @@
 package kafka
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"slices"
-	"sync"
 	"time"
-
-	"github.com/IBM/sarama"
 )
 
 const (
@@ -22,15 +17,6 @@ const (
 	wholeTopic = -1
 )
 
-// Record is a message for a Writer.
-type Record struct {
-	Topic      string
-	Key, Value []byte
-	Headers    []sarama.RecordHeader
-	Err        error  // set by Write; nil if the record was acknowledged
-	Origin     Origin // only for a Stream
-}
-
 // TopicError reports that the cluster's metadata does not describe a topic, for example because it
 // is missing or not visible.
 type TopicError struct{ Err error }
@@ -38,27 +24,18 @@ type TopicError struct{ Err error }
 func (e *TopicError) Error() string { return e.Err.Error() }
 func (e *TopicError) Unwrap() error { return e.Err }
 
-// rejected marks an error that is the fault of one record.
-type rejected struct{ error }
-
-func (r rejected) Unwrap() error { return r.error }
-
-// Rejected reports whether a Record's error is its own fault: the topic finds it too large or
-// invalid. The Writer's backoff does not apply to such errors.
-func Rejected(err error) bool {
-	_, ok := errors.AsType[rejected](err)
-	return ok
-}
-
 // Writer writes to an application's topics over the client's connections, with acks=all and the
-// Java client's partitioning. It never creates a topic. It is not safe for concurrent use.
+// user's compression. It never creates a topic. It is not safe for concurrent use.
+//
+// It routes records into a queue for each partition (writer_queue.go), which its sender sends in requests
+// (writer_request.go). The writes are idempotent (writer_sequence.go), unless the cluster refuses that.
 //
 // A Writer has one backoff. Until it has passed, records for a partition or topic that has failed
 // get the same error without a request. Other records are written as usual.
 type Writer struct {
-	client  *Client
-	topics  map[string]writerTopic
-	buffers *batchBuffers // nil unless it routes for a Transactor
+	client *Client
+	topics map[string]writerTopic
+	sender *sender
 
 	failed  map[topicPartition]error
 	retryAt time.Time
@@ -73,7 +50,7 @@ type writerTopic struct {
 // NewWriter returns a writer. It holds no connections of its own, so it need not be closed.
 func (c *Client) NewWriter() *Writer {
 	return &Writer{
-		client: c, topics: map[string]writerTopic{}, failed: map[topicPartition]error{},
+		client: c, sender: newSender(c), topics: map[string]writerTopic{}, failed: map[topicPartition]error{},
 		backoff: Backoff{Max: maxWriterBackoff},
 	}
 }
@@ -108,7 +85,7 @@ func (w *Writer) RetryIn() time.Duration { return max(time.Until(w.retryAt), 0) 
 // Write writes records and sets the Err of each. It sends to all leaders at once, and to each
 // partition in the given order. It tries once more if a leader has moved or a connection was closed.
 //
-// A record may be written more than once, and may have been written even if it has an error.
+// A record may have been written even if it has an error; see Record.Receipt.
 func (w *Writer) Write(ctx context.Context, records []Record) {
 	ctx, done := w.client.untilClosed(ctx)
 	defer done()
@@ -119,7 +96,7 @@ func (w *Writer) Write(ctx context.Context, records []Record) {
 	}
 	for first := true; len(pending) > 0; first = false {
 		queues := w.route(ctx, pending)
-		w.client.produceAll(ctx, queues, w.client.produce)
+		w.sender.produceAll(ctx, queues)
 		pending = nil
 		for _, q := range queues {
 			if q.err == nil {
@@ -156,28 +133,39 @@ func (w *Writer) route(ctx context.Context, records []*Record) []*produceQueue {
 // routeBy is route with a function that returns a topic's partition count.
 func (w *Writer) routeBy(records []*Record, count func(topic string) (int32, error)) (queues []*produceQueue) {
 	byPartition := map[topicPartition]*produceQueue{}
-	keyless := map[string]int32{} // one partition for each topic makes the largest batches
-	var partitions int32
-	var err error
+	var topic *route
+	routes := map[string]*route{}
+	var stopped map[uint64]bool  // the keys of records whose partitioner has failed
 	var recent [64]*produceQueue // by partition modulo its length; saves hashing the topic for each record
 	for i, r := range records {
 		if i == 0 || r.Topic != records[i-1].Topic {
-			partitions, err = count(r.Topic)
+			if topic = routes[r.Topic]; topic == nil {
+				topic = &route{writer: w, name: r.Topic, keyless: -1}
+				topic.partitions, topic.err = count(r.Topic)
+				routes[r.Topic] = topic
+			}
 		}
-		if r.Err = err; err != nil {
+		if r.Err = topic.err; r.Err != nil {
+			continue
+		}
+		if stopped != nil && r.Origin != nil && stopped[r.Origin.OrderKey()] {
+			r.Err = ErrWithheld
 			continue
 		}
 		tp := topicPartition{topic: r.Topic}
-		if r.Key != nil {
-			tp.partition = partitionFor(r.Key, partitions)
-		} else if chosen, ok := keyless[r.Topic]; ok {
-			tp.partition = chosen
-		} else {
-			tp.partition = w.anyPartition(r.Topic, partitions)
-			keyless[r.Topic] = tp.partition
-		}
-		if r.Err = w.failed[tp]; r.Err != nil {
+		if tp.partition, r.Err = topic.partitionOf(r); r.Err != nil {
+			if r.Err = (rejected{r.Err}); r.Origin != nil {
+				if stopped == nil {
+					stopped = map[uint64]bool{}
+				}
+				stopped[r.Origin.OrderKey()] = true
+			}
 			continue
+		}
+		if len(w.failed) > 0 {
+			if r.Err = w.failed[tp]; r.Err != nil {
+				continue
+			}
 		}
 		cached := &recent[int(tp.partition)%len(recent)]
 		q := *cached
@@ -185,7 +173,7 @@ func (w *Writer) routeBy(records []*Record, count func(topic string) (int32, err
 			q = byPartition[tp]
 		}
 		if q == nil {
-			q = &produceQueue{topicPartition: tp, buffers: w.buffers}
+			q = w.sender.newQueue(tp)
 			q.addr, q.err = w.client.addressOfLeader(tp)
 			byPartition[tp], queues = q, append(queues, q)
 		}
@@ -206,18 +194,50 @@ func (w *Writer) partitions(ctx context.Context, topic string) (int32, error) {
 	return w.topics[topic].partitions, w.failed[all]
 }
 
-// anyPartition returns a random partition, if possible one that has a leader and has not failed.
-func (w *Writer) anyPartition(topic string, partitions int32) int32 {
-	var usable []int32
-	for p := range partitions {
-		if _, led := w.client.Leader(topic, p); led && w.failed[topicPartition{topic, p}] == nil {
-			usable = append(usable, p)
+// route chooses partitions of one topic, for records that are sent together.
+type route struct {
+	writer     *Writer
+	name       string
+	partitions int32
+	err        error   // why the topic cannot be written to
+	keyless    int32   // one partition for all records without a key makes the largest batches; -1 until needed
+	led        []int32 // see usable; nil until needed
+}
+
+// partitionOf returns the partition for r. Only a user's partitioner can fail.
+func (t *route) partitionOf(r *Record) (int32, error) {
+	if r.Receipt != nil {
+		if r.Receipt.partition < t.partitions {
+			return r.Receipt.partition, nil
+		}
+		r.Receipt.void.Store(true) // the topic was re-created with fewer partitions
+		r.Receipt = nil
+	}
+	switch {
+	case r.Partitioner != nil:
+		return r.Partitioner.choose(r, t.partitions, t.usable)
+	case r.Key != nil:
+		return partitionFor(r.Key, t.partitions), nil
+	case t.keyless >= 0:
+	case len(t.usable()) > 0:
+		t.keyless = t.led[rand.N(len(t.led))]
+	default:
+		t.keyless = rand.N(t.partitions)
+	}
+	return t.keyless, nil
+}
+
+// usable returns the partitions that have a leader and have not failed.
+func (t *route) usable() []int32 {
+	if t.led == nil {
+		t.led = []int32{}
+		for p := range t.partitions {
+			if _, led := t.writer.client.Leader(t.name, p); led && t.writer.failed[topicPartition{t.name, p}] == nil {
+				t.led = append(t.led, p)
+			}
 		}
 	}
-	if len(usable) == 0 {
-		return rand.N(partitions)
-	}
-	return usable[rand.N(len(usable))]
+	return t.led
 }
 
 // giveUp passes the error of q to its unwritten records.
@@ -250,18 +270,4 @@ func (c *Client) addressOfLeader(tp topicPartition) (string, error) {
 		return "", fmt.Errorf("leader %d: %w", p.Leader, ErrUnknownBroker)
 	}
 	return addr, nil
-}
-
-// produceAll returns when every queue is empty or has an error.
-func (c *Client) produceAll(ctx context.Context, queues []*produceQueue, send produceFunc) {
-	byLeader := map[string][]*produceQueue{}
-	for _, q := range queues {
-		byLeader[q.addr] = append(byLeader[q.addr], q)
-	}
-	var leaders sync.WaitGroup
-	for addr, led := range byLeader {
-		slices.SortFunc(led, func(a, b *produceQueue) int { return cmp.Compare(a.topic, b.topic) })
-		leaders.Go(func() { c.produceTo(ctx, addr, led, send) })
-	}
-	leaders.Wait()
 }

@@ -1,92 +1,151 @@
 package kafka
 
 import (
-	"cmp"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
-
-	"github.com/IBM/sarama"
-	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-const (
-	// maxBatchBytes limits a batch of several records. It is below Kafka's default limit.
-	maxBatchBytes = 512 << 10
-	// maxUncompressedBytes is the size above which a record is compressed at once. Brokers close the
-	// connection, without an error code, on a request above socket.request.max.bytes.
-	maxUncompressedBytes = 16 << 20
-)
-
-// produceQueue holds the unwritten records of one partition, and decides what to send after a
-// refusal. It does no I/O.
-//
-// Only the broker knows a topic's size limit, and reading it would take another ACL. So a batch
-// that is too large is split, and a single record is compressed harder and harder.
+// produceQueue holds the unwritten records of one partition, and decides which batch to send next. It does
+// no I/O. writer_settle.go applies the results.
 type produceQueue struct {
 	topicPartition
 	addr    string // of the leader
 	batches []*produceBatch
-	written int   // records
 	err     error // why the remaining batches cannot be written now
 
-	allowed func() bool   // see NewStream; nil for a Writer
-	buffers *batchBuffers // nil except for a Transactor
+	sender   *sender
+	rules    *topicRules
+	sequence *sequence
+	allowed  func() bool // see NewStream; nil for a Writer
+
+	receipts bool // some record may have a Receipt
+	rejected int  // single records that were refused since a batch was accepted
 }
 
 type produceBatch struct {
-	records     []*Record
-	size        int    // an upper bound, without compression
-	encoded     []byte // nil until the batch is first in its queue
-	compression compression
+	records []*Record
+	size    int    // an upper bound, without compression
+	encoded []byte // nil until the batch is the next to be sent
 
-	// Until then, partial may hold room for the batch's head, and its first inPartial records.
-	partial   []byte
-	inPartial int
+	// Until then, partial may hold its first records.
+	partial batchEncoder
 
-	tooLarge    error // the latest refusal for its size
-	refusedSize int
+	codec      codec
+	idempotent bool // it was sent with a producer ID, and without a transaction
+
+	// These are for a single record that is too large.
+	nextCodec int   // in strongerCodecs
+	tooLarge  error // the latest refusal for its size
+	sizeLimit int   // the size that it must get below
 }
 
+func newBatch(records []*Record) *produceBatch {
+	return &produceBatch{records: records, size: maxSizeOf(records)}
+}
+
+// shrunk reports whether the batch has one of the strongerCodecs.
+func (b *produceBatch) shrunk() bool { return b.nextCodec > 0 && b.codec != (codec{}) }
+
 func (q *produceQueue) add(r *Record) {
-	size := r.maxSize()
+	size := r.MaxSize()
 	if n := len(q.batches); n == 0 || q.batches[n-1].size+size > maxBatchBytes {
 		q.batches = append(q.batches, new(produceBatch))
 	}
 	b := q.batches[len(q.batches)-1]
 	b.records, b.size = append(b.records, r), b.size+size
-	if q.buffers != nil {
-		q.buffers.encodeEarly(b)
+	q.receipts = q.receipts || r.Receipt != nil
+	if q.sender.transactional {
+		q.sender.buffers.encodeEarly(b)
 	}
 }
 
-// encodeRecords brings b.partial up to date. It must have room for the batch's head.
-func (b *produceBatch) encodeRecords() {
-	if b.inPartial == 0 {
-		b.partial = b.partial[:batchHead]
+// finished reports whether q has nothing to send now.
+func (q *produceQueue) finished() bool {
+	if q.receipts && q.err == nil {
+		q.receipts = false
+		q.remove(func(r *Record) bool {
+			q.receipts = q.receipts || r.Receipt != nil && !r.written()
+			return r.written()
+		})
 	}
-	for ; b.inPartial < len(b.records); b.inPartial++ {
-		b.partial = b.records[b.inPartial].appendTo(b.partial, b.inPartial)
-	}
+	return q.err != nil || len(q.batches) == 0
 }
 
-func (q *produceQueue) finished() bool { return q.err != nil || len(q.batches) == 0 }
-
-// head returns the batch to send next, encoded.
-func (q *produceQueue) head() *produceBatch {
-	b := q.batches[0]
+// head returns the batch to send next, encoded but not sealed. Unless it is a single record, it is no larger
+// than maxBytes.
+func (q *produceQueue) head(maxBytes int) *produceBatch {
+	b := q.sequence.inDoubt()
+	for q.sequence.narrow(maxBytes) {
+		if b = q.sequence.inDoubt(); b != nil {
+			q.encode(b)
+		}
+	}
+	if b != nil {
+		return b
+	}
+	if b = q.batches[0]; len(b.records) > 1 && (b.encoded == nil || len(b.encoded) > maxBytes) {
+		b = q.cutHead(min(q.rules.allow(b.size), maxBytes-batchHead))
+	}
 	if b.encoded == nil {
-		if size := batchHead + b.size; size > cap(b.partial) {
-			b.partial = append(q.buffers.get(size), b.partial...)
-		}
-		b.encodeRecords()
-		if b.encoded, b.partial = finishBatch(b.partial, len(b.records), time.Now()), nil; len(b.encoded) > maxUncompressedBytes {
-			b.refusedSize = len(b.encoded)
-			b.shrink()
-		}
+		q.encode(b)
 	}
 	return b
+}
+
+// cutHead splits the first batch if it is larger than size, and returns what is then the first.
+func (q *produceQueue) cutHead(size int) *produceBatch {
+	b := q.batches[0]
+	if b.size <= size {
+		return b
+	}
+	first := &produceBatch{records: b.records[:1:1], size: b.records[0].MaxSize()}
+	for n := 1; first.size+b.records[n].MaxSize() <= size; n++ {
+		first.records, first.size = b.records[:n+1:n+1], first.size+b.records[n].MaxSize()
+	}
+	rest := &produceBatch{records: b.records[len(first.records):], size: b.size - first.size}
+	q.batches = slices.Replace(q.batches, 0, 1, first, rest)
+	return first
+}
+
+// encode sets b.encoded. It compresses a single record harder if it is known to be too large.
+func (q *produceQueue) encode(b *produceBatch) {
+	s, now := q.sender, time.Now()
+	s.buffers.reserve(&b.partial, batchHead+b.size)
+	b.partial.encode(b.records, now)
+	b.encoded, b.partial = b.partial.finish(), batchEncoder{}
+	if mayCompress, _ := q.rules.features(now); mayCompress && s.compressor != nil {
+		if compressed, err := s.compressor.compress(s.buffers.get(len(b.encoded)/2), b.encoded); err == nil {
+			s.buffers.put(b.encoded)
+			b.encoded, b.codec = compressed, s.compressor.codec
+		}
+	}
+	if size := len(b.encoded); len(b.records) == 1 && (size > maxUncompressedBytes || q.rules.refusesRecord(size, now)) {
+		b.sizeLimit = size
+		b.shrink()
+	}
+}
+
+// shrink moves on to the next codec that gets the batch below its sizeLimit, and reports whether there is one.
+func (b *produceBatch) shrink() bool {
+	plain := encodeBatch(b.records, time.Now())
+	if len(plain) < b.sizeLimit && b.nextCodec == 0 { // the user's codec has made it larger
+		b.encoded, b.codec, b.nextCodec = plain, codec{}, len(strongerCodecs)
+		return true
+	}
+	for b.nextCodec < len(strongerCodecs) {
+		c := strongerCodecs[b.nextCodec]
+		b.nextCodec++
+		encoded, err := c.compressOnce(plain)
+		if err == nil && len(encoded) < b.sizeLimit {
+			b.encoded, b.codec = encoded, c
+			return true
+		}
+		if err == nil && len(encoded) >= len(plain) { // it is incompressible, and the other codecs are slow
+			b.nextCodec = len(strongerCodecs)
+		}
+	}
+	return false
 }
 
 func (q *produceQueue) unwritten() (records []*Record) {
@@ -100,103 +159,41 @@ func (q *produceQueue) describe(err error) error {
 	return fmt.Errorf("write to %s/%d: %w", q.topic, q.partition, err)
 }
 
-// settle applies the broker's result for the first batch. culprits are the records that it blames.
-func (q *produceQueue) settle(err error, culprits []kmsg.ProduceResponseTopicPartitionErrorRecord) {
-	b := q.batches[0]
-	// Some brokers answer CORRUPT_MESSAGE when a compacted topic gets a record without a key.
-	tooLarge, invalid := errors.Is(err, ErrTooLarge), errors.Is(err, sarama.ErrInvalidRecord) || errors.Is(err, ErrCorrupt)
-	switch {
-	case err == nil:
-		q.buffers.put(b.encoded)
-		q.written += len(b.records)
-		q.replaceHead()
-	case invalid && q.rejectCulprits(culprits):
-	case (tooLarge || invalid) && len(b.records) > 1:
-		half := len(b.records) / 2
-		q.replaceHead(b.records[:half], b.records[half:])
-	case tooLarge || b.compression != uncompressed && refusesCodec(err):
-		if tooLarge {
-			b.tooLarge, b.refusedSize = fmt.Errorf("%w: raise the topic's max.message.bytes above %d", err, len(b.encoded)), len(b.encoded)
+// remove takes out the records that match. It calls match on all of them, in order.
+func (q *produceQueue) remove(match func(*Record) bool) {
+	q.batches = slices.DeleteFunc(q.batches, func(b *produceBatch) bool {
+		if kept := slices.DeleteFunc(b.records, match); len(kept) < len(b.records) {
+			*b = *newBatch(kept)
 		}
-		if !b.shrink() {
-			b.records[0].Err = rejected{q.describe(cmp.Or(b.tooLarge, err))}
-			q.removeFailed()
-		}
-	case invalid:
-		b.records[0].Err = rejected{q.describe(err)}
-		q.removeFailed()
-	default:
-		q.err = err
-	}
-}
-
-// refusesCodec reports whether err is how a broker refuses a compression codec.
-func refusesCodec(err error) bool {
-	return errors.Is(err, ErrUnsupportedVersion) || errors.Is(err, sarama.ErrUnsupportedCompressionType) ||
-		errors.Is(err, sarama.ErrUnsupportedForMessageFormat)
-}
-
-// replaceHead replaces the first batch with one for each part that is not empty.
-func (q *produceQueue) replaceHead(parts ...[]*Record) {
-	var batches []*produceBatch
-	for _, records := range parts {
-		if len(records) > 0 {
-			batches = append(batches, &produceBatch{records: records, size: maxSizeOf(records)})
-		}
-	}
-	q.batches = slices.Replace(q.batches, 0, 1, batches...)
-}
-
-// rejectCulprits takes the records that the broker blames (KIP-467) out of the first batch, and
-// reports whether there were any. A compacted topic blames those without a key.
-func (q *produceQueue) rejectCulprits(culprits []kmsg.ProduceResponseTopicPartitionErrorRecord) (found bool) {
-	records := q.batches[0].records
-	for _, c := range culprits {
-		if i := int(c.RelativeOffset); i >= 0 && i < len(records) {
-			records[i].Err = rejected{q.describe(brokerError(int16(sarama.ErrInvalidRecord), c.ErrorMessage))}
-			found = true
-		}
-	}
-	if found {
-		q.removeFailed()
-	}
-	return found
+		return len(b.records) == 0
+	})
 }
 
 // removeFailed takes out the records that have an error, and withholds those that must follow them.
 func (q *produceQueue) removeFailed() {
 	stopped := map[uint64]bool{}
-	q.batches = slices.DeleteFunc(q.batches, func(b *produceBatch) bool {
-		var kept []*Record
-		for _, r := range b.records {
-			switch {
-			case r.Origin == nil:
-			case r.Err != nil:
-				stopped[r.Origin.OrderKey()] = true
-			case stopped[r.Origin.OrderKey()]:
-				r.Err = ErrWithheld
-			}
-			if r.Err == nil {
-				kept = append(kept, r)
-			}
+	q.remove(func(r *Record) bool {
+		switch {
+		case r.Origin == nil:
+		case r.Err != nil:
+			stopped[r.Origin.OrderKey()] = true
+		case stopped[r.Origin.OrderKey()]:
+			r.Err = ErrWithheld
 		}
-		if len(kept) < len(b.records) {
-			*b = produceBatch{records: kept, size: b.size}
-		}
-		return len(kept) == 0
+		return r.Err != nil
 	})
 }
 
-// withhold takes out what a Stream may no longer send, and reports whether the first batch has changed.
+// withhold takes out what may no longer be sent, and reports whether the next batch has changed.
 func (q *produceQueue) withhold() (changed bool) {
-	if q.allowed == nil {
-		return false
-	}
-	if !q.allowed() {
+	if q.allowed != nil && !q.allowed() {
 		q.err = ErrWithheld
 		return true
 	}
-	dropped := func(r *Record) bool { return r.Origin.Dropped() }
+	dropped := func(r *Record) bool { return r.Origin != nil && r.Origin.Dropped() }
+	if b := q.sequence.inDoubt(); b != nil && !q.sequence.taken && slices.ContainsFunc(b.records, dropped) {
+		return true // head narrows it
+	}
 	if !slices.ContainsFunc(q.batches[0].records, dropped) {
 		return false
 	}
@@ -207,21 +204,4 @@ func (q *produceQueue) withhold() (changed bool) {
 	}
 	q.removeFailed()
 	return true
-}
-
-// shrink moves on to the next compression that is smaller than what was refused, and reports
-// whether there is one.
-func (b *produceBatch) shrink() bool {
-	plain := encodeBatch(b.records, time.Now())
-	for c := b.compression + 1; c <= bestZstd; c++ {
-		encoded, err := c.compress(plain)
-		if err == nil && len(encoded) < b.refusedSize {
-			b.encoded, b.compression = encoded, c
-			return true
-		}
-		if err == nil && c == fastZstd {
-			break // the record is incompressible, and the other levels are slow
-		}
-	}
-	return false
 }

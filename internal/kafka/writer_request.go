@@ -1,9 +1,12 @@
 package kafka
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -12,93 +15,218 @@ import (
 const (
 	// maxProduceVersion is the last version before KIP-890's transaction protocol.
 	maxProduceVersion = 11
-	// maxProduceBytes limits a request with several batches, like Java's max.request.size.
-	maxProduceBytes = 1 << 20
+	// These are upper bounds on the size of a request apart from its names and batches.
+	requestOverhead, batchOverhead = 32, 16
 )
 
-// produceFunc sends the first batch of each queue to their leader.
-type produceFunc func(ctx context.Context, addr string, queues []*produceQueue) (*kmsg.ProduceResponse, error)
+// sender is the part of a Writer that sends queues to their leaders, and remembers what the brokers accept.
+// It is safe for concurrent use, but each partition must be in only one call of produceTo at a time.
+type sender struct {
+	client     *Client
+	compressor *compressor // nil for none
+	buffers    batchBuffers
+
+	// These are for a Transactor, which changes transaction only between writes.
+	transactional bool
+	transactionID string
+	transaction   producer
+
+	mu        sync.Mutex
+	topics    map[string]*topicRules
+	sequences map[topicPartition]*sequence
+	requests  requestLimit
+	ids       producerIDs
+	throttles map[string]time.Time // when each leader's ends, by address
+}
+
+func newSender(c *Client) *sender {
+	s := &sender{
+		client: c, ids: producerIDs{latest: noProducer},
+		topics: map[string]*topicRules{}, sequences: map[topicPartition]*sequence{}, throttles: map[string]time.Time{},
+	}
+	chosen, warning := codecOf(c.set.user)
+	if warning != "" {
+		c.warnOnce("codec setting", warning)
+	}
+	if chosen != (codec{}) {
+		s.compressor = &compressor{codec: chosen}
+	}
+	return s
+}
+
+// newQueue returns an empty queue.
+func (s *sender) newQueue(tp topicPartition) *produceQueue {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.topics[tp.topic] == nil {
+		s.topics[tp.topic] = new(topicRules)
+	}
+	if s.sequences[tp] == nil {
+		s.sequences[tp] = newSequence()
+	}
+	return &produceQueue{topicPartition: tp, sender: s, rules: s.topics[tp.topic], sequence: s.sequences[tp]}
+}
+
+// produceAll returns when every queue is empty or has an error.
+func (s *sender) produceAll(ctx context.Context, queues []*produceQueue) {
+	byLeader := map[string][]*produceQueue{}
+	for _, q := range queues {
+		byLeader[q.addr] = append(byLeader[q.addr], q)
+	}
+	var leaders sync.WaitGroup
+	for addr, led := range byLeader {
+		slices.SortFunc(led, func(a, b *produceQueue) int { return cmp.Compare(a.topic, b.topic) })
+		leaders.Go(func() { s.produceTo(ctx, addr, led) })
+	}
+	leaders.Wait()
+}
 
 // produceTo empties the queues of one leader, one request at a time. They are sorted by topic.
-func (c *Client) produceTo(ctx context.Context, addr string, queues []*produceQueue, send produceFunc) {
+func (s *sender) produceTo(ctx context.Context, addr string, queues []*produceQueue) {
 	for {
 		if queues = slices.DeleteFunc(queues, (*produceQueue).finished); len(queues) == 0 {
 			return
 		}
-		sent := nextRequest(queues)
-		resp, err := send(ctx, addr, sent)
-		if errors.Is(err, ErrWithheld) {
-			continue
-		}
-		if errors.Is(err, ErrUnsupportedVersion) && sent[0].head().compression != uncompressed {
-			sent[0].settle(err, nil)
-			continue
-		}
-		if err != nil {
+		if err := s.exchange(ctx, s.nextRequest(addr, queues)); err != nil {
 			for _, q := range queues {
-				q.err = err
+				if !q.finished() {
+					q.err = err
+				}
 			}
 			return
 		}
-		c.settleAll(sent, resp)
 	}
 }
 
-// nextRequest returns the queues whose first batches go into the next request. A compressed batch
-// goes alone, because the broker's version may rule it out.
-func nextRequest(queues []*produceQueue) (sent []*produceQueue) {
-	size := 0
+// produceRequest is one batch for each of some queues with the same leader.
+type produceRequest struct {
+	request
+	addr    string
+	queues  []*produceQueue
+	batches []*produceBatch
+	size    int // an upper bound
+}
+
+// nextRequest takes the next batches of as many queues as fit in a request. A batch with one of the
+// strongerCodecs goes alone, because the broker's version may rule it out.
+func (s *sender) nextRequest(addr string, queues []*produceQueue) *produceRequest {
+	s.mu.Lock()
+	limit := s.requests.max(time.Now())
+	s.mu.Unlock()
+	empty := requestOverhead + len(s.client.set.clientID) + len(s.transactionID)
+	r := &produceRequest{addr: addr, size: empty}
 	for _, q := range queues {
-		b := q.head()
-		if b.compression != uncompressed {
-			return []*produceQueue{q}
-		}
-		if size += len(b.encoded); size > maxProduceBytes && len(sent) > 0 {
+		overhead := batchOverhead + len(q.topic)
+		b := q.head(limit - empty - overhead)
+		if len(r.queues) > 0 && (r.size+overhead+len(b.encoded) > limit || b.shrunk() || r.batches[0].shrunk()) {
 			break
 		}
-		sent = append(sent, q)
+		r.queues, r.batches, r.size = append(r.queues, q), append(r.batches, b), r.size+overhead+len(b.encoded)
 	}
-	return sent
-}
-
-// produceRequest returns a request for the first batch of each queue, and the time to allow for
-// sending it.
-func (c *Client) produceRequest(addr string, queues []*produceQueue) (r *request, upload time.Duration) {
-	req := kmsg.NewPtrProduceRequest()
-	req.Acks, req.TimeoutMillis = -1, int32(c.set.readTimeout.Milliseconds())
-	r = &request{msg: req, hi: maxProduceVersion, obsolete: func() bool {
-		return slices.ContainsFunc(queues, func(q *produceQueue) bool {
-			current, _ := c.addressOfLeader(q.topicPartition)
+	r.obsolete = func() bool {
+		return slices.ContainsFunc(r.queues, func(q *produceQueue) bool {
+			current, _ := s.client.addressOfLeader(q.topicPartition)
 			return current != addr
 		})
-	}}
-	for _, q := range queues {
-		if n := len(req.Topics); n == 0 || req.Topics[n-1].Topic != q.topic {
-			req.Topics = append(req.Topics, kmsg.ProduceRequestTopic{Topic: q.topic})
-		}
-		b, t := q.head(), &req.Topics[len(req.Topics)-1]
-		t.Partitions = append(t.Partitions, kmsg.ProduceRequestTopicPartition{Partition: q.partition, Records: b.encoded})
-		r.lo = max(r.lo, b.compression.minProduceVersion())
-		upload += time.Duration(len(b.encoded)) * time.Second / slowUplink
 	}
-	return r, upload
+	return r
 }
 
-// produce is the produceFunc of a Writer.
-func (c *Client) produce(ctx context.Context, addr string, queues []*produceQueue) (*kmsg.ProduceResponse, error) {
-	r, upload := c.produceRequest(addr, queues) // upload delays a repetition, but not the search for a new leader
+// exchange sends r and applies the result to its queues. An error concerns all queues of the leader.
+func (s *sender) exchange(ctx context.Context, r *produceRequest) error {
+	if wait := s.throttleAt(r.addr); wait > 0 {
+		if err := sleep(ctx, wait); err != nil {
+			return err
+		}
+	}
+	if err := s.seal(ctx, r); err != nil {
+		return err
+	}
+	resp, err := s.send(ctx, r)
+	switch {
+	case errors.Is(err, ErrWithheld):
+		return nil
+	case err == nil:
+		s.settleResponse(r, resp)
+		return nil
+	case errors.Is(err, ErrUnsupportedVersion) && r.lo > (codec{}).minProduceVersion():
+		for i, b := range r.batches {
+			if b.codec.minProduceVersion() == r.lo {
+				r.queues[i].settle(b, result{err: err})
+			}
+		}
+		return nil
+	case s.closedForSize(ctx, r, err) && len(r.batches) == 1 && len(r.batches[0].records) == 1:
+		tooLarge := fmt.Errorf("%w on a request of %d bytes (see socket.request.max.bytes)", ErrRequestTooLarge, r.size)
+		r.queues[0].settle(r.batches[0], result{err: tooLarge})
+		if !s.transactional { // a transaction must not go on after a request without a response
+			return nil
+		}
+	case r.repeated || mayBeWritten(err):
+		for i, q := range r.queues {
+			if b := r.batches[i]; b.idempotent && b != q.sequence.inDoubt() {
+				q.sequence.doubt(b, q.partition)
+			}
+		}
+	}
+	return err
+}
+
+// seal gives the batches of r their producer IDs and sequence numbers, and builds the message.
+func (s *sender) seal(ctx context.Context, r *produceRequest) (err error) {
+	msg := kmsg.NewPtrProduceRequest()
+	msg.Acks, msg.TimeoutMillis = -1, int32(s.client.set.readTimeout.Milliseconds())
+	r.msg, r.hi = msg, maxProduceVersion
+	now := time.Now()
+	for i, q := range r.queues {
+		b, seq, p := r.batches[i], q.sequence, noProducer
+		switch _, mayHaveID := q.rules.features(now); {
+		case s.transactional:
+			p, msg.TransactionID = s.transaction, &s.transactionID
+		case b == seq.inDoubt(), mayHaveID && seq.producer != noProducer:
+			p = seq.producer
+		case mayHaveID:
+			if p, err = s.producerFor(ctx, r.addr, r.obsolete, seq.retired); err != nil {
+				return err
+			}
+			seq.producer = p
+		}
+		b.idempotent = p != noProducer && !s.transactional
+		sealBatch(b.encoded, p, seq.next, s.transactional)
+		if n := len(msg.Topics); n == 0 || msg.Topics[n-1].Topic != q.topic {
+			msg.Topics = append(msg.Topics, kmsg.ProduceRequestTopic{Topic: q.topic})
+		}
+		t := &msg.Topics[len(msg.Topics)-1]
+		t.Partitions = append(t.Partitions, kmsg.ProduceRequestTopicPartition{Partition: q.partition, Records: b.encoded})
+		r.lo = max(r.lo, b.codec.minProduceVersion())
+	}
+	return nil
+}
+
+// send sends r. It returns ErrWithheld if its queues have changed instead.
+//
+// If the response is overdue, it repeats the request on another connection, but only if all batches are
+// idempotent. The first copy could otherwise be appended after later batches.
+func (s *sender) send(ctx context.Context, r *produceRequest) (*kmsg.ProduceResponse, error) {
+	c, upload := s.client, time.Duration(r.size)*time.Second/slowUplink
 	ctx, cancel := context.WithTimeout(ctx, c.RequestTimeout()+upload)
 	defer cancel()
-	p := c.pool(addr)
-	n, err := c.connect(ctx, p, need{}, r.obsolete)
+	p := c.pool(r.addr)
+	n, err := c.connect(ctx, p, need{prompt: true}, r.obsolete)
 	if err != nil {
-		return nil, err
+		return nil, refused{err}
 	}
-	if slices.ContainsFunc(queues, (*produceQueue).withhold) { // only now, because connecting can take long
+	if !s.transactional && slices.ContainsFunc(r.queues, (*produceQueue).withhold) { // only now, because connecting can take long
 		p.release(n)
 		return nil, ErrWithheld
 	}
-	resp, err := c.roundTrip(ctx, n, r, repeatOnce(p, n.deadline(IOLimit+upload)))
+	var resp kmsg.Response
+	if slices.ContainsFunc(r.batches, func(b *produceBatch) bool { return !b.idempotent }) {
+		r.wait = upload
+		resp, err = c.roundTripOnce(ctx, n, &r.request)
+	} else { // upload delays a repetition, but not the search for a new leader
+		resp, err = c.roundTrip(ctx, n, &r.request, repeatOnce(p, n.deadline(IOLimit+upload)))
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -106,8 +234,8 @@ func (c *Client) produce(ctx context.Context, addr string, queues []*produceQueu
 }
 
 // repeatOnce returns a function that acquires a single connection, and not before the given time.
-// One repetition gets past a dead connection. A leader that is throttling us, or waiting for a
-// follower, would only append duplicates.
+// One repetition gets past a dead connection. More would only burden a leader that is throttling us, or
+// waiting for a follower.
 func repeatOnce(p *pool, notBefore time.Time) func(context.Context, need) (*conn, error) {
 	repeated := false
 	return func(ctx context.Context, want need) (*conn, error) {
@@ -124,27 +252,67 @@ func repeatOnce(p *pool, notBefore time.Time) func(context.Context, need) (*conn
 	}
 }
 
-// settleAll applies a response to the queues of its request.
-func (c *Client) settleAll(queues []*produceQueue, resp *kmsg.ProduceResponse) {
-	for _, b := range resp.Brokers {
-		c.updateAddress(b.NodeID, b.Host, b.Port)
+// closedForSize reports whether r has failed with err because the broker closes the connection on a request
+// of its size.
+func (s *sender) closedForSize(ctx context.Context, r *produceRequest, err error) bool {
+	_, ofConnection := errors.AsType[*ConnError](err)
+	closed := ofConnection && !Refused(err) && !outOfTime(err) && !errors.Is(err, errRerouted)
+	if !closed || r.size <= minRequestBytes || s.client.ping(ctx, r.addr) != nil {
+		return false
 	}
-	results := map[topicPartition]*kmsg.ProduceResponseTopicPartition{}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.requests.closed(r.size, time.Now())
+}
+
+// settleResponse applies a response to the queues of its request.
+func (s *sender) settleResponse(r *produceRequest, resp *kmsg.ProduceResponse) {
+	s.mu.Lock()
+	s.requests.answered(r.size)
+	if t := throttleOf(resp, time.Now()); t.length > 0 {
+		s.throttles[r.addr] = t.until
+	}
+	s.mu.Unlock()
+	for _, b := range resp.Brokers {
+		s.client.updateAddress(b.NodeID, b.Host, b.Port)
+	}
+	results := make(map[topicPartition]*kmsg.ProduceResponseTopicPartition, len(r.queues))
 	for _, t := range resp.Topics {
 		for i, p := range t.Partitions {
 			results[topicPartition{t.Topic, p.Partition}] = &t.Partitions[i]
 		}
 	}
-	for _, q := range queues {
-		result := results[q.topicPartition]
-		if result == nil {
-			q.err = ErrIncomplete
-			continue
+	for i, q := range r.queues {
+		outcome := result{err: ErrIncomplete, repeated: r.repeated}
+		if p := results[q.topicPartition]; p != nil {
+			outcome.err, outcome.culprits = brokerError(p.ErrorCode, p.ErrorMessage), p.ErrorRecords
+			if errors.Is(outcome.err, ErrTopicAuthorization) {
+				outcome.err = withACLHint(outcome.err, "Write", "topic", q.topic)
+			} else if outcome.err != nil {
+				s.client.updateLeader(q.topic, q.partition, p.CurrentLeader.LeaderID, p.CurrentLeader.LeaderEpoch)
+			}
 		}
-		err := brokerError(result.ErrorCode, result.ErrorMessage)
-		if err != nil {
-			c.updateLeader(q.topic, q.partition, result.CurrentLeader.LeaderID, result.CurrentLeader.LeaderEpoch)
-		}
-		q.settle(withACLHint(err, "Write", "topic", q.topic), result.ErrorRecords)
+		q.settle(r.batches[i], outcome)
 	}
+}
+
+// throttleAt returns how long to leave the broker at addr alone, because a quota was exceeded (KIP-219).
+// The broker would also accept batches on other connections, but then ignore those for even longer, and the
+// heartbeats need them.
+func (s *sender) throttleAt(addr string) time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return max(time.Until(s.throttles[addr]), 0)
+}
+
+// throttle returns the longest throttleAt.
+func (s *sender) throttle() (longest time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for addr, until := range s.throttles {
+		if longest = max(longest, time.Until(until)); time.Until(until) <= 0 {
+			delete(s.throttles, addr)
+		}
+	}
+	return longest
 }

@@ -14,14 +14,6 @@ import (
 // allowed, or because an earlier record with its OrderKey was rejected.
 var ErrWithheld = errors.New("not sent")
 
-// Origin is what a Stream's record belongs to. Its methods must be safe for concurrent use.
-type Origin interface {
-	// OrderKey is the same for records that must not overtake each other.
-	OrderKey() uint64
-	// Dropped reports whether the record should no longer be sent.
-	Dropped() bool
-}
-
 // Stream is a Writer that does not wait. Each leader has a goroutine with one request in flight, and
 // the records that arrive meanwhile form its next batches. A slow leader or lookup delays only its own
 // records. A Stream is safe for concurrent use, and leaves retries and the limit on memory to its caller.
@@ -34,6 +26,7 @@ type Stream struct {
 	mu        sync.Mutex
 	writer    *Writer
 	leaders   map[string]map[topicPartition]*produceQueue // what waits at each address that has a goroutine
+	sending   map[topicPartition]string                   // the address whose goroutine is writing to a partition
 	lookups   map[string][]*Record                        // topics to look up, with the records that wait for that
 	lookingUp bool
 	results   []*Record // for done
@@ -43,11 +36,11 @@ type Stream struct {
 // withholds the records if that returns false.
 //
 // It passes each record to done once, with its Err set, and on any goroutine. retryIn is the rest of the
-// Writer's backoff. A record may have been written even if it has an error.
+// Writer's backoff. A record may have been written even if it has an error; see Record.Receipt.
 func (c *Client) NewStream(ctx context.Context, allowed func() bool, done func(records []*Record, retryIn time.Duration)) *Stream {
 	return &Stream{
 		ctx: ctx, allowed: allowed, done: done, writer: c.NewWriter(),
-		leaders: map[string]map[topicPartition]*produceQueue{}, lookups: map[string][]*Record{},
+		leaders: map[string]map[topicPartition]*produceQueue{}, sending: map[topicPartition]string{}, lookups: map[string][]*Record{},
 	}
 }
 
@@ -106,14 +99,16 @@ func (s *Stream) dispatch(records []*Record) {
 	}
 }
 
-// enqueue adds a queue to what waits for its leader, or fails it if there is none.
+// enqueue adds a queue to what waits for its leader, or fails it if there is none. While a former
+// leader's goroutine is writing to the partition, the queue waits for that one.
 func (s *Stream) enqueue(q *produceQueue) {
 	if q.err != nil {
 		s.results = append(s.results, q.unwritten()...)
 		s.fail(q)
 		return
 	}
-	addr, waiting := q.addr, s.leaders[q.addr]
+	addr := cmp.Or(s.sending[q.topicPartition], q.addr)
+	waiting := s.leaders[addr]
 	if waiting == nil {
 		waiting = map[topicPartition]*produceQueue{}
 		s.leaders[addr] = waiting
@@ -148,8 +143,7 @@ func (s *Stream) fail(q *produceQueue) {
 
 // serve writes to one leader until nothing waits for it. It is called without the lock.
 func (s *Stream) serve(addr string) {
-	c := s.writer.client
-	ctx, done := c.untilClosed(s.ctx)
+	ctx, done := s.writer.client.untilClosed(s.ctx)
 	defer done()
 	for {
 		queues := s.take(addr)
@@ -160,11 +154,11 @@ func (s *Stream) serve(addr string) {
 		for _, q := range queues {
 			records = append(records, q.unwritten()...)
 		}
-		c.produceTo(ctx, addr, slices.Clone(queues), c.produce)
+		s.writer.sender.produceTo(ctx, addr, slices.Clone(queues))
 
 		s.mu.Lock()
 		for _, q := range queues {
-			if q.err != nil {
+			if delete(s.sending, q.topicPartition); q.err != nil {
 				s.fail(q)
 			}
 		}
@@ -179,8 +173,8 @@ func (s *Stream) take(addr string) (queues []*produceQueue) {
 	s.mu.Lock()
 	defer s.unlock()
 	for tp, q := range s.leaders[addr] {
-		if q.addr, q.err = s.writer.client.addressOfLeader(tp); q.addr == addr {
-			queues = append(queues, q)
+		if q.addr, q.err = s.writer.client.addressOfLeader(tp); q.addr == addr && s.sending[tp] == "" {
+			queues, s.sending[tp] = append(queues, q), addr
 		} else {
 			s.enqueue(q)
 		}

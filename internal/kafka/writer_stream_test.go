@@ -19,6 +19,7 @@ type testOrigin struct {
 }
 
 func (o *testOrigin) OrderKey() uint64 { return o.key }
+func (o *testOrigin) Keep()            {}
 func (o *testOrigin) Dropped() bool    { return o.dropped.Load() }
 
 // testStream remembers which records are done.

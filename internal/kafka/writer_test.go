@@ -299,21 +299,23 @@ func TestWriterRepeatsAnOverdueRequestOnlyOnce(t *testing.T) {
 	assert.EqualValues(t, 2, produces.Load())
 }
 
-func TestWriterDoesNotRepeatARequestThatIsThrottled(t *testing.T) {
-	t.Parallel()
-	k := newFaultyCluster(t, 1)
-	var produces atomic.Int32
-	control(k.Cluster, kmsg.Produce, func(req kmsg.Request) kmsg.Response {
-		produces.Add(1)
-		resp := produceAnswer(req, 0).(*kmsg.ProduceResponse)
-		resp.ThrottleMillis = 60_000
-		return resp
+func TestWriterWaitsOutAThrottle(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
+		var sentAt []time.Time
+		control(k, kmsg.Produce, func(req kmsg.Request) kmsg.Response {
+			sentAt = append(sentAt, time.Now())
+			resp := produceAnswer(req, 0).(*kmsg.ProduceResponse)
+			resp.ThrottleMillis = 90_000
+			return resp
+		})
+		w := dial(t, nil, k.ListenAddrs()...).NewWriter()
+		writeAll(t, w, Record{Topic: "t"})
+		assert.Equal(t, 90*time.Second, w.sender.throttle())
+		writeAll(t, w, Record{Topic: "t"})
+		require.Len(t, sentAt, 2)
+		assert.Equal(t, 90*time.Second, sentAt[1].Sub(sentAt[0]))
 	})
-	w := k.client.NewWriter()
-	writeAll(t, w, recordFor(0, minSessionPartitions))
-	k.wire.delay(t, kmsg.Produce, 0, IOLimit+time.Second)
-	writeAll(t, w, recordFor(0, minSessionPartitions))
-	assert.EqualValues(t, 2, produces.Load())
 }
 
 func TestWriterFollowsATopicThatAppearsAndChangesItsPartitionCount(t *testing.T) {

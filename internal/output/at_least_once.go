@@ -90,7 +90,7 @@ func (e *Entry) conclude(retryIn time.Duration) {
 		case kafka.Rejected(err):
 			e.Outcome, e.Err, e.RetryIn = Refused, err, 0
 			return
-		case Refuses(err):
+		case kafka.Lasting(err):
 			e.Outcome, e.Err, e.RetryIn = Refused, err, max(retryIn, minRetryDelay)
 		case e.Err == nil:
 			e.Err, e.RetryIn = err, max(retryIn, minRetryDelay)

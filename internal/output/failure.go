@@ -18,11 +18,8 @@ var errCoordination = errors.New("only Marshal may write to it")
 var ErrNoRoom = errors.New("too many earlier messages of the partition are unfinished to record this one in the checkpoint; " +
 	"finish or skip them, or use a dead-letter topic")
 
-// Refuses reports whether the error of a record will last until someone acts.
-func Refuses(err error) bool {
-	_, fromBroker := errors.AsType[*kafka.BrokerError](err)
-	return kafka.Rejected(err) || missing(err) || fromBroker && !kafka.Retriable(err)
-}
+// ErrTooSlow is the Err of an entry whose outputs could not be written in the time of a transaction.
+var ErrTooSlow = errors.New("the transaction has run out of time")
 
 func missing(err error) bool {
 	_, inMetadata := errors.AsType[*kafka.TopicError](err)
@@ -60,7 +57,7 @@ func (e *Entry) fail(began time.Duration) {
 // cut off.
 func (f Failure) Reason() string {
 	if e, ok := errors.AsType[*kafka.BrokerError](f.Err); ok {
-		return f.describe("writing an output failed with " + (&kafka.BrokerError{Code: e.Code}).Error())
+		return f.describe("an output failed with " + e.Name())
 	}
 	if e, ok := errors.AsType[*kafka.ConnError](f.Err); ok {
 		return f.describe("no working connection to " + e.Addr + " for an output")
@@ -88,10 +85,18 @@ func (f Failure) problem() string {
 		return "an output is addressed to the coordination topic; correct the handler"
 	case err == ErrNoRoom:
 		return "the checkpoint is full; finish or skip the earlier messages"
+	case errors.Is(err, ErrTooSlow) && f.Refused:
+		return "the outputs take too long to write for any transaction; emit less, or raise the producer_byte_rate quota"
+	case errors.Is(err, ErrTooSlow):
+		return "the outputs take too long to write for an ordinary transaction, so they get a long one of their own"
+	case errors.Is(err, kafka.ErrPartitioner):
+		return "the Partitioner has failed on an output; see the owner's log"
 	case missing(err):
 		return "the topic of an output is missing; create it or correct the handler"
 	case errors.Is(err, kafka.ErrTopicAuthorization):
 		return "the topic of an output is forbidden or missing; grant the Write ACL on it"
+	case errors.Is(err, kafka.ErrRequestTooLarge):
+		return "an output is too large; the broker closes the connection on a request of its size"
 	case errors.Is(err, kafka.ErrTooLarge):
 		return "an output is too large; raise max.message.bytes of its topic"
 	case errors.Is(err, sarama.ErrInvalidRecord), errors.Is(err, sarama.ErrInvalidMessage):

@@ -3,8 +3,10 @@ package output
 import (
 	"bytes"
 	"errors"
+	"math"
 	"slices"
 	"sync"
+	"time"
 	"unsafe"
 
 	"github.com/IBM/sarama"
@@ -17,12 +19,19 @@ type Output struct {
 	Topic      string
 	Key, Value []byte
 	Headers    []*sarama.RecordHeader
+	Timestamp  time.Time
 }
+
+// Kafka's timestamps are milliseconds since 1970, and its clients refuse negative ones.
+var earliest, latest = time.UnixMilli(0), time.UnixMilli(math.MaxInt64 - 1)
 
 // Check returns an error if Entry.Add cannot take o.
 func (o *Output) Check() error {
 	if slices.Contains(o.Headers, nil) {
 		return errors.New("a header is nil")
+	}
+	if t := o.Timestamp; !t.IsZero() && (t.Before(earliest) || t.After(latest)) {
+		return errors.New("the timestamp is before 1970, or too late for Kafka")
 	}
 	return nil
 }
@@ -57,6 +66,9 @@ func NewEntry() *Entry {
 
 // recycle gives the memory of e to a later entry.
 func (e *Entry) recycle() {
+	if e.kept.Load() {
+		return
+	}
 	if s := e.slot; s != nil {
 		s.entry, s.records[0] = Entry{}, kafka.Record{}
 		spareSlots.Put(s)
@@ -69,7 +81,7 @@ func (e *Entry) recycle() {
 
 // Add appends a copy of o, which must pass Check.
 func (e *Entry) Add(o *Output) {
-	r := kafka.Record{Topic: o.Topic, Key: o.Key, Value: o.Value}
+	r := kafka.Record{Topic: o.Topic, Key: o.Key, Value: o.Value, Timestamp: kafka.TimestampOf(o.Timestamp)}
 	if len(o.Headers) > 0 {
 		r.Headers = make([]sarama.RecordHeader, len(o.Headers))
 		for i, h := range o.Headers {
@@ -84,7 +96,9 @@ func (e *Entry) Add(o *Output) {
 // as it is and does not read its Err, because a Sink may be writing r. It returns the size of the
 // memory that the record has to itself, assuming that e has room for slotBytes.
 func (e *Entry) adopt(r *kafka.Record) (outside int) {
-	e.Records = append(e.Records, kafka.Record{Topic: r.Topic, Key: r.Key, Value: r.Value, Headers: r.Headers})
+	e.Records = append(e.Records, kafka.Record{
+		Topic: r.Topic, Key: r.Key, Value: r.Value, Headers: r.Headers, Timestamp: r.Timestamp, Partitioner: r.Partitioner,
+	})
 	adopted, outside := &e.Records[len(e.Records)-1], len(r.Headers)*headerBytes
 	if size := fieldBytes(adopted); size > slotBytes { // it has memory of its own
 		return outside + size
@@ -128,7 +142,7 @@ func fieldBytes(r *kafka.Record) int {
 // Copy returns the records of e as outputs that share no memory with it.
 func (e *Entry) Copy() (outputs []Output) {
 	for _, r := range e.Records {
-		o := Output{Topic: r.Topic, Key: bytes.Clone(r.Key), Value: bytes.Clone(r.Value)}
+		o := Output{Topic: r.Topic, Key: bytes.Clone(r.Key), Value: bytes.Clone(r.Value), Timestamp: r.Timestamp.Time()}
 		for _, h := range r.Headers {
 			o.Headers = append(o.Headers, &sarama.RecordHeader{Key: bytes.Clone(h.Key), Value: bytes.Clone(h.Value)})
 		}

@@ -92,7 +92,12 @@ type Entry struct {
 	Err     error
 	RetryIn time.Duration // with Refused, 0 selects the backoff of a failed handler
 
+	// These belong to a Sink that writes transactions.
+	Blamed bool // it has made a transaction fail
+	Slow   bool // its outputs take too long for an ordinary transaction
+
 	dropped atomic.Bool
+	kept    atomic.Bool // its memory must not be reused; see Keep
 
 	// These belong to the Queue.
 	taken, written bool
@@ -111,6 +116,9 @@ type Entry struct {
 
 // OrderKey returns Sequence, for kafka.Origin.
 func (e *Entry) OrderKey() uint64 { return e.Sequence }
+
+// Keep implements kafka.Origin.
+func (e *Entry) Keep() { e.kept.Store(true) }
 
 // Dropped reports whether the message was skipped or its claim has ended, so that its outputs should no
 // longer be sent. It is safe for concurrent use.

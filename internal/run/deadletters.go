@@ -127,7 +127,7 @@ func (r *Runner[M]) writeDeadLetters() {
 		r.host.Warn(fmt.Sprintf("dead-letter topic %s is not available, so dead letters will block their keys: %v", name, err))
 	}
 	for r.ctx.Err() == nil {
-		tasks, letters := r.takeLetters()
+		tasks, letters := r.takeLetters(topic)
 		if len(tasks) == 0 {
 			select {
 			case <-r.letters.writesDue:
@@ -150,7 +150,7 @@ func (r *Runner[M]) writeDeadLetters() {
 }
 
 // takeLetters returns the next batch of dead letters that this member may still write.
-func (r *Runner[M]) takeLetters() (tasks []*task[M], letters []deadletter.Letter) {
+func (r *Runner[M]) takeLetters(topic *deadletter.Topic) (tasks []*task[M], letters []deadletter.Letter) {
 	r.lock()
 	defer r.unlock()
 	now, valid := r.host.LeaseValid()
@@ -161,8 +161,11 @@ func (r *Runner[M]) takeLetters() (tasks []*task[M], letters []deadletter.Letter
 			r.settle(t, outcome{err: inspect(r.config.ErrSuspended)}, now)
 			continue
 		}
+		if j.failure.delivery == nil {
+			j.failure.delivery = topic.NewDelivery(j.source.partition.Ctx)
+		}
 		failure := r.config.letterFailure(j.failure)
-		tasks, letters = append(tasks, t), append(letters, deadletter.Letter{Message: j.record, Failure: failure})
+		tasks, letters = append(tasks, t), append(letters, deadletter.Letter{Message: j.record, Failure: failure, Delivery: j.failure.delivery})
 		bytes += j.bytes + len(failure.Error)
 	}
 	return tasks, letters

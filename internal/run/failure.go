@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/kafka-marshal/marshal/internal/deadletter"
 	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/outage"
 )
@@ -33,6 +34,8 @@ type failure struct {
 	retry     *retry        // nil until it fails under MaxOutage
 	streak    *streak       // in which it last failed, if any
 	loop      error         // why it is blocked despite a DeadLetterTopic
+
+	delivery *deadletter.Delivery // nil until its dead letter is first written
 }
 
 // size returns the memory that the failure's errors occupy. They may quote the whole message.

@@ -39,6 +39,8 @@ type Config[M any] struct {
 	// Transactions, unless it is nil, finishes every message and writes all outputs and dead letters.
 	Transactions output.Sink
 
+	Partitioner *kafka.Partitioner // for outputs; nil for the default
+
 	Coordination Group // required with MaxCrashes
 
 	Clock   clock.Clock

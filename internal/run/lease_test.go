@@ -10,6 +10,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/internal/deadletter"
 )
 
 // settle lets virtual time pass, and waits until all goroutines are blocked.
@@ -77,7 +79,7 @@ func TestNoDeadLetterIsWrittenWithoutALease(t *testing.T) {
 		require.Equal(t, 1, r.InFlight(&h.partition).InTransit)
 
 		h.expireIn(0)
-		tasks, _ := r.takeLetters()
+		tasks, _ := r.takeLetters(new(deadletter.Topic))
 		assert.Empty(t, tasks)
 		assert.Zero(t, h.position())
 	})

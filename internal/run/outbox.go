@@ -91,6 +91,11 @@ func (r *Runner[M]) submit(t *task[M], result outcome) bool {
 	}
 	o := s.outputs
 	e.Input, e.Offset, e.Replay, e.DeadLetter = &o.input, j.offset, j.replayed != nil, !j.handlerRuns()
+	if p := r.config.Partitioner; p != nil && (!e.DeadLetter || r.config.DeadLetterTopic == "") {
+		for i := range e.Records {
+			e.Records[i].Partitioner = p
+		}
+	}
 	if e.Replay {
 		o.replayed[e], j.replayed = j.replayed, nil
 	}

@@ -304,6 +304,9 @@ func (r *Runner[M]) recycle(tasks ...*task[M]) {
 			if f.retry != nil {
 				r.outage.Remove(f.retry)
 			}
+			if f.delivery != nil {
+				f.delivery.End()
+			}
 		}
 		r.memory.freeTask(t)
 	}

@@ -15,6 +15,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/sirupsen/logrus"
+
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/event"
@@ -29,7 +31,8 @@ import (
 
 // Producer is a kafka.Transactor.
 type Producer interface {
-	Reset(ctx context.Context) error
+	Reset(ctx context.Context, timeout time.Duration) error
+	Throttle() time.Duration
 	Write(ctx context.Context, records []*kafka.Record) error
 	CommitOffsets(ctx context.Context, group string, cs []kafka.Committed) error
 	Commit(ctx context.Context) error
@@ -75,7 +78,6 @@ const (
 	minPause   = 20 * time.Millisecond // between rounds that commit nothing
 	abortLimit = time.Second           // how long it tries to abort when it stops
 	maxBytes   = 16 << 20              // that a transaction takes from one Source
-	minBytes   = 64 << 10              // the same, after several have run out of time
 	refusedFor = 5 * time.Second       // how long an input waits after the brokers have refused its checkpoint
 )
 
@@ -92,6 +94,8 @@ type Committer struct {
 	fences  txn.Fences
 	targets []lease.InstanceID // to be fenced
 
+	failingSince, reportedAt time.Time // zero unless a failure or a delay has been reported since the last good round
+
 	// The remaining fields are owned by Run.
 	instance     lease.InstanceID
 	producer     Producer
@@ -100,8 +104,11 @@ type Committer struct {
 	previous     []kafka.Committed // the inputs of the last transaction, until its end is visible
 	began        time.Time         // when the last transaction began
 	pace         txn.Pace
-	bytes        int // see maxBytes
-	metadataSize int // the most that the brokers are known or assumed to accept; changes under mu
+	timeout      time.Duration // of the producer's transactions since its last reset
+	sizer        txn.Sizer
+	long         longTransactions
+	started      time.Time // the origin of the sizer's clock
+	metadataSize int       // the most that the brokers are known or assumed to accept; changes under mu
 }
 
 // input is a partition under one local claim. After Source.Begin it is owned by Committer.Run.
@@ -120,7 +127,8 @@ type input struct {
 func New(config Config) *Committer {
 	return &Committer{
 		config: config, wake: make(chan struct{}, 1), urgent: make(chan struct{}, 1), fencesDue: make(chan struct{}, 1),
-		inputs: map[*fetch.Partition]*input{}, pace: txn.PaceOf(1), bytes: maxBytes, metadataSize: txn.MaxMetadata,
+		inputs: map[*fetch.Partition]*input{}, pace: txn.PaceOf(1), metadataSize: txn.MaxMetadata,
+		timeout: txn.Timeout, long: longTransactions{timeout: txn.LongTimeout}, started: time.Now(),
 	}
 }
 
@@ -166,7 +174,7 @@ func (c *Committer) round(ctx context.Context) (busy bool, err error) {
 	if len(inputs) == 0 || !c.config.Member.LeaseValid() {
 		return false, nil
 	}
-	if err := c.prepareProducer(ctx); err != nil {
+	if err := c.prepareProducer(ctx, false); err != nil {
 		return false, err
 	}
 	unknown, err := c.reload(ctx, inputs)
@@ -177,26 +185,24 @@ func (c *Committer) round(ctx context.Context) (busy bool, err error) {
 	case <-c.urgent: // this round serves it
 	default:
 	}
-	usual, suspect := c.take(inputs)
-	if len(usual) > 0 {
-		if err = c.commit(ctx, usual); err == nil && len(suspect) > 0 {
+	transactions := c.take(inputs)
+	for i, t := range transactions {
+		if err == nil && i > 0 {
 			clock.Sleep(ctx, c.pace.Urgent-time.Since(c.began))
 		}
-	}
-	if len(suspect) > 0 {
-		if err == nil {
-			err = c.prepareProducer(ctx)
+		if err == nil && (i > 0 || t.long) {
+			err = c.prepareProducer(ctx, t.long)
 		}
 		if err == nil {
-			err = c.commit(ctx, suspect)
+			err = c.commit(ctx, t)
 		} else {
-			settleAll(suspect, output.Again, nil)
+			settleAll(t.parts, output.Again, nil)
 		}
 	}
-	if c.abort(ctx, txn.Timeout); err == nil {
-		c.eachReporter(func(r event.Reporter) { r.Clear(problemKey) })
+	if c.abort(ctx, txn.Timeout); err == nil && c.ready {
+		c.reportRecovery()
 	}
-	return unknown || len(usual)+len(suspect) > 0, err
+	return unknown || len(transactions) > 0, err
 }
 
 // runningInputs forgets the inputs that have ended, and returns the others.
@@ -234,8 +240,12 @@ func view(ctx context.Context, m Member, f func(View)) error {
 	})
 }
 
-// prepareProducer makes the producer of the member's present instance ready for a new transaction.
-func (c *Committer) prepareProducer(ctx context.Context) error {
+// prepareProducer makes the producer of the member's present instance ready for a new transaction, which is
+// an ordinary or a long one. Only a reset can change the timeout.
+func (c *Committer) prepareProducer(ctx context.Context, long bool) error {
+	if c.producer != nil {
+		clock.Sleep(ctx, c.producer.Throttle())
+	}
 	var instance lease.InstanceID
 	members := 0
 	if err := view(ctx, c.config.Member, func(v View) {
@@ -255,18 +265,23 @@ func (c *Committer) prepareProducer(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, txn.Timeout)
 	defer cancel()
-	if !c.ready {
-		if err := c.reset(ctx); err != nil {
-			return err
-		}
+	var err error
+	switch {
+	case long:
+		err = c.resetLong(ctx)
+	case !c.ready || c.timeout != txn.Timeout:
+		err = c.reset(ctx, txn.Timeout)
+	}
+	if err != nil {
+		return err
 	}
 	return c.awaitPrevious(ctx)
 }
 
-func (c *Committer) reset(ctx context.Context) error {
-	err := c.producer.Reset(ctx)
-	if err == nil {
-		c.ready, c.open = true, false
+func (c *Committer) reset(ctx context.Context, timeout time.Duration) error {
+	err := c.producer.Reset(ctx, timeout)
+	if c.ready = err == nil; c.ready {
+		c.open, c.timeout = false, timeout
 	}
 	return err
 }
@@ -276,7 +291,7 @@ func (c *Committer) abort(ctx context.Context, limit time.Duration) {
 	if c.open {
 		ctx, cancel := context.WithTimeout(ctx, limit)
 		defer cancel()
-		_ = c.reset(ctx)
+		_ = c.reset(ctx, txn.Timeout)
 	}
 }
 
@@ -370,7 +385,27 @@ func (c *Committer) checkMissing(ctx context.Context, parts []*part, stored []ka
 	return nil
 }
 
+// reportRecovery ends the problem that report has started. If that has lasted long enough to be logged, so is
+// its end.
+func (c *Committer) reportRecovery() {
+	c.mu.Lock()
+	since, lasted := c.failingSince, c.reportedAt.Sub(c.failingSince)
+	c.failingSince, c.reportedAt = time.Time{}, time.Time{}
+	c.mu.Unlock()
+	c.eachReporter(func(r event.Reporter) {
+		if r.Clear(problemKey); lasted >= diag.LastsAfter {
+			r.Log(logrus.InfoLevel, fmt.Sprintf("committing outputs again after %v", time.Since(since).Round(100*time.Millisecond)))
+		}
+	})
+}
+
+// report reports the failure or the delay of a round. It is safe for concurrent use.
 func (c *Committer) report(began time.Time, err error) {
+	c.mu.Lock()
+	if c.reportedAt = time.Now(); c.failingSince.IsZero() {
+		c.failingSince = began
+	}
+	c.mu.Unlock()
 	e := event.Failure(began, "cannot commit outputs", err)
 	c.eachReporter(func(r event.Reporter) { r.Report(problemKey, 2*txn.Timeout, e) })
 }

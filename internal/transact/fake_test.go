@@ -40,7 +40,8 @@ type rig struct {
 
 	// the brokers
 	ids               []string
-	open, outputs     []string // the values of records
+	timeouts          []time.Duration // of each reset
+	open, outputs     []string        // the values of records
 	pending, stored   map[int32]kafka.Committed
 	unstableUntil     map[int32]time.Time
 	refuse            map[string]error // by value
@@ -125,10 +126,12 @@ func (r *rig) checkpoint(partition int32) progress.Set {
 
 // The brokers.
 
-func (r *rig) Reset(context.Context) (err error) {
+func (r *rig) Throttle() time.Duration { return 0 }
+
+func (r *rig) Reset(_ context.Context, timeout time.Duration) (err error) {
 	r.do(func() {
 		if err = r.call("reset"); err == nil {
-			r.open = nil
+			r.open, r.timeouts = nil, append(r.timeouts, timeout)
 			clear(r.pending)
 		}
 	})

@@ -22,34 +22,40 @@ type part struct {
 	input   *input
 	entries []*output.Entry
 
+	finished progress.Set    // what the partition's buffer regards as finished
 	progress progress.Set    // what the checkpoint will cover
 	offset   kafka.Committed // the checkpoint
 }
 
-// take returns the parts of the next transaction, and those of a second one for keys whose outputs have
-// been refused before. Another refusal then does not abort the others.
-func (c *Committer) take(inputs map[*fetch.Partition]*input) (usual, suspect []*part) {
+// take returns the transactions of a round. The first has the usual entries. Keys whose outputs have made a
+// transaction fail get a second one, so that another failure does not abort the others. A third may be a
+// long one for a single message.
+func (c *Committer) take(inputs map[*fetch.Partition]*input) (transactions []*transaction) {
 	now := time.Now()
 	available := func(in *input) bool { return in != nil && in.unknown == nil && !now.Before(in.refusedTo) }
 	c.mu.Lock()
 	sources := slices.Clone(c.sources)
 	c.mu.Unlock()
-	var usuals, suspects partSet
+	var usuals, suspects, long partSet
 	for _, s := range sources {
-		entries := s.outbox.Take(c.bytes, func(in *output.Input) bool { return available(inputs[in.Buffer]) })
-		refused := map[uint64]bool{}
+		entries := s.outbox.Take(maxBytes, func(in *output.Input) bool { return available(inputs[in.Buffer]) })
+		entries, slow := s.withoutSlow(entries, len(long.parts) == 0)
+		if slow != nil {
+			long.of(inputs[slow.Input.Buffer]).entries = []*output.Entry{slow}
+		}
+		blamed := map[uint64]bool{}
 		for _, e := range entries {
-			if e.Refusals > 0 {
-				refused[e.Sequence] = true
+			if e.Blamed {
+				blamed[e.Sequence] = true
 			}
 		}
 		for len(entries) > 0 {
 			first, n := entries[0], 1
-			for n < len(entries) && entries[n].Input == first.Input && refused[entries[n].Sequence] == refused[first.Sequence] {
+			for n < len(entries) && entries[n].Input == first.Input && blamed[entries[n].Sequence] == blamed[first.Sequence] {
 				n++
 			}
 			set := &usuals
-			if refused[first.Sequence] {
+			if blamed[first.Sequence] {
 				set = &suspects
 			}
 			p := set.of(inputs[first.Input.Buffer])
@@ -61,7 +67,12 @@ func (c *Committer) take(inputs map[*fetch.Partition]*input) (usual, suspect []*
 			usuals.of(in)
 		}
 	}
-	return usuals.parts, suspects.parts
+	for _, set := range []*partSet{&usuals, &suspects, &long} {
+		if len(set.parts) > 0 {
+			transactions = append(transactions, &transaction{parts: set.parts, long: set == &long})
+		}
+	}
+	return transactions
 }
 
 // partSet collects at most one part for each input.
@@ -85,7 +96,7 @@ func (s *partSet) of(in *input) *part {
 // It returns the parts that have something to commit.
 func (c *Committer) plan(ctx context.Context, parts []*part, mark progress.Mark) []*part {
 	for _, p := range parts {
-		p.progress = p.input.Buffer.ForCheckpoint()
+		p.finished = p.input.Buffer.ForCheckpoint()
 	}
 	return slices.DeleteFunc(c.verify(ctx, parts), func(p *part) bool { return !p.plan(mark, c.metadataSize) })
 }
@@ -96,10 +107,10 @@ func (c *Committer) verify(ctx context.Context, parts []*part) (verified []*part
 	var doubted []*part
 	var queries []kafka.FetchPart
 	for _, p := range parts {
-		if in := p.input; in.committed.Doubted(p.progress.Next, p.progress.LeaderEpoch) {
+		if in := p.input; in.committed.Doubted(p.finished.Next, p.finished.LeaderEpoch) {
 			// A partition that is full or paused does not fetch, so its epoch may be one that the leader rejects.
 			leader, _ := c.config.Client.Leader(in.Key.Topic, in.Key.Partition)
-			current := max(leader.LeaderEpoch, p.progress.LeaderEpoch)
+			current := max(leader.LeaderEpoch, p.finished.LeaderEpoch)
 			doubted = append(doubted, p)
 			queries = append(queries, kafka.FetchPart{
 				Topic: in.Key.Topic, Partition: in.Key.Partition, LeaderEpoch: current, LastEpoch: in.committed.LeaderEpoch,
@@ -120,52 +131,56 @@ func (c *Committer) verify(ctx context.Context, parts []*part) (verified []*part
 			p.settle(output.Again, fmt.Errorf("cannot check whether the partition was truncated: %w", end.Err))
 			continue
 		}
-		end.Asked = p.progress.LeaderEpoch // what the partition has fetched is no newer
+		end.Asked = p.finished.LeaderEpoch // what the partition has fetched is no newer
 		p.input.committed = progress.Checkpoint.Confirm(p.input.committed, end.EpochEnd)
 		verified = append(verified, p)
 	}
 	return verified
 }
 
-// plan adds the entries to p.progress, which is what the partition's buffer regards as finished. It
-// reports whether there is anything to commit.
+// plan works out the checkpoint of p, and settles the entries that need not or cannot be written. It reports
+// whether there is anything to commit.
 func (p *part) plan(mark progress.Mark, metadataSize int) bool {
 	in := p.input
 	ended := in.Ctx.Err() != nil
-	messages := 0
-	for _, e := range p.entries {
-		messages += max(len(e.Bundled()), 1)
-	}
 	if slices.ContainsFunc(p.entries, func(e *output.Entry) bool {
 		return e.Unpacked() || slices.ContainsFunc(e.Bundled(), in.committed.Covers)
 	}) {
 		p.unpack()
 	}
-	offsets := make([]int64, 0, messages)
 	p.settleIf(func(e *output.Entry) bool {
 		if !e.Replay && in.committed.Covers(e.Offset) { // it was delivered again, but has its outputs
 			e.Outcome = output.Finished
 			return true
 		}
-		if ended || e.Dropped() {
-			return true
-		}
+		return ended || e.Dropped()
+	})
+	if !p.cover(mark, metadataSize) {
+		p.holdUncovered()
+	}
+	return len(p.entries) > 0 || !ended && !time.Now().Before(in.refreshAt)
+}
+
+// cover makes the checkpoint for the entries of p, and reports whether it has room for all of them.
+func (p *part) cover(mark progress.Mark, metadataSize int) bool {
+	messages := 0
+	for _, e := range p.entries {
+		messages += max(len(e.Bundled()), 1)
+	}
+	offsets := make([]int64, 0, messages)
+	for _, e := range p.entries {
 		if bundled := e.Bundled(); bundled != nil {
 			offsets = append(offsets, bundled...)
 		} else if !e.Replay {
 			offsets = append(offsets, e.Offset)
 		}
-		return false
-	})
-	slices.Sort(offsets)
-	wanted := p.progress.With(offsets)
-	p.progress = progress.Fit(in.committed, wanted, txn.Capacity(metadataSize))
-	if !p.progress.Includes(wanted) {
-		p.holdUncovered()
 	}
+	slices.Sort(offsets)
+	in, wanted := p.input, p.finished.With(offsets)
+	p.progress = progress.Fit(in.committed, wanted, txn.Capacity(metadataSize))
 	checkpoint := txn.Checkpoint{Set: p.progress, TopicID: in.TopicID, Mark: mark}
 	p.offset = kafka.Committed{Topic: in.Key.Topic, Partition: in.Key.Partition, Offset: checkpoint.Next, Metadata: checkpoint.Metadata()}
-	return len(p.entries) > 0 || !ended && !time.Now().Before(in.refreshAt)
+	return p.progress.Includes(wanted)
 }
 
 // holdUncovered hands back the entries that the checkpoint has no room for, and the later ones of their keys.
@@ -184,16 +199,16 @@ func (p *part) holdUncovered() {
 	})
 }
 
-// withoutRefused hands back the refused entries and the later ones of their keys. It returns the parts that
-// have others left.
-func withoutRefused(parts []*part) []*part {
+// withoutBlamed hands back the entries that have an error, and the later ones of their keys. It returns the
+// parts that have others left.
+func withoutBlamed(parts []*part) []*part {
 	return slices.DeleteFunc(parts, func(p *part) bool {
-		refused := map[uint64]bool{}
+		blamed := map[uint64]bool{}
 		p.settleIf(func(e *output.Entry) bool {
-			if e.Outcome == output.Refused {
-				refused[e.Sequence] = true
+			if e.Err != nil {
+				blamed[e.Sequence] = true
 			}
-			return refused[e.Sequence]
+			return blamed[e.Sequence]
 		})
 		return len(p.entries) == 0
 	})
@@ -221,10 +236,10 @@ func (p *part) settleIf(decide func(*output.Entry) bool) {
 	}
 }
 
-// settle hands all entries back. Those that have been refused stay so.
+// settle hands all entries back. Those that have an error of their own keep it.
 func (p *part) settle(outcome output.Outcome, err error) {
 	for _, e := range p.entries {
-		if e.Outcome != output.Refused {
+		if e.Err == nil {
 			e.Outcome, e.Err = outcome, err
 		}
 	}

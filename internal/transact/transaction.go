@@ -18,62 +18,67 @@ import (
 // These end a transaction without saying anything against the next one, which starts without a backoff.
 var (
 	errClaimEnded        = errors.New("the claim of one of the transaction's partitions has ended")
-	errOutputRefused     = errors.New("the brokers have refused an output")
+	errStartAgain        = errors.New("the transaction must be repeated with fewer messages")
 	errCheckpointRefused = errors.New("the brokers have refused a checkpoint")
 )
 
-// commit commits parts. It settles all entries, unless the outcome is unknown.
+// transaction is what one transaction is to commit.
+type transaction struct {
+	parts []*part
+	long  bool // it has a single message, and more time; see long.go
+	mark  progress.Mark
+}
+
+// commit commits t, or as much of it as can be written in time. It settles all entries, unless the outcome is
+// unknown.
 //
 // If outputs are refused, it commits the others at once. They would never get through if each retry
 // included new entries, and some of those were refused too.
-func (c *Committer) commit(ctx context.Context, parts []*part) error {
+func (c *Committer) commit(ctx context.Context, t *transaction) error {
 	for {
 		var err error
-		if parts, err = c.attempt(ctx, parts); len(parts) == 0 {
+		if t.parts, err = c.attempt(ctx, t); len(t.parts) == 0 {
 			return err
 		}
-		if err := c.prepareProducer(ctx); err != nil {
-			settleAll(parts, output.Again, nil)
+		if err := c.prepareProducer(ctx, t.long); err != nil {
+			settleAll(t.parts, output.Again, nil)
 			return err
 		}
 	}
 }
 
 // attempt carries out one transaction. If outputs are refused, it returns what is left to commit.
-func (c *Committer) attempt(ctx context.Context, parts []*part) (left []*part, err error) {
-	var mark progress.Mark
-	if err := view(ctx, c.config.Member, func(v View) { mark = progress.MarkOf(v.Log.World()) }); err != nil {
-		settleAll(parts, output.Again, nil)
+func (c *Committer) attempt(ctx context.Context, t *transaction) (left []*part, err error) {
+	if err := view(ctx, c.config.Member, func(v View) { t.mark = progress.MarkOf(v.Log.World()) }); err != nil {
+		settleAll(t.parts, output.Again, nil)
 		return nil, err
 	}
-	if parts = c.plan(ctx, parts, mark); len(parts) == 0 {
+	if t.parts = c.plan(ctx, t.parts, t.mark); len(t.parts) == 0 {
 		return nil, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, txn.Timeout)
-	defer cancel()
 	c.ready, c.open, c.began = false, true, time.Now()
-	step := txn.WriteOutputs
+	err = c.writeOutputs(ctx, t)
+	step := txn.WriteOutputs.Next(err == nil)
+	ctx, cancel := context.WithTimeout(ctx, min(c.timeout-time.Since(c.began), txn.Timeout))
+	defer cancel()
 	for ; !step.Over(); step = step.Next(err == nil) {
-		err = c.do(ctx, step, parts)
+		err = c.do(ctx, step, t.parts)
 	}
 	switch step {
 	case txn.Committed:
-		c.ready, c.open, c.bytes = true, false, min(2*c.bytes, maxBytes)
-		for _, p := range parts {
+		c.ready, c.open = true, false
+		for _, p := range t.parts {
 			p.finish()
 		}
 	case txn.Unknown:
-		for _, p := range parts {
+		for _, p := range t.parts {
 			p.input.unknown = p
 		}
 	default:
-		if errors.Is(err, errOutputRefused) {
-			return withoutRefused(parts), nil
+		if errors.Is(err, errStartAgain) {
+			return withoutBlamed(t.parts), nil
 		}
-		settleAll(parts, output.Again, nil)
-	}
-	if ctx.Err() != nil && step != txn.Committed { // it may have been too large to write in time
-		c.bytes = max(c.bytes/4, minBytes)
+		settleAll(t.parts, output.Again, nil)
 	}
 	if errors.Is(err, errClaimEnded) || errors.Is(err, errCheckpointRefused) {
 		return nil, nil
@@ -81,10 +86,9 @@ func (c *Committer) attempt(ctx context.Context, parts []*part) (left []*part, e
 	return nil, err
 }
 
+// do carries out a step that follows WriteOutputs.
 func (c *Committer) do(ctx context.Context, step txn.Step, parts []*part) error {
 	switch step {
-	case txn.WriteOutputs:
-		return c.writeOutputs(ctx, parts)
 	case txn.WriteCheckpoints:
 		return c.writeCheckpoints(ctx, parts)
 	case txn.Heartbeat:
@@ -93,39 +97,6 @@ func (c *Committer) do(ctx context.Context, step txn.Step, parts []*part) error 
 		return c.check(ctx, parts)
 	}
 	return c.producer.Commit(ctx)
-}
-
-func (c *Committer) writeOutputs(ctx context.Context, parts []*part) error {
-	n := 0
-	for _, p := range parts {
-		for _, e := range p.entries {
-			n += len(e.Records)
-		}
-	}
-	records := make([]*kafka.Record, 0, n)
-	for _, p := range parts {
-		for _, e := range p.entries {
-			for i := range e.Records {
-				e.Records[i].Err = nil // of an earlier refusal
-				records = append(records, &e.Records[i])
-			}
-		}
-	}
-	err := c.producer.Write(ctx, records)
-	if err == nil {
-		return nil
-	}
-	for _, p := range parts {
-		p.unpack()
-		for _, e := range p.entries {
-			for _, r := range e.Records {
-				if r.Err != nil && e.Outcome != output.Refused {
-					e.Outcome, e.Err, err = output.Refused, r.Err, errOutputRefused
-				}
-			}
-		}
-	}
-	return err
 }
 
 func (c *Committer) writeCheckpoints(ctx context.Context, parts []*part) error {

@@ -10,44 +10,50 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// transactionalQueue returns a queue of s for a topic that accepts the largest batches.
+func transactionalQueue(s *sender) *produceQueue {
+	s.transactional = true
+	return &produceQueue{sender: s, rules: &topicRules{batches: batchLimit{safe: maxBatchBytes}}, sequence: newSequence()}
+}
+
 func TestABatchIsTheSameHoweverMuchOfItWasEncodedEarly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // which stops the clock
-		buffers := new(batchBuffers)
+		s := new(sender)
 		for _, limit := range []int{0, 10_000, maxEarlyBytes, 10_000, 0} {
 			if limit == 10_000 {
-				buffers = new(batchBuffers) // so that the limit is reached within a batch
+				s = new(sender) // so that the limit is reached within a batch
 			}
-			buffers.early = limit
-			q := &produceQueue{buffers: buffers}
+			s.buffers.early = limit
+			q := transactionalQueue(s)
 			for i := range 3000 {
-				q.add(&Record{Key: []byte{byte(i)}, Value: bytes.Repeat([]byte{byte(limit + i)}, i%1000)})
+				q.add(&Record{Key: []byte{byte(i)}, Value: bytes.Repeat([]byte{byte(limit + i)}, i%1000), Timestamp: Timestamp(i % 3)})
 			}
 			early := 0
 			for _, b := range q.batches {
-				early += len(b.partial)
+				early += len(b.partial.bytes)
 			}
 			require.LessOrEqual(t, early, 2*limit)
 			require.Equal(t, limit > 0, early > 0)
 			for !q.finished() {
-				b := q.head()
+				b := q.head(maxRequestBytes)
 				require.True(t, bytes.Equal(encodeBatch(b.records, time.Now()), b.encoded), "limit %d", limit)
-				markTransactional(b.encoded, 1, 2, 3)
-				q.settle(nil, nil)
+				sealBatch(b.encoded, producer{1, 2}, 3, true)
+				q.settle(b, result{})
 			}
-			require.Equal(t, 3000, q.written)
+			require.EqualValues(t, 3000, q.sequence.next)
 		}
 	})
 }
 
 func TestOneBusyPartitionDoesNotMakeTheBuffersOfAllOthersLarge(t *testing.T) {
 	const partitions = 200
-	buffers, random := new(batchBuffers), rand.New(rand.NewPCG(1, 0))
+	s, random := new(sender), rand.New(rand.NewPCG(1, 0))
 	small, large := &Record{Value: make([]byte, 100)}, &Record{Value: make([]byte, 400<<10)}
 	for transaction := range 100 {
-		buffers.early = maxEarlyBytes
+		s.buffers.early = maxEarlyBytes
 		queues, busy := make([]*produceQueue, partitions), random.IntN(partitions)
 		for i := range queues {
-			if queues[i] = (&produceQueue{buffers: buffers}); i == busy {
+			if queues[i] = transactionalQueue(s); i == busy {
 				queues[i].add(large)
 			} else {
 				queues[i].add(small)
@@ -55,11 +61,11 @@ func TestOneBusyPartitionDoesNotMakeTheBuffersOfAllOthersLarge(t *testing.T) {
 		}
 		memory := 0
 		for _, q := range queues { // they all fit in one request
-			memory += cap(q.head().encoded)
+			memory += cap(q.head(maxRequestBytes).encoded)
 		}
 		require.Less(t, memory, maxEarlyBytes, "transaction %d", transaction)
 		for _, q := range queues {
-			q.settle(nil, nil)
+			q.settle(q.batches[0], result{})
 		}
 	}
 }

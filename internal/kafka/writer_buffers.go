@@ -1,35 +1,35 @@
 package kafka
 
-import "sync"
+import (
+	"sync"
+	"time"
+)
 
-// maxEarlyBytes limits the memory of the batches that one Write encodes early.
+// maxEarlyBytes limits the memory of the batches that one Write of a Transactor encodes early.
 const maxEarlyBytes = 8 << 20
 
-// batchBuffers is the memory in which a Transactor encodes batches. It can be reused once a batch is
-// acknowledged, because a Transactor never has a second request with that batch under way.
+// batchBuffers is the memory in which a Writer encodes batches. It can be reused once a batch is
+// acknowledged, because each request is sent from a copy.
 type batchBuffers struct {
 	spare sync.Pool // of *[]byte
 	early int       // what is left of maxEarlyBytes
 }
 
-// get returns an empty buffer with at least this capacity. bs may be nil.
+// get returns an empty buffer with at least this capacity.
 func (bs *batchBuffers) get(size int) []byte {
-	if bs == nil {
-		return make([]byte, 0, size)
-	}
 	if spare, ok := bs.spare.Get().(*[]byte); ok && cap(*spare) >= size {
 		return (*spare)[:0]
 	}
 	return make([]byte, 0, max(size, min(2*size, batchHead+maxBatchBytes))) // later batches may be larger
 }
 
-// put takes back the buffer of an acknowledged batch. bs may be nil.
+// put takes back the buffer of an acknowledged batch.
 //
 // It does not keep one that was far too large for its batch. Any batch may get any buffer, so a single busy
 // partition would otherwise, in time, make the buffers of all partitions as large as its own.
 func (bs *batchBuffers) put(buffer []byte) {
 	const maxWaste, small = 8, 4 << 10
-	if bs != nil && cap(buffer) <= maxProduceBytes && cap(buffer) <= max(maxWaste*len(buffer), small) {
+	if cap(buffer) <= maxRequestBytes && cap(buffer) <= max(maxWaste*len(buffer), small) {
 		bs.spare.Put(&buffer)
 	}
 }
@@ -38,13 +38,23 @@ func (bs *batchBuffers) put(buffer []byte) {
 // them. When b is sent, they are spread over more memory than the CPU's caches hold, and cost several
 // times as much to read.
 func (bs *batchBuffers) encodeEarly(b *produceBatch) {
-	if size := batchHead + b.size; size > cap(b.partial) {
+	if size, had := batchHead+b.size, cap(b.partial.bytes); size > had {
 		if size > bs.early {
 			return
 		}
-		larger := bs.get(size)
-		bs.early -= cap(larger) - cap(b.partial)
-		b.partial = append(larger, b.partial...)
+		bs.reserve(&b.partial, size)
+		bs.early -= cap(b.partial.bytes) - had
 	}
-	b.encodeRecords()
+	var now time.Time
+	if b.partial.records == 0 {
+		now = time.Now()
+	}
+	b.partial.encode(b.records, now)
+}
+
+// reserve gives e a buffer with at least this capacity.
+func (bs *batchBuffers) reserve(e *batchEncoder, size int) {
+	if size > cap(e.bytes) {
+		e.bytes = append(bs.get(size), e.bytes...)
+	}
 }

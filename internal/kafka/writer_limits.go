@@ -1,0 +1,124 @@
+package kafka
+
+import "time"
+
+// The types in this file learn size limits from what brokers accept. Reading the limits would take another
+// ACL, and some are not published at all. They do no I/O, and their zero values are ready to use.
+
+const (
+	// firstBatchBytes is the size of a topic's batches until it has accepted a larger one.
+	firstBatchBytes = 32 << 10
+	// maxBatchBytes limits a batch of several records. It is below Kafka's default limit.
+	maxBatchBytes = 512 << 10
+	// batchesPerTrial is how many full batches a topic must accept between two that it may refuse.
+	batchesPerTrial = 64
+
+	// maxRequestBytes limits a request, unless a single record needs more. Azure Event Hubs closes the
+	// connection a little above it.
+	maxRequestBytes = 1_000_000 - 1
+	// minRequestBytes is the size up to which a closed connection is never put down to a request's size.
+	minRequestBytes = 64 << 10
+	// closesToBelieve is how many large requests in a row must end in a closed connection.
+	closesToBelieve = 3
+
+	// maxUncompressedBytes is the size above which a record is compressed at once.
+	maxUncompressedBytes = 16 << 20
+	// refusalMemory is how long a refused size or feature is avoided before it is tried again.
+	refusalMemory = time.Minute
+)
+
+// batchLimit is the size of a topic's batches of several records, before compression. One batch at a time
+// may be twice as large as a trial, so the limit follows max.message.bytes in both directions at little cost.
+type batchLimit struct {
+	safe    int
+	trialIn int // bytes that must be accepted before the next trial
+}
+
+// allow returns the size to which a batch must be cut.
+func (l *batchLimit) allow(size int) int {
+	if l.safe == 0 {
+		l.safe = firstBatchBytes
+	}
+	if size <= l.safe || l.trialIn > 0 {
+		return l.safe
+	}
+	l.trialIn = batchesPerTrial * l.safe
+	return 2 * l.safe
+}
+
+func (l *batchLimit) accepted(size int) {
+	if size = min(size, maxBatchBytes); size > l.safe {
+		l.safe, l.trialIn = size, 0
+	} else {
+		l.trialIn = max(l.trialIn-size, 0)
+	}
+}
+
+func (l *batchLimit) refused(size int) {
+	if size <= l.safe { // or it was a trial, or the limit has been lowered since it was cut
+		l.safe = max(size/2, 1)
+	}
+	l.trialIn = batchesPerTrial * l.safe
+}
+
+// refusedSize is the smallest size that was refused lately.
+type refusedSize struct {
+	size  int
+	until time.Time
+}
+
+// covers reports whether size is known to be too large.
+func (r *refusedSize) covers(size int, now time.Time) bool {
+	return size >= r.size && now.Before(r.until)
+}
+
+func (r *refusedSize) accepted(size int) {
+	if size >= r.size {
+		*r = refusedSize{}
+	}
+}
+
+func (r *refusedSize) refused(size int, now, until time.Time) {
+	if !r.covers(size, now) {
+		*r = refusedSize{size, until}
+	}
+}
+
+// requestLimit is the size of requests. A broker does not respond to one above its
+// socket.request.max.bytes, but closes the connection.
+type requestLimit struct {
+	tooLarge refusedSize
+	closes   int // since a request of at least the size suspect had a response
+	suspect  int
+}
+
+// max returns the size that a request should not exceed.
+func (l *requestLimit) max(now time.Time) int {
+	if l.tooLarge.covers(maxRequestBytes, now) {
+		return max(l.tooLarge.size/2, minRequestBytes)
+	}
+	return maxRequestBytes
+}
+
+func (l *requestLimit) answered(size int) {
+	if l.tooLarge.accepted(size); size >= l.suspect {
+		l.closes = 0
+	}
+}
+
+// closed notes that a broker that is up has closed the connection on a request, and reports whether the
+// request's size is the cause.
+func (l *requestLimit) closed(size int, now time.Time) (tooLarge bool) {
+	if l.tooLarge.covers(size, now) {
+		return true
+	}
+	if l.closes++; l.closes == 1 || size < l.suspect {
+		l.suspect = size
+	}
+	if l.closes < closesToBelieve {
+		return false
+	}
+	l.closes = 0
+	l.tooLarge.refused(size, now, now.Add(10*refusalMemory)) // finding out again costs connections and transactions
+	return true
+}

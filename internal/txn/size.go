@@ -1,0 +1,85 @@
+package txn
+
+import "time"
+
+const (
+	// LongTimeout is the timeout of a transaction for one message whose outputs do not fit in Timeout.
+	LongTimeout = 2 * time.Minute
+	// MinSlowBytes is the size below which a message is never the reason why a transaction runs out of time.
+	MinSlowBytes = 16 << 10
+
+	// fillFor is how long a transaction takes on more messages.
+	fillFor = 3 * time.Second
+	// endReserve is the part of the timeout that is kept for the steps after WriteOutputs.
+	endReserve = 3 * time.Second
+	// judgeLongAfter is how long a long transaction writes before its speed counts. Kafka measures quotas
+	// over 11 s, and is stricter for that long after a burst.
+	judgeLongAfter = 15 * time.Second
+
+	// A chunk should take about chunkTime to write.
+	chunkTime                          = time.Second
+	minChunk, firstChunk, largestChunk = MinSlowBytes, 256 << 10, 2 << 20
+	// holdChunk is how long chunks stay small after a slow one, because a quota allows a burst now and then.
+	holdChunk = 30 * time.Second
+)
+
+// Sizer sizes transactions by the time that they take. A transaction writes its outputs in chunks, and stops
+// taking on messages when its time is used up. So it needs no forecast beyond the next chunk.
+//
+// Its times include what remains of a broker's throttle. The zero value is ready to use.
+type Sizer struct {
+	chunk     int
+	holdUntil time.Duration
+}
+
+// Chunk returns how many bytes to write at once.
+func (s *Sizer) Chunk() int {
+	if s.chunk == 0 {
+		return firstChunk
+	}
+	return s.chunk
+}
+
+// Wrote notes how long a chunk has taken, whether or not it was completed. now is a monotonic time.
+//
+// A chunk that is far from full says little: if it was slow, a smaller one would be no faster.
+func (s *Sizer) Wrote(bytes int, took, now time.Duration) {
+	switch chunk := s.Chunk(); {
+	case bytes < chunk/4:
+	case took > chunkTime:
+		fits := int(float64(bytes) * chunkTime.Seconds() / took.Seconds())
+		s.chunk, s.holdUntil = min(max(fits, minChunk), chunk), now+holdChunk
+	case took < chunkTime/2 && bytes > chunk/2 && now >= s.holdUntil:
+		s.chunk = min(2*chunk, largestChunk)
+	}
+}
+
+// MayAdd reports whether a transaction that has been writing for this long may take on a message of this
+// size. It is asked between chunks. A message that needs several cannot be left half written, so it must
+// begin early.
+func (s *Sizer) MayAdd(bytes int, elapsed time.Duration) bool {
+	return elapsed < chunkTime || elapsed < fillFor && bytes <= s.Chunk()
+}
+
+// WriteLimit returns how long the step WriteOutputs may take in a transaction with this timeout.
+func WriteLimit(timeout time.Duration) time.Duration { return timeout - endReserve }
+
+// Progress is how far the writing of one message has come.
+type Progress struct {
+	Written, Total int           // bytes
+	Began, Elapsed time.Duration // since the transaction began
+}
+
+// TooSlow reports whether the message will not be written within WriteLimit at its speed so far.
+func (p Progress) TooSlow(timeout time.Duration) bool {
+	judgeAfter := fillFor
+	if timeout > Timeout {
+		judgeAfter = judgeLongAfter
+	}
+	needed := (p.Elapsed - p.Began).Seconds() * float64(p.Total) / float64(p.Written)
+	return p.Elapsed >= judgeAfter && p.Began.Seconds()+needed > WriteLimit(timeout).Seconds()
+}
+
+// LongPause returns how long to wait before a long transaction is tried again, after one has failed in
+// this time. A worker commits nothing else meanwhile, so such attempts must be the smaller part of its time.
+func LongPause(took time.Duration) time.Duration { return min(4*took, 5*time.Minute) }

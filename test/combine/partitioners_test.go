@@ -1,12 +1,17 @@
 package combine
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/testutil"
 )
 
 // sampleKeys begins with the empty key.
@@ -45,6 +50,40 @@ func TestTheAdvisedPartitionersMatchLibrdkafka(t *testing.T) {
 		}},
 	} {
 		assert.Equal(t, c.want, partitionsOf(t, c.advised, 997), name)
+	}
+}
+
+func TestEmitPutsKeysWhereTheAdvisedPartitionersDo(t *testing.T) {
+	const count = 13
+	for name, c := range map[string]struct{ set, like sarama.PartitionerConstructor }{
+		"none":      {nil, sarama.NewMurmur2Partitioner},
+		"hash":      {sarama.NewHashPartitioner, sarama.NewHashPartitioner},
+		"reference": {sarama.NewReferenceHashPartitioner, sarama.NewReferenceHashPartitioner},
+		"CRC":       {sarama.NewConsistentCRCHashPartitioner, sarama.NewConsistentCRCHashPartitioner},
+	} {
+		for _, exactlyOnce := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, ", ExactlyOnce=", exactlyOnce), func(t *testing.T) {
+				bubble(t, func(t *testing.T) {
+					s := &scene{t: t, k: newCluster(t, testutil.WithTopic("t", 1), testutil.WithTopic("out", count)), began: time.Now()}
+					s.ro.Partitioner, s.co.ExactlyOnce = c.set, exactlyOnce
+					keys := sampleKeys()
+					s.put(0, len(keys), distinct)
+					s.start("a", func(_ context.Context, _ *process, batch []*marshal.Message) error {
+						i := batch[0].Offset
+						return batch[0].Emit(marshal.Output{Topic: "out", Key: keys[i], Value: []byte{byte(i)}})
+					})
+					time.Sleep(5 * time.Second)
+					outputs, err := readCommitted(s.k, "out", count)
+					must(t, err)
+					assert.Len(t, outputs, len(keys))
+					got := make([]int32, len(keys))
+					for _, r := range outputs {
+						got[r.Value[0]] = r.Partition
+					}
+					assert.Equal(t, partitionsOf(t, c.like, count), got)
+				})
+			})
+		}
 	}
 }
 

@@ -111,7 +111,7 @@ func TestAnyLastingBrokerErrorIsOneProblem(t *testing.T) {
 			}, func(t *testing.T, _ *marshal.Admin, problems []marshal.Problem) {
 				require.Len(t, problems, 1)
 				assert.Equal(t, "output_failing", problems[0].Code)
-				assert.Contains(t, problems[0].Text, "6 partitions on a, b")
+				assert.Regexp(t, "topic out .* 6 partitions on a, b", problems[0].Text)
 			})
 		})
 	}

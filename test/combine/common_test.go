@@ -8,11 +8,14 @@ import (
 	"io"
 	"net"
 	"runtime/debug"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/IBM/sarama"
+	"github.com/klauspost/compress/zstd"
 	"github.com/rcrowley/go-metrics"
 	"github.com/sirupsen/logrus"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -23,7 +26,11 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-const ms = time.Millisecond
+const (
+	ms = time.Millisecond
+	kB = 1000
+	mB = 1000 * kB
+)
 
 var (
 	bg      = context.Background()
@@ -87,12 +94,18 @@ func newCluster(t *testing.T, options ...testutil.Option) *testutil.Cluster {
 // link is a worker's network, which can be unplugged.
 type link struct {
 	k    *testutil.Cluster
+	via  *gateway // nil for direct connections
 	down atomic.Bool
+
+	configure func(*sarama.Config) // if set, edits the worker's settings
 }
 
 func (l *link) Dial(network, addr string) (net.Conn, error) {
 	if l.down.Load() {
 		return nil, errors.New("the network is unplugged")
+	}
+	if l.via != nil {
+		return l.via.dial(network, addr)
 	}
 	return l.k.DialContext(bg, network, addr)
 }
@@ -118,8 +131,35 @@ func member(l *link, client, id string, log io.Writer, options ...marshal.Option
 	config := l.k.Config(client)
 	config.Net.Proxy.Enable = true
 	config.Net.Proxy.Dialer = l
+	if l.configure != nil {
+		l.configure(config)
+	}
 	options = append(options, marshal.WithLogger(logger), marshal.WithSaramaConfig(config))
 	return marshal.NewMarshaler(id, "g", l.k.Addrs(), options...)
+}
+
+// decompressor is franz-go's, except for zstd. Its own zstd decoder has a finalizer, which would close a
+// channel of a bubble from outside and so end the process.
+type decompressor struct {
+	others kgo.Decompressor
+	zstd   func() (*zstd.Decoder, error)
+}
+
+func newDecompressor() decompressor {
+	return decompressor{kgo.DefaultDecompressor(), sync.OnceValues(func() (*zstd.Decoder, error) {
+		return zstd.NewReader(nil, zstd.WithDecoderConcurrency(1))
+	})}
+}
+
+func (d decompressor) Decompress(src []byte, codec kgo.CompressionCodecType) ([]byte, error) {
+	if codec != kgo.CodecZstd {
+		return d.others.Decompress(src, codec)
+	}
+	decoder, err := d.zstd()
+	if err != nil {
+		return nil, err
+	}
+	return decoder.DecodeAll(src, nil)
 }
 
 // readCommitted returns a topic as a franz-go reader sees it, up to a marker that it appends.
@@ -132,7 +172,8 @@ func readCommitted(k *testutil.Cluster, topic string, partitions int32) ([]*kgo.
 		}
 	}
 	client, err := kgo.NewClient(kgo.SeedBrokers(k.Addrs()...), kgo.Dialer(k.DialContext), kgo.ConsumeTopics(topic),
-		kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.DisableClientMetrics(), kgo.FetchMaxWait(200*ms))
+		kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.DisableClientMetrics(), kgo.FetchMaxWait(200*ms),
+		kgo.WithDecompressor(newDecompressor()))
 	if err != nil {
 		return nil, err
 	}

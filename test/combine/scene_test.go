@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/IBM/sarama"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
@@ -26,14 +27,18 @@ type scene struct {
 	bo    *marshal.BatchOptions // nil for Run
 	began time.Time
 
+	gateway   *gateway // nil for direct connections
+	configure func(*sarama.Config)
+
 	mu  sync.Mutex
 	log bytes.Buffer // of all processes
 }
 
 // play runs f on the fake clock. If the test fails, it prints what the processes have logged.
-func play(t *testing.T, partitions int32, f func(*testing.T, *scene)) {
+func play(t *testing.T, partitions int32, f func(*testing.T, *scene), options ...testutil.Option) {
+	topics := []testutil.Option{testutil.WithTopic("t", partitions), testutil.WithTopic("out", 1), testutil.WithTopic("dlq", 1)}
 	bubble(t, func(t *testing.T) {
-		k := newCluster(t, testutil.WithTopic("t", partitions), testutil.WithTopic("out", 1), testutil.WithTopic("dlq", 1))
+		k := newCluster(t, append(topics, options...)...)
 		k.Faults().Add(testutil.Fault{Do: testutil.DelayAnswers, Delay: 2 * ms, Keys: []kmsg.Key{kmsg.Produce, kmsg.Fetch}})
 		s := &scene{t: t, k: k, began: time.Now()}
 		t.Cleanup(func() {
@@ -113,7 +118,7 @@ type process struct {
 
 // start starts a process that calls h with Run, or with RunBatch if s.bo is set.
 func (s *scene) start(id string, h func(context.Context, *process, []*marshal.Message) error) *process {
-	p := &process{link: link{k: s.k}, id: id, done: make(chan struct{})}
+	p := &process{link: link{k: s.k, via: s.gateway, configure: s.configure}, id: id, done: make(chan struct{})}
 	var err error
 	p.m, err = member(&p.link, id, id, s)
 	must(s.t, err)

@@ -109,10 +109,7 @@ func (s *scene) operate(f func(*marshal.Marshaler) error) {
 }
 
 func (s *scene) skip(offset int64) {
-	operator, err := marshal.Dial("operator", s.k.Addrs(), marshal.WithSaramaConfig(s.k.Config("operator")), marshal.WithLogger(quiet()))
-	must(s.t, err)
-	defer operator.Terminate()
-	_, err = operator.Admin().Skip(bg, "g", "t", 0, offset, none)
+	_, err := s.admin().Skip(bg, "g", "t", 0, offset, none)
 	must(s.t, err)
 }
 

@@ -1,0 +1,276 @@
+package combine
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+	"io"
+	"net"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kbin"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal/testutil"
+)
+
+// gateway stands between workers and the brokers, and relays one request at a time on each connection.
+// It adds what kfake and testutil's faults lack:
+//
+//   - Produce requests that are late, repeated, refused or too large (gateway_produce_test.go)
+//   - byte-rate quotas (gateway_quota_test.go)
+//   - transaction timeouts that change (gateway_timeouts_test.go)
+type gateway struct {
+	t       *testing.T
+	k       *testutil.Cluster
+	ctx     context.Context // ends with the test
+	running sync.WaitGroup
+
+	mu         sync.Mutex
+	mishaps    []*mishap
+	rules      []*rule
+	limit      requestLimit
+	quota      quota
+	meters     map[account]meter
+	traffic    traffic
+	maxTimeout time.Duration // must equal the brokers' transaction.max.timeout.ms
+	timeouts   map[string]*timeout
+	inits      []producerInit
+}
+
+// newGateway returns a gateway that stops before the cluster does.
+func newGateway(t *testing.T, k *testutil.Cluster) *gateway {
+	ctx, cancel := context.WithCancel(bg)
+	g := &gateway{t: t, k: k, ctx: ctx, maxTimeout: 15 * time.Minute, timeouts: map[string]*timeout{}}
+	t.Cleanup(func() {
+		g.locked(cancel)
+		g.running.Wait()
+	})
+	return g
+}
+
+func (g *gateway) locked(f func()) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	f()
+}
+
+// background runs f in a goroutine that the end of the test waits for, unless the test has ended.
+func (g *gateway) background(f func()) {
+	g.locked(func() {
+		if g.ctx.Err() == nil {
+			g.running.Go(f)
+		}
+	})
+}
+
+// requestLimit makes the brokers close a connection on a request above a size, which 0 leaves open.
+type requestLimit struct {
+	bytes int
+	early bool // while the client is still writing, instead of when it waits for the response
+}
+
+func (g *gateway) limitRequests(limit requestLimit) { g.locked(func() { g.limit = limit }) }
+
+// relay is one connection through the gateway.
+type relay struct {
+	*gateway
+	addr           string
+	client, broker net.Conn
+	requests       chan []byte
+	responses      chan []byte
+	clientGone     chan struct{}
+	mutedUntil     time.Time
+}
+
+// dial connects to a broker through the gateway.
+func (g *gateway) dial(network, addr string) (net.Conn, error) {
+	broker, err := g.k.DialContext(g.ctx, network, addr)
+	if err != nil {
+		return nil, err
+	}
+	near, far := net.Pipe()
+	const socketBuffer = 8 // requests
+	r := &relay{
+		gateway: g, addr: addr, client: far, broker: broker,
+		requests: make(chan []byte, socketBuffer), responses: make(chan []byte), clientGone: make(chan struct{}),
+	}
+	g.background(r.run)
+	return near, nil
+}
+
+func (r *relay) run() {
+	ctx, cancel := context.WithCancel(r.ctx)
+	defer cancel()
+	context.AfterFunc(ctx, func() {
+		r.client.Close()
+		r.broker.Close()
+	})
+	r.background(func() {
+		defer close(r.clientGone)
+		pump(ctx, r.client, r.requests, r.accepts)
+	})
+	r.background(func() {
+		defer close(r.responses)
+		pump(ctx, r.broker, r.responses, nil)
+	})
+	for {
+		select {
+		case frame := <-r.requests:
+			if !r.serve(frame) {
+				return
+			}
+		case <-r.responses: // with no request, only because the broker has closed the connection
+			return
+		case <-r.clientGone:
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// accepts reports whether the broker reads on after the size of a request.
+func (r *relay) accepts(size int) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.traffic.largestRequest = max(r.traffic.largestRequest, size)
+	return !r.limit.early || size <= r.limit.bytes
+}
+
+// serve relays a request and its response, and reports whether the connection stays open.
+func (r *relay) serve(frame []byte) bool {
+	var limit requestLimit
+	r.locked(func() { limit = r.limit })
+	if sleep(r.ctx, max(time.Until(r.mutedUntil), 0)) != nil || limit.bytes > 0 && len(frame)-sizeBytes > limit.bytes {
+		return false
+	}
+	var response []byte
+	switch kmsg.Key(binary.BigEndian.Uint16(frame[sizeBytes:])) {
+	case kmsg.Produce:
+		response = r.produce(frame)
+	case kmsg.InitProducerID:
+		response = r.exchange(r.noteInit(frame))
+	case kmsg.AddPartitionsToTxn, kmsg.AddOffsetsToTxn:
+		r.noteTransaction(frame)
+		response = r.exchange(frame)
+	default:
+		response = r.exchange(frame)
+	}
+	if response == nil {
+		return false
+	}
+	_, err := r.client.Write(response)
+	return err == nil
+}
+
+// exchange gives the broker a request, even if the client is gone. It returns the response, or nil if
+// either side closes the connection first.
+func (r *relay) exchange(frame []byte) []byte {
+	if _, err := r.broker.Write(frame); err != nil {
+		return nil
+	}
+	select {
+	case response := <-r.responses:
+		return response
+	case <-r.clientGone:
+		return nil
+	}
+}
+
+// exchangeApart sends a request on a connection of its own. It returns the response, or nil.
+func (g *gateway) exchangeApart(addr string, frame []byte) []byte {
+	ctx, cancel := context.WithTimeout(g.ctx, time.Minute)
+	defer cancel()
+	conn, err := g.k.DialContext(ctx, "tcp", addr)
+	if err != nil {
+		return nil
+	}
+	context.AfterFunc(ctx, func() { conn.Close() })
+	if _, err := conn.Write(frame); err != nil {
+		return nil
+	}
+	return readFrame(conn, nil)
+}
+
+// sizeBytes is the length of the size that starts a frame, which is a request or a response.
+const sizeBytes = 4
+
+// pump reads frames until the connection or the context ends.
+func pump(ctx context.Context, from net.Conn, to chan<- []byte, accepts func(size int) bool) {
+	for frame := readFrame(from, accepts); frame != nil; frame = readFrame(from, accepts) {
+		select {
+		case to <- frame:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// readFrame returns nil if the connection ends, or if accepts is set and rejects the size.
+func readFrame(conn net.Conn, accepts func(size int) bool) []byte {
+	frame := make([]byte, sizeBytes, 128)
+	if _, err := io.ReadFull(conn, frame); err != nil {
+		return nil
+	}
+	size := int(binary.BigEndian.Uint32(frame))
+	if accepts != nil && !accepts(size) {
+		return nil
+	}
+	frame = slices.Grow(frame, size)[:sizeBytes+size]
+	if _, err := io.ReadFull(conn, frame[sizeBytes:]); err != nil {
+		return nil
+	}
+	return frame
+}
+
+// header is what precedes the body of a request.
+type header struct {
+	correlation int32
+	client      string
+}
+
+// decodeRequest fills in a request of the frame's type.
+func (g *gateway) decodeRequest(frame []byte, request kmsg.Request) header {
+	in := kbin.Reader{Src: frame[sizeBytes+2:]}
+	request.SetVersion(in.Int16())
+	h := header{correlation: in.Int32(), client: in.String()}
+	if request.IsFlexible() {
+		kmsg.SkipTags(&in)
+	}
+	g.check(request.ReadFrom(in.Src))
+	return h
+}
+
+func (h header) encodeRequest(request kmsg.Request) []byte {
+	return kmsg.NewRequestFormatter(kmsg.FormatterClientID(h.client)).AppendRequest(nil, request, h.correlation)
+}
+
+// decodeResponse fills in a response whose version is set.
+func (g *gateway) decodeResponse(frame []byte, response kmsg.Response) {
+	in := kbin.Reader{Src: frame[sizeBytes+4:]}
+	if response.IsFlexible() {
+		kmsg.SkipTags(&in)
+	}
+	g.check(response.ReadFrom(in.Src))
+}
+
+func (h header) encodeResponse(response kmsg.Response) []byte {
+	frame := kbin.AppendInt32(make([]byte, sizeBytes), h.correlation)
+	if response.IsFlexible() {
+		frame = append(frame, 0) // no tagged fields
+	}
+	frame = response.AppendTo(frame)
+	binary.BigEndian.PutUint32(frame, uint32(len(frame)-sizeBytes))
+	return frame
+}
+
+// check fails the test from any goroutine.
+func (g *gateway) check(err error) {
+	if err != nil {
+		g.t.Error(fmt.Errorf("the gateway cannot decode a message: %w", err))
+	}
+}

@@ -1,0 +1,205 @@
+package combine
+
+import (
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/IBM/sarama"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/testutil"
+)
+
+// partitionerFunc is a sarama.Partitioner that sees only keys.
+type partitionerFunc func(key []byte, partitions int32) (int32, error)
+
+func (f partitionerFunc) construct(string) sarama.Partitioner { return f }
+
+func (partitionerFunc) RequiresConsistency() bool { return true }
+
+func (f partitionerFunc) Partition(m *sarama.ProducerMessage, partitions int32) (int32, error) {
+	if m.Key == nil {
+		return f(nil, partitions)
+	}
+	key, err := m.Key.Encode()
+	if err != nil {
+		return 0, err
+	}
+	return f(key, partitions)
+}
+
+// javaPartition returns the partition that Java's producer chooses for a key.
+func javaPartition(key []byte, partitions int) int32 {
+	return int32(kgo.StickyKeyPartitioner(nil).ForTopic("").Partition(&kgo.Record{Key: key}, partitions))
+}
+
+// Outputs go where sarama's producer would put them, or Java's by default. Dead letters always follow Java.
+func TestPartitioner(t *testing.T) {
+	const n, partitions = 200, 12
+	for name, constructor := range map[string]sarama.PartitionerConstructor{
+		"default": nil,
+		"FNV-1a":  sarama.NewHashPartitioner,
+		"CRC-32":  sarama.NewConsistentCRCHashPartitioner,
+	} {
+		bothModes(t, name, 1, func(t *testing.T, s *scene) {
+			s.ro = marshal.RunOptions{Partitioner: constructor, DeadLetterTopic: "letters"}
+			s.put(0, 2*n, distinct)
+			s.start("a", s.each(func(m *marshal.Message) error {
+				if m.Offset%2 == 1 {
+					return marshal.Permanent(errDown)
+				}
+				return m.Emit(outputOf(m, "wide", 0))
+			}))
+			s.awaitCommit(2*n, time.Minute)
+
+			outputs, letters := s.read("wide"), s.read("letters")
+			require.Equal(t, []int{n, n}, []int{len(outputs), len(letters)})
+			for _, r := range outputs {
+				want := javaPartition(r.Key, partitions)
+				if constructor != nil {
+					var err error
+					want, err = constructor("wide").Partition(&sarama.ProducerMessage{Key: sarama.ByteEncoder(r.Key)}, partitions)
+					must(t, err)
+				}
+				require.Equal(t, want, r.Partition, "the output of %s", r.Key)
+			}
+			for _, r := range letters {
+				require.Equal(t, javaPartition(r.Key, partitions), r.Partition, "the dead letter of %s", r.Key)
+			}
+		}, testutil.WithTopic("wide", partitions), testutil.WithTopic("letters", partitions))
+	}
+}
+
+// The partitioner fails for one output. Only its key waits, and the key's later outputs do not overtake it.
+func TestFailingPartitioner(t *testing.T) {
+	const n, bad = 100, 23
+	for name, fail := range map[string]func(partitions int32) (int32, error){
+		"panic":    func(int32) (int32, error) { panic("no partition") },
+		"error":    func(int32) (int32, error) { return 0, errors.New("no partition") },
+		"negative": func(int32) (int32, error) { return -1, nil },
+		"too high": func(partitions int32) (int32, error) { return partitions, nil },
+	} {
+		bothModes(t, name, 1, func(t *testing.T, s *scene) {
+			var fixed atomic.Bool
+			s.ro.Partitioner = partitionerFunc(func(key []byte, partitions int32) (int32, error) {
+				if string(key) == distinct(bad) && !fixed.Load() {
+					return fail(partitions)
+				}
+				return 1, nil
+			}).construct
+			s.put(0, n, cycle(10))
+			p := s.start("a", s.each(func(m *marshal.Message) error {
+				output := outputOf(m, "wide", 0)
+				output.Key = []byte(distinct(int(m.Offset)))
+				return m.Emit(output)
+			}))
+			byInputKey := func() offsetsByKey {
+				found := offsetsByKey{}
+				for _, r := range s.read("wide") {
+					key := cycle(10)(numberIn(r))
+					found[key] = append(found[key], numberIn(r))
+				}
+				return found
+			}
+			time.Sleep(30 * time.Second)
+			due := onceEach(n, cycle(10))
+			assert.Equal(t, due.heldAt(bad), byInputKey())
+			s.assertNamed(p, bad)
+
+			fixed.Store(true)
+			s.awaitCommit(n, 2*time.Minute)
+			assert.Equal(t, due, byInputKey())
+			p.assertRecovers(t)
+		}, testutil.WithTopic("wide", 3))
+	}
+}
+
+// A constructor that fails for one topic holds only the keys that write to it.
+func TestFailingPartitionerConstructor(t *testing.T) {
+	const n, bad = 100, 93
+	for name, fail := range map[string]func() sarama.Partitioner{
+		"panic": func() sarama.Partitioner { panic("no partitioner") },
+		"nil":   func() sarama.Partitioner { return nil },
+	} {
+		bothModes(t, name, 1, func(t *testing.T, s *scene) {
+			s.ro.Partitioner = func(topic string) sarama.Partitioner {
+				if topic == "other" {
+					return fail()
+				}
+				return sarama.NewHashPartitioner(topic)
+			}
+			s.put(0, n, cycle(10))
+			p := s.start("a", s.each(func(m *marshal.Message) error {
+				if m.Offset == bad {
+					return m.Emit(outputOf(m, "other", 0))
+				}
+				return m.Emit(outputOf(m, "out", 0))
+			}))
+			time.Sleep(30 * time.Second)
+			assert.Equal(t, onceEach(n, cycle(10)).heldAt(bad), s.outputs("out"))
+			s.assertNamed(p, bad)
+			s.skip(bad)
+			s.awaitCommit(n, time.Minute)
+		}, testutil.WithTopic("other", 1))
+	}
+}
+
+// Timestamps in any order share a batch, compressed or not. The zero value is the time of sending.
+func TestOutputTimestamp(t *testing.T) {
+	for _, codec := range []sarama.CompressionCodec{sarama.CompressionNone, sarama.CompressionLZ4} {
+		bothModes(t, codec.String(), 1, func(t *testing.T, s *scene) {
+			s.configure = func(c *sarama.Config) { c.Producer.Compression = codec }
+			times := []time.Time{
+				s.began.Add(-time.Hour), {}, time.UnixMilli(0), s.began.Add(30 * time.Minute), {},
+				s.began.AddDate(-20, 0, 0).Add(1234567 * time.Microsecond).In(time.FixedZone("", 3600)),
+			}
+			s.put(0, 1, distinct)
+			var emitted atomic.Int64
+			s.start("a", s.each(func(m *marshal.Message) (err error) {
+				for _, at := range times {
+					output := outputOf(m, "out", 100)
+					output.Timestamp = at
+					err = errors.Join(err, m.Emit(output))
+				}
+				time.Sleep(2 * time.Second)
+				emitted.Store(time.Now().UnixMilli())
+				return err
+			}))
+			s.awaitCommit(1, time.Minute)
+			records := s.read("out")
+			require.Equal(t, len(times), len(records))
+			for i, r := range records {
+				if times[i].IsZero() {
+					assert.WithinRange(t, r.Timestamp, time.UnixMilli(emitted.Load()), time.Now(), "output %d", i)
+				} else {
+					assert.Equal(t, times[i].UnixMilli(), r.Timestamp.UnixMilli(), "output %d", i)
+				}
+			}
+		})
+	}
+}
+
+// The broker refuses a timestamp that is more than an hour ahead, wherever it is in the batch.
+func TestTimestampTooFarAhead(t *testing.T) {
+	const n, bad = 100, 23
+	bothModes(t, "a day", 1, func(t *testing.T, s *scene) {
+		s.put(0, n, cycle(10))
+		p := s.start("a", s.each(func(m *marshal.Message) error {
+			output := outputOf(m, "out", 0)
+			if m.Offset == bad {
+				output.Timestamp = s.began.Add(24 * time.Hour)
+			}
+			return m.Emit(output)
+		}))
+		time.Sleep(30 * time.Second)
+		assert.Equal(t, onceEach(n, cycle(10)).heldAt(bad), s.outputs("out"))
+		assert.Regexp(t, "(?i)timestamp", fmt.Sprint(p.c.Healthy()))
+		s.assertNamed(p, bad)
+	})
+}

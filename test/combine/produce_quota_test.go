@@ -1,0 +1,161 @@
+package combine
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kfake"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/testutil"
+)
+
+const (
+	usualTimeout   = 10 * time.Second // of a transaction
+	longestTimeout = 2 * time.Minute
+)
+
+// largeMessage is a scene in which one message of t/0 emits a lot to the topic large, under a quota.
+// Each message of t/0 and t/1 also emits a small output, to out and to other.
+type largeMessage struct {
+	bytes      int
+	quota      quota
+	maxTimeout time.Duration // transaction.max.timeout.ms
+}
+
+const (
+	largeOffset   = 3
+	largePiece    = 100 * kB // the size of each of its outputs
+	smallMessages = 30       // in each partition
+)
+
+func (l largeMessage) play(t *testing.T, f func(*testing.T, *scene, *process)) {
+	brokers := kfake.BrokerConfigs(map[string]string{"transaction.max.timeout.ms": fmt.Sprint(l.maxTimeout.Milliseconds())})
+	t.Run(fmt.Sprintf("%d MB, %v, at most %v", l.bytes/mB, l.quota, l.maxTimeout), func(t *testing.T) {
+		playWrites(t, 2, true, func(t *testing.T, s *scene) {
+			s.gateway.maxTimeout = l.maxTimeout
+			s.gateway.setQuota(l.quota)
+			s.put(0, smallMessages, cycle(5))
+			s.put(1, smallMessages, cycle(5))
+			f(t, s, s.start("a", s.each(l.handle)))
+		}, testutil.WithKfake(brokers), testutil.WithTopic("large", 1), testutil.WithTopic("other", 1))
+	})
+}
+
+func (l largeMessage) handle(m *marshal.Message) error {
+	if m.Partition == 1 {
+		return m.Emit(outputOf(m, "other", 0))
+	}
+	outputs := []marshal.Output{outputOf(m, "out", 0)}
+	if m.Offset == largeOffset {
+		outputs = append(outputs, slices.Repeat([]marshal.Output{outputOf(m, "large", largePiece)}, l.bytes/largePiece)...)
+	}
+	return m.Emit(outputs...)
+}
+
+// A message whose outputs take longer than the usual timeout gets a longer one, under the same ID.
+func TestMessageThatNeedsALongTransaction(t *testing.T) {
+	for _, l := range []largeMessage{
+		{12 * mB, quota{rate: 500 * kB}, 15 * time.Minute},
+		{12 * mB, quota{rate: 500 * kB, plain: true}, 15 * time.Minute},
+		{12 * mB, quota{rate: 500 * kB}, time.Minute},
+		{16 * mB, quota{rate: 200 * kB}, 15 * time.Minute},
+		{4 * mB, quota{rate: 100 * kB}, 15 * time.Minute},
+	} {
+		l.play(t, func(t *testing.T, s *scene, p *process) {
+			s.awaitCommit(smallMessages, l.quota.timeFor(l.bytes)+time.Minute)
+			t.Logf("took %v, and sent %.1f MB", time.Since(s.began), float64(s.gateway.bytesSent("large"))/mB)
+			s.put(0, 5, cycle(5))
+			s.put(1, 5, cycle(5))
+			s.awaitCommit(smallMessages+5, 30*time.Second)
+
+			due := onceEach(smallMessages+5, cycle(5))
+			assert.Equal(t, due, s.outputs("out"))
+			assert.Equal(t, due, s.outputs("other"))
+			assert.Equal(t, l.bytes/largePiece, len(s.read("large")))
+			p.assertRecovers(t)
+
+			inits := s.gateway.producerInits()
+			for _, init := range inits {
+				assert.Equal(t, inits[0].id, init.id)
+				assert.LessOrEqual(t, init.timeout, longestTimeout)
+			}
+			assert.Equal(t, usualTimeout, inits[0].timeout, "the first timeout")
+			assert.Equal(t, usualTimeout, inits[len(inits)-1].timeout, "the last timeout")
+		})
+	}
+}
+
+// A message that does not fit in the longest transaction holds only its key, until it is skipped.
+func TestMessageThatNoTransactionFits(t *testing.T) {
+	for _, l := range []largeMessage{
+		{32 * mB, quota{rate: 200 * kB}, 15 * time.Minute},
+		{20 * mB, quota{rate: 250 * kB, plain: true}, time.Minute},
+	} {
+		l.play(t, func(t *testing.T, s *scene, p *process) {
+			time.Sleep(min(l.maxTimeout, longestTimeout) + time.Minute)
+			s.assertNamed(p, largeOffset)
+			assert.EqualValues(t, smallMessages, s.committed(1))
+
+			// Further attempts at the large message must leave time for the others.
+			s.put(0, 5, cycle(5))
+			s.put(1, 5, cycle(5))
+			require.True(t, within(longestTimeout+time.Minute, func() bool { return s.committed(1) == smallMessages+5 }))
+			due := onceEach(smallMessages+5, cycle(5))
+			assert.Equal(t, due.heldAt(largeOffset), s.outputs("out"))
+
+			s.skip(largeOffset)
+			s.awaitCommit(smallMessages+5, longestTimeout+time.Minute)
+			assert.Equal(t, due.without(largeOffset), s.outputs("out"))
+			assert.Equal(t, due, s.outputs("other"))
+			assert.Zero(t, len(s.read("large")))
+			p.assertRecovers(t)
+		})
+	}
+}
+
+// Under a quota, transactions cost at most a fifth more time and bytes than plain writes.
+func TestBacklogUnderAQuota(t *testing.T) {
+	const partitions, size = 4, 10 * kB
+	tests := []struct {
+		bytes int
+		quota quota
+		after int // bytes that are sent before the quota starts
+	}{
+		{bytes: 60 * mB, quota: quota{rate: mB}},
+		{bytes: 9 * mB, quota: quota{rate: 150 * kB}},
+		{bytes: 20 * mB, quota: quota{rate: 500 * kB, plain: true}},
+		{bytes: 60 * mB, quota: quota{rate: 500 * kB}, after: 20 * mB},
+	}
+	for _, test := range tests {
+		t.Run(fmt.Sprintf("%d MB, %v after %d MB", test.bytes/mB, test.quota, test.after/mB), func(t *testing.T) {
+			measure := func(exactlyOnce bool) (seconds, bytes float64) {
+				playWrites(t, partitions, exactlyOnce, func(t *testing.T, s *scene) {
+					n := test.bytes / size / partitions
+					for partition := range int32(partitions) {
+						s.put(partition, n, cycle(50))
+					}
+					s.startCopying("out", size)
+					for s.gateway.bytesSent("out") < test.after && time.Since(s.began) < time.Minute {
+						time.Sleep(ms)
+					}
+					s.gateway.setQuota(test.quota)
+					s.awaitCommit(n, 10*time.Minute)
+					seconds, bytes = time.Since(s.began).Seconds(), float64(s.gateway.bytesSent("out"))
+					assert.Equal(t, n*partitions, len(s.read("out")))
+					t.Logf("ExactlyOnce %t: %.1f s, %.1f MB", exactlyOnce, seconds, bytes/mB)
+				})
+				return seconds, bytes
+			}
+			plainSeconds, plainBytes := measure(false)
+			seconds, bytes := measure(true)
+			assert.LessOrEqual(t, plainBytes, 1.05*float64(test.bytes), "bytes of plain writes")
+			assert.LessOrEqual(t, seconds, 1.2*plainSeconds, "seconds")
+			assert.LessOrEqual(t, bytes, 1.2*plainBytes, "bytes")
+		})
+	}
+}

@@ -1,0 +1,181 @@
+package combine
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/testutil"
+)
+
+var compacted = map[string]string{"cleanup.policy": "compact"}
+
+// mishapsOfOneRequest returns each way in which a request can be in doubt.
+func mishapsOfOneRequest() []mishap {
+	all := []mishap{
+		{accident: arrivesLate, delay: 4 * time.Second},
+		{accident: arrivesLate, delay: 15 * time.Second},
+		{accident: arrivesLate, delay: 70 * time.Second},
+		{accident: arrivesAfterReset, delay: 5 * ms},
+		{accident: arrivesAfterReset, delay: 4 * time.Second},
+		{accident: arrivesTwice, delay: 4 * time.Second},
+		{accident: responseLost},
+		{accident: responseCut},
+	}
+	for _, err := range afterAppend {
+		all = append(all, mishap{accident: failsAfterAppend, err: err})
+	}
+	return all
+}
+
+// update writes values of one key, one after the other. The first request after the value "first" has
+// a mishap. It returns the values in a topic once any late request has arrived.
+func (s *scene) update(m mishap, topic string) (values []string) {
+	put := func(value string) {
+		_, err := s.k.Produce("t", 0, testutil.Message{Key: []byte("key"), Value: []byte(value)})
+		must(s.t, err)
+	}
+	put("first")
+	s.awaitCommit(1, time.Minute)
+	m.count = 1
+	end := s.gateway.arrange(m)
+	put("old")
+	time.Sleep(500 * ms)
+	put("new")
+	s.awaitCommit(3, 2*time.Minute)
+	require.True(s.t, end(), "the mishap has not happened")
+	time.Sleep(m.delay + time.Second)
+	for _, r := range s.read(topic) {
+		values = append(values, string(r.Value))
+	}
+	return values
+}
+
+func copyTo(topic string) func(*marshal.Message) error {
+	return func(m *marshal.Message) error {
+		return m.Emit(marshal.Output{Topic: topic, Key: m.Key, Value: m.Value})
+	}
+}
+
+// A request in doubt neither repeats an output nor leaves an old value in a compacted topic.
+func TestResentOutput(t *testing.T) {
+	for _, m := range mishapsOfOneRequest() {
+		bothModes(t, m.String(), 1, func(t *testing.T, s *scene) {
+			must(t, s.k.CreateTopic("table", 1, compacted))
+			s.start("a", s.each(copyTo("table")))
+			assert.Equal(t, []string{"first", "old", "new"}, s.update(m, "table"))
+		})
+	}
+}
+
+func TestResentDeadLetter(t *testing.T) {
+	for _, m := range mishapsOfOneRequest() {
+		bothModes(t, m.String(), 1, func(t *testing.T, s *scene) {
+			s.ro.DeadLetterTopic = "dlq"
+			s.start("a", s.each(func(*marshal.Message) error { return marshal.Permanent(errDown) }))
+			assert.Equal(t, []string{"first", "old", "new"}, s.update(m, "dlq"))
+		})
+	}
+}
+
+// Requests for several partitions and brokers have mishaps again and again, while outputs keep coming.
+// A refusal follows each, so a batch whose outcome is unknown is also refused.
+func TestResentOutputsUnderLoad(t *testing.T) {
+	const rounds, perRound = 6, 50
+	refusals := []*kerr.Error{kerr.NotEnoughReplicas, kerr.TopicAuthorizationFailed, kerr.UnknownTopicOrPartition}
+	for _, m := range mishapsOfOneRequest() {
+		bothModes(t, m.String(), 1, func(t *testing.T, s *scene) {
+			must(t, s.k.CreateTopic("wide", 6, nil))
+			s.startCopying("wide", 100)
+			m.count, m.partly = 1, true
+			for round := range rounds {
+				s.gateway.arrange(m)
+				s.gateway.arrange(mishap{accident: failsBeforeAppend, err: refusals[round%len(refusals)], count: 2})
+				s.put(0, perRound, cycle(10))
+				time.Sleep(time.Second)
+			}
+			s.awaitCommit(rounds*perRound, 10*time.Minute)
+			time.Sleep(m.delay)
+			assert.Equal(t, onceEach(rounds*perRound, cycle(10)), s.outputs("wide"))
+		}, testutil.WithBrokers(2))
+	}
+}
+
+// Where idempotent writes are not to be had, the worker warns once and writes without them. It is then
+// patient enough that a request which is 4 s late does not leave the old value.
+func TestWritesWithoutAProducerID(t *testing.T) {
+	failInit := func(err *kerr.Error) func(*scene) {
+		return func(s *scene) {
+			s.k.Kfake().Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.InitProducerID}, Err: err, Count: -1})
+		}
+	}
+	breakInit := func(effect testutil.Effect) func(*scene) {
+		return func(s *scene) { s.k.Faults().Add(testutil.Fault{Keys: []kmsg.Key{kmsg.InitProducerID}, Do: effect}) }
+	}
+	refuseBatches := func(err *kerr.Error) func(*scene) {
+		return func(s *scene) { s.gateway.forbid(err, func(b batch) bool { return b.ProducerID >= 0 }) }
+	}
+	withoutInit := kversion.Stable()
+	withoutInit.SetMaxKeyVersion(int16(kmsg.InitProducerID), -1)
+	tests := map[string]struct {
+		obstruct func(*scene)
+		options  []testutil.Option
+	}{
+		"denied":             {obstruct: failInit(kerr.ClusterAuthorizationFailed)},
+		"always loading":     {obstruct: failInit(kerr.CoordinatorLoadInProgress)},
+		"server error":       {obstruct: failInit(kerr.UnknownServerError)},
+		"connection closed":  {obstruct: breakInit(testutil.Cut)},
+		"no response":        {obstruct: breakInit(testutil.Drop)},
+		"batches denied":     {obstruct: refuseBatches(kerr.ClusterAuthorizationFailed)},
+		"old message format": {obstruct: refuseBatches(kerr.UnsupportedForMessageFormat)},
+		"unsupported":        {obstruct: func(*scene) {}, options: []testutil.Option{testutil.WithKfake(kfake.MaxVersions(withoutInit))}},
+	}
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			playWrites(t, 1, false, func(t *testing.T, s *scene) {
+				test.obstruct(s)
+				p := s.start("a", s.each(copyTo("out")))
+				values := s.update(mishap{accident: arrivesLate, delay: 4 * time.Second}, "out")
+				assert.Equal(t, "new", values[len(values)-1], "the last of %q", values)
+
+				for i := range 2 { // long enough for further attempts to get an ID
+					time.Sleep(90 * time.Second)
+					s.put(0, 1, distinct)
+					s.awaitCommit(4+i, 10*time.Second)
+				}
+				assert.NoError(t, p.c.Healthy())
+				assert.Len(t, s.warnings(), 1)
+			}, test.options...)
+		})
+	}
+}
+
+// A broker forgets a producer whose records have all been deleted, or that has been idle for a day.
+func TestBrokerForgetsTheProducer(t *testing.T) {
+	for _, err := range []*kerr.Error{kerr.UnknownProducerID, kerr.OutOfOrderSequenceNumber} {
+		bothModes(t, err.Message, 1, func(t *testing.T, s *scene) {
+			s.startCopying("out", 0)
+			s.put(0, 10, cycle(2))
+			s.awaitCommit(10, time.Minute)
+			var forgotten string
+			s.gateway.forbid(err, func(b batch) bool {
+				producer := fmt.Sprint(b.ProducerID, b.ProducerEpoch)
+				if b.Topic == "out" && forgotten == "" {
+					forgotten = producer
+				}
+				return producer == forgotten
+			})
+			s.put(0, 10, cycle(2))
+			s.awaitCommit(20, time.Minute)
+			assert.Equal(t, onceEach(20, cycle(2)), s.outputs("out"))
+		})
+	}
+}

@@ -163,7 +163,7 @@ func (s *simulation) checkInFlight(c *call, in *input) {
 // mayBlameInnocents reports whether so many workers have vanished that a good message can have been
 // blamed for MaxCrashes crashes.
 func (s *simulation) mayBlameInnocents() bool {
-	return s.Run.MaxCrashes > 0 && s.count(eventCrash, eventCut, eventLose) >= s.Run.MaxCrashes
+	return s.Run.MaxCrashes > 0 && s.count(eventCrash, eventCut, eventLose, eventQuota) >= s.Run.MaxCrashes
 }
 
 func (s *simulation) checkKeyIsFree(c *call, in *input) {

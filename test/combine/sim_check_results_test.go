@@ -43,6 +43,7 @@ func (s *simulation) checkResults(complete bool) {
 		return
 	}
 	w := written{outputs: s.checkOutputs(outputs), letters: s.checkLetters(letters)}
+	s.checkWrittenOnce(outputs, w.letters)
 	for _, in := range s.inputs {
 		s.checkRepeats(in, w)
 		s.checkCrashes(in, w)
@@ -70,6 +71,7 @@ func (s *simulation) checkOutputs(records []*kgo.Record) map[origin]int {
 		must(s.t, err)
 		in, c := s.inputs[at.input], s.calls[callID]
 		counts[origin{in, c}]++
+		s.checkOutputOptions(record, in, c)
 		if !slices.Contains(in.successes, c) && !slices.Contains(in.letters, c) {
 			s.violate("failed calls have no outputs", fmt.Sprintf("%v has an output of %v", in, c))
 		}
@@ -180,14 +182,10 @@ func (s *simulation) checkNotLost(in *input, w written) {
 func (s *simulation) checkRepeats(in *input, w written) {
 	finished := slices.Concat(in.successes, in.letters)
 	letters := s.originalLetters(in, w)
-	noWriteRetried := s.repeatsRuledOut() && s.kafkaReliable()
 	for _, c := range finished {
 		n := w.outputs[origin{in, c}]
 		if s.Consumer.ExactlyOnce && n != 0 && n != in.outputs {
 			s.violate("exactly once", fmt.Sprintf("%v has %d of the %d outputs of %v", in, n, in.outputs, c))
-		}
-		if noWriteRetried && n > in.outputs {
-			s.violate("no repeats", fmt.Sprintf("%v has %d outputs of %v", in, n, c))
 		}
 	}
 	if s.Consumer.ExactlyOnce {
@@ -202,7 +200,7 @@ func (s *simulation) checkRepeats(in *input, w written) {
 	if n := len(originals(finished)); n > 1 && s.repeatsRuledOut() {
 		s.violate("no repeats", fmt.Sprintf("%v was finished %d times", in, n))
 	}
-	if letters > 1 && noWriteRetried {
+	if letters > 1 && s.repeatsRuledOut() {
 		s.violate("no repeats", fmt.Sprintf("%v has %d dead letters", in, letters))
 	}
 	if n := len(in.successes) - len(originals(in.successes)); n > 1 && s.repeatsRuledOut() && !s.Callback {
@@ -277,7 +275,7 @@ func (s *simulation) checkSavedState(w written) {
 // checkRate checks RateLimit over every period of 5 s. It allows for what workers have saved up, and
 // for their shares to overlap while partitions move.
 func (s *simulation) checkRate() {
-	if s.Run.RateLimit == 0 || s.count(eventRate, eventCut, eventCrash, eventKill) > 0 {
+	if s.Run.RateLimit == 0 || s.count(eventRate, eventCut, eventCrash, eventKill, eventQuota) > 0 {
 		return
 	}
 	const period = 5 * time.Second

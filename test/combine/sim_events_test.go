@@ -108,6 +108,14 @@ func (s *simulation) launch(e event, t target) {
 		s.loseResponses(t)
 	case eventRefuse:
 		s.refuseWrites(t)
+	case eventLateWrite:
+		s.delayWrites(t)
+	case eventFailedWrite:
+		s.failWrites(t)
+	case eventInvalidWrite:
+		s.invalidateWrites(t)
+	case eventQuota:
+		s.throttleWrites(t)
 	case eventOutage:
 		if s.happened[e] == 1 { // each outage may cost a message one attempt
 			s.takeDown(e, &s.down, 4*t.lasts)

@@ -162,7 +162,7 @@ func (s *simulation) handle(ctx context.Context, w *worker, given []*marshal.Mes
 // emit adds the outputs of a message. Each says which input and which call it is from.
 func (s *simulation) emit(c *call, msg *marshal.Message, in *input) {
 	for i := range in.outputs {
-		output := marshal.Output{Topic: "out", Value: fmt.Appendf(nil, "%d %d %d ", in.id, c.id, i)}
+		output := marshal.Output{Topic: "out", Value: fmt.Appendf(nil, "%d %d %d ", in.id, c.id, i), Timestamp: s.timestampOf(in)}
 		if in.lane != nil {
 			output.Key = []byte(in.lane.name)
 		}

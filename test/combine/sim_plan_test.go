@@ -43,6 +43,8 @@ type plan struct {
 
 	Steps  int
 	Events []event // each step picks one
+
+	writePlan
 }
 
 // hookStyle is a way to keep state for each partition.
@@ -88,6 +90,7 @@ func newPlan(seed uint64) plan {
 	case seed%10 == 8:
 		p.recreateTopics()
 	}
+	p.chooseWrites(rand.New(rand.NewPCG(seed, 1)))
 	return p
 }
 
@@ -161,8 +164,15 @@ func (p *plan) chooseEvents(r *rand.Rand) {
 	p.Events = append(p.Events, someOf(r, eventPause, eventLocalPause, eventDrain, eventSkip, eventReplay,
 		eventOutage, eventLetterOutage, eventConcurrency, eventRate, eventStopAll)...)
 	if oneIn(r, 2) { // otherwise no message may be repeated
-		p.Events = append(p.Events, someOf(r, eventCut, eventCrash, eventSeek, eventReset, eventLose, eventRefuse, eventElect)...)
+		p.Events = append(p.Events, someOf(r, faults...)...)
 	}
+}
+
+// faults holds the events that can cause a message to be repeated.
+var faults = []event{eventCut, eventCrash, eventSeek, eventReset, eventLose, eventRefuse, eventElect}
+
+func (p *plan) hasFaults() bool {
+	return slices.ContainsFunc(p.Events, func(e event) bool { return slices.Contains(faults, e) })
 }
 
 func (p *plan) without(events ...event) {
@@ -222,11 +232,14 @@ func (p *plan) fillHeartbeat(r *rand.Rand) {
 	p.Steps = 8
 }
 
-const themeFullHeartbeat = "full heartbeat"
+const (
+	themeFullHeartbeat = "full heartbeat"
+	themeFullMemory    = "full memory"
+)
 
 // fillMemory passes the 4 MiB from which large messages and outputs are rationed.
 func (p *plan) fillMemory(r *rand.Rand) {
-	p.Theme = "full memory"
+	p.Theme = themeFullMemory
 	p.Backlog = 4
 	p.Burst = 4
 	p.Steps = 20

@@ -6,6 +6,9 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
 )
@@ -19,6 +22,7 @@ func TestSimulationNoticesBrokenPromises(t *testing.T) {
 	tests := map[string]struct {
 		plan     func(*plan)
 		sabotage func(*consumer, *run)
+		brokers  func(*kfake.Cluster)
 		want     []string
 	}{
 		"no order": {
@@ -56,6 +60,18 @@ func TestSimulationNoticesBrokenPromises(t *testing.T) {
 			},
 			sabotage: func(c *consumer, _ *run) { c.ExactlyOnce = false },
 			want:     []string{"exactly once"},
+		},
+		"no producer ID": {
+			plan: func(p *plan) { p.Steps, p.WriteEvents = 40, []event{eventLateWrite} },
+			brokers: func(k *kfake.Cluster) {
+				k.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.InitProducerID}, Err: kerr.ClusterAuthorizationFailed, Count: -1})
+			},
+			want: []string{"a resend repeats nothing"},
+		},
+		"no partitioner": {
+			plan:     func(p *plan) { p.Partitioner = true },
+			sabotage: func(_ *consumer, r *run) { r.Partitioner = nil },
+			want:     []string{"Partitioner"},
 		},
 		"one attempt": {
 			plan:     func(p *plan) { p.Trouble = 2 },
@@ -103,7 +119,7 @@ func TestSimulationNoticesBrokenPromises(t *testing.T) {
 				test.plan(&p)
 			}
 			s := newSimulation(1, p)
-			s.sabotage = test.sabotage
+			s.sabotage, s.sabotageBrokers = test.sabotage, test.brokers
 			s.playInBubble(t)
 			for _, rule := range test.want {
 				assert.True(t, s.violated(rule), "no violation of %q, only %v", rule, s.violations)

@@ -49,8 +49,8 @@ func (s *simulation) play(t *testing.T) {
 
 func (s *simulation) startBrokers() {
 	s.history.Printf("seed %d: %+v", s.seed, s.plan)
-	s.broker = testenv.NewBroker(s.t, testutil.WithNetwork(new(kfake.VirtualNetwork)), testutil.WithBrokers(s.Brokers),
-		testutil.WithTopic("out", outputPartitions), testutil.WithTopic("dlq", 1))
+	s.broker = testenv.NewBroker(s.t, testutil.WithNetwork(new(kfake.VirtualNetwork)), testutil.WithBrokers(s.Brokers))
+	s.prepareWrites()
 	s.broker.OnResponse(reportEpochEnds)
 	for _, topic := range s.topics() {
 		must(s.t, s.broker.CreateTopic(topic, int32(s.Partitions), nil))
@@ -61,6 +61,9 @@ func (s *simulation) startBrokers() {
 		}
 	}
 	s.locked(s.addLatency)
+	if s.sabotageBrokers != nil {
+		s.sabotageBrokers(s.broker.Kfake())
+	}
 }
 
 // reportEpochEnds corrects kfake, which unlike Kafka knows no end of a leader epoch until the next has
@@ -80,8 +83,9 @@ func reportEpochEnds(response kmsg.Response) {
 	}
 }
 
-// step produces some messages and causes one event.
+// step produces some messages and causes one event. It may also disturb the writes.
 func (s *simulation) step(number int) {
+	s.disturbWrites(number)
 	r := s.dice(decideStep, number, 0)
 	for range r.IntN(3) {
 		s.produce(pick(r, s.places...), 1+r.IntN(s.Burst))

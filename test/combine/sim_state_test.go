@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kfake"
+
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil"
@@ -21,6 +23,7 @@ type simulation struct {
 	seed    uint64
 	t       *testing.T
 	broker  *testenv.Broker
+	gateway *gateway // nil unless the plan needs one
 	admin   *marshal.Admin
 	places  []place
 	record  timedText
@@ -31,6 +34,8 @@ type simulation struct {
 
 	// sabotage changes a worker's options behind the back of the checks.
 	sabotage func(*marshal.ConsumerOptions, *marshal.RunOptions)
+	// sabotageBrokers does the same to the brokers.
+	sabotageBrokers func(*kfake.Cluster)
 
 	mu         sync.Mutex
 	violations []violation
@@ -103,6 +108,7 @@ const (
 	decideInput
 	decideCall
 	decideHook
+	decideWrites
 )
 
 func (s *simulation) locked(f func()) {
@@ -133,7 +139,7 @@ func (s *simulation) count(events ...event) (n int) {
 
 // kafkaReliable reports whether every request of every worker has had a normal response so far.
 func (s *simulation) kafkaReliable() bool {
-	return s.count(eventCut, eventCrash, eventKill, eventLose, eventRefuse, eventReset, eventElect, eventRecreate) == 0
+	return s.count(eventCut, eventCrash, eventKill, eventLose, eventRefuse, eventReset, eventElect, eventRecreate)+s.countWriteFaults() == 0
 }
 
 // drainsComplete reports whether every drain so far has waited for its calls.
@@ -143,7 +149,8 @@ func (s *simulation) drainsComplete() bool {
 
 // handoversClean reports whether every claim so far has ended with a complete handover.
 func (s *simulation) handoversClean() bool {
-	return s.drainsComplete() && s.count(eventCut, eventCrash, eventKill, eventLose, eventRefuse, eventSeek, eventSeekInHook, eventRecreate) == 0
+	return s.drainsComplete() && s.countWriteFaults() == 0 &&
+		s.count(eventCut, eventCrash, eventKill, eventLose, eventRefuse, eventSeek, eventSeekInHook, eventRecreate) == 0
 }
 
 // repeatsRuledOut reports whether the manual promises that no finished message has been redelivered.

@@ -21,7 +21,7 @@ var (
 //
 // A seed becomes a plan (sim_plan_test.go). The script (sim_script_test.go) produces messages and causes
 // events while workers run the application (sim_handler_test.go and sim_hooks_test.go). The checks are in
-// the files sim_check_*_test.go.
+// the files sim_check_*_test.go. sim_writes_test.go adds the options and the faults of the producer.
 func TestSimulation(t *testing.T) {
 	for i := range *seedCount {
 		seed := *firstSeed + i

@@ -64,7 +64,7 @@ func (s *simulation) addWorker() *worker {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	w := &worker{
-		link:        link{k: s.broker.Cluster},
+		link:        link{k: s.broker.Cluster, via: s.gateway, configure: s.configureProducer},
 		number:      len(s.workers),
 		name:        fmt.Sprint("w", len(s.workers)),
 		done:        make(chan struct{}),
@@ -73,6 +73,7 @@ func (s *simulation) addWorker() *worker {
 		concurrency: s.Run.Concurrency,
 		claims:      map[place]*claimState{},
 		inHook:      map[place]string{},
+		cutOff:      s.underWay[string(eventQuota)],
 	}
 	w.clientID = w.name
 	if len(s.freeIDs) > 0 {
@@ -97,6 +98,9 @@ func (s *simulation) optionsOf(w *worker) (marshal.ConsumerOptions, marshal.RunO
 			}
 			return mergedKey(msg.Key)
 		}
+	}
+	if s.Partitioner {
+		run.Partitioner = partitionerFunc(partitionByLastByte).construct
 	}
 	if s.Callback {
 		run.OnDeadLetter = func(ctx context.Context, msg *marshal.Message, cause error) error {

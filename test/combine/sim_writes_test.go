@@ -1,0 +1,212 @@
+package combine
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"strconv"
+	"time"
+
+	"github.com/IBM/sarama"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+// This file has the options and the faults of the producer. They have random numbers of their own, so
+// the rest of a seed does not depend on them.
+
+// writePlan is the part of a plan that concerns outputs and dead letters.
+type writePlan struct {
+	Compression sarama.CompressionCodec
+	Partitioner bool // RunOptions.Partitioner is partitionByLastByte
+	Timestamps  bool // most outputs have one
+
+	BatchLimit   int // max.message.bytes of out and dlq; 0 for the default
+	RequestLimit bool
+
+	WriteEvents []event // a step may pick one, beside its other event
+}
+
+const (
+	eventLateWrite    event = "late write"    // a few Produce requests are late or repeated, or lose their response
+	eventFailedWrite  event = "failed write"  // a few get an error, before or after the append
+	eventInvalidWrite event = "invalid write" // the brokers refuse the records of some messages
+	eventQuota        event = "quota"
+)
+
+// countWriteFaults returns how many of these events have happened so far.
+func (s *simulation) countWriteFaults() int {
+	return s.count(eventLateWrite, eventFailedWrite, eventInvalidWrite, eventQuota)
+}
+
+func (p *plan) chooseWrites(r *rand.Rand) {
+	if oneIn(r, 3) {
+		p.Compression = pick(r, sarama.CompressionGZIP, sarama.CompressionSnappy, sarama.CompressionLZ4, sarama.CompressionZSTD)
+	}
+	p.Partitioner = oneIn(r, 3)
+	p.Timestamps = oneIn(r, 3)
+	if oneIn(r, 3) { // every record fits, even a dead letter with its headers
+		p.BatchLimit = max(p.Padding, p.OutputPadding) + pick(r, 4*kB, 64*kB)
+	}
+	if !p.Emit && p.Callback || p.KillerAt > 0 || p.BusyKey { // nothing is written, or the theme needs calm
+		return
+	}
+	p.RequestLimit = p.Theme == themeFullMemory
+	// Most seeds without other faults stay so, because more is promised for them.
+	if p.hasFaults() != oneIn(r, 4) {
+		p.WriteEvents = append(someOf(r, eventFailedWrite, eventInvalidWrite, eventQuota), eventLateWrite)
+	}
+}
+
+// prepareWrites creates the topics that workers write to, and the gateway if the plan needs one.
+func (s *simulation) prepareWrites() {
+	configs := map[string]string{}
+	if s.BatchLimit > 0 {
+		configs["max.message.bytes"] = strconv.Itoa(s.BatchLimit)
+	}
+	must(s.t, s.broker.CreateTopic("out", outputPartitions, configs))
+	must(s.t, s.broker.CreateTopic("dlq", 1, configs))
+	if s.RequestLimit || len(s.WriteEvents) > 0 {
+		s.gateway = newGateway(s.t, s.broker.Cluster)
+	}
+	if s.RequestLimit {
+		s.gateway.limitRequests(requestLimit{bytes: mB})
+	}
+}
+
+func (s *simulation) configureProducer(config *sarama.Config) {
+	config.Producer.Compression = s.Compression
+}
+
+func partitionByLastByte(key []byte, partitions int32) (int32, error) {
+	if len(key) == 0 {
+		return 0, nil
+	}
+	return int32(key[len(key)-1]) % partitions, nil
+}
+
+// timestampOf returns the Timestamp of a message's outputs. They are not in the order of the messages.
+func (s *simulation) timestampOf(in *input) time.Time {
+	if !s.Timestamps || in.id%5 == 0 {
+		return time.Time{}
+	}
+	return time.UnixMilli(int64(in.id) * 7919 % 1000 * 86_400_001)
+}
+
+// checkOutputOptions checks the partition, the timestamp and the codec of an output.
+func (s *simulation) checkOutputOptions(record *kgo.Record, in *input, c *call) {
+	want := record.Partition
+	if s.Partitioner {
+		want, _ = partitionByLastByte(record.Key, outputPartitions)
+	} else if record.Key != nil {
+		want = javaPartition(record.Key, outputPartitions)
+	}
+	if record.Partition != want {
+		s.violate("Partitioner", fmt.Sprintf("an output of %v is in partition %d", in, record.Partition))
+	}
+	at := s.timestampOf(in)
+	if at.IsZero() && record.Timestamp.Before(c.began.Truncate(ms)) || !at.IsZero() && !record.Timestamp.Equal(at) {
+		s.violate("Timestamp", fmt.Sprintf("an output of %v has the timestamp %v", in, record.Timestamp))
+	}
+	if codec := sarama.CompressionCodec(record.Attrs.CompressionType()); codec != s.Compression && codec != sarama.CompressionNone {
+		s.violate("compression", fmt.Sprintf("an output of %v has the codec %v", in, codec))
+	}
+}
+
+// disturbWrites causes an event at one step in four. It comes before the step's messages.
+func (s *simulation) disturbWrites(step int) {
+	r := s.dice(decideWrites, step, 0)
+	if len(s.WriteEvents) > 0 && oneIn(r, 4) {
+		s.cause(pick(r, s.WriteEvents...), r)
+	}
+}
+
+func (s *simulation) delayWrites(t target) {
+	s.arrange(t, mishap{
+		accident: pick(t.dice, arrivesLate, arrivesAfterReset, arrivesTwice, responseLost, responseCut),
+		delay:    pick(t.dice, 3*ms, 200*ms, 4*time.Second, 12*time.Second),
+	})
+}
+
+// failWrites uses the errors that say nothing about the content of a batch.
+func (s *simulation) failWrites(t target) {
+	m := mishap{accident: failsAfterAppend, err: pick(t.dice, afterAppend...), partly: oneIn(t.dice, 2)}
+	if oneIn(t.dice, 2) {
+		m.accident = failsBeforeAppend
+		m.err = pick(t.dice, kerr.NotLeaderForPartition, kerr.RequestTimedOut, kerr.NotEnoughReplicas,
+			kerr.KafkaStorageError, kerr.UnknownTopicOrPartition, kerr.TopicAuthorizationFailed)
+	}
+	s.arrange(t, m)
+}
+
+// arrange lets a mishap happen to a few requests of the next seconds. The caller holds the lock.
+func (s *simulation) arrange(t target, m mishap) {
+	m.count = 1 + t.dice.IntN(3)
+	if oneIn(t.dice, 2) {
+		m.client = t.worker.name
+	}
+	s.history.Printf("mishap for %d requests of %q: %v", m.count, m.client, m)
+	end := s.gateway.arrange(m)
+	s.commands.Go(func() {
+		time.Sleep(3 * time.Second)
+		end()
+		time.Sleep(m.delay)
+	})
+}
+
+// invalidateWrites makes the brokers refuse the outputs and dead letters of every seventh message for a
+// time. A broker validates a batch before it looks for a duplicate, so the verdict on a batch must not
+// change from good to bad. The rule therefore covers only messages that have yet to be produced.
+func (s *simulation) invalidateWrites(t target) {
+	first := len(s.inputs)
+	invalid := func(r *kgo.Record) bool {
+		id := numberIn(r)
+		return id >= first && id%7 == 0
+	}
+	err := pick(t.dice, kerr.InvalidRecord, kerr.InvalidTimestamp, kerr.PolicyViolation, errOfTheFuture)
+	s.history.Printf("every seventh message from %d is refused with %s", first, err.Message)
+	allow := s.gateway.forbid(err, func(b batch) bool { return (b.Topic == "out" || b.Topic == "dlq") && b.contains(invalid) })
+	s.commands.Go(func() {
+		time.Sleep(2 * t.lasts)
+		allow()
+	})
+}
+
+// throttleWrites sets a quota near the rate of the plan's outputs. It also slows down heartbeats, so
+// any worker may lose its lease.
+func (s *simulation) throttleWrites(t target) {
+	q := quota{rate: pick(t.dice, 1, 4) * max(kB, max(s.Padding, s.OutputPadding)*s.Burst/8), plain: oneIn(t.dice, 2)}
+	s.command(string(eventQuota), func(ctx context.Context) error {
+		s.history.Printf("quota: %v", q)
+		s.gateway.setQuota(q)
+		defer s.gateway.setQuota(quota{})
+		return sleep(ctx, 5*t.lasts)
+	})
+	for _, w := range s.workers {
+		w.cutOff = true
+	}
+}
+
+// checkWrittenOnce checks that no request has repeated a record. Each output names its call, and so do
+// most dead letters. A message that is redelivered has another call.
+func (s *simulation) checkWrittenOnce(outputs []*kgo.Record, letters map[*input][]letter) {
+	const rule = "a resend repeats nothing"
+	seen := map[string]bool{}
+	for _, record := range outputs {
+		label := string(bytes.TrimRight(record.Value, "\x00"))
+		if seen[label] {
+			s.violate(rule, fmt.Sprintf("out/%d@%d repeats the output with input, call and index %s", record.Partition, record.Offset, label))
+		}
+		seen[label] = true
+	}
+	written := map[origin]bool{}
+	for in, its := range letters {
+		for _, l := range its {
+			if l.call != nil && written[origin{in, l.call}] {
+				s.violate(rule, fmt.Sprintf("%v has two dead letters of %v", in, l.call))
+			}
+			written[origin{in, l.call}] = true
+		}
+	}
+}

@@ -5,6 +5,8 @@ package main
 import (
 	"context"
 
+	"github.com/IBM/sarama"
+
 	"github.com/kafka-marshal/marshal"
 )
 
@@ -18,8 +20,14 @@ func marshalEmit(ctx context.Context, s *keyedSink) error {
 	return marshalCopy(ctx, s, marshal.ConsumerOptions{})
 }
 
-func marshalCopy(ctx context.Context, s *keyedSink, options marshal.ConsumerOptions) error {
-	m, c, err := openWith(options)
+func marshalZstd(ctx context.Context, s *keyedSink) error {
+	config := sarama.NewConfig()
+	config.Producer.Compression = sarama.CompressionZSTD
+	return marshalCopy(ctx, s, marshal.ConsumerOptions{}, marshal.WithSaramaConfig(config))
+}
+
+func marshalCopy(ctx context.Context, s *keyedSink, consumer marshal.ConsumerOptions, options ...marshal.Option) error {
+	m, c, err := openWith(consumer, options...)
 	if err != nil {
 		return err
 	}

@@ -12,3 +12,4 @@ const hasEmit = false
 
 func marshalOnce(context.Context, *keyedSink) error { return errors.ErrUnsupported }
 func marshalEmit(context.Context, *keyedSink) error { return errors.ErrUnsupported }
+func marshalZstd(context.Context, *keyedSink) error { return errors.ErrUnsupported }

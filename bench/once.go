@@ -1,9 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -24,30 +26,39 @@ func onceContents() []content {
 		{Name: "once_10ms", Inputs: 4, N: 32_000, Delay: 10 * time.Millisecond, Modes: []string{"marshal-once", "marshal-emit"}},
 		{Name: "once_noop", Inputs: 4, N: 320_000, Modes: []string{"marshal-once", "franz-transact"}},
 		{Name: "once_noop_128", Inputs: 128, N: 320_000, Modes: []string{"marshal-once", "franz-transact"}},
+		{Name: "emit_zstd", Inputs: 4, N: 640_000, Codec: "zstd", Modes: []string{"marshal-zstd", "franz-zstd"}},
 	}
 	for i := range cs {
-		cs[i].Size, cs[i].Codec, cs[i].Keys = 100, "none", 12_800
+		cs[i].Size, cs[i].Codec, cs[i].Keys = 100, cmp.Or(cs[i].Codec, "none"), 12_800
 	}
 	return cs
 }
 
-// onceBars returns the thresholds for ConsumerOptions.ExactlyOnce.
+// onceBars returns the thresholds for Message.Emit, with and without ConsumerOptions.ExactlyOnce.
 func onceBars() []bar {
 	ratio := func(m measured, of func(result) float64, topic, peer string) float64 {
 		return median(m.topic(topic).ratios(of, "marshal-once", peer))
+	}
+	compressed := func(of func(result) float64) func(measured) float64 {
+		return func(m measured) float64 { return median(m.topic("emit_zstd").ratios(of, "marshal-zstd", "franz-zstd")) }
 	}
 	return []bar{
 		{name: "rate_once", unit: "ratio", limit: 0.8, least: true, value: func(m measured) float64 {
 			return ratio(m, handlerRate, "once_10ms", "marshal-emit")
 		}},
-		{name: "cpu_once", unit: "ratio", limit: 1.5, value: func(m measured) float64 { // NaN unless both were measured
+		{name: "cpu_once", unit: "ratio", limit: 1.25, value: func(m measured) float64 { // NaN unless both were measured
 			return max(ratio(m, cpuPerMillion, "once_noop", "franz-transact"), ratio(m, cpuPerMillion, "once_noop_128", "franz-transact"))
 		}},
+		{name: "rate_once_noop", unit: "ratio", limit: 0.7, least: true, value: func(m measured) float64 {
+			return min(ratio(m, handlerRate, "once_noop", "franz-transact"), ratio(m, handlerRate, "once_noop_128", "franz-transact"))
+		}},
+		{name: "cpu_emit", unit: "ratio", limit: 1.15, value: compressed(cpuPerMillion)},
+		{name: "bytes_emit", unit: "ratio", limit: 1.1, value: compressed(written)},
 	}
 }
 
 func onceTable(all []readings) string {
-	return keyedTable(all, "marshal-once", "marshal-emit", "franz-transact")
+	return keyedTable(all, "marshal-once", "marshal-emit", "franz-transact", "marshal-zstd", "franz-zstd")
 }
 
 func outputTopic(input string) string { return input + outputSuffix }
@@ -100,6 +111,33 @@ func franzTransact(ctx context.Context, s *keyedSink) error {
 	return nil
 }
 
+// franzZstd copies at least once with a consumer group and an idempotent producer, on one goroutine. The group
+// commits a poll's offsets only after the next poll, so flushing in between makes that safe.
+func franzZstd(ctx context.Context, s *keyedSink) error {
+	client, err := kgo.NewClient(
+		kgo.SeedBrokers(addresses()...), kgo.ConsumeTopics(*topic), kgo.ConsumerGroup(group), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
+		kgo.DefaultProduceTopic(outputTopic(*topic)), kgo.ProducerBatchCompression(kgo.ZstdCompression()))
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	producing := context.WithoutCancel(ctx) // ctx ends with the last message
+	for ctx.Err() == nil {
+		fetches := client.PollFetches(ctx)
+		if err := fetches.Err(); err != nil {
+			return err
+		}
+		fetches.EachRecord(func(r *kgo.Record) {
+			client.Produce(producing, &kgo.Record{Key: r.Key, Value: r.Value}, nil) // countOutputs finds a failure
+			s.handle(r.Key, r.Partition, r.Offset)
+		})
+		if err := client.Flush(producing); err != nil {
+			return err
+		}
+	}
+	return client.CommitUncommittedOffsets(producing)
+}
+
 // runWithOutputs is runMode. If the workload emits, it gets a new output topic, which must end up with
 // one output for each message.
 func runWithOutputs(ctx context.Context, mode string, c content, more ...string) (result, error) {
@@ -113,26 +151,36 @@ func runWithOutputs(ctx context.Context, mode string, c content, more ...string)
 	r, err := runMode(ctx, mode, c, more...)
 	if err == nil {
 		var n int64
-		if n, err = countOutputs(ctx, out.topic()); err == nil && n != c.N {
+		if n, r.Written, err = countOutputs(ctx, out.topic()); err == nil && n != c.N {
 			err = fmt.Errorf("%d messages have %d committed outputs", c.N, n)
 		}
 	}
 	return r, errors.Join(err, remove(out))
 }
 
-// countOutputs counts the committed records of a topic in which no partition is empty.
-func countOutputs(ctx context.Context, topic string) (n int64, err error) {
+// bytesRead is a hook that adds up the sizes of the record batches that a client reads.
+type bytesRead struct{ atomic.Int64 }
+
+func (b *bytesRead) OnFetchBatchRead(_ kgo.BrokerMetadata, _ string, _ int32, m kgo.FetchBatchMetrics) {
+	const header = 61
+	b.Add(int64(header + m.CompressedBytes))
+}
+
+// countOutputs counts the committed records of a topic in which no partition is empty, and their bytes.
+func countOutputs(ctx context.Context, topic string) (n, bytes int64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	cl, err := kgo.NewClient(kgo.SeedBrokers(addresses()...), kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.KeepControlRecords())
+	var read bytesRead
+	cl, err := kgo.NewClient(kgo.SeedBrokers(addresses()...), kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+		kgo.KeepControlRecords(), kgo.WithHooks(&read))
 	if err != nil {
-		return 0, err
+		return 0, 0, err
 	}
 	defer cl.Close()
 	for ended := map[int32]bool{}; len(ended) < outputPartitions; {
 		fetches := cl.PollFetches(ctx)
 		if err := fetches.Err(); err != nil {
-			return n, fmt.Errorf("after %d outputs: %w", n, err)
+			return n, 0, fmt.Errorf("after %d outputs: %w", n, err)
 		}
 		fetches.EachPartition(func(p kgo.FetchTopicPartition) {
 			for _, r := range p.Records {
@@ -145,5 +193,5 @@ func countOutputs(ctx context.Context, topic string) (n int64, err error) {
 			}
 		})
 	}
-	return n, nil
+	return n, read.Load(), nil
 }

@@ -25,6 +25,7 @@ var modes = map[string]reader{
 	"marshal-run": keyed(marshalRun), "franz-pool": keyed(franzPool), "no-kafka": keyed(noKafka),
 	"marshal-run-batch": keyed(marshalRunBatch), "franz-writers": keyed(franzWriters),
 	"marshal-once": emitting(marshalOnce), "marshal-emit": emitting(marshalEmit), "franz-transact": emitting(franzTransact),
+	"marshal-zstd": emitting(marshalZstd), "franz-zstd": emitting(franzZstd),
 }
 
 // sink counts what was read. The sum is of all offsets, each times its partition plus one: it does not depend on the order, and
@@ -71,6 +72,8 @@ type result struct {
 	Allocs, AllocBytes   uint64
 	RSS                  float64 // the largest resident size, MiB
 
+	Written int64 // bytes of the record batches in the output topic; only if the workload emits
+
 	// Only in the live workloads.
 	P50, P99 float64 // latency from the producer to the handler, ms
 	Wait     float64 // the longest wait of a partition for its turn, seconds
@@ -83,6 +86,7 @@ func rate(r result) float64          { return float64(r.Messages) / r.Seconds }
 func handlerRate(r result) float64   { return float64(r.Messages) / (r.Seconds - r.First) }
 func allocs(r result) float64        { return float64(r.Allocs) / float64(r.Messages) }
 func allocBytes(r result) float64    { return float64(r.AllocBytes) / float64(r.Messages) }
+func written(r result) float64       { return float64(r.Written) }
 func rss(r result) float64           { return r.RSS }
 func first(r result) float64         { return r.First }
 func p50(r result) float64           { return r.P50 }

@@ -18,7 +18,7 @@ import (
 // These tests check what exactly-once processing assumes about a broker, where the embedded one differs.
 
 func (s *stage) transactor() *kafka.Transactor {
-	tx := s.client.NewTransactor(s.checkpointGroup()+"/test")
+	tx := s.client.NewTransactor(s.checkpointGroup() + "/test")
 	require.NoError(s.t, tx.Reset(s.within(patience), patience))
 	return tx
 }

@@ -32,8 +32,7 @@ func recordBatch(ms []Message, now time.Time) []byte {
 // encodeBatch returns an uncompressed record batch of format 2. It is not sealed.
 func encodeBatch(records []*Record, now time.Time) []byte {
 	e := batchEncoder{bytes: make([]byte, 0, batchHead+maxSizeOf(records))}
-	e.encode(records, now)
-	return e.finish()
+	return e.finish(records, now)
 }
 
 func maxSizeOf(records []*Record) (size int) {
@@ -47,35 +46,38 @@ func maxSizeOf(records []*Record) (size int) {
 type batchEncoder struct {
 	bytes   []byte // room for the head, and then the records
 	records int
+	untimed int // records without a timestamp
 
-	// These are in Unix milliseconds. now is the timestamp of the records that have none.
+	// These are in Unix milliseconds. now stands in for the timestamp of the records that have none.
 	now, first, largest int64
 }
 
-// encode adds the records that it does not have yet. They must begin with those that it has. It reads now
-// only for the first record.
-func (e *batchEncoder) encode(records []*Record, now time.Time) {
-	if e.records == 0 {
-		e.bytes, e.now = append(e.bytes[:0], make([]byte, batchHead)...), now.UnixMilli()
-		e.first = e.timestampOf(records[0])
-		e.largest = e.first
-	}
+// encode adds the records that it does not have yet. They must begin with those that it has.
+func (e *batchEncoder) encode(records []*Record) {
 	for ; e.records < len(records); e.records++ {
 		r := records[e.records]
-		at := e.timestampOf(r)
+		at := int64(r.Timestamp) - 1
+		if r.Timestamp == 0 {
+			at = e.now
+			e.untimed++
+		}
+		if e.records == 0 {
+			e.bytes, e.first, e.largest = append(e.bytes[:0], make([]byte, batchHead)...), at, at
+		}
 		e.bytes, e.largest = r.appendTo(e.bytes, e.records, at-e.first), max(e.largest, at)
 	}
 }
 
-func (e *batchEncoder) timestampOf(r *Record) int64 {
-	if r.Timestamp == 0 {
-		return e.now
+// finish returns the batch of these records, without what sealBatch writes. Those without a timestamp get now.
+func (e *batchEncoder) finish(records []*Record, now time.Time) []byte {
+	switch e.now = now.UnixMilli(); e.untimed {
+	case 0:
+	case e.records: // they are encoded relative to the first
+		e.first, e.largest = e.now, e.now
+	default:
+		e.records, e.untimed = 0, 0
 	}
-	return int64(r.Timestamp) - 1
-}
-
-// finish writes the head of the batch, apart from what sealBatch writes.
-func (e *batchEncoder) finish() []byte {
+	e.encode(records)
 	b, be := e.bytes, binary.BigEndian
 	be.PutUint32(b[12:], ^uint32(0))          // partition leader epoch, which the broker sets
 	b[16] = 2                                 // magic

@@ -36,6 +36,7 @@ type Transactor struct {
 
 	ready        bool
 	timeout      time.Duration
+	capacity     int
 	failingSince map[topicPartition]time.Time // of the partitions whose last write has failed
 
 	// What the open transaction includes.
@@ -103,6 +104,10 @@ func (t *Transactor) Commit(ctx context.Context) error {
 // Throttle returns how long the brokers have asked it to wait before it writes more records. Write waits
 // for that, so the caller should do so before it opens a transaction.
 func (t *Transactor) Throttle() time.Duration { return t.writer.sender.throttle() }
+
+// Capacity returns how many bytes of records, by Record.MaxSize, a Write like the last one can send in about
+// one request to each leader. It is 0 before the first.
+func (t *Transactor) Capacity() int { return t.capacity }
 
 func (t *Transactor) producer() producer { return t.writer.sender.transaction }
 

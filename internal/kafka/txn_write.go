@@ -29,11 +29,11 @@ func (u unavailable) Unwrap() error { return u.error }
 func (t *Transactor) Write(ctx context.Context, records []*Record) error {
 	return t.step(ctx, "write in transaction", func(ctx context.Context) error {
 		t.writer.endBackoff()
-		t.writer.sender.buffers.early = maxEarlyBytes
 		queues := t.writer.route(ctx, records)
 		var err error
 		if queued(queues) == len(records) {
 			err = t.write(ctx, queues)
+			t.capacity = t.writer.sender.capacity(queues)
 		}
 		var blamed error
 		for _, r := range records {
@@ -45,15 +45,6 @@ func (t *Transactor) Write(ctx context.Context, records []*Record) error {
 		}
 		return cmp.Or(blamed, err)
 	})
-}
-
-func queued(queues []*produceQueue) (records int) {
-	for _, q := range queues {
-		for _, b := range q.batches {
-			records += len(b.records)
-		}
-	}
-	return records
 }
 
 // blame returns the error of a record if the record or its destination is the cause, and otherwise nil.

@@ -127,12 +127,15 @@ func (w *Writer) endBackoff() {
 
 // route queues the records by partition, and fails those that cannot be sent now.
 func (w *Writer) route(ctx context.Context, records []*Record) []*produceQueue {
-	return w.routeBy(records, func(topic string) (int32, error) { return w.partitions(ctx, topic) })
+	return w.routeBy(records, func(topic string) (int32, error) { return w.partitions(ctx, topic) }, nil)
 }
 
-// routeBy is route with a function that returns a topic's partition count.
-func (w *Writer) routeBy(records []*Record, count func(topic string) (int32, error)) (queues []*produceQueue) {
-	byPartition := map[topicPartition]*produceQueue{}
+// routeBy is route with a function that returns a topic's partition count. It adds to the queues in
+// byPartition, which may be nil, and returns only those that it has made.
+func (w *Writer) routeBy(records []*Record, count func(topic string) (int32, error), byPartition map[topicPartition]*produceQueue) (queues []*produceQueue) {
+	if w.sender.buffers.early = maxEarlyBytes; byPartition == nil {
+		byPartition = map[topicPartition]*produceQueue{}
+	}
 	var topic *route
 	routes := map[string]*route{}
 	var stopped map[uint64]bool  // the keys of records whose partitioner has failed

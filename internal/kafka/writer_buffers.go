@@ -1,18 +1,15 @@
 package kafka
 
-import (
-	"sync"
-	"time"
-)
+import "sync"
 
-// maxEarlyBytes limits the memory of the batches that one Write of a Transactor encodes early.
+// maxEarlyBytes limits the memory of the batches that one call of Writer.routeBy encodes early.
 const maxEarlyBytes = 8 << 20
 
 // batchBuffers is the memory in which a Writer encodes batches. It can be reused once a batch is
 // acknowledged, because each request is sent from a copy.
 type batchBuffers struct {
 	spare sync.Pool // of *[]byte
-	early int       // what is left of maxEarlyBytes
+	early int       // what is left of maxEarlyBytes; belongs to Writer.routeBy
 }
 
 // get returns an empty buffer with at least this capacity.
@@ -45,11 +42,7 @@ func (bs *batchBuffers) encodeEarly(b *produceBatch) {
 		bs.reserve(&b.partial, size)
 		bs.early -= cap(b.partial.bytes) - had
 	}
-	var now time.Time
-	if b.partial.records == 0 {
-		now = time.Now()
-	}
-	b.partial.encode(b.records, now)
+	b.partial.encode(b.records)
 }
 
 // reserve gives e a buffer with at least this capacity.

@@ -10,8 +10,10 @@ const (
 	firstBatchBytes = 32 << 10
 	// maxBatchBytes limits a batch of several records. It is below Kafka's default limit.
 	maxBatchBytes = 512 << 10
-	// batchesPerTrial is how many full batches a topic must accept between two that it may refuse.
+	// Between two batches that it may refuse, a topic must accept batchesPerTrial full ones, or trialEvery
+	// must pass.
 	batchesPerTrial = 64
+	trialEvery      = 30 * time.Second
 
 	// maxRequestBytes limits a request, unless a single record needs more. Azure Event Hubs closes the
 	// connection a little above it.
@@ -20,6 +22,9 @@ const (
 	minRequestBytes = 64 << 10
 	// closesToBelieve is how many large requests in a row must end in a closed connection.
 	closesToBelieve = 3
+	// closingToBlame is how long that must go on before a single record is taken to be too large. It is written
+	// twice if that is wrong, while a wrong guess about other requests only makes them smaller.
+	closingToBlame = 5 * time.Second
 
 	// maxUncompressedBytes is the size above which a record is compressed at once.
 	maxUncompressedBytes = 16 << 20
@@ -31,18 +36,19 @@ const (
 // may be twice as large as a trial, so the limit follows max.message.bytes in both directions at little cost.
 type batchLimit struct {
 	safe    int
-	trialIn int // bytes that must be accepted before the next trial
+	trialIn int       // bytes that must be accepted before the next trial
+	trialBy time.Time // when it is due in any case
 }
 
 // allow returns the size to which a batch must be cut.
-func (l *batchLimit) allow(size int) int {
+func (l *batchLimit) allow(size int, now time.Time) int {
 	if l.safe == 0 {
 		l.safe = firstBatchBytes
 	}
-	if size <= l.safe || l.trialIn > 0 {
+	if size <= l.safe || l.trialIn > 0 && now.Before(l.trialBy) {
 		return l.safe
 	}
-	l.trialIn = batchesPerTrial * l.safe
+	l.postponeTrial(now)
 	return 2 * l.safe
 }
 
@@ -54,11 +60,15 @@ func (l *batchLimit) accepted(size int) {
 	}
 }
 
-func (l *batchLimit) refused(size int) {
+func (l *batchLimit) refused(size int, now time.Time) {
 	if size <= l.safe { // or it was a trial, or the limit has been lowered since it was cut
 		l.safe = max(size/2, 1)
 	}
-	l.trialIn = batchesPerTrial * l.safe
+	l.postponeTrial(now)
+}
+
+func (l *batchLimit) postponeTrial(now time.Time) {
+	l.trialIn, l.trialBy = batchesPerTrial*l.safe, now.Add(trialEvery)
 }
 
 // refusedSize is the smallest size that was refused lately.
@@ -87,9 +97,12 @@ func (r *refusedSize) refused(size int, now, until time.Time) {
 // requestLimit is the size of requests. A broker does not respond to one above its
 // socket.request.max.bytes, but closes the connection.
 type requestLimit struct {
-	tooLarge refusedSize
-	closes   int // since a request of at least the size suspect had a response
-	suspect  int
+	tooLarge      refusedSize
+	blamesRecords bool // tooLarge has lasted for closingToBlame
+
+	closes                int // since a request of at least the size suspect had a response
+	suspect               int
+	firstClose, lastClose time.Time
 }
 
 // max returns the size that a request should not exceed.
@@ -108,16 +121,18 @@ func (l *requestLimit) answered(size int) {
 
 // closed notes that a broker that is up has closed the connection on a request, and reports whether the
 // request's size is the cause.
-func (l *requestLimit) closed(size int, now time.Time) (tooLarge bool) {
-	if l.tooLarge.covers(size, now) {
+func (l *requestLimit) closed(size int, oneRecord bool, now time.Time) (tooLarge bool) {
+	if l.tooLarge.covers(size, now) && (!oneRecord || l.blamesRecords) {
 		return true
 	}
-	if l.closes++; l.closes == 1 || size < l.suspect {
-		l.suspect = size
+	if l.closes == 0 || now.Sub(l.lastClose) > refusalMemory {
+		l.closes, l.suspect, l.firstClose = 0, size, now
 	}
-	if l.closes < closesToBelieve {
+	l.closes, l.suspect, l.lastClose = l.closes+1, min(l.suspect, size), now
+	if l.closes < closesToBelieve || oneRecord && now.Sub(l.firstClose) < closingToBlame {
 		return false
 	}
+	l.blamesRecords = oneRecord || l.blamesRecords && l.tooLarge.size > 0
 	l.closes = 0
 	l.tooLarge.refused(size, now, now.Add(10*refusalMemory)) // finding out again costs connections and transactions
 	return true

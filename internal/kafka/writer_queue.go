@@ -55,7 +55,7 @@ func (q *produceQueue) add(r *Record) {
 	b := q.batches[len(q.batches)-1]
 	b.records, b.size = append(b.records, r), b.size+size
 	q.receipts = q.receipts || r.Receipt != nil
-	if q.sender.transactional {
+	if len(q.batches) == 1 || q.sender.transactional { // a Stream's queue can grow for as long as its leader is slow
 		q.sender.buffers.encodeEarly(b)
 	}
 }
@@ -112,8 +112,7 @@ func (q *produceQueue) cutHead(size int) *produceBatch {
 func (q *produceQueue) encode(b *produceBatch) {
 	s, now := q.sender, time.Now()
 	s.buffers.reserve(&b.partial, batchHead+b.size)
-	b.partial.encode(b.records, now)
-	b.encoded, b.partial = b.partial.finish(), batchEncoder{}
+	b.encoded, b.partial = b.partial.finish(b.records, now), batchEncoder{}
 	if mayCompress, _ := q.rules.features(now); mayCompress && s.compressor != nil {
 		if compressed, err := s.compressor.compress(s.buffers.get(len(b.encoded)/2), b.encoded); err == nil {
 			s.buffers.put(b.encoded)
@@ -151,6 +150,16 @@ func (b *produceBatch) shrink() bool {
 func (q *produceQueue) unwritten() (records []*Record) {
 	for _, b := range q.batches {
 		records = append(records, b.records...)
+	}
+	return records
+}
+
+// queued returns the number of records in the queues.
+func queued(queues []*produceQueue) (records int) {
+	for _, q := range queues {
+		for _, b := range q.batches {
+			records += len(b.records)
+		}
 	}
 	return records
 }

@@ -36,13 +36,15 @@ type sender struct {
 	sequences map[topicPartition]*sequence
 	requests  requestLimit
 	ids       producerIDs
-	throttles map[string]time.Time // when each leader's ends, by address
+	paces     map[string]pace // by address
+	// encoded and sent are the bytes of recent batches, by their upper bounds and as they were sent.
+	encoded, sent int
 }
 
 func newSender(c *Client) *sender {
 	s := &sender{
 		client: c, ids: producerIDs{latest: noProducer},
-		topics: map[string]*topicRules{}, sequences: map[topicPartition]*sequence{}, throttles: map[string]time.Time{},
+		topics: map[string]*topicRules{}, sequences: map[topicPartition]*sequence{}, paces: map[string]pace{},
 	}
 	chosen, warning := codecOf(c.set.user)
 	if warning != "" {
@@ -105,6 +107,11 @@ type produceRequest struct {
 	queues  []*produceQueue
 	batches []*produceBatch
 	size    int // an upper bound
+	sentAt  time.Time
+}
+
+func (r *produceRequest) oneRecord() bool {
+	return len(r.batches) == 1 && len(r.batches[0].records) == 1
 }
 
 // nextRequest takes the next batches of as many queues as fit in a request. A batch with one of the
@@ -134,10 +141,8 @@ func (s *sender) nextRequest(addr string, queues []*produceQueue) *produceReques
 
 // exchange sends r and applies the result to its queues. An error concerns all queues of the leader.
 func (s *sender) exchange(ctx context.Context, r *produceRequest) error {
-	if wait := s.throttleAt(r.addr); wait > 0 {
-		if err := sleep(ctx, wait); err != nil {
-			return err
-		}
+	if err := s.awaitThrottle(ctx, r.addr); err != nil {
+		return err
 	}
 	if err := s.seal(ctx, r); err != nil {
 		return err
@@ -156,7 +161,7 @@ func (s *sender) exchange(ctx context.Context, r *produceRequest) error {
 			}
 		}
 		return nil
-	case s.closedForSize(ctx, r, err) && len(r.batches) == 1 && len(r.batches[0].records) == 1:
+	case s.closedForSize(ctx, r, err) && r.oneRecord():
 		tooLarge := fmt.Errorf("%w on a request of %d bytes (see socket.request.max.bytes)", ErrRequestTooLarge, r.size)
 		r.queues[0].settle(r.batches[0], result{err: tooLarge})
 		if !s.transactional { // a transaction must not go on after a request without a response
@@ -208,7 +213,7 @@ func (s *sender) seal(ctx context.Context, r *produceRequest) (err error) {
 // If the response is overdue, it repeats the request on another connection, but only if all batches are
 // idempotent. The first copy could otherwise be appended after later batches.
 func (s *sender) send(ctx context.Context, r *produceRequest) (*kmsg.ProduceResponse, error) {
-	c, upload := s.client, time.Duration(r.size)*time.Second/slowUplink
+	c, upload := s.client, s.uploadTime(r)
 	ctx, cancel := context.WithTimeout(ctx, c.RequestTimeout()+upload)
 	defer cancel()
 	p := c.pool(r.addr)
@@ -221,6 +226,7 @@ func (s *sender) send(ctx context.Context, r *produceRequest) (*kmsg.ProduceResp
 		return nil, ErrWithheld
 	}
 	var resp kmsg.Response
+	r.sentAt = time.Now()
 	if slices.ContainsFunc(r.batches, func(b *produceBatch) bool { return !b.idempotent }) {
 		r.wait = upload
 		resp, err = c.roundTripOnce(ctx, n, &r.request)
@@ -262,15 +268,17 @@ func (s *sender) closedForSize(ctx context.Context, r *produceRequest, err error
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.requests.closed(r.size, time.Now())
+	return s.requests.closed(r.size, r.oneRecord(), time.Now())
 }
 
 // settleResponse applies a response to the queues of its request.
 func (s *sender) settleResponse(r *produceRequest, resp *kmsg.ProduceResponse) {
 	s.mu.Lock()
 	s.requests.answered(r.size)
-	if t := throttleOf(resp, time.Now()); t.length > 0 {
-		s.throttles[r.addr] = t.until
+	s.paces[r.addr] = pace{took: time.Since(r.sentAt), throttledTo: throttleOf(resp, time.Now()).until}
+	s.encoded, s.sent = s.encoded/2, s.sent/2+r.size
+	for _, b := range r.batches {
+		s.encoded += b.size
 	}
 	s.mu.Unlock()
 	for _, b := range resp.Brokers {
@@ -294,25 +302,4 @@ func (s *sender) settleResponse(r *produceRequest, resp *kmsg.ProduceResponse) {
 		}
 		q.settle(r.batches[i], outcome)
 	}
-}
-
-// throttleAt returns how long to leave the broker at addr alone, because a quota was exceeded (KIP-219).
-// The broker would also accept batches on other connections, but then ignore those for even longer, and the
-// heartbeats need them.
-func (s *sender) throttleAt(addr string) time.Duration {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return max(time.Until(s.throttles[addr]), 0)
-}
-
-// throttle returns the longest throttleAt.
-func (s *sender) throttle() (longest time.Duration) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for addr, until := range s.throttles {
-		if longest = max(longest, time.Until(until)); time.Until(until) <= 0 {
-			delete(s.throttles, addr)
-		}
-	}
-	return longest
 }

@@ -25,9 +25,10 @@ type Stream struct {
 
 	mu        sync.Mutex
 	writer    *Writer
-	leaders   map[string]map[topicPartition]*produceQueue // what waits at each address that has a goroutine
-	sending   map[topicPartition]string                   // the address whose goroutine is writing to a partition
-	lookups   map[string][]*Record                        // topics to look up, with the records that wait for that
+	waiting   map[topicPartition]*produceQueue // the queues that no goroutine has taken yet
+	leaders   map[string][]*produceQueue       // the same, at each address that has a goroutine
+	sending   map[topicPartition]string        // the address whose goroutine is writing to a partition
+	lookups   map[string][]*Record             // topics to look up, with the records that wait for that
 	lookingUp bool
 	results   []*Record // for done
 }
@@ -40,12 +41,14 @@ type Stream struct {
 func (c *Client) NewStream(ctx context.Context, allowed func() bool, done func(records []*Record, retryIn time.Duration)) *Stream {
 	return &Stream{
 		ctx: ctx, allowed: allowed, done: done, writer: c.NewWriter(),
-		leaders: map[string]map[topicPartition]*produceQueue{}, sending: map[topicPartition]string{}, lookups: map[string][]*Record{},
+		waiting: map[topicPartition]*produceQueue{}, leaders: map[string][]*produceQueue{},
+		sending: map[topicPartition]string{}, lookups: map[string][]*Record{},
 	}
 }
 
 // Add starts to write records, each of which needs an Origin. A record is acknowledged only if all
 // earlier ones of this call with the same partition and OrderKey are. Separate calls have no order.
+// It does not keep the slice.
 func (s *Stream) Add(records []*Record) {
 	s.mu.Lock()
 	defer s.unlock()
@@ -88,7 +91,7 @@ func (s *Stream) dispatch(records []*Record) {
 	w := s.writer
 	queues := w.routeBy(records, func(topic string) (int32, error) {
 		return w.topics[topic].partitions, w.failed[topicPartition{topic, wholeTopic}]
-	})
+	}, s.waiting)
 	for _, r := range records {
 		if r.Err != nil {
 			s.results = append(s.results, r)
@@ -103,26 +106,15 @@ func (s *Stream) dispatch(records []*Record) {
 // leader's goroutine is writing to the partition, the queue waits for that one.
 func (s *Stream) enqueue(q *produceQueue) {
 	if q.err != nil {
+		delete(s.waiting, q.topicPartition)
 		s.results = append(s.results, q.unwritten()...)
 		s.fail(q)
 		return
 	}
 	addr := cmp.Or(s.sending[q.topicPartition], q.addr)
-	waiting := s.leaders[addr]
-	if waiting == nil {
-		waiting = map[topicPartition]*produceQueue{}
-		s.leaders[addr] = waiting
+	others, served := s.leaders[addr]
+	if q.allowed, s.leaders[addr] = s.allowed, append(others, q); !served {
 		s.wg.Go(func() { s.serve(addr) })
-	}
-	earlier := waiting[q.topicPartition]
-	if earlier == nil {
-		q.allowed, waiting[q.topicPartition] = s.allowed, q
-		return
-	}
-	for _, b := range q.batches {
-		for _, r := range b.records {
-			earlier.add(r)
-		}
 	}
 }
 
@@ -150,9 +142,11 @@ func (s *Stream) serve(addr string) {
 		if len(queues) == 0 {
 			return
 		}
-		var records []*Record
+		records := make([]*Record, 0, queued(queues))
 		for _, q := range queues {
-			records = append(records, q.unwritten()...)
+			for _, b := range q.batches {
+				records = append(records, b.records...)
+			}
 		}
 		s.writer.sender.produceTo(ctx, addr, slices.Clone(queues))
 
@@ -162,7 +156,7 @@ func (s *Stream) serve(addr string) {
 				s.fail(q)
 			}
 		}
-		s.results = append(s.results, records...)
+		s.results = append(records, s.results...)
 		s.unlock()
 	}
 }
@@ -172,14 +166,17 @@ func (s *Stream) serve(addr string) {
 func (s *Stream) take(addr string) (queues []*produceQueue) {
 	s.mu.Lock()
 	defer s.unlock()
-	for tp, q := range s.leaders[addr] {
-		if q.addr, q.err = s.writer.client.addressOfLeader(tp); q.addr == addr && s.sending[tp] == "" {
-			queues, s.sending[tp] = append(queues, q), addr
+	waiting := s.leaders[addr]
+	s.leaders[addr] = nil
+	for _, q := range waiting {
+		if q.addr, q.err = s.writer.client.addressOfLeader(q.topicPartition); q.addr == addr {
+			queues, s.sending[q.topicPartition] = append(queues, q), addr
+			delete(s.waiting, q.topicPartition)
 		} else {
 			s.enqueue(q)
 		}
 	}
-	if clear(s.leaders[addr]); len(queues) == 0 {
+	if len(queues) == 0 {
 		delete(s.leaders, addr)
 	}
 	slices.SortFunc(queues, func(a, b *produceQueue) int { return cmp.Compare(a.topic, b.topic) })

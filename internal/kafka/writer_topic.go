@@ -25,8 +25,11 @@ type refusedFeature struct {
 func (t *topicRules) allow(size int) int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.batches.allow(size)
+	return t.batches.allow(size, time.Now())
 }
+
+// batchBytes returns the size of the batches that the topic is known or assumed to accept.
+func (t *topicRules) batchBytes() int { return t.allow(0) }
 
 // features reports whether batches may be compressed, and whether they may have a producer ID.
 func (t *topicRules) features(now time.Time) (codec, id bool) {
@@ -47,7 +50,7 @@ func (t *topicRules) refusedSize(b *produceBatch, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if len(b.records) > 1 {
-		t.batches.refused(b.size)
+		t.batches.refused(b.size, now)
 	} else {
 		t.record.refused(len(b.encoded), now, now.Add(refusalMemory))
 	}

@@ -7,7 +7,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 )
 
-// A transaction can hold more entries than fit in the CPU's caches, and each step of a commit looks at
+// A Queue can hold more entries than fit in the CPU's caches, and each step of writing them looks at
 // all of them. So a busy input packs consecutive messages of its shared sequence into a bundle: one Entry
 // that has the records of all, and one Outcome.
 //
@@ -32,6 +32,8 @@ type bundle struct {
 	// If it was unpacked while a Sink had it, the Queue holds these entries instead.
 	members  []*Entry
 	unpacked atomic.Bool
+
+	streamed
 
 	len       int
 	unbundled int // the size of its messages as separate entries
@@ -85,7 +87,7 @@ func (q *Queue) pack(s *sequence, e *Entry) {
 
 // hasRoomFor reports whether e is a bundle that another entry may join.
 func (e *Entry) hasRoomFor(other *Entry) bool {
-	return e.bundle != nil && !e.taken && e.bundle.len < bundleMessages &&
+	return e.bundle != nil && !e.taken && !e.written && e.bundle.len < bundleMessages &&
 		len(e.Records)+len(other.Records) <= cap(e.Records) && len(e.room) >= len(other.Records)*slotBytes
 }
 
@@ -120,7 +122,7 @@ func (b *bundle) unpack() []*Entry {
 			m.adopt(&records[j])
 		}
 		m.Input, m.Offset, m.Sequence, m.taken = b.entry.Input, b.offsets[i], b.sequences[i], b.entry.taken
-		m.outputs, m.bytes = n, m.size()
+		m.outputs, m.bytes, m.written = n, m.size(), b.entry.written
 		members[i], records = m, records[n:]
 	}
 	if b.entry.taken {
@@ -143,8 +145,10 @@ func (q *Queue) Unpack(entries []*Entry) (single []*Entry) {
 		records := e.Records
 		for _, m := range e.bundle.members {
 			m.Outcome, m.Err, m.RetryIn = e.Outcome, e.Err, e.RetryIn
-			for i := range m.Records {
-				m.Records[i].Err = records[i].Err
+			if q.TakeAll { // or its records may still be under way
+				for i := range m.Records {
+					m.Records[i].Err = records[i].Err
+				}
 			}
 			single, records = append(single, m), records[len(m.Records):]
 		}

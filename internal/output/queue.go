@@ -27,8 +27,9 @@ type Owner interface {
 //   - An entry is finished only after the earlier ones, even if it has no outputs. The next owner would
 //     otherwise repeat a message and leave out a later one of its key.
 //
-// With TakeAll, the keys of an input share one sequence until something goes wrong; see split. A key
-// then costs nothing, and consecutive messages can form bundles.
+// The keys of an input share one sequence until something goes wrong; see split. A key then costs nothing,
+// and consecutive messages can form bundles. Without TakeAll they share only while the input is busy and
+// no write is slow, because they then wait for the slowest leader.
 type Queue struct {
 	// TakeAll is for a Sink that writes one transaction at a time. Take then returns entries without
 	// records too, and may return no more of an input until those that it has returned are settled.
@@ -37,7 +38,7 @@ type Queue struct {
 	CoordinationTopic string
 	// Backoff returns the delay after an entry has been refused that often.
 	Backoff func(refusals int) time.Duration
-	// Share returns the bytes that each input may use. Only TakeAll needs it.
+	// Share returns the bytes that each input may use.
 	Share func() int
 
 	ready   []*sequence
@@ -46,6 +47,9 @@ type Queue struct {
 	outputs int
 	awaited int
 	failing int // sequences
+
+	sharing   map[*Input]struct{} // those whose shared sequence has entries
+	shareFrom time.Duration       // see Separate
 }
 
 type sequence struct {
@@ -71,6 +75,9 @@ const (
 	maxBacklogDelay = 5 * time.Second
 	// recheckClosed is how often a refused entry of a closed partition looks whether it has reopened.
 	recheckClosed = time.Second
+	// Without TakeAll, an input is busy with busyMessages, and Separate lasts for separateFor.
+	busyMessages = 64
+	separateFor  = 5 * time.Second
 )
 
 // Outputs returns the number of outputs in the queue.
@@ -91,8 +98,10 @@ func (in *Input) Bytes() int { return in.bytes }
 // HeldBytes returns the part of Bytes that waits for earlier messages; see ErrNoRoom.
 func (in *Input) HeldBytes() int { return in.held }
 
-// Holds reports whether a key has entries. It is not for a Queue with TakeAll.
-func (in *Input) Holds(key uint64) bool { return in.sequences[key^in.salt] != nil }
+// Holds reports whether a key may have entries.
+func (in *Input) Holds(key uint64) bool {
+	return in.shared != nil && in.shared.first != nil || in.sequences[key^in.salt] != nil
+}
 
 // Outputs returns the number of records that e had when it was added.
 func (e *Entry) Outputs() int { return e.outputs }
@@ -105,6 +114,9 @@ func (q *Queue) Add(e *Entry, key uint64, now time.Duration) {
 		q.lastID++
 		in.salt = q.lastID * 0x9e3779b97f4a7c15 // spreads the IDs over all bits
 		in.sequences, in.failing, in.shared = map[uint64]*sequence{}, map[*sequence]struct{}{}, &sequence{input: in}
+	}
+	if q.sharing == nil {
+		q.sharing = map[*Input]struct{}{}
 	}
 	if key == 0 {
 		q.lastID++
@@ -122,13 +134,25 @@ func (q *Queue) Add(e *Entry, key uint64, now time.Duration) {
 		}
 	}
 	s := in.shared
-	if !q.TakeAll || e.failure != nil || in.sequences[e.Sequence] != nil {
+	shares := s.first != nil || q.TakeAll || in.awaited >= busyMessages && now >= q.shareFrom
+	if !shares || e.failure != nil || in.sequences[e.Sequence] != nil {
 		s = in.ownSequence(e.Sequence)
 		s.push(e)
 	} else {
+		if s.first == nil {
+			q.sharing[in] = struct{}{}
+		}
 		q.pack(s, e)
 	}
 	q.update(s)
+}
+
+// Separate carries out Outbox.Separate.
+func (q *Queue) Separate(now time.Duration) {
+	q.shareFrom = now + separateFor
+	for in := range q.sharing {
+		q.split(in)
+	}
 }
 
 // ownSequence returns the sequence of a single key, and makes it if there is none.
@@ -186,7 +210,7 @@ func (q *Queue) split(in *Input) {
 			move(m)
 		}
 	}
-	shared.last, shared.length, shared.streak, shared.taken = nil, 0, 0, 0
+	shared.length, shared.taken = 0, 0
 	for _, s := range made {
 		q.update(s)
 	}
@@ -222,6 +246,8 @@ func (q *Queue) update(s *sequence) {
 	} else if s.last != nil {
 		if s.last, s.streak = nil, 0; s != in.shared {
 			delete(in.sequences, s.id)
+		} else {
+			delete(q.sharing, in)
 		}
 	}
 	if s.failing && failure == nil {
@@ -303,7 +329,7 @@ func (q *Queue) Take(maxBytes int, accept func(*Input) bool, now time.Duration) 
 
 // Settle applies the outcome of a taken entry.
 func (q *Queue) Settle(e *Entry, now time.Duration) {
-	if s := e.sequence; s == e.Input.shared && !e.Unpacked() && (e.Outcome != Finished || e != s.first) {
+	if s := e.sequence; s == e.Input.shared && !e.Unpacked() && (e.Outcome != Finished || q.TakeAll && e != s.first) {
 		q.split(e.Input)
 	}
 	if e.Unpacked() {

@@ -38,8 +38,12 @@ type Outbox interface {
 	// The Sink must not touch them or their records afterwards, because their memory is reused.
 	Settle(entries []*Entry)
 	// Unpack replaces the bundles among taken entries with an entry for each of their messages. These are
-	// taken too, and have the outcome of their bundle and the errors of its records.
+	// taken too, and have the outcome of their bundle. In a Queue with TakeAll, they also have the errors
+	// of its records.
 	Unpack(entries []*Entry) []*Entry
+	// Separate says that some entries are slow. It keeps keys from sharing a sequence for a while, and so from
+	// waiting for each other.
+	Separate()
 	// LeaseValid reports whether the member may write now.
 	LeaseValid() bool
 }
@@ -76,8 +80,8 @@ const (
 	Refused
 )
 
-// Entry is a message whose call has succeeded, with its outputs. In a Queue with TakeAll it may be a
-// bundle of several; see bundle.go.
+// Entry is a message whose call has succeeded, with its outputs. It may be a bundle of several;
+// see bundle.go.
 type Entry struct {
 	Input      *Input
 	Offset     int64
@@ -106,7 +110,9 @@ type Entry struct {
 	next           *Entry
 	failure        *Failure
 
-	unanswered int // records; belongs to AtLeastOnce
+	// These belong to AtLeastOnce.
+	unanswered int // records
+	period     int // in which it was taken
 
 	// What e is part of, if anything, and the unused bytes of that.
 	slot   *slot

@@ -217,10 +217,14 @@ func (o *sourceOutputs[M]) Drained() {
 	r.isolation.noteBusy(r.pool.busy)
 }
 
+// hurryBytes of entries are worth a transaction of their own. Waiting for more would only leave the brokers
+// idle until memory is full, and then the handlers.
+const hurryBytes = 8 << 20
+
 // wake tells the sink if there is something to take.
 func (o *outbox[M]) wake(urgent bool) {
 	if o.queue.Ready() {
-		o.sink.Wake(urgent || o.runner.stopping())
+		o.sink.Wake(urgent || o.bytes >= hurryBytes || o.runner.stopping())
 	}
 }
 
@@ -268,7 +272,15 @@ func (o *outbox[M]) Take(maxBytes int, accept func(*output.Input) bool) []*outpu
 func (o *outbox[M]) Unpack(entries []*output.Entry) []*output.Entry {
 	o.runner.lock()
 	defer o.runner.unlock()
+	defer o.wake(false) // for the keys that no longer wait for others
 	return o.queue.Unpack(entries)
+}
+
+func (o *outbox[M]) Separate() {
+	o.runner.lock()
+	defer o.runner.unlock()
+	o.queue.Separate(o.runner.config.Clock.Mono())
+	o.wake(false)
 }
 
 func (o *outbox[M]) Settle(entries []*output.Entry) {

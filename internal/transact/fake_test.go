@@ -126,6 +126,7 @@ func (r *rig) checkpoint(partition int32) progress.Set {
 
 // The brokers.
 
+func (r *rig) Capacity() int           { return 2 << 20 }
 func (r *rig) Throttle() time.Duration { return 0 }
 
 func (r *rig) Reset(_ context.Context, timeout time.Duration) (err error) {
@@ -342,6 +343,8 @@ func (r *rig) Take(maxBytes int, accept func(*output.Input) bool) (entries []*ou
 	})
 	return entries
 }
+
+func (r *rig) Separate() {}
 
 func (r *rig) Unpack(entries []*output.Entry) []*output.Entry { return entries }
 

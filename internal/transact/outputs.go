@@ -116,7 +116,7 @@ func (w *writing) flush(ctx context.Context) error {
 	c, began := w.c, time.Now()
 	err := c.producer.Write(ctx, w.records)
 	if err == nil || ctx.Err() != nil {
-		c.sizer.Wrote(w.bytes, time.Since(began)+c.producer.Throttle(), time.Since(c.started))
+		c.sizer.Wrote(txn.Chunk{Bytes: w.bytes, Capacity: c.producer.Capacity(), Took: time.Since(began) + c.producer.Throttle()}, time.Since(c.started))
 	}
 	if w.largestBytes < max(w.bytes/2, txn.MinSlowBytes) {
 		w.largest = nil

@@ -18,7 +18,7 @@ const (
 
 	// A chunk should take about chunkTime to write.
 	chunkTime                          = time.Second
-	minChunk, firstChunk, largestChunk = MinSlowBytes, 256 << 10, 2 << 20
+	minChunk, firstChunk, largestChunk = MinSlowBytes, 256 << 10, 8 << 20
 	// holdChunk is how long chunks stay small after a slow one, because a quota allows a burst now and then.
 	holdChunk = 30 * time.Second
 )
@@ -40,18 +40,30 @@ func (s *Sizer) Chunk() int {
 	return s.chunk
 }
 
-// Wrote notes how long a chunk has taken, whether or not it was completed. now is a monotonic time.
+// Chunk describes a chunk that was written, or that has run out of time.
+type Chunk struct {
+	Bytes int
+	Took  time.Duration
+	// Capacity is how many bytes would have made one request for each leader. A larger chunk is no faster, and
+	// a quota that is reached in its middle cannot stop it.
+	Capacity int
+}
+
+// Wrote adjusts the size of chunks. now is a monotonic time.
 //
 // A chunk that is far from full says little: if it was slow, a smaller one would be no faster.
-func (s *Sizer) Wrote(bytes int, took, now time.Duration) {
-	switch chunk := s.Chunk(); {
-	case bytes < chunk/4:
-	case took > chunkTime:
-		fits := int(float64(bytes) * chunkTime.Seconds() / took.Seconds())
-		s.chunk, s.holdUntil = min(max(fits, minChunk), chunk), now+holdChunk
-	case took < chunkTime/2 && bytes > chunk/2 && now >= s.holdUntil:
-		s.chunk = min(2*chunk, largestChunk)
+func (s *Sizer) Wrote(c Chunk, now time.Duration) {
+	size := s.Chunk()
+	switch {
+	case c.Bytes < size/4:
+		return
+	case c.Took > chunkTime:
+		size = min(size, int(float64(c.Bytes)*chunkTime.Seconds()/c.Took.Seconds()))
+		s.holdUntil = now + holdChunk
+	case c.Took < chunkTime/2 && c.Bytes > size/2 && now >= s.holdUntil:
+		size *= 2
 	}
+	s.chunk = max(min(size, c.Capacity, largestChunk), minChunk)
 }
 
 // MayAdd reports whether a transaction that has been writing for this long may take on a message of this

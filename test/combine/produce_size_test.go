@@ -119,6 +119,27 @@ func TestBrokerWithASmallRequestLimit(t *testing.T) {
 	}
 }
 
+// Connections that break for another reason neither condemn nor repeat the large record that they carry.
+func TestBrokenConnectionsOnALargeRecord(t *testing.T) {
+	const n, large = 50, 17
+	for _, m := range []mishap{{accident: responseCut}, {accident: arrivesAfterReset, delay: 20 * time.Second}} {
+		bothModes(t, m.String(), 1, func(t *testing.T, s *scene) {
+			p := s.start("a", s.each(emitOneLarge(large, 600*kB)))
+			s.put(0, large, cycle(5))
+			s.awaitCommit(large, time.Minute)
+			m.count = 5
+			s.gateway.arrange(m)
+			s.put(0, 1, func(int) string { return cycle(5)(large) })
+			time.Sleep(10 * time.Second)
+			s.put(0, n-large-1, func(i int) string { return cycle(5)(large + 1 + i) })
+			s.awaitCommit(n, time.Minute)
+			time.Sleep(m.delay)
+			assert.Equal(t, onceEach(n, cycle(5)), s.outputs("out"))
+			p.assertRecovers(t)
+		})
+	}
+}
+
 // A record above 1,000,000 bytes is sent if the broker takes it.
 func TestRecordThatNeedsALargeRequest(t *testing.T) {
 	const n, large = 50, 17

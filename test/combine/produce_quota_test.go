@@ -128,8 +128,11 @@ func TestBacklogUnderAQuota(t *testing.T) {
 	}{
 		{bytes: 60 * mB, quota: quota{rate: mB}},
 		{bytes: 9 * mB, quota: quota{rate: 150 * kB}},
+		{bytes: 15 * mB, quota: quota{rate: 250 * kB}},
+		{bytes: 6 * mB, quota: quota{rate: 100 * kB, plain: true}},
 		{bytes: 20 * mB, quota: quota{rate: 500 * kB, plain: true}},
 		{bytes: 60 * mB, quota: quota{rate: 500 * kB}, after: 20 * mB},
+		{bytes: 35 * mB, quota: quota{rate: 250 * kB}, after: 20 * mB},
 	}
 	for _, test := range tests {
 		t.Run(fmt.Sprintf("%d MB, %v after %d MB", test.bytes/mB, test.quota, test.after/mB), func(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 
 // pace is what the latest response of a leader says about its speed.
 type pace struct {
+	bytes       int // of its request
 	took        time.Duration
 	throttledTo time.Time
 }
@@ -21,8 +22,9 @@ func (s *sender) paceOf(addr string) pace {
 // just been slow gets more time, or each request on a slow link would be sent twice.
 func (s *sender) uploadTime(r *produceRequest) time.Duration {
 	upload := time.Duration(r.size) * time.Second / slowUplink
-	if r.size > minRequestBytes {
-		return max(upload, min(3*s.paceOf(r.addr).took, s.client.set.readTimeout))
+	if last := s.paceOf(r.addr); last.bytes >= firstBatchBytes/2 { // a smaller request shows only the latency
+		expected := time.Duration(float64(last.took) * float64(r.size) / float64(last.bytes))
+		return max(upload, min(2*expected, s.client.set.readTimeout))
 	}
 	return upload
 }

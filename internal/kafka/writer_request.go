@@ -275,7 +275,7 @@ func (s *sender) closedForSize(ctx context.Context, r *produceRequest, err error
 func (s *sender) settleResponse(r *produceRequest, resp *kmsg.ProduceResponse) {
 	s.mu.Lock()
 	s.requests.answered(r.size)
-	s.paces[r.addr] = pace{took: time.Since(r.sentAt), throttledTo: throttleOf(resp, time.Now()).until}
+	s.paces[r.addr] = pace{bytes: r.size, took: time.Since(r.sentAt), throttledTo: throttleOf(resp, time.Now()).until}
 	s.encoded, s.sent = s.encoded/2, s.sent/2+r.size
 	for _, b := range r.batches {
 		s.encoded += b.size

@@ -113,10 +113,11 @@ func (w *writing) flush(ctx context.Context) error {
 	if len(w.records) == 0 {
 		return nil
 	}
-	c, began := w.c, time.Now()
+	c := w.c
+	began := time.Now().Add(c.producer.Throttle())
 	err := c.producer.Write(ctx, w.records)
 	if err == nil || ctx.Err() != nil {
-		c.sizer.Wrote(txn.Chunk{Bytes: w.bytes, Capacity: c.producer.Capacity(), Took: time.Since(began) + c.producer.Throttle()}, time.Since(c.started))
+		c.sizer.Wrote(txn.Chunk{Bytes: w.bytes, Capacity: c.producer.Capacity(), Took: time.Since(began)}, time.Since(c.started))
 	}
 	if w.largestBytes < max(w.bytes/2, txn.MinSlowBytes) {
 		w.largest = nil

@@ -26,7 +26,7 @@ const (
 // Sizer sizes transactions by the time that they take. A transaction writes its outputs in chunks, and stops
 // taking on messages when its time is used up. So it needs no forecast beyond the next chunk.
 //
-// Its times include what remains of a broker's throttle. The zero value is ready to use.
+// A transaction's time includes what remains of a broker's throttle. The zero value is ready to use.
 type Sizer struct {
 	chunk     int
 	holdUntil time.Duration
@@ -43,7 +43,7 @@ func (s *Sizer) Chunk() int {
 // Chunk describes a chunk that was written, or that has run out of time.
 type Chunk struct {
 	Bytes int
-	Took  time.Duration
+	Took  time.Duration // without the throttles before and after it, which a smaller chunk would not avoid
 	// Capacity is how many bytes would have made one request for each leader. A larger chunk is no faster, and
 	// a quota that is reached in its middle cannot stop it.
 	Capacity int

@@ -1,8 +1,10 @@
 package marshal
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -54,10 +56,10 @@ func (m *Message) Emit(outputs ...Output) error {
 	if call == nil {
 		return errors.New("marshal: Emit works only in a handler of Run or RunBatch")
 	}
-	checked := make([]output.Output, 0, 2) // on the stack
-	for i, o := range outputs {
-		checked = append(checked, output.Output(o))
-		if err := errors.Join(checkTopicName(o.Topic), checked[i].Check()); err != nil {
+	checked := slices.Grow(make([]output.Output, 0, 2), len(outputs))[:len(outputs)] // on the stack
+	for i := range outputs {
+		checked[i] = output.Output(outputs[i])
+		if err := cmp.Or(checkTopicName(checked[i].Topic), checked[i].Check()); err != nil {
 			return fmt.Errorf("marshal: output %d of Emit: %w", i, err)
 		}
 	}
@@ -96,7 +98,7 @@ func (m *Message) emitter() (call *run.Call, index int) {
 	case readerCall:
 		return nil, 0
 	case nil:
-		m.call = new(run.Call)
+		m.call = run.NewCall()
 	}
 	return m.call, 0
 }

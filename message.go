@@ -27,7 +27,7 @@ type Message struct {
 // NewTestMessage returns a message with a positive fencing token, for testing a [Handler] without a
 // broker. It has no claim, so Commit returns [ErrNotHandedOut].
 func NewTestMessage(m sarama.ConsumerMessage, token int64) *Message {
-	return &Message{ConsumerMessage: m, offset: -token, call: new(run.Call)}
+	return &Message{ConsumerMessage: m, offset: -token, call: run.NewCall()}
 }
 
 // takeMessages decodes up to limit messages from a buffer; see fetch.Partition.Take. from is the

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -115,6 +116,7 @@ func (n *conn) prepare(r *request) (kmsg.Response, error) {
 	if err := n.pick(r.msg, r.lo, r.hi); err != nil {
 		return nil, err
 	}
+	n.out = slices.Grow(n.out[:0], r.size)
 	n.encode(r.msg)
 	return r.msg.ResponseKind(), nil
 }

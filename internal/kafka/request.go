@@ -15,6 +15,7 @@ type request struct {
 	msg    kmsg.Request
 	lo, hi int16         // acceptable versions
 	wait   time.Duration // time that the request is expected to take, added to all limits
+	size   int           // an upper bound on its encoded size; 0 if it is small
 
 	obsolete func() bool // see failover
 	repeated bool        // set when a backup was sent

@@ -34,9 +34,11 @@ func (bs *batchBuffers) put(buffer []byte) {
 // encodeEarly encodes the records that have been added to b, if the limit allows it. Routing has just read
 // them. When b is sent, they are spread over more memory than the CPU's caches hold, and cost several
 // times as much to read.
-func (bs *batchBuffers) encodeEarly(b *produceBatch) {
+//
+// expected is the size that b will probably reach.
+func (bs *batchBuffers) encodeEarly(b *produceBatch, expected int) {
 	if size, had := batchHead+b.size, cap(b.partial.bytes); size > had {
-		if size > bs.early {
+		if size = max(size, expected); size > bs.early {
 			return
 		}
 		bs.reserve(&b.partial, size)

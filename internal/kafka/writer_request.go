@@ -106,7 +106,6 @@ type produceRequest struct {
 	addr    string
 	queues  []*produceQueue
 	batches []*produceBatch
-	size    int // an upper bound
 	sentAt  time.Time
 }
 
@@ -121,7 +120,7 @@ func (s *sender) nextRequest(addr string, queues []*produceQueue) *produceReques
 	limit := s.requests.max(time.Now())
 	s.mu.Unlock()
 	empty := requestOverhead + len(s.client.set.clientID) + len(s.transactionID)
-	r := &produceRequest{addr: addr, size: empty}
+	r := &produceRequest{addr: addr, request: request{size: empty}}
 	for _, q := range queues {
 		overhead := batchOverhead + len(q.topic)
 		b := q.head(limit - empty - overhead)

@@ -21,6 +21,8 @@ const (
 	// maxBundledBytes is the size of the largest entry that joins a bundle. It keeps a bundle small enough
 	// for Take's limit.
 	maxBundledBytes = 2 << 10
+	// bundleStep is the least by which the size of a bundle grows, so that few messages change the budget.
+	bundleStep = 4 << 10
 )
 
 const bundleBytes = int(unsafe.Sizeof(bundle{}))
@@ -81,8 +83,18 @@ func (q *Queue) pack(s *sequence, e *Entry) {
 		b.unbundled, b.outside = 0, 0
 		s.push(&b.entry)
 	}
-	s.grow(s.last.bundle.add(e))
-	e.recycle()
+	if s.grow(s.last.bundle.add(e)); q.spare == nil && e.slot != nil {
+		e.slot.empty()
+		q.spare = e
+	} else {
+		e.recycle()
+	}
+}
+
+// Spare returns an empty entry that is still in the CPU's cache, or nil. It is an alternative to NewEntry.
+func (q *Queue) Spare() (e *Entry) {
+	e, q.spare = q.spare, nil
+	return e
 }
 
 // hasRoomFor reports whether e is a bundle that another entry may join.
@@ -101,7 +113,9 @@ func (b *bundle) add(e *Entry) (grown int) {
 	}
 	b.entry.outputs += e.outputs
 	b.unbundled += e.bytes
-	grown = max(b.unbundled, bundleBytes+b.outside) - b.entry.bytes
+	if needed := max(b.unbundled, bundleBytes+b.outside); needed > b.entry.bytes {
+		grown = max(needed-b.entry.bytes, bundleStep)
+	}
 	b.entry.bytes += grown
 	return grown
 }

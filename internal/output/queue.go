@@ -49,6 +49,7 @@ type Queue struct {
 	failing int // sequences
 
 	sharing   map[*Input]struct{} // those whose shared sequence has entries
+	spare     *Entry              // see Spare
 	shareFrom time.Duration       // see Separate
 }
 

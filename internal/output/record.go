@@ -79,40 +79,54 @@ func (e *Entry) recycle() {
 	}
 }
 
+// empty prepares a slot that has never been in a Queue's sequence for another message. That is cheaper than
+// recycle, and leaves a few references for the next message to overwrite.
+func (s *slot) empty() { s.entry.Records, s.entry.room = s.records[:0], s.bytes[:] }
+
+// grow appends a record without a key, value, headers or result, and returns it. It writes no more than it
+// must, because the memory is seldom in the CPU's cache.
+func (e *Entry) grow(topic string, timestamp kafka.Timestamp, partitioner *kafka.Partitioner) *kafka.Record {
+	e.Records = slices.Grow(e.Records, 1)[:len(e.Records)+1]
+	r := &e.Records[len(e.Records)-1]
+	r.Topic, r.Timestamp, r.Partitioner = topic, timestamp, partitioner
+	return r
+}
+
 // Add appends a copy of o, which must pass Check.
 func (e *Entry) Add(o *Output) {
-	r := kafka.Record{Topic: o.Topic, Key: o.Key, Value: o.Value, Timestamp: kafka.TimestampOf(o.Timestamp)}
-	if len(o.Headers) > 0 {
+	r := e.grow(o.Topic, kafka.TimestampOf(o.Timestamp), nil)
+	if r.Headers = nil; len(o.Headers) > 0 {
 		r.Headers = make([]sarama.RecordHeader, len(o.Headers))
 		for i, h := range o.Headers {
 			r.Headers[i] = *h
 		}
 	}
-	e.Records = append(e.Records, r)
-	e.own(&e.Records[len(e.Records)-1])
+	e.own(r, o.Key, o.Value)
 }
 
 // adopt appends a record of another entry, so that the memory of that entry can be reused. It leaves r
 // as it is and does not read its Err, because a Sink may be writing r. It returns the size of the
 // memory that the record has to itself, assuming that e has room for slotBytes.
 func (e *Entry) adopt(r *kafka.Record) (outside int) {
-	e.Records = append(e.Records, kafka.Record{
-		Topic: r.Topic, Key: r.Key, Value: r.Value, Headers: r.Headers, Timestamp: r.Timestamp, Partitioner: r.Partitioner,
-	})
-	adopted, outside := &e.Records[len(e.Records)-1], len(r.Headers)*headerBytes
-	if size := fieldBytes(adopted); size > slotBytes { // it has memory of its own
+	adopted, outside := e.grow(r.Topic, r.Timestamp, r.Partitioner), len(r.Headers)*headerBytes
+	if size := fieldBytes(r); size > slotBytes { // it has memory of its own
+		adopted.Key, adopted.Value, adopted.Headers = r.Key, r.Value, r.Headers
 		return outside + size
 	}
 	adopted.Headers = slices.Clone(r.Headers)
-	e.own(adopted)
+	e.own(adopted, r.Key, r.Value)
 	return outside
 }
 
-// own replaces the key, the value and the contents of the headers with copies. It keeps nil and empty
-// fields apart.
-func (e *Entry) own(r *kafka.Record) {
+// own gives r copies of a key and a value, and replaces the contents of its headers with copies. It keeps nil
+// and empty fields apart.
+func (e *Entry) own(r *kafka.Record, key, value []byte) {
+	size := len(key) + len(value)
+	for _, h := range r.Headers {
+		size += len(h.Key) + len(h.Value)
+	}
 	var room []byte
-	if size := fieldBytes(r); size > 0 && size <= len(e.room) {
+	if size > 0 && size <= len(e.room) {
 		room, e.room = e.room[:size], e.room[size:]
 	} else {
 		room = make([]byte, size)
@@ -124,7 +138,7 @@ func (e *Entry) own(r *kafka.Record) {
 		}
 		return kept
 	}
-	r.Key, r.Value = keep(r.Key), keep(r.Value)
+	r.Key, r.Value = keep(key), keep(value)
 	for i, h := range r.Headers {
 		r.Headers[i] = sarama.RecordHeader{Key: keep(h.Key), Value: keep(h.Value)}
 	}

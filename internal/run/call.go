@@ -40,6 +40,7 @@ type call[M any] struct {
 	skips     int             // messages that were skipped
 	abandoned bool            // all were, and the worker has been replaced
 	emitted   []*output.Entry // by the index of the message; may be shorter, or have gaps
+	emitter   *emitter
 
 	// only for callBatch
 	direct  directBatch[M] // zero unless it started without tasks
@@ -50,7 +51,7 @@ type call[M any] struct {
 
 // prepare makes c an empty call, whose context ends with parent.
 func (c *call[M]) prepare(kind callKind, parent context.Context, replay bool, now time.Duration) {
-	c.ctx = &callContext{parent: parent, replay: replay}
+	c.ctx = &callContext{parent: parent, emitter: c.emitter, replay: replay}
 	c.kind, c.tasks, c.attempt, c.skips = kind, c.tasks[:0], 1, 0
 	c.startedAt, c.calledAt = now, now
 }
@@ -136,9 +137,7 @@ func (r *Runner[M]) invoke(w *worker[M]) error {
 // end ends the context, and takes the outputs. It is called without the lock.
 func (c *call[M]) end() {
 	c.ctx.end()
-	if c.ctx.emitted.Load() != nil {
-		c.emitted = c.ctx.collect(c.emitted)
-	}
+	c.emitted = c.emitter.collect(c.emitted)
 }
 
 // outputs returns what message i has emitted, or nil.

@@ -12,8 +12,8 @@ import (
 type callContext struct {
 	parent  context.Context
 	state   atomic.Pointer[cancellable] // nil, returned, or the real context
-	emitted atomic.Pointer[emitted]     // nil unless the call is running and has emitted
-	replay  bool                        // see IsReplay
+	emitter *emitter
+	replay  bool // see IsReplay
 }
 
 type cancellable struct {

@@ -3,39 +3,40 @@ package run
 import (
 	"errors"
 	"sync"
+	"sync/atomic"
 
 	"github.com/kafka-marshal/marshal/internal/output"
 )
 
-// Call is a call of the application as its messages see it. The zero value never returns, which suits a
-// message in a unit test.
+// Call is a call of the application as its messages see it.
 type Call = callContext
+
+// NewCall returns a call that never returns, which suits a message in a unit test.
+func NewCall() *Call { return &Call{emitter: new(emitter)} }
 
 // ErrReturned is the error of Emit after the call has returned.
 var ErrReturned = errors.New("marshal: Emit was called after the handler had returned")
 
-// emitted holds the outputs of a running call. A call that does not emit has none, and pays nothing.
+// emitter holds the outputs of the running call of one worker.
 //
-// It goes on to another call when its own has returned. So whoever locks it must check that its call has
-// not returned before it uses the entries.
-type emitted struct {
+// It goes on to the worker's next call. So whoever locks it must check that its call has not returned before
+// it uses the other fields.
+type emitter struct {
+	used atomic.Bool // until some call emits, the worker does not take the lock
+
 	mu      sync.Mutex
 	entries []*output.Entry // by the index of the message; may be shorter, or have gaps
+	spare   *output.Entry   // empty, or nil; the worker sets it between calls
 }
-
-var spareEmitted = sync.Pool{New: func() any { return new(emitted) }}
 
 // Emit adds a copy of outputs to the message with the given index in the call. They must pass Check.
 func (c *Call) Emit(index int, outputs []output.Output) error {
-	all := c.emitted.Load()
-	for ; all == nil; all = c.emitted.Load() {
-		if c.hasReturned() {
-			return ErrReturned
-		}
-		c.emitted.CompareAndSwap(nil, spareEmitted.Get().(*emitted))
-	}
+	all := c.emitter
 	all.mu.Lock()
 	defer all.mu.Unlock()
+	if !all.used.Load() {
+		all.used.Store(true)
+	}
 	// The worker ends the call before it looks for outputs, so it finds all that pass this check.
 	if c.hasReturned() {
 		return ErrReturned
@@ -46,7 +47,11 @@ func (c *Call) Emit(index int, outputs []output.Output) error {
 	for len(all.entries) <= index {
 		all.entries = append(all.entries, nil)
 	}
-	if all.entries[index] == nil {
+	switch {
+	case all.entries[index] != nil:
+	case all.spare != nil:
+		all.entries[index], all.spare = all.spare, nil
+	default:
 		all.entries[index] = output.NewEntry()
 	}
 	for i := range outputs {
@@ -57,10 +62,7 @@ func (c *Call) Emit(index int, outputs []output.Output) error {
 
 // Emitted returns a copy of the outputs of a message so far, or nil once the call has returned.
 func (c *Call) Emitted(index int) []output.Output {
-	all := c.emitted.Load()
-	if all == nil {
-		return nil
-	}
+	all := c.emitter
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	if c.hasReturned() || index >= len(all.entries) || all.entries[index] == nil {
@@ -69,15 +71,14 @@ func (c *Call) Emitted(index int) []output.Output {
 	return all.entries[index].Copy()
 }
 
-// collect takes the outputs of a call that has ended, and appends them to entries. A message that the
+// collect returns the outputs of a call that has ended, in exchange for an empty slice. A message that the
 // application keeps then holds on to none of them.
-func (c *Call) collect(entries []*output.Entry) []*output.Entry {
-	all := c.emitted.Swap(nil)
+func (all *emitter) collect(empty []*output.Entry) (entries []*output.Entry) {
+	if !all.used.Load() {
+		return empty
+	}
 	all.mu.Lock()
-	entries = append(entries, all.entries...)
-	clear(all.entries)
-	all.entries = all.entries[:0]
+	entries, all.entries = all.entries, empty
 	all.mu.Unlock()
-	spareEmitted.Put(all)
 	return entries
 }

@@ -100,8 +100,9 @@ func (r *Runner[M]) submit(t *task[M], result outcome) bool {
 		o.replayed[e], j.replayed = j.replayed, nil
 	}
 	r.outbox.messages++
-	r.outbox.queue.Add(e, uint64(t.Key), result.startedAt)
-	o.account()
+	if r.outbox.queue.Add(e, uint64(t.Key), result.startedAt); o.input.Bytes() != o.held {
+		o.account()
+	}
 	r.outbox.wake(s.hurryNext || s.waitsForOutputs())
 	s.hurryNext = false
 	if r.isolation.active && r.isolation.policy.Isolating() { // or the next suspect's crash would repeat this one
@@ -219,7 +220,7 @@ func (o *sourceOutputs[M]) Drained() {
 
 // hurryBytes of entries are worth a transaction of their own. Waiting for more would only leave the brokers
 // idle until memory is full, and then the handlers.
-const hurryBytes = 8 << 20
+const hurryBytes = 12 << 20
 
 // wake tells the sink if there is something to take.
 func (o *outbox[M]) wake(urgent bool) {

@@ -13,6 +13,10 @@ type worker[M any] struct {
 	backup backup // of a single message on its first attempt
 }
 
+func newWorker[M any]() *worker[M] {
+	return &worker[M]{wake: make(chan struct{}, 1), call: call[M]{emitter: new(emitter)}}
+}
+
 func (w *worker[M]) hasCall() bool { return w.call.ctx != nil }
 
 // Handlers that take less than quickCall on average finish sooner on one worker than on several
@@ -108,7 +112,7 @@ func (r *Runner[M]) recruit() {
 	case p.workers < p.concurrency:
 		p.waking = true
 		p.workers++
-		r.wg.Go(func() { r.work(&worker[M]{wake: make(chan struct{}, 1)}, nil) })
+		r.wg.Go(func() { r.work(newWorker[M](), nil) })
 	}
 }
 

@@ -73,6 +73,9 @@ func (r *Runner[M]) proceed(w *worker[M], check leaseCheck) bool {
 	r.commit(t, outcome{outputs: c.outputs(0), startedAt: c.startedAt})
 	r.noteSuccesses(c, 1, 0, check.now)
 	c.clear()
+	if r.outbox != nil && c.emitter.spare == nil {
+		c.emitter.spare = r.outbox.queue.Spare()
+	}
 	s.pop(j)
 	s.lane.Rekey(t, r.orderKey(j.record.Key))
 	if v := r.admit(check, s, t); v != mayStart {
@@ -80,7 +83,7 @@ func (r *Runner[M]) proceed(w *worker[M], check leaseCheck) bool {
 		return true
 	}
 	// The task is still running in c, which was a first attempt too. So only this differs:
-	c.ctx = &callContext{parent: s.ctx}
+	c.ctx = &callContext{parent: s.ctx, emitter: c.emitter}
 	c.startedAt, c.calledAt, j.calls = check.now, check.now, 1
 	r.launch(w, 1)
 	return true

@@ -78,7 +78,7 @@ const (
 	idlePoll   = time.Second           // how often an idle Committer looks for checkpoints to refresh
 	minPause   = 20 * time.Millisecond // between rounds that commit nothing
 	abortLimit = time.Second           // how long it tries to abort when it stops
-	maxBytes   = 16 << 20              // that a transaction takes from one Source
+	maxBytes   = 32 << 20              // that a transaction takes from one Source
 	refusedFor = 5 * time.Second       // how long an input waits after the brokers have refused its checkpoint
 )
 
@@ -105,7 +105,8 @@ type Committer struct {
 	previous     []kafka.Committed // the inputs of the last transaction, until its end is visible
 	began        time.Time         // when the last transaction began
 	pace         txn.Pace
-	timeout      time.Duration // of the producer's transactions since its last reset
+	timeout      time.Duration   // of the producer's transactions since its last reset
+	chunk        []*kafka.Record // empty; its memory is reused
 	sizer        txn.Sizer
 	long         longTransactions
 	started      time.Time // the origin of the sizer's clock

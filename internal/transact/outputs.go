@@ -34,8 +34,9 @@ func (c *Committer) writeOutputs(ctx context.Context, t *transaction) error {
 	defer cancel()
 	// Those that have waited longest go first, in case there is no time for all.
 	slices.SortStableFunc(t.parts, func(a, b *part) int { return a.input.refreshAt.Compare(b.input.refreshAt) })
-	w := writing{c: c}
+	w := writing{c: c, records: c.chunk}
 	parts, entries, err := w.writeParts(limited, t.parts)
+	c.chunk = w.records
 	if parts < len(t.parts) {
 		if last := t.cut(parts, entries); err == nil && last != nil && !last.cover(t.mark, c.metadataSize) {
 			return errStartAgain // the checkpoint has no room for the messages that were written in time
@@ -122,6 +123,7 @@ func (w *writing) flush(ctx context.Context) error {
 	if w.largestBytes < max(w.bytes/2, txn.MinSlowBytes) {
 		w.largest = nil
 	}
+	clear(w.records)
 	w.records, w.bytes = w.records[:0], 0
 	return err
 }

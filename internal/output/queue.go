@@ -143,7 +143,10 @@ func (q *Queue) Add(e *Entry, key uint64, now time.Duration) {
 		if s.first == nil {
 			q.sharing[in] = struct{}{}
 		}
-		q.pack(s, e)
+		if q.pack(s, e); s.length > 1 && (s.ready || s.taken > 0) { // a shortcut for update: its first entry is as it was
+			s.awaited, in.awaited, q.awaited = s.awaited+1, in.awaited+1, q.awaited+1
+			return
+		}
 	}
 	q.update(s)
 }

@@ -1,10 +1,7 @@
 package marshal
 
 import (
-	"cmp"
 	"errors"
-	"fmt"
-	"slices"
 	"sync"
 	"time"
 
@@ -56,14 +53,11 @@ func (m *Message) Emit(outputs ...Output) error {
 	if call == nil {
 		return errors.New("marshal: Emit works only in a handler of Run or RunBatch")
 	}
-	checked := slices.Grow(make([]output.Output, 0, 2), len(outputs))[:len(outputs)] // on the stack
+	converted := make([]output.Output, 0, 2) // on the stack
 	for i := range outputs {
-		checked[i] = output.Output(outputs[i])
-		if err := cmp.Or(checkTopicName(checked[i].Topic), checked[i].Check()); err != nil {
-			return fmt.Errorf("marshal: output %d of Emit: %w", i, err)
-		}
+		converted = append(converted, output.Output(outputs[i]))
 	}
-	return call.Emit(index, checked)
+	return call.Emit(index, converted, checkTopicName)
 }
 
 // Emitted returns a copy of what [Message.Emit] has added. Use it to test a handler without a broker.

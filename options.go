@@ -480,20 +480,12 @@ func checkTopicName(name string) error {
 		return fmt.Errorf("topic name %q must have 1 to 249 characters, and not be one or two dots", name)
 	}
 	for _, c := range []byte(name) {
-		if !topicCharacters[c] {
+		if !(c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || c == '.' || c == '_' || c == '-') {
 			return fmt.Errorf("topic name %q may contain only letters, digits, dots, underscores and dashes", name)
 		}
 	}
 	return nil
 }
-
-// topicCharacters is a table, because Emit checks the topic of every output.
-var topicCharacters = func() (allowed [256]bool) {
-	for _, c := range "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-" {
-		allowed[c] = true
-	}
-	return allowed
-}()
 
 // checkName checks that a client or group ID fits in a coordination record.
 func checkName(what, name string) error {

@@ -31,7 +31,7 @@ func compare(ctx context.Context) (all []readings, err error) {
 	}
 	for _, c := range append(contents(), keyedContents()...) {
 		n := *rounds
-		if c.keyed() {
+		if c.keyed() && (!c.emits() || c.Delay > 0) {
 			n = min(n, keyedRounds)
 		}
 		rs, err := readTopic(ctx, &java, c, n)
@@ -44,7 +44,8 @@ func compare(ctx context.Context) (all []readings, err error) {
 	return all, nil
 }
 
-// keyedRounds limits the rounds on a keyed topic, where each read takes seconds.
+// keyedRounds limits the rounds on a keyed topic, where each read takes seconds. The topics that are copied
+// without a delay take less, and vary more.
 const keyedRounds = 3
 
 // warmRounds is how often the broker is read from before anything counts. It makes its own topics when the first group comes, and its

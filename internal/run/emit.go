@@ -2,6 +2,7 @@ package run
 
 import (
 	"errors"
+	"fmt"
 	"sync"
 	"sync/atomic"
 
@@ -27,10 +28,12 @@ type emitter struct {
 	mu      sync.Mutex
 	entries []*output.Entry // by the index of the message; may be shorter, or have gaps
 	spare   *output.Entry   // empty, or nil; the worker sets it between calls
+	topic   string          // the last name that was found valid
 }
 
-// Emit adds a copy of outputs to the message with the given index in the call. They must pass Check.
-func (c *Call) Emit(index int, outputs []output.Output) error {
+// Emit adds a copy of outputs to the message with the given index in the call. It adds none if one is
+// invalid.
+func (c *Call) Emit(index int, outputs []output.Output, checkTopic func(string) error) error {
 	all := c.emitter
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -41,8 +44,8 @@ func (c *Call) Emit(index int, outputs []output.Output) error {
 	if c.hasReturned() {
 		return ErrReturned
 	}
-	if len(outputs) == 0 {
-		return nil
+	if err := all.check(outputs, checkTopic); err != nil || len(outputs) == 0 {
+		return err
 	}
 	for len(all.entries) <= index {
 		all.entries = append(all.entries, nil)
@@ -56,6 +59,21 @@ func (c *Call) Emit(index int, outputs []output.Output) error {
 	}
 	for i := range outputs {
 		all.entries[index].Add(&outputs[i])
+	}
+	return nil
+}
+
+func (all *emitter) check(outputs []output.Output, checkTopic func(string) error) error {
+	for i := range outputs {
+		o := &outputs[i]
+		err := o.Check()
+		if err == nil && (o.Topic != all.topic || o.Topic == "") {
+			err = checkTopic(o.Topic)
+		}
+		if err != nil {
+			return fmt.Errorf("marshal: output %d of Emit: %w", i, err)
+		}
+		all.topic = o.Topic
 	}
 	return nil
 }

@@ -100,10 +100,15 @@ func (r *Runner[M]) submit(t *task[M], result outcome) bool {
 		o.replayed[e], j.replayed = j.replayed, nil
 	}
 	r.outbox.messages++
-	if r.outbox.queue.Add(e, uint64(t.Key), result.startedAt); o.input.Bytes() != o.held {
+	before := o.input.Bytes()
+	r.outbox.queue.Add(e, uint64(t.Key), result.startedAt)
+	grown := o.input.Bytes() != before // or it has joined a bundle, of which the sink knows
+	if grown {
 		o.account()
 	}
-	r.outbox.wake(s.hurryNext || s.waitsForOutputs())
+	if urgent := s.hurryNext || s.waitsForOutputs(); grown || urgent {
+		r.outbox.wake(urgent)
+	}
 	s.hurryNext = false
 	if r.isolation.active && r.isolation.policy.Isolating() { // or the next suspect's crash would repeat this one
 		r.isolation.graceEnds = r.config.Clock.Mono() + letterGrace

@@ -83,6 +83,7 @@ func (s *AtLeastOnce) begin(entries []*Entry, records []*kafka.Record) (_ []*kaf
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, e := range entries {
+		e.Open()
 		if e.unanswered, e.period = len(e.Records), s.period; e.unanswered == 0 {
 			e.Outcome, empty = Finished, append(empty, e)
 			continue

@@ -1,6 +1,7 @@
 package output
 
 import (
+	"slices"
 	"sync/atomic"
 	"unsafe"
 
@@ -25,25 +26,22 @@ const (
 	bundleStep = 4 << 10
 )
 
-const bundleBytes = int(unsafe.Sizeof(bundle{}))
+const bundleBytes = int(unsafe.Sizeof(bundle{}) + unsafe.Sizeof(openBundle{}))
 
 type bundle struct {
-	entry   Entry
-	records [bundleMessages]kafka.Record
+	entry       Entry
+	*openBundle // nil unless a Sink has opened it
 
 	// If it was unpacked while a Sink had it, the Queue holds these entries instead.
 	members  []*Entry
 	unpacked atomic.Bool
 
-	streamed
-
+	packed    packedRecords
 	len       int
 	unbundled int // the size of its messages as separate entries
-	outside   int // the memory of its records that is not part of the bundle
 	offsets   [bundleMessages]int64
 	sequences [bundleMessages]uint64
 	outputs   [bundleMessages]uint8 // how many of the records belong to each message
-	bytes     [bundleMessages * 128]byte
 }
 
 // Bundled returns the offsets of the messages in a bundle, or nil if e is a single message. A bundle has
@@ -64,7 +62,7 @@ func (e *Entry) messages() int { return max(len(e.Bundled()), 1) }
 
 // pack adds e to the shared sequence s, if possible as part of a bundle.
 func (q *Queue) pack(s *sequence, e *Entry) {
-	if s.streak++; e.Replay || e.DeadLetter || e.bytes > maxBundledBytes {
+	if s.streak++; e.Replay || e.DeadLetter || e.bytes > maxBundledBytes || len(e.Records) > bundleTopics && e.topics() > bundleTopics {
 		s.streak = 0
 	}
 	if s.streak <= bundleAfter {
@@ -79,8 +77,7 @@ func (q *Queue) pack(s *sequence, e *Entry) {
 		return
 	default:
 		b := spareBundles.Get().(*bundle)
-		b.entry = Entry{Input: e.Input, Offset: e.Offset, Records: b.records[:0], room: b.bytes[:], bundle: b}
-		b.unbundled, b.outside = 0, 0
+		b.entry = Entry{Input: e.Input, Offset: e.Offset, bundle: b}
 		s.push(&b.entry)
 	}
 	if s.grow(s.last.bundle.add(e)); q.spare == nil && e.slot != nil {
@@ -97,10 +94,19 @@ func (q *Queue) Spare() (e *Entry) {
 	return e
 }
 
+// topics returns the number of topics that e has records for.
+func (e *Entry) topics() (n int) {
+	for i, r := range e.Records {
+		if !slices.ContainsFunc(e.Records[:i], func(earlier kafka.Record) bool { return earlier.Topic == r.Topic }) {
+			n++
+		}
+	}
+	return n
+}
+
 // hasRoomFor reports whether e is a bundle that another entry may join.
 func (e *Entry) hasRoomFor(other *Entry) bool {
-	return e.bundle != nil && !e.taken && !e.written && e.bundle.len < bundleMessages &&
-		len(e.Records)+len(other.Records) <= cap(e.Records) && len(e.room) >= len(other.Records)*slotBytes
+	return e.bundle != nil && !e.taken && !e.written && e.bundle.len < bundleMessages && e.bundle.packed.fits(other.Records)
 }
 
 // add copies a message into b, and returns by how much the size of b has grown. That size leaves room for
@@ -109,11 +115,11 @@ func (b *bundle) add(e *Entry) (grown int) {
 	b.offsets[b.len], b.sequences[b.len], b.outputs[b.len] = e.Offset, e.Sequence, uint8(len(e.Records))
 	b.len++
 	for i := range e.Records {
-		b.outside += b.entry.adopt(&e.Records[i])
+		b.packed.add(&e.Records[i])
 	}
 	b.entry.outputs += e.outputs
 	b.unbundled += e.bytes
-	if needed := max(b.unbundled, bundleBytes+b.outside); needed > b.entry.bytes {
+	if needed := max(b.unbundled, bundleBytes); needed > b.entry.bytes {
 		grown = max(needed-b.entry.bytes, bundleStep)
 	}
 	b.entry.bytes += grown
@@ -123,7 +129,7 @@ func (b *bundle) add(e *Entry) (grown int) {
 // unpack returns an entry for each message. They share no memory with b, so one that is stuck does not
 // keep the others alive.
 func (b *bundle) unpack() []*Entry {
-	members, records := make([]*Entry, b.len), b.entry.Records
+	members, rest := make([]*Entry, b.len), b.packed.bytes[:b.packed.used]
 	for i := range members {
 		n := int(b.outputs[i])
 		var m *Entry
@@ -132,12 +138,16 @@ func (b *bundle) unpack() []*Entry {
 		} else {
 			m = new(Entry)
 		}
-		for j := range n {
-			m.adopt(&records[j])
+		for range n {
+			var packed kafka.Record
+			rest = b.packed.next(&packed, rest)
+			r := m.grow(packed.Topic, packed.Timestamp, packed.Partitioner)
+			r.Headers = packed.Headers
+			m.own(r, packed.Key, packed.Value)
 		}
 		m.Input, m.Offset, m.Sequence, m.taken = b.entry.Input, b.offsets[i], b.sequences[i], b.entry.taken
 		m.outputs, m.bytes, m.written = n, m.size(), b.entry.written
-		members[i], records = m, records[n:]
+		members[i] = m
 	}
 	if b.entry.taken {
 		b.members = members
@@ -159,12 +169,13 @@ func (q *Queue) Unpack(entries []*Entry) (single []*Entry) {
 		records := e.Records
 		for _, m := range e.bundle.members {
 			m.Outcome, m.Err, m.RetryIn = e.Outcome, e.Err, e.RetryIn
-			if q.TakeAll { // or its records may still be under way
+			if q.TakeAll && records != nil { // or its records may still be under way, or it has not been opened
 				for i := range m.Records {
 					m.Records[i].Err = records[i].Err
 				}
+				records = records[len(m.Records):]
 			}
-			single, records = append(single, m), records[len(m.Records):]
+			single = append(single, m)
 		}
 	}
 	return single

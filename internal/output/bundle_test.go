@@ -2,9 +2,12 @@ package output
 
 import (
 	"bytes"
+	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"testing"
+	"time"
 	"unsafe"
 
 	"github.com/IBM/sarama"
@@ -22,7 +25,10 @@ func randomOutputs(offset int64) (outputs []Output) {
 		return nil
 	}
 	for range []int{0, 1, 1, 1, 1, 1, 2, 3}[random.IntN(8)] {
-		o := Output{Topic: []string{"a", "b"}[random.IntN(2)], Key: field(), Value: field()}
+		o := Output{Topic: string("aaaaaaaaaabbbbbcde"[random.IntN(18)]), Key: field(), Value: field()}
+		if random.IntN(2) == 0 {
+			o.Timestamp = time.UnixMilli(random.Int64N(3))
+		}
 		for range max(random.IntN(6)-3, 0) {
 			o.Headers = append(o.Headers, &sarama.RecordHeader{Key: field(), Value: field()})
 		}
@@ -57,6 +63,7 @@ func (in *testInput) emitFor(key uint64) {
 func requireOutputs(t *testing.T, entries []*Entry) {
 	for _, e := range entries {
 		var want []Output
+		e.Open()
 		for _, offset := range offsets([]*Entry{e}) {
 			want = append(want, randomOutputs(offset)...)
 		}
@@ -96,23 +103,28 @@ func TestABundleCountsWithAllItsMemory(t *testing.T) {
 	}
 	require.Greater(t, in.Bytes(), int(unsafe.Sizeof(bundle{})))
 
-	const size = 1200 // too large to be copied into the bundle
-	for range 5 {
-		before, e := in.Bytes(), NewEntry()
+	const size, messages = 1200, 20
+	before := in.Bytes()
+	for range messages {
+		e := NewEntry()
 		e.Add(&Output{Topic: "out", Value: make([]byte, size)})
 		e.Input = &in.Input
 		in.queue.Add(e, 1, 0)
-		require.GreaterOrEqual(t, in.Bytes()-before, size)
 	}
-	require.Len(t, in.take(), bundleAfter+1)
+	require.GreaterOrEqual(t, in.Bytes()-before, size*messages)
+	require.Len(t, in.take(), bundleAfter+4, "six fit in a bundle")
 }
 
 func TestReplaysDeadLettersAndLargeEntriesStayOutOfBundles(t *testing.T) {
 	large := NewEntry()
 	large.Add(&Output{Topic: "out", Value: make([]byte, maxBundledBytes)})
-	for _, e := range []*Entry{{Replay: true}, {DeadLetter: true}, large} {
+	scattered := NewEntry()
+	for i := range bundleTopics + 1 {
+		scattered.Add(&Output{Topic: fmt.Sprint(i)})
+	}
+	for _, e := range []*Entry{{Replay: true}, {DeadLetter: true}, large, scattered} {
 		in := newTestInput(t)
-		in.emit(2 * bundleAfter)
+		in.add("out", slices.Repeat([]uint64{1}, 2*bundleAfter)...)
 		e.Input = &in.Input
 		in.queue.Add(e, 1, 0)
 		taken := in.take()
@@ -132,6 +144,7 @@ func TestASkipMayUnpackABundleThatASinkIsWriting(t *testing.T) {
 		in.emit(200)
 	})
 	for _, e := range taken {
+		e.Open()
 		for i := range e.Records {
 			e.Records[i].Err = nil
 		}

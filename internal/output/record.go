@@ -73,8 +73,9 @@ func (e *Entry) recycle() {
 		s.entry, s.records[0] = Entry{}, kafka.Record{}
 		spareSlots.Put(s)
 	} else if b := e.bundle; b != nil {
-		clear(e.Records)
-		b.entry, b.len = Entry{}, 0
+		e.Close()
+		b.entry, b.len, b.unbundled = Entry{}, 0, 0
+		b.packed.topics, b.packed.count, b.packed.used = [bundleTopics]string{}, 0, 0
 		spareBundles.Put(b)
 	}
 }
@@ -102,20 +103,6 @@ func (e *Entry) Add(o *Output) {
 		}
 	}
 	e.own(r, o.Key, o.Value)
-}
-
-// adopt appends a record of another entry, so that the memory of that entry can be reused. It leaves r
-// as it is and does not read its Err, because a Sink may be writing r. It returns the size of the
-// memory that the record has to itself, assuming that e has room for slotBytes.
-func (e *Entry) adopt(r *kafka.Record) (outside int) {
-	adopted, outside := e.grow(r.Topic, r.Timestamp, r.Partitioner), len(r.Headers)*headerBytes
-	if size := fieldBytes(r); size > slotBytes { // it has memory of its own
-		adopted.Key, adopted.Value, adopted.Headers = r.Key, r.Value, r.Headers
-		return outside + size
-	}
-	adopted.Headers = slices.Clone(r.Headers)
-	e.own(adopted, r.Key, r.Value)
-	return outside
 }
 
 // own gives r copies of a key and a value, and replaces the contents of its headers with copies. It keeps nil

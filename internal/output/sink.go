@@ -86,7 +86,7 @@ type Entry struct {
 	Input      *Input
 	Offset     int64
 	Sequence   uint64         // a hash of the key and the Input
-	Records    []kafka.Record // in the order of Emit; a Sink may remove those that need no repeating
+	Records    []kafka.Record // in the order of Emit; a Sink may remove those that need no repeating; see Open
 	Refusals   int            // how often it has been Refused
 	Replay     bool           // Offset was finished before, so it must not go into a checkpoint
 	DeadLetter bool           // the handler gave up; Records is the dead letter, or what OnDeadLetter emitted

@@ -89,7 +89,7 @@ func (h *emitHost) Wake(urgent bool) {
 
 func (h *emitHost) emit(m *message, topic, value string) error {
 	of, _ := h.members.Load(m)
-	return of.(member).call.Emit(of.(member).index, []output.Output{{Topic: topic, Value: []byte(value)}})
+	return of.(member).call.Emit(of.(member).index, []output.Output{{Topic: topic, Value: []byte(value)}}, anyTopic)
 }
 
 func emitOffset(h *emitHost, _ context.Context, m *message) error {
@@ -513,7 +513,7 @@ func TestWhatTheApplicationKeepsIsSeparateFromLaterCalls(t *testing.T) {
 				first = of.(member)
 				kept = first.call.Emitted(first.index)
 			} else {
-				assert.ErrorIs(t, first.call.Emit(first.index, kept), ErrReturned)
+				assert.ErrorIs(t, first.call.Emit(first.index, kept, anyTopic), ErrReturned)
 				assert.Empty(t, first.call.Emitted(first.index))
 			}
 			return err
@@ -624,3 +624,5 @@ func TestOutputsStayInOrderThroughRandomTrouble(t *testing.T) {
 		})
 	}
 }
+
+func anyTopic(string) error { return nil }

@@ -1,6 +1,7 @@
 package run
 
 import (
+	"context"
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
@@ -11,10 +12,23 @@ type worker[M any] struct {
 	wake   chan struct{}
 	call   call[M]
 	backup backup // of a single message on its first attempt
+
+	contexts []callContext // unused ones; see newContext
 }
 
 func newWorker[M any]() *worker[M] {
 	return &worker[M]{wake: make(chan struct{}, 1), call: call[M]{emitter: new(emitter)}}
+}
+
+// newContext returns the context for a quick call. Allocating several at once is much cheaper, and one that
+// the application keeps holds on to only a few others.
+func (w *worker[M]) newContext(parent context.Context) *callContext {
+	if len(w.contexts) == 0 {
+		w.contexts = make([]callContext, 12)
+	}
+	c := &w.contexts[0]
+	w.contexts, c.parent, c.emitter = w.contexts[1:], parent, w.call.emitter
+	return c
 }
 
 func (w *worker[M]) hasCall() bool { return w.call.ctx != nil }

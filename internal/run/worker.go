@@ -83,7 +83,7 @@ func (r *Runner[M]) proceed(w *worker[M], check leaseCheck) bool {
 		return true
 	}
 	// The task is still running in c, which was a first attempt too. So only this differs:
-	c.ctx = &callContext{parent: s.ctx, emitter: c.emitter}
+	c.ctx = w.newContext(s.ctx)
 	c.startedAt, c.calledAt, j.calls = check.now, check.now, 1
 	r.launch(w, 1)
 	return true

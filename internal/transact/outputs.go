@@ -20,6 +20,7 @@ type writing struct {
 	c       *Committer
 	records []*kafka.Record // the next chunk
 	bytes   int             // of that chunk
+	bundles []*output.Entry // whose last records are in that chunk
 
 	// largest is the entry with the most bytes in the chunk that was filled last, if it has most of them.
 	largest      *output.Entry
@@ -60,6 +61,7 @@ func (w *writing) writeParts(ctx context.Context, parts []*part) (completed, beg
 	for i, p := range parts {
 		for j, e := range p.entries {
 			size := 0
+			e.Open()
 			for k := range e.Records {
 				e.Records[k].Err = nil // of an earlier refusal
 				size += e.Records[k].MaxSize()
@@ -71,6 +73,9 @@ func (w *writing) writeParts(ctx context.Context, parts []*part) (completed, beg
 			}
 			if err := w.add(ctx, e, size); err != nil {
 				return i, j + 1, err
+			}
+			if e.Bundled() != nil {
+				w.bundles = append(w.bundles, e)
 			}
 		}
 	}
@@ -123,8 +128,13 @@ func (w *writing) flush(ctx context.Context) error {
 	if w.largestBytes < max(w.bytes/2, txn.MinSlowBytes) {
 		w.largest = nil
 	}
+	if err == nil {
+		for _, e := range w.bundles {
+			e.Close()
+		}
+	}
 	clear(w.records)
-	w.records, w.bytes = w.records[:0], 0
+	w.records, w.bundles, w.bytes = w.records[:0], w.bundles[:0], 0
 	return err
 }
 

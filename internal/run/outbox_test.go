@@ -146,6 +146,7 @@ func (h *emitHost) troubles() []Trouble[message] {
 
 func values(entries []*output.Entry) (all []string) {
 	for _, e := range entries {
+		e.Open()
 		for _, r := range e.Records {
 			all = append(all, string(r.Value))
 		}

@@ -50,6 +50,8 @@ var clusters = []cluster{
 			{name: "high-latency", run: highLatency},
 			{name: "slow-dials", run: slowDials, quick: true},
 			{name: "byte-rate-quota", run: byteRateQuota},
+			{name: "long-transaction", run: longTransaction},
+			{name: "backlog-under-a-quota", run: backlogUnderAQuota},
 		},
 	},
 	{
@@ -99,7 +101,10 @@ var clusters = []cluster{
 	},
 	{
 		name: "2.4", brokers: 1, script: release("2.4.1"),
-		environments: []environment{{name: "kafka-2.4", run: (*trial).play, quick: true}},
+		environments: []environment{
+			{name: "kafka-2.4", run: (*trial).play, quick: true},
+			{name: "emit-on-2.4", run: plainEmit, quick: true},
+		},
 	},
 	{
 		name: "2.8", brokers: 1, script: release("2.8.2"),
@@ -135,10 +140,13 @@ func (c cluster) test(t *testing.T) {
 	trials := make([]*trial, len(c.environments))
 	t.Cleanup(func() {
 		for i, e := range c.environments {
-			if r := trials[i]; r != nil && !r.t.Failed() {
-				t.Logf("result: ok   %-24s Marshal/franz-go: %s", e.name, strings.Join(r.timings, ", "))
-			} else {
+			switch r := trials[i]; {
+			case r == nil || r.t.Failed():
 				t.Logf("result: FAIL %s", e.name)
+			case len(r.timings) == 0:
+				t.Logf("result: ok   %s", e.name)
+			default:
+				t.Logf("result: ok   %-24s Marshal/franz-go: %s", e.name, strings.Join(r.timings, ", "))
 			}
 		}
 	})

@@ -97,14 +97,14 @@ func open(t *testing.T, settings ...setting) *stage {
 }
 
 // marshaler joins the group in this process, without a consumer.
-func (s *stage) marshaler(client string) *marshal.Marshaler {
+func (s *stage) marshaler(client string, options ...marshal.Option) *marshal.Marshaler {
 	s.t.Helper()
 	log := logrus.New()
 	f, err := os.OpenFile(workers.LogFile(s.dir, client), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	require.NoError(s.t, err)
 	s.files = append(s.files, f)
 	log.Out = f
-	options := []marshal.Option{marshal.WithLease(s.ttl, 0), marshal.WithLogger(log)}
+	options = append(options, marshal.WithLease(s.ttl, 0), marshal.WithLogger(log))
 	if s.coordination != "" {
 		options = append(options, marshal.WithTopic(s.coordination))
 	}

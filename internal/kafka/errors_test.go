@@ -11,6 +11,7 @@ import (
 
 	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
+	"github.com/twmb/franz-go/pkg/kerr"
 )
 
 func TestEachClassOfBrokerErrors(t *testing.T) {
@@ -119,5 +120,19 @@ func TestWhatAnAddressSaidIsNotForgottenWhenTimeIsOver(t *testing.T) {
 		assert.ErrorContains(t, tried, hintDisconnected)
 		tried.add("a:1", openError("a:1", "", sarama.ErrSASLAuthenticationFailed))
 		assert.NotContains(t, tried.Error(), hintDisconnected, "the newest reason counts")
+	}
+}
+
+func TestEveryBrokerErrorHasItsName(t *testing.T) {
+	for code := int16(-1); code < 200; code++ {
+		e, known := &BrokerError{Code: code}, kerr.TypedErrorForCode(code)
+		switch {
+		case code == 0:
+		case known.Code == code:
+			assert.Equal(t, known.Message, e.Name())
+			assert.Contains(t, e.Error(), fmt.Sprintf("broker error %d %s (", code, known.Message))
+		default:
+			assert.Contains(t, e.Error(), fmt.Sprintf("broker error %d (not a known code)", code))
+		}
 	}
 }

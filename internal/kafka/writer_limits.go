@@ -3,7 +3,7 @@ package kafka
 import "time"
 
 // The types in this file learn size limits from what brokers accept. Reading the limits would take another
-// ACL, and some are not published at all. They do no I/O, and their zero values are ready to use.
+// ACL, and some are not published at all. They do no I/O.
 
 const (
 	// firstBatchBytes is the size of a topic's batches until it has accepted a larger one.
@@ -40,11 +40,10 @@ type batchLimit struct {
 	trialBy time.Time // when it is due in any case
 }
 
+func newBatchLimit() batchLimit { return batchLimit{safe: firstBatchBytes} }
+
 // allow returns the size to which a batch must be cut.
 func (l *batchLimit) allow(size int, now time.Time) int {
-	if l.safe == 0 {
-		l.safe = firstBatchBytes
-	}
 	if size <= l.safe || l.trialIn > 0 && now.Before(l.trialBy) {
 		return l.safe
 	}

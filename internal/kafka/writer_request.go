@@ -61,7 +61,7 @@ func (s *sender) newQueue(tp topicPartition) *produceQueue {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.topics[tp.topic] == nil {
-		s.topics[tp.topic] = new(topicRules)
+		s.topics[tp.topic] = &topicRules{batches: newBatchLimit()}
 	}
 	if s.sequences[tp] == nil {
 		s.sequences[tp] = newSequence()

@@ -124,6 +124,11 @@ func (s *simulation) calmDown() {
 	if len(s.liveWorkers()) == 0 && !s.restartIsDue() {
 		s.join()
 	}
+	var empty bool
+	s.locked(func() { empty = !slices.ContainsFunc(s.places, func(p place) bool { return len(s.logs[p]) > 0 }) })
+	if empty { // the topics were re-created, perhaps before any message was delivered
+		s.produce(s.places[0], s.Burst)
+	}
 	s.enter(phaseCalm)
 }
 

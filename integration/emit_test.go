@@ -1,0 +1,150 @@
+//go:build integration
+
+package integration
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/IBM/sarama"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/kafka"
+)
+
+// source makes a topic with one partition and n messages, which have ten keys in turn.
+func (s *stage) source(name string, n int) string {
+	topic := s.topic(name, 1, nil)
+	producer, err := kgo.NewClient(kgo.SeedBrokers(s.addrs...), kgo.DefaultProduceTopic(topic))
+	require.NoError(s.t, err)
+	defer producer.Close()
+	records := make([]*kgo.Record, n)
+	for i := range records {
+		records[i] = kgo.KeyStringRecord(strconv.Itoa(i%10), strconv.Itoa(i))
+	}
+	require.NoError(s.t, producer.ProduceSync(s.within(patience), records...).FirstErr())
+	return topic
+}
+
+// runOn runs a handler on a topic until the test ends. The topic's name is also the worker's client ID.
+func (s *stage) runOn(topic string, config *sarama.Config, options marshal.ConsumerOptions, handle func(*marshal.Message) error) *marshal.Consumer {
+	m := s.marshaler(topic, marshal.WithSaramaConfig(config))
+	s.t.Cleanup(m.Terminate)
+	c, err := m.NewConsumer([]string{topic}, options)
+	require.NoError(s.t, err)
+	var running sync.WaitGroup
+	running.Go(func() {
+		handler := func(_ context.Context, m *marshal.Message) error { return handle(m) }
+		assert.NoError(s.t, c.Run(s.t.Context(), handler, marshal.RunOptions{}))
+	})
+	s.t.Cleanup(running.Wait)
+	return c
+}
+
+// committed waits for n committed records of a topic.
+func (s *stage) committed(topic string, n int) (records []*kgo.Record) {
+	reader, err := kgo.NewClient(kgo.SeedBrokers(s.addrs...), kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
+	require.NoError(s.t, err)
+	defer reader.Close()
+	for ctx := s.within(3 * patience); len(records) < n; {
+		fetches := reader.PollFetches(ctx)
+		require.NoError(s.t, fetches.Err(), "after %d records of %s", len(records), topic)
+		records = append(records, fetches.Records()...)
+	}
+	require.Len(s.t, records, n)
+	return records
+}
+
+// copyWithEachCodec checks what plain Emit writes. The broker decompresses and validates each batch, and the
+// topic's size limit makes it refuse some.
+func (s *stage) copyWithEachCodec() {
+	const n = 5000
+	began := time.Now().Truncate(time.Millisecond)
+	eventTime := func(offset int) time.Time { return began.Add(-time.Duration(offset) * time.Second) }
+	for codec := range sarama.CompressionZSTD + 1 {
+		config := sarama.NewConfig()
+		config.Producer.Compression = codec
+		out := s.topic(fmt.Sprint("out-", codec), 3, map[string]string{"max.message.bytes": "10000"})
+		s.runOn(s.source(fmt.Sprint("in-", codec), n), config, marshal.ConsumerOptions{}, func(m *marshal.Message) error {
+			o := marshal.Output{Topic: out, Key: m.Key, Value: m.Value}
+			if m.Offset%2 == 1 {
+				o.Timestamp = eventTime(int(m.Offset))
+			}
+			return m.Emit(o)
+		})
+		next := map[string]int{}
+		for _, r := range s.committed(out, n) {
+			key, _ := strconv.Atoi(string(r.Key))
+			offset := 10*next[string(r.Key)] + key
+			next[string(r.Key)]++
+			require.Equal(s.t, strconv.Itoa(offset), string(r.Value), codec)
+			require.EqualValues(s.t, codec, r.Attrs.CompressionType())
+			require.GreaterOrEqual(s.t, r.ProducerID, int64(0), codec)
+			if offset%2 == 1 {
+				require.WithinDuration(s.t, eventTime(offset), r.Timestamp, 0, codec)
+			} else {
+				require.WithinRange(s.t, r.Timestamp, began, time.Now(), codec)
+			}
+		}
+	}
+}
+
+func TestOutputsAsFranzGoReadsThem(t *testing.T) {
+	apart(t)
+	open(t).copyWithEachCodec()
+}
+
+// By default, Kafka refuses a timestamp that is more than an hour ahead.
+func TestAnInvalidTimestampHoldsOnlyItsKey(t *testing.T) {
+	for _, exactlyOnce := range []bool{false, true} {
+		t.Run(fmt.Sprint(exactlyOnce), func(t *testing.T) {
+			apart(t)
+			s := open(t)
+			out := s.topic("out", 1, nil)
+			c := s.runOn(s.source("in", 500), nil, marshal.ConsumerOptions{ExactlyOnce: exactlyOnce}, func(m *marshal.Message) error {
+				o := marshal.Output{Topic: out, Key: m.Key}
+				if m.Offset == 485 {
+					o.Timestamp = time.Now().Add(24 * time.Hour)
+				}
+				return m.Emit(o)
+			})
+			s.wait("the other outputs", func() bool { return c.Stats().Emitted == 498 && c.Healthy() != nil })
+			assert.Regexp(t, "485.*INVALID_TIMESTAMP", c.Healthy())
+			s.committed(out, 498)
+		})
+	}
+}
+
+// The last transaction of a consumer group is still open when Marshal replaces that group.
+func TestAPendingOffsetOfTheReplacedGroupIsAwaited(t *testing.T) {
+	on(t, oneBroker) // the embedded broker makes all of a group's offsets unstable
+	t.Parallel()
+	s := open(t)
+	pending, other := s.source("pending", 11), s.source("other", 5)
+	tx, ctx := s.transactor(), s.within(patience)
+	require.NoError(t, tx.CommitOffsets(ctx, s.group, []kafka.Committed{{Topic: pending, Offset: 10}}))
+
+	m := s.marshaler("worker")
+	defer m.Terminate()
+	c, err := m.NewConsumer([]string{pending, other}, marshal.ConsumerOptions{})
+	require.NoError(t, err)
+	fetch := func() *marshal.Message {
+		message, err := c.FetchMessage(ctx)
+		require.NoError(t, err)
+		require.NoError(t, message.Commit())
+		return message
+	}
+	for range 5 {
+		require.Equal(t, other, fetch().Topic)
+	}
+	s.wait("the wait to show", func() bool { return c.Healthy() != nil })
+	require.NoError(t, tx.Commit(ctx))
+	assert.EqualValues(t, 10, fetch().Offset)
+}

@@ -1,0 +1,90 @@
+package combine
+
+import (
+	"bytes"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/testutil"
+)
+
+// The outputs of a busy partition travel in bundles, which must come apart when anything goes wrong.
+
+const busyMessages, busyKeys = 3000, 500
+
+func TestABusyPartitionSurvivesEachMishap(t *testing.T) {
+	for _, m := range mishapsOfOneRequest() {
+		bothModes(t, m.String(), 1, func(t *testing.T, s *scene) {
+			must(t, s.k.CreateTopic("wide", 6, nil))
+			s.put(0, busyMessages, cycle(busyKeys))
+			m.count, m.partly = 3, true
+			end := s.gateway.arrange(m)
+			s.startCopying("wide", 0)
+			s.awaitCommit(busyMessages, 10*time.Minute)
+			end()
+			time.Sleep(m.delay)
+			assert.Equal(t, onceEach(busyMessages, cycle(busyKeys)), s.outputs("wide"))
+		}, testutil.WithBrokers(2))
+	}
+}
+
+func TestARefusedOutputOfABusyPartitionHoldsOnlyItsKey(t *testing.T) {
+	const bad = 1700
+	bothModes(t, "skipped", 1, func(t *testing.T, s *scene) {
+		s.gateway.forbid(kerr.InvalidRecord, func(b batch) bool {
+			return b.contains(func(r *kgo.Record) bool { return bytes.HasPrefix(r.Value, []byte("1700 ")) })
+		})
+		s.put(0, busyMessages, cycle(busyKeys))
+		p := s.start("a", s.each(func(m *marshal.Message) error {
+			if m.Offset%7 == 0 { // it must still wait for its key
+				return nil
+			}
+			return m.Emit(outputOf(m, "out", 0))
+		}))
+		due := onceEach(busyMessages, cycle(busyKeys))
+		for offset := 0; offset < busyMessages; offset += 7 {
+			due = due.without(offset)
+		}
+		time.Sleep(10 * time.Second)
+		assert.Equal(t, due.heldAt(bad), s.outputs("out"))
+		assert.EqualValues(t, bad, s.committed(0))
+		s.assertNamed(p, bad)
+		s.skip(bad)
+		s.awaitCommit(busyMessages, time.Minute)
+		assert.Equal(t, due.without(bad), s.outputs("out"))
+	})
+}
+
+func TestASilentLeaderDelaysOnlyItsOwnKeysOfABusyPartition(t *testing.T) {
+	playWrites(t, 1, false, func(t *testing.T, s *scene) {
+		k := s.k.Kfake()
+		s.admin() // creates the coordination topic
+		must(t, s.k.CreateTopic("silent", 1, nil))
+		for topic, broker := range map[string]int32{"silent": 1, "out": 0, marshal.MarshalTopic: 0} {
+			for partition := range int32(len(k.PartitionInfos(topic))) {
+				must(t, k.MoveTopicPartition(topic, partition, broker))
+			}
+		}
+		s.put(0, busyMessages, cycle(busyKeys))
+		k.ControlKey(int16(kmsg.Produce), func(kmsg.Request) (kmsg.Response, error, bool) {
+			k.KeepControl()
+			return nil, nil, k.CurrentNode() == 1 // no response
+		})
+		p := s.start("a", s.each(func(m *marshal.Message) error {
+			if m.Offset%busyKeys%10 == 0 {
+				return m.Emit(outputOf(m, "silent", 0))
+			}
+			return m.Emit(outputOf(m, "out", 0))
+		}))
+		require.True(t, within(10*time.Second, func() bool { return p.c.Stats().Handled == busyMessages }))
+		time.Sleep(time.Second)
+		assert.EqualValues(t, busyMessages*9/10, p.c.Stats().Emitted)
+	}, testutil.WithBrokers(2))
+}

@@ -391,10 +391,12 @@ type ConsumerOptions struct {
 	// NewConsumer fails before Kafka 2.8. The guarantee needs 3.9.1, and it warns of brokers before 3.9.
 	//
 	// A worker commits every 100 ms, or every 2 ms for each member of a larger group. A message counts
-	// towards MaxInFlight until then. An output partition that is unavailable stalls all of the worker's
-	// partitions. No call starts whose result might not fit in the record. So if some 1,500 scattered
-	// messages of a partition are unfinished, or 16,000 in a row with different keys, later ones wait for
-	// them. docs/guarantees.md has the assumptions.
+	// towards MaxInFlight until then. An output partition that fails during a transaction can stall all of the
+	// worker's partitions. So can a message whose outputs take more than 7 s to write, for up to 2 minutes.
+	//
+	// No call starts whose result might not fit in the record. So if some 1,500 scattered messages of a
+	// partition are unfinished, or 16,000 in a row with different keys, later ones wait for them.
+	// docs/guarantees.md has the assumptions.
 	//
 	// Defaults to false.
 	ExactlyOnce bool

@@ -57,4 +57,10 @@
 //   - idle-connections-closed: the broker closes connections that are idle for 3 s.
 //   - compact-by-default: broker defaults of compaction, zstd and automatic topic creation, and no
 //     fetch sessions.
+//
+// These run only Marshal:
+//
+//   - emit-on-2.4: idempotent outputs with each codec, on Kafka 2.4.
+//   - long-transaction: one message emits 12 MB under a quota of 500 kB/s.
+//   - backlog-under-a-quota: 60 MB of outputs at 1 MB/s, with and without ExactlyOnce.
 package integration

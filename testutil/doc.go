@@ -35,5 +35,6 @@
 //   - Every partition always has a leader, and elections never lose records.
 //   - An out-of-range fetch returns the true log start offset.
 //   - There are no quotas.
+//   - A transactional ID keeps its first timeout, so a message does not get a long transaction.
 //   - A wrong password closes the connection, which looks like a broker failure to the client.
 package testutil

@@ -36,7 +36,7 @@ type Transactor struct {
 
 	ready        bool
 	timeout      time.Duration
-	capacity     int
+	last         WriteSize
 	failingSince map[topicPartition]time.Time // of the partitions whose last write has failed
 
 	// What the open transaction includes.
@@ -105,9 +105,14 @@ func (t *Transactor) Commit(ctx context.Context) error {
 // for that, so the caller should do so before it opens a transaction.
 func (t *Transactor) Throttle() time.Duration { return t.writer.sender.throttle() }
 
-// Capacity returns how many bytes of records, by Record.MaxSize, a Write like the last one can send in about
-// one request to each leader. It is 0 before the first.
-func (t *Transactor) Capacity() int { return t.capacity }
+// WriteSize describes a Write.
+type WriteSize struct {
+	Rounds   int // how many requests it has sent one after the other
+	Capacity int // how many bytes of such records, by Record.MaxSize, make about one request for each leader
+}
+
+// LastWrite describes the last Write that has got as far as its leaders.
+func (t *Transactor) LastWrite() WriteSize { return t.last }
 
 func (t *Transactor) producer() producer { return t.writer.sender.transaction }
 

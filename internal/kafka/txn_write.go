@@ -33,7 +33,6 @@ func (t *Transactor) Write(ctx context.Context, records []*Record) error {
 		var err error
 		if queued(queues) == len(records) {
 			err = t.write(ctx, queues)
-			t.capacity = t.writer.sender.capacity(queues)
 		}
 		var blamed error
 		for _, r := range records {
@@ -75,9 +74,11 @@ func (t *Transactor) write(ctx context.Context, queues []*produceQueue) error {
 	if err != nil {
 		return err
 	}
+	t.last.Rounds = 0
 	return retryTemporary(ctx, func() error {
 		t.findLeaders(queues)
-		t.writer.sender.produceAll(ctx, queues)
+		t.last.Rounds += t.writer.sender.produceAll(ctx, queues)
+		t.last.Capacity = t.writer.sender.capacity(queues)
 		for _, q := range queues {
 			if q.err == nil {
 				delete(t.failingSince, q.topicPartition)

@@ -8,8 +8,8 @@ import "time"
 const (
 	// firstBatchBytes is the size of a topic's batches until it has accepted a larger one.
 	firstBatchBytes = 32 << 10
-	// maxBatchBytes limits a batch of several records. It is below Kafka's default limit.
-	maxBatchBytes = 512 << 10
+	// maxBatchBytes limits a batch of several records. It is below Kafka's default limit, and two fit in a request.
+	maxBatchBytes = 495_000
 	// Between two batches that it may refuse, a topic must accept batchesPerTrial full ones, or trialEvery
 	// must pass.
 	batchesPerTrial = 64
@@ -33,14 +33,15 @@ const (
 )
 
 // batchLimit is the size of a topic's batches of several records, before compression. One batch at a time
-// may be twice as large as a trial, so the limit follows max.message.bytes in both directions at little cost.
+// may be larger, as a trial, so the limit follows max.message.bytes in both directions at little cost.
 type batchLimit struct {
 	safe    int
+	growth  int       // how many times larger a trial is
 	trialIn int       // bytes that must be accepted before the next trial
 	trialBy time.Time // when it is due in any case
 }
 
-func newBatchLimit() batchLimit { return batchLimit{safe: firstBatchBytes} }
+func newBatchLimit() batchLimit { return batchLimit{safe: firstBatchBytes, growth: 4} }
 
 // allow returns the size to which a batch must be cut.
 func (l *batchLimit) allow(size int, now time.Time) int {
@@ -48,7 +49,7 @@ func (l *batchLimit) allow(size int, now time.Time) int {
 		return l.safe
 	}
 	l.postponeTrial(now)
-	return 2 * l.safe
+	return l.growth * l.safe
 }
 
 func (l *batchLimit) accepted(size int) {
@@ -63,6 +64,7 @@ func (l *batchLimit) refused(size int, now time.Time) {
 	if size <= l.safe { // or it was a trial, or the limit has been lowered since it was cut
 		l.safe = max(size/2, 1)
 	}
+	l.growth = 2
 	l.postponeTrial(now)
 }
 

@@ -3,13 +3,24 @@ package kafka
 import (
 	"context"
 	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// pace is what the latest response of a leader says about its speed.
+// pace is what the responses of a leader say about its speed.
 type pace struct {
-	bytes       int // of its request
-	took        time.Duration
+	bytes       int           // of the latest request that was large enough to show more than the latency
+	took        time.Duration // that request
 	throttledTo time.Time
+}
+
+// after returns the pace after a response.
+func (p pace) after(r *produceRequest, resp kmsg.Response, now time.Time) pace {
+	if r.size >= firstBatchBytes {
+		p.bytes, p.took = r.size, now.Sub(r.sentAt)
+	}
+	p.throttledTo = throttleOf(resp, now).until
+	return p
 }
 
 func (s *sender) paceOf(addr string) pace {
@@ -22,7 +33,7 @@ func (s *sender) paceOf(addr string) pace {
 // just been slow gets more time, or each request on a slow link would be sent twice.
 func (s *sender) uploadTime(r *produceRequest) time.Duration {
 	upload := time.Duration(r.size) * time.Second / slowUplink
-	if last := s.paceOf(r.addr); last.bytes >= firstBatchBytes/2 { // a smaller request shows only the latency
+	if last := s.paceOf(r.addr); last.bytes > 0 {
 		expected := time.Duration(float64(last.took) * float64(r.size) / float64(last.bytes))
 		return max(upload, min(2*expected, s.client.set.readTimeout))
 	}

@@ -69,33 +69,38 @@ func (s *sender) newQueue(tp topicPartition) *produceQueue {
 	return &produceQueue{topicPartition: tp, sender: s, rules: s.topics[tp.topic], sequence: s.sequences[tp]}
 }
 
-// produceAll returns when every queue is empty or has an error.
-func (s *sender) produceAll(ctx context.Context, queues []*produceQueue) {
+// produceAll returns when every queue is empty or has an error. It returns the most requests that one leader
+// has got.
+func (s *sender) produceAll(ctx context.Context, queues []*produceQueue) (rounds int) {
 	byLeader := map[string][]*produceQueue{}
 	for _, q := range queues {
 		byLeader[q.addr] = append(byLeader[q.addr], q)
 	}
-	var leaders sync.WaitGroup
+	requests := make(chan int, len(byLeader))
 	for addr, led := range byLeader {
 		slices.SortFunc(led, func(a, b *produceQueue) int { return cmp.Compare(a.topic, b.topic) })
-		leaders.Go(func() { s.produceTo(ctx, addr, led) })
+		go func() { requests <- s.produceTo(ctx, addr, led) }()
 	}
-	leaders.Wait()
+	for range byLeader {
+		rounds = max(rounds, <-requests)
+	}
+	return rounds
 }
 
-// produceTo empties the queues of one leader, one request at a time. They are sorted by topic.
-func (s *sender) produceTo(ctx context.Context, addr string, queues []*produceQueue) {
+// produceTo empties the queues of one leader, one request at a time. They are sorted by topic. It returns the
+// number of requests.
+func (s *sender) produceTo(ctx context.Context, addr string, queues []*produceQueue) (requests int) {
 	for {
 		if queues = slices.DeleteFunc(queues, (*produceQueue).finished); len(queues) == 0 {
-			return
+			return requests
 		}
+		requests++
 		if err := s.exchange(ctx, s.nextRequest(addr, queues)); err != nil {
 			for _, q := range queues {
 				if !q.finished() {
 					q.err = err
 				}
 			}
-			return
 		}
 	}
 }
@@ -274,7 +279,7 @@ func (s *sender) closedForSize(ctx context.Context, r *produceRequest, err error
 func (s *sender) settleResponse(r *produceRequest, resp *kmsg.ProduceResponse) {
 	s.mu.Lock()
 	s.requests.answered(r.size)
-	s.paces[r.addr] = pace{bytes: r.size, took: time.Since(r.sentAt), throttledTo: throttleOf(resp, time.Now()).until}
+	s.paces[r.addr] = s.paces[r.addr].after(r, resp, time.Now())
 	s.encoded, s.sent = s.encoded/2, s.sent/2+r.size
 	for _, b := range r.batches {
 		s.encoded += b.size

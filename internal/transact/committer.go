@@ -33,7 +33,7 @@ import (
 type Producer interface {
 	Reset(ctx context.Context, timeout time.Duration) error
 	Throttle() time.Duration
-	Capacity() int
+	LastWrite() kafka.WriteSize
 	Write(ctx context.Context, records []*kafka.Record) error
 	CommitOffsets(ctx context.Context, group string, cs []kafka.Committed) error
 	Commit(ctx context.Context) error

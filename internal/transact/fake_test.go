@@ -126,8 +126,8 @@ func (r *rig) checkpoint(partition int32) progress.Set {
 
 // The brokers.
 
-func (r *rig) Capacity() int           { return 2 << 20 }
-func (r *rig) Throttle() time.Duration { return 0 }
+func (r *rig) LastWrite() kafka.WriteSize { return kafka.WriteSize{Rounds: 1, Capacity: 2 << 20} }
+func (r *rig) Throttle() time.Duration    { return 0 }
 
 func (r *rig) Reset(_ context.Context, timeout time.Duration) (err error) {
 	r.do(func() {

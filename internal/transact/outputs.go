@@ -123,7 +123,9 @@ func (w *writing) flush(ctx context.Context) error {
 	began := time.Now().Add(c.producer.Throttle())
 	err := c.producer.Write(ctx, w.records)
 	if err == nil || ctx.Err() != nil {
-		c.sizer.Wrote(txn.Chunk{Bytes: w.bytes, Capacity: c.producer.Capacity(), Took: time.Since(began)}, time.Since(c.started))
+		size := c.producer.LastWrite()
+		chunk := txn.Chunk{Written: err == nil, Bytes: w.bytes, Took: time.Since(began), Rounds: size.Rounds, Capacity: size.Capacity}
+		c.sizer.Wrote(chunk, time.Since(c.started))
 	}
 	if w.largestBytes < max(w.bytes/2, txn.MinSlowBytes) {
 		w.largest = nil

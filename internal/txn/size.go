@@ -16,7 +16,7 @@ const (
 	// over 11 s, and is stricter for that long after a burst.
 	judgeLongAfter = 15 * time.Second
 
-	// A chunk should take about chunkTime to write.
+	// A chunk should take about chunkTime to write, beyond the latency of a request.
 	chunkTime                          = time.Second
 	minChunk, firstChunk, largestChunk = MinSlowBytes, 256 << 10, 8 << 20
 	// holdChunk is how long chunks stay small after a slow one, because a quota allows a burst now and then.
@@ -30,6 +30,8 @@ const (
 type Sizer struct {
 	chunk     int
 	holdUntil time.Duration
+	last      Chunk
+	latency   time.Duration // the part of a chunk's time that a smaller one would not save
 }
 
 // Chunk returns how many bytes to write at once.
@@ -40,10 +42,12 @@ func (s *Sizer) Chunk() int {
 	return s.chunk
 }
 
-// Chunk describes a chunk that was written, or that has run out of time.
+// Chunk describes an attempt to write a chunk.
 type Chunk struct {
-	Bytes int
-	Took  time.Duration // without the throttles before and after it, which a smaller chunk would not avoid
+	Written bool // or it has run out of time
+	Bytes   int
+	Took    time.Duration // without the throttles before and after it, which a smaller chunk would not avoid
+	Rounds  int           // of requests, one after the other
 	// Capacity is how many bytes would have made one request for each leader. A larger chunk is no faster, and
 	// a quota that is reached in its middle cannot stop it.
 	Capacity int
@@ -54,13 +58,23 @@ type Chunk struct {
 // A chunk that is far from full says little: if it was slow, a smaller one would be no faster.
 func (s *Sizer) Wrote(c Chunk, now time.Duration) {
 	size := s.Chunk()
-	switch {
-	case c.Bytes < size/4:
+	if c.Bytes < size/4 {
 		return
-	case c.Took > chunkTime:
-		size = min(size, int(float64(c.Bytes)*chunkTime.Seconds()/c.Took.Seconds()))
+	}
+	mayGrow := c.Bytes > size/2 && now >= s.holdUntil && (c.Rounds <= 1 || c.Took < fillFor)
+	c.Took /= time.Duration(max(c.Rounds, 1))
+	shrinkingIsNoUse := size == minChunk || s.last.Written && c.Bytes <= s.last.Bytes*3/4 && c.Took >= s.last.Took*9/10
+	if c.Written && c.Took > chunkTime/2 && shrinkingIsNoUse {
+		s.latency, s.holdUntil = c.Took, 0
+	}
+	s.last, s.latency = c, min(s.latency, c.Took)
+	switch upload := c.Took - s.latency; {
+	case !c.Written:
+		size, s.holdUntil = min(size, c.Bytes)/8, now+holdChunk
+	case upload > chunkTime:
+		size = min(size/2, int(float64(c.Bytes)*chunkTime.Seconds()/upload.Seconds()))
 		s.holdUntil = now + holdChunk
-	case c.Took < chunkTime/2 && c.Bytes > size/2 && now >= s.holdUntil:
+	case upload < chunkTime*3/4 && mayGrow:
 		size *= 2
 	}
 	s.chunk = max(min(size, c.Capacity, largestChunk), minChunk)

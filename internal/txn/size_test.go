@@ -11,7 +11,8 @@ func TestChunksAreSizedByTheirTime(t *testing.T) {
 	const capacity = 3 << 20
 	var s Sizer
 	write := func(bytesPerSecond int64, now time.Duration) int {
-		s.Wrote(Chunk{Bytes: s.Chunk(), Capacity: capacity, Took: time.Duration(s.Chunk()) * time.Second / time.Duration(bytesPerSecond)}, now)
+		took := time.Duration(s.Chunk()) * time.Second / time.Duration(bytesPerSecond)
+		s.Wrote(Chunk{Written: true, Bytes: s.Chunk(), Capacity: capacity, Took: took}, now)
 		return s.Chunk()
 	}
 	assert.Equal(t, 2*firstChunk, write(1e9, 0))
@@ -20,13 +21,28 @@ func TestChunksAreSizedByTheirTime(t *testing.T) {
 	}
 	assert.Equal(t, capacity, s.Chunk())
 
-	s.Wrote(Chunk{Bytes: 100, Capacity: 100, Took: time.Minute}, 0)
+	s.Wrote(Chunk{Written: true, Bytes: 100, Capacity: 100, Took: time.Minute}, 0)
 	assert.Equal(t, capacity, s.Chunk(), "a small chunk that is slow says nothing about size")
 
 	assert.Equal(t, 1<<18, write(1<<18, time.Minute))
 	assert.Equal(t, 1<<18, write(1e9, time.Minute+holdChunk-1), "a burst")
 	assert.Equal(t, 1<<19, write(1e9, time.Minute+holdChunk))
+	s.Wrote(Chunk{Bytes: 1 << 19, Capacity: capacity, Took: time.Second}, time.Hour)
+	assert.Equal(t, 1<<16, s.Chunk(), "it has run out of time")
 	assert.Equal(t, minChunk, write(10, time.Hour))
+}
+
+func TestLatencyDoesNotMakeChunksSmall(t *testing.T) {
+	const capacity = 1 << 20
+	for _, latency := range []time.Duration{600 * time.Millisecond, 1100 * time.Millisecond, 4 * time.Second} {
+		for _, start := range []int{minChunk, firstChunk, capacity} {
+			s := Sizer{chunk: start}
+			for i := range 10 {
+				s.Wrote(Chunk{Written: true, Bytes: s.Chunk(), Capacity: capacity, Took: latency}, time.Duration(i)*latency)
+			}
+			assert.Equal(t, capacity, s.Chunk(), "from %d bytes at %v", start, latency)
+		}
+	}
 }
 
 func TestALargeMessageMustBeginEarlyInItsTransaction(t *testing.T) {

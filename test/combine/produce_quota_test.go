@@ -162,3 +162,20 @@ func TestBacklogUnderAQuota(t *testing.T) {
 		})
 	}
 }
+
+// A leader that takes long for any request, as with a slow follower, must still get full requests.
+func TestBacklogBehindASlowLeader(t *testing.T) {
+	const n, size = 1000, 10 * kB
+	for _, delay := range []time.Duration{700 * ms, 1500 * ms, 3 * time.Second} {
+		bothModes(t, delay.String(), 1, func(t *testing.T, s *scene) {
+			must(t, s.k.CreateTopic("wide", 4, nil))
+			s.gateway.arrange(mishap{accident: arrivesLate, delay: delay, count: 1 << 30})
+			s.put(0, n, cycle(50))
+			s.startCopying("wide", size)
+			s.awaitCommit(n, 10*time.Minute)
+			t.Logf("took %.0f round trips", time.Since(s.began).Seconds()/delay.Seconds())
+			assert.Less(t, time.Since(s.began), 30*delay, "eleven full requests would do")
+			assert.Equal(t, onceEach(n, cycle(50)), s.outputs("wide"))
+		})
+	}
+}

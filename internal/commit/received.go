@@ -23,8 +23,8 @@ const (
 	maxReceivedPause = time.Minute
 )
 
-// Received commits the offsets that handovers have brought to a member, for partitions that it has not
-// started. The previous owner leaves that commit to its successor.
+// Received commits the offsets that handovers and seeks have brought to a member, for partitions that it has
+// not started since. The previous owner, or the author of the Seek, leaves that commit to the owner.
 //
 // It also follows the partitions that a leaving consumer has released. That consumer's commit can overwrite
 // the final offset of a successor that stops right after it, so Received commits that offset again if Kafka
@@ -39,11 +39,11 @@ type Received struct {
 	followed map[lease.Key]bool
 }
 
-// received is the final offset of a partition's previous owner.
+// received is the final offset of a partition's previous owner, or that of a Seek.
 type received struct {
 	next    int64
 	topicID lease.TopicID
-	token   int64 // of that owner
+	token   int64 // of that owner, or of the claim after the Seek
 }
 
 // NewReceived returns a Received. It commits nothing until Run or Commit is called.
@@ -54,8 +54,8 @@ func NewReceived(store *Store) *Received {
 	}
 }
 
-// Observe notes the offsets that Releases have handed over to self, and the final offsets that other members
-// write for followed partitions. The caller holds the group lock.
+// Observe notes the offsets that Releases have handed over to self or that Seeks have set for its partitions,
+// and the final offsets that other members write for followed partitions. The caller holds the group lock.
 func (r *Received) Observe(w *lease.World, events []lease.Event, self lease.InstanceID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -63,6 +63,8 @@ func (r *Received) Observe(w *lease.World, events []lease.Event, self lease.Inst
 		switch e := &events[i]; {
 		case e.Kind == lease.HandedOver && e.Instance == self:
 			r.noteHandover(w, e, events[:i])
+		case e.Kind == lease.Sought && e.Instance == self && e.Key.Partition >= 0 && e.Next >= 0:
+			r.note(w, e)
 		case e.Kind == lease.Progressed && e.Record != lease.KindHeartbeat && e.Instance != self && r.followed[e.Key]:
 			r.note(w, e)
 		}

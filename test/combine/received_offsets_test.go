@@ -59,6 +59,17 @@ func TestASuccessorThatNeverStartsCommitsWhatItReceived(t *testing.T) {
 	}
 }
 
+func TestAnOwnerThatNeverStartsAfterASeekCommitsItsOffset(t *testing.T) {
+	play(t, 2, func(t *testing.T, s *scene) {
+		s.finishWithoutKafka(s.co)
+		b := s.joinUnableToStart("b", s.co)
+		time.Sleep(2 * time.Second)
+		must(t, b.c.Seek(bg, "t", 1, 4))
+		b.m.Terminate()
+		assert.EqualValues(t, 4, s.committed(1))
+	})
+}
+
 // The successor's shutdown has begun when the Release is written, but the group does not know yet.
 func TestASuccessorThatIsLeavingCommitsWhatItReceived(t *testing.T) {
 	for name, whole := range map[string]bool{"partition": false, "whole topic": true} {

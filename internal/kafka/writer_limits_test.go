@@ -37,7 +37,9 @@ func TestOnlyRepeatedClosesLowerTheRequestLimit(t *testing.T) {
 	var l requestLimit
 	now := time.Now()
 	for range 10 {
-		assert.False(t, l.closed(800_000, false, now) || l.closed(800_000, false, now))
+		for range closesToBelieve - 1 {
+			assert.False(t, l.closed(800_000, false, now))
+		}
 		l.answered(800_000)
 	}
 	for range 10 {

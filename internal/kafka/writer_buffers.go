@@ -53,3 +53,11 @@ func (bs *batchBuffers) reserve(e *batchEncoder, size int) {
 		e.bytes = append(bs.get(size), e.bytes...)
 	}
 }
+
+// usualBatch is about the size of a partition's recent batches, for which the next one gets room.
+type usualBatch struct{ records, bytes int }
+
+// after returns the size once b has been sent. It falls slowly, because a small batch often follows a full one.
+func (u usualBatch) after(b *produceBatch) usualBatch {
+	return usualBatch{max(len(b.records)*9/8, u.records*3/4), max(min(b.size, maxBatchBytes), u.bytes*3/4)}
+}

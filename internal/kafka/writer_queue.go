@@ -17,6 +17,7 @@ type produceQueue struct {
 	sender   *sender
 	rules    *topicRules
 	sequence *sequence
+	usual    usualBatch
 	allowed  func() bool // see NewStream; nil for a Writer
 
 	receipts bool // some record may have a Receipt
@@ -50,13 +51,13 @@ func (b *produceBatch) shrunk() bool { return b.nextCodec > 0 && b.codec != (cod
 func (q *produceQueue) add(r *Record) {
 	size := r.MaxSize()
 	if n := len(q.batches); n == 0 || q.batches[n-1].size+size > maxBatchBytes {
-		q.batches = append(q.batches, &produceBatch{records: make([]*Record, 0, q.sequence.usual.records)})
+		q.batches = append(q.batches, &produceBatch{records: make([]*Record, 0, q.usual.records)})
 	}
 	b := q.batches[len(q.batches)-1]
 	b.records, b.size = append(b.records, r), b.size+size
 	q.receipts = q.receipts || r.Receipt != nil
 	if len(q.batches) == 1 || q.sender.transactional { // a Stream's queue can grow for as long as its leader is slow
-		q.sender.buffers.encodeEarly(b, q.sequence.usual.bytes)
+		q.sender.buffers.encodeEarly(b, q.usual.bytes)
 	}
 }
 

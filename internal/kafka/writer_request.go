@@ -34,6 +34,7 @@ type sender struct {
 	mu        sync.Mutex
 	topics    map[string]*topicRules
 	sequences map[topicPartition]*sequence
+	usual     map[topicPartition]usualBatch
 	requests  requestLimit
 	ids       producerIDs
 	paces     map[string]pace // by address
@@ -44,7 +45,8 @@ type sender struct {
 func newSender(c *Client) *sender {
 	s := &sender{
 		client: c, ids: producerIDs{latest: noProducer},
-		topics: map[string]*topicRules{}, sequences: map[topicPartition]*sequence{}, paces: map[string]pace{},
+		topics: map[string]*topicRules{}, sequences: map[topicPartition]*sequence{},
+		usual: map[topicPartition]usualBatch{}, paces: map[string]pace{},
 	}
 	chosen, warning := codecOf(c.set.user)
 	if warning != "" {
@@ -66,7 +68,7 @@ func (s *sender) newQueue(tp topicPartition) *produceQueue {
 	if s.sequences[tp] == nil {
 		s.sequences[tp] = newSequence()
 	}
-	return &produceQueue{topicPartition: tp, sender: s, rules: s.topics[tp.topic], sequence: s.sequences[tp]}
+	return &produceQueue{topicPartition: tp, sender: s, rules: s.topics[tp.topic], sequence: s.sequences[tp], usual: s.usual[tp]}
 }
 
 // produceAll returns when every queue is empty or has an error. It returns the most requests that one leader
@@ -281,8 +283,9 @@ func (s *sender) settleResponse(r *produceRequest, resp *kmsg.ProduceResponse) {
 	s.requests.answered(r.size)
 	s.paces[r.addr] = s.paces[r.addr].after(r, resp, time.Now())
 	s.encoded, s.sent = s.encoded/2, s.sent/2+r.size
-	for _, b := range r.batches {
-		s.encoded += b.size
+	for i, b := range r.batches {
+		tp := r.queues[i].topicPartition
+		s.encoded, s.usual[tp] = s.encoded+b.size, s.usual[tp].after(b)
 	}
 	s.mu.Unlock()
 	for _, b := range resp.Brokers {

@@ -32,8 +32,6 @@ type sequence struct {
 	// the one before; see narrow. The last one is sent.
 	doubts []*produceBatch
 	taken  bool // the leader has refused a narrowed batch, because an earlier one has its first number
-
-	usual struct{ records, bytes int } // about the size of its recent batches, for which the next one gets room
 }
 
 func newSequence() *sequence { return &sequence{producer: noProducer, retired: noProducer} }

@@ -66,8 +66,6 @@ func (q *produceQueue) accepted(b *produceBatch) {
 	q.rules.accepted(q.sender.client, q.topic, b)
 	q.sender.buffers.put(b.encoded)
 	q.rejected = 0
-	usual := &q.sequence.usual // it falls slowly, because a small batch often follows a full one
-	usual.records, usual.bytes = max(len(b.records)*9/8, usual.records*3/4), max(min(b.size, maxBatchBytes), usual.bytes*3/4)
 }
 
 // settleDoubt applies the result for a batch in doubt. If the doubt cannot be resolved, the records are

@@ -151,6 +151,7 @@ func TestLogShowsWhatMembersWroteAndWhatCameOfIt(t *testing.T) {
 	m, _ := f.member("w1")
 	f.shared(m, 1)
 	m.Terminate()
+	f.refuseWrites()
 	code, out, errs := f.command("log", "-group", "orders")
 	require.Zero(t, code, errs)
 	for _, want := range []string{
@@ -200,6 +201,7 @@ func TestVerifySaysWhatCannotBeReplayed(t *testing.T) {
 	m, _ := f.member("w1")
 	f.shared(m, 1)
 	m.Terminate()
+	f.refuseWrites()
 	shard := f.shard()
 	_, next, err := f.Offsets(marshal.MarshalTopic, shard)
 	require.NoError(t, err)

@@ -79,6 +79,7 @@ func TestTheLogOfOnePartition(t *testing.T) {
 		return read == 12
 	})
 	m.Terminate()
+	f.refuseWrites()
 	_, out, _ := f.command("log", "-group", "orders")
 	require.Contains(t, out, "): orders/0-11\n", "a table names all of a claim")
 
@@ -125,9 +126,10 @@ func TestVerifyCountsRecordsFindingsAndWhatSinceLeavesOut(t *testing.T) {
 	m.Terminate()
 	shard, foreign := f.shard(), "other"
 	require.NotEqual(t, shard, lease.ShardOf(foreign))
-	honest := len(f.written(shard))
 	_, err := f.Produce(marshal.MarshalTopic, shard, testutil.Message{Key: []byte("orders"), Value: []byte("???")}, testutil.Message{Key: []byte(foreign), Value: []byte("x")})
 	require.NoError(t, err)
+	f.refuseWrites()
+	honest := len(f.written(shard)) - 2
 	code, out, errs := f.command("verify")
 	assert.Equal(t, 1, code)
 	assert.Contains(t, errs, "verification failed: 3 findings in 2 records")

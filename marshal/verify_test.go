@@ -17,6 +17,9 @@ import (
 	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kmsg"
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/kafka-marshal/marshal"
@@ -74,6 +77,12 @@ func (f *fleet) member(client string) (*marshal.Marshaler, *reader) {
 	})
 	f.t.Cleanup(func() { cancel(); reading.Wait() })
 	return m, r
+}
+
+// refuseWrites keeps all topics as they are, for a test that counts records. A member sends heartbeats
+// until it has read its Leave back, so one can reach the broker after Terminate has returned.
+func (f *fleet) refuseWrites() {
+	f.Kfake().Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.NotLeaderForPartition, Count: -1})
 }
 
 // waits until a condition holds; the text says which.

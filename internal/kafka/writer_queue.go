@@ -148,7 +148,9 @@ func (b *produceBatch) shrink() bool {
 	return false
 }
 
-func (q *produceQueue) unwritten() (records []*Record) {
+func (q *produceQueue) unwritten() []*Record { return q.appendUnwritten(nil) }
+
+func (q *produceQueue) appendUnwritten(records []*Record) []*Record {
 	for _, b := range q.batches {
 		records = append(records, b.records...)
 	}

@@ -97,7 +97,11 @@ func (s *sender) produceTo(ctx context.Context, addr string, queues []*produceQu
 			return requests
 		}
 		requests++
-		if err := s.exchange(ctx, s.nextRequest(addr, queues)); err != nil {
+		err := s.awaitThrottle(ctx, addr) // first, because encoding a batch sets its timestamps
+		if err == nil {
+			err = s.exchange(ctx, s.nextRequest(addr, queues))
+		}
+		if err != nil {
 			for _, q := range queues {
 				if !q.finished() {
 					q.err = err
@@ -147,9 +151,6 @@ func (s *sender) nextRequest(addr string, queues []*produceQueue) *produceReques
 
 // exchange sends r and applies the result to its queues. An error concerns all queues of the leader.
 func (s *sender) exchange(ctx context.Context, r *produceRequest) error {
-	if err := s.awaitThrottle(ctx, r.addr); err != nil {
-		return err
-	}
 	if err := s.seal(ctx, r); err != nil {
 		return err
 	}

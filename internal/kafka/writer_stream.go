@@ -144,9 +144,7 @@ func (s *Stream) serve(addr string) {
 		}
 		records := make([]*Record, 0, queued(queues))
 		for _, q := range queues {
-			for _, b := range q.batches {
-				records = append(records, b.records...)
-			}
+			records = q.appendUnwritten(records)
 		}
 		s.writer.sender.produceTo(ctx, addr, slices.Clone(queues))
 

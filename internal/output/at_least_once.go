@@ -2,7 +2,6 @@ package output
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -189,16 +188,6 @@ func (e *Entry) conclude(retryIn time.Duration) {
 		e.Outcome = Finished
 		return
 	}
-	for i := range e.Records {
-		switch err := e.Records[i].Err; {
-		case errors.Is(err, kafka.ErrWithheld), errors.Is(err, context.Canceled):
-		case kafka.Rejected(err):
-			e.Outcome, e.Err, e.RetryIn = Refused, err, 0
-			return
-		case kafka.Lasting(err):
-			e.Outcome, e.Err, e.RetryIn = Refused, err, max(retryIn, minRetryDelay)
-		case e.Err == nil:
-			e.Err, e.RetryIn = err, max(retryIn, minRetryDelay)
-		}
-	}
+	retryIn = max(retryIn, minRetryDelay)
+	e.Judge(retryIn, retryIn)
 }

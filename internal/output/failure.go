@@ -2,6 +2,7 @@ package output
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -35,6 +36,23 @@ type Failure struct {
 	Since    time.Duration // Mono when the first failed attempt began
 	Attempts int
 	Problem  string // replaces the description of Err, unless it is empty
+}
+
+// Judge sets the Outcome, Err and RetryIn of e from the errors of its records, if any. A refusal that is not
+// the record's own fault is retried after refusedFor, and an error that may pass after failedFor.
+func (e *Entry) Judge(refusedFor, failedFor time.Duration) {
+	for i := range e.Records {
+		switch err := e.Records[i].Err; {
+		case err == nil, errors.Is(err, kafka.ErrWithheld), errors.Is(err, context.Canceled):
+		case kafka.Rejected(err):
+			e.Outcome, e.Err, e.RetryIn = Refused, err, 0
+			return
+		case kafka.Lasting(err):
+			e.Outcome, e.Err, e.RetryIn = Refused, err, refusedFor
+		case e.Err == nil:
+			e.Err, e.RetryIn = err, failedFor
+		}
+	}
 }
 
 // fail records the error that a Sink has set, for an attempt that began at the given time.

@@ -58,23 +58,31 @@ func (c *Committer) resetLong(ctx context.Context) error {
 	}
 }
 
-// blameSlow is called when the outputs of t could not be written, and no record is to blame. suspect is the
-// entry that was being written, if it was large and nearly alone. blameSlow sets its outcome and reports true
-// if time was the cause.
-func (c *Committer) blameSlow(t *transaction, suspect *output.Entry, err error) bool {
+// blameSlow is called when the outputs of t could not be written, and no record is to blame. It suspects the
+// entry that was being written, if that was large and nearly alone. If time was the cause, it sets the outcome
+// of that entry and reports true.
+//
+// After silence the leader is the likelier cause. The entry still gets a long transaction, in case the link is
+// that slow. But it is not called too slow, and does not wait long after the leader is back.
+func (w *writing) blameSlow(t *transaction, err error) bool {
+	c := w.c
 	took := time.Since(c.began)
-	if !errors.Is(err, output.ErrTooSlow) {
-		if took < txn.WriteLimit(txn.Timeout) {
-			return false
-		}
+	switch {
+	case errors.Is(err, output.ErrTooSlow):
+	case took < txn.WriteLimit(txn.Timeout):
+		return false
+	case !w.silent:
 		err = fmt.Errorf("%w after %v: %s", output.ErrTooSlow, took.Round(time.Second), err.Error())
 	}
 	switch {
+	case t.long && w.silent:
+		e := t.parts[0].entries[0]
+		e.Err, e.RetryIn = err, took
 	case t.long:
 		e, pause := t.parts[0].entries[0], max(time.Until(c.long.retryAt), 0)+txn.LongPause(took)
 		e.Outcome, e.Err, e.RetryIn, c.long.retryAt = output.Refused, err, pause, time.Now().Add(pause)
-	case suspect != nil && suspect.Bundled() == nil:
-		suspect.Slow, suspect.Err = true, err
+	case w.largest != nil && w.largest.Bundled() == nil:
+		w.largest.Slow, w.largest.Err = true, err
 	default:
 		return false
 	}

@@ -25,6 +25,9 @@ type writing struct {
 	// largest is the entry with the most bytes in the chunk that was filled last, if it has most of them.
 	largest      *output.Entry
 	largestBytes int
+
+	acknowledged bool // some chunk has been written
+	silent       bool // the first chunk has failed, and was too small to explain a long wait
 }
 
 // writeOutputs writes the outputs of t. It takes the entries that it does not get to out of t, and hands
@@ -48,7 +51,7 @@ func (c *Committer) writeOutputs(ctx context.Context, t *transaction) error {
 		return nil
 	case ctx.Err() != nil, errors.Is(err, errClaimEnded):
 		return err
-	case t.blame() || c.blameSlow(t, w.largest, err):
+	case t.blame() || w.blameSlow(t, err):
 		return errStartAgain
 	}
 	return err
@@ -130,7 +133,9 @@ func (w *writing) flush(ctx context.Context) error {
 	if w.largestBytes < max(w.bytes/2, txn.MinSlowBytes) {
 		w.largest = nil
 	}
+	w.silent = err != nil && !w.acknowledged && w.bytes <= txn.MaxSilentBytes
 	if err == nil {
+		w.acknowledged = true
 		for _, e := range w.bundles {
 			e.Close()
 		}
@@ -163,16 +168,7 @@ func (t *transaction) blame() (found bool) {
 	for _, p := range t.parts {
 		p.unpack()
 		for _, e := range p.entries {
-			for i := range e.Records {
-				switch err := e.Records[i].Err; {
-				case err == nil || e.Outcome == output.Refused:
-				case kafka.Lasting(err):
-					e.Outcome, e.Err, e.RetryIn = output.Refused, err, 0
-				default:
-					e.Err, e.RetryIn = err, unavailableFor
-				}
-			}
-			if e.Err != nil {
+			if e.Judge(0, unavailableFor); e.Err != nil {
 				e.Blamed, found = true, true
 			}
 		}

@@ -7,6 +7,9 @@ const (
 	LongTimeout = 2 * time.Minute
 	// MinSlowBytes is the size below which a message is never the reason why a transaction runs out of time.
 	MinSlowBytes = 16 << 10
+	// MaxSilentBytes is the size up to which a missing response says more about the leader than about the
+	// request.
+	MaxSilentBytes = 1 << 20
 
 	// fillFor is how long a transaction takes on more messages.
 	fillFor = 3 * time.Second

@@ -185,6 +185,20 @@ func TestOutputTimestamp(t *testing.T) {
 	}
 }
 
+// An output that waits for the end of a throttle gets its timestamp afterwards.
+func TestTimestampAfterAThrottle(t *testing.T) {
+	playWrites(t, 1, false, func(t *testing.T, s *scene) {
+		s.gateway.setQuota(quota{rate: 50 * kB})
+		s.put(0, 3, distinct)
+		s.startCopying("out", 900*kB)
+		require.True(t, within(2*time.Minute, func() bool { return len(s.gateway.sent("out")) == 3 }))
+		sent := time.Now()
+		require.Greater(t, sent.Sub(s.began), 10*time.Second, "the quota has applied")
+		s.awaitCommit(3, time.Minute)
+		assert.WithinDuration(t, sent, s.read("out")[2].Timestamp, time.Second)
+	})
+}
+
 // The broker refuses a timestamp that is more than an hour ahead, wherever it is in the batch.
 func TestTimestampTooFarAhead(t *testing.T) {
 	const n, bad = 100, 23

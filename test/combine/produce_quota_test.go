@@ -2,6 +2,7 @@ package combine
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"testing"
 	"time"
@@ -116,6 +117,25 @@ func TestMessageThatNoTransactionFits(t *testing.T) {
 			p.assertRecovers(t)
 		})
 	}
+}
+
+// A leader that does not respond makes every message run out of time. That is not held against the messages.
+func TestSilentLeaderIsNotTakenForLargeMessages(t *testing.T) {
+	const n = 20
+	playWrites(t, 1, true, func(t *testing.T, s *scene) {
+		end := s.gateway.arrange(mishap{accident: responseLost, count: math.MaxInt})
+		p := s.startCopying("out", 20*kB)
+		for i := range n {
+			s.put(0, 1, func(int) string { return distinct(i) })
+			time.Sleep(30 * time.Second)
+			require.NotContains(t, fmt.Sprint(p.c.Healthy()), "take too long")
+		}
+		require.Error(t, p.c.Healthy())
+		end()
+		s.awaitCommit(n, 90*time.Second)
+		assert.Len(t, s.read("out"), n)
+		p.assertRecovers(t)
+	})
 }
 
 // Under a quota, transactions cost at most a fifth more time and bytes than plain writes.

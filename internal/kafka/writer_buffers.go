@@ -20,13 +20,13 @@ func (bs *batchBuffers) get(size int) []byte {
 	return make([]byte, 0, max(size, min(2*size, batchHead+maxBatchBytes))) // later batches may be larger
 }
 
-// put takes back the buffer of an acknowledged batch.
+// put takes back the buffer of an acknowledged batch. usual is the size of its partition's recent batches.
 //
-// It does not keep one that was far too large for its batch. Any batch may get any buffer, so a single busy
+// It does not keep one that is far too large for those. Any batch may get any buffer, so a single busy
 // partition would otherwise, in time, make the buffers of all partitions as large as its own.
-func (bs *batchBuffers) put(buffer []byte) {
+func (bs *batchBuffers) put(buffer []byte, usual int) {
 	const maxWaste, small = 8, 4 << 10
-	if cap(buffer) <= maxRequestBytes && cap(buffer) <= max(maxWaste*len(buffer), small) {
+	if cap(buffer) <= maxRequestBytes && cap(buffer) <= max(maxWaste*len(buffer), maxWaste*usual, small) {
 		bs.spare.Put(&buffer)
 	}
 }

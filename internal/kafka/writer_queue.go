@@ -116,7 +116,7 @@ func (q *produceQueue) encode(b *produceBatch) {
 	b.encoded, b.partial = b.partial.finish(b.records, now), batchEncoder{}
 	if mayCompress, _ := q.rules.features(now); mayCompress && s.compressor != nil {
 		if compressed, err := s.compressor.compress(s.buffers.get(len(b.encoded)/2), b.encoded); err == nil {
-			s.buffers.put(b.encoded)
+			s.buffers.put(b.encoded, q.usual.bytes)
 			b.encoded, b.codec = compressed, s.compressor.codec
 		}
 	}

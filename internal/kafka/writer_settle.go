@@ -64,7 +64,7 @@ func (q *produceQueue) settle(b *produceBatch, r result) {
 
 func (q *produceQueue) accepted(b *produceBatch) {
 	q.rules.accepted(q.sender.client, q.topic, b)
-	q.sender.buffers.put(b.encoded)
+	q.sender.buffers.put(b.encoded, q.usual.bytes)
 	q.rejected = 0
 }
 

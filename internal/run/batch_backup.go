@@ -8,8 +8,8 @@ import (
 	"github.com/IBM/sarama"
 )
 
-// batchBackup keeps the records of a running batch as they were fetched, in memory that it reuses. It
-// holds no pointers into them.
+// batchBackup keeps the records of a running batch, or a single one, as they were fetched. It reuses its
+// memory, and holds no pointers into them.
 type batchBackup struct {
 	offsets []int64
 	records []savedRecord
@@ -83,6 +83,13 @@ func (b *batchBackup) key(i int) []byte {
 // trim frees the memory that a much larger batch has left behind, which a slow call would keep.
 func (b *batchBackup) trim() {
 	b.offsets, b.records, b.headers, b.bytes = trimmed(b.offsets), trimmed(b.records), trimmed(b.headers), trimmed(b.bytes)
+}
+
+// freeIfLarge frees the memory that a large message has left behind in the backup of a worker.
+func (b *batchBackup) freeIfLarge() {
+	if cap(b.bytes) > 32<<10 {
+		*b = batchBackup{}
+	}
 }
 
 func trimmed[T any](s []T) []T {

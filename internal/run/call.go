@@ -123,7 +123,8 @@ func (r *Runner[M]) invoke(w *worker[M]) error {
 	j := &c.tasks[0].Value
 	m := j.message
 	if j.failure == nil {
-		w.backup.save(j.record)
+		w.backup.reset()
+		w.backup.add(j.record)
 	} else {
 		m = j.copy()
 	}
@@ -159,7 +160,7 @@ func (r *Runner[M]) inspectCall(w *worker[M], err error) result {
 		return r.batches.inspect(c, err)
 	}
 	if j := &c.tasks[0].Value; j.failure == nil {
-		j.own(w.backup.saved())
+		j.restore(&w.backup, 0)
 	}
 	return result{whole: inspect(err)}
 }

@@ -11,7 +11,7 @@ import (
 type worker[M any] struct {
 	wake   chan struct{}
 	call   call[M]
-	backup backup // of a single message on its first attempt
+	backup batchBackup // of a single message on its first attempt
 
 	contexts []callContext // unused ones; see newContext
 }

@@ -25,7 +25,7 @@ func (r *Runner[M]) next(w *worker[M], err error) bool {
 	if err != nil {
 		res = r.inspectCall(w, err)
 	}
-	w.backup.trim()
+	w.backup.freeIfLarge()
 
 	// Reading the clock is a large part of a message's cost. Unless something slow intervenes, one
 	// reading both times the last call and checks the lease for the next.

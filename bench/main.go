@@ -103,7 +103,8 @@ func measure(ctx context.Context) (err error) {
 	}
 	verdict, missed := verdicts(m, *quick)
 	plain := slices.DeleteFunc(slices.Clone(m.Topics), func(rs readings) bool { return rs.keyed() || rs.live() })
-	fmt.Printf("\n%s\n%s\n%s\n%s\n%s\n%s", tables(plain), runTable(m.Topics), batchTable(m.Topics), onceTable(m.Topics), liveTable(m.Topics), verdict)
+	fmt.Printf("\n%s\n%s\n%s\n%s\n%s\n%s\n%s", tables(plain), runTable(m.Topics), batchTable(m.Topics), onceTable(m.Topics),
+		emitTable(m.Topics), liveTable(m.Topics), verdict)
 	fmt.Printf("took %v\n", time.Since(begun).Round(time.Second))
 	if *markdown != "" {
 		if err := publish(m, plain); err != nil {
@@ -120,7 +121,7 @@ func measure(ctx context.Context) (err error) {
 func publish(m measured, plain []readings) error {
 	sections := map[string]string{
 		"machine": machine(), "tables": summary(plain), "run": runTable(m.Topics), "live": liveTable(m.Topics),
-		"batch": batchTable(m.Topics), "once": onceTable(m.Topics), "micro": microTable(m),
+		"batch": batchTable(m.Topics), "once": onceTable(m.Topics), "emit": emitTable(m.Topics), "micro": microTable(m),
 	}
 	if len(m.Topics) == 0 { // no broker was started
 		delete(sections, "machine")

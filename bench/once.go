@@ -58,8 +58,10 @@ func onceBars() []bar {
 }
 
 func onceTable(all []readings) string {
-	return keyedTable(all, "marshal-once", "marshal-emit", "franz-transact", "marshal-zstd", "franz-zstd")
+	return keyedTable(all, "marshal-once", "marshal-emit", "franz-transact")
 }
+
+func emitTable(all []readings) string { return keyedTable(all, "marshal-zstd", "franz-zstd") }
 
 func outputTopic(input string) string { return input + outputSuffix }
 

@@ -24,3 +24,13 @@ func TestEmitBars(t *testing.T) {
 	lines, _ := judgeAll(measured{Topics: []readings{{content{Name: "emit_zstd"}, []map[string]result{results}}}}, true)
 	assert.Equal(t, "bar cpu_emit 1.100 ratio limit<=1.150 met\nbar bytes_emit 1.200 ratio limit<=1.100 missed\n", lines)
 }
+
+func TestEachCopiedTopicIsInATable(t *testing.T) {
+	var all []readings
+	for _, c := range onceContents() {
+		all = append(all, readings{c, []map[string]result{round(map[string]float64{c.Modes[0]: 1, c.Modes[1]: 2})}})
+	}
+	for _, rs := range all {
+		assert.Contains(t, onceTable(all)+emitTable(all), "| "+rs.Name+" |")
+	}
+}

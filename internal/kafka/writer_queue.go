@@ -20,6 +20,7 @@ type produceQueue struct {
 	usual    usualBatch
 	allowed  func() bool // see NewStream; nil for a Writer
 
+	sendOnce bool // its requests must not be repeated while a response is overdue; see askAgain
 	receipts bool // some record may have a Receipt
 	rejected int  // single records that were refused since a batch was accepted
 }

@@ -124,6 +124,17 @@ func (r *produceRequest) oneRecord() bool {
 	return len(r.batches) == 1 && len(r.batches[0].records) == 1
 }
 
+// mayRepeat reports whether a second copy of r may be under way beside the first. A batch that is not
+// idempotent could be appended after later batches.
+func (r *produceRequest) mayRepeat() bool {
+	for i, b := range r.batches {
+		if !b.idempotent || r.queues[i].sendOnce {
+			return false
+		}
+	}
+	return true
+}
+
 // nextRequest takes the next batches of as many queues as fit in a request. A batch with one of the
 // strongerCodecs goes alone, because the broker's version may rule it out.
 func (s *sender) nextRequest(addr string, queues []*produceQueue) *produceRequest {
@@ -217,8 +228,7 @@ func (s *sender) seal(ctx context.Context, r *produceRequest) (err error) {
 
 // send sends r. It returns ErrWithheld if its queues have changed instead.
 //
-// If the response is overdue, it repeats the request on another connection, but only if all batches are
-// idempotent. The first copy could otherwise be appended after later batches.
+// If the response is overdue, it repeats the request on another connection, if that is safe.
 func (s *sender) send(ctx context.Context, r *produceRequest) (*kmsg.ProduceResponse, error) {
 	c, upload := s.client, s.uploadTime(r)
 	ctx, cancel := context.WithTimeout(ctx, c.RequestTimeout()+upload)
@@ -234,7 +244,7 @@ func (s *sender) send(ctx context.Context, r *produceRequest) (*kmsg.ProduceResp
 	}
 	var resp kmsg.Response
 	r.sentAt = time.Now()
-	if slices.ContainsFunc(r.batches, func(b *produceBatch) bool { return !b.idempotent }) {
+	if !r.mayRepeat() {
 		r.wait = upload
 		resp, err = c.roundTripOnce(ctx, n, &r.request)
 	} else { // upload delays a repetition, but not the search for a new leader

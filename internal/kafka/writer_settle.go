@@ -29,7 +29,7 @@ type result struct {
 // settle applies the result for b, which head has returned.
 func (q *produceQueue) settle(b *produceBatch, r result) {
 	if b == q.sequence.inDoubt() {
-		q.settleDoubt(b, r.err)
+		q.settleDoubt(b, r)
 		return
 	}
 	if r.err == nil || b.idempotent && errors.Is(r.err, sarama.ErrDuplicateSequenceNumber) {
@@ -42,9 +42,14 @@ func (q *produceQueue) settle(b *produceBatch, r result) {
 	}
 	cause := refusalOf(r.err)
 	if b.idempotent && (r.repeated || mayBeWritten(r.err)) {
-		if cause == passing || cause == ofTopic {
+		switch {
+		case cause == passing || cause == ofTopic:
 			q.sequence.doubt(b, q.partition)
-		} else {
+		case r.repeated && cause != ofProducer:
+			q.sequence.doubt(b, q.partition)
+			q.askAgain()
+			return
+		default:
 			q.sequence.restart()
 		}
 	}
@@ -73,7 +78,8 @@ func (q *produceQueue) accepted(b *produceBatch) {
 //
 // A broker validates a batch before it looks for a duplicate. So a batch that it refuses for its content was
 // refused the first time too, unless the topic's settings have changed in between.
-func (q *produceQueue) settleDoubt(b *produceBatch, err error) {
+func (q *produceQueue) settleDoubt(b *produceBatch, r result) {
+	err := r.err
 	duplicate := errors.Is(err, sarama.ErrDuplicateSequenceNumber)
 	switch cause := refusalOf(err); {
 	case (duplicate || errors.Is(err, sarama.ErrOutOfOrderSequenceNumber)) && q.sequence.widen():
@@ -82,10 +88,17 @@ func (q *produceQueue) settleDoubt(b *produceBatch, err error) {
 		q.accepted(b)
 	case cause == passing || cause == ofTopic:
 		q.err = err
+	case r.repeated && cause != ofProducer:
+		q.askAgain()
 	default:
 		q.sequence.restart()
 	}
 }
+
+// askAgain has the batch in doubt sent once more, after one of two copies was refused. The cause may have
+// passed before the leader got the other copy, which would then be appended beside the records' next attempt.
+// The queue's requests are no longer repeated, so that the next refusal is final.
+func (q *produceQueue) askAgain() { q.sendOnce, q.receipts = true, true }
 
 // settleProducer handles a leader that does not accept the batch's sequence number or producer ID. It has
 // probably lost its record of them, by retention or an unclean election. The batch is tried again at once,

@@ -2,6 +2,7 @@ package combine
 
 import (
 	"fmt"
+	"math"
 	"testing"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
@@ -84,6 +86,42 @@ func TestResentDeadLetter(t *testing.T) {
 			assert.Equal(t, []string{"first", "old", "new"}, s.update(m, "dlq"))
 		})
 	}
+}
+
+// The first copy of a slow request is refused, but the cause is gone when the second copy is sent.
+func TestRefusalOfARequestThatWasRepeated(t *testing.T) {
+	for _, err := range []*kerr.Error{kerr.InvalidTimestamp, kerr.MessageTooLarge} {
+		t.Run(err.Message, func(t *testing.T) {
+			playWrites(t, 1, false, func(t *testing.T, s *scene) {
+				const n, delay = 4, 12 * time.Second
+				allow := s.gateway.forbid(err, func(b batch) bool { return b.Topic == "out" })
+				s.gateway.arrange(mishap{accident: arrivesLate, delay: delay, count: 2})
+				s.put(0, n, cycle(1))
+				s.startCopying("out", 100)
+				require.True(t, within(time.Minute, func() bool { return len(s.gateway.sent("out")) > 0 }))
+				allow()
+				s.awaitCommit(n, time.Minute)
+				time.Sleep(delay)
+				assert.Equal(t, onceEach(n, cycle(1)), s.outputs("out"))
+			})
+		})
+	}
+}
+
+// A record that is always refused is still found if every request is slow enough to be repeated.
+func TestBadRecordBehindASlowLeader(t *testing.T) {
+	const n, bad = 8, 5
+	playWrites(t, 1, false, func(t *testing.T, s *scene) {
+		s.gateway.forbid(kerr.InvalidRecord, func(b batch) bool {
+			return b.Topic == "out" && b.contains(func(r *kgo.Record) bool { return string(r.Key) == distinct(bad) })
+		})
+		s.gateway.arrange(mishap{accident: arrivesLate, delay: 4 * time.Second, count: math.MaxInt})
+		s.put(0, n, distinct)
+		p := s.startCopying("out", 100)
+		time.Sleep(2 * time.Minute)
+		s.assertNamed(p, bad)
+		assert.Equal(t, onceEach(n, distinct).without(bad), s.outputs("out"))
+	})
 }
 
 // Requests for several partitions and brokers have mishaps again and again, while outputs keep coming.

@@ -88,9 +88,9 @@ func (p *pause) admit() bool {
 }
 
 // exclusive reports whether the calls of two workers must not overlap. A call can outlive its claim if
-// its worker was cut off, or if its drain timed out.
+// its worker was cut off, or if its drain timed out or was ended by a Seek.
 func (s *simulation) exclusive(a, b *worker) bool {
-	return a == b || !a.cutOff && !b.cutOff && s.drainsComplete()
+	return a == b || !a.cutOff && !b.cutOff && !a.soughtInDrain && !b.soughtInDrain && s.drainsComplete()
 }
 
 func (s *simulation) checkOwner(c *call, part part) {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/kafka-marshal/marshal"
@@ -14,7 +15,13 @@ import (
 
 // checkEvent is called with the lock.
 func (s *simulation) checkEvent(w *worker, e marshal.Event) {
-	switch e.Kind {
+	switch claim := (place{Topic: e.Topic, Partition: e.Partition}); e.Kind {
+	case marshal.ClaimDraining, marshal.ClaimResumed, marshal.ClaimStarted:
+		w.draining[claim] = e.Kind == marshal.ClaimDraining
+	case marshal.ClaimReleased:
+		if w.draining[claim] && strings.Contains(e.Text, "set by a Seek") {
+			w.soughtInDrain = true
+		}
 	case marshal.DrainCut:
 		s.happened[eventDrainCut]++
 		if s.Consumer.DrainTimeout == 0 && s.kafkaReliable() {

@@ -25,6 +25,9 @@ type worker struct {
 	cutOff bool // at some time, so its calls may have outlived their claims
 	dead   bool
 
+	draining      map[place]bool // by claim
+	soughtInDrain bool           // at some time, which ends a drain without waiting for its calls
+
 	running     map[*call]bool
 	runningIn   map[place]int // messages of running calls
 	concurrency int           // the highest that it has had
@@ -73,6 +76,7 @@ func (s *simulation) addWorker() *worker {
 		concurrency: s.Run.Concurrency,
 		claims:      map[place]*claimState{},
 		inHook:      map[place]string{},
+		draining:    map[place]bool{},
 		cutOff:      s.underWay[string(eventQuota)],
 	}
 	w.clientID = w.name

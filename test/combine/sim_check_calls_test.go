@@ -87,20 +87,26 @@ func (p *pause) admit() bool {
 	return p.began.IsZero() || p.allowed >= 0
 }
 
-// exclusive reports whether the calls of two workers must not overlap. A call can outlive its claim if
-// its worker was cut off, or if its drain timed out or was ended by a Seek.
-func (s *simulation) exclusive(a, b *worker) bool {
-	return a == b || !a.cutOff && !b.cutOff && !a.soughtInDrain && !b.soughtInDrain && s.drainsComplete()
+// exclusive reports whether two calls must not overlap. A call can outlive its claim if its worker was cut
+// off, or if its drain timed out or was ended by a Seek.
+func (s *simulation) exclusive(a, b *call) bool {
+	return a.worker == b.worker || !a.worker.cutOff && !b.worker.cutOff && !a.abandoned && !b.abandoned && s.drainsComplete()
+}
+
+// sharesOwner reports whether c has a message of a claim that must have the same owner as p.
+func (s *simulation) sharesOwner(c *call, p place) bool {
+	set := s.setOf(p)
+	return slices.ContainsFunc(c.parts, func(q part) bool { return slices.Contains(set, s.claimOf(q.place)) })
 }
 
 func (s *simulation) checkOwner(c *call, part part) {
-	for _, other := range s.workers {
-		if other == c.worker || len(other.running) == 0 || !s.exclusive(c.worker, other) || s.count(eventRecreate) > 0 {
+	for _, w := range s.workers {
+		if w == c.worker || s.count(eventRecreate) > 0 {
 			continue
 		}
-		for p, running := range other.runningIn {
-			if running > 0 && slices.Contains(s.setOf(part.place), s.claimOf(p)) {
-				s.violate("one owner", fmt.Sprintf("%v has %v while %v runs a call of %v", c, part.place, other, p))
+		for other := range w.running {
+			if s.exclusive(c, other) && s.sharesOwner(other, part.place) {
+				s.violate("one owner", fmt.Sprintf("%v has %v beside %v", c, part.place, other))
 			}
 		}
 	}
@@ -171,7 +177,7 @@ func (s *simulation) checkKeyIsFree(c *call, in *input) {
 		return
 	}
 	for _, other := range in.lane.running {
-		if s.exclusive(c.worker, other.worker) && (other.worker == c.worker || !in.deleted) {
+		if s.exclusive(c, other) && (other.worker == c.worker || !in.deleted) {
 			s.violate("one call for a key", fmt.Sprintf("%v has %v, whose key is running in %v", c, in, other))
 		}
 	}

@@ -20,7 +20,9 @@ func (s *simulation) checkEvent(w *worker, e marshal.Event) {
 		w.draining[claim] = e.Kind == marshal.ClaimDraining
 	case marshal.ClaimReleased:
 		if w.draining[claim] && strings.Contains(e.Text, "set by a Seek") {
-			w.soughtInDrain = true
+			for c := range w.running {
+				c.abandoned = c.abandoned || s.sharesOwner(c, claim)
+			}
 		}
 	case marshal.DrainCut:
 		s.happened[eventDrainCut]++

@@ -34,6 +34,7 @@ type call struct {
 	dice   *rand.Rand
 
 	unavailable bool // it has returned Unavailable
+	abandoned   bool // a Seek has ended the drain that was waiting for it
 }
 
 // part describes the messages that a call has of one partition.

@@ -25,8 +25,7 @@ type worker struct {
 	cutOff bool // at some time, so its calls may have outlived their claims
 	dead   bool
 
-	draining      map[place]bool // by claim
-	soughtInDrain bool           // at some time, which ends a drain without waiting for its calls
+	draining map[place]bool // by claim
 
 	running     map[*call]bool
 	runningIn   map[place]int // messages of running calls

@@ -26,6 +26,9 @@ type result struct {
 	repeated bool                                            // the request was sent twice, and this is only one outcome
 }
 
+// leavesDoubt reports whether the leader may have appended one copy of a batch and refused the other.
+func (r result) leavesDoubt() bool { return r.repeated && refusalOf(r.err) != ofProducer }
+
 // settle applies the result for b, which head has returned.
 func (q *produceQueue) settle(b *produceBatch, r result) {
 	if b == q.sequence.inDoubt() {
@@ -45,7 +48,7 @@ func (q *produceQueue) settle(b *produceBatch, r result) {
 		switch {
 		case cause == passing || cause == ofTopic:
 			q.sequence.doubt(b, q.partition)
-		case r.repeated && cause != ofProducer:
+		case r.leavesDoubt():
 			q.sequence.doubt(b, q.partition)
 			q.askAgain()
 			return
@@ -88,7 +91,7 @@ func (q *produceQueue) settleDoubt(b *produceBatch, r result) {
 		q.accepted(b)
 	case cause == passing || cause == ofTopic:
 		q.err = err
-	case r.repeated && cause != ofProducer:
+	case r.leavesDoubt():
 		q.askAgain()
 	default:
 		q.sequence.restart()

@@ -400,11 +400,10 @@ func TestAnotherHashWhereNoBaseIsLeftEndsNoClaim(t *testing.T) {
 	m := b.marshaler("a")
 	_, own := b.listenedConsumer(t, m, ConsumerOptions{}, "t")
 	eventually(t, "claims", func() bool { return len(own.of(ClaimStarted)) == 4 })
-	_, next, err := b.Offsets(MarshalTopic, lease.ShardOf(testGroup))
-	require.NoError(t, err)
-	require.NoError(t, b.DeleteRecords(MarshalTopic, lease.ShardOf(testGroup), next-1))
+	last := m.State().Offset
+	require.NoError(t, b.DeleteRecords(MarshalTopic, lease.ShardOf(testGroup), last))
 	b.AppendRecords(wire.AppendRecord(nil, &lease.Record{Kind: lease.KindHeartbeat, Version: lease.WireVersion, Instance: lease.InstanceID{9}, Seq: 2,
-		Heartbeat: lease.Heartbeat{P: next - 1, Hash: 1}}))
+		Heartbeat: lease.Heartbeat{P: last, Hash: 1}}))
 	eventually(t, "the second reading", func() bool {
 		return slices.ContainsFunc(own.of(HistoryDiffers), func(e Event) bool { return strings.Contains(e.Text, "history is unchanged") })
 	})

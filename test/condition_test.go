@@ -57,7 +57,7 @@ func TestConditionsOfAChannelConsumerReachALateObserver(t *testing.T) {
 	assert.Contains(t, m.State().String(), "stalled at offset 1 since ")
 
 	// The observer can only start from a snapshot that is newer than the report.
-	require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, lease.ShardOf(testGroup), m.State().Offset+1))
+	b.expireHistory(m)
 	b.AppendRecords(wire.AppendRecord(nil, &lease.Record{Kind: lease.KindProbe, Probe: lease.Probe{Nonce: 1, WantsBase: true}}))
 	observer := b.observer()
 	observed := func() marshal.State { return sees(observer, testGroup) }

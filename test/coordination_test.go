@@ -165,18 +165,18 @@ func TestExtraCoordinationTopicPartitionsChangeNothing(t *testing.T) {
 func TestInvisibleTailOfShardDoesNotBlockJoining(t *testing.T) {
 	t.Parallel()
 	shard := lease.ShardOf(testGroup)
-	for name, hide := range map[string]func(b *testEnv){
-		"a commit marker": func(b *testEnv) {
+	for name, hide := range map[string]func(b *testEnv, first *marshal.Marshaler){
+		"a commit marker": func(b *testEnv, _ *marshal.Marshaler) {
 			b.transact(marshal.MarshalTopic, shard, true, "foreign")
 			b.ExpectForeign("they come with the marker")
 		},
-		"an abort marker": func(b *testEnv) {
+		"an abort marker": func(b *testEnv, _ *marshal.Marshaler) {
 			b.transact(marshal.MarshalTopic, shard, false, "foreign")
 			b.ExpectForeign("they come with the marker")
 		},
-		"nothing":     func(*testEnv) {},
-		"a cut start": func(b *testEnv) { require.NoError(b.t, b.DeleteRecords(marshal.MarshalTopic, shard, -1)) },
-		"a batch of which the cleaner has left nothing": func(b *testEnv) {
+		"nothing":     func(*testEnv, *marshal.Marshaler) {},
+		"a cut start": (*testEnv).expireHistory,
+		"a batch of which the cleaner has left nothing": func(b *testEnv, _ *marshal.Marshaler) {
 			b.ExpectForeign("the cleaner's work is their records")
 			first, err := b.Produce(marshal.MarshalTopic, shard, testutil.Text("of nobody"), testutil.Text("of nobody"))
 			require.NoError(b.t, err)
@@ -184,7 +184,7 @@ func TestInvisibleTailOfShardDoesNotBlockJoining(t *testing.T) {
 				return testutil.Compact(raw, func(offset int64) bool { return offset != first && offset != first+1 })
 			}))
 		},
-		"a batch that is gone": func(b *testEnv) {
+		"a batch that is gone": func(b *testEnv, _ *marshal.Marshaler) {
 			b.ExpectForeign("they write what is gone then")
 			first, err := b.Produce(marshal.MarshalTopic, shard, testutil.Text("of nobody"))
 			require.NoError(b.t, err)
@@ -195,7 +195,7 @@ func TestInvisibleTailOfShardDoesNotBlockJoining(t *testing.T) {
 				return raw
 			}))
 		},
-		"records that never end": func(b *testEnv) {
+		"records that never end": func(b *testEnv, _ *marshal.Marshaler) {
 			b.ExpectForeign("another group's records are no records of ours here")
 			ctx, cancel := context.WithCancel(context.Background())
 			var wg sync.WaitGroup
@@ -220,7 +220,7 @@ func TestInvisibleTailOfShardDoesNotBlockJoining(t *testing.T) {
 				if alone {
 					m.Terminate()
 				}
-				hide(b)
+				hide(b, m)
 				watch := testenv.StartStopwatch(t)
 				m2 := b.marshaler("b")
 				b.consumer(m2, marshal.ConsumerOptions{}, "t")
@@ -310,7 +310,7 @@ func TestANewcomerToAShardWhoseBeginningIsGoneStartsFromASnapshotOfThoseWhoAreTh
 	m1 := b.marshaler("a")
 	b.consumer(m1, marshal.ConsumerOptions{}, "t")
 	eventually(t, "all", func() bool { return holds(m1) == 4 })
-	require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, lease.ShardOf(testGroup), -1))
+	b.expireHistory(m1)
 	m2 := b.marshaler("b")
 	b.consumer(m2, marshal.ConsumerOptions{}, "t")
 	share(t, 4, m1, m2)

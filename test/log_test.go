@@ -122,9 +122,7 @@ func TestLogOfATopicWhoseStartWasCut(t *testing.T) {
 	m := b.member("a", testGroup, "t")
 	eventually(t, "claims", func() bool { return holds(m) == 4 })
 	shard := lease.ShardOf(testGroup)
-	_, next, err := b.Offsets(marshal.MarshalTopic, shard)
-	require.NoError(t, err)
-	require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, shard, next-1))
+	require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, shard, m.State().Offset))
 	c := b.looker()
 	for _, r := range b.log(c, testGroup) {
 		require.False(t, r.Replayed, "no snapshot is left")

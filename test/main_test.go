@@ -87,6 +87,13 @@ func (b *testEnv) marshaler(client string, options ...marshal.Option) *marshal.M
 	return m
 }
 
+// expireHistory deletes the coordination records that m has read. Deleting up to the log's end could take one
+// that it has not, which would end its claims.
+func (b *testEnv) expireHistory(m *marshal.Marshaler) {
+	b.t.Helper()
+	require.NoError(b.t, b.DeleteRecords(marshal.MarshalTopic, lease.ShardOf(testGroup), m.State().Offset+1))
+}
+
 func (b *testEnv) consumer(m *marshal.Marshaler, o marshal.ConsumerOptions, topics ...string) *marshal.Consumer {
 	b.t.Helper()
 	if o.WatchInterval == 0 {

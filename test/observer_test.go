@@ -116,9 +116,7 @@ func TestAnObserverReportsAGroupWhoseHistoryWasCutUntilASnapshotComes(t *testing
 	m := b.member("a", testGroup, "t")
 	eventually(t, "claims", func() bool { return holds(m) == 4 })
 	other := b.member("b", "other", "t")
-	_, next, err := b.Offsets(marshal.MarshalTopic, lease.ShardOf(testGroup))
-	require.NoError(t, err)
-	require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, lease.ShardOf(testGroup), next-1))
+	require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, lease.ShardOf(testGroup), m.State().Offset))
 	c := b.observer()
 	var s marshal.State
 	eventually(t, "a group that cannot be read", func() bool { s = sees(c, testGroup); return s.Unreadable != "" })

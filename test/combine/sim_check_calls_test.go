@@ -211,10 +211,12 @@ func (s *simulation) checkHook(w *worker, name string, c *marshal.Claim) {
 	if name == onAssigned && state != nil || name != onAssigned && (state == nil || state.claim != c) {
 		s.violate("hooks come in pairs", hook)
 	}
-	for q, running := range w.runningIn {
-		waitsForSet := name == onRevoked && slices.Contains(s.setOf(q), p)
-		if running > 0 && (s.claimOf(q) == p || waitsForSet) {
-			s.violate("hooks wait for calls", fmt.Sprintf("%s starts beside a call of %v", hook, q))
+	for running := range w.running {
+		for _, q := range running.parts {
+			waitsForSet := name == onRevoked && slices.Contains(s.setOf(q.place), p)
+			if s.claimOf(q.place) == p || waitsForSet {
+				s.violate("hooks wait for calls", fmt.Sprintf("%s starts beside a call of %v", hook, q.place))
+			}
 		}
 	}
 	if !s.handoversClean() {

@@ -77,7 +77,6 @@ func (s *simulation) begin(ctx context.Context, w *worker, msgs []*marshal.Messa
 	w.running[c] = true
 	for _, in := range c.inputs {
 		in.calls++
-		w.runningIn[in.place]++
 		if in.lane != nil && !slices.Contains(in.lane.running, c) {
 			in.lane.running = append(in.lane.running, c)
 		}
@@ -122,7 +121,6 @@ func (s *simulation) end(c *call) {
 		w.pause.noteResult()
 	}
 	for _, in := range c.inputs {
-		w.runningIn[in.place]--
 		if in.lane != nil {
 			in.lane.running = slices.DeleteFunc(in.lane.running, func(other *call) bool { return other == c })
 		}

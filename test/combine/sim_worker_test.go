@@ -28,8 +28,7 @@ type worker struct {
 	draining map[place]bool // by claim
 
 	running     map[*call]bool
-	runningIn   map[place]int // messages of running calls
-	concurrency int           // the highest that it has had
+	concurrency int // the highest that it has had
 	pause       pause
 	claims      map[place]*claimState // from OnAssigned to OnRevoked or OnLost
 	inHook      map[place]string
@@ -71,7 +70,6 @@ func (s *simulation) addWorker() *worker {
 		name:        fmt.Sprint("w", len(s.workers)),
 		done:        make(chan struct{}),
 		running:     map[*call]bool{},
-		runningIn:   map[place]int{},
 		concurrency: s.Run.Concurrency,
 		claims:      map[place]*claimState{},
 		inHook:      map[place]string{},

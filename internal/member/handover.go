@@ -105,6 +105,9 @@ func (m *Member) Drained(k lease.Key, epoch int64, topicID lease.TopicID, ps []P
 		m.claims.unsent = true
 		m.claims.deferRelease = m.claims.draining > 0
 		for _, p := range ps {
+			if !p.TopicID.Same(topicID) {
+				continue // the topic is being re-created, and this offset means nothing under topicID
+			}
 			p.Finished = p.finishedIn(topicID)
 			p.Epoch, p.TopicID = epoch, topicID
 			m.notePosition(p) // a heartbeat records them if the Release has no effect
@@ -117,9 +120,16 @@ func (m *Member) Drained(k lease.Key, epoch int64, topicID lease.TopicID, ps []P
 // offsets that hold no message to deliver or through work that the drain did not wait for. The
 // Release may still have to wait for a Join, or be written again. A heartbeat with the new position
 // can then precede it, and the Release should not state less.
+//
+// If the topic has been re-created since the drain, its offsets are dropped, and the Release carries
+// the unconfirmed positions instead. The world state would take the old ID for the newest, if it had
+// not seen it before, and skip all later progress.
 func (c *claim) advanceOffsets(p Position) {
+	if !p.TopicID.Same(c.topicID) {
+		c.offsets = nil
+	}
 	for i := range c.offsets {
-		if o := &c.offsets[i]; o.Key == p.Key && p.TopicID.Same(c.topicID) && p.Next >= o.Next {
+		if o := &c.offsets[i]; o.Key == p.Key && p.Next >= o.Next {
 			o.Next, o.Finished = p.Next, p.finishedIn(o.TopicID)
 		}
 	}

@@ -11,8 +11,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/policy"
 )
 
-func TestADrainedPositionIsRaisedNeverLoweredAndInItsLifeAlone(t *testing.T) {
-	id, other := lease.TopicID{1}, lease.TopicID{2}
+func TestADrainedPositionIsRaisedNeverLowered(t *testing.T) {
+	id := lease.TopicID{1}
 	for _, c := range []struct {
 		name string
 		p    Position
@@ -22,13 +22,75 @@ func TestADrainedPositionIsRaisedNeverLoweredAndInItsLifeAlone(t *testing.T) {
 		{"in a life that is not known", Position{Key: part(1), Next: 8}, []int64{5, 8}},
 		{"further back", Position{Key: part(1), TopicID: id, Next: 6}, []int64{5, 7}},
 		{"another partition", Position{Key: part(2), TopicID: id, Next: 8}, []int64{5, 7}},
-		{"another life of the topic", Position{Key: part(1), TopicID: other, Next: 8}, []int64{5, 7}},
 	} {
 		q := claim{topicID: id, offsets: []Position{{Key: part(0), Next: 5}, {Key: part(1), Next: 7}}}
 		q.advanceOffsets(c.p)
 		assert.Equal(t, c.want, []int64{q.offsets[0].Next, q.offsets[1].Next}, c.name)
 		assert.Len(t, q.offsets, 2)
 	}
+}
+
+// The world state takes any topic ID that it has not seen for the newest. If a Release named the ID
+// of the drain after a heartbeat had named a later one, no progress would ever be recorded again.
+func TestATopicRecreatedAfterTheDrainKeepsItsNewID(t *testing.T) {
+	old, recreated := lease.TopicID{1}, lease.TopicID{2}
+	for name, test := range map[string]struct {
+		whole bool
+		stop  func(p *proc)
+	}{
+		"release":                  {false, func(p *proc) { p.want(want()) }},
+		"release of a whole topic": {true, func(p *proc) { p.want(want()) }},
+		"leave":                    {false, func(p *proc) { p.leave(false, 0) }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newScript(t)
+			interest, key := some(1), part(0)
+			if interest.Whole = test.whole; test.whole {
+				key.Partition = lease.WholeTopic
+			}
+			p := s.process("p", Config{}, want(interest))
+			s.pass(3 * time.Second)
+			epoch := p.keys[key].Epoch
+
+			p.slow = true
+			p.lose = func(r *lease.Record) bool { return r.Kind == lease.KindRelease || r.Kind == lease.KindLeave }
+			test.stop(p)
+			p.do(p.m.Drained(key, epoch, old, []Position{{Key: part(0), TopicID: old, Next: 5}}, p.clock(false)))
+			p.do(p.m.Positions([]Position{{Key: part(0), Epoch: epoch, TopicID: recreated}}, lease.Load{}, p.clock(false)))
+			p.do(p.m.Flush(p.clock(false)))
+			s.pass(writing + reading)
+			require.True(t, p.holds(key))
+			p.lose = nil
+			s.until(time.Minute, "released", func() bool { return !p.holds(key) })
+
+			progress, _ := p.log.World().Progress("t", 0)
+			assert.Equal(t, recreated, progress.TopicID)
+			assert.Zero(t, progress.Next)
+		})
+	}
+}
+
+// While a re-creation is being noticed, the claim of a whole topic can hold partitions of both IDs.
+func TestADrainDoesNotRecordAnOffsetUnderAnotherTopicID(t *testing.T) {
+	old, recreated := lease.TopicID{1}, lease.TopicID{2}
+	whole := lease.Key{Topic: "t", Partition: lease.WholeTopic}
+	interest := some(2)
+	interest.Whole = true
+	s := newScript(t)
+	p := s.process("p", Config{}, want(interest))
+	s.pass(3 * time.Second)
+
+	p.slow = true
+	p.want(want())
+	positions := []Position{{Key: part(0), TopicID: recreated}, {Key: part(1), TopicID: old, Next: 100}}
+	p.do(p.m.Drained(whole, p.keys[whole].Epoch, recreated, positions, p.clock(false)))
+	p.do(p.m.Flush(p.clock(false)))
+	s.until(time.Second, "released", func() bool { return !p.holds(whole) })
+
+	progress, _ := p.log.World().Progress("t", 0)
+	assert.Equal(t, recreated, progress.TopicID)
+	progress, _ = p.log.World().Progress("t", 1)
+	assert.NotEqual(t, recreated, progress.TopicID, "the next owner would skip 100 messages of the new topic")
 }
 
 // The plan does not know yet what a Release under way makes of the shares.

@@ -184,7 +184,7 @@ func (s *simulation) checkRepeats(in *input, w written) {
 	letters := s.originalLetters(in, w)
 	for _, c := range finished {
 		n := w.outputs[origin{in, c}]
-		if s.Consumer.ExactlyOnce && n != 0 && n != in.outputs {
+		if s.Consumer.ExactlyOnce && n != 0 && (n%in.outputs != 0 || n > in.outputs*c.copiesOf(in)) {
 			s.violate("exactly once", fmt.Sprintf("%v has %d of the %d outputs of %v", in, n, in.outputs, c))
 		}
 	}

@@ -46,6 +46,15 @@ type part struct {
 
 func (c *call) String() string { return fmt.Sprintf("call %d on %v", c.id, c.worker) }
 
+// copiesOf returns how many results the call may have for a message. That is one, except in a replay: a
+// message that was redelivered can have several dead letters, and one batch can replay them all.
+func (c *call) copiesOf(in *input) int {
+	if !c.replay {
+		return 1
+	}
+	return len(slices.DeleteFunc(slices.Clone(c.inputs), func(other *input) bool { return other != in }))
+}
+
 func (c *call) partOf(p place) part {
 	for _, part := range c.parts {
 		if part.place == p {

@@ -2,12 +2,14 @@ package combine
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
@@ -124,6 +126,33 @@ func TestSimulationNoticesBrokenPromises(t *testing.T) {
 			for _, rule := range test.want {
 				assert.True(t, s.violated(rule), "no violation of %q, only %v", rule, s.violations)
 			}
+		})
+	}
+}
+
+func TestSimulationAllowsOneResultForEachCopyInAReplay(t *testing.T) {
+	tests := map[string]struct {
+		replay          bool
+		copies, results int
+		repeated        bool
+	}{
+		"two results of two copies":   {replay: true, copies: 2, results: 2},
+		"three results of two copies": {replay: true, copies: 2, results: 3, repeated: true},
+		"two results of one copy":     {replay: true, copies: 1, results: 2, repeated: true},
+		"two copies outside a replay": {copies: 2, results: 2, repeated: true},
+	}
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			in := &input{}
+			c := &call{replay: test.replay, inputs: slices.Repeat([]*input{in}, test.copies)}
+			repeated := func(outputs []*kgo.Record, letters []letter) bool {
+				s := newSimulation(1, plan{})
+				s.t, s.inputs, s.calls = t, []*input{in}, []*call{c}
+				s.checkWrittenOnce(outputs, map[*input][]letter{in: letters})
+				return s.violated("a resend repeats nothing")
+			}
+			assert.Equal(t, test.repeated, repeated(slices.Repeat([]*kgo.Record{{Value: []byte("0 0 0 ")}}, test.results), nil), "outputs")
+			assert.Equal(t, test.repeated, repeated(nil, slices.Repeat([]letter{{call: c}}, test.results)), "dead letters")
 		})
 	}
 }

@@ -192,21 +192,23 @@ func (s *simulation) throttleWrites(t target) {
 // most dead letters. A message that is redelivered has another call.
 func (s *simulation) checkWrittenOnce(outputs []*kgo.Record, letters map[*input][]letter) {
 	const rule = "a resend repeats nothing"
-	seen := map[string]bool{}
+	type output struct{ input, call, index int }
+	seen := map[output]int{}
 	for _, record := range outputs {
-		label := string(bytes.TrimRight(record.Value, "\x00"))
-		if seen[label] {
-			s.violate(rule, fmt.Sprintf("out/%d@%d repeats the output with input, call and index %s", record.Partition, record.Offset, label))
+		var o output
+		_, err := fmt.Fscan(bytes.NewReader(record.Value), &o.input, &o.call, &o.index)
+		must(s.t, err)
+		in, c := s.inputs[o.input], s.calls[o.call]
+		if seen[o]++; seen[o] > c.copiesOf(in) {
+			s.violate(rule, fmt.Sprintf("out/%d@%d repeats output %d of %v in %v", record.Partition, record.Offset, o.index, in, c))
 		}
-		seen[label] = true
 	}
-	written := map[origin]bool{}
 	for in, its := range letters {
+		written := map[*call]int{}
 		for _, l := range its {
-			if l.call != nil && written[origin{in, l.call}] {
-				s.violate(rule, fmt.Sprintf("%v has two dead letters of %v", in, l.call))
+			if written[l.call]++; l.call != nil && written[l.call] > l.call.copiesOf(in) {
+				s.violate(rule, fmt.Sprintf("%v has %d dead letters of %v", in, written[l.call], l.call))
 			}
-			written[origin{in, l.call}] = true
 		}
 	}
 }

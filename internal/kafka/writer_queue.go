@@ -49,6 +49,10 @@ func newBatch(records []*Record) *produceBatch {
 // shrunk reports whether the batch has one of the strongerCodecs.
 func (b *produceBatch) shrunk() bool { return b.nextCodec > 0 && b.codec != (codec{}) }
 
+func (b *produceBatch) hasKeyless() bool {
+	return slices.ContainsFunc(b.records, func(r *Record) bool { return r.Key == nil })
+}
+
 func (q *produceQueue) add(r *Record) {
 	size := r.MaxSize()
 	if n := len(q.batches); n == 0 || q.batches[n-1].size+size > maxBatchBytes {

@@ -22,6 +22,9 @@ var noProducer = producer{-1, -1}
 // other records must not get its numbers: the broker would acknowledge them without appending them. Such a
 // batch is in doubt. Its records go back to the caller with their error and a Receipt, but the batch stays
 // here, and is sent again before anything else. The receipts then show that the records are written.
+//
+// A batch that is refused for a reason other than its content is in doubt too. The reason can pass, and a
+// proxy may deliver a second copy of the request afterwards.
 type sequence struct {
 	producer producer // noProducer until it has one, and after a restart
 	retired  producer // the one before the last restart, which it must not use again

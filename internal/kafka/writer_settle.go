@@ -44,15 +44,17 @@ func (q *produceQueue) settle(b *produceBatch, r result) {
 		return
 	}
 	cause := refusalOf(r.err)
-	if b.idempotent && (r.repeated || mayBeWritten(r.err)) {
-		switch {
-		case cause == passing || cause == ofTopic:
+	if b.idempotent {
+		switch refused := !r.repeated && !mayBeWritten(r.err); {
+		case refused && cause == passing && b.hasKeyless():
+			q.sequence.restart() // a doubt would keep those records from going to another partition
+		case cause == passing || cause == ofTopic: // even if refused, because a late copy may be accepted
 			q.sequence.doubt(b, q.partition)
 		case r.leavesDoubt():
 			q.sequence.doubt(b, q.partition)
 			q.askAgain()
 			return
-		default:
+		case !refused:
 			q.sequence.restart()
 		}
 	}

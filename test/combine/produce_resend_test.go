@@ -108,6 +108,74 @@ func TestRefusalOfARequestThatWasRepeated(t *testing.T) {
 	}
 }
 
+// A request is refused, and a copy of it arrives when the cause is gone. If another batch had got its
+// sequence numbers by then, records would be repeated, or acknowledged without being appended.
+func TestLateCopyOfARefusedRequest(t *testing.T) {
+	handlers := map[string]func(*marshal.Message) error{
+		"out": copyTo("out"),
+		"dlq": func(*marshal.Message) error { return marshal.Permanent(errDown) },
+	}
+	for topic, handle := range handlers {
+		for _, err := range []*kerr.Error{kerr.TopicAuthorizationFailed, kerr.NotEnoughReplicas} {
+			t.Run(topic+"/"+err.Message, func(t *testing.T) {
+				playWrites(t, 1, false, func(t *testing.T, s *scene) {
+					const delay = 20 * time.Second
+					put := func(key string) { s.put(0, 1, func(int) string { return key }) }
+					refusal := s.k.Kfake().Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: topic, Err: err, Count: -1})
+					s.gateway.arrange(mishap{accident: arrivesTwice, delay: delay, count: 1})
+					s.ro.DeadLetterTopic = "dlq"
+					s.start("a", s.each(handle))
+					put("first")
+					require.True(t, within(time.Minute, func() bool { return len(s.gateway.sent(topic)) > 0 }))
+					put("second")
+					time.Sleep(delay - 50*ms)
+					refusal.Remove()
+					s.awaitCommit(2, time.Minute)
+					time.Sleep(time.Second)
+					var keys []string
+					for _, r := range s.read(topic) {
+						keys = append(keys, string(r.Key))
+					}
+					assert.ElementsMatch(t, []string{"first", "second"}, keys)
+				})
+			})
+		}
+	}
+}
+
+// An output without a key can leave a partition that refuses it. Its sequence number is not used again,
+// because a late copy of the request could still take it.
+func TestRefusedOutputWithoutAKeyGoesToAnotherPartition(t *testing.T) {
+	playWrites(t, 1, false, func(t *testing.T, s *scene) {
+		must(t, s.k.CreateTopic("wide", 2, nil))
+		var refused []batch // all for the partition of the first attempt
+		var accepted []batch
+		s.gateway.forbid(kerr.NotEnoughReplicas, func(b batch) bool {
+			switch {
+			case b.Topic != "wide":
+				return false
+			case len(refused) == 0 || b.Partition == refused[0].Partition && len(accepted) == 0:
+				refused = append(refused, b)
+				return true
+			}
+			accepted = append(accepted, b)
+			return false
+		})
+		s.start("a", s.each(func(m *marshal.Message) error { return m.Emit(marshal.Output{Topic: "wide", Value: m.Value}) }))
+		s.put(0, 1, distinct)
+		s.awaitCommit(1, 10*time.Minute)
+		for i := range 40 { // some go to the partition that has recovered
+			s.put(0, 1, distinct)
+			s.awaitCommit(i+2, time.Minute)
+		}
+		s.gateway.locked(func() {
+			for _, b := range accepted {
+				assert.False(t, b.Partition == refused[0].Partition && b.ProducerID == refused[0].ProducerID)
+			}
+		})
+	})
+}
+
 // A record that is always refused is still found if every request is slow enough to be repeated.
 func TestBadRecordBehindASlowLeader(t *testing.T) {
 	const n, bad = 8, 5

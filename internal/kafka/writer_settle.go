@@ -45,8 +45,8 @@ func (q *produceQueue) settle(b *produceBatch, r result) {
 	}
 	cause := refusalOf(r.err)
 	if b.idempotent {
-		switch refused := !r.repeated && !mayBeWritten(r.err); {
-		case refused && cause == passing && b.hasKeyless():
+		switch unwritten := !r.repeated && !mayBeWritten(r.err); {
+		case unwritten && cause == passing && b.hasKeyless():
 			q.sequence.restart() // a doubt would keep those records from going to another partition
 		case cause == passing || cause == ofTopic: // even if refused, because a late copy may be accepted
 			q.sequence.doubt(b, q.partition)
@@ -54,7 +54,7 @@ func (q *produceQueue) settle(b *produceBatch, r result) {
 			q.sequence.doubt(b, q.partition)
 			q.askAgain()
 			return
-		case !refused:
+		case !unwritten:
 			q.sequence.restart()
 		}
 	}

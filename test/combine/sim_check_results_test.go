@@ -58,6 +58,14 @@ func (s *simulation) checkResults(complete bool) {
 	s.checkRate()
 }
 
+// originOf returns where an output comes from, and its index among the outputs of that message.
+func (s *simulation) originOf(output *kgo.Record) (_ origin, index int) {
+	var inputID, callID int
+	_, err := fmt.Fscan(bytes.NewReader(output.Value), &inputID, &callID, &index)
+	must(s.t, err)
+	return origin{s.inputs[inputID], s.calls[callID]}, index
+}
+
 // checkOutputs checks that outputs come from successful calls, and first appear in the order of their key.
 func (s *simulation) checkOutputs(records []*kgo.Record) map[origin]int {
 	type position struct{ input, index int }
@@ -65,12 +73,9 @@ func (s *simulation) checkOutputs(records []*kgo.Record) map[origin]int {
 	seen := map[position]bool{}
 	newest := map[*lane]position{}
 	for _, record := range records {
-		var at position
-		var callID int
-		_, err := fmt.Fscan(bytes.NewReader(record.Value), &at.input, &callID, &at.index)
-		must(s.t, err)
-		in, c := s.inputs[at.input], s.calls[callID]
-		counts[origin{in, c}]++
+		from, index := s.originOf(record)
+		in, c, at := from.input, from.call, position{from.input.id, index}
+		counts[from]++
 		s.checkOutputOptions(record, in, c)
 		if !slices.Contains(in.successes, c) && !slices.Contains(in.letters, c) {
 			s.violate("failed calls have no outputs", fmt.Sprintf("%v has an output of %v", in, c))

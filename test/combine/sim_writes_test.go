@@ -1,7 +1,6 @@
 package combine
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -192,15 +191,16 @@ func (s *simulation) throttleWrites(t target) {
 // most dead letters. A message that is redelivered has another call.
 func (s *simulation) checkWrittenOnce(outputs []*kgo.Record, letters map[*input][]letter) {
 	const rule = "a resend repeats nothing"
-	type output struct{ input, call, index int }
+	type output struct {
+		origin
+		index int
+	}
 	seen := map[output]int{}
 	for _, record := range outputs {
-		var o output
-		_, err := fmt.Fscan(bytes.NewReader(record.Value), &o.input, &o.call, &o.index)
-		must(s.t, err)
-		in, c := s.inputs[o.input], s.calls[o.call]
-		if seen[o]++; seen[o] > c.copiesOf(in) {
-			s.violate(rule, fmt.Sprintf("out/%d@%d repeats output %d of %v in %v", record.Partition, record.Offset, o.index, in, c))
+		from, index := s.originOf(record)
+		o := output{from, index}
+		if seen[o]++; seen[o] > o.call.copiesOf(o.input) {
+			s.violate(rule, fmt.Sprintf("out/%d@%d repeats output %d of %v in %v", record.Partition, record.Offset, o.index, o.input, o.call))
 		}
 	}
 	for in, its := range letters {

@@ -315,7 +315,7 @@ func TestCallsThatMakeNoSense(t *testing.T) {
 		{"demo -plant typo", "-plant typo: use one of overlap"},
 		{"dev -addr 9092", "-addr 9092: use host:port"},
 		{"dev -addr 127.0.0.1:99999", "use host:port"},
-		{"verify -since 7days", "use a duration"},
+		{"verify -brokers a:1 -since 7dys", "use a duration"},
 		{"version 1", `unexpected argument "1"`},
 		{"demo -brokers", "-brokers needs a value"},
 	} {

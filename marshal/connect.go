@@ -61,7 +61,7 @@ func (e *unreadableError) Unwrap() error { return e.err }
 
 // parse reads the flags and the file of -config.
 func (t *tool) parse(args []string) error {
-	if err := parse(t.flags, args); err != nil {
+	if err := parseNoting(t.flags, args, func(note string) { t.notef("%s", note) }); err != nil {
 		return err
 	}
 	if *t.output != "table" && *t.output != "json" {

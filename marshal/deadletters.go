@@ -112,20 +112,6 @@ func (t *letterTool) parse(args []string) (err error) {
 	return nil
 }
 
-// parseMoment parses a time, or a duration before now. It returns the zero time for "".
-func (t *tool) parseMoment(name, value string) (time.Time, error) {
-	if value == "" {
-		return time.Time{}, nil
-	}
-	if d, ok := parseDuration(value); ok && d >= 0 {
-		return time.Now().Add(-d), nil
-	}
-	if _, _, ok := parseTimestamp(value); !ok {
-		return time.Time{}, usagef("-%s %s: use a duration such as 2h, or a time as in 2006-01-02T15:04:05Z", name, value)
-	}
-	return t.parseTime(name, value)
-}
-
 // selection returns the flags that make another command select the same dead letters.
 func (t *letterTool) selection() string {
 	flags := diagnose.Flag("group", t.group)

@@ -7,7 +7,6 @@ import (
 	"io"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -72,7 +71,7 @@ func showLog(ctx context.Context, args []string, stdout, stderr io.Writer) error
 	t := newTool("log", aboutLog, stdout, stderr)
 	group := t.flags.String("group", "", "`name` of the group")
 	from := t.flags.String("from", "", "first record to show: an `offset`, or a time as in 2006-01-02T15:04:05Z")
-	since := t.flags.Duration("since", 0, "show only records that are at most this old; 0 means no limit")
+	since := t.flags.String("since", "0", "show only records since a `time`, or a duration ago, as in 2h; 0 means no limit")
 	var f logFilter
 	t.flags.StringVar(&f.topic, "topic", "", "show only records that affect this `topic`")
 	t.flags.IntVar(&f.partition, "partition", -1, "show only records that affect this partition `number`; requires -topic")
@@ -92,7 +91,7 @@ func showLog(ctx context.Context, args []string, stdout, stderr io.Writer) error
 		return usagef("-all and -no-heartbeats cannot be combined")
 	}
 	var err error
-	if f.young, err = t.shows(*from, *since, time.Now()); err != nil {
+	if f.young, err = t.shows(*from, *since); err != nil {
 		return err
 	}
 	c, end, err := t.dial(ctx)
@@ -131,6 +130,9 @@ func showLog(ctx context.Context, args []string, stdout, stderr io.Writer) error
 		return &unreadableError{noRecord(ctx, c, *group, *t.topic)}
 	case young == 0:
 		fmt.Fprintf(stderr, "marshal log: no records in that range; the newest record of group %s is at offset %d, written %s\n", *group, newest.Offset, newest.Time.UTC().Format(time.RFC3339))
+		if _, ok := parseUnixTime(*from); ok && bareNumber.MatchString(*from) {
+			t.notef("-from %s was read as an offset; for a Unix time, use -since %[1]s", *from)
+		}
 	case shown == 0:
 		hint := ""
 		if f.topic != "" && !topics[f.topic] {
@@ -151,23 +153,28 @@ func noRecord(ctx context.Context, c *marshal.KafkaCluster, group, topic string)
 }
 
 // shows tells which records are young enough to be shown.
-func (t *tool) shows(from string, since time.Duration, now time.Time) (func(*marshal.LogRecord) bool, error) {
+func (t *tool) shows(from, since string) (func(*marshal.LogRecord) bool, error) {
+	d, isDuration := parseDuration(since)
+	limited := !isDuration || d != 0
+	name, value, forms := "since", since, momentForms
 	switch {
-	case from != "" && since != 0:
+	case from != "" && limited:
 		return nil, usagef("-from and -since cannot be combined")
-	case since < 0:
-		return nil, usagef("-since %v: must be positive", since)
-	case since > 0:
-		return func(r *marshal.LogRecord) bool { return !r.Time.Before(now.Add(-since)) }, nil
-	case from == "":
+	case from == "" && !limited:
 		return func(*marshal.LogRecord) bool { return true }, nil
+	case from != "":
+		// A number is always an offset, even if it could be a Unix time.
+		if offset, err := parseInteger("from", strings.TrimPrefix(from, "offset ")); err == nil && offset >= 0 {
+			return func(r *marshal.LogRecord) bool { return r.Offset >= offset }, nil
+		}
+		if p, ok := parsePlace(from); ok && p.topic != "" {
+			return nil, usagef("-from %s: -from counts the records of the coordination topic; select a partition with -topic", printable(from))
+		}
+		name, value, forms = "from", from, "an offset, or a time as in 2006-01-02T15:04:05Z"
 	}
-	if offset, err := strconv.ParseInt(from, 10, 64); err == nil && offset >= 0 {
-		return func(r *marshal.LogRecord) bool { return r.Offset >= offset }, nil
-	}
-	at, err := t.parseTime("from", from)
+	at, err := t.requireMoment(name, value, forms)
 	if err != nil {
-		return nil, usagef("-from %s: use an offset, or a time as in 2006-01-02T15:04:05Z", from)
+		return nil, err
 	}
 	return func(r *marshal.LogRecord) bool { return !r.Time.Before(at) }, nil
 }

@@ -86,7 +86,7 @@ func TestPeekSaysWhyThereIsNoMessage(t *testing.T) {
 		{"orders -partition 2 -offset 0", 1, "orders/2, which is empty"},
 		{"orders -partition 6 -offset 0", 1, "partitions 0 to 5"},
 		{"oders -partition 0 -offset 0", 1, `did you mean "orders"?`},
-		{"orders/0 -partition 0 -offset 0", 1, "no topic orders/0"},
+		{"orders!0 -partition 0 -offset 0", 1, "no topic orders!0"},
 		{"orders -partition 0", 2, "-offset is required"},
 		{"orders -partition 4294967296 -offset 0", 2, "-partition"},
 		{"orders -partition 0 -offset 0 -json -o table", 2, "cannot be combined"},

@@ -115,7 +115,7 @@ func seek(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	f.BoolVar(&s.readCommitted, "read-committed", false, "treat the last stable offset as the end; use it for ReadCommitted consumers;\ndefaults to true if the -config file has isolation.level=read_committed")
 	offset := f.Int64("offset", -1, "seek to this `offset`; requires -partition")
 	at := f.String("time", "", "seek to the first message at or after this `time`, as in 2006-01-02T15:04:05Z")
-	back := f.Duration("back", 0, "seek to the first message that is at most this old")
+	back := f.String("back", "", "seek to the first message within this `duration` before now, as in 90m")
 	earliest := f.Bool("earliest", false, "seek to the oldest message")
 	latest := f.Bool("latest", false, "seek to the end, skipping all existing messages")
 	reset := f.Bool("reset-offsets", false, "as in kafka-consumer-groups: a dry run unless -execute is given")
@@ -137,7 +137,7 @@ func seek(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		targets = append(targets, target{at: sarama.OffsetNewest, offset: *offset})
 	}
 	if isSet(f, "time") {
-		t, err := s.parseTime("time", *at)
+		t, err := s.requireMoment("time", *at, "a time as in 2006-01-02T15:04:05Z, or a duration ago")
 		if err != nil {
 			return err
 		}
@@ -145,10 +145,11 @@ func seek(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		targets = append(targets, targetAt(t))
 	}
 	if isSet(f, "back") {
-		if *back <= 0 {
-			return usagef("-back %v: must be positive", *back)
+		t, err := s.parseBack(*back)
+		if err != nil {
+			return err
 		}
-		targets = append(targets, targetAt(time.Now().Add(-*back)))
+		targets = append(targets, targetAt(t))
 	}
 	if *earliest {
 		targets = append(targets, target{at: sarama.OffsetOldest, offset: -1})
@@ -169,6 +170,21 @@ func seek(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 	s.target = targets[0]
 	return s.run(ctx)
+}
+
+// parseBack returns the time that -back names.
+func (s *seeker) parseBack(value string) (time.Time, error) {
+	if d, ok := parseDuration(value); ok && d <= 0 {
+		return time.Time{}, usagef("-back %v: must be positive", d)
+	}
+	if bareNumber.MatchString(value) { // a count of milliseconds can look like a Unix time
+		return time.Time{}, usagef("-back %s: use a duration such as 90s, or -time for a Unix time. This value is ambiguous: %v", value, ambiguousDuration(value))
+	}
+	at, err := s.requireMoment("back", value, momentForms)
+	if err == nil && at.After(time.Now()) {
+		err = usagef("-back %s is in the future", value)
+	}
+	return at, err
 }
 
 // selectPartitions applies -partition, or the list in -topic name:0,1,2.

@@ -36,7 +36,7 @@ func TestParseTimestamp(t *testing.T) {
 		assert.Equal(t, wantZone, hasZone, text)
 		assert.Equal(t, time.Date(2026, 1, 31, 0, 0, 0, 0, time.UTC), at.UTC(), text)
 	}
-	for _, text := range []string{"01/02/2026", "2026-02-30", "1769817600", "2026-01-31 00:00:00 CST"} {
+	for _, text := range []string{"01/02/2026", "2026-02-30", "176981760", "2026-01-31 00:00:00 CST"} {
 		_, _, ok := parseTimestamp(text)
 		assert.False(t, ok, text)
 	}

@@ -314,7 +314,7 @@ func (t *tool) pastTime(value string) (time.Time, error) {
 	if d, ok := parseDuration(value); ok {
 		return time.Now().Add(-d.Abs()), nil
 	}
-	at, err := t.parseTime("at", value)
+	at, err := t.requireMoment("at", value, momentForms)
 	if err == nil && at.After(time.Now()) {
 		err = usagef("-at %s is in the future; it is now %s", value, time.Now().UTC().Format(time.RFC3339))
 	}

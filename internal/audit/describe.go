@@ -179,8 +179,14 @@ func (a *Audit) describe(m Message) string {
 		case lease.Consuming:
 			return fmt.Sprintf("%s resumes topic %q", who, d.Key.Topic)
 		case lease.StraysSeen:
+			if !extension.NamesStrayMember(d) {
+				return fmt.Sprintf("%s cannot overwrite Kafka's offsets of topic %q, which Marshal did not commit", who, d.Key.Topic)
+			}
 			return fmt.Sprintf("%s sees another client using the group id on topic %q", who, d.Key.Topic)
 		case lease.StraysGone:
+			if !extension.NamesStrayMember(d) {
+				return fmt.Sprintf("%s has overwritten Kafka's offsets of topic %q", who, d.Key.Topic)
+			}
 			return fmt.Sprintf("%s has overwritten another client's commits on topic %q", who, d.Key.Topic)
 		}
 		return fmt.Sprintf("directive %d of %s", d.Kind, who)

@@ -91,7 +91,7 @@ func New(config Config) *Committer {
 // offsetOf returns what to commit for a partition.
 func (c *Committer) offsetOf(p *Partition) Offset {
 	next, reached := p.source.Offset()
-	return Offset{topicID: p.topicID, Committed: kafka.Committed{
+	return Offset{topicID: p.topicID, last: p.committed.Load(), Committed: kafka.Committed{
 		Topic: p.key.Topic, Partition: p.key.Partition, Offset: next, Reached: reached, Metadata: c.store.Metadata(p.topicID, p.token),
 	}}
 }
@@ -193,6 +193,7 @@ func (c *Committer) Commit(ctx context.Context, scope Scope) error {
 	}
 	commits = slices.DeleteFunc(commits, func(commit Offset) bool { return !commit.due })
 	err := c.store.Commit(ctx, commits)
+	c.warnOfChanges(commits)
 	for _, commit := range commits {
 		switch p := commit.from; {
 		case p == nil:

@@ -168,3 +168,37 @@ func TestASeekIsCommittedOnlyWithoutAnOwnerOrOverAStrayCommit(t *testing.T) {
 	}))
 	assert.Equal(t, []int64{10, 12}, f.kafka.Commits())
 }
+
+func TestAnotherClientIsBlamedOnlyForAnOffsetThatChanged(t *testing.T) {
+	p, at := partitionAt(10)
+	f := newFixture(p)
+	f.group.Claim(key, topicID, 10, "")
+	f.kafka.RefuseCommits()
+	f.kafka.Set(kafka.Committed{Topic: "t", Offset: 3})
+	for range 3 {
+		at.Add(1)
+		require.ErrorIs(t, f.Commit(t.Context(), Checked), kafka.ErrUnknownMember)
+	}
+	assert.Empty(t, f.reports.Events(), "the offset was there before the group started")
+
+	f.kafka.Set(kafka.Committed{Topic: "t", Offset: 99})
+	for range 2 {
+		require.ErrorIs(t, f.Commit(t.Context(), Checked), kafka.ErrUnknownMember)
+	}
+	require.Len(t, f.reports.Events(), 1)
+	assert.Contains(t, f.reports.Events()[0].Text, "another client changed the Kafka offsets of t [0]")
+}
+
+func TestAnOwnCommitThatLostItsMetadataIsNotBlamedOnAnotherClient(t *testing.T) {
+	p, at := partitionAt(10)
+	f := newFixture(p)
+	require.NoError(t, f.Commit(t.Context(), Moved))
+	f.kafka.Set(kafka.Committed{Topic: "t", Offset: 10})
+	at.Store(11)
+	require.NoError(t, f.Commit(t.Context(), Checked))
+	assert.Empty(t, f.reports.Events())
+
+	f.kafka.Set(kafka.Committed{Topic: "t", Offset: 99})
+	require.NoError(t, f.Commit(t.Context(), Checked))
+	assert.Len(t, f.reports.Events(), 1)
+}

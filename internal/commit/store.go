@@ -61,6 +61,8 @@ type Offset struct {
 	topicID lease.TopicID
 	from    *Partition // nil if this process does not own the partition
 	due     bool       // Kafka may have another offset
+	last    int64      // what the partition's Committer last committed, or -1
+	change  change     // see checkStrays
 }
 
 // settled reports whether an attempt has committed the offset, or its topic refuses it for good.

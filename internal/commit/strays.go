@@ -82,12 +82,10 @@ func (c *Committer) checkStrays(ctx context.Context, commits []Offset) error {
 	if err != nil {
 		return err
 	}
-	warn := func(topic, text string) {
-		s.Reporter.Emit(logrus.WarnLevel, event.Event{Kind: event.Trouble, Topic: topic, Partition: lease.WholeTopic, Text: text})
-	}
-	changed := map[string][]int32{}
+	recorded := c.recordedStrays(commits)
 	for i := range commits {
 		commit, stored := &commits[i], &g.Committed[i]
+		commit.due = commit.due || recorded[i] != nil // a successful commit removes an outdated record
 		if stored.Err != nil {
 			continue
 		}
@@ -98,26 +96,68 @@ func (c *Committer) checkStrays(ctx context.Context, commits []Offset) error {
 		commit.due = commit.due || differs || origin != offsets.Own || commit.Stray != nil
 		switch {
 		case members == offsets.Subscribed && s.remind("stray member "+name+" on "+commit.Topic):
-			warn(commit.Topic, fmt.Sprintf(
+			c.warn(commit.Topic, fmt.Sprintf(
 				"consumer %s reads topic %s under this group id; its commits are ignored, and Kafka refuses ours until it leaves; "+
 					"give it another group id", name, commit.Topic))
 		case len(g.members) == 0 && origin.External() && stored.Offset != commit.Offset:
-			changed[commit.Topic] = append(changed[commit.Topic], commit.Partition)
+			commit.change = changeOf(stored.Offset, commit.last, recorded[i])
 		}
 	}
-	for topic, ids := range changed {
-		warn(topic, fmt.Sprintf(
-			"another client changed the Kafka offsets of %s while the group was running; overwriting them; "+
-				"use `marshal seek` to move a running group", diag.PartitionNames(map[string][]int32{topic: ids})))
-	}
-	s.Group.Update(func(_ *lease.World, ext *extension.State, _ bool) []lease.Directive {
-		for i := range commits { // a successful commit removes an outdated record
-			_, recorded := ext.Stray(commits[i].Topic, commits[i].Partition)
-			commits[i].due = commits[i].due || recorded
+	return nil
+}
+
+// recordedStrays returns what the coordination topic has recorded for each commit's partition, or nil.
+func (c *Committer) recordedStrays(commits []Offset) []*extension.Stray {
+	recorded := make([]*extension.Stray, len(commits))
+	c.store.Group.Update(func(_ *lease.World, ext *extension.State, _ bool) []lease.Directive {
+		for i := range commits {
+			if stray, ok := ext.Stray(commits[i].Topic, commits[i].Partition); ok {
+				recorded[i] = &stray
+			}
 		}
 		return nil
 	})
-	return nil
+	return recorded
+}
+
+// change says whether an offset in Kafka that Marshal did not commit has appeared while the group was running.
+// On a broker that refuses Marshal's commits, it may be an old one, or the 0 that some report for none.
+type change uint8
+
+const (
+	unchanged         change = iota
+	changed                  // Kafka had another offset before, or the group had a member
+	changedIfAccepted        // if the broker accepts commits, the start of the partition would have replaced it
+)
+
+// changeOf judges such an offset by the last one that the owner committed, or -1, and by the recorded stray.
+func changeOf(stored, last int64, recorded *extension.Stray) change {
+	switch {
+	case recorded != nil && !recorded.Member && recorded.Offset == stored, recorded == nil && last == stored:
+		return unchanged
+	case recorded != nil, last >= 0:
+		return changed
+	}
+	return changedIfAccepted
+}
+
+// warnOfChanges reports the offsets that another client has changed, after an attempt to overwrite them.
+func (c *Committer) warnOfChanges(commits []Offset) {
+	byTopic := map[string][]int32{}
+	for i := range commits {
+		if o := &commits[i]; o.change == changed || o.change == changedIfAccepted && o.Err == nil {
+			byTopic[o.Topic] = append(byTopic[o.Topic], o.Partition)
+		}
+	}
+	for topic, ids := range byTopic {
+		c.warn(topic, fmt.Sprintf(
+			"another client changed the Kafka offsets of %s while the group was running; overwriting them; "+
+				"use `marshal seek` to move a running group", diag.PartitionNames(map[string][]int32{topic: ids})))
+	}
+}
+
+func (c *Committer) warn(topic, text string) {
+	c.store.Reporter.Emit(logrus.WarnLevel, event.Event{Kind: event.Trouble, Topic: topic, Partition: lease.WholeTopic, Text: text})
 }
 
 // StrayOf returns what to record about a partition, or nil if no other client touches it.

@@ -215,7 +215,7 @@ func (g *Group) condition(of Partition) Problem {
 		}
 	case "not_started":
 		p.Severity, p.Text = Warning, fmt.Sprintf("reading has not started after %v", age)
-		p.Advice = "Check the group coordinator, and that no consumer group uses the same group ID."
+		p.Advice = "Check the group coordinator. The owner's log says what it waits for."
 		switch c.Reason {
 		case extension.ReasonHookRunning, extension.ReasonHookOfSet:
 			p.Advice = "The application is setting the partition up, which may take any time. Take a goroutine dump if this is unusual."

@@ -45,6 +45,11 @@ func StrayDirectives(kind lease.DirectiveKind, topic string, strays []Stray) []l
 	return directives
 }
 
+// NamesStrayMember reports whether a directive of StrayDirectives is about a group member, and not only about offsets.
+func NamesStrayMember(d *lease.Directive) bool {
+	return slices.ContainsFunc(parseStrays([]byte(d.Body)), func(s Stray) bool { return s.Member })
+}
+
 func (s *State) addStrays(topic string, strays []Stray) {
 	if s.strays == nil {
 		s.strays = map[lease.Key]Stray{}

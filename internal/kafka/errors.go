@@ -34,7 +34,7 @@ var (
 	ErrRequestTooLarge      = fmt.Errorf("%w, which closes the connection", ErrTooLarge)
 	ErrCorrupt              = errors.New("corrupt data")
 	ErrCoordinator          = errors.New("coordinator not available")
-	ErrUnknownMember        = errors.New("a Kafka consumer group is using this group id")
+	ErrUnknownMember        = errors.New("the broker refused a commit from outside the group")
 	ErrUnsupportedVersion   = errors.New("not supported by the broker's version")
 	ErrUnknownBroker        = errors.New("no such broker in the cluster")
 	ErrIncomplete           = errors.New("incomplete response from the broker")

@@ -68,7 +68,7 @@ func TestABrokersTextIsInTheError(t *testing.T) {
 	text := "the record is 2 MB"
 	assert.EqualError(t, brokerError(10, &text),
 		"too large for the broker: the record is 2 MB: broker error 10 MESSAGE_TOO_LARGE (Message was too large, server rejected it to avoid allocation error)")
-	assert.ErrorContains(t, brokerError(25, nil), "a Kafka consumer group is using this group id")
+	assert.ErrorContains(t, brokerError(25, nil), "the broker refused a commit from outside the group")
 }
 
 func TestRetriableErrorsOfOurOwn(t *testing.T) {

@@ -26,8 +26,8 @@ type Committed struct {
 // fails, it returns that error and sets it on every entry. It retries until ctx ends while the
 // coordinator is moving or loading.
 //
-// The commit is made without group membership. A broker accepts that only while the group has no
-// members, and otherwise returns ErrUnknownMember.
+// The commit is made without group membership. Kafka accepts that only while the group has no
+// members, and some other brokers never do. A refusal is an ErrUnknownMember that says which applies.
 func (c *Client) CommitOffsets(ctx context.Context, group string, cs []Committed) error {
 	req := kmsg.NewPtrOffsetCommitRequest()
 	req.Group = group
@@ -51,6 +51,9 @@ func (c *Client) CommitOffsets(ctx context.Context, group string, cs []Committed
 		}
 		return fillCommitted(group, cs, results, func(*Committed, Committed) {})
 	})
+	if errors.Is(err, ErrUnknownMember) {
+		err = c.explainRefusal(ctx, group, err)
+	}
 	return failAll(cs, "commit", group, err)
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
 )
 
 func TestCommittedOffsetsAreReadBack(t *testing.T) {
@@ -229,4 +230,26 @@ func TestAMemberOfAnotherKindBlocksSimpleCommits(t *testing.T) {
 		require.ErrorIs(t, err, ErrUnknownMember)
 		assert.ErrorContains(t, err, "a Kafka consumer group is using this group id")
 	})
+}
+
+func TestARefusedCommitBlamesOnlyMembersThatWereSeen(t *testing.T) {
+	for name, c := range map[string]struct {
+		lacks kmsg.Key
+		says  string
+	}{
+		"no members":          {kmsg.Vote, "it lists no members in the group"},
+		"only classic groups": {kmsg.ConsumerGroupDescribe, "it lists no members in the group"},
+		"no DescribeGroups":   {kmsg.DescribeGroups, "it did not say whether the group has members"},
+	} {
+		simulateSubtest(t, name, func(t *testing.T) {
+			supported := kversion.Stable()
+			supported.SetMaxKeyVersion(int16(c.lacks), -1)
+			k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"), kfake.MaxVersions(supported))
+			control(k, kmsg.OffsetCommit, func(req kmsg.Request) kmsg.Response { return commitAnswer(req, 25) })
+			cs := []Committed{{Topic: "t"}}
+			require.ErrorIs(t, dial(t, nil, k.ListenAddrs()...).CommitOffsets(within(t, 5*time.Second), "g", cs), ErrUnknownMember)
+			assert.ErrorContains(t, cs[0].Err, c.says)
+			assert.NotContains(t, cs[0].Err.Error(), "consumer group")
+		})
+	}
 }

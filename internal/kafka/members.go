@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,6 +28,28 @@ func (c *Client) GroupMembers(ctx context.Context, group string) ([]GroupMember,
 		return nil, fmt.Errorf("describe group %s: %w", group, withACLHint(err, "Read", "group", group))
 	}
 	return members, nil
+}
+
+// explainRefusal adds to the error of a refused commit what the coordinator says about the group's members.
+// The error code alone does not prove that there are any.
+func (c *Client) explainRefusal(ctx context.Context, group string, refusal error) error {
+	ctx, cancel := context.WithTimeout(ctx, IOLimit+c.SlowestDial())
+	defer cancel()
+	members, found, err := c.classicMembers(ctx, group)
+	if err == nil && !found {
+		if members, err = c.consumerMembers(ctx, group); errors.Is(err, ErrUnsupportedVersion) {
+			err = nil // the broker has only classic groups
+		}
+	}
+	const effect = "Marshal keeps its offsets in the coordination topic, but Kafka's lag tools cannot see them"
+	switch {
+	case err != nil:
+		return fmt.Errorf("%w; it did not say whether the group has members, and some brokers accept commits only from members: %s", refusal, effect)
+	case len(members) == 0:
+		return fmt.Errorf("%w; it lists no members in the group, so if this lasts, it accepts commits only from members: %s", refusal, effect)
+	}
+	first := slices.MinFunc(members, func(a, b GroupMember) int { return cmp.Compare(a.ClientID, b.ClientID) })
+	return fmt.Errorf("%w; a Kafka consumer group is using this group id, with member %q at %q", refusal, first.ClientID, first.Host)
 }
 
 // classicMembers reports found as false for a KIP-848 group too: DescribeGroups calls it dead.

@@ -52,7 +52,10 @@ func (c *Client) CheckTransactions(ctx context.Context) (warning, err error) {
 		{"stable offset fetches", kmsg.OffsetFetch, firstStableOffsetFetch},
 		{"topic IDs", kmsg.Metadata, firstMetadataWithIDs},
 	} {
-		if version, ok := newest[needed.key]; !ok || version < needed.version {
+		switch version, ok := newest[needed.key]; {
+		case !ok || version < 0:
+			return nil, fmt.Errorf("%s (%s): %w: %s", needed.feature, needed.key.Name(), missingRequestError{}, hintTransactions)
+		case version < needed.version:
 			return nil, fmt.Errorf("%s (%s v%d): %w: %s", needed.feature, needed.key.Name(), needed.version, ErrUnsupportedVersion, hintTransactions)
 		}
 	}

@@ -11,6 +11,12 @@ import (
 // versions is the range of versions in which a broker accepts a request.
 type versions struct{ min, max int16 }
 
+// missingRequestError is the ErrUnsupportedVersion of a broker that has no version of a request.
+type missingRequestError struct{}
+
+func (missingRequestError) Error() string { return "the request is not supported by the broker" }
+func (missingRequestError) Unwrap() error { return ErrUnsupportedVersion }
+
 // learnVersions asks for the broker's versions with ApiVersions v0, which every broker accepts.
 func (n *conn) learnVersions(ctx context.Context) error {
 	n.versions = map[int16]versions{int16(kmsg.ApiVersions): {}}
@@ -29,7 +35,9 @@ func (n *conn) learnVersions(ctx context.Context) error {
 		return fmt.Errorf("ApiVersions: %w", ErrIncomplete)
 	}
 	for _, k := range r.ApiKeys {
-		n.versions[k.ApiKey] = versions{k.MinVersion, k.MaxVersion}
+		if k.MaxVersion >= 0 { // some implementations list the requests that they lack, with version -1
+			n.versions[k.ApiKey] = versions{k.MinVersion, k.MaxVersion}
+		}
 	}
 	return checkMinimumVersion(n.versions)
 }
@@ -51,7 +59,10 @@ func checkMinimumVersion(supported map[int16]versions) error {
 // pick sets the newest version in lo..hi that the broker supports.
 func (n *conn) pick(req kmsg.Request, lo, hi int16) error {
 	v, ok := n.versions[req.Key()]
-	if hi = min(hi, v.max); !ok || hi < max(lo, v.min) {
+	if !ok {
+		return fmt.Errorf("%s at %s: %w", kmsg.NameForKey(req.Key()), n.addr, missingRequestError{})
+	}
+	if hi = min(hi, v.max); hi < max(lo, v.min) {
 		return fmt.Errorf("%s at %s: %w (it supports v%d to v%d)", kmsg.NameForKey(req.Key()), n.addr, ErrUnsupportedVersion, v.min, v.max)
 	}
 	req.SetVersion(hi)

@@ -40,3 +40,29 @@ func TestDialRejectsOldBrokersWithoutRetrying(t *testing.T) {
 		}
 	})
 }
+
+func TestAMissingRequestIsSaidToBeUnsupported(t *testing.T) {
+	for name, placeholder := range map[string]bool{"left out": false, "listed with version -1": true} {
+		simulateSubtest(t, name, func(t *testing.T) {
+			k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
+			control(k, kmsg.ApiVersions, func(req kmsg.Request) kmsg.Response {
+				resp := req.ResponseKind().(*kmsg.ApiVersionsResponse)
+				kversion.V3_9_0().EachMaxKeyVersion(func(key, newest int16) {
+					if key != int16(kmsg.OffsetCommit) && key != int16(kmsg.EndTxn) {
+						resp.ApiKeys = append(resp.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: key, MaxVersion: newest})
+					} else if placeholder {
+						resp.ApiKeys = append(resp.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: key, MinVersion: -1, MaxVersion: -1})
+					}
+				})
+				return resp
+			})
+			c, ctx := dial(t, nil, k.ListenAddrs()...), within(t, beforeGivingUp)
+			_, noTransactions := c.CheckTransactions(ctx)
+			for request, err := range map[string]error{"OffsetCommit": c.CommitOffsets(ctx, "g", []Committed{{Topic: "t"}}), "EndTxn": noTransactions} {
+				require.ErrorIs(t, err, ErrUnsupportedVersion)
+				assert.Regexp(t, request+`.*: the request is not supported by the broker`, err.Error())
+				assert.NotRegexp(t, `v-?\d`, err.Error())
+			}
+		})
+	}
+}

@@ -161,6 +161,10 @@ func (c *Starter) overlookPending(ctx context.Context, starts []*start, g commit
 // startWarning explains a start that an operator may not expect, or returns "".
 func startWarning(f offsets.Facts, decision offsets.Start) string {
 	switch {
+	case decision.Ignored && f.Members == offsets.NoMembers && f.Stray != nil && !f.Stray.Member && f.Stray.Offset == f.Committed:
+		// No other client was seen. A broker that refuses Marshal's commits keeps any offset for ever.
+		return fmt.Sprintf("ignoring Kafka's offset %d, which an earlier owner could not overwrite; "+
+			"use `marshal seek` if the group should start there", f.Committed)
 	case decision.Ignored:
 		return fmt.Sprintf("ignoring offset %d, which another client committed under this group id; "+
 			"use `marshal seek` if the group should start there", f.Committed)

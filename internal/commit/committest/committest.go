@@ -19,6 +19,7 @@ type Coordinator struct {
 	stored  map[lease.Key]kafka.Committed
 	commits []int64
 	members []kafka.GroupMember
+	refuses bool
 	err     error
 }
 
@@ -33,7 +34,7 @@ func (c *Coordinator) CommitOffsets(_ context.Context, _ string, cs []kafka.Comm
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for i := range cs {
-		if cs[i].Err = c.err; len(c.members) > 0 {
+		if cs[i].Err = c.err; len(c.members) > 0 || c.refuses {
 			cs[i].Err = kafka.ErrUnknownMember
 		}
 		if cs[i].Err == nil {
@@ -88,6 +89,13 @@ func (c *Coordinator) SetMembers(members ...kafka.GroupMember) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.members = members
+}
+
+// RefuseCommits makes it refuse commits although the group has no members, as some brokers do.
+func (c *Coordinator) RefuseCommits() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.refuses = true
 }
 
 // Fail makes commits and fetches fail with err, or succeed again if it is nil.

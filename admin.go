@@ -37,7 +37,7 @@ import (
 // Times, and whether a member counts as running, come from the coordination topic's timestamps.
 // Admin assumes that they are the brokers' (message.timestamp.type=LogAppendTime).
 //
-// Its commands (Pause, Resume, Drain, Undrain, Skip and the replays) also need Write on the
+// Its commands (Pause, Resume, Drain, Undrain, Skip, Discard and the replays) also need Write on the
 // coordination topic, and a cluster dialed without [WithAllGroups]. A command joins the group for its
 // duration, and returns nil only once it is in effect. It fails with a [*NotFoundError] or
 // [ErrMemberTooOld] before it writes anything. A command that was recorded stays if ctx ends;
@@ -495,6 +495,12 @@ type ControlResult struct {
 	TooOld     []string              `json:"too_old,omitempty"` // client IDs; see [ErrMemberTooOld]
 	Awaited    []string              `json:"awaited,omitempty"` // client IDs that have not confirmed it
 	Notes      []string              `json:"notes,omitempty"`   // limits and warnings, for display
+
+	// Only [Admin.Discard] sets these counts of dead letters. Replaying counts the selected ones that it
+	// leaves out. A dry run discards none.
+	Selected  int `json:"selected,omitempty"`
+	Discarded int `json:"discarded,omitempty"`
+	Replaying int `json:"replaying,omitempty"`
 }
 
 // ControlledPartition is a partition that a command applies to.

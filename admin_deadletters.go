@@ -48,11 +48,12 @@ type DeadLetterFilter struct {
 	Key          []byte    // the whole key; nil selects any
 	Error        string    // a part of the error, in which * stands for any text
 	Since, Until time.Time // the dead letter was written at or after Since, and before Until
+	Offsets      []int64   // of the message that failed
 }
 
-// DeadLetters yields a group's dead letters that have not been replayed, one partition of the
-// dead-letter topic after the other. It reads that topic with read_committed, up to where it ends
-// when the iteration starts, and holds one fetch in memory. It needs Read on the topic and writes
+// DeadLetters yields a group's dead letters that have not been replayed or discarded, one partition
+// of the dead-letter topic after the other. It reads that topic with read_committed, up to where it
+// ends when the iteration starts, and holds one fetch in memory. It needs Read on the topic and writes
 // nothing.
 //
 // An error ends the iteration. It is a [*NotFoundError] for an unknown group or dead-letter topic,
@@ -168,7 +169,8 @@ func (a *Admin) Replay(ctx context.Context, group string, filter DeadLetterFilte
 
 // ReplayMessage is like [Admin.Replay] for one message that the group has finished. If the message
 // has a waiting dead letter, it replays that. Otherwise it delivers whatever the offset holds, on
-// every call. That undoes [Admin.Skip], and serves users of [RunOptions.OnDeadLetter].
+// every call. That undoes [Admin.Skip] and [Admin.Discard], and serves users of
+// [RunOptions.OnDeadLetter].
 func (a *Admin) ReplayMessage(ctx context.Context, group, topic string, partition int32, offset int64, o ReplayOptions) (ReplayResult, error) {
 	return a.runReplay(ctx, group, o, func(ctx context.Context) (plan *deadletter.Plan, err error) {
 		backlog, err := a.backlog(ctx, group, "")
@@ -193,6 +195,41 @@ func (a *Admin) ReplayMessage(ctx context.Context, group, topic string, partitio
 	})
 }
 
+// Discard gives up on the dead letters that [Admin.DeadLetters] yields, so that they no longer wait.
+// The zero filter selects all of them. It needs no running worker and deletes nothing from Kafka:
+// [Admin.ReplayMessage] still reaches each message. Discard leaves out the dead letters of an unfinished
+// replay, which their owners deliver in any case, and counts them in ControlResult.Replaying.
+//
+// The coordination topic records the discard. The dead letters show as waiting again if no worker runs
+// for that topic's retention, or if only releases without [Admin.Replay] run. ControlResult.Notes names
+// the members that run such a release.
+func (a *Admin) Discard(ctx context.Context, group string, filter DeadLetterFilter, o ControlOptions) (ControlResult, error) {
+	r := ControlResult{By: cmp.Or(o.By, operatorName()), Partitions: []ControlledPartition{}}
+	if err := extension.ValidateTexts(r.By, o.Reason); err != nil {
+		return r, fmt.Errorf("marshal: discard: %w", err)
+	}
+	d := &control.Discard{Group: controlledGroup{a.cluster, group}, ErrTooOld: ErrMemberTooOld}
+	err := a.call(ctx, func(ctx context.Context) error {
+		backlog, err := a.backlog(ctx, group, filter.DeadLetterTopic)
+		if err != nil {
+			return err
+		}
+		plan, err := backlog.Discards(ctx, deadletter.Filter(filter).Match, r.By, o.Reason)
+		d.Records, r.Selected, r.Replaying = plan.Records, plan.Selected, plan.Replaying
+		if err != nil || len(d.Records) == 0 {
+			return a.searchError(ctx, filter, r.Selected > 0, err)
+		}
+		err = a.replay(ctx, group, time.Time{}, func(v *groupView) error { return d.Check(v.Log, v.time) })
+		if r.Changed = err == nil && o.DryRun; err != nil || o.DryRun {
+			return err
+		}
+		return d.Execute(ctx)
+	})
+	r.Discarded, r.TooOld, r.Notes = d.Discarded, d.TooOld, d.Notes
+	r.Changed, r.InEffect = r.Changed || r.Discarded > 0, err == nil && r.Discarded == r.Selected
+	return r, err
+}
+
 // backlog finds a group's dead-letter topics, unless one is given, and fixes their ends. It passes
 // over a topic that was deleted, if the group has another.
 func (a *Admin) backlog(ctx context.Context, group, topic string) (*deadletter.Backlog, error) {
@@ -204,7 +241,7 @@ func (a *Admin) backlog(ctx context.Context, group, topic string) (*deadletter.B
 	if topic == "" {
 		topics = replays.LetterTopics()
 	}
-	b := &deadletter.Backlog{Client: a.cluster.client, Group: group, Done: replays.Done, Requested: replays.Requested()}
+	b := &deadletter.Backlog{Client: a.cluster.client, Group: group, Marks: replays, Requested: replays.Requested()}
 	missing := fmt.Errorf("marshal: group %s: %w", diag.Printable(group), deadletter.ErrNoTopic)
 	for _, name := range topics {
 		spans, err := a.findTopic(ctx, name, true)

@@ -39,7 +39,7 @@ type LogChange struct {
 	//   - for a member: joined, wants, left, parked, evicted
 	//   - for a partition or topic: granted, held (already owned), refused, released, handed_over,
 	//     taken_over, kept (its owner is parked), progress, sought, unfit, fit
-	//   - for an operator's command: pause, resume, drain, undrain, skip
+	//   - for an operator's command: pause, resume, drain, undrain, skip, discard
 	//   - for the group: rebased, announced
 	//   - for the record itself: ignored, newer
 	Kind      string `json:"kind"`

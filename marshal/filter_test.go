@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"maps"
 	"reflect"
 	"strconv"
 	"strings"
@@ -159,7 +160,10 @@ func TestVerifyCountsRecordsFindingsAndWhatSinceLeavesOut(t *testing.T) {
 
 // TestTheHelpNamesEachFieldOfTheJSON and every exit code.
 func TestTheHelpNamesEachFieldOfTheJSON(t *testing.T) {
-	for name, v := range map[string]any{"state": marshal.GroupState{}, "pause": controlReport{}, "groups": groupSummary{}, "why": marshal.OwnershipChange{}, "log": marshal.LogRecord{}, "verify": report{}, "seek": moves{}} {
+	for name, v := range map[string]any{"state": marshal.GroupState{}, "pause": controlReport{}, "groups": groupSummary{}, "why": struct {
+		marshal.OwnershipChange
+		waitingLetters
+	}{}, "discard": discardReport{}, "log": marshal.LogRecord{}, "verify": report{}, "seek": moves{}} {
 		var out, errs bytes.Buffer
 		require.Zero(t, run(context.Background(), []string{name, "-h"}, &out, &errs))
 		fields := map[string]bool{}
@@ -169,6 +173,9 @@ func TestTheHelpNamesEachFieldOfTheJSON(t *testing.T) {
 			for i := range reflect.TypeFor[report]().NumField() {
 				fields[reflect.TypeFor[report]().Field(i).Tag.Get("json")] = true
 			}
+		}
+		if name == "pause" { // only Admin.Discard sets these fields of ControlResult
+			maps.DeleteFunc(fields, func(f string, _ bool) bool { return f == "selected" || f == "discarded" || f == "replaying" })
 		}
 		require.NotEmpty(t, fields)
 		for field := range fields {

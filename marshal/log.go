@@ -43,7 +43,7 @@ JSON fields of a change:
   "kind"                     member: joined, wants, left, parked, evicted
                              partition: granted, held, refused, released, handed_over, taken_over,
                              kept, progress, sought, unfit, fit
-                             operator: pause, resume, drain, undrain, skip
+                             operator: pause, resume, drain, undrain, skip, discard
                              other: rebased, announced, ignored, newer
   "topic", "partition"       the partition is -1 for a whole topic, or if none is concerned
   "client", "instance"       the member affected

@@ -14,6 +14,7 @@
 //	marshal skip         finish one message without processing it
 //	marshal deadletters  count or export the dead letters of a group
 //	marshal replay       hand dead letters to the workers again
+//	marshal discard      give up on dead letters, so that they no longer wait
 //	marshal seek         set the committed offsets of a running or stopped group
 //	marshal dev          run an in-memory broker with a sample topic
 //	marshal demo         run workers through crashes and restarts, then check the result
@@ -50,6 +51,7 @@ const usage = `usage: marshal <command> [flags]
   skip         finish one message without processing it
   deadletters  count or export the dead letters of a group
   replay       hand dead letters to the workers again
+  discard      give up on dead letters, so that they no longer wait
   seek         set the committed offsets of a running or stopped group
   dev          run an in-memory broker with a sample topic
   demo         run workers through crashes and restarts, then check the result
@@ -83,6 +85,7 @@ var commands = map[string]func(ctx context.Context, args []string, stdout, stder
 	"skip":        control("skip", aboutSkip),
 	"deadletters": deadLetters,
 	"replay":      runReplay,
+	"discard":     discard,
 	"seek":        seek,
 	"dev":         dev,
 	"demo":        demo,

@@ -17,7 +17,7 @@ var placeFlags = []string{"topic", "partition", "offset"}
 
 // offsetIgnoredBy lists the commands that act on the partition when given one of its messages. Any
 // other command without -offset refuses, because it would change more than was named.
-var offsetIgnoredBy = []string{"why", "log", "deadletters", "pause", "resume"}
+var offsetIgnoredBy = []string{"why", "log", "pause", "resume"}
 
 const (
 	topicPattern     = `(?P<topic>[\w.-]+)`

@@ -7,12 +7,10 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/deadletter"
-	"github.com/kafka-marshal/marshal/internal/extension"
 )
 
 const aboutReplay = `
@@ -29,7 +27,7 @@ source partitions, which needs Read permission on them.
   marshal replay -group billing -error "connection refused" -since 12h -no-superseded
 
 With -topic, -partition and -offset, it replays one message, each time it is run. The message needs
-no dead letter, so this also undoes marshal skip.
+no dead letter, so this also undoes marshal skip and marshal discard.
 
   marshal replay -group billing -topic orders -partition 3 -offset 1042
 
@@ -71,7 +69,6 @@ type replayReport struct {
 type replayer struct {
 	*letterTool
 	options marshal.ReplayOptions
-	offset  int64
 	unit    string // what the counts count
 
 	shownAt    time.Time // when progress was last shown
@@ -88,31 +85,21 @@ func runReplay(ctx context.Context, args []string, stdout, stderr io.Writer) err
 }
 
 func (r *replayer) parseFlags(args []string) error {
-	f, o := r.flags, &r.options
-	f.StringVar(&o.By, "by", "", "operator's `name` to record; defaults to user@host")
-	f.StringVar(&o.Reason, "reason", "", "`text` to record")
-	f.BoolVar(&o.DryRun, "n", false, "dry run: count what would be replayed, and what is superseded or gone")
-	f.BoolVar(&o.OmitSuperseded, "no-superseded", false, "leave out each message that is older than another message of its key")
-	f.Int64Var(&r.offset, "offset", 0, "`offset` of the one message to replay; needs -topic and -partition")
+	f := r.flags
+	r.acceptControlFlags("count what would be replayed, and what is superseded or gone")
+	f.BoolVar(&r.options.OmitSuperseded, "no-superseded", false, "leave out each message that is older than another message of its key")
+	f.Lookup("offset").Usage = "`offset` of the one message to replay; needs -topic and -partition"
 	if err := r.parse(args); err != nil {
 		return err
 	}
-	if len(o.By) > extension.MaxAuthor || len(o.Reason) > extension.MaxReason {
-		return usagef("-by can have at most %d bytes, and -reason %d", extension.MaxAuthor, extension.MaxReason)
-	}
-	if !isSet(f, "offset") {
+	if r.options.ControlOptions = r.control; !isSet(f, "offset") {
 		return nil
 	}
 	r.unit = "message"
 	for _, name := range filterFlags {
-		if needed := name == "topic" || name == "partition"; needed && !isSet(f, name) {
-			return usagef("-%s is required with -offset", name)
-		} else if !needed && isSet(f, name) {
+		if !slices.Contains(placeFlags, name) && isSet(f, name) {
 			return usagef("-offset and -%s cannot be combined", name)
 		}
-	}
-	if r.offset < 0 || r.partition < 0 {
-		return usagef("-partition and -offset must not be negative")
 	}
 	return nil
 }
@@ -128,17 +115,19 @@ func (r *replayer) run(ctx context.Context, admin *marshal.Admin) (err error) {
 	result := &report.ReplayResult
 	// A preview is useful before the workers are upgraded, too.
 	started := err == nil || r.joined || r.options.DryRun && errors.Is(err, marshal.ErrMemberTooOld)
+	var lines []string
+	if result.Selected == 0 && !isSet(r.flags, "offset") {
+		lines = r.reportNoMatch(ctx, admin, "Nothing to do: group", err)
+	} else if started {
+		lines = r.describe(result)
+	}
 	if err = r.failure(ctx, result, started, err); err != nil {
 		report.Error = err.Error()
 	}
 	if r.json() {
 		return cmp.Or(err, printRecordJSON(r.stdout, report))
 	}
-	if !started {
-		return err
-	}
-	_, printErr := fmt.Fprintln(r.stdout, strings.Join(r.describe(result), "\n"))
-	return cmp.Or(err, printErr)
+	return cmp.Or(err, printLines(r.stdout, lines))
 }
 
 // failure returns the command's error, which selects the exit code.
@@ -178,9 +167,6 @@ func (r *replayer) showProgress(p marshal.ReplayResult) {
 // describe returns the lines of the final report.
 func (r *replayer) describe(p *marshal.ReplayResult) []string {
 	group, selected := printable(r.group), count(p.Selected, r.unit)
-	if p.Selected == 0 {
-		return []string{fmt.Sprintf("Nothing to do: group %s has no waiting dead letters%s.", group, r.matching())}
-	}
 	lines := []string{fmt.Sprintf("Replayed %d of %s in group %s.", p.Handled+p.FailedAgain, selected, group)}
 	add := func(n int, text string) {
 		if n > 0 {
@@ -221,6 +207,9 @@ func (r *replayer) describe(p *marshal.ReplayResult) []string {
 	}
 	if p.Differs+p.Gone > 0 && !isSet(r.flags, "offset") {
 		lines = append(lines, "To export the dead letters that are waiting: marshal deadletters -json"+r.selection())
+	}
+	if p.FailedAgain+p.Differs+p.Gone+p.Omitted > 0 && !r.options.DryRun {
+		lines = append(lines, "To give up on those that are still waiting, preview a discard: "+r.discardCommand())
 	}
 	return lines
 }

@@ -133,7 +133,7 @@ func TestDeadLettersComeBackOnceAfterAFix(t *testing.T) {
 
 	assert.Contains(t, s.succeeds("replay -key b"), "Replayed 1 of 1 dead letter")
 	assert.Equal(t, []int64{1}, s.takeReplayed())
-	assert.Regexp(t, `Replayed 5 of 6 .*\n  4 handled\n  1 failed again.*\n  1 superseded.*left out\n$`, s.succeeds("replay -no-superseded"))
+	assert.Regexp(t, `Replayed 5 of 6 .*\n  4 handled\n  1 failed again.*\n  1 superseded.*left out\n.*marshal discard -n -all .*\n$`, s.succeeds("replay -no-superseded"))
 	assert.Equal(t, []int64{2, 3, 4, 5}, s.takeReplayed())
 	assert.Contains(t, s.succeeds("deadletters"), "has 2 waiting dead letters")
 

@@ -15,7 +15,8 @@ import (
 
 const aboutWhy = `
 Says who owns a partition, how it got there, what blocks it and what to do. Without -partition, it
-lists the problems of a topic or of the whole group. It writes nothing to Kafka.
+lists the problems of a topic or of the whole group. It also counts the waiting dead letters, for at
+most 2s. It writes nothing to Kafka.
 
   marshal why -group billing
   marshal why -group billing -topic orders -partition 3
@@ -29,6 +30,13 @@ last changes of ownership, each with:
   "cause", "text"          the cause, as a code and in words
   "from", "from_instance"  the previous owner
   "to", "to_instance"      the new owner
+
+If the workers have published a dead-letter topic, "dead_letters" describes those that are waiting:
+  "count", "at_least"      their number, and whether counting stopped early
+  "replaying"              how many of them are part of an unfinished replay
+  "oldest"                 its "time", and the "topic", "partition" and "offset" of its message
+  "command"                shows their errors
+  "error"                  why they could not be counted, such as a missing permission
 
 Exit code 0: success, even if it found problems, 1: the group has no such topic or partition,
 2: usage error, 3: the coordination topic could not be read, or the group does not exist.
@@ -59,10 +67,14 @@ func why(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 			return queryError(err)
 		}
 		t.completeCommands(d.Problems)
+		letters := t.countLetters(ctx, admin, *group, *topic, int32(*partition))
 		if t.json() {
-			return printJSON(stdout, d)
+			return printJSON(stdout, struct {
+				marshal.Diagnosis
+				DeadLetters *waitingLetters `json:"dead_letters,omitempty"`
+			}{d, letters})
 		}
-		return printDiagnosis(stdout, &d)
+		return cmp.Or(printDiagnosis(stdout, &d), letters.print(stdout, d.Time))
 	})
 }
 
@@ -83,18 +95,20 @@ func (t *tool) explainGroup(ctx context.Context, admin *marshal.Admin, group, to
 		s.Problems = slices.DeleteFunc(s.Problems, func(p marshal.Problem) bool { return p.Topic != "" && p.Topic != topic })
 	}
 	t.completeCommands(s.Problems)
+	letters := t.countLetters(ctx, admin, group, topic, marshal.AllPartitions)
 	if t.json() {
 		return printJSON(t.stdout, struct {
-			Group    string            `json:"group"`
-			Time     time.Time         `json:"time"`
-			Problems []marshal.Problem `json:"problems"`
-		}{s.Group, s.Time, s.Problems})
+			Group       string            `json:"group"`
+			Time        time.Time         `json:"time"`
+			Problems    []marshal.Problem `json:"problems"`
+			DeadLetters *waitingLetters   `json:"dead_letters,omitempty"`
+		}{s.Group, s.Time, s.Problems, letters})
 	}
 	sum := summarize(&s)
 	fmt.Fprintf(t.stdout, "group %s: %s, %d of %s owned, lag %d, %d unfinished, lag time %s\n",
 		printable(group), count(sum.Members, "running member"), sum.Owned, count(sum.Partitions, "partition"), sum.Lag,
 		sum.Unfinished, lagTime(sum.LagTime, "unknown"))
-	return printProblems(t.stdout, s.Problems)
+	return cmp.Or(printProblems(t.stdout, s.Problems), letters.print(t.stdout, s.Time))
 }
 
 func printDiagnosis(w io.Writer, d *marshal.Diagnosis) error {

@@ -3,9 +3,11 @@
 package statuspage
 
 import (
+	"context"
 	"errors"
 	"net/http"
 	"net/http/httptest"
+	"sync"
 	"testing"
 	"time"
 
@@ -22,7 +24,7 @@ func TestBrowser(t *testing.T) {
 	browser := startChromium(t)
 	for name, test := range map[string]func(*testing.T, *tab){
 		"mounts": testMounts, "chooser": testChooser, "worker": testWorker, "healthy": testHealthy, "broken": testBroken,
-		"empty": testEmpty, "keyboard": testKeyboard, "stale": testStale, "large": testLarge,
+		"empty": testEmpty, "keyboard": testKeyboard, "stale": testStale, "large": testLarge, "letters": testLetters,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, browser.newTab(t)) })
 	}
@@ -91,10 +93,49 @@ func testWorker(t *testing.T, p *tab) {
 	p.await("#freshness", "Live")
 }
 
+// testLetters follows a real group from a bad deploy, through a replay and a discard.
+func testLetters(t *testing.T, p *tab) {
+	broker := testutil.NewCluster(t, testutil.WithTopic("pay", 1), testutil.WithTopic("pay.dlq", 2))
+	_, err := broker.Fill("pay", 0, 500, 10)
+	require.NoError(t, err)
+	m, err := marshal.NewMarshaler("w1", "billing", broker.Addrs(), marshal.WithLogger(testutil.Logger(t)))
+	require.NoError(t, err)
+	defer m.Terminate()
+	c, err := m.NewConsumer([]string{"pay"}, marshal.ConsumerOptions{})
+	require.NoError(t, err)
+	ctx, stop := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	defer running.Wait()
+	defer stop()
+	running.Go(func() {
+		assert.NoError(t, c.Run(ctx, func(ctx context.Context, msg *marshal.Message) error {
+			if msg.Offset < 20 || !marshal.IsReplay(ctx) {
+				return marshal.Permanent(errors.New("invalid"))
+			}
+			return nil
+		}, marshal.RunOptions{DeadLetterTopic: "pay.dlq"}))
+	})
+	p.open(serve(t, New(m.Admin(), m.GroupID())).URL)
+	for _, text := range []string{"500 dead letters waiting", "The oldest is pay/0 offset", "marshal deadletters -group billing"} {
+		p.await("#letters", text)
+	}
+	p.await("#problems", "Healthy")
+	p.screenshot("letters")
+
+	_, err = m.Admin().Replay(ctx, "billing", marshal.DeadLetterFilter{}, marshal.ReplayOptions{})
+	require.NoError(t, err)
+	p.await("#letters", "20 dead letters waiting")
+	_, err = m.Admin().Discard(ctx, "billing", marshal.DeadLetterFilter{}, marshal.ControlOptions{})
+	require.NoError(t, err)
+	p.await("#letters", "No dead letters waiting")
+	p.screenshot("no-letters")
+}
+
 func testHealthy(t *testing.T, p *tab) {
 	show(p, newFakeSource(4, 2, 6))
 	p.await("main > :first-child", "No problems")
 	p.await("#rates", "/s")
+	p.expect("$$('#letters').length", "0")
 	p.await("#totals", "Lag time")
 	p.expect("$$('#charts .line').length", "3")
 	p.expect("new Set($$('#map .cell').map((c) => getComputedStyle(c).background)).size", "4")

@@ -3,26 +3,30 @@ package statuspage
 import (
 	"context"
 	"fmt"
+	"iter"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/deadletter"
 )
 
 // fakeSource has one group, "billing". Its offsets advance by 10 with each call of State.
 type fakeSource struct {
-	mu      sync.Mutex
-	state   marshal.GroupState
-	changes []marshal.OwnershipChange
-	err     error
-	hang    bool
-	reads   int
+	mu         sync.Mutex
+	state      marshal.GroupState
+	changes    []marshal.OwnershipChange
+	letters    []*marshal.DeadLetter
+	lettersErr error // follows the letters
+	err        error
+	hang       bool
+	reads      int
 }
 
 // newFakeSource returns a healthy group whose partitions were claimed ten minutes ago.
 func newFakeSource(members, topics, partitionsPerTopic int) *fakeSource {
-	f := &fakeSource{}
+	f := &fakeSource{lettersErr: deadletter.ErrNoTopic}
 	for i := range members {
 		f.state.Instances = append(f.state.Instances, marshal.InstanceState{
 			Instance: fmt.Sprint("i", i), Client: fmt.Sprint("worker-", i), Host: fmt.Sprint("node-", i/2),
@@ -80,4 +84,23 @@ func (f *fakeSource) History(_ context.Context, _ string, q marshal.HistoryQuery
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return marshal.History{Changes: slices.Clone(f.changes[q.From:]), Next: int64(len(f.changes))}, f.err
+}
+
+func (f *fakeSource) DeadLetters(ctx context.Context, _ string, _ marshal.DeadLetterFilter) iter.Seq2[*marshal.DeadLetter, error] {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	letters, err := f.letters, f.lettersErr
+	return func(yield func(*marshal.DeadLetter, error) bool) {
+		for _, l := range letters {
+			if !yield(l, nil) {
+				return
+			}
+		}
+		if err == context.DeadlineExceeded {
+			<-ctx.Done()
+		}
+		if err != nil {
+			yield(nil, err)
+		}
+	}
 }

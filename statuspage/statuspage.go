@@ -1,5 +1,5 @@
-// Package statuspage serves a live, read-only web page about Marshal groups: their problems,
-// members, partitions, lag and ownership history. The command "marshal ui" serves the same page.
+// Package statuspage serves a live, read-only web page about Marshal groups: their problems, dead
+// letters, members, partitions, lag and ownership history. The command "marshal ui" serves the same page.
 //
 // The page has no authentication. It shows client IDs, host names, topics and offsets, so mount it
 // where you would mount net/http/pprof.
@@ -9,6 +9,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"net/http"
 	"slices"
 	"sync"
@@ -41,6 +42,7 @@ type source interface {
 	Groups(ctx context.Context) (marshal.GroupList, error)
 	State(ctx context.Context, group string) (marshal.GroupState, error)
 	History(ctx context.Context, group string, query marshal.HistoryQuery) (marshal.History, error)
+	DeadLetters(ctx context.Context, group string, filter marshal.DeadLetterFilter) iter.Seq2[*marshal.DeadLetter, error]
 }
 
 type handler struct {
@@ -57,6 +59,7 @@ type watchedGroup struct {
 	name    string
 	state   feed[stateView]
 	history feed[historyView]
+	letters feed[lettersView]
 }
 
 func newHandler(src source, groups ...string) *handler {
@@ -86,7 +89,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		h.groups.ServeHTTP(w, r)
 	case data == "summaries":
 		h.summaries.ServeHTTP(w, r)
-	case data == "state" || data == "history":
+	case data == "state" || data == "history" || data == "letters":
 		h.serveGroup(w, r, query.Get("group"), data)
 	default:
 		http.NotFound(w, r)
@@ -103,6 +106,8 @@ func (h *handler) serveGroup(w http.ResponseWriter, r *http.Request, name, data 
 		fail(w, http.StatusServiceUnavailable, fmt.Sprintf("The server is busy reading %d other groups.", maxWatched))
 	case data == "state":
 		g.state.ServeHTTP(w, r)
+	case data == "letters":
+		g.letters.ServeHTTP(w, r)
 	default:
 		g.history.ServeHTTP(w, r)
 	}
@@ -136,6 +141,9 @@ func (h *handler) watch(name string) *watchedGroup {
 	g.history = feed[historyView]{interval: sampleInterval, read: func(ctx context.Context) (historyView, error) {
 		return timeline.read(ctx, h.source, name)
 	}}
+	g.letters = feed[lettersView]{interval: lettersInterval, rest: lettersRest, read: func(ctx context.Context) (lettersView, error) {
+		return countLetters(ctx, h.source, name), nil
+	}}
 	h.watched = append(h.watched, g)
 	return g
 }
@@ -143,7 +151,7 @@ func (h *handler) watch(name string) *watchedGroup {
 // evict forgets a group that is not being read, and reports whether there was one. Groups without
 // data go first, so that misspelled names do not erase a real group's charts.
 func (h *handler) evict() bool {
-	idle := func(g *watchedGroup) bool { return !g.state.busy() && !g.history.busy() }
+	idle := func(g *watchedGroup) bool { return !g.state.busy() && !g.history.busy() && !g.letters.busy() }
 	i := slices.IndexFunc(h.watched, func(g *watchedGroup) bool { return idle(g) && g.state.latest().json == nil })
 	if i < 0 {
 		i = slices.IndexFunc(h.watched, idle)

@@ -190,6 +190,7 @@ func (a *Audit) check(m Message) {
 	a.entry.Effects = a.effects(a.entry.Effects)
 	a.entry.Changes = a.changes(a.entry.Changes)
 	a.addControl(rec)
+	a.addDiscard(rec)
 	if outcome == history.HashDiffers {
 		a.addFinding(Disagreement, "the author has read a different history up to offset %d", rec.Heartbeat.P)
 	}

@@ -1,6 +1,6 @@
-// Package control sends an operator's command (pause, resume, drain, undrain, skip or replay) to a group,
-// and waits until the members obey it. The caller checks the names in the command and provides a way to
-// join the group. The package decides when to send the command again, and what its outcome is.
+// Package control sends an operator's command (pause, resume, drain, undrain, skip, replay or discard) to a
+// group, and waits until the members obey it. The caller checks the names in the command and provides a way
+// to join the group. The package decides when to send the command again, and what its outcome is.
 //
 // [Command.Execute] is the place to start.
 package control
@@ -115,11 +115,16 @@ func (c *Command) Execute(ctx context.Context) error {
 		return fmt.Errorf("marshal: the %s is recorded and stays, but %s has not carried it out yet: %w",
 			c.Control.Verb(), diag.Printable(strings.Join(c.Result.Awaited, ", ")), cause)
 	}
-	// If no worker runs, only this member can write the snapshot that outlasts the older records.
+	awaitCheckpoint(ctx, m)
+	return err
+}
+
+// awaitCheckpoint waits briefly for a snapshot. If no worker runs, only m can write the one that outlasts
+// the older records.
+func awaitCheckpoint(ctx context.Context, m Member) {
 	ctx, cancel := context.WithTimeout(ctx, checkpointLimit)
 	defer cancel()
 	pollMember(ctx, m, func(v View) bool { return v.Log.Checkpointed() })
-	return err
 }
 
 // pollMember calls done under the group lock, while m is a member, until it returns true or ctx ends.

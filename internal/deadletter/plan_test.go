@@ -56,12 +56,26 @@ func (p *planTest) letter(m *sarama.ConsumerMessage, f Failure) {
 	require.NoError(p.t, err)
 }
 
-func (p *planTest) plan(limit int, filter Filter) *Plan {
+// NextWaiting and Contradicts implement Marks.
+func (p *planTest) NextWaiting(l extension.Letter) int64 {
+	for slices.Contains(p.done, l.Offset) {
+		l.Offset++
+	}
+	return l.Offset
+}
+
+func (p *planTest) Contradicts(extension.Letter) bool { return false }
+
+func (p *planTest) backlog() *Backlog {
 	ctx, client := testenv.Within(p.t, testenv.Patience), p.Client()
 	spans, err := stream.Spans(ctx, client, "dead", true)
 	require.NoError(p.t, err)
 	require.NoError(p.t, stream.Measure(ctx, client, spans))
-	b := Backlog{Client: client, Group: "g", Spans: spans, Done: func(l extension.Letter) bool { return slices.Contains(p.done, l.Offset) }}
+	return &Backlog{Client: client, Group: "g", Spans: spans, Marks: p}
+}
+
+func (p *planTest) plan(limit int, filter Filter) *Plan {
+	ctx, b := testenv.Within(p.t, testenv.Patience), p.backlog()
 	plan, err := b.Plan(ctx, limit, filter.Match, func(name string) error {
 		if name == "" {
 			return errors.New("empty")
@@ -69,7 +83,7 @@ func (p *planTest) plan(limit int, filter Filter) *Plan {
 		return nil
 	})
 	require.NoError(p.t, err)
-	require.NoError(p.t, plan.Compare(ctx, client, false))
+	require.NoError(p.t, plan.Compare(ctx, b.Client, false))
 	return plan
 }
 

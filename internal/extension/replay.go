@@ -130,7 +130,7 @@ func Refuse(requests []*ReplayRequest) (results []ReplayResult) {
 }
 
 // Replays holds a group's replay requests, its dead-letter topics, and the dead letters that have
-// been replayed. Its slices are never modified, so a copy of the value is independent.
+// been replayed or discarded. Its slices are never modified, so a copy of the value is independent.
 type Replays struct {
 	replayTable
 
@@ -138,7 +138,7 @@ type Replays struct {
 	// replicated state: a reader that started from such a snapshot does not have it.
 	lost replayTable
 
-	revision int64
+	revision, latestDiscard int64
 }
 
 type replayTable struct {
@@ -255,6 +255,11 @@ func (r *Replays) apply(w *lease.World, rec *lease.Record) {
 			r.report(d.Key, ParseReplayReport(d), timestamp)
 		}
 	case LettersDone:
+		if discard, ok := ParseDiscard(d); ok {
+			r.done.dropRecreated(&discard)
+			r.lost.done.dropRecreated(&discard)
+			r.latestDiscard = rec.Offset
+		}
 		if set, ok := parseDoneSet(d); ok {
 			r.done.add(set)
 			r.lost.done.forget(set)

@@ -13,7 +13,7 @@ import (
 const (
 	RequestReplay lease.DirectiveKind = iota + 20
 	ReportReplay                      // outcomes, from the partition's owner
-	LettersDone                       // marks that an older member's snapshot has dropped
+	LettersDone                       // a Discard, or marks that an older member's snapshot has dropped
 	LetterTopic                       // the author writes dead letters to the topic
 )
 
@@ -114,10 +114,13 @@ func (s doneSet) encode() lease.Directive {
 }
 
 func parseDoneSet(d *lease.Directive) (doneSet, bool) {
-	r := reader{rest: []byte(d.Body)}
+	return readDoneSet(d, &reader{rest: []byte(d.Body)})
+}
+
+func readDoneSet(d *lease.Directive, r *reader) (doneSet, bool) {
 	s := doneSet{key: d.Key, topicID: d.TopicID, newest: r.number(math.MaxInt64)}
 	var end int64
-	for n := r.uint(maxDoneRanges); n > 0 && !r.failed; n-- {
+	for n := r.uint(MaxDoneRanges); n > 0 && !r.failed; n-- {
 		if end > maxOffset {
 			return s, false
 		}

@@ -13,7 +13,7 @@ import (
 const (
 	maxLetterTopics = 256
 	maxDoneSets     = 4096
-	maxDoneRanges   = 100_000
+	MaxDoneRanges   = 100_000
 )
 
 // Letter is a record of a dead-letter topic.
@@ -47,8 +47,18 @@ func (r *Replays) LetterTopics() []string {
 // HasLetterTopic reports whether a topic is on record. If not, a worker that uses it publishes it.
 func (r *Replays) HasLetterTopic(topic string) bool { return slices.Contains(r.topics, topic) }
 
-// Done reports whether a dead letter is known to have been replayed.
-func (r *Replays) Done(l Letter) bool { return r.done.has(l) || r.lost.done.has(l) }
+// Done reports whether a dead letter is known to have been replayed or discarded.
+func (r *Replays) Done(l Letter) bool { return r.NextWaiting(l) > l.Offset }
+
+// NextWaiting returns an offset up to which the dead letters from l on are done. It is l's own if l is waiting.
+func (r *Replays) NextWaiting(l Letter) int64 { return max(r.done.next(l), r.lost.done.next(l)) }
+
+// Contradicts reports whether a waiting dead letter is at a marked offset, so that its topic was re-created.
+func (r *Replays) Contradicts(l Letter) bool {
+	earlier := l
+	earlier.Timestamp = -1
+	return r.Done(earlier) && !r.Done(l)
+}
 
 // Requested returns the dead letters whose replay has been requested and has no outcome yet.
 func (r *Replays) Requested() map[LetterID]bool {
@@ -92,9 +102,13 @@ func (t doneTable) find(key lease.Key, id lease.TopicID) int {
 	return slices.IndexFunc(t, func(s doneSet) bool { return s.key == key && s.topicID == id })
 }
 
-func (t doneTable) has(l Letter) bool {
+// next returns the end of the marks that cover l, or l's offset if there are none.
+func (t doneTable) next(l Letter) int64 {
 	i := t.find(lease.Key{Topic: l.Topic, Partition: l.Partition}, l.TopicID)
-	return i >= 0 && t[i].ranges.Next(l.Offset) > l.Offset && (!l.TopicID.IsZero() || l.Timestamp <= t[i].newest)
+	if i < 0 || l.TopicID.IsZero() && l.Timestamp > t[i].newest {
+		return l.Offset
+	}
+	return t[i].ranges.Next(l.Offset)
 }
 
 // mark adds the dead letters of a request's entries that are done.
@@ -122,7 +136,7 @@ func (t *doneTable) add(set doneSet) {
 	}
 	set.newest, set.ranges = max(set.newest, old.newest), union(old.ranges, set.ranges)
 	table = append(table, set)
-	excess := -maxDoneRanges
+	excess := -MaxDoneRanges
 	for _, s := range table {
 		excess += len(s.ranges)
 	}

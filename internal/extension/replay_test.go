@@ -149,7 +149,7 @@ func TestMarksAgreeWithASet(t *testing.T) {
 		table.mark(q)
 		starts := 0
 		for offset := range int64(310) {
-			require.Equal(t, want[offset], table.has(letterAt(offset)))
+			require.Equal(t, want[offset], table.next(letterAt(offset)) > offset)
 			if want[offset] && !want[offset-1] {
 				starts++
 			}
@@ -158,7 +158,7 @@ func TestMarksAgreeWithASet(t *testing.T) {
 	}
 
 	many := doneSet{key: key}
-	for i := range int64(maxDoneRanges + 1) {
+	for i := range int64(MaxDoneRanges + 1) {
 		many.ranges = append(many.ranges, window.Range{From: 2 * i, To: 2*i + 1})
 	}
 	table.add(many)

@@ -196,10 +196,14 @@ func (s *snapshots) joined(rec *lease.Record) {
 // Truncated notes the offset at which the shard now starts.
 func (l *Log) Truncated(start int64) { l.snapshots.logStart = start }
 
-// Checkpointed reports whether the standing operator controls, if any, are in a recent snapshot.
-// If not, they depend on older records that retention may remove, and a snapshot is due.
+// Checkpointed reports whether the standing operator controls, if any, are in a recent snapshot, and
+// the last discard is in a snapshot. If not, they depend on older records that retention may remove,
+// and a snapshot is due.
 func (l *Log) Checkpointed() bool {
 	controls, s := l.extension.Controls(), &l.snapshots
+	if discard := l.extension.Replays().LatestDiscard(); discard > 0 && discard >= s.from {
+		return false
+	}
 	return controls.Empty() || controls.Latest() < s.from && s.logStart <= s.from && !s.expiring
 }
 

@@ -40,17 +40,18 @@ func (m *Member) noteControls() {
 }
 
 // confirmControls acknowledges the latest command once the Join that it calls for has been read
-// back, and hastens the snapshot that keeps it.
+// back, and hastens the snapshot that keeps it or a discard.
 func (m *Member) confirmControls(now Now) {
 	latest, self := m.controls().Latest(), m.self()
-	if latest == 0 || self == nil || m.writesSuspended() || m.leaving.seq != 0 {
+	discarded := m.shared.Log.Extension().Replays().LatestDiscard() > 0
+	if latest == 0 && !discarded || self == nil || m.writesSuspended() || m.leaving.seq != 0 {
 		return
 	}
 	if !m.shared.Log.Checkpointed() && m.unreadHeartbeats() == 0 && m.announcesSnapshot() {
 		m.heartbeat.extraAt = m.now
 	}
 	switch {
-	case m.controls().Acknowledged(self, latest), !m.joinIsCurrent():
+	case latest == 0, m.controls().Acknowledged(self, latest), !m.joinIsCurrent():
 	case slices.ContainsFunc(m.own.sent, func(s sentRecord) bool { return s.seq == m.applied.ack }):
 	case m.now < m.pending.retryAt:
 		m.reconcileAt(m.pending.retryAt)

@@ -49,6 +49,9 @@ func Hint(name string, candidates []string) string {
 	return "; did you mean " + strings.Join(names, " or ") + "?"
 }
 
+// Distance returns the number of characters to insert, delete or replace to turn a into b, ignoring case.
+func Distance(a, b string) int { return distance(fold(a), fold(b)) }
+
 func fold(name string) []rune {
 	runes := []rune(strings.ToLower(name))
 	return runes[:min(len(runes), maxRunes)]

@@ -6,6 +6,7 @@ import { patch } from "./dom.js";
 import { Feed } from "./feed.js";
 import { groupsView } from "./groups.js";
 import { headerView } from "./header.js";
+import { lettersView } from "./letters.js";
 import { mapView } from "./map.js";
 import { membersView } from "./members.js";
 import { prepareHistory, prepareState } from "./model.js";
@@ -21,13 +22,16 @@ const summaries = new Feed({ data: "summaries" }, 120_000);
 let group = query.get("group");
 let state;
 let history;
+let letters;
 let summarizing = false;
 
 function watchGroup() {
   state = new Feed({ data: "state", group }, 9000, prepareState);
   history = new Feed({ data: "history", group }, 15_000, prepareHistory);
+  letters = new Feed({ data: "letters", group }, 60_000);
   state.run(active, render);
   history.run(active, render);
+  letters.run(() => active() && state.data !== null, render); // a missing group is expensive to look for
 }
 
 function groupsChanged() {
@@ -47,6 +51,7 @@ function content() {
   if (!group) return [groupsView(data, summaries.data)];
   return [
     problemsView(data),
+    lettersView(letters.data, data.time),
     totalsView(data),
     membersView(data),
     mapView(data, history.data),

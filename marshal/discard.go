@@ -1,0 +1,124 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/kafka-marshal/marshal"
+	ctl "github.com/kafka-marshal/marshal/internal/control"
+	"github.com/kafka-marshal/marshal/internal/deadletter"
+)
+
+const aboutDiscard = `
+Gives up on some of a group's waiting dead letters, so that why and deadletters no longer count them
+and replay leaves them out. It needs a filter, or -all. It works with no worker running, and marshal
+log shows who discarded how many, and why.
+
+  marshal discard -group billing -error "unexpected end of JSON input" -n
+  marshal discard -group billing -error "unexpected end of JSON input" -reason "sent by a test"
+  marshal discard -group billing -topic orders -partition 3 -offset 1042
+  marshal discard -group billing -all
+
+It deletes nothing from Kafka: marshal replay with -topic, -partition and -offset still reaches each
+message. Dead letters of an unfinished replay are left out, because the workers deliver them anyway.
+
+With -json, the output is one object. "group", "by", "reason" and "dry_run" repeat the request.
+  "selected"   the number of dead letters, which the next three fields add up to
+  "discarded"
+  "pending"    not confirmed; with -n, would be discarded
+  "replaying"  left out, because they are part of an unfinished replay
+  "notes"      what can make the dead letters show as waiting again
+  "error"
+
+Exit code 0: success, even if no dead letter matched, 1: a name does not exist, or some dead letters
+were not discarded, 2: usage error, 3: the brokers or a topic could not be read or written.
+`
+
+// discardReport is the JSON output of marshal discard.
+type discardReport struct {
+	Group     string   `json:"group"`
+	By        string   `json:"by"`
+	Reason    string   `json:"reason,omitempty"`
+	DryRun    bool     `json:"dry_run"`
+	Selected  int      `json:"selected"`
+	Discarded int      `json:"discarded"`
+	Pending   int      `json:"pending"`
+	Replaying int      `json:"replaying"`
+	Notes     []string `json:"notes,omitempty"`
+	Error     string   `json:"error,omitempty"`
+}
+
+func discard(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+	t := newLetterTool("discard", aboutDiscard, stdout, stderr)
+	t.acceptControlFlags("count what would be discarded")
+	all := t.flags.Bool("all", false, "allow discarding without a filter")
+	if err := t.parse(args); err != nil {
+		return err
+	}
+	if !*all && !t.isFiltered() {
+		return usagef("this would discard every waiting dead letter of the group; add a filter such as -error, or -all")
+	}
+	return t.withPatience(ctx, func(ctx context.Context, admin *marshal.Admin) error {
+		r, err := admin.Discard(ctx, t.group, t.filter, t.control)
+		report := discardReport{
+			Group: t.group, By: r.By, Reason: t.control.Reason, DryRun: t.control.DryRun, Notes: r.Notes,
+			Selected: r.Selected, Discarded: r.Discarded, Pending: r.Selected - r.Discarded - r.Replaying, Replaying: r.Replaying,
+		}
+		var lines []string
+		switch {
+		case r.Selected == 0:
+			lines = t.reportNoMatch(ctx, admin, "Nothing to do: group", err)
+		case err == nil || r.Discarded > 0:
+			lines = report.describe()
+		}
+		if err = t.discardFailure(ctx, &report, err); err != nil {
+			report.Error = err.Error()
+		}
+		if t.json() {
+			return cmp.Or(err, printRecordJSON(stdout, report))
+		}
+		return cmp.Or(err, printLines(stdout, lines))
+	})
+}
+
+// discardFailure returns the command's error, which selects the exit code.
+func (t *letterTool) discardFailure(ctx context.Context, r *discardReport, err error) error {
+	_, missing := errors.AsType[*marshal.NotFoundError](err)
+	switch {
+	case err == nil && (r.Replaying == 0 || r.DryRun):
+		return nil
+	case err == nil:
+		return fmt.Errorf("could not discard %s of an unfinished replay; let it finish, or end it for one message with marshal skip",
+			count(r.Replaying, "dead letter"))
+	case r.Discarded > 0, missing, errors.Is(err, marshal.ErrMemberTooOld), errors.Is(err, deadletter.ErrNoTopic), errors.Is(err, ctl.ErrScattered):
+		return t.explain(ctx, err)
+	}
+	return &unreadableError{t.explain(ctx, err)}
+}
+
+func (r *discardReport) describe() []string {
+	selected, group := count(r.Selected, "dead letter"), printable(r.Group)
+	lines := []string{fmt.Sprintf("Discarded %d of %s in group %s. Nothing was deleted from Kafka.", r.Discarded, selected, group)}
+	if r.DryRun {
+		lines[0] = fmt.Sprintf("Dry run: would discard %d of %s in group %s.", r.Pending, selected, group)
+	}
+	if r.Replaying > 0 {
+		lines = append(lines, fmt.Sprintf("  %d left out: part of an unfinished replay", r.Replaying))
+	}
+	for _, note := range r.Notes {
+		lines = append(lines, printable(note))
+	}
+	return lines
+}
+
+func printLines(w io.Writer, lines []string) error {
+	if len(lines) == 0 {
+		return nil
+	}
+	_, err := fmt.Fprintln(w, strings.Join(lines, "\n"))
+	return err
+}

@@ -1,0 +1,47 @@
+package statuspage
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/IBM/sarama"
+	"github.com/stretchr/testify/assert"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/deadletter"
+)
+
+const lettersURL = "/?data=letters&group=billing"
+
+func letterOf(offset int64, written time.Time) *marshal.DeadLetter {
+	return &marshal.DeadLetter{Record: sarama.ConsumerMessage{Timestamp: written}, Topic: "pay", Partition: 1, Offset: offset, Error: "card 4242"}
+}
+
+func TestTheCountOfDeadLettersIsBoundedAndRests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		src, start := newFakeSource(1, 1, 1), time.Now()
+		h := newHandler(src, "billing")
+		assert.Zero(t, getView[lettersView](t, h, lettersURL), "there is no dead-letter topic")
+
+		src.letters = []*marshal.DeadLetter{letterOf(9, start), letterOf(3, start.Add(-time.Hour))}
+		src.lettersErr = context.DeadlineExceeded
+		time.Sleep(lettersInterval)
+		want := lettersView{
+			HasTopic: true, Count: 2, AtLeast: true, Oldest: start.Add(-time.Hour).UnixMilli(), Partition: "pay/1", Offset: 3,
+			Command: "marshal deadletters -group billing",
+		}
+		assert.Equal(t, want, getView[lettersView](t, h, lettersURL))
+		assert.Equal(t, lettersInterval+deadletter.TallyLimit, time.Since(start))
+		assert.NotContains(t, get(h, lettersURL).Body.String(), "4242", "the page shows no message contents")
+
+		src.edit(func() { src.lettersErr = errors.New("marshal: not authorized") })
+		time.Sleep(lettersRest*deadletter.TallyLimit - time.Second)
+		assert.Equal(t, want, getView[lettersView](t, h, lettersURL), "a slow count is not repeated soon")
+		time.Sleep(time.Second)
+		assert.Equal(t, "not authorized", getView[lettersView](t, h, lettersURL).Failure)
+		assert.Empty(t, get(h, stateURL).Header().Get(errorHeader))
+	})
+}

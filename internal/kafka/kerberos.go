@@ -49,7 +49,7 @@ type kerberosLogin struct {
 }
 
 // newKerberosClient is replaced by tests, which have no KDC.
-var newKerberosClient = sarama.NewKerberosClient
+var newKerberosClient = newRealmFinder
 
 // newKerberosLogin returns an error if the ticket cache is unusable, which saves a connection.
 func newKerberosLogin(c *sarama.Config, progress func()) (*kerberosLogin, error) {

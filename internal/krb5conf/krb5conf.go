@@ -5,8 +5,8 @@
 // such as dns_canonicalize_hostname = fallback. sarama accepts only a path, so [Load] returns the
 // path of a translated copy whenever gokrb5 would not read the original correctly.
 //
-// profile.go parses the files, translate.go selects the settings that gokrb5 uses, and copy.go
-// stores the translation.
+// profile.go parses the files, translate.go selects the settings that gokrb5 uses, domains.go
+// maps hosts to realms, and copy.go stores the translation.
 package krb5conf
 
 import (

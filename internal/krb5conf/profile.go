@@ -21,6 +21,7 @@ const (
 // A relation is a line "tag = value".
 type relation struct {
 	path  []string // the section, the subsections and the tag
+	tag   string   // the last element of path, in its original case
 	value string
 	where string // file:line
 }
@@ -265,7 +266,7 @@ func (f *fileParser) add(tag, value string) {
 	if name != tag {
 		f.final[key(path)] = true
 	}
-	f.relations = append(f.relations, relation{path, value, f.where})
+	f.relations = append(f.relations, relation{path: path, tag: name, value: value, where: f.where})
 }
 
 func key(path []string) string { return strings.Join(path, "\n") }

@@ -2,6 +2,7 @@ package krb5conf
 
 import (
 	"fmt"
+	"maps"
 	"net"
 	"slices"
 	"strconv"
@@ -59,10 +60,9 @@ func translate(p *profile) (string, error) {
 		fmt.Fprintf(&text, "%s = {\nkdc = %s\n}\n", realm, strings.Join(kdcs[realm], "\nkdc = "))
 	}
 	text.WriteString("[domain_realm]\n")
-	for _, r := range slices.Backward(p.relations) { // in gokrb5, the last one counts
-		if len(r.path) == 2 && r.path[0] == "domain_realm" {
-			fmt.Fprintf(&text, "%s = %s\n", r.path[1], r.value)
-		}
+	domains := domainRealms(p)
+	for _, name := range slices.Sorted(maps.Keys(domains)) {
+		fmt.Fprintf(&text, "%s = %s\n", name, domains[name])
 	}
 	return text.String(), nil
 }

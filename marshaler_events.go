@@ -140,10 +140,7 @@ func (n *membershipNotices) emitLeaseState() {
 		return
 	}
 	e := Event{Kind: HandOutSuspended, Client: m.clientID, Err: m.lastError(), Text: "delivery is suspended: the lease was not confirmed in time"}
-	if e.Err != nil {
-		e.Text += ": " + e.Err.Error()
-	}
-	e.Text += clock.Starvation()
+	e.Text += diag.ExplainSuspension(e.Err, m.cluster.settings.topic, m.groupID, m.cluster.settings.ttl) + clock.Starvation()
 	m.emit(logrus.WarnLevel, e)
 }
 

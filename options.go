@@ -84,8 +84,11 @@ func WithSlog(l *slog.Logger) Option { return WithLogger(diag.FromSlog(l)) }
 // often it sends heartbeats. The ttl must be between 300 ms and 30 s, and heartbeat at most a fifth
 // of it. Zero selects the default.
 //
-// Kafka notices a crashed broker after 9 s by default. With a ttl below about 12 s, a crash of the
-// coordination topic's leader therefore suspends delivery for a few seconds. It evicts no member.
+// Heartbeats stop when a broker crashes that has any replica of the group's coordination partition,
+// until Kafka notices: after about 9 s by default, or 18 s with ZooKeeper. With the default ttl, that can
+// suspend all of the group's delivery for some seconds. It evicts no member. A ttl of 20 s, or 30 s with
+// ZooKeeper, avoids the pause, but a crashed worker's partitions then wait that long; see
+// docs/deployment.md.
 //
 // Defaults to [LeaseTTL], and to the smaller of [HeartbeatInterval] and a fifth of ttl.
 func WithLease(ttl, heartbeat time.Duration) Option {

@@ -58,6 +58,10 @@
 //   - compact-by-default: broker defaults of compaction, zstd and automatic topic creation, and no
 //     fetch sessions.
 //
+// broker-dies-kraft and broker-dies-zookeeper (Kafka 2.8.2) take other steps. They kill each of three
+// brokers in turn, and measure how long groups with leases of 10, 20 and 30 s, and a franz-go group,
+// pause on a partition that has no replica on that broker.
+//
 // These run only Marshal:
 //
 //   - emit-on-2.4: idempotent outputs with each codec, on Kafka 2.4.

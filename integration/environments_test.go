@@ -100,6 +100,14 @@ var clusters = []cluster{
 		environments: []environment{{name: "broker-down-zookeeper", run: brokerDownWithZooKeeper}},
 	},
 	{
+		name: "kraft-kills", brokers: 3,
+		environments: []environment{{name: "broker-dies-kraft", run: brokerDies}},
+	},
+	{
+		name: "zookeeper-kills", brokers: 3, script: release("2.8.2"),
+		environments: []environment{{name: "broker-dies-zookeeper", run: brokerDies}},
+	},
+	{
 		name: "2.4", brokers: 1, script: release("2.4.1"),
 		environments: []environment{
 			{name: "kafka-2.4", run: (*trial).play, quick: true},

@@ -148,6 +148,7 @@ func TestSuspensionAndEvictionAreHeard(t *testing.T) {
 	f := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Cut})
 	suspended := own.wait(t, marshal.HandOutSuspended)
 	assert.Equal(t, "a", suspended.Client)
+	assert.Regexp(t, `no heartbeat came back from __marshal/\d+ to renew the 1s lease.*WithLease`, suspended.Text)
 	evicted := own.wait(t, marshal.MemberEvicted)
 	assert.Contains(t, evicted.Text, "evicted by b (")
 	eventually(t, "the end of each claim", func() bool { return len(own.of(marshal.ClaimLost)) >= 4 })

@@ -10,8 +10,9 @@ import (
 )
 
 // In two fifths of the runs, members request replays and owners carry them out; half of those runs have
-// pauses and skips too. The checks are that all readers agree on the requests (S1), that only an owner
-// or a skip ends a dead letter's wait (S6), and that every request finishes (L4).
+// pauses and skips too, and the others have discards. The checks are that all readers agree on the requests
+// (S1), that only an owner, a skip or a discard ends a dead letter's wait (S6), and that every request
+// finishes (L4).
 
 // replayModel is what the checks know of the replays.
 type replayModel struct {
@@ -32,6 +33,9 @@ func (s *simulation) setUpReplays() {
 		s.replays = replayModel{active: true, done: map[int64]bool{}}
 		for range 2 + s.faults {
 			s.at(s.between(0, s.period), s.requestReplay)
+			if n == 2 {
+				s.at(s.between(0, s.period), s.discardLetter)
+			}
 		}
 	}
 }
@@ -51,6 +55,16 @@ func (s *simulation) requestReplay() {
 		s.replays.letters++
 	}
 	a.do(a.m.Publish(q.Directive(), a.p.nowClocks()))
+}
+
+// discardLetter has a random member discard a dead letter that is not being replayed.
+func (s *simulation) discardLetter() {
+	if a := s.someAgent(); a != nil && !s.quiet {
+		d := extension.Discard{Key: lease.Key{Topic: "dead"}}
+		d.Add(extension.Letter{Offset: s.replays.letters})
+		s.replays.letters++
+		a.do(a.m.Publish(d.Directive(), a.p.nowClocks()))
+	}
 }
 
 // followReplays reports an outcome for some pending entries of each partition that the agent reads.
@@ -115,7 +129,9 @@ func (s *simulation) referReplays(e *entry) {
 		}
 		s.replays.done[offset] = true
 		s.table.branch(replayedBranch)
-		if !e.took || d.Kind != extension.Skip && (d.Kind != extension.ReportReplay || owner.Instance != e.rec.Instance) {
+		discard, _ := extension.ParseDiscard(d)
+		byOperator := d.Kind == extension.Skip || discard.Ranges.Next(offset) > offset
+		if !e.took || !byOperator && (d.Kind != extension.ReportReplay || owner.Instance != e.rec.Instance) {
 			s.fail("S6", "@%d: %s marks dead letter %d as replayed without owning its partition", e.offset, s.authorOf(e), offset)
 		}
 	}

@@ -179,7 +179,7 @@ func (s *simulation) checkNotLost(in *input, w written) {
 		s.violate("at least once", fmt.Sprintf("%v has no result after %d calls and %d successes", in, in.calls, len(in.successes)))
 	}
 	replayed := slices.ContainsFunc(visible, func(c *call) bool { return c.replay })
-	if in.bad() && len(w.letters[in]) > 0 && !replayed {
+	if in.bad() && len(w.letters[in]) > 0 && !replayed && !s.mayBeDiscarded(in) {
 		s.violate("replay", fmt.Sprintf("the dead letter of %v was not replayed", in))
 	}
 }

@@ -27,6 +27,7 @@ const (
 	eventDrain       event = "drain"
 	eventSkip        event = "skip"
 	eventReplay      event = "replay"
+	eventDiscard     event = "discard"
 	eventSeek        event = "seek"
 	eventConcurrency event = "SetConcurrency"
 	eventRate        event = "SetRateLimit"
@@ -142,6 +143,8 @@ func (s *simulation) launch(e event, t target) {
 		s.seekBack(t)
 	case eventReplay:
 		s.replay(t)
+	case eventDiscard:
+		s.discard(t)
 	}
 }
 

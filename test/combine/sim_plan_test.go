@@ -162,7 +162,7 @@ func (p *plan) chooseEvents(r *rand.Rand) {
 	p.Steps = 40
 	p.Events = []event{eventJoin, eventStop}
 	p.Events = append(p.Events, someOf(r, eventPause, eventLocalPause, eventDrain, eventSkip, eventReplay,
-		eventOutage, eventLetterOutage, eventConcurrency, eventRate, eventStopAll)...)
+		eventOutage, eventLetterOutage, eventConcurrency, eventRate, eventStopAll, eventDiscard)...)
 	if oneIn(r, 2) { // otherwise no message may be repeated
 		p.Events = append(p.Events, someOf(r, faults...)...)
 	}

@@ -165,6 +165,9 @@ func (s *simulation) replayEverything() bool {
 	done := make(chan struct{})
 	s.runs.Go(func() {
 		defer close(done)
+		if err := s.checkDiscardsHold(ctx); err != nil && ctx.Err() == nil {
+			s.locked(func() { s.violate("discard", err.Error()) })
+		}
 		for range 3 { // a replay that began before the fix may still fail, and write a new dead letter
 			result, err := s.replayLetters(ctx)
 			if ctx.Err() != nil {

@@ -55,6 +55,7 @@ type simulation struct {
 	happened  map[event]int
 	underWay  map[string]bool // names of commands
 	seeks     []*seek
+	discards  discards
 	pausedAt  map[place]time.Time
 	down      bool // the handler's dependency
 	storeDown bool // that of OnDeadLetter

@@ -1,0 +1,51 @@
+//go:build compat
+
+package compat
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/testutil"
+)
+
+func TestDiscardBesideEveryRelease(t *testing.T) {
+	inParallelAgainst(t, releases, func(t *testing.T, release version) {
+		const letters = " -dead-letter-topic " + letterTopic
+		f := newFleet(t, release, testutil.WithTopic(letterTopic, 2))
+		f.produce(1)
+		secondRelease.tool(t, secondRelease.binary("reject"), f.Addrs()[0], "7")
+		waiting := func(v version) int { return len(lines(f.cli(v, "deadletters -json"+letters))) }
+		discard := func(filter string) string {
+			return current.marshal(t, f.Addrs()[0], "discard -group "+group+letters+filter).output(t)
+		}
+		require.Equal(t, partitions, waiting(current))
+
+		f.start("8d3e094-1", "291f842-1", "4e61078-1")
+		assert.Regexp(t, `(?s)Discarded 1 of 1 .*Too old to keep .*: 291f842-1, 8d3e094-1. Newer workers restore it`, discard(" -partition 3"))
+		assert.Equal(t, partitions-1, waiting(thirdRelease))
+
+		t.Log("a released member writes the newest snapshot")
+		f.snapshotByRelease()
+		if release != thirdRelease {
+			f.await("the discard to be written again", func() bool { return f.countInLog("records again which dead letters") > 0 })
+		}
+		f.await("both versions to see the discard", func() bool { return waiting(current) == partitions-1 && waiting(thirdRelease) == partitions-1 })
+		assert.Equal(t, 1, f.countInLog(" discards "))
+
+		t.Log("only workers that drop the record are left")
+		for name := range f.running {
+			if f.versionOf(name) == thirdRelease {
+				f.terminate(name)
+			}
+		}
+		out := discard(" -partition 4")
+		assert.Contains(t, out, "The discard may not hold")
+		assert.Contains(t, strings.Split(out, "\n")[1], "show as waiting again")
+		f.checkWorkers()
+		f.verify()
+	})
+}

@@ -15,8 +15,8 @@ import (
 //
 // Any other error, or a panic, fails the batch. It is then halved until the bad messages fail alone, so
 // a failed call must be safe to repeat. Only a message that fails alone or is named in BatchErrors uses
-// up attempts or becomes a dead letter, also with [Permanent]. After [RetryAfter] or [Unavailable] the
-// batch is retried whole.
+// up attempts or becomes a dead letter, also with [Permanent]. After [Postpone], [RetryAfter] or
+// [Unavailable] the batch is delivered again whole.
 //
 // ctx is like that of a [Handler]. It also ends if one of the batch's partitions is lost or one of its
 // messages is skipped. An error then counts against no message, and the others are delivered again; nil
@@ -67,12 +67,15 @@ func (b BatchOptions) Validate() error {
 // later message is named too, the earlier failure may be the cause, so it uses no attempt. [Permanent]
 // still makes it a dead letter.
 //
+// A value may come from [Postpone]. Its delay is rounded up by at most BatchOptions.Wait or a second,
+// whichever is less, so that messages that are due at about the same time share a batch.
+//
 // Return the result of [BatchErrors.Err], not the map. A map without failures is still a non-nil error:
 // it means success only when it is returned directly, and fails the whole batch if middleware wraps it.
 //
 // It may be wrapped. [Permanent], [RetryAfter] or [Unavailable] around it applies to the values that have
-// none of these. If it is joined with another error or names a message outside the batch, the whole batch
-// fails.
+// none of these and are not postponed. If it is joined with another error or names a message outside the
+// batch, it counts as an error of the whole batch.
 type BatchErrors map[*Message]error
 
 // Err returns e if a message has failed. It returns nil if e is nil, is empty or has only nil values.
@@ -126,8 +129,8 @@ func (e BatchErrors) Error() string {
 //     whole, and now and then one of its messages is tried alone.
 //   - OnDeadLetter gets one message at a time.
 //
-// Retries and replayed messages are batched apart from new messages, and do not wait for others. A
-// handover or shutdown waits for running batches, and leaves the messages that were still waiting for a
+// Retries, postponed and replayed messages are batched apart from new messages, and do not wait for others.
+// A handover or shutdown waits for running batches, and leaves the messages that were still waiting for a
 // batch to the next owner.
 func (c *Consumer) RunBatch(ctx context.Context, h BatchHandler, b BatchOptions, o RunOptions) error {
 	if h == nil {

@@ -24,6 +24,7 @@ import (
 
 // Handler processes one message for [Consumer.Run]. Returning nil commits the message. An error or
 // a panic is retried, unless the error is [Permanent]. [RetryAfter] and [Unavailable] set the delay.
+// [Postpone] asks for another call later, without a failure.
 //
 // ctx has the values of Run's context, and ends when the handler returns. Work that outlives the
 // handler needs [context.WithoutCancel]. ctx ends earlier at RunOptions.Timeout, at a Seek, when the
@@ -239,7 +240,8 @@ func IsPermanent(err error) bool { return run.IsPermanent(err) }
 //
 // It makes only this message's key wait for d, and then retries the message. If a [Handler] returns it,
 // wrapped or not, no attempt is counted, so the message never becomes a dead letter for it. Use it when a
-// part of a dependency refuses, such as one tenant's quota or one shard.
+// part of a dependency refuses, such as one tenant's quota or one shard. It is reported as a failure, so use
+// [Postpone] for a message that is only early.
 //
 // If d is not positive the usual backoff applies, and the longest wait is 24 hours. [Permanent] takes
 // precedence.
@@ -252,6 +254,25 @@ func RetryAfter(err error, d time.Duration) error { return run.Delay(err, d, fal
 // a time with each result that is not Unavailable. Use it when a dependency is down or throttles all
 // requests. The worker keeps its partitions and stays live.
 func Unavailable(err error, d time.Duration) error { return run.Delay(err, d, true) }
+
+// Postpone returns an error, never nil, that asks for this message again after d. Use it for a message
+// that is not due yet. If a [Handler] returns it, wrapped or not, the later messages of its key wait too, and
+// the outputs of the call are dropped. It is neither a failure nor a success: no attempt is counted, nothing
+// is logged, Healthy is not affected, and it tells RunOptions.MaxOutage and [Unavailable] nothing.
+//
+// The delay is not stored. A handover or shutdown does not wait for it, and the next owner calls the handler
+// at once. So compute d from the message each time, for example from its timestamp. Postponed messages count
+// towards MaxInFlight and MaxBufferedBytes, and each call counts towards RunOptions.RateLimit.
+//
+// If d is below a millisecond, as when it is zero or negative, the message waits about 10 ms. That doubles each
+// time in a row, up to 30 s. [Permanent], [RetryAfter] and [Unavailable] take precedence if they wrap the error
+// or are joined with it. Any other error that is joined with it is ignored.
+func Postpone(d time.Duration) error { return run.Postpone(d) }
+
+// IsPostponed reports whether err, or an error that it wraps, came from [Postpone], and returns the delay. It
+// returns false if another result takes precedence. Use it to test a handler, and in middleware that counts
+// failures. For a [BatchErrors], pass each of its values.
+func IsPostponed(err error) (time.Duration, bool) { return run.PostponementOf(err) }
 
 // IsRetryAfter reports whether err, or an error that it wraps, came from [RetryAfter], and returns the
 // delay. Use it to test a handler.

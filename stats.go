@@ -31,11 +31,11 @@ type Stats struct {
 	// These count only under [Consumer.Run] and [Consumer.RunBatch]. For a batch, Handled and Retried count
 	// its messages, and each value of a [BatchErrors] counts like the result of a call.
 	Handled        int64                  // handler calls that returned nil
-	Retried        int64                  // handler calls after a message's first
+	Retried        int64                  // handler calls after a message's first, except those that follow [Postpone]
 	DeadLettered   int64                  // messages that DeadLetterTopic or OnDeadLetter accepted
 	Emitted        int64                  // outputs of [Message.Emit] whose messages are finished
 	PendingOutputs int64                  // outputs of successful calls whose messages are not finished yet; not a total
-	Postponed      int64                  // calls that returned [RetryAfter]
+	Postponed      int64                  // calls that returned [Postpone] or [RetryAfter]
 	Unavailable    int64                  // calls that returned [Unavailable]
 	HandlerTime    Summary[time.Duration] // per handler call, whatever its result
 	HandlerTimes   []DurationBucket       // the same calls as a histogram, from 125 µs to about 2 min; nil before Run

@@ -30,8 +30,8 @@ func TraceBatch(consumer *marshal.Consumer, next marshal.BatchHandler, options .
 			common, trace.WithAttributes(attributes...), trace.WithAttributes(attemptKey.Int(marshal.Attempt(ctx))))
 		returned := false
 		defer func() { endSpan(span, returned) }()
-		if err = next(ctx, ms); span.IsRecording() && isFailure(err) {
-			c.recordError(span, err)
+		if err = next(ctx, ms); span.IsRecording() && leavesUnfinished(err) {
+			c.recordResult(span, err, onlyPostpones(err))
 		}
 		returned = true
 		return err
@@ -70,8 +70,43 @@ func (c *config) batchLinks(ctx context.Context, ms []*marshal.Message) (links [
 	return links
 }
 
-// isFailure reports whether RunBatch takes a handler's result for a failure of any message.
-func isFailure(err error) bool {
+// onlyPostpones reports whether an error postpones the batch or some of its messages, and fails none.
+func onlyPostpones(err error) bool {
+	named, ok := findBatchErrors(err)
+	if !ok {
+		return isPostponed(err)
+	}
+	postponed := false
+	for _, cause := range named {
+		if cause != nil && !isPostponed(cause) {
+			return false
+		}
+		postponed = postponed || cause != nil
+	}
+	return postponed
+}
+
+// findBatchErrors returns the BatchErrors that err is or wraps, unless another error is joined with it.
+func findBatchErrors(err error) (marshal.BatchErrors, bool) {
+	for {
+		switch e := err.(type) {
+		case marshal.BatchErrors:
+			return e, true
+		case interface{ Unwrap() error }:
+			err = e.Unwrap()
+		case interface{ Unwrap() []error }:
+			if len(e.Unwrap()) != 1 {
+				return nil, false
+			}
+			err = e.Unwrap()[0]
+		default:
+			return nil, false
+		}
+	}
+}
+
+// leavesUnfinished reports whether RunBatch takes a handler's result to fail or postpone any message.
+func leavesUnfinished(err error) bool {
 	failed, direct := err.(marshal.BatchErrors)
 	for _, cause := range failed {
 		if cause != nil {

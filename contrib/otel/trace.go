@@ -23,8 +23,9 @@ import (
 )
 
 const (
-	scope      = "github.com/kafka-marshal/marshal/contrib/otel"
-	attemptKey = attribute.Key("marshal.attempt")
+	scope        = "github.com/kafka-marshal/marshal/contrib/otel"
+	attemptKey   = attribute.Key("marshal.attempt")
+	postponedKey = attribute.Key("marshal.postponed")
 )
 
 // An Option configures [Trace] or [TraceBatch].
@@ -72,6 +73,7 @@ func newConfig(options []Option) config {
 //
 // Spans have the attributes of the messaging semantic conventions, except the message's key, and
 // marshal.attempt. consumer supplies the group and client ID; it may be nil in a test.
+// The result of marshal.Postpone is no error, and sets the attribute marshal.postponed.
 func Trace(consumer *marshal.Consumer, next marshal.Handler, options ...Option) marshal.Handler {
 	if next == nil {
 		return nil // for Run to reject
@@ -91,7 +93,7 @@ func Trace(consumer *marshal.Consumer, next marshal.Handler, options ...Option) 
 		returned := false
 		defer func() { endSpan(span, returned) }()
 		if err = next(ctx, m); err != nil && span.IsRecording() {
-			c.recordError(span, err)
+			c.recordResult(span, err, isPostponed(err))
 		}
 		returned = true
 		return err
@@ -107,7 +109,23 @@ func endSpan(span trace.Span, returned bool) {
 	span.End()
 }
 
-func (c *config) recordError(span trace.Span, err error) {
+// isPostponed is marshal.IsPostponed, which the version of Marshal in go.mod lacks.
+func isPostponed(err error) bool {
+	_, postponed := errors.AsType[interface {
+		error
+		MarshalPostponed()
+	}](err)
+	_, retryAfter := marshal.IsRetryAfter(err)
+	_, unavailable := marshal.IsUnavailable(err)
+	return postponed && !retryAfter && !unavailable && !marshal.IsPermanent(err)
+}
+
+// recordResult records the error of a call. It is no failure if the call has only postponed messages.
+func (c *config) recordResult(span trace.Span, err error, postponed bool) {
+	if postponed {
+		span.SetAttributes(postponedKey.Bool(true))
+		return
+	}
 	text := ""
 	if c.errorText {
 		text = validText(err.Error())

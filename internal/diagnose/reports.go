@@ -191,6 +191,11 @@ func (g *Group) condition(of Partition) Problem {
 			"spread its messages over more keys, or order them by a finer RunOptions.Key."
 		p.Command = peek(k, c.Offset)
 	case "throttled":
+		if c.Cause == extension.CauseDelayed {
+			p.Code, p.Severity, p.Text, c.Reason = "delayed", Info, c.Reason, ""
+			p.Advice = "Nothing has failed. The handler gets them again when they are due, and the lag includes them until then."
+			break
+		}
 		p.Code, p.Severity, p.Text = "rate_limited", Info, fmt.Sprintf("messages have waited for %v", age)
 		p.Advice = "More workers cannot help, because the limit is for the whole group. Raise RateLimit if the lag is too high."
 		if c.Cause == extension.CauseGathering {

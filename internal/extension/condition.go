@@ -63,6 +63,7 @@ const (
 	CauseCallback          // dead lettering: they go to OnDeadLetter
 	CauseOutput            // retrying, blocked: the handler has succeeded, but its outputs are not written
 	CauseGathering         // throttled: its messages wait for their batch to fill
+	CauseDelayed           // throttled: the application returned Postpone; see wireKind
 )
 
 // String returns the kind's public name, or "" if it is unknown.
@@ -105,6 +106,15 @@ func (c Condition) Text() string {
 		return batchPrefix + c.Reason
 	}
 	return c.Reason
+}
+
+// wireKind returns the kind that is written for c. Postponed messages hold the committed offset back, which
+// older readers call a problem unless the partition is paused. They ignore the cause.
+func (c Condition) wireKind() ConditionKind {
+	if c.Cause == CauseDelayed {
+		return ConditionPaused
+	}
+	return c.Kind
 }
 
 // conditionTable holds each running member's last report, undecoded. It is not part of a
@@ -229,7 +239,7 @@ func appendCondition(b []byte, c, previous *Condition) []byte {
 		flags, texts = flags|conditionHasReason, appendBytes(texts, []byte(c.Reason))
 	}
 	for _, v := range []int64{
-		flags, int64(c.Kind), int64(c.Key.Partition), c.Epoch, c.Offset + 1, c.Since, int64(min(first, math.MaxInt32)), int64(second),
+		flags, int64(c.wireKind()), int64(c.Key.Partition), c.Epoch, c.Offset + 1, c.Since, int64(min(first, math.MaxInt32)), int64(second),
 	} {
 		b = binary.AppendUvarint(b, uint64(max(v, 0)))
 	}
@@ -253,6 +263,9 @@ func DecodeConditions(body string) (conditions []Condition, omitted int) {
 		c.Attempts, c.Failing = int(r.uint(math.MaxInt32)), int(r.uint(math.MaxInt32))
 		if c.Cause, c.PerHour, c.Percent = Cause(flags>>causeShift&causeMask), 0, 0; c.Kind.hasRate() {
 			c.PerHour, c.Percent, c.Attempts, c.Failing = c.Attempts, min(c.Failing, 100), 0, 0
+		}
+		if c.Kind == ConditionPaused && c.Cause == CauseDelayed {
+			c.Kind = ConditionThrottled
 		}
 		if flags&conditionHasTopic != 0 {
 			c.Key.Topic = string(r.bytes())

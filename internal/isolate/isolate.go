@@ -62,7 +62,7 @@ type Worker interface {
 	// Running returns the lowest offset and the earliest start among a partition's running calls.
 	Running(Claim) (lowest int64, since time.Duration, ok bool)
 	// Retrying reports whether a message at or below an offset has failed and will be tried again, or
-	// the partition is paused.
+	// is postponed for a short time, or the partition is paused.
 	Retrying(c Claim, upTo int64) bool
 	// Ready reports whether a partition has messages that wait only for a worker or for their batch.
 	Ready(Claim) bool

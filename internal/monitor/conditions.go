@@ -2,6 +2,7 @@ package monitor
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -18,6 +19,7 @@ const conditionInterval = 500 * time.Millisecond
 type conditionWatch struct {
 	now       time.Duration // Mono of the current round
 	found     map[lease.Key]Found
+	postponed map[lease.Key]Found // published only for a partition that has no other lasting condition
 	threshold extension.StallThreshold
 	movedAt   time.Duration // Mono of the last round in which a committed offset had moved
 }
@@ -41,7 +43,8 @@ func (c *Found) continues(old *Found) bool {
 
 // Condition completes c as a condition of p that began at the given time (Mono).
 func (p *Partition) Condition(began time.Duration, c extension.Condition) Found {
-	c.Key, c.Epoch, c.Full = p.Key, p.Epoch, (c.Kind.NamesMessage() || c.Kind == extension.ConditionHotKey) && p.Buffer.Full()
+	mayFill := c.Kind.NamesMessage() || c.Kind == extension.ConditionHotKey || c.Cause == extension.CauseDelayed
+	c.Key, c.Epoch, c.Full = p.Key, p.Epoch, mayFill && p.Buffer.Full()
 	return Found{Condition: c, Began: began}
 }
 
@@ -66,9 +69,19 @@ func (m *Monitor) UpdateConditions(parts []*Partition, known []Found, now time.D
 			w.found[p.Key] = wait
 		}
 	}
+	postponed := map[lease.Key]Found{}
 	for _, c := range slices.Backward(known) {
-		w.found[c.Key] = c
+		if c.Cause != extension.CauseDelayed {
+			w.found[c.Key] = c
+			continue
+		}
+		c.Since = wall.UnixMilli()
+		if old := w.postponed[c.Key]; c.continues(&old) {
+			c.Since = old.Since
+		}
+		postponed[c.Key] = c
 	}
+	w.postponed = postponed
 	for key, old := range before {
 		if found := w.found[key]; found.continues(&old) {
 			found.Since, found.Began, found.passed = old.Since, old.Began, found.passed || old.passed
@@ -134,7 +147,8 @@ func (m *Monitor) judge(c *Found) extension.Cause {
 // Conditions returns those that have lasted long enough to publish, in no order.
 func (m *Monitor) Conditions() (lasting []extension.Condition) {
 	w := &m.conditions
-	for _, found := range w.found {
+	postponed := maps.Clone(w.postponed)
+	for key, found := range w.found {
 		after := diag.LastsAfter
 		if found.waitsForApplication() {
 			after = min(w.threshold.At(w.now), cmp.Or(m.config.StallTimeout, clock.Never))
@@ -142,7 +156,11 @@ func (m *Monitor) Conditions() (lasting []extension.Condition) {
 		}
 		if w.now-found.Began >= after || found.Kind == extension.ConditionBlocked {
 			lasting = append(lasting, found.Condition)
+			delete(postponed, key)
 		}
+	}
+	for _, found := range postponed {
+		lasting = append(lasting, found.Condition)
 	}
 	return lasting
 }

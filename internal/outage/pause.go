@@ -46,6 +46,13 @@ func (p *Pause) Started(now time.Duration) (round int) {
 	return p.round
 }
 
+// Withdrawn records the end of a call that says nothing about the dependency. Another may take its place.
+func (p *Pause) Withdrawn(round int) {
+	if round == p.round && p.Active() {
+		p.running--
+	}
+}
+
 // Ended records the end of a call. If it returned Unavailable, call Begin afterwards.
 func (p *Pause) Ended(round, concurrency int) {
 	if round != p.round || !p.Active() {

@@ -73,6 +73,12 @@ func (p *Pauses) Started(target Target, now time.Duration) (round Round) {
 	return round
 }
 
+// Withdrawn replaces Ended for a call that returned Postpone.
+func (p *Pauses) Withdrawn(target Target, round Round) {
+	p.all.Withdrawn(round.all)
+	p.of[target].Withdrawn(round.own)
+}
+
 // Ended records the end of a call. If it returned Unavailable, call Begin afterwards.
 func (p *Pauses) Ended(target Target, round Round, concurrency int) {
 	if round != (Round{}) {

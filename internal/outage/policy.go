@@ -104,6 +104,10 @@ func (p *Policy[T]) InDoubt(m *Message[T], now time.Duration) bool {
 // Starting records that a retry starts.
 func (p *Policy[T]) Starting(m *Message[T]) { m.proven = m.failures > 0 && m.last < p.provenAt }
 
+// Postponed records that the handler has put the message off until due. That is neither a failure nor proof,
+// and the wait does not count towards the message's MaxOutage.
+func (m *Message[T]) Postponed(now, due time.Duration) { m.first = min(m.first, now) + (due - now) }
+
 // Verdict says what a failure means for its message.
 type Verdict struct {
 	Counts   bool // as an attempt, which also lengthens the backoff

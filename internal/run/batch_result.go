@@ -62,7 +62,7 @@ func (q *batcher[M]) inspect(c *call[M], err error) result {
 	}
 	if e := res.whole; e != nil && c.size == 1 {
 		e.alone = true
-	} else if e != nil {
+	} else if e != nil && !e.isPostponed() {
 		e.batch = &batchFailure{size: c.size, redacted: e.redacted(records...)}
 	}
 	return res
@@ -123,7 +123,7 @@ func classify[M any](err error, messages []*M, failures func(error) (map[*M]erro
 			continue
 		}
 		e.jitter = outer.jitter // so that they are retried together
-		if !e.permanent && e.delay == nil {
+		if e.mayBeOutage() {
 			e.permanent, e.delay = outer.permanent, outer.delay
 		}
 	}

@@ -10,12 +10,13 @@ import (
 type kind uint8
 
 const (
-	kindNew    kind = 0
-	kindReplay kind = 1 << iota // apart, so that IsReplay holds for the whole batch
-	kindRetry                   // apart, so that a bad message does not fail new batches
-	kindAlone                   // it has failed alone, or is a dead letter
-	kindLater                   // its delay has not ended
-	kindTaken                   // it belongs to a batch
+	kindNew       kind = 0
+	kindReplay    kind = 1 << iota // apart, so that IsReplay holds for the whole batch
+	kindRetry                      // apart, so that a bad message does not fail new batches
+	kindPostponed                  // apart, because they do not wait for a batch to fill again
+	kindAlone                      // it has failed alone, or is a dead letter
+	kindLater                      // its delay has not ended
+	kindTaken                      // it belongs to a batch
 )
 
 func (j *job[M]) kind(now time.Duration) (k kind) {
@@ -25,16 +26,26 @@ func (j *job[M]) kind(now time.Duration) (k kind) {
 	switch f := j.failure; {
 	case j.state == stateHeld:
 		return kindTaken
-	case f == nil:
+	case f == nil && j.postponedTo == 0:
 		return k
-	case f.state != retrying:
+	case !j.handlerRuns():
 		return kindAlone
-	case now < f.notBefore:
+	case now < j.notBefore():
 		return kindLater
+	case f == nil:
+		return k | kindPostponed
 	case f.last.alone:
 		return kindAlone
 	}
 	return k | kindRetry
+}
+
+// notBefore returns the end (Mono) of a delay that a message may have got while it was behind another.
+func (j *job[M]) notBefore() time.Duration {
+	if j.failure == nil {
+		return j.postponedTo
+	}
+	return max(j.postponedTo, j.failure.notBefore)
 }
 
 // stepBatch is step for RunBatch. A batch that is due first takes what is ready, unless it is full.
@@ -108,8 +119,8 @@ func (r *Runner[M]) startAtOnce(w *worker[M], s *source[M], t *task[M], check le
 		}
 	case kind == kindLater:
 		l.Hold(t)
-		r.queue.Delay(l, t, j.failure.notBefore)
-		r.alarm.set(j.failure.notBefore)
+		r.queue.Delay(l, t, j.notBefore())
+		r.alarm.set(j.notBefore())
 	case !j.handlerRuns():
 		l.Hold(t)
 		r.queue.StartBatch(l, t)

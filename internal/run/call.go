@@ -1,6 +1,7 @@
 package run
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -63,14 +64,21 @@ func (r *Runner[M]) enter(c *call[M], tasks ...*task[M]) {
 	for _, t := range tasks {
 		j := &t.Value
 		j.call = c
+		if j.postponedTo != 0 {
+			j.endPostponement(c.startedAt)
+		}
 		if c.kind == callLetter {
 			c.attempt = j.failure.attempts
 			continue
 		}
-		if j.calls > 0 {
-			r.stats.Retried++
+		if j.repeats {
+			j.repeats = false
+		} else {
+			if j.calls > 0 {
+				r.stats.Retried++
+			}
+			j.calls++
 		}
-		j.calls++
 		if f := j.failure; f != nil {
 			c.attempt = max(c.attempt, f.attempts+1)
 			if f.retry != nil {
@@ -166,9 +174,13 @@ func (r *Runner[M]) inspectCall(w *worker[M], err error) result {
 }
 
 // endCall frees the worker of c, and records how long the call took.
-func (r *Runner[M]) endCall(c *call[M], now time.Duration) {
+func (r *Runner[M]) endCall(c *call[M], res result, now time.Duration) {
 	took := now - c.calledAt
-	r.throttle.pauses.Ended(c.kind.target(), c.round, r.pool.concurrency)
+	if !res.succeeded() && c.markRepeats(res) == c.size { // it says nothing about the dependency
+		r.throttle.pauses.Withdrawn(c.kind.target(), c.round)
+	} else {
+		r.throttle.pauses.Ended(c.kind.target(), c.round, r.pool.concurrency)
+	}
 	if c.kind != callLetter {
 		r.stats.HandlerTime.add(took)
 		r.stats.HandlerTimes.add(took)
@@ -181,13 +193,25 @@ func (r *Runner[M]) endCall(c *call[M], now time.Duration) {
 	r.freeWorker()
 }
 
+// markRepeats sets job.repeats for the messages of c that Postpone holds back, and returns their number.
+func (c *call[M]) markRepeats(res result) (n int) {
+	for i, t := range c.tasks {
+		if cmp.Or(res.of(i), res.before(i)).isPostponed() {
+			t.Value.repeats = true
+			n++
+		}
+	}
+	return n
+}
+
 // freeWorker stops counting a call.
 func (r *Runner[M]) freeWorker() {
 	r.pool.addBusy(-1)
 	r.isolation.noteBusy(r.pool.busy)
 }
 
-// addCost divides the duration of c among the partitions of its messages.
+// addCost divides the duration of c among the partitions of its messages. A postponed message is
+// measured when it is handled, or the worker would seem fast now and slow then.
 func (c *call[M]) addCost(took time.Duration) {
 	each := took / time.Duration(c.size)
 	if c.isDirect() {
@@ -196,7 +220,9 @@ func (c *call[M]) addCost(took time.Duration) {
 		}
 	}
 	for _, t := range c.tasks {
-		t.Value.source.partition.cost.Add(each, t.Value.calls == 1)
+		if j := &t.Value; !j.repeats {
+			j.source.partition.cost.Add(each, j.calls == 1)
+		}
 	}
 }
 

@@ -212,6 +212,7 @@ func (w *isolatedWorker[M]) Retrying(c isolate.Claim, upTo int64) bool {
 				return true
 			}
 		}
+		return l.Value.postponedBriefly(upTo, w.config.Clock.Mono())
 	}
 	return false
 }

@@ -101,6 +101,8 @@ type callError struct {
 	delay     *delayError // nil if permanent
 	jitter    float64     // of the backoff that follows
 
+	postponed *postponeError // unless it is nil, the call has not failed, and only err and jitter are set
+
 	// These are set for an error of a whole batch.
 	alone bool          // it had one message
 	batch *batchFailure // it had several
@@ -117,7 +119,10 @@ type batchFailure struct {
 }
 
 // mayBeOutage reports whether the handler has left open why it failed.
-func (e *callError) mayBeOutage() bool { return !e.permanent && e.delay == nil }
+func (e *callError) mayBeOutage() bool { return !e.permanent && e.delay == nil && e.postponed == nil }
+
+// isPostponed is false for nil.
+func (e *callError) isPostponed() bool { return e != nil && e.postponed != nil }
 
 func (e *callError) Error() string { return truncate(e.text) }
 
@@ -162,6 +167,10 @@ func inspect(err error) (e *callError) {
 			e.text = e.err.Error()
 		}
 	}()
+	if d, ok := PostponementOf(err); ok {
+		e.postponed = &postponeError{d}
+		return e
+	}
 	e.text, e.permanent = err.Error(), IsPermanent(err)
 	if !e.permanent {
 		e.delay, _ = errors.AsType[*delayError](err)
@@ -187,7 +196,7 @@ func errorClass(err error) string {
 	}
 	for ; err != nil; err = errors.Unwrap(err) {
 		switch err.(type) {
-		case *permanentError, *delayError:
+		case *permanentError, *delayError, *postponeError:
 			continue
 		}
 		if name := reflect.TypeOf(err).String(); !strings.HasPrefix(name, "*fmt.") && !strings.HasPrefix(name, "*errors.") {

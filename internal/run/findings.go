@@ -15,7 +15,8 @@ type Finding[M any] struct {
 }
 
 // Findings returns the partitions whose messages become dead letters, wait for a limit of the worker,
-// for one key or for their batch. Those about dead letters outrank a message that is being retried.
+// for one key or for their batch, or are postponed. Those about dead letters outrank a message that is being
+// retried. A partition may have postponed messages beside another of the waits.
 func (r *Runner[M]) Findings(now time.Duration) (letters, waits []Finding[M]) {
 	r.lock()
 	defer r.unlock()
@@ -36,6 +37,9 @@ func (r *Runner[M]) Findings(now time.Duration) (letters, waits []Finding[M]) {
 			continue
 		}
 		if c, ok := s.waitsFor(view); ok {
+			waits = append(waits, Finding[M]{s.partition, c})
+		}
+		if c, ok := s.postponedCondition(now); ok {
 			waits = append(waits, Finding[M]{s.partition, c})
 		}
 		if r.diagnosis.isCurrent(s.letters, now) {
@@ -123,7 +127,7 @@ type hotKey struct {
 // free. The offset stays the same as long as the key does, so that the report need not be repeated.
 func (s *source[M]) hotKey(w workerView) (c extension.Condition, ok bool) {
 	waiting := s.lane.Waiting()
-	if !w.keysWait || len(waiting) < hotKeyWaiting || !s.open() || s.hasSlowCall(w.now) {
+	if !w.keysWait || len(waiting) < hotKeyWaiting || !s.open() || s.hasSlowCall(w.now) || s.postponed.keepsUp(w.now) {
 		return c, false
 	}
 	if _, age := s.partition.Buffer.Backlog(time.Now()); age < hotKeyAge && !s.partition.Buffer.Full() {

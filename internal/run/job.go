@@ -16,7 +16,11 @@ type job[M any] struct {
 	failure  *failure      // its errors so far; nil if there were none
 	replayed *replayed     // its place in a replay request; nil for a fetched message
 	queuedAt time.Duration // Mono since when it has waited for a batch
-	calls    uint32        // of the handler, that it has been in
+
+	postponedTo time.Duration // Mono; 0 unless it is postponed
+	calls       uint32        // of the handler, that it has been in; a call and its repeats after Postpone are one
+	repeats     bool          // its last call ended with Postpone, for it or an earlier message of its key
+	shortDelays uint8         // see postponementFor
 
 	state state         // only apply changes it
 	batch *taskBatch[M] // in stateHeld

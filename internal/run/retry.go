@@ -61,11 +61,15 @@ func (r *Runner[M]) failBehind(t *task[M], err *callError, now time.Duration) {
 	}
 }
 
-// failureOf returns the history of a task, which begins now if it has none.
+// failureOf returns the history of a task, which begins now if it has none. After Postpone, the task counts as
+// failing from now on.
 func failureOf[M any](t *task[M], now time.Duration) *failure {
 	j := &t.Value
 	if j.failure == nil {
-		j.failure = &failure{since: now}
+		j.failure = new(failure)
+	}
+	if _, failing := j.source.failing[t]; !failing {
+		j.failure.since = now
 		j.source.failing[t] = struct{}{}
 	}
 	return j.failure
@@ -153,13 +157,17 @@ func (r *Runner[M]) releaseRetries(now time.Duration) time.Duration {
 	}
 }
 
-// resetOutage forgets earlier failures once no message is unfinished.
-func (r *Runner[M]) resetOutage() {
+// resetOutage forgets earlier failures once no message is unfinished, apart from postponed ones.
+func (r *Runner[M]) resetOutage(now time.Duration) {
 	if r.outage == nil || !r.outage.Failing() {
 		return
 	}
 	for _, l := range r.lanes {
-		if s := l.Value; s != nil && (l.Len()+len(s.decoded) > 0 || s.keyingAt != 0 || s.direct != nil || s.partition.Buffer.Status().Batches > 0) {
+		s := l.Value
+		if s == nil || s.onlyPostponed(now) {
+			continue
+		}
+		if l.Len()+len(s.decoded) > 0 || s.keyingAt != 0 || s.direct != nil || s.partition.Buffer.Status().Batches > 0 {
 			return
 		}
 	}

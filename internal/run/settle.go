@@ -44,7 +44,11 @@ func (r *Runner[M]) settle(t *task[M], o outcome, now time.Duration) (withBatch 
 		r.remove(t)
 	case t.Behind(): // an earlier message of its key has failed in this batch
 		r.block(t)
-		if o.err != nil && !o.shared {
+		switch {
+		case o.err == nil, o.shared:
+		case o.err.isPostponed():
+			r.postpone(t, o.err, now)
+		default:
 			r.failBehind(t, o.err, now)
 		}
 		return o.shared
@@ -56,6 +60,8 @@ func (r *Runner[M]) settle(t *task[M], o outcome, now time.Duration) (withBatch 
 	case o.shared:
 		r.block(t)
 		return true
+	case o.err.isPostponed():
+		r.retryAt(t, r.postpone(t, o.err, now))
 	case j.state == stateInterrupted:
 		r.retryAt(t, now)
 	default:
@@ -117,6 +123,8 @@ func (r *Runner[M]) settleEach(c *call[M], res result, now time.Duration) {
 		}
 	case cancelled:
 		r.batches.schedule(r.batches.regroup(again, c.history), now)
+	case res.whole.isPostponed():
+		r.postponeBatch(again, c.history, res.whole, now)
 	default:
 		r.failBatch(again, c.history, res.whole, now)
 	}

@@ -29,8 +29,9 @@ type source[M any] struct {
 	congested bool              // its outputs have used up its memory
 	hurryNext bool              // it became full while it had no entry to hurry; see noteFull
 
-	letters letterShare
-	hot     hotKey // the last one reported
+	letters   letterShare
+	hot       hotKey // the last one reported
+	postponed postponements
 
 	decoded []M   // in the window, but not yet in the queue
 	slab    *slab // that of the newest chunk while it is in use; nil if its messages were copied
@@ -189,7 +190,7 @@ func (s *source[M]) pop(j *job[M]) {
 	}
 	j.record = s.partition.Owner.Bind(j.message)
 	j.offset, j.source, j.slab, j.bytes = j.record.Offset, s, s.slab, size(j.record)+taskBytes[M]()
-	j.calls = 0
+	j.calls, j.shortDelays = 0, 0
 }
 
 // load adds the next messages of s to the queue.
@@ -299,6 +300,9 @@ func (r *Runner[M]) assignKeys(s *source[M], tasks []*task[M], next int) {
 // recycle forgets tasks that are not in the queue, and keeps them for reuse.
 func (r *Runner[M]) recycle(tasks ...*task[M]) {
 	for _, t := range tasks {
+		if t.Value.postponedTo != 0 {
+			t.Value.endPostponement(r.config.Clock.Mono())
+		}
 		if f := t.Value.failure; f != nil {
 			delete(t.Value.source.failing, t)
 			if f.retry != nil {
@@ -316,7 +320,7 @@ func (r *Runner[M]) recycle(tasks ...*task[M]) {
 // resumes partitions that have room again because others have released memory or left.
 func (r *Runner[M]) review(now time.Duration) {
 	defer func() { r.memory.reviews++ }()
-	r.resetOutage()
+	r.resetOutage(now)
 	for _, l := range r.lanes {
 		s := l.Value
 		if s == nil {

@@ -44,7 +44,7 @@ func (r *Runner[M]) next(w *worker[M], err error) bool {
 		r.recycle(c.tasks...)
 		return false
 	default:
-		r.endCall(c, check.now)
+		r.endCall(c, res, check.now)
 		if !fresh || !r.proceed(w, check) {
 			r.settleCall(c, res, check.now)
 		}

@@ -26,6 +26,7 @@ func (r *Reports) AddConditions(w *lease.World, ext *extension.State) {
 			r.Conditions[c.Key] = Condition{
 				Kind: c.Kind.String(), Reason: c.Reason, Offset: c.Offset, Since: time.UnixMilli(c.Since), Attempts: c.Attempts, Failing: c.Failing,
 				Full: c.Full, Batch: c.Batch, Cause: c.Cause, PerHour: c.PerHour, Percent: c.Percent,
+				Letters: c.Letters, LettersToCallback: c.LettersToCallback,
 				Replayed: c.Kind.NamesMessage() && ext.Replays().Pending(c.Key, c.Offset),
 			}
 		}
@@ -60,6 +61,8 @@ type Condition struct {
 	Full, Batch       bool
 	Cause             extension.Cause
 	PerHour, Percent  int
+	Letters           int
+	LettersToCallback bool
 	Replayed          bool // its message is being replayed, so it may be below the committed offset
 }
 
@@ -152,6 +155,10 @@ func (c Condition) soften(p *Problem, k lease.Key, age time.Duration) {
 	case extension.CauseUnproven:
 		p.Severity, p.Command = Warning, peek(k, c.Offset)
 		p.Advice = "The owner's log has the error. This may be an outage, so attempts are not counted until other calls succeed or MaxOutage has passed."
+		if c.Letters > 0 {
+			p.Advice = "The owner's log has the error. The message may be as bad as those dead letters, or this may be an outage. " +
+				"Attempts are not counted until other calls succeed or MaxOutage has passed."
+		}
 	case extension.CauseOutput:
 		p.Text = fmt.Sprintf("the outputs of offset %d have been unwritten for %v", c.Offset, age)
 		p.Advice = "The owner's log has the error, and the owner keeps retrying the write. If the outputs may be lost, skip the message."
@@ -248,7 +255,7 @@ func (g *Group) condition(of Partition) Problem {
 		p.Text += " during a replay"
 	}
 	if c.Reason != "" {
-		p.Text += ": " + extension.Condition{Batch: c.Batch, Reason: c.Reason}.Text()
+		p.Text += ": " + extension.Condition{Batch: c.Batch, Reason: c.Reason, Letters: c.Letters}.Text()
 	}
 	if c.Failing > 1 {
 		p.Text += fmt.Sprintf("; %d messages are failing", c.Failing)

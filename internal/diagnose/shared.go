@@ -17,6 +17,9 @@ import (
 // outageMessages is how many messages must fail, with hardly a success, before they are not blamed.
 const outageMessages = 3
 
+// blamelessMessages is how many must fail before it is unlikely that they are a run of bad ones.
+const blamelessMessages = 40
+
 // sharing is a set of partitions with their conditions.
 type sharing struct {
 	keys       []lease.Key
@@ -106,14 +109,23 @@ func (g *Group) isOutage(s *sharing) bool {
 
 func (g *Group) outage(s *sharing) Problem {
 	has := func(f func(Condition) bool) bool { return slices.ContainsFunc(s.conditions, f) }
-	what, example := "nearly every call has failed", s.conditions[0]
-	p := Problem{
-		Code: "dependency_down", Severity: Error,
-		Advice: "The messages are probably not at fault. Read the error in the workers' logs, and check what the handler calls and the latest deploy.",
+	verdict, what, example := "a dependency is probably down", "nearly every call has failed", s.conditions[0]
+	const check = " Read the error in the workers' logs, and check what the handler calls and the latest deploy."
+	p := Problem{Code: "dependency_down", Severity: Error, Advice: "The messages are probably not at fault." + check}
+	if s.messages() < blamelessMessages {
+		p.Advice = fmt.Sprintf("The messages may not be at fault, but only %d are failing, and bad ones with no other traffic look the same.", s.messages()) + check
+	}
+	repeating, letters := g.repeatingLetters(s)
+	if letters > 0 {
+		verdict, example = "the messages are bad, or a dependency is down", repeating.conditions[0]
+		p.Advice = "The workers cannot tell which until other calls succeed. Those dead letters may show what these messages have in common." + check
+		if slices.ContainsFunc(repeating.conditions, func(c Condition) bool { return !c.LettersToCallback }) {
+			p.Command = "marshal deadletters" + Flag("group", g.name)
+		}
 	}
 	switch {
 	case has(func(c Condition) bool { return c.Cause == extension.CauseUnavailable }):
-		what, example.Reason = "the handler has returned Unavailable", ""
+		verdict, what, example.Reason = "a dependency is probably down", "the handler has returned Unavailable", ""
 		p.Advice = "The workers' logs have the error. They try again after the delay that the handler asked for, and count no attempts."
 	case !has(func(c Condition) bool { return c.Kind != "stalled" }):
 		what = "no message has been finished"
@@ -126,11 +138,34 @@ func (g *Group) outage(s *sharing) Problem {
 		example = s.conditions[i]
 		p.Advice += " Run has given up on some messages. Unless they can become dead letters, restart the workers after the repair."
 	}
-	p.Text = fmt.Sprintf("a dependency is probably down: %s for %v in %s", what, seconds(g.now.Sub(s.since())), s.where())
+	p.Text = fmt.Sprintf("%s: %s for %v in %s", verdict, what, seconds(g.now.Sub(s.since())), s.where())
 	if example.Reason != "" {
 		p.Text += ": " + example.Reason
 	}
+	if letters > 0 {
+		p.Text += "; " + extension.SameLetters(letters)
+		if len(repeating.keys) < len(s.keys) || example.Reason == "" {
+			p.Text += " as a message of " + repeating.where()
+		}
+	}
 	return p
+}
+
+// repeatingLetters returns the partitions of s whose message fails with the error of recent dead letters, and
+// how many of those there are at least. Each owner counts its own, and repeats the count for each partition.
+func (g *Group) repeatingLetters(s *sharing) (repeating sharing, letters int) {
+	byOwner := map[lease.InstanceID]int{}
+	for i, k := range s.keys {
+		if c := s.conditions[i]; c.Letters > 0 {
+			_, l, _ := g.w.Owner(k.Topic, k.Partition)
+			repeating.add(k, c, g.w.Instance(l.Instance).Client)
+			byOwner[l.Instance] = max(byOwner[l.Instance], c.Letters)
+		}
+	}
+	for _, n := range byOwner {
+		letters += n
+	}
+	return repeating, letters
 }
 
 func (g *Group) deadLetters(s *sharing) Problem {

@@ -16,6 +16,7 @@ import (
 func TestConditionsWithACause(t *testing.T) {
 	outage := Condition{Kind: "retrying", Cause: extension.CauseOutage, Failing: 1}
 	hung := Condition{Kind: "stalled", Cause: extension.CauseOutage}
+	like := Condition{Kind: "retrying", Cause: extension.CauseUnproven, Failing: 1, Reason: "why", Letters: 7}
 	letters := Condition{Kind: "dead_lettering", PerHour: 360_000, Percent: 100}
 	for name, c := range map[string]struct {
 		conditions []Condition // of the two partitions, which have an owner each
@@ -35,6 +36,15 @@ func TestConditionsWithACause(t *testing.T) {
 		"an output that is retried":    {[]Condition{{Kind: "retrying", Cause: extension.CauseOutput, Failing: 1}}, `^error retrying .*\[\]$`},
 		"unknown cause":                {[]Condition{{Kind: "retrying", Cause: 31}}, `^error retrying `},
 		"dead letters":                 {[]Condition{letters, letters}, `^error dead_lettering 100% .*200 per second.*\[marshal deadletters -group g\]$`},
+		"postponed messages":           {[]Condition{{Kind: "throttled", Cause: extension.CauseDelayed}}, `^info delayed .*\[\]$`},
+		"a few failures":               {[]Condition{outage, outage}, `may not be at fault, but only 2 are failing`},
+		"many failures":                {[]Condition{{Kind: "retrying", Cause: extension.CauseOutage, Failing: 99}}, `probably down.*probably not at fault`},
+		"like dead letters":            {[]Condition{like, like}, `^error dependency_down the messages are bad, or .*; 14 recent dead letters had the same error The.*\[marshal deadletters -group g\]$`},
+		"some like dead letters":       {[]Condition{outage, like}, `7 recent dead letters had the same error as a message of orders/1 on b`},
+		"one like dead letters":        {[]Condition{like}, `^warning retrying .*; 7 recent dead letters had the same error`},
+		"like a callback's letters": {
+			[]Condition{{Kind: "retrying", Cause: extension.CauseOutage, Failing: 3, Letters: 1, LettersToCallback: true}}, `1 recent dead letter had.*\[\]$`,
+		},
 		"a few, to a callback": {
 			[]Condition{{Kind: "dead_lettering", Cause: extension.CauseCallback, PerHour: 600, Percent: 10}}, `^warning dead_lettering 10% .*10 per minute.*\[\]$`,
 		},

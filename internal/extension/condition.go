@@ -3,6 +3,7 @@ package extension
 import (
 	"cmp"
 	"encoding/binary"
+	"fmt"
 	"math"
 	"slices"
 	"strings"
@@ -47,6 +48,17 @@ const (
 // batchPrefix begins the text of a condition whose message only stands for a batch. At feature level 5 it is
 // the only sign of that, so it is also written and read beside the flag.
 const batchPrefix = "it is one of a batch, for which "
+
+// lettersSuffix ends the text of a condition with Letters, for readers that do not know that count.
+const lettersSuffix = "; recent dead letters had the same error"
+
+// SameLetters describes a positive value of Condition.Letters.
+func SameLetters(n int) string {
+	if n == 1 {
+		return "1 recent dead letter had the same error"
+	}
+	return fmt.Sprintf("%d recent dead letters had the same error", n)
+}
 
 // Cause refines a kind. Older releases ignore it, and a cause that is unknown counts as none.
 type Cause uint8
@@ -98,14 +110,31 @@ type Condition struct {
 	Cause             Cause
 	PerHour           int // dead letters
 	Percent           int // of the worker's messages that are dead letters, or of the waiting ones that have the hot key
+
+	Letters           int  // the owner's recent dead letters, of any partition, that had the error of the message
+	LettersToCallback bool // they went to OnDeadLetter
 }
 
 // Text returns the reason for display.
 func (c Condition) Text() string {
+	text := c.Reason
 	if c.Batch {
-		return batchPrefix + c.Reason
+		text = batchPrefix + text
 	}
-	return c.Reason
+	if c.Letters > 0 {
+		text += "; " + SameLetters(c.Letters)
+	}
+	return text
+}
+
+// wireText returns the text that is written for c.
+func (c Condition) wireText() string {
+	suffix := ""
+	if c.Letters > 0 {
+		suffix, c.Letters = lettersSuffix, 0
+	}
+	text := c.Text()
+	return strings.ToValidUTF8(text[:min(len(text), MaxConditionReason-len(suffix))], "") + suffix
 }
 
 // wireKind returns the kind that is written for c. Postponed messages hold the committed offset back, which
@@ -186,7 +215,11 @@ const (
 	causeShift = 3 // the next five bits are the Cause
 	causeMask  = 1<<5 - 1
 
-	conditionBatch = 1 << 8
+	conditionBatch    = 1 << 8
+	conditionCallback = 1 << 9
+
+	lettersShift = 16 // the next 31 bits are Letters
+	lettersMask  = math.MaxInt32
 )
 
 // ConditionReport is the encoded conditions of a member. The zero value says that all is well.
@@ -207,13 +240,12 @@ func NewConditionReport(conditions []Condition) ConditionReport {
 	var previous Condition
 	omitted := len(conditions)
 	for _, c := range conditions {
-		text := c.Text()
-		c.Reason = strings.ToValidUTF8(text[:min(len(text), MaxConditionReason)], "")
+		c.Reason = c.wireText()
 		longer := appendCondition(entries, &c, &previous)
 		if len(longer) > maxConditionBytes-binary.MaxVarintLen32 {
 			break
 		}
-		c.Attempts, c.Failing, c.PerHour, c.Percent = 0, 0, 0, 0
+		c.Attempts, c.Failing, c.PerHour, c.Percent, c.Letters = 0, 0, 0, 0, 0
 		outline = appendCondition(outline, &c, &previous)
 		entries, previous, omitted = longer, c, omitted-1
 	}
@@ -232,6 +264,10 @@ func appendCondition(b []byte, c, previous *Condition) []byte {
 	if c.Batch {
 		flags |= conditionBatch
 	}
+	if c.LettersToCallback {
+		flags |= conditionCallback
+	}
+	flags |= int64(min(max(c.Letters, 0), lettersMask)) << lettersShift
 	if c.Key.Topic != previous.Key.Topic {
 		flags, texts = flags|conditionHasTopic, appendBytes(texts, []byte(c.Key.Topic))
 	}
@@ -280,6 +316,10 @@ func DecodeConditions(body string) (conditions []Condition, omitted int) {
 			decoded := c // the next entry may repeat the whole text
 			decoded.Reason, decoded.Batch = strings.CutPrefix(c.Reason, batchPrefix)
 			decoded.Batch = decoded.Batch || flags&conditionBatch != 0
+			decoded.Letters, decoded.LettersToCallback = int(flags>>lettersShift&lettersMask), flags&conditionCallback != 0
+			if decoded.Letters > 0 {
+				decoded.Reason = strings.TrimSuffix(decoded.Reason, lettersSuffix)
+			}
 			conditions = append(conditions, decoded)
 		}
 	}

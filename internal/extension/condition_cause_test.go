@@ -1,6 +1,7 @@
 package extension
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -38,4 +39,27 @@ func TestABatchIsKnownByItsFlagOrByTheTextOfLevel5(t *testing.T) {
 	second.Key.Partition, single.Key.Partition, single.Batch = 1, 2, false
 	decoded, _ := DecodeConditions(NewConditionReport([]Condition{c, second, single}).body)
 	assert.Equal(t, []Condition{c, second, single}, decoded)
+}
+
+func TestPostponedMessagesLookLikeAPauseToReleasedReaders(t *testing.T) {
+	conditions := []Condition{{Key: key, Kind: ConditionThrottled, Cause: CauseDelayed, Offset: -1}}
+	report := NewConditionReport(conditions)
+	assert.Equal(t, "\x00"+"\x52\x07\x00\x00\x00\x00\x00\x00\x01t", report.body)
+	decoded, _ := DecodeConditions(report.body)
+	assert.Equal(t, conditions, decoded)
+}
+
+func TestDeadLettersWithTheSameErrorAreInTheFlagsAndInTheText(t *testing.T) {
+	c := Condition{Key: key, Kind: ConditionRetrying, Batch: true, Reason: "why", Letters: 488, LettersToCallback: true}
+	report := NewConditionReport([]Condition{c})
+	assert.Contains(t, report.body, "why; recent dead letters had the same error")
+	decoded, _ := DecodeConditions(report.body)
+	assert.Equal(t, []Condition{c}, decoded)
+
+	c.Letters++
+	assert.Equal(t, report.outline, NewConditionReport([]Condition{c}).outline)
+
+	c.Reason = strings.Repeat("x", 2*MaxConditionReason)
+	decoded, _ = DecodeConditions(NewConditionReport([]Condition{c}).body)
+	assert.Regexp(t, "x; 489 recent dead letters had the same error$", decoded[0].Text())
 }

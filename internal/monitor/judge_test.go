@@ -52,3 +52,20 @@ func TestAMessageThatOthersPassIsSuspectedSooner(t *testing.T) {
 		assert.Equal(t, want, m.judge(&Found{Condition: extension.Condition{Kind: extension.ConditionStalled}, passed: true}))
 	}
 }
+
+func TestPostponedMessagesHideNoOtherCondition(t *testing.T) {
+	f := newFake(0)
+	published := func(now time.Duration) extension.Condition {
+		postponed := f.parts[0].Condition(now, extension.Condition{Kind: extension.ConditionThrottled, Cause: extension.CauseDelayed})
+		f.Check(f.parts, true, now)
+		f.UpdateConditions(f.parts, []Found{postponed}, now, time.Unix(0, 0).Add(now))
+		require.Len(t, f.Conditions(), 1)
+		return f.Conditions()[0]
+	}
+	first := published(time.Hour)
+	assert.Equal(t, extension.CauseDelayed, first.Cause)
+	f.deliveries = Deliveries{Held: 1, Since: time.Hour, Calls: true}
+	assert.Equal(t, extension.ConditionStalled, published(time.Hour+time.Minute).Kind)
+	f.deliveries = Deliveries{}
+	assert.Equal(t, first, published(time.Hour+2*time.Minute))
+}

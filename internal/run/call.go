@@ -159,18 +159,26 @@ func (c *call[M]) outputs(i int) *output.Entry {
 
 // inspectCall classifies the error of the call of w, and restores the messages that will be needed again.
 // It is called without the lock.
-func (r *Runner[M]) inspectCall(w *worker[M], err error) result {
+func (r *Runner[M]) inspectCall(w *worker[M], err error) (res result) {
 	c := &w.call
 	if c.kind == callBatch {
 		r.lock()
 		r.expandCall(c)
 		r.unlock()
-		return r.batches.inspect(c, err)
+		res = r.batches.inspect(c, err)
+	} else {
+		if j := &c.tasks[0].Value; j.failure == nil {
+			j.restore(&w.backup, 0)
+		}
+		res.whole = inspect(err)
 	}
-	if j := &c.tasks[0].Value; j.failure == nil {
-		j.restore(&w.backup, 0)
+	if c.kind != callLetter && r.config.makesLetters() {
+		res.whole.sign(c.tasks[0].Value.record)
+		for i, e := range res.named {
+			e.sign(c.tasks[i].Value.record)
+		}
 	}
-	return result{whole: inspect(err)}
+	return res
 }
 
 // endCall frees the worker of c, and records how long the call took.

@@ -5,6 +5,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/kafka-marshal/marshal/internal/deadletter"
 	"github.com/kafka-marshal/marshal/internal/extension"
 )
 
@@ -14,6 +15,7 @@ type diagnosis struct {
 	options    *Options
 	streaks    streakMeter
 	letters    letterMeter
+	recent     deadletter.Recent
 	heldBackAt time.Duration // Mono when the rate limit or a pause last kept a call from starting
 }
 
@@ -122,8 +124,17 @@ type letterShare struct {
 	lastAt  time.Duration
 }
 
-// noteLetter counts a dead letter of the partition with the given share, whose error had the given class.
-func (d *diagnosis) noteLetter(share *letterShare, class string, handled int64, now time.Duration) {
+// sameLetters returns how many recent dead letters had the error with which a message is being retried.
+func (d *diagnosis) sameLetters(f *failure) int {
+	if f.state != retrying {
+		return 0
+	}
+	return d.recent.Count(f.cause.signature, f.since)
+}
+
+// noteLetter counts a dead letter of the partition with the given share.
+func (d *diagnosis) noteLetter(share *letterShare, cause *callError, handled int64, now time.Duration) {
+	d.recent.Add(cause.signature, now)
 	m := &d.letters
 	count := letterCount{now, handled, m.dead}
 	m.dead++
@@ -136,7 +147,7 @@ func (d *diagnosis) noteLetter(share *letterShare, class string, handled int64, 
 		m.base, m.next = m.next, count
 	}
 	m.score, m.handled = min(m.score+letterWeight, maxLetters*letterWeight), count.handled
-	m.lastAt, m.class = now, class
+	m.lastAt, m.class = now, cause.class
 	if share.episode != m.episode {
 		*share = letterShare{episode: m.episode}
 	}

@@ -2,6 +2,9 @@ package run
 
 import (
 	"context"
+	"fmt"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -204,4 +207,28 @@ func TestAFullCheckpointDoesNotHideAHungCall(t *testing.T) {
 		pass(5 * time.Second)
 		assert.Empty(t, h.troubles())
 	})
+}
+
+func TestARetryMentionsRecentDeadLettersWithItsError(t *testing.T) {
+	for last, want := range map[string]int{"status 400": 20, "status 503": 0} {
+		inBothModes(t, func(t *testing.T, s emitSetup) {
+			s.MaxOutage, s.Size = time.Hour, 1
+			h := startEmitting(t, s, func(_ *emitHost, _ context.Context, m *message) error {
+				if m.Offset < 20 {
+					return Permanent(fmt.Errorf("order %d of %s: status 400", m.Offset, m.Key))
+				}
+				return fmt.Errorf("order %d of %s: %s", m.Offset, m.Key, last)
+			})
+			h.produceKeys(0, slices.Repeat([]string{"alice", "carol"}, 10)...)
+			pass(10 * time.Minute)
+			h.produceKeys(0, "dave")
+			pass(10 * time.Minute)
+			trouble := h.troubles()[0]
+			c, _ := trouble.Condition()
+			assert.Equal(t, want, c.Letters)
+			for _, text := range []string{trouble.Err().Error(), h.logged()[len(h.logged())-1]} {
+				assert.Equal(t, want > 0, strings.Contains(text, "20 recent dead letters had the same error"), text)
+			}
+		})
+	}
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 	"unsafe"
 
+	"github.com/kafka-marshal/marshal/internal/deadletter"
 	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 )
@@ -94,14 +95,14 @@ func newPanicError(recovered any) error {
 type callError struct {
 	err       error
 	text      string
-	class     string // see errorClass
-	cause     uint64 // the hash of diag.CauseOf
-	stack     []byte // of a panic
+	class     string               // see errorClass
+	cause     uint64               // the hash of diag.CauseOf
+	stack     []byte               // of a panic
+	delay     *delayError          // nil if permanent
+	jitter    float64              // of the backoff that follows
+	signature deadletter.Signature // zero unless it is the handler's, and there can be dead letters
 	permanent bool
-	delay     *delayError // nil if permanent
-	jitter    float64     // of the backoff that follows
-
-	postponed *postponeError // unless it is nil, the call has not failed, and only err and jitter are set
+	postponed bool // the call has not failed; err is a *postponeError, and only jitter is set besides
 
 	// These are set for an error of a whole batch.
 	alone bool          // it had one message
@@ -119,10 +120,13 @@ type batchFailure struct {
 }
 
 // mayBeOutage reports whether the handler has left open why it failed.
-func (e *callError) mayBeOutage() bool { return !e.permanent && e.delay == nil && e.postponed == nil }
+func (e *callError) mayBeOutage() bool { return !e.permanent && e.delay == nil && !e.postponed }
 
 // isPostponed is false for nil.
-func (e *callError) isPostponed() bool { return e != nil && e.postponed != nil }
+func (e *callError) isPostponed() bool { return e != nil && e.postponed }
+
+// postponedFor returns the argument of Postpone. It requires isPostponed.
+func (e *callError) postponedFor() time.Duration { return e.err.(*postponeError).delay }
 
 func (e *callError) Error() string { return truncate(e.text) }
 
@@ -153,6 +157,13 @@ func (e *callError) redacted(ms ...*record) string {
 	return diag.Printable(truncate(text))
 }
 
+// sign sets the signature for a failure of the handler. A part of m that the text quotes counts like an ID.
+func (e *callError) sign(m *record) {
+	if e != nil && !e.postponed && e.delay == nil {
+		e.signature = deadletter.SignatureOf(strings.ReplaceAll(e.redacted(m), "[redacted]", "0"))
+	}
+}
+
 var causeSeed = maphash.MakeSeed()
 
 // inspect returns nil if err is nil.
@@ -168,7 +179,7 @@ func inspect(err error) (e *callError) {
 		}
 	}()
 	if d, ok := PostponementOf(err); ok {
-		e.postponed = &postponeError{d}
+		e.err, e.postponed = Postpone(d), true
 		return e
 	}
 	e.text, e.permanent = err.Error(), IsPermanent(err)

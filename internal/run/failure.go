@@ -7,6 +7,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/deadletter"
 	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/extension"
 	"github.com/kafka-marshal/marshal/internal/outage"
 )
 
@@ -33,6 +34,7 @@ type failure struct {
 	last      *callError    // the last error of either kind
 	retry     *retry        // nil until it fails under MaxOutage
 	streak    *streak       // in which it last failed, if any
+	letters   int           // recent dead letters with the error of cause; see diagnosis.sameLetters
 	loop      error         // why it is blocked despite a DeadLetterTopic
 
 	delivery *deadletter.Delivery // nil until its dead letter is first written
@@ -70,7 +72,7 @@ func (f *failure) record(err *callError, v outage.Verdict, o *Options) {
 	}
 	switch {
 	case !err.permanent && (!v.MayBeBad || o.MaxAttempts == 0 || f.attempts < o.MaxAttempts):
-	case o.DeadLetterTopic == "" && !o.hasCallback:
+	case !o.makesLetters():
 		f.state = blocked
 	default:
 		f.state = deadLettering
@@ -88,13 +90,10 @@ func (f *failure) describe(o *Options) string {
 	}
 	switch f.state {
 	case retrying:
-		if b := f.last.batch; b != nil {
-			return fmt.Sprintf("retrying its batch of %d messages, in which any may be at fault", b.size)
+		if f.letters > 0 {
+			return fmt.Sprintf("%s (%s)", f.describeRetry(), extension.SameLetters(f.letters))
 		}
-		if f.uncounted {
-			return fmt.Sprintf("retrying after attempt %d, without counting attempts while this may be an outage", f.attempts)
-		}
-		return fmt.Sprintf("retrying after attempt %d", f.attempts)
+		return f.describeRetry()
 	case deadLettering:
 		return fmt.Sprintf("sending it to %s after attempt %d", to, f.attempts)
 	case deadLetterFailed:
@@ -104,6 +103,16 @@ func (f *failure) describe(o *Options) string {
 		return fmt.Sprintf("its key is blocked after attempt %d because %v (%s)", f.attempts, f.loop, loopAdvice)
 	}
 	return fmt.Sprintf("its key is blocked after attempt %d because neither DeadLetterTopic nor OnDeadLetter is set", f.attempts)
+}
+
+func (f *failure) describeRetry() string {
+	switch {
+	case f.last.batch != nil:
+		return fmt.Sprintf("retrying its batch of %d messages, in which any may be at fault", f.last.batch.size)
+	case f.uncounted:
+		return fmt.Sprintf("retrying after attempt %d, without counting attempts while this may be an outage", f.attempts)
+	}
+	return fmt.Sprintf("retrying after attempt %d", f.attempts)
 }
 
 const loopAdvice = "if TopicPattern matches dead-letter topics, set ExcludePattern; then skip the message"

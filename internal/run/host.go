@@ -75,6 +75,9 @@ type Options struct {
 	hasCallback bool // OnDeadLetter is set
 }
 
+// makesLetters reports whether dead letters have somewhere to go.
+func (o *Options) makesLetters() bool { return o.DeadLetterTopic != "" || o.hasCallback }
+
 // Order selects the messages of a partition that run one at a time.
 type Order int
 

@@ -69,7 +69,7 @@ func postponementFor(d time.Duration, short uint8, jitter float64) (wait time.Du
 func (r *Runner[M]) postpone(t *task[M], err *callError, now time.Duration) time.Duration {
 	j := &t.Value
 	var wait time.Duration
-	wait, j.shortDelays = postponementFor(err.postponed.delay, j.shortDelays, err.jitter)
+	wait, j.shortDelays = postponementFor(err.postponedFor(), j.shortDelays, err.jitter)
 	due := now + wait
 	if r.batches != nil {
 		step := min(r.batches.Wait, maxAlignment)
@@ -82,7 +82,7 @@ func (r *Runner[M]) postpone(t *task[M], err *callError, now time.Duration) time
 
 // postponeBatch applies Postpone to the waiting tasks of a whole batch, which stay together.
 func (r *Runner[M]) postponeBatch(tasks []*task[M], h history, err *callError, now time.Duration) {
-	wait, short := postponementFor(err.postponed.delay, tasks[0].Value.shortDelays, err.jitter)
+	wait, short := postponementFor(err.postponedFor(), tasks[0].Value.shortDelays, err.jitter)
 	for _, t := range tasks {
 		t.Value.shortDelays = short
 		r.markPostponed(t, now+wait, now)

@@ -142,7 +142,7 @@ func (r *Runner[M]) commit(t *task[M], o outcome) {
 	j, s := &t.Value, t.Value.source
 	isLetter := !j.handlerRuns()
 	if isLetter {
-		r.diagnosis.noteLetter(&s.letters, j.failure.cause.class, r.stats.Handled, r.config.Clock.Mono())
+		r.diagnosis.noteLetter(&s.letters, j.failure.cause, r.stats.Handled, r.config.Clock.Mono())
 	} else {
 		r.stats.Handled++
 	}

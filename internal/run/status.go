@@ -149,6 +149,7 @@ func (r *Runner[M]) Troubles(now time.Duration) (all []Trouble[M]) {
 		t := Trouble[M]{Partition: s.partition, KeyingAt: s.keyingAt, options: &r.config.Options}
 		if j := s.worstFailure(now); j != nil {
 			t.Failing, t.Offset, t.failure = len(s.failing), j.offset, *j.failure
+			t.failure.letters = r.diagnosis.sameLetters(j.failure)
 			t.cause = r.diagnosis.causeOf(j.failure, s.failures)
 		}
 		if s.outputs != nil {
@@ -189,6 +190,7 @@ func (t *Trouble[M]) Condition() (c extension.Condition, since time.Duration) {
 			c.Reason += " and " + f.cause.delay.request()
 		}
 		c.Batch = f.last.batch != nil
+		c.Letters, c.LettersToCallback = f.letters, f.letters > 0 && t.options.hasCallback
 	case deadLettering:
 		c.Kind, c.Reason = extension.ConditionRetrying, c.Reason+"; "+f.describe(t.options)
 	case deadLetterFailed, blocked:

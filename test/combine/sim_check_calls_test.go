@@ -15,6 +15,7 @@ import (
 func (s *simulation) checkCall(ctx context.Context, c *call) {
 	s.checkSize(c)
 	s.checkWorkerLimits(c)
+	s.checkAttempt(ctx, c)
 	for _, part := range c.parts {
 		s.checkOwner(c, part)
 		if s.Hooks != noHooks && ctx.Err() == nil {
@@ -44,6 +45,17 @@ func (s *simulation) checkSize(c *call) {
 	tooLarge := len(c.inputs) > 1 && s.Batch.Bytes > 0 && size > s.Batch.Bytes
 	if tooLarge || len(c.inputs) > s.Batch.Size || s.Batch.ByPartition && len(c.parts) > 1 {
 		s.violate("batch limits", fmt.Sprintf("%v has %d messages of %d partitions, and %d bytes", c, len(c.inputs), len(c.parts), size))
+	}
+}
+
+// checkAttempt checks that the calls that postponed a message have not counted as attempts.
+func (s *simulation) checkAttempt(ctx context.Context, c *call) {
+	most := 1
+	for _, in := range c.inputs {
+		most = max(most, 1+in.calls-in.postponed)
+	}
+	if attempt := marshal.Attempt(ctx); attempt > most && !c.letter { // a crash adds to the attempts of a dead letter
+		s.violate("Postpone counts no attempt", fmt.Sprintf("%v is attempt %d, and may be %d", c, attempt, most))
 	}
 }
 
@@ -77,6 +89,9 @@ func (p *pause) begin(d time.Duration) {
 
 // noteResult allows a call in place of the one that has returned, and one more.
 func (p *pause) noteResult() { p.allowed += 2 }
+
+// noteWithdrawal allows only a call in place of one that has returned Postpone.
+func (p *pause) noteWithdrawal() { p.allowed++ }
 
 // lift allows any number of calls after the pause. A worker that is back at its old concurrency has
 // recovered, and may use a higher one at once.
@@ -194,7 +209,7 @@ func (s *simulation) checkIsDue(c *call, in *input) {
 		return
 	}
 	if last.worker == c.worker && last.replay == c.replay && last.partOf(in.place) == c.partOf(in.place) {
-		s.violate("RetryAfter", fmt.Sprintf("%v retries %v %v early", c, in, in.notBefore.Sub(c.began)))
+		s.violate("delays", fmt.Sprintf("%v retries %v %v early", c, in, in.notBefore.Sub(c.began)))
 	}
 }
 

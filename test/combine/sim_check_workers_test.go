@@ -15,6 +15,7 @@ import (
 
 // checkEvent is called with the lock.
 func (s *simulation) checkEvent(w *worker, e marshal.Event) {
+	s.checkReport(w, fmt.Sprint(e.Text, e.Err))
 	switch claim := (place{Topic: e.Topic, Partition: e.Partition}); e.Kind {
 	case marshal.ClaimDraining, marshal.ClaimResumed, marshal.ClaimStarted:
 		w.draining[claim] = e.Kind == marshal.ClaimDraining
@@ -33,6 +34,13 @@ func (s *simulation) checkEvent(w *worker, e marshal.Event) {
 		if s.kafkaReliable() {
 			s.violate("no false stall", fmt.Sprintf("%v: %s", w, e.Text))
 		}
+	}
+}
+
+// checkReport checks that the text of an event or of Healthy is not about a postponement.
+func (s *simulation) checkReport(w *worker, text string) {
+	if strings.Contains(text, notDue) || strings.Contains(text, "postponed for") {
+		s.violate("Postpone is no failure", fmt.Sprintf("%v: %s", w, text))
 	}
 }
 
@@ -111,6 +119,7 @@ func (s *simulation) checkLimits() {
 	for _, w := range s.liveWorkers() {
 		stats, health := w.c.Stats(), w.c.Healthy()
 		s.locked(func() {
+			s.checkReport(w, fmt.Sprint(health))
 			if errors.Is(health, marshal.ErrStalled) && s.Consumer.StallTimeout > 0 && s.kafkaReliable() {
 				s.violate("no false stall", fmt.Sprintf("%v: %v", w, health))
 			}

@@ -22,6 +22,9 @@ const (
 
 var errBehindFailure = errors.New("an earlier message of the key has failed")
 
+// notDue is in the text of every postponement, which no worker may report.
+const notDue = "is not due"
+
 // call is one call of the handler or of OnDeadLetter.
 type call struct {
 	id     int
@@ -34,6 +37,7 @@ type call struct {
 	dice   *rand.Rand
 
 	unavailable bool // it has returned Unavailable
+	postponed   bool // it has returned Postpone for all its messages
 	abandoned   bool // a Seek has ended the drain that was waiting for it
 }
 
@@ -126,7 +130,10 @@ func (s *simulation) end(c *call) {
 	w := c.worker
 	delete(w.running, c)
 	w.busyUntil = time.Now()
-	if !c.unavailable {
+	switch {
+	case c.postponed:
+		w.pause.noteWithdrawal()
+	case !c.unavailable:
 		w.pause.noteResult()
 	}
 	for _, in := range c.inputs {
@@ -199,7 +206,7 @@ func (s *simulation) work(ctx context.Context, c *call) error {
 				hangs = true
 			case string(in.key) == busyKey && s.phase == phaseEvents:
 				d = max(d, busyKeyCall)
-			case d == 0 && (s.down || in.fate != fateGood):
+			case d == 0 && (s.down || in.fate != fateGood || in.postponesLeft > 0):
 				d = oddMoment(c.dice)
 			}
 		}
@@ -272,6 +279,7 @@ func (s *simulation) finish(ctx context.Context, c *call, msgs []*marshal.Messag
 		s.history.Printf("%v: %v fails (named: %t): %v", c, in, namesFailures, err)
 		if !namesFailures {
 			s.noteDelay(ctx, c, in, err)
+			s.noteWholePostponement(ctx, c, in, err)
 			return err
 		}
 		failed[msgs[i]] = err
@@ -289,6 +297,10 @@ func (s *simulation) finish(ctx context.Context, c *call, msgs []*marshal.Messag
 
 // resultOf carries out the fate of one message.
 func (s *simulation) resultOf(c *call, in *input) error {
+	if err := postponement(c, in); err != nil {
+		s.lastProgress = time.Now()
+		return err
+	}
 	f := s.currentFate(c, in)
 	if f == fateGood {
 		return nil
@@ -310,6 +322,28 @@ func (s *simulation) resultOf(c *call, in *input) error {
 		runtime.Goexit()
 	}
 	return cause
+}
+
+// postponement returns the result of Postpone if the call puts a message off, and otherwise nil.
+func postponement(c *call, in *input) error {
+	if in.postponesLeft == 0 || oneIn(c.dice, 2) {
+		return nil
+	}
+	in.postponesLeft--
+	return fmt.Errorf("%v %s: %w", in, notDue, marshal.Postpone(pick(c.dice, -time.Second, 0, 40*ms, 300*ms, 2500*ms)))
+}
+
+// noteWholePostponement passes the postponement of one message on to the others, if it is the call's error.
+func (s *simulation) noteWholePostponement(ctx context.Context, c *call, noted *input, err error) {
+	if _, ok := marshal.IsPostponed(err); !ok {
+		return
+	}
+	c.postponed = true
+	for _, in := range c.inputs {
+		if in != noted {
+			s.noteDelay(ctx, c, in, err)
+		}
+	}
 }
 
 // currentFate returns what happens to a message in this call, and uses up one of its failures.
@@ -338,7 +372,7 @@ func (s *simulation) resultBehindFailure(c *call, in *input) error {
 	case in.id%2 == 0:
 		return errBehindFailure
 	}
-	return nil
+	return postponement(c, in)
 }
 
 // failureFormat lets the checks trace a dead letter to its call.
@@ -357,6 +391,9 @@ func (s *simulation) noteDelay(ctx context.Context, c *call, in *input, err erro
 		in.delayedBy, in.notBefore = c, time.Now().Add(d)
 	} else if d, ok := marshal.IsRetryAfter(err); ok {
 		in.delayedBy, in.notBefore = c, time.Now().Add(d)
+	} else if d, ok := marshal.IsPostponed(err); ok {
+		in.postponed++
+		in.delayedBy, in.notBefore = c, time.Now().Add(max(d, ms))
 	}
 }
 

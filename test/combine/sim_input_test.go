@@ -48,19 +48,21 @@ type input struct {
 	previous   *input // in its lane
 	outputs    int    // that a call emits for it
 
-	fate         fate
-	failuresLeft int
+	fate          fate
+	failuresLeft  int
+	postponesLeft int // each call uses one with a probability of a half, so some come after a failure or in a replay
 
 	deleted   bool      // with its topic
 	skipAsked bool      // an operator may have skipped it
 	skippedAt time.Time // when the skip was known to be in effect
 
 	calls     int
+	postponed int       // of those calls
 	failedAt  time.Time // last
 	successes []*call
 	letters   []*call // successful calls of OnDeadLetter
 	kills     []*call
-	delayedBy *call // the last call that returned RetryAfter or Unavailable for it
+	delayedBy *call // the last call that returned Postpone, RetryAfter or Unavailable for it
 	notBefore time.Time
 }
 
@@ -126,6 +128,9 @@ func (s *simulation) addInput(p place) *input {
 		in.failuresLeft = 1 + r.IntN(cmp.Or(s.Run.MaxAttempts, 4)-2)
 	case fateRetryAfter, fateUnavailable: // these use no attempts
 		in.failuresLeft = 1 + r.IntN(5)
+	}
+	if s.Early > 0 && oneIn(r, s.Early) {
+		in.postponesLeft = 1 + r.IntN(6)
 	}
 	in.lane = s.laneOf(in)
 	if in.lane != nil {

@@ -24,6 +24,7 @@ type plan struct {
 	Blocker  bool // the first message of each partition is throttled until the calm
 	KillerAt int  // if not 0, the message at this offset of the first partition kills the process
 	Killers  int  // how many other messages may do that
+	Early    int  // one in this many messages is postponed a few times, whatever its fate; 0 for none
 
 	Consumer marshal.ConsumerOptions
 	Run      marshal.RunOptions
@@ -91,7 +92,15 @@ func newPlan(seed uint64) plan {
 		p.recreateTopics()
 	}
 	p.chooseWrites(rand.New(rand.NewPCG(seed, 1)))
+	p.choosePostponements(rand.New(rand.NewPCG(seed, 2)))
 	return p
+}
+
+func (p *plan) choosePostponements(r *rand.Rand) {
+	p.Early = pick(r, 0, 4, 12, 40)
+	if p.BusyKey { // each can hold up a large backlog
+		p.Early *= 500
+	}
 }
 
 func (p *plan) chooseTraffic(r *rand.Rand) {

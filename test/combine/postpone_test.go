@@ -1,0 +1,93 @@
+package combine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal"
+)
+
+// problems returns what "marshal why" would list for the group.
+func (s *scene) problems() []marshal.Problem {
+	state, err := s.admin().State(bg, "g")
+	must(s.t, err)
+	return state.Problems
+}
+
+func TestADelayedTopicIsHealthyAndHandsOverAtOnce(t *testing.T) {
+	bothWays(t, 2, func(t *testing.T, s *scene) {
+		const delay, each = 2 * time.Minute, 300
+		s.co = marshal.ConsumerOptions{MaxInFlight: 100, StallTimeout: 5 * time.Second, DrainTimeout: time.Hour, BalanceByLoad: true}
+		s.ro = marshal.RunOptions{MaxAttempts: 1, MaxOutage: time.Second, MaxCrashes: 2, DeadLetterTopic: "dlq"}
+		s.put(0, each, distinct)
+		s.put(1, each, distinct)
+		var handled atomic.Int64
+		handler := func(_ context.Context, _ *process, batch []*marshal.Message) error {
+			if wait := time.Until(batch[0].Timestamp.Add(delay)); wait > 0 {
+				return marshal.Postpone(wait)
+			}
+			handled.Add(int64(len(batch)))
+			return nil
+		}
+		a := s.start("a", handler)
+		time.Sleep(90 * time.Second)
+		require.NoError(t, a.c.Healthy())
+		problems := s.problems()
+		require.Len(t, problems, 2)
+		for _, p := range problems {
+			assert.Equal(t, "info delayed", p.Severity+" "+p.Code)
+			assert.Equal(t, "the handler has postponed messages, and the last is due within a minute; no later message is delivered", p.Text)
+		}
+		assert.Equal(t, marshal.ConditionThrottled, a.m.State().Keys[0].Conditions[0].Kind, "alerts leave this kind out")
+
+		b := s.start("b", handler)
+		require.True(t, within(5*time.Second, func() bool { return b.c.GetCurrentLoad() == 1 }))
+		began := time.Now()
+		a.stop()
+		assert.Less(t, time.Since(began), time.Second)
+		assert.Zero(t, handled.Load())
+
+		require.True(t, within(time.Minute, func() bool { return s.committed(0)+s.committed(1) == 2*each }))
+		assert.EqualValues(t, 2*each, handled.Load())
+		assert.Zero(t, b.c.Stats().Retried+s.letters())
+		assert.Empty(t, s.problems())
+		assert.NotRegexp(t, "(?i)event=Trouble|stall|postpone", s.logText())
+	})
+}
+
+func TestTheLastBadMessagesOfAnIdleTopicAreNotCalledBlameless(t *testing.T) {
+	play(t, 1, func(t *testing.T, s *scene) {
+		s.ro = marshal.RunOptions{MaxAttempts: 2, MaxOutage: time.Hour, DeadLetterTopic: "dlq"}
+		p := s.start("a", func(_ context.Context, _ *process, batch []*marshal.Message) error {
+			if m := batch[0]; string(m.Key) != "good" {
+				return fmt.Errorf("invoice %d: %w", m.Offset, errors.New("no VAT number"))
+			}
+			return nil
+		})
+		s.put(0, 30, distinct)
+		require.True(t, within(time.Minute, func() bool {
+			s.put(0, 5, func(int) string { return "good" })
+			return s.letters() == 30
+		}))
+		time.Sleep(time.Second)
+		s.put(0, 4, distinct)
+		time.Sleep(2 * time.Minute)
+
+		const same = "30 recent dead letters had the same error"
+		problems := s.problems()
+		require.Len(t, problems, 1)
+		assert.Equal(t, []string{"dependency_down", "marshal deadletters -group g"}, []string{problems[0].Code, problems[0].Command})
+		assert.Contains(t, problems[0].Text, same)
+		assert.NotContains(t, problems[0].Text+problems[0].Advice, "probably")
+		assert.ErrorContains(t, p.c.Healthy(), same)
+		assert.True(t, s.logged(same))
+		t.Log(problems, p.c.Healthy())
+	})
+}

@@ -71,7 +71,7 @@ func showLog(ctx context.Context, args []string, stdout, stderr io.Writer) error
 	t := newTool("log", aboutLog, stdout, stderr)
 	group := t.flags.String("group", "", "`name` of the group")
 	from := t.flags.String("from", "", "first record to show: an `offset`, or a time as in 2006-01-02T15:04:05Z")
-	since := t.flags.String("since", "0", "show only records since a `time`, or a duration ago, as in 2h; 0 means no limit")
+	since := t.flags.String("since", "", "show only records since a `time`, or a duration ago, as in 2h; 0 means no limit")
 	var f logFilter
 	t.flags.StringVar(&f.topic, "topic", "", "show only records that affect this `topic`")
 	t.flags.IntVar(&f.partition, "partition", -1, "show only records that affect this partition `number`; requires -topic")
@@ -155,7 +155,7 @@ func noRecord(ctx context.Context, c *marshal.KafkaCluster, group, topic string)
 // shows tells which records are young enough to be shown.
 func (t *tool) shows(from, since string) (func(*marshal.LogRecord) bool, error) {
 	d, isDuration := parseDuration(since)
-	limited := !isDuration || d != 0
+	limited := isSet(t.flags, "since") && (!isDuration || d != 0)
 	name, value, forms := "since", since, momentForms
 	switch {
 	case from != "" && limited:

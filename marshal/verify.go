@@ -58,7 +58,7 @@ var errFindings = errors.New("verification failed")
 func verify(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	t := newTool("verify", aboutVerify, stdout, stderr)
 	group := t.flags.String("group", "", "`name` of the group; all groups if omitted")
-	since := t.flags.String("since", "0", "report only violations since a `time`, or a duration ago, as in 2h; 0 means no limit")
+	since := t.flags.String("since", "", "report only violations since a `time`, or a duration ago, as in 2h; 0 means no limit")
 	if err := t.parse(args); err != nil {
 		return err
 	}

@@ -34,7 +34,6 @@ const (
 // once per interval. A read outlives its request, because other viewers may be waiting for it.
 type feed[View any] struct {
 	interval time.Duration
-	rest     int // if set, the pause after a read is at least this many times its duration
 	read     func(context.Context) (View, error)
 
 	mu      sync.Mutex
@@ -105,7 +104,7 @@ func (f *feed[View]) refresh() {
 	s, err := f.takeSample()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	delay := max(f.interval, time.Duration(f.rest)*time.Since(f.started))
+	delay := f.interval
 	switch f.sample.err = err; {
 	case err == nil:
 		f.sample = s

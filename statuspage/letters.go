@@ -13,7 +13,8 @@ import (
 
 const (
 	lettersInterval = 3 * time.Second
-	lettersRest     = 15 // a count is repeated no sooner than this many times its own duration
+	lettersRest     = 15               // a count is repeated no sooner than this many times its own duration
+	lettersRetry    = 30 * time.Second // brokers log each request that they deny
 )
 
 // lettersView is a count of a group's waiting dead letters. It has no errors, which can quote messages.
@@ -27,6 +28,22 @@ type lettersView struct {
 	Offset    int64  `json:"offset,string"`
 	Command   string `json:"command"`
 	Failure   string `json:"failure,omitempty"` // why the count is incomplete
+}
+
+// letterCounter limits how much of the time a dead-letter topic is being read.
+type letterCounter struct {
+	last lettersView
+	due  time.Time
+}
+
+func (c *letterCounter) read(ctx context.Context, src source, group string) lettersView {
+	if start := time.Now(); !start.Before(c.due) {
+		c.last = countLetters(ctx, src, group)
+		if c.due = time.Now().Add(lettersRest * time.Since(start)); c.last.Failure != "" {
+			c.due = time.Now().Add(lettersRetry)
+		}
+	}
+	return c.last
 }
 
 // countLetters reports a failure in the view, because the rest of the page does not depend on the count.

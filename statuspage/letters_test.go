@@ -38,10 +38,16 @@ func TestTheCountOfDeadLettersIsBoundedAndRests(t *testing.T) {
 		assert.NotContains(t, get(h, lettersURL).Body.String(), "4242", "the page shows no message contents")
 
 		src.edit(func() { src.lettersErr = errors.New("marshal: not authorized") })
-		time.Sleep(lettersRest*deadletter.TallyLimit - time.Second)
+		time.Sleep(lettersRest*deadletter.TallyLimit - lettersInterval)
 		assert.Equal(t, want, getView[lettersView](t, h, lettersURL), "a slow count is not repeated soon")
-		time.Sleep(time.Second)
+		time.Sleep(lettersInterval)
 		assert.Equal(t, "not authorized", getView[lettersView](t, h, lettersURL).Failure)
 		assert.Empty(t, get(h, stateURL).Header().Get(errorHeader))
+
+		src.edit(func() { src.lettersErr = nil })
+		time.Sleep(lettersRetry - lettersInterval)
+		assert.NotEmpty(t, getView[lettersView](t, h, lettersURL).Failure, "a failed count is not repeated soon")
+		time.Sleep(lettersInterval)
+		assert.False(t, getView[lettersView](t, h, lettersURL).AtLeast)
 	})
 }

@@ -127,6 +127,7 @@ func (h *handler) watch(name string) *watchedGroup {
 	}
 	var trend trend
 	var timeline timeline
+	var letters letterCounter
 	g := &watchedGroup{name: name}
 	g.state = feed[stateView]{interval: sampleInterval, read: func(ctx context.Context) (stateView, error) {
 		state, err := h.source.State(ctx, name)
@@ -141,8 +142,8 @@ func (h *handler) watch(name string) *watchedGroup {
 	g.history = feed[historyView]{interval: sampleInterval, read: func(ctx context.Context) (historyView, error) {
 		return timeline.read(ctx, h.source, name)
 	}}
-	g.letters = feed[lettersView]{interval: lettersInterval, rest: lettersRest, read: func(ctx context.Context) (lettersView, error) {
-		return countLetters(ctx, h.source, name), nil
+	g.letters = feed[lettersView]{interval: lettersInterval, read: func(ctx context.Context) (lettersView, error) {
+		return letters.read(ctx, h.source, name), nil
 	}}
 	h.watched = append(h.watched, g)
 	return g

@@ -17,7 +17,7 @@ import (
 
 // ErrScattered means that the group cannot record a discard, because it has too many separate ranges.
 var ErrScattered = fmt.Errorf("the selected dead letters are too scattered: a group records at most %d separate ranges of them; "+
-	"replay the others first, or select fewer with a time limit", extension.MaxDoneRanges)
+	"discard the older ones, replay those in between, and repeat", extension.MaxDoneRanges)
 
 // Discard records that some dead letters need no replay. No worker takes part. It is not safe for
 // concurrent use.

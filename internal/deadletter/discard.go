@@ -19,13 +19,18 @@ type Discards struct {
 func (b *Backlog) Discards(ctx context.Context, match func(Waiting) bool, by, reason string) (Discards, error) {
 	var d Discards
 	var last *extension.Discard
+	var previous extension.Letter // that is waiting
 	ranges, recreated := 0, map[lease.Key]int64{}
 	err := b.Read(ctx, func(w Waiting) bool {
 		key := lease.Key{Topic: w.Letter.Topic, Partition: w.Letter.Partition}
 		if recreated[key] == 0 && b.Marks.Contradicts(w.Letter) {
 			recreated[key] = w.Letter.Timestamp
 		}
-		if !match(w) {
+		// The gap includes the dead letters that are done, so that they do not split a range.
+		if w.Letter.Gap = w.Letter.Offset; previous.Topic == key.Topic && previous.Partition == key.Partition {
+			w.Letter.Gap -= previous.Offset + 1
+		}
+		if previous = w.Letter; !match(w) {
 			return true
 		}
 		if d.Selected++; b.Requested[w.Letter.ID()] {

@@ -21,14 +21,16 @@ func TestDiscardsCoverNoUnselectedLetter(t *testing.T) {
 	p.produce("a", "junk", "good", "junk")                            // 0 to 2
 	p.letter(&sarama.ConsumerMessage{}, Failure{Group: "other"})      // 3
 	p.produce("b", "junk", "junk being replayed", "junk", "not this") // 4 to 7
+	p.produce("c", "junk", "replayed", "junk")                        // 8 to 10
+	p.done = []int64{9}
 	b := p.backlog()
 	b.Requested = map[extension.LetterID]bool{{Topic: "dead", TopicID: b.Spans[0].TopicID, Offset: 5}: true}
 	d, err := b.Discards(testenv.Within(t, testenv.Patience), Filter{Error: "junk"}.Match, "ops", "")
 	require.NoError(t, err)
-	assert.Equal(t, [2]int{5, 1}, [2]int{d.Selected, d.Replaying})
+	assert.Equal(t, [2]int{7, 1}, [2]int{d.Selected, d.Replaying})
 	require.Len(t, d.Records, 1)
-	assert.Equal(t, window.Ranges{{From: 0, To: 1}, {From: 2, To: 5}, {From: 6, To: 7}}, d.Records[0].Ranges)
-	assert.Equal(t, 4, d.Records[0].Count)
+	assert.Equal(t, window.Ranges{{From: 0, To: 1}, {From: 2, To: 5}, {From: 6, To: 7}, {From: 8, To: 11}}, d.Records[0].Ranges)
+	assert.Equal(t, 6, d.Records[0].Count)
 }
 
 // markedRanges implements Marks.

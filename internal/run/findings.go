@@ -89,6 +89,9 @@ func (s *source[M]) throttled(w workerView) (extension.Condition, bool) {
 		c.Cause, c.Reason = extension.CauseUnavailable, "the handler paused the worker with Unavailable"
 		return c, true
 	}
+	if s.postponed.keepsUp(w.now) || s.onlyPostponed(w.now) { // the lag is due to their delays
+		return c, false
+	}
 	c.Reason = "the worker has reached its share of RateLimit"
 	return c, w.rateLimited && !s.hasSlowCall(w.now)
 }

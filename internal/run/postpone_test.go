@@ -355,3 +355,22 @@ func TestOnlyAShortPostponementProlongsTheWatchAfterACrash(t *testing.T) {
 		})
 	}
 }
+
+func TestPostponedMessagesAreNotSaidToWaitForTheRateLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := startHost(t, Config[message]{Options: Options{RateLimit: 200}, Handler: func(_ context.Context, m *message) error {
+			if m.Offset == 0 {
+				return Postpone(time.Hour)
+			}
+			return nil
+		}})
+		for range 20 { // bursts that briefly reach the limit
+			h.add(50)
+			pass(time.Second)
+			require.Len(t, h.findings(), 1)
+		}
+		h.add(1000)
+		pass(time.Second)
+		assert.Len(t, h.findings(), 2, "now other messages do wait for it")
+	})
+}

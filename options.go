@@ -28,7 +28,7 @@ const (
 	LeaseTTL = 10 * time.Second
 
 	shards       = lease.Shards       // fixed by docs/protocol.md §3
-	logRetention = 7 * 24 * time.Hour // retention.ms of a new coordination topic
+	logRetention = kafka.LogRetention // retention.ms of a new coordination topic
 	callLimit    = 10 * time.Second   // the timeout of calls that take no context
 	// joinLimit is the timeout of NewMarshaler. If a group's history was truncated and no member is
 	// running, a new member must wait out the longest possible lease (docs/protocol.md §7).

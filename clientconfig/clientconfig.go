@@ -31,6 +31,7 @@
 package clientconfig
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"fmt"
@@ -115,6 +116,8 @@ func parse(path string, data []byte) (*Config, error) {
 		return nil, err
 	}
 	file := kafka.FileSettings{Warnings: append(consumerWarnings(all), producerWarnings(all)...)}
+	contents := bytes.Clone(data)
+	file.Contents = func() []byte { return contents }
 	warn := func(text string) { file.Warnings = append(file.Warnings, text) }
 	if file.ReadCommitted, err = readsCommitted(s); err != nil {
 		return nil, err

@@ -73,6 +73,11 @@ func (t *tool) parse(args []string) error {
 		}
 		*t.output = "json"
 	}
+	return t.loadConnection()
+}
+
+// loadConnection checks the flags that say how to connect, and reads the file of -config.
+func (t *tool) loadConnection() error {
 	if *t.timeout <= 0 {
 		return usagef("-timeout %v: must be positive", *t.timeout)
 	}

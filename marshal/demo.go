@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"os/signal"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -15,6 +17,7 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/lease"
 	"github.com/kafka-marshal/marshal/testutil"
 	"github.com/kafka-marshal/marshal/testutil/replay"
 	"github.com/kafka-marshal/marshal/testutil/workers"
@@ -23,6 +26,12 @@ import (
 const aboutDemo = `
 Runs worker processes on a topic under load while they join, stop, crash, freeze and restart. It
 then checks their delivery logs for lost messages, overlapping owners and offsets that go back.
+
+With -brokers or -config it checks your own cluster. It says which topics it will create, and sets
+its leases by the round trip. It deletes its data topic, also after a failure or Ctrl-C, and never
+the coordination topic. Before the verdict it prints what the cluster supports. It needs Create,
+Write, Read and Delete on topics with the prefix demo-, Read on groups with that prefix, and a
+worker's permissions on the coordination topic.
 
 The last line is the verdict. lost, overlaps, regressions and findings must be 0.
   lost          messages never delivered, or skipped while uncommitted
@@ -38,109 +47,186 @@ var demoFaults = []string{"overlap", "loss", "regression", "stale", "released"}
 
 const (
 	demoPartitions = 12
-	demoTTL        = 2 * time.Second
-	demoEvery      = 4 * time.Millisecond // a message to each partition
+	demoEvery      = 4 * time.Millisecond // a message to each partition, if a write is that fast
 )
+
+// topicName matches the names that Kafka allows.
+var topicName = regexp.MustCompile(`^[\w.-]{1,249}$`)
 
 // demo runs worker processes against a steady load and disturbs them; then the judge looks at what they wrote down.
 func demo(ctx context.Context, args []string, stdout, stderr io.Writer) error {
-	fs := newFlags("demo", aboutDemo, stdout)
-	brokers := fs.String("brokers", os.Getenv("MARSHAL_BROKERS"), "comma-separated bootstrap `addresses`; defaults to MARSHAL_BROKERS, then to an embedded broker")
-	plant := fs.String("plant", os.Getenv("PLANT"), "add a `fault` to the delivery logs to show that it is caught: "+strings.Join(demoFaults, ", "))
-	keep := fs.String("dir", "", "`directory` in which to keep the delivery logs; by default they are deleted")
-	if err := parse(fs, args); err != nil {
+	f := newFlags("demo", aboutDemo, stdout)
+	t := &tool{flags: f, stdout: stdout, stderr: &sharedWriter{w: stderr}}
+	t.brokers = f.String("brokers", os.Getenv("MARSHAL_BROKERS"), "comma-separated bootstrap `addresses` (host:port); defaults to MARSHAL_BROKERS, then to\n"+
+		"bootstrap.servers in the -config file, and without -config to an embedded broker")
+	t.config = f.String("config", "", "properties `file` of Kafka's Java client or of kcat, with the TLS and SASL settings")
+	t.topic = f.String("log-topic", marshal.MarshalTopic, "coordination `topic`; it is created if it is missing, and never deleted")
+	t.timeout = f.Duration("timeout", 10*time.Second, "time limit for connecting")
+	plant := f.String("plant", os.Getenv("PLANT"), "add a `fault` to the delivery logs to show that it is caught: "+strings.Join(demoFaults, ", "))
+	keep := f.String("dir", "", "`directory` in which to keep the delivery logs; by default they are deleted")
+	if err := parse(f, args); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
-	defer cancel()
-	if *plant != "" && !slices.Contains(demoFaults, *plant) {
+	switch {
+	case *plant != "" && !slices.Contains(demoFaults, *plant):
 		return usagef("-plant %s: use one of %s", *plant, strings.Join(demoFaults, ", "))
+	case !topicName.MatchString(*t.topic) || *t.topic == "." || *t.topic == "..":
+		return usagef("-log-topic %q: use up to 249 letters, digits, dots, underscores and dashes", *t.topic)
+	case *t.brokers != "" && len(t.addresses()) == 0:
+		return usagef("-brokers %q: use host:port", *t.brokers)
+	case isSet(f, "config") && *t.config == "": // such as an unset variable; a verdict on the embedded broker would mislead
+		return usagef("-config needs a file")
 	}
-	addrs := splitAddresses(*brokers)
-	if *brokers != "" && len(addrs) == 0 {
-		return usagef("-brokers %q: use host:port", *brokers)
-	}
-	if err := checkAddresses(addrs); err != nil {
-		return err
-	}
-	s, err := openStage(ctx, strings.Join(addrs, ","), *keep, stdout)
-	if err != nil {
-		return err
-	}
+	ctx, stop := outliveTerminal(ctx)
+	defer stop()
+	s := &stage{tool: t, logTopic: *t.topic, dir: *keep}
 	defer s.close()
-	if err := s.play(ctx); err != nil {
+	if *t.brokers == "" && *t.config == "" {
+		var err error
+		if s.own, err = testutil.Start(); err != nil {
+			return err
+		}
+		*t.brokers = strings.Join(s.own.Addrs(), ",")
+	}
+	if err := t.loadConnection(); err != nil {
 		return err
 	}
-	return s.judge(ctx, *plant)
+	err := s.run(ctx, *plant)
+	switch {
+	case err != nil && ctx.Err() != nil: // Ctrl-C also reaches the workers, whose exit is then no news
+		return errors.New("interrupted")
+	case kafka.Unauthorized(err):
+		return fmt.Errorf("%w\n%s", err, s.permissions())
+	}
+	return err
+}
+
+// outliveTerminal lets the demo clean up when its terminal or the reader of its output has gone, as tee does on
+// Ctrl-C. A hangup ends the context, and a write to a broken pipe only fails.
+func outliveTerminal(ctx context.Context) (context.Context, context.CancelFunc) {
+	broken := make(chan os.Signal, 1)
+	signal.Notify(broken, syscall.SIGPIPE)
+	stop := func() {}
+	if !signal.Ignored(syscall.SIGHUP) { // as under nohup
+		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
+	}
+	return ctx, func() {
+		stop()
+		signal.Stop(broken)
+	}
 }
 
 // stage is what the play needs: a broker, a topic under load, a watcher, and the workers.
 type stage struct {
-	began   time.Time
-	out     io.Writer
-	addrs   string
-	group   string
-	topic   string
-	dir     string
-	own     *testutil.Cluster // the embedded broker, if there is one
-	temp    bool
-	client  *kafka.Client
-	watcher *marshal.Marshaler
-	load    *workers.Load
-	show    *show
-	notes   *testutil.HandoutLog
-	workers []*workers.Process
-	judged  int
+	*tool
+	own    *testutil.Cluster // the embedded broker, if there is one
+	client *kafka.Client
+
+	group, topic, logTopic string
+	logMissing             bool        // the coordination topic did not exist
+	data, log              kafka.Topic // the metadata of topic and logTopic
+	mustDelete             bool        // the demo may have created topic, and has not tried to delete it
+	ttl                    time.Duration
+	support                support
+
+	began      time.Time
+	dir        string
+	temp       bool
+	cluster    *marshal.KafkaCluster
+	watcher    *marshal.Marshaler
+	loadClient *kafka.Client // closing it stops the load at once, even if no broker responds
+	load       *workers.Load
+	show       *show
+	notes      *testutil.HandoutLog
+	workers    []*workers.Process
+	judged     int
 }
 
-func openStage(ctx context.Context, brokers, dir string, out io.Writer) (_ *stage, err error) {
-	run := fmt.Sprintf("%x", time.Now().UnixMilli())
-	s := &stage{began: time.Now(), addrs: brokers, group: "demo-" + run, topic: "demo-" + run, dir: dir, out: out}
-	defer func() {
+// run takes the demo from the first connection to the verdict. Whatever fails, it deletes the data topic and
+// prints what it has found out about the cluster.
+func (s *stage) run(ctx context.Context, plant string) error {
+	err := s.prepare(ctx)
+	if err == nil {
+		err = s.play(ctx)
+	}
+	s.halt()
+	if s.support.commits != "" {
+		s.checkTransactions(ctx)
+	}
+	s.deleteDataTopic(ctx)
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	s.support.print(s.stdout, s.logTopic)
+	if err != nil {
+		return err
+	}
+	return s.judge(ctx, plant)
+}
+
+// prepare connects, creates the topics and starts the load. The coordination topic is created last, so that a
+// missing permission leaves nothing behind.
+func (s *stage) prepare(ctx context.Context) (err error) {
+	if err := s.openDir(); err != nil {
+		return err
+	}
+	if s.client, err = s.connect(ctx); err != nil {
+		return err
+	}
+	steps := []func(context.Context) error{
+		s.survey, s.announce, s.createDataTopic, s.checkTopicIDs, s.measure, s.checkDataRead, s.checkCommits,
+		s.createLogTopic, s.checkLogAccess,
+	}
+	for _, step := range steps {
+		limited, cancel := context.WithTimeout(ctx, stepLimit+s.ttl)
+		err := step(limited)
+		cancel()
 		if err != nil {
-			s.close()
+			return err
 		}
-	}()
-	if brokers == "" {
-		if s.own, err = testutil.Start(); err != nil {
-			return nil, err
-		}
-		s.addrs = strings.Join(s.own.Addrs(), ",")
 	}
-	if dir == "" {
-		if s.dir, err = os.MkdirTemp("", "marshal-demo-"); err != nil {
-			return nil, err
-		}
-		s.temp = true
-	} else if err = os.MkdirAll(dir, 0o755); err != nil {
-		return nil, err
+	if err := s.watch(ctx); err != nil {
+		return err
 	}
-	if s.notes, err = testutil.OpenHandoutLog(s.dir, "stage", "stage"); err != nil {
-		return nil, err
+	if s.loadClient, err = s.connect(ctx); err != nil {
+		return err
 	}
-	if s.client, err = kafka.Dial(ctx, "demo", strings.Split(s.addrs, ","), nil); err != nil {
-		return nil, err
-	}
-	spec := kafka.TopicSpec{Name: s.topic, Partitions: demoPartitions, Retention: time.Hour, MayCreate: true}
-	if _, _, err = s.client.EnsureTopic(ctx, spec, func(kafka.Topic) error { return nil }); err != nil {
-		return nil, err
-	}
-	log := logrus.New()
-	log.SetLevel(logrus.ErrorLevel)
-	if s.watcher, err = marshal.NewMarshaler("watcher", s.group, strings.Split(s.addrs, ","), marshal.WithLease(demoTTL, 0), marshal.WithLogger(log)); err != nil {
-		return nil, err
-	}
-	where := "an embedded broker"
-	if s.own == nil {
-		where = s.addrs
-	}
-	fmt.Fprintf(s.out, "demo: group %s on %s, %d partitions, a message to each every %v, ttl %v\n\n", s.group, where, demoPartitions, demoEvery, demoTTL)
-	s.load = workers.StartLoad(ctx, s.client, s.topic, 0, demoPartitions, demoEvery)
+	fmt.Fprintf(s.stdout, "demo: group %s, %d partitions, a message to each every %v at most, ttl %v\n\n", s.group, demoPartitions, demoEvery, s.ttl)
+	s.began = time.Now()
+	s.load = workers.StartLoad(ctx, s.loadClient, s.topic, 0, demoPartitions, demoEvery)
 	s.show = startShow(s)
-	return s, nil
+	return nil
 }
 
-func (s *stage) close() {
+// openDir prepares the directory of the delivery logs.
+func (s *stage) openDir() (err error) {
+	if s.temp = s.dir == ""; s.temp {
+		s.dir, err = os.MkdirTemp("", "marshal-demo-")
+	} else {
+		err = os.MkdirAll(s.dir, 0o755)
+	}
+	if err == nil {
+		s.notes, err = testutil.OpenHandoutLog(s.dir, "stage", "stage")
+	}
+	return err
+}
+
+// watch joins the group as a member that consumes nothing.
+func (s *stage) watch(ctx context.Context) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, stepLimit+lease.MaxTTL) // a new group may have to wait out the longest lease
+	defer cancel()
+	log := logrus.New()
+	log.Out, log.Level = s.stderr, logrus.ErrorLevel
+	s.cluster, err = marshal.DialContext(ctx, "watcher", s.addresses(), marshal.WithSaramaConfig(s.sarama),
+		marshal.WithTopic(s.logTopic), marshal.WithoutTopicCreation(), marshal.WithLease(s.ttl, 0), marshal.WithLogger(log))
+	if err == nil {
+		s.watcher, err = s.cluster.NewMarshalerContext(ctx, "watcher", s.group)
+	}
+	return err
+}
+
+// halt stops everything that uses the data topic.
+func (s *stage) halt() {
 	for _, w := range s.workers {
 		w.Kill()
 	}
@@ -148,10 +234,14 @@ func (s *stage) close() {
 		s.show.stop()
 	}
 	if s.load != nil {
+		_ = s.loadClient.Close()
 		_, _ = s.load.Stop() // where it matters it was stopped before
 	}
-	if s.watcher != nil {
-		s.watcher.Terminate()
+}
+
+func (s *stage) close() {
+	if s.cluster != nil {
+		s.cluster.Terminate()
 	}
 	if s.client != nil {
 		_ = s.client.Close()
@@ -169,6 +259,9 @@ func (s *stage) close() {
 
 // play is what happens, act by act.
 func (s *stage) play(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, 80*time.Second+20*s.ttl)
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { _ = s.loadClient.Close() })()
 	acts := []func(context.Context) error{s.start, s.join, s.end, s.crash, s.freeze, s.restart, s.finish}
 	for _, act := range acts {
 		if err := act(ctx); err != nil {
@@ -333,29 +426,27 @@ func (s *stage) summary() {
 // judge gives the verdict in one line: of the judge and of porcupine on what the workers wrote down, and of the rules of marshal verify
 // on the log.
 func (s *stage) judge(ctx context.Context, plant string) error {
-	s.show.stop()
 	logs, err := testutil.ReadHandoutLogs(s.dir)
 	if err != nil {
 		return err
 	}
-	e := testutil.Evidence{Logs: logs, Produced: s.show.produced, CommitWithin: demoTTL, FastReclaim: true}
+	e := testutil.Evidence{Logs: logs, Produced: s.show.produced, CommitWithin: s.ttl, FastReclaim: true}
 	if plant != "" {
 		if err := testutil.Plant(&e, plant); err != nil {
 			return err
 		}
-		fmt.Fprintf(s.out, "planted: %s\n", plant)
+		fmt.Fprintf(s.stdout, "planted: %s\n", plant)
 	}
 	v := testutil.Judge(e)
-	fmt.Fprintln(s.out)
 	for _, f := range v.Failovers {
 		what := "another worker"
 		if f.Restart {
 			what = "restarted"
 		}
-		fmt.Fprintf(s.out, "  failover %v: %s -> %s (%s) %.0f ms after the crash\n", f.Place, f.From, f.To, what, float64(f.Took)/1e6)
+		fmt.Fprintf(s.stdout, "  failover %v: %s -> %s (%s) %.0f ms after the crash\n", f.Place, f.From, f.To, what, float64(f.Took)/1e6)
 	}
 	for _, d := range v.Repeats {
-		fmt.Fprintf(s.out, "  duplicates %v: offsets %v of %s redelivered to %s: %s\n", d.Place, d.Offsets, d.From, d.To, d.Cause)
+		fmt.Fprintf(s.stdout, "  duplicates %v: offsets %v of %s redelivered to %s: %s\n", d.Place, d.Offsets, d.From, d.To, d.Cause)
 	}
 	l := testutil.Linearize(e)
 	log, err := s.verify(ctx)
@@ -363,25 +454,20 @@ func (s *stage) judge(ctx context.Context, plant string) error {
 		return err
 	}
 	for _, f := range slices.Concat(v.Findings, l.Findings) {
-		fmt.Fprintln(s.out, "  FAULT", f)
+		fmt.Fprintln(s.stdout, "  FAULT", f)
 	}
 	for _, f := range log.Findings {
-		fmt.Fprintln(s.out, "  FAULT", f)
+		fmt.Fprintln(s.stdout, "  FAULT", f)
 	}
-	fmt.Fprintf(s.out, "  verified %d coordination records; checked %d operations for linearizability\n", log.Replayed, l.Operations)
-	fmt.Fprintf(s.out, "demo: %s %s findings=%d\n", v.Line(), l.Line(), len(log.Findings))
+	fmt.Fprintf(s.stdout, "  verified %d coordination records; checked %d operations for linearizability\n", log.Replayed, l.Operations)
+	fmt.Fprintf(s.stdout, "demo: %s %s findings=%d\n", v.Line(), l.Line(), len(log.Findings))
 	return errors.Join(v.Err(), l.Err(), log.Err())
 }
 
 // verify replays the log that the group has left.
 func (s *stage) verify(ctx context.Context) (replay.Result, error) {
 	s.watcher.Terminate()
-	log := logrus.New()
-	log.SetLevel(logrus.ErrorLevel)
-	c, err := marshal.DialContext(ctx, "verify", strings.Split(s.addrs, ","), marshal.WithoutTopicCreation(), marshal.WithLogger(log))
-	if err != nil {
-		return replay.Result{}, err
-	}
-	defer c.Terminate()
-	return replay.Log(ctx, c, s.group)
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
+	defer cancel()
+	return replay.Log(ctx, s.cluster, s.group)
 }

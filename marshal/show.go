@@ -61,7 +61,7 @@ func (w *show) say(text string) {
 }
 
 func (w *show) print(text string) {
-	fmt.Fprintf(w.s.out, "%6.2fs  %s\n", time.Since(w.s.began).Seconds(), text)
+	fmt.Fprintf(w.s.stdout, "%6.2fs  %s\n", time.Since(w.s.began).Seconds(), text)
 }
 
 // change prints who holds what when it is news, and the lag beside it; the lag alone every other second.
@@ -143,9 +143,9 @@ func (s *stage) caughtUp(produced map[testutil.Place][]testutil.Span) func(view)
 	}
 }
 
-// until waits for something to be seen, half a minute at most.
+// until waits for something to be seen, for half a minute and a few leases at most.
 func (s *stage) until(ctx context.Context, what string, ok func(view) bool) error {
-	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, stepLimit+4*s.ttl)
 	defer cancel()
 	ticker := time.NewTicker(lookEvery)
 	defer ticker.Stop()
@@ -160,7 +160,7 @@ func (s *stage) until(ctx context.Context, what string, ok func(view) bool) erro
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():
-			return fmt.Errorf("waiting until %s; current assignment: %v: %w", what, v, ctx.Err())
+			return fmt.Errorf("waiting until %s; current assignment: %v: %w%s", what, v, ctx.Err(), s.lastWarnings())
 		}
 	}
 }

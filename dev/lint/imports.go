@@ -84,6 +84,7 @@ var layout = map[string]placement{
 	"statuspage":       {layer: userLayer},
 	"test":             {layer: userLayer, peers: []string{"testutil", "test"}},
 	"testutil":         {layer: userLayer, peers: []string{"testutil"}},
+	"testutil/workers": {layer: userLayer, peers: []string{"clientconfig", "testutil"}},
 	"internal/testenv": {layer: userLayer, only: append(internal("audit", "kafka", "lease", "wire"), "testutil")},
 }
 

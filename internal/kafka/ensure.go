@@ -20,6 +20,9 @@ type TopicSpec struct {
 	MayCreate  bool // create the topic, or add partitions
 }
 
+// LogRetention is the retention.ms of a new coordination topic.
+const LogRetention = 7 * 24 * time.Hour
+
 // adminWait is how long a broker may take to create a topic, on top of the request timeout.
 const adminWait = 3 * time.Second
 

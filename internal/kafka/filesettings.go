@@ -15,6 +15,9 @@ type FileSettings struct {
 	ReadCommitted bool     // the file sets isolation.level=read_committed
 	Warnings      []string // to be logged once by Dial
 
+	// Contents returns the file as it was read, secrets included. It is a function so that printing hides them.
+	Contents func() []byte
+
 	// RenewTLS returns the configuration for a new connection: its argument, with the certificates
 	// that are on disk now. If those are unusable, it returns the last good ones and an error.
 	RenewTLS func(*tls.Config) (*tls.Config, error)

@@ -19,8 +19,7 @@ func (c *Client) Serves(ctx context.Context, broker int32, topic string, id [16]
 	stop := context.AfterFunc(ctx, func() { _ = f.Close() })
 	defer stop()
 	defer f.Close()
-	beyond := FetchPart{Topic: topic, TopicID: id, Partition: partition, Offset: math.MaxInt64 - 1, LeaderEpoch: -1, LastEpoch: -1, MaxBytes: 1}
-	if err := f.Send([]FetchPart{beyond}, 0); err != nil {
+	if err := f.Send([]FetchPart{beyondEnd(topic, id, partition)}, 0); err != nil {
 		return false, err
 	}
 	if id == [16]byte{} || f.sent.Version < firstFetchByID {
@@ -36,4 +35,9 @@ func (c *Client) Serves(ctx context.Context, broker int32, topic string, id [16]
 		}
 	}
 	return len(response.Parts) > 0, nil
+}
+
+// beyondEnd returns a fetch that gets an error code and no records.
+func beyondEnd(topic string, id [16]byte, partition int32) FetchPart {
+	return FetchPart{Topic: topic, TopicID: id, Partition: partition, Offset: math.MaxInt64 - 1, LeaderEpoch: -1, LastEpoch: -1, MaxBytes: 1}
 }

@@ -2,6 +2,7 @@ package workers
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strconv"
 	"sync"
@@ -61,14 +62,14 @@ func (l *Load) write(ctx context.Context, client *kafka.Client, partition int32,
 	}
 }
 
-// append outlasts any outage while the load runs. It keeps trying for a while after the load stops.
+// append outlasts any outage while the load runs and its client is open. It keeps trying for a while after the load stops.
 // Otherwise a message could be in the log without being recorded as produced.
 func (l *Load) append(running context.Context, p *kafka.Producer, value []byte) (at int64, err error) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(running))
 	defer cancel()
 	defer context.AfterFunc(running, func() { time.AfterFunc(outage, cancel) })()
 	for {
-		if at, err = p.Append(ctx, []kafka.Message{{Value: value}}); err == nil || ctx.Err() != nil {
+		if at, err = p.Append(ctx, []kafka.Message{{Value: value}}); err == nil || ctx.Err() != nil || errors.Is(err, kafka.ErrClosed) {
 			return at, err
 		}
 		again := time.NewTimer(50 * time.Millisecond)

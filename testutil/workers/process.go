@@ -14,6 +14,8 @@ import (
 	"syscall"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/clientconfig"
+	"github.com/kafka-marshal/marshal/internal/kafka"
 )
 
 // variable is where a program that is started as a worker finds what it is.
@@ -23,6 +25,9 @@ const variable = "MARSHAL_WORKER"
 type launch struct {
 	Worker
 	RecordedHooks bool
+	// PropertiesSize is the length of the properties file that the parent writes to the standard input. The file
+	// has secrets, which other programs could read from the environment.
+	PropertiesSize int
 }
 
 // Serve must be the first call in a program that uses Start. In a worker process, it consumes until
@@ -32,25 +37,35 @@ func Serve() {
 	if !asked {
 		return
 	}
-	var parent sync.WaitGroup // nobody waits: it ends with the process
-	parent.Go(func() {
-		_, _ = io.Copy(io.Discard, os.Stdin) // it ends when the other end of the pipe is closed
-		os.Exit(1)
-	})
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	err := serve(ctx, text)
-	stop()
-	if err != nil {
+	if err := serve(text); err != nil {
 		fmt.Fprintln(os.Stderr, "worker:", err)
 		os.Exit(1)
 	}
 	os.Exit(0)
 }
 
-func serve(ctx context.Context, text string) error {
+func serve(text string) error {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
 	var w launch
 	if err := json.Unmarshal([]byte(text), &w); err != nil {
 		return err
+	}
+	properties := make([]byte, w.PropertiesSize)
+	if _, err := io.ReadFull(os.Stdin, properties); err != nil {
+		return fmt.Errorf("reading the properties file from the parent: %w", err)
+	}
+	var parent sync.WaitGroup // nobody waits: it ends with the process
+	parent.Go(func() {
+		_, _ = io.Copy(io.Discard, os.Stdin) // it ends when the other end of the pipe is closed
+		os.Exit(1)
+	})
+	if len(properties) > 0 {
+		file, err := clientconfig.Parse(properties)
+		if err != nil {
+			return err
+		}
+		w.Config = file.Sarama
 	}
 	if w.RecordedHooks {
 		w.Options.Hooks = &marshal.ClaimHooks{}
@@ -82,7 +97,7 @@ type Process struct {
 	Worker
 	cmd    *exec.Cmd
 	output bytes.Buffer
-	parent io.Closer // closed when who started it is gone
+	parent io.WriteCloser // closed when who started it is gone
 	wg     sync.WaitGroup
 	done   chan struct{} // closed when it has ended
 	err    error         // why, once done is closed
@@ -92,12 +107,19 @@ type Process struct {
 }
 
 // Start runs the current program again as a worker; see Serve. The caller must call Kill or Wait.
+//
+// If w.Config comes from package clientconfig, the worker gets the settings of that properties file, without
+// later changes to them. It ignores any other Config.
 func Start(w Worker) (*Process, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
-	l := launch{w, w.wantsRecordedHooks()}
+	var properties []byte
+	if contents := kafka.FileSettingsOf(w.Config).Contents; contents != nil {
+		properties = contents()
+	}
+	l := launch{w, w.wantsRecordedHooks(), len(properties)}
 	if w.Options.Hooks != nil && !l.RecordedHooks {
 		return nil, fmt.Errorf("worker %s: the functions in Options.Hooks cannot be passed to another process", w.Process)
 	}
@@ -115,6 +137,7 @@ func Start(w Worker) (*Process, error) {
 		return nil, fmt.Errorf("starting worker %s: %w", w.Process, err)
 	}
 	p.wg.Go(func() {
+		_, _ = p.parent.Write(properties) // it fails only if the worker has exited, which Wait reports
 		p.err = p.cmd.Wait()
 		close(p.done)
 	})

@@ -41,7 +41,7 @@ type Worker struct {
 	Watched      bool           // record Vitals
 	Insists      bool           // retry after a join times out, as a supervisor would
 	Connection   Connection     // its delays do not apply to a Cuttable worker
-	Config       *sarama.Config `json:"-"` // replaces Connection for a worker in the caller's process
+	Config       *sarama.Config `json:"-"` // replaces Connection; see Start for a worker in another process
 
 	// Options are those of the consumer. If Hooks is set but empty, the worker uses hooks of its own,
 	// which it records in <process>.hooks.

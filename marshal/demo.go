@@ -393,9 +393,10 @@ func (s *stage) finish(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// rest lets the load run for a while.
+// rest lets the load run for d. On a slow link it takes longer, so that new owners receive messages before the
+// next act.
 func (s *stage) rest(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
+	t := time.NewTimer(max(d, s.ttl/2))
 	defer t.Stop()
 	select {
 	case <-t.C:

@@ -99,8 +99,10 @@ func (s *stage) announce(context.Context) error {
 	if s.logMissing {
 		fmt.Fprintf(s.stdout, "demo: will create the coordination topic %s (%d partitions) as a worker would, and keep it\n", s.logTopic, lease.Shards)
 	} else {
-		fmt.Fprintf(s.stdout, "demo: will add the records of group %s to the existing coordination topic %s; they stay until retention removes them\n",
-			s.group, s.logTopic)
+		fmt.Fprintf(s.stdout, "demo: will write to the existing coordination topic %s, and keep it\n", s.logTopic)
+	}
+	if s.own == nil {
+		fmt.Fprintf(s.stdout, "demo: group %s will then show as stopped, until retention removes its records; -log-topic can keep it apart from yours\n", s.group)
 	}
 	return nil
 }

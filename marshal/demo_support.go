@@ -77,7 +77,7 @@ func (s *stage) measure(ctx context.Context) error {
 		return err
 	}
 	s.ttl = leaseFor(max(request, write))
-	const precision = 100 * time.Microsecond
+	const precision = 10 * time.Microsecond
 	s.support.roundTrip = fmt.Sprintf("%v, and %v for a write, so the demo's leases last %v", request.Round(precision), write.Round(precision), s.ttl)
 	return nil
 }
@@ -168,6 +168,8 @@ func (s *stage) checkTransactions(ctx context.Context) {
 	case ctx.Err() != nil:
 	case errors.Is(err, kafka.ErrTxnIDAuthorization):
 		s.support.transactions = "unknown; not authorized: grant Write on transactional IDs with the prefix " + demoPrefix
+	case errors.Is(err, kafka.ErrUnsupportedVersion):
+		s.support.transactions = "no, not as ExactlyOnce needs them; " + err.Error()
 	case err != nil:
 		s.support.transactions = failedProbe(err) + "; only ExactlyOnce needs them"
 	case warning != nil:

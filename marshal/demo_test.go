@@ -163,7 +163,7 @@ func TestDemoSaysWhatAClusterLacks(t *testing.T) {
 	assert.Contains(t, out, "to the existing coordination topic __marshal")
 	assert.Contains(t, out, "topic IDs: no; ")
 	assert.Regexp(t, `commits from outside a consumer group: no; .*it lists no members in the group`, out)
-	assert.Regexp(t, `transactions: no; .*InitProducerID\): the request is not supported`, out)
+	assert.Regexp(t, `transactions: no, .*InitProducerID\): the request is not supported`, out)
 	assert.Contains(t, out, "warning: retention.ms is 60000")
 	assert.Regexp(t, `grant Delete on topic (demo-\S+); delete it with: kafka-topics.sh .* --delete --topic demo-`, out)
 }

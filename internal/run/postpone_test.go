@@ -72,7 +72,7 @@ func TestPostponementsThatAreOutOfRange(t *testing.T) {
 			h.produce(0, 1, 1)
 			pass(10 * time.Second)
 			if delay == math.MaxInt64 {
-				pass(25 * time.Hour)
+				assert.Contains(t, h.findings()[0].Reason, "more than a day")
 				assert.EqualValues(t, 1, h.runner.Stats().Postponed)
 			} else {
 				assert.InDelta(t, 10, h.runner.Stats().Postponed, 1, delay)

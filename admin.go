@@ -54,7 +54,10 @@ func (c *KafkaCluster) Admin() *Admin {
 }
 
 // Admin returns a new Admin for the Marshaler's cluster.
-func (m *Marshaler) Admin() *Admin { return m.cluster.Admin() }
+func (m *Marshaler) Admin() *Admin {
+	must(m != nil, zeroMarshaler)
+	return m.cluster.Admin()
+}
 
 // NotFoundError means that an [Admin] was given a name that does not exist. Nothing was written.
 type NotFoundError struct {
@@ -82,6 +85,7 @@ const (
 
 // call runs f with a context that also ends when the cluster is closed.
 func (a *Admin) call(ctx context.Context, f func(context.Context) error) error {
+	a.mustBeReal()
 	if ctx == nil {
 		return ErrNilContext
 	}
@@ -519,12 +523,14 @@ type ControlledPartition struct {
 // for as long as the coordination topic's retention. Older releases ignore it, and a rollback to
 // one may lose it.
 func (a *Admin) Pause(ctx context.Context, group, topic string, partition int32, o ControlOptions) (ControlResult, error) {
+	a.mustBeReal()
 	return a.control(ctx, group, extension.Control{Kind: extension.Pause, Key: lease.Key{Topic: topic, Partition: partition}}, o)
 }
 
 // Resume ends an [Admin.Pause] for one partition, even if its whole topic was paused, or for
 // [AllPartitions]. It does not undo [Consumer.Pause].
 func (a *Admin) Resume(ctx context.Context, group, topic string, partition int32, o ControlOptions) (ControlResult, error) {
+	a.mustBeReal()
 	return a.control(ctx, group, extension.Control{Kind: extension.Resume, Key: lease.Key{Topic: topic, Partition: partition}}, o)
 }
 
@@ -532,11 +538,13 @@ func (a *Admin) Resume(ctx context.Context, group, topic string, partition int32
 // [Admin.Undrain], even after a restart. The member keeps consuming what cannot move, such as manual
 // claims. That is not an error; ControlledPartition.Stays gives the reason.
 func (a *Admin) Drain(ctx context.Context, group, client string, o ControlOptions) (ControlResult, error) {
+	a.mustBeReal()
 	return a.control(ctx, group, extension.Control{Kind: extension.Drain, Client: client}, o)
 }
 
 // Undrain ends an [Admin.Drain]. It does not wait for partitions to move back.
 func (a *Admin) Undrain(ctx context.Context, group, client string, o ControlOptions) (ControlResult, error) {
+	a.mustBeReal()
 	return a.control(ctx, group, extension.Control{Kind: extension.Undrain, Client: client}, o)
 }
 
@@ -544,6 +552,7 @@ func (a *Admin) Undrain(ctx context.Context, group, client string, o ControlOpti
 // The offset must be below the partition's end, but the partition needs no owner. A later Seek of
 // the partition cancels the skip, unless it comes from the partition's OnAssigned.
 func (a *Admin) Skip(ctx context.Context, group, topic string, partition int32, offset int64, o ControlOptions) (ControlResult, error) {
+	a.mustBeReal()
 	return a.control(ctx, group, extension.Control{Kind: extension.Skip, Key: lease.Key{Topic: topic, Partition: partition}, Offset: offset}, o)
 }
 

@@ -204,6 +204,7 @@ func (a *Admin) ReplayMessage(ctx context.Context, group, topic string, partitio
 // for that topic's retention, or if only releases without [Admin.Replay] run. ControlResult.Notes names
 // the members that run such a release.
 func (a *Admin) Discard(ctx context.Context, group string, filter DeadLetterFilter, o ControlOptions) (ControlResult, error) {
+	a.mustBeReal()
 	r := ControlResult{By: cmp.Or(o.By, operatorName()), Partitions: []ControlledPartition{}}
 	if err := extension.ValidateTexts(r.By, o.Reason); err != nil {
 		return r, fmt.Errorf("marshal: discard: %w", err)

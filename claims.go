@@ -11,11 +11,12 @@ import (
 	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/lease"
 	"github.com/kafka-marshal/marshal/internal/lifecycle"
+	"github.com/kafka-marshal/marshal/internal/standin"
 )
 
 // A Claim is this process's ownership of one partition or one whole topic. It comes from
 // [Consumer.Claims], [ClaimHooks] or [Marshaler.Claim], and ends when it is lost, handed over or
-// released. It is safe for concurrent use.
+// released. It is safe for concurrent use. Unit tests get one from [NewTestClaim]; a literal does not work.
 //
 // A later claim of the same partition is a new Claim with a larger Token. The token stays the same
 // only if the topic was re-created, if a handover was called off too late to continue the claim, or if
@@ -34,15 +35,34 @@ type Claim struct {
 
 	draining chan struct{} // guarded by the claim's lock
 	isClosed bool          // whether draining is closed; guarded by the same lock
+
+	standIn *standin.Claim // only from NewTestClaim
+}
+
+// NewTestClaim returns a claim for testing [ClaimHooks] without a broker. Its committed offset is start.
+// For a whole topic, pass -1 as the partition and as start.
+//
+// Progress and Release check their arguments as on a real claim, and take effect at once. Release ends
+// the claim: it closes Draining, and cancels Context with ErrClaimLost. As in a hook, Messages yields one
+// error and ends; use [NewTestMessage] to test a handler.
+func NewTestClaim(topic string, partition int32, start, token int64) *Claim {
+	s := standin.NewClaim(lease.Key{Topic: topic, Partition: partition}, start, errReleased)
+	return &Claim{Topic: topic, Partition: partition, Start: start, claim: &claim{token: token}, ctx: s.Context(), standIn: s}
 }
 
 // Token returns the claim's fencing token; see [Message.Token].
-func (c *Claim) Token() int64 { return c.claim.token }
+func (c *Claim) Token() int64 {
+	c.mustBeReal()
+	return c.claim.token
+}
 
 // Context returns a context that is cancelled when the claim ends. Its cause is ErrTerminated after
 // Terminate(false). Otherwise it is ErrClaimLost: the claim was lost, handed over or released, its
 // topic was re-created, or a Seek moved its offset.
-func (c *Claim) Context() context.Context { return c.ctx }
+func (c *Claim) Context() context.Context {
+	must(c != nil, zeroClaim)
+	return cmp.Or(c.ctx, context.Background()) // a literal has none
+}
 
 // Draining returns a channel that is closed when a handover or release begins, or the claim ends.
 // Messages then delivers nothing more, and the handover waits up to DrainTimeout for messages in
@@ -53,6 +73,10 @@ func (c *Claim) Context() context.Context { return c.ctx }
 //
 // A handover can be cancelled. Delivery then resumes, and Draining returns a new channel.
 func (c *Claim) Draining() <-chan struct{} {
+	c.mustBeReal()
+	if c.standIn != nil {
+		return c.ctx.Done()
+	}
 	c.claim.mu.Lock()
 	defer c.claim.mu.Unlock()
 	return c.draining
@@ -65,6 +89,10 @@ func (c *Claim) Draining() <-chan struct{} {
 // The Claim that a hook gets can be read only once [Consumer.Claims] has yielded it. Until then,
 // Messages yields one error and ends.
 func (c *Claim) Messages(ctx context.Context) iter.Seq2[*Message, error] {
+	c.mustBeReal()
+	if c.standIn != nil {
+		return standin.Messages[*Message](c.standIn)
+	}
 	if c.life != nil && !c.claim.hasHandle() && c.ctx.Err() == nil {
 		err := errors.New("marshal: Claim.Messages needs a claim that Consumer.Claims has yielded; read the Consumer instead")
 		return func(yield func(*Message, error) bool) { yield(nil, err) }
@@ -83,8 +111,12 @@ func (c *Claim) Messages(ctx context.Context) iter.Seq2[*Message, error] {
 // Under ExactlyOnce it also fails in OnAssigned, if it would skip messages after a crash, a drain
 // timeout or a handover that left refused outputs. Their outputs would be lost; see [ClaimHooks].
 func (c *Claim) Progress(ctx context.Context, next int64) error {
+	c.mustBeReal()
 	if ctx == nil {
 		return ErrNilContext
+	}
+	if c.standIn != nil {
+		return c.standIn.Progress(ctx, next)
 	}
 	p, err := c.only()
 	if err == nil {
@@ -119,8 +151,12 @@ func (c *Claim) only() (*partition, error) {
 // next. It returns to this member only after a delay, which grows from a second to a minute until
 // the member makes progress again.
 func (c *Claim) Release(ctx context.Context, next int64) error {
+	c.mustBeReal()
 	if ctx == nil {
 		return ErrNilContext
+	}
+	if c.standIn != nil {
+		return c.standIn.Release(ctx, next)
 	}
 	cl := c.claim
 	if c.ctx.Err() != nil {

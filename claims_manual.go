@@ -36,6 +36,7 @@ import (
 // The claim is lost if this process is evicted, a Seek moves the offset, or the topic is re-created.
 // Its Context then ends with ErrClaimLost, and the caller must claim again.
 func (m *Marshaler) Claim(ctx context.Context, topic string, partition int32) (*Claim, error) {
+	m.mustBeReal()
 	if ctx == nil {
 		return nil, ErrNilContext
 	}
@@ -74,6 +75,7 @@ func (m *Marshaler) Claim(ctx context.Context, topic string, partition int32) (*
 // ClaimPartition is like [Marshaler.Claim] with a 10 s timeout. It reports whether this process now
 // holds the manual claim, and logs the reason if not.
 func (m *Marshaler) ClaimPartition(topic string, partID int) bool {
+	m.mustBeReal()
 	ctx, cancel := context.WithTimeout(context.Background(), callLimit)
 	defer cancel()
 	_, err := m.Claim(ctx, topic, toPartition(partID))
@@ -91,6 +93,7 @@ func (m *Marshaler) ClaimPartition(topic string, partID int) bool {
 // Consumer of this Marshaler owns the partition, ErrTerminated after Terminate, and an error if
 // lastOffset is below the committed offset.
 func (m *Marshaler) Heartbeat(topic string, partID int, lastOffset int64) error {
+	m.mustBeReal()
 	ctx, cancel := context.WithTimeout(context.Background(), callLimit)
 	defer cancel()
 	key := lease.Key{Topic: topic, Partition: toPartition(partID)}
@@ -110,6 +113,7 @@ func (m *Marshaler) Heartbeat(topic string, partID int, lastOffset int64) error 
 // committed offset; a whole topic (partID -1) accepts only -1. It waits up to 10 s for the
 // coordination topic to confirm the release, and returns the errors of [Marshaler.Heartbeat].
 func (m *Marshaler) ReleasePartition(topic string, partID int, lastOffset int64) error {
+	m.mustBeReal()
 	ctx, cancel := context.WithTimeout(context.Background(), callLimit)
 	defer cancel()
 	key := lease.Key{Topic: topic, Partition: toPartition(partID)}
@@ -127,6 +131,7 @@ func (m *Marshaler) ReleasePartition(topic string, partID int, lastOffset int64)
 // read. It does not check ownership and does not count as a reset, and the owner's next commit
 // overwrites it. It blocks for up to 10 s, and returns ErrTerminated after Terminate.
 func (m *Marshaler) CommitOffsets(topic string, partID int, lastOffset int64) error {
+	m.mustBeReal()
 	ctx, cancel := context.WithTimeout(m.ctx, callLimit)
 	defer cancel()
 	key := lease.Key{Topic: topic, Partition: toPartition(partID)}

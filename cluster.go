@@ -153,6 +153,7 @@ func logFileProblems(c *sarama.Config, log logrus.FieldLogger) *sarama.Config {
 // NewMarshaler is like [KafkaCluster.NewMarshalerContext] with a timeout of 40 s, plus the amount
 // by which the sarama configuration's Net.DialTimeout exceeds 30 s.
 func (c *KafkaCluster) NewMarshaler(clientID, groupID string) (*Marshaler, error) {
+	c.mustBeReal()
 	ctx, cancel := context.WithTimeout(context.Background(), joinLimit+c.settings.dialTimeout-dialLimit)
 	defer cancel()
 	return c.NewMarshalerContext(ctx, clientID, groupID)
@@ -171,6 +172,7 @@ func (c *KafkaCluster) NewMarshaler(clientID, groupID string) (*Marshaler, error
 // It returns [ErrTerminated] after Terminate, and [ErrUpgradeNeeded] if a member writes a newer
 // protocol version.
 func (c *KafkaCluster) NewMarshalerContext(ctx context.Context, clientID, groupID string) (*Marshaler, error) {
+	c.mustBeReal()
 	if ctx == nil {
 		return nil, ErrNilContext
 	}
@@ -210,6 +212,7 @@ func (c *KafkaCluster) NewMarshalerContext(ctx context.Context, clientID, groupI
 // Log can also read a copy of a coordination topic that preserves its offsets. Name the copy with
 // [WithTopic].
 func (c *KafkaCluster) Log(ctx context.Context, group string) iter.Seq2[LogRecord, error] {
+	c.mustBeReal()
 	return func(yield func(LogRecord, error) bool) {
 		if ctx == nil {
 			yield(LogRecord{}, ErrNilContext)
@@ -236,6 +239,7 @@ func (c *KafkaCluster) Log(ctx context.Context, group string) iter.Seq2[LogRecor
 
 // Terminated reports whether Terminate or Close has been called.
 func (c *KafkaCluster) Terminated() bool {
+	must(c != nil, zeroCluster)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.closing
@@ -243,6 +247,7 @@ func (c *KafkaCluster) Terminated() bool {
 
 // Terminate calls [KafkaCluster.Close] with a timeout of 10 s and logs any error.
 func (c *KafkaCluster) Terminate() {
+	c.mustBeReal()
 	ctx, cancel := context.WithTimeout(context.Background(), callLimit)
 	defer cancel()
 	if err := c.Close(ctx); err != nil {
@@ -254,6 +259,7 @@ func (c *KafkaCluster) Terminate() {
 // first, it still stops everything, and the error says what was not confirmed. A second call waits
 // for the first and returns nil.
 func (c *KafkaCluster) Close(ctx context.Context) error {
+	c.mustBeReal()
 	if ctx == nil {
 		return ErrNilContext
 	}
@@ -298,6 +304,7 @@ func (c *KafkaCluster) Close(ctx context.Context) error {
 // An observer follows up to 1,024 groups per partition of the coordination topic. Beyond that it
 // logs a warning and forgets the groups that have been inactive longest.
 func (c *KafkaCluster) State() []State {
+	c.mustBeReal()
 	states := []State{}
 	if c.Terminated() {
 		return states

@@ -97,6 +97,7 @@ const (
 // afterwards. It returns ErrAlreadyConsuming if another Consumer of this Marshaler has one of the
 // topics, ErrTerminated after Terminate, and any error from [ConsumerOptions.Validate].
 func (m *Marshaler) NewConsumer(topics []string, options ConsumerOptions) (*Consumer, error) {
+	m.mustBeReal()
 	if m.Terminated() {
 		return nil, ErrTerminated
 	}
@@ -323,10 +324,14 @@ func (c *Consumer) reopen(cl *claim) {
 }
 
 // Options returns the consumer's options with the defaults filled in.
-func (c *Consumer) Options() ConsumerOptions { return c.options }
+func (c *Consumer) Options() ConsumerOptions {
+	must(c != nil, zeroConsumer)
+	return c.options
+}
 
 // Terminated reports whether the consumer, its Marshaler or its cluster has been terminated.
 func (c *Consumer) Terminated() bool {
+	c.mustBeReal()
 	c.m.group.mu.Lock()
 	defer c.m.group.mu.Unlock()
 	return c.phase != consuming
@@ -348,6 +353,7 @@ func (c *Consumer) Terminated() bool {
 // Terminate reports whether the coordination topic confirmed the result, and logs the reason if not.
 // A second call waits for the first and returns true.
 func (c *Consumer) Terminate(release bool) bool {
+	c.mustBeReal()
 	ctx, cancel := context.WithTimeout(context.Background(), callLimit)
 	defer cancel()
 	if err := c.terminate(ctx, release, ErrTerminated); err != nil {
@@ -361,6 +367,7 @@ func (c *Consumer) Terminate(release bool) bool {
 // goroutines have stopped. An error says what was not confirmed; the partitions are released
 // regardless. A second call waits for the first and returns nil.
 func (c *Consumer) Close(ctx context.Context) error {
+	c.mustBeReal()
 	if ctx == nil {
 		return ErrNilContext
 	}
@@ -507,6 +514,7 @@ func (c *Consumer) keep(ctx context.Context, cause error) (err error) {
 // Trouble, and the Member events of this client id. The sequence ends when ctx ends, or after the
 // last event of a terminated consumer.
 func (c *Consumer) Events(ctx context.Context) iter.Seq[Event] {
+	c.mustBeReal()
 	return c.m.subscribe(ctx, func(e Event) bool { return c.concerns(&e) }, c.closed)
 }
 
@@ -530,7 +538,10 @@ func (c *Consumer) reportProblem(key string, period time.Duration, e Event) {
 }
 
 // PrintState logs the state of the consumer's group; see [Marshaler.PrintState].
-func (c *Consumer) PrintState() { c.m.PrintState() }
+func (c *Consumer) PrintState() {
+	c.mustBeReal()
+	c.m.PrintState()
+}
 
 // trouble returns the event for a failed attempt that began at the given time.
 func (c *Consumer) trouble(began time.Time, what string, err error) Event {
@@ -538,4 +549,7 @@ func (c *Consumer) trouble(began time.Time, what string, err error) Event {
 }
 
 // Marshaler returns the member that the consumer belongs to.
-func (c *Consumer) Marshaler() *Marshaler { return c.m }
+func (c *Consumer) Marshaler() *Marshaler {
+	must(c != nil, zeroConsumer)
+	return c.m
+}

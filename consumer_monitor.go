@@ -24,7 +24,10 @@ import (
 // Lag leaves out partitions that have not started, and those whose end has been unknown for three
 // times the longest of LagInterval, MaxWait and 1 s. It is 0 before the first assignment and after
 // Terminate, so use [Consumer.ReadLag] to decide whether work is left.
-func (c *Consumer) Lag() int64 { return knownLag(buffersOf(c.startedPartitions())) }
+func (c *Consumer) Lag() int64 {
+	c.mustBeReal()
+	return knownLag(buffersOf(c.startedPartitions()))
+}
 
 // knownLag sums the lags that are known.
 func knownLag(parts []*fetch.Partition) int64 {
@@ -49,6 +52,7 @@ func (c *Consumer) GetCurrentLag() int64 { return c.Lag() }
 // those that have not started, for example while the worker stands by for a consumer group. After
 // Terminate it returns ErrTerminated.
 func (c *Consumer) ReadLag(ctx context.Context) (int64, error) {
+	c.mustBeReal()
 	if ctx == nil {
 		return 0, ErrNilContext
 	}
@@ -77,6 +81,7 @@ func (c *Consumer) addTopicErrors(failed *diag.PartitionErrors) {
 // GetCurrentLoad returns the number of partitions that the consumer owns, including those of
 // whole-topic claims. It returns 0 after Terminate.
 func (c *Consumer) GetCurrentLoad() int {
+	c.mustBeReal()
 	n := 0
 	for _, cl := range c.running() {
 		if cl.key.Partition != lease.WholeTopic {
@@ -115,6 +120,7 @@ func (c *Consumer) positions(ps []member.Position, load *lease.Load, urgent bool
 // finished. It returns false if the consumer does not own the partition, the partition has not
 // started, or after Terminate. It does not block.
 func (c *Consumer) Position(topic string, partition int32) (int64, bool) {
+	c.mustBeReal()
 	for _, cl := range c.running() {
 		if cl.key.Topic != topic {
 			continue
@@ -196,6 +202,7 @@ func (c *Consumer) splitStarted(claims []*claim) (parts []*partition, waiting ma
 // Stats returns the consumer's statistics. It does no I/O. The counters remain available after
 // Terminate.
 func (c *Consumer) Stats() Stats {
+	c.mustBeReal()
 	s := c.counters.snapshot()
 	if r := c.runner.Load(); r != nil {
 		calls := r.Stats()

@@ -21,6 +21,9 @@ import (
 // It returns the error of ctx, ErrTerminated after Terminate, or a *PartitionError. After a
 // *PartitionError the caller can keep reading.
 func (c *Consumer) FetchMessage(ctx context.Context) (*Message, error) {
+	if c == nil { // fetch does the rest of mustBeReal, to keep this within the inlining budget
+		panic(zeroConsumer)
+	}
 	return c.dispatcher.fetch(ctx)
 }
 
@@ -31,6 +34,7 @@ func (c *Consumer) FetchMessage(ctx context.Context) (*Message, error) {
 // Its errors are those of both calls. If the commit cannot be confirmed, it returns the message with
 // the error, and that message may be redelivered.
 func (c *Consumer) ReadMessage(ctx context.Context) (*Message, error) {
+	c.mustBeReal()
 	if ctx == nil {
 		return nil, ErrNilContext
 	}
@@ -60,6 +64,7 @@ func (c *Consumer) Messages(ctx context.Context) iter.Seq2[*Message, error] {
 // Small record batches that are already buffered are combined; it never waits to fill a Batch. It
 // ends as Messages does.
 func (c *Consumer) Batches(ctx context.Context) iter.Seq2[*Batch, error] {
+	c.mustBeReal()
 	return sequence(ctx, func(ctx context.Context) (*Batch, error) {
 		var b *Batch
 		err := c.dispatcher.ask(ctx, func() bool {
@@ -103,6 +108,7 @@ func sequence[T any](ctx context.Context, get func(context.Context) (*T, error))
 // Commit also refills the channel. A receive with no commit before it can wait 1 to 8 ms for its
 // message, or once for up to 64 ms after a long run of commits.
 func (c *Consumer) ConsumeChannel() <-chan *Message {
+	c.mustBeReal()
 	c.dispatcher.mu.Lock()
 	defer c.dispatcher.mu.Unlock()
 	if c.dispatcher.replaced {
@@ -125,6 +131,7 @@ func (c *Consumer) ConsumeChannel() <-chan *Message {
 // The sequence ends without an error when ctx ends or the consumer is terminated. That does not end
 // the claims that it has yielded.
 func (c *Consumer) Claims(ctx context.Context) iter.Seq2[*Claim, error] {
+	c.mustBeReal()
 	return sequence(ctx, c.nextClaim)
 }
 
@@ -223,6 +230,7 @@ func confirmCommits(ctx context.Context, want map[*partition]int64) error {
 // ErrTerminated after Terminate, except to an OnRevoked hook. With FinishedRanges or Run, it
 // waits for the ranges too.
 func (c *Consumer) Flush(ctx context.Context) error {
+	c.mustBeReal()
 	if ctx == nil {
 		return ErrNilContext
 	}

@@ -19,7 +19,10 @@ import (
 
 // Topics returns the topics that the consumer subscribes to: those given to NewConsumer, followed
 // by those that currently match TopicPattern. It does not block.
-func (c *Consumer) Topics() []string { return slices.Clone(c.topicSet.Names()) }
+func (c *Consumer) Topics() []string {
+	c.mustBeReal()
+	return slices.Clone(c.topicSet.Names())
+}
 
 func (c *Consumer) newTopicSet(names []string) *topics.Set {
 	return topics.New(topics.Config{
@@ -179,13 +182,17 @@ func (ps *pauses) set(paused bool, partitions []int32) (changed []int32) {
 // this consumer and comes back. It does not block. It does nothing for a topic that the consumer
 // does not subscribe to, or after Terminate.
 func (c *Consumer) Pause(topic string, partitions ...int32) {
+	c.mustBeReal()
 	c.setPaused(true, topic, partitions)
 	c.dispatcher.retract()
 }
 
 // Resume undoes Pause for the given partitions, or for the whole topic if none are given. It does not
 // end an operator's group-wide pause, and does nothing after Terminate.
-func (c *Consumer) Resume(topic string, partitions ...int32) { c.setPaused(false, topic, partitions) }
+func (c *Consumer) Resume(topic string, partitions ...int32) {
+	c.mustBeReal()
+	c.setPaused(false, topic, partitions)
+}
 
 func (c *Consumer) setPaused(paused bool, topic string, partitions []int32) {
 	if c.Terminated() || !c.topicSet.MayInclude(topic) {
@@ -273,11 +280,15 @@ func (c *Consumer) publishTopicClaims() {
 //
 // Every call returns the same channel, which is closed when the consumer has terminated. The last
 // map is empty after Terminate(true) or Close, and lists the kept topics after Terminate(false).
-func (c *Consumer) TopicClaims() <-chan map[string]bool { return c.topics.channel }
+func (c *Consumer) TopicClaims() <-chan map[string]bool {
+	c.mustBeReal()
+	return c.topics.channel
+}
 
 // GetCurrentTopicClaims returns the latest map of [Consumer.TopicClaims], even after Terminate. It
 // does not block. It returns an error without ClaimEntireTopic.
 func (c *Consumer) GetCurrentTopicClaims() (map[string]bool, error) {
+	must(c != nil, zeroConsumer)
 	if !c.options.ClaimEntireTopic {
 		return nil, errors.New("marshal: GetCurrentTopicClaims requires ClaimEntireTopic")
 	}

@@ -316,6 +316,7 @@ func (d *dispatcher) poll(byApplication bool, take func() bool) (bool, error) {
 }
 
 func (d *dispatcher) fetch(ctx context.Context) (m *Message, err error) {
+	must(d != nil, zeroConsumer)
 	d.liveness.Touch()
 	if ctx == nil {
 		return nil, ErrNilContext

@@ -237,6 +237,7 @@ func publicEvent(e event.Event) Event {
 // are dropped and counted in [Event.Missed]. A sequence that is never iterated keeps its queue
 // until ctx is done. Without subscribers, an event costs only its log line.
 func (m *Marshaler) Events(ctx context.Context) iter.Seq[Event] {
+	must(m != nil, zeroMarshaler)
 	return m.subscribe(ctx, nil, m.closed)
 }
 

@@ -41,6 +41,7 @@ import (
 //
 // Errors and panics show in the log and as Trouble events that wrap [ErrHandlerFailed]. A hook's context
 // ends when the hook returns; use [Claim.Context] for work that should last as long as the claim.
+// To test hooks without a broker, call them with [NewTestClaim].
 type ClaimHooks struct {
 	// OnAssigned runs before the claim's first message is fetched. It may take any time: the lease is
 	// renewed meanwhile, and StallTimeout does not apply. An error or a panic is retried with the

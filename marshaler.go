@@ -224,13 +224,20 @@ func (m *Marshaler) lastError() error {
 }
 
 // ClientID returns the ID that identifies this process across restarts.
-func (m *Marshaler) ClientID() string { return m.clientID }
+func (m *Marshaler) ClientID() string {
+	must(m != nil, zeroMarshaler)
+	return m.clientID
+}
 
 // GroupID returns the ID of the group.
-func (m *Marshaler) GroupID() string { return m.groupID }
+func (m *Marshaler) GroupID() string {
+	must(m != nil, zeroMarshaler)
+	return m.groupID
+}
 
 // Terminated reports whether Terminate or Close has been called on the Marshaler or its cluster.
 func (m *Marshaler) Terminated() bool {
+	must(m != nil, zeroMarshaler)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.closing
@@ -238,6 +245,7 @@ func (m *Marshaler) Terminated() bool {
 
 // Terminate calls [Marshaler.Close] with a timeout of 10 s and logs any error.
 func (m *Marshaler) Terminate() {
+	m.mustBeReal()
 	ctx, cancel := context.WithTimeout(context.Background(), callLimit)
 	defer cancel()
 	if err := m.Close(ctx); err != nil {
@@ -252,6 +260,7 @@ func (m *Marshaler) Terminate() {
 // Close returns once the coordination topic confirms this. If ctx is done first, it returns an
 // error and the leases expire on their own. A second call waits for the first and returns nil.
 func (m *Marshaler) Close(ctx context.Context) error {
+	m.mustBeReal()
 	if ctx == nil {
 		return ErrNilContext
 	}
@@ -460,6 +469,7 @@ type PartitionOffsets struct {
 // does not exist, the Marshaler is terminated, or the request fails or takes over 10 s. A failure
 // is logged.
 func (m *Marshaler) Partitions(topicName string) int {
+	m.mustBeReal()
 	ctx, cancel := context.WithTimeout(m.ctx, callLimit)
 	defer cancel()
 	if m.Terminated() {
@@ -479,6 +489,7 @@ func (m *Marshaler) Partitions(topicName string) int {
 // coordination topic. It returns nil if the Marshaler is terminated, or the request fails or takes
 // over 10 s. A failure is logged.
 func (m *Marshaler) Topics() []string {
+	m.mustBeReal()
 	ctx, cancel := context.WithTimeout(m.ctx, callLimit)
 	defer cancel()
 	if m.Terminated() {
@@ -501,6 +512,7 @@ func (m *Marshaler) IsClaimed(topicName string, partID int) bool {
 // GetPartitionClaim returns the owner of the partition or its whole topic. It returns the zero
 // value whenever [Marshaler.IsClaimed] would return false. It makes no request.
 func (m *Marshaler) GetPartitionClaim(topicName string, partID int) PartitionClaim {
+	m.mustBeReal()
 	return m.view(func(w *lease.World) PartitionClaim { return m.holderOf(w, topicName, toPartition(partID)) })
 }
 
@@ -508,6 +520,7 @@ func (m *Marshaler) GetPartitionClaim(topicName string, partID int) PartitionCla
 // returns the last owner and the committed offset, which outlives the lease. It returns the zero
 // value if the group has no record of the partition, and after Terminate.
 func (m *Marshaler) GetLastPartitionClaim(topicName string, partID int) PartitionClaim {
+	m.mustBeReal()
 	return m.view(func(w *lease.World) PartitionClaim {
 		id := toPartition(partID)
 		if c := m.holderOf(w, topicName, id); c != (PartitionClaim{}) {
@@ -549,6 +562,7 @@ func (m *Marshaler) holderOf(w *lease.World, topic string, partition int32) Part
 // GetPartitionOffsets requests the offsets of a partition, with a timeout of 10 s. If any of them
 // is unavailable, the error wraps the broker's. After Terminate it returns [ErrTerminated].
 func (m *Marshaler) GetPartitionOffsets(topicName string, partID int) (PartitionOffsets, error) {
+	m.mustBeReal()
 	ctx, cancel := context.WithTimeout(m.ctx, callLimit)
 	defer cancel()
 	none := PartitionOffsets{-1, -1, -1, -1}
@@ -614,6 +628,7 @@ func (m *Marshaler) offsetsOf(ctx context.Context, k lease.Key) (o PartitionOffs
 // or, if only failed attempts reveal it, after 5 s plus one retry period (CommitInterval,
 // WatchInterval, RetryBackoffMax or the request timeout).
 func (m *Marshaler) Healthy() error {
+	m.mustBeReal()
 	if m.Terminated() {
 		return ErrTerminated
 	}
@@ -657,7 +672,10 @@ func (m *Marshaler) membership() []error {
 
 // State returns this process's view of the group. It makes no request. After Terminate it returns
 // the last known state.
-func (m *Marshaler) State() State { return m.group.state(m) }
+func (m *Marshaler) State() State {
+	m.mustBeReal()
+	return m.group.state(m)
+}
 
 // PrintState logs [Marshaler.State], with one line for the group, each member and each partition.
 // It makes no request and does not block, except after Terminate, when it waits up to a second for

@@ -180,6 +180,7 @@ func (r *Reader) ReadMessage(ctx context.Context) (*Message, error) { return r.F
 // out of range, a deleted topic or a corrupt batch, return a [*PartitionError] at most once a second
 // while they last. The Reader remains usable.
 func (r *Reader) FetchMessage(ctx context.Context) (*Message, error) {
+	r.mustBeReal()
 	ms, err := r.read(ctx, false)
 	if err != nil {
 		return nil, err
@@ -199,6 +200,7 @@ func (r *Reader) Messages(ctx context.Context) iter.Seq2[*Message, error] {
 // Batches is like [Reader.Messages], but yields up to 1,024 messages at a time and is faster. It
 // never waits to fill a Batch.
 func (r *Reader) Batches(ctx context.Context) iter.Seq2[*Batch, error] {
+	r.mustBeReal()
 	return sequence(ctx, func(ctx context.Context) (*Batch, error) {
 		ms, err := r.read(ctx, true)
 		if err != nil {
@@ -231,6 +233,7 @@ func (r *Reader) read(ctx context.Context, many bool) ([]Message, error) {
 // returns is then read. If the request fails, the Reader does not move. If an offset is out of range,
 // reads return [ErrOffsetOutOfRange] once the broker has confirmed that, within a few seconds.
 func (r *Reader) SetOffset(offset int64) error {
+	r.mustBeReal()
 	ctx, cancel := context.WithTimeout(context.Background(), callLimit)
 	defer cancel()
 	return r.source.SetOffset(ctx, offset)
@@ -239,6 +242,7 @@ func (r *Reader) SetOffset(offset int64) error {
 // SetOffsetAt moves the Reader to the first message whose timestamp is at or after t, or to the end
 // of the partition if there is none. After Close it returns [io.ErrClosedPipe].
 func (r *Reader) SetOffsetAt(ctx context.Context, t time.Time) error {
+	r.mustBeReal()
 	if ctx == nil {
 		return ErrNilContext
 	}
@@ -247,16 +251,23 @@ func (r *Reader) SetOffsetAt(ctx context.Context, t time.Time) error {
 
 // Offset returns the offset after the last message read. Before the first message, and after
 // SetOffset, it returns the offset that was set, which may be [FirstOffset] or [LastOffset].
-func (r *Reader) Offset() int64 { return r.source.Offset() }
+func (r *Reader) Offset() int64 {
+	r.mustBeReal()
+	return r.source.Offset()
+}
 
 // Lag returns the number of offsets between the Reader and the last known end of the partition. It
 // does no I/O, and returns 0 until a read has fetched from the current offset, and after Close.
 // With ReadCommitted, the end is the last stable offset.
-func (r *Reader) Lag() int64 { return r.source.Lag() }
+func (r *Reader) Lag() int64 {
+	r.mustBeReal()
+	return r.source.Lag()
+}
 
 // ReadLag is like [Reader.Lag], but asks the broker, so it also works before the first read. After
 // Close it returns [io.ErrClosedPipe].
 func (r *Reader) ReadLag(ctx context.Context) (int64, error) {
+	r.mustBeReal()
 	if ctx == nil {
 		return 0, ErrNilContext
 	}
@@ -266,6 +277,7 @@ func (r *Reader) ReadLag(ctx context.Context) (int64, error) {
 // Stats returns the current offset and lag, and the counters since the previous call. As in
 // kafka-go, and unlike [Consumer.Stats], each call resets the counters.
 func (r *Reader) Stats() ReaderStats {
+	r.mustBeReal()
 	s := r.counters.reset()
 	return ReaderStats{
 		Topic: r.config.Topic, Partition: r.config.Partition, Offset: r.Offset(), Lag: r.Lag(),
@@ -275,15 +287,22 @@ func (r *Reader) Stats() ReaderStats {
 }
 
 // Config returns the configuration with defaults filled in.
-func (r *Reader) Config() ReaderConfig { return r.config.withDefaults() }
+func (r *Reader) Config() ReaderConfig {
+	must(r != nil, zeroReader)
+	return r.config.withDefaults()
+}
 
 // Healthy returns the problems that have lasted 2 s or more, such as an unreachable broker, or nil.
 // It does no I/O. After Close it returns [io.ErrClosedPipe].
-func (r *Reader) Healthy() error { return r.source.Healthy() }
+func (r *Reader) Healthy() error {
+	r.mustBeReal()
+	return r.source.Healthy()
+}
 
 // Close stops the Reader and closes its connections. Waiting and later reads return [io.EOF].
 // Messages already read remain valid. A second call waits for the first and returns nil.
 func (r *Reader) Close() (err error) {
+	r.mustBeReal()
 	r.closeOnce.Do(func() {
 		r.source.Close()
 		err = r.client.Close()

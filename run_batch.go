@@ -133,6 +133,7 @@ func (e BatchErrors) Error() string {
 // A handover or shutdown waits for running batches, and leaves the messages that were still waiting for a
 // batch to the next owner.
 func (c *Consumer) RunBatch(ctx context.Context, h BatchHandler, b BatchOptions, o RunOptions) error {
+	c.mustBeReal()
 	if h == nil {
 		return errors.New("marshal: RunBatch requires a handler")
 	}

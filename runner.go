@@ -193,6 +193,7 @@ func (o RunOptions) Validate() error {
 // Run returns ErrTerminated if the consumer is terminated first. It must be the consumer's only
 // reader, and returns ErrRunConflict otherwise.
 func (c *Consumer) Run(ctx context.Context, handler Handler, options RunOptions) error {
+	c.mustBeReal()
 	return c.runHandler(ctx, handler, nil, options)
 }
 
@@ -284,6 +285,7 @@ func IsUnavailable(err error) (time.Duration, bool) { return run.DelayOf(err, tr
 // SetConcurrency replaces RunOptions.Concurrency, 1 to 1,000,000. It does not block or interrupt running
 // handlers. A call before [Consumer.Run] overrides the option. After Terminate it returns ErrTerminated.
 func (c *Consumer) SetConcurrency(n int) error {
+	c.mustBeReal()
 	if err := (RunOptions{Concurrency: n}).Validate(); err != nil || n == 0 {
 		return cmp.Or(err, errors.New("marshal: Concurrency is 0, must be 1 to 1000000; use Pause to stop"))
 	}
@@ -293,6 +295,7 @@ func (c *Consumer) SetConcurrency(n int) error {
 // SetRateLimit replaces this worker's copy of RunOptions.RateLimit, so call it on every worker. 0 removes
 // the limit. Otherwise it is like [Consumer.SetConcurrency].
 func (c *Consumer) SetRateLimit(perSecond float64) error {
+	c.mustBeReal()
 	if err := (RunOptions{RateLimit: perSecond}).Validate(); err != nil {
 		return err
 	}

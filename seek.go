@@ -37,6 +37,7 @@ import (
 // A seek cancels the partition's skips and the crash records of [RunOptions.MaxCrashes], unless it is
 // made during that partition's OnAssigned; see [ClaimHooks].
 func (c *Consumer) Seek(ctx context.Context, topic string, partition int32, offset int64) error {
+	c.mustBeReal()
 	if ctx == nil {
 		return ErrNilContext
 	}
@@ -51,6 +52,7 @@ func (c *Consumer) Seek(ctx context.Context, topic string, partition int32, offs
 // seek and close. Kafka's committed offset is updated by the partition's owner, or by this call if
 // there is none. After Terminate it returns [ErrTerminated].
 func (m *Marshaler) Seek(ctx context.Context, topic string, partition int32, offset int64) error {
+	m.mustBeReal()
 	if ctx == nil {
 		return ErrNilContext
 	}
@@ -100,6 +102,7 @@ func (m *Marshaler) seek(ctx context.Context, caller *Consumer, topic string, pa
 // can be looked up. The error names the partitions whose lookup failed or whose seek was not
 // confirmed. In other respects it is like [Consumer.Seek].
 func (c *Consumer) SeekTime(ctx context.Context, topic string, t time.Time) error {
+	c.mustBeReal()
 	if ctx == nil {
 		return ErrNilContext
 	}

@@ -51,6 +51,7 @@ func LoadAuthority(dir string) (*Authority, error) {
 
 // Save writes the authority's certificate (ca.pem) and private key to dir.
 func (a *Authority) Save(dir string) error {
+	a.mustBeReal()
 	if err := writePEM(filepath.Join(dir, caFile), &pem.Block{Type: "CERTIFICATE", Bytes: a.signer.Certificate[0]}); err != nil {
 		return err
 	}
@@ -63,6 +64,7 @@ func (a *Authority) Save(dir string) error {
 
 // Pool returns a certificate pool that trusts the authority.
 func (a *Authority) Pool() *x509.CertPool {
+	a.mustBeReal()
 	pool := x509.NewCertPool()
 	pool.AddCert(a.signer.Leaf)
 	return pool

@@ -134,6 +134,7 @@ func (c *Cluster) secure() (server *tls.Config, err error) {
 
 // Close stops the cluster and closes its connections. Later calls do nothing.
 func (c *Cluster) Close() {
+	c.mustBeReal()
 	if c.closed.Swap(true) {
 		return
 	}
@@ -230,6 +231,7 @@ func (c *Cluster) Config(clientID string) *sarama.Config {
 // StopBroker closes a broker's port and connections, and moves its partitions to the other brokers.
 // The last broker cannot be stopped; use a Cut fault instead.
 func (c *Cluster) StopBroker(node int32) error {
+	c.mustBeReal()
 	if c.closed.Load() {
 		return ErrClosed
 	}

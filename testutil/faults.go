@@ -155,6 +155,7 @@ func (f *Faults) closeIf(match func(*faultConn) bool) int {
 // Remove deactivates the fault and delivers what it was holding. A connection that has lost data
 // stays broken.
 func (a *ActiveFault) Remove() {
+	a.mustBeReal()
 	a.f.mu.Lock()
 	defer a.f.mu.Unlock()
 	if a.gone {
@@ -167,6 +168,7 @@ func (a *ActiveFault) Remove() {
 
 // Hits returns how many requests or responses the fault has affected. Freeze counts both.
 func (a *ActiveFault) Hits() int {
+	a.mustBeReal()
 	a.f.mu.Lock()
 	defer a.f.mu.Unlock()
 	return a.hits
@@ -174,6 +176,7 @@ func (a *ActiveFault) Hits() int {
 
 // Wait blocks until Hits reaches n or ctx ends.
 func (a *ActiveFault) Wait(ctx context.Context, n int) error {
+	a.mustBeReal()
 	for {
 		a.f.mu.Lock()
 		hits, changed := a.hits, a.changed

@@ -15,6 +15,7 @@ type onFetch struct{ change func(request, kmsg.Response) }
 // OnResponse lets change edit each response before it is sent, until remove is called. The broker
 // has already acted on the request. change is called for one response at a time.
 func (c *Cluster) OnResponse(change func(kmsg.Response)) (remove func()) {
+	c.mustBeReal()
 	return c.faults.onResponse(func(_ request, resp kmsg.Response) { change(resp) })
 }
 
@@ -22,6 +23,7 @@ func (c *Cluster) OnResponse(change func(kmsg.Response)) (remove func()) {
 // simulate disk corruption, truncation or compaction. change is called for one response at a time.
 // It applies to the topic that has the name when OnFetch is called.
 func (c *Cluster) OnFetch(topic string, partition int32, change func(*kmsg.FetchResponseTopicPartition)) (remove func()) {
+	c.mustBeReal()
 	var id [16]byte
 	if info := c.k.TopicInfo(topic); info != nil {
 		id = info.TopicID

@@ -25,6 +25,7 @@ const batchBytes = 512 << 10
 // Produce appends messages to a partition in as few batches as possible. It returns the offset of
 // the first message.
 func (c *Cluster) Produce(topic string, partition int32, ms ...Message) (first int64, err error) {
+	c.mustBeReal()
 	first = -1
 	for len(ms) > 0 {
 		n, size := 0, 0
@@ -47,6 +48,7 @@ func (c *Cluster) Produce(topic string, partition int32, ms ...Message) (first i
 // Fill appends n generated messages and returns the offset of the first. Each value is the
 // message's index and a space, padded to size bytes if it is shorter.
 func (c *Cluster) Fill(topic string, partition int32, n, size int) (first int64, err error) {
+	c.mustBeReal()
 	first = -1
 	per := max(1, batchBytes/(size+32))
 	ms := make([]Message, 0, min(n, per))

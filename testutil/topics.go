@@ -6,6 +6,7 @@ import (
 
 // CreateTopic creates a topic. It validates configs as a real broker does.
 func (c *Cluster) CreateTopic(name string, partitions int32, configs map[string]string) error {
+	c.mustBeReal()
 	if c.closed.Load() {
 		return ErrClosed
 	}
@@ -22,6 +23,7 @@ func (c *Cluster) CreateTopic(name string, partitions int32, configs map[string]
 
 // DeleteTopic deletes a topic with its records and committed offsets.
 func (c *Cluster) DeleteTopic(name string) error {
+	c.mustBeReal()
 	if c.closed.Load() {
 		return ErrClosed
 	}
@@ -41,6 +43,7 @@ func (c *Cluster) RecreateTopic(name string, partitions int32, configs map[strin
 
 // DeleteRecords moves the log start of a partition to offset; -1 moves it to the end.
 func (c *Cluster) DeleteRecords(topic string, partition int32, offset int64) error {
+	c.mustBeReal()
 	if c.closed.Load() {
 		return ErrClosed
 	}
@@ -52,6 +55,7 @@ func (c *Cluster) DeleteRecords(topic string, partition int32, offset int64) err
 
 // Offsets returns a partition's log start offset and the offset that its next record will get.
 func (c *Cluster) Offsets(topic string, partition int32) (first, next int64, err error) {
+	c.mustBeReal()
 	if c.closed.Load() {
 		return 0, 0, ErrClosed
 	}
@@ -65,6 +69,7 @@ func (c *Cluster) Offsets(topic string, partition int32) (first, next int64, err
 // Committed returns the offset and metadata that a group has committed to Kafka. The offset is -1
 // if there is none.
 func (c *Cluster) Committed(group, topic string, partition int32) (offset int64, metadata string, err error) {
+	c.mustBeReal()
 	if c.closed.Load() {
 		return -1, "", ErrClosed
 	}

@@ -43,6 +43,7 @@ type stream struct {
 // RespondUnusually makes the brokers give unusual responses, chosen by seed, until Stop is called.
 // The methods of Cluster are not affected.
 func (c *Cluster) RespondUnusually(seed uint64) *Unusual {
+	c.mustBeReal()
 	u := &Unusual{seed: seed, streams: map[streamID]*stream{}, counts: map[string]int{}}
 	u.stops = append(u.stops, c.faults.onResponse(u.change))
 

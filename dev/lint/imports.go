@@ -57,6 +57,7 @@ var layout = map[string]placement{
 
 	"internal/clock":      {layer: runtimeLayer, only: internal("member")},
 	"internal/diag":       {layer: runtimeLayer, only: internal("kafka", "lease")},
+	"internal/standin":    {layer: runtimeLayer, only: internal("lease")},
 	"internal/event":      {layer: runtimeLayer, only: internal("clock", "event")},
 	"internal/coordlog":   {layer: runtimeLayer, only: internal("kafka", "batch", "lease", "clock", "rule", "wire")},
 	"internal/follow":     {layer: runtimeLayer, only: internal("kafka", "wire", "lease", "extension", "history", "member", "clock", "coordlog", "diag", "event")},

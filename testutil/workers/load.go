@@ -91,6 +91,7 @@ func (l *Load) fail(err error) {
 
 // Stop stops producing and returns the offsets that were written.
 func (l *Load) Stop() (map[testutil.Place][]testutil.Span, error) {
+	l.mustBeReal()
 	l.cancel()
 	l.wg.Wait()
 	l.mu.Lock()

@@ -172,6 +172,7 @@ func (p *Process) expectEnd() {
 
 // Signal sends a signal. After SIGTERM, an exit is not a failure.
 func (p *Process) Signal(sig syscall.Signal) error {
+	p.mustBeReal()
 	if sig == syscall.SIGTERM {
 		p.expectEnd()
 	}
@@ -189,6 +190,7 @@ func (p *Process) Cut() error { return p.Signal(syscall.SIGUSR2) }
 
 // Kill sends SIGKILL and waits for the process to exit.
 func (p *Process) Kill() {
+	p.mustBeReal()
 	p.expectEnd()
 	_ = p.cmd.Process.Kill() // it may have ended
 	p.wg.Wait()

@@ -169,6 +169,7 @@ func (m *Member) close() error {
 
 // Run records and commits every message until ctx ends or the consumer is terminated.
 func (m *Member) Run(ctx context.Context) error {
+	m.mustBeReal()
 	ended := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() { // SIGTERM
 		defer close(ended)
@@ -194,10 +195,14 @@ func (m *Member) Run(ctx context.Context) error {
 }
 
 // Go calls Run on a new goroutine. End stops it.
-func (m *Member) Go() { m.wg.Go(func() { m.err = m.Run(context.Background()) }) }
+func (m *Member) Go() {
+	m.mustBeReal()
+	m.wg.Go(func() { m.err = m.Run(context.Background()) })
+}
 
 // End stops a worker that Go started. It releases the partitions unless Keep is set.
 func (m *Member) End() error {
+	m.mustBeReal()
 	m.record.Note(testutil.Ending)
 	if m.Keep {
 		m.Consumer.Terminate(false)

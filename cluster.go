@@ -121,6 +121,11 @@ func reach(ctx context.Context, name string, brokers []string, set settings) (*k
 	if ignored := kafka.IgnoredSettings(set.sarama); len(ignored) > 0 {
 		log.Warnf("marshal: only connection settings and compression are taken from the sarama configuration; ignoring %s", strings.Join(ignored, "; "))
 	}
+	warn := func(text string) { log.Warn("marshal: " + text) }
+	diag.WarnOfTinyDurations("the heartbeat of WithLease", set.heartbeat, warn)
+	if set.sarama != nil {
+		diag.WarnOfTinyDurations("sarama's Net", set.sarama.Net, warn)
+	}
 	set.sarama = logFileProblems(set.sarama, log)
 	var warnings diag.Limiter
 	ctx = kafka.OnDelay(ctx, func(reason error) {

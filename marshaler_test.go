@@ -196,7 +196,7 @@ func TestWallClockStepMovesNoPartition(t *testing.T) {
 	share(t, 4, p, q)
 	before := p.State().Keys
 	heard, other := listen(t, p), listen(t, q)
-	beats := b.Faults().Add(testutil.Fault{Client: "p", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Nanosecond})
+	beats := b.Faults().Add(testutil.Fault{Client: "p", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Microsecond})
 	n := 0
 	for _, step := range []time.Duration{time.Hour, -2 * time.Hour, 25 * time.Hour, -24 * time.Hour} {
 		begun := time.Now()

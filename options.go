@@ -131,7 +131,7 @@ func newSettings(options []Option) (settings, error) {
 	}
 	s.ttl = cmp.Or(s.ttl, LeaseTTL)
 	if s.ttl < lease.MinTTL || s.ttl > lease.MaxTTL {
-		return s, fmt.Errorf("marshal: a lease of %v is out of range (%v to %v)", s.ttl, lease.MinTTL, lease.MaxTTL)
+		return s, fmt.Errorf("marshal: a lease of %v is out of range (%v to %v)%s", s.ttl, lease.MinTTL, lease.MaxTTL, diag.UnitHint(s.ttl))
 	}
 	s.heartbeat = cmp.Or(s.heartbeat, min(HeartbeatInterval, s.ttl/5))
 	if s.heartbeat < 0 || s.heartbeat > s.ttl/5 {
@@ -441,7 +441,7 @@ func (o ConsumerOptions) Validate() error {
 	}
 	span := func(name string, v, low, high time.Duration) {
 		if v < low || v > high {
-			errs = append(errs, fmt.Errorf("marshal: %s is %v, must be %v to %v", name, v, low, high))
+			errs = append(errs, fmt.Errorf("marshal: %s is %v, must be %v to %v%s", name, v, low, high, diag.UnitHint(v)))
 		}
 	}
 	const most = 1<<31 - 1

@@ -209,6 +209,7 @@ func (c *Consumer) runHandler(ctx context.Context, handler Handler, batch *run.B
 	case topic == c.m.cluster.settings.topic:
 		return fmt.Errorf("marshal: DeadLetterTopic %s is the coordination topic", topic)
 	}
+	diag.WarnOfTinyDurations("RunOptions", options, (*runHost)(c).Warn) // first, because it may explain an error
 	if err := options.Validate(); err != nil {
 		return err
 	}

@@ -361,7 +361,7 @@ func TestMissingCoordinatorDoesNotStopGroupWithCommittedOffsets(t *testing.T) {
 			})
 			eventually(t, "claims without it", func() bool { return holds(fresh) == 4 })
 
-			beats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Nanosecond})
+			beats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Microsecond})
 			require.NoError(t, beats.Wait(within(t, 2*patience), 50), "20 H")
 			b.ProduceNumbered("t", 4, 10, 5)
 			eventually(t, "it reads on", func() bool { return keyOf(m, "t", 0).Next == 15 && keyOf(m, "t", 3).Next == 15 }) // durable in the log

@@ -292,8 +292,8 @@ func TestABrokerThatIsGoneForGoodIsNotAskedForEver(t *testing.T) {
 	require.NoError(t, b.StopBroker(2))
 	b.ProduceNumbered("t", 6, 10, 10)
 	eventually(t, "messages from the others", func() bool { return k.count() == 120 })
-	asked := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.Metadata}, Do: testutil.DelayAnswers, Delay: time.Nanosecond})
-	beats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Nanosecond})
+	asked := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.Metadata}, Do: testutil.DelayAnswers, Delay: time.Microsecond})
+	beats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Microsecond})
 	require.NoError(t, beats.Wait(within(t, patience), 8))
 	assert.LessOrEqual(t, asked.Hits(), 8, "nobody needs that broker")
 }

@@ -63,7 +63,7 @@ func TestMissingTopicIsCreatedExplicitlyOrNotAtAll(t *testing.T) {
 			_, err = m.GetPartitionOffsets("data", 0)
 			require.Error(t, err)
 			assert.Zero(t, m.Partitions("data"))
-			beats := b.Faults().Add(testutil.Fault{Client: "b", Keys: []kmsg.Key{kmsg.Metadata}, Do: testutil.DelayAnswers, Delay: time.Nanosecond})
+			beats := b.Faults().Add(testutil.Fault{Client: "b", Keys: []kmsg.Key{kmsg.Metadata}, Do: testutil.DelayAnswers, Delay: time.Microsecond})
 			require.NoError(t, beats.Wait(within(t, patience), 3), "it is asked for")
 			assert.Nil(t, b.Kfake().TopicInfo("data"), "nobody has made it by asking")
 			require.NoError(t, b.CreateTopic("data", 2, nil))
@@ -141,7 +141,7 @@ func TestMissingPermissionIsNamedAndRetriedSlowly(t *testing.T) {
 	const span = 3 * time.Second
 	// seldom lets a while pass and looks at how often the client asks for what it may not, and what it logs.
 	seldom := func(t *testing.T, a *acls, seen *testenv.Logs, keys ...kmsg.Key) {
-		asked := a.Faults().Add(testutil.Fault{Client: "a", Keys: keys, Do: testutil.DelayAnswers, Delay: time.Nanosecond})
+		asked := a.Faults().Add(testutil.Fault{Client: "a", Keys: keys, Do: testutil.DelayAnswers, Delay: time.Microsecond})
 		before, begin := seen.Len(), time.Now()
 		testenv.WaitTicks(t, 1, span)
 		eventually(t, "another try", func() bool { return asked.Hits() > 0 })
@@ -168,7 +168,7 @@ func TestMissingPermissionIsNamedAndRetriedSlowly(t *testing.T) {
 			ctx := testenv.WithinRunningTime(t, 2*time.Second)
 			cluster, err := marshal.DialContext(ctx, "a", a.Addrs(), a.limited(), marshal.WithLease(testTTL, 0), marshal.WithLogger(log))
 			if err == nil {
-				asked := a.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Nanosecond})
+				asked := a.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Microsecond})
 				_, err = cluster.NewMarshalerContext(ctx, "a", testGroup)
 				cluster.Terminate()
 				assert.LessOrEqual(t, float64(asked.Hits()), 10*time.Since(begin).Seconds())

@@ -251,7 +251,7 @@ func TestLagIsZeroAfterATransactionMarker(t *testing.T) {
 				b.end(c, testGroup, "t")
 				healthy(t, c) // reading may have taken longer than StallTimeout
 				heard := listen(t, c)
-				beats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Nanosecond})
+				beats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Microsecond})
 				require.NoError(t, beats.Wait(within(t, patience), 8), "many times StallTimeout")
 				assert.Zero(t, c.Lag())
 				assert.NoError(t, c.Healthy())

@@ -297,7 +297,7 @@ func TestSlowPartitionDoesNotDelayOthers(t *testing.T) {
 	}
 	slices.Sort(ratios)
 	assert.Less(t, ratios[len(ratios)/2], 1/0.8, "the median time beside a slow partition, relative to that without")
-	beats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Nanosecond})
+	beats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Microsecond})
 	require.NoError(t, beats.Wait(ctx, 50), "the heartbeats of two leases")
 	assert.Equal(t, "a", holderOf(m, stuck.Topic, 0))
 	assert.NoError(t, stuck.Commit(), "its claim stays")
@@ -363,7 +363,7 @@ func TestSlowProcessingOfAMessageKeepsTheClaim(t *testing.T) {
 			q := b.marshaler("b", unhurried)
 			k := collect(t, b.consumer(q, marshal.ConsumerOptions{}, "t"))
 			epoch := keyOf(m, "t", 0).Epoch
-			beats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Nanosecond})
+			beats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Microsecond})
 			require.NoError(t, beats.Wait(within(t, 2*patience), beatsPerLease+5), "the work takes longer than a lease")
 			assert.Zero(t, k.count(), "the other receives nothing")
 			assert.Equal(t, epoch, keyOf(q, "t", 0).Epoch, "the claim remains")

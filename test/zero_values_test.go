@@ -82,9 +82,8 @@ var constructors = map[reflect.Type]string{
 	reflect.TypeFor[workers.Process]():    "Start",
 }
 
-// typesWithMethods finds the exported types of the public packages that declare an exported method or
-// embed a type, as in "testutil.Cluster". It includes the contrib modules.
-func typesWithMethods(t *testing.T) (names []string) {
+// publicFiles parses the public packages, including the contrib modules.
+func publicFiles(t *testing.T) (files []*ast.File) {
 	public := []string{"clientconfig", "contrib", "statuspage", "testutil"}
 	require.NoError(t, filepath.WalkDir("..", func(path string, entry fs.DirEntry, err error) error {
 		top, _, _ := strings.Cut(strings.TrimPrefix(path, "../"), "/")
@@ -97,16 +96,22 @@ func typesWithMethods(t *testing.T) (names []string) {
 			return nil
 		}
 		file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.SkipObjectResolution)
-		if err != nil {
-			return err
-		}
+		files = append(files, file)
+		return err
+	}))
+	return files
+}
+
+// typesWithMethods returns the exported types that declare an exported method or embed a type, as in
+// "testutil.Cluster".
+func typesWithMethods(t *testing.T) (names []string) {
+	for _, file := range publicFiles(t) {
 		for node := range ast.Preorder(file) {
 			if name := typeGivenMethods(node); ast.IsExported(name) {
 				names = append(names, file.Name.Name+"."+name)
 			}
 		}
-		return nil
-	}))
+	}
 	slices.Sort(names)
 	return slices.Compact(names)
 }

@@ -11,7 +11,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/sirupsen/logrus"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal/internal/diag"
 )
 
 // Effect is what a Fault does to matching requests or their responses.
@@ -96,6 +99,7 @@ func newFaults(base func(string, string) (net.Listener, error), server *tls.Conf
 
 // Add activates a fault.
 func (f *Faults) Add(fault Fault) *ActiveFault {
+	diag.WarnOfTinyDurations("Fault", fault, warn)
 	a := &ActiveFault{f: f, fault: fault, removed: make(chan struct{}), changed: make(chan struct{})}
 	var cut []*faultConn
 	f.mu.Lock()
@@ -113,6 +117,9 @@ func (f *Faults) Add(fault Fault) *ActiveFault {
 	}
 	return a
 }
+
+// warn logs to Marshal's default logger, because a Cluster has none of its own.
+func warn(text string) { logrus.Warn("testutil: " + text) }
 
 // Clear removes every fault.
 func (f *Faults) Clear() {

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/kafka-marshal/marshal/internal/diag"
 )
 
 // Evidence is the input of [Judge] and [Linearize].
@@ -41,6 +43,7 @@ type Evidence struct {
 //
 // The run must contain no Seek, and its last claims must have been allowed to finish.
 func Judge(e Evidence) *Verdict {
+	diag.WarnOfTinyDurations("Evidence", e, warn)
 	e.Logs = inEras(e.Logs, e.Losses)
 	j := &judge{Evidence: e, v: &Verdict{}, finished: make(map[Place][]finish)}
 	for p, in := range e.Produced {

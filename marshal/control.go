@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -155,11 +156,19 @@ func (c *controller) call(ctx context.Context, admin *marshal.Admin) (marshal.Co
 	return admin.Skip(ctx, c.Group, c.Topic, int32(*c.Partition), *c.Offset, o)
 }
 
+// withInstance matches the instance ID that marshal why and marshal log print after a client ID.
+var withInstance = regexp.MustCompile(` \([0-9a-f]{8}\)$`)
+
 func (c *controller) run(ctx context.Context, admin *marshal.Admin) (err error) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		c.ControlResult, err = c.call(ctx, admin)
+		// A client ID may look like that too, so it is tried first.
+		if missing, ok := errors.AsType[*marshal.NotFoundError](err); ok && missing.Kind == "client" && withInstance.MatchString(c.Client) {
+			c.Client = withInstance.ReplaceAllString(c.Client, "")
+			c.ControlResult, err = c.call(ctx, admin)
+		}
 	}()
 	select {
 	case <-done:

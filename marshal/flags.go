@@ -111,6 +111,8 @@ func joinWords(f *flag.FlagSet, name, value string, args []string) (string, []st
 	switch {
 	case name == "" || slices.Contains(placeFlags, name):
 		valid = isPlace
+	case name == "client":
+		valid = withInstance.MatchString
 	case slices.Contains(momentFlags, name) || hasType[time.Duration](f.Lookup(name)):
 		valid = func(text string) bool { // an ambiguous value is refused as a whole
 			_, err := readMoment(text, time.Now())

@@ -128,6 +128,7 @@ func TestCommandsAcceptWhatTheyPrint(t *testing.T) {
 		{"seek -n -o json orders/1 -time " + age, `"to":0}]`, ""},
 		{"seek -n -o json orders/1 -time " + unix, `"to":0}]`, "is a Unix time"},
 		{"skip -n " + message, "offset 3 of orders/1", ""},
+		{"drain -n -client w1 (" + m.State().Instances[0].Instance + ")", "would drain w1 in", ""},
 		{"pause -n -topic " + message, "would pause orders/1 in", "ignoring offset 3"},
 		{"why " + message, "orders/1 in group orders", "ignoring offset 3"},
 		{"log orders/1 -since " + timestamp, "orders/1: granted", ""},

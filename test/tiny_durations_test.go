@@ -4,6 +4,7 @@ import (
 	"context"
 	"go/ast"
 	"go/types"
+	"log"
 	"os"
 	"reflect"
 	"regexp"
@@ -12,7 +13,6 @@ import (
 	"time"
 
 	"github.com/IBM/sarama"
-	"github.com/sirupsen/logrus"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -103,16 +103,16 @@ func TestADurationWithoutAUnitIsPointedOut(t *testing.T) {
 }
 
 func TestTheTestToolsPointOutADurationWithoutAUnit(t *testing.T) {
-	seen := &testenv.Logs{}
-	hooks := logrus.StandardLogger().ReplaceHooks(logrus.LevelHooks{logrus.WarnLevel: {seen}})
-	defer logrus.StandardLogger().ReplaceHooks(hooks)
+	var seen strings.Builder
+	defer log.SetOutput(log.Writer())
+	log.SetOutput(&seen)
 	eachDuration(t, testutil.Fault{}, func(t *testing.T, field string, f testutil.Fault) {
 		new(testutil.Faults).Add(f)
-		assert.True(t, seen.Has("warning", "Fault."+field))
+		assert.Contains(t, seen.String(), "Fault."+field)
 	})
 	eachDuration(t, testutil.Evidence{}, func(t *testing.T, field string, e testutil.Evidence) {
 		testutil.Judge(e)
-		assert.True(t, seen.Has("warning", "Evidence."+field))
+		assert.Contains(t, seen.String(), "Evidence."+field)
 	})
 	eachDuration(t, workers.Worker{Process: "w"}, func(t *testing.T, field string, w workers.Worker) {
 		w.Dir = t.TempDir()

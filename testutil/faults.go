@@ -5,13 +5,13 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"log"
 	"net"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
-	"github.com/sirupsen/logrus"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal/internal/diag"
@@ -118,8 +118,8 @@ func (f *Faults) Add(fault Fault) *ActiveFault {
 	return a
 }
 
-// warn logs to Marshal's default logger, because a Cluster has none of its own.
-func warn(text string) { logrus.Warn("testutil: " + text) }
+// warn uses package log, because neither a Cluster nor Judge has a logger.
+func warn(text string) { log.Print("testutil: warning: " + text) }
 
 // Clear removes every fault.
 func (f *Faults) Clear() {

@@ -116,7 +116,7 @@ type ReplayResult struct {
 	Pending     int `json:"pending"`      // not finished yet; in a dry run, would be replayed
 	Handled     int `json:"handled"`      // the handler returned nil
 	FailedAgain int `json:"failed_again"` // each is a new dead letter
-	Skipped     int `json:"skipped"`      // by an operator, during the replay
+	Skipped     int `json:"skipped"`      // or discarded by an operator, during the replay
 
 	// The dead letters of the following counts stay waiting.
 	Omitted    int `json:"omitted"`    // see ReplayOptions.OmitSuperseded

@@ -178,7 +178,7 @@ func (r *replayer) describe(p *marshal.ReplayResult) []string {
 	} else {
 		add(p.Handled, "handled")
 		add(p.FailedAgain, "failed again: each is a new dead letter")
-		add(p.Skipped, "skipped by an operator")
+		add(p.Skipped, "skipped or discarded by an operator")
 		add(p.Recorded, "pending: the workers continue without this command")
 		add(p.Pending-p.Recorded, "pending, but not known to be recorded: run this command again")
 	}

@@ -72,6 +72,7 @@ type Replay struct {
 	Progress  ReplayProgress // the caller sets By
 
 	topics   map[string]kafka.Topic
+	checked  int64 // the group's last offset at Check
 	queue    []int // the items that belong to no request yet, in the order of requests
 	requests []*followedRequest
 	pending  map[lease.Key]int
@@ -85,6 +86,7 @@ type followedRequest struct {
 	items                    map[int][]int // by pending entry
 	recorded                 int           // how many of the items; 0 while the group does not have the request
 	sent                     time.Time
+	unwritten                bool // this command has made it, and not written it yet
 }
 
 // ObtainSnapshot is like Command.ObtainSnapshot.
@@ -118,6 +120,7 @@ func (r *Replay) Check(log *history.Log, topics map[string]kafka.Topic, now time
 	}
 	w, replays := log.World(), log.Extension().Replays()
 	r.topics, r.queue, r.pending = topics, nil, map[lease.Key]int{}
+	r.checked = w.Last()
 	r.Progress.Outcomes = make([]extension.ReplayOutcome, len(r.Items))
 	for i, item := range r.Items {
 		k, topic := item.Key, topics[item.Key.Topic]
@@ -246,7 +249,7 @@ func (r *Replay) advance(replays *extension.Replays, now time.Time) (due []lease
 			r.Progress.Recorded += f.recorded
 		case len(f.items) > 0 && !unconfirmed[f.Key] && len(unconfirmed) < maxUnconfirmed:
 			if unconfirmed[f.Key] = true; now.Sub(f.sent) >= controlResend && replays.Fits(f.ReplayRequest) {
-				f.sent, due = now, append(due, f.Directive())
+				f.sent, f.unwritten, due = now, false, append(due, f.Directive())
 			}
 		}
 	}
@@ -267,6 +270,9 @@ func (r *Replay) follow(f *followedRequest, current *extension.ReplayRequest, re
 			q := *f.ReplayRequest
 			q.Outcomes = slices.Clone(q.Outcomes)
 			q.Outcomes[entry], f.ReplayRequest = extension.ReplayHandled, &q
+			if f.unwritten && replays.LatestDiscard() > r.checked { // more likely, an operator has discarded it
+				q.Outcomes[entry] = extension.ReplaySkipped
+			}
 		}
 		if outcome := f.Outcomes[entry]; outcome != extension.ReplayPending {
 			delete(f.items, entry)
@@ -351,7 +357,7 @@ func (r *Replay) newRequest(items []int) *followedRequest {
 		ID: rand.Uint64(), Key: first.Key, TopicID: r.topics[first.Key.Topic].ID, By: r.Progress.By, Reason: r.Reason,
 		LetterTopic: first.Letter.Topic, LetterTopicID: first.Letter.TopicID, Outcomes: make([]extension.ReplayOutcome, len(items)),
 	}
-	f := &followedRequest{ReplayRequest: q, items: map[int][]int{}}
+	f := &followedRequest{ReplayRequest: q, items: map[int][]int{}, unwritten: true}
 	for entry, i := range items {
 		item, l := &r.Items[i], &r.Items[i].Letter
 		q.NewestLetter, f.items[entry] = max(q.NewestLetter, l.Timestamp), []int{i}

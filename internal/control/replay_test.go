@@ -130,3 +130,15 @@ func TestDeadLettersOfSeveralTopicsAreReplayedInOffsetOrder(t *testing.T) {
 	g.send(r)
 	assert.Equal(t, 4, r.Progress.Count(extension.ReplayHandled))
 }
+
+func TestALetterThatIsDiscardedBeforeItsRequestDoesNotCountAsHandled(t *testing.T) {
+	g := newReplayGroup(t)
+	r := g.command(3)
+	d := extension.Discard{Key: lease.Key{Topic: "dead"}}
+	d.Add(extension.Letter{Offset: 1})
+	g.write(lease.Record{Kind: lease.KindDirective, Directive: d.Directive()})
+	g.send(r)
+	assert.Equal(t, []int64{0, 2}, g.handle())
+	g.send(r)
+	assert.Equal(t, []extension.ReplayOutcome{extension.ReplayHandled, extension.ReplaySkipped, extension.ReplayHandled}, r.Progress.Outcomes)
+}

@@ -57,7 +57,8 @@ func TestADelayedTopicIsHealthyAndHandsOverAtOnce(t *testing.T) {
 		require.True(t, within(time.Minute, func() bool { return s.committed(0)+s.committed(1) == 2*each }))
 		assert.EqualValues(t, 2*each, handled.Load())
 		assert.Zero(t, b.c.Stats().Retried+s.letters())
-		assert.Empty(t, s.problems())
+		// The owner withdraws its condition in its next round, which may follow the last commit.
+		assert.True(t, within(time.Second, func() bool { return len(s.problems()) == 0 }), "%v", s.problems())
 		assert.NotRegexp(t, "(?i)event=Trouble|stall|postpone", s.logText())
 	})
 }

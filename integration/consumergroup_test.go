@@ -54,19 +54,22 @@ func TestConsoleConsumerInTheGroupSkipsNothing(t *testing.T) {
 		}
 		require.NoError(t, c.Flush(ctx))
 
-		warnings := s.said("level=warning")
-		out := kafkaScript(t, "tool", "kafka-console-consumer", "--topic", topic, "--group", s.group,
+		// A consumer that leaves between two of the owner's checks can go unnoticed. This one waits for a
+		// last message, which is written only after the owner has warned about it.
+		const unprocessed = total - processed + 1
+		wait := startKafkaScript(t, "tool", "kafka-console-consumer", "--topic", topic, "--group", s.group,
 			"--command-property", "group.protocol="+protocol,
-			"--max-messages", fmt.Sprint(total-processed), "--timeout-ms", fmt.Sprint(patience.Milliseconds()))
-		require.Contains(t, out, fmt.Sprintf("a total of %d messages", total-processed))
+			"--max-messages", fmt.Sprint(unprocessed), "--timeout-ms", fmt.Sprint(patience.Milliseconds()))
+		s.wait("the owner to warn about the other consumer", func() bool { return s.said("give it another group id") > 0 })
+		s.fill(topic, 1, 1)
+		require.Contains(t, wait(), fmt.Sprintf("a total of %d messages", unprocessed))
 		m.Terminate()
-		assert.Greater(t, s.said("level=warning"), warnings, "the owner warns about the other consumer")
 
 		s.start(s.worker("a2", []string{topic}, as("a")))
 		s.settle()
 		s.finish()
 		got, _ := s.handed(testutil.Place{Topic: topic}, 0)
-		require.Equal(t, total-processed, len(got), "messages delivered after the restart")
+		require.Equal(t, unprocessed, len(got), "messages delivered after the restart")
 		assert.EqualValues(t, processed, got[0])
 	})
 }

@@ -57,9 +57,22 @@ func apart(t *testing.T) {
 // kafkaScript does something to the real brokers.
 func kafkaScript(t *testing.T, args ...string) string {
 	t.Helper()
-	out, err := exec.Command("../testutil/realkafka/kafka.sh", args...).CombinedOutput()
-	require.NoError(t, err, "kafka.sh %s: %s", strings.Join(args, " "), out)
-	return string(out)
+	return startKafkaScript(t, args...)()
+}
+
+// startKafkaScript starts kafka.sh, and returns a function that waits for it to end and returns its output.
+func startKafkaScript(t *testing.T, args ...string) (wait func() string) {
+	t.Helper()
+	var out strings.Builder
+	cmd := exec.Command("../testutil/realkafka/kafka.sh", args...)
+	cmd.Stdout, cmd.Stderr = &out, &out
+	require.NoError(t, cmd.Start())
+	return func() string {
+		t.Helper()
+		err := cmd.Wait()
+		require.NoError(t, err, "kafka.sh %s: %s", strings.Join(args, " "), &out)
+		return out.String()
+	}
 }
 
 // figure prints what was measured.

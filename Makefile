@@ -42,11 +42,18 @@ ui: ## Show the status page with a sample fleet | LISTEN=localhost:8080
 SEQUENTIAL = /internal/(audit|diagnose|extension|history|keyqueue|lease|member|offsets|outage|policy|txn|window|wire)$$
 NORACE = $(filter-out -race,$(TESTFLAGS))
 
+# The race detector can crash when two threads fire timers of one testing/synctest bubble at once
+# (golang/go#78156). The tests of these packages do that, so with -race they run on one thread.
+# The detector still finds data races there, because it looks for missing synchronization.
+CONCURRENT_TIMERS = /(test/combine|internal/lifecycle|internal/transact)$$
+ONE_THREAD = $(if $(filter -race,$(TESTFLAGS)),-cpu 1)
+
 # ./test takes longest and mostly waits, so it starts first.
 .PHONY: test
 test: ## Run all tests on the embedded broker, in random order
 	go test -shuffle=on $(NORACE) $$(go list ./... | grep -E '$(SEQUENTIAL)')
-	go test -shuffle=on -parallel 8 -timeout 10m $(TESTFLAGS) ./test $$(go list ./... | grep -vE '$(SEQUENTIAL)')
+	go test -shuffle=on -parallel 8 -timeout 10m $(TESTFLAGS) ./test $$(go list ./... | grep -vE '$(SEQUENTIAL)|$(CONCURRENT_TIMERS)')
+	go test -shuffle=on -parallel 8 -timeout 10m $(TESTFLAGS) $(ONE_THREAD) $$(go list ./... | grep -E '$(CONCURRENT_TIMERS)')
 	go -C dev test -shuffle=on $(NORACE) ./...
 	go -C bench test $(NORACE) ./...
 	for module in contrib/*; do go -C $$module test -shuffle=on $(TESTFLAGS) ./...; done
@@ -96,7 +103,7 @@ sim: ## Simulate the protocol under random faults | SEEDS=1000 FIRST=seed BREAK=
 .PHONY: combine
 combine: ## Simulate the whole library under random options and faults | SEEDS=1000 FIRST=seed COUNT=1 (runs of each seed) LOGS=dir TESTFLAGS=-race
 	@GODEBUG=tracebacklabels=1 go test ./test/combine -run '^TestSimulation$$' -count $(COUNT) -timeout $$((300 + 20 * $(SEEDS) * $(COUNT)))s \
-		$(TESTFLAGS) -seeds $(SEEDS) -first $(FIRST) -logs "$(abspath $(LOGS))"
+		$(TESTFLAGS) $(ONE_THREAD) -seeds $(SEEDS) -first $(FIRST) -logs "$(abspath $(LOGS))"
 
 .PHONY: fuzz
 fuzz: ## Run every fuzz target | TIME=30s (per target)

@@ -16,6 +16,7 @@
 //	marshal replay       hand dead letters to the workers again
 //	marshal discard      give up on dead letters, so that they no longer wait
 //	marshal seek         set the committed offsets of a running or stopped group
+//	marshal forward      run a worker that posts each message to an HTTP service
 //	marshal dev          run an in-memory broker with a sample topic
 //	marshal demo         run workers through crashes and restarts, then check the result
 //	marshal version      print the version
@@ -53,6 +54,7 @@ const usage = `usage: marshal <command> [flags]
   replay       hand dead letters to the workers again
   discard      give up on dead letters, so that they no longer wait
   seek         set the committed offsets of a running or stopped group
+  forward      run a worker that posts each message to an HTTP service
   dev          run an in-memory broker with a sample topic
   demo         run workers through crashes and restarts, then check the result
   version      print the version
@@ -87,6 +89,7 @@ var commands = map[string]func(ctx context.Context, args []string, stdout, stder
 	"replay":      runReplay,
 	"discard":     discard,
 	"seek":        seek,
+	"forward":     runForward,
 	"dev":         dev,
 	"demo":        demo,
 	"version":     version,

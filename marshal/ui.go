@@ -54,7 +54,7 @@ func ui(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if err := t.parse(nil); err != nil {
 		return err
 	}
-	listener, err := listenHTTP(*addr)
+	listener, err := listenHTTP(*addr, "localhost")
 	if err != nil {
 		return err
 	}
@@ -74,12 +74,13 @@ func ui(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	return t.servePage(ctx, listener, statuspage.New(cluster.Admin(), groups...))
 }
 
-func listenHTTP(addr string) (net.Listener, error) {
+// listenHTTP opens the port of -listen. defaultHost applies if addr has no host.
+func listenHTTP(addr, defaultHost string) (net.Listener, error) {
 	host, port, err := net.SplitHostPort(addr)
 	if _, portErr := strconv.ParseUint(port, 10, 16); err != nil || portErr != nil {
 		return nil, usagef("-listen %s: use host:port, as in localhost:8080", addr)
 	}
-	listener, err := net.Listen("tcp", net.JoinHostPort(cmp.Or(host, "localhost"), port))
+	listener, err := net.Listen("tcp", net.JoinHostPort(cmp.Or(host, defaultHost), port))
 	if errors.Is(err, syscall.EADDRINUSE) {
 		return nil, fmt.Errorf("%s is already in use; choose another port with -listen", addr)
 	}

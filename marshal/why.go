@@ -67,6 +67,7 @@ func why(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 			return queryError(err)
 		}
 		t.completeCommands(d.Problems)
+		explainForwarding(d.Problems)
 		letters := t.countLetters(ctx, admin, *group, *topic, int32(*partition))
 		if t.json() {
 			return printJSON(stdout, struct {
@@ -95,6 +96,7 @@ func (t *tool) explainGroup(ctx context.Context, admin *marshal.Admin, group, to
 		s.Problems = slices.DeleteFunc(s.Problems, func(p marshal.Problem) bool { return p.Topic != "" && p.Topic != topic })
 	}
 	t.completeCommands(s.Problems)
+	explainForwarding(s.Problems)
 	letters := t.countLetters(ctx, admin, group, topic, marshal.AllPartitions)
 	if t.json() {
 		return printJSON(t.stdout, struct {

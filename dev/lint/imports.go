@@ -81,12 +81,14 @@ var layout = map[string]placement{
 	"compat":           {layer: userLayer, peers: []string{"testutil", "compat"}},
 	"examples":         {layer: userLayer, peers: []string{"testutil"}},
 	"integration":      {layer: userLayer, peers: []string{"clientconfig", "testutil", "integration"}},
-	"marshal":          {layer: userLayer, peers: []string{"statuspage", "clientconfig", "testutil"}},
+	"marshal":          {layer: userLayer, peers: []string{"statuspage", "clientconfig", "testutil", "marshal/internal"}},
 	"statuspage":       {layer: userLayer},
 	"test":             {layer: userLayer, peers: []string{"testutil", "test"}},
 	"testutil":         {layer: userLayer, peers: []string{"testutil"}},
 	"testutil/workers": {layer: userLayer, peers: []string{"clientconfig", "testutil"}},
 	"internal/testenv": {layer: userLayer, only: append(internal("audit", "kafka", "lease", "wire"), "testutil")},
+
+	"marshal/internal/forward": {layer: userLayer, only: []string{""}}, // the exported API alone
 }
 
 func internal(names ...string) []string {

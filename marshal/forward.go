@@ -1,0 +1,203 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"os/signal"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/sirupsen/logrus"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/marshal/internal/forward"
+)
+
+const aboutForward = `
+Joins a group as a worker, and posts each message to an HTTP service, concurrently and in key order.
+The body is the message's value. The headers follow CloudEvents 1.0, and add Marshal-Topic,
+Marshal-Partition, Marshal-Offset, Marshal-Key and others; see docs/forward.md.
+
+  marshal forward -group billing -topic orders -url http://localhost:8080/orders
+
+The response decides what becomes of the message:
+  2xx                            it is committed; with -output-topic, a body is written there
+  400, 413, 422, 431             it becomes a dead letter at once
+  429                            its key waits for Retry-After
+  503, or no connection          the whole worker waits until the service is back
+  3xx, 401, 403, 404, 405, 415   its key waits, because -url or a credential is probably wrong
+  any other, or a timeout        it is retried, and becomes a dead letter after -max-attempts
+  the connection breaks          it is sent again alone, to find a message that crashes the service
+
+Each flag can also come from a variable, such as MARSHAL_DEAD_LETTER_TOPIC for -dead-letter-topic.
+A flag wins over its variable. The log goes to stderr. On SIGTERM or Ctrl-C, the command waits for
+the requests in flight and hands its partitions over. A second Ctrl-C ends it at once.
+
+Exit code 0: stopped by a signal, 1: the worker could not start or failed, 2: usage error,
+3: the brokers or the coordination topic could not be read.
+`
+
+const (
+	firstProgress    = 10 * time.Second
+	progressInterval = 30 * time.Second
+	reloadInterval   = time.Second // of -header-file
+)
+
+func runForward(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+	t := newTool("forward", aboutForward, stdout, stderr)
+	s, err := parseForward(t, args, os.Getenv)
+	if err != nil {
+		return err
+	}
+	var probes net.Listener
+	if s.listen != "" {
+		if probes, err = listenHTTP(s.listen, ""); err != nil {
+			return err
+		}
+		defer probes.Close()
+	}
+	defer context.AfterFunc(ctx, func() { signal.Reset(os.Interrupt) })()
+
+	w := &forwardWorker{forwardSettings: s, tool: t, log: t.workerLogger()}
+	w.logStart()
+	if err := w.run(ctx, probes); !errors.Is(err, context.Canceled) { // a signal may come while it connects
+		return err
+	}
+	return nil
+}
+
+// workerLogger returns a logger for a command that runs unattended.
+func (t *tool) workerLogger() *logrus.Logger {
+	log := logrus.New()
+	log.Out, log.Formatter = t.stderr, &logrus.TextFormatter{DisableColors: true, FullTimestamp: true}
+	if t.json() {
+		log.Formatter = &logrus.JSONFormatter{}
+	}
+	if *t.verbose {
+		log.Level = logrus.DebugLevel
+	}
+	return log
+}
+
+// forwardWorker is a running forward command.
+type forwardWorker struct {
+	*forwardSettings
+	tool *tool
+	log  *logrus.Logger
+}
+
+func (w *forwardWorker) logStart() {
+	target := w.service.URL
+	entry := w.log.WithFields(logrus.Fields{
+		"group": w.group, "client": w.id, "topics": strings.Join(w.topics, ","),
+		"url": target.Scheme + "://" + target.Host + target.EscapedPath(), // the rest may hold credentials
+	})
+	if letters := w.runOptions.DeadLetterTopic; letters != "" {
+		entry.WithField("dead_letter_topic", letters).Info("forwarding messages")
+	} else {
+		entry.Warn("forwarding messages with no dead-letter topic, so a bad message blocks its key; set -dead-letter-topic to change that")
+	}
+}
+
+// run joins the group and forwards messages until ctx ends. probes may be nil.
+func (w *forwardWorker) run(ctx context.Context, probes net.Listener) error {
+	t := w.tool
+	dialing, cancel := context.WithTimeout(ctx, *t.timeout)
+	defer cancel()
+	cluster, err := marshal.DialContext(dialing, "marshal-forward", t.addresses(),
+		marshal.WithTopic(*t.topic), marshal.WithSaramaConfig(t.sarama), marshal.WithLogger(w.log))
+	if err != nil {
+		return cmp.Or(ctx.Err(), t.dialError(err))
+	}
+	defer cluster.Terminate()
+	member, err := cluster.NewMarshalerContext(ctx, w.id, w.group)
+	if err != nil {
+		return cmp.Or(ctx.Err(), err)
+	}
+	consumer, err := member.NewConsumer(w.topics, w.consumerOptions)
+	if err != nil {
+		return cmp.Or(ctx.Err(), err)
+	}
+
+	// These go on during the drain, which begins when ctx ends.
+	running, stop := context.WithCancel(context.WithoutCancel(ctx))
+	var background sync.WaitGroup
+	defer background.Wait()
+	defer stop()
+	background.Go(func() { w.reportProgress(running, consumer) })
+	if w.service.Headers != nil {
+		background.Go(func() { w.reloadHeaders(running) })
+	}
+	if probes != nil {
+		background.Go(func() { w.serveProbes(running, probes, member) })
+	}
+
+	forwarder := forward.New(ctx, w.service)
+	defer forwarder.Close()
+	return consumer.Run(ctx, forwarder.Handle, w.runOptions)
+}
+
+// reportProgress logs the totals now and then, and a last time when ctx ends.
+func (w *forwardWorker) reportProgress(ctx context.Context, consumer *marshal.Consumer) {
+	totals := func(s marshal.Stats) *logrus.Entry {
+		return w.log.WithFields(logrus.Fields{"handled": s.Handled, "retried": s.Retried, "dead_lettered": s.DeadLettered, "emitted": s.Emitted})
+	}
+	for wait := firstProgress; ; wait = progressInterval {
+		select {
+		case <-time.After(wait):
+			s := consumer.Stats()
+			totals(s).WithFields(logrus.Fields{"partitions": len(s.Partitions), "lag": consumer.Lag()}).Info("progress")
+		case <-ctx.Done():
+			totals(consumer.Stats()).Info("stopped forwarding")
+			return
+		}
+	}
+}
+
+// reloadHeaders follows the changes of -header-file until ctx ends.
+func (w *forwardWorker) reloadHeaders(ctx context.Context) {
+	var warned time.Time
+	for {
+		select {
+		case <-time.After(reloadInterval):
+		case <-ctx.Done():
+			return
+		}
+		changed, err := w.service.Headers.Reload()
+		switch {
+		case err != nil && time.Since(warned) >= time.Minute:
+			warned = time.Now()
+			w.log.WithError(err).Warn("cannot read -header-file; the previous headers stay in use")
+		case changed:
+			warned = time.Time{}
+			w.log.Info("using the changed -header-file")
+		}
+	}
+}
+
+// serveProbes answers the probes until ctx ends. They do not depend on the service, because restarting the
+// forwarder would not repair that.
+func (w *forwardWorker) serveProbes(ctx context.Context, listener net.Listener, member *marshal.Marshaler) {
+	mux := http.NewServeMux()
+	mux.Handle("/live", member.LivenessHandler())
+	mux.Handle("/ready", member.ReadinessHandler())
+	server := &http.Server{Handler: mux, ReadTimeout: 10 * time.Second, WriteTimeout: 10 * time.Second, IdleTimeout: time.Minute}
+	defer context.AfterFunc(ctx, func() { server.Close() })()
+	w.log.WithField("address", listener.Addr().String()).Info("serving the probes /live and /ready")
+	if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
+		w.log.WithError(err).Error("cannot serve the probes")
+	}
+}
+
+// explainForwarding rewrites the advice for the problems that forwarders report.
+func explainForwarding(problems []marshal.Problem) {
+	for i := range problems {
+		forward.Explain(&problems[i])
+	}
+}

@@ -1,0 +1,188 @@
+package main
+
+import (
+	"cmp"
+	"crypto/rand"
+	"flag"
+	"net/url"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/marshal/internal/forward"
+)
+
+// forwardSettings holds the checked flags of the forward command.
+type forwardSettings struct {
+	group, id       string
+	topics          []string
+	listen          string
+	service         forward.Config
+	consumerOptions marshal.ConsumerOptions
+	runOptions      marshal.RunOptions
+}
+
+// drainMargin is how much longer than a request a drain may take.
+const drainMargin = 5 * time.Second
+
+var orders = map[string]marshal.Order{"key": marshal.OrderByKey, "partition": marshal.OrderByPartition, "none": marshal.OrderNone}
+
+// parseForward reads the flags, then the variables of those that are missing, and checks all of them.
+func parseForward(t *tool, args []string, getenv func(string) string) (*forwardSettings, error) {
+	s, f := new(forwardSettings), t.flags
+	f.Lookup("o").Usage = "`format` of the log: table, for lines of text, or json"
+	f.Lookup("v").Usage = "also log debug messages"
+	f.Lookup("timeout").Usage = "time limit for connecting to Kafka at the start"
+	f.StringVar(&s.group, "group", "", "`name` of the group (required)")
+	topics := f.String("topic", "", "comma-separated `names` of the topics to read (required)")
+	target := f.String("url", "", "http or https `URL` of the service (required)")
+	f.StringVar(&s.id, "id", "", "client `ID`, unique within the group; defaults to the host name and a random suffix")
+	f.IntVar(&s.runOptions.Concurrency, "concurrency", 256, "most requests in flight")
+	order := f.String("order", "key", "`which` messages wait for each other: those of a key, of a partition, or none")
+	start := f.String("start", "earliest", "`where` a partition without a committed offset starts: earliest, latest,\n"+momentForms)
+	f.DurationVar(&s.service.Timeout, "request-timeout", 30*time.Second, "time limit for one request, including its reply")
+	f.IntVar(&s.runOptions.MaxAttempts, "max-attempts", 5, "failed attempts after which a message is a dead letter; 0 retries for ever")
+	f.DurationVar(&s.runOptions.MaxOutage, "max-outage", time.Hour, "how long failures are not counted while nearly all requests fail")
+	f.Float64Var(&s.runOptions.RateLimit, "rate", 0, "most `messages` per second for the whole group, retries included; 0 for no limit")
+	f.StringVar(&s.runOptions.DeadLetterTopic, "dead-letter-topic", "", "existing `topic` for dead letters; without one, a bad message blocks its key")
+	f.StringVar(&s.service.OutputTopic, "output-topic", "", "existing `topic` for the replies, which keep their message's key;\n"+
+		"a reply above "+strconv.Itoa(forward.MaxReply)+" bytes makes its message a dead letter")
+	f.BoolVar(&s.consumerOptions.ExactlyOnce, "exactly-once", false, "write replies and dead letters in transactions; needs -output-topic")
+	f.StringVar(&s.service.ContentType, "content-type", forward.DefaultContentType, "media `type` of the records that have no content-type header")
+	headerFile := f.String("header-file", "", "`file` of \"Name: value\" lines to add to each request, such as credentials;\nit is read again when it changes")
+	f.StringVar(&s.listen, "listen", "", "`host:port` for the probes /live and /ready, off by default; no host means all interfaces")
+
+	if err := parse(f, args); err != nil {
+		return nil, err
+	}
+	if err := setFromVariables(f, getenv); err != nil {
+		return nil, err
+	}
+	if err := requireFlags(f, "group", "topic", "url"); err != nil {
+		return nil, err
+	}
+	s.id = cmp.Or(s.id, uniqueID())
+	s.topics = slices.Compact(slices.Sorted(slices.Values(splitAddresses(*topics))))
+	var known bool
+	if s.runOptions.Order, known = orders[*order]; !known {
+		return nil, usagef("-order %q: use key, partition or none", *order)
+	}
+	var err error
+	if s.service.URL, err = parseServiceURL(*target); err != nil {
+		return nil, err
+	}
+	if s.consumerOptions.StartOffset, err = t.parseStart(*start); err != nil {
+		return nil, err
+	}
+	if err := cmp.Or(s.checkValues(), s.checkTopics(*t.topic)); err != nil {
+		return nil, err
+	}
+	if *headerFile != "" {
+		if s.service.Headers, err = forward.LoadHeaderFile(*headerFile); err != nil {
+			return nil, usagef("-header-file: %v", err)
+		}
+	}
+	// RunOptions.Timeout stays unset, because it would include the time that a request waits for its turn.
+	s.consumerOptions.DrainTimeout = s.service.Timeout + drainMargin
+	s.service.MaxAttempts, s.service.Concurrency = s.runOptions.MaxAttempts, s.runOptions.Concurrency
+	return s, t.parse(nil)
+}
+
+// setFromVariables sets each flag that was not given from its MARSHAL_ variable, unless that is empty.
+func setFromVariables(f *flag.FlagSet, getenv func(string) string) (err error) {
+	f.VisitAll(func(target *flag.Flag) {
+		variable := "MARSHAL_" + strings.ToUpper(strings.ReplaceAll(target.Name, "-", "_"))
+		value := strings.TrimSpace(getenv(variable)) // a secret often ends with a newline
+		if err != nil || value == "" || isSet(f, target.Name) {
+			return
+		}
+		if setErr := setFlag(f, target.Name, value); setErr != nil {
+			err = usagef("%s: %v", variable, setErr)
+		}
+	})
+	return err
+}
+
+// uniqueID returns a client ID that names the host, and that no other process has.
+func uniqueID() string {
+	host, _ := os.Hostname() // the suffix alone is unique
+	return cmp.Or(host, "forward") + "-" + strings.ToLower(rand.Text()[:8])
+}
+
+// parseServiceURL does not quote text in its errors, because a URL can hold credentials.
+func parseServiceURL(text string) (*url.URL, error) {
+	u, err := url.Parse(text)
+	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || strings.Contains(u.RawQuery, " ") {
+		return nil, usagef("-url: use an http or https URL, as in http://localhost:8080/orders")
+	}
+	if port, err := strconv.ParseUint(cmp.Or(u.Port(), "80"), 10, 16); err != nil || port == 0 {
+		return nil, usagef("-url: the port must be a number from 1 to 65535")
+	}
+	return u, nil
+}
+
+func (t *tool) parseStart(value string) (marshal.StartOffset, error) {
+	switch value {
+	case "earliest":
+		return marshal.StartEarliest, nil
+	case "latest":
+		return marshal.StartLatest, nil
+	}
+	at, err := t.requireMoment("start", value, "earliest, latest, "+momentForms)
+	return marshal.StartAt(at), err
+}
+
+// checkValues applies the library's limits before anything connects, and names the flag.
+func (s *forwardSettings) checkValues() error {
+	valid := func(o marshal.RunOptions) bool { return o.Validate() == nil }
+	isName := func(name string) bool { return len(name) <= 1024 && utf8.ValidString(name) }
+	switch o := s.runOptions; {
+	case !isName(s.group) || !isName(s.id):
+		return usagef("-group and -id must each have at most 1024 bytes of UTF-8")
+	case o.Concurrency == 0 || !valid(marshal.RunOptions{Concurrency: o.Concurrency}):
+		return usagef("-concurrency %d: must be 1 to 1000000", o.Concurrency)
+	case s.service.Timeout < time.Millisecond || s.service.Timeout > time.Hour-drainMargin:
+		return usagef("-request-timeout %v: must be 1ms to %v", s.service.Timeout, time.Hour-drainMargin)
+	case o.MaxAttempts < 0:
+		return usagef("-max-attempts %d: must not be negative", o.MaxAttempts)
+	case !valid(marshal.RunOptions{MaxOutage: o.MaxOutage}):
+		return usagef("-max-outage %v: must be 0 to a year", o.MaxOutage)
+	case !valid(marshal.RunOptions{RateLimit: o.RateLimit}):
+		return usagef("-rate %v: must be 0, or 1e-6 to 1e12", o.RateLimit)
+	case !forward.IsContentType(s.service.ContentType):
+		return usagef("-content-type %q: use a media type, such as application/json", s.service.ContentType)
+	case s.consumerOptions.ExactlyOnce && s.service.OutputTopic == "":
+		return usagef("-exactly-once needs -output-topic: it applies to the replies, and the service can still get a message twice")
+	}
+	return nil
+}
+
+// checkTopics refuses an invalid name, and a topic that has two roles.
+func (s *forwardSettings) checkTopics(coordination string) error {
+	if len(s.topics) == 0 {
+		return usagef("-topic is required")
+	}
+	type role struct{ flag, topic string }
+	roles := []role{{"log-topic", coordination}}
+	for _, topic := range s.topics {
+		roles = append(roles, role{"topic", topic})
+	}
+	roles = append(roles, role{"dead-letter-topic", s.runOptions.DeadLetterTopic}, role{"output-topic", s.service.OutputTopic})
+
+	flagOf := map[string]string{}
+	for _, r := range roles {
+		switch {
+		case r.topic == "":
+		case marshal.RunOptions{DeadLetterTopic: r.topic}.Validate() != nil:
+			return usagef("-%s %q: a topic's name has 1 to 249 letters, digits, dots, underscores and dashes", r.flag, r.topic)
+		case flagOf[r.topic] != "":
+			return usagef("-%s and -%s both name %s; each needs a topic of its own", flagOf[r.topic], r.flag, r.topic)
+		}
+		flagOf[r.topic] = r.flag
+	}
+	return nil
+}

@@ -1,0 +1,210 @@
+package forward
+
+import (
+	"bytes"
+	"context"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptrace"
+	"os"
+	"sync/atomic"
+	"time"
+
+	"github.com/kafka-marshal/marshal"
+)
+
+const (
+	connectTimeout = 10 * time.Second
+	// idleTimeout is below that of common servers, such as Gunicorn's 2 s. So they rarely close a
+	// connection just as it is reused.
+	idleTimeout = time.Second
+	// watchTime is how long a new connection must stay open while the service may be down.
+	watchTime = 50 * time.Millisecond
+	// maxErrorBody is how much of an error's body is read, so that its connection can be reused.
+	maxErrorBody    = 64 << 10
+	maxResponseHead = 256 << 10
+)
+
+// client makes requests. It calls its transports directly, so it follows no redirect, and its errors do not
+// quote the URL. It speaks only HTTP/1.1 and uses no proxy, so that a connection stands for one request to
+// the service itself.
+type client struct {
+	config        Config
+	pooled, fresh *http.Transport
+	basicAuth     string   // from the URL, or ""
+	secrets       []string // from the URL
+
+	// responding is false until the first response, and from a break until the next.
+	responding atomic.Bool
+}
+
+// unwatched is the key of a context value that turns client.watch off.
+type unwatched struct{}
+
+func newClient(config Config) *client {
+	c := &client{config: config}
+	if c.config.dial == nil {
+		c.config.dial = (&net.Dialer{Timeout: connectTimeout}).DialContext
+	}
+	c.pooled = &http.Transport{
+		DialContext:            c.dial,
+		TLSHandshakeTimeout:    connectTimeout,
+		IdleConnTimeout:        idleTimeout,
+		MaxIdleConnsPerHost:    config.Concurrency,
+		MaxResponseHeaderBytes: maxResponseHead,
+		DisableCompression:     true,
+		Protocols:              new(http.Protocols),
+	}
+	c.pooled.Protocols.SetHTTP1(true)
+	c.fresh = c.pooled.Clone()
+	c.fresh.DisableKeepAlives = true
+
+	if user := config.URL.User; user != nil {
+		password, _ := user.Password()
+		encoded := base64.StdEncoding.EncodeToString([]byte(user.Username() + ":" + password))
+		c.basicAuth, c.secrets = "Basic "+encoded, []string{encoded, password}
+	}
+	c.secrets = append(c.secrets, config.URL.RawQuery)
+	for _, values := range config.URL.Query() {
+		c.secrets = append(c.secrets, values...)
+	}
+	return c
+}
+
+func (c *client) closeIdleConnections() { c.pooled.CloseIdleConnections() }
+
+func (c *client) dial(ctx context.Context, network, addr string) (net.Conn, error) {
+	conn, err := c.config.dial(ctx, network, addr)
+	if err != nil || c.responding.Load() || ctx.Value(unwatched{}) != nil {
+		return conn, err
+	}
+	if err := watch(conn); err != nil {
+		conn.Close()
+		return nil, err
+	}
+	return conn, nil
+}
+
+// watch returns an error if the peer closes a new connection before anything is sent. A process that is
+// dying does that, and so does a port forwarder, such as Docker's, whose service is down. Neither must be
+// blamed on a message.
+func watch(conn net.Conn) error {
+	if err := conn.SetReadDeadline(time.Now().Add(watchTime)); err != nil {
+		return err
+	}
+	switch _, err := conn.Read(make([]byte, 1)); {
+	case err == nil:
+		return errors.New("it sent data before any request, so it is probably not an HTTP server")
+	case !errors.Is(err, os.ErrDeadlineExceeded):
+		return errors.New("the connection was accepted and closed at once")
+	}
+	return conn.SetReadDeadline(time.Time{})
+}
+
+// post sends a message. handlerCtx is the context of Run's call.
+func (c *client) post(handlerCtx context.Context, m *marshal.Message, kind requestKind) result {
+	ctx, cancel := context.WithTimeout(handlerCtx, c.config.Timeout)
+	defer cancel()
+	transport := c.pooled
+	if kind != ordinary {
+		transport = c.fresh
+	}
+	if kind == recheck { // it must be quick, because every other request waits for it
+		ctx = context.WithValue(ctx, unwatched{}, true)
+	}
+	var conn httptrace.GotConnInfo // zero while there is no connection
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+		GetConn: func(string) { conn = httptrace.GotConnInfo{} },
+		GotConn: func(info httptrace.GotConnInfo) { conn = info },
+	})
+
+	extra := c.config.Headers.current()
+	response, err := transport.RoundTrip(c.newRequest(ctx, m, extra))
+	if err == nil {
+		defer response.Body.Close()
+		var r result
+		if r, err = c.read(response, extra); err == nil {
+			c.responding.Store(true)
+			return r
+		}
+	}
+
+	switch {
+	case handlerCtx.Err() != nil:
+		return result{outcome: abandoned}
+	case conn.Conn == nil:
+		c.responding.Store(false)
+		return result{outcome: down, delay: probeInterval, err: fmt.Errorf("cannot connect to the service at %s: %w", c.config.URL.Host, err)}
+	case ctx.Err() != nil:
+		return result{outcome: failed, err: fmt.Errorf("no complete response within -request-timeout (%v): %w", c.config.Timeout, ctx.Err())}
+	}
+	c.responding.Store(false)
+	if kind == isolated {
+		c.closeIdleConnections() // they lead to the process that has crashed
+	}
+	// The transport's error may quote a malformed response.
+	return result{outcome: broken, reused: conn.Reused && response == nil, err: errors.New(quote(c.redact(err.Error(), extra)))}
+}
+
+func (c *client) newRequest(ctx context.Context, m *marshal.Message, extra *fileHeaders) *http.Request {
+	header := requestHeader(m, marshal.Attempt(ctx), marshal.IsReplay(ctx), c.config.ContentType)
+	if c.basicAuth != "" {
+		header.Set("Authorization", c.basicAuth)
+	}
+	for name, values := range extra.header {
+		header[name] = values
+	}
+	// With GetBody, the transport tries another connection if it has written nothing to a reused one.
+	getBody := func() (io.ReadCloser, error) {
+		if len(m.Value) == 0 {
+			return http.NoBody, nil
+		}
+		return io.NopCloser(bytes.NewReader(m.Value)), nil
+	}
+	request := http.Request{Method: http.MethodPost, URL: c.config.URL, Header: header, ContentLength: int64(len(m.Value)), GetBody: getBody}
+	request.Body, _ = getBody()
+	return request.WithContext(ctx)
+}
+
+// read reads as much of the body as is needed. It returns an error only if a 2xx response is incomplete.
+func (c *client) read(response *http.Response, extra *fileHeaders) (result, error) {
+	status, body := response.StatusCode, response.Body
+	if status/100 != 2 {
+		var start []byte
+		if status != http.StatusSwitchingProtocols { // its body is the connection, which no timeout covers
+			start, _ = io.ReadAll(io.LimitReader(body, maxErrorBody)) // the status decides, even if the body is cut off
+		}
+		return statusResult(status, parseRetryAfter(response.Header.Get("Retry-After"), time.Now()), c.redact(string(start), extra)), nil
+	}
+
+	switch {
+	case body == http.NoBody:
+		return result{outcome: accepted}, nil
+	case c.config.OutputTopic == "":
+		_, err := io.Copy(io.Discard, io.LimitReader(body, MaxReply))
+		return result{outcome: accepted}, err
+	case response.ContentLength > MaxReply:
+		return replyTooLarge(), nil
+	case response.ContentLength < 0 && len(response.TransferEncoding) == 0:
+		err := errors.New("the reply has neither Content-Length nor chunked encoding, so it could be cut off unnoticed; make the service send either")
+		return result{outcome: keyWaits, err: replyWithoutContentLength{err}}, nil
+	}
+	reply, err := io.ReadAll(io.LimitReader(body, MaxReply+1))
+	if len(reply) > MaxReply {
+		return replyTooLarge(), nil
+	}
+	return result{outcome: accepted, reply: reply}, err
+}
+
+func replyTooLarge() result {
+	return result{outcome: rejected, err: fmt.Errorf("the service's reply is larger than the limit of %d bytes", MaxReply)}
+}
+
+// redact removes the credentials from a text of the service, which may repeat parts of the request.
+func (c *client) redact(text string, extra *fileHeaders) string {
+	return redact(redact(text, extra.secrets), c.secrets)
+}

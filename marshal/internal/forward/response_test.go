@@ -1,0 +1,212 @@
+package forward
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv"
+)
+
+func TestTheStatusDecides(t *testing.T) {
+	var requests atomic.Int64
+	f := serve(t, func(w http.ResponseWriter, r *http.Request) {
+		requests.Add(1)
+		status, _ := strconv.Atoi(r.Header.Get("Marshal-Offset"))
+		w.Header().Set("Location", "/elsewhere")
+		w.WriteHeader(status)
+	})
+	for want, statuses := range map[string][]int64{
+		"commit":       {200, 201, 202, 204, 299},
+		"dead letter":  {400, 413, 422, 431},
+		"key waits":    {429, 300, 301, 302, 303, 304, 307, 308, 401, 403, 404, 405, 415},
+		"worker waits": {503},
+		"attempt":      {101, 402, 408, 409, 410, 500, 502, 504, 599},
+	} {
+		for _, status := range statuses {
+			before, m := requests.Load(), message(status, "value")
+			err := f.Handle(t.Context(), m)
+			assert.Equal(t, want, effect(err), "status %d", status)
+			assert.Equal(t, before+1, requests.Load(), "status %d is not followed or repeated", status)
+			assert.Empty(t, m.Emitted())
+			if err != nil {
+				assert.ErrorContains(t, err, fmt.Sprint("the service returned ", status))
+				assert.Equal(t, want == "key waits" && status != 429, strings.Contains(err.Error(), "wrong URL or credential"), "status %d", status)
+			}
+		}
+	}
+}
+
+func TestRetryAfter(t *testing.T) {
+	now := time.Date(2026, 1, 31, 8, 0, 0, 0, time.UTC)
+	for value, want := range map[string]time.Duration{
+		"7": 7 * time.Second, "Sat, 31 Jan 2026 08:01:00 GMT": time.Minute, "99999999999999999999999": 24 * time.Hour,
+		"": 0, "-1": 0, "soon": 0, "Sat, 31 Jan 2026 07:00:00 GMT": 0,
+	} {
+		assert.Equal(t, want, parseRetryAfter(value, now), value)
+	}
+
+	f := serve(t, func(w http.ResponseWriter, r *http.Request) {
+		status, _ := strconv.Atoi(r.Header.Get("Marshal-Offset"))
+		w.Header().Set("Retry-After", r.Header.Get("Marshal-Key"))
+		w.WriteHeader(status)
+	})
+	answer := func(status int64, retryAfter string) error {
+		m := message(status, "")
+		m.Key = []byte(retryAfter)
+		return f.Handle(t.Context(), m)
+	}
+	d, _ := marshal.IsRetryAfter(answer(429, "7"))
+	assert.Equal(t, 7*time.Second, d)
+	d, _ = marshal.IsUnavailable(answer(503, "7"))
+	assert.Equal(t, 7*time.Second, d)
+	d, _ = marshal.IsUnavailable(answer(503, ""))
+	assert.Equal(t, time.Second, d)
+}
+
+func TestOnlyACompleteReplyIsEmitted(t *testing.T) {
+	const ok, chunked = "HTTP/1.1 200 OK\r\nConnection: close\r\n", "Transfer-Encoding: chunked\r\n\r\n"
+	largest := strings.Repeat("x", MaxReply)
+	for name, c := range map[string]struct{ raw, reply, effect, withoutTopic string }{
+		"with a length":      {ok + "Content-Length: 5\r\n\r\nhello", "hello", "commit", "commit"},
+		"in chunks":          {ok + chunked + "5\r\nhello\r\n0\r\n\r\n", "hello", "commit", "commit"},
+		"empty":              {ok + chunked + "0\r\n\r\n", "", "commit", "commit"},
+		"at the limit":       {ok + fmt.Sprintf("Content-Length: %d\r\n\r\n", MaxReply) + largest, largest, "commit", "commit"},
+		"cut off":            {ok + "Content-Length: 9\r\n\r\nhello", "", "worker waits", "worker waits"},
+		"cut off in chunks":  {ok + chunked + "5\r\nhello\r\n", "", "worker waits", "worker waits"},
+		"cut off in headers": {ok, "", "worker waits", "worker waits"},
+		"ended by the close": {"HTTP/1.0 200 OK\r\n\r\nhello", "", "key waits", "commit"},
+		"said to be large":   {ok + fmt.Sprintf("Content-Length: %d\r\n\r\n", MaxReply+1) + largest + "x", "", "dead letter", "commit"},
+		"large in chunks":    {ok + chunked + fmt.Sprintf("%x\r\n%sx\r\n0\r\n\r\n", MaxReply+1, largest), "", "dead letter", "commit"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			handler := func(w http.ResponseWriter, r *http.Request) { hangUp(w, r, c.raw) }
+			m := message(0, "value")
+			m.Key = []byte("key")
+			assert.Equal(t, c.effect, effect(serve(t, handler).Handle(t.Context(), m)))
+			var want []marshal.Output
+			if c.reply != "" {
+				want = append(want, marshal.Output{Topic: "invoices", Key: m.Key, Value: []byte(c.reply)})
+			}
+			assert.Equal(t, want, m.Emitted())
+
+			m = message(0, "value")
+			assert.Equal(t, c.withoutTopic, effect(serve(t, handler, func(c *Config) { c.OutputTopic = "" }).Handle(t.Context(), m)))
+			assert.Empty(t, m.Emitted())
+		})
+	}
+}
+
+func TestAnEndlessBodyIsNotRead(t *testing.T) {
+	for _, c := range []struct {
+		status        int
+		topic, effect string
+	}{{200, "invoices", "dead letter"}, {200, "", "commit"}, {500, "", "attempt"}} {
+		synctest.Test(t, func(t *testing.T) {
+			written := make(chan int)
+			f := serveInMemory(t, func(w http.ResponseWriter, _ *http.Request) {
+				w.WriteHeader(c.status)
+				total, chunk := 0, make([]byte, 32<<10)
+				for ; total < 100*MaxReply; total += len(chunk) {
+					if _, err := w.Write(chunk); err != nil {
+						break
+					}
+				}
+				written <- total
+			}, func(config *Config) { config.OutputTopic = c.topic })
+			assert.Equal(t, c.effect, effect(f.Handle(t.Context(), message(0, ""))))
+			assert.Less(t, <-written, 2*MaxReply)
+		})
+	}
+}
+
+func TestAnErrorQuotesOnlyTheStartOfABody(t *testing.T) {
+	f := serve(t, func(w http.ResponseWriter, r *http.Request) {
+		hangUp(w, r, "HTTP/1.0 500 \x1b[2J\r\n\r\nno\x1b[2J\n\xff"+strings.Repeat("x", 10_000))
+	})
+	assert.EqualError(t, f.Handle(t.Context(), message(0, "")),
+		`the service returned 500 Internal Server Error: "no\x1b[2J\n\xff`+strings.Repeat("x", maxQuote-8)+`"...`)
+}
+
+func TestAnErrorHasNoCredentials(t *testing.T) {
+	token := strings.Repeat("secret", 100) // longer than the quote
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		user, password, _ := r.BasicAuth()
+		echo := fmt.Sprintln(user, password, r.Header.Get("Authorization"), r.URL.Query().Get("key"), strings.TrimPrefix(r.Header.Get("X-Token"), "Bearer "))
+		if r.Header.Get("Marshal-Offset") == "1" {
+			hangUp(w, r, "HTTP/1.1 200 OK\r\n"+echo+"\r\n") // a malformed header, which the transport quotes
+			return
+		}
+		http.Error(w, echo, http.StatusUnauthorized)
+	}))
+	defer server.Close()
+	headers, err := LoadHeaderFile(writeFile(t, "X-Token: Bearer "+token))
+	require.NoError(t, err)
+	f := forwarderTo(t, "http://billing:secret1@"+server.Listener.Addr().String()+"/?key=secret2", func(c *Config) { c.Headers = headers })
+	for offset := range int64(2) {
+		err := f.Handle(t.Context(), message(offset, ""))
+		assert.ErrorContains(t, err, "billing [redacted] Basic [redacted] [redacted] [redacted]")
+		assert.NotContains(t, err.Error(), "secret")
+	}
+}
+
+func TestWithoutAConnectionTheWorkerWaits(t *testing.T) {
+	untrusted := httptest.NewUnstartedServer(nil)
+	untrusted.Config.ErrorLog = quietLog
+	untrusted.StartTLS()
+	defer untrusted.Close()
+
+	forwarded, err := net.Listen("tcp", "127.0.0.1:0") // as a forwarded port whose service is down
+	require.NoError(t, err)
+	defer forwarded.Close()
+	go func() {
+		for conn, err := forwarded.Accept(); err == nil; conn, err = forwarded.Accept() {
+			conn.Close()
+		}
+	}()
+
+	for _, address := range []string{"http://" + testenv.RefusingAddr(t), untrusted.URL, "http://" + forwarded.Addr().String()} {
+		assert.Equal(t, "worker waits", effect(forwarderTo(t, address).Handle(t.Context(), message(0, ""))), address)
+	}
+}
+
+func TestATimeoutIsAnAttemptOnlyOnceConnected(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := serveInMemory(t, func(w http.ResponseWriter, r *http.Request) {
+			if r.Header.Get("Marshal-Offset") == "1" {
+				_, _ = io.WriteString(w, "the start of a reply")
+				_ = http.NewResponseController(w).Flush()
+			}
+			<-r.Context().Done()
+		})
+		for offset := range int64(2) {
+			began, m := time.Now(), message(offset, "")
+			err := f.Handle(t.Context(), m)
+			assert.Equal(t, "attempt", effect(err))
+			assert.ErrorIs(t, err, context.DeadlineExceeded)
+			assert.Equal(t, patience, time.Since(began))
+			assert.Empty(t, m.Emitted())
+		}
+
+		silent := forwarderTo(t, "http://service", func(c *Config) {
+			c.dial = func(context.Context, string, string) (net.Conn, error) {
+				<-t.Context().Done()
+				return nil, net.ErrClosed
+			}
+		})
+		assert.Equal(t, "worker waits", effect(silent.Handle(t.Context(), message(0, ""))))
+	})
+}

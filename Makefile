@@ -45,7 +45,7 @@ NORACE = $(filter-out -race,$(TESTFLAGS))
 # The race detector can crash when two threads fire timers of one testing/synctest bubble at once
 # (golang/go#78156). The tests of these packages do that, so with -race they run on one thread.
 # The detector still finds data races there, because it looks for missing synchronization.
-CONCURRENT_TIMERS = /(test/combine|internal/lifecycle|internal/transact)$$
+CONCURRENT_TIMERS = /(test/combine|internal/lifecycle|internal/transact|internal/forward)$$
 ONE_THREAD = $(if $(filter -race,$(TESTFLAGS)),-cpu 1)
 
 # ./test takes longest and mostly waits, so it starts first.
@@ -53,7 +53,13 @@ ONE_THREAD = $(if $(filter -race,$(TESTFLAGS)),-cpu 1)
 test: ## Run all tests on the embedded broker, in random order
 	go test -shuffle=on $(NORACE) $$(go list ./... | grep -E '$(SEQUENTIAL)')
 	go test -shuffle=on -parallel 8 -timeout 10m $(TESTFLAGS) ./test $$(go list ./... | grep -vE '$(SEQUENTIAL)|$(CONCURRENT_TIMERS)')
+	@$(MAKE) --no-print-directory -j 2 test-timers test-modules
+
+# These two run side by side, because the first may use only one core.
+.PHONY: test-timers test-modules
+test-timers:
 	go test -shuffle=on -parallel 8 -timeout 10m $(TESTFLAGS) $(ONE_THREAD) $$(go list ./... | grep -E '$(CONCURRENT_TIMERS)')
+test-modules:
 	go -C dev test -shuffle=on $(NORACE) ./...
 	go -C bench test $(NORACE) ./...
 	for module in contrib/*; do go -C $$module test -shuffle=on $(TESTFLAGS) ./...; done
@@ -69,6 +75,10 @@ compat: ## Check the API, CLI and protocol against each release (needs git histo
 .PHONY: postgres
 postgres: ## Test examples/postgres on a temporary server (needs PostgreSQL installed)
 	go -C examples/postgres test -count=1 -p 3 -parallel 3 -timeout 5m $(TESTFLAGS) ./...
+
+.PHONY: python
+python: ## Check the Python files, and test marshal forward with them and as a sidecar (needs Python 3.10 with venv)
+	@.ci/python $(TESTFLAGS)
 
 .PHONY: browser
 browser: ## Test the status page (needs Chromium installed) | CHROMIUM=program SCREENSHOTS=dir
@@ -110,7 +120,7 @@ fuzz: ## Run every fuzz target | TIME=30s (per target)
 	@.ci/fuzz $(FUZZTIME)
 
 .PHONY: bench
-bench: ## Compare with franz-go, sarama and kafka-go on Kafka (docs/benchmarks.md) | QUICK=1 EMBEDDED=1 ROUNDS=7 STRICT=1 TOPICS=run,once,live,micro,name,... CONTROL=regexp COMMIT=hash RESULTS=file MARKDOWN=file PROFILES=dir
+bench: ## Compare with franz-go, sarama and kafka-go on Kafka (docs/benchmarks.md) | QUICK=1 EMBEDDED=1 ROUNDS=7 STRICT=1 TOPICS=run,once,forward,live,micro,name,... CONTROL=regexp COMMIT=hash RESULTS=file MARKDOWN=file PROFILES=dir
 	@.ci/bench
 
 .PHONY: skew

@@ -34,6 +34,9 @@ func compare(ctx context.Context) (all []readings, err error) {
 		if c.keyed() && (!c.emits() || c.Delay > 0) {
 			n = min(n, keyedRounds)
 		}
+		if c.forwards() && len(c.Modes) == 1 { // only its memory is compared, which hardly varies
+			n = 1
+		}
 		rs, err := readTopic(ctx, &java, c, n)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", c.Name, err)
@@ -74,6 +77,10 @@ func readTopic(ctx context.Context, java *jvm, c content, rounds int) (rs readin
 				return rs, fmt.Errorf("round %d, %s: %w", i+1, m, err)
 			}
 			round[m] = r
+			if c.forwards() {
+				fmt.Printf("%s round %d  %-18s %6.0f/s\n", c.Name, i+1, m, rate(r))
+				continue
+			}
 			fmt.Printf("%s round %d  %-18s %6.3f M/s  %6.3f CPU s/M", c.Name, i+1, m, rate(r)/1e6, cpuPerMillion(r))
 			if m != jvmMode {
 				fmt.Printf("  %6.3f allocs  %5.0f B  %4.0f MiB  first after %.2f s", allocs(r), allocBytes(r), rss(r), first(r))
@@ -89,6 +96,9 @@ func readTopic(ctx context.Context, java *jvm, c content, rounds int) (rs readin
 func readChecked(ctx context.Context, java *jvm, mode string, c content) (result, error) {
 	if mode == jvmMode {
 		return java.read(ctx, c) // it may stop early, so it checks only the order
+	}
+	if c.forwards() {
+		return forwardOnce(ctx, mode, c)
 	}
 	r, err := runWithOutputs(ctx, mode, c)
 	if err != nil {

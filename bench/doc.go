@@ -13,7 +13,7 @@
 //     takes about ten minutes.
 //   - EMBEDDED=1 uses the embedded broker and half the messages, and leaves out the _secure workloads.
 //   - TOPICS=100b,tail_5k runs only the named topics and workloads of docs/benchmarks.md. The names
-//     live, run (concurrent handlers), once and micro (needs no Kafka) each select a section.
+//     live, run (concurrent handlers), once, forward and micro (needs no Kafka) each select a section.
 //   - CONTROL=idle runs only the rebalancing parts that match this regular expression: join, handover,
 //     kill9, cold and idle.
 //   - ROUNDS=7 is the number of times that each client reads each topic.

@@ -70,7 +70,7 @@ func (m *meter) result() result {
 	return result{
 		Mode: *mode, Messages: m.handled.Load(), Seconds: now.at.Sub(m.began).Seconds(), First: time.Duration(m.first.Load()).Seconds(),
 		CPU: now.cpu - before.cpu, Allocs: now.allocs - before.allocs, AllocBytes: now.allocBytes - before.allocBytes,
-		Switches: now.switches - before.switches, RSS: peakRSS(),
+		Switches: now.switches - before.switches, RSS: peakRSS("self"),
 	}
 }
 

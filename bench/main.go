@@ -18,7 +18,7 @@ var (
 	quick     = flag.Bool("quick", false, "fewer topics, half of the messages, and no verdict on p99 latencies")
 	embedded  = flag.Bool("embedded", false, "the brokers are those of -serve: fewer messages")
 	rounds    = flag.Int("rounds", 7, "how often each mode reads each of its topics")
-	topics    = flag.String("topics", "", "only these, with commas; run selects all topics for Run and RunBatch, once those for ExactlyOnce, live all live workloads, micro the library's benchmarks")
+	topics    = flag.String("topics", "", "only these, with commas; run selects all topics for Run and RunBatch, once those for ExactlyOnce, forward those for marshal forward, live all live workloads, micro the library's benchmarks")
 	library   = flag.String("library", "", "the test binary of the library's root package; empty: without its benchmarks")
 	released  = flag.String("released", "", "with -library: the same of the last release")
 	results   = flag.String("results", "", "add what is measured to this file, and show all that it has")
@@ -27,6 +27,8 @@ var (
 	profiles  = flag.String("profile", "", "write a CPU profile of each path into this folder, and print its costs")
 	inserted  = flag.String("insert", "", "with -markdown: only put this in, name=file")
 	classPath = flag.String("classpath", "", "the Java class path of parallelconsumer/Peer; empty: without Parallel Consumer")
+	command   = flag.String("command", "", "the marshal command; empty: without marshal forward")
+	python    = flag.String("python", "", "with -command: a Python that has confluent-kafka; empty: without that comparison")
 	secure    = flag.String("secure", "", "the address of the broker's listener with TLS and SASL; empty: without those workloads")
 	caFile    = flag.String("ca", "", "with -secure: the certificate of the broker's authority")
 	warmed    = flag.Bool("warmed", false, "the broker has served a benchmark before and needs no warm-up")
@@ -40,6 +42,9 @@ var (
 	live     = flag.String("live", "", "with -mode: the live workload, as JSON")
 	link     = flag.String("link", "", "with -live: the address of the relay that delays a secure workload")
 	cpuFile  = flag.String("cpuprofile", "", "with -mode: write a CPU profile there")
+
+	postTo   = flag.String("post", "", "post -n requests to this URL")
+	bodySize = flag.Int("size", 0, "with -post: the bytes of a request's body")
 )
 
 func main() {
@@ -61,6 +66,8 @@ func run(ctx context.Context) error {
 		return serve(ctx)
 	case *mode != "":
 		return readOnce(ctx)
+	case *postTo != "":
+		return postBare(*postTo)
 	case *profiles != "":
 		return profileAll(ctx)
 	case *inserted != "":
@@ -103,8 +110,8 @@ func measure(ctx context.Context) (err error) {
 	}
 	verdict, missed := verdicts(m, *quick)
 	plain := slices.DeleteFunc(slices.Clone(m.Topics), func(rs readings) bool { return rs.keyed() || rs.live() })
-	fmt.Printf("\n%s\n%s\n%s\n%s\n%s\n%s\n%s", tables(plain), runTable(m.Topics), batchTable(m.Topics), onceTable(m.Topics),
-		emitTable(m.Topics), liveTable(m.Topics), verdict)
+	fmt.Printf("\n%s\n%s\n%s\n%s\n%s\n%s\n%s\n%s", tables(plain), runTable(m.Topics), batchTable(m.Topics), onceTable(m.Topics),
+		emitTable(m.Topics), forwardTable(m.Topics), liveTable(m.Topics), verdict)
 	fmt.Printf("took %v\n", time.Since(begun).Round(time.Second))
 	if *markdown != "" {
 		if err := publish(m, plain); err != nil {
@@ -122,6 +129,7 @@ func publish(m measured, plain []readings) error {
 	sections := map[string]string{
 		"machine": machine(), "tables": summary(plain), "run": runTable(m.Topics), "live": liveTable(m.Topics),
 		"batch": batchTable(m.Topics), "once": onceTable(m.Topics), "emit": emitTable(m.Topics), "micro": microTable(m),
+		"forward": forwardTable(m.Topics),
 	}
 	if len(m.Topics) == 0 { // no broker was started
 		delete(sections, "machine")

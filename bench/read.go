@@ -125,7 +125,7 @@ func readOnce(ctx context.Context) error {
 	s := &sink{}
 	s.done = func() {
 		end := time.Now()
-		r := result{Mode: *mode, Group: group, Messages: s.n, Bytes: s.bytes, Sum: s.sum, CPU: cpu() - used, RSS: peakRSS()}
+		r := result{Mode: *mode, Group: group, Messages: s.n, Bytes: s.bytes, Sum: s.sum, CPU: cpu() - used, RSS: peakRSS("self")}
 		runtime.ReadMemStats(&after)
 		r.Seconds, r.First = end.Sub(begin).Seconds(), s.first.Sub(begin).Seconds()
 		r.Allocs, r.AllocBytes = after.Mallocs-before.Mallocs, after.TotalAlloc-before.TotalAlloc
@@ -149,9 +149,9 @@ func cpu() float64 {
 	return float64(u.Utime.Nano()+u.Stime.Nano()) / 1e9
 }
 
-// peakRSS is the largest resident size since this program was started, in MiB; getrusage would count what started it, too.
-func peakRSS() float64 {
-	status, err := os.ReadFile("/proc/self/status")
+// peakRSS is the largest resident size of a process, which is a PID or "self", in MiB; getrusage would count what started it, too.
+func peakRSS(process string) float64 {
+	status, err := os.ReadFile("/proc/" + process + "/status")
 	if err != nil {
 		return 0
 	}

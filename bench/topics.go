@@ -77,7 +77,7 @@ func keyedContents() []content {
 			c.Modes = append(c.Modes, jvmMode)
 		}
 	}
-	return slices.DeleteFunc(slices.Concat(cs, batchContents(), onceContents()), func(c content) bool { return !c.wanted() })
+	return slices.DeleteFunc(slices.Concat(cs, batchContents(), onceContents(), forwardContents()), func(c content) bool { return !c.wanted() })
 }
 
 var (
@@ -136,6 +136,8 @@ func (c content) section() string {
 		return "live"
 	case c.emits():
 		return "once"
+	case c.forwards():
+		return "forward"
 	case c.keyed():
 		return "run"
 	}
@@ -150,7 +152,7 @@ func (c content) wanted() bool {
 
 // checkSelection rejects a name in -topics that selects nothing.
 func checkSelection() error {
-	known := []string{"", "run", "once", "live", "micro"}
+	known := []string{"", "run", "once", "forward", "live", "micro"}
 	for _, c := range slices.Concat(contents(), keyedContents(), liveContents()) {
 		known = append(known, c.Name)
 	}

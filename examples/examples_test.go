@@ -22,7 +22,7 @@ import (
 const timeout, tick = time.Minute, 50 * time.Millisecond
 
 func build(t *testing.T, example string) string {
-	binary := filepath.Join(t.TempDir(), example)
+	binary := filepath.Join(t.TempDir(), filepath.Base(example))
 	out, err := exec.Command("go", "build", "-ldflags=-w", "-o", binary, "./"+example).CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	return binary

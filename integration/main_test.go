@@ -20,6 +20,7 @@ import (
 // TestMain: this program is its own worker processes too.
 func TestMain(m *testing.M) {
 	workers.Serve()
+	serveForwarder()
 	testutil.VerifyNoLeaks(m)
 }
 

@@ -30,10 +30,16 @@ type operator struct {
 	durations map[string][]time.Duration
 }
 
-func newOperator(t *testing.T) *operator {
-	o := &operator{binary: filepath.Join(t.TempDir(), "marshal"), durations: map[string][]time.Duration{}}
-	out, err := exec.Command("go", "build", "-o", o.binary, "../marshal").CombinedOutput()
+// buildCommand returns the path of a new marshal binary.
+func buildCommand(t *testing.T) string {
+	binary := filepath.Join(t.TempDir(), "marshal")
+	out, err := exec.Command("go", "build", "-o", binary, "../marshal").CombinedOutput()
 	require.NoError(t, err, "%s", out)
+	return binary
+}
+
+func newOperator(t *testing.T) *operator {
+	o := &operator{binary: buildCommand(t), durations: map[string][]time.Duration{}}
 	o.stage = open(t, ttl(4*time.Second), func(s *stage) { s.unwatched = true })
 	return o
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"runtime"
+	"strconv"
 	"testing"
 	"time"
 
@@ -93,4 +94,24 @@ func InBothClaimModes(t *testing.T, test func(t *testing.T, whole bool)) {
 			test(t, whole)
 		})
 	}
+}
+
+// ReservedAddr returns a loopback address for a server that stops and starts again. Its port is below those
+// that the system hands out, and a UDP socket keeps other tests from choosing it.
+func ReservedAddr(t testing.TB) string {
+	t.Helper()
+	for port := 14000; port < 15000; port++ {
+		addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(port))
+		lock, err := net.ListenPacket("udp", addr)
+		if err != nil {
+			continue
+		}
+		t.Cleanup(func() { lock.Close() })
+		if listener, err := net.Listen("tcp", addr); err == nil {
+			listener.Close()
+			return addr
+		}
+	}
+	t.Fatal("no free port")
+	return ""
 }

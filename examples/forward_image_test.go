@@ -1,0 +1,64 @@
+//go:build python
+
+package examples
+
+import (
+	"debug/elf"
+	"net/http"
+	"net/http/httptest"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// This needs no Docker. It runs the Dockerfile's build command, and then the binary as the manifest does.
+func TestForwardAsASidecar(t *testing.T) {
+	t.Parallel()
+	files := readAll(t, "docker/Dockerfile", "go.mod", "examples/kubernetes/forward.yaml")
+	assert.Contains(t, files["go.mod"], "\ngo "+regexp.MustCompile(`FROM golang:([\d.]+)`).FindStringSubmatch(files["docker/Dockerfile"])[1])
+	command := regexp.MustCompile(`(?m)^RUN (.*go build.*)`).FindStringSubmatch(files["docker/Dockerfile"])
+	require.NotNil(t, command)
+	binary := filepath.Join(t.TempDir(), "marshal")
+	builder := exec.Command("sh", "-c", strings.Replace(command[1], "/out/marshal", binary, 1))
+	builder.Dir = ".."
+	out, err := builder.CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	if runtime.GOOS == "linux" {
+		program, err := elf.Open(binary)
+		require.NoError(t, err)
+		defer program.Close()
+		assert.False(t, slices.ContainsFunc(program.Progs, func(p *elf.Prog) bool { return p.Type == elf.PT_INTERP }), "the image has no dynamic loader")
+	}
+
+	var requests atomic.Int64
+	service := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { requests.Add(1) }))
+	defer service.Close()
+	broker := newBroker(t)
+	produce(t, broker, "order", 0, 1)
+	local := strings.NewReplacer("kafka:9092", broker.Addrs()[0], "http://localhost:8080", service.URL, ":8081", "127.0.0.1:0")
+	args := []string{"-i"} // env starts with no variables
+	for _, v := range regexp.MustCompile(`{name: (MARSHAL_\w+), value: "(.*)"}`).FindAllStringSubmatch(files["examples/kubernetes/forward.yaml"], -1) {
+		args = append(args, v[1]+"="+local.Replace(v[2]))
+	}
+	args = append(args, binary)
+	for _, arg := range containerArgs(t, "forward.yaml") {
+		args = append(args, local.Replace(arg))
+	}
+	pod := start(t, "env", args...)
+	address := pod.await(`address="([^"]+)"`)[1]
+	require.EventuallyWithT(t, func(t *assert.CollectT) {
+		probe(t, address, "/ready")
+		assert.EqualValues(t, 2, requests.Load())
+	}, timeout, tick)
+	probe(t, address, "/live")
+	pod.stop()
+	assertNoLag(t, broker)
+}

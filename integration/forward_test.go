@@ -1,0 +1,103 @@
+//go:build integration
+
+package integration
+
+import (
+	"fmt"
+	"log"
+	"net/http"
+	"os"
+	"os/exec"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/testutil/workers"
+)
+
+const serviceVariable = "MARSHAL_TEST_SERVICE"
+
+// serveForwarder makes this process a service for marshal forward, if serviceVariable holds its address.
+// It replies with the position of each message, in two parts, so that a kill can cut a reply off.
+func serveForwarder() {
+	addr := os.Getenv(serviceVariable)
+	if addr == "" {
+		return
+	}
+	log.Fatal(http.ListenAndServe(addr, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprint(w, r.Header.Get("Marshal-Partition"), " ")
+		_ = http.NewResponseController(w).Flush()
+		time.Sleep(20 * time.Millisecond)
+		fmt.Fprint(w, r.Header.Get("Marshal-Offset"))
+	})))
+}
+
+// program is a process that a test can kill and start again.
+type program struct {
+	s    *stage
+	name string
+	args []string
+	env  []string
+	cmd  *exec.Cmd
+}
+
+func (p *program) start() {
+	out, err := os.OpenFile(workers.LogFile(p.s.dir, p.name), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+	require.NoError(p.s.t, err)
+	defer out.Close()
+	cmd := exec.CommandContext(p.s.t.Context(), p.args[0], p.args[1:]...)
+	cmd.Stderr, cmd.Env = out, p.env
+	require.NoError(p.s.t, cmd.Start())
+	p.s.t.Cleanup(func() { _ = cmd.Wait() })
+	p.cmd = cmd
+}
+
+func (p *program) kill() {
+	require.NoError(p.s.t, p.cmd.Process.Kill())
+	require.ErrorContains(p.s.t, p.cmd.Wait(), "killed", "%s had ended by itself", p.name)
+}
+
+func TestForwardersAndServicesAreKilledInTurn(t *testing.T) {
+	p := openPipeline(t)
+	letters := p.topic("letters", 1, nil)
+	command := buildCommand(t)
+	self, err := os.Executable()
+	require.NoError(t, err)
+
+	var forwarders, services []*program
+	for i := range 3 {
+		addr := testenv.ReservedAddr(t)
+		services = append(services, &program{s: p.stage, name: fmt.Sprint("service-", i), args: []string{self}, env: []string{serviceVariable + "=" + addr}})
+		forwarders = append(forwarders, &program{s: p.stage, name: fmt.Sprint("forwarder-", i), args: []string{
+			command, "forward", "-brokers", strings.Join(p.addrs, ","), "-group", p.group, "-topic", p.in, "-url", "http://" + addr,
+			"-output-topic", p.out, "-exactly-once", "-dead-letter-topic", letters, "-concurrency", "32",
+		}})
+		forwarders[i].start()
+		services[i].start()
+	}
+
+	// Each kill comes in the middle of new messages. A killed forwarder's partitions move after its lease.
+	for i := range 3 {
+		for _, victim := range []*program{services[i], forwarders[i]} {
+			p.balanced(3, inputPartitions)
+			before := p.fed
+			p.feed(2000)
+			p.wait("some outputs", func() bool { return p.count() > before })
+			victim.kill()
+			t.Logf("killed %s after %d of %d outputs", victim.name, p.count(), p.fed)
+			victim.start()
+			p.wait("the outputs after the kill of "+victim.name, func() bool { return p.count() >= p.fed })
+		}
+	}
+
+	for _, f := range forwarders {
+		require.NoError(t, f.cmd.Process.Signal(syscall.SIGTERM))
+		require.NoError(t, f.cmd.Wait())
+	}
+	p.check()
+	require.Positive(t, p.said("the connection broke")+p.said("cannot connect to the service"))
+}

@@ -1,0 +1,295 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/testutil"
+)
+
+// parseForwardWith parses a command line, with variables such as "MARSHAL_ID=a".
+func parseForwardWith(args string, variables ...string) (*forwardSettings, *tool, error) {
+	t := newTool("forward", aboutForward, io.Discard, io.Discard)
+	s, err := parseForward(t, strings.Fields(args), func(name string) string {
+		for _, v := range variables {
+			if value, ok := strings.CutPrefix(v, name+"="); ok {
+				return value
+			}
+		}
+		return ""
+	})
+	return s, t, err
+}
+
+const forwardFlags = "-brokers localhost:9092 -group billing -topic orders -url http://localhost:8080/orders "
+
+func TestForwardDefaultsToTheLimitsOfTheReadme(t *testing.T) {
+	s, _, err := parseForwardWith(forwardFlags)
+	require.NoError(t, err)
+	readme, err := os.ReadFile("../README.md")
+	require.NoError(t, err)
+	for _, option := range []string{
+		fmt.Sprintf("Concurrency: +%d,", s.runOptions.Concurrency),
+		fmt.Sprintf("MaxAttempts: +%d,", s.runOptions.MaxAttempts),
+		fmt.Sprintf(`\tTimeout: +%v \* time.Second,`, s.service.Timeout.Seconds()),
+		fmt.Sprintf(`DrainTimeout: +%v \* time.Second,`, s.consumerOptions.DrainTimeout.Seconds()),
+	} {
+		assert.Regexp(t, option, string(readme))
+	}
+	assert.Equal(t, time.Hour, s.runOptions.MaxOutage)
+	assert.Empty(t, s.runOptions.DeadLetterTopic)
+	assert.Empty(t, s.listen)
+
+	other, _, err := parseForwardWith(forwardFlags)
+	require.NoError(t, err)
+	assert.NotEqual(t, s.id, other.id)
+}
+
+func TestForwardReadsVariablesAndFlagsWin(t *testing.T) {
+	s, tool, err := parseForwardWith("-concurrency 3 -exactly-once=false",
+		"MARSHAL_BROKERS=localhost:1", "MARSHAL_GROUP=billing", "MARSHAL_TOPIC=b, a,b", "MARSHAL_URL=https://localhost/in\n", "MARSHAL_ID=pod-1",
+		"MARSHAL_CONCURRENCY=not read", "MARSHAL_EXACTLY_ONCE=true", "MARSHAL_DEAD_LETTER_TOPIC=dlq", "MARSHAL_LOG_TOPIC=coordination",
+		"MARSHAL_ORDER=partition", "MARSHAL_START=2026-01-31T08:00:00Z", "MARSHAL_REQUEST_TIMEOUT=2 min", "MARSHAL_RATE=0.5", "MARSHAL_MAX_ATTEMPTS=")
+	require.NoError(t, err)
+	assert.Equal(t, []string{"a", "b"}, s.topics)
+	assert.Equal(t, "pod-1", s.id)
+	assert.Equal(t, "https://localhost/in", s.service.URL.String())
+	assert.Equal(t, "coordination", *tool.topic)
+	assert.Equal(t, marshal.RunOptions{
+		Concurrency: 3, Order: marshal.OrderByPartition, MaxAttempts: 5, MaxOutage: time.Hour, RateLimit: 0.5, DeadLetterTopic: "dlq",
+	}, s.runOptions)
+	assert.Equal(t, marshal.ConsumerOptions{
+		StartOffset: marshal.StartAt(time.Date(2026, 1, 31, 8, 0, 0, 0, time.UTC)), DrainTimeout: 125 * time.Second,
+	}, s.consumerOptions)
+
+	_, _, err = parseForwardWith(forwardFlags, "MARSHAL_MAX_OUTAGE=30")
+	assert.ErrorContains(t, err, "MARSHAL_MAX_OUTAGE: -max-outage")
+}
+
+func TestOnlyForwardReadsTheNewVariables(t *testing.T) {
+	t.Setenv("MARSHAL_GROUP", "billing")
+	code, _, errs := runs("why", "-brokers", testenv.RefusingAddr(t))
+	assert.Equal(t, 2, code)
+	assert.Contains(t, errs, "-group is required")
+}
+
+func TestForwardRefusesBadFlags(t *testing.T) {
+	const connection = "-brokers localhost:9092 -group billing "
+	for args, says := range map[string]string{
+		connection + "-topic orders":                                  "-url is required",
+		connection + "-topic , -url http://localhost":                 "-topic is required",
+		connection + "-topic a/b -url http://localhost":               `-topic "a/b"`,
+		connection + "-topic orders -url localhost:8080":              "-url: use an http or https URL",
+		connection + "-topic orders -url http://a:secret%zz@host":     "-url: use an http or https URL",
+		connection + "-topic orders -url http://a:secret@host:99999/": "-url: the port",
+		forwardFlags + "-order random":                                "-order",
+		forwardFlags + "-start sometime":                              "-start",
+		forwardFlags + "-concurrency 0":                               "-concurrency 0",
+		forwardFlags + "-request-timeout 0s":                          "-request-timeout",
+		forwardFlags + "-request-timeout 1h":                          "-request-timeout",
+		forwardFlags + "-max-attempts -1":                             "-max-attempts",
+		forwardFlags + "-max-outage -1s":                              "-max-outage",
+		forwardFlags + "-rate NaN":                                    "-rate",
+		forwardFlags + "-content-type json":                           "-content-type",
+		forwardFlags + "-exactly-once":                                "needs -output-topic",
+		forwardFlags + "-output-topic orders":                         "-topic and -output-topic both name orders",
+		forwardFlags + "-output-topic __marshal":                      "-log-topic and -output-topic",
+		forwardFlags + "-output-topic a,b":                            `-output-topic "a,b"`,
+		forwardFlags + "-dead-letter-topic orders":                    "-topic and -dead-letter-topic",
+		forwardFlags + "-header-file missing":                         "-header-file",
+	} {
+		_, _, err := parseForwardWith(args)
+		require.ErrorAs(t, err, new(*usageError), args)
+		assert.ErrorContains(t, err, says, args)
+		assert.NotContains(t, err.Error(), "secret")
+	}
+}
+
+// forwarder is a forward command that runs in this process.
+type forwarder struct {
+	stderr *sharedWriter
+	signal func()            // like SIGTERM
+	stop   func() (code int) // signals, and waits for the end
+}
+
+func startForwarder(t *testing.T, args ...string) *forwarder {
+	ctx, cancel := context.WithCancel(t.Context())
+	w, code := &forwarder{stderr: &sharedWriter{w: new(bytes.Buffer)}, signal: cancel}, make(chan int, 1)
+	go func() { code <- run(ctx, append([]string{"forward"}, args...), io.Discard, w.stderr) }()
+	w.stop = sync.OnceValue(func() int { cancel(); return <-code })
+	t.Cleanup(func() {
+		if w.stop(); t.Failed() {
+			t.Log(w.log())
+		}
+	})
+	return w
+}
+
+func (w *forwarder) log() string {
+	w.stderr.mu.Lock()
+	defer w.stderr.mu.Unlock()
+	return w.stderr.w.(*bytes.Buffer).String()
+}
+
+// forward starts a service, and a forwarder of the fleet's 120 messages to it.
+func (f *fleet) forward(service http.HandlerFunc, args ...string) *forwarder {
+	server := httptest.NewServer(service)
+	f.t.Cleanup(server.Close)
+	return startForwarder(f.t, append(args, "-brokers", f.Addrs()[0], "-group", "orders", "-topic", "orders", "-url", server.URL+"/in?key=secret")...)
+}
+
+// whySays waits until the output of why has a text, and returns it.
+func (f *fleet) whySays(text string) (out string) {
+	f.t.Helper()
+	require.EventuallyWithT(f.t, func(t *assert.CollectT) {
+		_, out, _ = f.command("why", "-group", "orders")
+		assert.Contains(t, out, text)
+	}, 3*patience, 200*time.Millisecond)
+	return out
+}
+
+func (f *fleet) size(topic string) int64 {
+	_, end, err := f.Offsets(topic, 0)
+	assert.NoError(f.t, err)
+	return end
+}
+
+func TestForwardWritesRepliesAndDeadLettersAndReplays(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t, testutil.WithTopic("invoices", 1), testutil.WithTopic("dlq", 1))
+	w := f.forward(func(w http.ResponseWriter, r *http.Request) {
+		switch place := r.Header.Get("Marshal-Partition") + "/" + r.Header.Get("Marshal-Offset"); {
+		case place == "0/3" && r.Header.Get("Marshal-Replay") == "":
+			http.Error(w, "no such customer", http.StatusUnprocessableEntity)
+		case place == "0/4" && r.Header.Get("Marshal-Attempt") == "1":
+			w.WriteHeader(http.StatusInternalServerError)
+		case strings.HasPrefix(place, "0/"):
+			fmt.Fprint(w, "invoice ", place)
+		}
+	}, "-output-topic", "invoices", "-dead-letter-topic", "dlq", "-listen", "127.0.0.1:0", "-o", "json")
+	f.waits("the replies and the dead letter", func() bool { return f.size("invoices") == 19 && f.size("dlq") == 1 })
+
+	probes := regexp.MustCompile(`"address":"([^"]+)"`).FindStringSubmatch(w.log())
+	require.NotNil(t, probes)
+	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+	for _, path := range []string{"/live", "/ready"} {
+		response, err := client.Get("http://" + probes[1] + path)
+		require.NoError(t, err)
+		response.Body.Close()
+		assert.Equal(t, http.StatusOK, response.StatusCode, path)
+	}
+
+	f.whySays("Dead letters: 1 waiting")
+	_, out, _ := f.command("deadletters", "-group", "orders")
+	assert.Contains(t, out, `422 Unprocessable Entity: "no such customer"`)
+	code, _, errs := f.command("replay", "-group", "orders")
+	require.Zero(t, code, errs)
+	assert.EqualValues(t, 20, f.size("invoices"))
+
+	require.Zero(t, w.stop())
+	assert.NotContains(t, w.log(), "secret")
+	type line struct {
+		Msg          string
+		Handled      int
+		DeadLettered int `json:"dead_lettered"`
+	}
+	var lines []line
+	for text := range strings.Lines(w.log()) {
+		var l line
+		require.NoError(t, json.Unmarshal([]byte(text), &l), text)
+		lines = append(lines, l)
+	}
+	assert.Equal(t, "forwarding messages", lines[0].Msg)
+	assert.True(t, slices.Contains(lines, line{"stopped forwarding", 120, 1}))
+}
+
+func TestForwardWaitsForTheRightCredential(t *testing.T) {
+	t.Parallel()
+	f, path := newFleet(t, testutil.WithTopic("dlq", 1)), filepath.Join(t.TempDir(), "headers")
+	require.NoError(t, os.WriteFile(path, []byte("Authorization: Bearer old-secret\n"), 0o600))
+	var accepted atomic.Int64
+	w := f.forward(func(w http.ResponseWriter, r *http.Request) {
+		if got := r.Header.Get("Authorization"); got != "Bearer new-secret" {
+			http.Error(w, "expired: "+got, http.StatusUnauthorized)
+			return
+		}
+		accepted.Add(1)
+	}, "-header-file", path, "-dead-letter-topic", "dlq", "-max-attempts", "1", "-max-outage", "0s", "-v")
+
+	assert.Contains(t, f.whySays("Probably a wrong URL or credential"), "ERROR postponed")
+	assert.Contains(t, w.log(), "probably a wrong URL or credential")
+
+	require.NoError(t, os.WriteFile(path, []byte("Authorization: Bearer new-secret\n"), 0o600))
+	require.Eventually(t, func() bool { return accepted.Load() == 120 }, 3*patience, 5*time.Millisecond)
+	assert.Zero(t, f.size("dlq"))
+	assert.NotContains(t, w.log(), "secret")
+}
+
+func TestForwardWithoutADeadLetterTopicSaysSoFirst(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t)
+	w := f.forward(func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("Marshal-Partition") == "2" && r.Header.Get("Marshal-Offset") == "7" {
+			w.WriteHeader(http.StatusBadRequest)
+		}
+	})
+	f.whySays("ERROR blocked: orders/2")
+	first, _, _ := strings.Cut(w.log(), "\n")
+	assert.Contains(t, first, "no dead-letter topic, so a bad message blocks its key")
+	f.waits("a line of progress", func() bool { return regexp.MustCompile(`msg=progress .*handled=119 `).MatchString(w.log()) })
+	assert.Zero(t, w.stop())
+}
+
+func TestForwardDrainsWhileTheServiceStops(t *testing.T) {
+	t.Parallel()
+	f, stopping := newFleet(t, testutil.WithTopic("dlq", 1)), make(chan struct{})
+	var requests atomic.Int64
+	w := f.forward(func(_ http.ResponseWriter, r *http.Request) {
+		requests.Add(1)
+		<-stopping
+		if r.Header.Get("Marshal-Partition") != "0" {
+			panic(http.ErrAbortHandler)
+		}
+	}, "-order", "partition", "-dead-letter-topic", "dlq", "-max-attempts", "1", "-max-outage", "0s")
+	release := sync.OnceFunc(func() { close(stopping) })
+	defer release()
+	f.waits("a request for each partition", func() bool { return requests.Load() == 6 })
+
+	w.signal()
+	release()
+	assert.Zero(t, w.stop())
+	assert.Zero(t, f.size("dlq"))
+	for partition := range int32(6) {
+		committed, _, err := f.Committed("orders", "orders", partition)
+		require.NoError(t, err)
+		assert.Equal(t, partition == 0, committed > 0, "partition %d", partition)
+	}
+}
+
+func TestForwardWithoutKafka(t *testing.T) {
+	t.Parallel()
+	args := []string{"-brokers", testenv.RefusingAddr(t), "-group", "g", "-topic", "orders", "-url", "http://" + testenv.RefusingAddr(t)}
+	assert.Zero(t, startForwarder(t, args...).stop(), "a signal while it connects")
+	code, _, errs := runs(append([]string{"forward", "-timeout", "100ms"}, args...)...)
+	assert.Equal(t, 3, code)
+	assert.Contains(t, errs, "cannot connect to")
+}

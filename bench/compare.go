@@ -78,7 +78,7 @@ func readTopic(ctx context.Context, java *jvm, c content, rounds int) (rs readin
 			}
 			round[m] = r
 			if c.forwards() {
-				fmt.Printf("%s round %d  %-18s %6.0f/s\n", c.Name, i+1, m, rate(r))
+				fmt.Printf("%s round %d  %-20s %6.0f/s\n", c.Name, i+1, m, rate(r))
 				continue
 			}
 			fmt.Printf("%s round %d  %-18s %6.3f M/s  %6.3f CPU s/M", c.Name, i+1, m, rate(r)/1e6, cpuPerMillion(r))

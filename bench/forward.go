@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -22,6 +23,7 @@ import (
 const (
 	forwardMode       = "marshal-forward"
 	bareMode          = "bare-http"
+	bodyOnlyMode      = "bare-http-body-only"
 	forwardPythonMode = "forward-python"
 	pollLoopMode      = "confluent-python"
 
@@ -35,7 +37,7 @@ func forwardContents() []content {
 	}
 	// The smaller backlog already exceeds MaxBufferedBytes, which a worker may fill.
 	cs := []content{
-		{Name: "forward_noop", Size: 100, N: 200_000, Modes: []string{forwardMode, bareMode}},
+		{Name: "forward_noop", Size: 100, N: 200_000, Modes: []string{forwardMode, bareMode, bodyOnlyMode}},
 		{Name: "forward_backlog", Size: 2048, N: 60_000, Modes: []string{forwardMode}},
 		{Name: "forward_backlog_10x", Size: 2048, N: 600_000, Modes: []string{forwardMode}},
 	}
@@ -103,12 +105,13 @@ func forwardOnce(ctx context.Context, mode string, c content) (result, error) {
 	service := &noopService{total: c.N, done: make(chan result, 1)}
 	server := httptest.NewServer(service)
 	defer server.Close()
-	if mode == bareMode {
+	if mode != forwardMode {
 		self, err := os.Executable()
 		if err != nil {
 			return result{}, err
 		}
-		if out, err := exec.CommandContext(ctx, self, "-post", server.URL, "-n", fmt.Sprint(c.N), "-size", fmt.Sprint(c.Size)).CombinedOutput(); err != nil {
+		loop := exec.CommandContext(ctx, self, "-post", server.URL, "-mode", mode, "-topic", c.topic(), "-n", fmt.Sprint(c.N), "-size", fmt.Sprint(c.Size))
+		if out, err := loop.CombinedOutput(); err != nil {
 			return result{}, fmt.Errorf("%w: %s", err, out)
 		}
 		return service.await(ctx)
@@ -167,20 +170,38 @@ func withForwarder(ctx context.Context, group string, c content, url string, mea
 	return r, nil
 }
 
-// postBare is the upper bound for marshal forward: goroutines that post one body in a loop, with no headers
-// of their own and no timeout.
+// postBare is the upper bound for marshal forward: goroutines that post one fixed request in a loop, with
+// no timeout. In bareMode it has the headers of a forwarded message, which the service must parse too.
 func postBare(url string) error {
-	client := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: forwardConcurrency, DisableCompression: true}}
-	body, errs := make([]byte, *bodySize), make([]error, forwardConcurrency)
+	header := http.Header{"Content-Type": {"application/octet-stream"}}
+	if *mode == bareMode {
+		maps.Copy(header, http.Header{
+			"Marshal-Topic": {*topic}, "Marshal-Partition": {"1"}, "Marshal-Offset": {"25000"}, "Marshal-Token": {"10"},
+			"Marshal-Attempt": {"1"}, "Marshal-Key": {"00005000"}, "Ce-Specversion": {"1.0"}, "Ce-Type": {"marshal.message"},
+			"Ce-Id": {fmt.Sprint(*topic, "/1/25000/", int64(writtenAt))}, "Ce-Source": {"/topics/" + *topic},
+		})
+	}
+	transport, body := &http.Transport{MaxIdleConnsPerHost: forwardConcurrency, DisableCompression: true}, make([]byte, *bodySize)
+	post := func() error {
+		request, err := http.NewRequest(http.MethodPost, url, bytes.NewReader(body))
+		if err != nil {
+			return err
+		}
+		request.Header = header
+		response, err := transport.RoundTrip(request)
+		if err != nil {
+			return err
+		}
+		return response.Body.Close()
+	}
+
+	errs := make([]error, forwardConcurrency)
 	var sent atomic.Int64
 	var posting sync.WaitGroup
 	for i := range errs {
 		posting.Go(func() {
 			for errs[i] == nil && sent.Add(1) <= *total {
-				var response *http.Response
-				if response, errs[i] = client.Post(url, "application/octet-stream", bytes.NewReader(body)); errs[i] == nil {
-					response.Body.Close()
-				}
+				errs[i] = post()
 			}
 		})
 	}

@@ -43,7 +43,7 @@ var (
 	link     = flag.String("link", "", "with -live: the address of the relay that delays a secure workload")
 	cpuFile  = flag.String("cpuprofile", "", "with -mode: write a CPU profile there")
 
-	postTo   = flag.String("post", "", "post -n requests to this URL")
+	postTo   = flag.String("post", "", "with -mode: post -n requests to this URL, instead of reading a topic")
 	bodySize = flag.Int("size", 0, "with -post: the bytes of a request's body")
 )
 
@@ -64,10 +64,10 @@ func run(ctx context.Context) error {
 	switch {
 	case *serving:
 		return serve(ctx)
-	case *mode != "":
-		return readOnce(ctx)
 	case *postTo != "":
 		return postBare(*postTo)
+	case *mode != "":
+		return readOnce(ctx)
 	case *profiles != "":
 		return profileAll(ctx)
 	case *inserted != "":

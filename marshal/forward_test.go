@@ -255,8 +255,9 @@ func TestForwardWithoutADeadLetterTopicSaysSoFirst(t *testing.T) {
 	f.whySays("ERROR blocked: orders/2")
 	first, _, _ := strings.Cut(w.log(), "\n")
 	assert.Contains(t, first, "no dead-letter topic, so a bad message blocks its key")
-	f.waits("a line of progress", func() bool { return regexp.MustCompile(`msg=progress .*handled=119 `).MatchString(w.log()) })
+	f.waits("a line of progress", func() bool { return strings.Contains(w.log(), "msg=progress") })
 	assert.Zero(t, w.stop())
+	assert.Regexp(t, `msg="stopped forwarding" .*handled=119 `, w.log())
 }
 
 func TestForwardDrainsWhileTheServiceStops(t *testing.T) {

@@ -2,6 +2,8 @@ package forward
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"fmt"
 	"io"
 	"net"
@@ -181,6 +183,21 @@ func TestWithoutAConnectionTheWorkerWaits(t *testing.T) {
 	for _, address := range []string{"http://" + testenv.RefusingAddr(t), untrusted.URL, "http://" + forwarded.Addr().String()} {
 		assert.Equal(t, "worker waits", effect(forwarderTo(t, address).Handle(t.Context(), message(0, ""))), address)
 	}
+}
+
+func TestHTTPS(t *testing.T) {
+	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.Proto) }))
+	server.EnableHTTP2 = true
+	server.TLS = &tls.Config{NextProtos: []string{"h2", "http/1.1"}}
+	server.StartTLS()
+	defer server.Close()
+	f := forwarderTo(t, server.URL)
+	f.client.pooled.TLSClientConfig = &tls.Config{RootCAs: x509.NewCertPool()}
+	f.client.pooled.TLSClientConfig.RootCAs.AddCert(server.Certificate())
+
+	m := message(0, "value")
+	require.NoError(t, f.Handle(t.Context(), m))
+	assert.Equal(t, []marshal.Output{{Topic: "invoices", Value: []byte("HTTP/1.1")}}, m.Emitted())
 }
 
 func TestATimeoutIsAnAttemptOnlyOnceConnected(t *testing.T) {

@@ -65,15 +65,18 @@ func TestSuspectsBelongToAClaim(t *testing.T) {
 }
 
 func TestAConnectionThatWasClosedWhileIdleIsNoFailure(t *testing.T) {
-	var requests atomic.Int64
-	f := serve(t, func(w http.ResponseWriter, r *http.Request) {
-		if requests.Add(1) == 2 { // to the client, this is a close that has crossed its request
-			hangUp(w, r, "")
+	synctest.Test(t, func(t *testing.T) {
+		var requests atomic.Int64
+		f := serveInMemory(t, func(w http.ResponseWriter, r *http.Request) {
+			if requests.Add(1) == 2 { // to the client, this is a close that has crossed its request
+				hangUp(w, r, "")
+			}
+		})
+		for offset := range int64(3) {
+			assert.NoError(t, f.Handle(t.Context(), message(offset, "value")))
 		}
+		assert.EqualValues(t, 4, requests.Load())
 	})
-	for offset := range int64(3) {
-		assert.NoError(t, f.Handle(t.Context(), message(offset, "value")))
-	}
 }
 
 // slowService takes 20 s for a request, and drops the first request of each offset below 100.

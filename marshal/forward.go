@@ -194,10 +194,3 @@ func (w *forwardWorker) serveProbes(ctx context.Context, listener net.Listener, 
 		w.log.WithError(err).Error("cannot serve the probes")
 	}
 }
-
-// explainForwarding rewrites the advice for the problems that forwarders report.
-func explainForwarding(problems []marshal.Problem) {
-	for i := range problems {
-		forward.Explain(&problems[i])
-	}
-}

@@ -100,8 +100,7 @@ func state(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 			return err
 		}
 		for i := range states {
-			t.completeCommands(states[i].Problems)
-			explainForwarding(states[i].Problems)
+			t.completeAdvice(states[i].Problems)
 		}
 		if !at.IsZero() && !t.json() {
 			fmt.Fprintf(stdout, "State at %s (%s); END and LAG are estimated from message timestamps.\n\n", at.Format("2006-01-02T15:04:05.000Z07:00"), ago(time.Now(), at))

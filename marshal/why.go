@@ -66,8 +66,7 @@ func why(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		if err != nil {
 			return queryError(err)
 		}
-		t.completeCommands(d.Problems)
-		explainForwarding(d.Problems)
+		t.completeAdvice(d.Problems)
 		letters := t.countLetters(ctx, admin, *group, *topic, int32(*partition))
 		if t.json() {
 			return printJSON(stdout, struct {
@@ -95,8 +94,7 @@ func (t *tool) explainGroup(ctx context.Context, admin *marshal.Admin, group, to
 		s.Keys = slices.DeleteFunc(s.Keys, func(k marshal.KeyLag) bool { return k.Topic != topic })
 		s.Problems = slices.DeleteFunc(s.Problems, func(p marshal.Problem) bool { return p.Topic != "" && p.Topic != topic })
 	}
-	t.completeCommands(s.Problems)
-	explainForwarding(s.Problems)
+	t.completeAdvice(s.Problems)
 	letters := t.countLetters(ctx, admin, group, topic, marshal.AllPartitions)
 	if t.json() {
 		return printJSON(t.stdout, struct {

@@ -42,7 +42,7 @@ type client struct {
 	responding atomic.Bool
 }
 
-// unwatched is the key of a context value that turns client.watch off.
+// unwatched is the key of a context value that turns watch off.
 type unwatched struct{}
 
 func newClient(config Config) *client {

@@ -11,7 +11,7 @@ import (
 	"github.com/IBM/sarama"
 
 	"github.com/kafka-marshal/marshal/internal/control"
-	"github.com/kafka-marshal/marshal/internal/deadletter"
+	"github.com/kafka-marshal/marshal/internal/deadletters"
 	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/extension"
 	"github.com/kafka-marshal/marshal/internal/lease"
@@ -66,8 +66,8 @@ func (a *Admin) DeadLetters(ctx context.Context, group string, filter DeadLetter
 				return err
 			}
 			found := false
-			err = backlog.Read(ctx, func(w deadletter.Waiting) bool {
-				if !deadletter.Filter(filter).Match(w) {
+			err = backlog.Read(ctx, func(w deadletters.Waiting) bool {
+				if !deadletters.Filter(filter).Match(w) {
 					return true
 				}
 				l := &DeadLetter{
@@ -157,12 +157,12 @@ const maxNotReplayed = 100
 // waits for partitions that are paused or have no owner. It returns [ErrMemberTooOld] if an owner
 // cannot replay. A message that cannot be replayed is counted in the result, and is not an error.
 func (a *Admin) Replay(ctx context.Context, group string, filter DeadLetterFilter, o ReplayOptions) (ReplayResult, error) {
-	return a.runReplay(ctx, group, o, func(ctx context.Context) (*deadletter.Plan, error) {
+	return a.runReplay(ctx, group, o, func(ctx context.Context) (*deadletters.Plan, error) {
 		backlog, err := a.backlog(ctx, group, filter.DeadLetterTopic)
 		if err != nil {
 			return nil, err
 		}
-		plan, err := backlog.Plan(ctx, deadletter.MaxReplay, deadletter.Filter(filter).Match, checkTopicName)
+		plan, err := backlog.Plan(ctx, deadletters.MaxReplay, deadletters.Filter(filter).Match, checkTopicName)
 		return plan, a.searchError(ctx, filter, plan.Len() > 0, err)
 	})
 }
@@ -172,15 +172,15 @@ func (a *Admin) Replay(ctx context.Context, group string, filter DeadLetterFilte
 // every call. That undoes [Admin.Skip] and [Admin.Discard], and serves users of
 // [RunOptions.OnDeadLetter].
 func (a *Admin) ReplayMessage(ctx context.Context, group, topic string, partition int32, offset int64, o ReplayOptions) (ReplayResult, error) {
-	return a.runReplay(ctx, group, o, func(ctx context.Context) (plan *deadletter.Plan, err error) {
+	return a.runReplay(ctx, group, o, func(ctx context.Context) (plan *deadletters.Plan, err error) {
 		backlog, err := a.backlog(ctx, group, "")
-		if missing, ok := errors.AsType[*NotFoundError](err); ok && missing.Kind == "topic" || errors.Is(err, deadletter.ErrNoTopic) {
-			backlog, err = &deadletter.Backlog{}, nil
+		if missing, ok := errors.AsType[*NotFoundError](err); ok && missing.Kind == "topic" || errors.Is(err, deadletters.ErrNoTopic) {
+			backlog, err = &deadletters.Backlog{}, nil
 		}
 		if err != nil {
 			return nil, err
 		}
-		plan, err = backlog.Plan(ctx, deadletter.MaxReplay, func(w deadletter.Waiting) bool {
+		plan, err = backlog.Plan(ctx, deadletters.MaxReplay, func(w deadletters.Waiting) bool {
 			return w.Source.Topic == topic && w.Source.Partition == partition && w.Source.Offset == offset
 		}, checkTopicName)
 		if err != nil || plan.Len() > 0 {
@@ -215,7 +215,7 @@ func (a *Admin) Discard(ctx context.Context, group string, filter DeadLetterFilt
 		if err != nil {
 			return err
 		}
-		plan, err := backlog.Discards(ctx, deadletter.Filter(filter).Match, r.By, o.Reason)
+		plan, err := backlog.Discards(ctx, deadletters.Filter(filter).Match, r.By, o.Reason)
 		d.Records, r.Selected, r.Replaying = plan.Records, plan.Selected, plan.Replaying
 		if err != nil || len(d.Records) == 0 {
 			return a.searchError(ctx, filter, r.Selected > 0, err)
@@ -233,7 +233,7 @@ func (a *Admin) Discard(ctx context.Context, group string, filter DeadLetterFilt
 
 // backlog finds a group's dead-letter topics, unless one is given, and fixes their ends. It passes
 // over a topic that was deleted, if the group has another.
-func (a *Admin) backlog(ctx context.Context, group, topic string) (*deadletter.Backlog, error) {
+func (a *Admin) backlog(ctx context.Context, group, topic string) (*deadletters.Backlog, error) {
 	replays, err := a.replayState(ctx, group)
 	if err != nil {
 		return nil, err
@@ -242,8 +242,8 @@ func (a *Admin) backlog(ctx context.Context, group, topic string) (*deadletter.B
 	if topic == "" {
 		topics = replays.LetterTopics()
 	}
-	b := &deadletter.Backlog{Client: a.cluster.client, Group: group, Marks: replays, Requested: replays.Requested()}
-	missing := fmt.Errorf("marshal: group %s: %w", diag.Printable(group), deadletter.ErrNoTopic)
+	b := &deadletters.Backlog{Client: a.cluster.client, Group: group, Marks: replays, Requested: replays.Requested()}
+	missing := fmt.Errorf("marshal: group %s: %w", diag.Printable(group), deadletters.ErrNoTopic)
 	for _, name := range topics {
 		spans, err := a.findTopic(ctx, name, true)
 		if _, ok := errors.AsType[*NotFoundError](err); ok {
@@ -275,9 +275,9 @@ func (a *Admin) searchError(ctx context.Context, filter DeadLetterFilter, found 
 	return nil // the search itself succeeded
 }
 
-func (a *Admin) runReplay(ctx context.Context, group string, o ReplayOptions, choose func(context.Context) (*deadletter.Plan, error)) (ReplayResult, error) {
+func (a *Admin) runReplay(ctx context.Context, group string, o ReplayOptions, choose func(context.Context) (*deadletters.Plan, error)) (ReplayResult, error) {
 	base := ReplayResult{By: cmp.Or(o.By, operatorName()), Superseded: -1, NotReplayed: []UnreplayedMessage{}, Partitions: []ControlledPartition{}}
-	request, progress := &deadletter.Request{}, control.ReplayProgress{}
+	request, progress := &deadletters.Request{}, control.ReplayProgress{}
 	err := a.call(ctx, func(ctx context.Context) error {
 		plan, err := choose(ctx)
 		compare := o.DryRun || o.OmitSuperseded
@@ -305,7 +305,7 @@ func (a *Admin) runReplay(ctx context.Context, group string, o ReplayOptions, ch
 }
 
 // with returns a copy of r that includes the outcomes so far.
-func (r ReplayResult) with(request *deadletter.Request, p control.ReplayProgress) ReplayResult {
+func (r ReplayResult) with(request *deadletters.Request, p control.ReplayProgress) ReplayResult {
 	counts := map[extension.ReplayOutcome]*int{
 		extension.ReplayPending: &r.Pending, extension.ReplayHandled: &r.Handled, extension.ReplayFailedAgain: &r.FailedAgain,
 		extension.ReplaySkipped: &r.Skipped, extension.ReplayDiffers: &r.Differs, extension.ReplayGone: &r.Gone,
@@ -320,6 +320,6 @@ func (r ReplayResult) with(request *deadletter.Request, p control.ReplayProgress
 	for _, w := range p.Waiting {
 		r.Partitions = append(r.Partitions, ControlledPartition{Topic: w.Key.Topic, Partition: w.Key.Partition, Client: w.Client})
 	}
-	r.Recorded, r.Notes = p.Recorded, deadletter.Obstacles(p)
+	r.Recorded, r.Notes = p.Recorded, deadletters.Obstacles(p)
 	return r
 }

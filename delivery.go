@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/member"
+	"github.com/kafka-marshal/marshal/internal/instant"
 	"github.com/kafka-marshal/marshal/internal/monitor"
 )
 
@@ -99,7 +99,7 @@ func (d readDelivery) stop() { d.requeue() }
 // monotonic clock and on the wall clock. Delivery reads nothing else of the member.
 type leaseDeadline struct{ mono, wall atomic.Int64 }
 
-func (d *leaseDeadline) validAt(now member.Now) bool {
+func (d *leaseDeadline) validAt(now instant.Reading) bool {
 	return int64(now.Mono) < d.mono.Load() && int64(now.Wall) < d.wall.Load()
 }
 

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal"
-	"github.com/kafka-marshal/marshal/internal/deadletter"
+	"github.com/kafka-marshal/marshal/internal/deadletters"
 )
 
 const aboutDeadLetters = `
@@ -68,7 +68,7 @@ func deadLetters(ctx context.Context, args []string, stdout, stderr io.Writer) e
 
 // listError selects the exit code of a failed listing, as queryError does.
 func (t *letterTool) listError(ctx context.Context, err error) error {
-	if missing, ok := errors.AsType[*marshal.NotFoundError](err); ok && missing.Kind != "group" || errors.Is(err, deadletter.ErrNoTopic) {
+	if missing, ok := errors.AsType[*marshal.NotFoundError](err); ok && missing.Kind != "group" || errors.Is(err, deadletters.ErrNoTopic) {
 		return t.explain(ctx, err)
 	}
 	return &unreadableError{t.explain(ctx, err)}
@@ -97,7 +97,7 @@ func (t *letterTool) export(ctx context.Context, admin *marshal.Admin, letters i
 }
 
 func (t *letterTool) summarize(ctx context.Context, admin *marshal.Admin, letters iter.Seq2[*marshal.DeadLetter, error]) error {
-	var summary deadletter.Summary
+	var summary deadletters.Summary
 	total, replaying := 0, 0
 	for l, err := range letters {
 		if err != nil {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/deadletter"
+	"github.com/kafka-marshal/marshal/internal/deadletters"
 	"github.com/kafka-marshal/marshal/internal/diagnose"
 )
 
@@ -38,12 +39,12 @@ func (t *letterTool) findNearest(ctx context.Context, admin *marshal.Admin) (tot
 	if !t.isFiltered() {
 		return 0, nil
 	}
-	nearest, namesLetterTopic := deadletter.NewNearest(deadletter.Filter(t.filter)), false
+	nearest, namesLetterTopic := deadletters.NewNearest(deadletters.Filter(t.filter)), false
 	for l, err := range admin.DeadLetters(ctx, t.group, marshal.DeadLetterFilter{DeadLetterTopic: t.filter.DeadLetterTopic}) {
 		if err != nil {
 			return 0, nil
 		}
-		w := deadletter.Waiting{Record: &l.Record}
+		w := deadletters.Waiting{Record: &l.Record}
 		w.Source, w.Error = originOf(l), l.Error
 		nearest.Add(w)
 		namesLetterTopic = namesLetterTopic || l.Record.Topic == t.filter.Topic
@@ -74,7 +75,7 @@ func (t *letterTool) findNearest(ctx context.Context, admin *marshal.Admin) (tot
 }
 
 // filterAsFlags returns the flags for a filter's conditions.
-func filterAsFlags(f deadletter.Filter) (flags string) {
+func filterAsFlags(f deadletters.Filter) (flags string) {
 	add := func(name, value string) {
 		if value != "" {
 			flags += diagnose.Flag(name, value)

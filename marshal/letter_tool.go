@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal"
-	"github.com/kafka-marshal/marshal/internal/deadletter"
+	"github.com/kafka-marshal/marshal/internal/deadletters"
 	"github.com/kafka-marshal/marshal/internal/diagnose"
 	"github.com/kafka-marshal/marshal/internal/extension"
 	"github.com/kafka-marshal/marshal/internal/lease"
@@ -121,7 +121,7 @@ func (t *letterTool) parseOffset() error {
 }
 
 // isFiltered reports whether a flag can leave out some of the dead letters that are read.
-func (t *letterTool) isFiltered() bool { return filterAsFlags(deadletter.Filter(t.filter)) != "" }
+func (t *letterTool) isFiltered() bool { return filterAsFlags(deadletters.Filter(t.filter)) != "" }
 
 // matching returns the words that say that a count is limited by filters.
 func (t *letterTool) matching() string {
@@ -169,7 +169,7 @@ func (t *letterTool) progressed() { t.idle.Reset(*t.timeout) }
 
 // explain rewords an error of a call under withPatience for the terminal.
 func (t *letterTool) explain(ctx context.Context, err error) error {
-	if errors.Is(err, deadletter.ErrNoTopic) {
+	if errors.Is(err, deadletters.ErrNoTopic) {
 		return fmt.Errorf("%w. If they set DeadLetterTopic but run an older release, name it with -dead-letter-topic", adminError(err))
 	}
 	reason := "interrupted"

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal"
-	"github.com/kafka-marshal/marshal/internal/deadletter"
+	"github.com/kafka-marshal/marshal/internal/deadletters"
 )
 
 const aboutReplay = `
@@ -139,7 +139,7 @@ func (r *replayer) failure(ctx context.Context, result *marshal.ReplayResult, st
 		return nil
 	case err == nil:
 		return fmt.Errorf("could not replay %s", count(left, r.unit))
-	case started, missing, errors.Is(err, marshal.ErrMemberTooOld), errors.Is(err, deadletter.ErrNoTopic):
+	case started, missing, errors.Is(err, marshal.ErrMemberTooOld), errors.Is(err, deadletters.ErrNoTopic):
 		return r.explain(ctx, err)
 	}
 	return &unreadableError{r.explain(ctx, err)}

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal"
-	"github.com/kafka-marshal/marshal/internal/deadletter"
+	"github.com/kafka-marshal/marshal/internal/deadletters"
 	"github.com/kafka-marshal/marshal/internal/diagnose"
 )
 
@@ -32,7 +32,7 @@ type oldestLetter struct {
 // countLetters counts the waiting dead letters of a group, a topic or a partition. It returns nil if the
 // group has no known dead-letter topic.
 func (t *tool) countLetters(ctx context.Context, admin *marshal.Admin, group, topic string, partition int32) *waitingLetters {
-	tally, err := deadletter.Count(ctx, func(ctx context.Context, tally *deadletter.Tally) error {
+	tally, err := deadletters.Count(ctx, func(ctx context.Context, tally *deadletters.Tally) error {
 		for l, err := range admin.DeadLetters(ctx, group, marshal.DeadLetterFilter{}) {
 			if err != nil {
 				return err
@@ -43,7 +43,7 @@ func (t *tool) countLetters(ctx context.Context, admin *marshal.Admin, group, to
 		}
 		return nil
 	})
-	if errors.Is(err, deadletter.ErrNoTopic) {
+	if errors.Is(err, deadletters.ErrNoTopic) {
 		return nil
 	}
 	w := &waitingLetters{Count: tally.Count, AtLeast: tally.Partial || err != nil, Replaying: tally.Replaying}
@@ -54,7 +54,7 @@ func (t *tool) countLetters(ctx context.Context, admin *marshal.Admin, group, to
 		w.Oldest = &oldestLetter{tally.Oldest, tally.Source.Topic, tally.Source.Partition, tally.Source.Offset}
 	}
 	if w.Count > 0 || tally.Partial {
-		filter := deadletter.Filter{Topic: topic}
+		filter := deadletters.Filter{Topic: topic}
 		if partition >= 0 {
 			filter.Partitions = []int32{partition}
 		}
@@ -73,7 +73,7 @@ func (w *waitingLetters) print(out io.Writer, now time.Time) error {
 	case w.Count == 0 && w.Error != "":
 		line = "not counted: " + w.Error
 	case w.Count == 0 && w.AtLeast:
-		line = fmt.Sprintf("none found so far, but counting stopped after %v. To count them all:", deadletter.TallyLimit)
+		line = fmt.Sprintf("none found so far, but counting stopped after %v. To count them all:", deadletters.TallyLimit)
 	case w.Count == 0:
 		line = "none waiting."
 	default:

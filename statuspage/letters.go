@@ -8,6 +8,7 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/deadletter"
+	"github.com/kafka-marshal/marshal/internal/deadletters"
 	"github.com/kafka-marshal/marshal/internal/diagnose"
 )
 
@@ -48,7 +49,7 @@ func (c *letterCounter) read(ctx context.Context, src source, group string) lett
 
 // countLetters reports a failure in the view, because the rest of the page does not depend on the count.
 func countLetters(ctx context.Context, src source, group string) lettersView {
-	tally, err := deadletter.Count(ctx, func(ctx context.Context, tally *deadletter.Tally) error {
+	tally, err := deadletters.Count(ctx, func(ctx context.Context, tally *deadletters.Tally) error {
 		for l, err := range src.DeadLetters(ctx, group, marshal.DeadLetterFilter{}) {
 			if err != nil {
 				return err
@@ -57,7 +58,7 @@ func countLetters(ctx context.Context, src source, group string) lettersView {
 		}
 		return nil
 	})
-	if errors.Is(err, deadletter.ErrNoTopic) {
+	if errors.Is(err, deadletters.ErrNoTopic) {
 		return lettersView{}
 	}
 	v := lettersView{

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/kafka-marshal/marshal"
-	"github.com/kafka-marshal/marshal/internal/deadletter"
+	"github.com/kafka-marshal/marshal/internal/deadletters"
 )
 
 const lettersURL = "/?data=letters&group=billing"
@@ -34,11 +34,11 @@ func TestTheCountOfDeadLettersIsBoundedAndRests(t *testing.T) {
 			Command: "marshal deadletters -group billing",
 		}
 		assert.Equal(t, want, getView[lettersView](t, h, lettersURL))
-		assert.Equal(t, lettersInterval+deadletter.TallyLimit, time.Since(start))
+		assert.Equal(t, lettersInterval+deadletters.TallyLimit, time.Since(start))
 		assert.NotContains(t, get(h, lettersURL).Body.String(), "4242", "the page shows no message contents")
 
 		src.edit(func() { src.lettersErr = errors.New("marshal: not authorized") })
-		time.Sleep(lettersRest*deadletter.TallyLimit - lettersInterval)
+		time.Sleep(lettersRest*deadletters.TallyLimit - lettersInterval)
 		assert.Equal(t, want, getView[lettersView](t, h, lettersURL), "a slow count is not repeated soon")
 		time.Sleep(lettersInterval)
 		assert.Equal(t, "not authorized", getView[lettersView](t, h, lettersURL).Failure)

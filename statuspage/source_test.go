@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal"
-	"github.com/kafka-marshal/marshal/internal/deadletter"
+	"github.com/kafka-marshal/marshal/internal/deadletters"
 )
 
 // fakeSource has one group, "billing". Its offsets advance by 10 with each call of State.
@@ -26,7 +26,7 @@ type fakeSource struct {
 
 // newFakeSource returns a healthy group whose partitions were claimed ten minutes ago.
 func newFakeSource(members, topics, partitionsPerTopic int) *fakeSource {
-	f := &fakeSource{lettersErr: deadletter.ErrNoTopic}
+	f := &fakeSource{lettersErr: deadletters.ErrNoTopic}
 	for i := range members {
 		f.state.Instances = append(f.state.Instances, marshal.InstanceState{
 			Instance: fmt.Sprint("i", i), Client: fmt.Sprint("worker-", i), Host: fmt.Sprint("node-", i/2),

@@ -4,7 +4,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/member"
+	"github.com/kafka-marshal/marshal/internal/instant"
 )
 
 // Clock reads the monotonic, wall and boot clocks, which together decide whether a lease is still
@@ -20,16 +20,16 @@ func New() Clock {
 }
 
 // Now reads the monotonic and wall clocks. The boot clock costs several times as much.
-func (c Clock) Now() member.Now {
+func (c Clock) Now() instant.Reading {
 	t := time.Now()
-	return member.Now{Mono: t.Sub(c.origin), Wall: time.Duration(t.UnixNano() + c.WallOffset.Load())}
+	return instant.Reading{Mono: t.Sub(c.origin), Wall: time.Duration(t.UnixNano() + c.WallOffset.Load())}
 }
 
 // Mono returns the monotonic time since New.
 func (c Clock) Mono() time.Duration { return time.Since(c.origin) }
 
 // Tick reads all three clocks.
-func (c Clock) Tick() member.Now {
+func (c Clock) Tick() instant.Reading {
 	n := c.Now()
 	n.Boot = bootTime()
 	return n

@@ -1,7 +1,6 @@
 // Package deadletter defines what Run writes to a dead-letter topic: the headers, the limit on how
-// often one message is dead-lettered, and the explanation when a write fails. For Admin, it reads
-// that topic back (read.go), groups dead letters by error (summary.go) and chooses what a replay
-// asks for (plan.go).
+// often one message is dead-lettered, and the explanation when a write fails. Admin's side,
+// which reads that topic, is package deadletters.
 //
 // The headers are a stored format. Their values are text, and their names and meanings never change.
 package deadletter

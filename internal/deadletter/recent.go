@@ -23,9 +23,9 @@ type partHashes [maxParts]uint16
 
 // SignatureOf divides a text in the same way as a Summary does.
 func SignatureOf(text string) Signature {
-	text = text[:min(len(text), maxError)]
-	parts := variable.FindAllStringIndex(text, -1)
-	shape := replaceParts(text, parts, "\x00", func(int) bool { return true })
+	text = text[:min(len(text), MaxError)]
+	parts := Variable.FindAllStringIndex(text, -1)
+	shape := ReplaceParts(text, parts, "\x00", func(int) bool { return true })
 	s := Signature{shape: crc32.ChecksumIEEE([]byte(shape)) | 1}
 	for i, p := range parts {
 		hash := &s.parts[min(i, maxParts-1)]
@@ -47,7 +47,7 @@ type recentShape struct {
 	shape    uint32
 	all      recentError    // its parts are those of the first error
 	varies   [maxParts]bool // for each part, whether a later error differed in it
-	variants []recentError  // nil once there are more than maxVariants
+	variants []recentError  // nil once there are more than MaxVariants
 }
 
 type recentError struct {
@@ -92,7 +92,7 @@ func (s *recentShape) add(e Signature, now time.Duration) {
 	switch i := s.variant(e); {
 	case i >= 0:
 		s.variants[i].count, s.variants[i].lastAt = s.variants[i].count+1, now
-	case s.variants != nil && len(s.variants) < maxVariants:
+	case s.variants != nil && len(s.variants) < MaxVariants:
 		s.variants = append(s.variants, recentError{e.parts, 1, now})
 	default:
 		s.variants = nil

@@ -19,8 +19,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/event"
 	"github.com/kafka-marshal/marshal/internal/history"
+	"github.com/kafka-marshal/marshal/internal/instant"
 	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/member"
 	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/internal/wire"
 	"github.com/kafka-marshal/marshal/testutil"
@@ -42,11 +42,13 @@ type fakeListener struct {
 func (l *fakeListener) Applied(e *coordlog.Entry, _ *lease.Record, _ []lease.Event) {
 	l.applied = append(l.applied, e.Offset)
 }
-func (l *fakeListener) Step(es []lease.Event, _ member.Now) { l.stepped = append(l.stepped, es...) }
-func (l *fakeListener) Lost(reason string)                  { l.lost = append(l.lost, reason) }
-func (l *fakeListener) Restored()                           { l.restored = time.Now() }
-func (l *fakeListener) Emit(_ logrus.Level, e event.Event)  { l.Publish(e) }
-func (l *fakeListener) Publish(e event.Event)               { l.events = append(l.events, e) }
+func (l *fakeListener) Step(es []lease.Event, _ instant.Reading) {
+	l.stepped = append(l.stepped, es...)
+}
+func (l *fakeListener) Lost(reason string)                 { l.lost = append(l.lost, reason) }
+func (l *fakeListener) Restored()                          { l.restored = time.Now() }
+func (l *fakeListener) Emit(_ logrus.Level, e event.Event) { l.Publish(e) }
+func (l *fakeListener) Publish(e event.Event)              { l.events = append(l.events, e) }
 
 // count returns the number of events whose text contains part.
 func (l *fakeListener) count(part string) (n int) {

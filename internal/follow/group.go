@@ -14,9 +14,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/event"
 	"github.com/kafka-marshal/marshal/internal/history"
+	"github.com/kafka-marshal/marshal/internal/instant"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/member"
 	"github.com/kafka-marshal/marshal/internal/wire"
 )
 
@@ -27,7 +27,7 @@ type Listener interface {
 	// The records of a replay are not passed.
 	Applied(e *coordlog.Entry, record *lease.Record, events []lease.Event)
 	// Step is called once per fetch response, with the events of all its records.
-	Step(events []lease.Event, now member.Now)
+	Step(events []lease.Event, now instant.Reading)
 	// Lost is called when the world state is discarded, because the coordination topic no longer
 	// holds the history that it was built from. All claims must end.
 	Lost(reason string)
@@ -147,7 +147,7 @@ func (g *Group) apply(e *coordlog.Entry) {
 
 // step passes the new events to the listener, and writes a snapshot if a local member announced it.
 // The caller holds g.mu.
-func (g *Group) step(now member.Now) {
+func (g *Group) step(now instant.Reading) {
 	if !g.live || len(g.events) == 0 {
 		return
 	}

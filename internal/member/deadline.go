@@ -164,11 +164,6 @@ func deadlineFrom(started Now, ttl time.Duration) Now {
 	return t
 }
 
-// before reports whether n is before t on every clock that both have.
-func (n Now) before(t Now) bool {
-	return n.Mono < t.Mono && n.Wall < t.Wall && (n.Boot == 0 || t.Boot == 0 || n.Boot < t.Boot)
-}
-
 // measureRoundTrip adds a sample to the smoothed round trip. A record that waited out an outage
 // says nothing about the usual round trip, so a sample is capped at one interval.
 func (m *Member) measureRoundTrip(sample time.Duration) {

@@ -18,9 +18,9 @@ func TestTrustFrom(t *testing.T) {
 		ttl     time.Duration
 		want    Now
 	}{
-		{"margin is a tenth", Now{100 * sec, 1000 * sec, 500 * sec}, 10 * sec, Now{109 * sec, 1009 * sec, 509 * sec}},
-		{"an unread clock stays out", Now{100 * sec, 1000 * sec, 0}, 10 * sec, Now{109 * sec, 1009 * sec, 0}},
-		{"shortest", Now{sec, sec, sec}, 300 * ms, Now{sec + 270*ms, sec + 270*ms, sec + 270*ms}},
+		{"margin is a tenth", Now{Mono: 100 * sec, Wall: 1000 * sec, Boot: 500 * sec}, 10 * sec, Now{Mono: 109 * sec, Wall: 1009 * sec, Boot: 509 * sec}},
+		{"an unread clock stays out", Now{Mono: 100 * sec, Wall: 1000 * sec, Boot: 0}, 10 * sec, Now{Mono: 109 * sec, Wall: 1009 * sec, Boot: 0}},
+		{"shortest", Now{Mono: sec, Wall: sec, Boot: sec}, 300 * ms, Now{Mono: sec + 270*ms, Wall: sec + 270*ms, Boot: sec + 270*ms}},
 	} {
 		t.Run(c.name, func(t *testing.T) { assert.Equal(t, c.want, deadlineFrom(c.started, c.ttl)) })
 	}
@@ -28,18 +28,18 @@ func TestTrustFrom(t *testing.T) {
 
 func TestTrustIsOverWhenAnyClockIsPast(t *testing.T) {
 	sec := time.Second
-	trust := Now{9 * sec, 90 * sec, 900 * sec}
+	trust := Now{Mono: 9 * sec, Wall: 90 * sec, Boot: 900 * sec}
 	for _, c := range []struct {
 		now  Now
 		want bool
 	}{
-		{Now{9*sec - 1, 90*sec - 1, 900*sec - 1}, true},
-		{Now{9 * sec, 90*sec - 1, 900*sec - 1}, false},
-		{Now{9*sec - 1, 90 * sec, 900*sec - 1}, false},
-		{Now{9*sec - 1, 90*sec - 1, 900 * sec}, false},
-		{Now{9*sec - 1, 90*sec - 1, 0}, true}, // not read
+		{Now{Mono: 9*sec - 1, Wall: 90*sec - 1, Boot: 900*sec - 1}, true},
+		{Now{Mono: 9 * sec, Wall: 90*sec - 1, Boot: 900*sec - 1}, false},
+		{Now{Mono: 9*sec - 1, Wall: 90 * sec, Boot: 900*sec - 1}, false},
+		{Now{Mono: 9*sec - 1, Wall: 90*sec - 1, Boot: 900 * sec}, false},
+		{Now{Mono: 9*sec - 1, Wall: 90*sec - 1, Boot: 0}, true}, // not read
 	} {
-		assert.Equal(t, c.want, c.now.before(trust), "%v", c.now)
+		assert.Equal(t, c.want, c.now.Before(trust), "%v", c.now)
 	}
 }
 

@@ -102,11 +102,11 @@ func (m *Member) heartbeatIfDue(now Now) {
 // may be about to evict us. It does nothing if an unresolved record is recent enough to restore the
 // lease.
 func (m *Member) renewAfterSuspend(now Now) {
-	if m.stage != joined || now.before(m.own.deadline) || m.now >= m.own.deadline.Mono {
+	if m.stage != joined || now.Before(m.own.deadline) || m.now >= m.own.deadline.Mono {
 		return
 	}
 	for _, s := range m.own.sent {
-		if now.before(deadlineFrom(s.started, m.ttl())) {
+		if now.Before(deadlineFrom(s.started, m.ttl())) {
 			return
 		}
 	}

@@ -36,14 +36,13 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/history"
+	"github.com/kafka-marshal/marshal/internal/instant"
 	"github.com/kafka-marshal/marshal/internal/lease"
 	"github.com/kafka-marshal/marshal/internal/policy"
 )
 
-// Now is one reading of a machine's three clocks. Mono is the monotonic clock, with any origin.
-// Wall is the time since the Unix epoch. Boot has any origin and keeps running while the machine is
-// suspended. It is read only for Tick; in other calls it is zero, which means that it was not read.
-type Now struct{ Mono, Wall, Boot time.Duration }
+// Now is the time of a call, which the caller reads from its clocks.
+type Now = instant.Reading
 
 // Never is the Wake of a member that has nothing left to do. No clock reaches it, yet adding a
 // duration to it does not overflow.

@@ -173,7 +173,7 @@ func TestAHeartbeatAtOnceIsForASuspensionAlone(t *testing.T) {
 	} {
 		m := watcher()
 		now := Now{Mono: m.now, Wall: 1000 * time.Hour, Boot: 7 * time.Hour}
-		m.own.deadline = Now{now.Mono + c.mono, now.Wall + c.wall, now.Boot + c.boot}
+		m.own.deadline = Now{Mono: now.Mono + c.mono, Wall: now.Wall + c.wall, Boot: now.Boot + c.boot}
 		m.renewAfterSuspend(now)
 		want := Never
 		if c.awake {
@@ -283,13 +283,13 @@ func TestAStampTellsHowFarTheClocksRanApartUnlessItIsLongPast(t *testing.T) {
 		never bool
 	}{
 		{"never", Now{}, nil, true},
-		{"in step", Now{95 * sec, 1095 * sec, 295 * sec}, []time.Duration{0, 0}, false},
-		{"apart", Now{95 * sec, 1096 * sec, 297 * sec}, []time.Duration{sec, 2 * sec}, false},
-		{"ahead", Now{112 * sec, 1111 * sec, 0}, []time.Duration{-sec}, false},
-		{"just within the horizon", Now{90*sec + 1, 1090*sec + 1, 0}, []time.Duration{0}, false},
-		{"long past", Now{90 * sec, 1, 1}, nil, false},
+		{"in step", Now{Mono: 95 * sec, Wall: 1095 * sec, Boot: 295 * sec}, []time.Duration{0, 0}, false},
+		{"apart", Now{Mono: 95 * sec, Wall: 1096 * sec, Boot: 297 * sec}, []time.Duration{sec, 2 * sec}, false},
+		{"ahead", Now{Mono: 112 * sec, Wall: 1111 * sec, Boot: 0}, []time.Duration{-sec}, false},
+		{"just within the horizon", Now{Mono: 90*sec + 1, Wall: 1090*sec + 1, Boot: 0}, []time.Duration{0}, false},
+		{"long past", Now{Mono: 90 * sec, Wall: 1, Boot: 1}, nil, false},
 	} {
-		e := encoder{now: 100 * sec, horizon: 10 * sec, tick: Now{98 * sec, 1098 * sec, 298 * sec}}
+		e := encoder{now: 100 * sec, horizon: 10 * sec, tick: Now{Mono: 98 * sec, Wall: 1098 * sec, Boot: 298 * sec}}
 		e.stamp(c.n)
 		want := encoder{now: e.now, horizon: e.horizon}
 		want.time(c.n.Mono)

@@ -446,7 +446,7 @@ func (m *Member) start(k lease.Key, epoch int64, unread bool) {
 
 // leaseValid reports whether the lease deadline is still ahead on every clock.
 func (m *Member) leaseValid(now Now) bool {
-	return m.withBootTime(now).before(m.own.deadline) || rule.Broken(rule.Trust)
+	return m.withBootTime(now).Before(m.own.deadline) || rule.Broken(rule.Trust)
 }
 
 // MayDeliver reports whether a message of k may be delivered now, and returns the epoch to deliver it

@@ -30,7 +30,7 @@ func TestAClockThatOneSideHasNotReadIsNotLookedAt(t *testing.T) {
 	}{{0, 0, true}, {5, 0, true}, {0, 5, true}, {4, 5, true}, {5, 5, false}, {6, 5, false}} {
 		n, at := earlier, later
 		n.Boot, at.Boot = c.n, c.t
-		assert.Equal(t, c.before, n.before(at), c)
+		assert.Equal(t, c.before, n.Before(at), c)
 	}
 }
 

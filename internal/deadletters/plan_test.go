@@ -1,4 +1,4 @@
-package deadletter
+package deadletters
 
 import (
 	"errors"
@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal/internal/control"
+	"github.com/kafka-marshal/marshal/internal/deadletter"
 	"github.com/kafka-marshal/marshal/internal/extension"
 	"github.com/kafka-marshal/marshal/internal/stream"
 	"github.com/kafka-marshal/marshal/internal/testenv"
@@ -43,13 +44,13 @@ func (p *planTest) produce(key string, causes ...string) {
 	m.Offset, err = p.Produce("t", 0, testutil.Message{Key: m.Key, Value: m.Value, Time: sent})
 	require.NoError(p.t, err)
 	for _, cause := range causes {
-		p.letter(m, Failure{Group: "g", Error: cause})
+		p.letter(m, deadletter.Failure{Group: "g", Error: cause})
 	}
 }
 
-func (p *planTest) letter(m *sarama.ConsumerMessage, f Failure) {
+func (p *planTest) letter(m *sarama.ConsumerMessage, f deadletter.Failure) {
 	letter := testutil.Message{Key: m.Key, Value: m.Value}
-	for _, h := range Headers(m, f) {
+	for _, h := range deadletter.Headers(m, f) {
 		letter.Headers = append(letter.Headers, kmsg.Header{Key: string(h.Key), Value: h.Value})
 	}
 	_, err := p.Produce("dead", 0, letter)
@@ -138,7 +139,7 @@ func TestAPlanFindsMessagesThatAreGoneOrDiffer(t *testing.T) {
 	} {
 		m := &sarama.ConsumerMessage{Topic: "t", Offset: 1, Key: []byte("k"), Value: []byte("v"), Timestamp: sent}
 		change(m)
-		p.letter(m, Failure{Group: "g"})
+		p.letter(m, deadletter.Failure{Group: "g"})
 	}
 	assert.ElementsMatch(t, []string{
 		"t@0 gone", "t@1 pending", "t@1 differs", "t@1 differs", "t@1 differs", "t@2 gone", "t@1 gone", "t@1 gone", "@1 gone", "missing@1 gone",
@@ -147,7 +148,7 @@ func TestAPlanFindsMessagesThatAreGoneOrDiffer(t *testing.T) {
 
 func TestAPlanIsBoundedAndItsGapsHoldNoLetterOfTheGroup(t *testing.T) {
 	p := newPlanTest(t)
-	foreign := func() { p.letter(&sarama.ConsumerMessage{Topic: "t"}, Failure{Group: "h", Error: "x"}) }
+	foreign := func() { p.letter(&sarama.ConsumerMessage{Topic: "t"}, deadletter.Failure{Group: "h", Error: "x"}) }
 	foreign()
 	foreign()
 	p.produce("a", "x")

@@ -1,4 +1,4 @@
-package deadletter
+package deadletters
 
 import (
 	"fmt"
@@ -8,6 +8,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/internal/deadletter"
 )
 
 func TestSummaryMergesErrorsOnlyWhereTheyVaryMuch(t *testing.T) {
@@ -20,7 +22,7 @@ func TestSummaryMergesErrorsOnlyWhereTheyVaryMuch(t *testing.T) {
 			fmt.Sprint("status ", 500+i%4/3*3))
 	}
 	for i, text := range texts {
-		s.Add(text, time.Unix(int64(100-i), 0), Origin{Offset: int64(i)})
+		s.Add(text, time.Unix(int64(100-i), 0), deadletter.Origin{Offset: int64(i)})
 	}
 	causes, other := s.Causes(10)
 	var got []string
@@ -37,7 +39,7 @@ func TestSummaryMergesErrorsOnlyWhereTheyVaryMuch(t *testing.T) {
 	require.Equal(t, []string{
 		"20 order *: dial tcp 10.0.0.1:5432: can't connect, won't retry", "20 user * <*> has no cart *.", "15 status 500", "5 status 503",
 	}, got)
-	assert.Equal(t, Cause{causes[0].Error, 20, time.Unix(43, 0), time.Unix(100, 0), Origin{Offset: 57}}, causes[0])
+	assert.Equal(t, Cause{causes[0].Error, 20, time.Unix(43, 0), time.Unix(100, 0), deadletter.Origin{Offset: 57}}, causes[0])
 	assert.Zero(t, other.Count)
 
 	causes, other = s.Causes(2)
@@ -48,16 +50,16 @@ func TestSummaryMergesErrorsOnlyWhereTheyVaryMuch(t *testing.T) {
 func TestSummaryIsBoundedAndCountsEverything(t *testing.T) {
 	var s Summary
 	const n = 3 * maxShapes
-	s.Add("a \x00", time.Time{}, Origin{}) // looks like the shape of the next
-	s.Add("a 1", time.Time{}, Origin{})
-	s.Add(strings.Repeat("x", 100*maxError), time.Time{}, Origin{})
+	s.Add("a \x00", time.Time{}, deadletter.Origin{}) // looks like the shape of the next
+	s.Add("a 1", time.Time{}, deadletter.Origin{})
+	s.Add(strings.Repeat("x", 100*deadletter.MaxError), time.Time{}, deadletter.Origin{})
 	for i := range n - 3 {
-		s.Add(string(rune(0x4e00+i)), time.Time{}, Origin{})
+		s.Add(string(rune(0x4e00+i)), time.Time{}, deadletter.Origin{})
 	}
 	assert.Len(t, s.shapes, maxShapes)
 	causes, total := s.Causes(n)
 	for _, c := range causes {
-		assert.LessOrEqual(t, len(c.Error), maxError)
+		assert.LessOrEqual(t, len(c.Error), deadletter.MaxError)
 		total.Count += c.Count
 	}
 	assert.Equal(t, n, total.Count)

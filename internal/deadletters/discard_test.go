@@ -1,4 +1,4 @@
-package deadletter
+package deadletters
 
 import (
 	"slices"
@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/kafka-marshal/marshal/internal/deadletter"
 	"github.com/kafka-marshal/marshal/internal/extension"
 	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/internal/window"
@@ -18,10 +19,10 @@ import (
 
 func TestDiscardsCoverNoUnselectedLetter(t *testing.T) {
 	p := newPlanTest(t)
-	p.produce("a", "junk", "good", "junk")                            // 0 to 2
-	p.letter(&sarama.ConsumerMessage{}, Failure{Group: "other"})      // 3
-	p.produce("b", "junk", "junk being replayed", "junk", "not this") // 4 to 7
-	p.produce("c", "junk", "replayed", "junk")                        // 8 to 10
+	p.produce("a", "junk", "good", "junk")                                  // 0 to 2
+	p.letter(&sarama.ConsumerMessage{}, deadletter.Failure{Group: "other"}) // 3
+	p.produce("b", "junk", "junk being replayed", "junk", "not this")       // 4 to 7
+	p.produce("c", "junk", "replayed", "junk")                              // 8 to 10
 	p.done = []int64{9}
 	b := p.backlog()
 	b.Requested = map[extension.LetterID]bool{{Topic: "dead", TopicID: b.Spans[0].TopicID, Offset: 5}: true}
@@ -45,7 +46,7 @@ func (m *markedRanges) Contradicts(extension.Letter) bool    { return false }
 func TestReadPassesOverLongRunsOfMarkedLetters(t *testing.T) {
 	p := newPlanTest(t)
 	var letter testutil.Message
-	for _, h := range Headers(&sarama.ConsumerMessage{Topic: "t"}, Failure{Group: "g"}) {
+	for _, h := range deadletter.Headers(&sarama.ConsumerMessage{Topic: "t"}, deadletter.Failure{Group: "g"}) {
 		letter.Headers = append(letter.Headers, kmsg.Header{Key: string(h.Key), Value: h.Value})
 	}
 	for range 3 {

@@ -1,4 +1,4 @@
-package deadletter
+package deadletters
 
 import (
 	"fmt"
@@ -9,12 +9,14 @@ import (
 
 	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
+
+	"github.com/kafka-marshal/marshal/internal/deadletter"
 )
 
 func someLetters() (letters []Waiting) {
 	add := func(topic string, partition int32, key, text string) {
 		w := Waiting{Record: &sarama.ConsumerMessage{Key: []byte(key), Timestamp: sent.Add(time.Duration(len(letters)) * time.Minute)}}
-		w.Source, w.Error = Origin{Topic: topic, Partition: partition, Offset: int64(10 * len(letters))}, text
+		w.Source, w.Error = deadletter.Origin{Topic: topic, Partition: partition, Offset: int64(10 * len(letters))}, text
 		letters = append(letters, w)
 	}
 	add("refunds", 0, "user-1", "unexpected end of JSON input")
@@ -77,7 +79,7 @@ func FuzzTheNearestFilterMatches(f *testing.F) {
 	f.Add("a 12", "\xff", "x", strings.Repeat("é 7", 600), strings.Repeat("k", 300))
 	f.Fuzz(func(t *testing.T, pattern, key, topic, text, letterKey string) {
 		w := Waiting{Record: &sarama.ConsumerMessage{Key: []byte(letterKey), Timestamp: sent}}
-		w.Error, w.Source = text, Origin{Partition: -1, Offset: -1}
+		w.Error, w.Source = text, deadletter.Origin{Partition: -1, Offset: -1}
 		given := Filter{Error: pattern, Key: []byte(key), Topic: topic, Partitions: []int32{1}, Offsets: []int64{1}}
 		nearest := nearestTo(given, []Waiting{w}).Filter()
 		assert.True(t, nearest.Match(w), "%+v", nearest)

@@ -1,30 +1,25 @@
-package deadletter
+package deadletters
 
 import (
 	"cmp"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/kafka-marshal/marshal/internal/deadletter"
 )
 
 const (
-	wildcard    = "*"
-	maxShapes   = 1000 // bounds a Summary's memory
-	maxVariants = 5    // the different errors of one shape that are listed separately
-	maxError    = 1024 // Run writes no more, but any producer can write to the topic
+	wildcard  = "*"
+	maxShapes = 1000 // bounds a Summary's memory
 )
-
-// variable matches the parts of an error that often differ from message to message: quoted strings,
-// and words that contain a digit or an @.
-var variable = regexp.MustCompile(`"(?:[^"\\]|\\.)*"|\B'[^']*'\B|[\w.+-]*[\d@](?:[\w.+@-]*\w)?`)
 
 // Cause counts the dead letters with one error.
 type Cause struct {
 	Error          string // with * for the parts that vary, so it is a valid Filter.Error
 	Count          int
 	Oldest, Newest time.Time
-	Example        Origin // the source of the oldest
+	Example        deadletter.Origin // the source of the oldest
 }
 
 func (c *Cause) add(other Cause) {
@@ -42,7 +37,7 @@ type shape struct {
 	all      Cause    // its Error is the first error seen
 	parts    [][]int  // the variable parts of that error
 	varies   []bool   // for each part, whether a later error differed in it
-	variants []*Cause // nil once there are more than maxVariants
+	variants []*Cause // nil once there are more than deadletter.MaxVariants
 }
 
 // Summary groups dead letters by error, in bounded memory. A few errors that differ in a number,
@@ -54,12 +49,12 @@ type Summary struct {
 }
 
 // Add counts a dead letter.
-func (s *Summary) Add(text string, written time.Time, source Origin) {
-	text = strings.Clone(text[:min(len(text), maxError)])
-	source.Topic = strings.Clone(source.Topic[:min(len(source.Topic), maxError)])
+func (s *Summary) Add(text string, written time.Time, source deadletter.Origin) {
+	text = strings.Clone(text[:min(len(text), deadletter.MaxError)])
+	source.Topic = strings.Clone(source.Topic[:min(len(source.Topic), deadletter.MaxError)])
 	one := Cause{Error: text, Count: 1, Oldest: written, Newest: written, Example: source}
-	parts := variable.FindAllStringIndex(text, -1)
-	key := replaceParts(text, parts, "\x00", func(int) bool { return true })
+	parts := deadletter.Variable.FindAllStringIndex(text, -1)
+	key := deadletter.ReplaceParts(text, parts, "\x00", func(int) bool { return true })
 	switch known := s.shapes[key]; {
 	case known != nil && len(known.parts) == len(parts):
 		known.add(one, parts)
@@ -81,25 +76,11 @@ func (s *shape) add(one Cause, parts [][]int) {
 	switch i := slices.IndexFunc(s.variants, func(c *Cause) bool { return c.Error == one.Error }); {
 	case i >= 0:
 		s.variants[i].add(one)
-	case s.variants != nil && len(s.variants) < maxVariants:
+	case s.variants != nil && len(s.variants) < deadletter.MaxVariants:
 		s.variants = append(s.variants, &one)
 	default:
 		s.variants = nil
 	}
-}
-
-// replaceParts replaces the selected parts of text.
-func replaceParts(text string, parts [][]int, with string, selected func(i int) bool) string {
-	var b strings.Builder
-	end := 0
-	for i, p := range parts {
-		if selected(i) {
-			b.WriteString(text[end:p[0]])
-			b.WriteString(with)
-			end = p[1]
-		}
-	}
-	return b.String() + text[end:]
 }
 
 // Causes returns at most limit causes, the most frequent first, and the sum of all others.
@@ -109,7 +90,7 @@ func (s *Summary) Causes(limit int) (causes []Cause, other Cause) {
 			causes = append(causes, *c)
 		}
 		if merged := sh.all; sh.variants == nil {
-			merged.Error = replaceParts(merged.Error, sh.parts, wildcard, func(i int) bool { return sh.varies[i] })
+			merged.Error = deadletter.ReplaceParts(merged.Error, sh.parts, wildcard, func(i int) bool { return sh.varies[i] })
 			causes = append(causes, merged)
 		}
 	}

@@ -1,4 +1,4 @@
-package deadletter
+package deadletters
 
 import (
 	"cmp"
@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/kafka-marshal/marshal/internal/deadletter"
 	"github.com/kafka-marshal/marshal/internal/suggest"
 )
 
@@ -169,14 +170,14 @@ func ifKnown[N int32 | int64](number N) []N {
 
 // changeError returns the pattern that matches an error and is most like the filter's.
 func (n *Nearest) changeError(text string) change {
-	text = text[:min(len(text), maxError)]
+	text = text[:min(len(text), deadletter.MaxError)]
 	if n.anyCase != nil {
 		if parts := n.anyCase.FindStringSubmatch(text); parts != nil {
 			return change{strings.Clone(strings.Trim(strings.Join(parts[1:], wildcard), wildcard)), 0}
 		}
 	}
 	// Errors that differ only in an ID are looked at once, because the search for a misspelling is slow.
-	pattern := replaceParts(text, variable.FindAllStringIndex(text, -1), wildcard, func(int) bool { return true })
+	pattern := deadletter.ReplaceParts(text, deadletter.Variable.FindAllStringIndex(text, -1), wildcard, func(int) bool { return true })
 	c, known := n.errors[pattern]
 	if known && containsPattern(text, c.text) {
 		return c

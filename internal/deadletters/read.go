@@ -1,4 +1,7 @@
-package deadletter
+// Package deadletters is Admin's view of a dead-letter topic. It reads the topic (read.go), groups
+// dead letters by error (summary.go), and chooses which of them to handle again (plan.go) or discard
+// (discard.go). Package deadletter writes them.
+package deadletters
 
 import (
 	"bytes"
@@ -11,6 +14,7 @@ import (
 
 	"github.com/IBM/sarama"
 
+	"github.com/kafka-marshal/marshal/internal/deadletter"
 	"github.com/kafka-marshal/marshal/internal/extension"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/stream"
@@ -21,7 +25,7 @@ var ErrNoTopic = errors.New("no worker has published a dead-letter topic")
 
 // Waiting is a dead letter that has not been replayed or discarded.
 type Waiting struct {
-	Info
+	deadletter.Info
 	Record *sarama.ConsumerMessage // may be copied, but not kept
 	Letter extension.Letter
 }
@@ -58,7 +62,7 @@ func (b *Backlog) Read(ctx context.Context, visit func(Waiting) bool) error {
 			}
 			resume = span.To
 			err := stream.Scan(ctx, b.Client, span, func(m *sarama.ConsumerMessage) bool {
-				info, ok := Parse(m.Headers)
+				info, ok := deadletter.Parse(m.Headers)
 				if !ok || info.Group != b.Group {
 					return true
 				}

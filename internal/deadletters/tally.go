@@ -1,9 +1,11 @@
-package deadletter
+package deadletters
 
 import (
 	"context"
 	"errors"
 	"time"
+
+	"github.com/kafka-marshal/marshal/internal/deadletter"
 )
 
 // TallyLimit is how long Count reads.
@@ -15,14 +17,14 @@ type Tally struct {
 	Replaying int
 	Partial   bool // the count was stopped at TallyLimit
 	Oldest    time.Time
-	Source    Origin // of the oldest
+	Source    deadletter.Origin // of the oldest
 }
 
 // Add counts a dead letter.
-func (t *Tally) Add(written time.Time, source Origin, replaying bool) {
+func (t *Tally) Add(written time.Time, source deadletter.Origin, replaying bool) {
 	if t.Count == 0 || written.Before(t.Oldest) {
 		t.Oldest, t.Source = written, source
-		t.Source.Topic = source.Topic[:min(len(source.Topic), maxError)]
+		t.Source.Topic = source.Topic[:min(len(source.Topic), deadletter.MaxError)]
 	}
 	if t.Count++; replaying {
 		t.Replaying++

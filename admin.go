@@ -13,14 +13,14 @@ import (
 
 	"github.com/IBM/sarama"
 
-	"github.com/kafka-marshal/marshal/internal/audit"
-	"github.com/kafka-marshal/marshal/internal/control"
+	"github.com/kafka-marshal/marshal/internal/admin/control"
+	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
+	"github.com/kafka-marshal/marshal/internal/admin/inspection"
 	"github.com/kafka-marshal/marshal/internal/diag"
-	"github.com/kafka-marshal/marshal/internal/diagnose"
-	"github.com/kafka-marshal/marshal/internal/extension"
-	"github.com/kafka-marshal/marshal/internal/inspection"
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/audit"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/suggest"
 )
 

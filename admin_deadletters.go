@@ -10,12 +10,12 @@ import (
 
 	"github.com/IBM/sarama"
 
-	"github.com/kafka-marshal/marshal/internal/control"
-	"github.com/kafka-marshal/marshal/internal/deadletters"
+	"github.com/kafka-marshal/marshal/internal/admin/control"
+	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
+	"github.com/kafka-marshal/marshal/internal/consume/stream"
 	"github.com/kafka-marshal/marshal/internal/diag"
-	"github.com/kafka-marshal/marshal/internal/extension"
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/stream"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // DeadLetter is a message that a group has given up on, as stored in [RunOptions.DeadLetterTopic].

@@ -7,8 +7,8 @@ import (
 
 	"github.com/IBM/sarama"
 
+	"github.com/kafka-marshal/marshal/internal/consume/stream"
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/stream"
 )
 
 // Peek returns the message at an offset, without affecting any group. It needs Read on the topic.

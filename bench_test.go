@@ -22,15 +22,15 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/kafka-marshal/marshal/internal/batch"
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/fetch"
-	"github.com/kafka-marshal/marshal/internal/history"
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/start"
+	"github.com/kafka-marshal/marshal/internal/consume/fetch"
+	"github.com/kafka-marshal/marshal/internal/consume/start"
+	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/protocol/history"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/wire"
 	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/internal/window"
-	"github.com/kafka-marshal/marshal/internal/wire"
 )
 
 // BenchmarkCommit measures Message.Commit on a partition without a broker behind it: Commit does no I/O. ns/op is for one

@@ -8,10 +8,10 @@ import (
 	"iter"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
+	"github.com/kafka-marshal/marshal/internal/consume/lifecycle"
+	"github.com/kafka-marshal/marshal/internal/consume/standin"
 	"github.com/kafka-marshal/marshal/internal/diag"
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/lifecycle"
-	"github.com/kafka-marshal/marshal/internal/standin"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // A Claim is this process's ownership of one partition or one whole topic. It comes from

@@ -14,7 +14,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // Manual claims belong to a hidden Consumer that subscribes to nothing and pins them. They start,

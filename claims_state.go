@@ -13,11 +13,11 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
+	"github.com/kafka-marshal/marshal/internal/consume/lifecycle"
+	"github.com/kafka-marshal/marshal/internal/consume/start"
 	"github.com/kafka-marshal/marshal/internal/diag"
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/lifecycle"
-	"github.com/kafka-marshal/marshal/internal/member"
-	"github.com/kafka-marshal/marshal/internal/start"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/member"
 )
 
 // claim is the runtime state of one lease, on a partition or a whole topic. It lives from the

@@ -14,15 +14,15 @@ import (
 	"github.com/IBM/sarama"
 	"github.com/sirupsen/logrus"
 
-	"github.com/kafka-marshal/marshal/internal/batch"
+	"github.com/kafka-marshal/marshal/internal/admin/inspection"
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/coordlog"
+	"github.com/kafka-marshal/marshal/internal/consume/lifecycle"
+	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
+	"github.com/kafka-marshal/marshal/internal/coord/follow"
 	"github.com/kafka-marshal/marshal/internal/diag"
-	"github.com/kafka-marshal/marshal/internal/follow"
-	"github.com/kafka-marshal/marshal/internal/inspection"
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/lifecycle"
+	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // KafkaCluster is a connection to a Kafka cluster and its coordination topic. It follows the groups

@@ -16,18 +16,18 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/commit"
+	"github.com/kafka-marshal/marshal/internal/consume/commit"
+	"github.com/kafka-marshal/marshal/internal/consume/fetch"
+	"github.com/kafka-marshal/marshal/internal/consume/lifecycle"
+	"github.com/kafka-marshal/marshal/internal/consume/monitor"
+	"github.com/kafka-marshal/marshal/internal/consume/offsets"
+	"github.com/kafka-marshal/marshal/internal/consume/start"
+	"github.com/kafka-marshal/marshal/internal/consume/topics"
 	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/event"
-	"github.com/kafka-marshal/marshal/internal/fetch"
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/lifecycle"
-	"github.com/kafka-marshal/marshal/internal/monitor"
-	"github.com/kafka-marshal/marshal/internal/offsets"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/run"
-	"github.com/kafka-marshal/marshal/internal/start"
-	"github.com/kafka-marshal/marshal/internal/topics"
-	"github.com/kafka-marshal/marshal/internal/transact"
+	"github.com/kafka-marshal/marshal/internal/run/transact"
 )
 
 // A Consumer delivers the messages of the partitions that are assigned to its process. It is safe

@@ -9,11 +9,11 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/diag"
-	"github.com/kafka-marshal/marshal/internal/extension"
-	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// This file carries out and reports an operator's pauses and skips. Drains are in internal/member.
+// This file carries out and reports an operator's pauses and skips. Drains are in internal/protocol/member.
 
 // ErrSkipped is the [context.Cause] of a [Handler]'s context when an operator has skipped its
 // message. The message is then finished, whatever the handler returns. Its key waits for the

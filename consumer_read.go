@@ -8,10 +8,10 @@ import (
 	"slices"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/commit"
-	"github.com/kafka-marshal/marshal/internal/extension"
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/lifecycle"
+	"github.com/kafka-marshal/marshal/internal/consume/commit"
+	"github.com/kafka-marshal/marshal/internal/consume/lifecycle"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 

@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kafka-marshal/marshal/internal/consume/monitor"
 	"github.com/kafka-marshal/marshal/internal/instant"
-	"github.com/kafka-marshal/marshal/internal/monitor"
 )
 
 // delivery is the way in which a dispatcher's messages reach the application: the application reads

@@ -9,10 +9,10 @@ import (
 	"unsafe"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
+	"github.com/kafka-marshal/marshal/internal/consume/lifecycle"
+	"github.com/kafka-marshal/marshal/internal/consume/monitor"
 	"github.com/kafka-marshal/marshal/internal/diag"
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/lifecycle"
-	"github.com/kafka-marshal/marshal/internal/monitor"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // dispatcher delivers messages to the application. It tracks which partitions have messages and

@@ -10,9 +10,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/kafka-marshal/marshal/internal/member"
-	"github.com/kafka-marshal/marshal/internal/monitor"
-	"github.com/kafka-marshal/marshal/internal/start"
+	"github.com/kafka-marshal/marshal/internal/consume/monitor"
+	"github.com/kafka-marshal/marshal/internal/consume/start"
+	"github.com/kafka-marshal/marshal/internal/protocol/member"
 	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil"
 )

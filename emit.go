@@ -7,8 +7,8 @@ import (
 
 	"github.com/IBM/sarama"
 
-	"github.com/kafka-marshal/marshal/internal/output"
 	"github.com/kafka-marshal/marshal/internal/run"
+	"github.com/kafka-marshal/marshal/internal/run/output"
 )
 
 // Output is a record for [Message.Emit].

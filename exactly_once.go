@@ -6,7 +6,7 @@ import (
 
 	"github.com/sirupsen/logrus"
 
-	"github.com/kafka-marshal/marshal/internal/transact"
+	"github.com/kafka-marshal/marshal/internal/run/transact"
 )
 
 // This file connects ConsumerOptions.ExactlyOnce to package transact, which commits the transactions.

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/monitor"
+	"github.com/kafka-marshal/marshal/internal/consume/monitor"
 )
 
 // LivenessHandler returns a handler for a liveness probe. It responds with 503 and the reason while

@@ -6,10 +6,10 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/extension"
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/lifecycle"
-	"github.com/kafka-marshal/marshal/internal/monitor"
+	"github.com/kafka-marshal/marshal/internal/consume/lifecycle"
+	"github.com/kafka-marshal/marshal/internal/consume/monitor"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // ClaimHooks set up and tear down the state that an application keeps for each partition, or for each

@@ -7,7 +7,7 @@ import (
 
 	"github.com/IBM/sarama"
 
-	"github.com/kafka-marshal/marshal/internal/fetch"
+	"github.com/kafka-marshal/marshal/internal/consume/fetch"
 	"github.com/kafka-marshal/marshal/internal/run"
 	"github.com/kafka-marshal/marshal/internal/window"
 )

@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/audit"
-	"github.com/kafka-marshal/marshal/internal/batch"
-	"github.com/kafka-marshal/marshal/internal/coordlog"
+	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
+	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/protocol/audit"
 )
 
 // LogRecord describes a message of the coordination topic, its effects and any protocol violations.

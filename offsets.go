@@ -11,13 +11,13 @@ import (
 	"github.com/IBM/sarama"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/commit"
+	"github.com/kafka-marshal/marshal/internal/consume/commit"
+	"github.com/kafka-marshal/marshal/internal/consume/start"
 	"github.com/kafka-marshal/marshal/internal/diag"
-	"github.com/kafka-marshal/marshal/internal/extension"
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/output"
-	"github.com/kafka-marshal/marshal/internal/start"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/run/output"
 )
 
 // This file connects a Consumer to package start, which finds where its partitions start, and to

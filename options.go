@@ -15,7 +15,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 const (

@@ -5,8 +5,8 @@ import (
 
 	"github.com/sirupsen/logrus"
 
-	"github.com/kafka-marshal/marshal/internal/extension"
-	"github.com/kafka-marshal/marshal/internal/member"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/member"
 )
 
 // passedBack returns the conditions of the partitions whose handover waits because they came back, and

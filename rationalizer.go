@@ -8,13 +8,13 @@ import (
 
 	"github.com/sirupsen/logrus"
 
-	"github.com/kafka-marshal/marshal/internal/coordlog"
+	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
+	"github.com/kafka-marshal/marshal/internal/coord/follow"
 	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/event"
-	"github.com/kafka-marshal/marshal/internal/follow"
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/member"
-	"github.com/kafka-marshal/marshal/internal/policy"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/member"
+	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
 // group connects the world state of a group, which package follow maintains, to the group's members

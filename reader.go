@@ -14,10 +14,10 @@ import (
 	"github.com/IBM/sarama"
 	"github.com/sirupsen/logrus"
 
+	"github.com/kafka-marshal/marshal/internal/consume/fetch"
+	"github.com/kafka-marshal/marshal/internal/consume/stream"
 	"github.com/kafka-marshal/marshal/internal/diag"
-	"github.com/kafka-marshal/marshal/internal/fetch"
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/stream"
 )
 
 // Special offsets for [Reader.SetOffset]. They have the same values as in kafka-go and sarama.

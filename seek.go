@@ -11,11 +11,11 @@ import (
 	"github.com/IBM/sarama"
 	"github.com/sirupsen/logrus"
 
-	"github.com/kafka-marshal/marshal/internal/commit"
+	"github.com/kafka-marshal/marshal/internal/consume/commit"
+	"github.com/kafka-marshal/marshal/internal/consume/lifecycle"
 	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/lifecycle"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // Seek sets the next offset to read for a partition of one of the consumer's topics, while the

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/diag"
-	"github.com/kafka-marshal/marshal/internal/extension"
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/policy"
-	"github.com/kafka-marshal/marshal/internal/transact"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/policy"
+	"github.com/kafka-marshal/marshal/internal/run/transact"
 )
 
 // State is a snapshot of a group as this process sees it. Every member computes the same world

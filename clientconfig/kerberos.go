@@ -13,7 +13,7 @@ import (
 	"github.com/jcmturner/gokrb5/v8/keytab"
 
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/krb5conf"
+	"github.com/kafka-marshal/marshal/internal/kafka/krb5conf"
 )
 
 // kerberosConfig uses a keytab if the file names one, and otherwise the ticket cache of kinit.

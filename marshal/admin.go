@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/kafka-marshal/marshal"
-	"github.com/kafka-marshal/marshal/internal/diagnose"
+	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
 	"github.com/kafka-marshal/marshal/marshal/internal/forward"
 )
 

@@ -12,12 +12,12 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/coordlog"
+	"github.com/kafka-marshal/marshal/internal/consume/offsets"
+	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/offsets"
-	"github.com/kafka-marshal/marshal/internal/txn"
-	"github.com/kafka-marshal/marshal/internal/wire"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/txn"
+	"github.com/kafka-marshal/marshal/internal/protocol/wire"
 )
 
 const (

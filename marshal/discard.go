@@ -9,8 +9,8 @@ import (
 	"strings"
 
 	"github.com/kafka-marshal/marshal"
-	ctl "github.com/kafka-marshal/marshal/internal/control"
-	"github.com/kafka-marshal/marshal/internal/deadletters"
+	ctl "github.com/kafka-marshal/marshal/internal/admin/control"
+	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
 )
 
 const aboutDiscard = `

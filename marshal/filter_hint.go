@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal"
-	"github.com/kafka-marshal/marshal/internal/deadletter"
-	"github.com/kafka-marshal/marshal/internal/deadletters"
-	"github.com/kafka-marshal/marshal/internal/diagnose"
+	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
+	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
+	"github.com/kafka-marshal/marshal/internal/run/deadletter"
 )
 
 // reportNoMatch describes a search that has selected no dead letter and ended with err. It returns the

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal"
-	"github.com/kafka-marshal/marshal/internal/deadletters"
+	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
 )
 
 const aboutReplay = `

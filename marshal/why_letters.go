@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal"
-	"github.com/kafka-marshal/marshal/internal/deadletters"
-	"github.com/kafka-marshal/marshal/internal/diagnose"
+	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
+	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
 )
 
 // waitingLetters is what marshal why says about dead letters. They are no problem, because they block nothing.

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal"
-	"github.com/kafka-marshal/marshal/internal/deadletter"
-	"github.com/kafka-marshal/marshal/internal/deadletters"
-	"github.com/kafka-marshal/marshal/internal/diagnose"
+	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
+	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
+	"github.com/kafka-marshal/marshal/internal/run/deadletter"
 )
 
 const (

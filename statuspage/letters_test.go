@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/kafka-marshal/marshal"
-	"github.com/kafka-marshal/marshal/internal/deadletters"
+	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
 )
 
 const lettersURL = "/?data=letters&group=billing"

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal"
-	"github.com/kafka-marshal/marshal/internal/deadletters"
+	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
 )
 
 // fakeSource has one group, "billing". Its offsets advance by 10 with each call of State.

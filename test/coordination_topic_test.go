@@ -13,9 +13,9 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/kafka-marshal/marshal"
-	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/wire"
 	"github.com/kafka-marshal/marshal/internal/testenv"
-	"github.com/kafka-marshal/marshal/internal/wire"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 

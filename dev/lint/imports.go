@@ -8,11 +8,16 @@ import (
 	"strings"
 )
 
-// A layer orders packages: unless its placement says otherwise, a package may import lower layers.
+// groups lists the groups under internal/ from the bottom up. A package in a group may import its
+// own group, the groups below it, and the shared packages that lie directly in internal/.
+var groups = internal("protocol", "kafka", "coord", "consume", "run", "admin")
+
+// A layer says what kind of code a package may hold. No package imports a higher layer, so that a
+// pure package cannot reach a clock or a socket through another package.
 type layer int
 
 const (
-	baseLayer    layer = iota // no dependencies within the module
+	baseLayer    layer = iota // small helpers that every package may import
 	pureLayer                 // deterministic logic
 	edgeLayer                 // I/O and encoding, without logging
 	runtimeLayer              // internal packages with goroutines and timers
@@ -22,60 +27,42 @@ const (
 
 type placement struct {
 	layer layer
-	peers []string // packages of the same layer that it may import
+	peers []string // outside of the groups: the packages of the same layer that it may import
 	only  []string // if set, the only packages that its non-test files may import
 }
 
 // layout places each directory. One that is not listed inherits from its parent.
 var layout = map[string]placement{
+	"internal/admin":          {layer: runtimeLayer},
+	"internal/admin/diagnose": {layer: pureLayer},
+
+	"internal/run":          {layer: runtimeLayer},
+	"internal/run/isolate":  {layer: pureLayer},
+	"internal/run/keyqueue": {layer: pureLayer},
+	"internal/run/outage":   {layer: pureLayer},
+
+	"internal/consume":         {layer: runtimeLayer},
+	"internal/consume/offsets": {layer: pureLayer},
+
+	"internal/coord": {layer: runtimeLayer},
+
+	"internal/kafka":       {layer: edgeLayer},
+	"internal/kafka/batch": {layer: pureLayer},
+
+	"internal/protocol":         {layer: pureLayer},
+	"internal/protocol/mutants": {layer: baseLayer},
+	"internal/protocol/rule":    {layer: baseLayer},
+	"internal/protocol/wire":    {layer: edgeLayer},
+
+	// Any group may import a shared package, so each names what it imports itself.
 	"internal/instant": {layer: baseLayer},
-	"internal/rule":    {layer: baseLayer},
-	"internal/scram":   {layer: baseLayer},
 	"internal/suggest": {layer: baseLayer},
-	"internal/mutants": {layer: baseLayer, peers: internal("rule")},
-
-	"internal/lease":     {layer: pureLayer},
-	"internal/window":    {layer: pureLayer},
-	"internal/batch":     {layer: pureLayer},
-	"internal/outage":    {layer: pureLayer},
-	"internal/keyqueue":  {layer: pureLayer},
-	"internal/progress":  {layer: pureLayer, peers: internal("lease", "window")},
-	"internal/extension": {layer: pureLayer, peers: internal("lease", "window", "progress")},
-	"internal/isolate":   {layer: pureLayer, peers: internal("lease", "extension", "window")},
-	"internal/offsets":   {layer: pureLayer, peers: internal("lease", "extension")},
-	"internal/txn":       {layer: pureLayer, peers: internal("lease", "extension", "window", "progress")},
-	"internal/history":   {layer: pureLayer, peers: internal("lease", "extension")},
-	"internal/policy":    {layer: pureLayer, peers: internal("lease", "extension")},
-	"internal/member":    {layer: pureLayer, peers: internal("lease", "extension", "history", "policy")},
-	"internal/audit":     {layer: pureLayer, peers: internal("lease", "extension", "history", "policy")},
-	"internal/diagnose":  {layer: pureLayer, peers: internal("lease", "extension", "policy")},
-
-	"internal/krb5conf": {layer: edgeLayer},
-	"internal/kafka":    {layer: edgeLayer, peers: internal("krb5conf")},
-	"internal/wire":     {layer: edgeLayer, only: internal("lease")},
+	"internal/window":  {layer: pureLayer},
+	"internal/clock":   {layer: runtimeLayer, only: internal("instant")},
+	"internal/event":   {layer: runtimeLayer, only: internal("clock", "event")},
+	"internal/diag":    {layer: runtimeLayer, only: internal("kafka", "protocol/lease")},
 
 	"internal/testenv/hooklog": {layer: edgeLayer},
-
-	"internal/clock":       {layer: runtimeLayer, only: internal("instant")},
-	"internal/diag":        {layer: runtimeLayer, only: internal("kafka", "lease")},
-	"internal/standin":     {layer: runtimeLayer, only: internal("lease")},
-	"internal/event":       {layer: runtimeLayer, only: internal("clock", "event")},
-	"internal/coordlog":    {layer: runtimeLayer, only: internal("kafka", "batch", "lease", "clock", "rule", "wire")},
-	"internal/follow":      {layer: runtimeLayer, only: internal("kafka", "wire", "lease", "extension", "history", "instant", "member", "clock", "coordlog", "diag", "event")},
-	"internal/deadletter":  {layer: runtimeLayer, only: internal("kafka", "suggest")},
-	"internal/deadletters": {layer: runtimeLayer, only: internal("kafka", "suggest", "lease", "extension", "diag", "stream", "control", "deadletter")},
-	"internal/inspection":  {layer: runtimeLayer, peers: internal("coordlog")},
-	"internal/lifecycle":   {layer: runtimeLayer, only: internal("kafka", "lease", "extension", "diag", "event")},
-	"internal/monitor":     {layer: runtimeLayer, only: internal("fetch", "lease", "extension", "clock", "diag")},
-	"internal/output":      {layer: runtimeLayer, only: internal("kafka", "fetch", "lease", "clock")},
-	"internal/run":         {layer: runtimeLayer, only: internal("output", "keyqueue", "outage", "isolate", "deadletter", "fetch", "batch", "window", "kafka", "lease", "extension", "clock", "diag", "progress")},
-	"internal/stream":      {layer: runtimeLayer, only: internal("kafka", "batch", "fetch", "clock", "diag")},
-	"internal/control":     {layer: runtimeLayer, only: internal("kafka", "lease", "extension", "history", "policy", "diagnose", "clock", "diag")},
-	"internal/fetch":       {layer: runtimeLayer, only: internal("kafka", "batch", "window", "clock", "diag", "progress")},
-	"internal/commit":      {layer: runtimeLayer, only: internal("kafka", "lease", "extension", "offsets", "clock", "diag", "event")},
-	"internal/start":       {layer: runtimeLayer, only: internal("kafka", "lease", "extension", "offsets", "clock", "diag", "event", "fetch", "commit", "txn", "progress")},
-	"internal/transact":    {layer: runtimeLayer, only: internal("kafka", "lease", "extension", "history", "txn", "output", "fetch", "clock", "diag", "event", "progress")},
-	"internal/topics":      {layer: runtimeLayer, only: internal("kafka", "lease", "offsets", "clock", "event", "fetch", "commit")},
 
 	"": {layer: rootLayer},
 
@@ -88,7 +75,7 @@ var layout = map[string]placement{
 	"test":             {layer: userLayer, peers: []string{"testutil", "test"}},
 	"testutil":         {layer: userLayer, peers: []string{"testutil"}},
 	"testutil/workers": {layer: userLayer, peers: []string{"clientconfig", "testutil"}},
-	"internal/testenv": {layer: userLayer, only: append(internal("audit", "kafka", "lease", "wire"), "testutil")},
+	"internal/testenv": {layer: userLayer, only: append(internal("kafka", "protocol"), "testutil")},
 
 	"marshal/internal/forward": {layer: userLayer, only: []string{""}}, // the exported API alone
 }
@@ -115,7 +102,7 @@ func (s *source) layer() layer {
 	return at.layer
 }
 
-// imports checks the file's imports against layout.
+// imports checks the file's imports against groups and layout.
 func imports(s *source) []Violation {
 	at, known := find(s.pkg)
 	if !known {
@@ -144,12 +131,21 @@ func (s *source) mayImport(at placement, target string) bool {
 	switch {
 	case !known:
 		return false
+	case groupOf(s.pkg) >= 0 && groupOf(target) > groupOf(s.pkg):
+		return false
 	case s.test:
 		return to.layer <= at.layer || at.layer >= edgeLayer && (holdsTarget("testutil") || holdsTarget("internal/testenv"))
 	case at.only != nil:
 		return slices.ContainsFunc(at.only, holdsTarget)
+	case groupOf(s.pkg) >= 0:
+		return to.layer <= at.layer
 	}
 	return to.layer < at.layer || slices.ContainsFunc(at.peers, holdsTarget)
+}
+
+// groupOf returns the index in groups of the package's group, or -1 if it is in none.
+func groupOf(pkg string) int {
+	return slices.IndexFunc(groups, func(group string) bool { return within(pkg, group) })
 }
 
 func within(pkg, dir string) bool { return pkg == dir || strings.HasPrefix(pkg, dir+"/") }
@@ -162,7 +158,7 @@ const (
 
 // saramaClient keeps the library's use of sarama's clients inside internal/kafka.
 func saramaClient(s *source) []Violation {
-	if s.test || within(s.pkg, "internal/kafka") || s.layer() == userLayer && s.pkg != "marshal" {
+	if s.test || s.pkg == "internal/kafka" || s.layer() == userLayer && s.pkg != "marshal" {
 		return nil
 	}
 	var found []Violation

@@ -18,7 +18,7 @@ func TestModule(t *testing.T) {
 // TestRules checks each rule against violations and similar code that is allowed.
 func TestRules(t *testing.T) {
 	const (
-		lease  = "internal/lease/x.go"
+		lease  = "internal/protocol/lease/x.go"
 		kafka  = "internal/kafka/x.go"
 		root   = "x.go"
 		inTest = "x_test.go"
@@ -27,13 +27,18 @@ func TestRules(t *testing.T) {
 		rule, file, source string
 		says               string // "" for allowed
 	}{
-		{"imports", lease, `import _ "` + Module + `/internal/member"`, "internal/lease imports internal/member"},
+		{"imports", lease, `import _ "` + Module + `/internal/protocol/wire"`, "internal/protocol/lease imports internal/protocol/wire"},
+		{"imports", lease, `import _ "` + Module + `/internal/run/keyqueue"`, "imports internal/run/keyqueue"},
+		{"imports", "internal/run/x.go", `import _ "` + Module + `/internal/admin/control"`, "imports internal/admin/control"},
+		{"imports", "internal/run/x_test.go", `import _ "` + Module + `/internal/admin/control"`, "imports internal/admin/control"},
+		{"imports", "internal/admin/control/x.go", `import _ "` + Module + `/internal/run/deadletter"`, ""},
+		{"imports", "internal/clock/x.go", `import _ "` + Module + `/internal/protocol/member"`, "imports internal/protocol/member"},
 		{"imports", lease, `import _ "` + Module + `/internal/kafka"`, "imports internal/kafka"},
-		{"imports", lease, `import _ "` + Module + `/internal/rule"`, ""},
-		{"imports", "internal/member/x.go", `import _ "` + Module + `/internal/lease"`, ""},
-		{"imports", "internal/member/x.go", `import _ "` + Module + `/internal/window"`, "imports internal/window"},
-		{"imports", "internal/lease/x_test.go", `import _ "` + Module + `/internal/window"`, ""},
-		{"imports", "internal/lease/x_test.go", `import _ "` + Module + `/testutil"`, "imports testutil"},
+		{"imports", lease, `import _ "` + Module + `/internal/protocol/rule"`, ""},
+		{"imports", "internal/protocol/member/x.go", `import _ "` + Module + `/internal/protocol/lease"`, ""},
+		{"imports", "internal/protocol/member/x.go", `import _ "` + Module + `/internal/clock"`, "imports internal/clock"},
+		{"imports", "internal/protocol/lease/x_test.go", `import _ "` + Module + `/internal/window"`, ""},
+		{"imports", "internal/protocol/lease/x_test.go", `import _ "` + Module + `/testutil"`, "imports testutil"},
 		{"imports", "internal/kafka/x_test.go", `import _ "` + Module + `/testutil"`, ""},
 		{"imports", kafka, `import _ "` + Module + `/testutil"`, "imports testutil"},
 		{"imports", kafka, `import _ "` + Module + `"`, "internal/kafka imports the root"},
@@ -42,9 +47,9 @@ func TestRules(t *testing.T) {
 		{"imports", root, `import _ "` + Module + `/dev/sim"`, "imports dev/sim"},
 		{"imports", "testutil/x.go", `import _ "` + Module + `/marshal"`, "imports marshal"},
 		{"imports", "marshal/x.go", `import _ "` + Module + `/testutil"`, ""},
-		{"imports", "internal/fetch/x.go", `import _ "` + Module + `/internal/diag"`, ""},
-		{"imports", "internal/fetch/x.go", `import _ "` + Module + `/internal/lease"`, "imports internal/lease"},
-		{"imports", "internal/fetch/x_test.go", `import _ "` + Module + `"`, "imports the root"},
+		{"imports", "internal/consume/fetch/x.go", `import _ "` + Module + `/internal/diag"`, ""},
+		{"imports", "internal/consume/fetch/x.go", `import _ "` + Module + `/internal/run"`, "imports internal/run"},
+		{"imports", "internal/consume/fetch/x_test.go", `import _ "` + Module + `"`, "imports the root"},
 		{"imports", "internal/other/x.go", ``, "has no layer"},
 		{"imports", root, `import . "strings"`, "dot import"},
 
@@ -54,8 +59,8 @@ func TestRules(t *testing.T) {
 		{"sarama", root, `import "github.com/IBM/sarama"; type T struct{ sarama.ConsumerMessage }`, ""},
 		{"sarama", kafka, `import "github.com/IBM/sarama"; var _ = sarama.NewBroker`, ""},
 		{"sarama", inTest, `import "github.com/IBM/sarama"; var _ = sarama.NewClient`, ""},
-		{"sarama", "internal/batch/x.go", `import "github.com/IBM/sarama"; var _ sarama.ConsumerMessage`, ""},
-		{"sarama", "internal/batch/x.go", `import "github.com/IBM/sarama"; var _ sarama.Config`, "sarama.Config in the pure layer"},
+		{"sarama", "internal/kafka/batch/x.go", `import "github.com/IBM/sarama"; var _ sarama.ConsumerMessage`, ""},
+		{"sarama", "internal/kafka/batch/x.go", `import "github.com/IBM/sarama"; var _ sarama.Config`, "sarama.Config in the pure layer"},
 
 		{"checkers", root, `import _ "` + porcupine + `"`, "outside of testutil"},
 		{"checkers", "testutil/workers/x.go", `import _ "` + porcupine + `"`, "outside of testutil"},
@@ -83,7 +88,7 @@ func TestRules(t *testing.T) {
 		{"pure", lease, `import "math/rand"; var _ = rand.Intn`, "global random source: Intn"},
 		{"pure", lease, `import "math/rand/v2"; var _ = rand.New(rand.NewPCG(1, 2))`, ""},
 		{"pure", lease, `import _ "io"`, ""},
-		{"pure", "internal/lease/x_test.go", `import _ "os"; var c chan int`, ""},
+		{"pure", "internal/protocol/lease/x_test.go", `import _ "os"; var c chan int`, ""},
 		{"pure", kafka, `import _ "context"; var c chan int`, ""},
 
 		{"edge", kafka, `import _ "github.com/sirupsen/logrus"`, "imports github.com/sirupsen/logrus"},

@@ -19,8 +19,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/mutants"
-	"github.com/kafka-marshal/marshal/internal/rule"
+	"github.com/kafka-marshal/marshal/internal/protocol/mutants"
+	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
 func main() { os.Exit(run(os.Args[1:], os.Stdout)) }
@@ -136,7 +136,7 @@ func (b *builder) command(m mutants.Mutant, n mutants.Net) (*exec.Cmd, error) {
 	case mutants.Simulator:
 		return b.program("dev/sim/run", "-break", name, "-lines", "1", "-seeds", b.seeds)
 	case mutants.Fuzz:
-		return b.test("internal/lease", "TestBrokenByFuzz", name)
+		return b.test("internal/protocol/lease", "TestBrokenByFuzz", name)
 	default:
 		return b.test(m.Script, "TestBrokenRules", name)
 	}

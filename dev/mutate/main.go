@@ -31,9 +31,10 @@ import (
 // enough is how many percent of a package's mutants its tests must notice.
 const enough = 90
 
-// purePackages are the packages that decide.
+// purePackages are the packages that decide, as folders under internal/.
 var purePackages = []string{
-	"window", "history", "lease", "policy", "member", "keyqueue", "extension", "offsets", "outage", "isolate", "txn",
+	"window", "protocol/history", "protocol/lease", "protocol/policy", "protocol/member", "run/keyqueue",
+	"protocol/extension", "consume/offsets", "run/outage", "run/isolate", "protocol/txn",
 }
 
 func main() {
@@ -117,12 +118,18 @@ func mutate(ctx context.Context, args []string, out, progress io.Writer) int {
 
 // patterns are the packages for go list: a bare name is one of the pure packages.
 func patterns(names []string) []string {
-	if len(names) == 0 {
-		names = purePackages
-	}
 	var list []string
+	if len(names) == 0 {
+		for _, folder := range purePackages {
+			list = append(list, "../internal/"+folder)
+		}
+	}
 	for _, n := range names {
 		if !strings.Contains(n, "/") {
+			named := func(folder string) bool { return filepath.Base(folder) == n }
+			if i := slices.IndexFunc(purePackages, named); i >= 0 {
+				n = purePackages[i]
+			}
 			n = "../internal/" + n
 		}
 		list = append(list, n)

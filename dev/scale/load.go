@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/extension"
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/policy"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
 // loadBytesLimit is how many times as many bytes a group may write with BalanceByLoad as without.

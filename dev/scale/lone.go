@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/extension"
-	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // lone is one process, with a log, a planner and a member of its own, in a group whose other members are written by hand:

@@ -4,10 +4,10 @@ import (
 	"runtime"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/history"
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/policy"
-	"github.com/kafka-marshal/marshal/internal/wire"
+	"github.com/kafka-marshal/marshal/internal/protocol/history"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/policy"
+	"github.com/kafka-marshal/marshal/internal/protocol/wire"
 )
 
 // shard is the one log that everybody writes to and reads.

@@ -5,7 +5,7 @@ import (
 	"io"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/txn"
+	"github.com/kafka-marshal/marshal/internal/protocol/txn"
 )
 
 // onceRecordsLimit is how many coordination records a group with ExactlyOnce may write in a second.

@@ -3,9 +3,9 @@ package sim
 import (
 	"fmt"
 
-	"github.com/kafka-marshal/marshal/internal/history"
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/policy"
+	"github.com/kafka-marshal/marshal/internal/protocol/history"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
 // look reads the log from one of the look-back times on, or, after the last, from its start.

@@ -5,8 +5,8 @@ package sim
 import (
 	"testing"
 
-	"github.com/kafka-marshal/marshal/internal/mutants"
-	"github.com/kafka-marshal/marshal/internal/rule"
+	"github.com/kafka-marshal/marshal/internal/protocol/mutants"
+	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
 // TestEveryBrokenRuleIsCaught breaks one rule after the other: a simulation that does not notice proves nothing.

@@ -5,7 +5,7 @@ import (
 	"iter"
 	"slices"
 
-	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // state is what the checkers look at of a world, copied out of it.

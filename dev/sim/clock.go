@@ -3,7 +3,7 @@ package sim
 import (
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/member"
+	"github.com/kafka-marshal/marshal/internal/protocol/member"
 )
 
 // clock is the three clocks of one machine. They start anywhere and go at a rate of their own; the wall clock may be

@@ -3,9 +3,9 @@ package sim
 import (
 	"slices"
 
-	"github.com/kafka-marshal/marshal/internal/extension"
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/rule"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
 // operator issues pauses, drains and skips, and checks that members obey them (S8, L4).

@@ -4,7 +4,7 @@ import (
 	"math/bits"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // coverageBits is the size of the map that what a run came by is hashed into.

@@ -1,4 +1,4 @@
-// Package sim proves the shipped protocol code: many real members (internal/member, with history.Log and policy.Planner)
+// Package sim proves the shipped protocol code: many real members (internal/protocol/member, with history.Log and policy.Planner)
 // over one virtual log, in virtual time, from one seed.
 //
 // One run is one seed. Everything that happens in it - delays, losses, clock rates, crashes, what the applications do -

@@ -4,8 +4,8 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/rule"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
 // faultKind is something that a scenario does to the processes, the network or the log.

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // Records that no member wrote. Those named harmless must change nothing in any world (S7).

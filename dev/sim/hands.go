@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/member"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/member"
 )
 
 // hand is one key that an agent hands out.

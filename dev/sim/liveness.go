@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/policy"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
 // Liveness is how a run came to rest after the end of all faults, and how it had to at the latest.

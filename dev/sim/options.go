@@ -3,10 +3,10 @@ package sim
 import (
 	"slices"
 
-	"github.com/kafka-marshal/marshal/internal/extension"
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/policy"
-	"github.com/kafka-marshal/marshal/internal/rule"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/policy"
+	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
 // assignment says how the members of a run use CoPartition and BalanceByLoad.

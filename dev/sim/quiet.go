@@ -3,7 +3,7 @@ package sim
 import (
 	"slices"
 
-	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // calm ends all faults. From here on the members have a bounded time to come to rest.

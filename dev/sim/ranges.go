@@ -1,8 +1,8 @@
 package sim
 
 import (
-	"github.com/kafka-marshal/marshal/internal/extension"
-	"github.com/kafka-marshal/marshal/internal/member"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/member"
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 

@@ -3,7 +3,7 @@ package sim
 import (
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // causeRestart restarts everybody, at once or one after the other.

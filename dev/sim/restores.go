@@ -4,8 +4,8 @@ import (
 	"reflect"
 	"slices"
 
-	"github.com/kafka-marshal/marshal/internal/extension"
-	"github.com/kafka-marshal/marshal/internal/member"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/member"
 )
 
 // restores reports whether the run has restoring Seeks and interruption marks. Half of the runs with

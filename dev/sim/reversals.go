@@ -1,9 +1,9 @@
 package sim
 
 import (
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/member"
-	"github.com/kafka-marshal/marshal/internal/policy"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/member"
+	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
 // reversals counts, for each key, the handovers in a row that the plan asked for and then wanted undone.

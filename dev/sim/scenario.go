@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/member"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/member"
 )
 
 // scenario is what a seed chooses for the whole run.

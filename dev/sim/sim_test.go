@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/kafka-marshal/marshal/internal/mutants"
-	"github.com/kafka-marshal/marshal/internal/rule"
+	"github.com/kafka-marshal/marshal/internal/protocol/mutants"
+	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
 // runSeeds runs seeds on two cores and gives the results in the order of the seeds.

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // Table counts how often each thing occurred. What never occurred in a long run is a hole in the simulation, so every

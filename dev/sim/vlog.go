@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // group is the name of the one group that is simulated.

@@ -3,7 +3,7 @@ package sim
 import (
 	"slices"
 
-	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // causeWish is something that an application wants from now on, or that happens to its data topics.

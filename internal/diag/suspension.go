@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // ExplainSuspension returns the end of the log line about an expired lease. err is the current error in

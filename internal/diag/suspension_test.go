@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 func TestASuspensionBlamesABrokerOnlyIfTheCauseIsUnknown(t *testing.T) {

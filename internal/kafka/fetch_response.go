@@ -8,7 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/kafka-marshal/marshal/internal/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/batch"
 )
 
 // FetchResponse is a decoded Fetch response. The Records of all its parts share one buffer, and

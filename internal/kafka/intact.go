@@ -8,7 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/kafka-marshal/marshal/internal/progress"
+	"github.com/kafka-marshal/marshal/internal/protocol/progress"
 )
 
 // EpochEnd is where a leader epoch ends in a leader's log. Records from there on have been replaced.

@@ -5,7 +5,7 @@ import (
 	"github.com/jcmturner/gokrb5/v8/messages"
 	"github.com/jcmturner/gokrb5/v8/types"
 
-	"github.com/kafka-marshal/marshal/internal/krb5conf"
+	"github.com/kafka-marshal/marshal/internal/kafka/krb5conf"
 )
 
 // translateKrb5Conf points one connection's configuration at a krb5.conf that sarama can read. If

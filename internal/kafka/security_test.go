@@ -20,7 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/kafka-marshal/marshal/internal/scram"
+	"github.com/kafka-marshal/marshal/internal/kafka/scram"
 )
 
 // certificate signs itself for 127.0.0.1.

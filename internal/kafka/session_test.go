@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/kafka-marshal/marshal/internal/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/batch"
 )
 
 // talk is what the requests of a connection said.

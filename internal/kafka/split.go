@@ -8,7 +8,7 @@ import (
 	"runtime"
 	"slices"
 
-	"github.com/kafka-marshal/marshal/internal/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/batch"
 )
 
 // splitBufferSize is the size of a splitter's read buffer. A response that is no larger is not split.

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/outage"
+	"github.com/kafka-marshal/marshal/internal/run/outage"
 )
 
 // leaseCheck is a result of Host.LeaseValid.

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/keyqueue"
+	"github.com/kafka-marshal/marshal/internal/run/keyqueue"
 )
 
 // Consumer.RunBatch uses the same workers, queue, limits and calls as Run. Only the choice of a call's messages

@@ -3,7 +3,7 @@ package run
 import (
 	"fmt"
 
-	"github.com/kafka-marshal/marshal/internal/keyqueue"
+	"github.com/kafka-marshal/marshal/internal/run/keyqueue"
 )
 
 // result is what the error of a call says about its messages. The zero value is success.

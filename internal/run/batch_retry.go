@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/outage"
+	"github.com/kafka-marshal/marshal/internal/run/outage"
 )
 
 // A batch that fails as a whole is halved until the bad messages fail alone. With one bad message the

@@ -5,8 +5,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/outage"
-	"github.com/kafka-marshal/marshal/internal/output"
+	"github.com/kafka-marshal/marshal/internal/run/outage"
+	"github.com/kafka-marshal/marshal/internal/run/output"
 )
 
 // callKind says which function of the application a call goes to.

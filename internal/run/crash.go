@@ -7,14 +7,14 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/diag"
-	"github.com/kafka-marshal/marshal/internal/extension"
-	"github.com/kafka-marshal/marshal/internal/isolate"
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/outage"
-	"github.com/kafka-marshal/marshal/internal/progress"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/progress"
+	"github.com/kafka-marshal/marshal/internal/run/isolate"
+	"github.com/kafka-marshal/marshal/internal/run/outage"
 )
 
-// This file carries out MaxCrashes. internal/isolate makes the decisions.
+// This file carries out MaxCrashes. internal/run/isolate makes the decisions.
 
 // Group gives a Runner access to the coordination topic. Its methods are called without Runner.mu.
 type Group interface {

@@ -5,8 +5,8 @@ import (
 	"math"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/deadletter"
-	"github.com/kafka-marshal/marshal/internal/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/run/deadletter"
 )
 
 // diagnosis follows a worker's failures and dead letters, for "marshal why". It steers nothing. Successful

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/kafka-marshal/marshal/internal/output"
+	"github.com/kafka-marshal/marshal/internal/run/output"
 )
 
 // Call is a call of the application as its messages see it.

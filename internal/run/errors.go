@@ -13,9 +13,9 @@ import (
 	"time"
 	"unsafe"
 
-	"github.com/kafka-marshal/marshal/internal/deadletter"
 	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/run/deadletter"
 )
 
 // Permanent marks an error that no retry can fix. Permanent(nil) is nil.

@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/deadletter"
 	"github.com/kafka-marshal/marshal/internal/diag"
-	"github.com/kafka-marshal/marshal/internal/extension"
-	"github.com/kafka-marshal/marshal/internal/outage"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/run/deadletter"
+	"github.com/kafka-marshal/marshal/internal/run/outage"
 )
 
 // failureState says what happens next to a message that has failed. Later states are more serious.

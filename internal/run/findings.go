@@ -3,9 +3,9 @@ package run
 import (
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/extension"
-	"github.com/kafka-marshal/marshal/internal/keyqueue"
-	"github.com/kafka-marshal/marshal/internal/outage"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/run/keyqueue"
+	"github.com/kafka-marshal/marshal/internal/run/outage"
 )
 
 // Finding is a condition of a partition that is not the failure of one message.

@@ -1,14 +1,14 @@
 // Package run carries out Consumer.Run. It takes fetched partitions, calls the handler for their
 // messages on a pool of workers, and commits, retries or dead-letters each message. It knows nothing
 // of groups or claims: a Host says whether the lease is valid, and each partition's Owner whether it
-// may be read. internal/keyqueue decides the order.
+// may be read. internal/run/keyqueue decides the order.
 //
 // Read host.go first, then the states of a message in job.go, and then Runner.next in worker.go, which is a
 // worker's whole loop. Runner.admit decides whether any call may start, and Runner.settle what becomes of
 // each message afterwards. batch.go describes how the calls of Consumer.RunBatch get their messages, and
 // outbox.go what happens to a message with outputs.
 //
-// The lock order is the caller's locks, then Runner.mu, then those of internal/fetch. Application
+// The lock order is the caller's locks, then Runner.mu, then those of internal/consume/fetch. Application
 // code never runs under Runner.mu. A drain closes the partition and then calls InFlight, which counts
 // under that lock, so no call starts unseen. Times marked Mono are readings of Config.Clock.
 package run
@@ -20,11 +20,11 @@ import (
 	"github.com/IBM/sarama"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/extension"
-	"github.com/kafka-marshal/marshal/internal/fetch"
+	"github.com/kafka-marshal/marshal/internal/consume/fetch"
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/output"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/run/output"
 )
 
 // Config configures a Runner. It has no defaults.

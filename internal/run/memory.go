@@ -1,9 +1,9 @@
 package run
 
 import (
-	"github.com/kafka-marshal/marshal/internal/batch"
-	"github.com/kafka-marshal/marshal/internal/fetch"
-	"github.com/kafka-marshal/marshal/internal/keyqueue"
+	"github.com/kafka-marshal/marshal/internal/consume/fetch"
+	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/run/keyqueue"
 )
 
 // Every unfinished message counts against MaxBufferedBytes with its own size (fetch.Partition.Hold).

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/output"
+	"github.com/kafka-marshal/marshal/internal/run/output"
 )
 
 func TestOutputsThatWaitForAnEarlierMessageDoNotKeepItFromRunning(t *testing.T) {

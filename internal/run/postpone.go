@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/diag"
-	"github.com/kafka-marshal/marshal/internal/extension"
-	"github.com/kafka-marshal/marshal/internal/keyqueue"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/run/keyqueue"
 )
 
 // A postponed message waits in the queue like a retry. But it gets no failure record, so nothing that

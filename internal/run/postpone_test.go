@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/kafka-marshal/marshal/internal/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 )
 
 // postponeUntil is the result of a handler for a message that is due at the given time.

@@ -3,7 +3,7 @@ package run
 import (
 	"slices"
 
-	"github.com/kafka-marshal/marshal/internal/progress"
+	"github.com/kafka-marshal/marshal/internal/protocol/progress"
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 

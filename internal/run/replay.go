@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/extension"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 )
 
 // A replay delivers messages that the group has finished before. One goroutine per partition reads

@@ -4,8 +4,8 @@ import (
 	"slices"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/extension"
-	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // maxReplayed is the most unfinished replayed messages of a partition. Reading resumes at half of that.

@@ -6,10 +6,10 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/deadletter"
 	"github.com/kafka-marshal/marshal/internal/diag"
-	"github.com/kafka-marshal/marshal/internal/keyqueue"
-	"github.com/kafka-marshal/marshal/internal/outage"
+	"github.com/kafka-marshal/marshal/internal/run/deadletter"
+	"github.com/kafka-marshal/marshal/internal/run/keyqueue"
+	"github.com/kafka-marshal/marshal/internal/run/outage"
 )
 
 // retry is a message or a batch as the outage policy sees it. Its Value lets that start again.

@@ -8,13 +8,13 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/fetch"
-	"github.com/kafka-marshal/marshal/internal/isolate"
+	"github.com/kafka-marshal/marshal/internal/consume/fetch"
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/keyqueue"
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/outage"
-	"github.com/kafka-marshal/marshal/internal/output"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/run/isolate"
+	"github.com/kafka-marshal/marshal/internal/run/keyqueue"
+	"github.com/kafka-marshal/marshal/internal/run/outage"
+	"github.com/kafka-marshal/marshal/internal/run/output"
 )
 
 // Runner carries out Consumer.Run for messages of type M. Workers serve themselves: in one critical

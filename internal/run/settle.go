@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/output"
+	"github.com/kafka-marshal/marshal/internal/run/output"
 )
 
 // outcome is what a call, or a write to the dead-letter topic, means for one message.

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/diag"
-	"github.com/kafka-marshal/marshal/internal/output"
+	"github.com/kafka-marshal/marshal/internal/run/output"
 )
 
 // Skip drops a message that the runner has decoded. The partition must be closed until the caller has

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/fetch"
-	"github.com/kafka-marshal/marshal/internal/keyqueue"
-	"github.com/kafka-marshal/marshal/internal/output"
+	"github.com/kafka-marshal/marshal/internal/consume/fetch"
+	"github.com/kafka-marshal/marshal/internal/run/keyqueue"
+	"github.com/kafka-marshal/marshal/internal/run/output"
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 

@@ -4,8 +4,8 @@ import (
 	"math/bits"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/extension"
-	"github.com/kafka-marshal/marshal/internal/output"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/run/output"
 )
 
 // Stats counts a Runner's calls. The fields are those of the public Stats.

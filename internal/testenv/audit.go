@@ -4,8 +4,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/kafka-marshal/marshal/internal/audit"
-	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/audit"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // ExpectForeign declares that the test writes records that no member would. Audit then accepts

@@ -5,7 +5,7 @@ package unusual
 import (
 	"testing"
 
-	"github.com/kafka-marshal/marshal/internal/rule"
+	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
 // A replay that stops at an empty Fetch must show in what the workers deliver.

@@ -9,7 +9,7 @@ import (
 
 	"github.com/IBM/sarama"
 
-	"github.com/kafka-marshal/marshal/internal/scram"
+	"github.com/kafka-marshal/marshal/internal/kafka/scram"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 

@@ -3,8 +3,8 @@ package explore
 import (
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/member"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/member"
 )
 
 // Bounds of a Config, so that a state has a fixed size.

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/history"
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/member"
+	"github.com/kafka-marshal/marshal/internal/protocol/history"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/member"
 )
 
 // local is a process as it stands after something happened to it. It does not change: whatever happens next makes another.

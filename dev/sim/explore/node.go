@@ -1,10 +1,10 @@
 package explore
 
 import (
-	"github.com/kafka-marshal/marshal/internal/history"
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/member"
-	"github.com/kafka-marshal/marshal/internal/policy"
+	"github.com/kafka-marshal/marshal/internal/protocol/history"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/member"
+	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
 // node is a place in the tree of all logs: what is below it is its parent's log, and its record is the newest.

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // A script has an action on each line, after "#" nothing counts:

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // space is what a search has found of one Config.

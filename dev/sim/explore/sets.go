@@ -1,8 +1,8 @@
 package explore
 
 import (
-	"github.com/kafka-marshal/marshal/internal/lease"
-	"github.com/kafka-marshal/marshal/internal/member"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/member"
 )
 
 var u0 = lease.Key{Topic: "u", Partition: 0}

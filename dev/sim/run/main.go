@@ -16,7 +16,7 @@ import (
 	"runtime/debug"
 
 	"github.com/kafka-marshal/marshal/dev/sim"
-	"github.com/kafka-marshal/marshal/internal/rule"
+	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
 const (

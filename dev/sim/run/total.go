@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/dev/sim"
-	"github.com/kafka-marshal/marshal/internal/rule"
+	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
 // total gathers the results of a run.

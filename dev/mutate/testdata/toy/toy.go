@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/rule"
+	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
 const (

@@ -1,8 +1,8 @@
 package once
 
 import (
-	"github.com/kafka-marshal/marshal/internal/progress"
-	"github.com/kafka-marshal/marshal/internal/txn"
+	"github.com/kafka-marshal/marshal/internal/protocol/progress"
+	"github.com/kafka-marshal/marshal/internal/protocol/txn"
 )
 
 // successors calls yield with each state that can follow s. If the action has broken an invariant,

@@ -14,8 +14,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/kafka-marshal/marshal/internal/progress"
-	"github.com/kafka-marshal/marshal/internal/txn"
+	"github.com/kafka-marshal/marshal/internal/protocol/progress"
+	"github.com/kafka-marshal/marshal/internal/protocol/txn"
 )
 
 // Name is the model's name among the explorer's configurations, and About describes it.

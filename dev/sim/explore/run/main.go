@@ -21,7 +21,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/dev/sim/explore"
 	"github.com/kafka-marshal/marshal/dev/sim/explore/once"
-	"github.com/kafka-marshal/marshal/internal/rule"
+	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
 func main() { os.Exit(run(os.Args[1:], os.Stdout)) }

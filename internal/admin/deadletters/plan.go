@@ -1,0 +1,198 @@
+package deadletters
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/IBM/sarama"
+
+	"github.com/kafka-marshal/marshal/internal/admin/control"
+	"github.com/kafka-marshal/marshal/internal/consume/stream"
+	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+)
+
+// MaxReplay is the most dead letters that one replay takes, which bounds its memory.
+const MaxReplay = 200_000
+
+// Plan is the messages that one replay asks for.
+type Plan struct {
+	Deferred int // the selected dead letters beyond the limit
+
+	entries []entry
+	// waiting has the fingerprints of the messages that have a waiting dead letter, selected or not.
+	// Beyond twice the limit it is incomplete, so more messages count as superseded.
+	waiting map[position]uint64
+}
+
+type position struct {
+	key    lease.Key
+	offset int64
+}
+
+type entry struct {
+	control.ReplayItem
+	outcome    extension.ReplayOutcome // pending, unless it is known that asking the owner is useless
+	requested  bool
+	superseded bool
+}
+
+// Plan selects up to limit of the waiting dead letters. validTopic checks a topic name.
+func (b *Backlog) Plan(ctx context.Context, limit int, match func(Waiting) bool, validTopic func(string) error) (*Plan, error) {
+	p := &Plan{waiting: map[position]uint64{}}
+	err := b.Read(ctx, func(w Waiting) bool {
+		e := entry{outcome: extension.ReplayPending, requested: b.Requested[w.Letter.ID()], ReplayItem: control.ReplayItem{
+			Key: lease.Key{Topic: w.Source.Topic, Partition: w.Source.Partition}, Offset: w.Source.Offset,
+			Fingerprint: extension.Fingerprint(w.Source.Timestamp, w.Record.Key, w.Record.Value), Letter: w.Letter,
+		}}
+		if validTopic(e.Key.Topic) != nil || e.Key.Partition < 0 || e.Offset < 0 { // its headers name no message
+			e.Key.Topic, e.outcome = fmt.Sprintf("%.*s", lease.MaxTopicName, e.Key.Topic), extension.ReplayGone
+		} else if len(p.waiting) < 2*limit {
+			p.waiting[position{e.Key, e.Offset}] = e.Fingerprint
+		}
+		if !match(w) {
+			return true
+		}
+		if len(p.entries) < limit {
+			p.entries = append(p.entries, e)
+		} else {
+			p.Deferred++
+		}
+		return true
+	})
+	slices.SortFunc(p.entries, func(a, b entry) int {
+		return cmp.Or(cmp.Compare(a.Key.Topic, b.Key.Topic), cmp.Compare(a.Key.Partition, b.Key.Partition), cmp.Compare(a.Offset, b.Offset))
+	})
+	return p, err
+}
+
+// Len returns the number of selected messages.
+func (p *Plan) Len() int { return len(p.entries) }
+
+// AddMessage selects, in an empty plan, a message that has no dead letter.
+func (p *Plan) AddMessage(key lease.Key, offset int64) {
+	p.entries = []entry{{ReplayItem: control.ReplayItem{Key: key, Offset: offset}, outcome: extension.ReplayPending}}
+}
+
+// Compare reads each source partition from its first selected message, to find the messages that
+// are gone, differ from their dead letter, or are superseded.
+//
+// A message is superseded if its partition has a later one with the same key that is not itself a
+// waiting dead letter. The committed offset does not matter: the group may handle the later message
+// at any moment before the replay reaches the earlier one.
+func (p *Plan) Compare(ctx context.Context, client *kafka.Client, readCommitted bool) error {
+	byKey := map[lease.Key][]*entry{}
+	for i := range p.entries {
+		if e := &p.entries[i]; e.outcome == extension.ReplayPending {
+			byKey[e.Key], e.outcome = append(byKey[e.Key], e), extension.ReplayGone // until it is found
+		}
+	}
+	topics := map[string][]stream.Span{}
+	for key, entries := range byKey {
+		spans, known := topics[key.Topic]
+		if !known {
+			var err error
+			if spans, err = stream.Spans(ctx, client, key.Topic, readCommitted); err != nil && !errors.Is(err, kafka.ErrUnknownTopic) {
+				return err
+			}
+			topics[key.Topic] = spans
+		}
+		if int(key.Partition) >= len(spans) {
+			continue
+		}
+		if err := stream.Measure(ctx, client, spans[key.Partition:][:1]); err != nil {
+			return err
+		}
+		span, c := spans[key.Partition], comparison{key: key, waiting: p.waiting, ahead: entries, latest: map[uint64][]*entry{}}
+		span.From = max(span.From, entries[0].Offset)
+		if err := stream.Scan(ctx, client, span, c.visit); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// comparison follows one source partition.
+type comparison struct {
+	key     lease.Key
+	waiting map[position]uint64
+	ahead   []*entry            // not reached yet, by offset
+	latest  map[uint64][]*entry // found and not superseded so far, by the hash of their key
+}
+
+// visit reports whether later messages can still make a difference.
+func (c *comparison) visit(m *sarama.ConsumerMessage) bool {
+	matches := func(fingerprint uint64) bool {
+		return fingerprint == extension.Fingerprint(max(m.Timestamp.UnixMilli(), -1), m.Key, m.Value)
+	}
+	hash := extension.Fingerprint(0, m.Key, nil)
+	if earlier := c.latest[hash]; earlier != nil && m.Key != nil {
+		if fingerprint, ok := c.waiting[position{c.key, m.Offset}]; !ok || !matches(fingerprint) {
+			for _, e := range earlier {
+				e.superseded = true
+			}
+			delete(c.latest, hash)
+		}
+	}
+	for ; len(c.ahead) > 0 && c.ahead[0].Offset <= m.Offset; c.ahead = c.ahead[1:] {
+		switch e := c.ahead[0]; {
+		case e.Offset < m.Offset:
+		case e.Fingerprint != 0 && !matches(e.Fingerprint):
+			e.outcome = extension.ReplayDiffers
+		default:
+			if e.outcome = extension.ReplayPending; m.Key != nil {
+				c.latest[hash] = append(c.latest[hash], e)
+			}
+		}
+	}
+	return len(c.ahead) > 0 || len(c.latest) > 0
+}
+
+// Request is a Plan, divided into what the owners are asked for and the rest.
+type Request struct {
+	Items      []control.ReplayItem
+	Superseded int // among all selected messages
+	Omitted    int // superseded, and therefore not in Items
+
+	impossible []*entry // gone or different
+}
+
+// Request divides the plan. A message of an unfinished replay is not omitted, because its owner will
+// deliver it in any case.
+func (p *Plan) Request(omitSuperseded bool) *Request {
+	r := &Request{Items: make([]control.ReplayItem, 0, len(p.entries))}
+	for i := range p.entries {
+		e := &p.entries[i]
+		if e.superseded {
+			r.Superseded++
+		}
+		switch {
+		case e.outcome != extension.ReplayPending:
+			r.impossible = append(r.impossible, e)
+		case e.superseded && omitSuperseded && !e.requested:
+			r.Omitted++
+		default:
+			r.Items = append(r.Items, e.ReplayItem)
+		}
+	}
+	return r
+}
+
+// Outcomes calls visit for each message that is not omitted. known holds the outcomes of Items so
+// far, and may be nil.
+func (r *Request) Outcomes(known []extension.ReplayOutcome, visit func(*control.ReplayItem, extension.ReplayOutcome)) {
+	for i := range r.impossible {
+		visit(&r.impossible[i].ReplayItem, r.impossible[i].outcome)
+	}
+	for i := range r.Items {
+		outcome := extension.ReplayPending
+		if i < len(known) {
+			outcome = known[i]
+		}
+		visit(&r.Items[i], outcome)
+	}
+}

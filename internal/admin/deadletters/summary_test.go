@@ -1,0 +1,66 @@
+package deadletters
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/internal/run/deadletter"
+)
+
+func TestSummaryMergesErrorsOnlyWhereTheyVaryMuch(t *testing.T) {
+	var s Summary
+	var texts []string
+	for i := range 20 {
+		texts = append(texts,
+			fmt.Sprintf("order %d: dial tcp 10.0.0.1:5432: can't connect, won't retry", i),
+			fmt.Sprintf("user %q <%c@example.com> has no cart %08x-a1b2.", string(rune('a'+i)), 'a'+i, i),
+			fmt.Sprint("status ", 500+i%4/3*3))
+	}
+	for i, text := range texts {
+		s.Add(text, time.Unix(int64(100-i), 0), deadletter.Origin{Offset: int64(i)})
+	}
+	causes, other := s.Causes(10)
+	var got []string
+	for _, c := range causes {
+		got = append(got, fmt.Sprint(c.Count, " ", c.Error))
+		selected := 0
+		for _, text := range texts {
+			if containsPattern(text, c.Error) {
+				selected++
+			}
+		}
+		assert.Equal(t, c.Count, selected, "%s as a filter", c.Error)
+	}
+	require.Equal(t, []string{
+		"20 order *: dial tcp 10.0.0.1:5432: can't connect, won't retry", "20 user * <*> has no cart *.", "15 status 500", "5 status 503",
+	}, got)
+	assert.Equal(t, Cause{causes[0].Error, 20, time.Unix(43, 0), time.Unix(100, 0), deadletter.Origin{Offset: 57}}, causes[0])
+	assert.Zero(t, other.Count)
+
+	causes, other = s.Causes(2)
+	assert.Len(t, causes, 2)
+	assert.Equal(t, 20, other.Count)
+}
+
+func TestSummaryIsBoundedAndCountsEverything(t *testing.T) {
+	var s Summary
+	const n = 3 * maxShapes
+	s.Add("a \x00", time.Time{}, deadletter.Origin{}) // looks like the shape of the next
+	s.Add("a 1", time.Time{}, deadletter.Origin{})
+	s.Add(strings.Repeat("x", 100*deadletter.MaxError), time.Time{}, deadletter.Origin{})
+	for i := range n - 3 {
+		s.Add(string(rune(0x4e00+i)), time.Time{}, deadletter.Origin{})
+	}
+	assert.Len(t, s.shapes, maxShapes)
+	causes, total := s.Causes(n)
+	for _, c := range causes {
+		assert.LessOrEqual(t, len(c.Error), deadletter.MaxError)
+		total.Count += c.Count
+	}
+	assert.Equal(t, n, total.Count)
+}

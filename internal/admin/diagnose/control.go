@@ -1,0 +1,93 @@
+package diagnose
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+)
+
+// WithoutExpired returns the effect of a command, not counting the members whose leases had expired
+// at a time. Such a member delivers nothing until it has read a new heartbeat of its own, and so
+// the command. A drain still waits, because the partitions move only with the eviction.
+func WithoutExpired(w *lease.World, c extension.Control, e extension.Effect, now time.Time) extension.Effect {
+	if c.Kind == extension.Drain {
+		return e
+	}
+	gone := func(id lease.InstanceID) bool { return expired(w.Instance(id), now) }
+	for _, id := range e.TooOld {
+		if gone(id) { // it would ignore the command if it came back
+			e.Exposed = append(e.Exposed, id)
+		}
+	}
+	e.Awaited, e.TooOld = slices.DeleteFunc(e.Awaited, gone), slices.DeleteFunc(e.TooOld, gone)
+	return e
+}
+
+func expired(in *lease.Instance, now time.Time) bool {
+	return in.RenewedTime != 0 && now.Sub(time.UnixMilli(in.RenewedTime)) > in.TTL
+}
+
+// Clients returns the sorted client IDs of some members.
+func Clients(w *lease.World, ids []lease.InstanceID) (clients []string) {
+	for _, id := range ids {
+		clients = append(clients, w.Instance(id).Client)
+	}
+	slices.Sort(clients)
+	return slices.Compact(clients)
+}
+
+func (g *Group) hasRunningOwner(k lease.Key) bool {
+	for _, l := range g.w.Conflicts(k) {
+		if g.running(g.w.Instance(l.Instance)) {
+			return true
+		}
+	}
+	return false
+}
+
+// ControlNotes returns what an operator should know before giving a command with the effect e.
+func (g *Group) ControlNotes(c extension.Control, e extension.Effect) (notes []string) {
+	notef := func(format string, args ...any) { notes = append(notes, fmt.Sprintf(format, args...)) }
+	progress, _ := g.w.Progress(c.Key.Topic, c.Key.Partition)
+	if e.Passed {
+		notef("The committed offset is already %d.", progress.Next)
+		return notes
+	}
+	if len(e.Exposed) > 0 {
+		notef("Too old to obey if they get the partition: %s. Upgrade or stop them.", strings.Join(Clients(g.w, e.Exposed), ", "))
+	}
+	if !c.NamesClient() && g.topics[c.Key.Topic].running == 0 && !g.hasRunningOwner(c.Key) {
+		notef("No running worker subscribes to the topic. Those that start will obey.")
+	}
+	switch c.Kind {
+	case extension.Pause:
+		if earlier, _, paused := g.pauseOf(c.Key); paused && e.Recorded {
+			notef("It was paused %s.", g.attribution(earlier))
+		}
+		notef("A pause is lost if no worker runs for the coordination topic's retention (7 days by default).")
+		notef("After a rollback to a release without this command, workers ignore it and may lose it.")
+	case extension.Resume:
+		for k, condition := range g.reports.Conditions {
+			if condition.Kind == "paused" && k.Topic == c.Key.Topic && (k == c.Key || c.Key.Partition == lease.WholeTopic) {
+				notef("An owner's application has called Pause, which only it can undo; see marshal why.")
+				break
+			}
+		}
+	case extension.Drain:
+		if earlier, drained := g.reports.Drains[c.Client]; drained {
+			notef("It was drained %s.", g.attribution(earlier))
+		}
+		notef("A drain also applies after a restart with the same client ID.")
+	case extension.Skip:
+		if blocked, ok := g.reports.Conditions[c.Key]; ok && blocked.blamesMessage() && blocked.Offset != c.Offset {
+			notef("The owner reports a problem at offset %d, not at %d.", blocked.Offset, c.Offset)
+		} else if progress.Next < c.Offset {
+			notef("Unfinished messages below offset %d are still processed.", c.Offset)
+		}
+	}
+	return notes
+}

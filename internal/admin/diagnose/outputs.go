@@ -1,0 +1,143 @@
+package diagnose
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+)
+
+// A condition has no field for the topic of an unwritten output, so this file reads it from the reason.
+// output.Failure.Reason writes that text, and workers of earlier releases keep their wording.
+
+// messageFaults begin the reasons that one message can cause while its topic accepts others.
+var messageFaults = []string{
+	"an output is too large",
+	"an output is rejected as invalid",
+	"the Partitioner has failed",
+	"the outputs take too long to write",
+}
+
+// checkpointFull begins a reason that names a topic, but concerns the input partition.
+const checkpointFull = "the checkpoint is full"
+
+// outputFault is what the conditions of one problem have in common.
+type outputFault struct {
+	topic     string
+	cut       bool // topic is only the beginning of the name, and may be empty
+	ofMessage bool // see messageFaults
+}
+
+// outputFault splits the reason into its description and its fault. ok is false if other partitions cannot
+// share the fault. A transaction that is retried may name no topic, and holds up all of a worker's partitions.
+func (c Condition) outputFault() (what string, fault outputFault, ok bool) {
+	reason := c.Reason
+	what, name, named := strings.Cut(reason, " (topic ")
+	name, whole := strings.CutSuffix(name, ")")
+	fault = outputFault{topic: name, cut: !whole}
+	fault.ofMessage = slices.ContainsFunc(messageFaults, func(prefix string) bool { return strings.HasPrefix(reason, prefix) })
+	ok = named || fault.ofMessage || c.Kind == "retrying" || len(reason) >= extension.MaxConditionReason
+	return what, fault, ok && !strings.HasPrefix(reason, checkpointFull)
+}
+
+// completed returns f with as much of its topic's name as the other faults reveal beyond doubt. Reasons
+// of different lengths cut the same name at different places.
+func (f outputFault) completed(others []outputFault) outputFault {
+	best := f
+	for _, other := range others {
+		switch {
+		case !f.cut || f.topic == "" || !strings.HasPrefix(other.topic, f.topic):
+		case other.cut && strings.HasPrefix(best.topic, other.topic):
+		case best.cut && strings.HasPrefix(other.topic, best.topic), other.topic == best.topic:
+			best.topic, best.cut = other.topic, other.cut
+		default:
+			return f // two topics begin this way
+		}
+	}
+	return best
+}
+
+// outputs names the outputs that have the fault.
+func (f outputFault) outputs() string {
+	switch {
+	case f.topic == "":
+		return "outputs"
+	case f.cut:
+		return "outputs to topic " + f.topic + "..."
+	}
+	return "outputs to topic " + f.topic
+}
+
+// findOutputs sets g.outputs and g.blameless from the partitions that have unwritten outputs.
+func (g *Group) findOutputs(all *sharing) {
+	var faults []outputFault
+	for _, c := range all.conditions {
+		if _, fault, ok := c.outputFault(); ok && !slices.Contains(faults, fault) {
+			faults = append(faults, fault)
+		}
+	}
+	var unnamed sharing
+	byFault := map[outputFault]*sharing{}
+	for i, k := range all.keys {
+		s := &unnamed
+		if _, fault, ok := all.conditions[i].outputFault(); ok {
+			if fault = fault.completed(faults); byFault[fault] == nil {
+				byFault[fault] = &sharing{}
+			}
+			s = byFault[fault]
+		}
+		_, l, _ := g.w.Owner(k.Topic, k.Partition)
+		s.add(k, all.conditions[i], g.w.Instance(l.Instance).Client)
+	}
+	g.outputs, g.blameless = map[lease.Key]Problem{}, map[lease.Key]bool{}
+	down := g.isOutage(&unnamed)
+	for _, k := range unnamed.keys {
+		g.blameless[k] = down
+	}
+	for fault, s := range byFault {
+		if !g.isWidespread(fault, s) {
+			continue
+		}
+		p := g.failingOutputs(fault, s)
+		for _, k := range s.keys {
+			if g.blameless[k] = !fault.ofMessage; len(s.keys) > 1 {
+				g.outputs[k] = p
+			}
+		}
+	}
+}
+
+// isWidespread reports whether a fault affects too many messages to list them.
+func (g *Group) isWidespread(fault outputFault, s *sharing) bool {
+	messages := s.messages()
+	if !fault.ofMessage {
+		return len(s.keys) > 1 || messages >= outageMessages
+	}
+	// Bad messages may be scattered over a few partitions, and each of them needs its own skip.
+	inputs := map[string]bool{}
+	partitions := 0
+	for _, k := range s.keys {
+		if !inputs[k.Topic] {
+			inputs[k.Topic] = true
+			partitions += int(g.w.Partitions(k.Topic))
+		}
+	}
+	return messages >= outageMessages*len(s.keys) || messages >= outageMessages && len(s.keys) == partitions
+}
+
+func (g *Group) failingOutputs(fault outputFault, s *sharing) Problem {
+	example := max(0, slices.IndexFunc(s.conditions, func(c Condition) bool { return c.Kind == "blocked" }))
+	what, _, _ := s.conditions[example].outputFault()
+	p := Problem{
+		Code: "output_failing", Severity: Error, Partition: lease.WholeTopic, Offset: lease.NoProgress,
+		Text:   fmt.Sprintf("%s have been unwritten for %v in %s: %s", fault.outputs(), seconds(g.now.Sub(s.since())), s.where(), what),
+		Advice: "The messages are probably not at fault. The workers' logs have the error, and the workers keep retrying the writes.",
+	}
+	if fault.ofMessage {
+		p.Advice = "So many messages fail that the topic's settings or the application are probably at fault. " +
+			"The workers keep retrying the writes. To find a message to skip, run marshal why with its -topic and -partition."
+	}
+	return p
+}

@@ -1,0 +1,79 @@
+package inspection
+
+import (
+	"context"
+	"time"
+
+	"github.com/IBM/sarama"
+
+	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
+	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+)
+
+const (
+	// measureLimit keeps one unreachable broker from hiding the state of the whole group.
+	measureLimit = 5 * time.Second
+	// maxAgeLookups limits the lookups by timestamp for partitions that are making progress. Each
+	// one makes the broker read from a log segment.
+	maxAgeLookups = 256
+)
+
+// Measure looks up how far partitions are behind, now or at a past time. What the brokers do not
+// answer stays unknown.
+func (r *Replay) Measure(ctx context.Context, client *kafka.Client, keys []lease.Key, at time.Time, past bool) []diagnose.Partition {
+	ctx, cancel := context.WithTimeout(ctx, measureLimit+client.SlowestDial())
+	defer cancel()
+	partitions := make([]diagnose.Partition, len(keys))
+	var existing, unfinished, lagging []*diagnose.Partition
+	for i, k := range keys {
+		p := &partitions[i]
+		*p = diagnose.Partition{Key: k, Next: lease.NoProgress, End: -1, Age: -1, Unchanged: at.Sub(r.unchangedSince(k))}
+		if progress, ok := r.Log.World().Progress(k.Topic, k.Partition); ok {
+			p.Next = progress.Next
+		}
+		if k.Partition != lease.WholeTopic {
+			existing = append(existing, p)
+		}
+	}
+	lookUp, end := client.Offsets, sarama.OffsetNewest
+	if past {
+		lookUp, end = client.OffsetsOrEnd, max(0, at.UnixMilli()+1)
+	}
+	for i, answer := range lookUp(ctx, queries(existing, end)) {
+		p := existing[i]
+		if answer.Err == nil {
+			p.End = answer.Offset
+		}
+		_, finished := extension.DecodeRanges(r.Log.Extension().RecordedRanges(p.Key))
+		if p.Finished = finished.Count(p.Next, p.End); p.Lag() > 0 {
+			unfinished = append(unfinished, p)
+		} else if p.Lag() == 0 {
+			p.Age = 0
+		}
+		_, _, owned := r.Log.World().Owner(p.Key.Topic, p.Key.Partition)
+		if owned && p.Lag() > 0 && (len(keys) <= maxAgeLookups || p.Unchanged >= diagnose.Patience) {
+			if offset, known := r.late[p.Key]; known && offset == p.Next {
+				p.Late = true
+			} else {
+				lagging = append(lagging, p)
+			}
+		}
+	}
+	for i, recent := range client.Offsets(ctx, queries(lagging, max(0, at.Add(-diagnose.Patience).UnixMilli()))) {
+		if p := lagging[i]; recent.Err == nil && (recent.Offset < 0 || recent.Offset > p.Next) {
+			p.Late, r.late[p.Key] = true, p.Next
+		}
+	}
+	r.measureAges(ctx, client, unfinished, at)
+	return partitions
+}
+
+func queries(partitions []*diagnose.Partition, at int64) []kafka.OffsetQuery {
+	all := make([]kafka.OffsetQuery, len(partitions))
+	for i, p := range partitions {
+		all[i] = kafka.OffsetQuery{Topic: p.Key.Topic, Partition: p.Key.Partition, At: at}
+	}
+	return all
+}

@@ -1,0 +1,220 @@
+package fetch
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/internal/clock"
+	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+)
+
+// openOwner always wants messages. Any other call panics.
+type openOwner struct{ Owner }
+
+func (openOwner) Open() bool { return true }
+
+// newTestBroker returns an unconnected broker that leads n partitions.
+func newTestBroker(n int) *broker {
+	f := New(context.Background(), Config{Clock: clock.New(), MaxBytes: 8 << 20, MaxBufferedBytes: 64 << 20, MaxWait: time.Second})
+	b := &broker{f: f}
+	for i := range n {
+		p := new(Partition)
+		p.Init(f, openOwner{}, Start{Topic: "topic", Partition: int32(i), MaxInFlight: 10})
+		p.route.broker = b
+		b.partitions = append(b.partitions, p)
+		f.partitions[p] = struct{}{}
+		f.sharers.Add(1)
+	}
+	return b
+}
+
+// A broker returns an oversized batch only for the first partition of a request.
+func TestEachPartitionIsTheFirstOfARequestInTurn(t *testing.T) {
+	b := newTestBroker(8)
+	var first []int32
+	for range 8 {
+		r, _ := b.pick(longPoll, nil)
+		require.NotNil(t, r)
+		require.Len(t, r.parts, 8)
+		first = append(first, r.wire[0].Partition)
+		none, _ := b.pick(shortPoll, nil)
+		require.Nil(t, none, "all are asked for already")
+		b.release(longPoll, r, nil)
+	}
+	assert.ElementsMatch(t, []int32{0, 1, 2, 3, 4, 5, 6, 7}, first)
+}
+
+func TestRequestGrowsForOversizedBatch(t *testing.T) {
+	b := newTestBroker(8)
+	ask := func(bytes int, part kafka.FetchedPart) int32 {
+		r, _ := b.pick(longPoll, nil)
+		require.NotNil(t, r)
+		require.Empty(t, part.Records)
+		b.deliver(&batch.Reader{}, &r.parts[0], &part, bytes)
+		b.release(longPoll, r, nil)
+		b.rotation[longPoll] = 0 // the same again
+		return r.wire[0].MaxBytes
+	}
+	waits := kafka.FetchedPart{HighWatermark: 5}
+	assert.EqualValues(t, firstPartBytes, ask(100, kafka.FetchedPart{}))
+	assert.EqualValues(t, firstPartBytes, ask(100, waits), "there was nothing to give")
+	assert.EqualValues(t, maxPartBytes, ask(b.f.config.MaxBytes, waits), "each smaller step would cost a round trip")
+	assert.EqualValues(t, maxPartBytes, ask(100, waits), "the answer was full")
+	assert.EqualValues(t, 4<<20, ask(100, waits), "its share at most")
+	assert.EqualValues(t, 4<<20, ask(100, waits))
+}
+
+// In a fetch session, the broker omits partitions that have not changed.
+func TestIncrementalResponseConfirmsOmittedEnds(t *testing.T) {
+	b := newTestBroker(5)
+	r, _ := b.pick(longPoll, nil)
+	require.NotNil(t, r)
+	for i := range 4 { // the end of the last one is unknown
+		b.partitions[i].logEnd = 0
+	}
+	b.partitions[2].generation++                                                             // moved meanwhile
+	b.partitions[3].closed = context.Canceled                                                // ended meanwhile
+	response := &kafka.FetchResponse{Incremental: true, Parts: []kafka.FetchedPart{{At: 1}}} // mentions only the second
+	order := r.match(response)
+	r.confirmOmitted(response)
+	assert.Equal(t, []*requestPart{&r.parts[1]}, order)
+	for i, want := range []bool{true, false, false, false, false} {
+		assert.Equal(t, want, !b.partitions[i].endAt.IsZero(), i)
+	}
+
+	b = newTestBroker(1)
+	r, _ = b.pick(longPoll, nil)
+	b.partitions[0].logEnd = 0
+	r.confirmOmitted(&kafka.FetchResponse{})
+	assert.Zero(t, b.partitions[0].endAt, "only an incremental response confirms the end")
+}
+
+// On the other connection they would be polled without a pause.
+func TestOmittedPartitionsStayOnTheirConnection(t *testing.T) {
+	for _, which := range []int{longPoll, shortPoll} {
+		for name, parts := range map[string][]kafka.FetchedPart{"nothing": nil, "one": {{At: 1, HighWatermark: 7}}, "one that fails": {{At: 1, Err: kafka.ErrNotLeader}}} {
+			b := newTestBroker(20)
+			b.polls, b.polling = 1, true
+			r, _ := b.pick(which, nil)
+			require.Len(t, r.parts, 20)
+			response := &kafka.FetchResponse{Incremental: true, Parts: parts}
+			r.project(response, r.match(response))
+			r.confirmOmitted(response)
+			next, _ := b.pick(which, r)
+			require.NotNil(t, next, name)
+			want := 20
+			if len(parts) > 0 && parts[0].Err != nil {
+				want = 19
+			}
+			assert.Len(t, next.parts, want, name)
+			for _, a := range next.parts {
+				assert.Zero(t, a.offset)
+			}
+			if which == shortPoll {
+				assert.Equal(t, shortWait, next.wait, name)
+			}
+			b.release(which, r, next)
+			other := longPoll + shortPoll - which
+			b.polling = true
+			left, _ := b.pick(other, nil)
+			if want == 20 {
+				assert.Nil(t, left, name)
+			} else {
+				assert.Len(t, left.parts, 1, name)
+			}
+		}
+	}
+}
+
+// The second connection gives up a partition that has no room, while the first is parked for long with another one that has no data.
+// Once it has room again, it is asked for at once.
+func TestAPartitionThatHasRoomAgainDoesNotWaitForAParkedPoll(t *testing.T) {
+	b := newTestBroker(2)
+	idle, busy := b.partitions[0], b.partitions[1]
+	busy.queued = 1 << 30
+	parked, _ := b.pick(longPoll, nil)
+	require.Len(t, parked.parts, 1)
+	require.Same(t, idle, parked.parts[0].p)
+	for range 3 {
+		busy.queued = 0
+		r, _ := b.pick(shortPoll, nil)
+		require.NotNil(t, r)
+		require.Same(t, busy, r.parts[0].p)
+		r.parts[0].continues, r.parts[0].pending = true, projection{raw: 1 << 30, next: r.parts[0].offset + 1}
+		next, _ := b.pick(shortPoll, r)
+		require.Nil(t, next, "what comes fills it")
+		b.release(shortPoll, r, nil)
+	}
+
+	busy.queued = 0
+	r, _ := b.pick(shortPoll, nil)
+	b.release(longPoll, parked, nil)
+	parked, _ = b.pick(longPoll, nil)
+	require.Len(t, parked.parts, 1, "the other one is still asked for")
+	assert.LessOrEqual(t, parked.wait, shortWait)
+	r.parts[0].continues = true
+	next, _ := b.pick(shortPoll, r)
+	require.Nil(t, next, "the next long poll will include it")
+	b.release(shortPoll, r, nil)
+	none, _ := b.pick(shortPoll, nil)
+	assert.Nil(t, none)
+	b.release(longPoll, parked, nil)
+	parked, _ = b.pick(longPoll, nil)
+	assert.Len(t, parked.parts, 2)
+}
+
+func TestMovedPartitionDoesNotWaitForItsOldRequest(t *testing.T) {
+	from := newTestBroker(1)
+	p := from.partitions[0]
+	old, _ := from.pick(longPoll, nil)
+	from.f.detach(p)
+	to := &broker{f: from.f, id: 1, partitions: []*Partition{p}}
+	p.route.broker = to
+
+	r, _ := to.pick(longPoll, nil)
+	require.NotNil(t, r)
+	assert.True(t, old.parts[0].obsolete())
+	from.release(longPoll, old, nil)
+	duplicate, _ := to.pick(shortPoll, nil)
+	assert.Nil(t, duplicate)
+}
+
+func TestRenewOnlyWhileNothingElseHappens(t *testing.T) {
+	for name, happen := range map[string]func(*broker, *Partition){
+		"nothing":              nil,
+		"a partition is woken": func(b *broker, _ *Partition) { b.wake() },
+		"a partition leaves":   func(b *broker, _ *Partition) { b.f.detach(b.partitions[0]) },
+		"a short poll":         func(b *broker, _ *Partition) { b.shortPollParts = 1 },
+		"throttled":            func(b *broker, _ *Partition) { b.pausedUntil = clock.Never },
+		"the budget is used":   func(b *broker, _ *Partition) { b.f.buffered.Store(1 << 30) },
+		"the share is used":    func(_ *broker, p *Partition) { p.queued = 1 << 30 },
+		"behind":               func(_ *broker, p *Partition) { p.fetchedEnd = 8 },
+		"failing":              func(_ *broker, p *Partition) { p.route.failing = true },
+		"moved":                func(_ *broker, p *Partition) { p.refetch(3) },
+		"time passes":          func(*broker, *Partition) { time.Sleep(renewFor) },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			b := newTestBroker(20)
+			b.f.config.LagInterval = time.Minute
+			r, _ := b.pick(longPoll, nil)
+			p := b.partitions[5]
+			r.advanced, p.next, p.fetchedEnd = true, 7, 7
+			response := &kafka.FetchResponse{Incremental: true, Parts: []kafka.FetchedPart{{At: 2}, {At: 5}}}
+			if happen != nil {
+				happen(b, p)
+				assert.False(t, b.renew(r, response), name)
+				return
+			}
+			require.True(t, b.renew(r, response))
+			assert.Equal(t, []int{5}, r.changed)
+			assert.EqualValues(t, 7, r.wire[5].Offset)
+			assert.False(t, r.parts[5].obsolete())
+		})
+	}
+}

@@ -1,0 +1,190 @@
+package extension
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+)
+
+// Effect says how far a command has been carried out. Members are in the order in which they joined.
+type Effect struct {
+	// Recorded means that the group's state is what the command asks for. Before the command is
+	// written it means that there is nothing to change.
+	Recorded bool
+	// Passed means that the committed offset is above the message of a skip.
+	Passed bool
+
+	Awaited []lease.InstanceID // they have yet to acknowledge it, or to hand over Moving
+	TooOld  []lease.InstanceID // they would have to carry it out, and ignore it
+	// Exposed are the other old members that subscribe to the topic. They would ignore a pause or a
+	// skip if its owner stopped and they claimed the partition.
+	Exposed []lease.InstanceID
+
+	Moving  []lease.Key // what a drained member still has to hand over
+	Staying []Staying   // what it cannot
+}
+
+// Done reports whether the command is in effect. A drain is, even if some keys are Staying.
+func (e Effect) Done() bool { return e.Recorded && len(e.Awaited) == 0 && len(e.TooOld) == 0 }
+
+// Staying is a key that a drained member keeps.
+type Staying struct {
+	Key lease.Key
+	Why StayReason
+}
+
+// StayReason says why a key cannot move, in words for an operator.
+type StayReason string
+
+// The reasons.
+const (
+	StaysPinned      StayReason = "it is claimed manually or reserved by Terminate(false)"
+	StaysParked      StayReason = "it is reserved for the member's restart"
+	StaysNoSuccessor StayReason = "no other member can take it"
+	StaysRestricted  StayReason = "the members that could take it are too old to obey its pause or skip"
+)
+
+// SuccessorFunc is the Successor method of the group's plan.
+type SuccessorFunc func(k lease.Key, holder lease.InstanceID, not func(lease.InstanceID) bool) lease.InstanceID
+
+// Effect evaluates a command, written or not. If c.At is zero, members must have acknowledged the
+// latest command. Only a Drain uses successor; without it, Moving and Staying are left out.
+func (t *Controls) Effect(w *lease.World, c Control, successor SuccessorFunc) Effect {
+	if c.Kind == Skip && passed(w, c) {
+		return Effect{Recorded: true, Passed: true}
+	}
+	e := Effect{Recorded: t.recorded(c) && !t.unknownToOwner(w, c)}
+	at := cmp.Or(c.At, t.Latest())
+	owners, vacant := t.owners(w, c)
+	for in := range w.Instances() {
+		concerned := owners[in.ID] || c.NamesClient() && in.Client == c.Client
+		busy := false
+		if concerned && c.Kind == Drain {
+			moving := len(e.Moving)
+			if successor != nil {
+				t.addHeld(&e, w, in, successor)
+			}
+			busy = len(e.Moving) > moving || len(in.Interests) > 0
+		}
+		switch {
+		case in.Status != lease.Alive: // it delivers nothing
+		case Supports(w, in.ID):
+			if concerned && (busy || !t.Acknowledged(in, at)) {
+				e.Awaited = append(e.Awaited, in.ID)
+			}
+		case c.Kind == Resume, c.Kind == Undrain: // it never stopped
+		case concerned, vacant && subscribesTo(in, c.Key.Topic):
+			e.TooOld = append(e.TooOld, in.ID)
+		case subscribesTo(in, c.Key.Topic):
+			e.Exposed = append(e.Exposed, in.ID)
+		}
+	}
+	return e
+}
+
+func (t *Controls) recorded(c Control) bool {
+	switch c.Kind {
+	case Drain, Undrain:
+		_, drained := t.drains[c.Client]
+		return drained == (c.Kind == Drain)
+	case Skip:
+		i, ok := t.findSkip(c)
+		return ok && t.Skips(c.Key)[i].TopicID.Same(c.TopicID)
+	}
+	if c.Key.Partition == lease.WholeTopic && c.At == 0 {
+		for _, other := range t.pauses[c.Key.Topic] {
+			if other.Kind != c.Kind {
+				return false
+			}
+		}
+	}
+	_, paused := t.Paused(c.Key)
+	return paused == (c.Kind == Pause)
+}
+
+// owners returns the members that hold a partition to which c applies, and whether such a
+// partition has no owner.
+func (t *Controls) owners(w *lease.World, c Control) (owners map[lease.InstanceID]bool, vacant bool) {
+	if c.NamesClient() {
+		return nil, false
+	}
+	owners = map[lease.InstanceID]bool{}
+	exempt := func(partition int32) bool {
+		return c.Kind == Pause && c.At > 0 && t.pauses[c.Key.Topic][partition].Kind == Resume
+	}
+	for k, l := range w.Conflicts(c.Key) {
+		if !exempt(k.Partition) {
+			owners[l.Instance] = true
+		}
+	}
+	if c.Key.Partition != lease.WholeTopic {
+		return owners, len(owners) == 0
+	}
+	for id := range w.Partitions(c.Key.Topic) {
+		if _, _, owned := w.Owner(c.Key.Topic, id); !owned && !exempt(id) {
+			return owners, true
+		}
+	}
+	return owners, false
+}
+
+// addHeld adds each key of a member that is to be drained to e.Moving or e.Staying.
+func (t *Controls) addHeld(e *Effect, w *lease.World, in *lease.Instance, successor SuccessorFunc) {
+	sameClient := func(id lease.InstanceID) bool { return w.Instance(id).Client == in.Client }
+	unable := func(id lease.InstanceID) bool { return sameClient(id) || !Supports(w, id) }
+	pinned := map[lease.Key]bool{}
+	for _, k := range in.Pinned {
+		pinned[k] = true
+	}
+	for k := range w.HeldBy(in.ID) {
+		switch {
+		case in.Status == lease.IsParked:
+			e.Staying = append(e.Staying, Staying{k, StaysParked})
+		case pinned[k]:
+			e.Staying = append(e.Staying, Staying{k, StaysPinned})
+		case successor(k, in.ID, sameClient).IsZero():
+			e.Staying = append(e.Staying, Staying{k, StaysNoSuccessor})
+		case t.Restricts(k) && successor(k, in.ID, unable).IsZero():
+			e.Staying = append(e.Staying, Staying{k, StaysRestricted})
+		default:
+			e.Moving = append(e.Moving, k)
+		}
+	}
+}
+
+func subscribesTo(in *lease.Instance, topic string) bool {
+	return slices.ContainsFunc(in.Interests, func(i lease.Interest) bool {
+		return slices.ContainsFunc(i.Topics, func(t lease.TopicInterest) bool { return t.Topic == topic })
+	})
+}
+
+// Violation is a standing control that a member is too old to obey.
+type Violation struct {
+	Instance lease.InstanceID
+	Drain    bool        // its client ID is drained
+	Keys     []lease.Key // it holds these, which are paused or have a skip
+}
+
+// Violations returns one entry for each running member that ignores controls.
+func (t *Controls) Violations(w *lease.World) (list []Violation) {
+	if t.Empty() {
+		return nil
+	}
+	for in := range w.Instances() {
+		if in.Status != lease.Alive || in.MaxVersion >= levelFleet {
+			continue
+		}
+		v := Violation{Instance: in.ID}
+		_, v.Drain = t.drains[in.Client]
+		for k := range w.HeldBy(in.ID) {
+			if t.Restricts(k) {
+				v.Keys = append(v.Keys, k)
+			}
+		}
+		if v.Drain || v.Keys != nil {
+			list = append(list, v)
+		}
+	}
+	return list
+}

@@ -1,0 +1,199 @@
+package extension
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+)
+
+// The members of newControlledGroup.
+const newWorker, oldWorker, spareWorker, operator = 1, 2, 3, 4
+
+func partitionOfT(id int32) lease.Key { return lease.Key{Topic: "t", Partition: id} }
+
+func instanceIDs(members ...byte) (ids []lease.InstanceID) {
+	for _, m := range members {
+		ids = append(ids, lease.InstanceID{m})
+	}
+	return ids
+}
+
+// newControlledGroup returns a group that reads three partitions. newWorker owns t/0 and t/1, and
+// oldWorker, which knows no controls, owns t/2. The operator does not subscribe.
+func newControlledGroup() *group {
+	g := &group{world: lease.NewWorld(lease.TopicID{}), seq: map[byte]uint64{}}
+	g.subscribeToT(newWorker, "new", levelFleet)
+	g.subscribeToT(oldWorker, "old", levelRanges)
+	g.subscribeToT(spareWorker, "spare", levelFleet)
+	g.join(operator, "tool", levelFleet)
+	g.claim(newWorker, partitionOfT(0))
+	g.claim(newWorker, partitionOfT(1))
+	g.claim(oldWorker, partitionOfT(2))
+	return g
+}
+
+func (g *group) subscribeToT(author byte, client string, level uint8, pinned ...lease.Key) {
+	interests := []lease.Interest{{Topics: []lease.TopicInterest{{Topic: "t", Partitions: 3}}}}
+	g.write(author, lease.Record{Kind: lease.KindJoin, Join: lease.Join{Client: client, MaxVersion: level, Interests: interests, Pinned: pinned}})
+}
+
+// command writes a control, and returns it as the group has read it.
+func (g *group) command(c Control) Control {
+	g.direct(operator, c.Directive())
+	c.At = g.world.Last()
+	return c
+}
+
+func (g *group) effectOf(c Control) Effect { return g.Controls().Effect(g.world, c, nil) }
+
+func TestADrainStandsUntilItIsUndone(t *testing.T) {
+	g := newControlledGroup()
+	controls := g.Controls()
+	require.Zero(t, controls.Revision())
+	drain, undrain := Control{Kind: Drain, Client: "new"}, Control{Kind: Undrain, Client: "new"}
+	assert.False(t, g.effectOf(drain).Recorded)
+	assert.True(t, g.effectOf(undrain).Recorded)
+
+	g.command(drain)
+	drain.Reason = "again"
+	second := g.command(drain)
+	got, drained := controls.Drained("new")
+	assert.True(t, drained)
+	assert.Equal(t, second, got)
+	assert.Equal(t, ControlRevision{second.At, second.size()}, controls.Revision())
+	assert.True(t, g.effectOf(drain).Recorded)
+
+	g.command(undrain)
+	_, drained = controls.Drained("new")
+	assert.False(t, drained)
+	assert.True(t, controls.Empty())
+}
+
+func TestTheLast32CommandsAreRemembered(t *testing.T) {
+	g := newControlledGroup()
+	var all []Control
+	for p := range int32(40) {
+		all = append(all, g.command(controlOf(Resume, p)))
+	}
+	assert.Equal(t, all[8:], g.Controls().Recent())
+	assert.True(t, g.Controls().Empty(), "a resume stands only within a paused topic")
+}
+
+func TestPausesAndSkipsRestrictTheirPartitionAndItsTopic(t *testing.T) {
+	seek := lease.Directive{Kind: lease.Seek, Key: key, Epoch: lease.NoEpoch}
+	for kind, undo := range map[lease.DirectiveKind]lease.Directive{Pause: controlOf(Resume, 0).Directive(), Skip: seek} {
+		g := newControlledGroup()
+		restricted := func() []bool {
+			return []bool{g.controls.Restricts(key), g.controls.Restricts(wholeTopic), g.controls.Restricts(partitionOfT(1))}
+		}
+		assert.False(t, g.effectOf(controlOf(kind, 0)).Recorded)
+		c := g.command(controlOf(kind, 0))
+		assert.True(t, g.effectOf(c).Recorded)
+		assert.Equal(t, []bool{true, true, false}, restricted())
+		assert.Equal(t, []Control{c}, g.controls.Standing())
+		if pause, paused := g.controls.Paused(key); paused {
+			assert.Equal(t, c, pause)
+		}
+		g.direct(operator, undo)
+		assert.Equal(t, []bool{false, false, false}, restricted())
+		assert.Empty(t, g.controls.pauses)
+		assert.Empty(t, g.controls.skips)
+	}
+}
+
+func TestEffectOfASkip(t *testing.T) {
+	g := newControlledGroup()
+	skip := g.command(Control{Kind: Skip, Key: key, TopicID: topicID, Offset: 5})
+	other := skip
+	other.TopicID = lease.TopicID{9}
+	assert.False(t, g.effectOf(other).Recorded, "the topic was re-created")
+	held, _ := g.world.Lease(key)
+	g.heartbeat(newWorker, entry(topicID, 0, held.Epoch, 6))
+	assert.Equal(t, Effect{Recorded: true, Passed: true}, g.effectOf(skip))
+}
+
+func TestEffectOfPausingATopic(t *testing.T) {
+	g := newControlledGroup()
+	unwritten := controlOf(Pause, lease.WholeTopic)
+	pause := g.command(unwritten)
+	assert.Equal(t, Effect{Recorded: true, Awaited: instanceIDs(newWorker), TooOld: instanceIDs(oldWorker)}, g.effectOf(pause))
+	assert.True(t, g.effectOf(unwritten).Recorded)
+
+	resume := g.command(controlOf(Resume, 2))
+	assert.Equal(t, Effect{Recorded: true}, g.effectOf(resume), "the old worker never stopped")
+	exempt := Effect{Recorded: true, Awaited: instanceIDs(newWorker), Exposed: instanceIDs(oldWorker)}
+	assert.Equal(t, exempt, g.effectOf(pause), "the resumed partition is exempt")
+	assert.Equal(t, Effect{Awaited: instanceIDs(newWorker), TooOld: instanceIDs(oldWorker)}, g.effectOf(unwritten), "a new pause would cover it")
+
+	release := func(author byte, k lease.Key) {
+		held, _ := g.world.Lease(k)
+		g.write(author, lease.Record{Kind: lease.KindRelease, Release: lease.Release{Keys: []lease.ReleasedKey{{Key: k, Epoch: held.Epoch}}}})
+	}
+	release(oldWorker, partitionOfT(2))
+	assert.Equal(t, exempt, g.effectOf(pause), "it does not matter who claims an exempt partition")
+	release(newWorker, partitionOfT(1))
+	assert.Equal(t, Effect{Recorded: true, Awaited: instanceIDs(newWorker), TooOld: instanceIDs(oldWorker)}, g.effectOf(pause), "it may claim a paused one")
+
+	assert.False(t, Effect{}.Done())
+	assert.False(t, exempt.Done())
+	assert.False(t, Effect{Recorded: true, TooOld: instanceIDs(oldWorker)}.Done())
+}
+
+func TestEffectOfADrain(t *testing.T) {
+	g := newControlledGroup()
+	// effect returns the effect if the plan can choose among the given members.
+	effect := func(c Control, candidates ...byte) Effect {
+		return g.controls.Effect(g.world, c, func(_ lease.Key, _ lease.InstanceID, not func(lease.InstanceID) bool) lease.InstanceID {
+			return append(slices.DeleteFunc(instanceIDs(candidates...), not), lease.InstanceID{})[0]
+		})
+	}
+	assert.Equal(t, instanceIDs(oldWorker), g.effectOf(Control{Kind: Drain, Client: "old"}).TooOld)
+	assert.Equal(t, Effect{Recorded: true}, g.effectOf(Control{Kind: Undrain, Client: "old"}))
+
+	g.command(controlOf(Pause, 1))
+	drain := g.command(Control{Kind: Drain, Client: "new"})
+	g.direct(newWorker, Acknowledgement(drain.At))
+	t0, t1, awaited := partitionOfT(0), partitionOfT(1), instanceIDs(newWorker)
+	assert.Equal(t, Effect{Recorded: true, Awaited: awaited}, g.effectOf(drain), "it still subscribes")
+
+	g.join(newWorker, "new", levelFleet)
+	assert.Equal(t, Effect{Recorded: true, Awaited: awaited, Moving: []lease.Key{t0, t1}}, effect(drain, spareWorker))
+	assert.Equal(t, Effect{Recorded: true, Awaited: awaited, Moving: []lease.Key{t0}, Staying: []Staying{{t1, StaysRestricted}}}, effect(drain, newWorker, oldWorker))
+	assert.Equal(t, Effect{Recorded: true, Staying: []Staying{{t0, StaysNoSuccessor}, {t1, StaysNoSuccessor}}}, effect(drain, newWorker))
+	assert.Equal(t, Effect{Recorded: true, Exposed: instanceIDs(oldWorker)}, effect(controlOf(Pause, 1), spareWorker), "only a drain moves partitions")
+
+	g.subscribeToT(newWorker, "new", levelFleet, t0)
+	assert.Equal(t, []Staying{{t0, StaysPinned}}, effect(drain, spareWorker).Staying)
+	g.write(newWorker, lease.Record{Kind: lease.KindLeave, Leave: lease.Leave{Keep: true, Grace: lease.MinTTL}})
+	assert.Equal(t, Effect{Recorded: true, Staying: []Staying{{t0, StaysParked}, {t1, StaysParked}}}, effect(drain, spareWorker))
+}
+
+func TestWhoHasAcknowledgedACommand(t *testing.T) {
+	g := newControlledGroup()
+	acknowledged := func(member byte, c Control) bool {
+		return g.controls.Acknowledged(g.world.Instance(lease.InstanceID{member}), c.At)
+	}
+	pause := g.command(controlOf(Pause, 0))
+	assert.True(t, acknowledged(operator, pause), "its author has nothing to carry out")
+	assert.False(t, acknowledged(operator, g.command(Control{Kind: Drain, Client: "tool"})), "unless it drains itself")
+	g.direct(newWorker, Acknowledgement(g.world.Last()+1))
+	assert.False(t, acknowledged(newWorker, pause), "it cannot have read its own record")
+}
+
+func TestViolationsListTheControlsThatOldMembersIgnore(t *testing.T) {
+	g := newControlledGroup()
+	old := lease.InstanceID{oldWorker}
+	g.command(controlOf(Pause, 0))
+	assert.Empty(t, g.controls.Violations(g.world))
+	g.command(Control{Kind: Drain, Client: "old"})
+	assert.Equal(t, []Violation{{Instance: old, Drain: true}}, g.controls.Violations(g.world))
+	g.command(Control{Kind: Undrain, Client: "old"})
+	g.command(controlOf(Skip, 2))
+	assert.Equal(t, []Violation{{Instance: old, Keys: []lease.Key{partitionOfT(2)}}}, g.controls.Violations(g.world))
+	g.write(oldWorker, lease.Record{Kind: lease.KindLeave, Leave: lease.Leave{Keep: true, Grace: lease.MinTTL}})
+	assert.Empty(t, g.controls.Violations(g.world), "a parked member delivers nothing")
+}

@@ -1,0 +1,40 @@
+package extension
+
+import "github.com/kafka-marshal/marshal/internal/protocol/lease"
+
+// Level is the feature level that this release states in Join.MaxVersion.
+const Level = levelSets
+
+const (
+	levelRanges = 3 // finished ranges
+	levelFleet  = 4 // operator controls, partition conditions, load balancing and co-partitioning
+	levelTrials = 5 // trials of slow members under load balancing
+	levelReplay = 5
+
+	levelSeekMarks = 5
+
+	levelSets = 6 // the assignment accounts for each partition of a co-partitioned set
+
+	levelDiscard = 6 // Discard.Recreated; level 5 honours the rest of a discard
+
+	levelRestore = 6 // restoring Seeks and interrupted partitions
+)
+
+// Supports reports whether a member knows the features of level 4. It is false for an instance
+// that is not in the group.
+func Supports(w *lease.World, id lease.InstanceID) bool {
+	in := w.Instance(id)
+	return in != nil && in.MaxVersion >= levelFleet
+}
+
+// SupportsTrials reports whether a member computes the load assignment of level 5.
+func SupportsTrials(w *lease.World, id lease.InstanceID) bool {
+	in := w.Instance(id)
+	return in != nil && in.MaxVersion >= levelTrials
+}
+
+// SupportsSetMoves reports whether a member computes the assignment of level 6.
+func SupportsSetMoves(w *lease.World, id lease.InstanceID) bool {
+	in := w.Instance(id)
+	return in != nil && in.MaxVersion >= levelSets
+}

@@ -1,0 +1,148 @@
+package history
+
+import (
+	"encoding/binary"
+	"time"
+
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/rule"
+)
+
+// These constants decide when a Base may be written (docs/protocol.md §7).
+const (
+	probeInterval   = time.Second
+	requiredSilence = lease.MaxTTL // rule b: log-live time without a record of the group
+	// maxProbeGap limits the gap between two of our Probes that counts as log-live time. It is the
+	// limit of §6, for the largest TTL and an interval of probeInterval.
+	maxProbeGap = min(lease.MaxTTL/2, max(2*probeInterval, lease.MaxTTL/4))
+	oldEnough   = int64(OldEnough / time.Millisecond) // rule a
+)
+
+// OldEnough is how far a shard must reach back to prove that a group without records in it has no
+// member. It exceeds the longest lease by the error that is tolerated in the brokers' clocks.
+const OldEnough = time.Hour
+
+// BaseWaiter acts for a joining process that found no base, or only a partial one. It writes Probes
+// to request a snapshot. If there is no base and none arrives, it writes a Base as soon as rule a
+// or rule b of §7 allows.
+type BaseWaiter struct {
+	scan      *Scan
+	read      int64
+	groupSeen bool
+	nonce     uint64
+
+	oldest      int64 // timestamp of the shard's oldest record, Unix ms
+	oldestKnown bool  // oldest is set, and is a LogAppendTime
+	probedAt    int64 // timestamp of our latest Probe that was read back, Unix ms
+
+	live         time.Duration // log-live time without a record of the group
+	countedTo    time.Duration // the later of lastReadBack and when a record of the group was last read
+	lastReadBack time.Duration // when our latest Probe was read back
+	probeSeen    bool          // one of our Probes has been read back
+
+	asked time.Duration // log-live time with only a partial base
+
+	nextProbe, nextBase time.Duration
+}
+
+// NewBaseWaiter returns a BaseWaiter that continues scan, which found no usable base. read is the
+// last offset of the shard that has been read, or the log start minus 1 if the shard was empty.
+// groupSeen says whether the records read so far included any of the group's.
+func NewBaseWaiter(topicID lease.TopicID, scan *Scan, read int64, groupSeen bool, nonce uint64, now time.Duration) *BaseWaiter {
+	return &BaseWaiter{scan: scan, read: read, groupSeen: groupSeen, nonce: nonce, nextProbe: now, nextBase: now}
+}
+
+// Clone returns an independent copy.
+func (b *BaseWaiter) Clone() *BaseWaiter {
+	c, scan := *b, *b.scan
+	scan.chunks = b.scan.chunks.clone()
+	c.scan = &scan
+	return &c
+}
+
+// AppendTimes appends the state that does not follow from the records, so that the explorer can
+// compare states. Times are relative to now, and those more than horizon ago are treated as equal.
+func (b *BaseWaiter) AppendTimes(to []byte, now, horizon time.Duration) []byte {
+	for _, t := range []time.Duration{b.countedTo, b.lastReadBack, b.nextProbe, b.nextBase} {
+		to = binary.LittleEndian.AppendUint64(to, uint64(max(t-now, -horizon)))
+	}
+	to = binary.LittleEndian.AppendUint64(to, uint64(b.live))
+	if b.asked > 0 {
+		to = binary.LittleEndian.AppendUint64(to, uint64(b.asked))
+	}
+	if b.probeSeen {
+		return append(to, 1)
+	}
+	return append(to, 0)
+}
+
+// Oldest sets the timestamp of the shard's oldest record (Unix ms) and whether it is a
+// LogAppendTime, for rule a. Call it once the whole shard has been read from its start, and again
+// if the log start moves.
+func (b *BaseWaiter) Oldest(ms int64, logAppendTime bool) {
+	b.oldest, b.oldestKnown = ms, logAppendTime
+}
+
+// Read notes that the shard, including other groups' records, has been read up to and including
+// offset.
+func (b *BaseWaiter) Read(offset int64, now time.Duration) { b.read = max(b.read, offset) }
+
+// Add processes the group's next record. Probes must be passed too.
+func (b *BaseWaiter) Add(rec *lease.Record, value []byte, now time.Duration) {
+	b.Read(rec.Offset, now)
+	b.scan.Add(rec, value)
+	if rec.Kind != lease.KindProbe {
+		b.groupSeen = true
+		b.live, b.countedTo = 0, now
+		return
+	}
+	if rec.Probe.Nonce != b.nonce {
+		return
+	}
+	if b.probeSeen && now-b.lastReadBack < maxProbeGap {
+		b.live += now - b.countedTo
+		if b.scan.base.Partial {
+			b.asked += now - b.lastReadBack
+		}
+	}
+	b.probeSeen, b.lastReadBack, b.countedTo = true, now, now
+	b.probedAt = rec.Timestamp
+}
+
+// mayWriteBase reports whether rule a or rule b allows a Base.
+func (b *BaseWaiter) mayWriteBase() bool {
+	if rule.Broken(rule.BaseWait) {
+		return true
+	}
+	reachesBack := b.probeSeen && b.oldestKnown && !b.groupSeen && b.oldest <= b.probedAt-oldEnough
+	return reachesBack || b.live >= requiredSilence
+}
+
+// Tick returns the records to append now, and the time at which to call it next. It must also be
+// called after records have been read. It returns a Probe every second. Once a Base is allowed, it
+// also returns one every second until one is read back; a duplicate has no effect. tokenBase is the
+// token base that the Base proposes.
+func (b *BaseWaiter) Tick(now time.Duration, tokenBase int64) (records []lease.Record, wake time.Duration) {
+	if _, found := b.Base(); found {
+		return nil, now + probeInterval
+	}
+	if !b.scan.found && b.mayWriteBase() && now >= b.nextBase {
+		b.nextBase = now + probeInterval
+		records = append(records, lease.Record{Kind: lease.KindBase, Version: lease.WireVersion,
+			Base: lease.Base{Seen: b.read, TokenBase: tokenBase}})
+	}
+	if now >= b.nextProbe {
+		b.nextProbe = now + probeInterval
+		records = append(records, lease.Record{Kind: lease.KindProbe, Version: lease.WireVersion,
+			Probe: lease.Probe{Nonce: b.nonce, WantsBase: true}})
+	}
+	return records, b.nextProbe
+}
+
+// Base returns the base once there is one: a complete Snapshot or a valid Base record. The caller
+// must then read the shard again from Base.From. A partial base counts only after its
+// CheckpointWait.
+func (b *BaseWaiter) Base() (Base, bool) {
+	base, found := b.scan.Base()
+	return base, found && b.asked >= base.CheckpointWait()
+}

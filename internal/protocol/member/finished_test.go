@@ -1,0 +1,114 @@
+package member
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+)
+
+var rangesTopic = lease.TopicID{7}
+
+func rangesOwner(t *testing.T, cfg Config, partitions int32) (*script, *proc) {
+	s := newScript(t)
+	p := s.process("p", cfg, want(some(partitions)))
+	s.pass(time.Second)
+	return s, p
+}
+
+// withRanges returns a position at offset 5 for each partition from 0 on.
+func (p *proc) withRanges(finished ...string) (ps []Position) {
+	for i, ranges := range finished {
+		k := part(int32(i))
+		ps = append(ps, Position{Key: k, TopicID: rangesTopic, Epoch: p.keys[k].Epoch, Next: 5, Finished: ranges})
+	}
+	return ps
+}
+
+func (p *proc) reportRanges(finished ...string) {
+	p.do(p.m.Positions(p.withRanges(finished...), lease.Load{}, p.clock(false)))
+}
+
+func (p *proc) recordedRanges(n int32) string {
+	return p.log.Extension().Finished(part(n), rangesTopic)
+}
+
+func TestRangesAloneGoOutWithinTheCommitInterval(t *testing.T) {
+	s, p := rangesOwner(t, Config{CommitInterval: 50 * ms}, 1)
+	for _, ranges := range []string{"a", "b", ""} {
+		p.reportRanges(ranges)
+		require.True(t, p.m.Unconfirmed(part(0)))
+		s.pass(50*ms + writing + reading)
+		require.Equal(t, ranges, p.recordedRanges(0))
+		p.reportRanges(ranges)
+		require.False(t, p.m.Unconfirmed(part(0)))
+	}
+}
+
+func TestTheLatestRangesSurviveLateLostAndDuplicatedHeartbeats(t *testing.T) {
+	s, p := rangesOwner(t, Config{}, 1)
+	p.reportRanges("a")
+	s.pass(5 * time.Second)
+	p.reportRanges("b")
+	p.do(p.m.Flush(p.clock(false)))
+	late := p.written[len(p.written)-1]
+	p.reportRanges("a")
+	p.lose = func(*lease.Record) bool { return true }
+	p.do(p.m.Flush(p.clock(false)))
+	p.lose = nil
+	s.pass(5 * time.Second)
+	p.fly(late)
+	s.pass(time.Second)
+	assert.Equal(t, "a", p.recordedRanges(0))
+}
+
+func TestRangesAreSplitOverHeartbeatsAndCutToFit(t *testing.T) {
+	s, p := rangesOwner(t, Config{MaxReleaseBytes: 1000}, 5)
+	all := []string{"", strings.Repeat("a", 600), "", strings.Repeat("b", 600), strings.Repeat("c", 1500)}
+	before := len(p.written)
+	p.reportRanges(all...)
+	p.do(p.m.Flush(p.clock(false)))
+	require.Len(t, p.written, before+3)
+	s.pass(time.Second)
+	for i, ranges := range all {
+		assert.Equal(t, ranges[:min(len(ranges), 1000)], p.recordedRanges(int32(i)))
+	}
+	assert.Empty(t, p.m.heartbeat.dirty)
+}
+
+func TestRangesGiveWayWhenTheBrokerRejectsRecords(t *testing.T) {
+	for _, test := range []struct{ configured, bound, want int }{
+		{minRecordSize, minRecordSize, minRecordSize}, {4 * minRecordSize, 2 * minRecordSize, 2 * minRecordSize}, {4 * minRecordSize, minRecordSize, 0},
+	} {
+		m := Member{cfg: Config{MaxReleaseBytes: test.configured}, own: ownRecords{maxSize: test.bound}}
+		assert.Equal(t, test.want, m.rangeRoom())
+	}
+	for room, want := range map[int][]string{9: {"a", "bcdefghi"}, 8: {"a", "bcdefg"}, 2: {"a", "b"}, 1: nil, 0: nil} {
+		assert.Equal(t, want, fitFinished([]string{"a", "bcdefghi"}, room), room)
+	}
+}
+
+func TestAReleaseCarriesTheLatestRangesOfItsOwnTopicID(t *testing.T) {
+	for id, ranges := range map[lease.TopicID][]string{rangesTopic: {"late"}, {}: nil} {
+		s, p := rangesOwner(t, Config{MaxReleaseBytes: 4}, 1)
+		p.slow = true
+		p.leave(false, 0)
+		p.do(p.m.Drained(part(0), p.keys[part(0)].Epoch, id, p.withRanges("a"), p.clock(false)))
+		p.reportRanges("later")
+		s.pass(time.Second)
+		assert.Equal(t, ranges, p.of(lease.KindRelease)[0].Release.Keys[0].Finished)
+	}
+}
+
+func TestParkingCarriesRanges(t *testing.T) {
+	s, p := rangesOwner(t, Config{}, 1)
+	p.slow = true
+	p.reportRanges("a")
+	p.leave(true, time.Minute)
+	s.pass(10 * ms)
+	assert.Equal(t, "a", p.recordedRanges(0))
+}

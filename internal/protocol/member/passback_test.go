@@ -1,0 +1,212 @@
+package member
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+)
+
+const defaultInterval = 2 * time.Second
+
+// contrarian is a member with another assignment. It hands every key back at once, unless it is told to
+// keep them.
+type contrarian struct {
+	s     *script
+	p     *proc // to which it hands keys
+	id    lease.InstanceID
+	seq   uint64
+	beat  time.Duration
+	keeps bool
+	unfit bool            // it releases keys as unfit
+	gotAt []time.Duration // when it found that it held keys
+}
+
+func newContrarian(s *script, p *proc, level uint8, in lease.Interest) *contrarian {
+	c := &contrarian{s: s, p: p, id: instance("q")}
+	c.write(lease.Record{Kind: lease.KindJoin, Join: lease.Join{Client: "q", TTL: 10 * time.Second, MaxVersion: level, Interests: []lease.Interest{in}}})
+	return c
+}
+
+func (c *contrarian) write(rec lease.Record) {
+	c.seq++
+	rec.Version, rec.Instance, rec.Seq = lease.WireVersion, c.id, c.seq
+	c.s.append(rec)
+}
+
+// run lets time pass, and returns the fraction of it for which p could deliver k.
+func (c *contrarian) run(d time.Duration, k lease.Key) float64 {
+	const step = 20 * ms
+	var delivering time.Duration
+	for end := c.s.now + d; c.s.now < end; c.s.pass(step) {
+		if c.p.hands(k) {
+			delivering += step
+		}
+		release := lease.Release{Successor: c.p.id, Unfit: c.unfit}
+		for k, l := range c.p.log.World().HeldBy(c.id) {
+			release.Keys = append(release.Keys, lease.ReleasedKey{Key: k, Epoch: l.Epoch})
+		}
+		if len(release.Keys) > 0 && !c.keeps && c.p.next == len(c.s.log) {
+			c.gotAt = append(c.gotAt, c.s.now)
+			c.write(lease.Record{Kind: lease.KindRelease, Release: release})
+		} else if c.s.now >= c.beat {
+			c.beat = c.s.now + 200*ms
+			c.write(lease.Record{Kind: lease.KindHeartbeat})
+		}
+	}
+	return float64(delivering) / float64(d)
+}
+
+// disagreement starts a member with two partitions, and a contrarian of the first release.
+func disagreement(t *testing.T) (*script, *proc, *contrarian) {
+	s := newScript(t)
+	p := s.process("p", Config{}, want(some(2)))
+	s.pass(time.Second)
+	return s, p, newContrarian(s, p, lease.WireVersion, some(2))
+}
+
+func TestAKeyThatKeepsComingBackWaitsLongerEachTime(t *testing.T) {
+	_, p, q := disagreement(t)
+	delivering := q.run(20*time.Minute, part(1))
+	assert.Greater(t, delivering, 0.99, "it is read meanwhile")
+
+	waits := []time.Duration{1, 2, 4, 8, 16, 32, 64, 128, 128, 128, 128}
+	require.Len(t, q.gotAt, len(waits))
+	require.Len(t, p.notices, len(waits))
+	for i, intervals := range waits {
+		wait := intervals * defaultInterval
+		assert.Equal(t, Notice{Kind: PassedBack, Other: q.id, Key: part(1), Returns: i + 1, Wait: wait}, p.notices[i])
+		if i > 0 {
+			assert.InDelta(t, waits[i-1]*defaultInterval, q.gotAt[i]-q.gotAt[i-1], float64(100*ms))
+		}
+	}
+	l, _ := p.lease(part(1))
+	assert.Equal(t, []extension.Condition{{
+		Key: part(1), Epoch: l.Epoch, Kind: extension.ConditionPassedBack, Offset: -1, Since: (q.gotAt[0] + reading + 1000*time.Hour).Milliseconds(),
+		Reason: "it came back 11 times in a row after a handover, so the next one waits for 4m16s",
+	}}, p.m.PassedBack())
+}
+
+func TestAWholeTopicThatComesBackWaits(t *testing.T) {
+	s, whole, other := newScript(t), some(2), some(1)
+	other.Topics[0].Topic = "a"
+	whole.Topics, whole.Whole = append(other.Topics, whole.Topics...), true
+	p := s.process("p", Config{}, want(whole))
+	s.pass(time.Second)
+	q := newContrarian(s, p, lease.WireVersion, whole)
+	q.run(20*time.Second, part(0))
+	assert.Len(t, q.gotAt, 4)
+	require.Len(t, p.m.PassedBack(), 1)
+	assert.Zero(t, p.m.PassedBack()[0].Key.Partition)
+}
+
+func TestPassesAreForgottenOnceTheKeyStaysAway(t *testing.T) {
+	_, p, q := disagreement(t)
+	q.run(10*time.Second, part(1))
+	q.keeps = true
+	q.run(2*time.Minute, part(1))
+	require.False(t, p.holds(part(1)))
+	assert.Empty(t, p.m.PassedBack())
+
+	q.keeps, q.gotAt, p.notices = false, nil, nil
+	q.run(time.Second, part(1))
+	assert.Len(t, q.gotAt, 2, "the first handover is not delayed")
+	require.Len(t, p.notices, 1)
+	assert.Equal(t, 1, p.notices[0].Returns)
+}
+
+func TestAWaitDoesNotDelayOtherHandovers(t *testing.T) {
+	for name, change := range map[string]func(s *script, p *proc){
+		"shutdown":     func(_ *script, p *proc) { p.leave(false, 0) },
+		"unsubscribed": func(_ *script, p *proc) { p.want(Wanted{}) },
+		"new member":   func(s *script, _ *proc) { s.process("r", Config{}, want(some(2))) },
+		"lower maximum": func(_ *script, p *proc) {
+			in := some(2)
+			in.Max = 1
+			p.want(want(in))
+		},
+		"stall": func(_ *script, p *proc) {
+			p.do(p.m.ReleaseStalled(part(1), p.keys[part(1)].Epoch, p.clock(false)))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s, p, q := disagreement(t)
+			q.run(70*time.Second, part(1))
+			require.NotEmpty(t, p.m.PassedBack(), "it waits for another minute")
+			q.keeps = true
+			change(s, p)
+			q.run(time.Second, part(1))
+			assert.False(t, p.holds(part(1)))
+			assert.Empty(t, p.m.PassedBack())
+		})
+	}
+}
+
+func TestAKeyThatComesBackAfterAStallDoesNotWait(t *testing.T) {
+	_, p, q := disagreement(t)
+	q.unfit = true
+	q.run(5*time.Second, part(1))
+	require.NotEmpty(t, q.gotAt)
+	assert.Empty(t, p.notices)
+	for _, history := range p.m.passes.byKey {
+		assert.Zero(t, history.returns)
+	}
+}
+
+func TestAMemberThatJoinsAndLeavesAgainAndAgainIsNeverKeptWaiting(t *testing.T) {
+	s := newScript(t)
+	p := s.process("p", Config{}, want(some(2)))
+	for _, name := range []string{"q", "r", "s", "t", "u"} {
+		s.until(time.Second, "p has both", func() bool { return p.runs() == 2 })
+		visitor := s.process(name, Config{}, want(some(2)))
+		s.until(defaultInterval+time.Second, "the visitor has one", func() bool { return visitor.runs() == 1 })
+		visitor.leave(false, 0)
+	}
+	s.pass(time.Second)
+	assert.Empty(t, p.notices)
+	assert.Empty(t, p.m.passes.byKey)
+}
+
+// A set whose lead is free cannot be read, so the member claims the lead instead of only waiting.
+func TestAnIncompleteSetThatComesBackIsCompletedAndRead(t *testing.T) {
+	in, lead := some(2), lease.Key{Topic: "a", Partition: 1}
+	in.Topics, in.Options = append(in.Topics, lease.TopicInterest{Topic: "a", Partitions: 2}), lease.CoPartition
+	s := newScript(t)
+	p := s.process("p", Config{}, want(in))
+	s.pass(time.Second)
+	q := newContrarian(s, p, 5, in)
+	q.keeps = true
+	q.run(2*time.Second, lead)
+	l, _ := p.lease(lead)
+	require.Equal(t, q.id, l.Instance)
+
+	q.write(lease.Record{Kind: lease.KindRelease, Release: lease.Release{Keys: []lease.ReleasedKey{{Key: lead, Epoch: l.Epoch}}}})
+	s.pass(10 * ms)
+	q.keeps = false
+	assert.Greater(t, q.run(time.Second, part(1)), 0.9)
+	assert.True(t, p.hands(lead))
+	assert.Len(t, q.gotAt, 1)
+}
+
+func TestPartOfASplitSetWaitsOnlyOneInterval(t *testing.T) {
+	in, lead := some(2), lease.Key{Topic: "a", Partition: 1}
+	in.Topics, in.Options = append(in.Topics, lease.TopicInterest{Topic: "a", Partitions: 2}), lease.CoPartition
+	s := newScript(t)
+	p := s.process("p", Config{}, want(in))
+	s.pass(time.Second)
+	q := newContrarian(s, p, 5, in)
+	q.keeps = true
+	q.run(2*time.Second, lead)
+	for range 4 {
+		l, _ := p.lease(part(1))
+		require.Equal(t, q.id, l.Instance)
+		q.write(lease.Record{Kind: lease.KindRelease, Release: lease.Release{Successor: p.id, Keys: []lease.ReleasedKey{{Key: part(1), Epoch: l.Epoch}}}})
+		q.run(defaultInterval-100*ms, lead)
+		assert.True(t, p.holds(part(1)))
+		q.run(200*ms, lead)
+	}
+}

@@ -1,0 +1,171 @@
+package policy
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+)
+
+// passesOfALeaderlessSet puts CoPartition and BalanceByLoad into effect, by ending the one worker
+// without them. That frees a/3, the lead of its set. It returns how often the plan then moves b/3, up
+// to 10, if that move always comes first.
+func passesOfALeaderlessSet(t *testing.T, level uint8, rates [4]int64) (passes int) {
+	f, in := newFleet(t, 0, 0, nil), coPartitioned(4, "a", "b")
+	in.Options |= lease.BalanceByLoad
+	p, q := f.join("p", level, in), f.join("q", extension.Level, in)
+	leaver := f.join("r", extension.Level, topics(4, "a", "b"))
+	f.claim(p, key("a", 0), key("b", 0), key("b", 1))
+	f.claim(q, key("a", 2), key("b", 3))
+	f.claim(leaver, key("a", 1), key("a", 3), key("b", 2))
+	f.publish(func(k lease.Key) int64 { return 1000 * rates[k.Partition] })
+	f.leave(leaver, false)
+	f.claim(p, key("a", 1))
+	f.claim(q, key("b", 2))
+	for ; passes < 10; passes++ {
+		m, moving := f.plan().findMove(key("b", 3))
+		if !moving {
+			break
+		}
+		f.release(m.To, false, m.Key)
+	}
+	return passes
+}
+
+func TestASetWhoseLeadIsFreeMovesAtMostOnce(t *testing.T) {
+	most := 0
+	for n := range int64(4 * 4 * 4 * 4) {
+		rates := [4]int64{1 + n%4, 1 + n/4%4, 1 + n/16%4, 1 + n/64}
+		assert.LessOrEqual(t, passesOfALeaderlessSet(t, extension.Level, rates), 1, "rates %v", rates)
+		most = max(most, passesOfALeaderlessSet(t, 5, rates))
+	}
+	assert.Equal(t, 10, most, "the assignment of level 5 never settles for some of these rates")
+}
+
+func TestThePlanDoesNotSwitchFromAPartitionToASet(t *testing.T) {
+	g, limited := &setGroup{group: newGroup()}, coPartitioned(2, "a", "b", "c")
+	limited.Max = 3
+	g.subscribe("p", limited)
+	g.subscribe("q", coPartitioned(2, "c"))
+	g.subscribe("r", coPartitioned(2, "a", "b", "c"))
+	g.claim("r", key("a", 0), key("a", 1), key("b", 0), key("b", 1), key("c", 0), key("c", 1))
+	require.Len(t, g.plan().Moves(), 2)
+	g.carryOut(g.plan().Moves()[1])
+	assert.Len(t, g.plan().Moves(), 1)
+}
+
+func TestASplitSetGoesToAMemberThatHoldsPartOfIt(t *testing.T) {
+	g := &setGroup{group: newGroup()}
+	for _, name := range []string{"p", "q", "r"} {
+		g.subscribe(name, coPartitioned(3, "a", "b"))
+	}
+	g.claim("p", key("a", 0), key("b", 0), key("a", 1), key("a", 2))
+	g.claim("q", key("b", 2))
+	g.claim("r", key("b", 1))
+	assert.Equal(t, []Move{
+		{Key: key("a", 1), From: id("p"), To: id("r"), Forced: true},
+		{Key: key("a", 2), From: id("p"), To: id("q"), Forced: true},
+	}, g.plan().Moves())
+}
+
+func TestTheSmallestSetMovesFirst(t *testing.T) {
+	g, in := &setGroup{group: newGroup()}, coPartitioned(1, "a", "b")
+	in.Topics[0].Partitions = 2
+	g.subscribe("p", in)
+	g.claim("p", key("a", 1))
+	g.claim("p", key("a", 0), key("b", 0))
+	g.subscribe("q", in)
+	assert.Equal(t, []Move{{Key: key("a", 1), From: id("p"), To: id("q")}}, g.plan().Moves())
+}
+
+// extraMovesOfScatteredSets returns the most moves beyond its first plan that a group makes, over many
+// orders of its handovers. A subscriber of b and c has just left, so a and b have become a family. Its
+// lead is b, which has the most partitions, but a split set counts as owned by the holder of a.
+func extraMovesOfScatteredSets(t *testing.T, level uint8) (extra int) {
+	for seed := range uint64(100) {
+		f, all := newFleet(t, seed, 0, nil), coPartitioned(4, "a", "b", "c")
+		all.Topics[1].Partitions, all.Options = 5, lease.CoPartition|lease.BalanceByLoad
+		narrow, limited := all, all
+		narrow.Topics, limited.Max = all.Topics[:2], 4
+		f.claim(f.join("0", level, narrow), key("b", 1), key("b", 3))
+		f.claim(f.join("1", level, all), key("a", 0), key("b", 0))
+		f.join("2", level, limited)
+		f.claim(f.join("3", level, all), key("a", 1), key("c", 3))
+		f.claim(f.join("4", level, all), key("a", 2), key("b", 4))
+		f.claim(f.join("5", level, all), key("a", 3), key("c", 2))
+		f.claim(f.join("6", level, all), key("b", 2))
+		last := f.join("7", level, all)
+		last.pinned = []lease.Key{key("c", 1)}
+		f.claim(last, key("c", 0), key("c", 1))
+		f.publish(func(k lease.Key) int64 { return 1e6 / (1 + (int64(k.Partition)+int64(seed))%5) })
+		f.subscribe(last)
+		planned := len(f.plan().Moves())
+		moved, settled := f.settleSets()
+		require.True(t, settled)
+		extra = max(extra, moved-planned)
+	}
+	return extra
+}
+
+func TestScatteredSetsComeTogetherWithoutExtraMoves(t *testing.T) {
+	assert.Zero(t, extraMovesOfScatteredSets(t, extension.Level))
+	assert.Positive(t, extraMovesOfScatteredSets(t, 5), "the assignment of level 5 makes some")
+}
+
+// However the members interleave, they move no more keys than the first plan names.
+func TestSetsNeedNoMoreMovesThanPlanned(t *testing.T) {
+	for _, scene := range []setScene{{}, {free: true}, {byLoad: true}, {byLoad: true, free: true}} {
+		t.Run(fmt.Sprintf("%+v", scene), func(t *testing.T) {
+			scene.level = extension.Level
+			for seed := range uint64(1000) {
+				f := scatteredSets(t, seed, scene)
+				for planned := len(f.plan().Moves()); ; {
+					moved, ok := f.stepSets()
+					if !ok {
+						break
+					}
+					left := len(f.plan().Moves())
+					if moved > 0 {
+						require.LessOrEqual(t, left, planned-moved, "seed %d", seed)
+					}
+					planned = left
+				}
+			}
+		})
+	}
+}
+
+// A member at its maximum must make room first, so later plans may add moves, but they come to an end.
+func TestSetsSettleUnderMaxima(t *testing.T) {
+	for seed := range uint64(1000) {
+		f := scatteredSets(t, seed, setScene{level: extension.Level, maxima: true, byLoad: seed&2 != 0, free: seed&4 != 0})
+		_, settled := f.settleSets()
+		require.True(t, settled, "seed %d", seed)
+		for k := range f.w.Leases() {
+			require.False(t, f.plan().Incomplete(k), "seed %d: %v", seed, k)
+		}
+	}
+}
+
+// BenchmarkPlanOfSplitSets plans the largest group in which keys are counted, with every set split.
+func BenchmarkPlanOfSplitSets(b *testing.B) {
+	for _, members := range []int32{10, 100, 250} {
+		b.Run(fmt.Sprint(members), func(b *testing.B) {
+			g, sets := &setGroup{group: newGroup()}, maxKeyProblem-members
+			for m := range members {
+				g.subscribe(fmt.Sprint(m), coPartitioned(sets, "a", "b"))
+			}
+			for n := range sets {
+				g.claim(fmt.Sprint(n*n%members), key("a", n))
+				g.claim(fmt.Sprint(n*members/sets), key("b", n))
+			}
+			for g.plan(); b.Loop(); {
+				g.planner.compute(g.World)
+			}
+		})
+	}
+}

@@ -1,0 +1,67 @@
+package policy
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+)
+
+// overfill starts four members, of which the last has the given level and the first a maximum of two
+// keys. It then hands the first one key too many, as a Release does that was decided under an earlier
+// assignment. It returns the fleet, that key and its previous owner.
+func overfill(t *testing.T, seed uint64, level uint8) (*fleet, lease.Key, *worker) {
+	f := newFleet(t, seed, 3, slices.Repeat([]float64{100}, 16))
+	f.join("last", level, loadInterest(16, "t"))
+	full := f.workers[0]
+	full.interest.Max = 2
+	f.subscribe(full)
+	f.run(10 * time.Minute)
+	require.Zero(t, f.run(time.Minute))
+
+	others := slices.DeleteFunc(slices.Clone(f.traffic), func(p *traffic) bool { return f.owner(p.key) == full })
+	k := others[f.rng.IntN(len(others))].key
+	origin := f.owner(k)
+	f.release(full.id, false, k)
+	require.Equal(t, []lease.Key{k}, f.plan().Overflow(full.id))
+	return f, k, origin
+}
+
+func TestLoadReturnsAKeyThatArrivesAboveAMaximumWithoutADetour(t *testing.T) {
+	for seed := range uint64(20) {
+		f, k, origin := overfill(t, seed, extension.Level)
+		assert.Equal(t, []Move{{Key: k, From: f.workers[0].id, To: origin.id, Forced: true}}, f.plan().Moves(), "seed %d", seed)
+		assert.Equal(t, 1, f.run(time.Minute), "seed %d", seed)
+	}
+}
+
+// A member of level 5 computes the assignment too. Its release, 4e61078, passes this test.
+func TestAKeyAboveAMaximumGoesToTheLeastLoadedMemberBesideAnOlderOne(t *testing.T) {
+	for seed := range uint64(20) {
+		f, k, _ := overfill(t, seed, 5)
+		assert.Equal(t, []Move{{Key: k, From: f.workers[0].id, To: f.workers[1].id, Forced: true}}, f.plan().Moves(), "seed %d", seed)
+	}
+}
+
+// A greedy member lowers its maximum, so the group has more to balance than the round's owners show.
+func TestLoadKeepsItsPlanWhileAGreedyMemberShedsKeys(t *testing.T) {
+	for seed := range uint64(40) {
+		f := newFleet(t, seed, 4, byRank(16))
+		f.run(10 * time.Minute)
+		greedy := slices.MaxFunc(f.workers, func(a, b *worker) int { return f.w.HeldCount(a.id) - f.w.HeldCount(b.id) })
+		greedy.interest.Greedy, greedy.interest.Max = true, 1
+		f.subscribe(greedy)
+		planned := slices.Clone(f.plan().Moves())
+		require.NotEmpty(t, planned)
+
+		f.moves = nil
+		f.settle()
+		assert.Equal(t, len(planned), len(f.moves), "seed %d", seed)
+		assert.Equal(t, 1, f.w.HeldCount(greedy.id), "seed %d", seed)
+	}
+}

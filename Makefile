@@ -39,13 +39,13 @@ ui: ## Show the status page with a sample fleet | LISTEN=localhost:8080
 	@bin/marshal ui -demo $(if $(LISTEN),-listen "$(LISTEN)")
 
 # The race detector is not used on the development tools or on packages that have no concurrency.
-SEQUENTIAL = /internal/(.*/)?(audit|diagnose|extension|history|keyqueue|lease|member|offsets|outage|policy|txn|window|wire)$$
+SEQUENTIAL = /internal/(.*/)?(audit|diagnose|extension|history|keyqueue|lease|member|offsetrules|outage|policy|txn|window|wire)$$
 NORACE = $(filter-out -race,$(TESTFLAGS))
 
 # The race detector can crash when two threads fire timers of one testing/synctest bubble at once
 # (golang/go#78156). The tests of these packages do that, so with -race they run on one thread.
 # The detector still finds data races there, because it looks for missing synchronization.
-CONCURRENT_TIMERS = /(test/combine|internal/consume/lifecycle|internal/run/transact|internal/forward)$$
+CONCURRENT_TIMERS = /(test/combine|internal/consume/hooks|internal/run/transaction|internal/forward)$$
 ONE_THREAD = $(if $(filter -race,$(TESTFLAGS)),-cpu 1)
 
 # ./test takes longest and mostly waits, so it starts first.

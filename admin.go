@@ -16,8 +16,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/admin/control"
 	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
 	"github.com/kafka-marshal/marshal/internal/admin/inspection"
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/audit"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
@@ -68,11 +68,11 @@ type NotFoundError struct {
 }
 
 func (e *NotFoundError) Error() string {
-	return fmt.Sprintf("marshal: there is no %s %s%s%s", e.Kind, diag.Printable(e.Name), e.where, suggest.Hint(e.Name, e.Nearest))
+	return fmt.Sprintf("marshal: there is no %s %s%s%s", e.Kind, problems.Printable(e.Name), e.where, suggest.Hint(e.Name, e.Nearest))
 }
 
 func notFound(kind, name, where string, known []string) error {
-	return &NotFoundError{Kind: kind, Name: name, Nearest: suggest.Nearest(name, known), where: " in " + diag.Printable(where)}
+	return &NotFoundError{Kind: kind, Name: name, Nearest: suggest.Nearest(name, known), where: " in " + problems.Printable(where)}
 }
 
 const (
@@ -458,7 +458,7 @@ func (a *Admin) checkKey(ctx context.Context, s State, key lease.Key) error {
 	if int(key.Partition) >= count { // it may be newer than the members' metadata
 		known, err := a.cluster.client.Topics(ctx, key.Topic)
 		if err != nil {
-			return fmt.Errorf("marshal: describing topic %s: %w", diag.Printable(key.Topic), err)
+			return fmt.Errorf("marshal: describing topic %s: %w", problems.Printable(key.Topic), err)
 		}
 		count = max(count, len(known[key.Topic].Partitions))
 	}
@@ -671,13 +671,13 @@ func (c *adminCommand) findMessage(ctx context.Context) (lease.TopicID, error) {
 	client, k := c.admin.cluster.client, c.Control.Key
 	topics, err := client.Topics(ctx, k.Topic)
 	if err = cmp.Or(err, topics[k.Topic].Err); err != nil {
-		return lease.TopicID{}, fmt.Errorf("marshal: describing topic %s: %w", diag.Printable(k.Topic), err)
+		return lease.TopicID{}, fmt.Errorf("marshal: describing topic %s: %w", problems.Printable(k.Topic), err)
 	}
 	switch end := client.Offsets(ctx, []kafka.OffsetQuery{{Topic: k.Topic, Partition: k.Partition, At: sarama.OffsetNewest}})[0]; {
 	case end.Err != nil:
-		err = fmt.Errorf("marshal: looking up the end of %s: %w", diag.KeyName(k), end.Err)
+		err = fmt.Errorf("marshal: looking up the end of %s: %w", problems.KeyName(k), end.Err)
 	case c.Control.Offset >= end.Offset:
-		err = notFound("offset", fmt.Sprint(c.Control.Offset), fmt.Sprintf("%s, whose next message will get offset %d", diag.KeyName(k), end.Offset), nil)
+		err = notFound("offset", fmt.Sprint(c.Control.Offset), fmt.Sprintf("%s, whose next message will get offset %d", problems.KeyName(k), end.Offset), nil)
 	}
 	return topics[k.Topic].ID, err
 }

@@ -12,8 +12,8 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/admin/control"
 	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
-	"github.com/kafka-marshal/marshal/internal/consume/stream"
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/consume/reader"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
@@ -243,7 +243,7 @@ func (a *Admin) backlog(ctx context.Context, group, topic string) (*deadletters.
 		topics = replays.LetterTopics()
 	}
 	b := &deadletters.Backlog{Client: a.cluster.client, Group: group, Marks: replays, Requested: replays.Requested()}
-	missing := fmt.Errorf("marshal: group %s: %w", diag.Printable(group), deadletters.ErrNoTopic)
+	missing := fmt.Errorf("marshal: group %s: %w", problems.Printable(group), deadletters.ErrNoTopic)
 	for _, name := range topics {
 		spans, err := a.findTopic(ctx, name, true)
 		if _, ok := errors.AsType[*NotFoundError](err); ok {
@@ -256,7 +256,7 @@ func (a *Admin) backlog(ctx context.Context, group, topic string) (*deadletters.
 	if len(b.Spans) == 0 {
 		return nil, missing
 	}
-	return b, prefixed(stream.Measure(ctx, a.cluster.client, b.Spans))
+	return b, prefixed(reader.Measure(ctx, a.cluster.client, b.Spans))
 }
 
 // searchError completes the error of a search for dead letters. A filter's names are checked only if

@@ -7,7 +7,7 @@ import (
 
 	"github.com/IBM/sarama"
 
-	"github.com/kafka-marshal/marshal/internal/consume/stream"
+	"github.com/kafka-marshal/marshal/internal/consume/reader"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 )
 
@@ -25,7 +25,7 @@ func (a *Admin) Peek(ctx context.Context, topic string, partition int32, offset 
 			return offsetOutside(span, offset)
 		}
 		span.From, span.To = offset, offset+1
-		err = stream.Scan(ctx, a.cluster.client, span, func(m *sarama.ConsumerMessage) bool {
+		err = reader.Scan(ctx, a.cluster.client, span, func(m *sarama.ConsumerMessage) bool {
 			found = new(*m)
 			return false
 		})
@@ -38,11 +38,11 @@ func (a *Admin) Peek(ctx context.Context, topic string, partition int32, offset 
 }
 
 // findTopic returns the unmeasured partitions of a topic, or a *NotFoundError.
-func (a *Admin) findTopic(ctx context.Context, topic string, readCommitted bool) ([]stream.Span, error) {
-	var spans []stream.Span
+func (a *Admin) findTopic(ctx context.Context, topic string, readCommitted bool) ([]reader.Span, error) {
+	var spans []reader.Span
 	err := kafka.ErrUnknownTopic
 	if checkTopicName(topic) == nil {
-		spans, err = stream.Spans(ctx, a.cluster.client, topic, readCommitted)
+		spans, err = reader.Spans(ctx, a.cluster.client, topic, readCommitted)
 	}
 	if errors.Is(err, kafka.ErrUnknownTopic) {
 		names, _ := a.cluster.client.TopicNames(ctx) // only for suggestions
@@ -52,19 +52,19 @@ func (a *Admin) findTopic(ctx context.Context, topic string, readCommitted bool)
 }
 
 // findPartition returns the offsets that a partition has, or a *NotFoundError.
-func (a *Admin) findPartition(ctx context.Context, topic string, partition int32) (stream.Span, error) {
+func (a *Admin) findPartition(ctx context.Context, topic string, partition int32) (reader.Span, error) {
 	spans, err := a.findTopic(ctx, topic, a.cluster.settings.readCommitted)
 	if err != nil {
-		return stream.Span{}, err
+		return reader.Span{}, err
 	}
 	if partition < 0 || int(partition) >= len(spans) {
-		return stream.Span{}, notFound("partition", fmt.Sprint(partition), fmt.Sprintf("%s, which has partitions 0 to %d", topic, len(spans)-1), nil)
+		return reader.Span{}, notFound("partition", fmt.Sprint(partition), fmt.Sprintf("%s, which has partitions 0 to %d", topic, len(spans)-1), nil)
 	}
-	err = stream.Measure(ctx, a.cluster.client, spans[partition:][:1])
+	err = reader.Measure(ctx, a.cluster.client, spans[partition:][:1])
 	return spans[partition], prefixed(err)
 }
 
-func offsetOutside(s stream.Span, offset int64) error {
+func offsetOutside(s reader.Span, offset int64) error {
 	if s.From >= s.To {
 		return notFound("offset", fmt.Sprint(offset), s.String()+", which is empty", nil)
 	}

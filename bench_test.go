@@ -25,7 +25,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/consume/fetch"
 	"github.com/kafka-marshal/marshal/internal/consume/start"
-	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/records"
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/wire"
@@ -286,12 +286,12 @@ func benchmarkHandOut(b *testing.B, read func(*Consumer, int) error, maxInFlight
 	p := newPartition(cl, 0, start.Position{}, maxInFlight)
 	const each = 5000
 	raw := oneBatch(each)
-	var decoder batch.Reader
+	var decoder records.Reader
 	used := testenv.CPUTime()
 	for done := 0; done < b.N; done += each {
 		next := int64(done)
 		binary.BigEndian.PutUint64(raw, uint64(next)) // the base offset is not in the checksum
-		decoder.Reset(raw, batch.Options{Topic: "t", From: next})
+		decoder.Reset(raw, records.Options{Topic: "t", From: next})
 		_, ok := decoder.NextBatch()
 		require.True(b, ok)
 		require.True(b, p.buffer.Preload(&decoder))

@@ -8,9 +8,9 @@ import (
 	"iter"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/consume/lifecycle"
-	"github.com/kafka-marshal/marshal/internal/consume/standin"
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/consume/hooks"
+	"github.com/kafka-marshal/marshal/internal/consume/testclaim"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
@@ -28,7 +28,7 @@ type Claim struct {
 	Start int64
 
 	claim      *claim
-	life       *lifecycle.Claim // nil without hooks
+	life       *hooks.Claim // nil without hooks
 	dispatcher *dispatcher
 	ctx        context.Context
 	cancel     context.CancelCauseFunc
@@ -36,7 +36,7 @@ type Claim struct {
 	draining chan struct{} // guarded by the claim's lock
 	isClosed bool          // whether draining is closed; guarded by the same lock
 
-	standIn *standin.Claim // only from NewTestClaim
+	standIn *testclaim.Claim // only from NewTestClaim
 }
 
 // NewTestClaim returns a claim for testing [ClaimHooks] without a broker. Its committed offset is start.
@@ -46,7 +46,7 @@ type Claim struct {
 // the claim: it closes Draining, and cancels Context with ErrClaimLost. As in a hook, Messages yields one
 // error and ends; use [NewTestMessage] to test a handler.
 func NewTestClaim(topic string, partition int32, start, token int64) *Claim {
-	s := standin.NewClaim(lease.Key{Topic: topic, Partition: partition}, start, errReleased)
+	s := testclaim.NewClaim(lease.Key{Topic: topic, Partition: partition}, start, errReleased)
 	return &Claim{Topic: topic, Partition: partition, Start: start, claim: &claim{token: token}, ctx: s.Context(), standIn: s}
 }
 
@@ -91,7 +91,7 @@ func (c *Claim) Draining() <-chan struct{} {
 func (c *Claim) Messages(ctx context.Context) iter.Seq2[*Message, error] {
 	c.mustBeReal()
 	if c.standIn != nil {
-		return standin.Messages[*Message](c.standIn)
+		return testclaim.Messages[*Message](c.standIn)
 	}
 	if c.life != nil && !c.claim.hasHandle() && c.ctx.Err() == nil {
 		err := errors.New("marshal: Claim.Messages needs a claim that Consumer.Claims has yielded; read the Consumer instead")
@@ -193,7 +193,7 @@ func (c *Claim) Release(ctx context.Context, next int64) error {
 			return nil
 		case <-changed:
 		case <-ctx.Done():
-			return fmt.Errorf("marshal: the release of %s is not confirmed: %w", diag.KeyName(cl.key), errors.Join(ctx.Err(), cl.m.lastError()))
+			return fmt.Errorf("marshal: the release of %s is not confirmed: %w", problems.KeyName(cl.key), errors.Join(ctx.Err(), cl.m.lastError()))
 		}
 	}
 }

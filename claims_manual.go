@@ -12,8 +12,8 @@ import (
 
 	"github.com/sirupsen/logrus"
 
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
@@ -49,7 +49,7 @@ func (m *Marshaler) Claim(ctx context.Context, topic string, partition int32) (*
 	}
 	known, err := m.topicWith(ctx, key)
 	if err != nil {
-		return nil, fmt.Errorf("marshal: claiming %s: %w", diag.KeyName(key), err)
+		return nil, fmt.Errorf("marshal: claiming %s: %w", problems.KeyName(key), err)
 	}
 	hand, err := m.manualConsumer()
 	if err != nil {
@@ -65,7 +65,7 @@ func (m *Marshaler) Claim(ctx context.Context, topic string, partition int32) (*
 		case <-changed:
 		case <-ctx.Done():
 			hand.unpin(key)
-			return nil, fmt.Errorf("marshal: claiming %s: %w", diag.KeyName(key), errors.Join(ctx.Err(), m.lastError()))
+			return nil, fmt.Errorf("marshal: claiming %s: %w", problems.KeyName(key), errors.Join(ctx.Err(), m.lastError()))
 		case <-m.ctx.Done():
 			return nil, ErrTerminated
 		}
@@ -122,7 +122,7 @@ func (m *Marshaler) ReleasePartition(topic string, partID int, lastOffset int64)
 	case err != nil:
 		return err
 	case g.Partition != key.Partition:
-		return fmt.Errorf("%w: %s belongs to a whole-topic claim; release partition -1 instead", ErrNotClaimed, diag.KeyName(key))
+		return fmt.Errorf("%w: %s belongs to a whole-topic claim; release partition -1 instead", ErrNotClaimed, problems.KeyName(key))
 	}
 	return asNotClaimed(key, g.Release(ctx, lastOffset))
 }
@@ -136,7 +136,7 @@ func (m *Marshaler) CommitOffsets(topic string, partID int, lastOffset int64) er
 	defer cancel()
 	key := lease.Key{Topic: topic, Partition: toPartition(partID)}
 	if lastOffset < 0 {
-		return fmt.Errorf("marshal: committing %s: offset %d is negative", diag.KeyName(key), lastOffset)
+		return fmt.Errorf("marshal: committing %s: offset %d is negative", problems.KeyName(key), lastOffset)
 	}
 	known, err := m.topicWith(ctx, key)
 	if err == nil && key.Partition == lease.WholeTopic {
@@ -150,7 +150,7 @@ func (m *Marshaler) CommitOffsets(topic string, partID int, lastOffset int64) er
 	case m.Terminated():
 		return ErrTerminated
 	case err != nil:
-		return fmt.Errorf("marshal: committing %s: %w", diag.KeyName(key), err)
+		return fmt.Errorf("marshal: committing %s: %w", problems.KeyName(key), err)
 	}
 	return nil
 }
@@ -209,7 +209,7 @@ func (m *Marshaler) manualClaim(k lease.Key) (*Claim, error) {
 	case c == nil || c.consumer == nil:
 		return nil, notClaimed(k)
 	case c.consumer != m.manual:
-		return nil, fmt.Errorf("%w: %s", ErrOwnedByConsumer, diag.KeyName(k))
+		return nil, fmt.Errorf("%w: %s", ErrOwnedByConsumer, problems.KeyName(k))
 	}
 	if g := c.currentHandle(); g != nil {
 		return g, nil
@@ -217,12 +217,12 @@ func (m *Marshaler) manualClaim(k lease.Key) (*Claim, error) {
 	return nil, notClaimed(k)
 }
 
-func notClaimed(k lease.Key) error { return fmt.Errorf("%w: %s", ErrNotClaimed, diag.KeyName(k)) }
+func notClaimed(k lease.Key) error { return fmt.Errorf("%w: %s", ErrNotClaimed, problems.KeyName(k)) }
 
 // asNotClaimed wraps ErrClaimLost in ErrNotClaimed.
 func asNotClaimed(k lease.Key, err error) error {
 	if errors.Is(err, ErrClaimLost) {
-		return fmt.Errorf("%w: %s: %w", ErrNotClaimed, diag.KeyName(k), err)
+		return fmt.Errorf("%w: %s: %w", ErrNotClaimed, problems.KeyName(k), err)
 	}
 	return err
 }
@@ -314,7 +314,7 @@ func (m *Marshaler) conflict(k lease.Key) error {
 		switch c := m.claims[other]; {
 		case holder == nil, holder.Status == lease.IsParked && holder.Client == m.clientID: // kept for this client id
 		case l.Instance == m.instance && c != nil && c.consumer != nil && c.consumer != m.manual:
-			return fmt.Errorf("%w: %s", ErrOwnedByConsumer, diag.KeyName(other))
+			return fmt.Errorf("%w: %s", ErrOwnedByConsumer, problems.KeyName(other))
 		case l.Instance == m.instance && other == k:
 		default:
 			return &ClaimedError{

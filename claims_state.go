@@ -13,9 +13,9 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/consume/lifecycle"
+	"github.com/kafka-marshal/marshal/internal/consume/hooks"
 	"github.com/kafka-marshal/marshal/internal/consume/start"
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/member"
 )
@@ -39,7 +39,7 @@ type claim struct {
 	draining   atomic.Bool
 	dispatcher atomic.Pointer[dispatcher] // replaced under the old dispatcher's lock
 
-	life atomic.Pointer[lifecycle.Claim] // nil without hooks; replaced at a restart, under the group's lock
+	life atomic.Pointer[hooks.Claim] // nil without hooks; replaced at a restart, under the group's lock
 
 	// guarded by the group's lock
 	deadline      time.Duration  // of the drain, monotonic
@@ -228,7 +228,7 @@ func (c *claim) drained(now time.Duration) (done bool, deadline time.Duration) {
 
 // describeTimeout returns the warning for a drain that has timed out with messages in flight.
 func (c *claim) describeTimeout(inFlight int) string {
-	text := fmt.Sprintf("drain timed out: handing %s over with %d messages uncommitted; %s", diag.KeyName(c.key), inFlight, c.describeRedelivery())
+	text := fmt.Sprintf("drain timed out: handing %s over with %d messages uncommitted; %s", problems.KeyName(c.key), inFlight, c.describeRedelivery())
 	if c.consumer.runner.Load() == nil {
 		text += "; to avoid the wait, commit when Claim.Draining is closed"
 	}
@@ -560,7 +560,7 @@ func (c *claim) event(kind EventKind, text string) Event {
 // holds the group's lock.
 func (c *claim) publish(kind EventKind, what string) {
 	if !c.unread && c.m.events.HasSubscribers() {
-		c.m.publish(c.event(kind, diag.KeyName(c.key)+" "+what))
+		c.m.publish(c.event(kind, problems.KeyName(c.key)+" "+what))
 	}
 }
 

@@ -16,12 +16,12 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/admin/inspection"
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/consume/lifecycle"
+	"github.com/kafka-marshal/marshal/internal/consume/hooks"
 	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 	"github.com/kafka-marshal/marshal/internal/coord/follow"
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/records"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
@@ -33,9 +33,9 @@ type KafkaCluster struct {
 	clock    clock.Clock
 	client   *kafka.Client
 	topicID  lease.TopicID
-	logger   *diag.AsyncLogger
+	logger   *problems.AsyncLogger
 	follower *follow.Follower
-	hooks    lifecycle.Registry
+	hooks    hooks.Registry
 
 	ctx    context.Context // cancelled by Close
 	cancel context.CancelFunc
@@ -89,7 +89,7 @@ func DialContext(ctx context.Context, name string, brokers []string, options ...
 		marshalers: map[*Marshaler]struct{}{}, closed: make(chan struct{}),
 	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
-	c.logger = diag.NewAsyncLogger(set.log.WithField("process", name))
+	c.logger = problems.NewAsyncLogger(set.log.WithField("process", name))
 	client.SetLogger(clientLogger(c.logger))
 	topic, err := c.ensureTopic(ctx)
 	if err != nil {
@@ -108,7 +108,7 @@ func DialContext(ctx context.Context, name string, brokers []string, options ...
 }
 
 // clientLogger passes a Kafka client's lines to logger.
-func clientLogger(logger *diag.AsyncLogger) kafka.Logger {
+func clientLogger(logger *problems.AsyncLogger) kafka.Logger {
 	return kafka.Logger{
 		Info: func(text string) { logger.Info(nil, "marshal: "+text) },
 		Warn: func(text string) { logger.Warn(nil, "marshal: "+text) },
@@ -122,14 +122,14 @@ func reach(ctx context.Context, name string, brokers []string, set settings) (*k
 		log.Warnf("marshal: only connection settings and compression are taken from the sarama configuration; ignoring %s", strings.Join(ignored, "; "))
 	}
 	warn := func(text string) { log.Warn("marshal: " + text) }
-	diag.WarnOfTinyDurations("the heartbeat of WithLease", set.heartbeat, warn)
+	problems.WarnOfTinyDurations("the heartbeat of WithLease", set.heartbeat, warn)
 	if set.sarama != nil {
-		diag.WarnOfTinyDurations("sarama's Net", set.sarama.Net, warn)
+		problems.WarnOfTinyDurations("sarama's Net", set.sarama.Net, warn)
 	}
 	set.sarama = logFileProblems(set.sarama, log)
-	var warnings diag.Limiter
+	var warnings problems.Limiter
 	ctx = kafka.OnDelay(ctx, func(reason error) {
-		if warnings.Allow(diag.CauseOf(reason), time.Now()) {
+		if warnings.Allow(problems.CauseOf(reason), time.Now()) {
 			log.WithError(reason).Warnf("marshal: cannot connect to any of %v yet; still trying", brokers)
 		}
 	})
@@ -199,7 +199,7 @@ func (c *KafkaCluster) NewMarshalerContext(ctx context.Context, clientID, groupI
 	if err := m.join(ctx); err != nil {
 		short, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
-		return nil, errors.Join(fmt.Errorf("marshal: joining group %s: %w", diag.Printable(groupID), err), m.Close(short))
+		return nil, errors.Join(fmt.Errorf("marshal: joining group %s: %w", problems.Printable(groupID), err), m.Close(short))
 	}
 	return m, nil
 }
@@ -351,7 +351,7 @@ func shardOf(group string) int32 { return lease.ShardOf(group) }
 
 // newShardReader returns a reader of one partition of the coordination topic.
 func (c *KafkaCluster) newShardReader(shard int32) *coordlog.Reader {
-	return coordlog.NewReader(c.client, c.settings.topic, c.topicID, shard, func(bad *batch.Error) {
+	return coordlog.NewReader(c.client, c.settings.topic, c.topicID, shard, func(bad *records.Error) {
 		c.logger.WarnAtOnce(fmt.Sprint("batch", shard), nil,
 			fmt.Sprintf("marshal: %s/%d: skipping a batch that cannot be read: %v", c.settings.topic, shard, bad))
 	})

@@ -16,18 +16,18 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/consume/commit"
 	"github.com/kafka-marshal/marshal/internal/consume/fetch"
-	"github.com/kafka-marshal/marshal/internal/consume/lifecycle"
-	"github.com/kafka-marshal/marshal/internal/consume/monitor"
-	"github.com/kafka-marshal/marshal/internal/consume/offsets"
+	"github.com/kafka-marshal/marshal/internal/consume/groupoffsets"
+	"github.com/kafka-marshal/marshal/internal/consume/hooks"
+	"github.com/kafka-marshal/marshal/internal/consume/offsetrules"
+	"github.com/kafka-marshal/marshal/internal/consume/stalls"
 	"github.com/kafka-marshal/marshal/internal/consume/start"
 	"github.com/kafka-marshal/marshal/internal/consume/topics"
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/event"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/run"
-	"github.com/kafka-marshal/marshal/internal/run/transact"
+	"github.com/kafka-marshal/marshal/internal/run/transaction"
 )
 
 // A Consumer delivers the messages of the partitions that are assigned to its process. It is safe
@@ -36,27 +36,27 @@ type Consumer struct {
 	dispatcher *dispatcher
 	runner     atomic.Pointer[run.Runner[Message]] // nil unless Run has been called
 	runLimits  runLimits
-	liveness   *monitor.Liveness
+	liveness   *stalls.Liveness
 	m          *Marshaler
 	topicSet   *topics.Set
 	pauses     localPauses
 	options    ConsumerOptions
 	fetcher    *fetch.Fetcher
-	store      *commit.Store
+	store      *groupoffsets.Store
 	starter    *start.Starter
-	committer  *commit.Committer
+	committer  *groupoffsets.Committer
 	topics     *topicClaims
-	hooks      ClaimHooks         // a copy of options.Hooks
-	lifecycle  *lifecycle.Manager // nil without hooks
+	hooks      ClaimHooks     // a copy of options.Hooks
+	lifecycle  *hooks.Manager // nil without hooks
 
-	transactions *transact.Source // nil without ExactlyOnce
+	transactions *transaction.Source // nil without ExactlyOnce
 
 	ctx    context.Context
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 	closed chan struct{} // closed when termination is complete
 
-	health   diag.Problems
+	health   problems.Problems
 	counters counters
 
 	tracksRanges atomic.Bool // see trackFinishedRanges
@@ -65,7 +65,7 @@ type Consumer struct {
 	phase     phase
 	number    int // unique within the Marshaler, from 1
 	claims    map[*claim]struct{}
-	orphans   offsets.Orphans
+	orphans   offsetrules.Orphans
 	kept      []lease.Key        // after Terminate(false)
 	keepUntil time.Duration      // monotonic
 	drainBy   time.Duration      // monotonic; the drain deadline set by Close, or 0
@@ -76,7 +76,7 @@ type Consumer struct {
 
 	withdrawals chan struct{} // wakes recordWithdrawals
 
-	monitor *monitor.Monitor
+	monitor *stalls.Monitor
 }
 
 // phase is a stage of a consumer's lifecycle.
@@ -157,7 +157,7 @@ func newConsumer(m *Marshaler, topics []string, options ConsumerOptions) *Consum
 		withdrawals: make(chan struct{}, 1),
 		topics:      newTopicClaims(),
 	}
-	c.monitor = monitor.New((*monitorHost)(c), monitor.Config{
+	c.monitor = stalls.New((*monitorHost)(c), stalls.Config{
 		StallTimeout: options.StallTimeout, StrictOrdering: options.StrictOrdering, ErrStalled: ErrStalled,
 	})
 	c.liveness = &c.monitor.Liveness
@@ -456,7 +456,7 @@ func (c *Consumer) release(ctx context.Context) error {
 	case <-c.m.ctx.Done():
 		return ErrTerminated
 	}
-	return errors.Join(err, c.committer.Commit(ctx, commit.Checked))
+	return errors.Join(err, c.committer.Commit(ctx, groupoffsets.Checked))
 }
 
 // keep makes the offsets durable and keeps the claims for the next run.
@@ -470,9 +470,9 @@ func (c *Consumer) keep(ctx context.Context, cause error) (err error) {
 		busy := cl.inFlight()
 		switch {
 		case busy > 0 && cause == errKeptAfterDrain:
-			cl.emitDrainCut(fmt.Sprintf("drain timed out: keeping %s with %d messages uncommitted; they will be redelivered", diag.KeyName(cl.key), busy))
+			cl.emitDrainCut(fmt.Sprintf("drain timed out: keeping %s with %d messages uncommitted; they will be redelivered", problems.KeyName(cl.key), busy))
 		case busy > 0:
-			cl.emitDrainCut(fmt.Sprintf("keeping %s with %d messages uncommitted; Terminate(false) does not wait for them, so %s", diag.KeyName(cl.key), busy, cl.describeRedelivery()))
+			cl.emitDrainCut(fmt.Sprintf("keeping %s with %d messages uncommitted; Terminate(false) does not wait for them, so %s", problems.KeyName(cl.key), busy, cl.describeRedelivery()))
 		}
 		cl.life.Load().Drain()
 		cl.settle(busy, cause)
@@ -488,7 +488,7 @@ func (c *Consumer) keep(ctx context.Context, cause error) (err error) {
 	}
 	m.group.mu.Unlock()
 	err = errors.Join(err, c.flush(ctx)) // commits were still accepted during the first flush
-	err = cmp.Or(err, c.committer.Commit(ctx, commit.Checked))
+	err = cmp.Or(err, c.committer.Commit(ctx, groupoffsets.Checked))
 	for _, p := range c.startedPartitions() {
 		p.buffer.SwapMoved(true) // the loop may have collected it and not reported it yet
 	}

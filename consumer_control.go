@@ -8,7 +8,7 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
@@ -23,8 +23,8 @@ var ErrSkipped = errors.New("marshal: an operator skipped the message")
 // appliedControls is how far a Marshaler has followed the operator controls.
 type appliedControls struct {
 	instance lease.InstanceID
-	latest   int64        // the log offset of the last command
-	warnings diag.Limiter // of members that ignore controls
+	latest   int64            // the log offset of the last command
+	warnings problems.Limiter // of members that ignore controls
 }
 
 // applyControls carries out new commands. It must run before the member's Step, which acknowledges
@@ -109,7 +109,7 @@ func (p *partition) skip(offset int64) {
 // emitControl reports a command. The caller holds the group's lock.
 func (m *Marshaler) emitControl(c extension.Control) {
 	e := Event{Topic: c.Key.Topic, Partition: c.Key.Partition, Client: c.Client, Offset: c.Offset}
-	key, client := diag.Printable(diag.KeyName(c.Key)), diag.Printable(c.Client)
+	key, client := problems.Printable(problems.KeyName(c.Key)), problems.Printable(c.Client)
 	level, hint := logrus.InfoLevel, ""
 	switch c.Kind {
 	case extension.Pause:
@@ -127,11 +127,11 @@ func (m *Marshaler) emitControl(c extension.Control) {
 		level = logrus.WarnLevel
 	}
 	if c.By != "" {
-		e.Text += " by " + diag.Printable(c.By)
+		e.Text += " by " + problems.Printable(c.By)
 	}
 	e.Text += " at " + time.UnixMilli(c.Time).UTC().Format(time.RFC3339)
 	if c.Reason != "" {
-		e.Text += " (" + diag.Printable(c.Reason) + ")"
+		e.Text += " (" + problems.Printable(c.Reason) + ")"
 	}
 	e.Text += hint
 	m.emit(level, e)
@@ -153,7 +153,7 @@ func describeViolation(w *lease.World, v extension.Violation) string {
 	for _, k := range v.Keys {
 		byTopic[k.Topic] = append(byTopic[k.Topic], k.Partition)
 	}
-	what := "a pause or skip of " + diag.Printable(diag.PartitionNames(byTopic))
+	what := "a pause or skip of " + problems.Printable(problems.PartitionNames(byTopic))
 	switch {
 	case v.Keys == nil:
 		what = "a drain is"
@@ -163,5 +163,5 @@ func describeViolation(w *lease.World, v extension.Violation) string {
 		what += " is"
 	}
 	return fmt.Sprintf("%s not enforced: member %s (%v) is too old to obey; upgrade or stop it",
-		what, diag.Printable(w.Instance(v.Instance).Client), v.Instance)
+		what, problems.Printable(w.Instance(v.Instance).Client), v.Instance)
 }

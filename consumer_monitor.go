@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/consume/fetch"
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/member"
 	"github.com/kafka-marshal/marshal/internal/run"
@@ -56,7 +56,7 @@ func (c *Consumer) ReadLag(ctx context.Context) (int64, error) {
 	if ctx == nil {
 		return 0, ErrNilContext
 	}
-	var failed diag.PartitionErrors
+	var failed problems.PartitionErrors
 	parts, err := c.awaitPartitions(ctx, &failed)
 	if err != nil {
 		return 0, err
@@ -70,7 +70,7 @@ func (c *Consumer) ReadLag(ctx context.Context) (int64, error) {
 }
 
 // addTopicErrors adds the topics that may exist but whose partitions are unknown.
-func (c *Consumer) addTopicErrors(failed *diag.PartitionErrors) {
+func (c *Consumer) addTopicErrors(failed *problems.PartitionErrors) {
 	for name, topic := range c.topicSet.Metadata() {
 		if len(topic.Partitions) == 0 && !errors.Is(topic.Err, kafka.ErrUnknownTopic) {
 			failed.Add(name, lease.WholeTopic, topic.Err)
@@ -153,7 +153,7 @@ func (c *Consumer) assignment() (claims []*claim, complete bool, err error) {
 
 // awaitPartitions waits for the first assignment and returns its started partitions. A start can take
 // arbitrarily long, so after callLimit, or shortly before ctx ends, the others are added to failed.
-func (c *Consumer) awaitPartitions(ctx context.Context, failed *diag.PartitionErrors) ([]*partition, error) {
+func (c *Consumer) awaitPartitions(ctx context.Context, failed *problems.PartitionErrors) ([]*partition, error) {
 	patient, cancel := withEarlierDeadline(ctx)
 	defer cancel()
 	pause := kafka.Backoff{Min: time.Millisecond, Max: 20 * time.Millisecond}

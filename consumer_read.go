@@ -8,8 +8,8 @@ import (
 	"slices"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/consume/commit"
-	"github.com/kafka-marshal/marshal/internal/consume/lifecycle"
+	"github.com/kafka-marshal/marshal/internal/consume/groupoffsets"
+	"github.com/kafka-marshal/marshal/internal/consume/hooks"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/window"
@@ -89,7 +89,7 @@ func sequence[T any](ctx context.Context, get func(context.Context) (*T, error))
 			if v == nil && (errors.Is(err, ErrTerminated) || ctx.Err() != nil) {
 				return
 			}
-			if !yield(v, err) || v == nil && (errors.Is(err, ErrRunConflict) || errors.Is(err, lifecycle.ErrReadInHook)) {
+			if !yield(v, err) || v == nil && (errors.Is(err, ErrRunConflict) || errors.Is(err, hooks.ErrReadInHook)) {
 				return
 			}
 		}
@@ -259,7 +259,7 @@ func (c *Consumer) flush(ctx context.Context) error {
 	if err != nil {
 		errs = append(errs, fmt.Errorf("marshal: offsets are not confirmed in the coordination topic: %w", err))
 	}
-	if err := c.committer.Commit(ctx, commit.Moved); err != nil {
+	if err := c.committer.Commit(ctx, groupoffsets.Moved); err != nil {
 		errs = append(errs, fmt.Errorf("marshal: offsets are not committed to Kafka: %w", err))
 	}
 	return errors.Join(errs...)

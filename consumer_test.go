@@ -18,7 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/kafka-marshal/marshal/internal/consume/monitor"
+	"github.com/kafka-marshal/marshal/internal/consume/stalls"
 	"github.com/kafka-marshal/marshal/internal/consume/start"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
@@ -796,7 +796,7 @@ func TestWhoWaitsForAMessageIsAlive(t *testing.T) {
 	c.Pause("t")
 	k := collect(t, c)
 	eventually(t, "it waits", func() bool { return c.liveness.Asking.Load() == 1 })
-	c.liveness.NoteHang(new(monitor.Hang)) // whoever hung while it waited was another
+	c.liveness.NoteHang(new(stalls.Hang)) // whoever hung while it waited was another
 	require.NotErrorIs(t, c.Healthy(), ErrStalled)
 	k.stop()
 	assert.Zero(t, c.liveness.Asking.Load())
@@ -820,7 +820,7 @@ func TestWhoReceivesFromTheChannelIsAlive(t *testing.T) {
 	c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
 	<-c.ConsumeChannel()
 	eventually(t, "the next one is offered", func() bool { return c.dispatcher.offering() == 1 })
-	c.liveness.NoteHang(new(monitor.Hang))
+	c.liveness.NoteHang(new(stalls.Hang))
 	c.Pause("t")
 	eventually(t, "it is taken back", func() bool { return c.dispatcher.offering() == -1 })
 	c.Resume("t")

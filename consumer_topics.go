@@ -11,8 +11,8 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/kafka-marshal/marshal/internal/consume/topics"
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
@@ -216,7 +216,7 @@ func (c *Consumer) emitPaused(paused bool, topic string, partitions []int32) {
 		kind, what = PartitionPaused, " is paused by the application; this process delivers none of its messages until Resume"
 	}
 	for _, id := range partitions {
-		c.m.emit(logrus.InfoLevel, Event{Kind: kind, Topic: topic, Partition: id, Text: diag.KeyName(lease.Key{Topic: topic, Partition: id}) + what})
+		c.m.emit(logrus.InfoLevel, Event{Kind: kind, Topic: topic, Partition: id, Text: problems.KeyName(lease.Key{Topic: topic, Partition: id}) + what})
 	}
 }
 
@@ -329,7 +329,7 @@ func (c *Consumer) mixtures() (errs []error) {
 	}
 	c.m.group.mu.Unlock()
 	for _, topic := range slices.Sorted(maps.Keys(first)) {
-		name := fmt.Sprintf("%s (%v)", diag.Printable(first[topic].Client), first[topic].ID)
+		name := fmt.Sprintf("%s (%v)", problems.Printable(first[topic].Client), first[topic].ID)
 		errs = append(errs, errors.New("marshal: "+mixture(topic, name)))
 	}
 	return errs
@@ -363,8 +363,8 @@ func (c *Consumer) watchSets() {
 	if m.member == nil || c.phase != consuming {
 		return
 	}
-	problems := m.member.SetProblems()
-	i := slices.IndexFunc(problems, func(p policy.SetProblem) bool {
+	found := m.member.SetProblems()
+	i := slices.IndexFunc(found, func(p policy.SetProblem) bool {
 		return (c.options.CoPartition || p.Member == m.instance) && slices.ContainsFunc(p.Topics, c.topicSet.Subscribes)
 	})
 	if i < 0 && c.setProblemSince.IsZero() || !m.leaseValid() {
@@ -383,8 +383,8 @@ func (c *Consumer) watchSets() {
 	if c.setProblemSince.IsZero() {
 		c.setProblemSince = now
 	}
-	p := problems[i]
-	if p.MayPass() && now.Sub(c.setProblemSince) < diag.LastsAfter {
+	p := found[i]
+	if p.MayPass() && now.Sub(c.setProblemSince) < problems.LastsAfter {
 		return
 	}
 	w := m.group.Log().World()
@@ -400,7 +400,7 @@ func (c *Consumer) watchSets() {
 func describeSetProblem(w *lease.World, p policy.SetProblem) string {
 	member := p.Member.String()
 	if in := w.Instance(p.Member); in != nil {
-		member = fmt.Sprintf("%s (%v)", diag.Printable(in.Client), in.ID)
+		member = fmt.Sprintf("%s (%v)", problems.Printable(in.Client), in.ID)
 	}
 	return p.Describe("member " + member)
 }

@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/consume/monitor"
+	"github.com/kafka-marshal/marshal/internal/consume/stalls"
 	"github.com/kafka-marshal/marshal/internal/instant"
 )
 
@@ -17,7 +17,7 @@ type delivery interface {
 	// instead.
 	deliverNow() bool
 	// deliveries describes the messages of p that are in flight.
-	deliveries(p *partition) monitor.Deliveries
+	deliveries(p *partition) stalls.Deliveries
 	// ignored returns the number of deliveries so far, and whether p has messages waiting for the
 	// application.
 	ignored(p *partition) (delivered int64, waiting bool)
@@ -60,7 +60,7 @@ func (d readDelivery) deliverNow() bool {
 	return d.mayFill() && !(d.offer() && d.late) && d.waiters.Load() == 0
 }
 
-func (d readDelivery) deliveries(p *partition) monitor.Deliveries {
+func (d readDelivery) deliveries(p *partition) stalls.Deliveries {
 	kept := len(p.unsent)
 	if d.current == p {
 		kept += d.held()
@@ -72,7 +72,7 @@ func (d readDelivery) deliveries(p *partition) monitor.Deliveries {
 		_, finished := p.buffer.Progress()
 		p.ages.Forget(finished.Ranges)
 	}
-	return monitor.Deliveries{Held: max(status.Pending-kept-offered, 0), InTransit: offered, Oldest: status.Position, Since: since}
+	return stalls.Deliveries{Held: max(status.Pending-kept-offered, 0), InTransit: offered, Oldest: status.Position, Since: since}
 }
 
 func (d readDelivery) ignored(p *partition) (int64, bool) {

@@ -9,9 +9,9 @@ import (
 	"unsafe"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/consume/lifecycle"
-	"github.com/kafka-marshal/marshal/internal/consume/monitor"
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/consume/hooks"
+	"github.com/kafka-marshal/marshal/internal/consume/stalls"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
@@ -23,8 +23,8 @@ import (
 type dispatcher struct {
 	clock    clock.Clock
 	deadline *leaseDeadline
-	liveness *monitor.Liveness
-	hooks    *lifecycle.Manager // nil without hooks, and for a Claim
+	liveness *stalls.Liveness
+	hooks    *hooks.Manager // nil without hooks, and for a Claim
 
 	ready   readyQueue
 	waiters atomic.Int32 // application calls that are waiting for a message
@@ -95,7 +95,7 @@ const messageBytes = int(unsafe.Sizeof(Message{}))
 // maxProblems is the maximum number of errors queued for the application.
 const maxProblems = 64
 
-func newDispatcher(clock clock.Clock, deadline *leaseDeadline, l *monitor.Liveness) *dispatcher {
+func newDispatcher(clock clock.Clock, deadline *leaseDeadline, l *stalls.Liveness) *dispatcher {
 	d := &dispatcher{
 		clock: clock, deadline: deadline, liveness: l, turn: turn{quota: chunkSize},
 		reported: map[problemKey]time.Time{}, channelState: channelState{channel: make(chan *Message, 1), dry: true},
@@ -129,9 +129,9 @@ type problemKey struct {
 // problem queues an error of a partition or topic for the next read. A repeat is dropped for a
 // second, and while the earlier error is still queued. The caller holds d.mu.
 func (d *dispatcher) problem(of lease.Key, offset int64, err error) {
-	now, k := time.Now(), problemKey{of, diag.CauseOf(err)}
+	now, k := time.Now(), problemKey{of, problems.CauseOf(err)}
 	same := func(e *PartitionError) bool {
-		return e.Topic == k.Topic && e.Partition == k.Partition && diag.CauseOf(e.Err) == k.cause
+		return e.Topic == k.Topic && e.Partition == k.Partition && problems.CauseOf(e.Err) == k.cause
 	}
 	if now.Sub(d.reported[k]) < time.Second || len(d.problems) >= maxProblems || slices.ContainsFunc(d.problems, same) {
 		return
@@ -270,7 +270,7 @@ func (d *dispatcher) get(ctx context.Context, byApplication bool, take func() bo
 	if ok, err := d.poll(byApplication, take); ok { // the usual case
 		return err
 	} else if d.hooks.BlocksDelivery(ctx) {
-		return lifecycle.ErrReadInHook
+		return hooks.ErrReadInHook
 	}
 	if byApplication {
 		d.liveness.Asking.Add(1)

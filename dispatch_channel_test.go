@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/kafka-marshal/marshal/internal/consume/monitor"
+	"github.com/kafka-marshal/marshal/internal/consume/stalls"
 	"github.com/kafka-marshal/marshal/internal/consume/start"
 	"github.com/kafka-marshal/marshal/internal/protocol/member"
 	"github.com/kafka-marshal/marshal/internal/testenv"
@@ -325,7 +325,7 @@ func TestTakingTheOfferedMessageBackRacesWithTheApplicationAndTheEnd(t *testing.
 	cl := newClaim(m, &member.Action{Key: key})
 	m.group.mu.Unlock()
 	for range 3000 {
-		r := newDispatcher(m.cluster.clock, &m.deadline, new(monitor.Liveness))
+		r := newDispatcher(m.cluster.clock, &m.deadline, new(stalls.Liveness))
 		cl.dispatcher.Store(r)
 		p := newPartition(cl, 9, start.Position{}, 10)
 		r.current, r.chunk = p, []Message{{from: p}, {from: p}, {from: p}}

@@ -4,8 +4,8 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
@@ -73,7 +73,7 @@ type ClaimedError struct {
 
 func (e *ClaimedError) Error() string {
 	return fmt.Sprintf("marshal: %s is claimed by %s (%s) with epoch %d",
-		diag.KeyName(lease.Key{Topic: e.Topic, Partition: e.Partition}), diag.Printable(e.HolderClient), e.HolderInstance, e.HolderEpoch)
+		problems.KeyName(lease.Key{Topic: e.Topic, Partition: e.Partition}), problems.Printable(e.HolderClient), e.HolderInstance, e.HolderEpoch)
 }
 
 // PartitionError reports a problem with one partition, such as an unreadable batch, an offset out

@@ -11,8 +11,8 @@ import (
 
 	"github.com/sirupsen/logrus"
 
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/event"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
@@ -284,7 +284,7 @@ func (m *Marshaler) reportProblem(key string, period time.Duration, e Event) {
 // reporter is the event.Reporter of a Marshaler or of one of its Consumers.
 type reporter struct {
 	m        *Marshaler
-	problems *diag.Problems
+	problems *problems.Problems
 }
 
 func (c *Consumer) reporter() event.Reporter { return reporter{c.m, &c.health} }

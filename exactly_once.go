@@ -6,10 +6,10 @@ import (
 
 	"github.com/sirupsen/logrus"
 
-	"github.com/kafka-marshal/marshal/internal/run/transact"
+	"github.com/kafka-marshal/marshal/internal/run/transaction"
 )
 
-// This file connects ConsumerOptions.ExactlyOnce to package transact, which commits the transactions.
+// This file connects ConsumerOptions.ExactlyOnce to package transaction, which commits the transactions.
 
 // useTransactions checks the brokers, and adds a new consumer to its Marshaler's transactions.
 func (c *Consumer) useTransactions(ctx context.Context) error {
@@ -26,9 +26,9 @@ func (c *Consumer) useTransactions(ctx context.Context) error {
 	case err != nil:
 		return fmt.Errorf("marshal: ExactlyOnce: %w", err)
 	case m.transactions == nil:
-		m.transactions = transact.New(transact.Config{
+		m.transactions = transaction.New(transaction.Config{
 			Group: m.groupID, Member: (*memberGroup)(m), Client: client,
-			NewProducer: func(id string) transact.Producer { return client.NewTransactor(id) },
+			NewProducer: func(id string) transaction.Producer { return client.NewTransactor(id) },
 		})
 		m.wg.Go(func() { m.transactions.Run(m.ctx) })
 	}
@@ -37,13 +37,13 @@ func (c *Consumer) useTransactions(ctx context.Context) error {
 	return nil
 }
 
-// Await implements transact.Member.
-func (g *memberGroup) Await(ctx context.Context, done func(transact.View) (bool, error)) error {
+// Await implements transaction.Member.
+func (g *memberGroup) Await(ctx context.Context, done func(transaction.View) (bool, error)) error {
 	m := (*Marshaler)(g)
 	return m.flushUntil(ctx, func() (bool, error) {
 		if m.member == nil || !m.group.Live() {
 			return false, errJoining
 		}
-		return done(transact.View{Log: m.group.Log(), Instance: m.instance, Seq: m.member.Seq()})
+		return done(transaction.View{Log: m.group.Log(), Instance: m.instance, Seq: m.member.Seq()})
 	})
 }

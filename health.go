@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/consume/monitor"
+	"github.com/kafka-marshal/marshal/internal/consume/stalls"
 )
 
 // LivenessHandler returns a handler for a liveness probe. It responds with 503 and the reason while
@@ -46,7 +46,7 @@ func failsProbe(health, target error) bool {
 		problems = joined.Unwrap()
 	}
 	return slices.ContainsFunc(problems, func(err error) bool {
-		return errors.Is(err, target) && !monitor.OnlyFull(err) && !errors.Is(err, ErrHandlerFailed)
+		return errors.Is(err, target) && !stalls.OnlyFull(err) && !errors.Is(err, ErrHandlerFailed)
 	})
 }
 

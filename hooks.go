@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/consume/lifecycle"
-	"github.com/kafka-marshal/marshal/internal/consume/monitor"
+	"github.com/kafka-marshal/marshal/internal/consume/hooks"
+	"github.com/kafka-marshal/marshal/internal/consume/stalls"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
@@ -98,14 +98,14 @@ type ClaimHooks struct {
 }
 
 // newLifecycle returns nil if the consumer has no hooks.
-func (c *Consumer) newLifecycle() *lifecycle.Manager {
+func (c *Consumer) newLifecycle() *hooks.Manager {
 	o, m := c.options, c.m
 	if o.Hooks == nil {
 		return nil
 	}
 	c.hooks = *o.Hooks
-	return lifecycle.New(&m.cluster.hooks, lifecycle.Config{
-		Group: m.groupID, Owners: []lifecycle.Owner{c, m, m.cluster},
+	return hooks.New(&m.cluster.hooks, hooks.Config{
+		Group: m.groupID, Owners: []hooks.Owner{c, m, m.cluster},
 		DrainTimeout: o.DrainTimeout, RetryBackoffMin: o.RetryBackoffMin, RetryBackoffMax: o.RetryBackoffMax, CoPartition: o.CoPartition,
 		Revokes: c.hooks.OnRevoked != nil, LeaseValid: m.leaseValid, Wake: func() { clock.Notify(m.kick) }, Emit: c.reporter().Emit,
 		ErrClaimLost: ErrClaimLost, ErrTerminated: ErrTerminated, ErrHandlerFailed: ErrHandlerFailed,
@@ -146,7 +146,7 @@ func (c *claim) beginHooks(p *partition) {
 	c.handle = g
 	c.mu.Unlock()
 	g.setDraining(c.deadline > 0)
-	g.life.Begin(lifecycle.Functions[*Claim](c.consumer.hooks).Bind(g))
+	g.life.Begin(hooks.Functions[*Claim](c.consumer.hooks).Bind(g))
 }
 
 // followHooks opens or restarts the claim when its hooks allow that. The caller holds the group's lock.
@@ -155,11 +155,11 @@ func (c *claim) followHooks() {
 		return
 	}
 	switch c.life.Load().State() {
-	case lifecycle.Open:
+	case hooks.Open:
 		c.open.Store(true)
 		c.consumer.reopen(c)
 		c.consumer.dispatcher.ready.wake() // Claims can yield it now
-	case lifecycle.Replace:
+	case hooks.Replace:
 		c.skipDrain = false
 		c.redeliver(errRevoked)
 	}
@@ -177,7 +177,7 @@ func (c *claim) handlersRunning(parts []*partition) func() bool {
 }
 
 // hookConditions returns the conditions of the partitions that wait for OnAssigned.
-func hookConditions(parts []*partition, now time.Duration) (found []monitor.Found) {
+func hookConditions(parts []*partition, now time.Duration) (found []stalls.Found) {
 	for _, p := range parts {
 		if reason := p.claim.life.Load().Loading(); reason != "" {
 			found = append(found, p.monitor.Condition(now, extension.Condition{Kind: extension.ConditionNotStarted, Offset: p.position(), Reason: reason}))

@@ -16,16 +16,16 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/consume/commit"
+	"github.com/kafka-marshal/marshal/internal/consume/groupoffsets"
 	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/event"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/member"
 	"github.com/kafka-marshal/marshal/internal/protocol/wire"
-	"github.com/kafka-marshal/marshal/internal/run/transact"
+	"github.com/kafka-marshal/marshal/internal/run/transaction"
 )
 
 // Marshaler is a member of a group. Its Consumers share one lease, so a single heartbeat renews all
@@ -45,7 +45,7 @@ type Marshaler struct {
 	deadline leaseDeadline // the only state of the member that delivery reads
 
 	events   event.Bus[Event]
-	problems diag.Problems
+	problems problems.Problems
 	trouble  atomic.Pointer[error] // the last append error; nil after a success
 
 	mu      sync.Mutex // guards closing
@@ -53,7 +53,7 @@ type Marshaler struct {
 	closed  chan struct{}
 
 	group    *group // set once, before the Marshaler is shared
-	received *commit.Received
+	received *groupoffsets.Received
 
 	// The remaining fields are guarded by group.mu.
 	member    *member.Member // nil before the first instance and between instances
@@ -94,7 +94,7 @@ type Marshaler struct {
 	collected       uint64        // the latest of them that the member has been told
 	flushed         time.Duration // when that heartbeat was queued; 0 once read back
 
-	transactions *transact.Committer // nil until a consumer has ExactlyOnce
+	transactions *transaction.Committer // nil until a consumer has ExactlyOnce
 
 	// used only by the loop
 	conditions         extension.ConditionReport
@@ -133,7 +133,7 @@ func newMarshaler(c *KafkaCluster, clientID, groupID string) *Marshaler {
 		joined:  make(chan struct{}), left: make(chan struct{}), changed: make(chan struct{}),
 	}
 	m.notices = newMembershipNotices(m)
-	m.received = commit.NewReceived(m.offsetStore())
+	m.received = groupoffsets.NewReceived(m.offsetStore())
 	m.ctx, m.cancel = context.WithCancel(c.ctx)
 	m.host, _ = os.Hostname() // for display only, so it may be empty
 	return m
@@ -335,7 +335,7 @@ func (m *Marshaler) leave(ctx context.Context) error {
 	select {
 	case <-m.left:
 	case <-ctx.Done():
-		errs = append(errs, fmt.Errorf("marshal: leaving group %s was not confirmed: %w", diag.Printable(m.groupID), errors.Join(ctx.Err(), m.lastError())))
+		errs = append(errs, fmt.Errorf("marshal: leaving group %s was not confirmed: %w", problems.Printable(m.groupID), errors.Join(ctx.Err(), m.lastError())))
 	}
 	return errors.Join(errs...)
 }
@@ -572,7 +572,7 @@ func (m *Marshaler) GetPartitionOffsets(topicName string, partID int) (Partition
 	case m.Terminated():
 		return none, ErrTerminated
 	case err != nil:
-		return none, fmt.Errorf("marshal: offsets of %s: %w", diag.KeyName(k), err)
+		return none, fmt.Errorf("marshal: offsets of %s: %w", problems.KeyName(k), err)
 	}
 	return o, nil
 }

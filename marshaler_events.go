@@ -10,7 +10,7 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
@@ -118,7 +118,7 @@ func (n *membershipNotices) logClaims() {
 			byTopic[k.Topic] = append(byTopic[k.Topic], k.Partition)
 		}
 	}
-	if holds := diag.PartitionNames(byTopic); holds != n.holds {
+	if holds := problems.PartitionNames(byTopic); holds != n.holds {
 		n.holds = holds
 		m.cluster.logger.Info(m.fields(), "marshal: holds "+holds) // subscribers get an event per claim
 	}
@@ -140,7 +140,7 @@ func (n *membershipNotices) emitLeaseState() {
 		return
 	}
 	e := Event{Kind: HandOutSuspended, Client: m.clientID, Err: m.lastError(), Text: "delivery is suspended: the lease was not confirmed in time"}
-	e.Text += diag.ExplainSuspension(e.Err, m.cluster.settings.topic, m.groupID, m.cluster.settings.ttl) + clock.Starvation()
+	e.Text += problems.ExplainSuspension(e.Err, m.cluster.settings.topic, m.groupID, m.cluster.settings.ttl) + clock.Starvation()
 	m.emit(logrus.WarnLevel, e)
 }
 
@@ -228,7 +228,7 @@ func (n *membershipNotices) warnOfDuplicateClients() {
 // group lock.
 func (m *Marshaler) nameOf(id lease.InstanceID) string {
 	if i := m.group.Log().World().Instance(id); i != nil {
-		return fmt.Sprintf("%s (%v)", diag.Printable(i.Client), id)
+		return fmt.Sprintf("%s (%v)", problems.Printable(i.Client), id)
 	}
 	return id.String()
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/member"
 )
@@ -319,7 +319,7 @@ func (m *Marshaler) lose(key lease.Key, c *claim, reason string) {
 // loss returns the event for a lost claim, with its offset and new owner. The caller holds the
 // group's lock.
 func (m *Marshaler) loss(key lease.Key, c *claim, reason string) Event {
-	e := c.event(ClaimLost, fmt.Sprintf("claim of %s lost: %s", diag.KeyName(key), reason))
+	e := c.event(ClaimLost, fmt.Sprintf("claim of %s lost: %s", problems.KeyName(key), reason))
 	e.Offset = -1
 	if parts := c.partitions(); key.Partition != lease.WholeTopic && len(parts) == 1 {
 		e.Offset = parts[0].position()

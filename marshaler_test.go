@@ -17,8 +17,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal/internal/consume/topics"
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/event"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/member"
 	"github.com/kafka-marshal/marshal/internal/protocol/wire"
@@ -464,7 +464,7 @@ func TestALoggerThatBlocksForEverHoldsCloseUpForASecond(t *testing.T) {
 	k := collect(t, b.consumer(m, ConsumerOptions{}, "t"))
 	b.ProduceNumbered("t", 4, 0, 10)
 	eventually(t, "messages", func() bool { return k.count() == 40 })
-	for range 2 * diag.QueueSize {
+	for range 2 * problems.QueueSize {
 		m.PrintState()
 	}
 	watch := testenv.StartStopwatch(t)
@@ -479,19 +479,19 @@ func TestAStateOfMoreLinesThanTheQueueHasRoomForIsPrintedWhole(t *testing.T) {
 	log, seen := logrus.New(), &testenv.Logs{}
 	log.SetOutput(io.Discard)
 	log.AddHook(seen)
-	r := diag.NewAsyncLogger(log)
+	r := problems.NewAsyncLogger(log)
 	m := &Marshaler{cluster: &KafkaCluster{logger: r}}
 	var texts []string
-	for i := range 3 * diag.QueueSize {
+	for i := range 3 * problems.QueueSize {
 		texts = append(texts, fmt.Sprintf("t/%d", i))
 	}
 	r.Log(logrus.InfoLevel, m.fields(), texts...)
 	r.Log(logrus.InfoLevel, m.fields(), "after it")
 	eventually(t, "all", func() bool { return seen.Has("info", "after it") })
 	r.Close()
-	require.Len(t, seen.Lines(), 3*diag.QueueSize+1)
+	require.Len(t, seen.Lines(), 3*problems.QueueSize+1)
 	assert.Equal(t, "info: t/0", seen.Lines()[0])
-	assert.Equal(t, "info: after it", seen.Lines()[3*diag.QueueSize])
+	assert.Equal(t, "info: after it", seen.Lines()[3*problems.QueueSize])
 	assert.False(t, seen.Has("warning", "dropped"))
 }
 

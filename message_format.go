@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
-	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/records"
 	"github.com/kafka-marshal/marshal/internal/protocol/audit"
 )
 
@@ -78,7 +78,7 @@ func newLogRecord(shard int32, e *coordlog.Entry, got *audit.Entry) LogRecord {
 }
 
 // skippedBatch describes a record batch that cannot be decoded.
-func skippedBatch(shard int32, group string, bad *batch.Error) LogRecord {
+func skippedBatch(shard int32, group string, bad *records.Error) LogRecord {
 	return LogRecord{
 		Shard: shard, Offset: bad.Offset, Group: group, Kind: "foreign", Text: "a batch that cannot be decoded",
 		Findings: []string{fmt.Sprintf("%v: %v", audit.Foreign, bad)},

@@ -11,21 +11,21 @@ import (
 	"github.com/IBM/sarama"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/consume/commit"
+	"github.com/kafka-marshal/marshal/internal/consume/groupoffsets"
 	"github.com/kafka-marshal/marshal/internal/consume/start"
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/run/output"
 )
 
 // This file connects a Consumer to package start, which finds where its partitions start, and to
-// package commit, which copies their offsets to Kafka.
+// package groupoffsets, which copies their offsets to Kafka.
 
 // offsetStore returns the group's offsets in Kafka's own offset store.
-func (m *Marshaler) offsetStore() *commit.Store {
-	return &commit.Store{Client: m.cluster.client, Group: (*memberGroup)(m), Reporter: reporter{m, &m.problems}, GroupID: m.groupID, ClientID: m.clientID}
+func (m *Marshaler) offsetStore() *groupoffsets.Store {
+	return &groupoffsets.Store{Client: m.cluster.client, Group: (*memberGroup)(m), Reporter: reporter{m, &m.problems}, GroupID: m.groupID, ClientID: m.clientID}
 }
 
 // commitReceived commits the offsets of partitions that were handed over and have not started, before a
@@ -38,7 +38,7 @@ func (m *Marshaler) commitReceived(ctx context.Context) {
 	}
 }
 
-// memberGroup is the commit.Group of a Marshaler.
+// memberGroup is the groupoffsets.Group of a Marshaler.
 type memberGroup Marshaler
 
 func (g *memberGroup) Update(f func(*lease.World, *extension.State, bool) []lease.Directive) {
@@ -60,11 +60,11 @@ func (m *Marshaler) publishDirectives(directives ...lease.Directive) {
 	}
 }
 
-func (c *Consumer) newCommitter() *commit.Committer {
-	return commit.New(commit.Config{
+func (c *Consumer) newCommitter() *groupoffsets.Committer {
+	return groupoffsets.New(groupoffsets.Config{
 		Store: c.store, Received: c.m.received, Reporter: c.reporter(),
 		Interval: c.options.CommitInterval, RetryAfter: retryAfter, Manual: c.pins != nil,
-		Partitions: func() (all []*commit.Partition) {
+		Partitions: func() (all []*groupoffsets.Partition) {
 			for _, p := range c.startedPartitions() {
 				all = append(all, &p.inKafka)
 			}
@@ -272,7 +272,7 @@ func (c *Consumer) recordWithdrawals(ctx context.Context) {
 					if m.collected > seenIn[p] && m.withdrawalRecorded(p) {
 						delete(seenIn, p)
 						m.cluster.logger.Info(m.fields(), fmt.Sprintf("marshal: cannot verify the finished ranges of %s; "+
-							"their messages from offset %d are redelivered", diag.KeyName(p.key()), p.buffer.Status().Next))
+							"their messages from offset %d are redelivered", problems.KeyName(p.key()), p.buffer.Status().Next))
 						p.buffer.ConfirmWithdrawal()
 					} else if !p.ended() {
 						done = false

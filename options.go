@@ -13,8 +13,8 @@ import (
 	"github.com/IBM/sarama"
 	"github.com/sirupsen/logrus"
 
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
@@ -78,7 +78,7 @@ func WithLogger(l logrus.FieldLogger) Option { return func(s *settings) { s.log 
 
 // WithSlog logs to l instead of a logrus logger, with the same levels and field names. Dial returns
 // an error if l is nil.
-func WithSlog(l *slog.Logger) Option { return WithLogger(diag.FromSlog(l)) }
+func WithSlog(l *slog.Logger) Option { return WithLogger(problems.FromSlog(l)) }
 
 // WithLease sets how long this process may be silent before other members can evict it, and how
 // often it sends heartbeats. The ttl must be between 300 ms and 30 s, and heartbeat at most a fifth
@@ -131,7 +131,7 @@ func newSettings(options []Option) (settings, error) {
 	}
 	s.ttl = cmp.Or(s.ttl, LeaseTTL)
 	if s.ttl < lease.MinTTL || s.ttl > lease.MaxTTL {
-		return s, fmt.Errorf("marshal: a lease of %v is out of range (%v to %v)%s", s.ttl, lease.MinTTL, lease.MaxTTL, diag.UnitHint(s.ttl))
+		return s, fmt.Errorf("marshal: a lease of %v is out of range (%v to %v)%s", s.ttl, lease.MinTTL, lease.MaxTTL, problems.UnitHint(s.ttl))
 	}
 	s.heartbeat = cmp.Or(s.heartbeat, min(HeartbeatInterval, s.ttl/5))
 	if s.heartbeat < 0 || s.heartbeat > s.ttl/5 {
@@ -441,7 +441,7 @@ func (o ConsumerOptions) Validate() error {
 	}
 	span := func(name string, v, low, high time.Duration) {
 		if v < low || v > high {
-			errs = append(errs, fmt.Errorf("marshal: %s is %v, must be %v to %v%s", name, v, low, high, diag.UnitHint(v)))
+			errs = append(errs, fmt.Errorf("marshal: %s is %v, must be %v to %v%s", name, v, low, high, problems.UnitHint(v)))
 		}
 	}
 	const most = 1<<31 - 1

@@ -100,14 +100,14 @@ func TestPartitionsThatStandStillWithAFullBufferDoNotStarveTheOthers(t *testing.
 	})
 }
 
-// problems reads a consumer in the background, commits what it reads, and remembers the problems of partitions too.
-type problems struct {
+// problemLog reads a consumer in the background, commits what it reads, and remembers the problems of partitions too.
+type problemLog struct {
 	mu   sync.Mutex
 	errs []*PartitionError
 	at   []time.Time
 }
 
-func (s *problems) add(t testing.TB, err error) {
+func (s *problemLog) add(t testing.TB, err error) {
 	var e *PartitionError
 	if !assert.ErrorAs(t, err, &e) {
 		return
@@ -119,8 +119,8 @@ func (s *problems) add(t testing.TB, err error) {
 }
 
 // readAll reads and commits until the test ends, and gives what it read and what went wrong.
-func readAll(t testing.TB, c *Consumer) (*collector, *problems) {
-	k, s := &collector{seen: map[string][]int64{}, tokens: map[string][]int64{}}, &problems{}
+func readAll(t testing.TB, c *Consumer) (*collector, *problemLog) {
+	k, s := &collector{seen: map[string][]int64{}, tokens: map[string][]int64{}}, &problemLog{}
 	ctx := within(t, time.Hour)
 	k.cancel = func() {}
 	k.wg.Go(func() {

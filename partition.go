@@ -10,9 +10,9 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/consume/commit"
 	"github.com/kafka-marshal/marshal/internal/consume/fetch"
-	"github.com/kafka-marshal/marshal/internal/consume/monitor"
+	"github.com/kafka-marshal/marshal/internal/consume/groupoffsets"
+	"github.com/kafka-marshal/marshal/internal/consume/stalls"
 	"github.com/kafka-marshal/marshal/internal/consume/start"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
@@ -30,7 +30,7 @@ type partition struct {
 	token    int64
 	ctx      context.Context // of its messages; cancelled when the claim ends
 	cancel   context.CancelCauseFunc
-	liveness *monitor.Liveness
+	liveness *stalls.Liveness
 	paused   atomic.Bool // by Consumer.Pause or by an operator
 
 	groupPaused atomic.Bool // by an operator; changes under the group's lock
@@ -38,7 +38,7 @@ type partition struct {
 
 	buffer  fetch.Partition
 	run     run.Partition[Message]
-	inKafka commit.Partition
+	inKafka groupoffsets.Partition
 
 	// guarded by the dispatcher's lock
 	unsent []*Message // taken from the buffer, but not delivered or since retracted
@@ -46,7 +46,7 @@ type partition struct {
 
 	waiting bool // it is in the ready queue, whose lock guards this
 
-	monitor monitor.Partition
+	monitor stalls.Partition
 }
 
 // spareAges is how many delivery times of finished messages a partition may keep behind a stuck one.
@@ -56,7 +56,7 @@ func newPartition(c *claim, id int32, at start.Position, limit int) *partition {
 	p := &partition{claim: c, topic: c.key.Topic, id: id, topicID: at.TopicID, token: c.token, liveness: c.consumer.liveness}
 	p.ctx, p.cancel = context.WithCancelCause(context.Background())
 	p.run = run.Partition[Message]{Owner: runOwner{p}, Key: p.key(), TopicID: p.topicID, Ctx: p.ctx, Buffer: &p.buffer}
-	p.monitor = monitor.Partition{Owner: monitorOwner{p}, Key: p.key(), Epoch: c.epoch, Buffer: &p.buffer}
+	p.monitor = stalls.Partition{Owner: monitorOwner{p}, Key: p.key(), Epoch: c.epoch, Buffer: &p.buffer}
 	p.inKafka.Init(p.key(), p.topicID, p.token, p)
 	p.buffer.Init(c.consumer.fetcher, p, fetch.Start{
 		Topic: p.topic, TopicID: p.topicID, Partition: p.id, Offset: at.Next, Reached: at.Reached, Finished: at.Finished, MaxInFlight: limit,
@@ -170,7 +170,7 @@ func (p *partition) interrupt(cause error) {
 }
 
 // cancelMessages ends the context of the messages once. It first notes a hang, which that may end.
-func (p *partition) cancelMessages(cause error, hang *monitor.Hang) {
+func (p *partition) cancelMessages(cause error, hang *stalls.Hang) {
 	if hang != nil && p.ctx.Err() == nil {
 		p.liveness.NoteHang(hang)
 	}
@@ -242,7 +242,7 @@ func (p *partition) uncommitted() (n int, since time.Duration) {
 	return d.Held, d.Since
 }
 
-func (p *partition) deliveries() monitor.Deliveries {
+func (p *partition) deliveries() stalls.Deliveries {
 	d := p.claim.lockDispatcher()
 	defer d.mu.Unlock()
 	return d.delivery.deliveries(p)

@@ -10,8 +10,8 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 	"github.com/kafka-marshal/marshal/internal/coord/follow"
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/event"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/member"
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
@@ -84,7 +84,7 @@ func (g *group) Publish(e event.Event) {
 // guards it.
 type foreignRecords struct {
 	count   int64
-	repeats diag.Limiter
+	repeats problems.Limiter
 	rebased int64 // the broker's timestamp of the last Base, in Unix ms
 }
 
@@ -123,7 +123,7 @@ func (g *group) Applied(e *coordlog.Entry, rec *lease.Record, events []lease.Eve
 func (g *group) forgedReason(rec *lease.Record) string {
 	for _, m := range g.members {
 		if m.instance == rec.Instance && m.member != nil && rec.Seq > m.member.Seq() {
-			return fmt.Sprintf("names this process (%s) as its author but was written elsewhere; applied anyway", diag.Printable(m.clientID))
+			return fmt.Sprintf("names this process (%s) as its author but was written elsewhere; applied anyway", problems.Printable(m.clientID))
 		}
 	}
 	return ""

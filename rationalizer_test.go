@@ -21,8 +21,8 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/wire"
 	"github.com/kafka-marshal/marshal/internal/testenv"
@@ -177,7 +177,7 @@ func TestAForeignRecordIsToldOnceAndCounted(t *testing.T) {
 			assert.Contains(t, m.State().String(), "3 foreign records")
 
 			m.group.mu.Lock()
-			m.group.foreign.repeats = diag.Limiter{}
+			m.group.foreign.repeats = problems.Limiter{}
 			m.group.mu.Unlock()
 			b.AppendRecords(c.value)
 			eventually(t, "told again with the count", func() bool { return seen.Has("warning", "skipped, 4 so far") })

@@ -15,9 +15,9 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/kafka-marshal/marshal/internal/consume/fetch"
-	"github.com/kafka-marshal/marshal/internal/consume/stream"
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/consume/reader"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 )
 
 // Special offsets for [Reader.SetOffset]. They have the same values as in kafka-go and sarama.
@@ -98,9 +98,9 @@ func (c ReaderConfig) withDefaults() ReaderConfig {
 // A Reader is safe for concurrent use. Each message goes to one caller.
 type Reader struct {
 	config    ReaderConfig
-	source    *stream.Reader[Message]
+	source    *reader.Reader[Message]
 	client    *kafka.Client
-	logger    *diag.AsyncLogger
+	logger    *problems.AsyncLogger
 	counters  counters
 	closeOnce sync.Once
 }
@@ -138,9 +138,9 @@ func NewReaderContext(ctx context.Context, config ReaderConfig, options ...Optio
 	}
 	id, fetching := int32(config.Partition), r.config.options().fetchConfig()
 	fetching.Metrics = &r.counters
-	r.logger = diag.NewAsyncLogger(set.log.WithFields(logrus.Fields{"topic": config.Topic, "partition": id}))
+	r.logger = problems.NewAsyncLogger(set.log.WithFields(logrus.Fields{"topic": config.Topic, "partition": id}))
 	r.client.SetLogger(clientLogger(r.logger))
-	r.source, err = stream.Open(ctx, r.client, r.logger, stream.Config[Message]{
+	r.source, err = reader.Open(ctx, r.client, r.logger, reader.Config[Message]{
 		Topic: config.Topic, Partition: id, OnOutOfRange: fetch.ResetPolicy(config.OnOutOfRange),
 		Fetch: fetching, MaxInFlight: batchSize, Format: readerFormat{config.Topic, id},
 	})

@@ -12,7 +12,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/admin/control"
 	"github.com/kafka-marshal/marshal/internal/admin/inspection"
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
@@ -34,7 +34,7 @@ type replayFollower struct {
 	revision int64                                    // of log's replay state
 	requests map[lease.Key][]*extension.ReplayRequest // at that revision
 	pacer    extension.ReplayPacer
-	warnings diag.Limiter
+	warnings problems.Limiter
 }
 
 // noteReplays wakes the loop if the replay state has changed. The caller holds the group's lock.

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/run"
 )
 
@@ -141,7 +141,7 @@ func (c *Consumer) RunBatch(ctx context.Context, h BatchHandler, b BatchOptions,
 	if err := b.Validate(); err != nil {
 		return errors.Join(err, o.Validate())
 	}
-	diag.WarnOfTinyDurations("BatchOptions", b, (*runHost)(c).Warn)
+	problems.WarnOfTinyDurations("BatchOptions", b, (*runHost)(c).Warn)
 	o.Concurrency = cmp.Or(o.Concurrency, 16)
 	return c.runHandler(ctx, nil, &run.BatchConfig[Message]{
 		Handler: h, Size: cmp.Or(b.Size, 1000), Bytes: b.Bytes, Wait: cmp.Or(b.Wait, 100*time.Millisecond),

@@ -14,9 +14,9 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/consume/monitor"
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/consume/stalls"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/run"
@@ -209,7 +209,7 @@ func (c *Consumer) runHandler(ctx context.Context, handler Handler, batch *run.B
 	case topic == c.m.cluster.settings.topic:
 		return fmt.Errorf("marshal: DeadLetterTopic %s is the coordination topic", topic)
 	}
-	diag.WarnOfTinyDurations("RunOptions", options, (*runHost)(c).Warn) // first, because it may explain an error
+	problems.WarnOfTinyDurations("RunOptions", options, (*runHost)(c).Warn) // first, because it may explain an error
 	if err := options.Validate(); err != nil {
 		return err
 	}
@@ -454,9 +454,9 @@ func (r runDelivery) skip(p *partition, offset int64)    { r.Skip(&p.run, offset
 func (r runDelivery) drop(p *partition)                  { r.Drop(&p.run) }
 func (r runDelivery) stop()                              { r.Stop() }
 
-func (r runDelivery) deliveries(p *partition) monitor.Deliveries {
+func (r runDelivery) deliveries(p *partition) stalls.Deliveries {
 	f := r.InFlight(&p.run)
-	return monitor.Deliveries{Held: f.Calls, InTransit: f.InTransit, Oldest: f.Oldest, Since: f.Since, Calls: true, Batch: f.Batch}
+	return stalls.Deliveries{Held: f.Calls, InTransit: f.InTransit, Oldest: f.Oldest, Since: f.Since, Calls: true, Batch: f.Batch}
 }
 
 // runTroubles returns what holds partitions back under Run, or nil if Run has not been called.
@@ -473,8 +473,8 @@ func (c *Consumer) runErrors(now time.Duration) (errs []error) {
 	slices.SortFunc(troubles, func(a, b run.Trouble[Message]) int { return compareKeys(a.Partition.Key, b.Partition.Key) })
 	for _, t := range troubles {
 		key := t.Partition.Key
-		if t.KeyingAt != 0 && now-t.KeyingAt >= cmp.Or(c.options.StallTimeout, monitor.WarnAfter) {
-			errs = append(errs, fmt.Errorf("%w: %s: the key function has not returned", ErrStalled, diag.KeyName(key)))
+		if t.KeyingAt != 0 && now-t.KeyingAt >= cmp.Or(c.options.StallTimeout, stalls.WarnAfter) {
+			errs = append(errs, fmt.Errorf("%w: %s: the key function has not returned", ErrStalled, problems.KeyName(key)))
 		}
 		if t.Failing > 0 {
 			detail := fmt.Sprintf("%d failing in this partition", t.Failing)

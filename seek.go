@@ -11,10 +11,10 @@ import (
 	"github.com/IBM/sarama"
 	"github.com/sirupsen/logrus"
 
-	"github.com/kafka-marshal/marshal/internal/consume/commit"
-	"github.com/kafka-marshal/marshal/internal/consume/lifecycle"
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/consume/groupoffsets"
+	"github.com/kafka-marshal/marshal/internal/consume/hooks"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
@@ -117,7 +117,7 @@ func (c *Consumer) SeekTime(ctx context.Context, topic string, t time.Time) erro
 	for id := range queries {
 		queries[id] = kafka.OffsetQuery{Topic: topic, Partition: int32(id), At: max(t.UnixMilli(), 0), ReadCommitted: c.readsCommitted()}
 	}
-	var failed diag.PartitionErrors
+	var failed problems.PartitionErrors
 	var seeks []*pendingSeek
 	for id, result := range c.m.cluster.client.OffsetsOrEnd(ctx, queries) {
 		failed.Add(topic, int32(id), result.Err)
@@ -187,7 +187,7 @@ func (m *Marshaler) seekAll(ctx context.Context, caller *Consumer, seeks []*pend
 			return err
 		}
 	}
-	ctx, cancel := lifecycle.OutliveClaim(ctx)
+	ctx, cancel := hooks.OutliveClaim(ctx)
 	defer cancel()
 	m.group.mu.Lock()
 	m.seeks.add(seeks)
@@ -208,7 +208,7 @@ func (m *Marshaler) seekAll(ctx context.Context, caller *Consumer, seeks []*pend
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return fmt.Errorf("marshal: seek %v: %w: %w", open, diag.ErrSeekUnconfirmed, errors.Join(ctx.Err(), m.lastError()))
+			return fmt.Errorf("marshal: seek %v: %w: %w", open, problems.ErrSeekUnconfirmed, errors.Join(ctx.Err(), m.lastError()))
 		case <-m.ctx.Done():
 			return ErrTerminated
 		}
@@ -244,7 +244,7 @@ func (m *Marshaler) submitSeeks(seeks []*pendingSeek) (open []string) {
 }
 
 func seekErrors(seeks []*pendingSeek) error {
-	var failed diag.PartitionErrors
+	var failed problems.PartitionErrors
 	for _, s := range seeks {
 		failed.Add(s.key.Topic, s.key.Partition, s.err)
 	}
@@ -354,14 +354,14 @@ func partitionsOf(set map[lease.Key]bool, k lease.Key) map[int32]bool {
 
 // commitSeeks updates Kafka's offsets after seeks were read back.
 func (m *Marshaler) commitSeeks(ctx context.Context, seeks []*pendingSeek) error {
-	var applied []commit.Seek
+	var applied []groupoffsets.Seek
 	for _, s := range seeks {
 		if s.err == nil && s.newest {
-			applied = append(applied, commit.Seek{Key: s.key, TopicID: s.topicID, Next: s.next, Token: s.token, Unowned: s.free})
+			applied = append(applied, groupoffsets.Seek{Key: s.key, TopicID: s.topicID, Next: s.next, Token: s.token, Unowned: s.free})
 		}
 	}
 	if err := m.offsetStore().CommitSeeks(ctx, applied); err != nil {
-		return fmt.Errorf("marshal: %w: %w", diag.ErrSeekUncommitted, err)
+		return fmt.Errorf("marshal: %w: %w", problems.ErrSeekUncommitted, err)
 	}
 	return nil
 }

@@ -10,28 +10,28 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/kafka-marshal/marshal/internal/consume/fetch"
-	"github.com/kafka-marshal/marshal/internal/consume/monitor"
+	"github.com/kafka-marshal/marshal/internal/consume/stalls"
 	"github.com/kafka-marshal/marshal/internal/consume/start"
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/run"
 )
 
-// monitorHost is a Consumer as a monitor.Host.
+// monitorHost is a Consumer as a stalls.Host.
 type monitorHost Consumer
 
-func (h *monitorHost) Stalled(p *monitor.Partition, s monitor.Stall) {
+func (h *monitorHost) Stalled(p *stalls.Partition, s stalls.Stall) {
 	h.m.emit(logrus.WarnLevel, stallEvent(p, s))
 }
 func (h *monitorHost) Clear(key string) { h.health.Clear(key) }
 func (h *monitorHost) Warn(text string) { h.m.cluster.logger.Warn(h.m.fields(), "marshal: "+text) }
 
-func (h *monitorHost) Report(key string, p *monitor.Partition, s monitor.Stall) {
+func (h *monitorHost) Report(key string, p *stalls.Partition, s stalls.Stall) {
 	(*Consumer)(h).reportProblem(key, h.options.CommitInterval, stallEvent(p, s))
 }
 
-func stallEvent(p *monitor.Partition, s monitor.Stall) Event {
+func stallEvent(p *stalls.Partition, s stalls.Stall) Event {
 	e := p.Owner.(monitorOwner).event(ClaimStalled, s.Text)
 	if e.Offset, e.Err = s.Offset, s.Err; s.Age > 0 {
 		e.Time = time.Now().Add(-s.Age)
@@ -39,12 +39,12 @@ func stallEvent(p *monitor.Partition, s monitor.Stall) Event {
 	return e
 }
 
-// monitorOwner is a partition as a monitor.Owner.
+// monitorOwner is a partition as a stalls.Owner.
 type monitorOwner struct{ *partition }
 
-func (o monitorOwner) Deliveries() monitor.Deliveries { return o.deliveries() }
-func (o monitorOwner) GroupPaused() bool              { return o.groupPaused.Load() }
-func (o monitorOwner) PausedLocally() bool            { return o.pausedLocally() }
+func (o monitorOwner) Deliveries() stalls.Deliveries { return o.deliveries() }
+func (o monitorOwner) GroupPaused() bool             { return o.groupPaused.Load() }
+func (o monitorOwner) PausedLocally() bool           { return o.pausedLocally() }
 
 func (o monitorOwner) Ignored() (delivered int64, waiting bool) {
 	d := o.claim.lockDispatcher()
@@ -53,8 +53,8 @@ func (o monitorOwner) Ignored() (delivered int64, waiting bool) {
 	return delivered, waiting && d.waiters.Load() == 0 && o.Open()
 }
 
-func monitored(parts []*partition) []*monitor.Partition {
-	all := make([]*monitor.Partition, len(parts))
+func monitored(parts []*partition) []*stalls.Partition {
+	all := make([]*stalls.Partition, len(parts))
 	for i, p := range parts {
 		all[i] = &p.monitor
 	}
@@ -73,13 +73,13 @@ func (c *Consumer) watchProgress() {
 }
 
 // fetchFailures returns the conditions of the partitions that cannot be fetched.
-func (c *Consumer) fetchFailures(parts []*partition, now time.Duration) (found []monitor.Found) {
-	problems := c.health.Lasting(time.Now())
-	if len(problems) == 0 {
+func (c *Consumer) fetchFailures(parts []*partition, now time.Duration) (found []stalls.Found) {
+	lasting := c.health.Lasting(time.Now())
+	if len(lasting) == 0 {
 		return nil
 	}
 	failed := map[lease.Key]*PartitionError{}
-	for _, err := range problems {
+	for _, err := range lasting {
 		if e, ok := errors.AsType[*PartitionError](err); ok {
 			failed[lease.Key{Topic: e.Topic, Partition: e.Partition}] = e
 		}
@@ -91,19 +91,19 @@ func (c *Consumer) fetchFailures(parts []*partition, now time.Duration) (found [
 			condition.Offset, condition.Reason = e.Offset, fetch.PublicCause(e.Err)
 		}
 		if condition.Reason != "" && !p.ended() {
-			found = append(found, p.monitor.Condition(now-diag.LastsAfter, condition))
+			found = append(found, p.monitor.Condition(now-problems.LastsAfter, condition))
 		}
 	}
 	return found
 }
 
 // runFailures returns the conditions that Run has found, the most important first.
-func (c *Consumer) runFailures(now time.Duration) (found []monitor.Found) {
+func (c *Consumer) runFailures(now time.Duration) (found []stalls.Found) {
 	r := c.runner.Load()
 	if r == nil {
 		return nil
 	}
-	var retries []monitor.Found
+	var retries []stalls.Found
 	for _, t := range r.Troubles(now) {
 		switch p := partitionOf(t.Partition); {
 		case p.ended():
@@ -118,7 +118,7 @@ func (c *Consumer) runFailures(now time.Duration) (found []monitor.Found) {
 			}
 		}
 	}
-	convert := func(findings []run.Finding[Message]) (found []monitor.Found) {
+	convert := func(findings []run.Finding[Message]) (found []stalls.Found) {
 		for _, f := range findings {
 			found = append(found, partitionOf(f.Partition).monitor.Condition(now, f.Condition))
 		}
@@ -129,7 +129,7 @@ func (c *Consumer) runFailures(now time.Duration) (found []monitor.Found) {
 }
 
 // unstarted returns the conditions of the claimed partitions that are not among the started ones.
-func (c *Consumer) unstarted(started int, now time.Duration) (found []monitor.Found) {
+func (c *Consumer) unstarted(started int, now time.Duration) (found []stalls.Found) {
 	c.m.group.mu.Lock()
 	allStarted := len(c.claims) == started && !c.options.ClaimEntireTopic && c.pins == nil
 	c.m.group.mu.Unlock()
@@ -145,7 +145,7 @@ func (c *Consumer) unstarted(started int, now time.Duration) (found []monitor.Fo
 		for id := last; id >= first; id-- {
 			if key := (lease.Key{Topic: cl.key.Topic, Partition: id}); !cl.has(id) {
 				condition := extension.Condition{Key: key, Epoch: cl.epoch, Kind: extension.ConditionNotStarted, Offset: -1, Reason: reason}
-				found = append(found, monitor.Found{Condition: condition, Began: now})
+				found = append(found, stalls.Found{Condition: condition, Began: now})
 			}
 		}
 	}
@@ -240,8 +240,8 @@ func (m *Marshaler) handleStalls(now time.Duration) {
 // Called by the loop with the group's lock held.
 func (c *Consumer) checkHang(now time.Duration) bool {
 	m, d := c.m, c.dispatcher
-	facts := func() monitor.HangFacts {
-		return monitor.HangFacts{Others: m.member.OthersSubscribe(c.topicSet.Names()), Channel: d.pumping.Load(), Offered: len(d.channel) > 0}
+	facts := func() stalls.HangFacts {
+		return stalls.HangFacts{Others: m.member.OthersSubscribe(c.topicSet.Names()), Channel: d.pumping.Load(), Offered: len(d.channel) > 0}
 	}
 	if !c.monitor.CheckHang(facts, now) {
 		return false
@@ -257,12 +257,12 @@ func (c *Consumer) checkHang(now time.Duration) bool {
 
 // reviewStall gathers the facts about a claim and reports a timeout. Called by the loop with the group's
 // lock held.
-func (m *Marshaler) reviewStall(cl *claim, now time.Duration) monitor.ClaimFacts {
+func (m *Marshaler) reviewStall(cl *claim, now time.Duration) stalls.ClaimFacts {
 	draining, watch := cl.draining.Load(), cl.consumer.monitor
 	if cl.givenUp || cl.skipDrain || !cl.open.Load() && !draining { // it is leaving anyway
-		return monitor.ClaimFacts{}
+		return stalls.ClaimFacts{}
 	}
-	p, f := monitor.Deciding(monitored(cl.partitions()), m.movedAt)
+	p, f := stalls.Deciding(monitored(cl.partitions()), m.movedAt)
 	if p == nil {
 		return f
 	}

@@ -8,11 +8,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
-	"github.com/kafka-marshal/marshal/internal/run/transact"
+	"github.com/kafka-marshal/marshal/internal/run/transaction"
 )
 
 // State is a snapshot of a group as this process sees it. Every member computes the same world
@@ -199,7 +199,7 @@ func (c Condition) String() string {
 		text += fmt.Sprintf(" (attempt %d, %d failing)", c.Attempts, c.Failing)
 	}
 	if c.Reason != "" {
-		text += ": " + diag.Printable(c.Reason)
+		text += ": " + problems.Printable(c.Reason)
 	}
 	if c.Full {
 		text += "; no later message is delivered"
@@ -340,7 +340,7 @@ func stateOf(name string, w *lease.World, ext *extension.State, planner *policy.
 	s.addControls(w, ext.Controls())
 	s.addLoad(ext, plan)
 	s.addSets(w, plan)
-	s.Notices = slices.Concat(s.Notices, transact.Notices(w, ext), ext.RestoreNotices(w))
+	s.Notices = slices.Concat(s.Notices, transaction.Notices(w, ext), ext.RestoreNotices(w))
 	s.sumLoad()
 	return s
 }
@@ -486,7 +486,7 @@ func (s *State) ownerNotes(now time.Time) map[string]string {
 func (i *InstanceState) why(alone bool, now time.Time) string {
 	silent := i.silence(now).Round(100 * time.Millisecond)
 	left := i.TTL - i.silence(now)
-	kept := fmt.Sprintf("parked, reserved for a restart of %s", diag.Printable(i.Client))
+	kept := fmt.Sprintf("parked, reserved for a restart of %s", problems.Printable(i.Client))
 	switch {
 	case i.Parked && left > 0:
 		return fmt.Sprintf("%s, for up to %v more, until %s", kept, left.Round(time.Second), now.Add(left).UTC().Format("15:04:05Z"))
@@ -509,24 +509,24 @@ func (s State) String() string { return strings.Join(s.lines(), "\n") }
 
 func (s State) lines() []string {
 	if s.Unreadable != "" {
-		return []string{fmt.Sprintf("group %s: state unavailable: %s", diag.Printable(s.Group), s.Unreadable)}
+		return []string{fmt.Sprintf("group %s: state unavailable: %s", problems.Printable(s.Group), s.Unreadable)}
 	}
-	lines := []string{fmt.Sprintf("group %s at offset %d: %d members, %d keys", diag.Printable(s.Group), s.Offset, len(s.Instances), len(s.Keys))}
+	lines := []string{fmt.Sprintf("group %s at offset %d: %d members, %d keys", problems.Printable(s.Group), s.Offset, len(s.Instances), len(s.Keys))}
 	if s.Foreign > 0 {
 		lines[0] += fmt.Sprintf(", %d foreign records", s.Foreign)
 	}
 	for _, notice := range s.Notices {
-		lines = append(lines, "  notice: "+diag.Printable(notice))
+		lines = append(lines, "  notice: "+problems.Printable(notice))
 	}
 	for _, p := range s.Pauses {
-		name := diag.KeyName(lease.Key{Topic: p.Topic, Partition: p.Partition})
+		name := problems.KeyName(lease.Key{Topic: p.Topic, Partition: p.Partition})
 		if len(p.Except) > 0 {
 			name += fmt.Sprint(" except partitions ", p.Except)
 		}
 		lines = append(lines, "  pause of "+name+requestedBy(p.By, p.Reason, p.Since))
 	}
 	for _, d := range s.Drains {
-		lines = append(lines, "  drain of "+diag.Printable(d.Client)+requestedBy(d.By, d.Reason, d.Since))
+		lines = append(lines, "  drain of "+problems.Printable(d.Client)+requestedBy(d.By, d.Reason, d.Since))
 	}
 	for _, i := range s.Instances {
 		note := ""
@@ -553,7 +553,7 @@ func (s State) lines() []string {
 		if i.Parked { // its lag and in-flight count are stale
 			work = fmt.Sprintf("left at %s", i.LastHeartbeat.UTC().Format(time.RFC3339))
 		}
-		lines = append(lines, fmt.Sprintf("  member %s (%s) on %s: %d claims, %s%s", diag.Printable(i.Client), i.Instance, diag.Printable(i.Host), i.Claims, work, note))
+		lines = append(lines, fmt.Sprintf("  member %s (%s) on %s: %d claims, %s%s", problems.Printable(i.Client), i.Instance, problems.Printable(i.Host), i.Claims, work, note))
 	}
 	for _, k := range s.Keys {
 		lines = append(lines, "  "+k.String())
@@ -562,18 +562,18 @@ func (s State) lines() []string {
 }
 
 func requestedBy(by, reason string, at time.Time) string {
-	text := fmt.Sprintf(" by %s at %s", diag.Printable(by), at.UTC().Format(time.RFC3339))
+	text := fmt.Sprintf(" by %s at %s", problems.Printable(by), at.UTC().Format(time.RFC3339))
 	if reason != "" {
-		text += ": " + diag.Printable(reason)
+		text += ": " + problems.Printable(reason)
 	}
 	return text
 }
 
 // String returns a one-line description.
 func (k KeyState) String() string {
-	name, at := diag.KeyName(lease.Key{Topic: k.Topic, Partition: k.Partition}), fmt.Sprintf("next %d", k.Next)
+	name, at := problems.KeyName(lease.Key{Topic: k.Topic, Partition: k.Partition}), fmt.Sprintf("next %d", k.Next)
 	if k.Partition == lease.WholeTopic && k.Instance == "" {
-		return diag.Printable(k.Topic) + ": " + k.Why
+		return problems.Printable(k.Topic) + ": " + k.Why
 	}
 	if k.Partition == lease.WholeTopic {
 		at = fmt.Sprintf("next %d", k.Parts)
@@ -581,7 +581,7 @@ func (k KeyState) String() string {
 	if k.Instance == "" {
 		return fmt.Sprintf("%s %s: %s", name, at, k.Why)
 	}
-	notes := []string{fmt.Sprintf("%s %s: %s (%s) epoch %d token %d", name, at, diag.Printable(k.Client), k.Instance, k.Epoch, k.Token)}
+	notes := []string{fmt.Sprintf("%s %s: %s (%s) epoch %d token %d", name, at, problems.Printable(k.Client), k.Instance, k.Epoch, k.Token)}
 	for _, note := range []struct {
 		is   bool
 		text string

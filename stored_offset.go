@@ -7,7 +7,7 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
@@ -44,7 +44,7 @@ func (c *Consumer) checkSkipAhead(ctx context.Context, k lease.Key, next int64) 
 	}
 	return fmt.Errorf("marshal: OnAssigned cannot skip %s from offset %d to %d under ExactlyOnce: an earlier owner crashed or gave up on "+
 		"messages in flight or refused outputs, so outputs may be missing; let the messages be redelivered and emit the outputs again, as ClaimHooks describes",
-		diag.KeyName(k), at, next)
+		problems.KeyName(k), at, next)
 }
 
 // partition returns a started partition, or nil. c may be nil.
@@ -99,6 +99,6 @@ func (m *Marshaler) noteResumptions() {
 func (m *Marshaler) warnIfRestoreIsCancelled(k lease.Key) {
 	old := m.group.Log().Extension().CancelsRestore(m.group.Log().World(), k)
 	if old != nil {
-		m.emitMember(logrus.WarnLevel, Trouble, old.ID, diag.Printable(extension.DescribeCancelledRestore(k, old)))
+		m.emitMember(logrus.WarnLevel, Trouble, old.ID, problems.Printable(extension.DescribeCancelledRestore(k, old)))
 	}
 }

@@ -13,7 +13,7 @@ Duration: 1.21s, Total samples = 1.00s (82.64%)
 Showing nodes accounting for 0.50s, 50.00% of 1.00s total
       flat  flat%   sum%        cum   cum%
      0.40s 40.00% 40.00%      0.40s 40.00%  runtime.memmove
-     0.10s 10.00% 50.00%      0.30s 30.00%  github.com/kafka-marshal/marshal/internal/kafka/batch.(*Reader).Next (inline)
+     0.10s 10.00% 50.00%      0.30s 30.00%  github.com/kafka-marshal/marshal/internal/kafka/records.(*Reader).Next (inline)
          0     0% 50.00%      0.30s 30.00%  github.com/kafka-marshal/marshal.open
 `))
 }

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/consume/offsets"
+	"github.com/kafka-marshal/marshal/internal/consume/offsetrules"
 	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
@@ -132,7 +132,7 @@ func (s *stage) checkTopicIDs(context.Context) error {
 // checkCommits commits the offset at which the group starts anyway, and reads it back. It returns an error only
 // if the workers could not start: they need the permissions, and must be able to ask for offsets.
 func (s *stage) checkCommits(ctx context.Context) error {
-	metadata := offsets.Metadata(s.data.ID, 0, "demo", s.client.ClusterID())
+	metadata := offsetrules.Metadata(s.data.ID, 0, "demo", s.client.ClusterID())
 	commit := []kafka.Committed{{Topic: s.topic, Metadata: metadata}}
 	probe, cancel := context.WithTimeout(ctx, probeLimit+s.ttl)
 	defer cancel()

@@ -12,7 +12,7 @@ import (
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
 	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
-	"github.com/kafka-marshal/marshal/internal/consume/stream"
+	"github.com/kafka-marshal/marshal/internal/consume/reader"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
@@ -162,7 +162,7 @@ func (t *letterTool) withPatience(ctx context.Context, use func(context.Context,
 	defer cancel(nil)
 	t.idle = time.AfterFunc(*t.timeout, func() { cancel(context.DeadlineExceeded) })
 	defer t.idle.Stop()
-	return use(stream.OnProgress(ctx, t.progressed), c.Admin())
+	return use(reader.OnProgress(ctx, t.progressed), c.Admin())
 }
 
 func (t *letterTool) progressed() { t.idle.Reset(*t.timeout) }

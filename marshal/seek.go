@@ -15,8 +15,8 @@ import (
 	"github.com/IBM/sarama"
 
 	"github.com/kafka-marshal/marshal"
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/suggest"
 )
 
@@ -77,9 +77,9 @@ func outcomeOf(err error) outcome {
 	switch {
 	case err == nil:
 		return complete
-	case errors.Is(err, diag.ErrSeekUncommitted):
+	case errors.Is(err, problems.ErrSeekUncommitted):
 		return uncommitted
-	case errors.Is(err, diag.ErrSeekUnconfirmed):
+	case errors.Is(err, problems.ErrSeekUnconfirmed):
 		return unconfirmed
 	}
 	return notSet
@@ -270,7 +270,7 @@ func seekError(partitions []moved) error {
 		parts = append(parts, fmt.Sprintf("%d of %d offsets were not confirmed, but may still be set; check with marshal state", n, len(partitions)))
 	}
 	if n := counts[uncommitted]; n > 0 {
-		cause := strings.TrimPrefix(adminError(causes[uncommitted]).Error(), diag.ErrSeekUncommitted.Error()+": ")
+		cause := strings.TrimPrefix(adminError(causes[uncommitted]).Error(), problems.ErrSeekUncommitted.Error()+": ")
 		parts = append(parts, fmt.Sprintf("%d of %d offsets were set and the group resumes there, but %d could not be copied to Kafka's group offsets, which other tools show: %s",
 			n+counts[complete], len(partitions), n, cause))
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/problems"
 )
 
 func TestSeekWithoutReadOnTheGroupSaysThatItTookEffect(t *testing.T) {
@@ -37,7 +37,7 @@ func TestSeekWithoutReadOnTheGroupSaysThatItTookEffect(t *testing.T) {
 
 func TestSeekSummaryCountsEachOutcome(t *testing.T) {
 	var partitions []moved
-	for _, err := range []error{nil, errors.New("refused"), diag.ErrSeekUnconfirmed, fmt.Errorf("marshal: %w: denied", diag.ErrSeekUncommitted)} {
+	for _, err := range []error{nil, errors.New("refused"), problems.ErrSeekUnconfirmed, fmt.Errorf("marshal: %w: denied", problems.ErrSeekUncommitted)} {
 		partitions = append(partitions, moved{Outcome: outcomeOf(err), err: err})
 	}
 	require.NoError(t, seekError(partitions[:1]))

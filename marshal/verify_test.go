@@ -50,21 +50,21 @@ func newFleet(t *testing.T, opts ...testutil.Option) *fleet {
 	return f
 }
 
-// reader is a consumer that reads, and commits what it reads.
-type reader struct {
+// committingReader is a consumer that reads, and commits what it reads.
+type committingReader struct {
 	*marshal.Consumer
 	read atomic.Int64
 }
 
 // member joins and reads.
-func (f *fleet) member(client string) (*marshal.Marshaler, *reader) {
+func (f *fleet) member(client string) (*marshal.Marshaler, *committingReader) {
 	f.t.Helper()
 	m, err := marshal.NewMarshaler(client, "orders", f.Addrs(), marshal.WithLease(fleetTTL, 0), marshal.WithLogger(testutil.Logger(f.t)))
 	require.NoError(f.t, err)
 	f.t.Cleanup(m.Terminate)
 	c, err := m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond, DrainTimeout: time.Second, FastReclaim: true})
 	require.NoError(f.t, err)
-	r := &reader{Consumer: c}
+	r := &committingReader{Consumer: c}
 	ctx, cancel := context.WithCancel(context.Background())
 	var reading sync.WaitGroup
 	reading.Go(func() {

@@ -382,13 +382,13 @@ func keyOf(m *marshal.Marshaler, topic string, partition int32) marshal.KeyState
 // bound is how much running time a call may take beyond its limit.
 const bound = 4 * time.Second
 
-// problems reads a consumer in the background, commits what it reads, and remembers the problems of partitions too.
-type problems struct {
+// problemLog reads a consumer in the background, commits what it reads, and remembers the problems of partitions too.
+type problemLog struct {
 	mu   sync.Mutex
 	errs []*marshal.PartitionError
 }
 
-func (s *problems) add(t testing.TB, err error) {
+func (s *problemLog) add(t testing.TB, err error) {
 	var e *marshal.PartitionError
 	if !assert.ErrorAs(t, err, &e) {
 		return
@@ -398,13 +398,13 @@ func (s *problems) add(t testing.TB, err error) {
 	s.errs = append(s.errs, e)
 }
 
-func (s *problems) count() int {
+func (s *problemLog) count() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.errs)
 }
 
-func (s *problems) first() *marshal.PartitionError {
+func (s *problemLog) first() *marshal.PartitionError {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.errs) == 0 {
@@ -414,14 +414,14 @@ func (s *problems) first() *marshal.PartitionError {
 }
 
 // assertOneASecond checks the rate of one partition's problems. began is a time before the first.
-func (s *problems) assertOneASecond(t *testing.T, began time.Time) {
+func (s *problemLog) assertOneASecond(t *testing.T, began time.Time) {
 	t.Helper()
 	assert.LessOrEqual(t, s.count(), 1+int(time.Since(began)/(900*time.Millisecond)), "at most one problem a second")
 }
 
 // readAll reads and commits until the test ends, and gives what it read and what went wrong.
-func readAll(t testing.TB, c *marshal.Consumer) (*collector, *problems) {
-	k, s := &collector{seen: map[string][]int64{}, tokens: map[string][]int64{}}, &problems{}
+func readAll(t testing.TB, c *marshal.Consumer) (*collector, *problemLog) {
+	k, s := &collector{seen: map[string][]int64{}, tokens: map[string][]int64{}}, &problemLog{}
 	ctx := within(t, time.Hour)
 	k.cancel = func() {}
 	k.wg.Go(func() {
@@ -489,7 +489,7 @@ func positionOf(k marshal.KeyState, partition int) int64 {
 	return k.Next
 }
 
-// problems replays the coordination topics as `marshal verify` does and returns the violations.
+// problemLog replays the coordination topics as `marshal verify` does and returns the violations.
 func (b *testEnv) problems() []string {
 	return b.Audit(func(topic string, report func(where, finding string)) error {
 		c, err := marshal.DialContext(within(b.t, patience), "verify", b.Addrs(), marshal.WithTopic(topic),

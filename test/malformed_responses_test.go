@@ -22,7 +22,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
-	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/records"
 	"github.com/kafka-marshal/marshal/internal/testenv"
 )
 
@@ -57,35 +57,35 @@ func TestHostileBatchesStopTheirPartitionAloneAndCostNoMemoryBeyondTheLimit(t *t
 	}{
 		"a bomb of gzip": {func(t *testing.T) func([]byte) []byte {
 			return holding(1, squeeze(t, size, func(w io.Writer) io.WriteCloser { return gzip.NewWriter(w) }))
-		}, batch.ErrTooLarge},
-		"a bomb of snappy": {func(*testing.T) func([]byte) []byte { return holding(2, s2.EncodeSnappy(nil, make([]byte, 60<<20))) }, batch.ErrTooLarge},
+		}, records.ErrTooLarge},
+		"a bomb of snappy": {func(*testing.T) func([]byte) []byte { return holding(2, s2.EncodeSnappy(nil, make([]byte, 60<<20))) }, records.ErrTooLarge},
 		"a bomb of lz4": {func(t *testing.T) func([]byte) []byte {
 			return holding(3, squeeze(t, size, func(w io.Writer) io.WriteCloser { return lz4.NewWriter(w) }))
-		}, batch.ErrTooLarge},
+		}, records.ErrTooLarge},
 		"a bomb of zstd": {func(t *testing.T) func([]byte) []byte {
 			return holding(4, squeeze(t, size, func(w io.Writer) io.WriteCloser { z, _ := zstd.NewWriter(w); return z }))
-		}, batch.ErrTooLarge},
+		}, records.ErrTooLarge},
 		"snappy that claims a GiB": {func(*testing.T) func([]byte) []byte {
 			return holding(2, append(binary.AppendUvarint(nil, 1<<30), "no such thing"...))
-		}, batch.ErrMalformed},
+		}, records.ErrMalformed},
 		"lz4 that claims 2^62 bytes": {func(*testing.T) func([]byte) []byte {
 			return holding(3, []byte{4, 0x22, 0x4d, 0x18, 0x68, 0x40, 0, 0, 0, 0, 0, 0, 0, 0x40, 0, 0, 0, 0, 0})
-		}, batch.ErrMalformed},
+		}, records.ErrMalformed},
 		"zstd that claims 2^62 bytes": {func(*testing.T) func([]byte) []byte {
 			return holding(4, []byte{0x28, 0xb5, 0x2f, 0xfd, 0xe0, 0, 0, 0, 0, 0, 0, 0, 0x40, 1, 0, 0})
-		}, batch.ErrMalformed},
+		}, records.ErrMalformed},
 		"2^31-1 records in few bytes": {func(*testing.T) func([]byte) []byte {
 			return func(b []byte) []byte {
 				binary.BigEndian.PutUint32(b[57:], math.MaxInt32)
 				return testenv.FixChecksum(b)
 			}
-		}, batch.ErrMalformed},
+		}, records.ErrMalformed},
 		"-1 records": {func(*testing.T) func([]byte) []byte {
 			return func(b []byte) []byte {
 				binary.BigEndian.PutUint32(b[57:], math.MaxUint32)
 				return testenv.FixChecksum(b)
 			}
-		}, batch.ErrMalformed},
+		}, records.ErrMalformed},
 		"2^31-1 headers of a record": {func(*testing.T) func([]byte) []byte {
 			record := binary.AppendVarint([]byte{0, 0, 0, 1, 1}, math.MaxInt32) // attributes, time, offset, no key, no value
 			payload := append(binary.AppendVarint(nil, int64(len(record))), record...)
@@ -93,13 +93,13 @@ func TestHostileBatchesStopTheirPartitionAloneAndCostNoMemoryBeyondTheLimit(t *t
 				binary.BigEndian.PutUint32(b[57:], 1)
 				return holding(0, payload)(b)
 			}
-		}, batch.ErrMalformed},
+		}, records.ErrMalformed},
 		"a record of -1 bytes": {func(*testing.T) func([]byte) []byte {
 			return func(b []byte) []byte {
 				binary.BigEndian.PutUint32(b[57:], 1)
 				return holding(0, append(binary.AppendVarint(nil, -1), make([]byte, 20)...))(b)
 			}
-		}, batch.ErrMalformed},
+		}, records.ErrMalformed},
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := newEnv(t)

@@ -7,7 +7,7 @@ import (
 	"github.com/sirupsen/logrus"
 	"github.com/stretchr/testify/assert"
 
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/testenv"
 )
 
@@ -24,12 +24,12 @@ func TestDroppedLinesAreCounted(t *testing.T) {
 	free := make(chan struct{})
 	log.SetOutput(stuck{free})
 	log.AddHook(seen)
-	r := diag.NewAsyncLogger(log)
-	for range diag.QueueSize + 10 {
+	r := problems.NewAsyncLogger(log)
+	for range problems.QueueSize + 10 {
 		r.Log(logrus.InfoLevel, nil, "x", "y")
 	}
 	close(free)
 	eventually(t, "the count", func() bool { return seen.Has("warning", "log lines were dropped") })
 	r.Close()
-	assert.LessOrEqual(t, strings.Count(strings.Join(seen.Lines(), "\n"), "info: x"), diag.QueueSize+2)
+	assert.LessOrEqual(t, strings.Count(strings.Join(seen.Lines(), "\n"), "info: x"), problems.QueueSize+2)
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal"
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/testenv"
 )
 
@@ -24,7 +24,7 @@ func TestAnApplicationThatAsksForNothingWhileMessagesWaitIsNotHealthy(t *testing
 	m := b.marshaler("a", unhurried)
 	heard := listen(t, m)
 	// A shorter StallTimeout is not reported any sooner, and could expire for a message in hand.
-	c := b.consumer(m, marshal.ConsumerOptions{StallTimeout: diag.LastsAfter, CommitInterval: 20 * time.Millisecond}, "t")
+	c := b.consumer(m, marshal.ConsumerOptions{StallTimeout: problems.LastsAfter, CommitInterval: 20 * time.Millisecond}, "t")
 	read := func() {
 		msg, err := c.FetchMessage(within(t, patience))
 		require.NoError(t, err)

@@ -150,5 +150,5 @@ func TestEveryDurationOptionIsTriedWithoutAUnit(t *testing.T) {
 		}
 	}
 	assert.Contains(t, found, "marshal.WithLease")
-	assert.Subset(t, tried, found, "pass the new option to diag.WarnOfTinyDurations, and test that above")
+	assert.Subset(t, tried, found, "pass the new option to problems.WarnOfTinyDurations, and test that above")
 }

@@ -15,7 +15,7 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/records"
 	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil"
 )
@@ -83,12 +83,12 @@ func TestABatchThatCannotBeReadStopsItsPartitionAloneUntilTheCauseIsGone(t *test
 		change func([]byte) []byte
 		is     error
 	}{
-		"checksum":        {func(b []byte) []byte { b[len(b)-1] ^= 1; return b }, batch.ErrChecksum},
-		"unknown codec":   {func(b []byte) []byte { b[22] |= 7; return testenv.FixChecksum(b) }, batch.ErrCodec},
-		"older format":    {func(b []byte) []byte { b[16] = 1; return b }, batch.ErrMagic},
-		"makes no sense":  {func(b []byte) []byte { b[57] = 0xff; return testenv.FixChecksum(b) }, batch.ErrMalformed},
-		"broken snappy":   {func(b []byte) []byte { b[22] |= 2; return testenv.FixChecksum(b) }, batch.ErrMalformed},
-		"negative length": {func(b []byte) []byte { copy(b[8:], []byte{0xff, 0xff, 0xff, 0xf0}); return b }, batch.ErrMalformed},
+		"checksum":        {func(b []byte) []byte { b[len(b)-1] ^= 1; return b }, records.ErrChecksum},
+		"unknown codec":   {func(b []byte) []byte { b[22] |= 7; return testenv.FixChecksum(b) }, records.ErrCodec},
+		"older format":    {func(b []byte) []byte { b[16] = 1; return b }, records.ErrMagic},
+		"makes no sense":  {func(b []byte) []byte { b[57] = 0xff; return testenv.FixChecksum(b) }, records.ErrMalformed},
+		"broken snappy":   {func(b []byte) []byte { b[22] |= 2; return testenv.FixChecksum(b) }, records.ErrMalformed},
+		"negative length": {func(b []byte) []byte { copy(b[8:], []byte{0xff, 0xff, 0xff, 0xf0}); return b }, records.ErrMalformed},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -140,7 +140,7 @@ func TestARecordThatCannotBeReadStopsItsPartitionThereUntilTheCauseIsGone(t *tes
 		eventually(t, "the problem, more than once", func() bool { return p.count() >= 2 })
 		e := p.first()
 		assert.Equal(t, marshal.PartitionError{Topic: "t", Partition: 1, Offset: 12, Err: e.Err}, *e)
-		assert.ErrorIs(t, e, batch.ErrMalformed)
+		assert.ErrorIs(t, e, records.ErrMalformed)
 		p.assertOneASecond(t, began)
 		assert.EqualValues(t, 18, c.Lag())
 		remove()
@@ -174,7 +174,7 @@ func TestABatchThatIsTooLargeDecompressedIsLeftBehindOnceTheLogStartsBehindIt(t 
 		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{ClaimEntireTopic: whole, MaxBatchBytes: 100_000, RetryBackoffMax: 100 * time.Millisecond}, "t")
 		k, p := readAll(t, c)
 		eventually(t, "the problem", func() bool { return p.count() >= 1 })
-		assert.ErrorIs(t, p.first(), batch.ErrTooLarge)
+		assert.ErrorIs(t, p.first(), records.ErrTooLarge)
 		assert.EqualValues(t, 5, p.first().Offset)
 		eventually(t, "the other, and what is before it", func() bool { return k.count() == 15 })
 		require.NoError(t, b.DeleteRecords("t", 0, 6))

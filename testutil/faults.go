@@ -14,7 +14,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/problems"
 )
 
 // Effect is what a Fault does to matching requests or their responses.
@@ -99,7 +99,7 @@ func newFaults(base func(string, string) (net.Listener, error), server *tls.Conf
 
 // Add activates a fault.
 func (f *Faults) Add(fault Fault) *ActiveFault {
-	diag.WarnOfTinyDurations("Fault", fault, warn)
+	problems.WarnOfTinyDurations("Fault", fault, warn)
 	a := &ActiveFault{f: f, fault: fault, removed: make(chan struct{}), changed: make(chan struct{})}
 	var cut []*faultConn
 	f.mu.Lock()

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/problems"
 )
 
 // Evidence is the input of [Judge] and [Linearize].
@@ -43,7 +43,7 @@ type Evidence struct {
 //
 // The run must contain no Seek, and its last claims must have been allowed to finish.
 func Judge(e Evidence) *Verdict {
-	diag.WarnOfTinyDurations("Evidence", e, warn)
+	problems.WarnOfTinyDurations("Evidence", e, warn)
 	e.Logs = inEras(e.Logs, e.Losses)
 	j := &judge{Evidence: e, v: &Verdict{}, finished: make(map[Place][]finish)}
 	for p, in := range e.Produced {

@@ -41,13 +41,13 @@ var layout = map[string]placement{
 	"internal/run/keyqueue": {layer: pureLayer},
 	"internal/run/outage":   {layer: pureLayer},
 
-	"internal/consume":         {layer: runtimeLayer},
-	"internal/consume/offsets": {layer: pureLayer},
+	"internal/consume":             {layer: runtimeLayer},
+	"internal/consume/offsetrules": {layer: pureLayer},
 
 	"internal/coord": {layer: runtimeLayer},
 
-	"internal/kafka":       {layer: edgeLayer},
-	"internal/kafka/batch": {layer: pureLayer},
+	"internal/kafka":         {layer: edgeLayer},
+	"internal/kafka/records": {layer: pureLayer},
 
 	"internal/protocol":         {layer: pureLayer},
 	"internal/protocol/mutants": {layer: baseLayer},
@@ -55,12 +55,12 @@ var layout = map[string]placement{
 	"internal/protocol/wire":    {layer: edgeLayer},
 
 	// Any group may import a shared package, so each names what it imports itself.
-	"internal/instant": {layer: baseLayer},
-	"internal/suggest": {layer: baseLayer},
-	"internal/window":  {layer: pureLayer},
-	"internal/clock":   {layer: runtimeLayer, only: internal("instant")},
-	"internal/event":   {layer: runtimeLayer, only: internal("clock", "event")},
-	"internal/diag":    {layer: runtimeLayer, only: internal("kafka", "protocol/lease")},
+	"internal/instant":  {layer: baseLayer},
+	"internal/suggest":  {layer: baseLayer},
+	"internal/window":   {layer: pureLayer},
+	"internal/clock":    {layer: runtimeLayer, only: internal("instant")},
+	"internal/event":    {layer: runtimeLayer, only: internal("clock", "event")},
+	"internal/problems": {layer: runtimeLayer, only: internal("kafka", "protocol/lease")},
 
 	"internal/testenv/hooklog": {layer: edgeLayer},
 

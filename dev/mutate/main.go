@@ -34,7 +34,7 @@ const enough = 90
 // purePackages are the packages that decide, as folders under internal/.
 var purePackages = []string{
 	"window", "protocol/history", "protocol/lease", "protocol/policy", "protocol/member", "run/keyqueue",
-	"protocol/extension", "consume/offsets", "run/outage", "run/isolate", "protocol/txn",
+	"protocol/extension", "consume/offsetrules", "run/outage", "run/isolate", "protocol/txn",
 }
 
 func main() {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/records"
 )
 
 // FetchResponse is a decoded Fetch response. The Records of all its parts share one buffer, and
@@ -37,7 +37,7 @@ type FetchedPart struct {
 	LogStart         int64
 	Batches          [][]byte // uncompressed batches that precede Records, each in its own allocation
 	Records          []byte
-	Aborted          []batch.Aborted
+	Aborted          []records.Aborted
 	Diverging        bool  // the log was truncated below our offset
 	DivergesAt       int64 // if Diverging, the first offset at which the log differs
 	PreferredReplica int32 // -1 if there is no redirect
@@ -54,10 +54,10 @@ func (p *FetchedPart) Size() int {
 	return n
 }
 
-// End returns the offset after the last complete batch and that batch's leader epoch; see batch.End.
+// End returns the offset after the last complete batch and that batch's leader epoch; see records.End.
 func (p *FetchedPart) End() (next int64, epoch int32) {
-	if next, epoch = batch.End(p.Records); next == 0 && len(p.Batches) > 0 {
-		return batch.End(p.Batches[len(p.Batches)-1])
+	if next, epoch = records.End(p.Records); next == 0 && len(p.Batches) > 0 {
+		return records.End(p.Batches[len(p.Batches)-1])
 	}
 	return next, epoch
 }
@@ -156,7 +156,7 @@ func (f *FetchConn) fillResponse(a *FetchResponse) {
 // every partition, but other brokers, such as kfake, stop when the response is full. So if the
 // response has records, the partitions after the last one listed are not errors.
 func (f *FetchConn) addMissing(a *FetchResponse) {
-	records := slices.ContainsFunc(a.Parts, func(p FetchedPart) bool { return p.Size() > 0 || errors.Is(p.Err, batch.ErrTooLarge) })
+	records := slices.ContainsFunc(a.Parts, func(p FetchedPart) bool { return p.Size() > 0 || errors.Is(p.Err, records.ErrTooLarge) })
 	end := len(f.found)
 	for records && !f.found[end-1] {
 		end--
@@ -202,7 +202,7 @@ func (f *FetchConn) failed(i int, err error) FetchedPart {
 
 func (f *FetchConn) part(at int, p *kmsg.FetchResponseTopicPartition, split splitPart) FetchedPart {
 	if split.oversized > 0 {
-		return f.failed(at, fmt.Errorf("a record batch of %d bytes is %w; raise MaxBatchBytes", split.oversized, batch.ErrTooLarge))
+		return f.failed(at, fmt.Errorf("a record batch of %d bytes is %w; raise MaxBatchBytes", split.oversized, records.ErrTooLarge))
 	}
 	q := &f.requested[at]
 	f.conn.recordResult(topicPartition{q.Topic, q.Partition}, meansWrongBroker(p.ErrorCode))
@@ -217,9 +217,9 @@ func (f *FetchConn) part(at int, p *kmsg.FetchResponseTopicPartition, split spli
 		f.c.updateLeader(q.Topic, q.Partition, part.Leader, part.LeaderEpoch)
 	}
 	if len(p.AbortedTransactions) > 0 {
-		part.Aborted = make([]batch.Aborted, len(p.AbortedTransactions))
+		part.Aborted = make([]records.Aborted, len(p.AbortedTransactions))
 		for i, t := range p.AbortedTransactions {
-			part.Aborted[i] = batch.Aborted{ProducerID: t.ProducerID, FirstOffset: t.FirstOffset}
+			part.Aborted[i] = records.Aborted{ProducerID: t.ProducerID, FirstOffset: t.FirstOffset}
 		}
 	}
 	return part

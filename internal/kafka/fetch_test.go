@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/records"
 )
 
 // fetcher is a client with a fetch connection to the one broker, and what is needed to ask for its topics.
@@ -81,7 +81,7 @@ func TestAFetchAsksByIDWhereTheBrokerHasItAndElseByName(t *testing.T) {
 			got := map[string][]string{}
 			for _, p := range a.Parts {
 				require.NoError(t, p.Err)
-				got[p.Topic+string(rune('0'+p.Partition))] = records(t, p.Records)
+				got[p.Topic+string(rune('0'+p.Partition))] = recordsOf(t, p.Records)
 				assert.False(t, p.Diverging)
 				assert.EqualValues(t, -1, p.PreferredReplica)
 				assert.EqualValues(t, -1, p.Leader)
@@ -188,7 +188,7 @@ func TestWhatAnAnswerTellsOfAPartition(t *testing.T) {
 		assert.Equal(t, 250*time.Millisecond, a.Throttle)
 		require.Len(t, a.Parts, 3)
 		assert.Equal(t, FetchedPart{Topic: "t", HighWatermark: 30, LastStable: 20, LogStart: 10, PreferredReplica: 2, Records: []byte("abc"),
-			Aborted: []batch.Aborted{{ProducerID: 4, FirstOffset: 11}, {ProducerID: 5, FirstOffset: 12}}, Leader: -1, LeaderEpoch: -1, DivergesAt: -1}, a.Parts[0])
+			Aborted: []records.Aborted{{ProducerID: 4, FirstOffset: 11}, {ProducerID: 5, FirstOffset: 12}}, Leader: -1, LeaderEpoch: -1, DivergesAt: -1}, a.Parts[0])
 		assert.True(t, a.Parts[1].Diverging)
 		assert.EqualValues(t, 7, a.Parts[1].DivergesAt)
 		assert.NoError(t, a.Parts[1].Err)
@@ -254,7 +254,7 @@ func TestAFullAnswerMayLeavePartitionsOut(t *testing.T) {
 		}
 		assert.Less(t, len(a.Parts), 3)
 		a = f.fetch(0, f.part("t", 1, 0), f.part("t", 2, 0), f.part("t", 0, 0))
-		assert.Len(t, records(t, a.Parts[0].Records), 1)
+		assert.Len(t, recordsOf(t, a.Parts[0].Records), 1)
 	})
 }
 
@@ -294,7 +294,7 @@ func TestAThrottledEmptyAnswerIsNoError(t *testing.T) {
 			assert.Equal(t, time.Second, a.Throttle)
 		}
 		a := f.fetch(0, f.part("t", 0, 0))
-		assert.Len(t, records(t, a.Parts[0].Records), 1)
+		assert.Len(t, recordsOf(t, a.Parts[0].Records), 1)
 	})
 }
 
@@ -318,7 +318,7 @@ func TestABatchLargerThanAskedForIsTaken(t *testing.T) {
 		p.MaxBytes = 100
 		a := f.fetch(0, p)
 		require.NoError(t, a.Parts[0].Err)
-		assert.Len(t, records(t, a.Parts[0].Records), 1)
+		assert.Len(t, recordsOf(t, a.Parts[0].Records), 1)
 		assert.Greater(t, a.Bytes, 200_000)
 	})
 }
@@ -350,7 +350,7 @@ func TestALateReceiverStillGetsItsAnswer(t *testing.T) {
 		f.f.until = time.Now().Add(-time.Hour)
 		a, err := f.f.Receive()
 		require.NoError(t, err)
-		assert.Len(t, records(t, a.Parts[0].Records), 1)
+		assert.Len(t, recordsOf(t, a.Parts[0].Records), 1)
 	})
 }
 
@@ -368,8 +368,8 @@ func TestTheNextRequestGoesOutBeforeTheLastAnswerIsRead(t *testing.T) {
 		_, err = f.f.Receive()
 		assert.Error(t, err, "no answer is due")
 		ten := string(make([]byte, 10))
-		assert.Equal(t, []string{"1 =" + ten}, records(t, second.Parts[0].Records))
-		assert.Equal(t, []string{"0 =" + ten, "1 =" + ten}, records(t, first.Parts[0].Records))
+		assert.Equal(t, []string{"1 =" + ten}, recordsOf(t, second.Parts[0].Records))
+		assert.Equal(t, []string{"0 =" + ten, "1 =" + ten}, recordsOf(t, first.Parts[0].Records))
 	})
 }
 
@@ -430,7 +430,7 @@ func TestAParkedPollHoldsUpNothingElse(t *testing.T) {
 		f.append("t", 0, 10, 1)
 		a, err := f.f.Receive()
 		require.NoError(t, err)
-		assert.Len(t, records(t, a.Parts[0].Records), 1)
+		assert.Len(t, recordsOf(t, a.Parts[0].Records), 1)
 	})
 }
 

@@ -1,7 +1,7 @@
 // Package kafka is Marshal's Kafka client. It decides which broker and connection a request uses,
 // when to repeat it elsewhere, and what a broker's error means for the caller. Callers pass topics,
 // partitions, offsets and records. They get plain values and typed errors back, and record batches
-// still encoded; internal/kafka/batch decodes those.
+// still encoded; internal/kafka/records decodes those.
 //
 // sarama opens each connection with the user's proxy, TLS and SASL settings, and renews its SASL
 // session (dial.go). Requests are encoded with kmsg, because sarama locks a broker for a whole long

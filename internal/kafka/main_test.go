@@ -47,8 +47,8 @@ func within(t testing.TB, d time.Duration) context.Context {
 	return ctx
 }
 
-// records reads what is in uncompressed batches, each as "offset key=value".
-func records(t testing.TB, raw []byte) []string {
+// recordsOf reads what is in uncompressed batches, each as "offset key=value".
+func recordsOf(t testing.TB, raw []byte) []string {
 	t.Helper()
 	var all []string
 	for len(raw) > 0 {

@@ -25,7 +25,7 @@ func read(t testing.TB, c *Client, topic string, from int64) []string {
 	a, err := f.Receive()
 	require.NoError(t, err)
 	require.NoError(t, a.Parts[0].Err)
-	return records(t, a.Parts[0].Records)
+	return recordsOf(t, a.Parts[0].Records)
 }
 
 func TestABatchIsAppendedAsItIs(t *testing.T) {

@@ -120,7 +120,7 @@ func TestRealKafka(t *testing.T) {
 		for _, id := range [][16]byte{topic.ID, {}} {
 			got := ask(FetchPart{TopicID: id, Offset: 18, LeaderEpoch: l.LeaderEpoch, LastEpoch: l.LeaderEpoch})
 			require.NoError(t, got.Err)
-			assert.Equal(t, []string{"18 k=v9", "19 ="}, records(t, got.Records))
+			assert.Equal(t, []string{"18 k=v9", "19 ="}, recordsOf(t, got.Records))
 			assert.EqualValues(t, 20, got.HighWatermark)
 			assert.EqualValues(t, 0, got.LogStart)
 			assert.ErrorIs(t, ask(FetchPart{TopicID: id, Offset: 50, LeaderEpoch: l.LeaderEpoch, LastEpoch: -1}).Err, ErrOutOfRange)
@@ -188,7 +188,7 @@ func TestRealKafka(t *testing.T) {
 		a, err := f.Receive()
 		require.NoError(t, err)
 		require.NoError(t, a.Parts[0].Err)
-		assert.Len(t, records(t, a.Parts[0].Records), 1)
+		assert.Len(t, recordsOf(t, a.Parts[0].Records), 1)
 	})
 }
 

@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/records"
 )
 
 // talk is what the requests of a connection said.
@@ -93,7 +93,7 @@ func TestOfManyPartitionsOnlyWhatHasChangedIsSaid(t *testing.T) {
 		for _, p := range a.Parts {
 			require.NoError(t, p.Err)
 			assert.Equal(t, int(p.Partition), p.At)
-			assert.Len(t, records(t, p.Records), 1)
+			assert.Len(t, recordsOf(t, p.Records), 1)
 		}
 
 		// Some go, some come, in another order, and the epoch of a leader changes.
@@ -169,7 +169,7 @@ func TestALostSessionIsBegunAgain(t *testing.T) {
 			a = k.fetch(0, parts...)
 			k.said(0, 0, minSessionPartitions, 0)
 			require.Len(t, a.Parts, minSessionPartitions)
-			assert.Len(t, records(t, a.Parts[2].Records), 1)
+			assert.Len(t, recordsOf(t, a.Parts[2].Records), 1)
 			k.fetch(0, parts...)
 			_, epoch, _, _ := k.last()
 			assert.Equal(t, int32(1), epoch)
@@ -291,8 +291,8 @@ func TestNothingIsLeftOutInASession(t *testing.T) {
 				require.NoError(t, p.Err)
 				require.Equal(t, parts[p.At].Partition, p.Partition)
 				require.Equal(t, end[p.Partition], p.HighWatermark)
-				var reader batch.Reader
-				reader.Reset(p.Records, batch.Options{From: next[p.Partition]})
+				var reader records.Reader
+				reader.Reset(p.Records, records.Options{From: next[p.Partition]})
 				for _, ok := reader.NextBatch(); ok; _, ok = reader.NextBatch() {
 				}
 				require.NoError(t, reader.Err())
@@ -327,7 +327,7 @@ func TestResendNamesOnlyChangesAndSurvivesALostSession(t *testing.T) {
 			k.said(id, epoch+1, 1, 0)
 			require.Len(t, a.Parts, 1)
 			assert.Equal(t, 3, a.Parts[0].At)
-			assert.Len(t, records(t, a.Parts[0].Records), 1)
+			assert.Len(t, recordsOf(t, a.Parts[0].Records), 1)
 			assert.Equal(t, parts, k.f.requested, "what a backup request would repeat")
 		}
 		k.fetch(0, parts...)

@@ -8,7 +8,7 @@ import (
 	"runtime"
 	"slices"
 
-	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/records"
 )
 
 // splitBufferSize is the size of a splitter's read buffer. A response that is no larger is not split.
@@ -119,12 +119,12 @@ func (s *splitter) partition() {
 // batches reads the uncompressed batches at the start of size bytes of records. It returns them and
 // the number of bytes left.
 func (s *splitter) batches(size int) (batches [][]byte, left int) {
-	for size >= batch.PeekSize && s.err == nil {
+	for size >= records.PeekSize && s.err == nil {
 		var head []byte
-		if head, s.err = s.in.Peek(batch.PeekSize); s.err != nil {
+		if head, s.err = s.in.Peek(records.PeekSize); s.err != nil {
 			break
 		}
-		n, ok := batch.UncompressedSize(head)
+		n, ok := records.UncompressedSize(head)
 		if !ok {
 			break
 		}

@@ -171,7 +171,7 @@ func TestWriterRejectsOnlyTheRecordsThatACompactedTopicRefuses(t *testing.T) {
 		control(k, kmsg.Produce, func(req kmsg.Request) kmsg.Response {
 			resp := produceAnswer(req, kerr.InvalidRecord.Code).(*kmsg.ProduceResponse)
 			p := &resp.Topics[0].Partitions[0]
-			for i, r := range records(t, req.(*kmsg.ProduceRequest).Topics[0].Partitions[0].Records) {
+			for i, r := range recordsOf(t, req.(*kmsg.ProduceRequest).Topics[0].Partitions[0].Records) {
 				if r == fmt.Sprint(i, " =") {
 					p.ErrorRecords = append(p.ErrorRecords, kmsg.ProduceResponseTopicPartitionErrorRecord{RelativeOffset: int32(i)})
 				}

@@ -19,7 +19,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/consume/fetch"
-	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/records"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/window"
 )
@@ -188,8 +188,8 @@ func encodeKeys(first int64, keys []string, value []byte) []byte {
 }
 
 func (c *fakeClaim) preload(raw []byte) {
-	var decoder batch.Reader
-	decoder.Reset(raw, batch.Options{Topic: "t", Partition: c.Key.Partition, From: c.Buffer.Status().Next})
+	var decoder records.Reader
+	decoder.Reset(raw, records.Options{Topic: "t", Partition: c.Key.Partition, From: c.Buffer.Status().Next})
 	_, ok := decoder.NextBatch()
 	require.True(c.t, ok && c.Buffer.Preload(&decoder))
 }

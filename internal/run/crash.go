@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/progress"
@@ -76,7 +76,7 @@ func (r *Runner[M]) watchCrashes(p *Partition[M]) {
 	clock.Notify(r.isolation.due)
 	if s := history.Suspects; s.From < s.To {
 		p.Owner.Trouble(s.From, nil, fmt.Sprintf("%s: earlier owners crashed repeatedly, so the unfinished messages from offset %d to %d run "+
-			"one at a time, with no other handler beside them", diag.KeyName(p.Key), s.From, s.To-1))
+			"one at a time, with no other handler beside them", problems.KeyName(p.Key), s.From, s.To-1))
 	}
 }
 

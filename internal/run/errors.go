@@ -13,8 +13,8 @@ import (
 	"time"
 	"unsafe"
 
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/run/deadletter"
 )
 
@@ -96,7 +96,7 @@ type callError struct {
 	err       error
 	text      string
 	class     string               // see errorClass
-	cause     uint64               // the hash of diag.CauseOf
+	cause     uint64               // the hash of problems.CauseOf
 	stack     []byte               // of a panic
 	delay     *delayError          // nil if permanent
 	jitter    float64              // of the backoff that follows
@@ -154,7 +154,7 @@ func (e *callError) redacted(ms ...*record) string {
 			hide(h.Value)
 		}
 	}
-	return diag.Printable(truncate(text))
+	return problems.Printable(truncate(text))
 }
 
 // sign sets the signature for a failure of the handler. A part of m that the text quotes counts like an ID.
@@ -189,7 +189,7 @@ func inspect(err error) (e *callError) {
 	if p, ok := errors.AsType[*panicError](err); ok {
 		e.stack, p.stack = p.stack, nil // it is logged, and then not kept
 	}
-	e.class, e.cause = errorClass(err), maphash.String(causeSeed, diag.CauseOf(err))
+	e.class, e.cause = errorClass(err), maphash.String(causeSeed, problems.CauseOf(err))
 	return e
 }
 

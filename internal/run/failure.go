@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/run/deadletter"
 	"github.com/kafka-marshal/marshal/internal/run/outage"
@@ -150,7 +150,7 @@ func (s *source[M]) failures(yield func(*failure) bool) {
 func (s *source[M]) worstFailure(now time.Duration) (worst *job[M]) {
 	for t := range s.failing {
 		j, f := &t.Value, t.Value.failure
-		if f.state < deadLetterFailed && now-f.since < diag.LastsAfter {
+		if f.state < deadLetterFailed && now-f.since < problems.LastsAfter {
 			continue
 		}
 		if worst == nil || cmp.Or(cmp.Compare(worst.failure.state, f.state), cmp.Compare(j.offset, worst.offset)) < 0 {

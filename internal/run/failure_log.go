@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/problems"
 )
 
 // failureLog reports failures, except those that repeat a recent one.
@@ -21,7 +21,7 @@ type logKind struct {
 	class string // see errorClass
 }
 
-// logLimit allows one log line per cause and diag.ReportEvery. It stops at maxLoggedCauses, because
+// logLimit allows one log line per cause and problems.ReportEvery. It stops at maxLoggedCauses, because
 // an application's error may have a different text for every message.
 type logLimit struct {
 	until   time.Duration // Mono
@@ -33,7 +33,7 @@ const maxLoggedCauses = 8
 
 func (l *logLimit) allow(cause uint64, now time.Duration) bool {
 	if now >= l.until {
-		l.until, l.causes = now+diag.ReportEvery, l.causes[:0]
+		l.until, l.causes = now+problems.ReportEvery, l.causes[:0]
 	}
 	if len(l.causes) == maxLoggedCauses || slices.Contains(l.causes, cause) {
 		l.skipped++
@@ -76,4 +76,6 @@ func (l *failureLog) add(f *failure, m *record, trouble func(offset int64, err e
 }
 
 // reminderDue reports whether a blocked key should be reported again.
-func (l *failureLog) reminderDue(now time.Duration) bool { return now >= l.blockedAt+diag.RemindEvery }
+func (l *failureLog) reminderDue(now time.Duration) bool {
+	return now >= l.blockedAt+problems.RemindEvery
+}

@@ -19,7 +19,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/consume/fetch"
-	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/records"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
@@ -86,8 +86,8 @@ func (h *fakeHost) add(n int) {
 	b.Length = int32(49 + len(b.Records))
 	raw := b.AppendTo(nil)
 	binary.BigEndian.PutUint32(raw[17:], crc32.Checksum(raw[21:], crc32.MakeTable(crc32.Castagnoli)))
-	var decoder batch.Reader
-	decoder.Reset(raw, batch.Options{Topic: "t", From: next})
+	var decoder records.Reader
+	decoder.Reset(raw, records.Options{Topic: "t", From: next})
 	_, ok := decoder.NextBatch()
 	require.True(h.t, ok && h.partition.Buffer.Preload(&decoder))
 	h.Ready()

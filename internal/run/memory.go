@@ -2,7 +2,7 @@ package run
 
 import (
 	"github.com/kafka-marshal/marshal/internal/consume/fetch"
-	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/records"
 	"github.com/kafka-marshal/marshal/internal/run/keyqueue"
 )
 
@@ -62,7 +62,7 @@ func (m *memory[M]) room(s *source[M]) (bytes int, strict bool) {
 }
 
 // fits reports whether the next record of a batch needs at most room bytes. It takes a copy of the cursor.
-func fits[M any](records batch.Cursor, room int) bool {
+func fits[M any](records records.Cursor, room int) bool {
 	var m record
 	return !records.Record(&m) || size(&m)+taskBytes[M]() <= room
 }

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/run/keyqueue"
 	"github.com/kafka-marshal/marshal/internal/run/output"
@@ -203,14 +203,14 @@ func (o *sourceOutputs[M]) Failed(f output.Failure) {
 	now, limit := r.config.Clock.Mono(), &r.outbox.errors
 	if f.Refused {
 		limit = &r.outbox.refusals
-	} else if now-f.Since < diag.LastsAfter { // such as a change of leader
+	} else if now-f.Since < problems.LastsAfter { // such as a change of leader
 		return
 	}
 	if !limit.allow(maphash.String(causeSeed, f.Reason()), now) {
 		return
 	}
 	err := r.config.outputError(f)
-	text := fmt.Sprintf("%s: offset %d is not finished: %s", diag.KeyName(p.Key), f.Offset, diag.Printable(truncate(err.Error())))
+	text := fmt.Sprintf("%s: offset %d is not finished: %s", problems.KeyName(p.Key), f.Offset, problems.Printable(truncate(err.Error())))
 	p.Owner.Trouble(f.Offset, err, text+limit.summary())
 }
 
@@ -327,7 +327,7 @@ var errUnaccepted = errors.New("the brokers have not accepted it or its transact
 
 // addOutputFailure reports the lasting failure of an output, unless t already has a more serious one.
 func (t *Trouble[M]) addOutputFailure(o *sourceOutputs[M], now time.Duration) {
-	f, failing := o.input.WorstFailure(now - diag.LastsAfter)
+	f, failing := o.input.WorstFailure(now - problems.LastsAfter)
 	if o.input.Awaited() == 0 {
 		o.idleSince = 0
 	} else if o.idleSince == 0 {

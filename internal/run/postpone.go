@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/run/keyqueue"
 )
@@ -157,7 +157,7 @@ func (p *postponements) keepsUp(now time.Duration) bool {
 // and no count, so that it need not be published again with every message.
 func (s *source[M]) postponedCondition(now time.Duration) (extension.Condition, bool) {
 	p := &s.postponed
-	if !p.current(now) || p.until-p.since < diag.LastsAfter || s.lane.Len() == 0 {
+	if !p.current(now) || p.until-p.since < problems.LastsAfter || s.lane.Len() == 0 {
 		return extension.Condition{}, false
 	}
 	return extension.Condition{

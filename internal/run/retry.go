@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/run/deadletter"
 	"github.com/kafka-marshal/marshal/internal/run/keyqueue"
 	"github.com/kafka-marshal/marshal/internal/run/outage"
@@ -125,7 +125,7 @@ func (r *Runner[M]) PauseError(now time.Duration) error {
 	r.lock()
 	defer r.unlock()
 	since, until := r.throttle.pauses.Period()
-	if left := until - now; left > 0 && now-since >= diag.LastsAfter {
+	if left := until - now; left > 0 && now-since >= problems.LastsAfter {
 		return fmt.Errorf("marshal: %w: it paused the worker with Unavailable, for another %v", r.config.ErrHandlerFailed, left.Round(time.Millisecond))
 	}
 	return nil

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/run/output"
 )
 
@@ -89,7 +89,7 @@ func (r *Runner[M]) abandonCall(c *call[M], j *job[M], after time.Duration) {
 	}
 	p := j.source.partition
 	p.Owner.Trouble(j.offset, nil, fmt.Sprintf("%s: the handler of skipped offset %d has not returned after %v, %s; "+
-		"handlers should return when their context ends", diag.KeyName(p.Key), j.offset, after, consequence))
+		"handlers should return when their context ends", problems.KeyName(p.Key), j.offset, after, consequence))
 }
 
 // abandon frees the key and the memory of an active task that was skipped. The call or the write that has

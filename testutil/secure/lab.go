@@ -19,8 +19,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal"
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka/scram"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/testutil"
 	"github.com/kafka-marshal/marshal/testutil/replay"
 )
@@ -76,7 +76,7 @@ type lab struct {
 func newLab(t *testing.T, open func(*testing.T, Kind) *Brokers, kind Kind) *lab {
 	t.Helper()
 	l := &lab{Brokers: open(t, kind), t: t, kind: kind, logs: map[string]string{}}
-	diag.WarnOfTinyDurations("Brokers", *l.Brokers, func(text string) { t.Log(text) })
+	problems.WarnOfTinyDurations("Brokers", *l.Brokers, func(text string) { t.Log(text) })
 	l.Admin.Version = sarama.V3_6_0_0
 	var err error
 	l.admin, err = sarama.NewClusterAdmin(l.AdminAddrs, l.Admin)

@@ -16,7 +16,7 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/kafka-marshal/marshal"
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/testenv/hooklog"
 	"github.com/kafka-marshal/marshal/testutil"
 )
@@ -104,7 +104,7 @@ func Open(w Worker) (_ *Member, err error) {
 	log := logrus.New()
 	log.Out = m.log
 	log.SetFormatter(&logrus.TextFormatter{DisableColors: true, FullTimestamp: true, TimestampFormat: "15:04:05.000"})
-	diag.WarnOfTinyDurations("Worker", w, func(text string) { log.Warn("workers: " + text) })
+	problems.WarnOfTinyDurations("Worker", w, func(text string) { log.Warn("workers: " + text) })
 	options := []marshal.Option{marshal.WithLease(w.TTL, 0), marshal.WithLogger(log)}
 	if w.Coordination != "" {
 		options = append(options, marshal.WithTopic(w.Coordination))

@@ -16,8 +16,8 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
@@ -113,7 +113,7 @@ func (c *Command) Execute(ctx context.Context) error {
 			return fmt.Errorf("marshal: the %s was not confirmed, but may still take effect: %w", c.Control.Verb(), cause)
 		}
 		return fmt.Errorf("marshal: the %s is recorded and stays, but %s has not carried it out yet: %w",
-			c.Control.Verb(), diag.Printable(strings.Join(c.Result.Awaited, ", ")), cause)
+			c.Control.Verb(), problems.Printable(strings.Join(c.Result.Awaited, ", ")), cause)
 	}
 	awaitCheckpoint(ctx, m)
 	return err
@@ -207,7 +207,7 @@ func (c *Command) evaluate(log *history.Log, planner *policy.Planner, now time.T
 
 func (c *Command) tooOld(outcome string) error {
 	return fmt.Errorf("marshal: %w a %s: %s; %s. Upgrade or stop those workers",
-		c.ErrTooOld, c.Control.Verb(), diag.Printable(strings.Join(c.Result.TooOld, ", ")), outcome)
+		c.ErrTooOld, c.Control.Verb(), problems.Printable(strings.Join(c.Result.TooOld, ", ")), outcome)
 }
 
 // ObtainSnapshot joins and leaves a group whose history is truncated, which makes a running member

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
@@ -53,7 +53,7 @@ func (d *Discard) Check(log *history.Log, now time.Time) error {
 	if slices.ContainsFunc(d.Records, func(r *extension.Discard) bool { return r.Recreated > 0 }) {
 		if d.TooOld = runningClients(w, merging, now); len(d.TooOld) > 0 {
 			return fmt.Errorf("marshal: %w a discard in a dead-letter topic that was re-created on brokers without topic IDs: %s; "+
-				"nothing was changed. Upgrade or stop those workers", d.ErrTooOld, diag.Printable(strings.Join(d.TooOld, ", ")))
+				"nothing was changed. Upgrade or stop those workers", d.ErrTooOld, problems.Printable(strings.Join(d.TooOld, ", ")))
 		}
 	}
 	d.Notes = discardNotes(diagnose.Clients(w, dropping), len(runningClients(w, keeping, now)) > 0, displaces)

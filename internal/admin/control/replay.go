@@ -15,8 +15,8 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
@@ -132,7 +132,7 @@ func (r *Replay) Check(log *history.Log, topics map[string]kafka.Topic, now time
 		case !consumes(w, k):
 			r.Progress.Outcomes[i] = extension.ReplayRefused
 		case topic.Err != nil && !errors.Is(topic.Err, kafka.ErrUnknownTopic):
-			return fmt.Errorf("marshal: describing topic %s: %w", diag.Printable(k.Topic), topic.Err)
+			return fmt.Errorf("marshal: describing topic %s: %w", problems.Printable(k.Topic), topic.Err)
 		case int(k.Partition) >= len(topic.Partitions):
 			r.Progress.Outcomes[i] = extension.ReplayGone
 		default:
@@ -210,7 +210,7 @@ func (r *Replay) tooOld() (names string, all bool) {
 	}
 	all = len(clients) > 0 && len(clients) == len(r.Progress.Waiting)
 	slices.Sort(clients)
-	return diag.Printable(strings.Join(slices.Compact(clients), ", ")), all
+	return problems.Printable(strings.Join(slices.Compact(clients), ", ")), all
 }
 
 // step reads new outcomes and writes the requests that are due. It works on a copy of the state, to

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/kafka-marshal/marshal/internal/admin/control"
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/problems"
 )
 
 // Obstacles says what holds a replay up, in one sentence for each cause.
@@ -16,7 +16,7 @@ func Obstacles(p control.ReplayProgress) (notes []string) {
 		var cause string
 		switch {
 		case w.TooOld:
-			cause = "an upgrade of " + diag.Printable(w.Client) + ", which is too old to replay"
+			cause = "an upgrade of " + problems.Printable(w.Client) + ", which is too old to replay"
 		case w.Paused:
 			cause = "the end of a pause"
 		case w.Client == "":
@@ -30,10 +30,10 @@ func Obstacles(p control.ReplayProgress) (notes []string) {
 		byCause[cause][w.Key.Topic] = append(byCause[cause][w.Key.Topic], w.Key.Partition)
 	}
 	for _, cause := range slices.Sorted(maps.Keys(byCause)) {
-		notes = append(notes, fmt.Sprintf("The messages of %s wait for %s.", diag.PartitionNames(byCause[cause]), cause))
+		notes = append(notes, fmt.Sprintf("The messages of %s wait for %s.", problems.PartitionNames(byCause[cause]), cause))
 	}
 	for _, client := range p.Refusers {
-		notes = append(notes, diag.Printable(client)+" refused to replay, because it does not use Run.")
+		notes = append(notes, problems.Printable(client)+" refused to replay, because it does not use Run.")
 	}
 	return notes
 }

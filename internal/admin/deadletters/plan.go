@@ -10,7 +10,7 @@ import (
 	"github.com/IBM/sarama"
 
 	"github.com/kafka-marshal/marshal/internal/admin/control"
-	"github.com/kafka-marshal/marshal/internal/consume/stream"
+	"github.com/kafka-marshal/marshal/internal/consume/reader"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
@@ -91,12 +91,12 @@ func (p *Plan) Compare(ctx context.Context, client *kafka.Client, readCommitted 
 			byKey[e.Key], e.outcome = append(byKey[e.Key], e), extension.ReplayGone // until it is found
 		}
 	}
-	topics := map[string][]stream.Span{}
+	topics := map[string][]reader.Span{}
 	for key, entries := range byKey {
 		spans, known := topics[key.Topic]
 		if !known {
 			var err error
-			if spans, err = stream.Spans(ctx, client, key.Topic, readCommitted); err != nil && !errors.Is(err, kafka.ErrUnknownTopic) {
+			if spans, err = reader.Spans(ctx, client, key.Topic, readCommitted); err != nil && !errors.Is(err, kafka.ErrUnknownTopic) {
 				return err
 			}
 			topics[key.Topic] = spans
@@ -104,12 +104,12 @@ func (p *Plan) Compare(ctx context.Context, client *kafka.Client, readCommitted 
 		if int(key.Partition) >= len(spans) {
 			continue
 		}
-		if err := stream.Measure(ctx, client, spans[key.Partition:][:1]); err != nil {
+		if err := reader.Measure(ctx, client, spans[key.Partition:][:1]); err != nil {
 			return err
 		}
 		span, c := spans[key.Partition], comparison{key: key, waiting: p.waiting, ahead: entries, latest: map[uint64][]*entry{}}
 		span.From = max(span.From, entries[0].Offset)
-		if err := stream.Scan(ctx, client, span, c.visit); err != nil {
+		if err := reader.Scan(ctx, client, span, c.visit); err != nil {
 			return err
 		}
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal/internal/admin/control"
-	"github.com/kafka-marshal/marshal/internal/consume/stream"
+	"github.com/kafka-marshal/marshal/internal/consume/reader"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/run/deadletter"
 	"github.com/kafka-marshal/marshal/internal/testenv"
@@ -69,9 +69,9 @@ func (p *planTest) Contradicts(extension.Letter) bool { return false }
 
 func (p *planTest) backlog() *Backlog {
 	ctx, client := testenv.Within(p.t, testenv.Patience), p.Client()
-	spans, err := stream.Spans(ctx, client, "dead", true)
+	spans, err := reader.Spans(ctx, client, "dead", true)
 	require.NoError(p.t, err)
-	require.NoError(p.t, stream.Measure(ctx, client, spans))
+	require.NoError(p.t, reader.Measure(ctx, client, spans))
 	return &Backlog{Client: client, Group: "g", Spans: spans, Marks: p}
 }
 

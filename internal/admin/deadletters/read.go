@@ -14,7 +14,7 @@ import (
 
 	"github.com/IBM/sarama"
 
-	"github.com/kafka-marshal/marshal/internal/consume/stream"
+	"github.com/kafka-marshal/marshal/internal/consume/reader"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/run/deadletter"
@@ -43,7 +43,7 @@ const minSkip = 1000
 type Backlog struct {
 	Client    *kafka.Client
 	Group     string
-	Spans     []stream.Span // whole partitions of its dead-letter topics, which other groups may share
+	Spans     []reader.Span // whole partitions of its dead-letter topics, which other groups may share
 	Marks     Marks
 	Requested map[extension.LetterID]bool // part of an unfinished replay
 }
@@ -61,7 +61,7 @@ func (b *Backlog) Read(ctx context.Context, visit func(Waiting) bool) error {
 				span.From, previous = resume, resume-1
 			}
 			resume = span.To
-			err := stream.Scan(ctx, b.Client, span, func(m *sarama.ConsumerMessage) bool {
+			err := reader.Scan(ctx, b.Client, span, func(m *sarama.ConsumerMessage) bool {
 				info, ok := deadletter.Parse(m.Headers)
 				if !ok || info.Group != b.Group {
 					return true

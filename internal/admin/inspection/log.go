@@ -10,7 +10,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/records"
 	"github.com/kafka-marshal/marshal/internal/protocol/audit"
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
@@ -29,7 +29,7 @@ type Audited struct {
 	Shard    int32
 	Message  *coordlog.Entry
 	Analysis *audit.Entry
-	Skipped  *batch.Error // if it is set, Message and Analysis are not
+	Skipped  *records.Error // if it is set, Message and Analysis are not
 }
 
 // Audit passes the messages of a group, or of all groups if group is empty, to yield until that
@@ -158,7 +158,7 @@ func (r *logReader) shard(ctx context.Context, s shardRange, yield func(Audited)
 	if err != nil {
 		return err
 	}
-	reader.OnSkip = func(bad *batch.Error) {
+	reader.OnSkip = func(bad *records.Error) {
 		if !r.stopped && bad.Offset < s.end {
 			r.stopped = !yield(Audited{Shard: int32(s.shard), Skipped: bad})
 		}

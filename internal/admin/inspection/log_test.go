@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
-	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/records"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil"
@@ -20,7 +20,7 @@ func newLog(t *testing.T) (*testenv.Broker, Log) {
 	topics, err := client.Topics(testenv.Within(t, testenv.Patience), testenv.Topic)
 	require.NoError(t, err)
 	return b, Log{Client: client, Topic: testenv.Topic, NewReader: func(shard int32) *coordlog.Reader {
-		return coordlog.NewReader(client, testenv.Topic, topics[testenv.Topic].ID, shard, func(bad *batch.Error) { t.Error(bad) })
+		return coordlog.NewReader(client, testenv.Topic, topics[testenv.Topic].ID, shard, func(bad *records.Error) { t.Error(bad) })
 	}}
 }
 

@@ -11,7 +11,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/records"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
@@ -101,7 +101,7 @@ func askLeader(ctx context.Context, client *kafka.Client, broker int32, queries 
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
-	var decoder batch.Reader
+	var decoder records.Reader
 	for bytes, progressed := 0, true; len(queries) > 0 && bytes < timestampBudget && progressed; {
 		parts := make([]kafka.FetchPart, len(queries))
 		for i, q := range queries {
@@ -125,13 +125,13 @@ func askLeader(ctx context.Context, client *kafka.Client, broker int32, queries 
 }
 
 // read applies a response, and reports whether that brought the query further.
-func (q *oldestQuery) read(decoder *batch.Reader, part *kafka.FetchedPart) bool {
+func (q *oldestQuery) read(decoder *records.Reader, part *kafka.FetchedPart) bool {
 	if part.Err != nil {
 		q.failed, q.denied = true, errors.Is(part.Err, kafka.ErrAuthorization)
 		return true
 	}
 	from := q.part.Offset
-	decoder.Reset(part.Records, batch.Options{Topic: q.key.Topic, Partition: q.key.Partition, From: from})
+	decoder.Reset(part.Records, records.Options{Topic: q.key.Topic, Partition: q.key.Partition, From: from})
 	for _, ok := decoder.NextBatch(); ok; _, ok = decoder.NextBatch() {
 		var m sarama.ConsumerMessage
 		if decoder.Record(&m) {

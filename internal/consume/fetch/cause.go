@@ -6,14 +6,14 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/records"
 )
 
 // PublicCause describes a failure for readers outside this process. It uses only fixed texts: a
 // decompressor's error can quote record bytes, and an authentication error credentials.
 func PublicCause(err error) string {
 	for _, known := range []error{
-		batch.ErrMagic, batch.ErrChecksum, batch.ErrCodec, batch.ErrTooLarge, batch.ErrMalformed,
+		records.ErrMagic, records.ErrChecksum, records.ErrCodec, records.ErrTooLarge, records.ErrMalformed,
 	} {
 		if errors.Is(err, known) {
 			return "record batch: " + known.Error()

@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 )
 
 // Config configures a Fetcher. It has no defaults.
@@ -23,7 +23,7 @@ type Config struct {
 	Client   *kafka.Client
 	Clock    clock.Clock
 	Metrics  Metrics
-	Problems *diag.Problems // where the Report callbacks record problems; the Fetcher clears them
+	Problems *problems.Problems // where the Report callbacks record problems; the Fetcher clears them
 	Hooks    Hooks
 
 	// These have the meaning of the public options with the same names.

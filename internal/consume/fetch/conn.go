@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/records"
+	"github.com/kafka-marshal/marshal/internal/problems"
 )
 
 const (
@@ -92,7 +92,7 @@ func (b *broker) use(ctx context.Context, which int, conn *kafka.FetchConn) erro
 		conn.Discard()
 	}()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
-	var decoder batch.Reader
+	var decoder records.Reader
 	var freeAt time.Time
 	for ctx.Err() == nil && !b.takeStale(which) {
 		r, wait := b.pick(which, nil)
@@ -107,7 +107,7 @@ func (b *broker) use(ctx context.Context, which int, conn *kafka.FetchConn) erro
 			wait = min(wait, left)
 		} else {
 			conn.FreeBuffers()
-			decoder.Reset(nil, batch.Options{})
+			decoder.Reset(nil, records.Options{})
 		}
 		b.await(ctx, which, wait)
 	}
@@ -155,7 +155,7 @@ func (b *broker) reportDown(err error) {
 	for _, p := range b.followed() {
 		b.followerFailed(p, err)
 	}
-	var failed diag.PartitionErrors
+	var failed problems.PartitionErrors
 	for _, p := range b.partitions {
 		failed.Add(p.topic, p.id, err)
 	}

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 )
 
 // A partition with inherited ranges stops when a new leader responds, until that leader has said which of
@@ -56,7 +56,7 @@ func (f *Fetcher) askLeaders(ctx context.Context) (unanswered []*Partition, err 
 	asking, queries := f.openQuestions()
 	ctx, cancel := context.WithTimeout(ctx, kafka.IOLimit)
 	defer cancel()
-	var failed diag.PartitionErrors
+	var failed problems.PartitionErrors
 	for i, end := range f.config.Client.EpochEnds(ctx, queries) {
 		p := asking[i]
 		if end.Err != nil {

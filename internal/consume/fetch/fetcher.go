@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 )
 
 const (
@@ -92,11 +92,11 @@ type broker struct {
 	throttleLoggedAt time.Duration // Mono, or 0
 	down             atomic.Bool   // the last attempt on either connection failed
 
-	backoff   [2]kafka.Backoff // owned by each connection's goroutine
-	postponed [2]atomic.Bool   // the connection will not be open soon
-	elections atomic.Int64     // counts the times that it became the leader of a partition
-	early     int              // consecutive responses that came early with nothing; see pace
-	warnings  diag.Problems    // rate-limits warnings that do not affect Healthy
+	backoff   [2]kafka.Backoff  // owned by each connection's goroutine
+	postponed [2]atomic.Bool    // the connection will not be open soon
+	elections atomic.Int64      // counts the times that it became the leader of a partition
+	early     int               // consecutive responses that came early with nothing; see pace
+	warnings  problems.Problems // rate-limits warnings that do not affect Healthy
 }
 
 const (
@@ -276,7 +276,7 @@ func (b *broker) throttle(d time.Duration) {
 	f := b.f
 	now := f.config.Clock.Mono()
 	b.pausedUntil = max(b.pausedUntil, now+min(d, maxThrottle))
-	if b.throttleLoggedAt == 0 || now-b.throttleLoggedAt >= diag.RemindEvery {
+	if b.throttleLoggedAt == 0 || now-b.throttleLoggedAt >= problems.RemindEvery {
 		b.throttleLoggedAt = now
 		f.config.Hooks.Info(fmt.Sprintf("broker %d is throttling fetches for %v; check the quotas of the user and the client.id", b.id, d))
 	}

@@ -9,8 +9,8 @@ import (
 	"github.com/IBM/sarama"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 )
 
 // suspectOffset is an offset that the leader rejected, with no successful fetch since.
@@ -112,7 +112,7 @@ func (f *Fetcher) checkOffsets(ctx context.Context) error {
 	}
 	client := f.config.Client
 	offsets := client.Offsets(ctx, queries)
-	var failed diag.PartitionErrors
+	var failed problems.PartitionErrors
 	for i, s := range suspects {
 		own := offsets[i*len(bounds):]
 		start, end, latest := own[0], own[1], own[len(bounds)-1]

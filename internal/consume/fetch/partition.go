@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/records"
 	"github.com/kafka-marshal/marshal/internal/protocol/progress"
 	"github.com/kafka-marshal/marshal/internal/window"
 )
@@ -58,7 +58,7 @@ type Partition struct {
 
 // Batch is a fetched record batch. It is not decoded until Take, so it costs only its bytes.
 type Batch struct {
-	batch.Cursor
+	records.Cursor
 	bytes   int
 	started bool
 	horizon int64
@@ -149,7 +149,7 @@ func (p *Partition) take(limit, maxBytes int, decode Decoder) (freed bool) {
 
 // Preload queues the decoder's current batch as if it had been fetched, so that delivery can be
 // measured without a broker.
-func (p *Partition) Preload(decoder *batch.Reader) bool {
+func (p *Partition) Preload(decoder *records.Reader) bool {
 	in := appender{p: p, next: p.Status().Next}
 	bytes := decoder.Size() + batchOverhead
 	return in.put(&Batch{Cursor: decoder.Detach(), bytes: bytes}, decoder.Next(), decoder.LastEpoch())

@@ -7,7 +7,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/records"
 )
 
 // request is one Fetch request in flight.
@@ -73,7 +73,7 @@ type projection struct {
 }
 
 // serve sends requests while there is something to fetch.
-func (b *broker) serve(which int, conn *kafka.FetchConn, decoder *batch.Reader, r *request) error {
+func (b *broker) serve(which int, conn *kafka.FetchConn, decoder *records.Reader, r *request) error {
 	err := conn.Send(r.wire, r.wait)
 	for err == nil && r != nil {
 		if which == longPoll && r.partial {
@@ -92,7 +92,7 @@ func (b *broker) serve(which int, conn *kafka.FetchConn, decoder *batch.Reader, 
 //
 // A large response is queued after the next request is sent, so that the broker works meanwhile. A
 // small one is queued first, because that takes less time than sending.
-func (b *broker) receive(conn *kafka.FetchConn, decoder *batch.Reader, r *request) (*request, error) {
+func (b *broker) receive(conn *kafka.FetchConn, decoder *records.Reader, r *request) (*request, error) {
 	for {
 		response, err := conn.Receive()
 		if err != nil {

@@ -11,7 +11,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/records"
 )
 
 // openOwner always wants messages. Any other call panics.
@@ -56,7 +56,7 @@ func TestRequestGrowsForOversizedBatch(t *testing.T) {
 		r, _ := b.pick(longPoll, nil)
 		require.NotNil(t, r)
 		require.Empty(t, part.Records)
-		b.deliver(&batch.Reader{}, &r.parts[0], &part, bytes)
+		b.deliver(&records.Reader{}, &r.parts[0], &part, bytes)
 		b.release(longPoll, r, nil)
 		b.rotation[longPoll] = 0 // the same again
 		return r.wire[0].MaxBytes

@@ -10,7 +10,7 @@ import (
 	"github.com/IBM/sarama"
 
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/records"
 )
 
 const (
@@ -106,8 +106,8 @@ func (p *Partition) pick(part *kafka.FetchedPart, offsets []int64, each func(*sa
 		}
 		p.fetcher.Wake(p)
 	}()
-	var decoder batch.Reader
-	decoder.Reset(part.Records, batch.Options{
+	var decoder records.Reader
+	decoder.Reset(part.Records, records.Options{
 		Topic: p.topic, Partition: p.id, From: offsets[0], ReadCommitted: p.fetcher.config.ReadCommitted, Aborted: part.Aborted,
 		MaxBatchBytes: p.fetcher.config.MaxBatchBytes,
 	})

@@ -6,11 +6,11 @@ import (
 	"unsafe"
 
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/records"
 )
 
 // deliverAll queues a response. order has the request part for each of its parts.
-func (b *broker) deliverAll(decoder *batch.Reader, order []*requestPart, response *kafka.FetchResponse) {
+func (b *broker) deliverAll(decoder *records.Reader, order []*requestPart, response *kafka.FetchResponse) {
 	messages := 0
 	for i, a := range order {
 		b.deliver(decoder, a, &response.Parts[i], response.Bytes)
@@ -28,7 +28,7 @@ func (b *broker) deliverAll(decoder *batch.Reader, order []*requestPart, respons
 
 // deliver queues one partition's part of a response, or handles its error. bytes is the size of the
 // whole response.
-func (b *broker) deliver(decoder *batch.Reader, a *requestPart, part *kafka.FetchedPart, bytes int) {
+func (b *broker) deliver(decoder *records.Reader, a *requestPart, part *kafka.FetchedPart, bytes int) {
 	f, p := b.f, a.p
 	switch {
 	case a.obsolete():
@@ -38,7 +38,7 @@ func (b *broker) deliver(decoder *batch.Reader, a *requestPart, part *kafka.Fetc
 		return
 	}
 	end, fetched := b.f.readableEnd(part), part.Size()
-	decoder.Reset(part.Records, batch.Options{
+	decoder.Reset(part.Records, records.Options{
 		Topic: p.topic, Partition: p.id, From: a.offset, ReadCommitted: f.config.ReadCommitted, Aborted: part.Aborted,
 		MaxBatchBytes: f.config.MaxBatchBytes, Leading: part.Batches, Copy: true,
 	})
@@ -71,7 +71,7 @@ func (b *broker) deliver(decoder *batch.Reader, a *requestPart, part *kafka.Fetc
 	}
 	in.skipFinished(a.offset)
 	a.messages = in.count
-	bad, broken := errors.AsType[*batch.Error](decoder.Err())
+	bad, broken := errors.AsType[*records.Error](decoder.Err())
 	if broken && in.passExcluded(max(bad.Offset, in.next)) {
 		b.succeeded(p, in.bytes, fetched)
 		return

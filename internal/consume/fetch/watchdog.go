@@ -8,8 +8,8 @@ import (
 
 	"github.com/IBM/sarama"
 
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 )
 
 // A partition can fall silent without any error: responses omit it or report no new records
@@ -113,9 +113,9 @@ func (f *Fetcher) watchEnds(ctx context.Context) {
 				stale = append(stale, p)
 			}
 		}
-		report := f.reporter("lag", "cannot read end offsets", diag.ReportEvery+f.config.LagInterval)
+		report := f.reporter("lag", "cannot read end offsets", problems.ReportEvery+f.config.LagInterval)
 		attempt, cancel := context.WithTimeout(kafka.OnDelay(ctx, report), f.config.Client.RequestTimeout())
-		var failed diag.PartitionErrors
+		var failed problems.PartitionErrors
 		for _, p := range f.ReadEnds(attempt, stale, &failed) {
 			f.checkSilence(p)
 		}
@@ -130,7 +130,7 @@ func (f *Fetcher) watchEnds(ctx context.Context) {
 
 // ReadEnds updates the start and end offsets of parts from their leaders. It returns the partitions
 // that succeeded and adds the others to failed.
-func (f *Fetcher) ReadEnds(ctx context.Context, parts []*Partition, failed *diag.PartitionErrors) (reported []*Partition) {
+func (f *Fetcher) ReadEnds(ctx context.Context, parts []*Partition, failed *problems.PartitionErrors) (reported []*Partition) {
 	if len(parts) == 0 {
 		return nil
 	}

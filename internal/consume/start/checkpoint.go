@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/consume/offsets"
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/consume/offsetrules"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/progress"
@@ -59,7 +59,7 @@ func (c *Starter) loadCheckpoints(ctx context.Context, starts []*start) (loaded 
 		}
 	}
 	c.verifyCheckpoints(ctx, found)
-	var failed diag.PartitionErrors
+	var failed problems.PartitionErrors
 	for _, l := range loads {
 		if failed.Add(l.Key.Topic, l.Key.Partition, l.err); l.err == nil {
 			loaded = append(loaded, l.start)
@@ -93,7 +93,7 @@ func (c *Starter) fetchCheckpoints(ctx context.Context, starts []*start) ([]*loa
 			l.found = &found
 		} else {
 			c.offsetChanged(s, stored[i].Offset, fmt.Sprintf("ignoring offset %d of %s in group %s: %v; outputs may be repeated",
-				stored[i].Offset, diag.KeyName(s.Key), txn.Group(c.config.Store.GroupID), err))
+				stored[i].Offset, problems.KeyName(s.Key), txn.Group(c.config.Store.GroupID), err))
 		}
 	}
 	return loads, nil
@@ -121,7 +121,7 @@ func (c *Starter) gatherFacts(ctx context.Context, loads []*load) {
 	}
 	_ = c.config.Store.Fetch(ctx, ordinary) // each offset has its own error
 	for i, l := range earlier {
-		l.facts.Token, l.err = offsets.TokenOf(ordinary[i].Metadata), ordinary[i].Err
+		l.facts.Token, l.err = offsetrules.TokenOf(ordinary[i].Metadata), ordinary[i].Err
 	}
 }
 
@@ -175,7 +175,7 @@ func (c *Starter) applyCheckpoint(s *start, at *Position) {
 	if s.unproven != nil && !usual.Includes(*s.unproven) {
 		c.offsetChanged(s, at.Next, fmt.Sprintf("starting %s at offset %d, although outputs were committed up to offset %d: the record of "+
 			"seeks was lost with the group's history or in an older release's snapshot, and one may have followed; those outputs are repeated",
-			diag.KeyName(s.Key), at.Next, s.unproven.End()))
+			problems.KeyName(s.Key), at.Next, s.unproven.End()))
 	}
 	if s.checkpoint == nil {
 		return

@@ -9,8 +9,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
-	"github.com/kafka-marshal/marshal/internal/consume/commit/committest"
 	"github.com/kafka-marshal/marshal/internal/consume/fetch"
+	"github.com/kafka-marshal/marshal/internal/consume/groupoffsets/offsetstest"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
@@ -27,7 +27,7 @@ type onceFake struct {
 }
 
 func newOnceFake() *onceFake {
-	return &onceFake{fake: &fake{group: committest.NewGroup(), leaderEpoch: 1}, stored: kafka.Committed{Offset: -1}}
+	return &onceFake{fake: &fake{group: offsetstest.NewGroup(), leaderEpoch: 1}, stored: kafka.Committed{Offset: -1}}
 }
 
 func (f *onceFake) commit(id lease.TopicID, next int64, ranges ...window.Range) {

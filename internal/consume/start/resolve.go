@@ -9,11 +9,11 @@ import (
 	"github.com/IBM/sarama"
 	"github.com/sirupsen/logrus"
 
-	"github.com/kafka-marshal/marshal/internal/consume/commit"
-	"github.com/kafka-marshal/marshal/internal/consume/offsets"
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/consume/groupoffsets"
+	"github.com/kafka-marshal/marshal/internal/consume/offsetrules"
 	"github.com/kafka-marshal/marshal/internal/event"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
@@ -73,7 +73,7 @@ func (c *Starter) confirm(ctx context.Context, s *start, asked map[string]error)
 	return err
 }
 
-// startFromKafka asks the group's coordinator about partitions, and does what offsets.Decide says.
+// startFromKafka asks the group's coordinator about partitions, and does what offsetrules.Decide says.
 func (c *Starter) startFromKafka(ctx context.Context, starts []*start) error {
 	partitions := make([]kafka.Committed, len(starts))
 	for i, s := range starts {
@@ -85,7 +85,7 @@ func (c *Starter) startFromKafka(ctx context.Context, starts []*start) error {
 		return fmt.Errorf("committed offsets: %w", err)
 	}
 	c.overlookPending(ctx, starts, g)
-	var failed diag.PartitionErrors
+	var failed problems.PartitionErrors
 	var resumed, fresh []*start
 	standby := map[string]string{}
 	restarting := map[Claim]bool{} // by a Seek; none of their partitions starts before that
@@ -99,20 +99,20 @@ func (c *Starter) startFromKafka(ctx context.Context, starts []*start) error {
 			failed.Add(stored.Topic, stored.Partition, stored.Err)
 			continue
 		}
-		decision := offsets.Decide(facts)
-		if s.checkpoint != nil && decision.Action == offsets.UsePolicy {
-			decision.Action, decision.Offset = offsets.Resume, s.checkpoint.Next
+		decision := offsetrules.Decide(facts)
+		if s.checkpoint != nil && decision.Action == offsetrules.UsePolicy {
+			decision.Action, decision.Offset = offsetrules.Resume, s.checkpoint.Next
 		}
-		s.stray, s.warning = commit.StrayOf(stored, facts.Origin, members), startWarning(facts, decision)
+		s.stray, s.warning = groupoffsets.StrayOf(stored, facts.Origin, members), startWarning(facts, decision)
 		switch decision.Action {
-		case offsets.StandBy:
+		case offsetrules.StandBy:
 			standby[stored.Topic] = name
-		case offsets.Adopt:
+		case offsetrules.Adopt:
 			restarting[s.Claim] = true
 			c.adopt(s, decision.Offset)
-		case offsets.UsePolicy:
+		case offsetrules.UsePolicy:
 			fresh = append(fresh, s)
-		case offsets.Resume:
+		case offsetrules.Resume:
 			s.next, s.reached = decision.Offset, max(s.reached, decision.LeaderEpoch+1)
 			resumed = append(resumed, s)
 		}
@@ -123,8 +123,8 @@ func (c *Starter) startFromKafka(ctx context.Context, starts []*start) error {
 		c.resumeAll(ctx, slices.DeleteFunc(resumed, restarts)), c.startFresh(ctx, slices.DeleteFunc(fresh, restarts)))
 }
 
-func (c *Starter) factsOf(s *start, stored *kafka.Committed, members offsets.Members) offsets.Facts {
-	facts := offsets.Facts{
+func (c *Starter) factsOf(s *start, stored *kafka.Committed, members offsetrules.Members) offsetrules.Facts {
+	facts := offsetrules.Facts{
 		Progress: s.next, Sought: s.Sought, Incumbent: s.incumbent || c.consumed[stored.Topic], Orphaned: s.orphaned, Stray: s.stray,
 		Origin: c.config.Store.OriginOf(stored, s.TopicID), Committed: stored.Offset, LeaderEpoch: stored.Reached - 1,
 		Members: members, HasRanges: s.hasRanges, AtEnd: c.config.Host.StartTime(s.Key) == sarama.OffsetNewest,
@@ -137,7 +137,7 @@ func (c *Starter) factsOf(s *start, stored *kafka.Committed, members offsets.Mem
 
 // overlookPending puts the last committed offset into g for each partition whose pending offset would be
 // ignored anyway. A stray client's open transaction thus delays no takeover and no seek.
-func (c *Starter) overlookPending(ctx context.Context, starts []*start, g commit.KafkaGroup) {
+func (c *Starter) overlookPending(ctx context.Context, starts []*start, g groupoffsets.KafkaGroup) {
 	var indexes []int
 	var last []kafka.Committed
 	for i, s := range starts {
@@ -159,18 +159,18 @@ func (c *Starter) overlookPending(ctx context.Context, starts []*start, g commit
 }
 
 // startWarning explains a start that an operator may not expect, or returns "".
-func startWarning(f offsets.Facts, decision offsets.Start) string {
+func startWarning(f offsetrules.Facts, decision offsetrules.Start) string {
 	switch {
-	case decision.Ignored && f.Members == offsets.NoMembers && f.Stray != nil && !f.Stray.Member && f.Stray.Offset == f.Committed:
+	case decision.Ignored && f.Members == offsetrules.NoMembers && f.Stray != nil && !f.Stray.Member && f.Stray.Offset == f.Committed:
 		// No other client was seen. A broker that refuses Marshal's commits keeps any offset for ever.
 		return fmt.Sprintf("ignoring Kafka's offset %d, which an earlier owner could not overwrite; "+
 			"use `marshal seek` if the group should start there", f.Committed)
 	case decision.Ignored:
 		return fmt.Sprintf("ignoring offset %d, which another client committed under this group id; "+
 			"use `marshal seek` if the group should start there", f.Committed)
-	case f.Origin == offsets.DeletedTopic && decision.Action == offsets.UsePolicy:
+	case f.Origin == offsetrules.DeletedTopic && decision.Action == offsetrules.UsePolicy:
 		return fmt.Sprintf("ignoring offset %d, which was committed for another topic ID: the topic was re-created", f.Committed)
-	case f.Origin == offsets.Mirrored && f.Progress == lease.NoProgress:
+	case f.Origin == offsetrules.Mirrored && f.Progress == lease.NoProgress:
 		return "this offset was mirrored from another cluster; its fencing tokens are unrelated to this cluster's"
 	}
 	return ""
@@ -208,19 +208,19 @@ func (c *Starter) adopt(s *start, offset int64) {
 // recorded if Kafka refuses that, so that the next owner does not take it for a reset.
 func (c *Starter) resumeAll(ctx context.Context, starts []*start) error {
 	var contested []*start
-	var commits []commit.Offset
+	var commits []groupoffsets.Offset
 	for _, s := range starts {
 		if s.stray == nil {
 			c.beginResolved(s)
 			continue
 		}
 		contested = append(contested, s)
-		commits = append(commits, commit.Offset{Stray: s.stray, Committed: kafka.Committed{
+		commits = append(commits, groupoffsets.Offset{Stray: s.stray, Committed: kafka.Committed{
 			Topic: s.Key.Topic, Partition: s.Key.Partition, Offset: s.next, Reached: s.reached, Metadata: c.config.Store.Metadata(s.TopicID, s.Token),
 		}})
 	}
 	_ = c.config.Store.Commit(ctx, commits) // each commit has its own error
-	var failed diag.PartitionErrors
+	var failed problems.PartitionErrors
 	for i, s := range contested {
 		if err := commits[i].Err; err != nil && !errors.Is(err, kafka.ErrUnknownMember) {
 			c.reportUnauthorized(contested[i:i+1], err)
@@ -257,7 +257,7 @@ func (c *Starter) startFresh(ctx context.Context, starts []*start) error {
 	for i, s := range starts {
 		queries[i] = kafka.OffsetQuery{Topic: s.Key.Topic, Partition: s.Key.Partition, At: c.config.Host.StartTime(s.Key), ReadCommitted: c.config.ReadCommitted}
 	}
-	var failed diag.PartitionErrors
+	var failed problems.PartitionErrors
 	begun := map[string][]int32{}
 	for i, result := range c.config.Client.OffsetsOrEnd(ctx, queries) {
 		s := starts[i]
@@ -278,7 +278,7 @@ func (c *Starter) startFresh(ctx context.Context, starts []*start) error {
 // expired looks the same as a new one.
 func (c *Starter) logFreshStarts(byTopic map[string][]int32) {
 	if len(byTopic) > 0 {
-		c.config.Reporter.Log(logrus.InfoLevel, "no committed offset for "+diag.PartitionNames(byTopic)+"; starting at StartOffset")
+		c.config.Reporter.Log(logrus.InfoLevel, "no committed offset for "+problems.PartitionNames(byTopic)+"; starting at StartOffset")
 	}
 }
 

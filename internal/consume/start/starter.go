@@ -3,7 +3,7 @@
 // Its inputs are the coordination topic, the previous claim in this process, Kafka's committed offsets
 // and the start policy. A partition that was handed over starts without any request, in
 // [Starter.RunStarter]. All others go through [Starter.RunResolver], which gathers the facts for
-// offsets.Decide and carries out its decision. Read starter.go first, and then resolve.go.
+// offsetrules.Decide and carries out its decision. Read starter.go first, and then resolve.go.
 // With ExactlyOnce every partition goes through the resolver, and checkpoint.go adds one more input.
 package start
 
@@ -14,11 +14,11 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
-	"github.com/kafka-marshal/marshal/internal/consume/commit"
 	"github.com/kafka-marshal/marshal/internal/consume/fetch"
-	"github.com/kafka-marshal/marshal/internal/diag"
+	"github.com/kafka-marshal/marshal/internal/consume/groupoffsets"
 	"github.com/kafka-marshal/marshal/internal/event"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/progress"
@@ -51,7 +51,7 @@ type Claim interface {
 	// Carried returns where the previous claim in this process left a partition. The caller holds the
 	// group lock.
 	Carried(partition int32) (Position, bool)
-	// Orphaned is as in offsets.Facts. The caller holds the group lock.
+	// Orphaned is as in offsetrules.Facts. The caller holds the group lock.
 	Orphaned() bool
 	// Begin starts a partition, unless it has started already. unrecorded means that the coordination
 	// topic has no offset for it, so the next owner would use the start policy.
@@ -86,7 +86,7 @@ type Position struct {
 type Config struct {
 	Client   Client
 	Host     Host
-	Store    *commit.Store // also gives access to the coordination topic
+	Store    *groupoffsets.Store // also gives access to the coordination topic
 	Reporter event.Reporter
 
 	ExactlyOnce bool
@@ -102,10 +102,10 @@ const ProblemKey = "start"
 // Starter starts the partitions of one consumer. It is safe for concurrent use.
 type Starter struct {
 	config   Config
-	starts   chan struct{}   // wakes the starter
-	resolves chan struct{}   // wakes the resolver
-	consumed map[string]bool // topics of which the resolver has started a partition; owned by it
-	notices  diag.Limiter    // limits the warnings about standing by
+	starts   chan struct{}    // wakes the starter
+	resolves chan struct{}    // wakes the resolver
+	consumed map[string]bool  // topics of which the resolver has started a partition; owned by it
+	notices  problems.Limiter // limits the warnings about standing by
 
 	mu      sync.Mutex        // may be taken under any other lock
 	standby map[string]string // by topic, a group member that the resolver waits for; only it writes
@@ -129,8 +129,8 @@ type start struct {
 	recreated  bool // the group's offset is for an earlier topic of the same name
 
 	finished  fetch.Finished // by earlier owners
-	hasRanges bool           // see offsets.Facts
-	incumbent bool           // see offsets.Facts
+	hasRanges bool           // see offsetrules.Facts
+	incumbent bool           // see offsetrules.Facts
 	orphaned  bool
 	stray     *extension.Stray // as recorded in the coordination topic, and later as seen in Kafka
 	warning   string           // logged when it starts

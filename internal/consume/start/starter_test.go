@@ -13,9 +13,9 @@ import (
 	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
 
-	"github.com/kafka-marshal/marshal/internal/consume/commit"
-	"github.com/kafka-marshal/marshal/internal/consume/commit/committest"
 	"github.com/kafka-marshal/marshal/internal/consume/fetch"
+	"github.com/kafka-marshal/marshal/internal/consume/groupoffsets"
+	"github.com/kafka-marshal/marshal/internal/consume/groupoffsets/offsetstest"
 	"github.com/kafka-marshal/marshal/internal/event/eventtest"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
@@ -34,8 +34,8 @@ const policyOffset = 3
 
 // fake is the Host, the Client and the Claim of t/0.
 type fake struct {
-	kafka   committest.Coordinator
-	group   *committest.Group
+	kafka   offsetstest.Coordinator
+	group   *offsetstest.Group
 	reports eventtest.Recorder
 
 	// set before run
@@ -115,8 +115,8 @@ func (*fake) OffsetsOrEnd(context.Context, []kafka.OffsetQuery) []kafka.OffsetRe
 	return []kafka.OffsetResult{{Offset: policyOffset}}
 }
 
-func (f *fake) store() *commit.Store {
-	return &commit.Store{Client: &f.kafka, Group: f.group, Reporter: &f.reports, GroupID: "g", ClientID: "a"}
+func (f *fake) store() *groupoffsets.Store {
+	return &groupoffsets.Store{Client: &f.kafka, Group: f.group, Reporter: &f.reports, GroupID: "g", ClientID: "a"}
 }
 
 func (f *fake) run(t *testing.T) *Starter {
@@ -170,7 +170,7 @@ func TestWhereAPartitionStarts(t *testing.T) {
 		}, result{begun: true, next: 10, finished: fetch.Finished{Ranges: ranges, LeaderEpoch: 1}}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			f := &fake{group: committest.NewGroup()}
+			f := &fake{group: offsetstest.NewGroup()}
 			test.given(f)
 			f.run(t)
 			assert.Equal(t, test.want, f.outcome(), name)
@@ -180,7 +180,7 @@ func TestWhereAPartitionStarts(t *testing.T) {
 
 func TestNothingStartsUntilKafkasOffsetIsKnown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := &fake{group: committest.NewGroup()}
+		f := &fake{group: offsetstest.NewGroup()}
 		f.group.Claim(key, topicID, 10, "")
 		f.kafka.Fail(io.EOF)
 		f.run(t)
@@ -197,7 +197,7 @@ func TestNothingStartsUntilKafkasOffsetIsKnown(t *testing.T) {
 
 func TestAWorkerStandsByUntilTheConsumerGroupHasLeft(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := &fake{group: committest.NewGroup()}
+		f := &fake{group: offsetstest.NewGroup()}
 		f.kafka.SetMembers(kafka.GroupMember{ClientID: "old", Host: "h", Topics: []string{"t"}})
 		s := f.run(t)
 		assert.Zero(t, f.outcome())

@@ -4,8 +4,8 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/kafka-marshal/marshal/internal/consume/commit"
-	"github.com/kafka-marshal/marshal/internal/consume/offsets"
+	"github.com/kafka-marshal/marshal/internal/consume/groupoffsets"
+	"github.com/kafka-marshal/marshal/internal/consume/offsetrules"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
@@ -36,7 +36,7 @@ func (c *Set) Interests(initial bool) (interests []lease.TopicInterest) {
 // CountInitialPartitions finds how many partitions each topic had when the group first ran. It uses
 // the members' subscriptions, then the group's offsets, then the current count. It must be called
 // after Load, and before the Set is shared.
-func (c *Set) CountInitialPartitions(ctx context.Context, store *commit.Store) error {
+func (c *Set) CountInitialPartitions(ctx context.Context, store *groupoffsets.Store) error {
 	counts := c.initialPartitions
 	c.config.Host.Update(func(g Group) { c.countsOfTheGroup(g, counts) })
 	var committed []kafka.Committed
@@ -53,13 +53,13 @@ func (c *Set) CountInitialPartitions(ctx context.Context, store *commit.Store) e
 	if err := store.Fetch(ctx, committed); err != nil {
 		return fmt.Errorf("marshal: cannot get the group's committed offsets: %w", err)
 	}
-	origins := map[string][]offsets.Origin{}
+	origins := map[string][]offsetrules.Origin{}
 	for i := range committed {
 		name := committed[i].Topic
 		origins[name] = append(origins[name], store.OriginOf(&committed[i], c.metadata[name].ID))
 	}
 	for name := range origins {
-		counts[name] = offsets.InitialPartitions(origins[name])
+		counts[name] = offsetrules.InitialPartitions(origins[name])
 	}
 	return nil
 }

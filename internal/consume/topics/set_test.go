@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/kafka-marshal/marshal/internal/consume/commit"
-	"github.com/kafka-marshal/marshal/internal/consume/commit/committest"
+	"github.com/kafka-marshal/marshal/internal/consume/groupoffsets"
+	"github.com/kafka-marshal/marshal/internal/consume/groupoffsets/offsetstest"
 	"github.com/kafka-marshal/marshal/internal/event/eventtest"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
@@ -26,7 +26,7 @@ const watchInterval = 10 * time.Second
 // fake is the Client, the Host and the Group of a Set.
 type fake struct {
 	reports eventtest.Recorder
-	group   *committest.Group
+	group   *offsetstest.Group
 
 	mu       sync.Mutex // also serves as the group lock
 	cluster  map[string]kafka.Topic
@@ -36,7 +36,7 @@ type fake struct {
 	recreated, failed []string // only for tests without WatchPattern
 }
 
-func newFake() *fake { return &fake{group: committest.NewGroup(), cluster: map[string]kafka.Topic{}} }
+func newFake() *fake { return &fake{group: offsetstest.NewGroup(), cluster: map[string]kafka.Topic{}} }
 
 func (f *fake) create(name string, id byte, partitions int) {
 	f.mu.Lock()
@@ -188,11 +188,11 @@ func TestALargeClusterIsListedRarelyUnlessAPeerFindsAMatch(t *testing.T) {
 
 func TestInitialPartitionsComeFromMembersThenOffsetsThenMetadata(t *testing.T) {
 	f := newFake()
-	f.group = committest.NewGroup(lease.Interest{Weight: 1, Topics: []lease.TopicInterest{{Topic: "told", Partitions: 4, New: 1 + 1}}})
+	f.group = offsetstest.NewGroup(lease.Interest{Weight: 1, Topics: []lease.TopicInterest{{Topic: "told", Partitions: 4, New: 1 + 1}}})
 	f.group.Claim(lease.Key{Topic: "recorded", Partition: 1}, lease.TopicID{1}, 5, "")
 	f.group.Claim(lease.Key{Topic: "recreated"}, lease.TopicID{9}, 5, "")
-	var coordinator committest.Coordinator
-	store := &commit.Store{Client: &coordinator}
+	var coordinator offsetstest.Coordinator
+	store := &groupoffsets.Store{Client: &coordinator}
 	coordinator.Set(kafka.Committed{Topic: "committed", Partition: 2, Offset: 5, Metadata: store.Metadata(lease.TopicID{1}, 1)})
 	want := map[string]int32{"told": 1, "recorded": 2, "recreated": 0, "committed": 3, "unread": 4}
 	for name := range want {

@@ -12,7 +12,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/records"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
@@ -49,7 +49,7 @@ type Reader struct {
 	// consecutive failures. If it returns an error, the read ends with that error.
 	OnRetry func(err error, failing time.Duration) error
 	// OnSkip is called for an intact batch that cannot be decoded, which no member can have written.
-	OnSkip func(*batch.Error)
+	OnSkip func(*records.Error)
 
 	client *kafka.Client
 	topic  string
@@ -64,7 +64,7 @@ type Reader struct {
 	idle          kafka.Backoff // after empty responses that came early
 	stalls        int           // consecutive responses that ended in ErrNoRecords
 
-	batches batch.Reader
+	batches records.Reader
 	message sarama.ConsumerMessage
 	next    int64 // the next offset to read
 	end     int64 // the highest high watermark seen since the last seek
@@ -84,7 +84,7 @@ type Entry struct {
 }
 
 // NewReader returns a reader at offset 0 of a shard. It connects when it is first used.
-func NewReader(client *kafka.Client, topic string, topicID lease.TopicID, shard int32, onSkip func(*batch.Error)) *Reader {
+func NewReader(client *kafka.Client, topic string, topicID lease.TopicID, shard int32, onSkip func(*records.Error)) *Reader {
 	return &Reader{
 		TopicID: topicID, MinBytes: 1, OnRetry: LimitRetries, OnSkip: onSkip,
 		client: client, topic: topic, shard: shard, epoch: -1, metadataLimit: metadataTimeout,
@@ -323,7 +323,7 @@ func (r *Reader) handle(ctx context.Context, p *kafka.FetchedPart, each func(*En
 }
 
 func (r *Reader) resetBatches(raw []byte, from int64) {
-	r.batches.Reset(raw, batch.Options{Topic: r.topic, Partition: r.shard, From: from, MaxBatchBytes: MaxBatchBytes})
+	r.batches.Reset(raw, records.Options{Topic: r.topic, Partition: r.shard, From: from, MaxBatchBytes: MaxBatchBytes})
 }
 
 // decode passes the records of raw to each and advances the position.
@@ -345,11 +345,11 @@ func (r *Reader) decode(raw []byte, each func(*Entry)) error {
 	if r.batches.Next() > r.next {
 		r.next, r.epoch = r.batches.Next(), max(r.epoch, r.batches.LastEpoch())
 	}
-	bad, failed := errors.AsType[*batch.Error](r.batches.Err())
+	bad, failed := errors.AsType[*records.Error](r.batches.Err())
 	if !failed {
 		return nil
 	}
-	if errors.Is(bad, batch.ErrCodec) || !intactUpTo(raw, bad.Offset) { // other members may have applied it
+	if errors.Is(bad, records.ErrCodec) || !intactUpTo(raw, bad.Offset) { // other members may have applied it
 		return r.corrupt(bad)
 	}
 	r.OnSkip(bad)

@@ -13,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/records"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -30,7 +30,7 @@ func newTestReader(t *testing.T) (*Reader, *testutil.Cluster) {
 	t.Cleanup(func() { assert.NoError(t, client.Close()) })
 	topics, err := client.Topics(t.Context(), testTopic)
 	require.NoError(t, err)
-	r := NewReader(client, testTopic, topics[testTopic].ID, 0, func(bad *batch.Error) { t.Error(bad) })
+	r := NewReader(client, testTopic, topics[testTopic].ID, 0, func(bad *records.Error) { t.Error(bad) })
 	t.Cleanup(r.Close)
 	return r, broker
 }

@@ -10,9 +10,9 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/event"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/wire"
@@ -30,7 +30,7 @@ type baseSearch struct {
 	oldest  *coordlog.Entry  // the timestamp of its first record; nil if it is empty
 	kept    coordlog.Backlog // the group's records
 	warned  error            // the last unusable snapshot that was logged
-	repeats diag.Limiter
+	repeats problems.Limiter
 }
 
 // findBase searches for a base below end, further and further back, down to the log's start.
@@ -134,7 +134,7 @@ func (f *baseSearch) explainWait(now time.Time) string {
 
 // warnOfSnapshot logs a snapshot that could not be used, at most once a minute for each cause.
 func (g *Group) warnOfSnapshot(f *baseSearch) {
-	if err := f.scan.Err(); err != nil && err != f.warned && f.repeats.Allow(diag.CauseOf(err), time.Now()) {
+	if err := f.scan.Err(); err != nil && err != f.warned && f.repeats.Allow(problems.CauseOf(err), time.Now()) {
 		f.warned = err
 		g.mu.Lock()
 		defer g.mu.Unlock()

@@ -15,10 +15,10 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/event"
 	"github.com/kafka-marshal/marshal/internal/instant"
-	"github.com/kafka-marshal/marshal/internal/kafka/batch"
+	"github.com/kafka-marshal/marshal/internal/kafka/records"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/wire"
@@ -69,8 +69,8 @@ type env struct {
 
 var shard = lease.ShardOf(testenv.Group)
 
-func newLogger(t *testing.T) *diag.AsyncLogger {
-	logger := diag.NewAsyncLogger(testutil.Logger(t))
+func newLogger(t *testing.T) *problems.AsyncLogger {
+	logger := problems.NewAsyncLogger(testutil.Logger(t))
 	t.Cleanup(logger.Close)
 	return logger
 }
@@ -85,7 +85,7 @@ func newEnv(t *testing.T) *env {
 	f := New(t.Context(), Config{
 		Client: client, Clock: clock.New(), Logger: newLogger(t), Topic: testenv.Topic, TopicID: id, Heartbeat: time.Second,
 		NewReader: func(shard int32) *coordlog.Reader {
-			return coordlog.NewReader(client, testenv.Topic, id, shard, func(bad *batch.Error) { t.Error(bad) })
+			return coordlog.NewReader(client, testenv.Topic, id, shard, func(bad *records.Error) { t.Error(bad) })
 		},
 		NewListener:      func(*Group) Listener { return new(fakeListener) },
 		ErrUpgradeNeeded: errUpgrade,

@@ -23,8 +23,8 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
@@ -32,8 +32,8 @@ import (
 type Config struct {
 	Client    *kafka.Client
 	Clock     clock.Clock
-	Logger    *diag.AsyncLogger // for what concerns a whole shard
-	Topic     string            // the coordination topic
+	Logger    *problems.AsyncLogger // for what concerns a whole shard
+	Topic     string                // the coordination topic
 	TopicID   lease.TopicID
 	Heartbeat time.Duration // the local members' heartbeat interval
 

@@ -11,10 +11,10 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/event"
 	"github.com/kafka-marshal/marshal/internal/instant"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/wire"
@@ -55,15 +55,15 @@ type Group struct {
 	backlog    coordlog.Backlog
 	reading    coordlog.Decoder
 	events     []lease.Event
-	unreadable string       // why an observer cannot replay the group
-	wrong      int64        // snapshots that differ from the world state
-	repeats    diag.Limiter // limits the reports of those
+	unreadable string           // why an observer cannot replay the group
+	wrong      int64            // snapshots that differ from the world state
+	repeats    problems.Limiter // limits the reports of those
 
 	rejoinAfter  time.Duration // monotonic; when the leases from before a log change have expired
 	recheckAfter time.Duration // monotonic; limits rechecks, which any writer can trigger
 
 	replaying chan struct{} // a semaphore, held during a replay
-	problems  diag.Problems
+	problems  problems.Problems
 }
 
 // Name returns the group ID.

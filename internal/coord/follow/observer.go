@@ -17,9 +17,9 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/event"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
@@ -41,10 +41,10 @@ type discovery struct {
 	ready    chan struct{} // closed when the initial groups are replayed or found unreadable
 	searched bool          // a search has completed
 
-	admitting   sync.Mutex    // held by discover, so that each group has one reference
-	missedJoins atomic.Bool   // the shard was truncated, or a group did not fit
-	overflowed  atomic.Bool   // a group did not fit since the last makeRoom
-	problems    diag.Problems // only limits the rate of warnings
+	admitting   sync.Mutex        // held by discover, so that each group has one reference
+	missedJoins atomic.Bool       // the shard was truncated, or a group did not fit
+	overflowed  atomic.Bool       // a group did not fit since the last makeRoom
+	problems    problems.Problems // only limits the rate of warnings
 
 	mu        sync.Mutex
 	searching bool     // a search is due

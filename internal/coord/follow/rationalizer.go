@@ -15,9 +15,9 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
-	"github.com/kafka-marshal/marshal/internal/diag"
 	"github.com/kafka-marshal/marshal/internal/event"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
@@ -45,7 +45,7 @@ type rationalizer struct {
 	known      chan struct{} // closed when next is known
 	newest     int64         // largest timestamp seen, Unix ms
 
-	problems diag.Problems
+	problems problems.Problems
 	hurried  atomic.Bool // a caller has waited for a heartbeat since the last poll
 
 	// Used only by run.

@@ -1,5 +1,5 @@
 // Package txn makes the decisions behind ConsumerOptions.ExactlyOnce (docs/protocol.md §8). It does no
-// I/O: internal/consume/start loads checkpoints, and internal/run/transact commits them.
+// I/O: internal/consume/start loads checkpoints, and internal/run/transaction commits them.
 //
 // A [Checkpoint] says which messages of a partition have their outputs committed. It is written in the
 // transaction that holds those outputs. Read step.go first, which has the order of a commit. Package

@@ -1,0 +1,50 @@
+package hooks
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+)
+
+func TestASeekOutlivesOnlyTheEndOfItsClaim(t *testing.T) {
+	scenario(t, func(t *testing.T, c *consumer) {
+		s := c.begin("t", 0)
+		load := s.expect(onAssigned)
+		limited, cancel := context.WithTimeout(load.ctx, time.Second)
+		defer cancel()
+		cancelled, cancel := context.WithCancel(load.ctx)
+		var seeks []context.Context
+		for _, ctx := range []context.Context{limited, cancelled, load.ctx} {
+			seek, stop := OutliveClaim(ctx)
+			defer stop()
+			seeks = append(seeks, seek)
+		}
+		cancel()
+		sleep(time.Second)
+		s.End(errLost, nil)
+		sleep(seekGrace - time.Millisecond)
+		assert.Equal(t, []error{context.DeadlineExceeded, context.Canceled, nil}, []error{seeks[0].Err(), seeks[1].Err(), seeks[2].Err()})
+		sleep(time.Millisecond)
+		assert.Error(t, seeks[2].Err())
+	})
+}
+
+func TestOnlyAConsumersOwnHooksAreKeptFromWaitingForIt(t *testing.T) {
+	scenario(t, func(t *testing.T, c *consumer) {
+		other := newConsumer(t, c.registry, false)
+		load := c.begin("t", 0).expect(onAssigned)
+		assert.False(t, c.BlocksDelivery(t.Context()))
+		load.finishWith(func() error {
+			limited, cancel := context.WithTimeout(load.ctx, time.Second)
+			defer cancel()
+			assert.True(t, c.BlocksDelivery(load.ctx))
+			assert.False(t, c.BlocksDelivery(limited))
+			assert.False(t, other.BlocksDelivery(load.ctx))
+			assert.False(t, c.registry.Detach(load.ctx, nil, nil))
+			return nil
+		})
+		assert.Zero(t, c.registry.running.Load())
+	})
+}

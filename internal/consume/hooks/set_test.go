@@ -1,0 +1,46 @@
+package hooks
+
+import (
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/assert"
+)
+
+// The claims of a set are resumed one after the other, in any order.
+func TestCallingOffTheDrainOfASetRevokesNoneOfIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newConsumer(t, new(Registry), true)
+		busy, idle := c.open("a", 0), c.open("b", 0)
+		busy.Drain()
+		idle.handOver()
+		assert.True(t, busy.Resume())
+		idle.expectNone()
+		assert.True(t, idle.Resume())
+		assert.Equal(t, []State{Open, Open}, []State{busy.State(), idle.State()})
+
+		busy.Drain()
+		idle.handOver()
+		busy.Resume()
+		assert.False(t, idle.Settled())
+		idle.Settle(nil) // it leaves alone
+		idle.expect(onRevoked)
+	})
+}
+
+func TestAResumedClaimWaitsForTheStateOfItsSet(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newConsumer(t, new(Registry), true)
+		busy, late := c.open("a", 0), c.open("b", 0)
+		busy.Drain()
+		late.Drain()
+		late.Settle(func() bool { return false }) // its drain has timed out
+		assert.True(t, busy.Resume())
+		assert.False(t, late.Resume())
+		assert.Equal(t, Hold, busy.State())
+		late.expect(onRevoked).finish(nil)
+		late.End(errLost, nil)
+		c.open("b", 0)
+		assert.Equal(t, Open, busy.State())
+	})
+}

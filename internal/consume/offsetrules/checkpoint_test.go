@@ -1,0 +1,33 @@
+package offsetrules
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+)
+
+func TestAResetBelowACheckpointIsAdoptedWithASeek(t *testing.T) {
+	for name, test := range map[string]struct {
+		facts Facts
+		want  Action
+	}{
+		"without progress":      {Facts{Progress: lease.NoProgress, Origin: Foreign, Committed: 5, CheckpointEnd: 6}, Adopt},
+		"to the progress":       {Facts{Progress: 5, Origin: Foreign, Committed: 5, CheckpointEnd: 6}, Adopt},
+		"to the checkpoint":     {Facts{Progress: 5, Origin: Foreign, Committed: 5, CheckpointEnd: 5}, Resume},
+		"our own commit":        {Facts{Progress: lease.NoProgress, Origin: Own, Committed: 5, CheckpointEnd: 6}, Resume},
+		"a stray member's":      {Facts{Progress: 5, Origin: Foreign, Committed: 5, CheckpointEnd: 6, Incumbent: true, Members: Subscribed}, Resume},
+		"while the group ran":   {Facts{Progress: 5, Origin: Foreign, Committed: 5, CheckpointEnd: 6, Incumbent: true, Orphaned: true}, Resume},
+		"after the Seek for it": {Facts{Progress: 5, Origin: Foreign, Committed: 5, CheckpointEnd: 6, Sought: true}, Resume},
+	} {
+		start := Decide(test.facts)
+		assert.Equal(t, test.want, start.Action, name)
+		assert.EqualValues(t, 5, start.Offset, name)
+	}
+}
+
+func TestTokenOf(t *testing.T) {
+	assert.EqualValues(t, int64(1<<61), TokenOf(Metadata(lease.TopicID{1}, 1<<61, "a token=3", "cluster")))
+	assert.Zero(t, TokenOf("topic=x token=3"))
+}

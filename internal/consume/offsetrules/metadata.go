@@ -1,0 +1,67 @@
+package offsetrules
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+)
+
+// Older releases match the start of the metadata, so new fields go at its end.
+const (
+	metadataPrefix = "marshal "
+	clusterField   = " cluster="
+)
+
+// Metadata returns the text that Marshal stores with an offset that it commits to Kafka.
+func Metadata(topicID lease.TopicID, token int64, clientID, clusterID string) string {
+	return fmt.Sprintf("%stopic=%v token=%d client=%.200s%s%s", metadataPrefix, topicID, token, clientID, clusterField, clusterID)
+}
+
+// TokenOf returns the fencing token in Marshal's metadata, or 0 if there is none.
+func TokenOf(metadata string) (token int64) {
+	var topic string
+	if _, err := fmt.Sscanf(metadata, metadataPrefix+"topic=%s token=%d", &topic, &token); err != nil {
+		return 0
+	}
+	return token
+}
+
+// Origin says who committed an offset to Kafka.
+type Origin uint8
+
+// The origins.
+const (
+	None         Origin = iota // no offset is committed
+	Own                        // Marshal, for this topic
+	DeletedTopic               // Marshal, for an earlier topic of the same name
+	Mirrored                   // Marshal on another cluster, translated by a mirroring tool
+	Foreign                    // another client, or an administrator's reset
+)
+
+// External reports whether the offset was committed without the coordination topic knowing of it.
+func (o Origin) External() bool { return o == Mirrored || o == Foreign }
+
+// OriginOf classifies a committed offset, given the current IDs of its topic and of the cluster.
+// An ID that either side does not know matches any other.
+func OriginOf(offset int64, metadata string, topicID lease.TopicID, clusterID string) Origin {
+	fields, own := strings.CutPrefix(metadata, metadataPrefix)
+	cluster := ""
+	if at := strings.LastIndex(fields, clusterField); at >= 0 {
+		cluster, _, _ = strings.Cut(fields[at+len(clusterField):], " ")
+	}
+	names := func(id lease.TopicID) bool { return strings.HasPrefix(fields, "topic="+id.String()) }
+	switch {
+	case offset < 0:
+		return None
+	case !own:
+		return Foreign
+	case !topicID.IsZero() && names(topicID):
+		return Own
+	case cluster != "" && clusterID != "" && cluster != clusterID:
+		return Mirrored
+	case topicID.IsZero() || names(lease.TopicID{}):
+		return Own
+	}
+	return DeletedTopic
+}

@@ -1,0 +1,221 @@
+package reader
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/IBM/sarama"
+
+	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/kafka/records"
+	"github.com/kafka-marshal/marshal/internal/problems"
+)
+
+// scanBytes is the size of one fetch of Scan. A broker returns a larger batch whole.
+const scanBytes = 1 << 20
+
+// Span is the offsets of a partition from From up to, but not including, To.
+type Span struct {
+	Topic         string
+	TopicID       [16]byte // zero on brokers without topic IDs
+	Partition     int32
+	From, To      int64
+	ReadCommitted bool
+}
+
+func (s Span) String() string { return fmt.Sprintf("%s/%d", problems.Printable(s.Topic), s.Partition) }
+
+type progressKey struct{}
+
+// OnProgress returns a context whose scans call progress after each fetch that advances. That lets
+// a caller limit the time without progress, instead of the time of a scan of unknown length.
+func OnProgress(ctx context.Context, progress func()) context.Context {
+	return context.WithValue(ctx, progressKey{}, progress)
+}
+
+// Spans returns a Span for each partition of a topic. They are empty until Measure is called.
+// The error wraps kafka.ErrUnknownTopic if the topic does not exist.
+func Spans(ctx context.Context, client *kafka.Client, topic string, readCommitted bool) ([]Span, error) {
+	var t kafka.Topic
+	err := persist(ctx, func() error {
+		topics, err := client.Topics(ctx, topic)
+		t = topics[topic]
+		return cmp.Or(err, t.Err)
+	})
+	if err != nil {
+		return nil, fmt.Errorf("describing topic %s: %w", problems.Printable(topic), err)
+	}
+	spans := make([]Span, len(t.Partitions))
+	for i := range spans {
+		spans[i] = Span{Topic: topic, TopicID: t.ID, Partition: int32(i), ReadCommitted: readCommitted}
+	}
+	return spans, nil
+}
+
+// Measure sets each span to all the offsets that its partition has now.
+func Measure(ctx context.Context, client *kafka.Client, spans []Span) error {
+	return persist(ctx, func() error { return measure(ctx, client, spans) })
+}
+
+func measure(ctx context.Context, client *kafka.Client, spans []Span) error {
+	for _, at := range []int64{FirstOffset, LastOffset} {
+		queries := make([]kafka.OffsetQuery, len(spans))
+		for i, s := range spans {
+			queries[i] = kafka.OffsetQuery{Topic: s.Topic, Partition: s.Partition, At: at, ReadCommitted: s.ReadCommitted}
+		}
+		for i, result := range client.Offsets(ctx, queries) {
+			switch {
+			case result.Err != nil:
+				return fmt.Errorf("listing the offsets of %v: %w", spans[i], result.Err)
+			case at == FirstOffset:
+				spans[i].From = result.Offset
+			default:
+				spans[i].To = result.Offset
+			}
+		}
+	}
+	return nil
+}
+
+// persist repeats a request until it succeeds, fails permanently or ctx ends.
+func persist(ctx context.Context, request func() error) error {
+	for backoff := new(kafka.Backoff); ; {
+		err := request()
+		if !kafka.Retriable(err) || errors.Is(err, kafka.ErrUnknownTopic) {
+			return err
+		}
+		if backoff.Wait(ctx) != nil {
+			return errors.Join(ctx.Err(), err)
+		}
+	}
+}
+
+// Scan passes the messages of a span to visit, in order, until visit returns false. It holds one
+// response at a time and never waits for new messages. visit may keep a copy of *m, but not m.
+//
+// Scan passes over offsets that were deleted since the span was measured. It retries broker
+// failures until ctx ends, and fails if the topic is deleted or re-created, or a batch is corrupt.
+func Scan(ctx context.Context, client *kafka.Client, span Span, visit func(m *sarama.ConsumerMessage) bool) error {
+	s := scanner{Span: span, client: client, visit: visit}
+	defer s.disconnect()
+	progress, _ := ctx.Value(progressKey{}).(func())
+	for s.From < s.To {
+		if err := persist(ctx, func() error { return s.step(ctx) }); err != nil {
+			return fmt.Errorf("reading %v at offset %d: %w", span, s.From, err)
+		}
+		if progress != nil {
+			progress()
+		}
+	}
+	return nil
+}
+
+// scanner is one call of Scan. Its Span is what remains to be read.
+type scanner struct {
+	Span
+	client  *kafka.Client
+	visit   func(*sarama.ConsumerMessage) bool
+	conn    *kafka.FetchConn
+	decoder records.Reader
+	failed  bool // the last fetch failed, so the leader or the partition's bounds may have changed
+}
+
+// step shrinks the span, or returns an error.
+func (s *scanner) step(ctx context.Context) error {
+	if s.failed {
+		if err := s.refresh(ctx); err != nil || s.From >= s.To {
+			return err
+		}
+	}
+	err := s.fetch(ctx)
+	if s.failed = err != nil; !s.failed {
+		return nil
+	}
+	s.disconnect()
+	if errors.Is(err, kafka.ErrOutOfRange) || errors.Is(err, kafka.ErrUnknownTopic) || errors.Is(err, kafka.ErrUnknownTopicID) {
+		err = fmt.Errorf("%w: %s", kafka.ErrIncomplete, err.Error()) // refresh finds out whether it is true
+	}
+	return cmp.Or(ctx.Err(), err)
+}
+
+// refresh finds the leader, and limits the span to the offsets that the partition still has.
+func (s *scanner) refresh(ctx context.Context) error {
+	spans, err := Spans(ctx, s.client, s.Topic, s.ReadCommitted)
+	if err != nil {
+		return err
+	}
+	if int(s.Partition) >= len(spans) || spans[s.Partition].TopicID != s.TopicID {
+		return errors.New("the topic was re-created")
+	}
+	now := spans[s.Partition:][:1]
+	if err := measure(ctx, s.client, now); err != nil {
+		return err
+	}
+	s.From, s.To = max(s.From, now[0].From), min(s.To, now[0].To)
+	return nil
+}
+
+func (s *scanner) fetch(ctx context.Context) (err error) {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	leader, ok := s.client.Leader(s.Topic, s.Partition)
+	if !ok {
+		return kafka.ErrNotLeader
+	}
+	if s.conn == nil {
+		settings := kafka.FetchSettings{MinBytes: 1, MaxBytes: scanBytes, ReadCommitted: s.ReadCommitted, LeaderOnly: true}
+		if s.conn, err = s.client.OpenFetch(ctx, leader.Leader, settings); err != nil {
+			return err
+		}
+	}
+	defer context.AfterFunc(ctx, s.conn.Discard)()
+	part := kafka.FetchPart{
+		Topic: s.Topic, TopicID: s.TopicID, Partition: s.Partition, Offset: s.From,
+		LeaderEpoch: leader.LeaderEpoch, LastEpoch: -1, MaxBytes: scanBytes,
+	}
+	if err := s.conn.Send([]kafka.FetchPart{part}, 0); err != nil {
+		return err
+	}
+	response, err := s.conn.Receive()
+	if err != nil {
+		return err
+	}
+	defer response.Recycle()
+	if len(response.Parts) == 0 { // throttled
+		return kafka.ErrIncomplete
+	}
+	return s.decode(&response.Parts[0])
+}
+
+func (s *scanner) decode(part *kafka.FetchedPart) error {
+	if part.Err != nil {
+		return part.Err
+	}
+	s.decoder.Reset(part.Records, records.Options{
+		Topic: s.Topic, Partition: s.Partition, From: s.From, ReadCommitted: s.ReadCommitted, Aborted: part.Aborted, Copy: true,
+	})
+	var m sarama.ConsumerMessage
+	for _, ok := s.decoder.NextBatch(); ok; _, ok = s.decoder.NextBatch() {
+		for m = (sarama.ConsumerMessage{}); s.decoder.Record(&m); m = (sarama.ConsumerMessage{}) {
+			if last := m.Offset == s.To-1; m.Offset >= s.To || !s.visit(&m) || last {
+				s.From = s.To
+				return nil
+			}
+		}
+	}
+	if s.decoder.Next() <= s.From {
+		return cmp.Or(s.decoder.Err(), kafka.ErrIncomplete)
+	}
+	s.From = s.decoder.Next() // the next fetch meets a corrupt batch again, if the span includes it
+	return nil
+}
+
+func (s *scanner) disconnect() {
+	if s.conn != nil {
+		_ = s.conn.Close() // never fails
+		s.conn = nil
+	}
+}

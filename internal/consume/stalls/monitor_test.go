@@ -1,0 +1,163 @@
+package stalls
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/internal/consume/fetch"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+)
+
+func TestWatchdogWithdraws(t *testing.T) {
+	t.Parallel()
+	const limit = time.Second
+	busy, withdrawn := watchdog{busy: true}, watchdog{busy: true, withdrawn: true}
+	group, channel := HangFacts{Others: true}, HangFacts{Others: true, Channel: true}
+	for name, tt := range map[string]struct {
+		before           watchdog
+		polled, inFlight bool
+		facts            HangFacts
+		now              time.Duration
+		want             bool
+	}{
+		"idle":                        {facts: group, now: time.Hour},
+		"first message after idling":  {inFlight: true, facts: group, now: time.Hour},
+		"within the limit":            {before: busy, inFlight: true, facts: group, now: limit - 1},
+		"hung":                        {before: busy, inFlight: true, facts: group, now: limit, want: true},
+		"hung, partition handed over": {before: busy, facts: group, now: limit, want: true},
+		"hung and alone":              {before: busy, inFlight: true, now: limit},
+		"another goroutine polls":     {before: busy, polled: true, inFlight: true, facts: group, now: limit},
+		"may be waiting on a channel": {before: busy, inFlight: true, facts: channel, now: limit},
+		"ignores its channel":         {before: busy, facts: HangFacts{Others: true, Channel: true, Offered: true}, now: limit, want: true},
+		"still hung":                  {before: withdrawn, facts: group, now: time.Hour, want: true},
+		"recovered":                   {before: withdrawn, polled: true, inFlight: true, facts: group},
+		"the others have left":        {before: withdrawn},
+		"channel, before the trial":   {before: withdrawn, facts: channel, now: minProbeAfter - 1, want: true},
+		"channel, trial":              {before: withdrawn, facts: channel, now: minProbeAfter},
+	} {
+		w := tt.before
+		w.observe(tt.polled, tt.inFlight, tt.now)
+		assert.Equal(t, tt.want, w.withdraws(tt.facts, limit, tt.now), name)
+	}
+}
+
+func TestStalledClaimIsGivenUpOrPinned(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		facts         ClaimFacts
+		givesUp, pins bool
+	}{
+		"first timeout":             {facts: ClaimFacts{TimedOut: true, Successor: true}, givesUp: true},
+		"first timeout, hung":       {facts: ClaimFacts{TimedOut: true, Successor: true, Withdrawn: true}, givesUp: true},
+		"no successor":              {facts: ClaimFacts{TimedOut: true}},
+		"no successor, hung":        {facts: ClaimFacts{TimedOut: true, Withdrawn: true}, pins: true},
+		"second attempt":            {facts: ClaimFacts{Moved: true}},
+		"second attempt, rebalance": {facts: ClaimFacts{Moved: true, Draining: true}, pins: true},
+		"second attempt, resumed":   {facts: ClaimFacts{Moved: true, Pinned: true}, pins: true},
+		"second timeout":            {facts: ClaimFacts{Moved: true, TimedOut: true, Successor: true}, pins: true},
+	} {
+		assert.Equal(t, tt.givesUp, tt.facts.GivesUp(), name)
+		assert.Equal(t, tt.pins, tt.facts.Pins(), name)
+	}
+}
+
+// fake is a Host, and the Owner of one partition.
+type fake struct {
+	*Monitor
+	parts      []*Partition
+	deliveries Deliveries
+	unread     bool
+	paused     bool
+	stalls     []Stall
+}
+
+var errStalled = errors.New("stalled")
+
+func newFake(stallTimeout time.Duration) *fake {
+	f := new(fake)
+	f.Monitor = New(f, Config{StallTimeout: stallTimeout, ErrStalled: errStalled})
+	p := &Partition{Owner: f, Key: lease.Key{Topic: "t"}, Buffer: new(fetch.Partition)}
+	p.Buffer.Init(fetch.New(context.Background(), fetch.Config{MaxBufferedBytes: 1 << 20}), nil, fetch.Start{Offset: 7, MaxInFlight: 10})
+	f.parts = []*Partition{p}
+	return f
+}
+
+func (f *fake) Deliveries() Deliveries                 { return f.deliveries }
+func (f *fake) Ignored() (int64, bool)                 { return 0, f.unread }
+func (f *fake) GroupPaused() bool                      { return f.paused }
+func (f *fake) PausedLocally() bool                    { return false }
+func (f *fake) Stalled(_ *Partition, s Stall)          { f.stalls = append(f.stalls, s) }
+func (f *fake) Report(_ string, _ *Partition, s Stall) { f.stalls = append(f.stalls, s) }
+func (f *fake) Warn(text string)                       { f.stalls = append(f.stalls, Stall{Text: text}) }
+func (f *fake) Clear(string)                           {}
+
+// rounds runs one round per second.
+func (f *fake) rounds(from, to time.Duration) {
+	for now := from; now <= to; now += time.Second {
+		f.Check(f.parts, false, now)
+		f.UpdateConditions(f.parts, nil, now, time.Unix(0, 0).Add(now))
+	}
+}
+
+func TestAnUncommittedMessageTimesOutUnlessThePartitionIsPaused(t *testing.T) {
+	f := newFake(5 * time.Second)
+	f.deliveries = Deliveries{Held: 1, Oldest: 7, Since: time.Second}
+	f.rounds(time.Second, 5*time.Second)
+	assert.Zero(t, f.parts[0].StalledFor(5*time.Second))
+	f.rounds(6*time.Second, 6*time.Second)
+	_, facts := Deciding(f.parts, map[lease.Key]int64{f.parts[0].Key: 7})
+	assert.Equal(t, ClaimFacts{TimedOut: true, Moved: true}, facts)
+
+	f.NoteHang(f.HangOf(f.parts[0], 6*time.Second))
+	assert.ErrorIs(t, f.Problem(6*time.Second), errStalled)
+	f.Touch()
+	assert.NoError(t, f.Problem(6*time.Second))
+
+	f.paused = true
+	f.rounds(7*time.Second, time.Minute)
+	assert.Zero(t, f.parts[0].StalledFor(time.Minute))
+}
+
+// Rounds can be further apart than StallTimeout, and the loop calls CheckHang between them.
+func TestTheTimeSinceTheLastRoundDoesNotCountAsAHang(t *testing.T) {
+	f := newFake(100 * time.Millisecond)
+	others := func() HangFacts { return HangFacts{Others: true} }
+	f.deliveries = Deliveries{Held: 1, Oldest: 7, Since: time.Second}
+	f.Asking.Add(1)
+	f.rounds(time.Second, time.Second)
+	require.False(t, f.CheckHang(others, 1500*time.Millisecond), "the application is waiting for a message")
+
+	f.Asking.Add(-1)
+	f.rounds(2*time.Second, 2*time.Second)
+	assert.True(t, f.CheckHang(others, 2*time.Second))
+}
+
+func TestWithoutStallTimeoutAnUncommittedMessageIsOnlyLoggedEveryMinute(t *testing.T) {
+	f := newFake(0)
+	f.deliveries = Deliveries{Held: 1, Oldest: 7, Since: time.Second}
+	f.rounds(time.Second, 90*time.Second)
+	assert.Len(t, f.stalls, 2)
+	assert.Zero(t, f.parts[0].StalledFor(90*time.Second))
+	assert.NoError(t, f.Problem(90*time.Second))
+}
+
+func TestAConditionKeepsItsBeginningAndYieldsToAFailure(t *testing.T) {
+	f := newFake(0)
+	f.unread = true
+	f.rounds(time.Second, 3*time.Second)
+	assert.Empty(t, f.Conditions())
+	f.rounds(4*time.Second, 9*time.Second)
+	require.Len(t, f.Conditions(), 1)
+	assert.Equal(t, extension.ConditionUnread, f.Conditions()[0].Kind)
+	assert.EqualValues(t, 1000, f.Conditions()[0].Since)
+
+	failure := f.parts[0].Condition(0, extension.Condition{Kind: extension.ConditionFailed})
+	f.UpdateConditions(f.parts, []Found{failure}, 10*time.Second, time.Unix(10, 0))
+	assert.Equal(t, extension.ConditionFailed, f.Conditions()[0].Kind)
+}

@@ -1,0 +1,83 @@
+package stalls
+
+import (
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"github.com/kafka-marshal/marshal/internal/consume/fetch"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+)
+
+// Owner describes the delivery of one partition.
+type Owner interface {
+	// Deliveries describes the messages that are in flight.
+	Deliveries() Deliveries
+	// Ignored returns the number of deliveries from all partitions so far, and whether this one has
+	// messages waiting while no reader is asking for any.
+	Ignored() (delivered int64, waiting bool)
+	// GroupPaused reports whether an operator has paused the partition.
+	GroupPaused() bool
+	// PausedLocally reports whether the application has paused it.
+	PausedLocally() bool
+}
+
+// Deliveries describes the messages of a partition that are in flight. Under Run that excludes
+// queued messages, waiting retries and blocked keys.
+type Deliveries struct {
+	Held      int           // by the application
+	InTransit int           // in the channel, waiting for their outputs or dead letters, or being skipped
+	Oldest    int64         // the offset that has been held longest
+	Since     time.Duration // Mono when it was delivered
+	Calls     bool          // each held message is a running call of Run
+	Batch     bool          // the call of Oldest has other messages too
+}
+
+// Partition is a partition under one claim. The caller allocates it and sets the exported fields.
+type Partition struct {
+	Owner  Owner
+	Key    lease.Key
+	Epoch  int64
+	Buffer *fetch.Partition
+
+	at           int64         // the oldest offset in flight as last seen
+	from         time.Duration // Mono when that offset was first seen
+	stalledSince atomic.Int64  // Mono since when a timed-out message is the oldest in flight, or 0
+
+	quietUntil  time.Duration // Mono before which the warning is not repeated
+	warnedOf    int64         // the offset that the last warning named
+	warnedMoved bool          // the last warning said that another member had stalled there too
+
+	position int64 // the committed offset as last seen
+
+	full   bool // it was at MaxInFlight when it was last seen
+	fullAt int64
+
+	delivered int64         // the count of Owner.Ignored as last seen
+	ignored   time.Duration // Mono since when messages have been waiting unread
+}
+
+// String returns "topic/partition".
+func (p *Partition) String() string { return fmt.Sprintf("%s/%d", p.Key.Topic, p.Key.Partition) }
+
+// StalledFor returns the age of the oldest uncommitted message if it has exceeded StallTimeout, and
+// otherwise 0. Any goroutine may call it.
+func (p *Partition) StalledFor(now time.Duration) time.Duration {
+	if since := p.stalledSince.Load(); since > 0 {
+		return now - time.Duration(since)
+	}
+	return 0
+}
+
+// HangOf returns the message of p that has exceeded StallTimeout, or nil. Any goroutine may call it.
+func (m *Monitor) HangOf(p *Partition, now time.Duration) *Hang {
+	stalled := p.stalledSince.Load()
+	if stalled == 0 {
+		return nil
+	}
+	d := p.Owner.Deliveries()
+	if d.Held == 0 || now-d.Since < m.config.StallTimeout { // it has just been committed
+		return nil
+	}
+	return &Hang{key: p.Key, at: d.Oldest, since: time.Duration(stalled)}
+}

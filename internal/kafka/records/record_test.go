@@ -1,0 +1,41 @@
+package records
+
+import (
+	"encoding/binary"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+)
+
+// The numbers of a record's head are read at once where each has one or two bytes, and one by one else.
+func TestNumbersOfEachLengthAreReadInTheHeadOfARecord(t *testing.T) {
+	numbers := []int64{0, -1, 1, 63, 64, -64, -65, 8191, 8192, -8192, -8193, 1 << 20, 1 << 40, -1 << 62}
+	for _, time := range numbers {
+		for _, offset := range numbers {
+			for _, size := range []int{0, 40, 8191, 9000} {
+				for _, behind := range []int{0, 1, 7, 100} {
+					body := binary.AppendVarint([]byte{0}, time)
+					body = binary.AppendVarint(body, offset)
+					key := len(body)
+					body = append(body, make([]byte, max(size, minRecord-1-key))...)
+					rec := binary.AppendVarint([]byte("before"), int64(len(body)))
+					key += len(rec)
+					rec = append(rec, body...)
+					gotTime, gotOffset, at, end, ok := recordHead(append(rec, make([]byte, behind)...), len("before"))
+					if !assert.True(t, ok) || !assert.Equal(t, []int64{time, offset}, []int64{gotTime, gotOffset}) || !assert.Equal(t, []int{key, len(rec)}, []int{at, end}) {
+						t.Fatalf("time %d, offset %d, %d and %d bytes more", time, offset, size, behind)
+					}
+					_, _, _, _, ok = recordHead(rec[:len(rec)-1], len("before"))
+					assert.False(t, ok, "it is cut off")
+				}
+			}
+		}
+	}
+}
+
+func TestARecordThatIsTooShortForItsHeadIsNone(t *testing.T) {
+	for _, rec := range [][]byte{{}, {0}, {10, 0, 0, 0, 0, 0, 0, 0, 0, 0}, {0x80}, {1}, {12, 0, 0x80, 0x80, 0x80, 0x80, 0x80}, {12, 0, 0, 0x80, 0x80, 0x80, 0x80, 1, 1, 1}} {
+		_, _, _, _, ok := recordHead(rec, 0)
+		assert.False(t, ok, "%v", rec)
+	}
+}

@@ -1,0 +1,82 @@
+package problems
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/kafka-marshal/marshal/internal/kafka"
+)
+
+func TestAProblemIsToldWhenItLasts(t *testing.T) {
+	var ps Problems
+	at, told := time.Now(), 0
+	for range 300 { // a minute of a problem that comes five times a second
+		if ps.Report("x", errors.New("bad"), 0, at, at) {
+			told++
+		}
+		at = at.Add(200 * time.Millisecond)
+	}
+	assert.Equal(t, 6, told)
+	assert.Len(t, ps.Lasting(at), 1)
+	assert.Empty(t, ps.Lasting(at.Add(ExpiresAfter+time.Second)), "it did not come again")
+	assert.False(t, ps.Report("y", errors.New("bad"), 0, at, at), "one that comes once is over sooner than it is told")
+	assert.Len(t, ps.Lasting(at), 1)
+	ps.Clear("x")
+	assert.Empty(t, ps.Lasting(at))
+}
+
+func TestAProblemThatIsTriedForSeldomLastsToo(t *testing.T) {
+	var ps Problems
+	at := time.Now()
+	assert.False(t, ps.Report("x", errors.New("bad"), time.Minute, at, at))
+	at = at.Add(time.Minute)
+	assert.True(t, ps.Report("x", errors.New("bad"), time.Minute, at, at))
+	assert.Len(t, ps.Lasting(at.Add(time.Minute)), 1)
+	assert.Empty(t, ps.Lasting(at.Add(time.Minute+ExpiresAfter+time.Second)))
+	at = at.Add(time.Hour)
+	assert.False(t, ps.Report("x", errors.New("bad"), time.Minute, at, at), "it begins anew")
+	assert.True(t, ps.Report("y", errors.New("bad"), time.Minute, at.Add(-LastsAfter), at), "a try that took long has lasted")
+}
+
+func TestRateLimitDoesNotHideADifferentCause(t *testing.T) {
+	var ps Problems
+	now := time.Now()
+	logs := func(err error) bool {
+		return ps.Report("x", fmt.Errorf("fetch: %w", err), 0, now.Add(-LastsAfter), now)
+	}
+	assert.True(t, logs(&kafka.BrokerError{Code: 6}))
+	assert.True(t, logs(&kafka.BrokerError{Code: 56}))
+	assert.False(t, logs(&kafka.BrokerError{Code: 6}))
+	assert.True(t, logs(errors.New("stalled for 900ms")))
+	assert.False(t, logs(errors.New("stalled for 1.5s")))
+}
+
+func TestAReminderComesAtOnceAndEachMinute(t *testing.T) {
+	var ps Problems
+	at, told := time.Now(), 0
+	for range 300 { // five minutes
+		if ps.Remind("x", errors.New("bad"), at) {
+			told++
+		}
+		assert.Len(t, ps.Lasting(at.Add(time.Hour)), 1)
+		at = at.Add(time.Second)
+	}
+	assert.Equal(t, 5, told)
+	ps.Clear("x")
+	assert.Empty(t, ps.Lasting(at))
+}
+
+func TestProblemsThatAreOverTakeNoRoom(t *testing.T) {
+	var ps Problems
+	at := time.Now()
+	for i := range 10_000 {
+		ps.Report(strings.Repeat("x", i%100)+time.Duration(i).String(), errors.New("bad"), 0, at, at)
+		at = at.Add(time.Second)
+	}
+	assert.LessOrEqual(t, len(ps.all), 10)
+}

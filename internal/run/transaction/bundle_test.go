@@ -1,0 +1,154 @@
+package transaction
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/internal/consume/fetch"
+	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/protocol/progress"
+	"github.com/kafka-marshal/marshal/internal/run/output"
+	"github.com/kafka-marshal/marshal/internal/window"
+)
+
+// busyRig is a rig with one input, whose entries wait in a real Queue and so form bundles.
+type busyRig struct {
+	*rig
+	input     claim
+	queue     output.Queue
+	began     time.Time
+	bundles   int    // that were taken
+	afterTake func() // runs once, under mu
+	blamed    []int64
+}
+
+const busyKeys = 10
+
+func withBusyRig(t *testing.T, committed progress.Set, test func(r *busyRig)) {
+	withRig(t, func(plain *rig) {
+		r := &busyRig{rig: plain, began: time.Now(), input: plain.claim(0, fetch.Start{}, committed)}
+		r.queue = output.Queue{TakeAll: true, CoordinationTopic: "__marshal", Backoff: func(int) time.Duration { return time.Second }}
+		r.queue.Share = func() int { return 1 << 20 }
+		r.pass(settled)
+		r.source.committer.mu.Lock()
+		r.input.Owner, r.source.outbox = r, r
+		r.source.committer.mu.Unlock()
+		test(r)
+		assert.Positive(t, r.bundles)
+	})
+}
+
+// emit adds the entries of every step-th offset below end.
+func (r *busyRig) emit(from, end, step int64) {
+	r.do(func() {
+		for offset := from; offset < end; offset += step {
+			r.queue.Add(r.input.entry(offset), uint64(offset%busyKeys)<<1|1, time.Since(r.began))
+		}
+	})
+	r.source.Wake(false)
+	r.pass(settled)
+}
+
+func (r *busyRig) Take(maxBytes int, accept func(*output.Input) bool) (entries []*output.Entry) {
+	r.do(func() {
+		r.queue.Advance(time.Since(r.began))
+		entries = r.queue.Take(maxBytes, accept, time.Since(r.began))
+		for _, e := range entries {
+			r.bundles += min(len(e.Bundled()), 1)
+		}
+		if len(entries) > 0 && r.afterTake != nil {
+			r.afterTake()
+			r.afterTake = nil
+		}
+	})
+	return entries
+}
+
+func (r *busyRig) Unpack(entries []*output.Entry) []*output.Entry {
+	r.do(func() { entries = r.queue.Unpack(entries) })
+	return entries
+}
+
+func (r *busyRig) Settle(entries []*output.Entry) {
+	r.do(func() {
+		for _, e := range entries {
+			r.queue.Settle(e, time.Since(r.began))
+		}
+	})
+}
+
+func (r *busyRig) Open() bool                  { return true }
+func (r *busyRig) Removed(*output.Entry, bool) {}
+func (r *busyRig) Failed(f output.Failure)     { r.blamed = append(r.blamed, f.Offset) }
+func (r *busyRig) Drained()                    {}
+
+// expect checks that the offsets below end have one output each, in the order of each key, except for some.
+func (r *busyRig) expect(end int64, except ...int64) {
+	r.t.Helper()
+	var want []string
+	for offset := range end {
+		if !slices.Contains(except, offset) {
+			want = append(want, name(0, offset))
+		}
+	}
+	byKey := func(a, b string) int { return int(a[len(a)-1]) - int(b[len(b)-1]) } // busyKeys is 10
+	assert.Equal(r.t, slices.SortedStableFunc(slices.Values(want), byKey), slices.SortedStableFunc(slices.Values(r.outputs), byKey))
+}
+
+func TestABundleCommitsAllItsMessagesOnceAfterEachFailure(t *testing.T) {
+	for _, failing := range []string{"nothing", "write", "offsets", "heartbeat", "end"} {
+		withBusyRig(t, progress.Set{}, func(r *busyRig) {
+			r.on(failing, func() error { return errLost })
+			r.emit(0, 200, 1)
+			r.expect(200)
+			assert.EqualValues(t, 200, r.checkpoint(0).Next, failing)
+			assert.Zero(t, r.input.Bytes(), failing)
+		})
+	}
+}
+
+func TestARefusedOutputInABundleStopsOnlyItsKey(t *testing.T) {
+	withBusyRig(t, progress.Set{}, func(r *busyRig) {
+		r.do(func() { r.refuse["0/175"] = kafka.ErrTooLarge })
+		r.emit(0, 200, 1)
+		r.expect(200, 175, 185, 195)
+		assert.Equal(t, []int64{175}, slices.Compact(r.blamed))
+		r.do(func() { clear(r.refuse) })
+		r.pass(settled)
+		r.expect(200)
+	})
+}
+
+func TestTheMessagesOfABundleThatTheCheckpointCoversAreNotWritten(t *testing.T) {
+	withBusyRig(t, progress.Set{Ranges: window.Ranges{{From: 50, To: 52}}}, func(r *busyRig) {
+		r.emit(0, 200, 1)
+		r.expect(200, 50, 51)
+		assert.EqualValues(t, 200, r.checkpoint(0).Next)
+	})
+}
+
+func TestAMessageThatIsSkippedAfterItsBundleWasTakenIsNotWritten(t *testing.T) {
+	withBusyRig(t, progress.Set{}, func(r *busyRig) {
+		r.do(func() {
+			r.afterTake = func() { r.queue.Drop(r.input.Input, func(e *output.Entry) bool { return e.Offset == 50 }) }
+		})
+		r.emit(0, 200, 1)
+		r.expect(200, 50)
+	})
+}
+
+func TestOnlyTheMessagesOfABundleThatFitInTheCheckpointAreWritten(t *testing.T) {
+	withBusyRig(t, progress.Set{}, func(r *busyRig) {
+		const end = 60_000
+		r.emit(1, end, 2)
+		n := len(r.outputs)
+		require.True(t, n > 100 && n < end/2, "%d outputs", n)
+		assert.EqualValues(t, 2*n, r.checkpoint(0).End())
+		r.emit(0, end, 2)
+		r.expect(end)
+	})
+}

@@ -49,7 +49,7 @@ func LoadAuthority(dir string) (*Authority, error) {
 	return &Authority{signer}, nil
 }
 
-// Save writes the authority's certificate (ca.pem) and private key to dir.
+// Save writes the authority's certificate (ca.pem) and private key (ca-key.pem) to dir.
 func (a *Authority) Save(dir string) error {
 	a.mustBeReal()
 	if err := writePEM(filepath.Join(dir, caFile), &pem.Block{Type: "CERTIFICATE", Bytes: a.signer.Certificate[0]}); err != nil {
@@ -70,8 +70,9 @@ func (a *Authority) Pool() *x509.CertPool {
 	return pool
 }
 
-// Issue creates a certificate for name. It works for a client, and for a server at 127.0.0.1 or
-// localhost. It is valid for the day before end, so an end in the past makes it expired.
+// Issue creates a certificate with the given common name. A client can use it, and so can a server
+// at localhost, 127.0.0.1 or ::1. The certificate is valid for the 24 hours before end. To get an
+// expired certificate, pass a time in the past.
 func (a *Authority) Issue(name string, end time.Time) (tls.Certificate, error) {
 	c, err := sign(&x509.Certificate{
 		Subject: pkix.Name{CommonName: name}, NotBefore: end.Add(-day), NotAfter: end,

@@ -20,10 +20,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 )
 
-// ErrClosed is returned by the methods of a closed Cluster.
+// ErrClosed is returned by methods of [Cluster] that are called after Close.
 var ErrClosed = errors.New("testutil: the cluster is closed")
 
-// Cluster is an embedded Kafka cluster. It is safe for concurrent use.
+// Cluster is an embedded Kafka cluster. Create one with [NewCluster] or [Start]. It is safe for
+// concurrent use.
 type Cluster struct {
 	k         *kfake.Cluster
 	faults    *Faults
@@ -41,7 +42,11 @@ type Cluster struct {
 	idle  map[string][]*wire // connections of the helpers, by address
 }
 
-// NewCluster starts a cluster that is closed when the test ends. An error fails the test.
+// NewCluster starts an embedded cluster and closes it when the test ends. The cluster has one
+// broker unless [WithBrokers] sets another number. NewCluster fails the test if the cluster cannot
+// start.
+//
+// The package documentation has an example, and lists the differences from Apache Kafka.
 func NewCluster(t testing.TB, opts ...Option) *Cluster {
 	t.Helper()
 	c, err := Start(opts...)
@@ -52,7 +57,7 @@ func NewCluster(t testing.TB, opts ...Option) *Cluster {
 	return c
 }
 
-// Start starts a cluster outside of a test. The caller closes it.
+// Start starts an embedded cluster outside a test. The caller must call [Cluster.Close].
 func Start(opts ...Option) (*Cluster, error) {
 	c := &Cluster{set: settings{brokers: 1}, idle: make(map[string][]*wire)}
 	for _, o := range opts {
@@ -181,7 +186,8 @@ func (c *Cluster) Faults() *Faults { return c.faults }
 // describe groups. Its methods block forever after Close.
 func (c *Cluster) Kfake() *kfake.Cluster { return c.k }
 
-// ClientTLS returns a client configuration that trusts the brokers, or nil without WithTLS.
+// ClientTLS returns a TLS configuration for a client. It trusts the brokers and includes a client
+// certificate. ClientTLS returns nil if the cluster was started without [WithTLS].
 func (c *Cluster) ClientTLS() *tls.Config {
 	if c.tls == nil {
 		return nil
@@ -189,10 +195,12 @@ func (c *Cluster) ClientTLS() *tls.Config {
 	return c.tls.Clone()
 }
 
-// Authority returns the signer of the brokers' certificates, or nil without WithTLS.
+// Authority returns the certificate authority that signed the brokers' certificate. It returns nil
+// if the cluster was started without [WithTLS].
 func (c *Cluster) Authority() *Authority { return c.authority }
 
-// DialContext connects to a broker over TCP or the in-memory network. It does not start TLS.
+// DialContext connects to a broker over TCP, or over the in-memory network of [WithNetwork]. It
+// does not start TLS.
 func (c *Cluster) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
 	if c.set.virtual != nil {
 		return c.set.virtual.DialContext(ctx, network, addr)
@@ -208,8 +216,9 @@ func (d dialer) Dial(network, addr string) (net.Conn, error) {
 	return d.c.DialContext(context.Background(), network, addr)
 }
 
-// Config returns a sarama configuration for this cluster. It sets up TLS, the first SASL PLAIN user
-// and the in-memory network, if the cluster has them. The caller must set up SCRAM.
+// Config returns a sarama configuration for a client of this cluster. The configuration uses TLS,
+// the first SASL PLAIN user and the in-memory network, if the cluster has them. To authenticate
+// with SCRAM, the caller must add those settings.
 func (c *Cluster) Config(clientID string) *sarama.Config {
 	cfg := sarama.NewConfig()
 	cfg.ClientID = clientID
@@ -229,7 +238,7 @@ func (c *Cluster) Config(clientID string) *sarama.Config {
 }
 
 // StopBroker closes a broker's port and connections, and moves its partitions to the other brokers.
-// The last broker cannot be stopped; use a Cut fault instead.
+// The last running broker cannot be stopped; use a [Cut] fault instead.
 func (c *Cluster) StopBroker(node int32) error {
 	c.mustBeReal()
 	if c.closed.Load() {

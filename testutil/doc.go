@@ -1,40 +1,76 @@
-// Package testutil tests programs that use Marshal without a Kafka installation. It provides an
-// embedded cluster, network faults that affect a single client, and two independent checkers of
-// delivery logs. [Judge] finds lost messages, unexplained duplicates and overlapping owners.
-// [Linearize] checks that each partition had one owner at a time.
+// Package testutil tests programs that use Marshal, without a Kafka installation.
 //
-//	c := testutil.NewCluster(t, testutil.WithBrokers(3)) // closed when the test ends
-//	require.NoError(t, c.CreateTopic("orders", 12, nil))
-//	first, err := c.Produce("orders", 0, testutil.Text("a"), testutil.Text("b"))
-//	f := c.Faults().Add(testutil.Fault{Client: "worker-1", Keys: testutil.Reads, Do: testutil.Drop})
-//	... // worker-1 can write but not read
-//	f.Remove()
+// [NewCluster] starts an embedded Kafka broker for one test. Create a topic, produce some messages,
+// and pass [Cluster.Addrs] to the worker that you want to test:
 //
-// [Start] runs the same cluster outside a test. Other processes on the machine can connect over TCP.
+//	func TestWorker(t *testing.T) {
+//		cluster := testutil.NewCluster(t) // closed when the test ends
+//		require.NoError(t, cluster.CreateTopic("orders", 1, nil))
+//		_, err := cluster.Produce("orders", 0, testutil.Text("hello"))
+//		require.NoError(t, err)
 //
-// # Stability
+//		m, err := marshal.NewMarshaler("worker-1", "billing", cluster.Addrs())
+//		require.NoError(t, err)
+//		defer m.Terminate()
+//		consumer, err := m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{})
+//		require.NoError(t, err)
 //
-// These names are as stable as the library's own: [NewCluster], [Start], [WithBrokers], [Text],
-// [Message], [Logger], and the [Cluster] methods CreateTopic, Produce, Fill, Offsets, Committed, Addrs
-// and Close. The rest, including the subpackages, serves Marshal's own tests and may change.
+//		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+//		defer cancel()
+//		msg, err := consumer.FetchMessage(ctx)
+//		require.NoError(t, err)
+//		require.Equal(t, "hello", string(msg.Value))
+//		require.NoError(t, msg.Commit())
+//		require.NoError(t, consumer.Flush(ctx))
+//
+//		offset, _, err := cluster.Committed("billing", "orders", 0)
+//		require.NoError(t, err)
+//		require.EqualValues(t, 1, offset)
+//	}
+//
+// [WithBrokers] starts more than one broker, and [Start] runs the same cluster outside a test. The
+// brokers listen on TCP ports, so other processes on the machine can connect too.
 //
 // # Differences from Apache Kafka
 //
-// The broker is franz-go's kfake, corrected to match Kafka in these cases:
+// The embedded broker is franz-go's kfake. It differs from Kafka in the following ways. Use a real
+// broker to test anything that depends on them.
 //
-//   - message.timestamp.type=LogAppendTime, and timestamps more than an hour ahead
-//   - offsets of a group that never committed, and commit metadata over 4,096 bytes
-//   - invalid topic settings, and CreatePartitions with an unchanged count
-//   - aborted transactions in a full Fetch response
-//   - connections to a broker that stops
-//
-// Use a real broker to test anything that depends on the remaining differences:
-//
-//   - Produce responses have no append time, and batches with a broker timestamp say CreateTime.
-//   - Time queries on LogAppendTime topics are exact to the record, not to the batch.
-//   - Every partition always has a leader, and elections never lose records.
-//   - An out-of-range fetch returns the true log start offset.
+//   - Every partition always has a leader, and a leader election never loses records.
 //   - There are no quotas.
-//   - A transactional ID keeps its first timeout, so a message does not get a long transaction.
 //   - A wrong password closes the connection, which looks like a broker failure to the client.
+//   - Produce responses have no append time. On a LogAppendTime topic, records get the broker's
+//     timestamp, but their batches are still marked as CreateTime.
+//   - On a LogAppendTime topic, a lookup of an offset by time is exact to the record, not to the
+//     batch.
+//   - The response to an out-of-range fetch contains the true log start offset.
+//   - A transactional ID keeps its first transaction timeout. Marshal therefore cannot extend the
+//     timeout for a message whose outputs take long to write.
+//
+// This package corrects kfake so that it matches Kafka in these cases:
+//
+//   - topics with message.timestamp.type=LogAppendTime
+//   - records with a timestamp more than an hour in the future
+//   - fetching the offsets of a group that has never committed
+//   - offset commits with more than 4,096 bytes of metadata
+//   - invalid topic settings
+//   - CreatePartitions requests that do not change the partition count
+//   - the list of aborted transactions in a Fetch response that reaches its size limit
+//   - open connections to a broker that stops
+//
+// # Fault injection and checkers
+//
+// The rest of the package mainly serves Marshal's own tests. [Faults] injects network faults for
+// one client or for all. [Cluster.OnResponse] and [Cluster.RespondUnusually] change the brokers'
+// responses. [Authority] issues TLS certificates.
+//
+// A [HandoutLog] is a delivery log: it records the messages that one process received and finished.
+// Two independent checkers read these logs. [Judge] finds lost messages, unexplained duplicates and
+// overlapping owners. [Linearize] checks that each partition had one owner at a time.
+//
+// # Stability
+//
+// These names are as stable as Marshal's own API: [NewCluster], [Start], [WithBrokers], [Text],
+// [Message], [Logger], and the [Cluster] methods CreateTopic, Produce, Fill, Offsets, Committed,
+// Addrs and Close. Everything else may change, including the subpackages.
 package testutil

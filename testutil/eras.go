@@ -5,11 +5,12 @@ import (
 	"slices"
 )
 
-// Loss describes a loss of acknowledged records of the coordination topic. Times come from [Now].
+// Loss describes a period in which the brokers lost acknowledged records of the coordination topic.
+// Times come from [Now].
 type Loss struct {
 	From    int64 // records written from this time on may be lost
 	Elected int64 // records written from this time on are kept
-	To      int64 // one TTL after all workers saw the loss; until then there may be two owners
+	To      int64 // one lease duration after all workers saw the loss; owners may overlap until then
 }
 
 // permitted tells whether somebody may have been an owner beside the true one, who began at a time, until another.

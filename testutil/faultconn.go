@@ -39,7 +39,7 @@ type faultConn struct {
 	pending []request // handed to the broker, not answered
 }
 
-// Read gives the broker the next bytes of a request that no fault withholds.
+// Read returns the next bytes of a request that no fault withholds from the broker.
 func (c *faultConn) Read(p []byte) (int, error) {
 	for len(c.rest) == 0 {
 		r, err := c.readFrame()
@@ -130,7 +130,8 @@ func (c *faultConn) admit(r request) (bool, error) {
 	}
 }
 
-// Write sends the client an answer, if no fault withholds it. The broker is told that it was sent either way.
+// Write sends a response to the client, unless a fault withholds it. Write reports success to the
+// broker even if a fault discards the response.
 func (c *faultConn) Write(p []byte) (int, error) {
 	r := c.answered(p)
 	for !c.mute {
@@ -199,7 +200,7 @@ func (c *faultConn) hold(a *ActiveFault, d time.Duration) error {
 	return nil
 }
 
-// Close ends the connection and whatever it holds back.
+// Close closes the connection and discards any request or response that a fault is holding.
 func (c *faultConn) Close() error {
 	err := net.ErrClosed
 	c.once.Do(func() {

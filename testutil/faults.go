@@ -20,11 +20,11 @@ import (
 // Effect is what a Fault does to matching requests or their responses.
 type Effect uint8
 
-// The effects. As with TCP, a connection that loses a request or a response also loses all later
-// ones. The client must notice that and reconnect.
+// The effects of a fault. As with TCP, a connection that loses a request or a response also loses
+// all later ones. The client must notice that and reconnect.
 const (
-	// Cut closes the connection when a request arrives, before the broker handles it. Adding the
-	// fault also closes connections on which a matching request is pending.
+	// Cut closes the connection when a request arrives, before the broker handles it. If the fault
+	// has no Count, adding it also closes the connections on which a matching request is pending.
 	Cut Effect = iota + 1
 	// Drop discards the request and leaves the connection open.
 	Drop
@@ -42,6 +42,7 @@ const (
 	DelayAnswers
 )
 
+// String returns the effect's name, such as "drop".
 func (e Effect) String() string {
 	names := [...]string{"none", "cut", "drop", "freeze", "lose answers", "cut answers", "delay requests", "delay answers"}
 	if int(e) < len(names) {
@@ -50,26 +51,36 @@ func (e Effect) String() string {
 	return fmt.Sprintf("effect %d", uint8(e))
 }
 
-// Reads and Writes are values for Fault.Keys. They match the requests that read from a partition
-// and those that write to it.
+// Reads and Writes are values for [Fault.Keys]. Reads matches Fetch requests, and Writes matches
+// Produce requests.
 var (
 	Reads  = []kmsg.Key{kmsg.Fetch}
 	Writes = []kmsg.Key{kmsg.Produce}
 )
 
-// Fault selects requests and says what happens to them. If several faults match a request, the one
-// that was added first applies.
+// Fault selects requests and describes what happens to them or to their responses. If several
+// faults would affect the same request or the same response, the one that was added first applies.
 type Fault struct {
-	Client string     // a client.id, or a prefix such as "abc*"; "" and "*" match all clients
-	Nodes  []int32    // broker IDs; defaults to all
-	Keys   []kmsg.Key // request types; defaults to all
-	Do     Effect
-	Delay  time.Duration // for DelayRequests and DelayAnswers
+	Client string        // a client.id, or a prefix such as "abc*"; "" and "*" match all clients
+	Nodes  []int32       // broker IDs; defaults to all
+	Keys   []kmsg.Key    // request types; defaults to all
+	Do     Effect        // what happens to a matching request or its response
+	Delay  time.Duration // for DelayRequests and DelayAnswers; 0 waits until the fault is removed
 	Count  int           // how many times the fault applies; defaults to no limit
 }
 
-// Faults injects network faults between clients and the brokers of a Cluster. The methods of
-// Cluster, such as Produce, are not affected.
+// Faults injects network faults between clients and the brokers of a [Cluster]. The faults do not
+// affect the methods of Cluster, such as Produce.
+//
+// This function lets one client write but not read, until the caller removes the fault:
+//
+//	func dropReads(c *testutil.Cluster, clientID string) *testutil.ActiveFault {
+//		return c.Faults().Add(testutil.Fault{
+//			Client: clientID,
+//			Keys:   testutil.Reads,
+//			Do:     testutil.Drop,
+//		})
+//	}
 type Faults struct {
 	base   func(network, addr string) (net.Listener, error)
 	server *tls.Config
@@ -82,7 +93,7 @@ type Faults struct {
 	opened  int32
 }
 
-// ActiveFault is a Fault that has been added.
+// ActiveFault is a [Fault] that [Faults.Add] has activated.
 type ActiveFault struct {
 	f       *Faults
 	fault   Fault
@@ -131,8 +142,8 @@ func (f *Faults) Clear() {
 	}
 }
 
-// Kill closes a client's current connections and returns their number. client is a client.id, a
-// prefix such as "abc*", or "*". The client can reconnect.
+// Kill closes a client's current connections and returns how many it closed. client is a client.id,
+// a prefix such as "abc*", or "*" for all clients. The client can reconnect.
 func (f *Faults) Kill(client string) int {
 	return f.closeIf(func(c *faultConn) bool {
 		id := c.clientID()
@@ -159,8 +170,8 @@ func (f *Faults) closeIf(match func(*faultConn) bool) int {
 	return len(hit)
 }
 
-// Remove deactivates the fault and delivers what it was holding. A connection that has lost data
-// stays broken.
+// Remove deactivates the fault and delivers the requests and responses that it was holding. A
+// connection that has lost data stays broken.
 func (a *ActiveFault) Remove() {
 	a.mustBeReal()
 	a.f.mu.Lock()
@@ -181,7 +192,7 @@ func (a *ActiveFault) Hits() int {
 	return a.hits
 }
 
-// Wait blocks until Hits reaches n or ctx ends.
+// Wait blocks until [ActiveFault.Hits] reaches n. It returns an error if ctx is done first.
 func (a *ActiveFault) Wait(ctx context.Context, n int) error {
 	a.mustBeReal()
 	for {

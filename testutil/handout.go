@@ -14,11 +14,14 @@ import (
 	"sync"
 )
 
-// HandoutLog is the delivery log of one run of a process, and the input of [Judge] and [Linearize].
-// It records the messages that the process received and finished, its claims and its lifecycle
-// events. Each call is one write, so kill -9 loses at most one line. It is safe for concurrent use.
+// HandoutLog writes the delivery log of one run of a process. The log records the messages that the
+// process received and finished, its claims and its lifecycle events. [ReadHandoutLogs] reads the
+// logs for [Judge] and [Linearize].
 //
-// A line is a letter followed by space-separated fields. Times come from [Now].
+// A HandoutLog is safe for concurrent use. It writes each line to the file at once, so SIGKILL
+// loses at most one line.
+//
+// Each line is a letter followed by space-separated fields. Times come from [Now].
 //
 //	p <process> <client id>
 //	h <before> <after> <topic> <partition> <token> <first offset> <last offset>
@@ -27,6 +30,9 @@ import (
 //	k <since> <noted> <topic> <partition> <token>
 //	x <since> <noted> <topic> <partition> <token>
 //	e <at> <event> <process>
+//
+// The p line names the process. The other lines record a delivery (h), finished messages (c), a
+// failed commit (r), the start (k) and the end (x) of a claim, and an [Event] (e).
 type HandoutLog struct {
 	process string
 
@@ -39,24 +45,28 @@ type HandoutLog struct {
 // Event is a lifecycle event of a process.
 type Event string
 
-// The events. Killed, Frozen and Woken justify redeliveries. The process that causes one of them
-// records it just beforehand.
+// The lifecycle events. Killed and Frozen justify redeliveries, and Woken lets [Linearize] accept
+// [BeforeAFreeze]. The process that causes one of these three records it just beforehand, with
+// [HandoutLog.NoteOf].
 const (
 	Started Event = "started" // the process is running
-	Ready   Event = "ready"   // it has its first claims; optional
-	Ending  Event = "ending"  // it was asked to stop and is draining
-	Ended   Event = "ended"   // it stopped cleanly
-	Killed  Event = "killed"  // by SIGKILL
-	Frozen  Event = "frozen"  // by SIGSTOP, or cut off
-	Woken   Event = "woken"   // by SIGCONT, or connected again
-	Offered Event = "offered" // it reads ConsumeChannel, which may deliver one late message after a freeze
+	Ready   Event = "ready"   // the process has its first claims; optional
+	Ending  Event = "ending"  // the process was asked to stop and is draining
+	Ended   Event = "ended"   // the process stopped cleanly
+	Killed  Event = "killed"  // the process was killed with SIGKILL
+	Frozen  Event = "frozen"  // the process was stopped with SIGSTOP, or disconnected
+	Woken   Event = "woken"   // the process was resumed with SIGCONT, or reconnected
+	// Offered indicates that the process reads from ConsumeChannel, which may deliver one late
+	// message after a freeze.
+	Offered Event = "offered"
 
-	// Concurrent says that it uses Consumer.Run, which starts messages out of offset order.
+	// Concurrent indicates that the process uses Consumer.Run or Consumer.RunBatch, which start
+	// messages out of offset order.
 	Concurrent Event = "concurrent"
 )
 
-// OpenHandoutLog creates the log of one run in dir. process must be unique to the run, even if a
-// restarted process keeps its client ID.
+// OpenHandoutLog creates the delivery log of one run, as the file <process>.handouts in dir. Each
+// run needs its own process name, even if a restarted process keeps its client ID.
 func OpenHandoutLog(dir, process, clientID string) (*HandoutLog, error) {
 	if process == "" || strings.ContainsAny(process, " \n/") || strings.ContainsAny(clientID, " \n") {
 		return nil, fmt.Errorf("delivery log of process %q, client %q: names must not contain whitespace, and the process needs a name without slashes", process, clientID)
@@ -72,12 +82,14 @@ func OpenHandoutLog(dir, process, clientID string) (*HandoutLog, error) {
 
 const logSuffix = ".handouts"
 
-// Handout is a call that delivered messages. It started at Before and returned at After.
+// Handout records that a call delivered one message. The call started at the time before and
+// returned at the time after.
 func (l *HandoutLog) Handout(before, after int64, topic string, partition int32, token, offset int64) {
 	l.Handouts(before, after, topic, partition, token, offset, offset)
 }
 
-// Handouts records that one call delivered the offsets from first to last, inclusive.
+// Handouts is like [HandoutLog.Handout] for a call that delivered the offsets from first to last,
+// inclusive.
 func (l *HandoutLog) Handouts(before, after int64, topic string, partition int32, token, first, last int64) {
 	l.write(func(b []byte) []byte {
 		b = append(b, 'h', ' ')
@@ -94,8 +106,8 @@ func (l *HandoutLog) Finished(topic string, partition int32, token, first, last 
 	})
 }
 
-// Refused records that Commit failed for finished messages because the claim had ended. They will
-// be redelivered.
+// Refused records that Commit failed for finished messages because the claim had ended. Those
+// messages will be redelivered.
 func (l *HandoutLog) Refused(topic string, partition int32, token, first, last int64) {
 	l.write(func(b []byte) []byte {
 		return appendRun(append(b, 'r', ' '), Now(), topic, partition, token, first, last)
@@ -103,12 +115,13 @@ func (l *HandoutLog) Refused(topic string, partition int32, token, first, last i
 }
 
 // Held records that this process owns a partition under a fencing token. Partition -1 means the
-// whole topic. since is when the process learned of the claim.
+// whole topic. since is the time at which the process learned of the claim.
 func (l *HandoutLog) Held(since int64, topic string, partition int32, token int64) {
 	l.holding('k', since, topic, partition, token)
 }
 
-// Over records that this process no longer owns a partition or topic.
+// Over records that this process no longer owns a partition or topic. since is the time at which
+// the process learned that the claim had ended.
 func (l *HandoutLog) Over(since int64, topic string, partition int32, token int64) {
 	l.holding('x', since, topic, partition, token)
 }
@@ -160,55 +173,55 @@ func (l *HandoutLog) Close() error {
 	return errors.Join(l.err, l.f.Close())
 }
 
-// Place is a partition of a topic.
+// Place identifies a partition of a topic.
 type Place struct {
 	Topic     string
 	Partition int32
 }
 
+// String returns the topic and the partition, such as "orders/0".
 func (p Place) String() string { return fmt.Sprintf("%s/%d", p.Topic, p.Partition) }
 
-// Handout is one call that gave messages: it began Before and ended After.
+// Handout is a delivery: one call that returned messages to the application.
 type Handout struct {
 	Place
-	Before, After int64
-	Token         int64
-	First, Last   int64
+	Before, After int64 // when the call started and when it returned
+	Token         int64 // the claim's fencing token
+	First, Last   int64 // the delivered offsets, inclusive
 }
 
-// Finish records that the offsets from First to Last were processed.
+// Finish records that a process finished a range of messages.
 type Finish struct {
 	Place
-	At          int64
-	Token       int64
-	First, Last int64
+	At          int64 // when the process logged it
+	Token       int64 // the claim's fencing token
+	First, Last int64 // the finished offsets, inclusive
 }
 
-// Holding is the start or end of a claim. The process learned of it at Since and logged it at
-// Noted.
+// Holding records the start or the end of a claim.
 type Holding struct {
-	Place        // Partition -1: the whole topic
-	Since, Noted int64
-	Token        int64
-	Over         bool
+	Place              // partition -1 means the whole topic
+	Since, Noted int64 // when the process learned of the change, and when it logged it
+	Token        int64 // the claim's fencing token
+	Over         bool  // true for the end of the claim, false for its start
 }
 
-// Happening is an Event with its time and process.
+// Happening records an [Event], its time and the process that it happened to.
 type Happening struct {
 	At      int64
 	What    Event
 	Process string
 }
 
-// ProcessLog is a parsed HandoutLog.
+// ProcessLog is the parsed content of one delivery log; see [HandoutLog].
 type ProcessLog struct {
-	Process, Client string
-	Handouts        []Handout
-	Finishes        []Finish
-	Refusals        []Finish // finished messages whose Commit failed
-	Holdings        []Holding
-	Happenings      []Happening
-	Torn            bool // the last line was not complete
+	Process, Client string      // the process name and the client ID
+	Handouts        []Handout   // deliveries
+	Finishes        []Finish    // finished messages
+	Refusals        []Finish    // finished messages whose Commit failed
+	Holdings        []Holding   // starts and ends of claims
+	Happenings      []Happening // lifecycle events
+	Torn            bool        // the last line was incomplete and was skipped
 }
 
 // ReadHandoutLogs reads all delivery logs in dir, ordered by name.

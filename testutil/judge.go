@@ -11,37 +11,49 @@ import (
 
 // Evidence is the input of [Judge] and [Linearize].
 type Evidence struct {
-	Logs     []ProcessLog     // of all workers, and of the process that killed or froze them
-	Produced map[Place][]Span // the offsets written
+	// Logs holds the delivery logs of all workers, and of the process that killed or froze them.
+	Logs []ProcessLog
+	// Produced holds the offsets that were written to each partition. Only Judge uses it.
+	Produced map[Place][]Span
 
 	// CommitWithin is the longest time that a finished message may stay uncommitted: the commit
-	// interval plus a heartbeat. Messages finished longer than that before a kill or freeze must
-	// not be redelivered. Zero disables the check.
+	// interval plus one heartbeat interval. Judge reports the redelivery of a message that was
+	// finished longer than that before a kill, a freeze or a Loss. Zero disables the check.
 	CommitWithin time.Duration
 
-	// Losses lists when the coordination topic lost acknowledged records. The overlaps and
-	// redeliveries that this permits are counted separately; see docs/protocol.md.
+	// Losses lists the periods in which the coordination topic lost acknowledged records. A loss
+	// permits some overlaps and redeliveries, which the checkers count separately from violations.
+	// See docs/protocol.md.
 	Losses []Loss
 
-	FastReclaim bool // a process may replace a live one with the same client ID; see Reclaimed
-	Recreated   bool // topics were re-created, so offsets may restart under one token
+	// FastReclaim allows a process to replace a running one that has the same client ID. Linearize
+	// then accepts the Reclaimed exception.
+	FastReclaim bool
+	// Recreated indicates that topics were re-created during the run. Linearize then allows offsets
+	// to restart under one fencing token.
+	Recreated bool
 
-	// FinishedRanges says that every worker records finished ranges and that nothing made them drop
-	// any. A finished message must then not be redelivered even if an earlier one was unfinished.
+	// FinishedRanges indicates that every worker recorded finished ranges and had no reason to drop
+	// any. Judge then reports the redelivery of a finished message even if an earlier message was
+	// unfinished.
 	FinishedRanges bool
 }
 
-// Judge checks delivery logs for three kinds of violation:
+// Judge checks delivery logs for four kinds of violation:
 //
-//   - Lost: a message was never delivered, was unfinished when a later claim started beyond it, or
-//     was neither finished nor delivered to the last claim. If no log records finished messages,
-//     every delivered message counts as finished.
-//   - Overlap: claim X of a partition received a message, then claim Y did, then X did again. Each
-//     call must have started after the previous one returned, which rules out scheduling effects.
-//   - Regression: offsets did not increase within a claim, two processes used one token, an older
-//     token was used after a newer one, or a finished message was redelivered without cause.
+//   - Lost: a message was never delivered, or it was unfinished when a later claim started at a
+//     higher offset, or it was neither finished nor delivered to the partition's last claim. If no
+//     log records finished messages, every delivered message counts as finished.
+//   - Unknown: an offset was delivered but never produced.
+//   - Overlap: claim X of a partition received a message, then claim Y did, then X did again. Judge
+//     counts this only if each call started after the previous one returned, so that scheduling
+//     delays cannot explain it.
+//   - Regression: offsets did not increase within a claim, two processes used the same fencing
+//     token, an older token was used after a newer one, or a finished message was redelivered
+//     without cause.
 //
-// The run must contain no Seek, and its last claims must have been allowed to finish.
+// The run must not contain a Seek. The last claim of each partition must have had time to finish
+// its messages.
 func Judge(e Evidence) *Verdict {
 	problems.WarnOfTinyDurations("Evidence", e, warn)
 	e.Logs = inEras(e.Logs, e.Losses)

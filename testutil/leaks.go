@@ -11,7 +11,8 @@ import (
 //
 //	func TestMain(m *testing.M) { testutil.VerifyNoLeaks(m) }
 //
-// Sarama's metrics are disabled for the process, because they start a goroutine that never ends.
+// It disables sarama's metrics for the whole process, because they start a goroutine that never
+// ends.
 func VerifyNoLeaks(m *testing.M, opts ...goleak.Option) {
 	metrics.UseNilMetrics = true
 	goleak.VerifyTestMain(m, opts...)

@@ -16,26 +16,33 @@ import (
 // Exception is a documented case in which a partition may briefly have two owners.
 type Exception string
 
-// The exceptions that delivery logs can show. They cannot show the remaining one, a machine that is
-// suspended together with its clocks.
+// These are the exceptions that delivery logs can show. Marshal documents one more, which they
+// cannot show: a machine that is suspended together with its clocks.
 const (
-	Reclaimed     Exception = "fast reclaim"            // a live process received a message after one with its client ID replaced it
-	RecordsLost   Exception = "records lost"            // the brokers lost a claim, and its owner continued for up to one TTL
-	BeforeAFreeze Exception = "offered before a freeze" // ConsumeChannel delivered one buffered message after a freeze
+	// Reclaimed means that a running process received a message after another process with the same
+	// client ID had replaced it.
+	Reclaimed Exception = "fast reclaim"
+	// RecordsLost means that the brokers lost the record of a claim, and its owner continued for up
+	// to one lease duration (TTL).
+	RecordsLost Exception = "records lost"
+	// BeforeAFreeze means that ConsumeChannel delivered one message after a freeze, because it had
+	// buffered that message before the freeze.
+	BeforeAFreeze Exception = "offered before a freeze"
 )
 
-// Linearity is the result of Linearize.
+// Linearity is the result of [Linearize].
 type Linearity struct {
-	Keys         int // partitions with at least one delivery
-	Linearizable int // partitions that had one owner at a time
-	Unknown      int // partitions whose check timed out
-	Operations   int
-	LeftOut      int // deliveries that were skipped because they span a split of a long history
-	Exceptions   map[Exception]int
-	Findings     []Finding // for each failed partition, the first operation that fits no order
+	Keys         int               // partitions with at least one delivery
+	Linearizable int               // partitions that had one owner at a time
+	Unknown      int               // partitions whose check timed out
+	Operations   int               // claims, deliveries and releases in all partitions
+	LeftOut      int               // deliveries skipped where a long history was split into pieces
+	Exceptions   map[Exception]int // the number of deliveries that each exception allowed
+	Findings     []Finding         // per failed partition, the first operation that fits no order
 }
 
-// Err returns the violations, or nil. A check that timed out or saw no deliveries is also an error.
+// Err returns an error that lists the violations, or nil if there are none. It also returns an
+// error if the check of a partition timed out, or if no messages were delivered.
 func (l *Linearity) Err() error {
 	var errs []error
 	if l.Keys == 0 {
@@ -50,7 +57,7 @@ func (l *Linearity) Err() error {
 	return errors.Join(errs...)
 }
 
-// Line returns a short summary to append to another line.
+// Line returns a short summary, such as "linearizable=12/12", to append to another line.
 func (l *Linearity) Line() string {
 	line := fmt.Sprintf("linearizable=%d/%d", l.Linearizable, l.Keys)
 	if l.Unknown > 0 {
@@ -68,15 +75,17 @@ const (
 	mostExcuse = 100              // operations of one piece
 )
 
-// Linearize checks that each partition had one owner at a time. It uses porcupine and shares no
-// logic with [Judge]. It searches for an order of the claims, deliveries and releases that agrees
-// with their times, and in which:
+// Linearize checks that each partition had one owner at a time. It uses the linearizability checker
+// porcupine, and is independent of [Judge]. It searches for an order of the claims, deliveries and
+// releases that agrees with their recorded times and with these rules:
 //
-//   - only the newest owner receives messages, under its token and before its claim ends;
-//   - offsets increase under each token, and no two processes share a token.
+//   - Only the newest owner receives messages, under its fencing token and before its claim ends.
+//   - Offsets increase under each token.
+//   - No two processes share a token.
 //
 // A claim under an outdated token has no effect, because a lagging worker learns of its claims
-// late. If no order exists, deliveries that an [Exception] allows are removed and counted.
+// late. If no valid order exists, Linearize removes and counts the deliveries that an [Exception]
+// allows, and searches again.
 func Linearize(e Evidence) *Linearity {
 	l := &Linearity{Exceptions: map[Exception]int{}}
 	e.Logs = inEras(e.Logs, e.Losses)

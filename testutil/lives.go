@@ -6,13 +6,15 @@ import (
 	"time"
 )
 
-// NameLives renames a re-created topic in logs, so that the checkers treat each incarnation as a
-// separate topic. begins holds the creation times, from [Now]. between is the interval between two
-// messages of a partition. A message whose offset the new topic cannot have reached yet was
-// prefetched from the previous one.
+// NameLives renames a re-created topic in the delivery logs, so that the checkers treat each
+// incarnation of it as a separate topic. It modifies logs in place. begins holds the creation time
+// of each incarnation, oldest first, from [Now]. between is the interval at which messages were
+// produced to each partition.
 //
-// A finished message belongs to the incarnation that delivered it. Holdings are not renamed,
-// because a claim can outlive its topic.
+// A delivery belongs to the newest incarnation that can have reached its offset by that time. A
+// message with a higher offset must have been prefetched from an earlier incarnation. A finished
+// message belongs to the incarnation that delivered it. NameLives does not rename the topic in
+// [ProcessLog.Holdings], because a claim can outlive its topic.
 func NameLives(logs []ProcessLog, topic string, begins []int64, between time.Duration) {
 	for i := range logs {
 		l := &logs[i]
@@ -59,7 +61,8 @@ func NameLives(logs []ProcessLog, topic string, begins []int64, between time.Dur
 	}
 }
 
-// NameOfLife returns the name that NameLives uses for an incarnation of a topic.
+// NameOfLife returns the name that [NameLives] uses for an incarnation of a topic, such as
+// "orders#1". Incarnations are numbered from 0.
 func NameOfLife(topic string, life int) string { return fmt.Sprintf("%s#%d", topic, life) }
 
 // lifeAt is the newest life in which an offset can have been handed out by a time.

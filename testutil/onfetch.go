@@ -12,16 +12,21 @@ import (
 // onFetch is a registered change to responses.
 type onFetch struct{ change func(request, kmsg.Response) }
 
-// OnResponse lets change edit each response before it is sent, until remove is called. The broker
-// has already acted on the request. change is called for one response at a time.
+// OnResponse calls change with each response before it is sent, until remove is called. change may
+// edit the response. The broker has already acted on the request by then.
+//
+// change is called for one response at a time, and must not call remove or the methods of [Faults].
+// It does not see ApiVersions responses, or responses to the methods of Cluster.
 func (c *Cluster) OnResponse(change func(kmsg.Response)) (remove func()) {
 	c.mustBeReal()
 	return c.faults.onResponse(func(_ request, resp kmsg.Response) { change(resp) })
 }
 
-// OnFetch lets change edit a partition in each Fetch response, until remove is called. Use it to
-// simulate disk corruption, truncation or compaction. change is called for one response at a time.
-// It applies to the topic that has the name when OnFetch is called.
+// OnFetch is like [Cluster.OnResponse], but calls change with one partition's part of each Fetch
+// response. Use it to simulate disk corruption, truncation or compaction.
+//
+// OnFetch looks up the topic ID once, when it is called. If the topic is created or re-created
+// later, change does not see the responses that identify the topic by its new ID.
 func (c *Cluster) OnFetch(topic string, partition int32, change func(*kmsg.FetchResponseTopicPartition)) (remove func()) {
 	c.mustBeReal()
 	var id [16]byte
@@ -56,8 +61,8 @@ func (f *Faults) onResponse(change func(request, kmsg.Response)) (remove func())
 	}
 }
 
-// OnBatch is like OnFetch, but calls change for each record batch. change returns the batch to
-// send, or nil to omit it. It may modify its argument.
+// OnBatch is like [Cluster.OnFetch], but calls change for each record batch. change returns the
+// batch to send, or nil to omit it. It may modify its argument.
 func (c *Cluster) OnBatch(topic string, partition int32, change func(batch []byte) []byte) (remove func()) {
 	return c.OnFetch(topic, partition, func(p *kmsg.FetchResponseTopicPartition) {
 		raw := p.RecordBatches
@@ -71,8 +76,9 @@ func (c *Cluster) OnBatch(topic string, partition int32, change func(batch []byt
 	})
 }
 
-// Compact removes the records that keep rejects from an uncompressed batch. Like Kafka's log
-// cleaner, it preserves the batch's first and last offsets. Other input is returned unchanged.
+// Compact returns a record batch without the records for which keep returns false. Like Kafka's log
+// cleaner, it preserves the batch's first and last offsets. If the batch is compressed or invalid,
+// Compact returns it unchanged.
 func Compact(batch []byte, keep func(offset int64) bool) []byte {
 	var b kmsg.RecordBatch
 	if len(batch) < batchHeader || b.ReadFrom(batch) != nil || b.Attributes&codecBits != 0 {
@@ -100,7 +106,8 @@ func Compact(batch []byte, keep func(offset int64) bool) []byte {
 	return seal(b.AppendTo(nil))
 }
 
-// SetAppendTime makes a batch carry at as its LogAppendTime. Use it with OnBatch.
+// SetAppendTime marks a record batch as LogAppendTime and sets its append time to at. It modifies
+// the batch in place and returns it. Use it with [Cluster.OnBatch].
 func SetAppendTime(batch []byte, at time.Time) []byte {
 	const logAppendTime = 0x08
 	batch[attributesAt+1] |= logAppendTime

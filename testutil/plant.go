@@ -5,10 +5,14 @@ import (
 	"slices"
 )
 
-// Plant adds a violation to valid evidence, to test the checkers. [Judge] must detect "overlap",
-// "loss" and "regression". [Linearize] must detect "stale" (a delivery under an old token after a
-// handover) and "released" (a delivery after the claim ended). Plant returns an error if the
-// evidence has no suitable delivery.
+// Plant adds a violation to valid evidence, in order to test the checkers. The argument what
+// selects the violation:
+//
+//   - "overlap", "loss" or "regression", which [Judge] must detect
+//   - "stale", a delivery under an old token after a handover, which [Linearize] must detect
+//   - "released", a delivery after the claim ended, which [Linearize] must detect
+//
+// Plant returns an error if what is none of these, or if the evidence has no suitable delivery.
 func Plant(e *Evidence, what string) error {
 	switch what {
 	case "overlap":

@@ -9,11 +9,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Message is a record for Produce.
+// Message is a record that [Cluster.Produce] writes.
 type Message struct {
 	Key, Value []byte // nil is written as null
 	Headers    []kmsg.Header
-	Time       time.Time // Defaults to now
+	Time       time.Time // the record's timestamp; defaults to the current time
 }
 
 // Text returns a message with the given value and no key.
@@ -22,8 +22,8 @@ func Text(value string) Message { return Message{Value: []byte(value)} }
 // batchBytes is about how large a batch of Produce and Fill gets. A broker takes 1 MiB.
 const batchBytes = 512 << 10
 
-// Produce appends messages to a partition in as few batches as possible. It returns the offset of
-// the first message.
+// Produce appends messages to a partition and returns the offset of the first, or -1 if there are
+// no messages. It writes them in record batches of up to about 512 KiB.
 func (c *Cluster) Produce(topic string, partition int32, ms ...Message) (first int64, err error) {
 	c.mustBeReal()
 	first = -1
@@ -45,8 +45,9 @@ func (c *Cluster) Produce(topic string, partition int32, ms ...Message) (first i
 	return first, nil
 }
 
-// Fill appends n generated messages and returns the offset of the first. Each value is the
-// message's index and a space, padded to size bytes if it is shorter.
+// Fill appends n generated messages to a partition and returns the offset of the first. Each value
+// is the message's index, counted from 0, followed by a space. A value shorter than size bytes is
+// padded to that size.
 func (c *Cluster) Fill(topic string, partition int32, n, size int) (first int64, err error) {
 	c.mustBeReal()
 	first = -1

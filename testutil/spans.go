@@ -9,6 +9,8 @@ import (
 // Span is the half-open range of offsets [From, To).
 type Span struct{ From, To int64 }
 
+// String returns the first and the last offset, such as "3-5" for Span{3, 6}. For a span of one
+// offset, it returns only that offset.
 func (s Span) String() string {
 	if s.To == s.From+1 {
 		return fmt.Sprint(s.From)

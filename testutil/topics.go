@@ -4,7 +4,8 @@ import (
 	"fmt"
 )
 
-// CreateTopic creates a topic. It validates configs as a real broker does.
+// CreateTopic creates a topic. configs holds topic settings such as "retention.ms", and may be nil.
+// Like a real broker, CreateTopic rejects unknown settings and invalid values.
 func (c *Cluster) CreateTopic(name string, partitions int32, configs map[string]string) error {
 	c.mustBeReal()
 	if c.closed.Load() {
@@ -33,7 +34,8 @@ func (c *Cluster) DeleteTopic(name string) error {
 	return nil
 }
 
-// RecreateTopic deletes a topic and creates it again, with a new topic ID and offsets from 0.
+// RecreateTopic deletes a topic and creates it again. The new topic has a new topic ID, and its
+// offsets start at 0.
 func (c *Cluster) RecreateTopic(name string, partitions int32, configs map[string]string) error {
 	if err := c.DeleteTopic(name); err != nil {
 		return err
@@ -41,7 +43,8 @@ func (c *Cluster) RecreateTopic(name string, partitions int32, configs map[strin
 	return c.CreateTopic(name, partitions, configs)
 }
 
-// DeleteRecords moves the log start of a partition to offset; -1 moves it to the end.
+// DeleteRecords deletes a partition's records below offset, which becomes its log start offset. An
+// offset of -1 deletes all of the partition's records.
 func (c *Cluster) DeleteRecords(topic string, partition int32, offset int64) error {
 	c.mustBeReal()
 	if c.closed.Load() {

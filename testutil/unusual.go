@@ -16,8 +16,9 @@ const (
 	longestBurst = 3
 )
 
-// Unusual is the mode in which the brokers respond in ways that are rare but that a client must
-// tolerate. No acknowledged record is lost, and every condition passes.
+// Unusual controls the mode that [Cluster.RespondUnusually] starts. In this mode, the brokers send
+// responses that are rare but that a client must tolerate. No acknowledged record is lost, and
+// every error is temporary.
 type Unusual struct {
 	seed  uint64
 	stops []func()
@@ -40,8 +41,9 @@ type stream struct {
 	burst  int // how many more responses get the quirk
 }
 
-// RespondUnusually makes the brokers give unusual responses, chosen by seed, until Stop is called.
-// The methods of Cluster are not affected.
+// RespondUnusually makes the brokers send unusual responses until [Unusual.Stop] is called.
+// Examples are throttling, partial record batches, stale metadata and an error after a successful
+// write. The seed determines which responses are chosen. The methods of Cluster are not affected.
 func (c *Cluster) RespondUnusually(seed uint64) *Unusual {
 	c.mustBeReal()
 	u := &Unusual{seed: seed, streams: map[streamID]*stream{}, counts: map[string]int{}}

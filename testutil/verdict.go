@@ -7,73 +7,82 @@ import (
 	"time"
 )
 
-// Verdict is the result of Judge.
+// Verdict is the result of [Judge].
 type Verdict struct {
 	Produced    int64 // messages written
 	Delivered   int64 // messages delivered at least once
-	Lost        int64 // messages never delivered, or skipped by a later claim while unfinished
+	Lost        int64 // messages never delivered, or left unfinished and then skipped
 	Unknown     int64 // offsets delivered but never produced
 	Overlaps    int   // pairs of claims that provably received messages at the same time
-	Regressions int   // offsets or tokens that moved backwards
-	Excused     int   // pairs of claims that overlap because the brokers had lost records
+	Regressions int   // violations of offset or token order, and redeliveries without cause
+	Excused     int   // pairs of claims whose overlap a Loss permits
 	Duplicates  int64 // redeliveries
 
-	Handovers []Handover  // planned moves, oldest first
-	Failovers []Failover  // moves after a kill, oldest first
+	Handovers []Handover  // planned changes of owner, oldest first
+	Failovers []Failover  // changes of owner after a kill, oldest first
 	Repeats   []Duplicate // the redeliveries, with their causes
 	Findings  []Finding   // every violation
 }
 
-// Handover is a planned move of a partition. Took is the time from the old owner's last message to
-// the new owner's first.
+// Handover is a planned move of a partition to another process. A move does not count as a handover
+// if the old owner was killed or frozen, or if both processes have the same client ID.
 type Handover struct {
 	Place
-	From, To string // processes
-	At       int64  // when To had its first message
-	Took     time.Duration
+	From, To string        // the process names of the old and the new owner
+	At       int64         // when the new owner received its first message
+	Took     time.Duration // from the old owner's last message to the new owner's first
 }
 
-// Failover is the move of a partition whose owner was killed. Took is the time from the kill to the
-// new owner's first message.
+// Failover is the move of a partition whose owner was killed.
 type Failover struct {
 	Place
-	From, To string
-	Restart  bool // To is another run of the same client id
-	At       int64
-	Took     time.Duration
+	From, To string        // the process names of the old and the new owner
+	Restart  bool          // the new owner has the same client ID as the old one
+	At       int64         // when the new owner received its first message
+	Took     time.Duration // from the kill to the new owner's first message
 }
 
 // Duplicate is a range of redelivered messages.
 type Duplicate struct {
 	Place
 	Offsets  Span
-	From, To string // the processes of the earlier and the repeated delivery
+	From, To string // the processes that received the messages before and again
 	Cause    Cause
 }
 
 // Cause is the reason for a redelivery.
 type Cause string
 
-// The causes.
+// The causes of a redelivery.
 const (
-	AfterKill   Cause = "its process was killed"
+	// AfterKill means that the previous owner was killed.
+	AfterKill Cause = "its process was killed"
+	// AfterFreeze means that the previous owner was frozen or disconnected.
 	AfterFreeze Cause = "its process was frozen"
-	AfterLoss   Cause = "the brokers lost records"
+	// AfterLoss means that the coordination topic lost records; see [Loss].
+	AfterLoss Cause = "the brokers lost records"
+	// NotFinished means that the previous owner had not finished the messages, or that its commit
+	// failed because the claim had ended.
 	NotFinished Cause = "they were not finished"
-	AboveOne    Cause = "they lay above one that was not finished" // a committed offset cannot cover them
-	NoCause     Cause = "no cause"                                 // a regression
+	// AboveOne means that the messages were finished, but an earlier message was not. A committed
+	// offset cannot cover such messages.
+	AboveOne Cause = "they lay above one that was not finished"
+	// NoCause means that nothing explains the redelivery. Judge reports it as a regression.
+	NoCause Cause = "no cause"
 )
 
-// Finding is one violation.
+// Finding is one violation that [Judge] or [Linearize] found.
 type Finding struct {
 	Place
-	Kind string // lost, unknown, overlap, regression
-	Text string
+	Kind string // "lost", "unknown", "overlap", "regression" or "not linearizable"
+	Text string // a description of the violation
 }
 
+// String returns the kind, the partition and the description on one line.
 func (f Finding) String() string { return fmt.Sprintf("%s %v: %s", f.Kind, f.Place, f.Text) }
 
-// Err returns the violations, or nil. A run without deliveries proves nothing and is also an error.
+// Err returns an error that lists the violations, or nil if there are none. It also returns an
+// error if nothing was produced or delivered, because such a run proves nothing.
 func (v *Verdict) Err() error {
 	var errs []error
 	if v.Produced == 0 {
@@ -88,8 +97,9 @@ func (v *Verdict) Err() error {
 	return errors.Join(errs...)
 }
 
-// Line returns a one-line summary. Times are in milliseconds, or 0 if there was no such move.
-// failover_ms is LongestFailover.
+// Line returns a one-line summary of name=value pairs. Durations are in milliseconds, and are 0 if
+// there was no handover or failover to measure. The value of failover_ms comes from
+// [Verdict.LongestFailover].
 func (v *Verdict) Line() string {
 	p50, longest := v.HandoverTimes()
 	return fmt.Sprintf("produced=%d delivered=%d lost=%d overlaps=%d regressions=%d duplicates=%d handovers=%d"+

@@ -1,2 +1,3 @@
-// Package secure is a test suite for TLS, SASL and ACLs. [Run] runs it on embedded or real brokers.
+// Package secure is Marshal's test suite for TLS, SASL and ACLs. [Run] runs the suite against real
+// brokers, or against the embedded broker that [Embedded] starts.
 package secure

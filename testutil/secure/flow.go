@@ -9,7 +9,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Run runs the suite on the brokers that open returns.
+// Run runs the suite as subtests of t. The subtests cover normal consumption, rejected connections,
+// credentials that change while a worker runs, and missing ACLs. Each test calls open to get
+// brokers with the kind of listener that it needs. Run does not include [Renewals].
 func Run(t *testing.T, open func(*testing.T, Kind) *Brokers) {
 	t.Run("flow", func(t *testing.T) { flows(t, open) })
 	t.Run("refused", func(t *testing.T) { refusals(t, open) })

@@ -25,22 +25,23 @@ import (
 	"github.com/kafka-marshal/marshal/testutil/replay"
 )
 
-// Kind is the security that a listener requires.
+// Kind is the kind of security that a broker's listener requires.
 type Kind string
 
 // The kinds of listeners.
 const (
-	Plain     Kind = "plain"   // none
-	TLS       Kind = "tls"     // TLS
+	Plain     Kind = "plain"   // no encryption or authentication
+	TLS       Kind = "tls"     // TLS without a client certificate
 	MutualTLS Kind = "mtls"    // TLS with a client certificate
-	SASL      Kind = "sasl"    // a user name and password
+	SASL      Kind = "sasl"    // SASL authentication without encryption
 	SASLTLS   Kind = "sasltls" // SASL over TLS
 )
 
 func (k Kind) tls() bool  { return k == TLS || k == MutualTLS || k == SASLTLS }
 func (k Kind) sasl() bool { return k == SASL || k == SASLTLS }
 
-// Users that brokers with SASL must accept under every mechanism.
+// Brokers with SASL must accept these users with PLAIN, SCRAM-SHA-256 and SCRAM-SHA-512. [Secret]
+// returns their passwords.
 const (
 	Worker  = "worker"  // has all permissions
 	Limited = "limited" // has only the permissions that ACLs grant
@@ -51,16 +52,28 @@ func Secret(user string) string { return user + "-secret" }
 
 // Brokers describes the cluster under test.
 type Brokers struct {
-	Addrs      []string       // listeners of the requested kind
-	Admin      *sarama.Config // connects to AdminAddrs as a superuser
+	// Addrs holds the addresses of the listeners of the requested Kind.
+	Addrs []string
+	// Admin is the configuration that connects to AdminAddrs as a superuser.
+	Admin *sarama.Config
+	// AdminAddrs holds the addresses through which the suite sets up and inspects the cluster.
 	AdminAddrs []string
-	Authority  *testutil.Authority   // trusted by brokers and clients; nil without TLS
-	Serve      func(tls.Certificate) // replaces the certificate for new connections; nil without TLS
-	Silent     bool                  // wrong credentials close the connection without an error response
-	Session    time.Duration         // lifetime of a SCRAM-SHA-256 session on SASL; too short to renew
-	Renewable  time.Duration         // lifetime of a PLAIN session on SASLTLS; 0 means unlimited
-	Tokens     bool                  // SASLTLS accepts unsigned OAUTHBEARER tokens
-	TTL        time.Duration         // a short lease that works on these brokers
+	// Authority is the certificate authority that brokers and clients trust. It is nil without TLS.
+	Authority *testutil.Authority
+	// Serve replaces the brokers' certificate for new connections. It is nil without TLS.
+	Serve func(tls.Certificate)
+	// Silent indicates that the brokers reject wrong SCRAM credentials by closing the connection,
+	// without an error response.
+	Silent bool
+	// Session is the lifetime of a SCRAM-SHA-256 session on the SASL listener. It is too short for
+	// a client to renew the session.
+	Session time.Duration
+	// Renewable is the lifetime of a PLAIN session on the SASLTLS listener. Zero means no limit.
+	Renewable time.Duration
+	// Tokens indicates that the SASLTLS listener accepts unsigned OAUTHBEARER tokens.
+	Tokens bool
+	// TTL is a short lease duration that works on these brokers.
+	TTL time.Duration
 }
 
 // lab is brokers and what a test does with them.
@@ -185,7 +198,7 @@ type wire struct {
 	dials atomic.Int32
 }
 
-// Dial is what sarama's configuration wants of a proxy.
+// Dial implements sarama's Net.Proxy.Dialer.
 func (w *wire) Dial(network, addr string) (net.Conn, error) {
 	w.dials.Add(1)
 	nc, err := net.DialTimeout(network, addr, time.Second)
@@ -328,10 +341,10 @@ type lines struct {
 	texts []string
 }
 
-// Levels is all of them.
+// Levels returns all log levels.
 func (l *lines) Levels() []logrus.Level { return logrus.AllLevels }
 
-// Fire notes a line.
+// Fire records a log entry.
 func (l *lines) Fire(e *logrus.Entry) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -76,7 +76,7 @@ type provider struct {
 	give atomic.Pointer[func() (*sarama.AccessToken, error)]
 }
 
-// Token is what sarama asks for.
+// Token implements sarama.AccessTokenProvider.
 func (p *provider) Token() (*sarama.AccessToken, error) { return (*p.give.Load())() }
 
 // token is one that nobody has signed, for the worker, and ends in d.
@@ -160,7 +160,8 @@ func renewals(t *testing.T, open func(*testing.T, Kind) *Brokers) {
 	assert.False(t, p.told.has("delivery is suspended"))
 }
 
-// Renewals tests that SASL sessions are renewed before they expire, without reconnecting.
+// Renewals tests that a worker renews its SASL sessions before they expire, without reconnecting.
+// The brokers that open returns must have a nonzero [Brokers.Renewable].
 func Renewals(t *testing.T, open func(*testing.T, Kind) *Brokers) {
 	l := newLab(t, open, SASLTLS)
 	require.NotZero(t, l.Renewable)

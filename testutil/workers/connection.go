@@ -17,10 +17,10 @@ import (
 type Connection struct {
 	ClientID       string        // Kafka's client.id, to which quotas apply
 	Rack           string        // Kafka's client.rack
-	Authority      string        // enables TLS: the folder of the testutil.Authority to trust
-	User, Password string        // enable SASL with SCRAM-SHA-512
-	RoundTrip      time.Duration // simulated network latency
-	DialDelay      time.Duration // added to each dial, as by slow DNS or a proxy
+	Authority      string        // the directory of a testutil.Authority to trust; enables TLS
+	User, Password string        // if User is set, enables SASL with SCRAM-SHA-512
+	RoundTrip      time.Duration // the simulated round-trip time of the network
+	DialDelay      time.Duration // a delay added to each dial, to simulate slow DNS or a proxy
 }
 
 // TLS returns the client's TLS configuration, or nil if the connection is not encrypted.

@@ -43,7 +43,7 @@ const (
 	lookAgain   = 20 * time.Millisecond // whether a deadline has come
 )
 
-// Dial makes it sarama's Net.Proxy.Dialer.
+// Dial implements sarama's Net.Proxy.Dialer.
 func (n *network) Dial(kind, addr string) (net.Conn, error) {
 	limit := time.NewTimer(dialTimeout)
 	defer limit.Stop()
@@ -70,7 +70,7 @@ type wire struct {
 	readBy, writeBy time.Time
 }
 
-// Read gives what has come through. What comes while the network is cut is kept back.
+// Read reads from the connection. While the network is cut, it withholds the data that arrives.
 func (w *wire) Read(p []byte) (int, error) {
 	n, err := w.Conn.Read(p)
 	if late := w.await(&w.readBy); late != nil {

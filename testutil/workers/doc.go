@@ -1,11 +1,15 @@
-// Package workers runs worker processes and produces messages for them. The demo and the
-// multi-process tests disrupt the workers, then check their delivery logs with testutil.Judge.
+// Package workers runs Marshal workers and produces messages for them. The demo and the
+// multi-process tests disrupt these workers, and then check their delivery logs with
+// [testutil.Judge].
 //
-//	func main() {
+// A [Worker] holds the configuration. [Open] runs a worker in the calling process. [Start] runs it
+// in a child process, which the caller can kill, freeze or disconnect. The child is another run of
+// the current program, so that program must call [Serve] first:
+//
+//	func TestMain(m *testing.M) {
 //		workers.Serve() // does not return in a worker process
-//		...
-//		p, err := workers.Start(workers.Worker{Process: "w1", Client: "w1", Group: "g", Topics: []string{"orders"}, ...})
-//		...
-//		p.Kill() // kill -9
+//		os.Exit(m.Run())
 //	}
+//
+// [StartLoad] produces messages at a steady rate.
 package workers

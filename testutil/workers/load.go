@@ -25,8 +25,9 @@ type Load struct {
 	err      error
 }
 
-// StartLoad starts producing one message per interval to each partition in [from, to). No other
-// producer may write to those partitions.
+// StartLoad starts producing one message per interval to each partition in [from, to). It continues
+// until ctx is done or [Load.Stop] is called. The partitions must be new, because the load assumes
+// that its offsets start at 0. No other producer may write to them.
 func StartLoad(ctx context.Context, client *kafka.Client, topic string, from, to int32, every time.Duration) *Load {
 	ctx, cancel := context.WithCancel(ctx)
 	l := &Load{topic: topic, cancel: cancel, produced: map[testutil.Place][]testutil.Span{}}
@@ -89,7 +90,8 @@ func (l *Load) fail(err error) {
 	}
 }
 
-// Stop stops producing and returns the offsets that were written.
+// Stop stops producing and returns the offsets that were written to each partition. If writing to a
+// partition failed for good, Stop omits that partition and returns the first such error.
 func (l *Load) Stop() (map[testutil.Place][]testutil.Span, error) {
 	l.mustBeReal()
 	l.cancel()

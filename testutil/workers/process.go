@@ -30,8 +30,11 @@ type launch struct {
 	PropertiesSize int
 }
 
-// Serve must be the first call in a program that uses Start. In a worker process, it consumes until
-// SIGTERM or until the parent is gone, and then exits. Otherwise it returns immediately.
+// Serve runs the worker if this process was started by [Start]. Otherwise it returns immediately.
+// It must be the first call in a program that uses Start.
+//
+// In a worker process, Serve does not return. It consumes messages until the process receives
+// SIGTERM or SIGINT, or until the parent process exits. It then exits the process.
 func Serve() {
 	text, asked := os.LookupEnv(variable)
 	if !asked {
@@ -106,10 +109,15 @@ type Process struct {
 	ending bool // it is to end
 }
 
-// Start runs the current program again as a worker; see Serve. The caller must call Kill or Wait.
+// Start runs a worker in a child process, by running the current program again; see [Serve]. The
+// caller must call [Process.Kill] or [Process.Wait].
 //
-// If w.Config comes from package clientconfig, the worker gets the settings of that properties file, without
-// later changes to them. It ignores any other Config.
+// If w.Config comes from package clientconfig, the worker gets the settings of that properties
+// file. It does not get changes that the caller made to the Config afterwards. The worker ignores
+// any other Config.
+//
+// Start returns an error if w.Options.Hooks holds a function, because functions cannot be passed to
+// another process.
 func Start(w Worker) (*Process, error) {
 	self, err := os.Executable()
 	if err != nil {
@@ -170,7 +178,7 @@ func (p *Process) expectEnd() {
 	p.ending = true
 }
 
-// Signal sends a signal. After SIGTERM, an exit is not a failure.
+// Signal sends a signal to the process. After SIGTERM, [Process.Failed] treats an exit as expected.
 func (p *Process) Signal(sig syscall.Signal) error {
 	p.mustBeReal()
 	if sig == syscall.SIGTERM {
@@ -182,10 +190,11 @@ func (p *Process) Signal(sig syscall.Signal) error {
 	return nil
 }
 
-// Hurry removes the worker's processing delay.
+// Hurry removes the worker's processing delays; see [Member.Hurry].
 func (p *Process) Hurry() error { return p.Signal(syscall.SIGUSR1) }
 
-// Cut disconnects a Cuttable worker from the network, or reconnects it.
+// Cut disconnects the worker from the brokers, or reconnects it if it is disconnected. It has no
+// effect unless [Worker.Cuttable] is set.
 func (p *Process) Cut() error { return p.Signal(syscall.SIGUSR2) }
 
 // Kill sends SIGKILL and waits for the process to exit.
@@ -196,7 +205,9 @@ func (p *Process) Kill() {
 	p.wg.Wait()
 }
 
-// Wait waits for a process that was asked to stop. An earlier Kill is not an error.
+// Wait waits for the process to exit. It does not ask the process to stop, so send SIGTERM first.
+// Wait returns an error if the process exits with a nonzero status, or if ctx is done first. It
+// returns nil if a signal killed the process, as after [Process.Kill].
 func (p *Process) Wait(ctx context.Context) error {
 	select {
 	case <-p.done:

@@ -8,9 +8,12 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// CheckCoPartitioned returns an error if two processes delivered the same partition number of the
-// topics at once, or if a topic has no delivery. A claim counts from the return of its first delivery
-// to the call for its last, which rules out scheduling effects. Deliveries during e.Losses are exempt.
+// CheckCoPartitioned checks that each partition number of the given topics had one owner at a time.
+// It returns an error if two processes received messages from the same partition number at the same
+// time. It also returns an error if one of the topics has no delivery.
+//
+// A claim counts from the return of its first delivery to the start of the call for its last, so
+// that scheduling delays cannot cause a false report. Deliveries during e.Losses are ignored.
 func CheckCoPartitioned(e testutil.Evidence, topics ...string) error {
 	type claim struct {
 		testutil.Place

@@ -13,12 +13,12 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// Vitals is a sample of a process's resource use.
+// Vitals is a sample of a process's resource use. Files and RSS are 0 on a system without /proc.
 type Vitals struct {
-	At         int64 // as testutil.Now
-	Goroutines int
-	Files      int
-	RSS        int64 // bytes
+	At         int64 // the time of the sample, from testutil.Now
+	Goroutines int   // the number of goroutines
+	Files      int   // the number of open file descriptors
+	RSS        int64 // the resident set size in bytes
 }
 
 const vitalsSuffix = ".vitals"
@@ -50,7 +50,8 @@ func (m *Member) watch(ctx context.Context) {
 	}
 }
 
-// ReadVitals reads the samples that a Watched worker has recorded.
+// ReadVitals returns the samples that a worker has recorded in dir. A worker records them only if
+// [Worker.Watched] is set.
 func ReadVitals(dir, process string) ([]Vitals, error) {
 	text, err := os.ReadFile(filepath.Join(dir, process+vitalsSuffix))
 	if err != nil {

@@ -21,52 +21,76 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// Worker is the configuration of a worker.
+// Worker is the configuration of a worker. Pass it to [Open] or [Start].
 type Worker struct {
-	Brokers      []string
-	Process      string // the name of this run
-	Client       string // the client ID; defaults to Process
-	Group        string
-	Topics       []string
-	Dir          string        // the directory for the delivery log and for <process>.log
-	Coordination string        // the coordination topic; defaults to Marshal's default
-	TTL          time.Duration // the lease duration; defaults to Marshal's default
-	Read         Reading
-	Keep         bool          // stop with Terminate(false), reserving the partitions for a restart
-	Readers      int           // goroutines that call FetchMessage; defaults to 1
-	Pace         time.Duration // processing time per message
-	Hang         time.Duration // processing time of an occasional slow message; see HangEach
-	HangEach     time.Duration
-	Poison       string         // with Run: messages with this value have no key and always fail
-	Cuttable     bool           // enables Process.Cut
-	Watched      bool           // record Vitals
-	Insists      bool           // retry after a join times out, as a supervisor would
-	Connection   Connection     // its delays do not apply to a Cuttable worker
-	Config       *sarama.Config `json:"-"` // replaces Connection; see Start for a worker in another process
+	// Brokers holds the brokers' addresses.
+	Brokers []string
+	// Process names this run of the worker and its log files. Each run needs its own name.
+	Process string
+	// Client is the worker's client ID in the group. Defaults to Process.
+	Client string
+	// Group is the group to join.
+	Group string
+	// Topics lists the topics to consume.
+	Topics []string
+	// Dir is the directory for the delivery log and the application log, <process>.log.
+	Dir string
+	// Coordination is the name of the coordination topic. Defaults to Marshal's default.
+	Coordination string
+	// TTL is the lease duration. Defaults to Marshal's default.
+	TTL time.Duration
+	// Read selects the API that the worker reads with. Defaults to Fetch.
+	Read Reading
+	// Keep makes the worker stop with Terminate(false), which reserves its partitions for a
+	// restart.
+	Keep bool
+	// Readers is the number of goroutines that call FetchMessage. Defaults to 1.
+	Readers int
+	// Pace is the simulated processing time of each message, or of each batch.
+	Pace time.Duration
+	// Hang is the extra processing time of an occasional slow message.
+	Hang time.Duration
+	// HangEach is the minimum time between the starts of two slow messages.
+	HangEach time.Duration
+	// Poison is a message value. If Read is Run, messages with this value have no key, and their
+	// handler always fails.
+	Poison string
+	// Cuttable lets Process.Cut disconnect the worker. It has no effect if Config is set.
+	Cuttable bool
+	// Watched makes the worker record its resource use every second; see ReadVitals.
+	Watched bool
+	// Insists makes the worker try again when joining the group times out, as a supervisor would.
+	Insists bool
+	// Connection describes how the worker reaches the brokers. Its delays do not apply to a
+	// Cuttable worker.
+	Connection Connection
+	// Config replaces Connection if it is not nil. See Start for the limits in a child process.
+	Config *sarama.Config `json:"-"`
 
-	// Options are those of the consumer. If Hooks is set but empty, the worker uses hooks of its own,
-	// which it records in <process>.hooks.
+	// Options configures the consumer. If Options.Hooks is set but empty, the worker installs its
+	// own hooks, and records their calls in <process>.hooks.
 	Options marshal.ConsumerOptions
 
-	// DeadLetterTopic is the option of Run. If it is set, so are MaxAttempts, MaxOutage and MaxCrashes,
-	// and replayed messages are left out of the delivery log.
+	// DeadLetterTopic is passed to Consumer.Run as RunOptions.DeadLetterTopic. If it is set, the
+	// worker also sets MaxAttempts, MaxOutage and MaxCrashes. It then omits from the delivery log
+	// the messages that an operator replays, such as dead letters.
 	DeadLetterTopic string
 }
 
 // Reading selects the API that a worker reads with.
 type Reading string
 
-// The ways to read.
+// The APIs that a worker can read with.
 const (
-	Fetch    Reading = "fetch" // FetchMessage; the default
-	Channel  Reading = "channel"
-	Messages Reading = "messages"
-	Batches  Reading = "batches"
-	Run      Reading = "run" // Consumer.Run, with concurrent keyed handlers and occasional retries
+	Fetch    Reading = "fetch"    // Consumer.FetchMessage; the default
+	Channel  Reading = "channel"  // Consumer.ConsumeChannel
+	Messages Reading = "messages" // Consumer.Messages
+	Batches  Reading = "batches"  // Consumer.Batches
+	Run      Reading = "run"      // Consumer.Run, with concurrent keyed handlers and occasional retries
 )
 
-// Member is a running worker. Marshaler and Consumer are for callers that run it in their own
-// process.
+// Member is a worker that runs in the calling process. [Open] creates one. The caller may use its
+// Marshaler and Consumer directly.
 type Member struct {
 	Worker
 	Marshaler *marshal.Marshaler
@@ -84,7 +108,8 @@ type Member struct {
 	hung      atomic.Int64 // when it last did, as testutil.Now
 }
 
-// Open joins the group and starts claiming partitions. Call Run or Go to read messages.
+// Open starts a worker in the calling process. The worker joins the group and starts claiming
+// partitions. Call [Member.Run] or [Member.Go] to read messages.
 func Open(w Worker) (_ *Member, err error) {
 	m := &Member{Worker: w}
 	m.Client = cmp.Or(w.Client, w.Process)
@@ -169,7 +194,8 @@ func (m *Member) close() error {
 	return err
 }
 
-// Run records and commits every message until ctx ends or the consumer is terminated.
+// Run reads messages, records them in the delivery log and commits them, until ctx is done or the
+// consumer is terminated. Before it returns, it terminates the Marshaler and closes the log files.
 func (m *Member) Run(ctx context.Context) error {
 	m.mustBeReal()
 	ended := make(chan struct{})
@@ -196,13 +222,14 @@ func (m *Member) Run(ctx context.Context) error {
 	return errors.Join(err, m.close())
 }
 
-// Go calls Run on a new goroutine. End stops it.
+// Go calls [Member.Run] in a new goroutine. Call [Member.End] to stop it.
 func (m *Member) Go() {
 	m.mustBeReal()
 	m.wg.Go(func() { m.err = m.Run(context.Background()) })
 }
 
-// End stops a worker that Go started. It releases the partitions unless Keep is set.
+// End stops a worker that [Member.Go] started, waits for it, and returns the error from Run. The
+// worker releases its partitions unless Keep is set.
 func (m *Member) End() error {
 	m.mustBeReal()
 	m.record.Note(testutil.Ending)
@@ -337,7 +364,7 @@ func runsOf(ms []marshal.Message) []testutil.Span {
 // Handed returns the number of messages delivered so far.
 func (m *Member) Handed() int64 { return m.handed.Load() }
 
-// Hurry removes the processing delay.
+// Hurry removes the processing delays of Pace and Hang for later messages.
 func (m *Member) Hurry() { m.hurry.Store(true) }
 
 func (m *Member) work() {

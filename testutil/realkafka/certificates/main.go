@@ -1,5 +1,17 @@
-// Command certificates makes what the brokers and clients of kafka.sh need for TLS, in a folder: an authority (ca.pem,
-// ca-key.pem), and keys with certificates that it has signed (server.pem, client.pem).
+// Command certificates creates the TLS files for the brokers that kafka.sh starts, and for their
+// clients.
+//
+// Usage:
+//
+//	certificates DIR
+//
+// It writes these files to DIR:
+//
+//   - ca.pem and ca-key.pem: the certificate and the private key of a new certificate authority
+//   - server.pem: the private key and the certificate of the brokers
+//   - client.pem: the private key and the certificate of a client
+//
+// The authority signs the last two certificates, which expire after 12 hours.
 package main
 
 import (

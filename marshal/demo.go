@@ -465,7 +465,7 @@ func (s *stage) judge(ctx context.Context, plant string) error {
 	return errors.Join(v.Err(), l.Err(), log.Err())
 }
 
-// verify replays the log that the group has left.
+// verify checks the records that the group has left in the coordination topic.
 func (s *stage) verify(ctx context.Context) (replay.Result, error) {
 	s.watcher.Terminate()
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)

@@ -46,7 +46,7 @@ type report struct {
 	Groups     int                 `json:"groups"`
 	Records    int64               `json:"records"`
 	Replayed   int64               `json:"replayed"`
-	Unreplayed []string            `json:"unreplayed"` // groups of which nothing could be replayed: no snapshot is left of them
+	Unreplayed []string            `json:"unreplayed"` // groups whose world state could not be rebuilt: no snapshot is left
 	Findings   int64               `json:"findings"`
 	Wrong      int64               `json:"wrong"` // records with findings
 	Older      int64               `json:"older"` // findings before -since
@@ -72,7 +72,7 @@ func verify(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	}
 	defer end()
 	r := report{Unreplayed: []string{}, Found: []marshal.LogRecord{}}
-	replayed := map[string]bool{} // the groups of which there is something to replay: whether any of it was
+	replayed := map[string]bool{} // for each group with records in the coordination topic, whether any was applied
 	for rec, err := range c.Log(ctx, *group) {
 		if err != nil {
 			return &unreadableError{err}

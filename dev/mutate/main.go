@@ -31,7 +31,7 @@ import (
 // enough is how many percent of a package's mutants its tests must notice.
 const enough = 90
 
-// purePackages are the packages that decide, as folders under internal/.
+// purePackages are the packages that decide, as paths below internal/.
 var purePackages = []string{
 	"window", "protocol/history", "protocol/lease", "protocol/policy", "protocol/member", "run/keyqueue",
 	"protocol/extension", "consume/offsetrules", "run/outage", "run/isolate", "protocol/txn",

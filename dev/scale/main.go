@@ -3,8 +3,9 @@
 // Two things are run. A crowd (crowd.go) is a group all of whose members are the shipped ones, and goes through a cold
 // start, deaths and deploys: how long that takes, in how many records. A lone process (lone.go) lives in a group, up to the
 // largest that a world allows, whose other members are written by hand: what a record, a plan and a snapshot cost it. The
-// bytes are those of the wire, the records are decoded, and all decisions are internal/protocol/member's; what is simulated is the time,
-// and the log, which takes a record in one step of 10 ms and gives it to everybody in the next.
+// bytes are those of the wire, the records are decoded, and package member makes all decisions.
+// What is simulated is the time, and the log, which takes a record in one step of 10 ms and gives
+// it to everybody in the next.
 //
 // What is simulated is the same for a seed in every run: times, records, bytes. Processor time and memory are measured.
 // Times depend on the machine, so they are judged only in proportion to the last release's (timings.go).

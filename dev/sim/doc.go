@@ -1,5 +1,5 @@
-// Package sim proves the shipped protocol code: many real members (internal/protocol/member, with history.Log and policy.Planner)
-// over one virtual log, in virtual time, from one seed.
+// Package sim proves the shipped protocol code: many real members (internal/protocol/member, with
+// history.Log and policy.Planner) over one virtual log, in virtual time, from one seed.
 //
 // One run is one seed. Everything that happens in it - delays, losses, clock rates, crashes, what the applications do -
 // comes from one random source, so the same seed gives the same run, and a seed that failed can be run again with its

@@ -9,12 +9,12 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/member"
 )
 
-// In two fifths of the runs, members request replays and owners carry them out; half of those runs have
-// pauses and skips too, and the others have discards. The checks are that all readers agree on the requests
-// (S1), that only an owner, a skip or a discard ends a dead letter's wait (S6), and that every request
-// finishes (L4).
+// In two fifths of the runs, members request dead-letter replays and owners carry them out; half of
+// those runs have pauses and skips too, and the others have discards. The checks are that all
+// readers agree on the requests (S1), that only an owner, a skip or a discard ends a dead letter's
+// wait (S6), and that every request finishes (L4).
 
-// replayModel is what the checks know of the replays.
+// replayModel is what the checks know of the dead-letter replays.
 type replayModel struct {
 	active  bool
 	letters int64          // requested so far; each entry has the next offset as its dead letter

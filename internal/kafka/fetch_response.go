@@ -54,7 +54,8 @@ func (p *FetchedPart) Size() int {
 	return n
 }
 
-// End returns the offset after the last complete batch and that batch's leader epoch; see records.End.
+// End returns the offset after the last complete batch and that batch's leader epoch; see
+// records.End.
 func (p *FetchedPart) End() (next int64, epoch int32) {
 	if next, epoch = records.End(p.Records); next == 0 && len(p.Batches) > 0 {
 		return records.End(p.Batches[len(p.Batches)-1])

@@ -16,8 +16,8 @@ import (
 //
 //   - New messages are gathered until the batch is due (batch_gather.go). A backlog often takes a
 //     shortcut (batch_direct.go).
-//   - Retries of single messages, and replayed messages, start at once with others of their kind
-//     (batch_start.go).
+//   - Retries of single messages, and the messages of a dead-letter replay, start at once with
+//     others of their kind (batch_start.go).
 //   - A batch that has failed as a whole is retried, or split in two (batch_retry.go).
 //
 // Until a batch starts, its tasks count as waiting, so a drain leaves them to the next owner.

@@ -18,8 +18,9 @@ import (
 
 // Group gives a Runner access to the coordination topic. Its methods are called without Runner.mu.
 type Group interface {
-	// Update calls f with the group's state, unless that is being replayed, and writes the directives
-	// that f returns. They may be lost. The channel is closed when a record of the member is read back.
+	// Update calls f with the group's state, unless that is being rebuilt from the coordination
+	// topic, and writes the directives that f returns. They may be lost. The channel is closed when
+	// a record of the member is read back.
 	Update(f func(*lease.World, *extension.State) []lease.Directive) <-chan struct{}
 	// Flush starts to write the committed offsets.
 	Flush()

@@ -21,8 +21,8 @@ type logKind struct {
 	class string // see errorClass
 }
 
-// logLimit allows one log line per cause and problems.ReportEvery. It stops at maxLoggedCauses, because
-// an application's error may have a different text for every message.
+// logLimit allows one log line per cause in each interval of problems.ReportEvery. It stops at
+// maxLoggedCauses, because an application's error may have a different text for every message.
 type logLimit struct {
 	until   time.Duration // Mono
 	causes  []uint64      // those logged in this interval

@@ -8,9 +8,10 @@
 // each message afterwards. batch.go describes how the calls of Consumer.RunBatch get their messages, and
 // outbox.go what happens to a message with outputs.
 //
-// The lock order is the caller's locks, then Runner.mu, then those of internal/consume/fetch. Application
-// code never runs under Runner.mu. A drain closes the partition and then calls InFlight, which counts
-// under that lock, so no call starts unseen. Times marked Mono are readings of Config.Clock.
+// The lock order is the caller's locks, then Runner.mu, then those of internal/consume/fetch.
+// Application code never runs under Runner.mu. A drain closes the partition and then calls
+// InFlight, which counts under that lock, so no call starts unseen. Times marked Mono are readings
+// of Config.Clock.
 package run
 
 import (

@@ -14,7 +14,7 @@ type job[M any] struct {
 	bytes    int           // counted against the partition's share of memory
 	slab     *slab         // what the message points into; nil if it has memory of its own
 	failure  *failure      // its errors so far; nil if there were none
-	replayed *replayed     // its place in a replay request; nil for a fetched message
+	replayed *replayed     // its place in a dead-letter replay request; nil for a fetched message
 	queuedAt time.Duration // Mono since when it has waited for a batch
 
 	postponedTo time.Duration // Mono; 0 unless it is postponed

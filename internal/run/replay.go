@@ -10,9 +10,10 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 )
 
-// A replay delivers messages that the group has finished before. One goroutine per partition reads
-// them again, and enqueue adds them to the partition's queue along with new messages. From there they
-// are ordinary tasks, except that they end in an outcome and not in a commit.
+// A dead-letter replay delivers messages that the group has finished before. One goroutine per
+// partition reads them again, and enqueue adds them to the partition's queue along with new
+// messages. From there they are ordinary tasks, except that they end in an outcome and not in a
+// commit.
 
 // replayedPerLoad makes a replay and new messages take turns.
 const replayedPerLoad = 64

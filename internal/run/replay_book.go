@@ -8,7 +8,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// maxReplayed is the most unfinished replayed messages of a partition. Reading resumes at half of that.
+// maxReplayed is the most unfinished messages of dead-letter replays in a partition. Reading
+// resumes at half of that.
 const maxReplayed = 1024
 
 // replayBook keeps the records of a partition's replay requests under one claim.

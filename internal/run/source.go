@@ -23,7 +23,7 @@ type source[M any] struct {
 	keyingAt  time.Duration // Mono when assignKeys was started, or 0 if it is not running
 	lateSkips []int64       // offsets that were skipped while it ran
 
-	replayed []*keyqueue.Task[job[M]] // read again for a replay, but not yet in the queue
+	replayed []*keyqueue.Task[job[M]] // read again for a dead-letter replay, but not yet in the queue
 
 	outputs   *sourceOutputs[M] // nil until a message needs the outbox
 	congested bool              // its outputs have used up its memory

@@ -1,6 +1,7 @@
-// Package control sends an operator's command (pause, resume, drain, undrain, skip, replay or discard) to a
-// group, and waits until the members obey it. The caller checks the names in the command and provides a way
-// to join the group. The package decides when to send the command again, and what its outcome is.
+// Package control sends an operator's command to a group, and waits until the members obey it. The
+// commands are pause, resume, drain, undrain and skip, and the replay or discard of dead letters.
+// The caller checks the names in the command and provides a way to join the group. The package
+// decides when to send the command again, and what its outcome is.
 //
 // [Command.Execute] is the place to start.
 package control
@@ -80,10 +81,10 @@ type Command struct {
 
 	after    int64 // the group's last offset before the command was sent
 	sent     time.Time
-	replayed bool // the message to skip was being replayed
+	replayed bool // the message to skip was part of a dead-letter replay
 }
 
-// Check evaluates the command against a replay of the group, without sending it. keys are the
+// Check evaluates the command against the group's state in log, without sending it. keys are the
 // partitions that it applies to. It returns an error if the group could not carry the command out.
 func (c *Command) Check(log *history.Log, planner *policy.Planner, keys []lease.Key, now time.Time) (extension.Effect, error) {
 	c.Result.Partitions = nil

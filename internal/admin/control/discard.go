@@ -31,8 +31,8 @@ type Discard struct {
 	Notes     []string
 }
 
-// Check evaluates the discard against a replay of the group. It returns an error if the group could not
-// record it, and notes what could undo it.
+// Check evaluates the discard against the group's state in log. It returns an error if the group
+// could not record it, and notes what could undo it.
 func (d *Discard) Check(log *history.Log, now time.Time) error {
 	w := log.World()
 	fits, displaces := log.Extension().Replays().RoomFor(d.Records)

@@ -27,7 +27,7 @@ const (
 	progressEvery  = 100 * time.Millisecond
 )
 
-// ReplayItem is a message to replay.
+// ReplayItem is one message of a dead-letter replay.
 type ReplayItem struct {
 	Key         lease.Key
 	Offset      int64

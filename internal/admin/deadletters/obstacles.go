@@ -9,7 +9,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/problems"
 )
 
-// Obstacles says what holds a replay up, in one sentence for each cause.
+// Obstacles says what holds up a dead-letter replay, in one sentence for each cause.
 func Obstacles(p control.ReplayProgress) (notes []string) {
 	byCause := map[string]map[string][]int32{}
 	for _, w := range p.Waiting {

@@ -1,6 +1,6 @@
 // Package deadletters is Admin's view of a dead-letter topic. It reads the topic (read.go), groups
-// dead letters by error (summary.go), and chooses which of them to handle again (plan.go) or discard
-// (discard.go). Package deadletter writes them.
+// dead letters by error (summary.go), and chooses which dead letters to replay (plan.go) or discard
+// (discard.go). internal/run/deadletter defines what Run writes to that topic.
 package deadletters
 
 import (

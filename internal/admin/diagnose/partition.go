@@ -112,7 +112,8 @@ func (g *Group) Partition(p Partition) []Problem {
 			continue
 		}
 		q.Topic, q.Partition, q.Client = p.Key.Topic, p.Key.Partition, client
-		// The offset of a hot key or of a replayed message may be below the committed offset.
+		// The offset of a hot key or of a message in a dead-letter replay may be below the
+		// committed offset.
 		if c := g.reports.Conditions[p.Key]; q.Code != "hot_key" && (!c.Replayed || q.Code != c.Kind) {
 			q.Offset = max(q.Offset, p.Next)
 		}

@@ -63,7 +63,7 @@ type Condition struct {
 	PerHour, Percent  int
 	Letters           int
 	LettersToCallback bool
-	Replayed          bool // its message is being replayed, so it may be below the committed offset
+	Replayed          bool // its message is in a dead-letter replay, so it may be below the committed offset
 }
 
 func (c Condition) blamesMessage() bool {

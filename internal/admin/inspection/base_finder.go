@@ -6,8 +6,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// baseFinder finds where the replay of each group in a shard can start, and which topic the records
-// were written to.
+// baseFinder finds where a replay of the coordination topic can start for each group in a shard,
+// and which topic the records were written to.
 type baseFinder struct {
 	own      lease.TopicID // the topic being read
 	start    int64

@@ -1,6 +1,7 @@
-// Package inspection replays a group from the coordination topic without joining it or writing
-// anything. A replay starts at a snapshot near the offset of interest, so its cost does not depend
-// on how much older history the topic retains.
+// Package inspection rebuilds a group's state by replaying the coordination topic, without joining
+// the group or writing anything. A replay in this package never concerns dead letters. It starts at
+// a snapshot near the offset of interest, so its cost does not depend on how much older history the
+// topic retains.
 //
 // Start with inspector.go. log.go instead audits every record from the start, for KafkaCluster.Log,
 // and usage.go looks for other programs' records before the topic is expanded.

@@ -128,8 +128,8 @@ func (r *logReader) each(ctx context.Context, reader *coordlog.Reader, s shardRa
 	return nil
 }
 
-// survey corrects the bounds of s and finds where each group's replay can begin. Nothing has been
-// yielded yet, so it starts over if the log's start turns out to be higher.
+// survey corrects the bounds of s and finds where each group's replay of the coordination topic can
+// begin. Nothing has been yielded yet, so it starts over if the log's start turns out to be higher.
 func (r *logReader) survey(ctx context.Context, reader *coordlog.Reader, s *shardRange) (*baseFinder, error) {
 	for {
 		finder := &baseFinder{own: r.topicID, start: s.start, scans: map[string]*history.Scan{}, bases: map[string]*history.Base{}}

@@ -17,7 +17,7 @@ import (
 // firstWindow is how many offsets the search for a base covers at first.
 const firstWindow = 4096
 
-// Replay is a group's state at some offset.
+// Replay is a group's state, rebuilt by replaying the coordination topic up to some offset.
 type Replay struct {
 	Log     *history.Log
 	Planner policy.Planner

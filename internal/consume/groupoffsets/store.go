@@ -1,5 +1,5 @@
-// Package groupoffsets copies a group's offsets to Kafka's own offset store, and watches for other clients
-// that use the group ID.
+// Package groupoffsets copies a group's offsets to Kafka's own offset store, and watches for other
+// clients that use the group ID.
 //
 // The coordination topic holds the offsets that count. The copy is for lag monitors, and for a group
 // that stays down longer than that topic's retention.

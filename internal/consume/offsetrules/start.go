@@ -1,5 +1,5 @@
-// Package offsetrules decides where a partition starts, and defines the metadata that Marshal commits
-// to Kafka. It does no I/O.
+// Package offsetrules decides where a partition starts, and defines the metadata that Marshal
+// commits to Kafka. It does no I/O.
 package offsetrules
 
 import (

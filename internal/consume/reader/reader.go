@@ -1,6 +1,6 @@
-// Package reader reads one partition without a group. It is the machinery of the public Reader: it
-// takes a connected client and a position, and returns messages in order. It decides where to
-// resume after a seek, an offset out of range or a re-created topic.
+// Package reader implements the public Reader, which reads one partition without a group. It takes
+// a connected client and a position, and returns messages in order. It decides where to resume
+// after a seek, an offset out of range or a re-created topic.
 //
 // Start with reader.go. stream.go holds one run from a start offset, and topic.go follows the
 // topic's metadata. scan.go is separate: it reads a fixed range of offsets once, for Admin.

@@ -73,7 +73,8 @@ func (c *Starter) confirm(ctx context.Context, s *start, asked map[string]error)
 	return err
 }
 
-// startFromKafka asks the group's coordinator about partitions, and does what offsetrules.Decide says.
+// startFromKafka asks the group's coordinator about partitions, and does what offsetrules.Decide
+// says.
 func (c *Starter) startFromKafka(ctx context.Context, starts []*start) error {
 	partitions := make([]kafka.Committed, len(starts))
 	for i, s := range starts {

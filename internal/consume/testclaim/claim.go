@@ -1,5 +1,5 @@
-// Package testclaim implements the claim that marshal.NewTestClaim returns. It follows the rules of a real
-// claim, but keeps its offset in memory.
+// Package testclaim implements the claim that marshal.NewTestClaim returns. It follows the rules of
+// a real claim, but keeps its offset in memory.
 package testclaim
 
 import (

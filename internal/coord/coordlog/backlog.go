@@ -5,8 +5,9 @@ import "bytes"
 // MaxBacklog is the capacity of a Backlog in bytes.
 const MaxBacklog = 16 << 20
 
-// Backlog holds entries until a replay is ready for them. Any amount can arrive in that time, so
-// a full Backlog drops everything and the caller reads the shard again. The zero value is empty.
+// Backlog holds entries until a replay of the coordination topic is ready for them. Any amount can
+// arrive in that time, so a full Backlog drops everything and the caller reads the shard again. The
+// zero value is empty.
 type Backlog struct {
 	Entries []Entry
 	Overrun bool // the entries were dropped, and no more are kept

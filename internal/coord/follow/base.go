@@ -18,8 +18,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/wire"
 )
 
-// keepScanned is the longest range of offsets whose records are kept in memory for the replay.
-// A longer one is fetched a second time.
+// keepScanned is the longest range of offsets whose records are kept in memory for the replay of
+// the coordination topic. A longer one is fetched a second time.
 const keepScanned = 4096
 
 // baseSearch is the result of searching a range of the shard for a base.

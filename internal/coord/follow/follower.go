@@ -5,8 +5,9 @@
 // Read group.go first. It has the Listener, and the code that applies a record.
 //
 //   - rationalizer.go polls one shard and passes each record to its [Group].
-//   - replay.go builds a group's world state from the records that are already in the shard.
-//   - base.go finds the snapshot or Base record at which a replay starts, or waits for one.
+//   - replay.go replays the coordination topic: it builds a group's world state from the records
+//     that are already in the shard.
+//   - base.go finds the snapshot or Base record at which that replay starts, or waits for one.
 //   - recheck.go reads the history again when another member reports a different hash.
 //   - observer.go discovers all groups, for a process that joins none.
 //

@@ -24,14 +24,15 @@ import (
 // lock held. The arguments are valid only during the call.
 type Listener interface {
 	// Applied is called for each new record, just after it was applied, with the events it caused.
-	// The records of a replay are not passed.
+	// Records that are read while replaying the coordination topic are not passed.
 	Applied(e *coordlog.Entry, record *lease.Record, events []lease.Event)
 	// Step is called once per fetch response, with the events of all its records.
 	Step(events []lease.Event, now instant.Reading)
 	// Lost is called when the world state is discarded, because the coordination topic no longer
 	// holds the history that it was built from. All claims must end.
 	Lost(reason string)
-	// Restored is called after Lost, once the earlier leases have expired and the group is replayed.
+	// Restored is called after Lost, once the earlier leases have expired and the world state is
+	// rebuilt.
 	Restored()
 	// Emit logs an event and publishes it to the local members.
 	Emit(level logrus.Level, e event.Event)

@@ -23,7 +23,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// errNoBase means that an observer, which cannot request a snapshot, has nowhere to start a replay.
+// errNoBase means that an observer, which cannot request a snapshot, has nowhere to start replaying
+// the coordination topic.
 var errNoBase = errors.New("the group's history was truncated and no snapshot is left; running members write one every ten minutes")
 
 // maxConcurrentReplays limits an observer's memory use: each replay holds a fetch response.

@@ -33,7 +33,8 @@ type rationalizer struct {
 	trouble   atomic.Pointer[error] // the last read error; nil after a successful poll
 	discovery *discovery            // nil unless this process is an observer
 
-	// Polling starts after the first replay, so that the two can use the same connection.
+	// Polling starts after the first replay of the coordination topic, so that the two can use the
+	// same connection.
 	polling      chan struct{}
 	startPolling func()
 

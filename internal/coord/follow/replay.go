@@ -37,8 +37,9 @@ func (g *Group) failed(problem string, err error) {
 	}
 }
 
-// EnsureLive replays the group, from a base up to the rationalizer's position, unless it is already
-// live. It retries until ctx is done or the failure is permanent.
+// EnsureLive replays the group's records in the coordination topic, from a base up to the
+// rationalizer's position, unless the group is already live. It retries until ctx is done or the
+// failure is permanent.
 func (g *Group) EnsureLive(ctx context.Context) error {
 	select {
 	case g.replaying <- struct{}{}:

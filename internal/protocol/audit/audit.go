@@ -44,7 +44,7 @@ type Entry struct {
 	Author   lease.InstanceID
 	Client   string // the author's client ID, if known
 	Text     string
-	Judged   bool // it was replayed; false if it precedes the base or follows a record of a newer version
+	Judged   bool // it was applied to the world state; false if it precedes the base or follows a record of a newer version
 	Effects  []string
 	Changes  []Change // the effects in structured form, for every key
 	Findings []Finding
@@ -61,7 +61,8 @@ const (
 	maxPlausibleSeqJump = 1 << 20
 )
 
-// Audit replays and checks one group's records. It is not safe for concurrent use.
+// Audit replays one group's records from the coordination topic, and checks them. It is not safe
+// for concurrent use.
 type Audit struct {
 	from     int64 // the first offset that is checked
 	log      *history.Log

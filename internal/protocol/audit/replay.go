@@ -7,7 +7,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// describeReplay describes a directive of a replay.
+// describeReplay describes a directive of a dead-letter replay.
 func describeReplay(d *lease.Directive, member string) string {
 	switch d.Kind {
 	case extension.LetterTopic:

@@ -187,7 +187,7 @@ func (s *State) applyConditions(rec *lease.Record, events []lease.Event) {
 
 // Conditions returns a member's conditions, one per partition and in key order, and how many it
 // left out. A condition counts only under the lease that it names, and until its message is
-// committed or its replay has ended.
+// committed or its dead-letter replay has ended.
 func (s *State) Conditions(w *lease.World, id lease.InstanceID) (conditions []Condition, omitted int) {
 	if w.HeldCount(id) == 0 {
 		return nil, 0

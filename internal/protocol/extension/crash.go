@@ -201,8 +201,9 @@ func (t *crashTable) progress(w *lease.World, e *lease.Event) {
 	t.set(e.Key, c)
 }
 
-// replayed applies a change to the replay requests of a partition. Progress has usually passed their
-// offsets, so a message loses its blames when a new request names it and when its replay is done.
+// replayed applies a change to the dead-letter replay requests of a partition. Progress has usually
+// passed their offsets, so a message loses its blames when a new request names it and when its
+// replay is done.
 func (t *crashTable) replayed(k lease.Key, before, after []*ReplayRequest) {
 	c := t.entries[k]
 	if c.Blames == nil {

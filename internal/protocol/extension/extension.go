@@ -125,7 +125,7 @@ func (s *State) announced(w *lease.World, author lease.InstanceID) {
 		return
 	}
 	s.interrupted.lose(&s.crashes.crashTable)
-	if Supports(w, author) { // readers replay the controls through an older member's snapshot
+	if Supports(w, author) { // readers get the controls from the records before an older member's snapshot
 		s.controls.dropKeptSkips()
 	}
 }

@@ -9,7 +9,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// Limits on the unfinished replay requests of a group. A request that exceeds them is ignored.
+// Limits on the unfinished dead-letter replay requests of a group. A request that exceeds them is
+// ignored.
 const (
 	MaxReplayEntries = 512 // of one request
 	maxReplayed      = 50_000
@@ -147,10 +148,10 @@ type replayTable struct {
 	topics   []string // oldest first
 }
 
-// Replays returns the replay state. The pointer never changes.
+// Replays returns the state of dead-letter replays. The pointer never changes.
 func (s *State) Replays() *Replays { return &s.replays }
 
-// SupportsReplay reports whether a member carries out replay requests.
+// SupportsReplay reports whether a member carries out requests to replay dead letters.
 func SupportsReplay(w *lease.World, id lease.InstanceID) bool {
 	in := w.Instance(id)
 	return in != nil && in.MaxVersion >= levelReplay

@@ -8,8 +8,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
-// The directives of replay. docs/protocol.md specifies their bodies. Readers ignore what follows the
-// fields that they know.
+// The directives of dead-letter replays. docs/protocol.md specifies their bodies. Readers ignore
+// what follows the fields that they know.
 const (
 	RequestReplay lease.DirectiveKind = iota + 20
 	ReportReplay                      // outcomes, from the partition's owner
@@ -17,7 +17,8 @@ const (
 	LetterTopic                       // the author writes dead letters to the topic
 )
 
-// sectionReplay holds the directives that rebuild the replay state, each with a timestamp.
+// sectionReplay holds the directives that rebuild the state of dead-letter replays, each with a
+// timestamp.
 const sectionReplay = 20
 
 const (

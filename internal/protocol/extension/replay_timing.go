@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	// ReplayInterval is how often an owner reports the outcomes of a partition. A crash repeats the
-	// messages that were handled since the last report.
+	// ReplayInterval is how often an owner reports the outcomes of a partition's dead-letter
+	// replays. A crash repeats the messages that were handled since the last report.
 	ReplayInterval = 100 * time.Millisecond
 
 	replayResend = 2 * time.Second

@@ -1,5 +1,6 @@
-// Package history decides where the replay of a group's log starts, whether the log is still the
-// one that was applied, and when a snapshot is due (docs/protocol.md §7). Read log.go first.
+// Package history decides where a group's replay of the coordination topic starts, whether the
+// group's log is still the one that was applied, and when a snapshot is due (docs/protocol.md §7).
+// Read log.go first.
 //
 // Its inputs are the group's decoded records with their raw values, and the time as the caller
 // reads it. Its outputs are a [Base] to start from, the events and [Outcome] of each record, and
@@ -32,7 +33,7 @@ func Lookbacks() []time.Duration {
 	return back
 }
 
-// Base is the state from which a replay starts.
+// Base is the state from which a replay of the coordination topic starts.
 type Base struct {
 	From  int64        // the first offset to apply
 	World *lease.World // the world state after all records below From

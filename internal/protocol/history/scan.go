@@ -18,7 +18,7 @@ type Scan struct {
 	err     error
 
 	extended bool // the base or a later record has extension state that an old member's snapshot lacks
-	newer    bool // a record after the base is in a newer version, so that a replay might stop there
+	newer    bool // a record after the base is in a newer version, so that reading the log might stop there
 }
 
 // NewScan returns a Scan that starts at offset from. If from is 0, that is itself a base unless a
@@ -107,5 +107,5 @@ func (s *Scan) Err() error { return s.err }
 
 // Base returns the newest base found: the complete Snapshot with the largest upto whose later
 // records the scan covers, a valid Base record, or offset 0. An old member's snapshot does not
-// replace a base from which more of the extension state can be replayed.
+// replace a base from which more of the extension state can be rebuilt.
 func (s *Scan) Base() (Base, bool) { return s.base, s.found }

@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// A replay is nine tenths heartbeats.
+// A replay of the coordination topic is nine tenths heartbeats.
 func TestAHeartbeatAllocatesNothing(t *testing.T) {
 	w, epochs := hold(2, 10)
 	rec := Record{Kind: KindHeartbeat, Instance: numbered(1), Seq: 2, Heartbeat: Heartbeat{Topics: []TopicProgress{{

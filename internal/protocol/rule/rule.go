@@ -76,7 +76,7 @@ const (
 
 	// Rules of the reader of the coordination topic.
 
-	EmptyFetch // an empty fetch response below the high watermark ends a replay (§7)
+	EmptyFetch // an empty fetch response below the high watermark ends a replay of the coordination topic (§7)
 
 	count
 )

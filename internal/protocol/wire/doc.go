@@ -2,5 +2,5 @@
 // byte, the wire version, and a protobuf message as described in record.proto.
 //
 // The codec works directly on [lease.Record], without generated types. Every member decodes every
-// heartbeat of its group, so decoding determines the speed of a replay.
+// heartbeat of its group, so decoding determines how fast the coordination topic is replayed.
 package wire

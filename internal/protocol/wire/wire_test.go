@@ -498,7 +498,7 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// heartbeatRecord is what a replay mostly consists of.
+// heartbeatRecord is what the coordination topic mostly consists of.
 func heartbeatRecord() *lease.Record {
 	return &lease.Record{Kind: lease.KindHeartbeat, Instance: author, Seq: 123456, Heartbeat: lease.Heartbeat{
 		Topics: []lease.TopicProgress{{Topic: "orders-incoming", TopicID: lease.TopicID{9, 8, 7}, Partitions: []int32{3, 17, 42},

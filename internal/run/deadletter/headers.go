@@ -1,6 +1,6 @@
 // Package deadletter defines what Run writes to a dead-letter topic: the headers, the limit on how
-// often one message is dead-lettered, and the explanation when a write fails. Admin's side,
-// which reads that topic, is package deadletters.
+// often one message is dead-lettered, and the explanation when a write fails. Admin reads that
+// topic through internal/admin/deadletters.
 //
 // The headers are a stored format. Their values are text, and their names and meanings never change.
 package deadletter

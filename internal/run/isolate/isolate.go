@@ -135,7 +135,7 @@ func (p *Policy) Admit(c Call, now time.Duration) (v Verdict, blames int) {
 		case !part.synced:
 			return Wait, 0
 		case blames >= p.maxCrashes && !slices.Contains(part.rechecked, c.Offset):
-			// A replay request may have removed the blames since the last Sync.
+			// A request to replay dead letters may have removed the blames since the last Sync.
 			part.rechecked, part.synced = append(part.rechecked, c.Offset), false
 			return Wait, 0
 		case blames >= p.maxCrashes:

@@ -29,8 +29,9 @@ const (
 	// After this many crashes without a blame, they run alone too.
 	suspectRetriesAfter = 3
 
-	// A range that holds replayed and new messages also spans the rest of the replay. So an owner treats
-	// only this many replayed messages as suspects, which is as many as Run has unfinished at a time.
+	// A range that holds new messages and those of a dead-letter replay also spans the rest of the
+	// replay. So an owner treats only this many replayed messages as suspects, which is as many as
+	// Run has unfinished at a time.
 	maxReplayedSuspects = 1024
 )
 

@@ -1,5 +1,6 @@
-// Package transaction commits the outputs of ConsumerOptions.ExactlyOnce in Kafka transactions, together
-// with the checkpoints that say which messages they belong to. Package txn makes the decisions.
+// Package transaction commits the outputs of ConsumerOptions.ExactlyOnce to Kafka, together with
+// the checkpoints that say which messages they belong to. It does the I/O of each transaction, and
+// internal/protocol/txn makes the decisions.
 //
 // A Marshaler has one [Committer], which owns the transactional ID of its instance. Each consumer adds a
 // [Source], which is the output.Sink of its runner. Read Committer.round first, and then transaction.go.

@@ -189,7 +189,8 @@ func (p *part) holdUncovered() {
 	held := map[uint64]bool{}
 	p.unpack()
 	p.settleIf(func(e *output.Entry) bool {
-		// A key's offsets ascend and Fit takes the lowest, so only a replayed entry could overtake a held one.
+		// A key's offsets ascend and Fit takes the lowest, so only an entry of a dead-letter replay
+		// could overtake a held one.
 		if e.Replay && !held[e.Sequence] || !e.Replay && p.progress.Covers(e.Offset) {
 			return false
 		}

@@ -13,7 +13,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// Coordinator is a groupoffsets.Client. The zero value is ready to use, and it is safe for concurrent use.
+// Coordinator is a groupoffsets.Client. The zero value is ready to use, and it is safe for
+// concurrent use.
 type Coordinator struct {
 	mu      sync.Mutex
 	stored  map[lease.Key]kafka.Committed
@@ -112,8 +113,8 @@ func (c *Coordinator) Commits() []int64 {
 	return slices.Clone(c.commits)
 }
 
-// Group is a groupoffsets.Group with a single member, whose records are applied at once. It is safe for
-// concurrent use.
+// Group is a groupoffsets.Group with a single member, whose records are applied at once. It is safe
+// for concurrent use.
 type Group struct {
 	mu        sync.Mutex
 	world     *lease.World

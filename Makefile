@@ -62,7 +62,7 @@ test-timers:
 test-modules:
 	go -C dev test -shuffle=on $(NORACE) ./...
 	go -C bench test $(NORACE) ./...
-	for module in contrib/*; do go -C $$module test -shuffle=on $(TESTFLAGS) ./...; done
+	for module in contrib/* examples/avro; do go -C $$module test -shuffle=on $(TESTFLAGS) ./...; done
 
 .PHONY: race
 race: ## Run all tests, those of concurrent packages with the race detector
@@ -79,6 +79,10 @@ postgres: ## Test examples/postgres on a temporary server (needs PostgreSQL inst
 .PHONY: python
 python: ## Check the Python files, and test marshal forward with them and as a sidecar (needs Python 3.10 with venv)
 	@.ci/python $(TESTFLAGS)
+
+.PHONY: tutorial
+tutorial: ## Follow docs/tutorial.md in an empty directory (needs git; installs the last commit)
+	go test -count=1 -tags tutorial -run '^TestTutorial$$' -timeout 8m $(TESTFLAGS) ./examples
 
 .PHONY: browser
 browser: ## Test the status page (needs Chromium installed) | CHROMIUM=program SCREENSHOTS=dir

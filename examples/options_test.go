@@ -43,9 +43,7 @@ func TestRecommendedOptionsAgree(t *testing.T) {
 		}
 	}
 	for name, code := range advice {
-		functions, err := declarations(code)
-		require.NoError(t, err, name)
-		for _, f := range functions {
+		for _, f := range declarations(t, code) {
 			if !strings.Contains(f, "marshal.RunOptions{") {
 				continue
 			}

@@ -2,11 +2,17 @@ package examples
 
 import (
 	"go/ast"
+	"go/doc/comment"
 	"go/parser"
 	"go/token"
+	"go/types"
 	"io/fs"
+	"maps"
 	"os"
+	"path"
 	"regexp"
+	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -32,7 +38,7 @@ func readAll(t *testing.T, patterns ...string) map[string]string {
 	return files
 }
 
-// snippets returns the blocks of Go code in the manual, by page.
+// snippets returns the blocks of Go code in the manual and in the package's godoc, by page.
 func snippets(t *testing.T) map[string][]string {
 	blocks := map[string][]string{}
 	for page, text := range readAll(t, "README.md", "docs/*.md") {
@@ -40,57 +46,144 @@ func snippets(t *testing.T) map[string][]string {
 			blocks[page] = append(blocks[page], match[1])
 		}
 	}
+	for _, block := range new(comment.Parser).Parse(parse(t, readAll(t, "doc.go")["doc.go"]).Doc.Text()).Content {
+		if code, ok := block.(*comment.Code); ok {
+			blocks["doc.go"] = append(blocks["doc.go"], code.Text)
+		}
+	}
 	return blocks
 }
 
 // programs returns the Go files that users copy from, by name.
 func programs(t *testing.T) map[string]string {
-	return readAll(t, "examples/*/*.go", "examples/postgres/*/*.go", "example*_test.go", "*/example_test.go", "contrib/*/example_test.go")
+	return readAll(t, "examples/*/*.go", "examples/*/*/*.go", "example*_test.go", "*/example_test.go", "contrib/*/example_test.go")
 }
 
-// declarations returns the text of each top-level declaration. It fails on anything else, such as a
-// statement outside a function.
-func declarations(code string) ([]string, error) {
-	if !regexp.MustCompile(`(?m)^package `).MatchString(code) {
-		code = "package snippet\n" + code
+var fileSet = token.NewFileSet()
+
+func withPackageClause(code string) string {
+	if regexp.MustCompile(`(?m)^package `).MatchString(code) {
+		return code
 	}
-	file, err := parser.ParseFile(token.NewFileSet(), "", code, 0)
-	if err != nil {
-		return nil, err
-	}
-	var texts []string
+	return "package snippet\n" + code
+}
+
+// parse fails unless code consists of whole declarations.
+func parse(t *testing.T, code string) *ast.File {
+	file, err := parser.ParseFile(fileSet, "", withPackageClause(code), parser.ParseComments)
+	require.NoError(t, err, "quote whole functions:\n%s", code)
+	return file
+}
+
+// declarations returns the text of each top-level declaration, except for the imports.
+func declarations(t *testing.T, code string) (texts []string) {
+	code = withPackageClause(code)
+	file := parse(t, code)
 	for _, d := range file.Decls {
-		texts = append(texts, code[d.Pos()-file.FileStart:d.End()-file.FileStart])
+		if g, ok := d.(*ast.GenDecl); !ok || g.Tok != token.IMPORT {
+			texts = append(texts, code[d.Pos()-file.FileStart:d.End()-file.FileStart])
+		}
 	}
-	return texts, nil
+	return texts
 }
 
-// A fragment takes its variables from wherever it is pasted, and a nil err there commits a message.
+// imports returns the paths that code imports, by the names under which it uses them.
+func imports(t *testing.T, code string) map[string]string {
+	paths := map[string]string{}
+	for _, spec := range parse(t, code).Imports {
+		imported, err := strconv.Unquote(spec.Path.Value)
+		require.NoError(t, err)
+		name := path.Base(regexp.MustCompile(`/v\d+$`).ReplaceAllString(imported, ""))
+		if spec.Name != nil {
+			name = spec.Name.Name
+		}
+		paths[name] = imported
+	}
+	return paths
+}
+
 func TestTheManualQuotesWholeFunctionsOfPrograms(t *testing.T) {
 	compiled := map[string]bool{}
-	for name, code := range programs(t) {
-		texts, err := declarations(code)
-		require.NoError(t, err, name)
-		for _, text := range texts {
+	for _, code := range programs(t) {
+		for _, text := range declarations(t, code) {
 			compiled[text] = true
 		}
 	}
 	for page, blocks := range snippets(t) {
 		for _, block := range blocks {
-			texts, err := declarations(block)
-			assert.NoError(t, err, "%s has a fragment; quote the whole function:\n%s", page, block)
-			for _, text := range texts {
+			for _, text := range declarations(t, block) {
 				assert.True(t, compiled[text], "%s quotes code that no example has:\n%s", page, text)
 			}
 		}
 	}
 }
 
+// undefined returns the names that code uses but does not declare, and the packages that it uses.
+func undefined(t *testing.T, code string) (names []string, packages map[string]bool) {
+	file, packages := parse(t, code), map[string]bool{}
+	file.Decls = slices.DeleteFunc(file.Decls, func(d ast.Decl) bool {
+		g, ok := d.(*ast.GenDecl)
+		return ok && g.Tok == token.IMPORT
+	})
+	qualifiers := map[token.Pos]bool{}
+	for node := range ast.Preorder(file) {
+		if selector, ok := node.(*ast.SelectorExpr); ok {
+			qualifiers[selector.X.Pos()] = true
+		}
+	}
+	config := types.Config{Error: func(err error) {
+		problem := err.(types.Error)
+		name, isName := strings.CutPrefix(problem.Msg, "undefined: ")
+		switch {
+		case isName && qualifiers[problem.Pos]:
+			packages[name] = true
+		case strings.Contains(problem.Msg, "undefined"):
+			names = append(names, problem.Msg)
+		}
+	}}
+	_, _ = config.Check("snippet", fileSet, []*ast.File{file}, nil) // Error receives each problem
+	return names, packages
+}
+
+// A snippet takes what it does not declare from wherever it is pasted, and a nil err there commits a message.
+func TestSnippetsDeclareWhatTheyUse(t *testing.T) {
+	known := map[string]string{}
+	for _, code := range programs(t) {
+		maps.Copy(known, imports(t, code))
+	}
+	for page, blocks := range snippets(t) {
+		for _, block := range blocks {
+			names, packages := undefined(t, block)
+			if page == "docs/tutorial.md" { // its files make up one program, which TestTutorial builds
+				names = slices.DeleteFunc(names, func(name string) bool { return name == "undefined: handle" })
+			}
+			assert.Empty(t, names, "%s:\n%s", page, block)
+
+			listed := imports(t, block)
+			for name := range packages {
+				assert.Contains(t, known, name, "%s uses a variable that it does not declare:\n%s", page, block)
+			}
+			for name, imported := range listed {
+				assert.Equal(t, known[name], imported, page)
+			}
+			if len(listed) > 0 {
+				assert.ElementsMatch(t, slices.Collect(maps.Keys(packages)), slices.Collect(maps.Keys(listed)), "%s: the imports of\n%s", page, block)
+			}
+		}
+	}
+}
+
+// MaxAttempts makes dead letters of good messages when a dependency fails for only some of them.
+func TestRecipesGiveUpOnlyOnPermanentErrors(t *testing.T) {
+	for _, block := range snippets(t)["docs/recipes.md"] {
+		assert.NotContains(t, block, "MaxAttempts:")
+	}
+}
+
 // An empty BatchErrors is a non-nil error, which fails the batch once middleware wraps it.
 func TestExamplesReturnBatchErrorsThroughErr(t *testing.T) {
 	for name, code := range programs(t) {
-		file, err := parser.ParseFile(token.NewFileSet(), name, code, 0)
-		require.NoError(t, err)
+		file := parse(t, code)
 		for node := range ast.Preorder(file) {
 			assignment, ok := node.(*ast.AssignStmt)
 			if !ok {

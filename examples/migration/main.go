@@ -40,7 +40,7 @@ func run(id, broker string, cutover time.Time) error {
 	defer m.Terminate()
 
 	// StartOffset applies to partitions that the old group never committed. StartEarliest would
-	// replay them, and StartLatest would skip whatever was produced during the switch.
+	// read them from the start, and StartLatest would skip whatever was produced during the switch.
 	options := marshal.ConsumerOptions{StartOffset: marshal.StartAt(cutover)}
 	c, err := m.NewConsumer([]string{"orders"}, options)
 	if err != nil {

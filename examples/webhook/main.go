@@ -58,7 +58,6 @@ func consume(ctx context.Context, m *marshal.Marshaler, url string) error {
 		Concurrency:     concurrency,
 		RateLimit:       100, // requests per second, for the whole group
 		Timeout:         30 * time.Second,
-		MaxAttempts:     5,
 		MaxOutage:       time.Hour,
 		MaxCrashes:      3,
 		DeadLetterTopic: "orders.dlq",

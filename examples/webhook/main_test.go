@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -61,7 +62,7 @@ func TestPostsAgainUntilTheServiceAccepts(t *testing.T) {
 	_, err := broker.Produce("orders", 0, testutil.Text("order"))
 	require.NoError(t, err)
 
-	runUntilCommitted(t, broker, service.URL, 1)
+	runUntilCommitted(t, broker, service.URL)
 
 	mu.Lock()
 	defer mu.Unlock()
@@ -98,7 +99,7 @@ func TestLosesNoMessageWhileTheServiceFails(t *testing.T) {
 	_, err := broker.Produce("orders", 0, slices.Repeat([]testutil.Message{testutil.Text("order")}, messages)...)
 	require.NoError(t, err)
 
-	runUntilCommitted(t, broker, service.URL, messages)
+	runUntilCommitted(t, broker, service.URL)
 
 	mu.Lock()
 	defer mu.Unlock()
@@ -109,14 +110,8 @@ func TestLosesNoMessageWhileTheServiceFails(t *testing.T) {
 	assert.Equal(t, want, accepted)
 }
 
-func runUntilCommitted(t *testing.T, broker *testutil.Cluster, url string, end int64) {
-	ctx, stop := context.WithCancel(t.Context())
-	var worker sync.WaitGroup
-	worker.Go(func() { assert.NoError(t, run(ctx, "a", broker.Addrs()[0], url)) })
-	assert.Eventually(t, func() bool {
-		committed, _, err := broker.Committed("webhook", "orders", 0)
-		return err == nil && committed == end
-	}, time.Minute, 50*time.Millisecond)
-	stop()
-	worker.Wait()
+func runUntilCommitted(t *testing.T, broker *testutil.Cluster, url string) {
+	testenv.RunUntilCommitted(t, broker, "webhook", []string{"orders"}, func(ctx context.Context) error {
+		return run(ctx, "a", broker.Addrs()[0], url)
+	})
 }

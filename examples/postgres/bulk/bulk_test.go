@@ -69,7 +69,7 @@ func TestOnlyBadReadingsAreDeadLettersInAnOutage(t *testing.T) {
 		for _, value := range bad {
 			f.Produce(0, testutil.Message{Key: []byte("sensor-7"), Value: []byte(value)})
 			f.measure()
-			time.Sleep(2 * time.Second) // the outage must outlast MaxAttempts
+			time.Sleep(2 * time.Second) // the outage must outlast several retries
 		}
 	})
 	f.AwaitCommits()

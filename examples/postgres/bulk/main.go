@@ -16,8 +16,9 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
+const group = "archive"
+
 const (
-	group       = "archive"
 	topic       = "readings"
 	concurrency = 4
 )
@@ -70,7 +71,6 @@ func consume(ctx context.Context, m *marshal.Marshaler, db *pgxpool.Pool) error 
 	return c.RunBatch(ctx, write(db), marshal.BatchOptions{Size: 1000, Wait: time.Second}, marshal.RunOptions{
 		Concurrency:     concurrency, // one connection each
 		Timeout:         30 * time.Second,
-		MaxAttempts:     5,
 		MaxOutage:       time.Hour,
 		MaxCrashes:      3,
 		DeadLetterTopic: topic + ".dlq",

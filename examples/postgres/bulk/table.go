@@ -54,6 +54,8 @@ func isBadRow(err error) bool {
 	return ok && (strings.HasPrefix(e.Code, "22") || strings.HasPrefix(e.Code, "23"))
 }
 
+// connect returns a pool for insert. The server ends a transaction that is idle for idleLimit, which
+// should be the length of the lease.
 func connect(ctx context.Context, config *pgxpool.Config, idleLimit time.Duration) (*pgxpool.Pool, error) {
 	config.MaxConns = concurrency
 	// If a worker freezes inside a transaction, the next owner's insert of the same rows waits for it.

@@ -17,7 +17,9 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-const group, topic = "counter", "clicks"
+const group = "counter"
+
+const topic = "clicks"
 
 var (
 	id       = flag.String("id", "worker-1", "client ID, unique within the group")

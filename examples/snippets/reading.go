@@ -1,0 +1,86 @@
+package snippets
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"log"
+	"time"
+
+	"github.com/kafka-marshal/marshal"
+)
+
+// work passes each message of the topic "orders" to handle until ctx ends.
+func work(ctx context.Context, clientID string, brokers []string, handle marshal.Handler) error {
+	m, err := marshal.NewMarshaler(clientID, "billing", brokers)
+	if err != nil {
+		return err
+	}
+	defer m.Terminate() // leaves the group
+
+	c, err := m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{})
+	if err != nil {
+		return err
+	}
+	return c.Run(ctx, handle, marshal.RunOptions{}) // nil commits a message; an error retries it
+}
+
+// runOrders calls handle for each message of "orders" until ctx ends.
+func runOrders(ctx context.Context, m *marshal.Marshaler, handle marshal.Handler) error {
+	c, err := m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{
+		DrainTimeout: 35 * time.Second, // how long a handover waits for running handlers
+	})
+	if err != nil {
+		return err
+	}
+	return c.Run(ctx, handle, marshal.RunOptions{
+		Concurrency:     256,              // the most handlers that run at once
+		Timeout:         30 * time.Second, // for one call; keep it below DrainTimeout
+		MaxAttempts:     5,                // a message that keeps failing becomes a dead letter,
+		MaxOutage:       time.Hour,        // but not while nearly all messages fail
+		MaxCrashes:      3,                // one that kills the process is a dead letter too
+		DeadLetterTopic: "orders.dlq",     // create this topic first
+	})
+}
+
+// readOrders processes one message at a time, until ctx ends or process fails.
+func readOrders(ctx context.Context, m *marshal.Marshaler, process func(*marshal.Message) error) error {
+	c, err := m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{})
+	if err != nil {
+		return err
+	}
+	defer c.Terminate(true) // hands the partitions over
+
+	for msg, err := range c.Messages(ctx) {
+		if err != nil {
+			log.Print(err) // one partition cannot be read; the others continue
+			continue
+		}
+		if err := process(msg); err != nil {
+			return err // the message is not committed, so the next owner gets it again
+		}
+		if err := msg.Commit(); err != nil {
+			log.Print(err) // the partition has moved, and its new owner gets the message again
+		}
+	}
+	return nil
+}
+
+// printPartition writes the values of one partition to w, from its first message until ctx ends.
+func printPartition(ctx context.Context, w io.Writer, brokers []string, topic string, partition int) error {
+	r, err := marshal.NewReaderContext(ctx, marshal.ReaderConfig{Brokers: brokers, Topic: topic, Partition: partition})
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+
+	for msg, err := range r.Messages(ctx) {
+		if err != nil {
+			return err
+		}
+		if _, err := fmt.Fprintf(w, "%d: %q\n", msg.Offset, msg.Value); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,83 @@
+// Package snippets holds the manual's code that is not part of a complete example program. Its tests
+// run every function. Copy from it; do not import it.
+package snippets
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/kafka-marshal/marshal"
+)
+
+// consumeTopics reads the topics that are the keys of handlers, each with its own handler.
+func consumeTopics(ctx context.Context, m *marshal.Marshaler, handlers map[string]marshal.Handler) error {
+	c, err := m.NewConsumer(slices.Sorted(maps.Keys(handlers)), marshal.ConsumerOptions{
+		DrainTimeout: 35 * time.Second, // above Timeout, so that running handlers can finish
+	})
+	if err != nil {
+		return err
+	}
+	route := func(ctx context.Context, msg *marshal.Message) error {
+		return handlers[msg.Topic](ctx, msg)
+	}
+	return c.Run(ctx, route, marshal.RunOptions{
+		Timeout:         30 * time.Second,
+		MaxOutage:       time.Hour,
+		DeadLetterTopic: "billing.dlq", // one for all topics; a header names each message's source
+	})
+}
+
+// withLogging logs each call of next, and returns its result unchanged.
+func withLogging(logger *slog.Logger, next marshal.Handler) marshal.Handler {
+	return func(ctx context.Context, msg *marshal.Message) error {
+		began := time.Now()
+		err := next(ctx, msg)
+
+		outcome := "handled"
+		if _, postponed := marshal.IsPostponed(err); postponed {
+			outcome = "postponed" // an error value, but not a failure
+		} else if err != nil {
+			outcome = "failed"
+		}
+		logger.InfoContext(ctx, outcome, "topic", msg.Topic, "partition", msg.Partition,
+			"offset", msg.Offset, "attempt", marshal.Attempt(ctx), "took", time.Since(began))
+		return err
+	}
+}
+
+// consumeDelayed handles each message of "orders" once it is as old as delay.
+func consumeDelayed(ctx context.Context, m *marshal.Marshaler, delay time.Duration, handle marshal.Handler) error {
+	c, err := m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{
+		DrainTimeout: 35 * time.Second, // above Timeout, so that running handlers can finish
+	})
+	if err != nil {
+		return err
+	}
+	return c.Run(ctx, withDelay(delay, handle), marshal.RunOptions{
+		Timeout:         30 * time.Second, // for one call; the delay does not count
+		MaxOutage:       time.Hour,
+		DeadLetterTopic: "orders.dlq",
+	})
+}
+
+// withDelay postpones each message until delay has passed since its timestamp, and then calls next.
+func withDelay(delay time.Duration, next marshal.Handler) marshal.Handler {
+	return func(ctx context.Context, msg *marshal.Message) error {
+		if wait := time.Until(msg.Timestamp.Add(delay)); wait > 0 {
+			return marshal.Postpone(wait)
+		}
+		return next(ctx, msg)
+	}
+}
+
+// withIdempotencyKey returns a handler that passes each value to send, with a key that identifies the message.
+func withIdempotencyKey(send func(ctx context.Context, key string, value []byte) error) marshal.Handler {
+	return func(ctx context.Context, msg *marshal.Message) error {
+		key := fmt.Sprintf("%s/%d/%d", msg.Topic, msg.Partition, msg.Offset)
+		return send(ctx, key, msg.Value)
+	}
+}

@@ -1,0 +1,225 @@
+package snippets
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/IBM/sarama"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/testutil"
+)
+
+const orders = 9
+
+// newBroker starts a broker whose topics "orders" and "payments" each hold the same orders.
+func newBroker(t *testing.T, options ...testutil.Option) *testutil.Cluster {
+	t.Parallel()
+	for _, topic := range []string{"orders", "payments", "orders.dlq", "billing.dlq"} {
+		options = append(options, testutil.WithTopic(topic, 1))
+	}
+	broker := testutil.NewCluster(t, options...)
+	for _, topic := range []string{"orders", "payments"} {
+		_, err := broker.Produce(topic, 0, testenv.JSONOrders(orders)...)
+		require.NoError(t, err)
+	}
+	return broker
+}
+
+func join(t *testing.T, broker *testutil.Cluster) *marshal.Marshaler {
+	m, err := marshal.NewMarshaler("a", "billing", broker.Addrs(), marshal.WithLogger(testutil.Logger(t)))
+	require.NoError(t, err)
+	t.Cleanup(m.Terminate)
+	return m
+}
+
+func saveTo(store *testenv.FlakyStore) marshal.Handler {
+	return func(_ context.Context, msg *marshal.Message) error { return store.Save(msg.Offset) }
+}
+
+func TestWorkersLoseNoOrderWhileTheStoreFails(t *testing.T) {
+	t.Parallel()
+	type worker func(context.Context, *testing.T, *testutil.Cluster, marshal.Handler) error
+	for name, run := range map[string]worker{
+		"work": func(ctx context.Context, _ *testing.T, broker *testutil.Cluster, handle marshal.Handler) error {
+			return work(ctx, "a", broker.Addrs(), handle)
+		},
+		"runOrders": func(ctx context.Context, t *testing.T, broker *testutil.Cluster, handle marshal.Handler) error {
+			return runOrders(ctx, join(t, broker), handle)
+		},
+		"withLogging": func(ctx context.Context, t *testing.T, broker *testutil.Cluster, handle marshal.Handler) error {
+			return runOrders(ctx, join(t, broker), withLogging(slog.New(slog.DiscardHandler), handle))
+		},
+		"consumeDelayed": func(ctx context.Context, t *testing.T, broker *testutil.Cluster, handle marshal.Handler) error {
+			const delay = 2 * time.Second
+			return consumeDelayed(ctx, join(t, broker), delay, func(ctx context.Context, msg *marshal.Message) error {
+				assert.GreaterOrEqual(t, time.Since(msg.Timestamp), delay)
+				return handle(ctx, msg)
+			})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			broker := newBroker(t)
+			var store testenv.FlakyStore
+			testenv.RunUntilCommitted(t, broker, "billing", []string{"orders"}, func(ctx context.Context) error {
+				return run(ctx, t, broker, saveTo(&store))
+			})
+			assert.Equal(t, testenv.UpTo(orders), store.Saved())
+			assert.Zero(t, testenv.EndOffset(t, broker, "orders.dlq"))
+		})
+	}
+}
+
+func TestEachTopicGetsItsOwnHandler(t *testing.T) {
+	broker := newBroker(t)
+	m := join(t, broker)
+	var orderStore, paymentStore testenv.FlakyStore
+	testenv.RunUntilCommitted(t, broker, "billing", []string{"orders", "payments"}, func(ctx context.Context) error {
+		return consumeTopics(ctx, m, map[string]marshal.Handler{"orders": saveTo(&orderStore), "payments": saveTo(&paymentStore)})
+	})
+	assert.Equal(t, testenv.UpTo(orders), orderStore.Saved())
+	assert.Equal(t, testenv.UpTo(orders), paymentStore.Saved())
+	assert.Zero(t, testenv.EndOffset(t, broker, "billing.dlq"))
+}
+
+func TestMiddlewareLogsTheOutcomeAndKeepsTheResult(t *testing.T) {
+	results := map[string]error{"handled": nil, "postponed": marshal.Postpone(time.Second), "failed": marshal.Permanent(errors.New("bad"))}
+	for outcome, result := range results {
+		var line bytes.Buffer
+		handle := withLogging(slog.New(slog.NewJSONHandler(&line, nil)), func(context.Context, *marshal.Message) error { return result })
+		assert.Equal(t, result, handle(t.Context(), marshal.NewTestMessage(sarama.ConsumerMessage{}, 1)))
+		var logged struct{ Msg string }
+		require.NoError(t, json.Unmarshal(line.Bytes(), &logged))
+		assert.Equal(t, outcome, logged.Msg)
+	}
+}
+
+func TestALoopThatFailsResumesAtTheFailedMessage(t *testing.T) {
+	broker := newBroker(t)
+	m := join(t, broker)
+	failure := errors.New("the store is unavailable")
+	var processed []int64
+	err := readOrders(t.Context(), m, func(msg *marshal.Message) error {
+		if msg.Offset == 4 {
+			return failure
+		}
+		processed = append(processed, msg.Offset)
+		return nil
+	})
+	require.ErrorIs(t, err, failure)
+	testenv.RunUntilCommitted(t, broker, "billing", []string{"orders"}, func(ctx context.Context) error {
+		return readOrders(ctx, m, func(msg *marshal.Message) error {
+			processed = append(processed, msg.Offset)
+			return nil
+		})
+	})
+	assert.Equal(t, testenv.UpTo(orders), processed)
+}
+
+// cancelAfterWrite is a writer that cancels a context.
+type cancelAfterWrite struct {
+	bytes.Buffer
+	cancel context.CancelFunc
+}
+
+func (w *cancelAfterWrite) Write(p []byte) (int, error) {
+	defer w.cancel()
+	return w.Buffer.Write(p)
+}
+
+func TestPrintPartitionStartsAtTheFirstMessage(t *testing.T) {
+	broker := newBroker(t)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	out := &cancelAfterWrite{cancel: cancel}
+	require.NoError(t, printPartition(ctx, out, broker.Addrs(), "orders", 0))
+	assert.Regexp(t, `^0: "{\\"id\\":0,`, out.String())
+}
+
+func TestWorkSecurelyUsesTheTeamsCoordinationTopic(t *testing.T) {
+	t.Parallel()
+	broker := testutil.NewCluster(t, testutil.WithUser("SCRAM-SHA-512", "worker", "secret"))
+	file := filepath.Join(t.TempDir(), "client.properties")
+	properties := fmt.Appendf(nil, "bootstrap.servers=%s\nsecurity.protocol=SASL_PLAINTEXT\nsasl.mechanism=SCRAM-SHA-512\n"+
+		"sasl.username=worker\nsasl.password=secret\n", broker.Addrs()[0])
+	require.NoError(t, os.WriteFile(file, properties, 0o600))
+	var group string
+	require.NoError(t, workSecurely(t.Context(), "a", file, func(_ context.Context, m *marshal.Marshaler) error {
+		group = m.GroupID()
+		return nil
+	}))
+	assert.Equal(t, "billing", group)
+	_, _, err := broker.Offsets("__marshal-payments", 0)
+	assert.NoError(t, err)
+}
+
+func TestALargeGroupHasTheLongestLease(t *testing.T) {
+	m, err := joinLargeGroup("a", newBroker(t).Addrs())
+	require.NoError(t, err)
+	defer m.Terminate()
+	assert.Equal(t, 30*time.Second, m.State().Instances[0].TTL)
+}
+
+func TestSubscriptionsStartWhereTheySay(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		subscribe func(*marshal.Marshaler) (*marshal.Consumer, error)
+		topic     string
+		start     int64
+	}{
+		"by load":    {subscribeByLoad, "orders", 0},
+		"for a join": {subscribeForJoin, "payments", 0},
+		"new orders": {subscribeToNewOrders, "orders", orders},
+	} {
+		t.Run(name, func(t *testing.T) {
+			consumer, err := c.subscribe(join(t, newBroker(t)))
+			require.NoError(t, err)
+			testenv.Eventually(t, "the partition starts", func() bool {
+				position, started := consumer.Position(c.topic, 0)
+				return started && position == c.start
+			})
+		})
+	}
+}
+
+func TestTheCacheIsLoadedBeforeTheFirstMessageAndDroppedAfterTheLast(t *testing.T) {
+	broker := newBroker(t)
+	var store testenv.FlakyStore
+	consumer, c, err := subscribeWithCache(join(t, broker), func(_ context.Context, partition int32) (map[string]int, error) {
+		return map[string]int{"tea": 3}, store.Save(int64(partition))
+	})
+	require.NoError(t, err)
+	testenv.RunUntilCommitted(t, broker, "billing", []string{"orders"}, func(ctx context.Context) error {
+		return consumer.Run(ctx, func(_ context.Context, msg *marshal.Message) error {
+			c.RLock()
+			defer c.RUnlock()
+			assert.Equal(t, 3, c.prices[msg.Partition]["tea"])
+			return nil
+		}, marshal.RunOptions{})
+	})
+	assert.Equal(t, []int64{0}, store.Saved())
+	assert.Empty(t, c.prices)
+}
+
+func TestTheIdempotencyKeyDoesNotDependOnTheOwner(t *testing.T) {
+	var keys []string
+	handle := withIdempotencyKey(func(_ context.Context, key string, _ []byte) error {
+		keys = append(keys, key)
+		return nil
+	})
+	for _, token := range []int64{1, 2} {
+		require.NoError(t, handle(t.Context(), marshal.NewTestMessage(sarama.ConsumerMessage{Topic: "orders", Partition: 3, Offset: 42}, token)))
+	}
+	assert.Equal(t, []string{"orders/3/42", "orders/3/42"}, keys)
+}

@@ -74,6 +74,8 @@ func (m *Marshaler) Claim(ctx context.Context, topic string, partition int32) (*
 
 // ClaimPartition is like [Marshaler.Claim] with a 10 s timeout. It reports whether this process now
 // holds the manual claim, and logs the reason if not.
+//
+// This name is kept from the original Marshal. New code should use [Marshaler.Claim].
 func (m *Marshaler) ClaimPartition(topic string, partID int) bool {
 	m.mustBeReal()
 	ctx, cancel := context.WithTimeout(context.Background(), callLimit)
@@ -92,6 +94,9 @@ func (m *Marshaler) ClaimPartition(topic string, partID int) bool {
 // It returns ErrNotClaimed if this process holds no such manual claim, ErrOwnedByConsumer if a
 // Consumer of this Marshaler owns the partition, ErrTerminated after Terminate, and an error if
 // lastOffset is below the committed offset.
+//
+// This name is kept from the original Marshal. New code should use [Claim.Progress], or
+// [Message.Commit] for a claim of a whole topic.
 func (m *Marshaler) Heartbeat(topic string, partID int, lastOffset int64) error {
 	m.mustBeReal()
 	ctx, cancel := context.WithTimeout(context.Background(), callLimit)
@@ -112,6 +117,8 @@ func (m *Marshaler) Heartbeat(topic string, partID int, lastOffset int64) error 
 // ReleasePartition releases a manual claim. lastOffset is the next offset to read, or -1 to keep the
 // committed offset; a whole topic (partID -1) accepts only -1. It waits up to 10 s for the
 // coordination topic to confirm the release, and returns the errors of [Marshaler.Heartbeat].
+//
+// This name is kept from the original Marshal. New code should use [Claim.Release].
 func (m *Marshaler) ReleasePartition(topic string, partID int, lastOffset int64) error {
 	m.mustBeReal()
 	ctx, cancel := context.WithTimeout(context.Background(), callLimit)
@@ -130,6 +137,10 @@ func (m *Marshaler) ReleasePartition(topic string, partID int, lastOffset int64)
 // CommitOffsets writes an offset to Kafka's offset store only; lastOffset is the next offset to
 // read. It does not check ownership and does not count as a reset, and the owner's next commit
 // overwrites it. It blocks for up to 10 s, and returns ErrTerminated after Terminate.
+//
+// This name is kept from the original Marshal. New code should use [Claim.Progress] to commit the
+// offset of a manual claim, or [Marshaler.Seek] to move the group's offset. Both also update Kafka's
+// offset store.
 func (m *Marshaler) CommitOffsets(topic string, partID int, lastOffset int64) error {
 	m.mustBeReal()
 	ctx, cancel := context.WithTimeout(m.ctx, callLimit)

@@ -538,6 +538,9 @@ func (c *Consumer) reportProblem(key string, period time.Duration, e Event) {
 }
 
 // PrintState logs the state of the consumer's group; see [Marshaler.PrintState].
+//
+// This name is kept from the original Marshal. It is still a way to log the state. To inspect the state
+// in a program, use [Marshaler.State].
 func (c *Consumer) PrintState() {
 	c.mustBeReal()
 	c.m.PrintState()

@@ -39,6 +39,8 @@ func knownLag(parts []*fetch.Partition) int64 {
 }
 
 // GetCurrentLag is the same as [Consumer.Lag].
+//
+// This name is kept from the original Marshal. New code should use [Consumer.Lag].
 func (c *Consumer) GetCurrentLag() int64 { return c.Lag() }
 
 // ReadLag is Lag with the end offsets that the brokers report now. It blocks until ctx ends at most.
@@ -80,6 +82,9 @@ func (c *Consumer) addTopicErrors(failed *problems.PartitionErrors) {
 
 // GetCurrentLoad returns the number of partitions that the consumer owns, including those of
 // whole-topic claims. It returns 0 after Terminate.
+//
+// This name is kept from the original Marshal. New code should use [Consumer.Stats], whose Partitions
+// field lists the owned partitions once they have started.
 func (c *Consumer) GetCurrentLoad() int {
 	c.mustBeReal()
 	n := 0

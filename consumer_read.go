@@ -15,8 +15,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
-// FetchMessage blocks until it can return the next message. The caller must commit the message when
-// it is finished. Several goroutines may call FetchMessage.
+// FetchMessage blocks until it can return the next message. Use it to read one message per call, as in
+// kafka-go. The caller must commit the message when it is finished. Several goroutines may call
+// FetchMessage.
 //
 // It returns the error of ctx, ErrTerminated after Terminate, or a *PartitionError. After a
 // *PartitionError the caller can keep reading.
@@ -27,9 +28,12 @@ func (c *Consumer) FetchMessage(ctx context.Context) (*Message, error) {
 	return c.dispatcher.fetch(ctx)
 }
 
-// ReadMessage is FetchMessage and CommitMessages in one: the message is durably committed before the
-// caller has it, which is at-most-once delivery. Several goroutines may call it. It returns
-// ErrCommitPending only if an earlier message was read in another way and is still uncommitted.
+// ReadMessage returns the next message after it has durably committed it, which is at-most-once
+// delivery. Use it only if losing a message in a crash is better than processing it twice.
+//
+// It is [Consumer.FetchMessage] and [Consumer.CommitMessages] in one. Several goroutines may call it.
+// It returns ErrCommitPending only if an earlier message was read in another way and is still
+// uncommitted.
 //
 // Its errors are those of both calls. If the commit cannot be confirmed, it returns the message with
 // the error, and that message may be redelivered.
@@ -54,15 +58,21 @@ func (c *Consumer) ReadMessage(ctx context.Context) (*Message, error) {
 	return m, confirmCommits(ctx, map[*partition]int64{m.from: m.offset + 1})
 }
 
-// Messages yields messages until ctx ends or the consumer is terminated; neither yields an error. A
-// *PartitionError is yielded with a nil message, and the sequence continues.
+// Messages yields the consumer's messages one at a time. Use it to read in a for loop, if you want to
+// commit each message and deal with failures yourself.
+//
+// The sequence ends without an error when ctx ends or the consumer is terminated. A *PartitionError is
+// yielded with a nil message, and the sequence continues.
 func (c *Consumer) Messages(ctx context.Context) iter.Seq2[*Message, error] {
 	return sequence(ctx, c.FetchMessage)
 }
 
-// Batches yields up to 1,024 messages of one partition at a time, and is the fastest way to read.
-// Small record batches that are already buffered are combined; it never waits to fill a Batch. It
-// ends as Messages does.
+// Batches yields up to 1,024 messages of one partition at a time. Use it when throughput matters most,
+// because it is the fastest way to read. The caller must commit the messages, for example with
+// [Batch.Commit].
+//
+// Small record batches that are already buffered are combined; it never waits to fill a Batch. It ends
+// as Messages does. For batches that fill up and are retried, use [Consumer.RunBatch].
 func (c *Consumer) Batches(ctx context.Context) iter.Seq2[*Batch, error] {
 	c.mustBeReal()
 	return sequence(ctx, func(ctx context.Context) (*Batch, error) {
@@ -96,9 +106,12 @@ func sequence[T any](ctx context.Context, get func(context.Context) (*T, error))
 	}
 }
 
-// ConsumeChannel returns the channel of messages. Every call returns the same channel, which is
-// closed when the consumer terminates. Partition errors do not appear on it; see Healthy and Events.
-// If FetchMessage, Messages or Batches is used too, each message goes to only one of them.
+// ConsumeChannel returns the channel of messages. Use it to wait for messages and other channels in one
+// select. The caller must commit each message.
+//
+// Every call returns the same channel, which is closed when the consumer terminates. Partition errors
+// do not appear on it; see Healthy and Events. If FetchMessage, Messages or Batches is used too, each
+// message goes to only one of them.
 //
 // The channel buffers one message, so a process that was frozen for longer than its lease receives
 // at most one stale message. Commit withdraws that message if the lease has expired, so a loop that
@@ -107,6 +120,9 @@ func sequence[T any](ctx context.Context, get func(context.Context) (*T, error))
 //
 // Commit also refills the channel. A receive with no commit before it can wait 1 to 8 ms for its
 // message, or once for up to 64 ms after a long run of commits.
+//
+// This name is kept from the original Marshal. New code should use [Consumer.Run] or
+// [Consumer.Messages], unless it needs a select.
 func (c *Consumer) ConsumeChannel() <-chan *Message {
 	c.mustBeReal()
 	c.dispatcher.mu.Lock()
@@ -119,10 +135,12 @@ func (c *Consumer) ConsumeChannel() <-chan *Message {
 	return c.dispatcher.channel
 }
 
-// Claims yields each of the consumer's current and future claims once. Start a goroutine for each,
-// since the next claim waits for the loop body. A partition is yielded again when it restarts: after
-// it was lost, after a Seek, or after its topic was re-created. With [ClaimHooks], a claim is yielded
-// after its OnAssigned has succeeded.
+// Claims yields each of the consumer's current and future claims once. Use it to process each partition
+// in its own goroutine, as with sarama.
+//
+// Start a goroutine for each claim, since the next claim waits for the loop body. A partition is
+// yielded again when it restarts: after it was lost, after a Seek, or after its topic was re-created.
+// With [ClaimHooks], a claim is yielded after its OnAssigned has succeeded.
 //
 // The messages of a yielded claim come only from [Claim.Messages]. The consumer's other read methods
 // deliver those of claims that were not yielded. A *PartitionError of such a claim goes to the first
@@ -160,13 +178,9 @@ func (c *Consumer) wakeAllReaders() {
 	}
 }
 
-// Commit marks a message as finished. Commit every message, in any order and from any goroutine;
-// committing twice is harmless. Commit does not block and does no I/O. The partition's offset
-// advances to its first unfinished message, and reaches the coordination topic within
-// CommitInterval.
+// Commit is the same as [Message.Commit].
 //
-// Commit returns ErrClaimLost if the message's claim has ended, ErrTerminated after
-// Terminate(false), and ErrNotHandedOut if the message did not come from a consumer.
+// This name is kept from the original Marshal. New code should use [Message.Commit].
 func (c *Consumer) Commit(m *Message) error { return m.Commit() }
 
 // CommitMessages commits messages and waits until the resulting offsets have been read back from the

@@ -280,6 +280,9 @@ func (c *Consumer) publishTopicClaims() {
 //
 // Every call returns the same channel, which is closed when the consumer has terminated. The last
 // map is empty after Terminate(true) or Close, and lists the kept topics after Terminate(false).
+//
+// This name is kept from the original Marshal. It is still the way to watch the set of claimed topics.
+// To run code when a claim starts or ends, use [ClaimHooks].
 func (c *Consumer) TopicClaims() <-chan map[string]bool {
 	c.mustBeReal()
 	return c.topics.channel
@@ -287,6 +290,8 @@ func (c *Consumer) TopicClaims() <-chan map[string]bool {
 
 // GetCurrentTopicClaims returns the latest map of [Consumer.TopicClaims], even after Terminate. It
 // does not block. It returns an error without ClaimEntireTopic.
+//
+// This name is kept from the original Marshal. It is still the way to get the set of claimed topics.
 func (c *Consumer) GetCurrentTopicClaims() (map[string]bool, error) {
 	must(c != nil, zeroConsumer)
 	if !c.options.ClaimEntireTopic {

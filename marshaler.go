@@ -448,6 +448,9 @@ func (m *Marshaler) consumerOf(topic string) *Consumer {
 
 // PartitionClaim describes the current or last owner of a partition. The zero value means that
 // there is none.
+//
+// This name is kept from the original Marshal. New code should use [KeyState], which [Marshaler.State]
+// returns.
 type PartitionClaim struct {
 	LastHeartbeat int64 // Unix seconds by the broker's clock, for display only; 0 if unknown
 	LastOffset    int64 // the next offset to read, from the coordination topic; -1 if unknown
@@ -505,12 +508,18 @@ func (m *Marshaler) Topics() []string {
 // IsClaimed reports whether a member of the group owns the partition or its whole topic. A claim
 // that is reserved for a restart counts. It makes no request, and uses what this process has read
 // from the coordination topic. It returns false during a replay and after Terminate.
+//
+// This name is kept from the original Marshal. New code should use [Marshaler.State], in which
+// [KeyState.Instance] is empty if there is no owner.
 func (m *Marshaler) IsClaimed(topicName string, partID int) bool {
 	return m.GetPartitionClaim(topicName, partID) != PartitionClaim{}
 }
 
 // GetPartitionClaim returns the owner of the partition or its whole topic. It returns the zero
 // value whenever [Marshaler.IsClaimed] would return false. It makes no request.
+//
+// This name is kept from the original Marshal. New code should use [Marshaler.State], whose Keys list
+// the owners.
 func (m *Marshaler) GetPartitionClaim(topicName string, partID int) PartitionClaim {
 	m.mustBeReal()
 	return m.view(func(w *lease.World) PartitionClaim { return m.holderOf(w, topicName, toPartition(partID)) })
@@ -519,6 +528,9 @@ func (m *Marshaler) GetPartitionClaim(topicName string, partID int) PartitionCla
 // GetLastPartitionClaim is like [Marshaler.GetPartitionClaim], but for an unowned partition it
 // returns the last owner and the committed offset, which outlives the lease. It returns the zero
 // value if the group has no record of the partition, and after Terminate.
+//
+// This name is kept from the original Marshal. New code should use [Marshaler.State], in which
+// [KeyState.Client] is the current or last owner.
 func (m *Marshaler) GetLastPartitionClaim(topicName string, partID int) PartitionClaim {
 	m.mustBeReal()
 	return m.view(func(w *lease.World) PartitionClaim {
@@ -561,6 +573,9 @@ func (m *Marshaler) holderOf(w *lease.World, topic string, partition int32) Part
 
 // GetPartitionOffsets requests the offsets of a partition, with a timeout of 10 s. If any of them
 // is unavailable, the error wraps the broker's. After Terminate it returns [ErrTerminated].
+//
+// This name is kept from the original Marshal. It is still the way to get all four offsets of a
+// partition. To measure lag, use [Consumer.ReadLag] or [Admin.State].
 func (m *Marshaler) GetPartitionOffsets(topicName string, partID int) (PartitionOffsets, error) {
 	m.mustBeReal()
 	ctx, cancel := context.WithTimeout(m.ctx, callLimit)
@@ -680,6 +695,9 @@ func (m *Marshaler) State() State {
 // PrintState logs [Marshaler.State], with one line for the group, each member and each partition.
 // It makes no request and does not block, except after Terminate, when it waits up to a second for
 // the logger.
+//
+// This name is kept from the original Marshal. It is still the way to log the state. To inspect the
+// state in a program, use [Marshaler.State].
 func (m *Marshaler) PrintState() {
 	lines := m.State().lines()
 	for i := range lines {

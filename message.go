@@ -87,8 +87,13 @@ func (m *Message) Context() context.Context {
 	return m.from.ctx
 }
 
-// Commit marks the message as processed, like [Consumer.Commit] and with the same errors. It does
-// not block and does no I/O. For a message from a [Reader] it returns [ErrNotHandedOut].
+// Commit marks the message as finished. Commit every message, in any order and from any goroutine;
+// committing twice is harmless. Commit does not block and does no I/O. The partition's offset advances
+// to its first unfinished message, and reaches the coordination topic within CommitInterval.
+//
+// Commit returns [ErrClaimLost] if the message's claim has ended, and [ErrTerminated] after
+// Terminate(false). It returns [ErrNotHandedOut] if the message did not come from a consumer, as with a
+// message from a [Reader].
 func (m *Message) Commit() error {
 	if m == nil || m.from == nil { // not m.delivered(), to stay within the inlining budget
 		return ErrNotHandedOut
@@ -155,7 +160,7 @@ func (b *Batch) Context() context.Context { return b.first().Context() }
 // Commit marks the messages in b.Messages as finished. They may belong to different partitions,
 // and some may have been committed before. It does not block and does no I/O.
 //
-// Its errors are those of Consumer.Commit, and ErrNotHandedOut for an empty batch. After an error
+// Its errors are those of [Message.Commit], and ErrNotHandedOut for an empty batch. After an error
 // nothing has been committed. If the batch spans partitions, commit its messages one by one in that
 // case: the partitions that are still owned wait for them.
 func (b *Batch) Commit() error {

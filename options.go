@@ -22,7 +22,9 @@ const (
 	// MarshalTopic is the default name of the coordination topic, through which the members of a
 	// group agree on who owns each partition.
 	MarshalTopic = "__marshal"
-	// HeartbeatInterval is the default time between a member's heartbeats.
+	// HeartbeatInterval is the default time between a member's heartbeats. [WithLease] sets another.
+	//
+	// This name is kept from the original Marshal, where it was a number of seconds.
 	HeartbeatInterval = 2 * time.Second
 	// LeaseTTL is the default time after which a silent member can be evicted.
 	LeaseTTL = 10 * time.Second
@@ -206,8 +208,12 @@ type ConsumerOptions struct {
 	//
 	// Defaults to false.
 	GreedyClaims bool
-	// StrictOrdering delivers a partition's next message only after the previous one is committed.
-	// It sets MaxInFlight to 1.
+	// StrictOrdering delivers a partition's next message only after the previous one is committed. It
+	// sets MaxInFlight to 1. Use it if several goroutines process messages without [Consumer.Run], and
+	// each partition must stay in order.
+	//
+	// This name is kept from the original Marshal. Under Run or RunBatch, new code should use
+	// [RunOptions.Order] and [RunOptions.Key]. StrictOrdering overrides both with OrderByPartition.
 	//
 	// Defaults to false.
 	StrictOrdering bool
@@ -331,9 +337,10 @@ type ConsumerOptions struct {
 	//
 	// Defaults to 10 s.
 	LagInterval time.Duration
-	// RetryBackoffMin and RetryBackoffMax bound the jittered exponential backoff after a failed
-	// fetch or OnAssigned hook. A leader change ends a fetch's backoff early. Both must be between 1 ms
-	// and 1 minute, and the minimum must not exceed the maximum.
+	// RetryBackoffMin and RetryBackoffMax bound the jittered exponential backoff after a failed fetch
+	// or OnAssigned hook. A leader change ends a fetch's backoff early. Both must be between 1 ms and 1
+	// minute, and the minimum must not exceed the maximum. For the delay after a handler has failed,
+	// see [RunOptions.RetryBackoffMin].
 	//
 	// They default to 50 ms and 1 s.
 	RetryBackoffMin, RetryBackoffMax time.Duration
@@ -406,6 +413,9 @@ type ConsumerOptions struct {
 }
 
 // NewConsumerOptions returns the default options.
+//
+// This name is kept from the original Marshal. New code should use a [ConsumerOptions] literal, whose
+// zero fields select the same defaults.
 func NewConsumerOptions() ConsumerOptions { return ConsumerOptions{}.withDefaults() }
 
 func (o ConsumerOptions) withDefaults() ConsumerOptions {

@@ -120,8 +120,9 @@ func (e BatchErrors) Error() string {
 	return fmt.Sprintf("%d messages of the batch failed, the first at %s", n, text)
 }
 
-// RunBatch is [Consumer.Run] with several messages per call, for example to write them to a database in
-// one statement. A key is in one running batch at a time. All of [RunOptions] applies:
+// RunBatch is [Consumer.Run] with several messages per call. Use it when messages are cheaper to
+// process together, as when one statement writes them to a database. A key is in one running batch at a
+// time. All of [RunOptions] applies:
 //
 //   - Concurrency counts batches, and defaults to 16. Timeout is for a whole call.
 //   - RateLimit counts messages. So that it holds over short periods too, a batch has at most a fifth of

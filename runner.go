@@ -57,12 +57,17 @@ type RunOptions struct {
 	// Fewer are started while they keep other goroutines waiting for a CPU, so that heartbeats still
 	// go out. Defaults to 64, and to 16 for [Consumer.RunBatch].
 	Concurrency int
-	// Order selects the messages that wait for each other. ConsumerOptions.StrictOrdering overrides
-	// it with OrderByPartition. Defaults to OrderByKey.
+	// Order selects the messages that wait for each other. With OrderByKey, [RunOptions.Key] says what
+	// a key is. To handle whole partitions in order, use OrderByPartition.
+	// [ConsumerOptions.StrictOrdering] is meant for the other ways to read, and overrides Order with
+	// OrderByPartition. Defaults to OrderByKey.
 	Order Order
-	// Key returns the key for OrderByKey, or nil for an unordered message. It is called concurrently
-	// for different partitions, and must not block, or change or keep the message. A panic is a
-	// permanent failure of that message. Defaults to the record's key.
+	// Key returns the key for OrderByKey, or nil for an unordered message. Set it to order messages by
+	// something other than the record's key, such as a header. It requires that [RunOptions.Order] is
+	// OrderByKey, and is ignored with [ConsumerOptions.StrictOrdering].
+	//
+	// It is called concurrently for different partitions, and must not block, or change or keep the
+	// message. A panic is a permanent failure of that message. Defaults to the record's key.
 	Key func(m *Message) []byte
 
 	// Timeout cancels the context of a handler or OnDeadLetter call that takes longer. The call
@@ -73,9 +78,11 @@ type RunOptions struct {
 	// MaxAttempts is the number of failed attempts after which a message is a dead letter. The count
 	// restarts with each claim. Defaults to 0, which retries forever.
 	MaxAttempts int
-	// RetryBackoffMin and RetryBackoffMax bound the delay before a retry, which doubles with each
-	// failure and has jitter; at most 24 hours. They default to 100 ms and 30 s, or to the other one
-	// if the default would conflict with it.
+	// RetryBackoffMin and RetryBackoffMax bound the delay before a retry after the handler has failed.
+	// The delay doubles with each failure and has jitter. Both must be at most 24 hours. For the delay
+	// after a failed fetch or OnAssigned hook, see [ConsumerOptions.RetryBackoffMin].
+	//
+	// They default to 100 ms and 30 s, or to the other one if the default would conflict with it.
 	RetryBackoffMin, RetryBackoffMax time.Duration
 
 	// DeadLetterTopic is an existing topic that receives dead letters: their key, value and headers,
@@ -177,10 +184,12 @@ func (o RunOptions) Validate() error {
 	return errors.Join(errs...)
 }
 
-// Run calls handler for every message, concurrently and in key order, until ctx ends. It commits,
-// retries and dead-letters messages as [RunOptions] describes. A slow or failing key delays only
-// itself, until its partition reaches MaxInFlight or its share of MaxBufferedBytes. Failures do not
-// end Run; they show in the log, Events and Healthy.
+// Run calls handler for every message, concurrently and in key order, until ctx ends. Use it unless you
+// have a reason to commit and retry messages yourself.
+//
+// Run commits, retries and dead-letters messages as [RunOptions] describes. A slow or failing key
+// delays only itself, until its partition reaches MaxInFlight or its share of MaxBufferedBytes.
+// Failures do not end Run; they show in the log, Events and Healthy.
 //
 // Before a partition moves, its running handlers get DrainTimeout to finish and no others start.
 // The next owner skips the messages that were finished, even those after an unfinished one.

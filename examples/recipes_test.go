@@ -152,10 +152,18 @@ func TestSnippetsDeclareWhatTheyUse(t *testing.T) {
 		maps.Copy(known, imports(t, code))
 	}
 	for page, blocks := range snippets(t) {
+		var program string // the page's files of package main so far
 		for _, block := range blocks {
 			names, packages := undefined(t, block)
-			if page == "docs/tutorial.md" { // its files make up one program, which TestTutorial builds
-				names = slices.DeleteFunc(names, func(name string) bool { return name == "undefined: handle" })
+			isFile := strings.HasPrefix(block, "package main\n")
+			if isFile || strings.Contains(block, "\nfunc Test") { // these are saved beside the earlier files
+				names = slices.DeleteFunc(names, func(problem string) bool {
+					name := strings.TrimPrefix(problem, "undefined: ")
+					return strings.Contains(program, "\nfunc "+name+"(") || strings.Contains(program, "\ntype "+name+" ")
+				})
+			}
+			if isFile {
+				program += block
 			}
 			assert.Empty(t, names, "%s:\n%s", page, block)
 

@@ -202,8 +202,8 @@ func TestTheCacheIsLoadedBeforeTheFirstMessageAndDroppedAfterTheLast(t *testing.
 	require.NoError(t, err)
 	testenv.RunUntilCommitted(t, broker, "billing", []string{"orders"}, func(ctx context.Context) error {
 		return consumer.Run(ctx, func(_ context.Context, msg *marshal.Message) error {
-			c.RLock()
-			defer c.RUnlock()
+			c.mu.RLock()
+			defer c.mu.RUnlock()
 			assert.Equal(t, 3, c.prices[msg.Partition]["tea"])
 			return nil
 		}, marshal.RunOptions{})

@@ -9,7 +9,7 @@ import (
 
 // cache holds the prices for each partition that this worker owns. Handlers read it while hooks change it.
 type cache struct {
-	sync.RWMutex
+	mu     sync.RWMutex
 	prices map[int32]map[string]int
 }
 
@@ -17,8 +17,8 @@ type cache struct {
 func subscribeWithCache(m *marshal.Marshaler, load func(context.Context, int32) (map[string]int, error)) (*marshal.Consumer, *cache, error) {
 	c := &cache{prices: map[int32]map[string]int{}}
 	drop := func(claim *marshal.Claim) {
-		c.Lock()
-		defer c.Unlock()
+		c.mu.Lock()
+		defer c.mu.Unlock()
 		delete(c.prices, claim.Partition)
 	}
 	consumer, err := m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{Hooks: &marshal.ClaimHooks{
@@ -27,8 +27,8 @@ func subscribeWithCache(m *marshal.Marshaler, load func(context.Context, int32) 
 			if err != nil {
 				return err // the hook is retried, and the partition's messages wait
 			}
-			c.Lock()
-			defer c.Unlock()
+			c.mu.Lock()
+			defer c.mu.Unlock()
 			c.prices[claim.Partition] = prices
 			return nil
 		},

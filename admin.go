@@ -37,11 +37,11 @@ import (
 // Times, and whether a member counts as running, come from the coordination topic's timestamps.
 // Admin assumes that they are the brokers' (message.timestamp.type=LogAppendTime).
 //
-// Its commands (Pause, Resume, Drain, Undrain, Skip, Discard and the replays) also need Write on the
-// coordination topic, and a cluster dialed without [WithAllGroups]. A command joins the group for its
-// duration, and returns nil only once it is in effect. It fails with a [*NotFoundError] or
-// [ErrMemberTooOld] before it writes anything. A command that was recorded stays if ctx ends;
-// repeating it is safe.
+// Its commands (Pause, Resume, Drain, Undrain, Skip, Discard, Replay and ReplayMessage) also need Write
+// on the coordination topic, and a cluster dialed without [WithAllGroups]. A command joins the group
+// for its duration, and returns nil only once it is in effect. It fails with a [*NotFoundError] or
+// [ErrMemberTooOld] before it writes anything. A command that was recorded stays if ctx ends; repeating
+// it is safe.
 type Admin struct {
 	cluster   *KafkaCluster
 	inspector inspection.Inspector
@@ -183,8 +183,8 @@ type Problem struct {
 	Command string `json:"command,omitempty"`
 }
 
-// State returns a group's current state, or a [*NotFoundError]. If the group exists but cannot be
-// replayed, Unreadable says why.
+// State returns a group's current state, or a [*NotFoundError]. If the group exists but its state
+// cannot be rebuilt from the coordination topic, Unreadable says why.
 func (a *Admin) State(ctx context.Context, group string) (GroupState, error) {
 	return a.StateAt(ctx, group, time.Time{})
 }
@@ -212,7 +212,7 @@ func (a *Admin) StateAt(ctx context.Context, group string, at time.Time) (s Grou
 	return s, err
 }
 
-// groupView is a replayed group.
+// groupView is a group's state, rebuilt from the coordination topic.
 type groupView struct {
 	*inspection.Replay
 	name string
@@ -220,12 +220,13 @@ type groupView struct {
 	past bool
 }
 
-// replay calls use with the group as it was at a time, or as it is if the time is zero.
+// replay reads the coordination topic, and calls use with the group as it was at a time, or as it is if
+// the time is zero. It is unrelated to [Admin.Replay], which delivers dead letters again.
 func (a *Admin) replay(ctx context.Context, group string, at time.Time, use func(*groupView) error) error {
 	if err := checkName("group id", group); err != nil {
 		return err
 	}
-	// The time is taken first, so that a slow replay does not make the members look silent.
+	// The time is taken first, so that a slow read does not make the members look silent.
 	v, result := &groupView{name: group, time: cmp.Or(at, time.Now()), past: !at.IsZero()}, ErrUpgradeNeeded
 	visit := func(r *inspection.Replay) {
 		if v.Replay = r; !r.Newer {
@@ -471,8 +472,8 @@ func (a *Admin) checkKey(ctx context.Context, s State, key lease.Key) error {
 // AllPartitions makes [Admin.Pause] and [Admin.Resume] apply to a whole topic.
 const AllPartitions int32 = -1
 
-// ErrMemberTooOld means that a member would have to carry out a command of an [Admin], but runs a
-// release that ignores it. ControlResult.TooOld lists such members.
+// ErrMemberTooOld means that a member would have to carry out a command of an [Admin], but its feature
+// level is too low for that (see docs/protocol.md). ControlResult.TooOld lists such members.
 var ErrMemberTooOld = errors.New("too old to obey")
 
 // ControlOptions are the options of an [Admin]'s commands.
@@ -519,9 +520,8 @@ type ControlledPartition struct {
 // [AllPartitions] it pauses the topic, including partitions that are added later. Messages that
 // were already delivered can still be committed.
 //
-// The pause survives handovers, crashes and a restart of every member. It is lost if no worker runs
-// for as long as the coordination topic's retention. Older releases ignore it, and a rollback to
-// one may lose it.
+// The pause survives handovers, crashes and a restart of every member. It is lost if no worker runs for
+// as long as the coordination topic's retention. Workers need feature level 4 to obey it.
 func (a *Admin) Pause(ctx context.Context, group, topic string, partition int32, o ControlOptions) (ControlResult, error) {
 	a.mustBeReal()
 	return a.control(ctx, group, extension.Control{Kind: extension.Pause, Key: lease.Key{Topic: topic, Partition: partition}}, o)

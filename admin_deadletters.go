@@ -33,14 +33,14 @@ type DeadLetter struct {
 
 	Attempts  int
 	Error     string // the start of the last error; it may quote the message, so escape it for display
-	Replaying bool   // it is part of a replay that has not finished
+	Replaying bool   // it is part of an [Admin.Replay] that has not finished
 }
 
 // DeadLetterFilter selects the dead letters that meet all of its conditions. The zero value selects
 // all of a group's dead letters.
 type DeadLetterFilter struct {
 	// DeadLetterTopic is the topic to read. It defaults to those that the group's workers have
-	// published, which older releases do not do.
+	// published.
 	DeadLetterTopic string
 
 	Topic        string    // of the message that failed
@@ -99,9 +99,9 @@ type ReplayOptions struct {
 	Progress func(ReplayResult)
 }
 
-// ReplayResult describes the outcome of a replay. It is also returned with an error. The counts from
-// Pending to Unfinished add up to Selected. They count dead letters; a message that has several is
-// delivered once.
+// ReplayResult describes the outcome of a replay of dead letters or of one message. It is also returned
+// with an error. The counts from Pending to Unfinished add up to Selected. They count dead letters; a
+// message that has several is delivered once.
 type ReplayResult struct {
 	By       string `json:"by"`
 	Selected int    `json:"selected"`
@@ -132,7 +132,7 @@ type ReplayResult struct {
 	Notes      []string              `json:"notes,omitempty"` // what holds messages up, for display
 }
 
-// UnreplayedMessage is a message that a replay could not deliver.
+// UnreplayedMessage is a message that [Admin.Replay] or [Admin.ReplayMessage] could not deliver.
 type UnreplayedMessage struct {
 	Topic     string `json:"topic"`
 	Partition int32  `json:"partition"`
@@ -201,8 +201,8 @@ func (a *Admin) ReplayMessage(ctx context.Context, group, topic string, partitio
 // replay, which their owners deliver in any case, and counts them in ControlResult.Replaying.
 //
 // The coordination topic records the discard. The dead letters show as waiting again if no worker runs
-// for that topic's retention, or if only releases without [Admin.Replay] run. ControlResult.Notes names
-// the members that run such a release.
+// for that topic's retention, or if only workers below feature level 5 run. ControlResult.Notes names
+// such workers.
 func (a *Admin) Discard(ctx context.Context, group string, filter DeadLetterFilter, o ControlOptions) (ControlResult, error) {
 	a.mustBeReal()
 	r := ControlResult{By: cmp.Or(o.By, operatorName()), Partitions: []ControlledPartition{}}

@@ -169,10 +169,10 @@ func (c *KafkaCluster) NewMarshaler(clientID, groupID string) (*Marshaler, error
 // should not use groupID, except while migrating from a consumer group. Both IDs must be 1 to 1,024
 // bytes of UTF-8.
 //
-// It blocks until it has replayed the group's history and read back its own join, or until ctx is
-// done. That normally takes milliseconds. It can take 30 s, the longest lease, if retention has
-// deleted the start of the coordination topic, no snapshot is left and no member is running. A log
-// line explains that wait.
+// It blocks until it has read the group's history and read back its own join, or until ctx is done.
+// That normally takes milliseconds. It can take 30 s, the longest lease, if retention has deleted the
+// start of the coordination topic, no snapshot is left and no member is running. A log line explains
+// that wait.
 //
 // It returns [ErrTerminated] after Terminate, and [ErrUpgradeNeeded] if a member writes a newer
 // protocol version.
@@ -204,12 +204,12 @@ func (c *KafkaCluster) NewMarshalerContext(ctx context.Context, clientID, groupI
 	return m, nil
 }
 
-// Log replays a group's records from the start of the coordination topic and yields each with its
-// effects and violations. If group is empty, it reads all groups, one shard after another. Each
-// shard is read to the end that it has when its reading begins. Log writes nothing.
+// Log reads a group's records from the start of the coordination topic and yields each with its effects
+// and violations. If group is empty, it reads all groups, one shard after another. Each shard is read
+// to the end that it has when its reading begins. Log writes nothing.
 //
-// A truncated shard is read twice, first to find where the replay can start. Memory use depends on
-// the state of one shard's groups, not on the length of the topic.
+// A truncated shard is read twice, first to find the record from which the state can be rebuilt. Memory
+// use depends on the state of one shard's groups, not on the length of the topic.
 //
 // An error ends the sequence. It means that ctx is done, that the topic was unreadable for 10 s, or
 // that it was truncated or re-created meanwhile. After Terminate the error is [ErrTerminated].

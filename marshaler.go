@@ -505,9 +505,10 @@ func (m *Marshaler) Topics() []string {
 	return slices.DeleteFunc(names, func(name string) bool { return name == m.cluster.settings.topic })
 }
 
-// IsClaimed reports whether a member of the group owns the partition or its whole topic. A claim
-// that is reserved for a restart counts. It makes no request, and uses what this process has read
-// from the coordination topic. It returns false during a replay and after Terminate.
+// IsClaimed reports whether a member of the group owns the partition or its whole topic. A claim that
+// is reserved for a restart counts. It makes no request, and uses what this process has read from the
+// coordination topic. It returns false while the process is still reading the group's history, and
+// after Terminate.
 //
 // This name is kept from the original Marshal. New code should use [Marshaler.State], in which
 // [KeyState.Instance] is empty if there is no owner.

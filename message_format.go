@@ -21,8 +21,9 @@ type LogRecord struct {
 	Client   string `json:"client,omitempty"`   // the author's client ID, if known
 	Instance string `json:"instance,omitempty"` // the author's instance ID
 	Text     string `json:"text"`               // a description of the record
-	// Replayed reports whether the record's effects are known. They are not known before the oldest
-	// snapshot of a truncated topic, or after a record of a newer protocol version.
+	// Replayed reports whether the record's effects are known from reading the coordination topic. They
+	// are not known before the oldest snapshot of a truncated topic, or after a record of a newer
+	// protocol version. The field is unrelated to dead letters.
 	Replayed bool `json:"replayed"`
 	// Effects summarizes the effects as text. Long lists of partitions are shortened.
 	Effects []string `json:"effects,omitempty"`

@@ -108,9 +108,9 @@ func WithTopic(name string) Option { return func(s *settings) { s.topic = name }
 // partitions. By default, Dial creates the topic or adds the partitions.
 func WithoutTopicCreation() Option { return func(s *settings) { s.createsTopic = false } }
 
-// WithAllGroups makes the cluster an observer, which follows every group in the coordination topic;
-// see [KafkaCluster.State]. Dial returns once the existing records have been replayed. An observer
-// never writes: it does not create the topic, and NewMarshaler returns an error.
+// WithAllGroups makes the cluster an observer, which follows every group in the coordination topic; see
+// [KafkaCluster.State]. Dial returns once the existing records have been read. An observer never
+// writes: it does not create the topic, and NewMarshaler returns an error.
 //
 // A group whose history was truncated and has no snapshot left is reported as unreadable until a
 // member writes a snapshot, which a running group does within ten minutes.
@@ -349,8 +349,8 @@ type ConsumerOptions struct {
 	// for all. Partitions move only if that clearly relieves the busiest member. Weight and
 	// MaximumClaims still apply.
 	//
-	// Every consumer of the topics must set it. While one does not, or runs an older release, the
-	// group balances by number and reports [BalancingChanged]. See docs/balancing.md.
+	// Every consumer of the topics must set it. While one does not, the group balances by number and
+	// reports [BalancingChanged]. See docs/balancing.md.
 	//
 	// Defaults to false.
 	BalanceByLoad bool
@@ -359,9 +359,8 @@ type ConsumerOptions struct {
 	// cannot be combined with ClaimEntireTopic.
 	//
 	// NewConsumer fails if the listed topics have unequal partition counts, or if MaximumClaims is
-	// below their number. All members must set the option for the same topics. While one does not,
-	// or runs an older release, the topics are assigned separately, which Healthy, State.Notices and
-	// a BalancingChanged event report.
+	// below their number. All members must set the option for the same topics. While one does not, the
+	// topics are assigned separately, which Healthy, State.Notices and a BalancingChanged event report.
 	//
 	// Defaults to false.
 	CoPartition bool
@@ -390,10 +389,11 @@ type ConsumerOptions struct {
 	//
 	// Defaults to nil.
 	Hooks *ClaimHooks `json:"-"`
-	// ExactlyOnce commits what handlers [Message.Emit], and dead letters, in Kafka transactions, together
-	// with a record of the messages that they belong to. A reader with read_committed then sees each
-	// message's outputs once, whatever crashes or moves. A handler can still run twice, so its other
-	// effects can repeat. A Seek or a replay asks for new outputs; those of a replay are at least once.
+	// ExactlyOnce commits what handlers [Message.Emit], and dead letters, in Kafka transactions,
+	// together with a record of the messages that they belong to. A reader with read_committed then
+	// sees each message's outputs once, whatever crashes or moves. A handler can still run twice, so
+	// its other effects can repeat. A Seek or a replay of dead letters asks for new outputs; those of a
+	// replay are at least once.
 	//
 	// It needs [Consumer.Run] or [Consumer.RunBatch]; other ways to read return [ErrRunConflict]. It
 	// implies ReadCommitted. Set it on every worker: Healthy names one that lacks it. Workers need Write on

@@ -20,15 +20,15 @@ import (
 )
 
 // IsReplay reports whether ctx is that of a [Handler] or OnDeadLetter call for a message that an
-// operator has asked to replay. Such a message was dead-lettered, skipped or handled before, so later
-// messages of its key may have been handled since.
+// operator has asked to deliver again, as with [Admin.Replay]. Such a message was dead-lettered,
+// skipped or handled before, so later messages of its key may have been handled since.
 func IsReplay(ctx context.Context) bool { return ctx != nil && run.IsReplay(ctx) }
 
 // WithReplay returns a context for which [IsReplay] is true. Use it to test a handler.
 func WithReplay(ctx context.Context) context.Context { return run.WithReplay(ctx) }
 
-// replayFollower is how far a Marshaler has followed its group's replay requests. The group's lock
-// guards it.
+// replayFollower is how far a Marshaler has followed its group's requests to replay dead letters. The
+// group's lock guards it.
 type replayFollower struct {
 	log      *history.Log
 	revision int64                                    // of log's replay state
@@ -37,7 +37,8 @@ type replayFollower struct {
 	warnings problems.Limiter
 }
 
-// noteReplays wakes the loop if the replay state has changed. The caller holds the group's lock.
+// noteReplays wakes the loop if the state of dead-letter replays has changed. The caller holds the
+// group's lock.
 func (m *Marshaler) noteReplays() {
 	if m.group.Log().Extension().Replays().Revision() != m.replays.revision {
 		clock.Notify(m.kick)
@@ -114,7 +115,7 @@ func (m *Marshaler) publishReplay(d lease.Directive, now time.Duration, urgent b
 	return due
 }
 
-// replayState returns a copy of a group's replay state.
+// replayState returns a copy of the state of a group's dead-letter replays.
 func (a *Admin) replayState(ctx context.Context, group string) (state *extension.Replays, err error) {
 	err = a.replay(ctx, group, time.Time{}, func(v *groupView) error {
 		state = new(*v.Log.Extension().Replays())

@@ -131,9 +131,9 @@ func (e BatchErrors) Error() string {
 //     whole, and now and then one of its messages is tried alone.
 //   - OnDeadLetter gets one message at a time.
 //
-// Retries, postponed and replayed messages are batched apart from new messages, and do not wait for others.
-// A handover or shutdown waits for running batches, and leaves the messages that were still waiting for a
-// batch to the next owner.
+// Retries, postponed messages and those of [Admin.Replay] are batched apart from new messages, and do
+// not wait for others. A handover or shutdown waits for running batches, and leaves the messages that
+// were still waiting for a batch to the next owner.
 func (c *Consumer) RunBatch(ctx context.Context, h BatchHandler, b BatchOptions, o RunOptions) error {
 	c.mustBeReal()
 	if h == nil {

@@ -19,10 +19,10 @@ import (
 // state from the coordination topic.
 type State struct {
 	Group string `json:"group"`
-	// Offset is the coordination topic offset of the group's last applied record. It is -1 if there
-	// is none, and during a replay.
+	// Offset is the coordination topic offset of the group's last applied record. It is -1 if there is
+	// none, and while the process is still reading the group's history.
 	Offset int64 `json:"offset"`
-	// Unreadable is the reason why an observer cannot replay the group yet, if any. See
+	// Unreadable is the reason why an observer cannot rebuild the group's state yet, if any. See
 	// [WithAllGroups].
 	Unreadable string `json:"unreadable,omitempty"`
 	// Foreign counts the records that other programs wrote under this group ID since this process
@@ -88,8 +88,8 @@ type InstanceState struct {
 	// only for this member.
 	Suspended bool `json:"suspended"`
 
-	// Legacy reports that the member's release is too old to publish conditions or load, or to obey
-	// a pause, drain or skip.
+	// Legacy reports that the member's feature level is below 4. Such a member does not publish
+	// conditions or load, and does not obey a pause, drain or skip.
 	Legacy bool `json:"legacy,omitempty"`
 	// Drained reports that State.Drains names its client ID. It may still have claims.
 	Drained bool `json:"drained,omitempty"`

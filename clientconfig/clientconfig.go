@@ -1,7 +1,9 @@
 // Package clientconfig reads the properties files of Kafka's Java client and of librdkafka (kcat).
 // A worker connects with one call:
 //
-//	cluster, err := clientconfig.Dial(ctx, "billing", "client.properties")
+//	func connect(ctx context.Context) (*marshal.KafkaCluster, error) {
+//		return clientconfig.Dial(ctx, "billing", "client.properties")
+//	}
 //
 // The package reads the brokers, client.id, client.rack, isolation.level, compression.type with its
 // level, and the TLS and SASL settings. It ignores all other properties. Connecting logs a warning about

@@ -70,7 +70,5 @@
 //
 // # Stability
 //
-// These names are as stable as Marshal's own API: [NewCluster], [Start], [WithBrokers], [Text],
-// [Message], [Logger], and the [Cluster] methods CreateTopic, Produce, Fill, Offsets, Committed,
-// Addrs and Close. Everything else may change, including the subpackages.
+// Every exported name of this package keeps working in later releases, like the rest of Marshal's API.
 package testutil

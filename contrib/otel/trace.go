@@ -1,6 +1,8 @@
 // Package marshalotel traces the handler of [marshal.Consumer.Run] with OpenTelemetry:
 //
-//	return consumer.Run(ctx, marshalotel.Trace(consumer, handler), options)
+//	func runTraced(ctx context.Context, c *marshal.Consumer, handler marshal.Handler) error {
+//		return c.Run(ctx, marshalotel.Trace(c, handler), marshal.RunOptions{})
+//	}
 //
 // [TraceBatch] does the same for [marshal.Consumer.RunBatch].
 package marshalotel

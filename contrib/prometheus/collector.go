@@ -1,6 +1,8 @@
 // Package marshalprom exports a Marshal consumer's metrics to Prometheus:
 //
-//	prometheus.MustRegister(marshalprom.NewCollector(consumer))
+//	func registerMetrics(c *marshal.Consumer) {
+//		prometheus.MustRegister(marshalprom.NewCollector(c))
+//	}
 //
 // A scrape makes no request to Kafka. alerts.yml in this directory has example alert rules.
 package marshalprom
@@ -122,7 +124,8 @@ func (c *collector) metrics() []prometheus.Metric {
 	s.counters(&stats)
 	s.partitions(stats.Partitions)
 	s.health(c.consumer.Healthy())
-	// During a replay and after Terminate the group's state is unknown, which is not the same as 0.
+	// While the group's history is being read, and after Terminate, the group's state is unknown, which
+	// is not the same as 0.
 	if state.Offset >= 0 && !c.consumer.Terminated() {
 		topics := slices.Sorted(slices.Values(c.consumer.Topics()))
 		state.Keys = slices.DeleteFunc(state.Keys, func(k marshal.KeyState) bool {

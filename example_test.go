@@ -318,7 +318,7 @@ func ExampleConsumer_ReadMessage() {
 }
 
 // The committed offset never passes an uncommitted message.
-func ExampleConsumer_Commit() {
+func ExampleMessage_Commit() {
 	broker := brokerWithOrders()
 	defer broker.Close()
 	m, c := consumeOrders(broker, "worker-1", marshal.ConsumerOptions{})
@@ -333,7 +333,7 @@ func ExampleConsumer_Commit() {
 		msgs = append(msgs, msg)
 	}
 	for _, i := range []int{2, 0, 1} {
-		if err := c.Commit(msgs[i]); err != nil {
+		if err := msgs[i].Commit(); err != nil {
 			log.Fatal(err)
 		}
 		next, _ := c.Position("orders", 0)

@@ -61,8 +61,9 @@ func TestDocsCiteExistingTests(t *testing.T) {
 func TestDocsLinksResolve(t *testing.T) {
 	pages := readFiles(t, ".md")
 	punctuation := regexp.MustCompile(`[^\w -]`)
+	code := regexp.MustCompile("(?s)```go\n.*?```") // a call of a generic function looks like a link
 	for page, text := range pages {
-		for _, link := range captures(`\]\(([^:)\s]+)\)`, text) {
+		for _, link := range captures(`\]\(([^:)\s]+)\)`, code.ReplaceAllString(text, "")) {
 			file, anchor, _ := strings.Cut(link, "#")
 			target := page
 			if file != "" {

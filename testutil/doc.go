@@ -70,5 +70,6 @@
 //
 // # Stability
 //
-// Every exported name of this package keeps working in later releases, like the rest of Marshal's API.
+// Every exported name of this package and of its subpackages keeps working in later releases, like the
+// rest of Marshal's API.
 package testutil

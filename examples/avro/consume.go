@@ -84,7 +84,7 @@ func (d *decoder) schema(ctx context.Context, id int) (*avro.Schema, error) {
 		return schema, nil
 	}
 
-	// These two errors are retried, because the registry may be at fault and not the message.
+	// A failure to fetch or parse the schema is retried, because the registry may be at fault.
 	stored, err := d.registry.SchemaByID(ctx, id)
 	if err != nil {
 		return nil, err

@@ -27,7 +27,7 @@ func consumeTopics(ctx context.Context, m *marshal.Marshaler, handlers map[strin
 	return c.Run(ctx, route, marshal.RunOptions{
 		Timeout:         30 * time.Second,
 		MaxOutage:       time.Hour,
-		DeadLetterTopic: "billing.dlq", // one for all topics; a header names each message's source
+		DeadLetterTopic: "orders.dlq", // one for all topics; a header names each message's source
 	})
 }
 
@@ -44,33 +44,8 @@ func withLogging(logger *slog.Logger, next marshal.Handler) marshal.Handler {
 			outcome = "failed"
 		}
 		logger.InfoContext(ctx, outcome, "topic", msg.Topic, "partition", msg.Partition,
-			"offset", msg.Offset, "attempt", marshal.Attempt(ctx), "took", time.Since(began))
+			"offset", msg.Offset, "attempt", marshal.Attempt(ctx), "took", time.Since(began), "error", err)
 		return err
-	}
-}
-
-// consumeDelayed handles each message of "orders" once it is as old as delay.
-func consumeDelayed(ctx context.Context, m *marshal.Marshaler, delay time.Duration, handle marshal.Handler) error {
-	c, err := m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{
-		DrainTimeout: 35 * time.Second, // above Timeout, so that running handlers can finish
-	})
-	if err != nil {
-		return err
-	}
-	return c.Run(ctx, withDelay(delay, handle), marshal.RunOptions{
-		Timeout:         30 * time.Second, // for one call; the delay does not count
-		MaxOutage:       time.Hour,
-		DeadLetterTopic: "orders.dlq",
-	})
-}
-
-// withDelay postpones each message until delay has passed since its timestamp, and then calls next.
-func withDelay(delay time.Duration, next marshal.Handler) marshal.Handler {
-	return func(ctx context.Context, msg *marshal.Message) error {
-		if wait := time.Until(msg.Timestamp.Add(delay)); wait > 0 {
-			return marshal.Postpone(wait)
-		}
-		return next(ctx, msg)
 	}
 }
 

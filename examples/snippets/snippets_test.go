@@ -26,7 +26,7 @@ const orders = 9
 // newBroker starts a broker whose topics "orders" and "payments" each hold the same orders.
 func newBroker(t *testing.T, options ...testutil.Option) *testutil.Cluster {
 	t.Parallel()
-	for _, topic := range []string{"orders", "payments", "orders.dlq", "billing.dlq"} {
+	for _, topic := range []string{"orders", "payments", "orders.dlq"} {
 		options = append(options, testutil.WithTopic(topic, 1))
 	}
 	broker := testutil.NewCluster(t, options...)
@@ -61,13 +61,6 @@ func TestWorkersLoseNoOrderWhileTheStoreFails(t *testing.T) {
 		"withLogging": func(ctx context.Context, t *testing.T, broker *testutil.Cluster, handle marshal.Handler) error {
 			return runOrders(ctx, join(t, broker), withLogging(slog.New(slog.DiscardHandler), handle))
 		},
-		"consumeDelayed": func(ctx context.Context, t *testing.T, broker *testutil.Cluster, handle marshal.Handler) error {
-			const delay = 2 * time.Second
-			return consumeDelayed(ctx, join(t, broker), delay, func(ctx context.Context, msg *marshal.Message) error {
-				assert.GreaterOrEqual(t, time.Since(msg.Timestamp), delay)
-				return handle(ctx, msg)
-			})
-		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			broker := newBroker(t)
@@ -90,7 +83,7 @@ func TestEachTopicGetsItsOwnHandler(t *testing.T) {
 	})
 	assert.Equal(t, testenv.UpTo(orders), orderStore.Saved())
 	assert.Equal(t, testenv.UpTo(orders), paymentStore.Saved())
-	assert.Zero(t, testenv.EndOffset(t, broker, "billing.dlq"))
+	assert.Zero(t, testenv.EndOffset(t, broker, "orders.dlq"))
 }
 
 func TestMiddlewareLogsTheOutcomeAndKeepsTheResult(t *testing.T) {

@@ -79,23 +79,6 @@ func TestAnOrderEmitsALabel(t *testing.T) {
 	}
 }
 
-func TestAnEarlyMessageIsPostponed(t *testing.T) {
-	handled := 0
-	handle := withDelay(10*time.Minute, func(context.Context, *marshal.Message) error {
-		handled++
-		return nil
-	})
-
-	early := marshal.NewTestMessage(sarama.ConsumerMessage{Timestamp: time.Now().Add(-4 * time.Minute)}, 1)
-	if wait, ok := marshal.IsPostponed(handle(t.Context(), early)); !ok || wait.Round(time.Minute) != 6*time.Minute {
-		t.Errorf("an early message: got a delay of %v, want 6 minutes", wait)
-	}
-	due := marshal.NewTestMessage(sarama.ConsumerMessage{Timestamp: time.Now().Add(-11 * time.Minute)}, 1)
-	if err := handle(t.Context(), due); err != nil || handled != 1 {
-		t.Errorf("a due message: got error %v after %d calls, want 1 call", err, handled)
-	}
-}
-
 func TestAHandledOrderIsCommitted(t *testing.T) {
 	broker := testutil.NewCluster(t, testutil.WithTopic("orders", 1)) // stops when the test ends
 	if _, err := broker.Produce("orders", 0, testutil.Text("tea")); err != nil {

@@ -82,6 +82,7 @@ func post(client *http.Client, url string) marshal.Handler {
 		if err != nil {
 			return err
 		}
+		req.Header.Set("Content-Type", "application/json")
 		req.Header.Set("Idempotency-Key", fmt.Sprintf("%s/%d/%d", m.Topic, m.Partition, m.Offset))
 		resp, err := client.Do(req)
 		if err != nil {
@@ -105,7 +106,7 @@ func result(resp *http.Response) error {
 		return marshal.RetryAfter(err, delay(resp)) // this key waits
 	case http.StatusServiceUnavailable:
 		return marshal.Unavailable(err, delay(resp)) // the whole worker waits
-	case http.StatusBadRequest, http.StatusUnprocessableEntity:
+	case http.StatusBadRequest, http.StatusRequestEntityTooLarge, http.StatusUnprocessableEntity:
 		return marshal.Permanent(err)
 	}
 	return err

@@ -25,7 +25,9 @@ func TestResult(t *testing.T) {
 		return &http.Response{StatusCode: status, Header: http.Header{"Retry-After": {retryAfter}}}
 	}
 	assert.NoError(t, result(response(204, "")))
-	assert.True(t, marshal.IsPermanent(result(response(400, ""))))
+	for _, status := range []int{400, 413, 422} {
+		assert.True(t, marshal.IsPermanent(result(response(status, ""))), "status %d", status)
+	}
 	for _, status := range []int{302, 401, 404, 500} {
 		err := result(response(status, ""))
 		assert.True(t, err != nil && !marshal.IsPermanent(err), "status %d is retried", status)
@@ -51,6 +53,7 @@ func TestPostsAgainUntilTheServiceAccepts(t *testing.T) {
 	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, err := io.ReadAll(r.Body)
 		assert.NoError(t, err)
+		assert.Equal(t, "application/json", r.Header.Get("Content-Type"))
 		mu.Lock()
 		defer mu.Unlock()
 		w.Header().Set("Location", "/login")

@@ -41,8 +41,8 @@ func run(id, broker string) error {
 	return c.Run(ctx, handle, marshal.RunOptions{
 		Concurrency:     256,
 		Timeout:         30 * time.Second,
-		MaxAttempts:     5,         // a bad message becomes a dead letter,
-		MaxOutage:       time.Hour, // but good ones do not while a dependency is down
+		MaxAttempts:     5,         // a message that keeps failing becomes a dead letter,
+		MaxOutage:       time.Hour, // except while nearly all messages fail
 		MaxCrashes:      3,         // one that kills the process is a dead letter too
 		DeadLetterTopic: "orders.dlq",
 	})

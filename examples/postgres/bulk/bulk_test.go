@@ -96,6 +96,32 @@ func TestAStoredBatchReturnsNil(t *testing.T) {
 	assert.True(t, marshal.IsPermanent(failed[bad]))
 }
 
+func TestAChangedSchemaDoesNotBlameAGoodReading(t *testing.T) {
+	t.Parallel()
+	server, _ := pgtest.StartServer(t, schema)
+	good := marshal.NewTestMessage(sarama.ConsumerMessage{Value: []byte(`{"sensor": "a", "humidity": 1}`)}, 1)
+	for _, step := range []struct {
+		change string
+		stored bool
+	}{
+		{`ALTER TABLE readings ADD created timestamptz NOT NULL DEFAULT now()`, true},
+		{`TRUNCATE readings; ALTER TABLE readings ALTER created DROP DEFAULT`, false},
+		{`ALTER TABLE readings DROP created; CREATE TABLE sensors (name text PRIMARY KEY);
+			ALTER TABLE readings ADD FOREIGN KEY (sensor) REFERENCES sensors`, false},
+		{`INSERT INTO sensors VALUES ('a')`, true},
+		{`ALTER TABLE readings RENAME TO old; CREATE TABLE readings (LIKE old INCLUDING ALL) PARTITION BY LIST (topic)`, false},
+	} {
+		_, err := server.Exec(t.Context(), step.change)
+		require.NoError(t, err)
+		db, err := connect(t.Context(), server.Config(), time.Minute)
+		require.NoError(t, err)
+		err = write(db)(t.Context(), []*marshal.Message{good})
+		db.Close()
+		assert.Equal(t, step.stored, err == nil, "%s: %v", step.change, err)
+		assert.False(t, marshal.IsPermanent(err), "%s: %v", step.change, err)
+	}
+}
+
 // fleet adds the valid readings that were produced to a pgtest.Fleet.
 type fleet struct {
 	*pgtest.Fleet

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -38,7 +39,8 @@ func insert(ctx context.Context, db *pgxpool.Pool, rows [][]any) error {
 		}
 		// The order prevents a deadlock with a former owner that is inserting the same rows.
 		_, err := tx.Exec(ctx, `
-			INSERT INTO readings SELECT * FROM incoming ORDER BY topic, partition, "offset"
+			INSERT INTO readings (topic, partition, "offset", sensor, humidity)
+			SELECT * FROM incoming ORDER BY topic, partition, "offset"
 			ON CONFLICT (topic, partition, "offset") DO NOTHING`)
 		return err
 	})
@@ -48,10 +50,20 @@ func insert(ctx context.Context, db *pgxpool.Pool, rows [][]any) error {
 	return err
 }
 
-// isBadRow reports whether err is a data exception (class 22) or violates a constraint (class 23).
+// isBadRow reports whether a row's own values have caused err. That is not so for a missing foreign
+// key, for example: the row that it refers to may still arrive.
 func isBadRow(err error) bool {
 	e, ok := errors.AsType[*pgconn.PgError](err)
-	return ok && (strings.HasPrefix(e.Code, "22") || strings.HasPrefix(e.Code, "23"))
+	if !ok {
+		return false
+	}
+	switch e.Code {
+	case "23502": // NOT NULL; a column that this worker does not know is not the message's fault
+		return slices.Contains(columns, e.ColumnName)
+	case "23514": // CHECK; without a name, it means that a partition of the table is missing
+		return e.ConstraintName != ""
+	}
+	return strings.HasPrefix(e.Code, "22") // a data exception, such as a value that is too long
 }
 
 // connect returns a pool for insert. The server ends a transaction that is idle for idleLimit, which
@@ -63,7 +75,9 @@ func connect(ctx context.Context, config *pgxpool.Config, idleLimit time.Duratio
 	config.ConnConfig.RuntimeParams["idle_in_transaction_session_timeout"] = strconv.FormatInt(idleLimit.Milliseconds(), 10)
 	// A temporary table for each batch would bloat the system catalogs, so each connection keeps one.
 	config.AfterConnect = func(ctx context.Context, conn *pgx.Conn) error {
-		_, err := conn.Exec(ctx, `CREATE TEMPORARY TABLE incoming (LIKE readings) ON COMMIT DELETE ROWS`)
+		_, err := conn.Exec(ctx, `
+			CREATE TEMPORARY TABLE incoming ON COMMIT DELETE ROWS AS
+			SELECT topic, partition, "offset", sensor, humidity FROM readings WITH NO DATA`)
 		return err
 	}
 	return pgxpool.NewWithConfig(ctx, config)

@@ -7,7 +7,7 @@ import (
 )
 
 func TestTopCosts(t *testing.T) {
-	assert.Equal(t, []string{"40.00% runtime.memmove", "10.00% batch.(*Reader).Next", "0% marshal.open"}, topCosts(`File: bench
+	assert.Equal(t, []string{"40.00% runtime.memmove", "10.00% records.(*Reader).Next", "0% marshal.open"}, topCosts(`File: bench
 Type: cpu
 Duration: 1.21s, Total samples = 1.00s (82.64%)
 Showing nodes accounting for 0.50s, 50.00% of 1.00s total

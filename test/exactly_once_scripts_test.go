@@ -27,7 +27,7 @@ var onceScripts = map[rule.Rule]struct {
 }{
 	rule.TxnHeartbeat: {reclaimFromARunningWorker, []int64{0}},
 	rule.Stable:       {handOverDuringEndTxn, []int64{0}},
-	rule.Reload:       {loseTheResponseToEndTxn, []int64{0}},
+	rule.Reload:       {loseTheResponseToEndTxn, []int64{0, 1}},
 	rule.SeekMark:     {seekBelowTheCheckpoint, []int64{0, 1, 0, 1, 2}},
 	rule.LostMark:     {seekBeforeAnOldSnapshot, []int64{0, 1, 0, 1, 2}},
 }
@@ -121,11 +121,13 @@ func handOverDuringEndTxn(t *testing.T, b *testEnv) {
 }
 
 func loseTheResponseToEndTxn(t *testing.T, b *testEnv) {
+	// The broker shows a checkpoint before the worker has the response. The position moves only after it.
+	b.produceKeys(0, "a")
 	w := b.runWorker("a", once, marshal.RunOptions{}, emitOffset)
-	b.awaitCheckpoint(0)
+	w.awaitPosition(1)
 	lost := b.Faults().Add(testutil.Fault{Client: "a", Keys: endTxn, Do: testutil.CutAnswers, Count: 1})
 	b.produceKeys(0, "a")
-	w.awaitPosition(1)
+	w.awaitPosition(2)
 	require.Equal(t, 1, lost.Hits())
 }
 

@@ -38,6 +38,11 @@ var (
 	shard         = lease.ShardOf(group)
 	alarm         = regexp.MustCompile(`.* event=(ForeignRecord|HistoryDiffers|UpgradeNeeded).*`)
 	ownerMetadata = regexp.MustCompile(`^marshal topic=\S+ token=\d+ client=(\S+)`)
+
+	// joinRace matches a false alarm of the first release, which does not depend on who wrote the
+	// records. A joining worker can read a snapshot before its rationalizer gets there. It then takes
+	// the rationalizer's first record for a rewound log, and joins again after one lease.
+	joinRace = regexp.MustCompile(`marshal: handed offset \d+ again: `)
 )
 
 // fleet is an embedded broker with worker processes. It observes them only from the outside.
@@ -160,7 +165,11 @@ func (f *fleet) await(what string, done func() bool) {
 func (f *fleet) checkWorkers() {
 	f.t.Helper()
 	for _, name := range f.started {
-		require.Empty(f.t, alarm.FindString(f.applicationLog(name)), name)
+		alarms := alarm.FindAllString(f.applicationLog(name), -1)
+		if f.versionOf(name) == firstRelease && len(alarms) > 0 && joinRace.MatchString(alarms[0]) {
+			alarms = alarms[1:]
+		}
+		require.Empty(f.t, alarms, name)
 	}
 	for _, p := range f.running {
 		require.NoError(f.t, p.Failed())

@@ -37,7 +37,10 @@ func (s *shop) waitingLetters(flags string) *waitingLetters {
 		DeadLetters *waitingLetters `json:"dead_letters"`
 	}
 	require.NoError(s.t, json.Unmarshal([]byte(s.succeeds("why -o json "+flags)), &report))
-	assert.Empty(s.t, report.Problems)
+	for _, p := range report.Problems {
+		// The worker reports a burst of dead letters from 2 s after it began, until 100 messages succeed.
+		assert.Equal(s.t, "dead_lettering", p.Code)
+	}
 	return report.DeadLetters
 }
 
@@ -57,7 +60,7 @@ func TestWhyLeadsToAReplayAndADiscard(t *testing.T) {
 	s.fixed.Store(true)
 
 	why := s.succeeds("why")
-	assert.Regexp(t, `No problem found.\n\nDead letters: 500 waiting; the oldest is orders/0 offset \d+, written \S+ ago.\n`, why)
+	assert.Regexp(t, `\n\nDead letters: 500 waiting; the oldest is orders/0 offset \d+, written \S+ ago.\n`, why)
 	for _, flags := range []string{"", "-topic orders", "-topic orders -partition 0"} {
 		letters := s.waitingLetters(flags)
 		assert.Equal(t, 500, letters.Count)

@@ -104,8 +104,9 @@ func reclaimFromARunningWorker(t *testing.T, b *testEnv) {
 
 // The drain times out while EndTxn is on its way, so the Release has the old offset.
 func handOverDuringEndTxn(t *testing.T, b *testEnv) {
+	awaitFirstTransaction := b.watchFirstTransaction()
 	old := b.runWorker("a", marshal.ConsumerOptions{ExactlyOnce: true, DrainTimeout: 10 * time.Millisecond}, marshal.RunOptions{}, emitOffset)
-	b.awaitCheckpoint(0)
+	awaitFirstTransaction()
 	successor := b.runWorker("b", once, marshal.RunOptions{}, emitOffset)
 	if share(t, 1, old.m, successor.m); holds(old.m) == 0 {
 		old, successor = successor, old

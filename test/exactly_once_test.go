@@ -95,6 +95,18 @@ func (b *testEnv) awaitCheckpoint(end int64) {
 	})
 }
 
+// watchFirstTransaction must be called before the first worker starts on an empty t/0. The function that it
+// returns waits until that worker has committed its first checkpoint, and a new fault can no longer hit the
+// response to that EndTxn. The broker shows the checkpoint before it sends the response.
+func (b *testEnv) watchFirstTransaction() (await func()) {
+	response := b.Faults().Add(testutil.Fault{Keys: endTxn, Do: testutil.DelayAnswers, Delay: time.Millisecond, Count: 1})
+	return func() {
+		b.t.Helper()
+		b.awaitCheckpoint(0)
+		require.NoError(b.t, response.Wait(within(b.t, patience), 1))
+	}
+}
+
 // kill cuts a worker off for good.
 func (b *testEnv) kill(w *runWorker) {
 	b.crash(w.m)
@@ -334,8 +346,9 @@ func TestExactlyOnceNamesARefusedOutputAndSkipFreesItsKey(t *testing.T) {
 func TestExactlyOnceHoldsASkippedKeyUntilItsTransactionHasEnded(t *testing.T) {
 	t.Parallel()
 	b := onceEnv(t)
+	awaitFirstTransaction := b.watchFirstTransaction()
 	w, admin := b.runWorker("a", once, marshal.RunOptions{}, emitOffset), b.admin()
-	b.awaitCheckpoint(0)
+	awaitFirstTransaction()
 	held := b.Faults().Add(testutil.Fault{Client: "a", Keys: endTxn, Do: testutil.Freeze})
 	b.produceKeys(0, "a")
 	require.NoError(t, held.Wait(within(t, patience), 1))
@@ -401,12 +414,13 @@ func TestOutputsWaitingForATransactionCountTowardsMaxBufferedBytes(t *testing.T)
 	t.Parallel()
 	b := onceEnv(t)
 	var calls atomic.Int64
+	awaitFirstTransaction := b.watchFirstTransaction()
 	w := b.runWorker("a", marshal.ConsumerOptions{ExactlyOnce: true, MaxBufferedBytes: 1 << 20}, marshal.RunOptions{Concurrency: 1},
 		func(_ context.Context, m *marshal.Message) error {
 			calls.Add(1)
 			return m.Emit(marshal.Output{Topic: "out", Value: make([]byte, 100<<10)})
 		})
-	b.awaitCheckpoint(0)
+	awaitFirstTransaction()
 	held := b.Faults().Add(testutil.Fault{Client: "a", Keys: endTxn, Do: testutil.Freeze})
 	b.produceKeys(0, cycleKeys(60, 60)...)
 	require.NoError(t, held.Wait(within(t, patience), 1))

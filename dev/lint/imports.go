@@ -59,6 +59,7 @@ var layout = map[string]placement{
 	"internal/instant":    {layer: baseLayer},
 	"internal/suggest":    {layer: baseLayer},
 	"internal/forwarding": {layer: baseLayer},
+	"internal/typed":      {layer: baseLayer},
 	"internal/window":     {layer: pureLayer},
 	"internal/clock":      {layer: runtimeLayer, only: internal("instant")},
 	"internal/event":      {layer: runtimeLayer, only: internal("clock", "event")},

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"iter"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -141,7 +142,7 @@ func reach(ctx context.Context, name string, brokers []string, set settings) (*k
 // a configuration that also logs each new reason why the file's certificates cannot be renewed.
 func logFileProblems(c *sarama.Config, log logrus.FieldLogger) *sarama.Config {
 	file := kafka.FileSettingsOf(c)
-	for _, warning := range file.Warnings {
+	for _, warning := range slices.Concat(file.Typos, file.Warnings) {
 		log.Warn("marshal: " + warning)
 	}
 	if file.RenewTLS == nil {

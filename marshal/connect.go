@@ -86,7 +86,7 @@ func (t *tool) loadConnection() error {
 		if err != nil {
 			return usagef("-config: %v", err)
 		}
-		t.fileBrokers, t.sarama = file.Brokers, file.Sarama
+		t.fileBrokers, t.sarama = file.Brokers, t.noteTypos(file.Sarama)
 	}
 	if strings.Contains(*t.brokers, "@") {
 		return usagef("-brokers: use host:port, and put credentials in the -config file")

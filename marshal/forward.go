@@ -70,6 +70,7 @@ func runForward(ctx context.Context, args []string, stdout, stderr io.Writer) er
 	w := &forwardWorker{forwardSettings: s, tool: t, log: t.workerLogger()}
 	w.log.AddHook(forward.LogHook{})
 	w.logStart()
+	w.warnOfHeaders()
 	if err := w.run(ctx, probes); !errors.Is(err, context.Canceled) { // a signal may come while it connects
 		return err
 	}
@@ -190,6 +191,14 @@ func (w *forwardWorker) reloadHeaders(ctx context.Context) {
 		case changed:
 			warned = time.Time{}
 			w.log.Info("using the changed -header-file")
+			w.warnOfHeaders()
 		}
+	}
+}
+
+// warnOfHeaders logs the lines of -header-file that are probably mistyped.
+func (w *forwardWorker) warnOfHeaders() {
+	for _, warning := range w.service.Headers.Warnings() {
+		w.log.Warn("-header-file: " + warning)
 	}
 }

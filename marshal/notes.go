@@ -7,6 +7,7 @@ import (
 	"net"
 	"sync"
 
+	"github.com/IBM/sarama"
 	"github.com/sirupsen/logrus"
 
 	"github.com/kafka-marshal/marshal/internal/kafka"
@@ -15,6 +16,20 @@ import (
 // notef prints a note or warning on stderr, where it does not disturb -o json.
 func (t *tool) notef(format string, args ...any) {
 	fmt.Fprintf(t.stderr, "marshal %s: %s\n", t.flags.Name(), fmt.Sprintf(format, args...))
+}
+
+// noteTypos prints the warnings about mistyped values in the -config file, which may be why the
+// command cannot connect. It returns c without them, so that -v does not repeat them.
+func (t *tool) noteTypos(c *sarama.Config) *sarama.Config {
+	if t.flags.Name() == "forward" { // Dial writes them to its log, which may be JSON
+		return c
+	}
+	file := kafka.FileSettingsOf(c)
+	for _, warning := range file.Typos {
+		t.notef("warning: %s", warning)
+	}
+	file.Typos = nil
+	return file.AttachTo(c)
 }
 
 // noteUnreachable says, once, that the command is waiting for a broker that it cannot reach.

@@ -14,6 +14,7 @@ import (
 type FileSettings struct {
 	ReadCommitted bool     // the file sets isolation.level=read_committed
 	Warnings      []string // to be logged once by Dial
+	Typos         []string // warnings about values that are probably mistyped; they concern every command too
 
 	// Contents returns the file as it was read, secrets included. It is a function so that printing hides them.
 	Contents func() []byte

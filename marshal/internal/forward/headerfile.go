@@ -23,9 +23,10 @@ type HeaderFile struct {
 
 // fileHeaders is one version of the file. It is never changed.
 type fileHeaders struct {
-	text    string
-	header  http.Header
-	secrets []string // the values, and their words
+	text     string
+	header   http.Header
+	secrets  []string // the values, and their words
+	warnings []string
 }
 
 var noHeaders = new(fileHeaders)
@@ -56,6 +57,9 @@ func (f *HeaderFile) Reload() (changed bool, err error) {
 	}
 	return f.headers.Swap(headers).text != headers.text, nil
 }
+
+// Warnings describes the lines in use that are probably mistyped. It returns nil for a nil f.
+func (f *HeaderFile) Warnings() []string { return f.current().warnings }
 
 // current returns no headers for a nil f.
 func (f *HeaderFile) current() *fileHeaders {

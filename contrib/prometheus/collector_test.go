@@ -13,7 +13,6 @@ import (
 	"sync"
 	"testing"
 	"time"
-	"unicode/utf8"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
@@ -65,8 +64,8 @@ func TestTwoConsumersInOneRegistry(t *testing.T) {
 	broker := testutil.NewCluster(t, testutil.WithTopic("invoices", 1))
 	m := join(t, broker)
 	orders, wide := consume(t, broker, m, "orders", 1), consume(t, broker, m, "wide", 5)
-	registry := prometheus.NewPedanticRegistry()
-	registry.MustRegister(NewCollector(orders), NewCollector(wide, WithMaxPartitions(2)))
+	registry, collector := prometheus.NewPedanticRegistry(), NewCollector(orders)
+	registry.MustRegister(collector, NewCollector(wide, WithMaxPartitions(2)))
 	require.NoError(t, wide.Seek(t.Context(), "wide", 0, 0))
 	for topic, partition := range map[string]int32{"orders": 0, "wide": 4} {
 		_, err := broker.Produce(topic, partition, testutil.Text("a"), testutil.Text("poison"), testutil.Text("c"))
@@ -109,13 +108,16 @@ func TestTwoConsumersInOneRegistry(t *testing.T) {
 	)
 	assert.Regexp(t, `marshal_lag_seconds{.*"orders".*} [0.]*[1-9]`, text)
 	assert.Equal(t, 1+2, strings.Count(text, "\nmarshal_partition_offset{"))
-	assert.Equal(t, int(metricCount), strings.Count(text, "# TYPE "))
+	described := make(chan *prometheus.Desc, 1000)
+	collector.Describe(described)
+	assert.Equal(t, len(described), strings.Count(text, "# TYPE "))
 	problems, err := promlint.New(strings.NewReader(text)).Lint()
 	require.NoError(t, err)
 	assert.Empty(t, problems)
 	rules, err := os.ReadFile("alerts.yml")
 	require.NoError(t, err)
-	for _, name := range regexp.MustCompile(`marshal_\w+|kind="\w+"`).FindAllString(string(rules), -1) {
+	forWorkers, _, _ := strings.Cut(string(rules), "name: marshal-forward") // the forwarder's tests check the rest
+	for _, name := range regexp.MustCompile(`marshal_\w+|kind="\w+"`).FindAllString(forWorkers, -1) {
 		assert.Regexp(t, name+"[{,}]", text, "used by an alert")
 	}
 	if *saveTo != "" {
@@ -124,34 +126,6 @@ func TestTwoConsumersInOneRegistry(t *testing.T) {
 
 	stop()
 	awaitSeries(t, registry, `marshal_problem{"orders",kind="terminated"} 1`, `marshal_handled_messages_total{"orders"} 2`)
-}
-
-func TestOnlyALargeGroupReusesASample(t *testing.T) {
-	const terminated = `kind="terminated"} 1`
-	for partitions, reused := range map[int32]bool{1: false, largeGroup + 1: true} {
-		consumer, err := join(t, testutil.NewCluster(t, testutil.WithTopic("t", partitions))).
-			NewConsumer([]string{"t"}, marshal.ConsumerOptions{MaximumClaims: 1})
-		require.NoError(t, err)
-		require.Eventually(t, func() bool { return len(consumer.Stats().Partitions) == 1 }, time.Minute, 10*time.Millisecond)
-		now, registry := time.Now(), prometheus.NewRegistry()
-		registry.MustRegister(NewCollector(consumer, func(c *collector) { c.now = func() time.Time { return now } }))
-		before := get(t, registry)
-		consumer.Terminate(true)
-		assert.Equal(t, reused, before == get(t, registry), "%d partitions", partitions)
-		now = now.Add(sampleReuse)
-		assert.Contains(t, get(t, registry), terminated)
-	}
-}
-
-func TestLabelValuesAreValidShortAndDistinct(t *testing.T) {
-	long := "a" + strings.Repeat("€", 300)
-	seen := map[string]bool{}
-	for _, name := range []string{"a?", "a\xff", "a\xfe", long + "1", long + "2"} {
-		value := labelValue(name)
-		assert.True(t, utf8.ValidString(value) && len(value) <= 249 && !seen[value], "%q", value)
-		seen[value] = true
-	}
-	assert.True(t, seen["a?"])
 }
 
 // BenchmarkHeartbeats measures the gaps between the heartbeats of a member with 10,000 partitions,

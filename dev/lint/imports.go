@@ -69,6 +69,9 @@ var layout = map[string]placement{
 
 	"": {layer: rootLayer},
 
+	// It imports the root and Prometheus' client, so only the command and contrib/prometheus may import it.
+	"internal/collector": {layer: userLayer},
+
 	"clientconfig":     {layer: userLayer},
 	"compat":           {layer: userLayer, peers: []string{"testutil", "compat"}},
 	"examples":         {layer: userLayer, peers: []string{"clientconfig", "testutil"}},
@@ -80,7 +83,7 @@ var layout = map[string]placement{
 	"testutil/workers": {layer: userLayer, peers: []string{"clientconfig", "testutil"}},
 	"internal/testenv": {layer: userLayer, only: append(internal("kafka", "protocol"), "testutil")},
 
-	"marshal/internal/forward":      {layer: userLayer},
+	"marshal/internal/forward":      {layer: userLayer, peers: internal("collector")},
 	"marshal/internal/forward/flow": {layer: pureLayer, peers: internal("run/turns")},
 }
 

@@ -1,4 +1,4 @@
-package marshalprom
+package collector
 
 import "github.com/kafka-marshal/marshal"
 
@@ -104,13 +104,10 @@ var (
 	conditionKinds = []marshal.ConditionKind{
 		marshal.ConditionFailed, marshal.ConditionBlocked, marshal.ConditionRetrying, marshal.ConditionStalled,
 		marshal.ConditionNotStarted, marshal.ConditionUnread, marshal.ConditionPaused,
-		marshal.ConditionDeadLettering, marshal.ConditionHotKey, marshal.ConditionThrottled, conditionPassedBack,
+		marshal.ConditionDeadLettering, marshal.ConditionHotKey, marshal.ConditionThrottled, marshal.ConditionPassedBack,
 	}
 	problemKinds = map[string]error{
 		"terminated": marshal.ErrTerminated, "stalled": marshal.ErrStalled, "suspended": marshal.ErrSuspended,
 		"upgrade_needed": marshal.ErrUpgradeNeeded, "handler_failed": marshal.ErrHandlerFailed,
 	}
 )
-
-// conditionPassedBack is marshal.ConditionPassedBack, which the version of Marshal in go.mod lacks.
-const conditionPassedBack marshal.ConditionKind = "passed_back"

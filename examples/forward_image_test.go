@@ -59,6 +59,8 @@ func TestForwardAsASidecar(t *testing.T) {
 		assert.EqualValues(t, 2, requests.Load())
 	}, timeout, tick)
 	probe(t, address, "/live")
+	probe(t, address, "/metrics")
+	assert.Contains(t, files["examples/kubernetes/forward.yaml"], `prometheus.io/port: "8081"`)
 	pod.stop()
 	assertNoLag(t, broker)
 }

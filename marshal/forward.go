@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"math"
 	"net"
 	"os"
 	"os/signal"
@@ -112,6 +111,10 @@ func (w *forwardWorker) logStart() {
 
 // run joins the group and forwards messages until ctx ends. probes may be nil.
 func (w *forwardWorker) run(ctx context.Context, probes net.Listener) error {
+	var monitor monitor
+	if probes != nil {
+		defer monitor.serve(probes, w.log)()
+	}
 	t := w.tool
 	dialing, cancel := context.WithTimeout(ctx, *t.timeout)
 	defer cancel()
@@ -141,7 +144,7 @@ func (w *forwardWorker) run(ctx context.Context, probes net.Listener) error {
 		background.Go(func() { w.reloadHeaders(running) })
 	}
 	if probes != nil {
-		background.Go(func() { w.serveProbes(running, probes, member) })
+		monitor.joined(member, forwarder.MetricsHandler(consumer))
 	}
 	return forwarder.Run(ctx, consumer)
 }
@@ -157,21 +160,13 @@ func (w *forwardWorker) reportProgress(ctx context.Context, consumer *marshal.Co
 			s, limits := consumer.Stats(), forwarder.Limits()
 			totals(s).WithFields(logrus.Fields{
 				"partitions": len(s.Partitions), "lag": consumer.Lag(),
-				"concurrency_limit": limits.Concurrency, "rate_limit": lowerRate(math.Round(limits.PerSecond), w.runOptions.RateLimit),
+				"concurrency_limit": limits.Concurrency, "rate_limit": forwarder.RateLimit(),
 			}).Info("progress")
 		case <-ctx.Done():
 			totals(consumer.Stats()).Info("stopped forwarding")
 			return
 		}
 	}
-}
-
-// lowerRate returns the lower of two limits, for which 0 means none.
-func lowerRate(a, b float64) float64 {
-	if a == 0 || b == 0 {
-		return max(a, b)
-	}
-	return min(a, b)
 }
 
 // reloadHeaders follows the changes of -header-file until ctx ends.

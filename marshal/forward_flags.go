@@ -55,7 +55,7 @@ func parseForward(t *tool, args []string, getenv func(string) string) (*forwardS
 	f.StringVar(&s.service.ContentType, "content-type", forward.DefaultContentType, "media `type` of the records that have no content-type header")
 	f.IntVar(&s.service.MaxHeaderBytes, "max-header-bytes", 0, "most `bytes` in Marshal-Headers, from which the longest record headers are\nleft out; 0 for no limit")
 	headerFile := f.String("header-file", "", "`file` of \"Name: value\" lines to add to each request, such as credentials;\nit is read again when it changes")
-	f.StringVar(&s.listen, "listen", "", "`host:port` for the probes /live and /ready, off by default; no host means all interfaces")
+	f.StringVar(&s.listen, "listen", "", "`host:port` for /metrics and the probes /live and /ready, off by default; no host means all interfaces")
 
 	if err := parse(f, args); err != nil {
 		return nil, err

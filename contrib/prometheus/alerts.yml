@@ -69,3 +69,67 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.group }} is still paused. marshal state shows who paused it."
+
+  # For "marshal forward", in addition to the rules above. These need a scrape at least once a minute.
+  - name: marshal-forward
+    rules:
+      - alert: MarshalForwardServiceDown
+        expr: >
+          sum without (status) (rate(marshal_forward_requests_total{status=~"5..|no_connection|broken|timeout"}[2m]))
+          > 0.9 * sum without (status) (rate(marshal_forward_requests_total[2m]))
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The service of {{ $labels.client }} fails nearly every request. Run marshal why -group {{ $labels.group }}."
+
+      - alert: MarshalForwardRejected
+        expr: >
+          sum without (status) (rate(marshal_forward_requests_total{status=~"[34]..", status!="429"}[2m]))
+          > 0.9 * sum without (status) (rate(marshal_forward_requests_total[2m]))
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The service of {{ $labels.client }} rejects nearly every request. Check -url, -header-file, -content-type and its last release."
+
+      # This covers what the shares of statuses cannot show, such as a long Retry-After or unusable replies.
+      - alert: MarshalForwardNoProgress
+        expr: >
+          marshal_unfinished_messages > 0 and rate(marshal_handled_messages_total[2m]) == 0
+          and marshal_forward_concurrency_limit
+          unless marshal_group_paused_partitions > 0
+          unless ignoring (alertname, alertstate, severity)
+          ALERTS{alertname=~"MarshalForwardServiceDown|MarshalForwardRejected", alertstate="firing"}
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Messages wait on {{ $labels.client }}, and none succeeds. Run marshal why -group {{ $labels.group }}."
+
+      # 429 and 503 are left to the next rule, because they are how a service asks for fewer requests.
+      - alert: MarshalForwardRequestsFailing
+        expr: >
+          sum without (status) (rate(marshal_forward_requests_total{status!~"2..|429|503|cancelled"}[5m]))
+          > 0.1 * sum without (status) (rate(marshal_forward_requests_total[5m]))
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "More than 10% of the requests of {{ $labels.client }} fail or are rejected. See its log."
+
+      - alert: MarshalForwardThrottled
+        expr: >
+          sum without (status) (rate(marshal_forward_requests_total{status=~"429|503"}[5m]))
+          > 0.1 * sum without (status) (rate(marshal_forward_requests_total[5m]))
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The service of {{ $labels.client }} keeps answering 429 or 503. Raise its limit or its capacity."
+
+      # The figure to scale on; see docs/forward.md. It is absent while messages wait and the service does not accept
+      # most requests, because more forwarders would not help then.
+      - record: group:marshal_unfinished_messages:scalable
+        expr: >
+          sum by (group, consumer) (marshal_unfinished_messages and marshal_forward_concurrency_limit)
+          and (
+            sum by (group, consumer) (rate(marshal_forward_requests_total{status=~"2.."}[2m]))
+            > 0.8 * sum by (group, consumer) (rate(marshal_forward_requests_total[2m]))
+            or sum by (group, consumer) (marshal_unfinished_messages) == 0
+          )

@@ -4,12 +4,15 @@ kind: Deployment
 metadata:
   name: billing
 spec:
-  replicas: 3
+  replicas: 3 # more than the number of partitions would be idle; see "Scaling" in docs/forward.md
   selector:
     matchLabels: {app: billing}
   template:
     metadata:
       labels: {app: billing}
+      annotations: # for a Prometheus that reads them; a PodMonitor selects the port "probes" instead
+        prometheus.io/scrape: "true"
+        prometheus.io/port: "8081"
     spec:
       terminationGracePeriodSeconds: 60 # -request-timeout plus 5 s, plus 21 s if Kafka is down
       containers:
@@ -22,8 +25,8 @@ spec:
             - {name: MARSHAL_BROKERS, value: "kafka:9092"}
             - {name: MARSHAL_URL, value: "http://localhost:8080/orders"}
           ports:
-            - {name: probes, containerPort: 8081}
-          startupProbe: # it is answered once the forwarder has joined its group
+            - {name: probes, containerPort: 8081} # /live, /ready and /metrics
+          startupProbe: # it succeeds once the forwarder has joined its group
             httpGet: {path: /live, port: probes}
             periodSeconds: 2
             failureThreshold: 60

@@ -154,25 +154,26 @@ func (c *client) post(handlerCtx context.Context, m *marshal.Message, company tu
 		var r result
 		if r, err = c.read(request, response, extra); err == nil {
 			c.responding.Store(true)
+			r.status = statusOf(response.StatusCode)
 			return r
 		}
 	}
 
 	switch {
 	case withdrawn, handlerCtx.Err() != nil:
-		return result{outcome: flow.Abandoned}
+		return result{outcome: flow.Abandoned, status: cancelled}
 	case conn.Conn == nil:
 		c.responding.Store(false)
-		return result{outcome: flow.Down, err: faultf(forwarding.NoConnection, "cannot connect to the service at %s: %v", c.config.URL.Host, err)}
+		return result{outcome: flow.Down, status: noConnection, err: faultf(forwarding.NoConnection, "cannot connect to the service at %s: %v", c.config.URL.Host, err)}
 	case ctx.Err() != nil:
-		return result{outcome: flow.TimedOut, err: fmt.Errorf("no complete response within -request-timeout (%v): %w", c.config.Timeout, ctx.Err())}
+		return result{outcome: flow.TimedOut, status: timedOut, err: fmt.Errorf("no complete response within -request-timeout (%v): %w", c.config.Timeout, ctx.Err())}
 	}
 	c.responding.Store(false)
 	if company == turns.Alone {
 		c.closeIdleConnections() // they lead to the process that has crashed
 	}
 	// The transport's error may quote a malformed response.
-	return result{outcome: flow.Broken, reused: conn.Reused && response == nil, err: errors.New(quote(c.redact(err.Error(), extra)))}
+	return result{outcome: flow.Broken, status: broken, reused: conn.Reused && response == nil, err: errors.New(quote(c.redact(err.Error(), extra)))}
 }
 
 func (c *client) newRequest(ctx context.Context, m *marshal.Message, extra *fileHeaders) *http.Request {

@@ -8,6 +8,7 @@ package forward
 import (
 	"context"
 	"errors"
+	"math"
 	"net"
 	"net/url"
 	"sync"
@@ -36,6 +37,7 @@ type Config struct {
 type Forwarder struct {
 	options  marshal.RunOptions
 	client   *client
+	requests *requestMetrics
 	few      int
 	began    time.Time
 	stopping context.Context // Run's
@@ -51,8 +53,8 @@ func New(config Config, options marshal.RunOptions) *Forwarder {
 		MaxAttempts: options.MaxAttempts, MaxOutage: options.MaxOutage,
 	}
 	return &Forwarder{
-		options: options, client: newClient(config, options.Concurrency), few: rules.Few(),
-		began: time.Now(), stopping: context.Background(), flow: flow.New(rules),
+		options: options, client: newClient(config, options.Concurrency), requests: newRequestMetrics(config.Timeout),
+		few: rules.Few(), began: time.Now(), stopping: context.Background(), flow: flow.New(rules),
 	}
 }
 
@@ -70,6 +72,16 @@ func (f *Forwarder) Limits() run.Limits {
 	return run.Limits(f.flow.Limits())
 }
 
+// RateLimit returns the forwarder's own limit on requests per second, or the group's if that is lower. It returns
+// 0 if there is neither.
+func (f *Forwarder) RateLimit() float64 {
+	own, group := math.Round(f.Limits().PerSecond), f.options.RateLimit
+	if own == 0 || group == 0 {
+		return max(own, group)
+	}
+	return min(own, group)
+}
+
 // Review implements run.Steerer.
 func (f *Forwarder) Review() {
 	f.mu.Lock()
@@ -82,10 +94,13 @@ func (f *Forwarder) handle(ctx context.Context, m *marshal.Message) error {
 	history, _ := run.NoteOf(ctx).(flow.History)
 	attempt := marshal.Attempt(ctx)
 	f.mu.Lock()
-	request := f.flow.Start(history, attempt, time.Since(f.began))
+	started := time.Since(f.began)
+	request := f.flow.Start(history, attempt, started)
 	f.mu.Unlock()
 
+	f.requests.start()
 	r := f.client.post(ctx, m, history.Company())
+	f.requests.end(r.status, time.Since(f.began)-started)
 	switch {
 	case r.outcome == flow.Broken && f.stopping.Err() != nil: // the service is probably stopping too
 		r.outcome = flow.Abandoned

@@ -15,6 +15,7 @@ import (
 // result describes one request.
 type result struct {
 	outcome flow.Outcome
+	status  status
 	err     error         // nil if accepted or abandoned
 	reply   []byte        // the body to emit, if accepted
 	delay   time.Duration // from Retry-After, if that applies

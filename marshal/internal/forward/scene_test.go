@@ -121,8 +121,9 @@ type flags struct {
 // worker is a running forwarder.
 type worker struct {
 	*Forwarder
-	name string
-	stop func() // like SIGTERM; it waits for the end
+	name     string
+	consumer *marshal.Consumer
+	stop     func() // like SIGTERM; it waits for the end
 }
 
 // forward starts a forwarder with the command's defaults, which runs until the test ends.
@@ -141,7 +142,7 @@ func (s *scene) forward(name string, to *service, change ...func(*flags)) *worke
 	c, err := m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{DrainTimeout: f.Config.Timeout + 5*time.Second})
 	require.NoError(s.t, err)
 
-	w := &worker{Forwarder: New(f.Config, f.RunOptions), name: name}
+	w := &worker{Forwarder: New(f.Config, f.RunOptions), name: name, consumer: c}
 	ctx, cancel := context.WithCancel(context.Background())
 	returned := make(chan error, 1)
 	go func() { returned <- w.Run(ctx, c) }()

@@ -1,0 +1,62 @@
+package main
+
+import (
+	"io"
+	"net/http"
+	"regexp"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/internal/testenv"
+)
+
+// get requests a path at the forwarder's -listen address.
+func (w *forwarder) get(t *testing.T, path string) (status int, body string) {
+	t.Helper()
+	logged := regexp.MustCompile(`msg="serving .*address="([^"]+)"`)
+	require.Eventually(t, func() bool { return logged.MatchString(w.log()) }, patience, time.Millisecond)
+	client := &http.Client{Timeout: patience, Transport: &http.Transport{DisableKeepAlives: true}}
+	response, err := client.Get("http://" + logged.FindStringSubmatch(w.log())[1] + path)
+	require.NoError(t, err)
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
+	require.NoError(t, err)
+	return response.StatusCode, string(text)
+}
+
+func TestForwardServesMetricsAlsoDuringTheDrain(t *testing.T) {
+	t.Parallel()
+	f, answer := newFleet(t), make(chan struct{})
+	var requests atomic.Int64
+	w := f.forward(func(http.ResponseWriter, *http.Request) {
+		if requests.Add(1) == 120 {
+			<-answer
+		}
+	}, "-listen", "127.0.0.1:0", "-concurrency", "1")
+	defer close(answer)
+	f.waits("the last request", func() bool { return requests.Load() == 120 })
+
+	w.signal()
+	status, metrics := w.get(t, "/metrics")
+	assert.Equal(t, http.StatusOK, status)
+	assert.Regexp(t, `\nmarshal_forward_requests_total{client=".+",consumer="orders",group="orders",status="200"} 119\n`, metrics)
+	assert.Regexp(t, `\nmarshal_forward_requests_in_flight{.*} 1\n`, metrics)
+	assert.Regexp(t, `\nmarshal_handled_messages_total{.*} 119\n`, metrics)
+	assert.NotContains(t, metrics, "secret")
+}
+
+func TestForwardAnswers503WhileItConnects(t *testing.T) {
+	t.Parallel()
+	w := startForwarder(t, "-brokers", testenv.RefusingAddr(t), "-group", "g", "-topic", "orders", "-url", "http://"+testenv.RefusingAddr(t),
+		"-listen", "127.0.0.1:0")
+	for _, path := range []string{"/live", "/ready", "/metrics"} {
+		status, body := w.get(t, path)
+		assert.Equal(t, http.StatusServiceUnavailable, status, path)
+		assert.Contains(t, body, "connecting to Kafka", path)
+	}
+	assert.Zero(t, w.stop())
+}

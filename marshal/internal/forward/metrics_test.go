@@ -1,0 +1,232 @@
+package forward
+
+import (
+	"encoding/json"
+	"flag"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal"
+)
+
+var saveScrapes = flag.String("save-scrapes", "", "write the scrapes of each outage to this directory, for promtool")
+
+const alertRules = "../../../contrib/prometheus/alerts.yml"
+
+// scrape is a response of /metrics.
+type scrape string
+
+// scraper returns a function that scrapes a forwarder, which must take no time.
+func (s *scene) scraper(w *worker) func() scrape {
+	handler := w.MetricsHandler(w.consumer)
+	return func() scrape {
+		began, response := s.now(), httptest.NewRecorder()
+		handler.ServeHTTP(response, httptest.NewRequest(http.MethodGet, "/metrics", nil))
+		require.Equal(s.t, http.StatusOK, response.Code, response.Body)
+		assert.Equal(s.t, began, s.now(), "the scrape has waited")
+		return scrape(response.Body.String())
+	}
+}
+
+// value returns the value of one of forwarder a's series, given without "marshal_" and the labels that all have.
+func (s scrape) value(t *testing.T, name string, label ...string) float64 {
+	t.Helper()
+	labels := strings.Join(append([]string{`client="a",consumer="orders",group="billing"`}, label...), ",")
+	_, rest, found := strings.Cut(string(s), "\nmarshal_"+name+"{"+labels+"} ")
+	require.True(t, found, "there is no series %s %s", name, label)
+	text, _, _ := strings.Cut(rest, "\n")
+	value, err := strconv.ParseFloat(text, 64)
+	require.NoError(t, err)
+	return value
+}
+
+func (s scrape) requests(t *testing.T, status string) float64 {
+	t.Helper()
+	return s.value(t, "forward_requests_total", `status="`+status+`"`)
+}
+
+// The outages of TestMetricsDuringAnOutage begin after the first of these times, and last for the second.
+const (
+	beforeOutage   = time.Minute
+	outageLength   = 8 * time.Minute
+	scrapeInterval = 30 * time.Second
+)
+
+// .ci/promtool has promtool check these scrapes, and evaluate the alert rules on them.
+func TestMetricsDuringAnOutage(t *testing.T) {
+	for name, outage := range map[string]struct {
+		answer        answer
+		status, alert string
+	}{
+		"refused":   {answer{crash: true}, "no_connection", "MarshalForwardServiceDown"},
+		"503":       {answer{status: 503}, "503", "MarshalForwardServiceDown"},
+		"500":       {answer{status: 500}, "500", "MarshalForwardServiceDown"},
+		"hanging":   {answer{after: time.Hour}, "timeout", "MarshalForwardServiceDown"},
+		"broken":    {answer{hangUp: true}, "broken", "MarshalForwardServiceDown"},
+		"401":       {answer{status: 401}, "401", "MarshalForwardRejected"},
+		"long-wait": {answer{status: 503, retryAfter: "3600"}, "503", "MarshalForwardNoProgress"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			play(t, 400, 8, func(t *testing.T, s *scene) {
+				var down atomic.Bool
+				get := s.scraper(s.forward("a", s.serve(&service{restart: time.Hour, answer: func(visit) answer {
+					if down.Load() {
+						return outage.answer
+					}
+					return answer{after: 2 * time.Second}
+				}}), func(f *flags) { f.URL.RawQuery = "key=secret" }))
+				var scrapes []scrape
+				scrapeFor := func(d time.Duration) scrape {
+					for range d / scrapeInterval {
+						time.Sleep(scrapeInterval)
+						scrapes = append(scrapes, get())
+					}
+					return scrapes[len(scrapes)-1]
+				}
+				scrapes = append(scrapes, get())
+				before := scrapeFor(beforeOutage)
+				down.Store(true)
+				during := scrapeFor(outageLength)
+
+				assert.Zero(t, before.requests(t, outage.status))
+				assert.Greater(t, before.requests(t, "200"), 200.0)
+				assert.Positive(t, during.requests(t, outage.status))
+				assert.EqualValues(t, len(s.requests(answered(http.StatusOK))), during.requests(t, "200"))
+				assert.Equal(t, 400-during.requests(t, "200")-during.value(t, "dead_letters_total"), during.value(t, "unfinished_messages"))
+				assert.NotContains(t, during, "secret")
+				problems, err := promlint.New(strings.NewReader(string(during))).Lint()
+				require.NoError(t, err)
+				assert.Empty(t, problems)
+				if *saveScrapes != "" {
+					path := filepath.Join(*saveScrapes, name)
+					require.NoError(t, os.WriteFile(path+".prom", []byte(during), 0o600))
+					require.NoError(t, os.WriteFile(path+".json", ruleTest(t, scrapes, outage.alert), 0o600))
+				}
+			})
+		})
+	}
+}
+
+// ruleTest returns a test for promtool: no alert fires before the outage, and at its end only the given one of
+// the forwarder's own does.
+func ruleTest(t *testing.T, scrapes []scrape, alert string) []byte {
+	values := map[string][]string{}
+	for i, s := range scrapes {
+		for _, m := range regexp.MustCompile(`(?m)^(marshal_.*) (\S+)$`).FindAllStringSubmatch(string(s), -1) {
+			if values[m[1]] == nil {
+				values[m[1]] = strings.Fields(strings.Repeat("stale ", len(scrapes)))
+			}
+			values[m[1]][i] = m[2]
+		}
+	}
+	var series []map[string]string
+	for name, v := range values {
+		series = append(series, map[string]string{"series": name, "values": strings.Join(v, " ")})
+	}
+	input, err := json.Marshal(series)
+	require.NoError(t, err)
+	rules, err := filepath.Abs(alertRules)
+	require.NoError(t, err)
+	return fmt.Appendf(nil, `{"rule_files": [%q], "evaluation_interval": "%v", "tests": [{"interval": "%[2]v", "input_series": %s, "promql_expr_test": [
+  {"eval_time": "%v", "expr": "ALERTS{alertstate='firing'}", "exp_samples": []},
+  {"eval_time": "%[4]v", "expr": "count(group:marshal_unfinished_messages:scalable > 0)", "exp_samples": [{"labels": "{}", "value": 1}]},
+  {"eval_time": "%v", "expr": "group:marshal_unfinished_messages:scalable", "exp_samples": []},
+  {"eval_time": "%[5]v", "expr": "count by (alertname) (ALERTS{alertname=~'MarshalForward.*', alertstate='firing'})",
+   "exp_samples": [{"labels": "{alertname='%s'}", "value": 1}]}]}]}`, rules, scrapeInterval, input, beforeOutage, beforeOutage+outageLength, alert)
+}
+
+func TestTheSeriesOfTheAlertsExistFromTheStart(t *testing.T) {
+	rules, err := os.ReadFile(alertRules)
+	require.NoError(t, err)
+	play(t, 0, 1, func(t *testing.T, s *scene) {
+		first := s.scraper(s.forward("a", s.serve(&service{answer: takes(0)})))()
+		for _, name := range regexp.MustCompile(`marshal_\w+`).FindAllString(string(rules), -1) {
+			assert.Contains(t, first, "\n"+name+"{")
+		}
+		for _, selector := range regexp.MustCompile(`status[=!~]+"(.*?)"`).FindAllStringSubmatch(string(rules), -1) {
+			for status := range strings.SplitSeq(selector[1], "|") {
+				assert.Regexp(t, `status="`+status+`"} 0\n`, string(first))
+			}
+		}
+		assert.Contains(t, first, "\ngo_goroutines ")
+	})
+}
+
+func TestMetricsShowRequestsInFlightTheirDurationsAndTheLimits(t *testing.T) {
+	play(t, 20, 20, func(t *testing.T, s *scene) {
+		w := s.forward("a", s.serve(&service{answer: takes(3 * time.Second)}), func(f *flags) { f.RateLimit = 1000 })
+		get := s.scraper(w)
+		s.await("the first requests", time.Minute, func() bool { return len(s.requests(inFlight)) == 8 })
+		busy := get()
+		assert.EqualValues(t, 8, busy.value(t, "forward_requests_in_flight"))
+		assert.EqualValues(t, 8, busy.value(t, "forward_concurrency_limit"))
+		assert.EqualValues(t, 1000, busy.value(t, "forward_rate_limit"))
+
+		s.finish(time.Minute)
+		w.stop()
+		done := get()
+		assert.Zero(t, done.value(t, "forward_requests_in_flight"))
+		assert.Greater(t, done.value(t, "forward_concurrency_limit"), 8.0)
+		assert.Zero(t, done.value(t, "forward_request_duration_seconds_bucket", `le="2.5"`))
+		assert.EqualValues(t, 20, done.value(t, "forward_request_duration_seconds_bucket", `le="5"`))
+	})
+}
+
+func TestMetricsShowTheRateThatRefusalsHaveSet(t *testing.T) {
+	play(t, 20, 20, func(t *testing.T, s *scene) {
+		get := s.scraper(s.forward("a", s.serve(&service{answer: func(visit) answer { return answer{status: 503} }})))
+		assert.Zero(t, get().value(t, "forward_rate_limit"))
+		time.Sleep(20 * time.Second)
+		assert.Positive(t, get().value(t, "forward_rate_limit"))
+	})
+}
+
+func TestMetricsWhileKafkaIsDown(t *testing.T) {
+	play(t, 100, 4, func(t *testing.T, s *scene) {
+		w := s.forward("a", s.serve(&service{answer: takes(time.Second)}))
+		get := s.scraper(w)
+		s.await("a request", time.Minute, func() bool { return len(s.requests(all)) > 0 })
+		defer s.cutOff(w)()
+		time.Sleep(2 * marshal.LeaseTTL)
+		assert.EqualValues(t, 1, get().value(t, "problem", `kind="suspended"`))
+	})
+}
+
+func TestAnyStatusCodeHasOneOfFewLabels(t *testing.T) {
+	labels := map[string]bool{}
+	for code := range 1000 { // net/http accepts any three digits
+		labels[statusOf(code).String()] = true
+	}
+	assert.Less(t, len(labels), 80)
+	for code, want := range map[int]string{0: "other", 6: "other", 199: "1xx", 200: "200", 299: "2xx", 418: "418", 499: "4xx", 599: "5xx", 600: "other"} {
+		assert.Equal(t, want, statusOf(code).String())
+	}
+}
+
+func TestDurationBucketsEndAboveTheTimeout(t *testing.T) {
+	for timeout, want := range map[time.Duration]float64{time.Microsecond: .001, 30 * time.Second: 60, 59 * time.Minute: 3600, 2 * time.Hour: 3600} {
+		bounds := durationBuckets(timeout)
+		assert.Equal(t, want, bounds[len(bounds)-1], timeout)
+	}
+}
+
+func TestRecordingARequestDoesNotAllocate(t *testing.T) {
+	m := newRequestMetrics(time.Second)
+	assert.Zero(t, testing.AllocsPerRun(1000, func() {
+		m.start()
+		m.end(statusOf(http.StatusTeapot), time.Millisecond)
+	}))
+}

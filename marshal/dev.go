@@ -24,6 +24,10 @@ the topic "orders" with 6 partitions and writes 10 sample messages per second to
 It also creates "orders.dlq", for dead letters, and "invoices", for outputs. Workers log a harmless
 warning about the broker's single replica.
 
+-topic creates further topics, which start empty, or sets the partition count of those three:
+
+  marshal dev -topic payments:12 -topic payments.dlq:1
+
 The broker has no authentication and keeps the newest 4 MiB of each data partition. All data is
 lost when it stops. Stop it with Ctrl-C or SIGTERM.
 
@@ -33,6 +37,7 @@ Exit code 0: stopped by a signal, 1: the broker could not start or failed, 2: us
 const (
 	devTopic          = "orders"
 	devPartitions     = 6
+	devMaxPartitions  = 1000 // in all topics of -topic; with devRetentionBytes, it bounds the memory
 	devInterval       = 100 * time.Millisecond
 	devRetentionBytes = 4 << 20
 )
@@ -40,22 +45,30 @@ const (
 func dev(ctx context.Context, args []string, stdout, _ io.Writer) error {
 	f := newFlags("dev", aboutDev, stdout)
 	addr := f.String("addr", "localhost:9092", "`host:port` to listen on; port 0 picks a free port")
+	list := f.String("topic", "", fmt.Sprintf("a further topic, as `name[:partitions]`; repeat the flag or use commas for several;\n"+
+		"a new topic has %d partitions by default, and the limit is %d in all", devPartitions, devMaxPartitions))
 	if err := parse(f, args); err != nil {
 		return err
+	}
+	topics := builtinTopics()
+	if isSet(f, "topic") {
+		if err := topics.add(*list); err != nil {
+			return err
+		}
 	}
 	listener, err := listen(*addr)
 	if err != nil {
 		return err
 	}
 	defer listener.Close()
-	broker, err := startDevBroker(listener)
+	broker, err := startDevBroker(listener, topics)
 	if err != nil {
 		return err
 	}
 	defer broker.Close()
-	fmt.Fprintf(stdout, "Listening on %s. Writing sample messages to topic %s (%d partitions). Press Ctrl-C to stop.\n",
-		listener.Addr(), devTopic, devPartitions)
-	return produceOrders(ctx, broker)
+	fmt.Fprintf(stdout, "Listening on %s. Writing sample messages to topic %s (%d partitions). Press Ctrl-C to stop.\n"+
+		"Topics, as name:partitions: %s\n", listener.Addr(), devTopic, topics[devTopic], topics)
+	return produceOrders(ctx, broker, topics[devTopic])
 }
 
 // listen opens the broker's port. A missing host means localhost.
@@ -75,20 +88,23 @@ func listen(addr string) (net.Listener, error) {
 }
 
 // startDevBroker replaces testutil's listener, which is only needed to inject faults.
-func startDevBroker(listener net.Listener) (*testutil.Cluster, error) {
-	return startBoundedBroker(testutil.WithKfake(kfake.ListenFn(func(_, _ string) (net.Listener, error) { return listener, nil })))
+func startDevBroker(listener net.Listener, topics devTopics) (*testutil.Cluster, error) {
+	return startBoundedBroker(topics, testutil.WithKfake(kfake.ListenFn(func(_, _ string) (net.Listener, error) { return listener, nil })))
 }
 
 // startBoundedBroker starts an embedded broker whose retention settings bound its memory.
-func startBoundedBroker(option testutil.Option) (*testutil.Cluster, error) {
-	outputs := testutil.WithTopic("invoices", devPartitions)
-	broker, err := testutil.Start(option, testutil.WithTopic(devTopic, devPartitions), testutil.WithTopic(devTopic+".dlq", 1), outputs, testutil.WithKfake(
+func startBoundedBroker(topics devTopics, option testutil.Option) (*testutil.Cluster, error) {
+	options := []testutil.Option{option, testutil.WithKfake(
 		kfake.BrokerConfigs(map[string]string{
 			"log.retention.bytes":    strconv.Itoa(devRetentionBytes),
 			"log.segment.bytes":      strconv.Itoa(1 << 20), // memory is freed a segment at a time
 			"log.cleaner.backoff.ms": "1000",
 		}),
-	))
+	)}
+	for name, partitions := range topics {
+		options = append(options, testutil.WithTopic(name, partitions))
+	}
+	broker, err := testutil.Start(options...)
 	if err != nil {
 		return nil, err
 	}
@@ -106,7 +122,7 @@ func startBoundedBroker(option testutil.Option) (*testutil.Cluster, error) {
 }
 
 // produceOrders writes sample messages to the partitions in turn until ctx ends.
-func produceOrders(ctx context.Context, broker *testutil.Cluster) error {
+func produceOrders(ctx context.Context, broker *testutil.Cluster, partitions int32) error {
 	ticker := time.NewTicker(devInterval)
 	defer ticker.Stop()
 	for id := int64(0); ; id++ {
@@ -114,7 +130,7 @@ func produceOrders(ctx context.Context, broker *testutil.Cluster) error {
 			Key:   fmt.Appendf(nil, "order-%d", id),
 			Value: fmt.Appendf(nil, `{"id":%d,"quantity":%d}`, id, 1+id%5),
 		}
-		if _, err := broker.Produce(devTopic, int32(id%devPartitions), order); err != nil {
+		if _, err := broker.Produce(devTopic, int32(id%int64(partitions)), order); err != nil {
 			return err
 		}
 		select {

@@ -2,14 +2,15 @@ package main
 
 import (
 	"bufio"
-	"context"
 	"encoding/json"
 	"io"
 	"regexp"
+	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -17,20 +18,24 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestDevFeedsEveryPartitionUntilStopped(t *testing.T) {
-	ctx, stop := context.WithCancel(t.Context())
+// startDev runs marshal dev until the test ends. It returns the address and the line that lists the topics.
+func startDev(t *testing.T, args ...string) (addr, topics string) {
 	var wg sync.WaitGroup
-	defer wg.Wait()
-	defer stop()
+	t.Cleanup(wg.Wait)
 	output, stdout := io.Pipe()
 	wg.Go(func() {
 		defer stdout.Close()
-		assert.Zero(t, run(ctx, []string{"dev", "-addr", "127.0.0.1:0"}, stdout, t.Output()))
+		assert.Zero(t, run(t.Context(), append([]string{"dev", "-addr", "127.0.0.1:0"}, args...), stdout, t.Output()))
 	})
-	line, err := bufio.NewReader(output).ReadString('\n')
-	require.NoError(t, err)
-	addr := regexp.MustCompile(`127\.0\.0\.1:\d+`).FindString(line)
+	lines := bufio.NewScanner(output)
+	require.True(t, lines.Scan())
+	addr = regexp.MustCompile(`127\.0\.0\.1:\d+`).FindString(lines.Text())
+	require.True(t, lines.Scan())
+	return addr, lines.Text()
+}
 
+func TestDevFeedsEveryPartitionUntilStopped(t *testing.T) {
+	addr, _ := startDev(t)
 	code, _, errs := runs("dev", "-addr", addr)
 	assert.Equal(t, 1, code)
 	assert.Contains(t, errs, addr+" is already in use")
@@ -52,10 +57,75 @@ func TestDevFeedsEveryPartitionUntilStopped(t *testing.T) {
 	}
 }
 
+func TestDevCreatesTheTopicsOfItsFlag(t *testing.T) {
+	addr, line := startDev(t, "-topic", "clicks,clicks.dlq:1,orders:2")
+	assert.Equal(t, "Topics, as name:partitions: clicks:6, clicks.dlq:1, invoices:6, orders:2, orders.dlq:1", line)
+	client, err := sarama.NewClient([]string{addr}, nil)
+	require.NoError(t, err)
+	defer client.Close()
+	for topic, want := range map[string]int{"clicks": 6, "clicks.dlq": 1, "invoices": 6, "orders": 2, "orders.dlq": 1} {
+		partitions, err := client.Partitions(topic)
+		require.NoError(t, err, topic)
+		assert.Len(t, partitions, want, topic)
+	}
+	assert.Eventually(t, func() bool {
+		end, err := client.GetOffset("orders", 0, sarama.OffsetNewest)
+		return err == nil && end >= 2
+	}, patience, 20*time.Millisecond, "the third sample message goes to partition 0 again")
+}
+
+func TestDevReadsItsTopics(t *testing.T) {
+	const builtin = "invoices:6, orders:6, orders.dlq:1"
+	for list, want := range map[string]string{
+		"a":                 "a:6, " + builtin,
+		"a:1000":            "a:1000, " + builtin,
+		" 'a:010'; b\r\n":   "a:10, b:6, " + builtin,
+		"a,a:2,a,a:2":       "a:2, " + builtin,
+		"2024:1":            "2024:1, " + builtin,
+		"orders,orders.dlq": builtin,
+		builtin:             builtin,
+		"orders.dlq:3":      "invoices:6, orders:6, orders.dlq:3",
+	} {
+		topics := builtinTopics()
+		require.NoError(t, topics.add(list), list)
+		assert.Equal(t, want, topics.String(), list)
+	}
+}
+
+func TestDevRefusesBadTopics(t *testing.T) {
+	const badName, badCount = "use name or name:partitions", "must be a number from 1 to 1000"
+	for list, want := range map[string]string{
+		"":                       "-topic needs a value",
+		",":                      "-topic needs a value",
+		":3":                     badName,
+		"..":                     badName,
+		"a/3":                    badName, // a partition, for other commands
+		"a=3":                    badName,
+		strings.Repeat("a", 250): badName,
+		"a:":                     badCount,
+		"a:0":                    badCount,
+		"a:-1":                   badCount,
+		"a:3:1":                  badCount,
+		"a:1001":                 badCount,
+		"a:4294967297":           badCount,
+		"a:995,b":                "more than 1000 partitions in all",
+		"a,3":                    "3 could be a partition count or a name",
+		"a:2,a:3":                "with 2 and with 3 partitions",
+		"orders_dlq":             "collides with topic orders.dlq",
+		"a.b,a_b":                "collides with topic a.b",
+		"__marshal:1":            "the coordination topic is always created",
+		"__consumer_offsets":     "Kafka's internal topics",
+	} {
+		code, _, errs := runs("dev", "-addr", "127.0.0.1:0", "-topic", list)
+		assert.Equal(t, 2, code, list)
+		assert.Contains(t, errs, want, list)
+	}
+}
+
 func TestDevBrokerDropsOldMessages(t *testing.T) {
 	listener, err := listen("127.0.0.1:0")
 	require.NoError(t, err)
-	broker, err := startDevBroker(listener)
+	broker, err := startDevBroker(listener, builtinTopics())
 	require.NoError(t, err)
 	defer broker.Close()
 	const size = 64 << 10

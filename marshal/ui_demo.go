@@ -43,7 +43,7 @@ type sampleFleet struct {
 
 // startSampleFleet returns once the group exists. It reports later errors to failed.
 func startSampleFleet(ctx context.Context, log *logrus.Logger, failed func(error)) (*sampleFleet, error) {
-	broker, err := startBoundedBroker(testutil.WithTopic("payments", devPartitions))
+	broker, err := startBoundedBroker(builtinTopics(), testutil.WithTopic("payments", devPartitions))
 	if err != nil {
 		return nil, err
 	}

@@ -1,5 +1,7 @@
 // Command bulk copies the topic "readings" into PostgreSQL in large batches. Each message becomes
 // exactly one row or a dead letter, even when workers crash or freeze.
+//
+// "marshal dev -topic readings,readings.dlq:1" starts a broker that has its topics.
 package main
 
 import (

@@ -1,5 +1,7 @@
 // Command counter keeps a total for each partition of the topic "clicks", in memory and in
 // PostgreSQL. The totals stay exact even when workers crash or freeze, and when dead letters are replayed.
+//
+// "marshal dev -topic clicks,clicks.dlq:1" starts a broker that has its topics.
 package main
 
 import (

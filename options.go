@@ -191,9 +191,15 @@ const (
 // default.
 type ConsumerOptions struct {
 	// FastReclaim lets a restarted process take over the claims of an earlier instance with the
-	// same client ID as soon as that instance is known to be gone, in about a second, instead of
+	// same client ID once that instance has been silent for about a second, instead of
 	// waiting for its lease to expire. If several instances crashed within one lease, their leases
 	// expire normally.
+	//
+	// An instance that is frozen or cannot write to Kafka is silent too, and may still deliver
+	// messages. FastReclaim is safe if every process with this client ID competes for one lock of
+	// one kernel, such as a fixed port in one pod, and holds it from before [Dial] or [NewMarshaler]
+	// until after Terminate. A StatefulSet's pod name is not such an ID, because a forced deletion
+	// does not wait for the old pod. examples/kubernetes uses the port of its probes as the lock.
 	//
 	// Defaults to false.
 	FastReclaim bool

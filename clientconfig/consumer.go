@@ -26,7 +26,7 @@ var consumerProperties = []struct{ name, advice string }{
 	{"enable.auto.offset.store", "commit every message, or use Run"},
 	{"auto.commit.interval.ms", useOption + "CommitInterval"},
 	{"group.id", "pass the group to NewMarshaler"},
-	{"group.instance.id", "use a stable client ID and ConsumerOptions.FastReclaim"},
+	{"group.instance.id", "use a stable client ID and RunOptions.KeepPartitions"},
 	{"session.timeout.ms", "use WithLease"},
 	{"heartbeat.interval.ms", "use WithLease"},
 	{"max.poll.interval.ms", useOption + "StallTimeout"},

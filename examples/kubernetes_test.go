@@ -1,31 +1,45 @@
+//go:build unix
+
 package examples
 
 import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"os"
 	"regexp"
+	"slices"
+	"sync/atomic"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// A StatefulSet's pod returns under its name, so its partitions wait for it. A Deployment's pod does not.
 func TestKubernetesWorker(t *testing.T) {
 	t.Parallel()
 	binary := build(t, "kubernetes")
+	t.Run("shutdown", func(t *testing.T) { testPodShutdown(t, binary) })
+	t.Run("restart beside a frozen copy and after a crash", func(t *testing.T) { testContainerRestart(t, binary) })
+	t.Run("unsafe flags", func(t *testing.T) { testUnsafeFastReclaim(t, binary) })
+}
+
+// A StatefulSet's pod returns under its name, so its partitions wait for it. A Deployment's pod does not.
+func testPodShutdown(t *testing.T, binary string) {
 	for manifest, reserves := range map[string]bool{"statefulset.yaml": true, "deployment.yaml": false} {
 		t.Run(manifest, func(t *testing.T) {
 			broker := newBroker(t)
 			produce(t, broker, "order", 0, 1)
-			args := append(containerArgs(t, manifest), "-brokers", broker.Addrs()[0], "-listen", "127.0.0.1:0") // the last value counts
-			pod := start(t, binary, args...)
+			pod := start(t, binary, podArgs(t, manifest, broker, testenv.ReservedAddr(t))...)
 			address := pod.await(`"address":"([^"]+)"`)[1]
 			pod.await(`(?s)"processed".*"processed"`)
 			require.EventuallyWithT(t, func(t *assert.CollectT) { probe(t, address, "/ready") }, timeout, tick)
@@ -47,15 +61,75 @@ func TestKubernetesWorker(t *testing.T) {
 	}
 }
 
-// containerArgs returns the arguments that a manifest gives to the worker.
-func containerArgs(t *testing.T, manifest string) []string {
+func testContainerRestart(t *testing.T, binary string) {
+	broker, address := newBroker(t), testenv.ReservedAddr(t)
+	args := podArgs(t, "deployment.yaml", broker, address)
+	produce(t, broker, "order", 0, 1)
+	first := start(t, binary, args...)
+	first.await(`(?s)"processed".*"processed"`)
+
+	require.NoError(t, first.cmd.Process.Signal(syscall.SIGSTOP))
+	assertRefused(t, start(t, binary, args...), "another worker may be running in this pod")
+	joined := map[lease.InstanceID]bool{}
+	for _, r := range coordinationRecords(t, broker) {
+		joined[r.Instance] = true
+	}
+	assert.Len(t, joined, 1, "the second copy must not join")
+
+	require.NoError(t, first.cmd.Process.Kill())
+	require.Error(t, first.cmd.Wait())
+	produce(t, broker, "order", 0, 1)
+	next := start(t, binary, args...)
+	next.await(`(?s)"offset":1}.*"offset":1}`)
+	assert.True(t, slices.ContainsFunc(coordinationRecords(t, broker), func(r lease.Record) bool { return r.Evict.Takeover }),
+		"the restarted worker must not wait for the lease to expire")
+
+	// The worker's last write is its Leave, during Terminate.
+	var held atomic.Bool
+	broker.Kfake().ControlKey(int16(kmsg.Produce), func(kmsg.Request) (kmsg.Response, error, bool) {
+		conn, err := net.Dial("tcp", address)
+		if held.Store(err == nil); err == nil {
+			conn.Close()
+		}
+		return nil, nil, false
+	})
+	next.stop()
+	assert.True(t, held.Load(), "the port must stay open until the worker has left")
+	assert.NotContains(t, next.output(), `"level":"ERROR"`)
+	assertNoLag(t, broker)
+}
+
+func testUnsafeFastReclaim(t *testing.T, binary string) {
+	broker := newBroker(t)
+	for _, address := range []string{"127.0.0.1:0", "127.0.0.1:", ""} {
+		assertRefused(t, start(t, binary, podArgs(t, "deployment.yaml", broker, address)...), "needs a fixed port")
+	}
+	args := append(podArgs(t, "statefulset.yaml", broker, testenv.ReservedAddr(t)), "-fast-reclaim")
+	assertRefused(t, start(t, binary, args...), "two pods of a StatefulSet can run under one name")
+}
+
+func assertRefused(t *testing.T, p *process, reason string) {
+	t.Helper()
+	p.await(reason)
+	assert.EqualError(t, p.cmd.Wait(), "exit status 1")
+}
+
+func coordinationRecords(t *testing.T, broker *testutil.Cluster) (records []lease.Record) {
+	for _, value := range testenv.GroupRecords(t, broker, "billing") {
+		records = append(records, testenv.Decode(value))
+	}
+	return records
+}
+
+// podArgs returns the arguments that a manifest gives to the worker, with the test's addresses.
+func podArgs(t *testing.T, manifest string, broker *testutil.Cluster, listen string) []string {
 	text, err := os.ReadFile("kubernetes/" + manifest)
 	require.NoError(t, err)
 	list := regexp.MustCompile(`args: (\[.*\])`).FindSubmatch(text)
 	require.NotNil(t, list)
 	var args []string
 	require.NoError(t, json.Unmarshal(list[1], &args))
-	return args
+	return append(args, "-brokers", broker.Addrs()[0], "-listen", listen) // the last value counts
 }
 
 func probe(t require.TestingT, address, path string) {

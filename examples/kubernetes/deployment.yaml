@@ -10,14 +10,17 @@ spec:
     metadata:
       labels: {app: billing}
     spec:
+      # The client ID is the host name, and -fast-reclaim needs it to belong to this pod alone.
+      # So set neither hostname nor hostNetwork here.
       terminationGracePeriodSeconds: 60 # DrainTimeout, plus 21 s if Kafka is down
       containers:
         - name: worker
           image: billing-worker # your image of main.go
-          args: ["-brokers", "kafka:9092"] # no -keep-partitions: the next pod has another name
+          # No -keep-partitions: the next pod has another name.
+          args: ["-brokers", "kafka:9092", "-fast-reclaim"] # a crashed container restarts in this pod
           ports:
             - {name: http, containerPort: 8080}
-          startupProbe: # the port opens once the worker has joined its group
+          startupProbe: # the probes respond once the worker has joined its group
             httpGet: {path: /live, port: http}
             periodSeconds: 2
             failureThreshold: 60

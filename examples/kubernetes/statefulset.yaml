@@ -16,10 +16,11 @@ spec:
       containers:
         - name: worker
           image: billing-worker # your image of main.go
+          # No -fast-reclaim: after a forced deletion, the old pod can still run beside the new one.
           args: ["-brokers", "kafka:9092", "-keep-partitions"] # the next pod has the same name
           ports:
             - {name: http, containerPort: 8080}
-          startupProbe: # the port opens once the worker has joined its group
+          startupProbe: # the probes respond once the worker has joined its group
             httpGet: {path: /live, port: http}
             periodSeconds: 2
             failureThreshold: 60

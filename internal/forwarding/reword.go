@@ -71,7 +71,7 @@ var phrases = []struct{ library, forwarder string }{
 	{"use ConsumerOptions.StartOffset and OnOutOfRange", "use -start"},
 	{"commit every message, or use Run", "a message is committed once the service has accepted it"},
 	{"pass the group to NewMarshaler", "use -group"},
-	{"use a stable client ID and ConsumerOptions.FastReclaim", "use -id"},
+	{"use a stable client ID and RunOptions.KeepPartitions", "use -id"},
 	{"use ConsumerOptions.StallTimeout", "use -request-timeout"},
 	{"use ConsumerOptions.MaxInFlight", "use -concurrency"},
 	{"use ConsumerOptions.ExcludePattern", "only the topics of -topic are read"},

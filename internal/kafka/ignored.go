@@ -49,7 +49,7 @@ func checkConsumerSettings(c *sarama.Config, check settingCheck) {
 	strategies := got.Group.Rebalance.GroupStrategies
 	check(len(strategies) != 1 || strategies[0] == nil || strategies[0].Name() != sarama.RangeBalanceStrategyName,
 		"Group.Rebalance.GroupStrategies", "see ConsumerOptions.Weight and MaximumClaims")
-	check(got.Group.InstanceId != "", "Group.InstanceId", "use a stable client ID and ConsumerOptions.FastReclaim")
+	check(got.Group.InstanceId != "", "Group.InstanceId", "use a stable client ID and RunOptions.KeepPartitions")
 	check(got.Group.ResetInvalidOffsets != std.Group.ResetInvalidOffsets, "Group.ResetInvalidOffsets", use+"OnOutOfRange")
 }
 

@@ -3,6 +3,7 @@ package testenv
 import (
 	"encoding/binary"
 	"hash/crc32"
+	"testing"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -22,21 +23,27 @@ func (b *Broker) AppendRecords(values ...[]byte) {
 }
 
 // Records returns the values of the group's coordination records, read with franz-go.
-func (b *Broker) Records() (values [][]byte) {
+func (b *Broker) Records() [][]byte {
 	b.t.Helper()
-	shard := lease.ShardOf(Group)
-	next, end, err := b.Offsets(Topic, shard)
-	require.NoError(b.t, err)
-	client, err := kgo.NewClient(kgo.SeedBrokers(b.Addrs()...), kgo.ConsumePartitions(
+	return GroupRecords(b.t, b.Cluster, Group)
+}
+
+// GroupRecords is [Broker.Records] for any group.
+func GroupRecords(t testing.TB, broker *testutil.Cluster, group string) (values [][]byte) {
+	t.Helper()
+	shard := lease.ShardOf(group)
+	next, end, err := broker.Offsets(Topic, shard)
+	require.NoError(t, err)
+	client, err := kgo.NewClient(kgo.SeedBrokers(broker.Addrs()...), kgo.ConsumePartitions(
 		map[string]map[int32]kgo.Offset{Topic: {shard: kgo.NewOffset().At(next)}}))
-	require.NoError(b.t, err)
+	require.NoError(t, err)
 	defer client.Close()
 	for next < end {
-		fetches := client.PollFetches(Within(b.t, Patience))
-		require.NoError(b.t, fetches.Err())
+		fetches := client.PollFetches(Within(t, Patience))
+		require.NoError(t, fetches.Err())
 		for _, r := range fetches.Records() {
 			next = r.Offset + 1
-			if r.Offset < end && string(r.Key) == Group {
+			if r.Offset < end && string(r.Key) == group {
 				values = append(values, r.Value)
 			}
 		}

@@ -3,7 +3,7 @@ module github.com/kafka-marshal/marshal/contrib/prometheus
 go 1.26.0
 
 require (
-	github.com/kafka-marshal/marshal v0.0.0-20261226073431-67a8d79d5d4a
+	github.com/kafka-marshal/marshal v0.0.0-20261229084614-ce32d48229f6
 	github.com/prometheus/client_golang v1.25.0
 	github.com/stretchr/testify v1.12.1
 )

@@ -25,6 +25,7 @@ func TestBrowser(t *testing.T) {
 	for name, test := range map[string]func(*testing.T, *tab){
 		"mounts": testMounts, "chooser": testChooser, "worker": testWorker, "healthy": testHealthy, "broken": testBroken,
 		"empty": testEmpty, "keyboard": testKeyboard, "stale": testStale, "large": testLarge, "letters": testLetters,
+		"listed letters": testListedLetters,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, browser.newTab(t)) })
 	}
@@ -129,6 +130,16 @@ func testLetters(t *testing.T, p *tab) {
 	require.NoError(t, err)
 	p.await("#letters", "No dead letters waiting")
 	p.screenshot("no-letters")
+}
+
+func testListedLetters(t *testing.T, p *tab) {
+	src := newManyGroups(4)
+	src.letters["g1"], src.letters["g2"], src.letters["g3"] = letterCount{waiting: 500}, letterCount{}, letterCount{err: errors.New("not authorized")}
+	p.open(serve(t, newHandler(src)).URL)
+	p.await("#groups tbody tr:nth-child(2) .warning", "500 waiting")
+	p.expect("$$('#groups td:nth-child(4)').map((c) => c.textContent).join()", "No topic,▲ 500 waiting,0,Not counted")
+	p.expect("$$('#groups tbody tr').map((r) => r.querySelector('.ok') !== null).join()", "true,false,true,false")
+	p.screenshot("listed-letters")
 }
 
 func testHealthy(t *testing.T, p *tab) {

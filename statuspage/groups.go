@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/admin/control"
 )
 
 const (
@@ -33,6 +34,7 @@ type summaryView struct {
 	Errors     int    `json:"errors"`
 	Warnings   int    `json:"warnings"`
 	backlog
+	Letters *lettersView `json:"letters"` // nil until they have been counted
 }
 
 func (h *handler) summarizeGroups(ctx context.Context) (summariesView, error) {
@@ -52,6 +54,7 @@ func (h *handler) summarizeGroups(ctx context.Context) (summariesView, error) {
 		})
 	}
 	wg.Wait()
+	h.listedLetters.fill(ctx, h.source, groups)
 	return summariesView{groups}, nil
 }
 
@@ -89,7 +92,7 @@ func (h *handler) summarize(ctx context.Context, name string) (v summaryView) {
 
 func running(s *marshal.GroupState) (members int) {
 	for _, in := range s.Instances {
-		if !in.Parked && !in.Overdue {
+		if !in.Parked && !in.Overdue && !control.IsCommand(in.Client) {
 			members++
 		}
 	}
@@ -106,10 +109,11 @@ func groupProblems(s *marshal.GroupState) []marshal.Problem {
 		return s.Problems
 	}
 	others := slices.DeleteFunc(slices.Clone(s.Problems), lacksWorker)
+	workers := slices.DeleteFunc(slices.Clone(s.Instances), func(in marshal.InstanceState) bool { return control.IsCommand(in.Client) })
 	stopped := s.Problems[worst]
 	stopped.Code, stopped.Topic, stopped.Partition, stopped.Client = "group_stopped", "", -1, ""
-	if stopped.Text = "no worker is running"; len(s.Instances) > 0 {
-		last := slices.MaxFunc(s.Instances, func(a, b marshal.InstanceState) int { return a.LastHeartbeat.Compare(b.LastHeartbeat) })
+	if stopped.Text = "no worker is running"; len(workers) > 0 {
+		last := slices.MaxFunc(workers, func(a, b marshal.InstanceState) int { return a.LastHeartbeat.Compare(b.LastHeartbeat) })
 		stopped.Text += fmt.Sprintf("; the last heartbeat was %v ago, from %s", max(s.Time.Sub(last.LastHeartbeat), 0).Round(time.Second), last.Client)
 	}
 	return slices.Insert(others, worst, stopped)

@@ -17,7 +17,7 @@ func TestTheListSummarizesEachGroup(t *testing.T) {
 	src.state.Problems = []marshal.Problem{{Severity: "error"}, {Severity: "warning"}, {Severity: "info"}}
 	assert.Equal(t, []summaryView{
 		{Name: "a&b #<i>", Status: "unreadable", Members: unknown, Lag: unknown, backlog: unknownBacklog},
-		{Name: "billing", Status: "running", Members: 2, Partitions: 2, Owned: 2, Lag: 2052, Errors: 1, Warnings: 1, backlog: backlog{43, 60_000}},
+		{Name: "billing", Status: "running", Members: 2, Partitions: 2, Owned: 2, Lag: 2052, Errors: 1, Warnings: 1, backlog: backlog{43, 60_000}, Letters: &lettersView{}},
 	}, getView[summariesView](t, newHandler(src), "/?data=summaries").Groups)
 	assert.Len(t, getView[summariesView](t, newHandler(src, "billing"), "/?data=summaries").Groups, 1)
 }
@@ -30,6 +30,8 @@ func TestAStoppedGroupIsOneProblem(t *testing.T) {
 	assert.Len(t, getView[stateView](t, newHandler(src), stateURL).Problems, 3, "a worker is running")
 
 	src.state.Instances[0].Overdue = true
+	src.state.Instances = append(src.state.Instances, marshal.InstanceState{Client: "marshal-replay-YUTC2JWV", Status: "alive", LastHeartbeat: time.Now().Add(time.Second)})
+	assert.Equal(t, "stopped", getView[summariesView](t, newHandler(src, "billing"), "/?data=summaries").Groups[0].Status, "a command is no worker")
 	problems := getView[stateView](t, newHandler(src), stateURL).Problems
 	require.Len(t, problems, 1)
 	assert.Equal(t, "group_stopped", problems[0].Code)

@@ -15,7 +15,7 @@ import (
 const (
 	lettersInterval = 3 * time.Second
 	lettersRest     = 15               // a count is repeated no sooner than this many times its own duration
-	lettersRetry    = 30 * time.Second // brokers log each request that they deny
+	lettersRetry    = 30 * time.Second // after an incomplete count; brokers log each request that they deny
 )
 
 // lettersView is a count of a group's waiting dead letters. It has no errors, which can quote messages.
@@ -40,7 +40,7 @@ type letterCounter struct {
 func (c *letterCounter) read(ctx context.Context, src source, group string) lettersView {
 	if start := time.Now(); !start.Before(c.due) {
 		c.last = countLetters(ctx, src, group)
-		if c.due = time.Now().Add(lettersRest * time.Since(start)); c.last.Failure != "" {
+		if c.due = time.Now().Add(lettersRest * time.Since(start)); c.last.AtLeast {
 			c.due = time.Now().Add(lettersRetry)
 		}
 	}

@@ -46,10 +46,11 @@ type source interface {
 }
 
 type handler struct {
-	source    source
-	allowed   []string // empty allows every group
-	groups    feed[groupsView]
-	summaries feed[summariesView]
+	source        source
+	allowed       []string // empty allows every group
+	groups        feed[groupsView]
+	summaries     feed[summariesView]
+	listedLetters listedLetters // only the read of summaries uses it
 
 	mu      sync.Mutex
 	watched []*watchedGroup // least recently viewed first

@@ -14,6 +14,7 @@ export function groupsView({ names, since }, summaries) {
     { title: "Group", cell: (g) => h("a", { href: `?${new URLSearchParams({ group: g.name })}` }, g.name) },
     { title: "Status", cell: (g) => (g.status ? sentence(g.status) : UNKNOWN) },
     { title: "Problems", number: (g) => (g.status ? g.errors + g.warnings : -1), cell: problems },
+    { title: "Dead letters", number: (g) => (g.letters?.hasTopic ? g.letters.count : -1), cell: deadLetters },
     { title: "Members", number: (g) => g.members, cell: (g) => exact(g.members) },
     { title: "Owned", number: (g) => g.owned, cell: (g) => (g.members >= 0 ? `${exact(g.owned)} of ${exact(g.partitions)}` : UNKNOWN) },
     { title: "Lag", number: (g) => g.lag, cell: (g) => exact(g.lag) },
@@ -24,8 +25,18 @@ export function groupsView({ names, since }, summaries) {
     since && note(`Groups that stopped before ${new Date(since).toLocaleString()} may be missing. Open one with ?group=NAME.`));
 }
 
-function problems({ members, errors, warnings }) {
+function problems({ members, errors, warnings, letters }) {
   if (!(members >= 0)) return UNKNOWN;
-  if (errors + warnings === 0) return badge("ok", "None");
+  if (errors + warnings === 0) return noLettersWait(letters) ? badge("ok", "None") : "None";
   return badge(errors > 0 ? "error" : "warning", count(errors + warnings, "problem"));
+}
+
+// A row is green only if it is known that no dead letter waits.
+const noLettersWait = (letters) => letters?.count === 0 && !letters.atLeast;
+
+function deadLetters({ letters }) {
+  if (!letters) return UNKNOWN;
+  if (!letters.hasTopic) return "No topic";
+  if (letters.count > 0) return badge("warning", `${letters.atLeast ? "At least " : ""}${exact(letters.count)} waiting`);
+  return letters.atLeast ? h("span", { title: letters.failure ?? "The count ran out of time" }, "Not counted") : "0";
 }

@@ -11,6 +11,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 	"sync"
 	"time"
@@ -226,6 +227,13 @@ func obtainSnapshot(ctx context.Context, g Group, verb string) bool {
 	}
 	return err == nil
 }
+
+// commandClient matches the client IDs of join and of marshal seek, in every release.
+var commandClient = regexp.MustCompile(`^marshal-(pause|resume|drain|undrain|skip|seek|replay|discard)-[A-Z2-7]{8}$`)
+
+// IsCommand reports whether a client ID is that of an operator's command. A command is a member while it
+// runs, but does none of the group's work.
+func IsCommand(client string) bool { return commandClient.MatchString(client) }
 
 // join joins the group without a subscription. Unlike a worker, it does not wait for a missing ACL
 // to be granted.

@@ -1,0 +1,105 @@
+package statuspage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
+)
+
+// manyGroups has healthy groups named g0, g1 and so on. Those that are not in letters have no dead-letter topic.
+type manyGroups struct {
+	*fakeSource
+	names   []string
+	letters map[string]letterCount
+	counts  map[string]int // the calls of DeadLetters
+}
+
+type letterCount struct {
+	waiting int
+	err     error // follows the letters; context.DeadlineExceeded is a hang
+}
+
+func newManyGroups(n int) *manyGroups {
+	m := &manyGroups{fakeSource: newFakeSource(1, 1, 1), letters: map[string]letterCount{}, counts: map[string]int{}}
+	for i := range n {
+		m.names = append(m.names, fmt.Sprint("g", i))
+	}
+	return m
+}
+
+func (m *manyGroups) Groups(context.Context) (marshal.GroupList, error) {
+	return marshal.GroupList{Names: m.names}, nil
+}
+
+func (m *manyGroups) State(ctx context.Context, _ string) (marshal.GroupState, error) {
+	return m.fakeSource.State(ctx, "billing")
+}
+
+func (m *manyGroups) DeadLetters(ctx context.Context, group string, filter marshal.DeadLetterFilter) iter.Seq2[*marshal.DeadLetter, error] {
+	one := &fakeSource{lettersErr: deadletters.ErrNoTopic}
+	m.edit(func() {
+		m.counts[group]++
+		if c, ok := m.letters[group]; ok {
+			one.lettersErr = c.err
+			for offset := range int64(c.waiting) {
+				one.letters = append(one.letters, letterOf(offset, time.Now()))
+			}
+		}
+	})
+	return one.DeadLetters(ctx, group, filter)
+}
+
+// listed returns the counts in the list of groups.
+func listed(t *testing.T, h *handler) (counts []*lettersView) {
+	for _, g := range getView[summariesView](t, h, "/?data=summaries").Groups {
+		counts = append(counts, g.Letters)
+	}
+	return counts
+}
+
+func TestTheListCountsDeadLetters(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		src := newManyGroups(3)
+		src.letters["g1"], src.letters["g2"] = letterCount{waiting: 500}, letterCount{err: errors.New("not authorized")}
+		h := newHandler(src)
+		counts := listed(t, h)
+		assert.False(t, counts[0].HasTopic)
+		assert.Equal(t, 500, counts[1].Count)
+		assert.False(t, counts[1].AtLeast)
+		assert.True(t, counts[2].AtLeast, "unknown is not zero")
+		assert.Equal(t, "not authorized", counts[2].Failure)
+
+		src.edit(func() { src.letters["g1"] = letterCount{waiting: 120} })
+		time.Sleep(summariesInterval)
+		assert.Equal(t, 120, listed(t, h)[1].Count)
+		assert.Equal(t, map[string]int{"g0": 1, "g1": 2, "g2": 1}, src.counts)
+	})
+}
+
+func TestSlowCountsOfDeadLettersTakeTurns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const updates = 6 // more than pass before the first counts are due again
+		src := newManyGroups(updates * parallelSummaries)
+		for _, name := range src.names {
+			src.letters[name] = letterCount{waiting: 1, err: context.DeadlineExceeded}
+		}
+		h := newHandler(src)
+		for update := 1; update <= updates; update++ {
+			start := time.Now()
+			for i, c := range listed(t, h) {
+				assert.Equal(t, i < update*parallelSummaries, c != nil, "group %d in update %d", i, update)
+			}
+			assert.Equal(t, deadletters.TallyLimit, time.Since(start))
+			time.Sleep(summariesInterval)
+		}
+	})
+}

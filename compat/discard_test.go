@@ -32,7 +32,7 @@ func TestDiscardBesideEveryRelease(t *testing.T) {
 		require.Equal(t, partitions, waiting(current))
 
 		f.start(append([]string{string(keeper) + "-1"}, tooOld...)...)
-		assert.Regexp(t, `(?s)Discarded 1 of 1 .*Too old to keep .*: `+strings.Join(tooOld, ", ")+`. Newer workers restore it`, discard(" -partition 3"))
+		assert.Regexp(t, `(?s)Discarded 1 of \d+ .*Too old to keep .*: `+strings.Join(tooOld, ", ")+`. Newer workers restore it`, discard(" -partition 3"))
 		assert.Equal(t, partitions-1, waiting(keeper))
 
 		t.Log("a released member writes the newest snapshot")
@@ -50,8 +50,7 @@ func TestDiscardBesideEveryRelease(t *testing.T) {
 			}
 		}
 		out := discard(" -partition 4")
-		assert.Contains(t, out, "The discard may not hold")
-		assert.Contains(t, strings.Split(out, "\n")[1], "show as waiting again")
+		assert.Regexp(t, `The discard may not hold.*show as waiting again`, out)
 		f.checkWorkers()
 		f.verify()
 	})

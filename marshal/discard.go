@@ -27,10 +27,12 @@ It deletes nothing from Kafka: marshal replay with -topic, -partition and -offse
 message. Dead letters of an unfinished replay are left out, because the workers deliver them anyway.
 
 With -json, the output is one object. "group", "by", "reason" and "dry_run" repeat the request.
-  "selected"   the number of dead letters, which the next three fields add up to
+  "waiting"    the number of dead letters that were waiting at the start, whatever the filters
+  "selected"   how many of them match the filters, which the next three fields add up to
   "discarded"
   "pending"    not confirmed; with -n, would be discarded
   "replaying"  left out, because they are part of an unfinished replay
+  "errors"     with -n, each "error" of the pending ones with its "count"; * stands for any text
   "notes"      what can make the dead letters show as waiting again
   "error"
 
@@ -40,10 +42,11 @@ were not discarded, 2: usage error, 3: the brokers or a topic could not be read 
 
 // discardReport is the JSON output of marshal discard.
 type discardReport struct {
-	Group     string   `json:"group"`
-	By        string   `json:"by"`
-	Reason    string   `json:"reason,omitempty"`
-	DryRun    bool     `json:"dry_run"`
+	Group  string `json:"group"`
+	By     string `json:"by"`
+	Reason string `json:"reason,omitempty"`
+	DryRun bool   `json:"dry_run"`
+	selectionReport
 	Selected  int      `json:"selected"`
 	Discarded int      `json:"discarded"`
 	Pending   int      `json:"pending"`
@@ -54,7 +57,7 @@ type discardReport struct {
 
 func discard(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	t := newLetterTool("discard", aboutDiscard, stdout, stderr)
-	t.acceptControlFlags("count what would be discarded")
+	t.acceptControlFlags("count what would be discarded, and list its errors")
 	all := t.flags.Bool("all", false, "allow discarding without a filter")
 	if err := t.parse(args); err != nil {
 		return err
@@ -63,9 +66,10 @@ func discard(ctx context.Context, args []string, stdout, stderr io.Writer) error
 		return usagef("this would discard every waiting dead letter of the group; add a filter such as -error, or -all")
 	}
 	return t.withPatience(ctx, func(ctx context.Context, admin *marshal.Admin) error {
-		r, err := admin.Discard(ctx, t.group, t.filter, t.control)
+		survey := t.newSurvey()
+		r, err := admin.Discard(deadletters.WithSurvey(ctx, survey), t.group, t.filter, t.control)
 		report := discardReport{
-			Group: t.group, By: r.By, Reason: t.control.Reason, DryRun: t.control.DryRun, Notes: r.Notes,
+			Group: t.group, By: r.By, Reason: t.control.Reason, DryRun: t.control.DryRun, Notes: r.Notes, selectionReport: newSelectionReport(survey),
 			Selected: r.Selected, Discarded: r.Discarded, Pending: r.Selected - r.Discarded - r.Replaying, Replaying: r.Replaying,
 		}
 		var lines []string
@@ -73,7 +77,7 @@ func discard(ctx context.Context, args []string, stdout, stderr io.Writer) error
 		case r.Selected == 0:
 			lines = t.reportNoMatch(ctx, admin, "Nothing to do: group", err)
 		case err == nil || r.Discarded > 0:
-			lines = report.describe()
+			lines = append(report.describe(), errorParagraph(survey, report.Pending, "to discard")...)
 		}
 		if err = t.discardFailure(ctx, &report, err); err != nil {
 			report.Error = err.Error()
@@ -101,13 +105,16 @@ func (t *letterTool) discardFailure(ctx context.Context, r *discardReport, err e
 }
 
 func (r *discardReport) describe() []string {
-	selected, group := count(r.Selected, "dead letter"), printable(r.Group)
-	lines := []string{fmt.Sprintf("Discarded %d of %s in group %s. Nothing was deleted from Kafka.", r.Discarded, selected, group)}
+	waiting, group := count(r.Waiting, "dead letter"), printable(r.Group)
+	lines := []string{fmt.Sprintf("Discarded %d of %s in group %s. Nothing was deleted from Kafka.", r.Discarded, waiting, group)}
 	if r.DryRun {
-		lines[0] = fmt.Sprintf("Dry run: would discard %d of %s in group %s.", r.Pending, selected, group)
+		lines[0] = fmt.Sprintf("Dry run: would discard %d of %s in group %s.", r.Pending, waiting, group)
 	}
 	if r.Replaying > 0 {
 		lines = append(lines, fmt.Sprintf("  %d left out: part of an unfinished replay", r.Replaying))
+	}
+	if unmatched := r.Waiting - r.Selected; unmatched > 0 {
+		lines = append(lines, fmt.Sprintf("  %d %s", unmatched, unmatchedText))
 	}
 	for _, note := range r.Notes {
 		lines = append(lines, printable(note))

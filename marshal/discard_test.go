@@ -94,16 +94,18 @@ func TestDiscardWithoutAWorker(t *testing.T) {
 	}
 	assert.Contains(t, s.fails(2, "discard -offset 1"), "-topic is required with -offset")
 	assert.Contains(t, s.fails(1, "discard -topic oders"), `did you mean "orders"?`)
-	assert.Contains(t, s.succeeds("discard -n -all -error found"), "would discard 3 of 3 ")
+	assert.Contains(t, s.succeeds("discard -n -all -error found"), "would discard 3 of 4 ")
 	assert.Equal(t, before, s.records())
 
 	var report discardReport
 	require.NoError(t, json.Unmarshal([]byte(s.succeeds("discard -json -by ops -error invalid")), &report))
 	assert.Contains(t, strings.Join(report.Notes, ""), "show as waiting again")
-	assert.Equal(t, discardReport{Group: "orders", By: "ops", Selected: 1, Discarded: 1, Notes: report.Notes}, report)
+	assert.Equal(t, discardReport{
+		Group: "orders", By: "ops", selectionReport: selectionReport{Waiting: 4}, Selected: 1, Discarded: 1, Notes: report.Notes,
+	}, report)
 	_, beforeLast, err := s.Offsets(marshal.MarshalTopic, s.shard())
 	require.NoError(t, err)
-	assert.Contains(t, s.succeeds("discard orders/0 offset 1"), "Discarded 1 of 1 ")
+	assert.Contains(t, s.succeeds("discard orders/0 offset 1"), "Discarded 1 of 3 ")
 	require.NoError(t, s.DeleteRecords(marshal.MarshalTopic, s.shard(), beforeLast), "the command has left a snapshot")
 
 	var offsets []int64
@@ -127,6 +129,7 @@ func TestDiscardLeavesOutAnUnfinishedReplay(t *testing.T) {
 	ctx, cancel := context.WithCancel(within(t))
 	defer cancel()
 	run(ctx, strings.Fields("replay -key a -group orders -brokers "+s.Addrs()[0]), io.Discard, &watchingWriter{text: "wait for an owner", found: cancel})
+	assert.Regexp(t, `(?s)1 dead letter to discard:\n.*\n1 [^\n]*order 1 not found\n$`, s.succeeds("discard -all -n"))
 	assert.Regexp(t, `(?s)Discarded 1 of 2 .*1 left out.*could not discard 1 dead letter of an unfinished replay`, s.fails(1, "discard -all"))
 	assert.Contains(t, s.succeeds("why"), "1 waiting (a replay is under way for 1); the oldest is orders/0 offset 0")
 }
@@ -134,7 +137,7 @@ func TestDiscardLeavesOutAnUnfinishedReplay(t *testing.T) {
 func TestLettersThatAreDiscardedWhileAReplayReadsTheSourceAreSkipped(t *testing.T) {
 	for flags, want := range map[string]string{
 		"":      `^Replayed 0 of 3 .*\n  3 skipped or discarded by an operator\n$`,
-		"-n":    `^Dry run: would replay 0 of 3 .*\n  3 skipped or discarded by an operator\n$`,
+		"-n":    `^Dry run: would replay 0 of 3 .*\n  3 skipped or discarded by an operator\n\nThe errors `,
 		"-json": `(?s)"handled": ?0,.*"skipped": ?3,`,
 	} {
 		t.Run(flags, func(t *testing.T) {

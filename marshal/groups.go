@@ -9,22 +9,30 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal"
+	ctl "github.com/kafka-marshal/marshal/internal/admin/control"
 )
 
 const aboutGroups = `
 Lists the groups in the coordination topic. It reads the last 100,000 records of each of that
 topic's partitions, and says so if groups that stopped earlier may be missing. It writes nothing.
 
+DEAD LETTERS counts those that are waiting, which needs Read on the dead-letter topic. A - means that
+the group has no such topic. Counting takes at most 2s for a group, and a fifth of -timeout in all.
+A count that failed or ran out of time is shown as in 500+, or as unknown.
+
 With -o json, the output is an array of objects:
   "group", "topics"      its name, and the topics that it consumes or has offsets for
   "status"               running, stopped or unreadable
-  "members"              the number of running members
+  "members"              the number of running workers; a silent one counts until its lease expires
   "partitions", "owned"  how many partitions it has, and how many of them have an owner
   "lag"                  the sum over the partitions whose lag is known
   "unfinished"           the same without the messages that Run has finished out of order
   "lag_ns"               the age of the oldest unfinished message, or -1 if it is unknown
   "problems"             the number of errors and warnings that marshal why explains
   "pauses", "drains"     the number of pauses and drains in force
+  "dead_letters"         as in marshal why: "count", "at_least", "replaying", "command", "error", and
+                         "oldest" with "time", "topic", "partition" and "offset". It is left out if
+                         the group has no dead-letter topic
 
 Exit code 0: success, 1: the output could not be written, 2: usage error,
 3: the brokers or the coordination topic could not be read.
@@ -44,6 +52,10 @@ type groupSummary struct {
 	Problems   int           `json:"problems"`
 	Pauses     int           `json:"pauses"`
 	Drains     int           `json:"drains"`
+
+	DeadLetters *waitingLetters `json:"dead_letters,omitempty"`
+
+	silent int // of Members, for the table
 }
 
 func groups(ctx context.Context, args []string, stdout, stderr io.Writer) error {
@@ -64,13 +76,9 @@ func groups(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 		if !list.Since.IsZero() {
 			fmt.Fprintf(stderr, "marshal groups: groups that stopped before %s may be missing; -all finds them\n", list.Since.UTC().Format(time.RFC3339))
 		}
-		states, err := statesOf(ctx, admin, list.Names, time.Time{})
+		summaries, err := t.summarizeGroups(ctx, admin, list.Names)
 		if err != nil {
 			return err
-		}
-		summaries := make([]groupSummary, len(states))
-		for i := range states {
-			summaries[i] = summarize(&states[i])
 		}
 		return t.printSummaries(summaries)
 	})
@@ -82,9 +90,11 @@ func summarize(s *marshal.GroupState) groupSummary {
 		sum.Status = "unreadable"
 	}
 	for _, in := range s.Instances {
-		if !in.Parked && !in.Overdue {
+		if !in.Parked && !in.Overdue && !ctl.IsCommand(in.Client) {
 			sum.Status = "running"
-			sum.Members++
+			if sum.Members++; in.Status == "silent" {
+				sum.silent++
+			}
 		}
 	}
 	for _, k := range s.Keys {
@@ -117,8 +127,11 @@ func (t *tool) printSummaries(summaries []groupSummary) error {
 	if len(summaries) == 0 {
 		return t.printGroups(nil)
 	}
-	rows := [][]string{{"GROUP", "STATUS", "MEMBERS", "OWNED", "LAG", "LAG TIME", "PROBLEMS", "TOPICS"}}
+	rows := [][]string{{"GROUP", "STATUS", "MEMBERS", "OWNED", "LAG", "LAG TIME", "PROBLEMS", "DEAD LETTERS", "TOPICS"}}
 	for _, s := range summaries {
+		if s.silent > 0 {
+			s.Status += fmt.Sprintf(", %d silent", s.silent)
+		}
 		if s.Pauses > 0 {
 			s.Status += ", " + count(s.Pauses, "pause")
 		}
@@ -127,9 +140,10 @@ func (t *tool) printSummaries(summaries []groupSummary) error {
 		}
 		rows = append(rows, []string{
 			printable(s.Group), s.Status, fmt.Sprint(s.Members), fmt.Sprintf("%d/%d", s.Owned, s.Partitions),
-			fmt.Sprint(s.Lag), lagTime(s.LagTime, "-1"), fmt.Sprint(s.Problems), printable(shortList(s.Topics)),
+			fmt.Sprint(s.Lag), lagTime(s.LagTime, "-1"), fmt.Sprint(s.Problems), s.DeadLetters.cell(), printable(shortList(s.Topics)),
 		})
 	}
+	defer t.noteLetters(summaries)
 	return printTable(t.stdout, rows)
 }
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -139,13 +140,19 @@ func (t *letterTool) discardCommand() string {
 	return "marshal discard -n -all" + t.selection()
 }
 
-// selection returns the flags that make another command select the same dead letters.
-func (t *letterTool) selection() string {
+// selection returns the flags that make another command select the same dead letters. It leaves out
+// the filters that are named.
+func (t *letterTool) selection(without ...string) string {
 	flags := diagnose.Flag("group", t.group)
 	for _, name := range filterFlags {
-		if isSet(t.flags, name) {
-			flags += diagnose.Flag(name, t.flags.Lookup(name).Value.String())
+		if !isSet(t.flags, name) || slices.Contains(without, name) {
+			continue
 		}
+		value := t.flags.Lookup(name).Value.String()
+		if name == "error" { // parse has unescaped it
+			value = escape(t.filter.Error)
+		}
+		flags += diagnose.Flag(name, value)
 	}
 	return flags + t.connectionFlags()
 }

@@ -21,7 +21,8 @@ If the command is interrupted, run it again to continue.
 
 A replayed message can be OLDER than messages that its key has seen since, and overwrite their
 effect. -n counts these superseded messages, and -no-superseded leaves them out. Both flags read the
-source partitions, which needs Read permission on them.
+source partitions, which needs Read permission on them. marshal deadletters -superseded lists them.
+` + supersededAdvice + `
 
   marshal replay -group billing -n
   marshal replay -group billing -error "connection refused" -since 12h -no-superseded
@@ -32,7 +33,8 @@ no dead letter, so this also undoes marshal skip and marshal discard.
   marshal replay -group billing -topic orders -partition 3 -offset 1042
 
 With -json, the output is one object. "group", "by", "reason" and "dry_run" repeat the request.
-  "selected"      the number of dead letters, which the next nine fields add up to
+  "waiting"       the number of dead letters that were waiting at the start, whatever the filters
+  "selected"      how many of them this run takes, which the next nine fields add up to
   "pending"       not finished yet; with -n, would be replayed
   "handled", "failed_again"
   "skipped"       skipped or discarded by an operator while the command ran
@@ -45,6 +47,7 @@ With -json, the output is one object. "group", "by", "reason" and "dry_run" repe
   "deferred"      matching dead letters beyond the 200,000 that one run takes
   "not_replayed"  the first 100 that differ, are gone, refused or unfinished
   "partitions"    those with pending messages, with the owner in "client"
+  "errors"        with -n, each "error" of the selected ones with its "count"; * stands for any text
   "notes", "error"
 
 Exit code 0: every message was delivered, even if it failed again, or was left out by a flag,
@@ -62,6 +65,7 @@ type replayReport struct {
 	Group  string `json:"group"`
 	Reason string `json:"reason,omitempty"`
 	DryRun bool   `json:"dry_run"`
+	selectionReport
 	marshal.ReplayResult
 	Error string `json:"error,omitempty"`
 }
@@ -71,6 +75,7 @@ type replayer struct {
 	*letterTool
 	options marshal.ReplayOptions
 	unit    string // what the counts count
+	survey  *deadletters.Survey
 
 	shownAt    time.Time // when progress was last shown
 	shownNotes []string
@@ -87,8 +92,8 @@ func runReplay(ctx context.Context, args []string, stdout, stderr io.Writer) err
 
 func (r *replayer) parseFlags(args []string) error {
 	f := r.flags
-	r.acceptControlFlags("count what would be replayed, and what is superseded or gone")
-	f.BoolVar(&r.options.OmitSuperseded, "no-superseded", false, "leave out each message that is older than another message of its key")
+	r.acceptControlFlags("count what would be replayed, and what is superseded or gone, and list the errors")
+	f.BoolVar(&r.options.OmitSuperseded, "no-superseded", false, "leave out each message that is older than another message of its key; for states, not for events")
 	f.Lookup("offset").Usage = "`offset` of the one message to replay; needs -topic and -partition"
 	if err := r.parse(args); err != nil {
 		return err
@@ -107,20 +112,22 @@ func (r *replayer) parseFlags(args []string) error {
 
 func (r *replayer) run(ctx context.Context, admin *marshal.Admin) (err error) {
 	report := replayReport{Group: r.group, Reason: r.options.Reason, DryRun: r.options.DryRun}
-	r.options.Progress = r.showProgress
+	r.options.Progress, r.survey = r.showProgress, r.newSurvey()
+	surveyed := deadletters.WithSurvey(ctx, r.survey)
 	if isSet(r.flags, "offset") {
-		report.ReplayResult, err = admin.ReplayMessage(ctx, r.group, r.filter.Topic, int32(r.partition), r.offset, r.options)
+		report.ReplayResult, err = admin.ReplayMessage(surveyed, r.group, r.filter.Topic, int32(r.partition), r.offset, r.options)
 	} else {
-		report.ReplayResult, err = admin.Replay(ctx, r.group, r.filter, r.options)
+		report.ReplayResult, err = admin.Replay(surveyed, r.group, r.filter, r.options)
 	}
 	result := &report.ReplayResult
+	report.selectionReport = newSelectionReport(r.survey)
 	// A preview is useful before the workers are upgraded, too.
 	started := err == nil || r.joined || r.options.DryRun && errors.Is(err, marshal.ErrMemberTooOld)
 	var lines []string
 	if result.Selected == 0 && !isSet(r.flags, "offset") {
 		lines = r.reportNoMatch(ctx, admin, "Nothing to do: group", err)
 	} else if started {
-		lines = r.describe(result)
+		lines = append(r.describe(result), r.nextSteps(result)...)
 	}
 	if err = r.failure(ctx, result, started, err); err != nil {
 		report.Error = err.Error()
@@ -167,18 +174,22 @@ func (r *replayer) showProgress(p marshal.ReplayResult) {
 
 // describe returns the lines of the final report.
 func (r *replayer) describe(p *marshal.ReplayResult) []string {
-	group, selected := printable(r.group), count(p.Selected, r.unit)
-	lines := []string{fmt.Sprintf("Replayed %d of %s in group %s.", p.Handled+p.FailedAgain, selected, group)}
+	total := r.survey.Waiting
+	if isSet(r.flags, "offset") { // the message need not have a dead letter
+		total = p.Selected
+	}
+	group, all := printable(r.group), count(total, r.unit)
+	lines := []string{fmt.Sprintf("Replayed %d of %s in group %s.", p.Handled+p.FailedAgain, all, group)}
 	add := func(n int, text string) {
 		if n > 0 {
-			lines = append(lines, fmt.Sprintf("  %*d %s", len(fmt.Sprint(p.Selected)), n, text))
+			lines = append(lines, fmt.Sprintf("  %*d %s", len(fmt.Sprint(total)), n, text))
 		}
 	}
 	add(p.Handled, "handled")
 	add(p.FailedAgain, "failed again: each is a new dead letter")
 	add(p.Skipped, "skipped or discarded by an operator")
 	if r.options.DryRun {
-		lines[0] = fmt.Sprintf("Dry run: would replay %d of %s in group %s.", p.Pending, selected, group)
+		lines[0] = fmt.Sprintf("Dry run: would replay %d of %s in group %s.", p.Pending, all, group)
 	} else {
 		add(p.Recorded, "pending: the workers continue without this command")
 		add(p.Pending-p.Recorded, "pending, but not known to be recorded: run this command again")
@@ -193,6 +204,7 @@ func (r *replayer) describe(p *marshal.ReplayResult) []string {
 	add(p.Gone, "gone: the offset holds no message now, as after retention or compaction")
 	add(p.Refused, "refused: the owner does not use Run, or the group has dropped the topic")
 	add(p.Unfinished, "unfinished: the group has yet to finish the offset, and delivers it as usual")
+	add(total-p.Selected-p.Deferred, unmatchedText)
 	for _, m := range p.NotReplayed[:min(len(p.NotReplayed), shownNotReplayed)] {
 		lines = append(lines, fmt.Sprintf("Not replayed: %s offset %d (%s)", keyName(m.Topic, m.Partition), m.Offset, m.Outcome))
 	}
@@ -206,11 +218,47 @@ func (r *replayer) describe(p *marshal.ReplayResult) []string {
 		lines = append(lines, fmt.Sprintf("One run takes at most %d dead letters. Run it again for the other %d, with a filter such as "+
 			"-since if many stay waiting.", p.Selected, p.Deferred))
 	}
-	if p.Differs+p.Gone > 0 && !isSet(r.flags, "offset") {
-		lines = append(lines, "To export the dead letters that are waiting: marshal deadletters -json"+r.selection())
-	}
-	if p.FailedAgain+p.Differs+p.Gone+p.Omitted > 0 && !r.options.DryRun {
-		lines = append(lines, "To give up on those that are still waiting, preview a discard: "+r.discardCommand())
+	if !isSet(r.flags, "offset") {
+		lines = append(lines, errorParagraph(r.survey, p.Selected, "selected")...)
 	}
 	return lines
+}
+
+// nextSteps returns the paragraph of advice that ends the report.
+func (r *replayer) nextSteps(p *marshal.ReplayResult) (lines []string) {
+	one, hopeless := isSet(r.flags, "offset"), p.FailedAgain+p.Differs+p.Gone
+	// A discard with the same filters takes all that stays waiting, so it is offered only if all of that
+	// is of one kind.
+	others := p.Pending + p.Deferred + p.Refused + p.Unfinished
+	if p.FailedAgain > 0 {
+		lines = append(lines, "To see the new errors: marshal deadletters"+r.selection("error", "since", "until", "dead-letter-topic"))
+	}
+	if p.Differs+p.Gone > 0 && !one {
+		lines = append(lines, "To export the dead letters that are waiting: marshal deadletters -json"+r.selection())
+	}
+	if hopeless > 0 && others+p.Omitted == 0 && !r.options.DryRun && (p.FailedAgain == 0 || r.selectsNewLetters()) {
+		lines = append(lines, "To give up on those that are still waiting, preview a discard: "+r.discardCommand())
+	}
+	if p.Omitted > 0 || p.Superseded > 0 && r.options.DryRun {
+		lines = append(lines, supersededAdvice)
+		if !one {
+			lines = append(lines, "To list the superseded ones: "+r.supersededCommand())
+		}
+	}
+	if p.Omitted > 0 && !r.options.DryRun {
+		lines = append(lines, "If they are events, preview their replay: marshal replay -n"+r.selection())
+		if hopeless+others == 0 && !one {
+			lines = append(lines, "Only if all of them are replaced states, preview a discard: "+r.discardCommand())
+		}
+	}
+	if len(lines) == 0 {
+		return nil
+	}
+	return slices.Insert(lines, 0, "")
+}
+
+// selectsNewLetters reports whether the filters are sure to match the dead letter of a message that has
+// failed again. It is written later, and may have another error or go to another topic.
+func (r *replayer) selectsNewLetters() bool {
+	return r.filter.Error == "" && r.filter.Until.IsZero() && r.filter.DeadLetterTopic == ""
 }

@@ -119,23 +119,33 @@ func unreadableGroup(s *marshal.GroupState) error {
 	return &unreadableError{fmt.Errorf("group %s: %s", printable(s.Group), s.Unreadable)}
 }
 
-// statesOf reads the states of groups, a few at a time.
+// statesOf reads the states of groups.
 func statesOf(ctx context.Context, admin *marshal.Admin, names []string, at time.Time) ([]marshal.GroupState, error) {
-	const parallel = 8
-	states, errs := make([]marshal.GroupState, len(names)), make([]error, parallel)
+	states := make([]marshal.GroupState, len(names))
+	return states, readStates(ctx, admin, names, at, func(_, i int, s *marshal.GroupState) { states[i] = *s })
+}
+
+const groupReaders = 8
+
+// readStates reads the states of groups on groupReaders goroutines. Each calls use with its own number, the
+// index of a name and that group's state.
+func readStates(ctx context.Context, admin *marshal.Admin, names []string, at time.Time, use func(reader, i int, s *marshal.GroupState)) error {
+	errs := make([]error, groupReaders)
 	var wg sync.WaitGroup
-	for first := range parallel {
+	for reader := range groupReaders {
 		wg.Go(func() {
-			for i := first; i < len(names) && errs[first] == nil; i += parallel {
-				states[i], errs[first] = admin.StateAt(ctx, names[i], at)
+			for i := reader; i < len(names); i += groupReaders {
+				s, err := admin.StateAt(ctx, names[i], at)
+				if err != nil {
+					errs[reader] = queryError(err)
+					return
+				}
+				use(reader, i, &s)
 			}
 		})
 	}
 	wg.Wait()
-	if err := cmp.Or(errs...); err != nil {
-		return nil, queryError(err)
-	}
-	return states, nil
+	return cmp.Or(errs...)
 }
 
 func (t *tool) printGroups(views []marshal.GroupState) error {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal"
+	ctl "github.com/kafka-marshal/marshal/internal/admin/control"
 	"github.com/kafka-marshal/marshal/internal/suggest"
 )
 
@@ -111,11 +112,14 @@ func (t *tool) explainGroup(ctx context.Context, admin *marshal.Admin, group, to
 	return cmp.Or(printProblems(t.stdout, s.Problems), letters.print(t.stdout, s.Time))
 }
 
-// describeMembers counts the members whose leases have not expired. One that was killed looks alive until it
+// describeMembers counts the workers whose leases have not expired. One that was killed looks alive until it
 // has missed two heartbeats. So none is called running while another, which may be its successor, owns nothing.
 func describeMembers(members []marshal.InstanceState) string {
 	alive, silent, idle := 0, 0, false
 	for _, m := range members {
+		if ctl.IsCommand(m.Client) {
+			continue
+		}
 		switch m.Status {
 		case "alive":
 			alive, idle = alive+1, idle || m.Claims == 0

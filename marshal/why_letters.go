@@ -12,7 +12,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
 )
 
-// waitingLetters is what marshal why says about dead letters. They are no problem, because they block nothing.
+// waitingLetters is what marshal why and marshal groups say about dead letters. They are no problem, because they block nothing.
 type waitingLetters struct {
 	Count     int           `json:"count"`
 	AtLeast   bool          `json:"at_least"`

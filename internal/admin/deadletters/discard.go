@@ -21,6 +21,7 @@ func (b *Backlog) Discards(ctx context.Context, match func(Waiting) bool, by, re
 	var last *extension.Discard
 	var previous extension.Letter           // that is waiting
 	ranges, newest := 0, map[string]int64{} // newest is a timestamp for each topic
+	survey := surveyOf(ctx)
 	err := b.Read(ctx, func(w Waiting) bool {
 		key := lease.Key{Topic: w.Letter.Topic, Partition: w.Letter.Partition}
 		newest[key.Topic] = max(newest[key.Topic], w.Letter.Timestamp)
@@ -28,10 +29,13 @@ func (b *Backlog) Discards(ctx context.Context, match func(Waiting) bool, by, re
 		if w.Letter.Gap = w.Letter.Offset; previous.Topic == key.Topic && previous.Partition == key.Partition {
 			w.Letter.Gap -= previous.Offset + 1
 		}
-		if previous = w.Letter; !match(w) {
+		previous = w.Letter
+		selected := match(w)
+		replaying := selected && b.Requested.Pending(w.Letter)
+		if survey.add(w, selected && !replaying); !selected {
 			return true
 		}
-		if d.Selected++; b.Requested.Pending(w.Letter) {
+		if d.Selected++; replaying {
 			d.Replaying++
 			return true
 		}

@@ -36,14 +36,18 @@ type position struct {
 
 type entry struct {
 	control.ReplayItem
-	outcome    extension.ReplayOutcome // pending, unless it is known that asking the owner is useless
-	requested  bool
-	superseded bool
+	outcome      extension.ReplayOutcome // pending, unless it is known that asking the owner is useless
+	requested    bool
+	compared     bool  // Compare has read all that decides whether it is superseded
+	supersededBy int64 // the offset of a later message, or 0
 }
+
+func (e *entry) superseded() bool { return e.supersededBy > 0 }
 
 // Plan selects up to limit of the waiting dead letters. validTopic checks a topic name.
 func (b *Backlog) Plan(ctx context.Context, limit int, match func(Waiting) bool, validTopic func(string) error) (*Plan, error) {
-	p := &Plan{waiting: map[position]uint64{}}
+	p, survey := &Plan{waiting: map[position]uint64{}}, surveyOf(ctx)
+	survey.plan = p
 	err := b.Read(ctx, func(w Waiting) bool {
 		e := entry{outcome: extension.ReplayPending, requested: b.Requested.Pending(w.Letter), ReplayItem: control.ReplayItem{
 			Key: lease.Key{Topic: w.Source.Topic, Partition: w.Source.Partition}, Offset: w.Source.Offset,
@@ -51,15 +55,16 @@ func (b *Backlog) Plan(ctx context.Context, limit int, match func(Waiting) bool,
 		}}
 		if validTopic(e.Key.Topic) != nil || e.Key.Partition < 0 || e.Offset < 0 { // its headers name no message
 			e.Key.Topic, e.outcome = fmt.Sprintf("%.*s", lease.MaxTopicName, e.Key.Topic), extension.ReplayGone
+			e.compared = true
 		} else if len(p.waiting) < 2*limit {
 			p.waiting[position{e.Key, e.Offset}] = e.Fingerprint
 		}
-		if !match(w) {
-			return true
-		}
-		if len(p.entries) < limit {
+		matches := match(w)
+		selected := matches && len(p.entries) < limit
+		survey.add(w, selected)
+		if selected {
 			p.entries = append(p.entries, e)
-		} else {
+		} else if matches {
 			p.Deferred++
 		}
 		return true
@@ -109,19 +114,28 @@ func (p *Plan) Compare(ctx context.Context, client *kafka.Client, readCommitted 
 			}
 			topics[key.Topic] = spans
 		}
-		if int(key.Partition) >= len(spans) {
-			continue
+		if int(key.Partition) < len(spans) {
+			if err := p.comparePartition(ctx, client, spans[key.Partition], entries); err != nil {
+				return err
+			}
 		}
-		if err := reader.Measure(ctx, client, spans[key.Partition:][:1]); err != nil {
-			return err
-		}
-		span, c := spans[key.Partition], comparison{key: key, waiting: p.waiting, ahead: entries, latest: map[uint64][]*entry{}}
-		span.From = max(span.From, entries[0].Offset)
-		if err := reader.Scan(ctx, client, span, c.visit); err != nil {
-			return err
+		for _, e := range entries {
+			e.compared = true
 		}
 	}
 	return nil
+}
+
+// comparePartition compares the entries of one source partition, whose span is not measured yet.
+func (p *Plan) comparePartition(ctx context.Context, client *kafka.Client, span reader.Span, entries []*entry) error {
+	measured := []reader.Span{span}
+	if err := reader.Measure(ctx, client, measured); err != nil {
+		return err
+	}
+	span = measured[0]
+	span.From = max(span.From, entries[0].Offset)
+	c := comparison{key: entries[0].Key, waiting: p.waiting, ahead: entries, latest: map[uint64][]*entry{}}
+	return reader.Scan(ctx, client, span, c.visit)
 }
 
 // comparison follows one source partition.
@@ -141,7 +155,7 @@ func (c *comparison) visit(m *sarama.ConsumerMessage) bool {
 	if earlier := c.latest[hash]; earlier != nil && m.Key != nil {
 		if fingerprint, ok := c.waiting[position{c.key, m.Offset}]; !ok || !matches(fingerprint) {
 			for _, e := range earlier {
-				e.superseded = true
+				e.supersededBy = m.Offset
 			}
 			delete(c.latest, hash)
 		}
@@ -175,13 +189,13 @@ func (p *Plan) Request(omitSuperseded bool) *Request {
 	r := &Request{Items: make([]control.ReplayItem, 0, len(p.entries))}
 	for i := range p.entries {
 		e := &p.entries[i]
-		if e.superseded {
+		if e.superseded() {
 			r.Superseded++
 		}
 		switch {
 		case e.outcome != extension.ReplayPending:
 			r.impossible = append(r.impossible, e)
-		case e.superseded && omitSuperseded && !e.requested:
+		case e.superseded() && omitSuperseded && !e.requested:
 			r.Omitted++
 		default:
 			r.Items = append(r.Items, e.ReplayItem)

@@ -5,10 +5,12 @@ import (
 	"errors"
 	"math"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
+	"github.com/kafka-marshal/marshal/internal/typed"
 )
 
 // withAdmin connects and calls use with a context that -timeout limits.
@@ -39,7 +41,7 @@ func queryError(err error) error {
 
 // connectionFlags returns the flags that make another command use the same cluster.
 func (t *tool) connectionFlags() (flags string) {
-	if *t.brokers != os.Getenv("MARSHAL_BROKERS") {
+	if !slices.Equal(typed.Split(*t.brokers), typed.Split(os.Getenv("MARSHAL_BROKERS"))) {
 		flags += diagnose.Flag("brokers", *t.brokers)
 	}
 	if *t.config != "" {

@@ -1,16 +1,11 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
-	"net"
 	"os"
-	"regexp"
-	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -22,11 +17,12 @@ import (
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/clientconfig"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/typed"
 )
 
 // tool holds the flags and connection settings that state, log, verify and seek share.
 type tool struct {
-	flags          *flag.FlagSet
+	flags          *flagSet
 	stdout, stderr io.Writer
 	brokers        *string
 	config         *string
@@ -42,9 +38,10 @@ type tool struct {
 
 // newTool defines the shared flags. about is the command's help text.
 func newTool(name, about string, stdout, stderr io.Writer) *tool {
-	t := &tool{flags: newFlags(name, about, stdout), stdout: stdout, stderr: &sharedWriter{w: stderr}}
+	stderr = &sharedWriter{w: stderr}
+	t := &tool{flags: newFlags(name, about, stdout, stderr), stdout: stdout, stderr: stderr}
 	f := t.flags
-	t.brokers = f.String("brokers", os.Getenv("MARSHAL_BROKERS"), "comma-separated bootstrap `addresses` (host:port);\ndefaults to MARSHAL_BROKERS, then to bootstrap.servers in the -config file")
+	t.brokers = f.String("brokers", "", "comma-separated bootstrap `addresses` (host:port);\ndefaults to MARSHAL_BROKERS, then to bootstrap.servers in the -config file")
 	t.config = f.String("config", "", "properties `file` of Kafka's Java client or of kcat, with the TLS and SASL settings")
 	t.topic = f.String("log-topic", marshal.MarshalTopic, "coordination `topic`")
 	t.output = f.String("o", "table", "output `format`: table or json")
@@ -59,11 +56,19 @@ type unreadableError struct{ err error }
 func (e *unreadableError) Error() string { return e.err.Error() }
 func (e *unreadableError) Unwrap() error { return e.err }
 
-// parse reads the flags and the file of -config.
+// parse reads the flags, the variables and the file of -config.
 func (t *tool) parse(args []string) error {
-	if err := parseNoting(t.flags, args, func(note string) { t.notef("%s", note) }); err != nil {
+	if err := parse(t.flags, args); err != nil {
 		return err
 	}
+	if err := t.flags.readVariables(os.Environ(), os.Getenv); err != nil {
+		return err
+	}
+	return t.checkSharedFlags()
+}
+
+// checkSharedFlags checks the flags of newTool, and reads the file of -config.
+func (t *tool) checkSharedFlags() error {
 	if *t.output != "table" && *t.output != "json" {
 		return usagef("-o %s: use table or json", *t.output)
 	}
@@ -88,44 +93,7 @@ func (t *tool) loadConnection() error {
 		}
 		t.fileBrokers, t.sarama = file.Brokers, t.noteTypos(file.Sarama)
 	}
-	if strings.Contains(*t.brokers, "@") {
-		return usagef("-brokers: use host:port, and put credentials in the -config file")
-	}
-	if strings.Contains(strings.ToUpper(*t.brokers), "SSL://") && (t.sarama == nil || !t.sarama.Net.TLS.Enable) {
-		return usagef("-brokers asks for TLS: set security.protocol in a -config file")
-	}
-	if len(t.addresses()) == 0 {
-		return usagef("no brokers: use -brokers, MARSHAL_BROKERS, or bootstrap.servers in the -config file")
-	}
-	return checkAddresses(t.addresses())
-}
-
-// checkAddresses returns a usage error unless every address is a valid host:port.
-func checkAddresses(addrs []string) error {
-	for _, addr := range addrs {
-		host, port, err := net.SplitHostPort(addr)
-		if err != nil || host == "" || port == "" {
-			return usagef("broker %s: use host:port, as in %s:9092", addr, cmp.Or(host, strings.Trim(addr, ":"), "localhost"))
-		}
-		if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
-			return usagef("broker %s: the port must be a number from 1 to 65535", addr)
-		}
-	}
-	return nil
-}
-
-// addresses returns the bootstrap addresses.
-func (t *tool) addresses() []string {
-	if *t.brokers == "" {
-		return t.fileBrokers
-	}
-	return splitAddresses(protocolPrefix.ReplaceAllString(*t.brokers, ""))
-}
-
-var protocolPrefix = regexp.MustCompile(`(?i)\b(SASL_)?(PLAINTEXT|SSL)://`)
-
-func splitAddresses(list string) []string {
-	return strings.FieldsFunc(list, func(r rune) bool { return r == ',' || r == ' ' })
+	return t.checkBrokers()
 }
 
 // json reports whether the output is for programs.
@@ -157,7 +125,28 @@ func (t *tool) dial(ctx context.Context, more ...marshal.Option) (*marshal.Kafka
 	if err != nil {
 		return nil, nil, t.dialError(err)
 	}
+	if err := t.keepExactGroup(ctx, c.Admin()); err != nil {
+		c.Terminate()
+		return nil, nil, err
+	}
 	return c, c.Terminate, nil
+}
+
+// keepExactGroup puts back the white space around -group if a group has exactly that name.
+func (t *tool) keepExactGroup(ctx context.Context, admin *marshal.Admin) error {
+	exact, trimmed := t.flags.untrimmed["group"]
+	if !trimmed {
+		return nil
+	}
+	delete(t.flags.untrimmed, "group")
+	_, err := admin.State(ctx, exact)
+	if _, missing := errors.AsType[*marshal.NotFoundError](err); missing {
+		return nil
+	} else if err != nil {
+		return &unreadableError{adminError(err)}
+	}
+	t.notef("a group is named %q, with that white space, so it is used instead of %q", exact, typed.Trim(exact))
+	return t.flags.Set("group", exact)
 }
 
 // dialError explains a failed connection and names the flag to check.

@@ -159,15 +159,21 @@ func (c *controller) call(ctx context.Context, admin *marshal.Admin) (marshal.Co
 // withInstance matches the instance ID that marshal why and marshal log print after a client ID.
 var withInstance = regexp.MustCompile(` \([0-9a-f]{8}\)$`)
 
+// clientSpellings returns the client IDs that -client can stand for. An ID may have white space or
+// look like one with an instance, so the exact text comes first.
+func (c *controller) clientSpellings() []string {
+	return slices.Compact([]string{cmp.Or(c.flags.untrimmed["client"], c.Client), c.Client, withInstance.ReplaceAllString(c.Client, "")})
+}
+
 func (c *controller) run(ctx context.Context, admin *marshal.Admin) (err error) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		c.ControlResult, err = c.call(ctx, admin)
-		// A client ID may look like that too, so it is tried first.
-		if missing, ok := errors.AsType[*marshal.NotFoundError](err); ok && missing.Kind == "client" && withInstance.MatchString(c.Client) {
-			c.Client = withInstance.ReplaceAllString(c.Client, "")
+		for _, c.Client = range c.clientSpellings() {
 			c.ControlResult, err = c.call(ctx, admin)
+			if missing, ok := errors.AsType[*marshal.NotFoundError](err); !ok || missing.Kind != "client" {
+				return
+			}
 		}
 	}()
 	select {

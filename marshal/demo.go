@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -55,16 +56,19 @@ var topicName = regexp.MustCompile(`^[\w.-]{1,249}$`)
 
 // demo runs worker processes against a steady load and disturbs them; then the judge looks at what they wrote down.
 func demo(ctx context.Context, args []string, stdout, stderr io.Writer) error {
-	f := newFlags("demo", aboutDemo, stdout)
+	f := newFlags("demo", aboutDemo, stdout, stderr)
 	t := &tool{flags: f, stdout: stdout, stderr: &sharedWriter{w: stderr}}
-	t.brokers = f.String("brokers", os.Getenv("MARSHAL_BROKERS"), "comma-separated bootstrap `addresses` (host:port); defaults to MARSHAL_BROKERS, then to\n"+
+	t.brokers = f.String("brokers", "", "comma-separated bootstrap `addresses` (host:port); defaults to MARSHAL_BROKERS, then to\n"+
 		"bootstrap.servers in the -config file, and without -config to an embedded broker")
 	t.config = f.String("config", "", "properties `file` of Kafka's Java client or of kcat, with the TLS and SASL settings")
 	t.topic = f.String("log-topic", marshal.MarshalTopic, "coordination `topic`; it is created if it is missing, and never deleted")
 	t.timeout = f.Duration("timeout", 10*time.Second, "time limit for connecting")
-	plant := f.String("plant", os.Getenv("PLANT"), "add a `fault` to the delivery logs to show that it is caught: "+strings.Join(demoFaults, ", "))
+	plant := f.String("plant", "", "add a `fault` to the delivery logs to show that it is caught: "+strings.Join(demoFaults, ", "))
 	keep := f.String("dir", "", "`directory` in which to keep the delivery logs; by default they are deleted")
 	if err := parse(f, args); err != nil {
+		return err
+	}
+	if err := cmp.Or(f.readVariables(os.Environ(), os.Getenv), f.setFromVariable("plant", "PLANT", os.Getenv)); err != nil {
 		return err
 	}
 	switch {
@@ -72,8 +76,8 @@ func demo(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return usagef("-plant %s: use one of %s", *plant, strings.Join(demoFaults, ", "))
 	case !topicName.MatchString(*t.topic) || *t.topic == "." || *t.topic == "..":
 		return usagef("-log-topic %q: use up to 249 letters, digits, dots, underscores and dashes", *t.topic)
-	case *t.brokers != "" && len(t.addresses()) == 0:
-		return usagef("-brokers %q: use host:port", *t.brokers)
+	case !isSet(f, "brokers") && os.Getenv("MARSHAL_BROKERS") != "":
+		return usagef("MARSHAL_BROKERS is blank: use host:port, or unset it")
 	case isSet(f, "config") && *t.config == "": // such as an unset variable; a verdict on the embedded broker would mislead
 		return usagef("-config needs a file")
 	}

@@ -42,8 +42,8 @@ const (
 	devRetentionBytes = 4 << 20
 )
 
-func dev(ctx context.Context, args []string, stdout, _ io.Writer) error {
-	f := newFlags("dev", aboutDev, stdout)
+func dev(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+	f := newFlags("dev", aboutDev, stdout, stderr)
 	addr := f.String("addr", "localhost:9092", "`host:port` to listen on; port 0 picks a free port")
 	list := f.String("topic", "", fmt.Sprintf("a further topic, as `name[:partitions]`; repeat the flag or use commas for several;\n"+
 		"a new topic has %d partitions by default, and the limit is %d in all", devPartitions, devMaxPartitions))

@@ -96,7 +96,7 @@ func TestDevRefusesBadTopics(t *testing.T) {
 	const badName, badCount = "use name or name:partitions", "must be a number from 1 to 1000"
 	for list, want := range map[string]string{
 		"":                       "-topic needs a value",
-		",":                      "-topic needs a value",
+		",":                      "names no topic",
 		":3":                     badName,
 		"..":                     badName,
 		"a/3":                    badName, // a partition, for other commands

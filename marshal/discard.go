@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"regexp"
 	"strings"
 
 	"github.com/kafka-marshal/marshal"
@@ -55,6 +56,9 @@ type discardReport struct {
 	Error     string   `json:"error,omitempty"`
 }
 
+// onlySeparators matches what is left of "$SERVICE: $REASON" if neither variable is set.
+var onlySeparators = regexp.MustCompile(`^[\s*]*[:;,.=/_-][\s*:;,.=/_-]*$`)
+
 func discard(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	t := newLetterTool("discard", aboutDiscard, stdout, stderr)
 	t.acceptControlFlags("count what would be discarded, and list its errors")
@@ -64,6 +68,9 @@ func discard(ctx context.Context, args []string, stdout, stderr io.Writer) error
 	}
 	if !*all && !t.isFiltered() {
 		return usagef("this would discard every waiting dead letter of the group; add a filter such as -error, or -all")
+	}
+	if !*all && onlySeparators.MatchString(t.filter.Error) {
+		return usagef("-error %q has only separators, so it may match every error; check for a variable that is not set, or add -all", t.filter.Error)
 	}
 	return t.withPatience(ctx, func(ctx context.Context, admin *marshal.Admin) error {
 		survey := t.newSurvey()

@@ -2,8 +2,10 @@ package main
 
 import (
 	"errors"
+	"fmt"
 	"math"
 	"regexp"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -48,6 +50,22 @@ func parseDuration(value string) (time.Duration, bool) {
 			return total, true
 		}
 	}
+}
+
+// parseDurationFlag parses the value of the flag called name.
+func parseDurationFlag(name, value string) (time.Duration, error) {
+	// Kafka's --timeout is in milliseconds. A small number may have been meant as seconds.
+	if ms, err := strconv.Atoi(value); err == nil && name == "timeout" && ms >= 1000 {
+		value += "ms"
+	}
+	if d, ok := parseDuration(value); ok {
+		return d, nil
+	}
+	const advice = "use a duration such as 90s, 24h, 7d or PT30M"
+	if err := ambiguousDuration(value); err != nil {
+		return 0, fmt.Errorf("%s. This value is ambiguous: %w", advice, err)
+	}
+	return 0, errors.New(advice)
 }
 
 // durationUnit translates a unit to a multiple of one that time.ParseDuration may know.

@@ -9,9 +9,11 @@ import (
 	"maps"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
+
+	"github.com/kafka-marshal/marshal/internal/suggest"
+	"github.com/kafka-marshal/marshal/internal/typed"
 )
 
 // usageError is an invalid command line. It leads to exit code 2.
@@ -21,9 +23,27 @@ func (e *usageError) Error() string { return e.text }
 
 func usagef(format string, args ...any) error { return &usageError{fmt.Sprintf(format, args...)} }
 
-// newFlags returns the flag set of a command. Its help starts with about and goes to stdout.
-func newFlags(name, about string, stdout io.Writer) *flag.FlagSet {
-	f := flag.NewFlagSet(name, flag.ContinueOnError)
+// helpRequest is the result of -h. It leads to the help of the flags, and to exit code 0.
+type helpRequest struct{ flags *flagSet }
+
+func (*helpRequest) Error() string { return flag.ErrHelp.Error() }
+
+// flagSet holds the flags of a command. parse sets them, and values.go says how values are read.
+type flagSet struct {
+	*flag.FlagSet
+	note      func(text string) // reports an assumption or a warning
+	untrimmed map[string]string // by flag, a name as it was typed, if white space was removed from it
+}
+
+const warningPrefix = "warning: "
+
+func (f *flagSet) warn(text string) { f.note(warningPrefix + text) }
+
+// newFlags returns the flag set of a command. Its help starts with about and goes to stdout. Notes go
+// to stderr, where they do not disturb -o json.
+func newFlags(name, about string, stdout, stderr io.Writer) *flagSet {
+	f := &flagSet{FlagSet: flag.NewFlagSet(name, flag.ContinueOnError), untrimmed: map[string]string{}}
+	f.note = func(text string) { fmt.Fprintf(stderr, "marshal %s: %s\n", name, text) }
 	f.SetOutput(stdout)
 	f.Usage = func() {
 		fmt.Fprintf(stdout, "usage: marshal %s [flags]\n\n%s\n\nflags:\n", name, strings.TrimSpace(about))
@@ -50,8 +70,27 @@ var aliases = map[string]string{
 	"to-earliest": "earliest", "to-latest": "latest", "to-offset": "offset", "to-datetime": "time", "by-duration": "back",
 }
 
+// synonyms maps other words that people try to our flags. They are only used for suggestions.
+var synonyms = map[string]string{
+	"dlq": "dead-letter-topic", "dlq-topic": "dead-letter-topic", "dlt": "dead-letter-topic",
+	"consumer-group": "group", "port": "listen", "retries": "max-attempts", "max-retries": "max-attempts",
+	"auto-offset-reset": "start", "isolation-level": "read-committed", "client-id": "id",
+}
+
+// unknownFlag returns the error for a flag that f does not have.
+func unknownFlag(f *flagSet, name string) error {
+	nearest := suggest.Nearest(name, f.flagNames())
+	switch {
+	case f.Lookup(synonyms[name]) != nil:
+		return usagef("unknown flag -%s; did you mean -%s?", name, synonyms[name])
+	case len(nearest) > 0 && suggest.Distance(name, nearest[0]) <= len(name)/3:
+		return usagef("unknown flag -%s; did you mean -%s?", printable(name), nearest[0])
+	}
+	return usagef("unknown flag -%s", printable(name))
+}
+
 // canonicalName resolves name if it is an alias for a flag of f.
-func canonicalName(f *flag.FlagSet, name string) string {
+func canonicalName(f *flagSet, name string) string {
 	if f.Lookup(name) == nil && f.Lookup(aliases[name]) != nil {
 		return aliases[name]
 	}
@@ -61,32 +100,26 @@ func canonicalName(f *flag.FlagSet, name string) string {
 // parse sets the flags of f from args. It accepts the syntax of package flag, but never guesses:
 // integers are decimal, a repeated flag must repeat its value, and a flag whose value is missing
 // does not consume the next flag.
-func parse(f *flag.FlagSet, args []string) error {
-	return parseNoting(f, args, func(string) {})
-}
-
-// parseNoting is parse for the commands that take places. It calls note if it ignores part of one.
-func parseNoting(f *flag.FlagSet, args []string, note func(string)) error {
+func parse(f *flagSet, args []string) error {
 	for len(args) > 0 {
 		arg := args[0]
 		args = args[1:]
 		name, value, hasValue := splitFlag(arg)
 		name = canonicalName(f, name)
-		switch known := f.Lookup(name); {
+		switch {
 		case arg == "--" && len(args) == 0:
 			return nil
 		case name == "":
 			value = arg
 		case name == "h" || name == "help":
-			f.Usage()
-			return flag.ErrHelp
+			return &helpRequest{f}
 		case name == "version":
 			return cmp.Or(printVersion(f.Output()), flag.ErrHelp)
-		case known == nil:
-			return usagef("unknown flag -%s", name)
+		case f.Lookup(name) == nil:
+			return unknownFlag(f, name)
 		case hasValue:
-		case hasType[bool](known):
-			value = "true"
+		case f.kindOf(name) == switchKind:
+			value, args = switchValue(args)
 		case len(args) == 0:
 			return usagef("-%s needs a value", name)
 		default:
@@ -96,24 +129,39 @@ func parseNoting(f *flag.FlagSet, args []string, note func(string)) error {
 			}
 		}
 		value, args = joinWords(f, name, value, args)
-		if err := setArgument(f, name, value, note); err != nil {
+		if err := setArgument(f, name, value); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
+// switchValue returns the value of a boolean flag that has no =, and the remaining arguments. It is
+// true unless a word such as "no" follows.
+func switchValue(args []string) (string, []string) {
+	if len(args) > 0 && !isPlace(strings.Join(args[:min(len(args), 3)], " ")) { // as in "on partition 1", for a topic named on
+		if _, ok := switchWords[strings.ToLower(typed.Trim(args[0]))]; ok {
+			return args[0], args[1:]
+		}
+	}
+	return "true", args
+}
+
 // joinWords extends the value of a flag with the arguments that continue it, so that "5m3s ago" and
 // "pay/1 offset 3" need no quotes. It returns the value and the remaining arguments.
-func joinWords(f *flag.FlagSet, name, value string, args []string) (string, []string) {
+func joinWords(f *flagSet, name, value string, args []string) (string, []string) {
 	const mostWords = 8
 	var valid func(string) bool
-	switch {
+	switch k := f.kindOf(name); {
+	case k == listKind:
+		valid = spacedList.MatchString
+	case k == rateKind:
+		valid = func(text string) bool { _, err := parseRate(text); return err == nil }
 	case name == "" || slices.Contains(placeFlags, name):
 		valid = isPlace
 	case name == "client":
 		valid = withInstance.MatchString
-	case slices.Contains(momentFlags, name) || hasType[time.Duration](f.Lookup(name)):
+	case k == momentKind || k == durationKind:
 		valid = func(text string) bool { // an ambiguous value is refused as a whole
 			_, err := readMoment(text, time.Now())
 			return !errors.Is(err, errNotAMoment) || name == "from" && isPlace(text)
@@ -133,18 +181,21 @@ func joinWords(f *flag.FlagSet, name, value string, args []string) (string, []st
 	return value, args
 }
 
+// spacedList matches a list with a space after each comma.
+var spacedList = regexp.MustCompile(`^(\S+[,;] )+\S+$`)
+
 // looksLikeFlag does not match a zone such as -0500.
 var looksLikeFlag = regexp.MustCompile(`^-\D`)
 
 // setArgument sets the flag called name, or the flags that a place stands for. The name is empty for
 // an argument that belongs to no flag.
-func setArgument(f *flag.FlagSet, name, value string, note func(string)) error {
+func setArgument(f *flagSet, name, value string) error {
 	p, ok := parsePlace(value)
 	switch {
 	case ok && takesPlaces(f) && (name == "" || slices.Contains(placeFlags, name)):
 		text, err := p.set(f)
 		if text != "" {
-			note(text)
+			f.note(text)
 		}
 		return err
 	case name != "":
@@ -161,64 +212,18 @@ func splitFlag(arg string) (name, value string, hasValue bool) {
 	if !ok {
 		return "", "", false
 	}
-	return strings.Cut(strings.TrimPrefix(rest, "-"), "=")
+	name, value, hasValue = strings.Cut(strings.TrimPrefix(rest, "-"), "=")
+	return typed.Trim(name), value, hasValue // a script with Windows line ends adds one to its last word
 }
 
-// setFlag sets one flag, unless that contradicts an earlier occurrence.
-func setFlag(f *flag.FlagSet, name, value string) error {
-	target := f.Lookup(name)
-	if hasType[int](target) || hasType[int64](target) {
-		n, err := parseInteger(name, value)
-		if err != nil {
-			return usagef("-%s %q: %v", name, value, err)
-		}
-		value = strconv.FormatInt(n, 10)
-	}
-	if hasType[time.Duration](target) {
-		// Kafka's --timeout is in milliseconds. A small number may have been meant as seconds.
-		if ms, err := strconv.Atoi(value); err == nil && name == "timeout" && ms >= 1000 {
-			value += "ms"
-		}
-		d, ok := parseDuration(value)
-		if err := ambiguousDuration(value); !ok && err != nil {
-			return usagef("-%s %q: use a duration such as 90s, 24h, 7d or PT30M. This value is ambiguous: %v", name, value, err)
-		} else if !ok {
-			return usagef("-%s %q: use a duration such as 90s, 24h, 7d or PT30M", name, value)
-		}
-		value = d.String()
-	}
-	repeated, previous := isSet(f, name), target.Value.String()
-	switch err := f.Set(name, value); {
-	case err != nil && hasType[bool](target):
-		return usagef("-%s=%s: use true or false", name, value)
-	case err != nil:
-		return usagef("-%s %q: %v", name, value, err)
-	case repeated && target.Value.String() != previous && !sameAge(name, previous, value):
-		return usagef("-%s was given twice, as %q and %q; it takes one value", name, previous, value)
-	}
-	return nil
-}
-
-// sameAge reports whether two values of a flag are the same duration before now, as 1h and 60m are.
-func sameAge(name, a, b string) bool {
-	x, okA := parseDuration(a)
-	y, okB := parseDuration(b)
-	return slices.Contains(momentFlags, name) && okA && okB && x == y
-}
-
-func hasType[T any](f *flag.Flag) bool {
-	_, ok := f.Value.(flag.Getter).Get().(T)
-	return ok
-}
-
-// isSet reports whether the flag was on the command line.
-func isSet(f *flag.FlagSet, name string) (set bool) {
+// isSet reports whether the flag was on the command line, or came from a variable.
+func isSet(f *flagSet, name string) (set bool) {
 	f.Visit(func(given *flag.Flag) { set = set || given.Name == name })
 	return set
 }
 
 // requireFlags returns a usage error unless each of the flags was given a value.
-func requireFlags(f *flag.FlagSet, names ...string) error {
+func requireFlags(f *flagSet, names ...string) error {
 	for _, name := range names {
 		if !isSet(f, name) || f.Lookup(name).Value.String() == "" {
 			return usagef("-%s is required", name)

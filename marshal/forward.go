@@ -38,8 +38,9 @@ The response decides what becomes of the message:
 The forwarder finds out how many requests the service can take. -concurrency and -rate are upper bounds.
 
 Each flag can also come from a variable, such as MARSHAL_DEAD_LETTER_TOPIC for -dead-letter-topic.
-A flag wins over its variable. The log goes to stderr. On SIGTERM or Ctrl-C, the command waits for
-the requests in flight and hands its partitions over. A second Ctrl-C ends it at once.
+A flag wins over its variable. The log goes to stderr, and starts with the settings in effect.
+On SIGTERM or Ctrl-C, the command waits for the requests in flight and hands its partitions over.
+A second Ctrl-C ends it at once.
 
 Exit code 0: stopped by a signal, 1: the worker could not start or failed, 2: usage error,
 3: the brokers or the coordination topic could not be read.
@@ -53,7 +54,14 @@ const (
 
 func runForward(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	t := newTool("forward", aboutForward, stdout, stderr)
+	var notes []string // they wait for -o, which selects the log's format
+	t.flags.note = func(text string) { notes = append(notes, text) }
 	s, err := parseForward(t, args, os.Getenv)
+	log := t.workerLogger()
+	t.flags.note = func(text string) { log.Warn(strings.TrimPrefix(text, warningPrefix)) }
+	for _, text := range notes {
+		t.flags.note(text)
+	}
 	if err != nil {
 		return err
 	}
@@ -66,7 +74,7 @@ func runForward(ctx context.Context, args []string, stdout, stderr io.Writer) er
 	}
 	defer context.AfterFunc(ctx, func() { signal.Reset(os.Interrupt) })()
 
-	w := &forwardWorker{forwardSettings: s, tool: t, log: t.workerLogger()}
+	w := &forwardWorker{forwardSettings: s, tool: t, log: log}
 	w.log.AddHook(forward.LogHook{})
 	w.logStart()
 	w.warnOfHeaders()
@@ -96,19 +104,6 @@ type forwardWorker struct {
 	log  *logrus.Logger
 }
 
-func (w *forwardWorker) logStart() {
-	target := w.service.URL
-	entry := w.log.WithFields(logrus.Fields{
-		"group": w.group, "client": w.id, "topics": strings.Join(w.topics, ","),
-		"url": target.Scheme + "://" + target.Host + target.EscapedPath(), // the rest may hold credentials
-	})
-	if letters := w.runOptions.DeadLetterTopic; letters != "" {
-		entry.WithField("dead_letter_topic", letters).Info("forwarding messages")
-	} else {
-		entry.Warn("forwarding messages with no dead-letter topic, so a bad message blocks its key; set -dead-letter-topic to change that")
-	}
-}
-
 // run joins the group and forwards messages until ctx ends. probes may be nil.
 func (w *forwardWorker) run(ctx context.Context, probes net.Listener) error {
 	var monitor monitor
@@ -119,11 +114,14 @@ func (w *forwardWorker) run(ctx context.Context, probes net.Listener) error {
 	dialing, cancel := context.WithTimeout(ctx, *t.timeout)
 	defer cancel()
 	cluster, err := marshal.DialContext(dialing, "marshal-forward", t.addresses(),
-		marshal.WithTopic(*t.topic), marshal.WithSaramaConfig(t.sarama), marshal.WithLogger(w.log))
+		marshal.WithTopic(*t.topic), marshal.WithSaramaConfig(t.sarama), marshal.WithLogger(w.log), marshal.WithLease(w.lease, 0))
 	if err != nil {
 		return cmp.Or(ctx.Err(), t.dialError(err))
 	}
 	defer cluster.Terminate()
+	if err := w.checkGroup(ctx, cluster.Admin()); err != nil {
+		return cmp.Or(ctx.Err(), err)
+	}
 	member, err := forward.Join(ctx, cluster, w.id, w.group)
 	if err != nil {
 		return cmp.Or(ctx.Err(), forward.Reword(err))
@@ -140,6 +138,9 @@ func (w *forwardWorker) run(ctx context.Context, probes net.Listener) error {
 	defer stop()
 	forwarder := forward.New(w.service, w.runOptions)
 	background.Go(func() { w.reportProgress(running, consumer, forwarder) })
+	if w.service.OutputTopic != "" {
+		background.Go(func() { w.checkOutputTopic(running) })
+	}
 	if w.service.Headers != nil {
 		background.Go(func() { w.reloadHeaders(running) })
 	}

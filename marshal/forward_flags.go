@@ -3,8 +3,6 @@ package main
 import (
 	"cmp"
 	"crypto/rand"
-	"flag"
-	"net/url"
 	"os"
 	"slices"
 	"strconv"
@@ -12,7 +10,11 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/IBM/sarama"
+
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/typed"
 	"github.com/kafka-marshal/marshal/marshal/internal/forward"
 )
 
@@ -21,9 +23,19 @@ type forwardSettings struct {
 	group, id       string
 	topics          []string
 	listen          string
+	lease           time.Duration
+	startsAtZero    bool // see checkAmbiguousStart
 	service         forward.Config
 	consumerOptions marshal.ConsumerOptions
 	runOptions      marshal.RunOptions
+}
+
+// forwardFlagValues holds the flags of the forward command before they are checked.
+type forwardFlagValues struct {
+	*tool
+	forwardSettings
+	topicList, url, order, start, headerFile string
+	readCommitted                            bool
 }
 
 // drainMargin is how much longer than a request a drain may take.
@@ -31,19 +43,19 @@ const drainMargin = 5 * time.Second
 
 var orders = map[string]marshal.Order{"key": marshal.OrderByKey, "partition": marshal.OrderByPartition, "none": marshal.OrderNone}
 
-// parseForward reads the flags, then the variables of those that are missing, and checks all of them.
-func parseForward(t *tool, args []string, getenv func(string) string) (*forwardSettings, error) {
-	s, f := new(forwardSettings), t.flags
+// newForwardFlags adds the flags of the forward command to those of t.
+func newForwardFlags(t *tool) *forwardFlagValues {
+	s, f := &forwardFlagValues{tool: t}, t.flags
 	f.Lookup("o").Usage = "`format` of the log: table, for lines of text, or json"
 	f.Lookup("v").Usage = "also log debug messages"
 	f.Lookup("timeout").Usage = "time limit for connecting to Kafka at the start"
 	f.StringVar(&s.group, "group", "", "`name` of the group (required)")
-	topics := f.String("topic", "", "comma-separated `names` of the topics to read (required)")
-	target := f.String("url", "", "http or https `URL` of the service (required)")
+	f.StringVar(&s.topicList, "topic", "", "comma-separated `names` of the topics to read (required); the flag can be repeated")
+	f.StringVar(&s.url, "url", "", "http or https `URL` of the service (required)")
 	f.StringVar(&s.id, "id", "", "client `ID`, unique within the group; defaults to the host name and a random suffix")
 	f.IntVar(&s.runOptions.Concurrency, "concurrency", 256, "most requests in flight; fewer are sent while the service cannot keep up")
-	order := f.String("order", "key", "`which` messages wait for each other: those of a key, of a partition, or none")
-	start := f.String("start", "earliest", "`where` a partition without a committed offset starts: earliest, latest,\n"+momentForms)
+	f.StringVar(&s.order, "order", "key", "`which` messages wait for each other: those of a key, of a partition, or none")
+	f.StringVar(&s.start, "start", "earliest", "`where` a partition without a committed offset starts: earliest, latest,\n"+momentForms)
 	f.DurationVar(&s.service.Timeout, "request-timeout", 30*time.Second, "time limit for one request, including its reply")
 	f.IntVar(&s.runOptions.MaxAttempts, "max-attempts", 5, "failed attempts after which a message is a dead letter; 0 retries for ever")
 	f.DurationVar(&s.runOptions.MaxOutage, "max-outage", time.Hour, "how long failures are not counted while nearly all requests fail")
@@ -52,59 +64,73 @@ func parseForward(t *tool, args []string, getenv func(string) string) (*forwardS
 	f.StringVar(&s.service.OutputTopic, "output-topic", "", "existing `topic` for the replies, which keep their message's key;\n"+
 		"a reply above "+strconv.Itoa(forward.MaxReply)+" bytes makes its message a dead letter")
 	f.BoolVar(&s.consumerOptions.ExactlyOnce, "exactly-once", false, "write replies and dead letters in transactions; needs -output-topic")
+	f.BoolVar(&s.readCommitted, "read-committed", false, "post no records of aborted or open transactions; -exactly-once implies it,\n"+
+		"and so does isolation.level=read_committed in the -config file")
+	f.DurationVar(&s.lease, "lease", marshal.LeaseTTL, "how long the forwarder keeps its partitions without a heartbeat, up to "+lease.MaxTTL.String())
 	f.StringVar(&s.service.ContentType, "content-type", forward.DefaultContentType, "media `type` of the records that have no content-type header")
 	f.IntVar(&s.service.MaxHeaderBytes, "max-header-bytes", 0, "most `bytes` in Marshal-Headers, from which the longest record headers are\nleft out; 0 for no limit")
-	headerFile := f.String("header-file", "", "`file` of \"Name: value\" lines to add to each request, such as credentials;\nit is read again when it changes")
+	f.StringVar(&s.headerFile, "header-file", "", "`file` of \"Name: value\" lines to add to each request, such as credentials;\nit is read again when it changes")
 	f.StringVar(&s.listen, "listen", "", "`host:port` for /metrics and the probes /live and /ready, off by default; no host means all interfaces")
+	return s
+}
 
+// parseForward reads the flags, then the variables of those that are missing, and checks all of them.
+func parseForward(t *tool, args []string, getenv func(string) string) (*forwardSettings, error) {
+	s, f := newForwardFlags(t), t.flags
 	if err := parse(f, args); err != nil {
 		return nil, err
 	}
-	if err := setFromVariables(f, getenv); err != nil {
+	if err := f.readVariables(os.Environ(), getenv); err != nil {
 		return nil, err
 	}
 	if err := requireFlags(f, "group", "topic", "url"); err != nil {
 		return nil, err
 	}
 	s.id = cmp.Or(s.id, uniqueID())
-	s.topics = slices.Compact(slices.Sorted(slices.Values(splitAddresses(*topics))))
+	s.topics = slices.Compact(slices.Sorted(slices.Values(typed.Split(s.topicList))))
 	var known bool
-	if s.runOptions.Order, known = orders[*order]; !known {
-		return nil, usagef("-order %q: use key, partition or none", *order)
+	if s.runOptions.Order, known = orders[s.order]; !known {
+		return nil, usagef("-order %q: use key, partition or none", s.order)
 	}
 	var err error
-	if s.service.URL, err = parseServiceURL(*target); err != nil {
+	if s.service.URL, err = parseServiceURL(s.url); err != nil {
 		return nil, err
 	}
-	if s.consumerOptions.StartOffset, err = t.parseStart(*start); err != nil {
+	if warning := urlWarning(s.url); warning != "" {
+		f.warn(warning)
+	}
+	if err := cmp.Or(s.parseStart(), s.checkValues(), s.checkTopics(*t.topic)); err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(s.checkValues(), s.checkTopics(*t.topic)); err != nil {
-		return nil, err
-	}
-	if *headerFile != "" {
-		if s.service.Headers, err = forward.LoadHeaderFile(*headerFile); err != nil {
+	if s.headerFile != "" {
+		if s.service.Headers, err = forward.LoadHeaderFile(s.headerFile); err != nil {
 			return nil, usagef("-header-file: %v", err)
 		}
 	}
 	s.consumerOptions.DrainTimeout = s.service.Timeout + drainMargin
 	s.service.StartFull = isSet(f, "concurrency")
-	return s, t.parse(nil)
+	if err := t.checkSharedFlags(); err != nil {
+		return nil, err
+	}
+	return &s.forwardSettings, s.chooseIsolation()
 }
 
-// setFromVariables sets each flag that was not given from its MARSHAL_ variable, unless that is empty.
-func setFromVariables(f *flag.FlagSet, getenv func(string) string) (err error) {
-	f.VisitAll(func(target *flag.Flag) {
-		variable := "MARSHAL_" + strings.ToUpper(strings.ReplaceAll(target.Name, "-", "_"))
-		value := strings.TrimSpace(getenv(variable)) // a secret often ends with a newline
-		if err != nil || value == "" || isSet(f, target.Name) {
-			return
-		}
-		if setErr := setFlag(f, target.Name, value); setErr != nil {
-			err = usagef("%s: %v", variable, setErr)
-		}
-	})
-	return err
+// chooseIsolation applies -read-committed, or sets it to what -exactly-once or the -config file asks for.
+func (s *forwardFlagValues) chooseIsolation() error {
+	inFile := s.sarama != nil && s.sarama.Consumer.IsolationLevel == sarama.ReadCommitted
+	switch {
+	case s.readCommitted || !isSet(s.flags, "read-committed"):
+		s.readCommitted = s.readCommitted || s.consumerOptions.ExactlyOnce || inFile
+	case s.consumerOptions.ExactlyOnce:
+		return usagef("-exactly-once and -read-committed=false cannot be combined")
+	case inFile:
+		s.flags.warn("-read-committed=false overrides isolation.level in the -config file, so aborted records are posted")
+		s.sarama.Consumer.IsolationLevel = sarama.ReadUncommitted
+	}
+	if s.readCommitted {
+		s.consumerOptions.IsolationLevel = sarama.ReadCommitted
+	}
+	return nil
 }
 
 // uniqueID returns a client ID that names the host, and that no other process has.
@@ -113,27 +139,22 @@ func uniqueID() string {
 	return cmp.Or(host, "forward") + "-" + strings.ToLower(rand.Text()[:8])
 }
 
-// parseServiceURL does not quote text in its errors, because a URL can hold credentials.
-func parseServiceURL(text string) (*url.URL, error) {
-	u, err := url.Parse(text)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || strings.Contains(u.RawQuery, " ") {
-		return nil, usagef("-url: use an http or https URL, as in http://localhost:8080/orders")
+func (s *forwardFlagValues) parseStart() error {
+	s.startsAtZero = isBareZero(s.start)
+	switch {
+	case strings.EqualFold(s.start, "earliest") || s.startsAtZero:
+		s.consumerOptions.StartOffset = marshal.StartEarliest
+		return nil
+	case strings.EqualFold(s.start, "latest"):
+		s.consumerOptions.StartOffset = marshal.StartLatest
+		return nil
 	}
-	if port, err := strconv.ParseUint(cmp.Or(u.Port(), "80"), 10, 16); err != nil || port == 0 {
-		return nil, usagef("-url: the port must be a number from 1 to 65535")
+	at, err := s.requireMoment("start", s.start, "earliest, latest, "+momentForms)
+	if at.After(time.Now()) {
+		s.flags.warn("-start " + printable(s.start) + " is in the future, so a partition without a committed offset skips its backlog")
 	}
-	return u, nil
-}
-
-func (t *tool) parseStart(value string) (marshal.StartOffset, error) {
-	switch value {
-	case "earliest":
-		return marshal.StartEarliest, nil
-	case "latest":
-		return marshal.StartLatest, nil
-	}
-	at, err := t.requireMoment("start", value, "earliest, latest, "+momentForms)
-	return marshal.StartAt(at), err
+	s.consumerOptions.StartOffset = marshal.StartAt(at)
+	return err
 }
 
 // checkValues applies the library's limits before anything connects, and names the flag.
@@ -147,6 +168,8 @@ func (s *forwardSettings) checkValues() error {
 		return usagef("-concurrency %d: must be 1 to 1000000", o.Concurrency)
 	case s.service.Timeout < time.Millisecond || s.service.Timeout > time.Hour-drainMargin:
 		return usagef("-request-timeout %v: must be 1ms to %v", s.service.Timeout, time.Hour-drainMargin)
+	case s.lease < lease.MinTTL || s.lease > lease.MaxTTL:
+		return usagef("-lease %v: must be %v to %v", s.lease, lease.MinTTL, lease.MaxTTL)
 	case s.service.MaxHeaderBytes < 0:
 		return usagef("-max-header-bytes %d: must not be negative", s.service.MaxHeaderBytes)
 	case o.MaxAttempts < 0:
@@ -165,9 +188,6 @@ func (s *forwardSettings) checkValues() error {
 
 // checkTopics refuses an invalid name, and a topic that has two roles.
 func (s *forwardSettings) checkTopics(coordination string) error {
-	if len(s.topics) == 0 {
-		return usagef("-topic is required")
-	}
 	type role struct{ flag, topic string }
 	roles := []role{{"log-topic", coordination}}
 	for _, topic := range s.topics {

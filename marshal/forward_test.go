@@ -104,7 +104,7 @@ func TestForwardRefusesBadFlags(t *testing.T) {
 	const connection = "-brokers localhost:9092 -group billing "
 	for args, says := range map[string]string{
 		connection + "-topic orders":                                  "-url is required",
-		connection + "-topic , -url http://localhost":                 "-topic is required",
+		connection + "-topic , -url http://localhost":                 `-topic "," names no topic`,
 		connection + "-topic a/b -url http://localhost":               `-topic "a/b"`,
 		connection + "-topic orders -url localhost:8080":              "-url: use an http or https URL",
 		connection + "-topic orders -url http://a:secret%zz@host":     "-url: use an http or https URL",

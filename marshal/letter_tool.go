@@ -16,6 +16,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/consume/reader"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/typed"
 )
 
 // letterTool holds the flags that deadletters, replay and discard share.
@@ -71,11 +72,8 @@ func (t *letterTool) parse(args []string) (err error) {
 	if len(t.control.By) > extension.MaxAuthor || len(t.control.Reason) > extension.MaxReason {
 		return usagef("-by can have at most %d bytes, and -reason %d", extension.MaxAuthor, extension.MaxReason)
 	}
-	// An unset shell variable must not turn a filter into "everything".
-	for _, name := range filterFlags {
-		if isSet(t.flags, name) && t.flags.Lookup(name).Value.String() == "" {
-			return usagef("-%s is empty; leave it out to select all", name)
-		}
+	if err := t.checkFilters(); err != nil {
+		return err
 	}
 	if t.partition >= 0 {
 		t.filter.Partitions = []int32{int32(t.partition)}
@@ -96,11 +94,31 @@ func (t *letterTool) parse(args []string) (err error) {
 	if t.filter.Since, err = t.parseMoment("since", t.since); err != nil {
 		return err
 	}
+	if isBareZero(t.until) { // whether it means now or no limit, it is no filter
+		return nil
+	}
 	if t.filter.Until, err = t.parseMoment("until", t.until); err != nil {
 		return err
 	}
 	if t.until != "" && !t.filter.Since.Before(t.filter.Until) {
 		return usagef("-since %s is not before -until %s", t.since, t.until)
+	}
+	return nil
+}
+
+// checkFilters refuses what a shell variable that is not set leaves of a filter, which must not come to
+// mean "everything" or "nothing".
+func (t *letterTool) checkFilters() error {
+	for _, name := range filterFlags {
+		if isSet(t.flags, name) && t.flags.Lookup(name).Value.String() == "" {
+			return usagef("-%s is empty; leave it out to select all", name)
+		}
+	}
+	if text := strings.ReplaceAll(t.filter.Error, "*", ""); text != "" && typed.Trim(text) == "" {
+		return usagef("-error is blank, so it matches nearly every error; check for a variable that is not set, or leave it out")
+	}
+	if isBareZero(t.since) {
+		return usagef("-since 0 is ambiguous: leave it out to start at the earliest dead letter, or write 0s for now")
 	}
 	return nil
 }

@@ -33,6 +33,7 @@ import (
 	"runtime/debug"
 	"syscall"
 
+	"github.com/kafka-marshal/marshal/internal/typed"
 	"github.com/kafka-marshal/marshal/testutil/workers"
 )
 
@@ -101,7 +102,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		fmt.Fprint(stderr, usage)
 		return 2
 	}
-	switch args[0] {
+	name := typed.Trim(args[0])
+	switch name {
 	case "-version", "--version", "-V":
 		return run(ctx, []string{"version"}, stdout, stderr)
 	case "help", "-h", "-help", "--help":
@@ -111,30 +113,34 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		fmt.Fprint(stdout, usage)
 		return 0
 	}
-	command := commands[args[0]]
+	command := commands[name]
 	if command == nil {
-		fmt.Fprintf(stderr, "marshal: unknown command %q\n\n%s", args[0], usage)
+		fmt.Fprintf(stderr, "marshal: unknown command %q\n\n%s", name, usage)
 		return 2
 	}
+	var help *helpRequest
 	var bad *usageError
 	var unreadable *unreadableError
 	switch err := command(ctx, args[1:], stdout, stderr); {
 	case err == nil, errors.Is(err, flag.ErrHelp):
 		return 0
+	case errors.As(err, &help):
+		help.flags.Usage()
+		return 0
 	case errors.As(err, &bad):
-		fmt.Fprintf(stderr, "marshal %s: %v\nRun \"marshal %[1]s -h\" for help.\n", args[0], err)
+		fmt.Fprintf(stderr, "marshal %s: %v\nRun \"marshal %[1]s -h\" for help.\n", name, err)
 		return 2
 	case errors.As(err, &unreadable):
-		fmt.Fprintf(stderr, "marshal %s: %v\n", args[0], err)
+		fmt.Fprintf(stderr, "marshal %s: %v\n", name, err)
 		return 3
 	default:
-		fmt.Fprintf(stderr, "marshal %s: %v\n", args[0], err)
+		fmt.Fprintf(stderr, "marshal %s: %v\n", name, err)
 		return 1
 	}
 }
 
 func version(_ context.Context, args []string, stdout, stderr io.Writer) error {
-	f := newFlags("version", "Prints the version of Marshal and of the Go toolchain that built it.", stdout)
+	f := newFlags("version", "Prints the version of Marshal and of the Go toolchain that built it.", stdout, stderr)
 	if err := parse(f, args); err != nil {
 		return err
 	}

@@ -14,19 +14,14 @@ import (
 )
 
 // notef prints a note or warning on stderr, where it does not disturb -o json.
-func (t *tool) notef(format string, args ...any) {
-	fmt.Fprintf(t.stderr, "marshal %s: %s\n", t.flags.Name(), fmt.Sprintf(format, args...))
-}
+func (t *tool) notef(format string, args ...any) { t.flags.note(fmt.Sprintf(format, args...)) }
 
 // noteTypos prints the warnings about mistyped values in the -config file, which may be why the
 // command cannot connect. It returns c without them, so that -v does not repeat them.
 func (t *tool) noteTypos(c *sarama.Config) *sarama.Config {
-	if t.flags.Name() == "forward" { // Dial writes them to its log, which may be JSON
-		return c
-	}
 	file := kafka.FileSettingsOf(c)
 	for _, warning := range file.Typos {
-		t.notef("warning: %s", warning)
+		t.flags.warn(warning)
 	}
 	file.Typos = nil
 	return file.AttachTo(c)

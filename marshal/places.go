@@ -1,10 +1,11 @@
 package main
 
 import (
-	"flag"
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/kafka-marshal/marshal/internal/typed"
 )
 
 // A place is a partition or a message as the commands and the status page print it. Its fields are
@@ -56,7 +57,7 @@ func isPlace(text string) bool {
 }
 
 // set sets the flags that the place stands for. It returns a note if the offset does not apply.
-func (p place) set(f *flag.FlagSet) (note string, err error) {
+func (p place) set(f *flagSet) (note string, err error) {
 	if p.offset != "" && f.Lookup("offset") == nil {
 		if !slices.Contains(offsetIgnoredBy, f.Name()) || p.partition == "" {
 			return "", usagef("offset %s names one message, but this command has no -offset; leave the offset out to select the whole partition", p.offset)
@@ -76,18 +77,17 @@ func (p place) set(f *flag.FlagSet) (note string, err error) {
 }
 
 // takesPlaces reports whether a command selects partitions.
-func takesPlaces(f *flag.FlagSet) bool {
+func takesPlaces(f *flagSet) bool {
 	return f.Lookup("topic") != nil && f.Lookup("partition") != nil
 }
 
 // tidy removes what comes along when a value is copied from a table, a sentence or JSON: extra
 // spaces, quotes, and punctuation at the end.
 func tidy(text string) string {
-	text = strings.TrimRight(strings.Join(strings.Fields(text), " "), ".,:;")
-	for _, pair := range []string{`""`, "()"} {
-		if len(text) > 2 && text[0] == pair[0] && text[len(text)-1] == pair[1] {
-			text = text[1 : len(text)-1]
-		}
+	text = strings.TrimRight(strings.Join(strings.FieldsFunc(text, typed.Invisible), " "), ".,:;")
+	text, _ = typed.Unquote(text)
+	if len(text) > 2 && text[0] == '(' && text[len(text)-1] == ')' {
+		text = text[1 : len(text)-1]
 	}
 	return text
 }

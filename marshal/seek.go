@@ -137,6 +137,9 @@ func seek(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		targets = append(targets, target{at: sarama.OffsetNewest, offset: *offset})
 	}
 	if isSet(f, "time") {
+		if isBareZero(*at) {
+			return usagef("-time 0 is ambiguous: use -earliest to rewind to the oldest message, or -time 0s to skip the backlog")
+		}
 		t, err := s.requireMoment("time", *at, "a time as in 2006-01-02T15:04:05Z, or a duration ago")
 		if err != nil {
 			return err
@@ -199,7 +202,7 @@ func (s *seeker) selectPartitions(partition int) error {
 		s.only = []int{partition}
 	case hasList:
 		for text := range strings.SplitSeq(list, ",") {
-			p, err := strconv.Atoi(text)
+			p, err := strconv.Atoi(strings.TrimSpace(text))
 			if err != nil || p < 0 {
 				return usagef("-topic %s: use partition numbers, as in %s:0,1,2", s.Topic, topic)
 			}

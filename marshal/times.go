@@ -10,16 +10,19 @@ import (
 	"time"
 )
 
-// momentFlags are the flags that name a point in time, in any command.
-var momentFlags = []string{"at", "back", "from", "since", "time", "until"}
-
 const momentForms = "a duration such as 2h, or a time as in 2006-01-02T15:04:05Z"
 
-// A moment is the value of one of the momentFlags.
+// A moment is the value of a flag that names a point in time.
 type moment struct {
 	at   time.Time
 	note string // the assumption that was made, if any
 }
+
+// isBareZero reports whether a moment is a 0 without a unit. As a duration that is now, but people
+// also write it for the first offset, the start of Unix time, or no limit.
+func isBareZero(value string) bool { return bareZero.MatchString(tidy(value)) }
+
+var bareZero = regexp.MustCompile(`^[+-]?0+(\.0*)?$`)
 
 var errNotAMoment = errors.New("neither a time nor a duration")
 

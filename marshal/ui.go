@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"os"
 	"strconv"
 	"strings"
 	"syscall"
@@ -50,8 +51,10 @@ func ui(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		}
 		defer fleet.close()
 		*t.brokers, *group = fleet.broker.Addrs()[0], sampleGroup
+	} else if err := t.flags.readVariables(os.Environ(), os.Getenv); err != nil {
+		return err
 	}
-	if err := t.parse(nil); err != nil {
+	if err := t.checkSharedFlags(); err != nil {
 		return err
 	}
 	listener, err := listenHTTP(*addr, "localhost")

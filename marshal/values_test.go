@@ -57,7 +57,7 @@ func TestAmbiguousMomentsSayWhy(t *testing.T) {
 
 // parsed returns the flags of a command that has -offset, or its error.
 func parsed(args ...string) string {
-	f := newFlags("test", "", io.Discard)
+	f := newFlags("test", "", io.Discard, io.Discard)
 	topic, partition, offset := f.String("topic", "", ""), f.Int("partition", -1, ""), f.Int64("offset", -1, "")
 	since, timeout := f.String("since", "", ""), f.Duration("timeout", 0, "")
 	f.Bool("n", false, "")
@@ -105,7 +105,7 @@ func TestWordsGoToTheRightFlag(t *testing.T) {
 }
 
 func TestAnOffsetIsNeverDroppedSilently(t *testing.T) {
-	f := newFlags("purge", "", io.Discard)
+	f := newFlags("purge", "", io.Discard, io.Discard)
 	f.String("topic", "", "")
 	f.Int("partition", -1, "")
 	assert.ErrorContains(t, parse(f, []string{"pay/1 offset 3"}), "names one message")

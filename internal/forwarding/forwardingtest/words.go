@@ -10,7 +10,7 @@ var libraryWord = regexp.MustCompile(`\b[A-Z][a-z]+([A-Z][a-z]*)+\b|\bforward\.\
 	`\b(Run|Commit|Emit|Seek|Pause|Postpone|Permanent|Concurrency|Partitioner|Marshaler|Consumer)\b|\bUnavailable\b`)
 
 // httpTerms look like names of the library.
-var httpTerms = strings.NewReplacer("Service Unavailable", "", "Permanent Redirect", "")
+var httpTerms = strings.NewReplacer("Service Unavailable", "", "Permanent Redirect", "", "application/", "")
 
 // LibraryWords returns the lines of a text that name something of the Go API, which the user of
 // "marshal forward" does not have.

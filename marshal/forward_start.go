@@ -1,0 +1,179 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/IBM/sarama"
+	"github.com/sirupsen/logrus"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/suggest"
+)
+
+// logStart logs the settings in effect.
+func (w *forwardWorker) logStart() {
+	entry := w.log.WithFields(w.settingFields())
+	if w.runOptions.DeadLetterTopic != "" {
+		entry.Info("forwarding messages")
+	} else {
+		entry.Warn("forwarding messages with no dead-letter topic, so a bad message blocks its key; set -dead-letter-topic to change that")
+	}
+}
+
+// settingFields returns a log field for each flag that affects the work, without secrets.
+func (w *forwardWorker) settingFields() logrus.Fields {
+	t, target := w.tool, w.service.URL
+	fields := logrus.Fields{
+		"client": w.id, "topics": strings.Join(w.topics, ","), "brokers": strings.Join(t.addresses(), ","),
+		"url":      target.Scheme + "://" + target.Host + target.EscapedPath(), // the rest may hold credentials
+		"security": securityOf(t.sarama), "start": describeStart(w.consumerOptions.StartOffset),
+	}
+	t.flags.VisitAll(func(f *flag.Flag) {
+		name := strings.ReplaceAll(f.Name, "-", "_")
+		switch _, present := fields[name]; {
+		case present || slices.Contains([]string{"id", "topic", "o", "v"}, name):
+		case t.flags.kindOf(f.Name) == durationKind:
+			fields[name] = f.Value.String()
+		case f.Value.String() != "":
+			fields[name] = f.Value.(flag.Getter).Get()
+		}
+	})
+	return fields
+}
+
+// securityOf says how connections to the brokers are secured. config may be nil.
+func securityOf(config *sarama.Config) string {
+	var layers []string
+	if config != nil && config.Net.TLS.Enable {
+		layers = append(layers, "TLS")
+	}
+	if config != nil && config.Net.SASL.Enable {
+		layers = append(layers, "SASL/"+string(config.Net.SASL.Mechanism))
+	}
+	return cmp.Or(strings.Join(layers, " "), "none")
+}
+
+func describeStart(start marshal.StartOffset) string {
+	switch start {
+	case marshal.StartEarliest:
+		return "earliest"
+	case marshal.StartLatest:
+		return "latest"
+	}
+	return time.UnixMilli(int64(start)).UTC().Format(time.RFC3339)
+}
+
+// checkGroup settles what the flags leave open until the group is known.
+func (w *forwardWorker) checkGroup(ctx context.Context, admin *marshal.Admin) error {
+	ctx, cancel := context.WithTimeout(ctx, *w.tool.timeout)
+	defer cancel()
+	if err := w.tool.keepExactGroup(ctx, admin); err != nil || !w.startsAtZero {
+		return err
+	}
+	return w.checkAmbiguousStart(ctx, admin)
+}
+
+const ambiguousStart = "-start 0 is ambiguous: write earliest to read the backlog, or 0s to skip it"
+
+// checkAmbiguousStart refuses -start 0, unless it has no effect because the group has a committed
+// offset for every partition. A group that once started with it can therefore still restart.
+func (w *forwardWorker) checkAmbiguousStart(ctx context.Context, admin *marshal.Admin) error {
+	fresh, err := w.withoutOffset(ctx, admin)
+	switch {
+	case err != nil:
+		return &unreadableError{fmt.Errorf("%s. Cannot find out whether it applies to any partition: %w", ambiguousStart, err)}
+	case fresh != "":
+		return usagef("%s. Group %s has no committed offset for %s", ambiguousStart, printable(w.group), fresh)
+	}
+	w.log.Warn(ambiguousStart + ". Every partition has a committed offset; one that is added starts at earliest")
+	return nil
+}
+
+// withoutOffset names a partition for which the group has no offset in Kafka or in the coordination
+// topic, or a topic that does not exist. It returns "" if there is neither.
+func (w *forwardWorker) withoutOffset(ctx context.Context, admin *marshal.Admin) (string, error) {
+	client, err := w.tool.client(ctx)
+	if err != nil {
+		return "", err
+	}
+	defer client.Close()
+	topics, err := client.Topics(ctx, w.topics...)
+	if err != nil {
+		return "", err
+	}
+	var offsets []kafka.Committed
+	for _, name := range w.topics {
+		if err := topics[name].Err; errors.Is(err, kafka.ErrUnknownTopic) {
+			return name + ", which does not exist", nil
+		} else if err != nil {
+			return "", err
+		}
+		for p := range int32(len(topics[name].Partitions)) {
+			offsets = append(offsets, kafka.Committed{Topic: name, Partition: p})
+		}
+	}
+	if err := client.FetchOffsets(ctx, w.group, offsets); err != nil {
+		return "", err
+	}
+	offsets = slices.DeleteFunc(offsets, func(c kafka.Committed) bool { return c.Err == nil && c.Offset >= 0 })
+	if len(offsets) == 0 {
+		return "", nil
+	}
+	state, err := admin.State(ctx, w.group)
+	if _, missing := errors.AsType[*marshal.NotFoundError](err); err != nil && !missing {
+		return "", err
+	}
+	recorded := map[string]bool{}
+	for i := range state.Keys {
+		first, next := partitions(&state.Keys[i].KeyState)
+		for n, offset := range next {
+			recorded[keyName(state.Keys[i].Topic, first+int32(n))] = offset >= 0
+		}
+	}
+	for _, c := range offsets {
+		if name := keyName(c.Topic, c.Partition); !recorded[name] {
+			return name, c.Err
+		}
+	}
+	return "", nil
+}
+
+// checkOutputTopic warns if the output topic is missing. Run does that for the dead-letter topic.
+func (w *forwardWorker) checkOutputTopic(ctx context.Context) {
+	limited, cancel := context.WithTimeout(ctx, *w.tool.timeout)
+	defer cancel()
+	if err := w.findOutputTopic(limited); err != nil && ctx.Err() == nil {
+		w.log.Warnf("output topic %s is not available, so replies will block their keys: %v", w.service.OutputTopic, err)
+	}
+}
+
+// findOutputTopic returns an error if the output topic is missing or not visible.
+func (w *forwardWorker) findOutputTopic(ctx context.Context) error {
+	name := w.service.OutputTopic
+	client, err := w.tool.client(ctx)
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	switch err = client.NewWriter().Check(ctx, name); {
+	case errors.Is(err, kafka.ErrUnknownTopic):
+		err = errors.New("it is missing: create it or correct -output-topic")
+	case kafka.Unauthorized(err):
+		err = fmt.Errorf("it is missing or forbidden (%w)", err)
+	default:
+		return err
+	}
+	names, _ := client.TopicNames(ctx) // only for the hint
+	names = slices.DeleteFunc(names, func(other string) bool {
+		return other == *w.tool.topic || other == w.runOptions.DeadLetterTopic || slices.Contains(w.topics, other)
+	})
+	return fmt.Errorf("%w%s", err, suggest.Hint(name, names))
+}

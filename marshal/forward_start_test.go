@@ -1,0 +1,136 @@
+package main
+
+import (
+	"encoding/json"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/IBM/sarama"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/testutil"
+)
+
+func writeTemp(t *testing.T, text string) string {
+	path := filepath.Join(t.TempDir(), "file")
+	require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
+	return path
+}
+
+func TestForwardStartSpellings(t *testing.T) {
+	for value, want := range map[string]marshal.StartOffset{"EARLIEST": marshal.StartEarliest, "Latest": marshal.StartLatest} {
+		s, _, err := parseForwardWith(forwardFlags + "-start " + value)
+		require.NoError(t, err)
+		assert.Equal(t, want, s.consumerOptions.StartOffset)
+	}
+	for value, ambiguous := range map[string]bool{"0": true, "+0": true, "-0": true, "00": true, "0.0": true, `"0"`: true, "0s": false, "now": false} {
+		s, _, err := parseForwardWith(forwardFlags, "MARSHAL_START="+value)
+		require.NoError(t, err)
+		assert.Equal(t, ambiguous, s.startsAtZero, value)
+		assert.Equal(t, ambiguous, s.consumerOptions.StartOffset == marshal.StartEarliest, value)
+	}
+}
+
+func TestForwardRefusesStartZeroUntilEveryPartitionHasAnOffset(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t)
+	client, err := kafka.Dial(within(t), "test", f.Addrs(), nil)
+	require.NoError(t, err)
+	defer client.Close()
+	for p := range int32(6) {
+		code, _, errs := f.command("forward", "-group", "orders", "-topic", "orders", "-url", "http://localhost:1", "-start", "0")
+		require.Equal(t, 2, code, errs)
+		assert.Contains(t, errs, "write earliest to read the backlog, or 0s to skip it. Group orders has no committed offset for "+keyName("orders", p))
+		require.NoError(t, client.CommitOffsets(within(t), "orders", []kafka.Committed{{Topic: "orders", Partition: p, Offset: 15}}))
+	}
+	var posted atomic.Int32
+	w := f.forward(func(http.ResponseWriter, *http.Request) { posted.Add(1) }, "-start", "0")
+	f.waits("the messages after the committed offsets", func() bool { return posted.Load() == 30 })
+	assert.Zero(t, w.stop())
+	assert.Contains(t, w.log(), `level=warning msg="-start 0 is ambiguous`)
+}
+
+func TestForwardLogsItsSettingsAndWarnings(t *testing.T) {
+	t.Setenv("MARSHAL_DEAD_LETTER_TOPICS", "secret")
+	t.Setenv("MARSHAL_ID", `"pod-1"`)
+	f := newFleet(t, testutil.WithTopic("invoices", 1))
+	headers := writeTemp(t, "Authorization: Bearer secret\n")
+	w := f.forward(func(http.ResponseWriter, *http.Request) {},
+		"-o", "json", "-lease", "20s", "-rate", "60000/min", "-output-topic", "invoice", "-exactly-once", "-header-file", headers)
+	f.waits("the warning", func() bool {
+		return strings.Contains(w.log(), `output topic invoice is not available, so replies will block their keys: `+
+			`it is missing: create it or correct -output-topic; did you mean \"invoices\"?`)
+	})
+	_, state, _ := f.command("state", "-group", "orders")
+	assert.Regexp(t, `"pod-1" .* 20s `, state)
+	require.Zero(t, w.stop())
+
+	assert.Contains(t, w.log(), "MARSHAL_DEAD_LETTER_TOPICS sets no flag; did you mean MARSHAL_DEAD_LETTER_TOPIC?")
+	assert.Contains(t, w.log(), "MARSHAL_ID is in quotes")
+	assert.NotContains(t, w.log(), "secret")
+	var settings map[string]json.RawMessage
+	for line := range strings.Lines(w.log()) {
+		require.True(t, json.Valid([]byte(line)), line)
+		if strings.Contains(line, "forwarding messages") {
+			require.NoError(t, json.Unmarshal([]byte(line), &settings))
+		}
+	}
+	for name, want := range map[string]string{
+		"group": `"orders"`, "topics": `"orders"`, "brokers": `"` + f.Addrs()[0] + `"`, "security": `"none"`, "start": `"earliest"`, "order": `"key"`,
+		"lease": `"20s"`, "rate": "1000", "concurrency": "256", "output_topic": `"invoice"`, "exactly_once": "true", "read_committed": "true",
+	} {
+		assert.Equal(t, want, string(settings[name]), name)
+	}
+}
+
+func TestForwardChoosesTheIsolationLevel(t *testing.T) {
+	const once = "-exactly-once -output-topic out "
+	config := "-config " + writeTemp(t, "isolation.level=read_committed\n") + " "
+	for args, committed := range map[string]bool{
+		"": false, "-read-committed": true, once: true, config: true, config + "-read-committed=false": false,
+	} {
+		s, tool, err := parseForwardWith(forwardFlags + args)
+		require.NoError(t, err, args)
+		assert.Equal(t, committed, s.consumerOptions.IsolationLevel == sarama.ReadCommitted, args)
+		assert.Equal(t, marshal.LeaseTTL, s.lease)
+		if tool.sarama != nil {
+			assert.Equal(t, committed, kafka.FileReadsCommitted(tool.sarama), args)
+		}
+	}
+	_, _, err := parseForwardWith(forwardFlags + once + "-read-committed=false")
+	assert.ErrorContains(t, err, "cannot be combined")
+}
+
+func TestForwardWithReadCommittedPostsNoAbortedRecord(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t)
+	producer, err := kgo.NewClient(kgo.SeedBrokers(f.Addrs()...), kgo.TransactionalID("producer"), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	require.NoError(t, err)
+	defer producer.Close()
+	for _, end := range []kgo.TransactionEndTry{kgo.TryAbort, kgo.TryCommit} {
+		require.NoError(t, producer.BeginTransaction())
+		require.NoError(t, producer.ProduceSync(within(t), &kgo.Record{Topic: "orders", Key: []byte("transaction")}).FirstErr())
+		require.NoError(t, producer.EndTransaction(within(t), end))
+	}
+	offsets := make(chan string, 2)
+	f.forward(func(_ http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("Marshal-Key") == "transaction" {
+			offsets <- r.Header.Get("Marshal-Offset")
+		}
+	}, "-read-committed")
+	select {
+	case first := <-offsets:
+		assert.Equal(t, "22", first, "20 was aborted, and 21 is its marker")
+	case <-time.After(patience):
+		t.Fatal("the committed record was not posted")
+	}
+}

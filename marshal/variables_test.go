@@ -1,0 +1,44 @@
+package main
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+)
+
+func TestUnknownVariablesNameTheNearest(t *testing.T) {
+	flags := flagsOf(t, "forward").flagNames()
+	warnings := func(entry string) []string {
+		return unknownVariables([]string{"PATH=/bin", entry}, func(name string) string {
+			value, _ := strings.CutPrefix(entry, name+"=")
+			return value
+		}, flags)
+	}
+	for name, nearest := range map[string]string{
+		"MARSHAL_OUTPUT_TOPICS": "MARSHAL_OUTPUT_TOPIC", "MARSHAL_BROKER": "MARSHAL_BROKERS", "MARSHAL_BOOTSTRAP_SERVERS": "MARSHAL_BROKERS",
+		"MARSHAL_DLQ_TOPIC": "MARSHAL_DEAD_LETTER_TOPIC", "MARSHAL_DEADLETTER_TOPIC": "MARSHAL_DEAD_LETTER_TOPIC", "MARSHAL_GROUP_ID": "MARSHAL_GROUP",
+		"marshal_group": "MARSHAL_GROUP", "MARSHAL_GROUP ": "MARSHAL_GROUP", "MARSHAL_PORT": "MARSHAL_LISTEN", "MARSHAL_CLIENT_ID": "MARSHAL_ID",
+	} {
+		assert.Equal(t, []string{name + " sets no flag; did you mean " + nearest + "?"}, warnings(name+"=secret"))
+	}
+	for _, entry := range []string{
+		"MARSHAL_GROUP=billing", "MARSHAL_TOPICS=", "MARSHALL=1",
+		"MARSHAL_SERVICE_HOST=10.0.0.1", "MARSHAL_SERVICE_PORT=80", "MARSHAL_UI_SERVICE_PORT_HTTP_ALT=80", "MARSHAL_PORT=tcp://10.0.0.1:80",
+		"MARSHAL_FORWARD_PORT_80_TCP=tcp://10.0.0.1:80", "MARSHAL_PORT_80_TCP_PROTO=tcp", "MARSHAL_PORT_53_UDP_PORT=53", "MARSHAL_PORT_80_TCP_ADDR=10.0.0.1",
+	} {
+		assert.Empty(t, warnings(entry), entry)
+	}
+}
+
+func TestOtherCommandsWarnOfVariablesWithoutEffect(t *testing.T) {
+	t.Setenv("MARSHAL_BROKERS", "")
+	t.Setenv("MARSHAL_BROKER", "localhost:1")
+	t.Setenv("MARSHAL_LOG_TOPIC", "coordination")
+	t.Setenv("MARSHAL_URL", "http://localhost")
+	code, _, errs := runs("groups")
+	assert.Equal(t, 2, code)
+	assert.Contains(t, errs, "MARSHAL_BROKER sets no flag; did you mean MARSHAL_BROKERS?")
+	assert.Contains(t, errs, "only marshal forward reads MARSHAL_LOG_TOPIC; pass -log-topic")
+	assert.NotContains(t, errs, "MARSHAL_URL")
+}

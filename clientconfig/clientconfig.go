@@ -30,6 +30,13 @@
 // sasl.password, a backslash is literal except before = and :.
 //
 // ${...} is text, unless config.providers declares that file, directory or environment provider.
+//
+// Quotes around a value are removed, and so is a comment after it, with a warning. Credentials are
+// the exception: they are used as typed, with a warning if they are in quotes or seem to hold a
+// comment or a variable. A path is also used as typed if that file exists. Connecting logs these
+// warnings, which give the line number and never the value.
+//
+// Commas, semicolons or spaces separate the brokers. An address can have a scheme, such as kafka://.
 package clientconfig
 
 import (
@@ -38,6 +45,7 @@ import (
 	"context"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/IBM/sarama"
@@ -105,7 +113,7 @@ func Parse(data []byte) (*Config, error) { return parse("", data) }
 
 // parse reads the contents of the file at path, which is empty if there is no file.
 func parse(path string, data []byte) (*Config, error) {
-	all, err := parseProperties(data)
+	all, err := readProperties(data)
 	if err != nil {
 		return nil, err
 	}
@@ -113,16 +121,33 @@ func parse(path string, data []byte) (*Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	protocol, err := securityProtocol(s["security.protocol"], all)
+	doubts := slices.Concat(valueWarnings(s), nameWarnings(all))
+	c, file, err := configure(path, s, all)
+	if err != nil && len(doubts) > 0 { // one of them may be the cause, as for a store's password
+		err = fmt.Errorf("%w (%s)", err, strings.Join(doubts, "; "))
+	}
 	if err != nil {
 		return nil, err
 	}
-	file := kafka.FileSettings{Warnings: append(consumerWarnings(all), producerWarnings(all)...)}
+	for _, text := range slices.Concat(tidyWarnings(all), doubts) {
+		file.Typos = append(file.Typos, "in the properties file, "+text)
+	}
 	contents := bytes.Clone(data)
 	file.Contents = func() []byte { return contents }
+	c.Sarama = file.AttachTo(c.Sarama)
+	return c, nil
+}
+
+// configure applies s, which holds those of all the properties that Marshal honours.
+func configure(path string, s settings, all []property) (*Config, *kafka.FileSettings, error) {
+	protocol, err := securityProtocol(s["security.protocol"], all)
+	if err != nil {
+		return nil, nil, err
+	}
+	file := &kafka.FileSettings{Warnings: append(consumerWarnings(all), producerWarnings(all)...)}
 	warn := func(text string) { file.Warnings = append(file.Warnings, text) }
 	if file.ReadCommitted, err = readsCommitted(s); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	c := sarama.NewConfig()
 	if file.ReadCommitted {
@@ -140,9 +165,9 @@ func parse(path string, data []byte) (*Config, error) {
 		err = configureSASL(s, c, warn)
 	}
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	return &Config{Brokers: brokers, Sarama: file.AttachTo(c)}, nil
+	return &Config{Brokers: brokers, Sarama: c}, file, nil
 }
 
 // SCRAMSHA256 returns a SCRAM-SHA-256 client. If you build a sarama configuration in code, assign
@@ -173,32 +198,11 @@ func securityProtocol(set property, all []property) (string, error) {
 			return "", fmt.Errorf(unset, p.line, known, "SSL or SASL_SSL")
 		case strings.HasPrefix(name, "sasl."):
 			return "", fmt.Errorf(unset, p.line, known, "SASL_SSL or SASL_PLAINTEXT")
-		case intendsSecurity.MatchString(name + "=" + p.value):
+		case intendsSecurity.MatchString(name + "=" + p.value), p.dropped != "" && intendsSecurity.MatchString(p.source):
 			return "", fmt.Errorf("line %d does not set security.protocol, so the connection would be in plain text; write security.protocol=VALUE on a line of its own", p.line)
 		case p.bare:
 			return "", fmt.Errorf("line %d: expected name=value", p.line)
 		}
 	}
 	return "PLAINTEXT", nil
-}
-
-// brokerList splits a list of [protocol://]host[:port].
-func brokerList(p property, protocol string) ([]string, error) {
-	if strings.ContainsAny(p.value, "=@") { // credentials or another property, which errors would show
-		return nil, p.errorf("expected host:port,host:port")
-	}
-	var brokers []string
-	for _, addr := range p.list() {
-		if scheme, rest, ok := strings.Cut(addr, "://"); ok {
-			scheme, addr = strings.ToUpper(scheme), rest
-			if (strings.HasSuffix(scheme, "SSL") || scheme == "TLS" || scheme == "HTTPS") && !strings.HasSuffix(protocol, "SSL") {
-				return nil, p.errorf("an address asks for TLS, but security.protocol is %s", protocol)
-			}
-		}
-		if !strings.Contains(addr, ":") || strings.HasSuffix(addr, "]") {
-			addr += ":9092"
-		}
-		brokers = append(brokers, addr)
-	}
-	return brokers, nil
 }

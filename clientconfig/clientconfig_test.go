@@ -127,7 +127,8 @@ func TestNeverPlaintextByMistake(t *testing.T) {
 		"sasl.password: hunter2==":                        "sasl.password is set but security.protocol is not",
 		"ssl.ca.location=x":                               "set security.protocol=SSL or SASL_SSL",
 		"bootstrap.servers=SASL_SSL://a:1":                "asks for TLS",
-		"security.protocol=SSL # hunter2":                 "without quotes or a comment",
+		"client.id=x ; " + ssl:                            "plain text",
+		"security.protocol= # hunter2":                    "without quotes or a comment",
 		"hunter2":                                         "line 1: expected name=value",
 		utf16Text(binary.LittleEndian, "\ufeff# a") + ssl: "not a text file",
 	} {

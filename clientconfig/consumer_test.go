@@ -64,7 +64,7 @@ func TestIsolationLevelApplies(t *testing.T) {
 		assert.False(t, logs.Has("warning", "ignoring"), logs.Lines())
 	}
 	assertRefused(t, "isolation.level=read-committed", "line 1: isolation.level: use read_committed or read_uncommitted")
-	assertRefused(t, "isolation.level=read_committed # hunter2", "without quotes or a comment")
+	assertRefused(t, `isolation.level="read_committed hunter2`, "without quotes or a comment")
 }
 
 func TestIgnoredConsumerPropertiesAreNamedInOneWarning(t *testing.T) {

@@ -2,6 +2,7 @@ package clientconfig
 
 import (
 	"errors"
+	"fmt"
 	"regexp"
 	"strconv"
 	"strings"
@@ -16,7 +17,7 @@ const (
 var (
 	jaasModule = regexp.MustCompile(`^` + jaasGap + `[\w$]+(?:\.[\w$]+)*\b` + jaasGap + `\b(?i:required|requisite|sufficient|optional)\b`)
 	jaasOption = regexp.MustCompile(`^,?` + jaasGap + jaasToken + jaasGap + `=` + jaasGap + jaasToken)
-	jaasEnd    = regexp.MustCompile(`^` + jaasGap + `(?:;` + jaasGap + `[^=]*)?$`)
+	jaasEnd    = regexp.MustCompile(`^` + jaasGap + `(?:;` + jaasGap + `(?:#.*|[^=]*))?$`)
 	jaasEscape = regexp.MustCompile(`\\([0-3][0-7]{2}|[0-7]{1,2}|.)`)
 
 	looseOption  = regexp.MustCompile(`([\w.]+)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|(true|false))(?:[\s,;']|$)`)
@@ -33,6 +34,9 @@ func jaasOptions(p property) (settings, error) {
 		if loose := looseJAAS(p.literal); len(loose) > 0 {
 			values, err = loose, nil
 		}
+	}
+	if err != nil && strings.ContainsAny(p.value, "“”‘’„") {
+		err = fmt.Errorf("%w, which must be straight and not curly", err)
 	}
 	if err != nil {
 		return nil, p.errorf("%w", err)

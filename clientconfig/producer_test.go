@@ -42,7 +42,7 @@ func TestCompression(t *testing.T) {
 		"compression.type=zstd\ncompression.level=12":                          {sarama.CompressionZSTD, 12, ""},
 
 		"compression.type=brotli\ncompression.level=x":     {sarama.CompressionNone, standard, "line 1: compression.type: use none, gzip"},
-		"compression.codec=zstd # hunter2":                 {sarama.CompressionNone, standard, "without quotes or a comment"},
+		"compression.codec='zstd hunter2":                  {sarama.CompressionNone, standard, "without quotes or a comment"},
 		env + "compression.type=${env:NO_SUCH_VARIABLE}":   {sarama.CompressionNone, standard, "is not set"},
 		"producer.compression.type=zstd":                   {sarama.CompressionNone, standard, "without a prefix"},
 		"compression.type=gzip\ncompression.gzip.level=10": {sarama.CompressionGZIP, standard, "line 2: compression.gzip.level: use a number from 0 to 9"},

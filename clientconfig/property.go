@@ -18,10 +18,12 @@ type property struct {
 	name    string
 	value   string
 	literal string // the value as kcat reads it, with its backslashes
+	source  string // the name and value as typed, with "\n" where a line is continued
 	line    int
-	bare    bool // the line has only a name
-	notJava bool // Java rejects the line, as it does C:\users
-	hidden  bool // the value includes other lines or files, so it may hold a secret
+	dropped string // what tidy removed and the user should know of, such as "a comment"
+	bare    bool   // the line has only a name
+	notJava bool   // Java rejects the line, as it does C:\users
+	hidden  bool   // the value includes other lines or files, so it may hold a secret
 }
 
 func (p property) errorf(format string, args ...any) error {

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"github.com/kafka-marshal/marshal/internal/suggest"
+	"github.com/kafka-marshal/marshal/internal/typed"
 )
 
 // A kind says how a property is treated.
@@ -66,7 +67,7 @@ func indexNames(lists map[kind]string) map[string]kind {
 var aliases = map[string]string{"metadata.broker.list": "bootstrap.servers", "sasl.mechanisms": "sasl.mechanism"}
 
 func canonicalName(name string) string {
-	name = strings.ToLower(strings.Join(strings.FieldsFunc(name, invisible), ""))
+	name = strings.ToLower(strings.Join(strings.FieldsFunc(name, typed.Invisible), ""))
 	return cmp.Or(aliases[name], name)
 }
 
@@ -126,7 +127,7 @@ func rereader(path string, all []property) func() (settings, error) {
 	last.Store(&all)
 	return func() (settings, error) {
 		if data, err := readRegularFile(path); err == nil {
-			current, err := parseProperties(data)
+			current, err := readProperties(data)
 			if err != nil {
 				return nil, err
 			}

@@ -1,29 +1,26 @@
 package clientconfig
 
 import (
-	"bytes"
-	"encoding/binary"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"regexp"
 	"strings"
-	"unicode"
-	"unicode/utf16"
 	"unicode/utf8"
 
 	"github.com/magiconair/properties"
+
+	"github.com/kafka-marshal/marshal/internal/typed"
 )
 
 const maxLines = 20000
 
 var (
-	lineEnds    = strings.NewReplacer("\r\n", "\n", "\r", "\n")
 	kcatEscapes = strings.NewReplacer(`\:`, ":", `\=`, "=") // the only ones that kcat removes
 
 	nameAndSeparator = regexp.MustCompile(`^((?:\\.|[^\s:=])*)\s*([:=]?)`)
 	assignment       = regexp.MustCompile(`^(?:\w+(?:\.\w+)+|acks|debug|retries)\s*[=:]`)
 	securityLine     = regexp.MustCompile(`(?i)^(security|ssl|sasl)\.[\w.]+(\s*=|:\s*[^\d\s]|\s+\w)`)
+	commandPrefix    = regexp.MustCompile(`^(?:export|set|-X)\s+(\w+(?:\.\w+)+=)`) // of a shell or kcat
 	surrogatePair    = regexp.MustCompile(`\\\\|\\u[dD][89abAB][[:xdigit:]]{2}\\u[dD][c-fC-F][[:xdigit:]]{2}`)
 )
 
@@ -33,16 +30,16 @@ func parseProperties(data []byte) ([]property, error) {
 	if len(data) > maxFileSize {
 		return nil, errTooLarge
 	}
-	text := lineEnds.Replace(decodeText(data))
-	if strings.Contains(text, "\x00") {
-		return nil, errors.New("not a text file in UTF-8, UTF-16 or Latin-1")
+	text, err := typed.FileText(data)
+	if err != nil {
+		return nil, err
 	}
 	lines := strings.SplitN(strings.TrimSuffix(text, "\n"), "\n", maxLines+1)
 	if len(lines) > maxLines {
 		return nil, fmt.Errorf("more than %d lines", maxLines)
 	}
 	for i, line := range lines {
-		lines[i] = strings.TrimLeftFunc(line, invisible)
+		lines[i] = strings.TrimLeftFunc(decodeLatin1(line), typed.Invisible)
 	}
 	var all []property
 	for i := 0; i < len(lines); {
@@ -50,13 +47,14 @@ func parseProperties(data []byte) ([]property, error) {
 			i++
 			continue
 		}
-		line, next, err := joinLines(lines, i)
+		lines[i] = commandPrefix.ReplaceAllString(lines[i], "$1")
+		parts, next, err := continuedLines(lines, i)
 		if err != nil {
 			return nil, err
 		}
-		if line != "" {
+		if line := strings.Join(parts, ""); line != "" {
 			p := parseLine(line)
-			p.line, p.hidden = i+1, next > i+1
+			p.line, p.hidden, p.source = i+1, next > i+1, strings.Join(parts, "\n")
 			all = append(all, p)
 		}
 		i = next
@@ -66,37 +64,25 @@ func parseProperties(data []byte) ([]property, error) {
 
 // decodeText decodes UTF-16, UTF-8 or, failing that, Latin-1.
 func decodeText(data []byte) string {
-	var order binary.ByteOrder
-	switch {
-	case len(data) < 2 || len(data)%2 != 0:
-	case data[0] == 0xff && data[1] == 0xfe, data[1] == 0:
-		order = binary.LittleEndian
-	case data[0] == 0xfe && data[1] == 0xff, data[0] == 0:
-		order = binary.BigEndian
-	}
-	// UTF-16 to which a script has appended ASCII keeps its zero bytes, and is refused.
-	if order != nil && !bytes.Contains(bytes.ToLower(data), []byte("security")) {
-		units := make([]uint16, len(data)/2)
-		for i := range units {
-			units[i] = order.Uint16(data[2*i:])
-		}
-		return string(utf16.Decode(units))
-	}
 	var text strings.Builder
-	for line := range bytes.Lines(bytes.TrimPrefix(data, []byte("\ufeff"))) {
-		if utf8.Valid(line) { // by line, so that a Latin-1 comment does not change a UTF-8 password
-			text.Write(line)
-			continue
-		}
-		for _, b := range line {
-			text.WriteRune(rune(b))
-		}
+	for line := range strings.Lines(typed.Decode(data)) {
+		text.WriteString(decodeLatin1(line))
 	}
 	return text.String()
 }
 
-// invisible reports whether r is a space, a byte order mark or the like.
-func invisible(r rune) bool { return unicode.IsSpace(r) || unicode.Is(unicode.Cf, r) }
+// decodeLatin1 converts a line that is not UTF-8. It takes one line, so that a Latin-1 comment does
+// not change a UTF-8 password.
+func decodeLatin1(line string) string {
+	if utf8.ValidString(line) {
+		return line
+	}
+	runes := make([]rune, len(line))
+	for i := range runes {
+		runes[i] = rune(line[i])
+	}
+	return string(runes)
+}
 
 func blankOrComment(line string) bool { return line == "" || line[0] == '#' || line[0] == '!' }
 
@@ -105,10 +91,11 @@ func standsAlone(line string) bool {
 	return blankOrComment(line) || assignment.MatchString(line) || kinds[canonicalName(parseLine(line).name)] != unknown
 }
 
-// joinLines returns the logical line that starts at lines[i], and the index of the line after it.
-func joinLines(lines []string, i int) (string, int, error) {
+// continuedLines returns the parts of the logical line that starts at lines[i], and the index of the
+// line after it.
+func continuedLines(lines []string, i int) ([]string, int, error) {
 	name := canonicalName(nameAndSeparator.FindStringSubmatch(lines[i])[1])
-	var joined strings.Builder
+	var parts []string
 	for ; ; i++ {
 		line, next := strings.TrimRight(lines[i], " \t\f"), ""
 		if i+1 < len(lines) {
@@ -119,14 +106,14 @@ func joinLines(lines []string, i int) (string, int, error) {
 		// kcat has no continuations, and in Java a space after the backslash cancels one.
 		doubtful := kinds[name] == librdkafka || kinds[name] == shared || line != lines[i] && !jaas
 		if !continued || doubtful && standsAlone(next) {
-			return joined.String() + lines[i], i + 1, nil
+			return append(parts, lines[i]), i + 1, nil
 		}
 		if m := securityLine.FindStringSubmatch(next); m != nil && (!jaas || !strings.EqualFold(m[1], "ssl")) {
-			return "", 0, fmt.Errorf("line %d ends in a backslash, which hides the security setting on line %d; remove or double it", i+1, i+2)
+			return nil, 0, fmt.Errorf("line %d ends in a backslash, which hides the security setting on line %d; remove or double it", i+1, i+2)
 		}
-		joined.WriteString(line[:len(line)-1])
+		parts = append(parts, line[:len(line)-1])
 		if next == "" {
-			return joined.String(), i + 1, nil
+			return parts, i + 1, nil
 		}
 	}
 }

@@ -6,16 +6,16 @@ import (
 	"io"
 	"net/http"
 	"os"
-	"regexp"
 	"slices"
 	"strings"
 	"sync/atomic"
-	"unicode"
+
+	"github.com/kafka-marshal/marshal/internal/typed"
 )
 
 const maxHeaderFile = 64 << 10
 
-// HeaderFile holds the headers of -header-file. Its errors never quote the file.
+// HeaderFile holds the headers of -header-file. Its errors and warnings never quote the file.
 type HeaderFile struct {
 	path    string
 	headers atomic.Pointer[fileHeaders]
@@ -47,11 +47,11 @@ func (f *HeaderFile) Reload() (changed bool, err error) {
 		return false, err
 	}
 	defer file.Close()
-	text, err := io.ReadAll(io.LimitReader(file, maxHeaderFile+1))
+	data, err := io.ReadAll(io.LimitReader(file, maxHeaderFile+1))
 	if err != nil {
 		return false, err
 	}
-	headers, err := parseHeaders(string(text))
+	headers, err := parseHeaders(data)
 	if err != nil {
 		return false, fmt.Errorf("%s: %w", f.path, err)
 	}
@@ -69,38 +69,31 @@ func (f *HeaderFile) current() *fileHeaders {
 	return f.headers.Load()
 }
 
-var (
-	headerName = regexp.MustCompile("^[\\w!#$%&'*+.^`|~-]+$")
-	// ownHeader matches the headers that describe the message or the connection.
-	ownHeader = regexp.MustCompile(`(?i)^(marshal-.*|ce-.*|traceparent|tracestate|content-(type|length)|transfer-encoding|host|connection)$`)
-)
-
-func parseHeaders(text string) (*fileHeaders, error) {
-	switch {
-	case len(text) > maxHeaderFile:
+func parseHeaders(data []byte) (*fileHeaders, error) {
+	if len(data) > maxHeaderFile {
 		return nil, fmt.Errorf("the file is larger than %d KiB", maxHeaderFile>>10)
-	case strings.Contains(text, "\x00"):
-		return nil, errors.New("the file is not UTF-8 text")
+	}
+	text, err := typed.FileText(data)
+	if err != nil {
+		return nil, err
 	}
 	parsed := &fileHeaders{text: text, header: http.Header{}}
-	lines := strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(strings.TrimPrefix(text, "\ufeff"))
-	for i, line := range strings.Split(lines, "\n") {
-		if line = strings.TrimSpace(line); line == "" || strings.HasPrefix(line, "#") {
+	for i, line := range strings.Split(text, "\n") {
+		if line = typed.Trim(line); line == "" || strings.HasPrefix(line, "#") {
 			continue
 		}
-		name, value, _ := strings.Cut(line, ":")
-		name, value = strings.TrimSpace(name), strings.TrimSpace(value)
-		switch {
-		case !headerName.MatchString(name) || value == "":
-			return nil, fmt.Errorf(`line %d is not of the form "Name: value"`, i+1)
-		case strings.ContainsFunc(value, func(r rune) bool { return r != '\t' && unicode.IsControl(r) }):
-			return nil, fmt.Errorf("line %d has a control character", i+1)
-		case ownHeader.MatchString(name):
-			return nil, fmt.Errorf("line %d has a header that marshal forward sets itself", i+1)
+		h, err := parseHeaderLine(line)
+		if err != nil {
+			return nil, fmt.Errorf("line %d %w", i+1, err)
 		}
-		parsed.header.Add(name, value)
-		parsed.secrets = append(parsed.secrets, value)
-		parsed.secrets = slices.AppendSeq(parsed.secrets, strings.FieldsFuncSeq(value, func(r rune) bool { return strings.ContainsRune(" \t;,=\"", r) }))
+		for _, warning := range h.warnings(parsed.header) {
+			parsed.warnings = append(parsed.warnings, fmt.Sprintf("line %d: %s", i+1, warning))
+		}
+		parsed.header.Add(h.name, h.value)
+		parsed.secrets = append(parsed.secrets, h.value)
+		parsed.secrets = slices.AppendSeq(parsed.secrets, strings.FieldsFuncSeq(h.value, func(r rune) bool {
+			return typed.Invisible(r) || strings.ContainsRune(";,="+typed.QuotationMarks, r)
+		}))
 	}
 	if len(parsed.header) == 0 { // as while the file is being rewritten
 		return nil, errors.New("the file has no headers")

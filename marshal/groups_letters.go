@@ -79,7 +79,7 @@ func (t *tool) noteLetters(summaries []groupSummary) {
 		first := incomplete[0]
 		reason := first.DeadLetters.Error
 		if reason == "" {
-			reason = "counting ran out of time; to count them all: " + first.DeadLetters.Command
+			reason = "counting ran out of time. A longer -timeout allows up to 2s for each group, and this has no limit: " + first.DeadLetters.Command
 		}
 		t.notef("the dead letters of %s were not counted in full; for %s, %s", count(len(incomplete), "group"), printable(first.Group), reason)
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
@@ -72,6 +73,7 @@ func TestTheListCountsDeadLetters(t *testing.T) {
 		src.letters["g1"], src.letters["g2"] = letterCount{waiting: 500}, letterCount{err: errors.New("not authorized")}
 		h := newHandler(src)
 		counts := listed(t, h)
+		require.NotContains(t, counts, (*lettersView)(nil))
 		assert.False(t, counts[0].HasTopic)
 		assert.Equal(t, 500, counts[1].Count)
 		assert.False(t, counts[1].AtLeast)

@@ -23,7 +23,7 @@ func (t *tool) addresses() []string {
 
 // checkBrokers returns a usage error unless the command can connect as -brokers asks.
 func (t *tool) checkBrokers() error {
-	if strings.Contains(*t.brokers, "@") {
+	if mayHoldCredentials(*t.brokers) {
 		return usagef("-brokers: use host:port, and put credentials in the -config file")
 	}
 	for _, addr := range typed.Split(*t.brokers) {
@@ -36,6 +36,9 @@ func (t *tool) checkBrokers() error {
 	}
 	return checkAddresses(t.addresses())
 }
+
+// mayHoldCredentials reports whether text has the user or the query of a URL.
+func mayHoldCredentials(text string) bool { return strings.ContainsAny(text, "@?") }
 
 var hostName = regexp.MustCompile(`^[\w.-]*[A-Za-z.][\w.-]*$`)
 

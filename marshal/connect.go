@@ -138,13 +138,17 @@ func (t *tool) keepExactGroup(ctx context.Context, admin *marshal.Admin) error {
 	if !trimmed {
 		return nil
 	}
-	delete(t.flags.untrimmed, "group")
 	_, err := admin.State(ctx, exact)
 	if _, missing := errors.AsType[*marshal.NotFoundError](err); missing {
 		return nil
 	} else if err != nil {
 		return &unreadableError{adminError(err)}
 	}
+	return t.useExactGroup(exact)
+}
+
+func (t *tool) useExactGroup(exact string) error {
+	delete(t.flags.untrimmed, "group")
 	t.notef("a group is named %q, with that white space, so it is used instead of %q", exact, typed.Trim(exact))
 	return t.flags.Set("group", exact)
 }

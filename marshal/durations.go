@@ -61,7 +61,10 @@ func parseDurationFlag(name, value string) (time.Duration, error) {
 	if d, ok := parseDuration(value); ok {
 		return d, nil
 	}
-	const advice = "use a duration such as 90s, 24h, 7d or PT30M"
+	advice := "use a duration such as 90s, 24h, 7d or PT30M"
+	if name == "lease" { // all of those are too long
+		advice = "use a duration such as 20s"
+	}
 	if err := ambiguousDuration(value); err != nil {
 		return 0, fmt.Errorf("%s. This value is ambiguous: %w", advice, err)
 	}

@@ -79,8 +79,11 @@ var synonyms = map[string]string{
 
 // unknownFlag returns the error for a flag that f does not have.
 func unknownFlag(f *flagSet, name string) error {
+	name, _, hasSpace := strings.Cut(name, " ") // the rest may be a secret
 	nearest := suggest.Nearest(name, f.flagNames())
 	switch {
+	case hasSpace && f.Lookup(canonicalName(f, name)) != nil:
+		return usagef("-%s and its value are in one argument; pass them as two, or write -%[1]s=value", name)
 	case f.Lookup(synonyms[name]) != nil:
 		return usagef("unknown flag -%s; did you mean -%s?", name, synonyms[name])
 	case len(nearest) > 0 && suggest.Distance(name, nearest[0]) <= len(name)/3:
@@ -200,6 +203,8 @@ func setArgument(f *flagSet, name, value string) error {
 		return err
 	case name != "":
 		return setFlag(f, name, value)
+	case strings.Contains(value, "://") && mayHoldCredentials(value):
+		return usagef("unexpected argument: a URL must follow a flag")
 	case takesPlaces(f):
 		return usagef("unexpected argument %q: this command takes flags, and a partition as in orders/3", value)
 	}

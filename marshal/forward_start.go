@@ -75,10 +75,57 @@ func describeStart(start marshal.StartOffset) string {
 func (w *forwardWorker) checkGroup(ctx context.Context, admin *marshal.Admin) error {
 	ctx, cancel := context.WithTimeout(ctx, *w.tool.timeout)
 	defer cancel()
-	if err := w.tool.keepExactGroup(ctx, admin); err != nil || !w.startsAtZero {
+	if err := w.keepExactGroup(ctx, admin); err != nil || !w.startsAtZero {
 		return err
 	}
 	return w.checkAmbiguousStart(ctx, admin)
+}
+
+// keepExactGroup is like that of tool, and also finds a group that only Kafka remembers. Under
+// another name, the forwarder would read everything again.
+func (w *forwardWorker) keepExactGroup(ctx context.Context, admin *marshal.Admin) error {
+	exact, trimmed := w.tool.flags.untrimmed["group"]
+	if !trimmed {
+		return nil
+	}
+	offsets, _, err := w.kafkaOffsets(ctx, exact)
+	switch {
+	case err != nil && !kafka.Unauthorized(err): // an ACL for the clean name need not cover the other
+		return &unreadableError{err}
+	case slices.ContainsFunc(offsets, hasOffset):
+		return w.tool.useExactGroup(exact)
+	}
+	return w.tool.keepExactGroup(ctx, admin)
+}
+
+func hasOffset(c kafka.Committed) bool { return c.Err == nil && c.Offset >= 0 }
+
+// kafkaOffsets returns what Kafka has stored for a group, for each partition of -topic. missing names
+// one of the topics that do not exist, if any.
+func (w *forwardWorker) kafkaOffsets(ctx context.Context, group string) (offsets []kafka.Committed, missing string, err error) {
+	client, err := w.tool.client(ctx)
+	if err != nil {
+		return nil, "", err
+	}
+	defer client.Close()
+	topics, err := client.Topics(ctx, w.topics...)
+	if err != nil {
+		return nil, "", err
+	}
+	for _, name := range w.topics {
+		if err := topics[name].Err; errors.Is(err, kafka.ErrUnknownTopic) {
+			missing = name
+		} else if err != nil {
+			return nil, "", err
+		}
+		for p := range int32(len(topics[name].Partitions)) {
+			offsets = append(offsets, kafka.Committed{Topic: name, Partition: p})
+		}
+	}
+	if len(offsets) > 0 {
+		err = client.FetchOffsets(ctx, group, offsets)
+	}
+	return offsets, missing, err
 }
 
 const ambiguousStart = "-start 0 is ambiguous: write earliest to read the backlog, or 0s to skip it"
@@ -100,31 +147,14 @@ func (w *forwardWorker) checkAmbiguousStart(ctx context.Context, admin *marshal.
 // withoutOffset names a partition for which the group has no offset in Kafka or in the coordination
 // topic, or a topic that does not exist. It returns "" if there is neither.
 func (w *forwardWorker) withoutOffset(ctx context.Context, admin *marshal.Admin) (string, error) {
-	client, err := w.tool.client(ctx)
+	offsets, missingTopic, err := w.kafkaOffsets(ctx, w.group)
 	if err != nil {
 		return "", err
 	}
-	defer client.Close()
-	topics, err := client.Topics(ctx, w.topics...)
-	if err != nil {
-		return "", err
+	if missingTopic != "" {
+		return missingTopic + ", which does not exist", nil
 	}
-	var offsets []kafka.Committed
-	for _, name := range w.topics {
-		if err := topics[name].Err; errors.Is(err, kafka.ErrUnknownTopic) {
-			return name + ", which does not exist", nil
-		} else if err != nil {
-			return "", err
-		}
-		for p := range int32(len(topics[name].Partitions)) {
-			offsets = append(offsets, kafka.Committed{Topic: name, Partition: p})
-		}
-	}
-	if err := client.FetchOffsets(ctx, w.group, offsets); err != nil {
-		return "", err
-	}
-	offsets = slices.DeleteFunc(offsets, func(c kafka.Committed) bool { return c.Err == nil && c.Offset >= 0 })
-	if len(offsets) == 0 {
+	if offsets = slices.DeleteFunc(offsets, hasOffset); len(offsets) == 0 {
 		return "", nil
 	}
 	state, err := admin.State(ctx, w.group)

@@ -17,6 +17,7 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -59,6 +60,19 @@ func TestForwardRefusesStartZeroUntilEveryPartitionHasAnOffset(t *testing.T) {
 	assert.Contains(t, w.log(), `level=warning msg="-start 0 is ambiguous`)
 }
 
+func TestForwardKeepsAGroupThatHasWhiteSpaceInItsName(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t)
+	client, err := kafka.Dial(within(t), "test", f.Addrs(), nil)
+	require.NoError(t, err)
+	defer client.Close()
+	require.NoError(t, client.CommitOffsets(within(t), "old ", []kafka.Committed{{Topic: "orders", Offset: 15}}))
+	for typed, joined := range map[string]string{"old ": `group="old "`, "new\n": "group=new "} {
+		w := startForwarder(t, "-brokers", f.Addrs()[0], "-group", typed, "-topic", "orders", "-url", "http://"+testenv.RefusingAddr(t))
+		f.waits("it joins with "+joined, func() bool { return strings.Contains(w.log(), "event=MemberJoined "+joined) })
+	}
+}
+
 func TestForwardLogsItsSettingsAndWarnings(t *testing.T) {
 	t.Setenv("MARSHAL_DEAD_LETTER_TOPICS", "secret")
 	t.Setenv("MARSHAL_ID", `"pod-1"`)
@@ -75,7 +89,7 @@ func TestForwardLogsItsSettingsAndWarnings(t *testing.T) {
 	require.Zero(t, w.stop())
 
 	assert.Contains(t, w.log(), "MARSHAL_DEAD_LETTER_TOPICS sets no flag; did you mean MARSHAL_DEAD_LETTER_TOPIC?")
-	assert.Contains(t, w.log(), "MARSHAL_ID is in quotes")
+	assert.Contains(t, w.log(), "MARSHAL_ID has quotes")
 	assert.NotContains(t, w.log(), "secret")
 	var settings map[string]json.RawMessage
 	for line := range strings.Lines(w.log()) {

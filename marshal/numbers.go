@@ -7,7 +7,6 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
-	"unicode"
 )
 
 var (
@@ -49,7 +48,7 @@ func parseRate(value string) (float64, error) {
 	if groupedNumber.MatchString(number) {
 		number = withoutSeparators.Replace(number)
 	}
-	if !unicode.IsDigit(rune(period[0])) {
+	if !strings.ContainsAny(period[:1], ".0123456789") {
 		period = "1" + period
 	}
 	n, err := strconv.ParseFloat(number, 64)

@@ -1,10 +1,12 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"flag"
 	"fmt"
 	"os"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -81,27 +83,36 @@ func (k kind) clean(text string) (value string, warnings []string) {
 	rest, hasComment := typed.CutComment(value)
 	switch {
 	case !hasComment || k == urlKind || k == pathKind && !exists(rest):
+	case strings.Count(rest, `"`)%2 == 1: // the # is inside quotes
 	case k == nameKind:
 		warnings = append(warnings, "has a # and what follows it as part of the name; if that is a comment, remove it")
 	default:
 		value, warnings = rest, append(warnings, "ends in a comment, which is ignored")
 	}
 	switch inner, quoted := typed.Unquote(value); {
-	case !quoted || k == urlKind:
-	case k == nameKind:
-		warnings = append(warnings, fmt.Sprintf("is in quotes, which count as part of the name; remove them if you mean %s", printable(inner)))
-	default:
+	case k == nameKind && (quoted || strayQuote.MatchString(value)):
+		warnings = append(warnings, "has quotes, which count as part of the name; remove them unless you mean that")
+	case quoted && k != urlKind:
 		value = typed.Trim(inner)
 	}
-	switch reference := typed.Unexpanded(value); {
+	reference := typed.Unexpanded(value)
+	if k == nameKind && value != "$Default" { // the default group of Azure Event Hubs
+		reference = cmp.Or(reference, dollarWord.FindString(value))
+	}
+	switch {
 	case reference == "":
-	case k == urlKind || k == listKind && strings.Contains(value, "@"): // it could be part of a password
+	case k == urlKind || k == listKind && mayHoldCredentials(value): // it could be part of a password
 		warnings = append(warnings, "seems to contain a variable that was not expanded")
 	default:
 		warnings = append(warnings, fmt.Sprintf("contains %s, which looks like a variable that was not expanded", printable(reference)))
 	}
 	return value, warnings
 }
+
+var (
+	strayQuote = regexp.MustCompile(`^\\?["'“‘]|["”]$`)
+	dollarWord = regexp.MustCompile(`\$[A-Za-z_]\w*`) // rare in a name, unlike in a password
+)
 
 func exists(path string) bool {
 	_, err := os.Lstat(path)

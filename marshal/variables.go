@@ -22,7 +22,13 @@ func variableOf(name string) string {
 // setFromVariable sets a flag from a variable, unless the flag was given or the variable is empty.
 func (f *flagSet) setFromVariable(name, variable string, getenv func(string) string) error {
 	text := strings.TrimSpace(getenv(variable)) // a secret often ends with a newline
-	if value, _ := f.kindOf(name).clean(text); value == "" || isSet(f, name) {
+	if isSet(f, name) {
+		return nil
+	}
+	if value, warnings := f.kindOf(name).clean(text); value == "" {
+		if len(warnings) > 0 {
+			f.warn(variable + " holds only a comment, so it counts as not set")
+		}
 		return nil
 	}
 	if err := f.setFrom(variable, name, text); err != nil {
@@ -88,11 +94,24 @@ func unknownVariables(environ []string, getenv func(string) string, flags []stri
 		if !ours || read || typed.Trim(value) == "" || serviceLink.MatchString(entry) {
 			continue
 		}
-		nearest, exact := variables[end]
-		if !exact {
-			nearest = variables[suggest.Nearest(end, slices.Collect(maps.Keys(variables)))[0]]
+		advice := "marshal forward -h lists the flags"
+		if nearest := nearestName(end, slices.Sorted(maps.Keys(variables))); nearest != "" {
+			advice = "did you mean " + variables[nearest] + "?"
 		}
-		warnings = append(warnings, printable(name)+" sets no flag; did you mean "+nearest+"?")
+		warnings = append(warnings, printable(name)+" sets no flag; "+advice)
 	}
 	return warnings
+}
+
+// nearestName returns the candidate that differs from name only by a typo or by whole words, or "".
+// Any other is more likely to mislead than to help.
+func nearestName(name string, candidates []string) string {
+	within := func(part, whole string) bool { return len(part) > 1 && strings.Contains("_"+whole+"_", "_"+part+"_") }
+	related := slices.DeleteFunc(candidates, func(c string) bool {
+		return suggest.Distance(name, c) > (len(name)+1)/3 && !within(c, name) && !within(name, c)
+	})
+	if len(related) == 0 {
+		return ""
+	}
+	return slices.MinFunc(related, func(a, b string) int { return suggest.Distance(name, a) - suggest.Distance(name, b) })
 }

@@ -58,10 +58,8 @@ func (s scrape) requests(t *testing.T, status string) float64 {
 	return s.value(t, "forward_requests_total", `status="`+status+`"`)
 }
 
-// The outages of TestMetricsDuringAnOutage begin after the first of these times, and last for the second.
 const (
 	beforeOutage   = time.Minute
-	outageLength   = 8 * time.Minute
 	scrapeInterval = 30 * time.Second
 )
 
@@ -70,14 +68,15 @@ func TestMetricsDuringAnOutage(t *testing.T) {
 	for name, outage := range map[string]struct {
 		answer        answer
 		status, alert string
+		length        time.Duration
 	}{
-		"refused":   {answer{crash: true}, "no_connection", "MarshalForwardServiceDown"},
-		"503":       {answer{status: 503}, "503", "MarshalForwardServiceDown"},
-		"500":       {answer{status: 500}, "500", "MarshalForwardServiceDown"},
-		"hanging":   {answer{after: time.Hour}, "timeout", "MarshalForwardServiceDown"},
-		"broken":    {answer{hangUp: true}, "broken", "MarshalForwardServiceDown"},
-		"401":       {answer{status: 401}, "401", "MarshalForwardRejected"},
-		"long-wait": {answer{status: 503, retryAfter: "3600"}, "503", "MarshalForwardNoProgress"},
+		"refused":   {answer{crash: true}, "no_connection", "MarshalForwardServiceDown", 5 * time.Minute},
+		"503":       {answer{status: 503}, "503", "MarshalForwardServiceDown", 5 * time.Minute},
+		"500":       {answer{status: 500}, "500", "MarshalForwardServiceDown", 5 * time.Minute},
+		"hanging":   {answer{after: time.Hour}, "timeout", "MarshalForwardServiceDown", 5 * time.Minute},
+		"broken":    {answer{hangUp: true}, "broken", "MarshalForwardServiceDown", 5 * time.Minute},
+		"401":       {answer{status: 401}, "401", "MarshalForwardRejected", 5 * time.Minute},
+		"long-wait": {answer{status: 503, retryAfter: "3600"}, "503", "MarshalForwardNoProgress", 8 * time.Minute},
 	} {
 		t.Run(name, func(t *testing.T) {
 			play(t, 400, 8, func(t *testing.T, s *scene) {
@@ -99,7 +98,7 @@ func TestMetricsDuringAnOutage(t *testing.T) {
 				scrapes = append(scrapes, get())
 				before := scrapeFor(beforeOutage)
 				down.Store(true)
-				during := scrapeFor(outageLength)
+				during := scrapeFor(outage.length)
 
 				assert.Zero(t, before.requests(t, outage.status))
 				assert.Greater(t, before.requests(t, "200"), 200.0)
@@ -145,7 +144,7 @@ func ruleTest(t *testing.T, scrapes []scrape, alert string) []byte {
   {"eval_time": "%[4]v", "expr": "count(group:marshal_unfinished_messages:scalable > 0)", "exp_samples": [{"labels": "{}", "value": 1}]},
   {"eval_time": "%v", "expr": "group:marshal_unfinished_messages:scalable", "exp_samples": []},
   {"eval_time": "%[5]v", "expr": "count by (alertname) (ALERTS{alertname=~'MarshalForward.*', alertstate='firing'})",
-   "exp_samples": [{"labels": "{alertname='%s'}", "value": 1}]}]}]}`, rules, scrapeInterval, input, beforeOutage, beforeOutage+outageLength, alert)
+   "exp_samples": [{"labels": "{alertname='%s'}", "value": 1}]}]}]}`, rules, scrapeInterval, input, beforeOutage, time.Duration(len(scrapes)-1)*scrapeInterval, alert)
 }
 
 func TestTheSeriesOfTheAlertsExistFromTheStart(t *testing.T) {

@@ -123,13 +123,18 @@ func coordinationRecords(t *testing.T, broker *testutil.Cluster) (records []leas
 
 // podArgs returns the arguments that a manifest gives to the worker, with the test's addresses.
 func podArgs(t *testing.T, manifest string, broker *testutil.Cluster, listen string) []string {
+	return append(containerArgs(t, manifest), "-brokers", broker.Addrs()[0], "-listen", listen) // the last value counts
+}
+
+// containerArgs returns the arguments as the manifest has them.
+func containerArgs(t *testing.T, manifest string) []string {
 	text, err := os.ReadFile("kubernetes/" + manifest)
 	require.NoError(t, err)
 	list := regexp.MustCompile(`args: (\[.*\])`).FindSubmatch(text)
 	require.NotNil(t, list)
 	var args []string
 	require.NoError(t, json.Unmarshal(list[1], &args))
-	return append(args, "-brokers", broker.Addrs()[0], "-listen", listen) // the last value counts
+	return args
 }
 
 func probe(t require.TestingT, address, path string) {

@@ -47,7 +47,7 @@ func (t *trust) rejected(first bool, now, maxOutage time.Duration) (final bool) 
 type gatewayErrors struct {
 	seen    bool
 	since   time.Duration // the first of them
-	answers int64         // Controller.answers at the latest
+	answers int64         // traffic.answers at the latest
 	spared  int           // repeats of the last attempt that count
 }
 
@@ -75,9 +75,20 @@ func (g *gatewayErrors) spares(lastAttempt bool, answers int64, now, maxOutage t
 // messages are sent again, a few at a time. One that breaks a second time is a suspect, and is sent alone from
 // then on. A break then says something about that message, provided that the service works for others.
 type suspicion struct {
-	breaks        int
-	counted       int   // breaks while it was sent alone, after an answer to another message
-	answersBefore int64 // Controller.answers at its first break
+	breaks  int
+	counted int     // breaks while it was sent alone, after the service has worked for another message
+	before  traffic // at its first break
+}
+
+// traffic counts the requests to the service.
+type traffic struct {
+	sent, answers, breaks int64 // an answer accepts or rejects a message
+	lastAnswered          int64 // the highest Request.number that has had an answer
+}
+
+func (t *traffic) answered(q Request) {
+	t.answers++
+	t.lastAnswered = max(t.lastAnswered, q.number)
 }
 
 const (
@@ -89,14 +100,18 @@ const (
 func (s suspicion) Breaks() (all, counted int) { return s.breaks, s.counted }
 
 // broke records a break, and returns how long the message waits.
-func (s *suspicion) broke(answers int64) time.Duration {
+func (s *suspicion) broke(now *traffic) time.Duration {
 	if s.breaks == 0 {
-		s.answersBefore = answers
+		s.before = *now
 	}
-	if s.breaks >= 2 && answers > s.answersBefore {
+	// A service that has begun to drop every new request may still answer those that it has already taken. So
+	// such an answer is proof only if no other message has broken a connection since.
+	onlyOne := now.breaks-s.before.breaks == int64(s.breaks)
+	if s.breaks >= 2 && (now.lastAnswered > s.before.sent || onlyOne && now.answers > s.before.answers) {
 		s.counted++
 	}
 	s.breaks++
+	now.breaks++
 	return min(minSuspectDelay<<min(s.breaks-1, 16), maxSuspectDelay)
 }
 

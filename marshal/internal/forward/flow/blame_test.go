@@ -90,6 +90,22 @@ func TestBreaksCountOnlyWhenAloneAndAfterAnotherAnswer(t *testing.T) {
 	assert.Equal(t, DeadLetter, send(c, &poison, Broken, 0).Action)
 }
 
+func TestAnAnswerToAnEarlierRequestProvesNothingWhileOthersBreakToo(t *testing.T) {
+	for others, want := range []Action{DeadLetter, KeyWaits} {
+		c := New(Config{Concurrency: 8, Timeout: timeout, MaxAttempts: 1})
+		earlier, h := c.Start(History{}, 1, 0), new(History)
+		send(c, h, Broken, 0)
+		c.End(earlier, Result{Outcome: Accepted}, 0)
+		for range others {
+			send(c, new(History), Broken, 0)
+		}
+		send(c, h, Broken, 0)
+		assert.Equal(t, want, send(c, h, Broken, 0).Action)
+		send(c, new(History), Accepted, 0)
+		assert.Equal(t, DeadLetter, send(c, h, Broken, 0).Action)
+	}
+}
+
 func TestWithoutALimitASuspectBacksOff(t *testing.T) {
 	c := New(Config{Concurrency: 1, Timeout: timeout})
 	var poison History

@@ -106,9 +106,9 @@ type Controller struct {
 	rate        rate
 	streak      streak
 	trust       trust
+	traffic     traffic
 
-	answers int64 // messages that the service has accepted or rejected
-	working bool  // it has accepted the last request that ended
+	working bool // the service has accepted the last request that ended
 }
 
 // New returns a Controller for a forwarder that starts at time 0.
@@ -139,6 +139,7 @@ func (c *Controller) Review(now time.Duration) { c.concurrency.review(now) }
 func (c *Controller) Start(h History, attempt int, now time.Duration) Request {
 	q := Request{history: h, attempt: attempt, began: now, rate: c.rate.perSecond}
 	q.number, q.inFlight = c.concurrency.start()
+	c.traffic.sent = q.number
 	return q
 }
 
@@ -154,17 +155,17 @@ func (c *Controller) End(q Request, r Result, now time.Duration) Verdict {
 	c.concurrency.end()
 	switch r.Outcome {
 	case Accepted:
-		c.answers++
+		c.traffic.answered(q)
 		c.concurrency.accepted(q, now)
 		c.rate.accepted(h.refusals == 0)
 		c.streak = streak{}
 		c.trust.accepted()
 		v.Action = Commit
 	case Unusable:
-		c.answers++
+		c.traffic.answered(q)
 		v.Action = DeadLetter
 	case Rejected:
-		c.answers++
+		c.traffic.answered(q)
 		v.Action = Attempt // Run holds such failures back like those of an outage
 		if c.trust.rejected(!h.rejected, now, c.config.MaxOutage) {
 			v.Action = DeadLetter
@@ -179,7 +180,7 @@ func (c *Controller) End(q Request, r Result, now time.Duration) Verdict {
 		v.Action, h.timedOut = Attempt, true
 	case BadGateway:
 		last := c.config.MaxAttempts > 0 && q.attempt >= c.config.MaxAttempts
-		if !h.gateway.spares(last, c.answers, now, c.config.MaxOutage) {
+		if !h.gateway.spares(last, c.traffic.answers, now, c.config.MaxOutage) {
 			v.Action = Attempt
 		}
 	case Throttled, Unavailable:
@@ -202,7 +203,7 @@ func (c *Controller) End(q Request, r Result, now time.Duration) Verdict {
 		if h.breaks == 0 {
 			c.rate.lower(refusalSteps, q.rate)
 		}
-		if v.Delay = h.broke(c.answers); c.config.MaxAttempts > 0 && h.counted >= c.config.MaxAttempts {
+		if v.Delay = h.broke(&c.traffic); c.config.MaxAttempts > 0 && h.counted >= c.config.MaxAttempts {
 			v.Action = DeadLetter
 		}
 	case Abandoned:

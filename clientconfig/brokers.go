@@ -16,13 +16,10 @@ func brokerList(p property, protocol string) ([]string, error) {
 	}
 	var brokers []string
 	for _, addr := range typed.Split(list) {
-		if scheme, rest, ok := strings.Cut(addr, "://"); ok {
-			scheme, addr = strings.ToUpper(scheme), rest
-			if (strings.HasSuffix(scheme, "SSL") || scheme == "TLS" || scheme == "HTTPS") && !strings.HasSuffix(protocol, "SSL") {
-				return nil, p.errorf("an address asks for TLS, but security.protocol is %s", protocol)
-			}
+		scheme, addr := typed.CutScheme(addr)
+		if typed.AsksForTLS(scheme) && !strings.HasSuffix(protocol, "SSL") {
+			return nil, p.errorf("an address asks for TLS, but security.protocol is %s", protocol)
 		}
-		addr = strings.TrimSuffix(addr, "/")
 		if !strings.Contains(addr, ":") || strings.HasSuffix(addr, "]") {
 			addr += ":9092"
 		}

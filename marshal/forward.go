@@ -146,6 +146,7 @@ func (w *forwardWorker) run(ctx context.Context, probes net.Listener) error {
 	}
 	if probes != nil {
 		monitor.joined(member, forwarder.MetricsHandler(consumer))
+		w.log.WithField("address", probes.Addr().String()).Info("serving the probes /live and /ready, and /metrics")
 	}
 	return forwarder.Run(ctx, consumer)
 }

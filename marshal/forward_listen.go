@@ -42,7 +42,6 @@ func (m *monitor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // serve answers requests in the background until stop is called.
 func (m *monitor) serve(listener net.Listener, log *logrus.Logger) (stop func()) {
 	server := &http.Server{Handler: m, ReadTimeout: 10 * time.Second, WriteTimeout: 10 * time.Second, IdleTimeout: time.Minute}
-	log.WithField("address", listener.Addr().String()).Info("serving /live, /ready and /metrics")
 	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)

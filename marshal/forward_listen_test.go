@@ -4,6 +4,7 @@ import (
 	"io"
 	"net/http"
 	"regexp"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -15,12 +16,10 @@ import (
 )
 
 // get requests a path at the forwarder's -listen address.
-func (w *forwarder) get(t *testing.T, path string) (status int, body string) {
+func get(t *testing.T, address, path string) (status int, body string) {
 	t.Helper()
-	logged := regexp.MustCompile(`msg="serving .*address="([^"]+)"`)
-	require.Eventually(t, func() bool { return logged.MatchString(w.log()) }, patience, time.Millisecond)
 	client := &http.Client{Timeout: patience, Transport: &http.Transport{DisableKeepAlives: true}}
-	response, err := client.Get("http://" + logged.FindStringSubmatch(w.log())[1] + path)
+	response, err := client.Get("http://" + address + path)
 	require.NoError(t, err)
 	defer response.Body.Close()
 	text, err := io.ReadAll(response.Body)
@@ -41,7 +40,7 @@ func TestForwardServesMetricsAlsoDuringTheDrain(t *testing.T) {
 	f.waits("the last request", func() bool { return requests.Load() == 120 })
 
 	w.signal()
-	status, metrics := w.get(t, "/metrics")
+	status, metrics := get(t, regexp.MustCompile(`address="([^"]+)"`).FindStringSubmatch(w.log())[1], "/metrics")
 	assert.Equal(t, http.StatusOK, status)
 	assert.Regexp(t, `\nmarshal_forward_requests_total{client=".+",consumer="orders",group="orders",status="200"} 119\n`, metrics)
 	assert.Regexp(t, `\nmarshal_forward_requests_in_flight{.*} 1\n`, metrics)
@@ -51,10 +50,12 @@ func TestForwardServesMetricsAlsoDuringTheDrain(t *testing.T) {
 
 func TestForwardAnswers503WhileItConnects(t *testing.T) {
 	t.Parallel()
+	address := testenv.ReservedAddr(t)
 	w := startForwarder(t, "-brokers", testenv.RefusingAddr(t), "-group", "g", "-topic", "orders", "-url", "http://"+testenv.RefusingAddr(t),
-		"-listen", "127.0.0.1:0")
+		"-listen", address)
+	require.Eventually(t, func() bool { return strings.Contains(w.log(), "forwarding messages") }, patience, time.Millisecond)
 	for _, path := range []string{"/live", "/ready", "/metrics"} {
-		status, body := w.get(t, path)
+		status, body := get(t, address, path)
 		assert.Equal(t, http.StatusServiceUnavailable, status, path)
 		assert.Contains(t, body, "connecting to Kafka", path)
 	}

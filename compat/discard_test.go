@@ -4,6 +4,7 @@ package compat
 
 import (
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -32,7 +33,7 @@ func TestDiscardBesideEveryRelease(t *testing.T) {
 		require.Equal(t, partitions, waiting(current))
 
 		f.start(append([]string{string(keeper) + "-1"}, tooOld...)...)
-		assert.Regexp(t, `(?s)Discarded 1 of \d+ .*Too old to keep .*: `+strings.Join(tooOld, ", ")+`. Newer workers restore it`, discard(" -partition 3"))
+		assert.Regexp(t, `(?s)Discarded 1 of `+strconv.Itoa(partitions)+` .*Too old to keep .*: `+strings.Join(tooOld, ", ")+`. Newer workers restore it`, discard(" -partition 3"))
 		assert.Equal(t, partitions-1, waiting(keeper))
 
 		t.Log("a released member writes the newest snapshot")

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"slices"
 	"strings"
@@ -28,24 +27,29 @@ func (w *forwardWorker) logStart() {
 	}
 }
 
-// settingFields returns a log field for each flag that affects the work, without secrets.
+// settingFields returns a log field for each setting that has a value, without secrets.
 func (w *forwardWorker) settingFields() logrus.Fields {
 	t, target := w.tool, w.service.URL
+	text := func(flag string) string { return t.flags.Lookup(flag).Value.String() }
 	fields := logrus.Fields{
-		"client": w.id, "topics": strings.Join(w.topics, ","), "brokers": strings.Join(t.addresses(), ","),
-		"url":      target.Scheme + "://" + target.Host + target.EscapedPath(), // the rest may hold credentials
-		"security": securityOf(t.sarama), "start": describeStart(w.consumerOptions.StartOffset),
+		"group": w.group, "client": w.id, "topics": strings.Join(w.topics, ","), "lease": text("lease"),
+		"brokers": strings.Join(t.addresses(), ","), "config": text("config"), "security": securityOf(t.sarama),
+		"log_topic": text("log-topic"), "timeout": text("timeout"), "listen": w.listen,
+
+		"start": describeStart(w.consumerOptions.StartOffset), "order": text("order"),
+		"read_committed": w.consumerOptions.IsolationLevel == sarama.ReadCommitted, "exactly_once": w.consumerOptions.ExactlyOnce,
+		"dead_letter_topic": w.runOptions.DeadLetterTopic, "output_topic": w.service.OutputTopic,
+
+		"url":         target.Scheme + "://" + target.Host + target.EscapedPath(), // the rest may hold credentials
+		"header_file": text("header-file"), "content_type": w.service.ContentType, "max_header_bytes": w.service.MaxHeaderBytes,
+		"concurrency": w.runOptions.Concurrency, "rate": w.runOptions.RateLimit, "request_timeout": text("request-timeout"),
+		"max_attempts": w.runOptions.MaxAttempts, "max_outage": text("max-outage"),
 	}
-	t.flags.VisitAll(func(f *flag.Flag) {
-		name := strings.ReplaceAll(f.Name, "-", "_")
-		switch _, present := fields[name]; {
-		case present || slices.Contains([]string{"id", "topic", "o", "v"}, name):
-		case t.flags.kindOf(f.Name) == durationKind:
-			fields[name] = f.Value.String()
-		case f.Value.String() != "":
-			fields[name] = f.Value.(flag.Getter).Get()
+	for name, value := range fields {
+		if value == "" {
+			delete(fields, name)
 		}
-	})
+	}
 	return fields
 }
 

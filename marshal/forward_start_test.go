@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -96,6 +97,11 @@ func TestForwardLogsItsSettingsAndWarnings(t *testing.T) {
 		require.True(t, json.Valid([]byte(line)), line)
 		if strings.Contains(line, "forwarding messages") {
 			require.NoError(t, json.Unmarshal([]byte(line), &settings))
+		}
+	}
+	for _, name := range flagsOf(t, "forward").flagNames() {
+		if !slices.Contains([]string{"id", "topic", "o", "v", "config", "dead-letter-topic", "listen"}, name) { // renamed, only about the log, or not set
+			assert.Contains(t, settings, strings.ReplaceAll(name, "-", "_"))
 		}
 	}
 	for name, want := range map[string]string{

@@ -50,5 +50,8 @@ func urlWarning(text string) string {
 	if strings.ContainsFunc(text, typed.Invisible) {
 		return "-url contains a space, which is sent percent-encoded; remove it and any comment, or write it as %20"
 	}
+	if u, err := url.Parse(text); err == nil && strings.HasSuffix(u.Host, ":") {
+		return "-url has no port after its colon, so the default port is used; check for a variable that is not set"
+	}
 	return ""
 }

@@ -55,6 +55,7 @@ func TestWarningsAboutVariables(t *testing.T) {
 		{"group", "billing_$stage", "billing_$stage", "contains $stage"},
 		{"group", `"billing`, `"billing`, "has quotes"},
 		{"group", `\"billing\"`, `\"billing\"`, "has quotes"},
+		{"url", "http://localhost:/in", "http://localhost:/in", "no port"},
 		{"group", "$Default", "$Default", ""},
 	} {
 		value, warnings, err := readFlag(t, "forward", c.name, func(f *flagSet) error {

@@ -126,7 +126,7 @@ func (l *lister) listSuperseded(ctx context.Context, admin *marshal.Admin) error
 		if source := originOf(letter.DeadLetter); len(found) < shownSuperseded {
 			key := shorten(string(letter.Record.Key), shownKeyRunes, "…")
 			found = append(found, row{source, []string{
-				messageName(source), fmt.Sprint("offset ", letter.By), escape(key), escape(shorten(letter.Error, shownErrorRunes, "*")),
+				messageName(source), fmt.Sprint("offset ", letter.By), escape(key), escape(shorten(deadletter.Readable(letter.Error), shownErrorRunes, "*")),
 			}})
 		}
 	}

@@ -133,7 +133,7 @@ func (n *Nearest) changeFor(w Waiting) (f Filter, cost int64) {
 			f.Key = []byte(c.text)
 		}
 	}
-	if !containsPattern(w.Error, f.Error) {
+	if !matchesError(w.Error, f.Error) {
 		c := n.changeError(w.Error)
 		f.Error, cost = c.text, cost+changeCost+c.cost
 	}
@@ -170,14 +170,14 @@ func ifKnown[N int32 | int64](number N) []N {
 
 // changeError returns the pattern that matches an error and is most like the filter's.
 func (n *Nearest) changeError(text string) change {
-	text = text[:min(len(text), deadletter.MaxError)]
+	text, variable := deadletter.Divide(text)
 	if n.anyCase != nil {
 		if parts := n.anyCase.FindStringSubmatch(text); parts != nil {
 			return change{strings.Clone(strings.Trim(strings.Join(parts[1:], wildcard), wildcard)), 0}
 		}
 	}
 	// Errors that differ only in an ID are looked at once, because the search for a misspelling is slow.
-	pattern := deadletter.ReplaceParts(text, deadletter.Variable.FindAllStringIndex(text, -1), wildcard, func(int) bool { return true })
+	pattern := deadletter.ReplaceParts(text, variable, wildcard, func(int) bool { return true })
 	c, known := n.errors[pattern]
 	if known && containsPattern(text, c.text) {
 		return c

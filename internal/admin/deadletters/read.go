@@ -105,7 +105,12 @@ func (f Filter) Match(w Waiting) bool {
 		(len(f.Offsets) == 0 || slices.Contains(f.Offsets, w.Source.Offset)) &&
 		(f.Key == nil || w.Record.Key != nil && bytes.Equal(f.Key, w.Record.Key)) &&
 		(f.Since.IsZero() || !written.Before(f.Since)) && (f.Until.IsZero() || written.Before(f.Until)) &&
-		containsPattern(w.Error, f.Error)
+		matchesError(w.Error, f.Error)
+}
+
+// matchesError reports whether an error contains a pattern, as it is stored or as a Summary shows it.
+func matchesError(text, pattern string) bool {
+	return containsPattern(text, pattern) || containsPattern(deadletter.Readable(text), pattern)
 }
 
 // containsPattern is like strings.Contains, but each * in pattern stands for any text.

@@ -50,10 +50,10 @@ type Summary struct {
 
 // Add counts a dead letter.
 func (s *Summary) Add(text string, written time.Time, source deadletter.Origin) {
-	text = strings.Clone(text[:min(len(text), deadletter.MaxError)])
+	text, parts := deadletter.Divide(text)
+	text = strings.Clone(text)
 	source.Topic = strings.Clone(source.Topic[:min(len(source.Topic), deadletter.MaxError)])
 	one := Cause{Error: text, Count: 1, Oldest: written, Newest: written, Example: source}
-	parts := deadletter.Variable.FindAllStringIndex(text, -1)
 	key := deadletter.ReplaceParts(text, parts, "\x00", func(int) bool { return true })
 	switch known := s.shapes[key]; {
 	case known != nil && len(known.parts) == len(parts):

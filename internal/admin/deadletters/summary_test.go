@@ -2,10 +2,12 @@ package deadletters
 
 import (
 	"fmt"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -45,6 +47,35 @@ func TestSummaryMergesErrorsOnlyWhereTheyVaryMuch(t *testing.T) {
 	causes, other = s.Causes(2)
 	assert.Len(t, causes, 2)
 	assert.Equal(t, 20, other.Count)
+}
+
+func TestSummaryKeepsTheReasonsOfAServiceApart(t *testing.T) {
+	const start = "the service returned 422 Unprocessable Entity: "
+	for bodies, want := range map[[2]string][2]string{
+		{`order %d: column "vat" does not exist`, "unexpected end of input at %d"}: {`order *: column "vat" does not exist`, "unexpected end of input at *"},
+		{`{"detail": "no user \"u%d\"", "trace": "t%[1]d"}`, `{"detail": "order %d is closed", "trace": "t%[1]d"}`}: {
+			`{"detail": "no user *", "trace": *}`, `{"detail": "order * is closed", "trace": *}`,
+		},
+		{"line %d:\n\tC:\\in", `{"error":"cut off at %d`}: {"line *:\n\tC:\\in", `{"error":"cut off at *`},
+	} {
+		var s Summary
+		var letters []Waiting
+		for i := range 30 {
+			w := Waiting{Record: &sarama.ConsumerMessage{}}
+			w.Error = start + strconv.Quote(fmt.Sprintf(bodies[i/20], i))
+			s.Add(w.Error, time.Time{}, w.Source)
+			letters = append(letters, w)
+		}
+		causes, _ := s.Causes(10)
+		require.Len(t, causes, 2, bodies)
+		for kind, c := range causes {
+			assert.Equal(t, start+`"`+want[kind]+`"`, c.Error)
+			for i, w := range letters {
+				assert.Equal(t, i/20 == kind, Filter{Error: c.Error}.Match(w), "%s as a filter for %s", c.Error, w.Error)
+				assert.True(t, Filter{Error: w.Error}.Match(w), "the stored text")
+			}
+		}
+	}
 }
 
 func TestSummaryIsBoundedAndCountsEverything(t *testing.T) {

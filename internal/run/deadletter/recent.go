@@ -23,8 +23,7 @@ type partHashes [maxParts]uint16
 
 // SignatureOf divides a text in the same way as a Summary does.
 func SignatureOf(text string) Signature {
-	text = text[:min(len(text), MaxError)]
-	parts := Variable.FindAllStringIndex(text, -1)
+	text, parts := Divide(text)
 	shape := ReplaceParts(text, parts, "\x00", func(int) bool { return true })
 	s := Signature{shape: crc32.ChecksumIEEE([]byte(shape)) | 1}
 	for i, p := range parts {

@@ -50,7 +50,7 @@ type refusal struct {
 // result returns what the response means, if it arrives at the given time.
 func (r refusal) result(now time.Time) result {
 	status := strings.TrimSpace(fmt.Sprint(r.status, " ", http.StatusText(r.status)))
-	text := "the service returned " + status
+	text := forwarding.Returned + status
 	if r.headerBytes > largeHeaders && (r.status == http.StatusBadRequest || r.status == http.StatusRequestHeaderFieldsTooLarge) {
 		text += fmt.Sprintf(" (Marshal-Headers has %d bytes; if the server allows fewer, set -max-header-bytes below its limit)", r.headerBytes)
 	}

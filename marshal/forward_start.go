@@ -144,7 +144,7 @@ func (w *forwardWorker) checkAmbiguousStart(ctx context.Context, admin *marshal.
 	case fresh != "":
 		return usagef("%s. Group %s has no committed offset for %s", ambiguousStart, printable(w.group), fresh)
 	}
-	w.log.Warn(ambiguousStart + ". Every partition has a committed offset; one that is added starts at earliest")
+	w.log.Warn(ambiguousStart + ". Every partition has a committed offset, so it is read as earliest")
 	return nil
 }
 

@@ -63,6 +63,11 @@ func (t *tool) completeAdvice(problems []marshal.Problem) {
 	}
 }
 
+// isTopicName reports whether Kafka allows a topic of that name, by the library's own check.
+func isTopicName(name string) bool {
+	return name != "" && marshal.RunOptions{DeadLetterTopic: name}.Validate() == nil
+}
+
 // checkPartition validates a -partition flag for which -1 means all.
 func checkPartition(partition int) error {
 	if partition < -1 || partition > math.MaxInt32 {

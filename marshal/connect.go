@@ -61,7 +61,7 @@ func (t *tool) parse(args []string) error {
 	if err := parse(t.flags, args); err != nil {
 		return err
 	}
-	if err := t.flags.readVariables(os.Environ(), os.Getenv); err != nil {
+	if err := t.flags.readVariables(os.Getenv); err != nil {
 		return err
 	}
 	return t.checkSharedFlags()

@@ -8,7 +8,6 @@ import (
 	"io"
 	"os"
 	"os/signal"
-	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -51,9 +50,6 @@ const (
 	demoEvery      = 4 * time.Millisecond // a message to each partition, if a write is that fast
 )
 
-// topicName matches the names that Kafka allows.
-var topicName = regexp.MustCompile(`^[\w.-]{1,249}$`)
-
 // demo runs worker processes against a steady load and disturbs them; then the judge looks at what they wrote down.
 func demo(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	f := newFlags("demo", aboutDemo, stdout, stderr)
@@ -68,13 +64,13 @@ func demo(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if err := parse(f, args); err != nil {
 		return err
 	}
-	if err := cmp.Or(f.readVariables(os.Environ(), os.Getenv), f.setFromVariable("plant", "PLANT", os.Getenv)); err != nil {
+	if err := cmp.Or(f.readVariables(os.Getenv), f.setFromVariable("plant", "PLANT", os.Getenv)); err != nil {
 		return err
 	}
 	switch {
 	case *plant != "" && !slices.Contains(demoFaults, *plant):
 		return usagef("-plant %s: use one of %s", *plant, strings.Join(demoFaults, ", "))
-	case !topicName.MatchString(*t.topic) || *t.topic == "." || *t.topic == "..":
+	case !isTopicName(*t.topic):
 		return usagef("-log-topic %q: use up to 249 letters, digits, dots, underscores and dashes", *t.topic)
 	case !isSet(f, "brokers") && os.Getenv("MARSHAL_BROKERS") != "":
 		return usagef("MARSHAL_BROKERS is blank: use host:port, or unset it")

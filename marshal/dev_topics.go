@@ -57,7 +57,7 @@ func (t devTopics) add(list string) error {
 func parseDevTopic(item string) (string, int32, error) {
 	name, count, hasCount := strings.Cut(item, ":")
 	switch {
-	case !topicName.MatchString(name) || name == "." || name == "..":
+	case !isTopicName(name):
 		return "", 0, usagef("-topic %q: use name or name:partitions; a name has 1 to 249 letters, digits, dots, underscores and dashes, "+
 			"and is not one or two dots", item)
 	case name == marshal.MarshalTopic:

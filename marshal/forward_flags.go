@@ -80,7 +80,7 @@ func parseForward(t *tool, args []string, getenv func(string) string) (*forwardS
 	if err := parse(f, args); err != nil {
 		return nil, err
 	}
-	if err := f.readVariables(os.Environ(), getenv); err != nil {
+	if err := f.readVariables(getenv); err != nil {
 		return nil, err
 	}
 	if err := requireFlags(f, "group", "topic", "url"); err != nil {
@@ -115,19 +115,17 @@ func parseForward(t *tool, args []string, getenv func(string) string) (*forwardS
 	return &s.forwardSettings, s.chooseIsolation()
 }
 
-// chooseIsolation applies -read-committed, or sets it to what -exactly-once or the -config file asks for.
+// chooseIsolation applies -read-committed. Without that flag, -exactly-once and the -config file decide.
 func (s *forwardFlagValues) chooseIsolation() error {
 	inFile := s.sarama != nil && s.sarama.Consumer.IsolationLevel == sarama.ReadCommitted
+	turnedOff := isSet(s.flags, "read-committed") && !s.readCommitted
 	switch {
-	case s.readCommitted || !isSet(s.flags, "read-committed"):
-		s.readCommitted = s.readCommitted || s.consumerOptions.ExactlyOnce || inFile
-	case s.consumerOptions.ExactlyOnce:
+	case turnedOff && s.consumerOptions.ExactlyOnce:
 		return usagef("-exactly-once and -read-committed=false cannot be combined")
-	case inFile:
+	case turnedOff && inFile:
 		s.flags.warn("-read-committed=false overrides isolation.level in the -config file, so aborted records are posted")
 		s.sarama.Consumer.IsolationLevel = sarama.ReadUncommitted
-	}
-	if s.readCommitted {
+	case s.readCommitted || s.consumerOptions.ExactlyOnce || inFile:
 		s.consumerOptions.IsolationLevel = sarama.ReadCommitted
 	}
 	return nil
@@ -199,7 +197,7 @@ func (s *forwardSettings) checkTopics(coordination string) error {
 	for _, r := range roles {
 		switch {
 		case r.topic == "":
-		case marshal.RunOptions{DeadLetterTopic: r.topic}.Validate() != nil:
+		case !isTopicName(r.topic):
 			return usagef("-%s %q: a topic's name has 1 to 249 letters, digits, dots, underscores and dashes", r.flag, r.topic)
 		case flagOf[r.topic] != "":
 			return usagef("-%s and -%s both name %s; each needs a topic of its own", flagOf[r.topic], r.flag, r.topic)

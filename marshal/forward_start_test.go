@@ -3,8 +3,6 @@ package main
 import (
 	"encoding/json"
 	"net/http"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -21,12 +19,6 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil"
 )
-
-func writeTemp(t *testing.T, text string) string {
-	path := filepath.Join(t.TempDir(), "file")
-	require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
-	return path
-}
 
 func TestForwardStartSpellings(t *testing.T) {
 	for value, want := range map[string]marshal.StartOffset{"EARLIEST": marshal.StartEarliest, "Latest": marshal.StartLatest} {
@@ -78,7 +70,7 @@ func TestForwardLogsItsSettingsAndWarnings(t *testing.T) {
 	t.Setenv("MARSHAL_DEAD_LETTER_TOPICS", "secret")
 	t.Setenv("MARSHAL_ID", `"pod-1"`)
 	f := newFleet(t, testutil.WithTopic("invoices", 1))
-	headers := writeTemp(t, "Authorization: Bearer secret\n")
+	headers := file(t, "Authorization: Bearer secret\n")
 	w := f.forward(func(http.ResponseWriter, *http.Request) {},
 		"-o", "json", "-lease", "20s", "-rate", "60000/min", "-output-topic", "invoice", "-exactly-once", "-header-file", headers)
 	f.waits("the warning", func() bool {
@@ -114,7 +106,7 @@ func TestForwardLogsItsSettingsAndWarnings(t *testing.T) {
 
 func TestForwardChoosesTheIsolationLevel(t *testing.T) {
 	const once = "-exactly-once -output-topic out "
-	config := "-config " + writeTemp(t, "isolation.level=read_committed\n") + " "
+	config := "-config " + file(t, "isolation.level=read_committed\n") + " "
 	for args, committed := range map[string]bool{
 		"": false, "-read-committed": true, once: true, config: true, config + "-read-committed=false": false,
 	} {

@@ -51,7 +51,7 @@ func ui(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		}
 		defer fleet.close()
 		*t.brokers, *group = fleet.broker.Addrs()[0], sampleGroup
-	} else if err := t.flags.readVariables(os.Environ(), os.Getenv); err != nil {
+	} else if err := t.flags.readVariables(os.Getenv); err != nil {
 		return err
 	}
 	if err := t.checkSharedFlags(); err != nil {

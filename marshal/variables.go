@@ -4,6 +4,7 @@ import (
 	"flag"
 	"io"
 	"maps"
+	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -45,9 +46,9 @@ func (f *flagSet) flagNames() (names []string) {
 
 // readVariables sets the missing flags from their variables, and warns of variables that have no
 // effect. Only forward reads more than MARSHAL_BROKERS.
-func (f *flagSet) readVariables(environ []string, getenv func(string) string) error {
+func (f *flagSet) readVariables(getenv func(string) string) error {
 	forwardFlags := newForwardFlags(newTool("forward", "", io.Discard, io.Discard)).flags.flagNames()
-	for _, warning := range unknownVariables(environ, getenv, forwardFlags) {
+	for _, warning := range unknownVariables(os.Environ(), getenv, forwardFlags) {
 		f.warn(warning)
 	}
 	read := forwardFlags

@@ -473,7 +473,7 @@ func (a *Admin) checkKey(ctx context.Context, s State, key lease.Key) error {
 const AllPartitions int32 = -1
 
 // ErrMemberTooOld means that a member would have to carry out a command of an [Admin], but its feature
-// level is too low for that (see docs/protocol.md). ControlResult.TooOld lists such members.
+// level is too low for that (see docs/contributing/protocol.md). ControlResult.TooOld lists such members.
 var ErrMemberTooOld = errors.New("too old to obey")
 
 // ControlOptions are the options of an [Admin]'s commands.

@@ -69,7 +69,7 @@ func (n *membershipNotices) emitMembership(e *lease.Event) {
 }
 
 // logEarlierRuns explains why a process that restarted after a crash has to wait for partitions
-// (docs/protocol.md §6).
+// (docs/contributing/protocol.md §6).
 func (n *membershipNotices) logEarlierRuns() {
 	m := n.m
 	var names []string

@@ -29,11 +29,11 @@ const (
 	// LeaseTTL is the default time after which a silent member can be evicted.
 	LeaseTTL = 10 * time.Second
 
-	shards       = lease.Shards       // fixed by docs/protocol.md §3
+	shards       = lease.Shards       // fixed by docs/contributing/protocol.md §3
 	logRetention = kafka.LogRetention // retention.ms of a new coordination topic
 	callLimit    = 10 * time.Second   // the timeout of calls that take no context
 	// joinLimit is the timeout of NewMarshaler. If a group's history was truncated and no member is
-	// running, a new member must wait out the longest possible lease (docs/protocol.md §7).
+	// running, a new member must wait out the longest possible lease (docs/contributing/protocol.md §7).
 	joinLimit = lease.MaxTTL + callLimit
 	dialLimit = 30 * time.Second // the timeout of Dial
 )

@@ -1,5 +1,5 @@
 // Command bench holds Marshal's read paths against what a user would pick instead: the consumer groups of franz-go, sarama and
-// kafka-go. `make bench` runs it; docs/benchmarks.md tells what is measured, how, and what came out.
+// kafka-go. `make bench` runs it; docs/contributing/benchmarks.md tells what is measured, how, and what came out.
 //
 //	bench -brokers 127.0.0.1:9092            write the topics, read them with every client, print the tables and the bars
 //	bench -brokers … -profile DIR            a CPU profile of each path, and its ten largest costs
@@ -12,7 +12,7 @@
 //   - QUICK=1 runs the 100 B topics at half size, shorter live workloads, and the microbenchmarks. It
 //     takes about ten minutes.
 //   - EMBEDDED=1 uses the embedded broker and half the messages, and leaves out the _secure workloads.
-//   - TOPICS=100b,tail_5k runs only the named topics and workloads of docs/benchmarks.md. The names
+//   - TOPICS=100b,tail_5k runs only the named topics and workloads of docs/contributing/benchmarks.md. The names
 //     live, run (concurrent handlers), once, forward and micro (needs no Kafka) each select a section.
 //   - CONTROL=idle runs only the rebalancing parts that match this regular expression: join, handover,
 //     kill9, cold and idle.
@@ -21,7 +21,7 @@
 //     thresholds.
 //   - RESULTS=file accumulates partial runs in a file. Use a separate file for each commit.
 //   - STRICT=1 fails if a threshold is missed.
-//   - MARKDOWN=docs/benchmarks.md regenerates that page's figures and chart.
+//   - MARKDOWN=docs/contributing/benchmarks.md regenerates that page's figures and chart.
 //   - PROFILES=bin/profiles writes CPU profiles instead, and prints the ten largest costs of each.
 //
 // # Thresholds

@@ -28,7 +28,7 @@ func TestSummaryCondensesAllButTheFirstTopic(t *testing.T) {
 }
 
 func TestBenchmarksPageHasEveryMarker(t *testing.T) {
-	page, err := os.ReadFile("../docs/benchmarks.md")
+	page, err := os.ReadFile("../docs/contributing/benchmarks.md")
 	require.NoError(t, err)
 	for _, name := range []string{"machine", "tables", "live", "run", "batch", "once", "emit", "control", "micro"} {
 		_, err := between(string(page), name, "")

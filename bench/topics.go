@@ -158,7 +158,7 @@ func checkSelection() error {
 	}
 	for name := range strings.SplitSeq(*topics, ",") {
 		if !slices.Contains(known, name) {
-			return fmt.Errorf("there is no workload %q for this broker; docs/benchmarks.md lists them", name)
+			return fmt.Errorf("there is no workload %q for this broker; docs/contributing/benchmarks.md lists them", name)
 		}
 	}
 	return nil

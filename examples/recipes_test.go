@@ -41,7 +41,7 @@ func readAll(t *testing.T, patterns ...string) map[string]string {
 // snippets returns the blocks of Go code in the manual and in the package's godoc, by page.
 func snippets(t *testing.T) map[string][]string {
 	blocks := map[string][]string{}
-	for page, text := range readAll(t, "README.md", "docs/*.md") {
+	for page, text := range readAll(t, "README.md", "docs/*.md", "docs/contributing/*.md") {
 		for _, match := range regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(text, -1) {
 			blocks[page] = append(blocks[page], match[1])
 		}

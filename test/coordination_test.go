@@ -26,7 +26,7 @@ import (
 )
 
 // Whoever was there notices by the topic's id, ends its claims, and begins anew on the new topic; positions are kept by Kafka. That
-// two owners overlap for a ttl at most is exception 2 of docs/protocol.md: nobody can say of a log that is gone what was in it.
+// two owners overlap for a ttl at most is exception 2 of docs/contributing/protocol.md: nobody can say of a log that is gone what was in it.
 func TestGroupRecoversFromRecreatedCoordinationTopic(t *testing.T) {
 	t.Parallel()
 	for _, pause := range []bool{false, true} {

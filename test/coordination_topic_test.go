@@ -262,7 +262,7 @@ func TestRecordsWithUnknownFieldsKeepTheirAuthorsClaims(t *testing.T) {
 
 // Should it be compacted all the same, by somebody who changes the policy of a running fleet, nobody goes on as if nothing were: the
 // newcomer's history is not that of the others, all of them notice by its hash, and agree anew. (Until then owners may overlap, as after
-// any loss of records: exception 2 of docs/protocol.md.)
+// any loss of records: exception 2 of docs/contributing/protocol.md.)
 func TestGroupDetectsCompactedLogAndConvergesAgain(t *testing.T) {
 	t.Parallel()
 	b := newEnv(t, "t")

@@ -23,7 +23,7 @@ type Evidence struct {
 
 	// Losses lists the periods in which the coordination topic lost acknowledged records. A loss
 	// permits some overlaps and redeliveries, which the checkers count separately from violations.
-	// See docs/protocol.md.
+	// See docs/contributing/protocol.md.
 	Losses []Loss
 
 	// FastReclaim allows a process to replace a running one that has the same client ID. Linearize

@@ -30,7 +30,7 @@ import (
 var (
 	brokers  = flag.String("brokers", "127.0.0.1:9092", "bootstrap addresses, with commas")
 	quick    = flag.Bool("quick", false, "fewer samples, and no peers with 900 partitions: some five minutes")
-	markdown = flag.String("markdown", "", "write the section of docs/benchmarks.md there")
+	markdown = flag.String("markdown", "", "write the section of docs/contributing/benchmarks.md there")
 	rounds   = flag.Int("rounds", 3, "how often each client goes through the changes")
 	only     = flag.String("only", "", "measure only what matches: join, handover, kill9, cold, idle")
 	choice   = flag.String("clients", "", "of these clients only, with commas; default all")

@@ -110,7 +110,7 @@ func pick(runs []run, client string, partitions int, f func(run) float64) (value
 	return values
 }
 
-// table formats the figures for docs/benchmarks.md, one column per client.
+// table formats the figures for docs/contributing/benchmarks.md, one column per client.
 func (r *report) table() string {
 	var b strings.Builder
 	clients := strings.Replace(strings.Join(order, " | "), "ours", "Marshal", 1)

@@ -12,7 +12,7 @@
 //	                                                                  v                                       v
 //	                                                     claims, application (S3, S4)          reference world (S1 .. S7)
 //
-// What must hold (docs/protocol.md §9) is checked by code that shares nothing with what it checks: the reference (reference.go)
+// What must hold (docs/contributing/protocol.md §9) is checked by code that shares nothing with what it checks: the reference (reference.go)
 // compares the world before and after each record at the moment when the log takes it; hands.go asks every member after
 // each of its steps what it would hand out; app.go judges the hand-outs themselves; quiet.go asks at the end, when
 // all faults are over, whether everybody came to rest.

@@ -147,7 +147,7 @@ func (s *simulation) rival(a *agent, h hand, others []listed) (*agent, hand) {
 	return nil, hand{}
 }
 
-// excepted tells whether one of the exceptions of docs/protocol.md §9 allows an overlap. In each of them the one that has lost
+// excepted tells whether one of the exceptions of docs/contributing/protocol.md §9 allows an overlap. In each of them the one that has lost
 // the key has the older epoch.
 func (s *simulation) excepted(a *agent, h hand, b *agent, o hand) bool {
 	if s.now < s.lossUntil {

@@ -135,7 +135,7 @@ func (s *simulation) skip() {
 }
 
 // countsAnew tells whether a copy of a record, the first of which is at an offset, is a copy to nobody: its author was
-// forgotten meanwhile. This is how far the memory of a world goes (docs/protocol.md §5); such an instance holds nothing of what it
+// forgotten meanwhile. This is how far the memory of a world goes (docs/contributing/protocol.md §5); such an instance holds nothing of what it
 // had, nobody acts for it, and it ends by eviction.
 func (s *simulation) countsAnew(e *entry, first int64) bool {
 	id := e.rec.Instance

@@ -19,7 +19,7 @@ type Config struct {
 	Limits func(*scenario)   // tests narrow the scenario; nil: as the seed says
 }
 
-// Violation is an invariant of docs/protocol.md §9 that did not hold.
+// Violation is an invariant of docs/contributing/protocol.md §9 that did not hold.
 type Violation struct {
 	Invariant string // S1 … S9, L1 … L4, or "panic"
 	Text      string

@@ -8,7 +8,7 @@ import (
 )
 
 // Clock reads the monotonic, wall and boot clocks, which together decide whether a lease is still
-// valid (docs/protocol.md §6).
+// valid (docs/contributing/protocol.md §6).
 type Clock struct {
 	origin     time.Time
 	WallOffset *atomic.Int64 // nanoseconds added to the wall clock, for tests

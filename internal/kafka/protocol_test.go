@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// docs/protocol.md §3: records are written with acks=all.
+// docs/contributing/protocol.md §3: records are written with acks=all.
 func TestAnAppendWaitsForAllReplicas(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))

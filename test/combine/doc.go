@@ -2,5 +2,5 @@
 //
 // The tests run on the embedded broker's in-memory network and on the fake clock of testing/synctest,
 // so a minute of waiting costs a fraction of a second. Directed tests each play one scene.
-// TestSimulation plays random options, handler results and faults; see docs/development.md.
+// TestSimulation plays random options, handler results and faults; see docs/contributing/development.md.
 package combine

@@ -9,7 +9,7 @@ import (
 )
 
 // checkHands: no two processes hand out one key, or a whole topic and one of its partitions, at one moment (S3). Where a
-// namesake took over by fast reclaim, who lost the key may go on until it reads that (docs/protocol.md §9, exception 1).
+// namesake took over by fast reclaim, who lost the key may go on until it reads that (docs/contributing/protocol.md §9, exception 1).
 func (sp *space) checkHands(s *state) string {
 	for p := range sp.cfg.Procs {
 		if s.local[p] < 0 {

@@ -1,6 +1,6 @@
 // Package explore searches, breadth first and whole, what a few processes can come to: the shipped world, history and
 // member under an adversary who chooses at each moment which record is appended, twice or not at all, who reads, who runs,
-// who crashes, and when time goes on (docs/protocol.md §9).
+// who crashes, and when time goes on (docs/contributing/protocol.md §9).
 //
 // A Config says who takes part and what bounds the search: not its depth, but how many records the adversary may append and
 // a process may write after the set-up. Everything else follows until nothing new is found. Two things make that cheap.

@@ -143,7 +143,7 @@ func (g *Group) warnOfSnapshot(f *baseSearch) {
 }
 
 // awaitBase keeps reading, probes for a snapshot, and writes a Base when that is safe
-// (docs/protocol.md §7).
+// (docs/contributing/protocol.md §7).
 func (g *Group) awaitBase(ctx context.Context, reader *coordlog.Reader, f *baseSearch) (history.Base, error) {
 	g.r.startPolling()
 	c := g.r.config

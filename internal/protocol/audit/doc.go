@@ -1,5 +1,5 @@
 // Package audit decides whether a group's records are consistent with the protocol
-// (docs/protocol.md §5, §7). It is the analysis behind `marshal log` and `marshal verify`. Read
+// (docs/contributing/protocol.md §5, §7). It is the analysis behind `marshal log` and `marshal verify`. Read
 // audit.go first.
 //
 // The input of an [Audit] is a base and the group's messages, in order. For each message it returns
@@ -16,6 +16,6 @@
 //   - disagreement: a snapshot, or the hash in a heartbeat, belongs to a different history;
 //   - foreign: the record cannot be decoded, or no instance that joined wrote it.
 //
-// If the brokers lose acknowledged records (exception 2 in docs/protocol.md §9), the log is wrong
+// If the brokers lose acknowledged records (exception 2 in docs/contributing/protocol.md §9), the log is wrong
 // although its writers were correct. That also produces findings, as it should.
 package audit

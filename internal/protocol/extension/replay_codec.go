@@ -8,7 +8,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
-// The directives of dead-letter replays. docs/protocol.md specifies their bodies. Readers ignore
+// The directives of dead-letter replays. docs/contributing/protocol.md specifies their bodies. Readers ignore
 // what follows the fields that they know.
 const (
 	RequestReplay lease.DirectiveKind = iota + 20

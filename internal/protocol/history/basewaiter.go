@@ -8,7 +8,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
-// These constants decide when a Base may be written (docs/protocol.md §7).
+// These constants decide when a Base may be written (docs/contributing/protocol.md §7).
 const (
 	probeInterval   = time.Second
 	requiredSilence = lease.MaxTTL // rule b: log-live time without a record of the group

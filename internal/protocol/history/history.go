@@ -1,5 +1,5 @@
 // Package history decides where a group's replay of the coordination topic starts, whether the
-// group's log is still the one that was applied, and when a snapshot is due (docs/protocol.md §7).
+// group's log is still the one that was applied, and when a snapshot is due (docs/contributing/protocol.md §7).
 // Read log.go first.
 //
 // Its inputs are the group's decoded records with their raw values, and the time as the caller

@@ -9,7 +9,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// These constants decide when a snapshot is due (docs/protocol.md §7) and how it is split.
+// These constants decide when a snapshot is due (docs/contributing/protocol.md §7) and how it is split.
 const (
 	snapshotRecords = 20_000           // one is due after this many records of the group,
 	snapshotPerKey  = 4                // or this many per held key if that is more,

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// docs/protocol.md §7: "Valid iff world.last <= seen < o. Then the world is the empty world, with that token base".
+// docs/contributing/protocol.md §7: "Valid iff world.last <= seen < o. Then the world is the empty world, with that token base".
 
 func TestBaseIsValidIffLastIsSeenAndSeenIsBeforeIt(t *testing.T) {
 	for _, c := range []struct {

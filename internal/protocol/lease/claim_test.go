@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// docs/protocol.md §5 Claim.
+// docs/contributing/protocol.md §5 Claim.
 
 func TestClaimGrantsEachFreeKeyWithTheRecordsOffsetAsEpoch(t *testing.T) {
 	s := newScript(t)

@@ -103,7 +103,7 @@ func (w *World) sumRenewal(in *instance) {
 
 // sumSilent updates silentSum for the alive instances of one client ID. An instance contributes if
 // it has written nothing since the newest of them joined. The newer instance is assigned nothing
-// until the older one writes again (docs/protocol.md §6, "Assignment").
+// until the older one writes again (docs/contributing/protocol.md §6, "Assignment").
 func (w *World) sumSilent(client string) {
 	sameClient := w.clients[client]
 	for _, in := range sameClient {

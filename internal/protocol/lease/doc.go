@@ -1,6 +1,6 @@
 // Package lease decides who holds each key. It defines the world state that a group agrees on (its
 // instances, their leases and each partition's progress) and how one record of the coordination
-// topic changes it (docs/protocol.md §5). Read apply.go first.
+// topic changes it (docs/contributing/protocol.md §5). Read apply.go first.
 //
 // The input is a [Record]. The outputs are the updated [World] and the [Event] values that describe
 // the change. The package has no clock, goroutine or broker connection: the offset of a record is

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// docs/protocol.md §5 Evict.
+// docs/contributing/protocol.md §5 Evict.
 
 func TestEvictEndsATargetWhoseRenewalIsStillThatOne(t *testing.T) {
 	s := newScript(t)

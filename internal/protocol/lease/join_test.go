@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// docs/protocol.md §5 Join and Leave.
+// docs/contributing/protocol.md §5 Join and Leave.
 
 func wanting(client string, topics ...TopicInterest) Record {
 	rec := join(client)

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// model is a second, dumb version of World, written from docs/protocol.md §5 and §8 with nothing but maps: no index, no cache,
+// model is a second, dumb version of World, written from docs/contributing/protocol.md §5 and §8 with nothing but maps: no index, no cache,
 // no digest, no undo (an atomic Claim is tried on a copy). It has no limits of size: the logs it is given are small.
 type model struct {
 	topicID         TopicID

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// docs/protocol.md §5 Heartbeat, and §5.5.
+// docs/contributing/protocol.md §5 Heartbeat, and §5.5.
 
 func TestProgressMovesForTheHolderWithExactlyThisEpoch(t *testing.T) {
 	s := newScript(t)

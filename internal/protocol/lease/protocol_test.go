@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// Sentences of docs/protocol.md about what is ignored as a whole.
+// Sentences of docs/contributing/protocol.md about what is ignored as a whole.
 
 // §5: a record that is malformed, or over a limit, changes nothing at all: it does not renew its author, and its seq may be used
 // again.

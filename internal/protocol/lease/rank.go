@@ -11,7 +11,7 @@ func Place(x []byte, id InstanceID) [sha256.Size]byte {
 	return sha256.Sum256(append(append(make([]byte, 0, 64), x...), id[:]...))
 }
 
-// Rank orders instances for x by SHA-256(x, instance), largest first: the rendezvous order of docs/protocol.md §1.
+// Rank orders instances for x by SHA-256(x, instance), largest first: the rendezvous order of docs/contributing/protocol.md §1.
 // ids is sorted in place.
 func Rank(x []byte, ids []InstanceID) {
 	type ranked struct {

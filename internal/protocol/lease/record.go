@@ -38,7 +38,7 @@ type Key struct {
 // Kind is the type of a record.
 type Kind uint8
 
-// The kinds of records (docs/protocol.md §4). Foreign is a message with the group's key that
+// The kinds of records (docs/contributing/protocol.md §4). Foreign is a message with the group's key that
 // Marshal did not write or cannot decode. It only advances World.Last.
 const (
 	Foreign Kind = iota
@@ -236,7 +236,7 @@ type Probe struct {
 	WantsBase bool
 }
 
-// Limits of docs/protocol.md §1 and §3.
+// Limits of docs/contributing/protocol.md §1 and §3.
 const (
 	MinTTL       = 300 * time.Millisecond
 	MaxTTL       = 30 * time.Second

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// docs/protocol.md §5 Release.
+// docs/contributing/protocol.md §5 Release.
 
 func TestReleaseOfAKeyHeldWithThatEpochFreesIt(t *testing.T) {
 	s := newScript(t)

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// docs/protocol.md §8.
+// docs/contributing/protocol.md §8.
 
 func TestSeekGivesAHeldKeyANewEpochWithTheSameOwner(t *testing.T) {
 	s := newScript(t)

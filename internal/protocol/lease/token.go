@@ -3,7 +3,7 @@ package lease
 // tokenShift leaves room between two token bases for the epochs of a log.
 const tokenShift = 20
 
-// ProposeTokenBase returns the token base for a Join or Base to propose (docs/protocol.md §3). wall
+// ProposeTokenBase returns the token base for a Join or Base to propose (docs/contributing/protocol.md §3). wall
 // is the author's wall clock and seen is the largest timestamp it has seen in the shard, both in
 // Unix ms. The result is below MaxTokenBase whatever the shard contains. Otherwise one bad
 // timestamp would make every Join malformed, and no process could join.

@@ -5,7 +5,7 @@ import "time"
 // Status says whether an instance is alive, parked or ended.
 type Status uint8
 
-// The statuses (docs/protocol.md §1).
+// The statuses (docs/contributing/protocol.md §1).
 const (
 	Alive Status = iota + 1 // has joined, and is neither parked nor ended
 	IsParked

@@ -1,5 +1,5 @@
 // Package member decides what one instance writes to the coordination topic, and which claims it
-// starts or stops (docs/protocol.md §6). Read member.go first.
+// starts or stops (docs/contributing/protocol.md §6). Read member.go first.
 //
 // A Member is a state machine without a clock, socket or lock. Its inputs are the time ([Now]), the
 // events of the records that its process has applied ([Member.Step]), and what its consumers

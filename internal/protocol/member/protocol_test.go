@@ -10,7 +10,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// The arithmetic of "why it is safe" in docs/protocol.md: an owner whose clock is 5 % slow has stopped before an evictor whose clock
+// The arithmetic of "why it is safe" in docs/contributing/protocol.md: an owner whose clock is 5 % slow has stopped before an evictor whose clock
 // is 5 % fast has counted a ttl, although both begin at the same moment of real time (the owner begins earlier).
 func TestTrustEndsBeforeAnEvictionWithClocksFivePercentOff(t *testing.T) {
 	const slow, fast, whole = 95, 105, 100 // per cent of the true rate

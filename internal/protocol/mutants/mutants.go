@@ -2,7 +2,7 @@
 // less than it claims.
 //
 // The nets: the explorer (dev/sim/explore) and the simulator (dev/sim) run the shipped members with
-// the rule broken until an invariant of docs/protocol.md §9 fails; the fuzz
+// the rule broken until an invariant of docs/contributing/protocol.md §9 fails; the fuzz
 // (internal/protocol/lease) applies random logs and holds each world against a model that shares
 // nothing with it, and against the invariants; a script is a test of one package that plays the
 // case. Command list runs them all.

@@ -28,7 +28,7 @@ func TestEveryRuleHasItsNets(t *testing.T) {
 
 // TestProtocolMarksEveryRule checks that the specification marks exactly the rules that can be broken.
 func TestProtocolMarksEveryRule(t *testing.T) {
-	page, err := os.ReadFile(filepath.Join("..", "..", "..", "docs", "protocol.md"))
+	page, err := os.ReadFile(filepath.Join("..", "..", "..", "docs", "contributing", "protocol.md"))
 	require.NoError(t, err)
 	var marked, rules []string
 	for _, m := range regexp.MustCompile("`BREAK=([a-z]+)`").FindAllStringSubmatch(string(page), -1) {

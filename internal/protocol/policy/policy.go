@@ -1,5 +1,5 @@
 // Package policy computes a group's assignment: which member should hold which key, and who may
-// claim a free one (docs/protocol.md §6). Read policy.go first.
+// claim a free one (docs/contributing/protocol.md §6). Read policy.go first.
 //
 // Its inputs are the world state and the extension state, and its output is a [Plan]. It uses no
 // clock and no randomness, so all members that have applied the same records compute the same plan.

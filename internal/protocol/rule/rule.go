@@ -7,7 +7,7 @@
 // -tags marshalbreak, [Break] selects one rule at a time (see broken.go).
 package rule
 
-// Rule is one rule of docs/protocol.md that can be broken on purpose.
+// Rule is one rule of docs/contributing/protocol.md that can be broken on purpose.
 type Rule uint8
 
 // The rules. Each comment says what happens when the rule is broken.

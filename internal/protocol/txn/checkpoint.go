@@ -1,4 +1,4 @@
-// Package txn makes the decisions behind ConsumerOptions.ExactlyOnce (docs/protocol.md §8). It does no
+// Package txn makes the decisions behind ConsumerOptions.ExactlyOnce (docs/contributing/protocol.md §8). It does no
 // I/O: internal/consume/start loads checkpoints, and internal/run/transaction commits them.
 //
 // A [Checkpoint] says which messages of a partition have their outputs committed. It is written in the

@@ -1,4 +1,4 @@
-// Package once checks every reachable state of a model of exactly-once output (docs/protocol.md §8).
+// Package once checks every reachable state of a model of exactly-once output (docs/contributing/protocol.md §8).
 //
 // Claims of one partition follow each other at any moment, within the bounds of a scenario:
 // after an eviction, after a Seek to the start, or by a restart under the same epoch. The

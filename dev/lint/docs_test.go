@@ -3,7 +3,6 @@ package lint
 import (
 	"io/fs"
 	"os"
-	"path"
 	"regexp"
 	"strings"
 	"testing"
@@ -54,31 +53,6 @@ func TestDocsCiteExistingTests(t *testing.T) {
 	for page, text := range readFiles(t, ".md") {
 		for _, test := range captures(`\b`+name, text) {
 			assert.True(t, declared[test], "%s cites %s, which does not exist", page, test)
-		}
-	}
-}
-
-func TestDocsLinksResolve(t *testing.T) {
-	pages := readFiles(t, ".md")
-	punctuation := regexp.MustCompile(`[^\w -]`)
-	code := regexp.MustCompile("(?s)```go\n.*?```") // a call of a generic function looks like a link
-	for page, text := range pages {
-		for _, link := range captures(`\]\(([^:)\s]+)\)`, code.ReplaceAllString(text, "")) {
-			file, anchor, _ := strings.Cut(link, "#")
-			target := page
-			if file != "" {
-				target = path.Join(path.Dir(page), file)
-			}
-			_, err := fs.Stat(repository, target)
-			if !assert.NoError(t, err, "%s links to %s", page, link) || anchor == "" {
-				continue
-			}
-			var anchors []string
-			for _, heading := range captures(`(?m)^#+ (.*)`, pages[target]) {
-				heading = punctuation.ReplaceAllString(strings.ToLower(heading), "")
-				anchors = append(anchors, strings.ReplaceAll(heading, " ", "-"))
-			}
-			assert.Contains(t, anchors, anchor, "%s links to %s", page, link)
 		}
 	}
 }

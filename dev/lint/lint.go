@@ -1,4 +1,4 @@
-// Package lint checks the module's import and purity rules, and the references in its manual.
+// Package lint checks the module's import and purity rules, and the links in its manual and godoc.
 // The checks run as tests and look at syntax only.
 package lint
 

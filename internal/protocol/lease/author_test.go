@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// docs/contributing/protocol.md §5.1 to §5.3, §5.6 and §5.7: who is heard at all.
+// docs/contributing/protocol.md §5.1 to §5.3 and §5.6: who is heard at all.
 
 func TestEndedOrParkedAuthorIsIgnored(t *testing.T) {
 	s := newScript(t)

@@ -1,0 +1,2 @@
+good: ## See docs/page.md
+bad: ## BROKEN README.md#gone

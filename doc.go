@@ -20,7 +20,7 @@
 //		return c.Run(ctx, handle, marshal.RunOptions{}) // nil commits a message; an error retries it
 //	}
 //
-// The manual is in the repository's docs directory. Start with tutorial.md.
+// The manual is in the repository. Start with docs/tutorial.md.
 //
 // # Choosing a way to read
 //

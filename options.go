@@ -412,7 +412,7 @@ type ConsumerOptions struct {
 	//
 	// No call starts whose result might not fit in the record. So if some 1,500 scattered messages of a
 	// partition are unfinished, or 16,000 in a row with different keys, later ones wait for them.
-	// docs/guarantees.md has the assumptions.
+	// docs/exactly-once.md has the assumptions.
 	//
 	// Defaults to false.
 	ExactlyOnce bool

@@ -145,6 +145,9 @@ func undefined(t *testing.T, code string) (names []string, packages map[string]b
 	return names, packages
 }
 
+// excerpt matches the first line of a snippet that shows a part of a program, and names the file.
+var excerpt = regexp.MustCompile(`^// An excerpt of (\S+)\.\n`)
+
 // A snippet takes what it does not declare from wherever it is pasted, and a nil err there commits a message.
 func TestSnippetsDeclareWhatTheyUse(t *testing.T) {
 	known := map[string]string{}
@@ -154,6 +157,10 @@ func TestSnippetsDeclareWhatTheyUse(t *testing.T) {
 	for page, blocks := range snippets(t) {
 		var program string // the page's files of package main so far
 		for _, block := range blocks {
+			if match := excerpt.FindStringSubmatch(block); match != nil { // its program declares the rest
+				assert.Subset(t, declarations(t, readAll(t, match[1])[match[1]]), declarations(t, block), page)
+				continue
+			}
 			names, packages := undefined(t, block)
 			isFile := strings.HasPrefix(block, "package main\n")
 			if isFile || strings.Contains(block, "\nfunc Test") { // these are saved beside the earlier files

@@ -18,6 +18,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
 // ErrClosed is returned by methods of [Cluster] that are called after Close.
@@ -49,6 +51,9 @@ type Cluster struct {
 // The package documentation has an example, and lists the differences from Apache Kafka.
 func NewCluster(t testing.TB, opts ...Option) *Cluster {
 	t.Helper()
+	if n := memnet.Of(t); n != nil { // one of this module's own tests
+		opts = append([]Option{func(s *settings) { s.network = n }}, opts...)
+	}
 	c, err := Start(opts...)
 	if err != nil {
 		t.Fatalf("start the embedded cluster: %v", err)
@@ -64,8 +69,10 @@ func Start(opts ...Option) (*Cluster, error) {
 		o(&c.set)
 	}
 	base, ports := net.Listen, c.set.ports
-	if c.set.virtual != nil {
-		base = c.set.virtual.Listen
+	if c.set.network != nil {
+		base = c.set.network.Listen
+	}
+	if _, needsPorts := c.set.network.(*kfake.VirtualNetwork); needsPorts {
 		for i := len(ports); i < c.set.brokers; i++ {
 			ports = append(ports, 9092+i)
 		}
@@ -202,8 +209,8 @@ func (c *Cluster) Authority() *Authority { return c.authority }
 // DialContext connects to a broker over TCP, or over the in-memory network of [WithNetwork]. It
 // does not start TLS.
 func (c *Cluster) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
-	if c.set.virtual != nil {
-		return c.set.virtual.DialContext(ctx, network, addr)
+	if c.set.network != nil {
+		return c.set.network.DialContext(ctx, network, addr)
 	}
 	var d net.Dialer
 	return d.DialContext(ctx, network, addr)
@@ -231,7 +238,7 @@ func (c *Cluster) Config(clientID string) *sarama.Config {
 			break
 		}
 	}
-	if c.set.virtual != nil {
+	if c.set.network != nil {
 		cfg.Net.Proxy.Enable, cfg.Net.Proxy.Dialer = true, dialer{c}
 	}
 	return cfg

@@ -1,7 +1,9 @@
 package testutil
 
 import (
+	"context"
 	"crypto/tls"
+	"net"
 
 	"github.com/twmb/franz-go/pkg/kfake"
 )
@@ -15,9 +17,15 @@ type settings struct {
 	tls       bool
 	changeTLS []func(*tls.Config, *Authority)
 	users     []user
-	virtual   *kfake.VirtualNetwork
+	network   memoryNetwork // nil: TCP
 	topics    []seed
 	kfake     []kfake.Opt
+}
+
+// memoryNetwork connects brokers and clients without sockets.
+type memoryNetwork interface {
+	Listen(network, addr string) (net.Listener, error)
+	DialContext(ctx context.Context, network, addr string) (net.Conn, error)
 }
 
 type user struct{ mechanism, name, password string }
@@ -69,7 +77,12 @@ func WithUser(mechanism, name, password string) Option {
 
 // WithNetwork runs the cluster on an in-memory network, which works with testing/synctest. Clients
 // must dial with Cluster.DialContext. Ports default to 9092 and up.
-func WithNetwork(v *kfake.VirtualNetwork) Option { return func(s *settings) { s.virtual = v } }
+func WithNetwork(v *kfake.VirtualNetwork) Option {
+	if v == nil {
+		return func(s *settings) { s.network = nil }
+	}
+	return func(s *settings) { s.network = v }
+}
 
 // WithKfake passes options to kfake, such as ACLs, broker settings or API versions. Do not replace
 // kfake's listener or TLS configuration, because fault injection depends on them.

@@ -15,6 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
 // damage is what can happen to an answer on its way.
@@ -60,7 +62,7 @@ func (w *wire) once(key kmsg.Key, how func(net.Conn, []byte)) {
 func TestADamagedAnswerEndsTheConnectionAndTheQuestionIsPutAgain(t *testing.T) {
 	for name, how := range damage {
 		simulateSubtest(t, name, func(t *testing.T) {
-			w := &wire{network: networkOf(t)}
+			w := &wire{network: memnet.Of(t)}
 			k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"), kfake.ListenFn(w.Listen))
 			c := dial(t, nil, k.ListenAddrs()...)
 			before := w.count()
@@ -81,7 +83,7 @@ func TestADamagedAnswerEndsTheConnectionAndTheQuestionIsPutAgain(t *testing.T) {
 func TestADamagedAnswerToAnAppendLeavesItUnknown(t *testing.T) {
 	for name, how := range damage {
 		simulateSubtest(t, name, func(t *testing.T) {
-			w := &wire{network: networkOf(t)}
+			w := &wire{network: memnet.Of(t)}
 			k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"), kfake.ListenFn(w.Listen))
 			c := dial(t, nil, k.ListenAddrs()...)
 			p := c.NewProducer("t", 0)
@@ -101,7 +103,7 @@ func TestADamagedAnswerToAnAppendLeavesItUnknown(t *testing.T) {
 func TestADamagedAnswerToAFetchEndsTheConnection(t *testing.T) {
 	for name, how := range damage {
 		simulateSubtest(t, name, func(t *testing.T) {
-			w := &wire{network: networkOf(t)}
+			w := &wire{network: memnet.Of(t)}
 			k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"), kfake.ListenFn(w.Listen))
 			c := dial(t, nil, k.ListenAddrs()...)
 			_, err := c.Topics(t.Context(), "t")
@@ -124,7 +126,7 @@ func TestADamagedAnswerToAFetchEndsTheConnection(t *testing.T) {
 
 func TestRequestsToASilentBrokerFailAfterTheReadTimeout(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		w := &wire{network: networkOf(t)}
+		w := &wire{network: memnet.Of(t)}
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"), kfake.ListenFn(w.Listen))
 		c := dial(t, withReadTimeout(2*time.Second), k.ListenAddrs()...)
 		_, err := c.Topics(t.Context(), "t")
@@ -174,7 +176,7 @@ func TestRequestsToASilentBrokerFailAfterTheReadTimeout(t *testing.T) {
 
 func TestAnEndedContextEndsAQuestionAtOnce(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		w := &wire{network: networkOf(t)}
+		w := &wire{network: memnet.Of(t)}
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"), kfake.ListenFn(w.Listen))
 		c := dial(t, nil, k.ListenAddrs()...)
 		_, err := c.Topics(t.Context(), "t")

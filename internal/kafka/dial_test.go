@@ -19,6 +19,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
 // Addresses that do not serve. badDialer gives the ones that a test must not try on a real network.
@@ -27,7 +29,7 @@ const (
 	blackin = "blackin.example:9092" // SYNs vanish
 )
 
-type badDialer struct{ network *network }
+type badDialer struct{ network *memnet.Network }
 
 func (d badDialer) Dial(network, addr string) (net.Conn, error) {
 	return d.DialContext(context.Background(), network, addr)
@@ -46,13 +48,13 @@ func (d badDialer) DialContext(ctx context.Context, network, addr string) (net.C
 
 func badConfig(t testing.TB) *sarama.Config {
 	c := sarama.NewConfig()
-	c.Net.Proxy.Enable, c.Net.Proxy.Dialer = true, badDialer{networkOf(t)}
+	c.Net.Proxy.Enable, c.Net.Proxy.Dialer = true, badDialer{memnet.Of(t)}
 	return c
 }
 
 // deadAddr is where nobody listens.
 func deadAddr(t testing.TB) string {
-	l, err := networkOf(t).Listen("tcp", "127.0.0.1:0")
+	l, err := memnet.Of(t).Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer l.Close()
 	return l.Addr().String()
@@ -60,7 +62,7 @@ func deadAddr(t testing.TB) string {
 
 // serve answers each connection by f.
 func serve(t testing.TB, f func(net.Conn)) string {
-	l, err := networkOf(t).Listen("tcp", "127.0.0.1:0")
+	l, err := memnet.Of(t).Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	var wg sync.WaitGroup
 	var mu sync.Mutex
@@ -165,13 +167,13 @@ func TestWithoutAGoodAddressTheErrorNamesEachWithItsReason(t *testing.T) {
 
 func TestDialWaitsForBrokersThatComeLater(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		l, err := networkOf(t).Listen("tcp", "127.0.0.1:0")
+		l, err := memnet.Of(t).Listen("tcp", "127.0.0.1:0")
 		require.NoError(t, err)
 		port := l.Addr().(*net.TCPAddr).Port
 		require.NoError(t, l.Close())
 		var wg sync.WaitGroup
 		wg.Go(func() {
-			c, err := Dial(within(t, 5*time.Second), "test", []string{fmt.Sprintf("127.0.0.1:%d", port)}, onNetwork(t, nil))
+			c, err := Dial(within(t, 5*time.Second), "test", []string{fmt.Sprintf("127.0.0.1:%d", port)}, memnet.Configure(t, nil))
 			if assert.NoError(t, err) {
 				assert.NoError(t, c.Close())
 			}
@@ -224,7 +226,7 @@ func TestFailedDialsLeaveNothing(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		dead, hangs := deadAddr(t), hangUpAddr(t)
 		for range 200 { // the simulation fails if a goroutine remains
-			_, err := Dial(within(t, 5*time.Millisecond), "test", []string{dead, hangs}, onNetwork(t, nil))
+			_, err := Dial(within(t, 5*time.Millisecond), "test", []string{dead, hangs}, memnet.Configure(t, nil))
 			require.Error(t, err)
 		}
 	})
@@ -259,7 +261,7 @@ func TestTheUsersSettingsAreCopied(t *testing.T) {
 		dialled := 0
 		user.Net.Proxy.Enable, user.Net.Proxy.Dialer = true, dialFunc(func(network, addr string) (net.Conn, error) {
 			dialled++
-			return networkOf(t).Dial(network, addr)
+			return memnet.Of(t).Dial(network, addr)
 		})
 		c := dial(t, user, k.ListenAddrs()...)
 		user.Net.Proxy.Dialer = nil // no later change counts
@@ -276,7 +278,7 @@ func TestTheUsersSettingsAreCopied(t *testing.T) {
 
 func TestCloseEndsCallsUnderWayWithErrClosed(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		w := &wire{network: networkOf(t)}
+		w := &wire{network: memnet.Of(t)}
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"), kfake.ListenFn(w.Listen))
 		c := dial(t, nil, k.ListenAddrs()...)
 		ts, err := c.Topics(t.Context(), "t")
@@ -390,7 +392,7 @@ func TestWhoClaimsAnAbsurdAnswerWhileAConnectionIsOpenedCostsNoMemory(t *testing
 			addr := serve(t, handle)
 			var before, after runtime.MemStats
 			runtime.ReadMemStats(&before)
-			_, err := Dial(within(t, 500*time.Millisecond), "test", []string{addr}, onNetwork(t, nil))
+			_, err := Dial(within(t, 500*time.Millisecond), "test", []string{addr}, memnet.Configure(t, nil))
 			runtime.ReadMemStats(&after)
 			require.ErrorContains(t, err, addr)
 			assert.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(16<<20))

@@ -13,6 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
 // calls holds, for each kind of request, a call that sends it for t/0 or the group g.
@@ -76,7 +78,7 @@ type faultyCluster struct {
 }
 
 func newFaultyCluster(t *testing.T, brokers int) faultyCluster {
-	w := &wire{network: networkOf(t)}
+	w := &wire{network: memnet.Of(t)}
 	k := newCluster(t, kfake.NumBrokers(brokers), kfake.SeedTopics(minSessionPartitions, "t"), kfake.ListenFn(w.Listen))
 	require.NoError(t, k.MoveTopicPartition("t", 0, 0))
 	c := dial(t, nil, k.ListenAddrs()[0])

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal/internal/kafka/records"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
 // fetcher is a client with a fetch connection to the one broker, and what is needed to ask for its topics.
@@ -325,7 +326,7 @@ func TestABatchLargerThanAskedForIsTaken(t *testing.T) {
 
 func TestAnAbsurdlyLargeAnswerEndsTheConnection(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		w := &wire{network: networkOf(t)}
+		w := &wire{network: memnet.Of(t)}
 		f := newFetcher(t, fetchSettings, kfake.ListenFn(w.Listen))
 		w.treat(func(c net.Conn, key int16, frame []byte) bool {
 			if kmsg.Key(key) != kmsg.Fetch {

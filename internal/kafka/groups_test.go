@@ -10,6 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
 func TestCommittedOffsetsAreReadBack(t *testing.T) {
@@ -185,7 +187,7 @@ func TestTheCoordinatorIsLookedForAgain(t *testing.T) {
 
 func TestTheCoordinatorIsLookedForAgainWhenItDies(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		w := &wire{network: networkOf(t)}
+		w := &wire{network: memnet.Of(t)}
 		k := newCluster(t, kfake.NumBrokers(3), kfake.SeedTopics(1, "t"), kfake.ListenFn(w.Listen))
 		c := dial(t, nil, k.ListenAddrs()...)
 		require.NoError(t, c.CommitOffsets(within(t, 2*time.Second), "g", []Committed{{Topic: "t", Offset: 1}}))

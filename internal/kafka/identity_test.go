@@ -9,14 +9,16 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
 // misdirect closes all connections, and makes the address from lead to the address to for d.
 func misdirect(t *testing.T, from, to string, d time.Duration) {
-	n := networkOf(t)
-	n.redirect(from, to)
-	n.cut()
-	time.AfterFunc(d, func() { n.redirect(from, from) })
+	n := memnet.Of(t)
+	n.Redirect(from, to)
+	n.Cut()
+	time.AfterFunc(d, func() { n.Redirect(from, from) })
 }
 
 // retryFor repeats call for d, as its callers do, and returns the last result.
@@ -72,17 +74,17 @@ func TestErrorsThatAreNotTheConnectionsFaultCauseFewDials(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newFaultyCluster(t, 2)
 		poll := poller(t, k.client)
-		before := networkOf(t).dials()
+		before := memnet.Of(t).Dials()
 		for range 20 { // errors that end are no reason to reconnect
 			require.NoError(t, k.MoveTopicPartition("t", 0, 1))
 			require.ErrorIs(t, retryFor(t, time.Second, poll), ErrNotLeader)
 			require.NoError(t, k.MoveTopicPartition("t", 0, 0))
 			require.NoError(t, retryFor(t, time.Second, poll))
 		}
-		assert.Equal(t, before+1, networkOf(t).dials())
+		assert.Equal(t, before+1, memnet.Of(t).Dials())
 		require.NoError(t, k.MoveTopicPartition("t", 0, 1))
 		require.ErrorIs(t, retryFor(t, 5*time.Minute, poll), ErrNotLeader)
-		assert.LessOrEqual(t, networkOf(t).dials(), before+15)
+		assert.LessOrEqual(t, memnet.Of(t).Dials(), before+15)
 	})
 }
 

@@ -15,6 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
 // resetConn fails its nth operation, and all later ones, as a connection that was reset does.
@@ -69,7 +71,7 @@ func TestAConnectionThatIsResetAtAnyStepIsRetriedAtOnce(t *testing.T) {
 				var dials, left atomic.Int32
 				left.Store(step)
 				config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, dialFunc(func(kind, addr string) (net.Conn, error) {
-					c, err := networkOf(t).Dial(kind, addr)
+					c, err := memnet.Of(t).Dial(kind, addr)
 					if dials.Add(1) == 1 {
 						c = resetConn{c, &left}
 					}
@@ -102,10 +104,10 @@ func TestARequestWhoseDialFailedDoesNotDialAgainWhenTheSharedConnectionFailsToo(
 func TestACallerThatHasGivenUpStartsNoDial(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		c := newFaultyCluster(t, 1).client
-		before := networkOf(t).dials()
+		before := memnet.Of(t).Dials()
 		_, err := c.OpenFetch(within(t, 0), 0, fetchSettings)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		synctest.Wait()
-		assert.Equal(t, before, networkOf(t).dials())
+		assert.Equal(t, before, memnet.Of(t).Dials())
 	})
 }

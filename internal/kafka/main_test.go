@@ -14,6 +14,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.uber.org/goleak"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
 func TestMain(m *testing.M) {
@@ -23,10 +25,15 @@ func TestMain(m *testing.M) {
 		goleak.IgnoreTopFunction("github.com/rcrowley/go-metrics.(*meterArbiter).tick"))
 }
 
+var (
+	simulate        = memnet.Simulate
+	simulateSubtest = memnet.SimulateSubtest
+)
+
 // newCluster starts an embedded broker.
 func newCluster(t testing.TB, opts ...kfake.Opt) *kfake.Cluster {
 	t.Helper()
-	c, err := kfake.NewCluster(append([]kfake.Opt{kfake.ListenFn(networkOf(t).Listen)}, opts...)...)
+	c, err := kfake.NewCluster(append([]kfake.Opt{kfake.ListenFn(memnet.Of(t).Listen)}, opts...)...)
 	require.NoError(t, err)
 	t.Cleanup(c.Close)
 	return c
@@ -35,7 +42,7 @@ func newCluster(t testing.TB, opts ...kfake.Opt) *kfake.Cluster {
 // dial gives a client that is closed at the end, before the cluster.
 func dial(t testing.TB, user *sarama.Config, brokers ...string) *Client {
 	t.Helper()
-	c, err := Dial(within(t, 5*time.Second), "test", brokers, onNetwork(t, user))
+	c, err := Dial(within(t, 5*time.Second), "test", brokers, memnet.Configure(t, user))
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, c.Close()) })
 	return c

@@ -11,6 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
 // read gives the records of t/0 from an offset on.
@@ -179,7 +181,7 @@ func TestAProducerFollowsItsLeaderAfterOneError(t *testing.T) {
 
 func TestClosingAProducerEndsItsAppend(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		w := &wire{network: networkOf(t)}
+		w := &wire{network: memnet.Of(t)}
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"), kfake.ListenFn(w.Listen))
 		c := dial(t, nil, k.ListenAddrs()...)
 		p := c.NewProducer("t", 0)

@@ -21,6 +21,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal/internal/kafka/scram"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
 // certificate signs itself for 127.0.0.1.
@@ -92,7 +93,7 @@ func TestTLSGoesInsideTheUsersProxy(t *testing.T) {
 		var through atomic.Int32
 		cfg.Net.Proxy.Enable, cfg.Net.Proxy.Dialer = true, dialFunc(func(network, addr string) (net.Conn, error) {
 			through.Add(1)
-			return networkOf(t).Dial(network, addr)
+			return memnet.Of(t).Dial(network, addr)
 		})
 		everything(t, dial(t, cfg, k.ListenAddrs()...))
 		assert.GreaterOrEqual(t, through.Load(), int32(2), "one connection for fetches, one for the rest")
@@ -125,7 +126,7 @@ func TestRefusedCredentialsEndDialAtOnce(t *testing.T) {
 		cfg := sarama.NewConfig()
 		cfg.Net.SASL.Enable, cfg.Net.SASL.User, cfg.Net.SASL.Password = true, "u", "wrong"
 		begin := time.Now()
-		_, err := Dial(within(t, 5*time.Second), "test", append(k.ListenAddrs(), deadAddr(t)), onNetwork(t, cfg))
+		_, err := Dial(within(t, 5*time.Second), "test", append(k.ListenAddrs(), deadAddr(t)), memnet.Configure(t, cfg))
 		require.ErrorIs(t, err, ErrAuthentication)
 		assert.Less(t, time.Since(begin), time.Second)
 		assert.False(t, Retriable(err))
@@ -137,7 +138,7 @@ func TestRefusedCredentialsEndDialAtOnce(t *testing.T) {
 func TestWithoutTheCredentialsThatABrokerWantsTheErrorSaysWhatToCheck(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.EnableSASL(), kfake.Superuser("PLAIN", "u", "pw"))
-		_, err := Dial(within(t, 3*time.Second), "test", k.ListenAddrs(), onNetwork(t, nil))
+		_, err := Dial(within(t, 3*time.Second), "test", k.ListenAddrs(), memnet.Configure(t, nil))
 		assert.ErrorContains(t, err, "SASL")
 		t.Log(err)
 	})
@@ -150,11 +151,11 @@ func TestUntrustedCertificateIsAnAuthenticationError(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.TLS(&tls.Config{Certificates: []tls.Certificate{cert}}))
 		cfg := sarama.NewConfig()
 		cfg.Net.TLS.Enable, cfg.Net.TLS.Config = true, &tls.Config{RootCAs: other}
-		_, err := Dial(within(t, 5*time.Second), "test", k.ListenAddrs(), onNetwork(t, cfg))
+		_, err := Dial(within(t, 5*time.Second), "test", k.ListenAddrs(), memnet.Configure(t, cfg))
 		require.ErrorIs(t, err, ErrAuthentication)
 		_, ok := errors.AsType[*tls.CertificateVerificationError](err)
 		assert.True(t, ok)
-		_, err = Dial(within(t, 3*time.Second), "test", k.ListenAddrs(), onNetwork(t, nil))
+		_, err = Dial(within(t, 3*time.Second), "test", k.ListenAddrs(), memnet.Configure(t, nil))
 		require.Error(t, err)
 		t.Log("without TLS:", err)
 	})

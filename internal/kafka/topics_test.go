@@ -9,6 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
 // control answers the requests of one kind by f, which may change what the broker would say by saying it itself; nil
@@ -134,7 +136,7 @@ func TestTopicNamesLeavesOutKafkasOwn(t *testing.T) {
 
 func TestQuestionsGoToAnotherBrokerWhenOneDies(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		w := &wire{network: networkOf(t)}
+		w := &wire{network: memnet.Of(t)}
 		k := newCluster(t, kfake.NumBrokers(3), kfake.SeedTopics(6, "t"), kfake.ListenFn(w.Listen))
 		c := dial(t, nil, k.ListenAddrs()[0]) // the others are learned
 		for node := range int32(2) {

@@ -9,6 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
 func TestRequestsWorkOnEverySupportedVersion(t *testing.T) {
@@ -33,7 +35,7 @@ func TestDialRejectsOldBrokersWithoutRetrying(t *testing.T) {
 		for _, version := range []string{"0.10.2", "1.1", "2.3"} {
 			k := newCluster(t, kfake.NumBrokers(1), kfake.MaxVersions(kversion.FromString(version)))
 			ctx := within(t, 5*time.Second)
-			_, err := Dial(ctx, "test", k.ListenAddrs(), onNetwork(t, nil))
+			_, err := Dial(ctx, "test", k.ListenAddrs(), memnet.Configure(t, nil))
 			require.ErrorContains(t, err, "Kafka 2.4 or later is required", version)
 			assert.False(t, Retriable(err))
 			assert.NoError(t, ctx.Err())

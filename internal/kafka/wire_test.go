@@ -4,12 +4,14 @@ import (
 	"encoding/binary"
 	"net"
 	"sync"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
 // wire listens for an embedded broker (kfake.ListenFn(w.Listen)) and lets a test treat its answers on the way. The
 // broker writes each answer with one Write, after it has acted on the request.
 type wire struct {
-	network *network // nil: the real one
+	network *memnet.Network // nil: the real one
 
 	mu     sync.Mutex
 	answer func(c net.Conn, key int16, frame []byte) (treated bool)

@@ -54,7 +54,7 @@ func readingStage(t *testing.T, b *testEnv, name string) *stage {
 	s := &stage{}
 	var err error
 	// The lease outlasts every call, so that a stage whose network is cut keeps its claims.
-	s.cluster, err = Dial(name, b.Addrs(), WithLease(30*time.Second, 0), WithLogger(testutil.Logger(t)))
+	s.cluster, err = Dial(name, b.Addrs(), b.network(), WithLease(30*time.Second, 0), WithLogger(testutil.Logger(t)))
 	require.NoError(t, err)
 	t.Cleanup(s.cluster.Terminate)
 	s.m, err = s.cluster.NewMarshaler(name, "group of "+name)
@@ -299,7 +299,7 @@ func answer(t *testing.T, name string, limit time.Duration, call func() any) (go
 	answers := make(chan any, 1)
 	var wg sync.WaitGroup
 	wg.Go(func() { answers <- call() })
-	late := testenv.WithinRunningTime(t, limit+bound)
+	late := within(t, limit+bound)
 	select {
 	case got = <-answers:
 		return got, true
@@ -322,7 +322,6 @@ func quickest(call func()) time.Duration {
 }
 
 func TestCallsAfterTerminateFailImmediately(t *testing.T) {
-	t.Parallel()
 	everything := []string{"KafkaCluster", "Marshaler", "Consumer", "Claim", "Message", "Batch"}
 	for _, end := range []struct {
 		name string
@@ -335,8 +334,7 @@ func TestCallsAfterTerminateFailImmediately(t *testing.T) {
 		{"Consumer, with release", func(s *stage) { s.c.Terminate(true) }, []string{"Consumer", "Message", "Batch"}, ErrClaimLost},
 		{"Consumer, without", func(s *stage) { s.c.Terminate(false) }, []string{"Consumer", "Message", "Batch"}, ErrTerminated},
 	} {
-		t.Run(end.name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, end.name, func(t *testing.T) {
 			_, open := newStages(t)
 			s := open()
 			before := map[string]any{}
@@ -384,61 +382,61 @@ func endsWith(t *testing.T, name string, got any, want error) {
 }
 
 func TestACallWhoseContextHasEndedReturnsAtOnce(t *testing.T) {
-	t.Parallel()
-	_, open := newStages(t)
-	shared := open()
-	over, cancel := context.WithCancel(context.Background())
-	cancel()
-	for name, takes := range takesContext() {
-		m := methods[name]
-		if !takes {
-			continue
+	simulate(t, func(t *testing.T) {
+		_, open := newStages(t)
+		shared := open()
+		over, cancel := context.WithCancel(context.Background())
+		cancel()
+		for name, takes := range takesContext() {
+			m := methods[name]
+			if !takes {
+				continue
+			}
+			s := shared
+			if m.alone {
+				s = open()
+			}
+			if got, ok := answer(t, name, 0, func() any { return m.call(s, over) }); ok {
+				endsWith(t, name, got, cmp.Or(m.refused, context.Canceled))
+			}
 		}
-		s := shared
-		if m.alone {
-			s = open()
-		}
-		if got, ok := answer(t, name, 0, func() any { return m.call(s, over) }); ok {
-			endsWith(t, name, got, cmp.Or(m.refused, context.Canceled))
-		}
-	}
+	})
 }
 
 func TestACallWithoutAContextDoesNothing(t *testing.T) {
-	t.Parallel()
-	_, open := newStages(t)
-	s := open()
-	for name, takes := range takesContext() {
-		if !takes || strings.HasSuffix(name, ".Events") {
-			continue
+	simulate(t, func(t *testing.T) {
+		_, open := newStages(t)
+		s := open()
+		for name, takes := range takesContext() {
+			if !takes || strings.HasSuffix(name, ".Events") {
+				continue
+			}
+			if got, ok := answer(t, name, 0, func() any { return methods[name].call(s, nil) }); ok {
+				err, isError := got.(error)
+				require.True(t, isError, "%s gives %v", name, got)
+				assert.ErrorIs(t, err, ErrNilContext, name)
+			}
 		}
-		if got, ok := answer(t, name, 0, func() any { return methods[name].call(s, nil) }); ok {
-			err, isError := got.(error)
-			require.True(t, isError, "%s gives %v", name, got)
-			assert.ErrorIs(t, err, ErrNilContext, name)
+		for _, events := range []func(context.Context) iter.Seq[Event]{s.m.Events, s.c.Events} {
+			all := events(nil) //nolint:staticcheck // that is what is tested
+			s.m.publish(Event{Kind: Trouble})
+			for e := range all {
+				assert.Equal(t, Trouble, e.Kind)
+				break
+			}
 		}
-	}
-	for _, events := range []func(context.Context) iter.Seq[Event]{s.m.Events, s.c.Events} {
-		all := events(nil) //nolint:staticcheck // that is what is tested
-		s.m.publish(Event{Kind: Trouble})
-		for e := range all {
-			assert.Equal(t, Trouble, e.Kind)
-			break
+		for name, m := range methods { // nothing has ended, nothing is committed
+			if strings.HasSuffix(name, ".Terminated") {
+				assert.Equal(t, false, m.call(s, context.Background()), name)
+			}
 		}
-	}
-	for name, m := range methods { // nothing has ended, nothing is committed
-		if strings.HasSuffix(name, ".Terminated") {
-			assert.Equal(t, false, m.call(s, context.Background()), name)
-		}
-	}
-	require.NoError(t, s.msg.Commit())
+		require.NoError(t, s.msg.Commit())
+	})
 }
 
 func TestNoCallOutlivesItsContextOrItsLimitWhileNoBrokerAnswers(t *testing.T) {
-	t.Parallel()
 	for _, effect := range []testutil.Effect{testutil.Cut, testutil.Drop} {
-		t.Run(effect.String(), func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, effect.String(), func(t *testing.T) {
 			b, open := newStages(t)
 			shared := open()
 			stages := map[string]*stage{}
@@ -489,144 +487,147 @@ func TestNoCallOutlivesItsContextOrItsLimitWhileNoBrokerAnswers(t *testing.T) {
 
 // Everything is called by ten goroutines while everything ends. The calls are those of the methods table.
 func TestCallsDuringTerminateReturn(t *testing.T) {
-	t.Parallel()
-	_, open := newStages(t)
-	s := open()
-	var wg sync.WaitGroup
-	ctx := testenv.WithinRunningTime(t, patience)
-	var begun sync.WaitGroup
-	for range 10 {
-		begun.Add(1)
-		wg.Go(func() {
-			begun.Done()
-			for name, m := range methods { // in an order of chance
-				watch := testenv.StartStopwatch(t)
-				m.call(s, ctx)
-				assert.Less(t, watch.Stop(), callLimit, name)
-			}
-		})
-	}
-	begun.Wait()
-	wg.Go(func() { s.c.Terminate(true) })
-	wg.Go(s.m.Terminate)
-	wg.Go(s.cluster.Terminate)
-	wg.Wait()
-	require.True(t, s.cluster.Terminated())
+	simulate(t, func(t *testing.T) {
+		_, open := newStages(t)
+		s := open()
+		var wg sync.WaitGroup
+		ctx := within(t, patience)
+		var begun sync.WaitGroup
+		for range 10 {
+			begun.Add(1)
+			wg.Go(func() {
+				begun.Done()
+				for name, m := range methods { // in an order of chance
+					began := time.Now()
+					m.call(s, ctx)
+					assert.Less(t, time.Since(began), callLimit, name)
+				}
+			})
+		}
+		begun.Wait()
+		wg.Go(func() { s.c.Terminate(true) })
+		wg.Go(s.m.Terminate)
+		wg.Go(s.cluster.Terminate)
+		wg.Wait()
+		require.True(t, s.cluster.Terminated())
+	})
 }
 
 // Each is refused where it is given, nothing is written, and nothing is left running (TestMain looks). Several topics without topic mode are
 // fine, other than in the original.
 func TestInvalidArgumentsAreRejectedWithoutSideEffects(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t", "u")
-	m := b.marshaler("a")
-	eventually(t, "a member", func() bool { return alive(m) == 1 })
-	written := func() (n int) { // but for heartbeats
-		for _, v := range b.Records() {
-			var r coordlog.Decoder
-			r.Decode(&coordlog.Entry{Value: v})
-			if r.Record.Kind != lease.KindHeartbeat {
-				n++
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t", "u")
+		m := b.marshaler("a")
+		eventually(t, "a member", func() bool { return alive(m) == 1 })
+		written := func() (n int) { // but for heartbeats
+			for _, v := range b.Records() {
+				var r coordlog.Decoder
+				r.Decode(&coordlog.Entry{Value: v})
+				if r.Record.Kind != lease.KindHeartbeat {
+					n++
+				}
+			}
+			return n
+		}
+		before := written()
+		quiet := WithLogger(testutil.Logger(t))
+		for name, options := range map[string][]Option{
+			"a lease of nothing": {WithLease(time.Nanosecond, 0)}, "a negative lease": {WithLease(-time.Second, 0)}, "a lease too long": {WithLease(time.Hour, 0)},
+			"heartbeats as long as the lease": {WithLease(time.Second, time.Second)}, "negative heartbeats": {WithLease(time.Second, -1)},
+			"a topic that cannot be": {WithTopic("no/slash")}, "no topic": {WithTopic("")}, "dots": {WithTopic("..")},
+			"no logger": {WithLogger(nil)}, "a logger that is nil": {WithLogger((*logrus.Logger)(nil))}, "no option": {nil},
+		} {
+			_, err := Dial("x", b.Addrs(), append([]Option{b.network(), quiet}, options...)...)
+			assert.Error(t, err, name)
+			_, err = NewMarshaler("x", "y", b.Addrs(), append([]Option{b.network(), quiet}, options...)...)
+			assert.Error(t, err, name)
+		}
+		for _, brokers := range [][]string{nil, {}, {""}, {" "}, {"noport"}} {
+			_, err := Dial("x", brokers, quiet)
+			assert.Error(t, err, "%q", brokers)
+			_, err = NewMarshaler("x", "y", brokers, quiet)
+			assert.Error(t, err, "%q", brokers)
+		}
+		for _, names := range [][2]string{{"", "g"}, {"c", ""}, {strings.Repeat("x", 2000), "g"}, {"c", string([]byte{0xff, 0xfe})}} {
+			_, err := NewMarshaler(names[0], names[1], b.Addrs(), b.network(), quiet)
+			assert.Error(t, err, "%.20q", names)
+			_, err = m.cluster.NewMarshaler(names[0], names[1])
+			assert.Error(t, err, "%.20q", names)
+		}
+		for _, topics := range [][]string{nil, {}, {""}, {"t", "t"}, {"t", "u", "t"}, {MarshalTopic}, {"t", MarshalTopic}, {"a/b"}, {"."}, {strings.Repeat("x", 250)}} {
+			for _, whole := range []bool{false, true} {
+				_, err := m.NewConsumer(topics, ConsumerOptions{ClaimEntireTopic: whole})
+				assert.Error(t, err, "%.40v", topics)
 			}
 		}
-		return n
-	}
-	before := written()
-	quiet := WithLogger(testutil.Logger(t))
-	for name, options := range map[string][]Option{
-		"a lease of nothing": {WithLease(time.Nanosecond, 0)}, "a negative lease": {WithLease(-time.Second, 0)}, "a lease too long": {WithLease(time.Hour, 0)},
-		"heartbeats as long as the lease": {WithLease(time.Second, time.Second)}, "negative heartbeats": {WithLease(time.Second, -1)},
-		"a topic that cannot be": {WithTopic("no/slash")}, "no topic": {WithTopic("")}, "dots": {WithTopic("..")},
-		"no logger": {WithLogger(nil)}, "a logger that is nil": {WithLogger((*logrus.Logger)(nil))}, "no option": {nil},
-	} {
-		_, err := Dial("x", b.Addrs(), append([]Option{quiet}, options...)...)
-		assert.Error(t, err, name)
-		_, err = NewMarshaler("x", "y", b.Addrs(), append([]Option{quiet}, options...)...)
-		assert.Error(t, err, name)
-	}
-	for _, brokers := range [][]string{nil, {}, {""}, {" "}, {"noport"}} {
-		_, err := Dial("x", brokers, quiet)
-		assert.Error(t, err, "%q", brokers)
-		_, err = NewMarshaler("x", "y", brokers, quiet)
-		assert.Error(t, err, "%q", brokers)
-	}
-	for _, names := range [][2]string{{"", "g"}, {"c", ""}, {strings.Repeat("x", 2000), "g"}, {"c", string([]byte{0xff, 0xfe})}} {
-		_, err := NewMarshaler(names[0], names[1], b.Addrs(), quiet)
-		assert.Error(t, err, "%.20q", names)
-		_, err = m.cluster.NewMarshaler(names[0], names[1])
-		assert.Error(t, err, "%.20q", names)
-	}
-	for _, topics := range [][]string{nil, {}, {""}, {"t", "t"}, {"t", "u", "t"}, {MarshalTopic}, {"t", MarshalTopic}, {"a/b"}, {"."}, {strings.Repeat("x", 250)}} {
-		for _, whole := range []bool{false, true} {
-			_, err := m.NewConsumer(topics, ConsumerOptions{ClaimEntireTopic: whole})
-			assert.Error(t, err, "%.40v", topics)
+		for _, o := range []ConsumerOptions{
+			{MaximumClaims: -1}, {Weight: -1}, {MaxInFlight: -1}, {MaxWait: -1}, {CommitInterval: time.Hour}, {RestartGrace: 2 * time.Hour}, {StallTimeout: 1},
+			{StartOffset: -5}, {OnOutOfRange: 9}, {IsolationLevel: 7}, {MinBytes: 100, MaxBytes: 10}, {RetryBackoffMin: time.Second, RetryBackoffMax: time.Millisecond},
+		} {
+			_, err := m.NewConsumer([]string{"t"}, o)
+			assert.Error(t, err, "%+v", o)
+			assert.Error(t, o.Validate())
 		}
-	}
-	for _, o := range []ConsumerOptions{
-		{MaximumClaims: -1}, {Weight: -1}, {MaxInFlight: -1}, {MaxWait: -1}, {CommitInterval: time.Hour}, {RestartGrace: 2 * time.Hour}, {StallTimeout: 1},
-		{StartOffset: -5}, {OnOutOfRange: 9}, {IsolationLevel: 7}, {MinBytes: 100, MaxBytes: 10}, {RetryBackoffMin: time.Second, RetryBackoffMax: time.Millisecond},
-	} {
-		_, err := m.NewConsumer([]string{"t"}, o)
-		assert.Error(t, err, "%+v", o)
-		assert.Error(t, o.Validate())
-	}
-	require.NoError(t, NewConsumerOptions().Validate())
-	require.NoError(t, (ConsumerOptions{}).Validate())
-	assert.Empty(t, m.State().Keys)
-	assert.Equal(t, before, written(), "nothing was written")
-	assert.Equal(t, 1, alive(m))
-	b.consumer(m, ConsumerOptions{}, "t", "u")
-	eventually(t, "two topics", func() bool { return holds(m) == 8 })
+		require.NoError(t, NewConsumerOptions().Validate())
+		require.NoError(t, (ConsumerOptions{}).Validate())
+		assert.Empty(t, m.State().Keys)
+		assert.Equal(t, before, written(), "nothing was written")
+		assert.Equal(t, 1, alive(m))
+		b.consumer(m, ConsumerOptions{}, "t", "u")
+		eventually(t, "two topics", func() bool { return holds(m) == 8 })
+	})
 }
 
 // Nobody ever reads the map of topics, while a second member comes and goes, so that most of the five topics change hands each time.
 func TestUnreadTopicClaimsChannelBlocksNothingAndHoldsLatestMap(t *testing.T) {
-	t.Parallel()
-	topics := []string{"t", "u", "v", "w", "x"}
-	b := newEnv(t, topics...)
-	whole := ConsumerOptions{ClaimEntireTopic: true}
-	m1 := b.marshaler("a")
-	c1 := b.consumer(m1, whole, topics...)
-	k := collect(t, c1)
-	heard := listen(t, c1)
-	eventually(t, "all", func() bool { return holds(m1) == 5 })
-	for round := 0; len(heard.of(ClaimStarted, ClaimReleased)) < 50; round++ {
-		m2, err := NewMarshaler("b", testGroup, b.Addrs(), longLease, WithLogger(testutil.Logger(t)))
-		require.NoError(t, err)
-		b.consumer(m2, whole, topics...)
-		eventually(t, "some at the other", func() bool { return holds(m2) >= 2 })
-		m2.Terminate()
+	simulate(t, func(t *testing.T) {
+		topics := []string{"t", "u", "v", "w", "x"}
+		b := newEnv(t, topics...)
+		whole := ConsumerOptions{ClaimEntireTopic: true}
+		m1 := b.marshaler("a")
+		c1 := b.consumer(m1, whole, topics...)
+		k := collect(t, c1)
+		heard := listen(t, c1)
 		eventually(t, "all", func() bool { return holds(m1) == 5 })
-		b.ProduceNumbered("t", 4, round, 1)
-		eventually(t, "what is new", func() bool { return len(k.offsets("t", 0)) == round+1 })
-	}
-	m2 := b.marshaler("b")
-	b.consumer(m2, whole, topics...)
-	var held map[string]bool
-	eventually(t, "it has given some up", func() bool {
-		held, _ = c1.GetCurrentTopicClaims()
-		return len(held) == 3 && holds(m2) == 2 || len(held) == 2 && holds(m2) == 3
-	})
-	assert.Equal(t, held, <-c1.TopicClaims(), "who reads late gets the newest map, whole")
-	select {
-	case again := <-c1.TopicClaims():
-		assert.Fail(t, "nothing has changed since", "%v", again)
-	default:
-	}
-	watch := testenv.StartStopwatch(t)
-	require.True(t, c1.Terminate(true))
-	assert.Less(t, watch.Stop(), 5*time.Second)
-	assert.Empty(t, <-c1.TopicClaims())
-	_, open := <-c1.TopicClaims()
-	assert.False(t, open)
+		for round := 0; len(heard.of(ClaimStarted, ClaimReleased)) < 50; round++ {
+			m2, err := NewMarshaler("b", testGroup, b.Addrs(), b.network(), longLease, WithLogger(testutil.Logger(t)))
+			require.NoError(t, err)
+			b.consumer(m2, whole, topics...)
+			eventually(t, "some at the other", func() bool { return holds(m2) >= 2 })
+			m2.Terminate()
+			eventually(t, "all", func() bool { return holds(m1) == 5 })
+			b.ProduceNumbered("t", 4, round, 1)
+			eventually(t, "what is new", func() bool { return len(k.offsets("t", 0)) == round+1 })
+		}
+		m2 := b.marshaler("b")
+		b.consumer(m2, whole, topics...)
+		var held map[string]bool
+		eventually(t, "it has given some up", func() bool {
+			held, _ = c1.GetCurrentTopicClaims()
+			return len(held) == 3 && holds(m2) == 2 || len(held) == 2 && holds(m2) == 3
+		})
+		assert.Equal(t, held, <-c1.TopicClaims(), "who reads late gets the newest map, whole")
+		select {
+		case again := <-c1.TopicClaims():
+			assert.Fail(t, "nothing has changed since", "%v", again)
+		default:
+		}
+		began := time.Now()
+		require.True(t, c1.Terminate(true))
+		assert.Less(t, time.Since(began), 5*time.Second)
+		assert.Empty(t, <-c1.TopicClaims())
+		_, open := <-c1.TopicClaims()
+		assert.False(t, open)
 
-	unread := m2.consumers[0] // of which nobody ever reads anything
-	require.True(t, unread.Terminate(true))
-	assert.Empty(t, <-unread.TopicClaims(), "the last map, and then the end")
-	_, open = <-unread.TopicClaims()
-	assert.False(t, open)
-	_, err := unread.GetCurrentTopicClaims()
-	assert.True(t, err == nil || errors.Is(err, ErrTerminated))
+		unread := m2.consumers[0] // of which nobody ever reads anything
+		require.True(t, unread.Terminate(true))
+		assert.Empty(t, <-unread.TopicClaims(), "the last map, and then the end")
+		_, open = <-unread.TopicClaims()
+		assert.False(t, open)
+		_, err := unread.GetCurrentTopicClaims()
+		assert.True(t, err == nil || errors.Is(err, ErrTerminated))
+	})
 }
 
 // happening has something happen again and again, until what it gives is called.
@@ -690,8 +691,7 @@ func TestEveryMethodMayBeCalledFromWithinALoop(t *testing.T) {
 			}
 		},
 	} {
-		t.Run(where, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, where, func(t *testing.T) {
 			b, _ := newStages(t)
 			s := readingStage(t, b, "within")
 			for name, m := range methods {
@@ -787,7 +787,7 @@ func briefly(r *rand.Rand, most time.Duration) (context.Context, context.CancelF
 
 // join begins a process; nil: it could not in time.
 func (s *storm) join(client string) *actor {
-	m, err := NewMarshaler(client, testGroup, s.Addrs(), shortLease, WithLogger(testutil.Logger(s.t)))
+	m, err := NewMarshaler(client, testGroup, s.Addrs(), s.network(), shortLease, WithLogger(testutil.Logger(s.t)))
 	if err != nil {
 		return nil // a fault was in the way for too long
 	}
@@ -1314,73 +1314,74 @@ func (s *storm) write(r *rand.Rand) {
 }
 
 func TestRandomCallsOfEverybody(t *testing.T) {
-	t.Parallel()
-	s := &storm{testEnv: newEnv(t, "t", "s", "w", "h"), seed: *chaosSeed, written: map[testutil.Place]int64{}, excused: map[int64]bool{}, kept: map[int64]bool{}}
-	s.watch = testenv.StartStopwatch(t)
-	if s.seed == 0 {
-		s.seed = rand.Uint64N(1 << 32)
-	}
-	t.Logf("again: go test -run TestRandomCallsOfEverybody -chaos.seed %d -chaos.time %v .", s.seed, *chaosTime)
-	s.ctx, s.stop = context.WithCancel(context.Background())
-	defer s.stop()
-	loop := func(n uint64, do func(*rand.Rand)) {
-		r := s.random(n)
-		s.wg.Go(func() {
-			for s.ctx.Err() == nil {
-				do(r)
-			}
-		})
-	}
-	for i, client := range []string{"a", "b", "c"} {
-		if a := s.join(client); a != nil {
-			a.equip(s.random(uint64(100 + i)))
+	simulate(t, func(t *testing.T) {
+		s := &storm{testEnv: newEnv(t, "t", "s", "w", "h"), seed: *chaosSeed, written: map[testutil.Place]int64{}, excused: map[int64]bool{}, kept: map[int64]bool{}}
+		s.watch = testenv.StartStopwatch(t)
+		if s.seed == 0 {
+			s.seed = rand.Uint64N(1 << 32)
 		}
-	}
-	for r := s.random(53); len(s.written) == 0; {
-		s.write(r)
-	}
-	defer time.AfterFunc(*chaosTime, s.stop).Stop() // from here, however long the start took
-	var calls sync.WaitGroup
-	for n := range uint64(6) {
-		r := s.random(n)
-		calls.Go(func() {
-			for s.ctx.Err() == nil {
-				s.act(r)
-			}
-		})
-	}
-	calls.Go(func() { // who ends is followed by another, or the same again
-		r := s.random(50)
-		for s.ctx.Err() == nil {
-			s.mu.Lock()
-			n := len(s.actors)
-			s.mu.Unlock()
-			if n < 3 || n < 5 && r.IntN(20) == 0 {
-				if a := s.join([]string{"a", "b", "c", "d"}[r.IntN(4)]); a != nil {
-					a.equip(r)
+		t.Logf("again: go test -run TestRandomCallsOfEverybody -chaos.seed %d -chaos.time %v .", s.seed, *chaosTime)
+		s.ctx, s.stop = context.WithCancel(context.Background())
+		defer s.stop()
+		loop := func(n uint64, do func(*rand.Rand)) {
+			r := s.random(n)
+			s.wg.Go(func() {
+				for s.ctx.Err() == nil {
+					do(r)
 				}
-			}
-			clock.Sleep(s.ctx, 100*time.Millisecond)
+			})
 		}
+		for i, client := range []string{"a", "b", "c"} {
+			if a := s.join(client); a != nil {
+				a.equip(s.random(uint64(100 + i)))
+			}
+		}
+		for r := s.random(53); len(s.written) == 0; {
+			s.write(r)
+		}
+		defer time.AfterFunc(*chaosTime, s.stop).Stop() // from here, however long the start took
+		var calls sync.WaitGroup
+		for n := range uint64(6) {
+			r := s.random(n)
+			calls.Go(func() {
+				for s.ctx.Err() == nil {
+					s.act(r)
+				}
+			})
+		}
+		calls.Go(func() { // who ends is followed by another, or the same again
+			r := s.random(50)
+			for s.ctx.Err() == nil {
+				s.mu.Lock()
+				n := len(s.actors)
+				s.mu.Unlock()
+				if n < 3 || n < 5 && r.IntN(20) == 0 {
+					if a := s.join([]string{"a", "b", "c", "d"}[r.IntN(4)]); a != nil {
+						a.equip(r)
+					}
+				}
+				clock.Sleep(s.ctx, 100*time.Millisecond)
+			}
+		})
+		loop(51, s.trouble)
+		loop(52, s.write)
+		calls.Go(func() {
+			clock.Sleep(s.ctx, *chaosTime/2)
+			s.AddPartitions("t", 5)
+			s.AddPartitions("w", 6)
+		})
+		<-s.ctx.Done()
+		s.Faults().Clear()
+		calls.Wait()
+		s.mu.Lock()
+		last := slices.Clone(s.actors)
+		s.mu.Unlock()
+		for _, a := range last {
+			a.end(callLimit)
+		}
+		s.wg.Wait() // every reader and listener has ended
+		s.judge()
 	})
-	loop(51, s.trouble)
-	loop(52, s.write)
-	calls.Go(func() {
-		clock.Sleep(s.ctx, *chaosTime/2)
-		s.AddPartitions("t", 5)
-		s.AddPartitions("w", 6)
-	})
-	<-s.ctx.Done()
-	s.Faults().Clear()
-	calls.Wait()
-	s.mu.Lock()
-	last := slices.Clone(s.actors)
-	s.mu.Unlock()
-	for _, a := range last {
-		a.end(callLimit)
-	}
-	s.wg.Wait() // every reader and listener has ended
-	s.judge()
 }
 
 // place is a partition under one claim.
@@ -1479,7 +1480,7 @@ func (s *storm) judge() {
 			assert.Fail(t, "judged", "%v", f)
 		}
 	}
-	looker, err := Dial("looker", s.Addrs(), WithLogger(testutil.Logger(t)))
+	looker, err := Dial("looker", s.Addrs(), s.network(), WithLogger(testutil.Logger(t)))
 	require.NoError(t, err)
 	defer looker.Terminate()
 	records := 0

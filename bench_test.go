@@ -575,7 +575,7 @@ func (b *testEnv) process(client, group string, ttl time.Duration) *Marshaler {
 func (b *testEnv) dial(client, group string, ttl time.Duration) (*Marshaler, error) {
 	quiet := logrus.New()
 	quiet.SetOutput(io.Discard)
-	return NewMarshaler(client, group, b.Addrs(), WithLease(ttl, 0), WithLogger(quiet))
+	return NewMarshaler(client, group, b.Addrs(), b.network(), WithLease(ttl, 0), WithLogger(quiet))
 }
 
 // waitFor looks again and again until a condition holds. It is for work that takes seconds.

@@ -28,29 +28,30 @@ import (
 )
 
 func TestAProblemReachesAReaderThatAlwaysHasSomethingToRead(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 2, nil))
-	b.ProduceNumbered("t", 2, 0, 1000)
-	b.OnBatch("t", 1, testenv.ChangeBatchAt(0, func(b []byte) []byte { b[len(b)-1] ^= 1; return b }))
-	c := b.consumer(b.marshaler("a"), ConsumerOptions{DrainTimeout: time.Millisecond}, "t")
-	msg, err := c.FetchMessage(within(t, patience))
-	for err != nil { // the broken one began first
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 2, nil))
+		b.ProduceNumbered("t", 2, 0, 1000)
+		b.OnBatch("t", 1, testenv.ChangeBatchAt(0, func(b []byte) []byte { b[len(b)-1] ^= 1; return b }))
+		c := b.consumer(b.marshaler("a"), ConsumerOptions{DrainTimeout: time.Millisecond}, "t")
+		msg, err := c.FetchMessage(within(t, patience))
+		for err != nil { // the broken one began first
+			msg, err = c.FetchMessage(within(t, patience))
+		}
+		require.Zero(t, msg.Partition)
+		eventually(t, "a problem", func() bool {
+			c.dispatcher.mu.Lock()
+			defer c.dispatcher.mu.Unlock()
+			return len(c.dispatcher.problems) > 0
+		})
+		_, err = c.FetchMessage(within(t, patience))
+		var problem *PartitionError
+		require.ErrorAs(t, err, &problem, "though 999 messages are there")
+		assert.EqualValues(t, 1, problem.Partition)
 		msg, err = c.FetchMessage(within(t, patience))
-	}
-	require.Zero(t, msg.Partition)
-	eventually(t, "a problem", func() bool {
-		c.dispatcher.mu.Lock()
-		defer c.dispatcher.mu.Unlock()
-		return len(c.dispatcher.problems) > 0
+		require.NoError(t, err)
+		assert.EqualValues(t, 1, msg.Offset)
 	})
-	_, err = c.FetchMessage(within(t, patience))
-	var problem *PartitionError
-	require.ErrorAs(t, err, &problem, "though 999 messages are there")
-	assert.EqualValues(t, 1, problem.Partition)
-	msg, err = c.FetchMessage(within(t, patience))
-	require.NoError(t, err)
-	assert.EqualValues(t, 1, msg.Offset)
 }
 
 // A pump that cannot get rid of its message, and an application that goes on committing what it has, hold up nothing.
@@ -60,8 +61,7 @@ func TestUnreadChannelBlocksNothingAndCommitsAreDurable(t *testing.T) {
 		"to be resumed":      func(c *Consumer) bool { return c.Terminate(false) },
 		"with the marshaler": func(c *Consumer) bool { return c.m.Close(context.Background()) == nil },
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t")
 			b.ProduceNumbered("t", 4, 0, 100)
 			m := b.marshaler("a")
@@ -77,13 +77,13 @@ func TestUnreadChannelBlocksNothingAndCommitsAreDurable(t *testing.T) {
 			var wg sync.WaitGroup
 			call := func(what string, f func()) {
 				wg.Go(func() {
-					watch := testenv.StartStopwatch(t)
+					began := time.Now()
 					f()
-					assert.Less(t, watch.Stop(), 2*time.Second, what)
+					assert.Less(t, time.Since(began), 2*time.Second, what)
 				})
 			}
 			next := map[int32]int64{} // behind the last that was accepted
-			ctx := testenv.WithinRunningTime(t, patience)
+			ctx := within(t, patience)
 			call("Commit", func() {
 				for _, msg := range held {
 					if err := msg.Commit(); err == nil {
@@ -110,125 +110,131 @@ func TestUnreadChannelBlocksNothingAndCommitsAreDurable(t *testing.T) {
 }
 
 func TestUnusedGroupsAreForgotten(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	cluster, err := Dial("a", b.Addrs(), longLease, WithLogger(testutil.Logger(t)))
-	require.NoError(t, err)
-	defer cluster.Terminate()
-	kept := func() int { return len(cluster.follower.Groups()) }
-	for i := range 10 {
-		group := fmt.Sprint("tenant", i)
-		one, err := cluster.NewMarshaler("a", group)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		cluster, err := Dial("a", b.Addrs(), b.network(), longLease, WithLogger(testutil.Logger(t)))
 		require.NoError(t, err)
-		two, err := cluster.NewMarshaler("b", group)
-		require.NoError(t, err)
-		one.Terminate()
-		assert.Equal(t, 1, kept(), "somebody uses it")
-		two.Terminate()
-		assert.Zero(t, kept())
-	}
+		defer cluster.Terminate()
+		kept := func() int { return len(cluster.follower.Groups()) }
+		for i := range 10 {
+			group := fmt.Sprint("tenant", i)
+			one, err := cluster.NewMarshaler("a", group)
+			require.NoError(t, err)
+			two, err := cluster.NewMarshaler("b", group)
+			require.NoError(t, err)
+			one.Terminate()
+			assert.Equal(t, 1, kept(), "somebody uses it")
+			two.Terminate()
+			assert.Zero(t, kept())
+		}
+	})
 }
 
 func TestATopicRecreatedWhileAPartitionBeginsIsReadInItsNewLife(t *testing.T) {
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
-	begun := func() *partition {
-		for _, cl := range c.running() {
-			for _, p := range cl.partitions() {
-				return p
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
+		begun := func() *partition {
+			for _, cl := range c.running() {
+				for _, p := range cl.partitions() {
+					return p
+				}
 			}
+			return nil
 		}
-		return nil
-	}
-	eventually(t, "the partition", func() bool { return begun() != nil })
-	old := begun()
-	require.NoError(t, b.RecreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 100, 10)
-	var p *partition
-	eventually(t, "its new life", func() bool { p = begun(); return p != nil && p.topicID != old.topicID })
-	c.m.group.mu.Lock()
-	p.claim.restart(ErrClaimLost)
-	c.m.group.mu.Unlock()
-	startingClaim{p.claim, &startHost{c: c}}.Begin(0, start.Position{TopicID: old.topicID}, false) // as a starter does that has asked for the offset before
-	c.starter.Wake()
-	msg, err := c.FetchMessage(within(t, patience))
-	require.NoError(t, err)
-	assert.Equal(t, "100", string(msg.Value))
-	require.NoError(t, msg.Commit())
+		eventually(t, "the partition", func() bool { return begun() != nil })
+		old := begun()
+		require.NoError(t, b.RecreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 100, 10)
+		var p *partition
+		eventually(t, "its new life", func() bool { p = begun(); return p != nil && p.topicID != old.topicID })
+		c.m.group.mu.Lock()
+		p.claim.restart(ErrClaimLost)
+		c.m.group.mu.Unlock()
+		startingClaim{p.claim, &startHost{c: c}}.Begin(0, start.Position{TopicID: old.topicID}, false) // as a starter does that has asked for the offset before
+		c.starter.Wake()
+		msg, err := c.FetchMessage(within(t, patience))
+		require.NoError(t, err)
+		assert.Equal(t, "100", string(msg.Value))
+		require.NoError(t, msg.Commit())
+	})
 }
 
 func TestKeysStayKeptWhateverElseIsWantedWhileTheirConsumerFlushes(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t", "u")
-	m := b.marshaler("a", WithLease(10*time.Second, 0))
-	c := b.consumer(m, ConsumerOptions{RestartGrace: time.Minute, CommitInterval: 20 * time.Millisecond}, "t")
-	eventually(t, "all", func() bool { return holds(m) == 4 && len(c.running()) == 4 })
-	before := m.State().Keys
-	b.ProduceNumbered("t", 4, 0, 1)
-	msg, err := c.FetchMessage(within(t, patience))
-	require.NoError(t, err)
-	f := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.OffsetCommit}, Do: testutil.Freeze})
-	require.NoError(t, msg.Commit())
-	require.NoError(t, f.Wait(within(t, patience), 1))
-	var wg sync.WaitGroup
-	wg.Go(func() { c.Terminate(false) })
-	eventually(t, "a consumer that flushes", c.Terminated)
-	_, err = m.NewConsumer([]string{"t"}, ConsumerOptions{})
-	assert.ErrorIs(t, err, ErrAlreadyConsuming)
-	b.consumer(m, ConsumerOptions{}, "u")
-	eventually(t, "the other topic too", func() bool {
-		held := 0
-		for _, k := range m.State().Keys {
-			if k.Topic == "u" && k.Instance != "" {
-				held++
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t", "u")
+		m := b.marshaler("a", WithLease(10*time.Second, 0))
+		c := b.consumer(m, ConsumerOptions{RestartGrace: time.Minute, CommitInterval: 20 * time.Millisecond}, "t")
+		eventually(t, "all", func() bool { return holds(m) == 4 && len(c.running()) == 4 })
+		before := m.State().Keys
+		b.ProduceNumbered("t", 4, 0, 1)
+		msg, err := c.FetchMessage(within(t, patience))
+		require.NoError(t, err)
+		f := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.OffsetCommit}, Do: testutil.Freeze})
+		require.NoError(t, msg.Commit())
+		require.NoError(t, f.Wait(within(t, patience), 1))
+		var wg sync.WaitGroup
+		wg.Go(func() { c.Terminate(false) })
+		eventually(t, "a consumer that flushes", c.Terminated)
+		_, err = m.NewConsumer([]string{"t"}, ConsumerOptions{})
+		assert.ErrorIs(t, err, ErrAlreadyConsuming)
+		b.consumer(m, ConsumerOptions{}, "u")
+		eventually(t, "the other topic too", func() bool {
+			held := 0
+			for _, k := range m.State().Keys {
+				if k.Topic == "u" && k.Instance != "" {
+					held++
+				}
 			}
+			return held == 4
+		})
+		f.Remove()
+		wg.Wait()
+		eventually(t, "all", func() bool { return holds(m) == 8 })
+		for i, k := range m.State().Keys[:4] {
+			assert.Equal(t, before[i].Epoch, k.Epoch, "%s/%d", k.Topic, k.Partition)
 		}
-		return held == 4
 	})
-	f.Remove()
-	wg.Wait()
-	eventually(t, "all", func() bool { return holds(m) == 8 })
-	for i, k := range m.State().Keys[:4] {
-		assert.Equal(t, before[i].Epoch, k.Epoch, "%s/%d", k.Topic, k.Partition)
-	}
 }
 
 var quickCommits = ConsumerOptions{CommitInterval: 20 * time.Millisecond}
 
 func TestAMissingTopicIsNoTroubleOnceNothingOfItIsClaimedByHand(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	m := b.marshaler("a")
-	h, err := m.Claim(within(t, patience), "t", 0)
-	require.NoError(t, err)
-	hand, err := m.manualConsumer()
-	require.NoError(t, err)
-	require.NoError(t, b.DeleteTopic("t"))
-	eventually(t, "it is told", func() bool { hand.fetcher.RefreshMetadata(); return m.Healthy() != nil })
-	require.NoError(t, h.Release(within(t, patience), -1))
-	eventually(t, "nothing is wrong any more", func() bool { hand.fetcher.RefreshMetadata(); return m.Healthy() == nil })
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("a")
+		h, err := m.Claim(within(t, patience), "t", 0)
+		require.NoError(t, err)
+		hand, err := m.manualConsumer()
+		require.NoError(t, err)
+		require.NoError(t, b.DeleteTopic("t"))
+		eventually(t, "it is told", func() bool { hand.fetcher.RefreshMetadata(); return m.Healthy() != nil })
+		require.NoError(t, h.Release(within(t, patience), -1))
+		eventually(t, "nothing is wrong any more", func() bool { hand.fetcher.RefreshMetadata(); return m.Healthy() == nil })
+	})
 }
 
 // Who ends with Terminate(false) collects the positions itself, while the loop may be doing so: shown by the race detector.
 func TestPositionsMayBeCollectedBesideTheLoop(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 10)
-	c := b.consumer(b.marshaler("a"), quickCommits, "t")
-	eventually(t, "begun", func() bool { return len(c.Stats().Partitions) == 4 })
-	hold(t, c, 12)
-	var both sync.WaitGroup
-	for range 2 {
-		both.Go(func() {
-			for range 2000 {
-				var load lease.Load
-				c.positions(nil, &load, true)
-				assert.EqualValues(t, 12, load.InFlight)
-			}
-		})
-	}
-	both.Wait()
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 10)
+		c := b.consumer(b.marshaler("a"), quickCommits, "t")
+		eventually(t, "begun", func() bool { return len(c.Stats().Partitions) == 4 })
+		hold(t, c, 12)
+		var both sync.WaitGroup
+		for range 2 {
+			both.Go(func() {
+				for range 2000 {
+					var load lease.Load
+					c.positions(nil, &load, true)
+					assert.EqualValues(t, 12, load.InFlight)
+				}
+			})
+		}
+		both.Wait()
+	})
 }
 
 func TestWhatPauseAndResumeAddUpTo(t *testing.T) {
@@ -266,105 +272,112 @@ func TestWhatPauseAndResumeAddUpTo(t *testing.T) {
 }
 
 func TestAPausedPartitionHandsOutNothingAndKeepsItsClaim(t *testing.T) {
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 100)
-	m := b.marshaler("a")
-	c := b.consumer(m, ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t")
-	c.Pause("t", 1) // before it is claimed
-	k := collect(t, c)
-	eventually(t, "the others", func() bool { return k.count() == 300 && len(c.startedPartitions()) == 4 })
-	assert.True(t, c.Stats().Partitions[1].Paused)
-	assert.False(t, c.Stats().Partitions[0].Paused)
-	b.ProduceNumbered("t", 4, 100, 100)
-	eventually(t, "what comes later of the others", func() bool { return k.count() == 600 })
-	assert.Empty(t, k.offsets("t", 1))
-	at, held := c.Position("t", 1)
-	assert.True(t, held, "it keeps its claim")
-	assert.Zero(t, at)
-	assert.Equal(t, 4, holds(m))
-	epochs := m.State().Keys
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 100)
+		m := b.marshaler("a")
+		c := b.consumer(m, ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t")
+		c.Pause("t", 1) // before it is claimed
+		k := collect(t, c)
+		eventually(t, "the others", func() bool { return k.count() == 300 && len(c.startedPartitions()) == 4 })
+		assert.True(t, c.Stats().Partitions[1].Paused)
+		assert.False(t, c.Stats().Partitions[0].Paused)
+		b.ProduceNumbered("t", 4, 100, 100)
+		eventually(t, "what comes later of the others", func() bool { return k.count() == 600 })
+		assert.Empty(t, k.offsets("t", 1))
+		at, held := c.Position("t", 1)
+		assert.True(t, held, "it keeps its claim")
+		assert.Zero(t, at)
+		assert.Equal(t, 4, holds(m))
+		epochs := m.State().Keys
 
-	c.Resume("t", 1)
-	eventually(t, "all of it", func() bool { return k.count() == 800 })
-	assert.Equal(t, upTo(200), k.offsets("t", 1))
-	for i, now := range m.State().Keys {
-		assert.Equal(t, epochs[i].Epoch, now.Epoch, "nothing was claimed anew")
-	}
+		c.Resume("t", 1)
+		eventually(t, "all of it", func() bool { return k.count() == 800 })
+		assert.Equal(t, upTo(200), k.offsets("t", 1))
+		for i, now := range m.State().Keys {
+			assert.Equal(t, epochs[i].Epoch, now.Epoch, "nothing was claimed anew")
+		}
+	})
 }
 
 func TestAPausedPartitionIsNotFetched(t *testing.T) {
-	b := newEnv(t, "t", "u")
-	c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t", "u")
-	k := collect(t, c)
-	c.Pause("t")
-	b.ProduceNumbered("u", 4, 0, 10)
-	eventually(t, "the other topic", func() bool { return k.count() == 40 })
-	fetched := func() (n int64) {
-		for _, cl := range c.running() {
-			for _, p := range cl.partitions() {
-				if p.topic == "t" {
-					n += p.buffer.Status().Next
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t", "u")
+		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t", "u")
+		k := collect(t, c)
+		c.Pause("t")
+		b.ProduceNumbered("u", 4, 0, 10)
+		eventually(t, "the other topic", func() bool { return k.count() == 40 })
+		fetched := func() (n int64) {
+			for _, cl := range c.running() {
+				for _, p := range cl.partitions() {
+					if p.topic == "t" {
+						n += p.buffer.Status().Next
+					}
 				}
 			}
+			return n
 		}
-		return n
-	}
-	eventually(t, "every partition", func() bool { return len(c.running()) == 8 })
-	b.ProduceNumbered("t", 4, 0, 10) // a request that was under way when it was paused may still bring this
-	for n := 10; n < 50; n += 10 {
-		b.ProduceNumbered("u", 4, n, 10)
-		eventually(t, "the other topic", func() bool { return k.count() == 4*(n+10) })
-	}
-	b.ProduceNumbered("t", 4, 10, 10)
-	for n := 50; n < 90; n += 10 {
-		b.ProduceNumbered("u", 4, n, 10)
-		eventually(t, "the other topic", func() bool { return k.count() == 4*(n+10) })
-	}
-	assert.LessOrEqual(t, fetched(), int64(40))
-	c.Resume("t")
-	eventually(t, "all", func() bool { return k.count() == 360+80 })
+		eventually(t, "every partition", func() bool { return len(c.running()) == 8 })
+		b.ProduceNumbered("t", 4, 0, 10) // a request that was under way when it was paused may still bring this
+		for n := 10; n < 50; n += 10 {
+			b.ProduceNumbered("u", 4, n, 10)
+			eventually(t, "the other topic", func() bool { return k.count() == 4*(n+10) })
+		}
+		b.ProduceNumbered("t", 4, 10, 10)
+		for n := 50; n < 90; n += 10 {
+			b.ProduceNumbered("u", 4, n, 10)
+			eventually(t, "the other topic", func() bool { return k.count() == 4*(n+10) })
+		}
+		assert.LessOrEqual(t, fetched(), int64(40))
+		c.Resume("t")
+		eventually(t, "all", func() bool { return k.count() == 360+80 })
+	})
 }
 
 func TestAPauseOfATopicHoldsForPartitionsThatComeLater(t *testing.T) {
-	b := newEnv(t, "t")
-	c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
-	k := collect(t, c)
-	c.Pause("t")
-	c.Resume("t", 5)
-	b.AddPartitions("t", 6)
-	b.ProduceNumbered("t", 6, 0, 10)
-	eventually(t, "the new partitions", func() bool { return len(c.startedPartitions()) == 6 })
-	eventually(t, "the one that was resumed", func() bool { return k.count() == 10 })
-	_, held := c.Position("t", 4)
-	assert.True(t, held)
-	assert.Equal(t, upTo(10), k.offsets("t", 5))
-	c.Resume("t")
-	eventually(t, "all", func() bool { return k.count() == 60 })
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
+		k := collect(t, c)
+		c.Pause("t")
+		c.Resume("t", 5)
+		b.AddPartitions("t", 6)
+		b.ProduceNumbered("t", 6, 0, 10)
+		eventually(t, "the new partitions", func() bool { return len(c.startedPartitions()) == 6 })
+		eventually(t, "the one that was resumed", func() bool { return k.count() == 10 })
+		_, held := c.Position("t", 4)
+		assert.True(t, held)
+		assert.Equal(t, upTo(10), k.offsets("t", 5))
+		c.Resume("t")
+		eventually(t, "all", func() bool { return k.count() == 60 })
+	})
 }
 
 func TestAPauseTakesBackWhatTheChannelOffers(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 0, 10)
-	c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
-	messages := c.ConsumeChannel()
-	eventually(t, "an offer", func() bool { return c.dispatcher.offering() == 0 })
-	c.Pause("t", 0)
-	select {
-	case m := <-messages:
-		assert.Fail(t, "handed out", "%d", m.Offset)
-	case <-time.After(50 * time.Millisecond):
-	}
-	c.Resume("t", 0)
-	for want := range int64(10) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 0, 10)
+		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
+		messages := c.ConsumeChannel()
+		eventually(t, "an offer", func() bool { return c.dispatcher.offering() == 0 })
+		c.Pause("t", 0)
 		select {
 		case m := <-messages:
-			assert.Equal(t, want, m.Offset)
-		case <-time.After(patience):
-			require.Fail(t, "nothing came")
+			assert.Fail(t, "handed out", "%d", m.Offset)
+		case <-time.After(50 * time.Millisecond):
 		}
-	}
+		c.Resume("t", 0)
+		for want := range int64(10) {
+			select {
+			case m := <-messages:
+				assert.Equal(t, want, m.Offset)
+			case <-time.After(patience):
+				require.Fail(t, "nothing came")
+			}
+		}
+	})
 }
 
 // claimsUntil reads maps until one is what is wanted.
@@ -391,51 +404,53 @@ func claimsUntil(t *testing.T, c *Consumer, topics ...string) {
 }
 
 func TestTopicClaimsFollowWhatIsHeld(t *testing.T) {
-	b := newEnv(t, "t", "u")
-	whole := ConsumerOptions{ClaimEntireTopic: true, RestartGrace: time.Minute}
-	m1 := b.marshaler("a")
-	c1 := b.consumer(m1, whole, "t", "u")
-	claimsUntil(t, c1, "t", "u")
-	m2 := b.marshaler("b", shortLease)
-	c2 := b.consumer(m2, whole, "t", "u")
-	var one, other string
-	eventually(t, "one topic each", func() bool {
-		first, err := c1.GetCurrentTopicClaims()
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t", "u")
+		whole := ConsumerOptions{ClaimEntireTopic: true, RestartGrace: time.Minute}
+		m1 := b.marshaler("a")
+		c1 := b.consumer(m1, whole, "t", "u")
+		claimsUntil(t, c1, "t", "u")
+		m2 := b.marshaler("b", shortLease)
+		c2 := b.consumer(m2, whole, "t", "u")
+		var one, other string
+		eventually(t, "one topic each", func() bool {
+			first, err := c1.GetCurrentTopicClaims()
+			require.NoError(t, err)
+			second, err := c2.GetCurrentTopicClaims()
+			require.NoError(t, err)
+			for topic := range first {
+				one = topic
+			}
+			for topic := range second {
+				other = topic
+			}
+			return len(first) == 1 && len(second) == 1 && one != other
+		})
+		claimsUntil(t, c1, one)
+		claimsUntil(t, c2, other)
+
+		// A lost claim, and one that comes back.
+		m2.group.mu.Lock()
+		m2.end("a test wants it so")
+		m2.group.mu.Unlock()
+		claimsUntil(t, c2)
+		m2.group.mu.Lock()
+		m2.rejoin()
+		m2.group.mu.Unlock()
+		require.True(t, c1.Terminate(true))
+		assert.Empty(t, <-c1.TopicClaims(), "the last one")
+		_, open := <-c1.TopicClaims()
+		assert.False(t, open)
+		claimsUntil(t, c2, "t", "u")
+
+		// After Terminate(false) they are kept.
+		require.True(t, c2.Terminate(false))
+		_, open = <-c2.TopicClaims()
+		assert.False(t, open, "no change, and the end")
+		kept, err := c2.GetCurrentTopicClaims()
 		require.NoError(t, err)
-		second, err := c2.GetCurrentTopicClaims()
-		require.NoError(t, err)
-		for topic := range first {
-			one = topic
-		}
-		for topic := range second {
-			other = topic
-		}
-		return len(first) == 1 && len(second) == 1 && one != other
+		assert.Equal(t, map[string]bool{"t": true, "u": true}, kept)
 	})
-	claimsUntil(t, c1, one)
-	claimsUntil(t, c2, other)
-
-	// A lost claim, and one that comes back.
-	m2.group.mu.Lock()
-	m2.end("a test wants it so")
-	m2.group.mu.Unlock()
-	claimsUntil(t, c2)
-	m2.group.mu.Lock()
-	m2.rejoin()
-	m2.group.mu.Unlock()
-	require.True(t, c1.Terminate(true))
-	assert.Empty(t, <-c1.TopicClaims(), "the last one")
-	_, open := <-c1.TopicClaims()
-	assert.False(t, open)
-	claimsUntil(t, c2, "t", "u")
-
-	// After Terminate(false) they are kept.
-	require.True(t, c2.Terminate(false))
-	_, open = <-c2.TopicClaims()
-	assert.False(t, open, "no change, and the end")
-	kept, err := c2.GetCurrentTopicClaims()
-	require.NoError(t, err)
-	assert.Equal(t, map[string]bool{"t": true, "u": true}, kept)
 }
 
 func TestAnUnreadMapOfTopicClaimsIsReplacedByTheNewest(t *testing.T) {
@@ -467,7 +482,7 @@ type inOrder struct {
 }
 
 func newInOrder(t *testing.T) *inOrder {
-	return &inOrder{t, testenv.WithinRunningTime(t, patience), map[int32]int64{}}
+	return &inOrder{t, within(t, patience), map[int32]int64{}}
 }
 
 func (o *inOrder) fetch(c *Consumer) *Message {
@@ -503,93 +518,97 @@ func (b *testEnv) beginUnwritten(m *Marshaler, partitions int32) (*Consumer, *te
 
 // Its Release was void, or not written yet when nobody was there any more who would take the key.
 func TestADrainThatWasCutAndCameToNothingBringsOnlyAgainWhatWasInHand(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 0, 100)
-	o := newInOrder(t)
-	c := b.consumer(b.marshaler("a"), late, "t")
-	for range 5 {
-		o.read(c, 7)
-		inHand := o.fetch(c)
-		c.m.group.mu.Lock()
-		cl := c.m.claims[inHand.from.key()]
-		cl.drain()
-		done, _ := cl.drained(cl.deadline)
-		cl.resume()
-		c.m.group.mu.Unlock()
-		require.True(t, done)
-		require.ErrorIs(t, inHand.Commit(), ErrClaimLost)
-	}
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 0, 100)
+		o := newInOrder(t)
+		c := b.consumer(b.marshaler("a"), late, "t")
+		for range 5 {
+			o.read(c, 7)
+			inHand := o.fetch(c)
+			c.m.group.mu.Lock()
+			cl := c.m.claims[inHand.from.key()]
+			cl.drain()
+			done, _ := cl.drained(cl.deadline)
+			cl.resume()
+			c.m.group.mu.Unlock()
+			require.True(t, done)
+			require.ErrorIs(t, inHand.Commit(), ErrClaimLost)
+		}
+	})
 }
 
 // Else a log that is cut meanwhile and grows again would be read on behind what is new in it.
 func TestAPartitionGoesOnWithTheLeaderEpochThatItHasReached(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 2, nil))
-	b.ProduceNumbered("t", 2, 0, 10)
-	o, options := newInOrder(t), late
-	options.ClaimEntireTopic = true
-	c := b.consumer(b.marshaler("a"), options, "t")
-	o.read(c, 20)
-	reached := func() int32 {
-		for _, p := range c.startedPartitions() {
-			if p.id == 0 {
-				return p.buffer.Status().Reached
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 2, nil))
+		b.ProduceNumbered("t", 2, 0, 10)
+		o, options := newInOrder(t), late
+		options.ClaimEntireTopic = true
+		c := b.consumer(b.marshaler("a"), options, "t")
+		o.read(c, 20)
+		reached := func() int32 {
+			for _, p := range c.startedPartitions() {
+				if p.id == 0 {
+					return p.buffer.Status().Reached
+				}
 			}
+			return 0
 		}
-		return 0
-	}
-	was := reached()
-	require.Positive(t, was)
-	c.Pause("t", 0)
-	require.NoError(t, c.Seek(o.ctx, "t", 1, 10))
-	eventually(t, "begun anew", func() bool { return len(c.Stats().Partitions) == 2 })
-	assert.Equal(t, was, reached())
+		was := reached()
+		require.Positive(t, was)
+		c.Pause("t", 0)
+		require.NoError(t, c.Seek(o.ctx, "t", 1, 10))
+		eventually(t, "begun anew", func() bool { return len(c.Stats().Partitions) == 2 })
+		assert.Equal(t, was, reached())
+	})
 }
 
 // Its lease is ours still, but what became of the Release decides when it begins anew.
 func TestASeekThatMakesAReleaseVoidLosesNothingOfTheOtherPartitions(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	o, m, tool := newInOrder(t), b.marshaler("a"), b.marshaler("tool")
-	c, unwritten := b.beginUnwritten(m, 3)
-	cl := c.running()[0]
-	m.group.mu.Lock()
-	m.handle(m.member.ReleaseUnfit(cl.key, cl.epoch, m.cluster.clock.Now()))
-	m.group.mu.Unlock()
-	eventually(t, "drained", func() bool { return !cl.draining.Load() && !cl.open.Load() })
-	b.ProduceNumbered("t", 3, 10, 5)
-	require.NoError(t, tool.Seek(o.ctx, "t", 0, 10))
-	require.NoError(t, tool.Seek(o.ctx, "t", 1, 3), "the second while it is waited for")
-	unwritten.Remove()
-	o.next = map[int32]int64{0: 10, 1: 3, 2: 10}
-	o.read(c, 22)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		o, m, tool := newInOrder(t), b.marshaler("a"), b.marshaler("tool")
+		c, unwritten := b.beginUnwritten(m, 3)
+		cl := c.running()[0]
+		m.group.mu.Lock()
+		m.handle(m.member.ReleaseUnfit(cl.key, cl.epoch, m.cluster.clock.Now()))
+		m.group.mu.Unlock()
+		eventually(t, "drained", func() bool { return !cl.draining.Load() && !cl.open.Load() })
+		b.ProduceNumbered("t", 3, 10, 5)
+		require.NoError(t, tool.Seek(o.ctx, "t", 0, 10))
+		require.NoError(t, tool.Seek(o.ctx, "t", 1, 3), "the second while it is waited for")
+		unwritten.Remove()
+		o.next = map[int32]int64{0: 10, 1: 3, 2: 10}
+		o.read(c, 22)
+	})
 }
 
 func TestRunHandlesNothingUntilThePatternExcludesItsDeadLetters(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("dlq", 1)
-	m := b.marshaler("a", WithLease(lease.MaxTTL, 0))
-	c := b.consumer(m, ConsumerOptions{TopicPattern: regexp.MustCompile("dlq")})
-	eventually(t, "the partition", func() bool { return len(c.startedPartitions()) == 1 })
-	p := c.startedPartitions()[0]
-	eventually(t, "its message", func() bool { return p.buffer.Status().Batches > 0 })
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("dlq", 1)
+		m := b.marshaler("a", WithLease(lease.MaxTTL, 0))
+		c := b.consumer(m, ConsumerOptions{TopicPattern: regexp.MustCompile("dlq")})
+		eventually(t, "the partition", func() bool { return len(c.startedPartitions()) == 1 })
+		p := c.startedPartitions()[0]
+		eventually(t, "its message", func() bool { return p.buffer.Status().Batches > 0 })
 
-	var running sync.WaitGroup
-	t.Cleanup(running.Wait)
-	m.group.mu.Lock() // holds Run up before it changes the subscription
-	defer m.group.mu.Unlock()
-	handled := make(chan *Message, 1)
-	running.Go(func() {
-		handler := func(_ context.Context, msg *Message) error { handled <- msg; return nil }
-		assert.NoError(t, c.Run(t.Context(), handler, RunOptions{DeadLetterTopic: "dlq"}))
+		var running sync.WaitGroup
+		t.Cleanup(running.Wait)
+		m.group.mu.Lock() // holds Run up before it changes the subscription
+		defer m.group.mu.Unlock()
+		handled := make(chan *Message, 1)
+		running.Go(func() {
+			handler := func(_ context.Context, msg *Message) error { handled <- msg; return nil }
+			assert.NoError(t, c.Run(t.Context(), handler, RunOptions{DeadLetterTopic: "dlq"}))
+		})
+		eventually(t, "the runner", func() bool { return c.runner.Load() != nil })
+		p.Ready()
+		assert.Never(t, func() bool { return len(handled) > 0 }, 200*time.Millisecond, 10*time.Millisecond)
 	})
-	eventually(t, "the runner", func() bool { return c.runner.Load() != nil })
-	p.Ready()
-	assert.Never(t, func() bool { return len(handled) > 0 }, 200*time.Millisecond, 10*time.Millisecond)
 }
 
 // heldNow are the keys of this very instance: its client id may be another's too.
@@ -606,128 +625,131 @@ func (m *Marshaler) heldNow() (keys []lease.Key) {
 
 // What is not held any more counts nowhere: handed over, taken since it was silent, terminated, or of a topic as it was before.
 func TestLagAndLoadCountOnlyOwnedPartitions(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	const n = 25
-	b.ProduceNumbered("t", 4, 0, n)
-	m1 := b.marshaler("p", shortLease)
-	o := ConsumerOptions{LagInterval: 100 * time.Millisecond, DrainTimeout: 50 * time.Millisecond}
-	c1 := b.consumer(m1, o, "t")
-	sums := func(load1, load2, lag int, c2 *Consumer) func() bool {
-		return func() bool {
-			return c1.GetCurrentLoad() == load1 && c2.GetCurrentLoad() == load2 && c1.GetCurrentLag()+c2.GetCurrentLag() == int64(lag) &&
-				c1.GetCurrentLag() == int64(lag)/4*int64(load1)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		const n = 25
+		b.ProduceNumbered("t", 4, 0, n)
+		m1 := b.marshaler("p", shortLease)
+		o := ConsumerOptions{LagInterval: 100 * time.Millisecond, DrainTimeout: 50 * time.Millisecond}
+		c1 := b.consumer(m1, o, "t")
+		sums := func(load1, load2, lag int, c2 *Consumer) func() bool {
+			return func() bool {
+				return c1.GetCurrentLoad() == load1 && c2.GetCurrentLoad() == load2 && c1.GetCurrentLag()+c2.GetCurrentLag() == int64(lag) &&
+					c1.GetCurrentLag() == int64(lag)/4*int64(load1)
+			}
 		}
-	}
-	eventually(t, "all at one", func() bool { return c1.GetCurrentLoad() == 4 && c1.GetCurrentLag() == 4*n })
-	m2 := b.marshaler("q")
-	c2 := b.consumer(m2, o, "t")
-	eventually(t, "two are handed over", sums(2, 2, 4*n, c2))
-	f := b.Faults().Add(testutil.Fault{Client: "p", Keys: testutil.Writes, Do: testutil.Drop})
-	eventually(t, "who is silent has none", sums(0, 4, 4*n, c2))
-	b.ProduceNumbered("t", 4, n, n)
-	eventually(t, "more comes", sums(0, 4, 8*n, c2))
-	f.Remove()
-	eventually(t, "two each again", sums(2, 2, 8*n, c2))
-	held := c1.m.heldNow()
-	at := held[0].Partition
-	require.NoError(t, c1.Seek(within(t, patience), "t", at, 2*n))
-	eventually(t, "what a Seek passed is no lag", func() bool { return c1.GetCurrentLag()+c2.GetCurrentLag() == 6*n && c1.GetCurrentLoad() == 2 })
-	require.NoError(t, b.RecreateTopic("t", 4, nil))
-	b.ProduceNumbered("t", 4, 0, 5)
-	eventually(t, "of the new topic alone", sums(2, 2, 20, c2))
-	m1.Terminate()
-	eventually(t, "all at the other", sums(0, 4, 20, c2))
-	m2.Terminate()
-	assert.Zero(t, c2.GetCurrentLag())
-	assert.Zero(t, c2.GetCurrentLoad())
+		eventually(t, "all at one", func() bool { return c1.GetCurrentLoad() == 4 && c1.GetCurrentLag() == 4*n })
+		m2 := b.marshaler("q")
+		c2 := b.consumer(m2, o, "t")
+		eventually(t, "two are handed over", sums(2, 2, 4*n, c2))
+		f := b.Faults().Add(testutil.Fault{Client: "p", Keys: testutil.Writes, Do: testutil.Drop})
+		eventually(t, "who is silent has none", sums(0, 4, 4*n, c2))
+		b.ProduceNumbered("t", 4, n, n)
+		eventually(t, "more comes", sums(0, 4, 8*n, c2))
+		f.Remove()
+		eventually(t, "two each again", sums(2, 2, 8*n, c2))
+		held := c1.m.heldNow()
+		at := held[0].Partition
+		require.NoError(t, c1.Seek(within(t, patience), "t", at, 2*n))
+		eventually(t, "what a Seek passed is no lag", func() bool { return c1.GetCurrentLag()+c2.GetCurrentLag() == 6*n && c1.GetCurrentLoad() == 2 })
+		require.NoError(t, b.RecreateTopic("t", 4, nil))
+		b.ProduceNumbered("t", 4, 0, 5)
+		eventually(t, "of the new topic alone", sums(2, 2, 20, c2))
+		m1.Terminate()
+		eventually(t, "all at the other", sums(0, 4, 20, c2))
+		m2.Terminate()
+		assert.Zero(t, c2.GetCurrentLag())
+		assert.Zero(t, c2.GetCurrentLoad())
+	})
 }
 
 // Each claim that is lost is one line, with what an operator asks next: which, why, how far it was, and who has it now.
 func TestLostClaimIsLoggedOnceWithDetails(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 10)
-	log, seen := testenv.CaptureLogs(t)
-	m1 := b.marshaler("p", shortLease, WithLogger(log))
-	heard := listen(t, m1)
-	c1 := b.consumer(m1, ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t")
-	k := collect(t, c1)
-	eventually(t, "all", func() bool { return k.count() == 40 && c1.Lag() == 0 })
-	require.NoError(t, c1.Flush(within(t, patience)))
-	f := b.Faults().Add(testutil.Fault{Client: "p", Do: testutil.Freeze})
-	m2 := b.marshaler("q")
-	c2 := b.consumer(m2, ConsumerOptions{}, "t")
-	eventually(t, "all at the other", func() bool { return holds(m2) == 4 && len(c2.Stats().Partitions) == 4 })
-	f.Remove()
-	eventually(t, "the end of its claims", func() bool { return len(heard.of(ClaimLost)) == 4 })
-	for p := range int32(4) {
-		name := fmt.Sprintf("claim of t/%d lost: ", p)
-		eventually(t, "its line", func() bool { return seen.Count("warning", name) == 1 })
-		assert.True(t, seen.WaitFor("warning: marshal: "+name, "its committed offset was 10"), name)
-	}
-	for _, e := range heard.of(ClaimLost) {
-		assert.EqualValues(t, 10, e.Offset)
-		assert.Equal(t, "t", e.Topic)
-		assert.ErrorIs(t, e.Err, ErrClaimLost)
-		assert.Positive(t, e.Token)
-	}
-	assert.Zero(t, seen.Count("error", ""))
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 10)
+		log, seen := testenv.CaptureLogs(t)
+		m1 := b.marshaler("p", shortLease, WithLogger(log))
+		heard := listen(t, m1)
+		c1 := b.consumer(m1, ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t")
+		k := collect(t, c1)
+		eventually(t, "all", func() bool { return k.count() == 40 && c1.Lag() == 0 })
+		require.NoError(t, c1.Flush(within(t, patience)))
+		f := b.Faults().Add(testutil.Fault{Client: "p", Do: testutil.Freeze})
+		m2 := b.marshaler("q")
+		c2 := b.consumer(m2, ConsumerOptions{}, "t")
+		eventually(t, "all at the other", func() bool { return holds(m2) == 4 && len(c2.Stats().Partitions) == 4 })
+		f.Remove()
+		eventually(t, "the end of its claims", func() bool { return len(heard.of(ClaimLost)) == 4 })
+		for p := range int32(4) {
+			name := fmt.Sprintf("claim of t/%d lost: ", p)
+			eventually(t, "its line", func() bool { return seen.Count("warning", name) == 1 })
+			assert.True(t, seen.WaitFor("warning: marshal: "+name, "its committed offset was 10"), name)
+		}
+		for _, e := range heard.of(ClaimLost) {
+			assert.EqualValues(t, 10, e.Offset)
+			assert.Equal(t, "t", e.Topic)
+			assert.ErrorIs(t, e.Err, ErrClaimLost)
+			assert.Positive(t, e.Token)
+		}
+		assert.Zero(t, seen.Count("error", ""))
 
-	// One that is lost alone, to somebody: the world says who it is.
-	m2.group.mu.Lock()
-	defer m2.group.mu.Unlock()
-	for key, c := range m2.claims {
-		w := m2.group.Log().World()
-		l, _ := w.Lease(key)
-		was := m2.instance
-		m2.instance[0]++ // as if the lease were another's
-		e := m2.loss(key, c, "taken over")
-		m2.instance = was
-		assert.Equal(t, l.Instance.String(), e.Instance)
-		assert.Equal(t, "q", e.Client)
-		assert.Contains(t, e.Text, "taken over; its committed offset was")
-		assert.Contains(t, e.Text, "q ("+l.Instance.String()+") holds it now")
-		break
-	}
+		// One that is lost alone, to somebody: the world says who it is.
+		m2.group.mu.Lock()
+		defer m2.group.mu.Unlock()
+		for key, c := range m2.claims {
+			w := m2.group.Log().World()
+			l, _ := w.Lease(key)
+			was := m2.instance
+			m2.instance[0]++ // as if the lease were another's
+			e := m2.loss(key, c, "taken over")
+			m2.instance = was
+			assert.Equal(t, l.Instance.String(), e.Instance)
+			assert.Equal(t, "q", e.Client)
+			assert.Contains(t, e.Text, "taken over; its committed offset was")
+			assert.Contains(t, e.Text, "q ("+l.Instance.String()+") holds it now")
+			break
+		}
+	})
 }
 
 // Whatever has no context and no limit in its documentation answers from memory, while no broker answers anything.
 func TestStatusDoesNotWaitForBrokers(t *testing.T) {
-	t.Parallel()
-	b, open := newStages(t)
-	s := open()
-	log := logrus.New()
-	log.SetOutput(io.Discard)
-	whole := b.consumer(b.marshaler("s-whole", WithLogger(log)), ConsumerOptions{ClaimEntireTopic: true}, "free")
-	eventually(t, "held", func() bool { topics, _ := whole.GetCurrentTopicClaims(); return topics["free"] })
-	f := b.Faults().Add(testutil.Fault{Client: "s*", Do: testutil.Freeze})
-	defer f.Remove()
-	require.NoError(t, f.Wait(within(t, patience), 2))
-	calls := map[string]func(){
-		"GetCurrentTopicClaims of a topic": func() { _, _ = whole.GetCurrentTopicClaims() },
-		"GetCurrentLoad of a topic":        func() { whole.GetCurrentLoad() },
-		"PrintState of a topic":            whole.PrintState,
-	}
-	takes := takesContext()
-	for name, m := range methods {
-		if !takes[name] && m.limit == 0 && !m.alone && !strings.HasSuffix(name, "PrintState") { // that is below: the log of a test is slow
-			calls[name] = func() { m.call(s, nil) }
+	simulate(t, func(t *testing.T) {
+		b, open := newStages(t)
+		s := open()
+		log := logrus.New()
+		log.SetOutput(io.Discard)
+		whole := b.consumer(b.marshaler("s-whole", WithLogger(log)), ConsumerOptions{ClaimEntireTopic: true}, "free")
+		eventually(t, "held", func() bool { topics, _ := whole.GetCurrentTopicClaims(); return topics["free"] })
+		f := b.Faults().Add(testutil.Fault{Client: "s*", Do: testutil.Freeze})
+		defer f.Remove()
+		require.NoError(t, f.Wait(within(t, patience), 2))
+		calls := map[string]func(){
+			"GetCurrentTopicClaims of a topic": func() { _, _ = whole.GetCurrentTopicClaims() },
+			"GetCurrentLoad of a topic":        func() { whole.GetCurrentLoad() },
+			"PrintState of a topic":            whole.PrintState,
 		}
-	}
-	for name, call := range calls {
-		took := make([]time.Duration, 100)
-		watch := testenv.StartStopwatch(t)
-		for i := range took {
-			begin := watch.Elapsed()
-			call()
-			took[i] = watch.Elapsed() - begin
+		takes := takesContext()
+		for name, m := range methods {
+			if !takes[name] && m.limit == 0 && !m.alone && !strings.HasSuffix(name, "PrintState") { // that is below: the log of a test is slow
+				calls[name] = func() { m.call(s, nil) }
+			}
 		}
-		watch.Stop()
-		assert.Less(t, slices.Min(took), 5*time.Millisecond, "%s always waits", name)
-		assert.Less(t, slices.Max(took), kafka.IOLimit/2, "%s has waited for a request", name)
-	}
-	assert.GreaterOrEqual(t, len(calls), 30)
+		for name, call := range calls {
+			took := make([]time.Duration, 100)
+			began := time.Now()
+			for i := range took {
+				begin := time.Since(began)
+				call()
+				took[i] = time.Since(began) - begin
+			}
+			time.Since(began)
+			assert.Less(t, slices.Min(took), 5*time.Millisecond, "%s always waits", name)
+			assert.Less(t, slices.Max(took), kafka.IOLimit/2, "%s has waited for a request", name)
+		}
+		assert.GreaterOrEqual(t, len(calls), 30)
+	})
 }
 
 // hung gives a consumer whose one goroutine hangs at a message, and whose partitions have all gone to another member because of that.
@@ -760,7 +782,6 @@ func fetchOne(t *testing.T) func(c *Consumer) *Message {
 func fromChannel(c *Consumer) *Message { return <-c.ConsumeChannel() }
 
 func TestHealthyStaysStalledAfterAGiveUpUntilTheApplicationShowsLife(t *testing.T) {
-	t.Parallel()
 	ended, cancel := context.WithCancel(context.Background())
 	cancel()
 	for name, s := range map[string]struct {
@@ -776,7 +797,7 @@ func TestHealthyStaysStalledAfterAGiveUpUntilTheApplicationShowsLife(t *testing.
 		}},
 		"it finishes what came": {fromChannel, func(_ *Consumer, m *Message) { _ = m.Commit() }},
 	} {
-		t.Run(name, func(t *testing.T) {
+		simulateSubtest(t, name, func(t *testing.T) {
 			c, msg := hung(t, s.take)
 			for range 3 {
 				require.ErrorIs(t, c.Healthy(), ErrStalled)
@@ -791,48 +812,52 @@ func TestHealthyStaysStalledAfterAGiveUpUntilTheApplicationShowsLife(t *testing.
 }
 
 func TestWhoWaitsForAMessageIsAlive(t *testing.T) {
-	c, _ := hung(t, fetchOne(t))
-	require.ErrorIs(t, c.Healthy(), ErrStalled)
-	c.Pause("t")
-	k := collect(t, c)
-	eventually(t, "it waits", func() bool { return c.liveness.Asking.Load() == 1 })
-	c.liveness.NoteHang(new(stalls.Hang)) // whoever hung while it waited was another
-	require.NotErrorIs(t, c.Healthy(), ErrStalled)
-	k.stop()
-	assert.Zero(t, c.liveness.Asking.Load())
-	require.NotErrorIs(t, c.Healthy(), ErrStalled)
+	simulate(t, func(t *testing.T) {
+		c, _ := hung(t, fetchOne(t))
+		require.ErrorIs(t, c.Healthy(), ErrStalled)
+		c.Pause("t")
+		k := collect(t, c)
+		eventually(t, "it waits", func() bool { return c.liveness.Asking.Load() == 1 })
+		c.liveness.NoteHang(new(stalls.Hang)) // whoever hung while it waited was another
+		require.NotErrorIs(t, c.Healthy(), ErrStalled)
+		k.stop()
+		assert.Zero(t, c.liveness.Asking.Load())
+		require.NotErrorIs(t, c.Healthy(), ErrStalled)
+	})
 }
 
 func TestWhoWaitsForClaimsShowsNoLife(t *testing.T) {
-	c, _ := hung(t, fetchOne(t))
-	ctx, cancel := context.WithCancel(context.Background())
-	cancel()
-	for range c.Claims(ctx) {
-	}
-	require.ErrorIs(t, c.Healthy(), ErrStalled)
+	simulate(t, func(t *testing.T) {
+		c, _ := hung(t, fetchOne(t))
+		ctx, cancel := context.WithCancel(context.Background())
+		cancel()
+		for range c.Claims(ctx) {
+		}
+		require.ErrorIs(t, c.Healthy(), ErrStalled)
+	})
 }
 
 // Receiving from the channel shows life; that the pump offers, and that an offer is taken back, does not.
 func TestWhoReceivesFromTheChannelIsAlive(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 10)
-	c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
-	<-c.ConsumeChannel()
-	eventually(t, "the next one is offered", func() bool { return c.dispatcher.offering() == 1 })
-	c.liveness.NoteHang(new(stalls.Hang))
-	c.Pause("t")
-	eventually(t, "it is taken back", func() bool { return c.dispatcher.offering() == -1 })
-	c.Resume("t")
-	eventually(t, "it is offered again", func() bool { return c.dispatcher.offering() == 1 })
-	require.ErrorIs(t, c.Healthy(), ErrStalled)
-	<-c.ConsumeChannel()
-	<-c.ConsumeChannel() // the first may have been wanted back
-	eventually(t, "it has shown life", func() bool { return c.Healthy() == nil })
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 10)
+		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
+		<-c.ConsumeChannel()
+		eventually(t, "the next one is offered", func() bool { return c.dispatcher.offering() == 1 })
+		c.liveness.NoteHang(new(stalls.Hang))
+		c.Pause("t")
+		eventually(t, "it is taken back", func() bool { return c.dispatcher.offering() == -1 })
+		c.Resume("t")
+		eventually(t, "it is offered again", func() bool { return c.dispatcher.offering() == 1 })
+		require.ErrorIs(t, c.Healthy(), ErrStalled)
+		<-c.ConsumeChannel()
+		<-c.ConsumeChannel() // the first may have been wanted back
+		eventually(t, "it has shown life", func() bool { return c.Healthy() == nil })
+	})
 }
 
 func TestReadLagWaitsForTheFirstAssignment(t *testing.T) {
-	t.Parallel()
 	owner := func(b *testEnv, client string, o ConsumerOptions, options ...Option) *Consumer {
 		c := b.consumer(b.marshaler(client, options...), o, "t")
 		eventually(b.t, "the first owner has started", func() bool { return c.Lag() == 100 })
@@ -863,8 +888,7 @@ func TestReadLagWaitsForTheFirstAssignment(t *testing.T) {
 			c.m.Terminate()
 		}},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t")
 			b.ProduceNumbered("t", 4, 0, 25)
 			if tt.before != nil {
@@ -878,83 +902,88 @@ func TestReadLagWaitsForTheFirstAssignment(t *testing.T) {
 }
 
 func TestLagOfAPartitionThatIsOutOfRangeIsNotZero(t *testing.T) {
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 0, 10)
-	ctx := testenv.WithinRunningTime(t, patience)
-	m := b.marshaler("a")
-	o := ConsumerOptions{OnOutOfRange: FailOutOfRange, LagInterval: 100 * time.Millisecond}
-	c := b.consumer(m, o, "t")
-	eventually(t, "lag", func() bool { return c.Lag() == 10 })
-	m.withMember(func(now member.Now) member.Output { // which nobody would do by Seek
-		return m.member.Seek(lease.Key{Topic: "t"}, lease.TopicID{}, 500, lease.NoEpoch, now)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 0, 10)
+		ctx := within(t, patience)
+		m := b.marshaler("a")
+		o := ConsumerOptions{OnOutOfRange: FailOutOfRange, LagInterval: 100 * time.Millisecond}
+		c := b.consumer(m, o, "t")
+		eventually(t, "lag", func() bool { return c.Lag() == 10 })
+		m.withMember(func(now member.Now) member.Output { // which nobody would do by Seek
+			return m.member.Seek(lease.Key{Topic: "t"}, lease.TopicID{}, 500, lease.NoEpoch, now)
+		})
+		eventually(t, "out of range", func() bool { return m.State().Keys[0].Next == 500 && c.Lag() == 10 })
+		b.ProduceNumbered("t", 1, 10, 5)
+		eventually(t, "all that the log has", func() bool { return c.Lag() == 15 })
+		lag, err := c.ReadLag(ctx)
+		require.NoError(t, err)
+		assert.EqualValues(t, 15, lag)
+		require.NoError(t, c.Seek(ctx, "t", 0, 12))
+		eventually(t, "in range again", func() bool { return c.Lag() == 3 })
 	})
-	eventually(t, "out of range", func() bool { return m.State().Keys[0].Next == 500 && c.Lag() == 10 })
-	b.ProduceNumbered("t", 1, 10, 5)
-	eventually(t, "all that the log has", func() bool { return c.Lag() == 15 })
-	lag, err := c.ReadLag(ctx)
-	require.NoError(t, err)
-	assert.EqualValues(t, 15, lag)
-	require.NoError(t, c.Seek(ctx, "t", 0, 12))
-	eventually(t, "in range again", func() bool { return c.Lag() == 3 })
 }
 
 var poisonOptions = ConsumerOptions{StallTimeout: 500 * time.Millisecond, CommitInterval: 20 * time.Millisecond, DrainTimeout: 50 * time.Millisecond}
 
 // The workers keep polling, so only the partition with the uncommitted message moves.
 func TestPoisonMessageAtALaterOffsetMovesAgain(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	log, seen := testenv.CaptureLogs(t)
-	var visits [2]atomic.Int32
-	for _, client := range []string{"a", "b"} {
-		c := b.consumer(b.marshaler(client, WithLogger(log)), poisonOptions, "t")
-		collectBut(t, c, func(m *Message) bool { return visits[m.Offset].Add(1) == 1 })
-		eventually(t, "an owner", func() bool { return c.m.IsClaimed("t", 0) })
-	}
-	b.ProduceNumbered("t", 1, 0, 1)
-	b.WaitCommitted("t", 0, 1)
-	collect(t, b.consumer(b.marshaler("c"), poisonOptions, "t"))
-	b.ProduceNumbered("t", 1, 1, 1)
-	b.WaitCommitted("t", 0, 2)
-	assert.Equal(t, 2, seen.Count("warning", "releasing the partition to"))
-	assert.False(t, seen.Has("warning", "releasing its partitions"))
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		log, seen := testenv.CaptureLogs(t)
+		var visits [2]atomic.Int32
+		for _, client := range []string{"a", "b"} {
+			c := b.consumer(b.marshaler(client, WithLogger(log)), poisonOptions, "t")
+			collectBut(t, c, func(m *Message) bool { return visits[m.Offset].Add(1) == 1 })
+			eventually(t, "an owner", func() bool { return c.m.IsClaimed("t", 0) })
+		}
+		b.ProduceNumbered("t", 1, 0, 1)
+		b.WaitCommitted("t", 0, 1)
+		collect(t, b.consumer(b.marshaler("c"), poisonOptions, "t"))
+		b.ProduceNumbered("t", 1, 1, 1)
+		b.WaitCommitted("t", 0, 2)
+		assert.Equal(t, 2, seen.Count("warning", "releasing the partition to"))
+		assert.False(t, seen.Has("warning", "releasing its partitions"))
+	})
 }
 
 var stallOptions = ConsumerOptions{StallTimeout: 150 * time.Millisecond, CommitInterval: 20 * time.Millisecond, DrainTimeout: 50 * time.Millisecond}
 
 // Alone it keeps what is stalled: hand-out goes on behind the message, and once it is finished the stall is over.
 func TestAStalledPartitionOfTheOnlyMemberGoesOn(t *testing.T) {
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 0, 10)
-	log, seen := testenv.CaptureLogs(t)
-	m := b.marshaler("a", WithLogger(log))
-	var mu sync.Mutex
-	var stuck *Message
-	c := b.consumer(m, stallOptions, "t")
-	k := collectBut(t, c, func(m *Message) bool {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 0, 10)
+		log, seen := testenv.CaptureLogs(t)
+		m := b.marshaler("a", WithLogger(log))
+		var mu sync.Mutex
+		var stuck *Message
+		c := b.consumer(m, stallOptions, "t")
+		k := collectBut(t, c, func(m *Message) bool {
+			mu.Lock()
+			defer mu.Unlock()
+			if m.Offset == 3 {
+				stuck = m
+			}
+			return m.Offset == 3
+		})
+		eventually(t, "told", func() bool { return seen.Has("warning", "t/0: offset 3 is still uncommitted") })
+		eventually(t, "the messages behind it", func() bool { return k.count() == 10 })
+		p := c.startedPartitions()[0]
+		assert.GreaterOrEqual(t, p.stalledFor(), stallOptions.StallTimeout)
+		epoch := keyOf(m, "t", 0).Epoch
+		assert.GreaterOrEqual(t, keyOf(m, "t", 0).Stalled, stallOptions.StallTimeout)
+		require.ErrorIs(t, c.Healthy(), ErrStalled)
 		mu.Lock()
-		defer mu.Unlock()
-		if m.Offset == 3 {
-			stuck = m
-		}
-		return m.Offset == 3
+		require.NoError(t, stuck.Commit())
+		mu.Unlock()
+		eventually(t, "it is over", func() bool { return p.stalledFor() == 0 })
+		assert.Equal(t, epoch, keyOf(m, "t", 0).Epoch)
+		assert.Zero(t, keyOf(m, "t", 0).Stalled)
+		require.NoError(t, c.Healthy())
+		assert.Equal(t, 1, seen.Count("warning", "is still uncommitted"), "told once")
 	})
-	eventually(t, "told", func() bool { return seen.Has("warning", "t/0: offset 3 is still uncommitted") })
-	eventually(t, "the messages behind it", func() bool { return k.count() == 10 })
-	p := c.startedPartitions()[0]
-	assert.GreaterOrEqual(t, p.stalledFor(), stallOptions.StallTimeout)
-	epoch := keyOf(m, "t", 0).Epoch
-	assert.GreaterOrEqual(t, keyOf(m, "t", 0).Stalled, stallOptions.StallTimeout)
-	require.ErrorIs(t, c.Healthy(), ErrStalled)
-	mu.Lock()
-	require.NoError(t, stuck.Commit())
-	mu.Unlock()
-	eventually(t, "it is over", func() bool { return p.stalledFor() == 0 })
-	assert.Equal(t, epoch, keyOf(m, "t", 0).Epoch)
-	assert.Zero(t, keyOf(m, "t", 0).Stalled)
-	require.NoError(t, c.Healthy())
-	assert.Equal(t, 1, seen.Count("warning", "is still uncommitted"), "told once")
 }

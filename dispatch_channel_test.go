@@ -50,105 +50,109 @@ func (b *testEnv) expireLease(m *Marshaler) (restore func()) {
 }
 
 func TestCommitHasTheNextMessageReadyInTheChannel(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 1000)
-	c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
-	ch := c.ConsumeChannel()
-	for i := range int64(900) {
-		require.NoError(t, receive(t, ch, i, 1)[0].Commit())
-		require.Len(t, ch, 1, "behind %d", i)
-		require.False(t, c.dispatcher.hasSecond())
-	}
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 1000)
+		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
+		ch := c.ConsumeChannel()
+		for i := range int64(900) {
+			require.NoError(t, receive(t, ch, i, 1)[0].Commit())
+			require.Len(t, ch, 1, "behind %d", i)
+			require.False(t, c.dispatcher.hasSecond())
+		}
+	})
 }
 
 func TestASecondMessageWaitsOnlyForWhoReceivesSeveralBeforeItCommits(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 2*maxSendAhead)
-	c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
-	ch := c.ConsumeChannel()
-	held := receive(t, ch, 0, 1)
-	eventually(t, "the next one is offered", func() bool { return c.dispatcher.offering() == 1 })
-	require.Never(t, c.dispatcher.hasSecond, 3*pumpPollFactor*pumpPollMin, pumpPollMin, "one is in hand, as it always is")
-	held = append(held, receive(t, ch, 1, 9)...)
-	eventually(t, "a second one", c.dispatcher.hasSecond)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 2*maxSendAhead)
+		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
+		ch := c.ConsumeChannel()
+		held := receive(t, ch, 0, 1)
+		eventually(t, "the next one is offered", func() bool { return c.dispatcher.offering() == 1 })
+		require.Never(t, c.dispatcher.hasSecond, 3*pumpPollFactor*pumpPollMin, pumpPollMin, "one is in hand, as it always is")
+		held = append(held, receive(t, ch, 1, 9)...)
+		eventually(t, "a second one", c.dispatcher.hasSecond)
 
-	c.Pause("t")
-	require.Empty(t, ch, "both are taken back")
-	require.False(t, c.dispatcher.hasSecond())
-	c.Resume("t")
-	held = append(held, receive(t, ch, 10, 90)...)
-	for _, m := range held {
-		require.NoError(t, m.Commit())
-	}
-	at := int64(100)
-	for ; c.dispatcher.hasSecond() && at < 2*maxSendAhead-1; at++ {
-		require.NoError(t, receive(t, ch, at, 1)[0].Commit())
-	}
-	require.Less(t, at, int64(2*maxSendAhead-1), "it commits each message again")
+		c.Pause("t")
+		require.Empty(t, ch, "both are taken back")
+		require.False(t, c.dispatcher.hasSecond())
+		c.Resume("t")
+		held = append(held, receive(t, ch, 10, 90)...)
+		for _, m := range held {
+			require.NoError(t, m.Commit())
+		}
+		at := int64(100)
+		for ; c.dispatcher.hasSecond() && at < 2*maxSendAhead-1; at++ {
+			require.NoError(t, receive(t, ch, at, 1)[0].Commit())
+		}
+		require.Less(t, at, int64(2*maxSendAhead-1), "it commits each message again")
+	})
 }
 
 // A process that was frozen, or its machine suspended, goes on where it was: in the middle of a message. It finishes that before it
 // receives the next, and must not get what has waited since.
 func TestCommitTakesBackWhatWaitsInTheChannelOnceTrustIsOver(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 100)
-	m := b.marshaler("a", WithLease(20*time.Second, 2*time.Second)) // nothing happens by itself in the moments of this test
-	c := b.consumer(m, ConsumerOptions{}, "t")
-	ch := c.ConsumeChannel()
-	at := int64(0)
-	for _, commits := range []bool{true, false} { // with one that waits, and with two
-		held := receive(t, ch, at, 1)
-		if !commits {
-			held = append(held, receive(t, ch, at+1, 9)...)
-			eventually(t, "a second one", c.dispatcher.hasSecond)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 100)
+		m := b.marshaler("a", WithLease(20*time.Second, 2*time.Second)) // nothing happens by itself in the moments of this test
+		c := b.consumer(m, ConsumerOptions{}, "t")
+		ch := c.ConsumeChannel()
+		at := int64(0)
+		for _, commits := range []bool{true, false} { // with one that waits, and with two
+			held := receive(t, ch, at, 1)
+			if !commits {
+				held = append(held, receive(t, ch, at+1, 9)...)
+				eventually(t, "a second one", c.dispatcher.hasSecond)
+			}
+			at += int64(len(held))
+			eventually(t, "an offer", func() bool { return c.dispatcher.offering() == at })
+			restore := b.expireLease(m)
+			require.False(t, c.dispatcher.refilled(), "a Commit that saw the channel empty a moment ago must still check the lease")
+			require.NoError(t, held[0].Commit())
+			require.Empty(t, ch)
+			require.False(t, c.dispatcher.hasSecond())
+			restore()
+			for _, msg := range held[1:] {
+				require.NoError(t, msg.Commit())
+			}
+			c.dispatcher.ready.wake() // as the next renewal does
 		}
-		at += int64(len(held))
-		eventually(t, "an offer", func() bool { return c.dispatcher.offering() == at })
-		restore := b.expireLease(m)
-		require.False(t, c.dispatcher.refilled(), "a Commit that saw the channel empty a moment ago must still check the lease")
-		require.NoError(t, held[0].Commit())
-		require.Empty(t, ch)
-		require.False(t, c.dispatcher.hasSecond())
-		restore()
-		for _, msg := range held[1:] {
-			require.NoError(t, msg.Commit())
-		}
-		c.dispatcher.ready.wake() // as the next renewal does
-	}
-	receive(t, ch, at, 1)
+		receive(t, ch, at, 1)
+	})
 }
 
 // What may be handed out changes at any moment, also while somebody takes back what may not.
 func TestWhatIsTakenBackWhilePausesComeAndGoStaysInOrder(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 2000)
-	c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
-	eventually(t, "begun", func() bool { return len(c.Stats().Partitions) == 1 })
-	p := c.startedPartitions()[0]
-	var disturbing sync.WaitGroup
-	over := make(chan struct{})
-	for _, disturb := range []func(){c.dispatcher.retract, func() {
-		p.paused.Store(true)
-		p.paused.Store(false)
-		p.Ready()
-	}} {
-		disturbing.Go(func() {
-			for !testenv.IsClosed(over) {
-				disturb()
-			}
-		})
-	}
-	defer disturbing.Wait()
-	defer close(over)
-	for at := int64(0); at < 2000; at += 10 {
-		for _, m := range receive(t, c.ConsumeChannel(), at, 10) {
-			require.NoError(t, m.Commit())
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 2000)
+		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
+		eventually(t, "begun", func() bool { return len(c.Stats().Partitions) == 1 })
+		p := c.startedPartitions()[0]
+		var disturbing sync.WaitGroup
+		over := make(chan struct{})
+		for _, disturb := range []func(){c.dispatcher.retract, func() {
+			p.paused.Store(true)
+			p.paused.Store(false)
+			p.Ready()
+		}} {
+			disturbing.Go(func() {
+				for !testenv.IsClosed(over) {
+					disturb()
+				}
+			})
 		}
-	}
+		defer disturbing.Wait()
+		defer close(over)
+		for at := int64(0); at < 2000; at += 10 {
+			for _, m := range receive(t, c.ConsumeChannel(), at, 10) {
+				require.NoError(t, m.Commit())
+			}
+		}
+	})
 }
 
 // Whoever receives several messages before it commits waits for a look of the pump now and then, and not each time. With StrictOrdering one
@@ -163,8 +167,7 @@ func TestWhoReceivesSeveralMessagesBeforeItCommitsIsNotHeldUp(t *testing.T) {
 		"ten of four":                  {4, false, 10},
 		"one of each of two, strictly": {2, true, 2}, "one of each of four, strictly": {4, true, 4},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t)
 			require.NoError(t, b.CreateTopic("t", of.partitions, nil))
 			b.ProduceNumbered("t", of.partitions, 0, 2000/int(of.partitions))
@@ -192,156 +195,163 @@ func TestWhoReceivesSeveralMessagesBeforeItCommitsIsNotHeldUp(t *testing.T) {
 
 // Whoever was frozen while it handled a message finds no more than one that waits.
 func TestNoSecondMessageWaitsForWhoIsSlow(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 10)
-	c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
-	ch := c.ConsumeChannel()
-	eventually(t, "an offer", func() bool { return c.dispatcher.offering() == 0 })
-	testenv.WaitTicks(t, 1, 2*pumpPollFactor*pumpPollMin) // it comes to the channel a little later
-	for range 30 {
-		m := <-ch
-		testenv.WaitTicks(t, 1, 2*pumpPollFactor*pumpPollMin)
-		require.False(t, c.dispatcher.hasSecond())
-		require.NoError(t, m.Commit())
-	}
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 10)
+		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
+		ch := c.ConsumeChannel()
+		eventually(t, "an offer", func() bool { return c.dispatcher.offering() == 0 })
+		testenv.WaitTicks(t, 1, 2*pumpPollFactor*pumpPollMin) // it comes to the channel a little later
+		for range 30 {
+			m := <-ch
+			testenv.WaitTicks(t, 1, 2*pumpPollFactor*pumpPollMin)
+			require.False(t, c.dispatcher.hasSecond())
+			require.NoError(t, m.Commit())
+		}
+	})
 }
 
 func TestWhoTakesBackSecondWaitsForTheFirst(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 100)
-	c := b.consumer(b.marshaler("a", WithLease(20*time.Second, 0)), ConsumerOptions{}, "t")
-	c.ConsumeChannel()
-	eventually(t, "an offer", func() bool { return c.dispatcher.offering() == 0 })
-	var given *Claim
-	eventually(t, "its claim", func() bool { // which is listed after its fetching has started
-		c.dispatcher.mu.Lock()
-		defer c.dispatcher.mu.Unlock()
-		given = c.dispatcher.nextUnyielded() // as nextClaim does
-		return given != nil
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 100)
+		c := b.consumer(b.marshaler("a", WithLease(20*time.Second, 0)), ConsumerOptions{}, "t")
+		c.ConsumeChannel()
+		eventually(t, "an offer", func() bool { return c.dispatcher.offering() == 0 })
+		var given *Claim
+		eventually(t, "its claim", func() bool { // which is listed after its fetching has started
+			c.dispatcher.mu.Lock()
+			defer c.dispatcher.mu.Unlock()
+			given = c.dispatcher.nextUnyielded() // as nextClaim does
+			return given != nil
+		})
+		given.dispatcher.mu.Lock() // the first cannot put it back yet
+		var both sync.WaitGroup
+		both.Go(c.dispatcher.retract)
+		eventually(t, "it was taken", func() bool { return len(c.dispatcher.channel) == 0 })
+		second := make(chan struct{})
+		both.Go(func() { c.dispatcher.retract(); close(second) })
+		select {
+		case <-second:
+			assert.Fail(t, "the message is not back yet")
+		case <-time.After(50 * time.Millisecond):
+		}
+		given.dispatcher.mu.Unlock()
+		both.Wait()
 	})
-	given.dispatcher.mu.Lock() // the first cannot put it back yet
-	var both sync.WaitGroup
-	both.Go(c.dispatcher.retract)
-	eventually(t, "it was taken", func() bool { return len(c.dispatcher.channel) == 0 })
-	second := make(chan struct{})
-	both.Go(func() { c.dispatcher.retract(); close(second) })
-	select {
-	case <-second:
-		assert.Fail(t, "the message is not back yet")
-	case <-time.After(50 * time.Millisecond):
-	}
-	given.dispatcher.mu.Unlock()
-	both.Wait()
 }
 
 func TestARefusedCommitTakesBackWhatWaitsInTheChannelToo(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 2, 0, 100)
-	m := b.marshaler("a", WithLease(20*time.Second, 2*time.Second))
-	c := b.consumer(m, ConsumerOptions{}, "t")
-	ch := c.ConsumeChannel()
-	eventually(t, "begun", func() bool { return len(c.Stats().Partitions) == 4 })
-	msg := <-ch
-	eventually(t, "an offer", func() bool { return c.dispatcher.offering() >= 0 })
-	restore := b.expireLease(m)
-	msg.from.end(ErrClaimLost) // as in the middle of the end of its claim
-	require.ErrorIs(t, msg.Commit(), ErrClaimLost)
-	assert.Empty(t, ch)
-	restore()
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 2, 0, 100)
+		m := b.marshaler("a", WithLease(20*time.Second, 2*time.Second))
+		c := b.consumer(m, ConsumerOptions{}, "t")
+		ch := c.ConsumeChannel()
+		eventually(t, "begun", func() bool { return len(c.Stats().Partitions) == 4 })
+		msg := <-ch
+		eventually(t, "an offer", func() bool { return c.dispatcher.offering() >= 0 })
+		restore := b.expireLease(m)
+		msg.from.end(ErrClaimLost) // as in the middle of the end of its claim
+		require.ErrorIs(t, msg.Commit(), ErrClaimLost)
+		assert.Empty(t, ch)
+		restore()
+	})
 }
 
 // What waits in the channel is not in hand: an application may rest with it, and one that is slow is not twice as slow.
 func TestAnApplicationThatReceivesNothingKeepsItsPartitions(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 100)
-	o := stallOptions
-	m := b.marshaler("a")
-	heard := listen(t, m)
-	c := b.consumer(m, o, "t")
-	ch := c.ConsumeChannel()
-	first, second := <-ch, <-ch
-	require.NoError(t, first.Commit())
-	require.NoError(t, second.Commit())
-	b.consumer(b.marshaler("b"), o, "t").ConsumeChannel()
-	eventually(t, "each has its share, and an offer", func() bool { return holds(m) == 2 && offer(c.dispatcher) != nil })
-	eventually(t, "that is told", func() bool { return errors.Is(c.Healthy(), ErrStalled) }) // after many times StallTimeout
-	assert.ErrorContains(t, c.Healthy(), "the application is not reading")
-	assert.Equal(t, 2, holds(m))
-	assert.Empty(t, heard.of(ClaimGivenUp))
-	for _, p := range c.Stats().Partitions {
-		assert.Zero(t, p.InFlight)
-	}
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 100)
+		o := stallOptions
+		m := b.marshaler("a")
+		heard := listen(t, m)
+		c := b.consumer(m, o, "t")
+		ch := c.ConsumeChannel()
+		first, second := <-ch, <-ch
+		require.NoError(t, first.Commit())
+		require.NoError(t, second.Commit())
+		b.consumer(b.marshaler("b"), o, "t").ConsumeChannel()
+		eventually(t, "each has its share, and an offer", func() bool { return holds(m) == 2 && offer(c.dispatcher) != nil })
+		eventually(t, "that is told", func() bool { return errors.Is(c.Healthy(), ErrStalled) }) // after many times StallTimeout
+		assert.ErrorContains(t, c.Healthy(), "the application is not reading")
+		assert.Equal(t, 2, holds(m))
+		assert.Empty(t, heard.of(ClaimGivenUp))
+		for _, p := range c.Stats().Partitions {
+			assert.Zero(t, p.InFlight)
+		}
+	})
 }
 
 // What waits in the channel is the oldest of its partition. Left there, it would hold up what is committed, and look like a message in hand.
 func TestWhoFetchesGetsWhatTheChannelOffersFirst(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 1000)
-	c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
-	ch, next := c.ConsumeChannel(), int64(0)
-	for range 20 {
-		held := receive(t, ch, next, 10)
-		next += 10
-		eventually(t, "an offer", func() bool { return c.dispatcher.offering() == next })
-		for range 10 {
-			m, err := c.FetchMessage(within(t, patience))
-			require.NoError(t, err)
-			require.Equal(t, next, m.Offset)
-			held = append(held, m)
-			next++
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 1000)
+		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
+		ch, next := c.ConsumeChannel(), int64(0)
+		for range 20 {
+			held := receive(t, ch, next, 10)
+			next += 10
+			eventually(t, "an offer", func() bool { return c.dispatcher.offering() == next })
+			for range 10 {
+				m, err := c.FetchMessage(within(t, patience))
+				require.NoError(t, err)
+				require.Equal(t, next, m.Offset)
+				held = append(held, m)
+				next++
+			}
+			eventually(t, "another", func() bool { return c.dispatcher.offering() == next })
+			for batch, err := range c.Batches(within(t, patience)) {
+				require.NoError(t, err)
+				require.Equal(t, next, batch.Messages[0].Offset)
+				next += int64(len(batch.Messages))
+				require.NoError(t, batch.Commit())
+				break
+			}
+			for _, m := range held {
+				require.NoError(t, m.Commit())
+			}
+			if next > 900 {
+				break
+			}
 		}
-		eventually(t, "another", func() bool { return c.dispatcher.offering() == next })
-		for batch, err := range c.Batches(within(t, patience)) {
-			require.NoError(t, err)
-			require.Equal(t, next, batch.Messages[0].Offset)
-			next += int64(len(batch.Messages))
-			require.NoError(t, batch.Commit())
-			break
-		}
-		for _, m := range held {
-			require.NoError(t, m.Commit())
-		}
-		if next > 900 {
-			break
-		}
-	}
-	require.NoError(t, c.Flush(within(t, patience)))
-	assert.Equal(t, next, b.CommittedSum("t", 1))
+		require.NoError(t, c.Flush(within(t, patience)))
+		assert.Equal(t, next, b.CommittedSum("t", 1))
+	})
 }
 
 func TestTakingTheOfferedMessageBackRacesWithTheApplicationAndTheEnd(t *testing.T) {
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	m := b.marshaler("a")
-	c := b.consumer(m, ConsumerOptions{}, "t")
-	eventually(t, "the partition", func() bool { return len(c.running()) == 1 && len(c.running()[0].partitions()) == 1 })
-	key := c.running()[0].key
-	m.group.mu.Lock()
-	cl := newClaim(m, &member.Action{Key: key})
-	m.group.mu.Unlock()
-	for range 3000 {
-		r := newDispatcher(m.cluster.clock, &m.deadline, new(stalls.Liveness))
-		cl.dispatcher.Store(r)
-		p := newPartition(cl, 9, start.Position{}, 10)
-		r.current, r.chunk = p, []Message{{from: p}, {from: p}, {from: p}}
-		r.pumping.Store(true)
-		var wg sync.WaitGroup
-		wg.Go(func() { r.pump(pumpPollMin) })
-		<-r.channel
-		wg.Go(func() {
-			for msg := range r.channel {
-				assert.NotNil(t, msg)
-			}
-		})
-		wg.Go(r.stop)
-		wg.Go(func() { r.retract() })
-		wg.Wait()
-	}
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		m := b.marshaler("a")
+		c := b.consumer(m, ConsumerOptions{}, "t")
+		eventually(t, "the partition", func() bool { return len(c.running()) == 1 && len(c.running()[0].partitions()) == 1 })
+		key := c.running()[0].key
+		m.group.mu.Lock()
+		cl := newClaim(m, &member.Action{Key: key})
+		m.group.mu.Unlock()
+		for range 3000 {
+			r := newDispatcher(m.cluster.clock, &m.deadline, new(stalls.Liveness))
+			cl.dispatcher.Store(r)
+			p := newPartition(cl, 9, start.Position{}, 10)
+			r.current, r.chunk = p, []Message{{from: p}, {from: p}, {from: p}}
+			r.pumping.Store(true)
+			var wg sync.WaitGroup
+			wg.Go(func() { r.pump(pumpPollMin) })
+			<-r.channel
+			wg.Go(func() {
+				for msg := range r.channel {
+					assert.NotNil(t, msg)
+				}
+			})
+			wg.Go(r.stop)
+			wg.Go(func() { r.retract() })
+			wg.Wait()
+		}
+	})
 }
 
 func TestTheChannelOffersNothingOfWhatHasEnded(t *testing.T) {
@@ -353,8 +363,7 @@ func TestTheChannelOffersNothingOfWhatHasEnded(t *testing.T) {
 		{"begun anew by a Seek", func(cl *claim) { cl.sought = true; cl.m.lose(cl.key, cl, "") }},
 		{"the topic recreated", func(cl *claim) { cl.restart(ErrClaimLost) }},
 	} {
-		t.Run(tt.name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, tt.name, func(t *testing.T) {
 			b := newEnv(t)
 			require.NoError(t, b.CreateTopic("t", 1, nil))
 			b.ProduceNumbered("t", 1, 0, 10)
@@ -390,26 +399,27 @@ func TestTurnsFollowThePaceOfTheApplication(t *testing.T) {
 }
 
 func TestPartitionsTakeTurnsWithASlowHandler(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 200)
-	c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
-	eventually(t, "all are fetched", func() bool {
-		parts := c.startedPartitions()
-		return len(parts) == 4 && !slices.ContainsFunc(parts, func(p *partition) bool { return p.buffer.Status().Next < 200 })
-	})
-	next := map[int32]int64{}
-	for n := range 800 {
-		m := <-c.ConsumeChannel()
-		require.Equal(t, next[m.Partition], m.Offset)
-		next[m.Partition]++
-		if n < 12 {
-			testenv.WaitTicks(t, 1, maxTurn/2) // the handler
-		} else {
-			require.Len(t, next, 4)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 200)
+		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
+		eventually(t, "all are fetched", func() bool {
+			parts := c.startedPartitions()
+			return len(parts) == 4 && !slices.ContainsFunc(parts, func(p *partition) bool { return p.buffer.Status().Next < 200 })
+		})
+		next := map[int32]int64{}
+		for n := range 800 {
+			m := <-c.ConsumeChannel()
+			require.Equal(t, next[m.Partition], m.Offset)
+			next[m.Partition]++
+			if n < 12 {
+				testenv.WaitTicks(t, 1, maxTurn/2) // the handler
+			} else {
+				require.Len(t, next, 4)
+			}
+			require.NoError(t, m.Commit())
 		}
-		require.NoError(t, m.Commit())
-	}
+	})
 }
 
 func TestPollsSlowDownWhileNoReceiverNeedsThem(t *testing.T) {
@@ -421,20 +431,21 @@ func TestPollsSlowDownWhileNoReceiverNeedsThem(t *testing.T) {
 }
 
 func TestPollsSpeedUpAfterADeferredCommit(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 200)
-	c := b.consumer(b.marshaler("a", func(s *settings) { s.pumpPoll = 2 * time.Second }), ConsumerOptions{}, "t")
-	ch := c.ConsumeChannel()
-	refills := func() int {
-		c.dispatcher.mu.Lock()
-		defer c.dispatcher.mu.Unlock()
-		return c.dispatcher.pace.refills
-	}
-	for range 100 {
-		require.NoError(t, (<-ch).Commit())
-	}
-	require.Greater(t, refills(), manyRefills)
-	receive(t, ch, 100, 10) // waits for the pump
-	assert.Zero(t, refills())
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 200)
+		c := b.consumer(b.marshaler("a", func(s *settings) { s.pumpPoll = 2 * time.Second }), ConsumerOptions{}, "t")
+		ch := c.ConsumeChannel()
+		refills := func() int {
+			c.dispatcher.mu.Lock()
+			defer c.dispatcher.mu.Unlock()
+			return c.dispatcher.pace.refills
+		}
+		for range 100 {
+			require.NoError(t, (<-ch).Commit())
+		}
+		require.Greater(t, refills(), manyRefills)
+		receive(t, ch, 100, 10) // waits for the pump
+		assert.Zero(t, refills())
+	})
 }

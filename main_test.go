@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -29,9 +30,11 @@ const (
 )
 
 var (
-	eventually = testenv.Eventually
-	within     = testenv.Within
-	upTo       = testenv.UpTo
+	simulate        = memnet.Simulate
+	simulateSubtest = memnet.SimulateSubtest
+	eventually      = testenv.Eventually
+	within          = testenv.Within
+	upTo            = testenv.UpTo
 )
 
 // Members have longLease, which a busy machine does not lose, unless a test needs their lease to expire.
@@ -67,10 +70,13 @@ func newEnv(t testing.TB, topics ...string) *testEnv {
 	return b
 }
 
+// network returns the option with which a client reaches the broker in a simulated test.
+func (b *testEnv) network() Option { return WithSaramaConfig(memnet.Configure(b.t, nil)) }
+
 // marshaler joins the group under a client id, which is the client.id of its connections too.
 func (b *testEnv) marshaler(client string, options ...Option) *Marshaler {
 	b.t.Helper()
-	options = append([]Option{longLease, WithLogger(testutil.Logger(b.t))}, options...)
+	options = append([]Option{b.network(), longLease, WithLogger(testutil.Logger(b.t))}, options...)
 	m, err := NewMarshaler(client, testGroup, b.Addrs(), options...)
 	require.NoError(b.t, err)
 	b.t.Cleanup(m.Terminate)

@@ -22,55 +22,59 @@ func (h *ear) waitText(t *testing.T, kind EventKind, part string) {
 }
 
 func TestOneKindOfForeignRecordDoesNotHideAnother(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.SkipAudit = "the test writes foreign records"
-	m := b.marshaler("a")
-	heard := listen(t, m)
-	b.AppendRecords([]byte("nonsense"), []byte("more nonsense"), testenv.ForeignHeartbeat(), testenv.ForeignHeartbeat())
-	b.forgeNext(m, func(f *testenv.FakeMember) {
-		f.Seq += 1000
-		f.Heartbeat()
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.SkipAudit = "the test writes foreign records"
+		m := b.marshaler("a")
+		heard := listen(t, m)
+		b.AppendRecords([]byte("nonsense"), []byte("more nonsense"), testenv.ForeignHeartbeat(), testenv.ForeignHeartbeat())
+		b.forgeNext(m, func(f *testenv.FakeMember) {
+			f.Seq += 1000
+			f.Heartbeat()
+		})
+		heard.waitText(t, ForeignRecord, "names this process")
+		heard.waitText(t, ForeignRecord, "has never joined")
+		heard.waitText(t, ForeignRecord, "cannot be read")
+		assert.Len(t, heard.of(ForeignRecord), 3, "repeats are still limited")
+		_ = m.Close(within(t, time.Millisecond)) // its Leave would be ignored, as older than the forged record
 	})
-	heard.waitText(t, ForeignRecord, "names this process")
-	heard.waitText(t, ForeignRecord, "has never joined")
-	heard.waitText(t, ForeignRecord, "cannot be read")
-	assert.Len(t, heard.of(ForeignRecord), 3, "repeats are still limited")
-	_ = m.Close(within(t, time.Millisecond)) // its Leave would be ignored, as older than the forged record
 }
 
 func TestASingleSkippedBatchIsLogged(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.SkipAudit = "the batch is too large to be a member's"
-	log, seen := testenv.CaptureLogs(t)
-	b.marshaler("a", WithLogger(log))
-	(&target{testEnv: b}).squeezed(testGroup, make([]byte, coordlog.MaxBatchBytes+1))
-	eventually(t, "the warning", func() bool { return seen.Has("warning", "skipping a batch that cannot be read") })
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.SkipAudit = "the batch is too large to be a member's"
+		log, seen := testenv.CaptureLogs(t)
+		b.marshaler("a", WithLogger(log))
+		(&target{testEnv: b}).squeezed(testGroup, make([]byte, coordlog.MaxBatchBytes+1))
+		eventually(t, "the warning", func() bool { return seen.Has("warning", "skipping a batch that cannot be read") })
+	})
 }
 
 func TestEachProcessWithThisClientIDIsReported(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	heard := listen(t, b.marshaler("a"))
-	for id := range byte(3) {
-		other := b.NewFakeMember(id + 1)
-		other.TTL = lease.MaxTTL
-		other.Join("a")
-		heard.waitText(t, ClientIDInUse, other.ID.String())
-	}
-	assert.Len(t, heard.of(ClientIDInUse), 3)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		heard := listen(t, b.marshaler("a"))
+		for id := range byte(3) {
+			other := b.NewFakeMember(id + 1)
+			other.TTL = lease.MaxTTL
+			other.Join("a")
+			heard.waitText(t, ClientIDInUse, other.ID.String())
+		}
+		assert.Len(t, heard.of(ClientIDInUse), 3)
+	})
 }
 
 func TestEachMemberThatDisagreesOnClaimEntireTopicIsReported(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	m := b.marshaler("a")
-	b.consumer(m, ConsumerOptions{}, "t")
-	heard := listen(t, m)
-	for _, client := range []string{"second", "third"} {
-		b.consumer(b.marshaler(client), ConsumerOptions{ClaimEntireTopic: true}, "t")
-		heard.waitText(t, MixedClaims, client)
-	}
-	assert.Len(t, heard.of(MixedClaims), 2)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("a")
+		b.consumer(m, ConsumerOptions{}, "t")
+		heard := listen(t, m)
+		for _, client := range []string{"second", "third"} {
+			b.consumer(b.marshaler(client), ConsumerOptions{ClaimEntireTopic: true}, "t")
+			heard.waitText(t, MixedClaims, client)
+		}
+		assert.Len(t, heard.of(MixedClaims), 2)
+	})
 }

@@ -29,15 +29,13 @@ import (
 // Eight that begin at the same moment, as processes of their own and as members of one, all want one partition: one of them has it, by the
 // first Claim in the log, and the others are idle.
 func TestFirstOfConcurrentClaimsInTheLogWins(t *testing.T) {
-	t.Parallel()
 	const members, rounds = 8, 10
 	for name, greedy := range map[string]bool{"greedy": true, "by the plan": false} {
 		for where, together := range map[string]bool{"in processes": false, "in one process": true} {
-			t.Run(name+" "+where, func(t *testing.T) {
-				t.Parallel()
+			simulateSubtest(t, name+" "+where, func(t *testing.T) {
 				b := newEnv(t)
 				var ms []*Marshaler
-				shared, err := Dial("all", b.Addrs(), WithLease(10*time.Second, 0), WithLogger(testutil.Logger(t)))
+				shared, err := Dial("all", b.Addrs(), b.network(), WithLease(10*time.Second, 0), WithLogger(testutil.Logger(t)))
 				require.NoError(t, err)
 				t.Cleanup(shared.Terminate)
 				for i := range members {
@@ -114,178 +112,187 @@ func TestFirstOfConcurrentClaimsInTheLogWins(t *testing.T) {
 // Release that is in its name, with somebody else as the successor. Everything that tells of a claim tells so at once, and the other
 // partition goes on.
 func TestLossOfOnePartitionIsReportedAndTheOtherContinues(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 2, nil))
-	b.ProduceNumbered("t", 2, 0, 10)
-	m := b.marshaler("p", WithLease(lease.MaxTTL, 0)) // longer than the test waits, so no expiry causes the loss
-	c := b.consumer(m, ConsumerOptions{CommitInterval: 10 * time.Second}, "t")
-	heard := listen(t, c)
-	claims := map[int32]*Claim{}
-	for claim, err := range c.Claims(within(t, patience)) {
-		require.NoError(t, err)
-		if claims[claim.Partition] = claim; len(claims) == 2 {
-			break
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 2, nil))
+		b.ProduceNumbered("t", 2, 0, 10)
+		m := b.marshaler("p", WithLease(lease.MaxTTL, 0)) // longer than the test waits, so no expiry causes the loss
+		c := b.consumer(m, ConsumerOptions{CommitInterval: 10 * time.Second}, "t")
+		heard := listen(t, c)
+		claims := map[int32]*Claim{}
+		for claim, err := range c.Claims(within(t, patience)) {
+			require.NoError(t, err)
+			if claims[claim.Partition] = claim; len(claims) == 2 {
+				break
+			}
 		}
-	}
-	mine, lost := take(t, claims[0], 3), take(t, claims[1], 3)
-	require.NoError(t, mine[0].Commit())
-	other := b.NewFakeMember(7)
-	other.TTL = lease.MaxTTL
-	other.Join("q")
-	k := lease.Key{Topic: "t", Partition: 1}
-	release := lease.Record{Kind: lease.KindRelease, Release: lease.Release{Successor: other.ID, Keys: []lease.ReleasedKey{
-		{Key: k, Epoch: keyOf(m, "t", 1).Epoch, Partitions: []int32{1}, Next: []int64{7}},
-	}}}
-	b.forgeNext(m, func(x *testenv.FakeMember) { x.Write(release) })
-	e := heard.wait(t, ClaimLost)
-	eventually(t, "the end of the claim, which follows its event", func() bool { return claims[1].Context().Err() != nil })
-	assert.Equal(t, []any{"t", int32(1), lost[0].Token()}, []any{e.Topic, e.Partition, e.Token})
-	for _, msg := range lost {
-		require.ErrorIs(t, msg.Commit(), ErrClaimLost)
-		require.ErrorIs(t, context.Cause(msg.Context()), ErrClaimLost)
-	}
-	require.ErrorIs(t, context.Cause(claims[1].Context()), ErrClaimLost)
-	require.ErrorIs(t, claims[1].Progress(within(t, patience), 5), ErrClaimLost)
-	require.ErrorIs(t, c.CommitMessages(within(t, patience), lost[1]), ErrClaimLost)
-	for msg, err := range claims[1].Messages(within(t, patience)) {
-		require.Error(t, err, "%v", msg)
-	}
-	_, held := c.Position("t", 1)
-	assert.False(t, held)
-	assert.Equal(t, 1, c.GetCurrentLoad())
-	assert.EqualValues(t, 1, c.Stats().Losses)
-	assert.Equal(t, "q", keyOf(m, "t", 1).Client)
+		mine, lost := take(t, claims[0], 3), take(t, claims[1], 3)
+		require.NoError(t, mine[0].Commit())
+		other := b.NewFakeMember(7)
+		other.TTL = lease.MaxTTL
+		other.Join("q")
+		k := lease.Key{Topic: "t", Partition: 1}
+		release := lease.Record{Kind: lease.KindRelease, Release: lease.Release{Successor: other.ID, Keys: []lease.ReleasedKey{
+			{Key: k, Epoch: keyOf(m, "t", 1).Epoch, Partitions: []int32{1}, Next: []int64{7}},
+		}}}
+		b.forgeNext(m, func(x *testenv.FakeMember) { x.Write(release) })
+		e := heard.wait(t, ClaimLost)
+		eventually(t, "the end of the claim, which follows its event", func() bool { return claims[1].Context().Err() != nil })
+		assert.Equal(t, []any{"t", int32(1), lost[0].Token()}, []any{e.Topic, e.Partition, e.Token})
+		for _, msg := range lost {
+			require.ErrorIs(t, msg.Commit(), ErrClaimLost)
+			require.ErrorIs(t, context.Cause(msg.Context()), ErrClaimLost)
+		}
+		require.ErrorIs(t, context.Cause(claims[1].Context()), ErrClaimLost)
+		require.ErrorIs(t, claims[1].Progress(within(t, patience), 5), ErrClaimLost)
+		require.ErrorIs(t, c.CommitMessages(within(t, patience), lost[1]), ErrClaimLost)
+		for msg, err := range claims[1].Messages(within(t, patience)) {
+			require.Error(t, err, "%v", msg)
+		}
+		_, held := c.Position("t", 1)
+		assert.False(t, held)
+		assert.Equal(t, 1, c.GetCurrentLoad())
+		assert.EqualValues(t, 1, c.Stats().Losses)
+		assert.Equal(t, "q", keyOf(m, "t", 1).Client)
 
-	require.NoError(t, mine[1].Commit(), "the other goes on")
-	take(t, claims[0], 7)
-	require.NoError(t, claims[0].Context().Err())
-	assert.Len(t, heard.of(ClaimLost), 1)
-	assert.Equal(t, claims[0].Token(), keyOf(m, "t", 0).Token)
+		require.NoError(t, mine[1].Commit(), "the other goes on")
+		take(t, claims[0], 7)
+		require.NoError(t, claims[0].Context().Err())
+		assert.Len(t, heard.of(ClaimLost), 1)
+		assert.Equal(t, claims[0].Token(), keyOf(m, "t", 0).Token)
+	})
 }
 
 // A machine that was suspended for a whole lease: of its clocks only the wall clock shows that at once.
 func TestWhoWakesUpAfterItsLeaseHandsOutNothingOfWhatItHas(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 10)
-	m := b.marshaler("a", shortLease)
-	c := b.consumer(m, ConsumerOptions{}, "t")
-	_, err := c.FetchMessage(within(t, patience))
-	require.NoError(t, err)
-	eventually(t, "more in hand", func() bool { c.dispatcher.mu.Lock(); defer c.dispatcher.mu.Unlock(); return c.dispatcher.held() > 0 })
-	network := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Freeze}) // or it would be confirmed again
-	m.cluster.clock.WallOffset.Add(int64(testTTL))
-	time.Sleep(wallEvery) // a real suspend takes monotonic time too, and a newer reading of the wall clock is reused
-	_, err = c.FetchMessage(within(t, 50*time.Millisecond))
-	require.ErrorIs(t, err, context.DeadlineExceeded)
-	network.Remove()
-	_, err = c.FetchMessage(within(t, patience))
-	require.NoError(t, err)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 10)
+		m := b.marshaler("a", shortLease)
+		c := b.consumer(m, ConsumerOptions{}, "t")
+		_, err := c.FetchMessage(within(t, patience))
+		require.NoError(t, err)
+		eventually(t, "more in hand", func() bool { c.dispatcher.mu.Lock(); defer c.dispatcher.mu.Unlock(); return c.dispatcher.held() > 0 })
+		network := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Freeze}) // or it would be confirmed again
+		m.cluster.clock.WallOffset.Add(int64(testTTL))
+		time.Sleep(wallEvery) // a real suspend takes monotonic time too, and a newer reading of the wall clock is reused
+		_, err = c.FetchMessage(within(t, 50*time.Millisecond))
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		network.Remove()
+		_, err = c.FetchMessage(within(t, patience))
+		require.NoError(t, err)
+	})
 }
 
 // The wall clock of a process is set by an hour, back by an hour, and by a day, in mid-life. It ends trust, as a suspended machine would,
 // until a heartbeat is read back; leases are counted by the clock that nobody can set, so nothing moves, and the dead are found as ever.
 func TestWallClockStepMovesNoPartition(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	const ttl = testTTL
-	p, q := b.marshaler("p"), b.marshaler("q", WithLease(ttl, 0))
-	cp := b.consumer(p, ConsumerOptions{CommitInterval: 50 * time.Millisecond}, "t")
-	kp, kq := collect(t, cp), collect(t, b.consumer(q, ConsumerOptions{CommitInterval: 50 * time.Millisecond}, "t"))
-	share(t, 4, p, q)
-	before := p.State().Keys
-	heard, other := listen(t, p), listen(t, q)
-	beats := b.Faults().Add(testutil.Fault{Client: "p", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Microsecond})
-	n := 0
-	for _, step := range []time.Duration{time.Hour, -2 * time.Hour, 25 * time.Hour, -24 * time.Hour} {
-		begun := time.Now()
-		wrote := beats.Hits()
-		p.cluster.clock.WallOffset.Add(int64(step))
-		b.ProduceNumbered("t", 4, n, 10)
-		n += 10
-		eventually(t, "all messages", func() bool { return kp.count()+kq.count() == 4*n && p.leaseValid() })
-		require.NoError(t, beats.Wait(within(t, patience), wrote+3), "the step delays no heartbeat")
-		count := time.Duration(beats.Hits() - wrote)
-		assert.Greater(t, time.Since(begun)/count, 10*time.Millisecond, "no busy loop")
-	}
-	for i, k := range p.State().Keys {
-		assert.Equal(t, before[i].Epoch, k.Epoch, "%s/%d", k.Topic, k.Partition)
-	}
-	assert.Empty(t, append(heard.of(MemberEvicted, ClaimLost), other.of(MemberEvicted, ClaimLost)...))
-	b.crash(q)
-	watch := testenv.StartStopwatch(t)
-	eventually(t, "all at the one whose clock was set", func() bool { return holds(p) == 4 })
-	assert.Less(t, watch.Stop(), ttl+2*time.Second)
-	b.Faults().Clear() // it ends faster
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		const ttl = testTTL
+		p, q := b.marshaler("p"), b.marshaler("q", WithLease(ttl, 0))
+		cp := b.consumer(p, ConsumerOptions{CommitInterval: 50 * time.Millisecond}, "t")
+		kp, kq := collect(t, cp), collect(t, b.consumer(q, ConsumerOptions{CommitInterval: 50 * time.Millisecond}, "t"))
+		share(t, 4, p, q)
+		before := p.State().Keys
+		heard, other := listen(t, p), listen(t, q)
+		beats := b.Faults().Add(testutil.Fault{Client: "p", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Microsecond})
+		n := 0
+		for _, step := range []time.Duration{time.Hour, -2 * time.Hour, 25 * time.Hour, -24 * time.Hour} {
+			begun := time.Now()
+			wrote := beats.Hits()
+			p.cluster.clock.WallOffset.Add(int64(step))
+			b.ProduceNumbered("t", 4, n, 10)
+			n += 10
+			eventually(t, "all messages", func() bool { return kp.count()+kq.count() == 4*n && p.leaseValid() })
+			require.NoError(t, beats.Wait(within(t, patience), wrote+3), "the step delays no heartbeat")
+			count := time.Duration(beats.Hits() - wrote)
+			assert.Greater(t, time.Since(begun)/count, 10*time.Millisecond, "no busy loop")
+		}
+		for i, k := range p.State().Keys {
+			assert.Equal(t, before[i].Epoch, k.Epoch, "%s/%d", k.Topic, k.Partition)
+		}
+		assert.Empty(t, append(heard.of(MemberEvicted, ClaimLost), other.of(MemberEvicted, ClaimLost)...))
+		b.crash(q)
+		began := time.Now()
+		eventually(t, "all at the one whose clock was set", func() bool { return holds(p) == 4 })
+		assert.Less(t, time.Since(began), ttl+2*time.Second)
+		b.Faults().Clear() // it ends faster
+	})
 }
 
 func TestTrustEndsByTheClockThatRunsWhileTheMachineSleeps(t *testing.T) {
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 10)
-	m := b.marshaler("a", WithLease(30*time.Second, 0))
-	c := b.consumer(m, ConsumerOptions{}, "t")
-	msg, err := c.FetchMessage(within(t, patience))
-	require.NoError(t, err)
-	require.NoError(t, msg.Commit())
-	m.group.mu.Lock()
-	defer m.group.mu.Unlock()
-	require.True(t, m.leaseValid())
-	now := m.cluster.clock.Tick()
-	if now.Boot == 0 {
-		t.Skip("this system has no such clock")
-	}
-	now.Boot += time.Hour
-	m.tick(now)
-	assert.False(t, m.leaseValid())
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 10)
+		m := b.marshaler("a", WithLease(30*time.Second, 0))
+		c := b.consumer(m, ConsumerOptions{}, "t")
+		msg, err := c.FetchMessage(within(t, patience))
+		require.NoError(t, err)
+		require.NoError(t, msg.Commit())
+		m.group.mu.Lock()
+		defer m.group.mu.Unlock()
+		require.True(t, m.leaseValid())
+		now := m.cluster.clock.Tick()
+		if now.Boot == 0 {
+			t.Skip("this system has no such clock")
+		}
+		now.Boot += time.Hour
+		m.tick(now)
+		assert.False(t, m.leaseValid())
+	})
 }
 
 func TestFastReclaimAfterACrash(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 10)
-	m1 := b.marshaler("a", WithLease(10*time.Second, 0))
-	b.consumer(m1, ConsumerOptions{}, "t")
-	eventually(t, "all", func() bool { return holds(m1) == 4 })
-	f := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Cut})
-	m1.cancel()                                  // as if the process were gone
-	_ = m1.Close(within(t, 10*time.Millisecond)) // what is left of it
-	f.Remove()
-	watch := testenv.StartStopwatch(t)
-	m2 := b.marshaler("a", WithLease(10*time.Second, 0))
-	k2 := collect(t, b.consumer(m2, ConsumerOptions{FastReclaim: true}, "t"))
-	eventually(t, "its messages", func() bool { return k2.count() >= 40 })
-	assert.Less(t, watch.Stop(), 8*time.Second, "without waiting for the lease")
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 10)
+		m1 := b.marshaler("a", WithLease(10*time.Second, 0))
+		b.consumer(m1, ConsumerOptions{}, "t")
+		eventually(t, "all", func() bool { return holds(m1) == 4 })
+		f := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Cut})
+		m1.cancel()                                  // as if the process were gone
+		_ = m1.Close(within(t, 10*time.Millisecond)) // what is left of it
+		f.Remove()
+		began := time.Now()
+		m2 := b.marshaler("a", WithLease(10*time.Second, 0))
+		k2 := collect(t, b.consumer(m2, ConsumerOptions{FastReclaim: true}, "t"))
+		eventually(t, "its messages", func() bool { return k2.count() >= 40 })
+		assert.Less(t, time.Since(began), 8*time.Second, "without waiting for the lease")
+	})
 }
 
 func TestWaitingCallsEndWithTheirContext(t *testing.T) {
-	b := newEnv(t, "t")
-	c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
-	_, err := c.FetchMessage(within(t, 20*time.Millisecond))
-	require.ErrorIs(t, err, context.DeadlineExceeded)
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		_, err := c.FetchMessage(context.Background())
-		assert.True(t, errors.Is(err, ErrTerminated))
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
+		_, err := c.FetchMessage(within(t, 20*time.Millisecond))
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		var wg sync.WaitGroup
+		wg.Go(func() {
+			_, err := c.FetchMessage(context.Background())
+			assert.True(t, errors.Is(err, ErrTerminated))
+		})
+		eventually(t, "a waiter", func() bool { return c.dispatcher.waiters.Load() > 0 })
+		c.Terminate(true)
+		wg.Wait()
 	})
-	eventually(t, "a waiter", func() bool { return c.dispatcher.waiters.Load() > 0 })
-	c.Terminate(true)
-	wg.Wait()
 }
 
 func TestPartitionsOfAClusterThatDoesNotAnswerIsBounded(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	m := b.marshaler("m")
-	b.Faults().Add(testutil.Fault{Client: "m", Do: testutil.Cut})
-	watch := testenv.StartStopwatch(t)
-	done := make(chan int, 1)
-	m.wg.Go(func() { done <- m.Partitions("t") })
-	assert.Zero(t, <-done)
-	assert.Less(t, watch.Stop(), callLimit+patience)
-	watch = testenv.StartStopwatch(t)
-	_ = m.Close(within(t, 100*time.Millisecond)) // an error, unless it is between two lives: then there is nothing to leave
-	assert.Less(t, watch.Stop(), patience)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("m")
+		b.Faults().Add(testutil.Fault{Client: "m", Do: testutil.Cut})
+		began := time.Now()
+		done := make(chan int, 1)
+		m.wg.Go(func() { done <- m.Partitions("t") })
+		assert.Zero(t, <-done)
+		assert.Less(t, time.Since(began), callLimit+patience)
+		began = time.Now()
+		_ = m.Close(within(t, 100*time.Millisecond)) // an error, unless it is between two lives: then there is nothing to leave
+		assert.Less(t, time.Since(began), patience)
+	})
 }
 
 func TestEveryKindOfEventHasANameOfItsOwn(t *testing.T) {
@@ -310,30 +317,34 @@ func TestEveryKindOfEventHasANameOfItsOwn(t *testing.T) {
 }
 
 func TestWhoHasLeftIsNotToldThatItsLeaseIsUnconfirmed(t *testing.T) {
-	b := newEnv(t, "t")
-	m := b.marshaler("a")
-	heard := listen(t, m)
-	require.NoError(t, m.leave(t.Context()))
-	m.cancel() // only one goroutine may call runOnce
-	m.wg.Wait()
-	m.runOnce() // the loop may have one more before Close ends it
-	m.Terminate()
-	<-heard.done
-	assert.Len(t, heard.of(MemberLeft), 1)
-	assert.Empty(t, heard.of(HandOutSuspended))
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("a")
+		heard := listen(t, m)
+		require.NoError(t, m.leave(t.Context()))
+		m.cancel() // only one goroutine may call runOnce
+		m.wg.Wait()
+		m.runOnce() // the loop may have one more before Close ends it
+		m.Terminate()
+		<-heard.done
+		assert.Len(t, heard.of(MemberLeft), 1)
+		assert.Empty(t, heard.of(HandOutSuspended))
+	})
 }
 
 func TestEventsEndWithTheContext(t *testing.T) {
-	b := newEnv(t)
-	m := b.marshaler("a")
-	ctx, cancel := context.WithCancel(context.Background())
-	events := m.Events(ctx)
-	assert.True(t, m.events.HasSubscribers())
-	cancel()
-	for range events {
-		t.Error("its context has ended")
-	}
-	eventually(t, "nobody who listens", func() bool { return !m.events.HasSubscribers() })
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		m := b.marshaler("a")
+		ctx, cancel := context.WithCancel(context.Background())
+		events := m.Events(ctx)
+		assert.True(t, m.events.HasSubscribers())
+		cancel()
+		for range events {
+			t.Error("its context has ended")
+		}
+		eventually(t, "nobody who listens", func() bool { return !m.events.HasSubscribers() })
+	})
 }
 
 func TestEventsSayHowManyWereMissed(t *testing.T) {
@@ -378,71 +389,76 @@ func TestWithoutListenersAnEventAllocatesNothing(t *testing.T) {
 }
 
 func TestAForeignSnapshotAndANewerVersionAreHeard(t *testing.T) {
-	b := newEnv(t, "t")
-	m := b.marshaler("a")
-	heard := listen(t, m)
-	_, own := b.listenedConsumer(t, m, ConsumerOptions{}, "t")
-	eventually(t, "claims", func() bool { return len(heard.of(ClaimStarted)) == 4 })
-	m.group.mu.Lock()
-	m.group.Emit(logrus.ErrorLevel, event.Event{Kind: event.HistoryDiffers, Text: "the snapshot differs"})
-	m.notice(member.Notice{Kind: member.UpgradeNeeded})
-	m.group.mu.Unlock()
-	own.wait(t, HistoryDiffers)
-	e := own.wait(t, UpgradeNeeded)
-	assert.ErrorIs(t, e.Err, ErrUpgradeNeeded)
-	assert.ErrorIs(t, m.Healthy(), ErrUpgradeNeeded)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("a")
+		heard := listen(t, m)
+		_, own := b.listenedConsumer(t, m, ConsumerOptions{}, "t")
+		eventually(t, "claims", func() bool { return len(heard.of(ClaimStarted)) == 4 })
+		m.group.mu.Lock()
+		m.group.Emit(logrus.ErrorLevel, event.Event{Kind: event.HistoryDiffers, Text: "the snapshot differs"})
+		m.notice(member.Notice{Kind: member.UpgradeNeeded})
+		m.group.mu.Unlock()
+		own.wait(t, HistoryDiffers)
+		e := own.wait(t, UpgradeNeeded)
+		assert.ErrorIs(t, e.Err, ErrUpgradeNeeded)
+		assert.ErrorIs(t, m.Healthy(), ErrUpgradeNeeded)
+	})
 }
 
 // TestAnotherHashWhereNoBaseIsLeftEndsNoClaim: the log's start has passed every base; what is left is held against what this
 // process remembers.
 func TestAnotherHashWhereNoBaseIsLeftEndsNoClaim(t *testing.T) {
-	b := newEnv(t, "t")
-	m := b.marshaler("a")
-	_, own := b.listenedConsumer(t, m, ConsumerOptions{}, "t")
-	eventually(t, "claims", func() bool { return len(own.of(ClaimStarted)) == 4 })
-	last := m.State().Offset
-	require.NoError(t, b.DeleteRecords(MarshalTopic, lease.ShardOf(testGroup), last))
-	b.AppendRecords(wire.AppendRecord(nil, &lease.Record{Kind: lease.KindHeartbeat, Version: lease.WireVersion, Instance: lease.InstanceID{9}, Seq: 2,
-		Heartbeat: lease.Heartbeat{P: last, Hash: 1}}))
-	eventually(t, "the second reading", func() bool {
-		return slices.ContainsFunc(own.of(HistoryDiffers), func(e Event) bool { return strings.Contains(e.Text, "history is unchanged") })
-	})
-	assert.Empty(t, own.of(ClaimLost))
-	eventually(t, "no doubt any more", func() bool {
-		m.group.mu.Lock()
-		defer m.group.mu.Unlock()
-		return !m.group.Log().Doubted()
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("a")
+		_, own := b.listenedConsumer(t, m, ConsumerOptions{}, "t")
+		eventually(t, "claims", func() bool { return len(own.of(ClaimStarted)) == 4 })
+		last := m.State().Offset
+		require.NoError(t, b.DeleteRecords(MarshalTopic, lease.ShardOf(testGroup), last))
+		b.AppendRecords(wire.AppendRecord(nil, &lease.Record{Kind: lease.KindHeartbeat, Version: lease.WireVersion, Instance: lease.InstanceID{9}, Seq: 2,
+			Heartbeat: lease.Heartbeat{P: last, Hash: 1}}))
+		eventually(t, "the second reading", func() bool {
+			return slices.ContainsFunc(own.of(HistoryDiffers), func(e Event) bool { return strings.Contains(e.Text, "history is unchanged") })
+		})
+		assert.Empty(t, own.of(ClaimLost))
+		eventually(t, "no doubt any more", func() bool {
+			m.group.mu.Lock()
+			defer m.group.mu.Unlock()
+			return !m.group.Log().Doubted()
+		})
 	})
 }
 
 // TestTheLogIsInDoubtUntilItCouldBeReadAgain: a second reading that fails decides nothing.
 func TestTheLogIsInDoubtUntilItCouldBeReadAgain(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	b.SkipAudit = "a heartbeat says that its author has read another history"
-	m := b.marshaler("a", WithLease(10*time.Second, 0))
-	_, own := b.listenedConsumer(t, m, ConsumerOptions{}, "t")
-	eventually(t, "claims", func() bool { return len(own.of(ClaimStarted)) == 4 })
-	_, next, err := b.Offsets(MarshalTopic, lease.ShardOf(testGroup))
-	require.NoError(t, err)
-	refused := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.ListOffsets}, Do: testutil.Cut})
-	b.AppendRecords(wire.AppendRecord(nil, &lease.Record{Kind: lease.KindHeartbeat, Version: lease.WireVersion, Instance: lease.InstanceID{9}, Seq: 2,
-		Heartbeat: lease.Heartbeat{P: next - 1, Hash: 1}}))
-	doubted := func() bool {
-		m.group.mu.Lock()
-		defer m.group.mu.Unlock()
-		return m.group.Log().Doubted()
-	}
-	// The consumer sends ListOffsets too, so the fault's hits say nothing about the second reading.
-	eventually(t, "a second reading that keeps failing", func() bool {
-		return slices.ContainsFunc(own.of(Trouble), func(e Event) bool {
-			return strings.Contains(e.Text, "cannot read the group's history again")
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.SkipAudit = "a heartbeat says that its author has read another history"
+		m := b.marshaler("a", WithLease(10*time.Second, 0))
+		_, own := b.listenedConsumer(t, m, ConsumerOptions{}, "t")
+		eventually(t, "claims", func() bool { return len(own.of(ClaimStarted)) == 4 })
+		_, next, err := b.Offsets(MarshalTopic, lease.ShardOf(testGroup))
+		require.NoError(t, err)
+		refused := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.ListOffsets}, Do: testutil.Cut})
+		b.AppendRecords(wire.AppendRecord(nil, &lease.Record{Kind: lease.KindHeartbeat, Version: lease.WireVersion, Instance: lease.InstanceID{9}, Seq: 2,
+			Heartbeat: lease.Heartbeat{P: next - 1, Hash: 1}}))
+		doubted := func() bool {
+			m.group.mu.Lock()
+			defer m.group.mu.Unlock()
+			return m.group.Log().Doubted()
+		}
+		// The consumer sends ListOffsets too, so the fault's hits say nothing about the second reading.
+		eventually(t, "a second reading that keeps failing", func() bool {
+			return slices.ContainsFunc(own.of(Trouble), func(e Event) bool {
+				return strings.Contains(e.Text, "cannot read the group's history again")
+			})
 		})
+		assert.True(t, doubted())
+		refused.Remove()
+		eventually(t, "it could be read", func() bool { return !doubted() })
+		assert.Empty(t, own.of(ClaimLost))
 	})
-	assert.True(t, doubted())
-	refused.Remove()
-	eventually(t, "it could be read", func() bool { return !doubted() })
-	assert.Empty(t, own.of(ClaimLost))
 }
 
 // stuck is what a logger writes to that blocks until the test ends.
@@ -454,25 +470,26 @@ func (s stuck) Write(p []byte) (int, error) {
 }
 
 func TestALoggerThatBlocksForEverHoldsCloseUpForASecond(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	log, free := logrus.New(), make(chan struct{})
-	defer close(free)
-	log.SetOutput(stuck{free})
-	m, err := NewMarshaler("a", testGroup, b.Addrs(), longLease, WithLogger(log))
-	require.NoError(t, err)
-	k := collect(t, b.consumer(m, ConsumerOptions{}, "t"))
-	b.ProduceNumbered("t", 4, 0, 10)
-	eventually(t, "messages", func() bool { return k.count() == 40 })
-	for range 2 * problems.QueueSize {
-		m.PrintState()
-	}
-	watch := testenv.StartStopwatch(t)
-	require.NoError(t, m.Close(within(t, patience)))
-	assert.Less(t, watch.Stop(), 4*time.Second)
-	watch = testenv.StartStopwatch(t)
-	m.cluster.logger.LogNow(logrus.WarnLevel, nil, "the last words")
-	assert.Less(t, watch.Stop(), 3*time.Second)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		log, free := logrus.New(), make(chan struct{})
+		defer close(free)
+		log.SetOutput(stuck{free})
+		m, err := NewMarshaler("a", testGroup, b.Addrs(), b.network(), longLease, WithLogger(log))
+		require.NoError(t, err)
+		k := collect(t, b.consumer(m, ConsumerOptions{}, "t"))
+		b.ProduceNumbered("t", 4, 0, 10)
+		eventually(t, "messages", func() bool { return k.count() == 40 })
+		for range 2 * problems.QueueSize {
+			m.PrintState()
+		}
+		began := time.Now()
+		require.NoError(t, m.Close(within(t, patience)))
+		assert.Less(t, time.Since(began), 4*time.Second)
+		began = time.Now()
+		m.cluster.logger.LogNow(logrus.WarnLevel, nil, "the last words")
+		assert.Less(t, time.Since(began), 3*time.Second)
+	})
 }
 
 func TestAStateOfMoreLinesThanTheQueueHasRoomForIsPrintedWhole(t *testing.T) {
@@ -497,25 +514,27 @@ func TestAStateOfMoreLinesThanTheQueueHasRoomForIsPrintedWhole(t *testing.T) {
 
 // TestWhatACutDrainHadInHandComesAgainWhenTheDrainComesToNothing: its commits were refused, so nothing else would finish it.
 func TestWhatACutDrainHadInHandComesAgainWhenTheDrainComesToNothing(t *testing.T) {
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 1, 0, 10)
-	m := b.marshaler("a")
-	c := b.consumer(m, ConsumerOptions{}, "t")
-	msg, err := c.FetchMessage(within(t, patience))
-	require.NoError(t, err)
-	m.group.mu.Lock()
-	cl := msg.from.claim
-	cl.drain()
-	done, _ := cl.drained(cl.deadline)
-	cl.resume()
-	m.group.mu.Unlock()
-	require.True(t, done)
-	require.ErrorIs(t, msg.Commit(), ErrClaimLost)
-	for want := msg.Offset; want < 10; want++ {
-		again, err := c.FetchMessage(within(t, patience))
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 1, 0, 10)
+		m := b.marshaler("a")
+		c := b.consumer(m, ConsumerOptions{}, "t")
+		msg, err := c.FetchMessage(within(t, patience))
 		require.NoError(t, err)
-		require.Equal(t, want, again.Offset)
-		require.NoError(t, again.Commit())
-	}
-	require.NoError(t, c.Flush(within(t, patience)))
+		m.group.mu.Lock()
+		cl := msg.from.claim
+		cl.drain()
+		done, _ := cl.drained(cl.deadline)
+		cl.resume()
+		m.group.mu.Unlock()
+		require.True(t, done)
+		require.ErrorIs(t, msg.Commit(), ErrClaimLost)
+		for want := msg.Offset; want < 10; want++ {
+			again, err := c.FetchMessage(within(t, patience))
+			require.NoError(t, err)
+			require.Equal(t, want, again.Offset)
+			require.NoError(t, again.Commit())
+		}
+		require.NoError(t, c.Flush(within(t, patience)))
+	})
 }

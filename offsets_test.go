@@ -19,7 +19,6 @@ import (
 // A message is of the claim under which it was handed out. When the same offset is handed out again under another, the old one is refused:
 // the position passes it once, by the new one.
 func TestCommitOfDeliveryFromEarlierClaimIsRejected(t *testing.T) {
-	t.Parallel()
 	for how, again := range map[string]func(t *testing.T, b *testEnv, m *Marshaler, c *Consumer){
 		"evicted": func(t *testing.T, b *testEnv, m *Marshaler, _ *Consumer) {
 			defer b.marshaler("watcher").Terminate() // or it could evict the next instance too
@@ -37,13 +36,12 @@ func TestCommitOfDeliveryFromEarlierClaimIsRejected(t *testing.T) {
 		},
 	} {
 		for ordering, strict := range map[string]bool{"": false, " strict": true} {
-			t.Run(how+ordering, func(t *testing.T) {
-				t.Parallel()
+			simulateSubtest(t, how+ordering, func(t *testing.T) {
 				b := newEnv(t)
 				b.CreateFilled("t", 20)
 				m := b.marshaler("a", WithLease(600*time.Millisecond, 0))
 				c := b.consumer(m, ConsumerOptions{StrictOrdering: strict, CommitInterval: 10 * time.Second}, "t")
-				ctx := testenv.WithinRunningTime(t, patience)
+				ctx := within(t, patience)
 				read := func() *Message {
 					msg, err := c.FetchMessage(ctx)
 					require.NoError(t, err)
@@ -91,7 +89,6 @@ func TestCommitOfDeliveryFromEarlierClaimIsRejected(t *testing.T) {
 
 // What is committed just before an end is written by it, in whatever way it ends, and whoever calls it: also the goroutine that reads.
 func TestCommitsJustBeforeShutdownAreKept(t *testing.T) {
-	t.Parallel()
 	for how, end := range map[string]func(t *testing.T, c *Consumer){
 		"Terminate(true)":      func(t *testing.T, c *Consumer) { assert.True(t, c.Terminate(true)) },
 		"Terminate(false)":     func(t *testing.T, c *Consumer) { assert.True(t, c.Terminate(false)); c.m.Terminate() },
@@ -102,11 +99,10 @@ func TestCommitsJustBeforeShutdownAreKept(t *testing.T) {
 		"Claim.Release of all": nil,
 	} {
 		for _, by := range []string{"who reads the channel", "another"} {
-			t.Run(how+" by "+by, func(t *testing.T) {
-				t.Parallel()
+			simulateSubtest(t, how+" by "+by, func(t *testing.T) {
 				b := newEnv(t)
 				b.CreateFilled("t", 110)
-				cluster, err := Dial("p", b.Addrs(), longLease, WithLogger(testutil.Logger(t)))
+				cluster, err := Dial("p", b.Addrs(), b.network(), longLease, WithLogger(testutil.Logger(t)))
 				require.NoError(t, err)
 				t.Cleanup(cluster.Terminate)
 				m, err := cluster.NewMarshaler("p", testGroup)
@@ -166,60 +162,65 @@ func twoInFlight(t *testing.T) (*testEnv, *Consumer, [2][]*Message) {
 }
 
 func TestCommitMessagesThroughAnotherMarshaler(t *testing.T) {
-	t.Parallel()
-	b, c, ms := twoInFlight(t)
-	other := b.consumer(b.marshaler("b"), ConsumerOptions{}, "u")
-	require.NoError(t, other.CommitMessages(within(t, patience), ms[0][0]))
-	assert.EqualValues(t, 1, c.m.GetPartitionClaim("t", 0).LastOffset)
+	simulate(t, func(t *testing.T) {
+		b, c, ms := twoInFlight(t)
+		other := b.consumer(b.marshaler("b"), ConsumerOptions{}, "u")
+		require.NoError(t, other.CommitMessages(within(t, patience), ms[0][0]))
+		assert.EqualValues(t, 1, c.m.GetPartitionClaim("t", 0).LastOffset)
+	})
 }
 
 func TestSeekSurvivesTheEndOfItsInstance(t *testing.T) {
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 0, 10)
-	m := b.marshaler("a", shortLease)
-	c := b.consumer(m, ConsumerOptions{}, "t")
-	k := collect(t, c)
-	eventually(t, "all", func() bool { return k.count() == 10 && c.Lag() == 0 })
-	m.group.mu.Lock()
-	m.end("a test wants it so")
-	m.group.mu.Unlock()
-	done := make(chan error, 1)
-	ctx, wait := context.WithTimeout(context.Background(), patience)
-	defer wait()
-	c.wg.Go(func() { done <- c.Seek(ctx, "t", 0, 6) })
-	eventually(t, "it is waited for", func() bool {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 0, 10)
+		m := b.marshaler("a", shortLease)
+		c := b.consumer(m, ConsumerOptions{}, "t")
+		k := collect(t, c)
+		eventually(t, "all", func() bool { return k.count() == 10 && c.Lag() == 0 })
 		m.group.mu.Lock()
-		defer m.group.mu.Unlock()
-		return len(m.seeks) == 1
+		m.end("a test wants it so")
+		m.group.mu.Unlock()
+		done := make(chan error, 1)
+		ctx, wait := context.WithTimeout(context.Background(), patience)
+		defer wait()
+		c.wg.Go(func() { done <- c.Seek(ctx, "t", 0, 6) })
+		eventually(t, "it is waited for", func() bool {
+			m.group.mu.Lock()
+			defer m.group.mu.Unlock()
+			return len(m.seeks) == 1
+		})
+		m.group.mu.Lock()
+		m.rejoin()
+		m.group.mu.Unlock()
+		require.NoError(t, <-done)
+		eventually(t, "again from there", func() bool { return k.count() >= 14 })
 	})
-	m.group.mu.Lock()
-	m.rejoin()
-	m.group.mu.Unlock()
-	require.NoError(t, <-done)
-	eventually(t, "again from there", func() bool { return k.count() >= 14 })
 }
 
 // The last commit of who handed a partition over may come to Kafka after the first one of who has it now.
 func TestKafkasOffsetDoesNotStayBehindAfterAHandOver(t *testing.T) {
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 0, 10)
-	ctx := testenv.WithinRunningTime(t, patience)
-	m1 := b.marshaler("a")
-	c1 := b.consumer(m1, ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t")
-	msg, err := c1.FetchMessage(ctx)
-	require.NoError(t, err)
-	require.NoError(t, msg.Commit())
-	m2 := b.marshaler("b")
-	k := collect(t, b.consumer(m2, ConsumerOptions{CommitInterval: 500 * time.Millisecond}, "t"))
-	m1.Terminate()
-	eventually(t, "handed over", func() bool { return k.count() == 9 })
-	b.WaitCommitted("t", 0, 10)
-	late := []kafka.Committed{{Topic: "t", Offset: 1, Metadata: m1.offsetStore().Metadata(lifeOf(m2), msg.Token())}}
-	require.NoError(t, b.Client().CommitOffsets(ctx, testGroup, late))
-	require.NoError(t, late[0].Err)
-	b.WaitCommitted("t", 0, 10)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 0, 10)
+		ctx := within(t, patience)
+		m1 := b.marshaler("a")
+		c1 := b.consumer(m1, ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t")
+		msg, err := c1.FetchMessage(ctx)
+		require.NoError(t, err)
+		require.NoError(t, msg.Commit())
+		m2 := b.marshaler("b")
+		k := collect(t, b.consumer(m2, ConsumerOptions{CommitInterval: 500 * time.Millisecond}, "t"))
+		m1.Terminate()
+		eventually(t, "handed over", func() bool { return k.count() == 9 })
+		b.WaitCommitted("t", 0, 10)
+		late := []kafka.Committed{{Topic: "t", Offset: 1, Metadata: m1.offsetStore().Metadata(lifeOf(m2), msg.Token())}}
+		require.NoError(t, b.Client().CommitOffsets(ctx, testGroup, late))
+		require.NoError(t, late[0].Err)
+		b.WaitCommitted("t", 0, 10)
+	})
 }
 
 // lifeOf is the topic id of t.
@@ -231,55 +232,58 @@ func lifeOf(m *Marshaler) lease.TopicID {
 }
 
 func TestSeeksThatAreOvertakenBeforeTheyAreWrittenAreDone(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 100)
-	m := b.marshaler("a", shortLease) // the new instance waits for the old one's lease
-	c := b.consumer(m, ConsumerOptions{}, "t")
-	eventually(t, "the partition", func() bool { return len(c.Stats().Partitions) == 1 })
-	fault := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.Produce}, Do: testutil.Freeze})
-	m.group.mu.Lock()
-	m.end("a test wants it so")
-	m.rejoin() // its Seeks wait until its Join is read back
-	m.group.mu.Unlock()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
-	defer cancel()
-	var wg sync.WaitGroup
-	errs := make([]error, 4)
-	for i, to := range []int64{10, 20, 20, 30} {
-		wg.Go(func() { errs[i] = c.Seek(ctx, "t", 0, to) })
-		eventually(t, "it is waited for", func() bool {
-			m.group.mu.Lock()
-			defer m.group.mu.Unlock()
-			return len(m.seeks) == i+1 && m.seeks[i].by == m.instance
-		})
-	}
-	fault.Remove()
-	wg.Wait()
-	for _, err := range errs {
-		assert.NoError(t, err)
-	}
-	assert.EqualValues(t, 30, m.State().Keys[0].Next, "the last one counts")
-	k := collect(t, c)
-	eventually(t, "from there", func() bool { return k.count() == 70 })
-	assert.EqualValues(t, 30, k.offsets("t", 0)[0])
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 100)
+		m := b.marshaler("a", shortLease) // the new instance waits for the old one's lease
+		c := b.consumer(m, ConsumerOptions{}, "t")
+		eventually(t, "the partition", func() bool { return len(c.Stats().Partitions) == 1 })
+		fault := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.Produce}, Do: testutil.Freeze})
+		m.group.mu.Lock()
+		m.end("a test wants it so")
+		m.rejoin() // its Seeks wait until its Join is read back
+		m.group.mu.Unlock()
+		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		defer cancel()
+		var wg sync.WaitGroup
+		errs := make([]error, 4)
+		for i, to := range []int64{10, 20, 20, 30} {
+			wg.Go(func() { errs[i] = c.Seek(ctx, "t", 0, to) })
+			eventually(t, "it is waited for", func() bool {
+				m.group.mu.Lock()
+				defer m.group.mu.Unlock()
+				return len(m.seeks) == i+1 && m.seeks[i].by == m.instance
+			})
+		}
+		fault.Remove()
+		wg.Wait()
+		for _, err := range errs {
+			assert.NoError(t, err)
+		}
+		assert.EqualValues(t, 30, m.State().Keys[0].Next, "the last one counts")
+		k := collect(t, c)
+		eventually(t, "from there", func() bool { return k.count() == 70 })
+		assert.EqualValues(t, 30, k.offsets("t", 0)[0])
+	})
 }
 
 func TestASeekIsNotTakenForDoneByAnEarlierOneToTheSameOffset(t *testing.T) {
-	b := newEnv(t)
-	b.CreateFilled("t", 100)
-	m := b.marshaler("a")
-	b.consumer(m, ConsumerOptions{}, "t")
-	m.group.mu.Lock()
-	defer m.group.mu.Unlock()
-	key := lease.Key{Topic: "t"}
-	late := &pendingSeek{key: key, next: 10, by: m.instance}
-	m.seeks = []*pendingSeek{late}
-	m.seeks.written(&lease.Record{Kind: lease.KindDirective, Seq: 8, Directive: lease.Directive{Kind: lease.Seek, Key: key, Next: 10, Epoch: 7}}, m.instance)
-	assert.Zero(t, late.seq, "that is an offset from outside, under an epoch: it may come to nothing")
-	m.seeks.written(&lease.Record{Kind: lease.KindDirective, Seq: 9, Directive: lease.Directive{Kind: lease.Seek, Key: key, Next: 10, Epoch: lease.NoEpoch}}, m.instance)
-	m.sought(&lease.Event{Kind: lease.Sought, Author: m.instance, Key: key, Next: 10, Seq: 5})
-	assert.False(t, late.over, "nobody waits for that one any more")
-	m.sought(&lease.Event{Kind: lease.Sought, Author: m.instance, Key: key, Next: 10, Seq: 9})
-	assert.True(t, late.over)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 100)
+		m := b.marshaler("a")
+		b.consumer(m, ConsumerOptions{}, "t")
+		m.group.mu.Lock()
+		defer m.group.mu.Unlock()
+		key := lease.Key{Topic: "t"}
+		late := &pendingSeek{key: key, next: 10, by: m.instance}
+		m.seeks = []*pendingSeek{late}
+		m.seeks.written(&lease.Record{Kind: lease.KindDirective, Seq: 8, Directive: lease.Directive{Kind: lease.Seek, Key: key, Next: 10, Epoch: 7}}, m.instance)
+		assert.Zero(t, late.seq, "that is an offset from outside, under an epoch: it may come to nothing")
+		m.seeks.written(&lease.Record{Kind: lease.KindDirective, Seq: 9, Directive: lease.Directive{Kind: lease.Seek, Key: key, Next: 10, Epoch: lease.NoEpoch}}, m.instance)
+		m.sought(&lease.Event{Kind: lease.Sought, Author: m.instance, Key: key, Next: 10, Seq: 5})
+		assert.False(t, late.over, "nobody waits for that one any more")
+		m.sought(&lease.Event{Kind: lease.Sought, Author: m.instance, Key: key, Next: 10, Seq: 9})
+		assert.True(t, late.over)
+	})
 }

@@ -64,7 +64,6 @@ func TestMemoryIsBoundedWhenNobodyReadsHoweverManyPartitions(t *testing.T) {
 }
 
 func TestPartitionsThatStandStillWithAFullBufferDoNotStarveTheOthers(t *testing.T) {
-	t.Parallel()
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 16, nil))
@@ -158,8 +157,7 @@ func (l *everything) Fire(e *logrus.Entry) error {
 func TestSecretsAreInNoTextThatTheLibraryGives(t *testing.T) {
 	const secret, wrong = "hunter2-distinctive", "swordfish-distinctive"
 	for _, mechanism := range []sarama.SASLMechanism{sarama.SASLTypePlaintext, sarama.SASLTypeSCRAMSHA256, sarama.SASLTypeSCRAMSHA512} {
-		t.Run(string(mechanism), func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, string(mechanism), func(t *testing.T) {
 			b := newEnvWith(t, testutil.WithUser(sarama.SASLTypePlaintext, "user", secret), testutil.WithUser(string(mechanism), "user", secret))
 			require.NoError(t, b.CreateTopic("t", 4, nil))
 			b.ProduceNumbered("t", 4, 0, 10)
@@ -175,9 +173,9 @@ func TestSecretsAreInNoTextThatTheLibraryGives(t *testing.T) {
 				return WithSaramaConfig(cfg)
 			}
 			option := login("bad", wrong)
-			_, refused := DialContext(testenv.WithinRunningTime(t, 3*time.Second), "bad", b.Addrs(), option, WithLogger(log))
+			_, refused := DialContext(within(t, 3*time.Second), "bad", b.Addrs(), b.network(), option, WithLogger(log))
 			require.Error(t, refused) // this broker hangs up
-			_, unreached := DialContext(testenv.WithinRunningTime(t, time.Second), "none", []string{testenv.RefusingAddr(t)}, login("none", wrong), WithLogger(log))
+			_, unreached := DialContext(within(t, time.Second), "none", []string{testenv.RefusingAddr(t)}, login("none", wrong), WithLogger(log))
 			require.Error(t, unreached)
 
 			m := b.marshaler("a", login("a", secret), WithLogger(log))
@@ -195,7 +193,7 @@ func TestSecretsAreInNoTextThatTheLibraryGives(t *testing.T) {
 				resp.ErrorCode, resp.ErrorMessage = 58, kmsg.StringPtr("not any more")
 				return resp, nil, true
 			})
-			_, said := DialContext(testenv.WithinRunningTime(t, 3*time.Second), "bad", b.Addrs(), option, WithLogger(log))
+			_, said := DialContext(within(t, 3*time.Second), "bad", b.Addrs(), b.network(), option, WithLogger(log))
 			require.ErrorIs(t, said, ErrAuthentication)
 			b.Faults().Kill("a")
 			eventually(t, "credentials that are refused", func() bool { return errors.Is(m.Healthy(), ErrAuthentication) })

@@ -31,21 +31,23 @@ import (
 
 // A log from which records were removed in the middle tells another history, so a compacted topic is refused.
 func TestCompactedCoordinationTopicIsRejected(t *testing.T) {
-	for _, policy := range []string{"compact", "compact,delete", "delete,compact"} {
-		b := newEnv(t)
-		b.SkipAudit = "it is refused"
-		require.NoError(t, b.CreateTopic(MarshalTopic, 32, map[string]string{"cleanup.policy": policy}))
-		for _, o := range []Option{func(*settings) {}, WithoutTopicCreation(), WithAllGroups()} {
-			watch := testenv.StartStopwatch(t)
-			_, err := Dial("a", b.Addrs(), o, WithLogger(testutil.Logger(t)))
-			require.ErrorContains(t, err, "cleanup.policy is "+policy)
-			require.ErrorContains(t, err, "set it to delete")
-			assert.Less(t, watch.Stop(), bound)
+	simulate(t, func(t *testing.T) {
+		for _, policy := range []string{"compact", "compact,delete", "delete,compact"} {
+			b := newEnv(t)
+			b.SkipAudit = "it is refused"
+			require.NoError(t, b.CreateTopic(MarshalTopic, 32, map[string]string{"cleanup.policy": policy}))
+			for _, o := range []Option{func(*settings) {}, WithoutTopicCreation(), WithAllGroups()} {
+				began := time.Now()
+				_, err := Dial("a", b.Addrs(), b.network(), o, WithLogger(testutil.Logger(t)))
+				require.ErrorContains(t, err, "cleanup.policy is "+policy)
+				require.ErrorContains(t, err, "set it to delete")
+				assert.Less(t, time.Since(began), bound)
+			}
+			_, end, err := b.Offsets(MarshalTopic, lease.ShardOf(testGroup))
+			require.NoError(t, err)
+			assert.Zero(t, end, "nothing was written")
 		}
-		_, end, err := b.Offsets(MarshalTopic, lease.ShardOf(testGroup))
-		require.NoError(t, err)
-		assert.Zero(t, end, "nothing was written")
-	}
+	})
 }
 
 // share waits until the processes hold all n keys among them, evenly, and know of each other and nobody else.
@@ -65,73 +67,75 @@ func share(t testing.TB, n int, ms ...*Marshaler) {
 }
 
 func TestGroupsAreIsolatedFromEachOther(t *testing.T) {
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 25)
-	groups := []string{"g1", "g", "g2", "g10", shardMate("g1")}
-	require.Equal(t, lease.ShardOf(groups[0]), lease.ShardOf(groups[4]))
-	var ms [][2]*Marshaler
-	var ks [][2]*collector
-	var cs [][2]*Consumer
-	for _, g := range groups {
-		var m [2]*Marshaler
-		var k [2]*collector
-		var c [2]*Consumer
-		for i, client := range []string{"same", "other"} {
-			ttl := longLease
-			if g == groups[0] && i == 0 { // it dies
-				ttl = shortLease
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 25)
+		groups := []string{"g1", "g", "g2", "g10", shardMate("g1")}
+		require.Equal(t, lease.ShardOf(groups[0]), lease.ShardOf(groups[4]))
+		var ms [][2]*Marshaler
+		var ks [][2]*collector
+		var cs [][2]*Consumer
+		for _, g := range groups {
+			var m [2]*Marshaler
+			var k [2]*collector
+			var c [2]*Consumer
+			for i, client := range []string{"same", "other"} {
+				ttl := longLease
+				if g == groups[0] && i == 0 { // it dies
+					ttl = shortLease
+				}
+				var err error
+				m[i], err = NewMarshaler(client, g, b.Addrs(), b.network(), ttl, WithLogger(testutil.Logger(t)))
+				require.NoError(t, err)
+				t.Cleanup(m[i].Terminate)
+				c[i] = b.consumer(m[i], ConsumerOptions{}, "t")
+				k[i] = collect(t, c[i])
 			}
-			var err error
-			m[i], err = NewMarshaler(client, g, b.Addrs(), ttl, WithLogger(testutil.Logger(t)))
-			require.NoError(t, err)
-			t.Cleanup(m[i].Terminate)
-			c[i] = b.consumer(m[i], ConsumerOptions{}, "t")
-			k[i] = collect(t, c[i])
+			ms, ks, cs = append(ms, m), append(ks, k), append(cs, c)
 		}
-		ms, ks, cs = append(ms, m), append(ks, k), append(cs, c)
-	}
-	count := func(i int) int { return ks[i][0].count() + ks[i][1].count() }
-	for i := range groups {
-		share(t, 4, ms[i][:]...)
-		eventually(t, "all messages for each", func() bool { return count(i) >= 100 })
-	}
-	epochs := func() (all [][]int64) {
-		for _, m := range ms[1:] {
-			var es []int64
-			for _, k := range m[0].State().Keys {
-				es = append(es, k.Epoch)
+		count := func(i int) int { return ks[i][0].count() + ks[i][1].count() }
+		for i := range groups {
+			share(t, 4, ms[i][:]...)
+			eventually(t, "all messages for each", func() bool { return count(i) >= 100 })
+		}
+		epochs := func() (all [][]int64) {
+			for _, m := range ms[1:] {
+				var es []int64
+				for _, k := range m[0].State().Keys {
+					es = append(es, k.Epoch)
+				}
+				all = append(all, es)
 			}
-			all = append(all, es)
+			return all
 		}
-		return all
-	}
-	seen, before := make([]int, len(groups)), epochs()
-	for i := range groups {
-		seen[i] = count(i)
-	}
-	cs[0][0].Pause("t") // one group pauses,
-	cs[0][1].Pause("t")
-	require.True(t, cs[0][1].Terminate(true)) // releases,
-	eventually(t, "all at the other of it", func() bool { return holds(ms[0][0]) == 4 })
-	ms[0][0].cancel() // and dies
-	eventually(t, "nobody", func() bool { return alive(ms[0][1]) == 1 })
-	_ = ms[0][0].Close(within(t, 10*time.Millisecond)) // what is left of it
-	b.ProduceNumbered("t", 4, 25, 5)
-	for i := 1; i < len(groups); i++ {
-		eventually(t, "the new ones for the others", func() bool { return count(i) >= seen[i]+20 })
-		assert.Equal(t, seen[i]+20, count(i), "each once")
-		assert.Equal(t, 2, alive(ms[i][0]))
-		s := ms[i][0].State()
-		assert.Equal(t, groups[i], s.Group)
-		assert.Contains(t, s.String(), "group "+groups[i])
-		for _, other := range ms {
-			for _, in := range other[0].State().Instances {
-				assert.Equal(t, other[0] == ms[i][0], slices.ContainsFunc(s.Instances, func(n InstanceState) bool { return n.Instance == in.Instance }))
+		seen, before := make([]int, len(groups)), epochs()
+		for i := range groups {
+			seen[i] = count(i)
+		}
+		cs[0][0].Pause("t") // one group pauses,
+		cs[0][1].Pause("t")
+		require.True(t, cs[0][1].Terminate(true)) // releases,
+		eventually(t, "all at the other of it", func() bool { return holds(ms[0][0]) == 4 })
+		ms[0][0].cancel() // and dies
+		eventually(t, "nobody", func() bool { return alive(ms[0][1]) == 1 })
+		_ = ms[0][0].Close(within(t, 10*time.Millisecond)) // what is left of it
+		b.ProduceNumbered("t", 4, 25, 5)
+		for i := 1; i < len(groups); i++ {
+			eventually(t, "the new ones for the others", func() bool { return count(i) >= seen[i]+20 })
+			assert.Equal(t, seen[i]+20, count(i), "each once")
+			assert.Equal(t, 2, alive(ms[i][0]))
+			s := ms[i][0].State()
+			assert.Equal(t, groups[i], s.Group)
+			assert.Contains(t, s.String(), "group "+groups[i])
+			for _, other := range ms {
+				for _, in := range other[0].State().Instances {
+					assert.Equal(t, other[0] == ms[i][0], slices.ContainsFunc(s.Instances, func(n InstanceState) bool { return n.Instance == in.Instance }))
+				}
 			}
 		}
-	}
-	assert.Equal(t, before, epochs(), "no claim of theirs moved")
-	assert.Equal(t, seen[0], count(0), "it is paused, gone and dead")
+		assert.Equal(t, before, epochs(), "no claim of theirs moved")
+		assert.Equal(t, seen[0], count(0), "it is paused, gone and dead")
+	})
 }
 
 // shardMate is another group of the same shard.
@@ -154,7 +158,7 @@ func TestAForeignRecordIsToldOnceAndCounted(t *testing.T) {
 		"of one who never was": {testenv.ForeignHeartbeat(), "is from instance 01000000, which has never joined"},
 		"newer, of nobody":     {append([]byte{0, 3}, testenv.ForeignHeartbeat()[2:]...), "is from instance 01000000, which has never joined"},
 	} {
-		t.Run(name, func(t *testing.T) {
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t)
 			b.ExpectForeign("foreign records are what this is about")
 			log, seen := testenv.CaptureLogs(t)
@@ -187,19 +191,21 @@ func TestAForeignRecordIsToldOnceAndCounted(t *testing.T) {
 
 // What the members of before a Base had under way is late, too.
 func TestRecordsJustAfterABaseAreNotForeign(t *testing.T) {
-	b := newEnv(t)
-	m := b.marshaler("a")
-	at := int64(1_000_000)
-	g := m.group
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	rec := &lease.Record{Kind: lease.KindHeartbeat, Instance: lease.InstanceID{1}}
-	unknown := []lease.Event{{Kind: lease.Ignored, Reason: lease.AuthorUnknown}}
-	g.Applied(&coordlog.Entry{Timestamp: at}, rec, []lease.Event{{Kind: lease.Rebased}})
-	g.Applied(&coordlog.Entry{Timestamp: at + 500}, rec, unknown)
-	assert.Zero(t, g.foreign.count)
-	g.Applied(&coordlog.Entry{Timestamp: at + lateRecordWindow.Milliseconds() + 1}, rec, unknown)
-	assert.EqualValues(t, 1, g.foreign.count)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		m := b.marshaler("a")
+		at := int64(1_000_000)
+		g := m.group
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		rec := &lease.Record{Kind: lease.KindHeartbeat, Instance: lease.InstanceID{1}}
+		unknown := []lease.Event{{Kind: lease.Ignored, Reason: lease.AuthorUnknown}}
+		g.Applied(&coordlog.Entry{Timestamp: at}, rec, []lease.Event{{Kind: lease.Rebased}})
+		g.Applied(&coordlog.Entry{Timestamp: at + 500}, rec, unknown)
+		assert.Zero(t, g.foreign.count)
+		g.Applied(&coordlog.Entry{Timestamp: at + lateRecordWindow.Milliseconds() + 1}, rec, unknown)
+		assert.EqualValues(t, 1, g.foreign.count)
+	})
 }
 
 // forgeNext writes m's next record. The lock keeps m from using that sequence number first.
@@ -271,76 +277,79 @@ func absurd(x *target, by *testenv.FakeMember) []lease.Record {
 }
 
 func TestHostileValuesOfOneWhoHasJoinedChangeNothingForOthers(t *testing.T) {
-	t.Parallel()
-	x := newTarget(t)
-	x.SkipAudit = "its records are judged here"
-	eve := x.NewFakeMember(9)
-	eve.TTL = time.Hour
-	eve.Join("eve")
-	for _, rec := range absurd(x, eve) {
-		eve.Write(rec)
-	}
-	eve.Seq += 1 << 63
-	eve.Heartbeat()
-	eve.Seq -= 1<<63 + 1
-	last := eve.Heartbeat()
-	eventually(t, "read", func() bool { return readUpTo(x.m) >= last && readUpTo(x.other) >= last })
-	s := x.m.State()
-	assert.Greater(t, len(s.Keys), 10_000, "what nobody has is granted")
-	assert.Positive(t, s.Foreign)
-	for _, line := range strings.Split(s.String(), "\n")[1:] {
-		assert.Regexp(t, `^  (member|t/|"|nobody's|n{249}/)`, line, "no line but ours")
-	}
-	assert.NotContains(t, s.String(), "\x1b")
-	x.ProduceNumbered("t", 4, x.filled, 10)
-	x.filled += 10
-	eventually(t, "all is read", func() bool { return x.a.count()+x.b.count() == 4*x.filled })
-	for p := range int32(4) {
-		assert.Equal(t, upTo(int64(x.filled)), slices.Concat(x.a.offsets("t", p), x.b.offsets("t", p)))
-	}
-	for _, e := range x.ear.of(ClaimLost, HandOutSuspended, MemberEvicted) {
-		assert.True(t, e.Kind == MemberEvicted && e.Client == "eve", "only eve, who does not renew, may be evicted: %v", e)
-	}
-	found := strings.Join(x.findings(), "\n")
-	assert.Contains(t, found, "two owners: eve")
-	assert.Contains(t, found, "foreign: seq jumps from")
+	simulate(t, func(t *testing.T) {
+		x := newTarget(t)
+		x.SkipAudit = "its records are judged here"
+		eve := x.NewFakeMember(9)
+		eve.TTL = time.Hour
+		eve.Join("eve")
+		for _, rec := range absurd(x, eve) {
+			eve.Write(rec)
+		}
+		eve.Seq += 1 << 63
+		eve.Heartbeat()
+		eve.Seq -= 1<<63 + 1
+		last := eve.Heartbeat()
+		eventually(t, "read", func() bool { return readUpTo(x.m) >= last && readUpTo(x.other) >= last })
+		s := x.m.State()
+		assert.Greater(t, len(s.Keys), 10_000, "what nobody has is granted")
+		assert.Positive(t, s.Foreign)
+		for _, line := range strings.Split(s.String(), "\n")[1:] {
+			assert.Regexp(t, `^  (member|t/|"|nobody's|n{249}/)`, line, "no line but ours")
+		}
+		assert.NotContains(t, s.String(), "\x1b")
+		x.ProduceNumbered("t", 4, x.filled, 10)
+		x.filled += 10
+		eventually(t, "all is read", func() bool { return x.a.count()+x.b.count() == 4*x.filled })
+		for p := range int32(4) {
+			assert.Equal(t, upTo(int64(x.filled)), slices.Concat(x.a.offsets("t", p), x.b.offsets("t", p)))
+		}
+		for _, e := range x.ear.of(ClaimLost, HandOutSuspended, MemberEvicted) {
+			assert.True(t, e.Kind == MemberEvicted && e.Client == "eve", "only eve, who does not renew, may be evicted: %v", e)
+		}
+		found := strings.Join(x.findings(), "\n")
+		assert.Contains(t, found, "two owners: eve")
+		assert.Contains(t, found, "foreign: seq jumps from")
+	})
 }
 
 // Records of others, at once and later, and those of other groups under this one's name.
 func TestHostileCopiesOfRecordsChangeNothing(t *testing.T) {
-	x := newTarget(t)
-	records := x.Records()
-	x.AppendRecords(records...)
-	slices.Reverse(records)
-	x.AppendRecords(records...)
-	x.work()
-	x.AppendRecords(records...)
-	late := x.marshaler("late")
-	at := x.m.State().Offset
-	eventually(t, "read", func() bool { return late.State().Offset >= at })
-	assert.Zero(t, x.m.State().Foreign, "copies are what retries leave, too")
+	simulate(t, func(t *testing.T) {
+		x := newTarget(t)
+		records := x.Records()
+		x.AppendRecords(records...)
+		slices.Reverse(records)
+		x.AppendRecords(records...)
+		x.work()
+		x.AppendRecords(records...)
+		late := x.marshaler("late")
+		at := x.m.State().Offset
+		eventually(t, "read", func() bool { return late.State().Offset >= at })
+		assert.Zero(t, x.m.State().Foreign, "copies are what retries leave, too")
 
-	x.SkipAudit = "its records are judged here"
-	y, err := x.m.cluster.NewMarshaler("y", "another")
-	require.NoError(t, err)
-	require.NoError(t, y.Close(within(t, patience)))
-	_, end, err := x.Offsets(MarshalTopic, lease.ShardOf("another"))
-	require.NoError(t, err)
-	tl := x.m.cluster.newShardReader(lease.ShardOf("another"))
-	defer tl.Close()
-	tl.SeekTo(0)
-	var theirs [][]byte
-	require.NoError(t, tl.ReadTo(within(t, patience), end, func(e *coordlog.Entry) { theirs = append(theirs, bytes.Clone(e.Value)) }))
-	require.Greater(t, len(theirs), 2)
-	x.AppendRecords(theirs[1:]...) // all but the Join: by that it would be a member here
-	eventually(t, "counted", func() bool { return x.m.State().Foreign == int64(len(theirs)-1) })
-	assert.Contains(t, strings.Join(x.findings(), "\n"), "has never joined")
-	x.work()
-	for p := range int32(4) {
-		assert.Equal(t, upTo(int64(x.filled)), slices.Concat(x.a.offsets("t", p), x.b.offsets("t", p)))
-	}
-	assert.Empty(t, x.ear.of(ClaimLost, HandOutSuspended, MemberEvicted))
-	assert.LessOrEqual(t, len(x.ear.of(HistoryDiffers)), 2, "a hash of another history has this one read again, once in ten seconds")
+		x.SkipAudit = "its records are judged here"
+		y, err := x.m.cluster.NewMarshaler("y", "another")
+		require.NoError(t, err)
+		require.NoError(t, y.Close(within(t, patience)))
+		_, end, err := x.Offsets(MarshalTopic, lease.ShardOf("another"))
+		require.NoError(t, err)
+		tl := x.m.cluster.newShardReader(lease.ShardOf("another"))
+		defer tl.Close()
+		tl.SeekTo(0)
+		var theirs [][]byte
+		require.NoError(t, tl.ReadTo(within(t, patience), end, func(e *coordlog.Entry) { theirs = append(theirs, bytes.Clone(e.Value)) }))
+		require.Greater(t, len(theirs), 2)
+		x.AppendRecords(theirs[1:]...) // all but the Join: by that it would be a member here
+		eventually(t, "counted", func() bool { return x.m.State().Foreign == int64(len(theirs)-1) })
+		assert.Contains(t, strings.Join(x.findings(), "\n"), "has never joined")
+		x.work()
+		for p := range int32(4) {
+			assert.Equal(t, upTo(int64(x.filled)), slices.Concat(x.a.offsets("t", p), x.b.offsets("t", p)))
+		}
+		assert.Empty(t, x.ear.of(ClaimLost, HandOutSuspended, MemberEvicted))
+		assert.LessOrEqual(t, len(x.ear.of(HistoryDiffers)), 2, "a hash of another history has this one read again, once in ten seconds")
+	})
 }
 
 // evict has member a declared dead by a stranger who joins for that.
@@ -404,8 +413,7 @@ func TestHostileRecordsInAnothersNameAreToldAndLoseNothing(t *testing.T) {
 			x.NewFakeMember(9).Join("eve", lease.Interest{Topics: []lease.TopicInterest{{Topic: "t", Partitions: 2000}}})
 		}, MemberJoined, "member eve", ""},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			x := newTarget(t, shortLease)
 			c.do(x)
 			eventually(t, c.says, func() bool {
@@ -434,40 +442,43 @@ func TestHostileRecordsInAnothersNameAreToldAndLoseNothing(t *testing.T) {
 // One owner is a promise of members to each other. Where an owner cannot read the topic at that moment, a forged Evict gives its partitions
 // to others while it goes on: until its lease ends. Its token is the older one.
 func TestHostileEvictionsOfWhoCannotReadMakeTwoOwnersUntilTheLeaseEnds(t *testing.T) {
-	t.Parallel()
-	x := newTarget(t, WithLease(5*time.Second, 0))
-	k := x.ofA()
-	x.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Reads, Do: testutil.Cut})
-	x.evict()
-	eventually(t, "all at the other", func() bool { return holds(x.other) == 4 })
-	assert.True(t, x.m.leaseValid(), "it has not heard of it")
-	s := x.other.State()
-	i := slices.IndexFunc(s.Keys, func(o KeyState) bool { return o.key() == k.key() })
-	assert.Greater(t, s.Keys[i].Token, k.Token)
-	eventually(t, "the end of its lease", func() bool { return !x.m.leaseValid() })
-	x.Faults().Clear()
-	eventually(t, "both again", func() bool { return x.atWork("a") == 2 && x.atWork("b") == 2 })
+	simulate(t, func(t *testing.T) {
+		x := newTarget(t, WithLease(5*time.Second, 0))
+		k := x.ofA()
+		x.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Reads, Do: testutil.Cut})
+		x.evict()
+		eventually(t, "all at the other", func() bool { return holds(x.other) == 4 })
+		assert.True(t, x.m.leaseValid(), "it has not heard of it")
+		s := x.other.State()
+		i := slices.IndexFunc(s.Keys, func(o KeyState) bool { return o.key() == k.key() })
+		assert.Greater(t, s.Keys[i].Token, k.Token)
+		eventually(t, "the end of its lease", func() bool { return !x.m.leaseValid() })
+		x.Faults().Clear()
+		eventually(t, "both again", func() bool { return x.atWork("a") == 2 && x.atWork("b") == 2 })
+	})
 }
 
 // A snapshot that differs is told once a minute, however many there are.
 func TestHostileSnapshotsAreToldOnceAndChangeNothing(t *testing.T) {
-	x := newTarget(t)
-	x.SkipAudit = "wrong snapshots are what this is about"
-	eve := x.NewFakeMember(9)
-	eve.Join("eve")
-	for range 20 {
-		at := eve.Write(lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{P: -1, Announces: true}})
-		x.AppendRecords(wire.AppendRecord(nil, &lease.Record{Kind: lease.KindSnapshot, Snapshot: lease.Snapshot{Upto: at, Author: eve.ID, Count: 1, Chunk: random(1000)}}))
-	}
-	x.work()
-	eventually(t, "told", func() bool { return x.log.Has("error", "differs from this process's world state") })
-	assert.Equal(t, 1, x.log.Count("error", "differs from this process's world state"))
-	x.ear.wait(t, HistoryDiffers)
-	assert.Len(t, x.ear.of(HistoryDiffers), 1)
-	found := x.findings()
-	assert.GreaterOrEqual(t, len(found), 20)
-	assert.Contains(t, found[0], "disagreement")
-	assert.Empty(t, x.ear.of(ClaimLost, HandOutSuspended))
+	simulate(t, func(t *testing.T) {
+		x := newTarget(t)
+		x.SkipAudit = "wrong snapshots are what this is about"
+		eve := x.NewFakeMember(9)
+		eve.Join("eve")
+		for range 20 {
+			at := eve.Write(lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{P: -1, Announces: true}})
+			x.AppendRecords(wire.AppendRecord(nil, &lease.Record{Kind: lease.KindSnapshot, Snapshot: lease.Snapshot{Upto: at, Author: eve.ID, Count: 1, Chunk: random(1000)}}))
+		}
+		x.work()
+		eventually(t, "told", func() bool { return x.log.Has("error", "differs from this process's world state") })
+		assert.Equal(t, 1, x.log.Count("error", "differs from this process's world state"))
+		x.ear.wait(t, HistoryDiffers)
+		assert.Len(t, x.ear.of(HistoryDiffers), 1)
+		found := x.findings()
+		assert.GreaterOrEqual(t, len(found), 20)
+		assert.Contains(t, found[0], "disagreement")
+		assert.Empty(t, x.ear.of(ClaimLost, HandOutSuspended))
+	})
 }
 
 // findings is what marshal verify finds.
@@ -490,8 +501,7 @@ func (x *target) atWork(client string) int {
 // A position that is set forward has messages left out. It is told who did it, and to where; by a Seek in his own name anybody's position can be
 // moved, and by a heartbeat in the owner's name the one that the next owner begins at.
 func TestHostilePositionsLeaveMessagesOutAndAreTold(t *testing.T) {
-	t.Run("a seek", func(t *testing.T) {
-		t.Parallel()
+	simulateSubtest(t, "a seek", func(t *testing.T) {
 		x := newTarget(t)
 		k := x.ofA()
 		x.ca.Pause("t", k.Partition)
@@ -505,8 +515,7 @@ func TestHostilePositionsLeaveMessagesOutAndAreTold(t *testing.T) {
 		eventually(t, "what is behind", func() bool { return len(x.a.offsets("t", k.Partition)) == 12 })
 		assert.Equal(t, append(upTo(10), 18, 19), x.a.offsets("t", k.Partition))
 	})
-	t.Run("a heartbeat in the owner's name", func(t *testing.T) {
-		t.Parallel()
+	simulateSubtest(t, "a heartbeat in the owner's name", func(t *testing.T) {
 		x := newTarget(t, shortLease)
 		x.ExpectForeign("nothing: the record is one that the owner could have written")
 		k := x.ofA()
@@ -524,25 +533,27 @@ func TestHostilePositionsLeaveMessagesOutAndAreTold(t *testing.T) {
 
 // By one record of a version that does not exist a whole group is stopped, until an operator cuts the record off.
 func TestHostileVersionsStopAGroupUntilTheRecordIsCutOff(t *testing.T) {
-	x := newTarget(t)
-	eve := x.NewFakeMember(9)
-	eve.Join("eve")
-	value := wire.AppendRecord(nil, &lease.Record{Kind: lease.KindHeartbeat, Instance: eve.ID, Seq: 2, Heartbeat: lease.Heartbeat{P: -1}})
-	value[1] = lease.WireVersion + 1
-	x.AppendRecords(value)
-	x.ear.wait(t, UpgradeNeeded)
-	eventually(t, "both are out", func() bool { return x.m.Healthy() != nil && x.other.Healthy() != nil })
-	assert.ErrorIs(t, x.m.Healthy(), ErrUpgradeNeeded)
-	_, err := x.m.cluster.NewMarshaler("newcomer", testGroup)
-	require.ErrorIs(t, err, ErrUpgradeNeeded)
-	_, end, err := x.Offsets(MarshalTopic, lease.ShardOf(testGroup))
-	require.NoError(t, err)
-	require.NoError(t, x.DeleteRecords(MarshalTopic, lease.ShardOf(testGroup), end))
-	ctx, cancel := context.WithCancel(context.Background())
-	time.AfterFunc(200*time.Millisecond, cancel)
-	_, err = x.m.cluster.NewMarshalerContext(ctx, "newcomer", testGroup)
-	require.ErrorIs(t, err, context.Canceled, "it waits for 30 s, as where a group is new to a shard whose beginning is gone")
-	assert.NotErrorIs(t, err, ErrUpgradeNeeded)
+	simulate(t, func(t *testing.T) {
+		x := newTarget(t)
+		eve := x.NewFakeMember(9)
+		eve.Join("eve")
+		value := wire.AppendRecord(nil, &lease.Record{Kind: lease.KindHeartbeat, Instance: eve.ID, Seq: 2, Heartbeat: lease.Heartbeat{P: -1}})
+		value[1] = lease.WireVersion + 1
+		x.AppendRecords(value)
+		x.ear.wait(t, UpgradeNeeded)
+		eventually(t, "both are out", func() bool { return x.m.Healthy() != nil && x.other.Healthy() != nil })
+		assert.ErrorIs(t, x.m.Healthy(), ErrUpgradeNeeded)
+		_, err := x.m.cluster.NewMarshaler("newcomer", testGroup)
+		require.ErrorIs(t, err, ErrUpgradeNeeded)
+		_, end, err := x.Offsets(MarshalTopic, lease.ShardOf(testGroup))
+		require.NoError(t, err)
+		require.NoError(t, x.DeleteRecords(MarshalTopic, lease.ShardOf(testGroup), end))
+		ctx, cancel := context.WithCancel(context.Background())
+		time.AfterFunc(200*time.Millisecond, cancel)
+		_, err = x.m.cluster.NewMarshalerContext(ctx, "newcomer", testGroup)
+		require.ErrorIs(t, err, context.Canceled, "it waits for 30 s, as where a group is new to a shard whose beginning is gone")
+		assert.NotErrorIs(t, err, ErrUpgradeNeeded)
+	})
 }
 
 // target is a group of two at work, which somebody is about to attack. Each partition has 10 messages, and they are read.
@@ -609,7 +620,7 @@ func random(n int) []byte {
 func (b *testEnv) looker() *KafkaCluster {
 	b.t.Helper()
 	writes := b.Faults().Add(testutil.Fault{Client: "looker", Keys: testutil.Writes, Do: testutil.Cut})
-	c, err := Dial("looker", b.Addrs(), WithLogger(testutil.Logger(b.t)))
+	c, err := Dial("looker", b.Addrs(), b.network(), WithLogger(testutil.Logger(b.t)))
 	require.NoError(b.t, err)
 	b.t.Cleanup(func() {
 		c.Terminate()
@@ -630,85 +641,89 @@ func (b *testEnv) log(c *KafkaCluster, group string) (all []LogRecord) {
 
 // §3: "A process follows only the shards of its own groups", and reads them uncommitted.
 func TestAProcessFollowsTheShardsOfItsGroupsAlone(t *testing.T) {
-	b := newEnv(t)
-	var others, committed atomic.Int32
-	c, err := Dial("test", b.Addrs(), longLease, WithLogger(testutil.Logger(t)))
-	require.NoError(t, err)
-	t.Cleanup(c.Terminate)
-	b.Kfake().ControlKey(int16(kmsg.Fetch), func(req kmsg.Request) (kmsg.Response, error, bool) {
-		b.Kfake().KeepControl()
-		f := req.(*kmsg.FetchRequest)
-		committed.Add(int32(f.IsolationLevel))
-		for _, topic := range f.Topics {
-			for _, p := range topic.Partitions {
-				if p.Partition != lease.ShardOf("g") && p.Partition != lease.ShardOf("billing") {
-					others.Add(1)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		var others, committed atomic.Int32
+		c, err := Dial("test", b.Addrs(), b.network(), longLease, WithLogger(testutil.Logger(t)))
+		require.NoError(t, err)
+		t.Cleanup(c.Terminate)
+		b.Kfake().ControlKey(int16(kmsg.Fetch), func(req kmsg.Request) (kmsg.Response, error, bool) {
+			b.Kfake().KeepControl()
+			f := req.(*kmsg.FetchRequest)
+			committed.Add(int32(f.IsolationLevel))
+			for _, topic := range f.Topics {
+				for _, p := range topic.Partitions {
+					if p.Partition != lease.ShardOf("g") && p.Partition != lease.ShardOf("billing") {
+						others.Add(1)
+					}
 				}
 			}
+			return nil, nil, false
+		})
+		for _, group := range []string{"g", "billing", "g"} {
+			_, err := c.NewMarshaler("a", group)
+			require.NoError(t, err)
 		}
-		return nil, nil, false
+		assert.Len(t, c.follower.Groups(), 2)
+		assert.Zero(t, others.Load())
+		assert.Zero(t, committed.Load())
 	})
-	for _, group := range []string{"g", "billing", "g"} {
-		_, err := c.NewMarshaler("a", group)
-		require.NoError(t, err)
-	}
-	assert.Len(t, c.follower.Groups(), 2)
-	assert.Zero(t, others.Load())
-	assert.Zero(t, committed.Load())
 }
 
 func TestAnOffsetThatWasSetFromOutsideIsTakenAfterACrashAndAFastReclaimToo(t *testing.T) {
-	t.Parallel()
-	for _, whole := range []bool{false, true} {
-		b := newEnv(t)
-		require.NoError(t, b.CreateTopic("t", 3, nil))
-		b.ProduceNumbered("t", 3, 0, 10)
-		o := ConsumerOptions{FastReclaim: true, ClaimEntireTopic: whole, CommitInterval: 20 * time.Millisecond}
-		m := b.marshaler("a", shortLease)
-		c := b.consumer(m, o, "t")
-		k := collect(t, c)
-		eventually(t, "all messages", func() bool { return k.count() == 30 && c.Lag() == 0 })
-		require.NoError(t, c.Flush(within(t, patience)))
-		b.crash(m)
-		m.cancel() // as if the process were gone
-		b.Faults().Clear()
+	simulate(t, func(t *testing.T) {
+		for _, whole := range []bool{false, true} {
+			b := newEnv(t)
+			require.NoError(t, b.CreateTopic("t", 3, nil))
+			b.ProduceNumbered("t", 3, 0, 10)
+			o := ConsumerOptions{FastReclaim: true, ClaimEntireTopic: whole, CommitInterval: 20 * time.Millisecond}
+			m := b.marshaler("a", shortLease)
+			c := b.consumer(m, o, "t")
+			k := collect(t, c)
+			eventually(t, "all messages", func() bool { return k.count() == 30 && c.Lag() == 0 })
+			require.NoError(t, c.Flush(within(t, patience)))
+			b.crash(m)
+			m.cancel() // as if the process were gone
+			b.Faults().Clear()
 
-		next := b.marshaler("a")
-		set := []kafka.Committed{{Topic: "t", Offset: 2}, {Topic: "t", Partition: 1, Offset: 3}, {Topic: "t", Partition: 2, Offset: 1}}
-		require.NoError(t, b.Client().CommitOffsets(within(t, patience), testGroup, set))
-		again := collect(t, b.consumer(next, o, "t"))
-		eventually(t, "what was set back", func() bool { return again.count() == 24 })
-		for p, from := range []int64{2, 3, 1} {
-			assert.Equal(t, upTo(10)[from:], again.offsets("t", int32(p)), "once each, whole %t", whole)
+			next := b.marshaler("a")
+			set := []kafka.Committed{{Topic: "t", Offset: 2}, {Topic: "t", Partition: 1, Offset: 3}, {Topic: "t", Partition: 2, Offset: 1}}
+			require.NoError(t, b.Client().CommitOffsets(within(t, patience), testGroup, set))
+			again := collect(t, b.consumer(next, o, "t"))
+			eventually(t, "what was set back", func() bool { return again.count() == 24 })
+			for p, from := range []int64{2, 3, 1} {
+				assert.Equal(t, upTo(10)[from:], again.offsets("t", int32(p)), "once each, whole %t", whole)
+			}
+			next.Terminate()
 		}
-		next.Terminate()
-	}
+	})
 }
 
 func TestAMemberWhoseWorldStateIsLostRejoinsAsANewInstance(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 10)
-	ctx := testenv.WithinRunningTime(t, patience)
-	m := b.marshaler("a", shortLease)
-	c := b.consumer(m, ConsumerOptions{}, "t")
-	held, err := c.FetchMessage(ctx)
-	require.NoError(t, err)
-	before := m.State().Offset
-	m.group.mu.Lock()
-	was := m.instance
-	m.group.Lost("a test wants it so")
-	assert.Nil(t, m.member)
-	m.group.Restored()
-	m.group.mu.Unlock()
-	require.ErrorIs(t, held.Commit(), ErrClaimLost)
-	again, err := c.FetchMessage(ctx)
-	require.NoError(t, err)
-	assert.Greater(t, again.Token(), held.Token())
-	m.group.mu.Lock()
-	defer m.group.mu.Unlock()
-	assert.NotEqual(t, was, m.instance)
-	assert.Greater(t, m.group.Log().World().Instance(m.instance).FirstJoin, before)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 10)
+		ctx := within(t, patience)
+		m := b.marshaler("a", shortLease)
+		c := b.consumer(m, ConsumerOptions{}, "t")
+		held, err := c.FetchMessage(ctx)
+		require.NoError(t, err)
+		before := m.State().Offset
+		m.group.mu.Lock()
+		was := m.instance
+		m.group.Lost("a test wants it so")
+		assert.Nil(t, m.member)
+		m.group.Restored()
+		m.group.mu.Unlock()
+		require.ErrorIs(t, held.Commit(), ErrClaimLost)
+		again, err := c.FetchMessage(ctx)
+		require.NoError(t, err)
+		assert.Greater(t, again.Token(), held.Token())
+		m.group.mu.Lock()
+		defer m.group.mu.Unlock()
+		assert.NotEqual(t, was, m.instance)
+		assert.Greater(t, m.group.Log().World().Instance(m.instance).FirstJoin, before)
+	})
 }
 
 // newEnvWithOwner returns a broker whose coordination topic says that "owner" holds t/0. No
@@ -726,53 +741,57 @@ func newEnvWithOwner(t *testing.T, options ...testutil.Option) *testEnv {
 }
 
 func TestReplayByLogReportsSkippedBatch(t *testing.T) {
-	b := newEnvWithOwner(t)
-	b.ExpectForeign("the batch is too large to be a member's")
-	(&target{testEnv: b}).squeezed(testGroup, make([]byte, coordlog.MaxBatchBytes+1))
-	records := b.log(b.looker(), testGroup)
-	require.Len(t, records, 3)
-	require.Len(t, records[2].Findings, 1)
-	assert.Contains(t, records[2].Findings[0], "record batch at offset 2")
+	simulate(t, func(t *testing.T) {
+		b := newEnvWithOwner(t)
+		b.ExpectForeign("the batch is too large to be a member's")
+		(&target{testEnv: b}).squeezed(testGroup, make([]byte, coordlog.MaxBatchBytes+1))
+		records := b.log(b.looker(), testGroup)
+		require.Len(t, records, 3)
+		require.Len(t, records[2].Findings, 1)
+		assert.Contains(t, records[2].Findings[0], "record batch at offset 2")
+	})
 }
 
 // A process of a large group is not woken for each heartbeat of the others; when something happens it reads it as it comes.
 func TestHeartbeatsOfALargeGroupAreReadTogether(t *testing.T) {
-	const members, beat = 60, 500 * time.Millisecond
-	k := newEnv(t, "t")
-	k.ProduceNumbered("t", 1, 0, 3)
-	one, crowd := k.process("one", testGroup, 5*beat), k.process("m", testGroup, 5*beat).cluster
-	var joining sync.WaitGroup
-	errs := make([]error, members)
-	for i := range errs {
-		joining.Go(func() { _, errs[i] = crowd.NewMarshaler(fmt.Sprint("m", i), testGroup) })
-	}
-	joining.Wait()
-	require.NoError(t, errors.Join(errs...))
-	c := k.consumer(one, ConsumerOptions{}, "t")
-	var gathering, prompt atomic.Int64
-	k.Kfake().ControlKey(int16(kmsg.Fetch), func(req kmsg.Request) (kmsg.Response, error, bool) {
-		k.Kfake().KeepControl()
-		for _, topic := range req.(*kmsg.FetchRequest).Topics {
-			if topic.Partitions[0].Partition != lease.ShardOf(testGroup) {
-				continue
-			}
-			if req.(*kmsg.FetchRequest).MinBytes > 1 {
-				gathering.Add(1)
-			} else {
-				prompt.Add(1)
-			}
+	simulate(t, func(t *testing.T) {
+		const members, beat = 60, 500 * time.Millisecond
+		k := newEnv(t, "t")
+		k.ProduceNumbered("t", 1, 0, 3)
+		one, crowd := k.process("one", testGroup, 5*beat), k.process("m", testGroup, 5*beat).cluster
+		var joining sync.WaitGroup
+		errs := make([]error, members)
+		for i := range errs {
+			joining.Go(func() { _, errs[i] = crowd.NewMarshaler(fmt.Sprint("m", i), testGroup) })
 		}
-		return nil, nil, false
+		joining.Wait()
+		require.NoError(t, errors.Join(errs...))
+		c := k.consumer(one, ConsumerOptions{}, "t")
+		var gathering, prompt atomic.Int64
+		k.Kfake().ControlKey(int16(kmsg.Fetch), func(req kmsg.Request) (kmsg.Response, error, bool) {
+			k.Kfake().KeepControl()
+			for _, topic := range req.(*kmsg.FetchRequest).Topics {
+				if topic.Partitions[0].Partition != lease.ShardOf(testGroup) {
+					continue
+				}
+				if req.(*kmsg.FetchRequest).MinBytes > 1 {
+					gathering.Add(1)
+				} else {
+					prompt.Add(1)
+				}
+			}
+			return nil, nil, false
+		})
+		waitFor(t, "polls of both processes that gather", func() bool { return gathering.Load() > 20 })
+		before := prompt.Load()
+		for _, m := range hold(t, c, 3) {
+			require.NoError(t, c.CommitMessages(within(t, patience), m))
+		}
+		require.Greater(t, prompt.Load(), before, "somebody waits for a heartbeat")
+		before = gathering.Load()
+		waitFor(t, "polls that gather again", func() bool { return gathering.Load() > before+20 })
+		require.NoError(t, one.Close(within(t, patience)))
+		before = prompt.Load()
+		waitFor(t, "polls that do not", func() bool { return prompt.Load() > before+10 })
 	})
-	waitFor(t, "polls of both processes that gather", func() bool { return gathering.Load() > 20 })
-	before := prompt.Load()
-	for _, m := range hold(t, c, 3) {
-		require.NoError(t, c.CommitMessages(within(t, patience), m))
-	}
-	require.Greater(t, prompt.Load(), before, "somebody waits for a heartbeat")
-	before = gathering.Load()
-	waitFor(t, "polls that gather again", func() bool { return gathering.Load() > before+20 })
-	require.NoError(t, one.Close(within(t, patience)))
-	before = prompt.Load()
-	waitFor(t, "polls that do not", func() bool { return prompt.Load() > before+10 })
 }

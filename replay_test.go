@@ -32,7 +32,7 @@ type replayEnv struct {
 
 func newReplayEnv(t *testing.T, partitions int32) *replayEnv {
 	b := newEnvWith(t, testutil.WithTopic("t", partitions), testutil.WithTopic("dead", 1))
-	cluster, err := DialContext(within(t, patience), "operator", b.Addrs(), longLease, WithLogger(testutil.Logger(t)))
+	cluster, err := DialContext(within(t, patience), "operator", b.Addrs(), b.network(), longLease, WithLogger(testutil.Logger(t)))
 	require.NoError(t, err)
 	t.Cleanup(cluster.Terminate)
 	return &replayEnv{b, cluster.Admin()}
@@ -118,264 +118,268 @@ func (b *replayEnv) request(items []control.ReplayItem) control.ReplayProgress {
 }
 
 func TestReplayOfTenThousandDeadLettersSurvivesACrash(t *testing.T) {
-	t.Parallel()
-	const partitions, each = 4, 2500
-	b := newReplayEnv(t, partitions)
-	for p := range int32(partitions) {
-		b.produce(p, each)
-	}
-	other, err := NewMarshaler("other", "other-group", b.Addrs(), WithLogger(testutil.Logger(t)))
-	require.NoError(t, err)
-	t.Cleanup(other.Terminate)
-	seenByOthers := collect(t, b.consumer(other, ConsumerOptions{}, "t"))
-	buggy, stop := b.run(b.marshaler("buggy"), ConsumerOptions{}, func(context.Context, *Message) error { return errBug })
-	waitFor(t, "the dead letters", func() bool { return buggy.Stats().DeadLettered == partitions*each })
-	stop()
+	simulate(t, func(t *testing.T) {
+		const partitions, each = 4, 2500
+		b := newReplayEnv(t, partitions)
+		for p := range int32(partitions) {
+			b.produce(p, each)
+		}
+		other, err := NewMarshaler("other", "other-group", b.Addrs(), b.network(), WithLogger(testutil.Logger(t)))
+		require.NoError(t, err)
+		t.Cleanup(other.Terminate)
+		seenByOthers := collect(t, b.consumer(other, ConsumerOptions{}, "t"))
+		buggy, stop := b.run(b.marshaler("buggy"), ConsumerOptions{}, func(context.Context, *Message) error { return errBug })
+		waitFor(t, "the dead letters", func() bool { return buggy.Stats().DeadLettered == partitions*each })
+		stop()
 
-	type place struct {
-		partition int32
-		offset    int64
-	}
-	var mu sync.Mutex
-	running, handled, replayed := map[string]bool{}, map[place]bool{}, 0
-	halfway, crashed := make(chan struct{}), make(chan struct{})
-	fixed := func(crashes bool) Handler {
-		return func(ctx context.Context, m *Message) error {
-			key := fmt.Sprint(m.Partition, m.Key)
-			assert.Equal(t, m.Offset < each, IsReplay(ctx))
-			mu.Lock()
-			if crashes && replayed >= partitions*each/2 {
+		type place struct {
+			partition int32
+			offset    int64
+		}
+		var mu sync.Mutex
+		running, handled, replayed := map[string]bool{}, map[place]bool{}, 0
+		halfway, crashed := make(chan struct{}), make(chan struct{})
+		fixed := func(crashes bool) Handler {
+			return func(ctx context.Context, m *Message) error {
+				key := fmt.Sprint(m.Partition, m.Key)
+				assert.Equal(t, m.Offset < each, IsReplay(ctx))
+				mu.Lock()
+				if crashes && replayed >= partitions*each/2 {
+					mu.Unlock()
+					<-crashed
+					return errors.New("crashed")
+				}
+				assert.False(t, running[key], "two messages of a key ran together")
+				running[key] = true
 				mu.Unlock()
-				<-crashed
-				return errors.New("crashed")
+				time.Sleep(200 * time.Microsecond)
+				mu.Lock()
+				defer mu.Unlock()
+				if running[key], handled[place{m.Partition, m.Offset}] = false, true; IsReplay(ctx) {
+					if replayed++; replayed == partitions*each/2 {
+						close(halfway)
+					}
+				}
+				return nil
 			}
-			assert.False(t, running[key], "two messages of a key ran together")
-			running[key] = true
-			mu.Unlock()
-			time.Sleep(200 * time.Microsecond)
+		}
+		first := b.marshaler("first", shortLease)
+		b.run(first, ConsumerOptions{}, fixed(true))
+		items := b.waiting()
+		require.GreaterOrEqual(t, len(items), partitions*each)
+		live := 0
+		done := make(chan error, 1)
+		go func() {
+			_, err := b.admin.replayItems(within(t, 3*patience), testGroup, items, ControlOptions{}, nil)
+			done <- err
+		}()
+		for finished := false; !finished; live += 50 {
+			b.produce(int32(live/50%partitions), 50)
+			select {
+			case <-halfway:
+				b.crash(first)
+				t.Cleanup(func() { close(crashed) })
+				b.run(b.marshaler("second"), ConsumerOptions{}, fixed(false))
+				mu.Lock()
+				halfway = nil
+				mu.Unlock()
+			case err := <-done:
+				require.NoError(t, err)
+				finished = true
+			case <-time.After(20 * time.Millisecond):
+			}
+		}
+		waitFor(t, "every message", func() bool {
 			mu.Lock()
 			defer mu.Unlock()
-			if running[key], handled[place{m.Partition, m.Offset}] = false, true; IsReplay(ctx) {
-				if replayed++; replayed == partitions*each/2 {
-					close(halfway)
-				}
-			}
-			return nil
-		}
-	}
-	first := b.marshaler("first", shortLease)
-	b.run(first, ConsumerOptions{}, fixed(true))
-	items := b.waiting()
-	require.GreaterOrEqual(t, len(items), partitions*each)
-	live := 0
-	done := make(chan error, 1)
-	go func() {
-		_, err := b.admin.replayItems(within(t, 3*patience), testGroup, items, ControlOptions{}, nil)
-		done <- err
-	}()
-	for finished := false; !finished; live += 50 {
-		b.produce(int32(live/50%partitions), 50)
-		select {
-		case <-halfway:
-			b.crash(first)
-			t.Cleanup(func() { close(crashed) })
-			b.run(b.marshaler("second"), ConsumerOptions{}, fixed(false))
-			mu.Lock()
-			halfway = nil
-			mu.Unlock()
-		case err := <-done:
-			require.NoError(t, err)
-			finished = true
-		case <-time.After(20 * time.Millisecond):
-		}
-	}
-	waitFor(t, "every message", func() bool {
-		mu.Lock()
-		defer mu.Unlock()
-		return len(handled) == partitions*each+live && seenByOthers.count() >= len(handled)
+			return len(handled) == partitions*each+live && seenByOthers.count() >= len(handled)
+		})
+		t.Logf("%d calls for %d dead letters, and %d new messages", replayed, len(items), live)
+		assert.Equal(t, partitions*each+live, seenByOthers.count())
+		assert.Empty(t, b.waiting())
 	})
-	t.Logf("%d calls for %d dead letters, and %d new messages", replayed, len(items), live)
-	assert.Equal(t, partitions*each+live, seenByOthers.count())
-	assert.Empty(t, b.waiting())
 }
 
 func TestReplayChecksEachMessage(t *testing.T) {
-	t.Parallel()
-	b := newReplayEnv(t, 1)
-	b.produce(0, 5)
-	var token atomic.Int64
-	c, _ := b.run(b.marshaler("a"), ConsumerOptions{}, func(ctx context.Context, m *Message) error {
-		if !IsReplay(ctx) || m.Offset == 2 {
-			token.Store(m.Token())
-			return errBug
+	simulate(t, func(t *testing.T) {
+		b := newReplayEnv(t, 1)
+		b.produce(0, 5)
+		var token atomic.Int64
+		c, _ := b.run(b.marshaler("a"), ConsumerOptions{}, func(ctx context.Context, m *Message) error {
+			if !IsReplay(ctx) || m.Offset == 2 {
+				token.Store(m.Token())
+				return errBug
+			}
+			assert.Equal(t, []any{"t", fmt.Sprint("order ", m.Offset), token.Load()}, []any{m.Topic, string(m.Value), m.Token()})
+			return nil
+		})
+		b.WaitCommitted("t", 0, 5)
+		eventually(t, "the dead-letter topic", func() bool {
+			state, err := b.admin.replayState(within(t, patience), testGroup)
+			return err == nil && slices.Equal(state.LetterTopics(), []string{"dead"})
+		})
+		items := b.waiting()
+		slices.SortFunc(items, func(a, b control.ReplayItem) int { return int(a.Offset - b.Offset) })
+		require.NoError(t, b.DeleteRecords("t", 0, 1))
+		items[3].Fingerprint++
+		items[4].Offset = 5
+		foreign := items[0]
+		foreign.Key.Topic = "elsewhere"
+		want := []extension.ReplayOutcome{
+			extension.ReplayGone, extension.ReplayHandled, extension.ReplayFailedAgain, extension.ReplayDiffers, extension.ReplayGone, extension.ReplayRefused,
 		}
-		assert.Equal(t, []any{"t", fmt.Sprint("order ", m.Offset), token.Load()}, []any{m.Topic, string(m.Value), m.Token()})
-		return nil
-	})
-	b.WaitCommitted("t", 0, 5)
-	eventually(t, "the dead-letter topic", func() bool {
-		state, err := b.admin.replayState(within(t, patience), testGroup)
-		return err == nil && slices.Equal(state.LetterTopics(), []string{"dead"})
-	})
-	items := b.waiting()
-	slices.SortFunc(items, func(a, b control.ReplayItem) int { return int(a.Offset - b.Offset) })
-	require.NoError(t, b.DeleteRecords("t", 0, 1))
-	items[3].Fingerprint++
-	items[4].Offset = 5
-	foreign := items[0]
-	foreign.Key.Topic = "elsewhere"
-	want := []extension.ReplayOutcome{
-		extension.ReplayGone, extension.ReplayHandled, extension.ReplayFailedAgain, extension.ReplayDiffers, extension.ReplayGone, extension.ReplayRefused,
-	}
-	assert.Equal(t, want, b.replay(append(items, foreign)))
-	assert.Len(t, b.waiting(), 4, "three that were not delivered, and a new one")
-	b.replay(items[:3])
-	assert.Equal(t, []int64{1, 6}, []int64{c.Stats().Handled, c.Stats().DeadLettered})
-	position, _ := c.Position("t", 0)
-	assert.EqualValues(t, 5, position)
+		assert.Equal(t, want, b.replay(append(items, foreign)))
+		assert.Len(t, b.waiting(), 4, "three that were not delivered, and a new one")
+		b.replay(items[:3])
+		assert.Equal(t, []int64{1, 6}, []int64{c.Stats().Handled, c.Stats().DeadLettered})
+		position, _ := c.Position("t", 0)
+		assert.EqualValues(t, 5, position)
 
-	_, err := b.admin.replayItems(within(t, patience), testGroup, atOffsets(5), ControlOptions{}, nil)
-	assert.ErrorAs(t, err, new(*NotFoundError))
+		_, err := b.admin.replayItems(within(t, patience), testGroup, atOffsets(5), ControlOptions{}, nil)
+		assert.ErrorAs(t, err, new(*NotFoundError))
 
-	require.NoError(t, b.RecreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 0, 1)
-	eventually(t, "the new topic", func() bool { return c.Stats().DeadLettered == 7 })
-	assert.Equal(t, []extension.ReplayOutcome{extension.ReplayDiffers}, b.replay(items[:1]))
+		require.NoError(t, b.RecreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 0, 1)
+		eventually(t, "the new topic", func() bool { return c.Stats().DeadLettered == 7 })
+		assert.Equal(t, []extension.ReplayOutcome{extension.ReplayDiffers}, b.replay(items[:1]))
+	})
 }
 
 func TestReplayLeavesOutAbortedMessages(t *testing.T) {
-	t.Parallel()
-	b := newReplayEnv(t, 1)
-	config := b.Config("transactor")
-	config.Version, config.Net.MaxOpenRequests = sarama.V2_8_0_0, 1
-	config.Producer.Idempotent, config.Producer.RequiredAcks, config.Producer.Return.Successes = true, sarama.WaitForAll, true
-	config.Producer.Transaction.ID = "transaction"
-	producer, err := sarama.NewSyncProducer(b.Addrs(), config)
-	require.NoError(t, err)
-	defer producer.Close()
-	for _, end := range []func() error{producer.AbortTxn, producer.CommitTxn} {
-		require.NoError(t, producer.BeginTxn())
-		_, _, err = producer.SendMessage(&sarama.ProducerMessage{Topic: "t"})
-		require.NoError(t, errors.Join(err, end()))
-	}
-	b.run(b.marshaler("a"), ConsumerOptions{IsolationLevel: sarama.ReadCommitted}, func(context.Context, *Message) error { return nil })
-	b.WaitCommitted("t", 0, 4)
-	assert.Equal(t, []extension.ReplayOutcome{extension.ReplayGone, extension.ReplayGone, extension.ReplayHandled, extension.ReplayGone},
-		b.replay(atOffsets(0, 1, 2, 3)))
+	simulate(t, func(t *testing.T) {
+		b := newReplayEnv(t, 1)
+		config := b.Config("transactor")
+		config.Version, config.Net.MaxOpenRequests = sarama.V2_8_0_0, 1
+		config.Producer.Idempotent, config.Producer.RequiredAcks, config.Producer.Return.Successes = true, sarama.WaitForAll, true
+		config.Producer.Transaction.ID = "transaction"
+		producer, err := sarama.NewSyncProducer(b.Addrs(), config)
+		require.NoError(t, err)
+		defer producer.Close()
+		for _, end := range []func() error{producer.AbortTxn, producer.CommitTxn} {
+			require.NoError(t, producer.BeginTxn())
+			_, _, err = producer.SendMessage(&sarama.ProducerMessage{Topic: "t"})
+			require.NoError(t, errors.Join(err, end()))
+		}
+		b.run(b.marshaler("a"), ConsumerOptions{IsolationLevel: sarama.ReadCommitted}, func(context.Context, *Message) error { return nil })
+		b.WaitCommitted("t", 0, 4)
+		assert.Equal(t, []extension.ReplayOutcome{extension.ReplayGone, extension.ReplayGone, extension.ReplayHandled, extension.ReplayGone},
+			b.replay(atOffsets(0, 1, 2, 3)))
+	})
 }
 
 func TestSkipAndReplayUndoEachOther(t *testing.T) {
-	t.Parallel()
-	b := newReplayEnv(t, 1)
-	b.produce(0, 1)
-	var fixed atomic.Bool
-	calls := make(chan context.Context, 3)
-	b.run(b.marshaler("a"), ConsumerOptions{}, func(ctx context.Context, _ *Message) error {
-		if !fixed.Load() {
-			calls <- ctx
-			<-ctx.Done()
+	simulate(t, func(t *testing.T) {
+		b := newReplayEnv(t, 1)
+		b.produce(0, 1)
+		var fixed atomic.Bool
+		calls := make(chan context.Context, 3)
+		b.run(b.marshaler("a"), ConsumerOptions{}, func(ctx context.Context, _ *Message) error {
+			if !fixed.Load() {
+				calls <- ctx
+				<-ctx.Done()
+			}
+			return ctx.Err()
+		})
+		for _, isReplay := range []bool{false, true} {
+			if isReplay {
+				b.request(atOffsets(0))
+			}
+			eventually(t, "a call", func() bool { return len(calls) > 0 })
+			ctx := <-calls
+			assert.Equal(t, isReplay, IsReplay(ctx))
+			result, err := b.admin.Skip(within(t, patience), testGroup, "t", 0, 0, ControlOptions{})
+			require.NoError(t, err)
+			assert.True(t, result.Changed)
+			eventually(t, "its end", func() bool { return errors.Is(context.Cause(ctx), ErrSkipped) })
+			b.WaitCommitted("t", 0, 1)
 		}
-		return ctx.Err()
+		fixed.Store(true)
+		assert.Equal(t, []extension.ReplayOutcome{extension.ReplayHandled}, b.replay(atOffsets(0)))
 	})
-	for _, isReplay := range []bool{false, true} {
-		if isReplay {
-			b.request(atOffsets(0))
-		}
-		eventually(t, "a call", func() bool { return len(calls) > 0 })
-		ctx := <-calls
-		assert.Equal(t, isReplay, IsReplay(ctx))
-		result, err := b.admin.Skip(within(t, patience), testGroup, "t", 0, 0, ControlOptions{})
-		require.NoError(t, err)
-		assert.True(t, result.Changed)
-		eventually(t, "its end", func() bool { return errors.Is(context.Cause(ctx), ErrSkipped) })
-		b.WaitCommitted("t", 0, 1)
-	}
-	fixed.Store(true)
-	assert.Equal(t, []extension.ReplayOutcome{extension.ReplayHandled}, b.replay(atOffsets(0)))
 }
 
 func TestWhyNamesAReplayedMessageThatIsBlocked(t *testing.T) {
-	t.Parallel()
-	b := newReplayEnv(t, 1)
-	b.produce(0, 3)
-	c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
-	var wg sync.WaitGroup
-	t.Cleanup(wg.Wait)
-	wg.Go(func() {
-		_ = c.Run(t.Context(), func(ctx context.Context, _ *Message) error {
-			if IsReplay(ctx) {
-				return errBug
+	simulate(t, func(t *testing.T) {
+		b := newReplayEnv(t, 1)
+		b.produce(0, 3)
+		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
+		var wg sync.WaitGroup
+		t.Cleanup(wg.Wait)
+		wg.Go(func() {
+			_ = c.Run(t.Context(), func(ctx context.Context, _ *Message) error {
+				if IsReplay(ctx) {
+					return errBug
+				}
+				return nil
+			}, RunOptions{})
+		})
+		b.WaitCommitted("t", 0, 3)
+		b.request(atOffsets(1))
+		var blocked Problem
+		eventually(t, "the problem", func() bool {
+			d, _ := b.admin.Why(within(t, patience), testGroup, "t", 0)
+			if i := slices.IndexFunc(d.Problems, func(p Problem) bool { return p.Code == "blocked" }); i >= 0 {
+				blocked = d.Problems[i]
 			}
-			return nil
-		}, RunOptions{})
-	})
-	b.WaitCommitted("t", 0, 3)
-	b.request(atOffsets(1))
-	var blocked Problem
-	eventually(t, "the problem", func() bool {
-		d, _ := b.admin.Why(within(t, patience), testGroup, "t", 0)
-		if i := slices.IndexFunc(d.Problems, func(p Problem) bool { return p.Code == "blocked" }); i >= 0 {
-			blocked = d.Problems[i]
-		}
-		return blocked.Code != ""
-	})
-	assert.EqualValues(t, 1, blocked.Offset)
-	assert.Contains(t, blocked.Text, "during a replay")
-	assert.Contains(t, blocked.Command, "-offset 1")
-	require.ErrorIs(t, c.Healthy(), ErrHandlerFailed)
+			return blocked.Code != ""
+		})
+		assert.EqualValues(t, 1, blocked.Offset)
+		assert.Contains(t, blocked.Text, "during a replay")
+		assert.Contains(t, blocked.Command, "-offset 1")
+		require.ErrorIs(t, c.Healthy(), ErrHandlerFailed)
 
-	_, err := b.admin.Skip(within(t, patience), testGroup, "t", 0, 1, ControlOptions{})
-	require.NoError(t, err)
-	eventually(t, "its key to be free", func() bool { return c.Healthy() == nil })
+		_, err := b.admin.Skip(within(t, patience), testGroup, "t", 0, 1, ControlOptions{})
+		require.NoError(t, err)
+		eventually(t, "its key to be free", func() bool { return c.Healthy() == nil })
+	})
 }
 
 func TestReplayWaitsOutAPauseAndOutlastsItsCommand(t *testing.T) {
-	t.Parallel()
-	b := newReplayEnv(t, 1)
-	b.produce(0, 3)
-	var replayed atomic.Int64
-	handler := func(ctx context.Context, _ *Message) error {
-		if !IsReplay(ctx) {
-			return errBug
+	simulate(t, func(t *testing.T) {
+		b := newReplayEnv(t, 1)
+		b.produce(0, 3)
+		var replayed atomic.Int64
+		handler := func(ctx context.Context, _ *Message) error {
+			if !IsReplay(ctx) {
+				return errBug
+			}
+			replayed.Add(1)
+			return nil
 		}
-		replayed.Add(1)
-		return nil
-	}
-	first := b.marshaler("a")
-	_, stop := b.run(first, ConsumerOptions{}, handler)
-	b.WaitCommitted("t", 0, 3)
-	_, err := b.admin.Pause(within(t, patience), testGroup, "t", 0, ControlOptions{})
-	require.NoError(t, err)
-	for range 2 { // the second command follows the first one's request
-		assert.Equal(t, []control.ReplayWait{{Key: lease.Key{Topic: "t"}, Pending: 3, Client: "a", Paused: true}}, b.request(b.waiting()).Waiting)
-	}
+		first := b.marshaler("a")
+		_, stop := b.run(first, ConsumerOptions{}, handler)
+		b.WaitCommitted("t", 0, 3)
+		_, err := b.admin.Pause(within(t, patience), testGroup, "t", 0, ControlOptions{})
+		require.NoError(t, err)
+		for range 2 { // the second command follows the first one's request
+			assert.Equal(t, []control.ReplayWait{{Key: lease.Key{Topic: "t"}, Pending: 3, Client: "a", Paused: true}}, b.request(b.waiting()).Waiting)
+		}
 
-	old := b.NewFakeMember(7)
-	old.Join("old")
-	announced := old.Write(lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{P: -1, Announces: true}})
-	old.Write(lease.Record{Kind: lease.KindLeave})
-	eventually(t, "the request to be written again", func() bool {
-		state, err := b.admin.replayState(within(t, patience), testGroup)
-		return err == nil && state.Revision() > announced && len(state.Requests()) == 1 && state.HasLetterTopic("dead")
+		old := b.NewFakeMember(7)
+		old.Join("old")
+		announced := old.Write(lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{P: -1, Announces: true}})
+		old.Write(lease.Record{Kind: lease.KindLeave})
+		eventually(t, "the request to be written again", func() bool {
+			state, err := b.admin.replayState(within(t, patience), testGroup)
+			return err == nil && state.Revision() > announced && len(state.Requests()) == 1 && state.HasLetterTopic("dead")
+		})
+		stop()
+		first.Terminate()
+		assert.Zero(t, replayed.Load())
+
+		_, stop = b.run(b.marshaler("b"), ConsumerOptions{}, handler)
+		_, err = b.admin.Resume(within(t, patience), testGroup, "t", 0, ControlOptions{})
+		require.NoError(t, err)
+		eventually(t, "the replay", func() bool { return replayed.Load() == 3 })
+		stop()
+		assert.Empty(t, b.waiting(), "the outcomes are reported before the partition is released")
+		assert.EqualValues(t, 3, replayed.Load())
 	})
-	stop()
-	first.Terminate()
-	assert.Zero(t, replayed.Load())
-
-	_, stop = b.run(b.marshaler("b"), ConsumerOptions{}, handler)
-	_, err = b.admin.Resume(within(t, patience), testGroup, "t", 0, ControlOptions{})
-	require.NoError(t, err)
-	eventually(t, "the replay", func() bool { return replayed.Load() == 3 })
-	stop()
-	assert.Empty(t, b.waiting(), "the outcomes are reported before the partition is released")
-	assert.EqualValues(t, 3, replayed.Load())
 }
 
 func TestACleanShutdownReportsTheLastOutcomesOfAReplay(t *testing.T) {
-	t.Parallel()
 	for name, keep := range map[string]bool{"handover": false, "KeepPartitions": true} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b, key := newReplayEnv(t, 1), lease.Key{Topic: "t"}
 			b.produce(0, 1)
 			m := b.marshaler("a")
@@ -414,25 +418,26 @@ func TestACleanShutdownReportsTheLastOutcomesOfAReplay(t *testing.T) {
 }
 
 func TestReplayNamesAnOwnerThatCannotCarryItOut(t *testing.T) {
-	t.Parallel()
-	b := newReplayEnv(t, 1)
-	b.produce(0, 1)
-	m := b.marshaler("reader")
-	collect(t, b.consumer(m, ConsumerOptions{}, "t"))
-	b.WaitCommitted("t", 0, 1)
-	p, err := b.admin.replayItems(within(t, patience), testGroup, atOffsets(0), ControlOptions{}, nil)
-	require.NoError(t, err)
-	assert.Equal(t, []extension.ReplayOutcome{extension.ReplayRefused}, p.Outcomes)
-	assert.Equal(t, []string{"reader"}, p.Refusers)
-	m.Terminate()
+	simulate(t, func(t *testing.T) {
+		b := newReplayEnv(t, 1)
+		b.produce(0, 1)
+		m := b.marshaler("reader")
+		collect(t, b.consumer(m, ConsumerOptions{}, "t"))
+		b.WaitCommitted("t", 0, 1)
+		p, err := b.admin.replayItems(within(t, patience), testGroup, atOffsets(0), ControlOptions{}, nil)
+		require.NoError(t, err)
+		assert.Equal(t, []extension.ReplayOutcome{extension.ReplayRefused}, p.Outcomes)
+		assert.Equal(t, []string{"reader"}, p.Refusers)
+		m.Terminate()
 
-	old := b.NewFakeMember(7)
-	old.TTL = testenv.Patience
-	old.Join("old")
-	old.Claim(lease.Key{Topic: "t"})
-	_, err = b.admin.replayItems(within(t, patience), testGroup, atOffsets(0), ControlOptions{}, nil)
-	assert.ErrorIs(t, err, ErrMemberTooOld)
-	assert.ErrorContains(t, err, "a replay: old; nothing was changed")
+		old := b.NewFakeMember(7)
+		old.TTL = testenv.Patience
+		old.Join("old")
+		old.Claim(lease.Key{Topic: "t"})
+		_, err = b.admin.replayItems(within(t, patience), testGroup, atOffsets(0), ControlOptions{}, nil)
+		assert.ErrorIs(t, err, ErrMemberTooOld)
+		assert.ErrorContains(t, err, "a replay: old; nothing was changed")
+	})
 }
 
 func TestWithReplay(t *testing.T) {

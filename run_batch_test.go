@@ -16,51 +16,55 @@ import (
 )
 
 func TestRunBatchRejectsInvalidArguments(t *testing.T) {
-	b := newEnv(t, "t")
-	c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
-	h := func(context.Context, []*Message) error { return nil }
-	assert.ErrorContains(t, c.RunBatch(t.Context(), nil, BatchOptions{}, RunOptions{}), "RunBatch requires a handler")
-	assert.ErrorContains(t, c.RunBatch(t.Context(), h, BatchOptions{}, RunOptions{Concurrency: -1}), "Concurrency is -1")
-	err := c.RunBatch(t.Context(), h, BatchOptions{Size: -1, Bytes: -2, Wait: -time.Second}, RunOptions{MaxAttempts: -3})
-	for _, problem := range []string{"BatchOptions.Size is -1", "BatchOptions.Bytes is -2", "BatchOptions.Wait is -1s", "MaxAttempts is -3"} {
-		assert.ErrorContains(t, err, problem)
-	}
-	assert.Error(t, BatchOptions{Size: 1_000_001}.Validate())
-	assert.Error(t, BatchOptions{Wait: 25 * time.Hour}.Validate())
-	assert.NoError(t, BatchOptions{}.Validate())
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
+		h := func(context.Context, []*Message) error { return nil }
+		assert.ErrorContains(t, c.RunBatch(t.Context(), nil, BatchOptions{}, RunOptions{}), "RunBatch requires a handler")
+		assert.ErrorContains(t, c.RunBatch(t.Context(), h, BatchOptions{}, RunOptions{Concurrency: -1}), "Concurrency is -1")
+		err := c.RunBatch(t.Context(), h, BatchOptions{Size: -1, Bytes: -2, Wait: -time.Second}, RunOptions{MaxAttempts: -3})
+		for _, problem := range []string{"BatchOptions.Size is -1", "BatchOptions.Bytes is -2", "BatchOptions.Wait is -1s", "MaxAttempts is -3"} {
+			assert.ErrorContains(t, err, problem)
+		}
+		assert.Error(t, BatchOptions{Size: 1_000_001}.Validate())
+		assert.Error(t, BatchOptions{Wait: 25 * time.Hour}.Validate())
+		assert.NoError(t, BatchOptions{}.Validate())
+	})
 }
 
 func TestABatchSpansClaimsAndEachMessageHasItsToken(t *testing.T) {
-	b := newEnv(t, "t", "u")
-	for _, topic := range []string{"t", "u"} {
-		_, err := b.Produce(topic, 0, testutil.Message{Value: []byte(topic)})
-		require.NoError(t, err)
-	}
-	c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t", "u")
-	ctx, stop := context.WithTimeout(t.Context(), patience)
-	defer stop()
-	var letter *Message
-	require.NoError(t, c.RunBatch(ctx, func(_ context.Context, ms []*Message) error {
-		tokens, want := map[string]int64{}, map[string]int64{}
-		for _, m := range ms {
-			tokens[m.Topic] = m.Token()
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t", "u")
+		for _, topic := range []string{"t", "u"} {
+			_, err := b.Produce(topic, 0, testutil.Message{Value: []byte(topic)})
+			require.NoError(t, err)
 		}
-		for _, p := range c.Stats().Partitions {
-			want[p.Topic] = p.Token
-		}
-		assert.Equal(t, want, tokens)
-		ms[1].Topic, ms[1].Value[0] = "changed", '-'
-		return fmt.Errorf("insert: %w", BatchErrors{ms[1]: Permanent(errors.New("bad row"))})
-	}, BatchOptions{Size: 2, Wait: time.Hour}, RunOptions{OnDeadLetter: func(_ context.Context, m *Message, cause error) error {
-		assert.EqualError(t, cause, "bad row")
-		letter = m
-		stop()
-		return nil
-	}}))
-	require.NotNil(t, letter)
-	assert.Equal(t, letter.Topic, string(letter.Value))
-	assert.Positive(t, letter.Token())
-	assert.EqualValues(t, 1, c.Stats().Handled)
+		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t", "u")
+		ctx, stop := context.WithTimeout(t.Context(), patience)
+		defer stop()
+		var letter *Message
+		require.NoError(t, c.RunBatch(ctx, func(_ context.Context, ms []*Message) error {
+			tokens, want := map[string]int64{}, map[string]int64{}
+			for _, m := range ms {
+				tokens[m.Topic] = m.Token()
+			}
+			for _, p := range c.Stats().Partitions {
+				want[p.Topic] = p.Token
+			}
+			assert.Equal(t, want, tokens)
+			ms[1].Topic, ms[1].Value[0] = "changed", '-'
+			return fmt.Errorf("insert: %w", BatchErrors{ms[1]: Permanent(errors.New("bad row"))})
+		}, BatchOptions{Size: 2, Wait: time.Hour}, RunOptions{OnDeadLetter: func(_ context.Context, m *Message, cause error) error {
+			assert.EqualError(t, cause, "bad row")
+			letter = m
+			stop()
+			return nil
+		}}))
+		require.NotNil(t, letter)
+		assert.Equal(t, letter.Topic, string(letter.Value))
+		assert.Positive(t, letter.Token())
+		assert.EqualValues(t, 1, c.Stats().Handled)
+	})
 }
 
 func TestTheTextOfBatchErrorsIsShortAndAlwaysTheSame(t *testing.T) {

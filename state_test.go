@@ -15,59 +15,62 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/member"
-	"github.com/kafka-marshal/marshal/internal/testenv"
 )
 
 func TestStateTellsWhatIsUpWithOurOwnClaims(t *testing.T) {
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 10)
-	m := b.marshaler("a")
-	c := b.consumer(m, ConsumerOptions{OnOutOfRange: FailOutOfRange, DrainTimeout: time.Minute}, "t")
-	ctx := testenv.WithinRunningTime(t, patience)
-	eventually(t, "all begun", func() bool { return c.Lag() == 40 })
-	for p := range int32(4) {
-		k := keyOf(m, "t", p)
-		assert.Empty(t, k.Pending)
-		assert.False(t, k.Paused || k.Draining || k.Failed != "" || k.Stalled > 0 || k.Why != "", "%v", k)
-	}
-	c.Pause("t", 1)
-	assert.True(t, keyOf(m, "t", 1).Paused)
-	assert.False(t, keyOf(m, "t", 2).Paused)
-	c.Resume("t", 1)
-	assert.False(t, keyOf(m, "t", 1).Paused)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 10)
+		m := b.marshaler("a")
+		c := b.consumer(m, ConsumerOptions{OnOutOfRange: FailOutOfRange, DrainTimeout: time.Minute}, "t")
+		ctx := within(t, patience)
+		eventually(t, "all begun", func() bool { return c.Lag() == 40 })
+		for p := range int32(4) {
+			k := keyOf(m, "t", p)
+			assert.Empty(t, k.Pending)
+			assert.False(t, k.Paused || k.Draining || k.Failed != "" || k.Stalled > 0 || k.Why != "", "%v", k)
+		}
+		c.Pause("t", 1)
+		assert.True(t, keyOf(m, "t", 1).Paused)
+		assert.False(t, keyOf(m, "t", 2).Paused)
+		c.Resume("t", 1)
+		assert.False(t, keyOf(m, "t", 1).Paused)
 
-	m.withMember(func(now member.Now) member.Output {
-		return m.member.Seek(lease.Key{Topic: "t", Partition: 2}, lease.TopicID{}, 500, lease.NoEpoch, now)
+		m.withMember(func(now member.Now) member.Output {
+			return m.member.Seek(lease.Key{Topic: "t", Partition: 2}, lease.TopicID{}, 500, lease.NoEpoch, now)
+		})
+		eventually(t, "failed", func() bool { return keyOf(m, "t", 2).Failed != "" })
+		assert.Contains(t, keyOf(m, "t", 2).Failed, "out of range")
+		assert.Contains(t, keyOf(m, "t", 2).String(), "out of range")
+		assert.Empty(t, keyOf(m, "t", 1).Failed)
+
+		msg, err := c.FetchMessage(ctx)
+		for err != nil { // the partition that failed
+			require.NoError(t, ctx.Err())
+			msg, err = c.FetchMessage(ctx)
+		}
+		done := make(chan bool, 1)
+		var wg sync.WaitGroup
+		wg.Go(func() { done <- c.Terminate(true) })
+		eventually(t, "draining", func() bool { return keyOf(m, "t", msg.Partition).Draining })
+		require.NoError(t, msg.Commit())
+		require.True(t, <-done)
 	})
-	eventually(t, "failed", func() bool { return keyOf(m, "t", 2).Failed != "" })
-	assert.Contains(t, keyOf(m, "t", 2).Failed, "out of range")
-	assert.Contains(t, keyOf(m, "t", 2).String(), "out of range")
-	assert.Empty(t, keyOf(m, "t", 1).Failed)
-
-	msg, err := c.FetchMessage(ctx)
-	for err != nil { // the partition that failed
-		require.NoError(t, ctx.Err())
-		msg, err = c.FetchMessage(ctx)
-	}
-	done := make(chan bool, 1)
-	var wg sync.WaitGroup
-	wg.Go(func() { done <- c.Terminate(true) })
-	eventually(t, "draining", func() bool { return keyOf(m, "t", msg.Partition).Draining })
-	require.NoError(t, msg.Commit())
-	require.True(t, <-done)
 }
 
 func TestAMemberIsInTheLogOnceItIsThere(t *testing.T) {
-	b := newEnv(t)
-	m1 := b.marshaler("a")
-	require.Len(t, m1.State().Instances, 1)
-	assert.Equal(t, "a", m1.State().Instances[0].Client)
-	assert.Equal(t, "a", m1.ClientID())
-	assert.Equal(t, testGroup, m1.GroupID())
-	m2, err := m1.cluster.NewMarshalerContext(within(t, patience), "b", testGroup)
-	require.NoError(t, err)
-	clients := []string{m2.State().Instances[0].Client, m2.State().Instances[1].Client}
-	assert.ElementsMatch(t, []string{"a", "b"}, clients)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		m1 := b.marshaler("a")
+		require.Len(t, m1.State().Instances, 1)
+		assert.Equal(t, "a", m1.State().Instances[0].Client)
+		assert.Equal(t, "a", m1.ClientID())
+		assert.Equal(t, testGroup, m1.GroupID())
+		m2, err := m1.cluster.NewMarshalerContext(within(t, patience), "b", testGroup)
+		require.NoError(t, err)
+		clients := []string{m2.State().Instances[0].Client, m2.State().Instances[1].Client}
+		assert.ElementsMatch(t, []string{"a", "b"}, clients)
+	})
 }
 
 func TestASummary(t *testing.T) {

@@ -20,16 +20,14 @@ import (
 
 // Each message is committed three times and more, each time in another way, some of them at once, some after a Flush.
 func TestCommittingAMessageAgainDoesNothing(t *testing.T) {
-	t.Parallel()
 	for name, strict := range map[string]bool{"in any order": false, "strict ordering": true} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t)
 			const n = 60
 			b.CreateFilled("t", n)
 			m := b.marshaler("a")
 			c := b.consumer(m, marshal.ConsumerOptions{StrictOrdering: strict, CommitInterval: 20 * time.Millisecond}, "t")
-			ctx := testenv.WithinRunningTime(t, patience)
+			ctx := within(t, patience)
 			inFlight := func() int { return c.Stats().Partitions[0].InFlight }
 			for i := range n {
 				msg, err := c.FetchMessage(ctx)
@@ -70,90 +68,93 @@ func TestCommittingAMessageAgainDoesNothing(t *testing.T) {
 // Names are kept as they are, in records, in the state, and in Kafka's offsets, or refused by NewMarshaler. A newcomer that replays them
 // understands them; in the log and the printed state they cannot pass for lines of their own.
 func TestNamesRoundTrip(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 5)
-	for _, name := range []string{
-		"host/1", "team/app", "a:b", "a|b", "with\nnewline", "nul\x00", "emoji 🚀", strings.Repeat("é", 150), strings.Repeat("x", 300), "/", "/lead", "trail/", "a//b",
-		"%2F", "%s%d%!", "..", " ", "tab\t", "esc\x1b[2J", "\u202egnp", `quote"`, `back\slash`, strings.Repeat("m", lease.MaxLabel-6),
-	} {
-		group := "group " + name
-		log, seen := testenv.CaptureLogs(t)
-		m, err := marshal.NewMarshaler(name, group, b.Addrs(), marshal.WithLease(testTTL, 0), marshal.WithLogger(log))
-		require.NoError(t, err, "%q", name)
-		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
-		ctx := testenv.WithinRunningTime(t, patience)
-		for range 5 {
-			msg, err := c.FetchMessage(ctx)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 5)
+		for _, name := range []string{
+			"host/1", "team/app", "a:b", "a|b", "with\nnewline", "nul\x00", "emoji 🚀", strings.Repeat("é", 150), strings.Repeat("x", 300), "/", "/lead", "trail/", "a//b",
+			"%2F", "%s%d%!", "..", " ", "tab\t", "esc\x1b[2J", "\u202egnp", `quote"`, `back\slash`, strings.Repeat("m", lease.MaxLabel-6),
+		} {
+			group := "group " + name
+			log, seen := testenv.CaptureLogs(t)
+			m, err := marshal.NewMarshaler(name, group, b.Addrs(), b.network(), marshal.WithLease(testTTL, 0), marshal.WithLogger(log))
 			require.NoError(t, err, "%q", name)
-			require.NoError(t, c.CommitMessages(ctx, msg))
-		}
-		require.NoError(t, c.Flush(ctx))
-		next, err := marshal.NewMarshaler(name, group, b.Addrs(), marshal.WithLease(testTTL, 0), marshal.WithLogger(log)) // which replays what the first has written
-		require.NoError(t, err, "%q", name)
-		for _, member := range []*marshal.Marshaler{m, next} {
-			eventually(t, "both", func() bool { return len(member.State().Instances) == 2 })
-			s := member.State()
-			for _, i := range s.Instances {
-				assert.Equal(t, name, i.Client)
+			c := b.consumer(m, marshal.ConsumerOptions{}, "t")
+			ctx := within(t, patience)
+			for range 5 {
+				msg, err := c.FetchMessage(ctx)
+				require.NoError(t, err, "%q", name)
+				require.NoError(t, c.CommitMessages(ctx, msg))
 			}
-			assert.Equal(t, group, s.Group)
-			assert.EqualValues(t, 5, s.Keys[0].Next)
-			assert.Len(t, strings.Split(s.String(), "\n"), 4, "%q makes no lines of its own: %s", name, s)
-			member.PrintState()
+			require.NoError(t, c.Flush(ctx))
+			next, err := marshal.NewMarshaler(name, group, b.Addrs(), b.network(), marshal.WithLease(testTTL, 0), marshal.WithLogger(log)) // which replays what the first has written
+			require.NoError(t, err, "%q", name)
+			for _, member := range []*marshal.Marshaler{m, next} {
+				eventually(t, "both", func() bool { return len(member.State().Instances) == 2 })
+				s := member.State()
+				for _, i := range s.Instances {
+					assert.Equal(t, name, i.Client)
+				}
+				assert.Equal(t, group, s.Group)
+				assert.EqualValues(t, 5, s.Keys[0].Next)
+				assert.Len(t, strings.Split(s.String(), "\n"), 4, "%q makes no lines of its own: %s", name, s)
+				member.PrintState()
+			}
+			at, _, err := b.Committed(group, "t", 0)
+			require.NoError(t, err)
+			assert.EqualValues(t, 5, at)
+			claim := m.GetPartitionClaim("t", 0)
+			assert.Equal(t, [2]string{name, group}, [2]string{claim.ClientID, claim.GroupID})
+			m.Terminate()
+			next.Terminate()
+			for _, text := range seen.Messages() {
+				assert.False(t, strings.ContainsFunc(text, unicode.IsControl), "%q", text)
+			}
 		}
-		at, _, err := b.Committed(group, "t", 0)
-		require.NoError(t, err)
-		assert.EqualValues(t, 5, at)
-		claim := m.GetPartitionClaim("t", 0)
-		assert.Equal(t, [2]string{name, group}, [2]string{claim.ClientID, claim.GroupID})
-		m.Terminate()
-		next.Terminate()
-		for _, text := range seen.Messages() {
-			assert.False(t, strings.ContainsFunc(text, unicode.IsControl), "%q", text)
+		for _, name := range []string{"", "bad \xff", string([]byte{0xff, 0xfe}), strings.Repeat("x", lease.MaxLabel+1)} {
+			_, err := marshal.NewMarshaler(name, "g", b.Addrs(), b.network(), marshal.WithLogger(testutil.Logger(t)))
+			require.ErrorContains(t, err, "client id", "%.20q", name)
+			_, err = marshal.NewMarshaler("c", name, b.Addrs(), b.network(), marshal.WithLogger(testutil.Logger(t)))
+			require.ErrorContains(t, err, "group", "%.20q", name)
 		}
-	}
-	for _, name := range []string{"", "bad \xff", string([]byte{0xff, 0xfe}), strings.Repeat("x", lease.MaxLabel+1)} {
-		_, err := marshal.NewMarshaler(name, "g", b.Addrs(), marshal.WithLogger(testutil.Logger(t)))
-		require.ErrorContains(t, err, "client id", "%.20q", name)
-		_, err = marshal.NewMarshaler("c", name, b.Addrs(), marshal.WithLogger(testutil.Logger(t)))
-		require.ErrorContains(t, err, "group", "%.20q", name)
-	}
+	})
 }
 
 // There is no partition below 0, and none as high as can be; nobody panics, hangs or makes something of it.
 func TestPartitionsThatCannotBe(t *testing.T) {
-	b := newEnv(t, "t")
-	m := b.marshaler("a")
-	c := b.consumer(m, marshal.ConsumerOptions{}, "t")
-	eventually(t, "claims", func() bool { return len(c.Stats().Partitions) == 4 })
-	before := m.State()
-	for _, p := range []int32{-1, -2, math.MinInt32, 4, math.MaxInt32} {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
-		_, err := m.Claim(ctx, "t", p)
-		assert.Error(t, err, "Claim of %d", p)
-		assert.False(t, m.ClaimPartition("t", int(p)), "ClaimPartition of %d", p)
-		assert.Error(t, m.Heartbeat("t", int(p), 1), "Heartbeat of %d", p)
-		assert.Error(t, m.ReleasePartition("t", int(p), 1), "ReleasePartition of %d", p)
-		assert.Error(t, m.CommitOffsets("t", int(p), 1), "CommitOffsets of %d", p)
-		assert.Error(t, c.Seek(ctx, "t", p, 1), "Seek of %d", p)
-		assert.Error(t, m.Seek(ctx, "t", p, 1), "Seek of %d", p)
-		assert.False(t, m.IsClaimed("t", int(p)))
-		assert.Equal(t, marshal.PartitionClaim{}, m.GetPartitionClaim("t", int(p)))
-		assert.Equal(t, marshal.PartitionClaim{}, m.GetLastPartitionClaim("t", int(p)))
-		_, err = m.GetPartitionOffsets("t", int(p))
-		assert.Error(t, err, "GetPartitionOffsets of %d", p)
-		_, held := c.Position("t", p)
-		assert.False(t, held)
-		c.Pause("t", p)
-		c.Resume("t", p)
-		cancel()
-	}
-	after := m.State()
-	require.Len(t, after.Keys, len(before.Keys))
-	b.ProduceNumbered("t", 4, 0, 3)
-	k := collect(t, c)
-	eventually(t, "all is as before", func() bool { return k.count() == 12 })
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("a")
+		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
+		eventually(t, "claims", func() bool { return len(c.Stats().Partitions) == 4 })
+		before := m.State()
+		for _, p := range []int32{-1, -2, math.MinInt32, 4, math.MaxInt32} {
+			ctx, cancel := context.WithTimeout(context.Background(), patience)
+			_, err := m.Claim(ctx, "t", p)
+			assert.Error(t, err, "Claim of %d", p)
+			assert.False(t, m.ClaimPartition("t", int(p)), "ClaimPartition of %d", p)
+			assert.Error(t, m.Heartbeat("t", int(p), 1), "Heartbeat of %d", p)
+			assert.Error(t, m.ReleasePartition("t", int(p), 1), "ReleasePartition of %d", p)
+			assert.Error(t, m.CommitOffsets("t", int(p), 1), "CommitOffsets of %d", p)
+			assert.Error(t, c.Seek(ctx, "t", p, 1), "Seek of %d", p)
+			assert.Error(t, m.Seek(ctx, "t", p, 1), "Seek of %d", p)
+			assert.False(t, m.IsClaimed("t", int(p)))
+			assert.Equal(t, marshal.PartitionClaim{}, m.GetPartitionClaim("t", int(p)))
+			assert.Equal(t, marshal.PartitionClaim{}, m.GetLastPartitionClaim("t", int(p)))
+			_, err = m.GetPartitionOffsets("t", int(p))
+			assert.Error(t, err, "GetPartitionOffsets of %d", p)
+			_, held := c.Position("t", p)
+			assert.False(t, held)
+			c.Pause("t", p)
+			c.Resume("t", p)
+			cancel()
+		}
+		after := m.State()
+		require.Len(t, after.Keys, len(before.Keys))
+		b.ProduceNumbered("t", 4, 0, 3)
+		k := collect(t, c)
+		eventually(t, "all is as before", func() bool { return k.count() == 12 })
+	})
 }
 
 func TestMessagesAndBatchesOfNobody(t *testing.T) {
@@ -166,19 +167,21 @@ func TestMessagesAndBatchesOfNobody(t *testing.T) {
 }
 
 func TestTwoRangesOverOneSequenceOfEventsBothEnd(t *testing.T) {
-	b := newEnv(t)
-	m := b.marshaler("a")
-	events := m.Events(context.Background())
-	var wg sync.WaitGroup
-	for range 2 {
-		wg.Go(func() {
-			for range events {
-			}
-		})
-	}
-	m.Terminate()
-	wg.Wait()
-	for e := range events {
-		assert.Fail(t, "after the end", "%v", e.Kind)
-	}
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		m := b.marshaler("a")
+		events := m.Events(context.Background())
+		var wg sync.WaitGroup
+		for range 2 {
+			wg.Go(func() {
+				for range events {
+				}
+			})
+		}
+		m.Terminate()
+		wg.Wait()
+		for e := range events {
+			assert.Fail(t, "after the end", "%v", e.Kind)
+		}
+	})
 }

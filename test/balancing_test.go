@@ -25,13 +25,11 @@ import (
 // Who has what: nothing is orphaned, everybody has a share, and getting there is cheap.
 
 func TestBalancedMembersTakeOverPartitionsOfDeadMember(t *testing.T) {
-	t.Parallel()
 	for name, c := range map[string]struct {
 		maximum int
 		left    int // to how many keys nobody may come
 	}{"no maximum": {0, 0}, "a maximum that suffices": {3, 0}, "a maximum that does not": {2, 2}} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t)
 			require.NoError(t, b.CreateTopic("t", 6, nil))
 			var ms []*marshal.Marshaler
@@ -42,11 +40,11 @@ func TestBalancedMembersTakeOverPartitionsOfDeadMember(t *testing.T) {
 				ks = append(ks, collect(t, b.consumer(m, marshal.ConsumerOptions{MaximumClaims: c.maximum}, "t")))
 			}
 			share(t, 6, ms...)
-			watch := testenv.StartStopwatch(t)
+			began := time.Now()
 			b.crash(ms[2])
 			b.ProduceNumbered("t", 6, 0, 10)
 			eventually(t, "all that they may hold", func() bool { return alive(ms[0]) == 2 && alive(ms[1]) == 2 && holds(ms[0])+holds(ms[1]) == 6-c.left })
-			assert.Less(t, watch.Stop(), testTTL+bound)
+			assert.Less(t, time.Since(began), testTTL+bound)
 			eventually(t, "its messages", func() bool { return ks[0].count()+ks[1].count() >= 10*(6-c.left) })
 			if c.left > 0 {
 				n := 0
@@ -62,8 +60,7 @@ func TestBalancedMembersTakeOverPartitionsOfDeadMember(t *testing.T) {
 	}
 
 	// All of them lose the network for 3 H. Nobody could renew, so nobody is declared dead, and all goes on when it is back.
-	t.Run("an outage for everybody", func(t *testing.T) {
-		t.Parallel()
+	simulateSubtest(t, "an outage for everybody", func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 6, nil))
 		var ms []*marshal.Marshaler
@@ -80,50 +77,51 @@ func TestBalancedMembersTakeOverPartitionsOfDeadMember(t *testing.T) {
 		}
 		testenv.WaitTicks(t, 1, 3*testTTL/2)
 		b.ProduceNumbered("t", 6, 0, 10)
-		watch := testenv.StartStopwatch(t)
+		began := time.Now()
 		out.Remove()
 		eventually(t, "all messages", func() bool { return ks[0].count()+ks[1].count()+ks[2].count() >= 60 })
-		assert.Less(t, watch.Stop(), 3*testTTL/2+bound)
+		assert.Less(t, time.Since(began), 3*testTTL/2+bound)
 		share(t, 6, ms...)
 	})
 }
 
 // From the same world everybody computes the same plan: not within three of each other, but even, each time. Late ones get their share.
 func TestSharesAreEvenInAnyStartOrder(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 20, nil))
-	const rounds, atOnce = 20, 4
-	var wg sync.WaitGroup
-	for worker := range atOnce {
-		wg.Go(func() {
-			for round := worker; round < rounds; round += atOnce {
-				b.even(t, fmt.Sprint("group", round))
-			}
-		})
-	}
-	wg.Wait()
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 20, nil))
+		const rounds, atOnce = 20, 4
+		var wg sync.WaitGroup
+		for worker := range atOnce {
+			wg.Go(func() {
+				for round := worker; round < rounds; round += atOnce {
+					b.even(t, fmt.Sprint("group", round))
+				}
+			})
+		}
+		wg.Wait()
 
-	var ms []*marshal.Marshaler
-	for i := range 4 { // greedy ones keep what they have: who comes later gets what is free, and it is said why
-		m := b.process(fmt.Sprint("greedy", i), "greedy", testTTL)
-		ms = append(ms, m)
-		b.consumer(m, marshal.ConsumerOptions{GreedyClaims: true}, "t")
-	}
-	eventually(t, "all, as the first sees them too", func() bool {
-		return holdsAll(ms) == 20 && !slices.ContainsFunc(ms[0].State().Keys, func(k marshal.KeyState) bool { return k.Instance == "" })
+		var ms []*marshal.Marshaler
+		for i := range 4 { // greedy ones keep what they have: who comes later gets what is free, and it is said why
+			m := b.process(fmt.Sprint("greedy", i), "greedy", testTTL)
+			ms = append(ms, m)
+			b.consumer(m, marshal.ConsumerOptions{GreedyClaims: true}, "t")
+		}
+		eventually(t, "all, as the first sees them too", func() bool {
+			return holdsAll(ms) == 20 && !slices.ContainsFunc(ms[0].State().Keys, func(k marshal.KeyState) bool { return k.Instance == "" })
+		})
+		before := ms[0].State().Keys
+		late := b.process("late", "greedy", testTTL)
+		b.consumer(late, marshal.ConsumerOptions{GreedyClaims: true}, "t")
+		eventually(t, "it is known", func() bool { return alive(ms[0]) == 5 && leaseValid(late) })
+		testenv.WaitTicks(t, 1, testTTL/5*2)
+		assert.Zero(t, holds(late))
+		for i, k := range late.State().Keys {
+			assert.Equal(t, before[i].Epoch, k.Epoch)
+		}
+		ms[1].Terminate()
+		eventually(t, "all again", func() bool { return holdsAll(ms[:1])+holdsAll(ms[2:])+holds(late) == 20 })
 	})
-	before := ms[0].State().Keys
-	late := b.process("late", "greedy", testTTL)
-	b.consumer(late, marshal.ConsumerOptions{GreedyClaims: true}, "t")
-	eventually(t, "it is known", func() bool { return alive(ms[0]) == 5 && leaseValid(late) })
-	testenv.WaitTicks(t, 1, testTTL/5*2)
-	assert.Zero(t, holds(late))
-	for i, k := range late.State().Keys {
-		assert.Equal(t, before[i].Epoch, k.Epoch)
-	}
-	ms[1].Terminate()
-	eventually(t, "all again", func() bool { return holdsAll(ms[:1])+holdsAll(ms[2:])+holds(late) == 20 })
 }
 
 func holdsAll(ms []*marshal.Marshaler) (n int) {
@@ -177,155 +175,156 @@ func (b *testEnv) even(t *testing.T, group string) {
 
 // Thirty who begin at once: each key is claimed once or moved a few times until all have their share, and then there is peace.
 func TestMembersThatStartTogetherConvergeAndStayStable(t *testing.T) {
-	const members, partitions = 30, 16
-	rounds := 20
-	if testing.Short() {
-		rounds = 2
-	}
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", partitions, nil))
-	var clusters []*marshal.KafkaCluster // three processes
-	for i := range 3 {
-		quiet := logrus.New()
-		quiet.SetOutput(io.Discard)
-		c, err := marshal.Dial(fmt.Sprint("p", i), b.Addrs(), noEviction, marshal.WithLogger(quiet))
-		require.NoError(t, err)
-		t.Cleanup(c.Terminate)
-		clusters = append(clusters, c)
-	}
-	looker := b.looker()
-	var slowest time.Duration
-	most := 0
-	for round := range rounds {
-		group := fmt.Sprint("storm", round)
-		ms := make([]*marshal.Marshaler, members)
-		var wg sync.WaitGroup
-		begin := make(chan struct{})
-		for i := range ms {
-			wg.Go(func() {
-				<-begin
-				var err error
-				if ms[i], err = clusters[i%3].NewMarshaler(fmt.Sprint("m", i), group); assert.NoError(t, err) {
-					_, err = ms[i].NewConsumer([]string{"t"}, marshal.ConsumerOptions{})
-					assert.NoError(t, err)
-				}
-			})
+	simulate(t, func(t *testing.T) {
+		const members, partitions = 30, 16
+		rounds := 20
+		if testing.Short() {
+			rounds = 2
 		}
-		watch := testenv.StartStopwatch(t)
-		close(begin)
-		wg.Wait()
-		shared := func() bool { // two have none of it only where there is none left
-			n, top := 0, 0
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", partitions, nil))
+		var clusters []*marshal.KafkaCluster // three processes
+		for i := range 3 {
+			quiet := logrus.New()
+			quiet.SetOutput(io.Discard)
+			c, err := marshal.Dial(fmt.Sprint("p", i), b.Addrs(), b.network(), noEviction, marshal.WithLogger(quiet))
+			require.NoError(t, err)
+			t.Cleanup(c.Terminate)
+			clusters = append(clusters, c)
+		}
+		looker := b.looker()
+		var slowest time.Duration
+		most := 0
+		for round := range rounds {
+			group := fmt.Sprint("storm", round)
+			ms := make([]*marshal.Marshaler, members)
+			var wg sync.WaitGroup
+			begin := make(chan struct{})
+			for i := range ms {
+				wg.Go(func() {
+					<-begin
+					var err error
+					if ms[i], err = clusters[i%3].NewMarshaler(fmt.Sprint("m", i), group); assert.NoError(t, err) {
+						_, err = ms[i].NewConsumer([]string{"t"}, marshal.ConsumerOptions{})
+						assert.NoError(t, err)
+					}
+				})
+			}
+			began := time.Now()
+			close(begin)
+			wg.Wait()
+			shared := func() bool { // two have none of it only where there is none left
+				n, top := 0, 0
+				for _, m := range ms {
+					h := holds(m)
+					n, top = n+h, max(top, h)
+				}
+				return n == partitions && top == 1
+			}
+			eventually(t, "a share for each", shared)
+			slowest = max(slowest, time.Since(began))
+			eventually(t, "the first to read the last Join", func() bool { return alive(ms[0]) >= members })
+			lives := map[string]bool{}
+			for _, i := range ms[0].State().Instances {
+				lives[i.Instance] = true
+			}
+			assert.Len(t, lives, members, "nobody has begun anew")
+			claims := map[int32]int{} // of each key
+			for _, r := range b.log(looker, group) {
+				for _, c := range r.Changes {
+					if c.Kind == "granted" || c.Kind == "handed_over" {
+						claims[c.Partition]++
+					}
+				}
+			}
+			for _, n := range claims {
+				most = max(most, n)
+			}
+			before := ms[0].State().Keys
+			if round == 0 {
+				testenv.WaitTicks(t, 1, testTTL/5*4)
+				for i, k := range ms[0].State().Keys {
+					assert.Equal(t, before[i].Epoch, k.Epoch, "it is quiet")
+				}
+			}
 			for _, m := range ms {
-				h := holds(m)
-				n, top = n+h, max(top, h)
+				wg.Go(m.Terminate)
 			}
-			return n == partitions && top == 1
+			wg.Wait()
 		}
-		eventually(t, "a share for each", shared)
-		slowest = max(slowest, watch.Stop())
-		eventually(t, "the first to read the last Join", func() bool { return alive(ms[0]) >= members })
-		lives := map[string]bool{}
-		for _, i := range ms[0].State().Instances {
-			lives[i.Instance] = true
-		}
-		assert.Len(t, lives, members, "nobody has begun anew")
-		claims := map[int32]int{} // of each key
-		for _, r := range b.log(looker, group) {
-			for _, c := range r.Changes {
-				if c.Kind == "granted" || c.Kind == "handed_over" {
-					claims[c.Partition]++
-				}
-			}
-		}
-		for _, n := range claims {
-			most = max(most, n)
-		}
-		before := ms[0].State().Keys
-		if round == 0 {
-			testenv.WaitTicks(t, 1, testTTL/5*4)
-			for i, k := range ms[0].State().Keys {
-				assert.Equal(t, before[i].Epoch, k.Epoch, "it is quiet")
-			}
-		}
-		for _, m := range ms {
-			wg.Go(m.Terminate)
-		}
-		wg.Wait()
-	}
-	t.Logf("%d rounds: the slowest took %v, at most %d claims and hand-overs of one key", rounds, slowest, most)
-	assert.LessOrEqual(t, most, 10)
-	assert.Less(t, slowest, 3*testTTL/2+bound)
+		t.Logf("%d rounds: the slowest took %v, at most %d claims and hand-overs of one key", rounds, slowest, most)
+		assert.LessOrEqual(t, most, 10)
+		assert.Less(t, slowest, 3*testTTL/2+bound)
+	})
 }
 
 // A process that loses its keys and has them again holds no permit of before: what was in hand comes again, one at a time.
 func TestStrictOrderingResumesAfterRepeatedClaimLoss(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	const ttl, rounds = 300 * time.Millisecond, 20
-	require.NoError(t, b.CreateTopic("t", 3, nil))
-	require.NoError(t, b.CreateTopic("u", 1, nil))
-	b.ProduceNumbered("t", 3, 0, rounds+2)
-	m := b.marshaler("a", marshal.WithLease(ttl, 0))
-	c := b.consumer(m, marshal.ConsumerOptions{StrictOrdering: true, CommitInterval: 10 * time.Millisecond}, "t")
-	q := b.marshaler("b", unhurried) // who declares it dead, and wants nothing of what it has
-	b.consumer(q, marshal.ConsumerOptions{}, "u")
-	ctx := within(t, 4*patience)
-	take := func() map[int32]*marshal.Message { // the one of each partition
-		got := map[int32]*marshal.Message{}
-		for len(got) < 3 {
-			msg, err := c.FetchMessage(ctx)
-			require.NoError(t, err)
-			if old := got[msg.Partition]; old != nil { // a claim that was lost on a busy machine: then it comes again
-				require.ErrorIs(t, old.Commit(), marshal.ErrClaimLost, "never two of one partition")
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		const ttl, rounds = 300 * time.Millisecond, 20
+		require.NoError(t, b.CreateTopic("t", 3, nil))
+		require.NoError(t, b.CreateTopic("u", 1, nil))
+		b.ProduceNumbered("t", 3, 0, rounds+2)
+		m := b.marshaler("a", marshal.WithLease(ttl, 0))
+		c := b.consumer(m, marshal.ConsumerOptions{StrictOrdering: true, CommitInterval: 10 * time.Millisecond}, "t")
+		q := b.marshaler("b", unhurried) // who declares it dead, and wants nothing of what it has
+		b.consumer(q, marshal.ConsumerOptions{}, "u")
+		ctx := within(t, 4*patience)
+		take := func() map[int32]*marshal.Message { // the one of each partition
+			got := map[int32]*marshal.Message{}
+			for len(got) < 3 {
+				msg, err := c.FetchMessage(ctx)
+				require.NoError(t, err)
+				if old := got[msg.Partition]; old != nil { // a claim that was lost on a busy machine: then it comes again
+					require.ErrorIs(t, old.Commit(), marshal.ErrClaimLost, "never two of one partition")
+				}
+				got[msg.Partition] = msg
 			}
-			got[msg.Partition] = msg
+			return got
 		}
-		return got
-	}
-	for round := range int64(rounds) {
-		lost := listen(t, c) // first, because a busy machine can lose the claims before the fault does
-		held := take()
-		out := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Cut})
-		for _, msg := range held { // b's state may still show the eviction of the last round
-			eventually(t, "the loss of its claim", func() bool { return msg.Context().Err() != nil })
-		}
-		out.Remove()
-		eventually(t, "it hears of it", func() bool { return len(lost.of(marshal.ClaimLost)) >= 3 })
-		again := take()
-		for p, msg := range held {
-			assert.ErrorIs(t, msg.Commit(), marshal.ErrClaimLost, "round %d", round)
-			assert.Equal(t, msg.Offset, again[p].Offset, "round %d: it comes again", round)
-			assert.Greater(t, again[p].Token(), msg.Token())
-		}
-		soon, cancel := context.WithTimeout(ctx, 5*time.Millisecond)
-		if extra, err := c.FetchMessage(soon); err == nil {
-			require.ErrorIs(t, again[extra.Partition].Commit(), marshal.ErrClaimLost, "round %d: one of each", round)
-			again[extra.Partition] = extra
-		}
-		cancel()
-		for _, msg := range again {
-			if err := msg.Commit(); err != nil {
-				require.ErrorIs(t, err, marshal.ErrClaimLost) // on a busy machine; the next round goes on there
+		for round := range int64(rounds) {
+			lost := listen(t, c) // first, because a busy machine can lose the claims before the fault does
+			held := take()
+			out := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Cut})
+			for _, msg := range held { // b's state may still show the eviction of the last round
+				eventually(t, "the loss of its claim", func() bool { return msg.Context().Err() != nil })
 			}
+			out.Remove()
+			eventually(t, "it hears of it", func() bool { return len(lost.of(marshal.ClaimLost)) >= 3 })
+			again := take()
+			for p, msg := range held {
+				assert.ErrorIs(t, msg.Commit(), marshal.ErrClaimLost, "round %d", round)
+				assert.Equal(t, msg.Offset, again[p].Offset, "round %d: it comes again", round)
+				assert.Greater(t, again[p].Token(), msg.Token())
+			}
+			soon, cancel := context.WithTimeout(ctx, 5*time.Millisecond)
+			if extra, err := c.FetchMessage(soon); err == nil {
+				require.ErrorIs(t, again[extra.Partition].Commit(), marshal.ErrClaimLost, "round %d: one of each", round)
+				again[extra.Partition] = extra
+			}
+			cancel()
+			for _, msg := range again {
+				if err := msg.Commit(); err != nil {
+					require.ErrorIs(t, err, marshal.ErrClaimLost) // on a busy machine; the next round goes on there
+				}
+			}
+			require.NoError(t, c.Flush(ctx), "or what was finished comes again after the next loss")
 		}
-		require.NoError(t, c.Flush(ctx), "or what was finished comes again after the next loss")
-	}
-	for p, msg := range take() { // behind what the log has of the last round
-		assert.Positive(t, msg.Offset, "partition %d goes on", p)
-	}
+		for p, msg := range take() { // behind what the log has of the last round
+			assert.Positive(t, msg.Offset, "partition %d goes on", p)
+		}
+	})
 }
 
 // There is no coordinator to ask for who has what: a member joins and claims without. Only Kafka's own offsets are at one: a group that
 // has a position in the log goes on without it, and one that has none waits, rather than begin where it should not, and says so; where
 // the offsets decide even what is to be counted as new (StartLatest), NewConsumer gives an error in time.
 func TestMissingCoordinatorDoesNotStopGroupWithCommittedOffsets(t *testing.T) {
-	t.Parallel()
 	for name, fault := range map[string]*kerr.Error{
 		"not available": kerr.CoordinatorNotAvailable, "unknown": kerr.UnknownServerError,
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t")
 			quickBeats := marshal.WithLease(marshal.LeaseTTL, 120*time.Millisecond) // a lease that lapses would be another warning
 			b.ProduceNumbered("t", 4, 0, 10)
@@ -344,12 +343,12 @@ func TestMissingCoordinatorDoesNotStopGroupWithCommittedOffsets(t *testing.T) {
 			assert.Less(t, watch.Stop(), bound, "joining needs no coordinator")
 			collect(t, b.consumer(late, marshal.ConsumerOptions{}, "t"))
 			share(t, 4, m, late)
-			fresh, err := marshal.NewMarshaler("c", "fresh", b.Addrs(), quickBeats, marshal.WithLogger(log))
+			fresh, err := marshal.NewMarshaler("c", "fresh", b.Addrs(), b.network(), quickBeats, marshal.WithLogger(log))
 			require.NoError(t, err)
 			t.Cleanup(fresh.Terminate)
 			first := b.consumer(fresh, marshal.ConsumerOptions{}, "t")
 			f := collect(t, first)
-			newest, err := marshal.NewMarshaler("d", "newest", b.Addrs(), quickBeats, marshal.WithLogger(log))
+			newest, err := marshal.NewMarshaler("d", "newest", b.Addrs(), b.network(), quickBeats, marshal.WithLogger(log))
 			require.NoError(t, err)
 			t.Cleanup(newest.Terminate)
 			var wg sync.WaitGroup
@@ -389,9 +388,8 @@ func TestMissingCoordinatorDoesNotStopGroupWithCommittedOffsets(t *testing.T) {
 }
 
 func TestReadLagFailsWhileItCannotKnow(t *testing.T) {
-	t.Parallel()
 	for name, blocked := range map[string]kmsg.Key{"no assignment": kmsg.Produce, "no start offset": kmsg.OffsetFetch} {
-		t.Run(name, func(t *testing.T) {
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t")
 			m := b.marshaler("a", marshal.WithLease(marshal.LeaseTTL, 0))
 			defer b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{blocked}, Do: testutil.Cut}).Remove()

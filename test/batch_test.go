@@ -97,7 +97,6 @@ func (l *batchLedger) write(_ context.Context, ms []*marshal.Message) error {
 }
 
 func TestRunBatchHandoversRepeatNothingAndDoNotWait(t *testing.T) {
-	t.Parallel()
 	for name, c := range map[string]struct {
 		wait   time.Duration
 		moves  int
@@ -107,8 +106,7 @@ func TestRunBatchHandoversRepeatNothingAndDoNotWait(t *testing.T) {
 		// Nothing fills the waiting batch, so a handover that waited for it would never end.
 		"with a partial batch": {wait: time.Hour, moves: 2},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t")
 			var ledger batchLedger
 			var produced int64
@@ -166,11 +164,9 @@ func TestRunBatchHandoversRepeatNothingAndDoNotWait(t *testing.T) {
 }
 
 func TestRunBatchDeadLettersOnlyTheBadRowAndReplaysIt(t *testing.T) {
-	t.Parallel()
 	const n, bad = 1000, 637
 	for _, keys := range []int{n, 100, 1} {
-		t.Run(fmt.Sprint(keys, " keys"), func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, fmt.Sprint(keys, " keys"), func(t *testing.T) {
 			b := runEnv(t, cycleKeys(n, keys)...)
 			require.NoError(t, b.CreateTopic("dead", 1, nil))
 			var rows writtenRows
@@ -201,80 +197,83 @@ func TestRunBatchDeadLettersOnlyTheBadRowAndReplaysIt(t *testing.T) {
 }
 
 func TestRunBatchCollectsATrickleAcrossPartitions(t *testing.T) {
-	t.Parallel()
-	const partitions, n, wait = 12, 600, time.Second
-	b := newEnvWith(t, testutil.WithTopic("t", partitions))
-	var sent [n]atomic.Int64
-	var sizes []int
-	var longest time.Duration
-	w := b.batchWorker("a", marshal.LeaseTTL, marshal.BatchOptions{Size: 1000, Wait: wait}, marshal.RunOptions{Concurrency: 1}, func(_ context.Context, ms []*marshal.Message) error {
-		sizes = append(sizes, len(ms))
-		for _, m := range ms {
-			longest = max(longest, time.Duration(testutil.Now()-sent[m.Offset*partitions+int64(m.Partition)].Load()))
+	simulate(t, func(t *testing.T) {
+		const partitions, n, wait = 12, 600, time.Second
+		b := newEnvWith(t, testutil.WithTopic("t", partitions))
+		var sent [n]atomic.Int64
+		var sizes []int
+		var longest time.Duration
+		w := b.batchWorker("a", marshal.LeaseTTL, marshal.BatchOptions{Size: 1000, Wait: wait}, marshal.RunOptions{Concurrency: 1}, func(_ context.Context, ms []*marshal.Message) error {
+			sizes = append(sizes, len(ms))
+			for _, m := range ms {
+				longest = max(longest, time.Duration(testutil.Now()-sent[m.Offset*partitions+int64(m.Partition)].Load()))
+			}
+			return nil
+		})
+		eventually(t, "all partitions", func() bool { return len(ownKeys(w.Consumer)) == partitions })
+		began := time.Now()
+		for i := range n {
+			time.Sleep(time.Until(began.Add(time.Duration(i) * time.Second / 200)))
+			sent[i].Store(testutil.Now())
+			b.produceKeys(int32(i%partitions), strconv.Itoa(i))
 		}
-		return nil
+		w.awaitHandled(n)
+		took := time.Since(began)
+		w.stop()
+		t.Logf("batch sizes %v; longest wait %v", sizes, longest)
+		assert.LessOrEqual(t, len(sizes), 1+int(took/wait), "one batch per Wait")
 	})
-	eventually(t, "all partitions", func() bool { return len(ownKeys(w.Consumer)) == partitions })
-	began := time.Now()
-	for i := range n {
-		time.Sleep(time.Until(began.Add(time.Duration(i) * time.Second / 200)))
-		sent[i].Store(testutil.Now())
-		b.produceKeys(int32(i%partitions), strconv.Itoa(i))
-	}
-	w.awaitHandled(n)
-	took := time.Since(began)
-	w.stop()
-	t.Logf("batch sizes %v; longest wait %v", sizes, longest)
-	assert.LessOrEqual(t, len(sizes), 1+int(took/wait), "one batch per Wait")
 }
 
 func TestSkipDuringABatchFailsNoOtherMessage(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, "a", "b", "a", "b", "a", "c")
-	running := make(chan []int64, 1)
-	skipped, resume := context.WithCancel(t.Context())
-	defer resume()
-	var rows writtenRows
-	var calls atomic.Int64
-	options := marshal.RunOptions{MaxAttempts: 1, OnDeadLetter: func(context.Context, *marshal.Message, error) error { return nil }}
-	w := b.batchWorker("a", marshal.LeaseTTL, marshal.BatchOptions{Size: 6, Wait: 500 * time.Millisecond}, options, func(ctx context.Context, ms []*marshal.Message) error {
-		if calls.Add(1) == 1 {
-			running <- batchOffsets(ms)
-			<-skipped.Done()
-			<-ctx.Done() // offset 2 hangs
-			return ctx.Err()
-		}
-		return rows.write(ctx, ms)
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, "a", "b", "a", "b", "a", "c")
+		running := make(chan []int64, 1)
+		skipped, resume := context.WithCancel(t.Context())
+		defer resume()
+		var rows writtenRows
+		var calls atomic.Int64
+		options := marshal.RunOptions{MaxAttempts: 1, OnDeadLetter: func(context.Context, *marshal.Message, error) error { return nil }}
+		w := b.batchWorker("a", marshal.LeaseTTL, marshal.BatchOptions{Size: 6, Wait: 500 * time.Millisecond}, options, func(ctx context.Context, ms []*marshal.Message) error {
+			if calls.Add(1) == 1 {
+				running <- batchOffsets(ms)
+				<-skipped.Done()
+				<-ctx.Done() // offset 2 hangs
+				return ctx.Err()
+			}
+			return rows.write(ctx, ms)
+		})
+		require.ElementsMatch(t, upTo(6), awaitValue(t, running, "the batch"))
+		b.onCall().skip(2)
+		resume()
+		w.awaitPosition(6)
+		assert.Equal(t, []int64{0, 1, 3, 4, 5}, rows.sorted())
+		assert.Zero(t, w.Stats().DeadLettered)
 	})
-	require.ElementsMatch(t, upTo(6), awaitValue(t, running, "the batch"))
-	b.onCall().skip(2)
-	resume()
-	w.awaitPosition(6)
-	assert.Equal(t, []int64{0, 1, 3, 4, 5}, rows.sorted())
-	assert.Zero(t, w.Stats().DeadLettered)
 }
 
 func TestCrashDuringABatchRepeatsOnlyThatBatch(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, cycleKeys(30, 30)...)
-	hung := make(chan []int64, 1)
-	var rows writtenRows
-	w := b.batchWorker("a", testTTL, marshal.BatchOptions{Size: 10, Wait: time.Hour}, marshal.RunOptions{}, func(ctx context.Context, ms []*marshal.Message) error {
-		if offsets := batchOffsets(ms); slices.Contains(offsets, 15) {
-			hung <- offsets
-			<-t.Context().Done()
-			return errDeclined
-		}
-		return rows.write(ctx, ms)
-	})
-	unfinished := awaitValue(t, hung, "the batch with offset 15")
-	w.awaitHandled(20)
-	require.NoError(t, w.Flush(within(t, patience)))
-	b.crash(w.m)
-	defer b.Faults().Clear()
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, cycleKeys(30, 30)...)
+		hung := make(chan []int64, 1)
+		var rows writtenRows
+		w := b.batchWorker("a", testTTL, marshal.BatchOptions{Size: 10, Wait: time.Hour}, marshal.RunOptions{}, func(ctx context.Context, ms []*marshal.Message) error {
+			if offsets := batchOffsets(ms); slices.Contains(offsets, 15) {
+				hung <- offsets
+				<-t.Context().Done()
+				return errDeclined
+			}
+			return rows.write(ctx, ms)
+		})
+		unfinished := awaitValue(t, hung, "the batch with offset 15")
+		w.awaitHandled(20)
+		require.NoError(t, w.Flush(within(t, patience)))
+		b.crash(w.m)
+		defer b.Faults().Clear()
 
-	next := b.batchWorker("b", testTTL, marshal.BatchOptions{Wait: time.Millisecond}, marshal.RunOptions{}, rows.write)
-	next.awaitPosition(30)
-	assert.EqualValues(t, len(unfinished), next.Stats().Handled)
-	assert.Equal(t, upTo(30), rows.sorted())
+		next := b.batchWorker("b", testTTL, marshal.BatchOptions{Wait: time.Millisecond}, marshal.RunOptions{}, rows.write)
+		next.awaitPosition(30)
+		assert.EqualValues(t, len(unfinished), next.Stats().Handled)
+		assert.Equal(t, upTo(30), rows.sorted())
+	})
 }

@@ -24,7 +24,6 @@ import (
 // The recipe moves leaders each second for a minute; here they move as soon as what was written around the last move has been read, which
 // says the same in less time. The rows below the first are other ways in which who leads is not who led.
 func TestLeaderChangesLoseNoClaimOrMessage(t *testing.T) {
-	t.Parallel()
 	shard := lease.ShardOf(testGroup)
 	move := func(r *trial, to int32) {
 		for p := range int32(4) {
@@ -51,8 +50,7 @@ func TestLeaderChangesLoseNoClaimOrMessage(t *testing.T) {
 				kfake.Fault{Keys: []kmsg.Key{kmsg.Fetch}, Topic: "t", Err: kerr.FencedLeaderEpoch, Count: 10})
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			r := newTrial(t, newEnvWith(t, testutil.WithBrokers(3)))
 			require.NoError(t, r.CreateTopic("t", 4, nil))
 			o := marshal.ConsumerOptions{WatchInterval: time.Minute, RetryBackoffMax: 100 * time.Millisecond}
@@ -69,10 +67,10 @@ func TestLeaderChangesLoseNoClaimOrMessage(t *testing.T) {
 			for i := range int32(9) {
 				r.produce("t", 4, 20)
 				disturb(r, i)
-				watch := testenv.StartStopwatch(t)
+				began := time.Now()
 				r.produce("t", 4, 20)
 				r.read()
-				longest = max(longest, watch.Stop())
+				longest = max(longest, time.Since(began))
 			}
 			t.Logf("the longest pause: %v", longest)
 			assert.LessOrEqual(t, longest, 2*time.Second)
@@ -84,7 +82,6 @@ func TestLeaderChangesLoseNoClaimOrMessage(t *testing.T) {
 
 // Topics grow while two processes run, with each way of claiming, while the partitions are paused, and although a broker lags behind.
 func TestRunningMembersReadNewPartitionsFromTheFirstRecord(t *testing.T) {
-	t.Parallel()
 	for name, s := range map[string]struct {
 		o      marshal.ConsumerOptions
 		before func(b *testEnv, cs ...*marshal.Consumer)
@@ -114,8 +111,7 @@ func TestRunningMembersReadNewPartitionsFromTheFirstRecord(t *testing.T) {
 			},
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t)
 			require.NoError(t, b.CreateTopic("t", 2, nil))
 			s.o.StartOffset = marshal.StartLatest // which must not apply to what appears later
@@ -139,12 +135,12 @@ func TestRunningMembersReadNewPartitionsFromTheFirstRecord(t *testing.T) {
 				_, err := b.Fill("t", p, 100, 10)
 				require.NoError(t, err)
 			}
-			watch := testenv.StartStopwatch(t)
+			began := time.Now()
 			if s.after != nil {
 				s.after(b, c1, c2)
 			}
 			eventually(t, "all of the new ones", func() bool { return k1.count()+k2.count() >= 400 })
-			assert.Less(t, watch.Stop(), testWatchInterval+testTTL, "the next look at the topic, and a claim")
+			assert.Less(t, time.Since(began), testWatchInterval+testTTL, "the next look at the topic, and a claim")
 			for p := int32(2); p < 6; p++ {
 				assert.Subset(t, append(k1.offsets("t", p), k2.offsets("t", p)...), upTo(100), "t/%d from its first record on", p)
 			}
@@ -158,10 +154,8 @@ func TestRunningMembersReadNewPartitionsFromTheFirstRecord(t *testing.T) {
 
 // A partition of the data without a leader from the start on holds nobody up, whatever has to be asked about it.
 func TestLeaderlessPartitionBlocksNoOtherPartition(t *testing.T) {
-	t.Parallel()
 	for name, whole := range map[string]bool{"partitions": false, "topics": true} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t")
 			b.ProduceNumbered("t", 4, 0, 10)
 			h := b.leaderless("t", 2)
@@ -194,46 +188,46 @@ func (b *testEnv) leaderless(topic string, partitions ...int32) *kfake.FaultHand
 // A group is in one partition of the coordination topic: it alone stops when that one has no leader, and goes on where it was. A process
 // can start meanwhile, whose group is elsewhere; one of this group says what it waits for.
 func TestLeaderlessShardStopsOnlyItsOwnGroups(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	m := b.marshaler("a")
-	other, err := marshal.NewMarshaler("b", "elsewhere", b.Addrs(), unhurried, marshal.WithLogger(testutil.Logger(t)))
-	require.NoError(t, err)
-	t.Cleanup(other.Terminate)
-	require.NotEqual(t, lease.ShardOf(testGroup), lease.ShardOf("elsewhere"))
-	k, kOther := collect(t, b.consumer(m, marshal.ConsumerOptions{}, "t")), collect(t, b.consumer(other, marshal.ConsumerOptions{}, "t"))
-	b.ProduceNumbered("t", 4, 0, 10)
-	eventually(t, "all messages", func() bool { return k.count() == 40 && kOther.count() == 40 })
-	before, beforeOther := epochs(m), epochs(other)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("a")
+		other, err := marshal.NewMarshaler("b", "elsewhere", b.Addrs(), b.network(), unhurried, marshal.WithLogger(testutil.Logger(t)))
+		require.NoError(t, err)
+		t.Cleanup(other.Terminate)
+		require.NotEqual(t, lease.ShardOf(testGroup), lease.ShardOf("elsewhere"))
+		k, kOther := collect(t, b.consumer(m, marshal.ConsumerOptions{}, "t")), collect(t, b.consumer(other, marshal.ConsumerOptions{}, "t"))
+		b.ProduceNumbered("t", 4, 0, 10)
+		eventually(t, "all messages", func() bool { return k.count() == 40 && kOther.count() == 40 })
+		before, beforeOther := epochs(m), epochs(other)
 
-	h := b.leaderless(marshal.MarshalTopic, lease.ShardOf(testGroup))
-	eventually(t, "trust ends", func() bool { return !leaseValid(m) })
-	assert.ErrorIs(t, m.Healthy(), marshal.ErrSuspended)
-	b.ProduceNumbered("t", 4, 10, 10)
-	eventually(t, "the other group goes on", func() bool { return kOther.count() == 80 })
-	assert.True(t, leaseValid(other))
-	assert.Equal(t, 40, k.count(), "nothing is handed out without a lease")
-	late, err := marshal.NewMarshaler("c", "elsewhere", b.Addrs(), marshal.WithLease(testTTL, 0), marshal.WithLogger(testutil.Logger(t)))
-	require.NoError(t, err, "who starts needs its own shard alone")
-	late.Terminate()
-	cluster, err := marshal.Dial("d", b.Addrs(), marshal.WithLease(testTTL, 0), marshal.WithLogger(testutil.Logger(t)))
-	require.NoError(t, err)
-	t.Cleanup(cluster.Terminate)
-	_, err = cluster.NewMarshalerContext(testenv.WithinRunningTime(t, 300*time.Millisecond), "d", testGroup)
-	require.ErrorIs(t, err, context.DeadlineExceeded)
-	named := fmt.Sprintf("%[1]s/%[2]d|shard %[2]d of topic %[1]s", marshal.MarshalTopic, lease.ShardOf(testGroup))
-	assert.Regexp(t, named, err.Error(), "whether or not a request has failed yet")
+		h := b.leaderless(marshal.MarshalTopic, lease.ShardOf(testGroup))
+		eventually(t, "trust ends", func() bool { return !leaseValid(m) })
+		assert.ErrorIs(t, m.Healthy(), marshal.ErrSuspended)
+		b.ProduceNumbered("t", 4, 10, 10)
+		eventually(t, "the other group goes on", func() bool { return kOther.count() == 80 })
+		assert.True(t, leaseValid(other))
+		assert.Equal(t, 40, k.count(), "nothing is handed out without a lease")
+		late, err := marshal.NewMarshaler("c", "elsewhere", b.Addrs(), b.network(), marshal.WithLease(testTTL, 0), marshal.WithLogger(testutil.Logger(t)))
+		require.NoError(t, err, "who starts needs its own shard alone")
+		late.Terminate()
+		cluster, err := marshal.Dial("d", b.Addrs(), b.network(), marshal.WithLease(testTTL, 0), marshal.WithLogger(testutil.Logger(t)))
+		require.NoError(t, err)
+		t.Cleanup(cluster.Terminate)
+		_, err = cluster.NewMarshalerContext(within(t, 300*time.Millisecond), "d", testGroup)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		named := fmt.Sprintf("%[1]s/%[2]d|shard %[2]d of topic %[1]s", marshal.MarshalTopic, lease.ShardOf(testGroup))
+		assert.Regexp(t, named, err.Error(), "whether or not a request has failed yet")
 
-	h.Remove()
-	eventually(t, "it goes on", func() bool { return k.count() == 80 })
-	assert.Equal(t, before, epochs(m), "its claims were its own all the time")
-	assert.Equal(t, beforeOther, epochs(other))
+		h.Remove()
+		eventually(t, "it goes on", func() bool { return k.count() == 80 })
+		assert.Equal(t, before, epochs(m), "its claims were its own all the time")
+		assert.Equal(t, beforeOther, epochs(other))
+	})
 }
 
 // Coordinators move each 100 ms, and one broker goes. Then one that answers for the group with each error there is, and, since
 // agreement does not need it, no coordinator at all.
 func TestCoordinatorChangesLoseNoOffset(t *testing.T) {
-	t.Parallel()
 	for name, s := range map[string]struct {
 		disturb func(r *trial, i int)
 		after   func(r *trial)
@@ -257,8 +251,7 @@ func TestCoordinatorChangesLoseNoOffset(t *testing.T) {
 			},
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			r := newTrial(t, newEnvWith(t, testutil.WithBrokers(3)))
 			require.NoError(t, r.CreateTopic("t", 4, nil))
 			m := r.marshaler("a")
@@ -281,48 +274,50 @@ func TestCoordinatorChangesLoseNoOffset(t *testing.T) {
 }
 
 func TestABrokerThatIsGoneForGoodIsNotAskedForEver(t *testing.T) {
-	t.Parallel()
-	b := newEnvWith(t, testutil.WithBrokers(3))
-	require.NoError(t, b.CreateTopic("t", 6, nil))
-	m := b.marshaler("a")
-	k := collect(t, b.consumer(m, marshal.ConsumerOptions{WatchInterval: time.Minute}, "t"))
-	eventually(t, "all", func() bool { return holds(m) == 6 })
-	b.ProduceNumbered("t", 6, 0, 10)
-	eventually(t, "messages of each", func() bool { return k.count() == 60 })
-	require.NoError(t, b.StopBroker(2))
-	b.ProduceNumbered("t", 6, 10, 10)
-	eventually(t, "messages from the others", func() bool { return k.count() == 120 })
-	asked := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.Metadata}, Do: testutil.DelayAnswers, Delay: time.Microsecond})
-	beats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Microsecond})
-	require.NoError(t, beats.Wait(within(t, patience), 8))
-	assert.LessOrEqual(t, asked.Hits(), 8, "nobody needs that broker")
+	simulate(t, func(t *testing.T) {
+		b := newEnvWith(t, testutil.WithBrokers(3))
+		require.NoError(t, b.CreateTopic("t", 6, nil))
+		m := b.marshaler("a")
+		k := collect(t, b.consumer(m, marshal.ConsumerOptions{WatchInterval: time.Minute}, "t"))
+		eventually(t, "all", func() bool { return holds(m) == 6 })
+		b.ProduceNumbered("t", 6, 0, 10)
+		eventually(t, "messages of each", func() bool { return k.count() == 60 })
+		require.NoError(t, b.StopBroker(2))
+		b.ProduceNumbered("t", 6, 10, 10)
+		eventually(t, "messages from the others", func() bool { return k.count() == 120 })
+		asked := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.Metadata}, Do: testutil.DelayAnswers, Delay: time.Microsecond})
+		beats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Microsecond})
+		require.NoError(t, beats.Wait(within(t, patience), 8))
+		assert.LessOrEqual(t, asked.Hits(), 8, "nobody needs that broker")
+	})
 }
 
 func TestAPartitionThatAnswersLeaveOutComesBackByItself(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	k := collect(t, b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MaxWait: 20 * time.Millisecond, RetryBackoffMin: time.Millisecond, RetryBackoffMax: 20 * time.Millisecond}, "t"))
-	b.ProduceNumbered("t", 4, 0, 10)
-	eventually(t, "all messages", func() bool { return k.count() == 40 })
-	var left atomic.Int64
-	left.Store(20)
-	id := b.Kfake().TopicInfo("t").TopicID
-	b.Kfake().ControlKey(int16(kmsg.Fetch), func(kr kmsg.Request) (kmsg.Response, error, bool) {
-		r := kr.(*kmsg.FetchRequest)
-		if left.Load() <= 0 {
-			return nil, nil, false
-		}
-		b.Kfake().KeepControl()
-		for i := range r.Topics {
-			if r.Topics[i].TopicID == id {
-				left.Add(-1)
-				r.Topics[i].Partitions = slices.DeleteFunc(r.Topics[i].Partitions, func(p kmsg.FetchRequestTopicPartition) bool { return p.Partition == 3 })
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		k := collect(t, b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MaxWait: 20 * time.Millisecond, RetryBackoffMin: time.Millisecond, RetryBackoffMax: 20 * time.Millisecond}, "t"))
+		b.ProduceNumbered("t", 4, 0, 10)
+		eventually(t, "all messages", func() bool { return k.count() == 40 })
+		var left atomic.Int64
+		left.Store(20)
+		id := b.Kfake().TopicInfo("t").TopicID
+		b.Kfake().ControlKey(int16(kmsg.Fetch), func(kr kmsg.Request) (kmsg.Response, error, bool) {
+			r := kr.(*kmsg.FetchRequest)
+			if left.Load() <= 0 {
+				return nil, nil, false
 			}
-		}
-		return nil, nil, false
+			b.Kfake().KeepControl()
+			for i := range r.Topics {
+				if r.Topics[i].TopicID == id {
+					left.Add(-1)
+					r.Topics[i].Partitions = slices.DeleteFunc(r.Topics[i].Partitions, func(p kmsg.FetchRequestTopicPartition) bool { return p.Partition == 3 })
+				}
+			}
+			return nil, nil, false
+		})
+		b.ProduceNumbered("t", 4, 10, 10)
+		eventually(t, "the others", func() bool { return k.count() >= 70 })
+		eventually(t, "all", func() bool { return k.count() == 80 })
+		assert.Equal(t, upTo(20), k.offsets("t", 3))
 	})
-	b.ProduceNumbered("t", 4, 10, 10)
-	eventually(t, "the others", func() bool { return k.count() >= 70 })
-	eventually(t, "all", func() bool { return k.count() == 80 })
-	assert.Equal(t, upTo(20), k.offsets("t", 3))
 }

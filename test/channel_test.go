@@ -41,8 +41,7 @@ func TestNothingInTheChannelIsLostDoubledOrOvertaken(t *testing.T) {
 		"in thousands":      func(held []*marshal.Message) bool { return len(held) >= 1000 },
 		"as it comes about": func([]*marshal.Message) bool { return rand.IntN(20) == 0 },
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t")
 			b.ProduceNumbered("t", partitions, 0, each)
 			c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
@@ -91,46 +90,46 @@ func TestNothingInTheChannelIsLostDoubledOrOvertaken(t *testing.T) {
 
 // Many goroutines may receive from the channel: while there is enough, none waits for what another does with its message.
 func TestEachGoroutineAtTheChannelHasAMessageInHand(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 1000)
-	c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
-	for range 20 {
-		var all, working sync.WaitGroup
-		all.Add(10)
-		for range 10 {
-			working.Go(func() {
-				m := <-c.ConsumeChannel()
-				all.Done()
-				all.Wait() // until the others have theirs
-				assert.NoError(t, m.Commit())
-			})
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 1000)
+		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
+		for range 20 {
+			var all, working sync.WaitGroup
+			all.Add(10)
+			for range 10 {
+				working.Go(func() {
+					m := <-c.ConsumeChannel()
+					all.Done()
+					all.Wait() // until the others have theirs
+					assert.NoError(t, m.Commit())
+				})
+			}
+			working.Wait()
 		}
-		working.Wait()
-	}
+	})
 }
 
 // The pump that waits for a second message to offer is not an application that waits.
 func TestAnApplicationThatLeavesTheLastMessageIsToldOf(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 11)
-	c := b.consumer(b.marshaler("a"), stallOptions, "t")
-	for _, m := range receive(t, c.ConsumeChannel(), 0, 10) {
-		require.NoError(t, m.Commit())
-	}
-	eventually(t, "that is told", func() bool { // a slow commit above is a stall too
-		err := c.Healthy()
-		return errors.Is(err, marshal.ErrStalled) && strings.Contains(err.Error(), "the application is not reading")
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 11)
+		c := b.consumer(b.marshaler("a"), stallOptions, "t")
+		for _, m := range receive(t, c.ConsumeChannel(), 0, 10) {
+			require.NoError(t, m.Commit())
+		}
+		eventually(t, "that is told", func() bool { // a slow commit above is a stall too
+			err := c.Healthy()
+			return errors.Is(err, marshal.ErrStalled) && strings.Contains(err.Error(), "the application is not reading")
+		})
 	})
 }
 
 // However it is read, and although everything ends in the middle: no nil message, each with its own place, and the end of a channel is its close.
 func TestRangingOverChannelYieldsMessagesUntilItCloses(t *testing.T) {
-	t.Parallel()
 	for name, release := range map[string]bool{"handed over": true, "kept": false} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t)
 			require.NoError(t, b.CreateTopic("t", 2, nil))
 			remove := b.OnBatch("t", 0, func(raw []byte) []byte { // the cleaner was there

@@ -22,7 +22,6 @@ import (
 
 // A position outlives the claims of its partition: one that comes to nothing leaves it as it is, whoever has read the log, from wherever.
 func TestUnusedClaimKeepsTheCommittedOffset(t *testing.T) {
-	t.Parallel()
 	for name, end := range map[string]func(f *testenv.FakeMember, k lease.Key, epoch int64){
 		"declared dead": func(*testenv.FakeMember, lease.Key, int64) {},
 		"gone": func(f *testenv.FakeMember, _ lease.Key, _ int64) {
@@ -37,8 +36,7 @@ func TestUnusedClaimKeepsTheCommittedOffset(t *testing.T) {
 		},
 	} {
 		for offset, missing := range map[string]bool{"": false, ", Kafka has no offset": true} {
-			t.Run(name+offset, func(t *testing.T) {
-				t.Parallel()
+			simulateSubtest(t, name+offset, func(t *testing.T) {
 				b := newEnv(t)
 				b.CreateFilled("t", 1000)
 				k := lease.Key{Topic: "t"}
@@ -101,55 +99,54 @@ func (b *testEnv) positions() map[int32][]int64 {
 // stopped, and what is written in both places never goes down. (Kafka's own offsets are not fenced, so a commit that was on its way while
 // the partition moved may come late, for which a busy machine is allowed one.)
 func TestRepeatedHandoversNeverLowerTheCommittedOffset(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 2, nil))
-	stored := b.WatchCommits("t")
-	o := marshal.ConsumerOptions{CommitInterval: 10 * time.Millisecond}
-	p := b.marshaler("p")
-	kp := collect(t, b.consumer(p, o, "t"))
-	eventually(t, "both", func() bool { return holds(p) == 2 })
-	written, others := 0, 0
-	for range 10 {
-		q := b.marshaler("q")
-		kq := collect(t, b.consumer(q, o, "t"))
-		eventually(t, "one each", func() bool { return holds(p) == 1 && holds(q) == 1 })
-		b.ProduceNumbered("t", 2, written, 100)
-		written += 100
-		eventually(t, "all messages", func() bool { return kp.count()+others+kq.count() == 2*written })
-		q.Terminate()
-		others += kq.count()
-		eventually(t, "both at the first", func() bool { return holds(p) == 2 })
-		b.ProduceNumbered("t", 2, written, 100)
-		written += 100
-		eventually(t, "all messages", func() bool { return kp.count()+others == 2*written })
-	}
-	assert.Equal(t, 1000, others)
-	for id := range int32(2) {
-		assert.True(t, slices.IsSorted(kp.offsets("t", id)), "of %d at the first: %v", id, kp.offsets("t", id))
-	}
-	p.Terminate()
-	require.EqualValues(t, 2*written, b.CommittedSum("t", 2))
-	for id, offsets := range b.positions() {
-		assert.True(t, slices.IsSorted(offsets), "of %d in the log: %v", id, offsets)
-	}
-	late := 0
-	for _, offsets := range stored() {
-		for i := 1; i < len(offsets); i++ {
-			if offsets[i] < offsets[i-1] {
-				late++
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 2, nil))
+		stored := b.WatchCommits("t")
+		o := marshal.ConsumerOptions{CommitInterval: 10 * time.Millisecond}
+		p := b.marshaler("p")
+		kp := collect(t, b.consumer(p, o, "t"))
+		eventually(t, "both", func() bool { return holds(p) == 2 })
+		written, others := 0, 0
+		for range 10 {
+			q := b.marshaler("q")
+			kq := collect(t, b.consumer(q, o, "t"))
+			eventually(t, "one each", func() bool { return holds(p) == 1 && holds(q) == 1 })
+			b.ProduceNumbered("t", 2, written, 100)
+			written += 100
+			eventually(t, "all messages", func() bool { return kp.count()+others+kq.count() == 2*written })
+			q.Terminate()
+			others += kq.count()
+			eventually(t, "both at the first", func() bool { return holds(p) == 2 })
+			b.ProduceNumbered("t", 2, written, 100)
+			written += 100
+			eventually(t, "all messages", func() bool { return kp.count()+others == 2*written })
+		}
+		assert.Equal(t, 1000, others)
+		for id := range int32(2) {
+			assert.True(t, slices.IsSorted(kp.offsets("t", id)), "of %d at the first: %v", id, kp.offsets("t", id))
+		}
+		p.Terminate()
+		require.EqualValues(t, 2*written, b.CommittedSum("t", 2))
+		for id, offsets := range b.positions() {
+			assert.True(t, slices.IsSorted(offsets), "of %d in the log: %v", id, offsets)
+		}
+		late := 0
+		for _, offsets := range stored() {
+			for i := 1; i < len(offsets); i++ {
+				if offsets[i] < offsets[i-1] {
+					late++
+				}
 			}
 		}
-	}
-	assert.LessOrEqual(t, late, 1, "of 20 hand-overs")
+		assert.LessOrEqual(t, late, 1, "of 20 hand-overs")
+	})
 }
 
 // The same where the first does not give it away, but is cut off: what it knew is void when it comes back.
 func TestRegainedPartitionResumesWhereTheOtherOwnerStopped(t *testing.T) {
-	t.Parallel()
 	for _, way := range []testutil.Effect{testutil.Freeze, testutil.Cut} {
-		t.Run(way.String(), func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, way.String(), func(t *testing.T) {
 			b := newEnv(t)
 			b.CreateFilled("t", 100)
 			o := marshal.ConsumerOptions{CommitInterval: 10 * time.Millisecond}
@@ -177,106 +174,109 @@ func TestRegainedPartitionResumesWhereTheOtherOwnerStopped(t *testing.T) {
 
 // The position moves over finished messages without a gap, so a crash repeats what lies behind one that is not finished, and loses none.
 func TestOutOfOrderCommitsNeverPassAnUnfinishedMessage(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 10)
-	ctx := testenv.WithinRunningTime(t, patience)
-	read := func(client string, but int64, from int64) (*marshal.Marshaler, []*marshal.Message) {
-		m := b.marshaler(client, marshal.WithLease(600*time.Millisecond, 0))
-		c := b.consumer(m, marshal.ConsumerOptions{DrainTimeout: 50 * time.Millisecond}, "t")
-		var got []*marshal.Message
-		for want := from; want < 10; want++ {
-			msg, err := c.FetchMessage(ctx)
-			require.NoError(t, err)
-			require.Equal(t, want, msg.Offset)
-			got = append(got, msg)
-		}
-		var last *marshal.Message
-		for _, msg := range got {
-			if msg.Offset != but {
-				require.NoError(t, msg.Commit())
-				last = msg
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 10)
+		ctx := within(t, patience)
+		read := func(client string, but int64, from int64) (*marshal.Marshaler, []*marshal.Message) {
+			m := b.marshaler(client, marshal.WithLease(600*time.Millisecond, 0))
+			c := b.consumer(m, marshal.ConsumerOptions{DrainTimeout: 50 * time.Millisecond}, "t")
+			var got []*marshal.Message
+			for want := from; want < 10; want++ {
+				msg, err := c.FetchMessage(ctx)
+				require.NoError(t, err)
+				require.Equal(t, want, msg.Offset)
+				got = append(got, msg)
 			}
+			var last *marshal.Message
+			for _, msg := range got {
+				if msg.Offset != but {
+					require.NoError(t, msg.Commit())
+					last = msg
+				}
+			}
+			require.NoError(t, c.Flush(ctx))
+			if but >= 0 {
+				assert.ErrorIs(t, c.CommitMessages(ctx, last), marshal.ErrCommitPending, "remembered, and not durable")
+			}
+			b.crash(m)
+			return m, got
 		}
-		require.NoError(t, c.Flush(ctx))
-		if but >= 0 {
-			assert.ErrorIs(t, c.CommitMessages(ctx, last), marshal.ErrCommitPending, "remembered, and not durable")
-		}
-		b.crash(m)
-		return m, got
-	}
-	_, first := read("a", 2, 0)
-	_, second := read("b", -1, 2)
-	assert.Greater(t, second[0].Token(), first[2].Token())
-	b.ProduceNumbered("t", 1, 10, 1)
-	last := b.marshaler("c")
-	msg, err := b.consumer(last, marshal.ConsumerOptions{}, "t").FetchMessage(ctx)
-	require.NoError(t, err)
-	assert.EqualValues(t, 10, msg.Offset)
-	require.NoError(t, msg.Commit())
-	b.Faults().Clear()
-	eventually(t, "told to who was cut off, when it can read", func() bool { return errors.Is(first[2].Commit(), marshal.ErrClaimLost) })
+		_, first := read("a", 2, 0)
+		_, second := read("b", -1, 2)
+		assert.Greater(t, second[0].Token(), first[2].Token())
+		b.ProduceNumbered("t", 1, 10, 1)
+		last := b.marshaler("c")
+		msg, err := b.consumer(last, marshal.ConsumerOptions{}, "t").FetchMessage(ctx)
+		require.NoError(t, err)
+		assert.EqualValues(t, 10, msg.Offset)
+		require.NoError(t, msg.Commit())
+		b.Faults().Clear()
+		eventually(t, "told to who was cut off, when it can read", func() bool { return errors.Is(first[2].Commit(), marshal.ErrClaimLost) })
+	})
 }
 
 // Commits by many, flushes by others, and an end by two, at a heartbeat of 50 ms: what is written in both places never goes down, and no
 // Commit waits for any of it.
 func TestConcurrentCommitsAndFlushesNeverLowerTheOffset(t *testing.T) {
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 1000)
-	stored := b.WatchCommits("t")
-	m := b.marshaler("a", marshal.WithLease(marshal.LeaseTTL, 50*time.Millisecond))
-	c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: 10 * time.Millisecond}, "t")
-	ctx := within(t, 4*patience)
-	work := make(chan *marshal.Message, 256)
-	var wg, flushers sync.WaitGroup
-	for range 8 {
-		wg.Go(func() {
-			for msg := range work {
-				assert.NoError(t, msg.Commit())
-			}
-		})
-	}
-	done, stop := context.WithCancel(ctx)
-	for range 4 {
-		flushers.Go(func() {
-			for done.Err() == nil {
-				_ = c.Flush(done) // the last one may be cut short
-			}
-		})
-	}
-	for range 3800 {
-		msg, err := c.FetchMessage(ctx)
-		require.NoError(t, err)
-		work <- msg
-	}
-
-	// The rest is committed while a heartbeat and a commit to Kafka get no response.
-	rest := hold(t, c, 200)
-	heartbeats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Freeze})
-	commits := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.OffsetCommit}, Do: testutil.Freeze})
-	watch := testenv.StartStopwatch(t)
-	work <- rest[0] // moves an offset
-	require.NoError(t, errors.Join(heartbeats.Wait(ctx, 1), commits.Wait(ctx, 1)))
-	for _, msg := range rest[1:] {
-		work <- msg
-	}
-	close(work)
-	wg.Wait()
-	assert.Less(t, watch.Stop(), bound, "no Commit waits for a request to time out")
-	heartbeats.Remove()
-	commits.Remove()
-	stop()
-	flushers.Wait()
-	var ends sync.WaitGroup
-	for range 2 {
-		ends.Go(func() { c.Terminate(true) })
-	}
-	ends.Wait()
-	assert.Equal(t, int64(4000), b.CommittedSum("t", 4))
-	for where, all := range map[string]map[int32][]int64{"Kafka": stored(), "the log": b.positions()} {
-		assert.Len(t, all, 4)
-		for id, offsets := range all {
-			assert.True(t, slices.IsSorted(offsets), "of %d in %s: %v", id, where, offsets)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 1000)
+		stored := b.WatchCommits("t")
+		m := b.marshaler("a", marshal.WithLease(marshal.LeaseTTL, 50*time.Millisecond))
+		c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: 10 * time.Millisecond}, "t")
+		ctx := within(t, 4*patience)
+		work := make(chan *marshal.Message, 256)
+		var wg, flushers sync.WaitGroup
+		for range 8 {
+			wg.Go(func() {
+				for msg := range work {
+					assert.NoError(t, msg.Commit())
+				}
+			})
 		}
-	}
+		done, stop := context.WithCancel(ctx)
+		for range 4 {
+			flushers.Go(func() {
+				for done.Err() == nil {
+					_ = c.Flush(done) // the last one may be cut short
+				}
+			})
+		}
+		for range 3800 {
+			msg, err := c.FetchMessage(ctx)
+			require.NoError(t, err)
+			work <- msg
+		}
+
+		// The rest is committed while a heartbeat and a commit to Kafka get no response.
+		rest := hold(t, c, 200)
+		heartbeats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Freeze})
+		commits := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.OffsetCommit}, Do: testutil.Freeze})
+		began := time.Now()
+		work <- rest[0] // moves an offset
+		require.NoError(t, errors.Join(heartbeats.Wait(ctx, 1), commits.Wait(ctx, 1)))
+		for _, msg := range rest[1:] {
+			work <- msg
+		}
+		close(work)
+		wg.Wait()
+		assert.Less(t, time.Since(began), bound, "no Commit waits for a request to time out")
+		heartbeats.Remove()
+		commits.Remove()
+		stop()
+		flushers.Wait()
+		var ends sync.WaitGroup
+		for range 2 {
+			ends.Go(func() { c.Terminate(true) })
+		}
+		ends.Wait()
+		assert.Equal(t, int64(4000), b.CommittedSum("t", 4))
+		for where, all := range map[string]map[int32][]int64{"Kafka": stored(), "the log": b.positions()} {
+			assert.Len(t, all, 4)
+			for id, offsets := range all {
+				assert.True(t, slices.IsSorted(offsets), "of %d in %s: %v", id, where, offsets)
+			}
+		}
+	})
 }

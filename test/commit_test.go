@@ -12,14 +12,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
-	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
 // Flush and CommitMessages wait for the positions as they were read back, so they do not give nil for what is only on its way. After a crash
 // the next begins where the last nil said.
 func TestFlushSucceedsOnlyOnceTheOffsetIsInTheLog(t *testing.T) {
-	t.Parallel()
 	for name, f := range map[string]testutil.Fault{
 		"the write vanishes":          {Keys: testutil.Writes, Do: testutil.Drop},
 		"the write is refused":        {Keys: testutil.Writes, Do: testutil.Cut},
@@ -27,8 +25,7 @@ func TestFlushSucceedsOnlyOnceTheOffsetIsInTheLog(t *testing.T) {
 		"its answer is lost":          {Keys: []kmsg.Key{kmsg.Produce, kmsg.Fetch}, Do: testutil.LoseAnswers},
 		"only Kafka's offset is late": {Keys: []kmsg.Key{kmsg.OffsetCommit}, Do: testutil.Drop},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t)
 			b.CreateFilled("t", 20)
 			m := b.marshaler("a", marshal.WithLease(10*time.Second, 0))
@@ -49,7 +46,7 @@ func TestFlushSucceedsOnlyOnceTheOffsetIsInTheLog(t *testing.T) {
 			if slices.Equal(f.Keys, []kmsg.Key{kmsg.OffsetCommit}) {
 				eventually(t, "the offset in the coordination topic", func() bool { return keyOf(m, "t", 0).Next == 10 })
 			}
-			err := c.Flush(testenv.WithinRunningTime(t, 300*time.Millisecond))
+			err := c.Flush(within(t, 300*time.Millisecond))
 			require.ErrorIs(t, err, context.DeadlineExceeded)
 			want := "offsets are not confirmed in the coordination topic"
 			if slices.Equal(f.Keys, []kmsg.Key{kmsg.OffsetCommit}) {
@@ -73,28 +70,29 @@ func TestFlushSucceedsOnlyOnceTheOffsetIsInTheLog(t *testing.T) {
 
 // The same where the process is gone in the middle: what its Flush has not confirmed may be lost, and comes again.
 func TestSuccessorOfKilledOwnerStartsAtLastFlushedOffset(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 20)
-	m := b.marshaler("a", marshal.WithLease(600*time.Millisecond, 0))
-	c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t")
-	for range 12 {
-		msg, err := c.FetchMessage(within(t, patience))
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 20)
+		m := b.marshaler("a", marshal.WithLease(600*time.Millisecond, 0))
+		c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t")
+		for range 12 {
+			msg, err := c.FetchMessage(within(t, patience))
+			require.NoError(t, err)
+			require.NoError(t, msg.Commit())
+		}
+		require.NoError(t, c.Flush(within(t, patience)))
+		late, err := c.FetchMessage(within(t, patience))
 		require.NoError(t, err)
+		b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Drop})
+		require.NoError(t, late.Commit())
+		require.Error(t, c.Flush(within(t, 100*time.Millisecond)))
+		b.crash(m)
+		msg, err := b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t").FetchMessage(within(t, patience))
+		require.NoError(t, err)
+		assert.EqualValues(t, 12, msg.Offset)
 		require.NoError(t, msg.Commit())
-	}
-	require.NoError(t, c.Flush(within(t, patience)))
-	late, err := c.FetchMessage(within(t, patience))
-	require.NoError(t, err)
-	b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Drop})
-	require.NoError(t, late.Commit())
-	require.Error(t, c.Flush(within(t, 100*time.Millisecond)))
-	b.crash(m)
-	msg, err := b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t").FetchMessage(within(t, patience))
-	require.NoError(t, err)
-	assert.EqualValues(t, 12, msg.Offset)
-	require.NoError(t, msg.Commit())
-	b.Faults().Clear()
+		b.Faults().Clear()
+	})
 }
 
 // twoInFlight returns a consumer that has delivered offsets 0 to 9 of t/0 and t/1, and those
@@ -125,9 +123,8 @@ func commitAsBatch(ms ...*marshal.Message) error {
 }
 
 func TestCommitFinishesExactlyItsMessages(t *testing.T) {
-	t.Parallel()
 	for _, call := range []string{"Batch.Commit", "CommitMessages"} {
-		t.Run(call, func(t *testing.T) {
+		simulateSubtest(t, call, func(t *testing.T) {
 			_, c, ms := twoInFlight(t)
 			commit := commitAsBatch
 			if call == "CommitMessages" {
@@ -153,29 +150,31 @@ func TestCommitFinishesExactlyItsMessages(t *testing.T) {
 }
 
 func TestCommitWithALostClaimAmongLiveOnes(t *testing.T) {
-	t.Parallel()
-	_, c, ms := twoInFlight(t)
-	ctx := testenv.WithinRunningTime(t, patience)
-	require.NoError(t, c.Seek(ctx, "t", 1, 0))
-	<-ms[1][0].Context().Done()
-	hold(t, c, 10)
-	assert.ErrorIs(t, commitAsBatch(ms[0][0], ms[1][0]), marshal.ErrClaimLost)
-	assert.Equal(t, [2]int64{0, 0}, twoPositions(c), "a Batch is refused as a whole")
-	assert.ErrorIs(t, c.CommitMessages(ctx, ms[1][0], ms[0][0]), marshal.ErrClaimLost)
-	assert.Equal(t, [2]int64{1, 0}, twoPositions(c), "a handover of t/1 must not stall t/0")
+	simulate(t, func(t *testing.T) {
+		_, c, ms := twoInFlight(t)
+		ctx := within(t, patience)
+		require.NoError(t, c.Seek(ctx, "t", 1, 0))
+		<-ms[1][0].Context().Done()
+		hold(t, c, 10)
+		assert.ErrorIs(t, commitAsBatch(ms[0][0], ms[1][0]), marshal.ErrClaimLost)
+		assert.Equal(t, [2]int64{0, 0}, twoPositions(c), "a Batch is refused as a whole")
+		assert.ErrorIs(t, c.CommitMessages(ctx, ms[1][0], ms[0][0]), marshal.ErrClaimLost)
+		assert.Equal(t, [2]int64{1, 0}, twoPositions(c), "a handover of t/1 must not stall t/0")
+	})
 }
 
 func TestCommitOfMixedBatchesInOppositeOrders(t *testing.T) {
-	t.Parallel()
-	_, c, ms := twoInFlight(t)
-	var wg sync.WaitGroup
-	for first := range 2 {
-		wg.Go(func() {
-			for i := range 5000 {
-				assert.NoError(t, commitAsBatch(ms[first][i%10], ms[1-first][i%10]))
-			}
-		})
-	}
-	wg.Wait()
-	assert.Equal(t, [2]int64{10, 10}, twoPositions(c))
+	simulate(t, func(t *testing.T) {
+		_, c, ms := twoInFlight(t)
+		var wg sync.WaitGroup
+		for first := range 2 {
+			wg.Go(func() {
+				for i := range 5000 {
+					assert.NoError(t, commitAsBatch(ms[first][i%10], ms[1-first][i%10]))
+				}
+			})
+		}
+		wg.Wait()
+		assert.Equal(t, [2]int64{10, 10}, twoPositions(c))
+	})
 }

@@ -117,7 +117,7 @@ func TestOneReachableBrokerSufficesAndNoneIsAnErrorNamingTheAddresses(t *testing
 		for name, addr := range bad {
 			wg.Go(func() {
 				watch := testenv.StartStopwatch(t)
-				_, err := marshal.DialContext(testenv.WithinRunningTime(t, 2500*time.Millisecond), "a", []string{addr}, marshal.WithSaramaConfig(config), marshal.WithLogger(testutil.Logger(t)))
+				_, err := marshal.DialContext(within(t, 2500*time.Millisecond), "a", []string{addr}, marshal.WithSaramaConfig(config), marshal.WithLogger(testutil.Logger(t)))
 				took := watch.Stop()
 				t.Logf("%s, after %v: %v", name, took, err)
 				assert.ErrorContains(t, err, addr)
@@ -128,7 +128,7 @@ func TestOneReachableBrokerSufficesAndNoneIsAnErrorNamingTheAddresses(t *testing
 	})
 	t.Run("only bad ones", func(t *testing.T) {
 		t.Parallel()
-		_, err := marshal.DialContext(testenv.WithinRunningTime(t, 2500*time.Millisecond), "a", all, marshal.WithSaramaConfig(config), marshal.WithLogger(testutil.Logger(t)))
+		_, err := marshal.DialContext(within(t, 2500*time.Millisecond), "a", all, marshal.WithSaramaConfig(config), marshal.WithLogger(testutil.Logger(t)))
 		for _, addr := range all {
 			require.ErrorContains(t, err, addr)
 		}
@@ -167,7 +167,7 @@ func TestOneReachableBrokerSufficesAndNoneIsAnErrorNamingTheAddresses(t *testing
 			}
 			return resp, nil, true
 		})
-		_, err := marshal.DialContext(testenv.WithinRunningTime(t, 6*time.Second), "a", liar.Addrs(), marshal.WithSaramaConfig(config), marshal.WithLogger(testutil.Logger(t)))
+		_, err := marshal.DialContext(within(t, 6*time.Second), "a", liar.Addrs(), marshal.WithSaramaConfig(config), marshal.WithLogger(testutil.Logger(t)))
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		assert.ErrorContains(t, err, "hole:9092")
 	})
@@ -201,11 +201,9 @@ func (b *testEnv) fetchesOf(topic string) func(kmsg.Request) bool {
 // A throttled answer is empty and comes at once. It is kept to, and is neither an answer that lacks something nor a broker that is lost. In the
 // coordination topic it may come as often as it likes, as long as heartbeats come back within the lease.
 func TestFetchThrottlingIsHonouredAndIsNotAFailure(t *testing.T) {
-	t.Parallel()
 	const times, millis = 20, 100
 	for _, name := range []string{"data", "coordination"} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t")
 			log, seen := testenv.CaptureLogs(t)
 			m := b.marshaler("a", marshal.WithLogger(log), marshal.WithLease(10*time.Second, 0))
@@ -246,10 +244,8 @@ func TestFetchThrottlingIsHonouredAndIsNotAFailure(t *testing.T) {
 // A throttled producer is one whose next request is not read for a while; of old brokers, one that is answered late. The recipe has the answer come at
 // once and say "twice the heartbeat interval", which nothing waits for.
 func TestThrottledHeartbeatArrivesInTime(t *testing.T) {
-	t.Parallel()
 	for _, effect := range []testutil.Effect{testutil.DelayRequests, testutil.DelayAnswers} {
-		t.Run(effect.String(), func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, effect.String(), func(t *testing.T) {
 			b := newEnv(t, "t")
 			log, seen := testenv.CaptureLogs(t)
 			const ttl = 3 * testTTL // the delay takes a quarter of it, and the rest must outlast a pause of the machine
@@ -302,7 +298,7 @@ func TestRevokedCredentialsEndTheLeaseAreReportedAndRecover(t *testing.T) {
 
 			refuse(true)
 			watch := testenv.StartStopwatch(t)
-			_, err := marshal.DialContext(testenv.WithinRunningTime(t, 3*time.Second), "new", b.Addrs(), marshal.WithSaramaConfig(b.Config("new")), marshal.WithLogger(testutil.Logger(t)))
+			_, err := marshal.DialContext(within(t, 3*time.Second), "new", b.Addrs(), marshal.WithSaramaConfig(b.Config("new")), marshal.WithLogger(testutil.Logger(t)))
 			require.ErrorContains(t, err, s.reason, "at the start it is an error")
 			require.ErrorIs(t, err, marshal.ErrAuthentication)
 			assert.Less(t, watch.Stop(), 5*time.Second)

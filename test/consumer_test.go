@@ -14,204 +14,222 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
-	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
 func TestOneConsumerReadsEverythingOnceAndInOrder(t *testing.T) {
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 500)
-	m := b.marshaler("a")
-	k := collect(t, b.consumer(m, marshal.ConsumerOptions{}, "t"))
-	eventually(t, "all messages", func() bool { return k.count() == 2000 })
-	for p := range int32(4) {
-		assert.Equal(t, upTo(500), k.offsets("t", p))
-	}
-	b.ProduceNumbered("t", 4, 500, 10)
-	eventually(t, "messages that came later", func() bool { return k.count() == 2040 })
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 500)
+		m := b.marshaler("a")
+		k := collect(t, b.consumer(m, marshal.ConsumerOptions{}, "t"))
+		eventually(t, "all messages", func() bool { return k.count() == 2000 })
+		for p := range int32(4) {
+			assert.Equal(t, upTo(500), k.offsets("t", p))
+		}
+		b.ProduceNumbered("t", 4, 500, 10)
+		eventually(t, "messages that came later", func() bool { return k.count() == 2040 })
+	})
 }
 
 func TestTerminateWithReleaseMakesTheNextRunGoOnExactlyThere(t *testing.T) {
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 100)
-	m := b.marshaler("a")
-	c := b.consumer(m, marshal.ConsumerOptions{}, "t")
-	k := collect(t, c)
-	eventually(t, "all messages", func() bool { return k.count() == 400 })
-	assert.True(t, c.Terminate(true))
-	m.Terminate()
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 100)
+		m := b.marshaler("a")
+		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
+		k := collect(t, c)
+		eventually(t, "all messages", func() bool { return k.count() == 400 })
+		assert.True(t, c.Terminate(true))
+		m.Terminate()
 
-	b.ProduceNumbered("t", 4, 100, 5)
-	m2 := b.marshaler("b")
-	k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "t"))
-	eventually(t, "the new messages", func() bool { return k2.count() >= 20 })
-	for p := range int32(4) {
-		assert.Equal(t, []int64{100, 101, 102, 103, 104}, k2.offsets("t", p))
-	}
+		b.ProduceNumbered("t", 4, 100, 5)
+		m2 := b.marshaler("b")
+		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "t"))
+		eventually(t, "the new messages", func() bool { return k2.count() >= 20 })
+		for p := range int32(4) {
+			assert.Equal(t, []int64{100, 101, 102, 103, 104}, k2.offsets("t", p))
+		}
+	})
 }
 
 func TestASecondMemberGetsItsShareAndNothingIsReadTwice(t *testing.T) {
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 100)
-	m1 := b.marshaler("a")
-	k1 := collect(t, b.consumer(m1, marshal.ConsumerOptions{}, "t"))
-	eventually(t, "all messages at the first", func() bool { return k1.count() == 400 })
-	m2 := b.marshaler("b")
-	k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "t"))
-	eventually(t, "two each", func() bool { return holds(m1) == 2 && holds(m2) == 2 })
-	b.ProduceNumbered("t", 4, 100, 50)
-	eventually(t, "the rest", func() bool { return k1.count()+k2.count() == 600 })
-	assert.Equal(t, 500, k1.count())
-	assert.Equal(t, 100, k2.count())
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 100)
+		m1 := b.marshaler("a")
+		k1 := collect(t, b.consumer(m1, marshal.ConsumerOptions{}, "t"))
+		eventually(t, "all messages at the first", func() bool { return k1.count() == 400 })
+		m2 := b.marshaler("b")
+		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "t"))
+		eventually(t, "two each", func() bool { return holds(m1) == 2 && holds(m2) == 2 })
+		b.ProduceNumbered("t", 4, 100, 50)
+		eventually(t, "the rest", func() bool { return k1.count()+k2.count() == 600 })
+		assert.Equal(t, 500, k1.count())
+		assert.Equal(t, 100, k2.count())
+	})
 }
 
 func TestCommitMessagesIsDurableForACrash(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 0, 10)
-	m := b.marshaler("a")
-	c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: time.Minute}, "t")
-	ctx := testenv.WithinRunningTime(t, patience)
-	for range 4 {
-		msg, err := c.FetchMessage(ctx)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 0, 10)
+		m := b.marshaler("a")
+		c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: time.Minute}, "t")
+		ctx := within(t, patience)
+		for range 4 {
+			msg, err := c.FetchMessage(ctx)
+			require.NoError(t, err)
+			require.NoError(t, c.CommitMessages(ctx, msg))
+		}
+		b.crash(m)
+		m2 := b.marshaler("b")
+		msg, err := b.consumer(m2, marshal.ConsumerOptions{}, "t").FetchMessage(ctx)
 		require.NoError(t, err)
-		require.NoError(t, c.CommitMessages(ctx, msg))
-	}
-	b.crash(m)
-	m2 := b.marshaler("b")
-	msg, err := b.consumer(m2, marshal.ConsumerOptions{}, "t").FetchMessage(ctx)
-	require.NoError(t, err)
-	assert.Equal(t, int64(4), msg.Offset)
+		assert.Equal(t, int64(4), msg.Offset)
+	})
 }
 
 func TestAProcessThatIsCutOffStopsAndItsKeysMoveOnAfterTheLease(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 10)
-	m1 := b.marshaler("a")
-	c1 := b.consumer(m1, marshal.ConsumerOptions{}, "t")
-	first, err := c1.FetchMessage(within(t, patience))
-	require.NoError(t, err)
-	m2 := b.marshaler("b")
-	k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{GreedyClaims: true}, "t"))
-	eventually(t, "a member that waits", func() bool { return len(m1.State().Instances) == 2 })
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 10)
+		m1 := b.marshaler("a")
+		c1 := b.consumer(m1, marshal.ConsumerOptions{}, "t")
+		first, err := c1.FetchMessage(within(t, patience))
+		require.NoError(t, err)
+		m2 := b.marshaler("b")
+		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{GreedyClaims: true}, "t"))
+		eventually(t, "a member that waits", func() bool { return len(m1.State().Instances) == 2 })
 
-	f := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.Produce}, Do: testutil.Drop})
-	eventually(t, "everything at the other", func() bool { return holds(m2) == 4 })
-	eventually(t, "its messages again", func() bool { return k2.count() >= 40 })
-	eventually(t, "the commit of before refused", func() bool { return errors.Is(first.Commit(), marshal.ErrClaimLost) })
-	assert.ErrorIs(t, context.Cause(first.Context()), marshal.ErrClaimLost)
-	f.Remove()
-	eventually(t, "a new life", func() bool { return len(m2.State().Instances) == 2 })
+		f := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.Produce}, Do: testutil.Drop})
+		eventually(t, "everything at the other", func() bool { return holds(m2) == 4 })
+		eventually(t, "its messages again", func() bool { return k2.count() >= 40 })
+		eventually(t, "the commit of before refused", func() bool { return errors.Is(first.Commit(), marshal.ErrClaimLost) })
+		assert.ErrorIs(t, context.Cause(first.Context()), marshal.ErrClaimLost)
+		f.Remove()
+		eventually(t, "a new life", func() bool { return len(m2.State().Instances) == 2 })
+	})
 }
 
 func TestStrictOrderingHasOneMessageInFlight(t *testing.T) {
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 0, 10)
-	c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{StrictOrdering: true}, "t")
-	for want := range int64(10) {
-		msg, err := c.FetchMessage(within(t, patience))
-		require.NoError(t, err)
-		assert.Equal(t, want, msg.Offset)
-		_, err = c.FetchMessage(within(t, 20*time.Millisecond))
-		require.ErrorIs(t, err, context.DeadlineExceeded)
-		require.NoError(t, msg.Commit())
-		require.NoError(t, msg.Commit(), "a second time does no harm, and opens no second permit")
-	}
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 0, 10)
+		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{StrictOrdering: true}, "t")
+		for want := range int64(10) {
+			msg, err := c.FetchMessage(within(t, patience))
+			require.NoError(t, err)
+			assert.Equal(t, want, msg.Offset)
+			_, err = c.FetchMessage(within(t, 20*time.Millisecond))
+			require.ErrorIs(t, err, context.DeadlineExceeded)
+			require.NoError(t, msg.Commit())
+			require.NoError(t, msg.Commit(), "a second time does no harm, and opens no second permit")
+		}
+	})
 }
 
 func TestMaxInFlightPausesThePartitionAlone(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 100)
-	k := collectBut(t, b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MaxInFlight: 10}, "t"), func(m *marshal.Message) bool { return m.Partition == 0 })
-	eventually(t, "the others", func() bool { return k.count() == 310 })
-	assert.Equal(t, upTo(10), k.offsets("t", 0))
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 100)
+		k := collectBut(t, b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MaxInFlight: 10}, "t"), func(m *marshal.Message) bool { return m.Partition == 0 })
+		eventually(t, "the others", func() bool { return k.count() == 310 })
+		assert.Equal(t, upTo(10), k.offsets("t", 0))
+	})
 }
 
 func TestConsumeChannelIsClosedOnceAndPendingSendsDoNotBlockTerminate(t *testing.T) {
-	for _, release := range []bool{true, false} {
-		b := newEnv(t, "t")
-		b.ProduceNumbered("t", 4, 0, 100)
-		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{DrainTimeout: 200 * time.Millisecond}, "t")
-		ch := c.ConsumeChannel()
-		first := <-ch
-		require.NotNil(t, first) // in flight; and the pump offers the next, which nobody takes
-		watch := testenv.StartStopwatch(t)
-		assert.True(t, c.Terminate(release))
-		assert.Less(t, watch.Stop(), 5*time.Second)
-		for m := range ch {
-			assert.NotNil(t, m)
+	simulate(t, func(t *testing.T) {
+		for _, release := range []bool{true, false} {
+			b := newEnv(t, "t")
+			b.ProduceNumbered("t", 4, 0, 100)
+			c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{DrainTimeout: 200 * time.Millisecond}, "t")
+			ch := c.ConsumeChannel()
+			first := <-ch
+			require.NotNil(t, first) // in flight; and the pump offers the next, which nobody takes
+			began := time.Now()
+			assert.True(t, c.Terminate(release))
+			assert.Less(t, time.Since(began), 5*time.Second)
+			for m := range ch {
+				assert.NotNil(t, m)
+			}
+			_, open := <-c.ConsumeChannel()
+			assert.False(t, open)
+			assert.Error(t, first.Commit())
 		}
-		_, open := <-c.ConsumeChannel()
-		assert.False(t, open)
-		assert.Error(t, first.Commit())
-	}
+	})
 }
 
 func TestMaximumClaimsIsKept(t *testing.T) {
-	b := newEnv(t, "t")
-	m := b.marshaler("a")
-	b.consumer(m, marshal.ConsumerOptions{MaximumClaims: 3}, "t")
-	eventually(t, "three", func() bool { return holds(m) == 3 })
-	m2 := b.marshaler("b")
-	b.consumer(m2, marshal.ConsumerOptions{MaximumClaims: 3}, "t")
-	eventually(t, "the rest", func() bool { return holds(m)+holds(m2) == 4 })
-	assert.LessOrEqual(t, holds(m), 3)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("a")
+		b.consumer(m, marshal.ConsumerOptions{MaximumClaims: 3}, "t")
+		eventually(t, "three", func() bool { return holds(m) == 3 })
+		m2 := b.marshaler("b")
+		b.consumer(m2, marshal.ConsumerOptions{MaximumClaims: 3}, "t")
+		eventually(t, "the rest", func() bool { return holds(m)+holds(m2) == 4 })
+		assert.LessOrEqual(t, holds(m), 3)
+	})
 }
 
 func TestWholeTopicsGoToOneProcessEach(t *testing.T) {
-	b := newEnv(t, "t", "u")
-	b.ProduceNumbered("t", 4, 0, 50)
-	b.ProduceNumbered("u", 4, 0, 50)
-	m1, m2 := b.marshaler("a"), b.marshaler("b")
-	k1 := collect(t, b.consumer(m1, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t", "u"))
-	k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t", "u"))
-	eventually(t, "one topic each", func() bool { return holds(m1) == 1 && holds(m2) == 1 })
-	eventually(t, "everything", func() bool { return k1.count()+k2.count() >= 400 })
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t", "u")
+		b.ProduceNumbered("t", 4, 0, 50)
+		b.ProduceNumbered("u", 4, 0, 50)
+		m1, m2 := b.marshaler("a"), b.marshaler("b")
+		k1 := collect(t, b.consumer(m1, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t", "u"))
+		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t", "u"))
+		eventually(t, "one topic each", func() bool { return holds(m1) == 1 && holds(m2) == 1 })
+		eventually(t, "everything", func() bool { return k1.count()+k2.count() >= 400 })
+	})
 }
 
 func TestStartOffsets(t *testing.T) {
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 10)
-	m := b.marshaler("a")
-	k := collect(t, b.consumer(m, marshal.ConsumerOptions{StartOffset: marshal.StartLatest}, "t"))
-	eventually(t, "claims", func() bool { return len(m.State().Keys) == 4 && m.State().Keys[3].Next == 10 })
-	b.ProduceNumbered("t", 4, 10, 1)
-	eventually(t, "only what is new", func() bool { return k.count() == 4 })
-	assert.Equal(t, []int64{10}, k.offsets("t", 0))
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 10)
+		m := b.marshaler("a")
+		k := collect(t, b.consumer(m, marshal.ConsumerOptions{StartOffset: marshal.StartLatest}, "t"))
+		eventually(t, "claims", func() bool { return len(m.State().Keys) == 4 && m.State().Keys[3].Next == 10 })
+		b.ProduceNumbered("t", 4, 10, 1)
+		eventually(t, "only what is new", func() bool { return k.count() == 4 })
+		assert.Equal(t, []int64{10}, k.offsets("t", 0))
+	})
 }
 
 func TestBatchesGiveWholeRuns(t *testing.T) {
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 3000)
-	c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
-	next := map[int32]int64{}
-	total := 0
-	for batch, err := range c.Batches(within(t, patience)) {
-		require.NoError(t, err)
-		for i := range batch.Messages {
-			require.Equal(t, next[batch.Partition()], batch.Messages[i].Offset)
-			next[batch.Partition()]++
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 3000)
+		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
+		next := map[int32]int64{}
+		total := 0
+		for batch, err := range c.Batches(within(t, patience)) {
+			require.NoError(t, err)
+			for i := range batch.Messages {
+				require.Equal(t, next[batch.Partition()], batch.Messages[i].Offset)
+				next[batch.Partition()]++
+			}
+			require.NoError(t, batch.Commit())
+			if total += len(batch.Messages); total == 12000 {
+				break
+			}
 		}
-		require.NoError(t, batch.Commit())
-		if total += len(batch.Messages); total == 12000 {
-			break
-		}
-	}
-	assert.Equal(t, 12000, total)
-	require.NoError(t, c.Flush(within(t, patience)))
+		assert.Equal(t, 12000, total)
+		require.NoError(t, c.Flush(within(t, patience)))
+	})
 }
 
 // A second consumer of a topic is refused within a Marshaler, whatever way of claiming it has; beside it, in another Marshaler, it shares. Neither
 // who is refused nor who ends disturbs who is there.
 func TestTwoConsumersOfOneTopic(t *testing.T) {
-	t.Parallel()
 	for name, first := range map[string]marshal.ConsumerOptions{"partitions": {}, "topics": {ClaimEntireTopic: true}} {
-		t.Run("one Marshaler, "+name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, "one Marshaler, "+name, func(t *testing.T) {
 			b := newEnv(t, "t", "u", "v")
 			m := b.marshaler("a")
 			c := b.consumer(m, first, "t", "u")
@@ -251,8 +269,7 @@ func TestTwoConsumersOfOneTopic(t *testing.T) {
 			eventually(t, "the next one has them", func() bool { return again.count() == 40 })
 		})
 	}
-	t.Run("two Marshalers of one client id", func(t *testing.T) {
-		t.Parallel()
+	simulateSubtest(t, "two Marshalers of one client id", func(t *testing.T) {
 		r := newTrial(t, newEnv(t, "t"))
 		m1, m2 := r.marshaler("a"), r.marshaler("a")
 		c2 := r.consumer(m2, marshal.ConsumerOptions{}, "t")
@@ -269,13 +286,12 @@ func TestTwoConsumersOfOneTopic(t *testing.T) {
 		assert.Subset(t, ownKeys(c1), first, "what the first had it has")
 		r.judge()
 	})
-	t.Run("two Marshalers of one cluster, and lists that overlap in topic mode", func(t *testing.T) {
-		t.Parallel()
+	simulateSubtest(t, "two Marshalers of one cluster, and lists that overlap in topic mode", func(t *testing.T) {
 		b := newEnv(t, "t", "u", "v")
 		for _, topic := range []string{"t", "u", "v"} {
 			b.ProduceNumbered(topic, 4, 0, 10)
 		}
-		cluster, err := marshal.Dial("one", b.Addrs(), marshal.WithLease(testTTL, 0), marshal.WithLogger(testutil.Logger(t)))
+		cluster, err := marshal.Dial("one", b.Addrs(), b.network(), marshal.WithLease(testTTL, 0), marshal.WithLogger(testutil.Logger(t)))
 		require.NoError(t, err)
 		t.Cleanup(cluster.Terminate)
 		var ms []*marshal.Marshaler

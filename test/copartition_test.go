@@ -120,41 +120,43 @@ func TestCoPartitionThroughJoinsExitsKillsAndSeeks(t *testing.T) {
 }
 
 func TestCoPartitionDrainsASetOfWhichOnePartitionIsPaused(t *testing.T) {
-	t.Parallel()
-	b := newEnvWith(t, testutil.WithTopic("t", 3), testutil.WithTopic("u", 3))
-	first, second, operator, o := b.marshaler("a", noEviction), b.marshaler("b", noEviction), b.onCall(), coPartition
-	o.BalanceByLoad = true
-	collect(t, b.consumer(first, o, "t", "u"))
-	awaitSets(t, 3, 6, first)
-	operator.pause(0)
-	b.ProduceNumbered("t", 1, 0, 1)
-	assert.Len(t, operator.drain("a"), 3, "the only member keeps its sets")
-	b.ProduceNumbered("u", 1, 0, 1)
-	b.WaitCommitted("u", 0, 1)
+	simulate(t, func(t *testing.T) {
+		b := newEnvWith(t, testutil.WithTopic("t", 3), testutil.WithTopic("u", 3))
+		first, second, operator, o := b.marshaler("a", noEviction), b.marshaler("b", noEviction), b.onCall(), coPartition
+		o.BalanceByLoad = true
+		collect(t, b.consumer(first, o, "t", "u"))
+		awaitSets(t, 3, 6, first)
+		operator.pause(0)
+		b.ProduceNumbered("t", 1, 0, 1)
+		assert.Len(t, operator.drain("a"), 3, "the only member keeps its sets")
+		b.ProduceNumbered("u", 1, 0, 1)
+		b.WaitCommitted("u", 0, 1)
 
-	collect(t, b.consumer(second, o, "t", "u"))
-	awaitSets(t, 3, 6, second)
-	b.ProduceNumbered("u", 1, 1, 1)
-	b.WaitCommitted("u", 0, 2)
-	assert.Less(t, keyOf(second, "t", 0).Next, int64(1), "the pause holds")
-	operator.resume(0)
-	b.WaitCommitted("t", 0, 1)
+		collect(t, b.consumer(second, o, "t", "u"))
+		awaitSets(t, 3, 6, second)
+		b.ProduceNumbered("u", 1, 1, 1)
+		b.WaitCommitted("u", 0, 2)
+		assert.Less(t, keyOf(second, "t", 0).Next, int64(1), "the pause holds")
+		operator.resume(0)
+		b.WaitCommitted("t", 0, 1)
+	})
 }
 
 func TestCoPartitionRefusesWhatCannotWork(t *testing.T) {
-	t.Parallel()
-	b := newJoinEnv(t, 2)
-	require.NoError(t, b.CreateTopic("wide", 3, nil))
-	m := b.marshaler("a", noEviction)
-	for text, o := range map[string]marshal.ConsumerOptions{
-		"left has 2 and wide has 3": {}, "ClaimEntireTopic": {ClaimEntireTopic: true}, "MaximumClaims is 2": {MaximumClaims: 2},
-	} {
-		o.CoPartition = true
-		_, err := m.NewConsumer([]string{"missing", "left", "wide"}, o)
-		assert.ErrorContains(t, err, text)
-	}
-	b.consumer(m, coPartition, "left", "missing", "right")
-	eventually(t, "the existing topics are claimed", func() bool { return holds(m) == 4 })
+	simulate(t, func(t *testing.T) {
+		b := newJoinEnv(t, 2)
+		require.NoError(t, b.CreateTopic("wide", 3, nil))
+		m := b.marshaler("a", noEviction)
+		for text, o := range map[string]marshal.ConsumerOptions{
+			"left has 2 and wide has 3": {}, "ClaimEntireTopic": {ClaimEntireTopic: true}, "MaximumClaims is 2": {MaximumClaims: 2},
+		} {
+			o.CoPartition = true
+			_, err := m.NewConsumer([]string{"missing", "left", "wide"}, o)
+			assert.ErrorContains(t, err, text)
+		}
+		b.consumer(m, coPartition, "left", "missing", "right")
+		eventually(t, "the existing topics are claimed", func() bool { return holds(m) == 4 })
+	})
 }
 
 // awaitSetProblem waits until Healthy, State and an event all have the text.
@@ -167,78 +169,81 @@ func awaitSetProblem(t *testing.T, m *marshal.Marshaler, events *ear, text strin
 }
 
 func TestCoPartitionReportsConflictsAndRecovers(t *testing.T) {
-	t.Parallel()
-	b := newJoinEnv(t, 3)
-	m, other := b.marshaler("a", noEviction), b.marshaler("b", noEviction)
-	events := listen(t, m)
-	b.consumer(m, coPartition, "left", "right")
-	plain := b.consumer(other, marshal.ConsumerOptions{}, "left", "right")
-	awaitSetProblem(t, m, events, "subscribes to left without CoPartition")
-	assert.Equal(t, "b", events.wait(t, marshal.BalancingChanged).Client)
-	share(t, 6, m, other)
+	simulate(t, func(t *testing.T) {
+		b := newJoinEnv(t, 3)
+		m, other := b.marshaler("a", noEviction), b.marshaler("b", noEviction)
+		events := listen(t, m)
+		b.consumer(m, coPartition, "left", "right")
+		plain := b.consumer(other, marshal.ConsumerOptions{}, "left", "right")
+		awaitSetProblem(t, m, events, "subscribes to left without CoPartition")
+		assert.Equal(t, "b", events.wait(t, marshal.BalancingChanged).Client)
+		share(t, 6, m, other)
 
-	plain.Terminate(true)
-	b.consumer(other, coPartition, "left", "right")
-	awaitSets(t, 3, 6, m, other)
-	eventually(t, "recovery", func() bool {
-		all := events.of(marshal.BalancingChanged)
-		return m.Healthy() == nil && len(m.State().Notices) == 0 && all[len(all)-1].Text == "co-partitioning is on again"
+		plain.Terminate(true)
+		b.consumer(other, coPartition, "left", "right")
+		awaitSets(t, 3, 6, m, other)
+		eventually(t, "recovery", func() bool {
+			all := events.of(marshal.BalancingChanged)
+			return m.Healthy() == nil && len(m.State().Notices) == 0 && all[len(all)-1].Text == "co-partitioning is on again"
+		})
 	})
 }
 
 func TestCoPartitionFollowsGrowthAndATopicPattern(t *testing.T) {
-	t.Parallel()
-	b := newJoinEnv(t, 2)
-	m, other, o := b.marshaler("a", noEviction), b.marshaler("b", noEviction), coPartition
-	events := listen(t, m)
-	o.TopicPattern = regexp.MustCompile("^(left|right|extra)$")
-	collect(t, b.consumer(m, o))
-	collect(t, b.consumer(other, o))
-	requireRead := func(topic string, from int) {
-		b.ProduceNumbered(topic, 3, from, 1)
-		for p := range int32(3) {
-			b.WaitCommitted(topic, p, int64(from+1))
+	simulate(t, func(t *testing.T) {
+		b := newJoinEnv(t, 2)
+		m, other, o := b.marshaler("a", noEviction), b.marshaler("b", noEviction), coPartition
+		events := listen(t, m)
+		o.TopicPattern = regexp.MustCompile("^(left|right|extra)$")
+		collect(t, b.consumer(m, o))
+		collect(t, b.consumer(other, o))
+		requireRead := func(topic string, from int) {
+			b.ProduceNumbered(topic, 3, from, 1)
+			for p := range int32(3) {
+				b.WaitCommitted(topic, p, int64(from+1))
+			}
 		}
-	}
-	b.AddPartitions("right", 3)
-	awaitSetProblem(t, m, events, "right has 3 and left has 2")
-	requireRead("right", 0)
+		b.AddPartitions("right", 3)
+		awaitSetProblem(t, m, events, "right has 3 and left has 2")
+		requireRead("right", 0)
 
-	b.AddPartitions("left", 3)
-	require.NoError(t, b.CreateTopic("extra", 3, nil))
-	awaitSets(t, 3, 9, m, other)
-	requireRead("extra", 0)
-	requireRead("right", 1)
+		b.AddPartitions("left", 3)
+		require.NoError(t, b.CreateTopic("extra", 3, nil))
+		awaitSets(t, 3, 9, m, other)
+		requireRead("extra", 0)
+		requireRead("right", 1)
 
-	require.NoError(t, b.DeleteTopic("extra"))
-	eventually(t, "the topic is dropped", func() bool { return holds(m)+holds(other) == 6 && m.Healthy() == nil })
-	requireRead("left", 0)
+		require.NoError(t, b.DeleteTopic("extra"))
+		eventually(t, "the topic is dropped", func() bool { return holds(m)+holds(other) == 6 && m.Healthy() == nil })
+		requireRead("left", 0)
+	})
 }
 
 func TestCoPartitionMovesAPoisonedSetOnce(t *testing.T) {
-	t.Parallel()
-	b := newJoinEnv(t, 3)
-	o := coPartition
-	o.StallTimeout, o.DrainTimeout = time.Second, 50*time.Millisecond
-	var visits atomic.Int32
-	var members []*marshal.Marshaler
-	log, seen := testenv.CaptureLogs(t)
-	for _, client := range []string{"a", "b", "c"} {
-		m := b.marshaler(client, marshal.WithLogger(log), noEviction)
-		members = append(members, m)
-		collectBut(t, b.consumer(m, o, "left", "right"), func(msg *marshal.Message) bool {
-			return msg.Topic == "right" && visits.Add(1) > 0
+	simulate(t, func(t *testing.T) {
+		b := newJoinEnv(t, 3)
+		o := coPartition
+		o.StallTimeout, o.DrainTimeout = time.Second, 50*time.Millisecond
+		var visits atomic.Int32
+		var members []*marshal.Marshaler
+		log, seen := testenv.CaptureLogs(t)
+		for _, client := range []string{"a", "b", "c"} {
+			m := b.marshaler(client, marshal.WithLogger(log), noEviction)
+			members = append(members, m)
+			collectBut(t, b.consumer(m, o, "left", "right"), func(msg *marshal.Message) bool {
+				return msg.Topic == "right" && visits.Add(1) > 0
+			})
+		}
+		awaitSets(t, 3, 6, members...)
+		first := holderOf(members[0], "left", 0)
+		b.ProduceNumbered("right", 1, 0, 1)
+		eventually(t, "the message stalls a second member", func() bool { return seen.Has("warning", "another member already stalled") })
+		b.ProduceNumbered("left", 1, 0, 1)
+		b.WaitCommitted("left", 0, 1)
+		eventually(t, "the whole set has moved", func() bool {
+			second := holderOf(members[0], "left", 0)
+			return second != first && second == holderOf(members[0], "right", 0)
 		})
-	}
-	awaitSets(t, 3, 6, members...)
-	first := holderOf(members[0], "left", 0)
-	b.ProduceNumbered("right", 1, 0, 1)
-	eventually(t, "the message stalls a second member", func() bool { return seen.Has("warning", "another member already stalled") })
-	b.ProduceNumbered("left", 1, 0, 1)
-	b.WaitCommitted("left", 0, 1)
-	eventually(t, "the whole set has moved", func() bool {
-		second := holderOf(members[0], "left", 0)
-		return second != first && second == holderOf(members[0], "right", 0)
+		assert.EqualValues(t, 2, visits.Load())
 	})
-	assert.EqualValues(t, 2, visits.Load())
 }

@@ -39,7 +39,6 @@ func awaitProblems(t *testing.T, admin *marshal.Admin, codes ...string) (s marsh
 }
 
 func TestDiagnosisOfAWorkerThatCannotHandleItsMessages(t *testing.T) {
-	t.Parallel()
 	down := errors.New("connection refused")
 	for name, c := range map[string]struct {
 		result                  error
@@ -53,8 +52,7 @@ func TestDiagnosisOfAWorkerThatCannotHandleItsMessages(t *testing.T) {
 		"MaxOutage":    {down, marshal.RunOptions{MaxOutage: time.Hour, MaxAttempts: 2, DeadLetterTopic: "dead"}, "dependency_down", "probably down", ""},
 		"Unavailable":  {marshal.Unavailable(down, time.Hour), marshal.RunOptions{Concurrency: 1}, "dependency_down", "Unavailable", ""},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t", "dead")
 			b.ProduceNumbered("t", 4, 0, 20)
 			consumer := b.consumer(b.process("a", testGroup, 10*time.Second), marshal.ConsumerOptions{}, "t")
@@ -70,7 +68,6 @@ func TestDiagnosisOfAWorkerThatCannotHandleItsMessages(t *testing.T) {
 }
 
 func TestDiagnosisOfABacklogThatMoreWorkersCannotHelp(t *testing.T) {
-	t.Parallel()
 	for code, c := range map[string]struct {
 		result  error
 		options marshal.RunOptions
@@ -80,8 +77,7 @@ func TestDiagnosisOfABacklogThatMoreWorkersCannotHelp(t *testing.T) {
 		"rate_limited": {nil, marshal.RunOptions{RateLimit: 2}, "^$"},
 		"postponed":    {marshal.RetryAfter(errors.New("quota"), time.Hour), marshal.RunOptions{}, "^marshal peek -topic t -partition 1 -offset 0$"},
 	} {
-		t.Run(code, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, code, func(t *testing.T) {
 			b := newEnv(t, "t")
 			_, err := b.Produce("t", 1, slices.Repeat([]testutil.Message{{Key: []byte("hot"), Time: time.Now().Add(-time.Hour)}}, 5000)...)
 			require.NoError(t, err)
@@ -99,15 +95,16 @@ func TestDiagnosisOfABacklogThatMoreWorkersCannotHelp(t *testing.T) {
 }
 
 func TestDiagnosisOfASinkBetweenFlushes(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 5)
-	c := b.consumer(b.process("a", testGroup, 10*time.Second), marshal.ConsumerOptions{}, "t")
-	for range 20 {
-		<-c.ConsumeChannel()
-	}
-	for _, p := range awaitProblems(t, b.admin(), "stalled").Problems {
-		assert.Equal(t, "info", p.Severity)
-		assert.Empty(t, p.Command)
-	}
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 5)
+		c := b.consumer(b.process("a", testGroup, 10*time.Second), marshal.ConsumerOptions{}, "t")
+		for range 20 {
+			<-c.ConsumeChannel()
+		}
+		for _, p := range awaitProblems(t, b.admin(), "stalled").Problems {
+			assert.Equal(t, "info", p.Severity)
+			assert.Empty(t, p.Command)
+		}
+	})
 }

@@ -42,8 +42,7 @@ func (b *testEnv) readOut() (all []*kgo.Record) {
 		require.NoError(b.t, err)
 		total += end
 	}
-	client, err := kgo.NewClient(kgo.SeedBrokers(b.Addrs()...), kgo.Dialer(b.DialContext), kgo.ConsumeTopics("out"), kgo.FetchMaxWait(50*time.Millisecond))
-	require.NoError(b.t, err)
+	client := b.Kgo(kgo.ConsumeTopics("out"), kgo.FetchMaxWait(50*time.Millisecond))
 	defer client.Close()
 	for ctx := within(b.t, patience); int64(len(all)) < total; {
 		fetches := client.PollFetches(ctx)
@@ -98,83 +97,86 @@ func TestEmitKeepsACopyInATestMessage(t *testing.T) {
 }
 
 func TestEmitFailsOutsideAHandler(t *testing.T) {
-	t.Parallel()
-	b := emitEnv(t)
-	b.produceKeys(0, "a")
-	read, err := b.reader(marshal.ReaderConfig{}).FetchMessage(within(t, patience))
-	require.NoError(t, err)
-	m := b.marshaler("other")
-	c := b.consumer(m, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "t")
-	fetched := hold(t, c, 1)[0]
-	m.Terminate()
-	for _, m := range []*marshal.Message{nil, read, fetched} {
-		assert.ErrorContains(t, m.Emit(marshal.Output{Topic: "out"}), "only in a handler")
-		assert.Empty(t, m.Emitted())
-	}
+	simulate(t, func(t *testing.T) {
+		b := emitEnv(t)
+		b.produceKeys(0, "a")
+		read, err := b.reader(marshal.ReaderConfig{}).FetchMessage(within(t, patience))
+		require.NoError(t, err)
+		m := b.marshaler("other")
+		c := b.consumer(m, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "t")
+		fetched := hold(t, c, 1)[0]
+		m.Terminate()
+		for _, m := range []*marshal.Message{nil, read, fetched} {
+			assert.ErrorContains(t, m.Emit(marshal.Output{Topic: "out"}), "only in a handler")
+			assert.Empty(t, m.Emitted())
+		}
 
-	w := b.runWorker("a", quickCommits, marshal.RunOptions{}, nil)
-	call := w.expect(0)[0]
-	require.NoError(t, forward(call.ctx, call.Message))
-	assert.Len(t, call.Emitted(), 1)
-	call.result <- nil
-	w.awaitPosition(1)
-	assert.ErrorContains(t, forward(call.ctx, call.Message), "after the handler had returned")
-	assert.Zero(t, b.requireForwarded(1))
+		w := b.runWorker("a", quickCommits, marshal.RunOptions{}, nil)
+		call := w.expect(0)[0]
+		require.NoError(t, forward(call.ctx, call.Message))
+		assert.Len(t, call.Emitted(), 1)
+		call.result <- nil
+		w.awaitPosition(1)
+		assert.ErrorContains(t, forward(call.ctx, call.Message), "after the handler had returned")
+		assert.Zero(t, b.requireForwarded(1))
+	})
 }
 
 func TestEmitKeepsKeyOrderThroughLeaderChanges(t *testing.T) {
-	t.Parallel()
-	const rounds, each = 6, 500
-	b := emitEnv(t, testutil.WithBrokers(3))
-	w := b.runWorker("a", quickCommits, marshal.RunOptions{}, forward)
-	for round := range int32(rounds) {
-		b.produceKeys(0, cycleKeys(each, emitKeys)...)
-		for p := range int32(outPartitions) {
-			require.NoError(t, b.Kfake().MoveTopicPartition("out", p, (round+p)%3))
+	simulate(t, func(t *testing.T) {
+		const rounds, each = 6, 500
+		b := emitEnv(t, testutil.WithBrokers(3))
+		w := b.runWorker("a", quickCommits, marshal.RunOptions{}, forward)
+		for round := range int32(rounds) {
+			b.produceKeys(0, cycleKeys(each, emitKeys)...)
+			for p := range int32(outPartitions) {
+				require.NoError(t, b.Kfake().MoveTopicPartition("out", p, (round+p)%3))
+			}
+			w.awaitHandled(int64(round+1) * each)
 		}
-		w.awaitHandled(int64(round+1) * each)
-	}
-	w.awaitPosition(rounds * each)
-	b.requireForwarded(rounds * each)
-	s := w.Stats()
-	assert.Equal(t, []int64{rounds * each, 0, 0}, []int64{s.Emitted, s.PendingOutputs, s.Retried})
+		w.awaitPosition(rounds * each)
+		b.requireForwarded(rounds * each)
+		s := w.Stats()
+		assert.Equal(t, []int64{rounds * each, 0, 0}, []int64{s.Emitted, s.PendingOutputs, s.Retried})
+	})
 }
 
 func TestAHandoverWaitsForOutputsAndRepeatsNone(t *testing.T) {
-	t.Parallel()
-	b := emitEnv(t)
-	b.produceKeys(0, cycleKeys(100, emitKeys)...)
-	failing := b.failOut(kerr.NotEnoughReplicas)
-	old := b.runWorker("a", endlessDrain, marshal.RunOptions{}, forward)
-	old.awaitHandled(100)
-	next := b.runWorker("b", quickCommits, marshal.RunOptions{}, forward)
-	eventually(t, "both members", func() bool { return alive(old.m) == 2 })
-	writes := failing.Hits()
-	old.cancel()
-	eventually(t, "retries during the drain", func() bool { return failing.Hits() >= writes+3*outPartitions })
-	failing.Remove()
-	b.produceKeys(0, cycleKeys(100, emitKeys)...)
-	next.awaitPosition(200)
-	assert.Zero(t, b.requireForwarded(200))
-	assert.EqualValues(t, 100, next.Stats().Handled)
+	simulate(t, func(t *testing.T) {
+		b := emitEnv(t)
+		b.produceKeys(0, cycleKeys(100, emitKeys)...)
+		failing := b.failOut(kerr.NotEnoughReplicas)
+		old := b.runWorker("a", endlessDrain, marshal.RunOptions{}, forward)
+		old.awaitHandled(100)
+		next := b.runWorker("b", quickCommits, marshal.RunOptions{}, forward)
+		eventually(t, "both members", func() bool { return alive(old.m) == 2 })
+		writes := failing.Hits()
+		old.cancel()
+		eventually(t, "retries during the drain", func() bool { return failing.Hits() >= writes+3*outPartitions })
+		failing.Remove()
+		b.produceKeys(0, cycleKeys(100, emitKeys)...)
+		next.awaitPosition(200)
+		assert.Zero(t, b.requireForwarded(200))
+		assert.EqualValues(t, 100, next.Stats().Handled)
+	})
 }
 
 func TestUnacknowledgedOutputsAreWrittenAfterACrash(t *testing.T) {
-	t.Parallel()
-	b := emitEnv(t)
-	b.produceKeys(0, cycleKeys(100, emitKeys)...)
-	failing := b.failOut(kerr.NotEnoughReplicas)
-	old := b.runWorker("a", quickCommits, marshal.RunOptions{}, forward)
-	old.awaitProblem("an output could not be written") // by now, heartbeats would have carried a wrong offset
-	assert.EqualValues(t, 100, old.Stats().PendingOutputs)
-	b.crash(old.m)
-	failing.Remove()
-	b.runWorker("b", quickCommits, marshal.RunOptions{}, forward).awaitPosition(100)
-	b.requireForwarded(100)
+	simulate(t, func(t *testing.T) {
+		b := emitEnv(t)
+		b.produceKeys(0, cycleKeys(100, emitKeys)...)
+		failing := b.failOut(kerr.NotEnoughReplicas)
+		old := b.runWorker("a", quickCommits, marshal.RunOptions{}, forward)
+		old.awaitProblem("an output could not be written") // by now, heartbeats would have carried a wrong offset
+		assert.EqualValues(t, 100, old.Stats().PendingOutputs)
+		b.crash(old.m)
+		failing.Remove()
+		b.runWorker("b", quickCommits, marshal.RunOptions{}, forward).awaitPosition(100)
+		b.requireForwarded(100)
+	})
 }
 
 func TestARefusedOutputIsExplainedAndCanBeSkipped(t *testing.T) {
-	t.Parallel()
 	large := make([]byte, 2<<20)
 	_, _ = rand.Read(large)
 	for name, test := range map[string]struct {
@@ -186,8 +188,7 @@ func TestARefusedOutputIsExplainedAndCanBeSkipped(t *testing.T) {
 		"coordination topic": {marshal.Output{Topic: marshal.MarshalTopic}, "coordination topic; correct the handler"},
 		"too large":          {marshal.Output{Topic: "out", Key: []byte("1"), Value: large}, "raise max.message.bytes"},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := emitEnv(t, testutil.WithTopic("forbidden", 1))
 			b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: "forbidden", Err: kerr.TopicAuthorizationFailed, Count: -1})
 			b.produceKeys(0, cycleKeys(30, emitKeys)...)
@@ -216,35 +217,37 @@ func TestARefusedOutputIsExplainedAndCanBeSkipped(t *testing.T) {
 }
 
 func TestOutputsAreWrittenOnceTheirTopicIsAllowed(t *testing.T) {
-	t.Parallel()
-	b := emitEnv(t)
-	b.produceKeys(0, cycleKeys(100, emitKeys)...)
-	forbidden := b.failOut(kerr.TopicAuthorizationFailed)
-	w := b.runWorker("a", quickCommits, marshal.RunOptions{}, forward)
-	assert.ErrorIs(t, w.awaitProblem("grant Write on topic out"), marshal.ErrAuthorization)
-	forbidden.Remove()
-	w.awaitPosition(100)
-	healthy(t, w)
-	assert.Zero(t, b.requireForwarded(100))
+	simulate(t, func(t *testing.T) {
+		b := emitEnv(t)
+		b.produceKeys(0, cycleKeys(100, emitKeys)...)
+		forbidden := b.failOut(kerr.TopicAuthorizationFailed)
+		w := b.runWorker("a", quickCommits, marshal.RunOptions{}, forward)
+		assert.ErrorIs(t, w.awaitProblem("grant Write on topic out"), marshal.ErrAuthorization)
+		forbidden.Remove()
+		w.awaitPosition(100)
+		healthy(t, w)
+		assert.Zero(t, b.requireForwarded(100))
+	})
 }
 
 func TestRunBatchEmitsOnlyForTheCallsThatSucceed(t *testing.T) {
-	t.Parallel()
-	b := emitEnv(t)
-	b.produceKeys(0, cycleKeys(200, emitKeys)...)
-	var failedWhole, failedOne atomic.Bool
-	w := b.batchWorker("a", 10*time.Second, marshal.BatchOptions{}, marshal.RunOptions{}, func(ctx context.Context, ms []*marshal.Message) error {
-		failed := marshal.BatchErrors{}
-		for _, m := range ms {
-			if assert.NoError(t, forward(ctx, m)) && m.Offset == 42 && failedWhole.Load() && !failedOne.Swap(true) {
-				failed[m] = errDeclined
+	simulate(t, func(t *testing.T) {
+		b := emitEnv(t)
+		b.produceKeys(0, cycleKeys(200, emitKeys)...)
+		var failedWhole, failedOne atomic.Bool
+		w := b.batchWorker("a", 10*time.Second, marshal.BatchOptions{}, marshal.RunOptions{}, func(ctx context.Context, ms []*marshal.Message) error {
+			failed := marshal.BatchErrors{}
+			for _, m := range ms {
+				if assert.NoError(t, forward(ctx, m)) && m.Offset == 42 && failedWhole.Load() && !failedOne.Swap(true) {
+					failed[m] = errDeclined
+				}
 			}
-		}
-		if !failedWhole.Swap(true) {
-			return errDeclined
-		}
-		return failed
+			if !failedWhole.Swap(true) {
+				return errDeclined
+			}
+			return failed
+		})
+		w.awaitPosition(200)
+		assert.Zero(t, b.requireForwarded(200))
 	})
-	w.awaitPosition(200)
-	assert.Zero(t, b.requireForwarded(200))
 }

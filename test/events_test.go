@@ -37,292 +37,313 @@ func TestAnEventAsJSON(t *testing.T) {
 }
 
 func TestEventsComeInOrderFromTheCallOnAndEndWithTheLast(t *testing.T) {
-	b := newEnv(t, "t")
-	m := b.marshaler("a")
-	before := listen(t, m)
-	c := b.consumer(m, marshal.ConsumerOptions{}, "t")
-	own := listen(t, c)
-	eventually(t, "claims", func() bool { return len(before.of(marshal.ClaimStarted)) == 4 })
-	late := c.Events(context.Background()) // from here on, although it is looked at only when all is over
-	started := before.of(marshal.ClaimStarted)
-	slices.SortFunc(started, func(a, b marshal.Event) int { return int(a.Partition - b.Partition) })
-	for i, e := range started {
-		assert.Equal(t, "t", e.Topic)
-		assert.EqualValues(t, i, e.Partition)
-		assert.Positive(t, e.Token)
-		assert.Equal(t, testGroup, e.Group)
-		assert.Equal(t, fmt.Sprintf("t/%d was claimed", i), e.Text)
-	}
-	require.True(t, c.Terminate(true))
-	<-own.done
-	assert.Len(t, own.of(marshal.ClaimReleased), 4, "its last events still come")
-	var kinds []marshal.EventKind
-	for e := range late {
-		kinds = append(kinds, e.Kind)
-	}
-	assert.Len(t, slices.DeleteFunc(slices.Clone(kinds), func(k marshal.EventKind) bool { return k != marshal.ClaimReleased }), 4)
-	assert.NotContains(t, kinds, marshal.ClaimStarted)
-	for range c.Events(context.Background()) {
-		t.Error("it is over")
-	}
-	assert.Empty(t, before.of(marshal.MemberLeft))
-	m.Terminate()
-	<-before.done
-	left := before.wait(t, marshal.MemberLeft)
-	assert.Equal(t, "a", left.Client)
-	all := before.of()
-	assert.True(t, slices.IsSortedFunc(all, func(a, b marshal.Event) int { return a.Time.Compare(b.Time) }))
-	assert.Equal(t, marshal.MemberLeft, all[len(all)-1].Kind)
-	for range m.Events(context.Background()) {
-		t.Error("it is over")
-	}
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("a")
+		before := listen(t, m)
+		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
+		own := listen(t, c)
+		eventually(t, "claims", func() bool { return len(before.of(marshal.ClaimStarted)) == 4 })
+		late := c.Events(context.Background()) // from here on, although it is looked at only when all is over
+		started := before.of(marshal.ClaimStarted)
+		slices.SortFunc(started, func(a, b marshal.Event) int { return int(a.Partition - b.Partition) })
+		for i, e := range started {
+			assert.Equal(t, "t", e.Topic)
+			assert.EqualValues(t, i, e.Partition)
+			assert.Positive(t, e.Token)
+			assert.Equal(t, testGroup, e.Group)
+			assert.Equal(t, fmt.Sprintf("t/%d was claimed", i), e.Text)
+		}
+		require.True(t, c.Terminate(true))
+		<-own.done
+		assert.Len(t, own.of(marshal.ClaimReleased), 4, "its last events still come")
+		var kinds []marshal.EventKind
+		for e := range late {
+			kinds = append(kinds, e.Kind)
+		}
+		assert.Len(t, slices.DeleteFunc(slices.Clone(kinds), func(k marshal.EventKind) bool { return k != marshal.ClaimReleased }), 4)
+		assert.NotContains(t, kinds, marshal.ClaimStarted)
+		for range c.Events(context.Background()) {
+			t.Error("it is over")
+		}
+		assert.Empty(t, before.of(marshal.MemberLeft))
+		m.Terminate()
+		<-before.done
+		left := before.wait(t, marshal.MemberLeft)
+		assert.Equal(t, "a", left.Client)
+		all := before.of()
+		assert.True(t, slices.IsSortedFunc(all, func(a, b marshal.Event) int { return a.Time.Compare(b.Time) }))
+		assert.Equal(t, marshal.MemberLeft, all[len(all)-1].Kind)
+		for range m.Events(context.Background()) {
+			t.Error("it is over")
+		}
+	})
 }
 
 func TestKeptClaimsAreReleasedForTheirConsumerTheLastItHears(t *testing.T) {
-	b := newEnv(t, "t")
-	m := b.marshaler("a")
-	c, heard := b.listenedConsumer(t, m, marshal.ConsumerOptions{}, "t")
-	eventually(t, "claims", func() bool { return len(heard.of(marshal.ClaimStarted)) == 4 })
-	require.True(t, c.Terminate(false))
-	<-heard.done
-	assert.Len(t, heard.of(marshal.ClaimReleased), 4)
-	assert.Empty(t, heard.of(marshal.ClaimLost))
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("a")
+		c, heard := b.listenedConsumer(t, m, marshal.ConsumerOptions{}, "t")
+		eventually(t, "claims", func() bool { return len(heard.of(marshal.ClaimStarted)) == 4 })
+		require.True(t, c.Terminate(false))
+		<-heard.done
+		assert.Len(t, heard.of(marshal.ClaimReleased), 4)
+		assert.Empty(t, heard.of(marshal.ClaimLost))
+	})
 }
 
 func TestAThousandClaimsAreOneLineAndAThousandEvents(t *testing.T) {
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("wide", 1000, nil))
-	log, seen := testenv.CaptureLogs(t)
-	m := b.marshaler("a", marshal.WithLogger(log))
-	heard := listen(t, m)
-	b.consumer(m, marshal.ConsumerOptions{}, "wide")
-	eventually(t, "claims", func() bool { return len(heard.of(marshal.ClaimStarted)) == 1000 })
-	eventually(t, "a line", func() bool { return seen.Has("info", "holds wide [1000 partitions]") })
-	assert.Less(t, len(seen.Lines()), 20)
-	for _, e := range heard.of() {
-		assert.Zero(t, e.Missed)
-	}
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("wide", 1000, nil))
+		log, seen := testenv.CaptureLogs(t)
+		m := b.marshaler("a", marshal.WithLogger(log))
+		heard := listen(t, m)
+		b.consumer(m, marshal.ConsumerOptions{}, "wide")
+		eventually(t, "claims", func() bool { return len(heard.of(marshal.ClaimStarted)) == 1000 })
+		eventually(t, "a line", func() bool { return seen.Has("info", "holds wide [1000 partitions]") })
+		assert.Less(t, len(seen.Lines()), 20)
+		for _, e := range heard.of() {
+			assert.Zero(t, e.Missed)
+		}
+	})
 }
 
 func TestWhoComesAndGoesIsHeard(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	m := b.marshaler("a")
-	heard := listen(t, m)
-	c := b.consumer(m, marshal.ConsumerOptions{}, "t")
-	own := listen(t, c)
-	eventually(t, "claims, before b can take the topic", func() bool { return holds(m) == 4 })
-	m2 := b.marshaler("b")
-	c2 := b.consumer(m2, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t")
-	assert.Equal(t, "b", heard.wait(t, marshal.MemberJoined).Client)
-	mixed := heard.wait(t, marshal.MixedClaims)
-	assert.Equal(t, []any{"t", int32(-1), "b"}, []any{mixed.Topic, mixed.Partition, mixed.Client})
-	c2.Terminate(true)
-	c2 = b.consumer(m2, marshal.ConsumerOptions{}, "t")
-	heard.wait(t, marshal.ClaimDraining)
-	assert.Contains(t, heard.wait(t, marshal.ClaimReleased).Text, "was handed over to b (")
-	eventually(t, "claims for b to keep", func() bool { return holds(m2) == 2 })
-	c2.Terminate(false)
-	m2.Terminate()
-	parked := heard.wait(t, marshal.MemberParked)
-	assert.Equal(t, "b", parked.Client)
-	assert.Len(t, parked.Instance, 8)
-	m3 := b.marshaler("c")
-	b.crash(m3)
-	evicted := heard.wait(t, marshal.MemberEvicted)
-	assert.Equal(t, "c", evicted.Client)
-	assert.Contains(t, evicted.Text, "did not renew its lease")
-	b.marshaler("d").Terminate()
-	assert.Equal(t, "d", heard.wait(t, marshal.MemberLeft).Client)
-	assert.Empty(t, own.of(marshal.MemberJoined, marshal.MemberEvicted, marshal.MemberLeft, marshal.MemberParked), "others are not the consumer's matter")
-	own.wait(t, marshal.MixedClaims)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("a")
+		heard := listen(t, m)
+		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
+		own := listen(t, c)
+		eventually(t, "claims, before b can take the topic", func() bool { return holds(m) == 4 })
+		m2 := b.marshaler("b")
+		c2 := b.consumer(m2, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t")
+		assert.Equal(t, "b", heard.wait(t, marshal.MemberJoined).Client)
+		mixed := heard.wait(t, marshal.MixedClaims)
+		assert.Equal(t, []any{"t", int32(-1), "b"}, []any{mixed.Topic, mixed.Partition, mixed.Client})
+		c2.Terminate(true)
+		c2 = b.consumer(m2, marshal.ConsumerOptions{}, "t")
+		heard.wait(t, marshal.ClaimDraining)
+		assert.Contains(t, heard.wait(t, marshal.ClaimReleased).Text, "was handed over to b (")
+		eventually(t, "claims for b to keep", func() bool { return holds(m2) == 2 })
+		c2.Terminate(false)
+		m2.Terminate()
+		parked := heard.wait(t, marshal.MemberParked)
+		assert.Equal(t, "b", parked.Client)
+		assert.Len(t, parked.Instance, 8)
+		m3 := b.marshaler("c")
+		b.crash(m3)
+		evicted := heard.wait(t, marshal.MemberEvicted)
+		assert.Equal(t, "c", evicted.Client)
+		assert.Contains(t, evicted.Text, "did not renew its lease")
+		b.marshaler("d").Terminate()
+		assert.Equal(t, "d", heard.wait(t, marshal.MemberLeft).Client)
+		assert.Empty(t, own.of(marshal.MemberJoined, marshal.MemberEvicted, marshal.MemberLeft, marshal.MemberParked), "others are not the consumer's matter")
+		own.wait(t, marshal.MixedClaims)
+	})
 }
 
 func TestSuspensionAndEvictionAreHeard(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	m := b.marshaler("a", marshal.WithLease(time.Second, 0))
-	_, own := b.listenedConsumer(t, m, marshal.ConsumerOptions{}, "t")
-	eventually(t, "claims", func() bool { return len(own.of(marshal.ClaimStarted)) == 4 })
-	b.marshaler("b", unhurried) // who evicts it
-	f := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Cut})
-	suspended := own.wait(t, marshal.HandOutSuspended)
-	assert.Equal(t, "a", suspended.Client)
-	assert.Regexp(t, `no heartbeat came back from __marshal/\d+ to renew the 1s lease.*WithLease`, suspended.Text)
-	evicted := own.wait(t, marshal.MemberEvicted)
-	assert.Contains(t, evicted.Text, "evicted by b (")
-	eventually(t, "the end of each claim", func() bool { return len(own.of(marshal.ClaimLost)) >= 4 })
-	lost := own.of(marshal.ClaimLost)
-	require.Len(t, lost, 4)
-	assert.ErrorIs(t, lost[0].Err, marshal.ErrClaimLost)
-	assert.ErrorContains(t, lost[0].Err, "evicted by b (")
-	assert.Contains(t, lost[0].Text, fmt.Sprintf("claim of t/%d lost: ", lost[0].Partition))
-	f.Remove()
-	own.wait(t, marshal.HandOutResumed)
-	assert.Equal(t, "a", own.wait(t, marshal.MemberJoined).Client, "it joins again")
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("a", marshal.WithLease(time.Second, 0))
+		_, own := b.listenedConsumer(t, m, marshal.ConsumerOptions{}, "t")
+		eventually(t, "claims", func() bool { return len(own.of(marshal.ClaimStarted)) == 4 })
+		b.marshaler("b", unhurried) // who evicts it
+		f := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Cut})
+		suspended := own.wait(t, marshal.HandOutSuspended)
+		assert.Equal(t, "a", suspended.Client)
+		assert.Regexp(t, `no heartbeat came back from __marshal/\d+ to renew the 1s lease.*WithLease`, suspended.Text)
+		evicted := own.wait(t, marshal.MemberEvicted)
+		assert.Contains(t, evicted.Text, "evicted by b (")
+		eventually(t, "the end of each claim", func() bool { return len(own.of(marshal.ClaimLost)) >= 4 })
+		lost := own.of(marshal.ClaimLost)
+		require.Len(t, lost, 4)
+		assert.ErrorIs(t, lost[0].Err, marshal.ErrClaimLost)
+		assert.ErrorContains(t, lost[0].Err, "evicted by b (")
+		assert.Contains(t, lost[0].Text, fmt.Sprintf("claim of t/%d lost: ", lost[0].Partition))
+		f.Remove()
+		own.wait(t, marshal.HandOutResumed)
+		assert.Equal(t, "a", own.wait(t, marshal.MemberJoined).Client, "it joins again")
+	})
 }
 
 func TestTopicLifeIsHeard(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	m := b.marshaler("a")
-	heard := listen(t, m)
-	c := b.consumer(m, marshal.ConsumerOptions{}, "t")
-	own := listen(t, c)
-	assert.Equal(t, "topic t does not exist; checking again every 100ms", heard.wait(t, marshal.TopicChanged).Text)
-	require.NoError(t, b.CreateTopic("t", 2, nil))
-	says := func(text string) {
-		t.Helper()
-		eventually(t, text, func() bool {
-			return slices.ContainsFunc(own.of(marshal.TopicChanged), func(e marshal.Event) bool { return e.Topic == "t" && e.Partition == -1 && e.Text == text })
-		})
-	}
-	says("topic t now exists, with 2 partitions")
-	b.AddPartitions("t", 3)
-	says("topic t has 3 partitions now (previously 2)")
-	require.NoError(t, b.DeleteTopic("t"))
-	says("topic t does not exist; checking again every 100ms")
-	require.NoError(t, b.CreateTopic("t", 3, nil))
-	says("topic t was re-created; its partitions start over")
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		m := b.marshaler("a")
+		heard := listen(t, m)
+		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
+		own := listen(t, c)
+		assert.Equal(t, "topic t does not exist; checking again every 100ms", heard.wait(t, marshal.TopicChanged).Text)
+		require.NoError(t, b.CreateTopic("t", 2, nil))
+		says := func(text string) {
+			t.Helper()
+			eventually(t, text, func() bool {
+				return slices.ContainsFunc(own.of(marshal.TopicChanged), func(e marshal.Event) bool { return e.Topic == "t" && e.Partition == -1 && e.Text == text })
+			})
+		}
+		says("topic t now exists, with 2 partitions")
+		b.AddPartitions("t", 3)
+		says("topic t has 3 partitions now (previously 2)")
+		require.NoError(t, b.DeleteTopic("t"))
+		says("topic t does not exist; checking again every 100ms")
+		require.NoError(t, b.CreateTopic("t", 3, nil))
+		says("topic t was re-created; its partitions start over")
+	})
 }
 
 func TestAStalledAndACutPartitionAreHeard(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 1, 0, 100)
-	m := b.marshaler("a")
-	c := b.consumer(m, marshal.ConsumerOptions{MaxInFlight: 20, CommitInterval: 20 * time.Millisecond, DrainTimeout: 50 * time.Millisecond}, "t")
-	own := listen(t, c)
-	hold(t, c, 20) // nobody waits for more
-	stalled := own.wait(t, marshal.ClaimStalled)
-	assert.ErrorIs(t, stalled.Err, marshal.ErrStalled)
-	assert.Equal(t, []any{"t", int32(0)}, []any{stalled.Topic, stalled.Partition})
-	require.True(t, c.Terminate(true))
-	cut := own.wait(t, marshal.DrainCut)
-	assert.Contains(t, cut.Text, "handing t/0 over with 20 messages uncommitted")
-	assert.Positive(t, cut.Token)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 1, 0, 100)
+		m := b.marshaler("a")
+		c := b.consumer(m, marshal.ConsumerOptions{MaxInFlight: 20, CommitInterval: 20 * time.Millisecond, DrainTimeout: 50 * time.Millisecond}, "t")
+		own := listen(t, c)
+		hold(t, c, 20) // nobody waits for more
+		stalled := own.wait(t, marshal.ClaimStalled)
+		assert.ErrorIs(t, stalled.Err, marshal.ErrStalled)
+		assert.Equal(t, []any{"t", int32(0)}, []any{stalled.Topic, stalled.Partition})
+		require.True(t, c.Terminate(true))
+		cut := own.wait(t, marshal.DrainCut)
+		assert.Contains(t, cut.Text, "handing t/0 over with 20 messages uncommitted")
+		assert.Positive(t, cut.Token)
+	})
 }
 
 func TestAPartitionThatCannotBeReadIsHeard(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 10)
-	defer b.OnBatch("t", 2, testenv.ChangeBatchAt(0, func(b []byte) []byte { b[len(b)-1] ^= 1; return b }))()
-	_, own := b.listenedConsumer(t, b.marshaler("a"), marshal.ConsumerOptions{}, "t")
-	e := own.wait(t, marshal.PartitionFailed)
-	assert.Equal(t, []any{"t", int32(2), int64(0)}, []any{e.Topic, e.Partition, e.Offset})
-	var failure *marshal.PartitionError
-	require.ErrorAs(t, e.Err, &failure)
-	assert.EqualValues(t, 2, failure.Partition)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 10)
+		defer b.OnBatch("t", 2, testenv.ChangeBatchAt(0, func(b []byte) []byte { b[len(b)-1] ^= 1; return b }))()
+		_, own := b.listenedConsumer(t, b.marshaler("a"), marshal.ConsumerOptions{}, "t")
+		e := own.wait(t, marshal.PartitionFailed)
+		assert.Equal(t, []any{"t", int32(2), int64(0)}, []any{e.Topic, e.Partition, e.Offset})
+		var failure *marshal.PartitionError
+		require.ErrorAs(t, e.Err, &failure)
+		assert.EqualValues(t, 2, failure.Partition)
+	})
 }
 
 func TestTroubleWithTheBrokersIsHeard(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	m := b.marshaler("a")
-	heard := listen(t, m)
-	f := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Cut})
-	defer f.Remove()
-	says := func(text string) {
-		t.Helper()
-		eventually(t, text, func() bool {
-			return slices.ContainsFunc(heard.of(marshal.Trouble), func(e marshal.Event) bool {
-				return e.Err != nil && len(e.Text) > len(text) && e.Text[:len(text)] == text
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("a")
+		heard := listen(t, m)
+		f := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Cut})
+		defer f.Remove()
+		says := func(text string) {
+			t.Helper()
+			eventually(t, text, func() bool {
+				return slices.ContainsFunc(heard.of(marshal.Trouble), func(e marshal.Event) bool {
+					return e.Err != nil && len(e.Text) > len(text) && e.Text[:len(text)] == text
+				})
 			})
-		})
-	}
-	says("cannot read the coordination topic (__marshal/")
-	says("cannot write to the coordination topic (the lease will expire if this persists): ")
-	assert.ErrorContains(t, m.Healthy(), "cannot read __marshal/")
+		}
+		says("cannot read the coordination topic (__marshal/")
+		says("cannot write to the coordination topic (the lease will expire if this persists): ")
+		assert.ErrorContains(t, m.Healthy(), "cannot read __marshal/")
+	})
 }
 
 // Events that take more than one process, or a log that is not what it was.
 
 func TestAPositionThatWasSetIsHeardWithWhereAndByWhom(t *testing.T) {
-	b := newEnv(t)
-	b.CreateFilled("t", 10)
-	m := b.marshaler("a")
-	c := b.consumer(m, marshal.ConsumerOptions{}, "t")
-	eventually(t, "a claim", func() bool { return holds(m) == 1 })
-	own := listen(t, c)
-	require.NoError(t, b.marshaler("tool").Seek(within(t, patience), "t", 0, 4))
-	e := own.wait(t, marshal.OffsetChanged)
-	assert.Equal(t, []any{"t", int32(0), int64(4), "tool", testGroup}, []any{e.Topic, e.Partition, e.Offset, e.Client, e.Group})
-	assert.Len(t, e.Instance, 8)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 10)
+		m := b.marshaler("a")
+		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
+		eventually(t, "a claim", func() bool { return holds(m) == 1 })
+		own := listen(t, c)
+		require.NoError(t, b.marshaler("tool").Seek(within(t, patience), "t", 0, 4))
+		e := own.wait(t, marshal.OffsetChanged)
+		assert.Equal(t, []any{"t", int32(0), int64(4), "tool", testGroup}, []any{e.Topic, e.Partition, e.Offset, e.Client, e.Group})
+		assert.Len(t, e.Instance, 8)
+	})
 }
 
 func TestEachPositionThatWasSetUnderAWholeTopicsClaimIsHeard(t *testing.T) {
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 3, nil))
-	b.ProduceNumbered("t", 3, 0, 10)
-	m := b.marshaler("a")
-	c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t")
-	eventually(t, "the claim", func() bool { return len(c.Stats().Partitions) == 3 })
-	own := listen(t, c)
-	require.NoError(t, b.consumer(b.marshaler("tool"), marshal.ConsumerOptions{ClaimEntireTopic: true}, "t").SeekTime(within(t, patience), "t", time.Now().Add(time.Hour)))
-	eventually(t, "one for each partition", func() bool { return len(own.of(marshal.OffsetChanged)) == 3 })
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 3, nil))
+		b.ProduceNumbered("t", 3, 0, 10)
+		m := b.marshaler("a")
+		c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t")
+		eventually(t, "the claim", func() bool { return len(c.Stats().Partitions) == 3 })
+		own := listen(t, c)
+		require.NoError(t, b.consumer(b.marshaler("tool"), marshal.ConsumerOptions{ClaimEntireTopic: true}, "t").SeekTime(within(t, patience), "t", time.Now().Add(time.Hour)))
+		eventually(t, "one for each partition", func() bool { return len(own.of(marshal.OffsetChanged)) == 3 })
+	})
 }
 
 func TestADrainThatComesToNothingIsHeard(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 10)
-	c1 := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{DrainTimeout: time.Minute, MaxInFlight: 1}, "t")
-	own := listen(t, c1)
-	held := hold(t, c1, 4)
-	c2 := b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t")
-	eventually(t, "two that are to move", func() bool { return len(own.of(marshal.ClaimDraining)) == 2 })
-	assert.True(t, c2.Terminate(true))
-	eventually(t, "both go on", func() bool { return len(own.of(marshal.ClaimResumed)) == 2 })
-	assert.Empty(t, own.of(marshal.ClaimReleased, marshal.ClaimLost))
-	for _, e := range own.of(marshal.ClaimResumed) {
-		assert.Equal(t, held[0].Topic, e.Topic)
-		assert.Positive(t, e.Token)
-	}
-	for _, msg := range held {
-		require.NoError(t, msg.Commit())
-	}
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 10)
+		c1 := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{DrainTimeout: time.Minute, MaxInFlight: 1}, "t")
+		own := listen(t, c1)
+		held := hold(t, c1, 4)
+		c2 := b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t")
+		eventually(t, "two that are to move", func() bool { return len(own.of(marshal.ClaimDraining)) == 2 })
+		assert.True(t, c2.Terminate(true))
+		eventually(t, "both go on", func() bool { return len(own.of(marshal.ClaimResumed)) == 2 })
+		assert.Empty(t, own.of(marshal.ClaimReleased, marshal.ClaimLost))
+		for _, e := range own.of(marshal.ClaimResumed) {
+			assert.Equal(t, held[0].Topic, e.Topic)
+			assert.Positive(t, e.Token)
+		}
+		for _, msg := range held {
+			require.NoError(t, msg.Commit())
+		}
+	})
 }
 
 func TestAStalledPartitionThatIsGivenUpIsHeard(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 10)
-	m := b.marshaler("a")
-	c := b.consumer(m, stallOptions, "t")
-	own := listen(t, c)
-	hold(t, c, 1)
-	k := collect(t, b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t"))
-	e := own.wait(t, marshal.ClaimGivenUp)
-	assert.Equal(t, []any{"t", int32(0)}, []any{e.Topic, e.Partition})
-	eventually(t, "all at the other", func() bool { return k.count() == 10 })
-	own.wait(t, marshal.ClaimReleased)
-	assert.Empty(t, own.of(marshal.ClaimLost), "it is not against our will")
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 10)
+		m := b.marshaler("a")
+		c := b.consumer(m, stallOptions, "t")
+		own := listen(t, c)
+		hold(t, c, 1)
+		k := collect(t, b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t"))
+		e := own.wait(t, marshal.ClaimGivenUp)
+		assert.Equal(t, []any{"t", int32(0)}, []any{e.Topic, e.Partition})
+		eventually(t, "all at the other", func() bool { return k.count() == 10 })
+		own.wait(t, marshal.ClaimReleased)
+		assert.Empty(t, own.of(marshal.ClaimLost), "it is not against our will")
+	})
 }
 
 func TestAHistoryThatBeganAnewIsHeard(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	m := b.marshaler("a")
-	_, own := b.listenedConsumer(t, m, marshal.ConsumerOptions{}, "t")
-	eventually(t, "claims", func() bool { return len(own.of(marshal.ClaimStarted)) == 4 })
-	require.NoError(t, b.RecreateTopic(marshal.MarshalTopic, 32, nil))
-	own.wait(t, marshal.HistoryDiffers)
-	eventually(t, "the end of each", func() bool { return len(own.of(marshal.ClaimLost)) == 4 })
-	eventually(t, "new claims", func() bool { return len(own.of(marshal.ClaimStarted)) == 8 })
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("a")
+		_, own := b.listenedConsumer(t, m, marshal.ConsumerOptions{}, "t")
+		eventually(t, "claims", func() bool { return len(own.of(marshal.ClaimStarted)) == 4 })
+		require.NoError(t, b.RecreateTopic(marshal.MarshalTopic, 32, nil))
+		own.wait(t, marshal.HistoryDiffers)
+		eventually(t, "the end of each", func() bool { return len(own.of(marshal.ClaimLost)) == 4 })
+		eventually(t, "new claims", func() bool { return len(own.of(marshal.ClaimStarted)) == 8 })
+	})
 }
 
 func TestANewerVersionOfAMemberIsHeardAndEndsTheClaims(t *testing.T) {
-	b := newEnv(t, "t")
-	m := b.marshaler("a")
-	c, own := b.listenedConsumer(t, m, marshal.ConsumerOptions{}, "t")
-	eventually(t, "claims", func() bool { return len(own.of(marshal.ClaimStarted)) == 4 })
-	joins := lease.Record{Kind: lease.KindJoin, Instance: lease.InstanceID{9}, Seq: 1, Version: 2, Join: lease.Join{Client: "new", TTL: time.Second, MaxVersion: 3}}
-	newer := lease.Record{Kind: lease.KindHeartbeat, Instance: lease.InstanceID{9}, Seq: 2, Version: 3}
-	b.AppendRecords(wire.AppendRecord(nil, &joins), wire.AppendRecord(nil, &newer))
-	e := own.wait(t, marshal.UpgradeNeeded)
-	assert.ErrorIs(t, e.Err, marshal.ErrUpgradeNeeded)
-	eventually(t, "the end of each", func() bool { return len(own.of(marshal.ClaimLost)) == 4 })
-	assert.ErrorIs(t, m.Healthy(), marshal.ErrUpgradeNeeded)
-	assert.ErrorIs(t, c.Healthy(), marshal.ErrUpgradeNeeded)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("a")
+		c, own := b.listenedConsumer(t, m, marshal.ConsumerOptions{}, "t")
+		eventually(t, "claims", func() bool { return len(own.of(marshal.ClaimStarted)) == 4 })
+		joins := lease.Record{Kind: lease.KindJoin, Instance: lease.InstanceID{9}, Seq: 1, Version: 2, Join: lease.Join{Client: "new", TTL: time.Second, MaxVersion: 3}}
+		newer := lease.Record{Kind: lease.KindHeartbeat, Instance: lease.InstanceID{9}, Seq: 2, Version: 3}
+		b.AppendRecords(wire.AppendRecord(nil, &joins), wire.AppendRecord(nil, &newer))
+		e := own.wait(t, marshal.UpgradeNeeded)
+		assert.ErrorIs(t, e.Err, marshal.ErrUpgradeNeeded)
+		eventually(t, "the end of each", func() bool { return len(own.of(marshal.ClaimLost)) == 4 })
+		assert.ErrorIs(t, m.Healthy(), marshal.ErrUpgradeNeeded)
+		assert.ErrorIs(t, c.Healthy(), marshal.ErrUpgradeNeeded)
+	})
 }

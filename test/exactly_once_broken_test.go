@@ -12,7 +12,7 @@ import (
 
 func TestBrokenRules(t *testing.T) {
 	for r, script := range onceScripts {
-		t.Run(r.String(), func(t *testing.T) {
+		simulateSubtest(t, r.String(), func(t *testing.T) {
 			rule.Break(r)
 			t.Cleanup(func() { rule.Break(rule.None) })
 			b := onceEnv(t)

@@ -33,10 +33,8 @@ var onceScripts = map[rule.Rule]struct {
 }
 
 func TestTheRulesOfExactlyOnceHold(t *testing.T) {
-	t.Parallel()
 	for r, script := range onceScripts {
-		t.Run(r.String(), func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, r.String(), func(t *testing.T) {
 			b := onceEnv(t)
 			script.play(t, b)
 			assert.Equal(t, script.want, b.committedOutputs())
@@ -75,7 +73,7 @@ func reclaimFromARunningWorker(t *testing.T, b *testEnv) {
 	var running sync.WaitGroup
 	t.Cleanup(running.Wait)
 	start := func(connections string) *marshal.Consumer {
-		cluster, err := marshal.Dial(connections, b.Addrs(), marshal.WithLease(lease.MaxTTL, 0), marshal.WithLogger(testutil.Logger(t)))
+		cluster, err := marshal.Dial(connections, b.Addrs(), b.network(), marshal.WithLease(lease.MaxTTL, 0), marshal.WithLogger(testutil.Logger(t)))
 		require.NoError(t, err)
 		t.Cleanup(cluster.Terminate)
 		m, err := cluster.NewMarshaler("a", testGroup)

@@ -63,17 +63,18 @@ func TestSuspendedOwnerDeliversNothingAfterResuming(t *testing.T) {
 
 // CommitMessages waits for the coordination topic, so a former owner cannot take it for a success.
 func TestCommitMessagesFailsForAnOwnerThatWasEvictedUnawares(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 1)
-	c := b.consumer(b.marshaler("p"), marshal.ConsumerOptions{}, "t")
-	msg := hold(t, c, 1)[0]
-	frozen := b.Faults().Add(testutil.Fault{Client: "p", Do: testutil.Freeze})
-	k := collect(t, b.consumer(b.marshaler("q", unhurried), marshal.ConsumerOptions{}, "t"))
-	eventually(t, "the message at the other", func() bool { return k.count() == 1 })
-	frozen.Remove()
-	assert.ErrorIs(t, c.CommitMessages(within(t, patience), msg), marshal.ErrClaimLost)
-	assert.ErrorIs(t, msg.Commit(), marshal.ErrClaimLost)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 1)
+		c := b.consumer(b.marshaler("p"), marshal.ConsumerOptions{}, "t")
+		msg := hold(t, c, 1)[0]
+		frozen := b.Faults().Add(testutil.Fault{Client: "p", Do: testutil.Freeze})
+		k := collect(t, b.consumer(b.marshaler("q", unhurried), marshal.ConsumerOptions{}, "t"))
+		eventually(t, "the message at the other", func() bool { return k.count() == 1 })
+		frozen.Remove()
+		assert.ErrorIs(t, c.CommitMessages(within(t, patience), msg), marshal.ErrClaimLost)
+		assert.ErrorIs(t, msg.Commit(), marshal.ErrClaimLost)
+	})
 }
 
 // What a former owner still writes: it is in the log, and does nothing.
@@ -81,7 +82,6 @@ func TestCommitMessagesFailsForAnOwnerThatWasEvictedUnawares(t *testing.T) {
 // A heartbeat renews its author and moves the progress of keys that the author holds under the epoch that it names. So nothing that a
 // former owner writes touches the claim of the next: neither its owner, nor its position, nor its lease.
 func TestLateRecordsOfAFormerOwnerChangeNothing(t *testing.T) {
-	t.Parallel()
 	k := lease.Key{Topic: "t"}
 	type late struct {
 		a              *testenv.FakeMember
@@ -106,8 +106,7 @@ func TestLateRecordsOfAFormerOwnerChangeNothing(t *testing.T) {
 		},
 	}
 	for _, how := range []string{"it was declared dead", "it had given the partition back"} {
-		t.Run(how, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, how, func(t *testing.T) {
 			b := newEnv(t)
 			b.CreateFilled("t", 10)
 			p, q := b.marshaler("p"), b.marshaler("q")
@@ -205,13 +204,11 @@ func TestReleaseByFormerOwnerFreesNothing(t *testing.T) {
 
 // Nobody compares clocks: a member lives as long as its records arrive, whatever they are stamped, and is dead a lease after the last one.
 func TestWrongRecordTimestampsDecideNothing(t *testing.T) {
-	t.Parallel()
 	for name, skew := range map[string]time.Duration{
 		"a second ahead": time.Second, "a minute ahead": time.Minute, "an hour ahead": 59 * time.Minute, // the broker takes no more
 		"a second behind": -time.Second, "a week behind": -7 * 24 * time.Hour,
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t)
 			require.NoError(t, b.CreateTopic(marshal.MarshalTopic, 32, map[string]string{"message.timestamp.type": "CreateTime"}))
 			b.CreateFilled("t", 10)
@@ -238,10 +235,10 @@ func TestWrongRecordTimestampsDecideNothing(t *testing.T) {
 				require.Equal(t, epoch, current)
 				renewed = began
 			}
-			watch := testenv.StartStopwatch(t)
+			measured := time.Now()
 			eventually(t, "its messages", func() bool { return k.count() == 10 })
 			assert.GreaterOrEqual(t, time.Since(renewed), a.TTL, "not before the lease is over, by the clock of who waits")
-			assert.Less(t, watch.Stop(), a.TTL+2*time.Second)
+			assert.Less(t, time.Since(measured), a.TTL+2*time.Second)
 			heard.wait(t, marshal.MemberEvicted)
 			assert.Len(t, heard.of(marshal.MemberEvicted), 1)
 		})
@@ -249,7 +246,6 @@ func TestWrongRecordTimestampsDecideNothing(t *testing.T) {
 }
 
 func TestNobodyIsHandedAnythingOnceItsTrustIsOver(t *testing.T) {
-	t.Parallel()
 	for name, f := range map[string]testutil.Fault{
 		"frozen":                  {Do: testutil.Freeze},
 		"answers later than ttl":  {Do: testutil.DelayAnswers, Delay: 2 * testTTL},
@@ -259,8 +255,7 @@ func TestNobodyIsHandedAnythingOnceItsTrustIsOver(t *testing.T) {
 		"writes are cut":          {Do: testutil.Cut, Keys: testutil.Writes},
 		"writes get no answer":    {Do: testutil.LoseAnswers, Keys: testutil.Writes},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			r := newTrial(t, newEnv(t, "t"))
 			m1, m2 := r.marshaler("a"), r.marshaler("b")
 			o := marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}

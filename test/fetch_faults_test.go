@@ -37,7 +37,6 @@ func (b *testEnv) respondToFetch(respond func(*kmsg.FetchResponse, *kmsg.FetchRe
 }
 
 func TestLastingFetchFailuresAreReported(t *testing.T) {
-	t.Parallel()
 	for name, c := range map[string]struct {
 		code, topLevel int16
 		records        []byte
@@ -50,8 +49,7 @@ func TestLastingFetchFailuresAreReported(t *testing.T) {
 		"empty":         {want: "no records"},
 		"partial batch": {records: make([]byte, 10), want: "no records"},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newSinglePartition(t)
 			var repaired atomic.Bool
 			b.respondToFetch(func(r *kmsg.FetchResponse, p *kmsg.FetchResponseTopicPartition) bool {
@@ -73,59 +71,60 @@ func TestLastingFetchFailuresAreReported(t *testing.T) {
 }
 
 func TestBriefFetchErrorDoesNotReachTheReader(t *testing.T) {
-	t.Parallel()
-	b := newSinglePartition(t)
-	var failed atomic.Bool
-	b.respondToFetch(func(_ *kmsg.FetchResponse, p *kmsg.FetchResponseTopicPartition) bool {
-		p.ErrorCode = int16(sarama.ErrRequestTimedOut)
-		return !failed.Swap(true)
+	simulate(t, func(t *testing.T) {
+		b := newSinglePartition(t)
+		var failed atomic.Bool
+		b.respondToFetch(func(_ *kmsg.FetchResponse, p *kmsg.FetchResponseTopicPartition) bool {
+			p.ErrorCode = int16(sarama.ErrRequestTimedOut)
+			return !failed.Swap(true)
+		})
+		m, err := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t").FetchMessage(within(t, patience))
+		require.NoError(t, err)
+		require.NoError(t, m.Commit())
 	})
-	m, err := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t").FetchMessage(within(t, patience))
-	require.NoError(t, err)
-	require.NoError(t, m.Commit())
 }
 
 func TestBrokerThatIgnoresMaxWaitIsNotFlooded(t *testing.T) {
-	t.Parallel()
-	b := newSinglePartition(t)
-	b.respondToFetch(func(*kmsg.FetchResponse, *kmsg.FetchResponseTopicPartition) bool { return true })
-	c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
-	eventually(t, "a fetch", func() bool { return c.Stats().Fetches > 0 })
-	require.Never(t, func() bool { return c.Stats().Fetches > 50 }, time.Second, 20*time.Millisecond)
+	simulate(t, func(t *testing.T) {
+		b := newSinglePartition(t)
+		b.respondToFetch(func(*kmsg.FetchResponse, *kmsg.FetchResponseTopicPartition) bool { return true })
+		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
+		eventually(t, "a fetch", func() bool { return c.Stats().Fetches > 0 })
+		require.Never(t, func() bool { return c.Stats().Fetches > 50 }, time.Second, 20*time.Millisecond)
+	})
 }
 
 func TestBriefOutOfRangeDoesNotResetTheOffset(t *testing.T) {
-	t.Parallel()
-	b := newSinglePartition(t)
-	k := collect(t, b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MaxWait: 50 * time.Millisecond}, "t"))
-	eventually(t, "the backlog", func() bool { return k.count() == 100 })
-	var fetches atomic.Int32
-	b.Kfake().ControlKey(int16(kmsg.ListOffsets), func(req kmsg.Request) (kmsg.Response, error, bool) {
-		b.Kfake().KeepControl()
-		topic := req.(*kmsg.ListOffsetsRequest).Topics[0]
-		resp := req.ResponseKind().(*kmsg.ListOffsetsResponse)
-		resp.Topics = []kmsg.ListOffsetsResponseTopic{{Topic: "t", Partitions: []kmsg.ListOffsetsResponseTopicPartition{{Offset: 99}}}}
-		return resp, nil, topic.Topic == "t" && topic.Partitions[0].Timestamp == sarama.OffsetNewest && fetches.Load() <= 2
+	simulate(t, func(t *testing.T) {
+		b := newSinglePartition(t)
+		k := collect(t, b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MaxWait: 50 * time.Millisecond}, "t"))
+		eventually(t, "the backlog", func() bool { return k.count() == 100 })
+		var fetches atomic.Int32
+		b.Kfake().ControlKey(int16(kmsg.ListOffsets), func(req kmsg.Request) (kmsg.Response, error, bool) {
+			b.Kfake().KeepControl()
+			topic := req.(*kmsg.ListOffsetsRequest).Topics[0]
+			resp := req.ResponseKind().(*kmsg.ListOffsetsResponse)
+			resp.Topics = []kmsg.ListOffsetsResponseTopic{{Topic: "t", Partitions: []kmsg.ListOffsetsResponseTopicPartition{{Offset: 99}}}}
+			return resp, nil, topic.Topic == "t" && topic.Partitions[0].Timestamp == sarama.OffsetNewest && fetches.Load() <= 2
+		})
+		b.respondToFetch(func(_ *kmsg.FetchResponse, p *kmsg.FetchResponseTopicPartition) bool {
+			p.ErrorCode = int16(sarama.ErrOffsetOutOfRange)
+			return fetches.Add(1) <= 2
+		})
+		eventually(t, "the errors pass", func() bool { return fetches.Load() > 3 })
+		b.ProduceNumbered("t", 1, 100, 1)
+		eventually(t, "the next message", func() bool { return k.count() > 100 })
+		require.Equal(t, upTo(101), k.offsets("t", 0))
 	})
-	b.respondToFetch(func(_ *kmsg.FetchResponse, p *kmsg.FetchResponseTopicPartition) bool {
-		p.ErrorCode = int16(sarama.ErrOffsetOutOfRange)
-		return fetches.Add(1) <= 2
-	})
-	eventually(t, "the errors pass", func() bool { return fetches.Load() > 3 })
-	b.ProduceNumbered("t", 1, 100, 1)
-	eventually(t, "the next message", func() bool { return k.count() > 100 })
-	require.Equal(t, upTo(101), k.offsets("t", 0))
 }
 
 // The timers outlast the test, so it passes only if nothing waits for them.
 func TestLeaderChangeDoesNotWaitForTimers(t *testing.T) {
-	t.Parallel()
 	for name, options := range map[string]marshal.ConsumerOptions{
 		"backoff":   {RetryBackoffMin: time.Minute, RetryBackoffMax: time.Minute, MaxWait: 20 * time.Millisecond, WatchInterval: time.Minute},
 		"long poll": {MaxWait: time.Minute},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newSinglePartition(t, testutil.WithBrokers(9))
 			k := collect(t, b.consumer(b.marshaler("a"), options, "t"))
 			for i := range 12 {
@@ -165,11 +164,12 @@ func TestHeldMessagesDoNotPinTheirResponses(t *testing.T) {
 }
 
 func TestSpareConnectionsWaitWhenDialsAreSlow(t *testing.T) {
-	t.Parallel()
-	b := newSinglePartition(t)
-	b.Faults().Add(testutil.Fault{Keys: []kmsg.Key{kmsg.ApiVersions}, Do: testutil.DelayAnswers, Delay: 600 * time.Millisecond, Count: 1})
-	c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
-	k := collect(t, c)
-	eventually(t, "the backlog", func() bool { return k.count() == 100 })
-	require.EqualValues(t, 1, c.Stats().Dials)
+	simulate(t, func(t *testing.T) {
+		b := newSinglePartition(t)
+		b.Faults().Add(testutil.Fault{Keys: []kmsg.Key{kmsg.ApiVersions}, Do: testutil.DelayAnswers, Delay: 600 * time.Millisecond, Count: 1})
+		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
+		k := collect(t, c)
+		eventually(t, "the backlog", func() bool { return k.count() == 100 })
+		require.EqualValues(t, 1, c.Stats().Dials)
+	})
 }

@@ -19,60 +19,60 @@ import (
 )
 
 func TestRunDoesNotEndAKeyOnAnOlderMessageAfterALeaderChange(t *testing.T) {
-	t.Parallel()
-	const failing = 300
-	b := runEnv(t, cycleKeys(failing, failing)...)
-	b.produceKeys(0, strconv.Itoa(failing), "K")
-	b.produceKeys(0, "K")
-	var mu sync.Mutex
-	var handled []int64 // of K
-	handle := func(others func() error) marshal.Handler {
-		return func(_ context.Context, m *marshal.Message) error {
-			if string(m.Key) != "K" {
-				return others()
+	simulate(t, func(t *testing.T) {
+		const failing = 300
+		b := runEnv(t, cycleKeys(failing, failing)...)
+		b.produceKeys(0, strconv.Itoa(failing), "K")
+		b.produceKeys(0, "K")
+		var mu sync.Mutex
+		var handled []int64 // of K
+		handle := func(others func() error) marshal.Handler {
+			return func(_ context.Context, m *marshal.Message) error {
+				if string(m.Key) != "K" {
+					return others()
+				}
+				mu.Lock()
+				defer mu.Unlock()
+				handled = append(handled, m.Offset)
+				return nil
 			}
-			mu.Lock()
-			defer mu.Unlock()
-			handled = append(handled, m.Offset)
-			return nil
 		}
-	}
-	a := b.runWorker("a", withRanges(false), marshal.RunOptions{}, handle(func() error { return marshal.Permanent(errDeclined) }))
-	a.awaitHandled(2)
-	a.stop()
+		a := b.runWorker("a", withRanges(false), marshal.RunOptions{}, handle(func() error { return marshal.Permanent(errDeclined) }))
+		a.awaitHandled(2)
+		a.stop()
 
-	b.produceKeys(0, "before the election") // fetched only after the ranges have been applied
-	var fetchedTo atomic.Int64
-	b.OnFetch("t", 0, func(p *kmsg.FetchResponseTopicPartition) { fetchedTo.Store(p.HighWatermark) })
-	busy := make(chan struct{})
-	next := b.runWorker("b", withRanges(false), marshal.RunOptions{Concurrency: 1}, handle(func() error {
-		select {
-		case <-busy:
-		case <-t.Context().Done():
+		b.produceKeys(0, "before the election") // fetched only after the ranges have been applied
+		var fetchedTo atomic.Int64
+		b.OnFetch("t", 0, func(p *kmsg.FetchResponseTopicPartition) { fetchedTo.Store(p.HighWatermark) })
+		busy := make(chan struct{})
+		next := b.runWorker("b", withRanges(false), marshal.RunOptions{Concurrency: 1}, handle(func() error {
+			select {
+			case <-busy:
+			case <-t.Context().Done():
+			}
+			return nil
+		}))
+		buffered := func() (bytes int) {
+			if parts := next.Stats().Partitions; len(parts) > 0 && parts[0].InFlight > 0 && parts[0].End == fetchedTo.Load() {
+				return parts[0].BufferedBytes
+			}
+			return 0
 		}
-		return nil
-	}))
-	buffered := func() (bytes int) {
-		if parts := next.Stats().Partitions; len(parts) > 0 && parts[0].InFlight > 0 && parts[0].End == fetchedTo.Load() {
-			return parts[0].BufferedBytes
-		}
-		return 0
-	}
-	eventually(t, "the next owner to fetch everything", func() bool { return buffered() > 0 })
-	require.NoError(t, b.Kfake().MoveTopicPartition("t", 0, 0))
-	b.produceKeys(0, "after the election")
-	eventually(t, "a response of the new leader", func() bool { return fetchedTo.Load() == failing+5 && buffered() > 0 })
-	close(busy)
-	next.awaitPosition(failing + 5)
-	mu.Lock()
-	defer mu.Unlock()
-	assert.Equal(t, []int64{failing + 1, failing + 2}, handled)
+		eventually(t, "the next owner to fetch everything", func() bool { return buffered() > 0 })
+		require.NoError(t, b.Kfake().MoveTopicPartition("t", 0, 0))
+		b.produceKeys(0, "after the election")
+		eventually(t, "a response of the new leader", func() bool { return fetchedTo.Load() == failing+5 && buffered() > 0 })
+		close(busy)
+		next.awaitPosition(failing + 5)
+		mu.Lock()
+		defer mu.Unlock()
+		assert.Equal(t, []int64{failing + 1, failing + 2}, handled)
+	})
 }
 
 // An owner that cannot use the recorded ranges repeats offset 3 and crashes. If the next owner could
 // still use them, a key with messages at 3 and 4 would end on 3.
 func TestRangesThatAnOwnerDroppedDoNotReturnAfterItsCrash(t *testing.T) {
-	t.Parallel()
 	for name, doubt := range map[string]func(b *testEnv) (heal func()){
 		"the leader names another epoch": func(b *testEnv) func() {
 			var healed atomic.Bool
@@ -102,8 +102,7 @@ func TestRangesThatAnOwnerDroppedDoNotReturnAfterItsCrash(t *testing.T) {
 			})
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			a := newRangesOwner(t, withRanges(false))
 			a.m.Terminate()
 			heal := doubt(a.testEnv)
@@ -120,32 +119,34 @@ func TestRangesThatAnOwnerDroppedDoNotReturnAfterItsCrash(t *testing.T) {
 }
 
 func TestDroppedRangesAreNotRedeliveredWhileTheDropCannotBeRecorded(t *testing.T) {
-	t.Parallel()
-	a := newRangesOwner(t, withRanges(false))
-	a.m.Terminate()
-	var frozen atomic.Bool
-	a.OnFetch("t", 0, func(p *kmsg.FetchResponseTopicPartition) {
-		if p.HighWatermark, p.LastStableOffset = 9, 9; !frozen.Load() {
-			p.ErrorCode, p.RecordBatches = kerr.NotLeaderForPartition.Code, nil
-		}
+	simulate(t, func(t *testing.T) {
+		a := newRangesOwner(t, withRanges(false))
+		a.m.Terminate()
+		var frozen atomic.Bool
+		a.OnFetch("t", 0, func(p *kmsg.FetchResponseTopicPartition) {
+			if p.HighWatermark, p.LastStableOffset = 9, 9; !frozen.Load() {
+				p.ErrorCode, p.RecordBatches = kerr.NotLeaderForPartition.Code, nil
+			}
+		})
+		c := a.consumer(a.marshaler("b", marshal.WithLease(30*time.Second, 0)), withRanges(false), "t")
+		read := collect(t, c)
+		eventually(t, "the partition to start", func() bool { _, ok := c.Position("t", 0); return ok })
+		fault := a.Faults().Add(testutil.Fault{Client: "b", Keys: testutil.Writes, Do: testutil.Freeze})
+		frozen.Store(true)
+		require.NoError(t, fault.Wait(within(t, patience), 1))
+		assert.Zero(t, read.count())
+		fault.Remove()
+		eventually(t, "the redelivery", func() bool { return slices.Equal(read.offsets("t", 0), upTo(10)[2:]) })
 	})
-	c := a.consumer(a.marshaler("b", marshal.WithLease(30*time.Second, 0)), withRanges(false), "t")
-	read := collect(t, c)
-	eventually(t, "the partition to start", func() bool { _, ok := c.Position("t", 0); return ok })
-	fault := a.Faults().Add(testutil.Fault{Client: "b", Keys: testutil.Writes, Do: testutil.Freeze})
-	frozen.Store(true)
-	require.NoError(t, fault.Wait(within(t, patience), 1))
-	assert.Zero(t, read.count())
-	fault.Remove()
-	eventually(t, "the redelivery", func() bool { return slices.Equal(read.offsets("t", 0), upTo(10)[2:]) })
 }
 
 func TestRangesEndWhenAManualClaimIsReadByOtherMeans(t *testing.T) {
-	t.Parallel()
-	a := newRangesOwner(t, withRanges(false))
-	a.m.Terminate()
-	claim, err := a.marshaler("b").Claim(within(t, patience), "t", 0)
-	require.NoError(t, err)
-	require.NoError(t, claim.Release(within(t, patience), 4))
-	assert.Equal(t, upTo(10)[4:], a.remaining(a.nextOwner("c", false)))
+	simulate(t, func(t *testing.T) {
+		a := newRangesOwner(t, withRanges(false))
+		a.m.Terminate()
+		claim, err := a.marshaler("b").Claim(within(t, patience), "t", 0)
+		require.NoError(t, err)
+		require.NoError(t, claim.Release(within(t, patience), 4))
+		assert.Equal(t, upTo(10)[4:], a.remaining(a.nextOwner("c", false)))
+	})
 }

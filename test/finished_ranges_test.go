@@ -42,7 +42,7 @@ func newRangesOwner(t *testing.T, o marshal.ConsumerOptions, options ...testutil
 // commitExcept reads n messages and commits those whose offsets are not listed.
 func commitExcept(t *testing.T, c *marshal.Consumer, n int, unfinished ...int64) {
 	t.Helper()
-	ctx := testenv.WithinRunningTime(t, patience)
+	ctx := within(t, patience)
 	for range n {
 		m, err := c.FetchMessage(ctx)
 		if err == nil && !slices.Contains(unfinished, m.Offset) {
@@ -103,7 +103,6 @@ func (b *testEnv) elect(epoch int32, end int64) {
 }
 
 func TestFinishedRangesReachTheNextOwner(t *testing.T) {
-	t.Parallel()
 	for name, move := range map[string]func(t *testing.T, a rangesOwner, whole bool) *marshal.Consumer{
 		"handover": func(t *testing.T, a rangesOwner, whole bool) *marshal.Consumer {
 			next := a.nextOwner("b", whole)
@@ -149,7 +148,6 @@ func TestFinishedRangesReachTheNextOwner(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
 			testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 				a := newRangesOwner(t, withRanges(whole))
 				assert.Equal(t, []int64{2, 6}, a.remaining(move(t, a, whole)))
@@ -159,7 +157,6 @@ func TestFinishedRangesReachTheNextOwner(t *testing.T) {
 }
 
 func TestFinishedRangesInDoubtAreDropped(t *testing.T) {
-	t.Parallel()
 	for name, test := range map[string]struct {
 		whileUnowned func(t *testing.T, b *testEnv)
 		from, to     int64
@@ -186,7 +183,6 @@ func TestFinishedRangesInDoubtAreDropped(t *testing.T) {
 		}, 2, 10},
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
 			testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 				a := newRangesOwner(t, withRanges(whole))
 				a.m.Terminate()
@@ -198,7 +194,6 @@ func TestFinishedRangesInDoubtAreDropped(t *testing.T) {
 }
 
 func TestFinishedRangesAreKeptBelowATruncation(t *testing.T) {
-	t.Parallel()
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		a := newRangesOwner(t, withRanges(whole))
 		a.m.Terminate()
@@ -208,95 +203,102 @@ func TestFinishedRangesAreKeptBelowATruncation(t *testing.T) {
 }
 
 func TestFinishedRangesNeedTheOptionAndTopicIDs(t *testing.T) {
-	t.Parallel()
-	for _, a := range []rangesOwner{
-		newRangesOwner(t, marshal.ConsumerOptions{DrainTimeout: 20 * time.Millisecond}),
-		newRangesOwner(t, withRanges(false), testutil.WithKafkaVersion("2.7.0")),
-	} {
-		require.NoError(t, a.c.Flush(within(t, patience)))
-		a.m.Terminate()
-		assert.Equal(t, upTo(10)[2:], a.remaining(a.nextOwner("b", false)))
-	}
+	simulate(t, func(t *testing.T) {
+		for _, a := range []rangesOwner{
+			newRangesOwner(t, marshal.ConsumerOptions{DrainTimeout: 20 * time.Millisecond}),
+			newRangesOwner(t, withRanges(false), testutil.WithKafkaVersion("2.7.0")),
+		} {
+			require.NoError(t, a.c.Flush(within(t, patience)))
+			a.m.Terminate()
+			assert.Equal(t, upTo(10)[2:], a.remaining(a.nextOwner("b", false)))
+		}
+	})
 }
 
 func TestFinishedRangesAreWrittenWhileThePositionStands(t *testing.T) {
-	t.Parallel()
-	a := newRangesOwner(t, withRanges(false))
-	require.NoError(t, a.c.Flush(within(t, patience)))
-	before := a.heartbeatsWithRanges()
-	a.ProduceNumbered("t", 1, 10, 1)
-	commitExcept(t, a.c, 1)
-	eventually(t, "a heartbeat with the new range", func() bool { return a.heartbeatsWithRanges() > before })
-	a.ProduceNumbered("t", 1, 11, 1)
-	commitExcept(t, a.c, 1)
-	require.NoError(t, a.c.Flush(within(t, patience)))
-	a.crash(a.m)
-	assert.Equal(t, []int64{2, 6}, a.remaining(a.nextOwner("b", false)))
+	simulate(t, func(t *testing.T) {
+		a := newRangesOwner(t, withRanges(false))
+		require.NoError(t, a.c.Flush(within(t, patience)))
+		before := a.heartbeatsWithRanges()
+		a.ProduceNumbered("t", 1, 10, 1)
+		commitExcept(t, a.c, 1)
+		eventually(t, "a heartbeat with the new range", func() bool { return a.heartbeatsWithRanges() > before })
+		a.ProduceNumbered("t", 1, 11, 1)
+		commitExcept(t, a.c, 1)
+		require.NoError(t, a.c.Flush(within(t, patience)))
+		a.crash(a.m)
+		assert.Equal(t, []int64{2, 6}, a.remaining(a.nextOwner("b", false)))
+	})
 }
 
 func TestFinishedRangesEndWithASeekOfTheirOwnPartitionOnly(t *testing.T) {
-	t.Parallel()
-	for sought, want := range [][]int64{upTo(10), {0, 6}} {
-		b := newEnvWith(t, testutil.WithTopic("t", 2))
-		b.ProduceNumbered("t", 1, 0, 10)
-		c := b.consumer(b.marshaler("a"), withRanges(true), "t")
-		commitExcept(t, c, 5, 0)
-		require.NoError(t, c.Flush(within(t, patience)))
-		commitExcept(t, c, 5, 6)
-		require.NoError(t, c.Seek(within(t, patience), "t", int32(sought), 0))
-		assert.Equal(t, want, b.remaining(c))
-	}
+	simulate(t, func(t *testing.T) {
+		for sought, want := range [][]int64{upTo(10), {0, 6}} {
+			b := newEnvWith(t, testutil.WithTopic("t", 2))
+			b.ProduceNumbered("t", 1, 0, 10)
+			c := b.consumer(b.marshaler("a"), withRanges(true), "t")
+			commitExcept(t, c, 5, 0)
+			require.NoError(t, c.Flush(within(t, patience)))
+			commitExcept(t, c, 5, 6)
+			require.NoError(t, c.Seek(within(t, patience), "t", int32(sought), 0))
+			assert.Equal(t, want, b.remaining(c))
+		}
+	})
 }
 
 func TestFinishedRangesSpanGaps(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 6)
-	b.OnBatch("t", 0, func(batch []byte) []byte {
-		return testutil.Compact(batch, func(offset int64) bool { return offset != 1 && offset != 3 })
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 6)
+		b.OnBatch("t", 0, func(batch []byte) []byte {
+			return testutil.Compact(batch, func(offset int64) bool { return offset != 1 && offset != 3 })
+		})
+		b.transact("t", 0, false, "6", "7")
+		b.transact("t", 0, true, "9", "10")
+		o := withRanges(false)
+		o.IsolationLevel = sarama.ReadCommitted
+		c := b.consumer(b.marshaler("a"), o, "t")
+		commitExcept(t, c, 6, 0, 4, 9)
+		require.True(t, c.Terminate(true))
+		assert.Equal(t, []int64{0, 4, 9}, b.remaining(b.consumer(b.marshaler("b"), o, "t")))
 	})
-	b.transact("t", 0, false, "6", "7")
-	b.transact("t", 0, true, "9", "10")
-	o := withRanges(false)
-	o.IsolationLevel = sarama.ReadCommitted
-	c := b.consumer(b.marshaler("a"), o, "t")
-	commitExcept(t, c, 6, 0, 4, 9)
-	require.True(t, c.Terminate(true))
-	assert.Equal(t, []int64{0, 4, 9}, b.remaining(b.consumer(b.marshaler("b"), o, "t")))
 }
 
 // Not parallel: it would starve tests with short timeouts.
 func TestFinishedRangesAreNeitherInFlightNorDownloadedAgain(t *testing.T) {
-	const messages, size = 100_000, 100
-	b := newEnvWith(t, testutil.WithTopic("t", 1))
-	for range 100 {
-		_, err := b.Fill("t", 0, messages/100, size)
-		require.NoError(t, err)
-	}
-	c := b.consumer(b.marshaler("a"), withRanges(false), "t")
-	commitExcept(t, c, messages, 0)
-	require.True(t, c.Terminate(true))
-	var downloaded atomic.Int64
-	b.OnFetch("t", 0, func(p *kmsg.FetchResponseTopicPartition) { downloaded.Add(int64(len(p.RecordBatches))) })
-	assert.Equal(t, []int64{0}, b.remaining(b.nextOwner("b", false)))
-	assert.Less(t, downloaded.Load(), int64(messages*size/10))
+	simulate(t, func(t *testing.T) {
+		const messages, size = 100_000, 100
+		b := newEnvWith(t, testutil.WithTopic("t", 1))
+		for range 100 {
+			_, err := b.Fill("t", 0, messages/100, size)
+			require.NoError(t, err)
+		}
+		c := b.consumer(b.marshaler("a"), withRanges(false), "t")
+		commitExcept(t, c, messages, 0)
+		require.True(t, c.Terminate(true))
+		var downloaded atomic.Int64
+		b.OnFetch("t", 0, func(p *kmsg.FetchResponseTopicPartition) { downloaded.Add(int64(len(p.RecordBatches))) })
+		assert.Equal(t, []int64{0}, b.remaining(b.nextOwner("b", false)))
+		assert.Less(t, downloaded.Load(), int64(messages*size/10))
+	})
 }
 
 func TestFinishedRangesHoldAFullWindowOfScatteredMessages(t *testing.T) {
-	t.Parallel()
-	b := newEnvWith(t, testutil.WithTopic("t", 1))
-	_, err := b.Fill("t", 0, 30_000, 1)
-	require.NoError(t, err)
-	c := b.consumer(b.marshaler("a"), withRanges(false), "t")
-	var unfinished []int64
-	for m, err := range c.Messages(within(t, patience)) {
+	simulate(t, func(t *testing.T) {
+		b := newEnvWith(t, testutil.WithTopic("t", 1))
+		_, err := b.Fill("t", 0, 30_000, 1)
 		require.NoError(t, err)
-		if m.Offset%3 < 2 {
-			require.NoError(t, m.Commit())
-		} else if unfinished = append(unfinished, m.Offset); len(unfinished) == c.Options().MaxInFlight {
-			break
+		c := b.consumer(b.marshaler("a"), withRanges(false), "t")
+		var unfinished []int64
+		for m, err := range c.Messages(within(t, patience)) {
+			require.NoError(t, err)
+			if m.Offset%3 < 2 {
+				require.NoError(t, m.Commit())
+			} else if unfinished = append(unfinished, m.Offset); len(unfinished) == c.Options().MaxInFlight {
+				break
+			}
 		}
-	}
-	require.True(t, c.Terminate(true))
-	assert.Equal(t, unfinished, b.remaining(b.nextOwner("b", false)))
+		require.True(t, c.Terminate(true))
+		assert.Equal(t, unfinished, b.remaining(b.nextOwner("b", false)))
+	})
 }

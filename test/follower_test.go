@@ -93,68 +93,73 @@ func (n *near) read(t *testing.T, rack string) (*marshal.Consumer, *collector) {
 }
 
 func TestAPartitionIsFetchedFromTheReplicaThatItsLeaderNames(t *testing.T) {
-	t.Parallel()
-	n := newNear(t)
-	n.ProduceNumbered("t", 1, 0, 10)
-	_, k := n.read(t, "here")
-	eventually(t, "all is read", func() bool { return len(k.offsets("t", 0)) == 10 })
-	n.set(func() { assert.Equal(t, map[string]bool{"here": true}, n.racks) })
-	before, from := n.fetches(n.leader), n.fetches(n.replica)
-	require.Positive(t, from)
-	n.ProduceNumbered("t", 1, 10, 10)
-	eventually(t, "and what is new", func() bool { return len(k.offsets("t", 0)) == 20 })
-	eventually(t, "the replica is asked on", func() bool { return n.fetches(n.replica) >= from+5 })
-	assert.Equal(t, before, n.fetches(n.leader), "the leader is left in peace")
-	assert.Equal(t, upTo(20), k.offsets("t", 0))
+	simulate(t, func(t *testing.T) {
+		n := newNear(t)
+		n.ProduceNumbered("t", 1, 0, 10)
+		_, k := n.read(t, "here")
+		eventually(t, "all is read", func() bool { return len(k.offsets("t", 0)) == 10 })
+		n.set(func() { assert.Equal(t, map[string]bool{"here": true}, n.racks) })
+		before, from := n.fetches(n.leader), n.fetches(n.replica)
+		require.Positive(t, from)
+		n.ProduceNumbered("t", 1, 10, 10)
+		eventually(t, "and what is new", func() bool { return len(k.offsets("t", 0)) == 20 })
+		eventually(t, "the replica is asked on", func() bool { return n.fetches(n.replica) >= from+5 })
+		assert.Equal(t, before, n.fetches(n.leader), "the leader is left in peace")
+		assert.Equal(t, upTo(20), k.offsets("t", 0))
+	})
 }
 
 func TestWhoHasNoRackFetchesFromTheLeader(t *testing.T) {
-	t.Parallel()
-	n := newNear(t)
-	n.ProduceNumbered("t", 1, 0, 10)
-	_, k := n.read(t, "")
-	eventually(t, "all is read", func() bool { return len(k.offsets("t", 0)) == 10 })
-	assert.Zero(t, n.fetches(n.replica))
+	simulate(t, func(t *testing.T) {
+		n := newNear(t)
+		n.ProduceNumbered("t", 1, 0, 10)
+		_, k := n.read(t, "")
+		eventually(t, "all is read", func() bool { return len(k.offsets("t", 0)) == 10 })
+		assert.Zero(t, n.fetches(n.replica))
+	})
 }
 
 // Whatever is wrong at a replica is for the leader to judge: also an offset that the replica does not have (yet).
 func TestFromAReplicaThatRefusesItGoesBackToTheLeader(t *testing.T) {
-	t.Parallel()
-	for name, code := range map[string]int16{"out of range": 1, "not leader or follower": 6, "fenced epoch": 74, "offset not available": 78, "not authorized": 29} {
-		n := newNear(t)
-		n.ProduceNumbered("t", 1, 0, 10)
-		n.refuse = code
-		_, k := n.read(t, "here")
-		eventually(t, name+": all is read", func() bool { return len(k.offsets("t", 0)) == 10 })
-		assert.Equal(t, upTo(10), k.offsets("t", 0), "%s: nothing was reset", name)
-		assert.Equal(t, maxFollowerFailures, n.timesNamed(), name)
-	}
+	simulate(t, func(t *testing.T) {
+		for name, code := range map[string]int16{"out of range": 1, "not leader or follower": 6, "fenced epoch": 74, "offset not available": 78, "not authorized": 29} {
+			n := newNear(t)
+			n.ProduceNumbered("t", 1, 0, 10)
+			n.refuse = code
+			_, k := n.read(t, "here")
+			eventually(t, name+": all is read", func() bool { return len(k.offsets("t", 0)) == 10 })
+			assert.Equal(t, upTo(10), k.offsets("t", 0), "%s: nothing was reset", name)
+			assert.Equal(t, maxFollowerFailures, n.timesNamed(), name)
+		}
+	})
 }
 
 func TestFromAReplicaThatIsGoneItGoesBackToTheLeader(t *testing.T) {
-	t.Parallel()
-	n := newNear(t)
-	n.ProduceNumbered("t", 1, 0, 10)
-	n.name = 77 // nobody knows it
-	_, k := n.read(t, "here")
-	eventually(t, "it comes back to the leader", func() bool { return n.timesNamed() >= 2 })
-	n.set(func() { n.name = n.replica })
-	eventually(t, "all is read", func() bool { return len(k.offsets("t", 0)) == 10 })
-	n.set(func() { n.name = -1 })
-	require.NoError(t, n.StopBroker(n.replica))
-	n.ProduceNumbered("t", 1, 10, 10)
-	eventually(t, "without the replica too", func() bool { return len(k.offsets("t", 0)) == 20 })
-	assert.Equal(t, upTo(20), k.offsets("t", 0))
+	simulate(t, func(t *testing.T) {
+		n := newNear(t)
+		n.ProduceNumbered("t", 1, 0, 10)
+		n.name = 77 // nobody knows it
+		_, k := n.read(t, "here")
+		eventually(t, "it comes back to the leader", func() bool { return n.timesNamed() >= 2 })
+		n.set(func() { n.name = n.replica })
+		eventually(t, "all is read", func() bool { return len(k.offsets("t", 0)) == 10 })
+		n.set(func() { n.name = -1 })
+		require.NoError(t, n.StopBroker(n.replica))
+		n.ProduceNumbered("t", 1, 10, 10)
+		eventually(t, "without the replica too", func() bool { return len(k.offsets("t", 0)) == 20 })
+		assert.Equal(t, upTo(20), k.offsets("t", 0))
+	})
 }
 
 func TestLaggingFollowerIsAbandoned(t *testing.T) {
-	t.Parallel()
-	n := newNear(t)
-	n.ProduceNumbered("t", 1, 0, 10)
-	n.respondToFetch(func(*kmsg.FetchResponse, *kmsg.FetchResponseTopicPartition) bool {
-		return n.Kfake().CurrentNode() == n.replica // its log is still empty
+	simulate(t, func(t *testing.T) {
+		n := newNear(t)
+		n.ProduceNumbered("t", 1, 0, 10)
+		n.respondToFetch(func(*kmsg.FetchResponse, *kmsg.FetchResponseTopicPartition) bool {
+			return n.Kfake().CurrentNode() == n.replica // its log is still empty
+		})
+		_, k := n.read(t, "here")
+		eventually(t, "messages from the leader", func() bool { return k.count() == 10 })
+		require.Less(t, n.timesNamed(), 10)
 	})
-	_, k := n.read(t, "here")
-	eventually(t, "messages from the leader", func() bool { return k.count() == 10 })
-	require.Less(t, n.timesNamed(), 10)
 }

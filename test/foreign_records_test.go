@@ -21,27 +21,28 @@ import (
 )
 
 func TestLateRecordsOfMembersAreNotForeign(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	log, seen := testenv.CaptureLogs(t)
-	m := b.marshaler("a", marshal.WithLogger(log))
-	left := b.marshaler("b")
-	b.consumer(left, marshal.ConsumerOptions{}, "t")
-	eventually(t, "claims", func() bool { return holds(left) == 4 })
-	of := b.Records()
-	left.Terminate()
-	parked := b.marshaler("c")
-	c := b.consumer(parked, marshal.ConsumerOptions{RestartGrace: time.Minute}, "t")
-	eventually(t, "claims", func() bool { return holds(parked) == 4 })
-	require.True(t, c.Terminate(false))
-	parked.Terminate()
-	of = append(of, b.Records()...)
-	b.AppendRecords(of...) // of ended, parked and living ones, all a second time
-	b.AppendRecords(nil)   // and one that is foreign
-	b.ExpectForeign("the last one is foreign")
-	eventually(t, "read", func() bool { return m.State().Foreign > 0 })
-	assert.EqualValues(t, 1, m.State().Foreign)
-	eventually(t, "told", func() bool { return seen.Has("warning", "cannot be read") })
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		log, seen := testenv.CaptureLogs(t)
+		m := b.marshaler("a", marshal.WithLogger(log))
+		left := b.marshaler("b")
+		b.consumer(left, marshal.ConsumerOptions{}, "t")
+		eventually(t, "claims", func() bool { return holds(left) == 4 })
+		of := b.Records()
+		left.Terminate()
+		parked := b.marshaler("c")
+		c := b.consumer(parked, marshal.ConsumerOptions{RestartGrace: time.Minute}, "t")
+		eventually(t, "claims", func() bool { return holds(parked) == 4 })
+		require.True(t, c.Terminate(false))
+		parked.Terminate()
+		of = append(of, b.Records()...)
+		b.AppendRecords(of...) // of ended, parked and living ones, all a second time
+		b.AppendRecords(nil)   // and one that is foreign
+		b.ExpectForeign("the last one is foreign")
+		eventually(t, "read", func() bool { return m.State().Foreign > 0 })
+		assert.EqualValues(t, 1, m.State().Foreign)
+		eventually(t, "told", func() bool { return seen.Has("warning", "cannot be read") })
+	})
 }
 
 // target is a group of two at work, which somebody is about to attack. Each partition has 10 messages, and they are read.
@@ -169,23 +170,25 @@ func (x *target) largest() int {
 }
 
 func TestHostileRecordsThatCannotBeReadAreSkippedWhateverTheirSizeAndShape(t *testing.T) {
-	x := newTarget(t, unhurried)
-	x.ExpectForeign("they are what this is about")
-	most := x.largest()
-	require.Greater(t, most, 1_000_000)
-	before := x.m.State()
-	junk := [][]byte{
-		random(1_000_000), make([]byte, 1_000_000), random(most), make([]byte, most), append([]byte{wire.HeaderMark, wire.FirstVersion}, random(most-2)...),
-		nested(1000), nested(900_000), bytes.Repeat([]byte{wire.HeaderMark, wire.FirstVersion}, 400_000),
-	}
-	for range 1000 {
-		junk = append(junk, append([]byte{wire.HeaderMark, wire.FirstVersion, byte(protowire.EncodeTag(1, protowire.BytesType)), 16}, random(200)...)) // its author is a random id
-	}
-	x.AppendRecords(junk...)
-	x.squeezed(testGroup, make([]byte, 60<<20), append([]byte{wire.HeaderMark, wire.FirstVersion}, make([]byte, 12<<20)...)) // too large to be unpacked; and not
-	x.seen(int64(len(junk) + 1))
-	assert.Equal(t, before.Keys, x.m.State().Keys)
-	x.unharmed()
+	simulate(t, func(t *testing.T) {
+		x := newTarget(t, unhurried)
+		x.ExpectForeign("they are what this is about")
+		most := x.largest()
+		require.Greater(t, most, 1_000_000)
+		before := x.m.State()
+		junk := [][]byte{
+			random(1_000_000), make([]byte, 1_000_000), random(most), make([]byte, most), append([]byte{wire.HeaderMark, wire.FirstVersion}, random(most-2)...),
+			nested(1000), nested(900_000), bytes.Repeat([]byte{wire.HeaderMark, wire.FirstVersion}, 400_000),
+		}
+		for range 1000 {
+			junk = append(junk, append([]byte{wire.HeaderMark, wire.FirstVersion, byte(protowire.EncodeTag(1, protowire.BytesType)), 16}, random(200)...)) // its author is a random id
+		}
+		x.AppendRecords(junk...)
+		x.squeezed(testGroup, make([]byte, 60<<20), append([]byte{wire.HeaderMark, wire.FirstVersion}, make([]byte, 12<<20)...)) // too large to be unpacked; and not
+		x.seen(int64(len(junk) + 1))
+		assert.Equal(t, before.Keys, x.m.State().Keys)
+		x.unharmed()
+	})
 }
 
 // A record of ours is decoded into the room that those before it have left. Nobody can make that room grow for ever, be it by records that

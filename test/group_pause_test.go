@@ -33,7 +33,7 @@ type onCall struct {
 var incident = marshal.ControlOptions{By: "on-call", Reason: "bad\ndeploy"}
 
 func (b *testEnv) onCall() onCall {
-	c, err := marshal.Dial("on-call", b.Addrs(), marshal.WithLogger(testutil.Logger(b.t)))
+	c, err := marshal.Dial("on-call", b.Addrs(), b.network(), marshal.WithLogger(testutil.Logger(b.t)))
 	require.NoError(b.t, err)
 	b.t.Cleanup(c.Terminate)
 	return onCall{b.t, c.Admin()}
@@ -84,7 +84,6 @@ func requireAllPaused(t *testing.T, c *marshal.Consumer, n int) {
 }
 
 func TestGroupPauseCoversAddedPartitionsAndIsIndependentOfLocalPause(t *testing.T) {
-	t.Parallel()
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
@@ -121,38 +120,39 @@ func TestGroupPauseCoversAddedPartitionsAndIsIndependentOfLocalPause(t *testing.
 }
 
 func TestGroupPauseSurvivesHandoverCrashAndRestartOnATruncatedTopic(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 3)
-	first := b.member("a", testGroup, "t")
-	share(t, 4, first)
-	b.onCall().pause(marshal.AllPartitions)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 3)
+		first := b.member("a", testGroup, "t")
+		share(t, 4, first)
+		b.onCall().pause(marshal.AllPartitions)
 
-	second := b.marshaler("b")
-	c := b.consumer(second, marshal.ConsumerOptions{}, "t")
-	requireAllPaused(t, c, 2)
-	heal := b.cutOff(first)
-	requireAllPaused(t, c, 4)
-	heal()
-	first.Terminate()
+		second := b.marshaler("b")
+		c := b.consumer(second, marshal.ConsumerOptions{}, "t")
+		requireAllPaused(t, c, 2)
+		heal := b.cutOff(first)
+		requireAllPaused(t, c, 4)
+		heal()
+		first.Terminate()
 
-	// Retention removes the command and every snapshot, so the running member must write another.
-	shard := lease.ShardOf(testGroup)
-	require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, shard, second.State().Offset))
-	admin := b.looker().Admin()
-	eventually(t, "a snapshot that a new reader can start from", func() bool {
-		s, err := admin.State(t.Context(), testGroup)
-		return err == nil && len(s.Pauses) == 1
+		// Retention removes the command and every snapshot, so the running member must write another.
+		shard := lease.ShardOf(testGroup)
+		require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, shard, second.State().Offset))
+		admin := b.looker().Admin()
+		eventually(t, "a snapshot that a new reader can start from", func() bool {
+			s, err := admin.State(t.Context(), testGroup)
+			return err == nil && len(s.Pauses) == 1
+		})
+		second.Terminate()
+
+		log, lines := testenv.CaptureLogs(t)
+		c = b.consumer(b.marshaler("a", marshal.WithLogger(log)), marshal.ConsumerOptions{}, "t")
+		requireAllPaused(t, c, 4)
+		assert.True(t, lines.WaitFor("info", "was paused for the whole group by on-call"))
+		b.onCall().resume(marshal.AllPartitions)
+		got := collect(t, c)
+		eventually(t, "all messages", func() bool { return got.count() == 12 })
 	})
-	second.Terminate()
-
-	log, lines := testenv.CaptureLogs(t)
-	c = b.consumer(b.marshaler("a", marshal.WithLogger(log)), marshal.ConsumerOptions{}, "t")
-	requireAllPaused(t, c, 4)
-	assert.True(t, lines.WaitFor("info", "was paused for the whole group by on-call"))
-	b.onCall().resume(marshal.AllPartitions)
-	got := collect(t, c)
-	eventually(t, "all messages", func() bool { return got.count() == 12 })
 }
 
 // cutOff disconnects a member until the returned function is called.
@@ -161,60 +161,63 @@ func (b *testEnv) cutOff(m *marshal.Marshaler) (heal func()) {
 }
 
 func TestGroupPauseWithdrawsTheBufferedMessageAndSuspendsStallTimeout(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, "a", "b", "c")
-	c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{StallTimeout: time.Second, CommitInterval: 20 * time.Millisecond}, "t")
-	ch := c.ConsumeChannel()
-	held := awaitValue(t, ch, "offset 0")
-	eventually(t, "a stall", func() bool { return len(ch) == 1 && errors.Is(c.Healthy(), marshal.ErrStalled) })
-	op := b.onCall()
-	op.pause(0)
-	assert.Empty(t, ch)
-	eventually(t, "the end of the stall", func() bool { return c.Healthy() == nil })
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, "a", "b", "c")
+		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{StallTimeout: time.Second, CommitInterval: 20 * time.Millisecond}, "t")
+		ch := c.ConsumeChannel()
+		held := awaitValue(t, ch, "offset 0")
+		eventually(t, "a stall", func() bool { return len(ch) == 1 && errors.Is(c.Healthy(), marshal.ErrStalled) })
+		op := b.onCall()
+		op.pause(0)
+		assert.Empty(t, ch)
+		eventually(t, "the end of the stall", func() bool { return c.Healthy() == nil })
 
-	other := b.member("b", testGroup, "t")
-	assert.Never(t, func() bool { return holds(other) > 0 }, 1500*time.Millisecond, 50*time.Millisecond)
-	other.Terminate()
-	require.NoError(t, held.Commit())
-	op.resume(0)
-	for want := int64(1); want <= 2; want++ {
-		m := awaitValue(t, ch, "the rest")
-		assert.Equal(t, want, m.Offset)
-		require.NoError(t, m.Commit())
-	}
+		other := b.member("b", testGroup, "t")
+		assert.Never(t, func() bool { return holds(other) > 0 }, 1500*time.Millisecond, 50*time.Millisecond)
+		other.Terminate()
+		require.NoError(t, held.Commit())
+		op.resume(0)
+		for want := int64(1); want <= 2; want++ {
+			m := awaitValue(t, ch, "the rest")
+			assert.Equal(t, want, m.Offset)
+			require.NoError(t, m.Commit())
+		}
+	})
 }
 
 func TestGroupPauseHoldsQueuedAndRetriedTasks(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, "a", "b", "a")
-	w := b.runWorker("a", marshal.ConsumerOptions{}, marshal.RunOptions{}, nil)
-	calls, op := w.expect(0, 1), b.onCall()
-	op.pause(0)
-	calls[0].result <- nil
-	calls[1].result <- errDeclined
-	w.awaitPosition(1)
-	w.expectNone()
-	op.resume(0)
-	w.expect(1, 2)
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, "a", "b", "a")
+		w := b.runWorker("a", marshal.ConsumerOptions{}, marshal.RunOptions{}, nil)
+		calls, op := w.expect(0, 1), b.onCall()
+		op.pause(0)
+		calls[0].result <- nil
+		calls[1].result <- errDeclined
+		w.awaitPosition(1)
+		w.expectNone()
+		op.resume(0)
+		w.expect(1, 2)
+	})
 }
 
 func TestManualClaimObeysPauseAndSkipAndStaysOnDrain(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, "a", "b")
-	claim, err := b.marshaler("a").Claim(within(t, patience), "t", 0)
-	require.NoError(t, err)
-	b.member("b", testGroup, "t")
-	op := b.onCall()
-	op.pause(0)
-	op.skip(0)
-	assert.Contains(t, op.drain("a")[0], "claimed manually")
-	for m := range claim.Messages(within(t, 200*time.Millisecond)) {
-		require.FailNow(t, "delivered while paused", "%v", m)
-	}
-	op.resume(0)
-	m := firstOf(t, claim.Messages(within(t, patience)))
-	assert.EqualValues(t, 1, m.Offset)
-	require.NoError(t, m.Commit())
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, "a", "b")
+		claim, err := b.marshaler("a").Claim(within(t, patience), "t", 0)
+		require.NoError(t, err)
+		b.member("b", testGroup, "t")
+		op := b.onCall()
+		op.pause(0)
+		op.skip(0)
+		assert.Contains(t, op.drain("a")[0], "claimed manually")
+		for m := range claim.Messages(within(t, 200*time.Millisecond)) {
+			require.FailNow(t, "delivered while paused", "%v", m)
+		}
+		op.resume(0)
+		m := firstOf(t, claim.Messages(within(t, patience)))
+		assert.EqualValues(t, 1, m.Offset)
+		require.NoError(t, m.Commit())
+	})
 }
 
 func firstOf[T any](t *testing.T, values iter.Seq2[*T, error]) *T {
@@ -228,7 +231,6 @@ func firstOf[T any](t *testing.T, values iter.Seq2[*T, error]) *T {
 }
 
 func TestDrainMovesEverythingOnceItCanAndSurvivesARestart(t *testing.T) {
-	t.Parallel()
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b, o := newEnv(t, "t"), marshal.ConsumerOptions{ClaimEntireTopic: whole}
 		a := b.marshaler("a")
@@ -260,47 +262,46 @@ func TestDrainMovesEverythingOnceItCanAndSurvivesARestart(t *testing.T) {
 }
 
 func TestPausedPartitionIsNeverHandedToAnOldMember(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	a := b.member("a", testGroup, "t")
-	share(t, 4, a)
-	op := b.onCall()
-	op.pause(marshal.AllPartitions)
-	old := b.NewFakeMember(1)
-	old.TTL = lease.MaxTTL
-	old.Join("old", lease.Interest{Topics: []lease.TopicInterest{{Topic: "t", Partitions: 4}}})
-	for range 5 {
-		old.Heartbeat()
-		testenv.WaitTicks(t, 1, testTTL/10)
-		require.Equal(t, 4, holds(a))
-	}
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		a := b.member("a", testGroup, "t")
+		share(t, 4, a)
+		op := b.onCall()
+		op.pause(marshal.AllPartitions)
+		old := b.NewFakeMember(1)
+		old.TTL = lease.MaxTTL
+		old.Join("old", lease.Interest{Topics: []lease.TopicInterest{{Topic: "t", Partitions: 4}}})
+		for range 5 {
+			old.Heartbeat()
+			testenv.WaitTicks(t, 1, testTTL/10)
+			require.Equal(t, 4, holds(a))
+		}
 
-	op.resume(3)
-	stays := op.drain("a")
-	assert.Len(t, stays, 3)
-	assert.Contains(t, stays[0], "too old")
-	eventually(t, "the unpaused partition", func() bool { return holderOf(a, "t", 3) == "old" })
-	successor := b.member("b", testGroup, "t")
-	eventually(t, "the paused ones", func() bool { return holds(successor) == 3 })
+		op.resume(3)
+		stays := op.drain("a")
+		assert.Len(t, stays, 3)
+		assert.Contains(t, stays[0], "too old")
+		eventually(t, "the unpaused partition", func() bool { return holderOf(a, "t", 3) == "old" })
+		successor := b.member("b", testGroup, "t")
+		eventually(t, "the paused ones", func() bool { return holds(successor) == 3 })
 
-	events := listen(t, a)
-	successor.Terminate()
-	old.Claim(lease.Key{Topic: "t"})
-	eventually(t, "a warning", func() bool {
-		return slices.ContainsFunc(events.of(marshal.Trouble), func(e marshal.Event) bool { return e.Client == "old" })
+		events := listen(t, a)
+		successor.Terminate()
+		old.Claim(lease.Key{Topic: "t"})
+		eventually(t, "a warning", func() bool {
+			return slices.ContainsFunc(events.of(marshal.Trouble), func(e marshal.Event) bool { return e.Client == "old" })
+		})
+		assert.Contains(t, strings.Join(a.State().Notices, "\n"), "t [0] is not enforced: member old")
 	})
-	assert.Contains(t, strings.Join(a.State().Notices, "\n"), "t [0] is not enforced: member old")
 }
 
 func TestDrainMovesPausedPartitionsUnderEveryAssignment(t *testing.T) {
-	t.Parallel()
 	for name, o := range map[string]marshal.ConsumerOptions{
 		"co-partitioned": {CoPartition: true},
 		"by load":        {BalanceByLoad: true},
 		"both":           {CoPartition: true, BalanceByLoad: true},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t", "u")
 			o.TopicPattern = regexp.MustCompile(`^[tu]$`)
 			first, second, op := b.marshaler("a"), b.marshaler("b"), b.onCall()
@@ -344,7 +345,6 @@ func (b *testEnv) skipShardOffsets(n int) {
 }
 
 func TestJoinerFindsAPauseInABusyShard(t *testing.T) {
-	t.Parallel()
 	const foreignRecords = 5000
 	neighbour := "other"
 	for i := 0; lease.ShardOf(neighbour) != lease.ShardOf(testGroup); i++ {
@@ -359,7 +359,7 @@ func TestJoinerFindsAPauseInABusyShard(t *testing.T) {
 		"old snapshot within reach": {0, true, 1},
 		"old snapshot out of reach": {history.CheckpointReach, true, 0},
 	} {
-		t.Run(name, func(t *testing.T) {
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t")
 			require.NoError(t, b.CreateTopic(marshal.MarshalTopic, lease.Shards, nil))
 			old := b.NewFakeMember(1)
@@ -390,7 +390,7 @@ func TestJoinerFindsAPauseInABusyShard(t *testing.T) {
 				b.AppendRecords(wire.AppendRecord(nil, &snapshot))
 			}
 
-			state, err := b.looker().Admin().State(testenv.WithinRunningTime(t, patience), testGroup)
+			state, err := b.looker().Admin().State(within(t, patience), testGroup)
 			require.NoError(t, err)
 			assert.Len(t, state.Pauses, test.pauses)
 			m := b.marshaler("a")

@@ -23,7 +23,6 @@ func (c *hookCall) callInHook(t *testing.T, f func() error) error {
 }
 
 func TestTerminatingFromAHookLetsEveryClaimSaveItsState(t *testing.T) {
-	t.Parallel()
 	type member struct {
 		*marshal.Consumer
 		cluster *marshal.KafkaCluster
@@ -35,8 +34,7 @@ func TestTerminatingFromAHookLetsEveryClaimSaveItsState(t *testing.T) {
 		"Marshaler.Terminate": func(_ context.Context, m member) error { m.Marshaler().Terminate(); return nil },
 		"KafkaCluster.Close":  func(ctx context.Context, m member) error { return m.cluster.Close(ctx) },
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnvWith(t, testutil.WithTopic("t", 2))
 			script, o := scriptHooks(t, endlessDrain)
 			m := member{cluster: dialCluster(t, b)}
@@ -61,7 +59,7 @@ func TestTerminatingFromAHookLetsEveryClaimSaveItsState(t *testing.T) {
 
 func dialCluster(t *testing.T, b *testEnv) *marshal.KafkaCluster {
 	t.Helper()
-	cluster, err := marshal.Dial("shared", b.Addrs(), marshal.WithLease(patience, 100*time.Millisecond), marshal.WithLogger(testutil.Logger(t)))
+	cluster, err := marshal.Dial("shared", b.Addrs(), b.network(), marshal.WithLease(patience, 100*time.Millisecond), marshal.WithLogger(testutil.Logger(t)))
 	require.NoError(t, err)
 	t.Cleanup(cluster.Terminate)
 	return cluster
@@ -76,55 +74,56 @@ func joinCluster(t *testing.T, cluster *marshal.KafkaCluster, client string) *ma
 }
 
 func TestCallsThatWouldWaitForTheirOwnHookReturn(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, "a", "b")
-	script, o := scriptHooks(t, endlessDrain)
-	c := b.consumer(b.marshaler("a"), o, "t")
-	fetch := func() error { _, err := c.FetchMessage(t.Context()); return err }
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, "a", "b")
+		script, o := scriptHooks(t, endlessDrain)
+		c := b.consumer(b.marshaler("a"), o, "t")
+		fetch := func() error { _, err := c.FetchMessage(t.Context()); return err }
 
-	load := script.expect("OnAssigned")
-	assert.NoError(t, load.callInHook(t, func() error { return c.Seek(load.ctx, "t", 0, 1) }))
-	load.result <- nil
-	lost := script.expect("OnLost")
-	assert.ErrorContains(t, lost.callInHook(t, fetch), "hook")
-	lost.result <- nil
+		load := script.expect("OnAssigned")
+		assert.NoError(t, load.callInHook(t, func() error { return c.Seek(load.ctx, "t", 0, 1) }))
+		load.result <- nil
+		lost := script.expect("OnLost")
+		assert.ErrorContains(t, lost.callInHook(t, fetch), "hook")
+		lost.result <- nil
 
-	load = script.expect("OnAssigned")
-	assert.EqualValues(t, 1, load.Start)
-	assert.ErrorContains(t, load.callInHook(t, fetch), "hook")
-	assert.ErrorContains(t, load.callInHook(t, func() (last error) {
-		for _, last = range c.Batches(load.ctx) {
-		}
-		return last
-	}), "hook")
-	assert.NoError(t, load.callInHook(t, func() error { return load.Release(t.Context(), -1) }))
-	load.result <- nil
-	script.pass("OnRevoked")
+		load = script.expect("OnAssigned")
+		assert.EqualValues(t, 1, load.Start)
+		assert.ErrorContains(t, load.callInHook(t, fetch), "hook")
+		assert.ErrorContains(t, load.callInHook(t, func() (last error) {
+			for _, last = range c.Batches(load.ctx) {
+			}
+			return last
+		}), "hook")
+		assert.NoError(t, load.callInHook(t, func() error { return load.Release(t.Context(), -1) }))
+		load.result <- nil
+		script.pass("OnRevoked")
+	})
 }
 
 func TestHooksDoNotOverlapThoseOfATerminatedMarshaler(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t)
-	script, o := scriptHooks(t, marshal.ConsumerOptions{})
-	cluster := dialCluster(t, b)
-	first := joinCluster(t, cluster, "a")
-	c := b.consumer(first, o, "t")
-	script.pass("OnAssigned")
-	ctx, cancel := context.WithCancel(t.Context())
-	go func() { _ = c.Close(ctx) }()
-	save := script.expect("OnRevoked")
-	cancel()
-	first.Terminate()
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t)
+		script, o := scriptHooks(t, marshal.ConsumerOptions{})
+		cluster := dialCluster(t, b)
+		first := joinCluster(t, cluster, "a")
+		c := b.consumer(first, o, "t")
+		script.pass("OnAssigned")
+		ctx, cancel := context.WithCancel(t.Context())
+		go func() { _ = c.Close(ctx) }()
+		save := script.expect("OnRevoked")
+		cancel()
+		first.Terminate()
 
-	next := b.consumer(joinCluster(t, cluster, "b"), o, "t")
-	eventually(t, "the next claim", func() bool { return len(ownKeys(next)) == 1 })
-	script.expectNone()
-	save.result <- nil
-	script.pass("OnAssigned")
+		next := b.consumer(joinCluster(t, cluster, "b"), o, "t")
+		eventually(t, "the next claim", func() bool { return len(ownKeys(next)) == 1 })
+		script.expectNone()
+		save.result <- nil
+		script.pass("OnAssigned")
+	})
 }
 
 func TestHooksSurroundTheBatchesOfTheirClaim(t *testing.T) {
-	t.Parallel()
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := runEnv(t, "a", "b")
 		script, o := scriptHooks(t, marshal.ConsumerOptions{ClaimEntireTopic: whole, DrainTimeout: patience})

@@ -96,64 +96,64 @@ func terminating(c *marshal.Consumer, release bool) <-chan bool {
 }
 
 func TestHooksKeepTotalsExactThroughCleanMoves(t *testing.T) {
-	t.Parallel()
-	const partitions, each, moves = 2, 200, 10
-	b := newEnvWith(t, testutil.WithTopic("t", partitions))
-	var saved [partitions]atomic.Int64
-	var handled atomic.Int64
-	var moved atomic.Bool
-	start := func(client string) *runWorker {
-		var counts [partitions]int64 // no lock: the race detector checks the order of hooks and handlers
-		hooks := &marshal.ClaimHooks{
-			OnAssigned: func(_ context.Context, c *marshal.Claim) error {
-				counts[c.Partition] = saved[c.Partition].Load()
-				return nil
-			},
-			OnRevoked: func(_ context.Context, c *marshal.Claim) error {
-				count := counts[c.Partition]
-				time.Sleep(300 * time.Millisecond)
-				saved[c.Partition].Store(count)
-				return nil
-			},
-			OnLost: func(c *marshal.Claim) { t.Errorf("%s lost partition %d", client, c.Partition) },
+	simulate(t, func(t *testing.T) {
+		const partitions, each, moves = 2, 200, 10
+		b := newEnvWith(t, testutil.WithTopic("t", partitions))
+		var saved [partitions]atomic.Int64
+		var handled atomic.Int64
+		var moved atomic.Bool
+		start := func(client string) *runWorker {
+			var counts [partitions]int64 // no lock: the race detector checks the order of hooks and handlers
+			hooks := &marshal.ClaimHooks{
+				OnAssigned: func(_ context.Context, c *marshal.Claim) error {
+					counts[c.Partition] = saved[c.Partition].Load()
+					return nil
+				},
+				OnRevoked: func(_ context.Context, c *marshal.Claim) error {
+					count := counts[c.Partition]
+					time.Sleep(300 * time.Millisecond)
+					saved[c.Partition].Store(count)
+					return nil
+				},
+				OnLost: func(c *marshal.Claim) { t.Errorf("%s lost partition %d", client, c.Partition) },
+			}
+			w := &runWorker{t: t, done: make(chan struct{}), m: b.marshaler(client, marshal.WithLease(patience, 100*time.Millisecond))}
+			w.Consumer = b.consumer(w.m, marshal.ConsumerOptions{Hooks: hooks, DrainTimeout: patience}, "t")
+			var ctx context.Context
+			ctx, w.cancel = context.WithCancel(t.Context())
+			go func() {
+				defer close(w.done)
+				w.err = w.Run(ctx, func(_ context.Context, m *marshal.Message) error {
+					if !moved.Load() {
+						time.Sleep(time.Millisecond) // keeps a backlog, so that each move interrupts work
+					}
+					counts[m.Partition]++
+					handled.Add(1)
+					return nil
+				}, marshal.RunOptions{Order: marshal.OrderByPartition})
+			}()
+			return w
 		}
-		w := &runWorker{t: t, done: make(chan struct{}), m: b.marshaler(client, marshal.WithLease(patience, 100*time.Millisecond))}
-		w.Consumer = b.consumer(w.m, marshal.ConsumerOptions{Hooks: hooks, DrainTimeout: patience}, "t")
-		var ctx context.Context
-		ctx, w.cancel = context.WithCancel(t.Context())
-		go func() {
-			defer close(w.done)
-			w.err = w.Run(ctx, func(_ context.Context, m *marshal.Message) error {
-				if !moved.Load() {
-					time.Sleep(time.Millisecond) // keeps a backlog, so that each move interrupts work
-				}
-				counts[m.Partition]++
-				handled.Add(1)
-				return nil
-			}, marshal.RunOptions{Order: marshal.OrderByPartition})
-		}()
-		return w
-	}
-	w := start("first")
-	for i := range moves {
-		before := handled.Load()
-		b.ProduceNumbered("t", partitions, i*each, each)
-		eventually(t, "the owner to be at work", func() bool { return handled.Load() > before && w.Stats().Handled > 0 })
-		next := start(fmt.Sprint("worker", i))
+		w := start("first")
+		for i := range moves {
+			before := handled.Load()
+			b.ProduceNumbered("t", partitions, i*each, each)
+			eventually(t, "the owner to be at work", func() bool { return handled.Load() > before && w.Stats().Handled > 0 })
+			next := start(fmt.Sprint("worker", i))
+			w.stop()
+			w.m.Terminate()
+			w = next
+		}
+		moved.Store(true)
+		eventually(t, "all messages", func() bool { return handled.Load() >= partitions*each*moves })
 		w.stop()
-		w.m.Terminate()
-		w = next
-	}
-	moved.Store(true)
-	eventually(t, "all messages", func() bool { return handled.Load() >= partitions*each*moves })
-	w.stop()
-	for p := range saved {
-		assert.EqualValues(t, each*moves, saved[p].Load())
-	}
+		for p := range saved {
+			assert.EqualValues(t, each*moves, saved[p].Load())
+		}
+	})
 }
 
 func TestHooksSurroundEveryWayOfReading(t *testing.T) {
-	t.Parallel()
 	type reader func(ctx context.Context, c *marshal.Consumer, got chan<- *marshal.Message)
 	for name, read := range map[string]reader{
 		"Messages": func(ctx context.Context, c *marshal.Consumer, got chan<- *marshal.Message) {
@@ -180,7 +180,6 @@ func TestHooksSurroundEveryWayOfReading(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
 			testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 				b := runEnv(t, "a")
 				script, o := scriptHooks(t, marshal.ConsumerOptions{ClaimEntireTopic: whole, DrainTimeout: patience})
@@ -213,39 +212,39 @@ func TestHooksSurroundEveryWayOfReading(t *testing.T) {
 }
 
 func TestHooksRunWhenPartitionsAreKept(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, "a")
-	script, o := scriptHooks(t, endlessDrain)
-	w := b.runWorker("a", o, marshal.RunOptions{KeepPartitions: true}, nil)
-	script.pass("OnAssigned")
-	call := w.expect(0)[0]
-	w.cancel()
-	script.expectNone()
-	call.result <- nil
-	save := script.expect("OnRevoked")
-	script.expectNone()
-	assert.NoError(t, errors.Join(save.ctx.Err(), save.Context().Err()))
-	assert.False(t, testenv.IsClosed(w.done))
-	save.result <- nil
-	require.NoError(t, w.wait())
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, "a")
+		script, o := scriptHooks(t, endlessDrain)
+		w := b.runWorker("a", o, marshal.RunOptions{KeepPartitions: true}, nil)
+		script.pass("OnAssigned")
+		call := w.expect(0)[0]
+		w.cancel()
+		script.expectNone()
+		call.result <- nil
+		save := script.expect("OnRevoked")
+		script.expectNone()
+		assert.NoError(t, errors.Join(save.ctx.Err(), save.Context().Err()))
+		assert.False(t, testenv.IsClosed(w.done))
+		save.result <- nil
+		require.NoError(t, w.wait())
 
-	b.produceKeys(0, "b")
-	c := b.consumer(w.m, o, "t")
-	again := script.pass("OnAssigned")
-	assert.Equal(t, []int64{1, save.Token()}, []int64{again.Start, again.Token()})
-	held := hold(t, c, 1)[0]
-	confirmed := terminating(c, false)
-	save = script.expect("OnRevoked")
-	assert.ErrorIs(t, context.Cause(held.Context()), marshal.ErrTerminated)
-	assert.NoError(t, held.Commit())
-	save.result <- nil
-	assert.True(t, awaitValue(t, confirmed, "Terminate"))
-	assert.ErrorIs(t, held.Commit(), marshal.ErrTerminated)
-	assert.Empty(t, script.calls)
+		b.produceKeys(0, "b")
+		c := b.consumer(w.m, o, "t")
+		again := script.pass("OnAssigned")
+		assert.Equal(t, []int64{1, save.Token()}, []int64{again.Start, again.Token()})
+		held := hold(t, c, 1)[0]
+		confirmed := terminating(c, false)
+		save = script.expect("OnRevoked")
+		assert.ErrorIs(t, context.Cause(held.Context()), marshal.ErrTerminated)
+		assert.NoError(t, held.Commit())
+		save.result <- nil
+		assert.True(t, awaitValue(t, confirmed, "Terminate"))
+		assert.ErrorIs(t, held.Commit(), marshal.ErrTerminated)
+		assert.Empty(t, script.calls)
+	})
 }
 
 func TestOnLostFollowsEachEndWithoutADrain(t *testing.T) {
-	t.Parallel()
 	for name, end := range map[string]func(*testing.T, *testEnv, *marshal.Consumer){
 		"seek": func(t *testing.T, _ *testEnv, c *marshal.Consumer) {
 			require.NoError(t, c.Seek(within(t, patience), "t", 0, 0))
@@ -261,8 +260,7 @@ func TestOnLostFollowsEachEndWithoutADrain(t *testing.T) {
 			other.Marshaler().Terminate()
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := runEnv(t)
 			script, o := scriptHooks(t, marshal.ConsumerOptions{})
 			c := b.consumer(b.marshaler("a"), o, "t")
@@ -285,7 +283,6 @@ func TestOnLostFollowsEachEndWithoutADrain(t *testing.T) {
 }
 
 func TestOnRevokedFollowsDrainsThatTheApplicationDidNotAskFor(t *testing.T) {
-	t.Parallel()
 	for name, drain := range map[string]func(*testing.T, *testEnv, *marshal.Consumer){
 		"stall": func(t *testing.T, b *testEnv, c *marshal.Consumer) {
 			b.produceKeys(0, "a")
@@ -294,8 +291,7 @@ func TestOnRevokedFollowsDrainsThatTheApplicationDidNotAskFor(t *testing.T) {
 		},
 		"deletion": func(t *testing.T, b *testEnv, _ *marshal.Consumer) { require.NoError(t, b.DeleteTopic("t")) },
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := runEnv(t)
 			script, o := scriptHooks(t, stallOptions)
 			m := b.marshaler("a")
@@ -311,63 +307,63 @@ func TestOnRevokedFollowsDrainsThatTheApplicationDidNotAskFor(t *testing.T) {
 }
 
 func TestNoHookRunsWhenAnExpiredLeaseIsRenewed(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, "a")
-	script, o := scriptHooks(t, marshal.ConsumerOptions{})
-	m := b.marshaler("a")
-	c := b.consumer(m, o, "t")
-	load := script.pass("OnAssigned")
-	outage := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Freeze})
-	eventually(t, "the lease to expire", func() bool { return !leaseValid(m) })
-	outage.Remove()
-	msg := hold(t, c, 1)[0]
-	assert.Equal(t, load.Token(), msg.Token())
-	assert.NoError(t, msg.Commit())
-	assert.Empty(t, script.calls)
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, "a")
+		script, o := scriptHooks(t, marshal.ConsumerOptions{})
+		m := b.marshaler("a")
+		c := b.consumer(m, o, "t")
+		load := script.pass("OnAssigned")
+		outage := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Freeze})
+		eventually(t, "the lease to expire", func() bool { return !leaseValid(m) })
+		outage.Remove()
+		msg := hold(t, c, 1)[0]
+		assert.Equal(t, load.Token(), msg.Token())
+		assert.NoError(t, msg.Commit())
+		assert.Empty(t, script.calls)
+	})
 }
 
 func TestHandoverThatIsCalledOffDuringOnRevokedAssignsAgain(t *testing.T) {
-	t.Parallel()
-	b := newEnvWith(t, testutil.WithTopic("t", 2))
-	b.ProduceNumbered("t", 2, 0, 1)
-	script, o := scriptHooks(t, endlessDrain)
-	c := b.consumer(b.marshaler("a"), o, "t")
-	events := listen(t, c)
-	script.pass("OnAssigned")
-	script.pass("OnAssigned")
-	held := hold(t, c, 2)
-	callOff := func(times int, meanwhile func()) {
-		other := b.consumer(b.marshaler(fmt.Sprint("other", times)), marshal.ConsumerOptions{}, "t")
-		eventually(t, "the drain", func() bool { return len(events.of(marshal.ClaimDraining)) == times })
-		meanwhile()
-		other.Marshaler().Terminate()
-		eventually(t, "its end", func() bool { return len(events.of(marshal.ClaimResumed)) == times })
-	}
-	callOff(1, script.expectNone)
-	require.NoError(t, errors.Join(held[0].Commit(), held[1].Commit()))
-	script.expectNone()
+	simulate(t, func(t *testing.T) {
+		b := newEnvWith(t, testutil.WithTopic("t", 2))
+		b.ProduceNumbered("t", 2, 0, 1)
+		script, o := scriptHooks(t, endlessDrain)
+		c := b.consumer(b.marshaler("a"), o, "t")
+		events := listen(t, c)
+		script.pass("OnAssigned")
+		script.pass("OnAssigned")
+		held := hold(t, c, 2)
+		callOff := func(times int, meanwhile func()) {
+			other := b.consumer(b.marshaler(fmt.Sprint("other", times)), marshal.ConsumerOptions{}, "t")
+			eventually(t, "the drain", func() bool { return len(events.of(marshal.ClaimDraining)) == times })
+			meanwhile()
+			other.Marshaler().Terminate()
+			eventually(t, "its end", func() bool { return len(events.of(marshal.ClaimResumed)) == times })
+		}
+		callOff(1, script.expectNone)
+		require.NoError(t, errors.Join(held[0].Commit(), held[1].Commit()))
+		script.expectNone()
 
-	var save *hookCall
-	callOff(2, func() { save = script.expect("OnRevoked") })
-	b.produceKeys(save.Partition, "a")
-	deliversNothing(t, c)
-	assert.NoError(t, save.ctx.Err())
-	save.result <- nil
-	load := script.expect("OnAssigned")
-	assert.Equal(t, []int64{1, save.Token()}, []int64{load.Start, load.Token()})
-	assert.Error(t, save.Context().Err())
-	deliversNothing(t, c)
-	load.result <- nil
-	m := hold(t, c, 1)[0]
-	assert.EqualValues(t, 1, m.Offset)
-	assert.NoError(t, m.Commit())
+		var save *hookCall
+		callOff(2, func() { save = script.expect("OnRevoked") })
+		b.produceKeys(save.Partition, "a")
+		deliversNothing(t, c)
+		assert.NoError(t, save.ctx.Err())
+		save.result <- nil
+		load := script.expect("OnAssigned")
+		assert.Equal(t, []int64{1, save.Token()}, []int64{load.Start, load.Token()})
+		assert.Error(t, save.Context().Err())
+		deliversNothing(t, c)
+		load.result <- nil
+		m := hold(t, c, 1)[0]
+		assert.EqualValues(t, 1, m.Offset)
+		assert.NoError(t, m.Commit())
+	})
 }
 
 func TestHooksAfterADrainTimeout(t *testing.T) {
-	t.Parallel()
 	for _, last := range []string{"OnRevoked", "OnLost"} {
-		t.Run(last, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, last, func(t *testing.T) {
 			b := runEnv(t, "a")
 			script, o := scriptHooks(t, marshal.ConsumerOptions{DrainTimeout: 50 * time.Millisecond})
 			w := b.runWorker("a", o, marshal.RunOptions{}, func(ctx context.Context, _ *marshal.Message) error {
@@ -396,81 +392,81 @@ func TestHooksAfterADrainTimeout(t *testing.T) {
 }
 
 func TestSlowAndFailingOnAssignedAreVisibleButNotStalls(t *testing.T) {
-	t.Parallel()
-	b := newEnvWith(t, testutil.WithTopic("t", 3))
-	b.ProduceNumbered("t", 3, 0, 1)
-	var repaired atomic.Bool
-	errStore := fmt.Errorf("secret store: %w", marshal.ErrTerminated) // must not fail the probe
-	o := stallOptions
-	o.StallTimeout, o.Hooks = time.Second, &marshal.ClaimHooks{OnAssigned: func(ctx context.Context, c *marshal.Claim) error {
-		for c.Partition == 0 && !repaired.Load() && ctx.Err() == nil {
-			time.Sleep(10 * time.Millisecond)
+	simulate(t, func(t *testing.T) {
+		b := newEnvWith(t, testutil.WithTopic("t", 3))
+		b.ProduceNumbered("t", 3, 0, 1)
+		var repaired atomic.Bool
+		errStore := fmt.Errorf("secret store: %w", marshal.ErrTerminated) // must not fail the probe
+		o := stallOptions
+		o.StallTimeout, o.Hooks = time.Second, &marshal.ClaimHooks{OnAssigned: func(ctx context.Context, c *marshal.Claim) error {
+			for c.Partition == 0 && !repaired.Load() && ctx.Err() == nil {
+				time.Sleep(10 * time.Millisecond)
+			}
+			if c.Partition == 1 && !repaired.Load() {
+				return errStore
+			}
+			return nil
+		}}
+		m := b.marshaler("a")
+		c, events := b.listenedConsumer(t, m, o, "t")
+		read := collect(t, c)
+		for p, reason := range []string{"OnAssigned has not returned", "OnAssigned keeps failing"} {
+			eventually(t, reason, func() bool {
+				k := keyOf(m, "t", int32(p))
+				return len(k.Conditions) == 1 && k.Conditions[0].Reason == reason && k.Pending == reason && !k.Draining
+			})
 		}
-		if c.Partition == 1 && !repaired.Load() {
-			return errStore
-		}
-		return nil
-	}}
-	m := b.marshaler("a")
-	c, events := b.listenedConsumer(t, m, o, "t")
-	read := collect(t, c)
-	for p, reason := range []string{"OnAssigned has not returned", "OnAssigned keeps failing"} {
-		eventually(t, reason, func() bool {
-			k := keyOf(m, "t", int32(p))
-			return len(k.Conditions) == 1 && k.Conditions[0].Reason == reason && k.Pending == reason && !k.Draining
-		})
-	}
-	eventually(t, "Healthy", func() bool { return errors.Is(c.Healthy(), errStore) })
-	assert.NotErrorIs(t, c.Healthy(), marshal.ErrStalled)
-	assert.ErrorIs(t, events.wait(t, marshal.Trouble).Err, marshal.ErrHandlerFailed)
-	assert.Empty(t, events.of(marshal.ClaimStalled, marshal.ClaimDraining))
-	probe := httptest.NewRecorder()
-	m.LivenessHandler().ServeHTTP(probe, nil)
-	assert.Equal(t, http.StatusOK, probe.Code)
-	eventually(t, "the third partition", func() bool { return read.count() == 1 })
+		eventually(t, "Healthy", func() bool { return errors.Is(c.Healthy(), errStore) })
+		assert.NotErrorIs(t, c.Healthy(), marshal.ErrStalled)
+		assert.ErrorIs(t, events.wait(t, marshal.Trouble).Err, marshal.ErrHandlerFailed)
+		assert.Empty(t, events.of(marshal.ClaimStalled, marshal.ClaimDraining))
+		probe := httptest.NewRecorder()
+		m.LivenessHandler().ServeHTTP(probe, nil)
+		assert.Equal(t, http.StatusOK, probe.Code)
+		eventually(t, "the third partition", func() bool { return read.count() == 1 })
 
-	why, err := b.looker().Admin().Why(within(t, patience), testGroup, "t", 1)
-	require.NoError(t, err)
-	assert.Contains(t, fmt.Sprint(why), "OnAssigned keeps failing")
-	assert.NotContains(t, fmt.Sprint(why), "secret")
-	assert.NotContains(t, fmt.Sprint(why), "group coordinator")
+		why, err := b.looker().Admin().Why(within(t, patience), testGroup, "t", 1)
+		require.NoError(t, err)
+		assert.Contains(t, fmt.Sprint(why), "OnAssigned keeps failing")
+		assert.NotContains(t, fmt.Sprint(why), "secret")
+		assert.NotContains(t, fmt.Sprint(why), "group coordinator")
 
-	repaired.Store(true)
-	eventually(t, "all messages", func() bool { return read.count() == 3 })
-	healthy(t, c)
+		repaired.Store(true)
+		eventually(t, "all messages", func() bool { return read.count() == 3 })
+		healthy(t, c)
+	})
 }
 
 func TestHooksOfACoPartitionedSetWaitForEachOther(t *testing.T) {
-	t.Parallel()
-	b := newEnvWith(t, testutil.WithTopic("t", 1), testutil.WithTopic("empty", 1))
-	b.produceKeys(0, "a")
-	script, o := scriptHooks(t, marshal.ConsumerOptions{CoPartition: true, TopicPattern: regexp.MustCompile("^(t|empty)$"), DrainTimeout: patience})
-	c := b.consumer(b.marshaler("a"), o)
-	loads := map[string]*hookCall{}
-	for range 2 {
-		call := script.expect("OnAssigned")
-		loads[call.Topic] = call
-	}
-	loads["t"].result <- nil
-	deliversNothing(t, c)
-	loads["empty"].result <- nil
-	m := hold(t, c, 1)[0]
-	confirmed := terminating(c, true)
-	script.expectNone()
-	require.NoError(t, m.Commit())
-	script.pass("OnRevoked")
-	script.pass("OnRevoked")
-	assert.True(t, awaitValue(t, confirmed, "Terminate"))
+	simulate(t, func(t *testing.T) {
+		b := newEnvWith(t, testutil.WithTopic("t", 1), testutil.WithTopic("empty", 1))
+		b.produceKeys(0, "a")
+		script, o := scriptHooks(t, marshal.ConsumerOptions{CoPartition: true, TopicPattern: regexp.MustCompile("^(t|empty)$"), DrainTimeout: patience})
+		c := b.consumer(b.marshaler("a"), o)
+		loads := map[string]*hookCall{}
+		for range 2 {
+			call := script.expect("OnAssigned")
+			loads[call.Topic] = call
+		}
+		loads["t"].result <- nil
+		deliversNothing(t, c)
+		loads["empty"].result <- nil
+		m := hold(t, c, 1)[0]
+		confirmed := terminating(c, true)
+		script.expectNone()
+		require.NoError(t, m.Commit())
+		script.pass("OnRevoked")
+		script.pass("OnRevoked")
+		assert.True(t, awaitValue(t, confirmed, "Terminate"))
+	})
 }
 
 func TestACoPartitionedSetWaitsWhileOnePartitionLoadsAgain(t *testing.T) {
-	t.Parallel()
 	for name, restart := range map[string]func(*testEnv, *marshal.Consumer) error{
 		"Seek":       func(b *testEnv, c *marshal.Consumer) error { return c.Seek(within(b.t, patience), "table", 0, 0) },
 		"re-created": func(b *testEnv, _ *marshal.Consumer) error { return b.RecreateTopic("table", 1, nil) },
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnvWith(t, testutil.WithTopic("t", 1), testutil.WithTopic("table", 1))
 			b.produceKeys(0, "a", "b") // one record batch, so the second is buffered when the first arrives
 			script, o := scriptHooks(t, marshal.ConsumerOptions{CoPartition: true})
@@ -492,44 +488,43 @@ func TestACoPartitionedSetWaitsWhileOnePartitionLoadsAgain(t *testing.T) {
 }
 
 func TestHooksMayCallTheLibrary(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, "a", "b", "c")
-	script, o := scriptHooks(t, endlessDrain)
-	m := b.marshaler("a")
-	c := b.consumer(m, o, "t")
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, "a", "b", "c")
+		script, o := scriptHooks(t, endlessDrain)
+		m := b.marshaler("a")
+		c := b.consumer(m, o, "t")
 
-	load := script.expect("OnAssigned")
-	for _, err := range load.Messages(load.ctx) {
-		assert.ErrorContains(t, err, "Consumer.Claims")
-	}
-	c.Pause("t")
-	require.NoError(t, c.Seek(within(t, patience), "t", 0, 1))
-	assert.ErrorIs(t, context.Cause(load.ctx), marshal.ErrClaimLost)
-	load.result <- nil // too late, but it counts
-	script.pass("OnLost")
+		load := script.expect("OnAssigned")
+		for _, err := range load.Messages(load.ctx) {
+			assert.ErrorContains(t, err, "Consumer.Claims")
+		}
+		c.Pause("t")
+		require.NoError(t, c.Seek(within(t, patience), "t", 0, 1))
+		assert.ErrorIs(t, context.Cause(load.ctx), marshal.ErrClaimLost)
+		load.result <- nil // too late, but it counts
+		script.pass("OnLost")
 
-	load = script.expect("OnAssigned")
-	assert.EqualValues(t, 1, load.Start)
-	require.NoError(t, errors.Join(load.Progress(load.ctx, 2), c.Flush(load.ctx)))
-	load.result <- nil
-	deliversNothing(t, c)
-	c.Resume("t")
-	assert.EqualValues(t, 2, hold(t, c, 1)[0].Offset)
+		load = script.expect("OnAssigned")
+		assert.EqualValues(t, 1, load.Start)
+		require.NoError(t, errors.Join(load.Progress(load.ctx, 2), c.Flush(load.ctx)))
+		load.result <- nil
+		deliversNothing(t, c)
+		c.Resume("t")
+		assert.EqualValues(t, 2, hold(t, c, 1)[0].Offset)
 
-	released := make(chan error, 1)
-	go func() { released <- load.Release(t.Context(), -1) }()
-	save := script.expect("OnRevoked")
-	assert.NoError(t, save.Release(save.ctx, -1))
-	assert.Empty(t, released)
-	save.result <- nil
-	assert.NoError(t, awaitValue(t, released, "Release"))
+		released := make(chan error, 1)
+		go func() { released <- load.Release(t.Context(), -1) }()
+		save := script.expect("OnRevoked")
+		assert.NoError(t, save.Release(save.ctx, -1))
+		assert.Empty(t, released)
+		save.result <- nil
+		assert.NoError(t, awaitValue(t, released, "Release"))
+	})
 }
 
 func TestCloseFromAHookReturns(t *testing.T) {
-	t.Parallel()
 	for _, from := range []string{"OnAssigned", "OnRevoked"} {
-		t.Run(from, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, from, func(t *testing.T) {
 			m := runEnv(t).marshaler("a")
 			assigned, returned := make(chan struct{}), make(chan struct{})
 			closeMember := func(context.Context, *marshal.Claim) error {

@@ -28,10 +28,8 @@ import (
 // Where Kafka has forgotten them the group goes on by the coordination topic. Where that has nothing either, nobody can tell the group
 // from a new one: StartOffset decides, and a line says so.
 func TestGroupResumesAfterKafkaLosesItsOffsets(t *testing.T) {
-	t.Parallel()
 	for name, gone := range map[string]bool{"Kafka's": false, "both": true} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t)
 			b.CreateFilled("t", 1000)
 			m := b.marshaler("a")
@@ -76,7 +74,7 @@ func (b *testEnv) lift(base int64) {
 			p.RecordBatches = lifted
 		}
 	})
-	m, err := marshal.NewMarshaler("lifter", "lifter", b.Addrs(), marshal.WithLease(testTTL, 0), marshal.WithLogger(testutil.Logger(b.t)))
+	m, err := marshal.NewMarshaler("lifter", "lifter", b.Addrs(), b.network(), marshal.WithLease(testTTL, 0), marshal.WithLogger(testutil.Logger(b.t)))
 	require.NoError(b.t, err)
 	b.consumer(m, marshal.ConsumerOptions{}, "t")
 	eventually(b.t, "a batch", func() bool { return batch.Load() != nil })
@@ -85,10 +83,8 @@ func (b *testEnv) lift(base int64) {
 
 // Offsets beyond 32 and 53 bits, up to the last there can be, are handed out and committed as they are.
 func TestOffsetsAtTheEdgesOfTheirRange(t *testing.T) {
-	t.Parallel()
 	for _, base := range []int64{1<<31 - 2, 1<<31 + 5, 1<<32 - 1, 1<<53 + 1, math.MaxInt64 - 3} {
-		t.Run(fmt.Sprint(base), func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, fmt.Sprint(base), func(t *testing.T) {
 			b := newEnv(t)
 			b.lift(base)
 			m := b.marshaler("a")
@@ -117,49 +113,48 @@ func TestOffsetsAtTheEdgesOfTheirRange(t *testing.T) {
 
 // What no position can be is skipped and told; the highest that can be is one like any other, and who stands there is out of range.
 func TestImpossibleCommittedOffsetsAreSkipped(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 10)
-	b.ExpectForeign("positions that no member writes")
-	log, seen := testenv.CaptureLogs(t)
-	p := b.marshaler("p", marshal.WithLogger(log))
-	k := lease.Key{Topic: "t"}
-	a := b.NewFakeMember(1)
-	a.TTL = lease.MaxTTL
-	a.Join("a")
-	epoch := a.Claim(k)
-	read := func(at int64) { eventually(t, "it is read", func() bool { return p.State().Offset >= at }) }
-	read(a.HeartbeatAt(k, epoch, 5))
-	for _, next := range []int64{-1, -2, math.MinInt64, math.MinInt64 + 1} {
-		read(a.HeartbeatAt(k, epoch, next))
-		require.EqualValues(t, 5, keyOf(p, "t", 0).Next, "%d", next)
-	}
-	whole := wire.AppendRecord(nil, &lease.Record{Kind: lease.KindHeartbeat, Version: lease.WireVersion, Instance: a.ID, Seq: a.Seq + 1, Heartbeat: lease.Heartbeat{
-		P: -1, Topics: []lease.TopicProgress{{Topic: "t", Partitions: []int32{0}, Epochs: []int64{epoch}, Next: []int64{math.MaxInt64}}},
-	}})
-	at := bytes.Index(whole, []byte{0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f})
-	require.Positive(t, at)
-	long := slices.Insert(bytes.Clone(whole), at, 0xff, 0xff) // more digits than 64 bits have
-	b.AppendRecords(long)
-	eventually(t, "told", func() bool { return seen.Has("warning", "another program writes") })
-	require.EqualValues(t, 5, keyOf(p, "t", 0).Next)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 10)
+		b.ExpectForeign("positions that no member writes")
+		log, seen := testenv.CaptureLogs(t)
+		p := b.marshaler("p", marshal.WithLogger(log))
+		k := lease.Key{Topic: "t"}
+		a := b.NewFakeMember(1)
+		a.TTL = lease.MaxTTL
+		a.Join("a")
+		epoch := a.Claim(k)
+		read := func(at int64) { eventually(t, "it is read", func() bool { return p.State().Offset >= at }) }
+		read(a.HeartbeatAt(k, epoch, 5))
+		for _, next := range []int64{-1, -2, math.MinInt64, math.MinInt64 + 1} {
+			read(a.HeartbeatAt(k, epoch, next))
+			require.EqualValues(t, 5, keyOf(p, "t", 0).Next, "%d", next)
+		}
+		whole := wire.AppendRecord(nil, &lease.Record{Kind: lease.KindHeartbeat, Version: lease.WireVersion, Instance: a.ID, Seq: a.Seq + 1, Heartbeat: lease.Heartbeat{
+			P: -1, Topics: []lease.TopicProgress{{Topic: "t", Partitions: []int32{0}, Epochs: []int64{epoch}, Next: []int64{math.MaxInt64}}},
+		}})
+		at := bytes.Index(whole, []byte{0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f})
+		require.Positive(t, at)
+		long := slices.Insert(bytes.Clone(whole), at, 0xff, 0xff) // more digits than 64 bits have
+		b.AppendRecords(long)
+		eventually(t, "told", func() bool { return seen.Has("warning", "another program writes") })
+		require.EqualValues(t, 5, keyOf(p, "t", 0).Next)
 
-	read(a.HeartbeatAt(k, epoch, math.MaxInt64))
-	require.EqualValues(t, int64(math.MaxInt64), keyOf(p, "t", 0).Next)
-	a.Write(lease.Record{Kind: lease.KindLeave})
-	c, heard := b.listenedConsumer(t, p, marshal.ConsumerOptions{}, "t")
-	got := collect(t, c)
-	eventually(t, "all that is there", func() bool { return got.count() == 10 })
-	assert.EqualValues(t, 0, heard.wait(t, marshal.OffsetChanged).Offset)
-	b.WaitCommitted("t", 0, 10)
+		read(a.HeartbeatAt(k, epoch, math.MaxInt64))
+		require.EqualValues(t, int64(math.MaxInt64), keyOf(p, "t", 0).Next)
+		a.Write(lease.Record{Kind: lease.KindLeave})
+		c, heard := b.listenedConsumer(t, p, marshal.ConsumerOptions{}, "t")
+		got := collect(t, c)
+		eventually(t, "all that is there", func() bool { return got.count() == 10 })
+		assert.EqualValues(t, 0, heard.wait(t, marshal.OffsetChanged).Offset)
+		b.WaitCommitted("t", 0, 10)
+	})
 }
 
 // Only an answer about the partition says that nothing is committed. Until there is one the claim is held, and nothing is handed out.
 func TestResponseThatOmitsAPartitionDoesNotMeanNoOffset(t *testing.T) {
-	t.Parallel()
 	for name, start := range map[string]marshal.StartOffset{"earliest": marshal.StartEarliest, "latest": marshal.StartLatest} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t)
 			b.CreateFilled("t", 800)
 			m := b.marshaler("a", marshal.WithLease(600*time.Millisecond, 0))
@@ -235,26 +230,27 @@ func TestResponseThatOmitsAPartitionDoesNotMeanNoOffset(t *testing.T) {
 
 // The first process to start after a reset cannot ask for the offsets yet, and hands half of the partitions on.
 func TestOffsetsSetFromOutsideAreTakenWhereAPartitionIsHandedOnBeforeItBegan(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 10)
-	m := b.marshaler("a")
-	k := collect(t, b.consumer(m, quickCommits, "t"))
-	eventually(t, "all", func() bool { return k.count() == 40 })
-	m.Terminate()
-	tool := b.marshaler("tool")
-	b.reset(map[int32]int64{0: 2, 1: 2, 2: 2, 3: 2})
-	tool.Terminate()
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 10)
+		m := b.marshaler("a")
+		k := collect(t, b.consumer(m, quickCommits, "t"))
+		eventually(t, "all", func() bool { return k.count() == 40 })
+		m.Terminate()
+		tool := b.marshaler("tool")
+		b.reset(map[int32]int64{0: 2, 1: 2, 2: 2, 3: 2})
+		tool.Terminate()
 
-	f := b.Faults().Add(testutil.Fault{Client: "x", Keys: []kmsg.Key{kmsg.OffsetFetch}, Do: testutil.Freeze})
-	x, y := b.marshaler("x"), b.marshaler("y")
-	kx := collect(t, b.consumer(x, quickCommits, "t"))
-	eventually(t, "all at the first", func() bool { return holds(x) == 4 })
-	ky := collect(t, b.consumer(y, quickCommits, "t"))
-	eventually(t, "two each", func() bool { return holds(x) == 2 && holds(y) == 2 })
-	eventually(t, "those handed on, from 2 on", func() bool { return ky.count() == 16 })
-	f.Remove()
-	eventually(t, "the others too", func() bool { return kx.count() == 16 })
+		f := b.Faults().Add(testutil.Fault{Client: "x", Keys: []kmsg.Key{kmsg.OffsetFetch}, Do: testutil.Freeze})
+		x, y := b.marshaler("x"), b.marshaler("y")
+		kx := collect(t, b.consumer(x, quickCommits, "t"))
+		eventually(t, "all at the first", func() bool { return holds(x) == 4 })
+		ky := collect(t, b.consumer(y, quickCommits, "t"))
+		eventually(t, "two each", func() bool { return holds(x) == 2 && holds(y) == 2 })
+		eventually(t, "those handed on, from 2 on", func() bool { return ky.count() == 16 })
+		f.Remove()
+		eventually(t, "the others too", func() bool { return kx.count() == 16 })
+	})
 }
 
 // coordinatorAway has no broker know the group's coordinator.
@@ -266,68 +262,72 @@ func (b *testEnv) coordinatorAway() *kfake.FaultHandle {
 
 // A partition that is new to the group waits for the coordinator. One that is handed over with its position does not wait for it as well.
 func TestAHandOverDoesNotWaitForWhatWaitsForTheCoordinator(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t", "u")
-	b.ProduceNumbered("t", 4, 0, 10)
-	m := b.marshaler("a")
-	k := collect(t, b.consumer(m, quickCommits, "t"))
-	eventually(t, "all", func() bool { return k.count() == 40 })
-	away := b.coordinatorAway()
-	defer away.Remove()
-	other := b.marshaler("b")
-	k2 := collect(t, b.consumer(other, marshal.ConsumerOptions{}, "u", "t"))
-	eventually(t, "shared out", func() bool { return holds(m) == 2 && holds(other) == 6 })
-	b.ProduceNumbered("t", 4, 10, 1)
-	watch := testenv.StartStopwatch(t)
-	eventually(t, "what was handed over", func() bool { return k2.count() == 2 })
-	assert.Less(t, watch.Stop(), callLimit, "the first tries are short")
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t", "u")
+		b.ProduceNumbered("t", 4, 0, 10)
+		m := b.marshaler("a")
+		k := collect(t, b.consumer(m, quickCommits, "t"))
+		eventually(t, "all", func() bool { return k.count() == 40 })
+		away := b.coordinatorAway()
+		defer away.Remove()
+		other := b.marshaler("b")
+		k2 := collect(t, b.consumer(other, marshal.ConsumerOptions{}, "u", "t"))
+		eventually(t, "shared out", func() bool { return holds(m) == 2 && holds(other) == 6 })
+		b.ProduceNumbered("t", 4, 10, 1)
+		began := time.Now()
+		eventually(t, "what was handed over", func() bool { return k2.count() == 2 })
+		assert.Less(t, time.Since(began), callLimit, "the first tries are short")
+	})
 }
 
 // §8: an offset that somebody else has committed in Kafka, and that differs from the progress, is taken by a Seek: the claim
 // begins again under a new epoch, there, and Kafka's offset carries our metadata from then on.
 func TestAnOffsetThatWasSetFromOutsideIsTakenByASeek(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 0, 10)
-	ctx := testenv.WithinRunningTime(t, patience)
-	m := b.marshaler("a")
-	msg, err := b.consumer(m, marshal.ConsumerOptions{}, "t").FetchMessage(ctx)
-	require.NoError(t, err)
-	require.NoError(t, msg.Commit())
-	m.Terminate()
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 0, 10)
+		ctx := within(t, patience)
+		m := b.marshaler("a")
+		msg, err := b.consumer(m, marshal.ConsumerOptions{}, "t").FetchMessage(ctx)
+		require.NoError(t, err)
+		require.NoError(t, msg.Commit())
+		m.Terminate()
 
-	m = b.marshaler("b")
-	set := []kafka.Committed{{Topic: "t", Offset: 7, Metadata: "by hand"}}
-	require.NoError(t, b.Client().CommitOffsets(ctx, testGroup, set))
-	require.NoError(t, set[0].Err)
-	msg, err = b.consumer(m, marshal.ConsumerOptions{}, "t").FetchMessage(ctx)
-	require.NoError(t, err)
-	assert.EqualValues(t, 7, msg.Offset)
-	assert.EqualValues(t, 7, m.State().Keys[0].Next, "it is the progress")
-	_, metadata, err := b.Committed(testGroup, "t", 0)
-	require.NoError(t, err)
-	assert.Contains(t, metadata, "client=b")
+		m = b.marshaler("b")
+		set := []kafka.Committed{{Topic: "t", Offset: 7, Metadata: "by hand"}}
+		require.NoError(t, b.Client().CommitOffsets(ctx, testGroup, set))
+		require.NoError(t, set[0].Err)
+		msg, err = b.consumer(m, marshal.ConsumerOptions{}, "t").FetchMessage(ctx)
+		require.NoError(t, err)
+		assert.EqualValues(t, 7, msg.Offset)
+		assert.EqualValues(t, 7, m.State().Keys[0].Next, "it is the progress")
+		_, metadata, err := b.Committed(testGroup, "t", 0)
+		require.NoError(t, err)
+		assert.Contains(t, metadata, "client=b")
+	})
 }
 
 // §9: owners commit to Kafka not only every commit interval, but also when they leave.
 func TestWhoLeavesCommitsToKafka(t *testing.T) {
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 0, 10)
-	m := b.marshaler("a")
-	c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: time.Minute}, "t")
-	for range 4 {
-		msg, err := c.FetchMessage(within(t, patience))
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 0, 10)
+		m := b.marshaler("a")
+		c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: time.Minute}, "t")
+		for range 4 {
+			msg, err := c.FetchMessage(within(t, patience))
+			require.NoError(t, err)
+			require.NoError(t, msg.Commit())
+		}
+		offset, _, err := b.Committed(testGroup, "t", 0)
 		require.NoError(t, err)
-		require.NoError(t, msg.Commit())
-	}
-	offset, _, err := b.Committed(testGroup, "t", 0)
-	require.NoError(t, err)
-	require.EqualValues(t, -1, offset)
-	m.Terminate()
-	offset, metadata, err := b.Committed(testGroup, "t", 0)
-	require.NoError(t, err)
-	assert.EqualValues(t, 4, offset)
-	assert.Contains(t, metadata, "client=a")
+		require.EqualValues(t, -1, offset)
+		m.Terminate()
+		offset, metadata, err := b.Committed(testGroup, "t", 0)
+		require.NoError(t, err)
+		assert.EqualValues(t, 4, offset)
+		assert.Contains(t, metadata, "client=a")
+	})
 }

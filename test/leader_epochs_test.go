@@ -57,7 +57,6 @@ func (b *testEnv) lostFrom(end int64) (named <-chan int32) {
 }
 
 func TestALogThatWasCutWhileNobodyReadItIsReadFromThere(t *testing.T) {
-	t.Parallel()
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		o := earlierMember
@@ -83,21 +82,22 @@ func TestALogThatWasCutWhileNobodyReadItIsReadFromThere(t *testing.T) {
 
 // An epoch speaks for one offset: another one may have been read in a later epoch, and would look cut.
 func TestNoEpochIsNamedForAnOffsetThatItWasNotCommittedWith(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.readTo(10, earlierMember)
-	ctx := testenv.WithinRunningTime(t, patience)
-	m := b.marshaler("b")
-	own := []kafka.Committed{{Topic: "t"}}
-	require.NoError(t, b.Client().FetchOffsets(ctx, testGroup, own))
-	assert.EqualValues(t, 1, own[0].Reached, "leader epoch 0")
-	own[0].Offset = 8 // as after a crash, where the coordination topic is ahead of Kafka
-	require.NoError(t, b.Client().CommitOffsets(ctx, testGroup, own))
-	require.NoError(t, own[0].Err)
-	named := b.lostFrom(7)
-	k := collect(t, b.consumer(m, marshal.ConsumerOptions{MaxWait: 20 * time.Millisecond}, "t"))
-	assert.EqualValues(t, -1, <-named)
-	b.ProduceNumbered("t", 1, 10, 1)
-	eventually(t, "what is new", func() bool { return k.count() == 1 })
-	assert.Equal(t, []int64{10}, k.offsets("t", 0))
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.readTo(10, earlierMember)
+		ctx := within(t, patience)
+		m := b.marshaler("b")
+		own := []kafka.Committed{{Topic: "t"}}
+		require.NoError(t, b.Client().FetchOffsets(ctx, testGroup, own))
+		assert.EqualValues(t, 1, own[0].Reached, "leader epoch 0")
+		own[0].Offset = 8 // as after a crash, where the coordination topic is ahead of Kafka
+		require.NoError(t, b.Client().CommitOffsets(ctx, testGroup, own))
+		require.NoError(t, own[0].Err)
+		named := b.lostFrom(7)
+		k := collect(t, b.consumer(m, marshal.ConsumerOptions{MaxWait: 20 * time.Millisecond}, "t"))
+		assert.EqualValues(t, -1, <-named)
+		b.ProduceNumbered("t", 1, 10, 1)
+		eventually(t, "what is new", func() bool { return k.count() == 1 })
+		assert.Equal(t, []int64{10}, k.offsets("t", 0))
+	})
 }

@@ -20,17 +20,19 @@ import (
 //
 //	go test -tags marshalbreak -run TestABrokenMarginIsNotLinearizable ./test
 func TestABrokenMarginIsNotLinearizable(t *testing.T) {
-	require.NoError(t, cutOffInTheMiddle(t).Err())
-	rule.Break(rule.Margin)
-	defer rule.Break(rule.None)
-	for range 5 { // on a busy machine the successor may be too slow to meet it
-		if err := cutOffInTheMiddle(t).Err(); err != nil {
-			assert.ErrorContains(t, err, "a is handed")
-			t.Log(err)
-			return
+	simulate(t, func(t *testing.T) {
+		require.NoError(t, cutOffInTheMiddle(t).Err())
+		rule.Break(rule.Margin)
+		defer rule.Break(rule.None)
+		for range 5 { // on a busy machine the successor may be too slow to meet it
+			if err := cutOffInTheMiddle(t).Err(); err != nil {
+				assert.ErrorContains(t, err, "a is handed")
+				t.Log(err)
+				return
+			}
 		}
-	}
-	assert.Fail(t, "nothing was found")
+		assert.Fail(t, "nothing was found")
+	})
 }
 
 // cutOffInTheMiddle has one of two members cut off while it has enough to hand out for longer than its lease, and judges.

@@ -76,10 +76,8 @@ func busiest(m *marshal.Marshaler, loads []float64) (highest float64) {
 }
 
 func TestBalanceByLoadReachesTheOptimumWithTheDefaultLease(t *testing.T) {
-	t.Parallel()
 	for _, order := range []string{"in order", "shuffled"} {
-		t.Run(order, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, order, func(t *testing.T) {
 			const hottest = 200 // more than a fair share, so it is also the best possible peak
 			rates := make([]float64, 24)
 			for p := range rates {
@@ -107,55 +105,58 @@ func TestBalanceByLoadReachesTheOptimumWithTheDefaultLease(t *testing.T) {
 }
 
 func TestBalanceByLoadMeasuresDemandOnASaturatedMember(t *testing.T) {
-	t.Parallel()
-	b := loadEnv(t, []float64{1000}, slices.Repeat([]testutil.Message{{Value: make([]byte, 1000)}}, 6000)...) // fills the buffer
-	options := marshal.ConsumerOptions{BalanceByLoad: true, MaxInFlight: 100, LagInterval: time.Hour}
-	w := b.runWorker("a", options, marshal.RunOptions{Concurrency: 100, Order: marshal.OrderNone}, func(context.Context, *marshal.Message) error {
-		time.Sleep(400 * time.Millisecond) // long enough that scheduling delays do not blur the cost
-		return nil
-	})
-	eventually(t, "the arrival rate, and work for 400 handlers", func() bool {
-		k := keyOf(w.m, "t", 0)
-		return k.Rate > 800 && k.Rate < 1200 && k.Busy > 320
+	simulate(t, func(t *testing.T) {
+		b := loadEnv(t, []float64{1000}, slices.Repeat([]testutil.Message{{Value: make([]byte, 1000)}}, 6000)...) // fills the buffer
+		options := marshal.ConsumerOptions{BalanceByLoad: true, MaxInFlight: 100, LagInterval: time.Hour}
+		w := b.runWorker("a", options, marshal.RunOptions{Concurrency: 100, Order: marshal.OrderNone}, func(context.Context, *marshal.Message) error {
+			time.Sleep(400 * time.Millisecond) // long enough that scheduling delays do not blur the cost
+			return nil
+		})
+		eventually(t, "the arrival rate, and work for 400 handlers", func() bool {
+			k := keyOf(w.m, "t", 0)
+			return k.Rate > 800 && k.Rate < 1200 && k.Busy > 320
+		})
 	})
 }
 
 func TestBalanceByLoadSwapsWithinMaximumClaims(t *testing.T) {
-	t.Parallel()
-	b := loadEnv(t, []float64{500, 500, 0, 0})
-	options := marshal.ConsumerOptions{BalanceByLoad: true, MaximumClaims: 2}
-	first := b.marshaler("a", noEviction)
-	collect(t, b.consumer(first, options, "t"))
-	eventually(t, "both busy partitions on a", func() bool { return holderOf(first, "t", 0)+holderOf(first, "t", 1) == "aa" })
-	collect(t, b.consumer(b.marshaler("b", noEviction), options, "t"))
-	eventually(t, "one busy partition each", func() bool {
-		assert.LessOrEqual(t, holds(first), 2)
-		return busiest(first, []float64{500, 500, 1, 1}) == 501
+	simulate(t, func(t *testing.T) {
+		b := loadEnv(t, []float64{500, 500, 0, 0})
+		options := marshal.ConsumerOptions{BalanceByLoad: true, MaximumClaims: 2}
+		first := b.marshaler("a", noEviction)
+		collect(t, b.consumer(first, options, "t"))
+		eventually(t, "both busy partitions on a", func() bool { return holderOf(first, "t", 0)+holderOf(first, "t", 1) == "aa" })
+		collect(t, b.consumer(b.marshaler("b", noEviction), options, "t"))
+		eventually(t, "one busy partition each", func() bool {
+			assert.LessOrEqual(t, holds(first), 2)
+			return busiest(first, []float64{500, 500, 1, 1}) == 501
+		})
 	})
 }
 
 func TestBalanceByLoadFallsBackBesideAnOlderReleaseAndRecovers(t *testing.T) {
-	t.Parallel()
-	rates := []float64{600, 120, 120, 120, 120, 120}
-	b := loadEnv(t, rates)
-	first, second := b.marshaler("a", noEviction), b.marshaler("b", noEviction)
-	events := listen(t, first)
-	collect(t, b.consumer(first, byLoad, "t"))
-	collect(t, b.consumer(second, byLoad, "t"))
-	balanced := func() bool { return busiest(first, rates) <= 720 }
-	eventually(t, "balance by load", balanced)
+	simulate(t, func(t *testing.T) {
+		rates := []float64{600, 120, 120, 120, 120, 120}
+		b := loadEnv(t, rates)
+		first, second := b.marshaler("a", noEviction), b.marshaler("b", noEviction)
+		events := listen(t, first)
+		collect(t, b.consumer(first, byLoad, "t"))
+		collect(t, b.consumer(second, byLoad, "t"))
+		balanced := func() bool { return busiest(first, rates) <= 720 }
+		eventually(t, "balance by load", balanced)
 
-	old := b.NewFakeMember(1)
-	old.TTL = lease.MaxTTL
-	old.Join("veteran", lease.Interest{Topics: []lease.TopicInterest{{Topic: "t", Partitions: 6}}, Greedy: true})
-	eventually(t, "balance by count", func() bool { return holds(first) == 3 && holds(second) == 3 })
-	const notice = `BalanceByLoad is off for t: member "veteran"`
-	assert.Contains(t, strings.Join(first.State().Notices, "\n"), notice)
-	eventually(t, "the event", func() bool {
-		return slices.ContainsFunc(events.of(marshal.BalancingChanged), func(e marshal.Event) bool { return strings.Contains(e.Text, notice) })
+		old := b.NewFakeMember(1)
+		old.TTL = lease.MaxTTL
+		old.Join("veteran", lease.Interest{Topics: []lease.TopicInterest{{Topic: "t", Partitions: 6}}, Greedy: true})
+		eventually(t, "balance by count", func() bool { return holds(first) == 3 && holds(second) == 3 })
+		const notice = `BalanceByLoad is off for t: member "veteran"`
+		assert.Contains(t, strings.Join(first.State().Notices, "\n"), notice)
+		eventually(t, "the event", func() bool {
+			return slices.ContainsFunc(events.of(marshal.BalancingChanged), func(e marshal.Event) bool { return strings.Contains(e.Text, notice) })
+		})
+
+		old.Write(lease.Record{Kind: lease.KindLeave})
+		eventually(t, "balance by load again", balanced)
+		assert.Empty(t, first.State().Notices)
 	})
-
-	old.Write(lease.Record{Kind: lease.KindLeave})
-	eventually(t, "balance by load again", balanced)
-	assert.Empty(t, first.State().Notices)
 }

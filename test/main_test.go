@@ -1,5 +1,5 @@
-// Package test checks Marshal through its public API, on the embedded broker. It is a single
-// package so that slow tests overlap.
+// Package test checks Marshal through its public API, on the embedded broker. Package testenv
+// says how to write these tests.
 package test
 
 import (
@@ -15,17 +15,18 @@ import (
 	"testing"
 	"time"
 
-	"github.com/IBM/sarama"
 	"github.com/sirupsen/logrus"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 	"github.com/kafka-marshal/marshal/testutil/workers"
 )
@@ -45,9 +46,11 @@ const (
 )
 
 var (
-	eventually = testenv.Eventually
-	within     = testenv.Within
-	upTo       = testenv.UpTo
+	simulate        = memnet.Simulate
+	simulateSubtest = memnet.SimulateSubtest
+	eventually      = testenv.Eventually
+	within          = testenv.Within
+	upTo            = testenv.UpTo
 )
 
 // testEnv is an embedded broker with helpers that start members on it.
@@ -77,10 +80,15 @@ func newEnv(t testing.TB, topics ...string) *testEnv {
 	return b
 }
 
+// network returns the option with which a client reaches the broker in a simulated test.
+func (b *testEnv) network() marshal.Option {
+	return marshal.WithSaramaConfig(memnet.Configure(b.t, nil))
+}
+
 // marshaler joins the group under a client id, which is the client.id of its connections too.
 func (b *testEnv) marshaler(client string, options ...marshal.Option) *marshal.Marshaler {
 	b.t.Helper()
-	options = append([]marshal.Option{marshal.WithLease(testTTL, 0), marshal.WithLogger(testutil.Logger(b.t))}, options...)
+	options = append([]marshal.Option{b.network(), marshal.WithLease(testTTL, 0), marshal.WithLogger(testutil.Logger(b.t))}, options...)
 	m, err := marshal.NewMarshaler(client, testGroup, b.Addrs(), options...)
 	require.NoError(b.t, err)
 	b.t.Cleanup(m.Terminate)
@@ -230,25 +238,15 @@ func share(t testing.TB, n int, ms ...*marshal.Marshaler) {
 // transact writes one transaction.
 func (b *testEnv) transact(topic string, partition int32, commit bool, values ...string) {
 	b.t.Helper()
-	cfg := b.Config("transactor")
-	cfg.Version = sarama.V2_8_0_0
-	cfg.Producer.Idempotent, cfg.Producer.RequiredAcks, cfg.Net.MaxOpenRequests = true, sarama.WaitForAll, 1
-	cfg.Producer.Transaction.ID = "transaction"
-	cfg.Producer.Return.Successes = true
-	cfg.Producer.Partitioner = sarama.NewManualPartitioner
-	p, err := sarama.NewSyncProducer(b.Addrs(), cfg)
-	require.NoError(b.t, err)
-	defer p.Close()
-	require.NoError(b.t, p.BeginTxn())
+	producer := b.Kgo(kgo.ClientID("transactor"), kgo.TransactionalID("transaction"), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.ProducerLinger(0))
+	defer producer.Close()
+	ctx := within(b.t, patience)
+	require.NoError(b.t, producer.BeginTransaction())
 	for _, v := range values {
-		_, _, err := p.SendMessage(&sarama.ProducerMessage{Topic: topic, Partition: partition, Value: sarama.StringEncoder(v)})
-		require.NoError(b.t, err)
+		require.NoError(b.t, producer.ProduceSync(ctx, &kgo.Record{Topic: topic, Partition: partition, Value: []byte(v)}).FirstErr())
 	}
-	if commit {
-		require.NoError(b.t, p.CommitTxn())
-	} else {
-		require.NoError(b.t, p.AbortTxn())
-	}
+	require.NoError(b.t, producer.EndTransaction(ctx, kgo.TransactionEndTry(commit)))
 }
 
 // ear remembers the events of a Marshaler or a Consumer.
@@ -326,7 +324,7 @@ func hold(t *testing.T, c *marshal.Consumer, n int) []*marshal.Message {
 func (b *testEnv) looker() *marshal.KafkaCluster {
 	b.t.Helper()
 	writes := b.Faults().Add(testutil.Fault{Client: "looker", Keys: testutil.Writes, Do: testutil.Cut})
-	c, err := marshal.Dial("looker", b.Addrs(), marshal.WithLogger(testutil.Logger(b.t)))
+	c, err := marshal.Dial("looker", b.Addrs(), b.network(), marshal.WithLogger(testutil.Logger(b.t)))
 	require.NoError(b.t, err)
 	b.t.Cleanup(func() {
 		c.Terminate()
@@ -348,7 +346,7 @@ func (b *testEnv) log(c *marshal.KafkaCluster, group string) (all []marshal.LogR
 // member joins a group under a client id, with a consumer of topics.
 func (b *testEnv) member(client, group string, topics ...string) *marshal.Marshaler {
 	b.t.Helper()
-	c, err := marshal.Dial(client, b.Addrs(), marshal.WithLease(testTTL, 0), marshal.WithLogger(testutil.Logger(b.t)))
+	c, err := marshal.Dial(client, b.Addrs(), b.network(), marshal.WithLease(testTTL, 0), marshal.WithLogger(testutil.Logger(b.t)))
 	require.NoError(b.t, err)
 	b.t.Cleanup(c.Terminate)
 	m, err := c.NewMarshaler(client, group)
@@ -379,7 +377,7 @@ func keyOf(m *marshal.Marshaler, topic string, partition int32) marshal.KeyState
 	return marshal.KeyState{}
 }
 
-// bound is how much running time a call may take beyond its limit.
+// bound is how much time a call may take beyond its limit.
 const bound = 4 * time.Second
 
 // problemLog reads a consumer in the background, commits what it reads, and remembers the problems of partitions too.
@@ -458,7 +456,7 @@ func (b *testEnv) process(client, group string, ttl time.Duration) *marshal.Mars
 func (b *testEnv) dial(client, group string, ttl time.Duration) (*marshal.Marshaler, error) {
 	quiet := logrus.New()
 	quiet.SetOutput(io.Discard)
-	return marshal.NewMarshaler(client, group, b.Addrs(), marshal.WithLease(ttl, 0), marshal.WithLogger(quiet))
+	return marshal.NewMarshaler(client, group, b.Addrs(), b.network(), marshal.WithLease(ttl, 0), marshal.WithLogger(quiet))
 }
 
 var quickCommits = marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}
@@ -498,7 +496,7 @@ func (b *testEnv) problems() []string {
 			return err
 		}
 		defer c.Terminate()
-		for r, err := range c.Log(testenv.WithinRunningTime(b.t, patience), "") {
+		for r, err := range c.Log(within(b.t, patience), "") {
 			if err != nil {
 				return err
 			}

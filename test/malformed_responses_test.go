@@ -171,7 +171,6 @@ func (b *testEnv) liar(lie func(*kmsg.MetadataResponse)) (told *atomic.Int64, st
 
 // A broker that tells nonsense of topic t is believed where that can be, for as long as it tells it. Nothing ends, and nothing is lost.
 func TestHostileMetadataHarmsNobodyForLongerThanItIsTold(t *testing.T) {
-	t.Parallel()
 	ofT := func(lie func(*kmsg.MetadataResponseTopic)) func(*kmsg.MetadataResponse) {
 		return func(r *kmsg.MetadataResponse) {
 			for i := range r.Topics {
@@ -217,8 +216,7 @@ func TestHostileMetadataHarmsNobodyForLongerThanItIsTold(t *testing.T) {
 			}
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t")
 			b.ProduceNumbered("t", 4, 0, 10)
 			m := b.marshaler("a", marshal.WithSaramaConfig(b.Config("a")))
@@ -239,7 +237,6 @@ func TestHostileMetadataHarmsNobodyForLongerThanItIsTold(t *testing.T) {
 
 // A broker that has lost touch with the others says what was so once. The leaders know better, and are asked.
 func TestOldAnswersAboutATopicCostNothing(t *testing.T) {
-	t.Parallel()
 	ofT := func(change func(*kmsg.MetadataResponseTopic)) func(*kmsg.MetadataResponse) {
 		return func(r *kmsg.MetadataResponse) {
 			for i := range r.Topics {
@@ -258,7 +255,7 @@ func TestOldAnswersAboutATopicCostNothing(t *testing.T) {
 		"it is the one of before":      func(r *kmsg.MetadataResponseTopic) { r.TopicID = old },
 		"it is one that never existed": func(r *kmsg.MetadataResponseTopic) { r.TopicID = [16]byte{47, 11} },
 	} {
-		t.Run(name, func(t *testing.T) {
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t")
 			old = b.Kfake().TopicInfo("t").TopicID
 			require.NoError(t, b.RecreateTopic("t", 4, nil))

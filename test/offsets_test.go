@@ -15,7 +15,6 @@ import (
 // Where a partition begins that the group has no position for.
 
 func TestAStartAtATime(t *testing.T) {
-	t.Parallel()
 	base := time.UnixMilli(time.Now().Add(-time.Hour).UnixMilli())
 	for name, at := range map[string]struct {
 		time  time.Time
@@ -31,7 +30,6 @@ func TestAStartAtATime(t *testing.T) {
 		"far in the times": {base.Add(1000 * time.Hour), 10},
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
 			testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 				b := newEnv(t)
 				require.NoError(t, b.CreateTopic("t", 2, nil))
@@ -58,31 +56,32 @@ func TestAStartAtATime(t *testing.T) {
 }
 
 func TestTimestampsArriveAsTheyAre(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("created", 1, nil))
-	require.NoError(t, b.CreateTopic("appended", 1, map[string]string{"message.timestamp.type": "LogAppendTime"}))
-	at := time.UnixMilli(time.Now().Add(-48 * time.Hour).UnixMilli())
-	begin := time.Now().Truncate(time.Millisecond)
-	for _, topic := range []string{"created", "appended"} {
-		_, err := b.Produce(topic, 0, testutil.Message{Time: at}, testutil.Message{Time: at.Add(-time.Second)}, testutil.Message{Time: at.Add(time.Hour)})
-		require.NoError(t, err)
-	}
-	m := b.marshaler("a")
-	read := func(topic string) (times []time.Time) {
-		c := b.consumer(m, marshal.ConsumerOptions{}, topic)
-		for range 3 {
-			msg, err := c.FetchMessage(within(t, patience))
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("created", 1, nil))
+		require.NoError(t, b.CreateTopic("appended", 1, map[string]string{"message.timestamp.type": "LogAppendTime"}))
+		at := time.UnixMilli(time.Now().Add(-48 * time.Hour).UnixMilli())
+		begin := time.Now().Truncate(time.Millisecond)
+		for _, topic := range []string{"created", "appended"} {
+			_, err := b.Produce(topic, 0, testutil.Message{Time: at}, testutil.Message{Time: at.Add(-time.Second)}, testutil.Message{Time: at.Add(time.Hour)})
 			require.NoError(t, err)
-			times = append(times, msg.Timestamp)
-			require.NoError(t, msg.Commit())
 		}
-		return times
-	}
-	assert.Equal(t, []time.Time{at, at.Add(-time.Second), at.Add(time.Hour)}, read("created"))
-	for _, when := range read("appended") {
-		assert.False(t, when.Before(begin) || when.After(time.Now()), "the broker's time")
-	}
+		m := b.marshaler("a")
+		read := func(topic string) (times []time.Time) {
+			c := b.consumer(m, marshal.ConsumerOptions{}, topic)
+			for range 3 {
+				msg, err := c.FetchMessage(within(t, patience))
+				require.NoError(t, err)
+				times = append(times, msg.Timestamp)
+				require.NoError(t, msg.Commit())
+			}
+			return times
+		}
+		assert.Equal(t, []time.Time{at, at.Add(-time.Second), at.Add(time.Hour)}, read("created"))
+		for _, when := range read("appended") {
+			assert.False(t, when.Before(begin) || when.After(time.Now()), "the broker's time")
+		}
+	})
 }
 
 // standsAt tells whether a partition of t has begun, and stands at an offset.
@@ -92,7 +91,6 @@ func standsAt(c *marshal.Consumer, at int64, partition int32) bool {
 }
 
 func TestWhereAStartWasDecidedItStaysForWhoeverComesNext(t *testing.T) {
-	t.Parallel()
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -114,48 +112,49 @@ func TestWhereAStartWasDecidedItStaysForWhoeverComesNext(t *testing.T) {
 
 // The same where the first run dies before a heartbeat of its own has told where it began.
 func TestWhatWasInHandAtAFirstStartBehindTheNewestComesAgain(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 10)
-	o := marshal.ConsumerOptions{StartOffset: marshal.StartLatest}
-	m := b.marshaler("a")
-	c := b.consumer(m, o, "t")
-	eventually(t, "a start", func() bool { return standsAt(c, 10, 0) })
-	b.ProduceNumbered("t", 1, 10, 1)
-	msg, err := c.FetchMessage(within(t, patience))
-	require.NoError(t, err)
-	require.EqualValues(t, 10, msg.Offset)
-	b.crash(m)
-	k, _ := readAll(t, b.consumer(b.marshaler("b"), o, "t"))
-	eventually(t, "it", func() bool { return k.count() == 1 })
-	assert.Equal(t, []int64{10}, k.offsets("t", 0))
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 10)
+		o := marshal.ConsumerOptions{StartOffset: marshal.StartLatest}
+		m := b.marshaler("a")
+		c := b.consumer(m, o, "t")
+		eventually(t, "a start", func() bool { return standsAt(c, 10, 0) })
+		b.ProduceNumbered("t", 1, 10, 1)
+		msg, err := c.FetchMessage(within(t, patience))
+		require.NoError(t, err)
+		require.EqualValues(t, 10, msg.Offset)
+		b.crash(m)
+		k, _ := readAll(t, b.consumer(b.marshaler("b"), o, "t"))
+		eventually(t, "it", func() bool { return k.count() == 1 })
+		assert.Equal(t, []int64{10}, k.offsets("t", 0))
+	})
 }
 
 // Who joins after a topic has grown cannot see what there was at first: its members tell it.
 func TestPartitionsThatAppearedBeforeAMemberCameBeginAtTheirFirstRecord(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 2, nil))
-	b.ProduceNumbered("t", 2, 0, 10)
-	o := marshal.ConsumerOptions{StartOffset: marshal.StartLatest, MaximumClaims: 3}
-	m := b.marshaler("a")
-	c := b.consumer(m, o, "t")
-	eventually(t, "a start of both", func() bool { return standsAt(c, 10, 0) && standsAt(c, 10, 1) })
-	b.AddPartitions("t", 6)
-	b.ProduceNumbered("t", 6, 10, 5)
-	eventually(t, "three", func() bool { return holds(m) == 3 && len(m.State().Keys) == 6 })
-	other := b.marshaler("b")
-	k, _ := readAll(t, b.consumer(other, o, "t"))
-	eventually(t, "all of the other three", func() bool { return k.count() == 15 })
-	for p := range int32(6) {
-		if holderOf(other, "t", p) == "b" {
-			assert.Equal(t, upTo(5), k.offsets("t", p), "partition %d", p)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 2, nil))
+		b.ProduceNumbered("t", 2, 0, 10)
+		o := marshal.ConsumerOptions{StartOffset: marshal.StartLatest, MaximumClaims: 3}
+		m := b.marshaler("a")
+		c := b.consumer(m, o, "t")
+		eventually(t, "a start of both", func() bool { return standsAt(c, 10, 0) && standsAt(c, 10, 1) })
+		b.AddPartitions("t", 6)
+		b.ProduceNumbered("t", 6, 10, 5)
+		eventually(t, "three", func() bool { return holds(m) == 3 && len(m.State().Keys) == 6 })
+		other := b.marshaler("b")
+		k, _ := readAll(t, b.consumer(other, o, "t"))
+		eventually(t, "all of the other three", func() bool { return k.count() == 15 })
+		for p := range int32(6) {
+			if holderOf(other, "t", p) == "b" {
+				assert.Equal(t, upTo(5), k.offsets("t", p), "partition %d", p)
+			}
 		}
-	}
+	})
 }
 
 func TestPartitionsThatAppearWhileNobodyRunsBeginAtTheirFirstRecord(t *testing.T) {
-	t.Parallel()
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 2, nil))

@@ -66,23 +66,23 @@ func TestValidateNamesEachBadField(t *testing.T) {
 }
 
 func TestTheZeroOptionsAreTheDefaults(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	m := b.marshaler("a")
-	c, err := m.NewConsumer([]string{"t"}, marshal.ConsumerOptions{})
-	require.NoError(t, err)
-	assert.Equal(t, marshal.NewConsumerOptions(), c.Options())
-	v := reflect.ValueOf(marshal.NewConsumerOptions())
-	for i := range v.NumField() { // a number that is 0 by default means something of its own
-		name, f := v.Type().Field(i).Name, v.Field(i)
-		if f.Kind() != reflect.Bool && !strings.Contains("MaximumClaims StartOffset OnOutOfRange IsolationLevel StallTimeout TopicPattern ExcludePattern Hooks", name) {
-			assert.NotZero(t, f.Interface(), name)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("a")
+		c, err := m.NewConsumer([]string{"t"}, marshal.ConsumerOptions{})
+		require.NoError(t, err)
+		assert.Equal(t, marshal.NewConsumerOptions(), c.Options())
+		v := reflect.ValueOf(marshal.NewConsumerOptions())
+		for i := range v.NumField() { // a number that is 0 by default means something of its own
+			name, f := v.Type().Field(i).Name, v.Field(i)
+			if f.Kind() != reflect.Bool && !strings.Contains("MaximumClaims StartOffset OnOutOfRange IsolationLevel StallTimeout TopicPattern ExcludePattern Hooks", name) {
+				assert.NotZero(t, f.Interface(), name)
+			}
 		}
-	}
+	})
 }
 
 func TestWeightsAreTheProportionOfTheShares(t *testing.T) {
-	t.Parallel()
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		topics, partitions := 1, int32(12)
@@ -103,29 +103,29 @@ func TestWeightsAreTheProportionOfTheShares(t *testing.T) {
 }
 
 func TestMaximumClaimsCountsTopicsThatAreClaimedAsAWhole(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t", "u", "v")
-	m1, m2 := b.marshaler("a"), b.marshaler("b")
-	o := marshal.ConsumerOptions{ClaimEntireTopic: true, MaximumClaims: 1}
-	b.consumer(m1, o, "t", "u", "v")
-	b.consumer(m2, o, "t", "u", "v")
-	eventually(t, "one each", func() bool { return holds(m1) == 1 && holds(m2) == 1 })
-	eventually(t, "one that nobody may have", func() bool {
-		free := 0
-		for _, k := range m1.State().Keys {
-			if k.Instance == "" && strings.Contains(k.Why, "maximum") {
-				free++
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t", "u", "v")
+		m1, m2 := b.marshaler("a"), b.marshaler("b")
+		o := marshal.ConsumerOptions{ClaimEntireTopic: true, MaximumClaims: 1}
+		b.consumer(m1, o, "t", "u", "v")
+		b.consumer(m2, o, "t", "u", "v")
+		eventually(t, "one each", func() bool { return holds(m1) == 1 && holds(m2) == 1 })
+		eventually(t, "one that nobody may have", func() bool {
+			free := 0
+			for _, k := range m1.State().Keys {
+				if k.Instance == "" && strings.Contains(k.Why, "maximum") {
+					free++
+				}
 			}
-		}
-		return free > 0
+			return free > 0
+		})
+		m1.Terminate()
+		eventually(t, "the other has its one", func() bool { return holds(m2) == 1 })
+		assert.Equal(t, 1, holds(m2))
 	})
-	m1.Terminate()
-	eventually(t, "the other has its one", func() bool { return holds(m2) == 1 })
-	assert.Equal(t, 1, holds(m2))
 }
 
 func TestGreedyClaimsTakeAllThatIsFreeAndKeepIt(t *testing.T) {
-	t.Parallel()
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t, "t", "u")
 		all := 8
@@ -152,82 +152,84 @@ func TestGreedyClaimsTakeAllThatIsFreeAndKeepIt(t *testing.T) {
 }
 
 func TestLimitsInFlightArePerPartitionInWholeTopicsToo(t *testing.T) {
-	t.Parallel()
-	for _, strict := range []bool{false, true} {
-		b := newEnv(t, "t")
-		b.ProduceNumbered("t", 4, 0, 50)
-		o := marshal.ConsumerOptions{ClaimEntireTopic: true, MaxInFlight: 5, StrictOrdering: strict, DrainTimeout: time.Millisecond}
-		c := b.consumer(b.marshaler("a"), o, "t")
-		most := 5
-		if strict {
-			most = 1
-		}
-		assert.Equal(t, most, c.Options().MaxInFlight)
-		inFlight := map[int32]int{}
-		var got []*marshal.Message
-		ctx := testenv.WithinRunningTime(t, patience)
-		for range 4 * most {
+	simulate(t, func(t *testing.T) {
+		for _, strict := range []bool{false, true} {
+			b := newEnv(t, "t")
+			b.ProduceNumbered("t", 4, 0, 50)
+			o := marshal.ConsumerOptions{ClaimEntireTopic: true, MaxInFlight: 5, StrictOrdering: strict, DrainTimeout: time.Millisecond}
+			c := b.consumer(b.marshaler("a"), o, "t")
+			most := 5
+			if strict {
+				most = 1
+			}
+			assert.Equal(t, most, c.Options().MaxInFlight)
+			inFlight := map[int32]int{}
+			var got []*marshal.Message
+			ctx := within(t, patience)
+			for range 4 * most {
+				m, err := c.FetchMessage(ctx)
+				require.NoError(t, err)
+				inFlight[m.Partition]++
+				got = append(got, m)
+			}
+			assert.Equal(t, map[int32]int{0: most, 1: most, 2: most, 3: most}, inFlight)
+			_, err := c.FetchMessage(within(t, 50*time.Millisecond))
+			require.ErrorIs(t, err, context.DeadlineExceeded)
+			require.NoError(t, got[0].Commit())
 			m, err := c.FetchMessage(ctx)
 			require.NoError(t, err)
-			inFlight[m.Partition]++
-			got = append(got, m)
+			assert.Equal(t, got[0].Partition, m.Partition)
+			assert.EqualValues(t, most, m.Offset)
 		}
-		assert.Equal(t, map[int32]int{0: most, 1: most, 2: most, 3: most}, inFlight)
-		_, err := c.FetchMessage(within(t, 50*time.Millisecond))
-		require.ErrorIs(t, err, context.DeadlineExceeded)
-		require.NoError(t, got[0].Commit())
-		m, err := c.FetchMessage(ctx)
-		require.NoError(t, err)
-		assert.Equal(t, got[0].Partition, m.Partition)
-		assert.EqualValues(t, most, m.Offset)
-	}
+	})
 }
 
 func TestWhatAFetchAsksForIsWhatTheOptionsSay(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	asked := make(chan kmsg.FetchRequest, 1000)
-	b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Fetch}, Topic: "t", Observe: true, Count: -1, When: func(r kmsg.Request) bool {
-		select {
-		case asked <- *r.(*kmsg.FetchRequest):
-		default:
-		}
-		return true
-	}})
-	b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MaxWait: 234 * time.Millisecond, MinBytes: 12, MaxBytes: 34567}, "t")
-	for { // the first ones of a partition that begins do not wait
-		select {
-		case r := <-asked:
-			assert.EqualValues(t, 12, r.MinBytes)
-			assert.EqualValues(t, 34567, r.MaxBytes)
-			assert.EqualValues(t, 0, r.IsolationLevel)
-			if r.MaxWaitMillis == 234 {
-				return
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		asked := make(chan kmsg.FetchRequest, 1000)
+		b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Fetch}, Topic: "t", Observe: true, Count: -1, When: func(r kmsg.Request) bool {
+			select {
+			case asked <- *r.(*kmsg.FetchRequest):
+			default:
 			}
-			assert.Less(t, r.MaxWaitMillis, int32(234))
-		case <-time.After(patience):
-			require.Fail(t, "no long poll")
+			return true
+		}})
+		b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MaxWait: 234 * time.Millisecond, MinBytes: 12, MaxBytes: 34567}, "t")
+		for { // the first ones of a partition that begins do not wait
+			select {
+			case r := <-asked:
+				assert.EqualValues(t, 12, r.MinBytes)
+				assert.EqualValues(t, 34567, r.MaxBytes)
+				assert.EqualValues(t, 0, r.IsolationLevel)
+				if r.MaxWaitMillis == 234 {
+					return
+				}
+				assert.Less(t, r.MaxWaitMillis, int32(234))
+			case <-time.After(patience):
+				require.Fail(t, "no long poll")
+			}
 		}
-	}
+	})
 }
 
 func TestMinBytesAreWaitedForUpToMaxWait(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MinBytes: 10_000, MaxWait: 700 * time.Millisecond}, "t")
-	k, _ := readAll(t, c)
-	asked := b.asked(kmsg.Fetch, "t")
-	eventually(t, "a long poll", func() bool { return asked() > 2 })
-	b.ProduceNumbered("t", 1, 0, 1)
-	eventually(t, "one that is alone, when the time is over", func() bool { return k.count() == 1 })
-	_, err := b.Fill("t", 0, 20, 1000)
-	require.NoError(t, err)
-	eventually(t, "enough", func() bool { return k.count() == 21 })
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MinBytes: 10_000, MaxWait: 700 * time.Millisecond}, "t")
+		k, _ := readAll(t, c)
+		asked := b.asked(kmsg.Fetch, "t")
+		eventually(t, "a long poll", func() bool { return asked() > 2 })
+		b.ProduceNumbered("t", 1, 0, 1)
+		eventually(t, "one that is alone, when the time is over", func() bool { return k.count() == 1 })
+		_, err := b.Fill("t", 0, 20, 1000)
+		require.NoError(t, err)
+		eventually(t, "enough", func() bool { return k.count() == 21 })
+	})
 }
 
 func TestCommitIntervalIsHowSoonAPositionIsInBothPlaces(t *testing.T) {
-	t.Parallel()
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -238,55 +240,56 @@ func TestCommitIntervalIsHowSoonAPositionIsInBothPlaces(t *testing.T) {
 			msg, err := c.FetchMessage(within(t, patience))
 			require.NoError(t, err)
 			require.NoError(t, msg.Commit())
-			watch := testenv.StartStopwatch(t)
+			began := time.Now()
 			eventually(t, "both", func() bool {
 				at, _, _ := b.Committed(testGroup, "t", 0)
 				return at == want+1 && positionOf(m.State().Keys[0], 0) == want+1
 			})
-			assert.Less(t, watch.Stop(), 3*time.Second)
+			assert.Less(t, time.Since(began), 3*time.Second)
 		}
 	})
 }
 
 func TestALongCommitIntervalIsKept(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 0, 10)
-	m := b.marshaler("a")
-	commits := b.asked(kmsg.OffsetCommit, "t")
-	began := time.Now()
-	c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: time.Minute}, "t")
-	msg, err := c.FetchMessage(within(t, patience))
-	require.NoError(t, err)
-	require.NoError(t, msg.Commit())
-	since := m.State().Instances[0].LastHeartbeat
-	eventually(t, "heartbeats", func() bool { return m.State().Instances[0].LastHeartbeat.Sub(since) > time.Second })
-	before := commits()
-	assert.LessOrEqual(t, before, strayChecksSince(began))
-	require.NoError(t, c.Flush(within(t, patience)))
-	assert.Greater(t, commits(), before)
-	assert.LessOrEqual(t, commits(), 1+strayChecksSince(began))
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 0, 10)
+		m := b.marshaler("a")
+		commits := b.asked(kmsg.OffsetCommit, "t")
+		began := time.Now()
+		c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: time.Minute}, "t")
+		msg, err := c.FetchMessage(within(t, patience))
+		require.NoError(t, err)
+		require.NoError(t, msg.Commit())
+		since := m.State().Instances[0].LastHeartbeat
+		eventually(t, "heartbeats", func() bool { return m.State().Instances[0].LastHeartbeat.Sub(since) > time.Second })
+		before := commits()
+		assert.LessOrEqual(t, before, strayChecksSince(began))
+		require.NoError(t, c.Flush(within(t, patience)))
+		assert.Greater(t, commits(), before)
+		assert.LessOrEqual(t, commits(), 1+strayChecksSince(began))
+	})
 }
 
 func TestWatchIntervalIsHowOftenTopicsAreAskedFor(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t", "u")
-	m := b.marshaler("a")
-	often, never := b.asked(kmsg.Metadata, "t"), b.asked(kmsg.Metadata, "u")
-	b.consumer(m, marshal.ConsumerOptions{WatchInterval: 20 * time.Millisecond}, "t")
-	k, _ := readAll(t, b.consumer(m, marshal.ConsumerOptions{WatchInterval: time.Hour}, "u"))
-	eventually(t, "claims", func() bool { return holds(m) == 8 })
-	b.ProduceNumbered("u", 4, 0, 1)
-	eventually(t, "messages", func() bool { return k.count() == 4 })
-	at := often()
-	before := never()
-	eventually(t, "many looks", func() bool { return often() >= at+20 })
-	assert.Equal(t, before, never(), "nothing is missing, so nobody looks")
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t", "u")
+		m := b.marshaler("a")
+		often, never := b.asked(kmsg.Metadata, "t"), b.asked(kmsg.Metadata, "u")
+		b.consumer(m, marshal.ConsumerOptions{WatchInterval: 20 * time.Millisecond}, "t")
+		k, _ := readAll(t, b.consumer(m, marshal.ConsumerOptions{WatchInterval: time.Hour}, "u"))
+		eventually(t, "claims", func() bool { return holds(m) == 8 })
+		b.ProduceNumbered("u", 4, 0, 1)
+		eventually(t, "messages", func() bool { return k.count() == 4 })
+		at := often()
+		before := never()
+		eventually(t, "many looks", func() bool { return often() >= at+20 })
+		assert.Equal(t, before, never(), "nothing is missing, so nobody looks")
+	})
 }
 
 func TestSeveralTopicsInOneConsumer(t *testing.T) {
-	t.Parallel()
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		for i, topic := range []string{"one", "two", "three"} {
@@ -315,7 +318,7 @@ func FuzzOptions(f *testing.F) {
 	b.ProduceNumbered("t", 1, 0, messages)
 	quiet := logrus.New()
 	quiet.Out = io.Discard
-	cluster, err := marshal.Dial("fuzz", b.Addrs(), marshal.WithLease(testTTL, 0), marshal.WithLogger(quiet))
+	cluster, err := marshal.Dial("fuzz", b.Addrs(), b.network(), marshal.WithLease(testTTL, 0), marshal.WithLogger(quiet))
 	require.NoError(f, err)
 	f.Cleanup(cluster.Terminate)
 	const s, ms, least, most = int64(time.Second), int64(time.Millisecond), 1 << 10, 1<<31 - 1
@@ -350,7 +353,7 @@ func FuzzOptions(f *testing.F) {
 		require.NoError(t, err)
 		require.NoError(t, c.Options().Validate(), "what was made of them")
 		if o.StartOffset == marshal.StartEarliest {
-			ctx := testenv.WithinRunningTime(t, patience)
+			ctx := within(t, patience)
 			for i := range int64(messages) {
 				msg, err := c.FetchMessage(ctx)
 				require.NoError(t, err)
@@ -364,78 +367,88 @@ func FuzzOptions(f *testing.F) {
 }
 
 func TestALeaseIsAsLongAsTheOptionSaysAndRenewedEachHeartbeat(t *testing.T) {
-	b := newEnv(t)
-	m := b.marshaler("a", marshal.WithLease(10*time.Second, 30*time.Millisecond))
-	last := m.State().Instances[0].LastHeartbeat
-	assert.Equal(t, 10*time.Second, m.State().Instances[0].TTL)
-	watch := testenv.StartStopwatch(t)
-	for range 10 {
-		eventually(t, "a heartbeat", func() bool { return m.State().Instances[0].LastHeartbeat.After(last) })
-		last = m.State().Instances[0].LastHeartbeat
-	}
-	assert.Less(t, watch.Stop(), marshal.HeartbeatInterval+time.Second, "ten of them")
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		m := b.marshaler("a", marshal.WithLease(10*time.Second, 30*time.Millisecond))
+		last := m.State().Instances[0].LastHeartbeat
+		assert.Equal(t, 10*time.Second, m.State().Instances[0].TTL)
+		began := time.Now()
+		for range 10 {
+			eventually(t, "a heartbeat", func() bool { return m.State().Instances[0].LastHeartbeat.After(last) })
+			last = m.State().Instances[0].LastHeartbeat
+		}
+		assert.Less(t, time.Since(began), marshal.HeartbeatInterval+time.Second, "ten of them")
+	})
 }
 
 func TestAnotherCoordinationTopicIsAnotherWorld(t *testing.T) {
-	b := newEnv(t, "t")
-	m1 := b.marshaler("a")
-	m2 := b.marshaler("a", marshal.WithTopic("other"))
-	b.AuditTopic("other")
-	b.consumer(m1, marshal.ConsumerOptions{}, "t")
-	b.consumer(m2, marshal.ConsumerOptions{}, "t")
-	eventually(t, "all partitions in both", func() bool { return holds(m1) == 4 && holds(m2) == 4 })
-	assert.Len(t, m1.State().Instances, 1)
-	assert.ElementsMatch(t, []string{marshal.MarshalTopic, "t"}, m2.Topics(), "its own coordination topic is none of them")
-	assert.Len(t, b.Kfake().PartitionInfos("other"), 32)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m1 := b.marshaler("a")
+		m2 := b.marshaler("a", marshal.WithTopic("other"))
+		b.AuditTopic("other")
+		b.consumer(m1, marshal.ConsumerOptions{}, "t")
+		b.consumer(m2, marshal.ConsumerOptions{}, "t")
+		eventually(t, "all partitions in both", func() bool { return holds(m1) == 4 && holds(m2) == 4 })
+		assert.Len(t, m1.State().Instances, 1)
+		assert.ElementsMatch(t, []string{marshal.MarshalTopic, "t"}, m2.Topics(), "its own coordination topic is none of them")
+		assert.Len(t, b.Kfake().PartitionInfos("other"), 32)
+	})
 }
 
 func TestWithoutTopicCreationNothingIsMadeOrGrown(t *testing.T) {
-	b := newEnv(t)
-	_, err := marshal.DialContext(within(t, patience), "a", b.Addrs(), marshal.WithoutTopicCreation(), marshal.WithLogger(testutil.Logger(t)))
-	require.ErrorContains(t, err, marshal.MarshalTopic)
-	assert.Empty(t, b.Kfake().PartitionInfos(marshal.MarshalTopic))
-	require.NoError(t, b.CreateTopic(marshal.MarshalTopic, 3, nil))
-	_, err = marshal.DialContext(within(t, patience), "a", b.Addrs(), marshal.WithoutTopicCreation(), marshal.WithLogger(testutil.Logger(t)))
-	require.ErrorContains(t, err, "3 partitions")
-	assert.Len(t, b.Kfake().PartitionInfos(marshal.MarshalTopic), 3)
-	require.NoError(t, b.DeleteTopic(marshal.MarshalTopic))
-	require.NoError(t, b.CreateTopic(marshal.MarshalTopic, 32, nil))
-	c, err := marshal.DialContext(within(t, patience), "a", b.Addrs(), marshal.WithoutTopicCreation(), marshal.WithLogger(testutil.Logger(t)))
-	require.NoError(t, err)
-	c.Terminate()
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		_, err := marshal.DialContext(within(t, patience), "a", b.Addrs(), b.network(), marshal.WithoutTopicCreation(), marshal.WithLogger(testutil.Logger(t)))
+		require.ErrorContains(t, err, marshal.MarshalTopic)
+		assert.Empty(t, b.Kfake().PartitionInfos(marshal.MarshalTopic))
+		require.NoError(t, b.CreateTopic(marshal.MarshalTopic, 3, nil))
+		_, err = marshal.DialContext(within(t, patience), "a", b.Addrs(), b.network(), marshal.WithoutTopicCreation(), marshal.WithLogger(testutil.Logger(t)))
+		require.ErrorContains(t, err, "3 partitions")
+		assert.Len(t, b.Kfake().PartitionInfos(marshal.MarshalTopic), 3)
+		require.NoError(t, b.DeleteTopic(marshal.MarshalTopic))
+		require.NoError(t, b.CreateTopic(marshal.MarshalTopic, 32, nil))
+		c, err := marshal.DialContext(within(t, patience), "a", b.Addrs(), b.network(), marshal.WithoutTopicCreation(), marshal.WithLogger(testutil.Logger(t)))
+		require.NoError(t, err)
+		c.Terminate()
+	})
 }
 
 func TestTheConfigurationIsTakenFromAndNotChanged(t *testing.T) {
-	b := newEnv(t, "t")
-	own := sarama.NewConfig()
-	own.ClientID, own.RackID = "mine", "r1"
-	before := *own
-	name := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Cut})
-	m := b.marshaler("a", marshal.WithSaramaConfig(own))
-	assert.Equal(t, 4, m.Partitions("t"))
-	assert.Zero(t, name.Hits(), "its ClientID is that of the connections")
-	assert.Equal(t, before.ClientID, own.ClientID)
-	assert.Equal(t, before.Version, own.Version)
-	assert.Equal(t, before.Net.DialTimeout, own.Net.DialTimeout)
-	assert.Equal(t, "a", m.ClientID(), "that of the group is another thing")
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		own := sarama.NewConfig()
+		own.ClientID, own.RackID = "mine", "r1"
+		before := *own
+		name := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Cut})
+		m := b.marshaler("a", marshal.WithSaramaConfig(own))
+		assert.Equal(t, 4, m.Partitions("t"))
+		assert.Zero(t, name.Hits(), "its ClientID is that of the connections")
+		assert.Equal(t, before.ClientID, own.ClientID)
+		assert.Equal(t, before.Version, own.Version)
+		assert.Equal(t, before.Net.DialTimeout, own.Net.DialTimeout)
+		assert.Equal(t, "a", m.ClientID(), "that of the group is another thing")
+	})
 }
 
 func TestTerminatingAClusterHandsOverWhatItsMarshalersHold(t *testing.T) {
-	b := newEnv(t, "t", "u")
-	long := marshal.WithLease(30*time.Second, 0) // which nobody waits for
-	c, err := marshal.Dial("a", b.Addrs(), long, marshal.WithLogger(testutil.Logger(t)))
-	require.NoError(t, err)
-	others := map[string]*marshal.Marshaler{}
-	for group, topic := range map[string]string{"one": "t", "two": "u"} {
-		m, err := c.NewMarshaler("a", group)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t", "u")
+		long := marshal.WithLease(30*time.Second, 0) // which nobody waits for
+		c, err := marshal.Dial("a", b.Addrs(), b.network(), long, marshal.WithLogger(testutil.Logger(t)))
 		require.NoError(t, err)
-		b.consumer(m, marshal.ConsumerOptions{}, topic)
-		eventually(t, "claims", func() bool { return holds(m) == 4 })
-		others[group] = b.member("b", group, topic)
-	}
-	c.Terminate()
-	assert.True(t, c.Terminated())
-	for _, m := range others {
-		eventually(t, "all at the other", func() bool { return holds(m) == 4 })
-	}
+		others := map[string]*marshal.Marshaler{}
+		for group, topic := range map[string]string{"one": "t", "two": "u"} {
+			m, err := c.NewMarshaler("a", group)
+			require.NoError(t, err)
+			b.consumer(m, marshal.ConsumerOptions{}, topic)
+			eventually(t, "claims", func() bool { return holds(m) == 4 })
+			others[group] = b.member("b", group, topic)
+		}
+		c.Terminate()
+		assert.True(t, c.Terminated())
+		for _, m := range others {
+			eventually(t, "all at the other", func() bool { return holds(m) == 4 })
+		}
+	})
 }

@@ -16,7 +16,6 @@ import (
 )
 
 func TestAnOutageForEverybodyEvictsNobodyHoweverLong(t *testing.T) {
-	t.Parallel()
 	for name, outage := range map[string]func(b *testEnv) (hits func() int, end func()){
 		"the network": func(b *testEnv) (func() int, func()) {
 			f := b.Faults().Add(testutil.Fault{Client: "*", Do: testutil.Cut})
@@ -31,8 +30,7 @@ func TestAnOutageForEverybodyEvictsNobodyHoweverLong(t *testing.T) {
 			return h.Hits, h.Remove
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			r := newTrial(t, newEnv(t, "t"))
 			m1, m2 := r.marshaler("a"), r.marshaler("b")
 			r.watch("a", r.consumer(m1, marshal.ConsumerOptions{}, "t"), time.Microsecond)

@@ -12,30 +12,31 @@ import (
 )
 
 func TestAPartitionThatIsPassedBackIsReportedInTheLogAndByWhy(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	log, seen := testenv.CaptureLogs(t)
-	m := b.marshaler("a", marshal.WithLogger(log))
-	collect(t, b.consumer(m, marshal.ConsumerOptions{}, "t"))
-	admin, old := b.admin(), b.NewFakeMember(1)
-	old.TTL = lease.MaxTTL
-	old.Join("old", lease.Interest{Topics: []lease.TopicInterest{{Topic: "t", Partitions: 4}}})
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		log, seen := testenv.CaptureLogs(t)
+		m := b.marshaler("a", marshal.WithLogger(log))
+		collect(t, b.consumer(m, marshal.ConsumerOptions{}, "t"))
+		admin, old := b.admin(), b.NewFakeMember(1)
+		old.TTL = lease.MaxTTL
+		old.Join("old", lease.Interest{Topics: []lease.TopicInterest{{Topic: "t", Partitions: 4}}})
 
-	reported, released := false, map[int32]int64{}
-	for deadline := time.Now().Add(patience); !reported && time.Now().Before(deadline); {
-		old.Heartbeat()
-		for _, k := range m.State().Keys {
-			if k.Client == "old" && k.Epoch > released[k.Partition] { // it frees the partition, and so a claims it again
-				old.ReleaseAt(lease.Key{Topic: k.Topic, Partition: k.Partition}, k.Epoch, 0)
-				released[k.Partition] = k.Epoch
+		reported, released := false, map[int32]int64{}
+		for deadline := time.Now().Add(patience); !reported && time.Now().Before(deadline); {
+			old.Heartbeat()
+			for _, k := range m.State().Keys {
+				if k.Client == "old" && k.Epoch > released[k.Partition] { // it frees the partition, and so a claims it again
+					old.ReleaseAt(lease.Key{Topic: k.Topic, Partition: k.Partition}, k.Epoch, 0)
+					released[k.Partition] = k.Epoch
+				}
+			}
+			s, err := admin.State(t.Context(), testGroup)
+			assert.NoError(t, err)
+			for _, p := range s.Problems {
+				reported = reported || p.Code == "passed_back"
 			}
 		}
-		s, err := admin.State(t.Context(), testGroup)
-		assert.NoError(t, err)
-		for _, p := range s.Problems {
-			reported = reported || p.Code == "passed_back"
-		}
-	}
-	assert.True(t, reported)
-	assert.True(t, seen.Has("warning", "after a handover, so the next one waits"))
+		assert.True(t, reported)
+		assert.True(t, seen.Has("warning", "after a handover, so the next one waits"))
+	})
 }

@@ -13,146 +13,151 @@ import (
 )
 
 func TestWhatIsInFlightWhenAPartitionIsPausedGoesOn(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 0, 10)
-	c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
-	ctx := testenv.WithinRunningTime(t, patience)
-	first, err := c.FetchMessage(ctx)
-	require.NoError(t, err)
-	c.Pause("t")
-	_, err = c.FetchMessage(within(t, 100*time.Millisecond))
-	assert.ErrorIs(t, err, context.DeadlineExceeded)
-	require.NoError(t, first.Context().Err())
-	require.NoError(t, c.CommitMessages(ctx, first))
-	at, _ := c.Position("t", 0)
-	assert.EqualValues(t, 1, at)
-	c.Resume("t")
-	second, err := c.FetchMessage(ctx)
-	require.NoError(t, err)
-	assert.EqualValues(t, 1, second.Offset)
-	for batch, err := range c.Batches(ctx) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 0, 10)
+		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
+		ctx := within(t, patience)
+		first, err := c.FetchMessage(ctx)
 		require.NoError(t, err)
-		assert.EqualValues(t, 2, batch.Messages[0].Offset)
-		break
-	}
+		c.Pause("t")
+		_, err = c.FetchMessage(within(t, 100*time.Millisecond))
+		assert.ErrorIs(t, err, context.DeadlineExceeded)
+		require.NoError(t, first.Context().Err())
+		require.NoError(t, c.CommitMessages(ctx, first))
+		at, _ := c.Position("t", 0)
+		assert.EqualValues(t, 1, at)
+		c.Resume("t")
+		second, err := c.FetchMessage(ctx)
+		require.NoError(t, err)
+		assert.EqualValues(t, 1, second.Offset)
+		for batch, err := range c.Batches(ctx) {
+			require.NoError(t, err)
+			assert.EqualValues(t, 2, batch.Messages[0].Offset)
+			break
+		}
+	})
 }
 
 func TestAPauseSurvivesAReclaim(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	m1 := b.marshaler("a")
-	c1 := b.consumer(m1, marshal.ConsumerOptions{}, "t")
-	k1 := collect(t, c1)
-	eventually(t, "every partition", func() bool { return holds(m1) == 4 })
-	c1.Pause("t")
-	m2 := b.marshaler("b")
-	b.consumer(m2, marshal.ConsumerOptions{}, "t")
-	eventually(t, "two each", func() bool { return holds(m1) == 2 && holds(m2) == 2 })
-	m2.Terminate()
-	b.ProduceNumbered("t", 4, 0, 10)
-	eventually(t, "every partition again", func() bool {
-		for id := range int32(4) {
-			if _, held := c1.Position("t", id); !held {
-				return false
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m1 := b.marshaler("a")
+		c1 := b.consumer(m1, marshal.ConsumerOptions{}, "t")
+		k1 := collect(t, c1)
+		eventually(t, "every partition", func() bool { return holds(m1) == 4 })
+		c1.Pause("t")
+		m2 := b.marshaler("b")
+		b.consumer(m2, marshal.ConsumerOptions{}, "t")
+		eventually(t, "two each", func() bool { return holds(m1) == 2 && holds(m2) == 2 })
+		m2.Terminate()
+		b.ProduceNumbered("t", 4, 0, 10)
+		eventually(t, "every partition again", func() bool {
+			for id := range int32(4) {
+				if _, held := c1.Position("t", id); !held {
+					return false
+				}
 			}
-		}
-		return true
+			return true
+		})
+		c1.Resume("t", 3)
+		eventually(t, "the one that was resumed", func() bool { return k1.count() == 10 })
+		assert.Equal(t, upTo(10), k1.offsets("t", 3))
+		c1.Resume("t")
+		eventually(t, "all", func() bool { return k1.count() == 40 })
 	})
-	c1.Resume("t", 3)
-	eventually(t, "the one that was resumed", func() bool { return k1.count() == 10 })
-	assert.Equal(t, upTo(10), k1.offsets("t", 3))
-	c1.Resume("t")
-	eventually(t, "all", func() bool { return k1.count() == 40 })
 }
 
 func TestPositionIsWhereTheFinishedPrefixEnds(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 0, 10)
-	m := b.marshaler("a")
-	c := b.consumer(m, marshal.ConsumerOptions{}, "t")
-	var got []*marshal.Message
-	for range 3 {
-		msg, err := c.FetchMessage(within(t, patience))
-		require.NoError(t, err)
-		got = append(got, msg)
-	}
-	require.NoError(t, got[1].Commit())
-	at, held := c.Position("t", 0)
-	assert.True(t, held)
-	assert.Zero(t, at, "the first is not finished")
-	require.NoError(t, got[0].Commit())
-	at, _ = c.Position("t", 0)
-	assert.EqualValues(t, 2, at)
-	for _, other := range []struct {
-		topic     string
-		partition int32
-	}{{"t", 1}, {"t", -1}, {"u", 0}} {
-		_, held = c.Position(other.topic, other.partition)
-		assert.False(t, held, other)
-	}
-	c.Pause("u")
-	c.Resume("u")
-	assert.True(t, c.Terminate(true))
-	_, held = c.Position("t", 0)
-	assert.False(t, held)
-	c.Pause("t")
-	c.Resume("t")
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 0, 10)
+		m := b.marshaler("a")
+		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
+		var got []*marshal.Message
+		for range 3 {
+			msg, err := c.FetchMessage(within(t, patience))
+			require.NoError(t, err)
+			got = append(got, msg)
+		}
+		require.NoError(t, got[1].Commit())
+		at, held := c.Position("t", 0)
+		assert.True(t, held)
+		assert.Zero(t, at, "the first is not finished")
+		require.NoError(t, got[0].Commit())
+		at, _ = c.Position("t", 0)
+		assert.EqualValues(t, 2, at)
+		for _, other := range []struct {
+			topic     string
+			partition int32
+		}{{"t", 1}, {"t", -1}, {"u", 0}} {
+			_, held = c.Position(other.topic, other.partition)
+			assert.False(t, held, other)
+		}
+		c.Pause("u")
+		c.Resume("u")
+		assert.True(t, c.Terminate(true))
+		_, held = c.Position("t", 0)
+		assert.False(t, held)
+		c.Pause("t")
+		c.Resume("t")
+	})
 }
 
 func TestPausesAreHeardAndShown(t *testing.T) {
-	b := newEnv(t, "t")
-	log, seen := testenv.CaptureLogs(t)
-	c := b.consumer(b.marshaler("a", marshal.WithLogger(log)), marshal.ConsumerOptions{}, "t")
-	eventually(t, "begun", func() bool { return len(c.Stats().Partitions) == 4 })
-	heard := listen(t, c)
-	paused := func() (is []bool) {
-		for _, p := range c.Stats().Partitions {
-			is = append(is, p.Paused)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		log, seen := testenv.CaptureLogs(t)
+		c := b.consumer(b.marshaler("a", marshal.WithLogger(log)), marshal.ConsumerOptions{}, "t")
+		eventually(t, "begun", func() bool { return len(c.Stats().Partitions) == 4 })
+		heard := listen(t, c)
+		paused := func() (is []bool) {
+			for _, p := range c.Stats().Partitions {
+				is = append(is, p.Paused)
+			}
+			return is
 		}
-		return is
-	}
-	type told struct {
-		kind marshal.EventKind
-		of   int32
-	}
-	var want []told
-	tells := func(ts ...told) {
-		t.Helper()
-		want = append(want, ts...)
-		eventually(t, "told", func() bool { return len(heard.of(marshal.PartitionPaused, marshal.PartitionResumed)) == len(want) })
-		for i, e := range heard.of(marshal.PartitionPaused, marshal.PartitionResumed) {
-			require.Equal(t, want[i], told{e.Kind, e.Partition})
-			require.Equal(t, "t", e.Topic)
+		type told struct {
+			kind marshal.EventKind
+			of   int32
 		}
-	}
-	c.Pause("t", 1, 2)
-	tells(told{marshal.PartitionPaused, 1}, told{marshal.PartitionPaused, 2})
-	assert.Equal(t, []bool{false, true, true, false}, paused())
-	eventually(t, "a line", func() bool { return seen.Has("info", "t/2 is paused by the application") })
-	c.Pause("t", 1, 3)
-	tells(told{marshal.PartitionPaused, 3})
-	c.Resume("t", 0, 1)
-	tells(told{marshal.PartitionResumed, 1})
-	assert.Equal(t, []bool{false, false, true, true}, paused())
-	c.Pause("t")
-	c.Pause("t")
-	tells(told{marshal.PartitionPaused, -1})
-	assert.Equal(t, []bool{true, true, true, true}, paused())
-	c.Resume("t", 0)
-	c.Resume("t")
-	c.Resume("t")
-	tells(told{marshal.PartitionResumed, 0}, told{marshal.PartitionResumed, -1})
-	assert.Equal(t, []bool{false, false, false, false}, paused())
-	eventually(t, "a line", func() bool { return seen.Has("info", "t (whole) is resumed by the application") })
-	c.Pause("other")
-	c.Terminate(true)
-	c.Pause("t")
-	<-heard.done
-	tells()
-	eventually(t, "a line for each", func() bool { return seen.Count("info", "by the application") >= len(want) })
-	assert.Equal(t, len(want), seen.Count("info", "by the application"))
+		var want []told
+		tells := func(ts ...told) {
+			t.Helper()
+			want = append(want, ts...)
+			eventually(t, "told", func() bool { return len(heard.of(marshal.PartitionPaused, marshal.PartitionResumed)) == len(want) })
+			for i, e := range heard.of(marshal.PartitionPaused, marshal.PartitionResumed) {
+				require.Equal(t, want[i], told{e.Kind, e.Partition})
+				require.Equal(t, "t", e.Topic)
+			}
+		}
+		c.Pause("t", 1, 2)
+		tells(told{marshal.PartitionPaused, 1}, told{marshal.PartitionPaused, 2})
+		assert.Equal(t, []bool{false, true, true, false}, paused())
+		eventually(t, "a line", func() bool { return seen.Has("info", "t/2 is paused by the application") })
+		c.Pause("t", 1, 3)
+		tells(told{marshal.PartitionPaused, 3})
+		c.Resume("t", 0, 1)
+		tells(told{marshal.PartitionResumed, 1})
+		assert.Equal(t, []bool{false, false, true, true}, paused())
+		c.Pause("t")
+		c.Pause("t")
+		tells(told{marshal.PartitionPaused, -1})
+		assert.Equal(t, []bool{true, true, true, true}, paused())
+		c.Resume("t", 0)
+		c.Resume("t")
+		c.Resume("t")
+		tells(told{marshal.PartitionResumed, 0}, told{marshal.PartitionResumed, -1})
+		assert.Equal(t, []bool{false, false, false, false}, paused())
+		eventually(t, "a line", func() bool { return seen.Has("info", "t (whole) is resumed by the application") })
+		c.Pause("other")
+		c.Terminate(true)
+		c.Pause("t")
+		<-heard.done
+		tells()
+		eventually(t, "a line for each", func() bool { return seen.Count("info", "by the application") >= len(want) })
+		assert.Equal(t, len(want), seen.Count("info", "by the application"))
+	})
 }

@@ -16,33 +16,33 @@ import (
 )
 
 func TestHungHandlerIsReportedWithDefaultOptions(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 3)
-	b.CreateFilled("u", 3)
-	log, seen := testenv.CaptureLogs(t)
-	m := b.marshaler("a", marshal.WithLogger(log), marshal.WithLease(marshal.LeaseTTL, 0))
-	c := b.consumer(m, marshal.ConsumerOptions{}, "t")
-	require.NoError(t, c.CommitMessages(within(t, patience), hold(t, c, 3)...))
-	_, err := b.consumer(m, marshal.ConsumerOptions{}, "u").ReadMessage(within(t, patience))
-	require.NoError(t, err)
-	b.ProduceNumbered("t", 1, 3, 10)
-	stuck := hold(t, c, 1)[0]
-	assert.Eventually(t, func() bool {
-		return seen.Has("warning", "t/0: offset 3 is still uncommitted") && seen.Has("warning", "u/0: offset 1 has been ready")
-	}, 30*time.Second, 100*time.Millisecond)
-	self := m.State().Instances[0]
-	assert.EqualValues(t, 12, self.Lag)
-	assert.EqualValues(t, 1, self.InFlight)
-	assert.NoError(t, m.Healthy(), "a slow handler must not fail a liveness probe")
-	assert.Equal(t, 1, seen.Count("warning", "still uncommitted"))
-	assert.NoError(t, stuck.Commit())
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 3)
+		b.CreateFilled("u", 3)
+		log, seen := testenv.CaptureLogs(t)
+		m := b.marshaler("a", marshal.WithLogger(log), marshal.WithLease(marshal.LeaseTTL, 0))
+		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
+		require.NoError(t, c.CommitMessages(within(t, patience), hold(t, c, 3)...))
+		_, err := b.consumer(m, marshal.ConsumerOptions{}, "u").ReadMessage(within(t, patience))
+		require.NoError(t, err)
+		b.ProduceNumbered("t", 1, 3, 10)
+		stuck := hold(t, c, 1)[0]
+		assert.Eventually(t, func() bool {
+			return seen.Has("warning", "t/0: offset 3 is still uncommitted") && seen.Has("warning", "u/0: offset 1 has been ready")
+		}, 30*time.Second, 100*time.Millisecond)
+		self := m.State().Instances[0]
+		assert.EqualValues(t, 12, self.Lag)
+		assert.EqualValues(t, 1, self.InFlight)
+		assert.NoError(t, m.Healthy(), "a slow handler must not fail a liveness probe")
+		assert.Equal(t, 1, seen.Count("warning", "still uncommitted"))
+		assert.NoError(t, stuck.Commit())
+	})
 }
 
 var poisonOptions = marshal.ConsumerOptions{StallTimeout: 500 * time.Millisecond, CommitInterval: 20 * time.Millisecond, DrainTimeout: 50 * time.Millisecond}
 
 func TestPoisonMessageHangsTwoWorkersAtMost(t *testing.T) {
-	t.Parallel()
 	for name, read := range map[string]func(context.Context, *marshal.Consumer) *marshal.Message{
 		"FetchMessage": func(ctx context.Context, c *marshal.Consumer) *marshal.Message {
 			m, _ := c.FetchMessage(ctx)
@@ -50,8 +50,7 @@ func TestPoisonMessageHangsTwoWorkersAtMost(t *testing.T) {
 		},
 		"ConsumeChannel": func(_ context.Context, c *marshal.Consumer) *marshal.Message { return <-c.ConsumeChannel() },
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			var wg sync.WaitGroup
 			t.Cleanup(wg.Wait)
 			b := newEnv(t)

@@ -12,117 +12,126 @@ import (
 )
 
 func TestPartitionsAndTopicsAreTheClustersOwn(t *testing.T) {
-	b := newEnv(t, "t", "a")
-	m := b.marshaler("m")
-	assert.Equal(t, 4, m.Partitions("t"))
-	assert.Zero(t, m.Partitions("none"))
-	assert.Equal(t, []string{"a", "t"}, m.Topics())
-	b.AddPartitions("t", 6)
-	assert.Equal(t, 6, m.Partitions("t"), "as they are now")
-	require.NoError(t, b.CreateTopic("new", 2, nil))
-	assert.Contains(t, m.Topics(), "new")
-	m.Terminate()
-	assert.Zero(t, m.Partitions("t"))
-	assert.Nil(t, m.Topics())
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t", "a")
+		m := b.marshaler("m")
+		assert.Equal(t, 4, m.Partitions("t"))
+		assert.Zero(t, m.Partitions("none"))
+		assert.Equal(t, []string{"a", "t"}, m.Topics())
+		b.AddPartitions("t", 6)
+		assert.Equal(t, 6, m.Partitions("t"), "as they are now")
+		require.NoError(t, b.CreateTopic("new", 2, nil))
+		assert.Contains(t, m.Topics(), "new")
+		m.Terminate()
+		assert.Zero(t, m.Partitions("t"))
+		assert.Nil(t, m.Topics())
+	})
 }
 
 func TestWhoHoldsAPartitionAndWhoHeldItLast(t *testing.T) {
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 10)
-	m1, m2 := b.marshaler("a"), b.marshaler("b")
-	assert.False(t, m2.IsClaimed("t", 0))
-	assert.Zero(t, m2.GetPartitionClaim("t", 0))
-	assert.Zero(t, m2.GetLastPartitionClaim("t", 0), "nobody ever had it")
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 10)
+		m1, m2 := b.marshaler("a"), b.marshaler("b")
+		assert.False(t, m2.IsClaimed("t", 0))
+		assert.Zero(t, m2.GetPartitionClaim("t", 0))
+		assert.Zero(t, m2.GetLastPartitionClaim("t", 0), "nobody ever had it")
 
-	before := time.Now().Unix()
-	c := b.consumer(m1, marshal.ConsumerOptions{CommitInterval: 10 * time.Millisecond}, "t")
-	k := collect(t, c)
-	eventually(t, "all", func() bool { return k.count() == 40 })
-	require.NoError(t, c.Flush(within(t, patience)))
-	eventually(t, "the other knows", func() bool { return m2.GetPartitionClaim("t", 0).LastOffset == 10 })
-	got := m2.GetPartitionClaim("t", 0)
-	var state marshal.KeyState
-	for _, k := range m2.State().Keys {
-		if k.Topic == "t" && k.Partition == 0 {
-			state = k
+		before := time.Now().Unix()
+		c := b.consumer(m1, marshal.ConsumerOptions{CommitInterval: 10 * time.Millisecond}, "t")
+		k := collect(t, c)
+		eventually(t, "all", func() bool { return k.count() == 40 })
+		require.NoError(t, c.Flush(within(t, patience)))
+		eventually(t, "the other knows", func() bool { return m2.GetPartitionClaim("t", 0).LastOffset == 10 })
+		got := m2.GetPartitionClaim("t", 0)
+		var state marshal.KeyState
+		for _, k := range m2.State().Keys {
+			if k.Topic == "t" && k.Partition == 0 {
+				state = k
+			}
 		}
-	}
-	assert.Equal(t, "a", got.ClientID)
-	assert.Equal(t, testGroup, got.GroupID)
-	assert.Equal(t, state.Instance, got.InstanceID)
-	assert.Equal(t, state.Epoch, got.Epoch)
-	assert.InDelta(t, before, got.LastHeartbeat, 60, "seconds, by the broker's clock")
-	assert.True(t, m2.IsClaimed("t", 0))
-	assert.False(t, m2.IsClaimed("t", 4))
-	assert.False(t, m2.IsClaimed("t", -2))
-	assert.Equal(t, got.Epoch, m2.GetLastPartitionClaim("t", 0).Epoch)
+		assert.Equal(t, "a", got.ClientID)
+		assert.Equal(t, testGroup, got.GroupID)
+		assert.Equal(t, state.Instance, got.InstanceID)
+		assert.Equal(t, state.Epoch, got.Epoch)
+		assert.InDelta(t, before, got.LastHeartbeat, 60, "seconds, by the broker's clock")
+		assert.True(t, m2.IsClaimed("t", 0))
+		assert.False(t, m2.IsClaimed("t", 4))
+		assert.False(t, m2.IsClaimed("t", -2))
+		assert.Equal(t, got.Epoch, m2.GetLastPartitionClaim("t", 0).Epoch)
 
-	m1.Terminate()
-	eventually(t, "nobody holds it", func() bool { return !m2.IsClaimed("t", 0) })
-	assert.Zero(t, m2.GetPartitionClaim("t", 0))
-	assert.Equal(t, marshal.PartitionClaim{LastOffset: 10, ClientID: "a", GroupID: testGroup, Epoch: got.Epoch}, m2.GetLastPartitionClaim("t", 0))
+		m1.Terminate()
+		eventually(t, "nobody holds it", func() bool { return !m2.IsClaimed("t", 0) })
+		assert.Zero(t, m2.GetPartitionClaim("t", 0))
+		assert.Equal(t, marshal.PartitionClaim{LastOffset: 10, ClientID: "a", GroupID: testGroup, Epoch: got.Epoch}, m2.GetLastPartitionClaim("t", 0))
 
-	m2.Terminate()
-	assert.Zero(t, m2.GetLastPartitionClaim("t", 0), "who is terminated reads nothing any more")
-	assert.Zero(t, m2.GetPartitionClaim("t", 0))
-	assert.False(t, m2.IsClaimed("t", 0))
+		m2.Terminate()
+		assert.Zero(t, m2.GetLastPartitionClaim("t", 0), "who is terminated reads nothing any more")
+		assert.Zero(t, m2.GetPartitionClaim("t", 0))
+		assert.False(t, m2.IsClaimed("t", 0))
+	})
 }
 
 func TestAPartitionIsClaimedWithItsWholeTopic(t *testing.T) {
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 10)
-	m := b.marshaler("a")
-	c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t")
-	k := collect(t, c)
-	eventually(t, "all", func() bool { return k.count() == 40 })
-	require.NoError(t, c.Flush(within(t, patience)))
-	for id := range 4 {
-		assert.True(t, m.IsClaimed("t", id))
-		assert.EqualValues(t, 10, m.GetPartitionClaim("t", id).LastOffset)
-		assert.Equal(t, m.GetPartitionClaim("t", 0).Epoch, m.GetPartitionClaim("t", id).Epoch)
-	}
-	assert.True(t, m.IsClaimed("t", -1))
-	assert.False(t, m.IsClaimed("u", 0))
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 10)
+		m := b.marshaler("a")
+		c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t")
+		k := collect(t, c)
+		eventually(t, "all", func() bool { return k.count() == 40 })
+		require.NoError(t, c.Flush(within(t, patience)))
+		for id := range 4 {
+			assert.True(t, m.IsClaimed("t", id))
+			assert.EqualValues(t, 10, m.GetPartitionClaim("t", id).LastOffset)
+			assert.Equal(t, m.GetPartitionClaim("t", 0).Epoch, m.GetPartitionClaim("t", id).Epoch)
+		}
+		assert.True(t, m.IsClaimed("t", -1))
+		assert.False(t, m.IsClaimed("u", 0))
+	})
 }
 
 func TestTheOffsetsOfAPartition(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 10)
-	m := b.marshaler("a")
-	got, err := m.GetPartitionOffsets("t", 1)
-	require.NoError(t, err)
-	assert.Equal(t, marshal.PartitionOffsets{Current: -1, Earliest: 0, Latest: 10, Committed: -1}, got)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 10)
+		m := b.marshaler("a")
+		got, err := m.GetPartitionOffsets("t", 1)
+		require.NoError(t, err)
+		assert.Equal(t, marshal.PartitionOffsets{Current: -1, Earliest: 0, Latest: 10, Committed: -1}, got)
 
-	c := b.consumer(m, marshal.ConsumerOptions{}, "t")
-	k := collectBut(t, c, func(msg *marshal.Message) bool { return msg.Partition == 1 && msg.Offset >= 6 })
-	eventually(t, "all", func() bool { return k.count() == 40 })
-	require.NoError(t, c.Flush(within(t, patience)))
-	require.NoError(t, b.DeleteRecords("t", 1, 3))
-	got, err = m.GetPartitionOffsets("t", 1)
-	require.NoError(t, err)
-	assert.Equal(t, marshal.PartitionOffsets{Current: 6, Earliest: 3, Latest: 10, Committed: 6}, got)
+		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
+		k := collectBut(t, c, func(msg *marshal.Message) bool { return msg.Partition == 1 && msg.Offset >= 6 })
+		eventually(t, "all", func() bool { return k.count() == 40 })
+		require.NoError(t, c.Flush(within(t, patience)))
+		require.NoError(t, b.DeleteRecords("t", 1, 3))
+		got, err = m.GetPartitionOffsets("t", 1)
+		require.NoError(t, err)
+		assert.Equal(t, marshal.PartitionOffsets{Current: 6, Earliest: 3, Latest: 10, Committed: 6}, got)
 
-	for _, bad := range []int{4, -1, -2, math.MaxInt} {
-		_, err = m.GetPartitionOffsets("t", bad)
-		assert.Error(t, err, bad)
-	}
-	_, err = m.GetPartitionOffsets("none", 0)
-	assert.ErrorContains(t, err, "none/0")
-	m.Terminate()
-	_, err = m.GetPartitionOffsets("t", 1)
-	assert.ErrorIs(t, err, marshal.ErrTerminated)
+		for _, bad := range []int{4, -1, -2, math.MaxInt} {
+			_, err = m.GetPartitionOffsets("t", bad)
+			assert.Error(t, err, bad)
+		}
+		_, err = m.GetPartitionOffsets("none", 0)
+		assert.ErrorContains(t, err, "none/0")
+		m.Terminate()
+		_, err = m.GetPartitionOffsets("t", 1)
+		assert.ErrorIs(t, err, marshal.ErrTerminated)
+	})
 }
 
 func TestTheProgressOfARecreatedTopicIsNotThatOfItsNamesake(t *testing.T) {
-	b := newEnv(t, "t")
-	m := b.marshaler("a")
-	c, err := m.Claim(within(t, patience), "t", 0)
-	require.NoError(t, err)
-	require.NoError(t, c.Release(within(t, patience), 7))
-	require.NoError(t, b.DeleteTopic("t"))
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	got, err := m.GetPartitionOffsets("t", 0)
-	require.NoError(t, err)
-	assert.EqualValues(t, -1, got.Current)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("a")
+		c, err := m.Claim(within(t, patience), "t", 0)
+		require.NoError(t, err)
+		require.NoError(t, c.Release(within(t, patience), 7))
+		require.NoError(t, b.DeleteTopic("t"))
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		got, err := m.GetPartitionOffsets("t", 0)
+		require.NoError(t, err)
+		assert.EqualValues(t, -1, got.Current)
+	})
 }

@@ -14,34 +14,34 @@ import (
 )
 
 func TestReadMessageFromManyGoroutines(t *testing.T) {
-	t.Parallel()
-	const readers, each = 64, 100
-	b := newEnv(t)
-	b.CreateFilled("t", readers*each)
-	m := b.marshaler("a", marshal.WithLease(marshal.LeaseTTL, 0))
-	c := b.consumer(m, marshal.ConsumerOptions{}, "t")
-	ctx := within(t, 4*patience)
-	got := make([]int64, readers*each)
-	var wg sync.WaitGroup
-	for reader := range readers {
-		wg.Go(func() {
-			for i := range each {
-				msg, err := c.ReadMessage(ctx)
-				if !assert.NoError(t, err) {
-					return
+	simulate(t, func(t *testing.T) {
+		const readers, each = 64, 100
+		b := newEnv(t)
+		b.CreateFilled("t", readers*each)
+		m := b.marshaler("a", marshal.WithLease(marshal.LeaseTTL, 0))
+		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
+		ctx := within(t, 4*patience)
+		got := make([]int64, readers*each)
+		var wg sync.WaitGroup
+		for reader := range readers {
+			wg.Go(func() {
+				for i := range each {
+					msg, err := c.ReadMessage(ctx)
+					if !assert.NoError(t, err) {
+						return
+					}
+					assert.Greater(t, m.GetPartitionClaim("t", 0).LastOffset, msg.Offset, "durable before it is returned")
+					got[reader*each+i] = msg.Offset
 				}
-				assert.Greater(t, m.GetPartitionClaim("t", 0).LastOffset, msg.Offset, "durable before it is returned")
-				got[reader*each+i] = msg.Offset
-			}
-		})
-	}
-	wg.Wait()
-	slices.Sort(got)
-	assert.True(t, slices.Equal(upTo(readers*each), got), "each offset once")
+			})
+		}
+		wg.Wait()
+		slices.Sort(got)
+		assert.True(t, slices.Equal(upTo(readers*each), got), "each offset once")
+	})
 }
 
 func TestBatchesCombineSmallRecordBatches(t *testing.T) {
-	t.Parallel()
 	for name, tt := range map[string]struct {
 		batches, records, size, maxInFlight int
 		want                                []int
@@ -51,7 +51,7 @@ func TestBatchesCombineSmallRecordBatches(t *testing.T) {
 		"up to MaxInFlight":  {10, 3, 10, 20, []int{20, 10}},
 		"up to a byte limit": {5, 1, 100 << 10, 0, []int{2, 2, 1}},
 	} {
-		t.Run(name, func(t *testing.T) {
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t")
 			for range tt.batches {
 				_, err := b.Produce("t", 0, slices.Repeat([]testutil.Message{{Value: make([]byte, tt.size)}}, tt.records)...)

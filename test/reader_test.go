@@ -17,7 +17,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
-	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -42,7 +41,7 @@ func newReaderEnv(t *testing.T, n int, options ...testutil.Option) *testEnv {
 // expectOffsets reads the offsets from from up to, but not including, to.
 func expectOffsets(t *testing.T, r *marshal.Reader, from, to int64) {
 	t.Helper()
-	ctx := testenv.WithinRunningTime(t, patience)
+	ctx := within(t, patience)
 	for want := from; want < to; want++ {
 		m, err := r.ReadMessage(ctx)
 		require.NoError(t, err)
@@ -65,9 +64,8 @@ func expectReadLag(t *testing.T, r *marshal.Reader, want int64) {
 }
 
 func TestReaderReadsAndSeeks(t *testing.T) {
-	t.Parallel()
 	for name, options := range map[string][]testutil.Option{"current": nil, "2.4": {testutil.WithKafkaVersion("2.4")}} {
-		t.Run(name, func(t *testing.T) {
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newReaderEnv(t, 3000, options...)
 			require.NoError(t, b.DeleteRecords("t", 0, 100))
 			r := b.reader(marshal.ReaderConfig{})
@@ -116,92 +114,95 @@ func TestReaderReadsAndSeeks(t *testing.T) {
 }
 
 func TestReaderRejectsBadConfiguration(t *testing.T) {
-	t.Parallel()
-	_, err := marshal.NewReader(marshal.ReaderConfig{Partition: -1, MaxBytes: -1})
-	for _, field := range []string{"Brokers", "Topic", "Partition", "MaxBytes"} {
-		assert.ErrorContains(t, err, field)
-	}
-	b := newReaderEnv(t, 1)
-	for topic, partition := range map[string]int{"t": 1, "absent": 0} {
-		_, err := marshal.NewReader(marshal.ReaderConfig{Brokers: b.Addrs(), Topic: topic, Partition: partition})
-		assert.ErrorIs(t, err, marshal.ErrUnknownTopicOrPartition)
-		assert.ErrorContains(t, err, fmt.Sprintf("%s/%d", topic, partition))
-	}
+	simulate(t, func(t *testing.T) {
+		_, err := marshal.NewReader(marshal.ReaderConfig{Partition: -1, MaxBytes: -1})
+		for _, field := range []string{"Brokers", "Topic", "Partition", "MaxBytes"} {
+			assert.ErrorContains(t, err, field)
+		}
+		b := newReaderEnv(t, 1)
+		for topic, partition := range map[string]int{"t": 1, "absent": 0} {
+			_, err := marshal.NewReader(marshal.ReaderConfig{Brokers: b.Addrs(), Topic: topic, Partition: partition})
+			assert.ErrorIs(t, err, marshal.ErrUnknownTopicOrPartition)
+			assert.ErrorContains(t, err, fmt.Sprintf("%s/%d", topic, partition))
+		}
+	})
 }
 
 func TestReaderSharedByGoroutinesLosesNothingToTimeouts(t *testing.T) {
-	t.Parallel()
-	b := newReaderEnv(t, 500)
-	b.Faults().Add(testutil.Fault{Client: "marshal-reader", Do: testutil.DelayAnswers, Delay: 20 * time.Millisecond})
-	r := b.reader(marshal.ReaderConfig{})
-	offsets := make(chan int64, 2000)
-	var wg sync.WaitGroup
-	for range 4 {
-		wg.Go(func() {
-			for i := 0; ; i++ {
-				m, err := r.FetchMessage(within(t, time.Duration(i%3)*time.Millisecond))
-				if err == nil {
-					offsets <- m.Offset
-				} else if !errors.Is(err, context.DeadlineExceeded) {
-					assert.Equal(t, io.EOF, err)
-					return
+	simulate(t, func(t *testing.T) {
+		b := newReaderEnv(t, 500)
+		b.Faults().Add(testutil.Fault{Client: "marshal-reader", Do: testutil.DelayAnswers, Delay: 20 * time.Millisecond})
+		r := b.reader(marshal.ReaderConfig{})
+		offsets := make(chan int64, 2000)
+		var wg sync.WaitGroup
+		for range 4 {
+			wg.Go(func() {
+				for i := 0; ; i++ {
+					m, err := r.FetchMessage(within(t, time.Duration(i%3)*time.Millisecond))
+					if err == nil {
+						offsets <- m.Offset
+					} else if !errors.Is(err, context.DeadlineExceeded) {
+						assert.Equal(t, io.EOF, err)
+						return
+					}
 				}
-			}
-		})
-	}
-	b.ProduceNumbered("t", 1, 500, 500)
-	eventually(t, "all messages", func() bool { return r.Offset() == 1000 })
-	require.NoError(t, r.Close())
-	wg.Wait()
-	var got []int64
-	for len(offsets) > 0 {
-		got = append(got, <-offsets)
-	}
-	slices.Sort(got)
-	assert.Equal(t, upTo(1000), got)
+			})
+		}
+		b.ProduceNumbered("t", 1, 500, 500)
+		eventually(t, "all messages", func() bool { return r.Offset() == 1000 })
+		require.NoError(t, r.Close())
+		wg.Wait()
+		var got []int64
+		for len(offsets) > 0 {
+			got = append(got, <-offsets)
+		}
+		slices.Sort(got)
+		assert.Equal(t, upTo(1000), got)
+	})
 }
 
 func TestReaderWakesWaitingReads(t *testing.T) {
-	t.Parallel()
-	b := newReaderEnv(t, 3)
-	r := b.reader(marshal.ReaderConfig{})
-	require.NoError(t, r.SetOffset(3))
-	ctx, results := within(t, patience), make(chan error, 5)
-	for range 5 {
-		go func() { _, err := r.ReadMessage(ctx); results <- err }()
-	}
-	eventually(t, "an empty fetch", func() bool { return r.Stats().Fetches > 0 })
-	require.NoError(t, r.SetOffset(0))
-	require.NoError(t, errors.Join(<-results, <-results, <-results))
-	require.NoError(t, r.Close())
-	assert.Equal(t, []error{io.EOF, io.EOF}, []error{<-results, <-results})
+	simulate(t, func(t *testing.T) {
+		b := newReaderEnv(t, 3)
+		r := b.reader(marshal.ReaderConfig{})
+		require.NoError(t, r.SetOffset(3))
+		ctx, results := within(t, patience), make(chan error, 5)
+		for range 5 {
+			go func() { _, err := r.ReadMessage(ctx); results <- err }()
+		}
+		eventually(t, "an empty fetch", func() bool { return r.Stats().Fetches > 0 })
+		require.NoError(t, r.SetOffset(0))
+		require.NoError(t, errors.Join(<-results, <-results, <-results))
+		require.NoError(t, r.Close())
+		assert.Equal(t, []error{io.EOF, io.EOF}, []error{<-results, <-results})
 
-	_, lagErr := r.ReadLag(ctx)
-	for _, err := range []error{lagErr, r.SetOffset(0), r.SetOffset(marshal.LastOffset), r.SetOffsetAt(ctx, time.Now()), r.Healthy()} {
-		assert.Equal(t, io.ErrClosedPipe, err)
-	}
-	for _, err := range r.Messages(ctx) {
-		t.Fatalf("yielded after Close: %v", err)
-	}
+		_, lagErr := r.ReadLag(ctx)
+		for _, err := range []error{lagErr, r.SetOffset(0), r.SetOffset(marshal.LastOffset), r.SetOffsetAt(ctx, time.Now()), r.Healthy()} {
+			assert.Equal(t, io.ErrClosedPipe, err)
+		}
+		for _, err := range r.Messages(ctx) {
+			t.Fatalf("yielded after Close: %v", err)
+		}
+	})
 }
 
 func TestReaderNeverResetsAnExplicitOffset(t *testing.T) {
-	t.Parallel()
-	b := newReaderEnv(t, 20)
-	require.NoError(t, b.DeleteRecords("t", 0, 10))
-	r := b.reader(marshal.ReaderConfig{})
-	assert.ErrorIs(t, r.SetOffset(-3), marshal.ErrOffsetOutOfRange)
-	for _, offset := range []int64{9, 21} {
-		require.NoError(t, r.SetOffset(offset))
-		expectReadError(t, r, marshal.ErrOffsetOutOfRange)
-		assert.Equal(t, offset, r.Offset())
-	}
-	require.NoError(t, r.SetOffset(10))
-	expectOffsets(t, r, 10, 20)
+	simulate(t, func(t *testing.T) {
+		b := newReaderEnv(t, 20)
+		require.NoError(t, b.DeleteRecords("t", 0, 10))
+		r := b.reader(marshal.ReaderConfig{})
+		assert.ErrorIs(t, r.SetOffset(-3), marshal.ErrOffsetOutOfRange)
+		for _, offset := range []int64{9, 21} {
+			require.NoError(t, r.SetOffset(offset))
+			expectReadError(t, r, marshal.ErrOffsetOutOfRange)
+			assert.Equal(t, offset, r.Offset())
+		}
+		require.NoError(t, r.SetOffset(10))
+		expectOffsets(t, r, 10, 20)
+	})
 }
 
 func TestReaderAfterItsOffsetIsRemoved(t *testing.T) {
-	t.Parallel()
 	for name, tt := range map[string]struct {
 		remove   func(*testEnv)
 		resumeAt int64
@@ -222,8 +223,7 @@ func TestReaderAfterItsOffsetIsRemoved(t *testing.T) {
 		}, 0},
 	} {
 		for _, policy := range []marshal.OutOfRange{marshal.ResetToEarliest, marshal.FailOutOfRange} {
-			t.Run(fmt.Sprint(name, "/", policy), func(t *testing.T) {
-				t.Parallel()
+			simulateSubtest(t, fmt.Sprint(name, "/", policy), func(t *testing.T) {
 				b := newReaderEnv(t, 10)
 				r := b.reader(marshal.ReaderConfig{OnOutOfRange: policy})
 				require.NoError(t, r.SetOffset(5))
@@ -240,45 +240,48 @@ func TestReaderAfterItsOffsetIsRemoved(t *testing.T) {
 }
 
 func TestReaderFollowsDeletionWithoutTopicIDs(t *testing.T) {
-	t.Parallel()
-	b := newReaderEnv(t, 10, testutil.WithKafkaVersion("2.4"))
-	r := b.reader(marshal.ReaderConfig{})
-	expectOffsets(t, r, 0, 10)
-	require.NoError(t, b.DeleteTopic("t"))
-	expectReadError(t, r, marshal.ErrUnknownTopicOrPartition)
-	b.CreateFilled("t", 20)
-	eventually(t, "a restart", func() bool { return r.Offset() == marshal.FirstOffset })
-	expectOffsets(t, r, 0, 20)
+	simulate(t, func(t *testing.T) {
+		b := newReaderEnv(t, 10, testutil.WithKafkaVersion("2.4"))
+		r := b.reader(marshal.ReaderConfig{})
+		expectOffsets(t, r, 0, 10)
+		require.NoError(t, b.DeleteTopic("t"))
+		expectReadError(t, r, marshal.ErrUnknownTopicOrPartition)
+		b.CreateFilled("t", 20)
+		eventually(t, "a restart", func() bool { return r.Offset() == marshal.FirstOffset })
+		expectOffsets(t, r, 0, 20)
+	})
 }
 
 func TestReaderSurvivesOutagesAndLeaderMoves(t *testing.T) {
-	t.Parallel()
-	b := newReaderEnv(t, 10, testutil.WithBrokers(2))
-	r := b.reader(marshal.ReaderConfig{})
-	for offset := int64(0); offset < 20; offset += 10 { // before the first read, and after it
-		cut := b.Faults().Add(testutil.Fault{Client: "marshal-reader", Do: testutil.Cut})
-		_, err := r.ReadMessage(within(t, time.Second))
-		require.Equal(t, context.DeadlineExceeded, err)
-		eventually(t, "a report of the outage", func() bool { return r.Healthy() != nil })
-		cut.Remove()
-		if offset > 0 {
-			require.NoError(t, b.Kfake().MoveTopicPartition("t", 0, 1-b.Kfake().LeaderFor("t", 0)))
-			b.ProduceNumbered("t", 1, 10, 10)
+	simulate(t, func(t *testing.T) {
+		b := newReaderEnv(t, 10, testutil.WithBrokers(2))
+		r := b.reader(marshal.ReaderConfig{})
+		for offset := int64(0); offset < 20; offset += 10 { // before the first read, and after it
+			cut := b.Faults().Add(testutil.Fault{Client: "marshal-reader", Do: testutil.Cut})
+			_, err := r.ReadMessage(within(t, time.Second))
+			require.Equal(t, context.DeadlineExceeded, err)
+			eventually(t, "a report of the outage", func() bool { return r.Healthy() != nil })
+			cut.Remove()
+			if offset > 0 {
+				require.NoError(t, b.Kfake().MoveTopicPartition("t", 0, 1-b.Kfake().LeaderFor("t", 0)))
+				b.ProduceNumbered("t", 1, 10, 10)
+			}
+			expectOffsets(t, r, offset, offset+10)
+			healthy(t, r)
 		}
-		expectOffsets(t, r, offset, offset+10)
-		healthy(t, r)
-	}
+	})
 }
 
 func TestReaderSkipsAbortedTransactions(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	b.transact("t", 0, false, "aborted")
-	b.transact("t", 0, true, "committed")
-	r := b.reader(marshal.ReaderConfig{IsolationLevel: sarama.ReadCommitted})
-	expectOffsets(t, r, 2, 3)
-	eventually(t, "no lag for the marker", func() bool { return r.Lag() == 0 })
-	expectReadLag(t, r, 0)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.transact("t", 0, false, "aborted")
+		b.transact("t", 0, true, "committed")
+		r := b.reader(marshal.ReaderConfig{IsolationLevel: sarama.ReadCommitted})
+		expectOffsets(t, r, 2, 3)
+		eventually(t, "no lag for the marker", func() bool { return r.Lag() == 0 })
+		expectReadLag(t, r, 0)
+	})
 }
 
 func TestReaderNeedsOnlyReadOnItsTopic(t *testing.T) {

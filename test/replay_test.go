@@ -68,7 +68,7 @@ func (b *testEnv) capShardOffsets(n int, end int64) {
 
 // until returns a context that is cancelled once done returns true, or at the end of our patience.
 func until(t *testing.T, done func() bool) context.Context {
-	ctx, cancel := context.WithCancel(testenv.WithinRunningTime(t, patience))
+	ctx, cancel := context.WithCancel(within(t, patience))
 	var wg sync.WaitGroup
 	t.Cleanup(func() { cancel(); wg.Wait() })
 	wg.Go(func() {
@@ -83,7 +83,6 @@ func until(t *testing.T, done func() bool) context.Context {
 func dropRecords(p *fetchedPartition) { p.RecordBatches = nil }
 
 func TestReplayIsCompleteDespiteUnusualResponses(t *testing.T) {
-	t.Parallel()
 	fetches := func(change func(*fetchedPartition)) func(*testEnv) {
 		return func(b *testEnv) { b.changeShardFetches(3, change) }
 	}
@@ -100,7 +99,7 @@ func TestReplayIsCompleteDespiteUnusualResponses(t *testing.T) {
 		"log of group": func(t *testing.T, b *testEnv) { assert.Len(t, b.log(b.looker(), testGroup), 2) },
 		"log of all":   func(t *testing.T, b *testEnv) { assert.Len(t, b.log(b.looker(), ""), 2) },
 		"observer": func(t *testing.T, b *testEnv) {
-			c, err := marshal.Dial("observer", b.Addrs(), marshal.WithAllGroups(), marshal.WithLogger(testutil.Logger(t)))
+			c, err := marshal.Dial("observer", b.Addrs(), b.network(), marshal.WithAllGroups(), marshal.WithLogger(testutil.Logger(t)))
 			require.NoError(t, err)
 			defer c.Terminate()
 			states := c.State()
@@ -111,8 +110,7 @@ func TestReplayIsCompleteDespiteUnusualResponses(t *testing.T) {
 	}
 	for response, inject := range responses {
 		for reader, check := range readers {
-			t.Run(response+"/"+reader, func(t *testing.T) {
-				t.Parallel()
+			simulateSubtest(t, response+"/"+reader, func(t *testing.T) {
 				b := newEnvWithOwner(t)
 				inject(b)
 				check(t, b)
@@ -122,120 +120,123 @@ func TestReplayIsCompleteDespiteUnusualResponses(t *testing.T) {
 }
 
 func TestReplayFailsWhileHistoryIsUnavailable(t *testing.T) {
-	t.Parallel()
-	b := newEnvWithOwner(t)
-	var fetches atomic.Int32
-	b.changeShardFetches(1e9, func(p *fetchedPartition) {
-		if binary.BigEndian.Uint64(p.RecordBatches) == 0 {
-			fetches.Add(1)
-			dropRecords(p)
+	simulate(t, func(t *testing.T) {
+		b := newEnvWithOwner(t)
+		var fetches atomic.Int32
+		b.changeShardFetches(1e9, func(p *fetchedPartition) {
+			if binary.BigEndian.Uint64(p.RecordBatches) == 0 {
+				fetches.Add(1)
+				dropRecords(p)
+			}
+		})
+		log, seen := testenv.CaptureLogs(t)
+		c, err := marshal.Dial("a", b.Addrs(), b.network(), marshal.WithLogger(log))
+		require.NoError(t, err)
+		defer c.Terminate()
+
+		const cause = "no records at offset 0"
+		warned := func() bool { return seen.Has("warning", cause) }
+		_, err = c.NewMarshalerContext(until(t, warned), "a", testGroup)
+		require.ErrorContains(t, err, cause)
+		assert.True(t, warned())
+		assert.Less(t, fetches.Load(), int32(50), "retries back off")
+
+		var last error
+		before := fetches.Load() // a last fetch of the replay may still be answered
+		retried := func() bool { return fetches.Load() >= before+3 }
+		for _, err := range c.Log(until(t, retried), testGroup) {
+			last = err
 		}
+		assert.ErrorContains(t, last, cause)
 	})
-	log, seen := testenv.CaptureLogs(t)
-	c, err := marshal.Dial("a", b.Addrs(), marshal.WithLogger(log))
-	require.NoError(t, err)
-	defer c.Terminate()
-
-	const cause = "no records at offset 0"
-	warned := func() bool { return seen.Has("warning", cause) }
-	_, err = c.NewMarshalerContext(until(t, warned), "a", testGroup)
-	require.ErrorContains(t, err, cause)
-	assert.True(t, warned())
-	assert.Less(t, fetches.Load(), int32(50), "retries back off")
-
-	var last error
-	before := fetches.Load() // a last fetch of the replay may still be answered
-	retried := func() bool { return fetches.Load() >= before+3 }
-	for _, err := range c.Log(until(t, retried), testGroup) {
-		last = err
-	}
-	assert.ErrorContains(t, last, cause)
 }
 
 func TestReplayOfForeignTopicSurvivesEmptyFetch(t *testing.T) {
-	t.Parallel()
-	b := newEnvWith(t, testutil.WithTopic("orders", 1))
-	_, err := b.Produce("orders", 0, testutil.Message{Value: []byte("order"), Time: time.Now().Add(-2 * time.Hour)})
-	require.NoError(t, err)
-	var dropped atomic.Bool
-	b.OnFetch("orders", 0, func(p *fetchedPartition) {
-		if !dropped.Swap(true) {
-			dropRecords(p)
+	simulate(t, func(t *testing.T) {
+		b := newEnvWith(t, testutil.WithTopic("orders", 1))
+		_, err := b.Produce("orders", 0, testutil.Message{Value: []byte("order"), Time: time.Now().Add(-2 * time.Hour)})
+		require.NoError(t, err)
+		var dropped atomic.Bool
+		b.OnFetch("orders", 0, func(p *fetchedPartition) {
+			if !dropped.Swap(true) {
+				dropRecords(p)
+			}
+		})
+		c, err := marshal.Dial("a", b.Addrs(), b.network(), marshal.WithTopic("orders"), marshal.WithLogger(testutil.Logger(t)))
+		if err == nil {
+			c.Terminate()
 		}
+		require.Error(t, err)
+		assert.Len(t, b.Kfake().PartitionInfos("orders"), 1, "the topic is not grown")
 	})
-	c, err := marshal.Dial("a", b.Addrs(), marshal.WithTopic("orders"), marshal.WithLogger(testutil.Logger(t)))
-	if err == nil {
-		c.Terminate()
-	}
-	require.Error(t, err)
-	assert.Len(t, b.Kfake().PartitionInfos("orders"), 1, "the topic is not grown")
 }
 
 func TestReplayReportsUnreadableSnapshot(t *testing.T) {
-	t.Parallel()
-	b := newEnvWithOwner(t)
-	b.SkipAudit = "the snapshot has an unknown format"
-	b.AppendRecords(wire.AppendRecord(nil, &lease.Record{Kind: lease.KindSnapshot, Version: 2, Snapshot: lease.Snapshot{
-		Upto: 1, Author: lease.InstanceID{9}, Count: 1, Chunk: append(make([]byte, 8), 7),
-	}}))
-	require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, lease.ShardOf(testGroup), 1))
-	log, seen := testenv.CaptureLogs(t)
-	c, err := marshal.Dial("a", b.Addrs(), marshal.WithLogger(log))
-	require.NoError(t, err)
-	defer c.Terminate()
-	warned := func() bool { return seen.Has("warning", "format 7") }
-	_, err = c.NewMarshalerContext(until(t, warned), "a", testGroup)
-	require.ErrorContains(t, err, "snapshot at offset 2")
-	assert.ErrorContains(t, err, "format 7")
-	assert.True(t, warned())
+	simulate(t, func(t *testing.T) {
+		b := newEnvWithOwner(t)
+		b.SkipAudit = "the snapshot has an unknown format"
+		b.AppendRecords(wire.AppendRecord(nil, &lease.Record{Kind: lease.KindSnapshot, Version: 2, Snapshot: lease.Snapshot{
+			Upto: 1, Author: lease.InstanceID{9}, Count: 1, Chunk: append(make([]byte, 8), 7),
+		}}))
+		require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, lease.ShardOf(testGroup), 1))
+		log, seen := testenv.CaptureLogs(t)
+		c, err := marshal.Dial("a", b.Addrs(), b.network(), marshal.WithLogger(log))
+		require.NoError(t, err)
+		defer c.Terminate()
+		warned := func() bool { return seen.Has("warning", "format 7") }
+		_, err = c.NewMarshalerContext(until(t, warned), "a", testGroup)
+		require.ErrorContains(t, err, "snapshot at offset 2")
+		assert.ErrorContains(t, err, "format 7")
+		assert.True(t, warned())
+	})
 }
 
 func TestReplayOfTruncatedShardExplainsWait(t *testing.T) {
-	t.Parallel()
-	b := newEnvWithOwner(t)
-	require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, lease.ShardOf(testGroup), -1))
-	log, seen := testenv.CaptureLogs(t)
-	c, err := marshal.Dial("a", b.Addrs(), marshal.WithLogger(log))
-	require.NoError(t, err)
-	defer c.Terminate()
-	explained := func() bool { return seen.Has("info", "30s") }
-	_, err = c.NewMarshalerContext(until(t, explained), "a", testGroup)
-	require.ErrorContains(t, err, "30s")
-	assert.True(t, explained())
+	simulate(t, func(t *testing.T) {
+		b := newEnvWithOwner(t)
+		require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, lease.ShardOf(testGroup), -1))
+		log, seen := testenv.CaptureLogs(t)
+		c, err := marshal.Dial("a", b.Addrs(), b.network(), marshal.WithLogger(log))
+		require.NoError(t, err)
+		defer c.Terminate()
+		explained := func() bool { return seen.Has("info", "30s") }
+		_, err = c.NewMarshalerContext(until(t, explained), "a", testGroup)
+		require.ErrorContains(t, err, "30s")
+		assert.True(t, explained())
+	})
 }
 
 func TestReplayOfOldTruncatedShardStartsNewGroupWithoutWait(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic(marshal.MarshalTopic, lease.Shards, map[string]string{"message.timestamp.type": "LogAppendTime"}))
-	b.ExpectForeign("a record stands in for another group")
-	shard := lease.ShardOf(testGroup)
-	_, err := b.Fill(marshal.MarshalTopic, shard, 2, 1)
-	require.NoError(t, err)
-	require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, shard, 1))
-	written := time.Now().Add(-2 * time.Hour)
-	b.OnBatch(marshal.MarshalTopic, shard, func(batch []byte) []byte {
-		if binary.BigEndian.Uint64(batch) > 0 {
-			return batch
-		}
-		return testutil.SetAppendTime(batch, written)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic(marshal.MarshalTopic, lease.Shards, map[string]string{"message.timestamp.type": "LogAppendTime"}))
+		b.ExpectForeign("a record stands in for another group")
+		shard := lease.ShardOf(testGroup)
+		_, err := b.Fill(marshal.MarshalTopic, shard, 2, 1)
+		require.NoError(t, err)
+		require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, shard, 1))
+		written := time.Now().Add(-2 * time.Hour)
+		b.OnBatch(marshal.MarshalTopic, shard, func(batch []byte) []byte {
+			if binary.BigEndian.Uint64(batch) > 0 {
+				return batch
+			}
+			return testutil.SetAppendTime(batch, written)
+		})
+		b.changeShardFetches(3, dropRecords)
+		c, err := marshal.Dial("a", b.Addrs(), b.network(), marshal.WithLogger(testutil.Logger(t)))
+		require.NoError(t, err)
+		defer c.Terminate()
+		_, err = c.NewMarshalerContext(within(t, lease.MaxTTL/2), "a", testGroup)
+		require.NoError(t, err)
 	})
-	b.changeShardFetches(3, dropRecords)
-	c, err := marshal.Dial("a", b.Addrs(), marshal.WithLogger(testutil.Logger(t)))
-	require.NoError(t, err)
-	defer c.Terminate()
-	_, err = c.NewMarshalerContext(within(t, lease.MaxTTL/2), "a", testGroup)
-	require.NoError(t, err)
 }
 
 func TestShardIsReadDespiteReplicaSelector(t *testing.T) {
-	t.Parallel()
 	for name, redirects := range map[string]func(rack string) bool{
 		"by rack": func(rack string) bool { return rack != "" },
 		"always":  func(string) bool { return true },
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnvWithOwner(t, testutil.WithBrokers(3))
 			k, shard := b.Kfake(), lease.ShardOf(testGroup)
 			require.NoError(t, k.MoveTopicPartition(marshal.MarshalTopic, shard, 0))
@@ -261,11 +262,9 @@ func TestShardIsReadDespiteReplicaSelector(t *testing.T) {
 }
 
 func TestShardErrorsThatPassKeepClaims(t *testing.T) {
-	t.Parallel()
 	for _, version := range []string{"2.4", "3.9"} {
 		for _, code := range []*kerr.Error{kerr.UnknownTopicOrPartition, kerr.OffsetOutOfRange} {
-			t.Run(version+"/"+code.Message, func(t *testing.T) {
-				t.Parallel()
+			simulateSubtest(t, version+"/"+code.Message, func(t *testing.T) {
 				b := newEnvWithOwner(t, testutil.WithKafkaVersion(version))
 				m := b.marshaler("a", unhurried)
 				events := listen(t, m)
@@ -283,23 +282,22 @@ func TestShardErrorsThatPassKeepClaims(t *testing.T) {
 }
 
 func TestShardThatStallsIsReported(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	log, seen := testenv.CaptureLogs(t)
-	m := b.marshaler("a", unhurried, marshal.WithLogger(log))
-	restore := b.OnFetch(marshal.MarshalTopic, lease.ShardOf(testGroup), dropRecords)
-	defer restore()
-	eventually(t, "a warning", func() bool { return seen.Has("warning", "no records at offset") })
-	assert.ErrorContains(t, m.Healthy(), "no records at offset")
-	restore()
-	eventually(t, "recovery", func() bool { return m.Healthy() == nil })
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		log, seen := testenv.CaptureLogs(t)
+		m := b.marshaler("a", unhurried, marshal.WithLogger(log))
+		restore := b.OnFetch(marshal.MarshalTopic, lease.ShardOf(testGroup), dropRecords)
+		defer restore()
+		eventually(t, "a warning", func() bool { return seen.Has("warning", "no records at offset") })
+		assert.ErrorContains(t, m.Healthy(), "no records at offset")
+		restore()
+		eventually(t, "recovery", func() bool { return m.Healthy() == nil })
+	})
 }
 
 func TestShardRecreationIsDetectedWithoutTopicIDs(t *testing.T) {
-	t.Parallel()
 	for name, records := range map[string]int{"shorter": 0, "longer": 500} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnvWith(t, testutil.WithKafkaVersion("2.4"))
 			probes := func(n int) {
 				for range n {
@@ -322,23 +320,24 @@ func TestShardRecreationIsDetectedWithoutTopicIDs(t *testing.T) {
 }
 
 func TestShardKeepsItsHistoryWhenTopicIDsAppear(t *testing.T) {
-	t.Parallel()
-	dir := testutil.WithDataDir(t.TempDir())
-	old := newEnvWith(t, dir, testutil.WithKafkaVersion("2.7"))
-	dialer, config := new(misleadingDialer), old.Config("a") // another test could take the port between two brokers
-	config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, dialer
-	m := old.marshaler("a", unhurried, marshal.WithSaramaConfig(config))
-	defer m.Terminate()
-	events := listen(t, m)
-	addr := old.Addrs()[0]
-	dialer.mislead(addr, testenv.RefusingAddr(t))
-	old.Close()
+	simulate(t, func(t *testing.T) {
+		dir := testutil.WithDataDir(t.TempDir())
+		old := newEnvWith(t, dir, testutil.WithKafkaVersion("2.7"))
+		dialer, config := new(misleadingDialer), old.Config("a") // another test could take the port between two brokers
+		config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, dialer
+		m := old.marshaler("a", unhurried, marshal.WithSaramaConfig(config))
+		defer m.Terminate()
+		events := listen(t, m)
+		addr := old.Addrs()[0]
+		dialer.mislead(addr, testenv.RefusingAddr(t))
+		old.Close()
 
-	upgraded := newEnvWith(t, dir)
-	dialer.mislead(addr, upgraded.Addrs()[0])
-	other := upgraded.marshaler("b", unhurried)
-	eventually(t, "one group", func() bool { return alive(m) == 2 && alive(other) == 2 })
-	assert.Empty(t, events.of(marshal.HistoryDiffers))
+		upgraded := newEnvWith(t, dir)
+		dialer.mislead(addr, upgraded.Addrs()[0])
+		other := upgraded.marshaler("b", unhurried)
+		eventually(t, "one group", func() bool { return alive(m) == 2 && alive(other) == 2 })
+		assert.Empty(t, events.of(marshal.HistoryDiffers))
+	})
 }
 
 // dialCounter counts the connections that a client opens.
@@ -350,28 +349,30 @@ func (d *dialCounter) Dial(network, addr string) (net.Conn, error) {
 }
 
 func TestReplaySharesItsConnectionAndFetchesOnce(t *testing.T) {
-	t.Parallel()
-	b := newEnvWithOwner(t)
-	var replays atomic.Int32
-	b.changeShardFetches(1e9, func(p *fetchedPartition) {
-		if binary.BigEndian.Uint64(p.RecordBatches) == 0 {
-			replays.Add(1)
-		}
+	simulate(t, func(t *testing.T) {
+		b := newEnvWithOwner(t)
+		var replays atomic.Int32
+		b.changeShardFetches(1e9, func(p *fetchedPartition) {
+			if binary.BigEndian.Uint64(p.RecordBatches) == 0 {
+				replays.Add(1)
+			}
+		})
+		var counter dialCounter
+		cfg := sarama.NewConfig()
+		cfg.Net.Proxy.Enable, cfg.Net.Proxy.Dialer = true, &counter
+		b.marshaler("a", unhurried, marshal.WithSaramaConfig(cfg))
+		assert.EqualValues(t, 1, replays.Load())
+		// One for Fetch, one for the rest, and the bootstrap address may differ from the advertised one.
+		assert.LessOrEqual(t, counter.dials.Load(), int32(3))
+		t.Logf("%d connections", counter.dials.Load())
 	})
-	var counter dialCounter
-	cfg := sarama.NewConfig()
-	cfg.Net.Proxy.Enable, cfg.Net.Proxy.Dialer = true, &counter
-	b.marshaler("a", unhurried, marshal.WithSaramaConfig(cfg))
-	assert.EqualValues(t, 1, replays.Load())
-	// One for Fetch, one for the rest, and the bootstrap address may differ from the advertised one.
-	assert.LessOrEqual(t, counter.dials.Load(), int32(3))
-	t.Logf("%d connections", counter.dials.Load())
 }
 
 func TestReplayByLogCorrectsStaleStart(t *testing.T) {
-	t.Parallel()
-	b := newEnvWithOwner(t)
-	require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, lease.ShardOf(testGroup), 1))
-	b.capShardOffsets(4, 0)
-	assert.Len(t, b.log(b.looker(), testGroup), 1)
+	simulate(t, func(t *testing.T) {
+		b := newEnvWithOwner(t)
+		require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, lease.ShardOf(testGroup), 1))
+		b.capShardOffsets(4, 0)
+		assert.Len(t, b.log(b.looker(), testGroup), 1)
+	})
 }

@@ -52,8 +52,7 @@ func TestARestartByTheRecipeCutsNothingAndRepeatsNothing(t *testing.T) {
 			}
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t")
 			b.ProduceNumbered("t", 4, 0, n)
 			var mu sync.Mutex
@@ -111,66 +110,67 @@ func TestARestartByTheRecipeCutsNothingAndRepeatsNothing(t *testing.T) {
 // Instances are told apart by an id that each run makes, so two live processes with one client id are two members, with FastReclaim too: the
 // older answers the newer's Join, nobody takes anything from it, and both share as any two would. Each says so, once.
 func TestTwoLiveProcessesWithOneClientIDAreTwoMembers(t *testing.T) {
-	t.Parallel()
-	r := newTrial(t, newEnv(t, "t"))
-	logP, saidP := testenv.CaptureLogs(t)
-	logQ, saidQ := testenv.CaptureLogs(t)
-	o := marshal.ConsumerOptions{FastReclaim: true, CommitInterval: 50 * time.Millisecond}
-	p := r.marshaler("c1", unhurried, marshal.WithLogger(logP))
-	heardP := listen(t, p)
-	cp := r.consumer(p, o, "t")
-	r.produce("t", 4, 1)
-	var held []*marshal.Message
-	for len(held) < 4 {
-		msg, err := cp.FetchMessage(within(t, patience))
-		require.NoError(t, err)
-		require.NoError(t, msg.Commit())
-		held = append(held, msg)
-	}
-	wp := r.watch("p", cp, 500*time.Microsecond)
-	wp.log.Note(testutil.Started)
-	for _, msg := range held { // it was handed these before the witness came
-		wp.mu.Lock()
-		wp.seen[testutil.Place{Topic: "t", Partition: msg.Partition}] = map[int64]bool{0: true}
-		wp.mu.Unlock()
-		wp.log.Handout(testutil.Now(), testutil.Now(), "t", msg.Partition, msg.Token(), 0)
-		wp.log.Finished("t", msg.Partition, msg.Token(), 0, 0)
-	}
-	q := r.marshaler("c1", unhurried, marshal.WithLogger(logQ))
-	heardQ := listen(t, q)
-	r.watch("q", r.consumer(q, o, "t"), 500*time.Microsecond)
-	instances := func() map[string]int {
-		n := map[string]int{}
-		for _, k := range p.State().Keys {
-			n[k.Instance]++
+	simulate(t, func(t *testing.T) {
+		r := newTrial(t, newEnv(t, "t"))
+		logP, saidP := testenv.CaptureLogs(t)
+		logQ, saidQ := testenv.CaptureLogs(t)
+		o := marshal.ConsumerOptions{FastReclaim: true, CommitInterval: 50 * time.Millisecond}
+		p := r.marshaler("c1", unhurried, marshal.WithLogger(logP))
+		heardP := listen(t, p)
+		cp := r.consumer(p, o, "t")
+		r.produce("t", 4, 1)
+		var held []*marshal.Message
+		for len(held) < 4 {
+			msg, err := cp.FetchMessage(within(t, patience))
+			require.NoError(t, err)
+			require.NoError(t, msg.Commit())
+			held = append(held, msg)
 		}
-		return n
-	}
-	tick := time.NewTicker(20 * time.Millisecond) // 400 records a second
-	defer tick.Stop()
-	for i := 0; i < 100 || len(instances()) != 2; i++ {
-		<-tick.C
-		r.produce("t", 4, 2)
-	}
-	eventually(t, "a share for each", func() bool {
-		n := instances()
-		return len(n) == 2 && n[""] == 0 && n[keyOf(p, "t", 0).Instance] == 2 // the partitions can move one at a time
+		wp := r.watch("p", cp, 500*time.Microsecond)
+		wp.log.Note(testutil.Started)
+		for _, msg := range held { // it was handed these before the witness came
+			wp.mu.Lock()
+			wp.seen[testutil.Place{Topic: "t", Partition: msg.Partition}] = map[int64]bool{0: true}
+			wp.mu.Unlock()
+			wp.log.Handout(testutil.Now(), testutil.Now(), "t", msg.Partition, msg.Token(), 0)
+			wp.log.Finished("t", msg.Partition, msg.Token(), 0, 0)
+		}
+		q := r.marshaler("c1", unhurried, marshal.WithLogger(logQ))
+		heardQ := listen(t, q)
+		r.watch("q", r.consumer(q, o, "t"), 500*time.Microsecond)
+		instances := func() map[string]int {
+			n := map[string]int{}
+			for _, k := range p.State().Keys {
+				n[k.Instance]++
+			}
+			return n
+		}
+		tick := time.NewTicker(20 * time.Millisecond) // 400 records a second
+		defer tick.Stop()
+		for i := 0; i < 100 || len(instances()) != 2; i++ {
+			<-tick.C
+			r.produce("t", 4, 2)
+		}
+		eventually(t, "a share for each", func() bool {
+			n := instances()
+			return len(n) == 2 && n[""] == 0 && n[keyOf(p, "t", 0).Instance] == 2 // the partitions can move one at a time
+		})
+		moved := 0
+		for _, msg := range held {
+			if keyOf(p, "t", msg.Partition).Token != msg.Token() {
+				require.ErrorIs(t, msg.Commit(), marshal.ErrClaimLost)
+				moved++
+			}
+		}
+		assert.Equal(t, 2, moved)
+		r.judge()
+		const says = "uses this client ID"
+		eventually(t, "each says it", func() bool { return saidP.Count("warning", says) == 1 && saidQ.Count("warning", says) == 1 })
+		heardP.wait(t, marshal.ClientIDInUse)
+		assert.Len(t, heardP.of(marshal.ClientIDInUse), 1)
+		assert.LessOrEqual(t, len(heardQ.of(marshal.ClientIDInUse)), 1, "it may have been said before somebody listened")
+		assert.Empty(t, append(heardP.of(marshal.MemberEvicted, marshal.ClaimLost), heardQ.of(marshal.MemberEvicted, marshal.ClaimLost)...))
 	})
-	moved := 0
-	for _, msg := range held {
-		if keyOf(p, "t", msg.Partition).Token != msg.Token() {
-			require.ErrorIs(t, msg.Commit(), marshal.ErrClaimLost)
-			moved++
-		}
-	}
-	assert.Equal(t, 2, moved)
-	r.judge()
-	const says = "uses this client ID"
-	eventually(t, "each says it", func() bool { return saidP.Count("warning", says) == 1 && saidQ.Count("warning", says) == 1 })
-	heardP.wait(t, marshal.ClientIDInUse)
-	assert.Len(t, heardP.of(marshal.ClientIDInUse), 1)
-	assert.LessOrEqual(t, len(heardQ.of(marshal.ClientIDInUse)), 1, "it may have been said before somebody listened")
-	assert.Empty(t, append(heardP.of(marshal.MemberEvicted, marshal.ClaimLost), heardQ.of(marshal.MemberEvicted, marshal.ClaimLost)...))
 }
 
 // A heartbeat renews its author, so whatever that holds, however it came to it. Claims that were taken over by FastReclaim, handed over by

@@ -23,10 +23,8 @@ import (
 // The log is cut beyond a consumer that stands still. It goes on at what is left, keeps its claim, and says once what is lost; the other
 // way, ResetToLatest, and FailOutOfRange, are in TestAPositionOutOfRange.
 func TestFallingBehindRetentionIsReportedOnceAndConsumingResumes(t *testing.T) {
-	t.Parallel()
 	for _, way := range []string{"channel", "fetch"} {
-		t.Run(way, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, way, func(t *testing.T) {
 			b := newEnv(t)
 			require.NoError(t, b.CreateTopic("t", 1, nil))
 			for range 100 { // batches of ten, of which few fit into what is fetched ahead
@@ -66,12 +64,12 @@ func TestFallingBehindRetentionIsReportedOnceAndConsumingResumes(t *testing.T) {
 			}
 			last := int64(9)
 			var gaps [][2]int64
-			watch := testenv.StartStopwatch(t)
+			began := time.Now()
 			for last < 999 {
 				msg := read()
 				if msg.Offset != last+1 {
 					gaps = append(gaps, [2]int64{last + 1, msg.Offset})
-					assert.Less(t, watch.Stop(), 2*time.Second)
+					assert.Less(t, time.Since(began), 2*time.Second)
 				}
 				last = msg.Offset
 				require.NoError(t, msg.Commit())
@@ -97,11 +95,9 @@ func TestFallingBehindRetentionIsReportedOnceAndConsumingResumes(t *testing.T) {
 // A topic that was made again has another id, and with that the positions of the old one say nothing, whatever its offsets are: not when the
 // new one is short, and not when it has grown longer than the old one was.
 func TestRecreatedTopicIsReadFromItsBeginning(t *testing.T) {
-	t.Parallel()
 	for name, down := range map[string]bool{"while it is read": false, "while nobody reads it": true} {
 		for _, first := range []int{10, 2010} {
 			t.Run(fmt.Sprintf("%s, %d records", name, first), func(t *testing.T) {
-				t.Parallel()
 				testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 					b := newEnv(t)
 					b.CreateFilled("t", 1000)
@@ -177,10 +173,8 @@ func (b *testEnv) hollow() (asked func() int) {
 
 // What the log cleaner has left of a batch still says where it ended, so a hole is crossed in one step, however wide it is.
 func TestOffsetGapAtEndOfBatchIsSkippedInOneStep(t *testing.T) {
-	t.Parallel()
 	for name, behind := range map[string]bool{"a batch behind it": true, "nothing behind it": false} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t)
 			asked := b.hollow()
 			if behind {
@@ -190,7 +184,7 @@ func TestOffsetGapAtEndOfBatchIsSkippedInOneStep(t *testing.T) {
 			const poll = 300 * time.Millisecond
 			c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond, StallTimeout: time.Second, MaxBytes: 64 << 10, MaxWait: poll}, "t")
 			heard := listen(t, c)
-			watch := testenv.StartStopwatch(t)
+			began := time.Now()
 			want := upTo(5)
 			if behind {
 				want = append(want, 200_000)
@@ -205,7 +199,7 @@ func TestOffsetGapAtEndOfBatchIsSkippedInOneStep(t *testing.T) {
 				}
 				require.NoError(t, c.CommitMessages(within(t, patience), msg))
 			}
-			assert.Less(t, watch.Stop(), 5*time.Second)
+			assert.Less(t, time.Since(began), 5*time.Second)
 			_, end, err := b.Offsets("t", 0)
 			require.NoError(t, err)
 			b.WaitCommitted("t", 0, end)
@@ -222,11 +216,9 @@ func TestOffsetGapAtEndOfBatchIsSkippedInOneStep(t *testing.T) {
 
 // Lag is counted in offsets, and the position passes the offsets that nobody is handed, so behind a transaction's marker it is 0.
 func TestLagIsZeroAfterATransactionMarker(t *testing.T) {
-	t.Parallel()
 	for name, level := range map[string]sarama.IsolationLevel{"committed": sarama.ReadCommitted, "uncommitted": sarama.ReadUncommitted} {
 		for ending, aborted := range map[string]bool{"": false, ", then an aborted one": true} {
-			t.Run(name+ending, func(t *testing.T) {
-				t.Parallel()
+			simulateSubtest(t, name+ending, func(t *testing.T) {
 				b := newEnv(t)
 				require.NoError(t, b.CreateTopic("t", 1, nil))
 				x := b.begin("x")
@@ -270,21 +262,23 @@ func TestLagIsZeroAfterATransactionMarker(t *testing.T) {
 }
 
 func TestWhatIsReservedOfATopicThatIsRecreatedIsNotHandedOutInItsNewLife(t *testing.T) {
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 0, 200)
-	c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
-	ctx := testenv.WithinRunningTime(t, patience)
-	first, err := c.FetchMessage(ctx)
-	require.NoError(t, err)
-	require.NoError(t, b.RecreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 1000, 10)
-	eventually(t, "the end of the first life", func() bool { return first.Context().Err() != nil })
-	require.ErrorIs(t, first.Commit(), marshal.ErrClaimLost)
-	for want := 1000; want < 1010; want++ {
-		msg, err := c.FetchMessage(ctx)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 0, 200)
+		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
+		ctx := within(t, patience)
+		first, err := c.FetchMessage(ctx)
 		require.NoError(t, err)
-		require.Equal(t, fmt.Sprint(want), string(msg.Value))
-		require.NoError(t, msg.Commit())
-	}
+		require.NoError(t, b.RecreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 1000, 10)
+		eventually(t, "the end of the first life", func() bool { return first.Context().Err() != nil })
+		require.ErrorIs(t, first.Commit(), marshal.ErrClaimLost)
+		for want := 1000; want < 1010; want++ {
+			msg, err := c.FetchMessage(ctx)
+			require.NoError(t, err)
+			require.Equal(t, fmt.Sprint(want), string(msg.Value))
+			require.NoError(t, msg.Commit())
+		}
+	})
 }

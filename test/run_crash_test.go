@@ -186,8 +186,7 @@ func TestRunDeadLettersOnlyTheMessageThatKillsTheProcess(t *testing.T) {
 
 			_, count, err := b.Offsets("orders.dlq", 0)
 			require.NoError(t, err)
-			client, err := kgo.NewClient(kgo.SeedBrokers(b.Addrs()...), kgo.ConsumeTopics("orders.dlq"))
-			require.NoError(t, err)
+			client := b.Kgo(kgo.ConsumeTopics("orders.dlq"))
 			defer client.Close()
 			var letters []string
 			for int64(len(letters)) < count {
@@ -245,40 +244,41 @@ func TestRunBlocksAMessageThatKillsTheProcessIfItHasNowhereToGo(t *testing.T) {
 
 // Workers are cut off, one after another, while their handlers have the same message.
 func TestRunDoesNotBlameAMessageForAWorkerThatReturns(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "orders")
-	_, err := b.Produce("orders", 1, testutil.Text("slow"))
-	require.NoError(t, err)
-	var calls atomic.Int64
-	start := func(client string) *marshal.Marshaler {
-		m, before := b.marshaler(client), calls.Load()
-		c := b.consumer(m, marshal.ConsumerOptions{DrainTimeout: 100 * time.Millisecond}, "orders")
-		var wg sync.WaitGroup
-		t.Cleanup(wg.Wait)
-		t.Cleanup(func() { _ = m.Close(within(t, 10*time.Millisecond)) })
-		wg.Go(func() {
-			_ = c.Run(context.Background(), func(ctx context.Context, _ *marshal.Message) error {
-				calls.Add(1)
-				<-ctx.Done()
-				return ctx.Err()
-			}, marshal.RunOptions{MaxCrashes: 2})
-		})
-		eventually(t, client+" to call the handler", func() bool { return calls.Load() > before })
-		return m
-	}
-	b.crash(start("first"))
-	b.crash(start("second"))
-	for _, client := range []string{"third", "fourth"} {
-		m := start(client)
-		cut := b.Faults().Add(testutil.Fault{Client: client, Do: testutil.Cut})
-		successor := start("after-" + client)
-		eventually(t, "a blame", b.explains("crash_loop", "offset 0 ran alone"))
-		cut.Remove()
-		eventually(t, "a retraction", b.explains("crash_loop", "run one at a time"))
-		m.Terminate()
-		successor.Terminate() // a deploy while the message runs alone
-	}
-	start("last").Terminate()
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "orders")
+		_, err := b.Produce("orders", 1, testutil.Text("slow"))
+		require.NoError(t, err)
+		var calls atomic.Int64
+		start := func(client string) *marshal.Marshaler {
+			m, before := b.marshaler(client), calls.Load()
+			c := b.consumer(m, marshal.ConsumerOptions{DrainTimeout: 100 * time.Millisecond}, "orders")
+			var wg sync.WaitGroup
+			t.Cleanup(wg.Wait)
+			t.Cleanup(func() { _ = m.Close(within(t, 10*time.Millisecond)) })
+			wg.Go(func() {
+				_ = c.Run(context.Background(), func(ctx context.Context, _ *marshal.Message) error {
+					calls.Add(1)
+					<-ctx.Done()
+					return ctx.Err()
+				}, marshal.RunOptions{MaxCrashes: 2})
+			})
+			eventually(t, client+" to call the handler", func() bool { return calls.Load() > before })
+			return m
+		}
+		b.crash(start("first"))
+		b.crash(start("second"))
+		for _, client := range []string{"third", "fourth"} {
+			m := start(client)
+			cut := b.Faults().Add(testutil.Fault{Client: client, Do: testutil.Cut})
+			successor := start("after-" + client)
+			eventually(t, "a blame", b.explains("crash_loop", "offset 0 ran alone"))
+			cut.Remove()
+			eventually(t, "a retraction", b.explains("crash_loop", "run one at a time"))
+			m.Terminate()
+			successor.Terminate() // a deploy while the message runs alone
+		}
+		start("last").Terminate()
+	})
 }
 
 func TestMaxCrashesIsZeroOrAtLeastTwo(t *testing.T) {

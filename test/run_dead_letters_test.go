@@ -62,106 +62,112 @@ func TestRunWritesDeadLettersOverTLSAndSASL(t *testing.T) {
 }
 
 func TestRunBlocksTheKeyUntilTheDeadLetterIsWritten(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, "a", "a", "b")
-	w := b.runWorker("a", quickCommits, toDeadTopic, failFirst(errDeclined))
-	assert.ErrorContains(t, w.awaitProblem("blocked until dead-letter topic dead"), "unknown topic")
-	assert.True(t, w.logs.WaitFor("warning", "topic dead is not available"))
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, "a", "a", "b")
+		w := b.runWorker("a", quickCommits, toDeadTopic, failFirst(errDeclined))
+		assert.ErrorContains(t, w.awaitProblem("blocked until dead-letter topic dead"), "unknown topic")
+		assert.True(t, w.logs.WaitFor("warning", "topic dead is not available"))
 
-	forbidden := b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: "dead", Err: kerr.TopicAuthorizationFailed, Count: -1})
-	require.NoError(t, b.CreateTopic("dead", 1, nil))
-	assert.ErrorIs(t, w.awaitProblem("grant Write on topic dead"), marshal.ErrAuthorization)
-	w.awaitHandled(1)
-	w.awaitPosition(0)
+		forbidden := b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: "dead", Err: kerr.TopicAuthorizationFailed, Count: -1})
+		require.NoError(t, b.CreateTopic("dead", 1, nil))
+		assert.ErrorIs(t, w.awaitProblem("grant Write on topic dead"), marshal.ErrAuthorization)
+		w.awaitHandled(1)
+		w.awaitPosition(0)
 
-	forbidden.Remove()
-	w.awaitPosition(3)
-	healthy(t, w)
-	assert.EqualValues(t, 1, w.Stats().Retried, "only the write is repeated")
+		forbidden.Remove()
+		w.awaitPosition(3)
+		healthy(t, w)
+		assert.EqualValues(t, 1, w.Stats().Retried, "only the write is repeated")
+	})
 }
 
 func TestRunBlocksOnlyTheDeadLetterThatIsTooLarge(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, cycleKeys(20, 20)...)
-	require.NoError(t, b.CreateTopic("dead", 1, map[string]string{"max.message.bytes": "1000"}))
-	incompressible := make([]byte, 20_000)
-	_, _ = rand.Read(incompressible)
-	_, err := b.Produce("t", 0, testutil.Message{Value: incompressible})
-	require.NoError(t, err)
-	b.produceKeys(0, cycleKeys(20, 20)...)
-	w := b.runWorker("a", quickCommits, toDeadTopic, func(context.Context, *marshal.Message) error { return errDeclined })
-	eventually(t, "the small ones", func() bool { return w.Stats().DeadLettered == 40 })
-	assert.ErrorContains(t, w.awaitProblem("too large"), "offset 20")
-	w.awaitPosition(20)
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, cycleKeys(20, 20)...)
+		require.NoError(t, b.CreateTopic("dead", 1, map[string]string{"max.message.bytes": "1000"}))
+		incompressible := make([]byte, 20_000)
+		_, _ = rand.Read(incompressible)
+		_, err := b.Produce("t", 0, testutil.Message{Value: incompressible})
+		require.NoError(t, err)
+		b.produceKeys(0, cycleKeys(20, 20)...)
+		w := b.runWorker("a", quickCommits, toDeadTopic, func(context.Context, *marshal.Message) error { return errDeclined })
+		eventually(t, "the small ones", func() bool { return w.Stats().DeadLettered == 40 })
+		assert.ErrorContains(t, w.awaitProblem("too large"), "offset 20")
+		w.awaitPosition(20)
+	})
 }
 
 func TestRunSurvivesAHungDeadLetterWrite(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, "a")
-	require.NoError(t, b.CreateTopic("dead", 1, nil))
-	b.onDeadLetterWrite(func(*kmsg.ProduceRequest) bool { return true })
-	options := marshal.ConsumerOptions{StallTimeout: time.Second, CommitInterval: 20 * time.Millisecond, DrainTimeout: 100 * time.Millisecond}
-	w := b.runWorker("a", options, toDeadTopic, failFirst(errDeclined))
-	events := listen(t, w)
-	assert.NotErrorIs(t, w.awaitProblem("sending it to dead-letter topic"), marshal.ErrStalled)
-	b.produceKeys(0, "b")
-	w.awaitHandled(1)
-	w.stop()
-	events.wait(t, marshal.DrainCut)
-	assert.Zero(t, w.Stats().DeadLettered)
-	assert.False(t, w.logs.Has("warning", "still running"))
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, "a")
+		require.NoError(t, b.CreateTopic("dead", 1, nil))
+		b.onDeadLetterWrite(func(*kmsg.ProduceRequest) bool { return true })
+		options := marshal.ConsumerOptions{StallTimeout: time.Second, CommitInterval: 20 * time.Millisecond, DrainTimeout: 100 * time.Millisecond}
+		w := b.runWorker("a", options, toDeadTopic, failFirst(errDeclined))
+		events := listen(t, w)
+		assert.NotErrorIs(t, w.awaitProblem("sending it to dead-letter topic"), marshal.ErrStalled)
+		b.produceKeys(0, "b")
+		w.awaitHandled(1)
+		w.stop()
+		events.wait(t, marshal.DrainCut)
+		assert.Zero(t, w.Stats().DeadLettered)
+		assert.False(t, w.logs.Has("warning", "still running"))
+	})
 }
 
 func TestRunRetriesTheDeadLetterCallback(t *testing.T) {
-	t.Parallel()
-	calls := 0
-	options := marshal.RunOptions{MaxAttempts: 3, OnDeadLetter: func(ctx context.Context, _ *marshal.Message, cause error) error {
-		assert.Same(t, errDeclined, cause)
-		assert.Equal(t, 3, marshal.Attempt(ctx))
-		switch calls++; calls {
-		case 1:
-			return marshal.Permanent(context.Canceled)
-		case 2:
-			panic("boom")
-		case 3:
-			runtime.Goexit()
-		}
-		return nil
-	}}
-	w := runEnv(t, "a", "a").runWorker("a", quickCommits, options, failFirst(errDeclined))
-	w.awaitPosition(2)
-	assert.Equal(t, 4, calls)
-	assert.EqualValues(t, 1, w.Stats().DeadLettered)
+	simulate(t, func(t *testing.T) {
+		calls := 0
+		options := marshal.RunOptions{MaxAttempts: 3, OnDeadLetter: func(ctx context.Context, _ *marshal.Message, cause error) error {
+			assert.Same(t, errDeclined, cause)
+			assert.Equal(t, 3, marshal.Attempt(ctx))
+			switch calls++; calls {
+			case 1:
+				return marshal.Permanent(context.Canceled)
+			case 2:
+				panic("boom")
+			case 3:
+				runtime.Goexit()
+			}
+			return nil
+		}}
+		w := runEnv(t, "a", "a").runWorker("a", quickCommits, options, failFirst(errDeclined))
+		w.awaitPosition(2)
+		assert.Equal(t, 4, calls)
+		assert.EqualValues(t, 1, w.Stats().DeadLettered)
+	})
 }
 
 func TestRunBlocksADeadLetterWithoutADestination(t *testing.T) {
-	t.Parallel()
-	w := runEnv(t, "a", "a", "b").runWorker("a", quickCommits, marshal.RunOptions{}, failFirst(marshal.Permanent(errDeclined)))
-	assert.ErrorIs(t, w.awaitProblem("neither DeadLetterTopic nor OnDeadLetter"), errDeclined)
-	w.awaitHandled(1)
-	w.awaitPosition(0)
-	require.NoError(t, w.Seek(within(t, patience), "t", 0, 1))
-	w.awaitPosition(3)
-	healthy(t, w)
+	simulate(t, func(t *testing.T) {
+		w := runEnv(t, "a", "a", "b").runWorker("a", quickCommits, marshal.RunOptions{}, failFirst(marshal.Permanent(errDeclined)))
+		assert.ErrorIs(t, w.awaitProblem("neither DeadLetterTopic nor OnDeadLetter"), errDeclined)
+		w.awaitHandled(1)
+		w.awaitPosition(0)
+		require.NoError(t, w.Seek(within(t, patience), "t", 0, 1))
+		w.awaitPosition(3)
+		healthy(t, w)
+	})
 }
 
 func TestRunDeadLettersAMessageWhoseKeyFunctionFails(t *testing.T) {
-	t.Parallel()
-	w := runEnv(t, "a", "panic", "a", "exit").runWorker("a", quickCommits, marshal.RunOptions{
-		Key: func(m *marshal.Message) []byte {
-			switch string(m.Key) {
-			case "panic":
-				panic("boom")
-			case "exit":
-				runtime.Goexit()
-			}
-			return m.Key
-		},
-		OnDeadLetter: func(_ context.Context, _ *marshal.Message, cause error) error {
-			assert.ErrorContains(t, cause, "key function")
-			return nil
-		},
-	}, failFirst(nil))
-	w.awaitPosition(4)
-	assert.EqualValues(t, 2, w.Stats().DeadLettered)
+	simulate(t, func(t *testing.T) {
+		w := runEnv(t, "a", "panic", "a", "exit").runWorker("a", quickCommits, marshal.RunOptions{
+			Key: func(m *marshal.Message) []byte {
+				switch string(m.Key) {
+				case "panic":
+					panic("boom")
+				case "exit":
+					runtime.Goexit()
+				}
+				return m.Key
+			},
+			OnDeadLetter: func(_ context.Context, _ *marshal.Message, cause error) error {
+				assert.ErrorContains(t, cause, "key function")
+				return nil
+			},
+		}, failFirst(nil))
+		w.awaitPosition(4)
+		assert.EqualValues(t, 2, w.Stats().DeadLettered)
+	})
 }

@@ -18,10 +18,8 @@ import (
 var endlessDrain = marshal.ConsumerOptions{DrainTimeout: time.Hour}
 
 func TestRunDrainWaitsOnlyForRunningHandlers(t *testing.T) {
-	t.Parallel()
 	for _, keep := range []bool{false, true} {
-		t.Run(fmt.Sprint("keep=", keep), func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, fmt.Sprint("keep=", keep), func(t *testing.T) {
 			b := runEnv(t, "running", "retrying", "blocked", "running")
 			w := b.runWorker("a", endlessDrain, marshal.RunOptions{RetryBackoffMin: time.Hour, KeepPartitions: keep}, nil)
 			calls := w.expect(0, 1, 2)
@@ -45,25 +43,24 @@ func TestRunDrainWaitsOnlyForRunningHandlers(t *testing.T) {
 }
 
 func TestRunDrainWritesTheLastDeadLetter(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, "a")
-	require.NoError(t, b.CreateTopic("dead", 1, nil))
-	w := b.runWorker("a", endlessDrain, toDeadTopic, nil)
-	call := w.expect(0)[0]
-	w.cancel()
-	eventually(t, "the drain", w.Terminated)
-	call.result <- marshal.Permanent(errDeclined)
-	w.stop()
-	committed, _, err := b.Committed(testGroup, "t", 0)
-	require.NoError(t, err)
-	assert.EqualValues(t, 1, committed)
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, "a")
+		require.NoError(t, b.CreateTopic("dead", 1, nil))
+		w := b.runWorker("a", endlessDrain, toDeadTopic, nil)
+		call := w.expect(0)[0]
+		w.cancel()
+		eventually(t, "the drain", w.Terminated)
+		call.result <- marshal.Permanent(errDeclined)
+		w.stop()
+		committed, _, err := b.Committed(testGroup, "t", 0)
+		require.NoError(t, err)
+		assert.EqualValues(t, 1, committed)
+	})
 }
 
 func TestRunDrainTimeoutIsNotAFailedAttempt(t *testing.T) {
-	t.Parallel()
 	for _, keep := range []bool{false, true} {
-		t.Run(fmt.Sprint("keep=", keep), func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, fmt.Sprint("keep=", keep), func(t *testing.T) {
 			b := runEnv(t, "returns", "hangs")
 			w := b.runWorker("a", marshal.ConsumerOptions{DrainTimeout: 50 * time.Millisecond}, marshal.RunOptions{
 				MaxAttempts: 1, KeepPartitions: keep,
@@ -82,89 +79,92 @@ func TestRunDrainTimeoutIsNotAFailedAttempt(t *testing.T) {
 }
 
 func TestRunEndsWhenTheMarshalerTerminates(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, "a", "a")
-	w := b.runWorker("a", endlessDrain, marshal.RunOptions{}, nil)
-	call := w.expect(0)[0]
-	go w.m.Terminate()
-	awaitValue(t, w.ConsumeChannel(), "delivery to stop")
-	assert.NoError(t, call.ctx.Err())
-	call.result <- nil
-	assert.ErrorIs(t, w.wait(), marshal.ErrTerminated)
-	b.runWorker("b", quickCommits, marshal.RunOptions{}, nil).expect(1)
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, "a", "a")
+		w := b.runWorker("a", endlessDrain, marshal.RunOptions{}, nil)
+		call := w.expect(0)[0]
+		go w.m.Terminate()
+		awaitValue(t, w.ConsumeChannel(), "delivery to stop")
+		assert.NoError(t, call.ctx.Err())
+		call.result <- nil
+		assert.ErrorIs(t, w.wait(), marshal.ErrTerminated)
+		b.runWorker("b", quickCommits, marshal.RunOptions{}, nil).expect(1)
+	})
 }
 
 func TestRunResumesInOrderWhenADrainIsCalledOff(t *testing.T) {
-	t.Parallel()
-	b := newEnvWith(t, testutil.WithTopic("t", 2))
-	for p := range int32(2) {
-		b.produceKeys(p, "slow", "a", "a", "a")
-	}
-	w := b.runWorker("a", endlessDrain, marshal.RunOptions{}, nil)
-	events := listen(t, w)
-	calls := w.expect(0, 0, 1, 1)
-	other := b.runWorker("b", endlessDrain, marshal.RunOptions{}, nil)
-	draining := events.wait(t, marshal.ClaimDraining).Partition
-	for _, call := range calls[2:] {
-		if call.Partition == draining {
-			call.result <- nil
+	simulate(t, func(t *testing.T) {
+		b := newEnvWith(t, testutil.WithTopic("t", 2))
+		for p := range int32(2) {
+			b.produceKeys(p, "slow", "a", "a", "a")
 		}
-	}
-	w.expectNone()
-	other.stop()
-	eventually(t, "the owner sees the other member leave", func() bool { return alive(w.m) == 1 })
-	calls[0].result <- nil
-	calls[1].result <- nil
-	resumed := w.expect(2)[0]
-	assert.Zero(t, w.Stats().Releases)
-	resumed.result <- nil
-	w.expect(3)
+		w := b.runWorker("a", endlessDrain, marshal.RunOptions{}, nil)
+		events := listen(t, w)
+		calls := w.expect(0, 0, 1, 1)
+		other := b.runWorker("b", endlessDrain, marshal.RunOptions{}, nil)
+		draining := events.wait(t, marshal.ClaimDraining).Partition
+		for _, call := range calls[2:] {
+			if call.Partition == draining {
+				call.result <- nil
+			}
+		}
+		w.expectNone()
+		other.stop()
+		eventually(t, "the owner sees the other member leave", func() bool { return alive(w.m) == 1 })
+		calls[0].result <- nil
+		calls[1].result <- nil
+		resumed := w.expect(2)[0]
+		assert.Zero(t, w.Stats().Releases)
+		resumed.result <- nil
+		w.expect(3)
+	})
 }
 
 func TestRunStallTimeoutJudgesTheRunningHandler(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, "retrying", "hangs")
-	w := b.runWorker("a", stallOptions, marshal.RunOptions{RetryBackoffMin: time.Hour}, nil)
-	events := listen(t, w)
-	calls := w.expect(0, 1)
-	calls[0].result <- errDeclined
-	assert.ErrorIs(t, w.awaitProblem("at offset 1 for"), marshal.ErrStalled)
-	b.runWorker("b", quickCommits, marshal.RunOptions{}, failFirst(nil)).awaitPosition(2)
-	assert.EqualValues(t, 1, events.wait(t, marshal.ClaimGivenUp).Offset)
-	assert.Error(t, calls[1].ctx.Err())
-	healthy(t, w) // it still has free workers
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, "retrying", "hangs")
+		w := b.runWorker("a", stallOptions, marshal.RunOptions{RetryBackoffMin: time.Hour}, nil)
+		events := listen(t, w)
+		calls := w.expect(0, 1)
+		calls[0].result <- errDeclined
+		assert.ErrorIs(t, w.awaitProblem("at offset 1 for"), marshal.ErrStalled)
+		b.runWorker("b", quickCommits, marshal.RunOptions{}, failFirst(nil)).awaitPosition(2)
+		assert.EqualValues(t, 1, events.wait(t, marshal.ClaimGivenUp).Offset)
+		assert.Error(t, calls[1].ctx.Err())
+		healthy(t, w) // it still has free workers
+	})
 }
 
 func TestRunReleasesEverythingWhenAllWorkersHang(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	b.produceKeys(0, "a")
-	w := b.runWorker("a", stallOptions, marshal.RunOptions{Concurrency: 1}, nil)
-	call := w.expect(0)[0]
-	other := b.runWorker("b", quickCommits, marshal.RunOptions{}, failFirst(nil))
-	eventually(t, "all partitions move", func() bool { return holds(other.m) == 4 })
-	assert.ErrorIs(t, w.Healthy(), marshal.ErrStalled)
-	call.result <- nil
-	share(t, 4, w.m, other.m)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.produceKeys(0, "a")
+		w := b.runWorker("a", stallOptions, marshal.RunOptions{Concurrency: 1}, nil)
+		call := w.expect(0)[0]
+		other := b.runWorker("b", quickCommits, marshal.RunOptions{}, failFirst(nil))
+		eventually(t, "all partitions move", func() bool { return holds(other.m) == 4 })
+		assert.ErrorIs(t, w.Healthy(), marshal.ErrStalled)
+		call.result <- nil
+		share(t, 4, w.m, other.m)
+	})
 }
 
 func TestRunWarnsOfAHungHandlerByDefault(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, "retrying", "hangs", "beyond the limit")
-	w := b.runWorker("a", marshal.ConsumerOptions{MaxInFlight: 2}, marshal.RunOptions{RetryBackoffMin: time.Hour}, nil)
-	events := listen(t, w)
-	w.expect(0, 1)[0].result <- errDeclined
-	require.Eventually(t, func() bool { return len(events.of(marshal.ClaimStalled)) > 0 }, 20*time.Second+patience, 100*time.Millisecond)
-	assert.EqualValues(t, 1, events.of(marshal.ClaimStalled)[0].Offset)
-	assert.NotErrorIs(t, w.awaitProblem("the handler of offset 1"), marshal.ErrStalled)
-	assert.Equal(t, http.StatusOK, probeStatus(w.m.LivenessHandler()))
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, "retrying", "hangs", "beyond the limit")
+		w := b.runWorker("a", marshal.ConsumerOptions{MaxInFlight: 2}, marshal.RunOptions{RetryBackoffMin: time.Hour}, nil)
+		events := listen(t, w)
+		w.expect(0, 1)[0].result <- errDeclined
+		require.Eventually(t, func() bool { return len(events.of(marshal.ClaimStalled)) > 0 }, 20*time.Second+patience, 100*time.Millisecond)
+		assert.EqualValues(t, 1, events.of(marshal.ClaimStalled)[0].Offset)
+		assert.NotErrorIs(t, w.awaitProblem("the handler of offset 1"), marshal.ErrStalled)
+		assert.Equal(t, http.StatusOK, probeStatus(w.m.LivenessHandler()))
+	})
 }
 
 func TestRunReturnsWhileKafkaIsUnreachable(t *testing.T) {
-	t.Parallel()
 	for _, keep := range []bool{false, true} {
-		t.Run(fmt.Sprint("keep=", keep), func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, fmt.Sprint("keep=", keep), func(t *testing.T) {
 			b := runEnv(t, "a", "b")
 			w := b.runWorker("a", marshal.ConsumerOptions{DrainTimeout: 50 * time.Millisecond}, marshal.RunOptions{KeepPartitions: keep}, nil)
 			calls := w.expect(0, 1)

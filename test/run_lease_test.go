@@ -11,13 +11,14 @@ import (
 )
 
 func TestRunCancelsAHandlerBeforeAnotherWorkerTakesItsKey(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, "a")
-	first := b.runWorker("a", quickCommits, marshal.RunOptions{CancelOnLeaseExpiry: true, MaxAttempts: 1}, nil)
-	call := first.expect(0)[0]
-	outage := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Cut})
-	defer outage.Remove()
-	b.runWorker("b", quickCommits, marshal.RunOptions{}, nil).expect(0)
-	awaitValue(t, call.ctx.Done(), "cancellation")
-	assert.ErrorIs(t, context.Cause(call.ctx), marshal.ErrSuspended)
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, "a")
+		first := b.runWorker("a", quickCommits, marshal.RunOptions{CancelOnLeaseExpiry: true, MaxAttempts: 1}, nil)
+		call := first.expect(0)[0]
+		outage := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Cut})
+		defer outage.Remove()
+		b.runWorker("b", quickCommits, marshal.RunOptions{}, nil).expect(0)
+		awaitValue(t, call.ctx.Done(), "cancellation")
+		assert.ErrorIs(t, context.Cause(call.ctx), marshal.ErrSuspended)
+	})
 }

@@ -135,25 +135,27 @@ func TestRunBoundsLargeFailingMessagesOnManyPartitions(t *testing.T) {
 }
 
 func TestRunHandlesSmallMessagesWhileLargeOnesFillItsMemory(t *testing.T) {
-	t.Parallel()
-	const partitions, size = 18, 256 << 10
-	b := newEnvWith(t, testutil.WithTopic("t", partitions+1))
-	for p := range int32(partitions) {
-		b.produceSized(p, size, "bad")
-	}
-	w := b.runWorker("a", marshal.ConsumerOptions{MaxBufferedBytes: memoryBudget}, marshal.RunOptions{}, failKey("bad"))
-	eventually(t, "a full budget", func() bool { return w.bufferedBytes() > memoryBudget && w.Stats().Retried > 10*partitions })
-	b.produceKeys(partitions, cycleKeys(100, 7)...)
-	w.awaitHandled(100)
+	simulate(t, func(t *testing.T) {
+		const partitions, size = 18, 256 << 10
+		b := newEnvWith(t, testutil.WithTopic("t", partitions+1))
+		for p := range int32(partitions) {
+			b.produceSized(p, size, "bad")
+		}
+		w := b.runWorker("a", marshal.ConsumerOptions{MaxBufferedBytes: memoryBudget}, marshal.RunOptions{}, failKey("bad"))
+		eventually(t, "a full budget", func() bool { return w.bufferedBytes() > memoryBudget && w.Stats().Retried > 10*partitions })
+		b.produceKeys(partitions, cycleKeys(100, 7)...)
+		w.awaitHandled(100)
+	})
 }
 
 func TestRunLendsTheMemoryOfIdlePartitions(t *testing.T) {
-	t.Parallel()
-	b := newEnvWith(t, testutil.WithTopic("t", 48))
-	w := b.runWorker("a", quickCommits, marshal.RunOptions{}, failKey("0"))
-	eventually(t, "all partitions", func() bool { return len(w.Stats().Partitions) == 48 })
-	for range 100 {
-		b.produceSized(0, 1000, cycleKeys(100, 5)...)
-	}
-	w.awaitHandled(8000)
+	simulate(t, func(t *testing.T) {
+		b := newEnvWith(t, testutil.WithTopic("t", 48))
+		w := b.runWorker("a", quickCommits, marshal.RunOptions{}, failKey("0"))
+		eventually(t, "all partitions", func() bool { return len(w.Stats().Partitions) == 48 })
+		for range 100 {
+			b.produceSized(0, 1000, cycleKeys(100, 5)...)
+		}
+		w.awaitHandled(8000)
+	})
 }

@@ -19,47 +19,46 @@ import (
 )
 
 func TestRunDeadLettersOnlyTheBadMessageAfterAnOutageAndAHandover(t *testing.T) {
-	t.Parallel()
-	const partitions, each = 4, 250
-	b := newEnvWith(t, testutil.WithTopic("t", partitions))
-	var up atomic.Bool
-	var letters sync.Map
-	options := marshal.RunOptions{MaxAttempts: 2, MaxOutage: time.Hour, OnDeadLetter: func(_ context.Context, m *marshal.Message, _ error) error {
-		letters.Store(string(m.Key), true)
-		return nil
-	}}
-	handler := func(_ context.Context, m *marshal.Message) error {
-		if !up.Load() || string(m.Key) == "bad" {
-			return errDeclined
+	simulate(t, func(t *testing.T) {
+		const partitions, each = 4, 250
+		b := newEnvWith(t, testutil.WithTopic("t", partitions))
+		var up atomic.Bool
+		var letters sync.Map
+		options := marshal.RunOptions{MaxAttempts: 2, MaxOutage: time.Hour, OnDeadLetter: func(_ context.Context, m *marshal.Message, _ error) error {
+			letters.Store(string(m.Key), true)
+			return nil
+		}}
+		handler := func(_ context.Context, m *marshal.Message) error {
+			if !up.Load() || string(m.Key) == "bad" {
+				return errDeclined
+			}
+			return nil
 		}
-		return nil
-	}
-	for p := range int32(partitions) {
-		b.produceKeys(p, append(cycleKeys(each, 100), "bad")...)
-	}
-	first := b.runWorker("a", quickCommits, options, handler)
-	first.awaitProblem("this may be an outage")
-	second := b.runWorker("b", quickCommits, options, handler)
-	second.awaitProblem("this may be an outage")
-	assert.Zero(t, first.Stats().DeadLettered+second.Stats().DeadLettered)
+		for p := range int32(partitions) {
+			b.produceKeys(p, append(cycleKeys(each, 100), "bad")...)
+		}
+		first := b.runWorker("a", quickCommits, options, handler)
+		first.awaitProblem("this may be an outage")
+		second := b.runWorker("b", quickCommits, options, handler)
+		second.awaitProblem("this may be an outage")
+		assert.Zero(t, first.Stats().DeadLettered+second.Stats().DeadLettered)
 
-	up.Store(true)
-	eventually(t, "the bad messages", func() bool {
-		for p := range int32(partitions) { // traffic proves that the handler works
-			b.produceKeys(p, "good")
+		up.Store(true)
+		eventually(t, "the bad messages", func() bool {
+			for p := range int32(partitions) { // traffic proves that the handler works
+				b.produceKeys(p, "good")
+			}
+			return first.Stats().DeadLettered+second.Stats().DeadLettered >= partitions
+		})
+		for key := range letters.Range {
+			assert.Equal(t, "bad", key)
 		}
-		return first.Stats().DeadLettered+second.Stats().DeadLettered >= partitions
 	})
-	for key := range letters.Range {
-		assert.Equal(t, "bad", key)
-	}
 }
 
 func TestRunWaitsWithoutStallingOrMoving(t *testing.T) {
-	t.Parallel()
 	for name, delay := range map[string]func(error, time.Duration) error{"RetryAfter": marshal.RetryAfter, "Unavailable": marshal.Unavailable} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b, options := runEnv(t, "a", "a"), marshal.ConsumerOptions{StallTimeout: time.Second, CommitInterval: 20 * time.Millisecond}
 			w := b.runWorker("a", options, marshal.RunOptions{MaxAttempts: 1}, failFirst(fmt.Errorf("calling: %w", delay(errDeclined, time.Hour))))
 			eventually(t, "the call", func() bool { return w.Stats().HandlerTime.Count == 1 })
@@ -87,67 +86,69 @@ func TestDelaysCanBeInspected(t *testing.T) {
 }
 
 func TestRateLimitHoldsWhileWorkersJoinAndLeave(t *testing.T) {
-	t.Parallel()
-	const partitions, limit, window = 10, 1000, 2 * time.Second
-	b := newEnvWith(t, testutil.WithTopic("t", partitions))
-	for p := range int32(partitions) {
-		_, err := b.Fill("t", p, 20_000, 1)
-		require.NoError(t, err)
-	}
-	var mu sync.Mutex
-	var calls []time.Time
-	count := func() int {
+	simulate(t, func(t *testing.T) {
+		const partitions, limit, window = 10, 1000, 2 * time.Second
+		b := newEnvWith(t, testutil.WithTopic("t", partitions))
+		for p := range int32(partitions) {
+			_, err := b.Fill("t", p, 20_000, 1)
+			require.NoError(t, err)
+		}
+		var mu sync.Mutex
+		var calls []time.Time
+		count := func() int {
+			mu.Lock()
+			defer mu.Unlock()
+			return len(calls)
+		}
+		var workers []*runWorker
+		for _, size := range []int{1, 5, 2} {
+			for len(workers) < size {
+				options := marshal.RunOptions{RateLimit: limit, Concurrency: 4}
+				workers = append(workers, b.runWorker(fmt.Sprint(len(workers)), quickCommits, options, func(context.Context, *marshal.Message) error {
+					mu.Lock()
+					defer mu.Unlock()
+					calls = append(calls, time.Now())
+					return nil
+				}))
+			}
+			for ; len(workers) > size; workers = workers[1:] {
+				workers[0].stop()
+			}
+			eventually(t, "an even assignment", func() bool {
+				return !slices.ContainsFunc(workers, func(w *runWorker) bool { return len(w.Stats().Partitions) != partitions/size })
+			})
+			before := count()
+			eventually(t, "two seconds' worth", func() bool { return count() >= before+2*limit })
+		}
 		mu.Lock()
 		defer mu.Unlock()
-		return len(calls)
-	}
-	var workers []*runWorker
-	for _, size := range []int{1, 5, 2} {
-		for len(workers) < size {
-			options := marshal.RunOptions{RateLimit: limit, Concurrency: 4}
-			workers = append(workers, b.runWorker(fmt.Sprint(len(workers)), quickCommits, options, func(context.Context, *marshal.Message) error {
-				mu.Lock()
-				defer mu.Unlock()
-				calls = append(calls, time.Now())
-				return nil
-			}))
+		const most = 2 * limit * 11 / 10
+		for i := most; i < len(calls); i++ {
+			require.Greater(t, calls[i].Sub(calls[i-most]), window)
 		}
-		for ; len(workers) > size; workers = workers[1:] {
-			workers[0].stop()
-		}
-		eventually(t, "an even assignment", func() bool {
-			return !slices.ContainsFunc(workers, func(w *runWorker) bool { return len(w.Stats().Partitions) != partitions/size })
-		})
-		before := count()
-		eventually(t, "two seconds' worth", func() bool { return count() >= before+2*limit })
-	}
-	mu.Lock()
-	defer mu.Unlock()
-	const most = 2 * limit * 11 / 10
-	for i := most; i < len(calls); i++ {
-		require.Greater(t, calls[i].Sub(calls[i-most]), window)
-	}
+	})
 }
 
 func TestLimitsCanBeSetBeforeAndDuringRun(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, "a", "b", "c", "d")
-	c := b.consumer(b.marshaler("a"), quickCommits, "t")
-	for _, err := range []error{c.SetConcurrency(0), c.SetConcurrency(-1), c.SetRateLimit(-1), c.SetRateLimit(math.NaN()), c.SetRateLimit(math.Inf(1))} {
-		assert.Error(t, err)
-	}
-	require.NoError(t, c.SetConcurrency(1))
-	require.NoError(t, c.SetRateLimit(0))
-	w := &runWorker{Consumer: c, t: t, calls: make(chan *handlerCall, 4)}
-	var wg sync.WaitGroup
-	t.Cleanup(wg.Wait)
-	wg.Go(func() { _ = c.Run(t.Context(), w.scripted, marshal.RunOptions{Concurrency: 64, RateLimit: 0.001}) })
-	first := w.expect(0)
-	w.expectNone()
-	require.NoError(t, c.SetConcurrency(4))
-	for _, call := range append(first, w.expect(1, 2, 3)...) {
-		call.result <- nil
-	}
-	c.Terminate(true)
-	assert.ErrorIs(t, c.SetConcurrency(2), marshal.ErrTerminated)
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, "a", "b", "c", "d")
+		c := b.consumer(b.marshaler("a"), quickCommits, "t")
+		for _, err := range []error{c.SetConcurrency(0), c.SetConcurrency(-1), c.SetRateLimit(-1), c.SetRateLimit(math.NaN()), c.SetRateLimit(math.Inf(1))} {
+			assert.Error(t, err)
+		}
+		require.NoError(t, c.SetConcurrency(1))
+		require.NoError(t, c.SetRateLimit(0))
+		w := &runWorker{Consumer: c, t: t, calls: make(chan *handlerCall, 4)}
+		var wg sync.WaitGroup
+		t.Cleanup(wg.Wait)
+		wg.Go(func() { _ = c.Run(t.Context(), w.scripted, marshal.RunOptions{Concurrency: 64, RateLimit: 0.001}) })
+		first := w.expect(0)
+		w.expectNone()
+		require.NoError(t, c.SetConcurrency(4))
+		for _, call := range append(first, w.expect(1, 2, 3)...) {
+			call.result <- nil
+		}
+		c.Terminate(true)
+		assert.ErrorIs(t, c.SetConcurrency(2), marshal.ErrTerminated)
+	})
 }

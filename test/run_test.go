@@ -184,7 +184,6 @@ func failFirst(err error) marshal.Handler {
 }
 
 func TestRunOrder(t *testing.T) {
-	t.Parallel()
 	parity := func(m *marshal.Message) []byte { return []byte{byte(m.Offset % 2)} }
 	for name, c := range map[string]struct {
 		consumer marshal.ConsumerOptions
@@ -199,8 +198,7 @@ func TestRunOrder(t *testing.T) {
 		"key function": {run: marshal.RunOptions{Key: parity}, waves: [][]int64{{0, 1}, {2, 3}, {4}}},
 		"strict":       {consumer: marshal.ConsumerOptions{StrictOrdering: true}, waves: [][]int64{{0}, {1}, {2}, {3}, {4}}},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			w := runEnv(t, "a", "a", "b", "", "").runWorker("a", c.consumer, c.run, nil)
 			for _, wave := range c.waves {
 				calls := w.expect(wave...)
@@ -216,38 +214,37 @@ func TestRunOrder(t *testing.T) {
 
 // Quick handlers run on a single worker, which must not change what happens when one is slow or fails.
 func TestRunIsolatesSlowKeysAmongQuickHandlers(t *testing.T) {
-	t.Parallel()
-	const n, keys, failing, slow = 40_000, 50, 15_007, 35_001
-	var counts [keys]atomic.Int64
-	release, unblock := context.WithCancel(t.Context())
-	defer unblock()
-	w := runEnv(t, cycleKeys(n, keys)...).runWorker("a", quickCommits, marshal.RunOptions{}, func(ctx context.Context, m *marshal.Message) error {
-		switch {
-		case m.Offset == failing && marshal.Attempt(ctx) == 1:
-			return errDeclined
-		case m.Offset == slow:
-			<-release.Done()
-		}
-		if counts[m.Offset%keys].Add(1)-1 != m.Offset/keys {
-			t.Errorf("offset %d is out of order", m.Offset)
-		}
-		return nil
+	simulate(t, func(t *testing.T) {
+		const n, keys, failing, slow = 40_000, 50, 15_007, 35_001
+		var counts [keys]atomic.Int64
+		release, unblock := context.WithCancel(t.Context())
+		defer unblock()
+		w := runEnv(t, cycleKeys(n, keys)...).runWorker("a", quickCommits, marshal.RunOptions{}, func(ctx context.Context, m *marshal.Message) error {
+			switch {
+			case m.Offset == failing && marshal.Attempt(ctx) == 1:
+				return errDeclined
+			case m.Offset == slow:
+				<-release.Done()
+			}
+			if counts[m.Offset%keys].Add(1)-1 != m.Offset/keys {
+				t.Errorf("offset %d is out of order", m.Offset)
+			}
+			return nil
+		})
+		w.awaitHandled(n - (n/keys - slow/keys))
+		w.awaitPosition(slow)
+		unblock()
+		w.awaitPosition(n)
 	})
-	w.awaitHandled(n - (n/keys - slow/keys))
-	w.awaitPosition(slow)
-	unblock()
-	w.awaitPosition(n)
 }
 
 func TestRunStopsBetweenQuickHandlers(t *testing.T) {
-	t.Parallel()
 	const last = 20_001
 	for name, stop := range map[string]func(*runWorker){
 		"pause":  func(w *runWorker) { w.Pause("t") },
 		"cancel": func(w *runWorker) { w.cancel() },
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b, self := runEnv(t), make(chan *runWorker, 1)
 			w := b.runWorker("a", quickCommits, marshal.RunOptions{Concurrency: 1}, func(_ context.Context, m *marshal.Message) error {
 				if m.Offset == last {
@@ -265,29 +262,28 @@ func TestRunStopsBetweenQuickHandlers(t *testing.T) {
 }
 
 func TestRunSharesWorkersAmongPartitions(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	b.produceKeys(0, make([]string, 100)...)
-	w := b.runWorker("a", quickCommits, marshal.RunOptions{Concurrency: 4}, nil)
-	slow := w.expect(0, 1, 2, 3)
-	b.produceKeys(1, make([]string, 20)...)
-	eventually(t, "both fetched", func() bool { return w.Stats().Messages == 120 })
-	w.expectNone()
-	slow[0].result <- nil
-	for offset := range int64(20) { // the slow partition does not win the worker back
-		call := w.expect(offset)[0]
-		require.EqualValues(t, 1, call.Partition)
-		call.result <- nil
-	}
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.produceKeys(0, make([]string, 100)...)
+		w := b.runWorker("a", quickCommits, marshal.RunOptions{Concurrency: 4}, nil)
+		slow := w.expect(0, 1, 2, 3)
+		b.produceKeys(1, make([]string, 20)...)
+		eventually(t, "both fetched", func() bool { return w.Stats().Messages == 120 })
+		w.expectNone()
+		slow[0].result <- nil
+		for offset := range int64(20) { // the slow partition does not win the worker back
+			call := w.expect(offset)[0]
+			require.EqualValues(t, 1, call.Partition)
+			call.result <- nil
+		}
+	})
 }
 
 func TestRunPausesOnlyAFullPartition(t *testing.T) {
-	t.Parallel()
 	for name, options := range map[string]marshal.ConsumerOptions{
 		"MaxInFlight": {MaxInFlight: 10}, "MaxBufferedBytes": {MaxBufferedBytes: 64 << 10},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t")
 			for range 10 {
 				b.produceKeys(0, cycleKeys(20, 1)...)
@@ -312,89 +308,92 @@ func TestRunPausesOnlyAFullPartition(t *testing.T) {
 }
 
 func TestRunResumesAFullPartitionAfterOthersHaveMoved(t *testing.T) {
-	t.Parallel()
-	const n = 200
-	b := newEnvWith(t, testutil.WithTopic("t", 2))
-	options := marshal.ConsumerOptions{MaxBufferedBytes: 64 << 10, DrainTimeout: time.Millisecond}
-	release, unblock := context.WithCancel(t.Context())
-	defer unblock()
-	var calls atomic.Int64
-	w := b.runWorker("a", options, marshal.RunOptions{}, func(ctx context.Context, _ *marshal.Message) error {
-		calls.Add(1)
-		<-release.Done()
-		return ctx.Err()
+	simulate(t, func(t *testing.T) {
+		const n = 200
+		b := newEnvWith(t, testutil.WithTopic("t", 2))
+		options := marshal.ConsumerOptions{MaxBufferedBytes: 64 << 10, DrainTimeout: time.Millisecond}
+		release, unblock := context.WithCancel(t.Context())
+		defer unblock()
+		var calls atomic.Int64
+		w := b.runWorker("a", options, marshal.RunOptions{}, func(ctx context.Context, _ *marshal.Message) error {
+			calls.Add(1)
+			<-release.Done()
+			return ctx.Err()
+		})
+		eventually(t, "both partitions", func() bool { return len(w.Stats().Partitions) == 2 })
+		for p := range int32(2) {
+			b.produceKeys(p, cycleKeys(n, 1)...)
+		}
+		eventually(t, "both handlers", func() bool { return calls.Load() == 2 })
+		b.runWorker("b", options, marshal.RunOptions{}, failFirst(nil)).awaitHandled(n)
+		unblock()
+		w.awaitHandled(n)
 	})
-	eventually(t, "both partitions", func() bool { return len(w.Stats().Partitions) == 2 })
-	for p := range int32(2) {
-		b.produceKeys(p, cycleKeys(n, 1)...)
-	}
-	eventually(t, "both handlers", func() bool { return calls.Load() == 2 })
-	b.runWorker("b", options, marshal.RunOptions{}, failFirst(nil)).awaitHandled(n)
-	unblock()
-	w.awaitHandled(n)
 }
 
 func TestRunRetriesEveryKindOfFailure(t *testing.T) {
-	t.Parallel()
-	var seen []string
-	options := marshal.RunOptions{Concurrency: 1, Timeout: 50 * time.Millisecond}
-	w := runEnv(t, "a", "a").runWorker("a", quickCommits, options, func(ctx context.Context, m *marshal.Message) error {
-		seen = append(seen, fmt.Sprint(m.Offset, "#", marshal.Attempt(ctx)))
-		if m.Offset > 0 {
+	simulate(t, func(t *testing.T) {
+		var seen []string
+		options := marshal.RunOptions{Concurrency: 1, Timeout: 50 * time.Millisecond}
+		w := runEnv(t, "a", "a").runWorker("a", quickCommits, options, func(ctx context.Context, m *marshal.Message) error {
+			seen = append(seen, fmt.Sprint(m.Offset, "#", marshal.Attempt(ctx)))
+			if m.Offset > 0 {
+				return nil
+			}
+			switch marshal.Attempt(ctx) {
+			case 1:
+				return errDeclined
+			case 2:
+				panic("boom")
+			case 3:
+				runtime.Goexit()
+			case 4:
+				<-ctx.Done()
+				return ctx.Err()
+			case 5:
+				return (*marshal.PartitionError)(nil)
+			}
 			return nil
-		}
-		switch marshal.Attempt(ctx) {
-		case 1:
-			return errDeclined
-		case 2:
-			panic("boom")
-		case 3:
-			runtime.Goexit()
-		case 4:
-			<-ctx.Done()
-			return ctx.Err()
-		case 5:
-			return (*marshal.PartitionError)(nil)
-		}
-		return nil
+		})
+		w.awaitPosition(2)
+		w.stop()
+		assert.Equal(t, []string{"0#1", "0#2", "0#3", "0#4", "0#5", "0#6", "1#1"}, seen)
+		s := w.Stats()
+		assert.Equal(t, []int64{2, 5, 0, 7}, []int64{s.Handled, s.Retried, s.DeadLettered, s.HandlerTime.Count})
+		assert.GreaterOrEqual(t, s.HandlerTime.Max, options.Timeout)
+		assert.True(t, w.logs.WaitFor("warning", "run_test.go"), "the panic's stack")
 	})
-	w.awaitPosition(2)
-	w.stop()
-	assert.Equal(t, []string{"0#1", "0#2", "0#3", "0#4", "0#5", "0#6", "1#1"}, seen)
-	s := w.Stats()
-	assert.Equal(t, []int64{2, 5, 0, 7}, []int64{s.Handled, s.Retried, s.DeadLettered, s.HandlerTime.Count})
-	assert.GreaterOrEqual(t, s.HandlerTime.Max, options.Timeout)
-	assert.True(t, w.logs.WaitFor("warning", "run_test.go"), "the panic's stack")
 }
 
 func TestRunRetriesVisiblyWithoutStalling(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, "customer", "customer", "other")
-	options := marshal.ConsumerOptions{StallTimeout: time.Second, CommitInterval: 20 * time.Millisecond}
-	began := time.Now()
-	w := b.runWorker("a", options, marshal.RunOptions{Concurrency: 1}, failFirst(fmt.Errorf(`%w: "payload" of customer`, errDeclined)))
-	err := w.awaitProblem("retrying")
-	assert.ErrorIs(t, err, marshal.ErrHandlerFailed)
-	assert.ErrorIs(t, err, errDeclined)
-	assert.NotErrorIs(t, err, marshal.ErrStalled)
-	assert.EqualValues(t, 1, w.Stats().Handled, "only the other key")
-	assert.True(t, w.logs.WaitFor("warning", "declined"))
-	assert.LessOrEqual(t, w.logs.Count("warning", "declined"), 1+int(time.Since(began)/(10*time.Second)))
-	assert.NotRegexp(t, "payload|customer|uncommitted", strings.Join(w.logs.Lines(), "\n"))
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, "customer", "customer", "other")
+		options := marshal.ConsumerOptions{StallTimeout: time.Second, CommitInterval: 20 * time.Millisecond}
+		began := time.Now()
+		w := b.runWorker("a", options, marshal.RunOptions{Concurrency: 1}, failFirst(fmt.Errorf(`%w: "payload" of customer`, errDeclined)))
+		err := w.awaitProblem("retrying")
+		assert.ErrorIs(t, err, marshal.ErrHandlerFailed)
+		assert.ErrorIs(t, err, errDeclined)
+		assert.NotErrorIs(t, err, marshal.ErrStalled)
+		assert.EqualValues(t, 1, w.Stats().Handled, "only the other key")
+		assert.True(t, w.logs.WaitFor("warning", "declined"))
+		assert.LessOrEqual(t, w.logs.Count("warning", "declined"), 1+int(time.Since(began)/(10*time.Second)))
+		assert.NotRegexp(t, "payload|customer|uncommitted", strings.Join(w.logs.Lines(), "\n"))
+	})
 }
 
 func TestRunKeepsTheKeyAndWorkerAfterATimeout(t *testing.T) {
-	t.Parallel()
-	w := runEnv(t, "a", "b").runWorker("a", quickCommits, marshal.RunOptions{Concurrency: 1, Timeout: time.Millisecond}, nil)
-	call := w.expect(0)[0]
-	awaitValue(t, call.ctx.Done(), "the timeout")
-	w.expectNone()
-	call.result <- nil
-	w.expect(1)
+	simulate(t, func(t *testing.T) {
+		w := runEnv(t, "a", "b").runWorker("a", quickCommits, marshal.RunOptions{Concurrency: 1, Timeout: time.Millisecond}, nil)
+		call := w.expect(0)[0]
+		awaitValue(t, call.ctx.Done(), "the timeout")
+		w.expectNone()
+		call.result <- nil
+		w.expect(1)
+	})
 }
 
 func TestRunKeepsTheKeyAcrossASeek(t *testing.T) {
-	t.Parallel()
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		w := runEnv(t, "a", "b").runWorker("a", marshal.ConsumerOptions{ClaimEntireTopic: whole}, marshal.RunOptions{MaxAttempts: 1}, nil)
 		old := w.expect(0, 1)
@@ -411,103 +410,108 @@ func TestRunKeepsTheKeyAcrossASeek(t *testing.T) {
 }
 
 func TestRunIgnoresCommitAndChangesByTheHandler(t *testing.T) {
-	t.Parallel()
-	w := runEnv(t, "a", "a").runWorker("a", quickCommits, marshal.RunOptions{}, nil)
-	call := w.expect(0)[0]
-	require.NoError(t, call.Commit())
-	require.ErrorIs(t, w.CommitMessages(within(t, patience), call.Message), marshal.ErrCommitPending)
-	call.Offset, call.Key[0], call.Value = 1, 'z', append(call.Value[:0], "changed"...)
-	call.result <- errDeclined
-	retry := w.expect(0)[0]
-	assert.Equal(t, "a payload", fmt.Sprintf("%s %s", retry.Key, retry.Value))
-	w.awaitPosition(0)
-	retry.result <- nil
-	w.expect(1)
-	assert.Equal(t, "changed", string(call.Value), "a kept message is not reused")
+	simulate(t, func(t *testing.T) {
+		w := runEnv(t, "a", "a").runWorker("a", quickCommits, marshal.RunOptions{}, nil)
+		call := w.expect(0)[0]
+		require.NoError(t, call.Commit())
+		require.ErrorIs(t, w.CommitMessages(within(t, patience), call.Message), marshal.ErrCommitPending)
+		call.Offset, call.Key[0], call.Value = 1, 'z', append(call.Value[:0], "changed"...)
+		call.result <- errDeclined
+		retry := w.expect(0)[0]
+		assert.Equal(t, "a payload", fmt.Sprintf("%s %s", retry.Key, retry.Value))
+		w.awaitPosition(0)
+		retry.result <- nil
+		w.expect(1)
+		assert.Equal(t, "changed", string(call.Value), "a kept message is not reused")
+	})
 }
 
 func TestRunStartsNothingWhilePaused(t *testing.T) {
-	t.Parallel()
-	w := runEnv(t, "a", "b", "a", "b").runWorker("a", quickCommits, marshal.RunOptions{}, nil)
-	calls := w.expect(0, 1)
-	w.Pause("t")
-	calls[0].result <- errDeclined
-	calls[1].result <- nil
-	w.expectNone()
-	w.Resume("t")
-	w.expect(0, 3)
+	simulate(t, func(t *testing.T) {
+		w := runEnv(t, "a", "b", "a", "b").runWorker("a", quickCommits, marshal.RunOptions{}, nil)
+		calls := w.expect(0, 1)
+		w.Pause("t")
+		calls[0].result <- errDeclined
+		calls[1].result <- nil
+		w.expectNone()
+		w.Resume("t")
+		w.expect(0, 3)
+	})
 }
 
 func TestRunStartsNothingWithoutALease(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, "a", "b", "a", "b")
-	w := b.runWorker("a", quickCommits, marshal.RunOptions{}, nil)
-	calls := w.expect(0, 1)
-	outage := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Cut})
-	eventually(t, "suspension", func() bool { return !leaseValid(w.m) })
-	assert.NoError(t, calls[0].ctx.Err())
-	calls[0].result <- errDeclined
-	calls[1].result <- nil
-	w.expectNone()
-	outage.Remove()
-	w.expect(0, 3)
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, "a", "b", "a", "b")
+		w := b.runWorker("a", quickCommits, marshal.RunOptions{}, nil)
+		calls := w.expect(0, 1)
+		outage := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Cut})
+		eventually(t, "suspension", func() bool { return !leaseValid(w.m) })
+		assert.NoError(t, calls[0].ctx.Err())
+		calls[0].result <- errDeclined
+		calls[1].result <- nil
+		w.expectNone()
+		outage.Remove()
+		w.expect(0, 3)
+	})
 }
 
 func TestRunIsTheOnlyReader(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, "a", "a")
-	w, ctx := b.runWorker("a", quickCommits, marshal.RunOptions{}, nil), within(t, patience)
-	call := w.expect(0)[0]
-	assert.ErrorIs(t, w.Run(ctx, failFirst(nil), marshal.RunOptions{}), marshal.ErrRunConflict)
-	_, err := w.FetchMessage(ctx)
-	assert.ErrorIs(t, err, marshal.ErrRunConflict)
-	var errs []error
-	for _, err := range w.Claims(ctx) {
-		errs = append(errs, err)
-	}
-	assert.Equal(t, []error{marshal.ErrRunConflict}, errs)
-	channel := w.ConsumeChannel()
-	call.result <- nil
-	w.expect(1)[0].result <- nil
-	w.stop()
-	assert.Nil(t, <-channel)
-	assert.ErrorIs(t, w.Run(ctx, failFirst(nil), marshal.RunOptions{}), marshal.ErrTerminated)
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, "a", "a")
+		w, ctx := b.runWorker("a", quickCommits, marshal.RunOptions{}, nil), within(t, patience)
+		call := w.expect(0)[0]
+		assert.ErrorIs(t, w.Run(ctx, failFirst(nil), marshal.RunOptions{}), marshal.ErrRunConflict)
+		_, err := w.FetchMessage(ctx)
+		assert.ErrorIs(t, err, marshal.ErrRunConflict)
+		var errs []error
+		for _, err := range w.Claims(ctx) {
+			errs = append(errs, err)
+		}
+		assert.Equal(t, []error{marshal.ErrRunConflict}, errs)
+		channel := w.ConsumeChannel()
+		call.result <- nil
+		w.expect(1)[0].result <- nil
+		w.stop()
+		assert.Nil(t, <-channel)
+		assert.ErrorIs(t, w.Run(ctx, failFirst(nil), marshal.RunOptions{}), marshal.ErrTerminated)
 
-	c := b.consumer(b.marshaler("b"), quickCommits, "t")
-	c.ConsumeChannel()
-	assert.ErrorIs(t, c.Run(ctx, failFirst(nil), marshal.RunOptions{}), marshal.ErrRunConflict)
+		c := b.consumer(b.marshaler("b"), quickCommits, "t")
+		c.ConsumeChannel()
+		assert.ErrorIs(t, c.Run(ctx, failFirst(nil), marshal.RunOptions{}), marshal.ErrRunConflict)
+	})
 }
 
 func TestRunChecksItsArguments(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, "a", "a")
-	c := b.consumer(b.marshaler("a"), quickCommits, "t")
-	for want, options := range map[string]marshal.RunOptions{
-		"Concurrency":        {Concurrency: -1},
-		"Order is 7":         {Order: 7},
-		"Key requires":       {Order: marshal.OrderNone, Key: func(*marshal.Message) []byte { return nil }},
-		"Timeout":            {Timeout: -1},
-		"MaxAttempts":        {MaxAttempts: -1},
-		"RetryBackoffMin":    {RetryBackoffMin: 2, RetryBackoffMax: 1},
-		"topic name":         {DeadLetterTopic: "a b"},
-		"would loop":         {DeadLetterTopic: "t"},
-		"coordination topic": {DeadLetterTopic: marshal.MarshalTopic},
-		"not both":           {DeadLetterTopic: "d", OnDeadLetter: func(context.Context, *marshal.Message, error) error { return nil }},
-	} {
-		assert.ErrorContains(t, c.Run(within(t, patience), failFirst(nil), options), want)
-	}
-	assert.ErrorContains(t, c.Run(t.Context(), nil, marshal.RunOptions{}), "handler")
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, "a", "a")
+		c := b.consumer(b.marshaler("a"), quickCommits, "t")
+		for want, options := range map[string]marshal.RunOptions{
+			"Concurrency":        {Concurrency: -1},
+			"Order is 7":         {Order: 7},
+			"Key requires":       {Order: marshal.OrderNone, Key: func(*marshal.Message) []byte { return nil }},
+			"Timeout":            {Timeout: -1},
+			"MaxAttempts":        {MaxAttempts: -1},
+			"RetryBackoffMin":    {RetryBackoffMin: 2, RetryBackoffMax: 1},
+			"topic name":         {DeadLetterTopic: "a b"},
+			"would loop":         {DeadLetterTopic: "t"},
+			"coordination topic": {DeadLetterTopic: marshal.MarshalTopic},
+			"not both":           {DeadLetterTopic: "d", OnDeadLetter: func(context.Context, *marshal.Message, error) error { return nil }},
+		} {
+			assert.ErrorContains(t, c.Run(within(t, patience), failFirst(nil), options), want)
+		}
+		assert.ErrorContains(t, c.Run(t.Context(), nil, marshal.RunOptions{}), "handler")
 
-	// The consumer is still usable, and the zero options work.
-	type key struct{}
-	ctx, cancel := context.WithCancel(context.WithValue(within(t, patience), key{}, "value"))
-	defer cancel()
-	assert.NoError(t, c.Run(ctx, func(ctx context.Context, _ *marshal.Message) error {
-		cancel()
-		assert.Equal(t, "value", ctx.Value(key{}))
-		return ctx.Err()
-	}, marshal.RunOptions{}))
-	assert.EqualValues(t, 1, c.Stats().Handled)
+		// The consumer is still usable, and the zero options work.
+		type key struct{}
+		ctx, cancel := context.WithCancel(context.WithValue(within(t, patience), key{}, "value"))
+		defer cancel()
+		assert.NoError(t, c.Run(ctx, func(ctx context.Context, _ *marshal.Message) error {
+			cancel()
+			assert.Equal(t, "value", ctx.Value(key{}))
+			return ctx.Err()
+		}, marshal.RunOptions{}))
+		assert.EqualValues(t, 1, c.Stats().Handled)
+	})
 }
 
 func TestRunTestMessage(t *testing.T) {

@@ -19,214 +19,230 @@ import (
 )
 
 func TestSeekOfAPartitionThatThisProcessHolds(t *testing.T) {
-	t.Parallel()
-	for _, whole := range []bool{false, true} {
-		b := newEnv(t)
-		require.NoError(t, b.CreateTopic("t", 2, nil))
-		b.ProduceNumbered("t", 2, 0, 10)
-		ctx := testenv.WithinRunningTime(t, patience)
-		m := b.marshaler("a")
-		c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: whole, CommitInterval: 20 * time.Millisecond}, "t")
-		held := map[int32]*marshal.Message{}
-		for len(held) < 2 || held[0].Offset < 5 || held[1].Offset < 5 { // in flight all
-			msg, err := c.FetchMessage(ctx)
-			require.NoError(t, err)
-			held[msg.Partition] = msg
+	simulate(t, func(t *testing.T) {
+		for _, whole := range []bool{false, true} {
+			b := newEnv(t)
+			require.NoError(t, b.CreateTopic("t", 2, nil))
+			b.ProduceNumbered("t", 2, 0, 10)
+			ctx := within(t, patience)
+			m := b.marshaler("a")
+			c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: whole, CommitInterval: 20 * time.Millisecond}, "t")
+			held := map[int32]*marshal.Message{}
+			for len(held) < 2 || held[0].Offset < 5 || held[1].Offset < 5 { // in flight all
+				msg, err := c.FetchMessage(ctx)
+				require.NoError(t, err)
+				held[msg.Partition] = msg
+			}
+			require.NoError(t, c.Seek(ctx, "t", 0, 3))
+			require.ErrorIs(t, held[0].Commit(), marshal.ErrClaimLost, "what was in flight is void")
+			require.Error(t, held[0].Context().Err())
+			k := collect(t, c)
+			eventually(t, "from there on", func() bool { return len(k.offsets("t", 0)) == 7 })
+			assert.Equal(t, upTo(10)[3:], k.offsets("t", 0))
+			assert.Greater(t, k.token("t", 0), held[0].Token(), "under a larger token")
+			if whole {
+				require.ErrorIs(t, held[1].Commit(), marshal.ErrClaimLost, "one lease of all")
+				eventually(t, "the other where it was", func() bool { return len(k.offsets("t", 1)) == 10 })
+			} else {
+				require.NoError(t, held[1].Commit(), "the others are left alone")
+			}
+			require.NoError(t, c.Seek(ctx, "t", 0, 10), "the end is in range")
+			b.WaitCommitted("t", 0, 10)
+			m.Terminate()
 		}
-		require.NoError(t, c.Seek(ctx, "t", 0, 3))
-		require.ErrorIs(t, held[0].Commit(), marshal.ErrClaimLost, "what was in flight is void")
-		require.Error(t, held[0].Context().Err())
-		k := collect(t, c)
-		eventually(t, "from there on", func() bool { return len(k.offsets("t", 0)) == 7 })
-		assert.Equal(t, upTo(10)[3:], k.offsets("t", 0))
-		assert.Greater(t, k.token("t", 0), held[0].Token(), "under a larger token")
-		if whole {
-			require.ErrorIs(t, held[1].Commit(), marshal.ErrClaimLost, "one lease of all")
-			eventually(t, "the other where it was", func() bool { return len(k.offsets("t", 1)) == 10 })
-		} else {
-			require.NoError(t, held[1].Commit(), "the others are left alone")
-		}
-		require.NoError(t, c.Seek(ctx, "t", 0, 10), "the end is in range")
-		b.WaitCommitted("t", 0, 10)
-		m.Terminate()
-	}
+	})
 }
 
 func TestSeekOfAPartitionThatAnotherProcessHolds(t *testing.T) {
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 100)
-	ctx := testenv.WithinRunningTime(t, patience)
-	log, seen := testenv.CaptureLogs(t)
-	m1, m2 := b.marshaler("a", unhurried), b.marshaler("b", unhurried, marshal.WithLogger(log))
-	o := marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}
-	c1, c2 := b.consumer(m1, o, "t"), b.consumer(m2, o, "t")
-	eventually(t, "balance", func() bool { return holds(m1) == 2 && holds(m2) == 2 })
-	collect(t, c1)
-	k2 := collect(t, c2)
-	eventually(t, "all read", func() bool { return c1.Lag() == 0 && c2.Lag() == 0 && k2.count() >= 200 })
-	var p int32
-	eventually(t, "one that the other holds, as this one knows", func() bool {
-		p = (p + 1) % 4
-		return holderOf(m1, "t", p) == "b"
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 100)
+		ctx := within(t, patience)
+		log, seen := testenv.CaptureLogs(t)
+		m1, m2 := b.marshaler("a", unhurried), b.marshaler("b", unhurried, marshal.WithLogger(log))
+		o := marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}
+		c1, c2 := b.consumer(m1, o, "t"), b.consumer(m2, o, "t")
+		eventually(t, "balance", func() bool { return holds(m1) == 2 && holds(m2) == 2 })
+		collect(t, c1)
+		k2 := collect(t, c2)
+		eventually(t, "all read", func() bool { return c1.Lag() == 0 && c2.Lag() == 0 && k2.count() >= 200 })
+		var p int32
+		eventually(t, "one that the other holds, as this one knows", func() bool {
+			p = (p + 1) % 4
+			return holderOf(m1, "t", p) == "b"
+		})
+		n := len(k2.offsets("t", p))
+		require.NoError(t, c1.Seek(ctx, "t", p, 60))
+		eventually(t, "the other goes on there", func() bool { return len(k2.offsets("t", p)) == n+40 })
+		assert.Equal(t, upTo(100)[60:], k2.offsets("t", p)[n:])
+		assert.Equal(t, "b", holderOf(m1, "t", p), "it keeps it")
+		assert.False(t, seen.Has("warning", "claim lost"), "a Seek is no loss")
+		eventually(t, "told", func() bool { return seen.Has("info", "was set to 60 by a") })
+		b.WaitCommitted("t", p, 100)
 	})
-	n := len(k2.offsets("t", p))
-	require.NoError(t, c1.Seek(ctx, "t", p, 60))
-	eventually(t, "the other goes on there", func() bool { return len(k2.offsets("t", p)) == n+40 })
-	assert.Equal(t, upTo(100)[60:], k2.offsets("t", p)[n:])
-	assert.Equal(t, "b", holderOf(m1, "t", p), "it keeps it")
-	assert.False(t, seen.Has("warning", "claim lost"), "a Seek is no loss")
-	eventually(t, "told", func() bool { return seen.Has("info", "was set to 60 by a") })
-	b.WaitCommitted("t", p, 100)
 }
 
 func TestSeekOfAFreePartition(t *testing.T) {
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 2, nil))
-	b.ProduceNumbered("t", 2, 0, 10)
-	ctx := testenv.WithinRunningTime(t, patience)
-	m := b.marshaler("a")
-	c := b.consumer(m, marshal.ConsumerOptions{MaximumClaims: 1}, "t")
-	eventually(t, "one", func() bool { return holds(m) == 1 })
-	free := int32(0)
-	if holderOf(m, "t", 0) == "a" {
-		free = 1
-	}
-	require.NoError(t, c.Seek(ctx, "t", free, 4))
-	offset, metadata, err := b.Committed(testGroup, "t", free)
-	require.NoError(t, err)
-	assert.EqualValues(t, 4, offset, "lag tools see it")
-	assert.Contains(t, metadata, "client=a")
-	k := collect(t, b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t"))
-	eventually(t, "its next holder begins there", func() bool { return len(k.offsets("t", free)) == 6 })
-	assert.Equal(t, upTo(10)[4:], k.offsets("t", free))
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 2, nil))
+		b.ProduceNumbered("t", 2, 0, 10)
+		ctx := within(t, patience)
+		m := b.marshaler("a")
+		c := b.consumer(m, marshal.ConsumerOptions{MaximumClaims: 1}, "t")
+		eventually(t, "one", func() bool { return holds(m) == 1 })
+		free := int32(0)
+		if holderOf(m, "t", 0) == "a" {
+			free = 1
+		}
+		require.NoError(t, c.Seek(ctx, "t", free, 4))
+		offset, metadata, err := b.Committed(testGroup, "t", free)
+		require.NoError(t, err)
+		assert.EqualValues(t, 4, offset, "lag tools see it")
+		assert.Contains(t, metadata, "client=a")
+		k := collect(t, b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t"))
+		eventually(t, "its next holder begins there", func() bool { return len(k.offsets("t", free)) == 6 })
+		assert.Equal(t, upTo(10)[4:], k.offsets("t", free))
+	})
 }
 
 func TestSeekToTheOldestAndTheNewest(t *testing.T) {
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 0, 20)
-	require.NoError(t, b.DeleteRecords("t", 0, 5))
-	ctx := testenv.WithinRunningTime(t, patience)
-	m := b.marshaler("a")
-	c := b.consumer(m, marshal.ConsumerOptions{}, "t")
-	position := func() int64 { return m.State().Keys[0].Next }
-	eventually(t, "held", func() bool { return holds(m) == 1 })
-	require.NoError(t, c.Seek(ctx, "t", 0, sarama.OffsetNewest))
-	assert.EqualValues(t, 20, position())
-	require.NoError(t, c.Seek(ctx, "t", 0, sarama.OffsetOldest))
-	assert.EqualValues(t, 5, position())
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 0, 20)
+		require.NoError(t, b.DeleteRecords("t", 0, 5))
+		ctx := within(t, patience)
+		m := b.marshaler("a")
+		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
+		position := func() int64 { return m.State().Keys[0].Next }
+		eventually(t, "held", func() bool { return holds(m) == 1 })
+		require.NoError(t, c.Seek(ctx, "t", 0, sarama.OffsetNewest))
+		assert.EqualValues(t, 20, position())
+		require.NoError(t, c.Seek(ctx, "t", 0, sarama.OffsetOldest))
+		assert.EqualValues(t, 5, position())
+	})
 }
 
 func TestSeekRefusesWhatIsOutOfRange(t *testing.T) {
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 0, 20)
-	require.NoError(t, b.DeleteRecords("t", 0, 5))
-	ctx := testenv.WithinRunningTime(t, patience)
-	m := b.marshaler("a")
-	c := b.consumer(m, marshal.ConsumerOptions{}, "t")
-	eventually(t, "held", func() bool { return holds(m) == 1 })
-	before := m.State().Keys[0].Epoch
-	for _, offset := range []int64{4, 21, -3} {
-		err := c.Seek(ctx, "t", 0, offset)
-		require.ErrorIs(t, err, kafka.ErrOutOfRange)
-		require.ErrorContains(t, err, "5 to 20")
-	}
-	require.ErrorContains(t, c.Seek(ctx, "t", 1, 0), "1 partitions")
-	require.ErrorContains(t, c.Seek(ctx, "t", -1, 0), "1 partitions")
-	require.ErrorContains(t, c.Seek(ctx, "other", 0, 0), "this consumer subscribes only to")
-	require.ErrorContains(t, c.SeekTime(ctx, "other", time.Now()), "this consumer subscribes only to")
-	assert.Equal(t, before, m.State().Keys[0].Epoch, "nothing was written")
-	m.Terminate()
-	require.ErrorIs(t, c.Seek(ctx, "t", 0, 7), marshal.ErrTerminated)
-	require.ErrorIs(t, c.SeekTime(ctx, "t", time.Now()), marshal.ErrTerminated)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 0, 20)
+		require.NoError(t, b.DeleteRecords("t", 0, 5))
+		ctx := within(t, patience)
+		m := b.marshaler("a")
+		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
+		eventually(t, "held", func() bool { return holds(m) == 1 })
+		before := m.State().Keys[0].Epoch
+		for _, offset := range []int64{4, 21, -3} {
+			err := c.Seek(ctx, "t", 0, offset)
+			require.ErrorIs(t, err, kafka.ErrOutOfRange)
+			require.ErrorContains(t, err, "5 to 20")
+		}
+		require.ErrorContains(t, c.Seek(ctx, "t", 1, 0), "1 partitions")
+		require.ErrorContains(t, c.Seek(ctx, "t", -1, 0), "1 partitions")
+		require.ErrorContains(t, c.Seek(ctx, "other", 0, 0), "this consumer subscribes only to")
+		require.ErrorContains(t, c.SeekTime(ctx, "other", time.Now()), "this consumer subscribes only to")
+		assert.Equal(t, before, m.State().Keys[0].Epoch, "nothing was written")
+		m.Terminate()
+		require.ErrorIs(t, c.Seek(ctx, "t", 0, 7), marshal.ErrTerminated)
+		require.ErrorIs(t, c.SeekTime(ctx, "t", time.Now()), marshal.ErrTerminated)
+	})
 }
 
 func TestSeekIsNotUndoneByAnOffsetThatWasSetFromOutsideBefore(t *testing.T) {
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 0, 10)
-	ctx := testenv.WithinRunningTime(t, patience)
-	m := b.marshaler("a")
-	c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t")
-	k := collect(t, c)
-	eventually(t, "all", func() bool { return k.count() == 10 && c.Lag() == 0 })
-	require.NoError(t, c.Flush(ctx))
-	set := []kafka.Committed{{Topic: "t", Offset: 2, Metadata: "by hand, while the group runs"}}
-	require.NoError(t, b.Client().CommitOffsets(ctx, testGroup, set))
-	require.NoError(t, c.Seek(ctx, "t", 0, 8))
-	eventually(t, "two again", func() bool { return k.count() >= 12 })
-	assert.Equal(t, append(upTo(10), 8, 9), k.offsets("t", 0))
-	b.WaitCommitted("t", 0, 10)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 0, 10)
+		ctx := within(t, patience)
+		m := b.marshaler("a")
+		c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t")
+		k := collect(t, c)
+		eventually(t, "all", func() bool { return k.count() == 10 && c.Lag() == 0 })
+		require.NoError(t, c.Flush(ctx))
+		set := []kafka.Committed{{Topic: "t", Offset: 2, Metadata: "by hand, while the group runs"}}
+		require.NoError(t, b.Client().CommitOffsets(ctx, testGroup, set))
+		require.NoError(t, c.Seek(ctx, "t", 0, 8))
+		eventually(t, "two again", func() bool { return k.count() >= 12 })
+		assert.Equal(t, append(upTo(10), 8, 9), k.offsets("t", 0))
+		b.WaitCommitted("t", 0, 10)
+	})
 }
 
 func TestSeekWaitsForItsContextAndComesToPassWhenTheLogIsBack(t *testing.T) {
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 0, 10)
-	m := b.marshaler("a")
-	c := b.consumer(m, marshal.ConsumerOptions{}, "t")
-	k := collect(t, c)
-	eventually(t, "all", func() bool { return k.count() == 10 && c.Lag() == 0 })
-	require.NoError(t, c.Flush(within(t, patience)))
-	was := m.State().Keys[0].Epoch
-	fault := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.Produce}, Do: testutil.Freeze})
-	short := testenv.WithinRunningTime(t, 300*time.Millisecond) // time enough to check the offset and write the record
-	watch := testenv.StartStopwatch(t)
-	err := c.Seek(short, "t", 0, 7)
-	require.ErrorIs(t, err, context.DeadlineExceeded)
-	require.ErrorContains(t, err, "t/0")
-	assert.Less(t, watch.Stop(), 5*time.Second)
-	fault.Remove()
-	eventually(t, "it comes to pass", func() bool { return m.State().Keys[0].Epoch > was && k.count() == 13 })
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 0, 10)
+		m := b.marshaler("a")
+		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
+		k := collect(t, c)
+		eventually(t, "all", func() bool { return k.count() == 10 && c.Lag() == 0 })
+		require.NoError(t, c.Flush(within(t, patience)))
+		was := m.State().Keys[0].Epoch
+		fault := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.Produce}, Do: testutil.Freeze})
+		short := within(t, 300*time.Millisecond) // time enough to check the offset and write the record
+		began := time.Now()
+		err := c.Seek(short, "t", 0, 7)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.ErrorContains(t, err, "t/0")
+		assert.Less(t, time.Since(began), 5*time.Second)
+		fault.Remove()
+		eventually(t, "it comes to pass", func() bool { return m.State().Keys[0].Epoch > was && k.count() == 13 })
+	})
 }
 
 func TestSeekTime(t *testing.T) {
-	for _, whole := range []bool{false, true} {
-		b := newEnv(t)
-		require.NoError(t, b.CreateTopic("t", 3, nil))
-		at := time.Now().Add(-time.Hour).Truncate(time.Millisecond)
-		for p, n := range []int{10, 5, 0} { // a minute apart
-			for i := range n {
-				msg := testutil.Text("x")
-				msg.Time = at.Add(time.Duration(i) * time.Minute)
-				_, err := b.Produce("t", int32(p), msg)
-				require.NoError(t, err)
+	simulate(t, func(t *testing.T) {
+		for _, whole := range []bool{false, true} {
+			b := newEnv(t)
+			require.NoError(t, b.CreateTopic("t", 3, nil))
+			at := time.Now().Add(-time.Hour).Truncate(time.Millisecond)
+			for p, n := range []int{10, 5, 0} { // a minute apart
+				for i := range n {
+					msg := testutil.Text("x")
+					msg.Time = at.Add(time.Duration(i) * time.Minute)
+					_, err := b.Produce("t", int32(p), msg)
+					require.NoError(t, err)
+				}
 			}
+			m := b.marshaler("a")
+			c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: whole}, "t")
+			o := newInOrder(t)
+			o.read(c, 15)
+			require.NoError(t, c.SeekTime(o.ctx, "t", at.Add(6*time.Minute+time.Second)))
+			o.next[0] = 7 // of the others none is later: their end
+			o.read(c, 3)
+			assert.Equal(t, map[int32]int64{0: 10, 1: 5}, o.next)
+			require.NoError(t, c.SeekTime(o.ctx, "t", time.Unix(-5, 0)))
+			clear(o.next)
+			o.read(c, 15)
+			assert.Equal(t, map[int32]int64{0: 10, 1: 5}, o.next)
+			m.Terminate()
 		}
-		m := b.marshaler("a")
-		c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: whole}, "t")
-		o := newInOrder(t)
-		o.read(c, 15)
-		require.NoError(t, c.SeekTime(o.ctx, "t", at.Add(6*time.Minute+time.Second)))
-		o.next[0] = 7 // of the others none is later: their end
-		o.read(c, 3)
-		assert.Equal(t, map[int32]int64{0: 10, 1: 5}, o.next)
-		require.NoError(t, c.SeekTime(o.ctx, "t", time.Unix(-5, 0)))
-		clear(o.next)
-		o.read(c, 15)
-		assert.Equal(t, map[int32]int64{0: 10, 1: 5}, o.next)
-		m.Terminate()
-	}
+	})
 }
 
 func TestSeekTimeSetsNothingWhereOnePartitionCannotBeAsked(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 2, nil))
-	b.ProduceNumbered("t", 2, 0, 10)
-	m := b.marshaler("a")
-	c := b.consumer(m, marshal.ConsumerOptions{}, "t")
-	k := collect(t, c)
-	eventually(t, "all", func() bool { return k.count() == 20 })
-	before := m.State()
-	b.refuseListOffsets("t", 1)
-	err := c.SeekTime(within(t, patience), "t", time.Unix(0, 0))
-	require.ErrorContains(t, err, "t/1")
-	require.NotContains(t, err.Error(), "t/0")
-	for i, key := range m.State().Keys {
-		assert.Equal(t, before.Keys[i].Epoch, key.Epoch, "nothing was set")
-	}
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 2, nil))
+		b.ProduceNumbered("t", 2, 0, 10)
+		m := b.marshaler("a")
+		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
+		k := collect(t, c)
+		eventually(t, "all", func() bool { return k.count() == 20 })
+		before := m.State()
+		b.refuseListOffsets("t", 1)
+		err := c.SeekTime(within(t, patience), "t", time.Unix(0, 0))
+		require.ErrorContains(t, err, "t/1")
+		require.NotContains(t, err.Error(), "t/0")
+		for i, key := range m.State().Keys {
+			assert.Equal(t, before.Keys[i].Epoch, key.Epoch, "nothing was set")
+		}
+	})
 }
 
 // refuseListOffsets lets the broker answer for a partition that the client may not read it.
@@ -265,7 +281,7 @@ type inOrder struct {
 }
 
 func newInOrder(t *testing.T) *inOrder {
-	return &inOrder{t, testenv.WithinRunningTime(t, patience), map[int32]int64{}}
+	return &inOrder{t, within(t, patience), map[int32]int64{}}
 }
 
 func (o *inOrder) fetch(c *marshal.Consumer) *marshal.Message {
@@ -284,18 +300,19 @@ func (o *inOrder) read(c *marshal.Consumer, n int) {
 }
 
 func TestASeekUnderAWholeTopicsClaimLeavesTheOtherPartitionsWhereTheyStood(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 3, nil))
-	b.ProduceNumbered("t", 3, 0, 100)
-	o, options := newInOrder(t), late
-	options.ClaimEntireTopic = true
-	c := b.consumer(b.marshaler("a"), options, "t")
-	for range 20 {
-		o.read(c, 7)
-		require.NoError(t, c.Seek(o.ctx, "t", 0, 3))
-		o.next[0] = 3
-	}
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 3, nil))
+		b.ProduceNumbered("t", 3, 0, 100)
+		o, options := newInOrder(t), late
+		options.ClaimEntireTopic = true
+		c := b.consumer(b.marshaler("a"), options, "t")
+		for range 20 {
+			o.read(c, 7)
+			require.NoError(t, c.Seek(o.ctx, "t", 0, 3))
+			o.next[0] = 3
+		}
+	})
 }
 
 // beginUnwritten has a process hold a topic as a whole and begin at its end, 10. The log hears of that when the fault is removed.
@@ -316,115 +333,120 @@ func (b *testEnv) beginUnwritten(m *marshal.Marshaler, partitions int32) (*marsh
 
 // Where the group has no position yet, the start policy would decide anew, and skip what was produced since.
 func TestASeekUnderAWholeTopicsClaimLosesNothingOfAPartitionThatHasJustBegunAtItsEnd(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	o, tool := newInOrder(t), b.marshaler("tool")
-	c, unwritten := b.beginUnwritten(b.marshaler("a", unhurried), 2)
-	b.ProduceNumbered("t", 2, 10, 5)
-	require.NoError(t, tool.Seek(o.ctx, "t", 0, 10))
-	unwritten.Remove()
-	o.next = map[int32]int64{0: 10, 1: 10}
-	o.read(c, 10)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		o, tool := newInOrder(t), b.marshaler("tool")
+		c, unwritten := b.beginUnwritten(b.marshaler("a", unhurried), 2)
+		b.ProduceNumbered("t", 2, 10, 5)
+		require.NoError(t, tool.Seek(o.ctx, "t", 0, 10))
+		unwritten.Remove()
+		o.next = map[int32]int64{0: 10, 1: 10}
+		o.read(c, 10)
+	})
 }
 
 func TestWhoGoesOnWithAnotherReadersKeysBeginsWhereThatOneStood(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 2, nil))
-	b.ProduceNumbered("t", 2, 0, 100)
-	o := newInOrder(t)
-	m := b.marshaler("a")
-	for range 5 {
-		c := b.consumer(m, late, "t")
-		o.read(c, 7)
-		c.Terminate(false)
-	}
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 2, nil))
+		b.ProduceNumbered("t", 2, 0, 100)
+		o := newInOrder(t)
+		m := b.marshaler("a")
+		for range 5 {
+			c := b.consumer(m, late, "t")
+			o.read(c, 7)
+			c.Terminate(false)
+		}
+	})
 }
 
 func TestOffsetsThatWereSetFromOutsideBetweenTwoReadersOfAProcessAreAllTaken(t *testing.T) {
-	t.Parallel()
-	for _, whole := range []bool{false, true} {
-		b := newEnv(t)
-		require.NoError(t, b.CreateTopic("t", 2, nil))
-		b.ProduceNumbered("t", 2, 0, 20)
-		o := newInOrder(t)
-		m := b.marshaler("a")
-		options := marshal.ConsumerOptions{ClaimEntireTopic: whole, RestartGrace: time.Minute}
-		c := b.consumer(m, options, "t")
-		o.read(c, 40)
-		require.True(t, c.Terminate(false))
-		set := []kafka.Committed{{Topic: "t", Offset: 2, Metadata: "by hand"}, {Topic: "t", Partition: 1, Offset: 3, Metadata: "by hand"}}
-		require.NoError(t, b.Client().CommitOffsets(o.ctx, testGroup, set))
-		o.next = map[int32]int64{0: 2, 1: 3}
-		o.read(b.consumer(m, options, "t"), 18+17)
-		m.Terminate()
-	}
+	simulate(t, func(t *testing.T) {
+		for _, whole := range []bool{false, true} {
+			b := newEnv(t)
+			require.NoError(t, b.CreateTopic("t", 2, nil))
+			b.ProduceNumbered("t", 2, 0, 20)
+			o := newInOrder(t)
+			m := b.marshaler("a")
+			options := marshal.ConsumerOptions{ClaimEntireTopic: whole, RestartGrace: time.Minute}
+			c := b.consumer(m, options, "t")
+			o.read(c, 40)
+			require.True(t, c.Terminate(false))
+			set := []kafka.Committed{{Topic: "t", Offset: 2, Metadata: "by hand"}, {Topic: "t", Partition: 1, Offset: 3, Metadata: "by hand"}}
+			require.NoError(t, b.Client().CommitOffsets(o.ctx, testGroup, set))
+			o.next = map[int32]int64{0: 2, 1: 3}
+			o.read(b.consumer(m, options, "t"), 18+17)
+			m.Terminate()
+		}
+	})
 }
 
 func TestRandomSeeksAndReadersGoOnAtTheExactOffsets(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 3, nil))
-	b.ProduceNumbered("t", 3, 0, 1000)
-	o, options := newInOrder(t), late
-	options.ClaimEntireTopic, options.RestartGrace = true, time.Minute
-	m, tool := b.marshaler("a", unhurried), b.marshaler("tool", unhurried)
-	c := b.consumer(m, options, "t")
-	for range 60 {
-		o.ctx = within(t, patience) // for each round, not for all of them
-		o.read(c, rand.IntN(9))
-		switch rand.IntN(4) {
-		case 0, 1: // several at once
-			var wg sync.WaitGroup
-			for p := range int32(3) {
-				if rand.IntN(2) == 0 {
-					continue
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 3, nil))
+		b.ProduceNumbered("t", 3, 0, 1000)
+		o, options := newInOrder(t), late
+		options.ClaimEntireTopic, options.RestartGrace = true, time.Minute
+		m, tool := b.marshaler("a", unhurried), b.marshaler("tool", unhurried)
+		c := b.consumer(m, options, "t")
+		for range 60 {
+			o.ctx = within(t, patience) // for each round, not for all of them
+			o.read(c, rand.IntN(9))
+			switch rand.IntN(4) {
+			case 0, 1: // several at once
+				var wg sync.WaitGroup
+				for p := range int32(3) {
+					if rand.IntN(2) == 0 {
+						continue
+					}
+					to := min(900, max(0, o.next[p]-10+rand.Int64N(30)))
+					o.next[p] = to
+					by := []*marshal.Marshaler{m, tool}[rand.IntN(2)]
+					wg.Go(func() { assert.NoError(t, by.Seek(o.ctx, "t", p, to)) })
 				}
-				to := min(900, max(0, o.next[p]-10+rand.Int64N(30)))
-				o.next[p] = to
-				by := []*marshal.Marshaler{m, tool}[rand.IntN(2)]
-				wg.Go(func() { assert.NoError(t, by.Seek(o.ctx, "t", p, to)) })
+				wg.Wait()
+				eventually(t, "what was sought is read here", func() bool { return m.State().Offset >= tool.State().Offset })
+			case 2:
+				require.True(t, c.Terminate(false))
+				if rand.IntN(2) == 0 {
+					o.next[1] = max(0, o.next[1]-5)
+					require.NoError(t, m.Seek(o.ctx, "t", 1, o.next[1]))
+				}
+				c = b.consumer(m, options, "t")
+			case 3:
+				c.Pause("t", 2)
+				o.next[0] = max(0, o.next[0]-5)
+				require.NoError(t, c.Seek(o.ctx, "t", 0, o.next[0]))
+				o.read(c, 3)
+				c.Resume("t", 2)
 			}
-			wg.Wait()
-			eventually(t, "what was sought is read here", func() bool { return m.State().Offset >= tool.State().Offset })
-		case 2:
-			require.True(t, c.Terminate(false))
-			if rand.IntN(2) == 0 {
-				o.next[1] = max(0, o.next[1]-5)
-				require.NoError(t, m.Seek(o.ctx, "t", 1, o.next[1]))
-			}
-			c = b.consumer(m, options, "t")
-		case 3:
-			c.Pause("t", 2)
-			o.next[0] = max(0, o.next[0]-5)
-			require.NoError(t, c.Seek(o.ctx, "t", 0, o.next[0]))
-			o.read(c, 3)
-			c.Resume("t", 2)
 		}
-	}
+	})
 }
 
 // A Seek counts, though its partition is held by one who is dead, or kept for one who has left, and cannot tell Kafka of it.
 func TestASeekIsNewerThanWhatWasSetInKafkaBeforeWhoeverHoldsThePartition(t *testing.T) {
-	t.Parallel()
-	for next, end := range map[string]func(b *testEnv, m *marshal.Marshaler, c *marshal.Consumer){
-		"b": func(b *testEnv, m *marshal.Marshaler, _ *marshal.Consumer) { b.crash(m) },
-		"a": func(_ *testEnv, m *marshal.Marshaler, c *marshal.Consumer) { c.Terminate(false); m.Terminate() }, // for the next run of it
-	} {
-		b := newEnv(t)
-		b.CreateFilled("t", 10)
-		m := b.marshaler("a")
-		c := b.consumer(m, quickCommits, "t")
-		k := collect(t, c)
-		eventually(t, "all", func() bool { return k.count() == 10 })
-		require.NoError(t, c.Flush(within(t, patience)))
-		end(b, m, c)
-		tool := b.marshaler("tool")
-		b.reset(map[int32]int64{0: 2})
-		require.NoError(t, tool.Seek(within(t, patience), "t", 0, 7))
-		tool.Terminate()
-		k = collect(t, b.consumer(b.marshaler(next), quickCommits, "t"))
-		eventually(t, "three", func() bool { return k.count() >= 3 })
-		assert.Equal(t, []int64{7, 8, 9}, k.offsets("t", 0), "the next is %s", next)
-	}
+	simulate(t, func(t *testing.T) {
+		for next, end := range map[string]func(b *testEnv, m *marshal.Marshaler, c *marshal.Consumer){
+			"b": func(b *testEnv, m *marshal.Marshaler, _ *marshal.Consumer) { b.crash(m) },
+			"a": func(_ *testEnv, m *marshal.Marshaler, c *marshal.Consumer) { c.Terminate(false); m.Terminate() }, // for the next run of it
+		} {
+			b := newEnv(t)
+			b.CreateFilled("t", 10)
+			m := b.marshaler("a")
+			c := b.consumer(m, quickCommits, "t")
+			k := collect(t, c)
+			eventually(t, "all", func() bool { return k.count() == 10 })
+			require.NoError(t, c.Flush(within(t, patience)))
+			end(b, m, c)
+			tool := b.marshaler("tool")
+			b.reset(map[int32]int64{0: 2})
+			require.NoError(t, tool.Seek(within(t, patience), "t", 0, 7))
+			tool.Terminate()
+			k = collect(t, b.consumer(b.marshaler(next), quickCommits, "t"))
+			eventually(t, "three", func() bool { return k.count() >= 3 })
+			assert.Equal(t, []int64{7, 8, 9}, k.offsets("t", 0), "the next is %s", next)
+		}
+	})
 }

@@ -18,11 +18,9 @@ import (
 )
 
 func TestSkipFinishesExactlyItsMessage(t *testing.T) {
-	t.Parallel()
 	for _, reader := range []string{"channel", "fetch", "batches"} {
 		for _, strict := range []bool{false, true} {
-			t.Run(fmt.Sprint(reader, " strict=", strict), func(t *testing.T) {
-				t.Parallel()
+			simulateSubtest(t, fmt.Sprint(reader, " strict=", strict), func(t *testing.T) {
 				b := runEnv(t, cycleKeys(6, 1)...)
 				c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{StrictOrdering: strict, ClaimEntireTopic: reader == "fetch"}, "t")
 				poison, events := hold(t, c, 1)[0], listen(t, c)
@@ -61,7 +59,6 @@ func TestSkipFinishesExactlyItsMessage(t *testing.T) {
 }
 
 func TestSkipFreesTheKeyOfAFailedMessage(t *testing.T) {
-	t.Parallel()
 	for name, test := range map[string]struct {
 		err      error
 		consumer marshal.ConsumerOptions
@@ -72,8 +69,7 @@ func TestSkipFreesTheKeyOfAFailedMessage(t *testing.T) {
 		"strict ordering":    {err: marshal.Permanent(errDeclined), consumer: marshal.ConsumerOptions{StrictOrdering: true}},
 		"failed dead letter": {err: marshal.Permanent(errDeclined), run: marshal.RunOptions{DeadLetterTopic: "missing"}},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := runEnv(t, "a", "a", "a", "a")
 			w := b.runWorker("a", test.consumer, test.run, nil)
 			w.expect(0)[0].result <- test.err
@@ -92,132 +88,137 @@ func TestSkipFreesTheKeyOfAFailedMessage(t *testing.T) {
 }
 
 func TestSkipCancelsOnlyItsHandlerAndWaitsForIt(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, "a", "b", "a", "a")
-	w := b.runWorker("a", marshal.ConsumerOptions{DrainTimeout: time.Minute}, marshal.RunOptions{}, nil)
-	calls := w.expect(0, 1)
-	b.onCall().skip(0)
-	assert.ErrorIs(t, context.Cause(calls[0].ctx), marshal.ErrSkipped)
-	assert.NoError(t, calls[1].ctx.Err())
-	w.awaitPosition(1)
-	w.expectNone() // the cancelled handler still has the key
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, "a", "b", "a", "a")
+		w := b.runWorker("a", marshal.ConsumerOptions{DrainTimeout: time.Minute}, marshal.RunOptions{}, nil)
+		calls := w.expect(0, 1)
+		b.onCall().skip(0)
+		assert.ErrorIs(t, context.Cause(calls[0].ctx), marshal.ErrSkipped)
+		assert.NoError(t, calls[1].ctx.Err())
+		w.awaitPosition(1)
+		w.expectNone() // the cancelled handler still has the key
 
-	calls[0].result <- errDeclined
-	next := w.expect(2)[0]
-	assert.NoError(t, next.ctx.Err())
-	w.expectNone() // offset 0 is not retried
-	next.result <- nil
-	last := w.expect(3)[0]
-	assert.NoError(t, last.ctx.Err())
-	last.result <- nil
-	calls[1].result <- nil
-	w.awaitPosition(4)
+		calls[0].result <- errDeclined
+		next := w.expect(2)[0]
+		assert.NoError(t, next.ctx.Err())
+		w.expectNone() // offset 0 is not retried
+		next.result <- nil
+		last := w.expect(3)[0]
+		assert.NoError(t, last.ctx.Err())
+		last.result <- nil
+		calls[1].result <- nil
+		w.awaitPosition(4)
+	})
 }
 
 func TestSkipReplacesAHungHandler(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, "a", "a", "b", "a")
-	w := b.runWorker("a", marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, marshal.RunOptions{Concurrency: 1}, nil)
-	hung := w.expect(0)[0]
-	b.onCall().skip(0)
-	next := w.expect(1)[0]
-	assert.True(t, w.logs.WaitFor("warning", "t/0: the handler of skipped offset 0 has not returned"))
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, "a", "a", "b", "a")
+		w := b.runWorker("a", marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, marshal.RunOptions{Concurrency: 1}, nil)
+		hung := w.expect(0)[0]
+		b.onCall().skip(0)
+		next := w.expect(1)[0]
+		assert.True(t, w.logs.WaitFor("warning", "t/0: the handler of skipped offset 0 has not returned"))
 
-	hung.result <- errDeclined
-	w.expectNone() // Concurrency holds again
-	next.result <- nil
-	w.expect(2)[0].result <- nil
-	w.expect(3)[0].result <- nil
-	w.awaitPosition(4)
+		hung.result <- errDeclined
+		w.expectNone() // Concurrency holds again
+		next.result <- nil
+		w.expect(2)[0].result <- nil
+		w.expect(3)[0].result <- nil
+		w.awaitPosition(4)
+	})
 }
 
 func TestSkipReachesAMessageInTheKeyFunction(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, "a", "b", "c")
-	entered := make(chan bool, 3)
-	keying, release := context.WithCancel(t.Context())
-	defer release()
-	w := b.runWorker("a", marshal.ConsumerOptions{}, marshal.RunOptions{Key: func(m *marshal.Message) []byte {
-		entered <- true
-		<-keying.Done()
-		return m.Key
-	}}, nil)
-	awaitValue(t, entered, "the key function")
-	b.onCall().skip(1)
-	release()
-	w.expect(0, 2)
-	w.expectNone()
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, "a", "b", "c")
+		entered := make(chan bool, 3)
+		keying, release := context.WithCancel(t.Context())
+		defer release()
+		w := b.runWorker("a", marshal.ConsumerOptions{}, marshal.RunOptions{Key: func(m *marshal.Message) []byte {
+			entered <- true
+			<-keying.Done()
+			return m.Key
+		}}, nil)
+		awaitValue(t, entered, "the key function")
+		b.onCall().skip(1)
+		release()
+		w.expect(0, 2)
+		w.expectNone()
+	})
 }
 
 func TestSkipOutlivesItsOwnerButNotARewind(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, cycleKeys(6, 1)...)
-	first := b.marshaler("a")
-	hold(t, b.consumer(first, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "t"), 2)
-	op := b.onCall()
-	op.skip(1)
-	heal := b.cutOff(first)
-	watcher := b.marshaler("b")
-	eventually(t, "the eviction", func() bool { return alive(watcher) == 1 })
-	op.skip(3) // without an owner
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, cycleKeys(6, 1)...)
+		first := b.marshaler("a")
+		hold(t, b.consumer(first, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "t"), 2)
+		op := b.onCall()
+		op.skip(1)
+		heal := b.cutOff(first)
+		watcher := b.marshaler("b")
+		eventually(t, "the eviction", func() bool { return alive(watcher) == 1 })
+		op.skip(3) // without an owner
 
-	c := b.consumer(watcher, marshal.ConsumerOptions{}, "t")
-	offsets := func(n int) (got []int64) {
-		for _, m := range hold(t, c, n) {
-			got = append(got, m.Offset)
+		c := b.consumer(watcher, marshal.ConsumerOptions{}, "t")
+		offsets := func(n int) (got []int64) {
+			for _, m := range hold(t, c, n) {
+				got = append(got, m.Offset)
+			}
+			return got
 		}
-		return got
-	}
-	assert.Equal(t, []int64{0, 2, 4, 5}, offsets(4))
-	require.NoError(t, c.Seek(within(t, patience), "t", 0, 0))
-	assert.Equal(t, upTo(6), offsets(6))
-	heal()
+		assert.Equal(t, []int64{0, 2, 4, 5}, offsets(4))
+		require.NoError(t, c.Seek(within(t, patience), "t", 0, 0))
+		assert.Equal(t, upTo(6), offsets(6))
+		heal()
+	})
 }
 
 func TestSkipMovesTheOffsetOfAPausedPartition(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, "a", "a", "a")
-	w := b.runWorker("a", marshal.ConsumerOptions{StrictOrdering: true}, marshal.RunOptions{}, nil)
-	skipped := w.expect(0)[0]
-	op := b.onCall()
-	op.pause(0)
-	op.skip(1, 0)
-	b.WaitCommitted("t", 0, 2)
-	skipped.result <- nil
-	w.expectNone()
-	op.resume(0)
-	w.expect(2)
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, "a", "a", "a")
+		w := b.runWorker("a", marshal.ConsumerOptions{StrictOrdering: true}, marshal.RunOptions{}, nil)
+		skipped := w.expect(0)[0]
+		op := b.onCall()
+		op.pause(0)
+		op.skip(1, 0)
+		b.WaitCommitted("t", 0, 2)
+		skipped.result <- nil
+		w.expectNone()
+		op.resume(0)
+		w.expect(2)
+	})
 }
 
 func TestSkipsAndAResumeThatArriveTogetherApplyTogether(t *testing.T) {
-	t.Parallel()
-	b := runEnv(t, cycleKeys(5, 1)...)
-	c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
-	ch := c.ConsumeChannel()
-	eventually(t, "offset 0 in the channel", func() bool { return len(ch) == 1 })
-	b.onCall().pause(0)
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, cycleKeys(5, 1)...)
+		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
+		ch := c.ConsumeChannel()
+		eventually(t, "offset 0 in the channel", func() bool { return len(ch) == 1 })
+		b.onCall().pause(0)
 
-	var batch []testutil.Message
-	add := func(rec lease.Record) {
-		rec.Version, rec.Instance, rec.Seq = lease.WireVersion, lease.InstanceID{9}, uint64(len(batch)+1)
-		batch = append(batch, testutil.Message{Key: []byte(testGroup), Value: wire.AppendRecord(nil, &rec)})
-	}
-	add(lease.Record{Kind: lease.KindJoin, Join: lease.Join{Client: "tool", TTL: lease.MaxTTL, MaxVersion: extension.Level}})
-	for _, command := range []extension.Control{{Kind: extension.Skip}, {Kind: extension.Skip, Offset: 1}, {Kind: extension.Resume}} {
-		command.Key.Topic = "t"
-		add(lease.Record{Kind: lease.KindDirective, Directive: command.Directive()})
-	}
-	first := make(chan *marshal.Message, 1)
-	go func() { first <- <-ch }()
-	_, err := b.Produce(marshal.MarshalTopic, lease.ShardOf(testGroup), batch...)
-	require.NoError(t, err)
-	m := awaitValue(t, first, "a message")
-	assert.EqualValues(t, 2, m.Offset)
-	require.NoError(t, m.Commit())
+		var batch []testutil.Message
+		add := func(rec lease.Record) {
+			rec.Version, rec.Instance, rec.Seq = lease.WireVersion, lease.InstanceID{9}, uint64(len(batch)+1)
+			batch = append(batch, testutil.Message{Key: []byte(testGroup), Value: wire.AppendRecord(nil, &rec)})
+		}
+		add(lease.Record{Kind: lease.KindJoin, Join: lease.Join{Client: "tool", TTL: lease.MaxTTL, MaxVersion: extension.Level}})
+		for _, command := range []extension.Control{{Kind: extension.Skip}, {Kind: extension.Skip, Offset: 1}, {Kind: extension.Resume}} {
+			command.Key.Topic = "t"
+			add(lease.Record{Kind: lease.KindDirective, Directive: command.Directive()})
+		}
+		first := make(chan *marshal.Message, 1)
+		go func() { first <- <-ch }()
+		_, err := b.Produce(marshal.MarshalTopic, lease.ShardOf(testGroup), batch...)
+		require.NoError(t, err)
+		m := awaitValue(t, first, "a message")
+		assert.EqualValues(t, 2, m.Offset)
+		require.NoError(t, m.Commit())
+	})
 }
 
 func TestSkipPassesWhatCannotBeDecoded(t *testing.T) {
-	t.Parallel()
 	for name, test := range map[string]struct {
 		damage    func([]byte) []byte
 		bad, want []int64
@@ -229,8 +230,7 @@ func TestSkipPassesWhatCannotBeDecoded(t *testing.T) {
 		}, []int64{2}, []int64{0, 1, 3, 4}},
 		"batch": {func(b []byte) []byte { b[len(b)-1] ^= 1; return b }, []int64{1, 2, 3}, []int64{0, 4}},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := runEnv(t, "a")
 			b.produceKeys(0, "b", "c", "d")
 			b.produceKeys(0, "e")

@@ -110,11 +110,9 @@ func TestConsumesOverASlowNetwork(t *testing.T) {
 }
 
 func TestWorkersStartUnderAConnectionRateLimit(t *testing.T) {
-	t.Parallel()
 	const workers = 20
 	for name, rejects := range map[string]bool{"delayed": false, "closed": true} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnvWith(t, testutil.WithBrokers(1), testutil.WithTopic("t", workers))
 			b.ProduceNumbered("t", workers, 0, workers)
 			network := &slowNetwork{acceptEvery: time.Second / 4, rejects: rejects}
@@ -132,19 +130,20 @@ func TestWorkersStartUnderAConnectionRateLimit(t *testing.T) {
 }
 
 func TestDialWarnsOnceAboutIgnoredSaramaSettings(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	log, seen := testenv.CaptureLogs(t)
-	config := b.Config("a")
-	config.Net.ReadTimeout = time.Minute
-	b.marshaler("a", marshal.WithSaramaConfig(config), marshal.WithLogger(log))
-	assert.False(t, seen.Has("warning", "sarama"))
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		log, seen := testenv.CaptureLogs(t)
+		config := b.Config("a")
+		config.Net.ReadTimeout = time.Minute
+		b.marshaler("a", marshal.WithSaramaConfig(config), marshal.WithLogger(log))
+		assert.False(t, seen.Has("warning", "sarama"))
 
-	config.Consumer.IsolationLevel = sarama.ReadCommitted
-	config.Consumer.MaxWaitTime = time.Second
-	b.marshaler("b", marshal.WithSaramaConfig(config), marshal.WithLogger(log))
-	assert.True(t, seen.WaitFor("warning", "sarama"))
-	assert.Equal(t, 1, seen.Count("warning", "sarama"))
-	assert.True(t, seen.WaitFor("warning", "Consumer.IsolationLevel (use ConsumerOptions.IsolationLevel"))
-	assert.True(t, seen.WaitFor("warning", "Consumer.MaxWaitTime"))
+		config.Consumer.IsolationLevel = sarama.ReadCommitted
+		config.Consumer.MaxWaitTime = time.Second
+		b.marshaler("b", marshal.WithSaramaConfig(config), marshal.WithLogger(log))
+		assert.True(t, seen.WaitFor("warning", "sarama"))
+		assert.Equal(t, 1, seen.Count("warning", "sarama"))
+		assert.True(t, seen.WaitFor("warning", "Consumer.IsolationLevel (use ConsumerOptions.IsolationLevel"))
+		assert.True(t, seen.WaitFor("warning", "Consumer.MaxWaitTime"))
+	})
 }

@@ -70,7 +70,6 @@ func lagOf(c *marshal.Consumer, partition int32) int64 {
 // The neighbours of a partition that falls silent run on, its name and the distance are told, and it recovers: by itself where a broker
 // had forgotten that it is asked for, else when the fault ends. Its claim stays: what hinders this process here hinders no lease.
 func TestSilentPartitionIsReportedAndRecovers(t *testing.T) {
-	t.Parallel()
 	for name, c := range map[string]struct {
 		partitions int32
 		says       string
@@ -96,8 +95,7 @@ func TestSilentPartitionIsReportedAndRecovers(t *testing.T) {
 			return b.Faults().Add(testutil.Fault{Client: "a", Nodes: []int32{2}, Do: testutil.Freeze}).Remove
 		}, false},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnvWith(t, testutil.WithBrokers(3))
 			require.NoError(t, b.CreateTopic("t", c.partitions, nil))
 			log, seen := testenv.CaptureLogs(t)
@@ -153,29 +151,29 @@ func TestSilentPartitionIsReportedAndRecovers(t *testing.T) {
 
 // Answers that are late say nothing of the partition: an error would have its reader look for a fault that is not there.
 func TestAPartitionWhoseFetchesAreSlowIsNotCalledSilent(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	seen := &testenv.Logs{}
-	log := testutil.Logger(t)
-	log.AddHook(seen)
-	c := b.consumer(b.marshaler("a", marshal.WithLogger(log), marshal.WithLease(marshal.LeaseTTL, 0)), marshal.ConsumerOptions{LagInterval: 100 * time.Millisecond, MaxWait: time.Millisecond}, "t")
-	b.ProduceNumbered("t", 1, 0, 1)
-	m, err := c.FetchMessage(within(t, patience))
-	require.NoError(t, err)
-	require.NoError(t, m.Commit())
-	b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Reads, Do: testutil.DelayAnswers, Delay: 700 * time.Millisecond})
-	for i := range 3 {
-		b.ProduceNumbered("t", 1, 1+i, 1)
-		_, err = c.FetchMessage(within(t, patience))
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		seen := &testenv.Logs{}
+		log := testutil.Logger(t)
+		log.AddHook(seen)
+		c := b.consumer(b.marshaler("a", marshal.WithLogger(log), marshal.WithLease(marshal.LeaseTTL, 0)), marshal.ConsumerOptions{LagInterval: 100 * time.Millisecond, MaxWait: time.Millisecond}, "t")
+		b.ProduceNumbered("t", 1, 0, 1)
+		m, err := c.FetchMessage(within(t, patience))
 		require.NoError(t, err)
-	}
-	assert.False(t, seen.Has("warning", "is stuck at"))
+		require.NoError(t, m.Commit())
+		b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Reads, Do: testutil.DelayAnswers, Delay: 700 * time.Millisecond})
+		for i := range 3 {
+			b.ProduceNumbered("t", 1, 1+i, 1)
+			_, err = c.FetchMessage(within(t, patience))
+			require.NoError(t, err)
+		}
+		assert.False(t, seen.Has("warning", "is stuck at"))
+	})
 }
 
 // The original released by velocities, which are wrong where there is one sample, or nothing to do. Here a partition is given up when one
 // message in hand is not finished for StallTimeout: being behind, idle, slow or new is no reason.
 func TestOnlyAStalledMessageReleasesAPartition(t *testing.T) {
-	t.Parallel()
 	const timeout = time.Second
 	for name, c := range map[string]struct {
 		backlog int
@@ -191,8 +189,7 @@ func TestOnlyAStalledMessageReleasesAPartition(t *testing.T) {
 		"nothing ever":                             {0, 0, time.Microsecond, true, false},
 		"nobody asks for messages":                 {100, 0, time.Microsecond, false, false},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t)
 			require.NoError(t, b.CreateTopic("t", 1, nil))
 			log, seen := testenv.CaptureLogs(t)
@@ -256,102 +253,104 @@ func TestOnlyAStalledMessageReleasesAPartition(t *testing.T) {
 
 // The slowest partition of a broker costs the others nothing, one message of it at a time, or as many as its workers take.
 func TestSlowPartitionDoesNotDelayOthers(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	const n, step = 5000, 100
-	m := b.marshaler("a", marshal.WithLease(testTTL, testTTL/25))
-	ctx := within(t, 4*patience)
-	// open has a consumer of a topic of its own begin, with n messages in each of three partitions; slow: and a message of a fourth in hand, which
-	// is not finished.
-	open := func(topic string, slow bool) (c *marshal.Consumer, stuck *marshal.Message) {
-		require.NoError(t, b.CreateTopic(topic, 4, nil))
-		c = b.consumer(m, marshal.ConsumerOptions{StrictOrdering: true}, topic)
-		if slow {
-			b.ProduceNumbered(topic, 1, 0, 100)
-			var err error
-			stuck, err = c.FetchMessage(ctx)
-			require.NoError(t, err)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		const n, step = 5000, 100
+		m := b.marshaler("a", marshal.WithLease(testTTL, testTTL/25))
+		ctx := within(t, 4*patience)
+		// open has a consumer of a topic of its own begin, with n messages in each of three partitions; slow: and a message of a fourth in hand, which
+		// is not finished.
+		open := func(topic string, slow bool) (c *marshal.Consumer, stuck *marshal.Message) {
+			require.NoError(t, b.CreateTopic(topic, 4, nil))
+			c = b.consumer(m, marshal.ConsumerOptions{StrictOrdering: true}, topic)
+			if slow {
+				b.ProduceNumbered(topic, 1, 0, 100)
+				var err error
+				stuck, err = c.FetchMessage(ctx)
+				require.NoError(t, err)
+			}
+			eventually(t, "all", func() bool { return len(c.Stats().Partitions) == 4 })
+			for p := int32(1); p < 4; p++ {
+				_, err := b.Fill(topic, p, n, 20)
+				require.NoError(t, err)
+			}
+			return c, stuck
 		}
-		eventually(t, "all", func() bool { return len(c.Stats().Partitions) == 4 })
-		for p := int32(1); p < 4; p++ {
-			_, err := b.Fill(topic, p, n, 20)
-			require.NoError(t, err)
+		read := func(c *marshal.Consumer) time.Duration {
+			begin := time.Now()
+			for range step {
+				msg, err := c.FetchMessage(ctx)
+				require.NoError(t, err)
+				require.NotZero(t, msg.Partition, "one of it is outstanding")
+				require.NoError(t, msg.Commit())
+			}
+			return time.Since(begin)
 		}
-		return c, stuck
-	}
-	read := func(c *marshal.Consumer) time.Duration {
-		begin := time.Now()
-		for range step {
-			msg, err := c.FetchMessage(ctx)
-			require.NoError(t, err)
-			require.NotZero(t, msg.Partition, "one of it is outstanding")
-			require.NoError(t, msg.Commit())
+		alone, _ := open("alone", false)
+		beside, stuck := open("beside", true)
+		var ratios []float64 // of short alternating reads: a pause of the machine spoils few of them
+		for range 3 * n / step {
+			ratios = append(ratios, float64(read(beside))/float64(read(alone)))
 		}
-		return time.Since(begin)
-	}
-	alone, _ := open("alone", false)
-	beside, stuck := open("beside", true)
-	var ratios []float64 // of short alternating reads: a pause of the machine spoils few of them
-	for range 3 * n / step {
-		ratios = append(ratios, float64(read(beside))/float64(read(alone)))
-	}
-	slices.Sort(ratios)
-	assert.Less(t, ratios[len(ratios)/2], 1/0.8, "the median time beside a slow partition, relative to that without")
-	beats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Microsecond})
-	require.NoError(t, beats.Wait(ctx, 50), "the heartbeats of two leases")
-	assert.Equal(t, "a", holderOf(m, stuck.Topic, 0))
-	assert.NoError(t, stuck.Commit(), "its claim stays")
+		slices.Sort(ratios)
+		assert.Less(t, ratios[len(ratios)/2], 1/0.8, "the median time beside a slow partition, relative to that without")
+		beats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Microsecond})
+		require.NoError(t, beats.Wait(ctx, 50), "the heartbeats of two leases")
+		assert.Equal(t, "a", holderOf(m, stuck.Topic, 0))
+		assert.NoError(t, stuck.Commit(), "its claim stays")
+	})
 }
 
 // Workers with queues of their own behind the channel: where a queue has room for MaxInFlight, whoever fills it waits for nobody.
 func TestBoundedQueuesBehindTheChannelBlockNoOtherPartition(t *testing.T) {
-	b := newEnv(t, "t")
-	for p := range int32(4) {
-		_, err := b.Fill("t", p, 500, 20)
-		require.NoError(t, err)
-	}
-	const inFlight = 5
-	c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MaxInFlight: inFlight, DrainTimeout: 20 * time.Millisecond}, "t")
-	var queues [4]chan *marshal.Message
-	var done [4]atomic.Int64
-	var wg sync.WaitGroup
-	free := make(chan struct{})
-	for p := range queues {
-		queues[p] = make(chan *marshal.Message, inFlight)
-		wg.Go(func() {
-			for msg := range queues[p] {
-				if p == 0 {
-					<-free
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		for p := range int32(4) {
+			_, err := b.Fill("t", p, 500, 20)
+			require.NoError(t, err)
+		}
+		const inFlight = 5
+		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MaxInFlight: inFlight, DrainTimeout: 20 * time.Millisecond}, "t")
+		var queues [4]chan *marshal.Message
+		var done [4]atomic.Int64
+		var wg sync.WaitGroup
+		free := make(chan struct{})
+		for p := range queues {
+			queues[p] = make(chan *marshal.Message, inFlight)
+			wg.Go(func() {
+				for msg := range queues[p] {
+					if p == 0 {
+						<-free
+					}
+					_ = msg.Commit() // the slow one's come late
+					done[p].Add(1)
 				}
-				_ = msg.Commit() // the slow one's come late
-				done[p].Add(1)
+			})
+		}
+		wg.Go(func() {
+			for msg := range c.ConsumeChannel() {
+				queues[msg.Partition] <- msg
+			}
+			for _, q := range queues {
+				close(q)
 			}
 		})
-	}
-	wg.Go(func() {
-		for msg := range c.ConsumeChannel() {
-			queues[msg.Partition] <- msg
+		for p := 1; p < 4; p++ {
+			eventually(t, "its neighbours", func() bool { return done[p].Load() == 500 })
 		}
-		for _, q := range queues {
-			close(q)
-		}
+		assert.Zero(t, done[0].Load())
+		close(free)
+		eventually(t, "itself", func() bool { return done[0].Load() == 500 })
+		c.Terminate(true)
+		wg.Wait()
 	})
-	for p := 1; p < 4; p++ {
-		eventually(t, "its neighbours", func() bool { return done[p].Load() == 500 })
-	}
-	assert.Zero(t, done[0].Load())
-	close(free)
-	eventually(t, "itself", func() bool { return done[0].Load() == 500 })
-	c.Terminate(true)
-	wg.Wait()
 }
 
 // Heartbeats are the process's own, whatever its application takes its time for, and go on until the last key is handed over.
 // Not parallel: a busy neighbour could make the short lease expire.
 func TestSlowProcessingOfAMessageKeepsTheClaim(t *testing.T) {
 	for _, strict := range []bool{true, false} {
-		t.Run(fmt.Sprint("strict ", strict), func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, fmt.Sprint("strict ", strict), func(t *testing.T) {
 			const ttl, beatsPerLease = 3 * time.Second, 30
 			b := newEnv(t)
 			require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -385,13 +384,15 @@ func TestSlowProcessingOfAMessageKeepsTheClaim(t *testing.T) {
 }
 
 func TestASlowPartitionTakesNoRoomOfTheOthers(t *testing.T) {
-	b := newEnv(t, "t")
-	for p := range int32(4) {
-		_, err := b.Fill("t", p, 2000, 100)
-		require.NoError(t, err)
-	}
-	k := collectBut(t, b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MaxInFlight: 5, MaxBufferedBytes: 64 << 10, DrainTimeout: 50 * time.Millisecond}, "t"),
-		func(m *marshal.Message) bool { return m.Partition == 0 })
-	eventually(t, "the others", func() bool { return k.count() == 6005 })
-	assert.Equal(t, upTo(5), k.offsets("t", 0))
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		for p := range int32(4) {
+			_, err := b.Fill("t", p, 2000, 100)
+			require.NoError(t, err)
+		}
+		k := collectBut(t, b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MaxInFlight: 5, MaxBufferedBytes: 64 << 10, DrainTimeout: 50 * time.Millisecond}, "t"),
+			func(m *marshal.Message) bool { return m.Partition == 0 })
+		eventually(t, "the others", func() bool { return k.count() == 6005 })
+		assert.Equal(t, upTo(5), k.offsets("t", 0))
+	})
 }

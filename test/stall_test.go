@@ -18,141 +18,144 @@ import (
 
 // An application that has stopped asking has nothing in hand, and looks idle.
 func TestAnApplicationThatAsksForNothingWhileMessagesWaitIsNotHealthy(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 10)
-	m := b.marshaler("a", unhurried)
-	heard := listen(t, m)
-	// A shorter StallTimeout is not reported any sooner, and could expire for a message in hand.
-	c := b.consumer(m, marshal.ConsumerOptions{StallTimeout: problems.LastsAfter, CommitInterval: 20 * time.Millisecond}, "t")
-	read := func() {
-		msg, err := c.FetchMessage(within(t, patience))
-		require.NoError(t, err)
-		require.NoError(t, msg.Commit())
-	}
-	read()
-	assert.NoError(t, m.Healthy())
-	eventually(t, "it is not healthy", func() bool { return errors.Is(c.Healthy(), marshal.ErrStalled) })
-	assert.ErrorContains(t, c.Healthy(), "the application is not reading: messages of t/0 have been ready for")
-	heard.wait(t, marshal.ClaimStalled)
-	assert.Len(t, heard.of(marshal.ClaimStalled), 1)
-	assert.Equal(t, 1, holds(m), "it may rest")
-	read()
-	eventually(t, "it is healthy again", func() bool { return c.Healthy() == nil })
-	for range 8 {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 10)
+		m := b.marshaler("a", unhurried)
+		heard := listen(t, m)
+		// A shorter StallTimeout is not reported any sooner, and could expire for a message in hand.
+		c := b.consumer(m, marshal.ConsumerOptions{StallTimeout: problems.LastsAfter, CommitInterval: 20 * time.Millisecond}, "t")
+		read := func() {
+			msg, err := c.FetchMessage(within(t, patience))
+			require.NoError(t, err)
+			require.NoError(t, msg.Commit())
+		}
 		read()
-	}
-	ctx := within(t, 3*time.Second)
-	_, err := c.FetchMessage(ctx)
-	require.ErrorIs(t, err, context.DeadlineExceeded)
-	assert.NoError(t, c.Healthy(), "nothing waits, or somebody does")
+		assert.NoError(t, m.Healthy())
+		eventually(t, "it is not healthy", func() bool { return errors.Is(c.Healthy(), marshal.ErrStalled) })
+		assert.ErrorContains(t, c.Healthy(), "the application is not reading: messages of t/0 have been ready for")
+		heard.wait(t, marshal.ClaimStalled)
+		assert.Len(t, heard.of(marshal.ClaimStalled), 1)
+		assert.Equal(t, 1, holds(m), "it may rest")
+		read()
+		eventually(t, "it is healthy again", func() bool { return c.Healthy() == nil })
+		for range 8 {
+			read()
+		}
+		ctx := within(t, 3*time.Second)
+		_, err := c.FetchMessage(ctx)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		assert.NoError(t, c.Healthy(), "nothing waits, or somebody does")
+	})
 }
 
 // A message that no worker can handle moves once. Its second owner keeps the partition and says so.
 func TestAMessageThatIsStuckEverywhereMovesOnceAndIsKept(t *testing.T) {
-	t.Parallel()
-	for _, whole := range []bool{false, true} {
-		for n := 2; n <= 3; n++ {
-			b := newEnv(t)
-			require.NoError(t, b.CreateTopic("t", 2, nil))
-			b.ProduceNumbered("t", 2, 0, 20)
-			logs := map[string]*testenv.Logs{}
-			o := stallOptions
-			o.ClaimEntireTopic = whole
-			var ms []*marshal.Marshaler
-			var ks []*collector
-			poison := func(m *marshal.Message) bool { return m.Partition == 0 && m.Offset == 7 }
-			for i := range n {
-				log, seen := testenv.CaptureLogs(t)
-				m := b.marshaler(string(rune('a'+i)), unhurried, marshal.WithLogger(log))
-				logs[m.ClientID()] = seen
-				ms = append(ms, m)
-				ks = append(ks, collectBut(t, b.consumer(m, o, "t"), poison))
-			}
-			key := int32(0)
-			if whole {
-				key = -1
-			}
-			var at marshal.KeyState
-			eventually(t, "the last one says that it keeps it", func() bool {
-				for _, m := range ms {
-					if logs[m.ClientID()].Has("warning", "another member already stalled") {
-						at = keyOf(m, "t", key)
-						return at.Client == m.ClientID() && keyOf(ms[0], "t", key).Epoch == at.Epoch
-					}
+	simulate(t, func(t *testing.T) {
+		for _, whole := range []bool{false, true} {
+			for n := 2; n <= 3; n++ {
+				b := newEnv(t)
+				require.NoError(t, b.CreateTopic("t", 2, nil))
+				b.ProduceNumbered("t", 2, 0, 20)
+				logs := map[string]*testenv.Logs{}
+				o := stallOptions
+				o.ClaimEntireTopic = whole
+				var ms []*marshal.Marshaler
+				var ks []*collector
+				poison := func(m *marshal.Message) bool { return m.Partition == 0 && m.Offset == 7 }
+				for i := range n {
+					log, seen := testenv.CaptureLogs(t)
+					m := b.marshaler(string(rune('a'+i)), unhurried, marshal.WithLogger(log))
+					logs[m.ClientID()] = seen
+					ms = append(ms, m)
+					ks = append(ks, collectBut(t, b.consumer(m, o, "t"), poison))
 				}
-				return false
-			})
-			given := func() (times int) {
-				for _, l := range logs {
-					for _, line := range l.Lines() {
-						if strings.HasPrefix(line, "warning") && strings.Contains(line, "t/0: offset 7 is still uncommitted after") &&
-							!strings.Contains(line, "so the partition stays here") {
-							times++
+				key := int32(0)
+				if whole {
+					key = -1
+				}
+				var at marshal.KeyState
+				eventually(t, "the last one says that it keeps it", func() bool {
+					for _, m := range ms {
+						if logs[m.ClientID()].Has("warning", "another member already stalled") {
+							at = keyOf(m, "t", key)
+							return at.Client == m.ClientID() && keyOf(ms[0], "t", key).Epoch == at.Epoch
 						}
 					}
-				}
-				return times
-			}
-			eventually(t, "the previous owner's warning", func() bool { return given() > 0 })
-			assert.Equal(t, 1, given(), "%d members, whole %t", n, whole)
-			eventually(t, "the other messages are handled", func() bool {
-				got := map[int64]bool{}
-				for _, k := range ks {
-					for _, offset := range k.offsets("t", 1) {
-						got[offset] = true
+					return false
+				})
+				given := func() (times int) {
+					for _, l := range logs {
+						for _, line := range l.Lines() {
+							if strings.HasPrefix(line, "warning") && strings.Contains(line, "t/0: offset 7 is still uncommitted after") &&
+								!strings.Contains(line, "so the partition stays here") {
+								times++
+							}
+						}
 					}
+					return times
 				}
-				return len(got) == 20
-			})
-			testenv.WaitTicks(t, 20, stallOptions.StallTimeout/5)
-			assert.Equal(t, at.Epoch, keyOf(ms[0], "t", key).Epoch, "nobody wanders")
-			for _, k := range ks {
-				k.stop()
-			}
-			for _, m := range ms {
-				m.Terminate()
+				eventually(t, "the previous owner's warning", func() bool { return given() > 0 })
+				assert.Equal(t, 1, given(), "%d members, whole %t", n, whole)
+				eventually(t, "the other messages are handled", func() bool {
+					got := map[int64]bool{}
+					for _, k := range ks {
+						for _, offset := range k.offsets("t", 1) {
+							got[offset] = true
+						}
+					}
+					return len(got) == 20
+				})
+				testenv.WaitTicks(t, 20, stallOptions.StallTimeout/5)
+				assert.Equal(t, at.Epoch, keyOf(ms[0], "t", key).Epoch, "nobody wanders")
+				for _, k := range ks {
+					k.stop()
+				}
+				for _, m := range ms {
+					m.Terminate()
+				}
 			}
 		}
-	}
+	})
 }
 
 // One process is sick: it gives everything away, once, and the other handles it.
 func TestAProcessThatIsSickGivesItsPartitionToAFitterOne(t *testing.T) {
-	t.Parallel()
-	for _, whole := range []bool{false, true} {
-		b := newEnv(t)
-		require.NoError(t, b.CreateTopic("t", 4, nil))
-		require.NoError(t, b.CreateTopic("u", 4, nil))
-		b.ProduceNumbered("t", 4, 0, 10)
-		b.ProduceNumbered("u", 4, 0, 10)
-		log, seen := testenv.CaptureLogs(t)
-		o := stallOptions
-		o.ClaimEntireTopic = whole
-		sick, well := b.marshaler("sick", unhurried, marshal.WithLogger(log)), b.marshaler("well", unhurried, marshal.WithLogger(log))
-		var hung atomic.Int32
-		collectBut(t, b.consumer(sick, o, "t", "u"), func(*marshal.Message) bool { hung.Add(1); return true })
-		eventually(t, "it is sick", func() bool { return hung.Load() > 0 })
-		o.StallTimeout, o.DrainTimeout = patience, patience // a late commit must not stall or be repeated
-		k := collect(t, b.consumer(well, o, "t", "u"))
-		eventually(t, "the other handles all", func() bool { return k.count() >= 80 })
-		end := 10
-		for ; holds(well) < keysOf(whole); end++ { // what balance moved back, while there was nothing to handle in it
-			require.Less(t, end, 20)
-			b.ProduceNumbered("t", 4, end, 1)
-			b.ProduceNumbered("u", 4, end, 1)
-			eventually(t, "the other handles these too", func() bool { return k.count() >= 8*(end+1) })
+	simulate(t, func(t *testing.T) {
+		for _, whole := range []bool{false, true} {
+			b := newEnv(t)
+			require.NoError(t, b.CreateTopic("t", 4, nil))
+			require.NoError(t, b.CreateTopic("u", 4, nil))
+			b.ProduceNumbered("t", 4, 0, 10)
+			b.ProduceNumbered("u", 4, 0, 10)
+			log, seen := testenv.CaptureLogs(t)
+			o := stallOptions
+			o.ClaimEntireTopic = whole
+			sick, well := b.marshaler("sick", unhurried, marshal.WithLogger(log)), b.marshaler("well", unhurried, marshal.WithLogger(log))
+			var hung atomic.Int32
+			collectBut(t, b.consumer(sick, o, "t", "u"), func(*marshal.Message) bool { hung.Add(1); return true })
+			eventually(t, "it is sick", func() bool { return hung.Load() > 0 })
+			o.StallTimeout, o.DrainTimeout = patience, patience // a late commit must not stall or be repeated
+			k := collect(t, b.consumer(well, o, "t", "u"))
+			eventually(t, "the other handles all", func() bool { return k.count() >= 80 })
+			end := 10
+			for ; holds(well) < keysOf(whole); end++ { // what balance moved back, while there was nothing to handle in it
+				require.Less(t, end, 20)
+				b.ProduceNumbered("t", 4, end, 1)
+				b.ProduceNumbered("u", 4, end, 1)
+				eventually(t, "the other handles these too", func() bool { return k.count() >= 8*(end+1) })
+			}
+			assert.True(t, seen.WaitFor("warning", "releasing the partition to well"))
+			assert.LessOrEqual(t, seen.Count("warning", "releasing the partition to well"), keysOf(whole), "each once")
+			assert.False(t, seen.Has("warning", "releasing the partition to sick"))
+			for p := range int32(4) {
+				assert.Equal(t, upTo(int64(end)), k.offsets("t", p), "from the first unfinished one on")
+				b.WaitCommitted("t", p, int64(end))
+			}
+			sick.Terminate()
+			well.Terminate()
 		}
-		assert.True(t, seen.WaitFor("warning", "releasing the partition to well"))
-		assert.LessOrEqual(t, seen.Count("warning", "releasing the partition to well"), keysOf(whole), "each once")
-		assert.False(t, seen.Has("warning", "releasing the partition to sick"))
-		for p := range int32(4) {
-			assert.Equal(t, upTo(int64(end)), k.offsets("t", p), "from the first unfinished one on")
-			b.WaitCommitted("t", p, int64(end))
-		}
-		sick.Terminate()
-		well.Terminate()
-	}
+	})
 }
 
 func keysOf(whole bool) int {
@@ -164,26 +167,28 @@ func keysOf(whole bool) int {
 
 // Slow is not stalled: each message gets its time.
 func TestAPartitionThatMovesIsNotStalled(t *testing.T) {
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 0, 30)
-	log, seen := testenv.CaptureLogs(t)
-	m := b.marshaler("a", marshal.WithLogger(log))
-	o := stallOptions
-	o.StallTimeout = time.Second
-	c := b.consumer(m, o, "t")
-	ctx := testenv.WithinRunningTime(t, patience)
-	var all []*marshal.Message
-	for range 30 {
-		msg, err := c.FetchMessage(ctx)
-		require.NoError(t, err)
-		all = append(all, msg)
-	}
-	for _, msg := range all { // 1.5 s in all, 50 ms each
-		testenv.WaitTicks(t, 1, 50*time.Millisecond)
-		require.NoError(t, msg.Commit())
-	}
-	assert.False(t, seen.Has("warning", "is still uncommitted"))
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 0, 30)
+		log, seen := testenv.CaptureLogs(t)
+		m := b.marshaler("a", marshal.WithLogger(log))
+		o := stallOptions
+		o.StallTimeout = time.Second
+		c := b.consumer(m, o, "t")
+		ctx := within(t, patience)
+		var all []*marshal.Message
+		for range 30 {
+			msg, err := c.FetchMessage(ctx)
+			require.NoError(t, err)
+			all = append(all, msg)
+		}
+		for _, msg := range all { // 1.5 s in all, 50 ms each
+			testenv.WaitTicks(t, 1, 50*time.Millisecond)
+			require.NoError(t, msg.Commit())
+		}
+		assert.False(t, seen.Has("warning", "is still uncommitted"))
+	})
 }
 
 func TestStallTimeoutIsOffByDefault(t *testing.T) {

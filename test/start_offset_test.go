@@ -28,9 +28,8 @@ func strayChecksSince(began time.Time) int { return int(time.Since(began) / (5 *
 // groupConsumer joins Kafka's consumer group under the test's group id, and commits up to an offset.
 func (b *testEnv) groupConsumer(topic string, upTo int64) *kgo.Client {
 	b.t.Helper()
-	client, err := kgo.NewClient(kgo.SeedBrokers(b.Addrs()...), kgo.ClientID("console"), kgo.ConsumerGroup(testGroup),
+	client := b.Kgo(kgo.ClientID("console"), kgo.ConsumerGroup(testGroup),
 		kgo.ConsumeTopics(topic), kgo.DisableAutoCommit(), kgo.FetchMaxWait(50*time.Millisecond))
-	require.NoError(b.t, err)
 	b.t.Cleanup(client.Close)
 	b.groupReads(client, upTo)
 	return client
@@ -89,7 +88,7 @@ func (b *testEnv) startsAt(offset int64, warning string) {
 // awaitRecord waits until the coordination topic has a record whose description has the text.
 func (b *testEnv) awaitRecord(text string) {
 	b.t.Helper()
-	cluster, err := marshal.Dial("log", b.Addrs(), marshal.WithLogger(testutil.Logger(b.t)))
+	cluster, err := marshal.Dial("log", b.Addrs(), b.network(), marshal.WithLogger(testutil.Logger(b.t)))
 	require.NoError(b.t, err)
 	defer cluster.Terminate()
 	require.Eventually(b.t, func() bool {
@@ -103,7 +102,6 @@ func (b *testEnv) awaitRecord(text string) {
 }
 
 func TestStrayConsumerDoesNotMoveTheGroup(t *testing.T) {
-	t.Parallel()
 	const ignoring = "ignoring offset"
 	for name, run := range map[string]func(*testEnv, *marshal.Marshaler, *marshal.Consumer, *kgo.Client){
 		"it left before the worker": func(b *testEnv, m *marshal.Marshaler, _ *marshal.Consumer, stray *kgo.Client) {
@@ -151,8 +149,7 @@ func TestStrayConsumerDoesNotMoveTheGroup(t *testing.T) {
 			b.startsAt(50, "11 messages are skipped")
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t)
 			b.CreateFilled("t", 100)
 			m, c := b.workerAt(39)
@@ -163,43 +160,44 @@ func TestStrayConsumerDoesNotMoveTheGroup(t *testing.T) {
 }
 
 func TestResetAfterACrashIsAdoptedWithAWarning(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 100)
-	m, _ := b.workerAt(39)
-	b.crash(m)
-	b.commitOffset(kafka.Committed{Topic: "t", Offset: 9})
-	b.startsAt(9, "30 messages are repeated")
-	b.Faults().Clear()
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 100)
+		m, _ := b.workerAt(39)
+		b.crash(m)
+		b.commitOffset(kafka.Committed{Topic: "t", Offset: 9})
+		b.startsAt(9, "30 messages are repeated")
+		b.Faults().Clear()
+	})
 }
 
 func TestResetOfARunningGroupIsOverwritten(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 10)
-	log, seen := testenv.CaptureLogs(t)
-	b.workerAt(10, marshal.WithLogger(log))
-	b.commitOffset(kafka.Committed{Topic: "t", Offset: 2})
-	b.WaitCommitted("t", 0, 10)
-	eventually(t, "a warning", func() bool { return seen.Has("warning", "marshal seek") })
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 10)
+		log, seen := testenv.CaptureLogs(t)
+		b.workerAt(10, marshal.WithLogger(log))
+		b.commitOffset(kafka.Committed{Topic: "t", Offset: 2})
+		b.WaitCommitted("t", 0, 10)
+		eventually(t, "a warning", func() bool { return seen.Has("warning", "marshal seek") })
+	})
 }
 
 func TestExpiredOffsetsAreRestored(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 10)
-	b.workerAt(10)
-	commits := b.Faults().Add(testutil.Fault{Client: "first", Keys: []kmsg.Key{kmsg.OffsetCommit}, Do: testutil.Freeze})
-	b.DeleteGroup() // which checks that the offset is gone
-	commits.Remove()
-	b.WaitCommitted("t", 0, 10)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 10)
+		b.workerAt(10)
+		commits := b.Faults().Add(testutil.Fault{Client: "first", Keys: []kmsg.Key{kmsg.OffsetCommit}, Do: testutil.Freeze})
+		b.DeleteGroup() // which checks that the offset is gone
+		commits.Remove()
+		b.WaitCommitted("t", 0, 10)
+	})
 }
 
 func TestWorkersStandByUntilTheConsumerGroupHasLeft(t *testing.T) {
-	t.Parallel()
 	for name, ranBefore := range map[string]bool{"first migration": false, "after a rollback": true} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t)
 			b.CreateFilled("t", 100)
 			if ranBefore {
@@ -228,49 +226,51 @@ func TestWorkersStandByUntilTheConsumerGroupHasLeft(t *testing.T) {
 
 // Kafka refuses every commit of ours here, so the old group's last offset stays in place.
 func TestConsumerGroupOnAnotherTopicNeitherStopsNorRewindsWorkers(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 100)
-	b.CreateFilled("other", 1)
-	b.groupConsumer("t", 40).Close()
-	b.groupConsumer("other", 1)
-	m := b.marshaler("a")
-	msg, err := b.consumer(m, marshal.ConsumerOptions{}, "t").ReadMessage(within(t, patience))
-	require.NoError(t, err)
-	require.EqualValues(t, 40, msg.Offset)
-	b.crash(m)
-	b.startsAt(41, "")
-	b.Faults().Clear()
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 100)
+		b.CreateFilled("other", 1)
+		b.groupConsumer("t", 40).Close()
+		b.groupConsumer("other", 1)
+		m := b.marshaler("a")
+		msg, err := b.consumer(m, marshal.ConsumerOptions{}, "t").ReadMessage(within(t, patience))
+		require.NoError(t, err)
+		require.EqualValues(t, 40, msg.Offset)
+		b.crash(m)
+		b.startsAt(41, "")
+		b.Faults().Clear()
+	})
 }
 
 func TestOffsetCommittedForAnotherTopicID(t *testing.T) {
-	t.Parallel()
-	source := newEnvWith(t, testutil.WithKfake(kfake.ClusterID("east")))
-	source.CreateFilled("t", 100)
-	source.workerAt(90)
-	offset, metadata, err := source.Committed(testGroup, "t", 0)
-	require.NoError(t, err)
-	copyTo := func(cluster string) *testEnv {
-		b := newEnvWith(t, testutil.WithKfake(kfake.ClusterID(cluster)))
-		b.CreateFilled("t", 100)
-		b.commitOffset(kafka.Committed{Topic: "t", Offset: offset, Metadata: metadata})
-		return b
-	}
-	copyTo("west").startsAt(90, "mirrored")
-	copyTo("east").startsAt(0, "re-created")
+	simulate(t, func(t *testing.T) {
+		source := newEnvWith(t, testutil.WithKfake(kfake.ClusterID("east")))
+		source.CreateFilled("t", 100)
+		source.workerAt(90)
+		offset, metadata, err := source.Committed(testGroup, "t", 0)
+		require.NoError(t, err)
+		copyTo := func(cluster string) *testEnv {
+			b := newEnvWith(t, testutil.WithKfake(kfake.ClusterID(cluster)))
+			b.CreateFilled("t", 100)
+			b.commitOffset(kafka.Committed{Topic: "t", Offset: offset, Metadata: metadata})
+			return b
+		}
+		copyTo("west").startsAt(90, "mirrored")
+		copyTo("east").startsAt(0, "re-created")
+	})
 }
 
 func TestLeaderEpochOfAnotherClientIsNotTakenForTruncation(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 100)
-	b.commitOffset(kafka.Committed{Topic: "t", Offset: 90, Reached: 1})
-	b.lostFrom(0)
-	b.startsAt(90, "")
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 100)
+		b.commitOffset(kafka.Committed{Topic: "t", Offset: 90, Reached: 1})
+		b.lostFrom(0)
+		b.startsAt(90, "")
+	})
 }
 
 func TestReadCommittedStartsAndSeeksAtTheLastStableOffset(t *testing.T) {
-	t.Parallel()
 	later := time.Now().Add(time.Hour)
 	for name, test := range map[string]struct {
 		start marshal.StartOffset
@@ -281,11 +281,10 @@ func TestReadCommittedStartsAndSeeksAtTheLastStableOffset(t *testing.T) {
 		"Seek":        {seek: func(c *marshal.Consumer) error { return c.Seek(t.Context(), "t", 0, sarama.OffsetNewest) }},
 		"SeekTime":    {seek: func(c *marshal.Consumer) error { return c.SeekTime(t.Context(), "t", later) }},
 	} {
-		t.Run(name, func(t *testing.T) {
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t)
 			b.CreateFilled("t", 3)
-			producer, err := kgo.NewClient(kgo.SeedBrokers(b.Addrs()...), kgo.TransactionalID("tx"), kgo.DefaultProduceTopic("t"))
-			require.NoError(t, err)
+			producer := b.Kgo(kgo.TransactionalID("tx"), kgo.DefaultProduceTopic("t"))
 			defer producer.Close()
 			produce := func() {
 				for range 5 {
@@ -309,35 +308,37 @@ func TestReadCommittedStartsAndSeeksAtTheLastStableOffset(t *testing.T) {
 }
 
 func TestStartLatestAppliesToPartitionsWithoutAnOffset(t *testing.T) {
-	t.Parallel()
-	for _, bySeek := range []bool{false, true} {
-		b := newEnv(t, "t")
-		b.ProduceNumbered("t", 4, 0, 10)
-		m := b.marshaler("a")
-		if bySeek {
-			require.NoError(t, m.Seek(t.Context(), "t", 1, 4))
-		} else {
-			b.commitOffset(kafka.Committed{Topic: "t", Partition: 1, Offset: 4})
+	simulate(t, func(t *testing.T) {
+		for _, bySeek := range []bool{false, true} {
+			b := newEnv(t, "t")
+			b.ProduceNumbered("t", 4, 0, 10)
+			m := b.marshaler("a")
+			if bySeek {
+				require.NoError(t, m.Seek(t.Context(), "t", 1, 4))
+			} else {
+				b.commitOffset(kafka.Committed{Topic: "t", Partition: 1, Offset: 4})
+			}
+			c := b.consumer(m, marshal.ConsumerOptions{StartOffset: marshal.StartLatest}, "t")
+			eventually(t, "four partitions", func() bool { return len(c.Stats().Partitions) == 4 })
+			for id, want := range []int64{10, 4, 10, 10} {
+				assert.Equal(t, want, c.Stats().Partitions[id].Position, "partition %d, by Seek: %v", id, bySeek)
+			}
 		}
-		c := b.consumer(m, marshal.ConsumerOptions{StartOffset: marshal.StartLatest}, "t")
-		eventually(t, "four partitions", func() bool { return len(c.Stats().Partitions) == 4 })
-		for id, want := range []int64{10, 4, 10, 10} {
-			assert.Equal(t, want, c.Stats().Partitions[id].Position, "partition %d, by Seek: %v", id, bySeek)
-		}
-	}
+	})
 }
 
 func TestWorkerStartsIfTheBrokerRefusesToDescribeGroups(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 1)
-	b.Kfake().ControlKey(int16(kmsg.DescribeGroups), func(req kmsg.Request) (kmsg.Response, error, bool) {
-		b.Kfake().KeepControl()
-		resp := req.ResponseKind().(*kmsg.DescribeGroupsResponse)
-		resp.Groups = []kmsg.DescribeGroupsResponseGroup{{Group: testGroup, ErrorCode: int16(sarama.ErrInvalidRequest)}}
-		return resp, nil, true
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 1)
+		b.Kfake().ControlKey(int16(kmsg.DescribeGroups), func(req kmsg.Request) (kmsg.Response, error, bool) {
+			b.Kfake().KeepControl()
+			resp := req.ResponseKind().(*kmsg.DescribeGroupsResponse)
+			resp.Groups = []kmsg.DescribeGroupsResponseGroup{{Group: testGroup, ErrorCode: int16(sarama.ErrInvalidRequest)}}
+			return resp, nil, true
+		})
+		b.startsAt(0, "cannot check")
 	})
-	b.startsAt(0, "cannot check")
 }
 
 // readTo lets a group of one process finish the first n messages of each of three partitions, and end.
@@ -372,95 +373,100 @@ func (b *testEnv) goesOn(m *marshal.Marshaler, o marshal.ConsumerOptions, from .
 }
 
 func TestOffsetsThatWereResetOnAStoppedGroup(t *testing.T) {
-	t.Parallel()
-	for _, c := range []struct {
-		name  string
-		reset map[int32]int64
-		from  []int64
-	}{
-		{"to earlier", map[int32]int64{0: 1, 1: 2, 2: 0}, []int64{1, 2, 0}},
-		{"to later", map[int32]int64{0: 7, 1: 8, 2: 10}, []int64{7, 8, 10}},
-		{"of some partitions only", map[int32]int64{1: 2}, []int64{5, 2, 5}},
-		{"to where it stands", map[int32]int64{0: 5}, []int64{5, 5, 5}},
-	} {
-		for _, whole := range []bool{false, true} {
-			b := newEnv(t)
-			o := marshal.ConsumerOptions{ClaimEntireTopic: whole, CommitInterval: 20 * time.Millisecond}
-			b.readTo(5, o)
-			log, seen := testenv.CaptureLogs(t)
-			m := b.marshaler("b", marshal.WithLogger(log))
-			b.reset(c.reset)
-			b.goesOn(m, o, c.from...)
-			for p, at := range c.reset {
-				told := fmt.Sprintf("t/%d was set from outside to %d", p, at)
-				if c.from[p] != 5 {
-					eventually(t, c.name+": "+told, func() bool { return seen.Has("warning", told) })
+	simulate(t, func(t *testing.T) {
+		for _, c := range []struct {
+			name  string
+			reset map[int32]int64
+			from  []int64
+		}{
+			{"to earlier", map[int32]int64{0: 1, 1: 2, 2: 0}, []int64{1, 2, 0}},
+			{"to later", map[int32]int64{0: 7, 1: 8, 2: 10}, []int64{7, 8, 10}},
+			{"of some partitions only", map[int32]int64{1: 2}, []int64{5, 2, 5}},
+			{"to where it stands", map[int32]int64{0: 5}, []int64{5, 5, 5}},
+		} {
+			for _, whole := range []bool{false, true} {
+				b := newEnv(t)
+				o := marshal.ConsumerOptions{ClaimEntireTopic: whole, CommitInterval: 20 * time.Millisecond}
+				b.readTo(5, o)
+				log, seen := testenv.CaptureLogs(t)
+				m := b.marshaler("b", marshal.WithLogger(log))
+				b.reset(c.reset)
+				b.goesOn(m, o, c.from...)
+				for p, at := range c.reset {
+					told := fmt.Sprintf("t/%d was set from outside to %d", p, at)
+					if c.from[p] != 5 {
+						eventually(t, c.name+": "+told, func() bool { return seen.Has("warning", told) })
+					}
+					b.WaitCommitted("t", p, 11)
+					assert.Equal(t, c.from[p] != 5, seen.Has("warning", told), "%s: %s", c.name, told)
 				}
-				b.WaitCommitted("t", p, 11)
-				assert.Equal(t, c.from[p] != 5, seen.Has("warning", told), "%s: %s", c.name, told)
+				m.Terminate()
+				b.goesOn(b.marshaler("c"), o, 11, 11, 11) // it is not news again
 			}
-			m.Terminate()
-			b.goesOn(b.marshaler("c"), o, 11, 11, 11) // it is not news again
 		}
-	}
+	})
 }
 
 // A group whose coordination log is gone, or was trimmed, has no positions but Kafka's.
 func TestOffsetsThatWereResetOnAGroupWhoseCoordinationLogIsGone(t *testing.T) {
-	t.Parallel()
-	for _, whole := range []bool{false, true} {
-		b := newEnv(t)
-		o := marshal.ConsumerOptions{ClaimEntireTopic: whole, CommitInterval: 20 * time.Millisecond}
-		b.readTo(5, o)
-		require.NoError(t, b.RecreateTopic(marshal.MarshalTopic, 32, nil))
-		m := b.marshaler("b")
-		require.Empty(t, m.State().Keys, "nothing of before")
-		b.reset(map[int32]int64{0: 2, 2: 9})
-		b.goesOn(m, o, 2, 5, 9)
-		for p := range int32(3) {
-			b.WaitCommitted("t", p, 11)
+	simulate(t, func(t *testing.T) {
+		for _, whole := range []bool{false, true} {
+			b := newEnv(t)
+			o := marshal.ConsumerOptions{ClaimEntireTopic: whole, CommitInterval: 20 * time.Millisecond}
+			b.readTo(5, o)
+			require.NoError(t, b.RecreateTopic(marshal.MarshalTopic, 32, nil))
+			m := b.marshaler("b")
+			require.Empty(t, m.State().Keys, "nothing of before")
+			b.reset(map[int32]int64{0: 2, 2: 9})
+			b.goesOn(m, o, 2, 5, 9)
+			for p := range int32(3) {
+				b.WaitCommitted("t", p, 11)
+			}
 		}
-	}
+	})
 }
 
 func TestMigrationKeepsItsOffsetIfTheFirstCommitFails(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 100)
-	b.commitOffset(kafka.Committed{Topic: "t", Offset: 40})
-	b.Kfake().ControlKey(int16(kmsg.OffsetCommit), func(req kmsg.Request) (kmsg.Response, error, bool) {
-		resp := req.ResponseKind().(*kmsg.OffsetCommitResponse)
-		resp.Topics = []kmsg.OffsetCommitResponseTopic{{
-			Topic: "t", Partitions: []kmsg.OffsetCommitResponseTopicPartition{{ErrorCode: int16(sarama.ErrInvalidRequest)}},
-		}}
-		return resp, nil, true
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 100)
+		b.commitOffset(kafka.Committed{Topic: "t", Offset: 40})
+		b.Kfake().ControlKey(int16(kmsg.OffsetCommit), func(req kmsg.Request) (kmsg.Response, error, bool) {
+			resp := req.ResponseKind().(*kmsg.OffsetCommitResponse)
+			resp.Topics = []kmsg.OffsetCommitResponseTopic{{
+				Topic: "t", Partitions: []kmsg.OffsetCommitResponseTopicPartition{{ErrorCode: int16(sarama.ErrInvalidRequest)}},
+			}}
+			return resp, nil, true
+		})
+		b.startsAt(40, "")
 	})
-	b.startsAt(40, "")
 }
 
 func TestRunningGroupIgnoresCommitsOnThePartitionsOfACrashedMember(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 100)
-	owner, c := b.workerAt(39)
-	survivor := b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t")
-	_, err := c.ReadMessage(within(t, patience)) // the survivor sees the owner's heartbeat
-	require.NoError(t, err)
-	b.crash(owner)
-	defer b.Faults().Clear()
-	b.commitOffset(kafka.Committed{Topic: "t", Offset: 90})
-	msg, err := survivor.ReadMessage(within(t, patience))
-	require.NoError(t, err)
-	assert.EqualValues(t, 40, msg.Offset)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 100)
+		owner, c := b.workerAt(39)
+		survivor := b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t")
+		_, err := c.ReadMessage(within(t, patience)) // the survivor sees the owner's heartbeat
+		require.NoError(t, err)
+		b.crash(owner)
+		defer b.Faults().Clear()
+		b.commitOffset(kafka.Committed{Topic: "t", Offset: 90})
+		msg, err := survivor.ReadMessage(within(t, patience))
+		require.NoError(t, err)
+		assert.EqualValues(t, 40, msg.Offset)
+	})
 }
 
 func TestResetThatKeepsOurMetadataIsOverwrittenToo(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	b.CreateFilled("t", 10)
-	b.workerAt(10)
-	_, metadata, err := b.Committed(testGroup, "t", 0)
-	require.NoError(t, err)
-	b.commitOffset(kafka.Committed{Topic: "t", Offset: 2, Metadata: metadata})
-	b.WaitCommitted("t", 0, 10)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 10)
+		b.workerAt(10)
+		_, metadata, err := b.Committed(testGroup, "t", 0)
+		require.NoError(t, err)
+		b.commitOffset(kafka.Committed{Topic: "t", Offset: 2, Metadata: metadata})
+		b.WaitCommitted("t", 0, 10)
+	})
 }

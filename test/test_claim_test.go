@@ -38,16 +38,17 @@ func exercise(ctx context.Context, c *marshal.Claim) (results []string) {
 }
 
 func TestATestClaimBehavesLikeARealOne(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	m := b.marshaler("a")
-	for _, partition := range []int32{0, -1} {
-		actual, err := m.Claim(t.Context(), "t", partition)
-		require.NoError(t, err)
-		standIn := marshal.NewTestClaim("t", partition, actual.Start, actual.Token())
-		assert.Equal(t, actual.Token(), standIn.Token())
-		assert.Equal(t, exercise(t.Context(), actual), exercise(t.Context(), standIn))
-	}
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("a")
+		for _, partition := range []int32{0, -1} {
+			actual, err := m.Claim(t.Context(), "t", partition)
+			require.NoError(t, err)
+			standIn := marshal.NewTestClaim("t", partition, actual.Start, actual.Token())
+			assert.Equal(t, actual.Token(), standIn.Token())
+			assert.Equal(t, exercise(t.Context(), actual), exercise(t.Context(), standIn))
+		}
+	})
 }
 
 func TestATestClaimSaysThatItHasNoMessages(t *testing.T) {

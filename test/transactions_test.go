@@ -51,7 +51,7 @@ func (x *transaction) close()  { x.t.Helper(); require.NoError(x.t, x.p.Close())
 // values reads n messages of a consumer, commits them, and gives their values.
 func values(t testing.TB, c *marshal.Consumer, n int) (vs []string) {
 	t.Helper()
-	ctx := testenv.WithinRunningTime(t, patience)
+	ctx := within(t, patience)
 	for len(vs) < n {
 		m, err := c.FetchMessage(ctx)
 		require.NoError(t, err, "%v so far", vs)
@@ -76,7 +76,6 @@ func (b *testEnv) end(c *marshal.Consumer, group, topic string) {
 }
 
 func TestInterleavedTransactionsAtBothIsolationLevels(t *testing.T) {
-	t.Parallel()
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -95,7 +94,7 @@ func TestInterleavedTransactionsAtBothIsolationLevels(t *testing.T) {
 
 		committed := b.consumer(b.marshaler("a"), isolated(sarama.ReadCommitted, whole), "t")
 		assert.Equal(t, []string{"one a", "plain a", "one b"}, values(t, committed, 3))
-		m, err := marshal.NewMarshaler("b", "other", b.Addrs(), marshal.WithLease(testTTL, 0), marshal.WithLogger(testutil.Logger(t)))
+		m, err := marshal.NewMarshaler("b", "other", b.Addrs(), b.network(), marshal.WithLease(testTTL, 0), marshal.WithLogger(testutil.Logger(t)))
 		require.NoError(t, err)
 		t.Cleanup(m.Terminate)
 		all := b.consumer(m, isolated(sarama.ReadUncommitted, whole), "t")
@@ -114,7 +113,6 @@ func TestInterleavedTransactionsAtBothIsolationLevels(t *testing.T) {
 }
 
 func TestALogOfNothingButAbortedTransactionsIsPassed(t *testing.T) {
-	t.Parallel()
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -134,51 +132,53 @@ func TestALogOfNothingButAbortedTransactionsIsPassed(t *testing.T) {
 }
 
 func TestManyTransactionsOverManyFetches(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	var want []string
-	for round := range 6 { // three at a time, their batches mixed, of which the fetches cut out what they can hold
-		var xs []*transaction
-		for i := range 3 {
-			xs = append(xs, b.begin(fmt.Sprint(i)))
-		}
-		for i := range 9 {
-			v := fmt.Sprintf("%d/%d %0300d", round, i, 0)
-			xs[i%3].write("t", 0, v)
-			if (i%3+round)%2 == 0 {
-				want = append(want, v)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		var want []string
+		for round := range 6 { // three at a time, their batches mixed, of which the fetches cut out what they can hold
+			var xs []*transaction
+			for i := range 3 {
+				xs = append(xs, b.begin(fmt.Sprint(i)))
+			}
+			for i := range 9 {
+				v := fmt.Sprintf("%d/%d %0300d", round, i, 0)
+				xs[i%3].write("t", 0, v)
+				if (i%3+round)%2 == 0 {
+					want = append(want, v)
+				}
+			}
+			for i, x := range xs {
+				if (i+round)%2 == 0 {
+					x.commit()
+				} else {
+					x.abort()
+				}
 			}
 		}
-		for i, x := range xs {
-			if (i+round)%2 == 0 {
-				x.commit()
-			} else {
-				x.abort()
-			}
-		}
-	}
-	o := isolated(sarama.ReadCommitted, false)
-	o.MaxBytes, o.MaxBufferedBytes = 1<<10, 1<<10
-	c := b.consumer(b.marshaler("a"), o, "t")
-	assert.Equal(t, want, values(t, c, len(want)))
-	b.end(c, testGroup, "t")
+		o := isolated(sarama.ReadCommitted, false)
+		o.MaxBytes, o.MaxBufferedBytes = 1<<10, 1<<10
+		c := b.consumer(b.marshaler("a"), o, "t")
+		assert.Equal(t, want, values(t, c, len(want)))
+		b.end(c, testGroup, "t")
+	})
 }
 
 func TestAPositionInTheMiddleOfAnAbortedTransaction(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	x, y := b.begin("x"), b.begin("y")
-	x.write("t", 0, "x 0", "x 1")
-	y.write("t", 0, "y 2")
-	x.write("t", 0, "x 3")
-	x.abort()
-	y.write("t", 0, "y 5")
-	y.commit()
-	m := b.marshaler("a")
-	b.SetOffset("t", 0, 1)
-	c := b.consumer(m, isolated(sarama.ReadCommitted, false), "t")
-	assert.Equal(t, []string{"y 2", "y 5"}, values(t, c, 2))
-	b.end(c, testGroup, "t")
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		x, y := b.begin("x"), b.begin("y")
+		x.write("t", 0, "x 0", "x 1")
+		y.write("t", 0, "y 2")
+		x.write("t", 0, "x 3")
+		x.abort()
+		y.write("t", 0, "y 5")
+		y.commit()
+		m := b.marshaler("a")
+		b.SetOffset("t", 0, 1)
+		c := b.consumer(m, isolated(sarama.ReadCommitted, false), "t")
+		assert.Equal(t, []string{"y 2", "y 5"}, values(t, c, 2))
+		b.end(c, testGroup, "t")
+	})
 }

@@ -21,7 +21,6 @@ import (
 )
 
 func TestHolesOfACompactedLogArePassedAndLagReachesZero(t *testing.T) {
-	t.Parallel()
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 2, nil))
@@ -55,30 +54,30 @@ func TestHolesOfACompactedLogArePassedAndLagReachesZero(t *testing.T) {
 }
 
 func TestAHoleIsNotPassedBeforeWhatLiesInFrontIsFinished(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 0, 4)
-	b.ProduceNumbered("t", 1, 4, 4)
-	b.OnBatch("t", 0, func(batch []byte) []byte {
-		return testutil.Compact(batch, func(offset int64) bool { return offset == 1 })
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 0, 4)
+		b.ProduceNumbered("t", 1, 4, 4)
+		b.OnBatch("t", 0, func(batch []byte) []byte {
+			return testutil.Compact(batch, func(offset int64) bool { return offset == 1 })
+		})
+		m := b.marshaler("a")
+		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
+		eventually(t, "the partition", func() bool { return len(c.Stats().Partitions) == 1 })
+		require.NoError(t, c.Flush(within(t, patience))) // reports offset 0, before the hole there is known
+		msg, err := c.FetchMessage(within(t, patience))
+		require.NoError(t, err)
+		require.EqualValues(t, 1, msg.Offset)
+		require.NoError(t, c.Flush(within(t, patience)))
+		assert.LessOrEqual(t, m.State().Keys[0].Next, int64(1))
+		require.NoError(t, msg.Commit())
+		require.NoError(t, c.Flush(within(t, patience)))
+		eventually(t, "the end", func() bool { return m.State().Keys[0].Next == 8 })
 	})
-	m := b.marshaler("a")
-	c := b.consumer(m, marshal.ConsumerOptions{}, "t")
-	eventually(t, "the partition", func() bool { return len(c.Stats().Partitions) == 1 })
-	require.NoError(t, c.Flush(within(t, patience))) // reports offset 0, before the hole there is known
-	msg, err := c.FetchMessage(within(t, patience))
-	require.NoError(t, err)
-	require.EqualValues(t, 1, msg.Offset)
-	require.NoError(t, c.Flush(within(t, patience)))
-	assert.LessOrEqual(t, m.State().Keys[0].Next, int64(1))
-	require.NoError(t, msg.Commit())
-	require.NoError(t, c.Flush(within(t, patience)))
-	eventually(t, "the end", func() bool { return m.State().Keys[0].Next == 8 })
 }
 
 func TestABatchThatCannotBeReadStopsItsPartitionAloneUntilTheCauseIsGone(t *testing.T) {
-	t.Parallel()
 	for name, what := range map[string]struct {
 		change func([]byte) []byte
 		is     error
@@ -90,8 +89,7 @@ func TestABatchThatCannotBeReadStopsItsPartitionAloneUntilTheCauseIsGone(t *test
 		"broken snappy":   {func(b []byte) []byte { b[22] |= 2; return testenv.FixChecksum(b) }, records.ErrMalformed},
 		"negative length": {func(b []byte) []byte { copy(b[8:], []byte{0xff, 0xff, 0xff, 0xf0}); return b }, records.ErrMalformed},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t")
 			b.ProduceNumbered("t", 4, 0, 10)
 			b.ProduceNumbered("t", 4, 10, 10)
@@ -119,7 +117,6 @@ func TestABatchThatCannotBeReadStopsItsPartitionAloneUntilTheCauseIsGone(t *test
 
 // A batch whose checksum is right may hold a record that makes no sense. It shows only when it is to be handed out.
 func TestARecordThatCannotBeReadStopsItsPartitionThereUntilTheCauseIsGone(t *testing.T) {
-	t.Parallel()
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -150,21 +147,21 @@ func TestARecordThatCannotBeReadStopsItsPartitionThereUntilTheCauseIsGone(t *tes
 }
 
 func TestABatchThatCannotBeReadIsAskedForLessAndLess(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 0, 10)
-	b.OnBatch("t", 0, testenv.ChangeBatchAt(0, func(b []byte) []byte { b[len(b)-1] ^= 1; return b }))
-	var asked atomic.Int64
-	b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Fetch}, Topic: "t", Observe: true, Count: -1, When: func(kmsg.Request) bool { asked.Add(1); return true }})
-	c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{RetryBackoffMin: 10 * time.Millisecond, RetryBackoffMax: time.Second}, "t")
-	_, p := readAll(t, c)
-	eventually(t, "the problem, three times", func() bool { return p.count() >= 3 })
-	assert.Less(t, asked.Load(), int64(30), "10, 20, 40 … 1,000 ms")
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 0, 10)
+		b.OnBatch("t", 0, testenv.ChangeBatchAt(0, func(b []byte) []byte { b[len(b)-1] ^= 1; return b }))
+		var asked atomic.Int64
+		b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Fetch}, Topic: "t", Observe: true, Count: -1, When: func(kmsg.Request) bool { asked.Add(1); return true }})
+		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{RetryBackoffMin: 10 * time.Millisecond, RetryBackoffMax: time.Second}, "t")
+		_, p := readAll(t, c)
+		eventually(t, "the problem, three times", func() bool { return p.count() >= 3 })
+		assert.Less(t, asked.Load(), int64(30), "10, 20, 40 … 1,000 ms")
+	})
 }
 
 func TestABatchThatIsTooLargeDecompressedIsLeftBehindOnceTheLogStartsBehindIt(t *testing.T) {
-	t.Parallel()
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 2, nil))
@@ -185,37 +182,38 @@ func TestABatchThatIsTooLargeDecompressedIsLeftBehindOnceTheLogStartsBehindIt(t 
 }
 
 func TestBatchesAndTheChannelGoOnBesideABrokenPartition(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 10)
-	remove := b.OnBatch("t", 1, testenv.ChangeBatchAt(0, func(b []byte) []byte { b[len(b)-1] ^= 1; return b }))
-	m := b.marshaler("a")
-	c := b.consumer(m, marshal.ConsumerOptions{RetryBackoffMax: 100 * time.Millisecond}, "t")
-	got, failed := 0, 0
-	for batch, err := range c.Batches(within(t, patience)) {
-		if err != nil {
-			var e *marshal.PartitionError
-			require.ErrorAs(t, err, &e)
-			failed++
-		} else {
-			got += len(batch.Messages)
-			require.NoError(t, batch.Commit())
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 10)
+		remove := b.OnBatch("t", 1, testenv.ChangeBatchAt(0, func(b []byte) []byte { b[len(b)-1] ^= 1; return b }))
+		m := b.marshaler("a")
+		c := b.consumer(m, marshal.ConsumerOptions{RetryBackoffMax: 100 * time.Millisecond}, "t")
+		got, failed := 0, 0
+		for batch, err := range c.Batches(within(t, patience)) {
+			if err != nil {
+				var e *marshal.PartitionError
+				require.ErrorAs(t, err, &e)
+				failed++
+			} else {
+				got += len(batch.Messages)
+				require.NoError(t, batch.Commit())
+			}
+			if got == 30 && failed > 0 {
+				break
+			}
 		}
-		if got == 30 && failed > 0 {
-			break
+		b.ProduceNumbered("t", 4, 10, 5)
+		ch := c.ConsumeChannel()
+		for range 15 {
+			require.NoError(t, (<-ch).Commit())
 		}
-	}
-	b.ProduceNumbered("t", 4, 10, 5)
-	ch := c.ConsumeChannel()
-	for range 15 {
-		require.NoError(t, (<-ch).Commit())
-	}
-	remove()
-	for want := range int64(15) {
-		msg := <-ch
-		require.Equal(t, want, msg.Offset)
-		require.NoError(t, msg.Commit())
-	}
+		remove()
+		for want := range int64(15) {
+			msg := <-ch
+			require.Equal(t, want, msg.Offset)
+			require.NoError(t, msg.Commit())
+		}
+	})
 }
 
 // compressed writes values as one batch each.
@@ -234,25 +232,25 @@ func (b *testEnv) compressed(topic string, partition int32, codec sarama.Compres
 }
 
 func TestEveryCodecIsRead(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	var want []string
-	for _, codec := range []sarama.CompressionCodec{sarama.CompressionNone, sarama.CompressionGZIP, sarama.CompressionSnappy, sarama.CompressionLZ4, sarama.CompressionZSTD} {
-		v := codec.String() + string(bytes.Repeat([]byte(" again"), 1000))
-		b.compressed("t", 0, codec, []byte(v), []byte("short"))
-		want = append(want, v, "short")
-	}
-	c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
-	for i := range want {
-		msg, err := c.FetchMessage(within(t, patience))
-		require.NoError(t, err)
-		require.Equal(t, want[i], string(msg.Value))
-	}
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		var want []string
+		for _, codec := range []sarama.CompressionCodec{sarama.CompressionNone, sarama.CompressionGZIP, sarama.CompressionSnappy, sarama.CompressionLZ4, sarama.CompressionZSTD} {
+			v := codec.String() + string(bytes.Repeat([]byte(" again"), 1000))
+			b.compressed("t", 0, codec, []byte(v), []byte("short"))
+			want = append(want, v, "short")
+		}
+		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
+		for i := range want {
+			msg, err := c.FetchMessage(within(t, patience))
+			require.NoError(t, err)
+			require.Equal(t, want[i], string(msg.Value))
+		}
+	})
 }
 
 func TestARecordLargerThanEveryLimitButOnePassesAlone(t *testing.T) {
-	t.Parallel()
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 4, map[string]string{"max.message.bytes": "8388608"}))
@@ -277,7 +275,6 @@ func TestARecordLargerThanEveryLimitButOnePassesAlone(t *testing.T) {
 }
 
 func TestAMissingRightToReadAPartitionIsTypedAndNotTheEnd(t *testing.T) {
-	t.Parallel()
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -297,31 +294,30 @@ func TestAMissingRightToReadAPartitionIsTypedAndNotTheEnd(t *testing.T) {
 }
 
 func TestAMissingRightForATopicFromTheBeginningOnIsToldAndNotTheEnd(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t, "t", "u")
-	b.ProduceNumbered("t", 4, 0, 10)
-	b.ProduceNumbered("u", 4, 0, 10)
-	h := b.Fault(kfake.Fault{
-		Topic: "t", Keys: []kmsg.Key{kmsg.Metadata, kmsg.Fetch, kmsg.ListOffsets}, Err: kerr.TopicAuthorizationFailed, Count: -1,
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t", "u")
+		b.ProduceNumbered("t", 4, 0, 10)
+		b.ProduceNumbered("u", 4, 0, 10)
+		h := b.Fault(kfake.Fault{
+			Topic: "t", Keys: []kmsg.Key{kmsg.Metadata, kmsg.Fetch, kmsg.ListOffsets}, Err: kerr.TopicAuthorizationFailed, Count: -1,
+		})
+		log, seen := testenv.CaptureLogs(t)
+		m := b.marshaler("a", marshal.WithLogger(log))
+		k, _ := readAll(t, b.consumer(m, marshal.ConsumerOptions{}, "t", "u"))
+		eventually(t, "the other topic", func() bool { return k.count() == 40 })
+		eventually(t, "a reason", func() bool { return seen.Has("warning", "not authorized for the topic") })
+		assert.False(t, seen.Has("warning", "topic t does not exist"))
+		h.Remove()
+		eventually(t, "all", func() bool { return k.count() == 80 })
 	})
-	log, seen := testenv.CaptureLogs(t)
-	m := b.marshaler("a", marshal.WithLogger(log))
-	k, _ := readAll(t, b.consumer(m, marshal.ConsumerOptions{}, "t", "u"))
-	eventually(t, "the other topic", func() bool { return k.count() == 40 })
-	eventually(t, "a reason", func() bool { return seen.Has("warning", "not authorized for the topic") })
-	assert.False(t, seen.Has("warning", "topic t does not exist"))
-	h.Remove()
-	eventually(t, "all", func() bool { return k.count() == 80 })
 }
 
 func TestAMissingRightToAskWhereAPartitionBeginsIsTypedAndNotTheEnd(t *testing.T) {
-	t.Parallel()
 	for name, f := range map[string]kfake.Fault{
 		"log":   {Topic: "t", Partitions: []int32{1}, Keys: []kmsg.Key{kmsg.ListOffsets}, Err: kerr.TopicAuthorizationFailed, Count: -1},
 		"group": {Group: testGroup, Topic: "t", Partitions: []int32{1}, Keys: []kmsg.Key{kmsg.OffsetFetch}, Err: kerr.TopicAuthorizationFailed, Count: -1},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t")
 			b.ProduceNumbered("t", 4, 0, 10)
 			set := []kafka.Committed{{Topic: "t", Offset: 0, Metadata: "by hand"}} // no fault is seen by who asks for a group that is not there

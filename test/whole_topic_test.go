@@ -15,7 +15,6 @@ import (
 )
 
 func TestATopicThatAppearsLaterIsReadFromItsBeginning(t *testing.T) {
-	t.Parallel()
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		m1, m2 := b.marshaler("a", unhurried), b.marshaler("b", unhurried)
@@ -37,7 +36,6 @@ func TestATopicThatAppearsLaterIsReadFromItsBeginning(t *testing.T) {
 }
 
 func TestATopicThatIsDeletedEndsQuietlyAndIsReadAgainWhenItComesBack(t *testing.T) {
-	t.Parallel()
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t, "t", "u")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -73,7 +71,6 @@ func TestATopicThatIsDeletedEndsQuietlyAndIsReadAgainWhenItComesBack(t *testing.
 }
 
 func TestWhatIsInHandOfATopicThatIsDeletedIsLost(t *testing.T) {
-	t.Parallel()
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -101,7 +98,6 @@ func TestWhatIsInHandOfATopicThatIsDeletedIsLost(t *testing.T) {
 }
 
 func TestATopicRecreatedWithFewerPartitionsIsSharedOutAnew(t *testing.T) {
-	t.Parallel()
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 6, nil))
@@ -138,7 +134,6 @@ func TestATopicRecreatedWithFewerPartitionsIsSharedOutAnew(t *testing.T) {
 }
 
 func TestATopicRecreatedWhileNobodyRunsBeginsANewLife(t *testing.T) {
-	t.Parallel()
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 2, nil))
@@ -164,25 +159,25 @@ func TestATopicRecreatedWhileNobodyRunsBeginsANewLife(t *testing.T) {
 }
 
 func TestAnOffsetOfTheNewLifeThatSomebodyCommittedIsTaken(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 0, 20)
-	m := b.marshaler("a")
-	k, _ := readAll(t, b.consumer(m, marshal.ConsumerOptions{}, "t"))
-	eventually(t, "all", func() bool { return k.count() == 20 })
-	m.Terminate()
-	require.NoError(t, b.RecreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 0, 30)
-	m2 := b.marshaler("b")
-	b.SetOffset("t", 0, 12)
-	msg, err := b.consumer(m2, marshal.ConsumerOptions{}, "t").FetchMessage(within(t, patience))
-	require.NoError(t, err)
-	assert.EqualValues(t, 12, msg.Offset)
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 0, 20)
+		m := b.marshaler("a")
+		k, _ := readAll(t, b.consumer(m, marshal.ConsumerOptions{}, "t"))
+		eventually(t, "all", func() bool { return k.count() == 20 })
+		m.Terminate()
+		require.NoError(t, b.RecreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 0, 30)
+		m2 := b.marshaler("b")
+		b.SetOffset("t", 0, 12)
+		msg, err := b.consumer(m2, marshal.ConsumerOptions{}, "t").FetchMessage(within(t, patience))
+		require.NoError(t, err)
+		assert.EqualValues(t, 12, msg.Offset)
+	})
 }
 
 func TestALogThatIsCutWhileItIsReadGoesOnBehindTheCut(t *testing.T) {
-	t.Parallel()
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 2, nil))
@@ -195,7 +190,7 @@ func TestALogThatIsCutWhileItIsReadGoesOnBehindTheCut(t *testing.T) {
 		m := b.marshaler("a", marshal.WithLogger(log))
 		c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: whole, MaxInFlight: 10, MaxBufferedBytes: 1 << 10, MaxBytes: 1 << 10, CommitInterval: 50 * time.Millisecond}, "t")
 		var held []*marshal.Message
-		ctx := testenv.WithinRunningTime(t, patience)
+		ctx := within(t, patience)
 		for len(held) < 10 {
 			msg, err := c.FetchMessage(ctx)
 			require.NoError(t, err)
@@ -235,13 +230,10 @@ func outOfRange(t *testing.T, at int64, whole bool, o marshal.ConsumerOptions) (
 }
 
 func TestAPositionOutOfRange(t *testing.T) {
-	t.Parallel()
 	for _, where := range []int64{10, 1000} {
 		t.Run(fmt.Sprint(where), func(t *testing.T) {
-			t.Parallel()
 			testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
-				t.Run("earliest", func(t *testing.T) {
-					t.Parallel()
+				simulateSubtest(t, "earliest", func(t *testing.T) {
 					b, _, c, seen := outOfRange(t, where, whole, marshal.ConsumerOptions{})
 					k, p := readAll(t, c)
 					eventually(t, "all that is there", func() bool { return len(k.offsets("t", 0)) == 50 && len(k.offsets("t", 1)) >= 100 })
@@ -251,8 +243,7 @@ func TestAPositionOutOfRange(t *testing.T) {
 					eventually(t, "no lag", func() bool { return c.Lag() == 0 })
 					eventually(t, "the position in Kafka", func() bool { at, _, _ := b.Committed(testGroup, "t", 0); return at == 100 })
 				})
-				t.Run("latest", func(t *testing.T) {
-					t.Parallel()
+				simulateSubtest(t, "latest", func(t *testing.T) {
 					b, _, c, seen := outOfRange(t, where, whole, marshal.ConsumerOptions{OnOutOfRange: marshal.ResetToLatest})
 					k, p := readAll(t, c)
 					eventually(t, "a warning", func() bool { return seen.Has("warning", fmt.Sprintf("offset %d of t/0 is", where)) })
@@ -262,8 +253,7 @@ func TestAPositionOutOfRange(t *testing.T) {
 					assert.Equal(t, upTo(105)[100:], k.offsets("t", 0))
 					assert.Zero(t, p.count())
 				})
-				t.Run("fail", func(t *testing.T) {
-					t.Parallel()
+				simulateSubtest(t, "fail", func(t *testing.T) {
 					began := time.Now()
 					b, m, c, seen := outOfRange(t, where, whole, marshal.ConsumerOptions{OnOutOfRange: marshal.FailOutOfRange})
 					k, p := readAll(t, c)
@@ -293,18 +283,19 @@ func TestAPositionOutOfRange(t *testing.T) {
 }
 
 func TestALogThatIsCutBelowThePositionGoesOnWhereItsNewEndIs(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	require.NoError(t, b.CreateTopic("t", 1, nil))
-	b.ProduceNumbered("t", 1, 0, 10)
-	c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MaxWait: 50 * time.Millisecond}, "t")
-	k, p := readAll(t, c)
-	eventually(t, "all", func() bool { return k.count() == 10 })
-	b.lostFrom(8)                    // an election lost 8 and 9, after which others got these offsets
-	b.ProduceNumbered("t", 1, 10, 1) // an incremental response leaves out a partition that has not changed
-	eventually(t, "those that came in their place", func() bool { return k.count() == 13 })
-	assert.Equal(t, append(upTo(10), 8, 9, 10), k.offsets("t", 0))
-	b.ProduceNumbered("t", 1, 11, 4)
-	eventually(t, "what is new", func() bool { return k.count() == 17 })
-	assert.Zero(t, p.count())
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 0, 10)
+		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MaxWait: 50 * time.Millisecond}, "t")
+		k, p := readAll(t, c)
+		eventually(t, "all", func() bool { return k.count() == 10 })
+		b.lostFrom(8)                    // an election lost 8 and 9, after which others got these offsets
+		b.ProduceNumbered("t", 1, 10, 1) // an incremental response leaves out a partition that has not changed
+		eventually(t, "those that came in their place", func() bool { return k.count() == 13 })
+		assert.Equal(t, append(upTo(10), 8, 9, 10), k.offsets("t", 0))
+		b.ProduceNumbered("t", 1, 11, 4)
+		eventually(t, "what is new", func() bool { return k.count() == 17 })
+		assert.Zero(t, p.count())
+	})
 }

@@ -50,10 +50,8 @@ func (d *misleadingDialer) mislead(from, to string) (restore func()) {
 }
 
 func TestAWorkerRecoversAfterABrokersNameLedElsewhere(t *testing.T) {
-	t.Parallel()
 	for name, otherCluster := range map[string]bool{"another broker": false, "another cluster": true} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnvWith(t, testutil.WithBrokers(2), testutil.WithTopic("t", 1))
 			require.NoError(t, b.Kfake().MoveTopicPartition("t", 0, 0))
 			wrong, sign := b.Addrs()[1], "t/0 cannot be read"

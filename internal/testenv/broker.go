@@ -3,15 +3,23 @@
 //
 // # Tests and time
 //
-// Tests must pass on a machine that stops the process for hundreds of milliseconds.
+// Wrap a test in [memnet.Simulate]. It then has a fake clock and an in-memory network, so waiting
+// costs nothing, and a limit on time is exact however busy the machine is.
 //
-//   - Wait for the condition itself. Events and log lines arrive asynchronously, so wait for those
-//     too, and attach a listener before the event can happen.
-//   - Put timing logic under testing/synctest or a fake clock where you can.
-//   - For an upper bound, use [Stopwatch] or [WithinRunningTime]. They do not count the time in
-//     which the process got no CPU. For a lower bound or a rate, read the real clock before the
-//     event.
-//   - Give a member a long lease unless the test needs that lease to expire.
+//   - Clients must dial through the cluster: use its Config, its DialContext or [Broker.Kgo].
+//   - The clock does not fix the order of goroutines. Wait for the condition itself. Events and log
+//     lines arrive asynchronously, so wait for those too, and attach a listener before the event can
+//     happen. Run a new test with -count 20.
+//   - The clock stops while any goroutine computes or waits for a mutex. A test hangs if it polls
+//     without sleeping, or if a mutex is held during a sleep. Two events can have the same time.
+//   - Do not call t.Parallel. A simulated test only computes, and would take the CPU from the tests on
+//     sockets, which run in parallel once all others have ended.
+//   - sarama's SyncProducer and zstd keep channels in process-wide pools, and a channel cannot pass from
+//     one simulated test to the next. Produce with [Broker.Kgo].
+//
+// Use real sockets only for what they alone show: child processes, TLS, dialing and memory. Such a test
+// must pass on a machine that stops the process for hundreds of milliseconds. So it asserts no tight
+// limit on time, and its members have a long lease unless the test needs that lease to expire.
 package testenv
 
 import (
@@ -23,12 +31,13 @@ import (
 	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// Tests run in real time, with a short lease.
+// What most tests use.
 const (
 	TTL      = 1500 * time.Millisecond
 	Patience = 15 * time.Second // limit for what takes milliseconds on an idle machine
@@ -103,6 +112,15 @@ func (b *Broker) AddPartitions(topic string, partitions int32) {
 	require.NoError(b.t, err)
 	defer admin.Close()
 	require.NoError(b.t, admin.CreatePartitions(topic, partitions, nil, false))
+}
+
+// Kgo returns a franz-go client that is closed when the test ends.
+func (b *Broker) Kgo(options ...kgo.Opt) *kgo.Client {
+	b.t.Helper()
+	client, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(b.Addrs()...), kgo.Dialer(b.DialContext)}, options...)...)
+	require.NoError(b.t, err)
+	b.t.Cleanup(client.Close)
+	return client
 }
 
 // Client returns a client that stands for an external tool.

@@ -9,20 +9,21 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
-// Eventually waits for a condition for up to Patience of running time; the text says what for.
+// Eventually waits for a condition for up to Patience; the text says what for.
 func Eventually(t testing.TB, what string, ok func() bool) {
 	t.Helper()
 	require.True(t, poll(2*time.Millisecond, ok), "timed out waiting for: %s", what)
 }
 
-// poll reports whether ok returned true within Patience of running time.
+// poll reports whether ok returned true within Patience.
 func poll(every time.Duration, ok func() bool) bool {
-	watch := startStopwatch()
-	defer watch.Stop()
+	began := time.Now()
 	for !ok() {
-		if watch.Elapsed() > Patience {
+		if time.Since(began) > Patience {
 			return false
 		}
 		time.Sleep(every)
@@ -30,12 +31,16 @@ func poll(every time.Duration, ok func() bool) bool {
 	return true
 }
 
-// RefusingAddr returns a loopback address that refuses connections until the test ends. It is the
-// local end of a connection, so unlike the port of a closed listener, no other test can be given it.
+// RefusingAddr returns a loopback address that refuses connections until the test ends. On sockets it is
+// the local end of a connection, so unlike the port of a closed listener, no other test can be given it.
 func RefusingAddr(t testing.TB) string {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	l, err := memnet.Of(t).Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
+	if memnet.Of(t) != nil { // it uses no port twice
+		require.NoError(t, l.Close())
+		return l.Addr().String()
+	}
 	t.Cleanup(func() { l.Close() })
 	conn, err := net.Dial("tcp", l.Addr().String())
 	require.NoError(t, err)
@@ -86,11 +91,10 @@ func LiveHeap() int64 {
 	return int64(after.HeapAlloc) - int64(after.TotalAlloc-before.TotalAlloc)
 }
 
-// InBothClaimModes runs a test with claims of partitions and with claims of whole topics.
+// InBothClaimModes simulates a test with claims of partitions and with claims of whole topics.
 func InBothClaimModes(t *testing.T, test func(t *testing.T, whole bool)) {
 	for _, whole := range []bool{false, true} {
-		t.Run(map[bool]string{false: "partitions", true: "whole"}[whole], func(t *testing.T) {
-			t.Parallel()
+		memnet.SimulateSubtest(t, map[bool]string{false: "partitions", true: "whole"}[whole], func(t *testing.T) {
 			test(t, whole)
 		})
 	}

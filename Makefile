@@ -38,46 +38,56 @@ ui: ## Show the status page with a sample fleet | LISTEN=localhost:8080
 	@go build -o bin/marshal ./marshal
 	@bin/marshal ui -demo $(if $(LISTEN),-listen "$(LISTEN)")
 
-# The race detector is not used on the development tools or on packages that have no concurrency.
-SEQUENTIAL = /internal/(.*/)?(audit|diagnose|extension|flow|history|keyqueue|lease|member|offsetrules|outage|policy|turns|txn|window|wire)$$
-NORACE = $(filter-out -race,$(TESTFLAGS))
+# With -short, tests that play many random rounds play fewer. No test is skipped.
+SHORT ?= -short
+
+# Most tests have a tiny heap, which Go would otherwise collect hundreds of times a second.
+TEST = GOGC=400 go $(1) test -shuffle=on -parallel 8 -timeout 17m $(SHORT)
 
 # The race detector can crash when two threads fire timers of one testing/synctest bubble at once
-# (golang/go#78156). The tests of these packages do that, so with -race they run on one thread.
-# The detector still finds data races there, because it looks for missing synchronization.
-CONCURRENT_TIMERS = /(test/combine|internal/consume/hooks|internal/run/transaction)$$
-ONE_THREAD = $(if $(filter -race,$(TESTFLAGS)),-cpu 1)
+# (golang/go#78156), so with -race the tests run on one thread. The detector still finds data races
+# there, because it looks for missing synchronization.
+RACE = $(filter -race,$(TESTFLAGS))
+ONE_THREAD = $(if $(RACE),-cpu 1)
+NORACE = $(filter-out -race,$(TESTFLAGS))
+
+# These packages take longest or wait for processes, so they start first.
+SLOW = ./test ./test/combine ./marshal ./examples .
+
+# The race detector is not used on packages that have no concurrency.
+SEQUENTIAL = /internal/(.*/)?(audit|diagnose|extension|flow|history|keyqueue|lease|member|offsetrules|outage|policy|turns|txn|window|wire)$$
 
 # This test of test/combine handles 400,000 messages, which takes minutes with the race detector. It runs without.
 BULK = ^TestHandoverWithABusyKey$$
 
 # Most tests of the forwarder measure rates over thousands of requests, which take six times as long with the race
-# detector. So that gets only the simulation and the tests of stopping, also on one thread.
+# detector. So that gets only the simulation and the tests of stopping.
 FORWARDER = marshal/internal/forward
 
-# ./test takes longest and mostly waits, so it starts first.
 .PHONY: test
-test: ## Run all tests on the embedded broker, in random order
-	go test -shuffle=on $(NORACE) $$(go list ./... | grep -E '$(SEQUENTIAL)')
-	go test -shuffle=on -parallel 8 -timeout 10m $(TESTFLAGS) ./test $$(go list ./... | grep -vE '$(SEQUENTIAL)|$(CONCURRENT_TIMERS)|$(FORWARDER)')
-	@$(MAKE) --no-print-directory -j 2 test-timers test-modules test-forwarder
+test: ## Run the tests of the library, the command and the examples, in random order | SHORT= (plays all random rounds) TESTFLAGS=flags
+	@$(MAKE) --no-print-directory -j 2 $(if $(RACE),test-race test-norace,test-root) test-modules
 
-# These run side by side, because the first may use only one core.
-.PHONY: test-timers test-modules test-forwarder
-test-timers:
-	go test -shuffle=on -parallel 8 -timeout 10m $(TESTFLAGS) $(ONE_THREAD) $(if $(ONE_THREAD),-skip '$(BULK)') $$(go list ./... | grep -E '$(CONCURRENT_TIMERS)')
-	$(if $(ONE_THREAD),go test $(NORACE) -run '$(BULK)' ./test/combine)
+.PHONY: test-root test-race test-norace test-modules
+test-root:
+	$(call TEST) -p 4 $(TESTFLAGS) $(SLOW) ./...
+test-race:
+	$(call TEST) -p 3 $(TESTFLAGS) $(ONE_THREAD) -skip '$(BULK)' $(SLOW) $$(go list ./... | grep -vE '$(SEQUENTIAL)|$(FORWARDER)')
+	$(call TEST) $(TESTFLAGS) $(ONE_THREAD) ./$(FORWARDER) -run 'TestSimulation|WaitsOnlyForRequestsInFlight' -seeds 3
+test-norace:
+	$(call TEST) $(NORACE) ./$(FORWARDER) $$(go list ./... | grep -E '$(SEQUENTIAL)')
+	$(call TEST) $(NORACE) -run '$(BULK)' ./test/combine
 test-modules:
-	go -C dev test -shuffle=on $(NORACE) ./...
-	go -C bench test $(NORACE) ./...
-	for module in contrib/* examples/avro; do go -C $$module test -shuffle=on $(TESTFLAGS) ./...; done
-test-forwarder:
-	go test -shuffle=on $(NORACE) ./$(FORWARDER)
-	$(if $(ONE_THREAD),go test $(TESTFLAGS) $(ONE_THREAD) ./$(FORWARDER) -run 'TestSimulation|WaitsOnlyForRequestsInFlight' -seeds 3)
+	for module in contrib/* examples/avro; do $(call TEST,-C $$module) $(TESTFLAGS) $(ONE_THREAD) ./...; done
+
+.PHONY: test-tools
+test-tools: ## Test the development tools and the benchmarks, and check the layout and the manual's links
+	go -C dev test -shuffle=on $(TESTFLAGS) ./...
+	go -C bench test $(TESTFLAGS) ./...
 
 .PHONY: race
-race: ## Run all tests, those of concurrent packages with the race detector
-	@$(MAKE) --no-print-directory test TESTFLAGS="-race -timeout 17m"
+race: ## Run the tests, those of concurrent packages with the race detector
+	@$(MAKE) --no-print-directory test TESTFLAGS=-race
 
 .PHONY: compat
 compat: ## Check the API, CLI and protocol against each release (needs git history) | QUICK=1 (runs the programs of only the first and the last release) PLANT=snapshot|wire (adds a breaking change; must fail)
@@ -167,7 +177,7 @@ scale: ## Simulate up to 10,000 members and 500,000 partitions; compare times wi
 	@.ci/scale $(if $(QUICK),-grid quick)
 
 .PHONY: nightly
-nightly: ## Run the long versions of the CI checks (several hours)
+nightly: ## Run the checks that .ci/run leaves out, and long versions of the others (many hours) | QUICK=1 (short versions)
 	@.ci/nightly
 
 .PHONY: lint

@@ -76,6 +76,8 @@ func demo(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return usagef("MARSHAL_BROKERS is blank: use host:port, or unset it")
 	case isSet(f, "config") && *t.config == "": // such as an unset variable; a verdict on the embedded broker would mislead
 		return usagef("-config needs a file")
+	case !canFreeze:
+		return errors.New("the demo stops and freezes its workers with signals that Windows lacks; run it on Linux, on macOS or in WSL")
 	}
 	ctx, stop := outliveTerminal(ctx)
 	defer stop()
@@ -331,7 +333,7 @@ func (s *stage) freeze(ctx context.Context) error {
 	s.say("w3 is frozen (SIGSTOP) for longer than its lease")
 	w := s.worker("w3")
 	s.notes.NoteOf("w3", testutil.Frozen)
-	if err := w.Signal(syscall.SIGSTOP); err != nil {
+	if err := w.Signal(freezeSignal); err != nil {
 		return err
 	}
 	if err := s.balanced(ctx, 2); err != nil {
@@ -342,7 +344,7 @@ func (s *stage) freeze(ctx context.Context) error {
 	}
 	s.say("w3 wakes up, finds its lease gone, and joins again")
 	s.notes.NoteOf("w3", testutil.Woken)
-	if err := w.Signal(syscall.SIGCONT); err != nil {
+	if err := w.Signal(wakeSignal); err != nil {
 		return err
 	}
 	if err := s.balanced(ctx, 3); err != nil {

@@ -78,10 +78,10 @@ func serve(text string) error {
 		return err
 	}
 	told := make(chan os.Signal, 4)
-	signal.Notify(told, syscall.SIGUSR1, syscall.SIGUSR2)
+	signal.Notify(told, hurrySignal, cutSignal)
 	m.wg.Go(func() {
 		for sig := range told {
-			if sig == syscall.SIGUSR1 {
+			if sig == hurrySignal {
 				m.Hurry()
 			} else if m.network != nil {
 				m.network.toggle()
@@ -190,12 +190,12 @@ func (p *Process) Signal(sig syscall.Signal) error {
 	return nil
 }
 
-// Hurry removes the worker's processing delays; see [Member.Hurry].
-func (p *Process) Hurry() error { return p.Signal(syscall.SIGUSR1) }
+// Hurry removes the worker's processing delays; see [Member.Hurry]. It fails on Windows.
+func (p *Process) Hurry() error { return p.Signal(hurrySignal) }
 
 // Cut disconnects the worker from the brokers, or reconnects it if it is disconnected. It has no
-// effect unless [Worker.Cuttable] is set.
-func (p *Process) Cut() error { return p.Signal(syscall.SIGUSR2) }
+// effect unless [Worker.Cuttable] is set. It fails on Windows.
+func (p *Process) Cut() error { return p.Signal(cutSignal) }
 
 // Kill sends SIGKILL and waits for the process to exit.
 func (p *Process) Kill() {

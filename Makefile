@@ -184,6 +184,10 @@ nightly: ## Run the checks that .ci/run leaves out, and long versions of the oth
 lint: ## Run gofmt, go vet, go mod tidy and staticcheck
 	@.ci/lint
 
+.PHONY: dist
+dist: ## Build static binaries for Linux, macOS and Windows in dist/, with checksums | PLATFORMS="linux/amd64 darwin/arm64"
+	@PLATFORMS="$(PLATFORMS)" .ci/dist
+
 .PHONY: tools
 tools: ## Download and build the development tools
 	cd tools && go mod download && go build -o ../bin/ tool

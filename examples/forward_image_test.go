@@ -3,14 +3,12 @@
 package examples
 
 import (
-	"debug/elf"
 	"net/http"
 	"net/http/httptest"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"runtime"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -23,20 +21,18 @@ import (
 func TestForwardAsASidecar(t *testing.T) {
 	t.Parallel()
 	files := readAll(t, "docker/Dockerfile", "go.mod", "examples/kubernetes/forward.yaml")
-	assert.Contains(t, files["go.mod"], "\ngo "+regexp.MustCompile(`FROM golang:([\d.]+)`).FindStringSubmatch(files["docker/Dockerfile"])[1])
+	assert.Contains(t, files["go.mod"], "\ngo "+regexp.MustCompile(`FROM \S+ golang:([\d.]+)`).FindStringSubmatch(files["docker/Dockerfile"])[1])
 	command := regexp.MustCompile(`(?m)^RUN (.*go build.*)`).FindStringSubmatch(files["docker/Dockerfile"])
 	require.NotNil(t, command)
 	binary := filepath.Join(t.TempDir(), "marshal")
 	builder := exec.Command("sh", "-c", strings.Replace(command[1], "/out/marshal", binary, 1))
 	builder.Dir = ".."
+	builder.Env = append(builder.Environ(), "TARGETOS="+runtime.GOOS, "TARGETARCH="+runtime.GOARCH, "VERSION=v1.2.3", "COMMIT=0123abc")
 	out, err := builder.CombinedOutput()
 	require.NoError(t, err, "%s", out)
-	if runtime.GOOS == "linux" {
-		program, err := elf.Open(binary)
-		require.NoError(t, err)
-		defer program.Close()
-		assert.False(t, slices.ContainsFunc(program.Progs, func(p *elf.Prog) bool { return p.Type == elf.PT_INTERP }), "the image has no dynamic loader")
-	}
+	assert.Contains(t, files["docker/Dockerfile"], "\nARG TARGETOS TARGETARCH VERSION COMMIT\n")
+	assert.Regexp(t, `^marshal v1\.2\.3 go1\..* commit 0123abc\n$`, runAlone(t, binary, "version"))
+	assertStatic(t, binary)
 
 	var requests atomic.Int64
 	service := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { requests.Add(1) }))

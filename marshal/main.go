@@ -30,7 +30,6 @@ import (
 	"io"
 	"os"
 	"os/signal"
-	"runtime/debug"
 	"syscall"
 
 	"github.com/kafka-marshal/marshal/internal/typed"
@@ -137,21 +136,4 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		fmt.Fprintf(stderr, "marshal %s: %v\n", name, err)
 		return 1
 	}
-}
-
-func version(_ context.Context, args []string, stdout, stderr io.Writer) error {
-	f := newFlags("version", "Prints the version of Marshal and of the Go toolchain that built it.", stdout, stderr)
-	if err := parse(f, args); err != nil {
-		return err
-	}
-	return printVersion(stdout)
-}
-
-func printVersion(stdout io.Writer) error {
-	v := "(unknown)"
-	if b, ok := debug.ReadBuildInfo(); ok {
-		v = b.Main.Version + " " + b.GoVersion
-	}
-	_, err := fmt.Fprintln(stdout, "marshal", v)
-	return err
 }

@@ -181,7 +181,7 @@ nightly: ## Run the checks that .ci/run leaves out, and long versions of the oth
 	@.ci/nightly
 
 .PHONY: lint
-lint: ## Run gofmt, go vet, go mod tidy and staticcheck
+lint: ## Run gofmt, go vet, go mod tidy, staticcheck and actionlint
 	@.ci/lint
 
 .PHONY: dist

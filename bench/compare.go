@@ -48,7 +48,7 @@ func compare(ctx context.Context) (all []readings, err error) {
 }
 
 // keyedRounds limits the rounds on a keyed topic, where each read takes seconds. The topics that are copied
-// without a delay take less, and vary more.
+// without a delay vary more, so they get all rounds.
 const keyedRounds = 3
 
 // warmRounds is how often the broker is read from before anything counts. It makes its own topics when the first group comes, and its

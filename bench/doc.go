@@ -10,7 +10,7 @@
 // # Variables of make bench
 //
 //   - QUICK=1 runs the 100 B topics at half size, shorter live workloads, and the microbenchmarks. It
-//     takes about ten minutes.
+//     takes 10 to 15 minutes.
 //   - EMBEDDED=1 uses the embedded broker and half the messages, and leaves out the _secure workloads.
 //   - TOPICS=100b,tail_5k runs only the named topics and workloads of docs/contributing/benchmarks.md. The names
 //     live, run (concurrent handlers), once, forward and micro (needs no Kafka) each select a section.

@@ -13,6 +13,9 @@ import (
 
 const (
 	outputPartitions = 16
+	// copiedMessages makes a round without a delay last several seconds. A shorter one largely measures
+	// the clients' start, so a quick run uses this size too.
+	copiedMessages = 3_200_000
 	// transactionInterval is how long franz-go keeps a transaction open. It is the same as Marshal's.
 	transactionInterval = 100 * time.Millisecond
 )
@@ -24,8 +27,8 @@ func onceContents() []content {
 	}
 	cs := []content{
 		{Name: "once_10ms", Inputs: 4, N: 32_000, Delay: 10 * time.Millisecond, Modes: []string{"marshal-once", "marshal-emit"}},
-		{Name: "once_noop", Inputs: 4, N: 320_000, Modes: []string{"marshal-once", "franz-transact"}},
-		{Name: "once_noop_128", Inputs: 128, N: 320_000, Modes: []string{"marshal-once", "franz-transact"}},
+		{Name: "once_noop", Inputs: 4, N: copiedMessages, Modes: []string{"marshal-once", "franz-transact"}},
+		{Name: "once_noop_128", Inputs: 128, N: copiedMessages, Modes: []string{"marshal-once", "franz-transact"}},
 		{Name: "emit_zstd", Inputs: 4, N: 640_000, Codec: "zstd", Modes: []string{"marshal-zstd", "franz-zstd"}},
 	}
 	for i := range cs {

@@ -111,9 +111,9 @@ func (t *tool) logger() *logrus.Logger {
 }
 
 // options returns the options for Dial. The commands never create the coordination topic.
-func (t *tool) options(more ...marshal.Option) []marshal.Option {
+func (t *tool) options(ctx context.Context, more ...marshal.Option) []marshal.Option {
 	return append([]marshal.Option{
-		marshal.WithTopic(*t.topic), marshal.WithSaramaConfig(t.sarama), marshal.WithLogger(t.logger()), marshal.WithoutTopicCreation(),
+		marshal.WithTopic(*t.topic), marshal.WithSaramaConfig(t.saramaConfig(ctx)), marshal.WithLogger(t.logger()), marshal.WithoutTopicCreation(),
 	}, more...)
 }
 
@@ -121,7 +121,7 @@ func (t *tool) options(more ...marshal.Option) []marshal.Option {
 func (t *tool) dial(ctx context.Context, more ...marshal.Option) (*marshal.KafkaCluster, func(), error) {
 	ctx, cancel := context.WithTimeout(ctx, *t.timeout)
 	defer cancel()
-	c, err := marshal.DialContext(ctx, "marshal-command", t.addresses(), t.options(more...)...)
+	c, err := marshal.DialContext(ctx, "marshal-command", t.addresses(), t.options(ctx, more...)...)
 	if err != nil {
 		return nil, nil, t.dialError(err)
 	}

@@ -67,7 +67,7 @@ func runForward(ctx context.Context, args []string, stdout, stderr io.Writer) er
 	}
 	var probes net.Listener
 	if s.listen != "" {
-		if probes, err = listenHTTP(s.listen, ""); err != nil {
+		if probes, err = listenHTTP(ctx, s.listen, ""); err != nil {
 			return err
 		}
 		defer probes.Close()
@@ -114,7 +114,7 @@ func (w *forwardWorker) run(ctx context.Context, probes net.Listener) error {
 	dialing, cancel := context.WithTimeout(ctx, *t.timeout)
 	defer cancel()
 	cluster, err := marshal.DialContext(dialing, "marshal-forward", t.addresses(),
-		marshal.WithTopic(*t.topic), marshal.WithSaramaConfig(t.sarama), marshal.WithLogger(w.log), marshal.WithLease(w.lease, 0))
+		marshal.WithTopic(*t.topic), marshal.WithSaramaConfig(t.saramaConfig(ctx)), marshal.WithLogger(w.log), marshal.WithLease(w.lease, 0))
 	if err != nil {
 		return cmp.Or(ctx.Err(), t.dialError(err))
 	}
@@ -136,6 +136,9 @@ func (w *forwardWorker) run(ctx context.Context, probes net.Listener) error {
 	var background sync.WaitGroup
 	defer background.Wait()
 	defer stop()
+	if n := networkOf(ctx); n != nil {
+		w.service.Dial = n.DialContext
+	}
 	forwarder := forward.New(w.service, w.runOptions)
 	background.Go(func() { w.reportProgress(running, consumer, forwarder) })
 	if w.service.OutputTopic != "" {

@@ -177,7 +177,7 @@ func partitions(k *marshal.KeyState) (first int32, next []int64) {
 
 // client is a connection of the command's own, for what the library does not tell.
 func (t *tool) client(ctx context.Context) (*kafka.Client, error) {
-	client, err := kafka.Dial(ctx, "marshal-command", t.addresses(), t.sarama)
+	client, err := kafka.Dial(ctx, "marshal-command", t.addresses(), t.saramaConfig(ctx))
 	if err != nil {
 		return nil, t.dialError(err)
 	}

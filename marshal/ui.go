@@ -57,7 +57,7 @@ func ui(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if err := t.checkSharedFlags(); err != nil {
 		return err
 	}
-	listener, err := listenHTTP(*addr, "localhost")
+	listener, err := listenHTTP(ctx, *addr, "localhost")
 	if err != nil {
 		return err
 	}
@@ -78,12 +78,16 @@ func ui(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 }
 
 // listenHTTP opens the port of -listen. defaultHost applies if addr has no host.
-func listenHTTP(addr, defaultHost string) (net.Listener, error) {
+func listenHTTP(ctx context.Context, addr, defaultHost string) (net.Listener, error) {
 	host, port, err := net.SplitHostPort(addr)
 	if _, portErr := strconv.ParseUint(port, 10, 16); err != nil || portErr != nil {
 		return nil, usagef("-listen %s: use host:port, as in localhost:8080", addr)
 	}
-	listener, err := net.Listen("tcp", net.JoinHostPort(cmp.Or(host, defaultHost), port))
+	open := net.Listen
+	if n := networkOf(ctx); n != nil {
+		open = n.Listen
+	}
+	listener, err := open("tcp", net.JoinHostPort(cmp.Or(host, defaultHost), port))
 	if errors.Is(err, syscall.EADDRINUSE) {
 		return nil, fmt.Errorf("%s is already in use; choose another port with -listen", addr)
 	}

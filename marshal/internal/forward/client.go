@@ -52,8 +52,8 @@ type client struct {
 // newClient returns a client that keeps up to so many connections open.
 func newClient(config Config, connections int) *client {
 	c := &client{config: config}
-	if c.config.dial == nil {
-		c.config.dial = (&net.Dialer{Timeout: connectTimeout}).DialContext
+	if c.config.Dial == nil {
+		c.config.Dial = (&net.Dialer{Timeout: connectTimeout}).DialContext
 	}
 	c.pooled = &http.Transport{
 		DialContext:            c.dial,
@@ -83,7 +83,7 @@ func newClient(config Config, connections int) *client {
 func (c *client) closeIdleConnections() { c.pooled.CloseIdleConnections() }
 
 func (c *client) dial(ctx context.Context, network, addr string) (net.Conn, error) {
-	conn, err := c.config.dial(ctx, network, addr)
+	conn, err := c.config.Dial(ctx, network, addr)
 	if err != nil {
 		return nil, err
 	}

@@ -30,7 +30,7 @@ type Config struct {
 	Timeout        time.Duration // of one request; it must be positive
 	StartFull      bool          // start at RunOptions.Concurrency, because the user has chosen it
 
-	dial func(ctx context.Context, network, addr string) (net.Conn, error) // nil for TCP
+	Dial func(ctx context.Context, network, addr string) (net.Conn, error) // nil for TCP
 }
 
 // Forwarder posts messages to one service.

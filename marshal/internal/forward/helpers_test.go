@@ -124,5 +124,5 @@ func serveInMemory(t *testing.T, handler http.HandlerFunc, change ...func(*Confi
 	listener, server := newPipeListener(), &http.Server{Handler: handler}
 	go server.Serve(listener)
 	t.Cleanup(func() { server.Close() })
-	return forwarderTo(t, "http://service/orders", append(change, func(c *Config) { c.dial = listener.dial })...)
+	return forwarderTo(t, "http://service/orders", append(change, func(c *Config) { c.Dial = listener.dial })...)
 }

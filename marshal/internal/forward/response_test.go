@@ -148,7 +148,7 @@ func TestAResponseBeforeTheEndOfTheBodyCounts(t *testing.T) {
 	large := message(0, strings.Repeat("x", 900<<10))
 	synctest.Test(t, func(t *testing.T) {
 		f := forwarderTo(t, "http://service", func(c *Config) {
-			c.dial = func(context.Context, string, string) (net.Conn, error) {
+			c.Dial = func(context.Context, string, string) (net.Conn, error) {
 				client, server := net.Pipe()
 				conn := failsEarly{client, make(chan struct{}, 1)}
 				go func() {
@@ -299,7 +299,7 @@ func TestATimeoutIsAnAttemptOnlyOnceConnected(t *testing.T) {
 		}
 
 		silent := forwarderTo(t, "http://service", func(c *Config) {
-			c.dial = func(context.Context, string, string) (net.Conn, error) {
+			c.Dial = func(context.Context, string, string) (net.Conn, error) {
 				<-t.Context().Done()
 				return nil, net.ErrClosed
 			}

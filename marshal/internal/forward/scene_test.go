@@ -129,7 +129,7 @@ type worker struct {
 // forward starts a forwarder with the command's defaults, which runs until the test ends.
 func (s *scene) forward(name string, to *service, change ...func(*flags)) *worker {
 	f := flags{
-		Config{URL: &url.URL{Scheme: "http", Host: "service", Path: "/" + name}, ContentType: DefaultContentType, Timeout: 30 * time.Second, dial: to.dial},
+		Config{URL: &url.URL{Scheme: "http", Host: "service", Path: "/" + name}, ContentType: DefaultContentType, Timeout: 30 * time.Second, Dial: to.dial},
 		marshal.RunOptions{Concurrency: 256, MaxAttempts: 5, MaxOutage: time.Hour, OnDeadLetter: s.deadLetter},
 	}
 	for _, c := range change {

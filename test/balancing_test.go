@@ -90,7 +90,11 @@ func TestSharesAreEvenInAnyStartOrder(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 20, nil))
-		const rounds, atOnce = 20, 4
+		const atOnce = 4
+		rounds := 20
+		if testing.Short() {
+			rounds = atOnce
+		}
 		var wg sync.WaitGroup
 		for worker := range atOnce {
 			wg.Go(func() {
@@ -276,15 +280,13 @@ func TestStrictOrderingResumesAfterRepeatedClaimLoss(t *testing.T) {
 			for len(got) < 3 {
 				msg, err := c.FetchMessage(ctx)
 				require.NoError(t, err)
-				if old := got[msg.Partition]; old != nil { // a claim that was lost on a busy machine: then it comes again
-					require.ErrorIs(t, old.Commit(), marshal.ErrClaimLost, "never two of one partition")
-				}
+				require.Nil(t, got[msg.Partition], "never two of one partition")
 				got[msg.Partition] = msg
 			}
 			return got
 		}
 		for round := range int64(rounds) {
-			lost := listen(t, c) // first, because a busy machine can lose the claims before the fault does
+			lost := listen(t, c)
 			held := take()
 			out := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Cut})
 			for _, msg := range held { // b's state may still show the eviction of the last round
@@ -299,15 +301,11 @@ func TestStrictOrderingResumesAfterRepeatedClaimLoss(t *testing.T) {
 				assert.Greater(t, again[p].Token(), msg.Token())
 			}
 			soon, cancel := context.WithTimeout(ctx, 5*time.Millisecond)
-			if extra, err := c.FetchMessage(soon); err == nil {
-				require.ErrorIs(t, again[extra.Partition].Commit(), marshal.ErrClaimLost, "round %d: one of each", round)
-				again[extra.Partition] = extra
-			}
+			_, err := c.FetchMessage(soon)
 			cancel()
+			require.ErrorIs(t, err, context.DeadlineExceeded, "round %d: one of each", round)
 			for _, msg := range again {
-				if err := msg.Commit(); err != nil {
-					require.ErrorIs(t, err, marshal.ErrClaimLost) // on a busy machine; the next round goes on there
-				}
+				require.NoError(t, msg.Commit())
 			}
 			require.NoError(t, c.Flush(ctx), "or what was finished comes again after the next loss")
 		}
@@ -338,9 +336,9 @@ func TestMissingCoordinatorDoesNotStopGroupWithCommittedOffsets(t *testing.T) {
 				kfake.Fault{Keys: keys[:1], Err: fault, Count: -1}, kfake.Fault{Keys: keys[1:], Group: testGroup, Err: kerr.NotCoordinator, Count: -1})
 			defer h.Remove()
 
-			began, watch := time.Now(), testenv.StartStopwatch(t)
+			began := time.Now()
 			late := b.marshaler("b", quickBeats)
-			assert.Less(t, watch.Stop(), bound, "joining needs no coordinator")
+			assert.Less(t, time.Since(began), bound, "joining needs no coordinator")
 			collect(t, b.consumer(late, marshal.ConsumerOptions{}, "t"))
 			share(t, 4, m, late)
 			fresh, err := marshal.NewMarshaler("c", "fresh", b.Addrs(), b.network(), quickBeats, marshal.WithLogger(log))
@@ -353,10 +351,10 @@ func TestMissingCoordinatorDoesNotStopGroupWithCommittedOffsets(t *testing.T) {
 			t.Cleanup(newest.Terminate)
 			var wg sync.WaitGroup
 			wg.Go(func() {
-				watch := testenv.StartStopwatch(t)
+				called := time.Now()
 				_, err := newest.NewConsumer([]string{"t"}, marshal.ConsumerOptions{StartOffset: marshal.StartLatest})
 				assert.ErrorContains(t, err, "find coordinator")
-				assert.Less(t, watch.Stop(), callLimit+bound)
+				assert.Less(t, time.Since(called), callLimit+bound)
 			})
 			eventually(t, "claims without it", func() bool { return holds(fresh) == 4 })
 

@@ -97,12 +97,16 @@ func (l *batchLedger) write(_ context.Context, ms []*marshal.Message) error {
 }
 
 func TestRunBatchHandoversRepeatNothingAndDoNotWait(t *testing.T) {
+	rounds := 10
+	if testing.Short() {
+		rounds = 3
+	}
 	for name, c := range map[string]struct {
 		wait   time.Duration
 		moves  int
 		loaded bool // messages keep arriving during a handover
 	}{
-		"under load": {wait: 10 * time.Second, moves: 10, loaded: true},
+		"under load": {wait: 10 * time.Second, moves: rounds, loaded: true},
 		// Nothing fills the waiting batch, so a handover that waited for it would never end.
 		"with a partial batch": {wait: time.Hour, moves: 2},
 	} {
@@ -206,7 +210,7 @@ func TestRunBatchCollectsATrickleAcrossPartitions(t *testing.T) {
 		w := b.batchWorker("a", marshal.LeaseTTL, marshal.BatchOptions{Size: 1000, Wait: wait}, marshal.RunOptions{Concurrency: 1}, func(_ context.Context, ms []*marshal.Message) error {
 			sizes = append(sizes, len(ms))
 			for _, m := range ms {
-				longest = max(longest, time.Duration(testutil.Now()-sent[m.Offset*partitions+int64(m.Partition)].Load()))
+				longest = max(longest, time.Duration(time.Now().UnixNano()-sent[m.Offset*partitions+int64(m.Partition)].Load()))
 			}
 			return nil
 		})
@@ -214,7 +218,7 @@ func TestRunBatchCollectsATrickleAcrossPartitions(t *testing.T) {
 		began := time.Now()
 		for i := range n {
 			time.Sleep(time.Until(began.Add(time.Duration(i) * time.Second / 200)))
-			sent[i].Store(testutil.Now())
+			sent[i].Store(time.Now().UnixNano())
 			b.produceKeys(int32(i%partitions), strconv.Itoa(i))
 		}
 		w.awaitHandled(n)

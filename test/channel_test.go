@@ -46,14 +46,9 @@ func TestNothingInTheChannelIsLostDoubledOrOvertaken(t *testing.T) {
 			b.ProduceNumbered("t", partitions, 0, each)
 			c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
 			var disturbing sync.WaitGroup
-			over := make(chan struct{})
+			disturb := make(chan struct{}, 1) // not a timer, because the fake clock stops while messages flow
 			disturbing.Go(func() {
-				for {
-					select {
-					case <-over:
-						return
-					case <-time.After(time.Duration(rand.IntN(300)) * time.Microsecond):
-					}
+				for range disturb {
 					p := int32(rand.IntN(partitions))
 					c.Pause("t", p)
 					c.Resume("t", p)
@@ -61,13 +56,19 @@ func TestNothingInTheChannelIsLostDoubledOrOvertaken(t *testing.T) {
 			})
 			next := map[int32]int64{}
 			var held []*marshal.Message
+			timeout := time.After(patience)
 			for range partitions * each {
+				if rand.IntN(50) == 0 {
+					disturb <- struct{}{}
+				}
 				select {
 				case m := <-c.ConsumeChannel():
-					require.Equal(t, next[m.Partition], m.Offset, "partition %d", m.Partition)
+					if m.Offset != next[m.Partition] {
+						t.Fatalf("partition %d: got offset %d, want %d", m.Partition, m.Offset, next[m.Partition])
+					}
 					next[m.Partition]++
 					held = append(held, m)
-				case <-time.After(patience):
+				case <-timeout:
 					require.Fail(t, "nothing came", "%v", next)
 				}
 				if commit(held) {
@@ -77,7 +78,7 @@ func TestNothingInTheChannelIsLostDoubledOrOvertaken(t *testing.T) {
 					held = held[:0]
 				}
 			}
-			close(over)
+			close(disturb)
 			disturbing.Wait()
 			for _, m := range held {
 				assert.NoError(t, m.Commit())

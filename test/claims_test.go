@@ -287,15 +287,19 @@ func TestProgressDuringAHandOverIsDurable(t *testing.T) {
 		}
 		m2 := b.marshaler("b")
 		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "t"))
-		for moved := 0; moved < 2; {
-			for id, claim := range claims {
-				if testenv.IsClosed(claim.Draining()) {
-					require.NoError(t, claim.Progress(within(t, patience), 4), "the hand-over itself confirms it")
-					eventually(t, "the rest at the other", func() bool { return len(k2.offsets("t", id)) == 6 })
-					delete(claims, id)
-					moved++
+		for range 2 {
+			var moving *marshal.Claim
+			eventually(t, "a claim that drains", func() bool {
+				for _, claim := range claims {
+					if testenv.IsClosed(claim.Draining()) {
+						moving = claim
+					}
 				}
-			}
+				return moving != nil
+			})
+			require.NoError(t, moving.Progress(within(t, patience), 4), "the hand-over itself confirms it")
+			eventually(t, "the rest at the other", func() bool { return len(k2.offsets("t", moving.Partition)) == 6 })
+			delete(claims, moving.Partition)
 		}
 		for _, claim := range claims {
 			require.NoError(t, claim.Progress(within(t, patience), 4))

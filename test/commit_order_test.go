@@ -97,7 +97,7 @@ func (b *testEnv) positions() map[int32][]int64 {
 
 // One of two partitions goes to a member that comes, and back to the one that stays, ten times: each goes on exactly where the other has
 // stopped, and what is written in both places never goes down. (Kafka's own offsets are not fenced, so a commit that was on its way while
-// the partition moved may come late, for which a busy machine is allowed one.)
+// the partition moved may come late, which is allowed once.)
 func TestRepeatedHandoversNeverLowerTheCommittedOffset(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)

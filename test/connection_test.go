@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"slices"
 	"strings"
@@ -21,19 +22,27 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
 // Brokers: those that are not there at the start, that throttle, and that do not let us in any more.
 
-// badNet dials what a test must not dial on a real network: "lost" does not resolve, SYNs to "hole" vanish.
-type badNet struct{}
+// badNet adds two hosts to a network: "lost" does not resolve, and SYNs to "hole" vanish.
+type badNet struct{ rest *memnet.Network }
 
-func (badNet) Dial(network, addr string) (net.Conn, error) {
-	return badNet{}.DialContext(context.Background(), network, addr)
+// onBadNet returns the option with which a client dials through a badNet.
+func onBadNet(t *testing.T) marshal.Option {
+	config := sarama.NewConfig()
+	config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, badNet{memnet.Of(t)}
+	return marshal.WithSaramaConfig(config)
 }
 
-func (badNet) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
+func (n badNet) Dial(network, addr string) (net.Conn, error) {
+	return n.DialContext(context.Background(), network, addr)
+}
+
+func (n badNet) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
 	switch host, _, _ := strings.Cut(addr, ":"); host {
 	case "lost":
 		return nil, &net.DNSError{Err: "no such host", Name: host, IsNotFound: true}
@@ -41,26 +50,13 @@ func (badNet) DialContext(ctx context.Context, network, addr string) (net.Conn, 
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
-	return new(net.Dialer).DialContext(ctx, network, addr)
-}
-
-// lateNet refuses connections until up is set. A port that is left free for a broker could be given to another test.
-type lateNet struct {
-	refusing string
-	up       atomic.Bool
-}
-
-func (n *lateNet) Dial(network, addr string) (net.Conn, error) {
-	if !n.up.Load() {
-		addr = n.refusing
-	}
-	return net.Dial(network, addr)
+	return n.rest.DialContext(ctx, network, addr)
 }
 
 // badAddrs are addresses where no broker is, by what is there.
 func badAddrs(t *testing.T) map[string]string {
 	serve := func(each func(net.Conn)) string {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
+		l, err := memnet.Of(t).Listen("tcp", "127.0.0.1:0")
 		require.NoError(t, err)
 		var wg sync.WaitGroup
 		wg.Go(func() {
@@ -94,64 +90,42 @@ func badAddrs(t *testing.T) map[string]string {
 }
 
 func TestOneReachableBrokerSufficesAndNoneIsAnErrorNamingTheAddresses(t *testing.T) {
-	t.Parallel()
-	b := newEnv(t)
-	config := sarama.NewConfig()
-	config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, badNet{}
-	bad := badAddrs(t)
-	var all []string
-	for name, addr := range bad {
-		all = append(all, addr)
-		t.Run(name+" and a broker", func(t *testing.T) {
-			t.Parallel()
-			watch := testenv.StartStopwatch(t)
-			m, err := marshal.NewMarshaler("a", "group of "+name, append([]string{addr}, b.Addrs()...), marshal.WithSaramaConfig(config), marshal.WithLogger(testutil.Logger(t)))
-			require.NoError(t, err)
-			assert.Less(t, watch.Stop(), 5*time.Second)
+	simulateSubtest(t, "a bad one and a broker", func(t *testing.T) {
+		b := newEnv(t)
+		for name, addr := range badAddrs(t) {
+			began := time.Now()
+			m, err := marshal.NewMarshaler("a", "group of "+name, append([]string{addr}, b.Addrs()...), onBadNet(t), marshal.WithLogger(testutil.Logger(t)))
+			require.NoError(t, err, name)
+			assert.Less(t, time.Since(began), 5*time.Second, name)
 			m.Terminate()
-		})
-	}
-	t.Run("none", func(t *testing.T) {
-		t.Parallel()
-		var wg sync.WaitGroup
-		for name, addr := range bad {
-			wg.Go(func() {
-				watch := testenv.StartStopwatch(t)
-				_, err := marshal.DialContext(within(t, 2500*time.Millisecond), "a", []string{addr}, marshal.WithSaramaConfig(config), marshal.WithLogger(testutil.Logger(t)))
-				took := watch.Stop()
-				t.Logf("%s, after %v: %v", name, took, err)
-				assert.ErrorContains(t, err, addr)
-				assert.Less(t, took, 5*time.Second)
-			})
-		}
-		wg.Wait()
-	})
-	t.Run("only bad ones", func(t *testing.T) {
-		t.Parallel()
-		_, err := marshal.DialContext(within(t, 2500*time.Millisecond), "a", all, marshal.WithSaramaConfig(config), marshal.WithLogger(testutil.Logger(t)))
-		for _, addr := range all {
-			require.ErrorContains(t, err, addr)
 		}
 	})
-	t.Run("a broker that comes later", func(t *testing.T) {
-		t.Parallel()
-		addr, network := newEnv(t).Addrs()[0], &lateNet{refusing: testenv.RefusingAddr(t)}
-		config := sarama.NewConfig()
-		config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, network
+	simulateSubtest(t, "none", func(t *testing.T) {
+		for name, addr := range badAddrs(t) {
+			began := time.Now()
+			_, err := marshal.DialContext(within(t, 2500*time.Millisecond), "a", []string{addr}, onBadNet(t), marshal.WithLogger(testutil.Logger(t)))
+			t.Logf("%s: %v", name, err)
+			assert.ErrorContains(t, err, addr)
+			assert.Less(t, time.Since(began), 5*time.Second, name)
+		}
+	})
+	simulateSubtest(t, "a broker that comes later", func(t *testing.T) {
+		b := newEnv(t)
+		addr := b.Addrs()[0]
+		memnet.Of(t).Redirect(addr, testenv.RefusingAddr(t))
 		log, seen := testenv.CaptureLogs(t)
 		var wg sync.WaitGroup
 		wg.Go(func() {
-			c, err := marshal.DialContext(within(t, patience), "a", []string{addr}, marshal.WithSaramaConfig(config), marshal.WithLogger(log))
+			c, err := marshal.DialContext(within(t, patience), "a", []string{addr}, b.network(), marshal.WithLogger(log))
 			if assert.NoError(t, err) {
 				c.Terminate()
 			}
 		})
 		eventually(t, "whoever reads the log knows what it waits for", func() bool { return seen.Has("warning", "cannot connect to any of ["+addr+"] yet") })
-		network.up.Store(true)
+		memnet.Of(t).Redirect(addr, addr)
 		wg.Wait()
 	})
-	t.Run("a broker that tells of an address where nobody is", func(t *testing.T) {
-		t.Parallel()
+	simulateSubtest(t, "a broker that tells of an address where nobody is", func(t *testing.T) {
 		liar := newEnv(t)
 		liar.Kfake().ControlKey(int16(kmsg.Metadata), func(req kmsg.Request) (kmsg.Response, error, bool) {
 			liar.Kfake().KeepControl()
@@ -167,10 +141,23 @@ func TestOneReachableBrokerSufficesAndNoneIsAnErrorNamingTheAddresses(t *testing
 			}
 			return resp, nil, true
 		})
-		_, err := marshal.DialContext(within(t, 6*time.Second), "a", liar.Addrs(), marshal.WithSaramaConfig(config), marshal.WithLogger(testutil.Logger(t)))
+		_, err := marshal.DialContext(within(t, 6*time.Second), "a", liar.Addrs(), onBadNet(t), marshal.WithLogger(testutil.Logger(t)))
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		assert.ErrorContains(t, err, "hole:9092")
 	})
+}
+
+// Real sockets add resets and the system's own errors to what the bad addresses do.
+func TestDialOnSocketsNamesEveryBadAddressAndFindsTheBrokerAmongThem(t *testing.T) {
+	t.Parallel()
+	bad := slices.Collect(maps.Values(badAddrs(t)))
+	_, err := marshal.DialContext(within(t, 2500*time.Millisecond), "a", bad, onBadNet(t), marshal.WithLogger(testutil.Logger(t)))
+	for _, addr := range bad {
+		require.ErrorContains(t, err, addr)
+	}
+	cluster, err := marshal.Dial("a", append(bad, newEnv(t).Addrs()...), onBadNet(t), marshal.WithLogger(testutil.Logger(t)))
+	require.NoError(t, err)
+	cluster.Terminate()
 }
 
 // throttled answers the next n requests of a kind that f takes with a throttle time and nothing else; -1: all of them.
@@ -248,7 +235,7 @@ func TestThrottledHeartbeatArrivesInTime(t *testing.T) {
 		simulateSubtest(t, effect.String(), func(t *testing.T) {
 			b := newEnv(t, "t")
 			log, seen := testenv.CaptureLogs(t)
-			const ttl = 3 * testTTL // the delay takes a quarter of it, and the rest must outlast a pause of the machine
+			const ttl = 3 * testTTL
 			m := b.marshaler("a", marshal.WithLogger(log), marshal.WithLease(ttl, 0))
 			k := collect(t, b.consumer(m, marshal.ConsumerOptions{CommitInterval: 50 * time.Millisecond}, "t"))
 			eventually(t, "all", func() bool { return holds(m) == 4 })
@@ -270,7 +257,6 @@ func TestThrottledHeartbeatArrivesInTime(t *testing.T) {
 
 // Credentials that worked stop working, the connections end, and later they work again. Each is refused at the start too.
 func TestRevokedCredentialsEndTheLeaseAreReportedAndRecover(t *testing.T) {
-	t.Parallel()
 	for name, s := range map[string]struct {
 		open   func(t *testing.T) (b *testEnv, refuse func(bool))
 		reason string
@@ -285,8 +271,7 @@ func TestRevokedCredentialsEndTheLeaseAreReportedAndRecover(t *testing.T) {
 			return issue(t, a, time.Now().Add(-time.Hour))
 		}), "certificate"},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateSubtest(t, name, func(t *testing.T) {
 			b, refuse := s.open(t)
 			require.NoError(t, b.CreateTopic("t", 4, nil))
 			log, seen := testenv.CaptureLogs(t)
@@ -297,11 +282,11 @@ func TestRevokedCredentialsEndTheLeaseAreReportedAndRecover(t *testing.T) {
 			eventually(t, "all messages", func() bool { return k.count() == 40 })
 
 			refuse(true)
-			watch := testenv.StartStopwatch(t)
+			dialed := time.Now()
 			_, err := marshal.DialContext(within(t, 3*time.Second), "new", b.Addrs(), marshal.WithSaramaConfig(b.Config("new")), marshal.WithLogger(testutil.Logger(t)))
 			require.ErrorContains(t, err, s.reason, "at the start it is an error")
 			require.ErrorIs(t, err, marshal.ErrAuthentication)
-			assert.Less(t, watch.Stop(), 5*time.Second)
+			assert.Less(t, time.Since(dialed), 5*time.Second)
 
 			b.Faults().Kill("a")
 			begin := time.Now()

@@ -325,9 +325,6 @@ func TestANewcomerToAShardWhoseBeginningIsGoneStartsFromASnapshotOfThoseWhoAreTh
 
 func TestANewcomerToAShardWhoseBeginningIsGoneAndWhereNobodyIsBeginsAfresh(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		if testing.Short() {
-			t.Skip("waits for the largest ttl, 30 s")
-		}
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
 		m1 := b.marshaler("a")

@@ -162,7 +162,7 @@ func TestMissingPermissionIsNamedAndRetriedSlowly(t *testing.T) {
 			a := newACLs(t)
 			a.grant(c.has...)
 			log, seen := testenv.CaptureLogs(t)
-			begin, watch := time.Now(), testenv.StartStopwatch(t)
+			begin := time.Now()
 			ctx := within(t, 2*time.Second)
 			cluster, err := marshal.DialContext(ctx, "a", a.Addrs(), a.network(), a.limited(), marshal.WithLease(testTTL, 0), marshal.WithLogger(log))
 			if err == nil {
@@ -174,7 +174,7 @@ func TestMissingPermissionIsNamedAndRetriedSlowly(t *testing.T) {
 			}
 			require.ErrorIs(t, err, marshal.ErrAuthorization)
 			assert.ErrorContains(t, err, c.says)
-			assert.Less(t, watch.Stop(), 2*time.Second+bound)
+			assert.Less(t, time.Since(begin), 2*time.Second+bound)
 			assert.LessOrEqual(t, seen.Len(), 6)
 			a.grant(c.lacks)
 			m := a.marshaler("a", a.limited(), marshal.WithLogger(log))

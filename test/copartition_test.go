@@ -47,76 +47,77 @@ func awaitSets(t *testing.T, sets, partitions int, members ...*marshal.Marshaler
 }
 
 func TestCoPartitionThroughJoinsExitsKillsAndSeeks(t *testing.T) {
-	t.Parallel()
-	const partitions = 12
-	var readers sync.WaitGroup
-	t.Cleanup(readers.Wait)
-	b := newJoinEnv(t, partitions)
-	var mu sync.Mutex
-	var logs []testutil.ProcessLog
-	var members []*marshal.Marshaler
-	grow := func(size int) {
-		for len(members) < size {
-			mu.Lock()
-			i, name := len(logs), fmt.Sprint("worker-", len(logs))
-			logs = append(logs, testutil.ProcessLog{Process: name})
-			mu.Unlock()
-			leaseOption := noEviction
-			if i == 0 { // the one that is killed
-				leaseOption = marshal.WithLease(testTTL, 0)
-			}
-			m := b.marshaler(name, leaseOption)
-			c := b.consumer(m, coPartition, "left", "right")
-			members = append(members, m)
-			readers.Go(func() {
-				before := testutil.Now()
-				for msg, err := range c.Messages(t.Context()) {
-					if err != nil {
-						continue
-					}
-					h := testutil.Handout{Place: testutil.Place{Topic: msg.Topic, Partition: msg.Partition}, Token: msg.Token(), Before: before, After: testutil.Now()}
-					mu.Lock()
-					logs[i].Handouts = append(logs[i].Handouts, h)
-					mu.Unlock()
-					_ = msg.Commit() // refused after a Seek
-					before = testutil.Now()
+	simulate(t, func(t *testing.T) {
+		const partitions = 12
+		var readers sync.WaitGroup
+		t.Cleanup(readers.Wait)
+		b := newJoinEnv(t, partitions)
+		var mu sync.Mutex
+		var logs []testutil.ProcessLog
+		var members []*marshal.Marshaler
+		grow := func(size int) {
+			for len(members) < size {
+				mu.Lock()
+				i, name := len(logs), fmt.Sprint("worker-", len(logs))
+				logs = append(logs, testutil.ProcessLog{Process: name})
+				mu.Unlock()
+				leaseOption := noEviction
+				if i == 0 { // the one that is killed
+					leaseOption = marshal.WithLease(testTTL, 0)
 				}
-			})
+				m := b.marshaler(name, leaseOption)
+				c := b.consumer(m, coPartition, "left", "right")
+				members = append(members, m)
+				readers.Go(func() {
+					before := testutil.Now()
+					for msg, err := range c.Messages(t.Context()) {
+						if err != nil {
+							continue
+						}
+						h := testutil.Handout{Place: testutil.Place{Topic: msg.Topic, Partition: msg.Partition}, Token: msg.Token(), Before: before, After: testutil.Now()}
+						mu.Lock()
+						logs[i].Handouts = append(logs[i].Handouts, h)
+						mu.Unlock()
+						_ = msg.Commit() // refused after a Seek
+						before = testutil.Now()
+					}
+				})
+			}
 		}
-	}
-	client := b.Client()
-	var loads []*workers.Load
-	for _, topic := range []string{"left", "right"} {
-		b.ProduceNumbered(topic, partitions, 0, 1)
-		loads = append(loads, workers.StartLoad(t.Context(), client, topic, 0, partitions, 200*time.Millisecond))
-	}
-	for _, change := range []func(){
-		func() { grow(3) },
-		func() { grow(5) },
-		func() { grow(7) },
-		func() { b.crash(members[0]); readers.Go(members[1].Terminate); members = members[2:] },
-		func() { readers.Go(members[0].Terminate); readers.Go(members[1].Terminate); members = members[2:] },
-		func() { grow(5) },
-	} {
-		change()
-		for p := range int32(partitions) {
-			require.NoError(t, members[0].Seek(within(t, patience), []string{"left", "right"}[p%2], p, 0))
+		client := b.Client()
+		var loads []*workers.Load
+		for _, topic := range []string{"left", "right"} {
+			b.ProduceNumbered(topic, partitions, 0, 1)
+			loads = append(loads, workers.StartLoad(t.Context(), client, topic, 0, partitions, 200*time.Millisecond))
 		}
-		awaitSets(t, partitions, 2*partitions, members...)
-	}
-	produced := make([]map[testutil.Place][]testutil.Span, len(loads))
-	for i, load := range loads {
-		var err error
-		produced[i], err = load.Stop()
-		require.NoError(t, err)
-	}
-	maps.Copy(produced[0], produced[1])
-	for place, spans := range produced[0] {
-		b.WaitCommitted(place.Topic, place.Partition, spans[0].To)
-	}
-	mu.Lock()
-	defer mu.Unlock()
-	assert.NoError(t, workers.CheckCoPartitioned(testutil.Evidence{Logs: logs}, "left", "right"))
+		for _, change := range []func(){
+			func() { grow(3) },
+			func() { grow(5) },
+			func() { grow(7) },
+			func() { b.crash(members[0]); readers.Go(members[1].Terminate); members = members[2:] },
+			func() { readers.Go(members[0].Terminate); readers.Go(members[1].Terminate); members = members[2:] },
+			func() { grow(5) },
+		} {
+			change()
+			for p := range int32(partitions) {
+				require.NoError(t, members[0].Seek(within(t, patience), []string{"left", "right"}[p%2], p, 0))
+			}
+			awaitSets(t, partitions, 2*partitions, members...)
+		}
+		produced := make([]map[testutil.Place][]testutil.Span, len(loads))
+		for i, load := range loads {
+			var err error
+			produced[i], err = load.Stop()
+			require.NoError(t, err)
+		}
+		maps.Copy(produced[0], produced[1])
+		for place, spans := range produced[0] {
+			b.WaitCommitted(place.Topic, place.Partition, spans[0].To)
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		assert.NoError(t, workers.CheckCoPartitioned(testutil.Evidence{Logs: logs}, "left", "right"))
+	})
 }
 
 func TestCoPartitionDrainsASetOfWhichOnePartitionIsPaused(t *testing.T) {

@@ -80,7 +80,6 @@ func (b *testEnv) failOut(err *kerr.Error) *kfake.FaultHandle {
 }
 
 func TestEmitKeepsACopyInATestMessage(t *testing.T) {
-	t.Parallel()
 	for _, m := range []*marshal.Message{{}, marshal.NewTestMessage(sarama.ConsumerMessage{}, 1)} {
 		assert.Empty(t, m.Emitted())
 		key, header := []byte("k"), &sarama.RecordHeader{Key: []byte("h"), Value: []byte("v")}

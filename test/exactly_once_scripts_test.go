@@ -102,9 +102,8 @@ func reclaimFromARunningWorker(t *testing.T, b *testEnv) {
 
 // The drain times out while EndTxn is on its way, so the Release has the old offset.
 func handOverDuringEndTxn(t *testing.T, b *testEnv) {
-	awaitFirstTransaction := b.watchFirstTransaction()
 	old := b.runWorker("a", marshal.ConsumerOptions{ExactlyOnce: true, DrainTimeout: 10 * time.Millisecond}, marshal.RunOptions{}, emitOffset)
-	awaitFirstTransaction()
+	b.awaitCheckpoint(0)
 	successor := b.runWorker("b", once, marshal.RunOptions{}, emitOffset)
 	if share(t, 1, old.m, successor.m); holds(old.m) == 0 {
 		old, successor = successor, old

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -84,7 +85,8 @@ func (b *testEnv) committedOutputs() (offsets []int64) {
 	return offsets
 }
 
-// awaitCheckpoint waits until the checkpoint of t/0 reaches exactly to end.
+// awaitCheckpoint waits until the checkpoint of t/0 reaches exactly to end, and the worker has the
+// response to its EndTxn. A fault that is added afterwards cannot hit that response.
 func (b *testEnv) awaitCheckpoint(end int64) {
 	b.t.Helper()
 	eventually(b.t, fmt.Sprint("a checkpoint up to ", end), func() bool {
@@ -92,18 +94,7 @@ func (b *testEnv) awaitCheckpoint(end int64) {
 		c, err := txn.Parse(offset, metadata)
 		return err == nil && c.End() == end
 	})
-}
-
-// watchFirstTransaction must be called before the first worker starts on an empty t/0. The function that it
-// returns waits until that worker has committed its first checkpoint, and a new fault can no longer hit the
-// response to that EndTxn. The broker shows the checkpoint before it sends the response.
-func (b *testEnv) watchFirstTransaction() (await func()) {
-	response := b.Faults().Add(testutil.Fault{Keys: endTxn, Do: testutil.DelayAnswers, Delay: time.Millisecond, Count: 1})
-	return func() {
-		b.t.Helper()
-		b.awaitCheckpoint(0)
-		require.NoError(b.t, response.Wait(within(b.t, patience), 1))
-	}
+	synctest.Wait() // the broker shows the checkpoint before it sends the response
 }
 
 // kill cuts a worker off for good.
@@ -351,9 +342,8 @@ func TestExactlyOnceNamesARefusedOutputAndSkipFreesItsKey(t *testing.T) {
 func TestExactlyOnceHoldsASkippedKeyUntilItsTransactionHasEnded(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := onceEnv(t)
-		awaitFirstTransaction := b.watchFirstTransaction()
 		w, admin := b.runWorker("a", once, marshal.RunOptions{}, emitOffset), b.admin()
-		awaitFirstTransaction()
+		b.awaitCheckpoint(0)
 		held := b.Faults().Add(testutil.Fault{Client: "a", Keys: endTxn, Do: testutil.Freeze})
 		b.produceKeys(0, "a")
 		require.NoError(t, held.Wait(within(t, patience), 1))
@@ -422,13 +412,12 @@ func TestOutputsWaitingForATransactionCountTowardsMaxBufferedBytes(t *testing.T)
 	simulate(t, func(t *testing.T) {
 		b := onceEnv(t)
 		var calls atomic.Int64
-		awaitFirstTransaction := b.watchFirstTransaction()
 		w := b.runWorker("a", marshal.ConsumerOptions{ExactlyOnce: true, MaxBufferedBytes: 1 << 20}, marshal.RunOptions{Concurrency: 1},
 			func(_ context.Context, m *marshal.Message) error {
 				calls.Add(1)
 				return m.Emit(marshal.Output{Topic: "out", Value: make([]byte, 100<<10)})
 			})
-		awaitFirstTransaction()
+		b.awaitCheckpoint(0)
 		held := b.Faults().Add(testutil.Fault{Client: "a", Keys: endTxn, Do: testutil.Freeze})
 		b.produceKeys(0, cycleKeys(60, 60)...)
 		require.NoError(t, held.Wait(within(t, patience), 1))

@@ -226,19 +226,13 @@ func TestWrongRecordTimestampsDecideNothing(t *testing.T) {
 			defer tick.Stop()
 			for range 12 { // three leases
 				<-tick.C
-				began := time.Now()
+				renewed = time.Now()
 				a.Heartbeat()
-				current := keyOf(q, "t", 0).Epoch
-				if time.Since(renewed) >= a.TTL {
-					break // this goroutine was a whole lease late, so an eviction is correct from here on
-				}
-				require.Equal(t, epoch, current)
-				renewed = began
+				require.Equal(t, epoch, keyOf(q, "t", 0).Epoch)
 			}
-			measured := time.Now()
 			eventually(t, "its messages", func() bool { return k.count() == 10 })
 			assert.GreaterOrEqual(t, time.Since(renewed), a.TTL, "not before the lease is over, by the clock of who waits")
-			assert.Less(t, time.Since(measured), a.TTL+2*time.Second)
+			assert.Less(t, time.Since(renewed), a.TTL+2*time.Second)
 			heard.wait(t, marshal.MemberEvicted)
 			assert.Len(t, heard.of(marshal.MemberEvicted), 1)
 		})

@@ -137,7 +137,7 @@ func TestLeaderChangeDoesNotWaitForTimers(t *testing.T) {
 	}
 }
 
-// Not parallel: it measures the heap.
+// It measures the heap, so it is not parallel, and it uses sockets, whose buffers are not on the heap.
 func TestHeldMessagesDoNotPinTheirResponses(t *testing.T) {
 	const rounds = 40
 	b := newEnvWith(t, testutil.WithTopic("t", 1))
@@ -146,7 +146,7 @@ func TestHeldMessagesDoNotPinTheirResponses(t *testing.T) {
 		_, err := b.Fill("t", 0, 1, 500_000)
 		require.NoError(t, err)
 	}
-	m := b.marshaler("a")
+	m := b.marshaler("a", unhurried)
 	before := testenv.LiveHeap()
 	c := b.consumer(m, marshal.ConsumerOptions{}, "t")
 	var small [][]byte

@@ -264,7 +264,6 @@ func TestFinishedRangesSpanGaps(t *testing.T) {
 	})
 }
 
-// Not parallel: it would starve tests with short timeouts.
 func TestFinishedRangesAreNeitherInFlightNorDownloadedAgain(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const messages, size = 100_000, 100

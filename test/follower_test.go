@@ -5,7 +5,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -86,7 +85,7 @@ func (n *near) timesNamed() (count int) {
 }
 
 func (n *near) read(t *testing.T, rack string) (*marshal.Consumer, *collector) {
-	config := sarama.NewConfig()
+	config := n.Config("a")
 	config.RackID = rack
 	c := n.consumer(n.marshaler("a", marshal.WithSaramaConfig(config)), marshal.ConsumerOptions{MaxWait: 20 * time.Millisecond, RetryBackoffMax: 50 * time.Millisecond}, "t")
 	return c, collect(t, c)

@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/kafka-marshal/marshal"
@@ -56,7 +56,7 @@ type target struct {
 	filled   int
 }
 
-// unhurried is a lease that a machine which has much else to do does not lose.
+// unhurried is a lease that outlasts the faults of most tests, and on sockets the pauses of a busy machine.
 var unhurried = marshal.WithLease(10*time.Second, 300*time.Millisecond)
 
 func newTarget(t *testing.T, options ...marshal.Option) *target {
@@ -122,17 +122,12 @@ func assertForeignRecordsLoggedOnce(t testing.TB, log *testenv.Logs) {
 // squeezed writes values under a group's name to its shard, as batches of one record that hardly need room at the broker.
 func (x *target) squeezed(group string, values ...[]byte) {
 	x.t.Helper()
-	cfg := x.Config("compressor")
-	cfg.Version, cfg.Producer.MaxMessageBytes = sarama.V2_8_0_0, 64<<20
-	cfg.Producer.Compression, cfg.Producer.Return.Successes, cfg.Producer.Partitioner = sarama.CompressionZSTD, true, sarama.NewManualPartitioner
-	p, err := sarama.NewSyncProducer(x.Addrs(), cfg)
-	require.NoError(x.t, err)
+	p := x.Kgo(kgo.ClientID("compressor"), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.DisableIdempotentWrite(),
+		kgo.ProducerBatchCompression(kgo.ZstdCompression()), kgo.ProducerBatchMaxBytes(64<<20), kgo.ProducerLinger(0))
 	defer p.Close()
 	for _, v := range values {
-		_, _, err := p.SendMessage(&sarama.ProducerMessage{
-			Topic: marshal.MarshalTopic, Partition: lease.ShardOf(group), Key: sarama.StringEncoder(group), Value: sarama.ByteEncoder(v),
-		})
-		require.NoError(x.t, err)
+		record := &kgo.Record{Topic: marshal.MarshalTopic, Partition: lease.ShardOf(group), Key: []byte(group), Value: v}
+		require.NoError(x.t, p.ProduceSync(within(x.t, patience), record).FirstErr())
 	}
 }
 
@@ -194,43 +189,45 @@ func TestHostileRecordsThatCannotBeReadAreSkippedWhateverTheirSizeAndShape(t *te
 // A record of ours is decoded into the room that those before it have left. Nobody can make that room grow for ever, be it by records that
 // are valid, or of those who never joined: each of these, a few bytes in the log, needs some MiB of it, in another place than the others.
 func TestHostileRecordsLeaveNoMemoryBehind(t *testing.T) {
-	x := newTarget(t, unhurried)
-	x.ExpectForeign("they are what this is about")
-	name := []byte("t")
-	topic := protowire.AppendBytes(protowire.AppendTag(nil, 1, protowire.BytesType), protowire.AppendBytes(protowire.AppendTag(nil, 1, protowire.BytesType), name))
-	const size = 300_000
-	record := func(content protowire.Number, body []byte) []byte {
-		b := append([]byte{wire.HeaderMark, wire.FirstVersion}, protowire.AppendBytes(protowire.AppendTag(nil, 1, protowire.BytesType), bytes.Repeat([]byte{7}, 16))...)
-		b = protowire.AppendVarint(protowire.AppendTag(b, 2, protowire.VarintType), 7)
-		return protowire.AppendBytes(protowire.AppendTag(b, content, protowire.BytesType), body)
-	}
-	var records [][]byte
-	for i := range 8 {
-		place := func(field protowire.Number, one, large []byte) (body []byte) {
-			for range i {
-				body = protowire.AppendBytes(protowire.AppendTag(body, field, protowire.BytesType), one)
+	simulate(t, func(t *testing.T) {
+		x := newTarget(t, unhurried)
+		x.ExpectForeign("they are what this is about")
+		name := []byte("t")
+		topic := protowire.AppendBytes(protowire.AppendTag(nil, 1, protowire.BytesType), protowire.AppendBytes(protowire.AppendTag(nil, 1, protowire.BytesType), name))
+		const size = 300_000
+		record := func(content protowire.Number, body []byte) []byte {
+			b := append([]byte{wire.HeaderMark, wire.FirstVersion}, protowire.AppendBytes(protowire.AppendTag(nil, 1, protowire.BytesType), bytes.Repeat([]byte{7}, 16))...)
+			b = protowire.AppendVarint(protowire.AppendTag(b, 2, protowire.VarintType), 7)
+			return protowire.AppendBytes(protowire.AppendTag(b, content, protowire.BytesType), body)
+		}
+		var records [][]byte
+		for i := range 8 {
+			place := func(field protowire.Number, one, large []byte) (body []byte) {
+				for range i {
+					body = protowire.AppendBytes(protowire.AppendTag(body, field, protowire.BytesType), one)
+				}
+				return protowire.AppendBytes(protowire.AppendTag(body, field, protowire.BytesType), large)
 			}
-			return protowire.AppendBytes(protowire.AppendTag(body, field, protowire.BytesType), large)
+			numbers := func(array protowire.Number) []byte {
+				return protowire.AppendBytes(protowire.AppendTag(nil, array, protowire.BytesType), make([]byte, size/3))
+			}
+			small := topic[2:]
+			records = append(records,
+				record(3, place(7, nil, bytes.Repeat(topic, size/len(topic)))),                                    // Interests of a Join
+				record(4, place(1, small, slices.Concat(small, numbers(3), numbers(4), numbers(5)))),              // topics of a Heartbeat
+				record(6, place(1, small, slices.Concat(small, numbers(5), numbers(6)))),                          // keys of a Release
+				record(5, bytes.Repeat(topic, size/len(topic))), record(8, bytes.Repeat([]byte{0x0a, 0}, size/2))) // Claim, Evict
 		}
-		numbers := func(array protowire.Number) []byte {
-			return protowire.AppendBytes(protowire.AppendTag(nil, array, protowire.BytesType), make([]byte, size/3))
-		}
-		small := topic[2:]
-		records = append(records,
-			record(3, place(7, nil, bytes.Repeat(topic, size/len(topic)))),                                    // Interests of a Join
-			record(4, place(1, small, slices.Concat(small, numbers(3), numbers(4), numbers(5)))),              // topics of a Heartbeat
-			record(6, place(1, small, slices.Concat(small, numbers(5), numbers(6)))),                          // keys of a Release
-			record(5, bytes.Repeat(topic, size/len(topic))), record(8, bytes.Repeat([]byte{0x0a, 0}, size/2))) // Claim, Evict
-	}
-	x.squeezed(testGroup, records[:5]...)
-	x.seen(5)
-	before := testenv.LiveHeap()
-	x.squeezed(testGroup, records[5:]...)
-	eventually(t, "all counted", func() bool {
-		return x.m.State().Foreign == int64(len(records)) && x.other.State().Foreign == int64(len(records))
+		x.squeezed(testGroup, records[:5]...)
+		x.seen(5)
+		before := testenv.LiveHeap()
+		x.squeezed(testGroup, records[5:]...)
+		eventually(t, "all counted", func() bool {
+			return x.m.State().Foreign == int64(len(records)) && x.other.State().Foreign == int64(len(records))
+		})
+		grown := testenv.LiveHeap() - before
+		t.Logf("%d KiB more after %d records of %d bytes", grown>>10, len(records)-5, size)
+		assert.Less(t, grown, int64(64<<20))
+		x.unharmed()
 	})
-	grown := testenv.LiveHeap() - before
-	t.Logf("%d KiB more after %d records of %d bytes", grown>>10, len(records)-5, size)
-	assert.Less(t, grown, int64(64<<20))
-	x.unharmed()
 }

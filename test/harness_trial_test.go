@@ -3,7 +3,7 @@ package test
 import (
 	"context"
 	"errors"
-	"maps"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -19,7 +19,7 @@ import (
 type witness struct {
 	log  *testutil.HandoutLog
 	mu   sync.Mutex
-	seen map[testutil.Place]map[int64]bool
+	seen map[testutil.Place]bool // the partitions of which it has committed a message
 }
 
 // trial is a run that is judged.
@@ -31,12 +31,51 @@ type trial struct {
 	wg        sync.WaitGroup
 	witnesses []*witness
 	next      map[testutil.Place]int64
+	clocks    clocks
+
+	mu        sync.Mutex
+	committed map[message]bool // by any witness
+	commits   int              // including those of redelivered messages
+}
+
+// message identifies a message.
+type message struct {
+	testutil.Place
+	offset int64
+}
+
+// clocks converts the fake clock's times to those of testutil.Now. A delivery log uses the real clock, which
+// also orders the calls that happen at the same fake time.
+type clocks struct {
+	mu   sync.Mutex
+	fake []time.Time
+	real []int64
+}
+
+func (c *clocks) read() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.real, c.fake = append(c.real, testutil.Now()), append(c.fake, time.Now())
+}
+
+// before returns the last real time at which the fake clock was seen before t, or else the first reading.
+func (c *clocks) before(t time.Time) int64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	reached, _ := slices.BinarySearchFunc(c.fake, t, time.Time.Compare)
+	return c.real[max(reached-1, 0)]
 }
 
 func newTrial(t *testing.T, b *testEnv) *trial {
-	r := &trial{testEnv: b, dir: t.TempDir(), next: map[testutil.Place]int64{}}
+	r := &trial{testEnv: b, dir: t.TempDir(), next: map[testutil.Place]int64{}, committed: map[message]bool{}}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	t.Cleanup(func() { r.cancel(); r.wg.Wait() })
+	r.clocks.read()
+	r.wg.Go(func() {
+		for tick := time.Tick(5 * time.Millisecond); r.ctx.Err() == nil; <-tick {
+			r.clocks.read()
+		}
+	})
 	return r
 }
 
@@ -48,18 +87,19 @@ func (r *trial) watch(process string, c *marshal.Consumer, pace time.Duration) *
 	r.wg.Go(func() {
 		held := map[testutil.Place]int64{}
 		for e := range events {
-			h, ok := holdingOf(e)
-			switch {
-			case !ok:
-			case !h.Over:
-				held[h.Place] = h.Token
-				log.Held(h.Since, h.Topic, h.Partition, h.Token)
-			case held[h.Place] == h.Token: // else it began before anybody listened
-				log.Over(h.Since, h.Topic, h.Partition, h.Token)
+			place := testutil.Place{Topic: e.Topic, Partition: e.Partition}
+			switch e.Kind {
+			case marshal.ClaimStarted:
+				held[place] = e.Token
+				log.Held(r.clocks.before(e.Time), e.Topic, e.Partition, e.Token)
+			case marshal.ClaimReleased, marshal.ClaimLost:
+				if held[place] == e.Token { // else it began before anybody listened
+					log.Over(r.clocks.before(e.Time), e.Topic, e.Partition, e.Token)
+				}
 			}
 		}
 	})
-	w := &witness{log: log, seen: map[testutil.Place]map[int64]bool{}}
+	w := &witness{log: log, seen: map[testutil.Place]bool{}}
 	r.witnesses = append(r.witnesses, w)
 	r.wg.Go(func() {
 		tick := time.NewTicker(pace)
@@ -79,17 +119,23 @@ func (r *trial) watch(process string, c *marshal.Consumer, pace time.Duration) *
 			w.log.Handout(before, after, m.Topic, m.Partition, m.Token(), m.Offset)
 			w.log.Finished(m.Topic, m.Partition, m.Token(), m.Offset, m.Offset)
 			if m.Commit() == nil {
-				w.mu.Lock()
-				place := testutil.Place{Topic: m.Topic, Partition: m.Partition}
-				if w.seen[place] == nil {
-					w.seen[place] = map[int64]bool{}
-				}
-				w.seen[place][m.Offset] = true
-				w.mu.Unlock()
+				r.noteCommit(w, m)
 			}
 		}
 	})
 	return w
+}
+
+// noteCommit counts m as committed by w.
+func (r *trial) noteCommit(w *witness, m *marshal.Message) {
+	place := testutil.Place{Topic: m.Topic, Partition: m.Partition}
+	w.mu.Lock()
+	w.seen[place] = true
+	w.mu.Unlock()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.committed[message{place, m.Offset}] = true
+	r.commits++
 }
 
 // produce writes n messages to each of the first partitions.
@@ -105,42 +151,23 @@ func (r *trial) produce(topic string, partitions int32, n int) {
 }
 
 // read waits until everything that was written has been read and finished by somebody.
-// Its time limit applies to each step, because paced readers are much slower on a busy machine.
+// Its time limit applies to each step, because the witnesses are paced.
 func (r *trial) read() {
 	r.t.Helper()
-	tick := time.NewTicker(50 * time.Millisecond) // counting takes long enough to hold up what is counted
-	defer tick.Stop()
-	for done := r.finished(); !r.allRead(); done = r.finished() {
-		<-tick.C
-		eventually(r.t, "more messages read", func() bool { return r.finished() > done })
+	produced := 0
+	for _, n := range r.next {
+		produced += int(n)
+	}
+	for commits, distinct := r.progress(); distinct != produced; commits, distinct = r.progress() {
+		eventually(r.t, "more messages read", func() bool { now, _ := r.progress(); return now > commits })
 	}
 }
 
-// finished counts the messages that each witness has committed, and adds them up.
-func (r *trial) finished() (n int) {
-	for _, w := range r.witnesses {
-		w.mu.Lock()
-		for _, offsets := range w.seen {
-			n += len(offsets)
-		}
-		w.mu.Unlock()
-	}
-	return n
-}
-
-func (r *trial) allRead() bool {
-	for place, n := range r.next {
-		all := map[int64]bool{}
-		for _, w := range r.witnesses {
-			w.mu.Lock()
-			maps.Copy(all, w.seen[place])
-			w.mu.Unlock()
-		}
-		if int64(len(all)) != n {
-			return false
-		}
-	}
-	return true
+// progress returns the number of commits, and of distinct messages among them.
+func (r *trial) progress() (commits, distinct int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.commits, len(r.committed)
 }
 
 func (r *trial) judge() {
@@ -160,12 +187,4 @@ func (r *trial) judge() {
 	l := testutil.Linearize(e)
 	assert.NoError(r.t, l.Err())
 	r.t.Logf("porcupine: %d operations, %s", l.Operations, l.Line())
-}
-
-// holdingOf is what an event says about a key that this process has; false: nothing.
-func holdingOf(e marshal.Event) (testutil.Holding, bool) {
-	now := testutil.Now()
-	h := testutil.Holding{Place: testutil.Place{Topic: e.Topic, Partition: e.Partition}, Since: now - time.Since(e.Time).Nanoseconds(), Noted: now, Token: e.Token}
-	h.Over = e.Kind == marshal.ClaimReleased || e.Kind == marshal.ClaimLost
-	return h, h.Over || e.Kind == marshal.ClaimStarted
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
@@ -91,19 +92,10 @@ func TestLagOfReadersOfWhatIsCommittedEndsBeforeAnOpenTransaction(t *testing.T) 
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
 		b.ProduceNumbered("t", 1, 0, 10)
-		config := b.Config("tx")
-		config.Producer.Transaction.ID = "tx"
-		config.Producer.Idempotent = true
-		config.Producer.RequiredAcks = sarama.WaitForAll
-		config.Producer.Return.Successes = true
-		config.Net.MaxOpenRequests = 1
-		p, err := sarama.NewSyncProducer(b.Addrs(), config)
-		require.NoError(t, err)
-		defer p.Close()
-		require.NoError(t, p.BeginTxn())
-		_, _, err = p.SendMessage(&sarama.ProducerMessage{Topic: "t", Value: sarama.StringEncoder("open")})
-		require.NoError(t, err)
 		ctx := within(t, patience)
+		p := b.Kgo(kgo.TransactionalID("tx"))
+		require.NoError(t, p.BeginTransaction())
+		require.NoError(t, p.ProduceSync(ctx, &kgo.Record{Topic: "t", Value: []byte("open")}).FirstErr())
 		for level, want := range map[sarama.IsolationLevel]int64{sarama.ReadCommitted: 10, sarama.ReadUncommitted: 11} {
 			m := b.marshaler("a")
 			c := b.consumer(m, marshal.ConsumerOptions{IsolationLevel: level, CommitInterval: time.Minute}, "t")
@@ -113,7 +105,7 @@ func TestLagOfReadersOfWhatIsCommittedEndsBeforeAnOpenTransaction(t *testing.T) 
 			assert.Equal(t, want, lag)
 			m.Terminate()
 		}
-		require.NoError(t, p.AbortTxn())
+		require.NoError(t, p.EndTransaction(ctx, kgo.TryAbort))
 	})
 }
 

@@ -2,6 +2,7 @@ package test
 
 import (
 	"fmt"
+	"runtime"
 	"slices"
 	"sync"
 	"testing"
@@ -118,13 +119,7 @@ func TestWhatIsCommittedWhileTerminateFalseIsUnderWayIsDurableOrRefused(t *testi
 			b.ProduceNumbered(topic, 1, 0, n)
 			m := b.marshaler("a")
 			c := b.consumer(m, marshal.ConsumerOptions{}, topic)
-			ctx := within(t, patience)
-			var ms []*marshal.Message
-			for range n {
-				msg, err := c.FetchMessage(ctx)
-				require.NoError(t, err)
-				ms = append(ms, msg)
-			}
+			ms := hold(t, c, n)
 			begun := make(chan struct{})
 			next := int64(0) // behind the last whose commit was accepted
 			var wg sync.WaitGroup
@@ -133,9 +128,7 @@ func TestWhatIsCommittedWhileTerminateFalseIsUnderWayIsDurableOrRefused(t *testi
 					if i == 100 {
 						close(begun)
 					}
-					for wait := time.Now(); time.Since(wait) < 10*time.Microsecond; {
-						continue
-					}
+					runtime.Gosched() // lets Terminate run between two commits
 					if err := msg.Commit(); err != nil {
 						assert.ErrorIs(t, err, marshal.ErrTerminated)
 						return
@@ -189,19 +182,18 @@ func TestTerminateIsBoundedWhenTheNetworkIsGone(t *testing.T) {
 
 func TestDialSaysWhatItTried(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		addr := testenv.RefusingAddr(t)
+		b, addr := newEnv(t), testenv.RefusingAddr(t)
 		began := time.Now()
-		_, err := marshal.DialContext(within(t, time.Second), "x", []string{addr})
+		_, err := marshal.DialContext(within(t, time.Second), "x", []string{addr}, b.network())
 		require.ErrorContains(t, err, addr)
 		assert.Less(t, time.Since(began), 3*time.Second)
 
 		log, seen := testenv.CaptureLogs(t)
-		_, err = marshal.DialContext(within(t, 4*time.Second), "x", []string{addr}, marshal.WithLogger(log))
+		_, err = marshal.DialContext(within(t, 4*time.Second), "x", []string{addr}, b.network(), marshal.WithLogger(log))
 		require.Error(t, err)
 		assert.True(t, seen.WaitFor("warning", "cannot connect to any of ["+addr+"] yet"))
 
-		b := newEnv(t)
-		m, err := marshal.NewMarshaler("a", "g", append([]string{addr}, b.Addrs()...), marshal.WithLogger(testutil.Logger(t)))
+		m, err := marshal.NewMarshaler("a", "g", append([]string{addr}, b.Addrs()...), b.network(), marshal.WithLogger(testutil.Logger(t)))
 		require.NoError(t, err)
 		m.Terminate()
 	})

@@ -24,14 +24,9 @@ func TestABrokenMarginIsNotLinearizable(t *testing.T) {
 		require.NoError(t, cutOffInTheMiddle(t).Err())
 		rule.Break(rule.Margin)
 		defer rule.Break(rule.None)
-		for range 5 { // on a busy machine the successor may be too slow to meet it
-			if err := cutOffInTheMiddle(t).Err(); err != nil {
-				assert.ErrorContains(t, err, "a is handed")
-				t.Log(err)
-				return
-			}
-		}
-		assert.Fail(t, "nothing was found")
+		err := cutOffInTheMiddle(t).Err()
+		assert.ErrorContains(t, err, "a is handed")
+		t.Log(err)
 	})
 }
 

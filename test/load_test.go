@@ -12,7 +12,6 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
@@ -21,7 +20,7 @@ import (
 
 var byLoad = marshal.ConsumerOptions{BalanceByLoad: true}
 
-// noEviction has frequent heartbeats, and a lease that outlasts the pauses of a busy host.
+// noEviction has frequent heartbeats, and a lease that outlasts the faults of a test.
 var noEviction = marshal.WithLease(marshal.LeaseTTL, testTTL/5)
 
 // loadEnv returns a broker whose topic t receives the given messages per second until the test ends.
@@ -34,17 +33,6 @@ func loadEnv(t *testing.T, rates []float64, backlog ...testutil.Message) *testEn
 	initial[0] = int64(len(backlog))
 	due := func(p int32) int64 { return initial[p] + int64(rates[p]*time.Since(start).Seconds()) }
 
-	// A busy host delays the producer, which would turn steady traffic into bursts. So end offsets
-	// include the messages that are due.
-	b.OnResponse(func(r kmsg.Response) {
-		if r, ok := r.(*kmsg.ListOffsetsResponse); ok && len(r.Topics) == 1 && r.Topics[0].Topic == "t" {
-			for i, p := range r.Topics[0].Partitions {
-				if p.Offset > 0 {
-					r.Topics[0].Partitions[i].Offset = due(p.Partition)
-				}
-			}
-		}
-	})
 	var wg sync.WaitGroup
 	t.Cleanup(wg.Wait)
 	wg.Go(func() {
@@ -109,7 +97,7 @@ func TestBalanceByLoadMeasuresDemandOnASaturatedMember(t *testing.T) {
 		b := loadEnv(t, []float64{1000}, slices.Repeat([]testutil.Message{{Value: make([]byte, 1000)}}, 6000)...) // fills the buffer
 		options := marshal.ConsumerOptions{BalanceByLoad: true, MaxInFlight: 100, LagInterval: time.Hour}
 		w := b.runWorker("a", options, marshal.RunOptions{Concurrency: 100, Order: marshal.OrderNone}, func(context.Context, *marshal.Message) error {
-			time.Sleep(400 * time.Millisecond) // long enough that scheduling delays do not blur the cost
+			time.Sleep(400 * time.Millisecond)
 			return nil
 		})
 		eventually(t, "the arrival rate, and work for 400 handlers", func() bool {

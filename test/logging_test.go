@@ -157,9 +157,7 @@ func TestADrainThatIsCutOffIsTold(t *testing.T) {
 		msg, err := c.FetchMessage(within(t, patience))
 		require.NoError(t, err)
 		heard, ctx := listen(t, c), within(t, 3*time.Second)
-		if err := m.Close(ctx); err != nil {
-			require.ErrorIs(t, err, context.DeadlineExceeded, "only a busy machine may leave the release unconfirmed")
-		}
+		require.NoError(t, m.Close(ctx))
 		deadline, _ := ctx.Deadline()
 		assert.True(t, heard.wait(t, marshal.DrainCut).Time.Before(deadline), "the drain leaves time for the release")
 		eventually(t, "a warning", func() bool { return seen.Has("warning", "handing t/0 over with 1 messages uncommitted") })

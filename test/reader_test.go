@@ -25,7 +25,7 @@ func (b *testEnv) reader(config marshal.ReaderConfig, options ...marshal.Option)
 	b.t.Helper()
 	config.Brokers, config.Topic = b.Addrs(), "t"
 	config.MaxWait, config.RetryBackoffMax = 50*time.Millisecond, 200*time.Millisecond
-	r, err := marshal.NewReader(config, append(options, marshal.WithLogger(testutil.Logger(b.t)))...)
+	r, err := marshal.NewReader(config, append([]marshal.Option{b.network(), marshal.WithLogger(testutil.Logger(b.t))}, options...)...)
 	require.NoError(b.t, err)
 	b.t.Cleanup(func() { assert.NoError(b.t, r.Close()) })
 	return r

@@ -129,9 +129,7 @@ func TestTwoLiveProcessesWithOneClientIDAreTwoMembers(t *testing.T) {
 		wp := r.watch("p", cp, 500*time.Microsecond)
 		wp.log.Note(testutil.Started)
 		for _, msg := range held { // it was handed these before the witness came
-			wp.mu.Lock()
-			wp.seen[testutil.Place{Topic: "t", Partition: msg.Partition}] = map[int64]bool{0: true}
-			wp.mu.Unlock()
+			r.noteCommit(wp, msg)
 			wp.log.Handout(testutil.Now(), testutil.Now(), "t", msg.Partition, msg.Token(), 0)
 			wp.log.Finished("t", msg.Partition, msg.Token(), 0, 0)
 		}

@@ -34,7 +34,7 @@ func GroupRecords(t testing.TB, broker *testutil.Cluster, group string) (values 
 	shard := lease.ShardOf(group)
 	next, end, err := broker.Offsets(Topic, shard)
 	require.NoError(t, err)
-	client, err := kgo.NewClient(kgo.SeedBrokers(broker.Addrs()...), kgo.ConsumePartitions(
+	client, err := kgo.NewClient(kgo.SeedBrokers(broker.Addrs()...), kgo.Dialer(broker.DialContext), kgo.ConsumePartitions(
 		map[string]map[int32]kgo.Offset{Topic: {shard: kgo.NewOffset().At(next)}}))
 	require.NoError(t, err)
 	defer client.Close()

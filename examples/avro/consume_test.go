@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"fmt"
 	"net/http"
-	"net/http/httptest"
 	"sync/atomic"
 	"testing"
 
@@ -17,8 +16,11 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 )
+
+func TestMain(m *testing.M) { testutil.VerifyNoLeaks(m) }
 
 const older, newer, unrelated = 1, 2, 3
 
@@ -58,7 +60,7 @@ func failingRegistry(t *testing.T) string {
 		{200, "{}"},
 	}
 	var requests atomic.Int64
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	return memnet.ServeHTTP(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if n := int(requests.Add(1)) - 1; n < 2*len(failures) {
 			failure := failures[n%len(failures)]
 			w.WriteHeader(failure.status)
@@ -67,34 +69,34 @@ func failingRegistry(t *testing.T) string {
 		}
 		registry.Handler().ServeHTTP(w, r)
 	}))
-	t.Cleanup(server.Close)
-	return server.URL
 }
 
 func TestOnlyUnreadableOrdersAreDeadLettersWhileTheRegistryAndTheStoreFail(t *testing.T) {
-	const orders = 12
-	cutOff := encode(t, newer, 100)
-	cutOff.Value = cutOff.Value[:8]
-	bad := []testutil.Message{testutil.Text("not Avro"), cutOff, encode(t, unrelated, 101)}
-	var good []testutil.Message
-	for id := range int64(orders) {
-		good = append(good, encode(t, older+int(id%2), id))
-	}
-	broker := testutil.NewCluster(t, testutil.WithTopic("orders", 1), testutil.WithTopic("orders.dlq", 1))
-	_, err := broker.Produce("orders", 0, append(good, bad...)...)
-	require.NoError(t, err)
-	m, err := marshal.NewMarshaler("a", "billing", broker.Addrs(), marshal.WithLogger(testutil.Logger(t)))
-	require.NoError(t, err)
-	defer m.Terminate()
+	memnet.Simulate(t, func(t *testing.T) {
+		const orders = 12
+		cutOff := encode(t, newer, 100)
+		cutOff.Value = cutOff.Value[:8]
+		bad := []testutil.Message{testutil.Text("not Avro"), cutOff, encode(t, unrelated, 101)}
+		var good []testutil.Message
+		for id := range int64(orders) {
+			good = append(good, encode(t, older+int(id%2), id))
+		}
+		broker := testutil.NewCluster(t, testutil.WithTopic("orders", 1), testutil.WithTopic("orders.dlq", 1))
+		_, err := broker.Produce("orders", 0, append(good, bad...)...)
+		require.NoError(t, err)
+		m, err := marshal.NewMarshaler("a", "billing", broker.Addrs(), marshal.WithSaramaConfig(broker.Config("a")), marshal.WithLogger(testutil.Logger(t)))
+		require.NoError(t, err)
+		defer m.Terminate()
 
-	registry := failingRegistry(t)
-	var store testenv.FlakyStore
-	testenv.RunUntilCommitted(t, broker, "billing", []string{"orders"}, func(ctx context.Context) error {
-		return consume(ctx, m, registry, func(_ context.Context, o order) error {
-			assert.Equal(t, []int64{1, 5}[o.ID%2], o.Quantity, "the older schema has no quantity, so the default applies")
-			return store.Save(o.ID)
+		registry := failingRegistry(t)
+		var store testenv.FlakyStore
+		testenv.RunUntilCommitted(t, broker, "billing", []string{"orders"}, func(ctx context.Context) error {
+			return consume(ctx, m, registry, func(_ context.Context, o order) error {
+				assert.Equal(t, []int64{1, 5}[o.ID%2], o.Quantity, "the older schema has no quantity, so the default applies")
+				return store.Save(o.ID)
+			})
 		})
+		assert.Equal(t, testenv.UpTo(orders), store.Saved())
+		assert.EqualValues(t, len(bad), testenv.EndOffset(t, broker, "orders.dlq"))
 	})
-	assert.Equal(t, testenv.UpTo(orders), store.Saved())
-	assert.EqualValues(t, len(bad), testenv.EndOffset(t, broker, "orders.dlq"))
 }

@@ -11,8 +11,11 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 )
+
+func TestMain(m *testing.M) { testutil.VerifyNoLeaks(m) }
 
 func TestAnEarlyMessageIsPostponed(t *testing.T) {
 	handled := 0
@@ -32,21 +35,23 @@ func TestAnEarlyMessageIsPostponed(t *testing.T) {
 }
 
 func TestNoOrderIsEarlyOrLostWhileTheStoreFails(t *testing.T) {
-	const orders, delay = 9, 2 * time.Second
-	broker := testutil.NewCluster(t, testutil.WithTopic("orders", 1), testutil.WithTopic("orders.dlq", 1))
-	_, err := broker.Produce("orders", 0, testenv.JSONOrders(orders)...)
-	require.NoError(t, err)
-	m, err := marshal.NewMarshaler("a", "reminders", broker.Addrs(), marshal.WithLogger(testutil.Logger(t)))
-	require.NoError(t, err)
-	defer m.Terminate()
+	memnet.Simulate(t, func(t *testing.T) {
+		const orders, delay = 9, 2 * time.Second
+		broker := testutil.NewCluster(t, testutil.WithTopic("orders", 1), testutil.WithTopic("orders.dlq", 1))
+		_, err := broker.Produce("orders", 0, testenv.JSONOrders(orders)...)
+		require.NoError(t, err)
+		m, err := marshal.NewMarshaler("a", "reminders", broker.Addrs(), marshal.WithSaramaConfig(broker.Config("a")), marshal.WithLogger(testutil.Logger(t)))
+		require.NoError(t, err)
+		defer m.Terminate()
 
-	var store testenv.FlakyStore
-	testenv.RunUntilCommitted(t, broker, "reminders", []string{"orders"}, func(ctx context.Context) error {
-		return consumeDelayed(ctx, m, delay, func(_ context.Context, msg *marshal.Message) error {
-			assert.GreaterOrEqual(t, time.Since(msg.Timestamp), delay)
-			return store.Save(msg.Offset)
+		var store testenv.FlakyStore
+		testenv.RunUntilCommitted(t, broker, "reminders", []string{"orders"}, func(ctx context.Context) error {
+			return consumeDelayed(ctx, m, delay, func(_ context.Context, msg *marshal.Message) error {
+				assert.GreaterOrEqual(t, time.Since(msg.Timestamp), delay)
+				return store.Save(msg.Offset)
+			})
 		})
+		assert.Equal(t, testenv.UpTo(orders), store.Saved())
+		assert.Zero(t, testenv.EndOffset(t, broker, "orders.dlq"))
 	})
-	assert.Equal(t, testenv.UpTo(orders), store.Saved())
-	assert.Zero(t, testenv.EndOffset(t, broker, "orders.dlq"))
 }

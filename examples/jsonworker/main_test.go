@@ -11,8 +11,11 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 )
+
+func TestMain(m *testing.M) { testutil.VerifyNoLeaks(m) }
 
 func TestHandler(t *testing.T) {
 	var saved []order
@@ -43,18 +46,19 @@ func TestHandler(t *testing.T) {
 }
 
 func TestOnlyMalformedOrdersAreDeadLettersWhileTheStoreFails(t *testing.T) {
-	t.Parallel()
-	broker := testutil.NewCluster(t, testutil.WithTopic("orders", 1), testutil.WithTopic("orders.dlq", 1))
-	_, err := broker.Produce("orders", 0, append(testenv.JSONOrders(12), testutil.Text("{"), testutil.Text("null"))...)
-	require.NoError(t, err)
-	m, err := marshal.NewMarshaler("a", "billing", broker.Addrs(), marshal.WithLogger(testutil.Logger(t)))
-	require.NoError(t, err)
-	defer m.Terminate()
+	memnet.Simulate(t, func(t *testing.T) {
+		broker := testutil.NewCluster(t, testutil.WithTopic("orders", 1), testutil.WithTopic("orders.dlq", 1))
+		_, err := broker.Produce("orders", 0, append(testenv.JSONOrders(12), testutil.Text("{"), testutil.Text("null"))...)
+		require.NoError(t, err)
+		m, err := marshal.NewMarshaler("a", "billing", broker.Addrs(), marshal.WithSaramaConfig(broker.Config("a")), marshal.WithLogger(testutil.Logger(t)))
+		require.NoError(t, err)
+		defer m.Terminate()
 
-	var store testenv.FlakyStore
-	testenv.RunUntilCommitted(t, broker, "billing", []string{"orders"}, func(ctx context.Context) error {
-		return consume(ctx, m, func(_ context.Context, o order) error { return store.Save(o.ID) })
+		var store testenv.FlakyStore
+		testenv.RunUntilCommitted(t, broker, "billing", []string{"orders"}, func(ctx context.Context) error {
+			return consume(ctx, m, func(_ context.Context, o order) error { return store.Save(o.ID) })
+		})
+		assert.Equal(t, testenv.UpTo(12), store.Saved())
+		assert.EqualValues(t, 2, testenv.EndOffset(t, broker, "orders.dlq"))
 	})
-	assert.Equal(t, testenv.UpTo(12), store.Saved())
-	assert.EqualValues(t, 2, testenv.EndOffset(t, broker, "orders.dlq"))
 }

@@ -19,14 +19,16 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 )
+
+func TestMain(m *testing.M) { testutil.VerifyNoLeaks(m) }
 
 const orders = 9
 
 // newBroker starts a broker whose topics "orders" and "payments" each hold the same orders.
 func newBroker(t *testing.T, options ...testutil.Option) *testutil.Cluster {
-	t.Parallel()
 	for _, topic := range []string{"orders", "payments", "orders.dlq"} {
 		options = append(options, testutil.WithTopic(topic, 1))
 	}
@@ -39,7 +41,7 @@ func newBroker(t *testing.T, options ...testutil.Option) *testutil.Cluster {
 }
 
 func join(t *testing.T, broker *testutil.Cluster) *marshal.Marshaler {
-	m, err := marshal.NewMarshaler("a", "billing", broker.Addrs(), marshal.WithLogger(testutil.Logger(t)))
+	m, err := marshal.NewMarshaler("a", "billing", broker.Addrs(), marshal.WithSaramaConfig(broker.Config("a")), marshal.WithLogger(testutil.Logger(t)))
 	require.NoError(t, err)
 	t.Cleanup(m.Terminate)
 	return m
@@ -49,42 +51,52 @@ func saveTo(store *testenv.FlakyStore) marshal.Handler {
 	return func(_ context.Context, msg *marshal.Message) error { return store.Save(msg.Offset) }
 }
 
+// checkNoOrderIsLost runs a worker with a store that fails.
+func checkNoOrderIsLost(t *testing.T, broker *testutil.Cluster, run func(context.Context, marshal.Handler) error) {
+	var store testenv.FlakyStore
+	testenv.RunUntilCommitted(t, broker, "billing", []string{"orders"}, func(ctx context.Context) error {
+		return run(ctx, saveTo(&store))
+	})
+	assert.Equal(t, testenv.UpTo(orders), store.Saved())
+	assert.Zero(t, testenv.EndOffset(t, broker, "orders.dlq"))
+}
+
 func TestWorkersLoseNoOrderWhileTheStoreFails(t *testing.T) {
-	t.Parallel()
-	type worker func(context.Context, *testing.T, *testutil.Cluster, marshal.Handler) error
-	for name, run := range map[string]worker{
-		"work": func(ctx context.Context, _ *testing.T, broker *testutil.Cluster, handle marshal.Handler) error {
+	t.Run("work", func(t *testing.T) { // on sockets, because work takes no dialer
+		t.Parallel()
+		broker := newBroker(t)
+		checkNoOrderIsLost(t, broker, func(ctx context.Context, handle marshal.Handler) error {
 			return work(ctx, "a", broker.Addrs(), handle)
-		},
-		"runOrders": func(ctx context.Context, t *testing.T, broker *testutil.Cluster, handle marshal.Handler) error {
-			return runOrders(ctx, join(t, broker), handle)
-		},
-		"withLogging": func(ctx context.Context, t *testing.T, broker *testutil.Cluster, handle marshal.Handler) error {
-			return runOrders(ctx, join(t, broker), withLogging(slog.New(slog.DiscardHandler), handle))
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			broker := newBroker(t)
-			var store testenv.FlakyStore
-			testenv.RunUntilCommitted(t, broker, "billing", []string{"orders"}, func(ctx context.Context) error {
-				return run(ctx, t, broker, saveTo(&store))
-			})
-			assert.Equal(t, testenv.UpTo(orders), store.Saved())
-			assert.Zero(t, testenv.EndOffset(t, broker, "orders.dlq"))
 		})
-	}
+	})
+	memnet.SimulateSubtest(t, "runOrders", func(t *testing.T) {
+		broker := newBroker(t)
+		m := join(t, broker)
+		checkNoOrderIsLost(t, broker, func(ctx context.Context, handle marshal.Handler) error {
+			return runOrders(ctx, m, handle)
+		})
+	})
+	memnet.SimulateSubtest(t, "withLogging", func(t *testing.T) {
+		broker := newBroker(t)
+		m := join(t, broker)
+		checkNoOrderIsLost(t, broker, func(ctx context.Context, handle marshal.Handler) error {
+			return runOrders(ctx, m, withLogging(slog.New(slog.DiscardHandler), handle))
+		})
+	})
 }
 
 func TestEachTopicGetsItsOwnHandler(t *testing.T) {
-	broker := newBroker(t)
-	m := join(t, broker)
-	var orderStore, paymentStore testenv.FlakyStore
-	testenv.RunUntilCommitted(t, broker, "billing", []string{"orders", "payments"}, func(ctx context.Context) error {
-		return consumeTopics(ctx, m, map[string]marshal.Handler{"orders": saveTo(&orderStore), "payments": saveTo(&paymentStore)})
+	memnet.Simulate(t, func(t *testing.T) {
+		broker := newBroker(t)
+		m := join(t, broker)
+		var orderStore, paymentStore testenv.FlakyStore
+		testenv.RunUntilCommitted(t, broker, "billing", []string{"orders", "payments"}, func(ctx context.Context) error {
+			return consumeTopics(ctx, m, map[string]marshal.Handler{"orders": saveTo(&orderStore), "payments": saveTo(&paymentStore)})
+		})
+		assert.Equal(t, testenv.UpTo(orders), orderStore.Saved())
+		assert.Equal(t, testenv.UpTo(orders), paymentStore.Saved())
+		assert.Zero(t, testenv.EndOffset(t, broker, "orders.dlq"))
 	})
-	assert.Equal(t, testenv.UpTo(orders), orderStore.Saved())
-	assert.Equal(t, testenv.UpTo(orders), paymentStore.Saved())
-	assert.Zero(t, testenv.EndOffset(t, broker, "orders.dlq"))
 }
 
 func TestMiddlewareLogsTheOutcomeAndKeepsTheResult(t *testing.T) {
@@ -127,25 +139,27 @@ func TestAShardThatHangsTakesOnlyItsOwnSlots(t *testing.T) {
 }
 
 func TestALoopThatFailsResumesAtTheFailedMessage(t *testing.T) {
-	broker := newBroker(t)
-	m := join(t, broker)
-	failure := errors.New("the store is unavailable")
-	var processed []int64
-	err := readOrders(t.Context(), m, func(msg *marshal.Message) error {
-		if msg.Offset == 4 {
-			return failure
-		}
-		processed = append(processed, msg.Offset)
-		return nil
-	})
-	require.ErrorIs(t, err, failure)
-	testenv.RunUntilCommitted(t, broker, "billing", []string{"orders"}, func(ctx context.Context) error {
-		return readOrders(ctx, m, func(msg *marshal.Message) error {
+	memnet.Simulate(t, func(t *testing.T) {
+		broker := newBroker(t)
+		m := join(t, broker)
+		failure := errors.New("the store is unavailable")
+		var processed []int64
+		err := readOrders(t.Context(), m, func(msg *marshal.Message) error {
+			if msg.Offset == 4 {
+				return failure
+			}
 			processed = append(processed, msg.Offset)
 			return nil
 		})
+		require.ErrorIs(t, err, failure)
+		testenv.RunUntilCommitted(t, broker, "billing", []string{"orders"}, func(ctx context.Context) error {
+			return readOrders(ctx, m, func(msg *marshal.Message) error {
+				processed = append(processed, msg.Offset)
+				return nil
+			})
+		})
+		assert.Equal(t, testenv.UpTo(orders), processed)
 	})
-	assert.Equal(t, testenv.UpTo(orders), processed)
 }
 
 // cancelAfterWrite is a writer that cancels a context.
@@ -160,6 +174,7 @@ func (w *cancelAfterWrite) Write(p []byte) (int, error) {
 }
 
 func TestPrintPartitionStartsAtTheFirstMessage(t *testing.T) {
+	t.Parallel()
 	broker := newBroker(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -186,6 +201,7 @@ func TestWorkSecurelyUsesTheTeamsCoordinationTopic(t *testing.T) {
 }
 
 func TestALargeGroupHasTheLongestLease(t *testing.T) {
+	t.Parallel()
 	m, err := joinLargeGroup("a", newBroker(t).Addrs())
 	require.NoError(t, err)
 	defer m.Terminate()
@@ -193,7 +209,6 @@ func TestALargeGroupHasTheLongestLease(t *testing.T) {
 }
 
 func TestSubscriptionsStartWhereTheySay(t *testing.T) {
-	t.Parallel()
 	for name, c := range map[string]struct {
 		subscribe func(*marshal.Marshaler) (*marshal.Consumer, error)
 		topic     string
@@ -203,7 +218,7 @@ func TestSubscriptionsStartWhereTheySay(t *testing.T) {
 		"for a join": {subscribeForJoin, "payments", 0},
 		"new orders": {subscribeToNewOrders, "orders", orders},
 	} {
-		t.Run(name, func(t *testing.T) {
+		memnet.SimulateSubtest(t, name, func(t *testing.T) {
 			consumer, err := c.subscribe(join(t, newBroker(t)))
 			require.NoError(t, err)
 			testenv.Eventually(t, "the partition starts", func() bool {
@@ -215,22 +230,24 @@ func TestSubscriptionsStartWhereTheySay(t *testing.T) {
 }
 
 func TestTheCacheIsLoadedBeforeTheFirstMessageAndDroppedAfterTheLast(t *testing.T) {
-	broker := newBroker(t)
-	var store testenv.FlakyStore
-	consumer, c, err := subscribeWithCache(join(t, broker), func(_ context.Context, partition int32) (map[string]int, error) {
-		return map[string]int{"tea": 3}, store.Save(int64(partition))
+	memnet.Simulate(t, func(t *testing.T) {
+		broker := newBroker(t)
+		var store testenv.FlakyStore
+		consumer, c, err := subscribeWithCache(join(t, broker), func(_ context.Context, partition int32) (map[string]int, error) {
+			return map[string]int{"tea": 3}, store.Save(int64(partition))
+		})
+		require.NoError(t, err)
+		testenv.RunUntilCommitted(t, broker, "billing", []string{"orders"}, func(ctx context.Context) error {
+			return consumer.Run(ctx, func(_ context.Context, msg *marshal.Message) error {
+				c.mu.RLock()
+				defer c.mu.RUnlock()
+				assert.Equal(t, 3, c.prices[msg.Partition]["tea"])
+				return nil
+			}, marshal.RunOptions{})
+		})
+		assert.Equal(t, []int64{0}, store.Saved())
+		assert.Empty(t, c.prices)
 	})
-	require.NoError(t, err)
-	testenv.RunUntilCommitted(t, broker, "billing", []string{"orders"}, func(ctx context.Context) error {
-		return consumer.Run(ctx, func(_ context.Context, msg *marshal.Message) error {
-			c.mu.RLock()
-			defer c.mu.RUnlock()
-			assert.Equal(t, 3, c.prices[msg.Partition]["tea"])
-			return nil
-		}, marshal.RunOptions{})
-	})
-	assert.Equal(t, []int64{0}, store.Saved())
-	assert.Empty(t, c.prices)
 }
 
 func TestTheIdempotencyKeyDoesNotDependOnTheOwner(t *testing.T) {

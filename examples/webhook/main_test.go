@@ -17,8 +17,11 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 )
+
+func TestMain(m *testing.M) { testutil.VerifyNoLeaks(m) }
 
 func TestResult(t *testing.T) {
 	response := func(status int, retryAfter string) *http.Response {
@@ -45,6 +48,7 @@ func TestResult(t *testing.T) {
 	})
 }
 
+// This test uses sockets, because run takes no dialer.
 func TestPostsAgainUntilTheServiceAccepts(t *testing.T) {
 	t.Parallel()
 	statuses := []int{429, 503, 302, 200}
@@ -65,7 +69,9 @@ func TestPostsAgainUntilTheServiceAccepts(t *testing.T) {
 	_, err := broker.Produce("orders", 0, testutil.Text("order"))
 	require.NoError(t, err)
 
-	runUntilCommitted(t, broker, service.URL)
+	testenv.RunUntilCommitted(t, broker, "webhook", []string{"orders"}, func(ctx context.Context) error {
+		return run(ctx, "a", broker.Addrs()[0], service.URL)
+	})
 
 	mu.Lock()
 	defer mu.Unlock()
@@ -75,46 +81,45 @@ func TestPostsAgainUntilTheServiceAccepts(t *testing.T) {
 
 // The service fails most first requests, each kind of failure in turn.
 func TestLosesNoMessageWhileTheServiceFails(t *testing.T) {
-	t.Parallel()
-	const messages, hangUp = 42, 0
-	statuses := []int{200, 429, 500, 302, 404, 503, hangUp}
-	var mu sync.Mutex
-	tried, accepted := map[string]bool{}, map[string]bool{}
-	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	memnet.Simulate(t, func(t *testing.T) {
+		const messages, hangUp = 42, 0
+		statuses := []int{200, 429, 500, 302, 404, 503, hangUp}
+		var mu sync.Mutex
+		tried, accepted := map[string]bool{}, map[string]bool{}
+		url := memnet.ServeHTTP(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			mu.Lock()
+			defer mu.Unlock()
+			key, status := r.Header.Get("Idempotency-Key"), http.StatusOK
+			if !tried[key] {
+				status = statuses[len(tried)%len(statuses)]
+			}
+			tried[key] = true
+			switch status {
+			case hangUp:
+				panic(http.ErrAbortHandler)
+			case http.StatusOK:
+				accepted[r.Method+" "+key] = true
+			}
+			w.Header().Set("Location", "/login")
+			w.WriteHeader(status)
+		}))
+		broker := testutil.NewCluster(t, testutil.WithTopic("orders", 1), testutil.WithTopic("orders.dlq", 1))
+		_, err := broker.Produce("orders", 0, slices.Repeat([]testutil.Message{testutil.Text("order")}, messages)...)
+		require.NoError(t, err)
+		m, err := marshal.NewMarshaler("a", "webhook", broker.Addrs(), marshal.WithSaramaConfig(broker.Config("a")), marshal.WithLogger(testutil.Logger(t)))
+		require.NoError(t, err)
+		defer m.Terminate()
+
+		testenv.RunUntilCommitted(t, broker, "webhook", []string{"orders"}, func(ctx context.Context) error {
+			return consume(ctx, m, url)
+		})
+
 		mu.Lock()
 		defer mu.Unlock()
-		key, status := r.Header.Get("Idempotency-Key"), http.StatusOK
-		if !tried[key] {
-			status = statuses[len(tried)%len(statuses)]
+		want := map[string]bool{}
+		for offset := range messages {
+			want[fmt.Sprint("POST orders/0/", offset)] = true
 		}
-		tried[key] = true
-		switch status {
-		case hangUp:
-			panic(http.ErrAbortHandler)
-		case http.StatusOK:
-			accepted[r.Method+" "+key] = true
-		}
-		w.Header().Set("Location", "/login")
-		w.WriteHeader(status)
-	}))
-	defer service.Close()
-	broker := testutil.NewCluster(t, testutil.WithTopic("orders", 1), testutil.WithTopic("orders.dlq", 1))
-	_, err := broker.Produce("orders", 0, slices.Repeat([]testutil.Message{testutil.Text("order")}, messages)...)
-	require.NoError(t, err)
-
-	runUntilCommitted(t, broker, service.URL)
-
-	mu.Lock()
-	defer mu.Unlock()
-	want := map[string]bool{}
-	for offset := range messages {
-		want[fmt.Sprint("POST orders/0/", offset)] = true
-	}
-	assert.Equal(t, want, accepted)
-}
-
-func runUntilCommitted(t *testing.T, broker *testutil.Cluster, url string) {
-	testenv.RunUntilCommitted(t, broker, "webhook", []string{"orders"}, func(ctx context.Context) error {
-		return run(ctx, "a", broker.Addrs()[0], url)
+		assert.Equal(t, want, accepted)
 	})
 }

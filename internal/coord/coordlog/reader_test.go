@@ -14,8 +14,11 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/kafka/records"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 )
+
+func TestMain(m *testing.M) { testutil.VerifyNoLeaks(m) }
 
 const testTopic = "log"
 
@@ -25,7 +28,7 @@ func newTestReader(t *testing.T) (*Reader, *testutil.Cluster) {
 	broker := testutil.NewCluster(t, testutil.WithTopic(testTopic, 1))
 	_, err := broker.Fill(testTopic, 0, 10, 20)
 	require.NoError(t, err)
-	client, err := kafka.Dial(t.Context(), "test", broker.Addrs(), nil)
+	client, err := kafka.Dial(t.Context(), "test", broker.Addrs(), broker.Config("test"))
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, client.Close()) })
 	topics, err := client.Topics(t.Context(), testTopic)
@@ -36,38 +39,42 @@ func newTestReader(t *testing.T) (*Reader, *testutil.Cluster) {
 }
 
 func TestReadToStopsAndResumesInsideABatch(t *testing.T) {
-	r, _ := newTestReader(t)
-	var offsets []int64
-	r.SeekTo(2)
-	for _, to := range []int64{4, 7} {
-		require.NoError(t, r.ReadTo(t.Context(), to, func(e *Entry) { offsets = append(offsets, e.Offset) }))
-		assert.Equal(t, to, r.Position())
-	}
-	assert.Equal(t, []int64{2, 3, 4, 5, 6}, offsets)
+	memnet.Simulate(t, func(t *testing.T) {
+		r, _ := newTestReader(t)
+		var offsets []int64
+		r.SeekTo(2)
+		for _, to := range []int64{4, 7} {
+			require.NoError(t, r.ReadTo(t.Context(), to, func(e *Entry) { offsets = append(offsets, e.Offset) }))
+			assert.Equal(t, to, r.Position())
+		}
+		assert.Equal(t, []int64{2, 3, 4, 5, 6}, offsets)
+	})
 }
 
 func TestResponsesThatProveALogChange(t *testing.T) {
-	r, broker := newTestReader(t)
-	handle := func(at int64, p kafka.FetchedPart) error {
-		r.SeekTo(at)
-		return r.handle(t.Context(), &p, func(*Entry) { t.Error("unexpected record") })
-	}
-	assert.ErrorIs(t, handle(5, kafka.FetchedPart{Diverging: true}), ErrLogChanged)
+	memnet.Simulate(t, func(t *testing.T) {
+		r, broker := newTestReader(t)
+		handle := func(at int64, p kafka.FetchedPart) error {
+			r.SeekTo(at)
+			return r.handle(t.Context(), &p, func(*Entry) { t.Error("unexpected record") })
+		}
+		assert.ErrorIs(t, handle(5, kafka.FetchedPart{Diverging: true}), ErrLogChanged)
 
-	outOfRange := kafka.FetchedPart{Err: kafka.ErrOutOfRange}
-	err := handle(1000, outOfRange)
-	require.Error(t, err)
-	assert.NotErrorIs(t, err, ErrLogChanged, "one low end offset proves nothing")
-	assert.NotErrorIs(t, handle(0, outOfRange), ErrLogChanged, "at the log start")
-	require.NoError(t, broker.DeleteRecords(testTopic, 0, 1))
-	assert.ErrorIs(t, handle(0, outOfRange), ErrLogChanged, "below the log start")
-	assert.NotErrorIs(t, handle(1, outOfRange), ErrLogChanged)
+		outOfRange := kafka.FetchedPart{Err: kafka.ErrOutOfRange}
+		err := handle(1000, outOfRange)
+		require.Error(t, err)
+		assert.NotErrorIs(t, err, ErrLogChanged, "one low end offset proves nothing")
+		assert.NotErrorIs(t, handle(0, outOfRange), ErrLogChanged, "at the log start")
+		require.NoError(t, broker.DeleteRecords(testTopic, 0, 1))
+		assert.ErrorIs(t, handle(0, outOfRange), ErrLogChanged, "below the log start")
+		assert.NotErrorIs(t, handle(1, outOfRange), ErrLogChanged)
 
-	require.NoError(t, handle(5, kafka.FetchedPart{HighWatermark: 3}), "a lagging high watermark")
-	require.NoError(t, broker.RecreateTopic(testTopic, 1, nil))
-	for _, cause := range []error{kafka.ErrUnknownTopicID, kafka.ErrUnknownTopic, kafka.ErrOutOfRange} {
-		assert.ErrorIs(t, handle(1, kafka.FetchedPart{Err: cause}), ErrLogChanged, "%v", cause)
-	}
+		require.NoError(t, handle(5, kafka.FetchedPart{HighWatermark: 3}), "a lagging high watermark")
+		require.NoError(t, broker.RecreateTopic(testTopic, 1, nil))
+		for _, cause := range []error{kafka.ErrUnknownTopicID, kafka.ErrUnknownTopic, kafka.ErrOutOfRange} {
+			assert.ErrorIs(t, handle(1, kafka.FetchedPart{Err: cause}), ErrLogChanged, "%v", cause)
+		}
+	})
 }
 
 func TestEndsBelow(t *testing.T) {
@@ -103,34 +110,36 @@ func TestShardChangeNeedsRepeatedAndLastingSigns(t *testing.T) {
 // While the leader is down, metadata comes from the other brokers in turn. One that has just
 // started may not know the topic yet.
 func TestOneStaleBrokerDoesNotProveDeletion(t *testing.T) {
-	r, broker := newTestReader(t)
-	broker.OnFetch(testTopic, 0, func(p *kmsg.FetchResponseTopicPartition) {
-		p.ErrorCode, p.RecordBatches = kerr.NotLeaderForPartition.Code, nil
-	})
-	var stale atomic.Bool
-	broker.OnResponse(func(response kmsg.Response) {
-		m, ok := response.(*kmsg.MetadataResponse)
-		switch {
-		case !ok || len(m.Topics) == 0:
-		case stale.Load():
-			m.Topics[0].ErrorCode, m.Topics[0].Partitions = kerr.UnknownTopicOrPartition.Code, nil
-		default:
-			m.Topics[0].Partitions[0].Leader = -1
+	memnet.Simulate(t, func(t *testing.T) {
+		r, broker := newTestReader(t)
+		broker.OnFetch(testTopic, 0, func(p *kmsg.FetchResponseTopicPartition) {
+			p.ErrorCode, p.RecordBatches = kerr.NotLeaderForPartition.Code, nil
+		})
+		var stale atomic.Bool
+		broker.OnResponse(func(response kmsg.Response) {
+			m, ok := response.(*kmsg.MetadataResponse)
+			switch {
+			case !ok || len(m.Topics) == 0:
+			case stale.Load():
+				m.Topics[0].ErrorCode, m.Topics[0].Partitions = kerr.UnknownTopicOrPartition.Code, nil
+			default:
+				m.Topics[0].Partitions[0].Leader = -1
+			}
+		})
+		polls := 0
+		r.OnRetry = func(err error, failing time.Duration) error {
+			if polls++; failing > 2*logChangeDelay && polls > 2*logChangeResponses {
+				return err
+			}
+			stale.Store(polls%2 == 1)
+			return nil
 		}
-	})
-	polls := 0
-	r.OnRetry = func(err error, failing time.Duration) error {
-		if polls++; failing > 2*logChangeDelay && polls > 2*logChangeResponses {
-			return err
-		}
-		stale.Store(polls%2 == 1)
-		return nil
-	}
-	err := r.ReadTo(t.Context(), 1, func(*Entry) {})
-	require.Error(t, err)
-	require.NotErrorIs(t, err, ErrLogChanged)
+		err := r.ReadTo(t.Context(), 1, func(*Entry) {})
+		require.Error(t, err)
+		require.NotErrorIs(t, err, ErrLogChanged)
 
-	stale.Store(true)
-	r.OnRetry = LimitRetries
-	assert.ErrorIs(t, r.ReadTo(t.Context(), 1, func(*Entry) {}), ErrLogChanged, "all brokers agree")
+		stale.Store(true)
+		r.OnRetry = LimitRetries
+		assert.ErrorIs(t, r.ReadTo(t.Context(), 1, func(*Entry) {}), ErrLogChanged, "all brokers agree")
+	})
 }

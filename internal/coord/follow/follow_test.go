@@ -23,6 +23,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/wire"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -131,102 +132,109 @@ func ownerOf(g *Group) string {
 }
 
 func TestTheListenerHearsOnlyTheRecordsAfterTheReplay(t *testing.T) {
-	t.Parallel()
-	e := newEnv(t)
-	owner := e.addOwner()
-	g, l := e.live()
-	assert.Equal(t, "owner", ownerOf(g))
-	_, err := e.Produce(testenv.Topic, shard, testutil.Message{Key: []byte("another group")})
-	require.NoError(t, err)
-	at := owner.Heartbeat()
-	e.await(g, "a step", func() bool { return len(l.stepped) > 0 })
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	assert.Equal(t, []int64{at}, l.applied)
-	assert.Equal(t, lease.Renewed, l.stepped[0].Kind)
+	memnet.Simulate(t, func(t *testing.T) {
+		e := newEnv(t)
+		owner := e.addOwner()
+		g, l := e.live()
+		assert.Equal(t, "owner", ownerOf(g))
+		_, err := e.Produce(testenv.Topic, shard, testutil.Message{Key: []byte("another group")})
+		require.NoError(t, err)
+		at := owner.Heartbeat()
+		e.await(g, "a step", func() bool { return len(l.stepped) > 0 })
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		assert.Equal(t, []int64{at}, l.applied)
+		assert.Equal(t, lease.Renewed, l.stepped[0].Kind)
+	})
 }
 
 func TestAGroupIsSharedUntilItsLastRelease(t *testing.T) {
-	t.Parallel()
-	f := newEnv(t).follower
-	g := f.Acquire("g")
-	assert.Same(t, g, f.Acquire("g"))
-	g.Release()
-	assert.Len(t, f.Groups(), 1)
-	g.Release()
-	assert.Empty(t, f.Groups())
-	assert.Len(t, f.shards, 1, "only the group's shard is followed")
+	memnet.Simulate(t, func(t *testing.T) {
+		f := newEnv(t).follower
+		g := f.Acquire("g")
+		assert.Same(t, g, f.Acquire("g"))
+		g.Release()
+		assert.Len(t, f.Groups(), 1)
+		g.Release()
+		assert.Empty(t, f.Groups())
+		assert.Len(t, f.shards, 1, "only the group's shard is followed")
+	})
 }
 
 func TestReplayLongerThanWhatIsKeptInMemory(t *testing.T) {
-	t.Parallel()
-	e := newEnv(t)
-	e.addOwner()
-	_, err := e.Fill(testenv.Topic, shard, keepScanned, 1)
-	require.NoError(t, err)
-	g, _ := e.live()
-	assert.Equal(t, "owner", ownerOf(g))
+	memnet.Simulate(t, func(t *testing.T) {
+		e := newEnv(t)
+		e.addOwner()
+		_, err := e.Fill(testenv.Topic, shard, keepScanned, 1)
+		require.NoError(t, err)
+		g, _ := e.live()
+		assert.Equal(t, "owner", ownerOf(g))
+	})
 }
 
 func TestAReplayRefusesANewerProtocolVersion(t *testing.T) {
-	t.Parallel()
-	e := newEnv(t)
-	owner := e.addOwner()
-	g, l := e.live()
-	value := wire.AppendRecord(nil, &lease.Record{Kind: lease.KindHeartbeat, Instance: owner.ID, Seq: 3, Heartbeat: lease.Heartbeat{P: -1}})
-	value[1] = lease.WireVersion + 1
-	e.AppendRecords(value)
-	e.await(g, "the record", func() bool { return len(l.applied) == 1 })
-	assert.ErrorIs(t, g.EnsureLive(testenv.Within(t, testenv.Patience)), errUpgrade)
+	memnet.Simulate(t, func(t *testing.T) {
+		e := newEnv(t)
+		owner := e.addOwner()
+		g, l := e.live()
+		value := wire.AppendRecord(nil, &lease.Record{Kind: lease.KindHeartbeat, Instance: owner.ID, Seq: 3, Heartbeat: lease.Heartbeat{P: -1}})
+		value[1] = lease.WireVersion + 1
+		e.AppendRecords(value)
+		e.await(g, "the record", func() bool { return len(l.applied) == 1 })
+		assert.ErrorIs(t, g.EnsureLive(testenv.Within(t, testenv.Patience)), errUpgrade)
+	})
 }
 
 func TestAResetGroupIsRestoredAfterItsLongestLease(t *testing.T) {
-	t.Parallel()
-	e := newEnv(t)
-	short, long := e.NewFakeMember(1), e.NewFakeMember(2)
-	long.TTL = short.TTL + time.Second
-	long.Join("long")
-	short.Join("short")
-	g, l := e.live()
-	g.mu.Lock()
-	began := time.Now()
-	g.reset("a test wants it so")
-	assert.False(t, g.Live())
-	assert.Equal(t, []string{"a test wants it so"}, l.lost)
-	g.mu.Unlock()
-	e.await(g, "the replay", func() bool { return !l.restored.IsZero() && g.Live() })
-	assert.GreaterOrEqual(t, l.restored.Sub(began), long.TTL)
+	memnet.Simulate(t, func(t *testing.T) {
+		e := newEnv(t)
+		short, long := e.NewFakeMember(1), e.NewFakeMember(2)
+		long.TTL = short.TTL + time.Second
+		long.Join("long")
+		short.Join("short")
+		g, l := e.live()
+		g.mu.Lock()
+		began := time.Now()
+		g.reset("a test wants it so")
+		assert.False(t, g.Live())
+		assert.Equal(t, []string{"a test wants it so"}, l.lost)
+		g.mu.Unlock()
+		e.await(g, "the replay", func() bool { return !l.restored.IsZero() && g.Live() })
+		assert.GreaterOrEqual(t, l.restored.Sub(began), long.TTL)
+	})
 }
 
 func TestWrongSnapshotsAreAllCountedAndReportedOnce(t *testing.T) {
-	t.Parallel()
-	e := newEnv(t)
-	owner := e.addOwner()
-	g, l := e.live()
-	for range 20 {
-		at := owner.Write(lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{P: -1, Announces: true}})
-		e.AppendRecords(wire.AppendRecord(nil, &lease.Record{
-			Kind: lease.KindSnapshot, Snapshot: lease.Snapshot{Upto: at, Author: owner.ID, Count: 1, Chunk: []byte("wrong")},
-		}))
-	}
-	e.await(g, "all counted", func() bool { return g.wrong == 20 })
-	assert.Equal(t, "owner", ownerOf(g))
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	assert.Equal(t, 1, l.count("differs from this process's world state"))
+	memnet.Simulate(t, func(t *testing.T) {
+		e := newEnv(t)
+		owner := e.addOwner()
+		g, l := e.live()
+		for range 20 {
+			at := owner.Write(lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{P: -1, Announces: true}})
+			e.AppendRecords(wire.AppendRecord(nil, &lease.Record{
+				Kind: lease.KindSnapshot, Snapshot: lease.Snapshot{Upto: at, Author: owner.ID, Count: 1, Chunk: []byte("wrong")},
+			}))
+		}
+		e.await(g, "all counted", func() bool { return g.wrong == 20 })
+		assert.Equal(t, "owner", ownerOf(g))
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		assert.Equal(t, 1, l.count("differs from this process's world state"))
+	})
 }
 
 func TestARecheckThatFindsTheSameHistoryLosesNothing(t *testing.T) {
-	t.Parallel()
-	e := newEnv(t)
-	owner := e.addOwner()
-	g, l := e.live()
-	owner.Write(lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{P: 1, Hash: 1}})
-	e.await(g, "the recheck", func() bool { return l.count("history is unchanged") == 1 })
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	assert.False(t, g.Log().Doubted())
-	assert.Empty(t, l.lost)
+	memnet.Simulate(t, func(t *testing.T) {
+		e := newEnv(t)
+		owner := e.addOwner()
+		g, l := e.live()
+		owner.Write(lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{P: 1, Hash: 1}})
+		e.await(g, "the recheck", func() bool { return l.count("history is unchanged") == 1 })
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		assert.False(t, g.Log().Doubted())
+		assert.Empty(t, l.lost)
+	})
 }
 
 // A process that joins a group whose history is truncated waits for a long time. A writer must not

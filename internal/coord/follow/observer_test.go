@@ -13,6 +13,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/wire"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -54,17 +55,18 @@ func TestObserverIgnoresJunkAndForgetsInactiveGroups(t *testing.T) {
 }
 
 func TestObserverFollowsExistingAndNewGroupsWithoutWriting(t *testing.T) {
-	t.Parallel()
-	e := newEnv(t)
-	e.addOwner()
-	require.NoError(t, e.follower.Observe(testenv.Within(t, testenv.Patience)))
-	groups := e.follower.Groups()
-	require.Len(t, groups, 1)
-	assert.Equal(t, "owner", ownerOf(groups[0]))
-	assert.Len(t, e.Records(), 2)
+	memnet.Simulate(t, func(t *testing.T) {
+		e := newEnv(t)
+		e.addOwner()
+		require.NoError(t, e.follower.Observe(testenv.Within(t, testenv.Patience)))
+		groups := e.follower.Groups()
+		require.Len(t, groups, 1)
+		assert.Equal(t, "owner", ownerOf(groups[0]))
+		assert.Len(t, e.Records(), 2)
 
-	_, err := e.Produce(testenv.Topic, lease.ShardOf("another"), testutil.Message{Key: []byte("another"), Value: e.Records()[0]})
-	require.NoError(t, err)
-	testenv.Eventually(t, "the new group", func() bool { return len(e.follower.Groups()) == 2 })
-	assert.Equal(t, "another", e.follower.Groups()[0].Name())
+		_, err := e.Produce(testenv.Topic, lease.ShardOf("another"), testutil.Message{Key: []byte("another"), Value: e.Records()[0]})
+		require.NoError(t, err)
+		testenv.Eventually(t, "the new group", func() bool { return len(e.follower.Groups()) == 2 })
+		assert.Equal(t, "another", e.follower.Groups()[0].Name())
+	})
 }

@@ -290,8 +290,8 @@ func TestThePublicMethodsAreAllInTheTable(t *testing.T) {
 // bounds name the limits in the table that a test prints.
 var bounds = map[time.Duration]string{0: "does not block", callLimit: "10s"}
 
-// bound is how much running time a call may take beyond its limit.
-const bound = 4 * time.Second
+// bound is how long a call may take beyond its limit.
+const bound = 10 * time.Millisecond
 
 // answer is what a call gives, and fails where it does not within limit and bound.
 func answer(t *testing.T, name string, limit time.Duration, call func() any) (got any, ok bool) {
@@ -306,19 +306,6 @@ func answer(t *testing.T, name string, limit time.Duration, call func() any) (go
 	case <-late.Done():
 		return nil, assert.Fail(t, "no answer", "%s within %v", name, limit+bound)
 	}
-}
-
-// quickest is how long something takes that nothing else of the machine holds up.
-func quickest(call func()) time.Duration {
-	best := time.Hour
-	for range 20 {
-		begin := time.Now()
-		call()
-		if best = min(best, time.Since(begin)); best < time.Millisecond {
-			break
-		}
-	}
-	return best
 }
 
 func TestCallsAfterTerminateFailImmediately(t *testing.T) {
@@ -350,7 +337,6 @@ func TestCallsAfterTerminateFailImmediately(t *testing.T) {
 						continue
 					}
 					got, ok := answer(t, name, 0, func() any { return m.call(s, context.Background()) })
-					assert.Less(t, quickest(func() { m.call(s, context.Background()) }), 10*time.Millisecond, name)
 					err, isError := got.(error)
 					switch want := m.after; {
 					case !ok:
@@ -651,6 +637,7 @@ func happening(s *stage) (stop func()) {
 
 // Whoever is told of something, or is handed something, may call what he likes before he asks for the next.
 func TestEveryMethodMayBeCalledFromWithinALoop(t *testing.T) {
+	const brief = 50 * time.Millisecond // for a call that takes a context
 	for where, loop := range map[string]func(s *stage, do func()){
 		"Events of a Marshaler": func(s *stage, do func()) {
 			defer happening(s)()
@@ -703,10 +690,10 @@ func TestEveryMethodMayBeCalledFromWithinALoop(t *testing.T) {
 				called := false
 				answer(t, where, patience, func() any {
 					loop(s, func() {
-						ctx, cancel := context.WithTimeout(context.Background(), 50*time.Millisecond)
+						ctx, cancel := context.WithTimeout(context.Background(), brief)
 						defer cancel()
 						called = true
-						answer(t, name+" within "+where, m.limit, func() any { return m.call(s, ctx) })
+						answer(t, name+" within "+where, cmp.Or(m.limit, brief), func() any { return m.call(s, ctx) })
 					})
 					return nil
 				})
@@ -736,14 +723,13 @@ var (
 // storm is one run of it. Topics: "t" is shared and never sought, "s" is sought, "w" is claimed as a whole, "h" by hand alone.
 type storm struct {
 	*testEnv
-	seed  uint64
-	watch *testenv.Stopwatch
-	ctx   context.Context
-	stop  context.CancelFunc
-	wg    sync.WaitGroup
-	made  atomic.Int64
-	calls atomic.Int64
-	slow  atomic.Int64 // calls that took longer than they may
+	seed   uint64
+	ctx    context.Context
+	stop   context.CancelFunc
+	wg     sync.WaitGroup
+	made   atomic.Int64
+	calls  atomic.Int64
+	latest atomic.Int64 // the last result of now
 
 	mu      sync.Mutex
 	actors  []*actor // that live
@@ -767,13 +753,23 @@ type actor struct {
 
 func (s *storm) random(n uint64) *rand.Rand { return rand.New(rand.NewPCG(s.seed, n)) }
 
+// now returns the time in nanoseconds. Much happens at one instant of the fake clock, so now never
+// returns a value twice: the checkers need the order.
+func (s *storm) now() int64 {
+	for {
+		last := s.latest.Load()
+		if next := max(last+1, time.Now().UnixNano()); s.latest.CompareAndSwap(last, next) {
+			return next
+		}
+	}
+}
+
 // within makes a call and checks that it ends in time.
 func (s *storm) within(limit time.Duration, what string, call func()) {
-	begin := s.watch.Elapsed()
+	begin := time.Now()
 	call()
 	s.calls.Add(1)
-	if took := s.watch.Elapsed() - begin; took > limit+bound {
-		s.slow.Add(1)
+	if took := time.Since(begin); took > limit+bound {
 		s.t.Errorf("%s took %v, its limit is %v", what, took, limit)
 	}
 }
@@ -799,7 +795,7 @@ func (s *storm) join(client string) *actor {
 			if e.Kind == ClaimLost || e.Missed > 0 {
 				s.excuse(e.Token)
 			}
-			if h, ok := holdingOf(e); ok {
+			if h, ok := s.holdingOf(e); ok {
 				a.mu.Lock()
 				a.log.Holdings = append(a.log.Holdings, h)
 				a.mu.Unlock()
@@ -867,7 +863,7 @@ func (a *actor) read(r *rand.Rand, c *Consumer, way int) {
 	switch way {
 	case 0:
 		for {
-			before := testutil.Now()
+			before := a.s.now()
 			m, open := <-c.ConsumeChannel()
 			if !open {
 				return
@@ -877,7 +873,7 @@ func (a *actor) read(r *rand.Rand, c *Consumer, way int) {
 	case 1, 2:
 		for {
 			soon, cancel, _ := briefly(r, 100*time.Millisecond)
-			before := testutil.Now()
+			before := a.s.now()
 			m, err := c.FetchMessage(soon)
 			cancel()
 			if errors.Is(err, ErrTerminated) {
@@ -887,7 +883,7 @@ func (a *actor) read(r *rand.Rand, c *Consumer, way int) {
 		}
 	case 3:
 		for {
-			before := testutil.Now()
+			before := a.s.now()
 			for m, err := range c.Messages(ctx) {
 				if err == nil {
 					hand.take(before, m)
@@ -895,14 +891,14 @@ func (a *actor) read(r *rand.Rand, c *Consumer, way int) {
 				if r.IntN(10) == 0 { // on with another
 					break
 				}
-				before = testutil.Now()
+				before = a.s.now()
 			}
 			if c.Terminated() {
 				return
 			}
 		}
 	case 4:
-		before := testutil.Now()
+		before := a.s.now()
 		for b, err := range c.Batches(ctx) {
 			if err == nil {
 				for i := range b.Messages {
@@ -912,7 +908,7 @@ func (a *actor) read(r *rand.Rand, c *Consumer, way int) {
 					hand.commit(b.Messages, b.Commit)
 				}
 			}
-			before = testutil.Now()
+			before = a.s.now()
 		}
 	default:
 		for claim, err := range c.Claims(ctx) {
@@ -927,7 +923,7 @@ func (a *actor) read(r *rand.Rand, c *Consumer, way int) {
 // readClaim lives by one claim.
 func (a *actor) readClaim(r *rand.Rand, c *Consumer, claim *Claim) {
 	hand := &bag{a: a, r: r, c: c}
-	before := testutil.Now()
+	before := a.s.now()
 	last := int64(-1)
 	var draining <-chan struct{}
 	for m, err := range claim.Messages(context.Background()) {
@@ -952,7 +948,7 @@ func (a *actor) readClaim(r *rand.Rand, c *Consumer, claim *Claim) {
 		if testenv.IsClosed(draining) {
 			hand.finish(0)
 		}
-		before = testutil.Now()
+		before = a.s.now()
 	}
 	hand.finish(0)
 	if claim.Context().Err() == nil && r.IntN(2) == 0 {
@@ -960,13 +956,13 @@ func (a *actor) readClaim(r *rand.Rand, c *Consumer, claim *Claim) {
 		a.s.within(d, "Release", func() { _ = claim.Release(ctx, -1) })
 		cancel()
 	}
-	before = testutil.Now()
+	before = a.s.now()
 	for m, err := range claim.Messages(context.Background()) { // it may go on
 		if err == nil {
 			hand.take(before, m)
 			hand.finish(0)
 		}
-		before = testutil.Now()
+		before = a.s.now()
 	}
 	if context.Cause(claim.Context()) == nil {
 		<-claim.Context().Done() // Terminate(false) ends Messages first
@@ -985,7 +981,7 @@ func (h *bag) take(before int64, m *Message) {
 	if m == nil {
 		return
 	}
-	h.a.handed(before, testutil.Now(), m)
+	h.a.handed(before, h.a.s.now(), m)
 	h.ms = append(h.ms, m)
 	h.finish(h.r.IntN(12))
 }
@@ -1052,7 +1048,7 @@ func (a *actor) note(in *[]testutil.Finish, topic string, partition int32, token
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	*in = append(*in, testutil.Finish{
-		Place: testutil.Place{Topic: topic, Partition: partition}, At: testutil.Now(), Token: token, First: first, Last: last,
+		Place: testutil.Place{Topic: topic, Partition: partition}, At: a.s.now(), Token: token, First: first, Last: last,
 	})
 }
 
@@ -1218,7 +1214,7 @@ func (s *storm) byHand(r *rand.Rand, a *actor, ctx context.Context, d time.Durat
 		return
 	}
 	hand := &bag{a: a, r: r, c: hands}
-	before := testutil.Now()
+	before := a.s.now()
 	for m, err := range claim.Messages(ctx) {
 		if err == nil {
 			hand.take(before, m)
@@ -1226,7 +1222,7 @@ func (s *storm) byHand(r *rand.Rand, a *actor, ctx context.Context, d time.Durat
 		if r.IntN(50) == 0 {
 			break
 		}
-		before = testutil.Now()
+		before = a.s.now()
 	}
 	if r.IntN(2) == 0 {
 		hand.finish(0)
@@ -1316,7 +1312,6 @@ func (s *storm) write(r *rand.Rand) {
 func TestRandomCallsOfEverybody(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		s := &storm{testEnv: newEnv(t, "t", "s", "w", "h"), seed: *chaosSeed, written: map[testutil.Place]int64{}, excused: map[int64]bool{}, kept: map[int64]bool{}}
-		s.watch = testenv.StartStopwatch(t)
 		if s.seed == 0 {
 			s.seed = rand.Uint64N(1 << 32)
 		}
@@ -1339,13 +1334,14 @@ func TestRandomCallsOfEverybody(t *testing.T) {
 		for r := s.random(53); len(s.written) == 0; {
 			s.write(r)
 		}
-		defer time.AfterFunc(*chaosTime, s.stop).Stop() // from here, however long the start took
+		defer time.AfterFunc(*chaosTime, s.stop).Stop()
 		var calls sync.WaitGroup
 		for n := range uint64(6) {
 			r := s.random(n)
 			calls.Go(func() {
 				for s.ctx.Err() == nil {
 					s.act(r)
+					clock.Sleep(s.ctx, time.Millisecond) // or the fake clock would stop while no process lives
 				}
 			})
 		}
@@ -1423,13 +1419,13 @@ func (s *storm) judge() {
 		require.NoError(t, err)
 		s.wg.Go(func() {
 			hand := &bag{a: z, r: s.random(99), c: c}
-			before := testutil.Now()
+			before := s.now()
 			for m, err := range c.Messages(context.Background()) {
 				if err == nil {
 					hand.take(before, m)
 					hand.finish(0)
 				}
-				before = testutil.Now()
+				before = s.now()
 			}
 		})
 		assert.Eventually(t, func() bool {
@@ -1493,9 +1489,8 @@ func (s *storm) judge() {
 }
 
 // holdingOf is what an event says about a key that this process has; false: nothing.
-func holdingOf(e Event) (testutil.Holding, bool) {
-	now := testutil.Now()
-	h := testutil.Holding{Place: testutil.Place{Topic: e.Topic, Partition: e.Partition}, Since: now - time.Since(e.Time).Nanoseconds(), Noted: now, Token: e.Token}
+func (s *storm) holdingOf(e Event) (testutil.Holding, bool) {
+	h := testutil.Holding{Place: testutil.Place{Topic: e.Topic, Partition: e.Partition}, Since: e.Time.UnixNano(), Noted: s.now(), Token: e.Token}
 	h.Over = e.Kind == ClaimReleased || e.Kind == ClaimLost
 	return h, h.Over || e.Kind == ClaimStarted
 }

@@ -7,7 +7,6 @@ import (
 	"io"
 	"regexp"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -20,7 +19,6 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/consume/stalls"
 	"github.com/kafka-marshal/marshal/internal/consume/start"
-	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/member"
 	"github.com/kafka-marshal/marshal/internal/testenv"
@@ -587,28 +585,27 @@ func TestASeekThatMakesAReleaseVoidLosesNothingOfTheOtherPartitions(t *testing.T
 }
 
 func TestRunHandlesNothingUntilThePatternExcludesItsDeadLetters(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		b := newEnv(t)
-		b.CreateFilled("dlq", 1)
-		m := b.marshaler("a", WithLease(lease.MaxTTL, 0))
-		c := b.consumer(m, ConsumerOptions{TopicPattern: regexp.MustCompile("dlq")})
-		eventually(t, "the partition", func() bool { return len(c.startedPartitions()) == 1 })
-		p := c.startedPartitions()[0]
-		eventually(t, "its message", func() bool { return p.buffer.Status().Batches > 0 })
+	t.Parallel() // on the real clock, because the fake one stops while a goroutine waits for a lock
+	b := newEnv(t)
+	b.CreateFilled("dlq", 1)
+	m := b.marshaler("a", WithLease(lease.MaxTTL, 0))
+	c := b.consumer(m, ConsumerOptions{TopicPattern: regexp.MustCompile("dlq")})
+	eventually(t, "the partition", func() bool { return len(c.startedPartitions()) == 1 })
+	p := c.startedPartitions()[0]
+	eventually(t, "its message", func() bool { return p.buffer.Status().Batches > 0 })
 
-		var running sync.WaitGroup
-		t.Cleanup(running.Wait)
-		m.group.mu.Lock() // holds Run up before it changes the subscription
-		defer m.group.mu.Unlock()
-		handled := make(chan *Message, 1)
-		running.Go(func() {
-			handler := func(_ context.Context, msg *Message) error { handled <- msg; return nil }
-			assert.NoError(t, c.Run(t.Context(), handler, RunOptions{DeadLetterTopic: "dlq"}))
-		})
-		eventually(t, "the runner", func() bool { return c.runner.Load() != nil })
-		p.Ready()
-		assert.Never(t, func() bool { return len(handled) > 0 }, 200*time.Millisecond, 10*time.Millisecond)
+	var running sync.WaitGroup
+	t.Cleanup(running.Wait)
+	m.group.mu.Lock() // holds Run up before it changes the subscription
+	defer m.group.mu.Unlock()
+	handled := make(chan *Message, 1)
+	running.Go(func() {
+		handler := func(_ context.Context, msg *Message) error { handled <- msg; return nil }
+		assert.NoError(t, c.Run(t.Context(), handler, RunOptions{DeadLetterTopic: "dlq"}))
 	})
+	eventually(t, "the runner", func() bool { return c.runner.Load() != nil })
+	p.Ready()
+	assert.Never(t, func() bool { return len(handled) > 0 }, 200*time.Millisecond, 10*time.Millisecond)
 }
 
 // heldNow are the keys of this very instance: its client id may be another's too.
@@ -732,35 +729,28 @@ func TestStatusDoesNotWaitForBrokers(t *testing.T) {
 		}
 		takes := takesContext()
 		for name, m := range methods {
-			if !takes[name] && m.limit == 0 && !m.alone && !strings.HasSuffix(name, "PrintState") { // that is below: the log of a test is slow
+			if !takes[name] && m.limit == 0 && !m.alone {
 				calls[name] = func() { m.call(s, nil) }
 			}
 		}
 		for name, call := range calls {
-			took := make([]time.Duration, 100)
 			began := time.Now()
-			for i := range took {
-				begin := time.Since(began)
-				call()
-				took[i] = time.Since(began) - begin
-			}
-			time.Since(began)
-			assert.Less(t, slices.Min(took), 5*time.Millisecond, "%s always waits", name)
-			assert.Less(t, slices.Max(took), kafka.IOLimit/2, "%s has waited for a request", name)
+			call()
+			assert.Zero(t, time.Since(began), "%s has waited", name)
 		}
 		assert.GreaterOrEqual(t, len(calls), 30)
 	})
 }
 
 // hung gives a consumer whose one goroutine hangs at a message, and whose partitions have all gone to another member because of that.
-func hung(t *testing.T, take func(c *Consumer) *Message) (*Consumer, *Message) {
+func hung(t *testing.T, take func(*testing.T, *Consumer) *Message) (*Consumer, *Message) {
 	b := newEnv(t, "t")
 	b.ProduceNumbered("t", 4, 0, 10)
 	m := b.marshaler("hung")
 	c := b.consumer(m, stallOptions, "t")
 	eventually(t, "begun", func() bool { return len(c.Stats().Partitions) == 4 })
 	heard := listen(t, c)
-	msg := take(c)
+	msg := take(t, c)
 	heard.wait(t, ClaimStalled)
 	k := collect(t, b.consumer(b.marshaler("well"), stallOptions, "t"))
 	eventually(t, "its claim has ended", func() bool { return c.monitor.Problem(0) != nil })
@@ -771,31 +761,25 @@ func hung(t *testing.T, take func(c *Consumer) *Message) (*Consumer, *Message) {
 	return c, msg
 }
 
-func fetchOne(t *testing.T) func(c *Consumer) *Message {
-	return func(c *Consumer) *Message {
-		msg, err := c.FetchMessage(within(t, patience))
-		require.NoError(t, err)
-		return msg
-	}
-}
+func fetchOne(t *testing.T, c *Consumer) *Message { return hold(t, c, 1)[0] }
 
-func fromChannel(c *Consumer) *Message { return <-c.ConsumeChannel() }
+func fromChannel(_ *testing.T, c *Consumer) *Message { return <-c.ConsumeChannel() }
 
 func TestHealthyStaysStalledAfterAGiveUpUntilTheApplicationShowsLife(t *testing.T) {
 	ended, cancel := context.WithCancel(context.Background())
 	cancel()
 	for name, s := range map[string]struct {
-		take func(c *Consumer) *Message
-		life func(c *Consumer, m *Message)
+		take func(*testing.T, *Consumer) *Message
+		life func(*testing.T, *Consumer, *Message)
 	}{
-		"it asks for a message": {fetchOne(t), func(c *Consumer, _ *Message) { _, _ = c.FetchMessage(ended) }},
-		"it commits":            {fetchOne(t), func(_ *Consumer, m *Message) { assert.ErrorIs(t, m.Commit(), ErrClaimLost) }},
-		"it commits a batch":    {fetchOne(t), func(_ *Consumer, m *Message) { _ = (&Batch{Messages: []Message{*m}}).Commit() }},
-		"it asks for batches": {fetchOne(t), func(c *Consumer, _ *Message) {
+		"it asks for a message": {fetchOne, func(_ *testing.T, c *Consumer, _ *Message) { _, _ = c.FetchMessage(ended) }},
+		"it commits":            {fetchOne, func(t *testing.T, _ *Consumer, m *Message) { assert.ErrorIs(t, m.Commit(), ErrClaimLost) }},
+		"it commits a batch":    {fetchOne, func(_ *testing.T, _ *Consumer, m *Message) { _ = (&Batch{Messages: []Message{*m}}).Commit() }},
+		"it asks for batches": {fetchOne, func(_ *testing.T, c *Consumer, _ *Message) {
 			for range c.Batches(ended) { // it asks once
 			}
 		}},
-		"it finishes what came": {fromChannel, func(_ *Consumer, m *Message) { _ = m.Commit() }},
+		"it finishes what came": {fromChannel, func(_ *testing.T, _ *Consumer, m *Message) { _ = m.Commit() }},
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			c, msg := hung(t, s.take)
@@ -805,7 +789,7 @@ func TestHealthyStaysStalledAfterAGiveUpUntilTheApplicationShowsLife(t *testing.
 				require.ErrorContains(t, c.Healthy(), "t/")
 				testenv.WaitTicks(t, 1, stallOptions.StallTimeout/4)
 			}
-			s.life(c, msg)
+			s.life(t, c, msg)
 			eventually(t, "it has shown life", func() bool { return !errors.Is(c.Healthy(), ErrStalled) })
 		})
 	}
@@ -813,7 +797,7 @@ func TestHealthyStaysStalledAfterAGiveUpUntilTheApplicationShowsLife(t *testing.
 
 func TestWhoWaitsForAMessageIsAlive(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		c, _ := hung(t, fetchOne(t))
+		c, _ := hung(t, fetchOne)
 		require.ErrorIs(t, c.Healthy(), ErrStalled)
 		c.Pause("t")
 		k := collect(t, c)
@@ -828,7 +812,7 @@ func TestWhoWaitsForAMessageIsAlive(t *testing.T) {
 
 func TestWhoWaitsForClaimsShowsNoLife(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		c, _ := hung(t, fetchOne(t))
+		c, _ := hung(t, fetchOne)
 		ctx, cancel := context.WithCancel(context.Background())
 		cancel()
 		for range c.Claims(ctx) {

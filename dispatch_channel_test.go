@@ -126,33 +126,32 @@ func TestCommitTakesBackWhatWaitsInTheChannelOnceTrustIsOver(t *testing.T) {
 
 // What may be handed out changes at any moment, also while somebody takes back what may not.
 func TestWhatIsTakenBackWhilePausesComeAndGoStaysInOrder(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		b := newEnv(t)
-		b.CreateFilled("t", 2000)
-		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
-		eventually(t, "begun", func() bool { return len(c.Stats().Partitions) == 1 })
-		p := c.startedPartitions()[0]
-		var disturbing sync.WaitGroup
-		over := make(chan struct{})
-		for _, disturb := range []func(){c.dispatcher.retract, func() {
-			p.paused.Store(true)
-			p.paused.Store(false)
-			p.Ready()
-		}} {
-			disturbing.Go(func() {
-				for !testenv.IsClosed(over) {
-					disturb()
-				}
-			})
-		}
-		defer disturbing.Wait()
-		defer close(over)
-		for at := int64(0); at < 2000; at += 10 {
-			for _, m := range receive(t, c.ConsumeChannel(), at, 10) {
-				require.NoError(t, m.Commit())
+	t.Parallel() // on the real clock, because the fake one stops while a goroutine spins
+	b := newEnv(t)
+	b.CreateFilled("t", 2000)
+	c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
+	eventually(t, "begun", func() bool { return len(c.Stats().Partitions) == 1 })
+	p := c.startedPartitions()[0]
+	var disturbing sync.WaitGroup
+	over := make(chan struct{})
+	for _, disturb := range []func(){c.dispatcher.retract, func() {
+		p.paused.Store(true)
+		p.paused.Store(false)
+		p.Ready()
+	}} {
+		disturbing.Go(func() {
+			for !testenv.IsClosed(over) {
+				disturb()
 			}
+		})
+	}
+	defer disturbing.Wait()
+	defer close(over)
+	for at := int64(0); at < 2000; at += 10 {
+		for _, m := range receive(t, c.ConsumeChannel(), at, 10) {
+			require.NoError(t, m.Commit())
 		}
-	})
+	}
 }
 
 // Whoever receives several messages before it commits waits for a look of the pump now and then, and not each time. With StrictOrdering one
@@ -212,33 +211,32 @@ func TestNoSecondMessageWaitsForWhoIsSlow(t *testing.T) {
 }
 
 func TestWhoTakesBackSecondWaitsForTheFirst(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		b := newEnv(t)
-		b.CreateFilled("t", 100)
-		c := b.consumer(b.marshaler("a", WithLease(20*time.Second, 0)), ConsumerOptions{}, "t")
-		c.ConsumeChannel()
-		eventually(t, "an offer", func() bool { return c.dispatcher.offering() == 0 })
-		var given *Claim
-		eventually(t, "its claim", func() bool { // which is listed after its fetching has started
-			c.dispatcher.mu.Lock()
-			defer c.dispatcher.mu.Unlock()
-			given = c.dispatcher.nextUnyielded() // as nextClaim does
-			return given != nil
-		})
-		given.dispatcher.mu.Lock() // the first cannot put it back yet
-		var both sync.WaitGroup
-		both.Go(c.dispatcher.retract)
-		eventually(t, "it was taken", func() bool { return len(c.dispatcher.channel) == 0 })
-		second := make(chan struct{})
-		both.Go(func() { c.dispatcher.retract(); close(second) })
-		select {
-		case <-second:
-			assert.Fail(t, "the message is not back yet")
-		case <-time.After(50 * time.Millisecond):
-		}
-		given.dispatcher.mu.Unlock()
-		both.Wait()
+	t.Parallel() // on the real clock, because the fake one stops while a goroutine waits for a lock
+	b := newEnv(t)
+	b.CreateFilled("t", 100)
+	c := b.consumer(b.marshaler("a", WithLease(20*time.Second, 0)), ConsumerOptions{}, "t")
+	c.ConsumeChannel()
+	eventually(t, "an offer", func() bool { return c.dispatcher.offering() == 0 })
+	var given *Claim
+	eventually(t, "its claim", func() bool { // which is listed after its fetching has started
+		c.dispatcher.mu.Lock()
+		defer c.dispatcher.mu.Unlock()
+		given = c.dispatcher.nextUnyielded() // as nextClaim does
+		return given != nil
 	})
+	given.dispatcher.mu.Lock() // the first cannot put it back yet
+	var both sync.WaitGroup
+	both.Go(c.dispatcher.retract)
+	eventually(t, "it was taken", func() bool { return len(c.dispatcher.channel) == 0 })
+	second := make(chan struct{})
+	both.Go(func() { c.dispatcher.retract(); close(second) })
+	select {
+	case <-second:
+		assert.Fail(t, "the message is not back yet")
+	case <-time.After(50 * time.Millisecond):
+	}
+	given.dispatcher.mu.Unlock()
+	both.Wait()
 }
 
 func TestARefusedCommitTakesBackWhatWaitsInTheChannelToo(t *testing.T) {
@@ -355,6 +353,7 @@ func TestTakingTheOfferedMessageBackRacesWithTheApplicationAndTheEnd(t *testing.
 }
 
 func TestTheChannelOffersNothingOfWhatHasEnded(t *testing.T) {
+	t.Parallel() // on the real clock, because the fake one stops while a goroutine waits for a lock
 	for _, tt := range []struct {
 		name string
 		end  func(*claim) // with the group's lock held: nothing else of the process can take the message back
@@ -363,7 +362,8 @@ func TestTheChannelOffersNothingOfWhatHasEnded(t *testing.T) {
 		{"begun anew by a Seek", func(cl *claim) { cl.sought = true; cl.m.lose(cl.key, cl, "") }},
 		{"the topic recreated", func(cl *claim) { cl.restart(ErrClaimLost) }},
 	} {
-		simulateSubtest(t, tt.name, func(t *testing.T) {
+		t.Run(tt.name, func(t *testing.T) {
+			t.Parallel()
 			b := newEnv(t)
 			require.NoError(t, b.CreateTopic("t", 1, nil))
 			b.ProduceNumbered("t", 1, 0, 10)
@@ -373,6 +373,7 @@ func TestTheChannelOffersNothingOfWhatHasEnded(t *testing.T) {
 			require.NoError(t, (<-ch).Commit())
 			eventually(t, "an offer", func() bool { return offer(c.dispatcher) != nil })
 			cl := c.running()[0]
+			defer b.crash(m) // the claim ends behind the member's back, so Terminate would wait for its release
 			m.group.mu.Lock()
 			defer m.group.mu.Unlock()
 			tt.end(cl)

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal/internal/testenv"
@@ -37,7 +38,8 @@ var (
 	upTo            = testenv.UpTo
 )
 
-// Members have longLease, which a busy machine does not lose, unless a test needs their lease to expire.
+// Members have longLease, which outlasts a test's faults and a busy machine's pauses, unless the test
+// needs their lease to expire.
 var (
 	longLease  = WithLease(10*time.Second, testTTL/5)
 	shortLease = WithLease(testTTL, 0)
@@ -111,7 +113,6 @@ func holds(m *Marshaler) int {
 type collector struct {
 	mu     sync.Mutex
 	seen   map[string][]int64 // offsets by topic/partition, in the order of arrival
-	tokens map[string][]int64
 	total  int
 	hold   func(*Message) bool // not to be committed
 	cancel context.CancelFunc
@@ -124,17 +125,17 @@ func collect(t testing.TB, c *Consumer) *collector {
 
 func collectBut(t testing.TB, c *Consumer, hold func(*Message) bool) *collector {
 	ctx, cancel := context.WithCancel(context.Background())
-	k := &collector{seen: map[string][]int64{}, tokens: map[string][]int64{}, hold: hold, cancel: cancel}
+	k := &collector{seen: map[string][]int64{}, hold: hold, cancel: cancel}
 	k.wg.Go(func() {
 		for m, err := range c.Messages(ctx) {
 			if err != nil {
+				assert.ErrorAs(t, err, new(*PartitionError))
 				t.Logf("reading: %v", err)
 				continue
 			}
 			k.mu.Lock()
 			name := fmt.Sprintf("%s/%d", m.Topic, m.Partition)
 			k.seen[name] = append(k.seen[name], m.Offset)
-			k.tokens[name] = append(k.tokens[name], m.Token())
 			k.total++
 			k.mu.Unlock()
 			if !k.hold(m) {

@@ -8,7 +8,6 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
-	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/testenv"
 )
@@ -46,7 +45,7 @@ func TestASingleSkippedBatchIsLogged(t *testing.T) {
 		b.SkipAudit = "the batch is too large to be a member's"
 		log, seen := testenv.CaptureLogs(t)
 		b.marshaler("a", WithLogger(log))
-		(&target{testEnv: b}).squeezed(testGroup, make([]byte, coordlog.MaxBatchBytes+1))
+		b.appendOversizedBatch()
 		eventually(t, "the warning", func() bool { return seen.Has("warning", "skipping a batch that cannot be read") })
 	})
 }

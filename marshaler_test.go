@@ -475,6 +475,7 @@ func TestALoggerThatBlocksForEverHoldsCloseUpForASecond(t *testing.T) {
 		log, free := logrus.New(), make(chan struct{})
 		defer close(free)
 		log.SetOutput(stuck{free})
+		log.SetNoLock() // the fake clock stops while a goroutine waits for a lock
 		m, err := NewMarshaler("a", testGroup, b.Addrs(), b.network(), longLease, WithLogger(log))
 		require.NoError(t, err)
 		k := collect(t, b.consumer(m, ConsumerOptions{}, "t"))

@@ -59,7 +59,7 @@ func TestMemoryIsBoundedWhenNobodyReadsHoweverManyPartitions(t *testing.T) {
 	const batch = 530 * 1020
 	assert.LessOrEqual(t, bytes, limit+3*batch, "one of each of the two connections, and one that was let past")
 	assert.LessOrEqual(t, grown, int64(limit+3*batch+otherHeap))
-	k, _ := readAll(t, c)
+	k := collect(t, c)
 	waitFor(t, "all, once somebody reads", func() bool { return k.count() == 2000*partitions })
 }
 
@@ -99,46 +99,6 @@ func TestPartitionsThatStandStillWithAFullBufferDoNotStarveTheOthers(t *testing.
 	})
 }
 
-// problemLog reads a consumer in the background, commits what it reads, and remembers the problems of partitions too.
-type problemLog struct {
-	mu   sync.Mutex
-	errs []*PartitionError
-	at   []time.Time
-}
-
-func (s *problemLog) add(t testing.TB, err error) {
-	var e *PartitionError
-	if !assert.ErrorAs(t, err, &e) {
-		return
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.errs = append(s.errs, e)
-	s.at = append(s.at, time.Now())
-}
-
-// readAll reads and commits until the test ends, and gives what it read and what went wrong.
-func readAll(t testing.TB, c *Consumer) (*collector, *problemLog) {
-	k, s := &collector{seen: map[string][]int64{}, tokens: map[string][]int64{}}, &problemLog{}
-	ctx := within(t, time.Hour)
-	k.cancel = func() {}
-	k.wg.Go(func() {
-		for m, err := range c.Messages(ctx) {
-			if err != nil {
-				s.add(t, err)
-				continue
-			}
-			k.mu.Lock()
-			name := fmt.Sprintf("%s/%d", m.Topic, m.Partition)
-			k.seen[name] = append(k.seen[name], m.Offset)
-			k.total++
-			k.mu.Unlock()
-			_ = m.Commit() // a claim that is lost is another test's matter
-		}
-	})
-	return k, s
-}
-
 // everything remembers what is logged, with its fields.
 type everything struct {
 	mu sync.Mutex
@@ -173,7 +133,7 @@ func TestSecretsAreInNoTextThatTheLibraryGives(t *testing.T) {
 				return WithSaramaConfig(cfg)
 			}
 			option := login("bad", wrong)
-			_, refused := DialContext(within(t, 3*time.Second), "bad", b.Addrs(), b.network(), option, WithLogger(log))
+			_, refused := DialContext(within(t, 3*time.Second), "bad", b.Addrs(), option, WithLogger(log))
 			require.Error(t, refused) // this broker hangs up
 			_, unreached := DialContext(within(t, time.Second), "none", []string{testenv.RefusingAddr(t)}, login("none", wrong), WithLogger(log))
 			require.Error(t, unreached)
@@ -193,7 +153,7 @@ func TestSecretsAreInNoTextThatTheLibraryGives(t *testing.T) {
 				resp.ErrorCode, resp.ErrorMessage = 58, kmsg.StringPtr("not any more")
 				return resp, nil, true
 			})
-			_, said := DialContext(within(t, 3*time.Second), "bad", b.Addrs(), b.network(), option, WithLogger(log))
+			_, said := DialContext(within(t, 3*time.Second), "bad", b.Addrs(), option, WithLogger(log))
 			require.ErrorIs(t, said, ErrAuthentication)
 			b.Faults().Kill("a")
 			eventually(t, "credentials that are refused", func() bool { return errors.Is(m.Healthy(), ErrAuthentication) })

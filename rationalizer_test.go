@@ -2,11 +2,13 @@ package marshal
 
 import (
 	"bytes"
+	"compress/gzip"
 	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
 	"math"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -14,9 +16,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
@@ -294,8 +296,9 @@ func TestHostileValuesOfOneWhoHasJoinedChangeNothingForOthers(t *testing.T) {
 		s := x.m.State()
 		assert.Greater(t, len(s.Keys), 10_000, "what nobody has is granted")
 		assert.Positive(t, s.Foreign)
+		ours := regexp.MustCompile(`^  (member|t/|"|nobody's|n{249}/)`)
 		for _, line := range strings.Split(s.String(), "\n")[1:] {
-			assert.Regexp(t, `^  (member|t/|"|nobody's|n{249}/)`, line, "no line but ours")
+			assert.Regexp(t, ours, line, "no line but ours")
 		}
 		assert.NotContains(t, s.String(), "\x1b")
 		x.ProduceNumbered("t", 4, x.filled, 10)
@@ -490,9 +493,15 @@ func (x *target) findings() []string {
 
 // atWork is how many keys a member that is neither parked nor silent holds; -1: there is none of that name.
 func (x *target) atWork(client string) int {
-	for _, i := range x.m.State().Instances {
-		if i.Client == client && !i.Parked {
-			return i.Claims
+	x.m.group.mu.Lock() // State is too slow to poll in a large group
+	defer x.m.group.mu.Unlock()
+	if x.m.group.Log() == nil {
+		return -1
+	}
+	w := x.m.group.Log().World()
+	for i := range w.Instances() {
+		if i.Client == client && i.Status != lease.IsParked {
+			return w.HeldCount(i.ID)
 		}
 	}
 	return -1
@@ -593,21 +602,13 @@ func (x *target) work() {
 	})
 }
 
-// squeezed writes values under a group's name to its shard, as batches of one record that hardly need room at the broker.
-func (x *target) squeezed(group string, values ...[]byte) {
-	x.t.Helper()
-	cfg := x.Config("compressor")
-	cfg.Version, cfg.Producer.MaxMessageBytes = sarama.V2_8_0_0, 64<<20
-	cfg.Producer.Compression, cfg.Producer.Return.Successes, cfg.Producer.Partitioner = sarama.CompressionZSTD, true, sarama.NewManualPartitioner
-	p, err := sarama.NewSyncProducer(x.Addrs(), cfg)
-	require.NoError(x.t, err)
-	defer p.Close()
-	for _, v := range values {
-		_, _, err := p.SendMessage(&sarama.ProducerMessage{
-			Topic: MarshalTopic, Partition: lease.ShardOf(group), Key: sarama.StringEncoder(group), Value: sarama.ByteEncoder(v),
-		})
-		require.NoError(x.t, err)
-	}
+// appendOversizedBatch writes a batch to the group's shard that decompresses to more than a reader accepts.
+func (b *testEnv) appendOversizedBatch() {
+	b.t.Helper()
+	producer := b.Kgo(kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchMaxBytes(2*coordlog.MaxBatchBytes),
+		kgo.ProducerBatchCompression(kgo.GzipCompression().WithLevel(gzip.BestSpeed)))
+	record := &kgo.Record{Topic: MarshalTopic, Partition: lease.ShardOf(testGroup), Key: []byte(testGroup), Value: make([]byte, coordlog.MaxBatchBytes+1)}
+	require.NoError(b.t, producer.ProduceSync(within(b.t, patience), record).FirstErr())
 }
 
 func random(n int) []byte {
@@ -744,7 +745,7 @@ func TestReplayByLogReportsSkippedBatch(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWithOwner(t)
 		b.ExpectForeign("the batch is too large to be a member's")
-		(&target{testEnv: b}).squeezed(testGroup, make([]byte, coordlog.MaxBatchBytes+1))
+		b.appendOversizedBatch()
 		records := b.log(b.looker(), testGroup)
 		require.Len(t, records, 3)
 		require.Len(t, records[2].Findings, 1)

@@ -13,6 +13,7 @@ import (
 	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/kafka-marshal/marshal/internal/admin/control"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
@@ -68,15 +69,19 @@ func (b *replayEnv) waiting() (items []control.ReplayItem) {
 	require.NoError(b.t, err)
 	_, end, err := b.Offsets("dead", 0)
 	require.NoError(b.t, err)
-	client, err := sarama.NewConsumer(b.Addrs(), b.Config("letters"))
-	require.NoError(b.t, err)
-	defer client.Close()
-	records, err := client.ConsumePartition("dead", 0, 0)
-	require.NoError(b.t, err)
-	defer records.Close()
-	for range end {
-		m := <-records.Messages()
-		info, _ := deadletter.Parse(m.Headers)
+	client := b.Kgo(kgo.ConsumeTopics("dead"))
+	var records []*kgo.Record
+	for int64(len(records)) < end {
+		fetches := client.PollFetches(ctx)
+		require.NoError(b.t, fetches.Err())
+		records = append(records, fetches.Records()...)
+	}
+	for _, m := range records[:end] {
+		var headers []*sarama.RecordHeader
+		for _, h := range m.Headers {
+			headers = append(headers, &sarama.RecordHeader{Key: []byte(h.Key), Value: h.Value})
+		}
+		info, _ := deadletter.Parse(headers)
 		letter := extension.Letter{Topic: "dead", TopicID: topics["dead"].ID, Offset: m.Offset, Timestamp: m.Timestamp.UnixMilli()}
 		if from := info.Source; !state.Done(letter) {
 			items = append(items, control.ReplayItem{
@@ -248,17 +253,11 @@ func TestReplayChecksEachMessage(t *testing.T) {
 func TestReplayLeavesOutAbortedMessages(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newReplayEnv(t, 1)
-		config := b.Config("transactor")
-		config.Version, config.Net.MaxOpenRequests = sarama.V2_8_0_0, 1
-		config.Producer.Idempotent, config.Producer.RequiredAcks, config.Producer.Return.Successes = true, sarama.WaitForAll, true
-		config.Producer.Transaction.ID = "transaction"
-		producer, err := sarama.NewSyncProducer(b.Addrs(), config)
-		require.NoError(t, err)
-		defer producer.Close()
-		for _, end := range []func() error{producer.AbortTxn, producer.CommitTxn} {
-			require.NoError(t, producer.BeginTxn())
-			_, _, err = producer.SendMessage(&sarama.ProducerMessage{Topic: "t"})
-			require.NoError(t, errors.Join(err, end()))
+		producer, ctx := b.Kgo(kgo.TransactionalID("transaction")), within(t, patience)
+		for _, end := range []kgo.TransactionEndTry{kgo.TryAbort, kgo.TryCommit} {
+			require.NoError(t, producer.BeginTransaction())
+			require.NoError(t, producer.ProduceSync(ctx, &kgo.Record{Topic: "t"}).FirstErr())
+			require.NoError(t, producer.EndTransaction(ctx, end))
 		}
 		b.run(b.marshaler("a"), ConsumerOptions{IsolationLevel: sarama.ReadCommitted}, func(context.Context, *Message) error { return nil })
 		b.WaitCommitted("t", 0, 4)

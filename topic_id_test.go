@@ -3,12 +3,10 @@ package marshal
 import (
 	"context"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
@@ -18,13 +16,12 @@ import (
 
 // onFakeClock runs f with a consumer of the only partition of t, which has three messages.
 func onFakeClock(t *testing.T, f func(*testing.T, *testEnv, *Consumer)) {
-	synctest.Test(t, func(t *testing.T) {
-		t.Cleanup(func() { time.Sleep(time.Minute) }) // timers may still end goroutines
-		b := newEnvWith(t, testutil.WithNetwork(new(kfake.VirtualNetwork)), testutil.WithTopic("t", 1))
+	simulate(t, func(t *testing.T) {
+		b := newEnvWith(t, testutil.WithTopic("t", 1))
 		b.Faults().Add(testutil.Fault{Do: testutil.DelayAnswers, Delay: 2 * time.Millisecond, Keys: []kmsg.Key{kmsg.Produce, kmsg.Fetch}})
 		_, err := b.Cluster.Produce("t", 0, testutil.Text("a"), testutil.Text("b"), testutil.Text("c"))
 		require.NoError(t, err)
-		m := b.marshaler("a", WithSaramaConfig(b.Config("a")), WithLease(10*time.Second, 2*time.Second))
+		m := b.marshaler("a", WithLease(10*time.Second, 2*time.Second))
 		f(t, b, b.consumer(m, ConsumerOptions{}, "t"))
 	})
 }

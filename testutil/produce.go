@@ -1,6 +1,7 @@
 package testutil
 
 import (
+	"bytes"
 	"fmt"
 	"strconv"
 	"time"
@@ -52,12 +53,12 @@ func (c *Cluster) Fill(topic string, partition int32, n, size int) (first int64,
 	c.mustBeReal()
 	first = -1
 	per := max(1, batchBytes/(size+32))
-	ms := make([]Message, 0, min(n, per))
+	ms, padding := make([]Message, 0, min(n, per)), bytes.Repeat([]byte{'x'}, max(size, 0))
 	for i := 0; i < n; {
 		for ms = ms[:0]; len(ms) < per && i < n; i++ {
 			v := append(strconv.AppendInt(make([]byte, 0, size), int64(i), 10), ' ')
-			for len(v) < size {
-				v = append(v, 'x')
+			if len(v) < size {
+				v = append(v, padding[len(v):]...)
 			}
 			ms = append(ms, Message{Value: v})
 		}
@@ -114,6 +115,11 @@ func encode(ms []Message) []byte {
 		NumRecords: int32(len(ms)), LastOffsetDelta: int32(len(ms) - 1),
 		FirstTimestamp: at(ms[0]), MaxTimestamp: at(ms[0]),
 	}
+	size := 0
+	for _, m := range ms {
+		size += len(m.Key) + len(m.Value) + 16
+	}
+	b.Records = make([]byte, 0, size)
 	for i, m := range ms {
 		b.MaxTimestamp = max(b.MaxTimestamp, at(m))
 		b.Records = appendRecord(b.Records, kmsg.Record{

@@ -16,7 +16,13 @@ import (
 // Eventually waits for a condition for up to Patience; the text says what for.
 func Eventually(t testing.TB, what string, ok func() bool) {
 	t.Helper()
-	require.True(t, poll(2*time.Millisecond, ok), "timed out waiting for: %s", what)
+	EventuallyEvery(t, 2*time.Millisecond, what, ok)
+}
+
+// EventuallyEvery is [Eventually] with a polling interval, for a condition that is costly to check.
+func EventuallyEvery(t testing.TB, interval time.Duration, what string, ok func() bool) {
+	t.Helper()
+	require.True(t, poll(interval, ok), "timed out waiting for: %s", what)
 }
 
 // poll reports whether ok returned true within Patience.

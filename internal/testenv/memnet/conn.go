@@ -9,6 +9,9 @@ import (
 	"time"
 )
 
+// maxIdleBuffer is the most memory that an empty stream keeps, so that tests can measure the heap.
+const maxIdleBuffer = 64 << 10
+
 // stream is one direction of a connection.
 type stream struct {
 	mu                         sync.Mutex
@@ -47,7 +50,11 @@ func (c *memoryConn) Read(b []byte) (int, error) {
 		case !s.deadline.IsZero() && !time.Now().Before(s.deadline):
 			return 0, os.ErrDeadlineExceeded
 		case s.data.Len() > 0:
-			return s.data.Read(b)
+			n, err := s.data.Read(b)
+			if s.data.Len() == 0 && s.data.Cap() > maxIdleBuffer {
+				s.data = bytes.Buffer{}
+			}
+			return n, err
 		case s.writerClosed:
 			return 0, io.EOF
 		case s.deadline.IsZero():

@@ -43,8 +43,11 @@ func squeeze(t *testing.T, n int, open func(io.Writer) io.WriteCloser) []byte {
 	t.Helper()
 	var b bytes.Buffer
 	w := open(&b)
-	_, err := w.Write(make([]byte, n))
-	require.NoError(t, err)
+	zeros := make([]byte, 1<<20)
+	for ; n > 0; n -= len(zeros) {
+		_, err := w.Write(zeros[:min(n, len(zeros))])
+		require.NoError(t, err)
+	}
 	require.NoError(t, w.Close())
 	return b.Bytes()
 }
@@ -56,7 +59,7 @@ func TestHostileBatchesStopTheirPartitionAloneAndCostNoMemoryBeyondTheLimit(t *t
 		is     error
 	}{
 		"a bomb of gzip": {func(t *testing.T) func([]byte) []byte {
-			return holding(1, squeeze(t, size, func(w io.Writer) io.WriteCloser { return gzip.NewWriter(w) }))
+			return holding(1, squeeze(t, size, func(w io.Writer) io.WriteCloser { z, _ := gzip.NewWriterLevel(w, gzip.BestSpeed); return z }))
 		}, records.ErrTooLarge},
 		"a bomb of snappy": {func(*testing.T) func([]byte) []byte { return holding(2, s2.EncodeSnappy(nil, make([]byte, 60<<20))) }, records.ErrTooLarge},
 		"a bomb of lz4": {func(t *testing.T) func([]byte) []byte {
@@ -101,7 +104,7 @@ func TestHostileBatchesStopTheirPartitionAloneAndCostNoMemoryBeyondTheLimit(t *t
 			}
 		}, records.ErrMalformed},
 	} {
-		t.Run(name, func(t *testing.T) {
+		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t)
 			require.NoError(t, b.CreateTopic("t", 2, nil))
 			for from := 0; from < 30; from += 10 {

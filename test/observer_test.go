@@ -57,9 +57,6 @@ func TestAnObserverFollowsAllGroupsAndWritesNothing(t *testing.T) {
 		c := b.observer()
 		for i, s := range c.State() { // what was there when Dial was called is there when it returns
 			assert.Equal(t, known[i].Group, s.Group)
-			for n := range s.Keys {
-				s.Keys[n].Why = "" // on a busy machine its holder may be silent
-			}
 			assert.Equal(t, known[i].Keys, s.Keys)
 			require.Len(t, s.Instances, 1)
 			assert.GreaterOrEqual(t, s.Offset, known[i].Offset)

@@ -15,7 +15,7 @@ import (
 // Where a partition begins that the group has no position for.
 
 func TestAStartAtATime(t *testing.T) {
-	base := time.UnixMilli(time.Now().Add(-time.Hour).UnixMilli())
+	base := time.Date(1999, 12, 31, 23, 0, 0, 0, time.UTC) // an hour before the fake clock starts
 	for name, at := range map[string]struct {
 		time  time.Time
 		first int64

@@ -21,11 +21,11 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
 func TestValidateNamesEachBadField(t *testing.T) {
-	t.Parallel()
 	huge := math.MaxInt
 	if strconv.IntSize == 32 {
 		huge = -1 // no int is too large there
@@ -417,7 +417,7 @@ func TestWithoutTopicCreationNothingIsMadeOrGrown(t *testing.T) {
 func TestTheConfigurationIsTakenFromAndNotChanged(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
-		own := sarama.NewConfig()
+		own := memnet.Configure(t, nil)
 		own.ClientID, own.RackID = "mine", "r1"
 		before := *own
 		name := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Cut})

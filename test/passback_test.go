@@ -22,7 +22,7 @@ func TestAPartitionThatIsPassedBackIsReportedInTheLogAndByWhy(t *testing.T) {
 		old.Join("old", lease.Interest{Topics: []lease.TopicInterest{{Topic: "t", Partitions: 4}}})
 
 		reported, released := false, map[int32]int64{}
-		for deadline := time.Now().Add(patience); !reported && time.Now().Before(deadline); {
+		for deadline := time.Now().Add(patience); !reported && time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
 			old.Heartbeat()
 			for _, k := range m.State().Keys {
 				if k.Client == "old" && k.Epoch > released[k.Partition] { // it frees the partition, and so a claims it again

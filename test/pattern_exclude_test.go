@@ -23,7 +23,6 @@ func TestExcludePatternRemovesMatchesButNotListedTopics(t *testing.T) {
 }
 
 func TestExcludePatternRequiresTopicPattern(t *testing.T) {
-	t.Parallel()
 	options := marshal.ConsumerOptions{ExcludePattern: regexp.MustCompile(`\.dlq$`)}
 	assert.ErrorContains(t, options.Validate(), "ExcludePattern requires TopicPattern")
 }

@@ -81,7 +81,6 @@ func TestBatchesCombineSmallRecordBatches(t *testing.T) {
 }
 
 func TestAccessorsOfEmptyBatchesAndNilMessages(t *testing.T) {
-	t.Parallel()
 	require.NotPanics(t, func() {
 		for _, b := range []*marshal.Batch{nil, {}} {
 			assert.Empty(t, b.Topic())

@@ -31,7 +31,7 @@ func TestNewReaderContextLimitsOnlyConnecting(t *testing.T) {
 		b := newReaderEnv(t, 3)
 		config, log := marshal.ReaderConfig{Brokers: b.Addrs(), Topic: "t"}, marshal.WithLogger(testutil.Logger(t))
 		ctx, cancel := context.WithCancel(t.Context())
-		r, err := marshal.NewReaderContext(ctx, config, log)
+		r, err := marshal.NewReaderContext(ctx, config, b.network(), log)
 		cancel()
 		require.NoError(t, err)
 		expectOffsets(t, r, 0, 3)
@@ -44,7 +44,7 @@ func TestNewReaderContextLimitsOnlyConnecting(t *testing.T) {
 			_ = silence.Wait(ctx, 1)
 			cancel()
 		}()
-		_, err = marshal.NewReaderContext(ctx, config, log)
+		_, err = marshal.NewReaderContext(ctx, config, b.network(), log)
 		assert.ErrorIs(t, err, context.Canceled)
 	})
 }

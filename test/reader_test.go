@@ -121,7 +121,7 @@ func TestReaderRejectsBadConfiguration(t *testing.T) {
 		}
 		b := newReaderEnv(t, 1)
 		for topic, partition := range map[string]int{"t": 1, "absent": 0} {
-			_, err := marshal.NewReader(marshal.ReaderConfig{Brokers: b.Addrs(), Topic: topic, Partition: partition})
+			_, err := marshal.NewReader(marshal.ReaderConfig{Brokers: b.Addrs(), Topic: topic, Partition: partition}, b.network())
 			assert.ErrorIs(t, err, marshal.ErrUnknownTopicOrPartition)
 			assert.ErrorContains(t, err, fmt.Sprintf("%s/%d", topic, partition))
 		}

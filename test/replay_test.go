@@ -3,13 +3,11 @@ package test
 import (
 	"context"
 	"encoding/binary"
-	"net"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
-	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -21,6 +19,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/wire"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -254,7 +253,7 @@ func TestShardIsReadDespiteReplicaSelector(t *testing.T) {
 				resp.Topics = []kmsg.FetchResponseTopic{{TopicID: req.Topics[0].TopicID, Partitions: []fetchedPartition{p}}}
 				return resp, nil, true
 			})
-			cfg := sarama.NewConfig()
+			cfg := b.Config("a")
 			cfg.RackID = "east"
 			assert.Equal(t, "owner", holderOf(b.marshaler("a", marshal.WithSaramaConfig(cfg)), "t", 0))
 		})
@@ -323,29 +322,18 @@ func TestShardKeepsItsHistoryWhenTopicIDsAppear(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		dir := testutil.WithDataDir(t.TempDir())
 		old := newEnvWith(t, dir, testutil.WithKafkaVersion("2.7"))
-		dialer, config := new(misleadingDialer), old.Config("a") // another test could take the port between two brokers
-		config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, dialer
-		m := old.marshaler("a", unhurried, marshal.WithSaramaConfig(config))
+		m := old.marshaler("a", unhurried)
 		defer m.Terminate()
 		events := listen(t, m)
 		addr := old.Addrs()[0]
-		dialer.mislead(addr, testenv.RefusingAddr(t))
 		old.Close()
 
 		upgraded := newEnvWith(t, dir)
-		dialer.mislead(addr, upgraded.Addrs()[0])
+		memnet.Of(t).Redirect(addr, upgraded.Addrs()[0])
 		other := upgraded.marshaler("b", unhurried)
 		eventually(t, "one group", func() bool { return alive(m) == 2 && alive(other) == 2 })
 		assert.Empty(t, events.of(marshal.HistoryDiffers))
 	})
-}
-
-// dialCounter counts the connections that a client opens.
-type dialCounter struct{ dials atomic.Int32 }
-
-func (d *dialCounter) Dial(network, addr string) (net.Conn, error) {
-	d.dials.Add(1)
-	return net.Dial(network, addr)
 }
 
 func TestReplaySharesItsConnectionAndFetchesOnce(t *testing.T) {
@@ -357,9 +345,8 @@ func TestReplaySharesItsConnectionAndFetchesOnce(t *testing.T) {
 				replays.Add(1)
 			}
 		})
-		var counter dialCounter
-		cfg := sarama.NewConfig()
-		cfg.Net.Proxy.Enable, cfg.Net.Proxy.Dialer = true, &counter
+		cfg, counter := b.Config("a"), &countingDialer{network: memnet.Of(t)}
+		cfg.Net.Proxy.Dialer = counter
 		b.marshaler("a", unhurried, marshal.WithSaramaConfig(cfg))
 		assert.EqualValues(t, 1, replays.Load())
 		// One for Fetch, one for the rest, and the bootstrap address may differ from the advertised one.

@@ -75,9 +75,7 @@ func TestARestartByTheRecipeCutsNothingAndRepeatsNothing(t *testing.T) {
 							mu.Lock()
 							times[fmt.Sprint(msg.Partition, "@", msg.Offset)]++
 							mu.Unlock()
-							for began := time.Now(); time.Since(began) < 20*time.Microsecond; {
-								continue
-							}
+							time.Sleep(20 * time.Microsecond)
 							err := msg.Commit()
 							assert.NoError(t, err, "round %d, %d@%d", round, msg.Partition, msg.Offset)
 							return err
@@ -213,8 +211,11 @@ func TestClaimsAreRenewedHoweverTheyWereAcquired(t *testing.T) {
 			return p
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		run := simulateSubtest
+		if name == "by fast reclaim" { // its child process needs sockets
+			run = func(t *testing.T, name string, test func(*testing.T)) { t.Run(name, test) }
+		}
+		run(t, name, func(t *testing.T) {
 			b := newEnv(t, "t")
 			b.ProduceNumbered("t", 4, 0, 10)
 			p := come(b)
@@ -279,8 +280,7 @@ func TestWholeTopicClaimIsLostAsAWhole(t *testing.T) {
 		}
 		assert.LessOrEqual(t, len(owner), len(ks), "a token for each who had the topic")
 	}
-	t.Run("a claim of one partition by somebody else", func(t *testing.T) {
-		t.Parallel()
+	simulateSubtest(t, "a claim of one partition by somebody else", func(t *testing.T) {
 		b := start(t)
 		p := b.marshaler("p")
 		c := b.consumer(p, whole, "t")
@@ -301,8 +301,7 @@ func TestWholeTopicClaimIsLostAsAWhole(t *testing.T) {
 		}
 		one(t, k)
 	})
-	t.Run("its lease is lost", func(t *testing.T) {
-		t.Parallel()
+	simulateSubtest(t, "its lease is lost", func(t *testing.T) {
 		b := start(t)
 		p, q := b.marshaler("p"), b.marshaler("q")
 		c := b.consumer(p, whole, "t")
@@ -333,8 +332,7 @@ func TestWholeTopicClaimIsLostAsAWhole(t *testing.T) {
 		assert.Equal(t, []any{"t", int32(-1)}, []any{lost[0].Topic, lost[0].Partition})
 		one(t, kp, kq)
 	})
-	t.Run("an earlier run had a part of it", func(t *testing.T) {
-		t.Parallel()
+	t.Run("an earlier run had a part of it", func(t *testing.T) { // on sockets, for its child process
 		b := start(t)
 		first := b.child(workers.Worker{TTL: 10 * time.Second, Options: marshal.ConsumerOptions{MaximumClaims: 5, CommitInterval: 20 * time.Millisecond}})
 		watcher := b.marshaler("watcher")

@@ -20,12 +20,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
 const (
 	crasherVariable = "MARSHAL_TEST_CRASHER"
 	crashCode       = 42
+	explainInterval = 100 * time.Millisecond // each call of Why replays the coordination topic
 )
 
 // crasher is a worker process whose handler calls os.Exit for some messages of the topic "orders".
@@ -142,7 +144,7 @@ func (l *crashLoop) await(t *testing.T, what string, limit int, done func() bool
 	t.Helper()
 	for finished := false; !finished; {
 		before := l.progress()
-		eventually(t, what, func() bool { finished = done(); return finished || l.progress() > before })
+		testenv.EventuallyEvery(t, explainInterval, what, func() bool { finished = done(); return finished || l.progress() > before })
 		require.LessOrEqual(t, l.crashes.Load(), int64(limit), "crashes")
 	}
 }
@@ -271,9 +273,9 @@ func TestRunDoesNotBlameAMessageForAWorkerThatReturns(t *testing.T) {
 			m := start(client)
 			cut := b.Faults().Add(testutil.Fault{Client: client, Do: testutil.Cut})
 			successor := start("after-" + client)
-			eventually(t, "a blame", b.explains("crash_loop", "offset 0 ran alone"))
+			testenv.EventuallyEvery(t, explainInterval, "a blame", b.explains("crash_loop", "offset 0 ran alone"))
 			cut.Remove()
-			eventually(t, "a retraction", b.explains("crash_loop", "run one at a time"))
+			testenv.EventuallyEvery(t, explainInterval, "a retraction", b.explains("crash_loop", "run one at a time"))
 			m.Terminate()
 			successor.Terminate() // a deploy while the message runs alone
 		}

@@ -20,6 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -53,11 +54,15 @@ func TestADeadLetterFollowsASilentLeaderThatIsReplaced(t *testing.T) {
 	})
 }
 
-type countingDialer struct{ dials atomic.Int32 }
+// countingDialer counts the connections that one client opens.
+type countingDialer struct {
+	network *memnet.Network
+	dials   atomic.Int32
+}
 
 func (d *countingDialer) Dial(network, addr string) (net.Conn, error) {
 	d.dials.Add(1)
-	return net.Dial(network, addr)
+	return d.network.Dial(network, addr)
 }
 
 func TestRefusedDeadLettersKeepTheirConnectionAndShareABackoff(t *testing.T) {
@@ -67,8 +72,8 @@ func TestRefusedDeadLettersKeepTheirConnectionAndShareABackoff(t *testing.T) {
 		var writes atomic.Int32
 		b.onDeadLetterWrite(func(*kmsg.ProduceRequest) bool { writes.Add(1); return false })
 		fault := b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: "dead", Err: kerr.TopicAuthorizationFailed, Count: -1})
-		config, dialer := b.Config("a"), new(countingDialer)
-		config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, dialer
+		config, dialer := b.Config("a"), &countingDialer{network: memnet.Of(t)}
+		config.Net.Proxy.Dialer = dialer
 		m := b.marshaler("a", unhurried, marshal.WithSaramaConfig(config))
 		c := b.consumer(m, quickCommits, "t")
 		began := time.Now()

@@ -9,7 +9,6 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-// Not parallel: it would starve tests with short timeouts.
 func TestRunHandoverRedeliversOnlyTheFailingMessage(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const later = 100_000

@@ -43,50 +43,53 @@ func (w *runWorker) bufferedBytes() (n int) {
 	return n
 }
 
-// The tests that measure the heap are not parallel.
 const (
 	memoryBudget = 4 << 20
 	otherHeap    = 8 << 20 // responses, connections and the world state
 )
 
 func TestRunKeepsNoBatchesForTheFailingKeyThatItInherits(t *testing.T) {
-	const batches, perBatch = 400, 100
-	b, options := runEnv(t), marshal.ConsumerOptions{MaxBufferedBytes: memoryBudget}
-	for range batches {
-		b.produceSized(0, 1000, append(cycleKeys(perBatch-1, perBatch), "bad")...)
-	}
-	first := b.runWorker("a", options, marshal.RunOptions{}, failKey("bad"))
-	first.awaitHandled(batches * (perBatch - 1))
-	first.stop()
+	simulate(t, func(t *testing.T) {
+		const batches, perBatch = 400, 100
+		b, options := runEnv(t), marshal.ConsumerOptions{MaxBufferedBytes: memoryBudget}
+		for range batches {
+			b.produceSized(0, 1000, append(cycleKeys(perBatch-1, perBatch), "bad")...)
+		}
+		first := b.runWorker("a", options, marshal.RunOptions{}, failKey("bad"))
+		first.awaitHandled(batches * (perBatch - 1))
+		first.stop()
 
-	b.produceKeys(0, "last")
-	before := testenv.LiveHeap()
-	var done atomic.Bool
-	w := b.runWorker("b", options, marshal.RunOptions{}, func(ctx context.Context, m *marshal.Message) error {
-		done.CompareAndSwap(false, string(m.Key) == "last")
-		return failKey("bad")(ctx, m)
+		b.produceKeys(0, "last")
+		before := testenv.LiveHeap()
+		var done atomic.Bool
+		w := b.runWorker("b", options, marshal.RunOptions{}, func(ctx context.Context, m *marshal.Message) error {
+			done.CompareAndSwap(false, string(m.Key) == "last")
+			return failKey("bad")(ctx, m)
+		})
+		eventually(t, "the last message", done.Load)
+		assert.Less(t, testenv.LiveHeap()-before, int64(memoryBudget+otherHeap))
+		assert.Greater(t, w.bufferedBytes(), batches*1000)
 	})
-	eventually(t, "the last message", done.Load)
-	assert.Less(t, testenv.LiveHeap()-before, int64(memoryBudget+otherHeap))
-	assert.Greater(t, w.bufferedBytes(), batches*1000)
 }
 
 func TestRunKeepsNoBatchesForHungHandlers(t *testing.T) {
-	const batches, perBatch = 300, 100
-	b := runEnv(t)
-	for range batches {
-		b.produceSized(0, 1000, cycleKeys(perBatch, perBatch)...)
-	}
-	before := testenv.LiveHeap()
-	options := marshal.RunOptions{Order: marshal.OrderNone, Concurrency: 2 * batches}
-	w := b.runWorker("a", marshal.ConsumerOptions{MaxBufferedBytes: memoryBudget}, options, func(_ context.Context, m *marshal.Message) error {
-		if m.Offset%perBatch == 0 {
-			<-t.Context().Done()
+	simulate(t, func(t *testing.T) {
+		const batches, perBatch = 300, 100
+		b := runEnv(t)
+		for range batches {
+			b.produceSized(0, 1000, cycleKeys(perBatch, perBatch)...)
 		}
-		return nil
+		before := testenv.LiveHeap()
+		options := marshal.RunOptions{Order: marshal.OrderNone, Concurrency: 2 * batches}
+		w := b.runWorker("a", marshal.ConsumerOptions{MaxBufferedBytes: memoryBudget}, options, func(_ context.Context, m *marshal.Message) error {
+			if m.Offset%perBatch == 0 {
+				<-t.Context().Done()
+			}
+			return nil
+		})
+		w.awaitHandled(batches * (perBatch - 1))
+		assert.Less(t, testenv.LiveHeap()-before, int64(memoryBudget+otherHeap))
 	})
-	w.awaitHandled(batches * (perBatch - 1))
-	assert.Less(t, testenv.LiveHeap()-before, int64(memoryBudget+otherHeap))
 }
 
 // quotingError keeps the record batch of its value in memory.
@@ -95,43 +98,47 @@ type quotingError struct{ value []byte }
 func (e *quotingError) Error() string { return strconv.Itoa(len(e.value)) + " malformed bytes" }
 
 func TestRunKeepsNoBatchesForErrorsThatQuoteTheirMessage(t *testing.T) {
-	const batches, perBatch = 300, 100
-	b := runEnv(t)
-	for range batches {
-		b.produceSized(0, 1000, cycleKeys(perBatch, perBatch)...)
-	}
-	before := testenv.LiveHeap()
-	options := marshal.RunOptions{Order: marshal.OrderNone}
-	w := b.runWorker("a", marshal.ConsumerOptions{MaxBufferedBytes: memoryBudget}, options, func(_ context.Context, m *marshal.Message) error {
-		if m.Offset%perBatch == 0 {
-			return marshal.Permanent(&quotingError{m.Value})
+	simulate(t, func(t *testing.T) {
+		const batches, perBatch = 300, 100
+		b := runEnv(t)
+		for range batches {
+			b.produceSized(0, 1000, cycleKeys(perBatch, perBatch)...)
 		}
-		return nil
+		before := testenv.LiveHeap()
+		options := marshal.RunOptions{Order: marshal.OrderNone}
+		w := b.runWorker("a", marshal.ConsumerOptions{MaxBufferedBytes: memoryBudget}, options, func(_ context.Context, m *marshal.Message) error {
+			if m.Offset%perBatch == 0 {
+				return marshal.Permanent(&quotingError{m.Value})
+			}
+			return nil
+		})
+		w.awaitHandled(batches * (perBatch - 1))
+		assert.Less(t, testenv.LiveHeap()-before, int64(memoryBudget+otherHeap))
 	})
-	w.awaitHandled(batches * (perBatch - 1))
-	assert.Less(t, testenv.LiveHeap()-before, int64(memoryBudget+otherHeap))
 }
 
 func TestRunBoundsLargeFailingMessagesOnManyPartitions(t *testing.T) {
-	const partitions, size = 150, 256 << 10
-	b := newEnvWith(t, testutil.WithTopic("t", partitions))
-	for p := range int32(partitions) {
-		b.produceSized(p, size, strconv.Itoa(int(p)))
-	}
-	before := testenv.LiveHeap()
-	var fixed atomic.Bool
-	options := marshal.RunOptions{Concurrency: 1, RetryBackoffMin: 50 * time.Millisecond, RetryBackoffMax: 50 * time.Millisecond}
-	w := b.runWorker("a", marshal.ConsumerOptions{MaxBufferedBytes: memoryBudget}, options, func(context.Context, *marshal.Message) error {
-		if fixed.Load() {
-			return nil
+	simulate(t, func(t *testing.T) {
+		const partitions, size = 150, 256 << 10
+		b := newEnvWith(t, testutil.WithTopic("t", partitions))
+		for p := range int32(partitions) {
+			b.produceSized(p, size, strconv.Itoa(int(p)))
 		}
-		return errDeclined
+		before := testenv.LiveHeap()
+		var fixed atomic.Bool
+		options := marshal.RunOptions{Concurrency: 1, RetryBackoffMin: 50 * time.Millisecond, RetryBackoffMax: 50 * time.Millisecond}
+		w := b.runWorker("a", marshal.ConsumerOptions{MaxBufferedBytes: memoryBudget}, options, func(context.Context, *marshal.Message) error {
+			if fixed.Load() {
+				return nil
+			}
+			return errDeclined
+		})
+		eventually(t, "many retries", func() bool { return w.Stats().Retried > 4*partitions })
+		assert.Less(t, testenv.LiveHeap()-before, int64(2*memoryBudget+otherHeap))
+		fixed.Store(true)
+		w.awaitHandled(partitions)
+		assert.Zero(t, w.bufferedBytes())
 	})
-	eventually(t, "many retries", func() bool { return w.Stats().Retried > 4*partitions })
-	assert.Less(t, testenv.LiveHeap()-before, int64(2*memoryBudget+otherHeap))
-	fixed.Store(true)
-	w.awaitHandled(partitions)
-	assert.Zero(t, w.bufferedBytes())
 }
 
 func TestRunHandlesSmallMessagesWhileLargeOnesFillItsMemory(t *testing.T) {

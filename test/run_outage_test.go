@@ -72,7 +72,6 @@ func TestRunWaitsWithoutStallingOrMoving(t *testing.T) {
 }
 
 func TestDelaysCanBeInspected(t *testing.T) {
-	t.Parallel()
 	err := fmt.Errorf("calling: %w", marshal.RetryAfter(errDeclined, time.Minute))
 	d, ok := marshal.IsRetryAfter(err)
 	assert.True(t, ok && d == time.Minute)

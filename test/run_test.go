@@ -515,7 +515,6 @@ func TestRunChecksItsArguments(t *testing.T) {
 }
 
 func TestRunTestMessage(t *testing.T) {
-	t.Parallel()
 	m := marshal.NewTestMessage(sarama.ConsumerMessage{Offset: 3}, 42)
 	assert.EqualValues(t, 42, m.Clone().Token())
 	assert.NoError(t, m.Context().Err())
@@ -523,22 +522,23 @@ func TestRunTestMessage(t *testing.T) {
 	assert.NoError(t, marshal.Permanent(nil))
 }
 
-// Not parallel, because it measures the heap.
 func TestRunDoesNotKeepTheBatchesOfFailedMessages(t *testing.T) {
-	const batches, perBatch, size = 100, 50, 8 << 10
-	b := runEnv(t)
-	for range batches {
-		_, err := b.Fill("t", 0, perBatch, size)
-		require.NoError(t, err)
-	}
-	before := testenv.LiveHeap()
-	options := marshal.RunOptions{Order: marshal.OrderNone, RetryBackoffMin: time.Hour}
-	w := b.runWorker("a", marshal.ConsumerOptions{MaxBufferedBytes: 4 << 20}, options, func(_ context.Context, m *marshal.Message) error {
-		if m.Offset%perBatch == 0 {
-			return errDeclined
+	simulate(t, func(t *testing.T) {
+		const batches, perBatch, size = 100, 50, 8 << 10
+		b := runEnv(t)
+		for range batches {
+			_, err := b.Fill("t", 0, perBatch, size)
+			require.NoError(t, err)
 		}
-		return nil
+		before := testenv.LiveHeap()
+		options := marshal.RunOptions{Order: marshal.OrderNone, RetryBackoffMin: time.Hour}
+		w := b.runWorker("a", marshal.ConsumerOptions{MaxBufferedBytes: 4 << 20}, options, func(_ context.Context, m *marshal.Message) error {
+			if m.Offset%perBatch == 0 {
+				return errDeclined
+			}
+			return nil
+		})
+		w.awaitHandled(batches * (perBatch - 1))
+		assert.Less(t, testenv.LiveHeap()-before, int64(batches*perBatch*size/2))
 	})
-	w.awaitHandled(batches * (perBatch - 1))
-	assert.Less(t, testenv.LiveHeap()-before, int64(batches*perBatch*size/2))
 }

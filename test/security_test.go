@@ -7,4 +7,7 @@ import (
 )
 
 // TestSecurityOfTheConnection runs on the embedded broker what the integration tests run on a real one.
-func TestSecurityOfTheConnection(t *testing.T) { secure.Run(t, secure.Embedded) }
+func TestSecurityOfTheConnection(t *testing.T) {
+	t.Parallel()
+	secure.Run(t, secure.Embedded)
+}

@@ -84,8 +84,11 @@ func TestClaimThatFailedToStartEndsImmediately(t *testing.T) {
 			{"its offset is never told", without(testutil.Drop, kmsg.OffsetFetch)},
 			{"no connection asks for its offset", without(testutil.Cut, kmsg.OffsetFetch, kmsg.ListOffsets)},
 		}
-		base := 0
-		for round := range 50 {
+		base, rounds := 0, 50
+		if testing.Short() {
+			rounds = 2 * len(ways)
+		}
+		for round := range rounds {
 			way := ways[round%len(ways)]
 			m := b.marshaler("a")
 			claimed = false
@@ -191,7 +194,7 @@ func TestShutdownWithoutNetworkLeavesNothingRunning(t *testing.T) {
 			require.NotEmpty(t, working())
 			fault := b.Faults().Add(testutil.Fault{Client: "a", Do: effect})
 			require.Error(t, cl.Close(within(t, time.Second)), "nobody has confirmed it")
-			eventually(t, "nothing that works on", func() bool { return len(working()) == 0 })
+			testenv.EventuallyEvery(t, 100*time.Millisecond, "nothing that works on", func() bool { return len(working()) == 0 })
 			fault.Remove()
 		}
 	})
@@ -202,7 +205,8 @@ func working() (mine []string) {
 	all := make([]byte, 4<<20)
 	all = all[:runtime.Stack(all, true)]
 	for _, one := range strings.Split(string(all), "\n\n") {
-		ours := strings.Contains(one, "kafka-marshal/marshal.(") || strings.Contains(one, "kafka-marshal/marshal/internal/")
+		frames := strings.ReplaceAll(one, "kafka-marshal/marshal/internal/testenv", "") // the broker's network is not the library
+		ours := strings.Contains(frames, "kafka-marshal/marshal.(") || strings.Contains(frames, "kafka-marshal/marshal/internal/")
 		if ours && !strings.Contains(one, "_test.go") {
 			mine = append(mine, one)
 		}
@@ -219,8 +223,13 @@ func used() (goroutines, files int, heap uint64) {
 	return runtime.NumGoroutine(), len(all), mem.HeapAlloc
 }
 
+// It uses sockets, to count open files, and is not parallel, because it measures the whole process.
 func TestRepeatedStartsAndStopsLeakNothing(t *testing.T) {
-	const base, cycles = 20, 200
+	const base = 20
+	cycles := 200
+	if testing.Short() {
+		cycles = 50
+	}
 	quiet := logrus.New() // or the lines that a test keeps are what grows
 	quiet.SetOutput(io.Discard)
 	settle := func(t *testing.T, goroutines, files int) {

@@ -23,7 +23,7 @@ import (
 
 // slowNetwork is a proxy dialer that adds delays and limits the connection rate.
 type slowNetwork struct {
-	link workers.Connection
+	dial func(ctx context.Context, network, addr string) (net.Conn, error)
 	// acceptEvery limits the connection rate as Kafka does: connections wait in the accept queue,
 	// and use up their turn even if the client has closed them.
 	acceptEvery time.Duration
@@ -40,7 +40,7 @@ func (s *slowNetwork) Dial(network, addr string) (net.Conn, error) {
 }
 
 func (s *slowNetwork) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
-	conn, err := s.link.DialContext(ctx, network, addr)
+	conn, err := s.dial(ctx, network, addr)
 	if err != nil {
 		return nil, err
 	}
@@ -96,8 +96,8 @@ func (s *slowNetwork) readOne(b *testEnv, name string) error {
 func TestConsumesOverASlowNetwork(t *testing.T) {
 	t.Parallel()
 	for name, network := range map[string]*slowNetwork{
-		"300 ms round trip": {link: workers.Connection{RoundTrip: 300 * time.Millisecond}},
-		"1.2 s dial":        {link: workers.Connection{DialDelay: 1200 * time.Millisecond}},
+		"300 ms round trip": {dial: workers.Connection{RoundTrip: 300 * time.Millisecond}.DialContext},
+		"1.2 s dial":        {dial: workers.Connection{DialDelay: 1200 * time.Millisecond}.DialContext},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -115,7 +115,7 @@ func TestWorkersStartUnderAConnectionRateLimit(t *testing.T) {
 		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnvWith(t, testutil.WithBrokers(1), testutil.WithTopic("t", workers))
 			b.ProduceNumbered("t", workers, 0, workers)
-			network := &slowNetwork{acceptEvery: time.Second / 4, rejects: rejects}
+			network := &slowNetwork{dial: b.DialContext, acceptEvery: time.Second / 4, rejects: rejects}
 			var wg sync.WaitGroup
 			for i := range workers {
 				wg.Go(func() { assert.NoError(t, network.readOne(b, fmt.Sprint("worker-", i))) })

@@ -201,7 +201,7 @@ func TestOnlyAStalledMessageReleasesAPartition(t *testing.T) {
 			other := b.marshaler("b", unhurried, marshal.WithLogger(log))
 			collect(t, b.consumer(other, o, "t")) // it would take it
 			epoch := keyOf(m, "t", 0).Epoch
-			began, watch := time.Now(), testenv.StartStopwatch(t)
+			began := time.Now()
 			if c.backlog > 0 { // not earlier, or it would wait unread while the other member starts
 				_, err := b.Fill("t", 0, c.backlog, 20)
 				require.NoError(t, err)
@@ -231,7 +231,7 @@ func TestOnlyAStalledMessageReleasesAPartition(t *testing.T) {
 			if c.givenUp {
 				given := heard.wait(t, marshal.ClaimGivenUp)
 				assert.Greater(t, given.Time.Sub(began), timeout)
-				assert.Less(t, watch.Stop(), timeout+900*time.Millisecond, "StallTimeout, and a CommitInterval")
+				assert.Less(t, time.Since(began), timeout+900*time.Millisecond, "StallTimeout, and a CommitInterval")
 			}
 			if !c.read {
 				heard.wait(t, marshal.ClaimStalled)
@@ -276,15 +276,16 @@ func TestSlowPartitionDoesNotDelayOthers(t *testing.T) {
 			}
 			return c, stuck
 		}
+		// read returns the time spent waiting, on the fake clock, plus the time spent computing, on the real one.
 		read := func(c *marshal.Consumer) time.Duration {
-			begin := time.Now()
+			begin, realBegin := time.Now(), testutil.Now()
 			for range step {
 				msg, err := c.FetchMessage(ctx)
 				require.NoError(t, err)
 				require.NotZero(t, msg.Partition, "one of it is outstanding")
 				require.NoError(t, msg.Commit())
 			}
-			return time.Since(begin)
+			return time.Since(begin) + time.Duration(testutil.Now()-realBegin)
 		}
 		alone, _ := open("alone", false)
 		beside, stuck := open("beside", true)
@@ -347,7 +348,6 @@ func TestBoundedQueuesBehindTheChannelBlockNoOtherPartition(t *testing.T) {
 }
 
 // Heartbeats are the process's own, whatever its application takes its time for, and go on until the last key is handed over.
-// Not parallel: a busy neighbour could make the short lease expire.
 func TestSlowProcessingOfAMessageKeepsTheClaim(t *testing.T) {
 	for _, strict := range []bool{true, false} {
 		simulateSubtest(t, fmt.Sprint("strict ", strict), func(t *testing.T) {

@@ -1,6 +1,7 @@
 package test
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
@@ -50,7 +51,7 @@ func (b *testEnv) groupReads(client *kgo.Client, upTo int64) {
 // commitOffset commits an offset as an administrator's tool does.
 func (b *testEnv) commitOffset(offset kafka.Committed) {
 	b.t.Helper()
-	client, err := kafka.Dial(within(b.t, patience), "admin", b.Addrs(), nil)
+	client, err := kafka.Dial(within(b.t, patience), "admin", b.Addrs(), b.Config("admin"))
 	require.NoError(b.t, err)
 	defer client.Close()
 	commits := []kafka.Committed{offset}
@@ -274,12 +275,12 @@ func TestReadCommittedStartsAndSeeksAtTheLastStableOffset(t *testing.T) {
 	later := time.Now().Add(time.Hour)
 	for name, test := range map[string]struct {
 		start marshal.StartOffset
-		seek  func(*marshal.Consumer) error
+		seek  func(context.Context, *marshal.Consumer) error
 	}{
 		"StartLatest": {start: marshal.StartLatest},
 		"StartAt":     {start: marshal.StartAt(later)},
-		"Seek":        {seek: func(c *marshal.Consumer) error { return c.Seek(t.Context(), "t", 0, sarama.OffsetNewest) }},
-		"SeekTime":    {seek: func(c *marshal.Consumer) error { return c.SeekTime(t.Context(), "t", later) }},
+		"Seek":        {seek: func(ctx context.Context, c *marshal.Consumer) error { return c.Seek(ctx, "t", 0, sarama.OffsetNewest) }},
+		"SeekTime":    {seek: func(ctx context.Context, c *marshal.Consumer) error { return c.SeekTime(ctx, "t", later) }},
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t)
@@ -295,7 +296,7 @@ func TestReadCommittedStartsAndSeeksAtTheLastStableOffset(t *testing.T) {
 			produce()
 			c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{IsolationLevel: sarama.ReadCommitted, StartOffset: test.start}, "t")
 			if test.seek != nil {
-				require.NoError(t, test.seek(c))
+				require.NoError(t, test.seek(t.Context(), c))
 			}
 			eventually(t, "a start", func() bool { _, started := c.Position("t", 0); return started })
 			require.True(t, standsAt(c, 3, 0))

@@ -95,7 +95,7 @@ func (a asking) Levels() []logrus.Level { return logrus.AllLevels }
 func (a asking) Fire(*logrus.Entry) error { a.ask(); return nil }
 
 // Four goroutines print the states all the time, to a logger that needs 100 ms for a line and asks the library meanwhile. Claims come and go, topics
-// are looked up all the time, and in the end everything terminates. The recipe allows a pause of a second; so much a loaded machine takes by itself.
+// are looked up all the time, and in the end everything terminates.
 func TestPrintingTheStateBlocksNothing(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t", "u")
@@ -105,7 +105,8 @@ func TestPrintingTheStateBlocksNothing(t *testing.T) {
 		var c1 *marshal.Consumer
 		made := make(chan struct{})
 		log := logrus.New()
-		log.SetOutput(sluggish{ctx})
+		log.SetOutput(sluggish{ctx, make(chan struct{}, 1)})
+		log.SetNoLock() // the fake clock stops while a goroutine waits for a mutex
 		log.AddHook(asking{ask: func() {
 			select {
 			case <-made:
@@ -137,7 +138,7 @@ func TestPrintingTheStateBlocksNothing(t *testing.T) {
 		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "t"))
 		share(t, 4, m1, m2) // first, because it needs a moment in which no claim changes
 		wg.Go(func() {      // claims that come and go
-			for ctx.Err() == nil {
+			for clock.Sleep(ctx, time.Millisecond); ctx.Err() == nil; clock.Sleep(ctx, time.Millisecond) {
 				if claim, err := m1.Claim(ctx, "u", 1); err == nil {
 					_ = claim.Release(ctx, -1)
 				}
@@ -168,10 +169,15 @@ func TestPrintingTheStateBlocksNothing(t *testing.T) {
 	})
 }
 
-// sluggish takes its time for each line.
-type sluggish struct{ ctx context.Context }
+// sluggish writes one line at a time, and takes its time for each.
+type sluggish struct {
+	ctx  context.Context
+	busy chan struct{}
+}
 
 func (s sluggish) Write(p []byte) (int, error) {
+	s.busy <- struct{}{}
+	defer func() { <-s.busy }()
 	clock.Sleep(s.ctx, 100*time.Millisecond)
 	return len(p), nil
 }

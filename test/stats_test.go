@@ -12,49 +12,49 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
+// It uses sockets, because dialing and reading take no time on the fake clock.
 func TestStatsCountWhatWasFetched(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		b := newEnv(t, "t")
-		b.ProduceNumbered("t", 4, 0, 2500) // single digits to four
-		begin := time.Now()
-		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t")
-		k := collect(t, c)
-		eventually(t, "all", func() bool { return k.count() == 10_000 })
-		var s marshal.Stats
-		eventually(t, "everything committed", func() bool {
-			s = c.Stats()
-			behind := slices.ContainsFunc(s.Partitions, func(p marshal.PartitionStats) bool { return p.Committed < 2500 })
-			return len(s.Partitions) == 4 && !behind && s.FetchMessages.Sum == 10_000
-		})
-		took := time.Since(begin)
-		assert.EqualValues(t, 10_000, s.Messages)
-		assert.Greater(t, s.Bytes, int64(4*(10+2*90+3*900+4*1500)), "the values alone")
-		assert.Less(t, s.Bytes, int64(10_000*40))
-		assert.GreaterOrEqual(t, s.FetchBytes.Sum, s.Bytes)
-		assert.Equal(t, s.Fetches, s.FetchBytes.Count)
-		assert.Equal(t, s.Fetches, s.WaitTime.Count)
-		assert.Equal(t, s.Fetches, s.ReadTime.Count)
-		assert.GreaterOrEqual(t, s.FetchMessages.Max, int64(2500))
-		assert.Contains(t, []int64{1, 2}, s.Dials, "two to the one broker, but a slow dial puts off the second")
-		assert.Equal(t, s.Dials, s.DialTime.Count)
-		assert.EqualValues(t, 4, s.Claims)
-		assert.Zero(t, s.Errors+s.Timeouts+s.Releases+s.Losses)
-		for _, d := range []marshal.Summary[time.Duration]{s.DialTime, s.WaitTime, s.ReadTime} {
-			assert.Positive(t, d.Min)
-			assert.LessOrEqual(t, d.Min, d.Max)
-			assert.LessOrEqual(t, d.Max, d.Sum)
-			assert.LessOrEqual(t, d.Max, took)
-		}
-		for i, p := range s.Partitions {
-			assert.Equal(t, marshal.PartitionStats{Topic: "t", Partition: int32(i), Token: p.Token, Position: 2500, Committed: 2500, End: 2500}, p)
-			assert.Positive(t, p.Token)
-		}
-		require.True(t, c.Terminate(true))
-		after := c.Stats()
-		assert.EqualValues(t, 4, after.Releases)
-		assert.EqualValues(t, 10_000, after.Messages)
-		assert.Empty(t, after.Partitions)
+	t.Parallel()
+	b := newEnv(t, "t")
+	b.ProduceNumbered("t", 4, 0, 2500) // single digits to four
+	begin := time.Now()
+	c := b.consumer(b.marshaler("a", unhurried), marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t")
+	k := collect(t, c)
+	eventually(t, "all", func() bool { return k.count() == 10_000 })
+	var s marshal.Stats
+	eventually(t, "everything committed", func() bool {
+		s = c.Stats()
+		behind := slices.ContainsFunc(s.Partitions, func(p marshal.PartitionStats) bool { return p.Committed < 2500 })
+		return len(s.Partitions) == 4 && !behind && s.FetchMessages.Sum == 10_000
 	})
+	took := time.Since(begin)
+	assert.EqualValues(t, 10_000, s.Messages)
+	assert.Greater(t, s.Bytes, int64(4*(10+2*90+3*900+4*1500)), "the values alone")
+	assert.Less(t, s.Bytes, int64(10_000*40))
+	assert.GreaterOrEqual(t, s.FetchBytes.Sum, s.Bytes)
+	assert.Equal(t, s.Fetches, s.FetchBytes.Count)
+	assert.Equal(t, s.Fetches, s.WaitTime.Count)
+	assert.Equal(t, s.Fetches, s.ReadTime.Count)
+	assert.GreaterOrEqual(t, s.FetchMessages.Max, int64(2500))
+	assert.Contains(t, []int64{1, 2}, s.Dials, "two to the one broker, but a slow dial puts off the second")
+	assert.Equal(t, s.Dials, s.DialTime.Count)
+	assert.EqualValues(t, 4, s.Claims)
+	assert.Zero(t, s.Errors+s.Timeouts+s.Releases+s.Losses)
+	for _, d := range []marshal.Summary[time.Duration]{s.DialTime, s.WaitTime, s.ReadTime} {
+		assert.Positive(t, d.Min)
+		assert.LessOrEqual(t, d.Min, d.Max)
+		assert.LessOrEqual(t, d.Max, d.Sum)
+		assert.LessOrEqual(t, d.Max, took)
+	}
+	for i, p := range s.Partitions {
+		assert.Equal(t, marshal.PartitionStats{Topic: "t", Partition: int32(i), Token: p.Token, Position: 2500, Committed: 2500, End: 2500}, p)
+		assert.Positive(t, p.Token)
+	}
+	require.True(t, c.Terminate(true))
+	after := c.Stats()
+	assert.EqualValues(t, 4, after.Releases)
+	assert.EqualValues(t, 10_000, after.Messages)
+	assert.Empty(t, after.Partitions)
 }
 
 func TestStatsOfAPartitionThatIsBehind(t *testing.T) {

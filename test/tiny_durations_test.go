@@ -18,13 +18,14 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 	"github.com/kafka-marshal/marshal/testutil/workers"
 )
 
 const unitAdvice = "30 * time.Second"
 
-// eachDuration calls try once for each duration in a struct, with that field set to 30.
+// eachDuration simulates try once for each duration in a struct, with that field set to 30.
 func eachDuration[T any](t *testing.T, options T, try func(t *testing.T, field string, options T)) {
 	var visit func(v reflect.Value)
 	visit = func(v reflect.Value) {
@@ -36,7 +37,7 @@ func eachDuration[T any](t *testing.T, options T, try func(t *testing.T, field s
 			case field.Type == reflect.TypeFor[time.Duration]():
 				before := value.Int()
 				value.SetInt(30)
-				t.Run(reflect.TypeFor[T]().Name()+"."+field.Name, func(t *testing.T) { try(t, field.Name+" is 30ns", options) })
+				simulateSubtest(t, reflect.TypeFor[T]().Name()+"."+field.Name, func(t *testing.T) { try(t, field.Name+" is 30ns", options) })
 				value.SetInt(before)
 			}
 		}
@@ -45,62 +46,64 @@ func eachDuration[T any](t *testing.T, options T, try func(t *testing.T, field s
 }
 
 func TestADurationWithoutAUnitIsPointedOut(t *testing.T) {
-	simulate(t, func(t *testing.T) {
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	consumer := func(t *testing.T) (*marshal.Consumer, *testenv.Logs) {
 		b := newEnv(t, "t")
-		ended, cancel := context.WithCancel(t.Context())
-		cancel()
-		consumer := func(t *testing.T) (*marshal.Consumer, *testenv.Logs) {
-			log, seen := testenv.CaptureLogs(t)
-			m, err := marshal.NewMarshaler("a", t.Name(), b.Addrs(), b.network(), marshal.WithLogger(log))
-			require.NoError(t, err)
-			t.Cleanup(m.Terminate)
-			return b.consumer(m, marshal.ConsumerOptions{}, "t"), seen
-		}
-		warned := func(t *testing.T, seen *testenv.Logs, field string) {
-			assert.True(t, seen.WaitFor("warning", field+"; a time.Duration counts nanoseconds, so write the unit, as in "+unitAdvice), seen.Lines())
-			assert.Equal(t, 1, seen.Count("warning", unitAdvice))
-		}
-		refused := func(t *testing.T, err error, field string) { assert.Regexp(t, field+`.*30 \* time.Second`, err) }
+		log, seen := testenv.CaptureLogs(t)
+		m, err := marshal.NewMarshaler("a", t.Name(), b.Addrs(), b.network(), marshal.WithLogger(log))
+		require.NoError(t, err)
+		t.Cleanup(m.Terminate)
+		return b.consumer(m, marshal.ConsumerOptions{}, "t"), seen
+	}
+	warned := func(t *testing.T, seen *testenv.Logs, field string) {
+		assert.True(t, seen.WaitFor("warning", field+"; a time.Duration counts nanoseconds, so write the unit, as in "+unitAdvice), seen.Lines())
+		assert.Equal(t, 1, seen.Count("warning", unitAdvice))
+	}
+	refused := func(t *testing.T, err error, field string) { assert.Regexp(t, field+`.*30 \* time.Second`, err) }
 
-		eachDuration(t, marshal.RunOptions{}, func(t *testing.T, field string, o marshal.RunOptions) {
-			c, seen := consumer(t)
-			assert.NoError(t, c.Run(ended, func(context.Context, *marshal.Message) error { return nil }, o))
-			warned(t, seen, "RunOptions."+field)
-		})
-		eachDuration(t, marshal.BatchOptions{}, func(t *testing.T, field string, o marshal.BatchOptions) {
-			c, seen := consumer(t)
-			assert.NoError(t, c.RunBatch(ended, func(context.Context, []*marshal.Message) error { return nil }, o, marshal.RunOptions{}))
-			warned(t, seen, "BatchOptions."+field)
-		})
-		dial := func(t *testing.T, option marshal.Option) (*testenv.Logs, error) {
-			log, seen := testenv.CaptureLogs(t)
-			c, err := marshal.DialContext(ended, "a", b.Addrs(), b.network(), marshal.WithLogger(log), option)
-			if err == nil {
-				c.Terminate()
-			}
-			return seen, err
+	eachDuration(t, marshal.RunOptions{}, func(t *testing.T, field string, o marshal.RunOptions) {
+		c, seen := consumer(t)
+		assert.NoError(t, c.Run(ended, func(context.Context, *marshal.Message) error { return nil }, o))
+		warned(t, seen, "RunOptions."+field)
+	})
+	eachDuration(t, marshal.BatchOptions{}, func(t *testing.T, field string, o marshal.BatchOptions) {
+		c, seen := consumer(t)
+		assert.NoError(t, c.RunBatch(ended, func(context.Context, []*marshal.Message) error { return nil }, o, marshal.RunOptions{}))
+		warned(t, seen, "BatchOptions."+field)
+	})
+	dial := func(t *testing.T, option marshal.Option) (*testenv.Logs, error) {
+		b := newEnv(t)
+		log, seen := testenv.CaptureLogs(t)
+		c, err := marshal.DialContext(ended, "a", b.Addrs(), b.network(), marshal.WithLogger(log), option)
+		if err == nil {
+			c.Terminate()
 		}
-		eachDuration(t, sarama.Config{}, func(t *testing.T, field string, c sarama.Config) {
-			if reflect.ValueOf(c.Net).IsZero() {
-				return // Marshal uses no other duration of sarama's
-			}
-			seen, _ := dial(t, marshal.WithSaramaConfig(&c)) // the warning precedes the connection
-			warned(t, seen, "Net."+field)
-		})
+		return seen, err
+	}
+	eachDuration(t, sarama.Config{}, func(t *testing.T, field string, c sarama.Config) {
+		if reflect.ValueOf(c.Net).IsZero() {
+			return // Marshal uses no other duration of sarama's
+		}
+		seen, _ := dial(t, marshal.WithSaramaConfig(memnet.Configure(t, &c))) // the warning precedes the connection
+		warned(t, seen, "Net."+field)
+	})
+	simulateSubtest(t, "WithLease", func(t *testing.T) {
 		seen, _ := dial(t, marshal.WithLease(0, 30))
 		warned(t, seen, "WithLease is 30ns")
-
-		// These have a minimum, and every release has refused such values.
-		_, err := dial(t, marshal.WithLease(30, 0))
-		refused(t, err, "a lease of 30ns")
-		eachDuration(t, marshal.ConsumerOptions{}, func(t *testing.T, field string, o marshal.ConsumerOptions) { refused(t, o.Validate(), field) })
-		eachDuration(t, marshal.ReaderConfig{}, func(t *testing.T, field string, c marshal.ReaderConfig) { refused(t, c.Validate(), field) })
-
 		for _, d := range []time.Duration{0, time.Microsecond} {
 			seen, _ := dial(t, marshal.WithLease(0, d))
 			assert.Zero(t, seen.Count("warning", "nanoseconds"), d)
 		}
 	})
+
+	// These have a minimum, and every release has refused such values.
+	simulateSubtest(t, "lease", func(t *testing.T) {
+		_, err := dial(t, marshal.WithLease(30, 0))
+		refused(t, err, "a lease of 30ns")
+	})
+	eachDuration(t, marshal.ConsumerOptions{}, func(t *testing.T, field string, o marshal.ConsumerOptions) { refused(t, o.Validate(), field) })
+	eachDuration(t, marshal.ReaderConfig{}, func(t *testing.T, field string, c marshal.ReaderConfig) { refused(t, c.Validate(), field) })
 }
 
 func TestTheTestToolsPointOutADurationWithoutAUnit(t *testing.T) {

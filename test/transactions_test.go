@@ -8,6 +8,7 @@ import (
 	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/testenv"
@@ -19,34 +20,35 @@ import (
 // transaction is one that is open.
 type transaction struct {
 	t testing.TB
-	p sarama.SyncProducer
+	p *kgo.Client
 }
 
 // begin opens a transaction of a producer of its own.
 func (b *testEnv) begin(id string) *transaction {
 	b.t.Helper()
-	cfg := b.Config("transactor-" + id)
-	cfg.Version = sarama.V2_8_0_0
-	cfg.Producer.Idempotent, cfg.Producer.RequiredAcks, cfg.Net.MaxOpenRequests = true, sarama.WaitForAll, 1
-	cfg.Producer.Transaction.ID, cfg.Producer.Return.Successes = id, true
-	cfg.Producer.Partitioner = sarama.NewManualPartitioner
-	p, err := sarama.NewSyncProducer(b.Addrs(), cfg)
-	require.NoError(b.t, err)
-	require.NoError(b.t, p.BeginTxn())
+	p := b.Kgo(kgo.ClientID("transactor-"+id), kgo.TransactionalID(id), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.ProducerLinger(0))
+	require.NoError(b.t, p.BeginTransaction())
 	return &transaction{b.t, p}
 }
 
+// write writes each value as a batch of its own.
 func (x *transaction) write(topic string, partition int32, values ...string) {
 	x.t.Helper()
 	for _, v := range values {
-		_, _, err := x.p.SendMessage(&sarama.ProducerMessage{Topic: topic, Partition: partition, Value: sarama.StringEncoder(v)})
-		require.NoError(x.t, err)
+		record := &kgo.Record{Topic: topic, Partition: partition, Value: []byte(v)}
+		require.NoError(x.t, x.p.ProduceSync(within(x.t, patience), record).FirstErr())
 	}
 }
 
-func (x *transaction) commit() { x.t.Helper(); require.NoError(x.t, x.p.CommitTxn()); x.close() }
-func (x *transaction) abort()  { x.t.Helper(); require.NoError(x.t, x.p.AbortTxn()); x.close() }
-func (x *transaction) close()  { x.t.Helper(); require.NoError(x.t, x.p.Close()) }
+func (x *transaction) commit() { x.t.Helper(); x.end(kgo.TryCommit) }
+func (x *transaction) abort()  { x.t.Helper(); x.end(kgo.TryAbort) }
+
+func (x *transaction) end(how kgo.TransactionEndTry) {
+	x.t.Helper()
+	defer x.p.Close()
+	require.NoError(x.t, x.p.EndTransaction(within(x.t, patience), how))
+}
 
 // values reads n messages of a consumer, commits them, and gives their values.
 func values(t testing.TB, c *marshal.Consumer, n int) (vs []string) {

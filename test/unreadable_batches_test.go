@@ -2,6 +2,7 @@ package test
 
 import (
 	"bytes"
+	"strconv"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
@@ -166,7 +168,7 @@ func TestABatchThatIsTooLargeDecompressedIsLeftBehindOnceTheLogStartsBehindIt(t 
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 2, nil))
 		b.ProduceNumbered("t", 2, 0, 5)
-		b.compressed("t", 0, sarama.CompressionGZIP, bytes.Repeat([]byte("a"), 500_000))
+		b.compressed("t", 0, kgo.GzipCompression(), bytes.Repeat([]byte("a"), 500_000))
 		b.ProduceNumbered("t", 2, 5, 5)
 		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{ClaimEntireTopic: whole, MaxBatchBytes: 100_000, RetryBackoffMax: 100 * time.Millisecond}, "t")
 		k, p := readAll(t, c)
@@ -216,18 +218,23 @@ func TestBatchesAndTheChannelGoOnBesideABrokenPartition(t *testing.T) {
 	})
 }
 
-// compressed writes values as one batch each.
-func (b *testEnv) compressed(topic string, partition int32, codec sarama.CompressionCodec, values ...[]byte) {
+// compressed writes values as one batch each, which the broker serves compressed. A producer would leave
+// a short value uncompressed.
+func (b *testEnv) compressed(topic string, partition int32, codec kgo.CompressionCodec, values ...[]byte) {
 	b.t.Helper()
-	cfg := b.Config("compressor")
-	cfg.Version = sarama.V2_8_0_0
-	cfg.Producer.Compression, cfg.Producer.Return.Successes, cfg.Producer.Partitioner = codec, true, sarama.NewManualPartitioner
-	p, err := sarama.NewSyncProducer(b.Addrs(), cfg)
+	compressor, err := kgo.DefaultCompressor(codec)
 	require.NoError(b.t, err)
-	defer p.Close()
 	for _, v := range values {
-		_, _, err := p.SendMessage(&sarama.ProducerMessage{Topic: topic, Partition: partition, Value: sarama.ByteEncoder(v)})
+		offset, err := b.Produce(topic, partition, testutil.Message{Value: v})
 		require.NoError(b.t, err)
+		if compressor == nil { // kgo.NoCompression
+			continue
+		}
+		b.OnBatch(topic, partition, testenv.ChangeBatchAt(uint64(offset), func(batch []byte) []byte {
+			payload, used := compressor.Compress(new(bytes.Buffer), batch[61:])
+			assert.Positive(b.t, used, "the codec")
+			return holding(byte(used), payload)(batch)
+		}))
 	}
 }
 
@@ -236,8 +243,8 @@ func TestEveryCodecIsRead(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
 		var want []string
-		for _, codec := range []sarama.CompressionCodec{sarama.CompressionNone, sarama.CompressionGZIP, sarama.CompressionSnappy, sarama.CompressionLZ4, sarama.CompressionZSTD} {
-			v := codec.String() + string(bytes.Repeat([]byte(" again"), 1000))
+		for i, codec := range []kgo.CompressionCodec{kgo.NoCompression(), kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(), kgo.ZstdCompression()} {
+			v := strconv.Itoa(i) + string(bytes.Repeat([]byte(" again"), 1000))
 			b.compressed("t", 0, codec, []byte(v), []byte("short"))
 			want = append(want, v, "short")
 		}

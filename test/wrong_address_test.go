@@ -11,11 +11,14 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
 // misleadingDialer connects to another address than it was asked to, as a wrong DNS record does.
 type misleadingDialer struct {
+	network *memnet.Network
+
 	mu       sync.Mutex
 	from, to string
 	conns    []net.Conn
@@ -27,7 +30,7 @@ func (d *misleadingDialer) Dial(network, addr string) (net.Conn, error) {
 	if addr == d.from {
 		addr = d.to
 	}
-	c, err := net.Dial(network, addr)
+	c, err := d.network.Dial(network, addr)
 	if err == nil {
 		d.conns = append(d.conns, c)
 	}
@@ -59,8 +62,8 @@ func TestAWorkerRecoversAfterABrokersNameLedElsewhere(t *testing.T) {
 				other := testutil.NewCluster(t, testutil.WithTopic("t", 1), testutil.WithKfake(kfake.ClusterID("other")))
 				wrong, sign = other.Addrs()[0], `leads to Kafka cluster "other"`
 			}
-			dialer, config := new(misleadingDialer), b.Config("a")
-			config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, dialer
+			dialer, config := &misleadingDialer{network: memnet.Of(t)}, b.Config("a")
+			config.Net.Proxy.Dialer = dialer
 			logger, logs := testenv.CaptureLogs(t)
 			m := b.marshaler("a", marshal.WithSaramaConfig(config), marshal.WithLogger(logger), marshal.WithLease(patience, 0))
 			c := b.consumer(m, marshal.ConsumerOptions{}, "t")

@@ -106,7 +106,9 @@ func TestSpansAgreeWithSets(t *testing.T) {
 			for _, s := range got {
 				in = in || s.From <= o && o < s.To
 			}
-			require.Equal(t, want(o), in, "offset %d of %v", o, got)
+			if in != want(o) {
+				t.Fatalf("offset %d is in %v: %v, want %v", o, got, in, want(o))
+			}
 			if in {
 				n++
 			}

@@ -67,6 +67,7 @@ var layout = map[string]placement{
 
 	"internal/testenv/hooklog": {layer: edgeLayer},
 	"internal/testenv/memnet":  {layer: edgeLayer},
+	"internal/testenv/rounds":  {layer: baseLayer},
 
 	"": {layer: rootLayer},
 

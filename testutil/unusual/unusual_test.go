@@ -1,6 +1,7 @@
 package unusual
 
 import (
+	"cmp"
 	"errors"
 	"flag"
 	"fmt"
@@ -12,10 +13,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/rule"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 var (
-	seeds  = flag.Uint64("seeds", 8, "how many seeds to run")
+	seeds  = flag.Uint64("seeds", 0, "how many seeds to run (default 8, or 2 with -short)")
 	first  = flag.Uint64("first", 0, "the first seed")
 	logs   = flag.String("logs", "", "an existing directory in which to keep the workers' logs")
 	broken = flag.String("break", "", "a rule to break; needs -tags marshalbreak")
@@ -60,7 +62,8 @@ func TestSeeds(t *testing.T) {
 		rule.Break(r)
 		t.Cleanup(func() { rule.Break(rule.None) })
 	}
-	for seed := *first; seed < *first+*seeds; seed++ {
+	end := *first + cmp.Or(*seeds, rounds.Count(8, 2))
+	for seed := *first; seed < end; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
 			var r result

@@ -41,16 +41,17 @@ func TestEveryCodecGivesBackWhatWasPacked(t *testing.T) {
 		r := rand.New(rand.NewPCG(1, 1))
 		for _, n := range []int{0, 1, 100, 65_535, 65_536, 65_537, 300_000, 1_000_000, 10, 200_000} {
 			want := sample(r, n)
-			got, err := d.decompress(p.codec, p.pack(want), n+1)
+			packed := p.pack(want)
+			got, err := d.decompress(p.codec, packed, n+1)
 			require.NoError(t, err, "%s: %d bytes", name, n)
 			require.True(t, bytes.Equal(want, got), "%s: %d bytes", name, n)
 			require.LessOrEqual(t, cap(got), 2*n+1024, "%s: %d bytes", name, n)
 
-			got, err = d.decompress(p.codec, p.pack(want), n)
+			got, err = d.decompress(p.codec, packed, n)
 			require.NoError(t, err, "%s: exactly the limit of %d bytes", name, n)
 			require.True(t, bytes.Equal(want, got))
 			if n > 0 {
-				_, err = d.decompress(p.codec, p.pack(want), n-1)
+				_, err = d.decompress(p.codec, packed, n-1)
 				require.ErrorIs(t, err, ErrTooLarge, "%s: one byte over the limit of %d", name, n-1)
 			}
 		}

@@ -15,6 +15,8 @@ import (
 	fast "github.com/klauspost/compress/flate"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 // byFlate is what the standard library makes of it, up to limit bytes, and how many bytes it took for that.
@@ -131,7 +133,7 @@ func TestTakesAndRefusesWhatTheStandardLibraryDoes(t *testing.T) {
 		content = content[:min(len(content), 20_000)]
 		for level := flate.HuffmanOnly; level <= flate.BestCompression; level += 2 {
 			packed := deflated(content, level)
-			for range 30 {
+			for range rounds.Count(30, 6) {
 				src := slices.Clone(packed)
 				for range 1 + r.IntN(3) { // mostly near the front, where the codes are
 					at := r.IntN(1 + r.IntN(len(src)))
@@ -185,7 +187,7 @@ func TestReadsEveryMemberOfGzip(t *testing.T) {
 		got, err := io.ReadAll(std)
 		require.NoError(t, err)
 		require.Equal(t, want, got, "a test of the test")
-		for range 100 {
+		for range rounds.Count(100, 10) {
 			end := r.IntN(len(src))
 			_, err := d.gunzip(src[:end], 1<<20)
 			require.Error(t, err, "flags %b, %d of %d bytes", flags, end, len(src))

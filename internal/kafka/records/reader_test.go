@@ -12,6 +12,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 func offsets(ms []*sarama.ConsumerMessage) (out []int64) {
@@ -36,7 +38,7 @@ func TestReadsWhatSaramaReads(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			r := rand.New(rand.NewPCG(1, uint64(len(name))))
 			var reader Reader
-			for range 15 {
+			for range rounds.Count(15, 3) {
 				var raw []byte
 				base := r.Int64N(1 << 40)
 				end := base

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
@@ -131,7 +132,7 @@ func withoutLevel6(checkpoint string) string {
 // of level 6 in every section that it knows, and readers must agree whichever snapshot they start from.
 func TestReadersOfBothLevelsAgreeAcrossRestoringSeeks(t *testing.T) {
 	const older = 9
-	for seed := range uint64(300) {
+	for seed := range rounds.Count(300, 40) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		g := newCrashGroup([]lease.Key{key, wholeTopic}[seed%2])
 		g.join(older, "older", levelCrashes)

@@ -295,10 +295,12 @@ func TestTheNewest4096PositionsAreRemembered(t *testing.T) {
 		assert.GreaterOrEqual(t, int(r.kept()), min(len(all), ringSize))
 		for n, p := range all {
 			hash, ok := r.find(p)
-			require.Equal(t, n >= len(all)-int(r.kept()), ok, "%d of %d", n, len(all))
-			require.True(t, !ok || hash == uint64(p)*3)
-			_, ok = r.find(p + 1)
-			require.True(t, !ok || n+1 < len(all) && all[n+1] == p+1)
+			if ok != (n >= len(all)-int(r.kept())) || ok && hash != uint64(p)*3 {
+				t.Fatalf("position %d of %d: found %v with the hash %d", n, len(all), ok, hash)
+			}
+			if _, ok = r.find(p + 1); ok && (n+1 == len(all) || all[n+1] != p+1) {
+				t.Fatalf("found offset %d, which was never added", p+1)
+			}
 		}
 	}
 	assert.Len(t, r.entries, 4096, "and it takes no more memory")

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 // randomShard writes a log in which everything happens: duplicates, garbage, snapshots in pieces, some missing, Bases
@@ -75,7 +76,7 @@ func randomShard(t *testing.T, seed uint64) *shard {
 // S1: an equal sequence of records gives an equal world and hash, through whatever snapshot or base it is read.
 func TestAnyBaseGivesTheSameWorldAndHash(t *testing.T) {
 	snapshots, bases, none := 0, 0, 0
-	for seed := range uint64(40) {
+	for seed := range rounds.Count(40, 6) {
 		s := randomShard(t, seed)
 		for from := range s.next {
 			b, ok := s.scan(from).Base()

@@ -13,6 +13,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 // runLog applies a log made of bytes, and fails the test where judgeLog finds something. It gives what occurred.
@@ -240,8 +242,8 @@ func randomBytes(seed uint64, n int) []byte {
 // Random logs, and a proof that they reach everything there is.
 func TestRandomLogsMatchTheModel(t *testing.T) {
 	occurred := map[string]int{}
-	for seed := range 40 {
-		for what, n := range runLog(t, randomBytes(uint64(seed), 3000)) {
+	for seed := range rounds.Count(40, 10) {
+		for what, n := range runLog(t, randomBytes(seed, 3000)) {
 			occurred[what] += n
 		}
 	}

@@ -6,11 +6,13 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 // What is walked is in order and whole, whatever was added and removed since the last walk.
 func TestHeldListIsASetInOrder(t *testing.T) {
-	for seed := range uint64(50) {
+	for seed := range rounds.Count(50, 10) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		topics := []*topic{{name: "a"}, {name: "b"}, {name: "c"}}
 		var l heldList

@@ -21,10 +21,13 @@ func newFlood(t *testing.T) *flood {
 	return &flood{t: t, w: NewWorld(TopicID{}), seqs: map[InstanceID]uint64{}}
 }
 
-func (f *flood) write(author InstanceID, rec Record) []Event {
+func (f *flood) write(author InstanceID, rec Record) []Event { return f.appendEvents(nil, author, rec) }
+
+// appendEvents writes a record and appends its effects to events.
+func (f *flood) appendEvents(events []Event, author InstanceID, rec Record) []Event {
 	f.seqs[author]++
 	rec.Instance, rec.Seq, rec.Offset = author, f.seqs[author], f.w.Last()+1
-	return f.w.Apply(&rec, nil)
+	return f.w.Apply(&rec, events)
 }
 
 func (f *flood) ignored(events []Event) {
@@ -42,12 +45,14 @@ func member() Record {
 
 // fill claims keys of one topic until the world is full.
 func (f *flood) fill(author InstanceID) {
+	var events []Event
+	claim := Record{Kind: KindClaim}
 	for f.w.keys < MaxKeys {
-		claim := Record{Kind: KindClaim}
+		claim.Claim.Keys = claim.Claim.Keys[:0]
 		for n := range min(100_000, MaxKeys-f.w.keys) {
 			claim.Claim.Keys = append(claim.Claim.Keys, Key{"t", int32(f.w.keys + n)})
 		}
-		f.write(author, claim)
+		events = f.appendEvents(events[:0], author, claim)
 	}
 }
 

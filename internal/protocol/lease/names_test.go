@@ -6,10 +6,12 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 func TestTopicTableIsAMap(t *testing.T) {
-	for seed := range uint64(20) {
+	for seed := range rounds.Count(20, 5) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		var x topicTable
 		want := map[string]*topic{}

@@ -261,7 +261,9 @@ func (s *script) append(rec lease.Record) {
 func (s *script) pass(d time.Duration) {
 	end := s.now + d
 	for steps := 0; ; steps++ {
-		require.Less(s.t, steps, 1_000_000, "time stands still at %v", s.now)
+		if steps == 1_000_000 {
+			s.t.Fatalf("time stands still at %v", s.now)
+		}
 		next := end
 		if !s.outage {
 			for _, f := range s.flights {
@@ -282,7 +284,9 @@ func (s *script) pass(d time.Duration) {
 			p.read()
 			if !p.crashed && !p.ended && !p.left && p.wake <= s.now {
 				p.do(p.m.Tick(p.clock(true)))
-				require.True(s.t, p.wake > s.now || p.ended || p.left, "%s wants a tick at once after a tick", p.name)
+				if p.wake <= s.now && !p.ended && !p.left {
+					s.t.Fatalf("%s wants a tick at once after a tick", p.name)
+				}
 			}
 		}
 		if s.now >= end {
@@ -310,7 +314,9 @@ func (s *script) land() {
 func (s *script) until(d time.Duration, what string, so func() bool) {
 	s.t.Helper()
 	for end := s.now + d; !so(); s.pass(ms) {
-		require.Less(s.t, s.now, end, "not within %v: %s", d, what)
+		if s.now >= end {
+			s.t.Fatalf("not within %v: %s", d, what)
+		}
 	}
 }
 

@@ -12,15 +12,11 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 // seeds is how many storms a test runs.
-func seeds() uint64 {
-	if testing.Short() {
-		return 3
-	}
-	return 25
-}
+func seeds() uint64 { return rounds.Count(25, 3) }
 
 // storm runs a few processes under random faults and wishes.
 func storm(t *testing.T, seed uint64, each func(s *script)) *script {
@@ -147,7 +143,7 @@ func TestNoTwoMembersRunOneKeyAndEveryFreeKeyIsHeldAgain(t *testing.T) {
 }
 
 func TestEqualInputsGiveEqualOutputs(t *testing.T) {
-	for seed := range uint64(10) {
+	for seed := range rounds.Count(10, 3) {
 		a := storm(t, seed, func(*script) {})
 		b := storm(t, seed, func(*script) {})
 		require.Equal(t, len(a.procs), len(b.procs))

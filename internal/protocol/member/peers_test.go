@@ -318,16 +318,22 @@ func (m *Member) keptUp(t testing.TB) {
 			dead++
 		}
 	}
-	require.Equal(t, dead, m.detector.expired)
+	if m.detector.expired != dead {
+		t.Fatalf("%d peers are counted as expired, want %d", m.detector.expired, dead)
+	}
 	if m.stage != joined {
 		return
 	}
-	require.Equal(t, m.computeInterval(), m.interval)
+	if want := m.computeInterval(); m.interval != want {
+		t.Fatalf("the heartbeat interval is %v, want %v", m.interval, want)
+	}
 	regular := m.heartbeat.last + m.interval*m.heartbeat.jitter/1000
 	kept := m.expiryHeartbeatDue(regular)
 	before := m.detector.expiry
 	m.detector.expiry = expiryHeartbeat{}
-	require.Equal(t, m.expiryHeartbeatDue(regular), kept)
+	if want := m.expiryHeartbeatDue(regular); kept != want {
+		t.Fatalf("the expiry heartbeat is due at %v, want %v", kept, want)
+	}
 	m.detector.expiry = before
 }
 

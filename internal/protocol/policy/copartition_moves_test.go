@@ -9,6 +9,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 // passesOfALeaderlessSet puts CoPartition and BalanceByLoad into effect, by ending the one worker
@@ -121,7 +122,7 @@ func TestSetsNeedNoMoreMovesThanPlanned(t *testing.T) {
 	for _, scene := range []setScene{{}, {free: true}, {byLoad: true}, {byLoad: true, free: true}} {
 		t.Run(fmt.Sprintf("%+v", scene), func(t *testing.T) {
 			scene.level = extension.Level
-			for seed := range uint64(1000) {
+			for seed := range rounds.Count(1000, 60) {
 				f := scatteredSets(t, seed, scene)
 				for planned := len(f.plan().Moves()); ; {
 					moved, ok := f.stepSets()
@@ -141,7 +142,7 @@ func TestSetsNeedNoMoreMovesThanPlanned(t *testing.T) {
 
 // A member at its maximum must make room first, so later plans may add moves, but they come to an end.
 func TestSetsSettleUnderMaxima(t *testing.T) {
-	for seed := range uint64(1000) {
+	for seed := range rounds.Count(1000, 100) {
 		f := scatteredSets(t, seed, setScene{level: extension.Level, maxima: true, byLoad: seed&2 != 0, free: seed&4 != 0})
 		_, settled := f.settleSets()
 		require.True(t, settled, "seed %d", seed)

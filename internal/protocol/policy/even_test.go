@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 // randomEven makes a problem without limits, and the same as an even one. Consumers of a crowd have the same weight and
@@ -99,7 +101,7 @@ func (p *problem) answerOf(e *evenProblem) []int32 {
 
 // Where no limit binds the even answer is as good as the best, by each of the four rules in their order.
 func TestTheEvenAnswerIsAsGoodAsTheBest(t *testing.T) {
-	for seed := range uint64(5000) {
+	for seed := range rounds.Count(5000, 500) {
 		r := rand.New(rand.NewPCG(seed, 6))
 		p, e := randomEven(r, 1+r.IntN(4), 1+r.IntN(3), 3)
 		e.solve(p.members)
@@ -111,7 +113,7 @@ func TestTheEvenAnswerIsAsGoodAsTheBest(t *testing.T) {
 
 // And as that of the search over all stakes, where trying every answer takes too long.
 func TestTheEvenAnswerIsAsGoodAsTheGeneralOne(t *testing.T) {
-	for seed := range uint64(2000) {
+	for seed := range rounds.Count(2000, 400) {
 		r := rand.New(rand.NewPCG(seed, 7))
 		p, e := randomEven(r, 1+r.IntN(20), 1+r.IntN(12), 1+r.IntN(30))
 		e.solve(p.members)

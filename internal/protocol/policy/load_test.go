@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"math"
@@ -13,13 +14,16 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-var shuffles = flag.Uint64("shuffles", 10, "how many orders of the rates each load test tries")
+var shufflesFlag = flag.Uint64("shuffles", 0, "how many orders of the rates each load test tries (default 10, or 2 with -short)")
+
+func shuffles() uint64 { return cmp.Or(*shufflesFlag, rounds.Count(10, 2)) }
 
 // forShuffles runs a test on 4 workers and 24 partitions at rates 1/rank, in order and shuffled.
 func forShuffles(t *testing.T, test func(t *testing.T, f *fleet)) {
-	for seed := range *shuffles {
+	for seed := range shuffles() {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { test(t, newFleet(t, seed, 4, byRank(24))) })
 	}
 }
@@ -36,7 +40,7 @@ func TestLoadSettlesNearTheOptimum(t *testing.T) {
 }
 
 func TestLoadEscapesLocalOptimaWithFewLargePartitions(t *testing.T) {
-	for seed := range 30 * *shuffles {
+	for seed := range 30 * shuffles() {
 		members := 2 + int(seed%4)
 		f := newFleet(t, seed, members, make([]float64, members+1+int(seed%9)))
 		for _, p := range f.traffic {
@@ -395,7 +399,7 @@ func TestLoadDoesNotChaseBursts(t *testing.T) {
 }
 
 func TestLoadConvergesInRandomGroups(t *testing.T) {
-	for seed := range 10 * *shuffles {
+	for seed := range 10 * shuffles() {
 		f := newFleet(t, seed, 1, byRank(9)) // this member can take everything
 		f.addTopic("u", byRank(9))
 		f.resubscribe(func(_ int, in *lease.Interest) { *in = loadInterest(9, "t", "u") })

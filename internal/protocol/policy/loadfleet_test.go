@@ -52,6 +52,8 @@ type traffic struct {
 	reading   extension.LoadReading
 	meter     *extension.LoadMeter
 	epoch     int64
+	lease     lease.Lease // see leaseOf
+	version   uint64      // of the world, when lease was looked up
 }
 
 // byRank returns rates in proportion to 1/rank.
@@ -120,6 +122,16 @@ func (f *fleet) owner(k lease.Key) *worker {
 		return f.workers[i]
 	}
 	return nil
+}
+
+// leaseOf returns the lease that covers a partition. Every report needs it for all partitions, so it is
+// looked up only when the world has changed.
+func (f *fleet) leaseOf(p *traffic) *lease.Lease {
+	if p.version != f.w.Version() {
+		_, p.lease, _ = f.w.Owner(p.key.Topic, p.key.Partition)
+		p.version = f.w.Version()
+	}
+	return &p.lease
 }
 
 func (f *fleet) release(to lease.InstanceID, unfit bool, keys ...lease.Key) {
@@ -216,7 +228,7 @@ func (f *fleet) report(w *worker) {
 	}
 	var loads []extension.PartitionLoad
 	for _, p := range f.traffic {
-		_, l, _ := f.w.Owner(p.key.Topic, p.key.Partition)
+		l := f.leaseOf(p)
 		if l.Instance != w.id || w.interest.Options == 0 {
 			continue
 		}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 // overfill starts four members, of which the last has the given level and the first a maximum of two
@@ -33,7 +34,7 @@ func overfill(t *testing.T, seed uint64, level uint8) (*fleet, lease.Key, *worke
 }
 
 func TestLoadReturnsAKeyThatArrivesAboveAMaximumWithoutADetour(t *testing.T) {
-	for seed := range uint64(20) {
+	for seed := range rounds.Count(20, 4) {
 		f, k, origin := overfill(t, seed, extension.Level)
 		assert.Equal(t, []Move{{Key: k, From: f.workers[0].id, To: origin.id, Forced: true}}, f.plan().Moves(), "seed %d", seed)
 		assert.Equal(t, 1, f.run(time.Minute), "seed %d", seed)
@@ -42,7 +43,7 @@ func TestLoadReturnsAKeyThatArrivesAboveAMaximumWithoutADetour(t *testing.T) {
 
 // A member of level 5 computes the assignment too. Its release, 4e61078, passes this test.
 func TestAKeyAboveAMaximumGoesToTheLeastLoadedMemberBesideAnOlderOne(t *testing.T) {
-	for seed := range uint64(20) {
+	for seed := range rounds.Count(20, 4) {
 		f, k, _ := overfill(t, seed, 5)
 		assert.Equal(t, []Move{{Key: k, From: f.workers[0].id, To: f.workers[1].id, Forced: true}}, f.plan().Moves(), "seed %d", seed)
 	}
@@ -50,7 +51,7 @@ func TestAKeyAboveAMaximumGoesToTheLeastLoadedMemberBesideAnOlderOne(t *testing.
 
 // A greedy member lowers its maximum, so the group has more to balance than the round's owners show.
 func TestLoadKeepsItsPlanWhileAGreedyMemberShedsKeys(t *testing.T) {
-	for seed := range uint64(40) {
+	for seed := range rounds.Count(40, 8) {
 		f := newFleet(t, seed, 4, byRank(16))
 		f.run(10 * time.Minute)
 		greedy := slices.MaxFunc(f.workers, func(a, b *worker) int { return f.w.HeldCount(a.id) - f.w.HeldCount(b.id) })

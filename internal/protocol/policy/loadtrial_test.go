@@ -11,6 +11,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 const handlerTime = 200 * time.Millisecond
@@ -30,7 +31,12 @@ func busyFleet(t *testing.T, members, partitions, empty int) *fleet {
 
 // serve spends one interval of a worker's handler on its partitions, oldest backlog first.
 func (f *fleet) serve(w *worker) {
-	owned := slices.DeleteFunc(slices.Clone(f.traffic), func(p *traffic) bool { return f.owner(p.key) != w })
+	var owned []*traffic
+	for _, p := range f.traffic {
+		if f.leaseOf(p).Instance == w.id {
+			owned = append(owned, p)
+		}
+	}
 	for w.credit += reportInterval; ; {
 		if owned = slices.DeleteFunc(owned, func(p *traffic) bool { return p.lag() == 0 }); len(owned) == 0 {
 			w.credit = 0
@@ -279,7 +285,7 @@ func TestASnapshotOfLevel4DropsTheTrialsAndKeepsTheFigures(t *testing.T) {
 
 // Partitions without traffic all have the same work, so ties decide which of them is swapped.
 func TestASwapAtTheMaximumIsCompletedAmongPartitionsOfEqualWork(t *testing.T) {
-	for seed := range uint64(20) {
+	for seed := range rounds.Count(20, 5) {
 		f := newFleet(t, seed, 3, append(byRank(4), make([]float64, 8)...))
 		f.resubscribe(func(_ int, in *lease.Interest) { in.Max = 4 })
 		for range 4 {

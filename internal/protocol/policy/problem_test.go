@@ -7,6 +7,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 // randomProblem makes a small problem: members with one or two consumers, weights, limits, stakes in some of the pools,
@@ -133,7 +135,7 @@ func (p *problem) answer() []int32 {
 
 // The answer is as good as the best of all answers, by each of the four rules in their order.
 func TestNoAnswerIsBetter(t *testing.T) {
-	for seed := range uint64(1500) {
+	for seed := range rounds.Count(1500, 150) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		p := randomProblem(r, seed%4 == 0)
 		p.solve()
@@ -145,7 +147,7 @@ func TestNoAnswerIsBetter(t *testing.T) {
 // The first answer and the levelling only save work: from the worst answer of all, in which nobody has anything, the search
 // finds one that is just as good.
 func TestTheSearchAloneFindsTheBest(t *testing.T) {
-	for seed := range uint64(1000) {
+	for seed := range rounds.Count(1000, 200) {
 		p := randomProblem(rand.New(rand.NewPCG(seed, 2)), false)
 		p.divide()
 		p.ahead = make([]fixed, p.members)
@@ -242,7 +244,7 @@ func TestShares(t *testing.T) {
 
 // Where no limit binds, everybody has its exact share of each pool and in total rounded up or down.
 func TestSharesAreRoundedUpOrDown(t *testing.T) {
-	for seed := range uint64(2000) {
+	for seed := range rounds.Count(2000, 400) {
 		r := rand.New(rand.NewPCG(seed, 4))
 		p := &problem{members: 1 + r.IntN(8)}
 		for m := range p.members {

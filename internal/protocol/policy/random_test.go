@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 // randomGroup is a group to which random things happen.
@@ -169,7 +170,7 @@ func contains(keys []lease.Key, k lease.Key) bool {
 
 // From a fixed set of instances the plan reaches balance in any order of moves, moves no key twice, and then is still.
 func TestAnyOrderOfMovesReachesBalanceAndMovesNothingTwice(t *testing.T) {
-	for seed := range uint64(60) {
+	for seed := range rounds.Count(60, 10) {
 		g := newRandomGroup(seed, false)
 		for range 4 {
 			planned := Compute(g.World)
@@ -217,7 +218,7 @@ func within(t *testing.T, seed uint64, alive []lease.InstanceID, n map[lease.Ins
 // Whatever mix of interests, limits, greed, whole topics, pins, marks and namesakes there is, plans are sound and moves end.
 func TestMovesEndWhateverTheMix(t *testing.T) {
 	again := 0
-	for seed := range uint64(50) {
+	for seed := range rounds.Count(50, 5) {
 		g := newRandomGroup(seed, true)
 		for range 4 {
 			for _, n := range g.settleAtRandom(t, seed) {
@@ -262,7 +263,7 @@ func TestOneChangeMovesAtMostAShare(t *testing.T) {
 
 // Equal worlds give equal plans, whatever the history of the maps that they are kept in.
 func TestPlansAreDeterministic(t *testing.T) {
-	for seed := range uint64(100) {
+	for seed := range rounds.Count(100, 20) {
 		g := newRandomGroup(seed, true)
 		for range 5 {
 			g.happen()
@@ -284,7 +285,7 @@ func TestPlansAreDeterministic(t *testing.T) {
 
 // Who plans record by record has the same plan as who has just read a snapshot, whatever it planned before.
 func TestWhoFollowsTheLogPlansAsANewcomerDoes(t *testing.T) {
-	for seed := range uint64(60) {
+	for seed := range rounds.Count(60, 9) {
 		g := newRandomGroup(seed, seed%3 > 0)
 		var old Planner
 		for range 25 {

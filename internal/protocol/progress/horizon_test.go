@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
@@ -76,7 +77,7 @@ func noGap() int64 { return 0 }
 
 func TestWhateverFinishesFitsAndThePartitionIsCompleted(t *testing.T) {
 	const capacity, end = 100, 20_000
-	for seed := range uint64(60) {
+	for seed := range rounds.Count(60, 12) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		gap := noGap
 		if seed%3 == 0 {

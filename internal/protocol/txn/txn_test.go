@@ -13,6 +13,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/progress"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
@@ -77,7 +78,7 @@ func FuzzParse(f *testing.F) {
 
 func TestFitKeepsWhatIsCommittedAndAddsTheLowestOffsets(t *testing.T) {
 	r := rand.New(rand.NewPCG(5, 6))
-	for range 100 {
+	for range rounds.Count(100, 20) {
 		limit := MinMetadata + r.IntN(30)
 		committed := progress.Set{Next: math.MaxInt64 / 2}
 		for start, end := committed.Next, committed.Next+400; committed.Next < end; {

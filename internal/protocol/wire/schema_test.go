@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/types/dynamicpb"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 // schema is the message Record of record.proto, compiled by somebody else's compiler.
@@ -204,7 +205,7 @@ func TestRecordsAreWhatRecordProtoSays(t *testing.T) {
 	d := schema(t)
 	r := rand.New(rand.NewPCG(1, 1))
 	set, travelled := map[string]bool{}, map[string]bool{}
-	for i := range 20_000 {
+	for i := range rounds.Count(20_000, 2_000) {
 		rec := randomRecord(r)
 		want := asMessage(rec).proto(d)
 		fieldsSet(want, set)

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 func randomRecord(r *rand.Rand) *lease.Record {
@@ -129,7 +130,7 @@ func TestDecodeReusesARecord(t *testing.T) {
 	r := rand.New(rand.NewPCG(2, 2))
 	var d Decoder
 	var reused lease.Record
-	for range 20_000 {
+	for range rounds.Count(20_000, 4_000) {
 		rec := randomRecord(r)
 		value := AppendRecord(nil, rec)
 		d.Decode(value, &reused)
@@ -203,7 +204,7 @@ func TestARecordOfANewerVersionIsKnownByAuthorSeqAndVersion(t *testing.T) {
 func TestUnknownFieldsAreSkipped(t *testing.T) {
 	d := schema(t)
 	r := rand.New(rand.NewPCG(4, 4))
-	for range 3000 {
+	for range rounds.Count(3000, 300) {
 		rec := randomRecord(r)
 		m := asMessage(rec).proto(d)
 		// After every known field and message comes one of each wire type with a number that is not used.
@@ -359,7 +360,7 @@ func TestLengthsOfEverySizeAreClosed(t *testing.T) {
 // Writers split a record by its SizeBound, before it is encoded.
 func TestNoRecordIsLargerThanItsBound(t *testing.T) {
 	r := rand.New(rand.NewPCG(6, 6))
-	for range 20_000 {
+	for range rounds.Count(20_000, 4_000) {
 		rec := randomRecord(r)
 		require.LessOrEqual(t, len(AppendRecord(nil, rec)), rec.SizeBound(), "%+v", rec)
 	}
@@ -427,7 +428,8 @@ func TestTheQuickWayTakesAHeartbeatForWhatItIs(t *testing.T) {
 	r := rand.New(rand.NewPCG(6, 6))
 	var d Decoder
 	taken, whole := 0, 0
-	for range 20_000 {
+	records := int(rounds.Count(20_000, 2_000))
+	for range records {
 		rec := randomRecord(r)
 		for rec.Kind != lease.KindHeartbeat {
 			rec = randomRecord(r)
@@ -461,8 +463,8 @@ func TestTheQuickWayTakesAHeartbeatForWhatItIs(t *testing.T) {
 			require.Equal(t, other, quick, "%x", value)
 		}
 	}
-	assert.Greater(t, whole, 15_000, "as they are written")
-	assert.Greater(t, taken, 1_000, "changed")
+	assert.Greater(t, whole, records*3/4, "as they are written")
+	assert.Greater(t, taken, records/20, "changed")
 }
 
 func TestHeartbeatWithAnOutOfRangePartitionIsForeignOnBothPaths(t *testing.T) {

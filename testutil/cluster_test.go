@@ -16,6 +16,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
 // client is a sarama client of the cluster.
@@ -36,6 +38,10 @@ func client(t *testing.T, c *Cluster, change ...func(*sarama.Config)) sarama.Cli
 // read gives n messages of a partition from the start.
 func read(t *testing.T, cl sarama.Client, topic string, partition int32, n int) []*sarama.ConsumerMessage {
 	t.Helper()
+	if memnet.Of(t) != nil {
+		// A goroutine of sarama's consumer is still asleep after Close, and the fake clock stops with the test.
+		t.Cleanup(func() { <-time.After(time.Second) })
+	}
 	c, err := sarama.NewConsumerFromClient(cl)
 	require.NoError(t, err)
 	defer func() { assert.NoError(t, c.Close()) }()
@@ -55,6 +61,7 @@ func read(t *testing.T, cl sarama.Client, topic string, partition int32, n int) 
 }
 
 func TestProducedMessagesArriveAsTheyAre(t *testing.T) {
+	t.Parallel()
 	c := NewCluster(t, WithBrokers(2), WithTopic("t", 3))
 	at := time.UnixMilli(time.Now().Add(-48 * time.Hour).UnixMilli())
 	first, err := c.Produce("t", 2,
@@ -81,22 +88,27 @@ func TestProducedMessagesArriveAsTheyAre(t *testing.T) {
 }
 
 func TestFillWritesNumberedMessages(t *testing.T) {
-	c := NewCluster(t, WithTopic("t", 1))
-	const n = 20_000 // more than one batch
-	first, err := c.Fill("t", 0, n, 100)
-	require.NoError(t, err)
-	assert.Zero(t, first)
-	_, next, err := c.Offsets("t", 0)
-	require.NoError(t, err)
-	require.EqualValues(t, n, next)
-	for i, m := range read(t, client(t, c), "t", 0, n) {
-		require.Len(t, m.Value, 100)
-		require.True(t, strings.HasPrefix(string(m.Value), fmt.Sprint(i, " ")), "%s", m.Value)
-	}
+	memnet.Simulate(t, func(t *testing.T) {
+		c := NewCluster(t, WithTopic("t", 1))
+		const n = 20_000 // more than one batch
+		first, err := c.Fill("t", 0, n, 100)
+		require.NoError(t, err)
+		assert.Zero(t, first)
+		_, next, err := c.Offsets("t", 0)
+		require.NoError(t, err)
+		require.EqualValues(t, n, next)
+		for i, m := range read(t, client(t, c), "t", 0, n) {
+			if len(m.Value) != 100 || !strings.HasPrefix(string(m.Value), fmt.Sprint(i, " ")) {
+				t.Fatalf("message %d is %q, want 100 bytes that start with its number", i, m.Value)
+			}
+		}
+	})
 }
 
 // TestLogAppendTime covers each codec, each with one record in a batch and with several: the time is the broker's.
+// It runs on sockets, because sarama keeps the channels of its SyncProducer and of zstd for the whole process.
 func TestLogAppendTime(t *testing.T) {
+	t.Parallel()
 	c := NewCluster(t)
 	require.NoError(t, c.CreateTopic("log", 1, map[string]string{"message.timestamp.type": "LogAppendTime"}))
 	require.NoError(t, c.CreateTopic("create", 1, nil))
@@ -160,74 +172,78 @@ func TestRestampLeavesNonsenseToTheBroker(t *testing.T) {
 }
 
 func TestOffsetsOfAGroupThatNeverCommitted(t *testing.T) {
-	c := NewCluster(t, WithBrokers(3), WithTopic("t", 2))
-	cl := client(t, c)
-	for version := int16(1); version <= 7; version++ {
-		group := fmt.Sprint("never-", version)
-		b, err := cl.Coordinator(group)
-		require.NoError(t, err)
-		r := sarama.NewOffsetFetchRequest(sarama.V0_10_2_0, group, map[string][]int32{"t": {0, 1}})
-		r.Version = version
-		resp, err := b.FetchOffset(r)
-		require.NoError(t, err, "version %d", version)
-		require.Equal(t, sarama.ErrNoError, resp.Err)
-		for p := range int32(2) {
-			block := resp.GetBlock("t", p)
-			require.NotNil(t, block, "version %d", version)
-			assert.Equal(t, sarama.ErrNoError, block.Err)
-			assert.EqualValues(t, -1, block.Offset)
+	memnet.Simulate(t, func(t *testing.T) {
+		c := NewCluster(t, WithBrokers(3), WithTopic("t", 2))
+		cl := client(t, c)
+		for version := int16(1); version <= 7; version++ {
+			group := fmt.Sprint("never-", version)
+			b, err := cl.Coordinator(group)
+			require.NoError(t, err)
+			r := sarama.NewOffsetFetchRequest(sarama.V0_10_2_0, group, map[string][]int32{"t": {0, 1}})
+			r.Version = version
+			resp, err := b.FetchOffset(r)
+			require.NoError(t, err, "version %d", version)
+			require.Equal(t, sarama.ErrNoError, resp.Err)
+			for p := range int32(2) {
+				block := resp.GetBlock("t", p)
+				require.NotNil(t, block, "version %d", version)
+				assert.Equal(t, sarama.ErrNoError, block.Err)
+				assert.EqualValues(t, -1, block.Offset)
+			}
 		}
-	}
-	om, err := sarama.NewOffsetManagerFromClient("never", cl)
-	require.NoError(t, err)
-	pom, err := om.ManagePartition("t", 0)
-	require.NoError(t, err)
-	pom.AsyncClose()
-	require.NoError(t, om.Close())
+		om, err := sarama.NewOffsetManagerFromClient("never", cl)
+		require.NoError(t, err)
+		pom, err := om.ManagePartition("t", 0)
+		require.NoError(t, err)
+		pom.AsyncClose()
+		require.NoError(t, om.Close())
 
-	for _, b := range cl.Brokers() {
-		at, err := cl.Coordinator("never")
-		require.NoError(t, err)
-		if b.ID() == at.ID() {
-			continue
+		for _, b := range cl.Brokers() {
+			at, err := cl.Coordinator("never")
+			require.NoError(t, err)
+			if b.ID() == at.ID() {
+				continue
+			}
+			_ = b.Open(cl.Config())
+			r := sarama.NewOffsetFetchRequest(sarama.V0_10_2_0, "never", map[string][]int32{"t": {0}})
+			r.Version = 6
+			resp, err := b.FetchOffset(r)
+			require.NoError(t, err)
+			assert.Equal(t, sarama.ErrNotCoordinatorForConsumer, resp.Err, "another broker still refuses")
 		}
-		_ = b.Open(cl.Config())
-		r := sarama.NewOffsetFetchRequest(sarama.V0_10_2_0, "never", map[string][]int32{"t": {0}})
-		r.Version = 6
-		resp, err := b.FetchOffset(r)
-		require.NoError(t, err)
-		assert.Equal(t, sarama.ErrNotCoordinatorForConsumer, resp.Err, "another broker still refuses")
-	}
+	})
 }
 
 func TestOneRequestForAKnownAndAnUnknownGroup(t *testing.T) {
-	c := NewCluster(t, WithTopic("t", 2))
-	commit(t, c, "known", 1, "here")
-	r := kmsg.NewOffsetFetchRequest()
-	r.Version = 8
-	for _, g := range []string{"known", "unknown"} {
-		rg := kmsg.NewOffsetFetchRequestGroup()
-		rg.Group = g // no topics: all
-		r.Groups = append(r.Groups, rg)
-	}
-	resp, err := c.ask(c.Addrs()[0], &r)
-	require.NoError(t, err)
-	groups := resp.(*kmsg.OffsetFetchResponse).Groups
-	require.Len(t, groups, 2)
-	require.Len(t, groups[0].Topics, 1)
-	require.Len(t, groups[0].Topics[0].Partitions, 1)
-	assert.EqualValues(t, 42, groups[0].Topics[0].Partitions[0].Offset)
-	assert.Equal(t, "here", *groups[0].Topics[0].Partitions[0].Metadata)
-	assert.Zero(t, groups[1].ErrorCode)
-	assert.Empty(t, groups[1].Topics)
+	memnet.Simulate(t, func(t *testing.T) {
+		c := NewCluster(t, WithTopic("t", 2))
+		commit(t, c, "known", 1, "here")
+		r := kmsg.NewOffsetFetchRequest()
+		r.Version = 8
+		for _, g := range []string{"known", "unknown"} {
+			rg := kmsg.NewOffsetFetchRequestGroup()
+			rg.Group = g // no topics: all
+			r.Groups = append(r.Groups, rg)
+		}
+		resp, err := c.ask(c.Addrs()[0], &r)
+		require.NoError(t, err)
+		groups := resp.(*kmsg.OffsetFetchResponse).Groups
+		require.Len(t, groups, 2)
+		require.Len(t, groups[0].Topics, 1)
+		require.Len(t, groups[0].Topics[0].Partitions, 1)
+		assert.EqualValues(t, 42, groups[0].Topics[0].Partitions[0].Offset)
+		assert.Equal(t, "here", *groups[0].Topics[0].Partitions[0].Metadata)
+		assert.Zero(t, groups[1].ErrorCode)
+		assert.Empty(t, groups[1].Topics)
 
-	offset, metadata, err := c.Committed("known", "t", 1)
-	require.NoError(t, err)
-	assert.EqualValues(t, 42, offset)
-	assert.Equal(t, "here", metadata)
-	offset, _, err = c.Committed("known", "t", 0)
-	require.NoError(t, err)
-	assert.EqualValues(t, -1, offset)
+		offset, metadata, err := c.Committed("known", "t", 1)
+		require.NoError(t, err)
+		assert.EqualValues(t, 42, offset)
+		assert.Equal(t, "here", metadata)
+		offset, _, err = c.Committed("known", "t", 0)
+		require.NoError(t, err)
+		assert.EqualValues(t, -1, offset)
+	})
 }
 
 // commit commits offset 42 and gives the error of each partition.
@@ -253,90 +269,103 @@ func commit(t *testing.T, c *Cluster, group string, partition int32, metadata ..
 }
 
 func TestCommitMetadataIsLimitedPartitionByPartition(t *testing.T) {
-	c := NewCluster(t, WithTopic("t", 2))
-	errs := commit(t, c, "g", 0, strings.Repeat("x", 4096), strings.Repeat("x", 4097))
-	assert.Equal(t, []error{nil, kerr.OffsetMetadataTooLarge}, errs)
-	// What was refused once is not refused for ever.
-	assert.Equal(t, []error{nil, nil}, commit(t, c, "g", 0, "", ""))
+	memnet.Simulate(t, func(t *testing.T) {
+		c := NewCluster(t, WithTopic("t", 2))
+		errs := commit(t, c, "g", 0, strings.Repeat("x", 4096), strings.Repeat("x", 4097))
+		assert.Equal(t, []error{nil, kerr.OffsetMetadataTooLarge}, errs)
+		// What was refused once is not refused for ever.
+		assert.Equal(t, []error{nil, nil}, commit(t, c, "g", 0, "", ""))
+	})
 }
 
 func TestTopicSettingsAreChecked(t *testing.T) {
-	c := NewCluster(t)
-	admin, err := sarama.NewClusterAdminFromClient(client(t, c))
-	require.NoError(t, err)
-	for name, cfg := range map[string][2]string{
-		"unknown name":   {"no.such", "1"},
-		"unknown word":   {"cleanup.policy", "shred"},
-		"no number":      {"retention.ms", "week"},
-		"number too low": {"segment.bytes", "1000"},
-		"no ratio":       {"min.cleanable.dirty.ratio", "1.5"},
-	} {
-		err := admin.CreateTopic("t", &sarama.TopicDetail{NumPartitions: 1, ReplicationFactor: 1,
-			ConfigEntries: map[string]*string{cfg[0]: &cfg[1]}}, false)
-		assert.ErrorIs(t, err, sarama.ErrInvalidConfig, name)
-		assert.Error(t, c.CreateTopic("t", 1, map[string]string{cfg[0]: cfg[1]}), name)
-	}
-	policy, week := "compact,delete", "604800000"
-	require.NoError(t, admin.CreateTopic("t", &sarama.TopicDetail{NumPartitions: 1, ReplicationFactor: 1,
-		ConfigEntries: map[string]*string{"cleanup.policy": &policy, "retention.ms": &week}}, false))
+	memnet.Simulate(t, func(t *testing.T) {
+		c := NewCluster(t)
+		admin, err := sarama.NewClusterAdminFromClient(client(t, c))
+		require.NoError(t, err)
+		for name, cfg := range map[string][2]string{
+			"unknown name":   {"no.such", "1"},
+			"unknown word":   {"cleanup.policy", "shred"},
+			"no number":      {"retention.ms", "week"},
+			"number too low": {"segment.bytes", "1000"},
+			"no ratio":       {"min.cleanable.dirty.ratio", "1.5"},
+		} {
+			err := admin.CreateTopic("t", &sarama.TopicDetail{NumPartitions: 1, ReplicationFactor: 1,
+				ConfigEntries: map[string]*string{cfg[0]: &cfg[1]}}, false)
+			assert.ErrorIs(t, err, sarama.ErrInvalidConfig, name)
+			assert.Error(t, c.CreateTopic("t", 1, map[string]string{cfg[0]: cfg[1]}), name)
+		}
+		policy, week := "compact,delete", "604800000"
+		require.NoError(t, admin.CreateTopic("t", &sarama.TopicDetail{NumPartitions: 1, ReplicationFactor: 1,
+			ConfigEntries: map[string]*string{"cleanup.policy": &policy, "retention.ms": &week}}, false))
 
-	bad := "shred"
-	set := map[string]sarama.IncrementalAlterConfigsEntry{"cleanup.policy": {Operation: sarama.IncrementalAlterConfigsOperationSet, Value: &bad}}
-	assert.ErrorIs(t, admin.IncrementalAlterConfig(sarama.TopicResource, "t", set, false), sarama.ErrInvalidConfig)
-	assert.ErrorIs(t, admin.AlterConfig(sarama.TopicResource, "t", map[string]*string{"cleanup.policy": &bad}, false), sarama.ErrInvalidConfig)
-	assert.NoError(t, admin.AlterConfig(sarama.TopicResource, "t", map[string]*string{"cleanup.policy": &policy}, false))
+		bad := "shred"
+		set := map[string]sarama.IncrementalAlterConfigsEntry{"cleanup.policy": {Operation: sarama.IncrementalAlterConfigsOperationSet, Value: &bad}}
+		assert.ErrorIs(t, admin.IncrementalAlterConfig(sarama.TopicResource, "t", set, false), sarama.ErrInvalidConfig)
+		assert.ErrorIs(t, admin.AlterConfig(sarama.TopicResource, "t", map[string]*string{"cleanup.policy": &bad}, false), sarama.ErrInvalidConfig)
+		assert.NoError(t, admin.AlterConfig(sarama.TopicResource, "t", map[string]*string{"cleanup.policy": &policy}, false))
+	})
 }
 
 func TestPartitionsOnlyGrow(t *testing.T) {
-	c := NewCluster(t, WithTopic("t", 4))
-	admin, err := sarama.NewClusterAdminFromClient(client(t, c))
-	require.NoError(t, err)
-	assert.ErrorIs(t, admin.CreatePartitions("t", 4, nil, false), sarama.ErrInvalidPartitions)
-	require.NoError(t, admin.CreatePartitions("t", 6, nil, false))
-	_, _, err = c.Offsets("t", 5)
-	assert.NoError(t, err)
+	memnet.Simulate(t, func(t *testing.T) {
+		c := NewCluster(t, WithTopic("t", 4))
+		admin, err := sarama.NewClusterAdminFromClient(client(t, c))
+		require.NoError(t, err)
+		assert.ErrorIs(t, admin.CreatePartitions("t", 4, nil, false), sarama.ErrInvalidPartitions)
+		require.NoError(t, admin.CreatePartitions("t", 6, nil, false))
+		_, _, err = c.Offsets("t", 5)
+		assert.NoError(t, err)
+	})
 }
 
 func TestTimestampsTooFarAheadAreRefused(t *testing.T) {
-	c := NewCluster(t, WithTopic("t", 1))
-	require.NoError(t, c.CreateTopic("far", 1, map[string]string{"message.timestamp.after.max.ms": "9999999999"}))
-	m := Message{Value: []byte("x"), Time: time.Now().Add(2 * time.Hour)}
-	_, err := c.Produce("t", 0, m)
-	assert.ErrorIs(t, err, kerr.InvalidTimestamp)
-	_, err = c.Produce("far", 0, m)
-	assert.NoError(t, err)
-	m.Time = time.Now().Add(50 * time.Minute)
-	_, err = c.Produce("t", 0, m)
-	assert.NoError(t, err)
+	memnet.Simulate(t, func(t *testing.T) {
+		c := NewCluster(t, WithTopic("t", 1))
+		require.NoError(t, c.CreateTopic("far", 1, map[string]string{"message.timestamp.after.max.ms": "9999999999"}))
+		m := Message{Value: []byte("x"), Time: time.Now().Add(2 * time.Hour)}
+		_, err := c.Produce("t", 0, m)
+		assert.ErrorIs(t, err, kerr.InvalidTimestamp)
+		_, err = c.Produce("far", 0, m)
+		assert.NoError(t, err)
+		m.Time = time.Now().Add(50 * time.Minute)
+		_, err = c.Produce("t", 0, m)
+		assert.NoError(t, err)
+	})
 }
 
 func TestARecreatedTopicHasAnotherID(t *testing.T) {
-	c := NewCluster(t, WithTopic("t", 1))
-	_, err := c.Produce("t", 0, Text("a"), Text("b"))
-	require.NoError(t, err)
-	id := c.Kfake().TopicInfo("t").TopicID
-	require.NoError(t, c.RecreateTopic("t", 2, nil))
-	assert.NotEqual(t, id, c.Kfake().TopicInfo("t").TopicID)
-	first, next, err := c.Offsets("t", 0)
-	require.NoError(t, err)
-	assert.Zero(t, first)
-	assert.Zero(t, next)
-	assert.Error(t, c.RecreateTopic("no such topic", 1, nil))
+	memnet.Simulate(t, func(t *testing.T) {
+		c := NewCluster(t, WithTopic("t", 1))
+		_, err := c.Produce("t", 0, Text("a"), Text("b"))
+		require.NoError(t, err)
+		id := c.Kfake().TopicInfo("t").TopicID
+		require.NoError(t, c.RecreateTopic("t", 2, nil))
+		assert.NotEqual(t, id, c.Kfake().TopicInfo("t").TopicID)
+		first, next, err := c.Offsets("t", 0)
+		require.NoError(t, err)
+		assert.Zero(t, first)
+		assert.Zero(t, next)
+		assert.Error(t, c.RecreateTopic("no such topic", 1, nil))
+	})
 }
 
 func TestDeleteRecordsMovesTheLogStart(t *testing.T) {
-	c := NewCluster(t, WithTopic("t", 1))
-	_, err := c.Produce("t", 0, Text("a"), Text("b"), Text("c"))
-	require.NoError(t, err)
-	require.NoError(t, c.DeleteRecords("t", 0, 2))
-	first, next, err := c.Offsets("t", 0)
-	require.NoError(t, err)
-	assert.EqualValues(t, 2, first)
-	assert.EqualValues(t, 3, next)
-	assert.Error(t, c.DeleteRecords("t", 9, 0))
+	memnet.Simulate(t, func(t *testing.T) {
+		c := NewCluster(t, WithTopic("t", 1))
+		_, err := c.Produce("t", 0, Text("a"), Text("b"), Text("c"))
+		require.NoError(t, err)
+		require.NoError(t, c.DeleteRecords("t", 0, 2))
+		first, next, err := c.Offsets("t", 0)
+		require.NoError(t, err)
+		assert.EqualValues(t, 2, first)
+		assert.EqualValues(t, 3, next)
+		assert.Error(t, c.DeleteRecords("t", 9, 0))
+	})
 }
 
 func TestAStoppedBrokerIsGoneAndComesBackOnItsPort(t *testing.T) {
+	t.Parallel()
 	c := NewCluster(t, WithBrokers(2), WithTopic("t", 4))
 	w, err := c.connect(c.Addrs()[1], "w")
 	require.NoError(t, err)
@@ -367,17 +396,19 @@ func TestAStoppedBrokerIsGoneAndComesBackOnItsPort(t *testing.T) {
 }
 
 func TestDataDirKeepsTheLog(t *testing.T) {
-	dir := t.TempDir()
-	c, err := Start(WithDataDir(dir), WithTopic("t", 1))
-	require.NoError(t, err)
-	_, err = c.Produce("t", 0, Text("a"))
-	require.NoError(t, err)
-	c.Close()
-	c = NewCluster(t, WithDataDir(dir))
-	assert.Equal(t, "a", string(read(t, client(t, c), "t", 0, 1)[0].Value))
+	memnet.Simulate(t, func(t *testing.T) {
+		dir := t.TempDir()
+		c := NewCluster(t, WithDataDir(dir), WithTopic("t", 1))
+		_, err := c.Produce("t", 0, Text("a"))
+		require.NoError(t, err)
+		c.Close()
+		c = NewCluster(t, WithDataDir(dir))
+		assert.Equal(t, "a", string(read(t, client(t, c), "t", 0, 1)[0].Value))
+	})
 }
 
 func TestTLSAndSASL(t *testing.T) {
+	t.Parallel()
 	c := NewCluster(t, WithTLS(), WithUser(sarama.SASLTypePlaintext, "user", "secret"), WithTopic("t", 1))
 	_, err := c.Produce("t", 0, Text("a"))
 	require.NoError(t, err)
@@ -422,6 +453,7 @@ func TestNetworkInMemory(t *testing.T) {
 }
 
 func TestAClosedClusterSaysSo(t *testing.T) {
+	t.Parallel()
 	c, err := Start(WithTopic("t", 1))
 	require.NoError(t, err)
 	c.Close()

@@ -11,6 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
 // inBubble runs a test on a network in memory and a fake clock, where "no answer comes" can be said for certain.
@@ -253,17 +255,19 @@ func TestParseRequestTakesAnyBytes(t *testing.T) {
 }
 
 func TestAFaultOfOneBrokerSparesTheOthersAndTheHelpers(t *testing.T) {
-	c := NewCluster(t, WithBrokers(2), WithTopic("t", 8))
-	c.Faults().Add(Fault{Nodes: []int32{1}, Do: Cut}) // of every client
-	for node, works := range []bool{true, false} {
-		w, err := c.connect(c.Addrs()[node], "w")
-		require.NoError(t, err)
-		_, err = w.ask(kmsg.NewPtrMetadataRequest())
-		assert.Equal(t, works, err == nil, "broker %d: %v", node, err)
-		w.conn.Close()
-	}
-	for p := range int32(8) {
-		_, err := c.Produce("t", p, Text("x"))
-		assert.NoError(t, err)
-	}
+	memnet.Simulate(t, func(t *testing.T) {
+		c := NewCluster(t, WithBrokers(2), WithTopic("t", 8))
+		c.Faults().Add(Fault{Nodes: []int32{1}, Do: Cut}) // of every client
+		for node, works := range []bool{true, false} {
+			w, err := c.connect(c.Addrs()[node], "w")
+			require.NoError(t, err)
+			_, err = w.ask(kmsg.NewPtrMetadataRequest())
+			assert.Equal(t, works, err == nil, "broker %d: %v", node, err)
+			w.conn.Close()
+		}
+		for p := range int32(8) {
+			_, err := c.Produce("t", p, Text("x"))
+			assert.NoError(t, err)
+		}
+	})
 }

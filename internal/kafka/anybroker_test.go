@@ -26,6 +26,7 @@ func (c slowStartConn) Read(b []byte) (int, error) {
 	return c.Conn.Read(b)
 }
 
+// This runs on sockets: sarama holds a mutex during the handshake, which would stop the fake clock.
 func TestSlowHandshakeIsNotReportedAsUnreachable(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, kfake.NumBrokers(1))
@@ -42,15 +43,16 @@ func TestSlowHandshakeIsNotReportedAsUnreachable(t *testing.T) {
 }
 
 func TestALongListOfBrokersDoesNotHideTheSeed(t *testing.T) {
-	t.Parallel()
-	seed := newCluster(t, kfake.NumBrokers(1)).ListenAddrs()[0]
-	c := dial(t, nil, seed)
-	c.mu.Lock()
-	for id := range int32(100) {
-		c.brokers[10+id] = fmt.Sprintf("127.0.0.1:-%d", id)
-	}
-	c.avoided = seed // as after one failed request
-	c.mu.Unlock()
-	at := slices.IndexFunc(c.candidates(), func(p *pool) bool { return p.addr == seed })
-	require.Equal(t, beforeSeeds, at)
+	simulate(t, func(t *testing.T) {
+		seed := newCluster(t, kfake.NumBrokers(1)).ListenAddrs()[0]
+		c := dial(t, nil, seed)
+		c.mu.Lock()
+		for id := range int32(100) {
+			c.brokers[10+id] = fmt.Sprintf("127.0.0.1:-%d", id)
+		}
+		c.avoided = seed // as after one failed request
+		c.mu.Unlock()
+		at := slices.IndexFunc(c.candidates(), func(p *pool) bool { return p.addr == seed })
+		require.Equal(t, beforeSeeds, at)
+	})
 }

@@ -20,6 +20,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
 // acceptLogins makes a broker without SASL accept every mechanism. respond answers each token.
@@ -35,7 +37,7 @@ func acceptLogins(k *kfake.Cluster, respond func(token []byte, resp *kmsg.SASLAu
 // openOnce opens one connection, without the retries of Dial.
 func openOnce(t *testing.T, c *Client, user *sarama.Config, addr string) error {
 	var err error
-	c.set, err = newSettings("test", user)
+	c.set, err = newSettings("test", memnet.Configure(t, user))
 	require.NoError(t, err)
 	n, err := c.open(c.newOpening(addr))
 	if err == nil {
@@ -76,8 +78,6 @@ func kerberosConfig() *sarama.Config {
 }
 
 func TestAPanicDuringLoginIsAnError(t *testing.T) {
-	k := newCluster(t, kfake.NumBrokers(1))
-	acceptLogins(k, func([]byte, *kmsg.SASLAuthenticateResponse) {})
 	withTokens := func(f tokenFunc) *sarama.Config {
 		c := sarama.NewConfig()
 		c.Net.SASL.Enable, c.Net.SASL.Mechanism, c.Net.SASL.TokenProvider = true, sarama.SASLTypeOAuth, f
@@ -107,13 +107,16 @@ func TestAPanicDuringLoginIsAnError(t *testing.T) {
 		"proxy":            {proxy, "panicked: boom"},
 		"Kerberos":         {kerberos, "Kerberos panicked: boom"},
 	} {
-		t.Run(name, func(t *testing.T) {
+		simulateSubtest(t, name, func(t *testing.T) {
+			k := newCluster(t, kfake.NumBrokers(1))
+			acceptLogins(k, func([]byte, *kmsg.SASLAuthenticateResponse) {})
 			assert.ErrorContains(t, openOnce(t, dial(t, nil, k.ListenAddrs()...), c.config, k.ListenAddrs()[0]), c.want)
 		})
 	}
 }
 
 func TestAPanicInATLSCallbackIsAnError(t *testing.T) {
+	t.Parallel()
 	cert, roots := certificate(t)
 	k := newCluster(t, kfake.NumBrokers(1), kfake.TLS(&tls.Config{Certificates: []tls.Certificate{cert}, ClientAuth: tls.RequestClientCert}))
 	c := sarama.NewConfig()
@@ -138,58 +141,60 @@ func (f fakeKDC) GetServiceTicket(spn string) (messages.Ticket, types.Encryption
 }
 
 func TestKerberosLogsInAndRenewsItsSession(t *testing.T) {
-	kdc := fakeKDC{types.EncryptionKey{KeyType: etypeID.AES256_CTS_HMAC_SHA1_96, KeyValue: make([]byte, 32)}}
-	var broken, refuse atomic.Bool
-	original := newKerberosClient
-	t.Cleanup(func() { newKerberosClient = original })
-	newKerberosClient = func(*sarama.GSSAPIConfig) (sarama.KerberosClient, error) {
-		if broken.Load() {
-			panic("boom")
+	simulate(t, func(t *testing.T) {
+		kdc := fakeKDC{types.EncryptionKey{KeyType: etypeID.AES256_CTS_HMAC_SHA1_96, KeyValue: make([]byte, 32)}}
+		var broken, refuse atomic.Bool
+		original := newKerberosClient
+		t.Cleanup(func() { newKerberosClient = original })
+		newKerberosClient = func(*sarama.GSSAPIConfig) (sarama.KerberosClient, error) {
+			if broken.Load() {
+				panic("boom")
+			}
+			return kdc, nil
 		}
-		return kdc, nil
-	}
-	offer := gssapi.WrapToken{Flags: 1, EC: 12, Payload: []byte{1, 1, 0, 0}} // from the acceptor
-	require.NoError(t, offer.SetCheckSum(kdc.key, keyusage.GSSAPI_ACCEPTOR_SEAL))
-	challenge, err := offer.Marshal()
-	require.NoError(t, err)
+		offer := gssapi.WrapToken{Flags: 1, EC: 12, Payload: []byte{1, 1, 0, 0}} // from the acceptor
+		require.NoError(t, offer.SetCheckSum(kdc.key, keyusage.GSSAPI_ACCEPTOR_SEAL))
+		challenge, err := offer.Marshal()
+		require.NoError(t, err)
 
-	w := &wire{}
-	k := newCluster(t, kfake.NumBrokers(1), kfake.ListenFn(w.Listen))
-	var logins atomic.Int32
-	acceptLogins(k, func(token []byte, resp *kmsg.SASLAuthenticateResponse) {
-		switch {
-		case refuse.Load():
-			resp.ErrorCode, resp.ErrorMessage = int16(sarama.ErrSASLAuthenticationFailed), kmsg.StringPtr("unknown principal")
-		case token[0] == sarama.GSS_API_GENERIC_TAG:
-			resp.SASLAuthBytes = challenge
-		default:
-			logins.Add(1)
-			resp.SessionLifetimeMillis = time.Hour.Milliseconds()
+		w := &wire{network: memnet.Of(t)}
+		k := newCluster(t, kfake.NumBrokers(1), kfake.ListenFn(w.Listen))
+		var logins atomic.Int32
+		acceptLogins(k, func(token []byte, resp *kmsg.SASLAuthenticateResponse) {
+			switch {
+			case refuse.Load():
+				resp.ErrorCode, resp.ErrorMessage = int16(sarama.ErrSASLAuthenticationFailed), kmsg.StringPtr("unknown principal")
+			case token[0] == sarama.GSS_API_GENERIC_TAG:
+				resp.SASLAuthBytes = challenge
+			default:
+				logins.Add(1)
+				resp.SessionLifetimeMillis = time.Hour.Milliseconds()
+			}
+		})
+		addr := k.ListenAddrs()[0]
+		c := dial(t, kerberosConfig(), addr)
+		n, err := c.pool(addr).acquire(t.Context(), need{})
+		require.NoError(t, err)
+		defer n.pool.release(n)
+		afterExpiry := func(ctx context.Context) error {
+			require.False(t, n.session.renewAt.IsZero(), "the session has a lifetime")
+			n.session.renewAt = time.Now().Add(-time.Second)
+			_, err := n.exchange(ctx, &request{msg: kmsg.NewPtrMetadataRequest(), lo: 4, hi: 12}, time.Minute)
+			return err
 		}
+		before := logins.Load()
+		require.Positive(t, before)
+		require.NoError(t, afterExpiry(t.Context()))
+		assert.Equal(t, before+1, logins.Load())
+		assert.False(t, n.session.renewalDue())
+
+		broken.Store(true)
+		assert.ErrorContains(t, afterExpiry(t.Context()), "Kerberos panicked: boom")
+
+		broken.Store(false)
+		refuse.Store(true)
+		_, err = c.open(c.newOpening(addr))
+		assert.ErrorIs(t, err, ErrAuthentication)
+		assert.ErrorContains(t, err, "unknown principal")
 	})
-	addr := k.ListenAddrs()[0]
-	c := dial(t, kerberosConfig(), addr)
-	n, err := c.pool(addr).acquire(t.Context(), need{})
-	require.NoError(t, err)
-	defer n.pool.release(n)
-	afterExpiry := func(ctx context.Context) error {
-		require.False(t, n.session.renewAt.IsZero(), "the session has a lifetime")
-		n.session.renewAt = time.Now().Add(-time.Second)
-		_, err := n.exchange(ctx, &request{msg: kmsg.NewPtrMetadataRequest(), lo: 4, hi: 12}, time.Minute)
-		return err
-	}
-	before := logins.Load()
-	require.Positive(t, before)
-	require.NoError(t, afterExpiry(t.Context()))
-	assert.Equal(t, before+1, logins.Load())
-	assert.False(t, n.session.renewalDue())
-
-	broken.Store(true)
-	assert.ErrorContains(t, afterExpiry(t.Context()), "Kerberos panicked: boom")
-
-	broken.Store(false)
-	refuse.Store(true)
-	_, err = c.open(c.newOpening(addr))
-	assert.ErrorIs(t, err, ErrAuthentication)
-	assert.ErrorContains(t, err, "unknown principal")
 }

@@ -39,9 +39,7 @@ func transact(ctx context.Context, tx *Transactor, value string, offset int64) e
 
 // committedValues returns the committed values of t that precede "end".
 func committedValues(t *testing.T, k *kfake.Cluster) (values []string) {
-	client, err := kgo.NewClient(kgo.SeedBrokers(k.ListenAddrs()...), kgo.ConsumeTopics("t"),
-		kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.FetchMaxWait(50*time.Millisecond))
-	require.NoError(t, err)
+	client := newKgo(t, k, kgo.ConsumeTopics("t"), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
 	defer client.Close()
 	for ctx := within(t, time.Minute); ; {
 		fetches := client.PollFetches(ctx)
@@ -80,33 +78,35 @@ func txnRefusal(req kmsg.Request, code int16) kmsg.Response {
 }
 
 func TestOnlyCommittedTransactionsShow(t *testing.T) {
-	k := newCluster(t, kfake.NumBrokers(3), kfake.SeedTopics(1, "t"), kfake.SeedTopics(1, "other"))
-	for key, newest := range map[kmsg.Key]int16{kmsg.Produce: 11, kmsg.EndTxn: 3, kmsg.TxnOffsetCommit: 3, kmsg.AddPartitionsToTxn: 3} {
-		control(k, key, func(req kmsg.Request) kmsg.Response {
-			assert.Equal(t, newest, req.GetVersion(), key.Name())
-			return nil
-		})
-	}
-	tx, ctx := newTransactor(t, k), within(t, time.Minute)
-	require.NoError(t, tx.Commit(ctx), "an empty transaction")
-	require.NoError(t, transact(ctx, tx, "a", 1))
-	large := []byte(strings.Repeat("b", 2<<20)) // must be compressed
-	require.NoError(t, tx.Write(ctx, []*Record{{Topic: "t", Value: []byte("1")}, {Topic: "t", Value: large}, {Topic: "t", Value: []byte("2")}}))
-	require.NoError(t, transact(ctx, tx, "c", 2))
+	simulate(t, func(t *testing.T) {
+		k := newCluster(t, kfake.NumBrokers(3), kfake.SeedTopics(1, "t"), kfake.SeedTopics(1, "other"))
+		for key, newest := range map[kmsg.Key]int16{kmsg.Produce: 11, kmsg.EndTxn: 3, kmsg.TxnOffsetCommit: 3, kmsg.AddPartitionsToTxn: 3} {
+			control(k, key, func(req kmsg.Request) kmsg.Response {
+				assert.Equal(t, newest, req.GetVersion(), key.Name())
+				return nil
+			})
+		}
+		tx, ctx := newTransactor(t, k), within(t, time.Minute)
+		require.NoError(t, tx.Commit(ctx), "an empty transaction")
+		require.NoError(t, transact(ctx, tx, "a", 1))
+		large := []byte(strings.Repeat("b", 2<<20)) // must be compressed
+		require.NoError(t, tx.Write(ctx, []*Record{{Topic: "t", Value: []byte("1")}, {Topic: "t", Value: large}, {Topic: "t", Value: []byte("2")}}))
+		require.NoError(t, transact(ctx, tx, "c", 2))
 
-	require.NoError(t, tx.Write(ctx, []*Record{{Topic: "t", Value: []byte("fenced")}}))
-	require.NoError(t, tx.CommitOffsets(ctx, "g", []Committed{{Topic: "t", Offset: 3}}))
-	offsets := []Committed{{Topic: "t"}, {Topic: "other"}}
-	require.NoError(t, tx.client.FetchStableOffsets(ctx, "g", offsets))
-	require.ErrorIs(t, offsets[0].Err, ErrUnstable)
-	require.NoError(t, dial(t, nil, k.ListenAddrs()...).Fence(ctx, testTxnID, time.Minute))
-	require.ErrorIs(t, tx.Commit(ctx), ErrProducerFenced)
-	require.NoError(t, tx.client.FetchStableOffsets(ctx, "g", offsets))
-	assert.Equal(t, []Committed{{Topic: "t", Offset: 2}, {Topic: "other", Offset: -1}}, offsets)
+		require.NoError(t, tx.Write(ctx, []*Record{{Topic: "t", Value: []byte("fenced")}}))
+		require.NoError(t, tx.CommitOffsets(ctx, "g", []Committed{{Topic: "t", Offset: 3}}))
+		offsets := []Committed{{Topic: "t"}, {Topic: "other"}}
+		require.NoError(t, tx.client.FetchStableOffsets(ctx, "g", offsets))
+		require.ErrorIs(t, offsets[0].Err, ErrUnstable)
+		require.NoError(t, dial(t, nil, k.ListenAddrs()...).Fence(ctx, testTxnID, time.Minute))
+		require.ErrorIs(t, tx.Commit(ctx), ErrProducerFenced)
+		require.NoError(t, tx.client.FetchStableOffsets(ctx, "g", offsets))
+		assert.Equal(t, []Committed{{Topic: "t", Offset: 2}, {Topic: "other", Offset: -1}}, offsets)
 
-	require.NoError(t, tx.Reset(ctx, time.Minute))
-	require.NoError(t, transact(ctx, tx, "end", 4))
-	assert.Equal(t, []string{"a", "1", "bbbbbbbbbb", "2", "c"}, committedValues(t, k))
+		require.NoError(t, tx.Reset(ctx, time.Minute))
+		require.NoError(t, transact(ctx, tx, "end", 4))
+		assert.Equal(t, []string{"a", "1", "bbbbbbbbbb", "2", "c"}, committedValues(t, k))
+	})
 }
 
 func TestUnansweredTransactionalRequestIsNotRepeated(t *testing.T) {
@@ -239,14 +239,16 @@ func TestOnlyTheRecordsOfAPartitionThatStaysUnavailableAreBlamed(t *testing.T) {
 }
 
 func TestTransactionFollowsALeaderThatMoves(t *testing.T) {
-	k := newCluster(t, kfake.NumBrokers(3), kfake.SeedTopics(1, "t"))
-	tx, ctx := newTransactor(t, k), within(t, time.Minute)
-	for leader := range int32(3) {
-		require.NoError(t, k.MoveTopicPartition("t", 0, leader))
-		require.NoError(t, tx.Write(ctx, []*Record{{Topic: "t", Value: fmt.Append(nil, leader)}}))
-	}
-	require.NoError(t, transact(ctx, tx, "end", 1))
-	assert.Equal(t, []string{"0", "1", "2"}, committedValues(t, k))
+	simulate(t, func(t *testing.T) {
+		k := newCluster(t, kfake.NumBrokers(3), kfake.SeedTopics(1, "t"))
+		tx, ctx := newTransactor(t, k), within(t, time.Minute)
+		for leader := range int32(3) {
+			require.NoError(t, k.MoveTopicPartition("t", 0, leader))
+			require.NoError(t, tx.Write(ctx, []*Record{{Topic: "t", Value: fmt.Append(nil, leader)}}))
+		}
+		require.NoError(t, transact(ctx, tx, "end", 1))
+		assert.Equal(t, []string{"0", "1", "2"}, committedValues(t, k))
+	})
 }
 
 func TestLargeTransactionalCommitIsSplit(t *testing.T) {

@@ -25,7 +25,7 @@ func TestABrokenMarginIsNotLinearizable(t *testing.T) {
 		rule.Break(rule.Margin)
 		defer rule.Break(rule.None)
 		err := cutOffInTheMiddle(t).Err()
-		assert.ErrorContains(t, err, "a is handed")
+		assert.ErrorContains(t, err, "a receives")
 		t.Log(err)
 	})
 }

@@ -736,6 +736,7 @@ type storm struct {
 	all     []*actor
 	written map[testutil.Place]int64
 	excused map[int64]bool // tokens of claims that were lost: what was finished under them may come again
+	cut     map[int64]bool // tokens of claims whose drain timed out: if the handover is called off, they deliver again what was uncommitted
 	kept    map[int64]bool // tokens of claims that a consumer of the same process may go on under: Terminate(false) kept them, or they were by hand
 }
 
@@ -794,6 +795,11 @@ func (s *storm) join(client string) *actor {
 		for e := range events {
 			if e.Kind == ClaimLost || e.Missed > 0 {
 				s.excuse(e.Token)
+			}
+			if e.Kind == DrainCut {
+				s.mu.Lock()
+				s.cut[e.Token] = true
+				s.mu.Unlock()
 			}
 			if h, ok := s.holdingOf(e); ok {
 				a.mu.Lock()
@@ -1311,7 +1317,7 @@ func (s *storm) write(r *rand.Rand) {
 
 func TestRandomCallsOfEverybody(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		s := &storm{testEnv: newEnv(t, "t", "s", "w", "h"), seed: *chaosSeed, written: map[testutil.Place]int64{}, excused: map[int64]bool{}, kept: map[int64]bool{}}
+		s := &storm{testEnv: newEnv(t, "t", "s", "w", "h"), seed: *chaosSeed, written: map[testutil.Place]int64{}, excused: map[int64]bool{}, cut: map[int64]bool{}, kept: map[int64]bool{}}
 		if s.seed == 0 {
 			s.seed = rand.Uint64N(1 << 32)
 		}
@@ -1463,7 +1469,8 @@ func (s *storm) judge() {
 		if _, rest, ok := strings.Cut(f.Text, ", token "); ok {
 			_, _ = fmt.Sscan(rest, &token)
 		}
-		if !again(f) && !s.kept[token] && (f.Topic != "s" || f.Kind != "lost") {
+		resumed := s.cut[token] && strings.Contains(f.Text, "after offset")
+		if !again(f) && !resumed && !s.kept[token] && (f.Topic != "s" || f.Kind != "lost") {
 			assert.Fail(t, "judged", "%v", f)
 		}
 	}

@@ -29,7 +29,11 @@ import (
 // Eight that begin at the same moment, as processes of their own and as members of one, all want one partition: one of them has it, by the
 // first Claim in the log, and the others are idle.
 func TestFirstOfConcurrentClaimsInTheLogWins(t *testing.T) {
-	const members, rounds = 8, 10
+	const members = 8
+	rounds := 10
+	if testing.Short() {
+		rounds = 3
+	}
 	for name, greedy := range map[string]bool{"greedy": true, "by the plan": false} {
 		for where, together := range map[string]bool{"in processes": false, "in one process": true} {
 			simulateSubtest(t, name+" "+where, func(t *testing.T) {

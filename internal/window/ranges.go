@@ -29,16 +29,30 @@ func (rs Ranges) Next(offset int64) int64 {
 }
 
 // Below returns the parts of the ranges that lie below offset.
-func (rs Ranges) Below(offset int64) (below Ranges) {
-	for _, r := range rs {
-		below = below.add(r.From, min(r.To, offset))
+func (rs Ranges) Below(offset int64) Ranges {
+	n := sort.Search(len(rs), func(i int) bool { return rs[i].From >= offset })
+	if n == 0 {
+		return nil
 	}
+	below := slices.Clone(rs[:n])
+	below[n-1].To = min(below[n-1].To, offset)
 	return below
 }
 
 // Cover reports whether the ranges include every offset of other that is at or above from.
 func (rs Ranges) Cover(other Ranges, from int64) bool {
-	return !slices.ContainsFunc(other, func(r Range) bool { return rs.Next(max(r.From, from)) < r.To })
+	for _, r := range other {
+		if r.To <= from {
+			continue
+		}
+		for len(rs) > 0 && rs[0].To < r.To {
+			rs = rs[1:]
+		}
+		if len(rs) == 0 || rs[0].From > max(r.From, from) {
+			return false
+		}
+	}
+	return true
 }
 
 // add appends a range that starts at or above End, unless it is empty.

@@ -19,6 +19,31 @@ func TestRangesNextAndEnd(t *testing.T) {
 	assert.Zero(t, Ranges{}.End())
 }
 
+// Each bit of a set stands for an offset. The test tries all sets of six offsets.
+func TestRangesBelowAndCoverAgreeWithSetsOfBits(t *testing.T) {
+	const offsets = 6
+	rangesOf := func(set int) (rs Ranges) {
+		for offset := range int64(offsets) {
+			if set>>offset&1 == 1 {
+				rs = rs.add(offset, offset+1)
+			}
+		}
+		return rs
+	}
+	for set := range 1 << offsets {
+		rs := rangesOf(set)
+		for offset := range int64(offsets + 1) {
+			require.Equal(t, rangesOf(set&(1<<offset-1)), rs.Below(offset), "%v below %d", rs, offset)
+			require.Equal(t, rangesOf(set), rs, "Below changed its receiver")
+			for other := range 1 << offsets {
+				if want := (other&^set)>>offset == 0; rs.Cover(rangesOf(other), offset) != want {
+					t.Fatalf("%v.Cover(%v, %d) is not %v", rs, rangesOf(other), offset, want)
+				}
+			}
+		}
+	}
+}
+
 func TestFinishedIsEverythingButThePendingOffsets(t *testing.T) {
 	const limit = 20
 	rng := rand.New(rand.NewPCG(1, 2))

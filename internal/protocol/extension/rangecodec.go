@@ -77,12 +77,18 @@ type bitWriter struct {
 
 // write appends the n bits of v, after n-1 zeros.
 func (w *bitWriter) write(v uint64) {
-	for i := 2*bits.Len64(v) - 2; i >= 0; i-- {
-		if w.at%8 == 0 {
-			w.bytes = append(w.bytes, 0)
-		}
-		w.bytes[w.at/8] |= byte(v>>i&1) << (7 - w.at%8)
-		w.at++
+	if v == 0 {
+		return
+	}
+	w.at += 2*bits.Len64(v) - 1
+	for 8*len(w.bytes) < w.at {
+		w.bytes = append(w.bytes, 0)
+	}
+	i, unused := len(w.bytes)-1, 8*len(w.bytes)-w.at
+	w.bytes[i] |= byte(v << unused)
+	for v >>= 8 - unused; v > 0; v >>= 8 {
+		i--
+		w.bytes[i] |= byte(v)
 	}
 }
 

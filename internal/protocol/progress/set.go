@@ -37,6 +37,8 @@ func (s Set) Union(other Set) Set {
 			u.Next = max(u.Next, r.To)
 		case last >= 0 && r.From <= u.Ranges[last].To:
 			u.Ranges[last].To = max(u.Ranges[last].To, r.To)
+		case last < 0:
+			u.Ranges = append(make(window.Ranges, 0, max(len(a), len(b))), r)
 		default:
 			u.Ranges = append(u.Ranges, r)
 		}

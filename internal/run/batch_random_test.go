@@ -125,7 +125,7 @@ func (l *ledger) deadLetter(_ context.Context, m *message, _ error) error {
 }
 
 func TestBatchesUnderRandomFailuresMovesAndSkips(t *testing.T) {
-	for seed := range uint64(60) {
+	for seed := range seedsToPlay(60) {
 		inBubble(t, fmt.Sprint("seed ", seed), func(t *testing.T) {
 			random := rand.New(rand.NewPCG(seed, 0))
 			pick := func(values ...int) int { return values[random.IntN(len(values))] }

@@ -567,7 +567,7 @@ func TestAReplayedMessageGetsItsOutcomeAfterItsOutputs(t *testing.T) {
 // key order, and only a loss may repeat one.
 func TestOutputsStayInOrderThroughRandomTrouble(t *testing.T) {
 	const partitions, each, keys = 2, 300, 7
-	for seed := range uint64(12) {
+	for seed := range seedsToPlay(12) {
 		inBothModes(t, func(t *testing.T, s emitSetup) {
 			random, loses := rand.New(rand.NewPCG(seed, 0)), seed%3 == 0
 			s.partitions, s.transactions, s.Size, s.MaxInFlight, s.RetryBackoffMax = partitions, seed%2 == 0, 20, 50, 100*time.Millisecond

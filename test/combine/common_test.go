@@ -4,14 +4,15 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"net"
+	"runtime"
 	"runtime/debug"
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/IBM/sarama"
@@ -23,6 +24,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -43,12 +45,15 @@ func TestMain(m *testing.M) {
 	// The simulation's heap is small and short-lived, so by default it would be collected all the time.
 	debug.SetGCPercent(800)
 	debug.SetMemoryLimit(768 << 20)
+	if flag.Parse(); testing.Short() {
+		runtime.GOMAXPROCS(1) // on the fake clock, threads spend a third of their time waking each other
+	}
 	m.Run()
 }
 
-// bubble runs f on the fake clock. It panics if f leaves a goroutine behind.
+// bubble runs f on the fake clock and a network in memory. It panics if f leaves a goroutine behind.
 func bubble(t *testing.T, f func(*testing.T)) {
-	synctest.Test(t, func(t *testing.T) {
+	memnet.Simulate(t, func(t *testing.T) {
 		t.Cleanup(func() { time.Sleep(time.Minute) }) // timers may still end goroutines
 		f(t)
 	})
@@ -86,21 +91,20 @@ func within(d time.Duration, ok func() bool) bool {
 	return true
 }
 
-// newCluster starts brokers on a network in memory.
-func newCluster(t *testing.T, options ...testutil.Option) *testutil.Cluster {
-	return testutil.NewCluster(t, append(options, testutil.WithNetwork(new(kfake.VirtualNetwork)))...)
-}
-
 // link is a worker's network, which can be unplugged.
 type link struct {
 	k    *testutil.Cluster
 	via  *gateway // nil for direct connections
 	down atomic.Bool
+	gone atomic.Bool // it stays down, because its process was killed
 
 	configure func(*sarama.Config) // if set, edits the worker's settings
 }
 
 func (l *link) Dial(network, addr string) (net.Conn, error) {
+	if l.gone.Load() {
+		time.Sleep(5 * time.Second) // nobody sees these attempts, so they need not be many
+	}
 	if l.down.Load() {
 		return nil, errors.New("the network is unplugged")
 	}

@@ -15,7 +15,7 @@ import (
 // TestDeadLettersAgreeWithAModel plays random sequences of failures, replays, discards, re-creations of the
 // dead-letter topic and upgrades that add topic IDs. It takes the flags -seeds and -first of TestSimulation.
 func TestDeadLettersAgreeWithAModel(t *testing.T) {
-	for i := range *seedCount {
+	for i := range seedsToPlay() {
 		seed := *firstSeed + i
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Parallel()

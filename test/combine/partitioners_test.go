@@ -64,7 +64,7 @@ func TestEmitPutsKeysWhereTheAdvisedPartitionersDo(t *testing.T) {
 		for _, exactlyOnce := range []bool{false, true} {
 			t.Run(fmt.Sprint(name, ", ExactlyOnce=", exactlyOnce), func(t *testing.T) {
 				bubble(t, func(t *testing.T) {
-					s := &scene{t: t, k: newCluster(t, testutil.WithTopic("t", 1), testutil.WithTopic("out", count)), began: time.Now()}
+					s := &scene{t: t, k: testutil.NewCluster(t, testutil.WithTopic("t", 1), testutil.WithTopic("out", count)), began: time.Now()}
 					s.ro.Partitioner, s.co.ExactlyOnce = c.set, exactlyOnce
 					keys := sampleKeys()
 					s.put(0, len(keys), distinct)

@@ -221,7 +221,7 @@ func TestAPendingOffsetThatWouldBeIgnoredDelaysNothing(t *testing.T) {
 
 func TestAGroupResumesOnABrokerWithoutStableFetches(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		k := newCluster(t, testutil.WithTopic("t", 1), testutil.WithKafkaVersion("2.4"))
+		k := testutil.NewCluster(t, testutil.WithTopic("t", 1), testutil.WithKafkaVersion("2.4"))
 		s := newSuccessor(&scene{t: t, k: k, began: time.Now()})
 		for _, id := range []string{"a", "b"} {
 			s.put(0, 2, distinct)

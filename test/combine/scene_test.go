@@ -38,7 +38,7 @@ type scene struct {
 func play(t *testing.T, partitions int32, f func(*testing.T, *scene), options ...testutil.Option) {
 	topics := []testutil.Option{testutil.WithTopic("t", partitions), testutil.WithTopic("out", 1), testutil.WithTopic("dlq", 1)}
 	bubble(t, func(t *testing.T) {
-		k := newCluster(t, append(topics, options...)...)
+		k := testutil.NewCluster(t, append(topics, options...)...)
 		k.Faults().Add(testutil.Fault{Do: testutil.DelayAnswers, Delay: 2 * ms, Keys: []kmsg.Key{kmsg.Produce, kmsg.Fetch}})
 		s := &scene{t: t, k: k, began: time.Now()}
 		t.Cleanup(func() {
@@ -158,6 +158,7 @@ func (p *process) stop() {
 // kill unplugs the process for good, so the group sees what it would after kill -9.
 func (p *process) kill() {
 	p.down.Store(true)
+	p.gone.Store(true)
 	p.k.Faults().Kill(p.id)
 	p.cancel()
 }

@@ -1,6 +1,7 @@
 package combine
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
@@ -12,10 +13,18 @@ import (
 )
 
 var (
-	seedCount  = flag.Uint64("seeds", 10, "how many seeds TestSimulation plays")
+	seedCount  = flag.Uint64("seeds", 0, "how many seeds TestSimulation plays (default 10, or 2 with -short)")
 	firstSeed  = flag.Uint64("first", 0, "the first of those seeds")
 	historyDir = flag.String("logs", "", "a directory for the histories of failed seeds, which are otherwise printed")
 )
+
+// seedsToPlay returns the value of -seeds, or its default.
+func seedsToPlay() uint64 {
+	if testing.Short() {
+		return cmp.Or(*seedCount, 2)
+	}
+	return cmp.Or(*seedCount, 10)
+}
 
 // TestSimulation plays random options, handler results and faults, and checks what the manual promises.
 //
@@ -23,7 +32,7 @@ var (
 // events while workers run the application (sim_handler_test.go and sim_hooks_test.go). The checks are in
 // the files sim_check_*_test.go. sim_writes_test.go adds the options and the faults of the producer.
 func TestSimulation(t *testing.T) {
-	for i := range *seedCount {
+	for i := range seedsToPlay() {
 		seed := *firstSeed + i
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Parallel()

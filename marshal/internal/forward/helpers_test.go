@@ -3,12 +3,14 @@ package forward
 import (
 	"context"
 	"errors"
+	"flag"
 	"io"
 	"log"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"runtime"
 	"testing"
 	"time"
 
@@ -19,7 +21,12 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestMain(m *testing.M) { testutil.VerifyNoLeaks(m) }
+func TestMain(m *testing.M) {
+	if flag.Parse(); testing.Short() {
+		runtime.GOMAXPROCS(1) // on the fake clock, threads spend a third of their time waking each other
+	}
+	testutil.VerifyNoLeaks(m)
+}
 
 const patience = time.Minute
 

@@ -13,17 +13,16 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/sirupsen/logrus"
 	logtest "github.com/sirupsen/logrus/hooks/test"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kfake"
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/forwarding/forwardingtest"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -63,10 +62,9 @@ type ban struct {
 
 // play runs a test in a scene whose topic has a backlog.
 func play(t *testing.T, messages, keys int, test func(t *testing.T, s *scene)) {
-	synctest.Test(t, func(t *testing.T) {
+	memnet.Simulate(t, func(t *testing.T) {
 		s := &scene{t: t, began: time.Now(), keys: keys, accepted: map[int]int{}, letters: map[int]string{}, skipped: map[int]bool{}}
-		s.broker = testutil.NewCluster(t, testutil.WithNetwork(new(kfake.VirtualNetwork)),
-			testutil.WithTopic("orders", scenePartitions), testutil.WithTopic("dlq", 1))
+		s.broker = testutil.NewCluster(t, testutil.WithTopic("orders", scenePartitions), testutil.WithTopic("dlq", 1))
 		s.logger = logrus.New()
 		s.logger.Out = io.Discard
 		s.logger.AddHook(LogHook{})

@@ -1,6 +1,7 @@
 package forward
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"math/rand/v2"
@@ -18,7 +19,7 @@ import (
 )
 
 var (
-	seeds     = flag.Uint64("seeds", 12, "number of seeds that TestSimulation plays")
+	seeds     = flag.Uint64("seeds", 0, "number of seeds that TestSimulation plays (default 12, or 2 with -short)")
 	firstSeed = flag.Uint64("first", 0, "the first of those seeds")
 )
 
@@ -28,7 +29,11 @@ var (
 // The scene checks that no request starts out of order, or for a partition that may not deliver. In the end,
 // each bad message must be a dead letter, and each good one accepted unless a rule of the manual excuses that.
 func TestSimulation(t *testing.T) {
-	for i := range *seeds {
+	usual := uint64(12)
+	if testing.Short() {
+		usual = 2
+	}
+	for i := range cmp.Or(*seeds, usual) {
 		seed := *firstSeed + i
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			play(t, simBacklog, simKeys, func(_ *testing.T, s *scene) {

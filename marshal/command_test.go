@@ -18,77 +18,77 @@ import (
 )
 
 func TestStateShowsMembersHoldersOffsetsAndLag(t *testing.T) {
-	f := newFleet(t)
-	m1, c1 := f.member("w1")
-	_, _ = f.member("w2")
-	f.shared(m1, 2)
-	require.NoError(t, c1.Flush(within(t)))
-	_, err := f.Fill("orders", 0, 5, 10) // read at once
-	require.NoError(t, err)
-	f.shared(m1, 2)
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t)
+		m1, c1 := f.member("w1")
+		_, _ = f.member("w2")
+		f.shared(m1, 2)
+		require.NoError(t, c1.Flush(within(t)))
+		_, err := f.Fill("orders", 0, 5, 10) // read at once
+		require.NoError(t, err)
+		f.shared(m1, 2)
 
-	var code int
-	var out, errs string
-	f.waits("both are alive", func() bool { // on a busy machine one is silent now and then
-		code, out, errs = f.command("state")
-		return strings.Count(out, "  alive\n") == 2
-	})
-	require.Zero(t, code, errs)
-	require.Empty(t, errs)
-	assert.Regexp(t, `(?m)^GROUP orders, as of coordination offset \d+$`, out)
-	assert.Regexp(t, `(?m)^MEMBER  INSTANCE  HOST +OWNS  LAG  IN FLIGHT  LAST HEARTBEAT +LEASE  STATE$`, out)
-	assert.Regexp(t, `(?m)^w1      [0-9a-f]{8}  \S+ +3     0    0          \S+ ago +1.5s   alive$`, out)
-	assert.Regexp(t, `(?m)^TOPIC   PARTITION  OWNER  INSTANCE  EPOCH  NEXT  END  LAG  UNFINISHED  LAG TIME  WHY$`, out)
-	assert.Regexp(t, `(?m)^orders  0          w[12]     [0-9a-f]{8}  \d+ +25    25   0    0           0s$`, out)
-	assert.Regexp(t, `(?m)^orders  5          w[12]     [0-9a-f]{8}  \d+ +20    20   0    0           0s$`, out)
-	assert.NotRegexp(t, `(?m) $`, out, "no spaces at an end")
+		code, out, errs := f.command("state")
+		require.Zero(t, code, errs)
+		require.Equal(t, 2, strings.Count(out, "  alive\n"), out)
+		require.Empty(t, errs)
+		assert.Regexp(t, `(?m)^GROUP orders, as of coordination offset \d+$`, out)
+		assert.Regexp(t, `(?m)^MEMBER  INSTANCE  HOST +OWNS  LAG  IN FLIGHT  LAST HEARTBEAT +LEASE  STATE$`, out)
+		assert.Regexp(t, `(?m)^w1      [0-9a-f]{8}  \S+ +3     0    0          \S+ ago +1.5s   alive$`, out)
+		assert.Regexp(t, `(?m)^TOPIC   PARTITION  OWNER  INSTANCE  EPOCH  NEXT  END  LAG  UNFINISHED  LAG TIME  WHY$`, out)
+		assert.Regexp(t, `(?m)^orders  0          w[12]     [0-9a-f]{8}  \d+ +25    25   0    0           0s$`, out)
+		assert.Regexp(t, `(?m)^orders  5          w[12]     [0-9a-f]{8}  \d+ +20    20   0    0           0s$`, out)
+		assert.NotRegexp(t, `(?m) $`, out, "no spaces at an end")
 
-	code, out, _ = f.command("state", "-group", "orders", "-o", "json")
-	require.Zero(t, code)
-	var groups []struct {
-		Group     string
-		Offset    int64
-		Instances []struct {
-			Client string
-			TTL    time.Duration `json:"ttl_ns"`
-			Silent time.Duration `json:"silent_ns"`
-			Status string
+		code, out, _ = f.command("state", "-group", "orders", "-o", "json")
+		require.Zero(t, code)
+		var groups []struct {
+			Group     string
+			Offset    int64
+			Instances []struct {
+				Client string
+				TTL    time.Duration `json:"ttl_ns"`
+				Silent time.Duration `json:"silent_ns"`
+				Status string
+			}
+			Keys []struct {
+				Topic          string
+				Partition      int32
+				Client         string
+				Next, End, Lag int64
+			}
 		}
-		Keys []struct {
-			Topic          string
-			Partition      int32
-			Client         string
-			Next, End, Lag int64
-		}
-	}
-	require.NoError(t, json.Unmarshal([]byte(out), &groups), out)
-	require.Len(t, groups, 1)
-	require.Len(t, groups[0].Instances, 2)
-	assert.Equal(t, fleetTTL, groups[0].Instances[0].TTL)
-	assert.EqualValues(t, -1, groups[0].Instances[0].Silent)
-	require.Len(t, groups[0].Keys, 6)
-	assert.EqualValues(t, 25, groups[0].Keys[0].End)
+		require.NoError(t, json.Unmarshal([]byte(out), &groups), out)
+		require.Len(t, groups, 1)
+		require.Len(t, groups[0].Instances, 2)
+		assert.Equal(t, fleetTTL, groups[0].Instances[0].TTL)
+		assert.EqualValues(t, -1, groups[0].Instances[0].Silent)
+		require.Len(t, groups[0].Keys, 6)
+		assert.EqualValues(t, 25, groups[0].Keys[0].End)
 
-	m1.Terminate()
-	f.waits("w2 has all", func() bool {
-		_, out, _ := f.command("state")
-		return strings.Count(out, " w2 ") == 6 && !strings.Contains(out, "w1")
+		m1.Terminate()
+		f.waits("w2 has all", func() bool {
+			_, out, _ := f.command("state")
+			return strings.Count(out, " w2 ") == 6 && !strings.Contains(out, "w1")
+		})
+		code, _, errs = f.command("state", "-group", "oders")
+		assert.Equal(t, 3, code)
+		assert.Contains(t, errs, "there is no group oders in __marshal")
 	})
-	code, _, errs = f.command("state", "-group", "oders")
-	assert.Equal(t, 3, code)
-	assert.Contains(t, errs, "there is no group oders in __marshal")
 }
 
 func TestStateOfAGroupThatEverybodyHasLeft(t *testing.T) {
-	f := newFleet(t)
-	m, _ := f.member("w1")
-	f.shared(m, 1)
-	m.Terminate()
-	_, err := f.Fill("orders", 1, 7, 10)
-	require.NoError(t, err)
-	_, out, _ := f.command("state")
-	assert.Contains(t, out, "no members\n")
-	assert.Regexp(t, `(?m)^orders  1          -      -         -      20    27   7    7           \d+s +free, no member subscribes to it$`, out)
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t)
+		m, _ := f.member("w1")
+		f.shared(m, 1)
+		m.Terminate()
+		_, err := f.Fill("orders", 1, 7, 10)
+		require.NoError(t, err)
+		_, out, _ := f.command("state")
+		assert.Contains(t, out, "no members\n")
+		assert.Regexp(t, `(?m)^orders  1          -      -         -      20    27   7    7           \d+s +free, no member subscribes to it$`, out)
+	})
 }
 
 func TestTheTableOfAGroup(t *testing.T) {
@@ -128,156 +128,168 @@ topic  11         -      -         -      3                  5    2    1        
 }
 
 func TestStateOfAGroupThatCannotBeRead(t *testing.T) {
-	f := newFleet(t)
-	m, _ := f.member("w1")
-	f.shared(m, 1)
-	shard := f.shard()
-	require.NoError(t, f.DeleteRecords(marshal.MarshalTopic, shard, m.State().Offset))
-	code, out, errs := f.command("state")
-	assert.Zero(t, code, errs)
-	assert.Contains(t, out, "GROUP orders: state unknown: the group's history was truncated")
-	for _, format := range []string{"table", "json"} {
-		code, out, errs = f.command("state", "-group", "orders", "-o", format)
-		assert.Equal(t, 3, code)
-		assert.Contains(t, out, "the group's history was truncated")
-		assert.Contains(t, errs, "group orders: the group's history was truncated")
-	}
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t)
+		m, _ := f.member("w1")
+		f.shared(m, 1)
+		shard := f.shard()
+		require.NoError(t, f.DeleteRecords(marshal.MarshalTopic, shard, m.State().Offset))
+		code, out, errs := f.command("state")
+		assert.Zero(t, code, errs)
+		assert.Contains(t, out, "GROUP orders: state unknown: the group's history was truncated")
+		for _, format := range []string{"table", "json"} {
+			code, out, errs = f.command("state", "-group", "orders", "-o", format)
+			assert.Equal(t, 3, code)
+			assert.Contains(t, out, "the group's history was truncated")
+			assert.Contains(t, errs, "group orders: the group's history was truncated")
+		}
+	})
 }
 
 func TestLogShowsWhatMembersWroteAndWhatCameOfIt(t *testing.T) {
-	f := newFleet(t)
-	m, _ := f.member("w1")
-	f.shared(m, 1)
-	m.Terminate()
-	f.refuseWrites()
-	code, out, errs := f.command("log", "-group", "orders")
-	require.Zero(t, code, errs)
-	for _, want := range []string{
-		`(?m)^0  \S+Z  w1 \([0-9a-f]{8}\) joins from \S+ with a lease of 1.5s, subscribed to nothing\n    w1 \([0-9a-f]{8}\) is a member$`,
-		`(?m)^\d+  \S+Z  w1 \([0-9a-f]{8}\) changes its subscription: orders \(6 partitions\)\n    subscription updated$`,
-		`(?m)^\d+  \S+Z  w1 \([0-9a-f]{8}\) claims orders/0-5\n    granted to w1 \([0-9a-f]{8}\): orders/0-5$`,
-		`(?m)^\d+  \S+Z  heartbeat of w1 \([0-9a-f]{8}\): .*orders/\S+ at 20.*\n    committed: .*orders/\S+ at 20`,
-		`(?m)^\d+  \S+Z  w1 \([0-9a-f]{8}\) leaves.*\n(    .*\n)*    w1 \([0-9a-f]{8}\) has left$`,
-	} {
-		assert.Regexp(t, want, out)
-	}
-	assert.NotContains(t, out, "VIOLATION")
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t)
+		m, _ := f.member("w1")
+		f.shared(m, 1)
+		m.Terminate()
+		f.refuseWrites()
+		code, out, errs := f.command("log", "-group", "orders")
+		require.Zero(t, code, errs)
+		for _, want := range []string{
+			`(?m)^0  \S+Z  w1 \([0-9a-f]{8}\) joins from \S+ with a lease of 1.5s, subscribed to nothing\n    w1 \([0-9a-f]{8}\) is a member$`,
+			`(?m)^\d+  \S+Z  w1 \([0-9a-f]{8}\) changes its subscription: orders \(6 partitions\)\n    subscription updated$`,
+			`(?m)^\d+  \S+Z  w1 \([0-9a-f]{8}\) claims orders/0-5\n    granted to w1 \([0-9a-f]{8}\): orders/0-5$`,
+			`(?m)^\d+  \S+Z  heartbeat of w1 \([0-9a-f]{8}\): .*orders/\S+ at 20.*\n    committed: .*orders/\S+ at 20`,
+			`(?m)^\d+  \S+Z  w1 \([0-9a-f]{8}\) leaves.*\n(    .*\n)*    w1 \([0-9a-f]{8}\) has left$`,
+		} {
+			assert.Regexp(t, want, out)
+		}
+		assert.NotContains(t, out, "VIOLATION")
 
-	code, out, _ = f.command("log", "-group", "orders", "-o", "json", "-all")
-	require.Zero(t, code)
-	lines := strings.Split(strings.TrimSpace(out), "\n")
-	for i, line := range lines {
-		var r marshal.LogRecord
-		require.NoError(t, json.Unmarshal([]byte(line), &r))
-		require.EqualValues(t, i, r.Offset)
-		require.Equal(t, "w1", r.Client)
-		require.True(t, r.Replayed)
-	}
-	for _, c := range []struct {
-		args []string
-		want int
-	}{
-		{[]string{"-from", "3"}, len(lines) - 3},
-		{[]string{"-since", "1h"}, len(lines)},
-		{[]string{"-from", "2030-01-02T15:04:05Z"}, 0},
-		{[]string{"-from", "2020-01-02T15:04:05Z"}, len(lines)},
-	} {
-		code, out, errs := f.command(append([]string{"log", "-group", "orders", "-o", "json", "-all"}, c.args...)...)
-		assert.Zero(t, code, errs)
-		assert.Equal(t, c.want, strings.Count(out, "\n"), c.args)
-	}
-	code, _, errs = f.command("log", "-group", "oders")
-	assert.Equal(t, 3, code)
-	assert.Contains(t, errs, "there is no record of group oders in partition 3 of __marshal")
-	code, _, errs = f.command("verify", "-group", "oders")
-	assert.Equal(t, 3, code)
-	assert.Contains(t, errs, "there is no record of group oders in partition 3 of __marshal")
+		code, out, _ = f.command("log", "-group", "orders", "-o", "json", "-all")
+		require.Zero(t, code)
+		lines := strings.Split(strings.TrimSpace(out), "\n")
+		for i, line := range lines {
+			var r marshal.LogRecord
+			require.NoError(t, json.Unmarshal([]byte(line), &r))
+			require.EqualValues(t, i, r.Offset)
+			require.Equal(t, "w1", r.Client)
+			require.True(t, r.Replayed)
+		}
+		for _, c := range []struct {
+			args []string
+			want int
+		}{
+			{[]string{"-from", "3"}, len(lines) - 3},
+			{[]string{"-since", "1h"}, len(lines)},
+			{[]string{"-from", "2030-01-02T15:04:05Z"}, 0},
+			{[]string{"-from", "2020-01-02T15:04:05Z"}, len(lines)},
+		} {
+			code, out, errs := f.command(append([]string{"log", "-group", "orders", "-o", "json", "-all"}, c.args...)...)
+			assert.Zero(t, code, errs)
+			assert.Equal(t, c.want, strings.Count(out, "\n"), c.args)
+		}
+		code, _, errs = f.command("log", "-group", "oders")
+		assert.Equal(t, 3, code)
+		assert.Contains(t, errs, "there is no record of group oders in partition 3 of __marshal")
+		code, _, errs = f.command("verify", "-group", "oders")
+		assert.Equal(t, 3, code)
+		assert.Contains(t, errs, "there is no record of group oders in partition 3 of __marshal")
+	})
 }
 
 func TestVerifySaysWhatCannotBeReplayed(t *testing.T) {
-	f := newFleet(t)
-	m, _ := f.member("w1")
-	f.shared(m, 1)
-	m.Terminate()
-	f.refuseWrites()
-	shard := f.shard()
-	_, next, err := f.Offsets(marshal.MarshalTopic, shard)
-	require.NoError(t, err)
-	require.NoError(t, f.DeleteRecords(marshal.MarshalTopic, shard, next-2))
-	code, out, errs := f.command("verify")
-	assert.Zero(t, code, errs)
-	assert.Equal(t, "1 group, 2 records, 0 of them replayed: 0 findings\nnot replayed, no snapshot is left: orders\n", out)
-	code, _, errs = f.command("verify", "-group", "orders")
-	assert.Equal(t, 3, code)
-	assert.Contains(t, errs, "cannot replay group orders")
-	_, out, _ = f.command("log", "-group", "orders")
-	assert.Contains(t, out, "(not replayed: ")
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t)
+		m, _ := f.member("w1")
+		f.shared(m, 1)
+		m.Terminate()
+		f.refuseWrites()
+		shard := f.shard()
+		_, next, err := f.Offsets(marshal.MarshalTopic, shard)
+		require.NoError(t, err)
+		require.NoError(t, f.DeleteRecords(marshal.MarshalTopic, shard, next-2))
+		code, out, errs := f.command("verify")
+		assert.Zero(t, code, errs)
+		assert.Equal(t, "1 group, 2 records, 0 of them replayed: 0 findings\nnot replayed, no snapshot is left: orders\n", out)
+		code, _, errs = f.command("verify", "-group", "orders")
+		assert.Equal(t, 3, code)
+		assert.Contains(t, errs, "cannot replay group orders")
+		_, out, _ = f.command("log", "-group", "orders")
+		assert.Contains(t, out, "(not replayed: ")
+	})
 }
 
 func TestSeekMovesARunningGroup(t *testing.T) {
-	f := newFleet(t)
-	m, c := f.member("w1")
-	f.shared(m, 1)
-	code, out, errs := f.command("seek", "-group", "orders", "-topic", "orders", "-earliest", "-n")
-	require.Zero(t, code, errs)
-	require.Equal(t, 6, strings.Count(out, "  20    0   not set: dry run\n"), out)
-	require.Contains(t, out, "TOPIC   PARTITION  FROM  TO\n")
-	f.command("seek", "-group", "oders", "-topic", "orders", "-earliest")
-	require.NotContains(t, clients(t, f), "marshal-seek", "neither a dry run nor one that is refused writes")
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t)
+		m, c := f.member("w1")
+		f.shared(m, 1)
+		code, out, errs := f.command("seek", "-group", "orders", "-topic", "orders", "-earliest", "-n")
+		require.Zero(t, code, errs)
+		require.Equal(t, 6, strings.Count(out, "  20    0   not set: dry run\n"), out)
+		require.Contains(t, out, "TOPIC   PARTITION  FROM  TO\n")
+		f.command("seek", "-group", "oders", "-topic", "orders", "-earliest")
+		require.NotContains(t, clients(t, f), "marshal-seek", "neither a dry run nor one that is refused writes")
 
-	messages := c.read.Load()
-	code, out, errs = f.command("seek", "-group", "orders", "-topic", "orders", "-partition", "2", "-offset", "15", "-o", "json")
-	require.Zero(t, code, errs)
-	require.JSONEq(t, `{"group": "orders", "topic": "orders", "dry_run": false, "partitions": [{"partition": 2, "from": 20, "to": 15}]}`, out)
-	f.waits("five messages again", func() bool { return c.read.Load() == messages+5 })
-	f.shared(m, 1)
-	code, out, errs = f.command("seek", "-group", "orders", "-topic", "orders", "-back", "1h") // all that is there is younger
-	require.Zero(t, code, errs)
-	require.Regexp(t, `(?m)^orders  5          20    0$`, out)
-	f.waits("all messages again", func() bool { return c.read.Load() == messages+5+120 })
-	f.shared(m, 1)
-	code, out, errs = f.command("verify")
-	assert.Zero(t, code, out+errs)
+		messages := c.read.Load()
+		code, out, errs = f.command("seek", "-group", "orders", "-topic", "orders", "-partition", "2", "-offset", "15", "-o", "json")
+		require.Zero(t, code, errs)
+		require.JSONEq(t, `{"group": "orders", "topic": "orders", "dry_run": false, "partitions": [{"partition": 2, "from": 20, "to": 15}]}`, out)
+		f.waits("five messages again", func() bool { return c.read.Load() == messages+5 })
+		f.shared(m, 1)
+		code, out, errs = f.command("seek", "-group", "orders", "-topic", "orders", "-back", "1h") // all that is there is younger
+		require.Zero(t, code, errs)
+		require.Regexp(t, `(?m)^orders  5          20    0$`, out)
+		f.waits("all messages again", func() bool { return c.read.Load() == messages+5+120 })
+		f.shared(m, 1)
+		code, out, errs = f.command("verify")
+		assert.Zero(t, code, out+errs)
+	})
 }
 
 func TestSeekMovesAGroupThatIsNotRunning(t *testing.T) {
-	f := newFleet(t)
-	m, _ := f.member("w1")
-	f.shared(m, 1)
-	m.Terminate()
-	code, out, errs := f.command("seek", "-group", "orders", "-topic", "orders", "-time", time.Now().Add(time.Hour).UTC().Format(time.RFC3339))
-	require.Zero(t, code, errs)
-	require.Regexp(t, `(?m)^orders  0          20    20$`, out, "the end, where nothing is so young")
-	code, _, errs = f.command("seek", "-group", "orders", "-topic", "orders", "-earliest", "-partition", "4")
-	require.Zero(t, code, errs)
-	at, _, err := f.Committed("orders", "orders", 4)
-	require.NoError(t, err)
-	assert.Zero(t, at, "Kafka's own offset follows")
-	m, c := f.member("w1")
-	f.shared(m, 1)
-	assert.EqualValues(t, 20, c.read.Load(), "those of one partition")
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t)
+		m, _ := f.member("w1")
+		f.shared(m, 1)
+		m.Terminate()
+		code, out, errs := f.command("seek", "-group", "orders", "-topic", "orders", "-time", time.Now().Add(time.Hour).UTC().Format(time.RFC3339))
+		require.Zero(t, code, errs)
+		require.Regexp(t, `(?m)^orders  0          20    20$`, out, "the end, where nothing is so young")
+		code, _, errs = f.command("seek", "-group", "orders", "-topic", "orders", "-earliest", "-partition", "4")
+		require.Zero(t, code, errs)
+		at, _, err := f.Committed("orders", "orders", 4)
+		require.NoError(t, err)
+		assert.Zero(t, at, "Kafka's own offset follows")
+		m, c := f.member("w1")
+		f.shared(m, 1)
+		assert.EqualValues(t, 20, c.read.Load(), "those of one partition")
+	})
 }
 
 func TestSeekRefusesWhatMakesNoSense(t *testing.T) {
-	f := newFleet(t)
-	m, _ := f.member("w1")
-	f.shared(m, 1)
-	for _, c := range []struct {
-		args, says string
-		code       int
-	}{
-		{"-group orders -topic orders -partition 9 -earliest", "orders has 6 partitions, so there is no partition 9; nothing was set", 1},
-		{"-group orders -topic orders -partition 1 -offset 21", "orders/1 has offsets 0 to 20, not 21; nothing was set", 1},
-		{"-group orders -topic nothing -earliest", "topic nothing does not exist", 1},
-		{"-group oders -topic orders -earliest", "group oders has no offsets for topic orders in __marshal", 1},
-	} {
-		code, out, errs := f.command(append([]string{"seek"}, strings.Fields(c.args)...)...)
-		assert.Equal(t, c.code, code, c.args)
-		assert.Empty(t, out, c.args)
-		assert.Contains(t, errs, c.says, c.args)
-	}
-	code, _, errs := f.command("seek", "-group", "new", "-topic", "orders", "-latest", "-force")
-	assert.Zero(t, code, errs)
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t)
+		m, _ := f.member("w1")
+		f.shared(m, 1)
+		for _, c := range []struct {
+			args, says string
+			code       int
+		}{
+			{"-group orders -topic orders -partition 9 -earliest", "orders has 6 partitions, so there is no partition 9; nothing was set", 1},
+			{"-group orders -topic orders -partition 1 -offset 21", "orders/1 has offsets 0 to 20, not 21; nothing was set", 1},
+			{"-group orders -topic nothing -earliest", "topic nothing does not exist", 1},
+			{"-group oders -topic orders -earliest", "group oders has no offsets for topic orders in __marshal", 1},
+		} {
+			code, out, errs := f.command(append([]string{"seek"}, strings.Fields(c.args)...)...)
+			assert.Equal(t, c.code, code, c.args)
+			assert.Empty(t, out, c.args)
+			assert.Contains(t, errs, c.says, c.args)
+		}
+		code, _, errs := f.command("seek", "-group", "new", "-topic", "orders", "-latest", "-force")
+		assert.Zero(t, code, errs)
+	})
 }
 
 func TestCallsThatMakeNoSense(t *testing.T) {
@@ -356,43 +368,49 @@ func longest(text string) (n int) {
 
 // TestTheExamplesOfTheHelpMakeSense runs the flags of every example as far as the brokers.
 func TestTheExamplesOfTheHelpMakeSense(t *testing.T) {
-	n := 0
-	for _, about := range []string{aboutState, aboutLog, aboutVerify, aboutSeek} {
-		for _, m := range regexp.MustCompile(`(?m)^  marshal (.+?)  `).FindAllStringSubmatch(about, -1) {
-			var out, errs bytes.Buffer
-			code := run(context.Background(), append(strings.Fields(m[1]), "-brokers", testenv.RefusingAddr(t), "-timeout", "100ms"), &out, &errs)
-			assert.Equal(t, 3, code, "%s: %s", m[1], errs.String())
-			n++
+	simulate(t, func(t *testing.T) {
+		n := 0
+		for _, about := range []string{aboutState, aboutLog, aboutVerify, aboutSeek} {
+			for _, m := range regexp.MustCompile(`(?m)^  marshal (.+?)  `).FindAllStringSubmatch(about, -1) {
+				var out, errs bytes.Buffer
+				code := run(commandContext(t), append(strings.Fields(m[1]), "-brokers", testenv.RefusingAddr(t), "-timeout", "100ms"), &out, &errs)
+				assert.Equal(t, 3, code, "%s: %s", m[1], errs.String())
+				n++
+			}
 		}
-	}
-	assert.Equal(t, 8, n)
+		assert.Equal(t, 8, n)
+	})
 }
 
 func TestBrokersThatCannotBeReached(t *testing.T) {
-	for _, args := range []string{"state", "log -group g", "verify", "seek -group g -topic t -earliest"} {
-		var out, errs bytes.Buffer
-		watch := testenv.StartStopwatch(t)
-		code := run(context.Background(), append(strings.Fields(args), "-brokers", testenv.RefusingAddr(t), "-timeout", "300ms"), &out, &errs)
-		assert.Equal(t, 3, code, args)
-		assert.Less(t, watch.Stop(), patience, args)
-		assert.Contains(t, errs.String(), "127.0.0.1", args)
-		assert.Empty(t, out.String(), args)
-	}
+	simulate(t, func(t *testing.T) {
+		for _, args := range []string{"state", "log -group g", "verify", "seek -group g -topic t -earliest"} {
+			var out, errs bytes.Buffer
+			began := time.Now()
+			code := run(commandContext(t), append(strings.Fields(args), "-brokers", testenv.RefusingAddr(t), "-timeout", "300ms"), &out, &errs)
+			assert.Equal(t, 3, code, args)
+			assert.Less(t, time.Since(began), patience, args)
+			assert.Contains(t, errs.String(), "127.0.0.1", args)
+			assert.Empty(t, out.String(), args)
+		}
+	})
 }
 
 func TestACoordinationTopicThatIsNotThereIsNotMade(t *testing.T) {
-	f := &fleet{t, testutil.NewCluster(t, testutil.WithTopic("t", 1))}
-	for _, args := range []string{"state", "log -group g", "verify", "seek -group g -topic t -earliest"} {
-		code, _, errs := f.command(append(strings.Fields(args), "-timeout", "5s")...)
-		assert.Equal(t, 3, code, args)
-		assert.NotEmpty(t, errs, args)
-	}
-	_, _, err := f.Offsets(marshal.MarshalTopic, 0)
-	assert.Error(t, err, "there is none")
+	simulate(t, func(t *testing.T) {
+		f := &fleet{t, testutil.NewCluster(t, testutil.WithTopic("t", 1))}
+		for _, args := range []string{"state", "log -group g", "verify", "seek -group g -topic t -earliest"} {
+			code, _, errs := f.command(append(strings.Fields(args), "-timeout", "5s")...)
+			assert.Equal(t, 3, code, args)
+			assert.NotEmpty(t, errs, args)
+		}
+		_, _, err := f.Offsets(marshal.MarshalTopic, 0)
+		assert.Error(t, err, "there is none")
+	})
 }
 
 func within(t *testing.T) context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(commandContext(t), patience)
 	t.Cleanup(cancel)
 	return ctx
 }

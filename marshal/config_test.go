@@ -25,8 +25,10 @@ func file(t *testing.T, lines ...string) string {
 
 // TestTheConfigFileSecuresEveryConnection runs a command that writes and one that reads against brokers that demand TLS and a password.
 func TestTheConfigFileSecuresEveryConnection(t *testing.T) {
+	t.Parallel()
 	for _, mechanism := range []string{sarama.SASLTypePlaintext, sarama.SASLTypeSCRAMSHA256, sarama.SASLTypeSCRAMSHA512} {
 		t.Run(mechanism, func(t *testing.T) {
+			t.Parallel()
 			f := &fleet{t, testutil.NewCluster(t, testutil.WithTLS(), testutil.WithUser(mechanism, "user", `pass"word`), testutil.WithTopic("orders", 2), testutil.WithTopic("__marshal", 32))}
 			ca := t.TempDir()
 			require.NoError(t, f.Authority().Save(ca))
@@ -35,13 +37,13 @@ func TestTheConfigFileSecuresEveryConnection(t *testing.T) {
 				return file(t, "# a comment", "security.protocol=SASL_SSL", "sasl.mechanism = "+mechanism, "ssl.ca.location="+pem, `sasl.jaas.config=org.apache.kafka.common.security.Module required \`,
 					`   username="user" password="`+password+`";`, "request.timeout.ms=1000", "bootstrap.servers="+strings.Join(f.Addrs(), ", "))
 			}
-			code, out, errs := f.with("state", "-config", config(`pass\"word`))
+			code, out, errs := runs(t, "state", "-config", config(`pass\"word`))
 			assert.Zero(t, code, errs)
 			assert.Contains(t, out, "no groups found in __marshal")
-			code, out, errs = f.with("seek", "-config", config(`pass\"word`), "-group", "g", "-topic", "orders", "-latest", "-force")
+			code, out, errs = runs(t, "seek", "-config", config(`pass\"word`), "-group", "g", "-topic", "orders", "-latest", "-force")
 			assert.Zero(t, code, errs)
 			assert.Contains(t, out, "orders  1          unknown  0")
-			code, _, errs = f.with("verify", "-config", config("wrong"), "-timeout", "2s")
+			code, _, errs = runs(t, "verify", "-config", config("wrong"), "-timeout", "2s")
 			assert.Equal(t, 3, code)
 			assert.Contains(t, strings.ToLower(errs), "sasl", "the reason")
 			assert.Contains(t, errs, "cannot connect to "+f.Addrs()[0], "it was reached")
@@ -50,13 +52,8 @@ func TestTheConfigFileSecuresEveryConnection(t *testing.T) {
 	}
 }
 
-// with runs the command without naming brokers.
-func (f *fleet) with(args ...string) (code int, stdout, stderr string) {
-	f.t.Setenv("MARSHAL_BROKERS", "")
-	return runs(args...)
-}
-
 func TestMutualTLSByAFile(t *testing.T) {
+	t.Parallel()
 	f := &fleet{t, testutil.NewCluster(t, testutil.WithTopic("__marshal", 32), testutil.WithTLS(func(server *tls.Config, a *testutil.Authority) {
 		server.ClientAuth, server.ClientCAs = tls.RequireAndVerifyClientCert, a.Pool()
 	}))}
@@ -68,9 +65,9 @@ func TestMutualTLSByAFile(t *testing.T) {
 	require.NoError(t, testutil.SaveCertificate(cert, own))
 	brokers := strings.Join(f.Addrs(), ",")
 	trust := "ssl.truststore.location=" + filepath.Join(dir, "ca.pem")
-	code, _, errs := f.with("state", "-brokers", brokers, "-config", file(t, "security.protocol=ssl", "ssl.truststore.type=PEM", trust, "ssl.keystore.type=PEM", "ssl.keystore.location="+cert))
+	code, _, errs := runs(t, "state", "-brokers", brokers, "-config", file(t, "security.protocol=ssl", "ssl.truststore.type=PEM", trust, "ssl.keystore.type=PEM", "ssl.keystore.location="+cert))
 	assert.Zero(t, code, errs)
-	code, _, errs = f.with("state", "-brokers", brokers, "-timeout", "2s", "-config", file(t, "security.protocol=SSL", "ssl.truststore.type=PEM", trust))
+	code, _, errs = runs(t, "state", "-brokers", brokers, "-timeout", "2s", "-config", file(t, "security.protocol=SSL", "ssl.truststore.type=PEM", trust))
 	assert.Equal(t, 3, code)
 	assert.NotEmpty(t, errs)
 }
@@ -93,17 +90,19 @@ func TestPropertiesThatCannotBeHeededAreRefused(t *testing.T) {
 		{"security.protocol=SSL\nssl.cipher.suites=x", "names no cipher suite"},
 		{"sasl.oauthbearer.token.endpoint.url=x", "sasl.oauthbearer.token.endpoint.url is set but security.protocol is not"},
 	} {
-		code, _, errs := runs("state", "-brokers", "127.0.0.1:1", "-config", file(t, c.lines))
+		code, _, errs := runs(t, "state", "-brokers", "127.0.0.1:1", "-config", file(t, c.lines))
 		assert.Equal(t, 2, code, c.lines)
 		assert.Contains(t, errs, c.says, c.lines)
 	}
 }
 
 func TestBrokersWithAProtocolPrefix(t *testing.T) {
-	addr := testutil.NewCluster(t, testutil.WithTopic("__marshal", 32)).Addrs()[0]
-	for prefix, want := range map[string]int{"PLAINTEXT://": 0, "SASL_SSL://": 2, "user:hunter2@": 2} {
-		code, _, errs := runs("state", "--bootstrap-server", prefix+addr)
-		assert.Equal(t, want, code, errs)
-		assert.NotContains(t, errs, "hunter2")
-	}
+	simulate(t, func(t *testing.T) {
+		addr := testutil.NewCluster(t, testutil.WithTopic("__marshal", 32)).Addrs()[0]
+		for prefix, want := range map[string]int{"PLAINTEXT://": 0, "SASL_SSL://": 2, "user:hunter2@": 2} {
+			code, _, errs := runs(t, "state", "--bootstrap-server", prefix+addr)
+			assert.Equal(t, want, code, errs)
+			assert.NotContains(t, errs, "hunter2")
+		}
+	})
 }

@@ -49,8 +49,8 @@ func (o *demoOutput) Write(b []byte) (int, error) {
 }
 
 // demoOn runs the demo on a cluster without security.
-func demoOn(c *testutil.Cluster) (code int, stdout, stderr string) {
-	return runs("demo", "-plant=", "-brokers", strings.Join(c.Addrs(), ","))
+func demoOn(t *testing.T, c *testutil.Cluster) (code int, stdout, stderr string) {
+	return runs(t, "demo", "-plant=", "-brokers", strings.Join(c.Addrs(), ","))
 }
 
 func topicsOf(t *testing.T, c *testutil.Cluster) []string {
@@ -70,7 +70,13 @@ func refuse(c *testutil.Cluster, key kmsg.Key, topic string, err *kerr.Error) {
 
 func TestDemoThroughTLSAndSASLWithALongRoundTrip(t *testing.T) {
 	t.Parallel()
-	const password, roundTrip = "a-demo-password", 100 * time.Millisecond
+	const password = "a-demo-password"
+	// The demo takes about 18 s and 300 round trips. Either round trip lengthens its leases.
+	roundTrip := 100 * time.Millisecond
+	if testing.Short() {
+		roundTrip = 20 * time.Millisecond
+	}
+	require.Greater(t, leaseFor(roundTrip), shortestDemoLease)
 	c := testutil.NewCluster(t, testutil.WithTLS(), testutil.WithTopic("demo-other", 1),
 		testutil.WithUser(sarama.SASLTypeSCRAMSHA512, "user", password), testutil.WithUser(sarama.SASLTypePlaintext, "test", "test"))
 	ca, logs := t.TempDir(), t.TempDir()
@@ -139,7 +145,7 @@ func TestDemoNamesAMissingPermission(t *testing.T) {
 			t.Parallel()
 			cluster := testutil.NewCluster(t)
 			refuse(cluster, c.key, c.topic, c.err)
-			code, out, errs := demoOn(cluster)
+			code, out, errs := demoOn(t, cluster)
 			assert.Equal(t, 1, code)
 			assert.Contains(t, errs, says)
 			assert.Contains(t, errs, "Create, Write, Read and Delete on topics with the prefix demo-")
@@ -159,7 +165,7 @@ func TestDemoSaysWhatAClusterLacks(t *testing.T) {
 	refuse(c, kmsg.OffsetCommit, "", kerr.UnknownMemberID)
 	refuse(c, kmsg.DeleteTopics, "", kerr.TopicAuthorizationFailed)
 	refuse(c, kmsg.Produce, "__marshal", kerr.TopicAuthorizationFailed)
-	_, out, _ := demoOn(c)
+	_, out, _ := demoOn(t, c)
 	assert.Contains(t, out, "to the existing coordination topic __marshal")
 	assert.Contains(t, out, "topic IDs: no; ")
 	assert.Regexp(t, `commits from outside a consumer group: no; .*it lists no members in the group`, out)
@@ -179,7 +185,7 @@ func TestDemoLeavesAnUnfitCoordinationTopicAlone(t *testing.T) {
 	} {
 		cluster := testutil.NewCluster(t)
 		require.NoError(t, cluster.CreateTopic("__marshal", c.partitions, c.settings))
-		code, out, errs := demoOn(cluster)
+		code, out, errs := demoOn(t, cluster)
 		assert.Equal(t, 1, code)
 		assert.Contains(t, errs, says)
 		assert.NotContains(t, out, "will create")
@@ -200,7 +206,7 @@ func TestDemoCreatesNoCoordinationTopicThatWorkersWouldRefuse(t *testing.T) {
 			}
 		}
 	})
-	code, _, errs := demoOn(c)
+	code, _, errs := demoOn(t, c)
 	assert.Equal(t, 1, code)
 	assert.Contains(t, errs, "unclean.leader.election.enable=true, which workers refuse")
 	assert.Empty(t, topicsOf(t, c))
@@ -209,7 +215,7 @@ func TestDemoCreatesNoCoordinationTopicThatWorkersWouldRefuse(t *testing.T) {
 func TestDemoReportsAWrongPassword(t *testing.T) {
 	b := secure.Embedded(t, secure.SASL)
 	config := file(t, "security.protocol=SASL_PLAINTEXT", "sasl.mechanism=PLAIN", "sasl.username="+secure.Worker, "sasl.password=hunter2")
-	code, out, errs := runs("demo", "-brokers", b.Addrs[0], "-config", config, "-timeout", "1h")
+	code, out, errs := runs(t, "demo", "-brokers", b.Addrs[0], "-config", config, "-timeout", "1h")
 	assert.Equal(t, 1, code)
 	assert.Regexp(t, `Invalid username or password.*; check -config`, errs)
 	assert.NotContains(t, errs, "hunter2")

@@ -35,11 +35,12 @@ func startDev(t *testing.T, args ...string) (addr, topics string) {
 }
 
 func TestDevFeedsEveryPartitionUntilStopped(t *testing.T) {
+	t.Parallel()
 	addr, _ := startDev(t)
-	code, _, errs := runs("dev", "-addr", addr)
+	code, _, errs := runs(t, "dev", "-addr", addr)
 	assert.Equal(t, 1, code)
 	assert.Contains(t, errs, addr+" is already in use")
-	code, _, errs = runs("state", "-brokers", addr)
+	code, _, errs = runs(t, "state", "-brokers", addr)
 	assert.Zero(t, code, errs)
 
 	m, err := marshal.NewMarshaler("w1", "billing", []string{addr}, marshal.WithLogger(testutil.Logger(t)))
@@ -58,6 +59,7 @@ func TestDevFeedsEveryPartitionUntilStopped(t *testing.T) {
 }
 
 func TestDevCreatesTheTopicsOfItsFlag(t *testing.T) {
+	t.Parallel()
 	addr, line := startDev(t, "-topic", "clicks,clicks.dlq:1,orders:2")
 	assert.Equal(t, "Topics, as name:partitions: clicks:6, clicks.dlq:1, invoices:6, orders:2, orders.dlq:1", line)
 	client, err := sarama.NewClient([]string{addr}, nil)
@@ -116,13 +118,14 @@ func TestDevRefusesBadTopics(t *testing.T) {
 		"__marshal:1":            "the coordination topic is always created",
 		"__consumer_offsets":     "Kafka's internal topics",
 	} {
-		code, _, errs := runs("dev", "-addr", "127.0.0.1:0", "-topic", list)
+		code, _, errs := runs(t, "dev", "-addr", "127.0.0.1:0", "-topic", list)
 		assert.Equal(t, 2, code, list)
 		assert.Contains(t, errs, want, list)
 	}
 }
 
 func TestDevBrokerDropsOldMessages(t *testing.T) {
+	t.Parallel()
 	listener, err := listen("127.0.0.1:0")
 	require.NoError(t, err)
 	broker, err := startDevBroker(listener, builtinTopics())

@@ -14,32 +14,35 @@ import (
 )
 
 func TestTyposInTheConfigFileAreShownOnceWhenTheConnectionFails(t *testing.T) {
-	t.Setenv("MARSHAL_BROKERS", "")
-	config := file(t, "bootstrap.servers="+testenv.RefusingAddr(t)+" # staging cluster", "security.protocol=SASL_PLAINTEXT",
-		"sasl.mechanism=PLAIN", "sasl.username=u", `sasl.password="hunter2"`, "auto.offset.reset=latest")
-	for _, command := range []string{"groups", "groups -v", "state", "verify", "forward -o json -group g -topic t -url http://127.0.0.1:1"} {
-		code, _, errs := runs(append(strings.Fields(command), "-config", config, "-timeout", "20ms")...)
-		assert.Equal(t, 3, code, errs)
-		assert.Equal(t, 1, strings.Count(errs, "line 1: bootstrap.servers: ignoring the comment"), errs)
-		assert.Equal(t, 1, strings.Count(errs, "line 5: sasl.password: the value is in quotes"), errs)
-		assert.NotRegexp(t, "hunter2|staging", errs)
-		if !strings.Contains(command, " -") {
-			assert.NotContains(t, errs, "auto.offset.reset")
-		}
-		for line := range strings.Lines(errs) {
-			if strings.Contains(command, "json") && strings.Contains(line, "properties file") {
-				assert.True(t, json.Valid([]byte(line)), line)
+	simulate(t, func(t *testing.T) {
+		t.Setenv("MARSHAL_BROKERS", "")
+		config := file(t, "bootstrap.servers="+testenv.RefusingAddr(t)+" # staging cluster", "security.protocol=SASL_PLAINTEXT",
+			"sasl.mechanism=PLAIN", "sasl.username=u", `sasl.password="hunter2"`, "auto.offset.reset=latest")
+		for _, command := range []string{"groups", "groups -v", "state", "verify", "forward -o json -group g -topic t -url http://127.0.0.1:1"} {
+			code, _, errs := runs(t, append(strings.Fields(command), "-config", config, "-timeout", "20ms")...)
+			assert.Equal(t, 3, code, errs)
+			assert.Equal(t, 1, strings.Count(errs, "line 1: bootstrap.servers: ignoring the comment"), errs)
+			assert.Equal(t, 1, strings.Count(errs, "line 5: sasl.password: the value is in quotes"), errs)
+			assert.NotRegexp(t, "hunter2|staging", errs)
+			if !strings.Contains(command, " -") {
+				assert.NotContains(t, errs, "auto.offset.reset")
+			}
+			for line := range strings.Lines(errs) {
+				if strings.Contains(command, "json") && strings.Contains(line, "properties file") {
+					assert.True(t, json.Valid([]byte(line)), line)
+				}
 			}
 		}
-	}
+	})
 }
 
 func TestForwardWarnsOfTheHeaderFileAtTheStartAndAfterAChange(t *testing.T) {
-	t.Parallel()
-	f, path := newFleet(t), file(t, "Authorization: Bearer ${HUNTER2}")
-	w := f.forward(func(http.ResponseWriter, *http.Request) {}, "-header-file", path)
-	f.waits("the first warning", func() bool { return strings.Contains(w.log(), "-header-file: line 1: the value has a variable") })
-	require.NoError(t, os.WriteFile(path, []byte("# rotated\nAuthorization: 'Bearer hunter2'"), 0o600))
-	f.waits("the second warning", func() bool { return strings.Contains(w.log(), "-header-file: line 2: the value is in quotes") })
-	assert.NotContains(t, strings.ToLower(w.log()), "hunter2")
+	simulate(t, func(t *testing.T) {
+		f, path := newFleet(t), file(t, "Authorization: Bearer ${HUNTER2}")
+		w := f.forward(func(http.ResponseWriter, *http.Request) {}, "-header-file", path)
+		f.waits("the first warning", func() bool { return strings.Contains(w.log(), "-header-file: line 1: the value has a variable") })
+		require.NoError(t, os.WriteFile(path, []byte("# rotated\nAuthorization: 'Bearer hunter2'"), 0o600))
+		f.waits("the second warning", func() bool { return strings.Contains(w.log(), "-header-file: line 2: the value is in quotes") })
+		assert.NotContains(t, strings.ToLower(w.log()), "hunter2")
+	})
 }

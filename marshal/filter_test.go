@@ -64,98 +64,102 @@ func TestWhatHappenedToAKeyInWords(t *testing.T) {
 
 // TestTheLogOfOnePartition asks what an operator asks: how did a partition of many come to its owner?
 func TestTheLogOfOnePartition(t *testing.T) {
-	f := &fleet{t, testutil.NewCluster(t, testutil.WithTopic("orders", 12))}
-	for p := range int32(12) {
-		_, err := f.Fill("orders", p, 20, 10)
-		require.NoError(t, err)
-	}
-	m, _ := f.member("w1")
-	f.waits("all is read", func() bool {
-		read := 0
-		for _, k := range m.State().Keys {
-			if k.Next == 20 {
-				read++
+	simulate(t, func(t *testing.T) {
+		f := &fleet{t, testutil.NewCluster(t, testutil.WithTopic("orders", 12))}
+		for p := range int32(12) {
+			_, err := f.Fill("orders", p, 20, 10)
+			require.NoError(t, err)
+		}
+		m, _ := f.member("w1")
+		f.waits("all is read", func() bool {
+			read := 0
+			for _, k := range m.State().Keys {
+				if k.Next == 20 {
+					read++
+				}
+			}
+			return read == 12
+		})
+		m.Terminate()
+		f.refuseWrites()
+		_, out, _ := f.command("log", "-group", "orders")
+		require.Contains(t, out, "): orders/0-11\n", "a table names all of a claim")
+
+		code, out, errs := f.command("log", "-group", "orders", "-topic", "orders", "-partition", "11")
+		require.Zero(t, code, errs)
+		assert.Regexp(t, `(?m)^    orders/11: granted, w1 \([0-9a-f]{8}\), epoch \d+$`, out)
+		assert.Regexp(t, `(?m)^    orders/11: progress 20, w1 \([0-9a-f]{8}\), epoch \d+$`, out)
+		assert.Regexp(t, `(?m)^    orders/11: released, w1`, out)
+		assert.NotRegexp(t, `(?m)^    orders/1: |^    orders/10: | joins `, out)
+		_, quiet, _ := f.command("log", "-group", "orders", "-topic", "orders", "-partition", "11", "-no-heartbeats")
+		assert.Contains(t, quiet, "orders/11: granted")
+		assert.NotContains(t, quiet, "heartbeat")
+
+		_, out, _ = f.command("log", "-group", "orders", "-o", "json")
+		granted := map[int32]bool{}
+		for line := range strings.Lines(out) {
+			var r marshal.LogRecord
+			require.NoError(t, json.Unmarshal([]byte(line), &r))
+			assert.False(t, r.Kind == "heartbeat" && len(r.Changes) == 0)
+			for _, c := range r.Changes {
+				granted[c.Partition] = granted[c.Partition] || c.Kind == "granted"
 			}
 		}
-		return read == 12
-	})
-	m.Terminate()
-	f.refuseWrites()
-	_, out, _ := f.command("log", "-group", "orders")
-	require.Contains(t, out, "): orders/0-11\n", "a table names all of a claim")
-
-	code, out, errs := f.command("log", "-group", "orders", "-topic", "orders", "-partition", "11")
-	require.Zero(t, code, errs)
-	assert.Regexp(t, `(?m)^    orders/11: granted, w1 \([0-9a-f]{8}\), epoch \d+$`, out)
-	assert.Regexp(t, `(?m)^    orders/11: progress 20, w1 \([0-9a-f]{8}\), epoch \d+$`, out)
-	assert.Regexp(t, `(?m)^    orders/11: released, w1`, out)
-	assert.NotRegexp(t, `(?m)^    orders/1: |^    orders/10: | joins `, out)
-	_, quiet, _ := f.command("log", "-group", "orders", "-topic", "orders", "-partition", "11", "-no-heartbeats")
-	assert.Contains(t, quiet, "orders/11: granted")
-	assert.NotContains(t, quiet, "heartbeat")
-
-	_, out, _ = f.command("log", "-group", "orders", "-o", "json")
-	granted := map[int32]bool{}
-	for line := range strings.Lines(out) {
-		var r marshal.LogRecord
-		require.NoError(t, json.Unmarshal([]byte(line), &r))
-		assert.False(t, r.Kind == "heartbeat" && len(r.Changes) == 0)
-		for _, c := range r.Changes {
-			granted[c.Partition] = granted[c.Partition] || c.Kind == "granted"
+		for p := range int32(12) {
+			assert.True(t, granted[p], p)
 		}
-	}
-	for p := range int32(12) {
-		assert.True(t, granted[p], p)
-	}
 
-	_, next, err := f.Offsets(marshal.MarshalTopic, f.shard())
-	require.NoError(t, err)
-	code, out, errs = f.command("log", "-group", "orders", "-from", "99999999")
-	assert.Zero(t, code)
-	assert.Empty(t, out)
-	assert.Contains(t, errs, "no records in that range; the newest record of group orders is at offset "+strconv.FormatInt(next-1, 10)+", written 2")
-	code, out, errs = f.command("log", "-group", "orders", "-topic", "nothing")
-	assert.Zero(t, code)
-	assert.Empty(t, out)
-	assert.Regexp(t, `none of \d+ records matched; check -topic`, errs)
+		_, next, err := f.Offsets(marshal.MarshalTopic, f.shard())
+		require.NoError(t, err)
+		code, out, errs = f.command("log", "-group", "orders", "-from", "99999999")
+		assert.Zero(t, code)
+		assert.Empty(t, out)
+		assert.Contains(t, errs, "no records in that range; the newest record of group orders is at offset "+strconv.FormatInt(next-1, 10)+", written 2")
+		code, out, errs = f.command("log", "-group", "orders", "-topic", "nothing")
+		assert.Zero(t, code)
+		assert.Empty(t, out)
+		assert.Regexp(t, `none of \d+ records matched; check -topic`, errs)
+	})
 }
 
 func TestVerifyCountsRecordsFindingsAndWhatSinceLeavesOut(t *testing.T) {
-	f := newFleet(t)
-	m, _ := f.member("w1")
-	f.shared(m, 1)
-	m.Terminate()
-	shard, foreign := f.shard(), "other"
-	require.NotEqual(t, shard, lease.ShardOf(foreign))
-	_, err := f.Produce(marshal.MarshalTopic, shard, testutil.Message{Key: []byte("orders"), Value: []byte("???")}, testutil.Message{Key: []byte(foreign), Value: []byte("x")})
-	require.NoError(t, err)
-	f.refuseWrites()
-	honest := len(f.written(shard)) - 2
-	code, out, errs := f.command("verify")
-	assert.Equal(t, 1, code)
-	assert.Contains(t, errs, "verification failed: 3 findings in 2 records")
-	assert.Contains(t, out, "\n1 group, "+strconv.Itoa(honest+2)+" records, "+strconv.Itoa(honest)+" of them replayed: 3 findings in 2 records\n", "what cannot be read is not replayed, and makes no group")
-	assert.NotContains(t, out, "not replayed, no snapshot")
-	assert.Contains(t, out, `its key is "other", whose records belong to shard `+strconv.Itoa(int(lease.ShardOf(foreign))))
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t)
+		m, _ := f.member("w1")
+		f.shared(m, 1)
+		m.Terminate()
+		shard, foreign := f.shard(), "other"
+		require.NotEqual(t, shard, lease.ShardOf(foreign))
+		_, err := f.Produce(marshal.MarshalTopic, shard, testutil.Message{Key: []byte("orders"), Value: []byte("???")}, testutil.Message{Key: []byte(foreign), Value: []byte("x")})
+		require.NoError(t, err)
+		f.refuseWrites()
+		honest := len(f.written(shard)) - 2
+		code, out, errs := f.command("verify")
+		assert.Equal(t, 1, code)
+		assert.Contains(t, errs, "verification failed: 3 findings in 2 records")
+		assert.Contains(t, out, "\n1 group, "+strconv.Itoa(honest+2)+" records, "+strconv.Itoa(honest)+" of them replayed: 3 findings in 2 records\n", "what cannot be read is not replayed, and makes no group")
+		assert.NotContains(t, out, "not replayed, no snapshot")
+		assert.Contains(t, out, `its key is "other", whose records belong to shard `+strconv.Itoa(int(lease.ShardOf(foreign))))
 
-	code, _, errs = f.command("verify", "-group", foreign)
-	assert.Equal(t, 3, code)
-	assert.Contains(t, errs, "there is no record of group other in partition "+strconv.Itoa(int(lease.ShardOf(foreign)))+" of __marshal")
+		code, _, errs = f.command("verify", "-group", foreign)
+		assert.Equal(t, 3, code)
+		assert.Contains(t, errs, "there is no record of group other in partition "+strconv.Itoa(int(lease.ShardOf(foreign)))+" of __marshal")
 
-	code, _, _ = f.command("verify", "-since", "1h")
-	assert.Equal(t, 1, code, "they are younger")
-	var r report
-	f.waits("time passes", func() bool {
-		code, out, errs = f.command("verify", "-since", "1ms", "-o", "json")
-		return code == 0
+		code, _, _ = f.command("verify", "-since", "1h")
+		assert.Equal(t, 1, code, "they are younger")
+		var r report
+		f.waits("time passes", func() bool {
+			code, out, errs = f.command("verify", "-since", "1ms", "-o", "json")
+			return code == 0
+		})
+		require.NoError(t, json.Unmarshal([]byte(out), &r))
+		assert.EqualValues(t, honest+2, r.Records, "all of it is replayed")
+		assert.EqualValues(t, 3, r.Older)
+		assert.Zero(t, r.Findings+r.Wrong)
+		assert.Empty(t, r.Found)
+		_, out, _ = f.command("verify", "-since", "1ms")
+		assert.Contains(t, out, ": 0 findings (3 findings not counted: older than -since)\n")
 	})
-	require.NoError(t, json.Unmarshal([]byte(out), &r))
-	assert.EqualValues(t, honest+2, r.Records, "all of it is replayed")
-	assert.EqualValues(t, 3, r.Older)
-	assert.Zero(t, r.Findings+r.Wrong)
-	assert.Empty(t, r.Found)
-	_, out, _ = f.command("verify", "-since", "1ms")
-	assert.Contains(t, out, ": 0 findings (3 findings not counted: older than -since)\n")
 }
 
 // TestTheHelpNamesEachFieldOfTheJSON and every exit code.

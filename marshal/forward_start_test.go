@@ -35,73 +35,77 @@ func TestForwardStartSpellings(t *testing.T) {
 }
 
 func TestForwardRefusesStartZeroUntilEveryPartitionHasAnOffset(t *testing.T) {
-	t.Parallel()
-	f := newFleet(t)
-	client, err := kafka.Dial(within(t), "test", f.Addrs(), nil)
-	require.NoError(t, err)
-	defer client.Close()
-	for p := range int32(6) {
-		code, _, errs := f.command("forward", "-group", "orders", "-topic", "orders", "-url", "http://localhost:1", "-start", "0")
-		require.Equal(t, 2, code, errs)
-		assert.Contains(t, errs, "write earliest to read the backlog, or 0s to skip it. Group orders has no committed offset for "+keyName("orders", p))
-		require.NoError(t, client.CommitOffsets(within(t), "orders", []kafka.Committed{{Topic: "orders", Partition: p, Offset: 15}}))
-	}
-	var posted atomic.Int32
-	w := f.forward(func(http.ResponseWriter, *http.Request) { posted.Add(1) }, "-start", "0")
-	f.waits("the messages after the committed offsets", func() bool { return posted.Load() == 30 })
-	assert.Zero(t, w.stop())
-	assert.Contains(t, w.log(), `level=warning msg="-start 0 is ambiguous`)
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t)
+		client, err := kafka.Dial(within(t), "test", f.Addrs(), f.Config("test"))
+		require.NoError(t, err)
+		defer client.Close()
+		for p := range int32(6) {
+			code, _, errs := f.command("forward", "-group", "orders", "-topic", "orders", "-url", "http://localhost:1", "-start", "0")
+			require.Equal(t, 2, code, errs)
+			assert.Contains(t, errs, "write earliest to read the backlog, or 0s to skip it. Group orders has no committed offset for "+keyName("orders", p))
+			require.NoError(t, client.CommitOffsets(within(t), "orders", []kafka.Committed{{Topic: "orders", Partition: p, Offset: 15}}))
+		}
+		var posted atomic.Int32
+		w := f.forward(func(http.ResponseWriter, *http.Request) { posted.Add(1) }, "-start", "0")
+		f.waits("the messages after the committed offsets", func() bool { return posted.Load() == 30 })
+		assert.Zero(t, w.stop())
+		assert.Contains(t, w.log(), `level=warning msg="-start 0 is ambiguous`)
+	})
 }
 
 func TestForwardKeepsAGroupThatHasWhiteSpaceInItsName(t *testing.T) {
-	t.Parallel()
-	f := newFleet(t)
-	client, err := kafka.Dial(within(t), "test", f.Addrs(), nil)
-	require.NoError(t, err)
-	defer client.Close()
-	require.NoError(t, client.CommitOffsets(within(t), "old ", []kafka.Committed{{Topic: "orders", Offset: 15}}))
-	for typed, joined := range map[string]string{"old ": `group="old "`, "new\n": "group=new "} {
-		w := startForwarder(t, "-brokers", f.Addrs()[0], "-group", typed, "-topic", "orders", "-url", "http://"+testenv.RefusingAddr(t))
-		f.waits("it joins with "+joined, func() bool { return strings.Contains(w.log(), "event=MemberJoined "+joined) })
-	}
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t)
+		client, err := kafka.Dial(within(t), "test", f.Addrs(), f.Config("test"))
+		require.NoError(t, err)
+		defer client.Close()
+		require.NoError(t, client.CommitOffsets(within(t), "old ", []kafka.Committed{{Topic: "orders", Offset: 15}}))
+		for typed, joined := range map[string]string{"old ": `group="old "`, "new\n": "group=new "} {
+			w := startForwarder(t, "-brokers", f.Addrs()[0], "-group", typed, "-topic", "orders", "-url", "http://"+testenv.RefusingAddr(t))
+			f.waits("it joins with "+joined, func() bool { return strings.Contains(w.log(), "event=MemberJoined "+joined) })
+		}
+	})
 }
 
 func TestForwardLogsItsSettingsAndWarnings(t *testing.T) {
-	t.Setenv("MARSHAL_DEAD_LETTER_TOPICS", "secret")
-	t.Setenv("MARSHAL_ID", `"pod-1"`)
-	f := newFleet(t, testutil.WithTopic("invoices", 1))
-	headers := file(t, "Authorization: Bearer secret\n")
-	w := f.forward(func(http.ResponseWriter, *http.Request) {},
-		"-o", "json", "-lease", "20s", "-rate", "60000/min", "-output-topic", "invoice", "-exactly-once", "-header-file", headers)
-	f.waits("the warning", func() bool {
-		return strings.Contains(w.log(), `output topic invoice is not available, so replies will block their keys: `+
-			`it is missing: create it or correct -output-topic; did you mean \"invoices\"?`)
-	})
-	_, state, _ := f.command("state", "-group", "orders")
-	assert.Regexp(t, `"pod-1" .* 20s `, state)
-	require.Zero(t, w.stop())
+	simulate(t, func(t *testing.T) {
+		t.Setenv("MARSHAL_DEAD_LETTER_TOPICS", "secret")
+		t.Setenv("MARSHAL_ID", `"pod-1"`)
+		f := newFleet(t, testutil.WithTopic("invoices", 1))
+		headers := file(t, "Authorization: Bearer secret\n")
+		w := f.forward(func(http.ResponseWriter, *http.Request) {},
+			"-o", "json", "-lease", "20s", "-rate", "60000/min", "-output-topic", "invoice", "-exactly-once", "-header-file", headers)
+		f.waits("the warning", func() bool {
+			return strings.Contains(w.log(), `output topic invoice is not available, so replies will block their keys: `+
+				`it is missing: create it or correct -output-topic; did you mean \"invoices\"?`)
+		})
+		_, state, _ := f.command("state", "-group", "orders")
+		assert.Regexp(t, `"pod-1" .* 20s `, state)
+		require.Zero(t, w.stop())
 
-	assert.Contains(t, w.log(), "MARSHAL_DEAD_LETTER_TOPICS sets no flag; did you mean MARSHAL_DEAD_LETTER_TOPIC?")
-	assert.Contains(t, w.log(), "MARSHAL_ID has quotes")
-	assert.NotContains(t, w.log(), "secret")
-	var settings map[string]json.RawMessage
-	for line := range strings.Lines(w.log()) {
-		require.True(t, json.Valid([]byte(line)), line)
-		if strings.Contains(line, "forwarding messages") {
-			require.NoError(t, json.Unmarshal([]byte(line), &settings))
+		assert.Contains(t, w.log(), "MARSHAL_DEAD_LETTER_TOPICS sets no flag; did you mean MARSHAL_DEAD_LETTER_TOPIC?")
+		assert.Contains(t, w.log(), "MARSHAL_ID has quotes")
+		assert.NotContains(t, w.log(), "secret")
+		var settings map[string]json.RawMessage
+		for line := range strings.Lines(w.log()) {
+			require.True(t, json.Valid([]byte(line)), line)
+			if strings.Contains(line, "forwarding messages") {
+				require.NoError(t, json.Unmarshal([]byte(line), &settings))
+			}
 		}
-	}
-	for _, name := range flagsOf(t, "forward").flagNames() {
-		if !slices.Contains([]string{"id", "topic", "o", "v", "config", "dead-letter-topic", "listen"}, name) { // renamed, only about the log, or not set
-			assert.Contains(t, settings, strings.ReplaceAll(name, "-", "_"))
+		for _, name := range flagsOf(t, "forward").flagNames() {
+			if !slices.Contains([]string{"id", "topic", "o", "v", "config", "dead-letter-topic", "listen"}, name) { // renamed, only about the log, or not set
+				assert.Contains(t, settings, strings.ReplaceAll(name, "-", "_"))
+			}
 		}
-	}
-	for name, want := range map[string]string{
-		"group": `"orders"`, "topics": `"orders"`, "brokers": `"` + f.Addrs()[0] + `"`, "security": `"none"`, "start": `"earliest"`, "order": `"key"`,
-		"lease": `"20s"`, "rate": "1000", "concurrency": "256", "output_topic": `"invoice"`, "exactly_once": "true", "read_committed": "true",
-	} {
-		assert.Equal(t, want, string(settings[name]), name)
-	}
+		for name, want := range map[string]string{
+			"group": `"orders"`, "topics": `"orders"`, "brokers": `"` + f.Addrs()[0] + `"`, "security": `"none"`, "start": `"earliest"`, "order": `"key"`,
+			"lease": `"20s"`, "rate": "1000", "concurrency": "256", "output_topic": `"invoice"`, "exactly_once": "true", "read_committed": "true",
+		} {
+			assert.Equal(t, want, string(settings[name]), name)
+		}
+	})
 }
 
 func TestForwardChoosesTheIsolationLevel(t *testing.T) {
@@ -123,26 +127,26 @@ func TestForwardChoosesTheIsolationLevel(t *testing.T) {
 }
 
 func TestForwardWithReadCommittedPostsNoAbortedRecord(t *testing.T) {
-	t.Parallel()
-	f := newFleet(t)
-	producer, err := kgo.NewClient(kgo.SeedBrokers(f.Addrs()...), kgo.TransactionalID("producer"), kgo.RecordPartitioner(kgo.ManualPartitioner()))
-	require.NoError(t, err)
-	defer producer.Close()
-	for _, end := range []kgo.TransactionEndTry{kgo.TryAbort, kgo.TryCommit} {
-		require.NoError(t, producer.BeginTransaction())
-		require.NoError(t, producer.ProduceSync(within(t), &kgo.Record{Topic: "orders", Key: []byte("transaction")}).FirstErr())
-		require.NoError(t, producer.EndTransaction(within(t), end))
-	}
-	offsets := make(chan string, 2)
-	f.forward(func(_ http.ResponseWriter, r *http.Request) {
-		if r.Header.Get("Marshal-Key") == "transaction" {
-			offsets <- r.Header.Get("Marshal-Offset")
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t)
+		producer := f.transactor()
+		defer producer.Close()
+		for _, end := range []kgo.TransactionEndTry{kgo.TryAbort, kgo.TryCommit} {
+			require.NoError(t, producer.BeginTransaction())
+			require.NoError(t, producer.ProduceSync(within(t), &kgo.Record{Topic: "orders", Key: []byte("transaction")}).FirstErr())
+			require.NoError(t, producer.EndTransaction(within(t), end))
 		}
-	}, "-read-committed")
-	select {
-	case first := <-offsets:
-		assert.Equal(t, "22", first, "20 was aborted, and 21 is its marker")
-	case <-time.After(patience):
-		t.Fatal("the committed record was not posted")
-	}
+		offsets := make(chan string, 2)
+		f.forward(func(_ http.ResponseWriter, r *http.Request) {
+			if r.Header.Get("Marshal-Key") == "transaction" {
+				offsets <- r.Header.Get("Marshal-Offset")
+			}
+		}, "-read-committed")
+		select {
+		case first := <-offsets:
+			assert.Equal(t, "22", first, "20 was aborted, and 21 is its marker")
+		case <-time.After(patience):
+			t.Fatal("the committed record was not posted")
+		}
+	})
 }

@@ -24,6 +24,7 @@ import (
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/forwarding/forwardingtest"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -94,10 +95,12 @@ func TestForwardReadsVariablesAndFlagsWin(t *testing.T) {
 }
 
 func TestOnlyForwardReadsTheNewVariables(t *testing.T) {
-	t.Setenv("MARSHAL_GROUP", "billing")
-	code, _, errs := runs("why", "-brokers", testenv.RefusingAddr(t))
-	assert.Equal(t, 2, code)
-	assert.Contains(t, errs, "-group is required")
+	simulate(t, func(t *testing.T) {
+		t.Setenv("MARSHAL_GROUP", "billing")
+		code, _, errs := runs(t, "why", "-brokers", testenv.RefusingAddr(t))
+		assert.Equal(t, 2, code)
+		assert.Contains(t, errs, "-group is required")
+	})
 }
 
 func TestForwardRefusesBadFlags(t *testing.T) {
@@ -141,7 +144,7 @@ type forwarder struct {
 }
 
 func startForwarder(t *testing.T, args ...string) *forwarder {
-	ctx, cancel := context.WithCancel(t.Context())
+	ctx, cancel := context.WithCancel(commandContext(t))
 	w, code := &forwarder{stderr: &sharedWriter{w: new(bytes.Buffer)}, signal: cancel}, make(chan int, 1)
 	go func() { code <- run(ctx, append([]string{"forward"}, args...), io.Discard, w.stderr) }()
 	w.stop = sync.OnceValue(func() int { cancel(); return <-code })
@@ -161,7 +164,10 @@ func (w *forwarder) log() string {
 
 // forward starts a service, and a forwarder of the fleet's 120 messages to it.
 func (f *fleet) forward(service http.HandlerFunc, args ...string) *forwarder {
-	server := httptest.NewServer(service)
+	listener, err := memnet.Of(f.t).Listen("tcp", "127.0.0.1:0")
+	require.NoError(f.t, err)
+	server := &httptest.Server{Listener: listener, Config: &http.Server{Handler: service}}
+	server.Start()
 	f.t.Cleanup(server.Close)
 	return startForwarder(f.t, append(args, "-brokers", f.Addrs()[0], "-group", "orders", "-topic", "orders", "-url", server.URL+"/in?key=secret")...)
 }
@@ -183,143 +189,146 @@ func (f *fleet) size(topic string) int64 {
 }
 
 func TestForwardWritesRepliesAndDeadLettersAndReplays(t *testing.T) {
-	t.Parallel()
-	f := newFleet(t, testutil.WithTopic("invoices", 1), testutil.WithTopic("dlq", 1))
-	w := f.forward(func(w http.ResponseWriter, r *http.Request) {
-		switch place := r.Header.Get("Marshal-Partition") + "/" + r.Header.Get("Marshal-Offset"); {
-		case place == "0/3" && r.Header.Get("Marshal-Replay") == "":
-			http.Error(w, "no such customer", http.StatusUnprocessableEntity)
-		case place == "0/4" && r.Header.Get("Marshal-Attempt") == "1":
-			w.WriteHeader(http.StatusInternalServerError)
-		case strings.HasPrefix(place, "0/"):
-			fmt.Fprint(w, "invoice ", place)
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t, testutil.WithTopic("invoices", 1), testutil.WithTopic("dlq", 1))
+		w := f.forward(func(w http.ResponseWriter, r *http.Request) {
+			switch place := r.Header.Get("Marshal-Partition") + "/" + r.Header.Get("Marshal-Offset"); {
+			case place == "0/3" && r.Header.Get("Marshal-Replay") == "":
+				http.Error(w, "no such customer", http.StatusUnprocessableEntity)
+			case place == "0/4" && r.Header.Get("Marshal-Attempt") == "1":
+				w.WriteHeader(http.StatusInternalServerError)
+			case strings.HasPrefix(place, "0/"):
+				fmt.Fprint(w, "invoice ", place)
+			}
+		}, "-output-topic", "invoices", "-dead-letter-topic", "dlq", "-listen", "127.0.0.1:0", "-o", "json")
+		f.waits("the replies and the dead letter", func() bool { return f.size("invoices") == 19 && f.size("dlq") == 1 })
+
+		probes := regexp.MustCompile(`"address":"([^"]+)"`).FindStringSubmatch(w.log())
+		require.NotNil(t, probes)
+		for _, path := range []string{"/live", "/ready"} {
+			status, _ := get(t, probes[1], path)
+			assert.Equal(t, http.StatusOK, status, path)
 		}
-	}, "-output-topic", "invoices", "-dead-letter-topic", "dlq", "-listen", "127.0.0.1:0", "-o", "json")
-	f.waits("the replies and the dead letter", func() bool { return f.size("invoices") == 19 && f.size("dlq") == 1 })
 
-	probes := regexp.MustCompile(`"address":"([^"]+)"`).FindStringSubmatch(w.log())
-	require.NotNil(t, probes)
-	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
-	for _, path := range []string{"/live", "/ready"} {
-		response, err := client.Get("http://" + probes[1] + path)
-		require.NoError(t, err)
-		response.Body.Close()
-		assert.Equal(t, http.StatusOK, response.StatusCode, path)
-	}
+		f.whySays("Dead letters: 1 waiting")
+		_, out, _ := f.command("deadletters", "-group", "orders")
+		assert.Contains(t, out, `422 Unprocessable Entity: "no such customer"`)
+		code, _, errs := f.command("replay", "-group", "orders")
+		require.Zero(t, code, errs)
+		assert.EqualValues(t, 20, f.size("invoices"))
 
-	f.whySays("Dead letters: 1 waiting")
-	_, out, _ := f.command("deadletters", "-group", "orders")
-	assert.Contains(t, out, `422 Unprocessable Entity: "no such customer"`)
-	code, _, errs := f.command("replay", "-group", "orders")
-	require.Zero(t, code, errs)
-	assert.EqualValues(t, 20, f.size("invoices"))
-
-	require.Zero(t, w.stop())
-	assert.NotContains(t, w.log(), "secret")
-	type line struct {
-		Msg          string
-		Handled      int
-		DeadLettered int `json:"dead_lettered"`
-	}
-	var lines []line
-	for text := range strings.Lines(w.log()) {
-		var l line
-		require.NoError(t, json.Unmarshal([]byte(text), &l), text)
-		lines = append(lines, l)
-	}
-	assert.Equal(t, "forwarding messages", lines[0].Msg)
-	assert.True(t, slices.Contains(lines, line{"stopped forwarding", 120, 1}))
+		require.Zero(t, w.stop())
+		assert.NotContains(t, w.log(), "secret")
+		type line struct {
+			Msg          string
+			Handled      int
+			DeadLettered int `json:"dead_lettered"`
+		}
+		var lines []line
+		for text := range strings.Lines(w.log()) {
+			var l line
+			require.NoError(t, json.Unmarshal([]byte(text), &l), text)
+			lines = append(lines, l)
+		}
+		assert.Equal(t, "forwarding messages", lines[0].Msg)
+		assert.True(t, slices.Contains(lines, line{"stopped forwarding", 120, 1}))
+	})
 }
 
 func TestForwardWaitsForTheRightCredential(t *testing.T) {
-	t.Parallel()
-	f, path := newFleet(t, testutil.WithTopic("dlq", 1)), filepath.Join(t.TempDir(), "headers")
-	require.NoError(t, os.WriteFile(path, []byte("Authorization: Bearer old-secret\n"), 0o600))
-	var accepted atomic.Int64
-	w := f.forward(func(w http.ResponseWriter, r *http.Request) {
-		if got := r.Header.Get("Authorization"); got != "Bearer new-secret" {
-			http.Error(w, "expired: "+got, http.StatusUnauthorized)
-			return
-		}
-		accepted.Add(1)
-	}, "-header-file", path, "-dead-letter-topic", "dlq", "-max-attempts", "1", "-max-outage", "0s", "-v")
+	simulate(t, func(t *testing.T) {
+		f, path := newFleet(t, testutil.WithTopic("dlq", 1)), filepath.Join(t.TempDir(), "headers")
+		require.NoError(t, os.WriteFile(path, []byte("Authorization: Bearer old-secret\n"), 0o600))
+		var accepted atomic.Int64
+		w := f.forward(func(w http.ResponseWriter, r *http.Request) {
+			if got := r.Header.Get("Authorization"); got != "Bearer new-secret" {
+				http.Error(w, "expired: "+got, http.StatusUnauthorized)
+				return
+			}
+			accepted.Add(1)
+		}, "-header-file", path, "-dead-letter-topic", "dlq", "-max-attempts", "1", "-max-outage", "0s", "-v")
 
-	why := f.whySays("401 Unauthorized: messages have waited")
-	assert.Contains(t, why, "ERROR postponed: group")
-	assert.Empty(t, forwardingtest.LibraryWords(why))
-	assert.Contains(t, w.log(), "probably a wrong URL or credential")
+		why := f.whySays("401 Unauthorized: messages have waited")
+		assert.Contains(t, why, "ERROR postponed: group")
+		assert.Empty(t, forwardingtest.LibraryWords(why))
+		assert.Contains(t, w.log(), "probably a wrong URL or credential")
 
-	require.NoError(t, os.WriteFile(path, []byte("Authorization: Bearer new-secret\n"), 0o600))
-	require.Eventually(t, func() bool { return accepted.Load() == 120 }, 3*patience, 5*time.Millisecond)
-	assert.Zero(t, f.size("dlq"))
-	assert.NotContains(t, w.log(), "secret")
+		require.NoError(t, os.WriteFile(path, []byte("Authorization: Bearer new-secret\n"), 0o600))
+		require.Eventually(t, func() bool { return accepted.Load() == 120 }, 3*patience, 5*time.Millisecond)
+		assert.Zero(t, f.size("dlq"))
+		assert.NotContains(t, w.log(), "secret")
+	})
 }
 
 func TestForwardWithoutADeadLetterTopicSaysSoFirst(t *testing.T) {
-	t.Parallel()
-	f := newFleet(t)
-	w := f.forward(func(w http.ResponseWriter, r *http.Request) {
-		if r.Header.Get("Marshal-Partition") == "2" && r.Header.Get("Marshal-Offset") == "7" {
-			w.WriteHeader(http.StatusBadRequest)
-		}
-	}, "-rate", "1000")
-	f.whySays("ERROR blocked: orders/2")
-	first, _, _ := strings.Cut(w.log(), "\n")
-	assert.Contains(t, first, "no dead-letter topic, so a bad message blocks its key")
-	f.waits("a line of progress", func() bool { return strings.Contains(w.log(), "msg=progress") })
-	assert.Regexp(t, `msg=progress concurrency_limit=[1-9]\d* .* rate_limit=1000 `, w.log())
-	assert.Zero(t, w.stop())
-	assert.Regexp(t, `msg="stopped forwarding" .*handled=119 `, w.log())
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t)
+		w := f.forward(func(w http.ResponseWriter, r *http.Request) {
+			if r.Header.Get("Marshal-Partition") == "2" && r.Header.Get("Marshal-Offset") == "7" {
+				w.WriteHeader(http.StatusBadRequest)
+			}
+		}, "-rate", "1000")
+		f.whySays("ERROR blocked: orders/2")
+		first, _, _ := strings.Cut(w.log(), "\n")
+		assert.Contains(t, first, "no dead-letter topic, so a bad message blocks its key")
+		f.waits("a line of progress", func() bool { return strings.Contains(w.log(), "msg=progress") })
+		assert.Regexp(t, `msg=progress concurrency_limit=[1-9]\d* .* rate_limit=1000 `, w.log())
+		assert.Zero(t, w.stop())
+		assert.Regexp(t, `msg="stopped forwarding" .*handled=119 `, w.log())
+	})
 }
 
 func TestForwardNamesItsFlagsForIgnoredProperties(t *testing.T) {
-	t.Parallel()
-	var properties strings.Builder
-	for name := range strings.FieldsSeq(`auto.offset.reset enable.auto.commit auto.commit.interval.ms group.id group.instance.id session.timeout.ms
+	simulate(t, func(t *testing.T) {
+		var properties strings.Builder
+		for name := range strings.FieldsSeq(`auto.offset.reset enable.auto.commit auto.commit.interval.ms group.id group.instance.id session.timeout.ms
 		max.poll.interval.ms max.poll.records partition.assignment.strategy topic.blacklist exclude.internal.topics enable.partition.eof
 		interceptor.classes partitioner.class transactional.id transaction.timeout.ms buffer.memory value.serializer`) {
-		fmt.Fprintf(&properties, "%s=1\n", name)
-	}
-	path := filepath.Join(t.TempDir(), "client.properties")
-	require.NoError(t, os.WriteFile(path, []byte(properties.String()), 0o600))
-	_, _, log := runs("forward", "-brokers", testenv.RefusingAddr(t), "-config", path, "-timeout", "50ms",
-		"-group", "g", "-topic", "orders", "-url", "http://"+testenv.RefusingAddr(t))
-	assert.Contains(t, log, "group.id (use -group)")
-	assert.Contains(t, log, "transactional.id (use -exactly-once")
-	assert.Empty(t, forwardingtest.LibraryWords(log))
+			fmt.Fprintf(&properties, "%s=1\n", name)
+		}
+		path := filepath.Join(t.TempDir(), "client.properties")
+		require.NoError(t, os.WriteFile(path, []byte(properties.String()), 0o600))
+		_, _, log := runs(t, "forward", "-brokers", testenv.RefusingAddr(t), "-config", path, "-timeout", "50ms",
+			"-group", "g", "-topic", "orders", "-url", "http://"+testenv.RefusingAddr(t))
+		assert.Contains(t, log, "group.id (use -group)")
+		assert.Contains(t, log, "transactional.id (use -exactly-once")
+		assert.Empty(t, forwardingtest.LibraryWords(log))
+	})
 }
 
 func TestForwardDrainsWhileTheServiceStops(t *testing.T) {
-	t.Parallel()
-	f, stopping := newFleet(t, testutil.WithTopic("dlq", 1)), make(chan struct{})
-	var requests atomic.Int64
-	w := f.forward(func(_ http.ResponseWriter, r *http.Request) {
-		requests.Add(1)
-		<-stopping
-		if r.Header.Get("Marshal-Partition") != "0" {
-			panic(http.ErrAbortHandler)
-		}
-	}, "-order", "partition", "-dead-letter-topic", "dlq", "-max-attempts", "1", "-max-outage", "0s")
-	release := sync.OnceFunc(func() { close(stopping) })
-	defer release()
-	f.waits("a request for each partition", func() bool { return requests.Load() == 6 })
+	simulate(t, func(t *testing.T) {
+		f, stopping := newFleet(t, testutil.WithTopic("dlq", 1)), make(chan struct{})
+		var requests atomic.Int64
+		w := f.forward(func(_ http.ResponseWriter, r *http.Request) {
+			requests.Add(1)
+			<-stopping
+			if r.Header.Get("Marshal-Partition") != "0" {
+				panic(http.ErrAbortHandler)
+			}
+		}, "-order", "partition", "-dead-letter-topic", "dlq", "-max-attempts", "1", "-max-outage", "0s")
+		release := sync.OnceFunc(func() { close(stopping) })
+		defer release()
+		f.waits("a request for each partition", func() bool { return requests.Load() == 6 })
 
-	w.signal()
-	release()
-	assert.Zero(t, w.stop())
-	assert.Zero(t, f.size("dlq"))
-	for partition := range int32(6) {
-		committed, _, err := f.Committed("orders", "orders", partition)
-		require.NoError(t, err)
-		assert.Equal(t, partition == 0, committed > 0, "partition %d", partition)
-	}
+		w.signal()
+		release()
+		assert.Zero(t, w.stop())
+		assert.Zero(t, f.size("dlq"))
+		for partition := range int32(6) {
+			committed, _, err := f.Committed("orders", "orders", partition)
+			require.NoError(t, err)
+			assert.Equal(t, partition == 0, committed > 0, "partition %d", partition)
+		}
+	})
 }
 
 func TestForwardWithoutKafka(t *testing.T) {
-	t.Parallel()
-	args := []string{"-brokers", testenv.RefusingAddr(t), "-group", "g", "-topic", "orders", "-url", "http://" + testenv.RefusingAddr(t)}
-	assert.Zero(t, startForwarder(t, args...).stop(), "a signal while it connects")
-	code, _, errs := runs(append([]string{"forward", "-timeout", "100ms"}, args...)...)
-	assert.Equal(t, 3, code)
-	assert.Contains(t, errs, "cannot connect to")
+	simulate(t, func(t *testing.T) {
+		args := []string{"-brokers", testenv.RefusingAddr(t), "-group", "g", "-topic", "orders", "-url", "http://" + testenv.RefusingAddr(t)}
+		assert.Zero(t, startForwarder(t, args...).stop(), "a signal while it connects")
+		code, _, errs := runs(t, append([]string{"forward", "-timeout", "100ms"}, args...)...)
+		assert.Equal(t, 3, code)
+		assert.Contains(t, errs, "cannot connect to")
+	})
 }

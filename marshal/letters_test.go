@@ -46,41 +46,43 @@ func (s *shop) counts(n int) {
 }
 
 func TestOneKindOfDeadLettersIsReplayedAndTheOtherDiscarded(t *testing.T) {
-	s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
-	var messages []testutil.Message
-	for i := range 500 {
-		m := testutil.Message{Key: fmt.Append(nil, "user-", i), Value: []byte("bug")}
-		if i%25 < 6 {
-			m.Value = []byte("poison")
+	simulate(t, func(t *testing.T) {
+		s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
+		var messages []testutil.Message
+		for i := range 500 {
+			m := testutil.Message{Key: fmt.Append(nil, "user-", i), Value: []byte("bug")}
+			if i%25 < 6 {
+				m.Value = []byte("poison")
+			}
+			messages = append(messages, m)
 		}
-		messages = append(messages, m)
-	}
-	_, err := s.Produce("orders", 0, messages...)
-	require.NoError(t, err)
-	s.produce("user-0=ok user-6=ok user-7=ok") // after one poison and two bugs
-	s.finishes(503)
-	s.fixed.Store(true)
-	s.counts(500)
-	assert.Regexp(t, `(?s)has 500 waiting.*\n380 [^\n]*not found\n120 [^\n]*invalid.*same key: 3 of 500\.`, s.succeeds("deadletters"))
+		_, err := s.Produce("orders", 0, messages...)
+		require.NoError(t, err)
+		s.produce("user-0=ok user-6=ok user-7=ok") // after one poison and two bugs
+		s.finishes(503)
+		s.fixed.Store(true)
+		s.counts(500)
+		assert.Regexp(t, `(?s)has 500 waiting.*\n380 [^\n]*not found\n120 [^\n]*invalid.*same key: 3 of 500\.`, s.succeeds("deadletters"))
 
-	assert.Regexp(t, `^Dry run: would discard 120 of 500 .*\n  380 not matched .*\n.*\n\n.* 120 dead letters to discard:\nCOUNT.*\n120 .*invalid.*\n$`,
-		s.succeeds("discard -n -error invalid"))
-	assert.Regexp(t, `^Dry run: would replay 380 of 500 .*\n +2 superseded.*\n  120 not matched .*\n\n.*\nCOUNT.*\n380 .*order \* not found\n\n`,
-		s.succeeds("replay -n -error found"))
-	assert.Regexp(t, `"waiting":500,"errors":\[{"error":"order \* not found","count":380}\],"selected":380,`, s.succeeds("discard -n -json -error found"))
-	assert.Regexp(t, `"waiting":500,"errors":\[[^\]]*"count":1}\],.*"selected":1,`, s.succeeds("replay -n -json -key user-9"))
+		assert.Regexp(t, `^Dry run: would discard 120 of 500 .*\n  380 not matched .*\n.*\n\n.* 120 dead letters to discard:\nCOUNT.*\n120 .*invalid.*\n$`,
+			s.succeeds("discard -n -error invalid"))
+		assert.Regexp(t, `^Dry run: would replay 380 of 500 .*\n +2 superseded.*\n  120 not matched .*\n\n.*\nCOUNT.*\n380 .*order \* not found\n\n`,
+			s.succeeds("replay -n -error found"))
+		assert.Regexp(t, `"waiting":500,"errors":\[{"error":"order \* not found","count":380}\],"selected":380,`, s.succeeds("discard -n -json -error found"))
+		assert.Regexp(t, `"waiting":500,"errors":\[[^\]]*"count":1}\],.*"selected":1,`, s.succeeds("replay -n -json -key user-9"))
 
-	out := s.succeeds("replay -error found -no-superseded")
-	assert.Regexp(t, `Replayed 378 of 500 .*\n  378 handled\n +2 superseded.*\n  120 not matched `, out)
-	assert.Regexp(t, `(?s)Replay events.*Leave out replaced states.*If they are events.*Only if all of them are replaced states`, out)
-	s.counts(122)
-	assert.Regexp(t, `has 2 superseded of 2 waiting .*\n\nMESSAGE.*\norders/0 offset 6 +offset 501 +user-6 .*\norders/0 offset 7 +offset 502 +user-7 .*\n\n`,
-		s.follow(out, "deadletters"))
-	assert.Contains(t, s.follow(out, "replay"), "Replayed 2 of 122 ")
-	assert.Len(t, s.takeReplayed(), 380)
+		out := s.succeeds("replay -error found -no-superseded")
+		assert.Regexp(t, `Replayed 378 of 500 .*\n  378 handled\n +2 superseded.*\n  120 not matched `, out)
+		assert.Regexp(t, `(?s)Replay events.*Leave out replaced states.*If they are events.*Only if all of them are replaced states`, out)
+		s.counts(122)
+		assert.Regexp(t, `has 2 superseded of 2 waiting .*\n\nMESSAGE.*\norders/0 offset 6 +offset 501 +user-6 .*\norders/0 offset 7 +offset 502 +user-7 .*\n\n`,
+			s.follow(out, "deadletters"))
+		assert.Contains(t, s.follow(out, "replay"), "Replayed 2 of 122 ")
+		assert.Len(t, s.takeReplayed(), 380)
 
-	assert.Contains(t, s.succeeds("discard -error invalid"), "Discarded 120 of 120 ")
-	s.counts(0)
+		assert.Contains(t, s.succeeds("discard -error invalid"), "Discarded 120 of 120 ")
+		s.counts(0)
+	})
 }
 
 // verdicts returns the field "superseded" of each exported dead letter, by the offset of its message.
@@ -97,24 +99,26 @@ func (s *shop) verdicts(flags string) map[int64]*bool {
 }
 
 func TestDeadLettersSaysWhichAreSupersededOrThatItCannotTell(t *testing.T) {
-	s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
-	s.produce("a=bug b=bug b=poison a=ok")
-	s.finishes(4)
-	s.stop()
-	before := s.records()
-	assert.Equal(t, map[int64]*bool{0: new(true), 1: new(false), 2: new(false)}, s.verdicts(""))
-	assert.Equal(t, map[int64]*bool{0: new(true)}, s.verdicts("-superseded -error found"), "offset 2 waits too, although the filter hides it")
-	assert.Equal(t, "Group orders has 0 superseded of 2 waiting dead letters matching the filters.\n", s.succeeds("deadletters -superseded -key b"))
-	assert.Equal(t, before, s.records())
+	simulate(t, func(t *testing.T) {
+		s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
+		s.produce("a=bug b=bug b=poison a=ok")
+		s.finishes(4)
+		s.stop()
+		before := s.records()
+		assert.Equal(t, map[int64]*bool{0: new(true), 1: new(false), 2: new(false)}, s.verdicts(""))
+		assert.Equal(t, map[int64]*bool{0: new(true)}, s.verdicts("-superseded -error found"), "offset 2 waits too, although the filter hides it")
+		assert.Equal(t, "Group orders has 0 superseded of 2 waiting dead letters matching the filters.\n", s.succeeds("deadletters -superseded -key b"))
+		assert.Equal(t, before, s.records())
 
-	s.OnFetch("orders", 0, func(p *kmsg.FetchResponseTopicPartition) { p.ErrorCode = int16(sarama.ErrTopicAuthorizationFailed) })
-	assert.Equal(t, map[int64]*bool{0: nil, 1: nil, 2: nil}, s.verdicts(""))
-	assert.Regexp(t, `(?s)has 3 waiting.*3 dead letters could not be checked for superseded messages: .*orders/0`, s.succeeds("deadletters"))
-	assert.Contains(t, s.fails(3, "deadletters -superseded"), "orders/0")
+		s.OnFetch("orders", 0, func(p *kmsg.FetchResponseTopicPartition) { p.ErrorCode = int16(sarama.ErrTopicAuthorizationFailed) })
+		assert.Equal(t, map[int64]*bool{0: nil, 1: nil, 2: nil}, s.verdicts(""))
+		assert.Regexp(t, `(?s)has 3 waiting.*3 dead letters could not be checked for superseded messages: .*orders/0`, s.succeeds("deadletters"))
+		assert.Contains(t, s.fails(3, "deadletters -superseded"), "orders/0")
+	})
 }
 
 func TestGroupsTellsUnknownDeadLettersFromNone(t *testing.T) {
-	t.Run("no topic", func(t *testing.T) {
+	simulateSubtest(t, "no topic", func(t *testing.T) {
 		s := newShop(t, marshal.RunOptions{})
 		s.produce("a=ok")
 		s.finishes(1)
@@ -122,7 +126,7 @@ func TestGroupsTellsUnknownDeadLettersFromNone(t *testing.T) {
 		assert.Nil(t, group.DeadLetters)
 		assert.Regexp(t, ` - +orders\n$`, table)
 	})
-	t.Run("no permission", func(t *testing.T) {
+	simulateSubtest(t, "no permission", func(t *testing.T) {
 		s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
 		s.produce("a=bug")
 		s.finishes(1)
@@ -150,24 +154,26 @@ func TestSlowCountsShareTheirBudget(t *testing.T) {
 }
 
 func TestAReplayThatWaitsForAWorkerDoesNotCountAsOne(t *testing.T) {
-	s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
-	s.produce("a=bug")
-	s.finishes(1)
-	s.stop()
-	ctx, cancel := context.WithCancel(within(t))
-	defer cancel()
-	var group groupSummary
-	var why string
-	run(ctx, strings.Fields("replay -group orders -brokers "+s.Addrs()[0]), io.Discard, &watchingWriter{text: "wait for an owner", found: func() {
-		if ctx.Err() == nil {
-			group, _ = s.listed()
-			why = s.succeeds("why")
-		}
-		cancel()
-	}})
-	assert.Equal(t, "stopped", group.Status)
-	assert.Zero(t, group.Members)
-	assert.Contains(t, why, ": 0 running members, ")
+	simulate(t, func(t *testing.T) {
+		s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
+		s.produce("a=bug")
+		s.finishes(1)
+		s.stop()
+		ctx, cancel := context.WithCancel(within(t))
+		defer cancel()
+		var group groupSummary
+		var why string
+		run(ctx, strings.Fields("replay -group orders -brokers "+s.Addrs()[0]), io.Discard, &watchingWriter{text: "wait for an owner", found: func() {
+			if ctx.Err() == nil {
+				group, _ = s.listed()
+				why = s.succeeds("why")
+			}
+			cancel()
+		}})
+		assert.Equal(t, "stopped", group.Status)
+		assert.Zero(t, group.Members)
+		assert.Contains(t, why, ": 0 running members, ")
+	})
 }
 
 func TestGroupsMarksSilentMembers(t *testing.T) {

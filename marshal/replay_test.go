@@ -15,6 +15,7 @@ import (
 	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
@@ -35,7 +36,6 @@ type shop struct {
 }
 
 func newShop(t *testing.T, options marshal.RunOptions) *shop {
-	t.Parallel()
 	cluster := testutil.NewCluster(t, testutil.WithTopic("orders", 1), testutil.WithTopic("dead", 2))
 	s := &shop{fleet: &fleet{t, cluster}, options: options}
 	s.start()
@@ -43,7 +43,7 @@ func newShop(t *testing.T, options marshal.RunOptions) *shop {
 }
 
 func (s *shop) start() {
-	m, err := marshal.NewMarshaler("w1", "orders", s.Addrs(), marshal.WithLogger(testutil.Logger(s.t)), marshal.WithLease(2*fleetTTL, 0))
+	m, err := marshal.NewMarshaler("w1", "orders", s.Addrs(), s.network(), marshal.WithLogger(testutil.Logger(s.t)), marshal.WithLease(2*fleetTTL, 0))
 	require.NoError(s.t, err)
 	c, err := m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond})
 	require.NoError(s.t, err)
@@ -114,110 +114,118 @@ func (s *shop) export(flags string) (letters []letterJSON) {
 }
 
 func TestDeadLettersComeBackOnceAfterAFix(t *testing.T) {
-	s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
-	s.produce("a=bug b=bug c=bug d=bug e=bug e=bug p=poison a=ok")
-	s.finishes(8)
-	out := s.succeeds("deadletters")
-	assert.Regexp(t, `^Group orders has 7 waiting dead letters.\n\nCOUNT +OLDEST +NEWEST +EXAMPLE +ERROR
+	simulate(t, func(t *testing.T) {
+		s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
+		s.produce("a=bug b=bug c=bug d=bug e=bug e=bug p=poison a=ok")
+		s.finishes(8)
+		out := s.succeeds("deadletters")
+		assert.Regexp(t, `^Group orders has 7 waiting dead letters.\n\nCOUNT +OLDEST +NEWEST +EXAMPLE +ERROR
 6 +\S+ ago +\S+ ago +orders/0 offset \d +order \* not found
 1 +\S+ ago +\S+ ago +orders/0 offset 6 +invalid\\x1b\[2J order
 \n.*marshal replay -n -group orders -brokers `, out)
 
-	s.stop()
-	s.fixed.Store(true)
-	before := s.records()
-	assert.Regexp(t, `would replay 7 of 7 dead letters.*\n  1 superseded: `, s.succeeds("replay -n"))
-	assert.Contains(t, s.succeeds(`replay -n -error order*found -no-superseded`), "would replay 5 of 7 ")
-	assert.Equal(t, before, s.records(), "a dry run writes nothing")
-	s.start()
+		s.stop()
+		s.fixed.Store(true)
+		before := s.records()
+		assert.Regexp(t, `would replay 7 of 7 dead letters.*\n  1 superseded: `, s.succeeds("replay -n"))
+		assert.Contains(t, s.succeeds(`replay -n -error order*found -no-superseded`), "would replay 5 of 7 ")
+		assert.Equal(t, before, s.records(), "a dry run writes nothing")
+		s.start()
 
-	assert.Contains(t, s.succeeds("replay -key b"), "Replayed 1 of 7 dead letters")
-	assert.Equal(t, []int64{1}, s.takeReplayed())
-	out = s.succeeds("replay -no-superseded")
-	assert.Regexp(t, `Replayed 5 of 6 .*\n  4 handled\n  1 failed again.*\n  1 superseded.*left out\n`, out)
-	assert.NotContains(t, out, "discard", "it would take both the superseded message and the one that failed again")
-	assert.Equal(t, []int64{2, 3, 4, 5}, s.takeReplayed())
-	assert.Contains(t, s.succeeds("deadletters"), "has 2 waiting dead letters")
+		assert.Contains(t, s.succeeds("replay -key b"), "Replayed 1 of 7 dead letters")
+		assert.Equal(t, []int64{1}, s.takeReplayed())
+		out = s.succeeds("replay -no-superseded")
+		assert.Regexp(t, `Replayed 5 of 6 .*\n  4 handled\n  1 failed again.*\n  1 superseded.*left out\n`, out)
+		assert.NotContains(t, out, "discard", "it would take both the superseded message and the one that failed again")
+		assert.Equal(t, []int64{2, 3, 4, 5}, s.takeReplayed())
+		assert.Contains(t, s.succeeds("deadletters"), "has 2 waiting dead letters")
 
-	assert.Contains(t, s.succeeds("replay -topic orders -partition 0 -offset 0"), "Replayed 1 of 1 message")
-	assert.Equal(t, []int64{0}, s.takeReplayed())
-	assert.Contains(t, s.succeeds("replay -error found"), "Nothing to do")
-	var report replayReport
-	require.NoError(t, json.Unmarshal([]byte(s.succeeds("replay -json -by ops")), &report))
-	assert.Equal(t, marshal.ReplayResult{
-		By: "ops", Selected: 1, FailedAgain: 1, Superseded: -1, NotReplayed: []marshal.UnreplayedMessage{}, Partitions: []marshal.ControlledPartition{},
-	}, report.ReplayResult)
-	assert.Empty(t, s.takeReplayed())
+		assert.Contains(t, s.succeeds("replay -topic orders -partition 0 -offset 0"), "Replayed 1 of 1 message")
+		assert.Equal(t, []int64{0}, s.takeReplayed())
+		assert.Contains(t, s.succeeds("replay -error found"), "Nothing to do")
+		var report replayReport
+		require.NoError(t, json.Unmarshal([]byte(s.succeeds("replay -json -by ops")), &report))
+		assert.Equal(t, marshal.ReplayResult{
+			By: "ops", Selected: 1, FailedAgain: 1, Superseded: -1, NotReplayed: []marshal.UnreplayedMessage{}, Partitions: []marshal.ControlledPartition{},
+		}, report.ReplayResult)
+		assert.Empty(t, s.takeReplayed())
 
-	letters := s.export("")
-	require.Len(t, letters, 1)
-	assert.Equal(t, "poison", string(letters[0].Value))
-	assert.EqualValues(t, 6, letters[0].Source.Offset)
-	_, end, err := s.Offsets("orders", 0)
-	require.NoError(t, err)
-	assert.EqualValues(t, 8, end, "nothing was written to the source topic")
+		letters := s.export("")
+		require.Len(t, letters, 1)
+		assert.Equal(t, "poison", string(letters[0].Value))
+		assert.EqualValues(t, 6, letters[0].Source.Offset)
+		_, end, err := s.Offsets("orders", 0)
+		require.NoError(t, err)
+		assert.EqualValues(t, 8, end, "nothing was written to the source topic")
+	})
 }
 
 func TestReplayReportsMessagesOfATruncatedOrRecreatedTopic(t *testing.T) {
-	s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
-	s.produce("a=bug b=bug c=bug")
-	s.finishes(3)
-	s.fixed.Store(true)
-	require.NoError(t, s.DeleteRecords("orders", 0, 1))
-	assert.Regexp(t, `would replay 2 of 3 .*\n  1 gone`, s.succeeds("replay -n"))
-	assert.Regexp(t, `(?s)Replayed 0 of 3 .*orders/0 offset 0 \(gone\).*marshal deadletters -json -group orders -key a`, s.fails(1, "replay -key a"))
-	s.succeeds("replay -key c")
-	assert.Equal(t, []int64{2}, s.takeReplayed())
+	simulate(t, func(t *testing.T) {
+		s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
+		s.produce("a=bug b=bug c=bug")
+		s.finishes(3)
+		s.fixed.Store(true)
+		require.NoError(t, s.DeleteRecords("orders", 0, 1))
+		assert.Regexp(t, `would replay 2 of 3 .*\n  1 gone`, s.succeeds("replay -n"))
+		assert.Regexp(t, `(?s)Replayed 0 of 3 .*orders/0 offset 0 \(gone\).*marshal deadletters -json -group orders -key a`, s.fails(1, "replay -key a"))
+		s.succeeds("replay -key c")
+		assert.Equal(t, []int64{2}, s.takeReplayed())
 
-	s.stop()
-	require.NoError(t, s.RecreateTopic("orders", 1, nil))
-	s.produce("a=new b=new c=new d=new")
-	s.start()
-	s.finishes(4)
-	assert.Regexp(t, `would replay 0 of 2 .*\n  2 differ`, s.succeeds("replay -n"))
-	assert.Regexp(t, `(?s)Replayed 0 of 2 .*orders/0 offset 1 \((differs|gone)\)`, s.fails(1, "replay"))
-	s.fails(1, "replay -topic orders -partition 0 -offset 1")
-	assert.Empty(t, s.takeReplayed())
-	letters := s.export("-key b")
-	require.Len(t, letters, 1)
-	assert.Equal(t, "bug", string(letters[0].Value))
+		s.stop()
+		require.NoError(t, s.RecreateTopic("orders", 1, nil))
+		s.produce("a=new b=new c=new d=new")
+		s.start()
+		s.finishes(4)
+		assert.Regexp(t, `would replay 0 of 2 .*\n  2 differ`, s.succeeds("replay -n"))
+		assert.Regexp(t, `(?s)Replayed 0 of 2 .*orders/0 offset 1 \((differs|gone)\)`, s.fails(1, "replay"))
+		s.fails(1, "replay -topic orders -partition 0 -offset 1")
+		assert.Empty(t, s.takeReplayed())
+		letters := s.export("-key b")
+		require.Len(t, letters, 1)
+		assert.Equal(t, "bug", string(letters[0].Value))
+	})
 }
 
 func TestReplayUndoesASkip(t *testing.T) {
-	s := newShop(t, marshal.RunOptions{})
-	s.produce("a=ok b=bug c=ok")
-	s.finishes(1)
-	s.succeeds("skip -topic orders -partition 0 -offset 1")
-	s.finishes(3)
-	s.fixed.Store(true)
-	assert.Contains(t, s.succeeds("replay -topic orders -partition 0 -offset 1 -n"), "would replay 1 of 1 message")
-	assert.Contains(t, s.succeeds("replay -topic orders -partition 0 -offset 1"), "1 handled")
-	assert.Equal(t, []int64{1}, s.takeReplayed())
-	assert.Contains(t, s.fails(1, "deadletters"), "name it with -dead-letter-topic")
-	assert.Contains(t, s.fails(1, "replay"), "name it with -dead-letter-topic")
+	simulate(t, func(t *testing.T) {
+		s := newShop(t, marshal.RunOptions{})
+		s.produce("a=ok b=bug c=ok")
+		s.finishes(1)
+		s.succeeds("skip -topic orders -partition 0 -offset 1")
+		s.finishes(3)
+		s.fixed.Store(true)
+		assert.Contains(t, s.succeeds("replay -topic orders -partition 0 -offset 1 -n"), "would replay 1 of 1 message")
+		assert.Contains(t, s.succeeds("replay -topic orders -partition 0 -offset 1"), "1 handled")
+		assert.Equal(t, []int64{1}, s.takeReplayed())
+		assert.Contains(t, s.fails(1, "deadletters"), "name it with -dead-letter-topic")
+		assert.Contains(t, s.fails(1, "replay"), "name it with -dead-letter-topic")
+	})
 }
 
 func TestAnInterruptedReplayContinuesAndIsNotRepeated(t *testing.T) {
-	s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
-	s.produce("a=bug b=bug")
-	s.finishes(2)
-	s.stop()
-	s.fixed.Store(true)
+	simulate(t, func(t *testing.T) {
+		s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
+		s.produce("a=bug b=bug")
+		s.finishes(2)
+		s.stop()
+		s.fixed.Store(true)
 
-	ctx, cancel := context.WithCancel(within(t))
-	defer cancel()
-	var out strings.Builder
-	stderr := &watchingWriter{text: "wait for an owner", found: cancel}
-	assert.Equal(t, 1, run(ctx, strings.Fields("replay -group orders -brokers "+s.Addrs()[0]), &out, stderr))
-	t.Log(out.String(), stderr.all.String())
-	assert.Contains(t, stderr.all.String(), "0 of 2 done")
-	assert.Contains(t, out.String(), "2 pending: the workers continue without this command")
-	assert.Contains(t, s.succeeds("deadletters"), "a replay is under way for 2")
+		ctx, cancel := context.WithCancel(within(t))
+		defer cancel()
+		var out strings.Builder
+		stderr := &watchingWriter{text: "wait for an owner", found: cancel}
+		assert.Equal(t, 1, run(ctx, strings.Fields("replay -group orders -brokers "+s.Addrs()[0]), &out, stderr))
+		t.Log(out.String(), stderr.all.String())
+		assert.Contains(t, stderr.all.String(), "0 of 2 done")
+		assert.Contains(t, out.String(), "2 pending: the workers continue without this command")
+		assert.Contains(t, s.succeeds("deadletters"), "a replay is under way for 2")
 
-	s.start()
-	s.succeeds("replay")
-	assert.Contains(t, s.succeeds("replay"), "Nothing to do")
-	assert.Equal(t, []int64{0, 1}, s.takeReplayed())
+		s.start()
+		s.succeeds("replay")
+		assert.Contains(t, s.succeeds("replay"), "Nothing to do")
+		assert.Equal(t, []int64{0, 1}, s.takeReplayed())
+	})
 }
 
 // watchingWriter calls found once it has been given text.
@@ -244,83 +252,89 @@ func oldHeaders(group, topic, offset, cause string) (headers []kmsg.Header) {
 }
 
 func TestDeadLettersOfOlderWorkersInASharedTopic(t *testing.T) {
-	s := newShop(t, marshal.RunOptions{})
-	_, err := s.Produce("orders", 0, testutil.Message{Key: []byte("\x00k"), Value: []byte("v"), Time: time.UnixMilli(1_700_000_000_000)})
-	require.NoError(t, err)
-	s.finishes(1)
-	ours, theirs := oldHeaders("orders", "orders", "0", "timeout"), oldHeaders("audit", "orders", "7", "theirs")
-	_, err = s.Produce("dead", 0,
-		testutil.Text("not a dead letter"),
-		testutil.Message{Headers: theirs},
-		testutil.Message{Headers: slices.Concat(ours, theirs)},
-		testutil.Message{Key: []byte("\x00k"), Value: []byte("v"), Headers: slices.Concat(theirs, ours), Time: time.Now().Add(-3 * time.Hour)},
-		testutil.Message{Headers: oldHeaders("orders", "no\x1btopic", "x", "malformed")})
-	require.NoError(t, err)
-	var aborted []sarama.RecordHeader
-	for _, h := range oldHeaders("orders", "orders", "0", "aborted") {
-		aborted = append(aborted, sarama.RecordHeader{Key: []byte(h.Key), Value: h.Value})
-	}
-	s.transact("dead", false, aborted...)
-
-	for flags, want := range map[string][]string{
-		"": {"timeout", "malformed"}, "-since 1h": {"malformed"}, "-until 1h": {"timeout"}, `-key \x00k`: {"timeout"},
-		"-topic orders -partition 0": {"timeout"}, "-error t*out -since 1h": nil, "-partition 1": nil,
-	} {
-		var causes []string
-		for _, l := range s.export("-dead-letter-topic dead " + flags) {
-			causes = append(causes, l.Error)
+	simulate(t, func(t *testing.T) {
+		s := newShop(t, marshal.RunOptions{})
+		_, err := s.Produce("orders", 0, testutil.Message{Key: []byte("\x00k"), Value: []byte("v"), Time: time.UnixMilli(1_700_000_000_000)})
+		require.NoError(t, err)
+		s.finishes(1)
+		ours, theirs := oldHeaders("orders", "orders", "0", "timeout"), oldHeaders("audit", "orders", "7", "theirs")
+		_, err = s.Produce("dead", 0,
+			testutil.Text("not a dead letter"),
+			testutil.Message{Headers: theirs},
+			testutil.Message{Headers: slices.Concat(ours, theirs)},
+			testutil.Message{Key: []byte("\x00k"), Value: []byte("v"), Headers: slices.Concat(theirs, ours), Time: time.Now().Add(-3 * time.Hour)},
+			testutil.Message{Headers: oldHeaders("orders", "no\x1btopic", "x", "malformed")})
+		require.NoError(t, err)
+		var aborted []kgo.RecordHeader
+		for _, h := range oldHeaders("orders", "orders", "0", "aborted") {
+			aborted = append(aborted, kgo.RecordHeader{Key: h.Key, Value: h.Value})
 		}
-		assert.Equal(t, want, causes, flags)
-	}
-	assert.NotContains(t, s.succeeds("deadletters -dead-letter-topic dead"), "\x1b")
-	out := s.fails(1, "replay -dead-letter-topic dead")
-	assert.Regexp(t, `Replayed 1 of 2 .*\n  1 handled\n  1 gone`, out)
-	assert.NotContains(t, out, "\x1b")
-	assert.Equal(t, []int64{0}, s.takeReplayed())
-	assert.Len(t, s.export("-dead-letter-topic dead"), 1)
+		s.transact("dead", false, aborted...)
+
+		for flags, want := range map[string][]string{
+			"": {"timeout", "malformed"}, "-since 1h": {"malformed"}, "-until 1h": {"timeout"}, `-key \x00k`: {"timeout"},
+			"-topic orders -partition 0": {"timeout"}, "-error t*out -since 1h": nil, "-partition 1": nil,
+		} {
+			var causes []string
+			for _, l := range s.export("-dead-letter-topic dead " + flags) {
+				causes = append(causes, l.Error)
+			}
+			assert.Equal(t, want, causes, flags)
+		}
+		assert.NotContains(t, s.succeeds("deadletters -dead-letter-topic dead"), "\x1b")
+		out := s.fails(1, "replay -dead-letter-topic dead")
+		assert.Regexp(t, `Replayed 1 of 2 .*\n  1 handled\n  1 gone`, out)
+		assert.NotContains(t, out, "\x1b")
+		assert.Equal(t, []int64{0}, s.takeReplayed())
+		assert.Len(t, s.export("-dead-letter-topic dead"), 1)
+	})
 }
 
 func TestMistakesInDeadLetterCommandsWriteNothing(t *testing.T) {
-	s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
-	s.produce("a=bug")
-	s.finishes(1)
-	s.stop()
-	before := s.records()
-	for _, c := range []struct {
-		line string
-		code int
-		want string
-	}{
-		{"deadletters -group oders", 3, `did you mean "orders"?`},
-		{"replay -group oders", 1, `did you mean "orders"?`},
-		{"replay -group oders -json", 1, `"error":"there is no group`},
-		{"deadletters -group orders -topic oders", 1, `did you mean "orders"?`},
-		{"deadletters -group orders -dead-letter-topic deat", 1, `did you mean "dead"?`},
-		{"replay -group orders -topic oders", 1, `did you mean "orders"?`},
-		{"replay -group orders -topic orders -partition 1", 1, "partitions 0 to 0"},
-		{"replay -group orders -topic oders -partition 0 -offset 0 -n", 1, `did you mean "orders"?`},
-		{"replay -group orders -topic orders -partition 0 -offset 1", 1, "no offset 1 in orders/0"},
-		{"replay -group orders -topic orders -offset 0", 2, "-partition is required"},
-		{"replay -group orders -topic orders -partition 0 -offset 0 -key a", 2, "cannot be combined"},
-		{"replay -group orders -error=", 2, "-error is empty"},
-		{`replay -group orders -key a\`, 2, "backslash"},
-		{"replay -group orders -since yesterday", 2, "use a duration"},
-		{"replay -group orders -since 1h -until 2h", 2, "is not before"},
-		{"replay", 2, "-group is required"},
-	} {
-		code, out, errs := s.command(strings.Fields(c.line)...)
-		assert.Equal(t, c.code, code, c.line)
-		assert.Contains(t, out+errs, c.want, c.line)
-	}
-	assert.Equal(t, before, s.records())
+	simulate(t, func(t *testing.T) {
+		s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
+		s.produce("a=bug")
+		s.finishes(1)
+		s.stop()
+		before := s.records()
+		for _, c := range []struct {
+			line string
+			code int
+			want string
+		}{
+			{"deadletters -group oders", 3, `did you mean "orders"?`},
+			{"replay -group oders", 1, `did you mean "orders"?`},
+			{"replay -group oders -json", 1, `"error":"there is no group`},
+			{"deadletters -group orders -topic oders", 1, `did you mean "orders"?`},
+			{"deadletters -group orders -dead-letter-topic deat", 1, `did you mean "dead"?`},
+			{"replay -group orders -topic oders", 1, `did you mean "orders"?`},
+			{"replay -group orders -topic orders -partition 1", 1, "partitions 0 to 0"},
+			{"replay -group orders -topic oders -partition 0 -offset 0 -n", 1, `did you mean "orders"?`},
+			{"replay -group orders -topic orders -partition 0 -offset 1", 1, "no offset 1 in orders/0"},
+			{"replay -group orders -topic orders -offset 0", 2, "-partition is required"},
+			{"replay -group orders -topic orders -partition 0 -offset 0 -key a", 2, "cannot be combined"},
+			{"replay -group orders -error=", 2, "-error is empty"},
+			{`replay -group orders -key a\`, 2, "backslash"},
+			{"replay -group orders -since yesterday", 2, "use a duration"},
+			{"replay -group orders -since 1h -until 2h", 2, "is not before"},
+			{"replay", 2, "-group is required"},
+		} {
+			code, out, errs := s.command(strings.Fields(c.line)...)
+			assert.Equal(t, c.code, code, c.line)
+			assert.Contains(t, out+errs, c.want, c.line)
+		}
+		assert.Equal(t, before, s.records())
+	})
 }
 
 func TestDeadLettersGivesUpWithoutProgress(t *testing.T) {
-	s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
-	s.produce("a=bug")
-	s.finishes(1)
-	for partition := range int32(2) {
-		s.OnFetch("dead", partition, func(p *kmsg.FetchResponseTopicPartition) { p.ErrorCode = int16(sarama.ErrNotLeaderForPartition) })
-	}
-	assert.Contains(t, s.fails(3, "deadletters -timeout 3s"), "no progress for 3s (-timeout)")
+	simulate(t, func(t *testing.T) {
+		s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
+		s.produce("a=bug")
+		s.finishes(1)
+		for partition := range int32(2) {
+			s.OnFetch("dead", partition, func(p *kmsg.FetchResponseTopicPartition) { p.ErrorCode = int16(sarama.ErrNotLeaderForPartition) })
+		}
+		assert.Contains(t, s.fails(3, "deadletters -timeout 3s"), "no progress for 3s (-timeout)")
+	})
 }

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"io"
-	"net"
 	"strings"
 	"testing"
 	"time"
@@ -12,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
 func TestParseDuration(t *testing.T) {
@@ -43,46 +43,50 @@ func TestParseTimestamp(t *testing.T) {
 }
 
 func TestSeekAcceptsKafkaSpellings(t *testing.T) {
-	f := newFleet(t)
-	m, _ := f.member("w1")
-	f.shared(m, 1)
-	m.Terminate()
-	for _, step := range []struct {
-		args           string
-		code           int
-		stdout, stderr string
-	}{
-		{"orders:1 --dry-run --by-duration P1D", 0, `"dry_run":true,"partitions":[{"partition":1,"from":20,"to":0}]`, ""},
-		{"orders --reset-offsets --to-earliest", 0, `"dry_run":true`, "add --execute"},
-		{"orders:3,1,1 --reset-offsets --to-offset 5 --execute", 0, `[{"partition":1,"from":20,"to":5},{"partition":3,"from":20,"to":5}]`, ""},
-		{"orders -n --to-datetime 2001-01-31T08:00:00.000", 0, `"from":5,"to":0`, "using UTC: 2001-01-31T08:00:00Z"},
-		{"orders -time 2999-01-01T00:00:00Z", 0, `"from":5,"to":20`, "is in the future; seeking to the end skips 30 messages"},
-		{"orders:1,99 --to-latest", 1, "", "no partition 99"},
-		{"orders:1 -partition 2 --to-latest", 2, "", "cannot be combined"},
-		{"orders --to-latest --dry-run --execute", 2, "", "cannot be combined"},
-		{"--dry-run --to-latest", 2, "", "needs a value"},
-	} {
-		code, out, errs := runs(strings.Fields("seek --bootstrap-server " + f.Addrs()[0] + " --timeout 30000 -o json --group orders --topic " + step.args)...)
-		assert.Equal(t, step.code, code, "%s: %s", step.args, errs)
-		assert.Contains(t, out, step.stdout, step.args)
-		assert.Contains(t, errs, step.stderr, step.args)
-	}
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t)
+		m, _ := f.member("w1")
+		f.shared(m, 1)
+		m.Terminate()
+		for _, step := range []struct {
+			args           string
+			code           int
+			stdout, stderr string
+		}{
+			{"orders:1 --dry-run --by-duration P1D", 0, `"dry_run":true,"partitions":[{"partition":1,"from":20,"to":0}]`, ""},
+			{"orders --reset-offsets --to-earliest", 0, `"dry_run":true`, "add --execute"},
+			{"orders:3,1,1 --reset-offsets --to-offset 5 --execute", 0, `[{"partition":1,"from":20,"to":5},{"partition":3,"from":20,"to":5}]`, ""},
+			{"orders -n --to-datetime 2001-01-31T08:00:00.000", 0, `"from":5,"to":0`, "using UTC: 2001-01-31T08:00:00Z"},
+			{"orders -time 2999-01-01T00:00:00Z", 0, `"from":5,"to":20`, "is in the future; seeking to the end skips 30 messages"},
+			{"orders:1,99 --to-latest", 1, "", "no partition 99"},
+			{"orders:1 -partition 2 --to-latest", 2, "", "cannot be combined"},
+			{"orders --to-latest --dry-run --execute", 2, "", "cannot be combined"},
+			{"--dry-run --to-latest", 2, "", "needs a value"},
+		} {
+			code, out, errs := runs(t, strings.Fields("seek --bootstrap-server "+f.Addrs()[0]+" --timeout 30000 -o json --group orders --topic "+step.args)...)
+			assert.Equal(t, step.code, code, "%s: %s", step.args, errs)
+			assert.Contains(t, out, step.stdout, step.args)
+			assert.Contains(t, errs, step.stderr, step.args)
+		}
+	})
 }
 
 func TestSeekSuggestsNames(t *testing.T) {
-	f := newFleet(t)
-	m, _ := f.member("w1")
-	f.shared(m, 1)
-	for _, args := range []string{"-group ordres -topic orders", "-group orders -topic ordres"} {
-		code, _, errs := f.command(strings.Fields("seek -latest " + args)...)
-		assert.Equal(t, 1, code, args)
-		assert.Contains(t, errs, `did you mean "orders"?`, args)
-	}
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t)
+		m, _ := f.member("w1")
+		f.shared(m, 1)
+		for _, args := range []string{"-group ordres -topic orders", "-group orders -topic ordres"} {
+			code, _, errs := f.command(strings.Fields("seek -latest " + args)...)
+			assert.Equal(t, 1, code, args)
+			assert.Contains(t, errs, `did you mean "orders"?`, args)
+		}
+	})
 }
 
 func TestVersionFlag(t *testing.T) {
 	for _, args := range []string{"--version", "-version", "state --version"} {
-		code, out, _ := runs(strings.Fields(args)...)
+		code, out, _ := runs(t, strings.Fields(args)...)
 		assert.Zero(t, code, args)
 		assert.Regexp(t, `^marshal \S+ go1\.`, out)
 	}
@@ -100,14 +104,17 @@ func (w *interruptingWriter) Write(b []byte) (int, error) {
 }
 
 func TestWrongAddressIsReportedBeforeTheTimeout(t *testing.T) {
-	silent, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = silent.Close() })
+	silent := func(t testing.TB) string {
+		listener, err := memnet.Of(t).Listen("tcp", "127.0.0.1:0")
+		require.NoError(t, err)
+		t.Cleanup(func() { _ = listener.Close() })
+		return listener.Addr().String()
+	}
 	for _, command := range []string{"state", "seek -group g -topic t -latest"} {
-		for reason, addr := range map[string]string{"connection refused": testenv.RefusingAddr(t), "no response": silent.Addr().String()} {
-			t.Run(command+" "+reason, func(t *testing.T) {
-				t.Parallel()
-				ctx, cancel := context.WithCancel(t.Context())
+		for reason, wrongAddr := range map[string]func(testing.TB) string{"connection refused": testenv.RefusingAddr, "no response": silent} {
+			simulateSubtest(t, command+" "+reason, func(t *testing.T) {
+				addr := wrongAddr(t)
+				ctx, cancel := context.WithCancel(commandContext(t))
 				defer cancel()
 				stderr := &interruptingWriter{cancel: cancel}
 				run(ctx, strings.Fields(command+" -brokers "+addr), io.Discard, stderr)

@@ -13,26 +13,28 @@ import (
 )
 
 func TestSeekWithoutReadOnTheGroupSaysThatItTookEffect(t *testing.T) {
-	f := newFleet(t)
-	m, _ := f.member("w1")
-	f.shared(m, 1)
-	m.Terminate()
-	f.OnResponse(func(r kmsg.Response) {
-		if commit, ok := r.(*kmsg.OffsetCommitResponse); ok {
-			for _, topic := range commit.Topics {
-				for i := range topic.Partitions {
-					topic.Partitions[i].ErrorCode = 30 // GROUP_AUTHORIZATION_FAILED
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t)
+		m, _ := f.member("w1")
+		f.shared(m, 1)
+		m.Terminate()
+		f.OnResponse(func(r kmsg.Response) {
+			if commit, ok := r.(*kmsg.OffsetCommitResponse); ok {
+				for _, topic := range commit.Topics {
+					for i := range topic.Partitions {
+						topic.Partitions[i].ErrorCode = 30 // GROUP_AUTHORIZATION_FAILED
+					}
 				}
 			}
-		}
+		})
+		code, out, errs := f.command("seek", "-group", "orders", "-topic", "orders", "-earliest")
+		assert.Equal(t, 1, code)
+		assert.NotContains(t, out+errs, "not set")
+		assert.Regexp(t, `^marshal seek: 6 of 6 offsets were set and the group resumes there, but 6 could not be copied .*Read.*\n$`, errs)
+		_, out, _ = f.command("seek", "-group", "orders", "-topic", "orders:5", "-latest", "-o", "json")
+		assert.Contains(t, out, `"from":0,`, "the first seek took effect")
+		assert.Contains(t, out, `"outcome":"not_copied"`)
 	})
-	code, out, errs := f.command("seek", "-group", "orders", "-topic", "orders", "-earliest")
-	assert.Equal(t, 1, code)
-	assert.NotContains(t, out+errs, "not set")
-	assert.Regexp(t, `^marshal seek: 6 of 6 offsets were set and the group resumes there, but 6 could not be copied .*Read.*\n$`, errs)
-	_, out, _ = f.command("seek", "-group", "orders", "-topic", "orders:5", "-latest", "-o", "json")
-	assert.Contains(t, out, `"from":0,`, "the first seek took effect")
-	assert.Contains(t, out, `"outcome":"not_copied"`)
 }
 
 func TestSeekSummaryCountsEachOutcome(t *testing.T) {
@@ -47,9 +49,11 @@ func TestSeekSummaryCountsEachOutcome(t *testing.T) {
 }
 
 func TestVerifyPrintsNoVerdictOnAGroupThatItDidNotCheck(t *testing.T) {
-	f := newFleet(t)
-	f.member("w1")
-	code, out, _ := f.command("verify", "-group", "oders")
-	assert.Equal(t, 3, code)
-	assert.Empty(t, out)
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t)
+		f.member("w1")
+		code, out, _ := f.command("verify", "-group", "oders")
+		assert.Equal(t, 3, code)
+		assert.Empty(t, out)
+	})
 }

@@ -112,35 +112,37 @@ func TestAnOffsetIsNeverDroppedSilently(t *testing.T) {
 }
 
 func TestCommandsAcceptWhatTheyPrint(t *testing.T) {
-	f := newFleet(t)
-	m, _ := f.member("w1")
-	f.shared(m, 1)
-	code, out, errs := f.command("peek", "orders/1", "offset", "3")
-	require.Zero(t, code, errs)
-	lines := strings.Split(out, "\n")
-	message, timestamp := lines[0], strings.TrimPrefix(lines[1], "timestamp: ")
-	require.Equal(t, "orders/1 offset 3", message)
-	age := ago(valuesNow, valuesNow.Add(-303*time.Second))
-	unix := strconv.FormatInt(time.Now().Add(-time.Hour).Unix(), 10)
-	for _, step := range []struct{ args, stdout, stderr string }{
-		{"seek -n -o json " + message, `[{"partition":1,"from":20,"to":3}]`, ""},
-		{"seek -n -o json orders/1 -back " + age, `"to":0}]`, ""},
-		{"seek -n -o json orders/1 -time " + age, `"to":0}]`, ""},
-		{"seek -n -o json orders/1 -time " + unix, `"to":0}]`, "is a Unix time"},
-		{"skip -n " + message, "offset 3 of orders/1", ""},
-		{"drain -n -client w1 (" + m.State().Instances[0].Instance + ")", "would drain w1 in", ""},
-		{"pause -n -topic " + message, "would pause orders/1 in", "ignoring offset 3"},
-		{"why " + message, "orders/1 in group orders", "ignoring offset 3"},
-		{"log orders/1 -since " + timestamp, "orders/1: granted", ""},
-		{"log orders/1 -from " + age, "orders/1: granted", ""},
-		{"log orders/1 -from offset 0", "orders/1: granted", ""},
-		{"log -from " + unix, "", "was read as an offset"},
-		{"verify -since " + age, "0 findings", ""},
-		{"state -at 0s ago", "State at", ""},
-	} {
-		code, out, errs := f.command(strings.Fields(step.args + " -group orders")...)
-		assert.Zero(t, code, "%s: %s", step.args, errs)
-		assert.Contains(t, out, step.stdout, step.args)
-		assert.Contains(t, errs, step.stderr, step.args)
-	}
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t)
+		m, _ := f.member("w1")
+		f.shared(m, 1)
+		code, out, errs := f.command("peek", "orders/1", "offset", "3")
+		require.Zero(t, code, errs)
+		lines := strings.Split(out, "\n")
+		message, timestamp := lines[0], strings.TrimPrefix(lines[1], "timestamp: ")
+		require.Equal(t, "orders/1 offset 3", message)
+		age := ago(valuesNow, valuesNow.Add(-303*time.Second))
+		unix := strconv.FormatInt(time.Now().Add(-time.Hour).Unix(), 10)
+		for _, step := range []struct{ args, stdout, stderr string }{
+			{"seek -n -o json " + message, `[{"partition":1,"from":20,"to":3}]`, ""},
+			{"seek -n -o json orders/1 -back " + age, `"to":0}]`, ""},
+			{"seek -n -o json orders/1 -time " + age, `"to":0}]`, ""},
+			{"seek -n -o json orders/1 -time " + unix, `"to":0}]`, "is a Unix time"},
+			{"skip -n " + message, "offset 3 of orders/1", ""},
+			{"drain -n -client w1 (" + m.State().Instances[0].Instance + ")", "would drain w1 in", ""},
+			{"pause -n -topic " + message, "would pause orders/1 in", "ignoring offset 3"},
+			{"why " + message, "orders/1 in group orders", "ignoring offset 3"},
+			{"log orders/1 -since " + timestamp, "orders/1: granted", ""},
+			{"log orders/1 -from " + age, "orders/1: granted", ""},
+			{"log orders/1 -from offset 0", "orders/1: granted", ""},
+			{"log -from " + unix, "", "was read as an offset"},
+			{"verify -since " + age, "0 findings", ""},
+			{"state -at 0s ago", "State at", ""},
+		} {
+			code, out, errs := f.command(strings.Fields(step.args + " -group orders")...)
+			assert.Zero(t, code, "%s: %s", step.args, errs)
+			assert.Contains(t, out, step.stdout, step.args)
+			assert.Contains(t, errs, step.stderr, step.args)
+		}
+	})
 }

@@ -40,7 +40,7 @@ func TestOtherCommandsWarnOfVariablesWithoutEffect(t *testing.T) {
 	t.Setenv("MARSHAL_BROKER", "localhost:1")
 	t.Setenv("MARSHAL_LOG_TOPIC", "coordination")
 	t.Setenv("MARSHAL_URL", "http://localhost")
-	code, _, errs := runs("groups")
+	code, _, errs := runs(t, "groups")
 	assert.Equal(t, 2, code)
 	assert.Contains(t, errs, "MARSHAL_BROKER sets no flag; did you mean MARSHAL_BROKERS?")
 	assert.Contains(t, errs, "only marshal forward reads MARSHAL_LOG_TOPIC; pass -log-topic")

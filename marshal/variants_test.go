@@ -207,7 +207,7 @@ func TestRefusalsNameTheCause(t *testing.T) {
 		"state|-brokers|a:1:2":                               "as in localhost:9092\n",
 		"state|-brokers|bootstrap.servers=a:1":               "use host:port",
 	} {
-		code, _, errs := runs(strings.Split(args, "|")...)
+		code, _, errs := runs(t, strings.Split(args, "|")...)
 		assert.Equal(t, 2, code, args)
 		assert.Contains(t, errs, says, args)
 		assert.NotContains(t, errs, "secret", args)
@@ -215,28 +215,32 @@ func TestRefusalsNameTheCause(t *testing.T) {
 }
 
 func TestCommandsConnectWithOrdinarySpellings(t *testing.T) {
-	f := newFleet(t)
-	addr := f.Addrs()[0]
-	m, _ := f.member("w1")
-	f.shared(m, 1)
-	for _, brokers := range []string{addr + " \r\n", "kafka://" + addr + "/", addr + ";" + addr, `"PLAINTEXT://` + addr + `"`} {
-		t.Setenv("MARSHAL_BROKERS", brokers)
-		code, out, errs := runs("drain\r", "-n", "-group", "orders\n", "-client", "w1 ", "-o", "JSON")
-		assert.Zero(t, code, "%q: %s", brokers, errs)
-		assert.Contains(t, out, `"group":"orders"`)
-		assert.Empty(t, errs)
-	}
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t)
+		addr := f.Addrs()[0]
+		m, _ := f.member("w1")
+		f.shared(m, 1)
+		for _, brokers := range []string{addr + " \r\n", "kafka://" + addr + "/", addr + ";" + addr, `"PLAINTEXT://` + addr + `"`} {
+			t.Setenv("MARSHAL_BROKERS", brokers)
+			code, out, errs := runs(t, "drain\r", "-n", "-group", "orders\n", "-client", "w1 ", "-o", "JSON")
+			assert.Zero(t, code, "%q: %s", brokers, errs)
+			assert.Contains(t, out, `"group":"orders"`)
+			assert.Empty(t, errs)
+		}
+	})
 }
 
 func TestNamesWithWhiteSpaceCanStillBeUsed(t *testing.T) {
-	f := newFleet(t)
-	f.member("w1")
-	other, err := marshal.NewMarshaler("w1\n", "orders ", f.Addrs(), marshal.WithLogger(testutil.Logger(t)))
-	require.NoError(t, err)
-	defer other.Terminate()
-	code, out, errs := f.command("drain", "-n", "-group", "orders ", "-client", "w1\n", "-o", "json")
-	require.Zero(t, code, errs)
-	assert.Contains(t, out, `"group":"orders "`)
-	assert.Contains(t, out, `"client":"w1\n"`)
-	assert.Contains(t, errs, "with that white space")
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t)
+		f.member("w1")
+		other, err := marshal.NewMarshaler("w1\n", "orders ", f.Addrs(), f.network(), marshal.WithLogger(testutil.Logger(t)))
+		require.NoError(t, err)
+		defer other.Terminate()
+		code, out, errs := f.command("drain", "-n", "-group", "orders ", "-client", "w1\n", "-o", "json")
+		require.Zero(t, code, errs)
+		assert.Contains(t, out, `"group":"orders "`)
+		assert.Contains(t, out, `"client":"w1\n"`)
+		assert.Contains(t, errs, "with that white space")
+	})
 }

@@ -14,23 +14,22 @@ import (
 	"testing"
 	"time"
 
-	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestMain(m *testing.M) { testutil.VerifyNoLeaks(m) }
-
 const (
 	fleetTTL = 1500 * time.Millisecond
-	patience = 20 * time.Second // for what takes milliseconds on a quiet machine
+	patience = 20 * time.Second // for what takes milliseconds
 )
 
 // fleet is an embedded broker with members of the group "orders" that share the topic "orders".
@@ -50,6 +49,11 @@ func newFleet(t *testing.T, opts ...testutil.Option) *fleet {
 	return f
 }
 
+// network returns the option with which a client reaches the broker in a simulated test.
+func (f *fleet) network() marshal.Option {
+	return marshal.WithSaramaConfig(memnet.Configure(f.t, nil))
+}
+
 // committingReader is a consumer that reads, and commits what it reads.
 type committingReader struct {
 	*marshal.Consumer
@@ -59,7 +63,7 @@ type committingReader struct {
 // member joins and reads.
 func (f *fleet) member(client string) (*marshal.Marshaler, *committingReader) {
 	f.t.Helper()
-	m, err := marshal.NewMarshaler(client, "orders", f.Addrs(), marshal.WithLease(fleetTTL, 0), marshal.WithLogger(testutil.Logger(f.t)))
+	m, err := marshal.NewMarshaler(client, "orders", f.Addrs(), f.network(), marshal.WithLease(fleetTTL, 0), marshal.WithLogger(testutil.Logger(f.t)))
 	require.NoError(f.t, err)
 	f.t.Cleanup(m.Terminate)
 	c, err := m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond, DrainTimeout: time.Second, FastReclaim: true})
@@ -119,12 +123,12 @@ func (f *fleet) shared(m *marshal.Marshaler, members int) {
 // command runs the command with the brokers of the fleet.
 func (f *fleet) command(args ...string) (code int, stdout, stderr string) {
 	f.t.Helper()
-	return runs(append(args, "-brokers", strings.Join(f.Addrs(), ","))...)
+	return runs(f.t, append(args, "-brokers", strings.Join(f.Addrs(), ","))...)
 }
 
-func runs(args ...string) (code int, stdout, stderr string) {
+func runs(t *testing.T, args ...string) (code int, stdout, stderr string) {
 	var out, errs bytes.Buffer
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	ctx, cancel := context.WithTimeout(commandContext(t), time.Minute)
 	defer cancel()
 	code = run(ctx, args, &out, &errs)
 	return code, out.String(), errs.String()
@@ -148,16 +152,17 @@ func (f *fleet) written(shard int32) (all []testutil.Message) {
 	first, next, err := f.Offsets(marshal.MarshalTopic, shard)
 	require.NoError(f.t, err)
 	require.Zero(f.t, first)
-	c, err := sarama.NewConsumer(f.Addrs(), f.Config("copy"))
+	c, err := kgo.NewClient(kgo.SeedBrokers(f.Addrs()...), kgo.Dialer(f.DialContext),
+		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{marshal.MarshalTopic: {shard: kgo.NewOffset().At(0)}}))
 	require.NoError(f.t, err)
 	defer c.Close()
-	p, err := c.ConsumePartition(marshal.MarshalTopic, shard, 0)
-	require.NoError(f.t, err)
-	defer p.Close()
 	for int64(len(all)) < next {
-		m := <-p.Messages()
-		require.EqualValues(f.t, len(all), m.Offset, "no hole: a copy has the same offsets")
-		all = append(all, testutil.Message{Key: m.Key, Value: m.Value, Time: m.Timestamp})
+		fetches := c.PollRecords(within(f.t), int(next)-len(all))
+		require.NoError(f.t, fetches.Err())
+		for _, r := range fetches.Records() {
+			require.EqualValues(f.t, len(all), r.Offset, "no hole: a copy has the same offsets")
+			all = append(all, testutil.Message{Key: r.Key, Value: r.Value, Time: r.Timestamp})
+		}
 	}
 	return all
 }
@@ -206,7 +211,9 @@ func authors(ms []testutil.Message) (ids map[string][]byte, seqs map[string]uint
 	return ids, seqs
 }
 
-func TestVerifyFindsWhatIsPlantedInACopyOfALog(t *testing.T) {
+// eventfulLog returns the records of a group whose members join, restart, leave and are evicted,
+// and the state in which they end. It checks that verify finds nothing in them, or in a copy.
+func eventfulLog(t *testing.T) (shard int32, log []testutil.Message, state marshal.State) {
 	f := newFleet(t)
 	m1, _ := f.member("w1")
 	f.shared(m1, 1)
@@ -231,9 +238,9 @@ func TestVerifyFindsWhatIsPlantedInACopyOfALog(t *testing.T) {
 	require.Zero(t, code, out+errs)
 	require.Regexp(t, `^1 group, \d+ records, \d+ of them replayed: 0 findings\n$`, out)
 
-	shard := f.shard()
-	state := m2.State() // before the copy: nothing is handed over any more
-	log := f.written(shard)
+	shard = f.shard()
+	state = m2.State() // before the copy: nothing is handed over any more
+	log = f.written(shard)
 	f.copyTo("clean", shard, log)
 	code, out, errs = f.command("verify", "-log-topic", "clean", "-group", "orders", "-o", "json")
 	require.Zero(t, code, out+errs)
@@ -241,13 +248,21 @@ func TestVerifyFindsWhatIsPlantedInACopyOfALog(t *testing.T) {
 	require.NoError(t, json.Unmarshal([]byte(out), &clean))
 	require.EqualValues(t, len(log), clean.Records)
 	require.EqualValues(t, len(log), clean.Replayed)
+	return shard, log, state
+}
+
+func TestVerifyFindsWhatIsPlantedInACopyOfALog(t *testing.T) {
+	var shard int32
+	var log []testutil.Message
+	var state marshal.State
+	simulate(t, func(t *testing.T) { shard, log, state = eventfulLog(t) })
 
 	ids, seqs := authors(log)
 	held := state.Keys[slices.IndexFunc(state.Keys, func(k marshal.KeyState) bool { return k.Client == "w1" })]
 	other := state.Keys[slices.IndexFunc(state.Keys, func(k marshal.KeyState) bool { return k.Client == "w2" })]
 	nobody := bytes.Repeat([]byte{0xee}, 16)
 	at := binary.BigEndian.Uint32(nobody)
-	for i, planted := range []struct {
+	for _, planted := range []struct {
 		name, finding string
 		value         []byte
 	}{
@@ -260,8 +275,10 @@ func TestVerifyFindsWhatIsPlantedInACopyOfALog(t *testing.T) {
 		{"the original marshal", "foreign: a text record of the original marshal", []byte("Heartbeat/1/2/3")},
 		{"garbage", "foreign: a message of 3 bytes that cannot be read", []byte("???")},
 	} {
-		t.Run(planted.name, func(t *testing.T) {
-			topic := fmt.Sprint("copy-", i)
+		simulateSubtest(t, planted.name, func(t *testing.T) {
+			const topic = "copy"
+			time.Sleep(time.Until(log[len(log)-1].Time)) // each simulation has its own clock
+			f := &fleet{t, testutil.NewCluster(t)}
 			f.copyTo(topic, shard, append(slices.Clone(log), testutil.Message{Key: []byte("orders"), Value: planted.value, Time: time.Now()}))
 			code, out, errs := f.command("verify", "-log-topic", topic)
 			assert.Equal(t, 1, code, errs)

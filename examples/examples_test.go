@@ -21,13 +21,6 @@ import (
 
 const timeout, tick = time.Minute, 50 * time.Millisecond
 
-func build(t *testing.T, example string) string {
-	binary := filepath.Join(t.TempDir(), filepath.Base(example))
-	out, err := exec.Command("go", "build", "-ldflags=-w", "-o", binary, "./"+example).CombinedOutput()
-	require.NoError(t, err, "%s", out)
-	return binary
-}
-
 type process struct {
 	t       *testing.T
 	cmd     *exec.Cmd
@@ -142,6 +135,7 @@ func (h *firstMessage) ConsumeClaim(s sarama.ConsumerGroupSession, claim sarama.
 func consumeWithSarama(t *testing.T, broker *testutil.Cluster) string {
 	config := broker.Config("old-worker")
 	config.Consumer.Offsets.Initial = sarama.OffsetOldest
+	config.Consumer.MaxWaitTime = 100 * time.Millisecond // the session ends only after its last fetch
 	group, err := sarama.NewConsumerGroup(broker.Addrs(), "billing", config)
 	require.NoError(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)

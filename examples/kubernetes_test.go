@@ -35,8 +35,10 @@ func TestKubernetesWorker(t *testing.T) {
 
 // A StatefulSet's pod returns under its name, so its partitions wait for it. A Deployment's pod does not.
 func testPodShutdown(t *testing.T, binary string) {
+	t.Parallel()
 	for manifest, reserves := range map[string]bool{"statefulset.yaml": true, "deployment.yaml": false} {
 		t.Run(manifest, func(t *testing.T) {
+			t.Parallel()
 			broker := newBroker(t)
 			produce(t, broker, "order", 0, 1)
 			pod := start(t, binary, podArgs(t, manifest, broker, testenv.ReservedAddr(t))...)
@@ -62,6 +64,7 @@ func testPodShutdown(t *testing.T, binary string) {
 }
 
 func testContainerRestart(t *testing.T, binary string) {
+	t.Parallel()
 	broker, address := newBroker(t), testenv.ReservedAddr(t)
 	args := podArgs(t, "deployment.yaml", broker, address)
 	produce(t, broker, "order", 0, 1)
@@ -100,6 +103,7 @@ func testContainerRestart(t *testing.T, binary string) {
 }
 
 func testUnsafeFastReclaim(t *testing.T, binary string) {
+	t.Parallel()
 	broker := newBroker(t)
 	for _, address := range []string{"127.0.0.1:0", "127.0.0.1:", ""} {
 		assertRefused(t, start(t, binary, podArgs(t, "deployment.yaml", broker, address)...), "needs a fixed port")

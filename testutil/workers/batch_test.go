@@ -38,6 +38,7 @@ func TestBatchKeyOrderCheck(t *testing.T) {
 }
 
 func TestABatchWorkerWithHooksFinishesEachMessageOnce(t *testing.T) {
+	t.Parallel()
 	const n = 100
 	for _, read := range []Reading{runBatch, runBatchByPartition} {
 		t.Run(string(read), func(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -31,22 +32,24 @@ func TestKeyOrderCheck(t *testing.T) {
 }
 
 func TestRunWorkerAcceptsARecreatedTopic(t *testing.T) {
-	c := testutil.NewCluster(t, testutil.WithTopic("t", 1))
-	w := Worker{Brokers: c.Addrs(), Process: "w", Group: "g", Topics: []string{"t"}, Dir: t.TempDir(), Read: Run}
-	w.Options.WatchInterval = time.Second
-	m, err := Open(w)
-	require.NoError(t, err)
-	m.Go()
-	defer func() { assert.NoError(t, m.End()) }()
-	fill := func(total int) {
-		_, err := c.Fill("t", 0, 20, 10)
+	memnet.Simulate(t, func(t *testing.T) {
+		c := testutil.NewCluster(t, testutil.WithTopic("t", 1))
+		w := Worker{Brokers: c.Addrs(), Config: memnet.Configure(t, nil), Process: "w", Group: "g", Topics: []string{"t"}, Dir: t.TempDir(), Read: Run}
+		w.Options.WatchInterval = time.Second
+		m, err := Open(w)
 		require.NoError(t, err)
-		require.Eventually(t, func() bool { return finished(t, w.Dir) == total }, patience, 10*time.Millisecond)
-	}
-	fill(20)
-	require.NoError(t, c.DeleteTopic("t"))
-	require.NoError(t, c.CreateTopic("t", 1, nil))
-	fill(40)
+		m.Go()
+		defer func() { assert.NoError(t, m.End()) }()
+		fill := func(total int) {
+			_, err := c.Fill("t", 0, 20, 10)
+			require.NoError(t, err)
+			require.Eventually(t, func() bool { return finished(t, w.Dir) == total }, patience, 10*time.Millisecond)
+		}
+		fill(20)
+		require.NoError(t, c.DeleteTopic("t"))
+		require.NoError(t, c.CreateTopic("t", 1, nil))
+		fill(40)
+	})
 }
 
 func TestAReplayedMessageMayBeOlderButNotConcurrent(t *testing.T) {

@@ -28,12 +28,19 @@ func (c Clock) Now() instant.Reading {
 // Mono returns the monotonic time since New.
 func (c Clock) Mono() time.Duration { return time.Since(c.origin) }
 
-// Tick reads all three clocks.
+// Tick reads all three clocks. Under testing/synctest it leaves out the boot clock, which stays real there:
+// slow computing would look like a suspended machine, and end the lease.
 func (c Clock) Tick() instant.Reading {
 	n := c.Now()
-	n.Boot = bootTime()
+	if !c.fake() {
+		n.Boot = bootTime()
+	}
 	return n
 }
+
+// fake reports whether the time is that of testing/synctest, which alone has no monotonic reading.
+// Round(0) strips that reading, and == compares it.
+func (c Clock) fake() bool { return c.origin == c.origin.Round(0) }
 
 // Until returns the time left until mono, or 0 if it has passed.
 func (c Clock) Until(mono time.Duration) time.Duration {

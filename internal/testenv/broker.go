@@ -12,6 +12,8 @@
 //     happen. Run a new test with -count 20.
 //   - The clock stops while any goroutine computes or waits for a mutex. A test hangs if it polls
 //     without sleeping, or if a mutex is held during a sleep. Two events can have the same time.
+//   - The package's TestMain must call testutil.VerifyNoLeaks. That turns off sarama's metrics, whose
+//     goroutine would never end.
 //   - Do not call t.Parallel. A simulated test only computes, and would take the CPU from the tests on
 //     sockets, which run in parallel once all others have ended.
 //   - sarama's SyncProducer and zstd keep channels in process-wide pools, and a channel cannot pass from

@@ -90,14 +90,19 @@ func (c codec) newEncoder(window int) (*encoder, error) {
 		e.appendPacked = appendWith(w)
 		return e, w.Apply(lz4.BlockSizeOption(lz4.Block64Kb), lz4.CompressionLevelOption(level))
 	}
-	level := zstd.SpeedDefault
-	if c.level != sarama.CompressionLevelDefault {
-		level = zstd.EncoderLevelFromZstd(c.level)
-	}
-	w, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(level), zstd.WithWindowSize(window), zstd.WithEncoderConcurrency(1),
+	w, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(c.zstdLevel()), zstd.WithWindowSize(window), zstd.WithEncoderConcurrency(1),
 		zstd.WithAllLitEntropyCompression(true), zstd.WithEncoderCRC(false)) // the batch has a checksum
 	e.appendPacked = func(dst, src []byte) ([]byte, error) { return w.EncodeAll(src, dst), nil }
 	return e, err
+}
+
+// zstdLevel returns the zstd encoder for the codec's level. It is never the library's "ultra" encoder,
+// which is many times slower than the next and takes up to 100 MB.
+func (c codec) zstdLevel() zstd.EncoderLevel {
+	if c.level == sarama.CompressionLevelDefault {
+		return zstd.SpeedDefault
+	}
+	return min(zstd.EncoderLevelFromZstd(c.level), zstd.SpeedBestCompression)
 }
 
 // streamEncoder is a gzip or LZ4 writer.

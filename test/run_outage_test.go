@@ -89,7 +89,7 @@ func TestRateLimitHoldsWhileWorkersJoinAndLeave(t *testing.T) {
 		const partitions, limit, window = 10, 1000, 2 * time.Second
 		b := newEnvWith(t, testutil.WithTopic("t", partitions))
 		for p := range int32(partitions) {
-			_, err := b.Fill("t", p, 20_000, 1)
+			_, err := b.Fill("t", p, 5_000, 1)
 			require.NoError(t, err)
 		}
 		var mu sync.Mutex

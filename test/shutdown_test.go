@@ -177,7 +177,7 @@ func TestShutdownWithoutNetworkReturnsInTimeAndReportsWhatIsUnconfirmed(t *testi
 	})
 }
 
-// What has ended leaves nothing that goes on trying, though the network stays away. It runs alone: goroutines are counted.
+// What has ended leaves nothing that goes on trying, though the network stays away.
 func TestShutdownWithoutNetworkLeavesNothingRunning(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for _, effect := range []testutil.Effect{testutil.Drop, testutil.Cut, testutil.Freeze} {

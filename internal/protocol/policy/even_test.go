@@ -113,7 +113,7 @@ func TestTheEvenAnswerIsAsGoodAsTheBest(t *testing.T) {
 
 // And as that of the search over all stakes, where trying every answer takes too long.
 func TestTheEvenAnswerIsAsGoodAsTheGeneralOne(t *testing.T) {
-	for seed := range rounds.Count(2000, 400) {
+	for seed := range uint64(2000) {
 		r := rand.New(rand.NewPCG(seed, 7))
 		p, e := randomEven(r, 1+r.IntN(20), 1+r.IntN(12), 1+r.IntN(30))
 		e.solve(p.members)

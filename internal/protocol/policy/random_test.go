@@ -263,7 +263,7 @@ func TestOneChangeMovesAtMostAShare(t *testing.T) {
 
 // Equal worlds give equal plans, whatever the history of the maps that they are kept in.
 func TestPlansAreDeterministic(t *testing.T) {
-	for seed := range rounds.Count(100, 20) {
+	for seed := range uint64(100) {
 		g := newRandomGroup(seed, true)
 		for range 5 {
 			g.happen()
@@ -285,7 +285,7 @@ func TestPlansAreDeterministic(t *testing.T) {
 
 // Who plans record by record has the same plan as who has just read a snapshot, whatever it planned before.
 func TestWhoFollowsTheLogPlansAsANewcomerDoes(t *testing.T) {
-	for seed := range rounds.Count(60, 9) {
+	for seed := range rounds.Count(60, 30) {
 		g := newRandomGroup(seed, seed%3 > 0)
 		var old Planner
 		for range 25 {

@@ -428,8 +428,7 @@ func TestTheQuickWayTakesAHeartbeatForWhatItIs(t *testing.T) {
 	r := rand.New(rand.NewPCG(6, 6))
 	var d Decoder
 	taken, whole := 0, 0
-	records := int(rounds.Count(20_000, 2_000))
-	for range records {
+	for range 20_000 {
 		rec := randomRecord(r)
 		for rec.Kind != lease.KindHeartbeat {
 			rec = randomRecord(r)
@@ -463,8 +462,8 @@ func TestTheQuickWayTakesAHeartbeatForWhatItIs(t *testing.T) {
 			require.Equal(t, other, quick, "%x", value)
 		}
 	}
-	assert.Greater(t, whole, records*3/4, "as they are written")
-	assert.Greater(t, taken, records/20, "changed")
+	assert.Greater(t, whole, 15_000, "as they are written")
+	assert.Greater(t, taken, 1_000, "changed")
 }
 
 func TestHeartbeatWithAnOutOfRangePartitionIsForeignOnBothPaths(t *testing.T) {

@@ -4,11 +4,9 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"net"
-	"runtime"
 	"runtime/debug"
 	"sync"
 	"sync/atomic"
@@ -45,9 +43,6 @@ func TestMain(m *testing.M) {
 	// The simulation's heap is small and short-lived, so by default it would be collected all the time.
 	debug.SetGCPercent(800)
 	debug.SetMemoryLimit(768 << 20)
-	if flag.Parse(); testing.Short() {
-		runtime.GOMAXPROCS(1) // on the fake clock, threads spend a third of their time waking each other
-	}
 	m.Run()
 }
 

@@ -10,6 +10,8 @@ import (
 	"runtime/pprof"
 	"strconv"
 	"testing"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 var (
@@ -20,10 +22,7 @@ var (
 
 // seedsToPlay returns the value of -seeds, or its default.
 func seedsToPlay() uint64 {
-	if testing.Short() {
-		return cmp.Or(*seedCount, 2)
-	}
-	return cmp.Or(*seedCount, 10)
+	return cmp.Or(*seedCount, rounds.Count(10, 2))
 }
 
 // TestSimulation plays random options, handler results and faults, and checks what the manual promises.

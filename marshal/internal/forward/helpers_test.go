@@ -3,14 +3,12 @@ package forward
 import (
 	"context"
 	"errors"
-	"flag"
 	"io"
 	"log"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
-	"runtime"
 	"testing"
 	"time"
 
@@ -22,9 +20,6 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if flag.Parse(); testing.Short() {
-		runtime.GOMAXPROCS(1) // on the fake clock, threads spend a third of their time waking each other
-	}
 	testutil.VerifyNoLeaks(m)
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 var (
@@ -29,11 +30,7 @@ var (
 // The scene checks that no request starts out of order, or for a partition that may not deliver. In the end,
 // each bad message must be a dead letter, and each good one accepted unless a rule of the manual excuses that.
 func TestSimulation(t *testing.T) {
-	usual := uint64(12)
-	if testing.Short() {
-		usual = 2
-	}
-	for i := range cmp.Or(*seeds, usual) {
+	for i := range cmp.Or(*seeds, rounds.Count(12, 2)) {
 		seed := *firstSeed + i
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			play(t, simBacklog, simKeys, func(_ *testing.T, s *scene) {

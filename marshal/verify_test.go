@@ -223,6 +223,9 @@ func eventfulLog(t *testing.T) (shard int32, log []testutil.Message, state marsh
 	f.shared(m1, 3)
 	require.True(t, c3.Terminate(false))
 	m3.Terminate()
+	f.waits("w1 sees that w3 has parked", func() bool { // until then, it sees three members that share everything
+		return slices.ContainsFunc(m1.State().Instances, func(i marshal.InstanceState) bool { return i.Parked })
+	})
 	m3, _ = f.member("w3")
 	f.shared(m1, 3)
 	m3.Terminate()

@@ -38,11 +38,12 @@ ui: ## Show the status page with a sample fleet | LISTEN=localhost:8080
 	@go build -o bin/marshal ./marshal
 	@bin/marshal ui -demo $(if $(LISTEN),-listen "$(LISTEN)")
 
-# With -short, tests that play many random rounds play fewer. No test is skipped.
-SHORT ?= -short
+# With -short, tests that play many random rounds play fewer. No test is skipped. Each package runs on one
+# thread, because on the fake clock several would spend a third of their time waking each other.
+SHORT ?= -short -cpu 1
 
-# Most tests have a tiny heap, which Go would otherwise collect hundreds of times a second.
-TEST = GOGC=400 go $(1) test -shuffle=on -parallel 8 -timeout 17m $(SHORT)
+# Most tests have a tiny heap, which Go would otherwise collect hundreds of times a second. `make lint` runs vet.
+TEST = GOGC=400 go $(1) test -vet=off -shuffle=on -parallel 16 -timeout 17m $(SHORT)
 
 # The race detector can crash when two threads fire timers of one testing/synctest bubble at once
 # (golang/go#78156), so with -race the tests run on one thread. The detector still finds data races
@@ -65,7 +66,7 @@ BULK = ^TestHandoverWithABusyKey$$
 FORWARDER = marshal/internal/forward
 
 .PHONY: test
-test: ## Run the tests of the library, the command and the examples, in random order | SHORT= (plays all random rounds) TESTFLAGS=flags
+test: ## Run the tests of the library, the command and the examples, in random order | SHORT= (plays all random rounds, on all cores) TESTFLAGS=flags
 	@$(MAKE) --no-print-directory -j 2 $(if $(RACE),test-race test-norace,test-root) test-modules
 
 .PHONY: test-root test-race test-norace test-modules

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 // ledger is a handler that fails at random, and checks the order of what it gets.
@@ -125,7 +127,7 @@ func (l *ledger) deadLetter(_ context.Context, m *message, _ error) error {
 }
 
 func TestBatchesUnderRandomFailuresMovesAndSkips(t *testing.T) {
-	for seed := range seedsToPlay(60) {
+	for seed := range rounds.Count(60, 15) {
 		inBubble(t, fmt.Sprint("seed ", seed), func(t *testing.T) {
 			random := rand.New(rand.NewPCG(seed, 0))
 			pick := func(values ...int) int { return values[random.IntN(len(values))] }

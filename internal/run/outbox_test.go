@@ -19,6 +19,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/run/output"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 // emitHost is a batchHost whose test plays the sink.
@@ -567,7 +568,7 @@ func TestAReplayedMessageGetsItsOutcomeAfterItsOutputs(t *testing.T) {
 // key order, and only a loss may repeat one.
 func TestOutputsStayInOrderThroughRandomTrouble(t *testing.T) {
 	const partitions, each, keys = 2, 300, 7
-	for seed := range seedsToPlay(12) {
+	for seed := range rounds.Count(12, 3) {
 		inBothModes(t, func(t *testing.T, s emitSetup) {
 			random, loses := rand.New(rand.NewPCG(seed, 0)), seed%3 == 0
 			s.partitions, s.transactions, s.Size, s.MaxInFlight, s.RetryBackoffMax = partitions, seed%2 == 0, 20, 50, 100*time.Millisecond

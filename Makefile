@@ -53,7 +53,7 @@ ONE_THREAD = $(if $(RACE),-cpu 1)
 NORACE = $(filter-out -race,$(TESTFLAGS))
 
 # These packages take longest or wait for processes, so they start first.
-SLOW = ./test ./test/combine ./marshal ./examples .
+SLOW = ./test/combine ./test ./examples .
 
 # The race detector is not used on packages that have no concurrency.
 SEQUENTIAL = /internal/(.*/)?(audit|diagnose|extension|flow|history|keyqueue|lease|member|offsetrules|outage|policy|turns|txn|window|wire)$$
@@ -67,19 +67,23 @@ FORWARDER = marshal/internal/forward
 
 .PHONY: test
 test: ## Run the tests of the library, the command and the examples, in random order | SHORT= (plays all random rounds, on all cores) TESTFLAGS=flags
-	@$(MAKE) --no-print-directory -j 2 $(if $(RACE),test-race test-norace,test-root) test-modules
+	@$(MAKE) --no-print-directory -j 2 $(if $(RACE),test-race test-norace,test-library test-command) test-modules
 
-.PHONY: test-root test-race test-norace test-modules
-test-root:
-	$(call TEST) -p 4 $(TESTFLAGS) $(SLOW) ./...
+# Linking takes a quarter of the time, and Go's cache holds no test programs. With -o, Go keeps them in tmp/tests
+# (about 1 GB), and links only those that have changed. The command's has the root's name, so it gets its own directory.
+.PHONY: test-library test-command test-race test-norace test-modules
+test-library:
+	$(call TEST) -p 3 -o tmp/tests/ $(TESTFLAGS) $(SLOW) $$(go list ./... | grep -v '/marshal/marshal$$')
+test-command:
+	$(call TEST) -o tmp/tests/command/ $(TESTFLAGS) ./marshal
 test-race:
-	$(call TEST) -p 3 $(TESTFLAGS) $(ONE_THREAD) -skip '$(BULK)' $(SLOW) $$(go list ./... | grep -vE '$(SEQUENTIAL)|$(FORWARDER)')
+	$(call TEST) -p 3 $(TESTFLAGS) $(ONE_THREAD) -skip '$(BULK)' $(SLOW) ./marshal $$(go list ./... | grep -vE '$(SEQUENTIAL)|$(FORWARDER)')
 	$(call TEST) $(TESTFLAGS) $(ONE_THREAD) ./$(FORWARDER) -run 'TestSimulation|WaitsOnlyForRequestsInFlight' -seeds 3
 test-norace:
 	$(call TEST) $(NORACE) ./$(FORWARDER) $$(go list ./... | grep -E '$(SEQUENTIAL)')
 	$(call TEST) $(NORACE) -run '$(BULK)' ./test/combine
 test-modules:
-	for module in contrib/* examples/avro; do $(call TEST,-C $$module) $(TESTFLAGS) $(ONE_THREAD) ./...; done
+	for module in contrib/* examples/avro; do $(call TEST,-C $$module) $(if $(RACE),,-o "$(CURDIR)/tmp/tests/$$module/") $(TESTFLAGS) $(ONE_THREAD) ./...; done
 
 .PHONY: test-tools
 test-tools: ## Test the development tools and the benchmarks, and check the layout and the manual's links

@@ -53,7 +53,7 @@ ONE_THREAD = $(if $(RACE),-cpu 1)
 NORACE = $(filter-out -race,$(TESTFLAGS))
 
 # These packages take longest or wait for processes, so they start first.
-SLOW = ./test/combine ./test ./examples .
+SLOW = ./test/combine ./test ./examples . ./internal/run
 
 # The race detector is not used on packages that have no concurrency.
 SEQUENTIAL = /internal/(.*/)?(audit|diagnose|extension|flow|history|keyqueue|lease|member|offsetrules|outage|policy|turns|txn|window|wire)$$
@@ -73,7 +73,7 @@ test: ## Run the tests of the library, the command and the examples, in random o
 # (about 1 GB), and links only those that have changed. The command's has the root's name, so it gets its own directory.
 .PHONY: test-library test-command test-race test-norace test-modules
 test-library:
-	$(call TEST) -p 3 -o tmp/tests/ $(TESTFLAGS) $(SLOW) $$(go list ./... | grep -v '/marshal/marshal$$')
+	$(call TEST) -p 3 -o tmp/tests/ $(TESTFLAGS) $(SLOW) ./$(FORWARDER) $$(go list ./... | grep -v '/marshal/marshal$$')
 test-command:
 	$(call TEST) -o tmp/tests/command/ $(TESTFLAGS) ./marshal
 test-race:

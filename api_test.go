@@ -9,6 +9,7 @@ import (
 	"iter"
 	"math/rand/v2"
 	"reflect"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -484,6 +485,7 @@ func TestCallsDuringTerminateReturn(t *testing.T) {
 			wg.Go(func() {
 				begun.Done()
 				for name, m := range methods { // in an order of chance
+					runtime.Gosched() // the goroutines take turns, also on one thread
 					began := time.Now()
 					m.call(s, ctx)
 					assert.Less(t, time.Since(began), callLimit, name)
@@ -736,7 +738,7 @@ type storm struct {
 	all     []*actor
 	written map[testutil.Place]int64
 	excused map[int64]bool // tokens of claims that were lost: what was finished under them may come again
-	cut     map[int64]bool // tokens of claims whose drain timed out: if the handover is called off, they deliver again what was uncommitted
+	cut     map[int64]bool // tokens of claims whose drain timed out; true if the claim then restarted, and so redelivered what was uncommitted
 	kept    map[int64]bool // tokens of claims that a consumer of the same process may go on under: Terminate(false) kept them, or they were by hand
 }
 
@@ -782,6 +784,15 @@ func briefly(r *rand.Rand, most time.Duration) (context.Context, context.CancelF
 	return ctx, cancel, d
 }
 
+// noteRestart records a claim that starts again after its drain timed out, because the handover was called off.
+func (s *storm) noteRestart(e Event) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if restarted, cut := s.cut[e.Token]; cut || e.Kind == DrainCut {
+		s.cut[e.Token] = restarted || e.Kind == ClaimResumed
+	}
+}
+
 // join begins a process; nil: it could not in time.
 func (s *storm) join(client string) *actor {
 	m, err := NewMarshaler(client, testGroup, s.Addrs(), s.network(), shortLease, WithLogger(testutil.Logger(s.t)))
@@ -796,11 +807,7 @@ func (s *storm) join(client string) *actor {
 			if e.Kind == ClaimLost || e.Missed > 0 {
 				s.excuse(e.Token)
 			}
-			if e.Kind == DrainCut {
-				s.mu.Lock()
-				s.cut[e.Token] = true
-				s.mu.Unlock()
-			}
+			s.noteRestart(e)
 			if h, ok := s.holdingOf(e); ok {
 				a.mu.Lock()
 				a.log.Holdings = append(a.log.Holdings, h)

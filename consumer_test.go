@@ -735,7 +735,9 @@ func TestStatusDoesNotWaitForBrokers(t *testing.T) {
 		}
 		for name, call := range calls {
 			began := time.Now()
-			call()
+			for range 100 {
+				call()
+			}
 			assert.Zero(t, time.Since(began), "%s has waited", name)
 		}
 		assert.GreaterOrEqual(t, len(calls), 30)

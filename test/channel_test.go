@@ -3,6 +3,7 @@ package test
 import (
 	"errors"
 	"math/rand/v2"
+	"runtime"
 	"strings"
 	"sync"
 	"testing"
@@ -51,6 +52,7 @@ func TestNothingInTheChannelIsLostDoubledOrOvertaken(t *testing.T) {
 				for range disturb {
 					p := int32(rand.IntN(partitions))
 					c.Pause("t", p)
+					runtime.Gosched() // the reader runs meanwhile, also on one thread
 					c.Resume("t", p)
 				}
 			})

@@ -226,10 +226,7 @@ func used() (goroutines, files int, heap uint64) {
 // It uses sockets, to count open files, and is not parallel, because it measures the whole process.
 func TestRepeatedStartsAndStopsLeakNothing(t *testing.T) {
 	const base = 20
-	cycles := 200
-	if testing.Short() {
-		cycles = 50
-	}
+	const cycles = 200
 	quiet := logrus.New() // or the lines that a test keeps are what grows
 	quiet.SetOutput(io.Discard)
 	settle := func(t *testing.T, goroutines, files int) {
@@ -304,7 +301,7 @@ func TestAConsumerThatDidNotWaitForItsDrainGivesItsKeysBackAllTheSame(t *testing
 func TestConsumersAndMarshalersMadeWhileTheirParentEnds(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
-		for range 20 {
+		for round := range 20 {
 			cl, err := marshal.Dial("a", b.Addrs(), b.network(), marshal.WithLease(testTTL, 0), marshal.WithLogger(testutil.Logger(t)))
 			require.NoError(t, err)
 			m, err := cl.NewMarshaler("a", testGroup)
@@ -324,6 +321,9 @@ func TestConsumersAndMarshalersMadeWhileTheirParentEnds(t *testing.T) {
 					assert.ErrorIs(t, err, marshal.ErrTerminated)
 				}
 			})
+			for range 5 * round { // on one thread too, the end comes at another point in each round
+				runtime.Gosched()
+			}
 			began := time.Now()
 			wg.Go(func() { m.Terminate() })
 			wg.Go(func() { cl.Terminate() })
@@ -361,7 +361,7 @@ func TestRepeatedShutdownDuringActivityIsClean(t *testing.T) {
 		require.NoError(t, b.CreateTopic("t", 16, nil))
 		rounds := 100
 		if testing.Short() {
-			rounds = 5
+			rounds = 30 // every combination of the choices below
 		}
 		for round := range rounds {
 			b.ProduceNumbered("t", 16, 0, 20)
@@ -378,7 +378,8 @@ func TestRepeatedShutdownDuringActivityIsClean(t *testing.T) {
 				for msg := range c.ConsumeChannel() {
 					assert.NotNil(t, msg)
 					read.Add(1)
-					_ = msg.Commit() // refused once the claim has ended
+					time.Sleep(time.Millisecond) // or the fake clock would stand still until all are read
+					_ = msg.Commit()             // refused once the claim has ended
 				}
 			}
 			wg.Go(reader)
@@ -386,6 +387,7 @@ func TestRepeatedShutdownDuringActivityIsClean(t *testing.T) {
 				for batch, err := range c.Batches(ctx) {
 					if err == nil {
 						read.Add(int64(len(batch.Messages)))
+						time.Sleep(time.Millisecond)
 						_ = batch.Commit()
 					}
 				}

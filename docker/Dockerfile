@@ -9,10 +9,12 @@ RUN go mod download
 COPY . .
 ARG TARGETOS TARGETARCH VERSION COMMIT
 RUN CGO_ENABLED=0 GOOS=$TARGETOS GOARCH=$TARGETARCH go build -trimpath -ldflags="-s -X main.buildVersion=$VERSION -X main.buildCommit=$COMMIT" -o /out/marshal ./marshal
+RUN .ci/licenses >/out/THIRD_PARTY_LICENSES
 
 FROM scratch
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build /out/marshal /marshal
+COPY --from=build /out/THIRD_PARTY_LICENSES /
 COPY LICENSE /
 USER 65532:65532
 ENTRYPOINT ["/marshal"]

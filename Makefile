@@ -43,7 +43,7 @@ ui: ## Show the status page with a sample fleet | LISTEN=localhost:8080
 SHORT ?= -short -cpu 1
 
 # Most tests have a tiny heap, which Go would otherwise collect hundreds of times a second. `make lint` runs vet.
-TEST = GOGC=400 go $(1) test -vet=off -shuffle=on -parallel 16 -timeout 17m $(SHORT)
+TEST = GOGC=400 go $(1) test -vet=off -shuffle=on -parallel 8 -timeout 17m $(SHORT)
 
 # The race detector can crash when two threads fire timers of one testing/synctest bubble at once
 # (golang/go#78156), so with -race the tests run on one thread. The detector still finds data races
@@ -56,10 +56,15 @@ NORACE = $(filter-out -race,$(TESTFLAGS))
 SLOW = ./test/combine ./test ./examples . ./internal/run
 
 # The race detector is not used on packages that have no concurrency.
-SEQUENTIAL = /internal/(.*/)?(audit|diagnose|extension|flow|history|keyqueue|lease|member|offsetrules|outage|policy|turns|txn|window|wire)$$
+SEQUENTIAL = /internal/(.*/)?(audit|diagnose|extension|flow|history|keyqueue|lease|member|offsetrules|outage|policy|records|turns|txn|window|wire)$$
 
-# This test of test/combine handles 400,000 messages, which takes minutes with the race detector. It runs without.
-BULK = ^TestHandoverWithABusyKey$$
+# These tests mostly copy, compress or hash, which takes up to thirty times as long with the race detector. So they run
+# without it, and .ci/nightly runs them with it. BULK_PACKAGES are the packages that have them.
+BULK_TESTS = HandoverWithABusyKey BacklogUnderAQuota AdviceOnARecordThatTheBrokerDecompresses RecordThatCanNeverBeSent \
+	TopicWithASmallBatchLimit HostileRecords.* HostileBatches.* HostileValues.* RunKeepsNoBatches.* RunBoundsLarge.* \
+	SecurityOfTheConnection BadMessagesStillBecomeDeadLetters AnOutageLosesNothing ALongHistoryIsJudgedInPieces
+BULK_PACKAGES = ./test/combine ./test . ./internal/run ./testutil
+BULK = ^Test($(shell tr ' ' '|' <<<'$(BULK_TESTS)'))$$
 
 # Most tests of the forwarder measure rates over thousands of requests, which take six times as long with the race
 # detector. So that gets only the simulation and the tests of stopping.
@@ -81,7 +86,7 @@ test-race:
 	$(call TEST) $(TESTFLAGS) $(ONE_THREAD) ./$(FORWARDER) -run 'TestSimulation|WaitsOnlyForRequestsInFlight' -seeds 3
 test-norace:
 	$(call TEST) $(NORACE) ./$(FORWARDER) $$(go list ./... | grep -E '$(SEQUENTIAL)')
-	$(call TEST) $(NORACE) -run '$(BULK)' ./test/combine
+	$(call TEST) $(NORACE) -run '$(BULK)' $(BULK_PACKAGES)
 test-modules:
 	for module in contrib/* examples/avro; do $(call TEST,-C $$module) $(if $(RACE),,-o "$(CURDIR)/tmp/tests/$$module/") $(TESTFLAGS) $(ONE_THREAD) ./...; done
 

@@ -1,7 +1,7 @@
 name: CI
 on:
   push:
-    branches: ["**"] # release.yml checks a tag
+    branches: [main] # release.yml checks a tag
   pull_request:
 permissions:
   contents: read

@@ -4,9 +4,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/testenv"
@@ -75,5 +79,21 @@ func TestEachMemberThatDisagreesOnClaimEntireTopicIsReported(t *testing.T) {
 			heard.waitText(t, MixedClaims, client)
 		}
 		assert.Len(t, heard.of(MixedClaims), 2)
+	})
+}
+
+func TestARefusedJoinIsReportedAndMakesTheMemberUnhealthy(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("a")
+		heard := listen(t, m)
+		synctest.Wait() // until the first heartbeat is written, or it could take the refusals
+		// After a batch is refused, its first record is sent alone, so two refusals reach the Join.
+		b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: MarshalTopic, Err: kerr.MessageTooLarge, Count: 2})
+		b.consumer(m, ConsumerOptions{}, "t")
+		heard.waitText(t, Trouble, "raise max.message.bytes")
+		heard.waitText(t, Trouble, "use fewer topics")
+		assert.ErrorContains(t, m.Healthy(), "use fewer topics")
+		assert.Zero(t, holds(m))
 	})
 }

@@ -13,7 +13,10 @@ import (
 	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal/internal/admin/control"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
@@ -263,6 +266,29 @@ func TestReplayLeavesOutAbortedMessages(t *testing.T) {
 		b.WaitCommitted("t", 0, 4)
 		assert.Equal(t, []extension.ReplayOutcome{extension.ReplayGone, extension.ReplayGone, extension.ReplayHandled, extension.ReplayGone},
 			b.replay(atOffsets(0, 1, 2, 3)))
+	})
+}
+
+func TestReplayReportsAFailingFetchAndTriesAgain(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newReplayEnv(t, 1)
+		b.produce(0, 1)
+		m := b.marshaler("a")
+		var replayed atomic.Int32
+		b.run(m, ConsumerOptions{}, func(ctx context.Context, _ *Message) error {
+			if IsReplay(ctx) {
+				replayed.Add(1)
+			}
+			return nil
+		})
+		b.WaitCommitted("t", 0, 1)
+		heard := listen(t, m)
+		refusal := b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Fetch}, Topic: "t", Err: kerr.TopicAuthorizationFailed, Count: -1})
+		b.request(atOffsets(0))
+		heard.waitText(t, PartitionFailed, "t/0 cannot be read at offset 0 for a replay")
+		assert.Zero(t, replayed.Load())
+		refusal.Remove()
+		eventually(t, "the replay", func() bool { return replayed.Load() == 1 })
 	})
 }
 

@@ -181,3 +181,24 @@ func BenchmarkState(b *testing.B) {
 		}
 	})
 }
+
+func TestThePrintedStateHasTheOperatorsRequestsAndTheMembersTroubles(t *testing.T) {
+	at := time.Date(2026, 1, 2, 16, 4, 5, 0, time.FixedZone("CET", 3600))
+	s := State{
+		Group: "billing", Offset: 12, Notices: []string{"balancing is off"},
+		Pauses: []PauseState{
+			{Topic: "orders", Partition: 3, By: "ann", Reason: "bad deploy", Since: at},
+			{Topic: "bills", Partition: lease.WholeTopic, Except: []int32{1, 2}, By: "bob", Since: at},
+		},
+		Drains:    []DrainState{{Client: "a", By: "ann", Reason: "new disk", Since: at}},
+		Instances: []InstanceState{{Instance: "x", Client: "a", Host: "h", Status: isSilent, Silent: 5 * time.Second, TTL: 10 * time.Second, OmittedConditions: 2}},
+		Keys:      []KeyState{{Topic: "bills", Partition: lease.WholeTopic, Why: "free"}},
+	}
+	assert.Equal(t, `group billing at offset 12: 1 members, 1 keys
+  notice: balancing is off
+  pause of orders/3 by ann at 2026-01-02T15:04:05Z: bad deploy
+  pause of bills (whole) except partitions [1 2] by bob at 2026-01-02T15:04:05Z
+  drain of a by ann at 2026-01-02T15:04:05Z: new disk
+  member a (x) on h: 0 claims, lag 0, in flight 0, silent 5s of 10s, missing heartbeats, conditions of 2 more partitions omitted
+  bills: free`, s.String())
+}

@@ -221,6 +221,27 @@ func TestAdviceOnDeadLettersFitsTheForwardersFlags(t *testing.T) {
 	assert.NotContains(t, s.told(), "pause the topic")
 }
 
+func TestEachFaultOfARequestHasItsOwnAdvice(t *testing.T) {
+	for fault, advice := range map[forwarding.Fault]string{
+		{Kind: forwarding.TooLargeForNow, Status: "413 Request Entity Too Large"}:     "too large only for now",
+		{Kind: forwarding.WrongURLOrCredential, Status: "415 Unsupported Media Type"}: "Check -content-type",
+
+		{Kind: forwarding.FirstBreak}:                "crashed or restarted",
+		{Kind: forwarding.BrokenConnection}:          "it is sent alone",
+		{Kind: forwarding.ReplyWithoutContentLength}: "cut off would look complete",
+		{Kind: forwarding.EncodedReply}:              "Turn compression off",
+		{Kind: forwarding.ReplyTooLarge}:             "Make the service's reply smaller",
+	} {
+		s := forwardScene()
+		retrying := extension.Condition{Kind: extension.ConditionRetrying, Attempts: 3, Failing: 1, Reason: failedWith + fault.Class()}
+		s.publishes(s.join("a", asForwarder, first, second), retrying, first)
+		told := s.told()
+		assert.Contains(t, told, fault.String())
+		assert.Contains(t, told, advice)
+		assert.Empty(t, forwardingtest.LibraryWords(told))
+	}
+}
+
 func TestAForwarderOfThePreviousReleaseIsKnownByItsErrors(t *testing.T) {
 	s := forwardScene()
 	s.publishes(s.owner(), extension.Condition{

@@ -206,3 +206,30 @@ func TestErrorsNameTheLine(t *testing.T) {
 		}
 	}
 }
+
+func TestADirectoryIsReadAndAnIncludeIsRelativeToItsFile(t *testing.T) {
+	dir := writeFiles(t, map[string]string{
+		"site.conf":  "include more/realm\ninclude more\n",
+		"more/realm": "[libdefaults]\ndefault_realm = A\n",
+	})
+	c, err := Load(dir)
+	require.NoError(t, err)
+	assert.Equal(t, "A", c.DefaultRealm)
+	require.Len(t, c.Skipped, 1)
+	assert.EqualError(t, c.Skipped[0], filepath.Join(dir, "more")+" is not a regular file")
+}
+
+func TestAValueThatIsMarkedFinalHidesLaterOnes(t *testing.T) {
+	c := asSaramaSees(t, writeFile(t, "[realms]\nA = {\nkdc = a\nkdc = b*\nkdc = c\n}\n"))
+	assert.Equal(t, []string{"a:88", "b:88"}, kdcsOf(c, "A"))
+}
+
+func TestNumbersAreTranslatedOrRefused(t *testing.T) {
+	l := asSaramaSees(t, writeFile(t, "[libdefaults]\nudp_preference_limit = -1\nkdc_default_options = 00000010\n")).LibDefaults
+	assert.Equal(t, 1465, l.UDPPreferenceLimit, "MIT Kerberos's default")
+	assert.Equal(t, []byte{0, 0, 0, 0x10}, l.KDCDefaultOptions.Bytes)
+	for _, tag := range []string{"udp_preference_limit", "kdc_default_options"} {
+		_, err := Load(writeFile(t, "[libdefaults]\n"+tag+" = many\n"))
+		assert.ErrorContains(t, err, "krb5.conf:2: the value of "+tag+" is not valid")
+	}
+}

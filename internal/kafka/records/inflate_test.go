@@ -10,6 +10,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 
 	fast "github.com/klauspost/compress/flate"
@@ -142,6 +143,47 @@ func TestTakesAndRefusesWhatTheStandardLibraryDoes(t *testing.T) {
 				likeFlate(t, &f, src)
 			}
 		}
+	}
+}
+
+// packBits packs zeros and ones in the order in which DEFLATE reads them. It ignores spaces.
+func packBits(bits string) []byte {
+	bits = strings.ReplaceAll(bits, " ", "")
+	out := make([]byte, (len(bits)+7)/8)
+	for i := range len(bits) {
+		out[i/8] |= (bits[i] - '0') << (i % 8)
+	}
+	return out
+}
+
+func TestInvalidCodesAreRefusedInTheMiddleAndAtTheEndOfTheInput(t *testing.T) {
+	const fixed, dynamic, matchOfThree = "1 10 ", "1 01 ", "0000001 "
+	for name, c := range map[string]struct {
+		bits string
+		want error
+	}{
+		"length code 286":            {fixed + "11000110", errSymbol},
+		"distance code 30":           {fixed + matchOfThree + "11110", errSymbol},
+		"a match before any output":  {fixed + matchOfThree + "00000", errDistance},
+		"a repeat before any length": {dynamic + "00000 00000 0000 100 100 000 000 0", errLengths},
+	} {
+		for _, behind := range []int{1, 100} { // the fast loop needs 16 bytes of input
+			src := append(packBits(c.bits), make([]byte, behind)...)
+			_, _, err := byFlate(src, 1000)
+			require.ErrorAs(t, err, new(flate.CorruptInputError), name)
+			_, _, err = new(inflater).inflate(make([]byte, 1000), src)
+			assert.ErrorIs(t, err, c.want, "%s, with %d more bytes", name, behind)
+		}
+	}
+}
+
+func TestAGzipHeaderThatIsCutOffAnywhereIsRefused(t *testing.T) {
+	src := member(nil, gzipHasExtra|gzipHasName|gzipHasComment|gzipHasSum)
+	body, err := skipGzipHeader(src)
+	require.NoError(t, err)
+	for end := range len(src) - len(body) {
+		_, err := skipGzipHeader(src[:end])
+		assert.ErrorIs(t, err, io.ErrUnexpectedEOF, "cut at %d", end)
 	}
 }
 

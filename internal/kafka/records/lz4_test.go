@@ -117,3 +117,13 @@ func TestABrokenFrameIsAnError(t *testing.T) {
 		assert.LessOrEqual(t, n, 200<<10, name)
 	}
 }
+
+func TestAFrameThatIsCutOffAnywhereIsMalformed(t *testing.T) {
+	content := bytes.Repeat([]byte("abc"), 20)
+	frame := packLZ4(content, lz4.BlockSizeOption(lz4.Block64Kb), lz4.SizeOption(uint64(len(content))))
+	var d decompressor
+	for end := 1; end < len(frame); end++ {
+		_, err := d.decompress(lz4Codec, frame[:end], 1<<20)
+		assert.ErrorIs(t, err, ErrMalformed, "%d of %d bytes", end, len(frame))
+	}
+}

@@ -39,3 +39,19 @@ func TestARecordThatIsTooShortForItsHeadIsNone(t *testing.T) {
 		assert.False(t, ok, "%v", rec)
 	}
 }
+
+func TestHeadersMustEndWithTheirRecord(t *testing.T) {
+	for name, c := range map[string]struct {
+		encoded []byte // a varint is twice its value
+		valid   bool
+	}{
+		"no header":               {[]byte{0}, true},
+		"one header":              {[]byte{2, 2, 'k', 2, 'v'}, true},
+		"a byte after no header":  {[]byte{0, 0}, false},
+		"a key that is cut off":   {[]byte{2, 6, 'k', 'e'}, false},
+		"a value that is cut off": {[]byte{2, 2, 'k', 4, 'v'}, false},
+	} {
+		_, ok := new(headerSlab).read(c.encoded, 0, 1)
+		assert.Equal(t, c.valid, ok, name)
+	}
+}

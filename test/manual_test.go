@@ -166,7 +166,8 @@ func TestAKeyClaimedByHandIsLostWithItsInstanceAndDoesNotComeBack(t *testing.T) 
 		require.True(t, m2.ClaimPartition("t", 0), "nobody has taken it again")
 		require.NoError(t, m2.ReleasePartition("t", 0, -1))
 
-		eventually(t, "it is free", func() bool { return !m1.IsClaimed("t", 0) })
+		released := m2.State().Offset // m1 also takes the partition for free before it has read the other's claim
+		eventually(t, "it is free", func() bool { return m1.State().Offset >= released && !m1.IsClaimed("t", 0) })
 		again, err := m1.Claim(within(t, patience), "t", 0)
 		require.NoError(t, err)
 		assert.NotSame(t, c, again)

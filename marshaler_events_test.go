@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -95,5 +96,23 @@ func TestARefusedJoinIsReportedAndMakesTheMemberUnhealthy(t *testing.T) {
 		heard.waitText(t, Trouble, "use fewer topics")
 		assert.ErrorContains(t, m.Healthy(), "use fewer topics")
 		assert.Zero(t, holds(m))
+	})
+}
+
+func TestAWorkerWhoseRecordsAreAllRefusedWritesSlowlyAndRecovers(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		const ttl, interval = 10 * time.Second, time.Second
+		m := b.marshaler("a", WithLease(ttl, interval))
+		b.consumer(m, ConsumerOptions{}, "t")
+		require.Eventually(t, func() bool { return holds(m) > 0 }, time.Minute, 10*time.Millisecond)
+
+		// A limited count ends a loop without pauses, in which the fake clock would never advance.
+		refusals := b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: MarshalTopic, Err: kerr.MessageTooLarge, Count: 1000})
+		require.Eventually(t, func() bool { return m.Healthy() != nil }, time.Minute, 10*time.Millisecond)
+		assert.Less(t, refusals.Hits(), 3*int(ttl/interval), "two in each interval, and a few extra heartbeats")
+
+		refusals.Remove()
+		assert.Eventually(t, func() bool { return m.Healthy() == nil && holds(m) > 0 }, time.Minute, 10*time.Millisecond)
 	})
 }

@@ -200,6 +200,7 @@ func (e *encoder) own(o *ownRecords) {
 	for _, s := range o.sent {
 		e.num(s.seq, uint64(s.kind))
 		e.stamp(s.started)
+		e.bit(s.substitute)
 		e.bit(s.acked < 0)
 		if s.acked >= 0 {
 			e.time(s.acked)

@@ -18,6 +18,8 @@ type sentRecord struct {
 	kind    lease.Kind
 	started Now           // when it was created, which is no later than the first attempt to write it
 	acked   time.Duration // Mono of the broker's acknowledgement; negative if there is none yet
+
+	substitute bool // it is an empty heartbeat in place of a rejected one
 }
 
 // ownRecords tracks the records that we have written.
@@ -47,7 +49,7 @@ func (m *Member) write(rec lease.Record, now Now) uint64 {
 	if len(m.own.sent) == maxSent {
 		m.own.sent = slices.Delete(m.own.sent, 0, 1)
 	}
-	m.own.sent = append(m.own.sent, sentRecord{rec.Seq, rec.Kind, m.withBootTime(now), -1})
+	m.own.sent = append(m.own.sent, sentRecord{seq: rec.Seq, kind: rec.Kind, started: m.withBootTime(now), acked: -1})
 	m.out.Appends = append(m.out.Appends, Append{rec})
 	return rec.Seq
 }
@@ -250,19 +252,21 @@ func (m *Member) checkReadBack() {
 
 // Rejected reports that the broker has refused our record with this seq for good, because it is too
 // large. Its work is repeated in smaller records. A rejected heartbeat is followed immediately by
-// one without positions.
+// one without positions. If that is rejected too, the next one waits until it is due.
 func (m *Member) Rejected(seq uint64, now Now) Output {
 	if m.stage == ended {
 		return m.finalOutput()
 	}
 	m.observeTime(now)
+	wasSubstitute := slices.ContainsFunc(m.own.sent, func(s sentRecord) bool { return s.seq == seq && s.substitute })
 	kind := m.dropRecord(seq)
 	if kind != lease.Foreign {
 		m.own.maxSize = max(m.own.maxSize/2, minRecordSize)
 	}
-	if kind == lease.KindHeartbeat {
+	if kind == lease.KindHeartbeat && !wasSubstitute {
 		now.Mono = m.now
 		m.writeHeartbeat(nil, now)
+		m.own.sent[len(m.own.sent)-1].substitute = true
 	}
 	return m.advance(now)
 }

@@ -221,3 +221,23 @@ func TestAHeartbeatThatIsRefusedAsTooLargeIsFollowedAtOnceByAnEmptyOne(t *testin
 		assert.EqualValues(t, 7, w.Next)
 	}
 }
+
+func TestARejectedSubstituteIsNotFollowedBeforeTheNextHeartbeatIsDue(t *testing.T) {
+	s := newScript(t)
+	p := s.process("p", Config{}, want(some(1)))
+	s.pass(3 * time.Second)
+	p.lose = func(*lease.Record) bool { return true }
+	first := len(p.written)
+	p.do(p.m.Flush(p.clock(false)))
+	p.do(p.m.Flush(p.clock(false)))
+	require.Len(t, p.written, first+2)
+	for i := first; i < len(p.written); i++ {
+		p.do(p.m.Rejected(p.written[i].Seq, p.clock(false)))
+		require.LessOrEqual(t, len(p.written), first+4, "one substitute for each of the two")
+	}
+	require.Len(t, p.written, first+4)
+
+	rejected := s.now
+	s.pass(p.m.interval)
+	assert.Equal(t, []time.Duration{rejected + p.m.interval}, p.at[first+4:])
+}

@@ -23,6 +23,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/member"
 	"github.com/kafka-marshal/marshal/internal/protocol/wire"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -30,10 +31,7 @@ import (
 // first Claim in the log, and the others are idle.
 func TestFirstOfConcurrentClaimsInTheLogWins(t *testing.T) {
 	const members = 8
-	rounds := 10
-	if testing.Short() {
-		rounds = 3
-	}
+	races := int(rounds.Count(10, 3))
 	for name, greedy := range map[string]bool{"greedy": true, "by the plan": false} {
 		for where, together := range map[string]bool{"in processes": false, "in one process": true} {
 			simulateSubtest(t, name+" "+where, func(t *testing.T) {
@@ -51,7 +49,7 @@ func TestFirstOfConcurrentClaimsInTheLogWins(t *testing.T) {
 						ms = append(ms, b.marshaler(fmt.Sprint(i), WithLease(10*time.Second, 0)))
 					}
 				}
-				for round := range rounds {
+				for round := range races {
 					topic := fmt.Sprint("t", round)
 					b.CreateFilled(topic, 1)
 					ctx, cancel := context.WithCancel(within(t, patience))
@@ -106,7 +104,7 @@ func TestFirstOfConcurrentClaimsInTheLogWins(t *testing.T) {
 						first[c.Topic] = true
 					}
 				}
-				assert.Len(t, first, rounds)
+				assert.Len(t, first, races)
 			})
 		}
 	}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -91,14 +92,11 @@ func TestSharesAreEvenInAnyStartOrder(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 20, nil))
 		const atOnce = 4
-		rounds := 20
-		if testing.Short() {
-			rounds = atOnce
-		}
+		total := int(rounds.Count(20, atOnce))
 		var wg sync.WaitGroup
 		for worker := range atOnce {
 			wg.Go(func() {
-				for round := worker; round < rounds; round += atOnce {
+				for round := worker; round < total; round += atOnce {
 					b.even(t, fmt.Sprint("group", round))
 				}
 			})
@@ -181,10 +179,7 @@ func (b *testEnv) even(t *testing.T, group string) {
 func TestMembersThatStartTogetherConvergeAndStayStable(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const members, partitions = 30, 16
-		rounds := 20
-		if testing.Short() {
-			rounds = 2
-		}
+		total := int(rounds.Count(20, 2))
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", partitions, nil))
 		var clusters []*marshal.KafkaCluster // three processes
@@ -199,7 +194,7 @@ func TestMembersThatStartTogetherConvergeAndStayStable(t *testing.T) {
 		looker := b.looker()
 		var slowest time.Duration
 		most := 0
-		for round := range rounds {
+		for round := range total {
 			group := fmt.Sprint("storm", round)
 			ms := make([]*marshal.Marshaler, members)
 			var wg sync.WaitGroup
@@ -256,7 +251,7 @@ func TestMembersThatStartTogetherConvergeAndStayStable(t *testing.T) {
 			}
 			wg.Wait()
 		}
-		t.Logf("%d rounds: the slowest took %v, at most %d claims and hand-overs of one key", rounds, slowest, most)
+		t.Logf("%d rounds: the slowest took %v, at most %d claims and hand-overs of one key", total, slowest, most)
 		assert.LessOrEqual(t, most, 10)
 		assert.Less(t, slowest, 3*testTTL/2+bound)
 	})

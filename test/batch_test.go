@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -97,16 +98,12 @@ func (l *batchLedger) write(_ context.Context, ms []*marshal.Message) error {
 }
 
 func TestRunBatchHandoversRepeatNothingAndDoNotWait(t *testing.T) {
-	rounds := 10
-	if testing.Short() {
-		rounds = 3
-	}
 	for name, c := range map[string]struct {
 		wait   time.Duration
 		moves  int
 		loaded bool // messages keep arriving during a handover
 	}{
-		"under load": {wait: 10 * time.Second, moves: rounds, loaded: true},
+		"under load": {wait: 10 * time.Second, moves: int(rounds.Count(10, 3)), loaded: true},
 		// Nothing fills the waiting batch, so a handover that waited for it would never end.
 		"with a partial batch": {wait: time.Hour, moves: 2},
 	} {

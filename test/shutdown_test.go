@@ -24,6 +24,7 @@ import (
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -84,11 +85,8 @@ func TestClaimThatFailedToStartEndsImmediately(t *testing.T) {
 			{"its offset is never told", without(testutil.Drop, kmsg.OffsetFetch)},
 			{"no connection asks for its offset", without(testutil.Cut, kmsg.OffsetFetch, kmsg.ListOffsets)},
 		}
-		base, rounds := 0, 50
-		if testing.Short() {
-			rounds = 2 * len(ways)
-		}
-		for round := range rounds {
+		base := 0
+		for round := range int(rounds.Count(50, 2*uint64(len(ways)))) {
 			way := ways[round%len(ways)]
 			m := b.marshaler("a")
 			claimed = false
@@ -359,11 +357,7 @@ func TestRepeatedShutdownDuringActivityIsClean(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 16, nil))
-		rounds := 100
-		if testing.Short() {
-			rounds = 30 // every combination of the choices below
-		}
-		for round := range rounds {
+		for round := range int(rounds.Count(100, 30)) { // 30 rounds have every combination of the choices below
 			b.ProduceNumbered("t", 16, 0, 20)
 			m := b.marshaler("a")
 			for _, k := range m.State().Keys {

@@ -5,7 +5,6 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 	"unicode/utf8"
 
@@ -13,9 +12,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kfake"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -33,8 +32,8 @@ func get(t *testing.T, registry *prometheus.Registry) string {
 func TestOnlyALargeGroupReusesASample(t *testing.T) {
 	const terminated = `kind="terminated"} 1`
 	for partitions, reused := range map[int32]bool{1: false, largeGroup + 1: true} {
-		synctest.Test(t, func(t *testing.T) {
-			broker := testutil.NewCluster(t, testutil.WithNetwork(new(kfake.VirtualNetwork)), testutil.WithTopic("t", partitions))
+		memnet.Simulate(t, func(t *testing.T) {
+			broker := testutil.NewCluster(t, testutil.WithTopic("t", partitions))
 			m, err := marshal.NewMarshaler("a", "g", broker.Addrs(), marshal.WithSaramaConfig(broker.Config("a")), marshal.WithLogger(testutil.Logger(t)))
 			require.NoError(t, err)
 			defer m.Terminate()

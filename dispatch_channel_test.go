@@ -2,6 +2,7 @@ package marshal
 
 import (
 	"errors"
+	"runtime"
 	"slices"
 	"sync"
 	"testing"
@@ -449,4 +450,23 @@ func TestPollsSpeedUpAfterADeferredCommit(t *testing.T) {
 		receive(t, ch, 100, 10) // waits for the pump
 		assert.Zero(t, refills())
 	})
+}
+
+func TestLockSoonWaitsForTheHolder(t *testing.T) {
+	var mu sync.Mutex
+	var callers sync.WaitGroup
+	count := 0
+	for range 8 {
+		callers.Go(func() {
+			for range 100 {
+				lockSoon(&mu)
+				before := count
+				runtime.Gosched() // the others use up their tries meanwhile
+				count = before + 1
+				mu.Unlock()
+			}
+		})
+	}
+	callers.Wait()
+	assert.Equal(t, 800, count)
 }

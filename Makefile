@@ -59,12 +59,12 @@ SLOW = ./test/combine ./test ./examples . ./internal/run
 SEQUENTIAL = /internal/(.*/)?(audit|diagnose|extension|flow|history|keyqueue|lease|member|offsetrules|outage|policy|records|turns|txn|window|wire)$$
 
 # These tests mostly copy, compress or hash, which takes up to thirty times as long with the race detector. So they run
-# without it, and .ci/nightly runs them with it. BULK_PACKAGES are the packages that have them.
+# without it, and .ci/nightly runs them with it.
 BULK_TESTS = HandoverWithABusyKey BacklogUnderAQuota AdviceOnARecordThatTheBrokerDecompresses RecordThatCanNeverBeSent \
 	TopicWithASmallBatchLimit HostileRecords.* HostileBatches.* HostileValues.* RunKeepsNoBatches.* RunBoundsLarge.* \
 	SecurityOfTheConnection BadMessagesStillBecomeDeadLetters AnOutageLosesNothing ALongHistoryIsJudgedInPieces
-BULK_PACKAGES = ./test/combine ./test . ./internal/run ./testutil
-BULK = ^Test($(shell tr ' ' '|' <<<'$(BULK_TESTS)'))$$
+BULK = Test($(shell tr ' ' '|' <<<'$(BULK_TESTS)'))
+BULK_PACKAGES = $(sort $(addprefix ./,$(dir $(shell git grep --untracked -lwE '^func $(BULK)' -- '*_test.go'))))
 
 # Most tests of the forwarder measure rates over thousands of requests, which take six times as long with the race
 # detector. So that gets only the simulation and the tests of stopping.
@@ -82,11 +82,11 @@ test-library:
 test-command:
 	$(call TEST) -o tmp/tests/command/ $(TESTFLAGS) ./marshal
 test-race:
-	$(call TEST) -p 3 $(TESTFLAGS) $(ONE_THREAD) -skip '$(BULK)' $(SLOW) ./marshal $$(go list ./... | grep -vE '$(SEQUENTIAL)|$(FORWARDER)')
+	$(call TEST) -p 3 $(TESTFLAGS) $(ONE_THREAD) -skip '^$(BULK)$$' $(SLOW) ./marshal $$(go list ./... | grep -vE '$(SEQUENTIAL)|$(FORWARDER)')
 	$(call TEST) $(TESTFLAGS) $(ONE_THREAD) ./$(FORWARDER) -run 'TestSimulation|WaitsOnlyForRequestsInFlight' -seeds 3
 test-norace:
 	$(call TEST) $(NORACE) ./$(FORWARDER) $$(go list ./... | grep -E '$(SEQUENTIAL)')
-	$(call TEST) $(NORACE) -run '$(BULK)' $(BULK_PACKAGES)
+	$(call TEST) $(NORACE) -run '^$(BULK)$$' $(BULK_PACKAGES)
 test-modules:
 	for module in contrib/* examples/avro; do $(call TEST,-C $$module) $(if $(RACE),,-o "$(CURDIR)/tmp/tests/$$module/") $(TESTFLAGS) $(ONE_THREAD) ./...; done
 

@@ -59,7 +59,7 @@ SLOW = ./test/combine ./test ./examples . ./internal/run
 SEQUENTIAL = /internal/(.*/)?(audit|diagnose|extension|flow|history|keyqueue|lease|member|offsetrules|outage|policy|records|turns|txn|window|wire)$$
 
 # These tests mostly copy, compress or hash, which takes up to thirty times as long with the race detector. So they run
-# without it, and .ci/nightly runs them with it.
+# without it, and .ci/nightly runs all but the first with it.
 BULK_TESTS = HandoverWithABusyKey BacklogUnderAQuota AdviceOnARecordThatTheBrokerDecompresses RecordThatCanNeverBeSent \
 	TopicWithASmallBatchLimit HostileRecords.* HostileBatches.* HostileValues.* RunKeepsNoBatches.* RunBoundsLarge.* \
 	SecurityOfTheConnection BadMessagesStillBecomeDeadLetters AnOutageLosesNothing ALongHistoryIsJudgedInPieces

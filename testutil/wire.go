@@ -12,10 +12,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
 // harness is the client.id of this package's own requests: no fault touches them.
-const harness = "testutil-harness"
+const harness = memnet.HarnessClientID
 
 // patience is how long one of our own requests may take.
 const patience = 30 * time.Second

@@ -11,7 +11,8 @@
 //     lines arrive asynchronously, so wait for those too, and attach a listener before the event can
 //     happen. Run a new test with -count 20.
 //   - The clock stops while any goroutine computes or waits for a mutex. A test hangs if it polls
-//     without sleeping, or if a mutex is held during a sleep. Two events can have the same time.
+//     without sleeping, or if a mutex is held during a sleep. sarama's clients hold one while they wait
+//     for a response, so keep faults away from them. Two events can have the same time.
 //   - The package's TestMain must call testutil.VerifyNoLeaks. That turns off sarama's metrics, whose
 //     goroutine would never end.
 //   - Do not call t.Parallel. A simulated test only computes, and would take the CPU from the tests on
@@ -36,6 +37,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -110,10 +112,17 @@ func (b *Broker) CreateFilled(topic string, n int) {
 // AddPartitions adds partitions to a topic.
 func (b *Broker) AddPartitions(topic string, partitions int32) {
 	b.t.Helper()
-	admin, err := sarama.NewClusterAdmin(b.Addrs(), b.Config("admin"))
-	require.NoError(b.t, err)
+	admin := b.admin()
 	defer admin.Close()
 	require.NoError(b.t, admin.CreatePartitions(topic, partitions, nil, false))
+}
+
+// admin returns a client that network faults do not affect. The caller closes it.
+func (b *Broker) admin() sarama.ClusterAdmin {
+	b.t.Helper()
+	admin, err := sarama.NewClusterAdmin(b.Addrs(), b.Config(memnet.HarnessClientID))
+	require.NoError(b.t, err)
+	return admin
 }
 
 // Kgo returns a franz-go client that is closed when the test ends.

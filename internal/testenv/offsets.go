@@ -6,7 +6,6 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -69,8 +68,7 @@ func (b *Broker) WatchCommits(topic string) func() map[int32][]int64 {
 // DeleteGroup deletes all that Kafka knows of the group.
 func (b *Broker) DeleteGroup() {
 	b.t.Helper()
-	admin, err := sarama.NewClusterAdmin(b.Addrs(), b.Config("admin"))
-	require.NoError(b.t, err)
+	admin := b.admin()
 	defer admin.Close()
 	require.NoError(b.t, admin.DeleteConsumerGroup(Group))
 	offset, _, err := b.Committed(Group, "t", 0)

@@ -15,6 +15,10 @@ import (
 	"github.com/IBM/sarama"
 )
 
+// HarnessClientID is the client ID that the faults of testutil spare. A sarama client that prepares a
+// test needs it: sarama holds a mutex while it waits for a response, which would stop the fake clock.
+const HarnessClientID = "testutil-harness"
+
 // networks holds the *Network of each simulated test.
 var networks sync.Map
 

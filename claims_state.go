@@ -579,6 +579,7 @@ func (c *claim) begins() {
 }
 
 func (c *claim) released(what string) {
+	c.stopDelivery()
 	c.publish(ClaimReleased, what)
 	if c.consumer != nil {
 		c.consumer.counters.count(&c.consumer.counters.s.Releases)
@@ -586,7 +587,15 @@ func (c *claim) released(what string) {
 }
 
 func (c *claim) lost() {
+	c.stopDelivery()
 	if c.consumer != nil {
 		c.consumer.counters.count(&c.consumer.counters.s.Losses)
 	}
+}
+
+// stopDelivery also withdraws the message that waits in the channel. It precedes the event that reports
+// the end of a claim, so that an application that has seen the event receives no more of its messages.
+func (c *claim) stopDelivery() {
+	c.open.Store(false)
+	c.takeBack()
 }

@@ -470,3 +470,39 @@ func TestLockSoonWaitsForTheHolder(t *testing.T) {
 	callers.Wait()
 	assert.Equal(t, 800, count)
 }
+
+func TestTheEndOfAClaimIsReportedOnlyOnceItsOfferIsWithdrawn(t *testing.T) {
+	for name, end := range map[string]func(*claim){
+		"lost":                func(cl *claim) { cl.m.lose(cl.key, cl, "a test") },
+		"restarted by a Seek": func(cl *claim) { cl.sought = true; cl.m.lose(cl.key, cl, "") },
+		"released":            func(cl *claim) { cl.m.act(&member.Action{Kind: member.Finish, Key: cl.key}) },
+	} {
+		simulateSubtest(t, name, func(t *testing.T) {
+			b := newEnv(t)
+			b.CreateFilled("t", 10)
+			m := b.marshaler("a")
+			c := b.consumer(m, ConsumerOptions{}, "t")
+			ch := c.ConsumeChannel()
+			eventually(t, "an offer", func() bool { return offer(c.dispatcher) != nil })
+			cl := c.running()[0]
+			defer b.crash(m) // the claim ends behind the member's back, so Terminate would wait for its release
+			reports := func() int64 { s := c.counters.snapshot(); return s.Losses + s.Releases }
+
+			c.dispatcher.retracting.Lock() // holds up the withdrawal
+			var ending sync.WaitGroup
+			ending.Go(func() {
+				m.group.mu.Lock()
+				defer m.group.mu.Unlock()
+				end(cl)
+			})
+			for cl.open.Load() {
+				runtime.Gosched()
+			}
+			assert.Zero(t, reports())
+			c.dispatcher.retracting.Unlock()
+			ending.Wait()
+			assert.EqualValues(t, 1, reports())
+			assert.Empty(t, ch)
+		})
+	}
+}

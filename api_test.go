@@ -814,12 +814,13 @@ func briefly(r *rand.Rand, most time.Duration) (context.Context, context.CancelF
 	return ctx, cancel, d
 }
 
-// noteRestart records a claim that starts again after its drain timed out, because the handover was called off.
+// noteRestart records a claim that starts again after its drain timed out, because the handover was called off:
+// it resumes, or a new consumer takes it before the terminating one has released it.
 func (s *storm) noteRestart(e Event) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if restarted, cut := s.cut[e.Token]; cut || e.Kind == DrainCut {
-		s.cut[e.Token] = restarted || e.Kind == ClaimResumed
+		s.cut[e.Token] = restarted || e.Kind == ClaimResumed || e.Kind == ClaimStarted
 	}
 }
 

@@ -20,7 +20,8 @@ import (
 //
 // A later claim of the same partition is a new Claim with a larger Token. The token stays the same
 // only if the topic was re-created, if a handover was called off too late to continue the claim, or if
-// a Consumer of this Marshaler continues a manual claim or one kept by Terminate(false).
+// a Consumer of this Marshaler continues a manual claim, one kept by Terminate(false), or one that a
+// terminating Consumer has not released yet.
 type Claim struct {
 	Topic     string
 	Partition int32 // -1 for a whole topic

@@ -763,13 +763,13 @@ type storm struct {
 	calls  atomic.Int64
 	latest atomic.Int64 // the last result of now
 
-	mu      sync.Mutex
-	actors  []*actor // that live
-	all     []*actor
-	written map[testutil.Place]int64
-	excused map[int64]bool // tokens of claims that were lost: what was finished under them may come again
-	cut     map[int64]bool // tokens of claims whose drain timed out; true if the claim then restarted, and so redelivered what was uncommitted
-	kept    map[int64]bool // tokens of claims that a consumer of the same process may go on under: Terminate(false) kept them, or they were by hand
+	mu        sync.Mutex
+	actors    []*actor // that live
+	all       []*actor
+	written   map[testutil.Place]int64
+	excused   map[int64]bool // tokens of claims that were lost: what was finished under them may come again
+	restarted map[int64]bool // tokens of claims that restarted after their drain timed out, and so redelivered what was uncommitted
+	kept      map[int64]bool // tokens of claims that a consumer of the same process may go on under: Terminate(false) kept them, or they were by hand
 }
 
 // actor is one run of one process.
@@ -814,14 +814,47 @@ func briefly(r *rand.Rand, most time.Duration) (context.Context, context.CancelF
 	return ctx, cancel, d
 }
 
-// noteRestart records a claim that starts again after its drain timed out, because the handover was called off:
-// it resumes, or a new consumer takes it before the terminating one has released it.
-func (s *storm) noteRestart(e Event) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if restarted, cut := s.cut[e.Token]; cut || e.Kind == DrainCut {
-		s.cut[e.Token] = restarted || e.Kind == ClaimResumed || e.Kind == ClaimStarted
+// listen records the starts and ends of a process's claims, until it has ended.
+func (a *actor) listen(events iter.Seq[Event]) {
+	s := a.s
+	timedOut := map[place]bool{} // the claims whose drain has timed out
+	for e := range events {
+		if e.Kind == ClaimLost || e.Missed > 0 {
+			s.excuse(e.Token)
+		}
+		if e.Missed > 0 {
+			s.t.Errorf("%s missed %d events", a.name, e.Missed)
+		}
+		claim := place{testutil.Place{Topic: e.Topic, Partition: e.Partition}, e.Token}
+		switch e.Kind {
+		case DrainCut:
+			timedOut[claim] = true
+		case ClaimReleased, ClaimLost:
+			a.noteHolding(e, true)
+		case ClaimStarted:
+			a.noteHolding(e, false)
+		case ClaimResumed:
+			if timedOut[claim] { // it ends, and starts again at its committed offsets
+				a.noteHolding(e, true)
+				a.noteHolding(e, false)
+			}
+		}
+		// The handover was called off, or a new consumer took the claim before the terminating one had released it.
+		if timedOut[claim] && (e.Kind == ClaimResumed || e.Kind == ClaimStarted) {
+			delete(timedOut, claim)
+			s.mu.Lock()
+			s.restarted[e.Token] = true
+			s.mu.Unlock()
+		}
 	}
+}
+
+// noteHolding records the start or the end of an event's claim.
+func (a *actor) noteHolding(e Event, over bool) {
+	h := testutil.Holding{Place: testutil.Place{Topic: e.Topic, Partition: e.Partition}, Since: e.Time.UnixNano(), Noted: a.s.now(), Token: e.Token, Over: over}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.log.Holdings = append(a.log.Holdings, h)
 }
 
 // join begins a process; nil: it could not in time.
@@ -833,22 +866,7 @@ func (s *storm) join(client string) *actor {
 	a := &actor{s: s, m: m, name: fmt.Sprintf("%s.%d", client, s.made.Add(1))}
 	a.log.Process, a.log.Client = a.name, client
 	events := m.Events(context.Background())
-	s.wg.Go(func() {
-		for e := range events {
-			if e.Kind == ClaimLost || e.Missed > 0 {
-				s.excuse(e.Token)
-			}
-			s.noteRestart(e)
-			if h, ok := s.holdingOf(e); ok {
-				a.mu.Lock()
-				a.log.Holdings = append(a.log.Holdings, h)
-				a.mu.Unlock()
-			}
-			if e.Missed > 0 {
-				s.t.Errorf("%s missed %d events", a.name, e.Missed)
-			}
-		}
-	})
+	s.wg.Go(func() { a.listen(events) })
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.actors = append(s.actors, a)
@@ -1355,7 +1373,7 @@ func (s *storm) write(r *rand.Rand) {
 
 func TestRandomCallsOfEverybody(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		s := &storm{testEnv: newEnv(t, "t", "s", "w", "h"), seed: *chaosSeed, written: map[testutil.Place]int64{}, excused: map[int64]bool{}, cut: map[int64]bool{}, kept: map[int64]bool{}}
+		s := &storm{testEnv: newEnv(t, "t", "s", "w", "h"), seed: *chaosSeed, written: map[testutil.Place]int64{}, excused: map[int64]bool{}, restarted: map[int64]bool{}, kept: map[int64]bool{}}
 		if s.seed == 0 {
 			s.seed = rand.Uint64N(1 << 32)
 		}
@@ -1507,7 +1525,7 @@ func (s *storm) judge() {
 		if _, rest, ok := strings.Cut(f.Text, ", token "); ok {
 			_, _ = fmt.Sscan(rest, &token)
 		}
-		resumed := s.cut[token] && strings.Contains(f.Text, "after offset")
+		resumed := s.restarted[token] && strings.Contains(f.Text, "after offset")
 		if !again(f) && !resumed && !s.kept[token] && (f.Topic != "s" || f.Kind != "lost") {
 			assert.Fail(t, "judged", "%v", f)
 		}
@@ -1531,11 +1549,4 @@ func (s *storm) judge() {
 		records++
 	}
 	t.Logf("%d calls, %d processes, %d records, %d claims lost; %s %s", s.calls.Load(), len(s.all), records, len(s.excused), verdict.Line(), l.Line())
-}
-
-// holdingOf is what an event says about a key that this process has; false: nothing.
-func (s *storm) holdingOf(e Event) (testutil.Holding, bool) {
-	h := testutil.Holding{Place: testutil.Place{Topic: e.Topic, Partition: e.Partition}, Since: e.Time.UnixNano(), Noted: s.now(), Token: e.Token}
-	h.Over = e.Kind == ClaimReleased || e.Kind == ClaimLost
-	return h, h.Over || e.Kind == ClaimStarted
 }

@@ -3,6 +3,7 @@ package forward
 import (
 	"context"
 	"net/http"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -22,6 +23,12 @@ func refuses(status int, which func(v visit) bool) func(visit) answer {
 	}
 }
 
+// until selects the requests that arrive before recovered is set. A test that asks why during an outage must
+// end the outage itself: asking takes time, during which a service with a fixed time of recovery could recover.
+func until(recovered *atomic.Bool) func(visit) bool {
+	return func(visit) bool { return !recovered.Load() }
+}
+
 func TestAServiceThatRejectsEverythingMakesFewDeadLetters(t *testing.T) {
 	for name, c := range map[string]struct {
 		status int
@@ -29,10 +36,12 @@ func TestAServiceThatRejectsEverythingMakesFewDeadLetters(t *testing.T) {
 	}{"http to a TLS port": {http.StatusBadRequest, 10 * time.Second}, "a wrong content type": {http.StatusUnprocessableEntity, 70 * time.Second}} {
 		t.Run(name, func(t *testing.T) {
 			play(t, 2000, manyKeys, func(t *testing.T, s *scene) {
-				s.forward("first", s.serve(&service{answer: refuses(c.status, func(v visit) bool { return v.arrived < c.lasts })}))
+				var recovered atomic.Bool
+				s.forward("first", s.serve(&service{answer: refuses(c.status, until(&recovered))}))
 				time.Sleep(c.lasts)
 				assert.Regexp(t, `\A(error .*-url \(http or https\), -content-type.*\n)+\z`, s.why())
 				assert.Contains(t, s.logged(), "accepts hardly any message, so check -url (http or https) and -content-type")
+				recovered.Store(true)
 				s.finish(5 * time.Second)
 				assert.LessOrEqual(t, len(s.deadLetters()), 20)
 			})

@@ -2,6 +2,7 @@ package forward
 
 import (
 	"net/http"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -85,12 +86,14 @@ func TestAMessageThatAlwaysGets503HoldsOnlyItsKey(t *testing.T) {
 func TestAServiceThatAnswersOnly503IsProbedAndRecovers(t *testing.T) {
 	for _, backlog := range []int{10, 1000} {
 		play(t, backlog, manyKeys, func(t *testing.T, s *scene) {
-			s.forward("first", s.serve(&service{answer: refuses(http.StatusServiceUnavailable, func(v visit) bool { return v.arrived < time.Minute })}))
+			var recovered atomic.Bool
+			s.forward("first", s.serve(&service{answer: refuses(http.StatusServiceUnavailable, until(&recovered))}))
 			for range 4 {
 				time.Sleep(15 * time.Second)
 				assert.Regexp(t, `\Aerror dependency_down: .*\n\z`, s.why())
 			}
 			assert.Less(t, len(s.requests(all)), 700)
+			recovered.Store(true)
 			s.finish(15 * time.Second)
 			assert.Empty(t, s.deadLetters())
 		})

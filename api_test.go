@@ -826,6 +826,14 @@ func (a *actor) listen(events iter.Seq[Event]) {
 			s.t.Errorf("%s missed %d events", a.name, e.Missed)
 		}
 		claim := place{testutil.Place{Topic: e.Topic, Partition: e.Partition}, e.Token}
+		// The handover was called off, or a new consumer took the claim before the terminating one had released it.
+		restarts := timedOut[claim] && (e.Kind == ClaimResumed || e.Kind == ClaimStarted)
+		if restarts {
+			delete(timedOut, claim)
+			s.mu.Lock()
+			s.restarted[e.Token] = true
+			s.mu.Unlock()
+		}
 		switch e.Kind {
 		case DrainCut:
 			timedOut[claim] = true
@@ -834,17 +842,10 @@ func (a *actor) listen(events iter.Seq[Event]) {
 		case ClaimStarted:
 			a.noteHolding(e, false)
 		case ClaimResumed:
-			if timedOut[claim] { // it ends, and starts again at its committed offsets
+			if restarts { // it ends, and starts again at its committed offsets
 				a.noteHolding(e, true)
 				a.noteHolding(e, false)
 			}
-		}
-		// The handover was called off, or a new consumer took the claim before the terminating one had released it.
-		if timedOut[claim] && (e.Kind == ClaimResumed || e.Kind == ClaimStarted) {
-			delete(timedOut, claim)
-			s.mu.Lock()
-			s.restarted[e.Token] = true
-			s.mu.Unlock()
 		}
 	}
 }

@@ -164,9 +164,8 @@ func (c *claim) redeliver(err error) {
 	c.consumer.starter.Wake()
 }
 
-// end stops the claim. Later commits return err. The caller holds the group's lock.
+// end follows stopDelivery. Later commits return err. The caller holds the group's lock.
 func (c *claim) end(err error) {
-	c.open.Store(false)
 	c.noteInterruption()
 	c.mu.Lock()
 	c.over = err
@@ -176,7 +175,6 @@ func (c *claim) end(err error) {
 		p.end(err)
 	}
 	c.endHandle(err)
-	c.takeBack()
 	c.life.Load().End(err, c.handlersRunning(parts))
 	if c.consumer != nil {
 		c.consumer.ended(c)
@@ -579,7 +577,6 @@ func (c *claim) begins() {
 }
 
 func (c *claim) released(what string) {
-	c.stopDelivery()
 	c.publish(ClaimReleased, what)
 	if c.consumer != nil {
 		c.consumer.counters.count(&c.consumer.counters.s.Releases)
@@ -587,7 +584,6 @@ func (c *claim) released(what string) {
 }
 
 func (c *claim) lost() {
-	c.stopDelivery()
 	if c.consumer != nil {
 		c.consumer.counters.count(&c.consumer.counters.s.Losses)
 	}

@@ -2,6 +2,7 @@ package marshal
 
 import (
 	"errors"
+	"maps"
 	"runtime"
 	"slices"
 	"sync"
@@ -353,31 +354,37 @@ func TestTakingTheOfferedMessageBackRacesWithTheApplicationAndTheEnd(t *testing.
 	})
 }
 
+// claimEndings lists the ways in which a claim ends with an event. Each needs the group's lock.
+var claimEndings = map[string]func(*claim){
+	"lost":                func(cl *claim) { cl.m.lose(cl.key, cl, "a test") },
+	"restarted by a Seek": func(cl *claim) { cl.sought = true; cl.m.lose(cl.key, cl, "") },
+	"released":            func(cl *claim) { cl.m.act(&member.Action{Kind: member.Finish, Key: cl.key}) },
+}
+
+// offeringClaim returns a claim whose second message waits in the consumer's channel.
+func offeringClaim(t *testing.T) (*claim, <-chan *Message) {
+	b := newEnv(t)
+	b.CreateFilled("t", 10)
+	m := b.marshaler("a")
+	c := b.consumer(m, ConsumerOptions{}, "t")
+	ch := c.ConsumeChannel()
+	require.NoError(t, (<-ch).Commit())
+	eventually(t, "an offer", func() bool { return offer(c.dispatcher) != nil })
+	t.Cleanup(func() { b.crash(m) }) // the claim ends behind the member's back, so Terminate would wait for its release
+	return c.running()[0], ch
+}
+
 func TestTheChannelOffersNothingOfWhatHasEnded(t *testing.T) {
 	t.Parallel() // on the real clock, because the fake one stops while a goroutine waits for a lock
-	for _, tt := range []struct {
-		name string
-		end  func(*claim) // with the group's lock held: nothing else of the process can take the message back
-	}{
-		{"lost", func(cl *claim) { cl.m.lose(cl.key, cl, "a test") }},
-		{"begun anew by a Seek", func(cl *claim) { cl.sought = true; cl.m.lose(cl.key, cl, "") }},
-		{"the topic recreated", func(cl *claim) { cl.restart(ErrClaimLost) }},
-	} {
-		t.Run(tt.name, func(t *testing.T) {
+	endings := maps.Clone(claimEndings)
+	endings["the topic recreated"] = func(cl *claim) { cl.restart(ErrClaimLost) }
+	for name, end := range endings {
+		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			b := newEnv(t)
-			require.NoError(t, b.CreateTopic("t", 1, nil))
-			b.ProduceNumbered("t", 1, 0, 10)
-			m := b.marshaler("a")
-			c := b.consumer(m, ConsumerOptions{}, "t")
-			ch := c.ConsumeChannel()
-			require.NoError(t, (<-ch).Commit())
-			eventually(t, "an offer", func() bool { return offer(c.dispatcher) != nil })
-			cl := c.running()[0]
-			defer b.crash(m) // the claim ends behind the member's back, so Terminate would wait for its release
-			m.group.mu.Lock()
-			defer m.group.mu.Unlock()
-			tt.end(cl)
+			cl, ch := offeringClaim(t)
+			cl.m.group.mu.Lock() // so nothing else of the process can take the message back
+			defer cl.m.group.mu.Unlock()
+			end(cl)
 			select {
 			case late := <-ch:
 				assert.Fail(t, "a message of a claim that has ended", late.Offset)
@@ -472,20 +479,10 @@ func TestLockSoonWaitsForTheHolder(t *testing.T) {
 }
 
 func TestTheEndOfAClaimIsReportedOnlyOnceItsOfferIsWithdrawn(t *testing.T) {
-	for name, end := range map[string]func(*claim){
-		"lost":                func(cl *claim) { cl.m.lose(cl.key, cl, "a test") },
-		"restarted by a Seek": func(cl *claim) { cl.sought = true; cl.m.lose(cl.key, cl, "") },
-		"released":            func(cl *claim) { cl.m.act(&member.Action{Kind: member.Finish, Key: cl.key}) },
-	} {
+	for name, end := range claimEndings {
 		simulateSubtest(t, name, func(t *testing.T) {
-			b := newEnv(t)
-			b.CreateFilled("t", 10)
-			m := b.marshaler("a")
-			c := b.consumer(m, ConsumerOptions{}, "t")
-			ch := c.ConsumeChannel()
-			eventually(t, "an offer", func() bool { return offer(c.dispatcher) != nil })
-			cl := c.running()[0]
-			defer b.crash(m) // the claim ends behind the member's back, so Terminate would wait for its release
+			cl, ch := offeringClaim(t)
+			m, c := cl.m, cl.consumer
 			reports := func() int64 { s := c.counters.snapshot(); return s.Losses + s.Releases }
 
 			c.dispatcher.retracting.Lock() // holds up the withdrawal

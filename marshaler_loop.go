@@ -280,6 +280,7 @@ func (m *Marshaler) act(a *member.Action) {
 			delete(m.claims, a.Key)
 			m.ended[a.Key] = c
 			m.notices.claimsChanged = true
+			c.stopDelivery()
 			c.released(m.describeRelease(a.Key))
 			if c.drainTimedOut {
 				c.end(errDrainTimeout)
@@ -305,6 +306,7 @@ func (m *Marshaler) lose(key lease.Key, c *claim, reason string) {
 	if c.sought {
 		reason = "its offset was set by a Seek"
 	}
+	c.stopDelivery()
 	switch {
 	case c.unread:
 	case c.sought:

@@ -258,12 +258,11 @@ func (m *Member) Rejected(seq uint64, now Now) Output {
 		return m.finalOutput()
 	}
 	m.observeTime(now)
-	wasSubstitute := slices.ContainsFunc(m.own.sent, func(s sentRecord) bool { return s.seq == seq && s.substitute })
-	kind := m.dropRecord(seq)
-	if kind != lease.Foreign {
+	rejected := m.dropRecord(seq)
+	if rejected.kind != lease.Foreign {
 		m.own.maxSize = max(m.own.maxSize/2, minRecordSize)
 	}
-	if kind == lease.KindHeartbeat && !wasSubstitute {
+	if rejected.kind == lease.KindHeartbeat && !rejected.substitute {
 		now.Mono = m.now
 		m.writeHeartbeat(nil, now)
 		m.own.sent[len(m.own.sent)-1].substitute = true
@@ -272,21 +271,21 @@ func (m *Member) Rejected(seq uint64, now Now) Output {
 }
 
 // dropRecord resolves a record that was not appended, or that the world state will never accept. It
-// returns the record's kind, or Foreign if we were not waiting for it. Unless it was a heartbeat,
+// returns the record, whose kind is Foreign if we were not waiting for it. Unless it was a heartbeat,
 // retries wait for one interval, so that a broker that rejects everything is not asked in a tight
 // loop.
-func (m *Member) dropRecord(seq uint64) lease.Kind {
+func (m *Member) dropRecord(seq uint64) sentRecord {
 	i := slices.IndexFunc(m.own.sent, func(s sentRecord) bool { return s.seq == seq })
 	if i < 0 {
-		return lease.Foreign
+		return sentRecord{kind: lease.Foreign}
 	}
-	kind := m.own.sent[i].kind
+	dropped := m.own.sent[i]
 	m.own.sent = slices.Delete(m.own.sent, i, i+1)
 	m.resolve(resolution{seq: seq, refused: true})
-	if kind != lease.KindHeartbeat {
+	if dropped.kind != lease.KindHeartbeat {
 		m.pending.retryAt = m.now + m.interval
 	}
-	return kind
+	return dropped
 }
 
 // minRecordSize is the smallest size at which records are split, however many are rejected.

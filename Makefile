@@ -42,8 +42,9 @@ ui: ## Show the status page with a sample fleet | LISTEN=localhost:8080
 # thread, because on the fake clock several would spend a third of their time waking each other.
 SHORT ?= -short -cpu 1
 
-# Most tests have a tiny heap, which Go would otherwise collect hundreds of times a second. `make lint` runs vet.
-TEST = GOGC=400 go $(1) test -vet=off -shuffle=on -parallel 8 -timeout 17m $(SHORT)
+# Most tests have a tiny heap, which Go would otherwise collect hundreds of times a second. madvdontneed=0 spares
+# them most page faults on Linux. `make lint` runs vet.
+TEST = GOGC=400 GODEBUG=madvdontneed=0 go $(1) test -vet=off -shuffle=on -parallel 8 -timeout 17m $(SHORT)
 
 # The race detector can crash when two threads fire timers of one testing/synctest bubble at once
 # (golang/go#78156), so with -race the tests run on one thread. The detector still finds data races
@@ -71,12 +72,14 @@ BULK_PACKAGES = $(sort $(addprefix ./,$(dir $(shell git grep --untracked -lwE '^
 FORWARDER = marshal/internal/forward
 
 .PHONY: test
-test: ## Run the tests of the library, the command and the examples, in random order | SHORT= (plays all random rounds, on all cores) TESTFLAGS=flags
+test: ## Run the tests of the library, the command and the examples, in random order | SHORT= (plays all random rounds and costly cases, on all cores) TESTFLAGS=flags
 	@$(MAKE) --no-print-directory -j 2 $(if $(RACE),test-race test-norace,test-library test-command) test-modules
 
 # Linking takes a quarter of the time, and Go's cache holds no test programs. With -o, Go keeps them in tmp/tests
 # (about 1 GB), and links only those that have changed. The command's has the root's name, so it gets its own directory.
 .PHONY: test-library test-command test-race test-norace test-modules
+# About twenty tests have cases that take seconds, and play only some of them here. With -race, as in CI, they play all.
+test-library: export MARSHAL_FEW_CASES = $(if $(SHORT),1)
 test-library:
 	$(call TEST) -p 3 -o tmp/tests/ $(TESTFLAGS) $(SLOW) ./$(FORWARDER) $$(go list ./... | grep -v '/marshal/marshal$$')
 test-command:

@@ -21,6 +21,7 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -160,7 +161,7 @@ func newCrashEnv(t *testing.T) *testEnv {
 func TestRunDeadLettersOnlyTheMessageThatKillsTheProcess(t *testing.T) {
 	t.Parallel()
 	one := []string{"1/1500"}
-	for name, c := range map[string]struct {
+	for name, c := range rounds.Cases(t, map[string]struct {
 		crasher
 		workers int
 	}{
@@ -169,7 +170,7 @@ func TestRunDeadLettersOnlyTheMessageThatKillsTheProcess(t *testing.T) {
 		"whole topic":    {crasher{Poison: []string{"0/0"}, MaxCrashes: 2, Client: "a", Options: marshal.ConsumerOptions{ClaimEntireTopic: true}}, 1},
 		"three workers":  {crasher{Poison: one, MaxCrashes: 2}, 3},
 		"two neighbours": {crasher{Poison: []string{"2/700", "2/701"}, MaxCrashes: 2}, 1},
-	} {
+	}, "new client IDs", "fast reclaim") {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			b := newCrashEnv(t)

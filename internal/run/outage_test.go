@@ -10,6 +10,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"golang.org/x/time/rate"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 // scenario is a worker with a 5 ms handler, 64 workers, MaxAttempts 5 and MaxOutage 300 s, in virtual time.
@@ -141,7 +143,7 @@ func TestAnOutageCostsFewCalls(t *testing.T) {
 }
 
 func TestAnOutageLosesNothing(t *testing.T) {
-	for name, change := range map[string]func(*scenario){
+	for name, change := range rounds.Cases(t, map[string]func(*scenario){
 		"distinct keys":      func(s *scenario) { s.keys = 0 },
 		"timeouts":           func(s *scenario) { s.failures = 2 * time.Second },
 		"backlog":            func(s *scenario) { s.backlog = 150_000 },
@@ -157,7 +159,7 @@ func TestAnOutageLosesNothing(t *testing.T) {
 				return nil
 			}
 		},
-	} {
+	}, "timeouts", "a message each 5 s", "three keys", "flapping") {
 		t.Run(name, func(t *testing.T) {
 			o := steady.with(change).run(t)
 			assert.Zero(t, o.deadLetters)
@@ -167,7 +169,7 @@ func TestAnOutageLosesNothing(t *testing.T) {
 }
 
 func TestBadMessagesStillBecomeDeadLetters(t *testing.T) {
-	for name, c := range map[string]struct {
+	for name, c := range rounds.Cases(t, map[string]struct {
 		change  func(*scenario)
 		letters int
 		within  time.Duration
@@ -183,7 +185,7 @@ func TestBadMessagesStillBecomeDeadLetters(t *testing.T) {
 		"a run on three keys of an idle topic": {func(s *scenario) {
 			s.keys, s.backlog, s.until, s.result = 3, 300, 0, poison(func(int64) bool { return true })
 		}, 300, 11 * time.Minute},
-	} {
+	}, "1 %", "30 %", "an idle topic", "a run on three keys of an idle topic") {
 		t.Run(name, func(t *testing.T) {
 			o := steady.with(func(s *scenario) { s.until = 20 * time.Second }).with(c.change).run(t)
 			assert.Equal(t, c.letters, o.deadLetters)

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 // busyWhen gives the messages for which busy returns true the key k0, and each other one its own.
@@ -46,7 +47,7 @@ func (c *counter) hooks() *marshal.ClaimHooks {
 // hands over to b, which inherits those holes and hands over to c, which has no delay.
 func TestHandoverWithABusyKey(t *testing.T) {
 	scattered := busyWhen(func(i int) bool { return crc32.ChecksumIEEE(fmt.Append(nil, i))%4 == 0 })
-	for name, test := range map[string]struct {
+	for name, test := range rounds.Cases(t, map[string]struct {
 		key                  func(int) string
 		messages, partitions int
 		set                  func(*scene)
@@ -56,7 +57,7 @@ func TestHandoverWithABusyKey(t *testing.T) {
 		"two partitions":  {everyNth(5), 25_000, 2, func(s *scene) { s.co.MaxInFlight = 50_000 }},
 		"RunBatch":        {everyNth(5), 45_000, 1, func(s *scene) { s.bo = &marshal.BatchOptions{Size: 5} }},
 		"without outputs": {everyNth(3), 230_000, 1, func(s *scene) { s.co = withoutTransactions(s.co); s.ro.Concurrency = 2000 }},
-	} {
+	}, "scattered") {
 		t.Run(name, func(t *testing.T) {
 			play(t, int32(test.partitions), func(t *testing.T, s *scene) {
 				var state counter

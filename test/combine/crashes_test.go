@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 // crashUntilDeadLetter starts one process after another, whose calls take the given time and kill it if
@@ -64,7 +65,7 @@ func TestCrashesAtTheStartOfARecreatedTopic(t *testing.T) {
 // A call takes the same time whatever its size, as a bulk load does, and one message kills the process.
 // Finding it takes MaxCrashes + 2 crashes, although the watch after a crash makes the batches small.
 func TestCrashesWithSlowBatches(t *testing.T) {
-	for name, c := range map[string]struct {
+	for name, c := range rounds.Cases(t, map[string]struct {
 		order      marshal.Order
 		keys, size int
 		call       time.Duration
@@ -76,7 +77,7 @@ func TestCrashesWithSlowBatches(t *testing.T) {
 		"one key":           {marshal.OrderByKey, 1, 1000, 3 * time.Second, 770},
 		"outlast the watch": {marshal.OrderByPartition, 10, 100, 12 * time.Second, 60},
 		"large batches":     {marshal.OrderByPartition, 10, 5000, time.Second, 4600},
-	} {
+	}, "quick calls", "outlast the watch") {
 		t.Run(name, func(t *testing.T) {
 			play(t, 1, func(t *testing.T, s *scene) {
 				s.bo = &marshal.BatchOptions{Size: c.size}
@@ -93,7 +94,7 @@ func TestCrashesWithSlowBatches(t *testing.T) {
 // Each owner calls the handler again for the messages that stay unfinished, which takes longer than a watch.
 func TestCrashesBehindUnfinishedMessages(t *testing.T) {
 	postponed, refused := marshal.Postpone(time.Hour), marshal.RetryAfter(errShardDown, time.Hour)
-	for name, c := range map[string]struct {
+	for name, c := range rounds.Cases(t, map[string]struct {
 		ahead  int64
 		result error
 		call   time.Duration
@@ -105,7 +106,7 @@ func TestCrashesBehindUnfinishedMessages(t *testing.T) {
 		"postponed by slow calls":      {100, postponed, time.Second, marshal.RunOptions{Concurrency: 4}, nil},
 		"postponed in batches":         {300, postponed, 0, marshal.RunOptions{RateLimit: 10}, &marshal.BatchOptions{Size: 1}},
 		"refused under a rate limit":   {300, refused, 0, marshal.RunOptions{RateLimit: 20}, nil},
-	} {
+	}, "postponed by slow calls", "refused under a rate limit") {
 		t.Run(name, func(t *testing.T) {
 			play(t, 1, func(t *testing.T, s *scene) {
 				s.ro, s.bo = c.ro, c.bo

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -60,13 +61,13 @@ func (l largeMessage) handle(m *marshal.Message) error {
 
 // A message whose outputs take longer than the usual timeout gets a longer one, under the same ID.
 func TestMessageThatNeedsALongTransaction(t *testing.T) {
-	for _, l := range []largeMessage{
+	for _, l := range rounds.First(2, []largeMessage{
 		{12 * mB, quota{rate: 500 * kB}, 15 * time.Minute},
 		{12 * mB, quota{rate: 500 * kB, plain: true}, 15 * time.Minute},
 		{12 * mB, quota{rate: 500 * kB}, time.Minute},
 		{16 * mB, quota{rate: 200 * kB}, 15 * time.Minute},
 		{4 * mB, quota{rate: 100 * kB}, 15 * time.Minute},
-	} {
+	}) {
 		l.play(t, func(t *testing.T, s *scene, p *process) {
 			s.awaitCommit(smallMessages, l.quota.timeFor(l.bytes)+time.Minute)
 			t.Logf("took %v, and sent %.1f MB", time.Since(s.began), float64(s.gateway.bytesSent("large"))/mB)
@@ -146,15 +147,15 @@ func TestBacklogUnderAQuota(t *testing.T) {
 		quota quota
 		after int // bytes that are sent before the quota starts
 	}{
-		{bytes: 60 * mB, quota: quota{rate: mB}},
 		{bytes: 9 * mB, quota: quota{rate: 150 * kB}},
-		{bytes: 15 * mB, quota: quota{rate: 250 * kB}},
 		{bytes: 6 * mB, quota: quota{rate: 100 * kB, plain: true}},
+		{bytes: 35 * mB, quota: quota{rate: 250 * kB}, after: 20 * mB},
+		{bytes: 60 * mB, quota: quota{rate: mB}},
+		{bytes: 15 * mB, quota: quota{rate: 250 * kB}},
 		{bytes: 20 * mB, quota: quota{rate: 500 * kB, plain: true}},
 		{bytes: 60 * mB, quota: quota{rate: 500 * kB}, after: 20 * mB},
-		{bytes: 35 * mB, quota: quota{rate: 250 * kB}, after: 20 * mB},
 	}
-	for _, test := range tests {
+	for _, test := range rounds.First(3, tests) {
 		t.Run(fmt.Sprintf("%d MB, %v after %d MB", test.bytes/mB, test.quota, test.after/mB), func(t *testing.T) {
 			measure := func(exactlyOnce bool) (seconds, bytes float64) {
 				playWrites(t, partitions, exactlyOnce, func(t *testing.T, s *scene) {

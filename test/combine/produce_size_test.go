@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -39,7 +40,7 @@ func largestOf(batches []batchSummary) int {
 // The producer learns a topic's max.message.bytes, and notices within a hundred batches that it was raised.
 func TestTopicWithASmallBatchLimit(t *testing.T) {
 	const n, size = 5000, 2 * kB
-	for _, limit := range []int{16_384, 65_536, 200_000} {
+	for _, limit := range rounds.First(1, []int{16_384, 65_536, 200_000}) {
 		bothModes(t, strconv.Itoa(limit), 1, func(t *testing.T, s *scene) {
 			s.limitBatches("out", limit)
 			s.put(0, n, cycle(50))
@@ -179,7 +180,7 @@ func TestRecordThatCanNeverBeSent(t *testing.T) {
 		"far above the request limit": {2 * mB, 10 * mB, requestLimit{bytes: eventHubsLimit, early: true}},
 		"above max.message.bytes":     {size: 70 * kB, batchLimit: 65_536},
 	}
-	for name, test := range tests {
+	for name, test := range rounds.Cases(t, tests, "above the request limit", "above max.message.bytes") {
 		bothModes(t, name, 1, func(t *testing.T, s *scene) {
 			s.limitBatches("out", test.batchLimit)
 			s.gateway.limitRequests(test.requestLimit)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 // crashLoop is a scene whose workers save their offset of t/0 now and then, and seek back to it in
@@ -114,7 +115,7 @@ func (s *scene) skip(offset int64) {
 }
 
 func TestCrashesWithAStoredOffset(t *testing.T) {
-	for name, change := range map[string]func(*crashLoop){
+	for name, change := range rounds.Cases(t, map[string]func(*crashLoop){
 		"saved every 100": func(*crashLoop) {},
 		"saved always":    func(l *crashLoop) { l.every = 1 },
 		"never saved":     func(l *crashLoop) { l.every = 1000 },
@@ -137,7 +138,7 @@ func TestCrashesWithAStoredOffset(t *testing.T) {
 				return err
 			}
 		},
-	} {
+	}, "saved every 100", "batches", "exactly once") {
 		t.Run(name, func(t *testing.T) {
 			play(t, 1, func(t *testing.T, s *scene) {
 				l := newCrashLoop(s)

@@ -7,6 +7,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 // shape is a settled group: every key held, with progress and the id of its topic.
@@ -98,12 +100,12 @@ func (s shape) sizes(t testing.TB) (member, key float64) {
 // A key takes less than 250 bytes of the heap, be the topics large or of one partition, and the owners few or many. What a
 // member takes is told apart: there may be as many of them as there are keys.
 func TestAKeyTakesLessThan250Bytes(t *testing.T) {
-	for _, s := range []shape{
+	for _, s := range rounds.First(4, []shape{
 		{10_000, 1, 10}, {10_000, 100, 10}, {10_000, 10_000, 10},
 		{10_000, 100, 10_000},
 		{100_000, 1, 10}, {100_000, 100, 10}, {100_000, 10_000, 10},
 		{100_000, 1, 1_000}, {100_000, 100, 1_000},
-	} {
+	}) {
 		member, key := s.sizes(t)
 		t.Logf("%v: %.1f bytes/key, %.0f bytes/member", s, key, member)
 		assert.Less(t, key, 250.0, "%v", s)

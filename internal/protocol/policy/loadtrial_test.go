@@ -105,7 +105,7 @@ func (f *fleet) announceSnapshot(w *worker) {
 }
 
 func TestAWorkerThatWasSlowForAWhileGetsItsShareBack(t *testing.T) {
-	for _, c := range []struct {
+	for _, c := range rounds.First(3, []struct {
 		name                             string
 		members, partitions, empty, slow int
 		slowness, noise                  float64
@@ -124,7 +124,7 @@ func TestAWorkerThatWasSlowForAWhileGetsItsShareBack(t *testing.T) {
 		{name: "large group", members: 30, partitions: 120},
 		{name: "5 times slower", members: 3, partitions: 6, slowness: 5},
 		{name: "50 times slower", members: 3, partitions: 6, slowness: 50},
-	} {
+	}) {
 		// The spell lasts a minute, or ends some seconds after the worker has lost its work: before,
 		// during or after its first trial. A worker that keeps some work is slow for 10 minutes.
 		const oneMinute = -1

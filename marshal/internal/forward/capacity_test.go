@@ -8,6 +8,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"golang.org/x/time/rate"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 // These tests check how much is sent, from the broker to the service. Package flow tries many more services on a model.
@@ -112,14 +114,14 @@ func TestAServiceThatHasDiedIsOneProblem(t *testing.T) {
 }
 
 func TestTheRateFollowsTheLimitOfTheService(t *testing.T) {
-	for name, c := range map[string]struct {
+	for name, c := range rounds.Cases(t, map[string]struct {
 		burst   int
 		refusal answer
 	}{
 		"503":                  {20, answer{status: http.StatusServiceUnavailable}},
 		"429":                  {100, answer{status: http.StatusTooManyRequests}},
 		"429 with Retry-After": {100, answer{status: http.StatusTooManyRequests, retryAfter: "1"}},
-	} {
+	}, "429") {
 		t.Run(name, func(t *testing.T) {
 			play(t, 1500, manyKeys, func(t *testing.T, s *scene) {
 				limit := rate.NewLimiter(100, c.burst)
@@ -156,7 +158,7 @@ func TestTheFlagForTheRateIsAnUpperBound(t *testing.T) {
 }
 
 func TestKeysThatAlwaysGet429DoNotSlowTheOthers(t *testing.T) {
-	for name, keys := range map[string]int{"1,000 keys": 1000, "many keys": manyKeys} {
+	for name, keys := range rounds.Cases(t, map[string]int{"1,000 keys": 1000, "many keys": manyKeys}, "1,000 keys") {
 		t.Run(name, func(t *testing.T) {
 			play(t, 6000, keys, func(t *testing.T, s *scene) {
 				s.forward("first", s.serve(&service{answer: func(v visit) answer {
@@ -203,14 +205,14 @@ func TestMessagesThatHangAfterAQuietTimeDoNotStopTheOthers(t *testing.T) {
 }
 
 func TestKeysThatHangDoNotStopTheOthers(t *testing.T) {
-	for name, c := range map[string]struct {
+	for name, c := range rounds.Cases(t, map[string]struct {
 		hangs  func(key int) bool
 		within time.Duration
 	}{
 		"every fifth":                     {func(key int) bool { return key%5 == 0 }, 5 * time.Second},
 		"the first ones, as in a restart": {func(key int) bool { return key < 10 }, 15 * time.Second},
 		"the first fifth":                 {func(key int) bool { return key < 200 }, 60 * time.Second},
-	} {
+	}, "every fifth") {
 		t.Run(name, func(t *testing.T) {
 			play(t, 2000, 1000, func(t *testing.T, s *scene) {
 				s.forward("first", s.serve(&service{answer: func(v visit) answer {

@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 var saveScrapes = flag.String("save-scrapes", "", "write the scrapes of each outage to this directory, for promtool")
@@ -65,7 +66,7 @@ const (
 
 // .ci/promtool has promtool check these scrapes, and evaluate the alert rules on them.
 func TestMetricsDuringAnOutage(t *testing.T) {
-	for name, outage := range map[string]struct {
+	for name, outage := range rounds.Cases(t, map[string]struct {
 		answer        answer
 		status, alert string
 		length        time.Duration
@@ -77,7 +78,7 @@ func TestMetricsDuringAnOutage(t *testing.T) {
 		"broken":    {answer{hangUp: true}, "broken", "MarshalForwardServiceDown", 5 * time.Minute},
 		"401":       {answer{status: 401}, "401", "MarshalForwardRejected", 5 * time.Minute},
 		"long-wait": {answer{status: 503, retryAfter: "3600"}, "503", "MarshalForwardNoProgress", 8 * time.Minute},
-	} {
+	}, "refused", "401") {
 		t.Run(name, func(t *testing.T) {
 			play(t, 400, 8, func(t *testing.T, s *scene) {
 				var down atomic.Bool

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 // The scene fails these tests if a request starts that should not.
@@ -46,7 +47,7 @@ func assertEachKeyEndsOnItsLastMessage(t *testing.T, s *scene) {
 }
 
 func TestNoRequestStartsOnceTheLeaseHasExpired(t *testing.T) {
-	for _, latency := range []time.Duration{200 * time.Millisecond, 2 * time.Second} {
+	for _, latency := range rounds.First(1, []time.Duration{200 * time.Millisecond, 2 * time.Second}) {
 		afterCrashes(t, 256, latency, func(*flags) {}, func(t *testing.T, s *scene, _ *service, first *worker) {
 			defer s.cutOff(first)()
 			s.produce(s.keys) // so that the next owner has work, however far the first gets

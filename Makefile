@@ -59,11 +59,15 @@ SLOW = ./test/combine ./test ./examples . ./internal/run
 # The race detector is not used on packages that have no concurrency.
 SEQUENTIAL = /internal/(.*/)?(audit|diagnose|extension|flow|history|keyqueue|lease|member|offsetrules|outage|policy|records|turns|txn|window|wire)$$
 
-# These tests mostly copy, compress or hash, which takes up to thirty times as long with the race detector. So they run
-# without it, and .ci/nightly runs all but the first with it.
+# These tests mostly copy, compress, hash or retry, which takes up to thirty times as long with the race detector. So
+# they run without it, and .ci/nightly runs all but the first with it.
 BULK_TESTS = HandoverWithABusyKey BacklogUnderAQuota AdviceOnARecordThatTheBrokerDecompresses RecordThatCanNeverBeSent \
 	TopicWithASmallBatchLimit HostileRecords.* HostileBatches.* HostileValues.* RunKeepsNoBatches.* RunBoundsLarge.* \
-	SecurityOfTheConnection BadMessagesStillBecomeDeadLetters AnOutageLosesNothing ALongHistoryIsJudgedInPieces
+	SecurityOfTheConnection BadMessagesStillBecomeDeadLetters AnOutageLosesNothing ALongHistoryIsJudgedInPieces \
+	AnyLastingBrokerErrorIsOneProblem ATopicThatRefusesEveryWriteIsOneProblem TopicThatRefusesEveryWrite \
+	BacklogBehindASlowLeader MessageThatNeedsALongTransaction MessageThatNoTransactionFits ABusyPartitionSurvivesEachMishap \
+	HangingKeysDoNotDelayHealthyOnes RecommendedOptionsWaitOutAPartialOutage AReplayRunsWhilePostponedMessagesFillTheWorker \
+	AKeyEndsOnItsNewestMessage RunDoesNotKeepTheBatchesOfFailedMessages
 BULK = Test($(shell tr ' ' '|' <<<'$(BULK_TESTS)'))
 BULK_PACKAGES = $(sort $(addprefix ./,$(dir $(shell git grep --untracked -lwE '^func $(BULK)' -- '*_test.go'))))
 

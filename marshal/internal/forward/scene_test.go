@@ -46,6 +46,7 @@ type scene struct {
 	mu       sync.Mutex
 	visits   []*visit
 	accepted map[int]int    // how often
+	dropped  map[int]int    // how often a port forwarder took it while the service was down
 	letters  map[int]string // with their errors
 	skipped  map[int]bool
 	tokens   [scenePartitions]int64 // the highest so far
@@ -63,7 +64,10 @@ type ban struct {
 // play runs a test in a scene whose topic has a backlog.
 func play(t *testing.T, messages, keys int, test func(t *testing.T, s *scene)) {
 	memnet.Simulate(t, func(t *testing.T) {
-		s := &scene{t: t, began: time.Now(), keys: keys, accepted: map[int]int{}, letters: map[int]string{}, skipped: map[int]bool{}}
+		s := &scene{
+			t: t, began: time.Now(), keys: keys,
+			accepted: map[int]int{}, dropped: map[int]int{}, letters: map[int]string{}, skipped: map[int]bool{},
+		}
 		s.broker = testutil.NewCluster(t, testutil.WithTopic("orders", scenePartitions), testutil.WithTopic("dlq", 1))
 		s.logger = logrus.New()
 		s.logger.Out = io.Discard
@@ -208,6 +212,20 @@ func (s *scene) leave(v *visit, status int) {
 	if v.ended, v.status = s.now(), status; status == http.StatusOK {
 		s.accepted[v.message]++
 	}
+}
+
+func (s *scene) drop(message int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.dropped[message]++
+}
+
+// unanswered returns how many requests for a message got no response, whether or not they reached the service.
+func (s *scene) unanswered(message int) int {
+	arrived := len(s.requests(func(v visit) bool { return v.message == message && v.status == 0 }))
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return arrived + s.dropped[message]
 }
 
 func (s *scene) deadLetter(_ context.Context, m *marshal.Message, cause error) error {

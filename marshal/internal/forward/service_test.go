@@ -116,9 +116,13 @@ func (s *service) dial(ctx context.Context, network, addr string) (net.Conn, err
 	}
 	client, server := net.Pipe()
 	go func() {
+		defer server.Close()
 		_ = server.SetReadDeadline(time.Now().Add(time.Millisecond))
-		_, _ = io.Copy(io.Discard, server)
-		server.Close()
+		request, _ := io.ReadAll(server)
+		_, body, _ := strings.Cut(string(request), "\r\n\r\n")
+		if message, err := strconv.Atoi(body); err == nil {
+			s.scene.drop(message)
+		}
 	}()
 	return client, nil
 }

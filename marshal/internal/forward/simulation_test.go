@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/http"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -229,11 +228,9 @@ func (s *simulation) checkLetters() {
 		}
 	}
 	for message, cause := range letters {
-		requests := s.requests(func(v visit) bool { return v.message == message })
-		unanswered := len(slices.DeleteFunc(requests, func(v visit) bool { return v.status != 0 }))
 		switch {
 		case s.poison[message], s.invalid[message]:
-		case strings.Contains(cause, "crashes the service") && unanswered >= 2+s.maxAttempts && s.sharesService:
+		case strings.Contains(cause, "crashes the service") && s.unanswered(message) >= 2+s.maxAttempts && s.sharesService:
 			// Another forwarder's message may have crashed the service each time that this one was sent alone.
 			s.t.Logf("message %d was blamed for the crashes of others", message)
 		case strings.Contains(cause, "422") && s.mayReject > 0:

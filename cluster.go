@@ -81,7 +81,7 @@ func DialContext(ctx context.Context, name string, brokers []string, options ...
 	if err := checkName("name", name); err != nil {
 		return nil, err
 	}
-	client, err := reach(ctx, name, brokers, set)
+	client, seen, err := reach(ctx, name, brokers, set, set.topic)
 	if err != nil {
 		return nil, fmt.Errorf("marshal: %w", err)
 	}
@@ -93,7 +93,7 @@ func DialContext(ctx context.Context, name string, brokers []string, options ...
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	c.logger = problems.NewAsyncLogger(set.log.WithField("process", name))
 	client.SetLogger(clientLogger(c.logger))
-	topic, err := c.ensureTopic(ctx)
+	topic, err := c.ensureTopic(ctx, seen)
 	if err != nil {
 		c.cancel()
 		c.logger.Close()
@@ -117,8 +117,9 @@ func clientLogger(logger *problems.AsyncLogger) kafka.Logger {
 	}
 }
 
-// reach connects to a broker. It warns about ignored settings, and if connecting takes long.
-func reach(ctx context.Context, name string, brokers []string, set settings) (*kafka.Client, error) {
+// reach connects to a broker, and returns the metadata of topics. It warns about ignored settings,
+// and if connecting takes long.
+func reach(ctx context.Context, name string, brokers []string, set settings, topics ...string) (*kafka.Client, map[string]kafka.Topic, error) {
 	log := set.log.WithField("process", name)
 	if ignored := kafka.IgnoredSettings(set.sarama); len(ignored) > 0 {
 		log.Warnf("marshal: only connection settings and compression are taken from the sarama configuration; ignoring %s", strings.Join(ignored, "; "))
@@ -135,7 +136,7 @@ func reach(ctx context.Context, name string, brokers []string, set settings) (*k
 			log.WithError(reason).Warnf("marshal: cannot connect to any of %v yet; still trying", brokers)
 		}
 	})
-	return kafka.Dial(ctx, name, brokers, set.sarama)
+	return kafka.DialForTopics(ctx, name, brokers, set.sarama, topics...)
 }
 
 // logFileProblems logs the warnings about the properties file that c comes from, if any. It returns
@@ -199,6 +200,7 @@ func (c *KafkaCluster) NewMarshalerContext(ctx context.Context, clientID, groupI
 	c.marshalers[m] = struct{}{}
 	m.group = groupOf(c.follower.Acquire(groupID))
 	c.mu.Unlock()
+	c.client.PrepareCoordinator(groupID)
 	if err := m.join(ctx); err != nil {
 		short, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
@@ -338,7 +340,7 @@ func (c *KafkaCluster) newFollower() *follow.Follower {
 		NewReader: c.newShardReader, NewListener: c.newGroup, ErrUpgradeNeeded: ErrUpgradeNeeded,
 	}
 	if c.settings.createsTopic {
-		config.CreateTopic = c.ensureTopic
+		config.CreateTopic = func(ctx context.Context) (kafka.Topic, error) { return c.ensureTopic(ctx, nil) }
 	}
 	return follow.New(c.ctx, config)
 }
@@ -360,10 +362,10 @@ func (c *KafkaCluster) newShardReader(shard int32) *coordlog.Reader {
 	})
 }
 
-// ensureTopic creates or validates the coordination topic.
-func (c *KafkaCluster) ensureTopic(ctx context.Context) (kafka.Topic, error) {
+// ensureTopic creates or validates the coordination topic. seen is as in kafka.TopicSpec.
+func (c *KafkaCluster) ensureTopic(ctx context.Context, seen map[string]kafka.Topic) (kafka.Topic, error) {
 	topic, warnings, err := c.client.EnsureTopic(ctx, kafka.TopicSpec{
-		Name: c.settings.topic, Partitions: shards, Retention: logRetention, MayCreate: c.settings.createsTopic,
+		Name: c.settings.topic, Partitions: shards, Retention: logRetention, MayCreate: c.settings.createsTopic, Seen: seen,
 	}, func(t kafka.Topic) error { return inspection.CheckExpandable(ctx, len(t.Partitions), c.newShardReader) })
 	for _, w := range warnings {
 		c.logger.Warn(nil, "marshal: coordination topic "+c.settings.topic+": "+w)

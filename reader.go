@@ -133,7 +133,7 @@ func NewReaderContext(ctx context.Context, config ReaderConfig, options ...Optio
 	}
 	config.IsolationLevel = set.isolation(config.IsolationLevel)
 	r := &Reader{config: config.withDefaults()}
-	if r.client, err = reach(ctx, readerName, r.config.Brokers, set); err != nil {
+	if r.client, _, err = reach(ctx, readerName, r.config.Brokers, set); err != nil {
 		return nil, fmt.Errorf("marshal: %w", err)
 	}
 	id, fetching := int32(config.Partition), r.config.options().fetchConfig()

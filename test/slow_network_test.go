@@ -111,11 +111,16 @@ func TestConsumesOverASlowNetwork(t *testing.T) {
 
 func TestWorkersStartUnderAConnectionRateLimit(t *testing.T) {
 	const workers = 20
-	for name, rejects := range map[string]bool{"delayed": false, "closed": true} {
+	for name, c := range map[string]struct{ rejects, distant bool }{
+		"delayed": {}, "closed": {rejects: true}, "delayed and distant": {distant: true},
+	} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnvWith(t, testutil.WithBrokers(1), testutil.WithTopic("t", workers))
 			b.ProduceNumbered("t", workers, 0, workers)
-			network := &slowNetwork{dial: b.DialContext, acceptEvery: time.Second / 4, rejects: rejects}
+			network := &slowNetwork{dial: b.DialContext, acceptEvery: time.Second / 4, rejects: c.rejects}
+			if c.distant {
+				network.dial = newTracedLink(b, "worker-*", 100*time.Millisecond).DialContext
+			}
 			var wg sync.WaitGroup
 			for i := range workers {
 				wg.Go(func() { assert.NoError(t, network.readOne(b, fmt.Sprint("worker-", i))) })

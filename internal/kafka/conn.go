@@ -38,7 +38,7 @@ type conn struct {
 	readTimeout, writeTimeout time.Duration
 
 	pool      *pool     // nil while it is being opened
-	used      bool      // it has been acquired before
+	used      bool      // it has been acquired before, or was not dialed for a waiter
 	dedicated bool      // see need
 	aliveAt   time.Time // when the latest response arrived
 	throttle  throttle  // announced in that response
@@ -203,9 +203,14 @@ func (n *conn) decode(buf []byte, corr int32, resp kmsg.Response) error {
 	if err := decodeBody(buf[4:], resp); err != nil {
 		return err
 	}
+	n.noteResponse(resp)
+	return nil
+}
+
+// noteResponse records that resp has just arrived.
+func (n *conn) noteResponse(resp kmsg.Response) {
 	n.aliveAt = time.Now()
 	n.throttle = throttleOf(resp, n.aliveAt)
-	return nil
 }
 
 // decodeBody decodes the bytes after the correlation ID.

@@ -98,7 +98,7 @@ func (c *Client) establish(o *opening) (*conn, error) {
 		}
 		return nil, openError(o.addr, o.d.hint(err, n.history), err)
 	}
-	if err = n.learnVersions(o.ctx); err == nil && !o.anyCluster {
+	if err = n.learnVersions(o.ctx, o.d.versions.take()); err == nil && !o.anyCluster {
 		err = c.verifyCluster(o.ctx, n)
 	}
 	if err != nil {
@@ -144,7 +144,8 @@ type dialer struct {
 	ctx       context.Context
 	ready     func()
 
-	session saslSession
+	session  saslSession
+	versions overheardVersions
 
 	mu       sync.Mutex
 	raw      net.Conn // the socket, or the proxy's connection
@@ -335,6 +336,7 @@ var (
 
 func (h *handshakeConn) Write(b []byte) (int, error) {
 	h.d.session.wrote(b)
+	h.d.versions.wrote(b)
 	n, err := h.Conn.Write(b)
 	return n, h.check(err)
 }
@@ -376,6 +378,7 @@ func (h *handshakeConn) Read(b []byte) (int, error) {
 	_ = h.check(h.err)
 	h.d.markProgress()
 	h.d.session.read(b[:n])
+	h.d.versions.read(b[:n])
 	return n, err
 }
 

@@ -18,6 +18,9 @@ type TopicSpec struct {
 	Partitions int32
 	Retention  time.Duration
 	MayCreate  bool // create the topic, or add partitions
+
+	// Seen is metadata that the caller has just received, or nil. It replaces the first request.
+	Seen map[string]Topic
 }
 
 // LogRetention is the retention.ms of a new coordination topic.
@@ -67,9 +70,11 @@ type ensure struct {
 
 // step fetches metadata and takes the next action. end reports that the topic is ready.
 func (e *ensure) step(ctx context.Context) (t Topic, end bool, err error) {
-	ts, err := e.c.Topics(ctx, e.spec.Name)
-	if err != nil {
-		return t, false, err
+	ts := e.spec.Seen
+	if e.spec.Seen = nil; ts == nil {
+		if ts, err = e.c.Topics(ctx, e.spec.Name); err != nil {
+			return t, false, err
+		}
 	}
 	t = ts[e.spec.Name]
 	switch {

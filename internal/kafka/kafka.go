@@ -57,6 +57,9 @@ type Client struct {
 	log          Logger
 	loggedAt     map[string]time.Time // by subject
 	warned       []string             // the subjects of warnOnce
+
+	responded       bool // fastestResponse is known
+	fastestResponse time.Duration
 }
 
 // Dial connects to one of brokers. It retries until ctx ends, unless the brokers reject the
@@ -65,13 +68,19 @@ type Client struct {
 // user may be nil. Dial copies its ClientID, RackID, Net and compression settings; name is the default
 // client ID. A SASL token provider that never returns blocks Close.
 func Dial(ctx context.Context, name string, brokers []string, user *sarama.Config) (*Client, error) {
+	c, _, err := DialForTopics(ctx, name, brokers, user)
+	return c, err
+}
+
+// DialForTopics is Dial followed by Client.Topics, with one request for both.
+func DialForTopics(ctx context.Context, name string, brokers []string, user *sarama.Config, topics ...string) (*Client, map[string]Topic, error) {
 	seeds, err := seeds(brokers)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	set, err := newSettings(name, user)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	c := &Client{
 		set: set, seeds: seeds, controller: -1, staleSince: map[string]time.Time{}, loggedAt: map[string]time.Time{},
@@ -79,14 +88,15 @@ func Dial(ctx context.Context, name string, brokers []string, user *sarama.Confi
 		topics: map[string]Topic{}, coordinators: map[coordinatorKey]string{}, histories: map[string]*dialHistory{},
 	}
 	c.ctx, c.end = context.WithCancel(context.Background())
-	if _, err := c.Topics(ctx); err != nil {
+	metadata, err := c.Topics(ctx, topics...)
+	if err != nil {
 		_ = c.Close()
 		if unreachable, ok := errors.AsType[*UnreachableError](err); ok {
-			return nil, unreachable // which request was to be sent does not matter here
+			return nil, nil, unreachable // which request was to be sent does not matter here
 		}
-		return nil, err
+		return nil, nil, err
 	}
-	return c, nil
+	return c, metadata, nil
 }
 
 // Close is CloseContext without a context.
@@ -136,7 +146,7 @@ func (c *Client) ClusterID() string {
 func (c *Client) RequestTimeout() time.Duration { return c.set.dialTimeout + c.set.readTimeout }
 
 // SlowestDial returns the longest time that opening a connection has taken, including earlier tries
-// that the broker disconnected. Callers use it to judge whether a spare connection is cheap.
+// that the broker disconnected.
 func (c *Client) SlowestDial() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()

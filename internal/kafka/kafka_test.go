@@ -51,7 +51,7 @@ func TestEveryCallOnce(t *testing.T) {
 		require.NoError(t, a.Parts[0].Err)
 		require.Equal(t, []string{"2 k=v", "3 =w", "4 k=v", "5 =w"}, recordsOf(t, a.Parts[0].Records))
 		require.NoError(t, f.Close())
-		tp, w, err := c.EnsureTopic(ctx, TopicSpec{"__marshal", 32, time.Hour, true}, nil)
+		tp, w, err := c.EnsureTopic(ctx, TopicSpec{Name: "__marshal", Partitions: 32, Retention: time.Hour, MayCreate: true}, nil)
 		require.NoError(t, err)
 		require.Len(t, tp.Partitions, 32)
 		t.Log(w)

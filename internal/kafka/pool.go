@@ -70,6 +70,7 @@ type pendingDial struct {
 	*opening
 	failingAt time.Time // start of an outage that overlaps the dial, or zero
 	backup    bool      // started because another dial is overdue
+	ahead     bool      // see dialAhead
 }
 
 func (c *Client) pool(addr string) *pool {
@@ -239,7 +240,7 @@ func dialPatience(failing, connected bool, outage time.Duration) time.Duration {
 }
 
 // startDial requires p.mu.
-func (p *pool) startDial(backup bool) {
+func (p *pool) startDial(backup bool) *pendingDial {
 	d := &pendingDial{opening: p.client.newOpening(p.addr), failingAt: p.failingAt, backup: backup}
 	p.dials = append(p.dials, d)
 	p.client.background(func() {
@@ -247,6 +248,7 @@ func (p *pool) startDial(backup bool) {
 		n, err := p.client.open(d.opening)
 		p.dialEnded(d, n, began, err)
 	})
+	return d
 }
 
 func (p *pool) dialEnded(d *pendingDial, n *conn, began time.Time, err error) {
@@ -255,7 +257,7 @@ func (p *pool) dialEnded(d *pendingDial, n *conn, began time.Time, err error) {
 	wanted := slices.Contains(p.dials, d)
 	p.cancelDials(func(other *pendingDial) bool { return other == d })
 	if err == nil {
-		n.pool, n.refusalPatience = p, p.nextRefusalPatience()
+		n.pool, n.refusalPatience, n.used = p, p.nextRefusalPatience(), d.ahead
 		p.idle, p.dialTime = append(p.idle, n), time.Since(cmp.Or(p.rejectedAt, began))
 		p.failingAt, p.rejectedAt = time.Time{}, time.Time{}
 		p.client.recordDial(p.dialTime)

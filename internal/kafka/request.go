@@ -98,6 +98,7 @@ func (r *request) attempt(ctx context.Context, n *conn, timeout time.Duration) (
 		return nil, n.fail(kmsg.NameForKey(r.msg.Key()), err)
 	}
 	n.pool.recordResponse(r.msg.Key(), time.Since(began))
+	c.recordRoundTrip(time.Since(began))
 	n.recordRefusals(resp)
 	c.logThrottle(n)
 	return resp, nil

@@ -27,7 +27,7 @@ func TestSASLSessionFarFromExpirySendsNoRequests(t *testing.T) {
 				_, err := f.Receive()
 				require.NoError(t, err)
 			}
-			assert.Equal(t, 2*logins.Load(), versions.Load(), "opening a connection takes two")
+			assert.Equal(t, logins.Load(), versions.Load(), "opening a connection takes one")
 		})
 	}
 }

@@ -2,8 +2,10 @@ package kafka
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"sync"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
@@ -17,17 +19,62 @@ type missingRequestError struct{}
 func (missingRequestError) Error() string { return "the request is not supported by the broker" }
 func (missingRequestError) Unwrap() error { return ErrUnsupportedVersion }
 
-// learnVersions asks for the broker's versions with ApiVersions v0, which every broker accepts.
-func (n *conn) learnVersions(ctx context.Context) error {
+// overheardVersions holds the response to the ApiVersions request with which sarama opens a connection.
+// sarama does not reveal it, and asking again would cost a round trip.
+type overheardVersions struct {
+	mu      sync.Mutex
+	due     bool  // the latest request was ApiVersions
+	version int16 // of the latest ApiVersions request
+	frame   []byte
+}
+
+// wrote observes a request. sarama writes each one whole.
+func (o *overheardVersions) wrote(frame []byte) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.due = len(frame) >= 8 && kmsg.Key(binary.BigEndian.Uint16(frame[4:])) == kmsg.ApiVersions; o.due {
+		o.version, o.frame = int16(binary.BigEndian.Uint16(frame[6:])), nil
+	}
+}
+
+// read observes the next bytes of a response.
+func (o *overheardVersions) read(b []byte) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.due {
+		o.frame = append(o.frame, b...)
+	}
+}
+
+// take returns the response, or nil unless it was a complete success.
+func (o *overheardVersions) take() *kmsg.ApiVersionsResponse {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	frame, r := o.frame, &kmsg.ApiVersionsResponse{Version: o.version}
+	o.due, o.frame = false, nil
+	if len(frame) < 8 || decodeBody(frame[8:], r) != nil || r.ErrorCode != 0 || len(r.ApiKeys) == 0 {
+		return nil
+	}
+	return r
+}
+
+// learnVersions takes the broker's versions from r. If that is nil, it asks for them with ApiVersions v0,
+// which every broker accepts.
+func (n *conn) learnVersions(ctx context.Context, r *kmsg.ApiVersionsResponse) error {
 	n.versions = map[int16]versions{int16(kmsg.ApiVersions): {}}
-	resp, err := n.exchange(ctx, &request{msg: kmsg.NewPtrApiVersionsRequest()}, n.readTimeout)
-	if c, ok := errors.AsType[*ConnError](err); ok {
-		return c.Err // the caller names the address
+	if r != nil {
+		n.corr++ // it counts as the connection's first request
+		n.noteResponse(r)
+	} else {
+		resp, err := n.exchange(ctx, &request{msg: kmsg.NewPtrApiVersionsRequest()}, n.readTimeout)
+		if c, ok := errors.AsType[*ConnError](err); ok {
+			return c.Err // the caller names the address
+		}
+		if err != nil {
+			return err
+		}
+		r = resp.(*kmsg.ApiVersionsResponse)
 	}
-	if err != nil {
-		return err
-	}
-	r := resp.(*kmsg.ApiVersionsResponse)
 	if err := brokerError(r.ErrorCode, nil); err != nil {
 		return err
 	}

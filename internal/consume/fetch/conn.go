@@ -54,7 +54,7 @@ func (b *broker) run(which int) {
 func (b *broker) connect(ctx context.Context, which int) *kafka.FetchConn {
 	f := b.f
 	defer b.postponed[which].Store(false)
-	delay := spareDelay(f.config.Client.SlowestDial())
+	delay := spareDelay(f.config.Client.DialQueueing())
 	for until := time.Now().Add(delay + rand.N(delay+1)); time.Until(until) > 0 && !b.needs(which) && ctx.Err() == nil; {
 		b.postponed[which].Store(true)
 		b.await(ctx, which, time.Until(until))

@@ -60,6 +60,9 @@ func (c *Starter) startFromKafka(ctx context.Context, starts []*start) error {
 	partitions := make([]kafka.Committed, len(starts))
 	for i, s := range starts {
 		partitions[i] = kafka.Committed{Topic: s.Key.Topic, Partition: s.Key.Partition}
+		if s.next == lease.NoProgress { // startFresh will probably ask its leader
+			c.config.Client.PrepareLeader(s.Key.Topic, s.Key.Partition, 1)
+		}
 	}
 	g, err := c.config.Store.DescribeStableGroup(ctx, partitions)
 	if err != nil {

@@ -29,6 +29,7 @@ import (
 type Client interface {
 	RequestTimeout() time.Duration
 	Leader(topic string, partition int32) (kafka.Partition, bool)
+	PrepareLeader(topic string, partition int32, n int)
 	Topics(ctx context.Context, names ...string) (map[string]kafka.Topic, error)
 	Serves(ctx context.Context, broker int32, topic string, id [16]byte, partition int32) (bool, error)
 	CheckTopicID(ctx context.Context, topic string, id [16]byte) error

@@ -97,6 +97,8 @@ func (*fake) Settle(context.Context) error        { return nil }
 func (*fake) RefreshMetadata()                    {}
 func (*fake) RequestTimeout() time.Duration       { return time.Minute }
 
+func (f *fake) PrepareLeader(string, int32, int) {}
+
 func (f *fake) Leader(string, int32) (kafka.Partition, bool) {
 	return kafka.Partition{LeaderEpoch: f.leaderEpoch}, true
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"sync"
 	"time"
 
 	"github.com/IBM/sarama"
@@ -135,15 +136,19 @@ func (r *Reader) Open(ctx context.Context) error {
 	})
 }
 
-// offsets looks up several timestamps, or sarama.OffsetOldest and sarama.OffsetNewest, in one round
-// trip.
+// offsets looks up several timestamps, or sarama.OffsetOldest and sarama.OffsetNewest, side by side.
+// Each takes a request of its own, because a request can list a partition only once.
 func (r *Reader) offsets(ctx context.Context, times ...int64) ([]int64, error) {
-	queries := make([]kafka.OffsetQuery, len(times))
+	results := make([]kafka.OffsetResult, len(times))
+	var requests sync.WaitGroup
 	for i, at := range times {
-		queries[i] = kafka.OffsetQuery{Topic: r.topic, Partition: r.shard, At: at}
+		requests.Go(func() {
+			results[i] = r.client.Offsets(ctx, []kafka.OffsetQuery{{Topic: r.topic, Partition: r.shard, At: at}})[0]
+		})
 	}
+	requests.Wait()
 	offsets := make([]int64, len(times))
-	for i, a := range r.client.Offsets(ctx, queries) {
+	for i, a := range results {
 		if a.Err != nil {
 			return nil, a.Err
 		}

@@ -73,6 +73,7 @@ const restartPause = 50 * time.Millisecond
 // run follows the shard until ctx ends.
 func (r *rationalizer) run(ctx context.Context) {
 	ctx = kafka.OnDelay(ctx, r.reportReadError)
+	r.config.Client.PrepareLeader(r.config.Topic, r.shard, 2) // one to read, and one for other requests
 	reader := r.config.NewReader(r.shard)
 	defer reader.Close()
 	reader.OnRetry = func(err error, failing time.Duration) error {
@@ -126,7 +127,11 @@ func (r *rationalizer) follow(ctx context.Context, reader *coordlog.Reader) erro
 		case <-ctx.Done():
 		}
 	}
-	wait := time.Duration(0) // the first poll only checks the connection
+	wait := coordlog.PollWait
+	reader.MinBytes = 1
+	if r.trouble.Load() != nil {
+		wait = 0 // the first poll only checks the connection
+	}
 	for {
 		if r.reopen.Swap(false) {
 			reader.Reconnect()

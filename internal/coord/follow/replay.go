@@ -107,16 +107,16 @@ func (g *Group) replay(ctx context.Context) error {
 	}
 	reader, unchanged := g.newReader(ctx, replayProblem)
 	defer reader.Close()
+	found, err := g.findBase(ctx, reader, g.collect())
+	if err = cmp.Or(err, unchanged()); err != nil {
+		return err
+	}
 	select {
 	case <-g.r.polling:
 	default: // even if the shard is empty: a member must be able to read before it writes
 		if err := reader.Open(ctx); err != nil {
 			return err
 		}
-	}
-	found, err := g.findBase(ctx, reader, g.collect())
-	if err = cmp.Or(err, unchanged()); err != nil {
-		return err
 	}
 	base, err := g.baseOf(ctx, reader, found)
 	if err != nil {

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"slices"
+	"strings"
 )
 
 // readings are the results on one topic: of each round, by mode.
@@ -118,7 +119,9 @@ func agrees(r result, c content) error {
 // finished tells whether everything was committed in Kafka when the process has ended, which ours promise. What a peer has read last may not
 // be: franz-go's group commits what was polled before.
 func finished(ctx context.Context, r result, c content) error {
-	if !slices.Contains(ours, r.Mode) && !slices.Contains([]string{"marshal-run", "marshal-run-batch", "franz-pool"}, r.Mode) && !c.emits() {
+	commitsAll := slices.Contains(ours, r.Mode) || slices.Contains([]string{"marshal-run", "marshal-run-batch", "franz-pool"}, r.Mode) ||
+		c.emits() || c.Backlog != "" && strings.HasPrefix(r.Mode, "marshal-")
+	if !commitsAll {
 		return nil
 	}
 	committed, err := committedBy(ctx, r.Group, c)
@@ -144,12 +147,20 @@ func runMode(ctx context.Context, mode string, c content, more ...string) (resul
 		args = append(args, "-live", string(workload))
 	}
 	if c.Secure {
-		l, err := listenLink(*secure)
+		relay, stop, err := secureNetwork.listenLinks(*secure)
 		if err != nil {
 			return result{}, err
 		}
-		defer l.Close()
-		args = append(args, "-brokers", *secure, "-link", l.Addr().String(), "-ca", *caFile)
+		defer stop()
+		args = append(args, "-brokers", *secure, "-link", relay, "-ca", *caFile)
+	}
+	if c.Backlog == distant {
+		relays, stop, err := distantNetwork.listenLinks(addresses()...)
+		if err != nil {
+			return result{}, err
+		}
+		defer stop()
+		args = append(args, "-link", relays)
 	}
 	cmd := exec.CommandContext(ctx, self, args...)
 	cmd.Stderr = os.Stderr

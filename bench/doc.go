@@ -9,11 +9,13 @@
 //
 // # Variables of make bench
 //
-//   - QUICK=1 runs the 100 B topics at half size, shorter live workloads, and the microbenchmarks. It
+//   - QUICK=1 runs the 100 B topics at half size, shorter live workloads, two backlogs and the microbenchmarks. It
 //     takes 10 to 15 minutes.
 //   - EMBEDDED=1 uses the embedded broker and half the messages, and leaves out the _secure workloads.
 //   - TOPICS=100b,tail_5k runs only the named topics and workloads of docs/contributing/benchmarks.md. The names
-//     live, run (concurrent handlers), once, forward and micro (needs no Kafka) each select a section.
+//     live, run (concurrent handlers), once, forward, lagging, distant and micro (needs no Kafka) each select a section.
+//   - BROKERS=3 starts three brokers, and leaves out the _secure workloads. With MARKDOWN, it regenerates only the
+//     lagging workloads' table for three brokers.
 //   - CONTROL=idle runs only the rebalancing parts that match this regular expression: join, handover,
 //     kill9, cold and idle.
 //   - ROUNDS=7 is the number of times that each client reads each topic.
@@ -26,7 +28,7 @@
 //
 // # Thresholds
 //
-// bars.go and live_report.go set the thresholds. Most are ratios to another program in the same run: a
+// bars.go, live_report.go and backlog.go set the thresholds. Most are ratios to another program in the same run: a
 // peer, the floor, or Marshal's last release, which is built for the run. So they do not depend
 // on the speed of the machine.
 //

@@ -9,6 +9,7 @@ import (
 	"hash/crc32"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -18,7 +19,10 @@ import (
 )
 
 // fill makes a topic and writes it: batches are made here and not by a producer, so that they are what is said, each time.
-func fill(ctx context.Context, c content) error {
+func fill(ctx context.Context, c content) error { return fillCounting(ctx, c, new(atomic.Int64)) }
+
+// fillCounting is fill, and adds the size of the record batches to stored.
+func fillCounting(ctx context.Context, c content, stored *atomic.Int64) error {
 	versions := kversion.Stable()
 	versions.SetMaxKeyVersion(kmsg.NewPtrProduceRequest().Key(), 9) // later ones name topics by their ids
 	cl, err := kgo.NewClient(kgo.SeedBrokers(addresses()...), kgo.MaxVersions(versions))
@@ -41,20 +45,20 @@ func fill(ctx context.Context, c content) error {
 	if err := kerr.ErrorForCode(answer.Topics[0].ErrorCode); err != nil {
 		return fmt.Errorf("create topic %s: %w", c.topic(), err)
 	}
-	if err := fillPartitions(ctx, cl, c); err != nil {
+	if err := fillPartitions(ctx, cl, c, stored); err != nil {
 		return errors.Join(fmt.Errorf("fill %s: %w", c.topic(), err), remove(c))
 	}
 	return nil
 }
 
-func fillPartitions(ctx context.Context, cl *kgo.Client, c content) error {
+func fillPartitions(ctx context.Context, cl *kgo.Client, c content, stored *atomic.Int64) error {
 	var filling sync.WaitGroup
 	errs := make(chan error, c.partitions())
 	free := make(chan struct{}, runtime.GOMAXPROCS(0))
 	for p := range c.partitions() {
 		filling.Go(func() {
 			free <- struct{}{}
-			errs <- fillPartition(ctx, cl, c, p)
+			errs <- fillPartition(ctx, cl, c, p, stored)
 			<-free
 		})
 	}
@@ -67,7 +71,7 @@ func fillPartitions(ctx context.Context, cl *kgo.Client, c content) error {
 	return all
 }
 
-func fillPartition(ctx context.Context, cl *kgo.Client, c content, partition int32) error {
+func fillPartition(ctx context.Context, cl *kgo.Client, c content, partition int32, stored *atomic.Int64) error {
 	codec, err := kgo.DefaultCompressor(map[string]kgo.CompressionCodec{
 		"none": kgo.NoCompression(), "lz4": kgo.Lz4Compression(), "zstd": kgo.ZstdCompression(), "snappy": kgo.SnappyCompression(), "gzip": kgo.GzipCompression(),
 	}[c.Codec])
@@ -75,6 +79,7 @@ func fillPartition(ctx context.Context, cl *kgo.Client, c content, partition int
 		return err
 	}
 	w := newWriter(c, partition)
+	to := partitionLeader{client: cl, topic: c.topic(), partition: partition}
 	var records []byte
 	var n int32
 	for w.left > 0 {
@@ -85,9 +90,11 @@ func fillPartition(ctx context.Context, cl *kgo.Client, c content, partition int
 			squeezed, kind := codec.Compress(new(bytes.Buffer), records)
 			b.Records, b.Attributes = squeezed, int16(kind)
 		}
-		if err := send(ctx, cl, c.topic(), partition, seal(b.AppendTo(nil))); err != nil {
+		batch := seal(b.AppendTo(nil))
+		if err := to.send(ctx, batch); err != nil {
 			return err
 		}
+		stored.Add(int64(len(batch)))
 	}
 	return nil
 }
@@ -100,30 +107,65 @@ func seal(b []byte) []byte {
 	return b
 }
 
+// partitionLeader writes to the leader of a partition.
+type partitionLeader struct {
+	client    *kgo.Client
+	topic     string
+	partition int32
+	broker    *kgo.Broker // nil until the leader is known
+}
+
+// find looks the leader up.
+func (l *partitionLeader) find(ctx context.Context) error {
+	r := kmsg.NewPtrMetadataRequest()
+	r.Topics = []kmsg.MetadataRequestTopic{{Topic: &l.topic}}
+	answer, err := r.RequestWith(ctx, l.client)
+	if err != nil {
+		return err
+	}
+	for _, p := range answer.Topics[0].Partitions {
+		if p.Partition == l.partition && p.Leader >= 0 {
+			l.broker = l.client.Broker(int(p.Leader))
+			return nil
+		}
+	}
+	return kerr.LeaderNotAvailable
+}
+
+func (l *partitionLeader) produce(ctx context.Context, r *kmsg.ProduceRequest) error {
+	if l.broker == nil {
+		if err := l.find(ctx); err != nil {
+			return err
+		}
+	}
+	answer, err := r.RequestWith(ctx, l.broker)
+	if err != nil {
+		return err
+	}
+	return kerr.ErrorForCode(answer.Topics[0].Partitions[0].ErrorCode)
+}
+
 // send writes a batch; again while a new topic's leader does not know yet that it is.
-func send(ctx context.Context, cl *kgo.Client, topic string, partition int32, batch []byte) error {
+func (l *partitionLeader) send(ctx context.Context, batch []byte) error {
 	p := kmsg.NewProduceRequestTopicPartition()
-	p.Partition, p.Records = partition, batch
+	p.Partition, p.Records = l.partition, batch
 	t := kmsg.NewProduceRequestTopic()
-	t.Topic, t.Partitions = topic, append(t.Partitions, p)
+	t.Topic, t.Partitions = l.topic, append(t.Partitions, p)
 	r := kmsg.NewPtrProduceRequest()
 	r.Acks, r.TimeoutMillis = -1, 30_000
 	r.Topics = append(r.Topics, t)
 	again := time.NewTicker(50 * time.Millisecond)
 	defer again.Stop()
 	for range 200 {
-		answer, err := r.RequestWith(ctx, cl)
-		if err != nil {
+		if err := l.produce(ctx, r); !kerr.IsRetriable(err) {
 			return err
 		}
-		if err = kerr.ErrorForCode(answer.Topics[0].Partitions[0].ErrorCode); !kerr.IsRetriable(err) {
-			return err
-		}
+		l.broker = nil
 		select {
 		case <-again.C:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
-	return fmt.Errorf("nobody leads partition %d", partition)
+	return fmt.Errorf("nobody leads partition %d", l.partition)
 }

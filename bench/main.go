@@ -18,7 +18,7 @@ var (
 	quick     = flag.Bool("quick", false, "fewer topics, half of the messages, and no verdict on p99 latencies")
 	embedded  = flag.Bool("embedded", false, "the brokers are those of -serve: fewer messages")
 	rounds    = flag.Int("rounds", 7, "how often each mode reads each of its topics")
-	topics    = flag.String("topics", "", "only these, with commas; run selects all topics for Run and RunBatch, once those for ExactlyOnce, forward those for marshal forward, live all live workloads, micro the library's benchmarks")
+	topics    = flag.String("topics", "", "only these, with commas; run selects all topics for Run and RunBatch, once those for ExactlyOnce, forward those for marshal forward, live all live workloads, lagging and distant those backlogs, micro the library's benchmarks")
 	library   = flag.String("library", "", "the test binary of the library's root package; empty: without its benchmarks")
 	released  = flag.String("released", "", "with -library: the same of the last release")
 	results   = flag.String("results", "", "add what is measured to this file, and show all that it has")
@@ -40,7 +40,7 @@ var (
 	keyCount = flag.Int("keys", 0, "with -mode: the number of distinct keys")
 	delay    = flag.Duration("delay", 0, "with -mode: the time that the handler sleeps")
 	live     = flag.String("live", "", "with -mode: the live workload, as JSON")
-	link     = flag.String("link", "", "with -live: the address of the relay that delays a secure workload")
+	link     = flag.String("link", "", "with -mode: the addresses of the relays that delay a secure or distant workload, in the order of -brokers")
 	cpuFile  = flag.String("cpuprofile", "", "with -mode: write a CPU profile there")
 
 	postTo   = flag.String("post", "", "with -mode: post -n requests to this URL, instead of reading a topic")
@@ -95,7 +95,11 @@ func measure(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	m.Topics = append(m.Topics, workloads...)
+	backlogs, err := compareBacklogs(ctx)
+	if err != nil {
+		return err
+	}
+	m.Topics = slices.Concat(m.Topics, workloads, backlogs)
 	if *library != "" {
 		micro, err := measureLibrary(ctx)
 		if err != nil {
@@ -110,8 +114,8 @@ func measure(ctx context.Context) (err error) {
 	}
 	verdict, missed := verdicts(m, *quick)
 	plain := slices.DeleteFunc(slices.Clone(m.Topics), func(rs readings) bool { return rs.keyed() || rs.live() })
-	fmt.Printf("\n%s\n%s\n%s\n%s\n%s\n%s\n%s\n%s", tables(plain), runTable(m.Topics), batchTable(m.Topics), onceTable(m.Topics),
-		emitTable(m.Topics), forwardTable(m.Topics), liveTable(m.Topics), verdict)
+	fmt.Printf("\n%s\n%s\n%s\n%s\n%s\n%s\n%s\n%s\n%s\n%s", tables(plain), runTable(m.Topics), batchTable(m.Topics), onceTable(m.Topics),
+		emitTable(m.Topics), forwardTable(m.Topics), liveTable(m.Topics), backlogTable(m.Topics, lagging), backlogTable(m.Topics, distant), verdict)
 	fmt.Printf("took %v\n", time.Since(begun).Round(time.Second))
 	if *markdown != "" {
 		if err := publish(m, plain); err != nil {
@@ -129,7 +133,10 @@ func publish(m measured, plain []readings) error {
 	sections := map[string]string{
 		"machine": machine(), "tables": summary(plain), "run": runTable(m.Topics), "live": liveTable(m.Topics),
 		"batch": batchTable(m.Topics), "once": onceTable(m.Topics), "emit": emitTable(m.Topics), "micro": microTable(m),
-		"forward": forwardTable(m.Topics),
+		"forward": forwardTable(m.Topics), lagging: backlogTable(m.Topics, lagging), distant: backlogTable(m.Topics, distant),
+	}
+	if len(addresses()) > 1 && !*embedded { // the page's other figures are for one broker
+		return insert(*markdown, map[string]string{"lagging-3": backlogTable(m.Topics, lagging)})
 	}
 	if len(m.Topics) == 0 { // no broker was started
 		delete(sections, "machine")

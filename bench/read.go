@@ -10,6 +10,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/kafka-marshal/marshal"
 )
 
 // partitions is the partition count of the topics that are not keyed.
@@ -26,6 +28,9 @@ var modes = map[string]reader{
 	"marshal-run-batch": keyed(marshalRunBatch), "franz-writers": keyed(franzWriters),
 	"marshal-once": emitting(marshalOnce), "marshal-emit": emitting(marshalEmit), "franz-transact": emitting(franzTransact),
 	"marshal-zstd": emitting(marshalZstd), "franz-zstd": emitting(franzZstd),
+	"marshal-by-key": marshalBacklog(marshal.OrderByKey, marshal.ConsumerOptions{}), "franz-by-key": franzBacklog(laneOfKey),
+	"marshal-by-partition": marshalBacklog(marshal.OrderByPartition, marshal.ConsumerOptions{}), "franz-by-partition": franzBacklog(laneOfPartition),
+	"marshal-minbytes": marshalBacklog(marshal.OrderByKey, largeFetches(10e6)), "marshal-no-minbytes": marshalBacklog(marshal.OrderByKey, largeFetches(1)),
 }
 
 // sink counts what was read. The sum is of all offsets, each times its partition plus one: it does not depend on the order, and
@@ -73,6 +78,11 @@ type result struct {
 	RSS                  float64 // the largest resident size, MiB
 
 	Written int64 // bytes of the record batches in the output topic; only if the workload emits
+
+	// Only for the backlogs.
+	Stored     int64   // bytes of the topic's record batches
+	Downloaded int64   // bytes received on all connections
+	FirstData  float64 // seconds until records began to arrive
 
 	// Only in the live workloads.
 	P50, P99 float64 // latency from the producer to the handler, ms
@@ -129,6 +139,7 @@ func readOnce(ctx context.Context) error {
 		runtime.ReadMemStats(&after)
 		r.Seconds, r.First = end.Sub(begin).Seconds(), s.first.Sub(begin).Seconds()
 		r.Allocs, r.AllocBytes = after.Mallocs-before.Mallocs, after.TotalAlloc-before.TotalAlloc
+		traffic.addTo(&r, begin)
 		finished <- r
 	}
 	if err := read(ctx, s); err != nil {

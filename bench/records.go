@@ -64,8 +64,11 @@ func (w *writer) record(dst []byte, delta int32) []byte {
 	if w.keyed() {
 		key = w.drawKey()
 	}
-	for len(v) < w.Size {
+	for len(v) < w.Size-w.Padding {
 		v = strconv.AppendInt(append(append(append(v, `,"`...), words[w.random.IntN(len(words))]...), `":`...), w.random.Int64N(1e9), 10)
+	}
+	for len(v) < w.Size {
+		v = append(v, `,"padding":null`...)
 	}
 	w.value, v = v, v[:w.Size]
 

@@ -30,7 +30,12 @@ type content struct {
 	Rate       int   // messages produced per second, of which N are measured; 0 for a backlog
 	Workers    int   // goroutines that call the handler; 0: the one that reads
 	Limit      int64 // if set, the run ends after this many messages and measures the turns of partitions
-	Secure     bool  // with TLS, SASL and roundTrip
+	Secure     bool  // with TLS and SASL, on secureNetwork
+
+	// For the backlogs, which also have Keys and Delay.
+	Backlog string // lagging or distant
+	Spread  int32  // partitions
+	Padding int    // bytes of a value that are always the same
 }
 
 func (c content) live() bool { return c.Partitions > 0 }
@@ -42,6 +47,9 @@ func (c content) keyed() bool { return c.Keys > 0 }
 func (c content) emits() bool { return c.Inputs > 0 }
 
 func (c content) partitions() int32 {
+	if c.Backlog != "" {
+		return c.Spread
+	}
 	if c.emits() {
 		return c.Inputs
 	}
@@ -132,6 +140,8 @@ func (c content) topic() string { return fmt.Sprintf("bench-%d-%s", os.Getpid(),
 // section returns the name that selects the topic together with others of its kind, if there is one.
 func (c content) section() string {
 	switch {
+	case c.Backlog != "":
+		return c.Backlog
 	case c.live():
 		return "live"
 	case c.emits():
@@ -152,8 +162,8 @@ func (c content) wanted() bool {
 
 // checkSelection rejects a name in -topics that selects nothing.
 func checkSelection() error {
-	known := []string{"", "run", "once", "forward", "live", "micro"}
-	for _, c := range slices.Concat(contents(), keyedContents(), liveContents()) {
+	known := []string{"", "run", "once", "forward", "live", lagging, distant, "micro"}
+	for _, c := range slices.Concat(contents(), keyedContents(), liveContents(), backlogContents()) {
 		known = append(known, c.Name)
 	}
 	for name := range strings.SplitSeq(*topics, ",") {

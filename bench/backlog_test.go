@@ -1,0 +1,82 @@
+package main
+
+import (
+	"encoding/binary"
+	"io"
+	"net"
+	"testing"
+	"testing/iotest"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestBacklogsAreSelectedByTheirKind(t *testing.T) {
+	defer func(names string, short bool) { *topics, *quick = names, short }(*topics, *quick)
+	*topics, *quick = "lagging,distant", false
+	require.NoError(t, checkSelection())
+	assert.Len(t, backlogContents(), 8)
+	assert.Empty(t, keyedContents())
+	*topics = "run"
+	assert.Empty(t, backlogContents())
+	*topics, *quick = "", true
+	assert.Len(t, backlogContents(), 2)
+}
+
+func TestDownloadsAreJudgedByTheWorseOrder(t *testing.T) {
+	text, _ := verdicts(measured{Topics: []readings{{content: content{Name: "lag_100k"}, Rounds: []map[string]result{{
+		"marshal-by-key":       {Downloaded: 110, Stored: 100},
+		"marshal-by-partition": {Downloaded: 130, Stored: 100},
+		"franz-by-key":         {Downloaded: 200, Stored: 100},
+	}}}}}, false)
+	assert.Contains(t, text, "bar downloads_lag_100k 1.300 ratio limit<=1.200 missed\n")
+}
+
+func TestMeterNoticesTheFirstLargeResponse(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		near, far := net.Pipe()
+		begin := time.Now()
+		go func() {
+			defer far.Close()
+			for _, size := range []uint32{10, 1000, dataResponse, dataResponse} {
+				time.Sleep(time.Second)
+				_, _ = far.Write(append(binary.BigEndian.AppendUint32(nil, size), make([]byte, size)...))
+			}
+		}()
+		var meter trafficMeter
+		conn := &meteredConn{Conn: near, meter: &meter}
+		_, err := io.CopyN(io.Discard, iotest.OneByteReader(conn), 20) // a size may arrive in pieces
+		require.NoError(t, err)
+		n, err := io.Copy(io.Discard, conn)
+		require.NoError(t, err)
+		r := result{First: 5}
+		meter.addTo(&r, begin)
+		assert.Equal(t, 20+n, r.Downloaded)
+		assert.Equal(t, 3.0, r.FirstData)
+	})
+}
+
+func TestConnectionsShareTheRateOfANetwork(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const size = 3_000_000
+		begin, down := time.Now(), &wire{network: distantNetwork}
+		received := make(chan int64)
+		for range 2 {
+			broker, src := net.Pipe()
+			dst, client := net.Pipe()
+			go down.relay(dst, src)
+			go func() {
+				defer broker.Close()
+				_, _ = broker.Write(make([]byte, size))
+			}()
+			go func() {
+				n, _ := io.Copy(io.Discard, client)
+				received <- n
+			}()
+		}
+		assert.EqualValues(t, 2*size, <-received+<-received)
+		assert.InDelta(t, 0.05+2*size/distantNetwork.rate, time.Since(begin).Seconds(), 0.001)
+	})
+}

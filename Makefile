@@ -67,7 +67,7 @@ BULK_TESTS = HandoverWithABusyKey BacklogUnderAQuota AdviceOnARecordThatTheBroke
 	AnyLastingBrokerErrorIsOneProblem ATopicThatRefusesEveryWriteIsOneProblem TopicThatRefusesEveryWrite \
 	BacklogBehindASlowLeader MessageThatNeedsALongTransaction MessageThatNoTransactionFits ABusyPartitionSurvivesEachMishap \
 	HangingKeysDoNotDelayHealthyOnes RecommendedOptionsWaitOutAPartialOutage AReplayRunsWhilePostponedMessagesFillTheWorker \
-	AKeyEndsOnItsNewestMessage RunDoesNotKeepTheBatchesOfFailedMessages
+	AKeyEndsOnItsNewestMessage RunDoesNotKeepTheBatchesOfFailedMessages WarningAboutVeryLargeBatches
 BULK = Test($(shell tr ' ' '|' <<<'$(BULK_TESTS)'))
 BULK_PACKAGES = $(sort $(addprefix ./,$(dir $(shell git grep --untracked -lwE '^func $(BULK)' -- '*_test.go'))))
 

@@ -32,7 +32,9 @@ type BatchHandler func(ctx context.Context, ms []*Message) error
 type BatchOptions struct {
 	// Size is the most messages in a batch, 1 to 1,000,000. A batch starts when it has that many.
 	// Batches are smaller while the worker is over MaxBufferedBytes and has unwritten outputs of
-	// [Message.Emit]. Defaults to 1,000.
+	// [Message.Emit]. A large Size also needs room in ConsumerOptions.MaxInFlight and MaxBufferedBytes. If a
+	// limit cuts five batches in a row short while more messages are waiting, one warning names it.
+	// Defaults to 1,000.
 	Size int
 	// Bytes is the most bytes of keys, values and headers in a batch. A batch starts when it has that
 	// many, or when the next message does not fit. A larger message goes alone. Defaults to 0, which

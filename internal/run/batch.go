@@ -51,6 +51,7 @@ type taskBatch[M any] struct {
 	deadline  time.Duration // Mono when it need not wait any longer
 	keysDue   time.Duration // Mono until which it waits for the key function all the same
 	passed    bool          // another call has started while it was due
+	cutBy     takeLimit     // what has kept it from growing; see batch_cuts.go
 
 	// after a failure; tasks then also lists those that have left, whose job.batch differs
 	history   history
@@ -126,6 +127,9 @@ type batcher[M any] struct {
 	seq         int64
 	now         time.Duration // Mono; the latest reading
 	retriedLast bool          // the last call was for a batch that had failed
+
+	cuts         cutStreak
+	warnedOfCuts bool
 
 	spare   []*task[M] // the array of a finished batch
 	offsets []int64    // scratch space of Runner.commitAll

@@ -60,6 +60,7 @@ func (r *Runner[M]) startDirect(w *worker[M], s *source[M], limits batchLimits) 
 		r.queue.Wake(s.lane)
 		return s.lane.Len() > 0
 	}
+	r.noteStart(noLimit, nil)
 	c.prepare(callBatch, r.batchCtx, false, check.now)
 	s.direct = c
 	r.active++

@@ -105,7 +105,13 @@ func (r *Runner[M]) loadInto(b *taskBatch[M], s *source[M], limits batchLimits, 
 	case len(s.decoded)+len(s.replayed) == 0:
 		status := buffer.Status()
 		s.arrived = s.arrived && status.Batches > 0
-		if s.gatheredIn == b && len(b.tasks) > 0 && (status.Taken >= r.batches.MaxInFlight || status.Unrecordable || s.cramped || buffer.Room() <= 0) {
+		if s.gatheredIn != b || len(b.tasks) == 0 {
+			return false
+		}
+		if limit := r.batches.limitReached(s, status); limit != noLimit {
+			if r.batches.wouldGrow(b, s, status) {
+				b.cutBy = limit
+			}
 			b.deadline, b.keysDue = min(b.deadline, now), 0 // the partition would stall until Wait ends
 			r.batches.reschedule(b)
 		}
@@ -180,7 +186,7 @@ func (q *batcher[M]) withdraw(s *source[M]) {
 	}
 	s.gatheredIn = nil
 	b.sources = slices.DeleteFunc(b.sources, func(other *source[M]) bool { return other == s })
-	b.bytes, b.full, b.passed, b.deadline = 0, false, false, clock.Never
+	b.bytes, b.full, b.passed, b.cutBy, b.deadline = 0, false, false, noLimit, clock.Never
 	all := b.tasks
 	b.tasks = b.tasks[:0]
 	for _, t := range all {

@@ -93,6 +93,10 @@ func (r *Runner[M]) startGathered(w *worker[M], b *taskBatch[M], check leaseChec
 		}
 	}
 	tasks := r.batches.close(b)
+	if b.full {
+		b.cutBy = noLimit
+	}
+	r.noteStart(b.cutBy, tasks)
 	if r.isolation.active || len(tasks) > r.batchLimits().size { // the rate limit may have been lowered
 		r.startSome(w, tasks, nil, check)
 		return

@@ -358,7 +358,7 @@ const (
 )
 
 // enqueue queues a record for runProducer.
-func (m *Marshaler) enqueue(r *lease.Record) { m.out.Add(r, wire.AppendRecord(nil, r)) }
+func (m *Marshaler) enqueue(a *member.Append) { m.out.Add(a, wire.AppendRecord(nil, &a.Record)) }
 
 // runProducer appends the queued records in order and retries until they are acknowledged. An
 // acknowledgement only means that a record is stored; its effect is known when it is read back.

@@ -181,7 +181,7 @@ func (m *Marshaler) handle(o member.Output) {
 	maps.DeleteFunc(m.ended, func(k lease.Key, _ *claim) bool { return m.claims[k] != nil || !m.owns(k) })
 	for i := range o.Appends {
 		m.seeks.written(&o.Appends[i].Record, m.instance)
-		m.enqueue(&o.Appends[i].Record)
+		m.enqueue(&o.Appends[i])
 	}
 	for _, n := range o.Notices {
 		m.notice(n)

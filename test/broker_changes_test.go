@@ -18,6 +18,8 @@ import (
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -319,5 +321,53 @@ func TestAPartitionThatAnswersLeaveOutComesBackByItself(t *testing.T) {
 		eventually(t, "the others", func() bool { return k.count() >= 70 })
 		eventually(t, "all", func() bool { return k.count() == 80 })
 		assert.Equal(t, upTo(20), k.offsets("t", 3))
+	})
+}
+
+// The partitions that a worker had before the upgrade have no topic ID, and those that it gains have one. Each of
+// its heartbeats then needs two records.
+func TestAWorkerRecordsAllPartitionsAfterAnUpgradeAddsTopicIDs(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		const partitions, pace = 4, 900 * time.Millisecond // every heartbeat has progress of every partition
+		defaultLease := marshal.WithLease(10*time.Second, 0)
+		options := marshal.ConsumerOptions{WatchInterval: 5 * time.Second}
+		dir := testutil.WithDataDir(t.TempDir())
+		old := newEnvWith(t, dir, testutil.WithKafkaVersion("2.7"), testutil.WithTopic("t", partitions))
+		stays, leaves := old.marshaler("a", defaultLease), old.marshaler("b", defaultLease)
+		defer leaves.Terminate()
+		c := old.consumer(stays, options, "t")
+		collect(t, c)
+		collect(t, old.consumer(leaves, options, "t"))
+		share(t, partitions, stays, leaves)
+		old.ProduceNumbered("t", partitions, 0, 1)
+		time.Sleep(3 * time.Second)
+		addr := old.Addrs()[0]
+		old.Close()
+
+		upgraded := newEnvWith(t, dir)
+		defer stays.Terminate()
+		memnet.Of(t).Redirect(addr, upgraded.Addrs()[0])
+		time.Sleep(2 * options.WatchInterval)
+		leaves.Terminate()
+		share(t, partitions, stays)
+		produced, lasts := 1, time.Duration(rounds.Count(300, 10))*time.Second
+		for end := time.Now().Add(lasts); time.Now().Before(end); produced++ {
+			upgraded.ProduceNumbered("t", partitions, produced, 1)
+			time.Sleep(pace)
+		}
+		require.NoError(t, c.Healthy())
+		upgraded.crash(stays)
+
+		next := upgraded.marshaler("c", defaultLease)
+		got := collect(t, upgraded.consumer(next, options, "t"))
+		share(t, partitions, next)
+		upgraded.ProduceNumbered("t", partitions, produced, 1)
+		time.Sleep(pace)
+		for p := range int32(partitions) {
+			offsets := got.offsets("t", p)
+			require.Contains(t, offsets, int64(produced))
+			// Two messages can arrive within the commit interval.
+			assert.LessOrEqual(t, len(offsets)-1, 2, "repeated messages of partition %d", p)
+		}
 	})
 }

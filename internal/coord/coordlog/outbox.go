@@ -1,10 +1,12 @@
 package coordlog
 
 import (
+	"slices"
 	"sync"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/member"
 )
 
 const (
@@ -26,7 +28,8 @@ type Outbox struct {
 // Outgoing is an encoded record in an Outbox.
 type Outgoing struct {
 	Seq       uint64
-	heartbeat bool // a plain heartbeat, which the next one supersedes
+	heartbeat bool
+	continues bool // it is a later part of a heartbeat
 	Value     []byte
 }
 
@@ -43,18 +46,30 @@ func (o *Outbox) Len() int {
 	return len(o.items)
 }
 
-// Add queues the encoding of r. A heartbeat replaces an unsent plain heartbeat at the end of the
-// queue, because each one repeats everything that has not been read back.
-func (o *Outbox) Add(r *lease.Record, encoded []byte) {
-	item := Outgoing{Seq: r.Seq, heartbeat: r.Kind == lease.KindHeartbeat && !r.Heartbeat.Announces, Value: encoded}
+// Add queues the encoding of a's record. A heartbeat that repeats everything that has not been read
+// back replaces the unsent heartbeats at the end of the queue, so an outage does not fill the queue.
+func (o *Outbox) Add(a *member.Append, encoded []byte) {
+	item := Outgoing{Seq: a.Record.Seq, heartbeat: a.Record.Kind == lease.KindHeartbeat, continues: a.Continues, Value: encoded}
 	o.mu.Lock()
-	if n := len(o.items); n > o.inFlight && o.items[n-1].heartbeat && r.Kind == lease.KindHeartbeat {
-		o.items[n-1] = item
-	} else {
-		o.items = append(o.items, item)
+	if a.Supersedes {
+		o.dropUnsentHeartbeats()
 	}
+	o.items = append(o.items, item)
 	o.mu.Unlock()
 	clock.Notify(o.ready)
+}
+
+// dropUnsentHeartbeats removes whole heartbeats from the end of the queue. One whose first part has
+// been taken stays, or a slow broker would only ever get first parts. The announcement of a snapshot
+// may go too, because each heartbeat repeats it for as long as the snapshot is due.
+func (o *Outbox) dropUnsentHeartbeats() {
+	keep := len(o.items)
+	for i := keep - 1; i >= o.inFlight && o.items[i].heartbeat; i-- {
+		if !o.items[i].continues {
+			keep = i
+		}
+	}
+	o.items = slices.Delete(o.items, keep, len(o.items))
 }
 
 // Reset drops all records. It is called when the instance that wrote them ends.

@@ -50,7 +50,7 @@ func (m *Member) write(rec lease.Record, now Now) uint64 {
 		m.own.sent = slices.Delete(m.own.sent, 0, 1)
 	}
 	m.own.sent = append(m.own.sent, sentRecord{seq: rec.Seq, kind: rec.Kind, started: m.withBootTime(now), acked: -1})
-	m.out.Appends = append(m.out.Appends, Append{rec})
+	m.out.Appends = append(m.out.Appends, Append{Record: rec})
 	return rec.Seq
 }
 
@@ -264,7 +264,7 @@ func (m *Member) Rejected(seq uint64, now Now) Output {
 	}
 	if rejected.kind == lease.KindHeartbeat && !rejected.substitute {
 		now.Mono = m.now
-		m.writeHeartbeat(nil, now)
+		m.writeHeartbeat(nil, false, now)
 		m.own.sent[len(m.own.sent)-1].substitute = true
 	}
 	return m.advance(now)

@@ -98,7 +98,7 @@ func (m *Member) heartbeatIfDue(now Now) {
 	if m.now >= m.heartbeat.second {
 		m.heartbeat.second = Never
 	}
-	m.writeHeartbeat(m.pendingProgress(), now)
+	m.writeHeartbeat(m.pendingProgress(), true, now)
 }
 
 // renewAfterSuspend requests an immediate heartbeat if the lease deadline has passed on the wall or
@@ -152,21 +152,23 @@ func (m *Member) pendingProgress() []*progress {
 		list = append(list, d)
 	}
 	slices.SortFunc(list, func(a, b *progress) int {
-		return cmp.Or(cmp.Compare(a.Key.Topic, b.Key.Topic), placeholdersLast(a, b), bytes.Compare(a.TopicID[:], b.TopicID[:]),
+		return cmp.Or(cmp.Compare(a.Key.Topic, b.Key.Topic), bytes.Compare(a.TopicID[:], b.TopicID[:]),
 			cmp.Compare(a.Key.Partition, b.Key.Partition))
 	})
 	return list
 }
 
 // writeHeartbeat writes a heartbeat with these positions, as several records if they do not fit in
-// one.
-func (m *Member) writeHeartbeat(list []*progress, now Now) {
-	for {
+// one. complete says that they are all the pending positions.
+func (m *Member) writeHeartbeat(list []*progress, complete bool, now Now) {
+	for first := true; ; first = false {
 		topics, rest := m.pack(list)
 		h := lease.Heartbeat{Topics: topics, Load: m.heartbeat.load, Announces: len(rest) == 0 && m.announcesSnapshot()}
 		h.LoadReport, m.heartbeat.report = m.heartbeat.report, ""
 		h.P, h.Hash = m.shared.Log.Position()
 		seq := m.write(lease.Record{Kind: lease.KindHeartbeat, Heartbeat: h}, now)
+		part := &m.out.Appends[len(m.out.Appends)-1]
+		part.Supersedes, part.Continues = first && complete, !first
 		for _, d := range list[:len(list)-len(rest)] {
 			d.sent = seq
 		}

@@ -2,6 +2,7 @@ package member
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -240,4 +241,34 @@ func TestARejectedSubstituteIsNotFollowedBeforeTheNextHeartbeatIsDue(t *testing.
 	rejected := s.now
 	s.pass(p.m.interval)
 	assert.Equal(t, []time.Duration{rejected + p.m.interval}, p.at[first+4:])
+}
+
+func TestThePartsOfAHeartbeatAreMarked(t *testing.T) {
+	for name, c := range map[string]struct {
+		config Config
+		change func(p *Position)
+	}{
+		"topic IDs":       {change: func(p *Position) { p.TopicID = lease.TopicID{byte(p.Key.Partition)} }},
+		"size":            {config: Config{MaxReleaseBytes: 1}, change: func(*Position) {}},
+		"finished ranges": {config: Config{MaxReleaseBytes: 8 << 10}, change: func(p *Position) { p.Finished = strings.Repeat("x", 5<<10) }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			_, p := rangesOwner(t, c.config, 3)
+			positions := p.withRanges("", "", "")
+			for i := range positions {
+				c.change(&positions[i])
+			}
+			p.do(p.m.Positions(positions, lease.Load{}, p.clock(false)))
+			parts := p.m.Flush(p.clock(false)).Appends
+			require.Len(t, parts, 3)
+			for i, part := range parts {
+				assert.Equal(t, i == 0, part.Supersedes)
+				assert.Equal(t, i > 0, part.Continues)
+			}
+
+			substitute := p.m.Rejected(parts[0].Record.Seq, p.clock(false)).Appends
+			require.Len(t, substitute, 1)
+			assert.False(t, substitute[0].Supersedes || substitute[0].Continues, "it repeats no position")
+		})
+	}
 }

@@ -42,7 +42,7 @@ func (m *Member) writeFirstJoin(now Now) {
 	}
 	m.join.at = m.now
 	if m.own.seq > 0 {
-		m.out.Appends = append(m.out.Appends, Append{m.join.first})
+		m.out.Appends = append(m.out.Appends, Append{Record: m.join.first})
 		if rule.Broken(rule.Attempt) {
 			m.resetStartTime(m.join.first.Seq, now)
 		}

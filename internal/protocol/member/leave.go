@@ -97,7 +97,7 @@ func (m *Member) writeLeave(now Now) uint64 {
 	case n == 1:
 		rec.Release.Keys = parts[0]
 	case n > 1 && m.leaving.keep:
-		m.writeHeartbeat(m.pendingProgress(), now)
+		m.writeHeartbeat(m.pendingProgress(), true, now)
 	case n > 1:
 		for _, part := range parts[:n-1] {
 			m.write(lease.Record{Kind: lease.KindRelease, Release: lease.Release{Keys: part}}, now)

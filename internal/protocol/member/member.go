@@ -195,6 +195,10 @@ type Notice struct {
 // the broker has responded.
 type Append struct {
 	Record lease.Record
+
+	// A heartbeat can need several records, which follow each other directly.
+	Supersedes bool // the record begins a heartbeat that repeats every position not yet read back
+	Continues  bool // the record is a later part of a heartbeat
 }
 
 // Output is what the process must do after a call.

@@ -25,15 +25,3 @@ func (m *Member) ReportPlaceholders(ps []Position, now Now) Output {
 
 // isPlaceholder reports whether p comes from ReportPlaceholders. Such a position is no offset to hand over.
 func (p *Position) isPlaceholder() bool { return rules.IsPlaceholder(p.TopicID) }
-
-// placeholdersLast orders the positions of one topic. Those with different IDs need separate heartbeats, and a
-// queued heartbeat is replaced by the next. A busy partition would otherwise keep a placeholder from being sent.
-func placeholdersLast(a, b *progress) int {
-	switch {
-	case a.isPlaceholder() == b.isPlaceholder():
-		return 0
-	case a.isPlaceholder():
-		return 1
-	}
-	return -1
-}

@@ -49,11 +49,3 @@ func TestAHigherOffsetOfTheDeletedTopicDoesNotConfirmTheNewOne(t *testing.T) {
 	s.pass(3 * time.Second)
 	assert.Equal(t, lease.TopicID{2}, p.progress().TopicID)
 }
-
-func TestAPlaceholderIsInTheLastOfSeveralHeartbeats(t *testing.T) {
-	_, p := rangesOwner(t, Config{}, 2)
-	busy := Position{Key: part(1), TopicID: lease.TopicID{0xff}, Epoch: p.keys[part(1)].Epoch, Next: 1}
-	p.do(p.m.Positions([]Position{busy}, lease.Load{}, p.clock(false)))
-	p.do(p.m.ReportPlaceholders([]Position{{Key: part(0), Epoch: p.keys[part(0)].Epoch}}, p.clock(false)))
-	assert.Equal(t, []int32{0}, p.written[len(p.written)-1].Heartbeat.Topics[0].Partitions)
-}

@@ -130,8 +130,9 @@ type RunOptions struct {
 	//
 	// With it, a retry waits until other calls succeed, for at most RetryBackoffMax, and a few retries
 	// probe for the end of the outage. Failures count towards MaxAttempts only while other calls succeed,
-	// so a bad message becomes a dead letter after MaxOutage if there is no other traffic. If only some
-	// keys fail, as with one shard down, that looks like bad messages; use [RetryAfter].
+	// so a bad message becomes a dead letter after MaxOutage if there is no other traffic. Each attempt
+	// takes at least as long as another call. If only some keys fail, as with one shard down, that looks
+	// like bad messages; use [RetryAfter].
 	//
 	// Defaults to 0, which counts every failure.
 	MaxOutage time.Duration

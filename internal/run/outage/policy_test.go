@@ -207,3 +207,45 @@ func TestTheEndOfMaxOutageReleasesARetryAheadOfProbes(t *testing.T) {
 		assert.Equal(t, 60*s, at)
 	}
 }
+
+// failAgain lets m fail at now and returns when it is next retried.
+func failAgain(t *testing.T, p *Policy[int], m *Message[int], now time.Duration) time.Duration {
+	p.Failed(m, now)
+	p.Wait(m, 100*ms)
+	_, at := next(t, p, now)
+	return at
+}
+
+func TestRestsDoubleWhileTheHandlerWorks(t *testing.T) {
+	p := New[int](time.Hour, 3*s)
+	m, now := fail(p, 0, 1*s), 1200*ms
+	p.Remove(m)
+	for _, rest := range []time.Duration{400 * ms, 800 * ms, 1600 * ms, 3 * s, 3 * s} {
+		p.Succeeded(0, now) // it began before the first failure
+		at := failAgain(t, p, m, now)
+		assert.Equal(t, rest, at-now)
+		now = at
+	}
+	assert.Equal(t, maxProbeGap, failAgain(t, p, m, now)-now, "such successes have ended")
+}
+
+func TestProofEndsARestAndOtherMessagesProbeMeanwhile(t *testing.T) {
+	p := New[int](time.Hour, 30*s)
+	m, now := fail(p, 0, 0), 1*s
+	p.Remove(m)
+	p.Succeeded(1, now)
+	for range 5 {
+		now = failAgain(t, p, m, now)
+	}
+	p.Failed(m, now)
+	p.Wait(m, 100*ms)
+	other := fail(p, 1, now)
+	probe, now := next(t, p, now)
+	assert.Same(t, other, probe)
+	none, _ := p.Next(now + 5*s)
+	assert.Nil(t, none)
+
+	assert.True(t, p.Succeeded(now, now+5*s))
+	retried, at := next(t, p, now+5*s)
+	assert.True(t, retried == m && m.proven && at == now+5*s)
+}

@@ -1,0 +1,159 @@
+package run
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
+)
+
+// trickle is a worker with the README's options, at which messages with distinct keys arrive one by one.
+type trickle struct {
+	batches     bool          // RunBatch instead of Run
+	every       time.Duration // between messages
+	until       time.Duration // when the last one arrives
+	success     time.Duration // how long a call takes that succeeds
+	failure     time.Duration // and one that fails
+	maxAttempts int
+	backoffMax  time.Duration                              // 0 for the default
+	fails       func(offset int64, now time.Duration) bool // a batch fails whole
+}
+
+type trickleResult struct {
+	failedAt  []time.Duration // the start of each call that has failed
+	retriedAt time.Duration   // the start of the last call that has succeeded for a message that had failed
+	lettersAt []time.Duration
+}
+
+// run plays the scene for the given time.
+func (s trickle) run(t *testing.T, lasts time.Duration) (o trickleResult) {
+	synctest.Test(t, func(t *testing.T) {
+		var mu sync.Mutex
+		began, failed := time.Now(), map[int64]bool{}
+		handle := func(_ context.Context, ms []*message) error {
+			started := time.Since(began)
+			fails := slices.ContainsFunc(ms, func(m *message) bool { return s.fails(m.Offset, started) })
+			mu.Lock()
+			for _, m := range ms {
+				if fails {
+					failed[m.Offset] = true
+				} else if failed[m.Offset] {
+					o.retriedAt = started
+				}
+			}
+			if fails {
+				o.failedAt = append(o.failedAt, started)
+			}
+			mu.Unlock()
+			if fails {
+				time.Sleep(s.failure)
+				return errDeclined
+			}
+			time.Sleep(s.success)
+			return nil
+		}
+		config := withOptions(Options{
+			Concurrency: 256, MaxOutage: time.Hour, MaxAttempts: s.maxAttempts,
+			RetryBackoffMin: 100 * time.Millisecond, RetryBackoffMax: cmp.Or(s.backoffMax, 30*time.Second),
+		})
+		config.OnDeadLetter = func(context.Context, *message, error) error {
+			mu.Lock()
+			defer mu.Unlock()
+			o.lettersAt = append(o.lettersAt, time.Since(began))
+			return nil
+		}
+		h, add := s.start(t, config, handle)
+		for time.Sleep(time.Millisecond); time.Since(began) < s.until; time.Sleep(s.every) {
+			add()
+		}
+		settle(lasts - time.Since(began))
+		h.expireIn(0) // lets the running calls end
+		settle(time.Minute)
+	})
+	return o
+}
+
+// start starts the worker, and returns a function that adds a message.
+func (s trickle) start(t *testing.T, config Config[message], handle func(context.Context, []*message) error) (*fakeHost, func()) {
+	if s.batches {
+		h := startBatches(t, batchSetup{Config: config, BatchConfig: limits{Wait: 100 * time.Millisecond}, quiet: true}, handle)
+		return h.fakeHost, func() { h.produce(0, 1, math.MaxInt) }
+	}
+	config.Handler = func(ctx context.Context, m *message) error { return handle(ctx, []*message{m}) }
+	h := startHost(t, config)
+	return h, func() { h.add(1) }
+}
+
+// inEachWay runs a test for Run and RunBatch, with calls of 1 ms to 20 s.
+func inEachWay(t *testing.T, test func(t *testing.T, s trickle)) {
+	for _, batches := range []bool{false, true} {
+		for _, call := range rounds.First(2, []time.Duration{20 * time.Second, 200 * time.Millisecond, time.Millisecond, time.Second, 5 * time.Second}) {
+			for _, failure := range []time.Duration{0, max(call, 2*time.Second)} {
+				t.Run(fmt.Sprintf("batches %t, successes of %v, failures of %v", batches, call, failure), func(t *testing.T) {
+					test(t, trickle{batches: batches, success: call, failure: failure})
+				})
+			}
+		}
+	}
+}
+
+func only(bad int64) func(int64, time.Duration) bool {
+	return func(offset int64, _ time.Duration) bool { return offset == bad }
+}
+
+func TestAFailingMessageFollowsItsBackoffAmongSlowCalls(t *testing.T) {
+	// The backoff alone allows up to 28 calls in five minutes. Probes add some before the first proof.
+	for _, c := range []struct {
+		every, letterWithin time.Duration
+		mostCalls           int
+	}{
+		{every: time.Second, letterWithin: 7 * time.Minute, mostCalls: 40},
+		{every: 5 * time.Second, letterWithin: 7 * time.Minute, mostCalls: 40},
+		{every: time.Minute, letterWithin: 12 * time.Minute, mostCalls: 70}, // the first minute looks like an outage
+	} {
+		t.Run(fmt.Sprint("a message every ", c.every), func(t *testing.T) {
+			inEachWay(t, func(t *testing.T, s trickle) {
+				arrives := s.success.Truncate(c.every) // as the first calls end
+				s.every, s.until, s.fails = c.every, arrives+5*time.Minute, only(int64(arrives/c.every))
+				assert.LessOrEqual(t, len(s.run(t, s.until).failedAt), c.mostCalls)
+
+				s.maxAttempts, s.until = 5, arrives+c.letterWithin
+				o := s.run(t, s.until)
+				assert.Len(t, o.lettersAt, 1)
+				assert.LessOrEqual(t, len(o.failedAt), c.mostCalls)
+			})
+		})
+	}
+}
+
+func TestAFailingMessageIsGivenUpAmongCallsThatOutlastRetryBackoffMax(t *testing.T) {
+	for _, batches := range []bool{false, true} {
+		s := trickle{
+			batches: batches, every: time.Second, until: 2 * time.Minute, success: 20 * time.Second,
+			maxAttempts: 5, backoffMax: time.Second, fails: only(0),
+		}
+		assert.Len(t, s.run(t, s.until).lettersAt, 1, "batches %t", batches)
+	}
+}
+
+// Calls that began before the outage still succeed during it. No later message shows when it has ended.
+func TestProbesNoticeTheEndOfAnOutageAmongSlowCalls(t *testing.T) {
+	const begins, ends = 30 * time.Second, 90 * time.Second
+	inEachWay(t, func(t *testing.T, s trickle) {
+		s.every, s.until, s.maxAttempts = time.Second, begins+time.Second, 2
+		s.fails = func(_ int64, now time.Duration) bool { return now >= begins && now < ends }
+		o := s.run(t, 3*time.Minute)
+		assert.Empty(t, o.lettersAt)
+		assert.GreaterOrEqual(t, o.retriedAt, ends)
+		assert.LessOrEqual(t, o.retriedAt, ends+s.failure+2*time.Second)
+	})
+}

@@ -30,6 +30,7 @@ func (s *simulation) checkCall(ctx context.Context, c *call) {
 		}
 		s.checkKeyIsFree(c, in)
 		s.checkIsDue(c, in)
+		s.checkBackoff(c, in)
 		earlier[in] = true
 	}
 }

@@ -1,7 +1,6 @@
 package combine
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -46,7 +45,7 @@ func (s *simulation) checkReport(w *worker, text string) {
 
 // shutdownLimit is the bound in the godoc of Run: the drain, OnRevoked, 10 s for Kafka and 1 s for calls.
 func (s *simulation) shutdownLimit() time.Duration {
-	return 2*cmp.Or(s.Consumer.DrainTimeout, 5*time.Second) + 11*time.Second
+	return 2*s.drainTimeout() + 11*time.Second
 }
 
 // awaitExit waits for a worker that has been stopped. One that never exits ends the test, because

@@ -13,7 +13,7 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-// No call takes as long as Timeout, StallTimeout or the default DrainTimeout, unless that is its fate.
+// No call takes as long as Timeout, StallTimeout or a DrainTimeout that the plan leaves out, unless that is its fate.
 const (
 	slowCall         = 1500 * ms
 	busyKeyCall      = 20 * ms
@@ -84,6 +84,9 @@ func (s *simulation) begin(ctx context.Context, w *worker, msgs []*marshal.Messa
 	if s.isNoteworthy(c) {
 		s.history.Printf("%v: attempt %d, replay %t, letter %t, %d messages %v",
 			c, marshal.Attempt(ctx), c.replay, letter, len(msgs), c.inputs[:min(len(msgs), 20)])
+	}
+	for _, in := range c.inputs {
+		in.firstCall = cmp.Or(in.firstCall, c.began)
 	}
 	s.checkCall(ctx, c)
 
@@ -199,6 +202,8 @@ func (s *simulation) work(ctx context.Context, c *call) error {
 	s.locked(func() {
 		for _, in := range c.inputs {
 			switch {
+			case s.FailsAtOnce && s.isFailingMessage(in):
+				d = oddMoment(c.dice)
 			case in.fate == fateSlow:
 				d, stubborn = slowCall, false
 			case in.fate == fateTimeout && in.failuresLeft > 0:
@@ -354,7 +359,7 @@ func (s *simulation) currentFate(c *call, in *input) fate {
 		return fateError
 	case s.down: // plain errors would make dead letters
 		return pick(c.dice, fateRetryAfter, fateUnavailable)
-	case in.bad() && !s.isFixed(c, in), in.fate == fateThrottled && s.phase == phaseEvents:
+	case in.bad() && !s.isFixed(c, in), (in.fate == fateThrottled || in.fate == fateFailing) && s.phase == phaseEvents:
 		return in.fate
 	case in.failuresLeft > 0:
 		in.failuresLeft--

@@ -29,6 +29,7 @@ const (
 	fateUnavailable fate = "Unavailable"
 
 	fateThrottled fate = "throttled" // RetryAfter until the calm
+	fateFailing   fate = "failing"   // an error until the calm
 
 	// These are bad messages, which must become dead letters.
 	fatePoison    fate = "poison"
@@ -58,7 +59,8 @@ type input struct {
 
 	copies    int // of its records, in refused batches that were delivered again
 	calls     int
-	postponed int       // of those calls
+	postponed int // of those calls
+	firstCall time.Time
 	failedAt  time.Time // last
 	successes []*call
 	letters   []*call // successful calls of OnDeadLetter
@@ -168,6 +170,10 @@ func (s *simulation) chooseFate(r *rand.Rand, in *input) fate {
 		return fateKiller
 	case s.Theme == themeReplayWhenFull && in.offset == 0:
 		return fatePermanent
+	case s.isFailingMessage(in) && s.Run.MaxAttempts > 0:
+		return fatePoison
+	case s.isFailingMessage(in):
+		return fateFailing
 	case s.Blocker && in.offset == 0:
 		return fateThrottled
 	case s.BusyKey && s.Batches && in.offset == 0: // a batch would take the key's messages all at once

@@ -47,6 +47,7 @@ type plan struct {
 	Events []event // each step picks one
 
 	writePlan
+	callTimePlan
 }
 
 // hookStyle is a way to keep state for each partition.
@@ -67,11 +68,11 @@ func someOf(r *rand.Rand, events ...event) []event {
 	return slices.DeleteFunc(slices.Clone(events), func(event) bool { return oneIn(r, 2) })
 }
 
-// newPlan returns the plan of a seed. Half of the seeds have a theme, which steers the random choices
+// newPlan returns the plan of a seed. Most seeds have a theme, which steers the random choices
 // towards a combination that they would rarely reach.
 func newPlan(seed uint64) plan {
 	r := rand.New(rand.NewPCG(seed, 0))
-	p := plan{Theme: "mixed"}
+	p := plan{Theme: themeMixed}
 	p.chooseTraffic(r)
 	p.chooseOptions(r)
 	p.chooseApplication(r)
@@ -83,6 +84,8 @@ func newPlan(seed uint64) plan {
 		p.fillCheckpoint(r)
 	case seed%20 == 11:
 		p.fillMemory(r)
+	case seed%10 == 3:
+		p.failOneMessage(r)
 	case seed%10 == 2:
 		p.crashRepeatedly(r)
 	case seed%10 == 4:
@@ -92,6 +95,7 @@ func newPlan(seed uint64) plan {
 	case seed%10 == 8:
 		p.recreateTopics()
 	}
+	p.chooseCallTime(rand.New(rand.NewPCG(seed, 8)))
 	p.chooseDistant(rand.New(rand.NewPCG(seed, 7)))
 	p.chooseWrites(rand.New(rand.NewPCG(seed, 1)))
 	p.choosePostponements(rand.New(rand.NewPCG(seed, 2)))
@@ -245,6 +249,7 @@ func (p *plan) fillHeartbeat(r *rand.Rand) {
 }
 
 const (
+	themeMixed         = "mixed"
 	themeFullHeartbeat = "full heartbeat"
 	themeFullMemory    = "full memory"
 )

@@ -80,6 +80,14 @@ func TestSimulationNoticesBrokenPromises(t *testing.T) {
 			sabotage: func(_ *consumer, r *run) { r.MaxAttempts = 1 },
 			want:     []string{"only bad messages are dead letters"},
 		},
+		"no backoff": {
+			plan: func(p *plan) {
+				p.Theme, p.Pace, p.FailsAtOnce, p.Run.MaxAttempts = themeFailingMessage, 200*ms, true, 0
+				p.Backlog, p.Run.Order = failingOffset, marshal.OrderNone
+			},
+			sabotage: func(_ *consumer, r *run) { r.RetryBackoffMin, r.RetryBackoffMax = 10*ms, 10*ms },
+			want:     []string{"backoff"},
+		},
 		"no dead letters": {
 			plan:     func(p *plan) { p.Trouble = 2 },
 			sabotage: func(_ *consumer, r *run) { r.DeadLetterTopic = "" },

@@ -85,8 +85,14 @@ func reportEpochEnds(response kmsg.Response) {
 	}
 }
 
-// step produces some messages and causes one event. It may also disturb the writes.
+// step produces some messages and causes one event. It may also disturb the writes. A steady stream has no events.
 func (s *simulation) step(number int) {
+	if s.Pace > 0 {
+		s.produce(s.places[0], 1)
+		time.Sleep(s.Pace)
+		s.checkLimits()
+		return
+	}
 	s.disturbWrites(number)
 	r := s.dice(decideStep, number, 0)
 	for range r.IntN(3) {
@@ -202,7 +208,7 @@ func (s *simulation) await(problem string, done func() bool) bool {
 func (s *simulation) isStalled() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	const patience = time.Minute
+	patience := time.Minute + 4*s.Stretch // for a few calls that fail
 	idle := time.Since(s.lastProgress)
 	if idle <= patience {
 		return false

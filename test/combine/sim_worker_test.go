@@ -89,6 +89,9 @@ func (s *simulation) addWorker() *worker {
 // optionsOf returns the options of the plan, with the worker's functions.
 func (s *simulation) optionsOf(w *worker) (marshal.ConsumerOptions, marshal.RunOptions) {
 	consumer, run := s.Consumer, s.Run
+	if s.Stretch > 0 {
+		consumer.DrainTimeout = s.drainTimeout()
+	}
 	if s.Hooks != noHooks {
 		consumer.Hooks = s.hooksOf(w)
 	}

@@ -49,7 +49,7 @@ func (p *plan) chooseWrites(r *rand.Rand) {
 	if oneIn(r, 3) { // every record fits, even a dead letter with its headers
 		p.BatchLimit = max(p.Padding, p.OutputPadding) + pick(r, 4*kB, 64*kB)
 	}
-	if !p.Emit && p.Callback || p.KillerAt > 0 || p.BusyKey { // nothing is written, or the theme needs calm
+	if !p.Emit && p.Callback || p.KillerAt > 0 || p.BusyKey || p.Pace > 0 { // nothing is written, or the theme needs calm
 		return
 	}
 	p.RequestLimit = p.Theme == themeFullMemory

@@ -1,0 +1,102 @@
+package combine
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"time"
+
+	"github.com/kafka-marshal/marshal"
+)
+
+// This file draws how long calls take, from 1 ms to 20 s. Time on the fake clock costs heartbeats and fetches, so
+// a plan with long calls gets few messages.
+
+// callTimePlan is the part of a plan that follows from long calls.
+type callTimePlan struct {
+	Stretch time.Duration // is added to each limit that a call must not reach
+
+	// These are for themeFailingMessage.
+	Pace        time.Duration // each step produces one message, and takes so long
+	FailsAtOnce bool          // the failing message's calls take no time
+}
+
+const (
+	themeFailingMessage = "one failing message"
+	failingOffset       = 8
+)
+
+// drawCallTime gives each order of magnitude the same chance.
+func drawCallTime(r *rand.Rand) time.Duration {
+	return time.Duration(float64(ms) * math.Pow(20_000, r.Float64()))
+}
+
+// chooseCallTime changes half of the plans that have no theme.
+func (p *plan) chooseCallTime(r *rand.Rand) {
+	if p.Theme != themeMixed || oneIn(r, 2) {
+		return
+	}
+	p.allowCallsOf(drawCallTime(r))
+	messages := int(2 * time.Minute / p.MaxWork) // they take a minute, one after the other
+	p.Steps = min(p.Steps, messages)
+	p.Burst = min(p.Burst, messages/p.Steps)
+	p.Backlog = min(p.Backlog, p.Burst)
+}
+
+func (p *plan) allowCallsOf(longest time.Duration) {
+	p.MaxWork, p.Stretch = longest, longest
+	if p.Run.Timeout > 0 {
+		p.Run.Timeout += p.Stretch
+	}
+	if p.Consumer.StallTimeout > 0 {
+		p.Consumer.StallTimeout += p.Stretch
+	}
+}
+
+// drainTimeout returns the workers' DrainTimeout. Unless the plan sets one, it is long enough for any call.
+func (p *plan) drainTimeout() time.Duration {
+	return cmp.Or(p.Consumer.DrainTimeout, 5*time.Second+p.Stretch)
+}
+
+// failOneMessage has one message that keeps failing, while one worker handles a steady stream of others.
+func (p *plan) failOneMessage(r *rand.Rand) {
+	p.Theme = themeFailingMessage
+	p.liftLimits()
+	p.orderBy(pick(r, marshal.OrderByKey, marshal.OrderNone))
+	p.allowCallsOf(drawCallTime(r))
+	p.MinWork = pick(r, p.MaxWork/2, p.MaxWork)
+	p.FailsAtOnce = !oneIn(r, 3)
+	p.Partitions, p.Backlog, p.Keys = 1, 1, 1000
+	p.Trouble, p.Killers = 0, 0
+	p.Run.Concurrency = 256
+	p.Run.MaxOutage = 3 * time.Minute
+	p.Steps, p.Events = 60, []event{eventNothing}
+	p.Pace = max(p.MaxWork/failingOffset, 200*ms)
+}
+
+// isFailingMessage reports whether in is the message of themeFailingMessage.
+func (p *plan) isFailingMessage(in *input) bool {
+	return p.Theme == themeFailingMessage && in.offset == failingOffset
+}
+
+// checkBackoff checks that the failing message gets few more calls than its backoff allows, while others succeed.
+// The caller holds the lock.
+func (s *simulation) checkBackoff(c *call, in *input) {
+	if !s.isFailingMessage(in) || s.phase != phaseEvents {
+		return
+	}
+	// The rests between probes double eight times at most, and a few probes come before them.
+	allowed := 12
+	if s.Batches { // a failed batch rests too, and is then halved
+		allowed *= 2
+	}
+	failingFor, longest := c.began.Sub(in.firstCall), cmp.Or(s.Run.RetryBackoffMax, 30*time.Second)
+	for waited, backoff := time.Duration(0), 100*ms; waited <= failingFor; backoff = min(2*backoff, longest/2) {
+		waited += backoff
+		allowed++
+	}
+	if calls := in.calls - in.postponed + 1; calls > allowed {
+		s.violate("backoff", fmt.Sprintf("%v is call %d for %v in %v, and %d are allowed", c, calls, in, failingFor, allowed))
+	}
+}

@@ -135,6 +135,9 @@ func (f *FetchConn) Broker() int32 { return f.broker }
 // WaitFor sets how many bytes the broker waits for, from the next Send on.
 func (f *FetchConn) WaitFor(bytes int32) { f.set.MinBytes = bytes }
 
+// Limit sets the largest size of a response, from the next Send on.
+func (f *FetchConn) Limit(bytes int32) { f.set.MaxBytes = bytes }
+
 // firstFetchByID is the first version of Fetch that identifies topics by ID, and lastFetchByName
 // the last that uses names.
 const (

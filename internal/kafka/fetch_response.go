@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -43,6 +44,18 @@ type FetchedPart struct {
 	PreferredReplica int32 // -1 if there is no redirect
 	Leader           int32 // the current leader according to a broker that returned an error, or -1
 	LeaderEpoch      int32
+
+	cut int // see splitPart
+}
+
+// BatchSizes returns the sizes of the smallest and the largest complete batch, and the whole size of a
+// last one that the broker has cut short. Each is 0 if there is none.
+func (p *FetchedPart) BatchSizes() (smallest, largest, cut int) {
+	smallest, largest, cut = records.Sizes(p.Records)
+	for _, b := range p.Batches {
+		smallest, largest = min(cmp.Or(smallest, len(b)), len(b)), max(largest, len(b))
+	}
+	return smallest, largest, cmp.Or(p.cut, cut)
 }
 
 // Size returns the number of bytes in Batches and Records.
@@ -208,7 +221,7 @@ func (f *FetchConn) part(at int, p *kmsg.FetchResponseTopicPartition, split spli
 	q := &f.requested[at]
 	f.conn.recordResult(topicPartition{q.Topic, q.Partition}, meansWrongBroker(p.ErrorCode))
 	part := FetchedPart{
-		At: f.places[at], Topic: q.Topic, Partition: q.Partition, Batches: split.batches,
+		At: f.places[at], Topic: q.Topic, Partition: q.Partition, Batches: split.batches, cut: split.cut,
 		HighWatermark: p.HighWatermark, LastStable: p.LastStableOffset, LogStart: p.LogStartOffset,
 		Records: p.RecordBatches, Diverging: p.DivergingEpoch.Epoch >= 0, DivergesAt: p.DivergingEpoch.EndOffset, PreferredReplica: p.PreferredReadReplica,
 		Leader: p.CurrentLeader.LeaderID, LeaderEpoch: p.CurrentLeader.LeaderEpoch,

@@ -33,6 +33,7 @@ type splitter struct {
 // splitPart is what a splitter removed from one partition's records.
 type splitPart struct {
 	batches   [][]byte
+	cut       int // the whole size of a last batch that the broker cut short
 	oversized int // the size of the records, if they were discarded for exceeding the budget
 }
 
@@ -106,7 +107,7 @@ func (s *splitter) partition() {
 		s.discard(size)
 		part.oversized, size = size, 0
 	}
-	part.batches, size = s.batches(size)
+	part.batches, size, part.cut = s.batches(size)
 	s.parts = append(s.parts, part)
 	if s.flexible() {
 		s.rest = binary.AppendUvarint(s.rest[:lengthAt], uint64(size)+1)
@@ -116,9 +117,9 @@ func (s *splitter) partition() {
 	s.keep(size)
 }
 
-// batches reads the uncompressed batches at the start of size bytes of records. It returns them and
-// the number of bytes left.
-func (s *splitter) batches(size int) (batches [][]byte, left int) {
+// batches reads the uncompressed batches at the start of size bytes of records. It returns them, the
+// number of bytes left, and the whole size of a batch that was cut short.
+func (s *splitter) batches(size int) (batches [][]byte, left, cut int) {
 	for size >= records.PeekSize && s.err == nil {
 		var head []byte
 		if head, s.err = s.in.Peek(records.PeekSize); s.err != nil {
@@ -130,13 +131,13 @@ func (s *splitter) batches(size int) (batches [][]byte, left int) {
 		}
 		if n > size { // the broker cut the last batch short
 			s.discard(size)
-			return batches, 0
+			return batches, 0, n
 		}
 		b := make([]byte, n)
 		s.read(b)
 		batches, size = append(batches, b), size-n
 	}
-	return batches, size
+	return batches, size, 0
 }
 
 func (s *splitter) flexible() bool { return s.version >= 12 }

@@ -44,7 +44,7 @@ func TestSplitterRemovesUncompressedBatchesInEveryVersion(t *testing.T) {
 		s := splitFrame(frame, version, 200_000)
 		require.NoError(t, s.err)
 		require.Equal(t, fetchFrame(version, none, none, none, slices.Concat(compressed, plain)), s.rest)
-		want := []splitPart{{batches: [][]byte{plain, plain}}, {}, {oversized: 300_000}, {batches: [][]byte{plain}}}
+		want := []splitPart{{batches: [][]byte{plain, plain}, cut: len(plain)}, {}, {oversized: 300_000}, {batches: [][]byte{plain}}}
 		require.Equal(t, slices.Repeat(want, 2), s.parts)
 	}
 }

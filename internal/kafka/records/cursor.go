@@ -1,6 +1,7 @@
 package records
 
 import (
+	"bytes"
 	"fmt"
 	"time"
 
@@ -88,6 +89,16 @@ func (c *Cursor) SkipTo(next int64) {
 	if c.next = max(c.next, next); c.next > c.last {
 		c.records, c.left, c.slab = nil, 0, headerSlab{}
 	}
+}
+
+// Consumed returns the bytes of the records that have been decoded since the last Trim.
+func (c *Cursor) Consumed() int { return c.at }
+
+// Trim copies the remaining records, so that the cursor no longer keeps the others in memory. It
+// returns the size of the copy.
+func (c *Cursor) Trim() int {
+	c.records, c.at, c.slab = bytes.Clone(c.records[min(c.at, len(c.records)):]), 0, headerSlab{}
+	return len(c.records)
 }
 
 // Left returns an upper bound on the number of records that Record will still return. It is not

@@ -1,6 +1,7 @@
 package records
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/IBM/sarama"
@@ -101,4 +102,28 @@ func TestCheckFindsARecordThatCannotBeReadWithoutReading(t *testing.T) {
 	r.Skip()
 	require.NoError(t, r.Err())
 	assert.Equal(t, int64(8), r.Next())
+}
+
+func TestATrimmedCursorContinuesWithoutTheRecordsThatItHasRead(t *testing.T) {
+	var r Reader
+	raw := plan{records: numbered(5)}.build()
+	r.Reset(raw, opts)
+	_, ok := r.NextBatch()
+	require.True(t, ok)
+	assert.Equal(t, len(raw), r.WireSize())
+	c := r.Detach()
+	require.True(t, c.Record(new(sarama.ConsumerMessage)))
+	consumed := c.Consumed()
+	assert.Equal(t, len(raw)-headerSize-consumed, c.Trim())
+	clear(raw)
+	assert.Equal(t, span(1, 5), rest(&c))
+	assert.NoError(t, c.Err())
+}
+
+func TestSizesTellsTheSizeOfABatchThatIsCutShort(t *testing.T) {
+	small, large := plan{records: numbered(1)}.build(), plan{records: numbered(9)}.build()
+	for kept, want := range map[int]int{0: 0, magicEnd - 1: 0, magicEnd: len(large), len(large) - 1: len(large)} {
+		smallest, largest, cut := Sizes(slices.Concat(large, small, large[:kept]))
+		assert.Equal(t, []int{len(small), len(large), want}, []int{smallest, largest, cut})
+	}
 }

@@ -1,6 +1,10 @@
 package records
 
-import "encoding/binary"
+import (
+	"cmp"
+	"encoding/binary"
+	"math"
+)
 
 // PeekSize is the number of bytes that UncompressedSize needs.
 const PeekSize = headerSize
@@ -29,4 +33,20 @@ func End(raw []byte) (next int64, epoch int32) {
 			epoch = int32(be.Uint32(b[atEpoch:]))
 		}
 	}
+}
+
+// Sizes returns the sizes of the smallest and the largest complete batch in raw, and the whole size of a
+// last one that is cut short. Each is 0 if there is none. It does not verify the batches.
+func Sizes(raw []byte) (smallest, largest, cut int) {
+	for len(raw) >= magicEnd {
+		b, rest, err := cutBatch(raw)
+		if err != nil {
+			break
+		}
+		if len(b) == 0 {
+			return smallest, largest, int(min(int64(binary.BigEndian.Uint32(raw[atLength:]))+lengthEnd, math.MaxInt32))
+		}
+		smallest, largest, raw = min(cmp.Or(smallest, len(b)), len(b)), max(largest, len(b)), rest
+	}
+	return smallest, largest, 0
 }

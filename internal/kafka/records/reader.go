@@ -22,8 +22,9 @@ type Reader struct {
 	txns  transactions
 
 	header
-	current Cursor // of the current batch
-	size    int
+	current  Cursor // of the current batch
+	size     int
+	wireSize int
 
 	decompressor decompressor
 }
@@ -70,6 +71,7 @@ func (r *Reader) NextBatch() (n int, ok bool) {
 		if err := r.open(b, borrowed); err != nil {
 			return 0, r.fail(err)
 		}
+		r.wireSize = len(b)
 		return r.current.Left(), true
 	}
 }
@@ -238,6 +240,9 @@ func (r *Reader) LastEpoch() int32 { return r.epoch }
 // Size returns the decompressed size of the current batch in bytes, or 0 between batches. Without
 // Options.Copy, an uncompressed batch also keeps all the raw bytes in memory.
 func (r *Reader) Size() int { return r.size }
+
+// WireSize returns the size that the current batch has in the input.
+func (r *Reader) WireSize() int { return r.wireSize }
 
 // LogAppendTime reports whether the broker set the timestamps of the current batch.
 func (r *Reader) LogAppendTime() bool { return r.attrs&attrLogAppendTime != 0 }

@@ -57,7 +57,7 @@ NORACE = $(filter-out -race,$(TESTFLAGS))
 SLOW = ./test/combine ./test ./examples . ./internal/run
 
 # The race detector is not used on packages that have no concurrency.
-SEQUENTIAL = /internal/(.*/)?(audit|diagnose|extension|flow|history|keyqueue|lease|member|offsetrules|outage|policy|records|turns|txn|window|wire)$$
+SEQUENTIAL = /internal/(.*/)?(audit|budget|diagnose|extension|flow|history|keyqueue|lease|member|offsetrules|outage|policy|records|turns|txn|window|wire)$$
 
 # These tests mostly copy, compress, hash or retry, which takes up to thirty times as long with the race detector. So
 # they run without it, and .ci/nightly runs all but the first with it.
@@ -67,7 +67,8 @@ BULK_TESTS = HandoverWithABusyKey BacklogUnderAQuota AdviceOnARecordThatTheBroke
 	AnyLastingBrokerErrorIsOneProblem ATopicThatRefusesEveryWriteIsOneProblem TopicThatRefusesEveryWrite \
 	BacklogBehindASlowLeader MessageThatNeedsALongTransaction MessageThatNoTransactionFits ABusyPartitionSurvivesEachMishap \
 	HangingKeysDoNotDelayHealthyOnes RecommendedOptionsWaitOutAPartialOutage AReplayRunsWhilePostponedMessagesFillTheWorker \
-	AKeyEndsOnItsNewestMessage RunDoesNotKeepTheBatchesOfFailedMessages WarningAboutVeryLargeBatches
+	AKeyEndsOnItsNewestMessage RunDoesNotKeepTheBatchesOfFailedMessages WarningAboutVeryLargeBatches \
+	ALaggingWorkerDownloadsItsBacklogOnce ADistantWorkerKeepsUpWithFranzGo RandomBacklogs
 BULK = Test($(shell tr ' ' '|' <<<'$(BULK_TESTS)'))
 BULK_PACKAGES = $(sort $(addprefix ./,$(dir $(shell git grep --untracked -lwE '^func $(BULK)' -- '*_test.go'))))
 

@@ -260,9 +260,15 @@ type ConsumerOptions struct {
 	FinishedRanges bool
 	// MaxBufferedBytes limits the decompressed size of the records that are fetched but not yet
 	// delivered, across all partitions. Each record batch counts about 200 bytes extra. Each fetch
-	// in progress can exceed the limit by one batch, so a larger batch is still read. It must be at
-	// least 1 KiB and below 2 GiB. Under Consumer.Run, all unfinished messages count as well.
-	// The buffers in which transactions are encoded, about 8 MiB for a Marshaler, do not.
+	// in progress, of which a broker has at most two, can exceed the limit by one batch, so a larger
+	// batch is still read. If a batch of every partition does not fit, the partitions take turns, and
+	// the log says so once. It must be at least 1 KiB and below 2 GiB.
+	//
+	// Under Consumer.Run, all unfinished messages count as well. The buffers in which transactions are
+	// encoded, about 8 MiB for a Marshaler, do not. Three things can exceed the limit there, so that no
+	// partition waits for another for ever: outputs, replayed messages, and large messages. A partition
+	// that holds no message may take one of any size, until such messages fill the limit (or 4 MiB, if
+	// that is more), and after that those that fit in its share.
 	//
 	// Defaults to 64 MiB.
 	MaxBufferedBytes int
@@ -272,7 +278,7 @@ type ConsumerOptions struct {
 	// Defaults to 64 MiB.
 	MaxBatchBytes int
 	// MinBytes is how much data the broker waits for, up to MaxWait, before it responds to a fetch.
-	// Values above 1 add latency. It must be between 1 and MaxBytes.
+	// Values above 1 add latency. A fetch for a backlog does not wait. It must be between 1 and MaxBytes.
 	//
 	// Defaults to 1.
 	MinBytes int

@@ -43,6 +43,7 @@ var layout = map[string]placement{
 	"internal/run/turns":    {layer: pureLayer},
 
 	"internal/consume":             {layer: runtimeLayer},
+	"internal/consume/budget":      {layer: pureLayer},
 	"internal/consume/offsetrules": {layer: pureLayer},
 
 	"internal/coord": {layer: runtimeLayer},

@@ -62,6 +62,7 @@ var phrases = []struct{ library, forwarder string }{
 	{"WithLease allows no longer lease", "-lease allows no longer lease"},
 	{"use the same ClaimEntireTopic on all members", "a forwarder claims single partitions, so make the other members do the same"},
 	{", or with a higher MaxBufferedBytes", ""},
+	{"add workers or raise MaxBufferedBytes (now", "add forwarders (each has"},
 	{"use fewer topics in one Marshaler", "name fewer topics in -topic"},
 	{"; raise MaxBatchBytes", "; a forwarder cannot read it, so pass it with marshal seek"},
 	{"RunOptions.MaxOutage is", "-max-outage is"},

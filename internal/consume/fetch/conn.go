@@ -55,7 +55,7 @@ func (b *broker) connect(ctx context.Context, which int) *kafka.FetchConn {
 	f := b.f
 	defer b.postponed[which].Store(false)
 	delay := spareDelay(f.config.Client.DialQueueing())
-	for until := time.Now().Add(delay + rand.N(delay+1)); time.Until(until) > 0 && !b.needs(which) && ctx.Err() == nil; {
+	for until := time.Now().Add(delay + rand.N(delay+1)); time.Until(until) > 0 && !b.needs(which) && !b.isCrowded() && ctx.Err() == nil; {
 		b.postponed[which].Store(true)
 		b.await(ctx, which, time.Until(until))
 	}
@@ -119,6 +119,13 @@ func (b *broker) needs(which int) bool {
 	b.f.mu.Lock()
 	defer b.f.mu.Unlock()
 	return which == longPoll && len(b.partitions) > 0
+}
+
+// isCrowded reports whether there is a backlog for both connections.
+func (b *broker) isCrowded() bool {
+	b.f.mu.Lock()
+	defer b.f.mu.Unlock()
+	return b.crowded
 }
 
 // await waits until a connection may have work, or for at most limit.

@@ -9,19 +9,19 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
+	"github.com/kafka-marshal/marshal/internal/consume/budget"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/problems"
 )
 
 const (
-	maxPartBytes   = 1 << 20              // per partition and request; fetching pauses when twice this is buffered
-	firstPartBytes = 64 << 10             // in a partition's first request
-	minPartBytes   = 16 << 10             // in later requests
-	shortWait      = 5 * time.Millisecond // the wait of a short poll; see broker
-	maxThrottle    = time.Minute          // caps the throttle time that a broker asks for
+	shortWait   = 5 * time.Millisecond // the wait of a short poll; see broker
+	maxThrottle = time.Minute          // caps the throttle time that a broker asks for
 
 	smallResponse = 64 << 10               // see broker.receive
 	renewFor      = 250 * time.Millisecond // how long requests are renewed before all partitions are visited again
+
+	minStagger, maxStagger = 10 * time.Millisecond, 500 * time.Millisecond // see broker.stagger
 
 	// Without a second connection, a long poll delays every partition that is not in it.
 	soloWait        = 500 * time.Millisecond // the longest poll then
@@ -31,42 +31,50 @@ const (
 // Fetcher fetches a set of partitions. It decides what to request from which broker on which
 // connection, and queues the record batches in their partitions. It is safe for concurrent use.
 type Fetcher struct {
-	config     Config
-	ctx        context.Context
-	cancel     context.CancelFunc
-	wg         sync.WaitGroup
-	refreshes  chan struct{} // wakes watchMetadata
-	rejections chan struct{} // wakes watchOffsets
-	questions  chan struct{} // wakes watchElections
-	rereads    chan struct{} // has an element for each running Reread
-	buffered   atomic.Int64  // bytes queued in all partitions
-	held       atomic.Int64  // the sum of Partition.held
-	pinned     atomic.Int64  // the sum of Partition.pinned
-	sharers    atomic.Int64  // len(partitions)
+	config      Config
+	ctx         context.Context
+	cancel      context.CancelFunc
+	wg          sync.WaitGroup
+	refreshes   chan struct{} // wakes watchMetadata
+	rejections  chan struct{} // wakes watchOffsets
+	questions   chan struct{} // wakes watchElections
+	rereads     chan struct{} // has an element for each running Reread
+	unknownEnds chan struct{} // wakes watchEnds
+	shortages   chan struct{} // wakes watchMemory
+	memory      memory
 
-	mu           sync.Mutex
-	partitions   map[*Partition]struct{}
-	brokers      map[int32]*broker
-	suspects     map[*Partition]*suspectOffset
-	overBudget   *Partition    // the one that was last allowed to exceed the budget, or nil
-	overBudgetAt time.Duration // Mono
-	starved      bool          // a partition is waiting for buffer space
+	mu         sync.Mutex
+	partitions map[*Partition]struct{}
+	brokers    map[int32]*broker
+	suspects   map[*Partition]*suspectOffset
+	budget     budget.Budget
+	topics     map[string]*topicSizes
+	line       []budget.Want // reused by pick
+	behind     []candidate   // likewise
+}
+
+// topicSizes is what the partitions of a topic have learned about its batches.
+type topicSizes struct {
+	budget.Sizes
+	partitions int
 }
 
 // route is where and when a partition is fetched. Fetcher.mu guards it.
 type route struct {
-	broker   *broker // nil if no leader is known
-	leader   int32
-	epoch    int32         // the leader epoch
-	request  *request      // in flight or being queued, or nil
-	part     int           // its index in request
-	left     int           // the long poll during which short polling stopped; it waits for the next
-	growth   float64       // queued bytes per fetched byte in the last response
-	minBytes int           // smaller requests were too small for the next batch
-	retry    time.Duration // the end of the backoff, Mono
-	backoff  kafka.Backoff
-	failing  bool // there was no successful fetch since the last failure
-	empty    int  // consecutive empty responses below the end of the partition
+	broker  *broker // nil if no leader is known
+	leader  int32
+	epoch   int32         // the leader epoch
+	request *request      // in flight or being queued, or nil
+	part    int           // its index in request
+	left    int           // the long poll during which short polling stopped; it waits for the next
+	retry   time.Duration // the end of the backoff, Mono
+	backoff kafka.Backoff
+	failing bool // there was no successful fetch since the last failure
+	empty   int  // consecutive empty responses below the end of the partition
+
+	account  budget.Account
+	omitted  bool // the response to its first request had records, and left it out
+	endAsked bool // watchEnds has been woken for that reason
 
 	following        following     // the current redirect
 	followerFailures int           // since the last successful fetch from a follower
@@ -75,28 +83,34 @@ type route struct {
 
 // broker fetches from one Kafka broker on two connections, because a broker serves one request per
 // connection at a time. The first holds the long poll. The second uses short polls for partitions
-// that start or regain buffer space meanwhile, until the next long poll includes them.
+// that start or regain buffer space meanwhile, until the next long poll includes them. It also takes the
+// part of a backlog that does not fit in one request.
 type broker struct {
 	f                *Fetcher
 	id               int32
 	partitions       []*Partition
-	rotation         [2]int  // rotates the partitions, since only the first gets a batch of any size
-	polls            int     // counts the long polls
-	polling          bool    // a long poll is in flight
-	changed          bool    // since the long poll was picked, a partition may have to join or leave it
-	shortPollParts   int     // partitions in the current short poll
-	shortPollDuring  int     // the value of polls when short polling began
-	stale            [2]bool // the connection must be replaced
+	rotation         [2]int           // rotates the partitions, since only the first gets a batch of any size
+	crowded          bool             // the last long poll could not hold all partitions that are behind
+	waiting          int              // see setWaiting
+	sentAt           [2]time.Duration // of each connection's last request, Mono
+	quickest         time.Duration    // of its responses, which is at least a round trip
+	polls            int              // counts the long polls
+	polling          bool             // a long poll is in flight
+	changed          bool             // since the long poll was picked, a partition may have to join or leave it
+	shortPollParts   int              // partitions in the current short poll
+	shortPollDuring  int              // the value of polls when short polling began
+	stale            [2]bool          // the connection must be replaced
 	wakeups          [2]chan struct{}
 	pausedUntil      time.Duration // set by throttle and pace, Mono
 	throttleLoggedAt time.Duration // Mono, or 0
 	down             atomic.Bool   // the last attempt on either connection failed
 
-	backoff   [2]kafka.Backoff  // owned by each connection's goroutine
-	postponed [2]atomic.Bool    // the connection will not be open soon
-	elections atomic.Int64      // counts the times that it became the leader of a partition
-	early     int               // consecutive responses that came early with nothing; see pace
-	warnings  problems.Problems // rate-limits warnings that do not affect Healthy
+	reserved  [budget.Lanes]atomic.Int64 // by its requests
+	backoff   [2]kafka.Backoff           // owned by each connection's goroutine
+	postponed [2]atomic.Bool             // the connection will not be open soon
+	elections atomic.Int64               // counts the times that it became the leader of a partition
+	early     int                        // consecutive responses that came early with nothing; see pace
+	warnings  problems.Problems          // rate-limits warnings that do not affect Healthy
 }
 
 const (
@@ -110,17 +124,19 @@ func New(ctx context.Context, config Config) *Fetcher {
 	f := &Fetcher{
 		config: config, refreshes: make(chan struct{}, 1), rejections: make(chan struct{}, 1), rereads: make(chan struct{}, maxRereads),
 		questions: make(chan struct{}, 1), partitions: map[*Partition]struct{}{}, brokers: map[int32]*broker{}, suspects: map[*Partition]*suspectOffset{},
+		unknownEnds: make(chan struct{}, 1), shortages: make(chan struct{}, 1), topics: map[string]*topicSizes{},
 	}
 	f.ctx, f.cancel = context.WithCancel(ctx)
 	return f
 }
 
-// Start starts the background checks of metadata, rejected offsets, elections and end offsets.
+// Start starts the background checks of metadata, rejected offsets, elections, end offsets and memory.
 func (f *Fetcher) Start() {
 	f.wg.Go(func() { f.watchMetadata(f.ctx) })
 	f.wg.Go(func() { f.watchOffsets(f.ctx) })
 	f.wg.Go(func() { f.watchElections(f.ctx) })
 	f.wg.Go(func() { f.watchEnds(f.ctx) })
+	f.wg.Go(func() { f.watchMemory(f.ctx) })
 }
 
 func (f *Fetcher) settings() kafka.FetchSettings {
@@ -146,10 +162,25 @@ func (f *Fetcher) Add(p *Partition) {
 	if f.ctx.Err() != nil || p.Closed() {
 		return
 	}
-	f.partitions[p] = struct{}{}
-	f.sharers.Store(int64(len(f.partitions)))
+	f.enrol(p)
 	p.route.backoff = f.newBackoff()
 	f.assign(p)
+}
+
+// enrol gives p its part in the budget. The caller holds f.mu.
+func (f *Fetcher) enrol(p *Partition) {
+	if _, ok := f.partitions[p]; ok {
+		return
+	}
+	f.partitions[p] = struct{}{}
+	f.memory.sharers.Store(int64(len(f.partitions)))
+	topic := f.topics[p.topic]
+	if topic == nil {
+		topic = new(topicSizes)
+		f.topics[p.topic] = topic
+	}
+	topic.partitions++
+	p.route.account = f.budget.Open(&topic.Sizes, f.config.Clock.Mono())
 }
 
 // Close stops the Fetcher and waits for its goroutines.
@@ -164,8 +195,13 @@ func (f *Fetcher) Close() {
 func (f *Fetcher) remove(p *Partition) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	delete(f.partitions, p)
-	f.sharers.Store(int64(len(f.partitions)))
+	if _, ok := f.partitions[p]; ok {
+		delete(f.partitions, p)
+		f.memory.sharers.Store(int64(len(f.partitions)))
+		if f.topics[p.topic].partitions--; f.topics[p.topic].partitions == 0 {
+			delete(f.topics, p.topic)
+		}
+	}
 	f.clearFailures(p)
 	f.detach(p)
 	f.wakeStarved()
@@ -175,7 +211,7 @@ func (f *Fetcher) remove(p *Partition) {
 func (f *Fetcher) Wake(p *Partition) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if b := p.route.broker; b != nil && p.route.request == nil {
+	if b := p.route.broker; b != nil && p.route.request == nil && p.wantsMore() {
 		b.wake()
 	}
 	f.wakeStarved()
@@ -254,12 +290,14 @@ func (f *Fetcher) detach(p *Partition) {
 		return
 	}
 	p.route.broker, p.route.request, p.route.left, p.route.empty = nil, nil, 0, 0
+	p.route.account.LeaveLine()
 	p.mu.Lock()
 	p.generation++
 	p.mu.Unlock()
 	b.changed = true
 	b.partitions = slices.DeleteFunc(b.partitions, func(q *Partition) bool { return q == p })
 	if len(b.partitions) == 0 {
+		b.setWaiting(0)
 		b.clearDown()
 	}
 }
@@ -290,4 +328,4 @@ func (b *broker) wake() {
 }
 
 // Partitions returns the number of partitions that have been added and are not closed. It takes no lock.
-func (f *Fetcher) Partitions() int { return int(f.sharers.Load()) }
+func (f *Fetcher) Partitions() int { return int(f.memory.sharers.Load()) }

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kafka-marshal/marshal/internal/consume/budget"
 	"github.com/kafka-marshal/marshal/internal/kafka/records"
 	"github.com/kafka-marshal/marshal/internal/protocol/progress"
 	"github.com/kafka-marshal/marshal/internal/window"
@@ -26,6 +27,7 @@ type Partition struct {
 	held      atomic.Int64 // see Hold
 	pinned    atomic.Int64 // see Pin
 	wasFull   atomic.Bool  // Room has found none since Release last reported some
+	slow      atomic.Bool  // its newest batch has stayed queued for long while memory was short
 
 	mu         sync.Mutex
 	closed     error
@@ -33,6 +35,10 @@ type Partition struct {
 	queue      []Batch   // oldest first
 	storage    []Batch   // the start of the queue's array if that is small, for reuse
 	queued     int       // bytes in queue
+	express    int       // those of them that count in the express lane
+	taken      int64     // counts the messages that Take has produced
+	refused    bool      // the last Decoder returned Refuse
+	suspended  bool      // the queue was discarded unread, and is not fetched again until Take is called
 	next       int64     // the next offset to fetch
 	stalled    bool      // messages are queued, but the window is full or has reached its horizon
 	accepted   bool      // see Status
@@ -60,6 +66,7 @@ type Partition struct {
 type Batch struct {
 	records.Cursor
 	bytes   int
+	lane    budget.Lane
 	started bool
 	horizon int64
 }
@@ -67,7 +74,7 @@ type Batch struct {
 // Size returns the memory that the batch occupies for as long as one of its messages is kept.
 func (b *Batch) Size() int { return b.bytes }
 
-// Started reports whether a Decoder has been called for the batch before.
+// Started reports whether a Decoder has been called for the batch since it was last moved in memory.
 func (b *Batch) Started() bool { return b.started }
 
 // Start names a partition and where to start it.
@@ -120,6 +127,10 @@ func (p *Partition) take(limit, maxBytes int, decode Decoder) (freed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	before, position, taken := len(p.queue), p.win.Position(), 0
+	if p.suspended && !(p.refused && p.fetcher.HoldsTooMuch()) {
+		p.suspended = false
+		return true
+	}
 	for p.closed == nil && len(p.queue) > 0 && taken == 0 {
 		p.stalled = p.win.Full() && p.queue[0].Left() > 0 || !p.mayDecode(&p.queue[0])
 		if p.stalled {
@@ -138,6 +149,10 @@ func (p *Partition) take(limit, maxBytes int, decode Decoder) (freed bool) {
 			}
 		}
 	}
+	if taken > 0 && len(p.queue) > 0 && p.fetcher.memory.held.Load() > 0 && p.fetcher.limits().Exhausted(p.fetcher.usage()) {
+		p.trim() // or large messages would count twice, here and where they are held
+	}
+	p.taken, p.refused = p.taken+int64(max(taken, 0)), taken == Refuse || p.refused && before == 0
 	if freed = len(p.queue) < before; freed && taken == 0 {
 		p.settle()
 	}
@@ -345,12 +360,12 @@ func (p *Partition) push(b *Batch) {
 		}
 	}
 	p.queue = append(p.queue, *b)
-	p.buffer(b.bytes)
+	p.buffer(b.lane, b.bytes)
 }
 
 // pop drops the oldest batch. The caller holds p.mu.
 func (p *Partition) pop() {
-	p.buffer(-p.queue[0].bytes)
+	p.buffer(p.queue[0].lane, -p.queue[0].bytes)
 	p.queue[0] = Batch{}
 	if p.queue = p.queue[1:]; len(p.queue) == 0 {
 		p.queue = p.storage
@@ -411,39 +426,11 @@ func (p *Partition) knownEnd() int64 {
 	return p.logEnd
 }
 
-// idle reports whether p has nothing that can be delivered now.
-func (p *Partition) idle() bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.queued == 0 || p.stalled || p.Room() <= 0 || !p.owner.Open()
-}
-
-// isEmpty reports whether the queue is empty.
-func (p *Partition) isEmpty() bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.queued == 0
-}
-
-// buffer accounts for bytes that enter or leave the queue. The caller holds p.mu.
-func (p *Partition) buffer(bytes int) {
-	p.queued += bytes
-	p.fetcher.buffered.Add(int64(bytes))
-}
-
 // clearQueue drops all queued batches. The caller holds p.mu.
 func (p *Partition) clearQueue() {
 	p.queue, p.storage = nil, nil
-	p.buffer(-p.queued)
-}
-
-// discard drops the queued batches, to be fetched again.
-func (p *Partition) discard() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if len(p.queue) > 0 {
-		p.refetch(p.queue[0].Next())
-	}
+	p.buffer(budget.Express, -p.express)
+	p.buffer(budget.Main, -p.queued)
 }
 
 // refetch drops the queued batches and resumes fetching at next. The caller holds p.mu.

@@ -31,7 +31,7 @@ func TestClosedPartitionKeepsItsPosition(t *testing.T) {
 
 func TestReleaseReopensAFullPartitionWhoseShareHasGrown(t *testing.T) {
 	f := &Fetcher{config: Config{MaxBufferedBytes: 400}}
-	f.sharers.Store(2)
+	f.memory.sharers.Store(2)
 	var p Partition
 	p.Init(f, nil, Start{})
 	var other Partition
@@ -40,7 +40,7 @@ func TestReleaseReopensAFullPartitionWhoseShareHasGrown(t *testing.T) {
 	p.Hold(120)
 	assert.Negative(t, p.Room())
 	assert.False(t, p.Release(10), "still full")
-	f.sharers.Store(1)
+	f.memory.sharers.Store(1)
 	assert.True(t, p.Release(10))
 	assert.False(t, p.Release(10), "already reopened")
 }

@@ -1,11 +1,11 @@
 package fetch
 
 import (
-	"cmp"
 	"runtime"
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
+	"github.com/kafka-marshal/marshal/internal/consume/budget"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/kafka/records"
 )
@@ -17,13 +17,17 @@ type request struct {
 	wait  time.Duration
 	conn  int // longPoll or shortPoll
 
+	minBytes, maxBytes int // of the response
+
 	partial    bool           // it leaves out some of the broker's partitions
+	first      bool           // it is the first for some partition
 	renewUntil time.Duration  // Mono; 0 if it must not be renewed
 	changed    []int          // the parts that the last renewal changed
 	order      []*requestPart // see match
 
 	// set from the response
 	advanced    bool // it has new records for some partition
+	unreserved  int  // bytes on the wire for which no memory is reserved
 	interrupted bool // some partition has failed or moved, which explains an early response
 }
 
@@ -32,12 +36,15 @@ type requestPart struct {
 	p          *Partition
 	offset     int64
 	generation int
-	epoch      int32      // the leader epoch, or -1
-	maxBytes   int        // requested
-	messages   int        // queued from the response
-	reported   bool       // the response mentions the partition
-	continues  bool       // the next request on the same connection may include it
-	pending    projection // of the response, until it is queued
+	epoch      int32       // the leader epoch, or -1
+	maxBytes   int         // requested
+	reserved   int         // memory for its records, until they are queued
+	lane       budget.Lane // of that memory
+	first      bool        // no fetch of the partition has succeeded yet
+	messages   int         // queued from the response
+	reported   bool        // the response mentions the partition
+	continues  bool        // the next request on the same connection may include it
+	pending    projection  // of the response, until it is queued
 
 	leaderEnd int64 // when fetching from a follower, an offset that the leader is known to have reached
 	empty     bool  // the response has no records for it, although the partition has some
@@ -70,11 +77,18 @@ type projection struct {
 	raw   int   // bytes on the wire
 	next  int64 // the next offset to fetch, or 0 if unchanged
 	epoch int32 // of the newest batch, or -1
+	end   int64 // of the partition
+}
+
+func (r *request) send(conn *kafka.FetchConn) error {
+	conn.WaitFor(int32(r.minBytes))
+	conn.Limit(int32(r.maxBytes))
+	return conn.Send(r.wire, r.wait)
 }
 
 // serve sends requests while there is something to fetch.
 func (b *broker) serve(which int, conn *kafka.FetchConn, decoder *records.Reader, r *request) error {
-	err := conn.Send(r.wire, r.wait)
+	err := r.send(conn)
 	for err == nil && r != nil {
 		if which == longPoll && r.partial {
 			clock.Notify(b.wakeups[shortPoll])
@@ -91,7 +105,8 @@ func (b *broker) serve(which int, conn *kafka.FetchConn, decoder *records.Reader
 // flight or has failed, if any.
 //
 // A large response is queued after the next request is sent, so that the broker works meanwhile. A
-// small one is queued first, because that takes less time than sending.
+// small one is queued first, because that takes less time than sending. So is one that the next
+// request could leave without memory, or whose growth by decompression is unknown.
 func (b *broker) receive(conn *kafka.FetchConn, decoder *records.Reader, r *request) (*request, error) {
 	for {
 		response, err := conn.Receive()
@@ -103,11 +118,13 @@ func (b *broker) receive(conn *kafka.FetchConn, decoder *records.Reader, r *requ
 		order := r.match(response)
 		b.follow(response, order)
 		b.throttle(response.Throttle)
-		r.project(response, order)
+		r.project(response, order, b.f.readableEnd)
+		b.noteSizes(response, order)
 		b.pace(r, response)
-		small := response.Bytes <= smallResponse
-		if small {
-			b.deliverAll(decoder, order, response)
+		sendAt := b.stagger(r, response)
+		queueFirst := response.Bytes <= smallResponse || sendAt != 0 || r.unreserved > 0 && (r.first || !b.f.limits().Ample(b.f.usage()))
+		if queueFirst {
+			b.deliverAll(decoder, r, response)
 			if b.renew(r, response) {
 				response.Recycle()
 				runtime.Gosched() // the receiver that was just woken runs on this thread, before the write
@@ -117,19 +134,41 @@ func (b *broker) receive(conn *kafka.FetchConn, decoder *records.Reader, r *requ
 				continue
 			}
 		}
+		if sendAt != 0 {
+			clock.Sleep(b.f.ctx, b.f.config.Clock.Until(sendAt))
+		}
 		r.confirmOmitted(response)
 		next, _ := b.pick(r.conn, r)
 		if next != nil {
-			err = conn.Send(next.wire, next.wait)
+			err = next.send(conn)
 		}
-		if !small {
-			b.deliverAll(decoder, order, response)
+		if !queueFirst {
+			b.deliverAll(decoder, r, response)
 		}
 		b.handleEmpty(r, response)
 		response.Recycle()
 		b.release(r.conn, r, next)
 		return next, err
 	}
+}
+
+// stagger returns when to send the request after r (Mono), or 0 for at once. Two connections that fetch a
+// backlog in step would wait for the network together, and stay in step. After one delay, each receives
+// while the other waits.
+func (b *broker) stagger(r *request, response *kafka.FetchResponse) time.Duration {
+	b.f.mu.Lock()
+	defer b.f.mu.Unlock()
+	if took := response.Began.Sub(response.Sent); b.quickest == 0 || took < b.quickest {
+		b.quickest = max(took, 1)
+	}
+	if response.Bytes <= smallResponse || b.quickest < 2*minStagger {
+		return 0
+	}
+	apart := min(b.quickest, time.Since(response.Sent)/3, maxStagger)
+	if at := b.sentAt[longPoll+shortPoll-r.conn] + apart; b.crowded && b.f.config.Clock.Until(at) >= minStagger {
+		return at
+	}
+	return 0
 }
 
 // renew turns a long poll whose response is queued into the next one, and reports whether it could.
@@ -140,14 +179,17 @@ func (b *broker) renew(r *request, response *kafka.FetchResponse) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	now := f.config.Clock.Mono()
-	if now >= r.renewUntil || !r.advanced || r.interrupted || b.changed || b.shortPollParts > 0 || b.pausedUntil > now || f.full() {
+	if now >= r.renewUntil || !r.advanced || r.interrupted || b.changed || b.shortPollParts > 0 || b.pausedUntil > now || f.limits().Full(f.usage()) {
 		return false
 	}
 	r.changed = r.changed[:0]
+	var a candidate
+	limits := f.limits()
 	for i := range response.Parts {
 		at := response.Parts[i].At
 		p := r.parts[at].p
-		a, wire := p.nextRequest(projection{}, now)
+		p.nextRequest(&a, limits, projection{}, now)
+		wire := a.wire
 		if !a.room || a.behind || p.route.failing || !p.owner.Open() ||
 			wire.Replica != r.wire[at].Replica || a.generation != r.parts[at].generation {
 			return false
@@ -161,7 +203,7 @@ func (b *broker) renew(r *request, response *kafka.FetchResponse) bool {
 		a, wire := &r.parts[at], &r.wire[at]
 		*a = requestPart{p: a.p, generation: a.generation, leaderEnd: a.leaderEnd, offset: wire.Offset, epoch: wire.LeaderEpoch, maxBytes: int(wire.MaxBytes)}
 	}
-	r.advanced = false
+	r.advanced, r.first, r.unreserved = false, false, 0
 	return true
 }
 
@@ -193,14 +235,17 @@ func (r *request) confirmOmitted(response *kafka.FetchResponse) {
 // project notes where each partition will be once the response is queued, judging by the batch
 // headers. A partition whose response is obsolete stays where it is. The next request is sent from
 // these offsets, so if queueing stops early, its response no longer lines up and is dropped.
-func (r *request) project(response *kafka.FetchResponse, order []*requestPart) {
+func (r *request) project(response *kafka.FetchResponse, order []*requestPart, end func(*kafka.FetchedPart) int64) {
 	for i, a := range order {
 		part := &response.Parts[i]
 		switch {
 		case a.obsolete():
 			r.interrupted, a.continues = true, true
 		case part.Err == nil && !part.Diverging:
-			a.continues, a.pending.raw = true, part.Size()
+			a.continues, a.pending.raw, a.pending.end = true, part.Size(), end(part)
+			if a.reserved == 0 {
+				r.unreserved += a.pending.raw
+			}
 			if next, epoch := part.End(); next > a.offset {
 				r.advanced, a.pending.next, a.pending.epoch = true, next, epoch
 			}
@@ -210,146 +255,19 @@ func (r *request) project(response *kafka.FetchResponse, order []*requestPart) {
 	}
 }
 
-// pick builds the next request for a connection and marks its partitions as in flight. previous is
-// the request that has just been answered there, or nil. If there is nothing to fetch, pick returns
-// nil and how long to wait.
-func (b *broker) pick(which int, previous *request) (*request, time.Duration) {
-	f := b.f
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if previous != nil && b.stale[which] {
-		return nil, 0
-	}
-	if which == longPoll {
-		b.polling = false
-	} else if !b.polling || previous != nil && b.polls != b.shortPollDuring {
-		return nil, time.Hour // the next long poll includes everything, and wakes this connection
-	}
-	now := f.config.Clock.Mono()
-	if b.pausedUntil > now {
-		return nil, b.pausedUntil - now
-	}
-	r := &request{wait: f.config.MaxWait, conn: which}
-	again := time.Hour
-	caughtUp := true
-	full := f.full()
-	mayExceed, wait := f.mayExceed(now)
-	b.expireRedirects(now)
-	for i := range b.partitions {
-		p := b.partitions[(b.rotation[which]+i)%len(b.partitions)]
-		if p.route.retry > now {
-			again = min(again, p.route.retry-now)
-			continue
-		}
-		var pending projection
-		if p.route.request != nil {
-			if p.route.request != previous || !previous.parts[p.route.part].continues {
-				continue
-			}
-			pending = previous.parts[p.route.part].pending
-		}
-		if !p.owner.Open() {
-			continue
-		}
-		// Empty responses may mean that a read from remote storage needs the full wait.
-		if which == shortPoll && (p.route.left == b.polls || p.route.failing && p.route.empty > toleratedEmpty) {
-			continue
-		}
-		a, wire := p.nextRequest(pending, now)
-		if !a.room {
-			continue
-		}
-		if full && (!mayExceed || a.buffered > 0) {
-			f.starved = true
-			again = min(again, cmp.Or(wait, recheckBudget))
-			continue
-		}
-		if r.parts == nil {
-			r.parts, r.wire = make([]requestPart, 0, len(b.partitions)-i), make([]kafka.FetchPart, 0, len(b.partitions)-i)
-		}
-		p.route.request, p.route.part = r, len(r.parts)
-		r.parts, r.wire = append(r.parts, a.requestPart), append(r.wire, wire)
-		caughtUp = caughtUp && !a.behind
-	}
-	if len(r.parts) == 0 {
-		return nil, again
-	}
-	b.rotation[which]++
-	if which == longPoll {
-		b.polls++
-		b.polling, b.changed, r.partial = true, false, len(r.parts) < len(b.partitions)
-		if b.shortPollParts > 0 {
-			r.wait = min(r.wait, shortWait) // so that they can join the next long poll soon
-		} else if b.postponed[shortPoll].Load() {
-			r.wait = min(r.wait, soloWait)
-			if r.partial {
-				r.wait = min(r.wait, soloPartialWait)
-			}
-		}
-		if caughtUp {
-			r.renewUntil = now + min(renewFor, again, f.config.LagInterval/2)
-		}
-	} else {
-		b.shortPollParts, b.shortPollDuring, r.wait = len(r.parts), b.polls, 0
-		if previous != nil {
-			r.wait = shortWait
-		}
-	}
-	return r, 0
-}
-
-// candidate is a partition that may join a request.
-type candidate struct {
-	requestPart
-	buffered int  // bytes queued or about to be
-	room     bool // it has space for more
-	behind   bool // the broker is known to have records for it
-}
-
-// nextRequest returns what to request for p once pending is queued. The caller holds Fetcher.mu.
-func (p *Partition) nextRequest(pending projection, now time.Duration) (candidate, kafka.FetchPart) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	c := candidate{requestPart: requestPart{
-		p: p, offset: p.next, generation: p.generation, epoch: p.route.epoch, leaderEnd: p.route.following.leaderEnd,
-		maxBytes: min(p.route.maxBytes(p.fetcher.Share()), p.fetcher.config.MaxBytes),
-	}}
-	lastEpoch := p.lastEpoch
-	if pending.next > 0 {
-		c.offset = pending.next
-		if pending.epoch >= 0 {
-			lastEpoch = pending.epoch
-		}
-	}
-	c.buffered = p.queued + int(float64(pending.raw)*max(p.route.growth, 1))
-	c.room = p.closed == nil && p.record.MayFetch() && c.buffered < min(p.Room(), p.fetcher.Share(), 2*maxPartBytes) && !(p.stalled && p.queued == 0)
-	c.behind = c.offset < p.fetchedEnd || pending.raw > 0 // a response that is not queued may tell of more
-	return c, kafka.FetchPart{
-		Topic: p.topic, TopicID: p.topicID, Partition: p.id, Offset: c.offset, LeaderEpoch: c.epoch, LastEpoch: lastEpoch,
-		MaxBytes: int32(c.maxBytes), Replica: p.route.replica(now),
-	}
-}
-
-// maxBytes returns how many bytes to request. The first request is small, because a handover waits
-// for its response.
-func (s *route) maxBytes(share int) int {
-	bytes := firstPartBytes
-	if s.growth > 0 {
-		bytes = min(max(int(float64(share)/max(s.growth, 1)), minPartBytes), maxPartBytes)
-	}
-	return max(bytes, min(s.minBytes, share))
-}
-
 // release marks the partitions of r as no longer in flight, except those that next includes.
 func (b *broker) release(which int, r, next *request) {
 	f := b.f
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for i := range r.parts {
-		if p := r.parts[i].p; p.route.request == r {
-			p.route.request = nil
+		a := &r.parts[i]
+		b.unreserve(a, a.reserved)
+		if a.p.route.request == r {
+			a.p.route.request = nil
 		}
 	}
+	f.wakeStarved()
 	switch {
 	case which == shortPoll && next == nil:
 		b.shortPollParts, b.changed = 0, true

@@ -28,8 +28,7 @@ func newTestBroker(n int) *broker {
 		p.Init(f, openOwner{}, Start{Topic: "topic", Partition: int32(i), MaxInFlight: 10})
 		p.route.broker = b
 		b.partitions = append(b.partitions, p)
-		f.partitions[p] = struct{}{}
-		f.sharers.Add(1)
+		f.enrol(p)
 	}
 	return b
 }
@@ -51,23 +50,24 @@ func TestEachPartitionIsTheFirstOfARequestInTurn(t *testing.T) {
 }
 
 func TestRequestGrowsForOversizedBatch(t *testing.T) {
-	b := newTestBroker(8)
+	b := newTestBroker(1)
+	b.partitions[0].route.account.Topic.Grew(1, 1)
 	ask := func(bytes int, part kafka.FetchedPart) int32 {
 		r, _ := b.pick(longPoll, nil)
 		require.NotNil(t, r)
-		require.Empty(t, part.Records)
-		b.deliver(&records.Reader{}, &r.parts[0], &part, bytes)
+		b.deliver(&delivery{decoder: new(records.Reader), room: r.maxBytes - bytes}, &r.parts[0], &part)
 		b.release(longPoll, r, nil)
-		b.rotation[longPoll] = 0 // the same again
 		return r.wire[0].MaxBytes
 	}
 	waits := kafka.FetchedPart{HighWatermark: 5}
-	assert.EqualValues(t, firstPartBytes, ask(100, kafka.FetchedPart{}))
-	assert.EqualValues(t, firstPartBytes, ask(100, waits), "there was nothing to give")
-	assert.EqualValues(t, maxPartBytes, ask(b.f.config.MaxBytes, waits), "each smaller step would cost a round trip")
-	assert.EqualValues(t, maxPartBytes, ask(100, waits), "the answer was full")
-	assert.EqualValues(t, 4<<20, ask(100, waits), "its share at most")
-	assert.EqualValues(t, 4<<20, ask(100, waits))
+	assert.EqualValues(t, 64<<10, ask(100, kafka.FetchedPart{}))
+	assert.EqualValues(t, 64<<10, ask(100, waits), "there was nothing to give")
+	assert.InEpsilon(t, 1<<20, ask(b.f.config.MaxBytes, waits), 0.001, "each smaller step would cost a round trip")
+	assert.InEpsilon(t, 1<<20, ask(100, waits), 0.001, "the response was full")
+	for _, want := range []int{2 << 20, 4 << 20, 8 << 20, 8 << 20} {
+		assert.InEpsilon(t, want, ask(100, waits), 0.001)
+	}
+	assert.Zero(t, b.f.usage(), "nothing stays reserved")
 }
 
 // In a fetch session, the broker omits partitions that have not changed.
@@ -104,7 +104,7 @@ func TestOmittedPartitionsStayOnTheirConnection(t *testing.T) {
 			r, _ := b.pick(which, nil)
 			require.Len(t, r.parts, 20)
 			response := &kafka.FetchResponse{Incremental: true, Parts: parts}
-			r.project(response, r.match(response))
+			r.project(response, r.match(response), b.f.readableEnd)
 			r.confirmOmitted(response)
 			next, _ := b.pick(which, r)
 			require.NotNil(t, next, name)
@@ -192,7 +192,7 @@ func TestRenewOnlyWhileNothingElseHappens(t *testing.T) {
 		"a partition leaves":   func(b *broker, _ *Partition) { b.f.detach(b.partitions[0]) },
 		"a short poll":         func(b *broker, _ *Partition) { b.shortPollParts = 1 },
 		"throttled":            func(b *broker, _ *Partition) { b.pausedUntil = clock.Never },
-		"the budget is used":   func(b *broker, _ *Partition) { b.f.buffered.Store(1 << 30) },
+		"the budget is used":   func(b *broker, _ *Partition) { b.f.memory.held.Store(1 << 30) },
 		"the share is used":    func(_ *broker, p *Partition) { p.queued = 1 << 30 },
 		"behind":               func(_ *broker, p *Partition) { p.fetchedEnd = 8 },
 		"failing":              func(_ *broker, p *Partition) { p.route.failing = true },

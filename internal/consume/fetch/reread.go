@@ -9,6 +9,7 @@ import (
 
 	"github.com/IBM/sarama"
 
+	"github.com/kafka-marshal/marshal/internal/consume/budget"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/kafka/records"
 )
@@ -58,9 +59,9 @@ func (p *Partition) fetchAgain(ctx context.Context, offsets []int64) (*kafka.Fet
 	if !ok {
 		return nil, errNoLeader
 	}
-	size := maxPartBytes
+	size := budget.MaxPartBytes
 	if len(offsets) == 1 || offsets[1]-offsets[0] > rereadDistance {
-		size = minPartBytes
+		size = budget.MinPartBytes
 	}
 	request := kafka.FetchPart{
 		Topic: p.topic, TopicID: p.topicID, Partition: p.id, Offset: offsets[0], LeaderEpoch: leader.LeaderEpoch, LastEpoch: -1,

@@ -5,15 +5,42 @@ import (
 	"time"
 	"unsafe"
 
+	"github.com/kafka-marshal/marshal/internal/consume/budget"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/kafka/records"
 )
 
-// deliverAll queues a response. order has the request part for each of its parts.
-func (b *broker) deliverAll(decoder *records.Reader, order []*requestPart, response *kafka.FetchResponse) {
-	messages := 0
+// noteSizes learns the sizes of the batches in a response. order has the request part for each of its parts.
+func (b *broker) noteSizes(response *kafka.FetchResponse, order []*requestPart) {
 	for i, a := range order {
-		b.deliver(decoder, a, &response.Parts[i], response.Bytes)
+		if part := &response.Parts[i]; a.pending.raw > 0 {
+			var seen budget.Batches
+			if seen.Smallest, seen.Largest, seen.Cut = part.BatchSizes(); seen == (budget.Batches{}) {
+				continue
+			}
+			b.f.mu.Lock()
+			a.p.route.account.Sizes.Saw(seen)
+			a.p.route.account.Topic.Saw(seen)
+			b.f.mu.Unlock()
+		}
+	}
+}
+
+// delivery is a response that is being queued.
+type delivery struct {
+	decoder *records.Reader
+	room    int           // bytes that the response could have had in addition
+	batches int           // queued so far
+	now     time.Duration // Mono
+}
+
+// deliverAll queues the response to r.
+func (b *broker) deliverAll(decoder *records.Reader, r *request, response *kafka.FetchResponse) {
+	messages, order := 0, r.order
+	d := delivery{decoder: decoder, room: r.maxBytes - response.Bytes, now: b.f.config.Clock.Mono()}
+	for i, a := range order {
+		b.deliver(&d, a, &response.Parts[i])
+		b.unreserve(a, a.reserved)
 		a.pending = projection{}
 		messages += a.messages
 	}
@@ -26,10 +53,9 @@ func (b *broker) deliverAll(decoder *records.Reader, order []*requestPart, respo
 	}
 }
 
-// deliver queues one partition's part of a response, or handles its error. bytes is the size of the
-// whole response.
-func (b *broker) deliver(decoder *records.Reader, a *requestPart, part *kafka.FetchedPart, bytes int) {
-	f, p := b.f, a.p
+// deliver queues one partition's part of a response, or handles its error.
+func (b *broker) deliver(d *delivery, a *requestPart, part *kafka.FetchedPart) {
+	f, p, decoder := b.f, a.p, d.decoder
 	switch {
 	case a.obsolete():
 		return
@@ -37,55 +63,77 @@ func (b *broker) deliver(decoder *records.Reader, a *requestPart, part *kafka.Fe
 		b.handleError(a, part)
 		return
 	}
-	end, fetched := b.f.readableEnd(part), part.Size()
 	decoder.Reset(part.Records, records.Options{
 		Topic: p.topic, Partition: p.id, From: a.offset, ReadCommitted: f.config.ReadCommitted, Aborted: part.Aborted,
 		MaxBatchBytes: f.config.MaxBatchBytes, Leading: part.Batches, Copy: true,
 	})
-	admitted := fetched == 0 || b.f.admit(p)
-	if !admitted && !f.admitSmall(p, fetched) {
-		return
-	}
-	in := appender{p: p, generation: a.generation, epoch: a.epoch, next: a.offset, end: max(end, a.leaderEnd), limit: 2 * f.Share()}
-	suspect := p.malformedAt(a.offset)
-	for in.bytes < in.limit && (in.bytes == 0 || !b.f.full()) { // the first batch may have any size
+	in := appender{p: p, generation: a.generation, epoch: a.epoch, next: a.offset, end: max(f.readableEnd(part), a.leaderEnd)}
+	suspect, got := p.malformedAt(a.offset), receipt{reserved: a.reserved}
+	for {
 		n, ok := decoder.NextBatch()
 		if !ok || suspect && in.bytes == 0 && !decoder.Check() {
 			break
 		}
-		bytes := decoder.Size()
-		if !admitted && in.bytes == 0 && !f.admitSmall(p, bytes) { // it has grown by decompression
-			return
+		size := decoder.Size()
+		bytes, lane := size+batchOverhead, a.lane
+		if bytes > a.reserved {
+			arrival := budget.Arrival{Excess: bytes - a.reserved, Reserved: got.reserved, Lane: lane, First: d.batches == 0}
+			if lane, ok = f.admit(p, arrival, d.now); !ok {
+				got.dropped = decoder.WireSize()
+				if in.bytes == 0 {
+					got.wire, got.memory = got.dropped, bytes
+					in.put(nil, a.offset, -1) // it is now known to be behind
+				}
+				break
+			}
 		}
-		if !in.put(&Batch{Cursor: decoder.Detach(), bytes: bytes + batchOverhead}, decoder.Next(), decoder.LastEpoch()) {
+		got.wire, got.memory = got.wire+decoder.WireSize(), got.memory+bytes
+		if !in.put(&Batch{Cursor: decoder.Detach(), bytes: bytes, lane: lane}, decoder.Next(), decoder.LastEpoch()) {
 			break
 		}
+		b.unreserve(a, min(bytes, a.reserved))
 		in.count += n
-		f.config.Metrics.Queued(n, bytes)
+		d.batches++
+		f.config.Metrics.Queued(n, size)
 		if in.bytes > smallResponse { // less is left to deliverAll
 			p.owner.Ready()
 		}
 	}
-	if in.bytes < in.limit {
+	if got.dropped == 0 {
 		in.put(nil, decoder.Next(), decoder.LastEpoch())
 	}
 	in.skipFinished(a.offset)
-	a.messages = in.count
+	a.messages, got.advanced = in.count, in.next > a.offset
 	bad, broken := errors.AsType[*records.Error](decoder.Err())
 	if broken && in.passExcluded(max(bad.Offset, in.next)) {
-		b.succeeded(p, in.bytes, fetched)
+		b.succeeded(p, got, d.now)
 		return
 	}
-	a.empty = !broken && decoder.Next() == a.offset && a.offset < in.end
-	if in.next > a.offset || !broken && !a.empty {
-		b.succeeded(p, in.bytes, fetched)
+	a.empty = !broken && got.dropped == 0 && decoder.Next() == a.offset && a.offset < in.end
+	if got.advanced || !broken && !a.empty {
+		b.succeeded(p, got, d.now)
 	}
-	if a.empty && bytes+a.maxBytes <= f.config.MaxBytes {
+	if a.empty && part.Size() == 0 && a.maxBytes <= d.room {
 		b.growRequest(p, a.maxBytes)
 	}
 	if broken && b.retryLater(a, bad) {
 		f.fail(p, max(bad.Offset, in.next), bad)
 	}
+}
+
+// receipt is what one response has brought for a partition.
+type receipt struct {
+	reserved     int  // memory, by the request
+	wire, memory int  // the sizes of the batches that were decompressed
+	dropped      int  // the size on the wire of a batch for which there was no memory, or 0
+	advanced     bool // the next offset to fetch has moved
+}
+
+// admit returns the lane for a batch that no reservation covers, or false if it must be dropped.
+func (f *Fetcher) admit(p *Partition, arrival budget.Arrival, now time.Duration) (budget.Lane, bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.budget.Admit(f.limits(), f.usage(), &p.route.account, arrival, now)
 }
 
 // batchOverhead is the memory that a queued batch needs beside its records. It counts against
@@ -107,7 +155,6 @@ type appender struct {
 	epoch      int32 // of the leader that responded, or -1
 	next       int64 // the expected value of Partition.next
 	end        int64 // the partition's end offset
-	limit      int   // bytes after which the rest is dropped, to be fetched again
 	bytes      int
 	count      int // messages
 }
@@ -153,6 +200,5 @@ func (in *appender) put(batch *Batch, next int64, epoch int32) bool {
 func (b *broker) growRequest(p *Partition, requested int) {
 	b.f.mu.Lock()
 	defer b.f.mu.Unlock()
-	p.route.minBytes = 4 * requested
-	p.route.growth = max(p.route.growth, 1) // ends the small first requests
+	p.route.account.Sizes.Missed(requested)
 }

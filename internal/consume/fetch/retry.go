@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 )
 
@@ -80,16 +81,25 @@ func (f *Fetcher) backOff(p *Partition) {
 	}
 }
 
-// succeeded clears the failures of p, and notes by how much its records grew when they were queued.
-func (b *broker) succeeded(p *Partition, queued, fetched int) {
+// succeeded clears the failures of p, and tells the budget what has arrived for it.
+func (b *broker) succeeded(p *Partition, got receipt, now time.Duration) {
 	b.f.mu.Lock()
 	defer b.f.mu.Unlock()
 	b.f.clearFailures(p)
 	if p.route.following.at(b.id) {
 		p.route.followerFailures = 0
 	}
-	if queued > 0 {
-		p.route.growth = float64(queued) / float64(fetched)
+	account := &p.route.account
+	if got.wire > 0 {
+		account.Sizes.Grew(got.wire, got.memory)
+		account.Topic.Grew(got.wire, got.memory)
+	}
+	if got.dropped > 0 {
+		account.Sizes.Dropped(got.dropped)
+	}
+	if got.advanced {
+		b.f.budget.Arrived(account, got.memory, got.reserved > 0, now)
+		p.slow.Store(false)
 	}
 }
 
@@ -116,11 +126,18 @@ func (b *broker) handleEmpty(r *request, response *kafka.FetchResponse) {
 	}
 	for i := range r.parts {
 		a, p := &r.parts[i], r.parts[i].p
+		if a.first {
+			if p.route.omitted = r.advanced && !a.reported; p.route.omitted && !p.route.endAsked {
+				p.route.endAsked = true
+				clock.Notify(f.unknownEnds)
+			}
+		}
 		if !a.empty || p.route.broker != b {
 			continue
 		}
+		f.budget.Missed(&p.route.account)
 		delete(f.suspects, p) // the broker accepted the offset
-		if response.Throttle > 0 || r.advanced && response.Bytes+a.maxBytes > f.config.MaxBytes {
+		if response.Throttle > 0 || r.advanced && response.Bytes+a.maxBytes > r.maxBytes {
 			continue
 		}
 		if p.route.empty++; p.route.empty <= tolerated {

@@ -45,8 +45,8 @@ func (f *Fetcher) stuck(p *Partition) (next, reported, end int64, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.verifiedAt = time.Now()
-	wanted := p.closed == nil && p.owner.Open() && !p.outOfRange && p.queued == 0 && !p.stalled && p.Room() > 0 && !f.full()
-	fetching := p.route.broker != nil && !p.route.failing && p.record.MayFetch() // a failure is reported elsewhere
+	wanted := p.owner.Open() && !p.outOfRange && p.queued == 0 && p.wants(0) && !p.route.account.Waiting()
+	fetching := p.route.broker != nil && !p.route.failing // a failure is reported elsewhere
 	return p.next, p.fetchedEnd, p.logEnd, wanted && fetching && p.next < p.logEnd
 }
 
@@ -106,6 +106,7 @@ func (f *Fetcher) watchEnds(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-timer.C:
+		case <-f.unknownEnds:
 		}
 		var stale []*Partition
 		for _, p := range f.config.Hooks.Partitions() {
@@ -118,6 +119,7 @@ func (f *Fetcher) watchEnds(ctx context.Context) {
 		var failed problems.PartitionErrors
 		for _, p := range f.ReadEnds(attempt, stale, &failed) {
 			f.checkSilence(p)
+			f.wakeIfOmitted(p)
 		}
 		cancel()
 		if err := failed.Err(); err != nil && ctx.Err() == nil {
@@ -125,6 +127,15 @@ func (f *Fetcher) watchEnds(ctx context.Context) {
 		} else {
 			f.config.Problems.Clear("lag")
 		}
+	}
+}
+
+// wakeIfOmitted has a partition picked again if only its end offset can tell whether it is behind.
+func (f *Fetcher) wakeIfOmitted(p *Partition) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if p.route.omitted && p.route.broker != nil {
+		p.route.broker.wake()
 	}
 }
 

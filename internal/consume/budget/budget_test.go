@@ -1,0 +1,250 @@
+package budget
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+const (
+	mib   = 1 << 20
+	batch = 900_000
+	start = time.Hour
+)
+
+var defaults = Limits{Memory: 64 * mib, Response: 8 * mib, Partitions: 120}
+
+// behind returns a partition whose batches have the given size, and grow by the given factor.
+func behind(size, growth int) *Account {
+	a := &Account{Topic: new(Sizes), origin: backlog}
+	a.Sizes.Saw(Batches{Smallest: size, Largest: size, Cut: size})
+	a.Sizes.Grew(1, growth)
+	return a
+}
+
+func slow() *Account {
+	a := behind(batch, 1)
+	a.doubt = slowDoubt
+	return a
+}
+
+func lineOf(accounts ...*Account) (line []Want) {
+	for i, a := range accounts {
+		line = append(line, Want{Account: a, Index: i, Empty: true})
+	}
+	return line
+}
+
+func chosen(line []Want) (indexes []int) {
+	for _, w := range line {
+		if w.Bytes > 0 {
+			indexes = append(indexes, w.Index)
+		}
+	}
+	return indexes
+}
+
+// leaving returns a usage that leaves that much of the main lane.
+func leaving(bytes int) Usage { return Usage{Queued: [Lanes]int{Main: 48*mib - bytes}} }
+
+func TestARequestIsForWholeBatches(t *testing.T) {
+	for name, c := range map[string]struct {
+		account       *Account
+		bytes, memory int
+	}{
+		"larger than the share": {behind(batch, 1), batch + peekBytes, batch + peekBytes},
+		"two fit in the share":  {behind(100_000, 1), 200_000 + peekBytes, 200_000 + peekBytes},
+		"compressed":            {behind(10_000, 10), 20_000 + peekBytes, 200_000 + 10*peekBytes},
+		"larger than MaxBytes":  {behind(20*mib, 1), 20*mib + peekBytes, 20*mib + peekBytes},
+	} {
+		line := lineOf(c.account)
+		new(Budget).Plan(defaults, Usage{}, Request{}, line, start)
+		assert.Equal(t, c.bytes, line[0].Bytes, name)
+		assert.Equal(t, c.memory, line[0].Reserved, name)
+	}
+}
+
+func TestUnevenBatchesAreRequestedOneByOneUnlessThatCostsTime(t *testing.T) {
+	a := behind(200_000, 1)
+	a.Sizes.Saw(Batches{Smallest: 200_000, Largest: 200_000, Cut: 50_000})
+	usual := defaults.usual(1)
+	assert.InDelta(t, 50_000, defaults.wholeBatches(&Want{Account: a}, usual), 10_000)
+	assert.Equal(t, usual, defaults.wholeBatches(&Want{Account: a, Streaming: true}, usual))
+}
+
+func TestAnUnknownBatchIsGuessedFromItsTopic(t *testing.T) {
+	a := &Account{Topic: &behind(batch, 1).Sizes}
+	a.Sizes.Missed(firstPartBytes)
+	assert.InEpsilon(t, batch, defaults.nextBatch(a), 0.1)
+	a.Sizes.Missed(mib)
+	assert.Equal(t, 2*mib, defaults.nextBatch(a))
+	a.Sizes.Dropped(123)
+	assert.Equal(t, 123+peekBytes, defaults.wholeBatches(&Want{Account: a}, mib))
+}
+
+func TestPartitionsTakeTurns(t *testing.T) {
+	var b Budget
+	accounts := []*Account{slow(), slow(), slow()}
+	var order []int
+	for range 6 {
+		line := lineOf(accounts...)
+		require.True(t, b.Plan(defaults, leaving(mib), Request{}, line, start).Short)
+		order = append(order, chosen(line)...)
+		a := accounts[order[len(order)-1]]
+		a.lingered = true
+		b.Arrived(a, batch, true, start)
+	}
+	assert.Equal(t, []int{0, 1, 2, 0, 1, 2}, order)
+}
+
+func TestAPartitionThatGetsNothingKeepsItsTurnForAWhile(t *testing.T) {
+	var b Budget
+	first, second := slow(), slow()
+	for _, want := range []int{0, 0, 0, 0, 1} {
+		line := lineOf(first, second)
+		b.Plan(defaults, leaving(mib), Request{}, line, start)
+		assert.Equal(t, []int{want}, chosen(line))
+		b.Missed(first)
+	}
+}
+
+func TestTurnsHoldAcrossBrokersUnlessOneIsDown(t *testing.T) {
+	var b Budget
+	earlier, later := slow(), slow()
+	b.endTurn(later)
+	b.Plan(defaults, leaving(0), Request{Broker: 1}, lineOf(earlier), start)
+	assert.False(t, b.MayProceed(defaults, leaving(0)))
+	assert.True(t, b.MayProceed(defaults, leaving(mib)))
+	assert.True(t, b.Plan(defaults, leaving(mib), Request{Broker: 2}, lineOf(later), start).Short)
+	assert.False(t, b.Plan(defaults, leaving(mib), Request{Broker: 2}, lineOf(later), start+claimFor).Short)
+}
+
+func TestARequestTakesOnlyItsBrokersPartOfTheMemory(t *testing.T) {
+	var accounts []*Account
+	for range 100 {
+		accounts = append(accounts, behind(batch/10, 10))
+	}
+	for brokers, want := range map[int]int{1: 27, 3: 9, 100: 1} {
+		line := lineOf(accounts...)
+		assert.True(t, new(Budget).Plan(defaults, Usage{}, Request{Brokers: brokers}, line, start).Crowded)
+		assert.Len(t, chosen(line), want)
+		assert.True(t, accounts[99].Waiting())
+	}
+}
+
+func TestWhoMayFetchWhileTheMainLaneIsFull(t *testing.T) {
+	tiny := slow()
+	tiny.Sizes.Dropped(100)
+	for name, c := range map[string]struct {
+		want Want
+		ok   bool
+	}{
+		"a quick partition":               {Want{Account: behind(batch, 1), Empty: true}, true},
+		"one that still holds its batch":  {Want{Account: behind(batch, 1), Empty: true, Held: batch}, false},
+		"one that has a queue":            {Want{Account: behind(batch, 1)}, false},
+		"a slow one":                      {Want{Account: slow(), Empty: true}, false},
+		"a slow one with a small message": {Want{Account: tiny, Empty: true}, true},
+	} {
+		line := []Want{c.want}
+		new(Budget).Plan(defaults, leaving(0), Request{}, line, start)
+		assert.Equal(t, c.ok, line[0].Bytes > 0 && line[0].Lane == Express, name)
+	}
+}
+
+func TestAnEmptyLaneTakesOneBatchOfAnySize(t *testing.T) {
+	line := lineOf(slow(), slow())
+	new(Budget).Plan(Limits{Memory: 1 << 10, Response: 1 << 10, Partitions: 2}, Usage{Held: mib}, Request{}, line, start)
+	assert.Equal(t, []int{0}, chosen(line))
+}
+
+func TestHeldMessagesStayWithinTheLimit(t *testing.T) {
+	assert.Equal(t, 32*mib, defaults.Room(Usage{}, 0), "it may borrow every share")
+	crowded := defaults
+	crowded.Waiting = 119
+	assert.InDelta(t, defaults.Share(), crowded.Room(Usage{}, 0), 200, "but not those of waiting partitions")
+	assert.Equal(t, 4*mib, defaults.Room(leaving(0), 0))
+	assert.Equal(t, defaults.Share()/8, defaults.Room(leaving(-4*mib), 0))
+	assert.True(t, defaults.MayPin(leaving(0), batch))
+	assert.False(t, defaults.MayPin(leaving(-4*mib), batch))
+}
+
+// shortage is a full main lane with one queue, and a slow partition that waits for it.
+type shortage struct {
+	Budget
+	queues []Queue
+	now    time.Duration
+}
+
+func newShortage(q Queue) *shortage {
+	s := &shortage{now: start}
+	q.Account, q.Queued[Main] = slow(), batch
+	s.Arrived(q.Account, batch, true, start)
+	s.queues = []Queue{q, {Account: slow()}}
+	s.Plan(defaults, leaving(0), Request{}, lineOf(s.queues[1].Account), start)
+	return s
+}
+
+// discardedAfter reviews the queue for up to an hour. It finishes a message at the given interval, unless that is 0.
+func (s *shortage) discardedAfter(finishEvery time.Duration) time.Duration {
+	began, q := s.now, &s.queues[0]
+	for ; s.now < began+time.Hour; s.now += time.Second / 2 {
+		if finishEvery > 0 && s.now > began && (s.now-began)%finishEvery == 0 {
+			q.Progress.Taken++
+		}
+		q.Verdict = Keep
+		if s.Review(defaults, leaving(0), s.queues, s.now); q.Verdict >= Discard {
+			break
+		}
+	}
+	return s.now - began
+}
+
+func TestOnlyAQueueThatStandsStillIsDiscarded(t *testing.T) {
+	blocked := Queue{Blocked: true, Progress: Progress{Taken: 5, Unfinished: 5}}
+	assert.Equal(t, firstFinishWithin, newShortage(blocked).discardedAfter(0))
+	assert.Equal(t, firstFinishWithin, newShortage(Queue{}).discardedAfter(0), "it is not read")
+	for call, patience := range map[time.Duration]time.Duration{time.Second / 2: time.Second, 8 * time.Second: 30 * time.Second} {
+		s := newShortage(blocked)
+		assert.Equal(t, time.Hour, s.discardedAfter(call), "it is only slow")
+		assert.InDelta(t, patience.Seconds(), s.discardedAfter(0).Seconds(), call.Seconds(), "now it is blocked")
+	}
+
+	s := newShortage(Queue{Paused: true})
+	for _, want := range []time.Duration{time.Second, 2 * time.Second, 4 * time.Second} {
+		assert.Equal(t, want, s.discardedAfter(0))
+		s.Arrived(s.queues[0].Account, batch, true, s.now)
+	}
+
+	s = newShortage(blocked)
+	s.queues[1].Account.LeaveLine()
+	assert.Equal(t, time.Hour, s.discardedAfter(0), "nobody waits")
+}
+
+func TestOnlyAFewPartitionsOfABurstTryTheExpressLane(t *testing.T) {
+	var b Budget
+	u := leaving(0)
+	u.Queued[Express] = 8 * mib
+	occupant := Queue{Account: behind(batch, 1), Queued: [Lanes]int{Express: 8 * mib}}
+	occupant.Account.arrivedAt = start
+	queues, accounts := []Queue{occupant}, []*Account(nil)
+	for range 50 {
+		accounts = append(accounts, behind(batch, 1))
+		queues = append(queues, Queue{Account: accounts[len(accounts)-1]})
+	}
+	require.True(t, b.Plan(defaults, u, Request{}, lineOf(accounts...), start).Urgent)
+	assert.Equal(t, newcomer, b.Open(new(Sizes), start).origin)
+
+	b.Review(defaults, u, queues, start)
+	assert.Equal(t, Keep, queues[0].Verdict, "it may still prove quick")
+	b.Review(defaults, u, queues, start+quickFor)
+	assert.Equal(t, Discard, queues[0].Verdict)
+	entitled := 0
+	for _, a := range accounts {
+		if defaults.mayHurry(a, batch, 0) {
+			entitled++
+		}
+	}
+	assert.Equal(t, maxTrials, entitled)
+}

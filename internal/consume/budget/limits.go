@@ -1,0 +1,127 @@
+// Package budget decides how a consumer spends MaxBufferedBytes: which partitions fetch next, how much
+// they ask for, what is kept and what is discarded. It is pure. Package fetch measures, and carries out
+// the decisions.
+//
+// The aim is to download each batch once. So a partition that is behind reserves memory before it is
+// fetched, and what arrives for it is kept. The broker answers such a request at once. A partition at its
+// end reserves nothing, so a long poll keeps no memory from others.
+//
+// The limit is divided like this:
+//
+//	12/16  the main lane: batches that are queued or reserved. Held and pinned bytes use it up too.
+//	 1/16  is only for held and pinned bytes, so that a full main lane can still be decoded.
+//	 1/16  is divided equally. Each partition can always hold its part, whatever the others do.
+//	 2/16  the express lane: batches that are expected to leave within a second.
+//
+// Partitions take turns in the main lane, and a batch stays there for as long as it moves. The express
+// lane keeps quick, new and nearly idle partitions from waiting behind slow ones. An empty lane takes a
+// batch of any size.
+//
+// Read limits.go, sizes.go, plan.go and review.go in that order.
+package budget
+
+// Lane is the part of the memory that a batch is counted in.
+type Lane uint8
+
+// The lanes.
+const (
+	Main Lane = iota
+	Express
+	Lanes // their number
+)
+
+// Limits are the quantities that say how the memory is divided.
+type Limits struct {
+	Memory     int  // MaxBufferedBytes
+	Response   int  // MaxBytes
+	Partitions int  // that share the memory
+	Waiting    int  // those of them that are behind, have nothing in memory and are in no request
+	Short      bool // some have been refused memory
+}
+
+// Usage is the memory in use, in bytes.
+type Usage struct {
+	Queued   [Lanes]int // batches
+	Reserved [Lanes]int // for requests in flight
+	Held     int        // messages that were taken from batches and are not finished
+	Pinned   int        // batches and chunks that such messages point into
+}
+
+func (u Usage) in(lane Lane) int {
+	if lane == Express {
+		return u.Queued[Express] + u.Reserved[Express]
+	}
+	return u.Queued[Main] + u.Reserved[Main] + u.Held + u.Pinned
+}
+
+func (u Usage) total() int { return u.in(Main) + u.in(Express) }
+
+func (l Limits) sixteenths(n int) int { return l.Memory / 16 * n }
+
+func (l Limits) capacity(lane Lane) int {
+	if lane == Express {
+		return l.sixteenths(2)
+	}
+	return l.sixteenths(12)
+}
+
+// free returns the bytes that batches may still take in a lane. It may be negative.
+//
+// Blocked messages may be held for ever. If they fill the main lane, its batches get half of the express lane.
+func (l Limits) free(u Usage, lane Lane) int {
+	if lane == Express {
+		return l.capacity(Express) - u.in(Express)
+	}
+	return max(l.capacity(Main)-u.in(Main), min(l.sixteenths(1)-u.Queued[Main]-u.Reserved[Main], l.Memory-u.total()))
+}
+
+// freeToHold is like free, for held and pinned bytes.
+func (l Limits) freeToHold(u Usage) int { return l.sixteenths(13) - u.in(Main) }
+
+// Full reports whether the main lane has no room for batches.
+func (l Limits) Full(u Usage) bool { return l.free(u, Main) <= 0 }
+
+// Ample reports whether at least half of the main lane is free.
+func (l Limits) Ample(u Usage) bool { return u.in(Main) <= l.capacity(Main)/2 }
+
+// Exhausted reports whether even the part that partitions can always hold is used up. Only messages that
+// are larger than that part have this effect.
+func (l Limits) Exhausted(u Usage) bool { return u.in(Main) > l.sixteenths(14) }
+
+// Share returns how much a partition may queue before it stops fetching, and also how much it may hold.
+func (l Limits) Share() int { return max(l.Memory/2/max(l.Partitions, 1), 1) }
+
+// floor returns the part of its share that a partition has even while the memory is full.
+func (l Limits) floor() int { return max(l.Share()/8, 1) }
+
+// Allowance returns how much more a partition may hold if there is memory for it: the rest of its share,
+// or what all partitions together leave of theirs. Those that wait to be fetched lend nothing. It may be negative.
+func (l Limits) Allowance(held, heldByAll int) int {
+	share := l.Share()
+	return max(share-held, l.Memory/2-heldByAll-share*min(l.Waiting, l.Partitions))
+}
+
+// Room returns how much more a partition may hold now. It is positive for one that holds nothing.
+func (l Limits) Room(u Usage, held int) int {
+	return min(l.Allowance(held, u.Held), max(l.freeToHold(u), l.floor()-held))
+}
+
+// minHoldLimit keeps a single message from blocking all partitions under a very small limit.
+const minHoldLimit = 4 << 20
+
+// HoldsTooMuch reports whether partitions may take only messages that fit in their shares.
+func (l Limits) HoldsTooMuch(heldByAll int) bool { return heldByAll >= max(l.Memory, minHoldLimit) }
+
+// MayPin reports whether messages may keep that many more bytes of their batches in memory.
+func (l Limits) MayPin(u Usage, bytes int) bool {
+	most := l.sixteenths(4)
+	if l.Short {
+		most = l.sixteenths(1)
+	}
+	return u.Pinned+bytes <= most && bytes <= l.freeToHold(u)
+}
+
+// Wants reports whether a partition should fetch, given the bytes that it has queued and its Allowance.
+func (l Limits) Wants(queued, allowance int) bool {
+	return queued < min(allowance, l.Share(), 2*MaxPartBytes)
+}

@@ -1,0 +1,239 @@
+package budget
+
+import (
+	"cmp"
+	"slices"
+	"time"
+)
+
+const (
+	// quickFor is how long a batch may stay in the express lane while others wait for it. A partition
+	// that needs half as long for a response is slow, which leaves a margin.
+	quickFor = time.Second
+	// A slow partition must take slowDoubt responses quickly before it may use the express lane. After
+	// a discard there it needs evictedDoubt, which limits the share of its batches that are fetched twice.
+	slowDoubt, evictedDoubt = 4, 16
+	// maxTrials is how many partitions may wait for the express lane, other than newcomers. Each of them
+	// may cost a discard, and many come at once when a whole topic has a backlog.
+	maxTrials = 8
+	// Once discards there exceed twice the lane, that many bytes must arrive for each further one. That holds
+	// back only partitions with a backlog.
+	bytesPerDiscard = 12
+
+	// A queue stands still once it has not moved for stillFactor times the longest recent gap between two
+	// messages of a partition. Longer gaps than maxGap count as that, and a gap is recent for gapMemory.
+	stillFactor = 4
+	maxGap      = time.Minute
+	gapMemory   = 5 * time.Minute
+	// firstFinishWithin is how long to wait for a first finished message. Until then nothing tells slow
+	// handlers from blocked ones.
+	firstFinishWithin = 10 * time.Second
+	maxPauseDiscards  = 5 // each one doubles the time for which a paused partition keeps its queue
+
+	// heldBackAfter is how long a partition must wait with nothing to do before that is worth reporting.
+	heldBackAfter = 2 * time.Second
+)
+
+// Progress changes whenever a message of a partition is taken or finished.
+type Progress struct {
+	Taken      int64 // messages so far
+	Unfinished int   // of those
+}
+
+func (p Progress) finished() int64 { return p.Taken - int64(p.Unfinished) }
+
+// Queue is the state of a partition at a review.
+type Queue struct {
+	Account  *Account
+	Queued   [Lanes]int
+	Progress Progress
+	Paused   bool
+	Blocked  bool // no message can be taken until others are finished, or memory is freed
+
+	// set by Review
+	Verdict Verdict
+}
+
+// Verdict is what to do with a queue.
+type Verdict uint8
+
+// The verdicts.
+const (
+	Keep    Verdict = iota
+	Trim            // free the part of its first batch that has been taken
+	Discard         // fetch it again
+	Suspend         // fetch it again, but only when the application asks for its messages
+)
+
+// watch is what reviews remember.
+type watch struct {
+	began    time.Duration // the first review since memory was last plentiful, or 0
+	last     time.Duration // the previous review
+	gap      time.Duration // see stillFactor
+	gapUntil time.Duration // when that is forgotten
+}
+
+// Findings is the result of Budget.Review.
+type Findings struct {
+	Short    bool // partitions wait for memory, so reviews must continue
+	HeldBack int  // those of them that have had nothing to do for a while, although the application reads
+}
+
+// Review decides what to free for the partitions that wait for memory. It must be called at least twice
+// a second, from a Plan that is Short until Findings that are not. It sets the verdicts in queues.
+func (b *Budget) Review(l Limits, u Usage, queues []Queue, now time.Duration) (found Findings) {
+	var waiting []*Account
+	reads := false
+	for i := range queues {
+		q, a := &queues[i], queues[i].Account
+		b.watch.observe(q, now)
+		reads = reads || q.Progress.Taken > 0
+		if (q.Queued != [Lanes]int{} || q.Progress.Unfinished > 0) && now-a.arrivedAt >= quickFor/2 {
+			a.lingered, a.doubt = true, max(a.doubt, slowDoubt)
+		}
+		if q.Queued != [Lanes]int{} && now-a.arrivedAt >= quickFor {
+			q.Verdict = Trim
+		}
+		if a.waits == forMemory && !q.Paused {
+			waiting = append(waiting, a)
+			if q.Progress.Unfinished == 0 && now-a.waitingFrom >= heldBackAfter {
+				found.HeldBack++
+			}
+		}
+	}
+	b.watch.last = now
+	if len(waiting) == 0 {
+		b.watch.began = 0
+		return Findings{}
+	}
+	b.watch.began = cmp.Or(b.watch.began, now)
+	if found.Short = true; !reads {
+		found.HeldBack = 0
+	}
+	b.clearExpress(l, u, queues, waiting, now)
+	b.watch.clearMain(l, u, queues, waiting, now)
+	return found
+}
+
+// observe notes whether a partition has moved, and how long its handlers took for that.
+func (w *watch) observe(q *Queue, now time.Duration) {
+	a := q.Account
+	if w.began != 0 && q.Progress == a.progress && !(q.Paused && q.Queued == [Lanes]int{}) {
+		return
+	}
+	if q.Progress.finished() > a.progress.finished() {
+		switch {
+		case a.stillFrom != 0 && now-a.stillFrom <= maxGap: // it was only slow
+			w.noteGap(now-a.stillFrom, now)
+		case w.began == 0 || q.Paused:
+		case a.progress.Unfinished > 0: // the gap has lasted at least until the previous review
+			w.noteGap(min(max(w.last-a.movedAt, 0), maxGap), now)
+		default:
+			w.noteGap(0, now)
+		}
+		a.stood, a.stillFrom = false, 0
+	}
+	a.progress, a.movedAt = q.Progress, now
+}
+
+func (w *watch) noteGap(gap, now time.Duration) {
+	if now >= w.gapUntil {
+		w.gap = 0
+	}
+	if gap >= w.gap/2 {
+		w.gap, w.gapUntil = max(w.gap, gap), now+gapMemory
+	}
+}
+
+// clearExpress discards slow queues from the express lane, as far as others are entitled to it.
+func (b *Budget) clearExpress(l Limits, u Usage, queues []Queue, waiting []*Account, now time.Duration) {
+	slices.SortFunc(waiting, func(x, y *Account) int {
+		return cmp.Or(cmp.Compare(y.origin, x.origin), cmp.Compare(y.waitingFrom, x.waitingFrom))
+	})
+	need, trials, newcomers := 0, 0, false
+	for _, a := range waiting {
+		switch {
+		case !l.mayHurry(a, a.need, a.held):
+			continue
+		case a.origin == newcomer:
+			newcomers = true
+		case a.need <= l.floor():
+		case a.origin == untried, trials == maxTrials: // it waits for its turn like the others
+			a.doubt = 1
+			continue
+		case a.origin == backlog && b.debt > 2*l.capacity(Express):
+			continue
+		default:
+			trials++
+		}
+		need = min(need+a.need, l.capacity(Express))
+	}
+	if need == 0 {
+		return
+	}
+	need -= min(l.free(u, Express), l.Memory-u.total())
+	for _, q := range largestFirst(queues, Express) {
+		if need <= 0 {
+			return
+		}
+		// A newcomer has had its first messages once it is blocked, so it makes way for the next.
+		if now-q.Account.arrivedAt >= quickFor || q.Paused || newcomers && q.Blocked {
+			q.Verdict, q.Account.doubt = Discard, evictedDoubt
+			need -= q.Queued[Express]
+			if !newcomers {
+				b.debt += q.Queued[Express]
+			}
+		}
+	}
+}
+
+// clearMain discards queues that stand still from the main lane, as far as others wait for it.
+func (w *watch) clearMain(l Limits, u Usage, queues []Queue, waiting []*Account, now time.Duration) {
+	need := 0
+	for _, a := range waiting {
+		if need += min(a.need, l.Memory-need); a.stood {
+			need = max(need, l.capacity(Main)/2+a.need)
+		}
+	}
+	need -= l.free(u, Main)
+	patience, allowed := max(quickFor, stillFactor*w.gap), l.Memory
+	if now >= w.gapUntil { // the handlers may just be very slow, so little is discarded at a time
+		allowed = l.Memory / 128
+		if now-w.began < firstFinishWithin {
+			allowed = 0
+		}
+	}
+	lane := Main
+	if u.Queued[Main] == 0 && l.expressIsExcess(u) {
+		lane = Express
+	}
+	occupants := largestFirst(queues, lane)
+	// While the application takes messages at its own pace, it would not get to those of a further partition sooner.
+	reading := slices.ContainsFunc(occupants, func(q *Queue) bool { return now-q.Account.movedAt < patience })
+	for _, q := range occupants {
+		a, still := q.Account, now-q.Account.movedAt
+		switch {
+		case need <= 0:
+			return
+		case q.Paused && still >= quickFor<<a.pauseDiscards:
+			q.Verdict, a.pauseDiscards = Discard, min(a.pauseDiscards+1, maxPauseDiscards)
+		case q.Paused || still < patience || allowed <= 0 || reading && !q.Blocked:
+			continue
+		default:
+			q.Verdict, a.stood, a.stillFrom = Suspend, q.Blocked, a.movedAt
+			allowed -= q.Queued[lane]
+		}
+		need -= q.Queued[lane]
+	}
+}
+
+// largestFirst returns the queues that use a lane. Discarding the largest frees the most for one download.
+func largestFirst(queues []Queue, lane Lane) (occupants []*Queue) {
+	for i := range queues {
+		if queues[i].Queued[lane] > 0 {
+			occupants = append(occupants, &queues[i])
+		}
+	}
+	slices.SortFunc(occupants, func(x, y *Queue) int { return cmp.Compare(y.Queued[lane], x.Queued[lane]) })
+	return occupants
+}

@@ -1,0 +1,165 @@
+package fetch
+
+import (
+	"sync/atomic"
+
+	"github.com/kafka-marshal/marshal/internal/consume/budget"
+)
+
+// This file counts the memory that package budget decides about.
+//
+// An owner that keeps messages after Take, as Run does, counts them with Hold, and the record batches
+// that they point into with Pin. Both use up the budget.
+
+// memory holds the sums over all partitions.
+type memory struct {
+	queued, reserved [budget.Lanes]atomic.Int64
+	held, pinned     atomic.Int64
+	sharers          atomic.Int64 // len(Fetcher.partitions)
+	waiting          atomic.Int64 // the sum of broker.waiting
+	short            atomic.Bool  // watchMemory is at work; changes under Fetcher.mu
+}
+
+func load(lanes *[budget.Lanes]atomic.Int64) [budget.Lanes]int {
+	return [...]int{budget.Main: int(lanes[budget.Main].Load()), budget.Express: int(lanes[budget.Express].Load())}
+}
+
+func (f *Fetcher) usage() budget.Usage {
+	m := &f.memory
+	return budget.Usage{Queued: load(&m.queued), Reserved: load(&m.reserved), Held: int(m.held.Load()), Pinned: int(m.pinned.Load())}
+}
+
+func (f *Fetcher) limits() budget.Limits {
+	m := &f.memory
+	return budget.Limits{
+		Memory: f.config.MaxBufferedBytes, Response: f.config.MaxBytes,
+		Partitions: int(m.sharers.Load()), Waiting: int(m.waiting.Load()), Short: m.short.Load(),
+	}
+}
+
+// unreserve returns bytes of the reservation of a to the budget. A negative number adds to it.
+func (b *broker) unreserve(a *requestPart, bytes int) {
+	if bytes != 0 {
+		a.reserved -= bytes
+		b.reserved[a.lane].Add(int64(-bytes))
+		b.f.memory.reserved[a.lane].Add(int64(-bytes))
+	}
+}
+
+// setWaiting records the broker's part of budget.Limits.Waiting. The caller holds Fetcher.mu.
+func (b *broker) setWaiting(partitions int) {
+	if partitions != b.waiting {
+		b.f.memory.waiting.Add(int64(partitions - b.waiting))
+		b.waiting = partitions
+	}
+}
+
+// buffer accounts for bytes that enter or leave the queue. The caller holds p.mu.
+func (p *Partition) buffer(lane budget.Lane, bytes int) {
+	p.queued += bytes
+	if lane == budget.Express {
+		p.express += bytes
+	}
+	p.fetcher.memory.queued[lane].Add(int64(bytes))
+}
+
+// wants reports whether p should be fetched if it has that many bytes queued. The caller holds p.mu.
+func (p *Partition) wants(queued int) bool {
+	return p.closed == nil && p.record.MayFetch() && !p.suspended && !(p.stalled && p.queued == 0) && p.fetcher.limits().Wants(queued, p.allowance())
+}
+
+// wantsMore is wants for the present queue. It takes p.mu.
+func (p *Partition) wantsMore() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.wants(p.queued)
+}
+
+// allowance returns budget.Limits.Allowance. If there is none, the next Release that makes room reports it.
+func (p *Partition) allowance() int {
+	f := p.fetcher
+	return p.noteFull(f.limits().Allowance(int(p.held.Load()), int(f.memory.held.Load())))
+}
+
+func (p *Partition) noteFull(room int) int {
+	if room <= 0 {
+		p.wasFull.Store(true)
+	}
+	return room
+}
+
+// wakeStarved wakes all connections if there is memory for a partition that was refused some. The
+// caller holds f.mu.
+func (f *Fetcher) wakeStarved() {
+	if f.memory.short.Load() && f.budget.MayProceed(f.limits(), f.usage()) {
+		f.wakeAll()
+	}
+}
+
+// wakeAll makes all connections look for work. The caller holds f.mu.
+func (f *Fetcher) wakeAll() {
+	for _, b := range f.brokers {
+		b.wake()
+	}
+}
+
+// Share returns the bytes that each partition may queue, and also those that it may hold.
+func (f *Fetcher) Share() int { return f.limits().Share() }
+
+// Buffered returns the size of the queued batches.
+func (f *Fetcher) Buffered() int64 {
+	return f.memory.queued[budget.Main].Load() + f.memory.queued[budget.Express].Load()
+}
+
+// Hold counts taken messages against the budget until Release, even after Close.
+func (p *Partition) Hold(bytes int) {
+	p.held.Add(int64(bytes))
+	p.fetcher.memory.held.Add(int64(bytes))
+}
+
+// Release undoes Hold. If reopened is true, there is room again and the caller must call
+// Fetcher.Wake.
+func (p *Partition) Release(bytes int) (reopened bool) {
+	p.Hold(-bytes)
+	// Room can also appear between two calls, when other partitions release memory or leave.
+	room := p.room()
+	if reopened = room > 0 && (room <= bytes || p.wasFull.Load()); reopened {
+		p.wasFull.Store(false)
+	}
+	return reopened
+}
+
+// Room returns how much more the partition may hold. It may be negative.
+func (p *Partition) Room() int { return p.noteFull(p.room()) }
+
+func (p *Partition) room() int {
+	return p.fetcher.limits().Room(p.fetcher.usage(), int(p.held.Load()))
+}
+
+// OwnRoom returns what is left of the partition's share. It may be negative.
+func (p *Partition) OwnRoom() int { return int(max(int64(p.fetcher.Share())-p.held.Load(), -1)) }
+
+// HoldsTooMuch reports whether partitions may take only messages that fit in their OwnRoom. That happens
+// if many hold more than their share: they have large messages, or their share has shrunk.
+func (f *Fetcher) HoldsTooMuch() bool { return f.limits().HoldsTooMuch(int(f.memory.held.Load())) }
+
+// Pin counts record batches against the budget until Unpin. If it refuses, the caller must copy the
+// messages that it keeps. For a slow partition that costs little, and lets its batches be trimmed.
+func (p *Partition) Pin(bytes int) bool {
+	f := p.fetcher
+	if p.slow.Load() || !f.limits().MayPin(f.usage(), bytes) {
+		return false
+	}
+	p.pinned.Add(int64(bytes))
+	f.memory.pinned.Add(int64(bytes))
+	return true
+}
+
+// Unpin undoes Pin.
+func (p *Partition) Unpin(bytes int) {
+	p.pinned.Add(int64(-bytes))
+	p.fetcher.memory.pinned.Add(int64(-bytes))
+}
+
+// Full reports whether unfinished messages keep further ones from being taken.
+func (p *Partition) Full() bool { return p.Status().Blocked || p.Room() <= 0 }

@@ -1,0 +1,108 @@
+package fetch
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/kafka-marshal/marshal/internal/clock"
+	"github.com/kafka-marshal/marshal/internal/consume/budget"
+)
+
+// While partitions wait for memory, the queues are reviewed at least every maxReviewPause, and at most
+// every minReviewPause. Each review also finds the memory that finished messages have freed.
+const (
+	minReviewPause = 100 * time.Millisecond
+	maxReviewPause = 500 * time.Millisecond
+)
+
+// watchMemory reviews the queues while memory is short. Otherwise it sleeps.
+func (f *Fetcher) watchMemory(ctx context.Context) {
+	var due <-chan time.Time
+	for warned := false; ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-f.shortages:
+		case <-due:
+		}
+		found := f.review()
+		if found.HeldBack > 0 && !warned {
+			warned = true
+			f.config.Hooks.Warn(fmt.Sprintf("partitions take turns to be read, because their record batches do not all fit in memory: "+
+				"%d of %d are waiting; to read more of them at once, add workers or raise MaxBufferedBytes (now %.3g MiB)",
+				found.HeldBack, f.Partitions(), float64(f.config.MaxBufferedBytes)/(1<<20)))
+		}
+		if due = nil; found.Short {
+			due = time.After(maxReviewPause)
+		}
+		clock.Sleep(ctx, minReviewPause)
+	}
+}
+
+// review frees memory as the budget decides.
+func (f *Fetcher) review() budget.Findings {
+	f.mu.Lock()
+	parts, queues := make([]*Partition, 0, len(f.partitions)), make([]budget.Queue, 0, len(f.partitions))
+	for p := range f.partitions {
+		parts, queues = append(parts, p), append(queues, p.describeQueue())
+	}
+	found := f.budget.Review(f.limits(), f.usage(), queues, f.config.Clock.Mono())
+	f.memory.short.Store(found.Short)
+	f.mu.Unlock()
+
+	for i, p := range parts { // trimming copies megabytes, so fetching continues meanwhile
+		if verdict := queues[i].Verdict; verdict != budget.Keep && p.free(verdict) {
+			p.owner.Ready() // so that Take is called when the application can use its messages
+		}
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.wakeAll()
+	return found
+}
+
+// describeQueue returns the state of p for a review. The caller holds Fetcher.mu.
+func (p *Partition) describeQueue() budget.Queue {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return budget.Queue{
+		Account:  &p.route.account,
+		Queued:   [...]int{budget.Main: p.queued - p.express, budget.Express: p.express},
+		Progress: budget.Progress{Taken: p.taken, Unfinished: p.win.Pending()},
+		Paused:   !p.owner.Open(),
+		Blocked:  p.stalled || p.refused || p.room() <= 0,
+	}
+}
+
+// free carries out a verdict, and reports whether it has suspended p.
+func (p *Partition) free(verdict budget.Verdict) (suspended bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch {
+	case len(p.queue) == 0:
+		return false
+	case verdict == budget.Trim:
+		p.slow.Store(true)
+		if p.held.Load() > 0 { // otherwise the application may keep the whole batch, uncounted, beside the copy
+			p.trim()
+		}
+		return false
+	}
+	p.refetch(p.queue[0].Next())
+	p.suspended = verdict == budget.Suspend
+	return p.suspended
+}
+
+// trim frees the part of the first batch that has been taken, if that is worth copying the rest. The
+// caller holds p.mu.
+func (p *Partition) trim() {
+	if len(p.queue) == 0 {
+		return
+	}
+	if b := &p.queue[0]; b.Consumed() >= max(b.bytes/8, batchOverhead) {
+		bytes := b.Trim() + batchOverhead
+		p.buffer(b.lane, bytes-b.bytes)
+		b.bytes, b.started = bytes, false
+	}
+}

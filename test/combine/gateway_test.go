@@ -21,6 +21,7 @@ import (
 // It adds what kfake and testutil's faults lack:
 //
 //   - Produce requests that are late, repeated, refused or too large (gateway_produce_test.go)
+//   - batches that are cut short, and a distant network (gateway_fetch_test.go)
 //   - byte-rate quotas (gateway_quota_test.go)
 //   - transaction timeouts that change (gateway_timeouts_test.go)
 //   - a topic whose deletion only a coordinator knows of (gateway_deletion_test.go)
@@ -29,6 +30,8 @@ type gateway struct {
 	k       *testutil.Cluster
 	ctx     context.Context // ends with the test
 	running sync.WaitGroup
+
+	distance distance // set before the first dial
 
 	mu         sync.Mutex
 	mishaps    []*mishap
@@ -42,6 +45,8 @@ type gateway struct {
 	inits      []producerInit
 	refused    []refusedRequest
 	deletion   *earlyDeletion
+	downloads  *downloads
+	linkFreeAt time.Time
 }
 
 // newGateway returns a gateway that stops before the cluster does.
@@ -87,10 +92,13 @@ type relay struct {
 	responses      chan []byte
 	clientGone     chan struct{}
 	mutedUntil     time.Time
+	response       []byte                                    // reused by fetch
+	fetching       map[int32]kmsg.FetchRequestTopicPartition // as last requested; a fetch session does not repeat them
 }
 
 // dial connects to a broker through the gateway.
 func (g *gateway) dial(network, addr string) (net.Conn, error) {
+	_ = sleep(g.ctx, g.distance.roundTrip) // if the test has ended, the dial fails
 	broker, err := g.k.DialContext(g.ctx, network, addr)
 	if err != nil {
 		return nil, err
@@ -148,13 +156,15 @@ func (r *relay) accepts(size int) bool {
 func (r *relay) serve(frame []byte) bool {
 	var limit requestLimit
 	r.locked(func() { limit = r.limit })
-	if sleep(r.ctx, max(time.Until(r.mutedUntil), 0)) != nil || limit.bytes > 0 && len(frame)-sizeBytes > limit.bytes {
+	if sleep(r.ctx, max(time.Until(r.mutedUntil), r.distance.roundTrip/2)) != nil || limit.bytes > 0 && len(frame)-sizeBytes > limit.bytes {
 		return false
 	}
 	var response []byte
 	switch kmsg.Key(binary.BigEndian.Uint16(frame[sizeBytes:])) {
 	case kmsg.Produce:
 		response = r.produce(frame)
+	case kmsg.Fetch:
+		response = r.fetch(frame)
 	case kmsg.InitProducerID:
 		response = r.exchange(r.noteInit(frame))
 	case kmsg.AddPartitionsToTxn, kmsg.AddOffsetsToTxn:
@@ -167,7 +177,7 @@ func (r *relay) serve(frame []byte) bool {
 	default:
 		response = r.exchange(frame)
 	}
-	if response == nil {
+	if response == nil || !r.travel(len(response)) {
 		return false
 	}
 	_, err := r.client.Write(response)
@@ -266,7 +276,12 @@ func (g *gateway) decodeResponse(frame []byte, response kmsg.Response) {
 }
 
 func (h header) encodeResponse(response kmsg.Response) []byte {
-	frame := kbin.AppendInt32(make([]byte, sizeBytes), h.correlation)
+	return h.appendResponse(nil, response)
+}
+
+// appendResponse is encodeResponse into an empty buffer.
+func (h header) appendResponse(buffer []byte, response kmsg.Response) []byte {
+	frame := kbin.AppendInt32(append(buffer, make([]byte, sizeBytes)...), h.correlation)
 	if response.IsFlexible() {
 		frame = append(frame, 0) // no tagged fields
 	}

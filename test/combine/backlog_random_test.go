@@ -1,0 +1,176 @@
+package combine
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/kafka-marshal/marshal"
+)
+
+// backlogPlan is what a seed of TestRandomBacklogs draws.
+type backlogPlan struct {
+	backlog
+	Way      reading
+	Call     time.Duration
+	Memory   int // MaxBufferedBytes
+	Handover bool
+	Pause    bool
+	Seek     bool
+}
+
+// magnitude draws a number between two others, with every order of magnitude equally likely.
+func magnitude[N int | time.Duration](r *rand.Rand, least, most N) N {
+	return N(math.Round(float64(least) * math.Pow(float64(max(most, least))/float64(least), r.Float64())))
+}
+
+// The limits of a plan keep a seed cheap to play.
+const (
+	mostBacklogBytes    = 60 * mB
+	mostBacklogMessages = 6000
+	longestBacklog      = 3 * time.Minute
+)
+
+func newBacklogPlan(seed uint64) backlogPlan {
+	r := rand.New(rand.NewPCG(seed, 60))
+	p := backlogPlan{
+		Way:      pick(r, runByKey, runByPartition, runByPartition, runBatches, readMessages, readBatches, readChannel, readClaims),
+		Handover: oneIn(r, 4), Pause: oneIn(r, 4), Seek: oneIn(r, 4),
+	}
+	p.Spare, p.Brokers, p.Growth, p.WholeBatches = 1, magnitude(r, 1, 8), pick(r, 0, 0, magnitude(r, 2, 100)), oneIn(r, 5)
+	var size int
+	for p.Partitions == 0 || 2*p.Partitions*size > mostBacklogBytes {
+		p.Partitions, size = magnitude(r, 1, 1000), magnitude(r, 100, 5*mB)
+	}
+	p.Sizes = []int{size}
+	for range pick(r, 0, 0, 1, 4) {
+		p.Sizes = append(p.Sizes, magnitude(r, 100, size))
+	}
+	p.Batches = magnitude(r, 2, min(mostBacklogBytes/size, mostBacklogMessages/2)/p.Partitions)
+	batches := p.Partitions * p.Batches
+	p.Message = size / magnitude(r, 1, min(mostBacklogMessages/batches, size/20))
+	// Mostly a part of the backlog, because a limit that holds all of it decides nothing.
+	p.Memory = max(pick(r, magnitude(r, 16<<10, 256<<20), batches*size/magnitude(r, 1, 30), batches*size/magnitude(r, 1, 30)), 1<<10)
+
+	// Slow calls and long round trips must leave time for the whole backlog.
+	p.Call = min(magnitude(r, time.Microsecond, 20*time.Second), longestBacklog/time.Duration(p.serialCalls()))
+	if !oneIn(r, 3) {
+		roundTrip := min(magnitude(r, 100*time.Microsecond, 300*ms), longestBacklog/time.Duration(p.serialFetches()))
+		p.Distance = distance{roundTrip: roundTrip, bandwidth: magnitude(r, 10*mB, 1000*mB)}
+	}
+	return p
+}
+
+// inMemory returns how many of the largest batches a worker can count on having at a time.
+func (p backlogPlan) inMemory() int { return max(p.Memory/2/(p.Sizes[0]*5/4+500), 1) }
+
+// serialCalls returns how many calls may have to follow each other.
+func (p backlogPlan) serialCalls() int {
+	perPartition, side := p.Batches*max(p.Sizes[0]/p.Message, 1), 1
+	switch p.Way {
+	case runByKey, runByPartition, runBatches, readClaims:
+		side = min(p.Partitions, p.inMemory(), 16)
+	}
+	return perPartition * ((p.Partitions + side - 1) / side)
+}
+
+// serialFetches returns how many fetches may have to follow each other.
+func (p backlogPlan) serialFetches() int {
+	each := max(min(p.inMemory()/2, 4*mB/p.Sizes[0]), 1)
+	return p.Partitions*p.Batches/min(each, p.Partitions*max(min(each/p.Partitions, mB/p.Sizes[0]), 1)) + 1
+}
+
+// TestRandomBacklogs draws a backlog, a network, an application and MaxBufferedBytes, each over its orders of
+// magnitude. It checks the bytes downloaded, the memory, the time, and that no partition starves.
+func TestRandomBacklogs(t *testing.T) {
+	for i := range seedsToPlay() {
+		seed := *firstSeed + i
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+			t.Parallel()
+			p := newBacklogPlan(seed)
+			defer func() {
+				if t.Failed() {
+					t.Logf("the plan: %+v", p)
+				}
+			}()
+			playBacklog(t, p.backlog, p.play)
+		})
+	}
+}
+
+func (p backlogPlan) play(t *testing.T, c *catchUp) {
+	live := int32(p.Partitions)
+	c.way, c.co = p.Way, marshal.ConsumerOptions{MaxBufferedBytes: p.Memory, DrainTimeout: 2*p.Call + time.Second}
+	c.work = func(ctx context.Context, partition int32) {
+		if partition != live {
+			_ = sleep(ctx, p.Call)
+		}
+	}
+	roundTrip, transfer := p.Distance.roundTrip, time.Duration(0)
+	if p.Distance.bandwidth > 0 {
+		transfer = time.Duration(c.stored) * time.Second / time.Duration(p.Distance.bandwidth)
+	}
+	usual := time.Duration(p.serialCalls())*p.Call + time.Duration(p.serialFetches())*roundTrip + transfer
+	began := time.Now()
+	a := c.join("a")
+	within(time.Minute, func() bool { return len(a.c.Stats().Partitions) == p.Partitions+1 })
+
+	// A message of a partition that keeps up does not wait for the backlog, but only for the calls before it.
+	time.Sleep(usual / 20)
+	c.append(live, 100)
+	wait := 2*time.Second + 20*roundTrip + transfer/2
+	if p.Way != readClaims {
+		wait += time.Duration(p.Partitions+2) * (2*p.Call + 100*ms)
+	}
+	assert.Less(t, c.awaitPartition(live, 1, wait), wait, "a live message")
+
+	// What a worker has in memory is fetched again after an event.
+	repeats, partition := 0, int32(c.random.IntN(p.Partitions))
+	var pauses time.Duration
+	if p.Pause {
+		pauses = magnitude(c.random, 10*ms, 10*time.Second)
+		for i := range live {
+			if i%2 == partition%2 {
+				a.c.Pause("t", i)
+			}
+		}
+		time.Sleep(pauses)
+		for i := range live {
+			a.c.Resume("t", i)
+		}
+		repeats++
+	}
+	if p.Seek {
+		must(t, a.c.Seek(bg, "t", partition, 0))
+		c.forget(partition)
+		usual, repeats = 2*usual, repeats+1
+	}
+	if p.Handover {
+		b := c.join("b")
+		time.Sleep(usual/10 + 20*roundTrip)
+		b.stop()
+		repeats += 3
+	}
+	c.await(2*usual + pauses + 100*roundTrip + 10*p.Call + 10*time.Second - time.Since(began))
+
+	// Before it knows their sizes, a worker may have to drop its first responses.
+	growth := float64(max(p.Growth, 1))
+	firstResponses := 0
+	if p.Growth > 10 {
+		firstResponses = p.Memory / 10
+	}
+	again := float64(repeats)*float64(min(p.Memory, p.Partitions*p.Batches*p.Sizes[0]))/growth + float64((repeats+1)*(2*p.Brokers*c.largestOnWire+firstResponses))
+	again += float64(20 * p.Partitions * p.Batches) // a request may end with the size of a further batch
+	times := 1.2
+	if len(p.Sizes) > 1 && !p.WholeBatches { // until the next size is known, a request may end within a large batch
+		times = 1.35
+	}
+	downloaded, _ := c.gateway.downloaded()
+	assert.LessOrEqual(t, float64(downloaded), times*float64(c.stored)+again, "downloaded %.2f times", c.downloads())
+	c.checkMemoryAndHealth()
+}

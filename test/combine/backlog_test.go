@@ -1,0 +1,254 @@
+package combine
+
+import (
+	"context"
+	"net"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
+)
+
+// largeBatches is a backlog whose first batches need nearly twice the default MaxBufferedBytes.
+var largeBatches = backlog{Partitions: 120, Batches: 2, Sizes: []int{900 * kB}, Message: 50 * kB}
+
+const takingTurns = "raise MaxBufferedBytes"
+
+func (b backlog) with(change func(*backlog)) backlog {
+	change(&b)
+	return b
+}
+
+func TestALaggingWorkerDownloadsItsBacklogOnce(t *testing.T) {
+	type lag struct {
+		backlog
+		way  reading
+		call time.Duration
+	}
+	small := backlog{Partitions: 100, Batches: 16, Sizes: []int{100 * kB}, Message: 10 * kB}
+	medium := backlog{Partitions: 120, Batches: 6, Sizes: []int{250 * kB}, Message: 25 * kB}
+	compressed := largeBatches.with(func(b *backlog) { b.Growth = 10 })
+	spread := largeBatches.with(func(b *backlog) { b.Brokers = 3 })
+	cases := map[string]lag{
+		"100 KB by key":              {small, runByKey, 100 * ms},
+		"100 KB by partition":        {small, runByPartition, 100 * ms},
+		"250 KB by key":              {medium, runByKey, 200 * ms},
+		"250 KB by partition":        {medium, runByPartition, 200 * ms},
+		"900 KB by key":              {largeBatches, runByKey, time.Second},
+		"900 KB by partition":        {largeBatches, runByPartition, time.Second},
+		"zstd by key":                {compressed, runByKey, time.Second},
+		"zstd by partition":          {compressed, runByPartition, time.Second},
+		"three brokers by key":       {spread, runByKey, time.Second},
+		"three brokers by partition": {spread, runByPartition, time.Second},
+		"one message in each batch":  {compressed.with(func(b *backlog) { b.Message = 900 * kB }), runByPartition, 10 * time.Second},
+		"calls of 5 s":               {compressed, runByPartition, 5 * time.Second},
+		"calls of 20 s":              {compressed, runByPartition, 20 * time.Second},
+		"no batch is cut short":      {compressed.with(func(b *backlog) { b.WholeBatches, b.Brokers = true, 3 }), runByPartition, time.Second},
+		"uneven batches":             {backlog{Partitions: 32, Batches: 10, Sizes: []int{50 * kB, 200 * kB, 450 * kB, 850 * kB}, Message: 50 * kB}, runByPartition, 200 * ms},
+	}
+	for name, lag := range rounds.Cases(t, cases, "zstd by partition") {
+		t.Run(name, func(t *testing.T) {
+			playBacklog(t, lag.backlog, func(t *testing.T, c *catchUp) {
+				c.way = lag.way
+				c.takes(lag.call)
+				ideal := time.Duration(c.left) * lag.call / 64 // with the default Concurrency
+				if c.way == runByPartition {
+					ideal = max(ideal, time.Duration(slices.Max(c.ends))*lag.call)
+				}
+				c.join("a")
+				took := c.await(10 * ideal)
+				t.Logf("downloaded %.2f times in %v (ideally %v); at most %d MiB; a partition waited for %v", c.downloads(), took, ideal, c.peak>>20, c.longest)
+				assert.LessOrEqual(t, c.downloads(), 1.2)
+				assert.Less(t, took, ideal*5/4)
+				c.checkMemoryAndHealth()
+				if c.Sizes[0] == 900*kB && c.way == runByPartition {
+					assert.Equal(t, 1, strings.Count(c.logText(), takingTurns))
+				} else if c.way == runByPartition {
+					assert.False(t, c.logged(takingTurns))
+				}
+			})
+		})
+	}
+}
+
+// franzGoTimes returns how long a franz-go group needs for a backlog from its start, and from its first data.
+func franzGoTimes(t *testing.T, b backlog) (fromStart, fromData time.Duration) {
+	playBacklog(t, b, func(t *testing.T, c *catchUp) {
+		began := time.Now()
+		client, err := kgo.NewClient(kgo.SeedBrokers(c.k.Addrs()...), kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"), kgo.DisableClientMetrics(),
+			kgo.Dialer(func(_ context.Context, network, addr string) (net.Conn, error) { return c.gateway.dial(network, addr) }))
+		must(t, err)
+		defer client.Close()
+		for left := c.left; left > 0; {
+			fetches := client.PollFetches(bg)
+			must(t, fetches.Err())
+			left -= fetches.NumRecords()
+		}
+		_, firstAt := c.gateway.downloaded()
+		fromStart, fromData = time.Since(began), time.Since(firstAt)
+	})
+	return fromStart, fromData
+}
+
+func TestADistantWorkerKeepsUpWithFranzGo(t *testing.T) {
+	far := distance{roundTrip: 100 * ms, bandwidth: 60 * mB}
+	cases := map[string]backlog{
+		"100 partitions with 950 KB": {Partitions: 100, Batches: 2, Sizes: []int{950 * kB}, Message: 50 * kB, Distance: far},
+		"100 partitions with 50 KB":  {Partitions: 100, Batches: 40, Sizes: []int{50 * kB}, Message: 50 * kB, Distance: far},
+		"400 partitions with 500 KB": {Partitions: 400, Batches: 1, Sizes: []int{500 * kB}, Message: 50 * kB, Distance: far},
+	}
+	for name, b := range rounds.Cases(t, cases, "100 partitions with 950 KB") {
+		t.Run(name, func(t *testing.T) {
+			theirStart, theirData := franzGoTimes(t, b)
+			playBacklog(t, b, func(t *testing.T, c *catchUp) {
+				began := time.Now()
+				c.join("a")
+				c.await(time.Minute)
+				_, firstAt := c.gateway.downloaded()
+				ourStart, ourData := time.Since(began), time.Since(firstAt)
+				t.Logf("%v from the start and %v from the first data; franz-go %v and %v; downloaded %.2f times", ourStart, ourData, theirStart, theirData, c.downloads())
+				assert.GreaterOrEqual(t, theirData.Seconds()/ourData.Seconds(), 0.9)
+				assert.GreaterOrEqual(t, theirStart.Seconds()/ourStart.Seconds(), 0.7)
+				assert.LessOrEqual(t, c.downloads(), 1.2)
+				assert.False(t, c.logged(takingTurns))
+			})
+		})
+	}
+}
+
+func TestALargeMinBytesDoesNotSlowABacklog(t *testing.T) {
+	b := backlog{Partitions: 8, Spare: 2, Batches: 30, Sizes: []int{100 * kB}, Message: 50 * kB, Distance: distance{roundTrip: 10 * ms}}
+	var took []time.Duration
+	for _, minBytes := range []int{1, 10 * mB} {
+		playBacklog(t, b, func(_ *testing.T, c *catchUp) {
+			c.co = marshal.ConsumerOptions{MinBytes: minBytes, MaxBytes: 10 * mB}
+			c.join("a")
+			took = append(took, c.await(time.Minute))
+		})
+	}
+	assert.Less(t, took[1], took[0]+b.Distance.roundTrip)
+}
+
+// A tenth of largeBatches and of the default limit, which costs less to play.
+var (
+	crowd      = backlog{Partitions: 100, Spare: 2, Batches: 3, Sizes: []int{90 * kB}, Message: 5 * kB}
+	crowdLimit = marshal.ConsumerOptions{MaxBufferedBytes: 6400 << 10, DrainTimeout: time.Second}
+)
+
+func TestPartitionsThatFillTheMemoryDoNotStarveOthers(t *testing.T) {
+	for _, way := range []reading{runByPartition, readClaims} {
+		for _, state := range rounds.First(1, []string{"slow", "blocked", "paused"}) {
+			t.Run(string(way)+", "+state, func(t *testing.T) {
+				playBacklog(t, crowd.with(func(b *backlog) { b.WholeBatches = way == readClaims }), func(t *testing.T, c *catchUp) {
+					quick, live := int32(c.Partitions), int32(c.Partitions+1)
+					c.way, c.co, c.ro.Concurrency = way, crowdLimit, 200
+					c.work = func(ctx context.Context, p int32) {
+						if p < quick && state == "blocked" {
+							<-ctx.Done()
+						} else if p < quick {
+							_ = sleep(ctx, 5*time.Second)
+						}
+					}
+					w := c.join("a")
+					time.Sleep(3 * time.Second)
+					for p := int32(0); p < quick && state == "paused"; p++ {
+						w.c.Pause("t", p)
+					}
+					for range 50 {
+						c.append(quick, 90*kB)
+					}
+					assert.Less(t, c.awaitPartition(quick, 1, time.Minute), time.Second, "the first message of a quick partition")
+					assert.Less(t, c.awaitPartition(quick, int(c.ends[quick]), time.Minute), time.Second, "the rest")
+					for i := range 30 {
+						c.append(live, 100)
+						assert.Less(t, c.awaitPartition(live, i+1, time.Minute), 250*ms, "a live message")
+						time.Sleep(time.Second)
+					}
+					assert.Less(t, c.downloads(), 1.0)
+					c.checkMemoryAndHealth()
+				})
+			})
+		}
+	}
+}
+
+// A slow partition cannot use the express lane, so it depends on the discards of the others.
+func TestPartitionsThatStandStillMakeWayForSlowOnes(t *testing.T) {
+	for _, way := range rounds.First(1, []reading{readClaims, runByPartition}) {
+		t.Run(string(way), func(t *testing.T) {
+			playBacklog(t, crowd, func(t *testing.T, c *catchUp) {
+				c.way, c.co, c.ro.Concurrency = way, crowdLimit, 200
+				c.work = func(ctx context.Context, p int32) {
+					if p%10 != 9 {
+						<-ctx.Done()
+					}
+					_ = sleep(ctx, 200*ms)
+				}
+				c.join("a")
+				began := time.Now()
+				for p := int32(9); p < 100; p += 10 {
+					c.awaitPartition(p, int(c.ends[p]), time.Minute)
+				}
+				alone := time.Duration(c.ends[0]) * 200 * ms
+				// About 45 partitions wait for a first turn, and at least five get one every two seconds.
+				assert.Less(t, time.Since(began), alone+18*time.Second)
+				time.Sleep(2 * time.Minute)
+				before := c.downloads()
+				time.Sleep(time.Minute)
+				assert.Equal(t, before, c.downloads(), "blocked partitions are not fetched again and again")
+			})
+		})
+	}
+}
+
+func TestAFullWorkerStartsThePartitionsThatItIsHanded(t *testing.T) {
+	const partitions = 200
+	playBacklog(t, crowd.with(func(b *backlog) { b.Partitions, b.Spare = partitions, 0 }), func(t *testing.T, c *catchUp) {
+		c.way, c.co, c.ro.Concurrency = runByPartition, crowdLimit, 300
+		c.takes(10 * time.Second)
+		a, b := c.join("a"), c.join("b")
+		within(time.Minute, func() bool { return len(b.c.Stats().Partitions) == partitions/2 })
+		time.Sleep(15 * time.Second)
+		handed := b.c.Stats().Partitions
+		b.stop()
+		within(time.Minute, func() bool { return len(a.c.Stats().Partitions) == partitions })
+		began := time.Now()
+		within(time.Minute, func() bool {
+			c.tally.Lock()
+			defer c.tally.Unlock()
+			for _, p := range handed {
+				if time.Since(c.lastSeen[p.Partition]) > time.Since(began)+time.Second {
+					return false
+				}
+			}
+			return true
+		})
+		t.Logf("all %d have started after %v", len(handed), time.Since(began))
+		assert.Less(t, time.Since(began), 1500*ms)
+		c.checkMemoryAndHealth()
+	})
+}
+
+func TestASlowBrokerDoesNotStarveTheOthers(t *testing.T) {
+	playBacklog(t, crowd.with(func(b *backlog) { b.Partitions, b.Spare, b.Brokers = 180, 0, 3 }), func(t *testing.T, c *catchUp) {
+		c.co = crowdLimit
+		c.takes(10 * ms)
+		c.gateway.slowDown(0, 3*time.Second)
+		c.join("a")
+		began := time.Now()
+		for p := range int32(c.Partitions) {
+			if c.k.Kfake().LeaderFor("t", p) != 0 {
+				c.awaitPartition(p, int(c.ends[p]), time.Minute)
+			}
+		}
+		assert.Less(t, time.Since(began), 3*time.Second)
+		c.await(2 * time.Minute)
+		assert.LessOrEqual(t, c.downloads(), 1.2)
+	})
+}

@@ -1,0 +1,174 @@
+package combine
+
+import (
+	"cmp"
+	"encoding/binary"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// distance is the network between the gateway's clients and the brokers. The zero value adds no delay.
+type distance struct {
+	roundTrip time.Duration
+	bandwidth int // bytes per second, which the responses on all connections share, or 0
+}
+
+// downloads is what the gateway knows of the one topic whose fetches it follows.
+type downloads struct {
+	topic [16]byte
+	// likeKafka makes a response fill its limits with the start of a further batch, and list every partition.
+	// The embedded broker sends only whole batches, and stops listing partitions when a response is full.
+	likeKafka bool
+	logs      map[int32][]storedBatch
+	scratch   []byte    // the records of one response
+	bytes     int       // of records, in all responses
+	firstAt   time.Time // when the first of them began to arrive
+
+	slowBroker string // its address
+	slowBy     time.Duration
+}
+
+type storedBatch struct {
+	offset int64
+	bytes  []byte // with a base offset of 0
+}
+
+// follow starts counting the downloads of a topic, which must get its records from store.
+func (g *gateway) follow(topic string, likeKafka bool) {
+	g.locked(func() {
+		g.downloads = &downloads{topic: g.k.Kfake().TopicInfo(topic).TopicID, likeKafka: likeKafka, logs: map[int32][]storedBatch{}}
+	})
+}
+
+// downloaded returns the bytes of records that clients have been sent, and when the first began to arrive.
+func (g *gateway) downloaded() (bytes int, firstAt time.Time) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.downloads.bytes, g.downloads.firstAt
+}
+
+// store appends an encoded batch to a partition of the followed topic, at the given offset. If the gateway
+// serves the records itself, the broker gets only standIn, which has as many records but is far smaller.
+func (g *gateway) store(topic string, partition int32, offset int64, batch, standIn []byte) {
+	g.locked(func() {
+		g.downloads.logs[partition] = append(g.downloads.logs[partition], storedBatch{offset, batch})
+		if g.downloads.likeKafka {
+			batch = standIn
+		}
+	})
+	request := kmsg.NewPtrProduceRequest()
+	request.Version, request.Acks, request.TimeoutMillis = 9, -1, 10_000
+	request.Topics = []kmsg.ProduceRequestTopic{{Topic: topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: partition, Records: batch}}}}
+	response := request.ResponseKind().(*kmsg.ProduceResponse)
+	g.decodeResponse(g.exchangeApart(g.k.Addrs()[g.k.Kfake().LeaderFor(topic, partition)], header{client: "store"}.encodeRequest(request)), response)
+	must(g.t, kerr.ErrorForCode(response.Topics[0].Partitions[0].ErrorCode))
+}
+
+// fetch relays a Fetch request.
+func (r *relay) fetch(frame []byte) []byte {
+	var d *downloads
+	if r.locked(func() { d = r.downloads }); d == nil {
+		return r.exchange(frame)
+	}
+	request := kmsg.NewPtrFetchRequest()
+	h := r.decodeRequest(frame, request)
+	if r.fetching == nil {
+		r.fetching = map[int32]kmsg.FetchRequestTopicPartition{}
+	}
+	for _, t := range request.Topics {
+		for _, p := range t.Partitions {
+			if t.TopicID == d.topic {
+				r.fetching[p.Partition] = p
+			}
+		}
+	}
+	room := int(request.MaxBytes)
+	if len(r.fetching) == 0 {
+		return r.exchange(frame)
+	} else if d.likeKafka {
+		request.MaxBytes = math.MaxInt32
+	}
+	if frame = r.exchange(h.encodeRequest(request)); frame == nil {
+		return nil
+	}
+	response := request.ResponseKind().(*kmsg.FetchResponse)
+	r.decodeResponse(frame, response)
+	if r.addr == d.slowBroker && sleep(r.ctx, d.slowBy) != nil {
+		return nil
+	}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	sent := 0
+	d.scratch = d.scratch[:0]
+	for _, t := range response.Topics {
+		for i := range t.Partitions {
+			if p := &t.Partitions[i]; t.TopicID == d.topic {
+				if asked := r.fetching[p.Partition]; d.likeKafka && p.ErrorCode == 0 {
+					p.RecordBatches = d.read(p, asked.FetchOffset, min(int(asked.PartitionMaxBytes), room-sent), sent == 0)
+				}
+				sent += len(p.RecordBatches)
+			}
+		}
+	}
+	if d.bytes += sent; sent > 0 && d.firstAt.IsZero() {
+		d.firstAt = time.Now().Add(r.distance.roundTrip / 2)
+	}
+	if d.likeKafka {
+		r.response = h.appendResponse(slices.Grow(r.response[:0], len(frame)+sent), response)
+		return r.response
+	}
+	return frame
+}
+
+// read returns the records that Kafka would send for p. They end at limit, in the middle of a batch if need
+// be. If the first batch does not fit, there are none, unless they are the first of the response.
+func (d *downloads) read(p *kmsg.FetchResponseTopicPartition, offset int64, limit int, first bool) []byte {
+	log := d.logs[p.Partition]
+	at, found := slices.BinarySearchFunc(log, offset, func(b storedBatch, offset int64) int { return cmp.Compare(b.offset, offset) })
+	if !found {
+		at--
+	}
+	if offset >= p.HighWatermark || len(log[at].bytes) > limit && !first {
+		return []byte{}
+	}
+	limit = max(limit, len(log[at].bytes))
+	d.scratch = slices.Grow(d.scratch, limit)
+	records := d.scratch[len(d.scratch):]
+	for _, b := range log[at:] {
+		if len(records) == limit || b.offset >= p.HighWatermark {
+			break
+		}
+		head := binary.BigEndian.AppendUint64(nil, uint64(b.offset))
+		rest := records[len(records):]
+		records = append(records, b.bytes[:min(len(b.bytes), limit-len(records))]...)
+		copy(rest[:min(len(head), cap(rest))], head)
+	}
+	d.scratch = d.scratch[:len(d.scratch)+len(records)]
+	return records
+}
+
+// travel waits until a response of that size has reached the client. It reports false if the test ends first.
+func (r *relay) travel(bytes int) bool {
+	const packet = 256 << 10 // concurrent responses take turns in pieces of this size
+	for ; bytes > 0 && r.distance.bandwidth > 0; bytes -= packet {
+		var wait time.Duration
+		r.locked(func() {
+			wait = max(time.Until(r.linkFreeAt), 0) + time.Duration(min(bytes, packet))*time.Second/time.Duration(r.distance.bandwidth)
+			r.linkFreeAt = time.Now().Add(wait)
+		})
+		if sleep(r.ctx, wait) != nil {
+			return false
+		}
+	}
+	return sleep(r.ctx, r.distance.roundTrip/2) == nil
+}
+
+// slowDown delays a broker's responses to the fetches of the followed topic. Call it before a worker starts.
+func (g *gateway) slowDown(broker int, by time.Duration) {
+	g.locked(func() { g.downloads.slowBroker, g.downloads.slowBy = g.k.Addrs()[broker], by })
+}

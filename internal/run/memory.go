@@ -44,8 +44,9 @@ func (m *memory[M]) freeTask(t *task[M]) {
 
 // slab is a set of record batches, and the chunks that were decoded from them.
 type slab struct {
-	messages        int   // unfinished ones that point into it
-	batches, chunks int   // bytes
+	messages        int // unfinished ones that point into it
+	batches, chunks int // bytes
+	pins            fetch.Pins
 	review          int64 // memory.reviews when it was made
 }
 
@@ -71,10 +72,11 @@ func fits[M any](records records.Cursor, room int) bool {
 // they come from the same record batch as the previous ones.
 func (m *memory[M]) pin(s *source[M], chunkBytes, batchBytes int) {
 	buffer := s.partition.Buffer
+	var pins fetch.Pins
 	switch {
-	case s.slab != nil && s.slab.chunks < s.slab.batches && buffer.Pin(chunkBytes):
-	case buffer.Pin(chunkBytes + batchBytes):
-		s.slab = &slab{batches: batchBytes, review: m.reviews}
+	case s.slab != nil && s.slab.chunks < s.slab.batches && buffer.Pin(&s.slab.pins, chunkBytes, 0):
+	case buffer.Pin(&pins, chunkBytes, batchBytes):
+		s.slab = &slab{batches: batchBytes, pins: pins, review: m.reviews}
 		s.slabs++
 	default:
 		s.slab = nil
@@ -97,7 +99,7 @@ func (s *source[M]) unpin(slab *slab, messages int) {
 	if slab.messages > 0 {
 		return
 	}
-	s.partition.Buffer.Unpin(slab.batches + slab.chunks)
+	s.partition.Buffer.Unpin(slab.pins)
 	s.slabs--
 	if s.slab == slab {
 		s.slab = nil

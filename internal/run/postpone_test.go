@@ -179,7 +179,7 @@ func TestPostponeDoesNotEndTheCautionAfterUnavailable(t *testing.T) {
 
 func TestALongDelayIsBoundedAndLeavesTheWorkerIdle(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s emitSetup) {
-		s.MaxInFlight = 500
+		s.MaxInFlight, s.Size = 500, 500
 		due := time.Now().Add(time.Hour)
 		h := startEmitting(t, s, func(*emitHost, context.Context, *message) error { return postponeUntil(due) })
 		h.produce(0, 5000, 5000)

@@ -166,8 +166,10 @@ func TestHeldMessagesStayWithinTheLimit(t *testing.T) {
 	assert.InDelta(t, defaults.Share(), crowded.Room(Usage{}, 0), 200, "but not those of waiting partitions")
 	assert.Equal(t, 4*mib, defaults.Room(leaving(0), 0))
 	assert.Equal(t, defaults.Share()/8, defaults.Room(leaving(-4*mib), 0))
-	assert.True(t, defaults.MayPin(leaving(0), batch))
-	assert.False(t, defaults.MayPin(leaving(-4*mib), batch))
+	assert.True(t, defaults.MayPin(leaving(0), batch, 0))
+	assert.False(t, defaults.MayPin(leaving(-8*mib), batch, 0))
+	assert.True(t, defaults.MayPin(leaving(-8*mib), batch, batch))
+	assert.False(t, defaults.MayPin(Usage{Shared: 16 * mib}, batch, batch), "they may all leave the queue")
 }
 
 // shortage is a full main lane with one queue, and a slow partition that waits for it.
@@ -222,6 +224,31 @@ func TestOnlyAQueueThatStandsStillIsDiscarded(t *testing.T) {
 	assert.Equal(t, time.Hour, s.discardedAfter(0), "nobody waits")
 }
 
+func TestOnlyASluggishApplicationHasItsBatchesTrimmed(t *testing.T) {
+	for perSecond, want := range map[int64]Findings{100: {Pace: Sluggish, HeldBack: 1}, 100_000: {Pace: Brisk}} {
+		s := newShortage(Queue{})
+		var found Findings
+		for range 6 {
+			s.now += time.Second / 2
+			s.queues[0].Verdict = Keep
+			s.queues[0].Progress.Taken += perSecond / 2
+			found = s.Review(defaults, leaving(0), s.queues, s.now)
+		}
+		assert.Equal(t, want, found)
+		assert.Equal(t, want.Pace == Sluggish, s.queues[0].Verdict == Trim)
+	}
+}
+
+func TestAPartitionIsANewcomerIfOthersHaveFilledTheMemory(t *testing.T) {
+	var b Budget
+	b.Arrived(slow(), batch, true, start)
+	assert.Equal(t, untried, b.Open(defaults, leaving(mib), new(Sizes), start).origin, "it starts with the others")
+	assert.Equal(t, untried, b.Open(defaults, Usage{}, new(Sizes), start+time.Minute).origin)
+	assert.Equal(t, newcomer, b.Open(defaults, leaving(mib), new(Sizes), start+time.Minute).origin)
+	b.Plan(defaults, leaving(0), Request{}, lineOf(slow()), start)
+	assert.Equal(t, newcomer, b.Open(defaults, leaving(0), new(Sizes), start).origin)
+}
+
 func TestOnlyAFewPartitionsOfABurstTryTheExpressLane(t *testing.T) {
 	var b Budget
 	u := leaving(0)
@@ -234,7 +261,6 @@ func TestOnlyAFewPartitionsOfABurstTryTheExpressLane(t *testing.T) {
 		queues = append(queues, Queue{Account: accounts[len(accounts)-1]})
 	}
 	require.True(t, b.Plan(defaults, u, Request{}, lineOf(accounts...), start).Urgent)
-	assert.Equal(t, newcomer, b.Open(new(Sizes), start).origin)
 
 	b.Review(defaults, u, queues, start)
 	assert.Equal(t, Keep, queues[0].Verdict, "it may still prove quick")

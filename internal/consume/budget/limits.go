@@ -36,15 +36,26 @@ type Limits struct {
 	Response   int  // MaxBytes
 	Partitions int  // that share the memory
 	Waiting    int  // those of them that are behind, have nothing in memory and are in no request
-	Short      bool // some have been refused memory
+	Pace       Pace // as the last review found
 }
+
+// Pace says whether memory is what limits a worker.
+type Pace uint8
+
+// The paces.
+const (
+	Unhindered Pace = iota // no partition waits for memory
+	Sluggish               // some do, and batches leave slowly, so it is worth some processor time to save memory
+	Brisk                  // some do, but only because the application is at full speed
+)
 
 // Usage is the memory in use, in bytes.
 type Usage struct {
 	Queued   [Lanes]int // batches
 	Reserved [Lanes]int // for requests in flight
 	Held     int        // messages that were taken from batches and are not finished
-	Pinned   int        // batches and chunks that such messages point into
+	Pinned   int        // batches and chunks that such messages point into, and that are no longer queued
+	Shared   int        // such batches that are still queued
 }
 
 func (u Usage) in(lane Lane) int {
@@ -95,10 +106,14 @@ func (l Limits) Share() int { return max(l.Memory/2/max(l.Partitions, 1), 1) }
 func (l Limits) floor() int { return max(l.Share()/8, 1) }
 
 // Allowance returns how much more a partition may hold if there is memory for it: the rest of its share,
-// or what all partitions together leave of theirs. Those that wait to be fetched lend nothing. It may be negative.
+// or what all partitions together leave of theirs. Those that wait to be fetched lend nothing, unless it
+// comes back at once. It may be negative.
 func (l Limits) Allowance(held, heldByAll int) int {
-	share := l.Share()
-	return max(share-held, l.Memory/2-heldByAll-share*min(l.Waiting, l.Partitions))
+	share, lent := l.Share(), l.Memory/2-heldByAll
+	if l.Pace != Brisk {
+		lent -= share * min(l.Waiting, l.Partitions)
+	}
+	return max(share-held, lent)
 }
 
 // Room returns how much more a partition may hold now. It is positive for one that holds nothing.
@@ -112,13 +127,14 @@ const minHoldLimit = 4 << 20
 // HoldsTooMuch reports whether partitions may take only messages that fit in their shares.
 func (l Limits) HoldsTooMuch(heldByAll int) bool { return heldByAll >= max(l.Memory, minHoldLimit) }
 
-// MayPin reports whether messages may keep that many more bytes of their batches in memory.
-func (l Limits) MayPin(u Usage, bytes int) bool {
+// MayPin reports whether messages may keep that many more bytes of their batches in memory. The queue
+// has shared of those bytes too, so they take no further memory yet.
+func (l Limits) MayPin(u Usage, bytes, shared int) bool {
 	most := l.sixteenths(4)
-	if l.Short {
+	if l.Pace == Sluggish { // copying costs little beside such handlers
 		most = l.sixteenths(1)
 	}
-	return u.Pinned+bytes <= most && bytes <= l.freeToHold(u)
+	return u.Pinned+u.Shared+bytes <= most && bytes-shared <= l.sixteenths(14)-u.in(Main)
 }
 
 // Wants reports whether a partition should fetch, given the bytes that it has queued and its Allowance.

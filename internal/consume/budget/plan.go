@@ -14,6 +14,8 @@ type Budget struct {
 	claims []claim // at most one for each broker
 	debt   int     // bytes discarded from the express lane, less a part of those that have arrived since
 	watch  watch
+
+	firstArrival time.Duration // of any batch, or 0
 }
 
 // Account is the state of the decisions for one partition. Budget.Open makes one.
@@ -47,7 +49,7 @@ const (
 	untried  origin = iota // it has been behind from the start
 	backlog                // it has had a batch, and is still behind
 	idle                   // it has been at its end
-	newcomer               // it was added while others waited for memory, and has had no batch yet
+	newcomer               // it was added while others filled the memory, and has had no batch yet
 )
 
 // waitReason says why a partition that is behind is in no request.
@@ -60,8 +62,9 @@ const (
 )
 
 // Open returns the account of a partition that is being added.
-func (b *Budget) Open(topic *Sizes, now time.Duration) Account {
-	if slices.ContainsFunc(b.claims, func(c claim) bool { return now < c.until }) {
+func (b *Budget) Open(l Limits, u Usage, topic *Sizes, now time.Duration) Account {
+	short := slices.ContainsFunc(b.claims, func(c claim) bool { return now < c.until })
+	if running := b.firstArrival != 0 && now-b.firstArrival >= quickFor; short || running && !l.Ample(u) {
 		return Account{Topic: topic, origin: newcomer}
 	}
 	return Account{Topic: topic}
@@ -269,6 +272,8 @@ func (b *Budget) Admit(l Limits, u Usage, a *Account, in Arrival, now time.Durat
 
 // Arrived notes that bytes have been queued for a partition. reserved says that it has used its turn for them.
 func (b *Budget) Arrived(a *Account, bytes int, reserved bool, now time.Duration) {
+	b.watch.arrived += int64(bytes)
+	b.firstArrival = cmp.Or(b.firstArrival, now)
 	b.debt = max(b.debt-bytes/bytesPerDiscard, 0)
 	if !a.lingered {
 		a.doubt = max(a.doubt-1, 0)

@@ -30,6 +30,11 @@ const (
 	firstFinishWithin = 10 * time.Second
 	maxPauseDiscards  = 5 // each one doubles the time for which a paused partition keeps its queue
 
+	// An application is brisk if it takes this many messages in a second, or half of the limit in bytes. That
+	// is remembered for briskFor, because memory may be short on and off.
+	briskMessages = 30_000
+	briskFor      = 3 * time.Second
+
 	// heldBackAfter is how long a partition must wait with nothing to do before that is worth reporting.
 	heldBackAfter = 2 * time.Second
 )
@@ -67,23 +72,25 @@ const (
 
 // watch is what reviews remember.
 type watch struct {
-	began    time.Duration // the first review since memory was last plentiful, or 0
-	last     time.Duration // the previous review
-	gap      time.Duration // see stillFactor
-	gapUntil time.Duration // when that is forgotten
+	began      time.Duration // the first review since memory was last plentiful, or 0
+	last       time.Duration // the previous review
+	arrived    int64         // bytes since then
+	briskUntil time.Duration
+	gap        time.Duration // see stillFactor
+	gapUntil   time.Duration // when that is forgotten
 }
 
 // Findings is the result of Budget.Review.
 type Findings struct {
-	Short    bool // partitions wait for memory, so reviews must continue
-	HeldBack int  // those of them that have had nothing to do for a while, although the application reads
+	Pace     Pace // reviews must continue unless it is Unhindered
+	HeldBack int  // partitions that have had nothing to do for a while, although a sluggish application reads
 }
 
 // Review decides what to free for the partitions that wait for memory. It must be called at least twice
-// a second, from a Plan that is Short until Findings that are not. It sets the verdicts in queues.
+// a second, from a Plan that is Short until the pace is Unhindered. It sets the verdicts in queues.
 func (b *Budget) Review(l Limits, u Usage, queues []Queue, now time.Duration) (found Findings) {
 	var waiting []*Account
-	reads := false
+	reads, brisk := false, b.watch.isBrisk(l, queues, now)
 	for i := range queues {
 		q, a := &queues[i], queues[i].Account
 		b.watch.observe(q, now)
@@ -91,7 +98,7 @@ func (b *Budget) Review(l Limits, u Usage, queues []Queue, now time.Duration) (f
 		if (q.Queued != [Lanes]int{} || q.Progress.Unfinished > 0) && now-a.arrivedAt >= quickFor/2 {
 			a.lingered, a.doubt = true, max(a.doubt, slowDoubt)
 		}
-		if q.Queued != [Lanes]int{} && now-a.arrivedAt >= quickFor {
+		if q.Queued != [Lanes]int{} && now-a.arrivedAt >= quickFor && !brisk {
 			q.Verdict = Trim
 		}
 		if a.waits == forMemory && !q.Paused {
@@ -101,18 +108,35 @@ func (b *Budget) Review(l Limits, u Usage, queues []Queue, now time.Duration) (f
 			}
 		}
 	}
-	b.watch.last = now
+	b.watch.last, b.watch.arrived = now, 0
 	if len(waiting) == 0 {
 		b.watch.began = 0
 		return Findings{}
 	}
 	b.watch.began = cmp.Or(b.watch.began, now)
-	if found.Short = true; !reads {
+	if found.Pace = Sluggish; brisk {
+		found.Pace = Brisk
+	}
+	if brisk || !reads {
 		found.HeldBack = 0
 	}
 	b.clearExpress(l, u, queues, waiting, now)
 	b.watch.clearMain(l, u, queues, waiting, now)
 	return found
+}
+
+// isBrisk judges the application by what it has taken since the previous review.
+func (w *watch) isBrisk(l Limits, queues []Queue, now time.Duration) bool {
+	var taken int64
+	for i := range queues {
+		taken += queues[i].Progress.Taken - queues[i].Account.progress.Taken
+	}
+	// A shorter time could hold the one burst that has filled the memory.
+	seconds := max(now-w.last, quickFor/2).Seconds()
+	if w.began != 0 && (float64(taken) >= briskMessages*seconds || float64(w.arrived) >= float64(l.Memory/2)*seconds) {
+		w.briskUntil = now + briskFor
+	}
+	return now < w.briskUntil
 }
 
 // observe notes whether a partition has moved, and how long its handlers took for that.

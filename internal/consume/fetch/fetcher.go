@@ -180,7 +180,7 @@ func (f *Fetcher) enrol(p *Partition) {
 		f.topics[p.topic] = topic
 	}
 	topic.partitions++
-	p.route.account = f.budget.Open(&topic.Sizes, f.config.Clock.Mono())
+	p.route.account = f.budget.Open(f.limits(), f.usage(), &topic.Sizes, f.config.Clock.Mono())
 }
 
 // Close stops the Fetcher and waits for its goroutines.

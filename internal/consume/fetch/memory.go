@@ -13,11 +13,11 @@ import (
 
 // memory holds the sums over all partitions.
 type memory struct {
-	queued, reserved [budget.Lanes]atomic.Int64
-	held, pinned     atomic.Int64
-	sharers          atomic.Int64 // len(Fetcher.partitions)
-	waiting          atomic.Int64 // the sum of broker.waiting
-	short            atomic.Bool  // watchMemory is at work; changes under Fetcher.mu
+	queued, reserved     [budget.Lanes]atomic.Int64
+	held, pinned, shared atomic.Int64
+	sharers              atomic.Int64  // len(Fetcher.partitions)
+	waiting              atomic.Int64  // the sum of broker.waiting
+	pace                 atomic.Uint32 // a budget.Pace; changes under Fetcher.mu
 }
 
 func load(lanes *[budget.Lanes]atomic.Int64) [budget.Lanes]int {
@@ -26,14 +26,20 @@ func load(lanes *[budget.Lanes]atomic.Int64) [budget.Lanes]int {
 
 func (f *Fetcher) usage() budget.Usage {
 	m := &f.memory
-	return budget.Usage{Queued: load(&m.queued), Reserved: load(&m.reserved), Held: int(m.held.Load()), Pinned: int(m.pinned.Load())}
+	return budget.Usage{
+		Queued: load(&m.queued), Reserved: load(&m.reserved),
+		Held: int(m.held.Load()), Pinned: int(m.pinned.Load()), Shared: int(m.shared.Load()),
+	}
 }
+
+// isShort reports whether watchMemory is at work.
+func (f *Fetcher) isShort() bool { return budget.Pace(f.memory.pace.Load()) != budget.Unhindered }
 
 func (f *Fetcher) limits() budget.Limits {
 	m := &f.memory
 	return budget.Limits{
 		Memory: f.config.MaxBufferedBytes, Response: f.config.MaxBytes,
-		Partitions: int(m.sharers.Load()), Waiting: int(m.waiting.Load()), Short: m.short.Load(),
+		Partitions: int(m.sharers.Load()), Waiting: int(m.waiting.Load()), Pace: budget.Pace(m.pace.Load()),
 	}
 }
 
@@ -91,7 +97,7 @@ func (p *Partition) noteFull(room int) int {
 // wakeStarved wakes all connections if there is memory for a partition that was refused some. The
 // caller holds f.mu.
 func (f *Fetcher) wakeStarved() {
-	if f.memory.short.Load() && f.budget.MayProceed(f.limits(), f.usage()) {
+	if f.isShort() && f.budget.MayProceed(f.limits(), f.usage()) {
 		f.wakeAll()
 	}
 }
@@ -143,22 +149,56 @@ func (p *Partition) OwnRoom() int { return int(max(int64(p.fetcher.Share())-p.he
 // if many hold more than their share: they have large messages, or their share has shrunk.
 func (f *Fetcher) HoldsTooMuch() bool { return f.limits().HoldsTooMuch(int(f.memory.held.Load())) }
 
-// Pin counts record batches against the budget until Unpin. If it refuses, the caller must copy the
-// messages that it keeps. For a slow partition that costs little, and lets its batches be trimmed.
-func (p *Partition) Pin(bytes int) bool {
-	f := p.fetcher
-	if p.slow.Load() || !f.limits().MayPin(f.usage(), bytes) {
+// Pins is what messages keep in memory beside themselves: record batches, and chunks that were decoded
+// from them. The zero value is nothing.
+type Pins struct {
+	bytes  int
+	shared int   // those of them that are the first batch in the queue
+	first  int64 // Partition.firsts at that time
+}
+
+// Pin adds to pins, which count against the budget until Unpin. The batches must be those of the last Take,
+// and may be added only to empty pins. If Pin refuses, the caller must copy the messages that it keeps. For
+// a slow partition that costs little, and lets its batches be trimmed.
+func (p *Partition) Pin(pins *Pins, chunkBytes, batchBytes int) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	f, bytes, shared := p.fetcher, chunkBytes+batchBytes, 0
+	if len(p.queue) > 0 && p.queue[0].started {
+		shared = min(batchBytes, p.queue[0].bytes)
+	}
+	if p.slow.Load() || !f.limits().MayPin(f.usage(), bytes, shared) {
 		return false
 	}
-	p.pinned.Add(int64(bytes))
-	f.memory.pinned.Add(int64(bytes))
+	if pins.bytes += bytes; shared > 0 {
+		pins.shared, pins.first = shared, p.firsts
+	}
+	p.addPinned(bytes-shared, shared)
 	return true
 }
 
-// Unpin undoes Pin.
-func (p *Partition) Unpin(bytes int) {
-	p.pinned.Add(int64(-bytes))
-	p.fetcher.memory.pinned.Add(int64(-bytes))
+// Unpin undoes all calls of Pin for pins.
+func (p *Partition) Unpin(pins Pins) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if pins.first != p.firsts {
+		pins.shared = 0
+	}
+	p.addPinned(pins.shared-pins.bytes, -pins.shared)
+}
+
+// unshare notes that the first batch leaves the queue, so that pins alone keep it in memory. The caller
+// holds p.mu.
+func (p *Partition) unshare() {
+	if p.firsts++; p.shared > 0 {
+		p.addPinned(p.shared, -p.shared)
+	}
+}
+
+func (p *Partition) addPinned(alone, shared int) {
+	p.pinned, p.shared = p.pinned+alone, p.shared+shared
+	p.fetcher.memory.pinned.Add(int64(alone))
+	p.fetcher.memory.shared.Add(int64(shared))
 }
 
 // Full reports whether unfinished messages keep further ones from being taken.

@@ -25,7 +25,6 @@ type Partition struct {
 	lockOrder uint64       // several partitions are locked in ascending order of this
 	moved     atomic.Bool  // see SwapMoved
 	held      atomic.Int64 // see Hold
-	pinned    atomic.Int64 // see Pin
 	wasFull   atomic.Bool  // Room has found none since Release last reported some
 	slow      atomic.Bool  // its newest batch has stayed queued for long while memory was short
 
@@ -36,6 +35,9 @@ type Partition struct {
 	storage    []Batch   // the start of the queue's array if that is small, for reuse
 	queued     int       // bytes in queue
 	express    int       // those of them that count in the express lane
+	pinned     int       // bytes that only Pin keeps in memory
+	shared     int       // bytes that Pin shares with the first batch in the queue
+	firsts     int64     // counts the batches that have been the first
 	taken      int64     // counts the messages that Take has produced
 	refused    bool      // the last Decoder returned Refuse
 	suspended  bool      // the queue was discarded unread, and is not fetched again until Take is called
@@ -284,7 +286,7 @@ type Status struct {
 	Accepted bool  // a fetch has succeeded, so the start offset was in range
 	Batches  int   // queued record batches
 	Bytes    int   // their decompressed size
-	Kept     int   // bytes given to Hold and Pin
+	Kept     int   // further bytes given to Hold and Pin
 	Taken    int   // messages that count towards MaxInFlight
 	Pending  int   // those of them that are not finished
 	Passed   bool  // a message above the position is finished
@@ -301,7 +303,7 @@ func (p *Partition) Status() Status {
 	return Status{
 		Position: p.win.Position(), Next: p.next, End: end, Lag: p.lagTo(end), LastLag: p.lagTo(p.logEnd),
 		Reached: p.reached, Accepted: p.accepted,
-		Batches: len(p.queue), Bytes: p.queued - len(p.queue)*batchOverhead, Kept: int(p.held.Load() + p.pinned.Load()),
+		Batches: len(p.queue), Bytes: p.queued - len(p.queue)*batchOverhead, Kept: int(p.held.Load()) + p.pinned,
 		Taken: p.win.Used(), Pending: p.win.Pending(), Passed: p.win.Len() > p.win.Pending(),
 		Blocked: p.stalled || p.win.Full() && len(p.queue) > 0, Unrecordable: p.stalled && !p.win.Full(),
 	}
@@ -365,6 +367,7 @@ func (p *Partition) push(b *Batch) {
 
 // pop drops the oldest batch. The caller holds p.mu.
 func (p *Partition) pop() {
+	p.unshare()
 	p.buffer(p.queue[0].lane, -p.queue[0].bytes)
 	p.queue[0] = Batch{}
 	if p.queue = p.queue[1:]; len(p.queue) == 0 {
@@ -429,6 +432,7 @@ func (p *Partition) knownEnd() int64 {
 // clearQueue drops all queued batches. The caller holds p.mu.
 func (p *Partition) clearQueue() {
 	p.queue, p.storage = nil, nil
+	p.unshare()
 	p.buffer(budget.Express, -p.express)
 	p.buffer(budget.Main, -p.queued)
 }

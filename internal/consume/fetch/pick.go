@@ -149,8 +149,7 @@ func (b *broker) addBacklog(r *request, pollGrowth float64, now time.Duration) {
 	if r.conn == longPoll {
 		b.crowded = plan.Crowded
 	}
-	if plan.Urgent || plan.Short && !f.memory.short.Load() {
-		f.memory.short.Store(true)
+	if began := plan.Short && f.memory.pace.CompareAndSwap(uint32(budget.Unhindered), uint32(budget.Sluggish)); began || plan.Urgent {
 		clock.Notify(f.shortages)
 	}
 

@@ -33,7 +33,7 @@ func (f *Fetcher) watchMemory(ctx context.Context) {
 				"%d of %d are waiting; to read more of them at once, add workers or raise MaxBufferedBytes (now %.3g MiB)",
 				found.HeldBack, f.Partitions(), float64(f.config.MaxBufferedBytes)/(1<<20)))
 		}
-		if due = nil; found.Short {
+		if due = nil; found.Pace != budget.Unhindered {
 			due = time.After(maxReviewPause)
 		}
 		clock.Sleep(ctx, minReviewPause)
@@ -48,7 +48,7 @@ func (f *Fetcher) review() budget.Findings {
 		parts, queues = append(parts, p), append(queues, p.describeQueue())
 	}
 	found := f.budget.Review(f.limits(), f.usage(), queues, f.config.Clock.Mono())
-	f.memory.short.Store(found.Short)
+	f.memory.pace.Store(uint32(found.Pace))
 	f.mu.Unlock()
 
 	for i, p := range parts { // trimming copies megabytes, so fetching continues meanwhile
@@ -100,7 +100,8 @@ func (p *Partition) trim() {
 	if len(p.queue) == 0 {
 		return
 	}
-	if b := &p.queue[0]; b.Consumed() >= max(b.bytes/8, batchOverhead) {
+	if b := &p.queue[0]; b.Consumed() >= max(b.bytes/8, batchOverhead) && p.shared == 0 { // while it is pinned, a copy would only add to it
+		p.unshare()
 		bytes := b.Trim() + batchOverhead
 		p.buffer(b.lane, bytes-b.bytes)
 		b.bytes, b.started = bytes, false

@@ -264,7 +264,7 @@ func (o ConsumerOptions) fetchConfig() fetch.Config {
 		MinBytes: o.MinBytes, MaxBytes: o.MaxBytes, MaxBatchBytes: o.MaxBatchBytes, MaxBufferedBytes: o.MaxBufferedBytes,
 		MaxWait: o.MaxWait, WatchInterval: o.WatchInterval, LagInterval: o.LagInterval,
 		RetryBackoffMin: o.RetryBackoffMin, RetryBackoffMax: o.RetryBackoffMax,
-		ReadCommitted: o.IsolationLevel == sarama.ReadCommitted, ScaleWatchInterval: o.TopicPattern != nil,
+		ReadCommitted: o.IsolationLevel == sarama.ReadCommitted, HoldsInWaves: o.ExactlyOnce, ScaleWatchInterval: o.TopicPattern != nil,
 	}
 }
 

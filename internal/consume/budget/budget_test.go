@@ -169,7 +169,18 @@ func TestHeldMessagesStayWithinTheLimit(t *testing.T) {
 	assert.True(t, defaults.MayPin(leaving(0), batch, 0))
 	assert.False(t, defaults.MayPin(leaving(-8*mib), batch, 0))
 	assert.True(t, defaults.MayPin(leaving(-8*mib), batch, batch))
-	assert.False(t, defaults.MayPin(Usage{Shared: 16 * mib}, batch, batch), "they may all leave the queue")
+	assert.False(t, defaults.MayPin(Usage{Pinned: 16 * mib}, batch, batch))
+}
+
+func TestBatchesLeaveRoomForTheNextWaveOfHeldMessages(t *testing.T) {
+	u := leaving(10 * mib)
+	u.HeldPeak = 8 * mib
+	assert.Equal(t, 2*mib, defaults.free(u, Main))
+	s := newShortage(Queue{})
+	for began := s.now; s.now < began+time.Minute; s.now += maxReviewPause {
+		u.HeldPeak = s.Review(defaults, u, s.queues, s.now).HeldPeak
+	}
+	assert.Equal(t, 10*mib, defaults.free(u, Main), "no wave has come")
 }
 
 // shortage is a full main lane with one queue, and a slow partition that waits for it.
@@ -234,6 +245,7 @@ func TestOnlyASluggishApplicationHasItsBatchesTrimmed(t *testing.T) {
 			s.queues[0].Progress.Taken += perSecond / 2
 			found = s.Review(defaults, leaving(0), s.queues, s.now)
 		}
+		want.Next = maxReviewPause
 		assert.Equal(t, want, found)
 		assert.Equal(t, want.Pace == Sluggish, s.queues[0].Verdict == Trim)
 	}

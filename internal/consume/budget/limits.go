@@ -54,6 +54,7 @@ type Usage struct {
 	Queued   [Lanes]int // batches
 	Reserved [Lanes]int // for requests in flight
 	Held     int        // messages that were taken from batches and are not finished
+	HeldPeak int        // the most that was held lately
 	Pinned   int        // batches and chunks that such messages point into, and that are no longer queued
 	Shared   int        // such batches that are still queued
 }
@@ -78,12 +79,14 @@ func (l Limits) capacity(lane Lane) int {
 
 // free returns the bytes that batches may still take in a lane. It may be negative.
 //
+// Held messages may come and go in waves, as with transactions, so batches leave room for the next wave.
 // Blocked messages may be held for ever. If they fill the main lane, its batches get half of the express lane.
 func (l Limits) free(u Usage, lane Lane) int {
 	if lane == Express {
 		return l.capacity(Express) - u.in(Express)
 	}
-	return max(l.capacity(Main)-u.in(Main), min(l.sixteenths(1)-u.Queued[Main]-u.Reserved[Main], l.Memory-u.total()))
+	wave := max(min(u.HeldPeak, l.Memory/2)-u.Held, 0)
+	return max(l.capacity(Main)-u.in(Main)-wave, min(l.sixteenths(1)-u.Queued[Main]-u.Reserved[Main], l.Memory-u.total()))
 }
 
 // freeToHold is like free, for held and pinned bytes.
@@ -130,11 +133,11 @@ func (l Limits) HoldsTooMuch(heldByAll int) bool { return heldByAll >= max(l.Mem
 // MayPin reports whether messages may keep that many more bytes of their batches in memory. The queue
 // has shared of those bytes too, so they take no further memory yet.
 func (l Limits) MayPin(u Usage, bytes, shared int) bool {
-	most := l.sixteenths(4)
-	if l.Pace == Sluggish { // copying costs little beside such handlers
-		most = l.sixteenths(1)
+	if l.Pace == Sluggish && u.Pinned+u.Shared+bytes > l.sixteenths(1) { // copying costs little beside such handlers
+		return false
 	}
-	return u.Pinned+u.Shared+bytes <= most && bytes-shared <= l.sixteenths(14)-u.in(Main)
+	// Shared bytes count towards the first limit, because they may leave the queue and stay pinned.
+	return u.Pinned+bytes <= l.sixteenths(4) && bytes-shared <= l.sixteenths(14)-u.in(Main)
 }
 
 // Wants reports whether a partition should fetch, given the bytes that it has queued and its Allowance.

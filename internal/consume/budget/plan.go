@@ -272,7 +272,6 @@ func (b *Budget) Admit(l Limits, u Usage, a *Account, in Arrival, now time.Durat
 
 // Arrived notes that bytes have been queued for a partition. reserved says that it has used its turn for them.
 func (b *Budget) Arrived(a *Account, bytes int, reserved bool, now time.Duration) {
-	b.watch.arrived += int64(bytes)
 	b.firstArrival = cmp.Or(b.firstArrival, now)
 	b.debt = max(b.debt-bytes/bytesPerDiscard, 0)
 	if !a.lingered {

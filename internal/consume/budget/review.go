@@ -2,8 +2,15 @@ package budget
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"time"
+)
+
+// While partitions wait for memory, reviews are at least MinReviewPause apart, and at most maxReviewPause.
+const (
+	MinReviewPause = 100 * time.Millisecond
+	maxReviewPause = 500 * time.Millisecond
 )
 
 const (
@@ -30,10 +37,12 @@ const (
 	firstFinishWithin = 10 * time.Second
 	maxPauseDiscards  = 5 // each one doubles the time for which a paused partition keeps its queue
 
-	// An application is brisk if it takes this many messages in a second, or half of the limit in bytes. That
+	// An application is brisk if it finishes this many messages in a second, or half of the limit in bytes. That
 	// is remembered for briskFor, because memory may be short on and off.
 	briskMessages = 30_000
 	briskFor      = 3 * time.Second
+
+	peakFades = 4 * time.Second // Usage.HeldPeak falls to about a third in this time
 
 	// heldBackAfter is how long a partition must wait with nothing to do before that is worth reporting.
 	heldBackAfter = 2 * time.Second
@@ -43,6 +52,7 @@ const (
 type Progress struct {
 	Taken      int64 // messages so far
 	Unfinished int   // of those
+	Bytes      int64 // of the batches whose messages have all been taken
 }
 
 func (p Progress) finished() int64 { return p.Taken - int64(p.Unfinished) }
@@ -74,7 +84,7 @@ const (
 type watch struct {
 	began      time.Duration // the first review since memory was last plentiful, or 0
 	last       time.Duration // the previous review
-	arrived    int64         // bytes since then
+	held       int           // Usage.Held then
 	briskUntil time.Duration
 	gap        time.Duration // see stillFactor
 	gapUntil   time.Duration // when that is forgotten
@@ -82,15 +92,17 @@ type watch struct {
 
 // Findings is the result of Budget.Review.
 type Findings struct {
-	Pace     Pace // reviews must continue unless it is Unhindered
-	HeldBack int  // partitions that have had nothing to do for a while, although a sluggish application reads
+	Pace     Pace          // reviews must continue unless it is Unhindered
+	Next     time.Duration // until the next one, unless a Plan is Urgent
+	HeldPeak int           // the new value of Usage.HeldPeak
+	HeldBack int           // partitions that have had nothing to do for a while, although a sluggish application reads
 }
 
-// Review decides what to free for the partitions that wait for memory. It must be called at least twice
-// a second, from a Plan that is Short until the pace is Unhindered. It sets the verdicts in queues.
+// Review decides what to free for the partitions that wait for memory. The first call follows a Plan
+// that is Short. It sets the verdicts in queues.
 func (b *Budget) Review(l Limits, u Usage, queues []Queue, now time.Duration) (found Findings) {
 	var waiting []*Account
-	reads, brisk := false, b.watch.isBrisk(l, queues, now)
+	reads, brisk := false, b.watch.isBrisk(l, u, queues, now)
 	for i := range queues {
 		q, a := &queues[i], queues[i].Account
 		b.watch.observe(q, now)
@@ -108,12 +120,16 @@ func (b *Budget) Review(l Limits, u Usage, queues []Queue, now time.Duration) (f
 			}
 		}
 	}
-	b.watch.last, b.watch.arrived = now, 0
+	fading := math.Exp(-min(now-b.watch.last, maxReviewPause).Seconds() / peakFades.Seconds())
+	found.HeldPeak = max(int(float64(u.HeldPeak)*fading), u.Held)
+	b.watch.last, b.watch.held = now, u.Held
 	if len(waiting) == 0 {
 		b.watch.began = 0
-		return Findings{}
+		return Findings{HeldPeak: found.HeldPeak}
 	}
-	b.watch.began = cmp.Or(b.watch.began, now)
+	if found.Next = maxReviewPause; b.watch.began == 0 { // the second review tells the pace
+		b.watch.began, found.Next = now, MinReviewPause
+	}
 	if found.Pace = Sluggish; brisk {
 		found.Pace = Brisk
 	}
@@ -125,15 +141,15 @@ func (b *Budget) Review(l Limits, u Usage, queues []Queue, now time.Duration) (f
 	return found
 }
 
-// isBrisk judges the application by what it has taken since the previous review.
-func (w *watch) isBrisk(l Limits, queues []Queue, now time.Duration) bool {
-	var taken int64
+// isBrisk judges the application by what it has finished since the previous review.
+func (w *watch) isBrisk(l Limits, u Usage, queues []Queue, now time.Duration) bool {
+	messages, bytes := int64(0), int64(w.held-u.Held)
 	for i := range queues {
-		taken += queues[i].Progress.Taken - queues[i].Account.progress.Taken
+		is, was := queues[i].Progress, queues[i].Account.progress
+		messages, bytes = messages+is.finished()-was.finished(), bytes+is.Bytes-was.Bytes
 	}
-	// A shorter time could hold the one burst that has filled the memory.
-	seconds := max(now-w.last, quickFor/2).Seconds()
-	if w.began != 0 && (float64(taken) >= briskMessages*seconds || float64(w.arrived) >= float64(l.Memory/2)*seconds) {
+	seconds := max(now-w.last, MinReviewPause).Seconds()
+	if messages > 0 && (float64(messages) >= briskMessages*seconds || float64(bytes) >= float64(l.Memory/2)*seconds) {
 		w.briskUntil = now + briskFor
 	}
 	return now < w.briskUntil

@@ -13,11 +13,11 @@ import (
 
 // memory holds the sums over all partitions.
 type memory struct {
-	queued, reserved     [budget.Lanes]atomic.Int64
-	held, pinned, shared atomic.Int64
-	sharers              atomic.Int64  // len(Fetcher.partitions)
-	waiting              atomic.Int64  // the sum of broker.waiting
-	pace                 atomic.Uint32 // a budget.Pace; changes under Fetcher.mu
+	queued, reserved               [budget.Lanes]atomic.Int64
+	held, heldPeak, pinned, shared atomic.Int64
+	sharers                        atomic.Int64  // len(Fetcher.partitions)
+	waiting                        atomic.Int64  // the sum of broker.waiting
+	pace                           atomic.Uint32 // a budget.Pace; changes under Fetcher.mu
 }
 
 func load(lanes *[budget.Lanes]atomic.Int64) [budget.Lanes]int {
@@ -28,7 +28,7 @@ func (f *Fetcher) usage() budget.Usage {
 	m := &f.memory
 	return budget.Usage{
 		Queued: load(&m.queued), Reserved: load(&m.reserved),
-		Held: int(m.held.Load()), Pinned: int(m.pinned.Load()), Shared: int(m.shared.Load()),
+		Held: int(m.held.Load()), HeldPeak: int(m.heldPeak.Load()), Pinned: int(m.pinned.Load()), Shared: int(m.shared.Load()),
 	}
 }
 
@@ -70,28 +70,24 @@ func (p *Partition) buffer(lane budget.Lane, bytes int) {
 }
 
 // wants reports whether p should be fetched if it has that many bytes queued. The caller holds p.mu.
-func (p *Partition) wants(queued int) bool {
-	return p.closed == nil && p.record.MayFetch() && !p.suspended && !(p.stalled && p.queued == 0) && p.fetcher.limits().Wants(queued, p.allowance())
+func (p *Partition) wants(l budget.Limits, queued int) bool {
+	return p.closed == nil && p.record.MayFetch() && !p.suspended && !(p.stalled && p.queued == 0) && l.Wants(queued, p.allowance(l))
 }
 
 // wantsMore is wants for the present queue. It takes p.mu.
 func (p *Partition) wantsMore() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.wants(p.queued)
+	return p.wants(p.fetcher.limits(), p.queued)
 }
 
 // allowance returns budget.Limits.Allowance. If there is none, the next Release that makes room reports it.
-func (p *Partition) allowance() int {
-	f := p.fetcher
-	return p.noteFull(f.limits().Allowance(int(p.held.Load()), int(f.memory.held.Load())))
-}
-
-func (p *Partition) noteFull(room int) int {
-	if room <= 0 {
-		p.wasFull.Store(true)
+func (p *Partition) allowance(l budget.Limits) int {
+	bytes := l.Allowance(int(p.held.Load()), int(p.fetcher.memory.held.Load()))
+	if bytes <= 0 && !p.wasFull.Swap(true) {
+		bytes = l.Allowance(int(p.held.Load()), int(p.fetcher.memory.held.Load())) // a Release may just have missed the flag
 	}
-	return room
+	return bytes
 }
 
 // wakeStarved wakes all connections if there is memory for a partition that was refused some. The
@@ -120,7 +116,10 @@ func (f *Fetcher) Buffered() int64 {
 // Hold counts taken messages against the budget until Release, even after Close.
 func (p *Partition) Hold(bytes int) {
 	p.held.Add(int64(bytes))
-	p.fetcher.memory.held.Add(int64(bytes))
+	m := &p.fetcher.memory
+	if held := m.held.Add(int64(bytes)); bytes > 0 && held > m.heldPeak.Load() {
+		m.heldPeak.Store(held)
+	}
 }
 
 // Release undoes Hold. If reopened is true, there is room again and the caller must call
@@ -128,15 +127,21 @@ func (p *Partition) Hold(bytes int) {
 func (p *Partition) Release(bytes int) (reopened bool) {
 	p.Hold(-bytes)
 	// Room can also appear between two calls, when other partitions release memory or leave.
-	room := p.room()
-	if reopened = room > 0 && (room <= bytes || p.wasFull.Load()); reopened {
+	if reopened = p.wasFull.Load() && p.room() > 0; reopened {
 		p.wasFull.Store(false)
 	}
 	return reopened
 }
 
-// Room returns how much more the partition may hold. It may be negative.
-func (p *Partition) Room() int { return p.noteFull(p.room()) }
+// Room returns how much more the partition may hold. It may be negative. If there is none, the next
+// Release that makes room reports it.
+func (p *Partition) Room() int {
+	room := p.room()
+	if room <= 0 {
+		p.wasFull.Store(true)
+	}
+	return room
+}
 
 func (p *Partition) room() int {
 	return p.fetcher.limits().Room(p.fetcher.usage(), int(p.held.Load()))

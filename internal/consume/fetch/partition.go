@@ -39,6 +39,7 @@ type Partition struct {
 	shared     int       // bytes that Pin shares with the first batch in the queue
 	firsts     int64     // counts the batches that have been the first
 	taken      int64     // counts the messages that Take has produced
+	popped     int64     // counts the bytes of the batches that it has used up
 	refused    bool      // the last Decoder returned Refuse
 	suspended  bool      // the queue was discarded unread, and is not fetched again until Take is called
 	next       int64     // the next offset to fetch
@@ -367,6 +368,7 @@ func (p *Partition) push(b *Batch) {
 
 // pop drops the oldest batch. The caller holds p.mu.
 func (p *Partition) pop() {
+	p.popped += int64(p.queue[0].bytes)
 	p.unshare()
 	p.buffer(p.queue[0].lane, -p.queue[0].bytes)
 	p.queue[0] = Batch{}

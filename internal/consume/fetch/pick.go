@@ -199,7 +199,7 @@ func (p *Partition) nextRequest(c *candidate, limits budget.Limits, pending proj
 	if pending.raw > 0 {
 		c.buffered += int(min(float64(pending.raw)*s.account.Growth(), float64(limits.Memory)))
 	}
-	if c.room = p.wants(c.buffered); !c.room {
+	if c.room = p.wants(limits, c.buffered); !c.room {
 		return
 	}
 	c.requestPart = requestPart{

@@ -9,14 +9,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/consume/budget"
 )
 
-// While partitions wait for memory, the queues are reviewed at least every maxReviewPause, and at most
-// every minReviewPause. Each review also finds the memory that finished messages have freed.
-const (
-	minReviewPause = 100 * time.Millisecond
-	maxReviewPause = 500 * time.Millisecond
-)
-
-// watchMemory reviews the queues while memory is short. Otherwise it sleeps.
+// watchMemory reviews the queues while memory is short. Otherwise it sleeps. Each review also finds the
+// memory that finished messages have freed.
 func (f *Fetcher) watchMemory(ctx context.Context) {
 	var due <-chan time.Time
 	for warned := false; ; {
@@ -34,9 +28,9 @@ func (f *Fetcher) watchMemory(ctx context.Context) {
 				found.HeldBack, f.Partitions(), float64(f.config.MaxBufferedBytes)/(1<<20)))
 		}
 		if due = nil; found.Pace != budget.Unhindered {
-			due = time.After(maxReviewPause)
+			due = time.After(found.Next)
 		}
-		clock.Sleep(ctx, minReviewPause)
+		clock.Sleep(ctx, budget.MinReviewPause)
 	}
 }
 
@@ -48,6 +42,7 @@ func (f *Fetcher) review() budget.Findings {
 		parts, queues = append(parts, p), append(queues, p.describeQueue())
 	}
 	found := f.budget.Review(f.limits(), f.usage(), queues, f.config.Clock.Mono())
+	f.memory.heldPeak.Store(int64(found.HeldPeak))
 	f.memory.pace.Store(uint32(found.Pace))
 	f.mu.Unlock()
 
@@ -69,7 +64,7 @@ func (p *Partition) describeQueue() budget.Queue {
 	return budget.Queue{
 		Account:  &p.route.account,
 		Queued:   [...]int{budget.Main: p.queued - p.express, budget.Express: p.express},
-		Progress: budget.Progress{Taken: p.taken, Unfinished: p.win.Pending()},
+		Progress: budget.Progress{Taken: p.taken, Bytes: p.popped, Unfinished: p.win.Pending()},
 		Paused:   !p.owner.Open(),
 		Blocked:  p.stalled || p.refused || p.room() <= 0,
 	}

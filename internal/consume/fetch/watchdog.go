@@ -45,7 +45,7 @@ func (f *Fetcher) stuck(p *Partition) (next, reported, end int64, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.verifiedAt = time.Now()
-	wanted := p.owner.Open() && !p.outOfRange && p.queued == 0 && p.wants(0) && !p.route.account.Waiting()
+	wanted := p.owner.Open() && !p.outOfRange && p.queued == 0 && p.wants(f.limits(), 0) && !p.route.account.Waiting()
 	fetching := p.route.broker != nil && !p.route.failing // a failure is reported elsewhere
 	return p.next, p.fetchedEnd, p.logEnd, wanted && fetching && p.next < p.logEnd
 }

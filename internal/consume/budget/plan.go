@@ -77,7 +77,12 @@ func (a *Account) Waiting() bool { return a.waits != notWaiting }
 func (a *Account) LeaveLine() { a.waits = notWaiting }
 
 // AtEnd notes that the partition is no longer behind.
-func (a *Account) AtEnd() { a.origin = idle }
+func (a *Account) AtEnd() {
+	if a.origin == untried { // it was only presumed to be behind
+		a.doubt = 0
+	}
+	a.origin = idle
+}
 
 // claim sets memory aside for the first partition that a broker had to leave out. Partitions with later
 // turns cannot use it, so the turns hold across brokers, and small batches cannot starve a large one.

@@ -71,7 +71,7 @@ func TestUnevenBatchesAreRequestedOneByOneUnlessThatCostsTime(t *testing.T) {
 	a.Sizes.Saw(Batches{Smallest: 200_000, Largest: 200_000, Cut: 50_000})
 	usual := defaults.usual(1)
 	assert.InDelta(t, 50_000, defaults.wholeBatches(&Want{Account: a}, usual), 10_000)
-	assert.Equal(t, usual, defaults.wholeBatches(&Want{Account: a, Streaming: true}, usual))
+	assert.InDelta(t, 250_000, defaults.wholeBatches(&Want{Account: a, Streaming: true}, usual), 10_000)
 }
 
 func TestAnUnknownBatchIsGuessedFromItsTopic(t *testing.T) {

@@ -95,13 +95,14 @@ func (l Limits) wholeBatches(w *Want, usual int) int {
 	switch {
 	case s.dropped:
 		return first
-	case uneven && s.next > 0 && largest > usual/8 && !w.Streaming:
-		// Any other amount could end in a large batch. Unless the partition is streaming, more requests cost it no time.
-		return first + min(largest/32, usual)
-	case uneven || s.last == 0:
+	case largest == 0, uneven && largest <= usual/8: // little is lost wherever it ends
 		return max(first, usual)
+	case !uneven:
+		return first + max(usual-first, 0)/largest*largest
+	case s.next > 0 && !w.Streaming: // any further amount could end in a large batch, and more requests cost no time
+		usual = 0
 	}
-	return first + max(usual-first, 0)/s.largest*s.largest
+	return first + max(usual-first, 0)/largest*largest + min(largest/32, l.Share()) // small batches may follow
 }
 
 // nextBatch returns the size of a partition's next batch on the wire, or a guess that is likely to be enough.

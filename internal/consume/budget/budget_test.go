@@ -235,6 +235,19 @@ func TestOnlyAQueueThatStandsStillIsDiscarded(t *testing.T) {
 	assert.Equal(t, time.Hour, s.discardedAfter(0), "nobody waits")
 }
 
+func TestQueuesStayWhileOneReaderWorksThroughThemInTurn(t *testing.T) {
+	s := newShortage(Queue{})
+	for range 100 {
+		s.queues = append(s.queues, Queue{Account: slow(), Queued: [Lanes]int{Main: 1000}})
+	}
+	for i := range s.queues[2:] {
+		s.Review(defaults, leaving(0), s.queues, s.now)
+		require.Less(t, s.queues[0].Verdict, Discard)
+		s.now += maxReviewPause
+		s.queues[2+i].Queued[Main], s.queues[2+i].Progress.Taken = 0, 1 // all of it at once
+	}
+}
+
 func TestOnlyASluggishApplicationHasItsBatchesTrimmed(t *testing.T) {
 	for perSecond, want := range map[int64]Findings{100: {Pace: Sluggish, HeldBack: 1}, 100_000: {Pace: Brisk}} {
 		s := newShortage(Queue{})

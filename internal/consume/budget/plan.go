@@ -38,6 +38,7 @@ type Account struct {
 	progress      Progress      // at the last review
 	movedAt       time.Duration // when a review last found a change
 	stillFrom     time.Duration // movedAt when its queue was last suspended, until it finishes a message; or 0
+	inMain        bool          // it has had a batch in the main lane, and messages ever since
 	pauseDiscards int
 	stood         bool // its queue was discarded while none of its messages finished, and none has since
 }
@@ -261,12 +262,14 @@ type Arrival struct {
 	Reserved int  // for its partition's part of the response, or 0
 	Lane     Lane // of that reservation
 	First    bool // it is the first batch of the response, which the broker sends whatever its size
+	// Oversized says that it exceeds the request. The next request has waited, so one batch is all that this fetch can exceed by.
+	Oversized bool
 }
 
 // Admit returns the lane in which to keep a batch. If there is none, the batch must be fetched again.
 func (b *Budget) Admit(l Limits, u Usage, a *Account, in Arrival, now time.Duration) (Lane, bool) {
 	if in.Reserved > 0 { // the estimate was too low, and it is the partition's turn
-		return in.Lane, in.Excess <= l.Memory-l.sixteenths(1)-u.total() || in.First && (u.total() <= l.Memory || u.Queued[in.Lane] == 0 || in.Excess <= in.Reserved)
+		return in.Lane, in.Excess <= l.Memory-l.sixteenths(1)-u.total() || in.First && (in.Oversized || u.total() <= l.Memory || u.Queued[in.Lane] == 0 || in.Excess <= in.Reserved)
 	}
 	unused := func(lane Lane) bool { return u.Queued[lane]+u.Reserved[lane] == 0 }
 	if claimed := b.claimed(math.MaxInt64, now); in.Excess <= l.free(u, Main)-claimed || unused(Main) && claimed == 0 && !l.expressIsExcess(u) {

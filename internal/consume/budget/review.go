@@ -85,6 +85,7 @@ type watch struct {
 	began      time.Duration // the first review since memory was last plentiful, or 0
 	last       time.Duration // the previous review
 	held       int           // Usage.Held then
+	readAt     time.Duration // when a partition of the main lane last moved
 	briskUntil time.Duration
 	gap        time.Duration // see stillFactor
 	gapUntil   time.Duration // when that is forgotten
@@ -158,6 +159,10 @@ func (w *watch) isBrisk(l Limits, u Usage, queues []Queue, now time.Duration) bo
 // observe notes whether a partition has moved, and how long its handlers took for that.
 func (w *watch) observe(q *Queue, now time.Duration) {
 	a := q.Account
+	if (a.inMain || q.Queued[Main] > 0) && q.Progress != a.progress {
+		w.readAt = now
+	}
+	a.inMain = q.Queued[Main] > 0 || a.inMain && q.Progress.Unfinished > 0 && q.Queued[Express] == 0
 	if w.began != 0 && q.Progress == a.progress && !(q.Paused && q.Queued == [Lanes]int{}) {
 		return
 	}
@@ -249,7 +254,7 @@ func (w *watch) clearMain(l Limits, u Usage, queues []Queue, waiting []*Account,
 	}
 	occupants := largestFirst(queues, lane)
 	// While the application takes messages at its own pace, it would not get to those of a further partition sooner.
-	reading := slices.ContainsFunc(occupants, func(q *Queue) bool { return now-q.Account.movedAt < patience })
+	reading := now-w.readAt < patience || slices.ContainsFunc(occupants, func(q *Queue) bool { return now-q.Account.movedAt < patience })
 	for _, q := range occupants {
 		a, still := q.Account, now-q.Account.movedAt
 		switch {

@@ -27,6 +27,7 @@ type request struct {
 
 	// set from the response
 	advanced    bool // it has new records for some partition
+	oversized   bool // a batch exceeds the request of a partition that has a reservation
 	unreserved  int  // bytes on the wire for which no memory is reserved
 	interrupted bool // some partition has failed or moved, which explains an early response
 }
@@ -122,7 +123,7 @@ func (b *broker) receive(conn *kafka.FetchConn, decoder *records.Reader, r *requ
 		b.noteSizes(response, order)
 		b.pace(r, response)
 		sendAt := b.stagger(r, response)
-		queueFirst := response.Bytes <= smallResponse || sendAt != 0 || r.unreserved > 0 && (r.first || !b.f.limits().Ample(b.f.usage()))
+		queueFirst := response.Bytes <= smallResponse || sendAt != 0 || r.oversized || r.unreserved > 0 && (r.first || !b.f.limits().Ample(b.f.usage()))
 		if queueFirst {
 			b.deliverAll(decoder, r, response)
 			if b.renew(r, response) {
@@ -245,6 +246,8 @@ func (r *request) project(response *kafka.FetchResponse, order []*requestPart, e
 			a.continues, a.pending.raw, a.pending.end = true, part.Size(), end(part)
 			if a.reserved == 0 {
 				r.unreserved += a.pending.raw
+			} else if a.pending.raw > a.maxBytes {
+				r.oversized = true
 			}
 			if next, epoch := part.End(); next > a.offset {
 				r.advanced, a.pending.next, a.pending.epoch = true, next, epoch

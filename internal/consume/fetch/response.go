@@ -77,7 +77,7 @@ func (b *broker) deliver(d *delivery, a *requestPart, part *kafka.FetchedPart) {
 		size := decoder.Size()
 		bytes, lane := size+batchOverhead, a.lane
 		if bytes > a.reserved {
-			arrival := budget.Arrival{Excess: bytes - a.reserved, Reserved: got.reserved, Lane: lane, First: d.batches == 0}
+			arrival := budget.Arrival{Excess: bytes - a.reserved, Reserved: got.reserved, Lane: lane, First: d.batches == 0, Oversized: decoder.WireSize() > a.maxBytes}
 			if lane, ok = f.admit(p, arrival, d.now); !ok {
 				got.dropped = decoder.WireSize()
 				if in.bytes == 0 {

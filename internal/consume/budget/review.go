@@ -27,7 +27,7 @@ const (
 	// back only partitions with a backlog.
 	bytesPerDiscard = 12
 
-	// A queue stands still once it has not moved for stillFactor times the longest recent gap between two
+	// A queue has stalled once it has not moved for stillFactor times the longest recent gap between two
 	// messages of a partition. Longer gaps than maxGap count as that, and a gap is recent for gapMemory.
 	stillFactor = 4
 	maxGap      = time.Minute
@@ -232,7 +232,7 @@ func (b *Budget) clearExpress(l Limits, u Usage, queues []Queue, waiting []*Acco
 	}
 }
 
-// clearMain discards queues that stand still from the main lane, as far as others wait for it.
+// clearMain discards stalled queues from the main lane, as far as others wait for it.
 func (w *watch) clearMain(l Limits, u Usage, queues []Queue, waiting []*Account, now time.Duration) {
 	need := 0
 	for _, a := range waiting {

@@ -5,12 +5,14 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/testutil"
 )
 
 // backlogPlan is what a seed of TestRandomBacklogs draws.
@@ -22,6 +24,7 @@ type backlogPlan struct {
 	Handover bool
 	Pause    bool
 	Seek     bool
+	Election bool
 }
 
 // magnitude draws a number between two others, with every order of magnitude equally likely.
@@ -39,13 +42,16 @@ const (
 func newBacklogPlan(seed uint64) backlogPlan {
 	r := rand.New(rand.NewPCG(seed, 60))
 	p := backlogPlan{
-		Way:      pick(r, runByKey, runByPartition, runByPartition, runBatches, readMessages, readBatches, readChannel, readClaims),
-		Handover: oneIn(r, 4), Pause: oneIn(r, 4), Seek: oneIn(r, 4),
+		Way:      pick(r, runByKey, runByPartition, runByPartition, runBatches, readMessages, readBatches, readChannel, readClaims, readReader),
+		Handover: oneIn(r, 4), Pause: oneIn(r, 4), Seek: oneIn(r, 4), Election: oneIn(r, 4),
 	}
 	p.Spare, p.Brokers, p.Growth, p.WholeBatches = 1, magnitude(r, 1, 8), pick(r, 0, 0, magnitude(r, 2, 100)), oneIn(r, 5)
 	var size int
 	for p.Partitions == 0 || 2*p.Partitions*size > mostBacklogBytes {
 		p.Partitions, size = magnitude(r, 1, 1000), magnitude(r, 100, 5*mB)
+	}
+	if p.Way == readReader {
+		p.Partitions = 1
 	}
 	p.Sizes = []int{size}
 	for range pick(r, 0, 0, 1, 4) {
@@ -98,9 +104,57 @@ func TestRandomBacklogs(t *testing.T) {
 					t.Logf("the plan: %+v", p)
 				}
 			}()
-			playBacklog(t, p.backlog, p.play)
+			if p.Way == readReader {
+				playBacklog(t, p.backlog, p.playReader)
+			} else {
+				playBacklog(t, p.backlog, p.play)
+			}
 		})
 	}
+}
+
+// durations returns how long the backlog should take, and the part of that which the bandwidth causes.
+func (p backlogPlan) durations(stored int) (usual, transfer time.Duration) {
+	if p.Distance.bandwidth > 0 {
+		transfer = time.Duration(stored) * time.Second / time.Duration(p.Distance.bandwidth)
+	}
+	return time.Duration(p.serialCalls())*p.Call + time.Duration(p.serialFetches())*p.Distance.roundTrip + transfer, transfer
+}
+
+// playReader reads the one partition with a Reader, which has no group and cannot be paused.
+func (p backlogPlan) playReader(t *testing.T, c *catchUp) {
+	c.takes(p.Call)
+	usual, _ := p.durations(c.stored)
+	config := c.k.Config("reader")
+	config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, &link{k: c.k, via: c.gateway}
+	reader, err := marshal.NewReader(marshal.ReaderConfig{Brokers: c.k.Addrs(), Topic: "t", MaxBufferedBytes: p.Memory},
+		marshal.WithSaramaConfig(config), marshal.WithLogger(testutil.Logger(t)))
+	must(t, err)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer func() { assert.NoError(t, reader.Close()) }()
+	wg.Go(func() {
+		for m, err := range reader.Messages(bg) {
+			if assert.NoError(t, err) {
+				assert.NoError(t, c.handle(bg, m))
+				assert.NoError(t, reader.Healthy())
+			}
+		}
+	})
+
+	time.Sleep(usual / 20)
+	repeats := 0
+	if p.Election {
+		c.moveLeaders()
+		repeats++
+	}
+	if p.Seek {
+		must(t, reader.SetOffset(0))
+		c.forget(0)
+		repeats++
+	}
+	c.await(2*usual + 100*p.Distance.roundTrip + 10*p.Call + 10*time.Second)
+	p.checkDownloads(t, c, repeats)
 }
 
 func (p backlogPlan) play(t *testing.T, c *catchUp) {
@@ -111,11 +165,8 @@ func (p backlogPlan) play(t *testing.T, c *catchUp) {
 			_ = sleep(ctx, p.Call)
 		}
 	}
-	roundTrip, transfer := p.Distance.roundTrip, time.Duration(0)
-	if p.Distance.bandwidth > 0 {
-		transfer = time.Duration(c.stored) * time.Second / time.Duration(p.Distance.bandwidth)
-	}
-	usual := time.Duration(p.serialCalls())*p.Call + time.Duration(p.serialFetches())*roundTrip + transfer
+	roundTrip := p.Distance.roundTrip
+	usual, transfer := p.durations(c.stored)
 	began := time.Now()
 	a := c.join("a")
 	within(time.Minute, func() bool { return len(a.c.Stats().Partitions) == p.Partitions+1 })
@@ -132,6 +183,10 @@ func (p backlogPlan) play(t *testing.T, c *catchUp) {
 	// What a worker has in memory is fetched again after an event.
 	repeats, partition := 0, int32(c.random.IntN(p.Partitions))
 	var pauses time.Duration
+	if p.Election {
+		c.moveLeaders()
+		repeats++
+	}
 	if p.Pause {
 		pauses = magnitude(c.random, 10*ms, 10*time.Second)
 		for i := range live {
@@ -157,7 +212,13 @@ func (p backlogPlan) play(t *testing.T, c *catchUp) {
 		repeats += 3
 	}
 	c.await(2*usual + pauses + 100*roundTrip + 10*p.Call + 10*time.Second - time.Since(began))
+	p.checkDownloads(t, c, repeats)
+	c.checkMemoryAndHealth()
+}
 
+// checkDownloads checks the bytes downloaded, given how often the whole memory may have been fetched again.
+func (p backlogPlan) checkDownloads(t *testing.T, c *catchUp, repeats int) {
+	t.Helper()
 	// Before it knows their sizes, a worker may have to drop its first responses.
 	growth := float64(max(p.Growth, 1))
 	firstResponses := 0
@@ -172,5 +233,4 @@ func (p backlogPlan) play(t *testing.T, c *catchUp) {
 	}
 	downloaded, _ := c.gateway.downloaded()
 	assert.LessOrEqual(t, float64(downloaded), times*float64(c.stored)+again, "downloaded %.2f times", c.downloads())
-	c.checkMemoryAndHealth()
 }

@@ -43,6 +43,7 @@ const (
 	readBatches    reading = "Batches"
 	readChannel    reading = "ConsumeChannel"
 	readClaims     reading = "Claims"
+	readReader     reading = "Reader" // see backlogPlan.playReader
 )
 
 // catchUp is a scene in which workers read a backlog through the gateway.
@@ -181,6 +182,13 @@ func (c *catchUp) forget(partition int32) {
 			c.stored += len(b.bytes)
 		}
 	})
+}
+
+// moveLeaders gives each partition to the next broker.
+func (c *catchUp) moveLeaders() {
+	for p := range int32(len(c.ends)) {
+		must(c.t, c.k.Kfake().MoveTopicPartition("t", p, (p+1)%int32(len(c.k.Addrs()))))
+	}
 }
 
 // takes makes each call last for d.

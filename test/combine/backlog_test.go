@@ -179,7 +179,7 @@ func TestPartitionsThatFillTheMemoryDoNotStarveOthers(t *testing.T) {
 }
 
 // A slow partition cannot use the express lane, so it depends on the discards of the others.
-func TestPartitionsThatStandStillMakeWayForSlowOnes(t *testing.T) {
+func TestStalledPartitionsMakeWayForSlowOnes(t *testing.T) {
 	for _, way := range rounds.First(1, []reading{readClaims, runByPartition}) {
 		t.Run(string(way), func(t *testing.T) {
 			playBacklog(t, crowd, func(t *testing.T, c *catchUp) {

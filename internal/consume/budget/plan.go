@@ -37,10 +37,10 @@ type Account struct {
 
 	progress      Progress      // at the last review
 	movedAt       time.Duration // when a review last found a change
-	stillFrom     time.Duration // movedAt when its queue was last suspended, until it finishes a message; or 0
+	stalledFrom   time.Duration // movedAt when its queue was last suspended, until it finishes a message; or 0
 	inMain        bool          // it has had a batch in the main lane, and messages ever since
 	pauseDiscards int
-	stood         bool // its queue was discarded while none of its messages finished, and none has since
+	stalled       bool // its queue was discarded while none of its messages finished, and none has since
 }
 
 // origin says how a partition has come to want its next batch. A higher one has a better claim on the express lane.
@@ -161,14 +161,14 @@ func (b *Budget) Plan(l Limits, u Usage, r Request, line []Want, now time.Durati
 		}
 		switch {
 		case !ok && w.Empty:
-			if !plan.Short && !a.stood {
+			if !plan.Short && !a.stalled {
 				b.claims = append(b.claims, claim{r.Broker, a.turn, memory, now + claimFor})
 			}
 			if a.waits != forMemory {
 				a.waits, a.waitingFrom = forMemory, now
 			}
 			a.need, a.held = memory, w.Held
-			w.Retry = a.doubt == 0 && !a.stood && w.Held > l.floor()
+			w.Retry = a.doubt == 0 && !a.stalled && w.Held > l.floor()
 			plan.Short, plan.Urgent = true, plan.Urgent || l.mayHurry(a, memory, w.Held)
 		case !ok:
 			a.waits = forRequest
@@ -203,7 +203,7 @@ func compareTurns(x, y Want) int {
 // class puts the partitions first that can do most with a batch.
 func (w *Want) class() int {
 	switch {
-	case w.Account.stood:
+	case w.Account.stalled:
 		return 2
 	case !w.Empty:
 		return 1
@@ -215,7 +215,7 @@ func (w *Want) class() int {
 func (b *Budget) chooseLane(l Limits, u Usage, w *Want, memory int, queued bool, now time.Duration) (Lane, bool) {
 	free := l.free(u, Main)
 	switch {
-	case w.Account.stood: // it needs room to take its whole share, or it would be discarded and fetched many times
+	case w.Account.stalled: // it needs room to take its whole share, or it would be discarded and fetched many times
 		return Main, !queued && l.Ample(u) && memory <= free
 	case !w.Empty: // fetching ahead only saves time, so it leaves room for others
 		return Main, !queued && u.Queued[Main]+u.Reserved[Main] < l.Memory/2 && memory <= free-b.claimed(math.MaxInt64, now)
@@ -242,7 +242,7 @@ func (l Limits) expressIsExcess(u Usage) bool { return u.Queued[Express] > 0 && 
 // mayHurry reports whether a partition is entitled to that much of the express lane. One that still holds
 // its last batch as unfinished messages has not shown that it is quick.
 func (l Limits) mayHurry(a *Account, memory, held int) bool {
-	return !a.stood && (a.doubt == 0 && held <= l.floor() || memory <= l.floor())
+	return !a.stalled && (a.doubt == 0 && held <= l.floor() || memory <= l.floor())
 }
 
 // fitsExpress reports whether the express lane has room. Large messages may hold more than the main

@@ -27,9 +27,9 @@ const (
 	// back only partitions with a backlog.
 	bytesPerDiscard = 12
 
-	// A queue has stalled once it has not moved for stillFactor times the longest recent gap between two
+	// A queue has stalled once it has not moved for stallFactor times the longest recent gap between two
 	// messages of a partition. Longer gaps than maxGap count as that, and a gap is recent for gapMemory.
-	stillFactor = 4
+	stallFactor = 4
 	maxGap      = time.Minute
 	gapMemory   = 5 * time.Minute
 	// firstFinishWithin is how long to wait for a first finished message. Until then nothing tells slow
@@ -87,7 +87,7 @@ type watch struct {
 	held       int           // Usage.Held then
 	readAt     time.Duration // when a partition of the main lane last moved
 	briskUntil time.Duration
-	gap        time.Duration // see stillFactor
+	gap        time.Duration // see stallFactor
 	gapUntil   time.Duration // when that is forgotten
 }
 
@@ -168,15 +168,15 @@ func (w *watch) observe(q *Queue, now time.Duration) {
 	}
 	if q.Progress.finished() > a.progress.finished() {
 		switch {
-		case a.stillFrom != 0 && now-a.stillFrom <= maxGap: // it was only slow
-			w.noteGap(now-a.stillFrom, now)
+		case a.stalledFrom != 0 && now-a.stalledFrom <= maxGap: // it was only slow
+			w.noteGap(now-a.stalledFrom, now)
 		case w.began == 0 || q.Paused:
 		case a.progress.Unfinished > 0: // the gap has lasted at least until the previous review
 			w.noteGap(min(max(w.last-a.movedAt, 0), maxGap), now)
 		default:
 			w.noteGap(0, now)
 		}
-		a.stood, a.stillFrom = false, 0
+		a.stalled, a.stalledFrom = false, 0
 	}
 	a.progress, a.movedAt = q.Progress, now
 }
@@ -236,12 +236,12 @@ func (b *Budget) clearExpress(l Limits, u Usage, queues []Queue, waiting []*Acco
 func (w *watch) clearMain(l Limits, u Usage, queues []Queue, waiting []*Account, now time.Duration) {
 	need := 0
 	for _, a := range waiting {
-		if need += min(a.need, l.Memory-need); a.stood {
+		if need += min(a.need, l.Memory-need); a.stalled {
 			need = max(need, l.capacity(Main)/2+a.need)
 		}
 	}
 	need -= l.free(u, Main)
-	patience, allowed := max(quickFor, stillFactor*w.gap), l.Memory
+	patience, allowed := max(quickFor, stallFactor*w.gap), l.Memory
 	if now >= w.gapUntil { // the handlers may just be very slow, so little is discarded at a time
 		allowed = l.Memory / 128
 		if now-w.began < firstFinishWithin {
@@ -256,16 +256,16 @@ func (w *watch) clearMain(l Limits, u Usage, queues []Queue, waiting []*Account,
 	// While the application takes messages at its own pace, it would not get to those of a further partition sooner.
 	reading := now-w.readAt < patience || slices.ContainsFunc(occupants, func(q *Queue) bool { return now-q.Account.movedAt < patience })
 	for _, q := range occupants {
-		a, still := q.Account, now-q.Account.movedAt
+		a, unmoved := q.Account, now-q.Account.movedAt
 		switch {
 		case need <= 0:
 			return
-		case q.Paused && still >= quickFor<<a.pauseDiscards:
+		case q.Paused && unmoved >= quickFor<<a.pauseDiscards:
 			q.Verdict, a.pauseDiscards = Discard, min(a.pauseDiscards+1, maxPauseDiscards)
-		case q.Paused || still < patience || allowed <= 0 || reading && !q.Blocked:
+		case q.Paused || unmoved < patience || allowed <= 0 || reading && !q.Blocked:
 			continue
 		default:
-			q.Verdict, a.stood, a.stillFrom = Suspend, q.Blocked, a.movedAt
+			q.Verdict, a.stalled, a.stalledFrom = Suspend, q.Blocked, a.movedAt
 			allowed -= q.Queued[lane]
 		}
 		need -= q.Queued[lane]

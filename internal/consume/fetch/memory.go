@@ -43,14 +43,17 @@ func (f *Fetcher) limits() budget.Limits {
 	}
 }
 
-// unreserve returns bytes of the reservation of a to the budget. A negative number adds to it.
-func (b *broker) unreserve(a *requestPart, bytes int) {
+// reserve adds bytes to the reservation of a.
+func (b *broker) reserve(a *requestPart, bytes int) {
 	if bytes != 0 {
-		a.reserved -= bytes
-		b.reserved[a.lane].Add(int64(-bytes))
-		b.f.memory.reserved[a.lane].Add(int64(-bytes))
+		a.reserved += bytes
+		b.reserved[a.lane].Add(int64(bytes))
+		b.f.memory.reserved[a.lane].Add(int64(bytes))
 	}
 }
+
+// unreserve returns bytes of the reservation of a to the budget.
+func (b *broker) unreserve(a *requestPart, bytes int) { b.reserve(a, -bytes) }
 
 // setWaiting records the broker's part of budget.Limits.Waiting. The caller holds Fetcher.mu.
 func (b *broker) setWaiting(partitions int) {

@@ -136,7 +136,7 @@ func (b *broker) addBacklog(r *request, pollGrowth float64, now time.Duration) {
 			continue
 		}
 		c.maxBytes, c.wire.MaxBytes, c.lane = w.Bytes, int32(w.Bytes), w.Lane
-		b.unreserve(&c.requestPart, -w.Reserved)
+		b.reserve(&c.requestPart, w.Reserved)
 		r.add(c)
 		if c.first { // it may not be behind after all, and a long poll would keep its memory
 			r.wait = min(r.wait, shortWait)

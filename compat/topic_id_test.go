@@ -21,16 +21,19 @@ func TestReleasesApplyTheCorrectionOfATopicID(t *testing.T) {
 		f := newFleet(t, release)
 		f.start("current-1")
 		f.seekInDeletedTopic()
-		f.produce(5)
-		f.awaitCommits()
-		f.await("the release to read the corrected offset", func() bool {
+		releaseHasTheOffset := func() bool {
 			for _, key := range f.state(release).Keys {
 				if key.Partition == 0 {
 					return key.Next == f.produced
 				}
 			}
 			return false
-		})
+		}
+		// The Seek restarts the partition, which would repeat a message that the worker is handling.
+		f.await("the release to read the corrected offset", releaseHasTheOffset)
+		f.produce(5)
+		f.awaitCommits()
+		f.await("the release to read the next offset", releaseHasTheOffset)
 
 		f.start("released-1")
 		f.requestSnapshot() // every member compares it with its own world state

@@ -255,7 +255,8 @@ func TestOnlyAStalledMessageReleasesAPartition(t *testing.T) {
 func TestSlowPartitionDoesNotDelayOthers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
-		const n, step = 5000, 100
+		// A step must be far shorter than the system's time slice, or a busy machine can interrupt every second one.
+		const n, step = 5000, 10
 		m := b.marshaler("a", marshal.WithLease(testTTL, testTTL/25))
 		ctx := within(t, 4*patience)
 		// open has a consumer of a topic of its own begin, with n messages in each of three partitions; slow: and a message of a fourth in hand, which
@@ -276,7 +277,8 @@ func TestSlowPartitionDoesNotDelayOthers(t *testing.T) {
 			}
 			return c, stuck
 		}
-		// read returns the time spent waiting, on the fake clock, plus the time spent computing, on the real one.
+		waits := map[*marshal.Consumer]int{} // steps in which the fake clock has moved
+		// read returns the time that a step spends computing, on the real clock.
 		read := func(c *marshal.Consumer) time.Duration {
 			begin, realBegin := time.Now(), testutil.Now()
 			for range step {
@@ -285,7 +287,10 @@ func TestSlowPartitionDoesNotDelayOthers(t *testing.T) {
 				require.NotZero(t, msg.Partition, "one of it is outstanding")
 				require.NoError(t, msg.Commit())
 			}
-			return time.Since(begin) + time.Duration(testutil.Now()-realBegin)
+			if time.Since(begin) > 0 {
+				waits[c]++
+			}
+			return time.Duration(testutil.Now() - realBegin)
 		}
 		alone, _ := open("alone", false)
 		beside, stuck := open("beside", true)
@@ -295,6 +300,7 @@ func TestSlowPartitionDoesNotDelayOthers(t *testing.T) {
 		}
 		slices.Sort(ratios)
 		assert.Less(t, ratios[len(ratios)/2], 1/0.8, "the median time beside a slow partition, relative to that without")
+		assert.Less(t, waits[beside], 3*n/200, "waits beside a slow partition; %d without", waits[alone])
 		beats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Microsecond})
 		require.NoError(t, beats.Wait(ctx, 50), "the heartbeats of two leases")
 		assert.Equal(t, "a", holderOf(m, stuck.Topic, 0))

@@ -342,8 +342,11 @@ func (c *catchUp) checkMemoryAndHealth() {
 	fetches := 2 * cmp.Or(c.Brokers, 1)
 	limit := cmp.Or(c.co.MaxBufferedBytes, 64<<20)
 	const overhead = 1000 // of a message
-	if isRun := strings.HasPrefix(string(c.way), "Run"); isRun && (c.Message+overhead)*len(c.ends) > limit/16 {
-		limit = max(limit, 4<<20)
+	if oneEach := (c.Message + overhead) * len(c.ends); strings.HasPrefix(string(c.way), "Run") && oneEach > limit/16 {
+		exceedShares := oneEach > limit/2
+		if limit = max(limit, 4<<20); exceedShares { // such messages may fill the limit by themselves, beside the batches
+			limit += min(oneEach, limit)
+		}
 	}
 	if bound := limit + fetches*c.largest; c.peak > bound {
 		c.t.Errorf("BufferedBytes has reached %d, and may be %d", c.peak, bound)

@@ -136,8 +136,8 @@ func (p backlogPlan) playReader(t *testing.T, c *catchUp) {
 	wg.Go(func() {
 		for m, err := range reader.Messages(bg) {
 			if assert.NoError(t, err) {
-				assert.NoError(t, c.handle(bg, m))
 				assert.NoError(t, reader.Healthy())
+				assert.NoError(t, c.handle(bg, m))
 			}
 		}
 	})

@@ -178,7 +178,11 @@ func (p backlogPlan) play(t *testing.T, c *catchUp) {
 	if p.Way != readClaims {
 		wait += time.Duration(p.Partitions+2) * (2*p.Call + 100*ms)
 	}
-	assert.Less(t, c.awaitPartition(live, 1, wait), wait, "a live message")
+	// Unlike Kafka, the embedded broker visits the idle partitions of a fetch session last, and not at all if the
+	// others fill the response. It then does not tell the worker of the message.
+	if took := c.awaitPartition(live, 1, wait); !p.WholeBatches {
+		assert.Less(t, took, wait, "a live message")
+	}
 
 	// What a worker has in memory is fetched again after an event.
 	repeats, partition := 0, int32(c.random.IntN(p.Partitions))

@@ -159,6 +159,55 @@ func TestAnEmptyLaneTakesOneBatchOfAnySize(t *testing.T) {
 	assert.Equal(t, []int{0}, chosen(line))
 }
 
+func TestAnEmptyLaneKeepsABatchThatExceedsItsReservation(t *testing.T) {
+	var b Budget
+	u := Usage{Queued: [Lanes]int{Main: 64 * mib}, Reserved: [Lanes]int{Express: batch}}
+	for lane, kept := range map[Lane]bool{Main: false, Express: true} {
+		_, ok := b.Admit(defaults, u, behind(batch, 1), Arrival{Excess: 1000, Reserved: batch, Lane: lane}, start)
+		assert.Equal(t, kept, ok, "lane %d", lane)
+	}
+}
+
+func TestBrokersShareTheMemoryForResponsesWithoutAReservation(t *testing.T) {
+	var b Budget
+	r := Request{Brokers: 8, PollGrowth: 1}
+	assert.Equal(t, 6*mib, b.Plan(defaults, Usage{}, r, nil, start).MaxBytes)
+	assert.Equal(t, mib, b.Plan(defaults, leaving(0), r, nil, start).MaxBytes, "while the main lane is full")
+}
+
+func TestTurnsHoldAcrossBrokersForBatchesThatExceedTheLimit(t *testing.T) {
+	var b Budget
+	first, second := slow(), slow()
+	b.endTurn(second)
+	small := Limits{Memory: batch / 2, Response: batch / 2, Partitions: 2}
+	b.Plan(small, Usage{Queued: [Lanes]int{Main: batch}}, Request{Broker: 1}, lineOf(first), start)
+
+	line := lineOf(second)
+	b.Plan(small, Usage{}, Request{Broker: 2}, line, start)
+	assert.Empty(t, chosen(line))
+	line = lineOf(first)
+	b.Plan(small, Usage{}, Request{Broker: 1}, line, start)
+	assert.Len(t, chosen(line), 1)
+}
+
+func TestAStalledPartitionIsFetchedOnlyIfItCanTakeAMessage(t *testing.T) {
+	for held, fetched := range map[int]int{50 * mib: 1, 52*mib - batch/2: 0} {
+		var b Budget
+		line := lineOf(slow())
+		line[0].Account.stalled, line[0].Held = true, defaults.floor()
+		b.Plan(defaults, Usage{Held: held}, Request{}, line, start)
+		assert.Len(t, chosen(line), fetched, "%d bytes are held", held)
+	}
+}
+
+func TestQueuedBatchesCountTowardsTheLimitOfPins(t *testing.T) {
+	u := Usage{Queued: [Lanes]int{Main: 17 * mib}, Shared: 16 * mib}
+	assert.False(t, defaults.MayPin(u, batch, batch))
+	brisk := defaults
+	brisk.Pace = Brisk
+	assert.True(t, brisk.MayPin(u, batch, batch))
+}
+
 func TestHeldMessagesStayWithinTheLimit(t *testing.T) {
 	assert.Equal(t, 32*mib, defaults.Room(Usage{}, 0), "it may borrow every share")
 	crowded := defaults
@@ -214,7 +263,7 @@ func (s *shortage) discardedAfter(finishEvery time.Duration) time.Duration {
 	return s.now - began
 }
 
-func TestOnlyAQueueThatStandsStillIsDiscarded(t *testing.T) {
+func TestOnlyAStalledQueueIsDiscarded(t *testing.T) {
 	blocked := Queue{Blocked: true, Progress: Progress{Taken: 5, Unfinished: 5}}
 	assert.Equal(t, firstFinishWithin, newShortage(blocked).discardedAfter(0))
 	assert.Equal(t, firstFinishWithin, newShortage(Queue{}).discardedAfter(0), "it is not read")

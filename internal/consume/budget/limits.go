@@ -133,11 +133,14 @@ func (l Limits) HoldsTooMuch(heldByAll int) bool { return heldByAll >= max(l.Mem
 // MayPin reports whether messages may keep that many more bytes of their batches in memory. The queue
 // has shared of those bytes too, so they take no further memory yet.
 func (l Limits) MayPin(u Usage, bytes, shared int) bool {
-	if l.Pace == Sluggish && u.Pinned+u.Shared+bytes > l.sixteenths(1) { // copying costs little beside such handlers
-		return false
+	pinned, limit := u.Pinned+u.Shared, l.sixteenths(4) // shared bytes stay pinned if their queue is discarded
+	switch l.Pace {
+	case Sluggish: // copying costs little beside such handlers
+		limit = l.sixteenths(1)
+	case Brisk: // their messages are finished long before that
+		pinned = u.Pinned
 	}
-	// Shared bytes count towards the first limit, because they may leave the queue and stay pinned.
-	return u.Pinned+bytes <= l.sixteenths(4) && bytes-shared <= l.sixteenths(14)-u.in(Main)
+	return pinned+bytes <= limit && bytes-shared <= l.sixteenths(14)-u.in(Main)
 }
 
 // Wants reports whether a partition should fetch, given the bytes that it has queued and its Allowance.

@@ -155,7 +155,7 @@ func (b *Budget) Plan(l Limits, u Usage, r Request, line []Want, now time.Durati
 		bytes, memory := l.request(w, l.usual(a.Growth()))
 		lane, ok := b.chooseLane(l, u, w, memory, plan.Short, now)
 		if !ok && w.Empty {
-			if lane, ok = l.unusedLane(u, r, w, memory, plan.Short); ok {
+			if lane, ok = l.unusedLane(u, r, w, memory, plan.Short || b.claimed(a.turn, now) > 0); ok {
 				bytes, memory = l.request(w, int(float64(l.floor())/a.Growth()))
 			}
 		}
@@ -190,7 +190,7 @@ func (b *Budget) Plan(l Limits, u Usage, r Request, line []Want, now time.Durati
 	}
 	plan.MaxBytes = l.Response
 	if r.PollGrowth > 0 { // what arrives for those partitions has no reservation
-		memory := max(l.free(u, Main)/max(r.Brokers, 1), l.capacity(Express))
+		memory := max(l.free(u, Main), l.capacity(Express)) / max(r.Brokers, 1)
 		plan.MaxBytes = int(min(float64(wire)+max(float64(memory)/r.PollGrowth, 1), float64(l.Response)))
 	}
 	return plan
@@ -226,10 +226,12 @@ func (b *Budget) chooseLane(l Limits, u Usage, w *Want, memory int, queued bool,
 }
 
 // unusedLane returns a lane without batches, which takes one of any size. Another broker's reservations do
-// not count, because it may never answer.
+// not count, because it may never answer. queued says that a partition with an earlier turn has been refused.
 func (l Limits) unusedLane(u Usage, r Request, w *Want, memory int, queued bool) (Lane, bool) {
 	unused := func(lane Lane) bool { return u.Queued[lane] == 0 && r.Reserved[lane] == 0 }
-	if !queued && unused(Main) && !l.expressIsExcess(u) {
+	// A stalled partition that could take no message from the batch would only have it discarded again.
+	useless := w.Account.stalled && w.Held >= l.floor() && memory >= l.freeToHold(u)
+	if !queued && !useless && unused(Main) && !l.expressIsExcess(u) {
 		return Main, true
 	}
 	return Express, l.mayHurry(w.Account, memory, w.Held) && unused(Express)
@@ -269,7 +271,8 @@ type Arrival struct {
 // Admit returns the lane in which to keep a batch. If there is none, the batch must be fetched again.
 func (b *Budget) Admit(l Limits, u Usage, a *Account, in Arrival, now time.Duration) (Lane, bool) {
 	if in.Reserved > 0 { // the estimate was too low, and it is the partition's turn
-		return in.Lane, in.Excess <= l.Memory-l.sixteenths(1)-u.total() || in.First && (in.Oversized || u.total() <= l.Memory || u.Queued[in.Lane] == 0 || in.Excess <= in.Reserved)
+		fits := u.Queued[in.Lane] == 0 || in.Excess <= l.Memory-l.sixteenths(1)-u.total()
+		return in.Lane, fits || in.First && (in.Oversized || u.total() <= l.Memory || in.Excess <= in.Reserved)
 	}
 	unused := func(lane Lane) bool { return u.Queued[lane]+u.Reserved[lane] == 0 }
 	if claimed := b.claimed(math.MaxInt64, now); in.Excess <= l.free(u, Main)-claimed || unused(Main) && claimed == 0 && !l.expressIsExcess(u) {

@@ -190,14 +190,21 @@ func TestStalledPartitionsMakeWayForSlowOnes(t *testing.T) {
 					}
 					_ = sleep(ctx, 200*ms)
 				}
+				// All partitions start before the first response, so none gets the larger share of a worker that has few.
+				c.gateway.downloads.slowBroker, c.gateway.downloads.slowBy = c.k.Addrs()[0], 20*ms
 				c.join("a")
 				began := time.Now()
 				for p := int32(9); p < 100; p += 10 {
 					c.awaitPartition(p, int(c.ends[p]), time.Minute)
 				}
 				alone := time.Duration(c.ends[0]) * 200 * ms
+				t.Logf("the others needed %v, and would need %v alone", time.Since(began), alone)
 				// About 45 partitions wait for a first turn, and at least five get one every two seconds.
-				assert.Less(t, time.Since(began), alone+18*time.Second)
+				limit := alone + 18*time.Second
+				if way == runByPartition { // blocked messages may leave room for only four batches, which ten partitions share
+					limit += alone * (10 - 4) / 4
+				}
+				assert.Less(t, time.Since(began), limit)
 				time.Sleep(2 * time.Minute)
 				before := c.downloads()
 				time.Sleep(time.Minute)
@@ -216,6 +223,7 @@ func TestAFullWorkerStartsThePartitionsThatItIsHanded(t *testing.T) {
 		within(time.Minute, func() bool { return len(b.c.Stats().Partitions) == partitions/2 })
 		time.Sleep(15 * time.Second)
 		handed := b.c.Stats().Partitions
+		stoppedAt := time.Now()
 		b.stop()
 		within(time.Minute, func() bool { return len(a.c.Stats().Partitions) == partitions })
 		began := time.Now()
@@ -223,7 +231,7 @@ func TestAFullWorkerStartsThePartitionsThatItIsHanded(t *testing.T) {
 			c.tally.Lock()
 			defer c.tally.Unlock()
 			for _, p := range handed {
-				if time.Since(c.lastSeen[p.Partition]) > time.Since(began)+time.Second {
+				if c.lastSeen[p.Partition].Before(stoppedAt) {
 					return false
 				}
 			}

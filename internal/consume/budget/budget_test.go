@@ -284,6 +284,14 @@ func TestOnlyAStalledQueueIsDiscarded(t *testing.T) {
 	assert.Equal(t, time.Hour, s.discardedAfter(0), "nobody waits")
 }
 
+func TestAQuickPartitionDoesNotShortenThePatienceWithSlowOnes(t *testing.T) {
+	s := newShortage(Queue{Blocked: true, Progress: Progress{Taken: 5, Unfinished: 5}})
+	s.queues = append(s.queues, Queue{Account: behind(100, 1)})
+	s.Review(defaults, leaving(0), s.queues, s.now)
+	s.queues[2].Progress.Taken++
+	assert.Equal(t, firstFinishWithin, s.discardedAfter(0))
+}
+
 func TestQueuesStayWhileOneReaderWorksThroughThemInTurn(t *testing.T) {
 	s := newShortage(Queue{})
 	for range 100 {

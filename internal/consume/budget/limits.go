@@ -35,7 +35,7 @@ type Limits struct {
 	Memory     int  // MaxBufferedBytes
 	Response   int  // MaxBytes
 	Partitions int  // that share the memory
-	Waiting    int  // those of them that are behind, have nothing in memory and are in no request
+	Waiting    int  // those of them that have nothing in memory, and wait for their turn or their first batch
 	Pace       Pace // as the last review found
 }
 

@@ -159,7 +159,8 @@ func (w *watch) isBrisk(l Limits, u Usage, queues []Queue, now time.Duration) bo
 // observe notes whether a partition has moved, and how long its handlers took for that.
 func (w *watch) observe(q *Queue, now time.Duration) {
 	a := q.Account
-	if (a.inMain || q.Queued[Main] > 0) && q.Progress != a.progress {
+	usedMain := a.inMain || q.Queued[Main] > 0
+	if usedMain && q.Progress != a.progress {
 		w.readAt = now
 	}
 	a.inMain = q.Queued[Main] > 0 || a.inMain && q.Progress.Unfinished > 0 && q.Queued[Express] == 0
@@ -171,6 +172,7 @@ func (w *watch) observe(q *Queue, now time.Duration) {
 		case a.stalledFrom != 0 && now-a.stalledFrom <= maxGap: // it was only slow
 			w.noteGap(now-a.stalledFrom, now)
 		case w.began == 0 || q.Paused:
+		case !usedMain: // a quick partition says nothing about those that fill the memory
 		case a.progress.Unfinished > 0: // the gap has lasted at least until the previous review
 			w.noteGap(min(max(w.last-a.movedAt, 0), maxGap), now)
 		default:

@@ -176,6 +176,7 @@ func (f *Fetcher) enrol(p *Partition) {
 		return
 	}
 	f.partitions[p] = struct{}{}
+	p.setUnread(true)
 	f.memory.sharers.Store(int64(len(f.partitions)))
 	topic := f.topics[p.topic]
 	if topic == nil {
@@ -200,6 +201,7 @@ func (f *Fetcher) remove(p *Partition) {
 	defer f.mu.Unlock()
 	if _, ok := f.partitions[p]; ok {
 		delete(f.partitions, p)
+		p.setUnread(false)
 		f.memory.sharers.Store(int64(len(f.partitions)))
 		if f.topics[p.topic].partitions--; f.topics[p.topic].partitions == 0 {
 			delete(f.topics, p.topic)

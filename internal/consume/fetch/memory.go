@@ -17,6 +17,7 @@ type memory struct {
 	held, heldPeak, pinned, shared atomic.Int64
 	sharers                        atomic.Int64  // len(Fetcher.partitions)
 	waiting                        atomic.Int64  // the sum of broker.waiting
+	unread                         atomic.Int64  // new partitions that may be behind, and have had no batch yet
 	pace                           atomic.Uint32 // a budget.Pace; changes under Fetcher.mu
 }
 
@@ -39,7 +40,7 @@ func (f *Fetcher) limits() budget.Limits {
 	m := &f.memory
 	return budget.Limits{
 		Memory: f.config.MaxBufferedBytes, Response: f.config.MaxBytes,
-		Partitions: int(m.sharers.Load()), Waiting: int(m.waiting.Load()), Pace: budget.Pace(m.pace.Load()),
+		Partitions: int(m.sharers.Load()), Waiting: int(max(m.waiting.Load(), m.unread.Load())), Pace: budget.Pace(m.pace.Load()),
 	}
 }
 
@@ -60,6 +61,17 @@ func (b *broker) setWaiting(partitions int) {
 	if partitions != b.waiting {
 		b.f.memory.waiting.Add(int64(partitions - b.waiting))
 		b.waiting = partitions
+	}
+}
+
+// setUnread says whether p counts in memory.unread.
+func (p *Partition) setUnread(unread bool) {
+	switch {
+	case p.unread.Load() == unread || p.unread.Swap(unread) == unread:
+	case unread:
+		p.fetcher.memory.unread.Add(1)
+	default:
+		p.fetcher.memory.unread.Add(-1)
 	}
 }
 

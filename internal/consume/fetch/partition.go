@@ -25,6 +25,7 @@ type Partition struct {
 	lockOrder uint64       // several partitions are locked in ascending order of this
 	moved     atomic.Bool  // see SwapMoved
 	held      atomic.Int64 // see Hold
+	unread    atomic.Bool  // see memory.unread
 	wasFull   atomic.Bool  // Room has found none since Release last reported some
 	slow      atomic.Bool  // its newest batch has stayed queued for long while memory was short
 
@@ -362,6 +363,7 @@ func (p *Partition) push(b *Batch) {
 			p.storage = p.queue[:0]
 		}
 	}
+	p.setUnread(false)
 	p.queue = append(p.queue, *b)
 	p.buffer(b.lane, b.bytes)
 }

@@ -61,6 +61,7 @@ func (b *broker) pick(which int, previous *request) (*request, time.Duration) {
 		}
 		if s.retry > now || !p.owner.Open() {
 			s.account.LeaveLine()
+			p.setUnread(false)
 			continue
 		}
 		// Empty responses may mean that a read from remote storage needs the full wait.
@@ -81,6 +82,7 @@ func (b *broker) pick(which int, previous *request) (*request, time.Duration) {
 		default:
 			if s.account.LeaveLine(); c.atEnd {
 				s.account.AtEnd()
+				p.setUnread(false)
 			}
 			r.grow(len(b.partitions) - i)
 			r.add(&c)

@@ -132,7 +132,10 @@ func (b *broker) addBacklog(r *request, pollGrowth float64, now time.Duration) {
 	for _, w := range f.line {
 		c := &f.behind[w.Index]
 		if w.Retry {
-			c.p.wasFull.Store(true) // so that Release reports it
+			c.p.wasFull.Store(true)            // so that Release reports it
+			if int(c.p.held.Load()) < w.Held { // one has just missed the flag
+				b.wake()
+			}
 		}
 		if w.Bytes == 0 {
 			continue

@@ -132,7 +132,9 @@ func TestALargeMinBytesDoesNotSlowABacklog(t *testing.T) {
 			took = append(took, c.await(time.Minute))
 		})
 	}
-	assert.Less(t, took[1], took[0]+b.Distance.roundTrip)
+	t.Logf("%v without MinBytes and %v with it", took[0], took[1])
+	// Either time varies by two round trips with the order of the first requests. One wait for MaxWait is fifty.
+	assert.Less(t, took[1], took[0]+3*b.Distance.roundTrip)
 }
 
 // A tenth of largeBatches and of the default limit, which costs less to play.

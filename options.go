@@ -262,8 +262,7 @@ type ConsumerOptions struct {
 	// delivered, across all partitions. Each record batch counts about 200 bytes extra. Each fetch
 	// in progress, of which a broker has at most two, can exceed the limit by one batch, so a larger
 	// batch is still read. If a batch of every partition does not fit, the partitions take turns. If
-	// that slows the consumer down, the log says so once. It must be
-	// at least 1 KiB and below 2 GiB.
+	// they wait for seconds, the log says so once. The limit must be at least 1 KiB and below 2 GiB.
 	//
 	// Under Consumer.Run, all unfinished messages count as well. The buffers in which transactions are
 	// encoded, about 8 MiB for a Marshaler, do not. Three things can exceed the limit there, so that no

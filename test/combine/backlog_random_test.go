@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/consume/budget"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -69,6 +70,9 @@ func newBacklogPlan(seed uint64) backlogPlan {
 		roundTrip := min(magnitude(r, 100*time.Microsecond, 300*ms), longestBacklog/time.Duration(p.serialFetches()))
 		p.Distance = distance{roundTrip: roundTrip, bandwidth: magnitude(r, 10*mB, 1000*mB)}
 	}
+	if oneIn(r, 3) { // further partitions that stay idle
+		p.Spare = magnitude(r, 1, 1001-p.Partitions)
+	}
 	return p
 }
 
@@ -121,6 +125,17 @@ func (p backlogPlan) durations(stored int) (usual, transfer time.Duration) {
 	return time.Duration(p.serialCalls())*p.Call + time.Duration(p.serialFetches())*p.Distance.roundTrip + transfer, transfer
 }
 
+// turn returns the part of the backlog's duration for which a partition may have to wait: that of the
+// batches in memory, and of one more request for every partition.
+func (p backlogPlan) turn(whole time.Duration) time.Duration {
+	average := 0.0
+	for _, size := range p.Sizes {
+		average += float64(size) / float64(len(p.Sizes))
+	}
+	part := float64(p.Memory+p.Partitions*max(p.Sizes[0], budget.MinPartBytes)) / (average * float64(p.Partitions*p.Batches))
+	return time.Duration(min(part, 1) * float64(whole))
+}
+
 // playReader reads the one partition with a Reader, which has no group and cannot be paused.
 func (p backlogPlan) playReader(t *testing.T, c *catchUp) {
 	c.takes(p.Call)
@@ -169,7 +184,7 @@ func (p backlogPlan) play(t *testing.T, c *catchUp) {
 	usual, transfer := p.durations(c.stored)
 	began := time.Now()
 	a := c.join("a")
-	within(time.Minute, func() bool { return len(a.c.Stats().Partitions) == p.Partitions+1 })
+	within(time.Minute, func() bool { return len(a.c.Stats().Partitions) == p.Partitions+p.Spare })
 
 	// A message of a partition that keeps up does not wait for the backlog, but only for the calls before it.
 	time.Sleep(usual / 20)
@@ -215,7 +230,9 @@ func (p backlogPlan) play(t *testing.T, c *catchUp) {
 		b.stop()
 		repeats += 3
 	}
-	c.await(2*usual + pauses + 100*roundTrip + 10*p.Call + 10*time.Second - time.Since(began))
+	delays := pauses + 100*roundTrip + 10*p.Call + 10*time.Second
+	c.await(2*usual + delays - time.Since(began))
+	assert.Less(t, c.longestWait(), p.turn(2*usual)+delays, "the longest wait of a partition")
 	p.checkDownloads(t, c, repeats)
 	c.checkMemoryAndHealth()
 }

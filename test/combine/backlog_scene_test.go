@@ -64,7 +64,7 @@ type catchUp struct {
 	seen     [][]bool
 	left     int           // messages
 	lastSeen []time.Time   // by partition
-	longest  time.Duration // that a partition with a backlog has gone without a message
+	longest  time.Duration // see longestWait
 	peak     int           // BufferedBytes of a worker
 	troubles []string      // partitions that Healthy has called stuck or unreadable
 }
@@ -172,6 +172,7 @@ func (c *catchUp) handle(ctx context.Context, messages ...*marshal.Message) erro
 func (c *catchUp) forget(partition int32) {
 	c.tally.Lock()
 	defer c.tally.Unlock()
+	c.lastSeen[partition] = time.Now()
 	for i, seen := range c.seen[partition] {
 		if seen {
 			c.seen[partition][i], c.left = false, c.left+1
@@ -326,6 +327,13 @@ func (c *catchUp) awaitPartition(partition int32, n int, limit time.Duration) ti
 		return !slices.Contains(c.seen[partition][:n], false)
 	})
 	return time.Since(began)
+}
+
+// longestWait returns the longest time that a partition with a backlog has gone without a message.
+func (c *catchUp) longestWait() time.Duration {
+	c.tally.Lock()
+	defer c.tally.Unlock()
+	return c.longest
 }
 
 // downloads returns the bytes downloaded, as a multiple of the topic's size.

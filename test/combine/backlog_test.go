@@ -63,9 +63,10 @@ func TestALaggingWorkerDownloadsItsBacklogOnce(t *testing.T) {
 				}
 				c.join("a")
 				took := c.await(10 * ideal)
-				t.Logf("downloaded %.2f times in %v (ideally %v); at most %d MiB; a partition waited for %v", c.downloads(), took, ideal, c.peak>>20, c.longest)
+				t.Logf("downloaded %.2f times in %v (ideally %v); at most %d MiB; a partition waited for %v", c.downloads(), took, ideal, c.peak>>20, c.longestWait())
 				assert.LessOrEqual(t, c.downloads(), 1.2)
 				assert.Less(t, took, ideal*5/4)
+				assert.Less(t, c.longestWait(), ideal/2+2*lag.call, "the longest wait of a partition")
 				c.checkMemoryAndHealth()
 				if c.Sizes[0] == 900*kB && c.way == runByPartition {
 					assert.Equal(t, 1, strings.Count(c.logText(), takingTurns))
@@ -120,6 +121,21 @@ func TestADistantWorkerKeepsUpWithFranzGo(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestIdlePartitionsDoNotSlowADistantBacklog(t *testing.T) {
+	b := backlog{Partitions: 2, Batches: 100, Sizes: []int{100 * kB}, Message: 50 * kB, Distance: distance{roundTrip: 100 * ms}}
+	var took []time.Duration
+	for _, b.Spare = range []int{0, 200} {
+		playBacklog(t, b, func(t *testing.T, c *catchUp) {
+			c.join("a")
+			took = append(took, c.await(time.Minute))
+			assert.LessOrEqual(t, c.downloads(), 1.2)
+		})
+	}
+	t.Logf("%v alone and %v among idle partitions", took[0], took[1])
+	// An equal share of the memory is one batch, so that would take ninety more round trips.
+	assert.Less(t, took[1], took[0]+15*b.Distance.roundTrip)
 }
 
 func TestALargeMinBytesDoesNotSlowABacklog(t *testing.T) {

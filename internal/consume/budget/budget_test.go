@@ -66,10 +66,28 @@ func TestARequestIsForWholeBatches(t *testing.T) {
 	}
 }
 
+func TestAFewPartitionsThatAreBehindUseTheSpareMemory(t *testing.T) {
+	for name, c := range map[string]struct {
+		usage           Usage
+		behind, batches int
+	}{
+		"few are behind":           {Usage{}, 4, 10},
+		"a third is behind":        {Usage{}, 40, 4},
+		"all are behind":           {Usage{}, 120, 2},
+		"the spare memory is used": {Usage{Queued: [Lanes]int{Main: 16 * mib}}, 4, 2},
+		"messages are piling up":   {Usage{Held: 30 * mib}, 4, 2},
+	} {
+		line, limits := lineOf(behind(100_000, 1)), defaults.ForBacklog(c.usage, c.behind)
+		new(Budget).Plan(limits, c.usage, Request{}, line, start)
+		assert.Equal(t, c.batches*100_000+peekBytes, line[0].Bytes, name)
+		assert.Equal(t, c.batches > 2, limits.Wants(defaults.Share(), mib), name)
+	}
+}
+
 func TestUnevenBatchesAreRequestedOneByOneUnlessThatCostsTime(t *testing.T) {
 	a := behind(200_000, 1)
 	a.Sizes.Saw(Batches{Smallest: 200_000, Largest: 200_000, Cut: 50_000})
-	usual := defaults.usual(1)
+	usual := defaults.usual(defaults.Share(), 1)
 	assert.InDelta(t, 50_000, defaults.wholeBatches(&Want{Account: a}, usual), 10_000)
 	assert.InDelta(t, 250_000, defaults.wholeBatches(&Want{Account: a, Streaming: true}, usual), 10_000)
 }

@@ -37,6 +37,8 @@ type Limits struct {
 	Partitions int  // that share the memory
 	Waiting    int  // those of them that have nothing in memory, and wait for their turn or their first batch
 	Pace       Pace // as the last review found
+
+	spare int // for each partition that is behind; see ForBacklog
 }
 
 // Pace says whether memory is what limits a worker.
@@ -102,8 +104,21 @@ func (l Limits) Ample(u Usage) bool { return u.in(Main) <= l.capacity(Main)/2 }
 // are larger than that part have this effect.
 func (l Limits) Exhausted(u Usage) bool { return u.in(Main) > l.sixteenths(14) }
 
-// Share returns how much a partition may queue before it stops fetching, and also how much it may hold.
+// Share returns how much every partition may queue, and also how much it may hold.
 func (l Limits) Share() int { return max(l.Memory/2/max(l.Partitions, 1), 1) }
+
+// ForBacklog returns the limits for fetching while that many partitions are behind. If they are few among
+// many, a Share for each round trip would be very slow. So they divide the part of the main lane that stays
+// free even when every partition has queued its Share.
+func (l Limits) ForBacklog(u Usage, behind int) Limits {
+	if behind > 0 && l.Ample(u) {
+		l.spare = min(l.capacity(Main)-l.Memory/2-u.Queued[Main]-u.Reserved[Main], l.free(u, Main)) / behind
+	}
+	return l
+}
+
+// queueShare returns how much a partition may queue before it stops fetching.
+func (l Limits) queueShare() int { return max(l.Share(), l.spare) }
 
 // floor returns the part of its share that a partition has even while the memory is full.
 func (l Limits) floor() int { return max(l.Share()/8, 1) }
@@ -145,5 +160,5 @@ func (l Limits) MayPin(u Usage, bytes, shared int) bool {
 
 // Wants reports whether a partition should fetch, given the bytes that it has queued and its Allowance.
 func (l Limits) Wants(queued, allowance int) bool {
-	return queued < min(allowance, l.Share(), 2*MaxPartBytes)
+	return queued < min(allowance, l.queueShare(), 2*MaxPartBytes)
 }

@@ -152,7 +152,7 @@ func (b *Budget) Plan(l Limits, u Usage, r Request, line []Want, now time.Durati
 			a.waits = max(a.waits, forRequest)
 			continue
 		}
-		bytes, memory := l.request(w, l.usual(a.Growth()))
+		bytes, memory := l.request(w, l.usual(l.queueShare(), a.Growth()))
 		lane, ok := b.chooseLane(l, u, w, memory, plan.Short, now)
 		if !ok && w.Empty {
 			if lane, ok = l.unusedLane(u, r, w, memory, plan.Short || b.claimed(a.turn, now) > 0); ok {

@@ -64,9 +64,9 @@ func (s *Sizes) Missed(requested int) { s.next, s.tooSmall = 0, requested }
 // Growth returns the bytes of memory to expect for each byte that is fetched for the partition.
 func (a *Account) Growth() float64 { return cmp.Or(a.Sizes.growth, a.Topic.growth, assumedGrowth) }
 
-// usual returns how many bytes on the wire fill a partition's share.
-func (l Limits) usual(growth float64) int {
-	memory := max(l.Share(), min(MinPartBytes, l.sixteenths(1)))
+// usual returns how many bytes on the wire fill a share of the memory.
+func (l Limits) usual(share int, growth float64) int {
+	memory := max(share, min(MinPartBytes, l.sixteenths(1)))
 	return max(min(int(float64(memory)/growth), MaxPartBytes, l.Response), 1)
 }
 
@@ -75,7 +75,7 @@ func (l Limits) Poll(a *Account) int {
 	if a.Sizes.growth == 0 {
 		return min(firstPartBytes, l.Response, l.capacity(Express))
 	}
-	return l.usual(a.Sizes.growth)
+	return l.usual(l.Share(), a.Sizes.growth)
 }
 
 // request returns how many bytes to request for a partition that is behind: whole batches within

@@ -48,6 +48,7 @@ type Fetcher struct {
 	brokers    map[int32]*broker
 	suspects   map[*Partition]*suspectOffset
 	budget     budget.Budget
+	atEnd      int // the sum of broker.atEnd
 	topics     map[string]*topicSizes
 	line       []budget.Want // reused by pick
 	behind     []candidate   // likewise
@@ -91,6 +92,7 @@ type broker struct {
 	partitions       []*Partition
 	rotation         [2]int           // rotates the partitions, since only the first gets a batch of any size
 	crowded          bool             // the last long poll could not hold all partitions that are behind
+	atEnd            int              // see setAtEnd
 	waiting          int              // see setWaiting
 	sentAt           [2]time.Duration // of each connection's last request, Mono
 	quickest         time.Duration    // of its responses, which is at least a round trip
@@ -301,6 +303,7 @@ func (f *Fetcher) detach(p *Partition) {
 	p.mu.Unlock()
 	b.changed = true
 	b.partitions = slices.DeleteFunc(b.partitions, func(q *Partition) bool { return q == p })
+	b.setAtEnd(min(b.atEnd, len(b.partitions)))
 	if len(b.partitions) == 0 {
 		b.setWaiting(0)
 		b.clearDown()

@@ -44,6 +44,17 @@ func (f *Fetcher) limits() budget.Limits {
 	}
 }
 
+// backlogLimits returns the limits for putting a request together. The caller holds f.mu.
+func (f *Fetcher) backlogLimits() budget.Limits {
+	return f.limits().ForBacklog(f.usage(), max(len(f.partitions)-f.atEnd, len(f.line)))
+}
+
+// setAtEnd records how many partitions of the broker's long poll are at their end. The caller holds Fetcher.mu.
+func (b *broker) setAtEnd(partitions int) {
+	b.f.atEnd += partitions - b.atEnd
+	b.atEnd = partitions
+}
+
 // reserve adds bytes to the reservation of a.
 func (b *broker) reserve(a *requestPart, bytes int) {
 	if bytes != 0 {

@@ -41,8 +41,8 @@ func (b *broker) pick(which int, previous *request) (*request, time.Duration) {
 		return nil, b.pausedUntil - now
 	}
 	r := &request{wait: f.config.MaxWait, conn: which}
-	again, caughtUp, growth := time.Hour, true, 0.0
-	limits := f.limits()
+	again, caughtUp, growth, atEnd := time.Hour, true, 0.0, 0
+	limits := f.backlogLimits()
 	full := limits.Full(f.usage())
 	b.expireRedirects(now)
 	var c candidate
@@ -81,6 +81,7 @@ func (b *broker) pick(which int, previous *request) (*request, time.Duration) {
 			f.behind = append(f.behind, c)
 		default:
 			if s.account.LeaveLine(); c.atEnd {
+				atEnd++
 				s.account.AtEnd()
 				p.setUnread(false)
 			}
@@ -89,6 +90,9 @@ func (b *broker) pick(which int, previous *request) (*request, time.Duration) {
 			growth = max(growth, s.account.Growth())
 			caughtUp = caughtUp && pending.raw == 0 // a response that is not queued may tell of more
 		}
+	}
+	if which == longPoll {
+		b.setAtEnd(atEnd)
 	}
 	caughtUp = caughtUp && len(f.line) == 0
 	b.addBacklog(r, growth, now)
@@ -128,7 +132,7 @@ func (b *broker) addBacklog(r *request, pollGrowth float64, now time.Duration) {
 	for _, other := range f.brokers {
 		about.Brokers += min(len(other.partitions), 1)
 	}
-	plan := f.budget.Plan(f.limits(), f.usage(), about, f.line, now)
+	plan := f.budget.Plan(f.backlogLimits(), f.usage(), about, f.line, now)
 	for _, w := range f.line {
 		c := &f.behind[w.Index]
 		if w.Retry {

@@ -48,7 +48,7 @@ func (q *batcher[M]) wouldGrow(b *taskBatch[M], s *source[M], status fetch.Statu
 // cutStreak describes the latest batches of new messages, back to the last that no limit has cut short.
 type cutStreak struct {
 	batches, messages int
-	byLimit           [takeLimits]int // batches
+	byLimit           [takeLimits]int // messages, so that tiny batches of leftovers do not decide which limit is named
 }
 
 // noteStart is called for each batch of new messages. tasks are needed only if a limit has cut it short.
@@ -60,7 +60,7 @@ func (r *Runner[M]) noteStart(cutBy takeLimit, tasks []*task[M]) {
 	}
 	q.cuts.batches++
 	q.cuts.messages += len(tasks)
-	q.cuts.byLimit[cutBy]++
+	q.cuts.byLimit[cutBy] += len(tasks)
 	if q.cuts.batches < cutsBeforeWarning {
 		return
 	}

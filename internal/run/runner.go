@@ -117,6 +117,7 @@ func New[M any](ctx context.Context, host Host[M], config Config[M]) *Runner[M] 
 	r.makeContexts(WithAttempt(context.WithoutCancel(ctx), 1))
 	if config.Batch != nil {
 		r.batches = &batcher[M]{BatchConfig: *config.Batch, queue: &r.queue, alarm: &r.alarm}
+		config.Fetcher.ExpectWave(int64(config.Batch.Size) * int64(taskBytes[M]()))
 	}
 	if config.MaxOutage > 0 {
 		r.outage = outage.New[func(time.Duration)](config.MaxOutage, config.RetryBackoffMax)

@@ -128,8 +128,8 @@ func New(ctx context.Context, config Config) *Fetcher {
 		questions: make(chan struct{}, 1), partitions: map[*Partition]struct{}{}, brokers: map[int32]*broker{}, suspects: map[*Partition]*suspectOffset{},
 		unknownEnds: make(chan struct{}, 1), shortages: make(chan struct{}, 1), topics: map[string]*topicSizes{},
 	}
-	if config.HoldsInWaves { // or the first batches would leave no room for them
-		f.memory.heldPeak.Store(int64(config.MaxBufferedBytes / 2))
+	if config.HoldsInWaves {
+		f.ExpectWave(int64(config.MaxBufferedBytes))
 	}
 	f.ctx, f.cancel = context.WithCancel(ctx)
 	return f

@@ -148,6 +148,12 @@ func (p *Partition) Hold(bytes int) {
 	}
 }
 
+// ExpectWave says that the owners may soon hold that many bytes at once, so the first batches must leave
+// room for them. The size of later waves is measured.
+func (f *Fetcher) ExpectWave(bytes int64) {
+	f.memory.heldPeak.Store(max(f.memory.heldPeak.Load(), min(bytes, int64(f.config.MaxBufferedBytes/2))))
+}
+
 // Release undoes Hold. If reopened is true, there is room again and the caller must call
 // Fetcher.Wake.
 func (p *Partition) Release(bytes int) (reopened bool) {

@@ -159,6 +159,21 @@ var (
 	crowdLimit = marshal.ConsumerOptions{MaxBufferedBytes: 6400 << 10, DrainTimeout: time.Second}
 )
 
+func TestOneSlowReaderDownloadsItsBacklogOnce(t *testing.T) {
+	for _, way := range rounds.First(1, []reading{readMessages, readBatches, readChannel}) {
+		t.Run(string(way), func(t *testing.T) {
+			playBacklog(t, crowd.with(func(b *backlog) { b.Batches, b.Message = 1, 30*kB }), func(t *testing.T, c *catchUp) {
+				c.way, c.co = way, crowdLimit
+				c.takes(400 * ms)
+				c.join("a")
+				c.await(3 * time.Minute)
+				assert.LessOrEqual(t, c.downloads(), 1.2)
+				c.checkMemoryAndHealth()
+			})
+		})
+	}
+}
+
 func TestPartitionsThatFillTheMemoryDoNotStarveOthers(t *testing.T) {
 	for _, way := range []reading{runByPartition, readClaims} {
 		for _, state := range rounds.First(1, []string{"slow", "blocked", "paused"}) {

@@ -84,12 +84,33 @@ func TestAFewPartitionsThatAreBehindUseTheSpareMemory(t *testing.T) {
 	}
 }
 
+func TestARequestThatDoesNotFitInAnUnusedLaneTakesWhatIsFree(t *testing.T) {
+	line := lineOf(behind(10_000, 50))
+	new(Budget).Plan(Limits{Memory: 64 * mib, Response: 8 * mib, Partitions: 1}, Usage{HeldPeak: 32 * mib}, Request{}, line, start)
+	assert.InEpsilon(t, 16*mib, line[0].Reserved, 0.05)
+}
+
 func TestUnevenBatchesAreRequestedOneByOneUnlessThatCostsTime(t *testing.T) {
 	a := behind(200_000, 1)
 	a.Sizes.Saw(Batches{Smallest: 200_000, Largest: 200_000, Cut: 50_000})
 	usual := defaults.usual(defaults.Share(), 1)
 	assert.InDelta(t, 50_000, defaults.wholeBatches(&Want{Account: a}, usual), 10_000)
 	assert.InDelta(t, 250_000, defaults.wholeBatches(&Want{Account: a, Streaming: true}, usual), 10_000)
+}
+
+func TestASlowPartitionHasTimeToRequestUnevenBatchesOneByOne(t *testing.T) {
+	var b Budget
+	a := behind(200_000, 1)
+	a.Sizes.Saw(Batches{Smallest: 200_000, Largest: 200_000, Cut: 50_000})
+	b.Arrived(a, 200_000, true, start)
+	request := func(streaming bool, after time.Duration) int {
+		line := []Want{{Account: a, Empty: true, Streaming: streaming}}
+		b.Plan(defaults, Usage{}, Request{}, line, start+after)
+		return line[0].Bytes
+	}
+	assert.InDelta(t, 50_000, request(false, 4*time.Second), 10_000)
+	assert.InDelta(t, 50_000, request(true, 4100*time.Millisecond), 10_000)
+	assert.InDelta(t, 250_000, request(true, 5*time.Second), 10_000, "the requests have begun to hold it up")
 }
 
 func TestAnUnknownBatchIsGuessedFromItsTopic(t *testing.T) {
@@ -282,9 +303,11 @@ func (s *shortage) discardedAfter(finishEvery time.Duration) time.Duration {
 }
 
 func TestOnlyAStalledQueueIsDiscarded(t *testing.T) {
-	blocked := Queue{Blocked: true, Progress: Progress{Taken: 5, Unfinished: 5}}
+	blocked := Queue{Blocked: true, Independent: true, Progress: Progress{Taken: 5, Unfinished: 5}}
 	assert.Equal(t, firstFinishWithin, newShortage(blocked).discardedAfter(0))
-	assert.Equal(t, firstFinishWithin, newShortage(Queue{}).discardedAfter(0), "it is not read")
+	assert.Equal(t, firstFinishWithin, newShortage(Queue{Independent: true}).discardedAfter(0), "it is not read")
+	assert.Equal(t, time.Hour, newShortage(Queue{}).discardedAfter(0), "its reader would not read the other one either")
+	assert.Equal(t, quickFor, newShortage(Queue{Blocked: true}).discardedAfter(0), "its reader has filled the window")
 	for call, patience := range map[time.Duration]time.Duration{time.Second / 2: time.Second, 8 * time.Second: 30 * time.Second} {
 		s := newShortage(blocked)
 		assert.Equal(t, time.Hour, s.discardedAfter(call), "it is only slow")
@@ -303,7 +326,7 @@ func TestOnlyAStalledQueueIsDiscarded(t *testing.T) {
 }
 
 func TestAQuickPartitionDoesNotShortenThePatienceWithSlowOnes(t *testing.T) {
-	s := newShortage(Queue{Blocked: true, Progress: Progress{Taken: 5, Unfinished: 5}})
+	s := newShortage(Queue{Blocked: true, Independent: true, Progress: Progress{Taken: 5, Unfinished: 5}})
 	s.queues = append(s.queues, Queue{Account: behind(100, 1)})
 	s.Review(defaults, leaving(0), s.queues, s.now)
 	s.queues[2].Progress.Taken++
@@ -311,7 +334,7 @@ func TestAQuickPartitionDoesNotShortenThePatienceWithSlowOnes(t *testing.T) {
 }
 
 func TestQueuesStayWhileOneReaderWorksThroughThemInTurn(t *testing.T) {
-	s := newShortage(Queue{})
+	s := newShortage(Queue{Independent: true}) // as with the Claim of a whole topic
 	for range 100 {
 		s.queues = append(s.queues, Queue{Account: slow(), Queued: [Lanes]int{Main: 1000}})
 	}

@@ -26,6 +26,8 @@ type Account struct {
 	turn   int64 // Budget.turns when it last used a reservation; the lowest goes first
 	misses int   // reservations since then that brought nothing
 
+	unhurriedUntil time.Duration // see hurried
+
 	waits       waitReason
 	waitingFrom time.Duration // when it was first refused memory
 	need, held  int           // the memory that it was refused, and what it held then
@@ -83,6 +85,15 @@ func (a *Account) AtEnd() {
 		a.doubt = 0
 	}
 	a.origin = idle
+}
+
+// hurried reports whether further round trips would slow the partition down. That is so while one request
+// follows another, except for an eighth of the time for which it has last managed without any.
+func (a *Account) hurried(streaming bool, now time.Duration) bool {
+	if !streaming && a.arrivedAt != 0 {
+		a.unhurriedUntil = now + min((now-a.arrivedAt)/8, quickFor)
+	}
+	return streaming && now >= a.unhurriedUntil
 }
 
 // claim sets memory aside for the first partition that a broker had to leave out. Partitions with later
@@ -152,11 +163,12 @@ func (b *Budget) Plan(l Limits, u Usage, r Request, line []Want, now time.Durati
 			a.waits = max(a.waits, forRequest)
 			continue
 		}
+		w.Streaming = a.hurried(w.Streaming, now)
 		bytes, memory := l.request(w, l.usual(l.queueShare(), a.Growth()))
 		lane, ok := b.chooseLane(l, u, w, memory, plan.Short, now)
 		if !ok && w.Empty {
 			if lane, ok = l.unusedLane(u, r, w, memory, plan.Short || b.claimed(a.turn, now) > 0); ok {
-				bytes, memory = l.request(w, int(float64(l.floor())/a.Growth()))
+				bytes, memory = l.request(w, l.reduced(u, lane, a.Growth()))
 			}
 		}
 		switch {

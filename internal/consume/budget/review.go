@@ -64,6 +64,8 @@ type Queue struct {
 	Progress Progress
 	Paused   bool
 	Blocked  bool // no message can be taken until others are finished, or memory is freed
+	// Independent says that it has a reader or calls of its own, so it can stall while others move.
+	Independent bool
 
 	// set by Review
 	Verdict Verdict
@@ -244,7 +246,10 @@ func (w *watch) clearMain(l Limits, u Usage, queues []Queue, waiting []*Account,
 	}
 	need -= l.free(u, Main)
 	patience, allowed := max(quickFor, stallFactor*w.gap), l.Memory
-	if now >= w.gapUntil { // the handlers may just be very slow, so little is discarded at a time
+	oneReader := !slices.ContainsFunc(queues, func(q Queue) bool { return q.Independent })
+	if oneReader { // only a full window blocks a queue then, and slow handlers rarely fill one
+		patience = max(quickFor, patience/2)
+	} else if now >= w.gapUntil { // the handlers may just be very slow, so little is discarded at a time
 		allowed = l.Memory / 128
 		if now-w.began < firstFinishWithin {
 			allowed = 0
@@ -256,7 +261,8 @@ func (w *watch) clearMain(l Limits, u Usage, queues []Queue, waiting []*Account,
 	}
 	occupants := largestFirst(queues, lane)
 	// While the application takes messages at its own pace, it would not get to those of a further partition sooner.
-	reading := now-w.readAt < patience || slices.ContainsFunc(occupants, func(q *Queue) bool { return now-q.Account.movedAt < patience })
+	// Nor would one reader that visits all partitions in turn, however long it takes.
+	reading := oneReader || now-w.readAt < patience || slices.ContainsFunc(occupants, func(q *Queue) bool { return now-q.Account.movedAt < patience })
 	for _, q := range occupants {
 		a, unmoved := q.Account, now-q.Account.movedAt
 		switch {

@@ -70,6 +70,15 @@ func (l Limits) usual(share int, growth float64) int {
 	return max(min(int(float64(memory)/growth), MaxPartBytes, l.Response), 1)
 }
 
+// reduced is like usual, for a lane that is unused but has no room for the usual request.
+func (l Limits) reduced(u Usage, lane Lane, growth float64) int {
+	memory := l.floor()
+	if lane == Main {
+		memory = max(memory, l.free(u, Main))
+	}
+	return min(int(float64(memory)/growth), l.usual(l.Share(), growth))
+}
+
 // Poll returns how many bytes to request for a partition that is not known to be behind.
 func (l Limits) Poll(a *Account) int {
 	if a.Sizes.growth == 0 {

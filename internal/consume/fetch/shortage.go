@@ -62,11 +62,12 @@ func (p *Partition) describeQueue() budget.Queue {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return budget.Queue{
-		Account:  &p.route.account,
-		Queued:   [...]int{budget.Main: p.queued - p.express, budget.Express: p.express},
-		Progress: budget.Progress{Taken: p.taken, Bytes: p.popped, Unfinished: p.win.Pending()},
-		Paused:   !p.owner.Open(),
-		Blocked:  p.stalled || p.refused || p.room() <= 0,
+		Account:     &p.route.account,
+		Queued:      [...]int{budget.Main: p.queued - p.express, budget.Express: p.express},
+		Progress:    budget.Progress{Taken: p.taken, Bytes: p.popped, Unfinished: p.win.Pending()},
+		Paused:      !p.owner.Open(),
+		Blocked:     p.stalled || p.refused || p.room() <= 0,
+		Independent: p.owner.HasOwnReader() || p.held.Load() > 0,
 	}
 }
 

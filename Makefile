@@ -119,6 +119,10 @@ postgres: ## Test examples/postgres on a temporary server (needs PostgreSQL inst
 python: ## Check the Python files, and test marshal forward with them and as a sidecar (needs Python 3.11 with venv)
 	@.ci/python $(TESTFLAGS)
 
+.PHONY: servers
+servers: ## Install Gunicorn, Puma, Apache, PHP-FPM, nginx, HAProxy and Envoy, and test marshal forward with them | ONLY=regexp COMMIT=hash FLAGS="-concurrency 8"
+	@.ci/servers $(TESTFLAGS)
+
 .PHONY: tutorial
 tutorial: ## Follow docs/tutorial.md in an empty directory (needs git; installs the last commit)
 	go test -count=1 -tags tutorial -run '^TestTutorial$$' -timeout 8m $(TESTFLAGS) ./examples

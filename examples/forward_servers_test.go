@@ -1,0 +1,326 @@
+//go:build servers && linux
+
+package examples
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"net/netip"
+	"os"
+	"regexp"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/testutil"
+)
+
+// These tests need the servers that .ci/servers installs. make servers runs them.
+
+const (
+	leastShare = 0.8 // of the capacity
+
+	// A case without a hang is measured once, after the forwarders have found their limits.
+	warmUp, measurement = 2 * time.Minute, 4 * time.Minute
+
+	// After a hang, a window with the least share must begin within the time for recovery.
+	recovery, recoveryWindow = 10 * time.Minute, time.Minute
+
+	sampling                        = 5 * time.Second
+	orderPartitions, messagesPerKey = 6, 3
+)
+
+// serverCase describes a service and its traffic.
+type serverCase struct {
+	serve      func(*site) netip.AddrPort
+	workers    int
+	work       time.Duration // for each request
+	forwarders int           // 0 means 1
+	live       int           // messages per second; 0 means a backlog that outlasts the test
+	hang       time.Duration // of the database, which only Gunicorn's handler has
+}
+
+// capacity returns the most messages per second that can be accepted during the measurement.
+func (c serverCase) capacity() float64 {
+	if c.live > 0 && c.hang == 0 {
+		return float64(c.live)
+	}
+	return float64(c.workers) / c.work.Seconds()
+}
+
+func TestRealServers(t *testing.T) {
+	binary := os.Getenv("FORWARDER")
+	if binary == "" {
+		binary = build(t, "../marshal")
+	}
+	var (
+		// By default, Gunicorn replaces a worker that has hung for 30 s.
+		gunicorn        = func(s *site) netip.AddrPort { return s.gunicorn() }
+		patientGunicorn = func(s *site) netip.AddrPort { return s.gunicorn("--timeout", "0") }
+
+		envoy        = func(s *site) netip.AddrPort { return s.envoy(s.fpm()) }
+		envoyDead    = func(s *site) netip.AddrPort { return s.envoy(s.fpm(), s.unusedAddr()) }
+		haproxyQueue = func(s *site) netip.AddrPort { return s.haproxy("default-server maxconn 10", s.fpm()) }
+
+		// By default, HAProxy tries a dead instance for 3 s before it answers 503.
+		haproxyDead     = func(s *site) netip.AddrPort { return s.haproxy("retries 0", s.fpm(), s.unusedAddr()) }
+		haproxyRetrying = func(s *site) netip.AddrPort { return s.haproxy("", s.fpm(), s.unusedAddr()) }
+	)
+	for name, c := range map[string]serverCase{
+		"gunicorn-hang":            {serve: gunicorn, workers: 4, work: time.Second, live: 2, hang: 2 * time.Minute},
+		"gunicorn-hang-no-timeout": {serve: patientGunicorn, workers: 4, work: time.Second, live: 2, hang: 2 * time.Minute},
+		"puma":                     {serve: (*site).puma, workers: 5, work: time.Second},
+		"apache":                   {serve: (*site).apache, workers: 150, work: time.Second},
+		"envoy-timeout":            {serve: envoy, workers: 5, work: time.Second, forwarders: 3},
+		"envoy-dead-live":          {serve: envoyDead, workers: 5, work: 20 * time.Millisecond, live: 50},
+		"envoy-dead-backlog":       {serve: envoyDead, workers: 5, work: 100 * time.Millisecond},
+		"haproxy-dead-live":        {serve: haproxyDead, workers: 5, work: 20 * time.Millisecond, live: 50},
+		"haproxy-dead-backlog":     {serve: haproxyDead, workers: 5, work: 100 * time.Millisecond},
+		"haproxy-dead-retries":     {serve: haproxyRetrying, workers: 5, work: 20 * time.Millisecond, live: 50},
+		"haproxy-queue":            {serve: haproxyQueue, workers: 5, work: time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c.run(t, binary)
+		})
+	}
+}
+
+func (c serverCase) run(t *testing.T, binary string) {
+	s := newSite(t, c.workers, c.work)
+	broker := testutil.NewCluster(t, testutil.WithTopic("orders", orderPartitions), testutil.WithTopic("orders.dlq", 1))
+	addr := c.serve(s)
+	if c.live > 0 {
+		produceLive(t, broker, c.live)
+	} else {
+		produceBacklog(t, broker, int(2*c.capacity()*(warmUp+measurement).Seconds()))
+	}
+	f := startFleet(s, binary, max(1, c.forwarders), broker, addr)
+	require.Eventually(t, func() bool { return s.logSize() > 0 }, timeout, tick, "the service has finished no request")
+
+	var share float64
+	if c.hang > 0 {
+		share = c.shareAfterHang(f)
+	} else {
+		f.watch(warmUp + measurement)
+		share = f.rate(measurement) / c.capacity()
+	}
+	requests := f.requests()
+	for _, forwarder := range f.forwarders {
+		forwarder.stop()
+	}
+	s.awaitIdle()
+
+	finished := s.finished()
+	_, letters, err := broker.Offsets("orders.dlq", 0)
+	require.NoError(t, err)
+	t.Logf("%s: %.0f%% of %g a second, %d repeats, %d dead letters, %d stale keys\nrequests by status: %v\naccepted per second, every 30 s: %.1f",
+		t.Name(), 100*share, c.capacity(), finished.repeats, letters, finished.staleKeys, requests, f.rates(30*time.Second))
+	assert.GreaterOrEqual(t, share, leastShare, "share of the capacity")
+	assert.Zero(t, letters, "dead letters")
+	if c.live == 0 {
+		assert.Zero(t, finished.staleKeys, "stale keys")
+	}
+}
+
+// shareAfterHang lets the database hang, and returns the share of the capacity as soon as it is
+// high enough. Live traffic alone is too little for that, so the share is reached on the backlog.
+func (c serverCase) shareAfterHang(f *fleet) float64 {
+	t, marker := f.site.t, f.site.path("database-hangs")
+	f.watch(time.Minute)
+	require.NoError(t, os.WriteFile(marker, nil, 0o600))
+	f.watch(c.hang)
+	require.NoError(t, os.Remove(marker))
+	f.watch(recoveryWindow)
+	for after := time.Duration(0); ; after += sampling {
+		if share := f.rate(recoveryWindow) / c.capacity(); share >= leastShare || after >= recovery {
+			t.Logf("the measurement began %v after the hang", after)
+			return share
+		}
+		f.watch(sampling)
+	}
+}
+
+// numberedOrder returns message n and its partition.
+func numberedOrder(n, key int) (testutil.Message, int32) {
+	return testutil.Message{Key: fmt.Append(nil, key), Value: fmt.Append(nil, n)}, int32(key % orderPartitions)
+}
+
+// produceBacklog writes each key's messages in a row, so that the last can overtake an abandoned
+// request for the first.
+func produceBacklog(t *testing.T, broker *testutil.Cluster, messages int) {
+	partitions := map[int32][]testutil.Message{}
+	for n := range messages {
+		m, partition := numberedOrder(n, n/messagesPerKey)
+		partitions[partition] = append(partitions[partition], m)
+	}
+	for partition, ms := range partitions {
+		_, err := broker.Produce("orders", partition, ms...)
+		require.NoError(t, err)
+	}
+}
+
+// produceLive writes messages until the test ends. Of every ten, the first few share a key and the
+// others have their own. So in an outage, a forwarder always has keys that it has yet to try.
+func produceLive(t *testing.T, broker *testutil.Cluster, perSecond int) {
+	var running sync.WaitGroup
+	t.Cleanup(running.Wait)
+	running.Go(func() {
+		for n, due := 0, time.Now(); t.Context().Err() == nil; n++ {
+			key := n
+			if n%10 < messagesPerKey {
+				key -= n % 10
+			}
+			m, partition := numberedOrder(n, key)
+			if _, err := broker.Produce("orders", partition, m); !assert.NoError(t, err) {
+				return
+			}
+			due = due.Add(time.Second / time.Duration(perSecond))
+			time.Sleep(time.Until(due))
+		}
+	})
+}
+
+// fleet is a group of forwarders, with samples of their progress.
+type fleet struct {
+	site       *site
+	forwarders []*process
+	metrics    []string // URLs
+	samples    []progress
+}
+
+type progress struct {
+	at       time.Time
+	accepted int
+}
+
+func (p progress) rateSince(earlier progress) float64 {
+	return float64(p.accepted-earlier.accepted) / p.at.Sub(earlier.at).Seconds()
+}
+
+// startFleet starts forwarders one by one, as a rolling deploy does. So the later ones never see
+// the service without a queue.
+func startFleet(s *site, binary string, size int, broker *testutil.Cluster, service netip.AddrPort) *fleet {
+	f := &fleet{site: s}
+	for i := range size {
+		if i > 0 {
+			time.Sleep(10 * time.Second)
+		}
+		addr := s.unusedAddr()
+		args := []string{"forward", "-brokers", broker.Addrs()[0], "-group", "billing", "-topic", "orders",
+			"-url", fmt.Sprintf("http://%s/index.php", service), "-dead-letter-topic", "orders.dlq", "-listen", addr.String()}
+		f.forwarders = append(f.forwarders, s.start(binary, append(args, strings.Fields(os.Getenv("FLAGS"))...)...))
+		f.metrics = append(f.metrics, fmt.Sprintf("http://%s/metrics", s.awaitListener(addr)))
+	}
+	f.sample()
+	return f
+}
+
+var requestCounter = regexp.MustCompile(`(?m)^marshal_forward_requests_total\{.*status="([^"]+)".*\} ([1-9]\S*)$`)
+
+// requests returns how many of the forwarders' requests have ended with each status.
+func (f *fleet) requests() map[string]int {
+	t, client, counts := f.site.t, http.Client{Timeout: timeout}, map[string]int{}
+	for _, url := range f.metrics {
+		response, err := client.Get(url)
+		require.NoError(t, err)
+		text, err := io.ReadAll(response.Body)
+		response.Body.Close()
+		require.NoError(t, err)
+		for _, match := range requestCounter.FindAllStringSubmatch(string(text), -1) {
+			n, err := strconv.ParseFloat(match[2], 64)
+			require.NoError(t, err)
+			counts[match[1]] += int(n)
+		}
+	}
+	return counts
+}
+
+// sample records the progress. It counts the responses of 200 that the forwarders have seen,
+// which leaves out work on abandoned requests, but no more than the distinct messages finished.
+func (f *fleet) sample() {
+	f.samples = append(f.samples, progress{time.Now(), min(f.requests()["200"], f.site.finished().messages)})
+}
+
+// watch takes samples for d.
+func (f *fleet) watch(d time.Duration) {
+	ticks := time.Tick(sampling)
+	for range d / sampling {
+		<-ticks
+		f.sample()
+	}
+}
+
+// rate returns the messages accepted per second during the last d that was watched.
+func (f *fleet) rate(d time.Duration) float64 {
+	last := len(f.samples) - 1
+	return f.samples[last].rateSince(f.samples[last-int(d/sampling)])
+}
+
+// rates returns the messages accepted per second in each interval since the start.
+func (f *fleet) rates(interval time.Duration) (rates []float64) {
+	step := int(interval / sampling)
+	for i := step; i < len(f.samples); i += step {
+		rates = append(rates, f.samples[i].rateSince(f.samples[i-step]))
+	}
+	return rates
+}
+
+// finishedWork sums up the handlers' log.
+type finishedWork struct {
+	messages, repeats int
+	staleKeys         int // whose last finished request was not for their newest finished message
+}
+
+func (s *site) finished() (work finishedWork) {
+	log, err := os.ReadFile(s.path("finished.log"))
+	require.NoError(s.t, err)
+	seen, last, newest := map[int]bool{}, map[string]int{}, map[string]int{}
+	for line := range strings.Lines(string(log)) {
+		if !strings.HasSuffix(line, "\n") {
+			break // a handler is still writing it
+		}
+		number, rest, _ := strings.Cut(line, " ")
+		key, _, _ := strings.Cut(rest, " ")
+		n, err := strconv.Atoi(number)
+		if err != nil || key == "" {
+			s.t.Fatalf("a handler has logged %q, without a number or a key", line)
+		}
+		if seen[n] {
+			work.repeats++
+		}
+		seen[n], last[key], newest[key] = true, n, max(n, newest[key])
+	}
+	work.messages = len(seen)
+	for key, n := range last {
+		if n != newest[key] {
+			work.staleKeys++
+		}
+	}
+	return work
+}
+
+func (s *site) logSize() int64 {
+	info, err := os.Stat(s.path("finished.log"))
+	require.NoError(s.t, err)
+	return info.Size()
+}
+
+// awaitIdle waits for the abandoned requests in the service's queue, which can still make keys
+// stale. A case that has already gone badly can leave many minutes of them, so the wait is limited.
+func (s *site) awaitIdle() {
+	for deadline := time.Now().Add(timeout); time.Now().Before(deadline); {
+		before := s.logSize()
+		time.Sleep(s.work + 2*time.Second)
+		if s.logSize() == before {
+			return
+		}
+	}
+	s.t.Logf("the service is still busy %v after the forwarders have stopped", timeout)
+}

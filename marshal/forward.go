@@ -162,10 +162,10 @@ func (w *forwardWorker) reportProgress(ctx context.Context, consumer *marshal.Co
 	for wait := firstProgress; ; wait = progressInterval {
 		select {
 		case <-time.After(wait):
-			s, limits := consumer.Stats(), forwarder.Limits()
+			s := consumer.Stats()
 			totals(s).WithFields(logrus.Fields{
 				"partitions": len(s.Partitions), "lag": consumer.Lag(),
-				"concurrency_limit": limits.Concurrency, "rate_limit": forwarder.RateLimit(),
+				"concurrency_limit": forwarder.ConcurrencyLimit(), "rate_limit": forwarder.RateLimit(),
 			}).Info("progress")
 		case <-ctx.Done():
 			totals(consumer.Stats()).Info("stopped forwarding")

@@ -76,6 +76,8 @@ func (r *Runner[M]) admit(check leaseCheck, s *source[M], t *task[M]) verdict {
 		return cpuWaits
 	case s != nil && !isLetter && !s.open():
 		return partitionClosed
+	case t != nil && steered && !r.steering.probes.Admits(t == r.steering.probe):
+		return workerWaits
 	case t != nil && steered && !r.steering.lines.Admits(t.Value.company()):
 		return turnWaits
 	case t != nil && t.Value.isSlowRetry() && !r.slow.Admits(t, r.pool.concurrency):

@@ -40,6 +40,7 @@ type call[M any] struct {
 	calledAt  time.Duration // Mono when the application was entered; only the worker uses it
 	round     outage.Round
 	company   turns.Company   // only with a Steerer
+	probe     bool            // the same; see turns.Probes
 	slowRetry bool            // it counts in Runner.slow
 	skips     int             // messages that were skipped
 	abandoned bool            // all were, and the worker has been replaced
@@ -147,7 +148,7 @@ func (r *Runner[M]) invoke(w *worker[M]) error {
 		return r.config.OnDeadLetter(ctx, m, j.failure.cause.err)
 	}
 	if r.steering != nil {
-		ctx = r.steeredContext(ctx, j)
+		ctx = r.steeredContext(ctx, j, c.probe)
 	}
 	return r.config.Handler(ctx, m)
 }
@@ -231,7 +232,7 @@ func (c *call[M]) markRepeats(res result) (n int) {
 // freeWorker stops counting a call.
 func (r *Runner[M]) freeWorker(c *call[M]) {
 	if r.steering != nil && c.kind != callLetter {
-		r.steering.lines.Ended(c.company)
+		r.steering.ended(c)
 	}
 	if c.slowRetry {
 		r.slow.Ended()

@@ -48,6 +48,7 @@ const (
 // pool counts the workers, and knows which of them are idle.
 type pool[M any] struct {
 	concurrency int
+	forProbes   int          // the workers that the probes of a Steerer need, which may be more
 	workers     int          // goroutines, started on demand
 	busy        int          // workers that have a call
 	calls       int64        // started so far
@@ -69,7 +70,9 @@ type pool[M any] struct {
 func (p *pool[M]) solo() bool { return p.lead != nil && p.slowness < maxSlowness/2 }
 
 // hasSurplus reports whether workers must end, because Concurrency has been lowered.
-func (p *pool[M]) hasSurplus() bool { return p.workers > p.concurrency }
+func (p *pool[M]) hasSurplus() bool { return p.workers > p.mostWorkers() }
+
+func (p *pool[M]) mostWorkers() int { return max(p.concurrency, p.forProbes) }
 
 func (p *pool[M]) allBusy() bool { return p.busy >= p.concurrency }
 
@@ -128,7 +131,7 @@ func (r *Runner[M]) recruit() {
 	case len(p.idle) > 0:
 		p.waking = true
 		p.wakeIdle()
-	case p.workers < p.concurrency:
+	case p.workers < p.mostWorkers():
 		p.waking = true
 		p.workers++
 		r.wg.Go(func() { r.work(newWorker[M](), nil) })

@@ -2,14 +2,15 @@ package run
 
 import (
 	"context"
+	"math/rand/v2"
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/run/turns"
 )
 
-// This file holds what "marshal forward" needs beyond the public API: limits that follow its service, and retries
-// that run alone. Both apply in Runner.admit. A handler that waited for them itself would start its requests
+// This file holds what "marshal forward" needs beyond the public API: limits that follow its service, probes, and
+// retries that run alone. All apply in Runner.admit. A handler that waited for them itself would start its requests
 // after the checks of the lease, of pauses and of handovers. None of this works with RunBatch.
 
 // Steerer sets the limits of a Runner. Its methods are called under Runner.mu, and must not block.
@@ -22,9 +23,12 @@ type Steerer interface {
 
 // Limits says how much one worker may do. Options.RateLimit applies as well.
 type Limits struct {
-	Concurrency int     // replaces Options.Concurrency
+	Concurrency int     // lowers Options.Concurrency; with 0, only probes start
 	AtCapacity  bool    // Concurrency is all that the dependency can take
 	PerSecond   float64 // calls that may start, which is all that the dependency allows; 0 for no limit
+
+	Probes   int     // calls that may run whatever Concurrency is, each for a message that has had none
+	Position float64 // of that message in its partition's queue, from 0 for the oldest to 1 for the newest
 }
 
 // Steering configures a Runner for a Steerer.
@@ -79,6 +83,7 @@ func splitNote(err error) (Note, error) {
 // steeredCall is the value of steeredCallKey in the context of a steered handler.
 type steeredCall struct {
 	note     Note
+	probe    bool
 	mayStart func() bool
 }
 
@@ -88,6 +93,12 @@ type steeredCallKey struct{}
 func NoteOf(ctx context.Context) Note {
 	c, _ := ctx.Value(steeredCallKey{}).(steeredCall)
 	return c.note
+}
+
+// IsProbe reports whether the call of a handler's context counts among Limits.Probes.
+func IsProbe(ctx context.Context) bool {
+	c, _ := ctx.Value(steeredCallKey{}).(steeredCall)
+	return c.probe
 }
 
 // StillAdmitted reports whether the lease and the partition would still let the call of a steered handler
@@ -106,13 +117,17 @@ type steering[M any] struct {
 	heldBackAt time.Duration // Mono when rate last kept a call from starting
 	pausedBy   *callError    // the last result of Unavailable
 	lines      *turns.Lines[*task[M]]
+	probes     turns.Probes
+	probe      *task[M] // while it is being admitted as one
 }
 
 // startSteering sets r.steering if ctx has come from WithSteering.
 func (r *Runner[M]) startSteering(ctx context.Context) {
 	if s, ok := ctx.Value(steeringKey{}).(Steering); ok {
 		r.steering = &steering[M]{steerer: s.Steerer, lines: turns.New[*task[M]](s.Few)}
+		r.queue.Lots = rand.NewPCG(1, 2)
 		r.pool.concurrency = s.Steerer.Limits().Concurrency
+		r.steering.probes = turns.Probes{Most: r.config.Concurrency, Concurrency: r.pool.concurrency}
 	}
 }
 
@@ -121,7 +136,9 @@ func (r *Runner[M]) followLimits(now time.Duration) {
 	s := r.steering
 	s.limits = s.steerer.Limits()
 	s.rate.set(s.limits.PerSecond, 1, 1, now)
-	r.pool.setConcurrency(s.limits.Concurrency)
+	s.probes.Concurrency, s.probes.Probes = s.limits.Concurrency, s.limits.Probes
+	r.pool.forProbes = s.probes.Workers()
+	r.pool.setConcurrency(max(s.limits.Concurrency, 1)) // a dead letter may need a worker
 }
 
 // startAt returns the earliest time at which the Steerer's rate lets another call start.
@@ -146,16 +163,22 @@ func (j *job[M]) company() turns.Company {
 
 // started counts a call of the handler.
 func (s *steering[M]) started(c *call[M]) {
-	c.company = c.tasks[0].Value.company()
+	c.company, c.probe = c.tasks[0].Value.company(), c.tasks[0] == s.probe
+	s.probes.Started(c.probe)
 	s.lines.Started(c.company)
 	s.rate.started(1, c.startedAt)
 }
 
-// steeredContext adds what NoteOf and StillAdmitted need to the context of a call for j. It is called without
-// the lock.
-func (r *Runner[M]) steeredContext(ctx context.Context, j *job[M]) context.Context {
+func (s *steering[M]) ended(c *call[M]) {
+	s.probes.Ended(c.probe)
+	s.lines.Ended(c.company)
+}
+
+// steeredContext adds what NoteOf, IsProbe and StillAdmitted need to the context of a call for j. It is called
+// without the lock.
+func (r *Runner[M]) steeredContext(ctx context.Context, j *job[M], probe bool) context.Context {
 	owner := j.source.partition.Owner
-	c := steeredCall{mayStart: func() bool { return r.checkLease().valid && owner.Open() && r.stop.Err() == nil }}
+	c := steeredCall{probe: probe, mayStart: func() bool { return r.checkLease().valid && owner.Open() && r.stop.Err() == nil }}
 	if j.failure != nil {
 		c.note = j.failure.note
 	}
@@ -178,6 +201,27 @@ func (j *job[M]) keepNote(note Note) {
 func (s *steering[M]) hasWork(queued bool) bool {
 	_, ok := s.lines.Next()
 	return ok || queued && s.lines.Admits(turns.Any)
+}
+
+// stepProbe is like Runner.step for a probe. It first loads all that the partition's limits allow, so that the
+// probe can reach beyond a long run of bad messages.
+func (r *Runner[M]) stepProbe(w *worker[M], check leaseCheck) bool {
+	s := r.steering
+	if !s.probes.IsNext() || !s.lines.Admits(turns.Any) {
+		return false
+	}
+	l := r.queue.NextUntried()
+	if l == nil {
+		return false
+	}
+	if !l.Value.open() {
+		r.queue.Suspend(l)
+		return true
+	}
+	s.probe = r.queue.StartAhead(l, s.limits.Position)
+	r.startTask(w, l, s.probe, check)
+	s.probe = nil
+	return true
 }
 
 // startFromLine takes a message whose turn has come, and gives w its call if that may start. It returns false

@@ -130,7 +130,13 @@ func (r *Runner[M]) step(w *worker[M], check leaseCheck) bool {
 	if r.batches != nil {
 		return r.stepBatch(w, check)
 	}
-	if r.steering != nil && r.startFromLine(w, check) {
+	switch {
+	case r.steering == nil:
+	case r.stepProbe(w, check):
+		return true
+	case !r.steering.probes.Admits(false):
+		return false
+	case r.startFromLine(w, check):
 		return true
 	}
 	p := &r.pool
@@ -145,7 +151,13 @@ func (r *Runner[M]) step(w *worker[M], check leaseCheck) bool {
 		r.queue.Suspend(l) // reopening makes the partition ready again
 		return true
 	}
-	switch t := r.queue.Start(l); {
+	r.startTask(w, l, r.queue.Start(l), check)
+	return true
+}
+
+// startTask carries out a task that the queue has just started, or loads more if t is nil.
+func (r *Runner[M]) startTask(w *worker[M], l *lane[M], t *task[M], check leaseCheck) {
+	switch {
 	case t == nil:
 		r.load(l.Value)
 	case t.Value.handlerRuns():
@@ -153,7 +165,6 @@ func (r *Runner[M]) step(w *worker[M], check leaseCheck) bool {
 	default:
 		r.giveUp(t)
 	}
-	return true
 }
 
 // startOne gives w a call of the handler for a task that the queue counts as running, if that may start.

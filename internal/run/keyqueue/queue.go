@@ -9,11 +9,18 @@
 //   - A partition asks for more tasks only when it has no new task that could start.
 package keyqueue
 
-import "time"
+import (
+	"math/rand/v2"
+	"time"
+)
 
 // Queue schedules tasks with values of type T in partitions with values of type P. The zero value
 // is empty. It is not safe for concurrent use.
 type Queue[P, T any] struct {
+	// Lots, if set, decides between a retry and other work. Strict turns can fall into step with a balancer or a rate
+	// limit, so that one kind always fails.
+	Lots *rand.PCG
+
 	ready   heap[*Partition[P, T]] // by workers, then turn
 	delayed heap[retry[P, T]]      // by due time
 	seq     int64                  // the source of Task.seq and Partition.turn
@@ -132,6 +139,9 @@ func (q *Queue[P, T]) Next() *Partition[P, T] {
 // If Start returns nil, the caller should Add tasks from the source, and Wake p if there were any.
 func (q *Queue[P, T]) Start(p *Partition[P, T]) *Task[T] {
 	var t *Task[T]
+	if q.Lots != nil {
+		p.retried = q.Lots.Uint64()%2 == 0
+	}
 	p.retried = p.due.head != nil && !(p.retried && p.hasNewWork())
 	switch {
 	case p.retried:

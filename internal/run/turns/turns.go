@@ -1,9 +1,9 @@
-// Package turns decides when the retries start that must wait for other calls. It has no clock, lock or
-// goroutine.
+// Package turns decides when the calls start that must wait for others. It has no clock, lock or goroutine.
 //
-// Slow limits the retries of calls that have failed slowly.
+// Slow limits the retries of calls that have failed slowly. Probes limits the calls that start ahead of older
+// messages.
 //
-// Lines holds those that must run alone, or in a small group. "marshal forward" finds the message that crashes
+// Lines holds the retries that must run alone, or in a small group. "marshal forward" finds the message that crashes
 // its service in that way. The rules are:
 //   - A call that runs alone starts when no other is running, and none starts beside it.
 //   - Such calls wait in a line. Others may still start until the next call ends, which lets the line fill.

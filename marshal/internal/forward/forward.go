@@ -29,6 +29,7 @@ type Config struct {
 	OutputTopic    string        // receives the replies, if set
 	Timeout        time.Duration // of one request; it must be positive
 	StartFull      bool          // start at RunOptions.Concurrency, because the user has chosen it
+	FixedRate      bool          // see flow.Config
 
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error) // nil for TCP
 }
@@ -49,7 +50,7 @@ type Forwarder struct {
 // New returns a Forwarder. options.Concurrency must be positive.
 func New(config Config, options marshal.RunOptions) *Forwarder {
 	rules := flow.Config{
-		Concurrency: options.Concurrency, StartFull: config.StartFull, Timeout: config.Timeout,
+		Concurrency: options.Concurrency, StartFull: config.StartFull, FixedRate: config.FixedRate, Timeout: config.Timeout,
 		MaxAttempts: options.MaxAttempts, MaxOutage: options.MaxOutage,
 	}
 	return &Forwarder{
@@ -72,6 +73,9 @@ func (f *Forwarder) Limits() run.Limits {
 	return run.Limits(f.flow.Limits())
 }
 
+// ConcurrencyLimit returns the present limit on requests in flight. It is 1 while only probes are sent.
+func (f *Forwarder) ConcurrencyLimit() int { return max(f.Limits().Concurrency, 1) }
+
 // RateLimit returns the forwarder's own limit on requests per second, or the group's if that is lower. It returns
 // 0 if there is neither.
 func (f *Forwarder) RateLimit() float64 {
@@ -92,10 +96,15 @@ func (f *Forwarder) Review() {
 // handle is a marshal.Handler.
 func (f *Forwarder) handle(ctx context.Context, m *marshal.Message) error {
 	history, _ := run.NoteOf(ctx).(flow.History)
-	attempt := marshal.Attempt(ctx)
+	attempt, probe := marshal.Attempt(ctx), run.IsProbe(ctx)
 	f.mu.Lock()
 	started := time.Since(f.began)
-	request := f.flow.Start(history, attempt, started)
+	var request flow.Request
+	if probe {
+		request = f.flow.StartProbe(started)
+	} else {
+		request = f.flow.Start(history, attempt, started)
+	}
 	f.mu.Unlock()
 
 	f.requests.start()

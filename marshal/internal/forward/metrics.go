@@ -28,7 +28,7 @@ func (f *Forwarder) MetricsHandler(consumer *marshal.Consumer) http.Handler {
 	prometheus.WrapRegistererWith(collector.Labels(consumer), registry).MustRegister(
 		&f.requests.ended, f.requests.durations, f.requests.inFlight,
 		gauge("marshal_forward_concurrency_limit", "Present limit on requests in flight.",
-			func() float64 { return float64(f.Limits().Concurrency) }),
+			func() float64 { return float64(f.ConcurrencyLimit()) }),
 		gauge("marshal_forward_rate_limit", "Present limit on requests per second, or the group's -rate if that is lower; 0 for none.",
 			f.RateLimit),
 	)

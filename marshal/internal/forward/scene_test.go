@@ -49,7 +49,7 @@ type scene struct {
 	dropped  map[int]int    // how often a port forwarder took it while the service was down
 	letters  map[int]string // with their errors
 	skipped  map[int]bool
-	tokens   [scenePartitions]int64 // the highest so far
+	tokens   []int64 // the highest so far, for each partition
 	bans     []*ban
 }
 
@@ -63,12 +63,16 @@ type ban struct {
 
 // play runs a test in a scene whose topic has a backlog.
 func play(t *testing.T, messages, keys int, test func(t *testing.T, s *scene)) {
+	playOn(t, scenePartitions, messages, keys, test)
+}
+
+func playOn(t *testing.T, partitions, messages, keys int, test func(t *testing.T, s *scene)) {
 	memnet.Simulate(t, func(t *testing.T) {
 		s := &scene{
-			t: t, began: time.Now(), keys: keys,
+			t: t, began: time.Now(), keys: keys, tokens: make([]int64, partitions),
 			accepted: map[int]int{}, dropped: map[int]int{}, letters: map[int]string{}, skipped: map[int]bool{},
 		}
-		s.broker = testutil.NewCluster(t, testutil.WithTopic("orders", scenePartitions), testutil.WithTopic("dlq", 1))
+		s.broker = testutil.NewCluster(t, testutil.WithTopic("orders", int32(partitions)), testutil.WithTopic("dlq", 1))
 		s.logger = logrus.New()
 		s.logger.Out = io.Discard
 		s.logger.AddHook(LogHook{})
@@ -90,10 +94,10 @@ func play(t *testing.T, messages, keys int, test func(t *testing.T, s *scene)) {
 
 func (s *scene) now() time.Duration { return time.Since(s.began) }
 
-func (s *scene) partitionOf(message int) int32 { return int32(message % s.keys % scenePartitions) }
+func (s *scene) partitionOf(message int) int32 { return int32(message % s.keys % len(s.tokens)) }
 
 func (s *scene) produce(n int) {
-	var batches [scenePartitions][]testutil.Message
+	batches := make([][]testutil.Message, len(s.tokens))
 	for end := s.produced + n; s.produced < end; s.produced++ {
 		batch := &batches[s.partitionOf(s.produced)]
 		*batch = append(*batch, testutil.Message{Key: fmt.Append(nil, s.produced%s.keys), Value: fmt.Append(nil, s.produced)})

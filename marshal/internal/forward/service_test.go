@@ -24,6 +24,17 @@ type visit struct {
 	status int           // 0 if it got no response, or the forwarder was no longer waiting for it
 }
 
+func visitOf(r *http.Request, body []byte) visit {
+	number := func(text string) int64 {
+		n, _ := strconv.ParseInt(text, 10, 64)
+		return n
+	}
+	return visit{
+		message: int(number(string(body))), forwarder: strings.TrimPrefix(r.URL.Path, "/"),
+		partition: int32(number(r.Header.Get("Marshal-Partition"))), token: number(r.Header.Get("Marshal-Token")),
+	}
+}
+
 // answer is what a service does with a request.
 type answer struct {
 	after      time.Duration // for which it occupies a worker
@@ -132,14 +143,7 @@ func (p *process) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		panic(http.ErrAbortHandler)
 	}
-	number := func(text string) int64 {
-		n, _ := strconv.ParseInt(text, 10, 64)
-		return n
-	}
-	v := p.scene.arrive(visit{
-		message: int(number(string(body))), forwarder: strings.TrimPrefix(r.URL.Path, "/"),
-		partition: int32(number(r.Header.Get("Marshal-Partition"))), token: number(r.Header.Get("Marshal-Token")),
-	})
+	v := p.scene.arrive(visitOf(r, body))
 	status := 0
 	defer func() { p.scene.leave(v, status) }()
 

@@ -19,7 +19,7 @@ import (
 )
 
 var (
-	seeds     = flag.Uint64("seeds", 0, "number of seeds that TestSimulation plays (default 12, or 2 with -short)")
+	seeds     = flag.Uint64("seeds", 0, "number of seeds that TestSimulation and TestDrawnServices play (default a few)")
 	firstSeed = flag.Uint64("first", 0, "the first of those seeds")
 )
 

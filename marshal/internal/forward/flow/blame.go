@@ -42,31 +42,40 @@ func (t *trust) rejected(first bool, now, maxOutage time.Duration) (final bool) 
 	return now-t.since >= maxOutage
 }
 
-// gatewayErrors is the record of a message that has had 502 or 504. A proxy with one dead instance gives those to
-// good messages by chance, so the last attempt is repeated.
-type gatewayErrors struct {
-	seen    bool
-	since   time.Duration // the first of them
-	answers int64         // traffic.answers at the latest
-	spared  int           // repeats of the last attempt that count
+// unanswered is the record of a message that has had a timeout, 502 or 504. An overloaded service, or a proxy with a
+// dead instance, gives those to good messages by chance, so the last attempt is repeated.
+type unanswered struct {
+	seen               bool
+	since              time.Duration // the first of them
+	answers, recovered int64         // those of traffic, at the latest
+	spared             int           // repeats of the last attempt that count
 }
 
-// maxSpared makes it unlikely that a good message reaches a dead instance on every try. With Run's backoff, those
-// tries take about five minutes.
-const maxSpared = 20
+const (
+	// maxSpared makes it unlikely that a good message is unlucky on every try. With Run's backoff, those tries take
+	// about five minutes, plus the time that the requests take.
+	maxSpared = 20
 
-// spares records such a response, and reports whether it leaves the attempt unused. Run's rules for outages do not
+	// If one answer in so many is for a message that went unanswered before, even that much bad luck is possible.
+	commonRecovery = 10
+)
+
+// spares records such a result, and reports whether it leaves the attempt unused. Run's rules for outages do not
 // see the repeats. So, as there, one counts only if the service has answered another message, or after maxOutage.
-func (g *gatewayErrors) spares(lastAttempt bool, answers int64, now, maxOutage time.Duration) bool {
-	if !g.seen {
-		g.seen, g.since = true, now
+func (u *unanswered) spares(lastAttempt bool, t traffic, now, maxOutage time.Duration) bool {
+	if !u.seen {
+		u.seen, u.since = true, now
 	}
-	counts := answers > g.answers || now-g.since >= maxOutage
-	g.answers = answers
-	if lastAttempt && counts {
-		g.spared++
+	answers, recovered := t.answers-u.answers, t.recovered-u.recovered
+	u.answers, u.recovered = t.answers, t.recovered
+	switch {
+	case !lastAttempt:
+	case recovered*commonRecovery > answers:
+		u.spared = max(u.spared-1, 0)
+	case answers > 0, now-u.since >= maxOutage:
+		u.spared++
 	}
-	return lastAttempt && g.spared <= maxSpared
+	return lastAttempt && u.spared <= maxSpared
 }
 
 // suspicion is the record of a message whose connections have broken.
@@ -83,11 +92,15 @@ type suspicion struct {
 // traffic counts the requests to the service.
 type traffic struct {
 	sent, answers, breaks int64 // an answer accepts or rejects a message
+	recovered             int64 // answers for messages that had gone unanswered
 	lastAnswered          int64 // the highest Request.number that has had an answer
 }
 
 func (t *traffic) answered(q Request) {
 	t.answers++
+	if q.history.unanswered.seen {
+		t.recovered++
+	}
 	t.lastAnswered = max(t.lastAnswered, q.number)
 }
 

@@ -1,0 +1,130 @@
+// Package flowtest models the services of "marshal forward", draws them at random, and checks what forwarders get
+// from them. It has no clock, lock or goroutine, so two kinds of test share it: Model plays package flow in virtual
+// time, and the forwarder's tests put a Server behind HTTP on the fake clock.
+package flowtest
+
+import (
+	"math/rand/v2"
+	"time"
+)
+
+// Service describes an HTTP service.
+type Service struct {
+	Instances []int // the workers of each; 0 for any number
+	Queue     Queue
+	Drops     bool // a queued request whose client has gone is not worked on
+
+	// A proxy gives each request to the next instance. Without one, each connection has its instance.
+	ProxyTimeout time.Duration // 0 for no proxy
+	ProxyStatus  int           // after that timeout
+
+	Takes   Latency
+	Refuses Refusals           // may be nil
+	Hangs   func(key int) bool // for ever, without occupying a worker; may be nil
+	Refusal Response           // of Refuses
+	Stage   Stage              // of a refusal
+	Other   func(key int) bool // the keys that count in Tally.Others; nil for all
+}
+
+// Queue is the order in which an instance takes its requests.
+type Queue string
+
+// The queues.
+const (
+	Fair        Queue = ""
+	NewestFirst Queue = "newest first"
+	RandomOrder Queue = "random order"
+	Puma        Queue = "Puma"   // a worker stays with its connection for 10 requests, or while none waits
+	Apache      Queue = "Apache" // a worker stays with its connection for 100 requests, and then closes it
+)
+
+func (q Queue) bindsWorkers() bool { return q == Puma || q == Apache }
+
+// Stage says when a request is refused.
+type Stage string
+
+// The stages.
+const (
+	AtOnce    Stage = ""
+	InWorker  Stage = "in a worker" // after the queue
+	AfterWork Stage = "after the work"
+)
+
+// Response is an answer, or a broken connection if its Status is 0.
+type Response struct {
+	Status     int
+	RetryAfter time.Duration
+	Closes     bool // the connection
+}
+
+// Latency returns for how long a message occupies a worker.
+type Latency func(message int, now time.Duration) time.Duration
+
+// Always is an even latency.
+func Always(d time.Duration) Latency { return Mostly(d, 0, 0) }
+
+// Mostly has another latency for a share of the messages.
+func Mostly(usual time.Duration, share float64, other time.Duration) Latency {
+	return func(message int, _ time.Duration) time.Duration {
+		if lot(message, 1) < share {
+			return other
+		}
+		return usual
+	}
+}
+
+// Between spreads the latencies evenly.
+func Between(least, most time.Duration) Latency {
+	return func(message int, _ time.Duration) time.Duration { return least + scale(most-least, lot(message, 1)) }
+}
+
+// Changes has one latency until a time, and another from then on.
+func Changes(before Latency, at time.Duration, after Latency) Latency {
+	return func(message int, now time.Duration) time.Duration {
+		if now < at {
+			return before(message, now)
+		}
+		return after(message, now)
+	}
+}
+
+// Refusals decides whether a request is refused. It may have state.
+type Refusals func(key int, now time.Duration) bool
+
+// Bucket is a token bucket.
+func Bucket(perSecond, burst float64) Refusals {
+	tokens, last := burst, time.Duration(0)
+	return func(_ int, now time.Duration) bool {
+		if tokens, last = min(tokens+perSecond*(now-last).Seconds(), burst), now; tokens < 1 {
+			return true
+		}
+		tokens--
+		return false
+	}
+}
+
+// Window admits so many requests in each period.
+func Window(requests int, period time.Duration) Refusals {
+	used := map[time.Duration]int{}
+	return func(_ int, now time.Duration) bool {
+		used[now/period]++
+		return used[now/period] > requests
+	}
+}
+
+// Among selects a share of the keys.
+func Among(share float64) func(key int) bool {
+	return func(key int) bool { return lot(key, 2) < share }
+}
+
+// Keys always refuses some keys.
+func Keys(which func(key int) bool) Refusals {
+	return func(key int, _ time.Duration) bool { return which(key) }
+}
+
+// lot returns a number from 0 to 1 that depends only on n and on what it is for.
+func lot(n int, purpose uint64) float64 {
+	return float64(rand.NewPCG(uint64(n), purpose).Uint64()>>11) / (1 << 53)
+}
+
+func scale(d time.Duration, by float64) time.Duration { return time.Duration(float64(d) * by) }

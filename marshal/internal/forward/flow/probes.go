@@ -1,0 +1,171 @@
+package flow
+
+import (
+	"math"
+	"time"
+)
+
+// When nothing succeeds, either the service is in trouble, or the oldest messages are all bad. More requests would
+// harm it in the first case, and fewer would never get past those messages in the second. So single probes go out,
+// and they take messages from further on in the backlog.
+
+const (
+	// Failures in a row that stop ordinary requests. With one healthy message in twenty, so many are very rare.
+	manyFailures = 224
+	// Fewer are enough once they have lasted, because a limit per second would have let some requests through.
+	fewFailures  = 3
+	failuresLast = 3 * time.Second
+	// Where most requests fail anyway, a streak must also be so many times as long as usual.
+	unusual = 8
+
+	quickRest   = 500 * time.Millisecond // after a probe that was refused; the next review then sends another
+	longestRest = 4                      // in timeouts
+
+	// Once in so many probes, an ordinary request takes the turn, in case only the retries can succeed.
+	ordinaryTurn = 4
+)
+
+// streak follows the failures since the last success.
+type streak struct {
+	since              time.Duration
+	requests, messages int     // that have failed quickly; a message counts only with its first failure
+	timeouts           int     // of requests during which nothing has succeeded
+	total              bool    // the quick failures have lasted, for several messages
+	usual              float64 // the requests of earlier streaks, on average
+}
+
+// failed records a quick failure, and reports whether ordinary requests must stop. alone says that no request is in
+// flight, which the service may have admitted.
+func (s *streak) failed(first, alone bool, now time.Duration) (stop bool) {
+	if s.requests == 0 || first && s.messages == 0 {
+		s.since = now
+	}
+	if s.requests++; first {
+		s.messages++
+	}
+	if float64(s.requests) < unusual*s.usual {
+		return false
+	}
+	lasted := now-s.since >= failuresLast
+	s.total = s.total || lasted && alone && s.messages >= fewFailures
+	return s.total || s.messages >= manyFailures || lasted && s.requests >= manyFailures
+}
+
+// probes decides when a probe is sent, and when ordinary requests stop.
+type probes struct {
+	streak
+	workedAt time.Duration // the last success
+	inFlight int
+
+	only  bool // ordinary requests have stopped
+	found int  // probes that have succeeded since an ordinary request has; at most 1 after one has failed
+
+	due, ordinaryDue bool          // one request of that kind may start
+	nextAt           time.Duration // when the next becomes due
+	sent, retried    int           // since the last success: probes, and ordinary requests in their place
+	missed           int           // probes that have failed since an ordinary request succeeded
+}
+
+// limits returns how many requests may be in flight for an ordinary one to start, and how many probes.
+func (p *probes) limits(concurrency int) (ordinary, probes int) {
+	if p.due {
+		probes = p.inFlight + 1
+	}
+	switch {
+	case p.ordinaryDue:
+		return 1, probes
+	case p.only:
+		return 0, probes
+	case p.found > 0: // a quarter works through the run, and the healthy messages behind it get the rest
+		ahead := concurrency * 3 / 4
+		return min(concurrency-ahead+p.inFlight, concurrency), max(probes, ahead)
+	}
+	return concurrency, probes
+}
+
+// passesRun reports whether probes keep succeeding while ordinary requests do not, which no rate limit would cause.
+func (p *probes) passesRun() bool { return p.found >= 4 }
+
+// position says which message the next probe takes, from 0 for the oldest to 1 for the newest. It stays where
+// probes succeed. Otherwise it alternates between the newest and the rest of the backlog.
+func (p *probes) position() float64 {
+	if p.missed%2 == 0 {
+		return 1
+	}
+	return spread(p.missed/2 + 1)
+}
+
+// spread returns the nth of a sequence that covers the range from 0 to 1 evenly, wherever it is cut off.
+func spread(n int) float64 { return math.Mod(float64(n)*math.Phi, 1) }
+
+func (p *probes) start(probe bool) {
+	switch {
+	case probe:
+		p.inFlight++
+		p.sent++
+		p.due = false
+	case p.only:
+		p.retried++
+	}
+	p.ordinaryDue = false
+}
+
+// stop stops the ordinary requests.
+func (p *probes) stop() {
+	if !p.only {
+		p.only, p.due, p.sent = true, p.inFlight == 0, 0
+	}
+}
+
+// worked records the end of a request that shows that the service works.
+func (p *probes) worked(q Request, now time.Duration) {
+	next := probes{workedAt: now, inFlight: p.inFlight}
+	next.usual = p.usual + (float64(min(p.requests, manyFailures))-p.usual)/16
+	if q.probe {
+		next.inFlight--
+		if p.found > 0 || q.quietSince == p.workedAt { // otherwise ordinary requests work too
+			next.found, next.missed = p.found+1, p.missed
+		}
+	}
+	*p = next
+}
+
+// ended records the end of any other request. timeout is 0 unless it has timed out. The service may then be working
+// off requests that nobody waits for, so the rests grow until even a slow one gains on the probes.
+func (p *probes) ended(q Request, timeout, now time.Duration) {
+	tries := p.retried
+	if q.probe {
+		p.inFlight--
+		p.missed, p.found = p.missed+1, min(p.found, 1)
+		tries = p.sent
+	}
+	if p.only {
+		p.nextAt = now + max(quickRest, min(time.Duration(tries)*timeout/2, longestRest*timeout))
+	}
+}
+
+// review makes the next request due.
+func (p *probes) review(c *concurrency, now time.Duration) {
+	switch {
+	case !p.only:
+		p.reviewFull(c, now)
+	case now < p.nextAt:
+	case c.inFlight > 0:
+		p.due = p.due || p.inFlight+p.retried == 0
+	case p.due, p.sent >= (p.retried+1)*ordinaryTurn && !p.ordinaryDue: // with due, there was no new message
+		p.ordinaryDue = true
+	default:
+		p.due = true
+	}
+}
+
+// reviewFull sends probes before any request has timed out, if the limit is full of requests that do not end.
+func (p *probes) reviewFull(c *concurrency, now time.Duration) {
+	wait := max(c.timeout/4, 2*c.average)
+	switch {
+	case c.inFlight < c.current():
+		p.due, p.nextAt = false, now+wait
+	case now >= max(p.nextAt, p.workedAt+wait):
+		p.due, p.nextAt = true, now+wait
+	}
+}

@@ -32,7 +32,8 @@ The response decides what becomes of the message:
   503 with Retry-After           the whole worker waits for that time
   no connection                  the whole worker waits until the service is back
   3xx, 401, 403, 404, 405, 415   its key waits, because -url or a credential is probably wrong
-  any other, or a timeout        it is retried, and becomes a dead letter after -max-attempts
+  502, 504, or a timeout         it is retried, and the last of -max-attempts is repeated 20 times
+  any other                      it is retried, and becomes a dead letter after -max-attempts
   the connection breaks          it is sent again, and then alone, to find a message that crashes the service
 
 The forwarder finds out how many requests the service can take. -concurrency and -rate are upper bounds.

@@ -35,7 +35,7 @@ type forwardFlagValues struct {
 	*tool
 	forwardSettings
 	topicList, url, order, start, headerFile string
-	readCommitted                            bool
+	readCommitted, adaptRate                 bool
 }
 
 // drainMargin is how much longer than a request a drain may take.
@@ -60,6 +60,7 @@ func newForwardFlags(t *tool) *forwardFlagValues {
 	f.IntVar(&s.runOptions.MaxAttempts, "max-attempts", 5, "failed attempts after which a message is a dead letter; 0 retries for ever")
 	f.DurationVar(&s.runOptions.MaxOutage, "max-outage", time.Hour, "how long failures are not counted while nearly all requests fail")
 	f.Float64Var(&s.runOptions.RateLimit, "rate", 0, "most `messages` per second for the whole group, retries included; 0 for no limit")
+	f.BoolVar(&s.adaptRate, "adapt-rate", true, "send fewer requests while the service refuses many; with -adapt-rate=false,\na refusal holds back only its own key")
 	f.StringVar(&s.runOptions.DeadLetterTopic, "dead-letter-topic", "", "existing `topic` for dead letters; without one, a bad message blocks its key")
 	f.StringVar(&s.service.OutputTopic, "output-topic", "", "existing `topic` for the replies, which keep their message's key;\n"+
 		"a reply above "+strconv.Itoa(forward.MaxReply)+" bytes makes its message a dead letter")
@@ -108,7 +109,7 @@ func parseForward(t *tool, args []string, getenv func(string) string) (*forwardS
 		}
 	}
 	s.consumerOptions.DrainTimeout = s.service.Timeout + drainMargin
-	s.service.StartFull = isSet(f, "concurrency")
+	s.service.StartFull, s.service.FixedRate = isSet(f, "concurrency"), !s.adaptRate
 	if err := t.checkSharedFlags(); err != nil {
 		return nil, err
 	}

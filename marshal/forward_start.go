@@ -43,7 +43,7 @@ func (w *forwardWorker) settingFields() logrus.Fields {
 		"url":         target.Scheme + "://" + target.Host + target.EscapedPath(), // the rest may hold credentials
 		"header_file": text("header-file"), "content_type": w.service.ContentType, "max_header_bytes": w.service.MaxHeaderBytes,
 		"concurrency": w.runOptions.Concurrency, "rate": w.runOptions.RateLimit, "request_timeout": text("request-timeout"),
-		"max_attempts": w.runOptions.MaxAttempts, "max_outage": text("max-outage"),
+		"max_attempts": w.runOptions.MaxAttempts, "max_outage": text("max-outage"), "adapt_rate": !w.service.FixedRate,
 	}
 	for name, value := range fields {
 		if value == "" {

@@ -61,6 +61,7 @@ func TestForwardDefaultsToTheLimitsOfTheReadme(t *testing.T) {
 	assert.Empty(t, s.runOptions.DeadLetterTopic)
 	assert.Empty(t, s.listen)
 	assert.False(t, s.service.StartFull)
+	assert.False(t, s.service.FixedRate)
 	assert.Zero(t, s.service.MaxHeaderBytes)
 
 	other, _, err := parseForwardWith(forwardFlags)
@@ -85,9 +86,10 @@ func TestForwardReadsVariablesAndFlagsWin(t *testing.T) {
 		StartOffset: marshal.StartAt(time.Date(2026, 1, 31, 8, 0, 0, 0, time.UTC)), DrainTimeout: 125 * time.Second,
 	}, s.consumerOptions)
 
-	s, _, err = parseForwardWith(forwardFlags, "MARSHAL_CONCURRENCY=256", "MARSHAL_MAX_HEADER_BYTES=4096")
+	s, _, err = parseForwardWith(forwardFlags, "MARSHAL_CONCURRENCY=256", "MARSHAL_MAX_HEADER_BYTES=4096", "MARSHAL_ADAPT_RATE=off")
 	require.NoError(t, err)
 	assert.True(t, s.service.StartFull)
+	assert.True(t, s.service.FixedRate)
 	assert.Equal(t, 4096, s.service.MaxHeaderBytes)
 
 	_, _, err = parseForwardWith(forwardFlags, "MARSHAL_MAX_OUTAGE=30")

@@ -88,6 +88,8 @@ var layout = map[string]placement{
 
 	"marshal/internal/forward":      {layer: userLayer, peers: internal("collector")},
 	"marshal/internal/forward/flow": {layer: pureLayer, peers: internal("run/turns")},
+
+	"marshal/internal/forward/flow/flowtest": {layer: pureLayer, peers: append(internal("run/keyqueue", "run/outage", "run/turns"), "marshal/internal/forward/flow")},
 }
 
 func internal(names ...string) []string {

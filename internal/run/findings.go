@@ -23,7 +23,7 @@ func (r *Runner[M]) Findings(now time.Duration) (letters, waits []Finding[M]) {
 	view := workerView{
 		now: now, paused: r.throttle.pauses.StartAt(outage.Handler) > now, rateReason: r.rateReason(),
 		heldBack: isRecent(r.diagnosis.heldBackAt, now), atCapacity: r.atCapacity(now),
-		keysWait: r.config.Order == OrderByKey && !r.pool.allBusy(),
+		probing: r.onlyProbes(), keysWait: r.config.Order == OrderByKey && !r.pool.allBusy(),
 	}
 	if r.batches != nil {
 		view.batchWait = r.batches.Wait
@@ -82,6 +82,7 @@ type workerView struct {
 	paused     bool          // by Unavailable
 	rateReason string        // empty unless RateLimit is set
 	atCapacity bool          // the limits of a Steerer keep calls from starting
+	probing    bool          // it lets only probes start
 	keysWait   bool          // messages are ordered by key, and a worker is free
 	batchWait  time.Duration // BatchConfig.Wait
 }
@@ -109,6 +110,9 @@ func (s *source[M]) throttled(w workerView) (extension.Condition, bool) {
 	if w.paused {
 		c.Cause, c.Reason = extension.CauseUnavailable, "the handler paused the worker with Unavailable"
 		return c, true
+	}
+	if w.probing && len(s.failing) > 0 { // those explain the wait
+		return c, false
 	}
 	if w.atCapacity { // its calls may be slow, because they wait in the dependency's queue
 		c.Reason = extension.ReasonAtCapacity

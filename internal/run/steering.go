@@ -27,6 +27,7 @@ type Limits struct {
 	AtCapacity  bool    // Concurrency is all that the dependency can take
 	PerSecond   float64 // calls that may start, which is all that the dependency allows; 0 for no limit
 
+	Failing  bool    // nothing succeeds, so only single calls start
 	Probes   int     // calls that may run whatever Concurrency is, each for a message that has had none
 	Position float64 // of that message in its partition's queue, from 0 for the oldest to 1 for the newest
 }
@@ -249,13 +250,15 @@ func (r *Runner[M]) awaitTurn(t *task[M]) {
 
 // atCapacity reports whether the Steerer's limits are holding calls back.
 func (r *Runner[M]) atCapacity(now time.Duration) bool {
-	return r.steering != nil && r.steering.limits.AtCapacity && r.pool.allBusy() || r.steeredRate(now)
+	return r.steering != nil && r.steering.limits.AtCapacity && r.pool.allBusy() || r.steeredRate(now) || r.onlyProbes() && !r.steeredPause(now)
 }
+
+func (r *Runner[M]) onlyProbes() bool { return r.steering != nil && r.steering.limits.Failing }
 
 // steeredRate reports whether the Steerer's rate is holding calls back, outside an outage. The dependency then
 // refuses many calls, and that is no fault of their messages.
 func (r *Runner[M]) steeredRate(now time.Duration) bool {
-	return r.steering != nil && isRecent(r.steering.heldBackAt, now) && !r.steeredPause(now)
+	return r.steering != nil && isRecent(r.steering.heldBackAt, now) && !r.steeredPause(now) && !r.onlyProbes()
 }
 
 // steeredPause reports whether Unavailable keeps pausing a steered worker. Such a handler returns RetryAfter until

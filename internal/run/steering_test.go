@@ -103,3 +103,26 @@ func TestNoTurnComesWithoutTheLeaseOrForASkippedMessage(t *testing.T) {
 		assert.EqualValues(t, 2, noted.Load())
 	})
 }
+
+func TestProbesStartAheadOfOlderMessagesAndOnlyWithTheLease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		probed := make(chan int64, 1000)
+		h, s := startSteered(t, func(ctx context.Context, m *message) error {
+			assert.True(t, IsProbe(ctx))
+			probed <- m.Offset
+			time.Sleep(time.Second)
+			return nil
+		})
+		s.limits.Store(&Limits{Probes: 1, Position: 1})
+		settle(1500 * time.Millisecond)
+		h.add(1000)
+		h.expireIn(1500 * time.Millisecond)
+		settle(100 * time.Millisecond)
+		s.limits.Store(&Limits{Probes: 1, Position: 0.5})
+		settle(time.Minute)
+		if assert.Len(t, probed, 2) {
+			assert.EqualValues(t, 999, <-probed)
+			assert.EqualValues(t, 499, <-probed)
+		}
+	})
+}

@@ -237,7 +237,8 @@ func (c Condition) throttled(of Partition, age time.Duration) Problem {
 	case extension.ReasonAtCapacity:
 		p.Advice = "The forwarder sends as much as the service can take; its progress line shows the limits. " +
 			"If the lag keeps growing, give the service more workers or instances, or raise its own rate limit. " +
-			"If a single request takes most of -request-timeout, raise that."
+			"If a single request takes most of -request-timeout, raise that. If requests time out under load, lower -concurrency. " +
+			ownRateAdvice
 		if of.Late {
 			p.Code = "behind"
 		}

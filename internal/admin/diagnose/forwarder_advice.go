@@ -60,6 +60,11 @@ func (g *Group) forwarderAdvice(p Problem, sources sharing, member *lease.Instan
 
 const unanswered = "A request that the service does not answer ends at -request-timeout, and is then sent again."
 
+const (
+	overloadAdvice = "The service may be overloaded. If so, set -concurrency to the number of its workers, divided among the forwarders."
+	ownRateAdvice  = "If it refuses only some keys, and the others are slow, set -adapt-rate=false."
+)
+
 // failureAdvice says what to check for the faults that sources name, and what becomes of the messages.
 func (g *Group) failureAdvice(p Problem, sources sharing) string {
 	var sentences []string
@@ -110,17 +115,22 @@ func needsOperator(f forwarding.Fault) bool {
 func faultAdvice(f forwarding.Fault) string {
 	const (
 		response = "The forwarder's log has the response. "
+		capacity = "If the service is at its capacity, give it more or raise its own rate limit. Otherwise, read its log or that of its proxy."
 		flags    = "check -url (http or https), -content-type, -max-header-bytes and the latest deploy."
 	)
 	switch f.Kind {
 	case forwarding.WrongURLOrCredential:
 		return "Probably a wrong URL or credential. " + response + settingsAdvice(f.Status)
-	case forwarding.TooManyRequests, forwarding.ServiceUnavailable, forwarding.AskedToWait:
-		return "If the service is at its capacity, give it more or raise its own rate limit. Otherwise, read its log or that of its proxy."
+	case forwarding.TooManyRequests:
+		return capacity + " " + ownRateAdvice
+	case forwarding.ServiceUnavailable:
+		return capacity + " If requests time out at a proxy, lower -concurrency. " + ownRateAdvice
+	case forwarding.AskedToWait:
+		return capacity
 	case forwarding.TooLargeForNow:
 		return "The service calls the message too large only for now. Read its log."
 	case forwarding.BadGateway:
-		return "That status usually comes from a proxy, so check the instances behind it."
+		return "That status usually comes from a proxy, so check the instances behind it. " + overloadAdvice
 	case forwarding.Rejection:
 		return response + "If the messages are not at fault, " + flags
 	case forwarding.RejectsNearlyEverything:
@@ -129,7 +139,8 @@ func faultAdvice(f forwarding.Fault) string {
 		return "The forwarder's log says why it cannot connect. Start the service if it has stopped; otherwise check -url, the network and, " +
 			"for https, the certificate."
 	case forwarding.TimedOut:
-		return "Find out what the service waits for. If it needs this long, raise -request-timeout."
+		return overloadAdvice + " Otherwise, find out what it waits for. Only if it needs this long for a request without any load, " +
+			"raise -request-timeout."
 	case forwarding.FirstBreak:
 		return "The service may have crashed or restarted. Read its log."
 	case forwarding.BrokenConnection:
@@ -167,7 +178,7 @@ func outlook(c Condition) string {
 	case c.Cause == extension.CauseUsual:
 		return "This is normal if the service takes this long. " + unanswered
 	case c.Kind == "stalled":
-		return "Find out what the service waits for. " + unanswered
+		return "Find out what the service waits for. If it is overloaded, lower -concurrency. " + unanswered
 	case c.Kind == "dead_lettering" && c.Detail == extension.DetailAttempts:
 		return "Messages have used up -max-attempts, which good ones also do while a part of the service is down. " +
 			"With -max-attempts 0 they wait instead, and 400 or 422 still makes a dead letter of a bad one."
@@ -181,8 +192,10 @@ func outlook(c Condition) string {
 		return "The forwarder resumes by itself, and no message becomes a dead letter for this."
 	case c.Fault.Kind == forwarding.BrokenConnection:
 		return "Such breaks count towards -max-attempts only once the service has answered another message."
-	case c.Cause == extension.CausePostponed && c.Fault.Kind == forwarding.BadGateway:
+	case c.Cause == extension.CausePostponed && (c.Fault.Kind == forwarding.BadGateway || c.Fault.Kind == forwarding.ErrorStatus):
 		return "If this goes on for about five minutes while other messages succeed, it counts as the message's last attempt."
+	case c.Cause == extension.CausePostponed && c.Fault.Kind == forwarding.TimedOut:
+		return "If this goes on for about 20 minutes while other messages succeed, it counts as the message's last attempt."
 	case c.Cause == extension.CausePostponed:
 		return "The messages wait and are sent again; none becomes a dead letter for this."
 	case c.Cause == extension.CauseUnproven:

@@ -106,8 +106,10 @@ func (g *Group) retell(p *Problem, sources sharing) {
 			why = faults[0].String()
 		}
 		waitFor(why, sources)
-	case p.Code == "dependency_down" && len(misconfigured) == len(sources):
+	case p.Code == "dependency_down" && len(misconfigured)+len(sources.ofKind("throttled")) == len(sources):
 		p.Text = strings.Replace(p.Text, "the service is probably down", "the service responds, but accepts hardly any message", 1)
+	case p.Code == "dependency_down" && sources.has((*report).timesOut):
+		p.Text = mayBeOverloaded.Replace(p.Text)
 	case len(misconfigured) > 0 && p.Code != "dependency_down":
 		if p.Severity = Error; p.Code == "postponed" && p.Topic == "" { // it is no outage, even if other requests succeed
 			fault := misconfigured.faults()[0]
@@ -118,6 +120,16 @@ func (g *Group) retell(p *Problem, sources sharing) {
 		p.Text = "no owner: none of the forwarders can claim it"
 	}
 }
+
+// timesOut reports whether requests get no answer in time, at the forwarder or at a proxy.
+func (r *report) timesOut() bool {
+	return r.Kind == "stalled" || r.Fault.Kind == forwarding.TimedOut || strings.HasPrefix(r.Fault.Status, "504")
+}
+
+var mayBeOverloaded = strings.NewReplacer(
+	"the service is probably down", "the service is overloaded or down",
+	"the messages are bad, or the service is down", "the service is overloaded or down, or the messages are bad",
+)
 
 // faults returns the distinct faults that s names, that of the most messages first.
 func (s sharing) faults() (faults []forwarding.Fault) {

@@ -35,8 +35,8 @@ func (r *report) hangs() bool { return r.Kind == "stalled" || strings.Contains(r
 
 // findOutages finds a total and a partial outage among the messages that fail or hang. Either also accounts for
 // the partitions that its workers are too busy to read. No message is blamed while many fail, even if the handler
-// has returned RetryAfter for the others.
-func (g *Group) findOutages(failing, postponed, unread sharing) {
+// has returned RetryAfter for the others. heldBack holds the partitions that wait for a forwarder's limits.
+func (g *Group) findOutages(failing, postponed, unread, heldBack sharing) {
 	slow, failing := failing.split(func(r *report) bool { return r.Cause == extension.CauseUsual })
 	if failing.has((*report).hangs) { // then other slow calls probably hang too
 		calls, others := slow.split(func(r *report) bool { return r.Reason != extension.ReasonUncommitted && !r.Batch })
@@ -57,7 +57,8 @@ func (g *Group) findOutages(failing, postponed, unread sharing) {
 		p := g.outage(down)
 		owners := down.owners()
 		hanging, others := rest.split(func(r *report) bool { return r.Kind == "stalled" && owners[r.owner.ID] })
-		slices.Concat(down, hanging).share(p)
+		waiting, _ := heldBack.split(func(r *report) bool { return owners[r.owner.ID] })
+		slices.Concat(down, hanging, waiting).share(p)
 		down, rest = nil, others
 	}
 	partial := slices.Concat(rest, down)

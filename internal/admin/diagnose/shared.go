@@ -113,7 +113,7 @@ func (s sharing) merge(p Problem, example *report) {
 
 // findShared finds the conditions that have a common cause.
 func (g *Group) findShared() {
-	var failing, postponed, unread, letters, outputs sharing
+	var failing, postponed, unread, heldBack, letters, outputs sharing
 	for _, k := range slices.SortedFunc(maps.Keys(g.reported), compareKeys) {
 		for _, r := range g.reported[k] {
 			switch {
@@ -121,6 +121,8 @@ func (g *Group) findShared() {
 				letters = append(letters, r)
 			case r.Kind == "unread":
 				unread = append(unread, r)
+			case r.Reason == extension.ReasonAtCapacity:
+				heldBack = append(heldBack, r)
 			case r.Cause == extension.CauseOutput:
 				outputs = append(outputs, r)
 			case r.Cause == extension.CausePostponed:
@@ -131,7 +133,7 @@ func (g *Group) findShared() {
 		}
 	}
 	g.findOutputs(outputs)
-	g.findOutages(failing, postponed, unread)
+	g.findOutages(failing, postponed, unread, heldBack)
 	g.findPostponed(postponed)
 	if len(letters) > 0 {
 		letters.share(g.deadLetters(letters))

@@ -62,3 +62,73 @@ func TestKnownServices(t *testing.T) {
 		t.Run(name, func(t *testing.T) { playPlan(t, c.Plan, c.check) })
 	}
 }
+
+func TestAMessageThatAlwaysHangsBecomesADeadLetterAfterTwentyMinutes(t *testing.T) {
+	play(t, 1, manyKeys, func(t *testing.T, s *scene) {
+		s.forward("first", s.serve(&service{answer: func(v visit) answer {
+			if v.message == 0 {
+				return answer{after: time.Hour}
+			}
+			return answer{}
+		}}))
+		for len(s.deadLetters()) == 0 && s.now() < 25*time.Minute {
+			s.produce(1)
+			time.Sleep(10 * time.Second)
+		}
+		assert.Equal(t, []int{0}, s.deadNumbers())
+		assert.InDelta(t, 20, s.now().Minutes(), 3)
+	})
+}
+
+func TestProbesFindHealthyKeysAmongBadOnes(t *testing.T) {
+	hangs, refused := answer{after: time.Hour}, answer{status: http.StatusTooManyRequests, retryAfter: "600"}
+	for name, c := range rounds.Cases(t, map[string]struct {
+		bad    answer
+		from   int // 600 of the 3,000 messages are healthy
+		within time.Duration
+	}{
+		"behind hanging ones":  {hangs, 2400, 10 * time.Second},
+		"between hanging ones": {hangs, 1500, 20 * time.Second},
+		"behind refused ones":  {refused, 2400, 5 * time.Second},
+		"between refused ones": {refused, 600, 10 * time.Second},
+		"behind failing ones":  {answer{status: http.StatusInternalServerError}, 2400, 5 * time.Second},
+	}, "between hanging ones") {
+		t.Run(name, func(t *testing.T) {
+			play(t, 3000, manyKeys, func(t *testing.T, s *scene) {
+				s.forward("first", s.serve(&service{answer: func(v visit) answer {
+					if v.message < c.from || v.message >= c.from+600 {
+						return c.bad
+					}
+					return answer{after: 50 * time.Millisecond}
+				}}))
+				s.await("healthy messages", c.within, func() bool { return len(s.requests(answered(http.StatusOK))) >= 200 })
+			})
+		})
+	}
+}
+
+func TestANewMessageDoesNotWaitForTheRetriesOfHangingOnes(t *testing.T) {
+	play(t, 6, manyKeys, func(t *testing.T, s *scene) {
+		s.forward("first", s.serve(&service{answer: func(v visit) answer {
+			if v.message < 6 {
+				return answer{after: time.Hour}
+			}
+			return answer{}
+		}}))
+		for sent := 1; sent <= 3; sent++ {
+			time.Sleep(time.Duration(sent) * 50 * time.Second)
+			s.produce(1)
+			s.await("the new message", time.Second, func() bool { return len(s.requests(answered(http.StatusOK))) == sent })
+		}
+	})
+}
+
+func TestWithoutItsOwnRateLimitARefusalHoldsOnlyItsKey(t *testing.T) {
+	play(t, 600, manyKeys, func(t *testing.T, s *scene) {
+		to := s.serve(&service{answer: func(visit) answer { return answer{status: http.StatusTooManyRequests, retryAfter: "60"} }})
+		w := s.forward("first", to, func(f *flags) { f.FixedRate = true })
+		time.Sleep(3 * time.Second)
+		assert.Len(t, s.requests(all), 600)
+		assert.Zero(t, w.RateLimit())
+	})
+}

@@ -49,7 +49,14 @@ func TestWhyAndTheLogSpeakOfFlagsAndHTTP(t *testing.T) {
 		},
 		"every request times out": {
 			answer: takes(time.Hour), change: func(f *flags) { f.Config.Timeout = time.Second },
-			why: `error dependency_down: .*did not answer within -request-timeout.*raise -request-timeout`,
+			why: `error dependency_down: the service is overloaded or down: .*did not answer within -request-timeout.*set -concurrency.*raise -request-timeout`,
+		},
+		"every request times out at a proxy": {
+			answer: always(answer{after: 3 * time.Second, status: http.StatusGatewayTimeout}),
+			why:    `error dependency_down: the service is overloaded or down: .*504.*set -concurrency`,
+		},
+		"every request is refused": {
+			answer: refuses(http.StatusTooManyRequests, all), why: `warning postponed: .*429.*-adapt-rate=false`,
 		},
 		"one request hangs": {
 			answer: func(v visit) answer {
@@ -151,5 +158,15 @@ func TestWhyDoesNotCallAServiceDownThatRejectsEverything(t *testing.T) {
 		s.forward("first", s.serve(&service{answer: refuses(http.StatusBadRequest, all)}))
 		time.Sleep(15 * time.Second)
 		assert.Regexp(t, `error dependency_down: the service responds, but accepts hardly any message: .*400 Bad Request`, s.why())
+	})
+}
+
+func TestPartitionsThatWaitBehindProbesBelongToTheOutage(t *testing.T) {
+	playOn(t, 24, 100, manyKeys, func(t *testing.T, s *scene) {
+		s.forward("first", s.serve(&service{answer: takes(time.Hour)}))
+		for range 2 {
+			time.Sleep(55 * time.Second)
+			assert.Regexp(t, `\Aerror dependency_down: the service is overloaded or down.*\n\z`, s.why())
+		}
 	})
 }

@@ -129,3 +129,10 @@ func TestASuspectThatTheServiceSurvivesIsCleared(t *testing.T) {
 		assert.Equal(t, turns.Any, h.Company(), "outcome %d", o)
 	}
 }
+
+func TestOneErrorAfterTimeoutsMakesNoDeadLetter(t *testing.T) {
+	c, h := New(Config{Concurrency: 1, Timeout: timeout, MaxAttempts: 1, MaxOutage: time.Hour}), new(History)
+	assert.Equal(t, KeyWaits, send(c, h, TimedOut, 0).Action)
+	assert.Equal(t, KeyWaits, send(c, h, Failed, 0).Action)
+	assert.Equal(t, Attempt, send(c, new(History), Failed, 0).Action)
+}

@@ -1,40 +1,37 @@
 package flow
 
-import (
-	"cmp"
-	"time"
-)
+import "time"
 
 // In an unfair queue, or with one overloaded instance among several, some requests time out while later ones
-// succeed. That looks like keys that hang, until those messages succeed too. If that is common, a ceiling on the
-// concurrency is halved until it stops. But requests can also hang by chance, or in an instance that has stalled. So
-// the ceiling is removed if it has only cost throughput.
+// succeed. That looks like keys that hang, until those messages succeed too. If that is common, a ceiling halves the
+// concurrency. But some requests of a service may simply be too slow, or one instance may have stalled. So the halving
+// is undone if it changes nothing.
 
 const (
 	roundResults = 12 // the fewest in a round, which also lasts a timeout
-	commonShare  = 0.1
-
-	// In timeouts:
-	ceilingTrial = 6  // for which an overloaded instance can work off its queue, after the last halving
-	firstRest    = 16 // until a ceiling that has not helped is tried again
-	lastRest     = 128
+	commonShare  = 0.05
 )
 
 type ceiling struct {
 	height float64 // 0 for none
 	round  round
 
-	before          float64 // successes per second when the halving began; 0 once the timeouts have stopped
-	halvedAt        time.Duration
-	rest, restUntil time.Duration
+	settling bool          // this round still has requests from before the halving
+	halvedAt time.Duration // the cost before a halving that has not been judged, or 0
+	normal   time.Duration // a cost that halving has not changed, or 0
 }
 
 type round struct {
 	began              time.Duration
 	accepted, timedOut int
-	recovered          int // accepted messages that had timed out while others succeeded
-	inFlight           int // the most at the start of an accepted request
-	slowest            time.Duration
+	recovered          int           // accepted messages that had timed out while others succeeded
+	inFlight           int           // the most at the start of an accepted request
+	total, slowest     time.Duration // of the accepted requests
+}
+
+// cost returns the time that requests were in flight, for each success.
+func (r round) cost(timeout time.Duration) time.Duration {
+	return (r.total + time.Duration(r.timedOut)*timeout) / time.Duration(r.accepted)
 }
 
 // apply returns a limit, or the ceiling if that is lower.
@@ -45,36 +42,39 @@ func (c *ceiling) apply(limit int) int {
 	return min(limit, int(c.height))
 }
 
-func (c *ceiling) accepted(q Request, timeout, now time.Duration) {
-	r := &c.round
+func (c *ceiling) accepted(q Request, usual, timeout, now time.Duration) {
+	r, took := &c.round, now-q.began
 	if r.accepted++; q.history.passed {
 		r.recovered++
 	}
-	r.inFlight, r.slowest = max(r.inFlight, q.inFlight), max(r.slowest, now-q.began, 1)
+	r.inFlight, r.total, r.slowest = max(r.inFlight, q.inFlight), r.total+took, max(r.slowest, took)
 	if now-r.began >= timeout && r.accepted+r.timedOut >= roundResults {
-		c.review(timeout, now)
+		c.review(*r, usual, timeout)
 		c.round = round{began: now}
 	}
 }
 
-func (c *ceiling) review(timeout, now time.Duration) {
-	r := c.round
-	perSecond := float64(r.accepted) / (now - r.began).Seconds()
-	room := float64(timeout*5/6) / float64(r.slowest)
-	collapsing := r.timedOut > r.accepted && room < 1
+func (c *ceiling) review(r round, usual, timeout time.Duration) {
+	common := float64(min(r.recovered, r.timedOut)) >= commonShare*float64(r.accepted)
+	nearMiss := r.slowest > timeout*5/6
+	waits := nearMiss || r.total/time.Duration(r.accepted) > usual*5/4+timeout/16
+	collapsed := nearMiss && r.timedOut > 2*r.accepted // halving shows no effect until the queue is worked off
+	if c.settling && !collapsed {
+		c.settling = false
+		return
+	}
+	cost, halvedAt := r.cost(timeout), c.halvedAt
+	c.normal, c.halvedAt = min(c.normal, cost*3/2), 0
 	switch {
-	case now < c.restUntil:
-	case float64(min(r.recovered, r.timedOut)) < commonShare*float64(r.accepted):
-		if c.height > 0 && room > 1 {
-			c.height = max(c.height*min(room, 1.5), c.height+1)
-		}
-		if c.before, c.height = 0, c.height*1.02; c.height > float64(4*r.inFlight) {
-			c.height = 0
-		}
-	case (perSecond >= c.before*2/3 || collapsing) && c.height != 1:
-		c.height, c.before, c.halvedAt = max(float64(c.apply(r.inFlight))/2, 1), cmp.Or(c.before, perSecond), now
-	case now-c.halvedAt > ceilingTrial*timeout:
-		rest := min(max(2*c.rest, firstRest*timeout), lastRest*timeout)
-		*c = ceiling{rest: rest, restUntil: now + rest}
+	case !collapsed && cost > halvedAt*3/4 && cost < halvedAt*3/2:
+		c.height, c.normal = 2*c.height, max(cost, halvedAt)
+	case common && waits && (collapsed || cost > c.normal*3/2):
+		c.height, c.halvedAt, c.settling = max(float64(c.apply(r.inFlight))/2, 1), cost, true
+	case c.height == 0, c.height > float64(4*r.inFlight):
+		c.height = 0
+	case nearMiss && cost > c.normal*5/4:
+		c.height *= 1.03
+	default:
+		c.height = max(c.height*1.25, c.height+1)
 	}
 }

@@ -1,6 +1,8 @@
 package flow_test
 
 import (
+	"math"
+	"math/rand/v2"
 	"testing"
 	"time"
 
@@ -77,4 +79,27 @@ func TestALongRunOfHangingMessagesIsPassed(t *testing.T) {
 func TestProbesGiveALongQueueTimeToEmpty(t *testing.T) {
 	m := model{workers: 1, takes: changes(20*ms, 2*time.Second)} // 256 requests then take it eight minutes
 	assert.InDelta(t, 150, m.play(12*time.Minute, 17*time.Minute).Accepted, 2)
+}
+
+// Such timeouts look like those of an unfair queue, but a lower concurrency does not cure them.
+func TestTimeoutsByChanceCostLittle(t *testing.T) {
+	random := rand.New(rand.NewPCG(1, 1))
+	for name, m := range map[string]model{
+		"a long tail":        {takes: func(int, time.Duration) time.Duration { return time.Duration(8e9 * math.Exp(random.NormFloat64())) }},
+		"a stalled instance": {takes: Always(50 * ms), hangs: func(int) bool { return random.IntN(2) == 0 }},
+	} {
+		got := m.play(5*time.Minute, 15*time.Minute)
+		m.fixed = 256
+		assert.Greater(t, got.Accepted, m.play(5*time.Minute, 15*time.Minute).Accepted*8/10, name)
+	}
+}
+
+func TestAnUnfairQueueIsKeptBusyAndMakesNoDeadLetters(t *testing.T) {
+	for _, queue := range []Queue{NewestFirst, RandomOrder} {
+		report := Plan{
+			Load: Load{Forwarders: 1, Keys: 300}, Instances: []int{2}, Queue: queue, Takes: time.Second, From: 10 * time.Minute, To: 90 * time.Minute,
+		}.Play()
+		assert.Empty(t, report.Faults, queue)
+		assert.Greater(t, report.Share, 0.8, queue)
+	}
 }

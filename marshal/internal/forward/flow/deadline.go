@@ -5,7 +5,8 @@ import "time"
 const (
 	minProxyTimeout = time.Second // an error that comes sooner is no timeout
 	proxyMemory     = time.Hour   // in case the proxy's timeout has been raised
-	tightAnswers    = 8           // in a row, which show that a timeout cannot be the real one
+	enoughSigns     = 3
+	tightAnswers    = 8 // in a row, which show that a timeout cannot be the real one
 )
 
 // deadline knows how long a request may take. A proxy may give up before the forwarder does, and answers 502, 503 or
@@ -14,6 +15,7 @@ type deadline struct {
 	timeout   time.Duration // the proxy's, or else own
 	own       time.Duration
 	learnedAt time.Duration
+	signs     int // errors in a row that came later than every success
 	tight     int // lone requests in a row that have needed nearly all of timeout
 
 	slowest [2]time.Duration // of the successes in this period and the one before
@@ -46,14 +48,21 @@ func (d *deadline) age(now time.Duration) {
 	}
 }
 
-// isTimeout reports whether a proxy's error means that it gave up. silence is the time since the last success.
-func (d *deadline) isTimeout(took, usual, silence, now time.Duration) bool {
-	d.age(now)
-	if took < max(minProxyTimeout, withMargin(usual)) || withMargin(took) < max(d.slowest[0], d.slowest[1]) {
+// missed records a 502, 503 or 504, and reports whether it means that a proxy gave up. silence is the time since the
+// last success.
+func (d *deadline) missed(took, usual, silence, now time.Duration) bool {
+	if took < max(minProxyTimeout, withMargin(usual)) {
 		return false
 	}
-	return usual > 0 && took > usual*5/4 || silence > d.own || withMargin(took) > d.timeout
+	d.age(now)
+	slowest := max(d.slowest[0], d.slowest[1])
+	// usual is unknown at first, and may include the queue of other forwarders.
+	late := usual > 0 && took > usual*5/4 || silence > d.own || withMargin(took) > d.timeout
+	if d.signs++; !late || took+took/100 < slowest {
+		d.signs = 0
+	}
+	if d.signs >= enoughSigns {
+		d.timeout, d.learnedAt = min(took, d.own), now
+	}
+	return late && withMargin(took)+usual >= slowest // a timeout may cover only the proxy's own queue
 }
-
-// learn records a proxy's timeout.
-func (d *deadline) learn(took, now time.Duration) { d.timeout, d.learnedAt = min(took, d.own), now }

@@ -35,3 +35,33 @@ func TestRefusalsThatWereInFlightTogetherOnlyHalveTheRate(t *testing.T) {
 	}
 	assert.EqualValues(t, 500, r.perSecond)
 }
+func TestAProxysTimeoutIsLearnedAndForgotten(t *testing.T) {
+	const second = time.Second
+	learned := func() *deadline {
+		d := newDeadline(timeout)
+		d.met(10*second, false, 0)
+		for range enoughSigns {
+			assert.False(t, d.missed(5*second, second, 0, 0), "a success has taken much longer")
+		}
+		for range enoughSigns {
+			assert.Equal(t, timeout, d.timeout)
+			assert.True(t, d.missed(15*second, second, 0, 0))
+		}
+		d.met(14*second, true, 0)
+		assert.Equal(t, 15*second, d.timeout)
+		return &d
+	}
+	for name, forget := range map[string]func(*deadline){
+		"a slower success": func(d *deadline) { d.met(17*second, false, 0) },
+		"an hour":          func(d *deadline) { d.met(second, false, time.Hour+second) },
+		"a slow service": func(d *deadline) {
+			for range tightAnswers {
+				d.met(14*second, true, 0)
+			}
+		},
+	} {
+		d := learned()
+		forget(d)
+		assert.Equal(t, timeout, d.timeout, name)
+	}
+}

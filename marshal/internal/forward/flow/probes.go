@@ -35,15 +35,15 @@ type streak struct {
 }
 
 // failed records a quick failure, and reports whether ordinary requests must stop. alone says that no request is in
-// flight, which the service may have admitted.
-func (s *streak) failed(first, alone bool, now time.Duration) (stop bool) {
+// flight, which the service may have admitted. The streak must have lasted at least for patience.
+func (s *streak) failed(first, alone bool, patience, now time.Duration) (stop bool) {
 	if s.requests == 0 || first && s.messages == 0 {
 		s.since = now
 	}
 	if s.requests++; first {
 		s.messages++
 	}
-	if float64(s.requests) < unusual*s.usual {
+	if float64(s.requests) < unusual*s.usual || now-s.since < patience {
 		return false
 	}
 	lasted := now-s.since >= failuresLast
@@ -63,7 +63,7 @@ type probes struct {
 	due, ordinaryDue bool          // one request of that kind may start
 	nextAt           time.Duration // when the next becomes due
 	sent, retried    int           // since the last success: probes, and ordinary requests in their place
-	missed           int           // probes that have failed since an ordinary request succeeded
+	place            int           // see position
 }
 
 // limits returns how many requests may be in flight for an ordinary one to start, and how many probes.
@@ -83,24 +83,31 @@ func (p *probes) limits(concurrency int) (ordinary, probes int) {
 	return concurrency, probes
 }
 
+// silentDuring reports whether nothing has succeeded since q was sent.
+func (p *probes) silentDuring(q Request) bool { return q.quietSince == p.workedAt }
+
 // passesRun reports whether probes keep succeeding while ordinary requests do not, which no rate limit would cause.
 func (p *probes) passesRun() bool { return p.found >= 4 }
 
 // position says which message the next probe takes, from 0 for the oldest to 1 for the newest. It stays where
 // probes succeed. Otherwise it alternates between the newest and the rest of the backlog.
 func (p *probes) position() float64 {
-	if p.missed%2 == 0 {
+	if p.place%2 == 0 {
 		return 1
 	}
-	return spread(p.missed/2 + 1)
+	return spread(p.place/2 + 1)
 }
 
 // spread returns the nth of a sequence that covers the range from 0 to 1 evenly, wherever it is cut off.
 func spread(n int) float64 { return math.Mod(float64(n)*math.Phi, 1) }
 
-func (p *probes) start(probe bool) {
+func (p *probes) start(q *Request) {
+	q.single, q.quietSince, q.place = p.only, p.workedAt, p.place
 	switch {
-	case probe:
+	case q.probe:
+		if p.found == 0 { // it may hang, so the next cannot wait for its result
+			p.place++
+		}
 		p.inFlight++
 		p.sent++
 		p.due = false
@@ -123,8 +130,8 @@ func (p *probes) worked(q Request, now time.Duration) {
 	next.usual = p.usual + (float64(min(p.requests, manyFailures))-p.usual)/16
 	if q.probe {
 		next.inFlight--
-		if p.found > 0 || q.quietSince == p.workedAt { // otherwise ordinary requests work too
-			next.found, next.missed = p.found+1, p.missed
+		if p.found > 0 || p.silentDuring(q) { // otherwise ordinary requests work too
+			next.found, next.place = p.found+1, q.place
 		}
 	}
 	*p = next
@@ -136,7 +143,7 @@ func (p *probes) ended(q Request, timeout, now time.Duration) {
 	tries := p.retried
 	if q.probe {
 		p.inFlight--
-		p.missed, p.found = p.missed+1, min(p.found, 1)
+		p.place, p.found = max(p.place, q.place+1), min(p.found, 1)
 		tries = p.sent
 	}
 	if p.only {

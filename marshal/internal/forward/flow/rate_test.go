@@ -46,3 +46,16 @@ func TestALongRunOfRefusedMessagesIsPassed(t *testing.T) {
 	m := model{takes: Always(time.Second), refuses: func(message int, _ time.Duration) bool { return message < 3000 }, retryAfter: time.Second}
 	assert.Greater(t, m.play(12*time.Second, 14*time.Second).Accepted, 500)
 }
+
+// Hundreds of requests in a row are refused in every second, which is no outage.
+func TestADistantServiceWithALimitForEachSecondIsKeptBusy(t *testing.T) {
+	service := Service{Takes: Always(100 * ms), Refuses: Window(300, time.Second), Refusal: Response{Status: 429}, RefusalTakes: 100 * ms}
+	assert.Greater(t, Play(service, Load{}, 30*time.Second).Tally(10*time.Second, 30*time.Second).Accepted, 20*300*9/10)
+}
+
+// Each would get more by raising its rate, at the cost of the others.
+func TestForwardersThatShareARateLimitKeepTheirOwn(t *testing.T) {
+	got := model{forwarders: 3, takes: Always(ms), refuses: Bucket(100, 20)}.play(2*time.Minute, 5*time.Minute)
+	assert.Greater(t, got.Accepted, 180*95)
+	assert.Less(t, got.Refused, got.Accepted)
+}

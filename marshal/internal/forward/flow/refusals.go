@@ -1,6 +1,7 @@
 package flow
 
 import (
+	"cmp"
 	"math"
 	"time"
 )
@@ -15,12 +16,15 @@ import (
 // Their retries then do worse than new messages. It compares only requests that follow one of the other kind, because
 // there are equally many of each, and they meet the same load.
 type keyed struct {
-	score     int // gains 1 if such a new message succeeds, and loses 2 if such a retry does
+	score     int // gains 1 if such a new message succeeds, and loses 3 if such a retry does
 	sentRetry bool
+	refused   int // retries since the score last faded
 }
 
 const (
-	keyedByChance = 7 // a score that a real limit often reaches
+	keyedByChance = 6 // a score that a real limit often reaches
+	probablyKeyed = 12
+	fadesAfter    = 512
 	mostKeyed     = 27
 )
 
@@ -34,65 +38,94 @@ func (k *keyed) accepted(q Request) {
 	switch {
 	case !q.paired:
 	case q.wasRefused():
-		k.score = max(k.score-2, 0)
+		k.score = max(k.score-3, 0)
 	default:
 		k.score = min(k.score+1, mostKeyed)
+	}
+}
+
+// retryRefused lets the score fade, so that it does not outlast the new messages that profit from it.
+func (k *keyed) retryRefused() {
+	if k.refused++; k.refused == fadesAfter {
+		k.score, k.refused = max(k.score-1, 0), 0
 	}
 }
 
 // weight returns how much more a success counts than usual, and how much less a refusal.
 func (k *keyed) weight() float64 { return math.Exp2(float64(max(k.score-keyedByChance, 0)) / 3) }
 
-// descent follows a limit from the refusal that has set it. Its shares are those of new messages.
+// descent follows a limit from the refusal that has set it. It compares the share of new messages that the service
+// took while the limit was still too high to matter with the share since it has held requests back.
 type descent struct {
 	since     time.Duration
 	after     int64 // the Request.number of the last request before it
 	successes int
+	paced     time.Duration // see Request.pace
+	highAt    time.Duration // when the limit was last so high that a real one would refuse
 
-	top, below count   // the first requests, for which the limit was too high to matter, and the others
-	topEnds    int64   // the Request.number of the last in top
-	share      float64 // that were accepted, of the last 32 or so
+	// Each errs towards a real limit: a request in flight counts as refused in top, and as taken in low.
+	top, low           count
+	topEnds, lowBegins int64 // Request.number
 }
+
+type count struct{ sent, taken int }
+
+func (c count) share() float64 { return float64(c.taken) / float64(max(c.sent, 1)) }
 
 const (
 	topRequests = 128
-	sameShare   = 0.6
+	lowAfter    = 200 * time.Millisecond // paced
+	lowRate     = 5
+
+	sameShare = 0.6 // of the share in low
 )
 
+// pace returns how much time the request takes up under the rate limit. The sum grows like the real time while the
+// limit holds requests back, and hardly at all while it is far too high.
+func (q Request) pace() time.Duration {
+	if q.rate == 0 || q.inBurst {
+		return 0
+	}
+	return time.Duration(float64(time.Second) / q.rate)
+}
+
 func (d *descent) start(q Request) {
-	if !q.wasRefused() && d.top.requests < topRequests {
-		d.top.requests, d.topEnds = d.top.requests+1, q.number
+	switch d.paced += q.pace(); {
+	case q.wasRefused(), q.inBurst:
+	case d.top.sent < topRequests:
+		d.top.sent, d.topEnds = d.top.sent+1, q.number
+	case d.paced > lowAfter:
+		d.low, d.lowBegins = count{d.low.sent + 1, d.low.taken + 1}, cmp.Or(d.lowBegins, q.number)
 	}
 }
 
-func (d *descent) ended(q Request, accepted bool) {
+func (d *descent) accepted(q Request) {
 	if q.number <= d.after {
 		return
 	}
-	if accepted {
-		d.successes++
-	}
-	if q.wasRefused() || q.inBurst {
-		return
-	}
-	switch {
-	case q.number > d.topEnds && accepted:
-		d.below, d.share = count{d.below.requests + 1, d.below.accepted + 1}, d.share+(1-d.share)/32
-	case q.number > d.topEnds:
-		d.below.requests, d.share = d.below.requests+1, d.share-d.share/32
-	case accepted:
-		d.top.accepted++
+	if d.successes++; q.number <= d.topEnds && !q.wasRefused() && !q.inBurst {
+		d.top.taken++
 	}
 }
 
-type count struct{ requests, accepted int }
+// refused records a refusal, and the limit after it.
+func (d *descent) refused(q Request, limit float64, now time.Duration) {
+	if d.low.sent > 0 && q.number >= d.lowBegins && !q.wasRefused() && !q.inBurst {
+		d.low.taken--
+	}
+	if accepted := float64(d.successes) / max(now-d.since, time.Second).Seconds(); limit >= max(accepted*4/5, lowRate) {
+		d.highAt = now
+	}
+}
 
-func (c count) share() float64 { return float64(c.accepted) / float64(max(c.requests, 1)) }
+// isPromising reports whether several requests have succeeded without a limit.
+func (d *descent) isPromising() bool { return d.top.taken > 2 }
 
-// isUseless reports whether a limit has fallen so far that a real one would no longer refuse, and has gained nothing.
-func (d *descent) isUseless(limit float64, now time.Duration) bool {
-	accepted := float64(d.successes) / max(now-d.since, time.Second).Seconds()
-	return limit < max(accepted/2, 2*minRate) && d.top.accepted > 2 && d.top.share() >= sameShare*max(d.share, d.below.share())
+// isUseless reports whether the limit has had its chance, and has gained nothing. That takes more than a second,
+// because a service that counts requests in each second refuses for the rest of one, however far the rate falls.
+func (d *descent) isUseless(now time.Duration) bool {
+	tried := now-d.highAt > time.Second
+	return tried && d.isPromising() && d.low.sent > 0 && d.top.share() >= sameShare*d.low.share()
 }
 
 // burst sends a few requests at once now and then, just after a refusal. A real limit refuses them all. If some
@@ -113,16 +146,16 @@ const (
 	longestBurstGap = 4 * time.Minute
 )
 
-// start reports whether a request that starts under the given limit belongs to a burst.
-func (b *burst) start(limit float64) bool {
+// start reports whether a request belongs to a burst.
+func (b *burst) start(q Request) bool {
 	switch {
-	case limit == 0:
+	case q.rate == 0:
 		b.left = 0
 	case b.left > 0:
 		b.left--
 		return true
 	default:
-		b.paced += time.Duration(float64(time.Second) / limit)
+		b.paced += q.pace()
 	}
 	return false
 }

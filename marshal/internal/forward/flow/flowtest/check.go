@@ -14,7 +14,7 @@ type Report struct {
 	LeftOut  string   // the kind of service, if no share is promised for it
 }
 
-func (p Plan) isSlow() bool { return p.Takes > 5*time.Second }
+func (p Plan) isSlow() bool { return p.Takes > min(5*time.Second, p.timeout()/3) }
 
 func (p Plan) recoveryTime() time.Duration {
 	if p.isSlow() {
@@ -95,9 +95,9 @@ func (p Plan) Check(s *Server, deadLetters []int) Report {
 		fault("rate limit: %d requests were refused, and %d accepted", got.Refused, got.Accepted)
 	}
 
-	if p.Event == Grows {
+	if p.Event == Grows && p.offered()*p.Takes.Seconds() >= 10 { // with few requests at a time, chance decides
 		later := s.Tally(p.At+time.Minute, p.At+3*time.Minute)
-		if fair := later.Accepted * (len(p.Instances) - 1) / len(p.Instances); later.Connections >= 100 && later.ByAdded < fair*7/10 {
+		if fair := later.Accepted * (len(p.Instances) - 1) / len(p.Instances); later.Connections >= 100 && later.ByAdded < fair*7/10 && r.LeftOut == "" {
 			fault("added instances: they accepted %d of %d messages", later.ByAdded, later.Accepted)
 		}
 	}
@@ -126,5 +126,23 @@ func (p Plan) timeout() time.Duration {
 
 // leftOut names the kind of service if docs/forward-limits.md promises it no share.
 func (p Plan) leftOut() string {
+	most := float64(p.Forwarders * Defaults().Concurrency)
+	capacity := p.Capacity() * p.timeout().Seconds() // what it can do within one timeout
+	abandoned := min(scale(time.Second, most/p.Capacity()), time.Duration(p.Factor*min(p.Forwarders, 3))*Timeout/4)
+	simple := p.Forwarders == 1 && p.Spread == Even && p.Trouble == "" && p.Instances[0] == slices.Max(p.Instances)
+	switch {
+	case p.Stage == AfterWork && p.Share > 0.5, p.has(BusyTenant) && (p.Share > 0.9 || p.Limit < 0.1):
+		return "hardly any request succeeds"
+	case p.PerSecond > 0 && p.PerSecond < p.Capacity()/2: // the others need a heavy load
+		return ""
+	case (p.Event == SlowsDown || p.Event == Shrinks) && !p.Drops && abandoned > p.recoveryTime()/2:
+		return "a long queue of abandoned requests"
+	case p.Queue == RandomOrder && !p.Drops && capacity < 4*most:
+		return "a queue in random order"
+	case len(p.Instances) > 1 && capacity*float64(p.Instances[0])/float64(p.workers()) < 150 && !simple:
+		return "several small instances"
+	case capacity < float64(3*p.Forwarders) && p.Forwarders > 1:
+		return "too many forwarders"
+	}
 	return ""
 }

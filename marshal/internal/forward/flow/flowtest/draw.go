@@ -123,6 +123,10 @@ func (p *Plan) drawTrouble(d dice, mostPerSecond float64) {
 	if p.Trouble == BusyTenant {
 		p.Limit = p.offered() * p.Share / d.size(1.2, 20)
 	}
+	// A distant service takes a round trip to refuse, and a proxy may try a dead instance for seconds.
+	if p.RefusalTakes = min(d.duration(time.Millisecond, 200*time.Millisecond), p.Takes); p.Trouble == DeadInstance && d.chance(0.3) {
+		p.RefusalTakes = 3 * time.Second
+	}
 	// Long enough for chance to matter little.
 	p.To = p.From + min(max(scale(time.Second, 1000/p.offered()), 2*time.Minute, 20*p.Takes), 20*time.Minute)
 	if p.has(RefusedKeys, BusyTenant) { // their retries pile up

@@ -22,13 +22,14 @@ type Plan struct {
 	Factor    int      // of a change in speed or size
 	Outage    Response // of RefusesAll
 
-	Trouble   Trouble
-	TroubleAt time.Duration
-	Share     float64 // of the requests or keys
-	Limit     float64 // per second
-	Run       int     // keys
-	Refusal   Response
-	Stage     Stage
+	Trouble      Trouble
+	TroubleAt    time.Duration
+	Share        float64 // of the requests or keys
+	Limit        float64 // per second
+	Run          int     // keys
+	Refusal      Response
+	RefusalTakes time.Duration
+	Stage        Stage
 
 	From, To time.Duration // the period that is measured
 }
@@ -116,7 +117,7 @@ func (p Plan) Start(clock Clock) *Server {
 	takes, _ := p.Spread.latency(p.Takes)
 	s := NewServer(Service{
 		Instances: p.Instances, Queue: p.Queue, Drops: p.Drops, ProxyTimeout: p.ProxyTimeout, ProxyStatus: p.ProxyStatus,
-		Takes: takes, Refusal: p.Refusal, Stage: p.Stage, Other: func(key int) bool { return !p.isTroubled(key) },
+		Takes: takes, Refusal: p.Refusal, Stage: p.Stage, RefusalTakes: p.RefusalTakes, Other: func(key int) bool { return !p.isTroubled(key) },
 	}, clock)
 	p.prepareEvent(s)
 	if p.TroubleAt == 0 {

@@ -162,7 +162,7 @@ func (s *Server) jitter(d time.Duration) time.Duration { return scale(d, 1-s.ran
 
 func (s *Server) answerSoon(q *request, r Response) {
 	s.tally().Refused++
-	s.clock.After(s.jitter(time.Millisecond), func() { q.answer(r) })
+	s.clock.After(s.jitter(max(s.RefusalTakes, time.Millisecond)), func() { q.answer(r) })
 }
 
 func (q *request) answer(r Response) {

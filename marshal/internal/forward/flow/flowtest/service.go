@@ -18,12 +18,13 @@ type Service struct {
 	ProxyTimeout time.Duration // 0 for no proxy
 	ProxyStatus  int           // after that timeout
 
-	Takes   Latency
-	Refuses Refusals           // may be nil
-	Hangs   func(key int) bool // for ever, without occupying a worker; may be nil
-	Refusal Response           // of Refuses
-	Stage   Stage              // of a refusal
-	Other   func(key int) bool // the keys that count in Tally.Others; nil for all
+	Takes        Latency
+	Refuses      Refusals           // may be nil
+	Hangs        func(key int) bool // for ever, without occupying a worker; may be nil
+	Refusal      Response           // of Refuses
+	RefusalTakes time.Duration      // with AtOnce; at least a millisecond
+	Stage        Stage              // of a refusal
+	Other        func(key int) bool // the keys that count in Tally.Others; nil for all
 }
 
 // Queue is the order in which an instance takes its requests.

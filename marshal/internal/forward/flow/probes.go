@@ -19,7 +19,7 @@ const (
 	unusual = 8
 
 	quickRest   = 500 * time.Millisecond // after a probe that was refused; the next review then sends another
-	longestRest = 4                      // in timeouts
+	longestRest = 2 * time.Minute        // or four timeouts, if that is less
 
 	// Once in so many probes, an ordinary request takes the turn, in case only the retries can succeed.
 	ordinaryTurn = 4
@@ -60,10 +60,11 @@ type probes struct {
 	only  bool // ordinary requests have stopped
 	found int  // probes that have succeeded since an ordinary request has; at most 1 after one has failed
 
-	due, ordinaryDue bool          // one request of that kind may start
-	nextAt           time.Duration // when the next becomes due
-	sent, retried    int           // since the last success: probes, and ordinary requests in their place
-	place            int           // see position
+	due, ordinaryDue     bool          // one request of that kind may start
+	nextAt               time.Duration // when the next becomes due
+	sent, retried        int           // since the last success: probes, and ordinary requests in their place
+	probeRest, retryRest time.Duration // apart, so that retries that hang do not hold new messages up
+	place                int           // see position
 }
 
 // limits returns how many requests may be in flight for an ordinary one to start, and how many probes.
@@ -120,7 +121,14 @@ func (p *probes) start(q *Request) {
 // stop stops the ordinary requests.
 func (p *probes) stop() {
 	if !p.only {
-		p.only, p.due, p.sent = true, p.inFlight == 0, 0
+		p.only, p.due, p.sent, p.nextAt = true, p.inFlight == 0, 0, 0
+	}
+}
+
+// resume undoes stop, unless requests also time out.
+func (p *probes) resume() {
+	if p.timeouts == 0 {
+		p.only, p.ordinaryDue = false, false
 	}
 }
 
@@ -140,14 +148,18 @@ func (p *probes) worked(q Request, now time.Duration) {
 // ended records the end of any other request. timeout is 0 unless it has timed out. The service may then be working
 // off requests that nobody waits for, so the rests grow until even a slow one gains on the probes.
 func (p *probes) ended(q Request, timeout, now time.Duration) {
-	tries := p.retried
+	rest := &p.retryRest
 	if q.probe {
 		p.inFlight--
 		p.place, p.found = max(p.place, q.place+1), min(p.found, 1)
-		tries = p.sent
+		rest = &p.probeRest
 	}
-	if p.only {
-		p.nextAt = now + max(quickRest, min(time.Duration(tries)*timeout/2, longestRest*timeout))
+	switch {
+	case q.single && p.only && timeout > 0:
+		*rest = min(*rest+timeout/2, 4*timeout, longestRest)
+		p.nextAt = now + *rest
+	case p.only:
+		p.nextAt = max(p.nextAt, now+quickRest)
 	}
 }
 

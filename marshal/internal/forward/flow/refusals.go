@@ -132,6 +132,7 @@ func (d *descent) isUseless(now time.Duration) bool {
 // succeed, the limit is set afresh, because keyed and descent can tell little while the rate is low.
 type burst struct {
 	left, successes int
+	second          bool // the burst before it has succeeded too
 	began           time.Duration
 	limit           float64       // at that time, or 0 once the burst has succeeded
 	paced, gap      time.Duration // what the requests since the last burst take at the limit, and must take
@@ -162,15 +163,23 @@ func (b *burst) start(q Request) bool {
 
 func (b *burst) beginIfDue(limit float64, now time.Duration) {
 	if gap := max(b.gap, firstBurstGap); b.paced >= gap {
-		*b = burst{left: burstRequests, began: now, limit: limit, gap: min(2*gap, longestBurstGap)}
+		*b = burst{left: burstRequests, began: now, second: b.successes > 0 && b.limit == 0, limit: limit, gap: min(2*gap, longestBurstGap)}
 	}
 }
 
 // accepted records a success, and reports whether the burst has now got more than a real limit would allow.
-func (b *burst) accepted(q Request) bool {
-	if b.successes++; b.limit == 0 || float64(b.successes) <= 1.5+b.limit*(q.began-b.began).Seconds() {
+// One can do that by luck, as a service's second begins. So unless that is expected, another must confirm it.
+func (b *burst) accepted(q Request, expected bool) bool {
+	if b.limit == 0 {
 		return false
 	}
-	b.left, b.limit, b.gap = 0, 0, min(b.gap, hopefulBurstGap)
+	if b.successes++; float64(b.successes) <= 1.5+b.limit*(q.began-b.began).Seconds() {
+		return false
+	}
+	if b.left, b.limit = 0, 0; !expected && !b.second {
+		b.paced = b.gap - firstBurstGap/2
+		return false
+	}
+	*b = burst{gap: min(b.gap, hopefulBurstGap)}
 	return true
 }

@@ -91,7 +91,9 @@ func (p Plan) Check(s *Server, deadLetters []int) Report {
 	if r.Share < r.Promised && r.LeftOut == "" {
 		fault("share: %d messages were accepted, where a fixed concurrency gets %.0f", got.Others, possible)
 	}
-	if p.has(BucketLimit, WindowLimit) && p.Forwarders == 1 && p.Limit >= 5 && p.Refusal.RetryAfter <= 2*time.Second && got.Refused > got.Accepted*3/2 {
+	// Other rate limits get their share too, but may have to refuse more.
+	plain := p.Forwarders == 1 && p.Limit >= 5 && p.Refusal.RetryAfter <= 2*time.Second && !p.Queue.bindsWorkers()
+	if p.has(BucketLimit, WindowLimit) && plain && got.Refused > got.Accepted*3/2 {
 		fault("rate limit: %d requests were refused, and %d accepted", got.Refused, got.Accepted)
 	}
 
@@ -128,8 +130,10 @@ func (p Plan) timeout() time.Duration {
 func (p Plan) leftOut() string {
 	most := float64(p.Forwarders * Defaults().Concurrency)
 	capacity := p.Capacity() * p.timeout().Seconds() // what it can do within one timeout
+	smallest := capacity * float64(p.Instances[0]) / float64(p.workers())
 	abandoned := min(scale(time.Second, most/p.Capacity()), time.Duration(p.Factor*min(p.Forwarders, 3))*Timeout/4)
-	simple := p.Forwarders == 1 && p.Spread == Even && p.Trouble == "" && p.Instances[0] == slices.Max(p.Instances)
+	uneven := p.Spread == TenthSlow || p.Spread == HalfSlow || p.Queue.bindsWorkers()
+	simple := p.Forwarders == 1 && p.Spread == Even && p.Trouble == ""
 	switch {
 	case p.Stage == AfterWork && p.Share > 0.5, p.has(BusyTenant) && (p.Share > 0.9 || p.Limit < 0.1):
 		return "hardly any request succeeds"
@@ -139,10 +143,12 @@ func (p Plan) leftOut() string {
 		return "a long queue of abandoned requests"
 	case p.Queue == RandomOrder && !p.Drops && capacity < 4*most:
 		return "a queue in random order"
-	case len(p.Instances) > 1 && capacity*float64(p.Instances[0])/float64(p.workers()) < 150 && !simple:
-		return "several small instances"
-	case capacity < float64(3*p.Forwarders) && p.Forwarders > 1:
+	case len(p.Instances) > 1 && smallest < 200 && !simple, p.Instances[0] < slices.Max(p.Instances) && smallest < most:
+		return "small or unequal instances"
+	case p.Forwarders > 1 && capacity < float64(3*p.Forwarders), p.Forwarders > 2 && p.workers() < 2*p.Forwarders && uneven:
 		return "too many forwarders"
+	case p.hangs() && p.Takes > p.timeout()/2:
+		return "slow requests beside hanging ones"
 	}
 	return ""
 }

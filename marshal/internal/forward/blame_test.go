@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 // refuses returns the answers of a quick service that has a status for some requests.
@@ -30,10 +31,10 @@ func until(recovered *atomic.Bool) func(visit) bool {
 }
 
 func TestAServiceThatRejectsEverythingMakesFewDeadLetters(t *testing.T) {
-	for name, c := range map[string]struct {
+	for name, c := range rounds.Cases(t, map[string]struct {
 		status int
 		lasts  time.Duration // why describes recent dead letters in the first minute, and then the messages that wait
-	}{"http to a TLS port": {http.StatusBadRequest, 10 * time.Second}, "a wrong content type": {http.StatusUnprocessableEntity, 70 * time.Second}} {
+	}{"http to a TLS port": {http.StatusBadRequest, 10 * time.Second}, "a wrong content type": {http.StatusUnprocessableEntity, 70 * time.Second}}, "http to a TLS port") {
 		t.Run(name, func(t *testing.T) {
 			play(t, 2000, manyKeys, func(t *testing.T, s *scene) {
 				var recovered atomic.Bool
@@ -59,7 +60,7 @@ func TestWithoutADeadLetterTopicWhyStillNamesTheFlags(t *testing.T) {
 
 // A proxy answers while a bad release starts, so the rejections are not the messages' first trouble.
 func TestRejectionsAfterAnOutageMakeFewDeadLetters(t *testing.T) {
-	for _, first := range []int{http.StatusNotFound, http.StatusBadGateway, http.StatusServiceUnavailable} {
+	for _, first := range rounds.First(1, []int{http.StatusBadGateway, http.StatusNotFound, http.StatusServiceUnavailable}) {
 		play(t, 200, manyKeys, func(t *testing.T, s *scene) {
 			s.forward("first", s.serve(&service{answer: func(v visit) answer {
 				if v.arrived < 5*time.Second {

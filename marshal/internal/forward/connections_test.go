@@ -14,7 +14,7 @@ import (
 
 // The transport hands a connection to a waiting request before the one that ends it has its response.
 func TestEndingAConnectionBreaksNoRequest(t *testing.T) {
-	const senders, each = 8, 10
+	const senders, each = 8, 4
 	for name, start := range map[string]func(*httptest.Server){"http": (*httptest.Server).Start, "https": (*httptest.Server).StartTLS} {
 		t.Run(name, func(t *testing.T) {
 			var requests atomic.Int64

@@ -19,12 +19,18 @@ import (
 	"github.com/kafka-marshal/marshal/marshal/internal/forward/flow/flowtest"
 )
 
+const cheapSeed = 5 // it has few messages
+
 // TestDrawnServices checks the four properties from the broker to the service. Package flow plays the same kinds of
 // service in its model, which can afford more messages.
 func TestDrawnServices(t *testing.T) {
+	first := *firstSeed
+	if *seeds == 0 {
+		first = cmp.Or(first, cheapSeed)
+	}
 	for i := range cmp.Or(*seeds, rounds.Count(6, 1)) {
-		t.Run(fmt.Sprint("seed ", *firstSeed+i), func(t *testing.T) {
-			playPlan(t, flowtest.Draw(*firstSeed+i, 5), nil)
+		t.Run(fmt.Sprint("seed ", first+i), func(t *testing.T) {
+			playPlan(t, flowtest.Draw(first+i, 5), nil)
 		})
 	}
 }

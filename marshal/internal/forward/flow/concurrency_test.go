@@ -8,13 +8,14 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	. "github.com/kafka-marshal/marshal/marshal/internal/forward/flow/flowtest"
 )
 
 var mixed = Mostly(10*ms, 0.1, 3*time.Second)
 
 func TestAServiceWithAQueueIsKeptBusy(t *testing.T) {
-	for name, c := range map[string]struct {
+	for name, c := range rounds.Cases(t, map[string]struct {
 		model
 		perSecond   float64
 		mostTimeout int // in all 15 minutes
@@ -32,7 +33,7 @@ func TestAServiceWithAQueueIsKeptBusy(t *testing.T) {
 		"3 forwarders share 4": {model{workers: 4, forwarders: 3, takes: Always(time.Second)}, 4, 0},
 		"8 forwarders share 4": {model{workers: 4, forwarders: 8, takes: Always(time.Second)}, 4, 0},
 		"4 share 16, mixed":    {model{workers: 16, forwarders: 4, takes: mixed}, 51.8, 0},
-	} {
+	}, "1 at 10 s", "4, mixed", "4 that slow down", "3 forwarders share 4") {
 		s := c.run(15 * time.Minute)
 		all, late := s.Tally(0, 15*time.Minute), s.Tally(6*time.Minute, 15*time.Minute)
 		share := float64(late.Accepted) / (9 * 60 * c.perSecond)
@@ -43,7 +44,7 @@ func TestAServiceWithAQueueIsKeptBusy(t *testing.T) {
 }
 
 func TestTheLimitCostsLittleWithoutAQueue(t *testing.T) {
-	for name, m := range map[string]model{
+	for name, m := range rounds.Cases(t, map[string]model{
 		"10 s":            {takes: Always(10 * time.Second)},
 		"20 s":            {takes: Always(20 * time.Second)},
 		"5 to 25 s":       {takes: Between(5*time.Second, 25*time.Second)},
@@ -52,7 +53,7 @@ func TestTheLimitCostsLittleWithoutAQueue(t *testing.T) {
 		"1 s, then 15 s":  {takes: changes(time.Second, 15*time.Second)},
 		"a fifth hangs":   {takes: Always(50 * ms), hangs: Among(0.2)},
 		"half hangs":      {takes: Always(50 * ms), hangs: Among(0.5)},
-	} {
+	}, "5 to 25 s", "half hangs") {
 		got := m.play(5*time.Minute, 15*time.Minute)
 		m.fixed = 256
 		possible := m.play(5*time.Minute, 15*time.Minute)

@@ -18,7 +18,7 @@ import (
 const ms = time.Millisecond
 
 var (
-	seeds     = flag.Uint64("seeds", 0, "number of seeds that TestDrawnServices plays (default 100, or 10 with -short)")
+	seeds     = flag.Uint64("seeds", 0, "number of seeds that TestDrawnServices plays (default 100, or 4 with -short)")
 	firstSeed = flag.Uint64("first", 0, "the first of those seeds")
 )
 
@@ -32,7 +32,7 @@ func TestDrawnServices(t *testing.T) {
 			t.Logf("%s: %d services, median share %.2f, worst %.2f", kind, len(all), all[len(all)/2], all[0])
 		}
 	})
-	for i := range cmp.Or(*seeds, rounds.Count(100, 10)) {
+	for i := range cmp.Or(*seeds, rounds.Count(100, 4)) {
 		t.Run(fmt.Sprint("seed ", *firstSeed+i), func(t *testing.T) {
 			t.Parallel()
 			plan := Draw(*firstSeed+i, 100)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	. "github.com/kafka-marshal/marshal/marshal/internal/forward/flow/flowtest"
 )
 
@@ -35,7 +36,7 @@ func TestTheRateSettlesNearTheLimitOfTheService(t *testing.T) {
 
 func TestKeysThatAreAlwaysRefusedDoNotLowerTheRate(t *testing.T) {
 	for share, by := range map[float64]time.Duration{0.3: 4 * time.Second, 0.5: 10 * time.Second, 0.7: 30 * time.Second} {
-		for _, retryAfter := range []time.Duration{0, time.Second, 2 * time.Second, 3 * time.Second, time.Minute} {
+		for _, retryAfter := range rounds.First(1, []time.Duration{time.Minute, 0, time.Second, 2 * time.Second, 3 * time.Second}) {
 			got := model{takes: Always(500 * ms), refuses: Keys(Among(share)), retryAfter: retryAfter}.play(by, by+2*time.Second)
 			assert.Greater(t, got.Accepted, 2*2*256*9/10, "%v of the keys, Retry-After %v", share, retryAfter)
 		}

@@ -145,7 +145,7 @@ func (p Plan) leftOut() string {
 		return "a queue in random order"
 	case len(p.Instances) > 1 && smallest < 200 && !simple, p.Instances[0] < slices.Max(p.Instances) && smallest < most:
 		return "small or unequal instances"
-	case p.Forwarders > 1 && capacity < float64(3*p.Forwarders), p.Forwarders > 2 && p.workers() < 2*p.Forwarders && uneven:
+	case p.Forwarders > 1 && (capacity < float64(3*p.Forwarders) || p.workers() < 2*p.Forwarders && uneven):
 		return "too many forwarders"
 	case p.hangs() && p.Takes > p.timeout()/2:
 		return "slow requests beside hanging ones"

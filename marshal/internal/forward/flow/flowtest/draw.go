@@ -128,7 +128,11 @@ func (p *Plan) drawTrouble(d dice, mostPerSecond float64) {
 		p.RefusalTakes = 3 * time.Second
 	}
 	// Long enough for chance to matter little.
-	p.To = p.From + min(max(scale(time.Second, 1000/p.offered()), 2*time.Minute, 20*p.Takes), 20*time.Minute)
+	messages := 1000.0
+	if p.Spread == TenthSlow && p.PerSecond == 0 {
+		messages *= 4
+	}
+	p.To = p.From + min(max(scale(time.Second, messages/p.offered()), 2*time.Minute, 20*p.Takes), 20*time.Minute)
 	if p.has(RefusedKeys, BusyTenant) { // their retries pile up
 		p.To = min(p.To, p.From+5*time.Minute)
 	}

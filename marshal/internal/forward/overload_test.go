@@ -33,7 +33,7 @@ func TestKnownServices(t *testing.T) {
 			ProxyTimeout: 15 * second, ProxyStatus: http.StatusGatewayTimeout, From: 3 * minute, To: 6 * minute,
 		}},
 		"one pod becomes four": {Plan: Plan{
-			Load: backlog, Instances: []int{10, 10, 10, 10}, Takes: second, Event: Grows, At: 30 * second, From: 80 * second, To: 100 * second,
+			Load: backlog, Instances: []int{10, 10, 10, 10}, Takes: second / 4, Event: Grows, At: 10 * second, From: 50 * second, To: 60 * second,
 		}},
 		"a dead instance": {Plan: Plan{
 			Load: live, Instances: []int{10}, Takes: quick, ProxyTimeout: 15 * second,
@@ -43,7 +43,8 @@ func TestKnownServices(t *testing.T) {
 			Load: live, Instances: []int{10}, Takes: quick, Trouble: ByChance, Share: 0.5, Refusal: tooMany, From: 20 * second, To: 50 * second,
 		}},
 		"a busy tenant": {Plan: Plan{
-			Load: live, Instances: []int{10}, Takes: quick, Trouble: BusyTenant, Share: 0.9, Limit: 10, Refusal: tooMany, From: 10 * second, To: 40 * second,
+			Load: Load{Forwarders: 1, PerSecond: 30}, Instances: []int{10}, Takes: quick,
+			Trouble: BusyTenant, Share: 0.9, Limit: 10, Refusal: tooMany, From: 10 * second, To: 90 * second,
 		}},
 		"all get 429 for a minute": {Plan{
 			Load: backlog, Instances: []int{10}, Takes: second,

@@ -6,7 +6,7 @@ const (
 	minProxyTimeout = time.Second // an error that comes sooner is no timeout
 	proxyMemory     = time.Hour   // in case the proxy's timeout has been raised
 	enoughSigns     = 3
-	tightAnswers    = 8 // in a row, which show that a timeout cannot be the real one
+	tightAnswers    = 64 // in a row, which show that a timeout is not real; the queue of other forwarders causes fewer
 )
 
 // deadline knows how long a request may take. A proxy may give up before the forwarder does, and answers 502, 503 or

@@ -10,7 +10,7 @@ import (
 // messages and retries alike, which keyed checks. And it accepts a larger share at a lower rate, which descent checks.
 //
 // It would not do to raise the rate and ask whether more succeeds. That also happens under a real limit, at the
-// cost of the other forwarders, and all of them would end without a limit.
+// cost of the other forwarders, and all of them would end without a limit, a short time ago.
 
 // keyed measures whether refusals follow certain keys, such as those of a tenant that has used up its own limit.
 // Their retries then do worse than new messages. It compares only requests that follow one of the other kind, because
@@ -119,13 +119,13 @@ func (d *descent) refused(q Request, limit float64, now time.Duration) {
 }
 
 // isPromising reports whether several requests have succeeded without a limit.
-func (d *descent) isPromising() bool { return d.top.taken > 2 }
+func (d *descent) isPromising() bool { return d.top.taken > 2 && d.low.sent < topRequests/2 }
 
 // isUseless reports whether the limit has had its chance, and has gained nothing. That takes more than a second,
 // because a service that counts requests in each second refuses for the rest of one, however far the rate falls.
 func (d *descent) isUseless(now time.Duration) bool {
 	tried := now-d.highAt > time.Second
-	return tried && d.isPromising() && d.low.sent > 0 && d.top.share() >= sameShare*d.low.share()
+	return tried && d.top.taken > 2 && d.low.sent > 0 && d.top.share() >= sameShare*d.low.share()
 }
 
 // burst sends a few requests at once now and then, just after a refusal. A real limit refuses them all. If some

@@ -133,7 +133,7 @@ func (p Plan) leftOut() string {
 	smallest := capacity * float64(p.Instances[0]) / float64(p.workers())
 	abandoned := min(scale(time.Second, most/p.Capacity()), time.Duration(p.Factor*min(p.Forwarders, 3))*Timeout/4)
 	uneven := p.Spread == TenthSlow || p.Spread == HalfSlow || p.Queue.bindsWorkers()
-	simple := p.Forwarders == 1 && p.Spread == Even && p.Trouble == ""
+	simple := p.Forwarders == 1 && p.Queue == Fair && p.Spread == Even && p.Trouble == ""
 	switch {
 	case p.Stage == AfterWork && p.Share > 0.5, p.has(BusyTenant) && (p.Share > 0.9 || p.Limit < 0.1):
 		return "hardly any request succeeds"

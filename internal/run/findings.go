@@ -111,7 +111,7 @@ func (s *source[M]) throttled(w workerView) (extension.Condition, bool) {
 		c.Cause, c.Reason = extension.CauseUnavailable, "the handler paused the worker with Unavailable"
 		return c, true
 	}
-	if w.probing && len(s.failing) > 0 { // those explain the wait
+	if w.probing && s.worstFailure(w.now, false, func(*failure) bool { return true }) != nil { // that explains the wait
 		return c, false
 	}
 	if w.atCapacity { // its calls may be slow, because they wait in the dependency's queue

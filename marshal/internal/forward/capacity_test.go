@@ -2,6 +2,7 @@ package forward
 
 import (
 	"net/http"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -133,8 +134,13 @@ func TestTheRateFollowsTheLimitOfTheService(t *testing.T) {
 				}}))
 				s.await("a request", time.Minute, func() bool { return len(s.requests(all)) > 0 })
 				began := s.now()
-				time.Sleep(8 * time.Second)
-				assert.InDelta(t, 150, w.Limits().PerSecond, 70)
+				var limits []float64 // a single reading could fall into a burst
+				for range 8 {
+					time.Sleep(time.Second)
+					limits = append(limits, w.Limits().PerSecond)
+				}
+				slices.Sort(limits)
+				assert.InDelta(t, 150, limits[len(limits)/2], 70)
 				why := s.why()
 				assert.Regexp(t, `\A(info rate_limited: .*the service is at its capacity.*\n){4}\z`, why)
 

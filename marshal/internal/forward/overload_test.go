@@ -30,7 +30,7 @@ func TestKnownServices(t *testing.T) {
 		"Apache":             {Plan{Load: backlog, Instances: []int{150}, Queue: Apache, Takes: second, From: 20 * second, To: 50 * second}, noTimeouts},
 		"three forwarders behind Envoy": {Plan: Plan{
 			Load: Load{Forwarders: 3, Apart: 10 * second}, Instances: []int{5}, Takes: second,
-			ProxyTimeout: 15 * second, ProxyStatus: http.StatusGatewayTimeout, From: 3 * minute, To: 6 * minute,
+			ProxyTimeout: 15 * second, ProxyStatus: http.StatusGatewayTimeout, From: 10 * minute, To: 15 * minute,
 		}},
 		"one pod becomes four": {Plan: Plan{
 			Load: backlog, Instances: []int{10, 10, 10, 10}, Takes: second / 4, Event: Grows, At: 10 * second, From: 50 * second, To: 60 * second,

@@ -73,9 +73,10 @@ type count struct{ sent, taken int }
 func (c count) share() float64 { return float64(c.taken) / float64(max(c.sent, 1)) }
 
 const (
-	topRequests = 128
-	lowAfter    = 200 * time.Millisecond // paced
-	lowRate     = 5
+	topRequests  = 128
+	lowAfter     = 200 * time.Millisecond // paced
+	promisingFor = 8 * time.Second        // paced
+	lowRate      = 5
 
 	sameShare = 0.6 // of the share in low
 )
@@ -119,7 +120,7 @@ func (d *descent) refused(q Request, limit float64, now time.Duration) {
 }
 
 // isPromising reports whether several requests have succeeded without a limit.
-func (d *descent) isPromising() bool { return d.top.taken > 2 && d.low.sent < topRequests/2 }
+func (d *descent) isPromising() bool { return d.top.taken > 2 && d.paced < promisingFor }
 
 // isUseless reports whether the limit has had its chance, and has gained nothing. That takes more than a second,
 // because a service that counts requests in each second refuses for the rest of one, however far the rate falls.
@@ -132,7 +133,7 @@ func (d *descent) isUseless(now time.Duration) bool {
 // succeed, the limit is set afresh, because keyed and descent can tell little while the rate is low.
 type burst struct {
 	left, successes int
-	second          bool // the burst before it has succeeded too
+	second          bool // the burst before it had a success
 	began           time.Duration
 	limit           float64       // at that time, or 0 once the burst has succeeded
 	paced, gap      time.Duration // what the requests since the last burst take at the limit, and must take
@@ -143,7 +144,7 @@ const (
 	burstRate     = 10_000
 
 	firstBurstGap   = time.Second
-	hopefulBurstGap = 16 * time.Second // the longest after a burst that has succeeded
+	hopefulBurstGap = 4 * time.Second // the longest after a burst that has succeeded
 	longestBurstGap = 4 * time.Minute
 )
 
@@ -163,7 +164,7 @@ func (b *burst) start(q Request) bool {
 
 func (b *burst) beginIfDue(limit float64, now time.Duration) {
 	if gap := max(b.gap, firstBurstGap); b.paced >= gap {
-		*b = burst{left: burstRequests, began: now, second: b.successes > 0 && b.limit == 0, limit: limit, gap: min(2*gap, longestBurstGap)}
+		*b = burst{left: burstRequests, began: now, second: b.successes > 0, limit: limit, gap: min(2*gap, longestBurstGap)}
 	}
 }
 
@@ -173,13 +174,17 @@ func (b *burst) accepted(q Request, expected bool) bool {
 	if b.limit == 0 {
 		return false
 	}
+	if !q.wasRefused() && b.limit >= 2*lowRate { // at a lower limit, frequent bursts would cost too much
+		b.gap = min(b.gap, hopefulBurstGap)
+	}
 	if b.successes++; float64(b.successes) <= 1.5+b.limit*(q.began-b.began).Seconds() {
 		return false
 	}
+	b.gap = min(b.gap, hopefulBurstGap)
 	if b.left, b.limit = 0, 0; !expected && !b.second {
 		b.paced = b.gap - firstBurstGap/2
 		return false
 	}
-	*b = burst{gap: min(b.gap, hopefulBurstGap)}
+	*b = burst{gap: b.gap}
 	return true
 }

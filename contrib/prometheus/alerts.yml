@@ -123,7 +123,7 @@ groups:
         annotations:
           summary: "The service of {{ $labels.client }} keeps answering 429 or 503. Raise its limit or its capacity."
 
-      # The figure to scale on; see docs/forward.md. It is absent while messages wait and the service does not accept
+      # The figure to scale on; see docs/forward-monitoring.md. It is absent while messages wait and the service does not accept
       # most requests, because more forwarders would not help then.
       - record: group:marshal_unfinished_messages:scalable
         expr: >

@@ -4,7 +4,7 @@ kind: Deployment
 metadata:
   name: billing
 spec:
-  replicas: 3 # more than the number of partitions would be idle; see "Scaling" in docs/forward.md
+  replicas: 3 # more than the number of partitions would be idle; see "Scaling" in docs/forward-monitoring.md
   selector:
     matchLabels: {app: billing}
   template:

@@ -10,7 +10,7 @@ import (
 // messages and retries alike, which keyed checks. And it accepts a larger share at a lower rate, which descent checks.
 //
 // It would not do to raise the rate and ask whether more succeeds. That also happens under a real limit, at the
-// cost of the other forwarders, and all of them would end without a limit, a short time ago.
+// cost of the other forwarders, and all of them would end without a limit.
 
 // keyed measures whether refusals follow certain keys, such as those of a tenant that has used up its own limit.
 // Their retries then do worse than new messages. It compares only requests that follow one of the other kind, because
@@ -119,7 +119,7 @@ func (d *descent) refused(q Request, limit float64, now time.Duration) {
 	}
 }
 
-// isPromising reports whether several requests have succeeded without a limit.
+// isPromising reports whether several requests have succeeded without a limit, a short time ago.
 func (d *descent) isPromising() bool { return d.top.taken > 2 && d.paced < promisingFor }
 
 // isUseless reports whether the limit has had its chance, and has gained nothing. That takes more than a second,

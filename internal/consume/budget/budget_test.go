@@ -333,6 +333,25 @@ func TestAQuickPartitionDoesNotShortenThePatienceWithSlowOnes(t *testing.T) {
 	assert.Equal(t, firstFinishWithin, s.discardedAfter(0))
 }
 
+// The only message of a batch is taken at once, so no review finds that batch in a queue.
+func TestASlowCallLengthensThePatienceWheneverTheNextBatchArrives(t *testing.T) {
+	const call = 8 * time.Second
+	for name, arrives := range map[string]bool{"before the next review": true, "later": false} {
+		s := newShortage(Queue{Independent: true})
+		s.queues = append(s.queues, Queue{Account: slow(), Independent: true, Progress: Progress{Taken: 1, Unfinished: 1}})
+		for ; s.now <= start+call; s.now += maxReviewPause {
+			s.Review(defaults, leaving(0), s.queues, s.now)
+		}
+		finished := &s.queues[2]
+		finished.Progress.Unfinished = 0
+		if arrives {
+			finished.Queued[Main] = batch
+			s.Arrived(finished.Account, batch, true, s.now)
+		}
+		assert.Equal(t, stallFactor*call, s.discardedAfter(0), name)
+	}
+}
+
 func TestQueuesStayWhileOneReaderWorksThroughThemInTurn(t *testing.T) {
 	s := newShortage(Queue{Independent: true}) // as with the Claim of a whole topic
 	for range 100 {

@@ -39,7 +39,7 @@ type Account struct {
 
 	progress      Progress      // at the last review
 	movedAt       time.Duration // when a review last found a change
-	stalledFrom   time.Duration // movedAt when its queue was last suspended, until it finishes a message; or 0
+	stalledFrom   time.Duration // stillSince when its queue was last suspended, until it finishes a message; or 0
 	inMain        bool          // it has had a batch in the main lane, and messages ever since
 	pauseDiscards int
 	stalled       bool // its queue was discarded while none of its messages finished, and none has since
@@ -300,7 +300,7 @@ func (b *Budget) Arrived(a *Account, bytes int, reserved bool, now time.Duration
 	if !a.lingered {
 		a.doubt = max(a.doubt-1, 0)
 	}
-	a.origin, a.lingered, a.arrivedAt, a.movedAt = backlog, false, now, now
+	a.origin, a.lingered, a.arrivedAt = backlog, false, now
 	if reserved {
 		b.endTurn(a)
 	}

@@ -161,7 +161,12 @@ func (w *watch) isBrisk(l Limits, u Usage, queues []Queue, now time.Duration) bo
 // observe notes whether a partition has moved, and how long its handlers took for that.
 func (w *watch) observe(q *Queue, now time.Duration) {
 	a := q.Account
-	usedMain := a.inMain || q.Queued[Main] > 0
+	var gap time.Duration // for which its unfinished messages had not moved at the previous review
+	if a.progress.Unfinished > 0 {
+		gap = w.last - a.movedAt
+	}
+	// Messages that are held for long use the main lane too, even if no review has found their batch there.
+	usedMain := a.inMain || q.Queued[Main] > 0 || gap >= quickFor
 	if usedMain && q.Progress != a.progress {
 		w.readAt = now
 	}
@@ -174,16 +179,16 @@ func (w *watch) observe(q *Queue, now time.Duration) {
 		case a.stalledFrom != 0 && now-a.stalledFrom <= maxGap: // it was only slow
 			w.noteGap(now-a.stalledFrom, now)
 		case w.began == 0 || q.Paused:
-		case !usedMain: // a quick partition says nothing about those that fill the memory
-		case a.progress.Unfinished > 0: // the gap has lasted at least until the previous review
-			w.noteGap(min(max(w.last-a.movedAt, 0), maxGap), now)
-		default:
-			w.noteGap(0, now)
+		case usedMain: // a quick partition says nothing about those that fill the memory
+			w.noteGap(min(gap, maxGap), now)
 		}
 		a.stalled, a.stalledFrom = false, 0
 	}
 	a.progress, a.movedAt = q.Progress, now
 }
+
+// stillSince returns when the partition's queue last moved or received a batch.
+func (a *Account) stillSince() time.Duration { return max(a.movedAt, a.arrivedAt) }
 
 func (w *watch) noteGap(gap, now time.Duration) {
 	if now >= w.gapUntil {
@@ -262,9 +267,9 @@ func (w *watch) clearMain(l Limits, u Usage, queues []Queue, waiting []*Account,
 	occupants := largestFirst(queues, lane)
 	// While the application takes messages at its own pace, it would not get to those of a further partition sooner.
 	// Nor would one reader that visits all partitions in turn, however long it takes.
-	reading := oneReader || now-w.readAt < patience || slices.ContainsFunc(occupants, func(q *Queue) bool { return now-q.Account.movedAt < patience })
+	reading := oneReader || now-w.readAt < patience || slices.ContainsFunc(occupants, func(q *Queue) bool { return now-q.Account.stillSince() < patience })
 	for _, q := range occupants {
-		a, unmoved := q.Account, now-q.Account.movedAt
+		a, unmoved := q.Account, now-q.Account.stillSince()
 		switch {
 		case need <= 0:
 			return
@@ -273,7 +278,7 @@ func (w *watch) clearMain(l Limits, u Usage, queues []Queue, waiting []*Account,
 		case q.Paused || unmoved < patience || allowed <= 0 || reading && !q.Blocked:
 			continue
 		default:
-			q.Verdict, a.stalled, a.stalledFrom = Suspend, q.Blocked, a.movedAt
+			q.Verdict, a.stalled, a.stalledFrom = Suspend, q.Blocked, a.stillSince()
 			allowed -= q.Queued[lane]
 		}
 		need -= q.Queued[lane]

@@ -81,9 +81,9 @@ func (c crasher) run() error {
 
 // crashLoop is what the supervised processes have done.
 type crashLoop struct {
-	progress func() int64 // grows with each crash and commit
-	crashes  atomic.Int64
-	stop     func()
+	committed func() int64 // the sum of Kafka's offsets
+	crashes   atomic.Int64
+	stop      func()
 
 	mu      sync.Mutex
 	handled strings.Builder
@@ -109,7 +109,7 @@ func (b *testEnv) supervise(n int, c crasher) *crashLoop {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	l := &crashLoop{stop: func() { cancel(); wg.Wait() }}
-	l.progress = func() int64 { return l.crashes.Load() + b.CommittedSum("orders", 3) }
+	l.committed = func() int64 { return b.CommittedSum("orders", 3) }
 	for worker := range n {
 		wg.Go(func() {
 			for start := 0; ctx.Err() == nil; start++ {
@@ -144,8 +144,12 @@ func (b *testEnv) supervise(n int, c crasher) *crashLoop {
 func (l *crashLoop) await(t *testing.T, what string, limit int, done func() bool) {
 	t.Helper()
 	for finished := false; !finished; {
-		before := l.progress()
-		testenv.EventuallyEvery(t, explainInterval, what, func() bool { finished = done(); return finished || l.progress() > before })
+		crashes, committed := l.crashes.Load(), l.committed()
+		testenv.EventuallyEvery(t, explainInterval, what, func() bool {
+			finished = done()
+			// Kafka's offsets move back if the crashed owner had committed beyond its last heartbeat.
+			return finished || l.crashes.Load() > crashes || l.committed() != committed
+		})
 		require.LessOrEqual(t, l.crashes.Load(), int64(limit), "crashes")
 	}
 }

@@ -60,3 +60,31 @@ func TestForwardersThatShareARateLimitKeepTheirOwn(t *testing.T) {
 	assert.Greater(t, got.Accepted, 180*95)
 	assert.Less(t, got.Refused, got.Accepted)
 }
+
+func TestARealLimitIsNotTakenForAnotherCause(t *testing.T) {
+	for name, p := range map[string]Plan{
+		"eight forwarders share it": {
+			Load: Load{Forwarders: 8, PerSecond: 100}, Instances: []int{70}, Takes: 2 * ms, Trouble: WindowLimit, Limit: 20,
+		},
+		"Puma's workers apply it": {
+			Load: Load{Forwarders: 1}, Instances: []int{2}, Queue: Puma, Stage: InWorker, Takes: 100 * ms, Trouble: BucketLimit, Limit: 4,
+		},
+	} {
+		p.Refusal = Response{Status: 429}
+		m := new(Model)
+		s := p.Start(m)
+		m.Play(s, p.Load, 10*time.Minute)
+		got := s.Tally(4*time.Minute, 10*time.Minute)
+		assert.Greater(t, float64(got.Accepted)/360, 0.9*p.Limit, name)
+		assert.Less(t, got.Refused, got.Accepted*3/2, name)
+	}
+}
+
+// A burst waits there for so long that even the lowest limit would explain its successes.
+func TestRefusalsByChanceAreRecognizedInASlowQueue(t *testing.T) {
+	p := Plan{
+		Load: Load{Forwarders: 1}, Instances: []int{2}, Queue: Apache, Takes: 2200 * ms,
+		Trouble: ByChance, Share: 0.84, Stage: InWorker, Refusal: Response{Status: 429}, From: 10 * time.Minute, To: 30 * time.Minute,
+	}
+	assert.Empty(t, p.Play().Faults)
+}

@@ -79,7 +79,9 @@ func (f *Forwarder) ConcurrencyLimit() int { return max(f.Limits().Concurrency, 
 // RateLimit returns the forwarder's own limit on requests per second, or the group's if that is lower. It returns
 // 0 if there is neither.
 func (f *Forwarder) RateLimit() float64 {
-	own, group := math.Round(f.Limits().PerSecond), f.options.RateLimit
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	own, group := math.Round(f.flow.Rate()), f.options.RateLimit
 	if own == 0 || group == 0 {
 		return max(own, group)
 	}

@@ -35,6 +35,14 @@ func TestRefusalsThatWereInFlightTogetherOnlyHalveTheRate(t *testing.T) {
 	}
 	assert.EqualValues(t, 500, r.perSecond)
 }
+
+func TestABurstDoesNotShowInTheReportedRate(t *testing.T) {
+	c := New(defaults)
+	c.rate = rate{perSecond: 20, burst: burst{left: burstRequests}}
+	assert.EqualValues(t, burstRate, c.Limits().PerSecond)
+	assert.EqualValues(t, 20, c.Rate())
+}
+
 func TestAProxysTimeoutIsLearnedAndForgotten(t *testing.T) {
 	const second = time.Second
 	learned := func() *deadline {

@@ -10,6 +10,9 @@ import "time"
 const (
 	roundResults = 12 // the fewest in a round, which also lasts a timeout
 	commonShare  = 0.05
+
+	// The ceiling rises by these factors in a round. It is careful while requests nearly time out.
+	usualRise, carefulRise = 1.25, 1.03
 )
 
 type ceiling struct {
@@ -54,9 +57,10 @@ func (c *ceiling) accepted(q Request, usual, timeout, now time.Duration) {
 	}
 }
 
+// review moves the ceiling at the end of a round.
 func (c *ceiling) review(r round, usual, timeout time.Duration) {
 	common := float64(min(r.recovered, r.timedOut)) >= commonShare*float64(r.accepted)
-	nearMiss := r.slowest > timeout*5/6
+	nearMiss := r.slowest > safePart(timeout)
 	waits := nearMiss || r.total/time.Duration(r.accepted) > usual*5/4+timeout/16
 	collapsed := nearMiss && r.timedOut > 2*r.accepted // halving shows no effect until the queue is worked off
 	if c.settling && !collapsed {
@@ -65,16 +69,19 @@ func (c *ceiling) review(r round, usual, timeout time.Duration) {
 	}
 	cost, halvedAt := r.cost(timeout), c.halvedAt
 	c.normal, c.halvedAt = min(c.normal, cost*3/2), 0
+	halvedInVain := !collapsed && cost > halvedAt*3/4 && cost < halvedAt*3/2
+	overloaded := common && waits && (collapsed || cost > c.normal*3/2)
+	unused := c.height == 0 || c.height > float64(4*r.inFlight)
 	switch {
-	case !collapsed && cost > halvedAt*3/4 && cost < halvedAt*3/2:
+	case halvedInVain:
 		c.height, c.normal = 2*c.height, max(cost, halvedAt)
-	case common && waits && (collapsed || cost > c.normal*3/2):
+	case overloaded:
 		c.height, c.halvedAt, c.settling = max(float64(c.apply(r.inFlight))/2, 1), cost, true
-	case c.height == 0, c.height > float64(4*r.inFlight):
+	case unused:
 		c.height = 0
 	case nearMiss && cost > c.normal*5/4:
-		c.height *= 1.03
+		c.height *= carefulRise
 	default:
-		c.height = max(c.height*1.25, c.height+1)
+		c.height = max(c.height*usualRise, c.height+1)
 	}
 }

@@ -24,8 +24,10 @@ type deadline struct {
 
 func newDeadline(own time.Duration) deadline { return deadline{timeout: own, own: own} }
 
-// longest returns how long a request may take with a margin of safety.
-func (d *deadline) longest() time.Duration { return d.timeout * 5 / 6 }
+// safePart returns how much of a timeout a request may take with a margin of safety.
+func safePart(timeout time.Duration) time.Duration { return timeout * 5 / 6 }
+
+func (d *deadline) longest() time.Duration { return safePart(d.timeout) }
 
 // met records a success. alone says that no other request was in flight at its start.
 func (d *deadline) met(took time.Duration, alone bool, now time.Duration) {

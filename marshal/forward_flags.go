@@ -60,7 +60,7 @@ func newForwardFlags(t *tool) *forwardFlagValues {
 	f.IntVar(&s.runOptions.MaxAttempts, "max-attempts", 5, "failed attempts after which a message is a dead letter; 0 retries for ever")
 	f.DurationVar(&s.runOptions.MaxOutage, "max-outage", time.Hour, "how long failures are not counted while nearly all requests fail")
 	f.Float64Var(&s.runOptions.RateLimit, "rate", 0, "most `messages` per second for the whole group, retries included; 0 for no limit")
-	f.BoolVar(&s.adaptRate, "adapt-rate", true, "send fewer requests while the service refuses many; with -adapt-rate=false,\na refusal holds back only its own key")
+	f.BoolVar(&s.adaptRate, "adapt-rate", true, "send fewer requests while the service refuses, fails or drops many;\nwith -adapt-rate=false, a refusal holds back only its own key,\nand a -concurrency that you set is never lowered")
 	f.StringVar(&s.runOptions.DeadLetterTopic, "dead-letter-topic", "", "existing `topic` for dead letters; without one, a bad message blocks its key")
 	f.StringVar(&s.service.OutputTopic, "output-topic", "", "existing `topic` for the replies, which keep their message's key;\n"+
 		"a reply above "+strconv.Itoa(forward.MaxReply)+" bytes makes its message a dead letter")

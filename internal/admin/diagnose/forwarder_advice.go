@@ -140,7 +140,7 @@ func faultAdvice(f forwarding.Fault) string {
 			"for https, the certificate."
 	case forwarding.TimedOut:
 		return overloadAdvice + " Otherwise, find out what it waits for. Only if it needs this long for a request without any load, " +
-			"raise -request-timeout."
+			"raise -request-timeout. If it has capacity to spare and most keys hang, set a high -concurrency and -adapt-rate=false."
 	case forwarding.FirstBreak:
 		return "The service may have crashed or restarted. Read its log."
 	case forwarding.BrokenConnection:

@@ -133,3 +133,21 @@ func TestWithoutItsOwnRateLimitARefusalHoldsOnlyItsKey(t *testing.T) {
 		assert.Zero(t, w.RateLimit())
 	})
 }
+
+// The hanging keys come in runs that last several timeouts, which looks like a stall.
+func TestAFixedConcurrencyServesTheHealthyKeysWhileMostHang(t *testing.T) {
+	play(t, 0, manyKeys, func(t *testing.T, s *scene) {
+		w := s.forward("first", s.serve(&service{answer: func(v visit) answer {
+			if v.message%20 < 19 {
+				return answer{after: time.Hour}
+			}
+			return answer{}
+		}}), func(f *flags) { f.StartFull, f.FixedRate, f.Config.Timeout = true, true, 5*time.Second })
+		for range 60 {
+			s.produce(1)
+			time.Sleep(time.Second)
+		}
+		assert.Len(t, s.requests(answered(http.StatusOK)), 3)
+		assert.Equal(t, 256, w.ConcurrencyLimit())
+	})
+}

@@ -49,7 +49,7 @@ func TestWhyAndTheLogSpeakOfFlagsAndHTTP(t *testing.T) {
 		},
 		"every request times out": {
 			answer: takes(time.Hour), change: func(f *flags) { f.Config.Timeout = time.Second },
-			why: `error dependency_down: the service is overloaded or down: .*did not answer within -request-timeout.*set -concurrency.*raise -request-timeout`,
+			why: `error dependency_down: the service is overloaded or down: .*did not answer within -request-timeout.*set -concurrency.*raise -request-timeout.*most keys hang.*-adapt-rate=false`,
 		},
 		"every request times out at a proxy": {
 			answer: always(answer{after: 3 * time.Second, status: http.StatusGatewayTimeout}),

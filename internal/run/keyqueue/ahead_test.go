@@ -1,6 +1,7 @@
 package keyqueue
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -24,4 +25,21 @@ func TestStartAheadPassesOnlyOtherKeysAndTakesNoRetry(t *testing.T) {
 	q.Block(p, newest)
 	q.Unblock(p, newest)
 	assert.Nil(t, q.NextUntried())
+}
+
+func TestStartAheadStaysNearItsPosition(t *testing.T) {
+	var q Queue[string, int]
+	p := new(Partition[string, int])
+	var waiting []int
+	for i := range 1000 {
+		q.Add(p, &Task[int]{Value: i, Key: Key(i + 1)})
+		waiting = append(waiting, i)
+	}
+	for len(waiting) > 0 {
+		i := slices.Index(waiting, q.StartAhead(p, 0.25).Value)
+		require.InDelta(t, len(waiting)/4, i, float64(len(waiting))/8)
+		waiting = slices.Delete(waiting, i, i+1)
+		require.Equal(t, waiting[0], q.Start(p).Value)
+		waiting = waiting[1:]
+	}
 }

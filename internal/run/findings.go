@@ -36,7 +36,8 @@ func (r *Runner[M]) Findings(now time.Duration) (letters, waits []Finding[M]) {
 		if s == nil {
 			continue
 		}
-		if !s.open() || !s.lane.Ready() || !view.heldBack && !r.pool.allBusy() {
+		// While only probes start, messages wait because of the failures, and more capacity would not help.
+		if !s.open() || !s.lane.Ready() || view.probing || !view.heldBack && !r.pool.allBusy() {
 			s.queuedAt = 0
 		} else if s.queuedAt == 0 {
 			s.queuedAt = now

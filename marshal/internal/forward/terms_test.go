@@ -170,3 +170,23 @@ func TestPartitionsThatWaitBehindProbesBelongToTheOutage(t *testing.T) {
 		}
 	})
 }
+
+// A single request then fills the limit, but the retries behind it do not wait for capacity.
+func TestWhyAdvisesNoMoreCapacityWhileOnlyProbesAreSent(t *testing.T) {
+	play(t, 200, manyKeys, func(t *testing.T, s *scene) {
+		w := s.forward("first", s.serve(&service{answer: func(v visit) answer {
+			switch {
+			case v.message%5 != 0:
+				return answer{}
+			case v.arrived < 20*time.Second:
+				return answer{status: http.StatusTooManyRequests}
+			}
+			return answer{after: 25 * time.Second, status: http.StatusTooManyRequests}
+		}}))
+		time.Sleep(40 * time.Second)
+		assert.True(t, w.Limits().Failing)
+		why := s.why()
+		assert.Contains(t, why, "postponed: ")
+		assert.NotContains(t, why, "behind: ")
+	})
+}

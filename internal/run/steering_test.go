@@ -122,7 +122,7 @@ func TestProbesStartAheadOfOlderMessagesAndOnlyWithTheLease(t *testing.T) {
 		settle(time.Minute)
 		if assert.Len(t, probed, 2) {
 			assert.EqualValues(t, 999, <-probed)
-			assert.EqualValues(t, 499, <-probed)
+			assert.InDelta(t, 499, <-probed, 8, "the queue chooses among every eighth of these messages")
 		}
 	})
 }

@@ -29,14 +29,15 @@ type site struct {
 	dir     string
 	workers int
 	work    time.Duration // for which the handler sleeps
+	limit   int           // see serverCase
 }
 
-func newSite(t *testing.T, workers int, work time.Duration) *site {
+func newSite(t *testing.T, workers int, work time.Duration, limit int) *site {
 	// If root starts Apache, nginx or FPM, their workers run as nobody, who cannot enter t.TempDir.
 	dir, err := os.MkdirTemp("", "marshal-servers-")
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, os.RemoveAll(dir)) })
-	s := &site{t, dir, workers, work}
+	s := &site{t, dir, workers, work, limit}
 	require.NoError(t, os.CopyFS(dir, os.DirFS("forward/testdata/servers")))
 	require.NoError(t, os.WriteFile(s.path("finished.log"), nil, 0o600))
 	if os.Geteuid() == 0 {
@@ -80,7 +81,8 @@ func (s *site) start(program string, args ...string) *process {
 	cmd := exec.CommandContext(s.t.Context(), program, args...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = s.dir, log, log
 	// Gunicorn creates a control socket in the home directory.
-	cmd.Env = append(os.Environ(), "HOME="+s.dir, "XDG_RUNTIME_DIR="+s.dir, fmt.Sprint("WORK_SECONDS=", s.work.Seconds()))
+	cmd.Env = append(os.Environ(), "HOME="+s.dir, "XDG_RUNTIME_DIR="+s.dir,
+		fmt.Sprint("WORK_SECONDS=", s.work.Seconds()), fmt.Sprint("RATE_LIMIT=", s.limit))
 	// Apache signals its whole process group when it stops, so it must not share the test's.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
 	cmd.Cancel, cmd.WaitDelay = func() error { return cmd.Process.Signal(syscall.SIGTERM) }, 5*time.Second

@@ -44,11 +44,15 @@ type serverCase struct {
 	forwarders int           // 0 means 1
 	live       int           // messages per second; 0 means a backlog that outlasts the test
 	hang       time.Duration // of the database, which only Gunicorn's handler has
+	limit      int           // on the requests in each second, which only Puma's handler has
 }
 
 // capacity returns the most messages per second that can be accepted during the measurement.
 func (c serverCase) capacity() float64 {
-	if c.live > 0 && c.hang == 0 {
+	switch {
+	case c.limit > 0:
+		return float64(c.limit)
+	case c.live > 0 && c.hang == 0:
 		return float64(c.live)
 	}
 	return float64(c.workers) / c.work.Seconds()
@@ -76,6 +80,7 @@ func TestRealServers(t *testing.T) {
 		"gunicorn-hang":            {serve: gunicorn, workers: 4, work: time.Second, live: 2, hang: 2 * time.Minute},
 		"gunicorn-hang-no-timeout": {serve: patientGunicorn, workers: 4, work: time.Second, live: 2, hang: 2 * time.Minute},
 		"puma":                     {serve: (*site).puma, workers: 5, work: time.Second},
+		"puma-rate-limit":          {serve: (*site).puma, workers: 5, work: 100 * time.Millisecond, limit: 10},
 		"apache":                   {serve: (*site).apache, workers: 150, work: time.Second},
 		"envoy-timeout":            {serve: envoy, workers: 5, work: time.Second, forwarders: 3},
 		"envoy-dead-live":          {serve: envoyDead, workers: 5, work: 20 * time.Millisecond, live: 50},
@@ -93,7 +98,7 @@ func TestRealServers(t *testing.T) {
 }
 
 func (c serverCase) run(t *testing.T, binary string) {
-	s := newSite(t, c.workers, c.work)
+	s := newSite(t, c.workers, c.work, c.limit)
 	broker := testutil.NewCluster(t, testutil.WithTopic("orders", orderPartitions), testutil.WithTopic("orders.dlq", 1))
 	addr := c.serve(s)
 	if c.live > 0 {
@@ -124,6 +129,7 @@ func (c serverCase) run(t *testing.T, binary string) {
 		t.Name(), 100*share, c.capacity(), finished.repeats, letters, finished.staleKeys, requests, f.rates(30*time.Second))
 	assert.GreaterOrEqual(t, share, leastShare, "share of the capacity")
 	assert.Zero(t, letters, "dead letters")
+	assert.Less(t, requests["429"], requests["200"]*3/2, "refusals")
 	if c.live == 0 {
 		assert.Zero(t, finished.staleKeys, "stale keys")
 	}

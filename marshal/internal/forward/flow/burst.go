@@ -5,13 +5,18 @@ import (
 	"time"
 )
 
-// A burst sends a few requests at once, just after a refusal. A real limit refuses them all, even if other forwarders
-// share it. If some succeed, the limit is set afresh, because keyed and descent can tell little while the rate is low.
+// A burst sends a few requests in quick succession, just after a refusal. A real limit refuses them all, even if other
+// forwarders share it. If some succeed, the limit is set afresh, because keyed and descent can tell little while the
+// rate is low.
 
 const (
 	burstRequests = 48
-	burstRate     = 10_000
 	burstLuck     = 1.5 // successes that mean nothing
+
+	// The time over which a burst is sent. A short one gets least from a limit that other forwarders share. But it needs
+	// many new connections, and if Puma lets those wait, they get what the limit allows meanwhile. So a burst takes
+	// as long as the one before had to wait, and then becomes shorter again.
+	shortestBurst, longestBurst = 5 * time.Millisecond, 100 * time.Millisecond
 
 	firstBurstGap   = time.Second
 	hopefulBurstGap = 4 * time.Second // the longest after a burst that has succeeded
@@ -21,10 +26,12 @@ const (
 // burst follows the latest burst, and decides when the next begins.
 type burst struct {
 	left, successes int
-	second          bool // the burst before it had a success
+	hopeful         bool // it has had more successes than its time in a queue explains
+	second          bool // the burst before it was hopeful
 	passed          bool // it has got more than a real limit would allow, and not by luck
 
-	began                     time.Duration
+	began, takes              time.Duration // takes is the most time for sending it
+	waited                    time.Duration // how much longer than the first its slowest refusal took
 	firstRefusal, lastRefusal time.Duration
 	limit                     float64 // at its beginning, or 0 once it has been judged
 	usual                     float64 // successes in a second before it
@@ -50,23 +57,22 @@ func (b *burst) start(q Request) bool {
 func (b *burst) beginIfDue(limit float64, now time.Duration) {
 	if gap := max(b.gap, firstBurstGap); b.paced >= gap {
 		*b = burst{
-			left: burstRequests, second: b.successes > 0, began: now, limit: limit, usual: float64(b.taken) / b.paced.Seconds(),
-			gap: min(2*gap, longestBurstGap),
+			left: burstRequests, second: b.hopeful, began: now, limit: limit, usual: float64(b.taken) / b.paced.Seconds(),
+			takes: min(max(b.takes*3/4, b.waited, shortestBurst), longestBurst), gap: min(2*gap, longestBurstGap),
 		}
 	}
 }
 
 // refused records the refusal of one of its requests.
-func (b *burst) refused(now time.Duration) {
+func (b *burst) refused(q Request, now time.Duration) {
 	b.firstRefusal, b.lastRefusal = cmp.Or(b.firstRefusal, now), now
+	b.waited = max(b.waited, (now-b.firstRefusal)-(q.began-b.began))
 }
 
-// allowed returns how many of its requests up to q a real limit could have accepted. If the service applies that limit
-// in its workers, the requests queue before they reach it. The times of the refusals show for how long.
-func (b *burst) allowed(q Request) float64 {
-	whileSent := b.limit * (q.began - b.began).Seconds()
-	whileQueued := min(b.limit, 2*b.usual) * (b.lastRefusal - b.firstRefusal).Seconds()
-	return burstLuck + max(whileSent, whileQueued)
+// whileQueued returns how many of its requests a real limit could have accepted because they had to queue, as they do
+// if the service applies that limit in its workers. The times of the refusals show for how long.
+func (b *burst) whileQueued() float64 {
+	return min(b.limit, 2*b.usual) * (b.lastRefusal - b.firstRefusal).Seconds()
 }
 
 // accepted records any success, and reports whether the burst has just passed. One can get too much by luck, as a
@@ -80,14 +86,16 @@ func (b *burst) accepted(q Request, expected bool) bool {
 		return false
 	}
 	b.successes++
-	exceeds := float64(b.successes) > b.allowed(q)
-	if exceeds || !q.wasRefused() && b.limit >= 2*lowRate { // at a lower limit, frequent bursts would cost too much
+	successes, whileSent := float64(b.successes), b.limit*(q.began-b.began).Seconds()
+	b.hopeful = b.hopeful || successes > b.whileQueued()
+	exceeds := successes > burstLuck+max(whileSent, b.whileQueued())
+	if exceeds || b.hopeful && !q.wasRefused() && b.limit >= 2*lowRate { // at a lower limit, frequent bursts would cost too much
 		b.gap = min(b.gap, hopefulBurstGap)
 	}
 	switch {
 	case !exceeds:
 	case expected, b.second:
-		*b = burst{gap: b.gap, passed: true}
+		*b = burst{gap: b.gap, takes: b.takes, passed: true}
 	default: // the next comes early
 		b.left, b.limit, b.paced = 0, 0, b.gap-firstBurstGap/2
 		b.taken = int(b.usual * b.paced.Seconds())

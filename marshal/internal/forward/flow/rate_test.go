@@ -69,6 +69,9 @@ func TestARealLimitIsNotTakenForAnotherCause(t *testing.T) {
 		"Puma's workers apply it": {
 			Load: Load{Forwarders: 1}, Instances: []int{2}, Queue: Puma, Stage: InWorker, Takes: 100 * ms, Trouble: BucketLimit, Limit: 4,
 		},
+		"Puma's workers count each second": {
+			Load: Load{Forwarders: 1}, Instances: []int{5}, Queue: Puma, Stage: InWorker, Takes: 100 * ms, Trouble: WindowLimit, Limit: 10,
+		},
 	} {
 		p.Refusal = Response{Status: 429}
 		m := new(Model)

@@ -104,3 +104,17 @@ func TestAnUnfairQueueIsKeptBusyAndMakesNoDeadLetters(t *testing.T) {
 		assert.Greater(t, report.Share, 0.8, queue)
 	}
 }
+
+// The limit must fall to 1 before the usual time is measured again. It must not hover just above that.
+func TestAServiceThatSlowsDownByJustOverAQuarterOfTheTimeoutRecovers(t *testing.T) {
+	for _, trouble := range []Trouble{"", DeadInstance} {
+		for _, takes := range []time.Duration{8600 * ms, 12 * time.Second} {
+			report := Plan{
+				Load: Load{Forwarders: 1}, Instances: []int{100}, Takes: takes, ProxyTimeout: Timeout, ProxyStatus: 504,
+				Event: SlowsDown, At: 10 * time.Second, Factor: 20, Trouble: trouble, Refusal: Response{Status: 503}, RefusalTakes: 50 * ms,
+				From: 5 * time.Minute, To: 8 * time.Minute,
+			}.Play()
+			assert.Greater(t, report.Share, 0.8, "%v %s", takes, trouble)
+		}
+	}
+}

@@ -11,7 +11,7 @@ import (
 
 const (
 	burstRequests = 48
-	burstLuck     = 1.5 // successes that mean nothing
+	burstLuck     = 1.5 // see luck
 
 	// The time over which a burst is sent. A short one gets least from a limit that other forwarders share. But it needs
 	// many new connections, and if Puma lets those wait, they get what the limit allows meanwhile. So a burst takes
@@ -69,6 +69,15 @@ func (b *burst) refused(q Request, now time.Duration) {
 	b.waited = max(b.waited, (now-b.firstRefusal)-(q.began-b.began))
 }
 
+// luck returns how many successes mean nothing. A real limit that pushes the rate to its minimum hardly ever lets
+// a request through just after a refusal. So there, a success in the burst before counts too.
+func (b *burst) luck() float64 {
+	if b.second && b.limit == minRate {
+		return burstLuck - 1
+	}
+	return burstLuck
+}
+
 // whileQueued returns how many of its requests a real limit could have accepted because they had to queue, as they do
 // if the service applies that limit in its workers. The times of the refusals show for how long.
 func (b *burst) whileQueued() float64 {
@@ -88,7 +97,7 @@ func (b *burst) accepted(q Request, expected bool) bool {
 	b.successes++
 	successes, whileSent := float64(b.successes), b.limit*(q.began-b.began).Seconds()
 	b.hopeful = b.hopeful || successes > b.whileQueued()
-	exceeds := successes > burstLuck+max(whileSent, b.whileQueued())
+	exceeds := successes > b.luck()+max(whileSent, b.whileQueued())
 	if exceeds || b.hopeful && !q.wasRefused() && b.limit >= 2*lowRate { // at a lower limit, frequent bursts would cost too much
 		b.gap = min(b.gap, hopefulBurstGap)
 	}

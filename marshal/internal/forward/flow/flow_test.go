@@ -73,3 +73,15 @@ func TestAProxysTimeoutIsLearnedAndForgotten(t *testing.T) {
 		assert.Equal(t, timeout, d.timeout, name)
 	}
 }
+
+// If few keys are healthy, most bursts have at most one success.
+func TestAtTheLowestRateTwoBurstsWithASuccessLiftTheLimit(t *testing.T) {
+	for limit, want := range map[float64]bool{minRate: true, lowRate: false} {
+		b := burst{paced: firstBurstGap}
+		b.beginIfDue(limit, 0)
+		assert.False(t, b.accepted(Request{inBurst: true}, false))
+		b.paced = b.gap
+		b.beginIfDue(limit, time.Minute)
+		assert.Equal(t, want, b.accepted(Request{inBurst: true, began: time.Minute}, false))
+	}
+}

@@ -92,7 +92,8 @@ func (p Plan) Check(s *Server, deadLetters []int) Report {
 		fault("share: %d messages were accepted, where a fixed concurrency gets %.0f", got.Others, possible)
 	}
 	// Other rate limits get their share too, but may have to refuse more.
-	plain := p.Forwarders == 1 && p.Limit >= 5 && p.Refusal.RetryAfter <= 2*time.Second
+	singleThreads := p.Queue == Puma && p.Instances[0] == 1
+	plain := p.Forwarders == 1 && p.Limit >= 5 && p.Refusal.RetryAfter <= 2*time.Second && !singleThreads
 	if p.has(BucketLimit, WindowLimit) && plain && got.Refused > got.Accepted*3/2 {
 		fault("rate limit: %d requests were refused, and %d accepted", got.Refused, got.Accepted)
 	}

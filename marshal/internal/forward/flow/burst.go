@@ -95,9 +95,9 @@ func (b *burst) accepted(q Request, expected bool) bool {
 		return false
 	}
 	b.successes++
-	successes, whileSent := float64(b.successes), b.limit*(q.began-b.began).Seconds()
-	b.hopeful = b.hopeful || successes > b.whileQueued()
-	exceeds := successes > b.luck()+max(whileSent, b.whileQueued())
+	whileSent, whileQueued := b.limit*(q.began-b.began).Seconds(), b.whileQueued()
+	b.hopeful = b.hopeful || float64(b.successes) > whileQueued
+	exceeds := float64(b.successes) > b.luck()+max(whileSent, whileQueued)
 	if exceeds || b.hopeful && !q.wasRefused() && b.limit >= 2*lowRate { // at a lower limit, frequent bursts would cost too much
 		b.gap = min(b.gap, hopefulBurstGap)
 	}

@@ -38,8 +38,8 @@ func TestRefusalsThatWereInFlightTogetherOnlyHalveTheRate(t *testing.T) {
 
 func TestABurstDoesNotShowInTheReportedRate(t *testing.T) {
 	c := New(defaults)
-	c.rate = rate{perSecond: 20, burst: burst{left: burstRequests, takes: 100 * time.Millisecond}}
-	assert.EqualValues(t, 20*burstRequests, c.Limits().PerSecond)
+	c.rate = rate{perSecond: 20, burst: burst{left: burstRequests, takes: shortestBurst}}
+	assert.EqualValues(t, 9600, c.Limits().PerSecond)
 	assert.EqualValues(t, 20, c.Rate())
 }
 

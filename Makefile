@@ -1,7 +1,7 @@
 # Development tasks. They need Go, make, git and bash; those that start Kafka also need Java 17 and Maven.
 # `make help` prints the "## description | options" comment of each target.
-SHELL := bash
-.SHELLFLAGS := -eu -o pipefail -c
+# macOS has make 3.81 and bash 3.2. That make ignores .SHELLFLAGS, so the flags are part of SHELL.
+SHELL := bash -eu -o pipefail
 .DEFAULT_GOAL := help
 
 SEEDS ?= 1000
@@ -46,6 +46,9 @@ SHORT ?= -short -cpu 1
 # them most page faults on Linux. `make lint` runs vet.
 TEST = GOGC=400 GODEBUG=madvdontneed=0 go $(1) test -vet=off -shuffle=on -parallel 8 -timeout 17m $(SHORT)
 
+# This is a command of its own, because the shell ignores a failure inside another command's arguments.
+LIST = packages=$$(go list ./...)
+
 # The race detector can crash when two threads fire timers of one testing/synctest bubble at once
 # (golang/go#78156), so with -race the tests run on one thread. The detector still finds data races
 # there, because it looks for missing synchronization.
@@ -86,17 +89,17 @@ test: ## Run the tests of the library, the command and the examples, in random o
 # About twenty tests have cases that take seconds, and play only some of them here. With -race, as in CI, they play all.
 test-library: export MARSHAL_FEW_CASES = $(if $(SHORT),1)
 test-library:
-	$(call TEST) -p 3 -o tmp/tests/ $(TESTFLAGS) $(SLOW) ./$(FORWARDER) $$(go list ./... | grep -v '/marshal/marshal$$')
+	$(LIST) && $(call TEST) -p 3 -o tmp/tests/ $(TESTFLAGS) $(SLOW) ./$(FORWARDER) $$(grep -v '/marshal/marshal$$' <<<"$$packages")
 test-command:
 	$(call TEST) -o tmp/tests/command/ $(TESTFLAGS) ./marshal
 test-race:
-	$(call TEST) -p 3 $(TESTFLAGS) $(ONE_THREAD) -skip '^$(BULK)$$' $(SLOW) ./marshal $$(go list ./... | grep -vE '$(SEQUENTIAL)|$(FORWARDER)')
+	$(LIST) && $(call TEST) -p 3 $(TESTFLAGS) $(ONE_THREAD) -skip '^$(BULK)$$' $(SLOW) ./marshal $$(grep -vE '$(SEQUENTIAL)|$(FORWARDER)' <<<"$$packages")
 	$(call TEST) $(TESTFLAGS) $(ONE_THREAD) ./$(FORWARDER) -run 'TestSimulation|WaitsOnlyForRequestsInFlight' -seeds 3
 test-norace:
-	$(call TEST) $(NORACE) ./$(FORWARDER) $$(go list ./... | grep -E '$(SEQUENTIAL)')
+	$(LIST) && $(call TEST) $(NORACE) ./$(FORWARDER) $$(grep -E '$(SEQUENTIAL)' <<<"$$packages")
 	$(call TEST) $(NORACE) -run '^$(BULK)$$' $(BULK_PACKAGES)
 test-modules:
-	for module in contrib/* examples/avro; do $(call TEST,-C $$module) $(if $(RACE),,-o "$(CURDIR)/tmp/tests/$$module/") $(TESTFLAGS) $(ONE_THREAD) ./...; done
+	for module in contrib/* examples/avro; do $(call TEST,-C $$module) $(if $(RACE),,-o "$(CURDIR)/tmp/tests/$$module/") $(TESTFLAGS) $(ONE_THREAD) ./... || exit; done
 
 .PHONY: test-tools
 test-tools: ## Test the development tools and the benchmarks, and check the layout and the manual's links

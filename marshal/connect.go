@@ -17,6 +17,7 @@ import (
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/clientconfig"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/neterr"
 	"github.com/kafka-marshal/marshal/internal/typed"
 )
 
@@ -159,8 +160,8 @@ func (t *tool) dialError(err error) error {
 		var reasons []string
 		for _, attempt := range unreachable.Tried {
 			reason := attempt.Err
-			if errno, ok := errors.AsType[syscall.Errno](reason); ok && errno == syscall.ECONNREFUSED {
-				reason = errno
+			if neterr.Refused(reason) {
+				reason = syscall.ECONNREFUSED // the same short text on every platform
 			}
 			reasons = append(reasons, fmt.Sprintf("%s: %v", attempt.Addr, reason))
 		}

@@ -3,17 +3,16 @@ package main
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"net"
 	"strconv"
-	"syscall"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kfake"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/neterr"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/testutil"
 )
@@ -81,7 +80,7 @@ func listen(addr string) (net.Listener, error) {
 		return nil, usagef("-addr %s: the broker advertises this address to clients, so it must name one host", addr)
 	}
 	listener, err := net.Listen("tcp", net.JoinHostPort(cmp.Or(host, "localhost"), port))
-	if errors.Is(err, syscall.EADDRINUSE) {
+	if neterr.InUse(err) {
 		return nil, fmt.Errorf("%s is already in use; stop the program that listens there, or choose another port with -addr", addr)
 	}
 	return listener, err

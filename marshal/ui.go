@@ -12,9 +12,9 @@ import (
 	"os"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
+	"github.com/kafka-marshal/marshal/internal/neterr"
 	"github.com/kafka-marshal/marshal/statuspage"
 )
 
@@ -88,7 +88,7 @@ func listenHTTP(ctx context.Context, addr, defaultHost string) (net.Listener, er
 		open = n.Listen
 	}
 	listener, err := open("tcp", net.JoinHostPort(cmp.Or(host, defaultHost), port))
-	if errors.Is(err, syscall.EADDRINUSE) {
+	if neterr.InUse(err) {
 		return nil, fmt.Errorf("%s is already in use; choose another port with -listen", addr)
 	}
 	return listener, err

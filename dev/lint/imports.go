@@ -58,6 +58,7 @@ var layout = map[string]placement{
 
 	// Any group may import a shared package, so each names what it imports itself.
 	"internal/instant":    {layer: baseLayer},
+	"internal/neterr":     {layer: baseLayer},
 	"internal/suggest":    {layer: baseLayer},
 	"internal/forwarding": {layer: baseLayer},
 	"internal/typed":      {layer: baseLayer},

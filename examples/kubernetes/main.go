@@ -46,7 +46,7 @@ func run(brokers []string, listen string, keepPartitions, fastReclaim bool) erro
 	// on it, even if that process is frozen. So open it before Dial, close it after Terminate, and
 	// never set SO_REUSEPORT. The deferred call also keeps the garbage collector from closing it.
 	listener, err := net.Listen("tcp", listen)
-	if errors.Is(err, syscall.EADDRINUSE) {
+	if errors.Is(err, syscall.EADDRINUSE) || errors.Is(err, syscall.Errno(10048)) { // the second is Windows' code
 		return fmt.Errorf("not joining the group, because another worker may be running in this pod: %w", err)
 	} else if err != nil {
 		return err

@@ -10,11 +10,12 @@ import (
 	"io"
 	"net"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/IBM/sarama"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal/internal/neterr"
 )
 
 // sarama opens a connection on its own goroutine, using our dialer and the user's SASL settings.
@@ -303,8 +304,7 @@ func (d *dialer) hint(err error, history *dialHistory) string {
 const hintDisconnected = "the broker closed the connection: check TLS, SASL and the credentials"
 
 func disconnected(err error) bool {
-	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) ||
-		errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
+	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || neterr.Reset(err)
 }
 
 // handshakeConn is the connection as sarama sees it. It tells the dialer when the first bytes

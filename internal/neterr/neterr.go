@@ -1,0 +1,33 @@
+// Package neterr recognizes the errors of sockets on every platform.
+//
+// On Windows, a socket never returns constants such as syscall.EADDRINUSE, because Winsock has codes
+// of its own. No other system uses those numbers, so the functions accept both kinds everywhere.
+package neterr
+
+import (
+	"errors"
+	"slices"
+	"syscall"
+)
+
+const (
+	wsaeaddrinuse   syscall.Errno = 10048
+	wsaeconnaborted syscall.Errno = 10053
+	wsaeconnreset   syscall.Errno = 10054
+	wsaeconnrefused syscall.Errno = 10061
+)
+
+// InUse reports whether err says that another socket has the address.
+func InUse(err error) bool { return isAny(err, syscall.EADDRINUSE, wsaeaddrinuse) }
+
+// Refused reports whether err says that nothing listens at the address.
+func Refused(err error) bool { return isAny(err, syscall.ECONNREFUSED, wsaeconnrefused) }
+
+// Reset reports whether err says that the peer has dropped an open connection.
+func Reset(err error) bool {
+	return isAny(err, syscall.ECONNRESET, syscall.EPIPE, wsaeconnreset, wsaeconnaborted)
+}
+
+func isAny(err error, codes ...syscall.Errno) bool {
+	return slices.ContainsFunc(codes, func(code syscall.Errno) bool { return errors.Is(err, code) })
+}

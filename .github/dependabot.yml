@@ -25,6 +25,7 @@ updates:
   - package-ecosystem: docker
     directory: /docker
     schedule: {interval: monthly}
+  # A test requires this version of Kafka to be that of testutil/realkafka/pom.xml. Raise both.
   - package-ecosystem: docker-compose
     directory: /docker
     schedule: {interval: monthly}

@@ -2,7 +2,7 @@
 # then try "MARSHAL_BROKERS=127.0.0.1:19092 make demo". No make target requires Docker.
 services:
   kafka:
-    image: apache/kafka:4.1.0
+    image: apache/kafka:4.4.0 # the version in testutil/realkafka/pom.xml
     ports:
       - "127.0.0.1:19092:19092"
     environment:

@@ -5,7 +5,6 @@ package examples
 import (
 	"net/http"
 	"net/http/httptest"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"runtime"
@@ -20,16 +19,9 @@ import (
 // This needs no Docker. It runs the Dockerfile's build command, and then the binary as the manifest does.
 func TestForwardAsASidecar(t *testing.T) {
 	t.Parallel()
-	files := readAll(t, "docker/Dockerfile", "go.mod", "examples/kubernetes/forward.yaml")
-	assert.Contains(t, files["go.mod"], "\ngo "+regexp.MustCompile(`FROM \S+ golang:([\d.]+)`).FindStringSubmatch(files["docker/Dockerfile"])[1])
-	command := regexp.MustCompile(`(?m)^RUN (.*go build.*)`).FindStringSubmatch(files["docker/Dockerfile"])
-	require.NotNil(t, command)
-	binary := filepath.Join(t.TempDir(), "marshal")
-	builder := exec.Command("sh", "-c", strings.Replace(command[1], "/out/marshal", binary, 1))
-	builder.Dir = ".."
-	builder.Env = append(builder.Environ(), "TARGETOS="+runtime.GOOS, "TARGETARCH="+runtime.GOARCH, "VERSION=v1.2.3", "COMMIT=0123abc")
-	out, err := builder.CombinedOutput()
-	require.NoError(t, err, "%s", out)
+	files := readAll(t, "docker/Dockerfile", "examples/kubernetes/forward.yaml")
+	binary := filepath.Join(buildStage(t, files["docker/Dockerfile"], "..",
+		"TARGETOS="+runtime.GOOS, "TARGETARCH="+runtime.GOARCH, "VERSION=v1.2.3", "COMMIT=0123abc"), "marshal")
 	assert.Contains(t, files["docker/Dockerfile"], "\nARG TARGETOS TARGETARCH VERSION COMMIT\n")
 	assert.Regexp(t, `^marshal v1\.2\.3 go1\..* commit 0123abc\n$`, runAlone(t, binary, "version"))
 	assertStatic(t, binary)

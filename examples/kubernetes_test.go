@@ -3,14 +3,16 @@
 package examples
 
 import (
-	"encoding/json"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"os"
+	"os/exec"
+	"path"
 	"regexp"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -18,6 +20,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"go.yaml.in/yaml/v3"
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
@@ -132,13 +135,94 @@ func podArgs(t *testing.T, manifest string, broker *testutil.Cluster, listen str
 
 // containerArgs returns the arguments as the manifest has them.
 func containerArgs(t *testing.T, manifest string) []string {
+	return readPod(t, manifest).Containers[0].Args
+}
+
+// podSpec has the fields of a pod's template that the tests check.
+type podSpec struct {
+	Security struct {
+		NonRoot bool                  `yaml:"runAsNonRoot"`
+		User    int                   `yaml:"runAsUser"`
+		Seccomp struct{ Type string } `yaml:"seccompProfile"`
+	} `yaml:"securityContext"`
+	InitContainers []container `yaml:"initContainers"`
+	Containers     []container
+}
+
+type container struct {
+	Name, Image   string
+	Args          []string
+	RestartPolicy string                                    `yaml:"restartPolicy"`
+	StartupProbe  struct{ Exec struct{ Command []string } } `yaml:"startupProbe"`
+	Security      struct {
+		Escalation   *bool `yaml:"allowPrivilegeEscalation"`
+		Capabilities struct{ Add, Drop []string }
+	} `yaml:"securityContext"`
+}
+
+func readPod(t *testing.T, manifest string) podSpec {
 	text, err := os.ReadFile("kubernetes/" + manifest)
 	require.NoError(t, err)
-	list := regexp.MustCompile(`args: (\[.*\])`).FindSubmatch(text)
-	require.NotNil(t, list)
-	var args []string
-	require.NoError(t, json.Unmarshal(list[1], &args))
-	return args
+	var workload struct {
+		Spec struct{ Template struct{ Spec podSpec } }
+	}
+	require.NoError(t, yaml.Unmarshal(text, &workload))
+	require.NotEmpty(t, workload.Spec.Template.Spec.Containers)
+	return workload.Spec.Template.Spec
+}
+
+func TestManifestsAreRestrictedAndTagged(t *testing.T) {
+	for name := range readAll(t, "examples/kubernetes/*.yaml") {
+		t.Run(path.Base(name), func(t *testing.T) {
+			pod := readPod(t, path.Base(name))
+			assert.True(t, pod.Security.NonRoot)
+			assert.Positive(t, pod.Security.User, "the kubelet refuses an image whose user is root or a name")
+			assert.Equal(t, "RuntimeDefault", pod.Security.Seccomp.Type)
+			for _, c := range slices.Concat(pod.InitContainers, pod.Containers) {
+				assert.Equal(t, new(false), c.Security.Escalation, c.Name)
+				assert.Equal(t, []string{"ALL"}, c.Security.Capabilities.Drop, c.Name)
+				assert.Empty(t, c.Security.Capabilities.Add, c.Name)
+				assert.Regexp(t, `:dev$`, c.Image, "Kubernetes always pulls an image with no tag, or with latest")
+			}
+		})
+	}
+	files := readAll(t, "docker/Dockerfile", "docs/deployment.md")
+	assert.Contains(t, files["docker/Dockerfile"], " -t "+readPod(t, "forward.yaml").Containers[0].Image+" ")
+	for _, manifest := range []string{"deployment.yaml", "statefulset.yaml"} {
+		assert.Contains(t, files["docs/deployment.md"], " -t "+readPod(t, manifest).Containers[0].Image+" ")
+	}
+}
+
+// The services in the manual listen only on localhost, which only a probe inside the container can reach.
+func TestTheServiceIsASidecarThatIsProbedOnLocalhost(t *testing.T) {
+	t.Parallel()
+	pod := readPod(t, "forward.yaml")
+	require.Len(t, pod.InitContainers, 1)
+	service := pod.InitContainers[0]
+	assert.Equal(t, "service", service.Name)
+	assert.Equal(t, "Always", service.RestartPolicy)
+	assert.Equal(t, "forward", pod.Containers[0].Args[0])
+
+	address := testenv.ReservedAddr(t)
+	_, port, _ := net.SplitHostPort(address)
+	command := service.StartupProbe.Exec.Command
+	require.NotEmpty(t, command)
+	for i := range command {
+		command[i] = strings.ReplaceAll(command[i], "8080", port)
+	}
+	started := func() error { return exec.CommandContext(t.Context(), command[0], command[1:]...).Run() }
+	assert.Error(t, started())
+	listener, err := net.Listen("tcp", address)
+	require.NoError(t, err)
+	defer listener.Close()
+	assert.NoError(t, started())
+}
+
+func TestComposeRunsTheKafkaOfTheTests(t *testing.T) {
+	files := readAll(t, "docker/docker-compose.yml", "testutil/realkafka/pom.xml")
+	version := regexp.MustCompile(`kafka_2\.13</artifactId>\s*<version>(.+)</version>`).FindStringSubmatch(files["testutil/realkafka/pom.xml"])
+	require.NotNil(t, version)
+	assert.Regexp(t, `image: apache/kafka:`+regexp.QuoteMeta(version[1])+`\s`, files["docker/docker-compose.yml"])
 }
 
 func probe(t require.TestingT, address, path string) {

@@ -203,7 +203,9 @@ func (s *stage) prepare(ctx context.Context) (err error) {
 // openDir prepares the directory of the delivery logs.
 func (s *stage) openDir() (err error) {
 	if s.temp = s.dir == ""; s.temp {
-		s.dir, err = os.MkdirTemp("", "marshal-demo-")
+		if s.dir, err = os.MkdirTemp("", "marshal-demo-"); err != nil {
+			return fmt.Errorf("cannot store the delivery logs: %w; make %s writable, or name another directory with -dir", err, os.TempDir())
+		}
 	} else {
 		err = os.MkdirAll(s.dir, 0o755)
 	}

@@ -222,6 +222,12 @@ func TestDemoReportsAWrongPassword(t *testing.T) {
 	assert.Empty(t, out)
 }
 
+func TestDemoSaysWhatToDoWithoutATemporaryDirectory(t *testing.T) {
+	missing := filepath.Join(t.TempDir(), "missing")
+	t.Setenv("TMPDIR", missing)
+	assert.ErrorContains(t, new(stage).openDir(), "make "+missing+" writable, or name another directory with -dir")
+}
+
 func TestTheDemosGroupAvoidsThePartitionsOfOtherGroups(t *testing.T) {
 	sizes := slices.Repeat([]int64{1000}, lease.Shards)
 	sizes[7] = 3

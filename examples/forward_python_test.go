@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -50,6 +51,10 @@ func TestForwardInThreeTerminals(t *testing.T) {
 	for _, i := range []int{0, 2} {
 		require.Equal(t, []string{"go", "run", "./marshal"}, commands[i][:3])
 	}
+	group := commands[2][slices.Index(commands[2], "-group")+1]
+	readme := readAll(t, "README.md")["README.md"]
+	assert.Contains(t, readme, "marshal why -brokers localhost:9092 -group "+group+"`")
+	assert.NotContains(t, readme, strconv.Quote(group), "in the Go worker's group, the service would miss the first orders")
 	// Only the ports differ from the README.
 	broker := testenv.ReservedAddr(t)
 	port, _ := serviceAddr(t)
@@ -57,7 +62,7 @@ func TestForwardInThreeTerminals(t *testing.T) {
 	startService := func() *process { return start(t, commands[1][0], "../"+commands[1][1], "--port", port) }
 	why := func(says string) {
 		require.EventuallyWithT(t, func(t *assert.CollectT) {
-			out, _ := exec.Command(binary, "why", "-brokers", broker, "-group", "billing").CombinedOutput()
+			out, _ := exec.Command(binary, "why", "-brokers", broker, "-group", group).CombinedOutput()
 			assert.Contains(t, string(out), says)
 		}, timeout, 10*tick)
 	}

@@ -3,7 +3,6 @@
 package examples
 
 import (
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -24,24 +23,27 @@ type student struct {
 	dir     string
 	exports string     // the export commands so far, which every later shell repeats
 	broker  string     // replaces localhost:9092
-	probes  string     // replaces localhost:8080
 	workers []*process // those that are running
 	output  func() string
 }
 
-func TestTutorial(t *testing.T) {
+func newStudent(t *testing.T) *student {
 	root, err := filepath.Abs("..")
 	require.NoError(t, err)
 	home := t.TempDir()
-	s := &student{t: t, dir: filepath.Join(home, "packing"), broker: testenv.ReservedAddr(t), probes: testenv.ReservedAddr(t)}
+	s := &student{t: t, dir: filepath.Join(home, "packing"), broker: testenv.ReservedAddr(t)}
 	require.NoError(t, os.Mkdir(s.dir, 0o755))
 	t.Setenv("REPO", root)
 	t.Setenv("GOBIN", filepath.Join(home, "bin")) // instead of the user's own directory
 	t.Setenv("PATH", filepath.Join(home, "bin")+string(os.PathListSeparator)+os.Getenv("PATH"))
+	return s
+}
 
-	// Only the ports differ from the page.
+func TestTutorial(t *testing.T) {
+	s := newStudent(t)
+	// Only the broker's port differs from the page.
 	page := readAll(t, "docs/tutorial.md")["docs/tutorial.md"]
-	page = strings.NewReplacer("localhost:9092", s.broker, "localhost:8080", s.probes).Replace(page)
+	page = strings.ReplaceAll(page, "localhost:9092", s.broker)
 	steps := regexp.MustCompile("(?s)(.*?)```(\\w+)\n(.*?)```").FindAllStringSubmatch(page, -1)
 	require.NotEmpty(t, steps)
 	for _, step := range steps {
@@ -59,13 +61,41 @@ func TestTutorial(t *testing.T) {
 		}
 	}
 
-	for _, probe := range []string{"/live", "/ready"} {
-		response, err := http.Get("http://" + s.probes + probe)
-		require.NoError(t, err)
-		response.Body.Close()
-		assert.Equal(t, http.StatusOK, response.StatusCode, probe)
+	s.enter("./worker -id b") // the last worker can also run twice
+	require.Len(t, s.workers, 2)
+	for _, worker := range s.workers {
+		address := worker.await(`probes at http://(\S+)/live`)[1]
+		worker.await(`goes in a \w+ box`)
+		probe(t, address, "/live")
+		probe(t, address, "/ready")
 	}
 	s.stopWorkers()
+}
+
+// This installs Marshal as the README says, and builds the README's worker with the Dockerfile of
+// docs/deployment.md. As in docker build, the clone is then out of reach. .ci/nightly runs it.
+func TestWorkerDockerfile(t *testing.T) {
+	s, pages := newStudent(t), readAll(t, "README.md", "docs/deployment.md")
+	block := func(page, heading, language string) string {
+		found := regexp.MustCompile("(?s)\n## " + heading + "\n.*?```" + language + "\n(.*?)```").FindStringSubmatch(pages[page])
+		require.NotNil(t, found, "%s has no block of %s under %q", page, language, heading)
+		return found[1]
+	}
+	s.save("`main.go`", block("README.md", "A worker", "go"))
+	for line := range strings.Lines(block("README.md", "Install", "sh") + block("docs/deployment.md", "Building an image", "sh")) {
+		if !strings.HasPrefix(line, "docker ") {
+			s.enter(strings.TrimSpace(line))
+		}
+	}
+	require.NoError(t, os.RemoveAll(filepath.Join(s.dir, "../marshal")))
+	root := buildStage(t, block("docs/deployment.md", "Building an image", "dockerfile"), s.dir, "GOPROXY=off", "GOMODCACHE="+t.TempDir())
+
+	broker := newBroker(t)
+	produce(t, broker, "order", 0, 1)
+	worker := start(t, filepath.Join(root, "worker"), "-broker", broker.Addrs()[0])
+	worker.await(`(?s): order.*: order`)
+	worker.stop()
+	assertNoLag(t, broker)
 }
 
 // save writes code to the last file that the prose before it names. A single function replaces the one

@@ -19,7 +19,7 @@ import (
 func main() {
 	id := flag.String("id", "", "client ID, unique within the group (required)")
 	brokers := flag.String("brokers", "localhost:9092", "bootstrap brokers, separated by commas")
-	listen := flag.String("listen", "localhost:8080", "address of the probes")
+	listen := flag.String("listen", "localhost:0", "address of the probes; port 0 picks a free one")
 	flag.Parse()
 	if err := run(*id, strings.Split(*brokers, ","), *listen); err != nil {
 		log.Fatal(err)
@@ -51,6 +51,7 @@ func run(id string, brokers []string, listen string) error {
 	server := &http.Server{Handler: probes, ReadHeaderTimeout: 5 * time.Second}
 	defer server.Close()
 	go server.Serve(listener)
+	log.Printf("probes at http://%s/live and /ready", listener.Addr())
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal kills the process

@@ -9,7 +9,7 @@ permissions:
   contents: read
 jobs:
   check:
-    runs-on: ubuntu-24.04 # it has Maven, PostgreSQL and Chromium
+    runs-on: ubuntu-24.04 # it has Maven, PostgreSQL and Chrome
     steps:
       - uses: actions/checkout@v7
         with: {fetch-depth: 0, persist-credentials: false} # the checks build earlier releases
@@ -31,6 +31,7 @@ jobs:
         env:
           script: ${{ inputs.script }}
           part: ${{ inputs.part }}
+          CHROMIUM: google-chrome # Ubuntu's AppArmor allows Chrome's sandbox, but not that of this machine's Chromium
       - if: failure()
         name: Keep the histories of failed seeds
         uses: actions/upload-artifact@v7

@@ -29,6 +29,7 @@ type claim struct {
 	epoch      int64
 	token      int64
 	unread     bool                     // kept for a restart
+	inherited  bool                     // from a forwarder that could not connect to its service
 	handedOver map[int32]bool           // partitions whose final offset came with the handover
 	resought   map[int32]bool           // partitions whose offset comes from a Seek that was just read
 	carried    map[int32]start.Position // offsets from the claim that this one continues in this process
@@ -62,7 +63,7 @@ type claim struct {
 func newClaim(m *Marshaler, a *member.Action) *claim {
 	c := &claim{
 		m: m, key: a.Key, epoch: a.Epoch, token: m.group.Log().World().TokenBase() + a.Epoch, unread: a.Unread,
-		resought: partitionsOf(m.resought, a.Key), carried: map[int32]start.Position{},
+		resought: partitionsOf(m.resought, a.Key), carried: map[int32]start.Position{}, inherited: m.forwarder.Inherited(a.Key),
 	}
 	if m.handedOver[a.Key] {
 		c.handedOver = partitionsOf(m.releasedOffsets, a.Key)

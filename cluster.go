@@ -191,7 +191,7 @@ func (c *KafkaCluster) NewMarshalerContext(ctx context.Context, clientID, groupI
 		return nil, errors.New("marshal: a cluster dialed with WithAllGroups only observes; dial without it to join a group")
 	}
 	m := newMarshaler(c, clientID, groupID)
-	m.forwarder = run.IsForwarder(ctx)
+	m.forwarder = run.ForwarderOf(ctx)
 	c.mu.Lock()
 	if c.closing {
 		c.mu.Unlock()

@@ -240,7 +240,7 @@ func (c *Consumer) subscription() lease.Interest {
 	if c.options.ExactlyOnce {
 		i.Options |= lease.ExactlyOnce
 	}
-	if c.m.forwarder {
+	if c.m.forwarder != nil {
 		i.Options |= lease.Forwarder
 	}
 	i.Topics = c.topicSet.Interests(c.readsNewFromStart())

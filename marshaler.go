@@ -25,6 +25,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/member"
 	"github.com/kafka-marshal/marshal/internal/protocol/wire"
+	"github.com/kafka-marshal/marshal/internal/protocol/withdraw"
 	"github.com/kafka-marshal/marshal/internal/run/transaction"
 )
 
@@ -54,7 +55,7 @@ type Marshaler struct {
 
 	group     *group // set once, before the Marshaler is shared
 	received  *groupoffsets.Received
-	forwarder bool // it is the member of "marshal forward"; set like group
+	forwarder *withdraw.Forwarder // nil except in "marshal forward"; set like group, and guarded by its lock
 
 	// The remaining fields are guarded by group.mu.
 	member    *member.Member // nil before the first instance and between instances

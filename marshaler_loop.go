@@ -54,6 +54,9 @@ func (m *Marshaler) subscriptions(now time.Duration) member.Wanted {
 			}
 		}
 	}
+	if m.forwarder != nil {
+		return m.forwarder.Apply(w)
+	}
 	return w
 }
 
@@ -97,6 +100,9 @@ func (m *Marshaler) step(events []lease.Event, now member.Now) {
 	}
 	m.transactions.Observe(events, m.instance)
 	m.received.Observe(m.group.Log().World(), events, m.instance)
+	if m.forwarder != nil {
+		m.forwarder.Observe(events, m.forwarderGroup())
+	}
 	ours := false
 	for i := range events {
 		e := &events[i]
@@ -457,6 +463,7 @@ func (m *Marshaler) runOnce() time.Duration {
 	if m.member != nil {
 		m.tick(now)
 	}
+	m.followService(now.Mono)
 	m.noteAssignment()
 	next = min(next, m.followReplays(now.Mono))
 	m.handleStalls(now.Mono) // before drains end, since it may call one off

@@ -55,7 +55,7 @@ const spareAges = 1024
 func newPartition(c *claim, id int32, at start.Position, limit int) *partition {
 	p := &partition{claim: c, topic: c.key.Topic, id: id, topicID: at.TopicID, token: c.token, liveness: c.consumer.liveness}
 	p.ctx, p.cancel = context.WithCancelCause(context.Background())
-	p.run = run.Partition[Message]{Owner: runOwner{p}, Key: p.key(), TopicID: p.topicID, Ctx: p.ctx, Buffer: &p.buffer}
+	p.run = run.Partition[Message]{Owner: runOwner{p}, Key: p.key(), TopicID: p.topicID, Ctx: p.ctx, Buffer: &p.buffer, Inherited: c.inherited}
 	p.monitor = stalls.Partition{Owner: monitorOwner{p}, Key: p.key(), Epoch: c.epoch, Buffer: &p.buffer}
 	p.inKafka.Init(p.key(), p.topicID, p.token, p)
 	p.buffer.Init(c.consumer.fetcher, p, fetch.Start{

@@ -5,6 +5,7 @@ package compat
 import (
 	"fmt"
 	"maps"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os/exec"
@@ -45,14 +46,21 @@ func newForwardFleet(t *testing.T, release version) *forwardFleet {
 // The returned function shuts it down gracefully.
 func (f *forwardFleet) startForwarder(name string) (stop func()) {
 	f.t.Helper()
-	forwarder := exec.CommandContext(f.t.Context(), f.versionOf(name).binary("marshal"), "forward", "-brokers", f.Addrs()[0],
-		"-group", group, "-topic", topic, "-id", name, "-url", f.url, "-dead-letter-topic", letterTopic)
-	forwarder.Stderr = f.createLog(name)
-	require.NoError(f.t, forwarder.Start())
+	stop = f.launchForwarder(name, f.url)
 	f.await(name+" to commit", func() bool {
 		f.produce(1)
 		return slices.ContainsFunc(f.offsets(), func(o committedOffset) bool { return o.owner() == name })
 	})
+	return stop
+}
+
+// launchForwarder is like startForwarder, but does not wait.
+func (f *forwardFleet) launchForwarder(name, url string) (stop func()) {
+	f.t.Helper()
+	forwarder := exec.CommandContext(f.t.Context(), f.versionOf(name).binary("marshal"), "forward", "-brokers", f.Addrs()[0],
+		"-group", group, "-topic", topic, "-id", name, "-url", url, "-dead-letter-topic", letterTopic)
+	forwarder.Stderr = f.createLog(name)
+	require.NoError(f.t, forwarder.Start())
 	return func() {
 		f.t.Helper()
 		require.NoError(f.t, forwarder.Process.Signal(syscall.SIGTERM))
@@ -94,6 +102,25 @@ func TestAForwarderSharesAGroupWithAReleasedWorker(t *testing.T) {
 		f.awaitBalance()
 		f.stop("released-1")
 		f.assertDeliveredOnce()
+	})
+}
+
+// The assignment of every release takes the partitions from a forwarder that says that it has no service.
+func TestAForwarderWithoutAServiceLeavesThePartitionsToAReleasedWorker(t *testing.T) {
+	inParallelAgainst(t, builtReleases, func(t *testing.T, release version) {
+		f := newForwardFleet(t, release)
+		closing := httptest.NewUnstartedServer(nil)
+		closing.Config.ConnState = func(conn net.Conn, _ http.ConnState) { conn.Close() }
+		closing.Start()
+		defer closing.Close()
+		stop := f.launchForwarder("current-1", closing.URL)
+		f.await("it to claim the partitions while it is alone", func() bool { return f.offsets()[0].owner() == "current-1" })
+		f.launch("released-1")
+		f.produce(afterPoison)
+		f.awaitCommits()
+		assert.Contains(t, f.cli(release, "state"), "current-1")
+		stop()
+		f.finish(0)
 	})
 }
 

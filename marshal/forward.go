@@ -30,8 +30,8 @@ The response decides what becomes of the message:
   400, 413, 422, 431             it becomes a dead letter, unless the service rejects nearly everything
   429, 503                       its key waits, and fewer requests are sent
   503 with Retry-After           the whole worker waits for that time
-  no connection                  the whole worker waits until the service is back
-  3xx, 401, 403, 404, 405, 415   its key waits, because -url or a credential is probably wrong
+  no connection                  the whole worker waits; after a minute, others take its partitions
+  3xx, 401, 403, 404, 405, 415   its key waits; unless most others succeed, -url or a credential is wrong
   502, 504, or a timeout         it is retried, and the last of -max-attempts is repeated 20 times
   any other                      it is retried, and becomes a dead letter after -max-attempts
   the connection breaks          it is sent again, and then alone, to find a message that crashes the service

@@ -14,6 +14,7 @@ type Kind string
 // The kinds.
 const (
 	WrongURLOrCredential      Kind = "wrongURLOrCredential" // 3xx, 401, 403, 404, 405 or 415
+	AboutTheMessage           Kind = "aboutTheMessage"      // one of those except 401, while most messages succeed
 	TooManyRequests           Kind = "tooManyRequests"
 	ServiceUnavailable        Kind = "serviceUnavailable" // 503 without Retry-After
 	AskedToWait               Kind = "askedToWait"        // 503 with Retry-After

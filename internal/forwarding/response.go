@@ -9,6 +9,9 @@ import (
 // quoted Go string. Dead letters of every release have that form, so it must not change.
 const Returned = "the service returned "
 
+// StatusCSRF is Laravel's status for a request without a CSRF token.
+const StatusCSRF = 419
+
 // CutBody splits an error around the body that it quotes, and undoes the escapes in the body. The
 // quotation marks stay in before and after. If it quotes no body, before is all of the error.
 func CutBody(text string) (before, body, after string) {

@@ -124,6 +124,8 @@ type Partition[M any] struct {
 	Ctx     context.Context // cancelled when the claim ends
 	Buffer  *fetch.Partition
 
+	Inherited bool // see IsInherited
+
 	cost    extension.HandlerCost // only with BalanceByLoad; guarded by Runner.mu
 	replays *replayBook           // nil until there is a request; guarded by Runner.mu
 

@@ -29,6 +29,8 @@ type source[M any] struct {
 	congested bool              // its outputs have used up its memory
 	hurryNext bool              // it became full while it had no entry to hurry; see noteFull
 
+	maySuspect bool // a note has called a message a suspect since Runner.suspects last found none
+
 	letters   letterShare
 	hot       hotKey // the last one found
 	postponed postponements

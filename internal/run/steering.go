@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/withdraw"
 	"github.com/kafka-marshal/marshal/internal/run/turns"
 )
 
@@ -36,6 +37,10 @@ type Limits struct {
 type Steering struct {
 	Steerer Steerer
 	Few     int // how many calls of the kind turns.Few may run at once
+
+	// Service, unless it is nil, is called at least once a second, and must not block. It learns whether another
+	// forwarder cannot connect, and returns all but the suspects.
+	Service func(othersAreDown bool) withdraw.Service
 }
 
 type steeringKey struct{}
@@ -44,16 +49,6 @@ type steeringKey struct{}
 func WithSteering(ctx context.Context, s Steering) context.Context {
 	return context.WithValue(ctx, steeringKey{}, s)
 }
-
-type forwarderKey struct{}
-
-// AsForwarder returns a context for NewMarshalerContext that makes the member tell its group that it is a forwarder.
-func AsForwarder(ctx context.Context) context.Context {
-	return context.WithValue(ctx, forwarderKey{}, true)
-}
-
-// IsForwarder reports whether ctx has come from AsForwarder.
-func IsForwarder(ctx context.Context) bool { return ctx.Value(forwarderKey{}) != nil }
 
 // Note is what a steered handler leaves for the next call with the same message. Like the count of attempts,
 // it is dropped when the claim ends.
@@ -83,9 +78,13 @@ func splitNote(err error) (Note, error) {
 
 // steeredCall is the value of steeredCallKey in the context of a steered handler.
 type steeredCall struct {
-	note     Note
-	probe    bool
-	mayStart func() bool
+	note      Note
+	probe     bool
+	inherited bool
+	mayStart  func() bool
+	owner     interface {
+		Trouble(offset int64, err error, text string)
+	}
 }
 
 type steeredCallKey struct{}
@@ -110,9 +109,17 @@ func StillAdmitted(ctx context.Context) bool {
 	return !ok || c.mayStart()
 }
 
+// Warn logs a text about the message of a steered handler's context. It does nothing for any other context.
+func Warn(ctx context.Context, offset int64, text string) {
+	if c, ok := ctx.Value(steeredCallKey{}).(steeredCall); ok {
+		c.owner.Trouble(offset, nil, text)
+	}
+}
+
 // steering is a Runner's state for a Steerer.
 type steering[M any] struct {
 	steerer    Steerer
+	service    func(othersAreDown bool) withdraw.Service
 	limits     Limits
 	rate       rateLimit     // of limits.PerSecond, as if the worker had the only partition
 	heldBackAt time.Duration // Mono when rate last kept a call from starting
@@ -125,7 +132,7 @@ type steering[M any] struct {
 // startSteering sets r.steering if ctx has come from WithSteering.
 func (r *Runner[M]) startSteering(ctx context.Context) {
 	if s, ok := ctx.Value(steeringKey{}).(Steering); ok {
-		r.steering = &steering[M]{steerer: s.Steerer, lines: turns.New[*task[M]](s.Few)}
+		r.steering = &steering[M]{steerer: s.Steerer, service: s.Service, lines: turns.New[*task[M]](s.Few)}
 		r.queue.Lots = rand.NewPCG(1, 2)
 		r.pool.concurrency = s.Steerer.Limits().Concurrency
 		r.steering.probes = turns.Probes{Most: r.config.Concurrency, Concurrency: r.pool.concurrency}
@@ -175,11 +182,13 @@ func (s *steering[M]) ended(c *call[M]) {
 	s.lines.Ended(c.company)
 }
 
-// steeredContext adds what NoteOf, IsProbe and StillAdmitted need to the context of a call for j. It is called
-// without the lock.
+// steeredContext adds a steeredCall to the context of a call for j. It is called without the lock.
 func (r *Runner[M]) steeredContext(ctx context.Context, j *job[M], probe bool) context.Context {
 	owner := j.source.partition.Owner
-	c := steeredCall{probe: probe, mayStart: func() bool { return r.checkLease().valid && owner.Open() && r.stop.Err() == nil }}
+	c := steeredCall{
+		probe: probe, inherited: j.source.partition.Inherited, owner: owner,
+		mayStart: func() bool { return r.checkLease().valid && owner.Open() && r.stop.Err() == nil },
+	}
 	if j.failure != nil {
 		c.note = j.failure.note
 	}
@@ -196,6 +205,7 @@ func (j *job[M]) keepNote(note Note) {
 		j.failure = new(failure)
 	}
 	j.failure.note = note
+	j.source.maySuspect = j.source.maySuspect || j.isSuspect()
 }
 
 // hasWork reports whether a call of the handler may have its turn. queued says that the queue has work.

@@ -2,6 +2,7 @@ package diagnose
 
 import (
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/kafka-marshal/marshal/internal/forwarding"
@@ -62,6 +63,8 @@ const unanswered = "A request that the service does not answer ends at -request-
 
 const (
 	overloadAdvice = "The service may be overloaded. If so, set -concurrency to the number of its workers, divided among the forwarders."
+	csrfAdvice     = "The route may demand a CSRF token, which the forwarder does not send; if so, exempt it."
+	acceptAdvice   = `Laravel redirects an invalid request unless -header-file has "Accept: application/json".`
 	ownRateAdvice  = "If it refuses only some keys, and the others are slow, set -adapt-rate=false."
 )
 
@@ -88,6 +91,7 @@ func (g *Group) failureAdvice(p Problem, sources sharing) string {
 	}
 	for _, r := range sources {
 		say(outlook(r.Condition))
+		say(g.handoverAdvice(r.owner))
 	}
 	unpaused := sources.has(func(r *report) bool { _, _, paused := g.pauseOf(r.key); return !paused })
 	if p.Code == "dead_lettering" && p.Severity == Error && unpaused {
@@ -105,7 +109,8 @@ func (g *Group) failureAdvice(p Problem, sources sharing) string {
 // needsOperator reports whether a fault lasts until a flag or the service is changed.
 func needsOperator(f forwarding.Fault) bool {
 	switch f.Kind {
-	case forwarding.WrongURLOrCredential, forwarding.RejectsNearlyEverything, forwarding.ReplyWithoutContentLength, forwarding.EncodedReply:
+	case forwarding.WrongURLOrCredential, forwarding.AboutTheMessage, forwarding.RejectsNearlyEverything,
+		forwarding.ReplyWithoutContentLength, forwarding.EncodedReply:
 		return true
 	}
 	return false
@@ -116,11 +121,22 @@ func faultAdvice(f forwarding.Fault) string {
 	const (
 		response = "The forwarder's log has the response. "
 		capacity = "If the service is at its capacity, give it more or raise its own rate limit. Otherwise, read its log or that of its proxy."
-		flags    = "check -url (http or https), -content-type, -max-header-bytes and the latest deploy."
+		flags    = "check -url (http or https), -content-type, -max-header-bytes and the latest deploy. " + csrfAdvice
 	)
 	switch f.Kind {
 	case forwarding.WrongURLOrCredential:
 		return "Probably a wrong URL or credential. " + response + settingsAdvice(f.Status)
+	case forwarding.AboutTheMessage:
+		advice := "The service accepts most messages, and gives that answer for these. It should answer 422 if a message can never succeed, " +
+			"which makes it a dead letter. " + response
+		if strings.HasPrefix(f.Status, "3") {
+			advice += acceptAdvice
+		}
+		return strings.TrimSpace(advice)
+	case forwarding.ErrorStatus:
+		if f.Status == strconv.Itoa(forwarding.StatusCSRF) {
+			return csrfAdvice
+		}
 	case forwarding.TooManyRequests:
 		return capacity + " " + ownRateAdvice
 	case forwarding.ServiceUnavailable:
@@ -144,7 +160,8 @@ func faultAdvice(f forwarding.Fault) string {
 	case forwarding.FirstBreak:
 		return "The service may have crashed or restarted. Read its log."
 	case forwarding.BrokenConnection:
-		return "The message may crash the service, so it is sent alone. Read the service's log."
+		return "The message may crash the service, so it is sent alone. Read the service's log. " +
+			"If the server only closes the connection after a panic, as Go's net/http does, make it answer 500 instead."
 	case forwarding.ReplyWithoutContentLength:
 		return "A reply that is cut off would look complete, so make the service send either."
 	case forwarding.EncodedReply:
@@ -159,13 +176,13 @@ func faultAdvice(f forwarding.Fault) string {
 func settingsAdvice(status string) string {
 	switch code, _, _ := strings.Cut(status, " "); {
 	case code == "401", code == "403":
-		return "A token may have expired: check the credential in -header-file or -url. A change to that file needs no restart."
+		return "A token may have expired: check the credential in -header-file or -url. A change to that file needs no restart. " + csrfAdvice
 	case code == "404", code == "405":
 		return "Check that the service takes POST requests at -url."
 	case code == "415":
 		return "Check -content-type, and the content-type header of the messages that have one."
 	case strings.HasPrefix(code, "3"):
-		return "Redirects are not followed, so set -url to the final address. If they lead to a login page, check -header-file."
+		return "Redirects are not followed, so set -url to the final address. If they lead to a login page, check -header-file. " + acceptAdvice
 	}
 	return "Check -url, -header-file and -content-type."
 }

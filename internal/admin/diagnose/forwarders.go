@@ -36,6 +36,33 @@ func (g *Group) ForForwarders(problems []Problem) []Problem {
 	return problems
 }
 
+// unconnected reports a forwarder that cannot connect to its service, unless the conditions of its partitions do.
+func (g *Group) unconnected(in *lease.Instance) Problem {
+	noConnection := forwarding.Fault{Kind: forwarding.NoConnection}
+	for k := range g.w.HeldBy(in.ID) {
+		if sharing(g.reported[k]).has(func(r *report) bool { return r.Fault == noConnection }) {
+			return Problem{}
+		}
+	}
+	state := " owns nothing, and takes its share once it can connect"
+	if g.w.HeldCount(in.ID) > 0 {
+		state = " still owns partitions"
+	}
+	return Problem{
+		Code: "dependency_down", Severity: Error, Text: noConnection.String() + ": " + in.Client + state,
+		Advice: strings.TrimSpace(faultAdvice(noConnection) + " " + g.handoverAdvice(in)),
+	}
+}
+
+// handoverAdvice says what becomes of the partitions of a forwarder that has left its topics to the other members.
+func (g *Group) handoverAdvice(in *lease.Instance) string {
+	if !g.reports.Unconnected[in.ID] || subscribes(in, "") || g.w.HeldCount(in.ID) == 0 {
+		return ""
+	}
+	return "After a minute, it hands its partitions to the other members. It keeps any with a message that may have crashed " +
+		"another forwarder's service too. If its service will not return, stop the forwarder or drain it."
+}
+
 // sourcesOf returns the conditions that have led to p.
 func (g *Group) sourcesOf(p Problem) (sources sharing) {
 	keys := []lease.Key{{Topic: p.Topic, Partition: p.Partition}}
@@ -86,7 +113,7 @@ func (g *Group) concerned(p Problem, sources sharing) (members []*lease.Instance
 // subscribes reports whether a member subscribes to a topic or, if that is empty, to any.
 func subscribes(in *lease.Instance, topic string) bool {
 	return slices.ContainsFunc(in.Interests, func(i lease.Interest) bool {
-		return topic == "" || slices.ContainsFunc(i.Topics, func(t lease.TopicInterest) bool { return t.Topic == topic })
+		return slices.ContainsFunc(i.Topics, func(t lease.TopicInterest) bool { return topic == "" || t.Topic == topic })
 	})
 }
 

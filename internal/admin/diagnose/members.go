@@ -43,6 +43,8 @@ func (g *Group) member(in, earlier *lease.Instance) Problem {
 			Text:   fmt.Sprintf("%s has restarted, but the lease of its previous process lasts another %v", in.Client, g.leaseLeft(earlier)),
 			Advice: "Wait. A clean shutdown avoids this delay. Without FastReclaim, it lasts until that lease expires.",
 		}
+	case g.reports.Unconnected[in.ID]:
+		return g.unconnected(in)
 	case g.underused[in.ID].Slowness > 0:
 		return g.slowMember(in, g.underused[in.ID])
 	case len(in.Interests) == 0 || g.w.HeldCount(in.ID) > 0:

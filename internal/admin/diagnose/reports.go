@@ -12,22 +12,24 @@ import (
 
 // Reports holds what owners and operators have published.
 type Reports struct {
-	Conditions map[lease.Key]Condition   // the first of each partition
-	Further    map[lease.Key][]Condition // its others
-	Pauses     map[lease.Key]Request     // by partition or whole topic
-	Resumed    map[lease.Key]bool        // the exceptions to pauses of whole topics
-	Drains     map[string]Request        // by client ID
-	Forwarders map[lease.InstanceID]bool // the members that are known to be "marshal forward"
-	Notices    []string
-	Crashes    CrashHistory // may be nil
+	Conditions  map[lease.Key]Condition   // the first of each partition
+	Further     map[lease.Key][]Condition // its others
+	Pauses      map[lease.Key]Request     // by partition or whole topic
+	Resumed     map[lease.Key]bool        // the exceptions to pauses of whole topics
+	Drains      map[string]Request        // by client ID
+	Forwarders  map[lease.InstanceID]bool // the members that are known to be "marshal forward"
+	Unconnected map[lease.InstanceID]bool // those of them that say that they cannot connect to their services
+	Notices     []string
+	Crashes     CrashHistory // may be nil
 }
 
 // AddConditions adds what the owners have published.
 func (r *Reports) AddConditions(w *lease.World, ext *extension.State) {
 	r.Further, r.Forwarders = map[lease.Key][]Condition{}, map[lease.InstanceID]bool{}
+	r.Unconnected = map[lease.InstanceID]bool{}
 	for in := range w.Instances() {
 		if ext.IsForwarder(in.ID) {
-			r.Forwarders[in.ID] = true
+			r.Forwarders[in.ID], r.Unconnected[in.ID] = true, ext.CannotConnect(in)
 		}
 		conditions, _ := ext.AllConditions(w, in.ID)
 		for _, c := range conditions {

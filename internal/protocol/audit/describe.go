@@ -227,6 +227,10 @@ func describeJoin(rec *lease.Record) string {
 	var subscriptions []string
 	for i := range j.Interests {
 		in := &j.Interests[i]
+		if len(in.Topics) == 0 && in.Options&lease.Forwarder != 0 {
+			subscriptions = append(subscriptions, "cannot connect to its service")
+			continue
+		}
 		var topics []string
 		for _, t := range in.Topics[:min(maxListed, len(in.Topics))] {
 			topics = append(topics, fmt.Sprintf("%s (%d partitions)", t.Topic, t.Partitions))
@@ -258,7 +262,11 @@ func describeJoin(rec *lease.Record) string {
 		}
 		subscriptions = append(subscriptions, text)
 	}
-	if len(j.Pinned) > 0 {
+	switch {
+	case len(j.Pinned) == 0:
+	case len(j.Interests) > 0 && j.Interests[0].Options&lease.Forwarder != 0:
+		subscriptions = append(subscriptions, "keeps "+keyNames(j.Pinned))
+	default:
 		subscriptions = append(subscriptions, "keeps "+keyNames(j.Pinned)+" (claimed manually, or reserved for a restart)")
 	}
 	text := "nothing"

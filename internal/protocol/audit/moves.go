@@ -87,6 +87,8 @@ func (m *mover) releaseCause(author *lease.Instance, k lease.Key) cause {
 		return cause{"drain", drain.By + " drained the owner" + reasonOf(drain)}
 	case m.rec.Release.Unfit:
 		return cause{"stall", "processing stalled at the owner"}
+	case !subscribes(author, k.Topic) && m.log.Extension().CannotConnect(author):
+		return cause{"unsubscribed", "the owner could not connect to its service"}
 	case !subscribes(author, k.Topic):
 		return cause{"unsubscribed", "the owner was shutting down or no longer consumed it"}
 	}

@@ -14,6 +14,23 @@ func (s *State) IsForwarder(id lease.InstanceID) bool {
 	return s.isForwarder(id, conditions)
 }
 
+// CannotConnectSign returns the subscription by which a forwarder tells its group that it cannot connect to its
+// service. It has no topic, so it does not affect the assignment.
+func CannotConnectSign() lease.Interest { return lease.Interest{Options: lease.Forwarder} }
+
+// CannotConnect reports whether a member, which may be nil, is alive and has that subscription.
+func (s *State) CannotConnect(in *lease.Instance) bool {
+	if in == nil || in.Status != lease.Alive {
+		return false
+	}
+	for i, interest := range in.Interests {
+		if len(interest.Topics) == 0 && s.Options(in.ID, i)&lease.Forwarder != 0 {
+			return true
+		}
+	}
+	return false
+}
+
 func (s *State) isForwarder(id lease.InstanceID, conditions []Condition) bool {
 	return s.Options(id, 0)&lease.Forwarder != 0 ||
 		slices.ContainsFunc(conditions, func(c Condition) bool { return forwarding.NamesFault(c.Reason) })

@@ -109,7 +109,7 @@ const (
 	BalanceByLoad Options = 1 << iota
 	CoPartition
 	ExactlyOnce
-	Forwarder // the member is "marshal forward"; for display only
+	Forwarder // the member is "marshal forward"; it does not affect the assignment
 )
 
 // TopicInterest names a topic and its partition count as the author sees it.

@@ -137,7 +137,7 @@ func TestTheRateFollowsTheLimitOfTheService(t *testing.T) {
 				var limits []float64 // a single reading could fall into a burst
 				for range 8 {
 					time.Sleep(time.Second)
-					limits = append(limits, w.Limits().PerSecond)
+					limits = append(limits, w.RateLimit())
 				}
 				slices.Sort(limits)
 				assert.InDelta(t, 150, limits[len(limits)/2], 70)

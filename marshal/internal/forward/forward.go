@@ -39,12 +39,16 @@ type Forwarder struct {
 	options  marshal.RunOptions
 	client   *client
 	requests *requestMetrics
+	php      phpWarnings
 	few      int
 	began    time.Time
 	stopping context.Context // Run's
 
-	mu   sync.Mutex // Run takes it under its own lock
-	flow *flow.Controller
+	mu            sync.Mutex // Run takes it under its own lock
+	flow          *flow.Controller
+	travels       *flow.Travels
+	connectErr    error // of the last attempt to connect that has failed
+	othersAreDown bool  // another forwarder cannot connect to its service
 }
 
 // New returns a Forwarder. options.Concurrency must be positive.
@@ -55,7 +59,7 @@ func New(config Config, options marshal.RunOptions) *Forwarder {
 	}
 	return &Forwarder{
 		options: options, client: newClient(config, options.Concurrency), requests: newRequestMetrics(config.Timeout),
-		few: rules.Few(), began: time.Now(), stopping: context.Background(), flow: flow.New(rules),
+		few: rules.Few(), began: time.Now(), stopping: context.Background(), flow: flow.New(rules), travels: flow.NewTravels(options.Concurrency),
 	}
 }
 
@@ -63,7 +67,18 @@ func New(config Config, options marshal.RunOptions) *Forwarder {
 func (f *Forwarder) Run(ctx context.Context, consumer *marshal.Consumer) error {
 	defer f.client.closeIdleConnections()
 	f.stopping = ctx
-	return consumer.Run(run.WithSteering(ctx, run.Steering{Steerer: f, Few: f.few}), f.handle, f.options)
+
+	watching, stopWatching := context.WithCancel(ctx)
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
+	defer stopWatching()
+	decided := make(chan struct{})
+	watcher.Go(func() { f.watchService(watching, decided) })
+	select {
+	case <-decided:
+	case <-time.After(firstWait + firstRetry):
+	}
+	return consumer.Run(run.WithSteering(ctx, run.Steering{Steerer: f, Few: f.few, Service: f.service}), f.handle, f.options)
 }
 
 // Limits returns how much the forwarder may send at present. It implements run.Steerer.
@@ -76,12 +91,12 @@ func (f *Forwarder) Limits() run.Limits {
 // ConcurrencyLimit returns the present limit on requests in flight. It is 1 while only probes are sent.
 func (f *Forwarder) ConcurrencyLimit() int { return max(f.Limits().Concurrency, 1) }
 
-// RateLimit returns the forwarder's own limit on requests per second, or the group's if that is lower. It returns
-// 0 if there is neither.
+// RateLimit returns the forwarder's own limit on requests per second while that holds requests back, or the group's
+// if that is lower. It returns 0 if there is neither.
 func (f *Forwarder) RateLimit() float64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	own, group := math.Round(f.flow.Rate()), f.options.RateLimit
+	own, group := math.Round(f.flow.RateInEffect(time.Since(f.began))), f.options.RateLimit
 	if own == 0 || group == 0 {
 		return max(own, group)
 	}
@@ -99,8 +114,16 @@ func (f *Forwarder) Review() {
 func (f *Forwarder) handle(ctx context.Context, m *marshal.Message) error {
 	history, _ := run.NoteOf(ctx).(flow.History)
 	attempt, probe := marshal.Attempt(ctx), run.IsProbe(ctx)
+	origin := flow.Origin{
+		Partition: flow.Partition{Topic: m.Topic, Number: m.Partition}, Offset: m.Offset, Token: m.Token(), Inherited: run.IsInherited(ctx),
+	}
 	f.mu.Lock()
 	started := time.Since(f.began)
+	if v, held := f.flow.HoldBack(history, started); held {
+		defer f.mu.Unlock()
+		return run.WithNote(failure(result{outcome: flow.Down, err: f.connectErr}, v), v.History)
+	}
+	early := f.travels.Start(origin, started)
 	var request flow.Request
 	if probe {
 		request = f.flow.StartProbe(started)
@@ -120,9 +143,16 @@ func (f *Forwarder) handle(ctx context.Context, m *marshal.Message) error {
 	}
 
 	f.mu.Lock()
-	v := f.flow.End(request, flow.Result{Outcome: r.outcome, Delay: r.delay}, time.Since(f.began))
+	ended := flow.Result{Outcome: r.outcome, Delay: r.delay, Misdirected: r.misdirected}
+	v := f.travels.End(origin, early, ended, f.flow.End(request, ended, time.Since(f.began)))
+	if r.status == noConnection {
+		f.connectErr = r.err
+	}
 	f.mu.Unlock()
 
+	if r.phpError != "" {
+		f.php.add(ctx, m, r.phpError)
+	}
 	switch {
 	case v.Action != flow.Commit:
 		return run.WithNote(failure(r, v), v.History)
@@ -139,13 +169,16 @@ func failure(r result, v flow.Verdict) error {
 	case r.outcome == flow.Rejected && v.Action == flow.Attempt:
 		e, _ := errors.AsType[forwarding.Error](err)
 		e.Fault.Kind = forwarding.RejectsNearlyEverything
-		e.Text = "the service accepts hardly any message, so check -url (http or https) and -content-type: " + e.Text
+		e.Text = "the service accepts hardly any message, so check -url (http or https) and -content-type, and that the route needs no CSRF token: " + e.Text
 		err = e
+	case r.misdirected:
+		err = blame(r, v.Culprit)
 	case r.outcome != flow.Broken:
 	case v.Action == flow.DeadLetter:
 		err = faultf(forwarding.BrokenConnection, "this message probably crashes the service: the connection broke %d times while it was sent alone", counted)
 	case breaks > 1:
-		err = faultf(forwarding.BrokenConnection, "the connection broke again, so the message is sent alone: %v", err)
+		err = faultf(forwarding.BrokenConnection, "the connection broke again, so the message is sent alone "+
+			"(if the server closes it after a panic or an exception, make it answer 500): %v", err)
 	case r.reused:
 		// The service may only have closed an idle connection as the request left. That is no failure.
 		v.Action = flow.Repeat

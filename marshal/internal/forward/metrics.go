@@ -29,7 +29,7 @@ func (f *Forwarder) MetricsHandler(consumer *marshal.Consumer) http.Handler {
 		&f.requests.ended, f.requests.durations, f.requests.inFlight,
 		gauge("marshal_forward_concurrency_limit", "Present limit on requests in flight.",
 			func() float64 { return float64(f.ConcurrencyLimit()) }),
-		gauge("marshal_forward_rate_limit", "Present limit on requests per second, or the group's -rate if that is lower; 0 for none.",
+		gauge("marshal_forward_rate_limit", "Limit on requests per second while it holds some back, or the group's -rate if that is lower; 0 for none.",
 			f.RateLimit),
 	)
 	return promhttp.HandlerFor(registry, promhttp.HandlerOpts{})

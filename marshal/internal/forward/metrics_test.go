@@ -191,7 +191,21 @@ func TestMetricsShowTheRateThatRefusalsHaveSet(t *testing.T) {
 		get := s.scraper(s.forward("a", s.serve(&service{answer: func(visit) answer { return answer{status: 503} }})))
 		assert.Zero(t, get().value(t, "forward_rate_limit"))
 		time.Sleep(20 * time.Second)
-		assert.Positive(t, get().value(t, "forward_rate_limit"))
+		assert.EqualValues(t, 1, get().value(t, "forward_rate_limit"))
+	})
+}
+
+func TestARateLimitIsShownOnlyWhileItHoldsRequestsBack(t *testing.T) {
+	play(t, 0, manyKeys, func(t *testing.T, s *scene) {
+		refusedOnce := func(v visit) bool {
+			return v.message%5 == 0 && len(s.requests(func(o visit) bool { return o.message == v.message })) == 1
+		}
+		w := s.forward("first", s.serve(&service{answer: refuses(http.StatusTooManyRequests, refusedOnce)}))
+		for range 100 {
+			s.produce(1)
+			time.Sleep(100 * time.Millisecond)
+			assert.Zero(t, w.RateLimit())
+		}
 	})
 }
 

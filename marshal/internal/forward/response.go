@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"net/url"
 	"strconv"
 	"strings"
 	"time"
@@ -20,6 +21,10 @@ type result struct {
 	reply   []byte        // the body to emit, if accepted
 	delay   time.Duration // from Retry-After, if that applies
 	reused  bool          // a connection that had served another request broke before any status arrived
+
+	misdirected   bool   // see flow.Result
+	mayNeedAccept bool   // it is a redirect, and the request had no Accept header
+	phpError      string // see findPHPError
 }
 
 const (
@@ -44,6 +49,8 @@ type refusal struct {
 	status      int
 	retryAfter  string // the header
 	body        string // its start, without secrets
+	location    string // of a redirect, without its query or secrets
+	hasAccept   bool   // the request had that header
 	headerBytes int    // of the request's Marshal-Headers
 }
 
@@ -54,7 +61,9 @@ func (r refusal) result(now time.Time) result {
 	if r.headerBytes > largeHeaders && (r.status == http.StatusBadRequest || r.status == http.StatusRequestHeaderFieldsTooLarge) {
 		text += fmt.Sprintf(" (Marshal-Headers has %d bytes; if the server allows fewer, set -max-header-bytes below its limit)", r.headerBytes)
 	}
-	if body := strings.TrimSpace(r.body); body != "" {
+	if r.location != "" { // the body would repeat it, with its query
+		text += " (Location " + quote(r.location) + ")"
+	} else if body := strings.TrimSpace(r.body); body != "" {
 		text += ": " + quote(body)
 	}
 	as := func(kind forwarding.Kind) error {
@@ -80,11 +89,56 @@ func (r refusal) result(now time.Time) result {
 	case http.StatusBadGateway, http.StatusGatewayTimeout:
 		return result{outcome: flow.BadGateway, err: as(forwarding.BadGateway)}
 	}
-	if isMisdirected(r.status) {
-		text = "probably a wrong URL or credential; check -url, -header-file and -content-type: " + text
+	switch {
+	case r.status == http.StatusUnauthorized: // it is never about one message
+		text = wrongSettings + csrfHint + ": " + text
 		return result{outcome: flow.Deferred, err: as(forwarding.WrongURLOrCredential)}
+	case isMisdirected(r.status):
+		return result{outcome: flow.Deferred, err: as(forwarding.WrongURLOrCredential), misdirected: true, mayNeedAccept: r.status/100 == 3 && !r.hasAccept}
+	case r.status == forwarding.StatusCSRF:
+		text = "Laravel gives this status for a missing CSRF token, so exempt the route: " + text
 	}
 	return result{outcome: flow.Failed, err: as(forwarding.ErrorStatus)}
+}
+
+const (
+	wrongSettings = "probably a wrong URL or credential; check -url, -header-file and -content-type"
+	csrfHint      = ", and that the route needs no CSRF token"
+)
+
+// blame returns the error of a misdirected request.
+func blame(r result, culprit flow.Culprit) error {
+	e, _ := errors.AsType[forwarding.Error](r.err)
+	var advice string
+	switch {
+	case culprit == flow.Undecided:
+		return e
+	case culprit == flow.Message:
+		e.Fault.Kind = forwarding.AboutTheMessage
+		advice = "the service accepts most messages, and gives this answer for this one; it should answer 422 if a message can never succeed"
+	case r.status == http.StatusForbidden:
+		advice = wrongSettings + csrfHint
+	default:
+		advice = wrongSettings
+	}
+	if r.mayNeedAccept {
+		advice += "; if it redirects invalid requests, as Laravel does, add the header Accept: application/json with -header-file"
+	}
+	e.Text = advice + ": " + e.Text
+	return e
+}
+
+// redirectTarget returns a Location header without the parts that may hold credentials.
+func redirectTarget(location string) string {
+	if end := strings.IndexAny(location, "?#;"); end >= 0 {
+		location = location[:end]
+	}
+	u, err := url.Parse(location)
+	if err != nil || u.Opaque != "" {
+		return "[not an HTTP URL]"
+	}
+	u.User = nil
+	return u.String()
 }
 
 // contentEncoding returns the first encoding that a response's body has, or "".
@@ -97,10 +151,10 @@ func contentEncoding(h http.Header) string {
 	return ""
 }
 
-// isMisdirected reports whether a status says more about the forwarder's settings than about the message.
+// isMisdirected reports whether a status may be about the forwarder's settings, or about the message.
 func isMisdirected(status int) bool {
 	switch status {
-	case http.StatusUnauthorized, http.StatusForbidden, http.StatusNotFound, http.StatusMethodNotAllowed, http.StatusUnsupportedMediaType:
+	case http.StatusForbidden, http.StatusNotFound, http.StatusMethodNotAllowed, http.StatusUnsupportedMediaType:
 		return true
 	}
 	return status/100 == 3

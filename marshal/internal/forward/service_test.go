@@ -37,11 +37,13 @@ func visitOf(r *http.Request, body []byte) visit {
 
 // answer is what a service does with a request.
 type answer struct {
-	after      time.Duration // for which it occupies a worker
-	status     int           // 0 for 200
-	retryAfter string
-	crash      bool // the process dies instead
-	hangUp     bool // only this connection breaks
+	after          time.Duration // for which it occupies a worker
+	status         int           // 0 for 200
+	retryAfter     string
+	location, body string
+	crash          bool // the process dies instead
+	thenCrash      bool // it dies just after the answer
+	hangUp         bool // only this connection breaks
 }
 
 // service is an HTTP server in memory that can crash and restart. Like a synchronous server, it also works on
@@ -60,6 +62,7 @@ type service struct {
 	process  *process // nil while it is down
 	stopped  bool
 	crashes  int
+	dials    int
 	restarts *time.Timer
 }
 
@@ -75,7 +78,7 @@ type process struct {
 func (s *service) start() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.stopped {
+	if s.stopped || s.process != nil {
 		return
 	}
 	p := &process{service: s, listener: newPipeListener(), busy: make(chan struct{}, s.workers), died: make(chan struct{})}
@@ -98,6 +101,7 @@ func (s *service) crash() {
 	}
 }
 
+// stop ends the service until resume is called.
 func (s *service) stop() {
 	s.mu.Lock()
 	s.stopped = true
@@ -105,10 +109,23 @@ func (s *service) stop() {
 	s.crash()
 }
 
+func (s *service) resume() {
+	s.mu.Lock()
+	s.stopped = false
+	s.mu.Unlock()
+	s.start()
+}
+
 func (s *service) crashCount() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.crashes
+}
+
+func (s *service) dialCount() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.dials
 }
 
 func (s *service) dial(ctx context.Context, network, addr string) (net.Conn, error) {
@@ -118,6 +135,7 @@ func (s *service) dial(ctx context.Context, network, addr string) (net.Conn, err
 	}
 	s.mu.Lock()
 	p := s.process
+	s.dials++
 	s.mu.Unlock()
 	switch {
 	case p != nil:
@@ -157,7 +175,14 @@ func (p *process) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if status = max(a.status, http.StatusOK); a.retryAfter != "" {
 		w.Header().Set("Retry-After", a.retryAfter)
 	}
+	if a.location != "" {
+		w.Header().Set("Location", a.location)
+	}
 	w.WriteHeader(status)
+	_, _ = io.WriteString(w, a.body)
+	if a.thenCrash {
+		time.AfterFunc(time.Millisecond, p.crash)
+	}
 }
 
 // work waits for a worker, and occupies it. It returns false if the process dies meanwhile.

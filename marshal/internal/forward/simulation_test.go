@@ -50,6 +50,7 @@ type simulation struct {
 	poison, invalid map[int]bool
 	pods            []*pod
 	sharesService   bool
+	slowestRestart  time.Duration
 	mayReject       int // good messages that may have become dead letters while a service rejected everything
 }
 
@@ -99,12 +100,12 @@ func (s *simulation) run() {
 		if s.random.IntN(2) == 0 { // so that requests are waiting for their turn
 			s.crashRepeatedly(p)
 		}
-		pick(s, s.deploy, s.refuse, s.refuse, s.loseLease, s.loseLease, s.drain, s.pause, s.skip)(p)
+		pick(s, s.deploy, s.refuse, s.refuse, s.loseLease, s.loseLease, s.drain, s.pause, s.skip, s.loseService)(p)
 	}
 
 	// A crashing message is counted only while others are answered, so the traffic goes on.
 	for before, began := s.produced, s.now(); !s.finishedUpTo(before); time.Sleep(5 * time.Second) {
-		require.Less(s.t, s.now()-began, 30*time.Minute, "messages are still unfinished")
+		require.Less(s.t, s.now()-began, 30*time.Minute+50*s.slowestRestart, "messages are still unfinished")
 		s.produce(2)
 	}
 	s.checkLetters()
@@ -114,7 +115,7 @@ func (s *simulation) newService() *simService {
 	latency, survives := s.between(time.Millisecond, pick(s, 200*time.Millisecond, 2*time.Second)), s.random.IntN(4) == 0
 	to := new(simService)
 	to.service = s.serve(&service{
-		workers: pick(s, 0, 0, 2, 4, 16), restart: s.between(10*time.Millisecond, pick(s, time.Second, 20*time.Second)),
+		workers: pick(s, 0, 0, 2, 4, 16), restart: s.between(10*time.Millisecond, pick(s, time.Second, time.Second, 20*time.Second, 20*time.Second, 3*time.Minute)),
 		idleTimeout: s.between(time.Millisecond, 2*time.Second), connectTime: pick(s, 0, 0, 0, time.Second), portForwarded: s.random.IntN(2) == 0,
 		answer: func(v visit) answer {
 			a := answer{after: latency * time.Duration(1+v.message%7) / 7}
@@ -131,6 +132,7 @@ func (s *simulation) newService() *simService {
 			return a
 		},
 	})
+	s.slowestRestart = max(s.slowestRestart, to.restart)
 	return to
 }
 
@@ -139,6 +141,13 @@ func (s *simulation) crashRepeatedly(p *pod) {
 		p.to.crash()
 		time.Sleep(p.to.restart + s.between(time.Millisecond, 2*time.Second))
 	}
+}
+
+// loseService stops a service for long enough that its forwarder tells the group, and perhaps hands its partitions over.
+func (s *simulation) loseService(p *pod) {
+	p.to.stop()
+	resumes := time.AfterFunc(s.between(10*time.Second, 2*time.Minute), p.to.resume)
+	s.t.Cleanup(func() { resumes.Stop() })
 }
 
 func (s *simulation) deploy(p *pod) {

@@ -87,6 +87,7 @@ type suspicion struct {
 	breaks  int
 	counted int     // breaks while it was sent alone, after the service has worked for another message
 	before  traffic // at its first break
+	latest  int64   // traffic.breaks after its latest
 }
 
 // traffic counts the requests to the service.
@@ -94,6 +95,7 @@ type traffic struct {
 	sent, answers, breaks int64 // an answer accepts or rejects a message
 	recovered             int64 // answers for messages that had gone unanswered
 	lastAnswered          int64 // the highest Request.number that has had an answer
+	spent                 int64 // answers, when breaks last made a dead letter
 }
 
 func (t *traffic) answered(q Request) {
@@ -113,19 +115,28 @@ const (
 func (s suspicion) Breaks() (all, counted int) { return s.breaks, s.counted }
 
 // broke records a break, and returns how long the message waits.
-func (s *suspicion) broke(now *traffic) time.Duration {
+func (s *suspicion) broke(now *traffic, travelled bool) time.Duration {
 	if s.breaks == 0 {
 		s.before = *now
 	}
-	// A service that has begun to drop every new request may still answer those that it has already taken. So
-	// such an answer is proof only if no other message has broken a connection since.
-	onlyOne := now.breaks-s.before.breaks == int64(s.breaks)
-	if s.breaks >= 2 && (now.lastAnswered > s.before.sent || onlyOne && now.answers > s.before.answers) {
+	// While the service restarts, other forwarders may finish all the messages that could be proof. Earlier answers
+	// then suffice, for one dead letter, as long as no other message breaks a connection.
+	lastLeft := travelled && now.breaks == s.latest && now.answers > now.spent
+	if s.breaks >= 2 && (s.isProven(*now) || lastLeft) {
 		s.counted++
 	}
 	s.breaks++
 	now.breaks++
+	s.latest = now.breaks
 	return min(minSuspectDelay<<min(s.breaks-1, 16), maxSuspectDelay)
+}
+
+// isProven reports whether the service has worked for another message since the first break.
+func (s suspicion) isProven(now traffic) bool {
+	// A service that has begun to drop every new request may still answer those that it has already taken. So
+	// such an answer is proof only if no other message has broken a connection since.
+	onlyOne := now.breaks-s.before.breaks == int64(s.breaks)
+	return now.lastAnswered > s.before.sent || onlyOne && now.answers > s.before.answers
 }
 
 // clearsSuspicion reports whether an outcome shows that the service survives the message. A refusal does so only

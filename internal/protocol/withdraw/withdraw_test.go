@@ -1,0 +1,140 @@
+package withdraw
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/member"
+)
+
+// scene is a forwarder and the state of its group.
+type scene struct {
+	Group
+	Forwarder
+	topics []string
+	seq    map[lease.InstanceID]uint64
+}
+
+func interest(topics ...string) lease.Interest {
+	i := lease.Interest{Options: lease.Forwarder}
+	for _, topic := range topics {
+		i.Topics = append(i.Topics, lease.TopicInterest{Topic: topic, Partitions: 2000})
+	}
+	return i
+}
+
+var other = lease.InstanceID{2}
+
+// newScene returns a forwarder that holds so many partitions of each topic.
+func newScene(held int32, topics ...string) *scene {
+	s := &scene{
+		Group:  Group{World: lease.NewWorld(lease.TopicID{}), Extension: new(extension.State), Self: lease.InstanceID{1}},
+		topics: topics, seq: map[lease.InstanceID]uint64{},
+	}
+	s.join(s.Self, interest(topics...))
+	var keys []lease.Key
+	for _, topic := range topics {
+		for p := range held {
+			keys = append(keys, lease.Key{Topic: topic, Partition: p})
+		}
+	}
+	s.write(s.Self, lease.Record{Kind: lease.KindClaim, Claim: lease.Claim{Keys: keys}})
+	return s
+}
+
+func (s *scene) write(author lease.InstanceID, r lease.Record) {
+	s.seq[author]++
+	r.Instance, r.Seq, r.Offset = author, s.seq[author], s.World.Last()+1
+	events := s.World.Apply(&r, nil)
+	s.Extension.Apply(s.World, &r, events)
+	s.Observe(events, s.Group)
+}
+
+func (s *scene) join(id lease.InstanceID, interests ...lease.Interest) {
+	s.write(id, lease.Record{Kind: lease.KindJoin, Join: lease.Join{Client: id.String(), MaxVersion: extension.Level, Interests: interests}})
+}
+
+// after reviews an outage that began at time 0, and returns the subscribed topics and the pins.
+func (s *scene) after(d time.Duration, suspects ...lease.Key) (topics []string, pins []lease.Key) {
+	s.Review(Service{Err: errors.New("refused"), Connected: true, DownFor: d, Suspects: suspects}, s.topics, s.Group, d)
+	w := s.Apply(member.Wanted{Interests: []lease.Interest{interest(s.topics...)}, Readers: []int{1}})
+	for _, i := range w.Withdrawn {
+		w.Interests[i].Topics = nil
+	}
+	for _, i := range w.Interests {
+		for _, t := range i.Topics {
+			topics = append(topics, t.Topic)
+		}
+	}
+	return topics, w.Stalled
+}
+
+func TestItWithdrawsOnlyFromTopicsThatOthersCanConsume(t *testing.T) {
+	s := newScene(1, "bills", "orders", "refunds")
+	s.join(other, interest("orders"))
+	s.join(lease.InstanceID{3}, interest("bills"), extension.CannotConnectSign())
+	s.join(lease.InstanceID{4}, lease.Interest{Whole: true, Topics: interest("refunds").Topics})
+
+	topics, pins := s.after(tellAfter - 1)
+	assert.Equal(t, s.topics, topics)
+	assert.Empty(t, pins)
+
+	topics, pins = s.after(tellAfter)
+	assert.Equal(t, []string{"bills", "refunds"}, topics)
+	assert.Len(t, pins, 3)
+
+	topics, pins = s.after(handOverAfter)
+	assert.Equal(t, []string{"bills", "refunds"}, topics)
+	assert.Empty(t, pins)
+
+	s.write(other, lease.Record{Kind: lease.KindLeave})
+	topics, _ = s.after(handOverAfter)
+	assert.Equal(t, s.topics, topics)
+}
+
+func TestOnlyASuspectsPartitionStays(t *testing.T) {
+	s, suspect := newScene(3, "orders"), lease.Key{Topic: "orders", Partition: 1}
+	s.join(other, interest("orders"))
+	_, pins := s.after(tellAfter, suspect)
+	assert.Len(t, pins, 3)
+	for _, d := range []time.Duration{tellAfter + settleTime, 24 * time.Hour} {
+		_, pins = s.after(d, suspect)
+		assert.Equal(t, []lease.Key{suspect}, pins)
+	}
+}
+
+func TestPartitionsThatDoNotFitInAJoinWaitWithoutPins(t *testing.T) {
+	long := strings.Repeat("o", lease.MaxTopicName)
+	s := newScene(2000, long)
+	s.join(other, interest(long))
+	topics, pins := s.after(tellAfter)
+	assert.Len(t, topics, 1)
+	assert.Empty(t, pins)
+	topics, _ = s.after(handOverAfter)
+	assert.Empty(t, topics)
+}
+
+func TestAPartitionIsInheritedOnlyFromAForwarderThatCannotConnect(t *testing.T) {
+	s, k := newScene(0, "orders"), lease.Key{Topic: "orders"}
+	release := func(from, to lease.InstanceID) {
+		l, _ := s.World.Lease(k)
+		s.write(from, lease.Record{Kind: lease.KindRelease, Release: lease.Release{Keys: []lease.ReleasedKey{{Key: k, Epoch: l.Epoch}}, Successor: to}})
+	}
+	s.join(other, extension.CannotConnectSign())
+	s.write(other, lease.Record{Kind: lease.KindClaim, Claim: lease.Claim{Keys: []lease.Key{k}}})
+	assert.True(t, s.OthersAreDown())
+	release(other, s.Self)
+	assert.True(t, s.Inherited(k))
+
+	s.join(other, interest("orders"))
+	assert.False(t, s.OthersAreDown())
+	release(s.Self, other)
+	release(other, s.Self)
+	assert.False(t, s.Inherited(k))
+}

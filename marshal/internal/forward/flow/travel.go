@@ -1,0 +1,109 @@
+package flow
+
+import "time"
+
+// A forwarder whose service is down hands its partitions over, and what it knows of their messages is lost. If one
+// of them has crashed the service, it would crash the next one too, and so on for ever. This file recognizes a
+// message that may have done so twice. Its partition then stays where it is, until the message is finished.
+
+const (
+	// The messages that were in flight at a crash are the oldest of their partitions, so the next owner sends them
+	// first. If it finishes this many before it gets to one, the owner after it has fewer left to go.
+	firstMessages = 32
+	firstSeconds  = 10 * time.Second
+)
+
+// Partition identifies a partition.
+type Partition struct {
+	Topic  string
+	Number int32
+}
+
+// Origin says where a message comes from.
+type Origin struct {
+	Partition
+	Offset    int64
+	Token     int64 // of the claim
+	Inherited bool  // the partition has come from a forwarder that could not connect
+}
+
+// Travels finds the messages that may have crashed the service of an earlier owner, as well as this one.
+type Travels struct {
+	arrivals map[Partition]*arrival
+
+	// The messages whose connections have broken, with the token at that time. They identify a message that comes
+	// back by way of a forwarder of an earlier release. When recent is full, it replaces earlier.
+	recent, earlier map[position]int64
+	remembered      int
+}
+
+type position struct {
+	Partition
+	offset int64
+}
+
+// arrival describes the start of an inherited claim.
+type arrival struct {
+	token    int64
+	at       time.Duration // of its first request
+	finished int
+}
+
+// NewTravels returns the Travels of a forwarder with at most so many requests in flight.
+func NewTravels(concurrency int) *Travels {
+	return &Travels{arrivals: map[Partition]*arrival{}, recent: map[position]int64{}, remembered: 4 * concurrency}
+}
+
+// Start reports whether a request is among the first of an inherited partition. Pass the result to End.
+func (t *Travels) Start(o Origin, now time.Duration) (early bool) {
+	if !o.Inherited {
+		return false
+	}
+	a := t.arrivals[o.Partition]
+	if a == nil || a.token < o.Token {
+		a = &arrival{token: o.Token, at: now}
+		t.arrivals[o.Partition] = a
+	}
+	return a.finished < firstMessages || now-a.at < firstSeconds
+}
+
+// End takes the result of a request and the verdict on it, and returns the verdict to carry out.
+func (t *Travels) End(o Origin, early bool, r Result, v Verdict) Verdict {
+	if early && (v.Action == Commit || v.Action == DeadLetter) {
+		t.arrivals[o.Partition].finished++
+	}
+	switch h := &v.History; {
+	case r.Outcome == Broken:
+		h.travelled = t.hasReturned(o) || h.travelled || h.failedEarly || early
+	case r.Outcome == Failed, r.Outcome == TimedOut: // the service may be about to die of it
+		h.failedEarly = h.failedEarly || early
+	case r.foundNoService():
+		h.travelled = h.travelled || h.failedEarly
+	case r.Outcome != Abandoned && h.breaks == 0: // the service survives it
+		h.journey = journey{}
+	}
+	return v
+}
+
+// hasReturned records a break, and reports whether the message had one under an earlier claim.
+func (t *Travels) hasReturned(o Origin) bool {
+	at := position{o.Partition, o.Offset}
+	token, known := t.recent[at]
+	if !known {
+		token, known = t.earlier[at]
+	}
+	if len(t.recent) >= t.remembered {
+		t.recent, t.earlier = map[position]int64{}, t.recent
+	}
+	t.recent[at] = o.Token
+	return known && token != o.Token
+}
+
+// journey is what Travels has found out about a message.
+type journey struct {
+	failedEarly bool // with an error or a timeout, in one of the first requests of an inherited partition
+	travelled   bool // it may have crashed this service and that of an earlier owner
+}
+
+// IsSuspect reports whether the message must keep its partition on this forwarder. It implements run.SuspectNote.
+func (h History) IsSuspect() bool { return h.travelled }

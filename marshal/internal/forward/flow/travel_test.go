@@ -1,0 +1,75 @@
+package flow
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+)
+
+// travel plays one request of a message that has the given history.
+func travel(t *Travels, o Origin, h History, outcome Outcome, now time.Duration) History {
+	v := Verdict{Action: KeyWaits, History: h}
+	if outcome == Accepted {
+		v.Action = Commit
+	}
+	return t.End(o, t.Start(o, now), Result{Outcome: outcome}, v).History
+}
+
+func TestOnlyTheFirstMessagesOfAnInheritedPartitionAreSuspects(t *testing.T) {
+	travels, offset := NewTravels(256), int64(0)
+	breaks := func(inherited bool, token int64, now time.Duration) bool {
+		offset++
+		return travel(travels, Origin{Offset: offset, Token: token, Inherited: inherited}, History{}, Broken, now).IsSuspect()
+	}
+	assert.False(t, breaks(false, 1, 0))
+	assert.True(t, breaks(true, 2, 0))
+	assert.True(t, breaks(true, 2, time.Hour), "nothing has been finished")
+
+	assert.True(t, breaks(true, 3, 2*time.Hour))
+	for range firstMessages {
+		travel(travels, Origin{Token: 3, Inherited: true}, History{}, Accepted, 2*time.Hour)
+	}
+	assert.True(t, breaks(true, 3, 2*time.Hour+firstSeconds/2))
+	assert.False(t, breaks(true, 3, 2*time.Hour+firstSeconds))
+}
+
+// A forwarder of an earlier release does not say that its service is down, so its partitions are never inherited.
+func TestAMessageThatComesBackAndBreaksAgainIsASuspect(t *testing.T) {
+	travels := NewTravels(2)
+	breaks := func(offset, token int64) bool {
+		return travel(travels, Origin{Offset: offset, Token: token}, History{}, Broken, 0).IsSuspect()
+	}
+	for offset := range int64(1000) {
+		assert.False(t, breaks(offset, 1))
+		assert.False(t, breaks(offset, 1))
+	}
+	assert.True(t, breaks(995, 2))
+	assert.LessOrEqual(t, len(travels.recent)+len(travels.earlier), 16)
+}
+
+func TestASuspicionEndsWhenTheServiceSurvivesTheMessage(t *testing.T) {
+	travels, o := NewTravels(2), Origin{Inherited: true}
+	h := travel(travels, o, History{}, Failed, 0)
+	assert.False(t, h.IsSuspect())
+	h = travel(travels, o, h, Down, 0)
+	assert.True(t, h.IsSuspect())
+	assert.False(t, travel(travels, o, h, Rejected, 0).IsSuspect())
+}
+
+func TestEarlierAnswersMakeOnlyOneDeadLetter(t *testing.T) {
+	c := New(defaults)
+	crashes := func() (letter bool) {
+		h := History{journey: journey{travelled: true}}
+		for range 50 {
+			if send(c, &h, Broken, 0).Action == DeadLetter {
+				return true
+			}
+		}
+		return false
+	}
+	assert.False(t, crashes(), "the service has never worked")
+	send(c, new(History), Accepted, 0)
+	assert.True(t, crashes())
+	assert.False(t, crashes())
+}

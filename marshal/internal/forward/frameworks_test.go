@@ -1,0 +1,95 @@
+package forward
+
+import (
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+)
+
+// The pages of PHP 8.2 for an uncaught exception, with html_errors on and off.
+const (
+	phpHTML = "<br />\n<b>Fatal error</b>:  Uncaught Exception: db down in /srv/a.php:1\nStack trace:\n#0 {main}\n" +
+		"  thrown in <b>/srv/a.php</b> on line <b>1</b><br />\n"
+	phpText = "\nFatal error: Uncaught Exception: db down in /srv/a.php:1\nStack trace:\n#0 {main}\n  thrown in /srv/a.php on line 1\n"
+)
+
+func TestTheLogAndWhyKnowTheDefaultsOfFrameworks(t *testing.T) {
+	const aboutTheMessages = `The service accepts most messages, and gives that answer for these\. It should answer 422`
+	few := func(a answer) func(visit) answer {
+		return func(v visit) answer {
+			if v.message%10 == 3 {
+				return a
+			}
+			return answer{after: 200 * time.Millisecond}
+		}
+	}
+	always := func(a answer) func(visit) answer { return func(visit) answer { return a } }
+	const back = "https://user:secret@shop.example/orders/new;jsessionid=secret?token=secret#secret"
+	for name, c := range map[string]struct {
+		answer   func(visit) answer
+		why, log string // regular expressions
+		never    string // in either
+	}{
+		"Rails finds no record": {
+			answer: few(answer{status: http.StatusNotFound}), never: "(?i)wrong URL|-url",
+			why: `error postponed: the service answered 404 .*` + aboutTheMessages, log: `it should answer 422 .*: the service returned 404`,
+		},
+		"Laravel redirects invalid messages": {
+			answer: few(answer{status: http.StatusFound, location: back, body: "Redirecting to " + back}), never: "(?i)wrong URL|-url|secret",
+			why: aboutTheMessages + `.*-header-file has "Accept: application/json"`,
+			log: `Accept: application/json with -header-file: the service returned 302 Found \(Location "https://shop.example/orders/new"\)`,
+		},
+		"everything is redirected": {
+			answer: always(answer{status: http.StatusPermanentRedirect, location: "/orders/?key=secret"}), never: "secret|accepts most",
+			why: `set -url to the final address`, log: `wrong URL .*Accept.* 308 Permanent Redirect \(Location "/orders/"\)`,
+		},
+		"Spring Security": {answer: always(answer{status: http.StatusUnauthorized}), why: "may have expired.*CSRF", log: "CSRF token: .* 401"},
+		"Django":          {answer: always(answer{status: http.StatusForbidden}), why: "CSRF", log: "CSRF token: .* 403"},
+		"Rails' CSRF":     {answer: always(answer{status: http.StatusUnprocessableEntity}), why: "CSRF", log: "CSRF token: .* 422"},
+		"Laravel's CSRF":  {answer: always(answer{status: 419}), why: "CSRF", log: "CSRF token.* 419"},
+		"a panic in Go":   {answer: always(answer{hangUp: true}), why: "after a panic, as Go's net/http does, make it answer 500", log: "after a panic.*answer 500"},
+		"PHP shows errors": {
+			answer: few(answer{body: phpHTML}), why: `\Ano problem\z`, never: "(?s)display_errors.*display_errors",
+			log: `orders/3: offset 0 is committed because .*turn display_errors off.*"Fatal error</b>:  Uncaught Exception: db down in`,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			play(t, 60, manyKeys, func(t *testing.T, s *scene) {
+				s.forward("first", s.serve(&service{answer: c.answer}))
+				time.Sleep(15 * time.Second)
+				why, log := s.why(), s.logged()
+				assert.Regexp(t, c.why, why)
+				assert.Regexp(t, c.log, log)
+				if c.never != "" {
+					assert.NotRegexp(t, c.never, why+log)
+				}
+			})
+		})
+	}
+}
+
+func TestARouteThatDisappearsIsBlamedOnTheURL(t *testing.T) {
+	play(t, 300, manyKeys, func(t *testing.T, s *scene) {
+		s.forward("first", s.serve(&service{answer: refuses(http.StatusNotFound, func(v visit) bool { return v.message >= 300 })}))
+		s.finish(5 * time.Second)
+		s.produce(20)
+		time.Sleep(time.Minute)
+		assert.Regexp(t, `\Aerror postponed: .*POST requests at -url.*\n\z`, s.why())
+		assert.Contains(t, s.logged(), "probably a wrong URL")
+		assert.NotContains(t, s.logged(), "accepts most")
+	})
+}
+
+func TestPHPsErrorIsFoundAnywhereInALongPage(t *testing.T) {
+	play(t, 1, 1, func(t *testing.T, s *scene) {
+		page := strings.Repeat("x", 100_000) + phpText
+		s.forward("first", s.serve(&service{answer: func(visit) answer { return answer{body: page} }}))
+		s.finish(5 * time.Second)
+		time.Sleep(time.Second)
+		assert.Contains(t, s.logged(), `"Fatal error: Uncaught Exception: db down`)
+		assert.Len(t, s.requests(all), 1, "the commit stays")
+	})
+}

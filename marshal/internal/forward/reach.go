@@ -1,0 +1,73 @@
+package forward
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/kafka-marshal/marshal/internal/clock"
+	"github.com/kafka-marshal/marshal/internal/protocol/withdraw"
+)
+
+// This file finds out whether the service can be reached, for the member to decide whether it takes partitions.
+
+const (
+	// firstWait is how long a new forwarder waits for its service before it tells its group. Forwarders that start at
+	// the same time have subscribed by then, so it does not claim partitions for want of any other member.
+	firstWait  = 2 * time.Second
+	firstRetry = 250 * time.Millisecond
+	checkTick  = 500 * time.Millisecond
+)
+
+// watchService connects to the service whenever a check is due, until ctx ends. It closes decided at its first
+// success, or at its first failure after firstWait.
+func (f *Forwarder) watchService(ctx context.Context, decided chan<- struct{}) {
+	for !f.check(ctx) && ctx.Err() == nil && time.Since(f.began) < firstWait {
+		clock.Sleep(ctx, firstRetry)
+	}
+	close(decided)
+	for ; ctx.Err() == nil; clock.Sleep(ctx, checkTick) {
+		f.mu.Lock()
+		due := f.flow.CheckIsDue(f.othersAreDown, time.Since(f.began))
+		f.mu.Unlock()
+		if due {
+			f.check(ctx)
+		}
+	}
+}
+
+// check reports whether a connection can be made. The metrics count a failure as a request, so that alerts on the
+// share of failed requests also fire for a forwarder without partitions.
+func (f *Forwarder) check(ctx context.Context) bool {
+	began := time.Since(f.began)
+	err := f.client.check(ctx)
+	if ctx.Err() != nil {
+		return false
+	}
+	now := time.Since(f.began)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.flow.Checked(err == nil, began, now)
+	if err != nil {
+		f.connectErr = err
+		f.requests.start()
+		f.requests.end(noConnection, now-began)
+	}
+	return err == nil
+}
+
+// service implements run.Steering.Service.
+func (f *Forwarder) service(othersAreDown bool) withdraw.Service {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.othersAreDown = othersAreDown
+	reach := f.flow.Reach(time.Since(f.began))
+	s := withdraw.Service{Connected: reach.Connected, DownFor: reach.DownFor}
+	switch {
+	case reach.Down:
+		s.Err = f.connectErr
+	case !reach.Connected: // the first check has not ended
+		s.Err = f.client.connectError(fmt.Errorf("no answer within %v", firstWait))
+	}
+	return s
+}

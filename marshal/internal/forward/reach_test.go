@@ -1,0 +1,248 @@
+package forward
+
+import (
+	"fmt"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
+)
+
+const fleetPartitions, fleetKeys = 6, 60
+
+// fleet is a scene in which each forwarder has its own service. They are named a, b, c and so on.
+type fleet struct {
+	*scene
+	workers  []*worker
+	services []*service
+}
+
+func playFleet(t *testing.T, messages int, test func(t *testing.T, f *fleet)) {
+	playOn(t, fleetPartitions, messages, fleetKeys, func(t *testing.T, s *scene) { test(t, &fleet{scene: s}) })
+}
+
+func (f *fleet) add(to *service, change ...func(*flags)) {
+	f.services = append(f.services, to)
+	f.workers = append(f.workers, f.forward(string(rune('a'+len(f.workers))), to, change...))
+}
+
+func (f *fleet) working() *service { return f.serve(&service{answer: takes(time.Second)}) }
+
+func (f *fleet) missing() *service {
+	to := f.working()
+	to.stop()
+	return to
+}
+
+// shares returns how many partitions each forwarder has.
+func (f *fleet) shares() (counts []int) {
+	for _, w := range f.workers {
+		counts = append(counts, w.consumer.GetCurrentLoad())
+	}
+	return counts
+}
+
+func (f *fleet) awaitShares(limit time.Duration, want ...int) time.Duration {
+	f.t.Helper()
+	return f.await(fmt.Sprint("the shares ", want), limit, func() bool { return assert.ObjectsAreEqual(want, f.shares()) })
+}
+
+// pass lets time pass, while each partition gets a message at every interval.
+func (f *fleet) pass(d, interval time.Duration) {
+	for end := f.now() + d; f.now() < end; time.Sleep(interval) {
+		f.produce(fleetPartitions)
+	}
+}
+
+// crashInRequest stops a forwarder's service while each of its partitions has a request in flight.
+func (f *fleet) crashInRequest(i int) {
+	f.produce(fleetPartitions)
+	time.Sleep(700 * time.Millisecond)
+	require.NotEmpty(f.t, f.requests(func(v visit) bool { return inFlight(v) && f.workers[i].sends(&v) }))
+	f.services[i].stop()
+}
+
+// moves returns the sum of the partitions' epochs, which any change of owner raises.
+func (f *fleet) moves() (sum int64) {
+	state, err := f.admin().State(f.t.Context(), "billing")
+	require.NoError(f.t, err)
+	for _, k := range state.Keys {
+		sum += k.Epoch
+	}
+	return sum
+}
+
+func TestForwardersWithoutAServiceLeaveThePartitionsToTheOthers(t *testing.T) {
+	playFleet(t, 60, func(t *testing.T, f *fleet) {
+		f.add(f.missing())
+		f.add(f.working())
+		f.add(f.working())
+		scrape := f.scraper(f.workers[0])
+		f.finish(10 * time.Second)
+		f.pass(20*time.Second, 5*time.Second)
+		assert.Equal(t, []int{0, 3, 3}, f.shares())
+		assert.Zero(t, f.workers[0].consumer.Stats().Unavailable, "the first has had a partition")
+		assert.Regexp(t, `\Aerror dependency_down: the forwarder cannot connect to the service: a owns nothing, .*check -url.*\n\z`, f.why())
+		assert.Contains(t, f.logged(), "leaves the partitions to the others until its service is up: cannot connect to the service at service: connection refused")
+		assert.ErrorContains(t, f.workers[0].consumer.Healthy(), "cannot connect to the service")
+
+		f.crashInRequest(1)
+		f.pass(55*time.Second, 5*time.Second)
+		assert.Equal(t, []int{0, 3, 3}, f.shares(), "before a minute has passed")
+		assert.Regexp(t, `(?m)^error dependency_down: the forwarder cannot connect .* 3 partitions on b\. .*After a minute, it hands`, f.why())
+		f.finish(15 * time.Second)
+		assert.Equal(t, []int{0, 0, 6}, f.shares())
+
+		failed := scrape().requests(t, "no_connection")
+		f.pass(4*time.Minute, 20*time.Second)
+		assert.InDelta(t, 200, scrape().requests(t, "no_connection")-failed, 50, "for MarshalForwardServiceDown")
+		assert.Regexp(t, `\A(error dependency_down: the forwarder cannot connect to the service: [ab] owns nothing.*\n){2}\z`, f.why())
+
+		f.services[0].resume()
+		f.services[1].resume()
+		f.awaitShares(10*time.Second, 2, 2, 2)
+		f.pass(10*time.Second, 5*time.Second)
+		f.finish(5 * time.Second)
+		assert.Equal(t, "no problem", f.why())
+		assert.NoError(t, f.workers[0].consumer.Healthy())
+		assert.Empty(t, f.deadLetters())
+	})
+}
+
+func TestAForwarderThatHasNeverConnectedHandsOverAtOnce(t *testing.T) {
+	playFleet(t, 60, func(t *testing.T, f *fleet) {
+		f.add(f.missing())
+		f.awaitShares(5*time.Second, 6) // so that -start latest takes effect, and the lag is reported
+		f.add(f.working())
+		f.awaitShares(5*time.Second, 0, 6)
+		f.workers[1].stop()
+		f.awaitShares(5*time.Second, 6, 0)
+	})
+}
+
+func TestNothingMovesWhileNoServiceWorks(t *testing.T) {
+	for name, traffic := range rounds.Cases(t, map[string]func(f *fleet){
+		"all have messages":                   func(f *fleet) { f.produce(fleetPartitions) },
+		"the others are idle, and must check": func(f *fleet) { f.produce(1) },
+	}, "the others are idle, and must check") {
+		t.Run(name, func(t *testing.T) {
+			playFleet(t, 0, func(t *testing.T, f *fleet) {
+				for range 3 {
+					f.add(f.working())
+				}
+				f.awaitShares(10*time.Second, 2, 2, 2)
+				time.Sleep(10 * time.Second)
+				before := f.moves()
+				for _, to := range f.services {
+					assert.Equal(t, 1, to.dialCount(), "an idle service is left alone")
+					to.stop()
+				}
+				traffic(f)
+				time.Sleep(2 * time.Minute)
+				assert.Regexp(t, `\A(error dependency_down: the forwarder cannot connect .*\n)+\z`, f.why())
+				for _, to := range f.services {
+					to.resume()
+					time.Sleep(3 * time.Second)
+				}
+				f.finish(5 * time.Second)
+				time.Sleep(20 * time.Second)
+				assert.Equal(t, before, f.moves())
+			})
+		})
+	}
+}
+
+// The partitions go only to a forwarder that can connect, and can be handed over a second time.
+func TestServicesThatDieOneAfterAnother(t *testing.T) {
+	playFleet(t, 0, func(t *testing.T, f *fleet) {
+		for range 4 {
+			f.add(f.working())
+			time.Sleep(5 * time.Second)
+		}
+		share := f.shares()[1]
+		f.crashInRequest(0)
+		f.pass(40*time.Second, time.Second)
+		f.crashInRequest(1)
+		f.pass(30*time.Second, time.Second)
+		assert.Equal(t, []int{0, share}, f.shares()[:2])
+		f.pass(50*time.Second, time.Second)
+		assert.Equal(t, []int{0, 0, 3, 3}, f.shares())
+		f.crashInRequest(2)
+		f.awaitShares(70*time.Second, 0, 0, 0, 6)
+		f.finish(5 * time.Second)
+	})
+}
+
+func TestAMessageThatCrashesEveryServiceBecomesADeadLetter(t *testing.T) {
+	const poison = 20
+	type scenario struct {
+		restart time.Duration
+		crash   answer
+		flags   func(*flags)
+		quiet   bool // no messages follow the backlog
+	}
+	const slow = 2 * time.Minute
+	atOnce, defaults := answer{crash: true}, func(*flags) {}
+	for name, c := range rounds.Cases(t, map[string]scenario{
+		"restarts take 5 s":       {restart: 5 * time.Second, crash: atOnce, flags: defaults},
+		"restarts take 2 minutes": {restart: slow, crash: atOnce, flags: defaults},
+		"partitions are in order": {restart: slow, crash: atOnce, flags: func(f *flags) { f.Order, f.MaxAttempts = marshal.OrderByPartition, 2 }},
+		"no messages follow": {
+			restart: slow, crash: answer{after: 3 * time.Second, crash: true}, quiet: true, flags: func(f *flags) { f.MaxAttempts = 1 },
+		},
+		"it answers 500 and then dies": {
+			restart: slow, crash: answer{status: http.StatusInternalServerError, thenCrash: true},
+			flags: func(f *flags) { f.MaxAttempts, f.MaxOutage = 2, 3*time.Minute },
+		},
+	}, "restarts take 5 s", "no messages follow") {
+		t.Run(name, func(t *testing.T) {
+			playFleet(t, 0, func(t *testing.T, f *fleet) {
+				for range 3 {
+					f.add(f.serve(&service{restart: c.restart, answer: func(v visit) answer {
+						if v.message == poison {
+							return c.crash
+						}
+						return answer{after: 100 * time.Millisecond}
+					}}), c.flags)
+				}
+				f.awaitShares(10*time.Second, 2, 2, 2)
+				f.produce(2 * fleetKeys)
+				for len(f.deadLetters()) == 0 && f.now() < 10*c.restart+time.Minute {
+					if time.Sleep(10 * time.Second); !c.quiet {
+						f.produce(fleetPartitions)
+					}
+				}
+				require.Equal(t, []int{poison}, f.deadNumbers())
+				f.finish(c.restart + 30*time.Second)
+				f.awaitShares(c.restart+30*time.Second, 2, 2, 2)
+				assert.Equal(t, []int{poison}, f.deadNumbers())
+
+				crashed := map[string]int{}
+				for _, v := range f.requests(func(v visit) bool { return v.message == poison }) {
+					crashed[v.forwarder]++
+				}
+				assert.LessOrEqual(t, len(crashed), 2, "%v", crashed)
+			})
+		})
+	}
+}
+
+func TestServicesThatCrashOnEverythingMakeNoDeadLetters(t *testing.T) {
+	playFleet(t, 60, func(t *testing.T, f *fleet) {
+		const begins = 20 * time.Second
+		ends := time.Duration(rounds.Count(40, 7)) * time.Minute
+		for i := range 3 {
+			f.add(f.serve(&service{restart: time.Duration(70+10*i) * time.Second, answer: func(v visit) answer {
+				return answer{crash: begins < v.arrived && v.arrived < ends}
+			}}), func(f *flags) { f.MaxAttempts = 1 })
+		}
+		f.pass(ends, 30*time.Second)
+		f.finish(4 * time.Minute)
+		assert.Empty(t, f.deadLetters())
+	})
+}

@@ -31,11 +31,13 @@ func (m *Marshaler) followService(now time.Duration) {
 	if m.forwarder.Review(service, c.topicSet.Names(), group, now) {
 		m.updateSubscriptions()
 	}
-	switch stance := m.forwarder.Stance(); {
-	case stance != withdraw.Working:
+	stance := m.forwarder.Stance()
+	if stance != before {
+		c.reporter().Clear(serviceDown) // so that the change is logged at once
+	}
+	if stance != withdraw.Working {
 		c.reporter().Remind(serviceDown, event.Failure(time.Now(), stance.Consequence(), service.Err))
-	case before > withdraw.Working:
-		c.reporter().Clear(serviceDown)
+	} else if before > withdraw.Working {
 		c.reporter().Log(logrus.InfoLevel, "connected to the service; this forwarder takes its share of the partitions")
 	}
 }

@@ -100,8 +100,8 @@ func (m *Marshaler) step(events []lease.Event, now member.Now) {
 	}
 	m.transactions.Observe(events, m.instance)
 	m.received.Observe(m.group.Log().World(), events, m.instance)
-	if m.forwarder != nil {
-		m.forwarder.Observe(events, m.forwarderGroup())
+	if m.forwarder.Observe(events, m.forwarderGroup()) {
+		clock.Notify(m.kick)
 	}
 	ours := false
 	for i := range events {

@@ -187,11 +187,15 @@ func (f *Forwarder) Apply(w member.Wanted) member.Wanted {
 	return w
 }
 
-// Observe takes the events of newly applied records.
-func (f *Forwarder) Observe(events []lease.Event, g Group) {
+// Observe takes the events of newly applied records, and reports whether a Review is due at once. f may be nil.
+func (f *Forwarder) Observe(events []lease.Event, g Group) (due bool) {
+	if f == nil {
+		return false
+	}
 	for i := range events {
 		switch e := &events[i]; {
 		case e.Instance != g.Self:
+			due = due || f.stance > Working && slices.Contains(memberChanges, e.Kind)
 		case e.Kind == lease.HandedOver && g.Extension.CannotConnect(g.World.Instance(e.By)):
 			if f.inherited == nil {
 				f.inherited = map[lease.Key]bool{}
@@ -201,7 +205,10 @@ func (f *Forwarder) Observe(events []lease.Event, g Group) {
 			delete(f.inherited, e.Key)
 		}
 	}
+	return due
 }
+
+var memberChanges = []lease.EventKind{lease.Joined, lease.Interested, lease.Left, lease.Parked, lease.Evicted}
 
 // Inherited reports whether a partition that the member holds has come from a forwarder that could not connect.
 // f may be nil.

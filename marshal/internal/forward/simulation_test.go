@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -93,6 +94,7 @@ func (s *simulation) run() {
 		s.pods = append(s.pods, &pod{s.forward(fmt.Sprint("pod-", i), to.service, s.flags), to})
 	}
 
+	s.await("a first request", time.Minute, func() bool { return len(s.requests(all)) > 0 }) // commands need a known topic
 	for range 6 {
 		time.Sleep(s.between(time.Millisecond, 3*time.Second))
 		s.produce(simKeys)
@@ -190,7 +192,8 @@ func (s *simulation) during(reason string, applies func(*visit) bool, do, undo f
 }
 
 func (s *simulation) drain(p *pod) {
-	if len(s.pods) == 1 { // it would keep its partitions, which have no successor
+	hasSubscribed := func(other *pod) bool { return other != p && other.consumer.GetCurrentLoad() > 0 }
+	if !slices.ContainsFunc(s.pods, hasSubscribed) { // it would keep its partitions, which have no successor
 		return
 	}
 	s.during("its forwarder is drained", p.sends,

@@ -8,18 +8,15 @@ import (
 	"github.com/kafka-marshal/marshal/internal/typed"
 )
 
-// brokerList splits a list of [protocol://]host[:port].
-func brokerList(p property, protocol string) ([]string, error) {
+// brokerList splits a list of [listener://]host[:port].
+func brokerList(p property) ([]string, error) {
 	list, _ := addresses.cutComment(p.value) // a config provider's text is not tidied
 	if strings.ContainsAny(list, "=@") {     // credentials or another property, which errors would show
 		return nil, p.errorf("expected host:port,host:port")
 	}
 	var brokers []string
 	for _, addr := range typed.Split(list) {
-		scheme, addr := typed.CutScheme(addr)
-		if typed.AsksForTLS(scheme) && !strings.HasSuffix(protocol, "SSL") {
-			return nil, p.errorf("an address asks for TLS, but security.protocol is %s", protocol)
-		}
+		_, addr = typed.CutScheme(addr)
 		if !strings.Contains(addr, ":") || strings.HasSuffix(addr, "]") {
 			addr += ":9092"
 		}
@@ -28,8 +25,30 @@ func brokerList(p property, protocol string) ([]string, error) {
 	return brokers, nil
 }
 
+// checkListeners compares the prefixes of the brokers with protocol, which is the effective
+// security.protocol. Kafka's clients ignore the prefix, and a listener may have any name. So a name that
+// suggests TLS is an error only if it is a protocol's, or if it ends in SSL and the file does not say
+// PLAINTEXT. Otherwise it gets a warning.
+func checkListeners(s settings, protocol string) (warnings []string, err error) {
+	if strings.HasSuffix(protocol, "SSL") {
+		return nil, nil
+	}
+	p, plain := s["bootstrap.servers"], s["security.protocol"].is("plaintext")
+	list, _ := addresses.cutComment(p.value)
+	for _, addr := range typed.Split(list) {
+		switch scheme, _ := typed.CutScheme(strings.ToUpper(addr)); {
+		case !typed.SuggestsTLS(scheme):
+		case typed.NamesTLS(scheme), strings.HasSuffix(scheme, "SSL") && !plain:
+			return nil, p.errorf("an address asks for TLS, but security.protocol is %s; write only host:port if the listener has no TLS", protocol)
+		default:
+			warnings = []string{fmt.Sprintf("line %d: %s: a listener's name suggests TLS, but security.protocol is %s", p.line, p.name, protocol)}
+		}
+	}
+	return warnings, nil
+}
+
 var (
-	validAddress = regexp.MustCompile(`^([\w+]+://)?([\pL\d_.-]+|\[[^\]]+\])(:\d{1,5})?/?$`)
+	validAddress = regexp.MustCompile(`^([\pL\d_.%+-]*://)?([\pL\d_.-]+|\[[^\]]+\])(:\d{1,5})?/?$`)
 	// strayWord matches a word that follows a port with no comma between them.
 	strayWord = regexp.MustCompile(`:\d+[\s\p{Z};]+[\pL\d_-]+([\s\p{Z},;]|$)`)
 )

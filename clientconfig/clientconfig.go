@@ -129,8 +129,9 @@ func parse(path string, data []byte) (*Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, text := range slices.Concat(tidyWarnings(all), doubts) {
-		file.Typos = append(file.Typos, "in the properties file, "+text)
+	file.Typos = slices.Concat(tidyWarnings(all), doubts, file.Typos)
+	for i, text := range file.Typos {
+		file.Typos[i] = "in the properties file, " + text
 	}
 	contents := bytes.Clone(data)
 	file.Contents = func() []byte { return contents }
@@ -155,7 +156,10 @@ func configure(path string, s settings, all []property) (*Config, *kafka.FileSet
 	}
 	configureCompression(all, c, warn)
 	c.ClientID, c.RackID = cmp.Or(s["client.id"].value, c.ClientID), s["client.rack"].value
-	brokers, err := brokerList(s["bootstrap.servers"], protocol)
+	brokers, err := brokerList(s["bootstrap.servers"])
+	if err == nil {
+		file.Typos, err = checkListeners(s, protocol)
+	}
 	if err == nil && strings.HasSuffix(protocol, "SSL") {
 		var cr *credentials
 		c.Net.TLS.Config, cr, err = tlsConfig(s, rereader(path, all))

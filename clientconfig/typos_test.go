@@ -52,6 +52,40 @@ func TestBrokersAsPeopleTypeThem(t *testing.T) {
 	assert.Contains(t, typosOf(t, c), "line 3: bootstrap.servers: ignoring the comment")
 }
 
+func TestAListenerMayHaveAnyName(t *testing.T) {
+	const fine, warned, refused = "", "line 1: bootstrap.servers: a listener's name suggests TLS", "asks for TLS"
+	protocols := []string{"", "security.protocol=plaintext", "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.username=u\nsasl.password=p"}
+	for names, results := range map[string][3]string{
+		"NOTLS notls NO_TLS NON-TLS NOSSL PLAIN_NO_SSL WITHOUT_SSL NO_MTLS": {fine, fine, fine},
+		"INTERNAL SASL_PLAINTEXT my-listener.1 a%b 9093 TLS_OFF ":           {fine, fine, fine},
+		"MTLS INTERNAL_TLS kafkas kafka+tls":                                {warned, warned, warned},
+		"INTERNAL_SSL CASINO_SSL":                                           {refused, warned, refused},
+		"SSL sasl_ssl TLS https kafka+ssl":                                  {refused, refused, refused},
+	} {
+		for name := range strings.SplitSeq(names, " ") {
+			line := "bootstrap.servers=a:1," + name + "://b:2," + name + "://[::1]:3\n"
+			assert.Empty(t, typosOf(t, mustParse(t, line+ssl)), name)
+			for i, want := range results {
+				if want == refused {
+					assertRefused(t, line+protocols[i], refused)
+					continue
+				}
+				c, err := Parse([]byte(line + protocols[i]))
+				if !assert.NoError(t, err, name) {
+					continue
+				}
+				assert.Equal(t, []string{"a:1", "b:2", "[::1]:3"}, c.Brokers, name)
+				assert.False(t, c.Sarama.Net.TLS.Enable, name)
+				if want == fine {
+					assert.Empty(t, typosOf(t, c), name)
+				} else {
+					assert.Contains(t, typosOf(t, c), want, name)
+				}
+			}
+		}
+	}
+}
+
 func TestCommentsAndQuotesDoNotChangeASetting(t *testing.T) {
 	lines := strings.Fields(`bootstrap.servers=a:1 security.protocol=SASL_SSL sasl.mechanism=PLAIN client.id=billing client.rack=eu-1
 		isolation.level=read_committed compression.type=gzip compression.level=5 ssl.ca.location=testdata/ca.pem ssl.truststore.type=PEM

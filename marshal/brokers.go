@@ -26,15 +26,33 @@ func (t *tool) checkBrokers() error {
 	if mayHoldCredentials(*t.brokers) {
 		return usagef("-brokers: use host:port, and put credentials in the -config file")
 	}
-	for _, addr := range typed.Split(*t.brokers) {
-		if scheme, _ := typed.CutScheme(addr); typed.AsksForTLS(scheme) && (t.sarama == nil || !t.sarama.Net.TLS.Enable) {
-			return usagef("-brokers asks for TLS: set security.protocol in a -config file")
-		}
+	if err := t.checkListeners(); err != nil {
+		return err
 	}
 	if len(t.addresses()) == 0 {
 		return usagef("no brokers: use -brokers, MARSHAL_BROKERS, or bootstrap.servers in the -config file")
 	}
 	return checkAddresses(t.addresses())
+}
+
+// checkListeners compares the prefixes in -brokers with the connection's security. A listener's name that
+// only suggests TLS is accepted if a -config file asks for neither TLS nor a login.
+func (t *tool) checkListeners() error {
+	if t.sarama != nil && t.sarama.Net.TLS.Enable {
+		return nil
+	}
+	doubtful := false
+	for _, addr := range typed.Split(*t.brokers) {
+		scheme, _ := typed.CutScheme(addr)
+		doubtful = doubtful || typed.SuggestsTLS(scheme)
+		if typed.NamesTLS(scheme) || doubtful && (t.sarama == nil || t.sarama.Net.SASL.Enable) {
+			return usagef("-brokers asks for TLS: set security.protocol in a -config file, or write only host:port if the listener has no TLS")
+		}
+	}
+	if doubtful {
+		t.flags.warn("-brokers: a listener's name suggests TLS, but the -config file does not turn it on")
+	}
+	return nil
 }
 
 // mayHoldCredentials reports whether text has the user or the query of a URL.

@@ -160,7 +160,7 @@ func parseSwitch(value string) (bool, error) {
 
 // listenAddress accepts a URL as marshal ui prints it.
 func listenAddress(value string) string {
-	if scheme, rest := typed.CutScheme(value); !typed.AsksForTLS(scheme) {
+	if scheme, rest := typed.CutScheme(value); !typed.SuggestsTLS(scheme) {
 		return rest
 	}
 	return value

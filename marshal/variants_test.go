@@ -230,6 +230,34 @@ func TestCommandsConnectWithOrdinarySpellings(t *testing.T) {
 	})
 }
 
+func TestBrokersMayNameAnyListener(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t, testutil.WithTopic("__marshal", 32))
+		plain := file(t, "security.protocol=PLAINTEXT")
+		login := file(t, "security.protocol=SASL_PLAINTEXT", "sasl.mechanism=PLAIN", "sasl.username=u", "sasl.password=p")
+		for _, c := range []struct {
+			listener, config string
+			code             int
+			says             string
+		}{
+			{"NOTLS", "", 0, "^$"}, {"NO_SSL", "", 0, "^$"}, {"my-listener.1", "", 0, "^$"}, {"NOTLS", plain, 0, "^$"},
+			{"INTERNAL_TLS", plain, 0, "suggests TLS"},
+			{"INTERNAL_TLS", "", 2, "asks for TLS"}, {"INTERNAL_TLS", login, 2, "asks for TLS"}, {"SSL", plain, 2, "asks for TLS"},
+		} {
+			brokers, args := c.listener+"://"+f.Addrs()[0], []string{"groups"}
+			if c.config != "" {
+				args = append(args, "-config", c.config)
+			}
+			for variable, args := range map[string][]string{brokers: args, "": append(args, "-brokers", brokers)} {
+				t.Setenv("MARSHAL_BROKERS", variable)
+				code, _, errs := runs(t, args...)
+				assert.Equal(t, c.code, code, "%s %v", variable, args)
+				assert.Regexp(t, c.says, errs, "%s %v", variable, args)
+			}
+		}
+	})
+}
+
 func TestNamesWithWhiteSpaceCanStillBeUsed(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)

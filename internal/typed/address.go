@@ -1,6 +1,9 @@
 package typed
 
-import "strings"
+import (
+	"regexp"
+	"strings"
+)
 
 // CutScheme splits an address such as kafka://host:9092/ into its scheme, which may be empty, and
 // the rest without a final slash.
@@ -12,8 +15,17 @@ func CutScheme(addr string) (scheme, rest string) {
 	return scheme, strings.TrimSuffix(rest, "/")
 }
 
-// AsksForTLS reports whether the scheme of an address promises an encrypted connection.
-func AsksForTLS(scheme string) bool {
-	scheme = strings.ToLower(scheme)
-	return strings.HasSuffix(scheme, "ssl") || strings.HasSuffix(scheme, "tls") || scheme == "https" || scheme == "kafkas"
+var (
+	tlsProtocol = regexp.MustCompile(`(?i)^(ssl|sasl_ssl|tls|https|.*\+ssl)$`)
+	tlsSuffix   = regexp.MustCompile(`(?i)(ssl|tls|^https|^kafkas)$`)
+	negatedTLS  = regexp.MustCompile(`(?i)(no|non|not|without)m?(ssl|tls)$|(^|[_.+-])(no|non|not|without)[_.+-]m?(ssl|tls)$`)
+)
+
+// NamesTLS reports whether the scheme of an address is the name of an encrypted protocol, such as SASL_SSL.
+func NamesTLS(scheme string) bool { return tlsProtocol.MatchString(scheme) }
+
+// SuggestsTLS reports whether the scheme of an address sounds like an encrypted connection, as INTERNAL_TLS
+// does and NOTLS does not. That proves nothing, because a Kafka listener may have any name.
+func SuggestsTLS(scheme string) bool {
+	return tlsSuffix.MatchString(scheme) && !negatedTLS.MatchString(scheme)
 }

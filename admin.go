@@ -14,6 +14,7 @@ import (
 	"github.com/IBM/sarama"
 
 	"github.com/kafka-marshal/marshal/internal/admin/control"
+	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
 	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
 	"github.com/kafka-marshal/marshal/internal/admin/inspection"
 	"github.com/kafka-marshal/marshal/internal/kafka"
@@ -29,6 +30,7 @@ import (
 //
 // Its queries need Read on the coordination topic, and Describe on a data topic to show its lag.
 // For the lag in seconds they fetch the oldest unfinished message, which needs Read on its topic.
+// To tell that a group has dropped a topic (see [KeyLag]), they need Describe on the group.
 // They write nothing and take no lock that a worker needs. A query starts at the nearest snapshot,
 // and repeating it on the same Admin reads only the new records. Finding a stopped group reads
 // what other groups have since written to its shard (its partition of the coordination topic).
@@ -163,6 +165,12 @@ type KeyLag struct {
 	// PartUnfinished and PartLagTimes hold these for each partition of a whole topic.
 	PartUnfinished []int64         `json:"part_unfinished,omitempty"`
 	PartLagTimes   []time.Duration `json:"part_lag_ns,omitempty"`
+
+	// Dropped reports that the group has stopped reading the topic: no member subscribes to it, and the
+	// topic is gone or Kafka has no committed offsets for it. The partition then has no problems, and
+	// its lag should be left out of totals. While no worker runs, missing offsets count only if Kafka
+	// has those of another topic. It is never set for a past state.
+	Dropped bool `json:"dropped,omitempty"`
 }
 
 // Problem describes something that keeps a partition or a member from making progress. Text and
@@ -179,7 +187,8 @@ type Problem struct {
 	Offset    int64  `json:"offset"`           // where the partition is blocked, or -1
 	Text      string `json:"text"`
 	Advice    string `json:"advice,omitempty"`
-	// Command is a shell command that carries out the advice. It has no connection flags.
+	// Command is a shell command that carries out the advice. It runs marshal or one of Kafka's tools,
+	// and has no connection flags.
 	Command string `json:"command,omitempty"`
 }
 
@@ -258,6 +267,16 @@ func (v *groupView) diagnosis(s State) *diagnose.Group {
 	return diagnose.NewGroup(v.name, w, reports, v.Planner.PlanWith(w, v.Log.Extension()), v.time)
 }
 
+// measure asks the brokers about some partitions, and prepares their diagnosis.
+func (a *Admin) measure(ctx context.Context, v *groupView, s State, keys []lease.Key) (*diagnose.Group, []diagnose.Partition) {
+	g, partitions := v.diagnosis(s), v.Measure(ctx, a.cluster.client, keys, v.time, v.past)
+	if !v.past {
+		a.inspector.CheckUnread(ctx, a.cluster.client, v.name, g, partitions)
+		deadletters.Memorize(ctx, v.name, v.Log.Extension().Replays())
+	}
+	return g, partitions
+}
+
 func (a *Admin) groupState(ctx context.Context, v *groupView) GroupState {
 	s := GroupState{State: v.state(), Time: v.time, Keys: []KeyLag{}}
 	var keys []lease.Key
@@ -269,13 +288,12 @@ func (a *Admin) groupState(ctx context.Context, v *groupView) GroupState {
 			keys = append(keys, lease.Key{Topic: k.Topic, Partition: k.Partition})
 		}
 	}
-	partitions := v.Measure(ctx, a.cluster.client, keys, v.time, v.past)
-	g := v.diagnosis(s.State)
+	g, partitions := a.measure(ctx, v, s.State, keys)
 	problems := append(g.Members(), g.Partitions(partitions)...)
 	s.Problems = publicProblems(g.ForForwarders(problems))
 	for _, k := range s.State.Keys {
 		n := max(len(k.Parts), 1)
-		key := KeyLag{KeyState: k}
+		key := KeyLag{KeyState: k, Dropped: g.Dropped(k.Topic)}
 		key.End, key.Lag = diagnose.Total(partitions[:n])
 		key.Unfinished, key.LagTime = g.Backlog(partitions[:n]...)
 		for i := range k.Parts {
@@ -424,8 +442,9 @@ func (a *Admin) diagnose(ctx context.Context, v *groupView, s State, key lease.K
 			d.Key.KeyState = k
 		}
 	}
-	p := v.Measure(ctx, a.cluster.client, []lease.Key{key}, v.time, false)[0]
-	d.Key.Topic, d.Key.Partition, d.Key.Parts = key.Topic, key.Partition, nil
+	g, partitions := a.measure(ctx, v, s, []lease.Key{key})
+	p := partitions[0]
+	d.Key.Topic, d.Key.Partition, d.Key.Parts, d.Key.Dropped = key.Topic, key.Partition, nil, g.Dropped(key.Topic)
 	d.Key.Conditions = slices.DeleteFunc(slices.Clone(d.Key.Conditions), func(c Condition) bool { return c.Partition != key.Partition })
 	if load, ok := v.Log.Extension().Load(key); ok {
 		d.Key.Rate, d.Key.Busy = load.PerSecond(), load.Busy()
@@ -434,7 +453,6 @@ func (a *Admin) diagnose(ctx context.Context, v *groupView, s State, key lease.K
 	if i := slices.IndexFunc(s.Instances, func(in InstanceState) bool { return in.Instance == d.Key.Instance }); i >= 0 {
 		d.Owner = &s.Instances[i]
 	}
-	g := v.diagnosis(s)
 	d.Key.Unfinished, d.Key.LagTime = g.Backlog(p)
 	ofOwner := slices.DeleteFunc(g.Members(), func(p diagnose.Problem) bool { return p.Client != "" && p.Client != d.Key.Client })
 	d.Problems = publicProblems(g.ForForwarders(append(g.Partition(p), ofOwner...)))

@@ -10,6 +10,7 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/kafka-marshal/marshal/internal/admin/control"
+	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
 	"github.com/kafka-marshal/marshal/internal/admin/inspection"
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/problems"
@@ -117,6 +118,9 @@ func (m *Marshaler) publishReplay(d lease.Directive, now time.Duration, urgent b
 
 // replayState returns a copy of the state of a group's dead-letter replays.
 func (a *Admin) replayState(ctx context.Context, group string) (state *extension.Replays, err error) {
+	if state = deadletters.Recall(ctx, group); state != nil {
+		return state, nil
+	}
 	err = a.replay(ctx, group, time.Time{}, func(v *groupView) error {
 		state = new(*v.Log.Extension().Replays())
 		return nil

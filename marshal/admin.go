@@ -7,6 +7,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
@@ -15,11 +16,13 @@ import (
 
 // withAdmin connects and calls use with a context that -timeout limits.
 func (t *tool) withAdmin(ctx context.Context, use func(context.Context, *marshal.Admin) error) error {
+	start := time.Now()
 	c, end, err := t.dial(ctx)
 	if err != nil {
 		return err
 	}
 	defer end()
+	t.dialTime = time.Since(start)
 	ctx, cancel := context.WithTimeout(ctx, *t.timeout)
 	defer cancel()
 	return use(ctx, c.Admin())
@@ -53,12 +56,23 @@ func (t *tool) connectionFlags() (flags string) {
 	return flags
 }
 
+// kafkaToolFlags is like connectionFlags for one of Kafka's tools.
+func (t *tool) kafkaToolFlags() string {
+	flags := diagnose.Flag("-bootstrap-server", strings.Join(t.addresses(), ","))
+	if *t.config != "" {
+		flags += diagnose.Flag("-command-config", *t.config)
+	}
+	return flags
+}
+
 // completeAdvice adds the connection flags to the commands that problems recommend.
 func (t *tool) completeAdvice(problems []marshal.Problem) {
-	flags := t.connectionFlags()
+	flags, kafkaFlags := t.connectionFlags(), t.kafkaToolFlags()
 	for i := range problems {
-		if problems[i].Command != "" {
-			problems[i].Command += flags
+		if p := &problems[i]; diagnose.IsKafkaCommand(p.Command) {
+			p.Command += kafkaFlags
+		} else if p.Command != "" {
+			p.Command += flags
 		}
 	}
 }

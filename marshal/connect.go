@@ -34,7 +34,8 @@ type tool struct {
 	verbose        *bool
 	fileBrokers    []string
 	sarama         *sarama.Config
-	noted          sync.Once // see noteUnreachable
+	dialTime       time.Duration // how long withAdmin took to connect
+	noted          sync.Once     // see noteUnreachable
 }
 
 // newTool defines the shared flags. about is the command's help text.

@@ -16,6 +16,9 @@ const aboutGroups = `
 Lists the groups in the coordination topic. It reads the last 100,000 records of each of that
 topic's partitions, and says so if groups that stopped earlier may be missing. It writes nothing.
 
+A topic that a group has dropped is left out of its line. No member subscribes to such a topic, and it
+is gone or Kafka has no offsets of the group for it. A group whose workers have stopped keeps its lag.
+
 DEAD LETTERS counts those that are waiting, which needs Read on the dead-letter topic. A - means that
 the group has no such topic. Counting takes at most 2s for a group, and a fifth of -timeout in all.
 A count that failed or ran out of time is shown as in 500+, or as unknown.
@@ -85,7 +88,7 @@ func groups(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 }
 
 func summarize(s *marshal.GroupState) groupSummary {
-	sum := groupSummary{Group: s.Group, Status: "stopped", Topics: []string{}, Pauses: len(s.Pauses), Drains: len(s.Drains)}
+	sum := groupSummary{Group: s.Group, Status: "stopped", Topics: []string{}, Drains: len(s.Drains)}
 	if s.Unreadable != "" {
 		sum.Status = "unreadable"
 	}
@@ -97,7 +100,11 @@ func summarize(s *marshal.GroupState) groupSummary {
 			}
 		}
 	}
+	dropped := map[string]bool{}
 	for _, k := range s.Keys {
+		if dropped[k.Topic] = k.Dropped; k.Dropped {
+			continue
+		}
 		_, next := partitions(&k.KeyState)
 		sum.Topics = append(sum.Topics, k.Topic)
 		sum.Partitions += len(next)
@@ -108,10 +115,15 @@ func summarize(s *marshal.GroupState) groupSummary {
 			sum.Owned += len(next)
 		}
 	}
-	if sum.LagTime == 0 && slices.ContainsFunc(s.Keys, func(k marshal.KeyLag) bool { return k.LagTime < 0 && k.Lag > 0 }) {
+	if sum.LagTime == 0 && slices.ContainsFunc(s.Keys, func(k marshal.KeyLag) bool { return !k.Dropped && k.LagTime < 0 && k.Lag > 0 }) {
 		sum.LagTime = -1
 	}
 	sum.Topics = slices.Compact(sum.Topics)
+	for _, p := range s.Pauses {
+		if !dropped[p.Topic] {
+			sum.Pauses++
+		}
+	}
 	for _, p := range s.Problems {
 		if p.Severity != "info" {
 			sum.Problems++

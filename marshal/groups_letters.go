@@ -26,14 +26,16 @@ func (b *countBudget) limit() time.Duration { return min(b.share+b.spare, deadle
 
 func (b *countBudget) spend(d time.Duration) { b.spare += b.share - d }
 
-// summarizeGroups reads the groups, and counts the dead letters of each while admin still has its state.
+// summarizeGroups reads the groups, and counts the dead letters of each from the state that was read.
 func (t *tool) summarizeGroups(ctx context.Context, admin *marshal.Admin, names []string) ([]groupSummary, error) {
 	summaries := make([]groupSummary, len(names))
-	var budgets [groupReaders]countBudget
+	readers := groupReaders(len(names), t.dialTime)
+	budgets := make([]countBudget, readers)
 	for i := range budgets {
-		budgets[i] = newCountBudget(*t.timeout/countingShare, (len(names)+groupReaders-1)/groupReaders)
+		budgets[i] = newCountBudget(*t.timeout/countingShare, (len(names)+readers-1)/readers)
 	}
-	err := readStates(ctx, admin, names, time.Time{}, func(reader, i int, s *marshal.GroupState) {
+	ctx = deadletters.WithMemo(ctx)
+	err := readStates(ctx, admin, names, time.Time{}, readers, func(reader, i int, s *marshal.GroupState) {
 		if summaries[i] = summarize(s); s.Unreadable != "" {
 			summaries[i].DeadLetters = &waitingLetters{AtLeast: true, Error: s.Unreadable}
 			return

@@ -60,6 +60,8 @@ JSON fields of a partition:
   "part_unfinished", "part_lag_ns"  for a whole topic, the same for each partition
   "ends"                        for a whole topic, the end offset of each partition
   "rate", "busy"                with BalanceByLoad, messages per second and busy handlers
+  "dropped"                     the group has stopped reading the topic, so that marshal groups and
+                                marshal why do not count it
   "group_paused"                marshal pause applies to it
   "conditions"                  the owner's reports: "kind", "offset", "since", "reason",
                                 "attempts", "failing" (messages), "full" (delivery has stopped)
@@ -95,7 +97,7 @@ func state(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 			}
 			names = list.Names
 		}
-		states, err := statesOf(ctx, admin, names, at)
+		states, err := t.statesOf(ctx, admin, names, at)
 		if err != nil {
 			return err
 		}
@@ -120,21 +122,27 @@ func unreadableGroup(s *marshal.GroupState) error {
 }
 
 // statesOf reads the states of groups.
-func statesOf(ctx context.Context, admin *marshal.Admin, names []string, at time.Time) ([]marshal.GroupState, error) {
+func (t *tool) statesOf(ctx context.Context, admin *marshal.Admin, names []string, at time.Time) ([]marshal.GroupState, error) {
 	states := make([]marshal.GroupState, len(names))
-	return states, readStates(ctx, admin, names, at, func(_, i int, s *marshal.GroupState) { states[i] = *s })
+	return states, readStates(ctx, admin, names, at, groupReaders(len(names), t.dialTime), func(_, i int, s *marshal.GroupState) { states[i] = *s })
 }
 
-const groupReaders = 8
+// groupReaders returns how many groups to read at once. More readers hide the round trips to distant
+// brokers, but each needs a connection and memory for a response. Reading a group takes about twice as
+// many round trips as connecting, which took dialTime.
+func groupReaders(groups int, dialTime time.Duration) int {
+	const fewest, most, goal = 8, 32, 3 * time.Second
+	return int(min(max(time.Duration(groups)*2*dialTime/goal, fewest), most))
+}
 
-// readStates reads the states of groups on groupReaders goroutines. Each calls use with its own number, the
+// readStates reads the states of groups on several goroutines. Each calls use with its own number, the
 // index of a name and that group's state.
-func readStates(ctx context.Context, admin *marshal.Admin, names []string, at time.Time, use func(reader, i int, s *marshal.GroupState)) error {
-	errs := make([]error, groupReaders)
+func readStates(ctx context.Context, admin *marshal.Admin, names []string, at time.Time, readers int, use func(reader, i int, s *marshal.GroupState)) error {
+	errs := make([]error, readers)
 	var wg sync.WaitGroup
-	for reader := range groupReaders {
+	for reader := range readers {
 		wg.Go(func() {
-			for i := reader; i < len(names); i += groupReaders {
+			for i := reader; i < len(names); i += readers {
 				s, err := admin.StateAt(ctx, names[i], at)
 				if err != nil {
 					errs[reader] = queryError(err)
@@ -263,10 +271,13 @@ func printRequests(w io.Writer, s *marshal.State) {
 }
 
 // keyNotes returns a partition's WHY.
-func keyNotes(k *marshal.KeyState) string {
+func keyNotes(k *marshal.KeyLag) string {
 	var notes []string
 	if k.Why != "" {
 		notes = append(notes, k.Why)
+	}
+	if k.Dropped {
+		notes = append(notes, "dropped, so its lag does not count")
 	}
 	if k.GroupPaused {
 		notes = append(notes, "paused by an operator")
@@ -298,7 +309,7 @@ func keyRow(v *marshal.KeyLag) []string {
 	}
 	return []string{
 		printable(v.Topic), partition, holder, instance, epoch, next, fmt.Sprint(v.End), fmt.Sprint(v.Lag),
-		fmt.Sprint(v.Unfinished), lagTime(v.LagTime, "-1"), keyNotes(&v.KeyState),
+		fmt.Sprint(v.Unfinished), lagTime(v.LagTime, "-1"), keyNotes(v),
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	ctl "github.com/kafka-marshal/marshal/internal/admin/control"
+	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
 	"github.com/kafka-marshal/marshal/internal/suggest"
 )
 
@@ -60,6 +61,7 @@ func why(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return err
 	}
 	return t.withAdmin(ctx, func(ctx context.Context, admin *marshal.Admin) error {
+		ctx = deadletters.WithMemo(ctx)
 		if *partition < 0 {
 			return t.explainGroup(ctx, admin, *group, *topic)
 		}
@@ -89,7 +91,7 @@ func (t *tool) explainGroup(ctx context.Context, admin *marshal.Admin, group, to
 		return unreadableGroup(&s)
 	}
 	if topic != "" {
-		if topics := summarize(&s).Topics; !slices.Contains(topics, topic) {
+		if topics := topicsOfKeys(s.Keys); !slices.Contains(topics, topic) {
 			return fmt.Errorf("there is no topic %s in group %s%s", printable(topic), printable(group), suggest.Hint(topic, topics))
 		}
 		s.Keys = slices.DeleteFunc(s.Keys, func(k marshal.KeyLag) bool { return k.Topic != topic })
@@ -109,7 +111,21 @@ func (t *tool) explainGroup(ctx context.Context, admin *marshal.Admin, group, to
 	fmt.Fprintf(t.stdout, "group %s: %s, %d of %s owned, lag %d, %d unfinished, lag time %s\n",
 		printable(group), describeMembers(s.Instances), sum.Owned, count(sum.Partitions, "partition"), sum.Lag,
 		sum.Unfinished, lagTime(sum.LagTime, "unknown"))
+	if topic != "" && s.Keys[0].Dropped {
+		fmt.Fprintf(t.stdout, "%s is not counted: %s.\n", printable(topic), droppedNote)
+	}
 	return cmp.Or(printProblems(t.stdout, s.Problems), letters.print(t.stdout, s.Time))
+}
+
+// droppedNote explains marshal.KeyLag.Dropped.
+const droppedNote = "the group has dropped the topic, which is gone or has no offsets in Kafka"
+
+// topicsOfKeys returns the topics of sorted keys, including those that the group has dropped.
+func topicsOfKeys(keys []marshal.KeyLag) (topics []string) {
+	for _, k := range keys {
+		topics = append(topics, k.Topic)
+	}
+	return slices.Compact(topics)
 }
 
 // describeMembers counts the workers whose leases have not expired. One that was killed looks alive until it
@@ -149,6 +165,9 @@ func printDiagnosis(w io.Writer, d *marshal.Diagnosis) error {
 		{"Owner:", printable(owner)},
 		{"Offsets:", fmt.Sprintf("committed %s, end %s, lag %s", orUnknown(k.Next), orUnknown(k.End), orUnknown(k.Lag))},
 		{"Backlog:", fmt.Sprintf("%s unfinished, lag time %s", orUnknown(k.Unfinished), lagTime(k.LagTime, "unknown"))},
+	}
+	if k.Dropped {
+		rows = append(rows, []string{"Not counted:", droppedNote})
 	}
 	if k.Rate > 0 {
 		load := fmt.Sprintf("%.1f messages/s", k.Rate)

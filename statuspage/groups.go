@@ -10,6 +10,7 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/admin/control"
+	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
 )
 
 const (
@@ -44,6 +45,7 @@ func (h *handler) summarizeGroups(ctx context.Context) (summariesView, error) {
 	} else if err := json.Unmarshal(s.json, &list); err != nil {
 		return summariesView{}, err
 	}
+	ctx = deadletters.WithMemo(ctx)
 	groups := make([]summaryView, min(len(list.Names), maxSummaries))
 	var wg sync.WaitGroup
 	for first := range parallelSummaries {

@@ -114,8 +114,17 @@ func newStateView(s *marshal.GroupState, trend *trend) stateView {
 	trend.record(s.Time, partitions)
 	return stateView{
 		Time: s.Time.UnixMilli(), Problems: problemViews(groupProblems(s)), Members: memberViews(s.Instances, partitions, load),
-		Partitions: partitions, Series: trend.series, Pauses: s.Pauses, Drains: s.Drains, backlog: totalBacklog(partitions),
+		Partitions: partitions, Series: trend.series, Pauses: shownPauses(s), Drains: s.Drains, backlog: totalBacklog(partitions),
 	}
+}
+
+// shownPauses leaves out the pauses of topics that the group has dropped, which hold nothing back.
+func shownPauses(s *marshal.GroupState) []marshal.PauseState {
+	dropped := map[string]bool{}
+	for _, k := range s.Keys {
+		dropped[k.Topic] = k.Dropped
+	}
+	return slices.DeleteFunc(slices.Clone(s.Pauses), func(p marshal.PauseState) bool { return dropped[p.Topic] })
 }
 
 func problemViews(problems []marshal.Problem) []problemView {
@@ -129,7 +138,8 @@ func problemViews(problems []marshal.Problem) []problemView {
 	return views
 }
 
-// partitionViews lists every partition, including those of topics that are claimed as a whole.
+// partitionViews lists every partition, including those of topics that are claimed as a whole. It leaves
+// out the topics that the group has dropped.
 func partitionViews(s *marshal.GroupState, load groupLoad) []partitionView {
 	paused, resumed := map[partitionID]bool{}, map[partitionID]bool{}
 	for _, p := range s.Pauses {
@@ -140,6 +150,9 @@ func partitionViews(s *marshal.GroupState, load groupLoad) []partitionView {
 	}
 	views := make([]partitionView, 0, len(s.Keys))
 	for _, k := range s.Keys {
+		if k.Dropped {
+			continue
+		}
 		add := func(partition int32, next, end int64, b backlog) {
 			v := partitionView{
 				partitionID: partitionID{k.Topic, partition}, offsets: offsets{next, end}, figures: unknownFigures, backlog: b,

@@ -54,6 +54,10 @@ type Group struct {
 	slow      *lease.Instance // a running member that is too slow to be given work, if any
 	workers   int             // running members with a subscription
 	drained   *lease.Instance // a running member that is drained, if any
+	manual    bool            // a running member has a manual claim
+
+	unread       map[string]KafkaTopic
+	keepsOffsets bool // see SetUnread
 }
 
 // subscribers summarizes the subscriptions to one topic.
@@ -70,6 +74,7 @@ func NewGroup(name string, w *lease.World, reports Reports, plan *policy.Plan, n
 		if g.running(in) && len(in.Interests) > 0 {
 			g.workers++
 		}
+		g.manual = g.manual || g.running(in) && len(in.Pinned) > 0
 		if _, drained := reports.Drains[in.Client]; drained && g.running(in) {
 			g.drained = in
 		}

@@ -95,6 +95,9 @@ func (g *Group) Partition(p Partition) []Problem { return g.partition(p, false) 
 
 // partition implements Partition, or one step of Partitions if inList is set.
 func (g *Group) partition(p Partition, inList bool) (problems []Problem) {
+	if g.Dropped(p.Key.Topic) {
+		return nil
+	}
 	var owner *lease.Instance
 	client := ""
 	if _, l, owned := g.w.Owner(p.Key.Topic, p.Key.Partition); owned {
@@ -144,7 +147,10 @@ func (g *Group) unowned(k lease.Key) Problem {
 	if !claimable && s.whole != "" {
 		claimant, claimable = g.plan.Claimant(whole, 0)
 	}
+	_, unread := g.unread[k.Topic]
 	switch count := g.w.Partitions(k.Topic); {
+	case !subscribed && g.workers > 0, unread && g.Active():
+		return g.noSubscriber(k.Topic)
 	case g.workers == 0 && g.drained != nil:
 		return Problem{
 			Code: "no_workers", Severity: Error, Text: "no owner: " + g.drained.Client + " is drained, and no other worker subscribes to the topic",
@@ -154,11 +160,6 @@ func (g *Group) unowned(k lease.Key) Problem {
 		return Problem{
 			Code: "no_workers", Severity: Error, Text: "no owner: no running worker subscribes to the topic",
 			Advice: "Start a worker. If one is running, its log says what it waits for, such as a consumer group with the same ID.",
-		}
-	case !subscribed:
-		return Problem{
-			Code: "no_subscriber", Severity: Warning, Text: "no owner: no member subscribes to the topic",
-			Advice: "If the group should still consume the topic, start a worker that subscribes to it.",
 		}
 	case count == 0:
 		return Problem{

@@ -41,6 +41,8 @@ type Inspector struct {
 	gaps     gaps
 	listings [lease.Shards]atomic.Pointer[listing]
 
+	coordinatorTimedOut atomic.Pointer[time.Time] // see coordinatorRest
+
 	mu     sync.Mutex
 	cached []*Replay // least recently used first
 }
@@ -96,6 +98,7 @@ func (in *Inspector) Latest(ctx context.Context, group string, use func(*Replay)
 		if err := s.finish(ctx, r, s.end); err != nil {
 			return err
 		}
+		s.reader.Close() // use may need a connection
 		use(r)
 		return nil
 	})
@@ -118,6 +121,7 @@ func (in *Inspector) At(ctx context.Context, group string, at time.Time, use fun
 		if err := s.finish(ctx, r, to); err != nil {
 			return err
 		}
+		s.reader.Close() // use may need a connection
 		use(r)
 		return nil
 	})

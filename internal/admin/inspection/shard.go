@@ -16,6 +16,7 @@ type shard struct {
 	gaps       *gaps
 	start, end int64
 	decoder    coordlog.Decoder
+	recent     excerpt // of the last range that was read from the broker
 }
 
 // read opens a shard and calls use. It starts over if retention overtakes the reader.
@@ -70,6 +71,38 @@ func (s *shard) decode(e *coordlog.Entry) *lease.Record {
 
 // records passes a group's records between two offsets to each, until it returns false.
 func (s *shard) records(ctx context.Context, group string, from, to int64, each func(rec *lease.Record, value []byte) bool) error {
+	visit := func(e *coordlog.Entry) bool { return each(s.decode(e), e.Value) }
+	if from >= to || !s.recent.covers(group, from) {
+		return s.fetchAndKeep(ctx, group, from, to, visit)
+	}
+	for i := range s.recent.entries {
+		if e := &s.recent.entries[i]; from <= e.Offset && e.Offset < to && !visit(e) {
+			s.reader.SeekTo(e.Offset + 1)
+			return nil
+		}
+	}
+	return s.fetch(ctx, group, min(s.recent.to, to), to, visit)
+}
+
+// fetchAndKeep is like fetch, and keeps what it has passed on in s.recent.
+func (s *shard) fetchAndKeep(ctx context.Context, group string, from, to int64, each func(*coordlog.Entry) bool) error {
+	x := excerpt{group: group, from: from, to: to}
+	err := s.fetch(ctx, group, from, to, func(e *coordlog.Entry) bool {
+		x.add(e)
+		more := each(e)
+		if !more {
+			x.to = e.Offset + 1
+		}
+		return more
+	})
+	if err == nil && from < to {
+		s.recent = x
+	}
+	return err
+}
+
+// fetch reads a group's records between two offsets from the broker, until each returns false.
+func (s *shard) fetch(ctx context.Context, group string, from, to int64, each func(*coordlog.Entry) bool) error {
 	s.reader.SeekTo(from)
 	key, emptyFrom := gapKey{s.reader.TopicID, group}, from
 	emptyUntil := func(offset int64) {
@@ -86,7 +119,7 @@ func (s *shard) records(ctx context.Context, group string, from, to int64, each 
 			if string(e.Key) == group {
 				emptyUntil(e.Offset)
 				emptyFrom = e.Offset + 1
-				more = more && each(s.decode(e), e.Value)
+				more = more && each(e)
 			}
 		})
 		if err != nil {

@@ -46,7 +46,7 @@ func (g *Group) unconnected(in *lease.Instance) Problem {
 	}
 	state := " owns nothing, and takes its share once it can connect"
 	if g.w.HeldCount(in.ID) > 0 {
-		state = " still owns partitions"
+		state = " keeps its partitions for now"
 	}
 	return Problem{
 		Code: "dependency_down", Severity: Error, Text: noConnection.String() + ": " + in.Client + state,

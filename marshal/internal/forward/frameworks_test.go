@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
 // The pages of PHP 8.2 for an uncaught exception, with html_errors on and off.
@@ -27,7 +28,7 @@ func TestTheLogAndWhyKnowTheDefaultsOfFrameworks(t *testing.T) {
 		}
 	}
 	always := func(a answer) func(visit) answer { return func(visit) answer { return a } }
-	const back = "https://user:secret@shop.example/orders/new;jsessionid=secret?token=secret#secret"
+	const back = "https://user:secret;secret@shop.example/orders/new;jsessionid=secret?token=secret#secret"
 	for name, c := range map[string]struct {
 		answer   func(visit) answer
 		why, log string // regular expressions
@@ -92,4 +93,20 @@ func TestPHPsErrorIsFoundAnywhereInALongPage(t *testing.T) {
 		assert.Contains(t, s.logged(), `"Fatal error: Uncaught Exception: db down`)
 		assert.Len(t, s.requests(all), 1, "the commit stays")
 	})
+}
+
+func TestAcceptComesOnlyFromTheHeaderFile(t *testing.T) {
+	laravel := func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("Accept") == "application/json" {
+			w.WriteHeader(http.StatusUnprocessableEntity)
+			return
+		}
+		assert.NotContains(t, r.Header, "Accept")
+		http.Redirect(w, r, "/", http.StatusFound)
+	}
+	assert.Equal(t, "key waits", effect(serve(t, laravel).handle(t.Context(), message(0, "invalid"))))
+
+	file, err := LoadHeaderFile(writeFile(t, "Accept: application/json"))
+	require.NoError(t, err)
+	assert.Equal(t, "dead letter", effect(serve(t, laravel, func(c *Config) { c.Headers = file }).handle(t.Context(), message(0, "invalid"))))
 }

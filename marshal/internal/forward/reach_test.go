@@ -232,6 +232,19 @@ func TestAMessageThatCrashesEveryServiceBecomesADeadLetter(t *testing.T) {
 	}
 }
 
+// The second service has never answered, and its forwarder has kept only the blocked partition.
+func TestOtherMessagesGoFirstAfterARestart(t *testing.T) {
+	playFleet(t, 1, func(t *testing.T, f *fleet) {
+		for range 2 {
+			f.add(f.serve(&service{restart: 70 * time.Second, answer: func(v visit) answer { return answer{crash: v.message == 0} }}),
+				func(f *flags) { f.Order, f.MaxAttempts = marshal.OrderByPartition, 1 })
+		}
+		time.Sleep(2 * time.Minute)
+		f.pass(2*time.Minute, 5*time.Second)
+		assert.Equal(t, []int{0}, f.deadNumbers())
+	})
+}
+
 func TestServicesThatCrashOnEverythingMakeNoDeadLetters(t *testing.T) {
 	playFleet(t, 60, func(t *testing.T, f *fleet) {
 		const begins = 20 * time.Second

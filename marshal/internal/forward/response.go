@@ -130,7 +130,7 @@ func blame(r result, culprit flow.Culprit) error {
 
 // redirectTarget returns a Location header without the parts that may hold credentials.
 func redirectTarget(location string) string {
-	if end := strings.IndexAny(location, "?#;"); end >= 0 {
+	if end := strings.IndexAny(location, "?#"); end >= 0 {
 		location = location[:end]
 	}
 	u, err := url.Parse(location)
@@ -138,7 +138,8 @@ func redirectTarget(location string) string {
 		return "[not an HTTP URL]"
 	}
 	u.User = nil
-	return u.String()
+	target, _, _ := strings.Cut(u.String(), ";") // as in ;jsessionid=
+	return target
 }
 
 // contentEncoding returns the first encoding that a response's body has, or "".

@@ -70,6 +70,11 @@ func TestEarlierAnswersMakeOnlyOneDeadLetter(t *testing.T) {
 	}
 	assert.False(t, crashes(), "the service has never worked")
 	send(c, new(History), Accepted, 0)
+	suspect := History{journey: journey{travelled: true}}
+	for range 50 {
+		send(c, new(History), Broken, 0)
+		assert.Equal(t, KeyWaits, send(c, &suspect, Broken, 0).Action, "other messages break connections too")
+	}
 	assert.True(t, crashes())
 	assert.False(t, crashes())
 }

@@ -10,7 +10,7 @@ const (
 	// The messages that were in flight at a crash are the oldest of their partitions, so the next owner sends them
 	// first. If it finishes this many before it gets to one, the owner after it has fewer left to go.
 	firstMessages = 32
-	firstSeconds  = 10 * time.Second
+	firstPeriod   = 10 * time.Second
 )
 
 // Partition identifies a partition.
@@ -64,7 +64,7 @@ func (t *Travels) Start(o Origin, now time.Duration) (early bool) {
 		a = &arrival{token: o.Token, at: now}
 		t.arrivals[o.Partition] = a
 	}
-	return a.finished < firstMessages || now-a.at < firstSeconds
+	return a.finished < firstMessages || now-a.at < firstPeriod
 }
 
 // End takes the result of a request and the verdict on it, and returns the verdict to carry out.

@@ -30,8 +30,8 @@ func TestOnlyTheFirstMessagesOfAnInheritedPartitionAreSuspects(t *testing.T) {
 	for range firstMessages {
 		travel(travels, Origin{Token: 3, Inherited: true}, History{}, Accepted, 2*time.Hour)
 	}
-	assert.True(t, breaks(true, 3, 2*time.Hour+firstSeconds/2))
-	assert.False(t, breaks(true, 3, 2*time.Hour+firstSeconds))
+	assert.True(t, breaks(true, 3, 2*time.Hour+firstPeriod/2))
+	assert.False(t, breaks(true, 3, 2*time.Hour+firstPeriod))
 }
 
 // A forwarder of an earlier release does not say that its service is down, so its partitions are never inherited.

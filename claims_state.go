@@ -29,7 +29,7 @@ type claim struct {
 	epoch      int64
 	token      int64
 	unread     bool                     // kept for a restart
-	inherited  bool                     // from a forwarder that could not connect to its service
+	inherited  bool                     // from a forwarder that had lost its service
 	handedOver map[int32]bool           // partitions whose final offset came with the handover
 	resought   map[int32]bool           // partitions whose offset comes from a Seek that was just read
 	carried    map[int32]start.Position // offsets from the claim that this one continues in this process

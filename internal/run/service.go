@@ -26,8 +26,8 @@ func ForwarderOf(ctx context.Context) *withdraw.Forwarder {
 	return new(withdraw.Forwarder)
 }
 
-// IsInherited reports whether the partition of a steered handler's context has come from a forwarder that could not
-// connect to its service.
+// IsInherited reports whether the partition of a steered handler's context has come from a forwarder that had
+// lost its service.
 func IsInherited(ctx context.Context) bool {
 	c, _ := ctx.Value(steeredCallKey{}).(steeredCall)
 	return c.inherited

@@ -105,6 +105,7 @@ func (s Stance) Consequence() string {
 // Forwarder holds the decisions of one forwarder. The zero value is ready to use.
 type Forwarder struct {
 	stance      Stance
+	connected   bool     // at least once
 	withdrawn   []string // topics, sorted
 	pinned      []lease.Key
 	othersSince time.Duration // Mono when it last began Waiting or HandingOver
@@ -144,8 +145,8 @@ func (f *Forwarder) Review(s Service, topics []string, g Group, now time.Duratio
 	slices.SortFunc(pinned, func(a, b lease.Key) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	})
-	changed = stance != f.stance || !slices.Equal(withdrawn, f.withdrawn) || !slices.Equal(pinned, f.pinned)
-	f.stance, f.withdrawn, f.pinned = stance, withdrawn, pinned
+	changed = stance != f.stance || s.Connected != f.connected || !slices.Equal(withdrawn, f.withdrawn) || !slices.Equal(pinned, f.pinned)
+	f.stance, f.connected, f.withdrawn, f.pinned = stance, s.Connected, withdrawn, pinned
 	return changed
 }
 
@@ -178,7 +179,7 @@ func (f *Forwarder) Apply(w member.Wanted) member.Wanted {
 				subscribed.Topics = append(subscribed.Topics, t)
 			}
 		}
-		w.Interests = []lease.Interest{subscribed, extension.CannotConnectSign(), withdrawn}
+		w.Interests = []lease.Interest{subscribed, extension.CannotConnectSign(f.connected), withdrawn}
 		w.Readers, w.Withdrawn = slices.Repeat(w.Readers[:1], len(w.Interests)), []int{2}
 		if len(subscribed.Topics) == 0 {
 			w.Withdrawn = []int{0, 2}
@@ -196,7 +197,7 @@ func (f *Forwarder) Observe(events []lease.Event, g Group) (due bool) {
 		switch e := &events[i]; {
 		case e.Instance != g.Self:
 			due = due || f.stance > Working && slices.Contains(memberChanges, e.Kind)
-		case e.Kind == lease.HandedOver && g.Extension.CannotConnect(g.World.Instance(e.By)):
+		case e.Kind == lease.HandedOver && g.Extension.LostService(g.World.Instance(e.By)):
 			if f.inherited == nil {
 				f.inherited = map[lease.Key]bool{}
 			}
@@ -210,6 +211,6 @@ func (f *Forwarder) Observe(events []lease.Event, g Group) (due bool) {
 
 var memberChanges = []lease.EventKind{lease.Joined, lease.Interested, lease.Left, lease.Parked, lease.Evicted}
 
-// Inherited reports whether a partition that the member holds has come from a forwarder that could not connect.
+// Inherited reports whether a partition that the member holds has come from a forwarder that had lost its service.
 // f may be nil.
 func (f *Forwarder) Inherited(k lease.Key) bool { return f != nil && f.inherited[k] }

@@ -78,7 +78,7 @@ func (s *scene) after(d time.Duration, suspects ...lease.Key) (topics []string, 
 func TestItWithdrawsOnlyFromTopicsThatOthersCanConsume(t *testing.T) {
 	s := newScene(1, "bills", "orders", "refunds")
 	s.join(other, interest("orders"))
-	s.join(lease.InstanceID{3}, interest("bills"), extension.CannotConnectSign())
+	s.join(lease.InstanceID{3}, interest("bills"), extension.CannotConnectSign(true))
 	s.join(lease.InstanceID{4}, lease.Interest{Whole: true, Topics: interest("refunds").Topics})
 
 	topics, pins := s.after(tellAfter - 1)
@@ -120,13 +120,13 @@ func TestPartitionsThatDoNotFitInAJoinWaitWithoutPins(t *testing.T) {
 	assert.Empty(t, topics)
 }
 
-func TestAPartitionIsInheritedOnlyFromAForwarderThatCannotConnect(t *testing.T) {
+func TestAPartitionIsInheritedOnlyFromAForwarderThatHasLostItsService(t *testing.T) {
 	s, k := newScene(0, "orders"), lease.Key{Topic: "orders"}
 	release := func(from, to lease.InstanceID) {
 		l, _ := s.World.Lease(k)
 		s.write(from, lease.Record{Kind: lease.KindRelease, Release: lease.Release{Keys: []lease.ReleasedKey{{Key: k, Epoch: l.Epoch}}, Successor: to}})
 	}
-	s.join(other, extension.CannotConnectSign())
+	s.join(other, extension.CannotConnectSign(true))
 	s.write(other, lease.Record{Kind: lease.KindClaim, Claim: lease.Claim{Keys: []lease.Key{k}}})
 	assert.True(t, s.OthersAreDown())
 	release(other, s.Self)
@@ -137,4 +137,9 @@ func TestAPartitionIsInheritedOnlyFromAForwarderThatCannotConnect(t *testing.T) 
 	release(s.Self, other)
 	release(other, s.Self)
 	assert.False(t, s.Inherited(k))
+
+	release(s.Self, other)
+	s.join(other, extension.CannotConnectSign(false))
+	release(other, s.Self)
+	assert.False(t, s.Inherited(k), "it has sent no message")
 }

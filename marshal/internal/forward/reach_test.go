@@ -120,8 +120,13 @@ func TestAForwarderThatHasNeverConnectedHandsOverAtOnce(t *testing.T) {
 		f.awaitShares(5*time.Second, 6) // so that -start latest takes effect, and the lag is reported
 		f.add(f.working())
 		f.awaitShares(5*time.Second, 0, 6)
+
+		f.crashInRequest(1) // these messages cannot have crashed the first service, so their partitions may move again
+		f.add(f.working())
+		f.awaitShares(70*time.Second, 0, 0, 6)
 		f.workers[1].stop()
-		f.awaitShares(5*time.Second, 6, 0)
+		f.workers[2].stop()
+		f.awaitShares(5*time.Second, 6, 0, 0)
 	})
 }
 
@@ -166,11 +171,11 @@ func TestServicesThatDieOneAfterAnother(t *testing.T) {
 		}
 		share := f.shares()[1]
 		f.crashInRequest(0)
-		f.pass(40*time.Second, time.Second)
+		f.pass(40*time.Second, 10*time.Second)
 		f.crashInRequest(1)
-		f.pass(30*time.Second, time.Second)
+		f.pass(30*time.Second, 10*time.Second)
 		assert.Equal(t, []int{0, share}, f.shares()[:2])
-		f.pass(50*time.Second, time.Second)
+		f.pass(50*time.Second, 10*time.Second)
 		assert.Equal(t, []int{0, 0, 3, 3}, f.shares())
 		f.crashInRequest(2)
 		f.awaitShares(70*time.Second, 0, 0, 0, 6)

@@ -6,12 +6,10 @@ import "time"
 // of them has crashed the service, it would crash the next one too, and so on for ever. This file recognizes a
 // message that may have done so twice. Its partition then stays where it is, until the message is finished.
 
-const (
-	// The messages that were in flight at a crash are the oldest of their partitions, so the next owner sends them
-	// first. If it finishes this many before it gets to one, the owner after it has fewer left to go.
-	firstMessages = 32
-	firstPeriod   = 10 * time.Second
-)
+// firstPeriod is how long the requests of an inherited partition count as early, once it has finished a message. Those
+// that were in flight at the crash are its oldest, so they are sent first. If a crashing message gets its turn later
+// all the same, it moves once more, and then has fewer messages before it.
+const firstPeriod = 10 * time.Second
 
 // Partition identifies a partition.
 type Partition struct {
@@ -24,7 +22,7 @@ type Origin struct {
 	Partition
 	Offset    int64
 	Token     int64 // of the claim
-	Inherited bool  // the partition has come from a forwarder that could not connect
+	Inherited bool  // the partition has come from a forwarder that had lost its service
 }
 
 // Travels finds the messages that may have crashed the service of an earlier owner, as well as this one.
@@ -46,7 +44,7 @@ type position struct {
 type arrival struct {
 	token    int64
 	at       time.Duration // of its first request
-	finished int
+	finished bool          // a message
 }
 
 // NewTravels returns the Travels of a forwarder with at most so many requests in flight.
@@ -64,13 +62,13 @@ func (t *Travels) Start(o Origin, now time.Duration) (early bool) {
 		a = &arrival{token: o.Token, at: now}
 		t.arrivals[o.Partition] = a
 	}
-	return a.finished < firstMessages || now-a.at < firstPeriod
+	return !a.finished || now-a.at < firstPeriod
 }
 
 // End takes the result of a request and the verdict on it, and returns the verdict to carry out.
 func (t *Travels) End(o Origin, early bool, r Result, v Verdict) Verdict {
 	if early && (v.Action == Commit || v.Action == DeadLetter) {
-		t.arrivals[o.Partition].finished++
+		t.arrivals[o.Partition].finished = true
 	}
 	switch h := &v.History; {
 	case r.Outcome == Broken:

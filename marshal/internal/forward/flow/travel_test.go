@@ -27,9 +27,7 @@ func TestOnlyTheFirstMessagesOfAnInheritedPartitionAreSuspects(t *testing.T) {
 	assert.True(t, breaks(true, 2, time.Hour), "nothing has been finished")
 
 	assert.True(t, breaks(true, 3, 2*time.Hour))
-	for range firstMessages {
-		travel(travels, Origin{Token: 3, Inherited: true}, History{}, Accepted, 2*time.Hour)
-	}
+	travel(travels, Origin{Token: 3, Inherited: true}, History{}, Accepted, 2*time.Hour)
 	assert.True(t, breaks(true, 3, 2*time.Hour+firstPeriod/2))
 	assert.False(t, breaks(true, 3, 2*time.Hour+firstPeriod))
 }

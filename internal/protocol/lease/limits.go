@@ -17,10 +17,12 @@ const (
 	MaxReplaced   = 4         // replaced topic IDs remembered per partition
 )
 
+// perName is the overhead of each name in a Join.
+const perName = 32
+
 // joinSize estimates the memory that a Join takes in the world state: its names, plus a fixed
 // overhead for each.
 func joinSize(client, host string, interests []Interest, pinned []Key) int {
-	const perName = 32
 	size := len(client) + len(host) + 2*perName
 	for i := range interests {
 		size += perName
@@ -28,6 +30,11 @@ func joinSize(client, host string, interests []Interest, pinned []Key) int {
 			size += len(t.Topic) + perName
 		}
 	}
+	return size + PinnedSize(pinned)
+}
+
+// PinnedSize returns how much pinned keys count towards MaxJoinSize.
+func PinnedSize(pinned []Key) (size int) {
 	for _, k := range pinned {
 		size += len(k.Topic) + perName
 	}

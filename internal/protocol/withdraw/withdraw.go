@@ -7,7 +7,6 @@ package withdraw
 
 import (
 	"cmp"
-	"maps"
 	"slices"
 	"time"
 
@@ -24,8 +23,7 @@ const (
 	// settleTime lets the other forwarders notice if an outage has begun or ended for all of them.
 	settleTime = 15 * time.Second
 
-	// maxPinBytes is a quarter of the limit on a Join, which counts pinOverhead and the topic's name for each pin.
-	maxPinBytes, pinOverhead = 256 << 10, 32
+	maxPinnedSize = lease.MaxJoinSize / 4
 )
 
 // Service is what a forwarder knows of its service.
@@ -54,6 +52,14 @@ func (g Group) OthersAreDown() bool {
 		}
 	}
 	return false
+}
+
+// held returns the partitions that the forwarder owns.
+func (g Group) held() (keys []lease.Key) {
+	for k := range g.World.HeldBy(g.Self) {
+		keys = append(keys, k)
+	}
+	return keys
 }
 
 // served returns those of the topics that another member can consume, sorted.
@@ -116,7 +122,7 @@ type Forwarder struct {
 // Stance returns the result of the last Review.
 func (f *Forwarder) Stance() Stance { return f.stance }
 
-// Review decides anew, and reports whether the result of Apply has changed. Call it about once a second.
+// Review updates the stance, and reports whether the result of Apply has changed. Call it about once a second.
 func (f *Forwarder) Review(s Service, topics []string, g Group, now time.Duration) (changed bool) {
 	stance, withdrawn, pinned := Working, []string(nil), slices.Clone(s.Suspects)
 	if s.Err != nil && (!s.Connected || s.DownFor >= tellAfter) {
@@ -136,7 +142,7 @@ func (f *Forwarder) Review(s Service, topics []string, g Group, now time.Duratio
 		}
 	}
 	if stance == Waiting {
-		if held := slices.Collect(maps.Keys(maps.Collect(g.World.HeldBy(g.Self)))); fitInJoin(held) {
+		if held := g.held(); lease.PinnedSize(held) <= maxPinnedSize {
 			pinned = held
 		} else {
 			withdrawn = nil // it may then be given more partitions
@@ -148,14 +154,6 @@ func (f *Forwarder) Review(s Service, topics []string, g Group, now time.Duratio
 	changed = stance != f.stance || s.Connected != f.connected || !slices.Equal(withdrawn, f.withdrawn) || !slices.Equal(pinned, f.pinned)
 	f.stance, f.connected, f.withdrawn, f.pinned = stance, s.Connected, withdrawn, pinned
 	return changed
-}
-
-func fitInJoin(pins []lease.Key) bool {
-	size := 0
-	for _, k := range pins {
-		size += pinOverhead + len(k.Topic)
-	}
-	return size <= maxPinBytes
 }
 
 // Apply changes what the forwarder's only consumer asks for. A withdrawn topic stays among w.Interests, so that its

@@ -16,6 +16,7 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/forwarding"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/run"
 	"github.com/kafka-marshal/marshal/marshal/internal/forward/flow"
 )
@@ -60,6 +61,7 @@ func New(config Config, options marshal.RunOptions) *Forwarder {
 	return &Forwarder{
 		options: options, client: newClient(config, options.Concurrency), requests: newRequestMetrics(config.Timeout),
 		few: rules.Few(), began: time.Now(), stopping: context.Background(), flow: flow.New(rules), travels: flow.NewTravels(options.Concurrency),
+		php: phpWarnings{limiter: problems.Limiter{Every: problems.ReportEvery}},
 	}
 }
 
@@ -96,7 +98,7 @@ func (f *Forwarder) ConcurrencyLimit() int { return max(f.Limits().Concurrency, 
 func (f *Forwarder) RateLimit() float64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	own, group := math.Round(f.flow.RateInEffect(time.Since(f.began))), f.options.RateLimit
+	own, group := math.Round(f.flow.Rate(time.Since(f.began))), f.options.RateLimit
 	if own == 0 || group == 0 {
 		return max(own, group)
 	}
@@ -169,7 +171,7 @@ func failure(r result, v flow.Verdict) error {
 	case r.outcome == flow.Rejected && v.Action == flow.Attempt:
 		e, _ := errors.AsType[forwarding.Error](err)
 		e.Fault.Kind = forwarding.RejectsNearlyEverything
-		e.Text = "the service accepts hardly any message, so check -url (http or https) and -content-type, and that the route needs no CSRF token: " + e.Text
+		e.Text = "the service accepts hardly any message, so check -url (http or https) and -content-type" + csrfHint + ": " + e.Text
 		err = e
 	case r.misdirected:
 		err = blame(r, v.Culprit)

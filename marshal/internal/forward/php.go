@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/kafka-marshal/marshal"
@@ -75,23 +76,20 @@ func discardPage(body io.Reader) (phpError string, err error) {
 
 // phpWarnings limits the log lines about such pages.
 type phpWarnings struct {
-	mu    sync.Mutex
-	next  time.Time
-	pages int // so far
+	limiter problems.Limiter
+	pages   atomic.Int64 // so far
 }
 
 // add logs that a message was committed although its page has an error, which must hold no credential.
 func (w *phpWarnings) add(ctx context.Context, m *marshal.Message, phpError string) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.pages++; time.Now().Before(w.next) {
+	pages := w.pages.Add(1)
+	if !w.limiter.Allow("", time.Now()) {
 		return
 	}
-	w.next = time.Now().Add(problems.ReportEvery)
 	contents := []string{string(m.Value), string(m.Key)}
 	for _, h := range m.Headers {
 		contents = append(contents, string(h.Value))
 	}
 	run.Warn(ctx, m.Offset, fmt.Sprintf("%s/%d: offset %d is committed because the service answered 2xx, but the page has PHP's fatal error "+
-		"(pages with one so far: %d); turn display_errors off, so that PHP answers 500: %s", m.Topic, m.Partition, m.Offset, w.pages, quote(redact(phpError, contents))))
+		"(pages with one so far: %d); turn display_errors off, so that PHP answers 500: %s", m.Topic, m.Partition, m.Offset, pages, quote(redact(phpError, contents))))
 }

@@ -250,6 +250,28 @@ func TestOtherMessagesGoFirstAfterARestart(t *testing.T) {
 	})
 }
 
+// That is the advice of "marshal why" for a service that will not return.
+func TestADrainMovesAPartitionThatWasKeptForASuspect(t *testing.T) {
+	playFleet(t, 0, func(t *testing.T, f *fleet) {
+		for range 2 {
+			f.add(f.working())
+		}
+		f.awaitShares(10*time.Second, 3, 3)
+		f.crashInRequest(0)
+		f.awaitShares(70*time.Second, 0, 6)
+		f.crashInRequest(1)
+		f.services[0].resume()
+		time.Sleep(80 * time.Second)
+		assert.Equal(t, []int{3, 3}, f.shares(), "the second keeps the partitions that it has inherited")
+		assert.Contains(t, f.why(), "stop the forwarder or drain it")
+
+		_, err := f.admin().Drain(t.Context(), "billing", "b", marshal.ControlOptions{})
+		require.NoError(t, err)
+		f.finish(5 * time.Second)
+		assert.Equal(t, []int{6, 0}, f.shares())
+	})
+}
+
 func TestServicesThatCrashOnEverythingMakeNoDeadLetters(t *testing.T) {
 	playFleet(t, 60, func(t *testing.T, f *fleet) {
 		const begins = 20 * time.Second

@@ -38,9 +38,9 @@ func TestRefusalsThatWereInFlightTogetherOnlyHalveTheRate(t *testing.T) {
 
 func TestABurstDoesNotShowInTheReportedRate(t *testing.T) {
 	c := New(defaults)
-	c.rate = rate{perSecond: 20, burst: burst{left: burstRequests, takes: shortestBurst}}
+	c.rate = rate{perSecond: 20, started: meter{value: 20}, burst: burst{left: burstRequests, takes: shortestBurst}}
 	assert.EqualValues(t, 9600, c.Limits().PerSecond)
-	assert.EqualValues(t, 20, c.Rate())
+	assert.EqualValues(t, 20, c.Rate(0))
 }
 
 func TestAProxysTimeoutIsLearnedAndForgotten(t *testing.T) {

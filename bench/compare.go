@@ -71,8 +71,7 @@ func readTopic(ctx context.Context, java *jvm, c content, rounds int) (rs readin
 	defer func() { err = errors.Join(err, remove(c)) }()
 	for i := range rounds {
 		round := map[string]result{}
-		for k := range c.Modes {
-			m := c.Modes[(i+k)%len(c.Modes)] // each begins a round in turn
+		for _, m := range c.modesOfRound(i) {
 			r, err := readChecked(ctx, java, m, c)
 			if err != nil {
 				return rs, fmt.Errorf("round %d, %s: %w", i+1, m, err)
@@ -137,8 +136,11 @@ func runMode(ctx context.Context, mode string, c content, more ...string) (resul
 	if err != nil {
 		return result{}, err
 	}
+	if mode == besideMode {
+		self, mode = *beside, overheadWorkloads[c.Name].mode
+	}
 	args := append([]string{"-brokers", *brokers, "-topic", c.topic(), "-n", fmt.Sprint(c.N), "-mode", mode,
-		"-keys", fmt.Sprint(c.Keys), "-delay", c.Delay.String()}, more...)
+		"-keys", fmt.Sprint(c.Keys), "-delay", c.Delay.String(), "-steps", fmt.Sprint(stepsFor(c.Compute))}, more...)
 	if c.live() {
 		workload, err := json.Marshal(c)
 		if err != nil {

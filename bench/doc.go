@@ -21,6 +21,8 @@
 //   - ROUNDS=7 is the number of times that each client reads each topic.
 //   - COMMIT=291f842 measures the library of that commit, with the working tree's workloads and
 //     thresholds.
+//   - BESIDE=b0d0893 also runs the library of that commit in each round of the workloads in overhead.go, and
+//     prints the ratios of both to franz-go.
 //   - RESULTS=file accumulates partial runs in a file. Use a separate file for each commit.
 //   - STRICT=1 fails if a threshold is missed.
 //   - MARKDOWN=docs/contributing/benchmarks.md regenerates that page's figures and chart.

@@ -53,6 +53,7 @@ func (s *keyedSink) handle(key []byte, partition int32, offset int64) {
 func (s *keyedSink) write() {
 	s.started.Do(func() { s.sink.first = time.Now() })
 	time.Sleep(*delay)
+	compute(*steps)
 }
 
 // record counts a message and checks the order of its key.

@@ -86,8 +86,7 @@ func readLive(ctx context.Context, c content, rounds int) (readings, error) {
 		}
 		for i := range rounds {
 			round := map[string]result{}
-			for k := range c.Modes {
-				mode := c.Modes[(i+k)%len(c.Modes)]
+			for _, mode := range c.modesOfRound(i) {
 				if i < rounds-1 && (mode == "sarama-group" || mode == "kafkago-reader") || *quick && mode == "floor" && i < rounds-keyedRounds {
 					continue
 				}

@@ -21,6 +21,7 @@ var (
 	topics    = flag.String("topics", "", "only these, with commas; run selects all topics for Run and RunBatch, once those for ExactlyOnce, forward those for marshal forward, live all live workloads, lagging and distant those backlogs, micro the library's benchmarks")
 	library   = flag.String("library", "", "the test binary of the library's root package; empty: without its benchmarks")
 	released  = flag.String("released", "", "with -library: the same of the last release")
+	beside    = flag.String("beside", "", "this program, built with another commit of the library, which then runs the overhead workloads too")
 	results   = flag.String("results", "", "add what is measured to this file, and show all that it has")
 	strict    = flag.Bool("strict", false, "a missed bar is an error")
 	markdown  = flag.String("markdown", "", "put the tables into this file, between its markers, and draw the chart beside it")
@@ -39,6 +40,7 @@ var (
 	total    = flag.Int64("n", 0, "with -mode: how many messages it has")
 	keyCount = flag.Int("keys", 0, "with -mode: the number of distinct keys")
 	delay    = flag.Duration("delay", 0, "with -mode: the time that the handler sleeps")
+	steps    = flag.Int("steps", 0, "with -mode: how much the handler computes")
 	live     = flag.String("live", "", "with -mode: the live workload, as JSON")
 	link     = flag.String("link", "", "with -mode: the addresses of the relays that delay a secure or distant workload, in the order of -brokers")
 	cpuFile  = flag.String("cpuprofile", "", "with -mode: write a CPU profile there")
@@ -116,6 +118,7 @@ func measure(ctx context.Context) (err error) {
 	plain := slices.DeleteFunc(slices.Clone(m.Topics), func(rs readings) bool { return rs.keyed() || rs.live() })
 	fmt.Printf("\n%s\n%s\n%s\n%s\n%s\n%s\n%s\n%s\n%s\n%s", tables(plain), runTable(m.Topics), batchTable(m.Topics), onceTable(m.Topics),
 		emitTable(m.Topics), forwardTable(m.Topics), liveTable(m.Topics), backlogTable(m.Topics, lagging), backlogTable(m.Topics, distant), verdict)
+	fmt.Printf("\n%s\n", overheadTable(m.Topics, true))
 	fmt.Printf("took %v\n", time.Since(begun).Round(time.Second))
 	if *markdown != "" {
 		if err := publish(m, plain); err != nil {
@@ -134,6 +137,7 @@ func publish(m measured, plain []readings) error {
 		"machine": machine(), "tables": summary(plain), "run": runTable(m.Topics), "live": liveTable(m.Topics),
 		"batch": batchTable(m.Topics), "once": onceTable(m.Topics), "emit": emitTable(m.Topics), "micro": microTable(m),
 		"forward": forwardTable(m.Topics), lagging: backlogTable(m.Topics, lagging), distant: backlogTable(m.Topics, distant),
+		"overhead": overheadTable(m.Topics, false),
 	}
 	if len(addresses()) > 1 && !*embedded { // the page's other figures are for one broker
 		return insert(*markdown, map[string]string{"lagging-3": backlogTable(m.Topics, lagging)})

@@ -20,10 +20,11 @@ type content struct {
 	optional bool // a quick run leaves it out unless it is named
 
 	// For the topics that concurrent handlers read.
-	Keys   int           // distinct keys; 0 gives each record its own
-	Zipf   bool          // keys follow a Zipf distribution instead of a uniform one
-	Delay  time.Duration // the time that the handler sleeps
-	Inputs int32         // if set, the topic has this many partitions, and the handler emits each message
+	Keys    int           // distinct keys; 0 gives each record its own
+	Zipf    bool          // keys follow a Zipf distribution instead of a uniform one
+	Delay   time.Duration // the time that the handler sleeps
+	Compute time.Duration // the time that it computes
+	Inputs  int32         // if set, the topic has this many partitions, and the handler emits each message
 
 	// For the live workloads.
 	Partitions int32
@@ -72,6 +73,8 @@ func keyedContents() []content {
 		{Name: "run_10ms_zipf", Keys: 10_000, Zipf: true, N: 4_000, Delay: slow}, // the hottest key limits the rate
 		{Name: "run_noop_100k", Keys: 100_000, N: 1_000_000},
 		{Name: "run_10ms_100k", Keys: 100_000, N: 300_000, Delay: slow},
+		{Name: "run_2us", Keys: 10_000, N: 2_000_000, Compute: 2 * time.Microsecond},
+		{Name: "run_20us", Keys: 10_000, N: 300_000, Compute: 20 * time.Microsecond},
 	}
 	for i := range cs {
 		c := &cs[i]
@@ -81,7 +84,7 @@ func keyedContents() []content {
 		if c.Delay == 0 || !*quick {
 			c.Modes = append(c.Modes, "franz-pool")
 		}
-		if *classPath != "" {
+		if *classPath != "" && c.Compute == 0 {
 			c.Modes = append(c.Modes, jvmMode)
 		}
 	}

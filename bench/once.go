@@ -52,8 +52,9 @@ func onceBars() []bar {
 		{name: "cpu_once", unit: "ratio", limit: 1.25, value: func(m measured) float64 { // NaN unless both were measured
 			return max(ratio(m, cpuPerMillion, "once_noop", "franz-transact"), ratio(m, cpuPerMillion, "once_noop_128", "franz-transact"))
 		}},
+		// This includes both clients' start, because franz-go decodes up to 50 MB before it delivers the first message.
 		{name: "rate_once_noop", unit: "ratio", limit: 0.7, least: true, value: func(m measured) float64 {
-			return min(ratio(m, handlerRate, "once_noop", "franz-transact"), ratio(m, handlerRate, "once_noop_128", "franz-transact"))
+			return min(ratio(m, rate, "once_noop", "franz-transact"), ratio(m, rate, "once_noop_128", "franz-transact"))
 		}},
 		{name: "cpu_emit", unit: "ratio", limit: 1.15, value: compressed(cpuPerMillion)},
 		{name: "bytes_emit", unit: "ratio", limit: 1.1, value: compressed(written)},

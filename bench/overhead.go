@@ -14,7 +14,7 @@ type pairing struct {
 
 var (
 	runPairing  = pairing{"marshal-run", "franz-pool", handlerRate}
-	oncePairing = pairing{"marshal-once", "franz-transact", handlerRate}
+	oncePairing = pairing{"marshal-once", "franz-transact", rate}
 )
 
 // overheadWorkloads are those that depend most on what the library itself spends on a message.

@@ -40,6 +40,7 @@ var layout = map[string]placement{
 	"internal/run/isolate":  {layer: pureLayer},
 	"internal/run/keyqueue": {layer: pureLayer},
 	"internal/run/outage":   {layer: pureLayer},
+	"internal/run/pace":     {layer: pureLayer},
 	"internal/run/turns":    {layer: pureLayer},
 
 	"internal/consume":             {layer: runtimeLayer},

@@ -36,7 +36,7 @@ const (
 )
 
 // admit is the only function that decides whether a call may start. Nothing slow may have happened since
-// the check.
+// the check. Its verdict can cover a series of calls; see admitsSeries.
 //
 // A worker asks with a nil s and t before it chooses messages, and again for those that it has chosen.
 // t may be nil for new messages while crash isolation is not active, because it then treats them alike.
@@ -86,6 +86,18 @@ func (r *Runner[M]) admit(check leaseCheck, s *source[M], t *task[M]) verdict {
 		return r.askIsolation(t, now)
 	}
 	return mayStart
+}
+
+// admitsSeries reports whether nothing needs to count or judge each call. A verdict of admit then stays true for
+// the next messages of its partition, apart from what admitsNext checks. Whatever changes this stops all series.
+func (r *Runner[M]) admitsSeries() bool {
+	return r.throttle.rate.perSecond == 0 && !r.throttle.pauses.Active(outage.Handler) && r.steering == nil && !r.isolation.active &&
+		(r.outage == nil || !r.outage.Failing())
+}
+
+// admitsNext checks, before each call of a series, what can change without the lock.
+func (r *Runner[M]) admitsNext(check leaseCheck, s *source[M]) bool {
+	return check.valid && !r.stopping() && s.open()
 }
 
 // open reports whether the claim and the pending outputs allow calls to start.

@@ -106,7 +106,7 @@ func (r *Runner[M]) launch(w *worker[M], messages int) {
 	if r.batches != nil {
 		r.batches.retriedLast = false
 	}
-	r.pool.lead = w
+	r.pool.noteLead(w)
 	r.pool.calls++
 	r.pool.addBusy(1)
 }
@@ -210,7 +210,11 @@ func (r *Runner[M]) endCall(c *call[M], res result, now time.Duration) {
 			r.noteResults(c, res)
 		}
 	}
-	r.pool.noteDuration(took, c.size)
+	if c.kind == callBatch {
+		r.pool.meter.Batch(took, c.size)
+	} else {
+		r.pool.meter.Call(took)
+	}
 	r.host.Touch()
 	r.freeWorker(c)
 	if r.steering != nil {

@@ -116,6 +116,33 @@ func (r *Runner[M]) submit(t *task[M], result outcome) bool {
 	return true
 }
 
+// submitPacked commits the messages that a series has collected, and empties its packer.
+func (r *Runner[M]) submitPacked(s *source[M], packer *output.Packer, startedAt time.Duration) {
+	t := task[M]{Value: job[M]{source: s}}
+	for _, m := range packer.Handled {
+		if m.Outputs != nil && m.Outputs.Bundled() != nil {
+			r.submitBundle(s, m.Outputs)
+			continue
+		}
+		t.Value.offset, t.Key = m.Offset, keyqueue.Key(m.Key)
+		r.commit(&t, outcome{outputs: m.Outputs, startedAt: startedAt})
+	}
+	packer.Reset()
+}
+
+// submitBundle is commit for the messages of a bundle.
+func (r *Runner[M]) submitBundle(s *source[M], e *output.Entry) {
+	messages := len(e.Bundled())
+	r.stats.Handled += int64(messages)
+	if s.ended() { // they will be redelivered
+		return
+	}
+	r.outbox.messages += messages
+	r.outbox.queue.AddBundle(&s.outputs.input, e, r.config.Partitioner)
+	s.outputs.account()
+	r.outbox.wake(s.waitsForOutputs())
+}
+
 // dropOutputs gives up the entries of s that match.
 func (r *Runner[M]) dropOutputs(s *source[M], match func(*output.Entry) bool) {
 	if o := s.outputs; o != nil {

@@ -5,15 +5,20 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
+	"github.com/kafka-marshal/marshal/internal/run/pace"
 )
 
 // worker is the state of a goroutine that calls handlers.
 type worker[M any] struct {
 	wake   chan struct{}
+	leads  bool // it is in pool.leads
 	call   call[M]
 	backup batchBackup // of a single message on its first attempt
 
-	contexts []callContext // unused ones; see newContext
+	contexts   []callContext // unused ones; see newContext
+	series     series[M]
+	lastSeries *source[M]    // its source, until Runner.nextLane moves on
+	yieldAt    time.Duration // Mono; see Runner.yield
 }
 
 func newWorker[M any]() *worker[M] {
@@ -33,18 +38,6 @@ func (w *worker[M]) newContext(parent context.Context) *callContext {
 
 func (w *worker[M]) hasCall() bool { return w.call.ctx != nil }
 
-// Handlers that take less than quickCall on average finish sooner on one worker than on several
-// that contend for the lock. slowness sums the time by which calls exceed quickCall. While it is
-// low only the lead takes tasks, and checkLead brings the others back if the lead blocks. One call
-// adds at most slowCall, because a quick one looks slow when its thread is preempted.
-const (
-	quickCall    = 2 * time.Microsecond
-	quickMessage = quickCall / 4 // is added to quickCall for each further message of a batch
-	slowCall     = 250 * time.Microsecond
-	maxSlowness  = 2 * time.Millisecond
-	leadTimeout  = time.Millisecond
-)
-
 // pool counts the workers, and knows which of them are idle.
 type pool[M any] struct {
 	concurrency int
@@ -58,16 +51,15 @@ type pool[M any] struct {
 	asking    bool // the last value given to setAsking
 	setAsking func(free bool)
 
-	// see solo
-	lead     *worker[M] // the last worker to start a call, unless it is idle
-	slowness time.Duration
-	watching bool     // Runner.checkLead is scheduled
-	turn     *lane[M] // the lead stays with it until calls reaches turnEnds
+	// see leads.go
+	cpus     int
+	meter    pace.Meter
+	leads    []*worker[M]
+	series   int      // leads that have one
+	watching bool     // Runner.checkLeads is scheduled
+	turn     *lane[M] // quick calls stay with it until calls reaches turnEnds
 	turnEnds int64
 }
-
-// solo reports whether all tasks are left to the lead.
-func (p *pool[M]) solo() bool { return p.lead != nil && p.slowness < maxSlowness/2 }
 
 // hasSurplus reports whether workers must end, because Concurrency has been lowered.
 func (p *pool[M]) hasSurplus() bool { return p.workers > p.mostWorkers() }
@@ -91,19 +83,6 @@ func (p *pool[M]) setConcurrency(n int) {
 	p.addBusy(0)
 }
 
-// noteDuration records how long a call with so many messages took.
-func (p *pool[M]) noteDuration(took time.Duration, messages int) {
-	excess := min(took-time.Duration(messages-1)*quickMessage, slowCall) - quickCall
-	p.slowness = min(max(p.slowness+excess, 0), maxSlowness)
-}
-
-// stepDown notes that w takes no further task for now.
-func (p *pool[M]) stepDown(w *worker[M]) {
-	if p.lead == w {
-		p.lead = nil
-	}
-}
-
 // wakeIdle wakes the worker that became idle last.
 func (p *pool[M]) wakeIdle() {
 	last := len(p.idle) - 1
@@ -111,7 +90,12 @@ func (p *pool[M]) wakeIdle() {
 	p.idle = p.idle[:last]
 }
 
-func (r *Runner[M]) lock() { r.mu.Lock() }
+// lock begins a critical section in which no series runs. Only a worker that has no failure to report takes mu
+// directly.
+func (r *Runner[M]) lock() {
+	r.mu.Lock()
+	r.stopAllSeries()
+}
 
 // unlock ends a critical section. Any may have made work, so this is where a worker is woken for it.
 // That worker's own unlock wakes the next.
@@ -120,14 +104,18 @@ func (r *Runner[M]) unlock() {
 	r.mu.Unlock()
 }
 
-// recruit wakes one worker if there is work for it.
+// recruit makes sure that work does not wait for long while a worker is free.
 func (r *Runner[M]) recruit() {
+	if r.pool.wantsWorker() {
+		r.wakeWorker()
+	}
+	r.watchLeads()
+}
+
+// wakeWorker wakes one worker if there is work for it.
+func (r *Runner[M]) wakeWorker() {
 	switch p := &r.pool; {
-	case p.waking, p.watching && p.solo(), !r.hasWork():
-	case p.solo():
-		p.watching = true
-		calls := p.calls
-		time.AfterFunc(leadTimeout, func() { r.checkLead(calls) })
+	case p.waking, !r.hasWork():
 	case len(p.idle) > 0:
 		p.waking = true
 		p.wakeIdle()
@@ -147,18 +135,6 @@ func (r *Runner[M]) hasWork() bool {
 		return r.steering.hasWork(r.queue.Next() != nil) && !r.stopping()
 	}
 	return (r.queue.Next() != nil || r.batches != nil && r.batches.due() != nil) && !r.stopping()
-}
-
-// checkLead replaces the lead if no call has started since the count was taken.
-func (r *Runner[M]) checkLead(calls int64) {
-	r.lock()
-	defer r.unlock()
-	p := &r.pool
-	p.watching = false
-	if p.lead != nil && p.calls == calls {
-		p.lead = nil
-		p.slowness += slowCall
-	}
 }
 
 // SetConcurrency replaces Options.Concurrency. Running calls are not affected.

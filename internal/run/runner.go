@@ -15,13 +15,14 @@ import (
 	"github.com/kafka-marshal/marshal/internal/run/keyqueue"
 	"github.com/kafka-marshal/marshal/internal/run/outage"
 	"github.com/kafka-marshal/marshal/internal/run/output"
+	"github.com/kafka-marshal/marshal/internal/run/pace"
 	"github.com/kafka-marshal/marshal/internal/run/turns"
 )
 
 // Runner carries out Consumer.Run for messages of type M. Workers serve themselves: in one critical
 // section a worker finishes its task, decodes more messages if necessary, and starts the task that
 // the queue selects. Run's own goroutine only passes on outside changes: new batches, a renewed
-// lease, due retries.
+// lease, due retries. series.go describes how quick calls avoid the lock.
 //
 // Exported methods take the lock. The others require it, unless they say otherwise.
 type Runner[M any] struct {
@@ -36,6 +37,7 @@ type Runner[M any] struct {
 	drained  chan struct{}                                                              // signalled when nothing is left to wait for in a shutdown
 	reread   func(*fetch.Partition, context.Context, []int64, func(*record) bool) error // tests replace it
 	newSink  func(*kafka.Client) output.Sink                                            // likewise
+	runnable func() int                                                                 // likewise
 
 	mu          sync.Mutex // use lock and unlock
 	started     bool       // Run has been called
@@ -101,11 +103,11 @@ func New[M any](ctx context.Context, host Host[M], config Config[M]) *Runner[M] 
 	}
 	r := &Runner[M]{
 		config: config, host: host, seed: maphash.MakeSeed(), stop: ctx, drained: make(chan struct{}, 1),
-		reread: (*fetch.Partition).Reread, newSink: newAtLeastOnce,
+		reread: (*fetch.Partition).Reread, newSink: newAtLeastOnce, runnable: clock.Runnable,
 		alarm:   alarm{sooner: make(chan struct{}, 1)},
 		lanes:   map[lease.Key]*lane[M]{},
 		letters: letterQueue[M]{writesDue: make(chan struct{}, 1)},
-		pool:    pool[M]{concurrency: config.Concurrency, slowness: maxSlowness, setAsking: host.Asking},
+		pool:    pool[M]{concurrency: config.Concurrency, cpus: runtime.GOMAXPROCS(0), meter: pace.NewMeter(), setAsking: host.Asking},
 		throttle: throttle{
 			governor:  newGovernor(runtime.GOMAXPROCS(0), max(config.Lease/100, 50*time.Millisecond)),
 			probesDue: make(chan struct{}, 1),
@@ -173,6 +175,7 @@ func (r *Runner[M]) TryAttach() bool {
 		return false
 	}
 	defer r.unlock()
+	r.stopAllSeries()
 	return r.attachReady()
 }
 

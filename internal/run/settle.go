@@ -27,7 +27,7 @@ func (r *Runner[M]) settleCall(c *call[M], res result, now time.Duration) {
 		slow := r.noteSlowness(c, res.whole, now)
 		r.settle(c.tasks[0], outcome{err: res.whole, slow: slow, note: res.note, outputs: c.outputs(0), startedAt: c.startedAt}, now)
 		if res.succeeded() {
-			r.noteSuccesses(c, 1, 0, now)
+			r.noteSuccesses(c.startedAt, 1, 0, now)
 		}
 		if c.slowRetry {
 			r.releaseSlowRetries()
@@ -89,10 +89,10 @@ func (r *Runner[M]) settleBatch(c *call[M], res result, now time.Duration) {
 		r.settleEach(c, res, now)
 	case c.isDirect():
 		r.commitDirect(c)
-		r.noteSuccesses(c, c.size, 0, now)
+		r.noteSuccesses(c.startedAt, c.size, 0, now)
 	default:
 		r.commitAll(c.tasks)
-		r.noteSuccesses(c, c.size, 0, now)
+		r.noteSuccesses(c.startedAt, c.size, 0, now)
 	}
 	r.resumeProbed(c)
 	r.batches.reclaim(c)
@@ -122,7 +122,7 @@ func (r *Runner[M]) settleEach(c *call[M], res result, now time.Duration) {
 			again = append(again, t)
 		}
 	}
-	r.noteSuccesses(c, succeeded, failed, now)
+	r.noteSuccesses(c.startedAt, succeeded, failed, now)
 	switch {
 	case len(again) == 0:
 	case c.probeOf != nil:
@@ -140,11 +140,11 @@ func (r *Runner[M]) settleEach(c *call[M], res result, now time.Duration) {
 }
 
 // noteSuccesses tells the diagnosis and the outage policy of a call's successes, after its failures.
-func (r *Runner[M]) noteSuccesses(c *call[M], succeeded, failed int, now time.Duration) {
+func (r *Runner[M]) noteSuccesses(startedAt time.Duration, succeeded, failed int, now time.Duration) {
 	if succeeded > 0 {
-		r.diagnosis.streaks.noteSuccess(c.startedAt)
+		r.diagnosis.streaks.noteSuccess(startedAt)
 	}
-	if r.outage != nil && r.outage.SucceededAmong(succeeded, failed, c.startedAt, now) {
+	if r.outage != nil && r.outage.SucceededAmong(succeeded, failed, startedAt, now) {
 		r.alarm.set(r.releaseRetries(now))
 	}
 }

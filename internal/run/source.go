@@ -41,6 +41,8 @@ type source[M any] struct {
 	slabs   int   // in use
 	cramped bool  // it is in memory.cramped
 
+	inSeries bool // one worker has it to itself
+
 	// only for RunBatch
 	direct     *call[M]      // its running batch that has no tasks, if any
 	gatheredIn *taskBatch[M] // the last batch that has gathered its messages
@@ -126,12 +128,18 @@ func (s *source[M]) cancelCalls() {
 // decode fills s.decoded from the partition's buffer, as far as MaxInFlight and memory allow, and as
 // the results could be recorded.
 func (r *Runner[M]) decode(s *source[M]) {
-	p := s.partition
-	room, strict := r.memory.room(s)
-	if room <= 0 {
+	if room, strict := r.memory.room(s); r.decodeUpTo(s, room, strict) == 0 {
 		r.noteFull(s)
-		return
 	}
+}
+
+// decodeUpTo is decode for a result of memory.room, and returns the bytes of the messages. Of the runner's state it
+// changes only s, so a series may call it without the lock.
+func (r *Runner[M]) decodeUpTo(s *source[M], room int, strict bool) int {
+	if room <= 0 {
+		return 0
+	}
+	p := s.partition
 	var chunk []M
 	n, bytes, batches := 0, 0, 0
 	p.Buffer.Take(min(chunkSize[M](), room/taskBytes[M]()+1), batchBytes, func(records *fetch.Batch, win *window.Window, total int) int {
@@ -171,9 +179,8 @@ func (r *Runner[M]) decode(s *source[M]) {
 		s.decoded = chunk[:n]
 		p.Buffer.Hold(bytes)
 		r.memory.pin(s, len(chunk)*messageBytes[M](), batches)
-	} else {
-		r.noteFull(s)
 	}
+	return bytes
 }
 
 // noteFull hurries a transaction along if s cannot decode because too many messages are unfinished. If
@@ -208,8 +215,8 @@ func (r *Runner[M]) load(s *source[M]) {
 	if n+len(s.replayed) == 0 {
 		return
 	}
-	if r.pool.solo() && r.config.Key == nil && s.lane.Len() == 0 && s.slab != nil {
-		n = min(n, 1) // see proceed
+	if s.lane.Len() == 0 && s.slab != nil && r.suitsSeries(s) {
+		n = min(n, 1) // see beginSeries
 	}
 	r.enqueue(s, n)
 }

@@ -32,6 +32,16 @@ func (s *Durations) add(d time.Duration) {
 	s.Count++
 }
 
+// merge adds the durations of other, which must have some.
+func (s *Durations) merge(other Durations) {
+	if s.Count == 0 || other.Min < s.Min {
+		s.Min = other.Min
+	}
+	s.Max = max(s.Max, other.Max)
+	s.Sum += other.Sum
+	s.Count += other.Count
+}
+
 // Histogram counts durations. Bucket i holds those above BucketLimit(i-1), up to BucketLimit(i).
 type Histogram [64]int64
 

@@ -1,5 +1,7 @@
 package run
 
+import "github.com/kafka-marshal/marshal/internal/run/pace"
+
 // work makes calls until the runner stops. After a panic or runtime.Goexit in a call, a new goroutine
 // takes over w with that failure as err. It is called without the lock.
 func (r *Runner[M]) work(w *worker[M], err error) {
@@ -30,63 +32,54 @@ func (r *Runner[M]) next(w *worker[M], err error) bool {
 	// Reading the clock is a large part of a message's cost. Unless something slow intervenes, one
 	// reading both times the last call and checks the lease for the next.
 	check := r.checkLease()
-	fresh := err == nil && c.kind != callBatch
+	if err == nil && r.continueSeries(w, check) {
+		return true
+	}
+	if w.series.usedUp {
+		r.yield(w, check.now)
+	}
+	wasShort := !w.hasCall() || check.now-c.calledAt < leadTimeout
+	if !r.exchange(w, res, check) {
+		return false
+	}
+	if wasShort {
+		// Waiting for the lock and waking other workers can take longer than a call. If that counted, quick calls
+		// would look slow for as long as many workers share them, and so would never get fewer workers.
+		c.calledAt = r.config.Clock.Mono()
+	}
+	return true
+}
+
+// exchange is the part of next that needs the lock, and takes it.
+func (r *Runner[M]) exchange(w *worker[M], res result, check leaseCheck) bool {
+	c := &w.call
+	fresh := res.succeeded() && c.kind != callBatch && !w.series.usedUp
+	w.series.usedUp = false
 	if !r.mu.TryLock() {
 		fresh = false
-		r.lock()
+		r.mu.Lock()
 	}
 	defer r.unlock()
+	if w.series.source != nil {
+		fresh = false
+		r.endSeries(w)
+	}
+	if !res.succeeded() { // it may pause all calls
+		r.stopAllSeries()
+	}
 
 	switch {
 	case !w.hasCall(): // w is new
 		r.pool.waking = false
 	case c.abandoned:
 		r.recycle(c.tasks...)
+		r.pool.stepDown(w)
 		return false
 	default:
 		r.endCall(c, res, check.now)
-		if !fresh || !r.proceed(w, check) {
-			r.settleCall(c, res, check.now)
-		}
+		r.settleCall(c, res, check.now)
 	}
-	if !r.await(w, check, fresh) {
-		return false
-	}
-	if r.outbox != nil && r.pool.slowness > maxSlowness/4 {
-		// Queueing the last call's outputs can take as long as a quick call. It holds the lock, so more workers
-		// would not help, and it must not make the next call look slow.
-		c.calledAt = r.config.Clock.Mono()
-	}
-	return true
-}
-
-// proceed is a shortcut for the lead after a success. If the message was its partition's only task, there
-// is nothing to schedule: proceed commits it, reuses the task and the call for the next decoded message
-// and returns true. Other partitions get their turn when the chunk ends.
-func (r *Runner[M]) proceed(w *worker[M], check leaseCheck) bool {
-	c := &w.call
-	t := c.tasks[0]
-	j, s := &t.Value, t.Value.source
-	if len(s.decoded) == 0 || s.lane.Len() != 1 || j.failure != nil || j.state != stateRunning || r.pool.lead != w || !r.pool.solo() {
-		return false
-	}
-	r.commit(t, outcome{outputs: c.outputs(0), startedAt: c.startedAt})
-	r.noteSuccesses(c, 1, 0, check.now)
-	c.clear()
-	if r.outbox != nil && c.emitter.spare == nil {
-		c.emitter.spare = r.outbox.queue.Spare()
-	}
-	s.pop(j)
-	s.lane.Rekey(t, r.orderKey(j.record.Key))
-	if v := r.admit(check, s, t); v != mayStart {
-		r.refuse(t, v)
-		return true
-	}
-	// The task is still running in c, which was a first attempt too. So only this differs:
-	c.ctx = w.newContext(s.ctx)
-	c.startedAt, c.calledAt, j.calls = check.now, check.now, 1
-	r.launch(w, 1)
-	return true
+	return r.await(w, check, fresh)
 }
 
 // await waits until w has a call to make, and returns false if w must end instead. fresh says that
@@ -103,8 +96,7 @@ func (r *Runner[M]) await(w *worker[M], check leaseCheck, fresh bool) bool {
 			p.workers--
 			p.stepDown(w)
 			return false
-		case p.solo() && p.lead != w:
-			r.recruit() // so that the lead is watched
+		case !p.mayWork(w):
 			r.park(w)
 		case !r.hasWork() || r.admit(check, nil, nil) != mayStart || !r.step(w, check):
 			r.park(w)
@@ -118,6 +110,7 @@ func (r *Runner[M]) park(w *worker[M]) {
 	p := &r.pool
 	p.stepDown(w)
 	p.idle = append(p.idle, w)
+	r.watchLeads()
 	r.mu.Unlock()
 	<-w.wake
 	r.mu.Lock()
@@ -139,20 +132,30 @@ func (r *Runner[M]) step(w *worker[M], check leaseCheck) bool {
 	case r.startFromLine(w, check):
 		return true
 	}
-	p := &r.pool
-	if !p.solo() || p.turn == nil || !p.turn.Ready() || p.calls >= p.turnEnds {
-		p.turn, p.turnEnds = r.queue.Next(), p.calls+int64(chunkSize[M]())
-	}
-	l := p.turn
+	l := r.nextLane(w)
 	if l == nil {
 		return false
 	}
-	if !l.Value.open() {
-		r.queue.Suspend(l) // reopening makes the partition ready again
+	if l.Value.inSeries || !l.Value.open() {
+		r.queue.Suspend(l) // the end of either makes the partition ready again
 		return true
 	}
 	r.startTask(w, l, r.queue.Start(l), check)
 	return true
+}
+
+// nextLane returns the partition that w should serve, or nil. A lead stays with one for about a chunk, while
+// that is in the CPU's cache. Half a chunk that was left behind would also keep its record batch pinned.
+func (r *Runner[M]) nextLane(w *worker[M]) *lane[M] {
+	if s := w.lastSeries; s != nil && !s.inSeries && len(s.decoded) > 0 && s.lane.Ready() {
+		return s.lane
+	}
+	w.lastSeries = nil
+	p := &r.pool
+	if p.meter.Pace() != pace.Quick || !w.leads || p.turn == nil || !p.turn.Ready() || p.calls >= p.turnEnds {
+		p.turn, p.turnEnds = r.queue.Next(), p.calls+int64(chunkSize[M]())
+	}
+	return p.turn
 }
 
 // startTask carries out a task that the queue has just started, or loads more if t is nil.
@@ -174,6 +177,7 @@ func (r *Runner[M]) startOne(w *worker[M], t *task[M], check leaseCheck) {
 		return
 	}
 	r.launchOne(w, callHandler, t, check)
+	r.beginSeries(w, t)
 }
 
 // launchOne gives w a call for one task that has been admitted.

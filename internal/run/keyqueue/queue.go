@@ -135,6 +135,14 @@ func (q *Queue[P, T]) Next() *Partition[P, T] {
 	return q.ready[0].value
 }
 
+// ReadyBeside returns the number of ready partitions other than p.
+func (q *Queue[P, T]) ReadyBeside(p *Partition[P, T]) int {
+	if p.Ready() {
+		return len(q.ready) - 1
+	}
+	return len(q.ready)
+}
+
 // Start starts a task of a ready partition. The task runs until Done, Retry or Block.
 // If Start returns nil, the caller should Add tasks from the source, and Wake p if there were any.
 func (q *Queue[P, T]) Start(p *Partition[P, T]) *Task[T] {

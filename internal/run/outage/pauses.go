@@ -35,6 +35,9 @@ func (p *Pauses) Begin(target Target, now, until time.Duration) {
 	p.of[target].Begin(until)
 }
 
+// Active reports whether the calls of target are limited.
+func (p *Pauses) Active(target Target) bool { return p.all.Active() || p.of[target].Active() }
+
 // Period returns since when calls have been limited, and the end of the latest pause.
 func (p *Pauses) Period() (since, until time.Duration) { return p.since, p.all.Until() }
 

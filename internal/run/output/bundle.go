@@ -62,7 +62,7 @@ func (e *Entry) messages() int { return max(len(e.Bundled()), 1) }
 
 // pack adds e to the shared sequence s, if possible as part of a bundle.
 func (q *Queue) pack(s *sequence, e *Entry) {
-	if s.streak++; e.Replay || e.DeadLetter || e.bytes > maxBundledBytes || len(e.Records) > bundleTopics && e.topics() > bundleTopics {
+	if s.streak++; !e.suitsBundle() {
 		s.streak = 0
 	}
 	if s.streak <= bundleAfter {
@@ -76,22 +76,22 @@ func (q *Queue) pack(s *sequence, e *Entry) {
 		s.push(e)
 		return
 	default:
-		b := spareBundles.Get().(*bundle)
-		b.entry = Entry{Input: e.Input, Offset: e.Offset, bundle: b}
-		s.push(&b.entry)
+		s.push(newBundle(e.Input, e.Offset))
 	}
-	if s.grow(s.last.bundle.add(e)); q.spare == nil && e.slot != nil {
-		e.slot.empty()
-		q.spare = e
-	} else {
-		e.recycle()
-	}
+	s.grow(s.last.bundle.add(e))
+	e.recycle()
 }
 
-// Spare returns an empty entry that is still in the CPU's cache, or nil. It is an alternative to NewEntry.
-func (q *Queue) Spare() (e *Entry) {
-	e, q.spare = q.spare, nil
-	return e
+// newBundle returns an empty bundle, whose first message will have this offset.
+func newBundle(in *Input, offset int64) *Entry {
+	b := spareBundles.Get().(*bundle)
+	b.entry = Entry{Input: in, Offset: offset, bundle: b}
+	return &b.entry
+}
+
+// suitsBundle reports whether e may be part of a bundle.
+func (e *Entry) suitsBundle() bool {
+	return !e.Replay && !e.DeadLetter && e.bytes <= maxBundledBytes && (len(e.Records) <= bundleTopics || e.topics() <= bundleTopics)
 }
 
 // topics returns the number of topics that e has records for.
@@ -118,7 +118,7 @@ func (b *bundle) add(e *Entry) (grown int) {
 		b.packed.add(&e.Records[i])
 	}
 	b.entry.outputs += e.outputs
-	b.unbundled += e.bytes
+	b.unbundled += e.bytes - len(e.room) // unpack leaves no room
 	if needed := max(b.unbundled, bundleBytes); needed > b.entry.bytes {
 		grown = max(needed-b.entry.bytes, bundleStep)
 	}
@@ -132,12 +132,7 @@ func (b *bundle) unpack() []*Entry {
 	members, rest := make([]*Entry, b.len), b.packed.bytes[:b.packed.used]
 	for i := range members {
 		n := int(b.outputs[i])
-		var m *Entry
-		if n > 0 {
-			m = NewEntry()
-		} else {
-			m = new(Entry)
-		}
+		m := &Entry{Records: make([]kafka.Record, 0, n)}
 		for range n {
 			var packed kafka.Record
 			rest = b.packed.next(&packed, rest)
@@ -146,7 +141,7 @@ func (b *bundle) unpack() []*Entry {
 			m.own(r, packed.Key, packed.Value)
 		}
 		m.Input, m.Offset, m.Sequence, m.taken = b.entry.Input, b.offsets[i], b.sequences[i], b.entry.taken
-		m.outputs, m.bytes, m.written = n, m.size(), b.entry.written
+		m.outputs, m.bytes, m.written = n, m.Size(), b.entry.written
 		members[i] = m
 	}
 	if b.entry.taken {

@@ -44,10 +44,9 @@ func (in *testInput) emit(n int) {
 	}
 }
 
-// emitFor adds a message with randomOutputs, and then overwrites those as a handler might.
-func (in *testInput) emitFor(key uint64) {
-	e := NewEntry()
-	for _, o := range randomOutputs(in.added) {
+// addRandomOutputs gives e the randomOutputs of an offset, and then overwrites those as a handler might.
+func addRandomOutputs(e *Entry, offset int64) {
+	for _, o := range randomOutputs(offset) {
 		e.Add(&o)
 		clear(o.Key)
 		clear(o.Value)
@@ -55,6 +54,12 @@ func (in *testInput) emitFor(key uint64) {
 			clear(h.Value)
 		}
 	}
+}
+
+// emitFor adds a message with randomOutputs.
+func (in *testInput) emitFor(key uint64) {
+	e := NewEntry()
+	addRandomOutputs(e, in.added)
 	e.Input, e.Offset = &in.Input, in.added
 	in.queue.Add(e, key, 0)
 	in.added++

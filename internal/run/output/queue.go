@@ -49,7 +49,6 @@ type Queue struct {
 	failing int // sequences
 
 	sharing   map[*Input]struct{} // those whose shared sequence has entries
-	spare     *Entry              // see Spare
 	shareFrom time.Duration       // see Separate
 }
 
@@ -119,12 +118,8 @@ func (q *Queue) Add(e *Entry, key uint64, now time.Duration) {
 	if q.sharing == nil {
 		q.sharing = map[*Input]struct{}{}
 	}
-	if key == 0 {
-		q.lastID++
-		key = q.lastID << 1
-	}
-	e.Sequence = key ^ in.salt
-	e.outputs, e.bytes, e.written = len(e.Records), e.size(), len(e.Records) == 0 && !q.TakeAll
+	e.Sequence = q.sequenceOf(in, key)
+	e.outputs, e.bytes, e.written = len(e.Records), e.Size(), len(e.Records) == 0 && !q.TakeAll
 	q.outputs += e.outputs
 	for i := range e.Records {
 		if e.Records[i].Topic == q.CoordinationTopic {
@@ -149,6 +144,15 @@ func (q *Queue) Add(e *Entry, key uint64, now time.Duration) {
 		}
 	}
 	q.update(s)
+}
+
+// sequenceOf returns the Sequence for a message with this key.
+func (q *Queue) sequenceOf(in *Input, key uint64) uint64 {
+	if key == 0 {
+		q.lastID++
+		key = q.lastID << 1
+	}
+	return key ^ in.salt
 }
 
 // Separate carries out Outbox.Separate.

@@ -152,8 +152,8 @@ func (e *Entry) Copy() (outputs []Output) {
 	return outputs
 }
 
-// size returns the memory that e occupies, including a sequence that it may come to need.
-func (e *Entry) size() int {
+// Size returns the memory that e occupies, including a sequence that it may come to need.
+func (e *Entry) Size() int {
 	n := int(unsafe.Sizeof(*e)+unsafe.Sizeof(sequence{})) + cap(e.Records)*int(unsafe.Sizeof(kafka.Record{}))
 	for i := range e.Records {
 		r := &e.Records[i]

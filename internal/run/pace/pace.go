@@ -1,0 +1,86 @@
+// Package pace tells from the durations of recent calls how many workers are worth running. It has no clock,
+// lock or goroutine.
+//
+// Handlers that wait need all the workers that Concurrency allows. Handlers that only compute for a few
+// microseconds finish sooner on a few, because many would spend their time on the runner's lock.
+package pace
+
+import "time"
+
+// Pace classifies the recent calls.
+type Pace uint8
+
+// The paces.
+const (
+	Slow  Pace = iota // calls may be waiting for something, so any number of workers may help
+	Short             // calls only compute, so one worker for each CPU is enough
+	Quick             // calls cost less than it would to share a partition among workers
+)
+
+const (
+	// ShortCall is the longest call that is assumed not to have waited. A request to another process takes longer.
+	ShortCall = 32 * time.Microsecond
+
+	quickCall    = 2 * time.Microsecond // the longest average for Quick
+	quickMessage = quickCall / 4        // is added to quickCall for each further message of a batch
+
+	// One call counts for at most longCall, because any call looks slow when its thread is preempted.
+	longCall = 250 * time.Microsecond
+
+	tolerance = time.Millisecond // of both sums in a Meter
+	// idlePenalty takes thousands of calls to pay off, so that trying Short again wastes little time.
+	idlePenalty = 10 * tolerance
+)
+
+// Meter follows the pace of a runner's calls. Each call pays off quickCall of both its sums.
+type Meter struct {
+	all    time.Duration // the time of all calls
+	waited time.Duration // the time of those that may have waited
+}
+
+// NewMeter returns a Meter whose pace is Slow until some hundred calls have shown otherwise.
+func NewMeter() Meter { return Meter{all: 2 * tolerance, waited: 2 * tolerance} }
+
+// Pace returns the current pace.
+func (m *Meter) Pace() Pace {
+	switch {
+	case m.all < tolerance:
+		return Quick
+	case m.waited < tolerance:
+		return Short
+	}
+	return Slow
+}
+
+// Call records a call with one message.
+func (m *Meter) Call(took time.Duration) {
+	if took <= ShortCall {
+		m.ShortCalls(1, took)
+		return
+	}
+	excess := min(took, longCall) - quickCall
+	m.all, m.waited = add(m.all, excess), add(m.waited, excess)
+}
+
+// ShortCalls records calls that each took at most ShortCall.
+func (m *Meter) ShortCalls(calls int64, total time.Duration) {
+	paid := time.Duration(calls) * quickCall
+	m.all, m.waited = add(m.all, total-paid), add(m.waited, -paid)
+}
+
+// Batch records a call of a batch handler. Batches seldom take the lock, so they never make the pace Short.
+func (m *Meter) Batch(took time.Duration, messages int) {
+	m.all = add(m.all, min(took-time.Duration(messages-1)*quickMessage, longCall)-quickCall)
+	m.waited = 2 * tolerance
+}
+
+// Blocked records that a running call has held other work back.
+func (m *Meter) Blocked() { m.all, m.waited = add(m.all, longCall), add(m.waited, longCall) }
+
+// IdleCPU records that a CPU had nothing to do while work was held back. That disproves Short.
+func (m *Meter) IdleCPU() { m.waited = idlePenalty }
+
+// add changes a sum. It lets none grow beyond twice the tolerance, so that old calls are soon forgotten.
+func add(sum, change time.Duration) time.Duration {
+	return min(max(sum+change, 0), max(sum, 2*tolerance))
+}

@@ -1,0 +1,316 @@
+package run
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/run/pace"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
+)
+
+// onCPUs makes the runner believe in so many CPUs. If they are busy, a short sleep stands for computing.
+func (h *batchHost) onCPUs(cpus int, busy bool) {
+	h.runner.lock()
+	defer h.runner.unlock()
+	h.runner.pool.cpus = cpus
+	h.runner.runnable = func() int {
+		if busy {
+			return 1
+		}
+		return 0
+	}
+}
+
+// warmUp makes the runner believe that many calls have taken this long.
+func (h *batchHost) warmUp(took time.Duration) {
+	h.runner.lock()
+	defer h.runner.unlock()
+	h.runner.pool.meter.ShortCalls(1000, 1000*took)
+}
+
+// series returns the number of series, without stopping them.
+func (h *batchHost) series() int {
+	h.runner.mu.Lock()
+	defer h.runner.mu.Unlock()
+	return h.runner.pool.series
+}
+
+func TestASeriesStartsNoCallAfterAChange(t *testing.T) {
+	for name, change := range map[string]func(*emitHost){
+		"lease":      func(h *emitHost) { h.deadline.Store(0) },
+		"pause":      func(h *emitHost) { h.claims[0].shut.Store(true) },
+		"lost claim": func(h *emitHost) { h.claims[0].cancel(errDeclined) },
+		"shutdown":   func(h *emitHost) { h.stop() },
+	} {
+		for _, last := range []int64{50, int64(chunkSize[message]()) - 1} {
+			t.Run(fmt.Sprint(name, " at ", last), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					var calls atomic.Int64
+					h := startEmitting(t, emitSetup{}, func(h *emitHost, _ context.Context, m *message) error {
+						if calls.Add(1); m.Offset == last {
+							assert.Equal(t, 1, h.series())
+							assert.Equal(t, last, h.claims[0].Buffer.Position(), "each message is committed before the next call")
+							change(h)
+						}
+						return nil
+					})
+					h.warmUp(0)
+					h.produce(0, 500, 10)
+					pass(time.Second)
+					assert.Equal(t, last+1, calls.Load())
+					assert.Equal(t, last+1, h.runner.Stats().Handled)
+				})
+			})
+		}
+	}
+}
+
+func TestARateLimitAppliesToARunningSeries(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := startEmitting(t, emitSetup{}, func(h *emitHost, _ context.Context, m *message) error {
+			if m.Offset == 50 {
+				h.runner.SetRateLimit(1)
+			}
+			return nil
+		})
+		h.warmUp(0)
+		h.produce(0, 500, 10)
+		pass(10 * time.Second)
+		assert.InDelta(t, 61, h.runner.Stats().Handled, 1)
+	})
+}
+
+func TestUnavailableStopsTheSeriesOfOtherWorkers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var calls atomic.Int64
+		down := make(chan struct{})
+		h := startEmitting(t, emitSetup{batchSetup: batchSetup{partitions: 2}}, func(h *emitHost, _ context.Context, m *message) error {
+			if m.Partition == 1 {
+				<-down
+				return Delay(errDeclined, time.Hour, true)
+			}
+			if calls.Add(1) == 50 {
+				assert.Equal(t, 1, h.series())
+				close(down)
+				time.Sleep(time.Microsecond)
+			}
+			return nil
+		})
+		h.produce(1, 1, 1)
+		pass(time.Second)
+		h.warmUp(0)
+		h.produce(0, 500, 10)
+		pass(time.Second)
+		assert.EqualValues(t, 50, calls.Load())
+	})
+}
+
+func TestACallThatBlocksInASeriesHoldsBackOnlyItsKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := startEmitting(t, emitSetup{}, func(h *emitHost, ctx context.Context, m *message) error {
+			if m.Offset == 305 {
+				assert.Equal(t, 1, h.series())
+				clear(m.Key)
+				<-ctx.Done()
+			}
+			return nil
+		})
+		h.warmUp(0)
+		h.produce(0, 500, 10)
+		pass(2 * leadTimeout)
+		for offset := range int64(500) {
+			require.Equal(t, offset < 305 || offset%10 != 5, h.finished(offset), "offset %d", offset)
+		}
+		assert.EqualValues(t, 305, h.runner.InFlight(&h.claims[0].Partition).Oldest)
+		h.skip(0, 305)
+		pass(time.Second)
+		h.requireFinished()
+	})
+}
+
+func TestShortCallsGetTheWorkersThatHelp(t *testing.T) {
+	const took, messages = 20 * time.Microsecond, 2400
+	for name, c := range map[string]struct {
+		partitions, workers, series int
+		compute                     bool
+	}{
+		"computing on many partitions": {partitions: 4, compute: true, workers: 4, series: 4},
+		"computing on one partition":   {partitions: 1, compute: true, workers: 4},
+		"waiting":                      {partitions: 4, workers: 16},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var running atomic.Int64
+				var s emitSetup
+				s.partitions, s.BalanceByLoad = c.partitions, true
+				h := startEmitting(t, s, func(*emitHost, context.Context, *message) error {
+					running.Add(1)
+					defer running.Add(-1)
+					time.Sleep(took)
+					return nil
+				})
+				h.onCPUs(4, c.compute)
+				h.warmUp(took)
+				h.expireIn(0)
+				for id := range c.partitions {
+					h.produce(id, messages/c.partitions, 100)
+				}
+				pass(0)
+				h.expireIn(time.Hour)
+				pass(2*leadTimeout + 5*took/2)
+				assert.EqualValues(t, c.workers, running.Load())
+				assert.Equal(t, c.series, h.series())
+				pass(time.Second)
+				h.requireFinished()
+				stats := h.runner.Stats()
+				assert.Equal(t, Durations{Count: messages, Sum: messages * took, Min: took, Max: took}, stats.HandlerTime)
+				assert.Equal(t, Histogram{messages}, stats.HandlerTimes)
+				var cost extension.HandlerCost
+				for range messages / c.partitions {
+					cost.Add(took, true)
+				}
+				assert.Equal(t, cost, h.runner.Cost(&h.claims[0].Partition))
+			})
+		})
+	}
+	assert.LessOrEqual(t, pace.ShortCall, firstBucket)
+}
+
+// slowHost is a Host that takes time under the runner's lock, as waking a thread does on some machines.
+type slowHost struct{ Host[message] }
+
+func (slowHost) Touch() { time.Sleep(5 * time.Microsecond) }
+
+func TestTheRunnersOwnTimeDoesNotMakeCallsLookSlow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := startEmitting(t, emitSetup{batchSetup: batchSetup{Config: Config[message]{Options: Options{Concurrency: 1}}}},
+			func(*emitHost, context.Context, *message) error { return nil })
+		pass(0)
+		h.runner.host = slowHost{h.runner.host}
+		h.produce(0, 100, 10)
+		pass(time.Second / 2)
+		assert.Equal(t, Durations{Count: 100}, h.runner.Stats().HandlerTime)
+	})
+}
+
+func TestSeriesTakeTurns(t *testing.T) {
+	for _, interrupted := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			var last int32
+			var turn, longest int
+			h := startEmitting(t, emitSetup{batchSetup: batchSetup{partitions: 2}}, func(h *emitHost, _ context.Context, m *message) error {
+				if m.Partition != last {
+					last, turn = m.Partition, 0
+				}
+				turn++
+				longest = max(longest, turn)
+				if interrupted && m.Offset%101 == 0 {
+					h.runner.Stats()
+				}
+				return nil
+			})
+			h.warmUp(0)
+			h.expireIn(0)
+			h.produce(0, 3000, 10)
+			h.produce(1, 3000, 10)
+			pass(0)
+			h.expireIn(time.Hour)
+			pass(time.Second)
+			h.requireFinished()
+			assert.LessOrEqual(t, longest, seriesCalls+chunkSize[message]())
+		})
+	}
+}
+
+func TestOutputsEndASeriesAtTheMemoryLimit(t *testing.T) {
+	for _, size := range []int{100, 100_000} {
+		synctest.Test(t, func(t *testing.T) {
+			const limit = 256 << 10
+			value := string(make([]byte, size))
+			h := startEmitting(t, emitSetup{transactions: true, batchSetup: batchSetup{maxBuffered: limit}},
+				func(h *emitHost, _ context.Context, m *message) error { return h.emit(m, "out", value) })
+			h.warmUp(0)
+			h.produce(0, 1000, 10)
+			pass(time.Second)
+			assert.Positive(t, h.inTransit())
+			assert.LessOrEqual(t, h.claims[0].Buffer.Status().Kept, limit+size)
+		})
+	}
+}
+
+// Each round draws the sizes of a worker, and disturbs its series with failures, slow calls and observers.
+func TestRandomSeries(t *testing.T) {
+	for seed := range rounds.Count(150, 6) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) { synctest.Test(t, func(t *testing.T) { playSeries(t, seed) }) })
+	}
+}
+
+func playSeries(t *testing.T, seed uint64) {
+	const messages = 2048
+	random := rand.New(rand.NewPCG(seed, 0))
+	upTo := func(bits int) int { return 1 << random.IntN(bits+1) }
+	s := emitSetup{transactions: seed%3 == 0, batchSetup: batchSetup{partitions: upTo(4), maxBuffered: 64 << 10 * upTo(10)}}
+	s.Concurrency, s.MaxInFlight, s.RetryBackoffMin, s.MaxAttempts = upTo(6), 4*upTo(12), time.Microsecond, 100
+	keys, took, mishapEach, emits := int64(upTo(8)), time.Duration(upTo(8))*100, 256*upTo(4), seed%3 < 2
+
+	// advance checks that a message is the next of its key.
+	advance := func(counts map[position]int64, m position) {
+		key := position{m.partition, m.offset % keys}
+		assert.Equal(t, counts[key], m.offset/keys, "message %v", m)
+		counts[key]++
+	}
+	var mu sync.Mutex // guards random and handled
+	handled, written := map[position]int64{}, map[position]int64{}
+	h := startEmitting(t, s, func(h *emitHost, ctx context.Context, m *message) error {
+		assert.Equal(t, "payload", string(m.Value))
+		clear(m.Value)
+		clear(m.Key)
+		if emits {
+			assert.NoError(t, emitOffset(h, ctx, m))
+		}
+		mu.Lock()
+		mishap := random.IntN(mishapEach)
+		mu.Unlock()
+		switch time.Sleep(took); mishap {
+		case 0:
+			return errDeclined
+		case 1:
+			time.Sleep(3 * leadTimeout)
+		case 2:
+			h.runner.Stats()
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		advance(handled, positionOf(m))
+		return nil
+	})
+	h.onCPUs(upTo(3), true)
+	h.warmUp(took)
+	for id := range s.partitions {
+		h.produce(id, messages/s.partitions, int(keys))
+	}
+	for round := 0; emits && round < messages && h.runner.Stats().Emitted < messages; round++ {
+		entries := h.take()
+		for _, e := range entries {
+			advance(written, position{e.Input.Key.Partition, e.Offset})
+			require.Len(t, e.Records, 1)
+			require.Equal(t, fmt.Sprint(e.Offset), string(e.Records[0].Value))
+		}
+		h.finish(entries...)
+	}
+	pass(time.Second)
+	h.requireFinished()
+	stats := h.runner.Stats()
+	assert.EqualValues(t, messages, stats.Handled)
+	assert.Equal(t, messages+stats.Retried, stats.HandlerTime.Count)
+}

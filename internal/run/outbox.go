@@ -55,6 +55,7 @@ func (r *Runner[M]) startSink() {
 		},
 	}
 	r.outbox = o
+	r.pool.sinks++
 	r.wg.Go(func() {
 		defer o.timer.Stop()
 		o.sink.Serve(r.ctx, o)

@@ -17,7 +17,8 @@ type worker[M any] struct {
 
 	contexts   []callContext // unused ones; see newContext
 	series     series[M]
-	lastSeries *source[M]    // its source, until Runner.nextLane moves on
+	lastSeries *source[M] // its source, until Runner.nextLane moves on
+	yieldDue   bool
 	yieldAt    time.Duration // Mono; see Runner.yield
 }
 
@@ -53,6 +54,7 @@ type pool[M any] struct {
 
 	// see leads.go
 	cpus     int
+	sinks    int // writing outputs costs more than quick calls, so those leave it a CPU
 	meter    pace.Meter
 	leads    []*worker[M]
 	series   int      // leads that have one

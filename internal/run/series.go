@@ -21,7 +21,7 @@ import (
 
 // A series is a partition's turn. It decodes no further chunk after this time, or this many calls.
 const (
-	seriesTime  = 500 * time.Microsecond
+	seriesTime  = 2 * time.Millisecond
 	seriesCalls = 1024
 )
 
@@ -34,7 +34,7 @@ const (
 // series is the state of a worker's series.
 type series[M any] struct {
 	source *source[M] // nil if there is none; changes under Runner.mu, and not while running is set
-	usedUp bool       // it has just reached a limit; only the worker uses this
+	yields bool       // when it reaches a limit
 
 	// While running is set, mu also guards the worker's call, its task and the source.
 	mu      sync.Mutex
@@ -73,6 +73,7 @@ func (r *Runner[M]) beginSeries(w *worker[M], t *task[M]) {
 	w.series = series[M]{
 		source: s, running: true, endsAt: w.call.startedAt + seriesTime, key: t.Key,
 		room: min(seriesBytes, r.config.Fetcher.Share(), s.partition.Buffer.Room()), packer: w.series.packer,
+		yields: r.pool.meter.Pace() == pace.Quick && len(r.pool.leads) >= r.pool.cpus,
 	}
 	if w.lastSeries == s { // the turn was interrupted, and only its chunk is left
 		w.series.endsAt = 0
@@ -100,7 +101,7 @@ func (r *Runner[M]) continueSeries(w *worker[M], check leaseCheck) bool {
 		return false
 	}
 	if series.atLimit(c.outputs(0), check.now) {
-		series.usedUp = true
+		w.yieldDue = series.yields
 		return false
 	}
 	s := series.source
@@ -154,10 +155,11 @@ func (s *series[M]) finish(c *call[M], took time.Duration) {
 	c.clear()
 }
 
-// yield lets other goroutines run between two series. Leads never block, so the fetcher and the garbage collector
-// would otherwise wait until one is preempted or has run out of messages. A lead gives away at most a third of its
-// time, in case the application keeps the CPUs busy too. It is called without the lock.
+// yield lets other goroutines run between two series. If quick calls occupy all CPUs, they otherwise run out of
+// messages before the scheduler makes room for the fetcher. A lead gives away at most a third of its time, in case
+// the application keeps the CPUs busy too. It is called without the lock.
 func (r *Runner[M]) yield(w *worker[M], now time.Duration) {
+	w.yieldDue = false
 	if now >= w.yieldAt {
 		runtime.Gosched()
 		w.yieldAt = now + 3*(r.config.Clock.Mono()-now)

@@ -35,11 +35,13 @@ func (r *Runner[M]) next(w *worker[M], err error) bool {
 	if err == nil && r.continueSeries(w, check) {
 		return true
 	}
-	if w.series.usedUp {
+	fresh := err == nil && c.kind != callBatch
+	if w.yieldDue {
+		fresh = false
 		r.yield(w, check.now)
 	}
 	wasShort := !w.hasCall() || check.now-c.calledAt < leadTimeout
-	if !r.exchange(w, res, check) {
+	if !r.exchange(w, res, check, fresh) {
 		return false
 	}
 	if wasShort {
@@ -50,11 +52,9 @@ func (r *Runner[M]) next(w *worker[M], err error) bool {
 	return true
 }
 
-// exchange is the part of next that needs the lock, and takes it.
-func (r *Runner[M]) exchange(w *worker[M], res result, check leaseCheck) bool {
+// exchange is the part of next that needs the lock, and takes it. fresh is as for await.
+func (r *Runner[M]) exchange(w *worker[M], res result, check leaseCheck, fresh bool) bool {
 	c := &w.call
-	fresh := res.succeeded() && c.kind != callBatch && !w.series.usedUp
-	w.series.usedUp = false
 	if !r.mu.TryLock() {
 		fresh = false
 		r.mu.Lock()

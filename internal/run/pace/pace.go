@@ -32,10 +32,10 @@ const (
 	idlePenalty = 10 * tolerance
 )
 
-// Meter follows the pace of a runner's calls. Each call pays off quickCall of both its sums.
+// Meter follows the pace of a runner's calls.
 type Meter struct {
-	all    time.Duration // the time of all calls
-	waited time.Duration // the time of those that may have waited
+	all    time.Duration // by how much they have exceeded quickCall
+	waited time.Duration // by how much the longer ones have exceeded ShortCall; the others pay that off slowly
 }
 
 // NewMeter returns a Meter whose pace is Slow until some hundred calls have shown otherwise.
@@ -58,14 +58,14 @@ func (m *Meter) Call(took time.Duration) {
 		m.ShortCalls(1, took)
 		return
 	}
-	excess := min(took, longCall) - quickCall
-	m.all, m.waited = add(m.all, excess), add(m.waited, excess)
+	took = min(took, longCall)
+	m.all, m.waited = add(m.all, took-quickCall), add(m.waited, took-ShortCall)
 }
 
 // ShortCalls records calls that each took at most ShortCall.
 func (m *Meter) ShortCalls(calls int64, total time.Duration) {
 	paid := time.Duration(calls) * quickCall
-	m.all, m.waited = add(m.all, total-paid), add(m.waited, -paid)
+	m.all, m.waited = add(m.all, total-paid), add(m.waited, -max(paid, total/4))
 }
 
 // Batch records a call of a batch handler. Batches seldom take the lock, so they never make the pace Short.

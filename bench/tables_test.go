@@ -27,10 +27,22 @@ func TestSummaryCondensesAllButTheFirstTopic(t *testing.T) {
 	assert.Contains(t, summary(all), "\n| 1k | 2.00 (0.250) | | 1.00 (0.500) | | |\n")
 }
 
+func TestAnotherCommitIsComparedWithTheSamePeer(t *testing.T) {
+	*beside = "another"
+	defer func() { *beside = "" }()
+	c := content{Name: "run_2us", Modes: []string{"marshal-run", "franz-pool"}}
+	assert.Equal(t, []string{besideMode, "marshal-run", "franz-pool"}, c.modesOfRound(5))
+
+	all := []readings{{c, []map[string]result{round(map[string]float64{"marshal-run": 1, "franz-pool": 2, besideMode: 4})}}}
+	assert.Contains(t, overheadTable(all, true), "| run_2us | marshal-run | franz-pool | 2.00 (2.00 to 2.00) | 0.50 (0.50 to 0.50) |\n"+
+		"| run_2us | marshal-beside | franz-pool | 0.50 (0.50 to 0.50) | 2.00 (2.00 to 2.00) |\n")
+	assert.NotContains(t, overheadTable(all, false), besideMode)
+}
+
 func TestBenchmarksPageHasEveryMarker(t *testing.T) {
 	page, err := os.ReadFile("../docs/contributing/benchmarks.md")
 	require.NoError(t, err)
-	for _, name := range []string{"machine", "tables", "live", "run", "batch", "once", "emit", "control", "micro"} {
+	for _, name := range []string{"machine", "tables", "live", "run", "batch", "once", "emit", "control", "micro", "overhead"} {
 		_, err := between(string(page), name, "")
 		assert.NoError(t, err)
 	}

@@ -1,20 +1,19 @@
 package main
 
 import (
+	"runtime"
 	"sync"
 	"time"
 )
 
 // compute stands for a handler's own work, such as decoding JSON. It takes a number of steps and not a time,
 // so that a handler gains nothing from being preempted.
-//
-//go:noinline
-func compute(steps int) uint64 {
+func compute(steps int) {
 	x := uint64(1)
 	for range steps {
 		x = x*6364136223846793005 + x>>32
 	}
-	return x
+	runtime.KeepAlive(x)
 }
 
 // stepsPerSecond is measured once, so that all clients of a run do the same work.

@@ -76,11 +76,14 @@ func (s *simulation) checkWorkerLimits(c *call) {
 }
 
 // pause follows what the godoc of Unavailable promises: no call for a time, then one, and one more at a
-// time with each other result.
+// time with each other result. Calls that hang allow one more after patienceAfterPause.
 type pause struct {
 	began, ends time.Time
 	allowed     int // calls that may still start
+	lastStart   time.Time
 }
+
+const patienceAfterPause = 5 * time.Second
 
 func (p *pause) begin(d time.Duration) {
 	p.began = time.Now()
@@ -99,6 +102,10 @@ func (p *pause) noteWithdrawal() { p.allowed++ }
 func (p *pause) lift() { p.allowed = math.MaxInt32 / 2 }
 
 func (p *pause) admit() bool {
+	if p.allowed == 0 && time.Since(p.lastStart) >= patienceAfterPause {
+		p.allowed++
+	}
+	p.lastStart = time.Now()
 	p.allowed--
 	return p.began.IsZero() || p.allowed >= 0
 }

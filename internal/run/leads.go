@@ -19,7 +19,7 @@ func (p *pool[M]) mayWork(w *worker[M]) bool {
 	}
 	switch p.meter.Pace() {
 	case pace.Quick: // two that take the lock for each call are slower than one
-		return others < max(p.cpus-p.sinks, 1) && others == p.series
+		return others < p.cpus && others == p.series
 	case pace.Short:
 		return others < p.cpus
 	}

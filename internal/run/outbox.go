@@ -55,7 +55,6 @@ func (r *Runner[M]) startSink() {
 		},
 	}
 	r.outbox = o
-	r.pool.sinks++
 	r.wg.Go(func() {
 		defer o.timer.Stop()
 		o.sink.Serve(r.ctx, o)
@@ -301,6 +300,16 @@ func (o *outbox[M]) Take(maxBytes int, accept func(*output.Input) bool) []*outpu
 	entries := o.queue.Take(maxBytes, accept, c.now)
 	o.schedule(c.now)
 	return entries
+}
+
+func (o *outbox[M]) TakeMore(maxBytes int, accept func(*output.Input) bool) []*output.Entry {
+	o.runner.lock()
+	defer o.runner.unlock()
+	c := o.runner.checkLease()
+	if !c.valid {
+		return nil
+	}
+	return o.queue.TakeMore(maxBytes, accept, c.now)
 }
 
 func (o *outbox[M]) Unpack(entries []*output.Entry) []*output.Entry {

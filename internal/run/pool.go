@@ -54,7 +54,6 @@ type pool[M any] struct {
 
 	// see leads.go
 	cpus     int
-	sinks    int // writing outputs costs more than quick calls, so those leave it a CPU
 	meter    pace.Meter
 	leads    []*worker[M]
 	series   int      // leads that have one

@@ -10,6 +10,9 @@ const (
 	// MaxSilentBytes is the size up to which a missing response says more about the leader than about the
 	// request.
 	MaxSilentBytes = 1 << 20
+	// ExtendFor is how long a transaction looks for messages that have been handled since it began. Its first
+	// outputs are invisible meanwhile.
+	ExtendFor = 500 * time.Millisecond
 
 	// fillFor is how long a transaction takes on more messages.
 	fillFor = 3 * time.Second

@@ -22,7 +22,7 @@ type Owner interface {
 // goroutine, and is not safe for concurrent use.
 //
 // The entries of one key form a sequence, and these rules keep it in order:
-//   - A sequence is not taken again while a Sink has any of its entries.
+//   - A sequence is not taken again while a Sink has any of its entries, except into the same transaction.
 //   - An entry that has failed is retried alone, once the earlier ones are finished.
 //   - An entry is finished only after the earlier ones, even if it has no outputs. The next owner would
 //     otherwise repeat a message and leave out a later one of its key.
@@ -47,6 +47,7 @@ type Queue struct {
 	outputs int
 	awaited int
 	failing int // sequences
+	added   int // bytes, since a Sink last took entries
 
 	sharing   map[*Input]struct{} // those whose shared sequence has entries
 	shareFrom time.Duration       // see Separate
@@ -61,6 +62,7 @@ type sequence struct {
 	bytes       int
 	held        int // its part of Input.held
 	taken       int
+	lastTaken   *Entry        // valid while first is taken
 	awaited     int           // its part of Input.awaited
 	takenAt     time.Duration // when a Sink last took it
 	retryAt     time.Duration // 0 unless it must wait
@@ -78,6 +80,9 @@ const (
 	// Without TakeAll, an input is busy with busyMessages, and Separate lasts for separateFor.
 	busyMessages = 64
 	separateFor  = 5 * time.Second
+	// minMoreBytes must have been added for TakeMore to take anything. A worker that adds this much during one
+	// request is near its limits. For others, a longer transaction would only delay their outputs.
+	minMoreBytes = 1 << 20
 )
 
 // Outputs returns the number of outputs in the queue.
@@ -121,6 +126,7 @@ func (q *Queue) Add(e *Entry, key uint64, now time.Duration) {
 	e.Sequence = q.sequenceOf(in, key)
 	e.outputs, e.bytes, e.written = len(e.Records), e.Size(), len(e.Records) == 0 && !q.TakeAll
 	q.outputs += e.outputs
+	q.added += e.bytes
 	for i := range e.Records {
 		if e.Records[i].Topic == q.CoordinationTopic {
 			q.split(in)
@@ -298,6 +304,7 @@ func (s *sequence) forgive() {
 // Take carries out Outbox.Take, except for the check of the lease. It may postpone a retry; see Advance.
 func (q *Queue) Take(maxBytes int, accept func(*Input) bool, now time.Duration) (entries []*Entry) {
 	var passed []*sequence
+	q.added = 0
 	for bytes := 0; len(q.ready) > 0 && bytes < maxBytes; {
 		s := q.ready[0]
 		q.ready[0], q.ready = nil, q.ready[1:]
@@ -320,19 +327,50 @@ func (q *Queue) Take(maxBytes int, accept func(*Input) bool, now time.Duration) 
 			if e.failure != nil && e != s.first {
 				break
 			}
-			e.taken, e.Outcome, e.Err, e.RetryIn = true, Again, nil, 0
+			e.take(now)
 			entries, bytes = append(entries, e), bytes+e.bytes
-			if s.taken++; e.failure != nil {
+			if e.failure != nil {
 				break
 			}
 		}
-		s.ready, s.takenAt = false, now
+		s.ready = false
 		q.update(s)
 	}
 	if len(passed) > 0 {
 		q.ready = append(passed, q.ready...)
 	}
 	return entries
+}
+
+// TakeMore carries out Outbox.TakeMore, except for the check of the lease. It needs TakeAll.
+//
+// It takes only from shared sequences. An entry that is handed back leaves those with the later ones of its key,
+// so none can overtake it.
+func (q *Queue) TakeMore(maxBytes int, accept func(*Input) bool, now time.Duration) (entries []*Entry) {
+	if q.added < minMoreBytes {
+		return nil
+	}
+	q.added = 0
+	for in := range q.sharing {
+		if in.Ctx.Err() != nil || !accept(in) {
+			continue
+		}
+		e := in.shared.first
+		if e.taken {
+			e = in.shared.lastTaken.next
+		}
+		for ; e != nil && maxBytes > 0; e = e.next {
+			e.take(now)
+			entries, maxBytes = append(entries, e), maxBytes-e.bytes
+		}
+	}
+	return entries
+}
+
+func (e *Entry) take(now time.Duration) {
+	e.taken, e.Outcome, e.Err, e.RetryIn = true, Again, nil, 0
+	e.sequence.taken++
+	e.sequence.lastTaken, e.sequence.takenAt = e, now
 }
 
 // Settle applies the outcome of a taken entry.

@@ -34,6 +34,10 @@ type Outbox interface {
 	//
 	// The entries of a Sequence are in order. It gets no more until all of these are settled.
 	Take(maxBytes int, accept func(*Input) bool) []*Entry
+	// TakeMore is Take for a Sink that adds the entries to the transaction that has the earlier ones. They may
+	// follow taken entries of their Sequence, and have never failed. It returns nothing unless many have
+	// been added since the Sink last took entries.
+	TakeMore(maxBytes int, accept func(*Input) bool) []*Entry
 	// Settle hands entries back with their Outcome. Each must be settled once, even if its claim has ended.
 	// The Sink must not touch them or their records afterwards, because their memory is reused.
 	Settle(entries []*Entry)

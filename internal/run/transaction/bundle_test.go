@@ -24,6 +24,7 @@ type busyRig struct {
 	bundles   int    // that were taken
 	afterTake func() // runs once, under mu
 	blamed    []int64
+	outputKey []byte
 }
 
 const busyKeys = 10
@@ -44,13 +45,23 @@ func withBusyRig(t *testing.T, committed progress.Set, test func(r *busyRig)) {
 
 // emit adds the entries of every step-th offset below end.
 func (r *busyRig) emit(from, end, step int64) {
-	r.do(func() {
-		for offset := from; offset < end; offset += step {
-			r.queue.Add(r.input.entry(offset), uint64(offset%busyKeys)<<1|1, time.Since(r.began))
-		}
-	})
+	r.do(func() { r.enqueue(from, end, step) })
 	r.source.Wake(false)
 	r.pass(settled)
+}
+
+// enqueue is the part of emit that needs mu.
+func (r *busyRig) enqueue(from, end, step int64) {
+	for offset := from; offset < end; offset += step {
+		e := r.input.entry(offset)
+		e.Records[0].Key = r.outputKey
+		r.queue.Add(e, uint64(offset%busyKeys)<<1|1, time.Since(r.began))
+	}
+}
+
+func (r *busyRig) TakeMore(maxBytes int, accept func(*output.Input) bool) (entries []*output.Entry) {
+	r.do(func() { entries = r.queue.TakeMore(maxBytes, accept, time.Since(r.began)) })
+	return entries
 }
 
 func (r *busyRig) Take(maxBytes int, accept func(*output.Input) bool) (entries []*output.Entry) {

@@ -344,6 +344,8 @@ func (r *rig) Take(maxBytes int, accept func(*output.Input) bool) (entries []*ou
 	return entries
 }
 
+func (r *rig) TakeMore(int, func(*output.Input) bool) []*output.Entry { return nil } // see busyRig
+
 func (r *rig) Separate() {}
 
 func (r *rig) Unpack(entries []*output.Entry) []*output.Entry { return entries }

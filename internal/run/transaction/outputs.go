@@ -36,20 +36,13 @@ type writing struct {
 func (c *Committer) writeOutputs(ctx context.Context, t *transaction) error {
 	limited, cancel := context.WithTimeout(ctx, txn.WriteLimit(c.timeout))
 	defer cancel()
-	// Those that have waited longest go first, in case there is no time for all.
-	slices.SortStableFunc(t.parts, func(a, b *part) int { return a.input.refreshAt.Compare(b.input.refreshAt) })
 	w := writing{c: c, records: c.chunk}
-	parts, entries, err := w.writeParts(limited, t.parts)
+	err := w.writeAll(limited, t)
 	c.chunk = w.records
-	if parts < len(t.parts) {
-		if last := t.cut(parts, entries); err == nil && last != nil && !last.cover(t.mark, c.metadataSize) {
-			return errStartAgain // the checkpoint has no room for the messages that were written in time
-		}
-	}
 	switch {
 	case err == nil:
 		return nil
-	case ctx.Err() != nil, errors.Is(err, errClaimEnded):
+	case ctx.Err() != nil, errors.Is(err, errClaimEnded), errors.Is(err, errStartAgain):
 		return err
 	case t.blame() || w.blameSlow(t, err):
 		return errStartAgain
@@ -57,8 +50,42 @@ func (c *Committer) writeOutputs(ctx context.Context, t *transaction) error {
 	return err
 }
 
-// writeParts returns where it has stopped: the number of parts that it has completed, and that of the entries
-// of the next one that it has begun.
+// writeAll writes the parts of t, and then its extensions. It sends a chunk that is not full only if there is
+// nothing to add to it.
+func (w *writing) writeAll(ctx context.Context, t *transaction) error {
+	parts := t.parts
+	t.parts = nil
+	for ; len(parts) > 0 || len(w.records) > 0; parts = w.extension(ctx, t) {
+		if len(parts) == 0 {
+			if err := w.flush(ctx); err != nil {
+				return err
+			}
+		} else if all, err := w.write(ctx, t, parts); !all {
+			return err
+		}
+	}
+	return nil
+}
+
+// write is writeParts, and adds what it has begun to t. It reports whether it has completed all parts.
+func (w *writing) write(ctx context.Context, t *transaction, parts []*part) (all bool, err error) {
+	// Those that have waited longest go first, in case there is no time for all.
+	slices.SortStableFunc(parts, func(a, b *part) int { return a.input.refreshAt.Compare(b.input.refreshAt) })
+	completed, begun, err := w.writeParts(ctx, parts)
+	if completed == len(parts) {
+		t.join(parts)
+		return true, nil
+	}
+	parts, shortened := cut(parts, completed, begun)
+	if err == nil && shortened != nil && !shortened.cover(t.mark, w.c.metadataSize) {
+		err = errStartAgain // the checkpoint has no room for the messages that were written in time
+	}
+	t.join(parts)
+	return false, err
+}
+
+// writeParts writes all chunks but the last. It returns where it has stopped: the number of parts that it has
+// completed, and that of the entries of the next one that it has begun.
 func (w *writing) writeParts(ctx context.Context, parts []*part) (completed, begun int, err error) {
 	sizer := &w.c.sizer
 	for i, p := range parts {
@@ -82,7 +109,7 @@ func (w *writing) writeParts(ctx context.Context, parts []*part) (completed, beg
 			}
 		}
 	}
-	return len(parts), 0, w.flush(ctx)
+	return len(parts), 0, nil
 }
 
 // add adds the records of an entry to the chunk. If they need several chunks, it writes all but the last.
@@ -149,18 +176,17 @@ func (w *writing) flush(ctx context.Context) error {
 func (w *writing) elapsed() time.Duration { return time.Since(w.c.began) + w.c.producer.Throttle() }
 
 // cut keeps the given number of parts, and that many entries of the next. It hands back the other entries.
-// It returns the part that has kept only some of its entries, if any.
-func (t *transaction) cut(parts, entries int) (shortened *part) {
-	if p := t.parts[parts]; entries > 0 {
+// It also returns the part that has kept only some of its entries, if any.
+func cut(all []*part, parts, entries int) (kept []*part, shortened *part) {
+	if p := all[parts]; entries > 0 {
 		if rest := p.entries[entries:]; len(rest) > 0 {
 			p.input.source.outbox.Settle(rest)
 			p.entries, shortened = p.entries[:entries], p
 		}
 		parts++
 	}
-	settleAll(t.parts[parts:], output.Again, nil)
-	t.parts = t.parts[:parts]
-	return shortened
+	settleAll(all[parts:], output.Again, nil)
+	return all[:parts], shortened
 }
 
 // blame sets the outcome of the entries that have a record with an error, and reports whether there are any.

@@ -21,6 +21,7 @@ const heldFor = 200 * time.Millisecond
 type part struct {
 	input   *input
 	entries []*output.Entry
+	earlier *part // of the same input and transaction, if this one extends it
 
 	finished progress.Set    // what the partition's buffer regards as finished
 	progress progress.Set    // what the checkpoint will cover
@@ -30,15 +31,11 @@ type part struct {
 // take returns the transactions of a round. The first has the usual entries. Keys whose outputs have made a
 // transaction fail get a second one, so that another failure does not abort the others. A third may be a
 // long one for a single message.
-func (c *Committer) take(inputs map[*fetch.Partition]*input) (transactions []*transaction) {
+func (c *Committer) take(inputs map[*fetch.Partition]*input) []*transaction {
 	now := time.Now()
-	available := func(in *input) bool { return in != nil && in.unknown == nil && !now.Before(in.refusedTo) }
-	c.mu.Lock()
-	sources := slices.Clone(c.sources)
-	c.mu.Unlock()
 	var usuals, suspects, long partSet
-	for _, s := range sources {
-		entries := s.outbox.Take(maxBytes, func(in *output.Input) bool { return available(inputs[in.Buffer]) })
+	for _, s := range c.servedSources() {
+		entries := s.outbox.Take(maxBytes, availableIn(inputs))
 		entries, slow := s.withoutSlow(entries, len(long.parts) == 0)
 		if slow != nil {
 			long.of(inputs[slow.Input.Buffer]).entries = []*output.Entry{slow}
@@ -63,16 +60,29 @@ func (c *Committer) take(inputs map[*fetch.Partition]*input) (transactions []*tr
 		}
 	}
 	for _, in := range inputs {
-		if available(in) && !now.Before(in.refreshAt) {
+		if in.available(now) && !now.Before(in.refreshAt) {
 			usuals.of(in)
 		}
 	}
-	for _, set := range []*partSet{&usuals, &suspects, &long} {
-		if len(set.parts) > 0 {
-			transactions = append(transactions, &transaction{parts: set.parts, long: set == &long})
-		}
-	}
-	return transactions
+	transactions := []*transaction{{parts: usuals.parts, extendFrom: inputs}, {parts: suspects.parts}, {parts: long.parts, long: true}}
+	return slices.DeleteFunc(transactions, func(t *transaction) bool { return len(t.parts) == 0 })
+}
+
+func (c *Committer) servedSources() []*Source {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Clone(c.sources)
+}
+
+// available reports whether the input, which may be nil, can be part of a transaction.
+func (in *input) available(now time.Time) bool {
+	return in != nil && in.unknown == nil && !now.Before(in.refusedTo)
+}
+
+// availableIn returns the filter for Outbox.Take.
+func availableIn(inputs map[*fetch.Partition]*input) func(*output.Input) bool {
+	now := time.Now()
+	return func(in *output.Input) bool { return inputs[in.Buffer].available(now) }
 }
 
 // partSet collects at most one part for each input.
@@ -177,7 +187,11 @@ func (p *part) cover(mark progress.Mark, metadataSize int) bool {
 	}
 	slices.Sort(offsets)
 	in, wanted := p.input, p.finished.With(offsets)
-	p.progress = progress.Fit(in.committed, wanted, txn.Capacity(metadataSize))
+	kept := in.committed
+	if p.earlier != nil { // its outputs are written
+		kept = p.earlier.progress
+	}
+	p.progress = progress.Fit(kept, wanted, txn.Capacity(metadataSize))
 	checkpoint := txn.Checkpoint{Set: p.progress, TopicID: in.TopicID, Mark: mark}
 	p.offset = kafka.Committed{Topic: in.Key.Topic, Partition: in.Key.Partition, Offset: checkpoint.Next, Metadata: checkpoint.Metadata()}
 	return p.progress.Includes(wanted)

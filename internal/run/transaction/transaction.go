@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/kafka-marshal/marshal/internal/consume/fetch"
 	"github.com/kafka-marshal/marshal/internal/event"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/problems"
@@ -27,6 +28,8 @@ type transaction struct {
 	parts []*part
 	long  bool // it has a single message, and more time; see long.go
 	mark  progress.Mark
+
+	extendFrom map[*fetch.Partition]*input // nil if it may not take on more entries; see extend.go
 }
 
 // commit commits t, or as much of it as can be written in time. It settles all entries, unless the outcome is
@@ -40,6 +43,7 @@ func (c *Committer) commit(ctx context.Context, t *transaction) error {
 		if t.parts, err = c.attempt(ctx, t); len(t.parts) == 0 {
 			return err
 		}
+		t.extendFrom = nil
 		if err := c.prepareProducer(ctx, t.long); err != nil {
 			settleAll(t.parts, output.Again, nil)
 			return err

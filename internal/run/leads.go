@@ -64,9 +64,7 @@ func (r *Runner[M]) checkLeads() {
 	defer r.unlock()
 	p, now := &r.pool, r.config.Clock.Mono()
 	p.watching = false
-	if idleCPU && p.meter.Pace() == pace.Short && !p.allBusy() && (p.series > 0 || r.hasWork()) {
-		p.meter.IdleCPU()
-	}
+	p.meter.Sample(idleCPU && !p.allBusy() && (p.series > 0 || r.hasWork()))
 	for _, w := range slices.Backward(p.leads) {
 		if now-w.call.startedAt >= leadTimeout {
 			r.endSeries(w)

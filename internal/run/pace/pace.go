@@ -36,6 +36,8 @@ const (
 type Meter struct {
 	all    time.Duration // by how much they have exceeded quickCall
 	waited time.Duration // by how much the longer ones have exceeded ShortCall; the others pay that off slowly
+
+	wasIdle bool // in the last Sample
 }
 
 // NewMeter returns a Meter whose pace is Slow until some hundred calls have shown otherwise.
@@ -77,8 +79,14 @@ func (m *Meter) Batch(took time.Duration, messages int) {
 // Blocked records that a running call has held other work back.
 func (m *Meter) Blocked() { m.all, m.waited = add(m.all, longCall), add(m.waited, longCall) }
 
-// IdleCPU records that a CPU had nothing to do while work was held back. That disproves Short.
-func (m *Meter) IdleCPU() { m.waited = idlePenalty }
+// Sample records whether a CPU had nothing to do while work was held back. Twice in a row, that disproves Short.
+// Once, it may only mean that a worker was waiting for a lock.
+func (m *Meter) Sample(idleCPU bool) {
+	if idleCPU && m.wasIdle && m.Pace() == Short {
+		m.waited = idlePenalty
+	}
+	m.wasIdle = idleCPU
+}
 
 // add changes a sum. It lets none grow beyond twice the tolerance, so that old calls are soon forgotten.
 func add(sum, change time.Duration) time.Duration {

@@ -44,3 +44,14 @@ func TestBatchesAreQuickOrSlow(t *testing.T) {
 		assert.Equal(t, want, m.Pace())
 	}
 }
+
+func TestOnlyALastingIdleCPUDisprovesShort(t *testing.T) {
+	m := NewMeter()
+	m.ShortCalls(1000, 1000*ShortCall)
+	for _, idle := range []bool{true, false, true} {
+		m.Sample(idle)
+		assert.Equal(t, Short, m.Pace())
+	}
+	m.Sample(true)
+	assert.Equal(t, Slow, m.Pace())
+}

@@ -91,8 +91,8 @@ func (p *pool[M]) wakeIdle() {
 	p.idle = p.idle[:last]
 }
 
-// lock begins a critical section in which no series runs. Only a worker that has no failure to report takes mu
-// directly.
+// lock begins a critical section in which no series runs. Workers take mu directly between their calls, and stop
+// the series of others only if they have a failure to report.
 func (r *Runner[M]) lock() {
 	r.mu.Lock()
 	r.stopAllSeries()

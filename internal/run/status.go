@@ -23,14 +23,7 @@ type Durations struct {
 	Sum, Min, Max time.Duration
 }
 
-func (s *Durations) add(d time.Duration) {
-	if s.Count == 0 || d < s.Min {
-		s.Min = d
-	}
-	s.Max = max(s.Max, d)
-	s.Sum += d
-	s.Count++
-}
+func (s *Durations) add(d time.Duration) { s.merge(Durations{Count: 1, Sum: d, Min: d, Max: d}) }
 
 // merge adds the durations of other, which must have some.
 func (s *Durations) merge(other Durations) {

@@ -40,11 +40,11 @@ func (r *Runner[M]) next(w *worker[M], err error) bool {
 		fresh = false
 		r.yield(w, check.now)
 	}
-	wasShort := !w.hasCall() || check.now-c.calledAt < leadTimeout
+	timesClosely := !w.hasCall() || check.now-c.calledAt < leadTimeout
 	if !r.exchange(w, res, check, fresh) {
 		return false
 	}
-	if wasShort {
+	if timesClosely {
 		// Waiting for the lock and waking other workers can take longer than a call. If that counted, quick calls
 		// would look slow for as long as many workers share them, and so would never get fewer workers.
 		c.calledAt = r.config.Clock.Mono()

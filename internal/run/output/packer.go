@@ -1,10 +1,6 @@
 package output
 
-import (
-	"slices"
-
-	"github.com/kafka-marshal/marshal/internal/kafka"
-)
+import "github.com/kafka-marshal/marshal/internal/kafka"
 
 // Handled is a message whose call has succeeded, or a bundle of them.
 type Handled struct {
@@ -40,7 +36,7 @@ func (p *Packer) Add(m Handled) (bytes int, spare *Entry) {
 		e = new(Entry)
 	}
 	e.Offset, e.Sequence, e.outputs, e.bytes = m.Offset, m.Key, len(e.Records), e.Size()
-	if slices.ContainsFunc(e.Records, func(r kafka.Record) bool { return r.Topic == p.coordinationTopic }) {
+	if e.writesTo(p.coordinationTopic) {
 		p.bundles = false // its key will get a sequence of its own
 	}
 	if p.streak++; !p.bundles || !e.suitsBundle() {

@@ -127,13 +127,10 @@ func (q *Queue) Add(e *Entry, key uint64, now time.Duration) {
 	e.outputs, e.bytes, e.written = len(e.Records), e.Size(), len(e.Records) == 0 && !q.TakeAll
 	q.outputs += e.outputs
 	q.added += e.bytes
-	for i := range e.Records {
-		if e.Records[i].Topic == q.CoordinationTopic {
-			q.split(in)
-			e.failure = &Failure{Offset: e.Offset, Topic: q.CoordinationTopic, Err: errCoordination, Refused: true, Since: now, Attempts: 1}
-			in.Owner.Failed(*e.failure)
-			break
-		}
+	if e.writesTo(q.CoordinationTopic) {
+		q.split(in)
+		e.failure = &Failure{Offset: e.Offset, Topic: q.CoordinationTopic, Err: errCoordination, Refused: true, Since: now, Attempts: 1}
+		in.Owner.Failed(*e.failure)
 	}
 	s := in.shared
 	shares := s.first != nil || q.TakeAll || in.awaited >= busyMessages && now >= q.shareFrom
@@ -150,6 +147,15 @@ func (q *Queue) Add(e *Entry, key uint64, now time.Duration) {
 		}
 	}
 	q.update(s)
+}
+
+func (e *Entry) writesTo(topic string) bool {
+	for i := range e.Records {
+		if e.Records[i].Topic == topic {
+			return true
+		}
+	}
+	return false
 }
 
 // sequenceOf returns the Sequence for a message with this key.

@@ -412,8 +412,9 @@ type ConsumerOptions struct {
 	// transactional IDs with the prefix "<group>.marshal-txn/", and Read on the group "<group>.marshal-txn".
 	// NewConsumer fails before Kafka 2.8. The guarantee needs 3.9.1, and it warns of brokers before 3.9.
 	//
-	// A worker commits every 100 ms, or every 2 ms for each member of a larger group. A message counts
-	// towards MaxInFlight until then. An output partition that fails during a transaction can stall all of the
+	// A worker commits every 100 ms, or every 2 ms for each member of a larger group. With a backlog, a
+	// transaction may take on further messages for 500 ms. A message counts towards MaxInFlight until it is committed.
+	// An output partition that fails during a transaction can stall all of the
 	// worker's partitions. So can a message whose outputs take more than 7 s to write, for up to 2 minutes.
 	//
 	// No call starts whose result might not fit in the record. So if some 1,500 scattered messages of a

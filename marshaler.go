@@ -261,6 +261,9 @@ func (m *Marshaler) Terminate() {
 //
 // Close returns once the coordination topic confirms this. If ctx is done first, it returns an
 // error and the leases expire on their own. A second call waits for the first and returns nil.
+//
+// Close also waits for a snapshot of the group's state that this process is writing, as it may be
+// just after joining. A snapshot that fails or takes too long is logged, and is not an error.
 func (m *Marshaler) Close(ctx context.Context) error {
 	m.mustBeReal()
 	if ctx == nil {
@@ -299,8 +302,8 @@ func (m *Marshaler) Close(ctx context.Context) error {
 	return err
 }
 
-// leave closes the consumers and writes the Leave. Shortly before ctx's deadline it stops waiting
-// and writes the offsets that it has.
+// leave closes the consumers, writes the Leave and waits for any snapshot that is being written.
+// Shortly before ctx's deadline it stops waiting and writes the offsets that it has.
 func (m *Marshaler) leave(ctx context.Context) error {
 	drainCtx, cancel := withEarlierDeadline(ctx)
 	defer cancel()
@@ -330,6 +333,7 @@ func (m *Marshaler) leave(ctx context.Context) error {
 	m.group.mu.Unlock()
 	select {
 	case <-m.left:
+		m.group.AwaitSnapshot(drainCtx)
 		return errors.Join(errs...)
 	case <-drainCtx.Done():
 		m.withMember(func(now member.Now) member.Output { return m.member.Abandon(now) })

@@ -8,6 +8,7 @@
 //   - replay.go replays the coordination topic: it builds a group's world state from the records
 //     that are already in the shard.
 //   - base.go finds the snapshot or Base record at which that replay starts, or waits for one.
+//   - snapshot.go writes the snapshots that local members announce.
 //   - recheck.go reads the history again when another member reports a different hash.
 //   - observer.go discovers all groups, for a process that joins none.
 //

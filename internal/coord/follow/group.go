@@ -1,7 +1,6 @@
 package follow
 
 import (
-	"context"
 	"fmt"
 	"slices"
 	"sync"
@@ -13,11 +12,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 	"github.com/kafka-marshal/marshal/internal/event"
 	"github.com/kafka-marshal/marshal/internal/instant"
-	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
-	"github.com/kafka-marshal/marshal/internal/protocol/wire"
 )
 
 // Listener connects a Group to its members in this process. Every method is called with the group
@@ -62,6 +59,8 @@ type Group struct {
 
 	rejoinAfter  time.Duration // monotonic; when the leases from before a log change have expired
 	recheckAfter time.Duration // monotonic; limits rechecks, which any writer can trigger
+
+	chunksWritten <-chan struct{} // of the latest local snapshot: a value for each chunk, and closed at its end
 
 	replaying chan struct{} // a semaphore, held during a replay
 	problems  problems.Problems
@@ -157,34 +156,7 @@ func (g *Group) step(now instant.Reading) {
 	}
 	g.listener.Step(g.events, now)
 	if records := g.log.TakeSnapshot(); len(records) > 0 {
-		g.r.follower.wg.Go(func() { g.appendSnapshot(records) })
-	}
-}
-
-// appendSnapshot writes a snapshot with its own producer, so that the chunks never delay a
-// heartbeat. It gives up after a minute; another member will write the next snapshot.
-func (g *Group) appendSnapshot(records []lease.Record) {
-	r := g.r
-	ctx, cancel := context.WithTimeout(r.follower.ctx, time.Minute)
-	defer cancel()
-	p := r.config.Client.NewProducer(r.config.Topic, r.shard)
-	defer p.Close()
-	var backoff kafka.Backoff
-	for i := range records {
-		message := []kafka.Message{coordlog.NewMessage(g.name, wire.AppendRecord(nil, &records[i]))}
-		for {
-			_, err := p.Append(ctx, message)
-			if err == nil {
-				break
-			}
-			if ctx.Err() != nil || kafka.Refused(err) && !kafka.Retriable(err) {
-				g.mu.Lock()
-				defer g.mu.Unlock()
-				g.listener.Emit(logrus.WarnLevel, event.Event{Kind: event.Trouble, Err: err, Text: "cannot write a snapshot: " + err.Error()})
-				return
-			}
-			coordlog.BackOff(ctx, &backoff, err)
-		}
+		g.startSnapshot(records)
 	}
 }
 

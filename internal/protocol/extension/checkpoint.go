@@ -18,7 +18,8 @@ const (
 	sectionFinished  = 3 // for each partition: topic name, varint partition, topic ID, ranges
 
 	// maxCheckpoint limits the first two sections. Each other section has its own limit. Together
-	// they must stay below the 20 MiB that a snapshot's chunks can carry.
+	// they must stay below the 20 MiB that any snapshot's chunks can carry. The surplus does not count,
+	// because each of its partitions also adds to the payload, and so allows more chunks.
 	maxCheckpoint = 256 << 10
 )
 
@@ -40,6 +41,7 @@ func (s *State) Checkpoint() string {
 	b = appendSection(b, sectionConsuming, consuming)
 	b = appendBytes(binary.AppendUvarint(b, sectionControls), s.controls.section())
 	b = s.seeks.appendSection(b)
+	b = s.surplus.appendSection(b)
 	if s.finished.size > 0 { // announcing the snapshot has made it fit
 		b = appendBytes(binary.AppendUvarint(b, sectionFinished), s.finished.section())
 	}
@@ -62,6 +64,7 @@ func (s *State) Checkpoint() string {
 // and finished ranges are unknown until their owners record them again.
 func Restore(w *lease.World, checkpoint string) State {
 	s := State{replays: Replays{base: w.Last()}}
+	s.surplus.lose(w)
 	hasConsuming, hasSeekMarks, hasInterruptions := false, false, false
 	for r := (reader{rest: []byte(checkpoint)}); len(r.rest) > 0; {
 		tag, section := r.uint(math.MaxUint64), reader{rest: r.bytes()}
@@ -75,6 +78,8 @@ func Restore(w *lease.World, checkpoint string) State {
 			s.controls.restore(w, &section)
 		case sectionFinished:
 			s.finished.restore(&section)
+		case sectionSurplus:
+			s.surplus.restore(&section)
 		case sectionLoad:
 			s.load.restore(&section)
 		case sectionTrials:

@@ -134,7 +134,7 @@ func (t *crashTable) apply(w *lease.World, rec *lease.Record, events []lease.Eve
 			t.forget(e.Key)
 			leasesChanged = true
 		case lease.Announced:
-			t.expire(w, e.Instance, rec.Timestamp)
+			t.expire(w, rec)
 		}
 	}
 	if leasesChanged {
@@ -300,13 +300,16 @@ func (t *crashTable) dropStaleReports(w *lease.World) {
 
 // expire drops old histories when a snapshot is announced. It drops all if the snapshot will lack them,
 // to agree with the readers that start from it.
-func (t *crashTable) expire(w *lease.World, announcer lease.InstanceID, now int64) {
-	if w.Instance(announcer).MaxVersion < levelCrashes {
+func (t *crashTable) expire(w *lease.World, rec *lease.Record) {
+	if w.Instance(rec.Instance).MaxVersion < levelCrashes {
 		t.entries = nil
+	}
+	if rec.Heartbeat.KeepsCrashes {
+		return
 	}
 	for k, c := range t.entries {
 		blamed := slices.ContainsFunc(c.Blames, func(b Blame) bool { return b.Offset >= c.Next })
-		if crashTime(now)-c.At > crashMemory.Milliseconds() && c.Author.IsZero() && !blamed {
+		if crashTime(rec.Timestamp)-c.At > crashMemory.Milliseconds() && c.Author.IsZero() && !blamed {
 			t.set(k, Crashes{})
 		}
 	}

@@ -19,6 +19,7 @@ type State struct {
 	lastTopic  string          // a key of consuming, cached to spare a lookup per partition
 	strays     map[lease.Key]Stray
 	finished   finishedTable
+	surplus    surplusRanges
 	options    optionTable
 	controls   Controls
 	replays    Replays
@@ -35,7 +36,7 @@ func (s *State) Clone() State {
 	return State{
 		consuming: maps.Clone(s.consuming), strays: maps.Clone(s.strays), finished: s.finished.clone(), options: s.options.clone(),
 		conditions: maps.Clone(s.conditions), controls: s.controls.clone(), replays: s.replays, load: s.load.clone(),
-		crashes: s.crashes.clone(), seeks: s.seeks.clone(), interrupted: s.interrupted.clone(),
+		crashes: s.crashes.clone(), seeks: s.seeks.clone(), interrupted: s.interrupted.clone(), surplus: s.surplus.clone(),
 	}
 }
 
@@ -77,6 +78,9 @@ func (s *State) Apply(w *lease.World, rec *lease.Record, events []lease.Event) {
 			}
 		case lease.Joined, lease.Interested:
 			s.options.declare(e.Instance, rec.Join.Interests)
+			if e.Kind == lease.Joined {
+				s.surplus.joined(rec)
+			}
 		case lease.Left, lease.Parked, lease.Evicted:
 			s.options.set(e.Instance, nil)
 			if e.Kind == lease.Evicted && !s.crashes.parked[e.Instance] {
@@ -99,7 +103,7 @@ func (s *State) Apply(w *lease.World, rec *lease.Record, events []lease.Event) {
 		s.load.observe(w, events)
 	}
 	s.controls.apply(w, rec, events)
-	s.crashes.apply(w, rec, events, &s.finished, &s.interrupted)
+	s.crashes.apply(w, rec, events, s.RecordedRanges, &s.interrupted)
 	for _, k := range crashed {
 		s.interrupted.mark(k, seriesOf(s.crashes.entries[k]))
 	}
@@ -113,7 +117,13 @@ func (s *State) Apply(w *lease.World, rec *lease.Record, events []lease.Event) {
 		s.finished.record(w, rec, events)
 	}
 	if s.finished.size > 0 {
-		s.finished.expire(w, events)
+		s.finished.expire(w, events, knowsRanges)
+	}
+	if s.surplus.size > 0 {
+		s.surplus.apply(w, events)
+	}
+	if announced {
+		s.surplus.announced(w, rec, &s.finished)
 	}
 }
 

@@ -1,6 +1,7 @@
 package extension
 
 import (
+	"cmp"
 	"encoding/binary"
 	"maps"
 	"math"
@@ -34,15 +35,17 @@ func finishedSize(topic string, e finishedEntry) int { return len(topic) + len(e
 
 // Finished returns the encoded finished ranges of a partition. An unknown topic ID matches none.
 func (s *State) Finished(key lease.Key, topicID lease.TopicID) string {
-	if e := s.finished.topics[key.Topic][key.Partition]; progress.Ranges.Applies(e.topicID, topicID) {
+	if e := s.finishedEntry(key); progress.Ranges.Applies(e.topicID, topicID) {
 		return e.ranges
 	}
 	return ""
 }
 
 // RecordedRanges is like Finished, but returns the ranges whichever topic ID they belong to.
-func (s *State) RecordedRanges(key lease.Key) string {
-	return s.finished.topics[key.Topic][key.Partition].ranges
+func (s *State) RecordedRanges(key lease.Key) string { return s.finishedEntry(key).ranges }
+
+func (s *State) finishedEntry(key lease.Key) finishedEntry {
+	return cmp.Or(s.finished.get(key), s.surplus.get(key))
 }
 
 func knowsRanges(w *lease.World, id lease.InstanceID) bool {
@@ -57,6 +60,8 @@ func (t *finishedTable) clone() finishedTable {
 	}
 	return c
 }
+
+func (t *finishedTable) get(key lease.Key) finishedEntry { return t.topics[key.Topic][key.Partition] }
 
 // set replaces the entry of a partition, or removes it if the new one is invalid or does not fit.
 func (t *finishedTable) set(key lease.Key, e finishedEntry) {
@@ -136,8 +141,9 @@ func acceptedReports(events []lease.Event) map[report]bool {
 	return accepted
 }
 
-// expire drops the ranges that a record's events have put in doubt.
-func (t *finishedTable) expire(w *lease.World, events []lease.Event) {
+// expire drops the ranges that a record's events have put in doubt. reads reports whether an instance
+// knows the ranges of this table.
+func (t *finishedTable) expire(w *lease.World, events []lease.Event, reads func(*lease.World, lease.InstanceID) bool) {
 	for i := range events {
 		switch e := &events[i]; e.Kind {
 		case lease.Sought:
@@ -145,26 +151,21 @@ func (t *finishedTable) expire(w *lease.World, events []lease.Event) {
 				t.remove(e.Key)
 			}
 		case lease.Granted, lease.HandedOver, lease.TakenOver:
-			if !knowsRanges(w, e.Instance) { // it would hide a reset to the committed offset
+			if !reads(w, e.Instance) { // it would hide a reset to the committed offset
 				t.remove(e.Key)
-			}
-		case lease.Announced: // agree with the readers that will start from this snapshot
-			if knowsRanges(w, e.Instance) {
-				t.shrink(maxFinishedCheckpoint)
-			} else {
-				t.shrink(0)
 			}
 		}
 	}
 }
 
-// shrink keeps the entries that fit in room, taking them in order.
-func (t *finishedTable) shrink(room int) {
+// shrink keeps the entries that fit in room, taking them in order, and moves the others to rest.
+func (t *finishedTable) shrink(room int, rest *finishedTable) {
 	for key, e := range t.sorted {
 		if size := finishedSize(key.Topic, e); size <= room {
 			room -= size
 		} else {
 			t.remove(key)
+			rest.set(key, e)
 		}
 	}
 }

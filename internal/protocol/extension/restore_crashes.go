@@ -44,13 +44,14 @@ func (r *crashRecords) clone() crashRecords {
 	return c
 }
 
-// apply updates the histories with a record and its events. finished must not have been updated yet.
-func (r *crashRecords) apply(w *lease.World, rec *lease.Record, events []lease.Event, finished *finishedTable, interrupted *interruptions) {
+// apply updates the histories with a record and its events. finished returns a partition's ranges from
+// before the record.
+func (r *crashRecords) apply(w *lease.World, rec *lease.Record, events []lease.Event, finished func(lease.Key) string, interrupted *interruptions) {
 	restored := progress.Obstacles.SurvivesSeek(IsRestoringSeek(&rec.Directive)) &&
 		slices.ContainsFunc(events, func(e lease.Event) bool { return e.Kind == lease.Sought })
 	if restored {
 		r.resumeSeries(w, rec, interrupted)
-		r.keep(w, rec, finished)
+		r.keep(w, rec, finished(rec.Directive.Key))
 	} else {
 		r.crashTable.apply(w, rec, events)
 	}
@@ -118,8 +119,8 @@ func (r *crashRecords) resumeSeries(w *lease.World, rec *lease.Record, interrupt
 	}
 }
 
-// keep applies a restoring Seek.
-func (r *crashRecords) keep(w *lease.World, rec *lease.Record, finished *finishedTable) {
+// keep applies a restoring Seek of a partition that had these finished ranges.
+func (r *crashRecords) keep(w *lease.World, rec *lease.Record, finished string) {
 	k := rec.Directive.Key
 	p, _ := w.Progress(k.Topic, k.Partition)
 	again := takeMatching(&r.passed, func(b passedBlame) bool { return b.key == k && p.TopicID.Same(b.topicID) && b.Offset >= p.Next })
@@ -130,7 +131,7 @@ func (r *crashRecords) keep(w *lease.World, rec *lease.Record, finished *finishe
 	if !known || !p.TopicID.Same(c.TopicID) {
 		c = Crashes{TopicID: p.TopicID, Next: p.Next, At: crashTime(rec.Timestamp)}
 	}
-	_, ranges := DecodeRanges(finished.topics[k.Topic][k.Partition].ranges)
+	_, ranges := DecodeRanges(finished)
 	c.Reach = Reach{Committed: max(c.Reach.Committed, c.Next), Finished: max(c.Reach.Finished, ranges.End())}
 	r.pass(k, &c, p.Next)
 	room := maxBlames - r.blames()

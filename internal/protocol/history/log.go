@@ -89,6 +89,7 @@ func (l *Log) Take(rec *lease.Record, value []byte, events []lease.Event) ([]lea
 		l.rebase()
 		l.snapshots.from = rec.Offset
 	}
+	l.snapshots.refresh.date(rec, l.snapshots.from)
 	outcome := Fine
 	if rec.Kind == lease.KindHeartbeat && l.contradicts(rec) {
 		outcome = HashDiffers
@@ -102,7 +103,9 @@ func (l *Log) Take(rec *lease.Record, value []byte, events []lease.Event) ([]lea
 			l.snapshots.announced(rec, l.hash, l.world, &l.extension)
 		}
 	case lease.KindJoin:
-		l.snapshots.joined(rec)
+		if hasEvent(added, lease.Joined) {
+			l.snapshots.refresh.joined(rec)
+		}
 	case lease.KindSnapshot:
 		if !l.snapshots.chunk(rec) {
 			outcome = max(outcome, SnapshotWrong)

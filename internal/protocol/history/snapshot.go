@@ -13,9 +13,10 @@ import (
 const (
 	snapshotRecords = 20_000           // one is due after this many records of the group,
 	snapshotPerKey  = 4                // or this many per held key if that is more,
+	snapshotReach   = 5                // or this many times as many records of the whole shard,
 	snapshotAge     = 10 * time.Minute // or after this time
-	// announcementTimeout is how long to wait for an announced snapshot before another may be
-	// announced.
+	// announcementTimeout is how long to wait for the next chunk of an announced snapshot before
+	// another may be announced.
 	announcementTimeout = 3 * time.Second
 	chunkSize           = 480 << 10 // of the payload
 	pieceSize           = 448 << 10 // of the checkpoint; with a chunk it stays below the 1 MiB record limit
@@ -35,12 +36,11 @@ type snapshots struct {
 	asked   bool  // a Probe requested a snapshot, or the base is partial
 	doneAt  stamp // when the latest complete snapshot was read
 	dueAt   stamp // when the next snapshot became due
-	waitAt  stamp // when the snapshot that we are waiting for was announced
+	waitAt  stamp // when the snapshot that we are waiting for was announced, or last got a chunk
 
-	from      int64 // the first offset that a reader of the newest base needs
-	timestamp int64 // of that base, Unix ms; 0 if unknown
-	expiring  bool  // that base is older than snapshotAge, although the timer has not expired
-	logStart  int64
+	from     int64 // the first offset that a reader of the newest base needs
+	logStart int64
+	refresh  refresh
 }
 
 // stamp is the local time of an event. Take is not given the time, so a stamp waits until the next
@@ -96,10 +96,16 @@ func (s *snapshots) announced(rec *lease.Record, hash uint64, w *lease.World, ex
 		s.announcements = slices.Delete(s.announcements, 0, 1)
 	}
 	s.announcements = append(s.announcements, announcement{rec.Offset, rec.Instance, w.Digest(), hash, s.records})
-	s.waitAt = stamp{state: waiting}
+	s.writing(rec.Instance)
 	if slices.Contains(s.own, rec.Instance) {
 		s.ready = splitSnapshot(rec, w.TopicID(), appendPayload(nil, hash, w), ext.Checkpoint())
 	}
+}
+
+// writing notes a sign that a snapshot is on its way, so that no other is announced for now.
+func (s *snapshots) writing(author lease.InstanceID) {
+	s.waitAt = stamp{state: waiting}
+	s.refresh.writing(author)
 }
 
 // splitSnapshot returns the records of a snapshot. Old readers reject an empty chunk, so each
@@ -131,7 +137,11 @@ func (s *snapshots) clone() snapshots {
 // explorer can compare states. Times are relative to now, and those more than horizon ago are
 // treated as equal.
 func (l *Log) AppendTimes(b []byte, now, horizon time.Duration) []byte {
-	for _, s := range []stamp{l.snapshots.doneAt, l.snapshots.dueAt, l.snapshots.waitAt} {
+	stamps := []stamp{l.snapshots.doneAt, l.snapshots.dueAt, l.snapshots.waitAt}
+	if r := &l.snapshots.refresh; r.queued > 0 {
+		stamps = append(stamps, r.activeAt)
+	}
+	for _, s := range stamps {
 		b = append(b, byte(s.state))
 		if s.state == set {
 			b = binary.LittleEndian.AppendUint64(b, uint64(max(s.at-now, -horizon)))
@@ -156,13 +166,11 @@ func (s *snapshots) chunk(rec *lease.Record) bool {
 		return n.offset == rec.Snapshot.Upto && n.author == rec.Snapshot.Author
 	})
 	if i < 0 {
-		if rec.Snapshot.Upto+1 == s.from {
-			s.timestamp = rec.Timestamp
-		}
 		return true // nothing to compare with: never announced, already compared, or announced before our base
 	}
 	payload, checkpoint, complete := s.chunks.add(rec)
 	if !complete {
+		s.writing(rec.Snapshot.Author)
 		return true
 	}
 	n := s.announcements[i]
@@ -170,7 +178,7 @@ func (s *snapshots) chunk(rec *lease.Record) bool {
 		s.announcements = slices.Delete(s.announcements, 0, i+1)
 		s.since, s.asked = n.records, false
 		s.doneAt, s.dueAt, s.waitAt = stamp{state: waiting}, stamp{}, stamp{}
-		s.from, s.timestamp, s.expiring = n.offset+1, rec.Timestamp, false
+		s.from, s.refresh = n.offset+1, refresh{dated: true, timestamp: rec.Timestamp}
 	} else if s.announcements = slices.Delete(s.announcements, i, i+1); i == len(s.announcements) {
 		s.waitAt = stamp{}
 	}
@@ -181,16 +189,8 @@ func (s *snapshots) chunk(rec *lease.Record) bool {
 // rebase forgets what was announced before a valid Base.
 func (s *snapshots) rebase() {
 	s.announcements, s.ready, s.asked = s.announcements[:0], nil, false
-	s.since, s.chunks = s.records, assembler{}
+	s.since, s.chunks, s.refresh = s.records, assembler{}, refresh{}
 	s.doneAt, s.dueAt, s.waitAt = stamp{state: waiting}, stamp{}, stamp{}
-}
-
-// joined checks the age of the newest base. The timer restarts in each process, so it never fires
-// in a group whose members all run briefly.
-func (s *snapshots) joined(rec *lease.Record) {
-	if s.timestamp > 0 && rec.Timestamp-s.timestamp > snapshotAge.Milliseconds() {
-		s.expiring = true
-	}
 }
 
 // Truncated notes the offset at which the shard now starts.
@@ -204,20 +204,16 @@ func (l *Log) Checkpointed() bool {
 	if discard := l.extension.Replays().LatestDiscard(); discard > 0 && discard >= s.from {
 		return false
 	}
-	return controls.Empty() || controls.Latest() < s.from && s.logStart <= s.from && !s.expiring
+	return controls.Empty() || controls.Latest() < s.from && s.logStart <= s.from && !s.refresh.stale
 }
 
 // SnapshotDue reports whether a member should announce a snapshot now: because of the number of
 // records or the time since the last one, because one was requested, or because Checkpointed is
-// false. now is the caller's monotonic clock. It returns false for announcementTimeout after an
-// announcement whose snapshot is still incomplete.
+// false. now is the caller's monotonic clock. It returns false for announcementTimeout after the
+// announcement or a chunk of a snapshot that is still incomplete.
 func (l *Log) SnapshotDue(now time.Duration) bool {
 	s := &l.snapshots
-	if s.doneAt.state == unset {
-		s.doneAt.state = waiting // the age of the base is unknown, so count from now
-	}
-	age := s.doneAt.read(now)
-	if !s.asked && l.Checkpointed() && age < snapshotAge && s.records-s.since < max(snapshotRecords, snapshotPerKey*l.keys()) {
+	if !l.periodOver(now) && !s.asked && l.Checkpointed() {
 		return false
 	}
 	if s.dueAt.state == unset {
@@ -225,6 +221,22 @@ func (l *Log) SnapshotDue(now time.Duration) bool {
 	}
 	s.dueAt.read(now)
 	return s.waitAt.state == unset || s.waitAt.read(now) >= announcementTimeout
+}
+
+// periodOver reports whether a snapshot is due because of the time or the records since the last one.
+func (l *Log) periodOver(now time.Duration) bool {
+	s := &l.snapshots
+	if s.doneAt.state == unset {
+		s.doneAt.state = waiting // the age of the base is unknown, so count from now
+	}
+	limit := max(snapshotRecords, snapshotPerKey*l.keys())
+	return s.doneAt.read(now) >= snapshotAge || s.records-s.since >= limit || l.taken-s.from >= snapshotReach*limit
+}
+
+// SnapshotIsPeriodic reports whether a snapshot that is announced now is the regular one of a running
+// group. Any other may come before the owners have started their partitions.
+func (l *Log) SnapshotIsPeriodic(now time.Duration) bool {
+	return l.periodOver(now) && !l.snapshots.refresh.stale
 }
 
 // SnapshotOverdue returns the number of heartbeat intervals for which a snapshot has been due, or

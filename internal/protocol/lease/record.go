@@ -87,6 +87,7 @@ type Join struct {
 	TokenBase    int64         // proposal, already shifted: max(author's Unix ms, largest timestamp seen + 1) << 20
 	Interests    []Interest    // one per consumer
 	Pinned       []Key         // claimed manually, reserved for a restart or kept after a stall; not balanced
+	KeepsSurplus bool          // the author reads the finished ranges that earlier releases drop at an announcement
 }
 
 // Interest is the subscription of one consumer of an instance.
@@ -126,6 +127,10 @@ type Heartbeat struct {
 	P         int64  // newest offset of the group that the author has applied; -1: none
 	Hash      uint64 // rolling hash of the group's records up to P
 	Announces bool   // a Snapshot of the world state as of this record follows
+
+	// These qualify an announcement, and are opaque to the world state.
+	KeepsSurplus bool // the Snapshot will have all finished ranges
+	KeepsCrashes bool // no crash history expires
 
 	LoadReport string // see extension.EncodeLoad; opaque to the world state
 }

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
@@ -73,7 +72,7 @@ func (m *Member) heartbeatDue() time.Duration {
 	if m.unreadHeartbeats() >= maxUnread {
 		return max(regular, b.last+m.ttl())
 	}
-	due := min(b.extraAt, b.second, m.expiryHeartbeatDue(regular), m.challengeHeartbeatDue())
+	due := min(b.extraAt, b.second, m.expiryHeartbeatDue(regular), m.challengeHeartbeatDue(), m.refreshHeartbeatDue())
 	if b.unsentSince != Never {
 		due = min(due, b.unsentSince+m.cfg.CommitInterval)
 	}
@@ -163,7 +162,10 @@ func (m *Member) pendingProgress() []*progress {
 func (m *Member) writeHeartbeat(list []*progress, complete bool, now Now) {
 	for first := true; ; first = false {
 		topics, rest := m.pack(list)
-		h := lease.Heartbeat{Topics: topics, Load: m.heartbeat.load, Announces: len(rest) == 0 && m.announcesSnapshot()}
+		h := lease.Heartbeat{Topics: topics, Load: m.heartbeat.load}
+		if len(rest) == 0 && m.announcesSnapshot() {
+			h.Announces, h.KeepsSurplus, h.KeepsCrashes = true, true, !m.shared.Log.SnapshotIsPeriodic(m.now)
+		}
 		h.LoadReport, m.heartbeat.report = m.heartbeat.report, ""
 		h.P, h.Hash = m.shared.Log.Position()
 		seq := m.write(lease.Record{Kind: lease.KindHeartbeat, Heartbeat: h}, now)
@@ -261,23 +263,4 @@ func (m *Member) forgetPositions(k lease.Key) {
 			delete(m.heartbeat.dirty, d)
 		}
 	}
-}
-
-// announcesSnapshot reports whether the next heartbeat should announce a snapshot. The first live
-// instance in the group's rendezvous order announces one when it is due, and each later instance
-// waits one more heartbeat. None is due while an announced one is awaited. Old members do not
-// count, because their snapshots have no checkpoint.
-func (m *Member) announcesSnapshot() bool {
-	overdue := m.shared.Log.SnapshotOverdue(m.now, m.interval)
-	if overdue < 0 {
-		return false
-	}
-	x := []byte(m.cfg.Group)
-	mine, k := lease.Place(x, m.cfg.Instance), 0
-	for _, p := range m.detector.peers {
-		if theirs := lease.Place(x, p.id); p.live() && extension.Supports(m.world(), p.id) && bytes.Compare(theirs[:], mine[:]) > 0 {
-			k++
-		}
-	}
-	return overdue >= k
 }

@@ -86,7 +86,7 @@ func (m *Member) joinRecord(c joinContent) lease.Record {
 	}
 	return lease.Record{Kind: lease.KindJoin, Join: lease.Join{
 		Client: m.cfg.Client, Host: m.cfg.Host, TTL: ttl, TopicID: m.world().TopicID(), MaxVersion: extension.Level,
-		Interests: c.interests, Pinned: c.pinned,
+		Interests: c.interests, Pinned: c.pinned, KeepsSurplus: true,
 	}}
 }
 

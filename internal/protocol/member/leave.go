@@ -20,7 +20,7 @@ type leaveRequest struct {
 // Leave ends the instance. It first drains and hands over all keys, and then writes a Leave.
 //
 // With keep, it parks the instance instead: nothing is handed over, and the keys stay reserved for
-// grace. The Leave is then written immediately, with the positions reported so far. Keys that are
+// grace. The Leave then waits for no drain, and has the positions reported so far. Keys that are
 // being read still get a Drain, so that delivery stops.
 func (m *Member) Leave(keep bool, grace time.Duration, now Now) Output {
 	if m.stage == ended {
@@ -58,6 +58,8 @@ func (m *Member) readyToLeave() bool {
 	l := &m.leaving
 	switch {
 	case !l.active, l.seq != 0:
+		return false
+	case !l.abandon && m.refreshAt() != Never: // no other member may be left to write the snapshot
 		return false
 	case l.keep, l.abandon:
 		return true

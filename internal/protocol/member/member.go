@@ -20,6 +20,7 @@
 //   - read.go: applies events, and ends the member when its instance has ended.
 //   - deadline.go: the member's own records, their read-back, and the lease deadline.
 //   - heartbeat.go: when to write a heartbeat, and what it carries.
+//   - snapshot.go: when to announce a snapshot.
 //   - join.go: keeps the subscriptions in the latest Join up to date.
 //   - peers.go: detects that another instance's lease has expired, and evicts it.
 //   - reconcile.go: decides what to do with each key that the instance holds.

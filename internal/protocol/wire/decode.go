@@ -118,6 +118,8 @@ func (d *Decoder) join(b []byte, j *lease.Join) bool {
 			f.must(d.interest(f.data, &j.Interests[len(j.Interests)-1]))
 		case tagJoinPinned:
 			j.Pinned = d.key(&f, j.Pinned)
+		case tagJoinSurplus:
+			j.KeepsSurplus = f.v != 0
 		}
 	}
 	return !f.bad
@@ -181,6 +183,10 @@ func (d *Decoder) heartbeat(b []byte, h *lease.Heartbeat) bool {
 			h.Announces = f.v != 0
 		case tagHeartbeatLoadReport:
 			h.LoadReport = string(f.data)
+		case tagHeartbeatSurplus:
+			h.KeepsSurplus = f.v != 0
+		case tagHeartbeatCrashes:
+			h.KeepsCrashes = f.v != 0
 		}
 	}
 	return !f.bad

@@ -77,7 +77,8 @@ func appendJoin(b []byte, j *lease.Join) []byte {
 		b = appendUint(b, tagInterestOptions, uint64(in.Options))
 		b = closeMessage(b, at)
 	}
-	return appendKeys(b, tagJoinPinned, j.Pinned)
+	b = appendKeys(b, tagJoinPinned, j.Pinned)
+	return appendBool(b, tagJoinSurplus, j.KeepsSurplus)
 }
 
 func appendHeartbeat(b []byte, h *lease.Heartbeat) []byte {
@@ -99,7 +100,9 @@ func appendHeartbeat(b []byte, h *lease.Heartbeat) []byte {
 	}
 	b = appendFixed64(b, tagHeartbeatHash, h.Hash)
 	b = appendBool(b, tagHeartbeatAnnounces, h.Announces)
-	return appendString(b, tagHeartbeatLoadReport, h.LoadReport)
+	b = appendString(b, tagHeartbeatLoadReport, h.LoadReport)
+	b = appendBool(b, tagHeartbeatSurplus, h.KeepsSurplus)
+	return appendBool(b, tagHeartbeatCrashes, h.KeepsCrashes)
 }
 
 func appendKeys(b []byte, tag uint64, keys []lease.Key) []byte {

@@ -28,6 +28,7 @@ func (d *Decoder) quickHeartbeat(b []byte, rec *lease.Record) bool {
 	}
 	h := &rec.Heartbeat
 	h.Topics, h.Load, h.P, h.Hash, h.Announces, h.LoadReport = h.Topics[:0], lease.Load{}, -1, 0, false, ""
+	h.KeepsSurplus, h.KeepsCrashes = false, false
 	if v, at = varintAt(b, at+1); v != uint64(len(b)-at) {
 		return false
 	}
@@ -67,6 +68,14 @@ func (d *Decoder) quickHeartbeat(b []byte, rec *lease.Record) bool {
 			return false
 		}
 		h.LoadReport, at = string(b[start:end]), end
+	}
+	if hasTag(b, at, tagHeartbeatSurplus) {
+		v, at = varintAt(b, at+1)
+		h.KeepsSurplus = v != 0
+	}
+	if hasTag(b, at, tagHeartbeatCrashes) {
+		v, at = varintAt(b, at+1)
+		h.KeepsCrashes = v != 0
 	}
 	return at == len(b)
 }

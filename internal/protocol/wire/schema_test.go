@@ -115,7 +115,7 @@ func asMessage(r *lease.Record) msg {
 			interests = append(interests, msg{"topics": topics, "whole": in.Whole, "max": in.Max, "weight": in.Weight, "greedy": in.Greedy, "options": uint32(in.Options)})
 		}
 		m["join"] = set(msg{"client": j.Client, "host": j.Host, "ttl_ns": int64(j.TTL), "max_version": uint32(j.MaxVersion),
-			"token_base": j.TokenBase, "interests": interests, "pinned": keys(j.Pinned)}, "topic_id", j.TopicID)
+			"token_base": j.TokenBase, "interests": interests, "pinned": keys(j.Pinned), "keeps_surplus": j.KeepsSurplus}, "topic_id", j.TopicID)
 	case lease.KindHeartbeat:
 		h := r.Heartbeat
 		var topics []msg
@@ -123,7 +123,8 @@ func asMessage(r *lease.Record) msg {
 			topics = append(topics, set(msg{"topic": t.Topic, "partitions": t.Partitions, "epochs": t.Epochs, "next": t.Next,
 				"finished": blobs(t.Finished)}, "topic_id", t.TopicID))
 		}
-		hb := msg{"topics": topics, "in_flight": h.Load.InFlight, "lag": h.Load.Lag, "hash": h.Hash, "announces": h.Announces, "load_report": []byte(h.LoadReport)}
+		hb := msg{"topics": topics, "in_flight": h.Load.InFlight, "lag": h.Load.Lag, "hash": h.Hash, "announces": h.Announces, "load_report": []byte(h.LoadReport),
+			"keeps_surplus": h.KeepsSurplus, "keeps_crashes": h.KeepsCrashes}
 		if h.P >= 0 {
 			hb["p"] = h.P
 		}

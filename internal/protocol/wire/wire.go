@@ -34,6 +34,7 @@ const (
 	tagJoinTokenBase  = 6<<3 | asVarint
 	tagJoinInterests  = 7<<3 | asBytes
 	tagJoinPinned     = 8<<3 | asBytes
+	tagJoinSurplus    = 9<<3 | asVarint
 
 	tagInterestTopics  = 1<<3 | asBytes
 	tagInterestWhole   = 2<<3 | asVarint
@@ -53,6 +54,8 @@ const (
 	tagHeartbeatHash       = 5<<3 | asFixed64
 	tagHeartbeatAnnounces  = 6<<3 | asVarint
 	tagHeartbeatLoadReport = 7<<3 | asBytes
+	tagHeartbeatSurplus    = 8<<3 | asVarint
+	tagHeartbeatCrashes    = 9<<3 | asVarint
 
 	tagProgressTopic      = 1<<3 | asBytes
 	tagProgressTopicID    = 2<<3 | asBytes

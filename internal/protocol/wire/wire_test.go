@@ -64,7 +64,7 @@ func randomRecord(r *rand.Rand) *lease.Record {
 	case lease.KindJoin:
 		j := &rec.Join
 		*j = lease.Join{Client: strings.Repeat("c", r.IntN(300)), Host: "höst", TTL: time.Duration(number()), TopicID: maybeID(),
-			MaxVersion: uint8(r.Uint32()), TokenBase: number() >> 1}
+			MaxVersion: uint8(r.Uint32()), TokenBase: number() >> 1, KeepsSurplus: flag()}
 		for range r.IntN(3) {
 			in := lease.Interest{Whole: flag(), Max: small(), Weight: small(), Greedy: flag(), Options: lease.Options(small())}
 			for range r.IntN(3) {
@@ -76,7 +76,8 @@ func randomRecord(r *rand.Rand) *lease.Record {
 			j.Pinned = append(j.Pinned, key())
 		}
 	case lease.KindHeartbeat:
-		rec.Heartbeat = lease.Heartbeat{Load: lease.Load{InFlight: number(), Lag: -number()}, P: number() - 1, Hash: r.Uint64(), Announces: flag()}
+		rec.Heartbeat = lease.Heartbeat{Load: lease.Load{InFlight: number(), Lag: -number()}, P: number() - 1, Hash: r.Uint64(), Announces: flag(),
+			KeepsSurplus: flag(), KeepsCrashes: flag()}
 		rec.Heartbeat.LoadReport = strings.Repeat("\xff", r.IntN(2))
 		for range r.IntN(3) {
 			p := lease.TopicProgress{Topic: topic(), TopicID: maybeID()}

@@ -91,12 +91,14 @@ func (a *Admin) call(ctx context.Context, f func(context.Context) error) error {
 	if ctx == nil {
 		return ErrNilContext
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(a.cluster.ctx, cancel)()
+	ctx, release := a.cluster.client.Bind(ctx)
+	defer release()
 	err := f(ctx)
 	if err != nil && a.cluster.Terminated() {
 		return ErrTerminated
+	}
+	if err != nil && kafka.Moved(ctx) {
+		return fmt.Errorf("marshal: %w", kafka.ErrClusterChanged)
 	}
 	return err
 }

@@ -149,6 +149,8 @@ func (m *Marshaler) CommitOffsets(topic string, partID int, lastOffset int64) er
 	if lastOffset < 0 {
 		return fmt.Errorf("marshal: committing %s: offset %d is negative", problems.KeyName(key), lastOffset)
 	}
+	ctx, release := m.cluster.client.Hold(ctx)
+	defer release()
 	known, err := m.topicWith(ctx, key)
 	if err == nil && key.Partition == lease.WholeTopic {
 		err = errors.New("a partition is needed")

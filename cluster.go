@@ -34,7 +34,6 @@ type KafkaCluster struct {
 	settings settings
 	clock    clock.Clock
 	client   *kafka.Client
-	topicID  lease.TopicID
 	logger   *problems.AsyncLogger
 	follower *follow.Follower
 	hooks    hooks.Registry
@@ -99,8 +98,8 @@ func DialContext(ctx context.Context, name string, brokers []string, options ...
 		c.logger.Close()
 		return nil, errors.Join(fmt.Errorf("marshal: %w", err), client.Close())
 	}
-	c.topicID = topic.ID
-	c.follower = c.newFollower()
+	c.follower = c.newFollower(topic.ID)
+	client.OnMove(c.forgetCluster)
 	if set.observes {
 		if err := c.follower.Observe(ctx); err != nil {
 			return nil, errors.Join(fmt.Errorf("marshal: %w", err), c.Close(ctx))
@@ -228,9 +227,8 @@ func (c *KafkaCluster) Log(ctx context.Context, group string) iter.Seq2[LogRecor
 			yield(LogRecord{}, ErrNilContext)
 			return
 		}
-		ctx, cancel := context.WithCancel(ctx)
-		defer cancel()
-		defer context.AfterFunc(c.ctx, cancel)()
+		ctx, release := c.client.Bind(ctx)
+		defer release()
 		log := inspection.Log{Client: c.client, Topic: c.settings.topic, NewReader: c.newShardReader}
 		err := log.Audit(ctx, group, func(a inspection.Audited) bool {
 			if a.Skipped != nil {
@@ -241,6 +239,8 @@ func (c *KafkaCluster) Log(ctx context.Context, group string) iter.Seq2[LogRecor
 		if err != nil {
 			if c.Terminated() {
 				err = ErrTerminated
+			} else if kafka.Moved(ctx) {
+				err = kafka.ErrClusterChanged
 			}
 			yield(LogRecord{}, fmt.Errorf("marshal: reading %s: %w", c.settings.topic, err))
 		}
@@ -334,15 +334,12 @@ func (c *KafkaCluster) State() []State {
 	return states
 }
 
-func (c *KafkaCluster) newFollower() *follow.Follower {
-	config := follow.Config{
-		Client: c.client, Clock: c.clock, Logger: c.logger, Topic: c.settings.topic, TopicID: c.topicID, Heartbeat: c.settings.heartbeat,
+func (c *KafkaCluster) newFollower(topicID lease.TopicID) *follow.Follower {
+	return follow.New(c.ctx, follow.Config{
+		Client: c.client, Clock: c.clock, Logger: c.logger, Topic: c.settings.topic, TopicID: topicID, Heartbeat: c.settings.heartbeat,
 		NewReader: c.newShardReader, NewListener: c.newGroup, ErrUpgradeNeeded: ErrUpgradeNeeded,
-	}
-	if c.settings.createsTopic {
-		config.CreateTopic = func(ctx context.Context) (kafka.Topic, error) { return c.ensureTopic(ctx, nil) }
-	}
-	return follow.New(c.ctx, config)
+		EnsureTopic: func(ctx context.Context) (kafka.Topic, error) { return c.ensureTopic(ctx, nil) },
+	})
 }
 
 func (c *KafkaCluster) forget(m *Marshaler) {
@@ -354,9 +351,9 @@ func (c *KafkaCluster) forget(m *Marshaler) {
 // shardOf returns the partition of the coordination topic that holds a group's records.
 func shardOf(group string) int32 { return lease.ShardOf(group) }
 
-// newShardReader returns a reader of one partition of the coordination topic.
+// newShardReader returns a reader of one partition of the coordination topic, whatever its ID.
 func (c *KafkaCluster) newShardReader(shard int32) *coordlog.Reader {
-	return coordlog.NewReader(c.client, c.settings.topic, c.topicID, shard, func(bad *records.Error) {
+	return coordlog.NewReader(c.client, c.settings.topic, lease.TopicID{}, shard, func(bad *records.Error) {
 		c.logger.WarnAtOnce(fmt.Sprint("batch", shard), nil,
 			fmt.Sprintf("marshal: %s/%d: skipping a batch that cannot be read: %v", c.settings.topic, shard, bad))
 	})

@@ -110,6 +110,8 @@ func (m *Marshaler) NewConsumer(topics []string, options ConsumerOptions) (*Cons
 	}
 	ctx, cancel := context.WithTimeout(m.ctx, callLimit)
 	defer cancel()
+	ctx, release := m.cluster.client.Hold(ctx)
+	defer release()
 	c := newConsumer(m, topics, options)
 	if c.options.FinishedRanges {
 		c.trackFinishedRanges()
@@ -216,14 +218,14 @@ func (c *Consumer) register() error {
 func (c *Consumer) run() {
 	c.committer = c.newCommitter()
 	c.fetcher.Start()
-	c.wg.Go(func() { c.starter.RunStarter(c.ctx) })
-	c.wg.Go(func() { c.starter.RunResolver(c.ctx) })
-	c.wg.Go(func() { c.recordWithdrawals(c.ctx) })
-	c.wg.Go(func() { c.committer.Run(c.ctx) })
+	c.background(c.starter.RunStarter)
+	c.background(c.starter.RunResolver)
+	c.background(c.recordWithdrawals)
+	c.background(c.committer.Run)
 	if c.options.BalanceByLoad {
-		c.wg.Go(func() { c.reportLoad(c.ctx) })
+		c.background(c.reportLoad)
 	}
-	c.wg.Go(func() { c.topicSet.WatchPattern(c.ctx) })
+	c.background(c.watchTopics)
 }
 
 // subscription returns the consumer's part of the Join record.
@@ -459,7 +461,7 @@ func (c *Consumer) release(ctx context.Context) error {
 	case <-c.m.ctx.Done():
 		return ErrTerminated
 	}
-	return errors.Join(err, c.committer.Commit(ctx, groupoffsets.Checked))
+	return errors.Join(err, c.commitToKafka(ctx, groupoffsets.Checked))
 }
 
 // keep makes the offsets durable and keeps the claims for the next run.
@@ -491,7 +493,7 @@ func (c *Consumer) keep(ctx context.Context, cause error) (err error) {
 	}
 	m.group.mu.Unlock()
 	err = errors.Join(err, c.flush(ctx)) // commits were still accepted during the first flush
-	err = cmp.Or(err, c.committer.Commit(ctx, groupoffsets.Checked))
+	err = cmp.Or(err, c.commitToKafka(ctx, groupoffsets.Checked))
 	for _, p := range c.startedPartitions() {
 		p.buffer.SwapMoved(true) // the loop may have collected it and not reported it yet
 	}

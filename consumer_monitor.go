@@ -58,6 +58,8 @@ func (c *Consumer) ReadLag(ctx context.Context) (int64, error) {
 	if ctx == nil {
 		return 0, ErrNilContext
 	}
+	ctx, release := c.m.cluster.client.Hold(ctx)
+	defer release()
 	var failed problems.PartitionErrors
 	parts, err := c.awaitPartitions(ctx, &failed)
 	if err != nil {
@@ -169,7 +171,7 @@ func (c *Consumer) awaitPartitions(ctx context.Context, failed *problems.Partiti
 		}
 		if !complete {
 			if pause.Wait(ctx) != nil {
-				return nil, fmt.Errorf("marshal: waiting for the first assignment: %w", errors.Join(ctx.Err(), c.m.lastError()))
+				return nil, fmt.Errorf("marshal: waiting for the first assignment: %w", errors.Join(kafka.ContextError(ctx), c.m.lastError()))
 			}
 			assignedAt = time.Now()
 			continue

@@ -275,7 +275,7 @@ func (c *Consumer) flush(ctx context.Context) error {
 	if err != nil {
 		errs = append(errs, fmt.Errorf("marshal: offsets are not confirmed in the coordination topic: %w", err))
 	}
-	if err := c.committer.Commit(ctx, groupoffsets.Moved); err != nil {
+	if err := c.commitToKafka(ctx, groupoffsets.Moved); err != nil {
 		errs = append(errs, fmt.Errorf("marshal: offsets are not committed to Kafka: %w", err))
 	}
 	return errors.Join(errs...)

@@ -72,7 +72,7 @@ const (
 	// UpgradeNeeded reports that the group uses a newer protocol version.
 	UpgradeNeeded
 	// HistoryDiffers reports that a snapshot or another member's history differs from what this
-	// process read.
+	// process read. It also reports that the process has moved to another cluster.
 	HistoryDiffers
 	// ForeignRecord reports that another program wrote to the coordination topic under this group
 	// ID. The record is skipped unless it passes for a member's. Each kind of such record is reported

@@ -30,7 +30,7 @@ func (c *Consumer) useTransactions(ctx context.Context) error {
 			Group: m.groupID, Member: (*memberGroup)(m), Client: client,
 			NewProducer: func(id string) transaction.Producer { return client.NewTransactor(id) },
 		})
-		m.wg.Go(func() { m.transactions.Run(m.ctx) })
+		m.background(m.transactions.Run)
 	}
 	c.transactions = m.transactions.NewSource(c.reporter(), c.topicSet.Subscribes)
 	c.dispatcher.replaced, c.dispatcher.reserved = true, true

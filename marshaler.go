@@ -157,9 +157,9 @@ func (m *Marshaler) join(ctx context.Context) error {
 		m.group.mu.Unlock()
 		return ErrTerminated
 	}
-	m.wg.Go(func() { m.runProducer(m.ctx) })
+	m.background(m.runProducer)
 	m.wg.Go(func() { m.loop(m.ctx) })
-	m.wg.Go(func() { m.received.Run(m.ctx) })
+	m.background(m.received.Run)
 	m.group.members = append(m.group.members, m)
 	m.rejoin()
 	m.group.mu.Unlock()
@@ -600,6 +600,8 @@ func (m *Marshaler) GetPartitionOffsets(topicName string, partID int) (Partition
 }
 
 func (m *Marshaler) offsetsOf(ctx context.Context, k lease.Key) (o PartitionOffsets, err error) {
+	ctx, release := m.cluster.client.Hold(ctx)
+	defer release()
 	topic, err := m.topicWith(ctx, k)
 	if err != nil {
 		return o, err

@@ -36,6 +36,7 @@ func (m *Marshaler) subscriptions(now time.Duration) member.Wanted {
 	})
 	for _, c := range m.consumers {
 		switch {
+		case c.topicSet.Outdated():
 		case c.pins != nil:
 			if c.phase == consuming {
 				w.Pinned = slices.SortedFunc(maps.Keys(c.pins), compareKeys)
@@ -507,7 +508,8 @@ func (m *Marshaler) runOnce() time.Duration {
 // noteAssignment records that the present consumers have their first assignment, if they do. Called
 // with the group's lock held.
 func (m *Marshaler) noteAssignment() {
-	if m.assigned < m.numbered && m.member != nil && m.member.Assigned() {
+	reloading := func(c *Consumer) bool { return c.phase == consuming && c.topicSet.Outdated() }
+	if m.assigned < m.numbered && m.member != nil && m.member.Assigned() && !slices.ContainsFunc(m.consumers, reloading) {
 		m.assigned = m.numbered
 	}
 }

@@ -31,6 +31,8 @@ func (m *Marshaler) offsetStore() *groupoffsets.Store {
 // commitReceived commits the offsets of partitions that were handed over and have not started, before a
 // shutdown. They are safe in the coordination topic, so a failure is only logged.
 func (m *Marshaler) commitReceived(ctx context.Context) {
+	ctx, release := m.cluster.client.Hold(ctx)
+	defer release()
 	ctx, cancel := context.WithTimeout(ctx, kafka.IOLimit)
 	defer cancel()
 	if err := m.received.Commit(ctx); err != nil {
@@ -71,6 +73,12 @@ func (c *Consumer) newCommitter() *groupoffsets.Committer {
 			return all
 		},
 	})
+}
+
+func (c *Consumer) commitToKafka(ctx context.Context, scope groupoffsets.Scope) error {
+	ctx, release := c.m.cluster.client.Hold(ctx)
+	defer release()
+	return c.committer.Commit(ctx, scope)
 }
 
 func (c *Consumer) newStarter() *start.Starter {

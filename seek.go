@@ -67,6 +67,8 @@ func (m *Marshaler) Seek(ctx context.Context, topic string, partition int32, off
 
 // seek checks an offset and seeks to it. caller is the consumer whose hooks may have asked for it, or nil.
 func (m *Marshaler) seek(ctx context.Context, caller *Consumer, topic string, partition int32, offset int64) error {
+	ctx, release := m.cluster.client.Hold(ctx)
+	defer release()
 	known, err := m.seekMetadata(ctx, topic)
 	if err != nil {
 		return err
@@ -109,6 +111,8 @@ func (c *Consumer) SeekTime(ctx context.Context, topic string, t time.Time) erro
 	if err := c.checkSeek(topic); err != nil {
 		return err
 	}
+	ctx, release := c.m.cluster.client.Hold(ctx)
+	defer release()
 	known, err := c.m.seekMetadata(ctx, topic)
 	if err != nil {
 		return err
@@ -224,7 +228,7 @@ func (m *Marshaler) writeSeeks(ctx context.Context, seeks []*pendingSeek) error 
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return fmt.Errorf("marshal: seek %v: %w: %w", open, problems.ErrSeekUnconfirmed, errors.Join(ctx.Err(), m.lastError()))
+			return fmt.Errorf("marshal: seek %v: %w: %w", open, problems.ErrSeekUnconfirmed, errors.Join(kafka.ContextError(ctx), m.lastError()))
 		case <-m.ctx.Done():
 			return ErrTerminated
 		}

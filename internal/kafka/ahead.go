@@ -55,7 +55,9 @@ func (c *Client) PrepareCoordinator(group string) {
 		return
 	}
 	c.background(func() {
-		ctx, cancel := context.WithTimeout(c.ctx, c.RequestTimeout())
+		ctx, release := c.Hold(c.ctx)
+		defer release()
+		ctx, cancel := context.WithTimeout(ctx, c.RequestTimeout())
 		defer cancel()
 		if addr, err := c.coordinator(ctx, coordinatorKey{name: group}); err == nil {
 			p := c.pool(addr)

@@ -69,7 +69,7 @@ func (s *brokerSearch) reportIfDue(ctx context.Context) {
 func (s *brokerSearch) acquire(ctx context.Context, want need) (n *conn, err error) {
 	c := s.client
 	pools := c.candidates()
-	if n = pools[0].tryAcquire(want); n == nil {
+	if n = pools[0].tryAcquire(ctx, want); n == nil {
 		if n, err = s.race(ctx, pools, want); err != nil {
 			return nil, err
 		}

@@ -35,14 +35,14 @@ const adminWait = 3 * time.Second
 // mayGrow, if not nil, can veto adding partitions. Several processes may call EnsureTopic at once.
 // After a change, it waits until every partition has a leader or ctx ends.
 func (c *Client) EnsureTopic(ctx context.Context, s TopicSpec, mayGrow func(Topic) error) (Topic, []string, error) {
-	ctx, done := c.untilClosed(ctx)
+	ctx, done := c.beginCall(ctx)
 	defer done()
 	e := &ensure{c: c, spec: s, mayGrow: mayGrow}
 	backoff := Backoff{Max: 250 * time.Millisecond} // the first start waits for this loop
 	for {
 		t, end, err := e.step(ctx)
 		if err != nil && (!Retriable(err) || ctx.Err() != nil) {
-			return t, e.warnings, c.closedOr(fmt.Errorf("coordination topic %s: %w", s.Name, err))
+			return t, e.warnings, c.endedOr(ctx, fmt.Errorf("coordination topic %s: %w", s.Name, err))
 		}
 		if end && err == nil {
 			return t, e.warnings, nil
@@ -51,7 +51,7 @@ func (c *Client) EnsureTopic(ctx context.Context, s TopicSpec, mayGrow func(Topi
 			if err == nil {
 				err = fmt.Errorf("%w: some partitions have no leader yet", ErrNotLeader)
 			}
-			return t, e.warnings, c.closedOr(fmt.Errorf("coordination topic %s: %w: %w", s.Name, stop, err))
+			return t, e.warnings, c.endedOr(ctx, fmt.Errorf("coordination topic %s: %w: %w", s.Name, stop, err))
 		}
 	}
 }

@@ -109,7 +109,7 @@ func (c *Client) OpenFetch(ctx context.Context, broker int32, s FetchSettings) (
 const maxFetchIdle = 10 * time.Second
 
 func (c *Client) openFetch(ctx context.Context, broker int32, s FetchSettings) (*FetchConn, error) {
-	ctx, done := c.untilClosed(ctx)
+	ctx, done := c.beginCall(ctx)
 	defer done()
 	addr, ok := c.address(broker)
 	if !ok {
@@ -125,7 +125,7 @@ func (c *Client) openFetch(ctx context.Context, broker int32, s FetchSettings) (
 		s.Rack = c.set.rack
 	}
 	f := &FetchConn{c: c, conn: n, set: s, broker: broker, overdueIn: min(IOLimit, c.set.readTimeout)}
-	f.ctx, f.cancel = context.WithCancel(OnDelay(c.ctx, func(reason error) { reportDelay(ctx, reason) }))
+	f.ctx, f.cancel = context.WithCancel(OnDelay(n.pool.stay.ctx, func(reason error) { reportDelay(ctx, reason) }))
 	return f, nil
 }
 
@@ -340,12 +340,12 @@ func (f *FetchConn) setBusy(busy bool) bool {
 	return !f.closed
 }
 
-// closedOr returns ErrClosed if f or its client is closed, and otherwise err.
+// closedOr returns ErrClosed if f or its client is closed, ErrClusterChanged after a move, and otherwise err.
 func (f *FetchConn) closedOr(err error) error {
 	if f.ctx.Err() != nil {
-		return ErrClosed
+		err = ErrClosed
 	}
-	return f.c.closedOr(err)
+	return f.c.endedOr(f.ctx, err)
 }
 
 func (f *FetchConn) receive() (*FetchResponse, error) {

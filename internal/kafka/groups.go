@@ -247,7 +247,7 @@ func failsWholeRequest(err error) bool {
 // sendToCoordinator sends req to the group's coordinator and passes its address and response to read.
 // It retries until read accepts a response, an error is not retriable, or ctx ends.
 func (c *Client) sendToCoordinator(ctx context.Context, group string, req kmsg.Request, lo, hi int16, read func(addr string, resp kmsg.Response) error) error {
-	ctx, done := c.untilClosed(ctx)
+	ctx, done := c.beginCall(ctx)
 	defer done()
 	var lastErr error // why the last try failed
 	var backoff Backoff
@@ -269,7 +269,7 @@ func (c *Client) sendToCoordinator(ctx context.Context, group string, req kmsg.R
 			c.forgetCoordinator(coordinatorKey{name: group})
 		}
 		if ctx.Err() == nil && !Retriable(err) {
-			return c.closedOr(err)
+			return c.endedOr(ctx, err)
 		}
 		if ctx.Err() == nil {
 			lastErr = err
@@ -279,7 +279,7 @@ func (c *Client) sendToCoordinator(ctx context.Context, group string, req kmsg.R
 			}
 		}
 		if end := backoff.Wait(ctx); end != nil {
-			return c.closedOr(fmt.Errorf("%w: %w", end, cmp.Or(lastErr, err)))
+			return c.endedOr(ctx, fmt.Errorf("%w: %w", end, cmp.Or(lastErr, err)))
 		}
 	}
 }

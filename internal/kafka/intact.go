@@ -37,7 +37,7 @@ type epochResult func(i int, epoch int32, end int64, err error)
 
 // queryEpochs sends OffsetForLeaderEpoch for the parts whose leaders are known.
 func (c *Client) queryEpochs(ctx context.Context, parts []FetchPart, result epochResult) {
-	ctx, done := c.untilClosed(ctx)
+	ctx, done := c.beginCall(ctx)
 	defer done()
 	byLeader := map[string]map[topicPartition]int{}
 	for i, p := range parts {

@@ -11,13 +11,18 @@
 // FetchConn (fetch.go) keeps one until it is closed. A request fails after the user's Net timeouts,
 // but other routes are tried as soon as it is overdue (failover.go).
 //
+// If its cluster is replaced, the client moves to the new one (wrong_cluster.go). Work that began
+// before the move cannot follow it (stay.go).
+//
 // Read request.go first. It follows one request from the pool to its response.
 package kafka
 
 import (
 	"context"
 	"errors"
+	"maps"
 	"net"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -33,6 +38,9 @@ type Client struct {
 	seeds []string
 	ctx   context.Context // ends at Close
 	end   context.CancelFunc
+
+	firstStay *stay
+	stay      atomic.Pointer[stay] // the current one; replaced under mu
 
 	tasks          sync.WaitGroup // see background
 	endingSessions sync.WaitGroup // see pool.endSession
@@ -55,6 +63,7 @@ type Client struct {
 	coordinators map[coordinatorKey]string // addresses
 	histories    map[string]*dialHistory   // by address
 	log          Logger
+	onMove       func(notice string)
 	loggedAt     map[string]time.Time // by subject
 	warned       []string             // the subjects of warnOnce
 
@@ -88,6 +97,8 @@ func DialForTopics(ctx context.Context, name string, brokers []string, user *sar
 		topics: map[string]Topic{}, coordinators: map[coordinatorKey]string{}, histories: map[string]*dialHistory{},
 	}
 	c.ctx, c.end = context.WithCancel(context.Background())
+	c.firstStay = newStay(c.ctx)
+	c.stay.Store(c.firstStay)
 	metadata, err := c.Topics(ctx, topics...)
 	if err != nil {
 		_ = c.Close()
@@ -113,16 +124,19 @@ func (c *Client) CloseContext(ctx context.Context) error {
 	c.end()
 	c.mu.Lock()
 	c.closed = true
-	open := make([]*conn, 0, len(c.conns))
-	for n := range c.conns {
-		open = append(open, n)
-	}
+	c.mu.Unlock()
+	c.closeConnections()
+	c.tasks.Wait()
+	return nil
+}
+
+func (c *Client) closeConnections() {
+	c.mu.Lock()
+	open := slices.Collect(maps.Keys(c.conns))
 	c.mu.Unlock()
 	for _, n := range open {
 		n.close()
 	}
-	c.tasks.Wait()
-	return nil
 }
 
 // background runs task on a goroutine that Close waits for. After Close it does nothing.
@@ -173,13 +187,6 @@ func (c *Client) forget(n *conn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.conns, n)
-}
-
-// untilClosed returns a context that also ends when the client is closed.
-func (c *Client) untilClosed(ctx context.Context) (context.Context, func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	stop := context.AfterFunc(c.ctx, cancel)
-	return ctx, func() { stop(); cancel() }
 }
 
 // closedOr returns ErrClosed in place of an error if the client is closed, and otherwise err.

@@ -37,7 +37,7 @@ type OffsetResult struct {
 // that still fails for that reason gets a Retriable error, so that one partition without a leader
 // does not delay the others.
 func (c *Client) Offsets(ctx context.Context, qs []OffsetQuery) []OffsetResult {
-	ctx, done := c.untilClosed(ctx)
+	ctx, done := c.beginCall(ctx)
 	defer done()
 	results := make([]OffsetResult, len(qs))
 	todo := make([]int, len(qs))
@@ -65,7 +65,7 @@ func (c *Client) Offsets(ctx context.Context, qs []OffsetQuery) []OffsetResult {
 		})
 	}
 	for i := range results {
-		results[i].Err = c.closedOr(results[i].Err)
+		results[i].Err = c.endedOr(ctx, results[i].Err)
 	}
 	return results
 }

@@ -26,6 +26,7 @@ const (
 // keeps its place in the broker's accept queue, and serves the next caller.
 type pool struct {
 	client *Client
+	stay   *stay
 	addr   string
 
 	mu         sync.Mutex
@@ -78,14 +79,17 @@ func (c *Client) pool(addr string) *pool {
 	defer c.mu.Unlock()
 	p := c.pools[addr]
 	if p == nil {
-		p = &pool{client: c, addr: addr, latencies: map[int16]latency{}}
+		p = &pool{client: c, stay: c.stay.Load(), addr: addr, latencies: map[int16]latency{}}
 		c.pools[addr] = p
 	}
 	return p
 }
 
 // tryAcquire returns an idle connection, or nil if none meets the need.
-func (p *pool) tryAcquire(want need) *conn {
+func (p *pool) tryAcquire(ctx context.Context, want need) *conn {
+	if !p.admits(ctx) {
+		return nil
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.takeIdle(want)
@@ -93,6 +97,9 @@ func (p *pool) tryAcquire(want need) *conn {
 
 // acquire waits for a connection, and dials if necessary. The caller must release it.
 func (p *pool) acquire(ctx context.Context, want need) (*conn, error) {
+	if !p.admits(ctx) {
+		return nil, ErrClusterChanged
+	}
 	if err := ctx.Err(); err != nil { // a dial would outlive a caller that has already given up
 		return nil, openError(p.addr, "", noResponse(err))
 	}
@@ -256,6 +263,10 @@ func (p *pool) dialEnded(d *pendingDial, n *conn, began time.Time, err error) {
 	defer p.mu.Unlock()
 	wanted := slices.Contains(p.dials, d)
 	p.cancelDials(func(other *pendingDial) bool { return other == d })
+	if err == nil && Moved(p.stay.ctx) { // n may lead to the next cluster
+		n.close()
+		err = ErrClusterChanged
+	}
 	if err == nil {
 		n.pool, n.refusalPatience, n.used = p, p.nextRefusalPatience(), d.ahead
 		p.idle, p.dialTime = append(p.idle, n), time.Since(cmp.Or(p.rejectedAt, began))

@@ -16,6 +16,7 @@ type Message struct{ Key, Value []byte }
 // Producer appends to one partition with acks=all. Only one Append may run at a time.
 type Producer struct {
 	c         *Client
+	stay      *stay
 	topic     string
 	partition int32
 	refresh   bool // refresh metadata before the next try
@@ -27,9 +28,9 @@ type Producer struct {
 // slowUplink, in bytes per second, gives a large append more time before it is overdue.
 const slowUplink = 256 << 10
 
-// NewProducer returns a producer. It does not connect.
+// NewProducer returns a producer for the cluster in use. It does not connect.
 func (c *Client) NewProducer(topic string, partition int32) *Producer {
-	p := &Producer{c: c, topic: topic, partition: partition}
+	p := &Producer{c: c, stay: c.stay.Load(), topic: topic, partition: partition}
 	p.ctx, p.cancel = context.WithCancel(c.ctx)
 	return p
 }
@@ -44,6 +45,8 @@ func (p *Producer) Append(ctx context.Context, ms []Message) (first int64, err e
 	if p.ctx.Err() != nil {
 		return -1, refused{ErrClosed}
 	}
+	ctx, release := p.stay.hold(ctx)
+	defer release()
 	ctx, cancel := context.WithTimeout(ctx, p.c.RequestTimeout())
 	defer cancel()
 	stop := context.AfterFunc(p.ctx, cancel)
@@ -57,7 +60,7 @@ func (p *Producer) Append(ctx context.Context, ms []Message) (first int64, err e
 	if p.ctx.Err() != nil {
 		err = ErrClosed
 	}
-	err = p.c.closedOr(fmt.Errorf("append to %s/%d: %w", p.topic, p.partition, err))
+	err = p.c.endedOr(ctx, fmt.Errorf("append to %s/%d: %w", p.topic, p.partition, err))
 	if !sent && !Refused(err) {
 		err = refused{err}
 	}

@@ -46,7 +46,7 @@ func (c *Client) sendTo(ctx context.Context, addr string, r *request) (kmsg.Resp
 
 // connect acquires a connection, unless the route becomes obsolete first.
 func (c *Client) connect(ctx context.Context, p *pool, want need, obsolete func() bool) (*conn, error) {
-	n := p.tryAcquire(want)
+	n := p.tryAcquire(ctx, want)
 	if n != nil {
 		return n, nil
 	}

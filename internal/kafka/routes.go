@@ -53,7 +53,9 @@ func (c *Client) refreshRoutes() {
 		if len(c.candidates()) == 1 {
 			return // there is no other broker to ask
 		}
-		ctx, cancel := context.WithTimeout(c.ctx, c.RequestTimeout())
+		ctx, release := c.Hold(c.ctx)
+		defer release()
+		ctx, cancel := context.WithTimeout(ctx, c.RequestTimeout())
 		defer cancel()
 		c.mu.Lock()
 		topics, keys := slices.Collect(maps.Keys(c.topics)), slices.Collect(maps.Keys(c.coordinators))

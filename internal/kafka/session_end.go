@@ -26,7 +26,7 @@ func (p *pool) endSession(id int32) {
 		return
 	}
 	c.endingSessions.Go(func() {
-		ctx, cancel := context.WithTimeout(c.ctx, endSessionTimeout)
+		ctx, cancel := context.WithTimeout(p.stay.ctx, endSessionTimeout)
 		defer cancel()
 		n, err := p.acquire(ctx, need{})
 		if err != nil {

@@ -32,18 +32,18 @@ type Partition struct {
 // every name. Topics never creates a topic.
 //
 // It updates the cached brokers and leaders, by which other calls are routed. Without names, it
-// updates only the brokers.
+// updates only the brokers. It sends only names, so ctx need not be bound to a cluster.
 func (c *Client) Topics(ctx context.Context, names ...string) (map[string]Topic, error) {
-	ctx, done := c.untilClosed(ctx)
+	ctx, done := c.Hold(ctx)
 	defer done()
 	resp, err := c.sendToAny(ctx, metadataRequest(names), 4, 12)
 	if err != nil {
-		return nil, c.closedOr(fmt.Errorf("metadata: %w", err))
+		return nil, c.endedOr(ctx, fmt.Errorf("metadata: %w", err))
 	}
 	metadata := resp.(*kmsg.MetadataResponse)
 	contradicted, err := c.contradictedTopics(ctx, metadata)
 	if err != nil {
-		return nil, c.closedOr(fmt.Errorf("metadata: %w", err))
+		return nil, c.endedOr(ctx, fmt.Errorf("metadata: %w", err))
 	}
 	return selectTopics(c.updateCache(metadata, contradicted), names), nil
 }
@@ -95,13 +95,13 @@ func (c *Client) TopicNames(ctx context.Context) ([]string, error) {
 
 // ListTopics is like TopicNames. It also counts the partitions in the response, which determine its size.
 func (c *Client) ListTopics(ctx context.Context) (names []string, partitions int, err error) {
-	ctx, done := c.untilClosed(ctx)
+	ctx, done := c.Hold(ctx)
 	defer done()
 	req := kmsg.NewPtrMetadataRequest()
 	req.Topics = nil // all
 	resp, err := c.sendToAny(ctx, req, 4, 12)
 	if err != nil {
-		return nil, 0, c.closedOr(fmt.Errorf("metadata: %w", err))
+		return nil, 0, c.endedOr(ctx, fmt.Errorf("metadata: %w", err))
 	}
 	for _, t := range resp.(*kmsg.MetadataResponse).Topics {
 		partitions += len(t.Partitions)

@@ -20,7 +20,7 @@ import (
 //
 // mayExist reports whether this call may have created the topic, which it can also have after an error.
 func (c *Client) CreateScratchTopic(ctx context.Context, s TopicSpec) (t Topic, mayExist bool, err error) {
-	ctx, done := c.untilClosed(ctx)
+	ctx, done := c.beginCall(ctx)
 	defer done()
 	e := &ensure{c: c, spec: s}
 	err = retryTemporary(ctx, func() error {
@@ -50,14 +50,14 @@ func (c *Client) CreateScratchTopic(ctx context.Context, s TopicSpec) (t Topic, 
 		return nil
 	})
 	if err != nil {
-		err = c.closedOr(fmt.Errorf("cannot create topic %s: %w", s.Name, err))
+		err = c.endedOr(ctx, fmt.Errorf("cannot create topic %s: %w", s.Name, err))
 	}
 	return t, mayExist, err
 }
 
 // DeleteTopic deletes a topic, and retries until ctx ends. A topic that does not exist is no error.
 func (c *Client) DeleteTopic(ctx context.Context, name string) error {
-	ctx, done := c.untilClosed(ctx)
+	ctx, done := c.beginCall(ctx)
 	defer done()
 	err := retryTemporary(ctx, func() error {
 		_, err := c.Topics(ctx) // finds the controller
@@ -70,7 +70,7 @@ func (c *Client) DeleteTopic(ctx context.Context, name string) error {
 		return temporaryIf(Retriable(err), err)
 	})
 	if err != nil {
-		return c.closedOr(fmt.Errorf("cannot delete topic %s: %w", name, withACLHint(err, "Delete", "topic", name)))
+		return c.endedOr(ctx, fmt.Errorf("cannot delete topic %s: %w", name, withACLHint(err, "Delete", "topic", name)))
 	}
 	return nil
 }
@@ -93,14 +93,14 @@ func (c *Client) requestDelete(ctx context.Context, name string) error {
 
 // TopicSettings returns a topic's effective values of the settings that matter for a coordination topic.
 func (c *Client) TopicSettings(ctx context.Context, name string) (map[string]string, error) {
-	ctx, done := c.untilClosed(ctx)
+	ctx, done := c.beginCall(ctx)
 	defer done()
 	var settings map[string]string
 	err := retryTemporary(ctx, func() (err error) {
 		settings, err = (&ensure{c: c, spec: TopicSpec{Name: name}}).describe(ctx)
 		return temporaryIf(Retriable(err), err)
 	})
-	return settings, c.closedOr(withACLHint(err, "DescribeConfigs", "topic", name))
+	return settings, c.endedOr(ctx, withACLHint(err, "DescribeConfigs", "topic", name))
 }
 
 // UnsafeSetting returns a setting, as name=value, for which EnsureTopic would refuse a topic, or "".

@@ -44,7 +44,7 @@ type Transactor struct {
 	groups     map[string]bool
 }
 
-// NewTransactor returns a transactor, which need not be closed.
+// NewTransactor returns a transactor for the cluster in use. It need not be closed.
 func (c *Client) NewTransactor(id string) *Transactor {
 	writer := c.NewWriter()
 	writer.sender.transactional, writer.sender.transactionID = true, id
@@ -125,7 +125,7 @@ func (t *Transactor) step(ctx context.Context, what string, do func(context.Cont
 	if !t.ready {
 		return ErrNeedsReset
 	}
-	ctx, done := t.client.untilClosed(ctx)
+	ctx, done := t.writer.stay.hold(ctx)
 	defer done()
 	err := do(ctx)
 	if err == nil {
@@ -140,7 +140,7 @@ func (t *Transactor) step(ctx context.Context, what string, do func(context.Cont
 	case errors.Is(err, ErrUnsupportedVersion):
 		err = fmt.Errorf("%w: %s", err, hintTransactions)
 	}
-	return t.client.closedOr(fmt.Errorf("%s %s: %w", what, t.id, err))
+	return t.client.endedOr(ctx, fmt.Errorf("%s %s: %w", what, t.id, err))
 }
 
 // aclResource describes what an ACL for a transactional ID should cover. The part after the last

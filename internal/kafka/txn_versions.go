@@ -26,14 +26,14 @@ var errMayMixTransactions = errors.New("the broker's request versions are those 
 // It returns a warning if the broker seems to have KAFKA-17507. Brokers do not reveal their release,
 // so Kafka 3.9.0 gets no warning, and another implementation may get one that does not apply.
 func (c *Client) CheckTransactions(ctx context.Context) (warning, err error) {
-	ctx, done := c.untilClosed(ctx)
+	ctx, done := c.beginCall(ctx)
 	defer done()
 	resp, err := c.sendToAny(ctx, kmsg.NewPtrApiVersionsRequest(), 0, 0)
 	if err == nil {
 		err = brokerError(resp.(*kmsg.ApiVersionsResponse).ErrorCode, nil)
 	}
 	if err != nil {
-		return nil, c.closedOr(fmt.Errorf("check support for transactions: %w", err))
+		return nil, c.endedOr(ctx, fmt.Errorf("check support for transactions: %w", err))
 	}
 	newest := map[kmsg.Key]int16{}
 	for _, k := range resp.(*kmsg.ApiVersionsResponse).ApiKeys {

@@ -34,6 +34,7 @@ func (e *TopicError) Unwrap() error { return e.Err }
 // get the same error without a request. Other records are written as usual.
 type Writer struct {
 	client *Client
+	stay   *stay // in which its producer IDs are valid
 	topics map[string]writerTopic
 	sender *sender
 
@@ -47,10 +48,10 @@ type writerTopic struct {
 	expires    time.Time
 }
 
-// NewWriter returns a writer. It holds no connections of its own, so it need not be closed.
+// NewWriter returns a writer for the cluster in use. It holds no connections of its own, so it need not be closed.
 func (c *Client) NewWriter() *Writer {
 	return &Writer{
-		client: c, sender: newSender(c), topics: map[string]writerTopic{}, failed: map[topicPartition]error{},
+		client: c, stay: c.stay.Load(), sender: newSender(c), topics: map[string]writerTopic{}, failed: map[topicPartition]error{},
 		backoff: Backoff{Max: maxWriterBackoff},
 	}
 }
@@ -87,7 +88,7 @@ func (w *Writer) RetryIn() time.Duration { return max(time.Until(w.retryAt), 0) 
 //
 // A record may have been written even if it has an error; see Record.Receipt.
 func (w *Writer) Write(ctx context.Context, records []Record) {
-	ctx, done := w.client.untilClosed(ctx)
+	ctx, done := w.stay.hold(ctx)
 	defer done()
 	w.endBackoff()
 	pending := make([]*Record, len(records))
@@ -245,7 +246,7 @@ func (t *route) usable() []int32 {
 
 // giveUp passes the error of q to its unwritten records.
 func (w *Writer) giveUp(q *produceQueue) {
-	err, scope := w.client.closedOr(q.describe(q.err)), q.topicPartition
+	err, scope := w.client.endedOr(w.stay.ctx, q.describe(q.err)), q.topicPartition
 	for _, r := range q.unwritten() {
 		r.Err = err
 	}

@@ -135,7 +135,7 @@ func (s *Stream) fail(q *produceQueue) {
 
 // serve writes to one leader until nothing waits for it. It is called without the lock.
 func (s *Stream) serve(addr string) {
-	ctx, done := s.writer.client.untilClosed(s.ctx)
+	ctx, done := s.writer.stay.hold(s.ctx)
 	defer done()
 	for {
 		queues := s.take(addr)

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -178,24 +177,34 @@ func (c *Client) probeClusterID(ctx context.Context, addr string) string {
 }
 
 // changeCluster moves the client from one cluster to another, unless it has already left the first.
-// It forgets the old cluster's routes and closes all connections.
+// It stops all work on the old cluster before anything can be sent to the new one.
 func (c *Client) changeCluster(from, to, why string) bool {
-	c.mu.Lock()
-	if c.clusterID != from {
-		c.mu.Unlock()
+	old := c.stay.Load()
+	if c.ClusterID() != from || !old.end() {
 		return false
 	}
+	c.closeConnections()
+	old.holds.Wait()
+
+	notice := fmt.Sprintf("now using cluster %q instead of %q: %s", to, from, why)
+	c.mu.Lock()
+	onMove, warn := c.onMove, c.log.Warn
+	c.mu.Unlock()
+	if onMove != nil {
+		onMove(notice)
+	} else if warn != nil {
+		warn(notice)
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	c.clusterID, c.controller, c.home, c.avoided = to, -1, "", ""
 	clear(c.topics)
 	clear(c.staleSince)
 	clear(c.coordinators)
-	open, warn := slices.Collect(maps.Keys(c.conns)), c.log.Warn
-	c.mu.Unlock()
-	for _, n := range open {
-		n.close()
-	}
-	if warn != nil {
-		warn(fmt.Sprintf("now using cluster %q instead of %q: %s", to, from, why))
-	}
+	clear(c.pools)
+	clear(c.histories)
+	c.stay.Store(newStay(c.ctx))
+	close(old.replaced)
 	return true
 }

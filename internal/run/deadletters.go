@@ -1,6 +1,7 @@
 package run
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"time"
@@ -113,12 +114,12 @@ func (r *Runner[M]) letterOutput(j *job[M]) *output.Entry {
 	return e
 }
 
-// writeDeadLetters writes the unwritten letters to the dead-letter topic until the runner is closed. It is not
+// writeDeadLetters writes the unwritten letters to the dead-letter topic until ctx ends. It is not
 // a worker, so a slow topic delays only the keys of its dead letters.
-func (r *Runner[M]) writeDeadLetters() {
+func (r *Runner[M]) writeDeadLetters(ctx context.Context) {
 	name := r.config.DeadLetterTopic
 	topic := deadletter.NewTopic(r.config.Client, name, r.config.ReservedTopics)
-	if err := topic.Check(r.ctx); err != nil && r.ctx.Err() == nil {
+	if err := topic.Check(ctx); err != nil && ctx.Err() == nil {
 		if missing, ok := errors.AsType[*deadletter.MissingError](err); ok {
 			r.lock()
 			r.letters.nearest = missing.Nearest
@@ -126,17 +127,17 @@ func (r *Runner[M]) writeDeadLetters() {
 		}
 		r.host.Warn(fmt.Sprintf("dead-letter topic %s is not available, so dead letters will block their keys: %v", name, err))
 	}
-	for r.ctx.Err() == nil {
+	for ctx.Err() == nil {
 		tasks, letters := r.takeLetters(topic)
 		if len(tasks) == 0 {
 			select {
 			case <-r.letters.writesDue:
-			case <-r.ctx.Done():
+			case <-ctx.Done():
 			}
 			continue
 		}
 		results := make([]*callError, len(tasks))
-		for i, err := range topic.Write(r.ctx, letters) {
+		for i, err := range topic.Write(ctx, letters) {
 			results[i] = inspect(err)
 			if err != nil {
 				results[i].reason = deadletter.Reason(err, extension.MaxConditionReason)

@@ -136,7 +136,7 @@ func New[M any](ctx context.Context, host Host[M], config Config[M]) *Runner[M] 
 // returns nil. After Stop it returns ErrTerminated instead.
 func (r *Runner[M]) Run() error {
 	if r.config.DeadLetterTopic != "" {
-		r.wg.Go(r.writeDeadLetters)
+		r.wg.Go(func() { r.config.Client.OnEachCluster(r.ctx, r.writeDeadLetters) })
 	}
 	if r.config.CancelOnLeaseExpiry {
 		r.wg.Go(r.watchLease)

@@ -29,10 +29,10 @@ func spareDelay(slowestDial time.Duration) time.Duration {
 	return min(30*slowestDial, maxSpareDelay)
 }
 
-// run maintains one of the two connections until the Fetcher stops.
-func (b *broker) run(which int) {
+// run maintains one of the two connections until ctx ends.
+func (b *broker) run(ctx context.Context, which int) {
 	var connected atomic.Bool
-	ctx := kafka.OnDelay(b.f.ctx, func(reason error) {
+	ctx = kafka.OnDelay(ctx, func(reason error) {
 		if connected.Load() || b.needs(which) {
 			b.f.config.Metrics.FetchFailed(reason)
 			b.reportDown(reason)

@@ -137,11 +137,17 @@ func New(ctx context.Context, config Config) *Fetcher {
 
 // Start starts the background checks of metadata, rejected offsets, elections, end offsets and memory.
 func (f *Fetcher) Start() {
-	f.wg.Go(func() { f.watchMetadata(f.ctx) })
-	f.wg.Go(func() { f.watchOffsets(f.ctx) })
-	f.wg.Go(func() { f.watchElections(f.ctx) })
-	f.wg.Go(func() { f.watchEnds(f.ctx) })
-	f.wg.Go(func() { f.watchMemory(f.ctx) })
+	f.background(f.watchMetadata)
+	f.background(f.watchOffsets)
+	f.background(f.watchElections)
+	f.background(f.watchEnds)
+	f.background(f.watchMemory)
+}
+
+// background runs work until the Fetcher stops, and starts it again if the client moves to another cluster.
+// The Fetcher's user must close all partitions during such a move.
+func (f *Fetcher) background(work func(context.Context)) {
+	f.wg.Go(func() { f.config.Client.OnEachCluster(f.ctx, work) })
 }
 
 func (f *Fetcher) settings() kafka.FetchSettings {
@@ -270,8 +276,8 @@ func (f *Fetcher) brokerFor(id int32) *broker {
 	if b == nil {
 		b = &broker{f: f, id: id, wakeups: [2]chan struct{}{make(chan struct{}, 1), make(chan struct{}, 1)}}
 		f.brokers[id] = b
-		f.wg.Go(func() { b.run(longPoll) })
-		f.wg.Go(func() { b.run(shortPoll) })
+		f.background(func(ctx context.Context) { b.run(ctx, longPoll) })
+		f.background(func(ctx context.Context) { b.run(ctx, shortPoll) })
 	}
 	return b
 }

@@ -29,6 +29,11 @@ const (
 // again; Reread has reported it to the Owner.
 func (p *Partition) Reread(ctx context.Context, offsets []int64, each func(*sarama.ConsumerMessage) bool) error {
 	f := p.fetcher
+	ctx, release := f.config.Client.Hold(ctx)
+	defer release()
+	if p.Closed() { // its offsets may be those of another cluster
+		return kafka.ErrClosed
+	}
 	select {
 	case f.rereads <- struct{}{}:
 		defer func() { <-f.rereads }()

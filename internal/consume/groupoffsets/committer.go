@@ -118,6 +118,13 @@ func (c *Committer) Leave() {
 	c.leaving = true
 }
 
+// ForgetCluster drops the queued offsets while the client moves to another cluster.
+func (c *Committer) ForgetCluster() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	clear(c.finals)
+}
+
 // Scope selects the offsets that Commit writes.
 type Scope int
 

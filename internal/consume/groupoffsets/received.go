@@ -104,6 +104,14 @@ func (r *Received) Started(key lease.Key) {
 	delete(r.followed, key)
 }
 
+// ForgetCluster drops all offsets while the client moves to another cluster.
+func (r *Received) ForgetCluster() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	clear(r.offsets)
+	clear(r.followed)
+}
+
 // Run commits the offsets of partitions that are slow to start, until ctx ends. It does not report
 // failures: the start needs the same broker, and says why it waits.
 func (r *Received) Run(ctx context.Context) {

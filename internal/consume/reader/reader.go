@@ -1,6 +1,6 @@
 // Package reader implements the public Reader, which reads one partition without a group. It takes
 // a connected client and a position, and returns messages in order. It decides where to resume
-// after a seek, an offset out of range or a re-created topic.
+// after a seek, an offset out of range, a re-created topic or a move to another cluster.
 //
 // Start with reader.go. stream.go holds one run from a start offset, and topic.go follows the
 // topic's metadata. scan.go is separate: it reads a fixed range of offsets once, for Admin.
@@ -69,12 +69,15 @@ type Reader[M any] struct {
 	stream *readerStream[M] // nil after Close
 	offset int64            // see Offset
 	topic  kafka.Topic      // the latest metadata, with the ID of the topic being read
+	moved  bool             // topic is from another cluster, so no stream may start
 }
 
 // Open checks that the partition exists, and returns a Reader at FirstOffset. ctx limits only that
 // check. The caller closes client and logger after the Reader.
 func Open[M any](ctx context.Context, client *kafka.Client, logger *problems.AsyncLogger, config Config[M]) (*Reader[M], error) {
 	r := &Reader[M]{config: config, id: config.Partition, client: client, logger: logger, changed: make(chan struct{}, 1)}
+	ctx, release := client.Hold(ctx)
+	defer release()
 	if err := r.retry(ctx, r.loadTopic); err != nil {
 		return nil, err
 	}
@@ -82,6 +85,7 @@ func Open[M any](ctx context.Context, client *kafka.Client, logger *problems.Asy
 	r.fetcher = r.newFetcher()
 	r.moveTo(FirstOffset, fetch.ResetToEarliest)
 	r.fetcher.Start()
+	client.OnMove(r.forgetCluster)
 	return r, nil
 }
 
@@ -127,7 +131,7 @@ func (r *Reader[M]) poll(ctx context.Context, many bool) ([]M, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	if s.state == streamIdle {
+	if s.state == streamIdle && !r.moved {
 		s.start()
 	}
 	if ms := s.take(many); len(ms) > 0 {
@@ -145,6 +149,8 @@ func (r *Reader[M]) SetOffset(ctx context.Context, offset int64) error {
 	case offset == FirstOffset:
 		return r.seek(offset, offset, fetch.ResetToEarliest)
 	case offset == LastOffset:
+		ctx, release := r.client.Hold(ctx)
+		defer release()
 		end, err := r.listOffset(ctx, LastOffset, nil)
 		if err != nil {
 			return err
@@ -158,6 +164,8 @@ func (r *Reader[M]) SetOffset(ctx context.Context, offset int64) error {
 
 // SetOffsetAt moves the Reader to the first message at or after t, or to the end.
 func (r *Reader[M]) SetOffsetAt(ctx context.Context, t time.Time) error {
+	ctx, release := r.client.Hold(ctx)
+	defer release()
 	offset, err := r.listOffset(ctx, max(t.UnixMilli(), 0), nil)
 	if err != nil {
 		return err
@@ -207,6 +215,8 @@ func (r *Reader[M]) Lag() int64 {
 
 // ReadLag asks the broker for the distance to the end.
 func (r *Reader[M]) ReadLag(ctx context.Context) (int64, error) {
+	ctx, release := r.client.Hold(ctx)
+	defer release()
 	first, err := r.listOffset(ctx, FirstOffset, nil)
 	if err != nil {
 		return 0, err

@@ -27,6 +27,7 @@ type readerStream[M any] struct {
 	chunk    []M                // decoded and not yet read
 	err      error              // for the next read that finds no message
 	failedAt time.Time          // when err was last set
+	haltedBy string             // the reason for streamHalted
 }
 
 type streamState int
@@ -35,7 +36,7 @@ const (
 	streamIdle      streamState = iota // waiting for the first read
 	streamResolving                    // looking up FirstOffset
 	streamFetching
-	streamHalted // the topic was re-created under FailOutOfRange
+	streamHalted // its offset has lost its meaning under FailOutOfRange
 )
 
 // fetching reports whether s.buffer is in use. s may be nil.
@@ -52,7 +53,7 @@ func (s *readerStream[M]) start() {
 	s.state, s.cancel = streamResolving, cancel
 	s.reader.wg.Go(func() {
 		defer cancel()
-		s.resolve(ctx)
+		s.reader.client.OnEachCluster(ctx, s.resolve)
 	})
 }
 
@@ -65,8 +66,11 @@ func (s *readerStream[M]) resolve(ctx context.Context) {
 	defer r.health.Clear("start")
 	for ctx.Err() == nil {
 		offset, err := r.listOffset(kafka.OnDelay(ctx, report), FirstOffset, report)
-		if err == nil || ctx.Err() != nil {
-			s.ifCurrent(func() { s.fetchFrom(offset) }) // a cancelled stream is not current
+		if ctx.Err() != nil {
+			return
+		}
+		if err == nil {
+			s.ifCurrent(func() { s.fetchFrom(offset) })
 			return
 		}
 		if !kafka.Retriable(err) || errors.Is(err, kafka.ErrUnknownTopic) {

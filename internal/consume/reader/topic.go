@@ -34,7 +34,7 @@ func (r *Reader[M]) topicsToRefresh() ([]string, map[string]kafka.Topic) {
 }
 
 // applyMetadata handles a topic that is deleted, forbidden or re-created, and reports whether it is
-// readable. It is the only writer of r.topic, so it may read that without the lock.
+// readable. No writer of r.topic or r.moved runs beside it, so it may read those without the lock.
 func (r *Reader[M]) applyMetadata(topics map[string]kafka.Topic) bool {
 	topic, ok := topics[r.config.Topic]
 	if !ok {
@@ -43,7 +43,7 @@ func (r *Reader[M]) applyMetadata(topics map[string]kafka.Topic) bool {
 	err := r.checkTopic(topic)
 	missing, noID := errors.Is(err, kafka.ErrUnknownTopic), topic.ID == [16]byte{}
 	// Without topic IDs, the only sign of re-creation is a deletion seen earlier.
-	recreated := err == nil && (fetch.Recreated(r.topic, topic) || noID && r.checkTopic(r.topic) != nil)
+	recreated := err == nil && !r.moved && (fetch.Recreated(r.topic, topic) || noID && r.checkTopic(r.topic) != nil)
 	if recreated && !noID && !r.leaderServes(topic) {
 		return false
 	}
@@ -59,10 +59,14 @@ func (r *Reader[M]) applyMetadata(topics map[string]kafka.Topic) bool {
 		r.topic = topic
 	}
 	if recreated {
-		r.restartTopic()
+		r.startOver("topic " + r.config.Topic + " was re-created")
+	}
+	if err == nil && r.moved {
+		r.moved = false
+		r.stream.Ready()
 	}
 	if err == nil && r.stream.state == streamHalted {
-		err = fmt.Errorf("%w: the topic was re-created; call SetOffset to continue", kafka.ErrOutOfRange)
+		err = fmt.Errorf("%w: %s; call SetOffset to continue", kafka.ErrOutOfRange, r.stream.haltedBy)
 	}
 	if err == nil {
 		r.health.Clear("topic")
@@ -83,13 +87,24 @@ func (r *Reader[M]) leaderServes(t kafka.Topic) bool {
 	return serves || errors.Is(err, kafka.ErrUnsupportedVersion)
 }
 
-// restartTopic abandons the offset in a topic that was re-created. The caller holds r.mu.
-func (r *Reader[M]) restartTopic() {
+// forgetCluster abandons the offset while the client moves to another cluster, where it means another message.
+func (r *Reader[M]) forgetCluster(notice string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.stream != nil {
+		r.topic, r.moved = kafka.Topic{}, true
+		r.startOver(notice)
+		r.fetcher.RefreshMetadata()
+	}
+}
+
+// startOver abandons an offset that has lost its meaning. The caller holds r.mu.
+func (r *Reader[M]) startOver(reason string) {
 	offset := r.offset
 	r.moveTo(FirstOffset, fetch.ResetToEarliest)
 	if r.config.OnOutOfRange == fetch.FailOutOfRange && offset != FirstOffset {
-		r.stream.state, r.offset = streamHalted, offset
+		r.stream.state, r.stream.haltedBy, r.offset = streamHalted, reason, offset
 		return
 	}
-	r.warn("topic " + r.config.Topic + " was re-created; reading it from the start")
+	r.warn(reason + "; reading the partition from the start")
 }

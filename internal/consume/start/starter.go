@@ -189,6 +189,7 @@ func (c *Starter) RunStarter(ctx context.Context) {
 // RunResolver asks Kafka where partitions start, and starts them. It retries until it knows: nothing
 // is delivered from a partition whose start is uncertain.
 func (c *Starter) RunResolver(ctx context.Context) {
+	clear(c.consumed) // an earlier run was on another cluster
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
 	backoff := kafka.Backoff{Min: c.config.RetryBackoffMin, Max: c.config.RetryBackoffMax}

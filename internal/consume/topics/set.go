@@ -80,6 +80,7 @@ type Set struct {
 	config   Config
 	topicSet atomic.Pointer[topicSet] // replaced under the group lock
 	pattern  *topicPattern            // nil without Config.Pattern
+	outdated atomic.Bool              // see ForgetCluster
 
 	mu                sync.Mutex // taken after the group lock
 	metadata          map[string]kafka.Topic
@@ -189,6 +190,9 @@ func (c *Set) IfCurrent(topic string, id lease.TopicID, f func() bool) bool {
 // ApplyMetadata handles topics that were created, grown, deleted or re-created. It reports whether
 // the metadata covered every topic.
 func (c *Set) ApplyMetadata(topics map[string]kafka.Topic) (all bool) {
+	if c.Outdated() { // its topics would look re-created
+		return false
+	}
 	changed := false
 	all = true
 	var recreated []string

@@ -10,6 +10,7 @@
 //   - base.go finds the snapshot or Base record at which that replay starts, or waits for one.
 //   - snapshot.go writes the snapshots that local members announce.
 //   - recheck.go reads the history again when another member reports a different hash.
+//   - move.go starts over when the client moves to another cluster.
 //   - observer.go discovers all groups, for a process that joins none.
 //
 // The rules are elsewhere: package lease decides what a record does, and package history decides
@@ -21,6 +22,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
@@ -41,9 +43,8 @@ type Config struct {
 
 	// NewReader returns a reader of a shard.
 	NewReader func(shard int32) *coordlog.Reader
-	// CreateTopic creates the coordination topic again after it was deleted. It is nil if this
-	// process must not create it.
-	CreateTopic func(context.Context) (kafka.Topic, error)
+	// EnsureTopic checks the coordination topic, and creates it if it is missing and this process may.
+	EnsureTopic func(context.Context) (kafka.Topic, error)
 	// NewListener returns the listener of a new group. It must not take the group lock or call the
 	// Follower.
 	NewListener func(*Group) Listener
@@ -58,13 +59,17 @@ type Follower struct {
 	ctx    context.Context
 	wg     sync.WaitGroup
 
+	unchecked atomic.Bool   // the client has moved, and EnsureTopic has not succeeded since
+	checking  chan struct{} // a semaphore for that check
+
 	mu     sync.Mutex
+	moves  int // how often the client has moved
 	shards map[int32]*rationalizer
 }
 
 // New returns a Follower that follows nothing yet. Its goroutines stop when ctx is done.
 func New(ctx context.Context, config Config) *Follower {
-	return &Follower{config: config, ctx: ctx, shards: map[int32]*rationalizer{}}
+	return &Follower{config: config, ctx: ctx, checking: make(chan struct{}, 1), shards: map[int32]*rationalizer{}}
 }
 
 // Acquire returns the named group, and starts to follow its shard if necessary. The group has no
@@ -77,7 +82,7 @@ func (f *Follower) Acquire(name string) *Group {
 	if r == nil {
 		r = newRationalizer(f, shard)
 		f.shards[shard] = r
-		f.wg.Go(func() { r.run(f.ctx) })
+		f.background(r.run)
 	}
 	return r.group(name)
 }

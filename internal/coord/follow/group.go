@@ -138,7 +138,7 @@ func (g *Group) apply(e *coordlog.Entry) {
 			g.log.Doubt(true)
 			g.listener.Emit(logrus.WarnLevel, event.Event{Kind: event.HistoryDiffers, Text: fmt.Sprintf(
 				"a member reports a different group history at offset %d; reading it again", e.Offset)})
-			g.r.follower.wg.Go(func() { g.recheck(g.r.follower.ctx) })
+			g.r.follower.onThisCluster(g.recheck)
 		}
 	case history.Rewound:
 		g.reset(fmt.Sprintf("received offset %d of the coordination topic twice", e.Offset))
@@ -163,8 +163,8 @@ func (g *Group) step(now instant.Reading) {
 // reset discards the world state, and replays the group once every lease from the old log has
 // expired. The caller holds g.mu.
 func (g *Group) reset(reason string) {
-	if !g.live {
-		g.collecting, g.backlog = false, coordlog.Backlog{} // a running replay starts over
+	if !g.live || g.r.discovery != nil {
+		g.discard(reason, 0)
 		return
 	}
 	wait := time.Duration(0)
@@ -173,16 +173,24 @@ func (g *Group) reset(reason string) {
 			wait = max(wait, i.TTL)
 		}
 	}
-	g.live, g.collecting, g.backlog, g.events = false, false, coordlog.Backlog{}, g.events[:0]
+	g.discard(reason, wait)
+	g.listener.Emit(logrus.ErrorLevel, event.Event{Kind: event.HistoryDiffers, Text: fmt.Sprintf(
+		"%s: all claims are lost; rejoining in %v, when the earlier leases have expired", reason, wait)})
+}
+
+// discard discards the world state, and replays the group after a wait. The caller holds g.mu.
+func (g *Group) discard(reason string, wait time.Duration) {
+	g.collecting, g.backlog = false, coordlog.Backlog{} // a running replay starts over
+	if !g.live {
+		return
+	}
+	g.live, g.events = false, g.events[:0]
 	g.rejoinAfter = g.r.config.Clock.Now().Mono + wait
 	g.listener.Lost(reason)
 	if g.r.discovery != nil {
-		g.rejoinAfter = 0
 		g.r.discovery.add(g)
 		return
 	}
-	g.listener.Emit(logrus.ErrorLevel, event.Event{Kind: event.HistoryDiffers, Text: fmt.Sprintf(
-		"%s: all claims are lost; rejoining in %v, when the earlier leases have expired", reason, wait)})
 	g.r.follower.wg.Go(func() {
 		if err := g.EnsureLive(g.r.follower.ctx); err != nil {
 			return // the cluster was terminated

@@ -62,8 +62,8 @@ func (f *Follower) Observe(ctx context.Context) error {
 		r := newRationalizer(f, int32(s))
 		d := &discovery{r: r, slots: slots, kick: make(chan struct{}, 1), ready: make(chan struct{})}
 		r.discovery, discoveries[s], f.shards[r.shard] = d, d, r
-		f.wg.Go(func() { r.run(f.ctx) })
-		f.wg.Go(func() { d.run(f.ctx) })
+		f.background(r.run)
+		f.background(d.run)
 	}
 	f.mu.Unlock()
 	for _, d := range discoveries {

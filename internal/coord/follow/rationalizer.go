@@ -54,12 +54,13 @@ type rationalizer struct {
 	pacer        coordlog.Pacer
 }
 
+// newRationalizer requires f.mu.
 func newRationalizer(f *Follower, shard int32) *rationalizer {
 	polling := make(chan struct{})
 	return &rationalizer{
 		polling: polling, startPolling: sync.OnceFunc(func() { close(polling) }),
 		follower: f, config: &f.config, shard: shard, groups: map[string]*Group{}, topicID: f.config.TopicID, next: -1, known: make(chan struct{}),
-		pacer: coordlog.Pacer{Heartbeat: f.config.Heartbeat},
+		generation: f.moves, pacer: coordlog.Pacer{Heartbeat: f.config.Heartbeat},
 	}
 }
 
@@ -74,7 +75,7 @@ const restartPause = 50 * time.Millisecond
 func (r *rationalizer) run(ctx context.Context) {
 	ctx = kafka.OnDelay(ctx, r.reportReadError)
 	r.config.Client.PrepareLeader(r.config.Topic, r.shard, 2) // one to read, and one for other requests
-	reader := r.config.NewReader(r.shard)
+	reader, _ := r.newReader()
 	defer reader.Close()
 	reader.OnRetry = func(err error, failing time.Duration) error {
 		r.reportReadError(err)
@@ -182,11 +183,12 @@ func (r *rationalizer) locate(ctx context.Context, reader *coordlog.Reader) erro
 
 // identify looks up the topic's current ID. It creates the topic again if it was deleted.
 func (r *rationalizer) identify(ctx context.Context, reader *coordlog.Reader) error {
+	if err := r.follower.checkTopic(ctx); err != nil {
+		return err
+	}
 	topic, err := reader.Metadata(ctx)
-	if errors.Is(err, kafka.ErrUnknownTopic) && r.config.CreateTopic != nil {
-		bounded, cancel := context.WithTimeout(ctx, r.config.Client.RequestTimeout())
-		defer cancel()
-		topic, err = r.config.CreateTopic(bounded)
+	if errors.Is(err, kafka.ErrUnknownTopic) {
+		topic, err = r.follower.ensureTopic(ctx)
 	}
 	if err != nil {
 		return err
@@ -198,26 +200,27 @@ func (r *rationalizer) identify(ctx context.Context, reader *coordlog.Reader) er
 	return nil
 }
 
-// restart resets every group of the shard after a log change. Reading resumes at the new end.
+// restart resets every group of the shard after a log change.
 func (r *rationalizer) restart(cause error) {
-	r.mu.Lock()
-	r.generation++
-	if r.next >= 0 {
-		r.next, r.known = -1, make(chan struct{})
-	}
-	groups := make([]*Group, 0, len(r.groups))
-	for _, g := range r.groups {
-		groups = append(groups, g)
-	}
-	r.mu.Unlock()
-	for _, g := range groups {
+	r.forgetPosition()
+	for _, g := range r.allGroups() {
 		g.mu.Lock()
 		g.reset(cause.Error())
 		g.mu.Unlock()
 	}
 }
 
-// newReader returns a second reader of the shard, and a function that returns ErrLogChanged once
+// forgetPosition makes reading resume at the end of a new log.
+func (r *rationalizer) forgetPosition() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.generation++
+	if r.next >= 0 {
+		r.next, r.known = -1, make(chan struct{})
+	}
+}
+
+// newReader returns a reader of the shard, and a function that returns ErrLogChanged once
 // the log has changed.
 func (r *rationalizer) newReader() (reader *coordlog.Reader, unchanged func() error) {
 	id, generation := r.logIdentity()

@@ -102,6 +102,8 @@ func (g *Group) newReader(ctx context.Context, problem string) (reader *coordlog
 // replay makes one attempt to build the world state and make the group live.
 func (g *Group) replay(ctx context.Context) error {
 	defer g.r.startPolling()
+	ctx, release := g.r.config.Client.Hold(ctx)
+	defer release()
 	if err := g.r.awaitPosition(ctx); err != nil {
 		return err
 	}

@@ -40,6 +40,11 @@ func (s *AtLeastOnce) Wake(bool) { clock.Notify(s.due) }
 
 // Serve implements Sink.
 func (s *AtLeastOnce) Serve(ctx context.Context, from Outbox) {
+	s.client.OnEachCluster(ctx, func(ctx context.Context) { s.serve(ctx, from) })
+}
+
+// serve writes to one cluster until ctx ends.
+func (s *AtLeastOnce) serve(ctx context.Context, from Outbox) {
 	settle := func(entries []*Entry) {
 		if len(entries) > 0 {
 			from.Settle(entries)

@@ -161,6 +161,18 @@ func (c *Committer) Run(ctx context.Context) {
 	c.abort(context.WithoutCancel(ctx), abortLimit)
 }
 
+// ForgetCluster drops the producer and the queued fences while the client moves to another cluster. Run must
+// have returned. It does nothing on a nil Committer.
+func (c *Committer) ForgetCluster() {
+	if c == nil {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.fences, c.targets = txn.Fences{}, nil
+	c.instance, c.producer, c.open = lease.InstanceID{}, nil, false
+}
+
 func await(ctx context.Context, signal <-chan struct{}, limit time.Duration) {
 	timer := time.NewTimer(limit)
 	defer timer.Stop()

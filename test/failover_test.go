@@ -1,0 +1,372 @@
+package test
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"regexp"
+	"slices"
+	"strconv"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/testutil"
+)
+
+// moveTime is enough for workers to follow a name to another cluster, and to join there.
+const moveTime = 15 * time.Second
+
+// failover is a cluster whose address can lead to its mirror. The source has the messages "0" to "599" in t/0.
+// The mirror has "500" to "1199", so its offsets are 500 lower.
+type failover struct {
+	*testEnv
+	mirror *testEnv
+	name   *testenv.Mirror
+}
+
+func newFailover(t *testing.T) *failover {
+	name := testenv.NewMirror(t, testutil.WithTopic("t", 1), testutil.WithTopic("out", outPartitions), testutil.WithTopic("dead", 1))
+	f := &failover{testEnv: &testEnv{t, name.A}, mirror: &testEnv{t, name.B}, name: name}
+	f.ProduceNumbered("t", 1, 0, 600)
+	f.mirror.ProduceNumbered("t", 1, 500, 700)
+	t.Cleanup(func() { assert.Empty(t, f.mirror.problems(), "the mirror's coordination topic") })
+	return f
+}
+
+// nameDialer takes the source's address for the name.
+type nameDialer struct{ name *testenv.Mirror }
+
+func (d nameDialer) Dial(network, addr string) (net.Conn, error) {
+	if addr == d.name.A.Addrs()[0] {
+		addr = d.name.Addrs()[0]
+	}
+	return d.name.Dial(network, addr)
+}
+
+// follows returns the option for a client that follows the name.
+func (f *failover) follows() marshal.Option {
+	config := f.name.Config("follower")
+	config.Net.Proxy.Dialer = nameDialer{f.name}
+	return marshal.WithSaramaConfig(config)
+}
+
+// lose loses the source, whose offsets have been synced, and makes its address lead to the mirror.
+func (f *failover) lose() {
+	f.name.Lose(f.name.A)
+	f.CopyOffsets(f.name.B, testGroup, -500)
+	f.name.MoveName(f.name.B)
+}
+
+func (f *failover) failOver() {
+	f.lose()
+	time.Sleep(moveTime)
+}
+
+// payloads collects the numbers in messages.
+type payloads struct {
+	mu  sync.Mutex
+	all []int64
+}
+
+func (v *payloads) add(value []byte) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	n, _ := strconv.ParseInt(string(value), 10, 64)
+	v.all = append(v.all, n)
+}
+
+func (v *payloads) sorted() []int64 {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return slices.Sorted(slices.Values(v.all))
+}
+
+// readUntilSilent returns the committed records of a topic, even if a transaction is still open.
+func (b *testEnv) readUntilSilent(topic string) (all []*kgo.Record) {
+	client := b.Kgo(kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
+	defer client.Close()
+	for ctx := within(b.t, time.Second); ctx.Err() == nil; {
+		all = append(all, client.PollFetches(ctx).Records()...)
+	}
+	return all
+}
+
+func TestAFailoverResumesAtTheMirroredOffset(t *testing.T) {
+	for name, o := range map[string]marshal.ConsumerOptions{
+		"default":     {},
+		"whole topic": {ClaimEntireTopic: true, FinishedRanges: true},
+		"latest":      {StartOffset: marshal.StartLatest, OnOutOfRange: marshal.ResetToLatest},
+	} {
+		simulateSubtest(t, name, func(t *testing.T) {
+			f := newFailover(t)
+			f.SetOffset("t", 0, 0)
+			log, logs := testenv.CaptureLogs(t)
+			c := f.consumer(f.marshaler("a", f.follows(), marshal.WithLogger(log)), o, "t")
+			events := listen(t, c)
+			var handled payloads
+			go func() {
+				for m := range c.ConsumeChannel() {
+					handled.add(m.Value)
+					assert.NoError(t, c.Commit(m))
+				}
+			}()
+			f.WaitCommitted("t", 0, 600)
+			f.failOver()
+			require.Equal(t, upTo(1200), handled.sorted())
+			f.mirror.WaitCommitted("t", 0, 700)
+			assert.NoError(t, c.Healthy())
+			assert.Equal(t, 1, logs.Count("warning", `now using cluster "B" instead of "A"`))
+			assert.Zero(t, logs.Count("error", ""))
+			assert.Len(t, events.of(marshal.HistoryDiffers), 1)
+			assert.Empty(t, events.of(marshal.TopicChanged))
+		})
+	}
+}
+
+func TestNoOutputOrProducerCrossesToTheMirror(t *testing.T) {
+	for _, once := range []bool{false, true} {
+		simulateSubtest(t, fmt.Sprint("ExactlyOnce ", once), func(t *testing.T) {
+			f := newFailover(t)
+			w := f.runWorker("a", marshal.ConsumerOptions{ExactlyOnce: once}, marshal.RunOptions{DeadLetterTopic: "dead"},
+				func(_ context.Context, m *marshal.Message) error {
+					if m.Offset%100 == 0 {
+						return marshal.Permanent(errDeclined)
+					}
+					return m.Emit(marshal.Output{Topic: "out", Key: m.Value, Value: m.Value})
+				}, f.follows())
+			f.WaitCommitted("t", 0, 600)
+			for _, topic := range []string{"out", "dead"} {
+				f.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: topic, Err: kerr.RequestTimedOut, Count: -1})
+			}
+			f.ProduceNumbered("t", 1, 600, 50) // their outputs are still being retried at the failover
+			time.Sleep(time.Second)
+			f.CopyOffsets(f.name.B, testGroup+".marshal-txn", -450)
+			f.failOver()
+
+			var written payloads
+			oldProducers := map[int64]bool{}
+			for _, topic := range []string{"out", "dead"} {
+				for _, r := range f.readUntilSilent(topic) {
+					oldProducers[r.ProducerID] = true
+				}
+				for _, r := range f.mirror.readUntilSilent(topic) {
+					written.add(r.Value)
+					require.NotContains(t, oldProducers, r.ProducerID)
+				}
+			}
+			assert.Equal(t, upTo(1200)[600:], written.sorted())
+			assert.NoError(t, w.Healthy())
+		})
+	}
+}
+
+func TestARunningHandlerLosesItsClaimAtAFailover(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f := newFailover(t)
+		var handled payloads
+		causes := make(chan error, 1)
+		f.runWorker("a", marshal.ConsumerOptions{}, marshal.RunOptions{}, func(ctx context.Context, m *marshal.Message) error {
+			if m.Offset == 550 && string(m.Value) == "550" {
+				<-ctx.Done()
+				causes <- context.Cause(ctx)
+			}
+			handled.add(m.Value)
+			return nil
+		}, f.follows(), marshal.WithLease(30*time.Second, 0)) // the lease is still valid at the move
+		f.WaitCommitted("t", 0, 550)
+		f.failOver()
+		assert.ErrorIs(t, awaitValue(t, causes, "the end of the handler's context"), marshal.ErrClaimLost)
+		assert.Equal(t, upTo(1200), slices.Compact(handled.sorted()), "the source's finished ranges must not apply")
+	})
+}
+
+func TestCallsThatWaitDuringAFailoverChangeNothingOnTheMirror(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f := newFailover(t)
+		m := f.marshaler("a", f.follows())
+		claim, err := m.Claim(t.Context(), "t", 0)
+		require.NoError(t, err)
+		require.NoError(t, claim.Progress(t.Context(), 510))
+		f.WaitCommitted("t", 0, 510)
+		f.Faults().Add(testutil.Fault{Client: "follower", Keys: []kmsg.Key{kmsg.OffsetCommit}, Do: testutil.Cut})
+		require.NoError(t, claim.Release(t.Context(), 520)) // its final offset stays queued
+
+		f.Faults().Add(testutil.Fault{Client: "follower", Keys: []kmsg.Key{kmsg.Produce}, Do: testutil.Cut})
+		errs := make(chan error, 3)
+		go func() { errs <- m.Seek(t.Context(), "t", 0, 590) }()
+		go func() {
+			_, err := m.Admin().Skip(t.Context(), testGroup, "t", 0, 560, marshal.ControlOptions{})
+			errs <- err
+		}()
+		time.Sleep(time.Second)
+		f.lose()
+		time.Sleep(5 * time.Second)
+		errs <- m.CommitOffsets("t", 0, 580)
+		for range cap(errs) {
+			assert.ErrorContains(t, awaitValue(t, errs, "a call's result"), "another Kafka cluster")
+		}
+		time.Sleep(5 * time.Second)
+		k := collect(t, f.consumer(m, marshal.ConsumerOptions{}, "t"))
+		f.mirror.WaitCommitted("t", 0, 700)
+		assert.Equal(t, upTo(700)[10:], k.offsets("t", 0))
+	})
+}
+
+// A call that is not bound to a cluster fails after a move; see internal/kafka/stay.go.
+func TestEveryCallWorksAfterAFailover(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f, ctx := newFailover(t), within(t, time.Minute)
+		w := f.runWorker("a", marshal.ConsumerOptions{BalanceByLoad: true}, marshal.RunOptions{}, forward, f.follows())
+		dial := func(options ...marshal.Option) *marshal.KafkaCluster {
+			c, err := marshal.Dial("tool", f.Addrs(), append(options, f.follows(), marshal.WithLogger(testutil.Logger(t)))...)
+			require.NoError(t, err)
+			t.Cleanup(c.Terminate)
+			return c
+		}
+		succeeds := func(_ marshal.ControlResult, err error) { t.Helper(); require.NoError(t, err) }
+		observer, idle, m, admin := dial(marshal.WithAllGroups()), dial(), w.m, w.m.Admin()
+		claim, err := m.Claim(ctx, "dead", 0)
+		require.NoError(t, err)
+		f.WaitCommitted("t", 0, 600)
+		succeeds(admin.Pause(ctx, testGroup, "t", 0, marshal.ControlOptions{})) // it stays behind
+		f.lose()
+		other, err := idle.NewMarshaler("b", "other")
+		require.NoError(t, err)
+		f.mirror.WaitCommitted("t", 0, 700)
+
+		assert.ErrorIs(t, context.Cause(claim.Context()), marshal.ErrClaimLost)
+		claim, err = m.Claim(ctx, "dead", 0)
+		require.NoError(t, err)
+		assert.NoError(t, m.CommitOffsets("dead", 0, 0))
+		assert.NoError(t, claim.Release(ctx, 0))
+		assert.Equal(t, 1, m.Partitions("t"))
+		assert.Contains(t, m.Topics(), "t")
+		offsets, err := m.GetPartitionOffsets("t", 0)
+		assert.NoError(t, err)
+		assert.EqualValues(t, 700, offsets.Latest)
+		lag, err := w.ReadLag(ctx)
+		assert.NoError(t, err)
+		assert.Zero(t, lag)
+		assert.NoError(t, w.Flush(ctx))
+		replayed, err := admin.ReplayMessage(ctx, testGroup, "t", 0, 3, marshal.ReplayOptions{})
+		assert.NoError(t, err)
+		assert.EqualValues(t, 1, replayed.Handled)
+		succeeds(admin.Pause(ctx, testGroup, "t", 0, marshal.ControlOptions{}))
+		assert.NoError(t, w.SeekTime(ctx, "t", time.Now()))
+		assert.NoError(t, w.Seek(ctx, "t", 0, 5))
+		assert.NoError(t, other.Seek(ctx, "t", 0, 5))
+		f.consumer(other, marshal.ConsumerOptions{ExactlyOnce: true, StartOffset: marshal.StartLatest}, "out")
+		assert.True(t, slices.ContainsFunc(f.log(idle, testGroup), func(r marshal.LogRecord) bool { return r.Kind == "snapshot" }))
+		eventually(t, "the observer's view of the mirror", func() bool {
+			return slices.ContainsFunc(observer.State()[0].Keys, func(k marshal.KeyState) bool { return k.Next == 5 })
+		})
+		w.stop()
+		assert.NoError(t, m.Close(ctx))
+	})
+}
+
+func TestAConsumerLoadsTheMirrorsTopicsLikeANewOne(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f := newFailover(t)
+		f.CreateFilled("t.source", 0)
+		f.mirror.CreateFilled("t.mirror", 0)
+		f.AddPartitions("t", 2)
+		f.mirror.AddPartitions("t", 2)
+		_, err := f.mirror.Fill("t", 1, 3, 1)
+		require.NoError(t, err)
+		c := f.consumer(f.marshaler("a", f.follows()), marshal.ConsumerOptions{StartOffset: marshal.StartLatest, TopicPattern: regexp.MustCompile(`^t`)})
+		k := collect(t, c)
+		f.WaitCommitted("t", 0, 600)
+		_, metadata, err := f.Committed(testGroup, "t", 0)
+		require.NoError(t, err)
+		f.mirror.CommitOffset(testGroup, "t", 0, 100, metadata) // the offset of t/1 has not been synced
+		f.name.Lose(f.name.A)
+		f.name.MoveName(f.name.B)
+		time.Sleep(moveTime)
+		assert.Equal(t, []string{"t", "t.mirror"}, c.Topics())
+		assert.Equal(t, upTo(700)[100:], k.offsets("t", 0))
+		assert.Equal(t, upTo(3), k.offsets("t", 1))
+		assert.NoError(t, c.Healthy())
+	})
+}
+
+func TestWorkersRefuseAnUnsafeCoordinationTopicOnTheMirror(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f := newFailover(t)
+		require.NoError(t, f.mirror.CreateTopic(marshal.MarshalTopic, 32, map[string]string{"cleanup.policy": "compact"}))
+		c := f.consumer(f.marshaler("a", f.follows()), marshal.ConsumerOptions{}, "t")
+		k := collect(t, c)
+		f.WaitCommitted("t", 0, 600)
+		f.failOver()
+		assert.ErrorContains(t, c.Healthy(), "cleanup.policy")
+		assert.Equal(t, 600, k.count())
+		require.NoError(t, f.mirror.DeleteTopic(marshal.MarshalTopic))
+		f.mirror.WaitCommitted("t", 0, 700)
+		assert.Equal(t, 1200, k.count())
+	})
+}
+
+func TestWorkersFollowTheNameBack(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f := newFailover(t)
+		var handled payloads
+		for _, client := range []string{"a", "b"} {
+			f.runWorker(client, marshal.ConsumerOptions{}, marshal.RunOptions{}, func(_ context.Context, m *marshal.Message) error {
+				handled.add(m.Value)
+				return nil
+			}, f.follows())
+		}
+		f.WaitCommitted("t", 0, 600)
+		f.failOver()
+		f.mirror.WaitCommitted("t", 0, 700)
+		f.ProduceNumbered("t", 1, 600, 700)
+		f.mirror.CopyOffsets(f.name.A, testGroup, 500)
+		f.name.Restore(f.name.A)
+		f.name.MoveName(f.name.A) // the mirror stays up
+		f.WaitCommitted("t", 0, 1300)
+		assert.Equal(t, upTo(1300), handled.sorted())
+	})
+}
+
+func TestAReaderAbandonsItsOffsetAtAFailover(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f := newFailover(t)
+		for _, b := range []*testEnv{f.testEnv, f.mirror} { // nothing but the cluster ID reveals the change
+			b.OnResponse(func(r kmsg.Response) {
+				if metadata, ok := r.(*kmsg.MetadataResponse); ok {
+					for i := range metadata.Topics {
+						metadata.Topics[i].TopicID = [16]byte{}
+					}
+				}
+			})
+		}
+		log, logs := testenv.CaptureLogs(t)
+		usual := f.reader(marshal.ReaderConfig{}, f.follows(), marshal.WithLogger(log))
+		strict := f.reader(marshal.ReaderConfig{OnOutOfRange: marshal.FailOutOfRange}, f.follows())
+		expectOffsets(t, usual, 0, 590)
+		expectOffsets(t, strict, 0, 590)
+		f.failOver()
+
+		expectOffsets(t, usual, 0, 690)
+		expectReadLag(t, usual, 10)
+		assert.Equal(t, 1, logs.Count("warning", "reading the partition from the start"))
+		assert.NoError(t, usual.Healthy())
+
+		expectReadError(t, strict, marshal.ErrOffsetOutOfRange)
+		assert.ErrorContains(t, strict.Healthy(), `now using cluster "B"`)
+		require.NoError(t, strict.SetOffsetAt(t.Context(), time.Now()))
+		require.NoError(t, strict.SetOffset(marshal.LastOffset))
+		require.NoError(t, strict.SetOffset(90))
+		expectOffsets(t, strict, 90, 700)
+	})
+}

@@ -64,12 +64,17 @@ func (s *simulation) report(t *testing.T) {
 		return
 	}
 	t.Logf("to repeat it: make combine FIRST=%d SEEDS=1 COUNT=20", s.seed)
+	showHistory(t, fmt.Sprintf("seed-%d.txt", s.seed), &s.record)
+}
+
+// showHistory prints a history, or saves it in the directory of -logs.
+func showHistory(t *testing.T, file string, history *timedText) {
 	if *historyDir == "" {
-		t.Logf("history:\n%s", &s.record)
+		t.Logf("history:\n%s", history)
 		return
 	}
-	name := filepath.Join(*historyDir, fmt.Sprintf("seed-%d.txt", s.seed))
+	name := filepath.Join(*historyDir, file)
 	must(t, os.MkdirAll(*historyDir, 0o755))
-	must(t, os.WriteFile(name, []byte(s.record.String()), 0o644))
+	must(t, os.WriteFile(name, []byte(history.String()), 0o644))
 	t.Logf("history: %s", name)
 }

@@ -1,0 +1,72 @@
+package combine
+
+import "time"
+
+// moving reports whether running workers may still be on their way to the other cluster.
+func (l *life) moving() bool { return time.Now().Before(l.arrival) }
+
+// move takes the group to the other cluster. To the ledgers, running workers are killed on one cluster, and
+// new ones start on the other.
+func (l *life) move() {
+	if l.moving() {
+		l.catchUp()
+	}
+	l.ending.Wait()
+	from, to, running := l.here, l.there, len(l.workers) > 0
+	planned, gap := oneIn(l.random, 3), magnitude(l.random, ms, time.Minute)
+	l.history.Printf("MOVE to %s with %d workers, planned: %v, gap: %v", to.name, len(l.workers), planned, gap)
+	l.checkOffsets()
+	l.mirrorOffsets(from, to)
+	l.locked(func() {
+		for _, w := range l.workers {
+			from.interrupt(w)
+		}
+		l.here, l.there = to, from
+	})
+	if running {
+		const notice, findBase = 20 * time.Second, 30 * time.Second
+		l.arrival = time.Now().Add(gap + notice + l.Lease)
+		if to.forgotten {
+			l.arrival = l.arrival.Add(findBase)
+		}
+	}
+	l.age()
+
+	l.mirror.Restore(to.Broker)
+	if planned {
+		l.mirror.MoveName(to.Broker)
+	} else {
+		l.mirror.Lose(from.Broker)
+	}
+	l.produce()
+	l.pass(gap)
+	l.mirror.MoveName(to.Broker)
+	if running { // they stay on a cluster for as long as it responds
+		l.mirror.Lose(from.Broker)
+	}
+}
+
+// mirrorOffsets does what MirrorMaker 2 does: a translated offset can trail, and replaces only a lower one.
+func (l *life) mirrorOffsets(from, to *site) {
+	for _, g := range to.ledgers {
+		trail := pick(l.random, 0, magnitude(l.random, 1, 100))
+		translate := func(group string) (n int, ok bool) {
+			commit, ok := from.commit(group, g.partition)
+			n = max(from.numberOf(commit.Offset)-trail, 0)
+			if old, has := to.commit(group, g.partition); !ok || has && old.Offset >= to.offsetOf(n) {
+				return 0, false
+			}
+			l.history.Printf("%s gets the mirrored offset %d for %v", group, to.offsetOf(n), g)
+			to.CommitOffset(group, "t", g.partition, to.offsetOf(n), commit.Metadata)
+			return n, true
+		}
+		if n, ok := translate("g"); ok {
+			l.locked(func() { g.resetTo(n) })
+		}
+		if l.MirrorCheckpoints {
+			if _, ok := translate("g.marshal-txn"); ok { // ExactlyOnce assumes that nobody else changes this group
+				l.locked(g.allowNewResults)
+			}
+		}
+	}
+}

@@ -1,0 +1,109 @@
+package combine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/sirupsen/logrus"
+
+	"github.com/kafka-marshal/marshal"
+)
+
+// lifeWorker is one process of a life.
+type lifeWorker struct {
+	life     *life
+	name     string
+	consumer *marshal.Consumer
+	stop     func()
+	done     chan struct{}
+	alive    context.Context // until kill, which closes its connections
+	kill     func()
+	mayFail  atomic.Bool // its shutdown
+}
+
+func (w *lifeWorker) Dial(network, addr string) (net.Conn, error) {
+	if w.alive.Err() != nil {
+		time.Sleep(5 * time.Second) // nobody sees these attempts, so they need not be many
+		return nil, errors.New("the process was killed")
+	}
+	conn, err := w.life.mirror.Dial(network, addr)
+	if err == nil {
+		context.AfterFunc(w.alive, func() { _ = conn.Close() })
+	}
+	return conn, err
+}
+
+func (l *life) startWorker() {
+	l.started++
+	w := &lifeWorker{life: l, name: fmt.Sprint("w", l.started), done: make(chan struct{})}
+	w.alive, w.kill = context.WithCancel(bg)
+	l.history.Printf("%s starts", w.name)
+	m := l.join(w)
+	options := marshal.ConsumerOptions{ExactlyOnce: l.ExactlyOnce, FinishedRanges: l.HeldEvery > 0}
+	if l.StartLatest {
+		options.StartOffset = marshal.StartLatest
+	}
+	if l.ResetToLatest {
+		options.OnOutOfRange = marshal.ResetToLatest
+	}
+	var err error
+	if w.consumer, err = m.NewConsumer([]string{"t"}, options); err != nil {
+		m.Terminate()
+	}
+	l.succeed("NewConsumer", err)
+
+	ctx, stop := context.WithCancel(w.alive)
+	w.stop = stop
+	l.workers = append(l.workers, w)
+	l.processes.Go(func() {
+		defer close(w.done)
+		err := w.read(ctx)
+		if ctx.Err() == nil {
+			l.violate("the application keeps working", "%s of %s has ended: %v", l.Way, w.name, err)
+		}
+		closing, cancel := context.WithTimeout(w.alive, time.Minute)
+		defer cancel()
+		if err := errors.Join(err, m.Close(closing)); err != nil && !w.mayFail.Load() {
+			l.violate("a shutdown succeeds", "%s: %v", w.name, err)
+		}
+	})
+}
+
+func (l *life) join(w *lifeWorker) *marshal.Marshaler {
+	logger := logrus.New()
+	logger.SetFormatter(&logrus.TextFormatter{DisableTimestamp: true})
+	logger.SetOutput(workerLog{l.history, w.name})
+	context.AfterFunc(w.alive, func() { logger.SetLevel(logrus.PanicLevel) })
+	config := l.mirror.Config(w.name)
+	config.Net.Proxy.Dialer = w
+	began := time.Now()
+	m, err := marshal.NewMarshaler(w.name, "g", l.mirror.Addrs(),
+		marshal.WithSaramaConfig(config), marshal.WithLogger(logger), marshal.WithLease(l.Lease, l.Lease/5))
+	l.succeed("NewMarshaler", err)
+	if took := time.Since(began); took > 3*time.Second && !l.here.forgotten {
+		l.violate("no wait at a start", "%s took %v to join", w.name, took)
+	}
+	return m
+}
+
+// endWorker kills one of the workers, or begins its shutdown.
+func (l *life) endWorker(crash bool) {
+	i := l.random.IntN(len(l.workers))
+	w := l.workers[i]
+	l.history.Printf("%s ends, killed: %v", w.name, crash)
+	w.mayFail.Store(crash || l.moving())
+	if crash {
+		w.kill()
+		l.locked(func() { l.here.interrupt(w) })
+	} else {
+		w.stop()
+		l.ending.Go(func() { <-w.done })
+	}
+	l.age()
+	l.workers = slices.Delete(l.workers, i, i+1)
+}

@@ -81,6 +81,9 @@ func (l *life) workLeft() string {
 	claims := 0
 	for _, w := range l.workers {
 		claims += w.consumer.GetCurrentLoad()
+		if n := len(w.consumer.Marshaler().State().Instances); n != len(l.workers) {
+			return fmt.Sprintf("%s sees %d members", w.name, n)
+		}
 	}
 	if claims != int(l.Partitions) {
 		return fmt.Sprintf("the workers have %d claims", claims)

@@ -25,7 +25,7 @@ func (l *life) move() {
 	})
 	if running {
 		const notice, findBase = 20 * time.Second, 30 * time.Second
-		l.arrival = time.Now().Add(gap + notice + l.Lease)
+		l.arrival = time.Now().Add(gap + notice)
 		if to.forgotten {
 			l.arrival = l.arrival.Add(findBase)
 		}

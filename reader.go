@@ -179,6 +179,9 @@ func (r *Reader) ReadMessage(ctx context.Context) (*Message, error) { return r.F
 // Broker outages and leader changes are retried without an error. Other failures, such as an offset
 // out of range, a deleted topic or a corrupt batch, return a [*PartitionError] at most once a second
 // while they last. The Reader remains usable.
+//
+// If the brokers' addresses come to lead to another cluster, the Reader treats its topic as re-created;
+// see [ReaderConfig.OnOutOfRange].
 func (r *Reader) FetchMessage(ctx context.Context) (*Message, error) {
 	r.mustBeReal()
 	ms, err := r.read(ctx, false)

@@ -133,6 +133,23 @@ func TestAFailoverResumesAtTheMirroredOffset(t *testing.T) {
 	}
 }
 
+func TestAFailoverNeedsNoResponseFromTheLostCluster(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f := newFailover(t)
+		m, err := marshal.NewMarshaler("a", testGroup, f.name.Addrs(), marshal.WithSaramaConfig(f.name.Config("a")), marshal.WithLogger(testutil.Logger(t)))
+		require.NoError(t, err)
+		defer m.Terminate()
+		k := collect(t, f.consumer(m, marshal.ConsumerOptions{}, "t"))
+		f.WaitCommitted("t", 0, 600)
+		f.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Freeze})
+		f.CopyOffsets(f.name.B, testGroup, -500)
+		f.name.MoveName(f.name.B)
+		time.Sleep(time.Minute)
+		assert.Equal(t, slices.Concat(upTo(600), upTo(700)[100:]), k.offsets("t", 0))
+		assert.NoError(t, m.Healthy())
+	})
+}
+
 func TestNoOutputOrProducerCrossesToTheMirror(t *testing.T) {
 	for _, once := range []bool{false, true} {
 		simulateSubtest(t, fmt.Sprint("ExactlyOnce ", once), func(t *testing.T) {

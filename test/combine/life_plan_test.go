@@ -37,6 +37,7 @@ type lifePlan struct {
 	// The script.
 	Runs         int
 	Workers      int           // at most
+	SameIDs      bool          // each run has the same client IDs
 	Burst        int           // the most messages that a partition gets at once
 	UsualRun     time.Duration // at most
 	LongRun      time.Duration // the length of one of the runs, if not 0
@@ -60,7 +61,7 @@ func newLifePlan(r *rand.Rand) lifePlan {
 		Shift:             pick(r, 0, 1, 1, -1, -1) * magnitude(r, 1, 3000),
 		MirrorCheckpoints: oneIn(r, 2),
 
-		Runs: magnitude(r, 6, 24), Workers: 1 + r.IntN(3), Burst: magnitude(r, 2, 200),
+		Runs: magnitude(r, 6, 24), Workers: 1 + r.IntN(3), SameIDs: oneIn(r, 2), Burst: magnitude(r, 2, 200),
 		UsualRun:  magnitude(r, time.Second, 3*time.Minute),
 		LongStops: oneIn(r, 2), CrashPercent: pick(r, 0, 0, 20, 50, 100), Moves: oneIn(r, 2),
 		Commands: someOf(r, eventPause, eventSkip, eventSeek, eventResetOffset),

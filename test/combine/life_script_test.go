@@ -96,6 +96,9 @@ func (l *life) playRun(length time.Duration) {
 	}
 	l.ending.Wait()
 	l.arrival = time.Time{}
+	if l.SameIDs {
+		l.clientIDs = 0
+	}
 }
 
 func (l *life) playStop(length time.Duration) {

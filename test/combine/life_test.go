@@ -53,6 +53,7 @@ type life struct {
 	processes sync.WaitGroup
 	ending    sync.WaitGroup // clean shutdowns
 	started   int            // workers
+	clientIDs int            // that may not be used again
 	produced  []time.Time    // of each message, which every partition has
 	expired   int            // how many of those retention has removed
 	arrival   time.Time      // when workers that ran through a move must have joined on the new cluster

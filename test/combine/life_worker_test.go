@@ -40,9 +40,10 @@ func (w *lifeWorker) Dial(network, addr string) (net.Conn, error) {
 
 func (l *life) startWorker() {
 	l.started++
+	l.clientIDs++
 	w := &lifeWorker{life: l, name: fmt.Sprint("w", l.started), done: make(chan struct{})}
 	w.alive, w.kill = context.WithCancel(bg)
-	l.history.Printf("%s starts", w.name)
+	l.history.Printf("%s starts as c%d", w.name, l.clientIDs)
 	m := l.join(w)
 	options := marshal.ConsumerOptions{ExactlyOnce: l.ExactlyOnce, FinishedRanges: l.HeldEvery > 0}
 	if l.StartLatest {
@@ -82,7 +83,7 @@ func (l *life) join(w *lifeWorker) *marshal.Marshaler {
 	config := l.mirror.Config(w.name)
 	config.Net.Proxy.Dialer = w
 	began := time.Now()
-	m, err := marshal.NewMarshaler(w.name, "g", l.mirror.Addrs(),
+	m, err := marshal.NewMarshaler(fmt.Sprint("c", l.clientIDs), "g", l.mirror.Addrs(),
 		marshal.WithSaramaConfig(config), marshal.WithLogger(logger), marshal.WithLease(l.Lease, l.Lease/5))
 	l.succeed("NewMarshaler", err)
 	if took := time.Since(began); took > 3*time.Second && !l.here.forgotten {

@@ -25,7 +25,10 @@ import (
 
 // offsetStore returns the group's offsets in Kafka's own offset store.
 func (m *Marshaler) offsetStore() *groupoffsets.Store {
-	return &groupoffsets.Store{Client: m.cluster.client, Group: (*memberGroup)(m), Reporter: reporter{m, &m.problems}, GroupID: m.groupID, ClientID: m.clientID}
+	return &groupoffsets.Store{
+		Client: m.cluster.client, Group: (*memberGroup)(m), Reporter: reporter{m, &m.problems}, GroupID: m.groupID, ClientID: m.clientID,
+		ExactlyOnce: func() bool { return m.transactions != nil },
+	}
 }
 
 // commitReceived commits the offsets of partitions that were handed over and have not started, before a

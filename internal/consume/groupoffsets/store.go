@@ -50,6 +50,8 @@ type Store struct {
 	Group             Group
 	Reporter          event.Reporter
 	GroupID, ClientID string
+	// ExactlyOnce reports whether the member uses transactions. It is called under the group lock, and may be nil.
+	ExactlyOnce func() bool
 
 	notices problems.Limiter // rate limits for warnings that Healthy does not report
 }
@@ -100,6 +102,7 @@ func (s *Store) Commit(ctx context.Context, commits []Offset) error {
 		return nil
 	}
 	results := offsetsOfCommits(commits)
+	s.addSeekBounds(results)
 	err := s.Client.CommitOffsets(ctx, s.GroupID, results)
 	var failed problems.PartitionErrors
 	for i, result := range results {
@@ -108,6 +111,21 @@ func (s *Store) Commit(ctx context.Context, commits []Offset) error {
 	}
 	s.recordStrays(commits)
 	return cmp.Or(err, failed.Err())
+}
+
+// addSeekBounds adds each partition's seek mark to its metadata. If the group's history is lost, that shows
+// whether a transaction checkpoint still applies, even if later owners have written none.
+func (s *Store) addSeekBounds(commits []kafka.Committed) {
+	s.Group.Update(func(w *lease.World, ext *extension.State, live bool) []lease.Directive {
+		if !live || s.ExactlyOnce == nil || !s.ExactlyOnce() {
+			return nil
+		}
+		for i, c := range commits {
+			mark := ext.SeekMark(lease.Key{Topic: c.Topic, Partition: c.Partition})
+			commits[i].Metadata = offsetrules.WithSeekBound(c.Metadata, w.TokenBase()+mark.Offset)
+		}
+		return nil
+	})
 }
 
 // Seek is a Seek record that has taken effect.

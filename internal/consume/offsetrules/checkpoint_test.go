@@ -31,3 +31,13 @@ func TestTokenOf(t *testing.T) {
 	assert.EqualValues(t, int64(1<<61), TokenOf(Metadata(lease.TopicID{1}, 1<<61, "a token=3", "cluster")))
 	assert.Zero(t, TokenOf("topic=x token=3"))
 }
+
+func TestSeekBoundOf(t *testing.T) {
+	plain := Metadata(lease.TopicID{1}, 9, "a cluster=b sought=3", "cluster")
+	for metadata, want := range map[string]int64{
+		"": 0, plain: 9, WithSeekBound(plain, 5): 5, WithSeekBound(plain, 5) + " later=1": 5, WithSeekBound(plain, 12): 9,
+	} {
+		assert.Equal(t, want, SeekBoundOf(metadata), metadata)
+	}
+	assert.Equal(t, DeletedTopic, OriginOf(0, WithSeekBound(plain, 5), lease.TopicID{2}, "cluster"))
+}

@@ -2,6 +2,7 @@ package offsetrules
 
 import (
 	"fmt"
+	"strconv"
 	"strings"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
@@ -23,6 +24,27 @@ func TokenOf(metadata string) (token int64) {
 	var topic string
 	if _, err := fmt.Sscanf(metadata, metadataPrefix+"topic=%s token=%d", &topic, &token); err != nil {
 		return 0
+	}
+	return token
+}
+
+// seekField follows the cluster ID in the metadata of a member with ExactlyOnce.
+const seekField = " sought="
+
+// WithSeekBound adds to Marshal's metadata that no Seek of the partition has a fencing token above bound.
+func WithSeekBound(metadata string, bound int64) string {
+	return metadata + seekField + strconv.FormatInt(bound, 10)
+}
+
+// SeekBoundOf returns the highest fencing token that a Seek before the commit can have had. Unless the
+// metadata states a lower one, that is the commit's own token, because a Seek may have started its claim.
+func SeekBoundOf(metadata string) int64 {
+	token := TokenOf(metadata)
+	afterClient := metadata[strings.LastIndex(metadata, clusterField)+1:]
+	_, value, _ := strings.Cut(afterClient, seekField)
+	value, _, _ = strings.Cut(value, " ")
+	if bound, err := strconv.ParseInt(value, 10, 64); err == nil {
+		return min(bound, token)
 	}
 	return token
 }

@@ -134,6 +134,8 @@ func (c *Starter) gatherFacts(ctx context.Context, loads []*load) {
 		l.facts.Token, l.err = offsetrules.TokenOf(ordinary[i].Metadata), ordinary[i].Err
 		if l.found.Mark.TokenBase == l.facts.TokenBase {
 			l.facts.Seek = l.seekMark(l.facts)
+		} else {
+			l.facts.Token = offsetrules.SeekBoundOf(ordinary[i].Metadata)
 		}
 	}
 }

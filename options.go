@@ -243,6 +243,9 @@ type ConsumerOptions struct {
 	// were already read, both reset policies resume at the point of truncation, because the records
 	// from there on are new.
 	//
+	// The policy does not apply if retention has removed nothing beyond the last message that
+	// [Consumer.Run] has finished. The partition then resumes at its oldest record, with a warning.
+	//
 	// Defaults to ResetToEarliest.
 	OnOutOfRange OutOfRange
 	// MaxInFlight limits the delivered messages of a partition, counted from its oldest uncommitted

@@ -32,6 +32,13 @@ func (p *Partition) Progress() (position int64, finished Finished) {
 	return p.win.Position(), p.record.Finished(p.reached - 1)
 }
 
+// inheritedEnd returns the end of the inherited ranges, or 0 if none lies ahead.
+func (p *Partition) inheritedEnd() int64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.win.Inherited().End()
+}
+
 // RestateFinished raises the flag of SwapMoved if the partition may have ranges to report.
 func (p *Partition) RestateFinished() {
 	p.mu.Lock()

@@ -122,7 +122,7 @@ func (f *Fetcher) checkOffsets(ctx context.Context) error {
 		}
 		leader, _ := client.Leader(s.p.topic, s.p.id)
 		f.resetOffset(&s, offsetCheck{
-			offset: s.offset, committed: s.p.Position(), divergesAt: s.divergesAt,
+			offset: s.offset, committed: s.p.Position(), read: s.p.inheritedEnd(), divergesAt: s.divergesAt,
 			start: start.Offset, end: end.Offset, latest: latest.Offset, sameLeader: leader.LeaderEpoch == s.epoch,
 		})
 	}
@@ -153,8 +153,12 @@ func (f *Fetcher) resetOffset(s *suspectOffset, check offsetCheck) {
 			"offset %d of %s is beyond the end of the log%s; rewinding to %d, so messages may be redelivered", s.offset, p, truncation, to))
 	case resetSkip:
 		if s.resumeAt(to) {
+			lost := "messages"
+			if to <= check.read {
+				lost = "unfinished messages"
+			}
 			p.owner.Skipped(to, fmt.Sprintf(
-				"offset %d of %s is no longer in the log; skipping to %d, so the messages in between are not delivered", s.offset, p, to))
+				"offset %d of %s is no longer in the log; skipping to %d, so the %s in between are not delivered", s.offset, p, to, lost))
 			f.retryNow(p)
 		}
 	}

@@ -24,6 +24,7 @@ const (
 type offsetCheck struct {
 	offset     int64 // the rejected offset
 	committed  int64 // every message below it is finished
+	read       int64 // earlier owners have read every message below it; 0 if unknown
 	divergesAt int64 // where the leader's log diverges from what was read; -1 if it did not say so
 	start, end int64 // log start offset and high watermark
 	latest     int64 // end, or the last stable offset under ReadCommitted
@@ -108,6 +109,8 @@ func decideReset(c offsetCheck, e resetEvidence, policy ResetPolicy) (resetActio
 		return resetRetry, c.offset
 	case finding == offsetInRange:
 		return resetDropEpoch, c.offset
+	case finding == offsetBelowStart && c.start <= c.read:
+		// No unread message is gone, so an owner that had kept running would not apply the policy either.
 	case policy == FailOutOfRange:
 		return resetFail, c.offset
 	case finding == offsetTruncated:

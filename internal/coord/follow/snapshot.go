@@ -20,9 +20,9 @@ const chunkWait = 5 * time.Second
 func (g *Group) startSnapshot(records []lease.Record) {
 	written := make(chan struct{}, len(records))
 	g.chunksWritten = written
-	g.r.follower.wg.Go(func() {
+	g.r.follower.onThisCluster(func(ctx context.Context) {
 		defer close(written)
-		g.appendSnapshot(records, written)
+		g.appendSnapshot(ctx, records, written)
 	})
 }
 
@@ -45,9 +45,9 @@ func (g *Group) AwaitSnapshot(ctx context.Context) {
 
 // appendSnapshot writes a snapshot with its own producer, so that the chunks never delay a
 // heartbeat. It gives up after a minute; another member will write the next snapshot.
-func (g *Group) appendSnapshot(records []lease.Record, written chan<- struct{}) {
+func (g *Group) appendSnapshot(ctx context.Context, records []lease.Record, written chan<- struct{}) {
 	r := g.r
-	ctx, cancel := context.WithTimeout(r.follower.ctx, time.Minute)
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	p := r.config.Client.NewProducer(r.config.Topic, r.shard)
 	defer p.Close()

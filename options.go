@@ -244,7 +244,8 @@ type ConsumerOptions struct {
 	// from there on are new.
 	//
 	// The policy does not apply if retention has removed nothing beyond the last message that
-	// [Consumer.Run] has finished. The partition then resumes at its oldest record, with a warning.
+	// was finished under [Consumer.Run] or FinishedRanges. The partition then resumes at its oldest
+	// record, with a warning.
 	//
 	// Defaults to ResetToEarliest.
 	OnOutOfRange OutOfRange

@@ -71,7 +71,7 @@ BULK_TESTS = HandoverWithABusyKey BacklogUnderAQuota AdviceOnARecordThatTheBroke
 	BacklogBehindASlowLeader MessageThatNeedsALongTransaction MessageThatNoTransactionFits ABusyPartitionSurvivesEachMishap \
 	HangingKeysDoNotDelayHealthyOnes RecommendedOptionsWaitOutAPartialOutage AReplayRunsWhilePostponedMessagesFillTheWorker \
 	AKeyEndsOnItsNewestMessage RunDoesNotKeepTheBatchesOfFailedMessages WarningAboutVeryLargeBatches \
-	ALaggingWorkerDownloadsItsBacklogOnce ADistantWorkerKeepsUpWithFranzGo RandomBacklogs
+	ALaggingWorkerDownloadsItsBacklogOnce ADistantWorkerKeepsUpWithFranzGo RandomBacklogs Lives
 BULK = Test($(shell tr ' ' '|' <<<'$(BULK_TESTS)'))
 BULK_PACKAGES = $(sort $(addprefix ./,$(dir $(shell git grep --untracked -lwE '^func $(BULK)' -- '*_test.go'))))
 

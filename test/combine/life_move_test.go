@@ -1,6 +1,9 @@
 package combine
 
-import "time"
+import (
+	"strings"
+	"time"
+)
 
 // moving reports whether running workers may still be on their way to the other cluster.
 func (l *life) moving() bool { return time.Now().Before(l.arrival) }
@@ -48,25 +51,42 @@ func (l *life) move() {
 
 // mirrorOffsets does what MirrorMaker 2 does: a translated offset can trail, and replaces only a lower one.
 func (l *life) mirrorOffsets(from, to *site) {
+	groups := []string{"g"}
+	if l.MirrorCheckpoints {
+		groups = append(groups, "g.marshal-txn")
+	}
 	for _, g := range to.ledgers {
 		trail := pick(l.random, 0, magnitude(l.random, 1, 100))
-		translate := func(group string) (n int, ok bool) {
+		for _, group := range groups {
 			commit, ok := from.commit(group, g.partition)
-			n = max(from.numberOf(commit.Offset)-trail, 0)
+			n := max(from.numberOf(commit.Offset)-trail, 0)
 			if old, has := to.commit(group, g.partition); !ok || has && old.Offset >= to.offsetOf(n) {
-				return 0, false
+				continue
 			}
-			l.history.Printf("%s gets the mirrored offset %d for %v", group, to.offsetOf(n), g)
+			l.history.Printf("%s gets the mirrored offset %d for %v (%.150s)", group, to.offsetOf(n), g, commit.Metadata)
 			to.CommitOffset(group, "t", g.partition, to.offsetOf(n), commit.Metadata)
-			return n, true
+			l.locked(func() {
+				switch {
+				case group != "g": // ExactlyOnce assumes that nobody else changes this group
+					g.allowNewResults()
+				case strings.Contains(commit.Metadata, " cluster="+to.name):
+					g.takeBack(n)
+				default:
+					g.resetTo(n)
+				}
+			})
 		}
-		if n, ok := translate("g"); ok {
-			l.locked(func() { g.resetTo(n) })
-		}
-		if l.MirrorCheckpoints {
-			if _, ok := translate("g.marshal-txn"); ok { // ExactlyOnce assumes that nobody else changes this group
-				l.locked(g.allowNewResults)
-			}
-		}
+	}
+}
+
+// takeBack accounts for an offset that was mirrored to the other cluster and back. It counts as the group's
+// own commit, so it applies only if the coordination topic has none.
+func (g *ledger) takeBack(next int) {
+	g.allowNewResults()
+	g.allowRepeats(next)
+	g.waive(next)
+	if g.external { // it replaces a reset, which the ledger has already applied
+		g.allowRepeats(0)
+		g.waive(len(g.entries))
 	}
 }

@@ -192,7 +192,7 @@ func TestARunningHandlerLosesItsClaimAtAFailover(t *testing.T) {
 		f := newFailover(t)
 		var handled payloads
 		causes := make(chan error, 1)
-		f.runWorker("a", marshal.ConsumerOptions{}, marshal.RunOptions{}, func(ctx context.Context, m *marshal.Message) error {
+		w := f.runWorker("a", marshal.ConsumerOptions{}, marshal.RunOptions{}, func(ctx context.Context, m *marshal.Message) error {
 			if m.Offset == 550 && string(m.Value) == "550" {
 				<-ctx.Done()
 				causes <- context.Cause(ctx)
@@ -204,6 +204,8 @@ func TestARunningHandlerLosesItsClaimAtAFailover(t *testing.T) {
 		f.failOver()
 		assert.ErrorIs(t, awaitValue(t, causes, "the end of the handler's context"), marshal.ErrClaimLost)
 		assert.Equal(t, upTo(1200), slices.Compact(handled.sorted()), "the source's finished ranges must not apply")
+		assert.Equal(t, upTo(550), handled.sorted()[:550], "nothing below the mirrored offset is repeated")
+		assert.NoError(t, w.Healthy())
 	})
 }
 

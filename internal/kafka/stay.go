@@ -88,12 +88,8 @@ func (c *Client) Bind(ctx context.Context) (_ context.Context, release func()) {
 }
 
 // OnEachCluster runs work under Hold, and again after each move, until ctx ends or the client is closed. ctx must
-// not be bound. A nil Client only runs work.
+// not be bound.
 func (c *Client) OnEachCluster(ctx context.Context, work func(context.Context)) {
-	if c == nil {
-		work(ctx)
-		return
-	}
 	for {
 		s := c.stay.Load()
 		held, release := s.hold(ctx)

@@ -58,14 +58,14 @@ func (c *Consumer) ReadLag(ctx context.Context) (int64, error) {
 	if ctx == nil {
 		return 0, ErrNilContext
 	}
-	ctx, release := c.m.cluster.client.Hold(ctx)
-	defer release()
 	var failed problems.PartitionErrors
 	parts, err := c.awaitPartitions(ctx, &failed)
 	if err != nil {
 		return 0, err
 	}
 	c.addTopicErrors(&failed)
+	ctx, release := c.m.cluster.client.Hold(ctx)
+	defer release()
 	n := knownLag(c.fetcher.ReadEnds(ctx, buffersOf(parts), &failed))
 	if c.Terminated() {
 		return 0, ErrTerminated
@@ -171,7 +171,7 @@ func (c *Consumer) awaitPartitions(ctx context.Context, failed *problems.Partiti
 		}
 		if !complete {
 			if pause.Wait(ctx) != nil {
-				return nil, fmt.Errorf("marshal: waiting for the first assignment: %w", errors.Join(kafka.ContextError(ctx), c.m.lastError()))
+				return nil, fmt.Errorf("marshal: waiting for the first assignment: %w", errors.Join(ctx.Err(), c.m.lastError()))
 			}
 			assignedAt = time.Now()
 			continue

@@ -36,7 +36,7 @@ func (m *Marshaler) subscriptions(now time.Duration) member.Wanted {
 	})
 	for _, c := range m.consumers {
 		switch {
-		case c.topicSet.Outdated():
+		case c.topicSet.Outdated(): // it subscribes once it has loaded the new cluster's topics
 		case c.pins != nil:
 			if c.phase == consuming {
 				w.Pinned = slices.SortedFunc(maps.Keys(c.pins), compareKeys)

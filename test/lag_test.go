@@ -290,3 +290,20 @@ func TestLagIsNeverNegativeNorMoreThanWasWritten(t *testing.T) {
 		eventually(t, "no lag", func() bool { return c.Lag() == 0 && positions() == 20 })
 	})
 }
+
+func TestReadLagReportsATerminationWhileItWaitsForAnAssignment(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("a")
+		b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Freeze})
+		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
+		result := make(chan error, 1)
+		go func() {
+			_, err := c.ReadLag(t.Context())
+			result <- err
+		}()
+		time.Sleep(100 * time.Millisecond)
+		assert.Error(t, m.Close(within(t, 0)), "the Leave cannot be written")
+		assert.ErrorIs(t, <-result, marshal.ErrTerminated)
+	})
+}

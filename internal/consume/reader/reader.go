@@ -69,7 +69,7 @@ type Reader[M any] struct {
 	stream *readerStream[M] // nil after Close
 	offset int64            // see Offset
 	topic  kafka.Topic      // the latest metadata, with the ID of the topic being read
-	moved  bool             // topic is from another cluster, so no stream may start
+	moved  bool             // the new cluster has not described the topic yet, so no stream may start
 }
 
 // Open checks that the partition exists, and returns a Reader at FirstOffset. ctx limits only that

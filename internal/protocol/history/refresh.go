@@ -50,7 +50,7 @@ func (r *refresh) joined(rec *lease.Record) {
 	}
 }
 
-// writing notes an announcement or a chunk. Its author has had its turn, and the others start to wait anew.
+// writing notes an announcement or a chunk. Its author has had its turn, and the others restart their wait.
 func (r *refresh) writing(author lease.InstanceID) {
 	if place := r.place(author); place >= 0 {
 		r.queue[place] = lease.InstanceID{}

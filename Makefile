@@ -60,7 +60,7 @@ NORACE = $(filter-out -race,$(TESTFLAGS))
 SLOW = ./test/combine ./test ./examples . ./internal/run
 
 # The race detector is not used on packages that have no concurrency.
-SEQUENTIAL = /internal/(.*/)?(audit|budget|diagnose|extension|flow|history|keyqueue|lease|member|offsetrules|outage|pace|policy|records|turns|txn|window|wire|withdraw)$$
+SEQUENTIAL = /internal/(.*/)?(audit|budget|diagnose|extension|flow|history|keyqueue|lease|member|offsetrules|outage|pace|policy|records|search|turns|txn|window|wire|withdraw)$$
 
 # These tests mostly copy, compress, hash or retry, which takes up to thirty times as long with the race detector. So
 # they run without it, and .ci/nightly runs all but the first with it.

@@ -17,6 +17,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/admin/inspection"
 	"github.com/kafka-marshal/marshal/internal/clock"
+	"github.com/kafka-marshal/marshal/internal/consume/groupoffsets"
 	"github.com/kafka-marshal/marshal/internal/consume/hooks"
 	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 	"github.com/kafka-marshal/marshal/internal/coord/follow"
@@ -48,13 +49,13 @@ type KafkaCluster struct {
 }
 
 // Dial is like [DialContext] with a timeout of 30 s, or the sarama configuration's Net.DialTimeout
-// if that is longer.
+// if that is longer. With [WithAllGroups], the timeout does not end a search for groups that advances.
 func Dial(name string, brokers []string, options ...Option) (*KafkaCluster, error) {
 	set, err := newSettings(options)
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), set.dialTimeout)
+	ctx, cancel := coordlog.WithIdleLimit(context.Background(), set.dialTimeout)
 	defer cancel()
 	return DialContext(ctx, name, brokers, options...)
 }
@@ -158,10 +159,11 @@ func logFileProblems(c *sarama.Config, log logrus.FieldLogger) *sarama.Config {
 }
 
 // NewMarshaler is like [KafkaCluster.NewMarshalerContext] with a timeout of 40 s, plus the amount
-// by which the sarama configuration's Net.DialTimeout exceeds 30 s.
+// by which the sarama configuration's Net.DialTimeout exceeds 30 s. The timeout starts again whenever
+// the search for the group's history advances.
 func (c *KafkaCluster) NewMarshaler(clientID, groupID string) (*Marshaler, error) {
 	c.mustBeReal()
-	ctx, cancel := context.WithTimeout(context.Background(), joinLimit+c.settings.dialTimeout-dialLimit)
+	ctx, cancel := coordlog.WithIdleLimit(context.Background(), joinLimit+c.settings.dialTimeout-dialLimit)
 	defer cancel()
 	return c.NewMarshalerContext(ctx, clientID, groupID)
 }
@@ -172,9 +174,13 @@ func (c *KafkaCluster) NewMarshaler(clientID, groupID string) (*Marshaler, error
 // bytes of UTF-8.
 //
 // It blocks until it has read the group's history and read back its own join, or until ctx is done.
-// That normally takes milliseconds. It can take 30 s, the longest lease, if retention has deleted the
-// start of the coordination topic, no snapshot is left and no member is running. A log line explains
-// that wait.
+// That normally takes a few round trips and some megabytes. It takes longer in two cases, and log lines
+// explain both:
+//   - A new or stopped group reads what other groups have written to its partition of the coordination
+//     topic, unless a worker has indexed that. Releases up to 0.6.0 write no index, and each busy worker
+//     adds about 100 MB a week. See [WithTopic].
+//   - It can wait for 30 s, the longest lease, if retention has deleted the start of the coordination
+//     topic, no snapshot is left and no member is running.
 //
 // It returns [ErrTerminated] after Terminate, and [ErrUpgradeNeeded] if a member writes a newer
 // protocol version.
@@ -339,6 +345,9 @@ func (c *KafkaCluster) newFollower(topicID lease.TopicID) *follow.Follower {
 		Client: c.client, Clock: c.clock, Logger: c.logger, Topic: c.settings.topic, TopicID: topicID, Heartbeat: c.settings.heartbeat,
 		NewReader: c.newShardReader, NewListener: c.newGroup, ErrUpgradeNeeded: ErrUpgradeNeeded,
 		EnsureTopic: func(ctx context.Context) (kafka.Topic, error) { return c.ensureTopic(ctx, nil) },
+		LatestToken: func(ctx context.Context, group string) (int64, error) {
+			return groupoffsets.LatestToken(ctx, c.client, group)
+		},
 	})
 }
 

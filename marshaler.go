@@ -108,8 +108,9 @@ type Marshaler struct {
 // [KafkaCluster.NewMarshaler]; closing the Marshaler also closes the cluster.
 //
 // With the default timeouts it blocks for at most 70 s: 30 s to connect and prepare the
-// coordination topic, and 40 s to join. Without [WithLogger], it logs to [logrus.StandardLogger],
-// which writes to stderr.
+// coordination topic, and 40 s to join. A long search for the group's history adds to that; see
+// [KafkaCluster.NewMarshalerContext]. Without [WithLogger], it logs to [logrus.StandardLogger], which
+// writes to stderr.
 func NewMarshaler(clientID, groupID string, brokers []string, options ...Option) (*Marshaler, error) {
 	if err := errors.Join(checkName("client id", clientID), checkName("group id", groupID)); err != nil {
 		return nil, err

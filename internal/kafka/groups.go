@@ -81,6 +81,25 @@ func (c *Client) FetchStableOffsetsIfSupported(ctx context.Context, group string
 	return c.fetchOffsets(ctx, group, cs, true, oldestOffsetFetch)
 }
 
+// FetchAllOffsets returns all of a group's committed offsets, in no particular order. Kafka leaves out the
+// topics that the client may not describe.
+func (c *Client) FetchAllOffsets(ctx context.Context, group string) (all []Committed, err error) {
+	req := kmsg.NewPtrOffsetFetchRequest()
+	g := kmsg.NewOffsetFetchRequestGroup()
+	req.Group, g.Group = group, group
+	req.Groups = append(req.Groups, g)
+	err = c.sendToCoordinator(ctx, group, req, oldestOffsetFetch, 8, func(_ string, resp kmsg.Response) error {
+		results, err := readOffsetFetch(resp.(*kmsg.OffsetFetchResponse), group, nil)
+		all = all[:0]
+		for tp, r := range results {
+			r.Topic, r.Partition = tp.topic, tp.partition
+			all, err = append(all, r), cmp.Or(err, r.Err)
+		}
+		return err
+	})
+	return all, failAll(all, "fetch", group, err)
+}
+
 const oldestOffsetFetch = 2
 
 func (c *Client) fetchOffsets(ctx context.Context, group string, cs []Committed, stable bool, oldest int16) error {

@@ -234,7 +234,7 @@ func (sp *space) start(s state, p int) (state, bool, string) {
 	var o outcome
 	if sp.cfg.Procs[p].Newcomer {
 		from := int64(sp.nodes[s.tip].depth)
-		l.begins = history.NewBaseWaiter(topicID, history.NewScan(topicID, from), from-1, false, uint64(p)+1, l.now)
+		l.begins = history.NewBaseWaiter(history.NewScan(topicID, from), from-1, uint64(p)+1, l.now)
 		o = sp.workToBegin(p, l, call{kind: tick})
 	} else {
 		if sp.cfg.Own {

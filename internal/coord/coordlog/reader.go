@@ -1,6 +1,7 @@
 package coordlog
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -16,6 +17,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka/records"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/rule"
+	"github.com/kafka-marshal/marshal/internal/protocol/search"
 )
 
 const (
@@ -64,6 +66,8 @@ type Reader struct {
 	backoff       kafka.Backoff // after errors
 	idle          kafka.Backoff // after empty responses that came early
 	stalls        int           // consecutive responses that ended in ErrNoRecords
+	fetchLimit    int32         // the bytes to ask for, or 0 for maxFetchBytes
+	sizes         sizes
 
 	batches records.Reader
 	message sarama.ConsumerMessage
@@ -77,12 +81,7 @@ type Reader struct {
 }
 
 // Entry is one message of a shard. Its slices are valid during the call that it is passed to.
-type Entry struct {
-	Offset     int64
-	Timestamp  int64 // Unix milliseconds
-	Key, Value []byte
-	BrokerTime bool // Timestamp is the broker's append time
-}
+type Entry = search.Entry
 
 // NewReader returns a reader at offset 0 of a shard. It connects when it is first used.
 func NewReader(client *kafka.Client, topic string, topicID lease.TopicID, shard int32, onSkip func(*records.Error)) *Reader {
@@ -244,7 +243,7 @@ func (r *Reader) fetch(ctx context.Context, wait time.Duration) (response *kafka
 	}
 	part := kafka.FetchPart{
 		Topic: r.topic, TopicID: r.TopicID, Partition: r.shard, Offset: r.next,
-		LeaderEpoch: leaderEpoch, LastEpoch: r.epoch, MaxBytes: maxFetchBytes,
+		LeaderEpoch: leaderEpoch, LastEpoch: r.epoch, MaxBytes: cmp.Or(r.fetchLimit, maxFetchBytes),
 	}
 	if r.last.verify {
 		part.Offset = r.last.offset
@@ -319,6 +318,7 @@ func (r *Reader) handle(ctx context.Context, p *kafka.FetchedPart, each func(*En
 		}
 	}
 	err := r.decode(p.Records, each)
+	r.sizes.add(int64(len(p.Records)), r.next-before)
 	if err == nil && r.next == before && !verifying && endsBelow(p.Records, r.next) {
 		r.last.verify = r.last.known
 		return r.change.note(fmt.Errorf("%v: received only batches below offset %d", r, r.next), time.Now())

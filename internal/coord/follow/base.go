@@ -1,6 +1,7 @@
 package follow
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,118 +16,88 @@ import (
 	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/search"
 	"github.com/kafka-marshal/marshal/internal/protocol/wire"
 )
 
-// keepScanned is the longest range of offsets whose records are kept in memory for the replay of
-// the coordination topic. A longer one is fetched a second time.
-const keepScanned = 4096
-
-// baseSearch is the result of searching a range of the shard for a base.
+// baseSearch is a finished search for a group's base.
 type baseSearch struct {
-	scan    *history.Scan
-	from    int64            // the first offset of the range; the log's start if it holds no base
-	seen    bool             // the range holds a record of the group
-	oldest  *coordlog.Entry  // the timestamp of its first record; nil if it is empty
-	kept    coordlog.Backlog // the group's records
-	warned  error            // the last unusable snapshot that was logged
+	*search.Search
+	warned  error // the last unusable snapshot that was logged
 	repeats problems.Limiter
 }
 
-// findBase searches for a base below end, further and further back, down to the log's start.
-func (g *Group) findBase(ctx context.Context, reader *coordlog.Reader, end int64) (*baseSearch, error) {
-	if end <= 0 {
-		return g.scan(ctx, reader, 0, 0)
-	}
-	var f *baseSearch
-	var start, from int64
-	now := time.Now()
-	for _, ago := range history.Lookbacks() {
-		err := reader.Retry(ctx, func() (err error) {
-			start, from, err = reader.OffsetAt(ctx, now.Add(-ago), end)
-			return err
-		})
-		if err != nil {
-			return nil, err
-		}
-		if from == start {
-			break
-		}
-		if f != nil && f.from == from {
-			continue
-		}
-		if f, err = g.scan(ctx, reader, from, end); err != nil {
-			return nil, err
-		}
-		if base, ok := f.scan.Base(); ok {
-			if earlier := max(start, base.From-history.CheckpointReach); base.Partial && earlier < from {
-				return g.scan(ctx, reader, earlier, end)
-			}
-			return f, nil
-		}
-	}
-	return g.scan(ctx, reader, start, end)
-}
+func (f *baseSearch) scan() *history.Scan { return f.Trail().Scan() }
 
-// scan reads the records between two offsets.
-func (g *Group) scan(ctx context.Context, reader *coordlog.Reader, from, end int64) (*baseSearch, error) {
-	f := &baseSearch{scan: history.NewScan(reader.TopicID, from), from: from, kept: coordlog.Backlog{Overrun: end-from > keepScanned}}
-	var reading coordlog.Decoder
-	reader.SeekTo(from)
-	return f, reader.ReadTo(ctx, end, func(e *coordlog.Entry) {
-		g.r.observeTimestamp(e.Timestamp)
-		if f.oldest == nil {
-			f.oldest = &coordlog.Entry{Timestamp: e.Timestamp, BrokerTime: e.BrokerTime}
+// findBase searches backwards from end for a base.
+func (g *Group) findBase(ctx context.Context, reader *coordlog.Reader, unchanged func() error, end int64, purpose search.Purpose) (*baseSearch, error) {
+	s, err := reader.NewSearch(ctx, search.Options{Group: g.name, End: end, Purpose: purpose, Known: g.r.knownIndexes()})
+	if err != nil {
+		return nil, err
+	}
+	learn := g.r.learnFrom(s, unchanged)
+	defer learn()
+	ctx = coordlog.LogProgress(ctx, func(text string) {
+		if learn(); purpose == search.ToJoin { // so that the next process gets further if this one is killed
+			g.r.follower.onThisCluster(g.shareIndex)
 		}
-		if string(e.Key) == g.name {
-			reading.Decode(e)
-			f.scan.Add(&reading.Record, e.Value)
-			f.seen = f.seen || reading.Record.Kind != lease.KindProbe
-			f.kept.Add(e)
-		}
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		g.listener.Emit(logrus.InfoLevel, event.Event{Kind: event.Trouble, Text: text})
 	})
+	err = reader.SearchGroup(ctx, s, func(ctx context.Context) (int64, error) {
+		if purpose == search.ToShow { // an observer has seen a record of the group, and needs no ACL for it
+			return 0, nil
+		}
+		return g.r.config.LatestToken(ctx, g.name)
+	})
+	return &baseSearch{Search: s}, cmp.Or(err, unchanged())
 }
 
 // baseOf returns the base that was found. If there is none, a member waits for one.
 func (g *Group) baseOf(ctx context.Context, reader *coordlog.Reader, f *baseSearch) (history.Base, error) {
 	g.warnOfSnapshot(f)
-	if base, ok := f.scan.Base(); ok && (base.CheckpointWait() == 0 || g.r.discovery != nil) {
+	if g.r.discovery != nil {
+		return observedBase(f.Trail())
+	}
+	if gap, needed := f.Gap(); needed {
+		if err := g.declareGap(ctx, reader, gap); err != nil {
+			return history.Base{}, err
+		}
+	}
+	if base, ok := f.scan().Base(); ok && base.CheckpointWait() == 0 {
 		return base, nil
 	}
-	if g.r.discovery != nil {
-		return history.Base{}, errors.Join(errNoBase, f.scan.Err())
-	}
 	explanation := fmt.Sprintf("the start of the group's history may have been deleted (%v starts at offset %d); %s",
-		reader, f.from, f.explainWait(time.Now()))
+		reader, f.Trail().From(), f.explainWait(time.Now()))
 	g.mu.Lock()
 	g.listener.Emit(logrus.InfoLevel, event.Event{Kind: event.Trouble, Text: explanation})
 	g.mu.Unlock()
-	f.kept = coordlog.Backlog{Overrun: true} // the wait is long, so its records are not kept
 	base, err := g.awaitBase(ctx, reader, f)
 	if err != nil {
-		return base, errors.Join(f.scan.Err(), fmt.Errorf("%s: %w", explanation, err))
+		return base, errors.Join(f.scan().Err(), fmt.Errorf("%s: %w", explanation, err))
 	}
 	return base, nil
 }
 
 // explainWait says what a member that found no base waits for, and why.
 func (f *baseSearch) explainWait(now time.Time) string {
-	if base, ok := f.scan.Base(); ok {
+	if base, ok := f.scan().Base(); ok {
 		return fmt.Sprintf("waiting up to %v for a running member to write a snapshot, because the last one "+
 			"is from an older release and does not say what is paused", base.CheckpointWait())
 	}
 	var reason string
-	switch {
-	case f.seen:
-		reason = "the group has records there but no usable snapshot"
-	case f.oldest == nil:
+	switch since := f.SilentSince(); {
+	case since == nil:
 		reason = "no record is left to show how old the deleted ones were"
-	case !f.oldest.BrokerTime:
+	case since.BrokerTime && now.Sub(time.UnixMilli(since.Timestamp)) >= history.OldEnough:
+		return "any records of the group are too old to hold a lease, so the group starts without waiting"
+	case f.Trail().Last() != nil:
+		reason = "the group has records there but no usable snapshot"
+	case !since.BrokerTime:
 		reason = "the age of the deleted records is unknown without message.timestamp.type=LogAppendTime"
-	case now.Sub(time.UnixMilli(f.oldest.Timestamp)) < history.OldEnough:
-		reason = "the deleted records may be recent"
 	default:
-		return "the deleted records are too old to hold a lease, so the group starts without waiting"
+		reason = "the deleted records may be recent"
 	}
 	return fmt.Sprintf("waiting for a running member to write a snapshot, or for %v (the longest lease) "+
 		"of silence to prove that there is no such member, because %s", lease.MaxTTL, reason)
@@ -134,7 +105,7 @@ func (f *baseSearch) explainWait(now time.Time) string {
 
 // warnOfSnapshot logs a snapshot that could not be used, at most once a minute for each cause.
 func (g *Group) warnOfSnapshot(f *baseSearch) {
-	if err := f.scan.Err(); err != nil && err != f.warned && f.repeats.Allow(problems.CauseOf(err), time.Now()) {
+	if err := f.scan().Err(); err != nil && err != f.warned && f.repeats.Allow(problems.CauseOf(err), time.Now()) {
 		f.warned = err
 		g.mu.Lock()
 		defer g.mu.Unlock()
@@ -149,10 +120,7 @@ func (g *Group) awaitBase(ctx context.Context, reader *coordlog.Reader, f *baseS
 	c := g.r.config
 	p := c.Client.NewProducer(c.Topic, g.r.shard)
 	defer p.Close()
-	b := history.NewBaseWaiter(reader.TopicID, f.scan, reader.Position()-1, f.seen, rand.Uint64(), c.Clock.Mono())
-	if f.oldest != nil {
-		b.Oldest(f.oldest.Timestamp, f.oldest.BrokerTime)
-	}
+	b := f.Waiter(rand.Uint64(), c.Clock.Mono())
 	var reading coordlog.Decoder
 	add := func(e *coordlog.Entry) {
 		if string(e.Key) == g.name {
@@ -174,6 +142,7 @@ func (g *Group) awaitBase(ctx context.Context, reader *coordlog.Reader, f *baseS
 		g.warnOfSnapshot(f)
 		b.Read(reader.Position()-1, c.Clock.Mono())
 		if base, ok := b.Base(); ok {
+			g.appendIndex(ctx, p)
 			return base, nil
 		}
 	}

@@ -161,11 +161,11 @@ func TestAGroupIsSharedUntilItsLastRelease(t *testing.T) {
 	})
 }
 
-func TestReplayLongerThanWhatIsKeptInMemory(t *testing.T) {
+func TestReplayOfSeveralWindows(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		e := newEnv(t)
 		e.addOwner()
-		_, err := e.Fill(testenv.Topic, shard, keepScanned, 1)
+		_, err := e.Fill(testenv.Topic, shard, 30_000, 1)
 		require.NoError(t, err)
 		g, _ := e.live()
 		assert.Equal(t, "owner", ownerOf(g))

@@ -8,13 +8,14 @@
 //   - replay.go replays the coordination topic: it builds a group's world state from the records
 //     that are already in the shard.
 //   - base.go finds the snapshot or Base record at which that replay starts, or waits for one.
+//   - index.go writes the records that let a search for a base skip those of other groups.
 //   - snapshot.go writes the snapshots that local members announce.
 //   - recheck.go reads the history again when another member reports a different hash.
 //   - move.go starts over when the client moves to another cluster.
-//   - observer.go discovers all groups, for a process that joins none.
+//   - observer.go and observer_search.go discover all groups, for a process that joins none.
 //
-// The rules are elsewhere: package lease decides what a record does, and package history decides
-// where a replay may start.
+// The rules are elsewhere: package lease decides what a record does, package history decides
+// where a replay may start, and package search decides what is read to find that place.
 package follow
 
 import (
@@ -45,6 +46,9 @@ type Config struct {
 	NewReader func(shard int32) *coordlog.Reader
 	// EnsureTopic checks the coordination topic, and creates it if it is missing and this process may.
 	EnsureTopic func(context.Context) (kafka.Topic, error)
+	// LatestToken returns the largest fencing token in a group's Kafka offsets, or 0 if Marshal has
+	// committed none.
+	LatestToken func(ctx context.Context, group string) (int64, error)
 	// NewListener returns the listener of a new group. It must not take the group lock or call the
 	// Follower.
 	NewListener func(*Group) Listener

@@ -62,7 +62,8 @@ type Group struct {
 
 	chunksWritten <-chan struct{} // of the latest local snapshot: a value for each chunk, and closed at its end
 
-	replaying chan struct{} // a semaphore, held during a replay
+	replaying chan struct{}  // a semaphore, held during a replay
+	progress  coordlog.Relay // of that replay, for the callers of EnsureLive
 	problems  problems.Problems
 }
 
@@ -140,6 +141,8 @@ func (g *Group) apply(e *coordlog.Entry) {
 				"a member reports a different group history at offset %d; reading it again", e.Offset)})
 			g.r.follower.onThisCluster(g.recheck)
 		}
+	case history.Voided:
+		g.reset(fmt.Sprintf("a worker that relied on a wrong index continues the group's history from offset %d", g.reading.Record.Probe.Gap.From))
 	case history.Rewound:
 		g.reset(fmt.Sprintf("received offset %d of the coordination topic twice", e.Offset))
 	}

@@ -27,7 +27,8 @@ import (
 // the coordination topic.
 var errNoBase = errors.New("the group's history was truncated and no snapshot is left; running members write one every ten minutes")
 
-// maxConcurrentReplays limits an observer's memory use: each replay holds a fetch response.
+// maxConcurrentReplays limits an observer's memory use: each search or replay holds a fetch response and
+// the records that it has found.
 const maxConcurrentReplays = 4
 
 // maxObservedGroups limits the groups that an observer follows in one shard.
@@ -42,7 +43,7 @@ type discovery struct {
 	ready    chan struct{} // closed when the initial groups are replayed or found unreadable
 	searched bool          // a search has completed
 
-	admitting   sync.Mutex        // held by discover, so that each group has one reference
+	admitting   sync.Mutex        // held by admit, so that each group has one reference
 	missedJoins atomic.Bool       // the shard was truncated, or a group did not fit
 	overflowed  atomic.Bool       // a group did not fit since the last makeRoom
 	problems    problems.Problems // only limits the rate of warnings
@@ -57,20 +58,22 @@ type discovery struct {
 func (f *Follower) Observe(ctx context.Context) error {
 	slots := make(chan struct{}, maxConcurrentReplays)
 	discoveries := make([]*discovery, lease.Shards)
+	var progress coordlog.Relay
+	defer progress.Add(coordlog.LogProgress(ctx, func(text string) { f.config.Logger.Info(nil, "marshal: "+text) }))()
 	f.mu.Lock()
 	for s := range discoveries {
 		r := newRationalizer(f, int32(s))
 		d := &discovery{r: r, slots: slots, kick: make(chan struct{}, 1), ready: make(chan struct{})}
 		r.discovery, discoveries[s], f.shards[r.shard] = d, d, r
 		f.background(r.run)
-		f.background(d.run)
+		f.background(func(ctx context.Context) { d.run(progress.Attach(ctx)) })
 	}
 	f.mu.Unlock()
 	for _, d := range discoveries {
 		select {
 		case <-d.ready:
 		case <-ctx.Done():
-			return d.timeoutError(ctx)
+			return progress.Explain(d.timeoutError(ctx))
 		}
 	}
 	return nil
@@ -167,25 +170,45 @@ func (d *discovery) add(g *Group) {
 // discover requests a replay if e shows a group that is not followed yet. It may be called with
 // group locks held.
 func (d *discovery) discover(e *coordlog.Entry, reading *coordlog.Decoder) {
-	d.admitting.Lock()
-	defer d.admitting.Unlock()
-	r := d.r
-	r.mu.Lock()
-	known, full := r.groups[string(e.Key)] != nil, len(r.groups) >= maxObservedGroups
-	r.mu.Unlock()
-	if known || len(e.Key) > lease.MaxLabel {
+	if len(e.Key) > lease.MaxLabel {
 		return
 	}
-	reading.Decode(e)
-	switch name := string(e.Key); {
-	case !d.showsGroup(reading.Record.Kind), !utf8.ValidString(name), name == "", lease.ShardOf(name) != r.shard:
-	case full:
-		d.missedJoins.Store(true)
-		d.overflowed.Store(true)
-		clock.Notify(d.kick)
-	default:
-		d.add(r.group(name))
+	if reading.Decode(e); d.showsGroup(reading.Record.Kind) {
+		if g := d.admit(string(e.Key)); g != nil {
+			d.add(g)
+		}
 	}
+}
+
+// wants reports whether a name can be that of a group in the shard, and is not followed yet.
+func (d *discovery) wants(name string) bool {
+	d.r.mu.Lock()
+	defer d.r.mu.Unlock()
+	return d.r.groups[name] == nil && name != "" && utf8.ValidString(name) && lease.ShardOf(name) == d.r.shard
+}
+
+// admit starts to follow a group. It returns nil if the group is not wanted or does not fit.
+func (d *discovery) admit(name string) *Group {
+	d.admitting.Lock()
+	defer d.admitting.Unlock()
+	if !d.wants(name) {
+		return nil
+	}
+	d.r.mu.Lock()
+	full := len(d.r.groups) >= maxObservedGroups
+	d.r.mu.Unlock()
+	if full {
+		d.overflow()
+		return nil
+	}
+	return d.r.group(name)
+}
+
+// overflow notes that a group did not fit.
+func (d *discovery) overflow() {
+	d.missedJoins.Store(true)
+	d.overflowed.Store(true)
+	clock.Notify(d.kick)
 }
 
 // showsGroup reports whether a record of this kind is evidence that its key is a group ID.
@@ -240,34 +263,6 @@ func (d *discovery) retry(g *Group, e *coordlog.Entry) {
 	}
 }
 
-// find discovers groups from the records in the shard.
-func (d *discovery) find(ctx context.Context) error {
-	reader, unchanged := d.r.newReader()
-	reader.OnRetry = func(err error, _ time.Duration) error {
-		d.failed(err)
-		return unchanged()
-	}
-	defer reader.Close()
-	start, _, err := reader.Bounds(ctx)
-	if err != nil {
-		return err
-	}
-	d.missedJoins.Store(start > 0)
-	var reading coordlog.Decoder
-	reader.SeekTo(start)
-	err = reader.ReadTo(ctx, d.r.position(), func(e *coordlog.Entry) {
-		d.r.observeTimestamp(e.Timestamp)
-		d.discover(e, &reading)
-	})
-	if err = cmp.Or(err, unchanged()); err != nil {
-		return err
-	}
-	for _, g := range d.r.allGroups() { // one that was unreadable in an earlier log may not be now
-		d.add(g)
-	}
-	return nil
-}
-
 // replay replays a group, or records why it is unreadable.
 func (d *discovery) replay(ctx context.Context, g *Group) {
 	select {
@@ -276,10 +271,13 @@ func (d *discovery) replay(ctx context.Context, g *Group) {
 	case <-ctx.Done():
 		return
 	}
-	err := g.EnsureLive(ctx)
-	if err == nil || ctx.Err() != nil {
-		return
+	if err := g.EnsureLive(ctx); err != nil && ctx.Err() == nil {
+		d.giveUp(g, err)
 	}
+}
+
+// giveUp marks a group as unreadable until it has a new base.
+func (d *discovery) giveUp(g *Group, err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.unreadable = err.Error()

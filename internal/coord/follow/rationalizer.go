@@ -1,6 +1,7 @@
 package follow
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,6 +21,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/search"
 )
 
 // rationalizer follows one shard of the coordination topic. It decodes each record, applies it to
@@ -40,11 +42,13 @@ type rationalizer struct {
 
 	mu         sync.Mutex
 	groups     map[string]*Group
-	topicID    lease.TopicID // the topic being followed; zero if the brokers have no topic IDs
-	generation int           // how often the log has changed
-	next       int64         // the next offset to apply; -1 until it is known
-	known      chan struct{} // closed when next is known
-	newest     int64         // largest timestamp seen, Unix ms
+	topicID    lease.TopicID   // the topic being followed; zero if the brokers have no topic IDs
+	generation int             // how often the log has changed
+	next       int64           // the next offset to apply; -1 until it is known
+	known      chan struct{}   // closed when next is known
+	newest     int64           // largest timestamp seen, Unix ms
+	logStart   int64           // as of the last poll
+	indexer    *search.Indexer // of the log that is followed
 
 	problems problems.Problems
 	hurried  atomic.Bool // a caller has waited for a heartbeat since the last poll
@@ -57,11 +61,13 @@ type rationalizer struct {
 // newRationalizer requires f.mu.
 func newRationalizer(f *Follower, shard int32) *rationalizer {
 	polling := make(chan struct{})
-	return &rationalizer{
+	r := &rationalizer{
 		polling: polling, startPolling: sync.OnceFunc(func() { close(polling) }),
 		follower: f, config: &f.config, shard: shard, groups: map[string]*Group{}, topicID: f.config.TopicID, next: -1, known: make(chan struct{}),
 		generation: f.moves, pacer: coordlog.Pacer{Heartbeat: f.config.Heartbeat},
 	}
+	r.forgetIndex()
+	return r
 }
 
 func (r *rationalizer) fields() logrus.Fields {
@@ -177,7 +183,6 @@ func (r *rationalizer) locate(ctx context.Context, reader *coordlog.Reader) erro
 	}
 	r.setPosition(reader.Position())
 	r.discovery.search()
-	r.startPolling()
 	return nil
 }
 
@@ -218,6 +223,7 @@ func (r *rationalizer) forgetPosition() {
 	if r.next >= 0 {
 		r.next, r.known = -1, make(chan struct{})
 	}
+	r.forgetIndex()
 }
 
 // newReader returns a reader of the shard, and a function that returns ErrLogChanged once
@@ -259,6 +265,19 @@ func (r *rationalizer) awaitPosition(ctx context.Context) error {
 	}
 }
 
+// catchUp waits until the position has reached an offset that the log has.
+func (r *rationalizer) catchUp(ctx context.Context, offset int64, unchanged func() error) error {
+	const checkEvery = 10 * time.Millisecond
+	r.startPolling()
+	for r.position() < offset {
+		clock.Sleep(ctx, checkEvery)
+		if err := cmp.Or(ctx.Err(), unchanged()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // group returns the named group, creating it if needed, and adds a reference. See releaseGroup.
 func (r *rationalizer) group(name string) *Group {
 	r.mu.Lock()
@@ -298,10 +317,11 @@ func (r *rationalizer) position() int64 {
 func (r *rationalizer) setPosition(next int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.next < 0 {
+	located := r.next >= 0
+	if r.next = next; !located {
 		close(r.known)
+		r.forgetIndex()
 	}
-	r.next = next
 }
 
 // tokenBase proposes a base for the group's fencing tokens.
@@ -336,6 +356,7 @@ func (p *applier) take(e *coordlog.Entry) {
 	r.mu.Lock()
 	r.newest = max(r.newest, e.Timestamp)
 	r.next = e.Offset + 1
+	r.indexer.Add(e)
 	g := r.groups[string(e.Key)]
 	r.mu.Unlock()
 	p.records++
@@ -384,4 +405,7 @@ func (p *applier) end(next int64) {
 		}
 	}
 	p.r.setPosition(next)
+	p.r.mu.Lock()
+	defer p.r.mu.Unlock()
+	p.r.logStart = max(p.logStart, 0)
 }

@@ -1,7 +1,6 @@
 package follow
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -12,6 +11,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/event"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
+	"github.com/kafka-marshal/marshal/internal/protocol/search"
 )
 
 // recheckEvery is the minimum time between two rechecks of a group.
@@ -41,6 +41,9 @@ func (g *Group) recheck(ctx context.Context) {
 	case same:
 		g.listener.Emit(logrus.InfoLevel, event.Event{Kind: event.HistoryDiffers, Text: "the group's history is unchanged; the other member will recheck its own"})
 	default:
+		g.r.mu.Lock()
+		g.r.forgetIndex()
+		g.r.mu.Unlock()
 		g.reset("the group's history differs from what was read before")
 	}
 }
@@ -48,8 +51,8 @@ func (g *Group) recheck(ctx context.Context) {
 func (g *Group) reread(ctx context.Context) (same bool, err error) {
 	reader, unchanged := g.newReader(ctx, recheckProblem)
 	defer reader.Close()
-	f, err := g.findBase(ctx, reader, g.r.position())
-	if err = cmp.Or(err, unchanged()); err != nil {
+	f, err := g.findBase(ctx, reader, unchanged, g.r.position(), search.ToCheck)
+	if err != nil {
 		return false, err
 	}
 	check, from, err := g.beginRecheck(f)
@@ -57,15 +60,18 @@ func (g *Group) reread(ctx context.Context) (same bool, err error) {
 		return err == nil, err
 	}
 	var reading coordlog.Decoder
-	reader.SeekTo(from)
-	if err := reader.ReadTo(ctx, g.r.position(), func(e *coordlog.Entry) {
-		if string(e.Key) == g.name {
+	add := func(e *coordlog.Entry) {
+		if string(e.Key) == g.name && e.Offset >= from {
 			reading.Decode(e)
 			g.mu.Lock()
 			check.Add(&reading.Record, e.Value)
 			g.mu.Unlock()
 		}
-	}); err != nil {
+	}
+	if err := reader.Records(ctx, f.Trail(), from, add); err != nil {
+		return false, err
+	}
+	if err := reader.ReadTo(ctx, g.r.position(), add); err != nil {
 		return false, err
 	}
 	g.mu.Lock()
@@ -82,10 +88,10 @@ func (g *Group) beginRecheck(f *baseSearch) (check *history.Recheck, from int64,
 	if !g.live {
 		return nil, 0, nil
 	}
-	if base, ok := f.scan.Base(); ok {
+	if base, ok := f.scan().Base(); ok {
 		return g.log.Recheck(base), base.From, nil
 	}
-	check, from, ok := g.log.RecheckFrom(f.from)
+	check, from, ok := g.log.RecheckFrom(f.Trail().From())
 	if !ok {
 		return nil, 0, errNoRecheckBase
 	}

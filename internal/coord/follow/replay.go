@@ -1,7 +1,6 @@
 package follow
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,6 +16,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/search"
 )
 
 // Problems of a group. Each is both a key in Group.problems and the start of a message.
@@ -25,6 +25,10 @@ const (
 	recheckProblem = "cannot read the group's history again"
 	probeProblem   = "cannot write to the coordination topic"
 )
+
+// reportedAttempts is how many attempts at a replay report their progress to the caller. One that fails again
+// and again after its search must not put off the caller's time limit for ever.
+const reportedAttempts = 3
 
 // failed records a failed attempt. The problem is reported if it lasts. The caller must not hold
 // g.mu.
@@ -41,16 +45,21 @@ func (g *Group) failed(problem string, err error) {
 // rationalizer's position, unless the group is already live. It retries until ctx is done or the
 // failure is permanent.
 func (g *Group) EnsureLive(ctx context.Context) error {
+	stopReports := g.progress.Add(ctx)
+	defer stopReports()
 	select {
 	case g.replaying <- struct{}{}:
 		defer func() { <-g.replaying }()
 	case <-ctx.Done():
-		return ctx.Err()
+		return g.progress.Explain(ctx.Err())
 	}
-	ctx = kafka.OnDelay(ctx, func(err error) { g.failed(replayProblem, err) })
+	ctx = kafka.OnDelay(g.progress.Attach(ctx), func(err error) { g.failed(replayProblem, err) })
 	var backoff kafka.Backoff
 	var lastErr error // the error of the previous attempt
-	for {
+	for attempt := 0; ; attempt++ {
+		if attempt == reportedAttempts {
+			stopReports()
+		}
 		g.mu.Lock()
 		if g.live && g.outdated && g.r.discovery == nil {
 			g.live = false
@@ -99,7 +108,8 @@ func (g *Group) newReader(ctx context.Context, problem string) (reader *coordlog
 	return reader, unchanged
 }
 
-// replay makes one attempt to build the world state and make the group live.
+// replay makes one attempt to build the world state and make the group live. It also returns nil if the
+// next attempt can start at once.
 func (g *Group) replay(ctx context.Context) error {
 	defer g.r.startPolling()
 	ctx, release := g.r.config.Client.Hold(ctx)
@@ -109,8 +119,12 @@ func (g *Group) replay(ctx context.Context) error {
 	}
 	reader, unchanged := g.newReader(ctx, replayProblem)
 	defer reader.Close()
-	found, err := g.findBase(ctx, reader, g.collect())
-	if err = cmp.Or(err, unchanged()); err != nil {
+	purpose := search.ToJoin
+	if g.r.discovery != nil {
+		purpose = search.ToShow
+	}
+	found, err := g.findBase(ctx, reader, unchanged, g.collect(), purpose)
+	if err != nil {
 		return err
 	}
 	select {
@@ -121,29 +135,42 @@ func (g *Group) replay(ctx context.Context) error {
 		}
 	}
 	base, err := g.baseOf(ctx, reader, found)
-	if err != nil {
-		return err
+	if err == nil {
+		err = g.replayFrom(ctx, reader, unchanged, base, found.Trail(), found.End())
 	}
+	if errors.Is(err, errSearchAgain) { // the next search must include the record that has ended this one
+		return g.r.catchUp(ctx, reader.Position(), unchanged)
+	}
+	return err
+}
+
+// replayFrom applies the records of a trail from a base on, then those from the end of its search, and makes
+// the group live. It reads at least as far as the reader has.
+func (g *Group) replayFrom(ctx context.Context, reader *coordlog.Reader, unchanged func() error, base history.Base, trail *search.Trail, end int64) error {
 	log := history.NewLog(base)
 	var reading coordlog.Decoder
 	var events []lease.Event
-	newer := false
+	var obstacle error
 	apply := func(e *coordlog.Entry) {
 		g.r.observeTimestamp(e.Timestamp)
-		if string(e.Key) == g.name && e.Offset >= base.From {
-			reading.Decode(e)
-			events, _ = log.Take(&reading.Record, e.Value, events[:0])
-			newer = newer || slices.ContainsFunc(events, func(e lease.Event) bool { return e.Kind == lease.Newer })
+		if string(e.Key) != g.name || obstacle != nil {
+			return
+		}
+		reading.Decode(e)
+		var outcome history.Outcome
+		events, outcome = log.Take(&reading.Record, e.Value, events[:0])
+		if outcome == history.Voided && e.Offset >= end { // the search has obeyed the earlier gaps
+			obstacle = errSearchAgain
+		} else if slices.ContainsFunc(events, func(e lease.Event) bool { return e.Kind == lease.Newer }) {
+			obstacle = g.r.config.ErrUpgradeNeeded // its effect is unknown, so the world state would diverge
 		}
 	}
-	scanned := reader.Position()
-	if found.kept.Overrun {
-		reader.SeekTo(base.From)
+	scanned := max(reader.Position(), end)
+	if err := reader.Records(ctx, trail, base.From, apply); err != nil {
+		return err
 	}
-	for i := range found.kept.Entries {
-		apply(&found.kept.Entries[i])
-	}
-	for joined := false; !joined; {
+	reader.SeekTo(max(base.From, end))
+	for {
 		upTo := max(g.collect(), scanned)
 		if err := unchanged(); err != nil {
 			return err
@@ -151,14 +178,13 @@ func (g *Group) replay(ctx context.Context) error {
 		if err := reader.ReadTo(ctx, upTo, apply); err != nil {
 			return err
 		}
-		if newer { // its effect is unknown, so the world state would diverge
-			return g.r.config.ErrUpgradeNeeded
+		if obstacle != nil {
+			return obstacle
 		}
-		if joined, err = g.goLive(log, upTo); err != nil {
+		if live, err := g.goLive(log, upTo); live || err != nil {
 			return err
 		}
 	}
-	return nil
 }
 
 // goLive installs a log that was replayed up to upTo, and applies the backlog. It returns false if

@@ -51,6 +51,7 @@ func (g *Group) appendSnapshot(ctx context.Context, records []lease.Record, writ
 	defer cancel()
 	p := r.config.Client.NewProducer(r.config.Topic, r.shard)
 	defer p.Close()
+	g.appendIndex(ctx, p)
 	var backoff kafka.Backoff
 	for i := range records {
 		message := []kafka.Message{coordlog.NewMessage(g.name, wire.AppendRecord(nil, &records[i]))}

@@ -195,6 +195,9 @@ func (a *Audit) check(m Message) {
 	if outcome == history.HashDiffers {
 		a.addFinding(Disagreement, "the author has read a different history up to offset %d", rec.Heartbeat.P)
 	}
+	if outcome == history.Voided {
+		a.addFinding(Disagreement, "the group continues without its records from offset %d on, which a wrong index has hidden", rec.Probe.Gap.From)
+	}
 	if rec.Kind == lease.KindSnapshot {
 		a.checkSnapshot(rec, outcome)
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/history"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
@@ -196,7 +197,12 @@ func (a *Audit) describe(m Message) string {
 	case lease.KindBase:
 		return fmt.Sprintf("history reset by a worker that has read up to offset %d", rec.Base.Seen)
 	case lease.KindProbe:
-		if rec.Probe.WantsBase {
+		switch gap, isGap := history.GapOf(rec); {
+		case isGap:
+			return fmt.Sprintf("a starting worker has found no record of the group from offset %d on", gap.From)
+		case rec.Probe.Index != "":
+			return "a worker notes where each group has last written"
+		case rec.Probe.WantsBase:
 			return "a starting worker requests a snapshot"
 		}
 		return "a starting worker reads the broker's clock"

@@ -18,7 +18,7 @@ const (
 	oldEnough   = int64(OldEnough / time.Millisecond) // rule a
 )
 
-// OldEnough is how far a shard must reach back to prove that a group without records in it has no
+// OldEnough is for how long a shard must hold no record of a group, to prove that the group has no
 // member. It exceeds the longest lease by the error that is tolerated in the brokers' clocks.
 const OldEnough = time.Hour
 
@@ -26,13 +26,12 @@ const OldEnough = time.Hour
 // to request a snapshot. If there is no base and none arrives, it writes a Base as soon as rule a
 // or rule b of §7 allows.
 type BaseWaiter struct {
-	scan      *Scan
-	read      int64
-	groupSeen bool
-	nonce     uint64
+	scan  *Scan
+	read  int64
+	nonce uint64
 
-	oldest      int64 // timestamp of the shard's oldest record, Unix ms
-	oldestKnown bool  // oldest is set, and is a LogAppendTime
+	silentSince int64 // Unix ms; see SilentSince
+	silent      bool  // silentSince is a LogAppendTime, and no record of the group has followed
 	probedAt    int64 // timestamp of our latest Probe that was read back, Unix ms
 
 	live         time.Duration // log-live time without a record of the group
@@ -47,9 +46,8 @@ type BaseWaiter struct {
 
 // NewBaseWaiter returns a BaseWaiter that continues scan, which found no usable base. read is the
 // last offset of the shard that has been read, or the log start minus 1 if the shard was empty.
-// groupSeen says whether the records read so far included any of the group's.
-func NewBaseWaiter(topicID lease.TopicID, scan *Scan, read int64, groupSeen bool, nonce uint64, now time.Duration) *BaseWaiter {
-	return &BaseWaiter{scan: scan, read: read, groupSeen: groupSeen, nonce: nonce, nextProbe: now, nextBase: now}
+func NewBaseWaiter(scan *Scan, read int64, nonce uint64, now time.Duration) *BaseWaiter {
+	return &BaseWaiter{scan: scan, read: read, nonce: nonce, nextProbe: now, nextBase: now}
 }
 
 // Clone returns an independent copy.
@@ -76,11 +74,10 @@ func (b *BaseWaiter) AppendTimes(to []byte, now, horizon time.Duration) []byte {
 	return append(to, 0)
 }
 
-// Oldest sets the timestamp of the shard's oldest record (Unix ms) and whether it is a
-// LogAppendTime, for rule a. Call it once the whole shard has been read from its start, and again
-// if the log start moves.
-func (b *BaseWaiter) Oldest(ms int64, logAppendTime bool) {
-	b.oldest, b.oldestKnown = ms, logAppendTime
+// SilentSince sets the timestamp (Unix ms) for rule a, and whether it is a LogAppendTime. It is that of
+// the group's last record or, if the shard has none, of the shard's oldest record. Call it before Add.
+func (b *BaseWaiter) SilentSince(ms int64, logAppendTime bool) {
+	b.silentSince, b.silent = ms, logAppendTime
 }
 
 // Read notes that the shard, including other groups' records, has been read up to and including
@@ -92,7 +89,7 @@ func (b *BaseWaiter) Add(rec *lease.Record, value []byte, now time.Duration) {
 	b.Read(rec.Offset, now)
 	b.scan.Add(rec, value)
 	if rec.Kind != lease.KindProbe {
-		b.groupSeen = true
+		b.silent = false
 		b.live, b.countedTo = 0, now
 		return
 	}
@@ -114,7 +111,7 @@ func (b *BaseWaiter) mayWriteBase() bool {
 	if rule.Broken(rule.BaseWait) {
 		return true
 	}
-	reachesBack := b.probeSeen && b.oldestKnown && !b.groupSeen && b.oldest <= b.probedAt-oldEnough
+	reachesBack := b.probeSeen && b.silent && b.silentSince <= b.probedAt-oldEnough
 	return reachesBack || b.live >= requiredSilence
 }
 

@@ -19,9 +19,9 @@ type start struct {
 	ms   int64 // the broker's clock
 }
 
-func newStart(t *testing.T, seen bool) *start {
+func newStart(t *testing.T) *start {
 	s := &start{t: t, now: time.Hour, next: 201, ms: 1e12}
-	s.b = NewBaseWaiter(coordination, NewScan(coordination, 100), 200, seen, 42, s.now)
+	s.b = NewBaseWaiter(NewScan(coordination, 100), 200, 42, s.now)
 	return s
 }
 
@@ -59,7 +59,7 @@ func (s *start) pass(d time.Duration) (bases []lease.Record) {
 }
 
 func TestAProbeGoesOutEverySecondAndWantsABase(t *testing.T) {
-	s := newStart(t, false)
+	s := newStart(t)
 	for range 5 {
 		records := s.tick()
 		require.Len(t, records, 1)
@@ -71,22 +71,20 @@ func TestAProbeGoesOutEverySecondAndWantsABase(t *testing.T) {
 	}
 }
 
-func TestRuleAAnOldShardWithoutTheGroup(t *testing.T) {
+func TestRuleAAnHourWithoutARecordOfTheGroup(t *testing.T) {
 	for _, c := range []struct {
 		name       string
 		before     time.Duration
 		appendTime bool
-		seen       bool
 		base       bool
 	}{
-		{"an hour before our Probe", time.Hour, true, false, true},
-		{"less than an hour", time.Hour - time.Millisecond, true, false, false},
-		{"a time that its producer made up", 2 * time.Hour, false, false, false},
-		{"a record of the group in the shard", 2 * time.Hour, true, true, false},
+		{"an hour before our Probe", time.Hour, true, true},
+		{"less than an hour", time.Hour - time.Millisecond, true, false},
+		{"a time that its producer made up", 2 * time.Hour, false, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			s := newStart(t, c.seen)
-			s.b.Oldest(s.ms-c.before.Milliseconds(), c.appendTime)
+			s := newStart(t)
+			s.b.SilentSince(s.ms-c.before.Milliseconds(), c.appendTime)
 			records := s.tick()
 			require.Len(t, records, 1, "nothing before our Probe is read back")
 			s.log(records[0])
@@ -97,15 +95,15 @@ func TestRuleAAnOldShardWithoutTheGroup(t *testing.T) {
 			}
 		})
 	}
-	s := newStart(t, false)
-	s.b.Oldest(s.ms-2*time.Hour.Milliseconds(), true)
+	s := newStart(t)
+	s.b.SilentSince(s.ms-2*time.Hour.Milliseconds(), true)
 	s.log(s.tick()[0])
 	s.log(lease.Record{Kind: lease.Foreign})
 	assert.Empty(t, s.tick(), "a record of the group that comes late counts, too")
 }
 
 func TestRuleB30SecondsOfLogLiveTimeWithoutARecordOfTheGroup(t *testing.T) {
-	s := newStart(t, true)
+	s := newStart(t)
 	assert.Empty(t, s.pass(29*time.Second))
 	bases := s.pass(time.Second)
 	require.Len(t, bases, 1)
@@ -113,19 +111,19 @@ func TestRuleB30SecondsOfLogLiveTimeWithoutARecordOfTheGroup(t *testing.T) {
 }
 
 func TestARecordOfTheGroupBeginsRuleBAnew(t *testing.T) {
-	s := newStart(t, false)
+	s := newStart(t)
 	s.pass(20 * time.Second)
 	s.log(lease.Record{Kind: lease.Foreign})
 	assert.Empty(t, s.pass(29*time.Second))
 	assert.NotEmpty(t, s.pass(time.Second))
-	s = newStart(t, false)
+	s = newStart(t)
 	s.pass(20 * time.Second)
 	s.log(lease.Record{Kind: lease.KindProbe, Probe: lease.Probe{Nonce: 1}})
 	assert.NotEmpty(t, s.pass(10*time.Second), "another's Probe is no record of the group")
 }
 
 func TestOnlyOwnProbesTellThatTheLogIsLive(t *testing.T) {
-	s := newStart(t, false)
+	s := newStart(t)
 	s.pass(20 * time.Second)
 	s.now += time.Second
 	s.log(lease.Record{Kind: lease.KindProbe, Probe: lease.Probe{Nonce: 1}})
@@ -135,7 +133,7 @@ func TestOnlyOwnProbesTellThatTheLogIsLive(t *testing.T) {
 	s.log(lease.Record{Kind: lease.KindProbe, Probe: lease.Probe{Nonce: 1}})
 	assert.Equal(t, s.ms-5000, s.b.probedAt)
 
-	s = newStart(t, false)
+	s = newStart(t)
 	s.b.nonce = 0
 	s.pass(20 * time.Second)
 	s.now += maxProbeGap / 2
@@ -146,7 +144,7 @@ func TestOnlyOwnProbesTellThatTheLogIsLive(t *testing.T) {
 }
 
 func TestWhileTheLogIsUnavailableTheTimeStandsStill(t *testing.T) {
-	s := newStart(t, false)
+	s := newStart(t)
 	s.pass(20 * time.Second)
 	probe := lease.Record{Kind: lease.KindProbe, Probe: lease.Probe{Nonce: 42}}
 	s.now += maxProbeGap
@@ -154,7 +152,7 @@ func TestWhileTheLogIsUnavailableTheTimeStandsStill(t *testing.T) {
 	assert.Equal(t, 20*time.Second, s.b.live, "too far apart")
 	assert.Empty(t, s.pass(9*time.Second))
 	assert.NotEmpty(t, s.pass(time.Second))
-	s = newStart(t, false)
+	s = newStart(t)
 	s.pass(20 * time.Second)
 	s.now += maxProbeGap - 1
 	s.log(probe)
@@ -169,7 +167,7 @@ func TestWhileTheLogIsUnavailableTheTimeStandsStill(t *testing.T) {
 }
 
 func TestSeenIsTheLastOffsetOfTheShardThatWasRead(t *testing.T) {
-	s := newStart(t, false)
+	s := newStart(t)
 	s.pass(30 * time.Second)
 	s.b.Read(5000, s.now)
 	s.b.Read(4000, s.now)
@@ -184,7 +182,7 @@ func TestASnapshotThatComesMeanwhileIsABase(t *testing.T) {
 	sh.claim("a", 1)
 	upto := sh.snapshot("a", 1<<20)
 	for _, from := range []int64{upto + 1, upto + 2} {
-		b := NewBaseWaiter(coordination, NewScan(coordination, from), from-1, true, 42, 0)
+		b := NewBaseWaiter(NewScan(coordination, from), from-1, 42, 0)
 		last := sh.entries[len(sh.entries)-1]
 		last.rec.Offset = from + 10
 		b.Add(&last.rec, last.value, 0)
@@ -199,7 +197,7 @@ func TestASnapshotThatComesMeanwhileIsABase(t *testing.T) {
 }
 
 func TestABaseReadBackIsTheBase(t *testing.T) {
-	s := newStart(t, false)
+	s := newStart(t)
 	bases := s.pass(30 * time.Second)
 	require.Len(t, bases, 1)
 	s.now += time.Second
@@ -214,7 +212,7 @@ func TestABaseReadBackIsTheBase(t *testing.T) {
 }
 
 func TestOfTwoBasesTheFirstIsValid(t *testing.T) {
-	s := newStart(t, false)
+	s := newStart(t)
 	bases := s.pass(30 * time.Second)
 	first := s.next
 	s.log(bases[0])

@@ -74,7 +74,7 @@ func TestAGroupOfOldMembersStartsFromItsNewestSnapshot(t *testing.T) {
 func TestAJoinerAsksForACheckpointForOneLease(t *testing.T) {
 	s := newMixedShard(t)
 	from := s.oldSnapshot()
-	b := NewBaseWaiter(coordination, s.scan(from), s.next-1, true, 7, 0)
+	b := NewBaseWaiter(s.scan(from), s.next-1, 7, 0)
 	answered := b.Clone()
 	for now := time.Duration(0); now <= 5*time.Second; now += time.Second {
 		_, found := b.Base()

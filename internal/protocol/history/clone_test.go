@@ -110,7 +110,7 @@ func TestTheTimesOfALogAreToldFromNowAndNoFurtherBackThanTheHorizon(t *testing.T
 
 func TestTheTimesOfABaseWaiterAreToldFromNowAndNoFurtherBackThanTheHorizon(t *testing.T) {
 	const now, horizon = time.Hour, 10 * time.Second
-	b := newStart(t, false).b
+	b := newStart(t).b
 	b.countedTo, b.lastReadBack, b.nextProbe, b.nextBase, b.live = now-1, now-horizon-1, now+3, now-horizon, 3*horizon
 	want := le([]byte{9}, -1, -horizon, 3, -horizon, 3*horizon)
 	assert.Equal(t, append(want, 0), b.AppendTimes([]byte{9}, now, horizon))
@@ -119,7 +119,7 @@ func TestTheTimesOfABaseWaiterAreToldFromNowAndNoFurtherBackThanTheHorizon(t *te
 }
 
 func TestACloneOfABaseWaiterIsEqualAndGoesItsOwnWay(t *testing.T) {
-	s := newStart(t, false)
+	s := newStart(t)
 	chunk := func(i uint32) lease.Record {
 		return lease.Record{Kind: lease.KindSnapshot, Snapshot: lease.Snapshot{Upto: 200, Author: id("a"), Index: i, Count: 3, Chunk: []byte{byte(i)}}}
 	}
@@ -141,7 +141,7 @@ func TestACloneOfABaseWaiterIsEqualAndGoesItsOwnWay(t *testing.T) {
 	_, found = whole.Base()
 	assert.False(t, found)
 
-	s = newStart(t, false)
+	s = newStart(t)
 	begin()
 	assert.Equal(t, s.b, whole, "nothing has happened to it")
 }

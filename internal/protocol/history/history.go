@@ -22,16 +22,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
-// Lookbacks returns how far back from now, by broker timestamps, a joining process searches for a
-// base in successive attempts. After the last attempt it searches from the log start.
-func Lookbacks() []time.Duration {
-	const first, factor, steps = 20 * time.Minute, 4, 5 // the last is 85 hours, half of the topic's retention
-	back := make([]time.Duration, steps)
-	for i, d := 0, first; i < steps; i, d = i+1, d*factor {
-		back[i] = d
-	}
-	return back
-}
+// UsualBaseAge is the greatest age that the newest base of a running group normally has.
+const UsualBaseAge = snapshotAge + time.Minute
 
 // Base is the state from which a replay of the coordination topic starts.
 type Base struct {

@@ -15,6 +15,7 @@ const (
 	Fine          Outcome = iota
 	SnapshotWrong         // a complete Snapshot differs from our world state at its upto: a bug, or a foreign writer
 	HashDiffers           // a heartbeat's hash contradicts ours: reread the log from a base (see Recheck)
+	Voided                // a valid gap leaves out records that were applied: search for a base again
 	Rewound               // the offset is not above the last one, so the log has changed
 )
 
@@ -24,6 +25,7 @@ type Log struct {
 	world *lease.World
 	hash  uint64 // the rolling hash at world.Last()
 	taken int64  // offset of the latest record passed to Take, including Probes
+	gapAt int64  // offset of the latest gap, or 0
 	ring  ring
 
 	extension extension.State
@@ -79,7 +81,7 @@ func (l *Log) Take(rec *lease.Record, value []byte, events []lease.Event) ([]lea
 	l.taken = rec.Offset
 	if rec.Kind == lease.KindProbe {
 		l.snapshots.probe(rec)
-		return events, Fine
+		return events, l.checkGap(rec)
 	}
 	before := len(events)
 	events = l.world.Apply(rec, events)

@@ -16,6 +16,7 @@ type Scan struct {
 	base    Base
 	found   bool
 	err     error
+	void    []lease.Span // see Void
 
 	extended bool // the base or a later record has extension state that an old member's snapshot lacks
 	newer    bool // a record after the base is in a newer version, so that reading the log might stop there
@@ -31,6 +32,10 @@ func NewScan(topicID lease.TopicID, from int64) *Scan {
 	}
 	return s
 }
+
+// Void names the spans that valid gaps have taken out of the history. The caller does not pass their
+// records, and the Scan rejects a snapshot that was announced there.
+func (s *Scan) Void(spans []lease.Span) { s.void = spans }
 
 // Add processes the group's next record. value is the message's raw value.
 func (s *Scan) Add(rec *lease.Record, value []byte) {
@@ -65,7 +70,7 @@ func (s *Scan) addBase(rec *lease.Record) {
 // its upto.
 func (s *Scan) addChunk(rec *lease.Record) {
 	older := s.found && rec.Snapshot.Upto+1 <= s.base.From
-	if rec.Snapshot.Upto+1 < s.from || older && !s.base.Partial {
+	if rec.Snapshot.Upto+1 < s.from || older && !s.base.Partial || Within(s.void, rec.Snapshot.Upto) {
 		return
 	}
 	payload, checkpoint, complete := s.chunks.add(rec)

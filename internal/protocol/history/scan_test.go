@@ -2,22 +2,12 @@ package history
 
 import (
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
-
-func TestANewcomerLooksFrom20MinutesAgoThen4TimesFurther(t *testing.T) {
-	back := Lookbacks()
-	assert.Equal(t, 20*time.Minute, back[0])
-	for i := 1; i < len(back); i++ {
-		assert.Equal(t, 4*back[i-1], back[i])
-	}
-	assert.Equal(t, 85*time.Hour+20*time.Minute, back[len(back)-1], "from there to the start is no more than as much again")
-}
 
 func TestOffset0IsABase(t *testing.T) {
 	s := newShard(t)

@@ -234,12 +234,20 @@ type Base struct {
 	TokenBase int64
 }
 
-// Probe lets a process that has not joined measure log-live time and request a Snapshot. It does
-// not change the world state.
+// Probe lets a process that has not joined measure log-live time and request a Snapshot. It also
+// carries what shortens the search for a base. It does not change the world state.
 type Probe struct {
 	Nonce     uint64
 	WantsBase bool
+	Index     string // an encoded search.Index, or empty
+	Gap       Span   // the author continues as if the group had no record here; see history.GapOf
 }
+
+// Span is a range of offsets of a shard. To is exclusive.
+type Span struct{ From, To int64 }
+
+// Contains reports whether offset is in the span.
+func (s Span) Contains(offset int64) bool { return s.From <= offset && offset < s.To }
 
 // Limits of docs/contributing/protocol.md §1 and §3.
 const (

@@ -50,8 +50,10 @@ func (r *Record) SizeBound() int {
 		size += 4*numberSize + r.Directive.Key.sizeBound() + idSize + stringSize(r.Directive.Body)
 	case KindSnapshot:
 		size += 3*numberSize + 2*idSize + lengthSize + len(r.Snapshot.Chunk) + stringSize(r.Snapshot.Extension)
-	case KindBase, KindProbe:
+	case KindBase:
 		size += 2 * numberSize
+	case KindProbe:
+		size += 4*numberSize + stringSize(r.Probe.Index)
 	}
 	return size
 }

@@ -53,9 +53,11 @@ const (
 	SeekMark     // a Seek leaves no mark (§8)
 	LostMark     // a lost seek mark counts as "never sought" (§8)
 
-	// Rules of a joining process (package history).
+	// Rules of a joining process (packages history and search).
 
-	BaseWait // a process that finds no base writes one immediately (§7 a, b)
+	BaseWait   // a process that finds no base writes one immediately (§7 a, b)
+	SkipRecent // a joining process skips records of the last minute on an index's word (§7)
+	ObeyGap    // a process that has applied the records in a valid gap carries on (§7)
 
 	// Rules of one instance (package member).
 
@@ -114,6 +116,8 @@ var names = [...]string{
 	SeekMark:       "seekmark",
 	LostMark:       "lostmark",
 	BaseWait:       "basewait",
+	SkipRecent:     "skiprecent",
+	ObeyGap:        "obeygap",
 	LogLive:        "loglive",
 	Timestamps:     "timestamps",
 	OpenGap:        "opengap",

@@ -36,6 +36,12 @@ func (d *Decoder) Decode(value []byte, rec *lease.Record) {
 	}
 }
 
+// StartsAsProbe reports whether a message value begins like the Probes that AppendRecord writes. It is
+// much cheaper than Decode.
+func (*Decoder) StartsAsProbe(value []byte) bool {
+	return len(value) > headerLen && uint64(value[headerLen]) == contentTag(lease.KindProbe)
+}
+
 func (d *Decoder) record(value []byte, rec *lease.Record) bool {
 	if len(value) < headerLen || len(value) > MaxRecord || value[0] != HeaderMark || value[1] < FirstVersion {
 		return false
@@ -408,6 +414,12 @@ func (d *Decoder) probe(b []byte, p *lease.Probe) bool {
 			p.Nonce = f.v
 		case tagProbeWantsBase:
 			p.WantsBase = f.v != 0
+		case tagProbeIndex: // no value of the later fields is an error, because older releases accept all
+			p.Index = string(f.data)
+		case tagProbeGapFrom:
+			p.Gap.From = int64(f.v)
+		case tagProbeGapTo:
+			p.Gap.To = int64(f.v)
 		}
 	}
 	return !f.bad

@@ -48,6 +48,9 @@ func AppendRecord(b []byte, rec *lease.Record) []byte {
 	case lease.KindProbe:
 		b = appendFixed64(b, tagProbeNonce, rec.Probe.Nonce)
 		b = appendBool(b, tagProbeWantsBase, rec.Probe.WantsBase)
+		b = appendString(b, tagProbeIndex, rec.Probe.Index)
+		b = appendUint(b, tagProbeGapFrom, uint64(rec.Probe.Gap.From))
+		b = appendUint(b, tagProbeGapTo, uint64(rec.Probe.Gap.To))
 	}
 	return closeMessage(b, at)
 }

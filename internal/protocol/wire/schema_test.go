@@ -154,7 +154,8 @@ func asMessage(r *lease.Record) msg {
 	case lease.KindBase:
 		m["base"] = msg{"seen": r.Base.Seen, "token_base": r.Base.TokenBase}
 	case lease.KindProbe:
-		m["probe"] = msg{"nonce": r.Probe.Nonce, "wants_base": r.Probe.WantsBase}
+		m["probe"] = msg{"nonce": r.Probe.Nonce, "wants_base": r.Probe.WantsBase, "index": []byte(r.Probe.Index),
+			"gap_from": r.Probe.Gap.From, "gap_to": r.Probe.Gap.To}
 	}
 	return m
 }

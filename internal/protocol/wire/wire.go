@@ -110,6 +110,9 @@ const (
 
 	tagProbeNonce     = 1<<3 | asFixed64
 	tagProbeWantsBase = 2<<3 | asVarint
+	tagProbeIndex     = 3<<3 | asBytes
+	tagProbeGapFrom   = 4<<3 | asVarint
+	tagProbeGapTo     = 5<<3 | asVarint
 )
 
 // contentTag returns the tag of a kind's field in Record. The oneof is numbered in kind order.

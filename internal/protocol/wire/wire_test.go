@@ -115,7 +115,7 @@ func randomRecord(r *rand.Rand) *lease.Record {
 	case lease.KindBase:
 		rec.Base = lease.Base{Seen: number() - 1, TokenBase: number() >> 1}
 	case lease.KindProbe:
-		rec.Probe = lease.Probe{Nonce: r.Uint64(), WantsBase: flag()}
+		rec.Probe = lease.Probe{Nonce: r.Uint64(), WantsBase: flag(), Index: "index"[:r.IntN(6)], Gap: lease.Span{From: number(), To: number()}}
 	}
 	return rec
 }

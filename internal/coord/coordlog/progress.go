@@ -15,6 +15,9 @@ const (
 	reportEvery = 10 * time.Second
 )
 
+// Searching starts every description of a search's progress.
+const Searching = "searching the coordination topic"
+
 // Progress says how far the search of one shard has come.
 type Progress struct {
 	Shard string
@@ -23,12 +26,14 @@ type Progress struct {
 }
 
 func (p Progress) String() string {
-	return fmt.Sprintf("searching the coordination topic (%s): %d MB read, at most %d records to go", p.Shard, p.Bytes/1e6, p.Left)
+	return fmt.Sprintf(Searching+" (%s): %d MB read, at most %d records to go", p.Shard, p.Bytes/1e6, p.Left)
 }
+
+func (p Progress) long() bool { return p.Bytes >= 1e6 || p.Left >= search.MinIndexed }
 
 // explain adds the cause and the remedy to a timeout, unless the search is too short to be the cause.
 func (p Progress) explain(err error) error {
-	if !errors.Is(err, context.DeadlineExceeded) || p.Bytes < 1e6 && p.Left < search.MinIndexed {
+	if !errors.Is(err, context.DeadlineExceeded) || !p.long() {
 		return err
 	}
 	return fmt.Errorf("the time ran out while %v; if busy groups share that partition, allow more time, "+
@@ -37,9 +42,9 @@ func (p Progress) explain(err error) error {
 
 type progressKey struct{}
 
-// onProgress returns a context whose searches call handle after each response, and then the handlers of ctx.
+// OnProgress returns a context whose searches call handle after each response, and then the handlers of ctx.
 // Each search calls them on its own goroutine.
-func onProgress(ctx context.Context, handle func(Progress)) context.Context {
+func OnProgress(ctx context.Context, handle func(Progress)) context.Context {
 	return context.WithValue(ctx, progressKey{}, func(p Progress) {
 		handle(p)
 		reportProgress(ctx, p)
@@ -98,7 +103,7 @@ func (r *Relay) Explain(err error) error {
 func LogProgress(ctx context.Context, log func(text string)) context.Context {
 	var mu sync.Mutex
 	var next time.Time
-	return onProgress(ctx, func(p Progress) {
+	return OnProgress(ctx, func(p Progress) {
 		mu.Lock()
 		defer mu.Unlock()
 		if now := time.Now(); next.IsZero() {
@@ -115,7 +120,7 @@ func LogProgress(ctx context.Context, log func(text string)) context.Context {
 func WithIdleLimit(parent context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
 	inner, cancel := context.WithCancelCause(parent)
 	timer := time.AfterFunc(limit, func() { cancel(context.DeadlineExceeded) })
-	ctx := onProgress(idleContext{inner, parent}, func(Progress) {
+	ctx := OnProgress(idleContext{inner, parent}, func(Progress) {
 		if timer.Stop() {
 			timer.Reset(limit)
 		}

@@ -30,7 +30,7 @@ func (r *Reader) NewSearch(ctx context.Context, o search.Options) (s *search.Sea
 // the reader at the search's End.
 func (r *Reader) Search(ctx context.Context, s *search.Search, each func(*search.Trail) error) error {
 	for window, more := s.Next(); more; window, more = s.Next() {
-		err := r.readSpan(ctx, window, s.Left(), s.Add)
+		err := r.ReadSpan(ctx, window, s.Left(), s.Add)
 		if moved, ok := errors.AsType[*StartMovedError](err); ok {
 			s.Truncated(moved.Start)
 			continue
@@ -120,7 +120,7 @@ func (r *Reader) readSpans(ctx context.Context, spans []lease.Span, each func(*E
 		left += span.To - span.From
 	}
 	for _, span := range spans {
-		if err := r.readSpan(ctx, span, left, each); err != nil {
+		if err := r.ReadSpan(ctx, span, left, each); err != nil {
 			return err
 		}
 		left -= span.To - span.From
@@ -128,18 +128,28 @@ func (r *Reader) readSpans(ctx context.Context, spans []lease.Span, each func(*E
 	return nil
 }
 
-// readSpan reads a range, asks for little more than that, and reports its progress. left is the most that the
+// ReadSpan reads a range, asks for little more than that, and reports its progress. left is the most that the
 // caller still has to read, including the range.
-func (r *Reader) readSpan(ctx context.Context, span lease.Span, left int64, each func(*Entry)) error {
-	defer func() { r.fetchLimit = 0 }()
+func (r *Reader) ReadSpan(ctx context.Context, span lease.Span, left int64, each func(*Entry)) error {
 	for r.SeekTo(span.From); r.next < span.To; {
-		r.fetchLimit = r.sizes.estimate(span.To - r.next)
-		err := r.Advance(ctx, span.To, each)
-		progress := Progress{Shard: r.String(), Bytes: r.sizes.bytes, Left: left - (r.next - span.From)}
-		if err != nil {
-			return progress.explain(err)
+		if err := r.Step(ctx, span.To, left-(r.next-span.From), each); err != nil {
+			return err
 		}
-		reportProgress(ctx, progress)
 	}
 	return nil
+}
+
+// Step is ReadSpan for one response, from the reader's position on.
+func (r *Reader) Step(ctx context.Context, to, left int64, each func(*Entry)) error {
+	from := r.next
+	r.fetchLimit = r.sizes.estimate(to - from)
+	err := r.Advance(ctx, to, each)
+	r.fetchLimit = 0
+	progress := Progress{Shard: r.String(), Bytes: r.sizes.bytes, Left: left - (r.next - from)}
+	if err == nil {
+		reportProgress(ctx, progress)
+	} else if errors.Is(err, context.Canceled) && context.Cause(ctx) == context.DeadlineExceeded && progress.long() {
+		err = context.DeadlineExceeded // the caller has a timer of its own
+	}
+	return progress.explain(err)
 }

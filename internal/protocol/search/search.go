@@ -41,7 +41,8 @@ type Options struct {
 	Start, End int64 // the range to search; Start is the shard's first offset
 	Likely     int64 // the base is probably at or after this offset, so no window crosses it
 	Purpose    Purpose
-	Known      []*Index // from earlier reads of the same log; the search does not modify them
+	Known      []*Index     // from earlier reads of the same log; the search does not modify them
+	Absent     []lease.Span // in which the caller has found no message of Group; they do not count as skipped
 
 	// Group is the group to search for. If it is empty, the search is for the MaxGroups most recently
 	// active groups whose names Wants accepts.
@@ -100,6 +101,7 @@ func New(o Options) *Search {
 	if o.Group != "" {
 		s.only = newTrail(o.Group, o)
 		s.open[o.Group] = s.only
+		s.skipAbsent()
 	}
 	return s
 }

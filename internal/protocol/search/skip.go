@@ -47,6 +47,9 @@ func (s *Search) skip() {
 		s.jump(max(t.below(s.cursor), o.Start))
 		return
 	}
+	if s.skipAbsent() {
+		return
+	}
 	// Comparing the largest timestamps keeps a writer with a slow clock from making a window look old.
 	s.expired = s.expired || s.window.bytes > 0 && s.window.newest <= s.newest-Recent.Milliseconds() || rule.Broken(rule.SkipRecent)
 	if o.Purpose == ToJoin && (!s.expired || s.only.last != nil || s.only.undecided != nil) {
@@ -63,6 +66,15 @@ func (s *Search) skip() {
 		s.ruledOut = lease.Span{From: from, To: s.cursor}
 		s.jump(to)
 	}
+}
+
+// skipAbsent moves the cursor past one of Options.Absent, and reports whether it was in one.
+func (s *Search) skipAbsent() bool {
+	i := slices.IndexFunc(s.options.Absent, func(span lease.Span) bool { return span.Contains(s.cursor - 1) })
+	if i >= 0 {
+		s.jump(max(s.options.Absent[i].From, s.options.Start))
+	}
+	return i >= 0
 }
 
 // uselessFrom returns the offset from which x rules out everything that the search still needs.

@@ -1,78 +1,88 @@
 package sim
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
+	"github.com/kafka-marshal/marshal/internal/protocol/search"
 )
 
-// look reads the log from one of the look-back times on, or, after the last, from its start.
-func (p *process) look(i int) {
+// look searches for a base.
+func (p *process) look() {
 	s, run := p.sim, p.run
+	p.phase, p.gap = scanning, nil
+	p.fetchRun++
 	s.after(p.delay()+p.delay(), func() {
 		p.deliver(run, func() {
 			if p.lose(p.link.readCut) {
-				s.after(p.timeout, func() { p.deliver(run, func() { p.look(i) }) })
+				s.after(p.timeout, func() { p.deliver(run, p.look) })
 				return
 			}
-			from, last := s.log.start, true
-			if backs := history.Lookbacks(); i < len(backs) {
-				from, last = s.log.since(s.brokerMillis()-backs[i].Milliseconds()), false
-			}
-			p.scan(i, from, last)
+			p.begin(s.search(s.log.end(), search.ToJoin))
 		})
 	})
 }
 
-func (p *process) scan(i int, from int64, last bool) {
-	s := p.sim
-	read := s.log.between(from, s.log.end())
-	sc := history.NewScan(topicID, from)
-	group := false
-	for _, e := range read {
-		if e.group {
-			group = true
-			rec := e.rec
-			sc.Add(&rec, e.value)
+// search carries out a search below end. It also returns the group's messages that the search has kept.
+func (s *simulation) search(end int64, purpose search.Purpose) (found *search.Search, kept []*entry) {
+	found = search.New(search.Options{
+		TopicID: topicID, Decoder: &s.log, Start: s.log.start, End: end, Purpose: purpose, Group: group,
+		Window: max(s.neighbour.window, (end-s.log.start)/cmp.Or(min(s.neighbour.window, 200), 3), 1),
+	})
+	for window, more := found.Next(); more; window, more = found.Next() {
+		for _, e := range s.log.between(window.From, window.To) {
+			found.Add(s.searchEntry(e))
 		}
+		found.Advance()
 	}
-	base, ok := sc.Base()
-	switch {
-	case ok:
-		p.follow(base, read)
-	case !last && from > s.log.start:
-		p.look(i + 1)
-	case !last:
-		p.look(len(history.Lookbacks()))
-	default:
-		p.begin(sc, from, read, group)
+	for e := range found.Trail().Kept(0) {
+		kept = append(kept, s.log.at(e.Offset))
 	}
+	return found, kept
 }
 
-// begin goes on without a base: probe until there is one.
-func (p *process) begin(sc *history.Scan, from int64, read []*entry, group bool) {
+// begin continues after a search: with its base, by declaring a gap, or by probing until there is a base.
+func (p *process) begin(found *search.Search, kept []*entry) {
 	s, run := p.sim, p.run
-	p.phase = beginning
-	p.cursor = from
-	if n := len(read); n > 0 {
-		p.lastRead = read[n-1]
-		p.cursor = p.lastRead.offset + 1
+	p.phase, p.found, p.kept, p.began = beginning, found, kept, s.now
+	p.cursor, p.lastRead = found.End(), s.log.below(found.End())
+	if gap, needed := found.Gap(); needed {
+		p.gap = &gap
+		s.tracef("%s has skipped %v", p.name, found.Skipped())
+		p.aux.add(gap.Record(p.cursor), nil, origin{readTo: -1})
+		p.fetch()
+		return
 	}
-	p.began = s.now
-	s.tracef("%s finds no base in %d..%d", p.name, from, p.cursor)
-	p.baseWaiter = history.NewBaseWaiter(topicID, sc, p.cursor-1, group, s.rng.Uint64(), p.nowClocks().Mono)
-	p.tellOldest()
+	if base, ok := found.Trail().Scan().Base(); ok {
+		p.follow(base)
+		return
+	}
+	s.tracef("%s finds no base in %d..%d", p.name, found.Trail().From(), p.cursor)
+	p.baseWaiter = found.Waiter(s.rng.Uint64(), p.nowClocks().Mono)
 	p.fetch()
 	p.deliver(run, p.tickBaseWaiter)
 }
 
-// tellOldest tells the BaseWaiter of the shard's oldest record.
-func (p *process) tellOldest() {
-	l := &p.sim.log
-	if e := l.at(l.start); e != nil {
-		p.baseWaiter.Oldest(e.millis, true)
+// takeUntilGap reads what comes while the process waits for its gap.
+func (p *process) takeUntilGap(batch []*entry) {
+	for _, e := range batch {
+		p.cursor, p.lastRead = e.offset+1, e
+		switch decided, confirmed := p.gap.Check(&e.rec); {
+		case !e.group || !decided:
+		case confirmed:
+			p.sim.table.branch(gapConfirmedBranch)
+			base, _ := p.found.Trail().Scan().Base()
+			p.follow(base)
+			return
+		default:
+			p.sim.table.branch(gapOvertakenBranch)
+			p.look()
+			return
+		}
 	}
 }
 
@@ -129,12 +139,10 @@ func (p *process) takeBeginning(batch []*entry) {
 			p.dropWorld(offStartBranch)
 			return
 		}
-		// Read again from the base on, up to here.
-		read := s.log.between(base.From, p.cursor)
 		if base.World.Last() >= 0 {
 			s.table.branch(probeAnsweredBranch)
 		}
-		p.follow(base, read)
+		p.follow(base)
 		return
 	}
 	if d := p.dark; d > 0 {
@@ -145,10 +153,11 @@ func (p *process) takeBeginning(batch []*entry) {
 	p.deliver(run, p.tickBaseWaiter)
 }
 
-// follow starts the world at a base: read is what stands in the log, from the base or from before it on, as the process
-// has read it.
-func (p *process) follow(base history.Base, read []*entry) {
+// follow starts the world at a base, and applies what the process has read from there on.
+func (p *process) follow(base history.Base) {
 	s := p.sim
+	end, last := p.cursor, p.lastRead
+	read := slices.DeleteFunc(slices.Concat(p.kept, s.log.between(p.found.End(), end)), func(e *entry) bool { return e.offset < base.From })
 	p.chain = s.chainBelow(base)
 	switch {
 	case base.From == 0:
@@ -158,27 +167,19 @@ func (p *process) follow(base history.Base, read []*entry) {
 	default:
 		s.table.branch(snapshotStartBranch)
 	}
-	p.phase, p.baseWaiter = following, nil
+	p.phase, p.baseWaiter, p.gap = following, nil, nil
 	p.log, p.planner = history.NewLog(base), &policy.Planner{}
 	p.cursor = base.From
 	s.tracef("%s bases its world on %d", p.name, base.From)
 	if base.World.Last() >= 0 {
 		s.compareBase(p, base.From)
 	}
-	p.readyAt = 0
-	if n := len(read); n > 0 {
-		p.readyAt = read[n-1].offset + 1
-	}
-	for len(read) > 0 && read[0].offset < base.From {
-		read = read[1:]
-	}
 	p.take(read)
 	if p.phase != following {
 		return
 	}
-	if len(read) == 0 || p.cursor >= p.readyAt {
-		p.begun()
-	}
+	p.cursor, p.lastRead = end, last
+	p.begun()
 	p.fetch()
 }
 
@@ -188,7 +189,7 @@ func (p *process) begun() {
 		return
 	}
 	p.ready = true
-	if s := p.sim; s.lost && s.diverged(p) {
+	if s := p.sim; s.truncated && s.diverged(p) {
 		// Nobody alive could tell that the log had lost what all had read; p can show it to them. Exception 2 of S3 begins here.
 		s.lossUntil = max(s.lossUntil, s.now+s.maxTTL)
 	}

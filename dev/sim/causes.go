@@ -321,7 +321,7 @@ func (s *simulation) causeLog(k faultKind) bool {
 		keep := s.rng.Int64N(min(40, l.end()-l.start))
 		l.start = l.end() - keep
 	case brokerClockFault:
-		l.millis += s.between(0, 30*time.Hour).Milliseconds()
+		return s.jumpBrokerClock()
 	case skipFault:
 		return s.skipOffsets()
 	case holdSnapshotFault:
@@ -339,12 +339,20 @@ func (s *simulation) truncate(blind bool) bool {
 	if l.end()-n <= l.start {
 		return false
 	}
-	s.lost, l.blind = true, blind
+	s.truncated, l.blind = true, blind
 	cut := l.end() - n
 	l.cut(cut)
 	s.tracef("the log loses @%d and what follows", cut)
 	s.lossUntil = s.now + 3*s.maxTTL
-	r := &s.ref
+	l.markVoid()
+	s.rebuildReference(cut)
+	return true
+}
+
+// rebuildReference replays the log after the history has lost its records from offset cut on.
+func (s *simulation) rebuildReference(cut int64) {
+	l, r := &s.log, &s.ref
+	s.lost, r.chain = true, 0
 	for uid, first := range r.uids {
 		if first >= cut {
 			delete(r.uids, uid)
@@ -359,7 +367,7 @@ func (s *simulation) truncate(blind bool) bool {
 	r.world, r.planner, r.baseAt, r.unchecked = lease.NewWorld(topicID), policy.Planner{}, -1, true
 	r.extension = extension.State{}
 	for _, e := range l.entries {
-		if !e.group {
+		if !e.group || e.void || e.rec.Kind == lease.KindProbe {
 			continue
 		}
 		rec := e.rec
@@ -390,5 +398,4 @@ func (s *simulation) truncate(blind bool) bool {
 			}
 		}
 	}
-	return true
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/member"
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
+	"github.com/kafka-marshal/marshal/internal/protocol/search"
 )
 
 // phase is where a process stands.
@@ -17,7 +18,7 @@ type phase int
 const (
 	dead      phase = iota // not running
 	scanning               // looks for a base
-	beginning              // found none: probes
+	beginning              // declares a gap, or found no base and probes
 	following              // applies the log, runs members
 	waiting                // dropped its world, waits before it starts as a newcomer
 )
@@ -47,6 +48,9 @@ type process struct {
 
 	log        *history.Log
 	planner    *policy.Planner
+	found      *search.Search
+	kept       []*entry    // by that search
+	gap        *search.Gap // set while it waits for its gap
 	baseWaiter *history.BaseWaiter
 	began      time.Duration // real time of its first Probe
 	dark       time.Duration // for how long the log is away once it has no base and has read a Probe back; 0: not at all
@@ -57,7 +61,6 @@ type process struct {
 	read       []passed // every message of this run that it has applied
 	fetchRun   int
 	parked     func() // a fetch that waits for something to arrive
-	readyAt    int64  // offset up to which it reads before it is ready
 	ready      bool
 	stepped    bool // something was asked of a member, or its world moved on: it may hand out something else now
 	rechecks   int
@@ -132,7 +135,7 @@ func (p *process) suspensionUnread() bool {
 	return p.suspended || slices.ContainsFunc(p.agents, func(a *agent) bool { return !a.over && a.missedBoot })
 }
 
-// start begins a run: look for a base, each time further back.
+// start begins a run: look for a base.
 func (p *process) start() {
 	p.run++
 	p.phase, p.frozen, p.suspended, p.pending = scanning, false, false, nil
@@ -144,11 +147,15 @@ func (p *process) start() {
 		p.plan[i].wanted.Kept = nil // what was kept was the old run's
 	}
 	p.sim.tracef("%s starts, run %d", p.name, p.run)
-	p.look(0)
+	p.look()
 }
 
 // take applies a batch and steps the members.
 func (p *process) take(batch []*entry) {
+	if p.gap != nil {
+		p.takeUntilGap(batch)
+		return
+	}
 	if p.phase == beginning {
 		p.takeBeginning(batch)
 		return
@@ -168,9 +175,13 @@ func (p *process) take(batch []*entry) {
 		var out history.Outcome
 		before := len(p.events)
 		p.events, out = p.log.Take(&p.rec, e.value, p.events)
+		if out == history.Voided && e.offset >= p.found.End() {
+			p.dropWorld(voidedBranch)
+			return
+		}
 		p.pass(e, p.events[before:])
 		worst = max(worst, out)
-		if out == history.SnapshotWrong && !s.lost {
+		if out == history.SnapshotWrong && !s.truncated {
 			s.fail("S1", "%s: the snapshot at %d differs from its world", p.name, e.offset)
 		}
 		if e.rec.Kind == lease.KindSnapshot && out == history.Fine && e.rec.Snapshot.Index+1 == e.rec.Snapshot.Count {
@@ -239,17 +250,10 @@ func (p *process) recheck() {
 			}
 			p.rechecks--
 			log.Doubt(false)
-			sc := history.NewScan(topicID, s.log.start)
 			position, _ := log.Position()
-			read := s.log.between(s.log.start, position+1)
-			for _, e := range read {
-				if e.group {
-					rec := e.rec
-					sc.Add(&rec, e.value)
-				}
-			}
+			found, read := s.search(min(position+1, s.log.end()), search.ToCheck)
 			var again *history.Recheck
-			base, ok := sc.Base()
+			base, ok := found.Trail().Scan().Base()
 			from := base.From
 			if ok {
 				again = log.Recheck(base)
@@ -257,7 +261,7 @@ func (p *process) recheck() {
 				return
 			}
 			for _, e := range read {
-				if e.group && e.offset >= from {
+				if e.offset >= from {
 					rec := e.rec
 					again.Add(&rec, e.value)
 				}

@@ -86,6 +86,9 @@ func rebased(events []lease.Event) bool {
 func (s *simulation) refer(e *entry) {
 	r := &s.ref
 	r.records++
+	if e.isGap() {
+		s.referGap(e)
+	}
 	first, again := r.uids[e.uid]
 	if !again {
 		first = e.offset
@@ -352,7 +355,7 @@ func (s *simulation) chainBelow(base history.Base) uint64 {
 	if e == nil {
 		return 0
 	}
-	if s.lost && base.World.Last() >= 0 {
+	if s.truncated && base.World.Last() >= 0 {
 		// It may be a snapshot of the history that was lost: it is up to the hashes to find out.
 		for _, e := range slices.Backward(s.log.between(base.From, s.log.end())) {
 			if e.rec.Kind == lease.KindSnapshot && e.rec.Snapshot.Upto == base.From-1 && e.origin.chain != 0 {
@@ -377,7 +380,7 @@ func (s *simulation) compareBase(p *process, from int64) {
 // compareWorlds holds the world of a process after a message against the reference after the same messages (S1).
 func (s *simulation) compareWorlds(p *process, e *entry) {
 	if p.chain != e.chain {
-		if !s.lost {
+		if !s.truncated {
 			s.fail("S1", "%s has read another sequence of messages at %d", p.name, e.offset)
 		}
 		return

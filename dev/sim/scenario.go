@@ -64,7 +64,7 @@ func (s *simulation) setUp() {
 		s.at(s.period*time.Duration(i)/time.Duration(s.faults)+s.between(0, s.period/time.Duration(s.faults)), s.fault)
 	}
 	s.every(250*time.Millisecond, s.noteLonely)
-	s.at(s.period, s.calm)
+	s.at(s.period, s.setUpNeighbour())
 }
 
 // every repeats fn until the end of the run.

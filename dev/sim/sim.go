@@ -58,8 +58,9 @@ type simulation struct {
 	byID   map[lease.InstanceID]*agent
 	tools  int
 
-	operator operator
-	replays  replayModel
+	operator  operator
+	replays   replayModel
+	neighbour neighbour
 
 	faulted   int // faults whose moment has come
 	newest    [2]aFault
@@ -72,7 +73,8 @@ type simulation struct {
 	still     standstill
 	uid       uint64
 	lossUntil time.Duration // exception 2 of S3 holds until then
-	lost      bool          // the log lost records in this run
+	truncated bool          // the log lost records in this run
+	lost      bool          // the group's history did, in that way or by a gap
 	upgrade   bool          // a joined author wrote in a newer version: members end, and nothing is promised of the rest
 	violation *Violation
 	steps     int64

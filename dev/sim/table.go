@@ -116,6 +116,11 @@ const (
 	baseAfterHourBranch
 	baseAfterSilenceBranch
 	probeAnsweredBranch
+	gapConfirmedBranch
+	gapOvertakenBranch
+	staleIndexBranch
+	wrongIndexBranch
+	voidedBranch
 	hashDiffersBranch
 	recheckSameBranch
 	recheckOtherBranch
@@ -145,6 +150,8 @@ var branchNames = [branches]string{
 	ghostBranch: "forgotten instance there by its old join", ghostGoneBranch: "and evicted again",
 	snapshotStartBranch: "start from a snapshot", snapshotCheckedBranch: "snapshot checked by others", originStartBranch: "start from offset 0", baseStartBranch: "start from a base",
 	baseAfterHourBranch: "base by a (an hour old log)", baseAfterSilenceBranch: "base by b (silence)", probeAnsweredBranch: "probe answered by a snapshot",
+	gapConfirmedBranch: "gap confirmed", gapOvertakenBranch: "gap overtaken by another record", staleIndexBranch: "stale index hides records",
+	wrongIndexBranch: "wrong index hides records", voidedBranch: "process has applied what a gap leaves out",
 	hashDiffersBranch: "another hash met", recheckSameBranch: "second reading: the same", recheckOtherBranch: "second reading: another", rewoundBranch: "offset went back", offStartBranch: "fell off the log's start",
 	worldDroppedBranch: "world dropped", exceptNamesakeBranch: "overlap: exception 1 (namesake)",
 }

@@ -34,6 +34,7 @@ type entry struct {
 	origin origin
 	copyOf bool   // an earlier copy is in the log already
 	anew   bool   // it is a copy to nobody: what it says counts again (countsAnew)
+	void   bool   // a gap has taken it out of the history
 	took   bool   // it renewed its author
 	chain  uint64 // identifies the sequence of the group's messages up to here
 	digest uint64 // of the reference world after it
@@ -51,6 +52,8 @@ type vlog struct {
 	millis  int64 // broker's clock at real time 0, Unix ms
 	down    bool  // nobody reaches it
 	blind   bool  // fetches do not report a diverging epoch: only the rolling hash can tell
+
+	jumpedAt time.Duration // when the broker's clock last jumped while a lease may have been valid
 }
 
 func (l *vlog) end() int64 { return l.next }
@@ -117,16 +120,6 @@ func (l *vlog) before(offset int64) *entry {
 		}
 	}
 	return nil
-}
-
-// since gives the first offset whose timestamp is at least millis.
-func (l *vlog) since(millis int64) int64 {
-	for _, e := range l.entries[l.index(l.start):] {
-		if e.millis >= millis {
-			return e.offset
-		}
-	}
-	return l.end()
 }
 
 // read gives what stands from an offset on, at most limit messages.

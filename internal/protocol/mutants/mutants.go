@@ -62,6 +62,8 @@ func List() []Mutant {
 		by(rule.ReleaseGate, Simulator).explored("leave"),
 		by(rule.Trust, Simulator).explored("crash"),
 		by(rule.BaseWait, Simulator).explored("base"),
+		by(rule.SkipRecent, Simulator),
+		by(rule.ObeyGap, Simulator),
 		by(rule.Epoch, Simulator, Fuzz).explored("pens"),
 		by(rule.Holder, Simulator, Fuzz).explored("pens"),
 		by(rule.CAS, Simulator, Fuzz).explored("crash"),

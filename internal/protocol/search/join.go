@@ -38,18 +38,22 @@ func (s *Search) MaxToken() int64 {
 type Gap struct {
 	from     int64 // the offset after the group's last record
 	readFrom int64 // from here on, the process has read everything, and found neither a record nor a gap
+	certain  bool  // the process has skipped nothing
 }
 
-// Gap returns the gap that the base depends on, or false if the search has skipped nothing or found no base.
+// Gap returns the gap to declare before joining, if there is a base. A process that has read a long range itself
+// declares it too, because no other process may skip by an index once the group has a recent record.
 func (s *Search) Gap() (gap Gap, needed bool) {
-	if _, found := s.only.scan.Base(); !found || len(s.skipped) == 0 {
-		return gap, false
+	t := s.only
+	if t.last != nil {
+		gap.from = t.last.Offset + 1
 	}
-	if last := s.only.last; last != nil {
-		gap.from = last.Offset + 1
+	gap.readFrom, gap.certain = max(gap.from, t.gapsEnd), len(s.skipped) == 0
+	if !gap.certain {
+		gap.readFrom = max(gap.readFrom, s.skipped[0].To)
 	}
-	gap.readFrom = max(s.skipped[0].To, s.only.gapsEnd)
-	return gap, true
+	_, found := t.scan.Base()
+	return gap, found && (!gap.certain || s.End()-gap.readFrom >= MinIndexed)
 }
 
 // Record returns the Probe that declares the gap. next is the first offset that the process has not read.
@@ -60,10 +64,11 @@ func (g Gap) Record(next int64) lease.Record {
 // Check examines the group's messages after the search's End, in order, until one decides. That one confirms
 // the gap if it declares the same gap validly, whoever wrote it. Otherwise the process must search again.
 func (g Gap) Check(rec *lease.Record) (decided, confirmed bool) {
-	if declared, ok := history.GapOf(rec); ok {
-		return true, declared.From == g.from && declared.To >= g.readFrom
+	declared, isGap := history.GapOf(rec)
+	if rec.Kind == lease.KindProbe && !isGap {
+		return false, false
 	}
-	return rec.Kind != lease.KindProbe, false
+	return true, g.certain || isGap && declared.From == g.from && declared.To >= g.readFrom
 }
 
 // SilentSince returns the timestamp of the group's last record or, without one, of the shard's oldest

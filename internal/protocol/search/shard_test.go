@@ -1,0 +1,121 @@
+package search
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/internal/protocol/history"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/wire"
+)
+
+var topicID = lease.TopicID{7}
+
+// shard is a log in memory. One record is written each second.
+type shard struct {
+	t       *testing.T
+	entries []Entry
+	indexer *Indexer
+}
+
+func newShard(t *testing.T) *shard {
+	return &shard{t: t, indexer: NewIndexer(topicID, new(wire.Decoder), 0)}
+}
+
+func (s *shard) end() int64 { return int64(len(s.entries)) }
+
+func (s *shard) addValue(key string, value []byte) int64 {
+	e := Entry{Offset: s.end(), Timestamp: 1000 * s.end(), BrokerTime: true, Key: []byte(key), Value: value}
+	s.entries = append(s.entries, e)
+	s.indexer.Add(&e)
+	return e.Offset
+}
+
+func (s *shard) add(key string, rec lease.Record) int64 {
+	rec.Version = lease.WireVersion
+	return s.addValue(key, wire.AppendRecord(nil, &rec))
+}
+
+func (s *shard) beat(key string, n int) (last int64) {
+	for range n {
+		last = s.add(key, lease.Record{Kind: lease.KindHeartbeat, Instance: lease.InstanceID{1}, Seq: 2})
+	}
+	return last
+}
+
+func (s *shard) base(key string) int64 {
+	return s.add(key, lease.Record{Kind: lease.KindBase, Base: lease.Base{Seen: s.end() - 1, TokenBase: 1 << 20}})
+}
+
+func (s *shard) index() { s.add("neighbour", s.indexer.Index().Record(topicID)) }
+
+// snapshot writes the whole history of a group, which ends with a snapshot, and returns where a replay from that
+// starts. An old member's has no checkpoint. between is called after the announcement.
+func (s *shard) snapshot(key string, old bool, between func()) (from int64) {
+	id, log := lease.InstanceID{2}, history.NewLog(history.Base{World: lease.NewWorld(topicID)})
+	log.Own(id)
+	for _, rec := range []lease.Record{
+		{Kind: lease.KindJoin, Instance: id, Seq: 1, Join: lease.Join{Client: "a", TTL: lease.MaxTTL, TopicID: topicID}},
+		{Kind: lease.KindHeartbeat, Instance: id, Seq: 2, Heartbeat: lease.Heartbeat{P: -1, Announces: true}},
+	} {
+		rec.Offset = s.add(key, rec)
+		log.Take(&rec, nil, nil)
+	}
+	from = s.end()
+	between()
+	chunks := log.TakeSnapshot()
+	require.Len(s.t, chunks, 1)
+	if old {
+		chunks[0].Snapshot.Extension = ""
+	}
+	s.add(key, chunks[0])
+	return from
+}
+
+// result is a finished search.
+type result struct {
+	*Search
+	trails map[string]*Trail
+	read   int64 // offsets
+}
+
+func (s *shard) search(o Options) result {
+	o.TopicID, o.Decoder, o.End = topicID, new(wire.Decoder), s.end()
+	r := result{Search: New(o), trails: map[string]*Trail{}}
+	for w, more := r.Next(); more; w, more = r.Next() {
+		for i := w.From; i < w.To; i++ {
+			r.Add(&s.entries[i])
+		}
+		r.read += w.To - w.From
+		for _, t := range r.Advance() {
+			r.trails[t.Name()] = t
+		}
+	}
+	return r
+}
+
+// replayed returns the offsets of the records from a trail's base on, without Probes, or nil if it has no base.
+func (s *shard) replayed(t *Trail) []int64 {
+	base, found := t.Scan().Base()
+	if !found {
+		return nil
+	}
+	offsets := []int64{}
+	add := func(e *Entry) {
+		if string(e.Key) == t.Name() && !t.Voids(e.Offset) && !new(wire.Decoder).StartsAsProbe(e.Value) {
+			offsets = append(offsets, e.Offset)
+		}
+	}
+	for e := range t.Kept(base.From) {
+		add(e)
+	}
+	for _, span := range t.Unkept(base.From) {
+		for i := span.From; i < span.To; i++ {
+			add(&s.entries[i])
+		}
+	}
+	return offsets
+}
+
+func anyName(string) bool { return true }

@@ -15,6 +15,7 @@ func (l *life) move() {
 		l.catchUp()
 	}
 	l.ending.Wait()
+	l.moved = true
 	from, to, running := l.here, l.there, len(l.workers) > 0
 	planned, gap := oneIn(l.random, 3), magnitude(l.random, ms, time.Minute)
 	l.history.Printf("MOVE to %s with %d workers, planned: %v, gap: %v", to.name, len(l.workers), planned, gap)

@@ -8,7 +8,7 @@ import (
 // play alternates runs and stops. In the last run nothing holds the group back.
 func (l *life) play(t *testing.T) {
 	l.t = t
-	l.history.Printf("the plan: %+v", l.lifePlan)
+	l.history.Printf("the plan: %+v %+v", l.lifePlan, l.neighbourPlan)
 	l.startClusters()
 	defer func() {
 		for _, w := range l.workers {
@@ -17,6 +17,9 @@ func (l *life) play(t *testing.T) {
 		l.processes.Wait()
 	}()
 
+	if l.Neighbours > 0 { // the shard is older than the group
+		l.pass(l.HistoryRetention * 3 / 4)
+	}
 	r := l.random
 	l.produce()
 	l.hold(true)
@@ -31,6 +34,7 @@ func (l *life) play(t *testing.T) {
 	}
 
 	l.hold(false)
+	l.indexShard()
 	l.startWorker()
 	for _, g := range l.here.ledgers {
 		l.resume(g)
@@ -49,7 +53,7 @@ func (l *life) pass(d time.Duration) {
 	if l.t.Failed() {
 		l.t.FailNow()
 	}
-	time.Sleep(d)
+	l.sleep(d)
 	l.age()
 	l.checkOffsets()
 }
@@ -63,6 +67,7 @@ func (l *life) hold(on bool) {
 func (l *life) playRun(length time.Duration) {
 	r := l.random
 	l.history.Printf("RUN of %v on %s", length, l.here.name)
+	l.indexShard()
 	for range pick(r, l.Workers, 1+r.IntN(l.Workers)) {
 		l.startWorker()
 		l.pass(magnitude(r, ms, 300*ms))

@@ -20,6 +20,8 @@ type site struct {
 	base    int // the offset of message 0
 	ledgers []*ledger
 
+	neighbours *testenv.Neighbours
+
 	lastRun   time.Time
 	forgotten bool           // the coordination topic may have no history of the group
 	crashed   bool           // a worker has, and the group has not caught up since
@@ -55,11 +57,12 @@ func (l *life) newSite(b *testenv.Broker, name string, base int) *site {
 	for topic, partitions := range map[string]int32{"t": l.Partitions, "out": 1, "dlq": 1} {
 		must(l.t, b.CreateTopic(topic, partitions, map[string]string{"retention.ms": "-1"}))
 	}
-	if l.HistoryRetention != week { // otherwise the workers create it
+	if l.HistoryRetention != week || l.Neighbours > 0 { // otherwise the workers create it
 		must(l.t, b.CreateTopic(marshal.MarshalTopic, 32, map[string]string{
 			"retention.ms": milliseconds(l.HistoryRetention), "message.timestamp.type": "LogAppendTime",
 		}))
 	}
+	l.addNeighbours(s)
 	b.ProduceNumbered("t", l.Partitions, 0, base)
 	for p := range l.Partitions {
 		must(l.t, b.DeleteRecords("t", p, s.offsetOf(0)))

@@ -14,7 +14,7 @@ import (
 )
 
 // TestLives plays up to weeks of a group's life: runs and stops, crashes, retention, operators' commands
-// and moves between two clusters.
+// and moves between two clusters, beside up to 100 workers of other groups.
 //
 // A seed becomes a plan (life_plan_test.go), which life_script_test.go plays. A ledger (life_ledger_test.go)
 // says which messages the group must deliver, and which it may. The checks are in life_check_test.go.
@@ -35,6 +35,7 @@ func TestLives(t *testing.T) {
 			}()
 			r := rand.New(rand.NewPCG(seed, 61))
 			l := &life{lifePlan: newLifePlan(r), random: r, history: log.New(&record, "", 0)}
+			l.neighbourPlan = newNeighbourPlan(rand.New(rand.NewPCG(seed, 62)))
 			pprof.Do(bg, pprof.Labels("seed", fmt.Sprint(seed)), func(context.Context) { bubble(t, l.play) })
 		})
 	}
@@ -43,6 +44,7 @@ func TestLives(t *testing.T) {
 // life is one run of a lifePlan.
 type life struct {
 	lifePlan
+	neighbourPlan
 	t       *testing.T
 	history *log.Logger
 	mirror  *testenv.Mirror
@@ -56,6 +58,7 @@ type life struct {
 	clientIDs int            // that may not be used again
 	produced  []time.Time    // of each message, which every partition has
 	expired   int            // how many of those retention has removed
+	moved     bool           // the group has, at least once
 	arrival   time.Time      // when workers that ran through a move must have joined on the new cluster
 
 	// mu guards the rest, and the sites' ledgers. Only the script changes the first three fields.

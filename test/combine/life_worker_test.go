@@ -23,7 +23,8 @@ type lifeWorker struct {
 	done     chan struct{}
 	alive    context.Context // until kill, which closes its connections
 	kill     func()
-	mayFail  atomic.Bool // its shutdown
+	mayFail  atomic.Bool  // its shutdown
+	received atomic.Int64 // bytes
 }
 
 func (w *lifeWorker) Dial(network, addr string) (net.Conn, error) {
@@ -32,10 +33,11 @@ func (w *lifeWorker) Dial(network, addr string) (net.Conn, error) {
 		return nil, errors.New("the process was killed")
 	}
 	conn, err := w.life.mirror.Dial(network, addr)
-	if err == nil {
-		context.AfterFunc(w.alive, func() { _ = conn.Close() })
+	if err != nil {
+		return nil, err
 	}
-	return conn, err
+	context.AfterFunc(w.alive, func() { _ = conn.Close() })
+	return meteredConn{conn, &w.received}, nil
 }
 
 func (l *life) startWorker() {
@@ -82,12 +84,15 @@ func (l *life) join(w *lifeWorker) *marshal.Marshaler {
 	context.AfterFunc(w.alive, func() { logger.SetLevel(logrus.PanicLevel) })
 	config := l.mirror.Config(w.name)
 	config.Net.Proxy.Dialer = w
-	began := time.Now()
+	began, limit := time.Now(), l.startLimit()
 	m, err := marshal.NewMarshaler(fmt.Sprint("c", l.clientIDs), "g", l.mirror.Addrs(),
 		marshal.WithSaramaConfig(config), marshal.WithLogger(logger), marshal.WithLease(l.Lease, l.Lease/5))
 	l.succeed("NewMarshaler", err)
 	if took := time.Since(began); took > 3*time.Second && !l.here.forgotten {
 		l.violate("no wait at a start", "%s took %v to join", w.name, took)
+	}
+	if received := w.received.Load(); received > limit {
+		l.violate("a start reads little", "%s downloaded %d bytes to join, and the limit is %d", w.name, received, limit)
 	}
 	return m
 }

@@ -23,6 +23,7 @@ func (r *Reader) NewSearch(ctx context.Context, o search.Options) (s *search.Sea
 		})
 	}
 	o.TopicID, o.Decoder = r.TopicID, new(wire.Decoder)
+	o.Known = append(r.takeShared(ctx), o.Known...)
 	return search.New(o), err
 }
 

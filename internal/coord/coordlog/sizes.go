@@ -23,3 +23,7 @@ func (s *sizes) estimate(offsets int64) int32 {
 	each := min(s.latest, float64(s.bytes)/float64(s.offsets))
 	return int32(min(least+spare*each*float64(offsets), maxFetchBytes))
 }
+
+// ExpectHeartbeats sizes the first request of ReadSpan for small records. It otherwise asks for as much as
+// it may, which suits only a range that ends where the shard does.
+func (r *Reader) ExpectHeartbeats() { r.sizes.add(200, 1) }

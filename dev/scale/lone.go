@@ -35,7 +35,7 @@ type parts struct{ decode, apply, step time.Duration }
 
 // steady is a group in which nothing changes but positions.
 type steady struct {
-	records, bytes float64 // a second
+	records, bytes float64 // a second; the bytes include Kafka's framing
 	each           parts
 	share          float64 // of one core, that one process uses
 }
@@ -190,7 +190,7 @@ func (l *lone) steady(d, every time.Duration, n int) steady {
 	count := time.Duration(max(1, w.records))
 	return steady{
 		records: float64(l.shard.records-shard.records) / d.Seconds(),
-		bytes:   float64(l.shard.bytes-shard.bytes) / d.Seconds(),
+		bytes:   float64(l.shard.stored-shard.stored) / d.Seconds(),
 		each:    parts{w.decode / count, w.apply / count, w.step / count},
 		share:   w.total().Seconds() / d.Seconds(),
 	}

@@ -15,9 +15,14 @@ type shard struct {
 	written [][]byte // since the last step
 	end     int64
 	records int64
-	bytes   int64
+	bytes   int64 // of the values
+	stored  int64 // the same with framing
 	kinds   [lease.KindProbe + 1]int64
 }
+
+// framing is what Kafka adds to a value that is alone in its batch, as a heartbeat is: the headers of
+// the batch and the record, and a group name of 8 bytes as the key.
+const framing = 61 + 9 + 8
 
 // append puts a record into the log; it is read in the next step.
 func (s *shard) append(rec *lease.Record) []byte {
@@ -25,6 +30,7 @@ func (s *shard) append(rec *lease.Record) []byte {
 	s.written = append(s.written, value)
 	s.records++
 	s.bytes += int64(len(value))
+	s.stored += int64(len(value)) + framing
 	s.kinds[rec.Kind]++
 	return value
 }

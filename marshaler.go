@@ -83,7 +83,8 @@ type Marshaler struct {
 	armed           time.Duration       // when the loop's timer fires
 	wake            time.Duration       // when the member's next tick is due
 	boot            time.Duration       // the boot clock at the last tick
-	gatherAt        time.Duration       // when changed offsets must be written
+	gatherAt        time.Duration       // when the loop next checks the partitions
+	cadence         member.Cadence      // which of those checks write changed offsets
 	joined          chan struct{}       // closed when the first Join is read back
 	isJoined        bool
 	left            chan struct{} // closed when the member has left
@@ -188,7 +189,7 @@ func (m *Marshaler) rejoin() {
 	m.notices.noteParked(m.group.Log().World())
 	m.member = member.New(member.Config{
 		Instance: id, Group: m.groupID, Client: m.clientID, Host: m.host,
-		TTL: m.cluster.settings.ttl, Heartbeat: m.cluster.settings.heartbeat, CommitInterval: m.commitInterval(),
+		TTL: m.cluster.settings.ttl, Heartbeat: m.cluster.settings.heartbeat, CommitInterval: min(m.commitInterval(), member.CheckInterval),
 		Seed: binary.BigEndian.Uint64(seed[:]), LargestSeen: m.group.MaxTimestamp(),
 	}, &member.Shared{Log: m.group.Log(), Planner: m.group.planner}, now)
 	m.handle(m.member.Want(m.subscriptions(now.Mono), now))

@@ -17,10 +17,10 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/member"
 )
 
-// commitInterval returns the shortest CommitInterval of the consumers, at most a second. The caller
-// holds the group's lock.
+// commitInterval returns the shortest CommitInterval of the consumers, whose offsets share records.
+// The caller holds the group's lock.
 func (m *Marshaler) commitInterval() time.Duration {
-	d := time.Second
+	d := clock.Never
 	for _, c := range m.consumers {
 		d = min(d, c.options.CommitInterval)
 	}
@@ -427,19 +427,23 @@ func (m *Marshaler) tick(now member.Now) {
 func (m *Marshaler) runOnce() time.Duration {
 	m.group.mu.Lock()
 	consumers := slices.Clone(m.consumers)
-	due := m.cluster.clock.Now().Mono >= m.gatherAt
-	urgent := m.flush || m.cluster.clock.Now().Mono >= m.wake // a heartbeat is probably about to be written
-	collect := due || urgent
+	began, heartbeat := m.cluster.clock.Now().Mono, m.cluster.settings.heartbeat
+	due := began >= m.gatherAt
+	urgent := m.flush || began >= m.wake // a heartbeat is probably about to be written
+	collect := urgent || due && m.cadence.Wait(m.commitInterval(), heartbeat, began) == 0
 	if collect {
 		m.collecting++
+		m.cadence.Reported(began)
 	}
 	m.group.mu.Unlock()
 	var positions []member.Position
 	var load lease.Load
 	for _, c := range consumers {
 		c.dispatcher.retract()
-		if collect {
+		if due || urgent {
 			c.watchProgress()
+		}
+		if collect {
 			positions = c.positions(positions, &load, urgent)
 		}
 	}
@@ -450,7 +454,7 @@ func (m *Marshaler) runOnce() time.Duration {
 	defer m.group.mu.Unlock()
 	now := m.cluster.clock.Tick()
 	if due {
-		m.gatherAt = now.Mono + m.commitInterval()
+		m.gatherAt = m.cadence.NextCheck(m.commitInterval(), heartbeat, now.Mono)
 	}
 	next := m.gatherAt
 	if m.member == nil {
@@ -482,7 +486,7 @@ func (m *Marshaler) runOnce() time.Duration {
 		}
 	}
 	m.noteResumptions()
-	if m.member != nil && (m.flush && m.flushed == 0 || due && len(positions) > 0) {
+	if m.member != nil && collect && (m.flush && m.flushed == 0 || due && len(positions) > 0) {
 		m.flush, m.flushed = false, now.Mono
 		m.handle(m.member.Flush(now))
 	}

@@ -302,7 +302,12 @@ type ConsumerOptions struct {
 	// with isolation.level=read_committed, it is always sarama.ReadCommitted.
 	IsolationLevel sarama.IsolationLevel
 	// CommitInterval is the longest delay before a committed offset is written to the coordination
-	// topic and to Kafka's group offsets. It must be between 10 ms and 1 minute.
+	// topic and to Kafka's group offsets. It must be between 10 ms and 1 minute. A longer interval
+	// lowers the coordination traffic, and a crash then repeats more messages; see docs/scale.md.
+	//
+	// The coordination topic can get offsets sooner: with every heartbeat (see [WithLease]), at the
+	// shortest interval of the Marshaler's consumers, and every second for 30 s after a partition has
+	// started. Flush, CommitMessages, seeks, handovers and Close never wait for the interval.
 	//
 	// Defaults to 1 s.
 	CommitInterval time.Duration
@@ -325,7 +330,7 @@ type ConsumerOptions struct {
 	// StallTimeout is how long a partition's oldest message in flight may stay uncommitted. The
 	// time starts when the message is delivered or the previous one is committed, whichever is
 	// later. A Batch that is committed as a whole must be processed within it. It is checked every
-	// CommitInterval, and must be 0 or between 100 ms and 1 hour.
+	// second, or every CommitInterval if that is shorter. It must be 0 or between 100 ms and 1 hour.
 	//
 	// A stalled partition, or topic with ClaimEntireTopic, is drained for up to DrainTimeout and
 	// handed over to a member that has not given it up before. It moves only once per offset, so

@@ -248,7 +248,7 @@ type fleetConn struct {
 	net.Conn
 	fleet   *meteredFleet
 	toData  bool
-	counted atomic.Bool // the latest request was
+	counted atomic.Bool // whether the latest request counts
 }
 
 func (c *fleetConn) Write(request []byte) (int, error) {

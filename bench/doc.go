@@ -7,6 +7,8 @@
 //	bench -markdown PAGE -insert NAME=FILE   put a text into a page, between its markers
 //	bench -serve                             an embedded broker, until it is told to end
 //
+// TestCoordinationCost measures coordination traffic on a fake clock; that page has its commands.
+//
 // # Variables of make bench
 //
 //   - QUICK=1 runs the 100 B topics at half size, shorter live workloads, two backlogs and the microbenchmarks. It

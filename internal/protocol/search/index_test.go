@@ -8,7 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
-	"github.com/kafka-marshal/marshal/internal/protocol/wire"
 )
 
 // storedIndex is an index as it is stored. Every later release must read it.
@@ -82,7 +81,7 @@ func TestAnIndexIsDueIfItAddsSomething(t *testing.T) {
 
 	s.index()
 	s.base("g")
-	restarted := NewIndexer(topicID, new(wire.Decoder), s.end())
+	restarted := NewIndexer(topicID, s, s.end())
 	restarted.Learn(s.search(Options{Group: "g", Purpose: ToJoin}).Search)
 	assert.Equal(t, s.indexer.Index(), restarted.Index())
 	assert.False(t, due(restarted, 0))

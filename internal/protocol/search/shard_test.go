@@ -1,27 +1,42 @@
 package search
 
 import (
+	"encoding/binary"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
-	"github.com/kafka-marshal/marshal/internal/protocol/wire"
 )
 
 var topicID = lease.TopicID{7}
 
-// shard is a log in memory. One record is written each second.
+// shard is a log in memory. One record is written each second. It is its own Decoder: a value is the place
+// of a record in records.
 type shard struct {
 	t       *testing.T
 	entries []Entry
+	records []lease.Record
 	indexer *Indexer
 }
 
 func newShard(t *testing.T) *shard {
-	return &shard{t: t, indexer: NewIndexer(topicID, new(wire.Decoder), 0)}
+	s := &shard{t: t, records: []lease.Record{{Kind: lease.Foreign}, {Kind: lease.KindHeartbeat}}}
+	s.indexer = NewIndexer(topicID, s, 0)
+	return s
 }
+
+var heartbeat = []byte{1}
+
+func (s *shard) recordOf(value []byte) *lease.Record {
+	i, _ := binary.Uvarint(value)
+	return &s.records[i]
+}
+
+func (s *shard) Decode(value []byte, rec *lease.Record) { *rec = *s.recordOf(value) }
+
+func (s *shard) StartsAsProbe(value []byte) bool { return s.recordOf(value).Kind == lease.KindProbe }
 
 func (s *shard) end() int64 { return int64(len(s.entries)) }
 
@@ -33,13 +48,13 @@ func (s *shard) addValue(key string, value []byte) int64 {
 }
 
 func (s *shard) add(key string, rec lease.Record) int64 {
-	rec.Version = lease.WireVersion
-	return s.addValue(key, wire.AppendRecord(nil, &rec))
+	s.records = append(s.records, rec)
+	return s.addValue(key, binary.AppendUvarint(nil, uint64(len(s.records)-1)))
 }
 
 func (s *shard) beat(key string, n int) (last int64) {
 	for range n {
-		last = s.add(key, lease.Record{Kind: lease.KindHeartbeat, Instance: lease.InstanceID{1}, Seq: 2})
+		last = s.addValue(key, heartbeat)
 	}
 	return last
 }
@@ -81,7 +96,7 @@ type result struct {
 }
 
 func (s *shard) search(o Options) result {
-	o.TopicID, o.Decoder, o.End = topicID, new(wire.Decoder), s.end()
+	o.TopicID, o.Decoder, o.End = topicID, s, s.end()
 	r := result{Search: New(o), trails: map[string]*Trail{}}
 	for w, more := r.Next(); more; w, more = r.Next() {
 		for i := w.From; i < w.To; i++ {
@@ -103,7 +118,7 @@ func (s *shard) replayed(t *Trail) []int64 {
 	}
 	offsets := []int64{}
 	add := func(e *Entry) {
-		if string(e.Key) == t.Name() && !t.Voids(e.Offset) && !new(wire.Decoder).StartsAsProbe(e.Value) {
+		if string(e.Key) == t.Name() && !t.Voids(e.Offset) && !s.StartsAsProbe(e.Value) {
 			offsets = append(offsets, e.Offset)
 		}
 	}

@@ -193,7 +193,6 @@ func (c *Consumer) enter(cl *claim, id int32, at start.Position) *partition {
 	p := newPartition(cl, id, at, c.options.MaxInFlight)
 	g := c.m.group
 	g.mu.Lock()
-	c.m.cadence.Started(c.m.cluster.clock.Mono())
 	p.inheritControls(g.Log().Extension().Controls())
 	p.run.InheritCrashes(cl.epoch, g.Log().Extension())
 	begun := c.pauses.admit(p, func() bool {

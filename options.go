@@ -305,9 +305,9 @@ type ConsumerOptions struct {
 	// topic and to Kafka's group offsets. It must be between 10 ms and 1 minute. A longer interval
 	// lowers the coordination traffic, and a crash then repeats more messages; see docs/scale.md.
 	//
-	// The coordination topic can get offsets sooner: with every heartbeat (see [WithLease]), at the
-	// shortest interval of the Marshaler's consumers, and every second for 30 s after a partition has
-	// started. Flush, CommitMessages, seeks, handovers and Close never wait for the interval.
+	// The coordination topic can get offsets sooner: with every heartbeat (see [WithLease]), and at the
+	// shortest interval of the Marshaler's consumers. Flush, CommitMessages, seeks, handovers and Close
+	// never wait for the interval.
 	//
 	// Defaults to 1 s.
 	CommitInterval time.Duration

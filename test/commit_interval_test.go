@@ -29,8 +29,8 @@ func newPacedWorker(t *testing.T, o marshal.ConsumerOptions) pacedWorker {
 	return pacedWorker{b, m, b.consumer(m, o, "t")}
 }
 
-// settle waits until a long CommitInterval applies.
-func (pacedWorker) settle() { time.Sleep(35 * time.Second) }
+// settle waits until the partition has started.
+func (pacedWorker) settle() { time.Sleep(2 * time.Second) }
 
 func (w pacedWorker) recorded() int64 { return positionOf(keyOf(w.m, "t", 0), 0) }
 
@@ -96,7 +96,6 @@ func TestTheShortestCommitIntervalOfAMarshalerApplies(t *testing.T) {
 		collect(t, w.c)
 		w.CreateFilled("u", 1)
 		other := w.consumer(w.m, marshal.ConsumerOptions{CommitInterval: 1500 * time.Millisecond, WatchInterval: time.Hour}, "u")
-		assert.GreaterOrEqual(t, w.heartbeats(10*time.Second), 9, "new partitions are recorded every second")
 		w.settle()
 		assert.InDelta(t, 12, w.heartbeats(18*time.Second), 1)
 		require.NoError(t, other.Close(within(t, patience)))

@@ -62,6 +62,21 @@ func TestCrashesAtTheStartOfARecreatedTopic(t *testing.T) {
 	})
 }
 
+// Each owner starts up to a heartbeat interval before the message that kills it.
+func TestCrashesWithALongCommitInterval(t *testing.T) {
+	for _, poison := range []int64{15, 175} {
+		t.Run(fmt.Sprint(poison), func(t *testing.T) {
+			play(t, 1, func(t *testing.T, s *scene) {
+				s.co.CommitInterval = time.Minute
+				s.ro = marshal.RunOptions{Order: marshal.OrderByPartition, MaxCrashes: 3, DeadLetterTopic: "dlq"}
+				s.put(0, 200, distinct)
+				assert.Len(t, s.crashUntilDeadLetter(poison, 100*ms), 5)
+				assert.EqualValues(t, 1, s.letters())
+			})
+		})
+	}
+}
+
 // A call takes the same time whatever its size, as a bulk load does, and one message kills the process.
 // Finding it takes MaxCrashes + 2 crashes, although the watch after a crash makes the batches small.
 func TestCrashesWithSlowBatches(t *testing.T) {

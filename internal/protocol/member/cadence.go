@@ -5,32 +5,22 @@ import (
 	"time"
 )
 
-const (
-	// CheckInterval is the longest time between a driver's checks of its partitions.
-	CheckInterval = time.Second
-
-	// eagerFor is how long positions are reported at every check after a partition has started. So a
-	// process that always crashes soon after its start still makes progress. It also outlasts the 10 s
-	// for which a new owner watches for a message that kills the process.
-	eagerFor = 30 * time.Second
-)
+// CheckInterval is the longest time between a driver's checks of its partitions.
+const CheckInterval = time.Second
 
 // Cadence tells a driver how long to withhold positions from its Member, so that a commit interval
 // above CheckInterval saves records. The driver still reports them for a flush and at Output.Wake,
 // because a heartbeat that is due anyway can carry them. All times are Mono.
 type Cadence struct {
-	reported, eagerUntil time.Duration
+	reported time.Duration
 }
-
-// Started notes that a partition has started.
-func (c *Cadence) Started(now time.Duration) { c.eagerUntil = now + eagerFor }
 
 // Reported notes that the Member has been given all positions.
 func (c *Cadence) Reported(now time.Duration) { c.reported = now }
 
 // Wait returns how much longer positions are withheld, or 0 if they are not.
 func (c *Cadence) Wait(commit, heartbeat, now time.Duration) time.Duration {
-	if commit <= CheckInterval || now < c.eagerUntil {
+	if commit <= CheckInterval {
 		return 0
 	}
 	// Another input can cause a heartbeat just before the driver wakes. The positions then follow it.

@@ -13,16 +13,11 @@ func TestCadenceReportsOncePerCommitIntervalOrMissedHeartbeat(t *testing.T) {
 		50 * ms: 50 * ms, time.Second: time.Second, 2500 * ms: 2500 * ms, time.Hour: heartbeat + CheckInterval,
 	} {
 		var c Cadence
-		gapAfter := func(report time.Duration) time.Duration {
-			c.Reported(report)
-			now := c.NextCheck(commit, heartbeat, report)
-			for c.Wait(commit, heartbeat, now) > 0 {
-				now = c.NextCheck(commit, heartbeat, now)
-			}
-			return now - report
+		c.Reported(time.Minute)
+		now := c.NextCheck(commit, heartbeat, time.Minute)
+		for c.Wait(commit, heartbeat, now) > 0 {
+			now = c.NextCheck(commit, heartbeat, now)
 		}
-		c.Started(0)
-		assert.Equal(t, min(commit, CheckInterval), gapAfter(0))
-		assert.Equal(t, want, gapAfter(eagerFor))
+		assert.Equal(t, want, now-time.Minute)
 	}
 }

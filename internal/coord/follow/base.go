@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"sync"
 	"time"
 
 	"github.com/sirupsen/logrus"
@@ -37,9 +38,13 @@ func (g *Group) findBase(ctx context.Context, reader *coordlog.Reader, unchanged
 	}
 	learn := g.r.learnFrom(s, unchanged)
 	defer learn()
+	var sharing sync.WaitGroup
+	defer sharing.Wait()
+	searching, done := context.WithCancel(ctx)
+	defer done()
 	ctx = coordlog.LogProgress(ctx, func(text string) {
 		if learn(); purpose == search.ToJoin { // so that the next process gets further if this one is killed
-			g.r.follower.onThisCluster(g.shareIndex)
+			sharing.Go(func() { g.shareIndex(searching) })
 		}
 		g.mu.Lock()
 		defer g.mu.Unlock()

@@ -8,8 +8,6 @@ import (
 	"time"
 
 	"github.com/IBM/sarama"
-
-	"github.com/kafka-marshal/marshal/internal/clock"
 )
 
 // Gigabit is 1 Gbit/s in bytes per second.
@@ -46,7 +44,7 @@ func (l *Link) Dial(network, addr string) (net.Conn, error) {
 
 // DialContext connects to a broker, which takes a round trip.
 func (l *Link) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
-	clock.Sleep(ctx, l.roundTrip)
+	sleep(ctx, l.roundTrip)
 	conn, err := l.broker.DialContext(ctx, network, addr)
 	if err != nil {
 		return nil, err
@@ -93,7 +91,7 @@ func (c *linkConn) Read(b []byte) (int, error) {
 		if c.wrote.Swap(false) {
 			wait += c.link.roundTrip
 		}
-		clock.Sleep(c.open, wait)
+		sleep(c.open, wait)
 	}
 	return n, err
 }
@@ -101,4 +99,12 @@ func (c *linkConn) Read(b []byte) (int, error) {
 func (c *linkConn) Close() error {
 	c.cancel()
 	return c.Conn.Close()
+}
+
+// sleep waits until d has passed or ctx ends.
+func sleep(ctx context.Context, d time.Duration) {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
 }

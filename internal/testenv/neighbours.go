@@ -12,7 +12,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
@@ -51,6 +50,8 @@ type Neighbours struct {
 	turn    int
 	batch   []generated
 	events  []lease.Event
+
+	afterSnapshots func() error // see Upgrade
 }
 
 type neighbour struct {
@@ -127,7 +128,7 @@ func (n *Neighbours) Run(perSecond int) (stop func()) {
 	var running sync.WaitGroup
 	running.Go(func() {
 		for {
-			if clock.Sleep(ctx, time.Second); ctx.Err() != nil || !assert.NoError(n.broker.t, n.beat(perSecond)) {
+			if sleep(ctx, time.Second); ctx.Err() != nil || !assert.NoError(n.broker.t, n.beat(perSecond)) {
 				return
 			}
 		}
@@ -178,6 +179,7 @@ func (n *Neighbours) add(w *neighbour, r lease.Record) {
 
 // flush writes the batch, and then the snapshots that it has announced.
 func (n *Neighbours) flush() error {
+	given := len(n.batch)
 	for done := 0; done < len(n.batch); {
 		var messages []testutil.Message
 		// Stay within one record batch, so that the offsets are consecutive.
@@ -195,7 +197,10 @@ func (n *Neighbours) flush() error {
 		}
 		done += len(messages)
 	}
-	n.batch = n.batch[:0]
+	snapshots := len(n.batch) > given
+	if n.batch = n.batch[:0]; snapshots && n.afterSnapshots != nil {
+		return n.afterSnapshots()
+	}
 	return nil
 }
 

@@ -31,9 +31,20 @@ func (b *Broker) Records() [][]byte {
 // GroupRecords is [Broker.Records] for any group.
 func GroupRecords(t testing.TB, broker *testutil.Cluster, group string) (values [][]byte) {
 	t.Helper()
-	shard := lease.ShardOf(group)
-	next, end, err := broker.Offsets(Topic, shard)
+	readShard(t, broker, lease.ShardOf(group), 0, func(r *kgo.Record) {
+		if string(r.Key) == group {
+			values = append(values, r.Value)
+		}
+	})
+	return values
+}
+
+// readShard passes a shard's records from an offset on to each, and returns its bounds.
+func readShard(t testing.TB, broker *testutil.Cluster, shard int32, from int64, each func(*kgo.Record)) (start, end int64) {
+	t.Helper()
+	start, end, err := broker.Offsets(Topic, shard)
 	require.NoError(t, err)
+	next := max(start, from)
 	client, err := kgo.NewClient(kgo.SeedBrokers(broker.Addrs()...), kgo.Dialer(broker.DialContext), kgo.ConsumePartitions(
 		map[string]map[int32]kgo.Offset{Topic: {shard: kgo.NewOffset().At(next)}}))
 	require.NoError(t, err)
@@ -43,12 +54,12 @@ func GroupRecords(t testing.TB, broker *testutil.Cluster, group string) (values 
 		require.NoError(t, fetches.Err())
 		for _, r := range fetches.Records() {
 			next = r.Offset + 1
-			if r.Offset < end && string(r.Key) == group {
-				values = append(values, r.Value)
+			if r.Offset < end {
+				each(r)
 			}
 		}
 	}
-	return values
+	return start, end
 }
 
 // Decode decodes the value of a coordination record.

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"os"
 	"os/user"
 	"slices"
@@ -17,6 +16,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
 	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
 	"github.com/kafka-marshal/marshal/internal/admin/inspection"
+	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/audit"
@@ -31,10 +31,13 @@ import (
 // Its queries need Read on the coordination topic, and Describe on a data topic to show its lag.
 // For the lag in seconds they fetch the oldest unfinished message, which needs Read on its topic.
 // To tell that a group has dropped a topic (see [KeyLag]), they need Describe on the group.
-// They write nothing and take no lock that a worker needs. A query starts at the nearest snapshot,
-// and repeating it on the same Admin reads only the new records. Finding a stopped group reads
-// what other groups have since written to its shard (its partition of the coordination topic).
-// Establishing that a group does not exist reads the whole shard.
+// They write nothing and take no lock that a worker needs.
+//
+// A query searches the group's shard (its partition of the coordination topic) backwards for the nearest
+// snapshot. It skips what the workers' indexes rule out, and logs its progress if it takes long. It reads the
+// whole shard before it reports a group as missing if there are no indexes, if Kafka has offsets that
+// Marshal committed for the group, or if it may not describe the group. An Admin keeps the states that it
+// has read, up to 512 for each shard, so that further queries read only the new records.
 //
 // Times, and whether a member counts as running, come from the coordination topic's timestamps.
 // Admin assumes that they are the brokers' (message.timestamp.type=LogAppendTime).
@@ -52,7 +55,12 @@ type Admin struct {
 // Admin returns a new Admin that uses the cluster's connections. A tool should dial with
 // [WithoutTopicCreation].
 func (c *KafkaCluster) Admin() *Admin {
-	return &Admin{cluster: c, inspector: inspection.Inspector{NewReader: c.newShardReader}}
+	a := &Admin{cluster: c}
+	if c != nil {
+		log := func(text string) { c.logger.Info(nil, "marshal: "+text) }
+		a.inspector = inspection.Inspector{Client: c.client, NewReader: c.newShardReader, Log: log}
+	}
+	return a
 }
 
 // Admin returns a new Admin for the Marshaler's cluster.
@@ -78,8 +86,7 @@ func notFound(kind, name, where string, known []string) error {
 }
 
 const (
-	groupsDepth    = 100_000 // the offsets per shard that Groups reads
-	whyDepth       = 50_000  // the offsets that Why searches for earlier owners
+	whyDepth       = 50_000 // the offsets that Why searches for earlier owners
 	whyChanges     = 8
 	historyChanges = 50_000
 	suggestLimit   = 10 * time.Second // for finding similar group names, with several requests per shard
@@ -91,7 +98,7 @@ func (a *Admin) call(ctx context.Context, f func(context.Context) error) error {
 	if ctx == nil {
 		return ErrNilContext
 	}
-	ctx, release := a.cluster.client.Bind(ctx)
+	ctx, release := a.cluster.client.Bind(coordlog.WithSharing(ctx))
 	defer release()
 	err := f(ctx)
 	if err != nil && a.cluster.Terminated() {
@@ -111,8 +118,7 @@ func (a *Admin) readError(ctx context.Context, group string, err error) error {
 	case errors.Is(err, inspection.ErrNoGroup):
 		ctx, cancel := context.WithTimeout(ctx, suggestLimit)
 		defer cancel()
-		names, _, _ := a.inspector.Groups(ctx, groupsDepth/10) // a partial list still helps
-		return notFound("group", group, a.cluster.settings.topic, names)
+		return notFound("group", group, a.cluster.settings.topic, a.inspector.SomeGroups(ctx))
 	}
 	return fmt.Errorf("marshal: reading %s: %w", a.cluster.settings.topic, err)
 }
@@ -120,22 +126,21 @@ func (a *Admin) readError(ctx context.Context, group string, err error) error {
 // GroupList is the result of [Admin.Groups].
 type GroupList struct {
 	Names []string `json:"names"` // sorted
-	// Since is zero if the list is complete. Otherwise groups that stopped earlier may be missing.
+	// Since is zero if the list is complete. Otherwise a shard has more than 4,096 groups, and those
+	// that stopped earlier may be missing.
 	Since time.Time `json:"since,omitzero"`
 }
 
-// Groups lists the running and recently stopped groups. It reads at most the last 100,000 records
-// of each shard.
-func (a *Admin) Groups(ctx context.Context) (GroupList, error) { return a.groups(ctx, groupsDepth) }
+// Groups lists the running groups, and the stopped ones whose records retention has not removed. It also
+// reads their states, so that [Admin.State] need not search for each.
+func (a *Admin) Groups(ctx context.Context) (GroupList, error) { return a.groups(ctx, false) }
 
-// AllGroups is like [Admin.Groups], but reads the whole coordination topic.
-func (a *Admin) AllGroups(ctx context.Context) (GroupList, error) {
-	return a.groups(ctx, math.MaxInt64)
-}
+// AllGroups is like [Admin.Groups], but reads the whole coordination topic instead of relying on indexes.
+func (a *Admin) AllGroups(ctx context.Context) (GroupList, error) { return a.groups(ctx, true) }
 
-func (a *Admin) groups(ctx context.Context, depth int64) (list GroupList, err error) {
+func (a *Admin) groups(ctx context.Context, check bool) (list GroupList, err error) {
 	err = a.call(ctx, func(ctx context.Context) (err error) {
-		list.Names, list.Since, err = a.inspector.Groups(ctx, depth)
+		list.Names, list.Since, err = a.inspector.Groups(ctx, check)
 		return a.readError(ctx, "", err)
 	})
 	return list, err
@@ -227,7 +232,6 @@ func (a *Admin) StateAt(ctx context.Context, group string, at time.Time) (s Grou
 type groupView struct {
 	*inspection.Replay
 	name string
-	time time.Time
 	past bool
 }
 
@@ -237,8 +241,7 @@ func (a *Admin) replay(ctx context.Context, group string, at time.Time, use func
 	if err := checkName("group id", group); err != nil {
 		return err
 	}
-	// The time is taken first, so that a slow read does not make the members look silent.
-	v, result := &groupView{name: group, time: cmp.Or(at, time.Now()), past: !at.IsZero()}, ErrUpgradeNeeded
+	v, result := &groupView{name: group, past: !at.IsZero()}, ErrUpgradeNeeded
 	visit := func(r *inspection.Replay) {
 		if v.Replay = r; !r.Newer {
 			result = use(v)
@@ -254,7 +257,7 @@ func (a *Admin) replay(ctx context.Context, group string, at time.Time, use func
 }
 
 func (v *groupView) state() State {
-	return stateOf(v.name, v.Log.World(), v.Log.Extension(), &v.Planner, v.time, nil)
+	return stateOf(v.name, v.Log.World(), v.Log.Extension(), &v.Planner, v.Time, nil)
 }
 
 func (v *groupView) diagnosis(s State) *diagnose.Group {
@@ -266,21 +269,21 @@ func (v *groupView) diagnosis(s State) *diagnose.Group {
 	reports.Crashes = v.Log.Extension().Crashes
 	reports.AddControls(v.Log.Extension().Controls().Standing())
 	w := v.Log.World()
-	return diagnose.NewGroup(v.name, w, reports, v.Planner.PlanWith(w, v.Log.Extension()), v.time)
+	return diagnose.NewGroup(v.name, w, reports, v.Planner.PlanWith(w, v.Log.Extension()), v.Time)
 }
 
 // measure asks the brokers about some partitions, and prepares their diagnosis.
 func (a *Admin) measure(ctx context.Context, v *groupView, s State, keys []lease.Key) (*diagnose.Group, []diagnose.Partition) {
-	g, partitions := v.diagnosis(s), v.Measure(ctx, a.cluster.client, keys, v.time, v.past)
+	g, partitions := v.diagnosis(s), v.Measure(ctx, a.cluster.client, keys, v.Time, v.past)
 	if !v.past {
-		a.inspector.CheckUnread(ctx, a.cluster.client, v.name, g, partitions)
+		a.inspector.CheckUnread(ctx, v.name, g, partitions)
 		deadletters.Memorize(ctx, v.name, v.Log.Extension().Replays())
 	}
 	return g, partitions
 }
 
 func (a *Admin) groupState(ctx context.Context, v *groupView) GroupState {
-	s := GroupState{State: v.state(), Time: v.time, Keys: []KeyLag{}}
+	s := GroupState{State: v.state(), Time: v.Time, Keys: []KeyLag{}}
 	var keys []lease.Key
 	for _, k := range s.State.Keys {
 		for p := range max(len(k.Parts), 1) {
@@ -438,7 +441,7 @@ func (a *Admin) Why(ctx context.Context, group, topic string, partition int32) (
 }
 
 func (a *Admin) diagnose(ctx context.Context, v *groupView, s State, key lease.Key) Diagnosis {
-	d := Diagnosis{Group: v.name, Time: v.time}
+	d := Diagnosis{Group: v.name, Time: v.Time}
 	for _, k := range s.Keys {
 		if k.Topic == key.Topic && (k.Partition == key.Partition || k.Partition == lease.WholeTopic) {
 			d.Key.KeyState = k
@@ -597,7 +600,7 @@ func (a *Admin) control(ctx context.Context, group string, what extension.Contro
 			return c.prepare(ctx, v)
 		}
 		err := a.replay(ctx, group, time.Time{}, prepare)
-		if (partial || errors.Is(err, inspection.ErrNoBase)) && !o.DryRun && c.ObtainSnapshot(ctx) {
+		if (partial || inspection.NeedsSnapshot(err)) && !o.DryRun && c.ObtainSnapshot(ctx) {
 			err = a.replay(ctx, group, time.Time{}, prepare)
 		}
 		if err != nil || c.Result.InEffect {
@@ -657,7 +660,7 @@ func (c *adminCommand) prepare(ctx context.Context, v *groupView) error {
 	if !c.Control.NamesClient() && key.Partition != AllPartitions {
 		keys = []lease.Key{key}
 	}
-	e, err := c.Check(v.Log, &v.Planner, keys, v.time)
+	e, err := c.Check(v.Log, &v.Planner, keys, v.Time)
 	if err == nil {
 		c.notes = v.diagnosis(s).ControlNotes(c.Control, e)
 	}

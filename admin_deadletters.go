@@ -220,7 +220,7 @@ func (a *Admin) Discard(ctx context.Context, group string, filter DeadLetterFilt
 		if err != nil || len(d.Records) == 0 {
 			return a.searchError(ctx, filter, r.Selected > 0, err)
 		}
-		err = a.replay(ctx, group, time.Time{}, func(v *groupView) error { return d.Check(v.Log, v.time) })
+		err = a.replay(ctx, group, time.Time{}, func(v *groupView) error { return d.Check(v.Log, v.Time) })
 		if r.Changed = err == nil && o.DryRun; err != nil || o.DryRun {
 			return err
 		}

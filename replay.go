@@ -139,7 +139,7 @@ func (a *Admin) replayItems(ctx context.Context, group string, items []control.R
 		return a.checkReplay(ctx, v, r)
 	}
 	err := a.replay(ctx, group, time.Time{}, check)
-	if (partial || errors.Is(err, inspection.ErrNoBase)) && !o.DryRun && r.ObtainSnapshot(ctx) {
+	if (partial || inspection.NeedsSnapshot(err)) && !o.DryRun && r.ObtainSnapshot(ctx) {
 		err = a.replay(ctx, group, time.Time{}, check)
 	}
 	if err == nil && !o.DryRun {
@@ -169,5 +169,5 @@ func (a *Admin) checkReplay(ctx context.Context, v *groupView, r *control.Replay
 	if err != nil {
 		return fmt.Errorf("marshal: describing the topics to replay: %w", err)
 	}
-	return r.Check(v.Log, topics, v.time)
+	return r.Check(v.Log, topics, v.Time)
 }

@@ -18,6 +18,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
 	"github.com/kafka-marshal/marshal/internal/clock"
+	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
@@ -219,7 +220,7 @@ func (c *Command) ObtainSnapshot(ctx context.Context) bool {
 }
 
 func obtainSnapshot(ctx context.Context, g Group, verb string) bool {
-	ctx, cancel := context.WithTimeout(ctx, lease.MaxTTL/2)
+	ctx, cancel := coordlog.WithIdleLimit(ctx, lease.MaxTTL/2)
 	defer cancel()
 	m, err := join(ctx, g, verb)
 	if err == nil {

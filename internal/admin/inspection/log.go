@@ -116,7 +116,7 @@ func (r *logReader) shardRanges(ctx context.Context) ([]shardRange, error) {
 func (r *logReader) each(ctx context.Context, reader *coordlog.Reader, s shardRange, f func(*coordlog.Entry) bool) error {
 	reader.SeekTo(s.start)
 	for more := true; more && !r.stopped && reader.Position() < s.end; {
-		err := reader.Advance(ctx, s.end, func(e *coordlog.Entry) {
+		err := reader.Step(ctx, s.end, s.end-reader.Position(), func(e *coordlog.Entry) {
 			if more && (r.group == "" || string(e.Key) == r.group) {
 				more = f(e)
 			}

@@ -2,39 +2,39 @@ package inspection
 
 import (
 	"cmp"
-	"context"
-	"errors"
-	"fmt"
+	"maps"
+	"sync/atomic"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 	"github.com/kafka-marshal/marshal/internal/protocol/audit"
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
-// firstWindow is how many offsets the search for a base covers at first.
-const firstWindow = 4096
-
 // Replay is a group's state, rebuilt by replaying the coordination topic up to some offset.
 type Replay struct {
 	Log     *history.Log
-	Planner policy.Planner
-	Newer   bool // the replay stopped at a record of a newer protocol version
-	Partial bool // it lacks pauses and drains that a running member may know of
+	Time    time.Time // the time that it describes
+	Newer   bool      // the replay stopped at a record of a newer protocol version
+	Partial bool      // it lacks pauses and drains that a running member may know of
 
-	group    string
-	use      purpose
-	topicID  lease.TopicID
-	next     int64 // the next offset to apply
-	doubted  bool  // the log may have changed under the replay
-	began    int64 // the timestamp of the first record applied
+	*memo
+
+	spare    *atomic.Pointer[memo] // where the copies of a replay leave the memo for each other
+	doubted  bool                  // the log may have changed under the replay
+	began    int64                 // the timestamp of the first record applied
 	advanced map[lease.Key]advance
-	late     map[lease.Key]int64 // an offset whose message is known to be older than diagnose.Patience
-	oldest   map[lease.Key]oldest
-	denied   map[string]time.Time // when reading a topic was last refused
 	events   []lease.Event
+	planner  policy.Planner // for the causes of moves
+}
+
+// memo holds what one query has computed or looked up, and the next can use again.
+type memo struct {
+	Planner policy.Planner
+	late    map[lease.Key]int64 // an offset whose message is known to be older than diagnose.Patience
+	oldest  map[lease.Key]oldest
+	denied  map[string]time.Time // when reading a topic was last refused
 }
 
 // advance is the latest change of a partition's committed offset or epoch.
@@ -47,103 +47,38 @@ func (r *Replay) unchangedSince(k lease.Key) time.Time {
 	return time.UnixMilli(max(r.began, r.advanced[k].timestamp, r.advanced[whole].timestamp))
 }
 
-func (s *shard) newReplay(group string, base history.Base) *Replay {
+func newReplay(base history.Base) *Replay {
 	return &Replay{
 		Log: history.NewLog(base), Partial: base.CheckpointWait() > 0,
-		group: group, topicID: s.reader.TopicID, next: base.From,
-		advanced: map[lease.Key]advance{}, late: map[lease.Key]int64{}, oldest: map[lease.Key]oldest{}, denied: map[string]time.Time{},
+		spare: new(atomic.Pointer[memo]), advanced: map[lease.Key]advance{},
 	}
 }
 
-// replayBefore starts a replay at the newest base below offset to.
-func (s *shard) replayBefore(ctx context.Context, group string, to int64) (*Replay, error) {
-	end := to
-	for window, widened := int64(firstWindow), false; ; {
-		from, seen := max(s.start, to-window), false
-		window *= 4
-		scan := history.NewScan(s.reader.TopicID, from)
-		err := s.records(ctx, group, from, to, func(rec *lease.Record, value []byte) bool {
-			scan.Add(rec, value)
-			seen = seen || provesGroup(rec)
-			return true
-		})
-		switch base, found := scan.Base(); {
-		case err != nil && ctx.Err() != nil && !seen && to < end:
-			return nil, fmt.Errorf("the group is in none of %d records searched, so it is misspelled or stopped long ago: %w", end-to, err)
-		case err != nil:
-			return nil, err
-		case base.Partial && !widened && from > s.start: // look for a checkpoint, as a member does
-			window, widened = to-min(from, base.From-history.CheckpointReach), true
-		case found && seen:
-			return s.newReplay(group, base), nil
-		case from == s.start && seen:
-			return nil, errors.Join(ErrNoBase, scan.Err())
-		case from == s.start:
-			return nil, ErrNoGroup
-		case !seen:
-			to = from
-		}
+// clone returns a copy that a query can use while the original advances.
+func (r *Replay) clone() *Replay {
+	c := *r
+	c.Log, c.advanced, c.events = r.Log.Clone(), maps.Clone(r.advanced), nil
+	return &c
+}
+
+// lend calls use with the replay and its memo.
+func (r *Replay) lend(use func(*Replay)) {
+	if r.memo = r.spare.Swap(nil); r.memo == nil {
+		r.memo = &memo{late: map[lease.Key]int64{}, oldest: map[lease.Key]oldest{}, denied: map[string]time.Time{}}
 	}
+	use(r)
+	r.spare.Store(r.memo)
 }
 
-// replayNear is like replayBefore, but falls back on the group's oldest base.
-func (s *shard) replayNear(ctx context.Context, group string, offset int64) (*Replay, error) {
-	r, err := s.replayBefore(ctx, group, offset)
-	if !errors.Is(err, ErrNoGroup) && !errors.Is(err, ErrNoBase) {
-		return r, err
+// apply applies the group's next record. If moved is not nil, it receives the record's moves.
+func (r *Replay) apply(rec *lease.Record, value []byte, moved func(audit.Move)) (outcome history.Outcome) {
+	if r.Newer {
+		return history.Fine
 	}
-	scan, seen := history.NewScan(s.reader.TopicID, s.start), false
-	err = s.records(ctx, group, s.start, s.end, func(rec *lease.Record, value []byte) bool {
-		scan.Add(rec, value)
-		seen = seen || provesGroup(rec)
-		_, found := scan.Base()
-		return !found || !seen
-	})
-	base, found := scan.Base()
-	switch {
-	case err != nil:
-		return nil, err
-	case !seen:
-		return nil, ErrNoGroup
-	case !found:
-		return nil, ErrNoBase
-	}
-	return s.newReplay(group, base), nil
-}
-
-// replayNewGroup starts a replay at the group's first record between two offsets if that is a Base,
-// and otherwise returns nil. The author of a Base has already searched the older records in vain.
-func (s *shard) replayNewGroup(ctx context.Context, group string, from, to int64) (r *Replay, err error) {
-	scan := history.NewScan(s.reader.TopicID, from)
-	err = s.records(ctx, group, from, to, func(rec *lease.Record, value []byte) bool {
-		scan.Add(rec, value)
-		if base, found := scan.Base(); found && rec.Kind == lease.KindBase {
-			r = s.newReplay(group, base)
-		}
-		return !provesGroup(rec)
-	})
-	return r, err
-}
-
-// advance applies the records below offset to. If moved is not nil, it receives their moves.
-func (s *shard) advance(ctx context.Context, r *Replay, to int64, moved func(audit.Move)) error {
-	err := s.records(ctx, r.group, r.next, to, func(rec *lease.Record, value []byte) bool {
-		if !r.Newer {
-			r.apply(rec, value, moved)
-		}
-		return !r.Newer
-	})
-	r.next = s.reader.Position()
-	r.doubted = r.doubted || errors.Is(err, coordlog.ErrLogChanged)
-	return err
-}
-
-func (r *Replay) apply(rec *lease.Record, value []byte, moved func(audit.Move)) {
-	var outcome history.Outcome
 	if moved == nil {
 		r.events, outcome = r.Log.Take(rec, value, r.events[:0])
 	} else {
-		r.events, outcome = audit.TakeMoves(r.Log, &r.Planner, rec, value, r.events[:0], moved)
+		r.events, outcome = audit.TakeMoves(r.Log, &r.planner, rec, value, r.events[:0], moved)
 	}
 	r.doubted = r.doubted || outcome != history.Fine
 	r.began = cmp.Or(r.began, rec.Timestamp)
@@ -161,31 +96,5 @@ func (r *Replay) apply(rec *lease.Record, value []byte, moved func(audit.Move)) 
 			r.Newer = true
 		}
 	}
-}
-
-// finish advances r and looks up the heartbeat times that its snapshot lacks. Without them, a
-// member that has not written since the snapshot would look dead.
-func (s *shard) finish(ctx context.Context, r *Replay, to int64) error {
-	if err := s.advance(ctx, r, to, nil); err != nil {
-		return err
-	}
-	untimed := map[int64]*lease.Instance{}
-	from := to
-	for in := range r.Log.World().Instances() {
-		if in.RenewedTime != 0 {
-			continue
-		}
-		if in.Renewed < s.start {
-			in.RenewedTime = r.began // the record is gone, so use the snapshot's time
-		} else {
-			untimed[in.Renewed], from = in, min(from, in.Renewed)
-		}
-	}
-	return s.records(ctx, r.group, from, to, func(rec *lease.Record, _ []byte) bool {
-		if in := untimed[rec.Offset]; in != nil {
-			in.RenewedTime = rec.Timestamp
-			delete(untimed, rec.Offset)
-		}
-		return len(untimed) > 0
-	})
+	return outcome
 }

@@ -22,7 +22,7 @@ var errCoordinatorSlow = errors.New("a group coordinator did not respond in time
 
 // CheckUnread tells g what Kafka knows of the topics that no member reads. It asks only if one of the
 // measured partitions belongs to such a topic, and only what can change the diagnosis.
-func (in *Inspector) CheckUnread(ctx context.Context, client *kafka.Client, group string, g *diagnose.Group, measured []diagnose.Partition) {
+func (in *Inspector) CheckUnread(ctx context.Context, group string, g *diagnose.Group, measured []diagnose.Partition) {
 	read, unread := g.Recorded()
 	exists := map[string]bool{}
 	for _, p := range measured {
@@ -34,11 +34,11 @@ func (in *Inspector) CheckUnread(ctx context.Context, client *kafka.Client, grou
 		return
 	}
 	// The first request for offsets takes several round trips, and may have to connect.
-	ctx, cancel := context.WithTimeout(ctx, unreadLimit+2*client.SlowestDial())
+	ctx, cancel := context.WithTimeout(ctx, unreadLimit+2*in.Client.SlowestDial())
 	defer cancel()
 	topics, keepsOffsets := map[string]diagnose.KafkaTopic{}, false
 	maps.DeleteFunc(exists, func(_ string, known bool) bool { return known })
-	for _, topic := range goneTopics(ctx, client, slices.Sorted(maps.Keys(exists))) {
+	for _, topic := range goneTopics(ctx, in.Client, slices.Sorted(maps.Keys(exists))) {
 		topics[topic] = diagnose.KafkaTopic{Gone: true}
 		delete(unread, topic)
 	}
@@ -47,7 +47,7 @@ func (in *Inspector) CheckUnread(ctx context.Context, client *kafka.Client, grou
 		maps.Copy(asked, read)
 	}
 	if len(unread) > 0 && (g.Active() || len(asked) > 1) {
-		for topic, t := range in.storedOffsets(ctx, client, group, asked) {
+		for topic, t := range in.storedOffsets(ctx, group, asked) {
 			if keepsOffsets = keepsOffsets || t.Offsets == diagnose.StoredSome; unread[topic] != nil {
 				topics[topic] = t
 			}
@@ -69,7 +69,7 @@ func goneTopics(ctx context.Context, client *kafka.Client, names []string) []str
 }
 
 // storedOffsets reports, by topic, whether Kafka has an offset of the group for one of the partitions.
-func (in *Inspector) storedOffsets(ctx context.Context, client *kafka.Client, group string, partitions map[string][]int32) map[string]diagnose.KafkaTopic {
+func (in *Inspector) storedOffsets(ctx context.Context, group string, partitions map[string][]int32) map[string]diagnose.KafkaTopic {
 	var offsets []kafka.Committed
 	topics := map[string]diagnose.KafkaTopic{}
 	for topic, ids := range partitions {
@@ -79,7 +79,7 @@ func (in *Inspector) storedOffsets(ctx context.Context, client *kafka.Client, gr
 		}
 	}
 	if at := in.coordinatorTimedOut.Load(); at == nil || time.Since(*at) > coordinatorRest {
-		if err := client.FetchOffsets(ctx, group, offsets); errors.Is(err, context.DeadlineExceeded) {
+		if err := in.Client.FetchOffsets(ctx, group, offsets); errors.Is(err, context.DeadlineExceeded) {
 			in.coordinatorTimedOut.Store(new(time.Now()))
 		}
 	}

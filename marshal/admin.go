@@ -23,7 +23,7 @@ func (t *tool) withAdmin(ctx context.Context, use func(context.Context, *marshal
 	}
 	defer end()
 	t.dialTime = time.Since(start)
-	ctx, cancel := context.WithTimeout(ctx, *t.timeout)
+	ctx, cancel := t.limit(ctx)
 	defer cancel()
 	return use(ctx, c.Admin())
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/clientconfig"
+	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/neterr"
 	"github.com/kafka-marshal/marshal/internal/typed"
@@ -38,6 +39,9 @@ type tool struct {
 	noted          sync.Once     // see noteUnreachable
 }
 
+// aboutSearchLimit ends the help text of -timeout.
+const aboutSearchLimit = ";\nunless it is set, it does not end a search of the coordination topic that advances"
+
 // newTool defines the shared flags. about is the command's help text.
 func newTool(name, about string, stdout, stderr io.Writer) *tool {
 	stderr = &sharedWriter{w: stderr}
@@ -47,7 +51,7 @@ func newTool(name, about string, stdout, stderr io.Writer) *tool {
 	t.config = f.String("config", "", "properties `file` of Kafka's Java client or of kcat, with the TLS and SASL settings")
 	t.topic = f.String("log-topic", marshal.MarshalTopic, "coordination `topic`")
 	t.output = f.String("o", "table", "output `format`: table or json")
-	t.timeout = f.Duration("timeout", 30*time.Second, "time limit for connecting, and for looking up or setting offsets")
+	t.timeout = f.Duration("timeout", 30*time.Second, "time limit for connecting, and for looking up or setting offsets"+aboutSearchLimit)
 	t.verbose = f.Bool("v", false, "print the library's log on stderr")
 	return t
 }
@@ -108,6 +112,7 @@ func (t *tool) logger() *logrus.Logger {
 	if !*t.verbose {
 		log.Out = io.Discard
 		log.AddHook(warningHook(t.noteUnreachable))
+		log.AddHook(progressHook(t.flags.note))
 	}
 	return log
 }
@@ -119,9 +124,17 @@ func (t *tool) options(ctx context.Context, more ...marshal.Option) []marshal.Op
 	}, more...)
 }
 
+// limit returns a context that -timeout ends. The default starts again whenever a search advances.
+func (t *tool) limit(ctx context.Context) (context.Context, context.CancelFunc) {
+	if isSet(t.flags, "timeout") {
+		return context.WithTimeout(ctx, *t.timeout)
+	}
+	return coordlog.WithIdleLimit(ctx, *t.timeout)
+}
+
 // dial connects and returns a function that disconnects.
 func (t *tool) dial(ctx context.Context, more ...marshal.Option) (*marshal.KafkaCluster, func(), error) {
-	ctx, cancel := context.WithTimeout(ctx, *t.timeout)
+	ctx, cancel := t.limit(ctx)
 	defer cancel()
 	c, err := marshal.DialContext(ctx, "marshal-command", t.addresses(), t.options(ctx, more...)...)
 	if err != nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/testutil"
@@ -217,7 +218,8 @@ func (s *stage) openDir() (err error) {
 
 // watch joins the group as a member that consumes nothing.
 func (s *stage) watch(ctx context.Context) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, stepLimit+lease.MaxTTL) // a new group may have to wait out the longest lease
+	ctx = coordlog.LogProgress(ctx, s.flags.note)
+	ctx, cancel := coordlog.WithIdleLimit(ctx, stepLimit+lease.MaxTTL) // a new group may have to wait out the longest lease
 	defer cancel()
 	log := logrus.New()
 	log.Out, log.Level = s.stderr, logrus.ErrorLevel
@@ -472,7 +474,7 @@ func (s *stage) judge(ctx context.Context, plant string) error {
 // verify checks the records that the group has left in the coordination topic.
 func (s *stage) verify(ctx context.Context) (replay.Result, error) {
 	s.watcher.Terminate()
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
+	ctx, cancel := coordlog.WithIdleLimit(coordlog.LogProgress(ctx, s.flags.note), 2*time.Minute)
 	defer cancel()
 	return replay.Log(ctx, s.cluster, s.group)
 }

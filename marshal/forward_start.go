@@ -77,7 +77,7 @@ func describeStart(start marshal.StartOffset) string {
 
 // checkGroup settles what the flags leave open until the group is known.
 func (w *forwardWorker) checkGroup(ctx context.Context, admin *marshal.Admin) error {
-	ctx, cancel := context.WithTimeout(ctx, *w.tool.timeout)
+	ctx, cancel := w.tool.limit(ctx)
 	defer cancel()
 	if err := w.keepExactGroup(ctx, admin); err != nil || !w.startsAtZero {
 		return err

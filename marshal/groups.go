@@ -13,8 +13,8 @@ import (
 )
 
 const aboutGroups = `
-Lists the groups in the coordination topic. It reads the last 100,000 records of each of that
-topic's partitions, and says so if groups that stopped earlier may be missing. It writes nothing.
+Lists the groups in the coordination topic: those that are running, and stopped ones until
+retention has removed their records. It writes nothing.
 
 A topic that a group has dropped is left out of its line. No member subscribes to such a topic, and it
 is gone or Kafka has no offsets of the group for it. A group whose workers have stopped keeps its lag.
@@ -63,7 +63,7 @@ type groupSummary struct {
 
 func groups(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	t := newTool("groups", aboutGroups, stdout, stderr)
-	all := t.flags.Bool("all", false, "read the whole coordination topic, to find groups that stopped long ago")
+	all := t.flags.Bool("all", false, "read the whole coordination topic instead of relying on the workers' indexes")
 	if err := t.parse(args); err != nil {
 		return err
 	}
@@ -76,15 +76,20 @@ func groups(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 		if err != nil {
 			return queryError(err)
 		}
-		if !list.Since.IsZero() {
-			fmt.Fprintf(stderr, "marshal groups: groups that stopped before %s may be missing; -all finds them\n", list.Since.UTC().Format(time.RFC3339))
-		}
+		t.noteMissing(list)
 		summaries, err := t.summarizeGroups(ctx, admin, list.Names)
 		if err != nil {
 			return err
 		}
 		return t.printSummaries(summaries)
 	})
+}
+
+// noteMissing says so if a list is incomplete.
+func (t *tool) noteMissing(list marshal.GroupList) {
+	if !list.Since.IsZero() {
+		t.notef("there are too many groups to list, so some that have stopped are missing; marshal state -group finds any of them")
+	}
 }
 
 func summarize(s *marshal.GroupState) groupSummary {

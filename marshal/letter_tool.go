@@ -14,6 +14,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
 	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
 	"github.com/kafka-marshal/marshal/internal/consume/reader"
+	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/typed"
@@ -39,7 +40,7 @@ func newLetterTool(name, about string, stdout, stderr io.Writer) *letterTool {
 	t := &letterTool{tool: newTool(name, about, stdout, stderr)}
 	t.acceptJSONFlag()
 	f := t.flags
-	f.Lookup("timeout").Usage = "time limit for connecting, and for a wait without any progress"
+	f.Lookup("timeout").Usage = "time limit for connecting, and for a wait without any progress" + aboutSearchLimit
 	f.StringVar(&t.group, "group", "", "`name` of the group")
 	f.StringVar(&t.filter.DeadLetterTopic, "dead-letter-topic", "", "`topic` to read; defaults to those that the group's workers have published")
 	f.StringVar(&t.filter.Topic, "topic", "", "only messages from the topic with this `name`")
@@ -187,6 +188,9 @@ func (t *letterTool) withPatience(ctx context.Context, use func(context.Context,
 	defer cancel(nil)
 	t.idle = time.AfterFunc(*t.timeout, func() { cancel(context.DeadlineExceeded) })
 	defer t.idle.Stop()
+	if !isSet(t.flags, "timeout") {
+		ctx = coordlog.OnProgress(ctx, func(coordlog.Progress) { t.progressed() })
+	}
 	return use(reader.OnProgress(ctx, t.progressed), c.Admin())
 }
 

@@ -5,11 +5,13 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"strings"
 	"sync"
 
 	"github.com/IBM/sarama"
 	"github.com/sirupsen/logrus"
 
+	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 )
 
@@ -47,6 +49,18 @@ func (warningHook) Levels() []logrus.Level { return []logrus.Level{logrus.WarnLe
 func (h warningHook) Fire(e *logrus.Entry) error {
 	if err, ok := e.Data[logrus.ErrorKey].(error); ok {
 		h(err)
+	}
+	return nil
+}
+
+// progressHook is a logrus hook that receives the progress of the library's long searches.
+type progressHook func(text string)
+
+func (progressHook) Levels() []logrus.Level { return []logrus.Level{logrus.InfoLevel} }
+
+func (h progressHook) Fire(e *logrus.Entry) error {
+	if text := strings.TrimPrefix(e.Message, "marshal: "); strings.HasPrefix(text, coordlog.Searching) {
+		h(text)
 	}
 	return nil
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/IBM/sarama"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/suggest"
@@ -236,7 +237,7 @@ func (s *seeker) warnSkipped() {
 func targetAt(t time.Time) target { return target{at: max(0, t.UnixMilli()), offset: -1} }
 
 func (s *seeker) run(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, *s.timeout)
+	ctx, cancel := s.limit(coordlog.WithSharing(ctx))
 	defer cancel()
 	if err := s.aim(ctx); err != nil {
 		return err
@@ -345,7 +346,7 @@ func (s *seeker) look(ctx context.Context) error {
 	if missing, ok := errors.AsType[*marshal.NotFoundError](err); ok {
 		similar = suggest.Hint(s.Group, missing.Nearest)
 	} else if err != nil {
-		return &unreadableError{err}
+		return &unreadableError{adminError(err)}
 	}
 	known := state.Unreadable != "" // joining may recover the state
 	for i := range state.Keys {

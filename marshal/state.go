@@ -91,10 +91,11 @@ func state(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	return t.withAdmin(ctx, func(ctx context.Context, admin *marshal.Admin) error {
 		names := []string{*group}
 		if *group == "" {
-			list, err := admin.AllGroups(ctx)
+			list, err := admin.Groups(ctx)
 			if err != nil {
 				return queryError(err)
 			}
+			t.noteMissing(list)
 			names = list.Names
 		}
 		states, err := t.statesOf(ctx, admin, names, at)

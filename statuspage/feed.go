@@ -15,10 +15,11 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 )
 
 const (
-	readTimeout = time.Minute
+	readTimeout = time.Minute // without progress of a search
 	// After slowRead, viewers get the previous sample with an error. It is longer than Admin waits
 	// for end offsets, so that one partition without a leader does not make the page stale.
 	slowRead      = 6 * time.Second
@@ -123,7 +124,7 @@ func (f *feed[View]) takeSample() (s sample, err error) {
 			err = fmt.Errorf("panic: %v", cause)
 		}
 	}()
-	ctx, cancel := context.WithTimeout(context.Background(), readTimeout)
+	ctx, cancel := coordlog.WithIdleLimit(context.Background(), readTimeout)
 	defer cancel()
 	view, err := f.read(ctx)
 	if err != nil {

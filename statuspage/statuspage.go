@@ -20,7 +20,7 @@ import (
 
 const (
 	sampleInterval = 1500 * time.Millisecond // a little shorter than the page's polling interval
-	groupsInterval = 30 * time.Second        // listing groups reads all of the coordination topic
+	groupsInterval = 30 * time.Second        // listing groups reads the new records of every shard
 	maxWatched     = 16
 )
 

@@ -117,6 +117,11 @@ func (s *Search) Next() (lease.Span, bool) {
 	if span.Contains(o.Likely) {
 		span.From = o.Likely
 	}
+	for _, t := range s.open { // all readers give up on a better base at the same offset
+		if t.partial && span.Contains(t.floor) {
+			span.From = t.floor
+		}
+	}
 	s.window = window{Span: span, index: NewIndex(span), share: maxKept}
 	kept := 0
 	for _, t := range s.open {

@@ -55,6 +55,7 @@ func (s *simulation) setUp() {
 		s.cfg.Limits(&s.scenario)
 	}
 	s.setUpLog()
+	afterFaults := s.setUpNeighbour()
 	s.setUpTopics()
 	s.setUpProcesses()
 	s.setUpOperator()
@@ -64,7 +65,7 @@ func (s *simulation) setUp() {
 		s.at(s.period*time.Duration(i)/time.Duration(s.faults)+s.between(0, s.period/time.Duration(s.faults)), s.fault)
 	}
 	s.every(250*time.Millisecond, s.noteLonely)
-	s.at(s.period, s.setUpNeighbour())
+	s.at(s.period, afterFaults)
 }
 
 // every repeats fn until the end of the run.
@@ -145,7 +146,8 @@ func (s *simulation) newProcess() *process {
 	p.timeout = min(max(s.ttl/8, 30*time.Millisecond), time.Second)
 	p.appEvery = s.pace*s.between(s.ttl/16, s.ttl/4) + 10*time.Millisecond
 	p.batch = 100
-	if s.ttl >= time.Second && s.chance(0.3) {
+	// After a long silence, muted processes write hundreds of queued records, which small fetches cannot keep up with.
+	if s.ttl >= time.Second && s.chance(0.3) && s.neighbour.quality == noIndexes {
 		p.batch = 5
 	}
 	p.window = 1

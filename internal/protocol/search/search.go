@@ -196,7 +196,7 @@ func (s *Search) Advance() (complete []*Trail) {
 	}
 	s.cursor, s.newest = w.From, max(s.newest, w.newest)
 	for _, name := range slices.Sorted(maps.Keys(s.open)) {
-		if t := s.open[name]; t.end(&s.reading, w.share) || s.Left() == 0 {
+		if t := s.open[name]; t.end(&s.reading, w.share, s.Left() == 0) {
 			complete = append(complete, t)
 			s.closed[name] = true
 			delete(s.open, name)

@@ -19,6 +19,7 @@ type Trail struct {
 	fresh   findings
 
 	scan    *history.Scan // from the latest window on
+	hopeful bool          // a Snapshot or Base has been read; until then, only the last window completes scan
 	partial bool          // a partial base has been found
 	floor   int64         // where the search for a better base than that one ends
 	inexact bool          // scan has missed records that were not kept
@@ -76,6 +77,7 @@ func (t *Trail) add(e *Entry, rec *lease.Record, limit int) {
 			f.first = f.last
 		}
 	}
+	t.hopeful = t.hopeful || rec.Kind == lease.KindSnapshot || rec.Kind == lease.KindBase
 	t.scan.Add(rec, e.Value)
 	f.kept.add(e, rec.Kind, limit)
 }
@@ -104,11 +106,12 @@ func (t *Trail) obeyGaps() (again bool) {
 	return false
 }
 
-// end ends the window, and reports whether the trail has its base.
-func (t *Trail) end(r *reading, limit int) bool {
-	for i := range t.kept.entries {
-		e := &t.kept.entries[i].Entry
-		t.scan.Add(r.decode(e), e.Value)
+// end ends the window, and reports whether the trail is complete.
+func (t *Trail) end(r *reading, limit int, lastWindow bool) bool {
+	if t.hopeful || lastWindow {
+		for e := range t.Kept(0) {
+			t.scan.Add(r.decode(e), e.Value)
+		}
 	}
 	f := t.fresh
 	t.fresh, t.undecided, t.inexact = findings{}, f.undecided, t.kept.cut
@@ -122,7 +125,7 @@ func (t *Trail) end(r *reading, limit int) bool {
 	if base.Partial && !t.partial {
 		t.partial, t.floor = true, base.From-history.CheckpointReach
 	}
-	return found && !base.Partial || t.partial && t.from <= t.floor
+	return lastWindow || found && !base.Partial || t.partial && t.from <= t.floor
 }
 
 // below returns the start of the void span that reaches up to offset, or offset if there is none.

@@ -12,7 +12,10 @@ import (
 )
 
 // look searches for a base.
-func (p *process) look() {
+func (p *process) look() { p.lookFor(3) }
+
+// lookFor searches for a base. If there is none, that takes the given number of round trips.
+func (p *process) lookFor(trips int) {
 	s, run := p.sim, p.run
 	p.phase, p.gap = scanning, nil
 	p.fetchRun++
@@ -22,7 +25,12 @@ func (p *process) look() {
 				s.after(p.timeout, func() { p.deliver(run, p.look) })
 				return
 			}
-			p.begin(s.search(s.log.end(), search.ToJoin))
+			found, kept := s.search(s.log.end(), search.ToJoin)
+			if _, ok := found.Trail().Scan().Base(); !ok && trips > 1 {
+				p.lookFor(trips - 1)
+				return
+			}
+			p.begin(found, kept)
 		})
 	})
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -115,54 +116,58 @@ func TestANewGroupReadsAnOldShardOnce(t *testing.T) {
 	})
 }
 
-func TestASearchEndsAtTheUsersLimitAndTheNextGetsFurther(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		s := newOldShard(t)
-		size := s.age()
-		c := s.connect(s.slowLink())
-		_, err := c.NewMarshalerContext(within(t, 75*time.Second), "worker", testGroup)
-		require.ErrorIs(t, err, context.DeadlineExceeded)
-		assert.ErrorContains(t, err, "searching the coordination topic")
-		assert.ErrorContains(t, err, "WithTopic")
-		c.Terminate()
-		assert.Less(t, s.start(s.fastLink(), testGroup).bytes, 0.8*size)
-	})
+func TestLongSearches(t *testing.T) {
+	for name, test := range rounds.Cases(t, map[string]func(*testing.T){
+		"the user's limit":  aSearchEndsAtTheUsersLimitAndTheNextGetsFurther,
+		"retention":         retentionDoesNotRestartASearch,
+		"a stopped group":   aStoppedGroupReadsWhatWasWrittenSinceOnce,
+		"loud neighbours":   aJoinBesideLoudNeighboursReadsBackToItsSnapshot,
+		"large checkpoints": aJoinReadsLargeCheckpointsAtMostTwice,
+	}, "the user's limit") {
+		simulateSubtest(t, name, test)
+	}
 }
 
-func TestRetentionDoesNotRestartASearch(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		s := newOldShard(t)
-		size := s.age()
-		time.AfterFunc(50*time.Second, func() { assert.NoError(t, s.DeleteRecords(testenv.Topic, s.shard, int64(*startRecords/4))) })
-		w := s.start(s.slowLink(), testGroup)
-		assert.Less(t, w.bytes, 1.2*0.75*size)
-		assert.Less(t, w.took, 90*time.Second)
-		next := s.start(s.fastLink(), s.others[0])
-		assert.Less(t, next.bytes, float64(indexedStart))
-		assert.Less(t, next.took, time.Second)
-	})
+func aSearchEndsAtTheUsersLimitAndTheNextGetsFurther(t *testing.T) {
+	s := newOldShard(t)
+	size := s.age()
+	c := s.connect(s.slowLink())
+	_, err := c.NewMarshalerContext(within(t, 75*time.Second), "worker", testGroup)
+	require.ErrorIs(t, err, context.DeadlineExceeded)
+	assert.ErrorContains(t, err, "searching the coordination topic")
+	assert.ErrorContains(t, err, "WithTopic")
+	c.Terminate()
+	assert.Less(t, s.start(s.fastLink(), testGroup).bytes, 0.8*size)
 }
 
-func TestAStoppedGroupReadsWhatWasWrittenSinceOnce(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		s := newOldShard(t)
-		s.neighbours.Age(72*time.Hour, *startRecords/2)
-		s.runAndPause()
-		since := s.age()
-		w := s.start(s.fastLink(), testGroup)
-		assert.Less(t, w.bytes, 1.2*since)
-		assert.Len(t, w.State().Pauses, 1)
-	})
+func retentionDoesNotRestartASearch(t *testing.T) {
+	s := newOldShard(t)
+	size := s.age()
+	time.AfterFunc(50*time.Second, func() { assert.NoError(t, s.DeleteRecords(testenv.Topic, s.shard, int64(*startRecords/4))) })
+	w := s.start(s.slowLink(), testGroup)
+	assert.Less(t, w.bytes, 1.2*0.75*size)
+	assert.Less(t, w.took, 90*time.Second)
+	next := s.start(s.fastLink(), s.others[0])
+	assert.Less(t, next.bytes, float64(indexedStart))
+	assert.Less(t, next.took, time.Second)
 }
 
-func TestAJoinBesideLoudNeighboursReadsBackToItsSnapshot(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		s := newOldShard(t)
-		s.start(s.fastLink(), testGroup)
-		records := max(130_000, min(*startRecords, 2_490_000)) // a snapshot is due after each 100,000
-		s.neighbours.Age(time.Duration(records/2000)*time.Second, records)
-		assert.Less(t, s.start(s.fastLink(), testGroup).bytes, 20e6)
-	})
+func aStoppedGroupReadsWhatWasWrittenSinceOnce(t *testing.T) {
+	s := newOldShard(t)
+	s.neighbours.Age(72*time.Hour, *startRecords/2)
+	s.runAndPause()
+	since := s.age()
+	w := s.start(s.fastLink(), testGroup)
+	assert.Less(t, w.bytes, 1.2*since)
+	assert.Len(t, w.State().Pauses, 1)
+}
+
+func aJoinBesideLoudNeighboursReadsBackToItsSnapshot(t *testing.T) {
+	s := newOldShard(t)
+	s.start(s.fastLink(), testGroup)
+	records := max(130_000, min(*startRecords, 2_490_000)) // a snapshot is due after each 100,000
+	s.neighbours.Age(time.Duration(records/2000)*time.Second, records)
+	assert.Less(t, s.start(s.fastLink(), testGroup).bytes, 20e6)
 }
 
 func TestStartsInAnIndexedShardAreCheap(t *testing.T) {
@@ -205,22 +210,20 @@ func TestAGroupWithOldRecordsAndNoBaseStartsAtOnce(t *testing.T) {
 	})
 }
 
-func TestAJoinReadsLargeCheckpointsAtMostTwice(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		s := newOldShard(t)
-		owner, key := s.NewFakeMember(1), lease.Key{Topic: "t"}
-		owner.Join("owner")
-		epoch := owner.Claim(key)
-		for next := range int64(100) {
-			owner.Write(lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{P: -1, Topics: []lease.TopicProgress{{
-				Topic: "t", Partitions: []int32{0}, Epochs: []int64{epoch}, Next: []int64{next}, Finished: []string{string(make([]byte, 240<<10))},
-			}}}})
-			s.neighbours.Age(time.Second, 100)
-		}
-		w := s.start(s.fastLink(), testGroup)
-		assert.Less(t, w.bytes, 1.7*float64(s.ShardBytes(s.shard)), "16 MiB stay in memory")
-		assert.EqualValues(t, 99, keyOf(w.Marshaler, "t", 0).Next)
-	})
+func aJoinReadsLargeCheckpointsAtMostTwice(t *testing.T) {
+	s := newOldShard(t)
+	owner, key := s.NewFakeMember(1), lease.Key{Topic: "t"}
+	owner.Join("owner")
+	epoch := owner.Claim(key)
+	for next := range int64(100) {
+		owner.Write(lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{P: -1, Topics: []lease.TopicProgress{{
+			Topic: "t", Partitions: []int32{0}, Epochs: []int64{epoch}, Next: []int64{next}, Finished: []string{string(make([]byte, 240<<10))},
+		}}}})
+		s.neighbours.Age(time.Second, 100)
+	}
+	w := s.start(s.fastLink(), testGroup)
+	assert.Less(t, w.bytes, 1.7*float64(s.ShardBytes(s.shard)), "16 MiB stay in memory")
+	assert.EqualValues(t, 99, keyOf(w.Marshaler, "t", 0).Next)
 }
 
 func TestAnObserverReadsAnOldShardOnce(t *testing.T) {

@@ -16,6 +16,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/search"
 	"github.com/kafka-marshal/marshal/internal/protocol/wire"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -36,7 +37,7 @@ func (s *oldShard) hideGroup(span time.Duration, last int64) {
 }
 
 func TestKafkasOffsetsExposeAWrongIndex(t *testing.T) {
-	for _, hidden := range []string{"the group", "its last run", "the group, and the offsets cannot be read"} {
+	for _, hidden := range rounds.First(1, []string{"the group", "its last run", "the group, and the offsets cannot be read"}) {
 		simulateSubtest(t, hidden, func(t *testing.T) {
 			s, last := newOldShard(t), int64(-1)
 			if hidden == "its last run" {
@@ -53,55 +54,58 @@ func TestKafkasOffsetsExposeAWrongIndex(t *testing.T) {
 	}
 }
 
-func TestMissingOffsetsDoNotMakeAGroupNew(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		s := newOldShard(t)
-		s.runAndPause()
-		s.DeleteGroup()
-		s.neighbours.Age(time.Hour, search.MinIndexed)
-		s.index()
-		assert.Len(t, s.start(s.fastLink(), testGroup).State().Pauses, 1)
+func TestStartsThatRelyOnAnIndex(t *testing.T) {
+	for name, test := range rounds.Cases(t, map[string]func(*testing.T){
+		"missing offsets": missingOffsetsDoNotMakeAGroupNew,
+		"a valid lease":   aWrongIndexCannotHideAValidLease,
+		"a hidden owner":  aHiddenOwnerThatComesBackJoinsTheNewHistory,
+		"no ACL to write": aSearchThatCannotBeUsedDoesNotPutOffTheLimit,
+	}, "a valid lease") {
+		simulateSubtest(t, name, test)
+	}
+}
+
+func missingOffsetsDoNotMakeAGroupNew(t *testing.T) {
+	s := newOldShard(t)
+	s.runAndPause()
+	s.DeleteGroup()
+	s.neighbours.Age(time.Hour, search.MinIndexed)
+	s.index()
+	assert.Len(t, s.start(s.fastLink(), testGroup).State().Pauses, 1)
+}
+
+func aWrongIndexCannotHideAValidLease(t *testing.T) {
+	s := newOldShard(t)
+	s.neighbours.Age(time.Hour, 2000)
+	s.silentOwner(lease.WireVersion, lease.MaxTTL)
+	s.hideGroup(lease.MaxTTL-time.Second, -1)
+	assert.Equal(t, "a", holderOf(s.start(s.fastLink(), testGroup).Marshaler, "t", 0))
+}
+
+func aHiddenOwnerThatComesBackJoinsTheNewHistory(t *testing.T) {
+	s := newOldShard(t)
+	s.neighbours.Age(time.Hour, 2000)
+	sleeper := s.marshaler("sleeper")
+	require.True(t, sleeper.ClaimPartition("t", 0))
+	mute := s.Faults().Add(testutil.Fault{Client: "sleeper", Keys: []kmsg.Key{kmsg.Produce, kmsg.OffsetCommit}, Do: testutil.Drop})
+	s.hideGroup(5*time.Minute, -1)
+
+	w := s.start(s.fastLink(), testGroup)
+	require.True(t, w.ClaimPartition("t", 0))
+	mute.Remove()
+	eventually(t, "the sleeper's new instance", func() bool {
+		assert.False(t, holds(sleeper) > 0 && leaseValid(sleeper))
+		return alive(w.Marshaler) == 2 && holderOf(sleeper, "t", 0) == "worker"
 	})
 }
 
-func TestAWrongIndexCannotHideAValidLease(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		s := newOldShard(t)
-		s.neighbours.Age(time.Hour, 2000)
-		s.silentOwner(lease.WireVersion, lease.MaxTTL)
-		s.hideGroup(lease.MaxTTL-time.Second, -1)
-		assert.Equal(t, "a", holderOf(s.start(s.fastLink(), testGroup).Marshaler, "t", 0))
-	})
-}
-
-func TestAHiddenOwnerThatComesBackJoinsTheNewHistory(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		s := newOldShard(t)
-		s.neighbours.Age(time.Hour, 2000)
-		sleeper := s.marshaler("sleeper")
-		require.True(t, sleeper.ClaimPartition("t", 0))
-		mute := s.Faults().Add(testutil.Fault{Client: "sleeper", Keys: []kmsg.Key{kmsg.Produce, kmsg.OffsetCommit}, Do: testutil.Drop})
-		s.hideGroup(5*time.Minute, -1)
-
-		w := s.start(s.fastLink(), testGroup)
-		require.True(t, w.ClaimPartition("t", 0))
-		mute.Remove()
-		eventually(t, "the sleeper's new instance", func() bool {
-			assert.False(t, holds(sleeper) > 0 && leaseValid(sleeper))
-			return alive(w.Marshaler) == 2 && holderOf(sleeper, "t", 0) == "worker"
-		})
-	})
-}
-
-func TestASearchThatCannotBeUsedDoesNotPutOffTheLimit(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		s := newOldShard(t)
-		s.hideGroup(time.Hour, -1)
-		s.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.TopicAuthorizationFailed, Count: -1})
-		began := time.Now()
-		_, err := s.connect(s.fastLink()).NewMarshaler("worker", testGroup)
-		assert.ErrorIs(t, err, context.DeadlineExceeded)
-		assert.ErrorIs(t, err, marshal.ErrAuthorization)
-		assert.Less(t, time.Since(began), 50*time.Second)
-	})
+func aSearchThatCannotBeUsedDoesNotPutOffTheLimit(t *testing.T) {
+	s := newOldShard(t)
+	s.hideGroup(time.Hour, -1)
+	s.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.TopicAuthorizationFailed, Count: -1})
+	began := time.Now()
+	_, err := s.connect(s.fastLink()).NewMarshaler("worker", testGroup)
+	assert.ErrorIs(t, err, context.DeadlineExceeded)
+	assert.ErrorIs(t, err, marshal.ErrAuthorization)
+	assert.Less(t, time.Since(began), 50*time.Second)
 }

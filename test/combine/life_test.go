@@ -35,7 +35,7 @@ func TestLives(t *testing.T) {
 			}()
 			r := rand.New(rand.NewPCG(seed, 61))
 			l := &life{lifePlan: newLifePlan(r), random: r, history: log.New(&record, "", 0)}
-			l.neighbourPlan = newNeighbourPlan(rand.New(rand.NewPCG(seed, 62)))
+			l.neighbourPlan = newNeighbourPlan(rand.New(rand.NewPCG(seed, 71)))
 			pprof.Do(bg, pprof.Labels("seed", fmt.Sprint(seed)), func(context.Context) { bubble(t, l.play) })
 		})
 	}

@@ -379,6 +379,9 @@ func (s *simulation) compareBase(p *process, from int64) {
 
 // compareWorlds holds the world of a process after a message against the reference after the same messages (S1).
 func (s *simulation) compareWorlds(p *process, e *entry) {
+	if e.void && e.rec.Kind == lease.KindProbe { // a gap's author reads it with the new history, and others with the old
+		return
+	}
 	if p.chain != e.chain {
 		if !s.truncated {
 			s.fail("S1", "%s has read another sequence of messages at %d", p.name, e.offset)

@@ -85,7 +85,7 @@ func (in *Inspector) At(ctx context.Context, group string, at time.Time, use fun
 		if err != nil {
 			return err
 		}
-		if r = g.replay; r == nil || g.activeAt == 0 { // the present tells whether the group exists
+		if r = g.replay; r == nil || g.activeAt == 0 { // the current state shows whether the group exists
 			_, _, err = s.latest(ctx, group)
 		}
 		if err == nil && r == nil {

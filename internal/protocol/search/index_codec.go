@@ -37,8 +37,11 @@ func (x *Index) Record(topicID lease.TopicID) lease.Record {
 // IndexOf returns the index that rec carries. It returns nil if there is none, or if it is malformed, too
 // large, about another topic or about offsets after its own.
 func IndexOf(rec *lease.Record, topicID lease.TopicID) *Index {
+	if rec.Kind != lease.KindProbe { // a reused record can still hold an earlier Probe's index
+		return nil
+	}
 	b := []byte(rec.Probe.Index)
-	if rec.Kind != lease.KindProbe || len(b) < len(topicID) || !topicID.Same(lease.TopicID(b)) {
+	if len(b) < len(topicID) || !topicID.Same(lease.TopicID(b)) {
 		return nil
 	}
 	b, ok := b[len(topicID):], true

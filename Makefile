@@ -72,7 +72,8 @@ BULK_TESTS = HandoverWithABusyKey BacklogUnderAQuota AdviceOnARecordThatTheBroke
 	HangingKeysDoNotDelayHealthyOnes RecommendedOptionsWaitOutAPartialOutage AReplayRunsWhilePostponedMessagesFillTheWorker \
 	AKeyEndsOnItsNewestMessage RunDoesNotKeepTheBatchesOfFailedMessages WarningAboutVeryLargeBatches \
 	ALaggingWorkerDownloadsItsBacklogOnce ADistantWorkerKeepsUpWithFranzGo RandomBacklogs Lives \
-	LongSearches StartsThatRelyOnAnIndex KafkasOffsetsExposeAWrongIndex CommandsReadAnOldShardOnceAndSkipWhatIsIndexed
+	LongSearches StartsThatRelyOnAnIndex KafkasOffsetsExposeAWrongIndex CommandsReadAnOldShardOnceAndSkipWhatIsIndexed \
+	AStartCatchesUpAfterALongSearch DrawnStarts
 BULK = Test($(shell tr ' ' '|' <<<'$(BULK_TESTS)'))
 BULK_PACKAGES = $(sort $(addprefix ./,$(dir $(shell git grep --untracked -lwE '^func $(BULK)' -- '*_test.go'))))
 

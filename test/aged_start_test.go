@@ -31,8 +31,8 @@ type oldShard struct {
 	others     []string // unused names of groups in the shard
 }
 
-func newOldShard(t *testing.T) *oldShard {
-	s := &oldShard{testEnv: newEnv(t, "t"), shard: lease.ShardOf(testGroup)}
+func newOldShard(t *testing.T, options ...testutil.Option) *oldShard {
+	s := &oldShard{testEnv: newEnvWith(t, append(options, testutil.WithTopic("t", 4))...), shard: lease.ShardOf(testGroup)}
 	s.SkipAudit = "the shard is too long"
 	s.others = testenv.GroupsInShard(s.shard, "service", 4)
 	s.neighbours = s.NewNeighbours(10, testenv.GroupsInShard(s.shard, "neighbour", 2)...)

@@ -57,6 +57,15 @@ func reportProgress(ctx context.Context, p Progress) {
 	}
 }
 
+// ReportProgress tells the handlers of ctx that the reader's search has advanced, and has at most left offsets to go.
+func (r *Reader) ReportProgress(ctx context.Context, left int64) {
+	reportProgress(ctx, r.progress(left))
+}
+
+func (r *Reader) progress(left int64) Progress {
+	return Progress{Shard: r.String(), Bytes: r.sizes.bytes, Left: left}
+}
+
 // Relay reports the searches of one goroutine to the callers that wait for it. The zero value is ready to use.
 type Relay struct {
 	mu      sync.Mutex

@@ -146,7 +146,7 @@ func (r *Reader) Step(ctx context.Context, to, left int64, each func(*Entry)) er
 	r.fetchLimit = r.sizes.estimate(to - from)
 	err := r.Advance(ctx, to, each)
 	r.fetchLimit = 0
-	progress := Progress{Shard: r.String(), Bytes: r.sizes.bytes, Left: left - (r.next - from)}
+	progress := r.progress(left - (r.next - from))
 	if err == nil {
 		reportProgress(ctx, progress)
 	} else if errors.Is(err, context.Canceled) && context.Cause(ctx) == context.DeadlineExceeded && progress.long() {

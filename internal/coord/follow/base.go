@@ -43,6 +43,8 @@ func (g *Group) findBase(ctx context.Context, reader *coordlog.Reader, unchanged
 	searching, done := context.WithCancel(ctx)
 	defer done()
 	ctx = coordlog.LogProgress(ctx, func(text string) {
+		g.r.startPolling() // or a long search would end far behind the neighbours
+		g.problems.Clear(replayProblem)
 		if learn(); purpose == search.ToJoin { // so that the next process gets further if this one is killed
 			sharing.Go(func() { g.shareIndex(searching) })
 		}
@@ -132,6 +134,9 @@ func (g *Group) awaitBase(ctx context.Context, reader *coordlog.Reader, f *baseS
 			reading.Decode(e)
 			b.Add(&reading.Record, e.Value, c.Clock.Mono())
 		}
+	}
+	if err := g.readCollected(ctx, reader, add); err != nil {
+		return history.Base{}, err
 	}
 	for {
 		records, wake := b.Tick(c.Clock.Mono(), g.r.tokenBase())

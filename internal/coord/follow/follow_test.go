@@ -288,3 +288,31 @@ func TestAReplayReadsFurtherIfItsBacklogOverflowed(t *testing.T) {
 	require.NoError(t, err)
 	assert.True(t, live)
 }
+
+func TestRecordsThatArriveDuringASearchArePassedOnOnce(t *testing.T) {
+	memnet.Simulate(t, func(t *testing.T) {
+		e, ctx := newEnv(t), testenv.Within(t, testenv.Patience)
+		g := e.follower.Acquire(testenv.Group)
+		require.NoError(t, g.r.awaitPosition(ctx))
+		reader, unchanged := g.r.newReader()
+		defer reader.Close()
+		g.collect()
+		owner := e.addOwner()
+		owner.Heartbeat()
+		end := owner.Heartbeat() + 1
+		require.NoError(t, g.r.catchUp(ctx, reader, end, unchanged))
+		readFrom := func(from int64) (offsets []int64) {
+			note := func(e *coordlog.Entry) { offsets = append(offsets, e.Offset) }
+			reader.SeekTo(from)
+			require.NoError(t, g.readCollected(ctx, reader, note))
+			assert.Equal(t, end-1, reader.Position())
+			require.NoError(t, reader.ReadTo(ctx, end, note))
+			return offsets
+		}
+		assert.Equal(t, []int64{1, 2, 3}, readFrom(1))
+		g.mu.Lock()
+		g.backlog = coordlog.Backlog{Overrun: true}
+		g.mu.Unlock()
+		assert.Equal(t, []int64{1, 2, 3}, readFrom(1))
+	})
+}

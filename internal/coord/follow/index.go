@@ -77,6 +77,9 @@ func (g *Group) declareGap(ctx context.Context, reader *coordlog.Reader, gap sea
 			decided, confirmed = gap.Check(&reading.Record)
 		}
 	}
+	if err := g.readCollected(ctx, reader, check); err != nil {
+		return err
+	}
 	for written := (time.Time{}); !decided; {
 		if time.Since(written) >= gapInterval {
 			if err := g.appendAll(ctx, p, []lease.Record{gap.Record(reader.Position())}); err != nil {

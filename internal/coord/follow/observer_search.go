@@ -11,6 +11,10 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/search"
 )
 
+// electionTime is how long an observer's search may fail before the rationalizer starts polling. From then on,
+// each group that is still missing costs a reading of its own.
+const electionTime = 10 * time.Second
+
 // find discovers and replays the groups that are not followed yet, in one search of the shard. The
 // rationalizer starts polling afterwards, so that it has not passed any of their later records.
 func (d *discovery) find(ctx context.Context) error {
@@ -25,9 +29,11 @@ func (d *discovery) find(ctx context.Context) error {
 		d.add(g)
 	}
 	reader, unchanged := d.r.newReader()
-	reader.OnRetry = func(err error, _ time.Duration) error {
+	reader.OnRetry = func(err error, failing time.Duration) error {
 		d.failed(err)
-		d.r.startPolling() // it notices if the log has changed
+		if failing > electionTime {
+			d.r.startPolling() // it notices if the log has changed
+		}
 		return unchanged()
 	}
 	defer reader.Close()
@@ -48,7 +54,7 @@ func (d *discovery) find(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return d.r.catchUp(ctx, end, unchanged) // until then, running members can look overdue
+	return d.r.catchUp(ctx, reader, end, unchanged) // until then, running members can look overdue
 }
 
 // follow replays the group of a trail whose search began at end, or records why it is unreadable.

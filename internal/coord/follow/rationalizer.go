@@ -36,7 +36,7 @@ type rationalizer struct {
 	discovery *discovery            // nil unless this process is an observer
 
 	// Polling starts after the first replay of the coordination topic, so that the two can use the
-	// same connection.
+	// same connection. It starts earlier if that replay takes long.
 	polling      chan struct{}
 	startPolling func()
 
@@ -265,14 +265,19 @@ func (r *rationalizer) awaitPosition(ctx context.Context) error {
 	}
 }
 
-// catchUp waits until the position has reached an offset that the log has.
-func (r *rationalizer) catchUp(ctx context.Context, offset int64, unchanged func() error) error {
+// catchUp waits until the position has reached an offset that the log has. That counts as progress of
+// the reader's search.
+func (r *rationalizer) catchUp(ctx context.Context, reader *coordlog.Reader, offset int64, unchanged func() error) error {
 	const checkEvery = 10 * time.Millisecond
 	r.startPolling()
-	for r.position() < offset {
+	for reached := r.position(); reached < offset; {
 		clock.Sleep(ctx, checkEvery)
 		if err := cmp.Or(ctx.Err(), unchanged()); err != nil {
 			return err
+		}
+		if next := r.position(); next > reached {
+			reached = next
+			reader.ReportProgress(ctx, max(offset-next, 0))
 		}
 	}
 	return nil

@@ -139,7 +139,7 @@ func (g *Group) replay(ctx context.Context) error {
 		err = g.replayFrom(ctx, reader, unchanged, base, found.Trail(), found.End())
 	}
 	if errors.Is(err, errSearchAgain) { // the next search must include the record that has ended this one
-		return g.r.catchUp(ctx, reader.Position(), unchanged)
+		return g.r.catchUp(ctx, reader, reader.Position(), unchanged)
 	}
 	return err
 }
@@ -170,6 +170,9 @@ func (g *Group) replayFrom(ctx context.Context, reader *coordlog.Reader, unchang
 		return err
 	}
 	reader.SeekTo(max(base.From, end))
+	if err := g.readCollected(ctx, reader, apply); err != nil {
+		return err
+	}
 	for {
 		upTo := max(g.collect(), scanned)
 		if err := unchanged(); err != nil {
@@ -216,4 +219,27 @@ func (g *Group) collect() int64 {
 	defer g.mu.Unlock()
 	g.collecting, g.backlog = true, coordlog.Backlog{}
 	return g.r.position()
+}
+
+// readCollected moves the reader over what the rationalizer has read meanwhile, and passes at least the group's
+// messages to each. It downloads them again only if the backlog lacks them. The reader must not be below the
+// offset that collect has returned.
+func (g *Group) readCollected(ctx context.Context, reader *coordlog.Reader, each func(*coordlog.Entry)) error {
+	g.mu.Lock()
+	span := lease.Span{From: reader.Position(), To: g.r.position() - 1} // the last message may not be in the backlog yet
+	entries, complete := g.backlog.Entries, g.collecting && !g.backlog.Overrun
+	g.mu.Unlock()
+	if span.To <= span.From {
+		return nil
+	}
+	if !complete {
+		return reader.ReadSpan(ctx, span, span.To-span.From, each)
+	}
+	for _, e := range entries {
+		if span.Contains(e.Offset) {
+			each(&e)
+		}
+	}
+	reader.SeekTo(span.To)
+	return nil
 }

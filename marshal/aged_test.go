@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/testenv"
@@ -120,6 +121,21 @@ func TestOnlyATimeoutThatWasSetEndsASearch(t *testing.T) {
 			assert.Less(t, m.bytes, size*3/2, "only the last minutes are read again, to join")
 			assert.Greater(t, m.took, 30*time.Second)
 			assert.Contains(t, m.errs, "searching the coordination topic")
+		}
+	})
+}
+
+func TestCommandsThatReadEverythingShowTheirProgress(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f := newAgedFleet(t)
+		f.broker.SkipAudit = "the shard is padded with junk"
+		require.NoError(t, f.CreateTopic(testenv.Topic, lease.Shards, nil))
+		_, err := f.broker.Fill(testenv.Topic, f.shard, 100, 50_000) // more than one response holds
+		require.NoError(t, err)
+		f.runJob()
+		f.bandwidth = f.broker.ShardBytes(f.shard) / 40
+		for _, command := range []string{"verify", "log"} {
+			assert.Contains(t, f.meter(0, command+" -group orders").errs, "searching the coordination topic")
 		}
 	})
 }

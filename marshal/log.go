@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/suggest"
 )
@@ -102,7 +103,12 @@ func showLog(ctx context.Context, args []string, stdout, stderr io.Writer) error
 	var records, young, shown int
 	var newest marshal.LogRecord
 	topics := map[string]bool{}
-	for rec, err := range c.Log(ctx, *group) {
+	reading := coordlog.LogProgress(ctx, func(text string) {
+		if shown == 0 { // later notes would disturb a pager
+			t.flags.note(text)
+		}
+	})
+	for rec, err := range c.Log(reading, *group) {
 		if err != nil {
 			return &unreadableError{err}
 		}

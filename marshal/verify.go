@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 )
 
 const aboutVerify = `
@@ -73,7 +74,7 @@ func verify(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	defer end()
 	r := report{Unreplayed: []string{}, Found: []marshal.LogRecord{}}
 	replayed := map[string]bool{} // for each group with records in the coordination topic, whether any was applied
-	for rec, err := range c.Log(ctx, *group) {
+	for rec, err := range c.Log(coordlog.LogProgress(ctx, t.flags.note), *group) {
 		if err != nil {
 			return &unreadableError{err}
 		}

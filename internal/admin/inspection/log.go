@@ -112,11 +112,12 @@ func (r *logReader) shardRanges(ctx context.Context) ([]shardRange, error) {
 	return all, err
 }
 
-// each passes the messages in s to f, in order, until f returns false.
-func (r *logReader) each(ctx context.Context, reader *coordlog.Reader, s shardRange, f func(*coordlog.Entry) bool) error {
+// each passes the messages in s to f, in order, until f returns false. remaining is how many offsets the
+// caller may read afterwards, for the reports of progress.
+func (r *logReader) each(ctx context.Context, reader *coordlog.Reader, s shardRange, remaining int64, f func(*coordlog.Entry) bool) error {
 	reader.SeekTo(s.start)
 	for more := true; more && !r.stopped && reader.Position() < s.end; {
-		err := reader.Step(ctx, s.end, s.end-reader.Position(), func(e *coordlog.Entry) {
+		err := reader.Step(ctx, s.end, s.end-reader.Position()+remaining, func(e *coordlog.Entry) {
 			if more && (r.group == "" || string(e.Key) == r.group) {
 				more = f(e)
 			}
@@ -136,7 +137,7 @@ func (r *logReader) survey(ctx context.Context, reader *coordlog.Reader, s *shar
 		err := reader.ConfirmEnd(ctx, max(s.start, s.end))
 		if err == nil {
 			s.end = reader.Position()
-			err = r.each(ctx, reader, *s, finder.visit)
+			err = r.each(ctx, reader, *s, s.end-s.start, finder.visit)
 		}
 		moved, ok := errors.AsType[*coordlog.StartMovedError](err)
 		if !ok {
@@ -165,7 +166,7 @@ func (r *logReader) shard(ctx context.Context, s shardRange, yield func(Audited)
 	}
 	audits := map[string]*audit.Audit{}
 	var reading coordlog.Decoder
-	return r.each(ctx, reader, s, func(e *coordlog.Entry) bool {
+	return r.each(ctx, reader, s, 0, func(e *coordlog.Entry) bool {
 		group := string(e.Key)
 		reading.Decode(e)
 		a := audits[group]

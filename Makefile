@@ -73,7 +73,9 @@ BULK_TESTS = HandoverWithABusyKey BacklogUnderAQuota AdviceOnARecordThatTheBroke
 	AKeyEndsOnItsNewestMessage RunDoesNotKeepTheBatchesOfFailedMessages WarningAboutVeryLargeBatches \
 	ALaggingWorkerDownloadsItsBacklogOnce ADistantWorkerKeepsUpWithFranzGo RandomBacklogs Lives \
 	LongSearches StartsThatRelyOnAnIndex KafkasOffsetsExposeAWrongIndex CommandsReadAnOldShardOnceAndSkipWhatIsIndexed \
-	AStartCatchesUpAfterALongSearch DrawnStarts
+	AStartCatchesUpAfterALongSearch DrawnStarts ABacklogDoesNotDelay.* AHangingBacklogDoesNotDelayOtherTopics \
+	AnApplicationGetsABatchOfEveryPartitionIfTheyFit HealthyNamesTheMemoryThatAnApplicationNeeds \
+	DiscardsBecomeRareOnceEveryPartitionHasHadATurn AWorkerAsksForMoreWhenFetchesAreTheLimit AFullLinkIsNotTakenForSilence
 BULK = Test($(shell tr ' ' '|' <<<'$(BULK_TESTS)'))
 BULK_PACKAGES = $(sort $(addprefix ./,$(dir $(shell git grep --untracked -lwE '^func $(BULK)' -- '*_test.go'))))
 

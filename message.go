@@ -34,6 +34,7 @@ func NewTestMessage(m sarama.ConsumerMessage, token int64) *Message {
 // partition that commits them, if any.
 func takeMessages(buffer *fetch.Partition, from *partition, limit, maxBytes int) []Message {
 	var taken []Message
+	buffer.HoldsNothing()
 	buffer.Take(limit, maxBytes, func(records *fetch.Batch, win *window.Window, total int) int {
 		if cap(taken) < total {
 			taken = make([]Message, 0, total)

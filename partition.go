@@ -69,11 +69,6 @@ func newPartition(c *claim, id int32, at start.Position, limit int) *partition {
 // Open reports whether the claim allows delivery and the partition is not paused.
 func (p *partition) Open() bool { return p.claim.open.Load() && !p.paused.Load() }
 
-// HasOwnReader reports whether the application reads the partition through its Claim.
-func (p *partition) HasOwnReader() bool {
-	return p.claim.dispatcher.Load() != p.claim.consumer.dispatcher
-}
-
 // Ready adds the partition to the ready queue and has it read. It may deliver before it returns, so
 // the caller must not hold the fetcher's or a buffer's lock.
 func (p *partition) Ready() {

@@ -155,6 +155,25 @@ func TestRunHandlesSmallMessagesWhileLargeOnesFillItsMemory(t *testing.T) {
 	})
 }
 
+func TestRunContinuesWithinItsShareWhileLargeMessagesFillItsMemory(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		const partitions, size = 18, 256 << 10
+		b := newEnvWith(t, testutil.WithTopic("t", partitions+1))
+		for p := range int32(partitions) {
+			b.produceSized(p, size, "bad")
+		}
+		w := b.runWorker("a", marshal.ConsumerOptions{MaxBufferedBytes: memoryBudget}, marshal.RunOptions{}, func(ctx context.Context, m *marshal.Message) error {
+			if m.Partition == partitions {
+				time.Sleep(200 * time.Millisecond)
+			}
+			return failKey("bad")(ctx, m)
+		})
+		eventually(t, "a full budget", func() bool { return w.bufferedBytes() > memoryBudget && w.Stats().Retried > 10*partitions })
+		b.produceSized(partitions, 40<<10, cycleKeys(9, 9)...) // two fit in its share
+		w.awaitHandled(9)
+	})
+}
+
 func TestRunLendsTheMemoryOfIdlePartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWith(t, testutil.WithTopic("t", 48))

@@ -171,6 +171,22 @@ func TestAPartitionWhoseFetchesAreSlowIsNotCalledSilent(t *testing.T) {
 	})
 }
 
+func TestAResponseThatArrivesSlowlyIsNotTakenForSilence(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		log, seen := testenv.CaptureLogs(t)
+		narrow := marshal.WithSaramaConfig(b.NewLink(100_000, time.Millisecond).Config("a"))
+		m := b.marshaler("a", narrow, marshal.WithLogger(log), marshal.WithLease(marshal.LeaseTTL, 0))
+		k := collect(t, b.consumer(m, marshal.ConsumerOptions{LagInterval: 100 * time.Millisecond}, "t"))
+		b.produceKeys(0, "first")
+		eventually(t, "the first message", func() bool { return k.count() == 1 })
+		b.produceSized(0, 600_000, "six seconds")
+		time.Sleep(7 * time.Second)
+		assert.Equal(t, 2, k.count())
+		assert.False(t, seen.Has("warning", "is stuck at"))
+	})
+}
+
 // The original released by velocities, which are wrong where there is one sample, or nothing to do. Here a partition is given up when one
 // message in hand is not finished for StallTimeout: being behind, idle, slow or new is no reason.
 func TestOnlyAStalledMessageReleasesAPartition(t *testing.T) {

@@ -70,6 +70,7 @@ type FetchConn struct {
 	at        time.Time // when the latest request was sent
 	resp      kmsg.FetchResponse
 	spare     atomic.Pointer[FetchResponse] // a recycled response
+	receiving atomic.Bool
 
 	ctx       context.Context // ends at Close
 	cancel    context.CancelFunc
@@ -327,6 +328,9 @@ func (f *FetchConn) Receive() (*FetchResponse, error) {
 	return a, nil
 }
 
+// Receiving reports whether a response has begun to arrive, and is not complete. Any goroutine may call it.
+func (f *FetchConn) Receiving() bool { return f.receiving.Load() }
+
 // setBusy records whether the connection is in use, and reports whether f is still open.
 func (f *FetchConn) setBusy(busy bool) bool {
 	f.mu.Lock()
@@ -361,7 +365,9 @@ func (f *FetchConn) receive() (*FetchResponse, error) {
 		return nil, fmt.Errorf("%w: data after the end of a response", ErrCorrupt)
 	}
 	began := time.Now()
+	f.receiving.Store(true)
 	a, err := f.readBody(size)
+	f.receiving.Store(false)
 	if err != nil {
 		return nil, err
 	}

@@ -118,7 +118,7 @@ func (m *memory[M]) release(j *job[M]) {
 }
 
 func (m *memory[M]) releaseBytes(of *source[M], bytes int) {
-	if of.partition.Buffer.Release(bytes) {
+	if of.partition.Buffer.Release(bytes) || of.cramped { // its next message may fit in its share now
 		m.resume(of)
 	}
 	if len(m.cramped) > 0 && !m.fetcher.HoldsTooMuch() {

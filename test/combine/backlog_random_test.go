@@ -95,13 +95,18 @@ func (p backlogPlan) serialFetches() int {
 	return p.Partitions*p.Batches/min(each, p.Partitions*max(min(each/p.Partitions, mB/p.Sizes[0]), 1)) + 1
 }
 
-// TestRandomBacklogs draws a backlog, a network, an application and MaxBufferedBytes, each over its orders of
-// magnitude. It checks the bytes downloaded, the memory, the time, and that no partition starves.
+// TestRandomBacklogs draws one to four topics, a network, an application and MaxBufferedBytes, each over its
+// orders of magnitude. It checks the bytes downloaded, the memory, the time, and that no partition starves.
+// A single topic also meets events. Several topics are a mixture (backlog_mixture_test.go).
 func TestRandomBacklogs(t *testing.T) {
 	for i := range seedsToPlay() {
 		seed := *firstSeed + i
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Parallel()
+			if m := newMixture(seed); len(m.Topics) > 1 {
+				m.check(t)
+				return
+			}
 			p := newBacklogPlan(seed)
 			defer func() {
 				if t.Failed() {
@@ -160,7 +165,7 @@ func (p backlogPlan) playReader(t *testing.T, c *catchUp) {
 	time.Sleep(usual / 20)
 	repeats := 0
 	if p.Election {
-		c.moveLeaders()
+		c.placeLeaders(1)
 		repeats++
 	}
 	if p.Seek {
@@ -203,7 +208,7 @@ func (p backlogPlan) play(t *testing.T, c *catchUp) {
 	repeats, partition := 0, int32(c.random.IntN(p.Partitions))
 	var pauses time.Duration
 	if p.Election {
-		c.moveLeaders()
+		c.placeLeaders(1)
 		repeats++
 	}
 	if p.Pause {
@@ -232,9 +237,16 @@ func (p backlogPlan) play(t *testing.T, c *catchUp) {
 	}
 	delays := pauses + 100*roundTrip + 10*p.Call + 10*time.Second
 	c.await(2*usual + delays - time.Since(began))
+	t.Logf("the slowest messages took [%v]", time.Since(began))
 	assert.Less(t, c.longestWait(), p.turn(2*usual)+delays, "the longest wait of a partition")
 	p.checkDownloads(t, c, repeats)
 	c.checkMemoryAndHealth()
+}
+
+// isSlow reports whether a partition may go without a call for over a second, although it has messages in memory.
+func (p backlogPlan) isSlow() bool {
+	oneReader := p.Way == readMessages || p.Way == readBatches || p.Way == readChannel
+	return p.Call > time.Second || oneReader && time.Duration(p.Partitions)*p.Call > time.Second
 }
 
 // checkDownloads checks the bytes downloaded, given how often the whole memory may have been fetched again.
@@ -248,6 +260,9 @@ func (p backlogPlan) checkDownloads(t *testing.T, c *catchUp, repeats int) {
 	}
 	again := float64(repeats)*float64(min(p.Memory, p.Partitions*p.Batches*p.Sizes[0]))/growth + float64((repeats+1)*(2*p.Brokers*c.largestOnWire+firstResponses))
 	again += float64(20 * p.Partitions * p.Batches) // a request may end with the size of a further batch
+	if p.isSlow() {
+		again += c.allowance(time.Since(c.began))
+	}
 	times := 1.2
 	if len(p.Sizes) > 1 && !p.WholeBatches { // until the next size is known, a request may end within a large batch
 		times = 1.35

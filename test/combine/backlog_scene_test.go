@@ -30,6 +30,27 @@ type backlog struct {
 	Growth            int   // by decompression with zstd, or 0 for no compression
 	WholeBatches      bool  // the brokers do not cut batches short as Kafka does
 	Distance          distance
+	ReadTime          time.Duration // see downloads.readTime
+	OneRead           bool          // see downloads.oneRead
+	Others            []backlog     // further topics, on the same brokers and network
+}
+
+// stock is one topic of a scene. The scene numbers the partitions of all its topics consecutively.
+type stock struct {
+	backlog
+	name    string
+	first   int32                // the scene's number of partition 0
+	encoded map[int]encodedBatch // by size
+	random  *rand.Rand
+	slowest time.Duration // the longest time from appending a message to the end of its call
+}
+
+// partitions returns the scene's numbers of the topic's partitions.
+func (s *stock) partitions() (numbers []int32) {
+	for p := range int32(s.Partitions + s.Spare) {
+		numbers = append(numbers, s.first+p)
+	}
+	return numbers
 }
 
 // reading is a way to read.
@@ -44,6 +65,7 @@ const (
 	readChannel    reading = "ConsumeChannel"
 	readClaims     reading = "Claims"
 	readReader     reading = "Reader" // see backlogPlan.playReader
+	readOwnWay     reading = "reader" // see catchUp.reader
 )
 
 // catchUp is a scene in which workers read a backlog through the gateway.
@@ -53,20 +75,24 @@ type catchUp struct {
 	way  reading
 	work func(ctx context.Context, partition int32) // a call of the application, for a message or a batch
 
+	reader func(context.Context, *marshal.Consumer) error // for readOwnWay
+
+	topics        []*stock // the backlog itself, which is topic t, and its Others
 	random        *rand.Rand
-	encoded       map[int]encodedBatch // by size
-	stored        int                  // bytes on the wire
+	stored        int // bytes on the wire
 	largestOnWire int
 	largest       int // the memory that a batch can take
 
 	tally    sync.Mutex
 	ends     []int64
 	seen     [][]bool
+	appended [][]time.Time
 	left     int           // messages
 	lastSeen []time.Time   // by partition
 	longest  time.Duration // see longestWait
 	peak     int           // BufferedBytes of a worker
 	troubles []string      // partitions that Healthy has called stuck or unreadable
+	starved  string        // what Healthy has last said about MaxBufferedBytes
 }
 
 type encodedBatch struct {
@@ -74,24 +100,29 @@ type encodedBatch struct {
 	messages       int
 }
 
-// playBacklog fills the topic, and runs f on the fake clock.
+// playBacklog fills the topics, and runs f on the fake clock.
 func playBacklog(t *testing.T, b backlog, f func(*testing.T, *catchUp)) {
 	bubble(t, func(t *testing.T) {
-		n := b.Partitions + b.Spare
+		n := 0
 		k := testutil.NewCluster(t, testutil.WithBrokers(cmp.Or(b.Brokers, 1)))
-		must(t, k.CreateTopic("t", int32(n), map[string]string{"max.message.bytes": "20000000"}))
+		var topics []*stock
+		for i, topic := range append([]backlog{b}, b.Others...) {
+			s := &stock{backlog: topic, name: string(rune('t' + i)), first: int32(n), encoded: map[int]encodedBatch{}}
+			must(t, k.CreateTopic(s.name, int32(s.Partitions+s.Spare), map[string]string{"max.message.bytes": "20000000"}))
+			s.random = rand.New(rand.NewPCG(1, uint64(n+s.Partitions+s.Spare)))
+			topics, n = append(topics, s), n+s.Partitions+s.Spare
+		}
 		c := &catchUp{
 			scene: &scene{t: t, k: k, began: time.Now(), gateway: newGateway(t, k)}, backlog: b, way: runByKey,
-			work: func(context.Context, int32) {}, random: rand.New(rand.NewPCG(1, uint64(n))), encoded: map[int]encodedBatch{},
-			ends: make([]int64, n), seen: make([][]bool, n), lastSeen: make([]time.Time, n),
+			work: func(context.Context, int32) {}, random: topics[0].random, topics: topics,
+			ends: make([]int64, n), seen: make([][]bool, n), appended: make([][]time.Time, n), lastSeen: make([]time.Time, n),
 		}
 		c.gateway.distance = b.Distance
-		c.gateway.follow("t", !b.WholeBatches)
-		for p := range int32(n) {
-			must(t, k.Kfake().MoveTopicPartition("t", p, p%int32(len(k.Addrs()))))
-			for i := 0; i < b.Batches && int(p) < b.Partitions; i++ {
-				c.append(p, pick(c.random, b.Sizes...))
-			}
+		c.gateway.follow(c.topicNames(), !b.WholeBatches)
+		c.gateway.downloads.readTime, c.gateway.downloads.oneRead = b.ReadTime, b.OneRead
+		c.placeLeaders(0)
+		for _, s := range topics {
+			c.fill(s, s.Batches)
 		}
 		t.Cleanup(func() {
 			if t.Failed() {
@@ -102,36 +133,66 @@ func playBacklog(t *testing.T, b backlog, f func(*testing.T, *catchUp)) {
 	})
 }
 
+func (c *catchUp) topicNames() (names []string) {
+	for _, s := range c.topics {
+		names = append(names, s.name)
+	}
+	return names
+}
+
+// topicOf returns the index of a partition's topic.
+func (c *catchUp) topicOf(partition int32) int {
+	return slices.IndexFunc(c.topics, func(s *stock) bool { return int(partition-s.first) < s.Partitions+s.Spare })
+}
+
+// numberOf returns the scene's number of a message's partition.
+func (c *catchUp) numberOf(m *marshal.Message) int32 {
+	return c.topics[m.Topic[0]-'t'].first + m.Partition
+}
+
+// fill adds that many batches to each partition of a topic, except for the spare ones.
+func (c *catchUp) fill(s *stock, batches int) {
+	for _, p := range s.partitions()[:s.Partitions] {
+		for range batches {
+			c.append(p, pick(s.random, s.Sizes...))
+		}
+	}
+}
+
 // append adds a batch of about that size to a partition.
 func (c *catchUp) append(partition int32, size int) {
-	b, ok := c.encoded[size]
+	s := c.topics[c.topicOf(partition)]
+	b, ok := s.encoded[size]
 	if !ok {
-		b.messages = max(size/c.Message, 1)
-		b.bytes, b.standIn = c.encode(b.messages, size/b.messages, c.Growth), c.encode(b.messages, 0, 0)
-		c.encoded[size] = b
+		b.messages = max(size/s.Message, 1)
+		b.bytes, b.standIn = c.encode(s.random, b.messages, size/b.messages, s.Growth), c.encode(s.random, b.messages, 0, 0)
+		s.encoded[size] = b
 	}
 	c.tally.Lock()
 	offset := c.ends[partition]
 	c.ends[partition] += int64(b.messages)
 	c.seen[partition] = append(c.seen[partition], make([]bool, b.messages)...)
+	c.appended[partition] = append(c.appended[partition], slices.Repeat([]time.Time{time.Now()}, b.messages)...)
 	c.left += b.messages
-	c.tally.Unlock()
 	c.stored, c.largestOnWire = c.stored+len(b.bytes), max(c.largestOnWire, len(b.bytes))
-	c.gateway.store("t", partition, offset, b.bytes, b.standIn)
+	c.tally.Unlock()
+	c.gateway.store(s.name, partition-s.first, offset, b.bytes, b.standIn)
 }
 
-func (c *catchUp) encode(messages, valueBytes, growth int) []byte {
+func (c *catchUp) encode(random *rand.Rand, messages, valueBytes, growth int) []byte {
 	var records []byte
 	for i := range messages {
 		value := make([]byte, valueBytes)
 		for j := 0; growth > 0 && j < len(value)/growth; j++ {
-			value[j] = byte(c.random.Uint32())
+			value[j] = byte(random.Uint32())
 		}
 		record := kmsg.Record{OffsetDelta: int32(i), Key: fmt.Append(nil, i), Value: value}
 		body := record.AppendTo(nil)[1:] // without its length, which is 0 here
 		records = append(kbin.AppendVarint(records, int32(len(body))), body...)
 	}
+	c.tally.Lock()
 	c.largest = max(c.largest, len(records)*5/4+500) // a decompressed batch may have spare capacity
+	c.tally.Unlock()
 	now := time.Now().UnixMilli()
 	batch := kmsg.RecordBatch{
 		Magic: 2, ProducerID: -1, ProducerEpoch: -1, FirstSequence: -1, PartitionLeaderEpoch: -1,
@@ -152,23 +213,24 @@ func (c *catchUp) encode(messages, valueBytes, growth int) []byte {
 func (c *catchUp) handle(ctx context.Context, messages ...*marshal.Message) error {
 	c.tally.Lock()
 	for _, m := range messages {
-		c.lastSeen[m.Partition] = time.Now()
+		c.lastSeen[c.numberOf(m)] = time.Now()
 	}
 	c.tally.Unlock()
-	if c.work(ctx, messages[0].Partition); ctx.Err() != nil {
+	if c.work(ctx, c.numberOf(messages[0])); ctx.Err() != nil {
 		return ctx.Err()
 	}
 	c.tally.Lock()
 	defer c.tally.Unlock()
 	for _, m := range messages {
-		if seen := &c.seen[m.Partition][m.Offset]; !*seen {
-			*seen, c.left = true, c.left-1
+		if p := c.numberOf(m); !c.seen[p][m.Offset] {
+			s := c.topics[c.topicOf(p)]
+			c.seen[p][m.Offset], c.left, s.slowest = true, c.left-1, max(s.slowest, time.Since(c.appended[p][m.Offset]))
 		}
 	}
 	return nil
 }
 
-// forget expects the messages of a partition again, after a seek to its start.
+// forget expects the messages of a partition of t again, after a seek to its start.
 func (c *catchUp) forget(partition int32) {
 	c.tally.Lock()
 	defer c.tally.Unlock()
@@ -179,16 +241,18 @@ func (c *catchUp) forget(partition int32) {
 		}
 	}
 	c.gateway.locked(func() {
-		for _, b := range c.gateway.downloads.logs[partition] {
+		for _, b := range c.gateway.downloads.logs[topicPartition{"t", partition}] {
 			c.stored += len(b.bytes)
 		}
 	})
 }
 
-// moveLeaders gives each partition to the next broker.
-func (c *catchUp) moveLeaders() {
-	for p := range int32(len(c.ends)) {
-		must(c.t, c.k.Kfake().MoveTopicPartition("t", p, (p+1)%int32(len(c.k.Addrs()))))
+// placeLeaders spreads the partitions over the brokers, starting with the given one.
+func (c *catchUp) placeLeaders(first int32) {
+	for _, s := range c.topics {
+		for _, p := range s.partitions() {
+			must(c.t, c.k.Kfake().MoveTopicPartition(s.name, p-s.first, (p+first)%int32(len(c.k.Addrs()))))
+		}
 	}
 }
 
@@ -203,7 +267,7 @@ func (c *catchUp) join(id string) *process {
 	var err error
 	p.m, err = member(&p.link, id, id, c.scene)
 	must(c.t, err)
-	p.c, err = p.m.NewConsumer([]string{"t"}, c.co)
+	p.c, err = p.m.NewConsumer(c.topicNames(), c.co)
 	must(c.t, err)
 	ctx, cancel := context.WithCancel(bg)
 	p.cancel = cancel
@@ -234,6 +298,8 @@ func (c *catchUp) read(ctx context.Context, consumer *marshal.Consumer, wg *sync
 	}
 	options := c.ro
 	switch c.way {
+	case readOwnWay:
+		return c.reader(ctx, consumer)
 	case runByPartition:
 		options.Order = marshal.OrderByPartition
 		fallthrough
@@ -292,6 +358,9 @@ func (c *catchUp) watch(ctx context.Context, consumer *marshal.Consumer) {
 		if strings.Contains(health, "is stuck at") || strings.Contains(health, "cannot be read") {
 			c.troubles = append(c.troubles, health)
 		}
+		if strings.Contains(health, "wait for memory") {
+			c.starved = health
+		}
 		for p, at := range c.lastSeen {
 			if end := c.ends[p]; p < c.Partitions && end > 0 && !c.seen[p][end-1] {
 				c.longest = max(c.longest, time.Since(cmp.Or(at, began)))
@@ -329,6 +398,20 @@ func (c *catchUp) awaitPartition(partition int32, n int, limit time.Duration) ti
 	return time.Since(began)
 }
 
+// slowest returns the longest time that a message of a topic has taken, from when it was appended. It waits
+// until all have been handled, and returns more than limit if that takes longer.
+func (c *catchUp) slowest(topic int, limit time.Duration) time.Duration {
+	s, began := c.topics[topic], time.Now()
+	for _, p := range s.partitions() {
+		if c.awaitPartition(p, int(c.ends[p]), limit-time.Since(began)); time.Since(began) > limit {
+			return time.Since(began)
+		}
+	}
+	c.tally.Lock()
+	defer c.tally.Unlock()
+	return s.slowest
+}
+
 // longestWait returns the longest time that a partition with a backlog has gone without a message.
 func (c *catchUp) longestWait() time.Duration {
 	c.tally.Lock()
@@ -336,10 +419,15 @@ func (c *catchUp) longestWait() time.Duration {
 	return c.longest
 }
 
-// downloads returns the bytes downloaded, as a multiple of the topic's size.
+// downloads returns the bytes downloaded, as a multiple of the topics' size.
 func (c *catchUp) downloads() float64 {
 	bytes, _ := c.gateway.downloaded()
 	return float64(bytes) / float64(c.stored)
+}
+
+// allowance returns what a worker may download again, beside a fifth of its backlog, while partitions wait for memory.
+func (c *catchUp) allowance(waiting time.Duration) float64 {
+	return float64(cmp.Or(c.co.MaxBufferedBytes, 64<<20)) / 64 * waiting.Seconds()
 }
 
 // checkMemoryAndHealth checks the bound in the godoc of MaxBufferedBytes, and that waiting was not taken for a fault.
@@ -350,7 +438,11 @@ func (c *catchUp) checkMemoryAndHealth() {
 	fetches := 2 * cmp.Or(c.Brokers, 1)
 	limit := cmp.Or(c.co.MaxBufferedBytes, 64<<20)
 	const overhead = 1000 // of a message
-	if oneEach := (c.Message + overhead) * len(c.ends); strings.HasPrefix(string(c.way), "Run") && oneEach > limit/16 {
+	oneEach := 0
+	for _, s := range c.topics {
+		oneEach += (s.Message + overhead) * (s.Partitions + s.Spare)
+	}
+	if strings.HasPrefix(string(c.way), "Run") && oneEach > limit/16 {
 		exceedShares := oneEach > limit/2
 		if limit = max(limit, 4<<20); exceedShares { // such messages may fill the limit by themselves, beside the batches
 			limit += min(oneEach, limit)

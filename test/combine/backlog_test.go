@@ -64,7 +64,11 @@ func TestALaggingWorkerDownloadsItsBacklogOnce(t *testing.T) {
 				c.join("a")
 				took := c.await(10 * ideal)
 				t.Logf("downloaded %.2f times in %v (ideally %v); at most %d MiB; a partition waited for %v", c.downloads(), took, ideal, c.peak>>20, c.longestWait())
-				assert.LessOrEqual(t, c.downloads(), 1.2)
+				if lag.call > time.Second { // only first turns cost discards, which is far less than the allowance
+					assert.LessOrEqual(t, c.downloads(), 1.2+c.allowance(min(took, 2*time.Minute))/float64(c.Batches*c.Partitions*c.Sizes[0]))
+				} else {
+					assert.LessOrEqual(t, c.downloads(), 1.2)
+				}
 				assert.Less(t, took, ideal*5/4)
 				assert.Less(t, c.longestWait(), ideal/2+2*lag.call, "the longest wait of a partition")
 				c.checkMemoryAndHealth()
@@ -79,11 +83,12 @@ func TestALaggingWorkerDownloadsItsBacklogOnce(t *testing.T) {
 }
 
 // franzGoTimes returns how long a franz-go group needs for a backlog from its start, and from its first data.
-func franzGoTimes(t *testing.T, b backlog) (fromStart, fromData time.Duration) {
+func franzGoTimes(t *testing.T, b backlog, options ...kgo.Opt) (fromStart, fromData time.Duration) {
 	playBacklog(t, b, func(t *testing.T, c *catchUp) {
 		began := time.Now()
-		client, err := kgo.NewClient(kgo.SeedBrokers(c.k.Addrs()...), kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"), kgo.DisableClientMetrics(),
-			kgo.Dialer(func(_ context.Context, network, addr string) (net.Conn, error) { return c.gateway.dial(network, addr) }))
+		client, err := kgo.NewClient(append(options, kgo.SeedBrokers(c.k.Addrs()...), kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"),
+			kgo.DisableClientMetrics(), kgo.WithDecompressor(newDecompressor()),
+			kgo.Dialer(func(_ context.Context, network, addr string) (net.Conn, error) { return c.gateway.dial(network, addr) }))...)
 		must(t, err)
 		defer client.Close()
 		for left := c.left; left > 0; {
@@ -118,6 +123,65 @@ func TestADistantWorkerKeepsUpWithFranzGo(t *testing.T) {
 				assert.GreaterOrEqual(t, theirStart.Seconds()/ourStart.Seconds(), 0.7)
 				assert.LessOrEqual(t, c.downloads(), 1.2)
 				assert.False(t, c.logged(takingTurns))
+			})
+		})
+	}
+}
+
+func TestAWorkerAsksForMoreWhenFetchesAreTheLimit(t *testing.T) {
+	type race struct {
+		backlog
+		maxBytes int32
+		least    float64 // of franz-go's rate
+	}
+	oneFarBehind := backlog{Partitions: 1, Batches: 1500, Sizes: []int{100 * kB}, Message: 50 * kB, Distance: distance{100 * ms, 125 * mB}}
+	tiered := backlog{Partitions: 48, Batches: 40, Sizes: []int{500 * kB}, Message: 100 * kB, Growth: 8, ReadTime: 100 * ms}
+	cases := map[string]race{
+		"one partition":      {oneFarBehind, 10 * mB, 0.8},
+		"slow reads":         {tiered, 0, 0.7},
+		"one read at a time": {tiered.with(func(b *backlog) { b.OneRead = true }), 0, 0.7},
+	}
+	for name, race := range rounds.Cases(t, cases, "one partition") {
+		t.Run(name, func(t *testing.T) {
+			_, theirs := franzGoTimes(t, race.backlog, kgo.FetchMaxPartitionBytes(max(race.maxBytes, 1<<20)))
+			playBacklog(t, race.backlog, func(t *testing.T, c *catchUp) {
+				c.co.MaxBytes = int(race.maxBytes)
+				c.join("a")
+				c.await(5 * time.Minute)
+				_, firstAt := c.gateway.downloaded()
+				t.Logf("%v from the first data; franz-go %v; downloaded %.2f times", time.Since(firstAt), theirs, c.downloads())
+				assert.GreaterOrEqual(t, theirs.Seconds()/time.Since(firstAt).Seconds(), race.least)
+				assert.LessOrEqual(t, c.downloads(), 1.2)
+				c.checkMemoryAndHealth()
+			})
+		})
+	}
+}
+
+// A tenth of 10 MB/s, of the default limits, and of batches of 950 and 500 KB.
+func TestAFullLinkIsNotTakenForSilence(t *testing.T) {
+	narrow := distance{roundTrip: 30 * ms, bandwidth: mB}
+	cases := map[string]backlog{
+		"100 partitions":        {Partitions: 100, Batches: 4, Sizes: []int{95 * kB}, Distance: narrow},
+		"400 partitions":        {Partitions: 400, Batches: 2, Sizes: []int{50 * kB}, Distance: narrow},
+		"the broker omits some": {Partitions: 400, Batches: 2, Sizes: []int{50 * kB}, Distance: narrow, WholeBatches: true},
+	}
+	for name, b := range rounds.Cases(t, cases, "100 partitions") {
+		t.Run(name, func(t *testing.T) {
+			b.Message = 50 * kB
+			playBacklog(t, b, func(t *testing.T, c *catchUp) {
+				c.co = marshal.ConsumerOptions{MaxBufferedBytes: crowdLimit.MaxBufferedBytes, MaxBytes: 800 << 10, LagInterval: time.Second}
+				w := c.join("a")
+				for range 60 { // the end offsets are newer than those in the responses that are on their way
+					for p := range int32(b.Partitions) {
+						c.append(p, 100)
+					}
+					time.Sleep(time.Second)
+				}
+				c.await(5 * time.Minute)
+				assert.False(t, c.logged("is stuck at"))
+				assert.EqualValues(t, 2, w.c.Stats().Dials)
+				c.checkMemoryAndHealth()
 			})
 		})
 	}
@@ -159,7 +223,7 @@ var (
 	crowdLimit = marshal.ConsumerOptions{MaxBufferedBytes: 6400 << 10, DrainTimeout: time.Second}
 )
 
-func TestOneSlowReaderDownloadsItsBacklogOnce(t *testing.T) {
+func TestOneSlowReaderDownloadsLittleTwice(t *testing.T) {
 	for _, way := range rounds.First(1, []reading{readMessages, readBatches, readChannel}) {
 		t.Run(string(way), func(t *testing.T) {
 			playBacklog(t, crowd.with(func(b *backlog) { b.Batches, b.Message = 1, 30*kB }), func(t *testing.T, c *catchUp) {
@@ -167,7 +231,7 @@ func TestOneSlowReaderDownloadsItsBacklogOnce(t *testing.T) {
 				c.takes(400 * ms)
 				c.join("a")
 				c.await(3 * time.Minute)
-				assert.LessOrEqual(t, c.downloads(), 1.2)
+				assert.LessOrEqual(t, c.downloads(), 1.2+c.allowance(time.Minute)/float64(c.stored), "only first turns cost discards")
 				c.checkMemoryAndHealth()
 			})
 		})

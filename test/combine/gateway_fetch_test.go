@@ -17,19 +17,26 @@ type distance struct {
 	bandwidth int // bytes per second, which the responses on all connections share, or 0
 }
 
-// downloads is what the gateway knows of the one topic whose fetches it follows.
+// downloads is what the gateway knows of the topics whose fetches it follows.
 type downloads struct {
-	topic [16]byte
+	topics map[[16]byte]string
 	// likeKafka makes a response fill its limits with the start of a further batch, and list every partition.
 	// The embedded broker sends only whole batches, and stops listing partitions when a response is full.
 	likeKafka bool
-	logs      map[int32][]storedBatch
+	logs      map[topicPartition][]storedBatch
 	scratch   []byte    // the records of one response
 	bytes     int       // of records, in all responses
 	firstAt   time.Time // when the first of them began to arrive
 
 	slowBroker string // its address
 	slowBy     time.Duration
+	readTime   time.Duration // that a broker needs for each partition with records in a response
+	oneRead    bool          // it reads only one partition for each request, as tiered storage does before Kafka 4.2
+}
+
+type topicPartition struct {
+	topic     string
+	partition int32
 }
 
 type storedBatch struct {
@@ -37,11 +44,13 @@ type storedBatch struct {
 	bytes  []byte // with a base offset of 0
 }
 
-// follow starts counting the downloads of a topic, which must get its records from store.
-func (g *gateway) follow(topic string, likeKafka bool) {
-	g.locked(func() {
-		g.downloads = &downloads{topic: g.k.Kfake().TopicInfo(topic).TopicID, likeKafka: likeKafka, logs: map[int32][]storedBatch{}}
-	})
+// follow starts counting the downloads of some topics, which must get their records from store.
+func (g *gateway) follow(topics []string, likeKafka bool) {
+	d := &downloads{topics: map[[16]byte]string{}, likeKafka: likeKafka, logs: map[topicPartition][]storedBatch{}}
+	for _, topic := range topics {
+		d.topics[g.k.Kfake().TopicInfo(topic).TopicID] = topic
+	}
+	g.locked(func() { g.downloads = d })
 }
 
 // downloaded returns the bytes of records that clients have been sent, and when the first began to arrive.
@@ -51,11 +60,12 @@ func (g *gateway) downloaded() (bytes int, firstAt time.Time) {
 	return g.downloads.bytes, g.downloads.firstAt
 }
 
-// store appends an encoded batch to a partition of the followed topic, at the given offset. If the gateway
+// store appends an encoded batch to a partition of a followed topic, at the given offset. If the gateway
 // serves the records itself, the broker gets only standIn, which has as many records but is far smaller.
 func (g *gateway) store(topic string, partition int32, offset int64, batch, standIn []byte) {
 	g.locked(func() {
-		g.downloads.logs[partition] = append(g.downloads.logs[partition], storedBatch{offset, batch})
+		at := topicPartition{topic, partition}
+		g.downloads.logs[at] = append(g.downloads.logs[at], storedBatch{offset, batch})
 		if g.downloads.likeKafka {
 			batch = standIn
 		}
@@ -77,12 +87,12 @@ func (r *relay) fetch(frame []byte) []byte {
 	request := kmsg.NewPtrFetchRequest()
 	h := r.decodeRequest(frame, request)
 	if r.fetching == nil {
-		r.fetching = map[int32]kmsg.FetchRequestTopicPartition{}
+		r.fetching = map[topicPartition]kmsg.FetchRequestTopicPartition{}
 	}
 	for _, t := range request.Topics {
 		for _, p := range t.Partitions {
-			if t.TopicID == d.topic {
-				r.fetching[p.Partition] = p
+			if topic := d.topics[t.TopicID]; topic != "" {
+				r.fetching[topicPartition{topic, p.Partition}] = p
 			}
 		}
 	}
@@ -101,34 +111,47 @@ func (r *relay) fetch(frame []byte) []byte {
 		return nil
 	}
 
+	frame, reads := r.fill(d, h, frame, response, room)
+	if sleep(r.ctx, time.Duration(reads)*d.readTime) != nil {
+		return nil
+	}
+	return frame
+}
+
+// fill counts the records of a response, and serves them if the gateway does that. It returns the frame to
+// send, and how many partitions have records in it.
+func (r *relay) fill(d *downloads, h header, frame []byte, response *kmsg.FetchResponse, room int) (filled []byte, reads int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	sent := 0
 	d.scratch = d.scratch[:0]
 	for _, t := range response.Topics {
 		for i := range t.Partitions {
-			if p := &t.Partitions[i]; t.TopicID == d.topic {
-				if asked := r.fetching[p.Partition]; d.likeKafka && p.ErrorCode == 0 {
-					p.RecordBatches = d.read(p, asked.FetchOffset, min(int(asked.PartitionMaxBytes), room-sent), sent == 0)
+			p := &t.Partitions[i]
+			if at := (topicPartition{d.topics[t.TopicID], p.Partition}); at.topic != "" {
+				if asked := r.fetching[at]; d.likeKafka && p.ErrorCode == 0 {
+					p.RecordBatches = d.read(d.logs[at], p, asked.FetchOffset, min(int(asked.PartitionMaxBytes), room-sent), sent == 0)
 				}
-				sent += len(p.RecordBatches)
+				if d.oneRead && reads > 0 {
+					p.RecordBatches = []byte{}
+				}
+				sent, reads = sent+len(p.RecordBatches), reads+min(len(p.RecordBatches), 1)
 			}
 		}
 	}
 	if d.bytes += sent; sent > 0 && d.firstAt.IsZero() {
-		d.firstAt = time.Now().Add(r.distance.roundTrip / 2)
+		d.firstAt = time.Now().Add(r.distance.roundTrip/2 + time.Duration(reads)*d.readTime)
 	}
 	if d.likeKafka {
 		r.response = h.appendResponse(slices.Grow(r.response[:0], len(frame)+sent), response)
-		return r.response
+		return r.response, reads
 	}
-	return frame
+	return frame, reads
 }
 
 // read returns the records that Kafka would send for p. They end at limit, in the middle of a batch if need
 // be. If the first batch does not fit, there are none, unless they are the first of the response.
-func (d *downloads) read(p *kmsg.FetchResponseTopicPartition, offset int64, limit int, first bool) []byte {
-	log := d.logs[p.Partition]
+func (d *downloads) read(log []storedBatch, p *kmsg.FetchResponseTopicPartition, offset int64, limit int, first bool) []byte {
 	at, found := slices.BinarySearchFunc(log, offset, func(b storedBatch, offset int64) int { return cmp.Compare(b.offset, offset) })
 	if !found {
 		at--
@@ -168,7 +191,7 @@ func (r *relay) travel(bytes int) bool {
 	return sleep(r.ctx, r.distance.roundTrip/2) == nil
 }
 
-// slowDown delays a broker's responses to the fetches of the followed topic. Call it before a worker starts.
+// slowDown delays a broker's responses to the fetches of the followed topics. Call it before a worker starts.
 func (g *gateway) slowDown(broker int, by time.Duration) {
 	g.locked(func() { g.downloads.slowBroker, g.downloads.slowBy = g.k.Addrs()[broker], by })
 }

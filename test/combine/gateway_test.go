@@ -92,8 +92,8 @@ type relay struct {
 	responses      chan []byte
 	clientGone     chan struct{}
 	mutedUntil     time.Time
-	response       []byte                                    // reused by fetch
-	fetching       map[int32]kmsg.FetchRequestTopicPartition // as last requested; a fetch session does not repeat them
+	response       []byte                                             // reused by fetch
+	fetching       map[topicPartition]kmsg.FetchRequestTopicPartition // as last requested; a fetch session does not repeat them
 }
 
 // dial connects to a broker through the gateway.

@@ -2,22 +2,22 @@
 // they ask for, what is kept and what is discarded. It is pure. Package fetch measures, and carries out
 // the decisions.
 //
-// The aim is to download each batch once. So a partition that is behind reserves memory before it is
-// fetched, and what arrives for it is kept. The broker answers such a request at once. A partition at its
-// end reserves nothing, so a long poll keeps no memory from others.
+// The aims are, in this order: the limit holds, no partition starves, and little is downloaded twice. A
+// partition that is behind reserves memory before it is fetched, and what arrives for it is kept. The broker
+// answers such a request at once. A partition at its end reserves nothing, so a long poll keeps no memory.
 //
 // The limit is divided like this:
 //
 //	12/16  the main lane: batches that are queued or reserved. Held and pinned bytes use it up too.
 //	 1/16  is only for held and pinned bytes, so that a full main lane can still be decoded.
 //	 1/16  is divided equally. Each partition can always hold its part, whatever the others do.
-//	 2/16  the express lane: batches that are expected to leave within a second.
+//	 2/16  the express lane, for partitions that ask for little; see Limits.isLight.
 //
-// Partitions take turns in the main lane, and a batch stays there for as long as it moves. The express
-// lane keeps quick, new and nearly idle partitions from waiting behind slow ones. An empty lane takes a
-// batch of any size.
+// Only Run holds messages, so otherwise the main lane has 14/16. An empty main lane takes a batch of any size.
+// Topics share the main lane equally, and the partitions of a topic take turns. Queues are discarded only
+// for partitions that wait, and at a limited rate.
 //
-// Read limits.go, sizes.go, plan.go and review.go in that order.
+// Read limits.go, sizes.go, turns.go, plan.go, review.go and discard.go in that order.
 package budget
 
 // Lane is the part of the memory that a batch is counted in.
@@ -37,8 +37,8 @@ type Limits struct {
 	Partitions int  // that share the memory
 	Waiting    int  // those of them that have nothing in memory, and wait for their turn or their first batch
 	Pace       Pace // as the last review found
-
-	spare int // for each partition that is behind; see ForBacklog
+	TopicShare int  // likewise: the memory that every topic is entitled to
+	OnlyQueues bool // no message is ever held
 }
 
 // Pace says whether memory is what limits a worker.
@@ -73,22 +73,26 @@ func (u Usage) total() int { return u.in(Main) + u.in(Express) }
 func (l Limits) sixteenths(n int) int { return l.Memory / 16 * n }
 
 func (l Limits) capacity(lane Lane) int {
-	if lane == Express {
-		return l.sixteenths(2)
+	switch {
+	case lane == Express:
+		return max(l.sixteenths(2), 1<<10) // a small message always fits
+	case l.OnlyQueues:
+		return l.sixteenths(14)
 	}
 	return l.sixteenths(12)
 }
 
+// wave returns the room that batches leave for held messages, which may come and go in waves, as with transactions.
+func (l Limits) wave(u Usage) int { return max(min(u.HeldPeak, l.Memory/2)-u.Held, 0) }
+
 // free returns the bytes that batches may still take in a lane. It may be negative.
 //
-// Held messages may come and go in waves, as with transactions, so batches leave room for the next wave.
 // Blocked messages may be held for ever. If they fill the main lane, its batches get half of the express lane.
 func (l Limits) free(u Usage, lane Lane) int {
 	if lane == Express {
 		return l.capacity(Express) - u.in(Express)
 	}
-	wave := max(min(u.HeldPeak, l.Memory/2)-u.Held, 0)
-	return max(l.capacity(Main)-u.in(Main)-wave, min(l.sixteenths(1)-u.Queued[Main]-u.Reserved[Main], l.Memory-u.total()))
+	return max(l.capacity(Main)-u.in(Main)-l.wave(u), min(l.sixteenths(1)-u.Queued[Main]-u.Reserved[Main], l.Memory-u.total()))
 }
 
 // freeToHold is like free, for held and pinned bytes.
@@ -107,36 +111,31 @@ func (l Limits) Exhausted(u Usage) bool { return u.in(Main) > l.sixteenths(14) }
 // Share returns how much every partition may queue, and also how much it may hold.
 func (l Limits) Share() int { return max(l.Memory/2/max(l.Partitions, 1), 1) }
 
-// ForBacklog returns the limits for fetching while that many partitions are behind. If they are few among
-// many, a Share for each round trip would be very slow. So they divide the part of the main lane that stays
-// free even when every partition has queued its Share.
-func (l Limits) ForBacklog(u Usage, behind int) Limits {
-	if behind > 0 && l.Ample(u) {
-		l.spare = min(l.capacity(Main)-l.Memory/2-u.Queued[Main]-u.Reserved[Main], l.free(u, Main)) / behind
-	}
-	return l
-}
-
-// queueShare returns how much a partition may queue before it stops fetching.
-func (l Limits) queueShare() int { return max(l.Share(), l.spare) }
-
 // floor returns the part of its share that a partition has even while the memory is full.
 func (l Limits) floor() int { return max(l.Share()/8, 1) }
 
-// Allowance returns how much more a partition may hold if there is memory for it: the rest of its share,
-// or what all partitions together leave of theirs. Those that wait to be fetched lend nothing, unless it
-// comes back at once. It may be negative.
-func (l Limits) Allowance(held, heldByAll int) int {
+// Holder is a partition that holds messages.
+type Holder struct {
+	Held                 int // its part of Usage.Held
+	TopicUsed, TopicSize int // the memory that its topic uses, and the partitions that it has
+}
+
+// Allowance returns how much more a partition may hold if there is memory for it: the rest of its share or
+// of its part of its topic's, or what all partitions together leave of theirs. Those that wait to be fetched
+// lend nothing, unless it comes back at once. It may be negative.
+func (l Limits) Allowance(h Holder, heldByAll int) int {
 	share, lent := l.Share(), l.Memory/2-heldByAll
 	if l.Pace != Brisk {
 		lent -= share * min(l.Waiting, l.Partitions)
 	}
-	return max(share-held, lent)
+	return max(max(share, min(l.TopicShare, l.Memory/2)/2/max(h.TopicSize, 1))-h.Held, lent)
 }
 
 // Room returns how much more a partition may hold now. It is positive for one that holds nothing.
-func (l Limits) Room(u Usage, held int) int {
-	return min(l.Allowance(held, u.Held), max(l.freeToHold(u), l.floor()-held))
+// A topic that has less than its share may go further than the others.
+func (l Limits) Room(u Usage, h Holder) int {
+	further := min(min(l.TopicShare, l.Memory/2)-h.TopicUsed, l.sixteenths(14)-u.in(Main), l.sixteenths(15)-u.total())
+	return min(l.Allowance(h, u.Held), max(l.freeToHold(u), l.floor()-h.Held, further))
 }
 
 // minHoldLimit keeps a single message from blocking all partitions under a very small limit.
@@ -159,6 +158,6 @@ func (l Limits) MayPin(u Usage, bytes, shared int) bool {
 }
 
 // Wants reports whether a partition should fetch, given the bytes that it has queued and its Allowance.
-func (l Limits) Wants(queued, allowance int) bool {
-	return queued < min(allowance, l.queueShare(), 2*MaxPartBytes)
+func (l Limits) Wants(a *Account, queued, allowance int) bool {
+	return queued < min(allowance, max(min(l.Share(), 2*MaxPartBytes), a.appetite))
 }

@@ -1,9 +1,7 @@
 package budget
 
 import (
-	"cmp"
 	"math"
-	"slices"
 	"time"
 )
 
@@ -14,29 +12,6 @@ const (
 )
 
 const (
-	// quickFor is how long a batch may stay in the express lane while others wait for it. A partition
-	// that needs half as long for a response is slow, which leaves a margin.
-	quickFor = time.Second
-	// A slow partition must take slowDoubt responses quickly before it may use the express lane. After
-	// a discard there it needs evictedDoubt, which limits the share of its batches that are fetched twice.
-	slowDoubt, evictedDoubt = 4, 16
-	// maxTrials is how many partitions may wait for the express lane, other than newcomers. Each of them
-	// may cost a discard, and many come at once when a whole topic has a backlog.
-	maxTrials = 8
-	// Once discards there exceed twice the lane, that many bytes must arrive for each further one. That holds
-	// back only partitions with a backlog.
-	bytesPerDiscard = 12
-
-	// A queue has stalled once it has not moved for stallFactor times the longest recent gap between two
-	// messages of a partition. Longer gaps than maxGap count as that, and a gap is recent for gapMemory.
-	stallFactor = 4
-	maxGap      = time.Minute
-	gapMemory   = 5 * time.Minute
-	// firstFinishWithin is how long to wait for a first finished message. Until then nothing tells slow
-	// handlers from blocked ones.
-	firstFinishWithin = 10 * time.Second
-	maxPauseDiscards  = 5 // each one doubles the time for which a paused partition keeps its queue
-
 	// An application is brisk if it finishes this many messages in a second, or half of the limit in bytes. That
 	// is remembered for briskFor, because memory may be short on and off.
 	briskMessages = 30_000
@@ -46,6 +21,8 @@ const (
 
 	// heldBackAfter is how long a partition must wait with nothing to do before that is worth reporting.
 	heldBackAfter = 2 * time.Second
+	// StarvedAfter is how long an application must finish almost nothing before that is a problem.
+	StarvedAfter = time.Minute
 )
 
 // Progress changes whenever a message of a partition is taken or finished.
@@ -61,15 +38,17 @@ func (p Progress) finished() int64 { return p.Taken - int64(p.Unfinished) }
 type Queue struct {
 	Account  *Account
 	Queued   [Lanes]int
+	Surplus  int // the part of that in batches that begin beyond the partition's Share
+	Held     int // its part of Usage.Held
 	Progress Progress
 	Paused   bool
 	Blocked  bool // no message can be taken until others are finished, or memory is freed
-	// Independent says that it has a reader or calls of its own, so it can stall while others move.
-	Independent bool
 
 	// set by Review
 	Verdict Verdict
 }
+
+func (q *Queue) bytes() int { return q.Queued[Main] + q.Queued[Express] }
 
 // Verdict is what to do with a queue.
 type Verdict uint8
@@ -78,60 +57,57 @@ type Verdict uint8
 const (
 	Keep    Verdict = iota
 	Trim            // free the part of its first batch that has been taken
-	Discard         // fetch it again
+	Shorten         // fetch its Surplus again
 	Suspend         // fetch it again, but only when the application asks for its messages
 )
 
 // watch is what reviews remember.
 type watch struct {
-	began      time.Duration // the first review since memory was last plentiful, or 0
 	last       time.Duration // the previous review
-	held       int           // Usage.Held then
-	readAt     time.Duration // when a partition of the main lane last moved
+	short      bool          // partitions waited then
 	briskUntil time.Duration
-	gap        time.Duration // see stallFactor
-	gapUntil   time.Duration // when that is forgotten
+	discards   int // that no progress has followed yet
+	starvedFor time.Duration
 }
 
 // Findings is the result of Budget.Review.
 type Findings struct {
-	Pace     Pace          // reviews must continue unless it is Unhindered
-	Next     time.Duration // until the next one, unless a Plan is Urgent
-	HeldPeak int           // the new value of Usage.HeldPeak
-	HeldBack int           // partitions that have had nothing to do for a while, although a sluggish application reads
+	Pace       Pace          // reviews must continue unless it is Unhindered
+	Next       time.Duration // until the next one, unless a Plan is Urgent
+	HeldPeak   int           // the new value of Usage.HeldPeak
+	TopicShare int           // and of Limits.TopicShare
+	HeldBack   int           // partitions that have had nothing to do for a while, although a sluggish application reads
+	Enough     int64         // if the application is starved, a limit that has room for all partitions; otherwise 0
 }
 
 // Review decides what to free for the partitions that wait for memory. The first call follows a Plan
 // that is Short. It sets the verdicts in queues.
 func (b *Budget) Review(l Limits, u Usage, queues []Queue, now time.Duration) (found Findings) {
-	var waiting []*Account
-	reads, brisk := false, b.watch.isBrisk(l, u, queues, now)
+	var line []Want
+	reads, needed := false, int64(0)
+	brisk, starved := b.watch.isBrisk(l, queues, now), b.watch.isStarved(queues, now)
 	for i := range queues {
 		q, a := &queues[i], queues[i].Account
 		b.watch.observe(q, now)
-		reads = reads || q.Progress.Taken > 0
-		if (q.Queued != [Lanes]int{} || q.Progress.Unfinished > 0) && now-a.arrivedAt >= quickFor/2 {
-			a.lingered, a.doubt = true, max(a.doubt, slowDoubt)
-		}
-		if q.Queued != [Lanes]int{} && now-a.arrivedAt >= quickFor && !brisk {
+		reads, needed = reads || q.Progress.Taken > 0, needed+int64(max(a.need, a.got))
+		if q.bytes() > 0 && now-a.arrivedAt >= quickFor && !brisk {
 			q.Verdict = Trim
 		}
 		if a.waits == forMemory && !q.Paused {
-			waiting = append(waiting, a)
-			if q.Progress.Unfinished == 0 && now-a.waitingFrom >= heldBackAfter {
+			line = append(line, Want{Account: a, Index: i, Empty: true, Held: q.Held})
+			if q.Progress.Unfinished == 0 && a.waited(now) >= heldBackAfter {
 				found.HeldBack++
 			}
 		}
 	}
 	fading := math.Exp(-min(now-b.watch.last, maxReviewPause).Seconds() / peakFades.Seconds())
-	found.HeldPeak = max(int(float64(u.HeldPeak)*fading), u.Held)
-	b.watch.last, b.watch.held = now, u.Held
-	if len(waiting) == 0 {
-		b.watch.began = 0
-		return Findings{HeldPeak: found.HeldPeak}
+	found.HeldPeak, found.TopicShare = max(int(float64(u.HeldPeak)*fading), u.Held), l.topicShare(u, queues)
+	if found.Next = maxReviewPause; !b.watch.short { // the second review tells the pace
+		found.Next = MinReviewPause
 	}
-	if found.Next = maxReviewPause; b.watch.began == 0 { // the second review tells the pace
-		b.watch.began, found.Next = now, MinReviewPause
+	b.watch.last, b.watch.short = now, len(line) > 0
+	if len(line) == 0 {
+		return found
 	}
 	if found.Pace = Sluggish; brisk {
 		found.Pace = Brisk
@@ -139,17 +115,22 @@ func (b *Budget) Review(l Limits, u Usage, queues []Queue, now time.Duration) (f
 	if brisk || !reads {
 		found.HeldBack = 0
 	}
-	b.clearExpress(l, u, queues, waiting, now)
-	b.watch.clearMain(l, u, queues, waiting, now)
+	if starved && reads {
+		found.Enough = 2 * max(needed, int64(l.Memory))
+	}
+	l.TopicShare = found.TopicShare
+	b.makeRoom(l, u, queues, line, now)
 	return found
 }
 
 // isBrisk judges the application by what it has finished since the previous review.
-func (w *watch) isBrisk(l Limits, u Usage, queues []Queue, now time.Duration) bool {
-	messages, bytes := int64(0), int64(w.held-u.Held)
+func (w *watch) isBrisk(l Limits, queues []Queue, now time.Duration) bool {
+	var messages, bytes int64
 	for i := range queues {
-		is, was := queues[i].Progress, queues[i].Account.progress
-		messages, bytes = messages+is.finished()-was.finished(), bytes+is.Bytes-was.Bytes
+		q, a := &queues[i], queues[i].Account
+		if is, was := q.Progress, a.progress; was.Unfinished == 0 || now-a.movedAt < quickFor { // slow calls may end together
+			messages, bytes = messages+is.finished()-was.finished(), bytes+is.Bytes-was.Bytes-int64(q.Held-a.held)
+		}
 	}
 	seconds := max(now-w.last, MinReviewPause).Seconds()
 	if messages > 0 && (float64(messages) >= briskMessages*seconds || float64(bytes) >= float64(l.Memory/2)*seconds) {
@@ -158,140 +139,47 @@ func (w *watch) isBrisk(l Limits, u Usage, queues []Queue, now time.Duration) bo
 	return now < w.briskUntil
 }
 
-// observe notes whether a partition has moved, and how long its handlers took for that.
+// isStarved reports whether the topics whose partitions wait for memory have finished almost nothing for a
+// minute. An application that needs all partitions at once moves only as far as discards let it.
+func (w *watch) isStarved(queues []Queue, now time.Duration) bool {
+	waits, finishing := map[*Topic]bool{}, 0
+	for i := range queues {
+		if a := queues[i].Account; a.waits == forMemory && !a.stalled {
+			waits[a.Topic] = true
+		}
+	}
+	for i := range queues {
+		if queues[i].hasFinished() && waits[queues[i].Account.Topic] {
+			finishing++
+		}
+	}
+	switch {
+	case !w.short || finishing > 0 && w.discards == 0 && w.starvedFor < StarvedAfter:
+		w.starvedFor = 0
+	case finishing > w.discards || len(waits) == 0: // one burst does not end it
+		w.starvedFor = max(w.starvedFor-StarvedAfter/8, 0)
+	default:
+		w.starvedFor = min(w.starvedFor+now-w.last, 2*StarvedAfter)
+	}
+	w.discards = max(w.discards-finishing, 0)
+	return w.starvedFor >= StarvedAfter
+}
+
+// hasFinished reports whether a message of the partition has been finished since the previous review.
+func (q *Queue) hasFinished() bool { return q.Progress.finished() > q.Account.progress.finished() }
+
+// observe notes whether a partition has moved, and how long it keeps its newest response.
 func (w *watch) observe(q *Queue, now time.Duration) {
 	a := q.Account
-	var gap time.Duration // for which its unfinished messages had not moved at the previous review
-	if a.progress.Unfinished > 0 {
-		gap = w.last - a.movedAt
+	if a.held = q.Held; q.bytes()+q.Progress.Unfinished > 0 {
+		a.stay = max(a.stay, now-a.arrivedAt)
 	}
-	// Messages that are held for long use the main lane too, even if no review has found their batch there.
-	usedMain := a.inMain || q.Queued[Main] > 0 || gap >= quickFor
-	if usedMain && q.Progress != a.progress {
-		w.readAt = now
-	}
-	a.inMain = q.Queued[Main] > 0 || a.inMain && q.Progress.Unfinished > 0 && q.Queued[Express] == 0
-	if w.began != 0 && q.Progress == a.progress && !(q.Paused && q.Queued == [Lanes]int{}) {
+	if q.Progress == a.progress {
 		return
 	}
-	if q.Progress.finished() > a.progress.finished() {
-		switch {
-		case a.stalledFrom != 0 && now-a.stalledFrom <= maxGap: // it was only slow
-			w.noteGap(now-a.stalledFrom, now)
-		case w.began == 0 || q.Paused:
-		case usedMain: // a quick partition says nothing about those that fill the memory
-			w.noteGap(min(gap, maxGap), now)
-		}
-		a.stalled, a.stalledFrom = false, 0
+	// A partition that Run only fills up with further messages may still be blocked.
+	if w.short && (q.hasFinished() || q.Held == 0) {
+		a.endPause(w.last, now)
 	}
-	a.progress, a.movedAt = q.Progress, now
-}
-
-// stillSince returns when the partition's queue last moved or received a batch.
-func (a *Account) stillSince() time.Duration { return max(a.movedAt, a.arrivedAt) }
-
-func (w *watch) noteGap(gap, now time.Duration) {
-	if now >= w.gapUntil {
-		w.gap = 0
-	}
-	if gap >= w.gap/2 {
-		w.gap, w.gapUntil = max(w.gap, gap), now+gapMemory
-	}
-}
-
-// clearExpress discards slow queues from the express lane, as far as others are entitled to it.
-func (b *Budget) clearExpress(l Limits, u Usage, queues []Queue, waiting []*Account, now time.Duration) {
-	slices.SortFunc(waiting, func(x, y *Account) int {
-		return cmp.Or(cmp.Compare(y.origin, x.origin), cmp.Compare(y.waitingFrom, x.waitingFrom))
-	})
-	need, trials, newcomers := 0, 0, false
-	for _, a := range waiting {
-		switch {
-		case !l.mayHurry(a, a.need, a.held):
-			continue
-		case a.origin == newcomer:
-			newcomers = true
-		case a.need <= l.floor():
-		case a.origin == untried, trials == maxTrials: // it waits for its turn like the others
-			a.doubt = 1
-			continue
-		case a.origin == backlog && b.debt > 2*l.capacity(Express):
-			continue
-		default:
-			trials++
-		}
-		need = min(need+a.need, l.capacity(Express))
-	}
-	if need == 0 {
-		return
-	}
-	need -= min(l.free(u, Express), l.Memory-u.total())
-	for _, q := range largestFirst(queues, Express) {
-		if need <= 0 {
-			return
-		}
-		// A newcomer has had its first messages once it is blocked, so it makes way for the next.
-		if now-q.Account.arrivedAt >= quickFor || q.Paused || newcomers && q.Blocked {
-			q.Verdict, q.Account.doubt = Discard, evictedDoubt
-			need -= q.Queued[Express]
-			if !newcomers {
-				b.debt += q.Queued[Express]
-			}
-		}
-	}
-}
-
-// clearMain discards stalled queues from the main lane, as far as others wait for it.
-func (w *watch) clearMain(l Limits, u Usage, queues []Queue, waiting []*Account, now time.Duration) {
-	need := 0
-	for _, a := range waiting {
-		if need += min(a.need, l.Memory-need); a.stalled {
-			need = max(need, l.capacity(Main)/2+a.need)
-		}
-	}
-	need -= l.free(u, Main)
-	patience, allowed := max(quickFor, stallFactor*w.gap), l.Memory
-	oneReader := !slices.ContainsFunc(queues, func(q Queue) bool { return q.Independent })
-	if oneReader { // only a full window blocks a queue then, and slow handlers rarely fill one
-		patience = max(quickFor, patience/2)
-	} else if now >= w.gapUntil { // the handlers may just be very slow, so little is discarded at a time
-		allowed = l.Memory / 128
-		if now-w.began < firstFinishWithin {
-			allowed = 0
-		}
-	}
-	lane := Main
-	if u.Queued[Main] == 0 && l.expressIsExcess(u) {
-		lane = Express
-	}
-	occupants := largestFirst(queues, lane)
-	// While the application takes messages at its own pace, it would not get to those of a further partition sooner.
-	// Nor would one reader that visits all partitions in turn, however long it takes.
-	reading := oneReader || now-w.readAt < patience || slices.ContainsFunc(occupants, func(q *Queue) bool { return now-q.Account.stillSince() < patience })
-	for _, q := range occupants {
-		a, unmoved := q.Account, now-q.Account.stillSince()
-		switch {
-		case need <= 0:
-			return
-		case q.Paused && unmoved >= quickFor<<a.pauseDiscards:
-			q.Verdict, a.pauseDiscards = Discard, min(a.pauseDiscards+1, maxPauseDiscards)
-		case q.Paused || unmoved < patience || allowed <= 0 || reading && !q.Blocked:
-			continue
-		default:
-			q.Verdict, a.stalled, a.stalledFrom = Suspend, q.Blocked, a.stillSince()
-			allowed -= q.Queued[lane]
-		}
-		need -= q.Queued[lane]
-	}
-}
-
-// largestFirst returns the queues that use a lane. Discarding the largest frees the most for one download.
-func largestFirst(queues []Queue, lane Lane) (occupants []*Queue) {
-	for i := range queues {
-		if queues[i].Queued[lane] > 0 {
-			occupants = append(occupants, &queues[i])
-		}
-	}
-	slices.SortFunc(occupants, func(x, y *Queue) int { return cmp.Compare(y.Queued[lane], x.Queued[lane]) })
-	return occupants
+	a.stalled, a.progress, a.movedAt = a.stalled && !q.hasFinished(), q.Progress, now
 }

@@ -3,6 +3,7 @@ package budget
 import (
 	"cmp"
 	"math"
+	"time"
 )
 
 const (
@@ -15,6 +16,9 @@ const (
 	unevenFor      = 16       // responses
 	maxEstimate    = 1 << 28  // so that sums of estimates cannot overflow
 	assumedGrowth  = 10       // until a batch of the topic has been decompressed
+
+	appetiteFetches = 8                    // see noteAppetite
+	slowFetch       = 5 * time.Millisecond // after quicker ones, larger requests would only cost memory
 )
 
 // Batches describes one partition's part of a response, by the sizes of its batches on the wire.
@@ -64,19 +68,31 @@ func (s *Sizes) Missed(requested int) { s.next, s.tooSmall = 0, requested }
 // Growth returns the bytes of memory to expect for each byte that is fetched for the partition.
 func (a *Account) Growth() float64 { return cmp.Or(a.Sizes.growth, a.Topic.growth, assumedGrowth) }
 
-// usual returns how many bytes on the wire fill a share of the memory.
-func (l Limits) usual(share int, growth float64) int {
-	memory := max(share, min(MinPartBytes, l.sixteenths(1)))
+// usual returns how many bytes on the wire fill a partition's share of the memory.
+func (l Limits) usual(growth float64) int {
+	memory := max(l.Share(), min(MinPartBytes, l.sixteenths(1)))
 	return max(min(int(float64(memory)/growth), MaxPartBytes, l.Response), 1)
 }
 
-// reduced is like usual, for a lane that is unused but has no room for the usual request.
-func (l Limits) reduced(u Usage, lane Lane, growth float64) int {
-	memory := l.floor()
-	if lane == Main {
-		memory = max(memory, l.free(u, Main))
+// noteAppetite estimates how much a partition that has just used up a response handles in the time of
+// a few fetches. That exceeds the usual request only if fetches are what limits the partition.
+func (l Limits) noteAppetite(a *Account, idle bool, latency, now time.Duration) {
+	if !idle || a.usedUp {
+		return
 	}
-	return min(int(float64(memory)/growth), l.usual(l.Share(), growth))
+	most := l.Memory / 4
+	if latency < slowFetch {
+		most = min(most, MaxPartBytes)
+	}
+	fetches := appetiteFetches * float64(latency) / float64(max(now-a.arrivedAt, 1))
+	a.appetite, a.usedUp = int(min(float64(a.got)*fetches, float64(most))), true
+}
+
+// size is like usual, for a partition that is behind and has that much room. It gets more if it has the
+// appetite, but exceeds MaxPartBytes only if few others are behind.
+func (l Limits) size(a *Account, room, behind int) int {
+	wanted := min(int(float64(a.appetite)/a.Growth()), max(MaxPartBytes, l.Response/behind), l.Response)
+	return min(max(wanted, l.usual(a.Growth())), int(float64(room)/a.Growth()))
 }
 
 // Poll returns how many bytes to request for a partition that is not known to be behind.
@@ -84,21 +100,21 @@ func (l Limits) Poll(a *Account) int {
 	if a.Sizes.growth == 0 {
 		return min(firstPartBytes, l.Response, l.capacity(Express))
 	}
-	return l.usual(l.Share(), a.Sizes.growth)
+	return l.usual(a.Sizes.growth)
 }
 
 // request returns how many bytes to request for a partition that is behind: whole batches within
 // usual, and at least one. It also returns the memory that they will take.
-func (l Limits) request(w *Want, usual int) (bytes, memory int) {
-	bytes = l.wholeBatches(w, usual)
-	return bytes, int(min(float64(bytes)*w.Account.Growth(), maxEstimate))
+func (l Limits) request(a *Account, usual int) (bytes, memory int) {
+	bytes = l.wholeBatches(a, usual)
+	return bytes, int(min(float64(bytes)*a.Growth(), maxEstimate))
 }
 
-func (l Limits) wholeBatches(w *Want, usual int) int {
-	s := &w.Account.Sizes
-	first := l.nextBatch(w.Account) + peekBytes
+func (l Limits) wholeBatches(a *Account, usual int) int {
+	s := &a.Sizes
+	first := l.nextBatch(a) + peekBytes
 	uneven, largest := s.uneven > 0, s.largest
-	if topic := w.Account.Topic; s.responses < 3 { // too few to tell
+	if topic := a.Topic; s.responses < 3 { // too few to tell
 		uneven, largest = uneven || topic.uneven > 0, max(largest, topic.largest)
 	}
 	switch {
@@ -108,7 +124,7 @@ func (l Limits) wholeBatches(w *Want, usual int) int {
 		return max(first, usual)
 	case !uneven:
 		return first + max(usual-first, 0)/largest*largest
-	case s.next > 0 && !w.Streaming: // any further amount could end in a large batch, and more requests cost no time
+	case s.next > 0 && float64(a.appetite) <= float64(s.next)*a.Growth(): // any further amount could end in a large batch, and more requests cost no time
 		usual = 0
 	}
 	return first + max(usual-first, 0)/largest*largest + min(largest/32, l.Share()) // small batches may follow

@@ -68,9 +68,6 @@ type Metrics interface {
 type Owner interface {
 	// Open reports whether to fetch. It is called with locks held and may only read atomics.
 	Open() bool
-	// HasOwnReader reports whether the application reads it apart from the Fetcher's other partitions. It is
-	// called like Open.
-	HasOwnReader() bool
 	// Ready signals that Take may return messages. DoneAll and Advance call it too.
 	Ready()
 	// Failed passes on an error for the application's next read. Fetching is retried.

@@ -92,6 +92,9 @@ func (b *broker) use(ctx context.Context, which int, conn *kafka.FetchConn) erro
 		conn.Discard()
 	}()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+	b.f.mu.Lock()
+	b.conns[which] = conn
+	b.f.mu.Unlock()
 	var decoder records.Reader
 	var freeAt time.Time
 	for ctx.Err() == nil && !b.takeStale(which) {

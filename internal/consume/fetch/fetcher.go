@@ -48,16 +48,16 @@ type Fetcher struct {
 	brokers    map[int32]*broker
 	suspects   map[*Partition]*suspectOffset
 	budget     budget.Budget
-	atEnd      int // the sum of broker.atEnd
-	topics     map[string]*topicSizes
+	topics     map[string]*topic
 	line       []budget.Want // reused by pick
 	behind     []candidate   // likewise
 }
 
-// topicSizes is what the partitions of a topic have learned about its batches.
-type topicSizes struct {
-	budget.Sizes
-	partitions int
+// topic is what the partitions of a topic share. Fetcher.mu guards it.
+type topic struct {
+	budget.Topic
+	partitions atomic.Int64
+	used       atomic.Int64 // the current value of Topic.Used
 }
 
 // route is where and when a partition is fetched. Fetcher.mu guards it.
@@ -74,6 +74,7 @@ type route struct {
 	empty   int  // consecutive empty responses below the end of the partition
 
 	account  budget.Account
+	active   bool // since the last checkSilence, it has received records or waited for its turn
 	omitted  bool // the response to its first request had records, and left it out
 	endAsked bool // watchEnds has been woken for that reason
 
@@ -92,10 +93,10 @@ type broker struct {
 	partitions       []*Partition
 	rotation         [2]int           // rotates the partitions, since only the first gets a batch of any size
 	crowded          bool             // the last long poll could not hold all partitions that are behind
-	atEnd            int              // see setAtEnd
 	waiting          int              // see setWaiting
 	sentAt           [2]time.Duration // of each connection's last request, Mono
 	quickest         time.Duration    // of its responses, which is at least a round trip
+	latency          time.Duration    // see budget.Request
 	polls            int              // counts the long polls
 	polling          bool             // a long poll is in flight
 	changed          bool             // since the long poll was picked, a partition may have to join or leave it
@@ -103,9 +104,11 @@ type broker struct {
 	shortPollDuring  int              // the value of polls when short polling began
 	stale            [2]bool          // the connection must be replaced
 	wakeups          [2]chan struct{}
-	pausedUntil      time.Duration // set by throttle and pace, Mono
-	throttleLoggedAt time.Duration // Mono, or 0
-	down             atomic.Bool   // the last attempt on either connection failed
+	pausedUntil      time.Duration       // set by throttle and pace, Mono
+	throttleLoggedAt time.Duration       // Mono, or 0
+	responses        int                 // counts them
+	conns            [2]*kafka.FetchConn // the latest, or nil
+	down             atomic.Bool         // the last attempt on either connection failed
 
 	reserved  [budget.Lanes]atomic.Int64 // by its requests
 	backoff   [2]kafka.Backoff           // owned by each connection's goroutine
@@ -126,7 +129,7 @@ func New(ctx context.Context, config Config) *Fetcher {
 	f := &Fetcher{
 		config: config, refreshes: make(chan struct{}, 1), rejections: make(chan struct{}, 1), rereads: make(chan struct{}, maxRereads),
 		questions: make(chan struct{}, 1), partitions: map[*Partition]struct{}{}, brokers: map[int32]*broker{}, suspects: map[*Partition]*suspectOffset{},
-		unknownEnds: make(chan struct{}, 1), shortages: make(chan struct{}, 1), topics: map[string]*topicSizes{},
+		unknownEnds: make(chan struct{}, 1), shortages: make(chan struct{}, 1), topics: map[string]*topic{},
 	}
 	if config.HoldsInWaves {
 		f.ExpectWave(int64(config.MaxBufferedBytes))
@@ -186,13 +189,14 @@ func (f *Fetcher) enrol(p *Partition) {
 	f.partitions[p] = struct{}{}
 	p.setUnread(true)
 	f.memory.sharers.Store(int64(len(f.partitions)))
-	topic := f.topics[p.topic]
-	if topic == nil {
-		topic = new(topicSizes)
-		f.topics[p.topic] = topic
+	t := f.topics[p.topic]
+	if t == nil {
+		t = new(topic)
+		f.topics[p.topic] = t
 	}
-	topic.partitions++
-	p.route.account = f.budget.Open(f.limits(), f.usage(), &topic.Sizes, f.config.Clock.Mono())
+	t.partitions.Add(1)
+	p.siblings.Store(t)
+	p.route.account = f.budget.Open(&t.Topic, f.config.Clock.Mono())
 }
 
 // Close stops the Fetcher and waits for its goroutines.
@@ -211,7 +215,7 @@ func (f *Fetcher) remove(p *Partition) {
 		delete(f.partitions, p)
 		p.setUnread(false)
 		f.memory.sharers.Store(int64(len(f.partitions)))
-		if f.topics[p.topic].partitions--; f.topics[p.topic].partitions == 0 {
+		if f.topics[p.topic].partitions.Add(-1) == 0 {
 			delete(f.topics, p.topic)
 		}
 	}
@@ -309,7 +313,6 @@ func (f *Fetcher) detach(p *Partition) {
 	p.mu.Unlock()
 	b.changed = true
 	b.partitions = slices.DeleteFunc(b.partitions, func(q *Partition) bool { return q == p })
-	b.setAtEnd(min(b.atEnd, len(b.partitions)))
 	if len(b.partitions) == 0 {
 		b.setWaiting(0)
 		b.clearDown()

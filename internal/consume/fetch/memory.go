@@ -19,6 +19,8 @@ type memory struct {
 	waiting                        atomic.Int64  // the sum of broker.waiting
 	unread                         atomic.Int64  // new partitions that may be behind, and have had no batch yet
 	pace                           atomic.Uint32 // a budget.Pace; changes under Fetcher.mu
+	topicShare                     atomic.Int64  // see budget.Limits
+	onlyQueues                     atomic.Bool   // likewise
 }
 
 func load(lanes *[budget.Lanes]atomic.Int64) [budget.Lanes]int {
@@ -41,24 +43,46 @@ func (f *Fetcher) limits() budget.Limits {
 	return budget.Limits{
 		Memory: f.config.MaxBufferedBytes, Response: f.config.MaxBytes,
 		Partitions: int(m.sharers.Load()), Waiting: int(max(m.waiting.Load(), m.unread.Load())), Pace: budget.Pace(m.pace.Load()),
+		TopicShare: int(m.topicShare.Load()), OnlyQueues: m.onlyQueues.Load(),
 	}
 }
 
-// backlogLimits returns the limits for putting a request together. The caller holds f.mu.
-func (f *Fetcher) backlogLimits() budget.Limits {
-	return f.limits().ForBacklog(f.usage(), max(len(f.partitions)-f.atEnd, len(f.line)))
+// HoldsNothing says that no owner of the Fetcher's partitions will call Hold, so batches can have that memory too.
+func (p *Partition) HoldsNothing() {
+	if f := p.fetcher; !f.memory.onlyQueues.Load() {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		f.memory.onlyQueues.Store(true)
+		f.wakeStarved()
+	}
 }
 
-// setAtEnd records how many partitions of the broker's long poll are at their end. The caller holds Fetcher.mu.
-func (b *broker) setAtEnd(partitions int) {
-	b.f.atEnd += partitions - b.atEnd
-	b.atEnd = partitions
+// use adds to the memory that the topic of p uses.
+func (p *Partition) use(bytes int) {
+	if t := p.siblings.Load(); t != nil {
+		t.used.Add(int64(bytes))
+	}
+}
+
+func (p *Partition) holder() budget.Holder {
+	h := budget.Holder{Held: int(p.held.Load())}
+	if t := p.siblings.Load(); t != nil {
+		h.TopicUsed, h.TopicSize = int(t.used.Load()), int(t.partitions.Load())
+	}
+	return h
+}
+
+// account returns the account of p, ready for a decision. The caller holds Fetcher.mu.
+func (p *Partition) account() *budget.Account {
+	p.route.account.Topic.Used = p.holder().TopicUsed
+	return &p.route.account
 }
 
 // reserve adds bytes to the reservation of a.
 func (b *broker) reserve(a *requestPart, bytes int) {
 	if bytes != 0 {
 		a.reserved += bytes
+		a.p.use(bytes)
 		b.reserved[a.lane].Add(int64(bytes))
 		b.f.memory.reserved[a.lane].Add(int64(bytes))
 	}
@@ -89,15 +113,16 @@ func (p *Partition) setUnread(unread bool) {
 // buffer accounts for bytes that enter or leave the queue. The caller holds p.mu.
 func (p *Partition) buffer(lane budget.Lane, bytes int) {
 	p.queued += bytes
+	p.use(bytes)
 	if lane == budget.Express {
 		p.express += bytes
 	}
 	p.fetcher.memory.queued[lane].Add(int64(bytes))
 }
 
-// wants reports whether p should be fetched if it has that many bytes queued. The caller holds p.mu.
+// wants reports whether p should be fetched if it has that many bytes queued. The caller holds both locks.
 func (p *Partition) wants(l budget.Limits, queued int) bool {
-	return p.closed == nil && p.record.MayFetch() && !p.suspended && !(p.stalled && p.queued == 0) && l.Wants(queued, p.allowance(l))
+	return p.closed == nil && p.record.MayFetch() && !p.suspended && !(p.stalled && p.queued == 0) && l.Wants(&p.route.account, queued, p.allowance(l))
 }
 
 // wantsMore is wants for the present queue. It takes p.mu.
@@ -109,9 +134,9 @@ func (p *Partition) wantsMore() bool {
 
 // allowance returns budget.Limits.Allowance. If there is none, the next Release that makes room reports it.
 func (p *Partition) allowance(l budget.Limits) int {
-	bytes := l.Allowance(int(p.held.Load()), int(p.fetcher.memory.held.Load()))
+	bytes := l.Allowance(p.holder(), int(p.fetcher.memory.held.Load()))
 	if bytes <= 0 && !p.wasFull.Swap(true) {
-		bytes = l.Allowance(int(p.held.Load()), int(p.fetcher.memory.held.Load())) // a Release may just have missed the flag
+		bytes = l.Allowance(p.holder(), int(p.fetcher.memory.held.Load())) // a Release may just have missed the flag
 	}
 	return bytes
 }
@@ -142,6 +167,7 @@ func (f *Fetcher) Buffered() int64 {
 // Hold counts taken messages against the budget until Release, even after Close.
 func (p *Partition) Hold(bytes int) {
 	p.held.Add(int64(bytes))
+	p.use(bytes)
 	m := &p.fetcher.memory
 	if held := m.held.Add(int64(bytes)); bytes > 0 && held > m.heldPeak.Load() {
 		m.heldPeak.Store(held)
@@ -176,7 +202,7 @@ func (p *Partition) Room() int {
 }
 
 func (p *Partition) room() int {
-	return p.fetcher.limits().Room(p.fetcher.usage(), int(p.held.Load()))
+	return p.fetcher.limits().Room(p.fetcher.usage(), p.holder())
 }
 
 // OwnRoom returns what is left of the partition's share. It may be negative.
@@ -234,6 +260,7 @@ func (p *Partition) unshare() {
 
 func (p *Partition) addPinned(alone, shared int) {
 	p.pinned, p.shared = p.pinned+alone, p.shared+shared
+	p.use(alone)
 	p.fetcher.memory.pinned.Add(int64(alone))
 	p.fetcher.memory.shared.Add(int64(shared))
 }

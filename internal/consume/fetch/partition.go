@@ -29,6 +29,8 @@ type Partition struct {
 	wasFull   atomic.Bool  // Room has found none since Release last reported some
 	slow      atomic.Bool  // its newest batch has stayed queued for long while memory was short
 
+	siblings atomic.Pointer[topic] // nil until Fetcher.Add
+
 	mu         sync.Mutex
 	closed     error
 	win        *window.Window
@@ -42,6 +44,7 @@ type Partition struct {
 	taken      int64     // counts the messages that Take has produced
 	popped     int64     // counts the bytes of the batches that it has used up
 	refused    bool      // the last Decoder returned Refuse
+	refusedAt  int64     // held at that time
 	suspended  bool      // the queue was discarded unread, and is not fetched again until Take is called
 	next       int64     // the next offset to fetch
 	stalled    bool      // messages are queued, but the window is full or has reached its horizon
@@ -131,7 +134,7 @@ func (p *Partition) take(limit, maxBytes int, decode Decoder) (freed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	before, position, taken := len(p.queue), p.win.Position(), 0
-	if p.suspended && !(p.refused && p.fetcher.HoldsTooMuch()) {
+	if p.suspended && !(p.refused && p.held.Load() >= p.refusedAt && p.fetcher.HoldsTooMuch()) {
 		p.suspended = false
 		return true
 	}
@@ -157,6 +160,9 @@ func (p *Partition) take(limit, maxBytes int, decode Decoder) (freed bool) {
 		p.trim() // or large messages would count twice, here and where they are held
 	}
 	p.taken, p.refused = p.taken+int64(max(taken, 0)), taken == Refuse || p.refused && before == 0
+	if taken == Refuse {
+		p.refusedAt = p.held.Load()
+	}
 	if freed = len(p.queue) < before; freed && taken == 0 {
 		p.settle()
 	}
@@ -443,13 +449,18 @@ func (p *Partition) clearQueue() {
 
 // refetch drops the queued batches and resumes fetching at next. The caller holds p.mu.
 func (p *Partition) refetch(next int64) {
+	p.resumeAt(next)
+	p.clearQueue()
+}
+
+// resumeAt makes the requests in flight obsolete, and resumes fetching at next. The caller holds p.mu.
+func (p *Partition) resumeAt(next int64) {
 	p.lastEpoch = -1
 	if next <= p.next && p.record.ReportsRanges() { // ranges must not outlive a truncation
 		p.lastEpoch = p.reached - 1
 	}
 	p.next = next
 	p.generation++
-	p.clearQueue()
 }
 
 // setRange records the partition's range for Lag.

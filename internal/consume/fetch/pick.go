@@ -14,6 +14,7 @@ type candidate struct {
 	requestPart
 	wire     kafka.FetchPart
 	buffered int  // bytes queued or about to be
+	idle     bool // it has no queued batch and holds no message
 	room     bool // it has space for more
 	behind   bool // the broker has records for it
 	atEnd    bool // it is known to have none
@@ -41,8 +42,8 @@ func (b *broker) pick(which int, previous *request) (*request, time.Duration) {
 		return nil, b.pausedUntil - now
 	}
 	r := &request{wait: f.config.MaxWait, conn: which}
-	again, caughtUp, growth, atEnd := time.Hour, true, 0.0, 0
-	limits := f.backlogLimits()
+	again, caughtUp, growth := time.Hour, true, 0.0
+	limits := f.limits()
 	full := limits.Full(f.usage())
 	b.expireRedirects(now)
 	var c candidate
@@ -75,24 +76,21 @@ func (b *broker) pick(which int, previous *request) (*request, time.Duration) {
 		case which == shortPoll && (onlyBacklog || s.left == b.polls) && !(c.behind && b.crowded):
 		case c.behind:
 			f.line = append(f.line, budget.Want{
-				Account: &s.account, Index: len(f.behind),
-				Empty: c.buffered == 0, Held: int(p.held.Load()), Streaming: s.request != nil,
+				Account: p.account(), Index: len(f.behind), Empty: c.buffered == 0, Idle: c.idle, Held: int(p.held.Load()),
 			})
 			f.behind = append(f.behind, c)
 		default:
 			if s.account.LeaveLine(); c.atEnd {
-				atEnd++
-				s.account.AtEnd()
 				p.setUnread(false)
+				if c.idle && c.buffered == 0 {
+					s.account.CaughtUp()
+				}
 			}
 			r.grow(len(b.partitions) - i)
 			r.add(&c)
 			growth = max(growth, s.account.Growth())
 			caughtUp = caughtUp && pending.raw == 0 // a response that is not queued may tell of more
 		}
-	}
-	if which == longPoll {
-		b.setAtEnd(atEnd)
 	}
 	caughtUp = caughtUp && len(f.line) == 0
 	b.addBacklog(r, growth, now)
@@ -128,11 +126,11 @@ func (b *broker) pick(which int, previous *request) (*request, time.Duration) {
 // limits of r. pollGrowth is that of budget.Request. The caller holds Fetcher.mu.
 func (b *broker) addBacklog(r *request, pollGrowth float64, now time.Duration) {
 	f, polled := b.f, len(r.parts)
-	about := budget.Request{Broker: b.id, PollGrowth: pollGrowth, Reserved: load(&b.reserved)}
+	about := budget.Request{Broker: b.id, PollGrowth: pollGrowth, Reserved: load(&b.reserved), Latency: b.latency}
 	for _, other := range f.brokers {
 		about.Brokers += min(len(other.partitions), 1)
 	}
-	plan := f.budget.Plan(f.backlogLimits(), f.usage(), about, f.line, now)
+	plan := f.budget.Plan(f.limits(), f.usage(), about, f.line, now)
 	for _, w := range f.line {
 		c := &f.behind[w.Index]
 		if w.Retry {
@@ -142,6 +140,7 @@ func (b *broker) addBacklog(r *request, pollGrowth float64, now time.Duration) {
 			}
 		}
 		if w.Bytes == 0 {
+			c.p.route.active = true
 			continue
 		}
 		c.maxBytes, c.wire.MaxBytes, c.lane = w.Bytes, int32(w.Bytes), w.Lane
@@ -204,7 +203,7 @@ func (p *Partition) nextRequest(c *candidate, limits budget.Limits, pending proj
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s := &p.route
-	c.buffered = p.queued
+	c.buffered, c.idle = p.queued, p.queued == 0 && p.held.Load() == 0
 	if pending.raw > 0 {
 		c.buffered += int(min(float64(pending.raw)*s.account.Growth(), float64(limits.Memory)))
 	}

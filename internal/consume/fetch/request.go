@@ -159,8 +159,15 @@ func (b *broker) receive(conn *kafka.FetchConn, decoder *records.Reader, r *requ
 func (b *broker) stagger(r *request, response *kafka.FetchResponse) time.Duration {
 	b.f.mu.Lock()
 	defer b.f.mu.Unlock()
-	if took := response.Began.Sub(response.Sent); b.quickest == 0 || took < b.quickest {
+	took := response.Began.Sub(response.Sent)
+	if b.quickest == 0 || took < b.quickest {
 		b.quickest = max(took, 1)
+	}
+	if r.advanced {
+		b.latency = took
+	}
+	if r.first && r.advanced && took >= minStagger { // by then a quick application has shown its appetite
+		return b.f.config.Clock.Mono() + min(took/16, maxStagger)
 	}
 	if response.Bytes <= smallResponse || b.quickest < 2*minStagger {
 		return 0

@@ -133,7 +133,7 @@ type receipt struct {
 func (f *Fetcher) admit(p *Partition, arrival budget.Arrival, now time.Duration) (budget.Lane, bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.budget.Admit(f.limits(), f.usage(), &p.route.account, arrival, now)
+	return f.budget.Admit(f.limits(), f.usage(), p.account(), arrival, now)
 }
 
 // batchOverhead is the memory that a queued batch needs beside its records. It counts against

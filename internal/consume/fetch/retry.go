@@ -100,6 +100,7 @@ func (b *broker) succeeded(p *Partition, got receipt, now time.Duration) {
 	if got.advanced {
 		b.f.budget.Arrived(account, got.memory, got.reserved > 0, now)
 		p.slow.Store(false)
+		p.route.active = true
 	}
 }
 
@@ -159,6 +160,7 @@ func (b *broker) handleEmpty(r *request, response *kafka.FetchResponse) {
 func (b *broker) pace(r *request, response *kafka.FetchResponse) {
 	b.f.mu.Lock()
 	defer b.f.mu.Unlock()
+	b.responses++
 	switch {
 	case r.advanced, r.wait > 0 && response.Began.Sub(response.Sent) >= r.wait/2:
 		b.early = 0

@@ -2,7 +2,9 @@ package fetch
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
@@ -27,11 +29,29 @@ func (f *Fetcher) watchMemory(ctx context.Context) {
 				"%d of %d are waiting; to read more of them at once, add workers or raise MaxBufferedBytes (now %.3g MiB)",
 				found.HeldBack, f.Partitions(), float64(f.config.MaxBufferedBytes)/(1<<20)))
 		}
+		f.reportStarvation(found.Enough)
 		if due = nil; found.Pace != budget.Unhindered {
 			due = time.After(found.Next)
 		}
 		clock.Sleep(ctx, budget.MinReviewPause)
 	}
+}
+
+var errStarved = errors.New("their record batches do not all fit")
+
+// reportStarvation reports the limit that the application needs, or ends that problem if enough is 0.
+func (f *Fetcher) reportStarvation(enough int64) {
+	const key = "memory"
+	if enough == 0 {
+		f.config.Problems.Clear(key)
+		return
+	}
+	f.config.Hooks.Report(Problem{
+		Key: key, Began: time.Now().Add(-budget.StarvedAfter),
+		What: "the application has finished almost nothing for a minute while partitions wait for memory",
+		Err: fmt.Errorf("%w; add workers, or raise MaxBufferedBytes from %.3g MiB to %d MiB",
+			errStarved, float64(f.config.MaxBufferedBytes)/(1<<20), enough>>20+1),
+	})
 }
 
 // review frees memory as the budget decides.
@@ -43,6 +63,7 @@ func (f *Fetcher) review() budget.Findings {
 	}
 	found := f.budget.Review(f.limits(), f.usage(), queues, f.config.Clock.Mono())
 	f.memory.heldPeak.Store(int64(found.HeldPeak))
+	f.memory.topicShare.Store(int64(found.TopicShare))
 	f.memory.pace.Store(uint32(found.Pace))
 	f.mu.Unlock()
 
@@ -61,14 +82,42 @@ func (f *Fetcher) review() budget.Findings {
 func (p *Partition) describeQueue() budget.Queue {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	_, kept := p.withinShare()
 	return budget.Queue{
-		Account:     &p.route.account,
-		Queued:      [...]int{budget.Main: p.queued - p.express, budget.Express: p.express},
-		Progress:    budget.Progress{Taken: p.taken, Bytes: p.popped, Unfinished: p.win.Pending()},
-		Paused:      !p.owner.Open(),
-		Blocked:     p.stalled || p.refused || p.room() <= 0,
-		Independent: p.owner.HasOwnReader() || p.held.Load() > 0,
+		Account:  p.account(),
+		Queued:   [...]int{budget.Main: p.queued - p.express, budget.Express: p.express},
+		Progress: budget.Progress{Taken: p.taken, Bytes: p.popped, Unfinished: p.win.Pending()},
+		Paused:   !p.owner.Open(),
+		Blocked:  p.stalled || p.refused || p.room() <= 0,
+		Surplus:  p.queued - kept,
+		Held:     int(p.held.Load()),
 	}
+}
+
+// withinShare returns the number and the size of the queued batches that begin within the partition's
+// share. The caller holds p.mu.
+func (p *Partition) withinShare() (batches, bytes int) {
+	share := p.fetcher.Share()
+	if p.queued <= share {
+		return len(p.queue), p.queued
+	}
+	for ; batches < len(p.queue) && bytes < share; batches++ {
+		bytes += p.queue[batches].bytes
+	}
+	return batches, bytes
+}
+
+// shorten drops the batches that begin beyond the partition's share. The caller holds p.mu.
+func (p *Partition) shorten() {
+	kept, _ := p.withinShare()
+	if kept == len(p.queue) {
+		return
+	}
+	p.resumeAt(p.queue[kept].Next())
+	for _, b := range p.queue[kept:] {
+		p.buffer(b.lane, -b.bytes)
+	}
+	p.queue = slices.Delete(p.queue, kept, len(p.queue))
 }
 
 // free carries out a verdict, and reports whether it has suspended p.
@@ -84,10 +133,13 @@ func (p *Partition) free(verdict budget.Verdict) (suspended bool) {
 			p.trim()
 		}
 		return false
+	case verdict == budget.Shorten:
+		p.shorten()
+		return false
 	}
 	p.refetch(p.queue[0].Next())
-	p.suspended = verdict == budget.Suspend
-	return p.suspended
+	p.suspended = true
+	return true
 }
 
 // trim frees the part of the first batch that has been taken, if that is worth copying the rest. The

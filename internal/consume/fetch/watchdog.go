@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/IBM/sarama"
@@ -21,8 +22,9 @@ const verifyEvery = 6
 
 // observation records that a partition was behind its end with nothing buffered.
 type observation struct {
-	end int64 // according to ListOffsets; 0 means no observation
-	at  time.Time
+	end       int64 // according to ListOffsets; 0 means no observation
+	at        time.Time
+	responses int // of its broker until then
 }
 
 // endIsStale reports whether the end offset of p should be requested.
@@ -37,35 +39,46 @@ func (f *Fetcher) endIsStale(p *Partition) bool {
 	return time.Since(p.endAt) >= interval || time.Since(p.verifiedAt) >= verifyAfter || p.observation.end > 0
 }
 
-// stuck reports whether p should be receiving records and is not. It also returns the next offset
-// to fetch, the end according to Fetch, and the latest known end.
-func (f *Fetcher) stuck(p *Partition) (next, reported, end int64, ok bool) {
+// silentSince returns the next offset to fetch for p, and its latest known end. If fetches still have not
+// reported the end that an earlier check saw, although p was asked for all along, it returns that check's time.
+func (f *Fetcher) silentSince(p *Partition) (next, end int64, since time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.verifiedAt = time.Now()
-	wanted := p.owner.Open() && !p.outOfRange && p.queued == 0 && p.wants(f.limits(), 0) && !p.route.account.Waiting()
-	fetching := p.route.broker != nil && !p.route.failing // a failure is reported elsewhere
-	return p.next, p.fetchedEnd, p.logEnd, wanted && fetching && p.next < p.logEnd
+	s, seen, now := &p.route, p.observation, time.Now()
+	active := s.active
+	p.verifiedAt, s.active = now, false
+	wanted := p.owner.Open() && !p.outOfRange && p.queued == 0 && p.wants(f.limits(), 0) && !s.account.Waiting()
+	switch {
+	case !wanted || s.broker == nil || s.failing || p.next >= p.logEnd: // a failure is reported elsewhere
+		p.observation = observation{}
+	case seen.end == 0 || p.fetchedEnd >= seen.end || active:
+		p.observation = observation{p.logEnd, now, s.broker.responses}
+	// On a slow link, the two requests from before the observation and the next two may take any time.
+	case s.broker.responses-seen.responses < 4 && s.broker.isReceiving():
+	case now.Sub(seen.at) >= f.config.MaxWait+kafka.IOLimit: // a response may take this long to begin
+		since = seen.at
+	}
+	return p.next, p.logEnd, since
 }
 
-// checkSilence examines a partition whose end offset was just read. It is silent if fetches still
-// have not reported the end that an earlier check saw.
+// isReceiving reports whether a response is arriving. The caller holds Fetcher.mu.
+func (b *broker) isReceiving() bool {
+	return slices.ContainsFunc(b.conns[:], func(conn *kafka.FetchConn) bool { return conn != nil && conn.Receiving() })
+}
+
+// checkSilence examines a partition whose end offset was just read.
 func (f *Fetcher) checkSilence(p *Partition) {
-	next, reported, end, ok := f.stuck(p)
+	next, end, since := f.silentSince(p)
 	key := "silence of " + p.String()
-	switch seen := p.observation; {
-	case !ok:
-		p.observation = observation{}
+	if p.observation.end == 0 {
 		f.config.Problems.Clear(key)
-	case seen.end == 0 || reported >= seen.end:
-		p.observation = observation{end, time.Now()}
-	case time.Since(seen.at) >= f.config.MaxWait+kafka.IOLimit: // a response may take this long
+	} else if !since.IsZero() {
 		f.reconnect(p)
 		p.owner.Failed(next, errSilent)
 		p.owner.Report(next, Problem{
-			Key: key, Period: f.config.LagInterval, Began: seen.at, Err: errSilent,
+			Key: key, Period: f.config.LagInterval, Began: since, Err: errSilent,
 			What: fmt.Sprintf("%s is stuck at offset %d, %d behind its end at %d", p, next, end-next, end),
 		})
 	}

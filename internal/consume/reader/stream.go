@@ -157,9 +157,6 @@ func (s *readerStream[M]) close() {
 
 func (s *readerStream[M]) Open() bool { return true }
 
-// HasOwnReader is true, because a Reader has only this partition.
-func (s *readerStream[M]) HasOwnReader() bool { return true }
-
 func (s *readerStream[M]) Ready() { clock.Notify(s.reader.changed) }
 
 func (s *readerStream[M]) Failed(offset int64, err error) {

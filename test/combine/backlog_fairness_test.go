@@ -1,0 +1,316 @@
+package combine
+
+import (
+	"context"
+	"fmt"
+	"iter"
+	"net/http"
+	"net/http/httptest"
+	"regexp"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
+)
+
+// heavy is a backlog whose first batches take nearly all of the default MaxBufferedBytes.
+var heavy = backlog{Partitions: 60, Batches: 3, Sizes: []int{mB}, Message: kB}
+
+// hangs is the duration of a call that never returns.
+const hangs = 24 * time.Hour
+
+func (b backlog) beside(others ...backlog) backlog {
+	b.Others = others
+	return b
+}
+
+// takesByTopic gives the calls of each topic a duration, and Run enough calls for all partitions.
+func (c *catchUp) takesByTopic(calls ...time.Duration) {
+	c.ro.Concurrency, c.co.DrainTimeout = 10_000, time.Second
+	c.work = func(ctx context.Context, p int32) { _ = sleep(ctx, calls[c.topicOf(p)]) }
+}
+
+// readChannelInParallel reads ConsumeChannel with a goroutine for each partition, as the manual describes.
+func (c *catchUp) readChannelInParallel() {
+	c.way, c.co.MaxInFlight = readOwnWay, 10
+	c.reader = func(ctx context.Context, consumer *marshal.Consumer) error {
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		queues := make([]chan *marshal.Message, len(c.ends))
+		for p := range queues {
+			queues[p] = make(chan *marshal.Message, c.co.MaxInFlight)
+			defer close(queues[p])
+			wg.Go(func() {
+				for m := range queues[p] {
+					if c.handle(ctx, m) == nil {
+						_ = m.Commit() // the worker may be stopping
+					}
+				}
+			})
+		}
+		for channel := consumer.ConsumeChannel(); ; {
+			select {
+			case m := <-channel:
+				queues[c.numberOf(m)] <- m
+			case <-ctx.Done():
+				return nil
+			}
+		}
+	}
+}
+
+// forEachWay runs f for the ways of reading that handle partitions side by side. make test plays only the first.
+func forEachWay(t *testing.T, b backlog, f func(*testing.T, *catchUp)) {
+	for _, way := range rounds.First(1, []reading{runByPartition, readClaims, readChannel}) {
+		t.Run(string(way), func(t *testing.T) {
+			playBacklog(t, b, func(t *testing.T, c *catchUp) {
+				if c.way = way; way == readChannel {
+					c.readChannelInParallel()
+				}
+				f(t, c)
+				downloaded, _ := c.gateway.downloaded()
+				assert.Less(t, float64(downloaded), 1.2*float64(c.stored)+c.allowance(time.Since(c.began)))
+				c.checkMemoryAndHealth()
+				assert.Empty(t, c.starved)
+			})
+		})
+	}
+}
+
+func TestABacklogDoesNotDelayAnotherTopic(t *testing.T) {
+	type work struct {
+		backlog
+		batches int
+		call    time.Duration // so that each partition has 10 s of work
+		after   time.Duration
+	}
+	one, twenty := backlog{Partitions: 1, Sizes: []int{mB}, Message: 50 * kB}, backlog{Partitions: 20, Sizes: []int{mB}, Message: 50 * kB}
+	cases := map[string]work{
+		"one partition, from the start":     {one, 10, 50 * ms, 0},
+		"one partition, later":              {one, 10, 50 * ms, 5 * time.Second},
+		"twenty partitions, from the start": {twenty, 2, 250 * ms, 0},
+		"twenty partitions, later":          {twenty, 2, 250 * ms, 5 * time.Second},
+	}
+	for name, w := range rounds.Cases(t, cases, "twenty partitions, later") {
+		t.Run(name, func(t *testing.T) {
+			forEachWay(t, heavy.beside(w.backlog), func(t *testing.T, c *catchUp) {
+				c.takesByTopic(time.Second, w.call)
+				if w.after == 0 {
+					c.fill(c.topics[1], w.batches)
+				}
+				c.join("a")
+				if w.after > 0 {
+					time.Sleep(w.after)
+					c.fill(c.topics[1], w.batches)
+				}
+				took := c.slowest(1, time.Minute)
+				t.Logf("10 s of work took %v", took)
+				assert.Less(t, took, 15*time.Second)
+			})
+		})
+	}
+}
+
+func TestABacklogDoesNotDelayTheMessagesThatALiveTopicHasAtTheStart(t *testing.T) {
+	live := backlog{Partitions: 1, Batches: 500, Sizes: []int{200}, Message: 200}
+	forEachWay(t, heavy.beside(live), func(t *testing.T, c *catchUp) {
+		c.takesByTopic(time.Second, 4*ms)
+		c.join("a")
+		took := c.slowest(1, time.Minute)
+		t.Logf("2 s of work took %v", took)
+		assert.Less(t, took, 3*time.Second)
+	})
+}
+
+func TestABacklogDoesNotDelayLargeLiveMessages(t *testing.T) {
+	live := backlog{Partitions: 4, Sizes: []int{50 * kB, 75 * kB, 100 * kB}, Message: 100 * kB}
+	for _, partitions := range rounds.First(1, []int{100, 60}) {
+		t.Run(strconv.Itoa(partitions), func(t *testing.T) {
+			forEachWay(t, heavy.with(func(b *backlog) { b.Partitions = partitions }).beside(live), func(t *testing.T, c *catchUp) {
+				c.takesByTopic(time.Second, 10*ms)
+				c.join("a")
+				for range 20 {
+					c.fill(c.topics[1], 1)
+					time.Sleep(4 * time.Second)
+				}
+				took := c.slowest(1, time.Minute)
+				t.Logf("a live message took at most %v", took)
+				assert.Less(t, took, 3*time.Second)
+			})
+		})
+	}
+}
+
+func TestAHangingBacklogDoesNotDelayOtherTopics(t *testing.T) {
+	second := backlog{Partitions: 20, Sizes: []int{mB}, Message: 50 * kB}
+	live := backlog{Partitions: 1, Sizes: []int{200}, Message: 200}
+	forEachWay(t, heavy.beside(second, live), func(t *testing.T, c *catchUp) {
+		c.takesByTopic(hangs, 250*ms, 2*time.Second)
+		c.join("a")
+		for i := range 8 {
+			if c.fill(c.topics[2], 1); i == 2 {
+				c.fill(c.topics[1], 2)
+			}
+			time.Sleep(2 * time.Second)
+		}
+		took := c.slowest(1, time.Minute)
+		t.Logf("10 s of work took %v", took)
+		assert.Less(t, took, 20*time.Second)
+		assert.Less(t, c.slowest(2, time.Minute), 5*time.Second, "a live message with a call of 2 s")
+	})
+}
+
+// merge makes the application take the next message of each claim in turn.
+func (c *catchUp) merge() {
+	c.way = readOwnWay
+	c.reader = func(ctx context.Context, consumer *marshal.Consumer) error {
+		var claims []func() (*marshal.Message, error, bool)
+		for claim, err := range consumer.Claims(ctx) {
+			if err != nil {
+				return err
+			}
+			next, stop := iter.Pull2(claim.Messages(ctx))
+			defer stop()
+			if claims = append(claims, next); len(claims) == len(c.ends) {
+				break
+			}
+		}
+		for i := 0; ctx.Err() == nil; i++ {
+			m, err, ok := claims[i%len(claims)]()
+			if !ok || err != nil {
+				return err
+			}
+			if c.handle(ctx, m) == nil {
+				_ = m.Commit() // the worker may be stopping
+			}
+		}
+		return nil
+	}
+}
+
+// commitInRounds makes the application read ConsumeChannel, and commit once every partition is at MaxInFlight.
+func (c *catchUp) commitInRounds() {
+	c.way, c.co.MaxInFlight = readOwnWay, 100
+	c.reader = func(ctx context.Context, consumer *marshal.Consumer) error {
+		var round []*marshal.Message
+		for channel := consumer.ConsumeChannel(); ; {
+			select {
+			case m := <-channel:
+				round = append(round, m)
+			case <-ctx.Done():
+				return nil
+			}
+			if len(round) == len(c.ends)*c.co.MaxInFlight && c.handle(ctx, round...) == nil {
+				for _, m := range round {
+					_ = m.Commit() // the worker may be stopping
+				}
+				round = nil
+			}
+		}
+	}
+}
+
+// lockstep lists applications that need a batch of every partition at once.
+var lockstep = map[string]func(*catchUp){"a merge": (*catchUp).merge, "commits in rounds": (*catchUp).commitInRounds}
+
+func TestAnApplicationGetsABatchOfEveryPartitionIfTheyFit(t *testing.T) {
+	for name, read := range rounds.Cases(t, lockstep, "a merge") {
+		t.Run(name, func(t *testing.T) {
+			playBacklog(t, heavy.with(func(b *backlog) { b.Batches = 2 }), func(t *testing.T, c *catchUp) {
+				read(c)
+				c.join("a")
+				t.Logf("it took %v", c.await(600*ms))
+				assert.LessOrEqual(t, c.downloads(), 1.2)
+				c.checkMemoryAndHealth()
+			})
+		})
+	}
+}
+
+// The first partitions have used the spare memory for further batches when the others fall behind.
+func TestBatchesThatWereFetchedAheadMakeWayForAMerge(t *testing.T) {
+	playBacklog(t, backlog{Partitions: 8, Spare: 52, Batches: 3, Sizes: []int{100 * kB}, Message: 250}, func(t *testing.T, c *catchUp) {
+		c.co.MaxBufferedBytes = crowdLimit.MaxBufferedBytes
+		c.merge()
+		c.join("a")
+		time.Sleep(time.Second)
+		for _, p := range c.topics[0].partitions()[c.Partitions:] {
+			for range c.Batches {
+				c.append(p, c.Sizes[0])
+			}
+		}
+		c.await(600 * ms)
+	})
+}
+
+func TestHealthyNamesTheMemoryThatAnApplicationNeeds(t *testing.T) {
+	b := backlog{Partitions: 100, Batches: 2, Sizes: []int{100 * kB}, Message: 100}
+	for name, read := range rounds.Cases(t, lockstep, "a merge") {
+		t.Run(name, func(t *testing.T) {
+			var enough int
+			playBacklog(t, b, func(t *testing.T, c *catchUp) {
+				c.co = crowdLimit
+				read(c)
+				w := c.join("a")
+				time.Sleep(55 * time.Second)
+				require.NotContains(t, healthOf(w), "wait for memory")
+				require.True(t, within(2*time.Minute, func() bool { return strings.Contains(healthOf(w), "wait for memory") }))
+				t.Logf("Healthy has named the problem after %v", time.Since(c.began))
+				for range 6 {
+					time.Sleep(20 * time.Second)
+					require.Contains(t, healthOf(w), "wait for memory")
+				}
+				assert.True(t, c.logged("wait for memory"))
+				probe := httptest.NewRecorder()
+				w.m.LivenessHandler().ServeHTTP(probe, nil)
+				assert.Equal(t, http.StatusOK, probe.Code)
+				named := regexp.MustCompile(`to (\d+) MiB`).FindStringSubmatch(healthOf(w))
+				require.NotNil(t, named)
+				enough, _ = strconv.Atoi(named[1])
+
+				w.c.Pause("t")
+				time.Sleep(10 * time.Second)
+				assert.NotContains(t, healthOf(w), "wait for memory", "no partition waits any more")
+			})
+			assert.Less(t, enough<<20, 3*b.Partitions*b.Sizes[0])
+			playBacklog(t, b, func(_ *testing.T, c *catchUp) {
+				c.co.MaxBufferedBytes = enough << 20
+				read(c)
+				c.join("a")
+				c.await(600 * ms)
+			})
+		})
+	}
+}
+
+func healthOf(w *process) string { return fmt.Sprint(w.c.Healthy()) }
+
+func TestDiscardsBecomeRareOnceEveryPartitionHasHadATurn(t *testing.T) {
+	endless := crowd.with(func(b *backlog) { b.Spare, b.Message = 0, 100 })
+	for _, call := range rounds.First(1, []time.Duration{20 * time.Second, 3 * time.Second, time.Second}) {
+		t.Run(call.String(), func(t *testing.T) {
+			forEachWay(t, endless, func(t *testing.T, c *catchUp) {
+				c.co.MaxBufferedBytes = crowdLimit.MaxBufferedBytes
+				c.takesByTopic(call)
+				c.join("a")
+				time.Sleep(150 * time.Second)
+				c.tally.Lock()
+				assert.NotContains(t, c.lastSeen, time.Time{}, "a partition has had no turn")
+				c.tally.Unlock()
+				before, _ := c.gateway.downloaded()
+				time.Sleep(10 * time.Minute)
+				after, _ := c.gateway.downloaded()
+				t.Logf("%.2f of the allowance; a partition waited for %v", float64(after-before)/c.allowance(10*time.Minute), c.longestWait())
+				assert.Less(t, float64(after-before), c.allowance(10*time.Minute)/5)
+				assert.Less(t, c.longestWait(), 10*time.Minute)
+			})
+		})
+	}
+}

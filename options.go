@@ -265,8 +265,10 @@ type ConsumerOptions struct {
 	// MaxBufferedBytes limits the decompressed size of the records that are fetched but not yet
 	// delivered, across all partitions. Each record batch counts about 200 bytes extra. Each fetch
 	// in progress, of which a broker has at most two, can exceed the limit by one batch, so a larger
-	// batch is still read. If a batch of every partition does not fit, the partitions take turns. If
-	// they wait for seconds, the log says so once. The limit must be at least 1 KiB and below 2 GiB.
+	// batch is still read. If a batch of every partition does not fit, the topics share the memory
+	// equally, and their partitions take turns. If they wait for seconds, the log says so once. If the
+	// application then finishes almost nothing for a minute, Healthy names a limit that is enough.
+	// The limit must be at least 1 KiB and below 2 GiB.
 	//
 	// Under Consumer.Run, all unfinished messages count as well. The buffers in which transactions are
 	// encoded, about 8 MiB for a Marshaler, do not. Three things can exceed the limit there, so that no

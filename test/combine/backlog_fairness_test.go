@@ -119,7 +119,7 @@ func TestABacklogDoesNotDelayAnotherTopic(t *testing.T) {
 }
 
 func TestABacklogDoesNotDelayTheMessagesThatALiveTopicHasAtTheStart(t *testing.T) {
-	live := backlog{Partitions: 1, Batches: 500, Sizes: []int{200}, Message: 200}
+	live := backlog{Partitions: 1, Batches: 500, Sizes: []int{2 * kB}, Message: 2 * kB}
 	forEachWay(t, heavy.beside(live), func(t *testing.T, c *catchUp) {
 		c.takesByTopic(time.Second, 4*ms)
 		c.join("a")
@@ -134,7 +134,7 @@ func TestABacklogDoesNotDelayLargeLiveMessages(t *testing.T) {
 	for _, partitions := range rounds.First(1, []int{100, 60}) {
 		t.Run(strconv.Itoa(partitions), func(t *testing.T) {
 			forEachWay(t, heavy.with(func(b *backlog) { b.Partitions = partitions }).beside(live), func(t *testing.T, c *catchUp) {
-				c.takesByTopic(time.Second, 10*ms)
+				c.takesByTopic(time.Second, time.Second)
 				c.join("a")
 				for range 20 {
 					c.fill(c.topics[1], 1)

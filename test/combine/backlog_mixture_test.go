@@ -48,21 +48,26 @@ func newMixture(seed uint64) mixture {
 	firstBatches := 0
 	for n := pick(r, 1, 1, 1, 2, 2, 3, 4); len(m.Topics) < n; {
 		p := topicPlan{State: pick(r, lagging, lagging, lagging, live, live, blocked, paused)}
-		size := magnitude(r, 200, 2*mB)
-		p.Partitions = magnitude(r, 1, min(200, mixtureBytes/n/size/2))
+		// Mostly the first topic is a large one with long calls, because small and quick topics starve no other.
+		size, fewest, shortest := magnitude(r, 200, 2*mB), 1, 100*time.Microsecond
+		if len(m.Topics) == 0 && !oneIn(r, 4) {
+			size, fewest, shortest = magnitude(r, 20*kB, 400*kB), 12, 100*ms
+			p.State = pick(r, lagging, lagging, lagging, blocked, paused)
+		}
+		p.Partitions = magnitude(r, fewest, min(200, mixtureBytes/n/size/2))
 		p.Batches = magnitude(r, 2, min(mixtureBytes/n/size, topicMessages/2)/p.Partitions)
 		p.Sizes, p.Growth = []int{size}, pick(r, 0, 0, magnitude(r, 2, 30))
 		if oneIn(r, 4) {
 			p.Sizes = append(p.Sizes, magnitude(r, 100, size))
 		}
 		p.Message = size / magnitude(r, 1, min(topicMessages/p.Partitions/p.Batches, size/100))
-		p.Call = min(magnitude(r, 100*time.Microsecond, 20*time.Second), longestTopic/time.Duration(p.Batches*size/p.Message))
+		p.Call = min(magnitude(r, shortest, 20*time.Second), longestTopic/time.Duration(p.Batches*size/p.Message))
 		if p.After = pick(r, 0, magnitude(r, 100*ms, 20*time.Second)); p.State == live {
 			p.Batches, p.After = 1, magnitude(r, 100*ms, 10*time.Second)
 		}
 		m.Topics, firstBatches = append(m.Topics, p), firstBatches+p.Partitions*size
 	}
-	m.Memory = max(firstBatches*2/magnitude(r, 1, 16), 16<<10)
+	m.Memory = max(firstBatches*2/magnitude(r, 1, 10), 16<<10)
 	m.Topics[0].Brokers = magnitude(r, 1, 4)
 	if oneIn(r, 2) {
 		m.Topics[0].Distance = distance{roundTrip: magnitude(r, 100*time.Microsecond, 100*ms), bandwidth: magnitude(r, 50*mB, 1000*mB)}

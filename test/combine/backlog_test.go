@@ -166,7 +166,7 @@ func TestAFullLinkIsNotTakenForSilence(t *testing.T) {
 		"400 partitions":        {Partitions: 400, Batches: 2, Sizes: []int{50 * kB}, Distance: narrow},
 		"the broker omits some": {Partitions: 400, Batches: 2, Sizes: []int{50 * kB}, Distance: narrow, WholeBatches: true},
 	}
-	for name, b := range rounds.Cases(t, cases, "100 partitions") {
+	for name, b := range rounds.Cases(t, cases, "400 partitions") {
 		t.Run(name, func(t *testing.T) {
 			b.Message = 50 * kB
 			playBacklog(t, b, func(t *testing.T, c *catchUp) {

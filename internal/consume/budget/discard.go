@@ -29,9 +29,8 @@ func (b *Budget) makeRoom(l Limits, u Usage, queues []Queue, line []Want, now ti
 		if w.Account.stalled { // see chooseLane
 			need += l.capacity(Main) / 2
 		}
-		light := l.isLight(w, need, now)
 		for _, lane := range [...]Lane{Express, Main} {
-			if lane == Express && !light {
+			if lane == Express && !l.isLight(w, need, now) {
 				continue
 			}
 			fits := func() bool { return need <= l.free(u, lane) && (lane == Main || l.fitsExpress(u, need)) }
@@ -40,7 +39,7 @@ func (b *Budget) makeRoom(l Limits, u Usage, queues []Queue, line []Want, now ti
 					break
 				}
 				if q.Verdict < Shorten {
-					b.discard(l, &u, q, l.verdict(q, lane, w, now), w.Account, light, now)
+					b.discard(l, &u, q, lane, w, now)
 				}
 			}
 			if fits() {
@@ -110,26 +109,33 @@ func (l Limits) verdict(q *Queue, lane Lane, w *Want, now time.Duration) Verdict
 	return Suspend
 }
 
-// discard applies a verdict for the sake of a waiting partition, unless too much has been discarded lately.
-func (b *Budget) discard(l Limits, u *Usage, q *Queue, verdict Verdict, waiter *Account, light bool, now time.Duration) {
-	advance, newcomer := discardAllIn/4, now < waiter.newUntil
-	if light || q.Account.Topic.Used > waiter.Topic.Used {
-		advance *= 2
-	}
-	if verdict == Keep || b.paidAt-now >= advance && !newcomer {
+// discard applies a verdict for the sake of a waiting partition, if the allowance covers that.
+func (b *Budget) discard(l Limits, u *Usage, q *Queue, lane Lane, w *Want, now time.Duration) {
+	a, waiter, verdict := q.Account, w.Account, l.verdict(q, lane, w, now)
+	if verdict == Keep {
 		return
 	}
-	a, freed, cost := q.Account, q.Surplus, q.Surplus
+	freed, cost, still := q.Surplus, q.Surplus, a.isStill(now)
 	if verdict == Suspend {
 		freed, cost = q.bytes(), max(q.bytes(), a.got) // a batch is fetched whole, however little is left of it
-		a.stay, a.abandoned = max(a.stay, cutStay), a.isStill(now)
-		a.stalled = a.abandoned && (q.Blocked || q.Held > 0) && !q.Paused
 	}
-	if a.abandoned { // it may never be fetched again, and if it is, usualPause grows
+	if still { // it may never be fetched again, and if it is, usualPause grows
 		cost /= 8
 	}
-	if !newcomer { // each partition is that only once
-		b.paidAt = max(b.paidAt, waiter.waitingFrom) + time.Duration(float64(discardAllIn)*float64(cost)/float64(l.Memory))
+	advance := discardAllIn / 4
+	if lane == Express || a.Topic.Used > waiter.Topic.Used {
+		advance *= 2
+	}
+	if now >= waiter.newUntil { // making way for a newcomer is free, because each partition is that only once
+		paidAt := max(b.paidAt, waiter.waitingFrom) + time.Duration(float64(discardAllIn)*float64(cost)/float64(l.Memory))
+		if paidAt > now+advance {
+			return
+		}
+		b.paidAt = paidAt
+	}
+	if verdict == Suspend {
+		a.stay, a.abandoned = max(a.stay, cutStay), still
+		a.stalled = still && (q.Blocked || q.Held > 0) && !q.Paused
 	}
 	express := min(freed, q.Queued[Express])
 	u.Queued[Express], u.Queued[Main] = u.Queued[Express]-express, u.Queued[Main]-(freed-express)

@@ -183,7 +183,8 @@ func (b *Budget) Admit(l Limits, u Usage, a *Account, in Arrival, now time.Durat
 	if claimed := b.claimed(nil, now); in.Excess <= l.free(u, Main)-claimed || u.Queued[Main]+u.Reserved[Main]+claimed == 0 {
 		return Main, true
 	}
-	return Express, l.isLight(&Want{Account: a, place: a.Topic.Used}, in.Excess, now) && l.fitsExpress(u, in.Excess)
+	light := a.got == 0 || l.isLight(&Want{Account: a, place: a.Topic.Used}, in.Excess, now) // nothing speaks against a first batch
+	return Express, light && l.fitsExpress(u, in.Excess)
 }
 
 // Arrived notes that bytes have been queued for a partition. reserved says that it has used its turn for them.

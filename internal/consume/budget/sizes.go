@@ -82,7 +82,7 @@ func (l Limits) noteAppetite(a *Account, idle bool, latency, now time.Duration) 
 	}
 	most := l.Memory / 4
 	if latency < slowFetch {
-		most = min(most, MaxPartBytes)
+		most = min(most/max(l.Waiting, 1), MaxPartBytes)
 	}
 	fetches := appetiteFetches * float64(latency) / float64(max(now-a.arrivedAt, 1))
 	a.appetite, a.usedUp = int(min(float64(a.got)*fetches, float64(most))), true

@@ -167,6 +167,27 @@ func TestAHangingBacklogDoesNotDelayOtherTopics(t *testing.T) {
 	})
 }
 
+// The blocked messages make t the topic that has most, however long its other partitions wait.
+func TestATopicWithBlockedPartitionsStillGetsTurns(t *testing.T) {
+	endless := backlog{Partitions: 40, Batches: 30, Sizes: []int{90 * kB}, Message: 45 * kB}
+	playBacklog(t, backlog{Partitions: 40, Spare: 1, Batches: 1, Sizes: []int{90 * kB}, Message: 90 * kB}.beside(endless), func(t *testing.T, c *catchUp) {
+		healthy := int32(c.Partitions)
+		c.way, c.co, c.ro.Concurrency = runByPartition, crowdLimit, 200
+		c.work = func(ctx context.Context, p int32) {
+			if p < healthy {
+				<-ctx.Done()
+			}
+			_ = sleep(ctx, 10*time.Second)
+		}
+		c.join("a")
+		time.Sleep(time.Minute)
+		for range 3 {
+			c.append(healthy, 90*kB)
+		}
+		assert.Less(t, c.awaitPartition(healthy, 3, 10*time.Minute), 4*time.Minute)
+	})
+}
+
 // merge makes the application take the next message of each claim in turn.
 func (c *catchUp) merge() {
 	c.way = readOwnWay

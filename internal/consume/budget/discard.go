@@ -9,7 +9,7 @@ import (
 
 const (
 	stillFor = 1500 * time.Millisecond // a queue must stand still for this long before that counts against it
-	// The turn of a queue that moves is twice the stay of the partition that waits for it, within these bounds.
+	// A queue that moves has had its turn after twice the Account.stay of the partition that waits, within these bounds.
 	turnFor, maxTurn = 30 * time.Second, 30 * time.Minute
 	// cutStay is the stay that is assumed for a response that was discarded. Its partition then waits for
 	// twice as long before it ends another's turn, so discards become rare once each has had one.
@@ -100,6 +100,7 @@ func (l Limits) verdict(q *Queue, lane Lane, w *Want, now time.Duration) Verdict
 	// It is in the express lane, and has proved not to be light.
 	case lane == Express && a.Topic.Used > l.TopicShare && q.bytes() > min(l.Share(), 2*waiter.need) &&
 		(age >= quickFor || q.Paused || q.Blocked && now < waiter.newUntil):
+	// It is not being read. A stalled partition would not read its batch either.
 	case a.isStill(now) && !waiter.stalled:
 	// It has had its turn.
 	case min(age, waiter.waited(now)) >= min(max(2*waiter.stay, turnFor), maxTurn) && a.Topic.Used >= waiter.Topic.Used:
@@ -109,7 +110,7 @@ func (l Limits) verdict(q *Queue, lane Lane, w *Want, now time.Duration) Verdict
 	return Suspend
 }
 
-// discard applies a verdict for the sake of a waiting partition, if the allowance covers that.
+// discard sets the verdict of a queue for the sake of w, if the allowance covers it.
 func (b *Budget) discard(l Limits, u *Usage, q *Queue, lane Lane, w *Want, now time.Duration) {
 	a, waiter, verdict := q.Account, w.Account, l.verdict(q, lane, w, now)
 	if verdict == Keep {

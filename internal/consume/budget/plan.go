@@ -135,7 +135,6 @@ func (b *Budget) chooseLane(l Limits, u Usage, r Request, w *Want, light, queued
 	unused := func(lane Lane) bool { return w.Empty && u.Queued[lane] == 0 && r.Reserved[lane] == 0 }
 	// A stalled partition that could take no message from the batch would only have it discarded again.
 	useless := a.stalled && w.Held >= l.floor() && a.need >= l.freeToHold(u)
-	_, least := l.request(a, 0)
 	switch {
 	case !w.Empty: // fetching ahead only saves time, so it leaves room for others
 		if room = free - b.claimed(nil, now); !queued && u.Queued[Main]+u.Reserved[Main] < l.Memory/2 && a.need <= room {
@@ -147,7 +146,7 @@ func (b *Budget) chooseLane(l Limits, u Usage, r Request, w *Want, light, queued
 		return Express, l.free(u, Express)
 	case !queued && claimed == 0 && !useless && unused(Main):
 		return Main, max(free, l.floor())
-	case light && least <= l.capacity(Express) && unused(Express):
+	case light && unused(Express) && float64(l.nextBatch(a))*a.Growth() <= float64(l.capacity(Express)):
 		return Express, l.floor()
 	}
 	return Main, 0
@@ -189,7 +188,7 @@ func (b *Budget) Admit(l Limits, u Usage, a *Account, in Arrival, now time.Durat
 
 // Arrived notes that bytes have been queued for a partition. reserved says that it has used its turn for them.
 func (b *Budget) Arrived(a *Account, bytes int, reserved bool, now time.Duration) {
-	b.firstArrival = cmp.Or(b.firstArrival, now)
+	b.firstArrival, a.Topic.arrivedAt = cmp.Or(b.firstArrival, now), now
 	a.got, a.arrivedAt, a.stay, a.newUntil, a.usedUp = bytes, now, 0, 0, false
 	if reserved {
 		b.endTurn(a)

@@ -17,9 +17,10 @@ type Topic struct {
 	Sizes
 	Used int // its part of the Usage; the caller sets it before each decision
 
-	pause   time.Duration // see usualPause
-	pauseAt time.Duration
-	wanted  int // scratch space of arrange
+	arrivedAt time.Duration // of its newest batch
+	pause     time.Duration // see usualPause
+	pauseAt   time.Duration
+	wanted    int // scratch space of arrange
 }
 
 // Account is the state of the decisions for one partition. Budget.Open makes one.
@@ -137,7 +138,9 @@ func (l Limits) isLight(w *Want, memory int, now time.Duration) bool {
 	a := w.Account
 	// A far smaller response says little about the next one. Such a partition gets a try, but a crowd of them does not.
 	quick := a.stay < quickFor && w.Held <= l.floor() && (memory <= 2*a.got || a.waited(now) < quickFor)
-	return !a.stalled && (l.withinShare(w, memory) || memory+w.Held <= l.Share() || quick || now < a.newUntil)
+	// Blocked messages can make a topic the richest for good. It still gets a batch now and then.
+	passedOver := w.place == a.Topic.Used && min(a.waited(now), now-a.Topic.arrivedAt) >= time.Minute
+	return !a.stalled && (l.withinShare(w, memory) || memory+w.Held <= l.Share() || quick || passedOver || now < a.newUntil)
 }
 
 // topicShare returns the new value of Limits.TopicShare: an equal part of the main lane for each topic that

@@ -53,7 +53,7 @@ type Fetcher struct {
 	behind     []candidate   // likewise
 }
 
-// topic is what the partitions of a topic share. Fetcher.mu guards it.
+// topic is what the partitions of a topic share. Fetcher.mu guards the embedded Topic.
 type topic struct {
 	budget.Topic
 	partitions atomic.Int64
@@ -106,7 +106,7 @@ type broker struct {
 	wakeups          [2]chan struct{}
 	pausedUntil      time.Duration       // set by throttle and pace, Mono
 	throttleLoggedAt time.Duration       // Mono, or 0
-	responses        int                 // counts them
+	responses        int                 // counts its responses, for silentSince
 	conns            [2]*kafka.FetchConn // the latest, or nil
 	down             atomic.Bool         // the last attempt on either connection failed
 

@@ -155,7 +155,7 @@ func (b *broker) receive(conn *kafka.FetchConn, decoder *records.Reader, r *requ
 
 // stagger returns when to send the request after r (Mono), or 0 for at once. Two connections that fetch a
 // backlog in step would wait for the network together, and stay in step. After one delay, each receives
-// while the other waits.
+// while the other waits. It also notes how long the broker has taken.
 func (b *broker) stagger(r *request, response *kafka.FetchResponse) time.Duration {
 	b.f.mu.Lock()
 	defer b.f.mu.Unlock()
@@ -166,7 +166,8 @@ func (b *broker) stagger(r *request, response *kafka.FetchResponse) time.Duratio
 	if r.advanced {
 		b.latency = took
 	}
-	if r.first && r.advanced && took >= minStagger { // by then a quick application has shown its appetite
+	// A quick application uses up a first response within moments, and the next request is then for more.
+	if r.first && r.advanced && took >= minStagger {
 		return b.f.config.Clock.Mono() + min(took/16, maxStagger)
 	}
 	if response.Bytes <= smallResponse || b.quickest < 2*minStagger {

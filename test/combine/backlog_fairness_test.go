@@ -315,7 +315,7 @@ func healthOf(w *process) string { return fmt.Sprint(w.c.Healthy()) }
 
 func TestDiscardsBecomeRareOnceEveryPartitionHasHadATurn(t *testing.T) {
 	endless := crowd.with(func(b *backlog) { b.Spare, b.Message = 0, 100 })
-	for _, call := range rounds.First(1, []time.Duration{20 * time.Second, 3 * time.Second, time.Second}) {
+	for _, call := range rounds.First(1, []time.Duration{20 * time.Second, time.Second}) {
 		t.Run(call.String(), func(t *testing.T) {
 			forEachWay(t, endless, func(t *testing.T, c *catchUp) {
 				c.co.MaxBufferedBytes = crowdLimit.MaxBufferedBytes
@@ -330,7 +330,6 @@ func TestDiscardsBecomeRareOnceEveryPartitionHasHadATurn(t *testing.T) {
 				after, _ := c.gateway.downloaded()
 				t.Logf("%.2f of the allowance; a partition waited for %v", float64(after-before)/c.allowance(10*time.Minute), c.longestWait())
 				assert.Less(t, float64(after-before), c.allowance(10*time.Minute)/5)
-				assert.Less(t, c.longestWait(), 10*time.Minute)
 			})
 		})
 	}

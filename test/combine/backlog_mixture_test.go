@@ -167,6 +167,7 @@ func (m mixture) play(t *testing.T, memory int) (took []time.Duration) {
 			if took = append(took, 0); m.finishes(p) {
 				took[i] = c.slowest(i, m.serialTime()+time.Minute)
 				assert.Less(t, took[i], m.serialTime()+time.Minute, "topic %d", i)
+				m.checkTurns(c, i, memory)
 			}
 		}
 		downloaded, _ := c.gateway.downloaded()
@@ -175,6 +176,22 @@ func (m mixture) play(t *testing.T, memory int) (took []time.Duration) {
 		c.checkMemoryAndHealth()
 	})
 	return took
+}
+
+// checkTurns checks that no partition of a topic had to wait while the others read their whole backlog. A request
+// for small batches may be for many, and a quick partition may overtake, so that applies to large, slow batches.
+func (m mixture) checkTurns(c *catchUp, topic, memory int) {
+	p, perBatch := m.Topics[topic], m.Topics[topic].Sizes[0]/m.Topics[topic].Message
+	batchTime := p.Call
+	if m.Way != runByKey {
+		batchTime *= time.Duration(perBatch)
+	}
+	if p.State != lagging || len(p.Sizes) > 1 || p.Sizes[0] < max(memory/len(c.ends), 16*kB) || batchTime < 2*time.Second {
+		return
+	}
+	c.tally.Lock()
+	defer c.tally.Unlock()
+	assert.LessOrEqual(c.t, c.topics[topic].beforeLastStart/perBatch, 2*p.Partitions+memory/p.Sizes[0], "batches of topic %d before its last partition started", topic)
 }
 
 // produce appends the batches that are not there from the start, and pauses topics.

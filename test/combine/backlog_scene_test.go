@@ -43,6 +43,8 @@ type stock struct {
 	encoded map[int]encodedBatch // by size
 	random  *rand.Rand
 	slowest time.Duration // the longest time from appending a message to the end of its call
+
+	handled, beforeLastStart int // messages; the latter when the last of its partitions got its first call
 }
 
 // partitions returns the scene's numbers of the topic's partitions.
@@ -213,7 +215,11 @@ func (c *catchUp) encode(random *rand.Rand, messages, valueBytes, growth int) []
 func (c *catchUp) handle(ctx context.Context, messages ...*marshal.Message) error {
 	c.tally.Lock()
 	for _, m := range messages {
-		c.lastSeen[c.numberOf(m)] = time.Now()
+		p := c.numberOf(m)
+		if s := c.topics[c.topicOf(p)]; c.lastSeen[p].IsZero() {
+			s.beforeLastStart = s.handled
+		}
+		c.lastSeen[p] = time.Now()
 	}
 	c.tally.Unlock()
 	if c.work(ctx, c.numberOf(messages[0])); ctx.Err() != nil {
@@ -224,7 +230,8 @@ func (c *catchUp) handle(ctx context.Context, messages ...*marshal.Message) erro
 	for _, m := range messages {
 		if p := c.numberOf(m); !c.seen[p][m.Offset] {
 			s := c.topics[c.topicOf(p)]
-			c.seen[p][m.Offset], c.left, s.slowest = true, c.left-1, max(s.slowest, time.Since(c.appended[p][m.Offset]))
+			c.seen[p][m.Offset], c.left = true, c.left-1
+			s.handled, s.slowest = s.handled+1, max(s.slowest, time.Since(c.appended[p][m.Offset]))
 		}
 	}
 	return nil

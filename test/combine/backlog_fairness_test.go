@@ -184,7 +184,9 @@ func TestATopicWithBlockedPartitionsStillGetsTurns(t *testing.T) {
 		for range 3 {
 			c.append(healthy, 90*kB)
 		}
-		assert.Less(t, c.awaitPartition(healthy, 3, 10*time.Minute), 4*time.Minute)
+		took := c.awaitPartition(healthy, 3, 10*time.Minute)
+		t.Logf("three batches took %v", took)
+		assert.Less(t, took, 4*time.Minute, "each may wait for a minute, and its call takes 10 s")
 	})
 }
 

@@ -82,6 +82,16 @@ func TestALaggingWorkerDownloadsItsBacklogOnce(t *testing.T) {
 	}
 }
 
+// No request can then tell the size of the next batch, so each must allow for a large one.
+func TestSmallBatchesAmongThoseAboveMaxBytesCostNoFurtherDownloads(t *testing.T) {
+	playBacklog(t, backlog{Partitions: 1, Batches: 100, Sizes: []int{25 * kB, 300}, Message: 5 * kB}, func(t *testing.T, c *catchUp) {
+		c.co.MaxBytes = 20 * kB
+		c.join("a")
+		c.await(time.Second)
+		assert.Less(t, c.downloads(), 1.05)
+	})
+}
+
 // franzGoTimes returns how long a franz-go group needs for a backlog from its start, and from its first data.
 func franzGoTimes(t *testing.T, b backlog, options ...kgo.Opt) (fromStart, fromData time.Duration) {
 	playBacklog(t, b, func(t *testing.T, c *catchUp) {
@@ -353,7 +363,8 @@ func TestASlowBrokerDoesNotStarveTheOthers(t *testing.T) {
 			}
 		}
 		assert.Less(t, time.Since(began), 3*time.Second)
-		c.await(2 * time.Minute)
+		// Two requests for eight batches each need 34 s for the slow broker's 180.
+		t.Logf("the slow broker's partitions took %v", c.await(time.Minute))
 		assert.LessOrEqual(t, c.downloads(), 1.2)
 	})
 }

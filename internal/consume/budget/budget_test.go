@@ -1,6 +1,7 @@
 package budget
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -69,19 +70,20 @@ func TestARequestIsForWholeBatches(t *testing.T) {
 func TestAPartitionThatWaitsForFetchesAsksForMore(t *testing.T) {
 	const ms = time.Millisecond
 	for name, c := range map[string]struct {
-		latency, usedUpIn time.Duration
-		others, batches   int
+		latency, usedUpIn     time.Duration
+		others, left, batches int
 	}{
-		"it is quick":            {100 * ms, ms, 0, 83},
-		"and others are behind":  {100 * ms, ms, 20, 10},
-		"and the broker is near": {ms, ms / 10, 0, 10},
-		"it takes a fetch":       {100 * ms, 100 * ms, 0, 7},
-		"it is slow":             {100 * ms, time.Second, 0, 2},
+		"it is quick":            {100 * ms, ms, 0, 1000, 83},
+		"and has little left":    {100 * ms, ms, 0, 3, 3},
+		"and others are behind":  {100 * ms, ms, 20, 1000, 10},
+		"and the broker is near": {ms, ms / 10, 0, 1000, 10},
+		"it takes a fetch":       {100 * ms, 100 * ms, 0, 1000, 7},
+		"it is slow":             {100 * ms, time.Second, 0, 1000, 2},
 	} {
 		var b Budget
 		line := lineOf(behind(100_000, 1))
 		b.Arrived(line[0].Account, 100_000, false, start)
-		line[0].Idle = true
+		line[0].Idle, line[0].Backlog = true, float64(c.left*100_000)
 		for range c.others {
 			line = append(line, Want{Account: slow(), Index: len(line), Empty: true})
 		}
@@ -136,8 +138,13 @@ func TestTheTopicThatHasLeastGoesFirst(t *testing.T) {
 	for i, topic := range []*Topic{rich, rich, rich, poor, poor, poor, poor} {
 		line = append(line, Want{Account: &Account{Topic: topic, need: batch}, Index: i, Empty: true, Bytes: 1})
 	}
-	arrange(line)
+	fresh := slices.Clone(line)
+	arrange(line, start)
 	assert.Equal(t, []int{3, 4, 5, 0, 6, 1, 2}, chosen(line))
+
+	fresh[0].Account.waits, fresh[0].Account.waitingFrom = forMemory, start-time.Minute
+	arrange(fresh, start)
+	assert.Equal(t, []int{0, 3, 4, 5, 6, 1, 2}, chosen(fresh), "a topic that has had no batch for a minute gets one")
 }
 
 func TestAPartitionThatGetsNothingKeepsItsTurnForAWhile(t *testing.T) {

@@ -73,7 +73,7 @@ func (b *Budget) Plan(l Limits, u Usage, r Request, line []Want, now time.Durati
 		l.noteAppetite(a, line[i].Idle, r.Latency, now)
 		_, a.need = l.request(a, l.usual(a.Growth()))
 	}
-	arrange(line)
+	arrange(line, now)
 	wire, reserved := 0, [Lanes]int{}
 	for i := range line {
 		w, a := &line[i], line[i].Account
@@ -83,7 +83,7 @@ func (b *Budget) Plan(l Limits, u Usage, r Request, line []Want, now time.Durati
 		}
 		light := l.isLight(w, a.need, now)
 		lane, room := b.chooseLane(l, u, r, w, light, plan.Short, now)
-		size := l.size(a, min(room, l.requestShare(lane, r)), len(line))
+		size := l.size(w, min(room, l.requestShare(lane, r)), len(line))
 		bytes, memory := l.request(a, size)
 		switch {
 		case room == 0 && w.Empty:
@@ -98,7 +98,7 @@ func (b *Budget) Plan(l Limits, u Usage, r Request, line []Want, now time.Durati
 		case room == 0:
 			a.waits = forRequest
 		// A partition may cost the broker a read whatever it asks for, so it does not join for a remnant.
-		case wire > 0 && (bytes > l.Response-wire || size < l.size(a, l.requestShare(Main, r), len(line))/2),
+		case wire > 0 && (bytes > l.Response-wire || size < l.size(w, l.requestShare(Main, r), len(line))/2),
 			reserved[lane] > 0 && memory > l.requestShare(lane, r)-reserved[lane]:
 			a.waits, plan.Crowded = max(a.waits, forRequest), true
 		default:
@@ -114,8 +114,9 @@ func (b *Budget) Plan(l Limits, u Usage, r Request, line []Want, now time.Durati
 			plan.Waiting++
 		}
 	}
-	plan.MaxBytes = l.Response
-	if r.PollGrowth > 0 { // what arrives for those partitions has no reservation
+	if plan.MaxBytes = l.Response; wire > l.Response { // only the first batch may exceed it, and a second would be cut short
+		plan.MaxBytes = 1
+	} else if r.PollGrowth > 0 { // what arrives for those partitions has no reservation
 		memory := max(l.free(u, Main), l.capacity(Express)) / max(r.Brokers, 1)
 		plan.MaxBytes = int(min(float64(wire)+max(float64(memory)/r.PollGrowth, 1), float64(l.Response)))
 	}

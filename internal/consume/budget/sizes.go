@@ -89,9 +89,10 @@ func (l Limits) noteAppetite(a *Account, idle bool, latency, now time.Duration) 
 }
 
 // size is like usual, for a partition that is behind and has that much room. It gets more if it has the
-// appetite, but exceeds MaxPartBytes only if few others are behind.
-func (l Limits) size(a *Account, room, behind int) int {
-	wanted := min(int(float64(a.appetite)/a.Growth()), max(MaxPartBytes, l.Response/behind), l.Response)
+// appetite and the records, but exceeds MaxPartBytes only if few others are behind.
+func (l Limits) size(w *Want, room, behind int) int {
+	a := w.Account
+	wanted := int(min(float64(a.appetite)/a.Growth(), w.Backlog*1.25, float64(max(MaxPartBytes, l.Response/behind)), float64(l.Response)))
 	return min(max(wanted, l.usual(a.Growth())), int(float64(room)/a.Growth()))
 }
 

@@ -86,10 +86,11 @@ func (a *Account) waited(now time.Duration) time.Duration {
 // Want is a partition that is behind, and whose queue has room.
 type Want struct {
 	Account *Account
-	Index   int  // for the caller
-	Empty   bool // it has no batch, queued or about to be
-	Idle    bool // it has no queued batch and holds no message
-	Held    int  // its part of Usage.Held
+	Index   int     // for the caller
+	Empty   bool    // it has no batch, queued or about to be
+	Idle    bool    // it has no queued batch and holds no message
+	Held    int     // its part of Usage.Held
+	Backlog float64 // an estimate of the bytes that the broker has for it
 
 	// set by Plan
 	Bytes    int // to request, or 0 if it must wait
@@ -102,7 +103,7 @@ type Want struct {
 
 // arrange sorts partitions into the order in which they get memory. The topic that has least goes
 // first, and the partitions of a topic take turns.
-func arrange(line []Want) {
+func arrange(line []Want, now time.Duration) {
 	byTurn := func(x, y Want) int {
 		return cmp.Or(x.class()-y.class(), cmp.Compare(x.place, y.place), cmp.Compare(x.Account.turn, y.Account.turn), x.Index-y.Index)
 	}
@@ -113,6 +114,9 @@ func arrange(line []Want) {
 	for i := range line {
 		w, topic := &line[i], line[i].Account.Topic
 		w.place = topic.Used + topic.wanted
+		if topic.wanted == 0 && !w.Account.stalled && min(w.Account.waited(now), now-topic.arrivedAt) >= time.Minute {
+			w.place = 0 // blocked messages can make a topic the richest for good
+		}
 		topic.wanted += min(w.Account.need, 2*maxEstimate-topic.wanted)
 	}
 	slices.SortFunc(line, byTurn)
@@ -138,9 +142,7 @@ func (l Limits) isLight(w *Want, memory int, now time.Duration) bool {
 	a := w.Account
 	// A far smaller response says little about the next one. Such a partition gets a try, but a crowd of them does not.
 	quick := a.stay < quickFor && w.Held <= l.floor() && (memory <= 2*a.got || a.waited(now) < quickFor)
-	// Blocked messages can make a topic the richest for good. It still gets a batch now and then.
-	passedOver := w.place == a.Topic.Used && min(a.waited(now), now-a.Topic.arrivedAt) >= time.Minute
-	return !a.stalled && (l.withinShare(w, memory) || memory+w.Held <= l.Share() || quick || passedOver || now < a.newUntil)
+	return !a.stalled && (l.withinShare(w, memory) || memory+w.Held <= l.Share() || quick || now < a.newUntil)
 }
 
 // topicShare returns the new value of Limits.TopicShare: an equal part of the main lane for each topic that

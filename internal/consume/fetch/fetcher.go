@@ -73,10 +73,11 @@ type route struct {
 	failing bool // there was no successful fetch since the last failure
 	empty   int  // consecutive empty responses below the end of the partition
 
-	account  budget.Account
-	active   bool // since the last checkSilence, it has received records or waited for its turn
-	omitted  bool // the response to its first request had records, and left it out
-	endAsked bool // watchEnds has been woken for that reason
+	account   budget.Account
+	perOffset float64 // bytes on the wire for each offset of the last response
+	active    bool    // since the last checkSilence, it has received records or waited for its turn
+	omitted   bool    // the response to its first request had records, and left it out
+	endAsked  bool    // watchEnds has been woken for that reason
 
 	following        following     // the current redirect
 	followerFailures int           // since the last successful fetch from a follower

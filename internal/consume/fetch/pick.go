@@ -13,11 +13,12 @@ import (
 type candidate struct {
 	requestPart
 	wire     kafka.FetchPart
-	buffered int  // bytes queued or about to be
-	idle     bool // it has no queued batch and holds no message
-	room     bool // it has space for more
-	behind   bool // the broker has records for it
-	atEnd    bool // it is known to have none
+	buffered int   // bytes queued or about to be
+	idle     bool  // it has no queued batch and holds no message
+	room     bool  // it has space for more
+	behind   bool  // the broker has records for it
+	lag      int64 // that many offsets, as far as responses have told
+	atEnd    bool  // it is known to have none
 }
 
 // pick builds the next request for a connection and marks its partitions as in flight. previous is
@@ -77,6 +78,7 @@ func (b *broker) pick(which int, previous *request) (*request, time.Duration) {
 		case c.behind:
 			f.line = append(f.line, budget.Want{
 				Account: p.account(), Index: len(f.behind), Empty: c.buffered == 0, Idle: c.idle, Held: int(p.held.Load()),
+				Backlog: float64(c.lag) * s.perOffset,
 			})
 			f.behind = append(f.behind, c)
 		default:
@@ -221,8 +223,9 @@ func (p *Partition) nextRequest(c *candidate, limits budget.Limits, pending proj
 			lastEpoch = pending.epoch
 		}
 	}
+	c.lag = max(p.fetchedEnd, pending.end) - c.offset
 	// Kafka reports the end of every partition, but some brokers stop listing them when a response is full.
-	c.behind = c.offset < max(p.fetchedEnd, pending.end) || c.first && s.omitted && (p.logEnd < 0 || c.offset < p.logEnd)
+	c.behind = c.lag > 0 || c.first && s.omitted && (p.logEnd < 0 || c.offset < p.logEnd)
 	c.atEnd = !c.behind && p.logEnd >= 0
 	c.wire = kafka.FetchPart{
 		Topic: p.topic, TopicID: p.topicID, Partition: p.id, Offset: c.offset, LeaderEpoch: c.epoch, LastEpoch: lastEpoch,

@@ -21,6 +21,9 @@ func (b *broker) noteSizes(response *kafka.FetchResponse, order []*requestPart) 
 			b.f.mu.Lock()
 			a.p.route.account.Sizes.Saw(seen)
 			a.p.route.account.Topic.Saw(seen)
+			if offsets := a.pending.next - a.offset; offsets > 0 {
+				a.p.route.perOffset = float64(a.pending.raw) / float64(offsets)
+			}
 			b.f.mu.Unlock()
 		}
 	}

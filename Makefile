@@ -73,7 +73,7 @@ BULK_TESTS = HandoverWithABusyKey BacklogUnderAQuota AdviceOnARecordThatTheBroke
 	AKeyEndsOnItsNewestMessage RunDoesNotKeepTheBatchesOfFailedMessages WarningAboutVeryLargeBatches \
 	ALaggingWorkerDownloadsItsBacklogOnce ADistantWorkerKeepsUpWithFranzGo RandomBacklogs Lives \
 	LongSearches StartsThatRelyOnAnIndex KafkasOffsetsExposeAWrongIndex CommandsReadAnOldShardOnceAndSkipWhatIsIndexed \
-	AStartCatchesUpAfterALongSearch DrawnStarts ABacklogDoesNotDelay.* AHangingBacklogDoesNotDelayOtherTopics ATopicWithBlockedPartitionsStillGetsTurns \
+	AStartCatchesUpAfterALongSearch DrawnStarts ABacklogDoesNotDelay.* AHangingBacklogDoesNot.* ATopicWithBlockedPartitionsStillGetsTurns \
 	AnApplicationGetsABatchOfEveryPartitionIfTheyFit HealthyNamesTheMemoryThatAnApplicationNeeds \
 	DiscardsBecomeRareOnceEveryPartitionHasHadATurn AWorkerAsksForMoreWhenFetchesAreTheLimit AFullLinkIsNotTakenForSilence
 BULK = Test($(shell tr ' ' '|' <<<'$(BULK_TESTS)'))

@@ -167,6 +167,19 @@ func TestAHangingBacklogDoesNotDelayOtherTopics(t *testing.T) {
 	})
 }
 
+// Each of the 20 keys of the other topic has ten calls of a second, so it must hold more than its partitions' shares.
+func TestAHangingBacklogDoesNotLimitTheKeysOfAnotherTopic(t *testing.T) {
+	keyed := backlog{Partitions: 2, Sizes: []int{100 * kB}, Message: 5 * kB}
+	playBacklog(t, keyed.with(func(b *backlog) { b.Partitions, b.Batches = 100, 2 }).beside(keyed), func(t *testing.T, c *catchUp) {
+		c.co = crowdLimit
+		c.takesByTopic(hangs, time.Second)
+		c.join("a")
+		time.Sleep(3 * time.Second)
+		c.fill(c.topics[1], 10)
+		assert.Less(t, c.slowest(1, time.Minute), 15*time.Second)
+	})
+}
+
 // The blocked messages make t the topic that has most, however long its other partitions wait.
 func TestATopicWithBlockedPartitionsStillGetsTurns(t *testing.T) {
 	endless := backlog{Partitions: 40, Batches: 30, Sizes: []int{90 * kB}, Message: 45 * kB}
@@ -257,20 +270,20 @@ func TestAnApplicationGetsABatchOfEveryPartitionIfTheyFit(t *testing.T) {
 	}
 }
 
-// The first partitions have used the spare memory for further batches when the others fall behind.
+// Round trips limit each partition, so the first ones ask for the memory that the others will need.
 func TestBatchesThatWereFetchedAheadMakeWayForAMerge(t *testing.T) {
-	playBacklog(t, backlog{Partitions: 8, Spare: 52, Batches: 3, Sizes: []int{100 * kB}, Message: 250}, func(t *testing.T, c *catchUp) {
-		c.co.MaxBufferedBytes = crowdLimit.MaxBufferedBytes
-		c.merge()
-		c.join("a")
-		time.Sleep(time.Second)
-		for _, p := range c.topics[0].partitions()[c.Partitions:] {
-			for range c.Batches {
-				c.append(p, c.Sizes[0])
-			}
-		}
-		c.await(600 * ms)
-	})
+	far := backlog{Partitions: 55, Batches: 6, Sizes: []int{100 * kB}, Message: kB, Distance: distance{roundTrip: 30 * ms}}
+	for name, read := range rounds.Cases(t, lockstep, "a merge") {
+		t.Run(name, func(t *testing.T) {
+			playBacklog(t, far, func(t *testing.T, c *catchUp) {
+				c.co = crowdLimit
+				read(c)
+				c.join("a")
+				t.Logf("it took %v, and downloaded %.2f times", c.await(3*time.Second), c.downloads())
+				assert.LessOrEqual(t, c.downloads(), 1.2)
+			})
+		})
+	}
 }
 
 func TestHealthyNamesTheMemoryThatAnApplicationNeeds(t *testing.T) {

@@ -27,7 +27,7 @@ func behind(size, growth int) *Account {
 
 func slow() *Account {
 	a := behind(batch, 1)
-	a.stay = quickFor
+	a.dwell = quickFor
 	return a
 }
 
@@ -103,7 +103,7 @@ func TestUnevenBatchesAreRequestedOneByOneUnlessThatCostsTime(t *testing.T) {
 	a := behind(200_000, 1)
 	a.Sizes.Saw(Batches{Smallest: 200_000, Largest: 200_000, Cut: 50_000})
 	assert.InDelta(t, 50_000, defaults.wholeBatches(a, defaults.usual(1)), 10_000)
-	a.appetite = 100_000
+	a.demand = 100_000
 	assert.InDelta(t, 250_000, defaults.wholeBatches(a, defaults.usual(1)), 10_000)
 }
 
@@ -127,7 +127,7 @@ func TestPartitionsTakeTurns(t *testing.T) {
 		order = append(order, chosen(line)...)
 		a := accounts[order[len(order)-1]]
 		b.Arrived(a, batch, true, start)
-		a.stay = quickFor
+		a.dwell = quickFor
 	}
 	assert.Equal(t, []int{0, 1, 2, 0, 1, 2}, order)
 }
@@ -142,27 +142,16 @@ func TestTheTopicThatHasLeastGoesFirst(t *testing.T) {
 	arrange(line, start)
 	assert.Equal(t, []int{3, 4, 5, 0, 6, 1, 2}, chosen(line))
 
-	fresh[0].Account.waits, fresh[0].Account.waitingFrom = forMemory, start-time.Minute
+	fresh[0].Account.refusedAt = start - time.Minute
 	arrange(fresh, start)
 	assert.Equal(t, []int{0, 3, 4, 5, 6, 1, 2}, chosen(fresh), "a topic that has had no batch for a minute gets one")
-}
-
-func TestAPartitionThatGetsNothingKeepsItsTurnForAWhile(t *testing.T) {
-	var b Budget
-	first, second := slow(), slow()
-	for _, want := range []int{0, 0, 0, 0, 1} {
-		line := lineOf(first, second)
-		b.Plan(defaults, leaving(mib), Request{}, line, start)
-		assert.Equal(t, []int{want}, chosen(line))
-		b.Missed(first)
-	}
 }
 
 func TestTurnsHoldAcrossBrokersUnlessOneIsDown(t *testing.T) {
 	var b Budget
 	earlier, later := slow(), slow()
 	later.Topic = earlier.Topic
-	b.endTurn(later)
+	later.turn = 1
 	b.Plan(defaults, leaving(0), Request{Broker: 1}, lineOf(earlier), start)
 	assert.False(t, b.MayProceed(defaults, leaving(0)))
 	assert.True(t, b.MayProceed(defaults, leaving(mib)))
@@ -235,7 +224,7 @@ func TestTurnsHoldAcrossBrokersForBatchesThatExceedTheLimit(t *testing.T) {
 	var b Budget
 	first, second := slow(), slow()
 	second.Topic = first.Topic
-	b.endTurn(second)
+	second.turn = 1
 	small := Limits{Memory: batch / 2, Response: batch / 2, Partitions: 2}
 	b.Plan(small, Usage{Queued: [Lanes]int{Main: batch}}, Request{Broker: 1}, lineOf(first), start)
 

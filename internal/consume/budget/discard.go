@@ -8,12 +8,14 @@ import (
 )
 
 const (
-	stillFor = 1500 * time.Millisecond // a queue must stand still for this long before that counts against it
-	// A queue that moves has had its turn after twice the Account.stay of the partition that waits, within these bounds.
+	stillFor = 1500 * time.Millisecond // a queue must not move for this long before that counts against it
+	// A queue that moves has had its turn after twice the Account.dwell of the partition that waits, within these bounds.
 	turnFor, maxTurn = 30 * time.Second, 30 * time.Minute
-	// cutStay is the stay that is assumed for a response that was discarded. Its partition then waits for
+	// discardedDwell is the Account.dwell that is assumed for a response that was discarded. Its partition then waits for
 	// twice as long before it ends another's turn, so discards become rare once each has had one.
-	cutStay = 3 * time.Minute
+	discardedDwell = 3 * time.Minute
+	// shortenedFor is how long the partitions of a topic ask only for their shares after one had to give up its Surplus.
+	shortenedFor = 30 * time.Second
 
 	// Discards may cost the whole limit for each such time in which partitions wait. A quarter of that is
 	// available in advance, and a further quarter to light partitions and to topics that have less than others.
@@ -52,7 +54,7 @@ func (b *Budget) makeRoom(l Limits, u Usage, queues []Queue, line []Want, now ti
 }
 
 // occupantsOf returns the queues that use a lane, in the order in which they make way: first those of the
-// topic that has most, and of these the one that has stood still for longest.
+// topic that has most, and of these the one that has not moved for longest.
 func occupantsOf(queues []Queue, lane Lane) (occupants []*Queue) {
 	for i := range queues {
 		if queues[i].Queued[lane] > 0 {
@@ -74,14 +76,6 @@ func (t *Topic) usualPause(now time.Duration) time.Duration {
 	return time.Duration(float64(t.pause) * math.Exp(-(now - t.pauseAt).Minutes()))
 }
 
-// endPause notes that the partition's queue has moved, or is wanted again after it was discarded as still.
-func (a *Account) endPause(until, now time.Duration) {
-	if t, pause := a.Topic, until-a.stillSince(); pause > t.usualPause(now) {
-		t.pause, t.pauseAt = pause, now
-	}
-	a.abandoned = false
-}
-
 // isStill reports whether the partition's queue has not moved for far longer than is usual for its topic.
 func (a *Account) isStill(now time.Duration) bool {
 	still := now - a.stillSince()
@@ -96,14 +90,14 @@ func (l Limits) verdict(q *Queue, lane Lane, w *Want, now time.Duration) Verdict
 	case q.Surplus > 0 && l.withinShare(w, waiter.need) && now-a.stillSince() >= MinReviewPause:
 		return Shorten
 	// Its topic has more than the waiting partition's would have.
-	case a.Topic != waiter.Topic && a.Topic.Used > w.place+waiter.need && age >= quickFor/2:
+	case a.Topic.Used > w.topicUse+waiter.need && age >= quickFor/2:
 	// It is in the express lane, and has proved not to be light.
 	case lane == Express && a.Topic.Used > l.TopicShare && q.bytes() > min(l.Share(), 2*waiter.need) &&
 		(age >= quickFor || q.Paused || q.Blocked && now < waiter.newUntil):
 	// It is not being read. A stalled partition would not read its batch either.
 	case a.isStill(now) && !waiter.stalled:
 	// It has had its turn.
-	case min(age, waiter.waited(now)) >= min(max(2*waiter.stay, turnFor), maxTurn) && a.Topic.Used >= waiter.Topic.Used:
+	case min(age, waiter.waited(now)) >= min(max(2*waiter.dwell, turnFor), maxTurn) && a.Topic.Used >= waiter.Topic.Used:
 	default:
 		return Keep
 	}
@@ -120,23 +114,25 @@ func (b *Budget) discard(l Limits, u *Usage, q *Queue, lane Lane, w *Want, now t
 	if verdict == Suspend {
 		freed, cost = q.bytes(), max(q.bytes(), a.got) // a batch is fetched whole, however little is left of it
 	}
-	if still { // it may never be fetched again, and if it is, usualPause grows
+	if still || verdict == Shorten { // these do not recur soon, because of usualPause and shortenedFor
 		cost /= 8
 	}
 	advance := discardAllIn / 4
-	if lane == Express || a.Topic.Used > waiter.Topic.Used {
+	if lane == Express || a.Topic.Used > w.topicUse {
 		advance *= 2
 	}
 	if now >= waiter.newUntil { // making way for a newcomer is free, because each partition is that only once
-		paidAt := max(b.paidAt, waiter.waitingFrom) + time.Duration(float64(discardAllIn)*float64(cost)/float64(l.Memory))
+		paidAt := max(b.paidAt, waiter.refusedAt) + time.Duration(float64(discardAllIn)*float64(cost)/float64(l.Memory))
 		if paidAt > now+advance {
 			return
 		}
 		b.paidAt = paidAt
 	}
 	if verdict == Suspend {
-		a.stay, a.abandoned = max(a.stay, cutStay), still
+		a.dwell = max(a.dwell, discardedDwell)
 		a.stalled = still && (q.Blocked || q.Held > 0) && !q.Paused
+	} else {
+		a.Topic.shortenedUntil = now + shortenedFor
 	}
 	express := min(freed, q.Queued[Express])
 	u.Queued[Express], u.Queued[Main] = u.Queued[Express]-express, u.Queued[Main]-(freed-express)

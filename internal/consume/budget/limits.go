@@ -159,5 +159,5 @@ func (l Limits) MayPin(u Usage, bytes, shared int) bool {
 
 // Wants reports whether a partition should fetch, given the bytes that it has queued and its Allowance.
 func (l Limits) Wants(a *Account, queued, allowance int) bool {
-	return queued < min(allowance, max(min(l.Share(), 2*MaxPartBytes), a.appetite))
+	return queued < min(allowance, max(min(l.Share(), 2*MaxPartBytes), a.demand))
 }

@@ -31,7 +31,7 @@ const claimFor = 2 * time.Second
 // claimed returns the memory that is set aside for the partitions before w, or for all if w is nil.
 func (b *Budget) claimed(w *Want, now time.Duration) (bytes int) {
 	for _, c := range b.claims {
-		before := w == nil || c.place < w.place
+		before := w == nil || c.topicUse < w.topicUse
 		if w != nil && c.Account.Topic == w.Account.Topic {
 			before = c.Account.turn < w.Account.turn
 		}
@@ -67,18 +67,14 @@ func (b *Budget) Plan(l Limits, u Usage, r Request, line []Want, now time.Durati
 	b.claims = slices.DeleteFunc(b.claims, func(c claim) bool { return c.broker == r.Broker })
 	for i := range line {
 		a := line[i].Account
-		if a.abandoned && !a.stalled {
-			a.endPause(now, now)
-		}
-		l.noteAppetite(a, line[i].Idle, r.Latency, now)
+		l.noteDemand(a, line[i].Idle, r.Latency, now)
 		_, a.need = l.request(a, l.usual(a.Growth()))
 	}
 	arrange(line, now)
 	wire, reserved := 0, [Lanes]int{}
 	for i := range line {
 		w, a := &line[i], line[i].Account
-		if plan.Crowded {
-			a.waits = max(a.waits, forRequest)
+		if a.waiting = true; plan.Crowded {
 			continue
 		}
 		light := l.isLight(w, a.need, now)
@@ -90,19 +86,18 @@ func (b *Budget) Plan(l Limits, u Usage, r Request, line []Want, now time.Durati
 			if !plan.Short && !a.stalled {
 				b.claims = append(b.claims, claim{*w, r.Broker, now + claimFor})
 			}
-			if a.waits != forMemory {
-				a.waits, a.waitingFrom = forMemory, now
-			}
-			w.Retry = a.stay < quickFor && !a.stalled && w.Held > l.floor()
+			a.refusedAt = cmp.Or(a.refusedAt, now)
+			w.Retry = a.dwell < quickFor && !a.stalled && w.Held > l.floor()
 			plan.Short, plan.Urgent = true, plan.Urgent || light
 		case room == 0:
-			a.waits = forRequest
+			a.refusedAt = 0 // it has a batch to work on
 		// A partition may cost the broker a read whatever it asks for, so it does not join for a remnant.
 		case wire > 0 && (bytes > l.Response-wire || size < l.size(w, l.requestShare(Main, r), len(line))/2),
 			reserved[lane] > 0 && memory > l.requestShare(lane, r)-reserved[lane]:
-			a.waits, plan.Crowded = max(a.waits, forRequest), true
+			plan.Crowded = true
 		default:
-			w.Bytes, w.Reserved, w.Lane, a.waits = bytes, memory, lane, notWaiting
+			a.LeaveLine()
+			w.Bytes, w.Reserved, w.Lane = bytes, memory, lane
 			wire += bytes
 			reserved[lane] += memory
 			u.Reserved[lane] += memory
@@ -183,31 +178,16 @@ func (b *Budget) Admit(l Limits, u Usage, a *Account, in Arrival, now time.Durat
 	if claimed := b.claimed(nil, now); in.Excess <= l.free(u, Main)-claimed || u.Queued[Main]+u.Reserved[Main]+claimed == 0 {
 		return Main, true
 	}
-	light := a.got == 0 || l.isLight(&Want{Account: a, place: a.Topic.Used}, in.Excess, now) // nothing speaks against a first batch
+	light := a.got == 0 || l.isLight(&Want{Account: a, topicUse: a.Topic.Used}, in.Excess, now) // nothing speaks against a first batch
 	return Express, light && l.fitsExpress(u, in.Excess)
 }
 
 // Arrived notes that bytes have been queued for a partition. reserved says that it has used its turn for them.
 func (b *Budget) Arrived(a *Account, bytes int, reserved bool, now time.Duration) {
 	b.firstArrival, a.Topic.arrivedAt = cmp.Or(b.firstArrival, now), now
-	a.got, a.arrivedAt, a.stay, a.newUntil, a.usedUp = bytes, now, 0, 0, false
+	a.got, a.arrivedAt, a.dwell, a.newUntil, a.usedUp = bytes, now, 0, 0, false
 	if reserved {
-		b.endTurn(a)
+		b.turns++
+		a.turn = b.turns
 	}
-}
-
-// maxMisses is how often a partition may keep its turn. It then need not wait for all others again
-// because a guess was wrong, and cannot hold them up while the broker has nothing for it.
-const maxMisses = 3
-
-// Missed notes that a partition has received nothing for its reservation.
-func (b *Budget) Missed(a *Account) {
-	if a.misses++; a.misses > maxMisses {
-		b.endTurn(a)
-	}
-}
-
-func (b *Budget) endTurn(a *Account) {
-	b.turns++
-	a.turn, a.misses = b.turns, 0
 }

@@ -93,7 +93,7 @@ func (b *Budget) Review(l Limits, u Usage, queues []Queue, now time.Duration) (f
 		if q.bytes() > 0 && now-a.arrivedAt >= quickFor && !brisk {
 			q.Verdict = Trim
 		}
-		if a.waits == forMemory && !q.Paused {
+		if a.refusedAt != 0 && !q.Paused {
 			line = append(line, Want{Account: a, Index: i, Empty: true, Held: q.Held})
 			if q.Progress.Unfinished == 0 && a.waited(now) >= heldBackAfter {
 				found.HeldBack++
@@ -144,7 +144,7 @@ func (w *watch) isBrisk(l Limits, queues []Queue, now time.Duration) bool {
 func (w *watch) isStarved(queues []Queue, now time.Duration) bool {
 	waits, finishing := map[*Topic]bool{}, 0
 	for i := range queues {
-		if a := queues[i].Account; a.waits == forMemory && !a.stalled {
+		if a := queues[i].Account; a.refusedAt != 0 && !a.stalled {
 			waits[a.Topic] = true
 		}
 	}
@@ -172,14 +172,14 @@ func (q *Queue) hasFinished() bool { return q.Progress.finished() > q.Account.pr
 func (w *watch) observe(q *Queue, now time.Duration) {
 	a := q.Account
 	if a.held = q.Held; q.bytes()+q.Progress.Unfinished > 0 {
-		a.stay = max(a.stay, now-a.arrivedAt)
+		a.dwell = max(a.dwell, now-a.arrivedAt)
 	}
 	if q.Progress == a.progress {
 		return
 	}
 	// A partition that Run only fills up with further messages may still be blocked.
-	if w.short && (q.hasFinished() || q.Held == 0) {
-		a.endPause(w.last, now)
+	if t, pause := a.Topic, w.last-a.stillSince(); w.short && (q.hasFinished() || q.Held == 0) && pause > t.usualPause(now) {
+		t.pause, t.pauseAt = pause, now
 	}
 	a.stalled, a.progress, a.movedAt = a.stalled && !q.hasFinished(), q.Progress, now
 }

@@ -66,7 +66,7 @@ func (s *shortage) discardedAfter(finishEvery time.Duration) time.Duration {
 	return time.Hour
 }
 
-func TestAQueueThatStandsStillMakesWay(t *testing.T) {
+func TestAQueueThatDoesNotMoveMakesWay(t *testing.T) {
 	for name, q := range map[string]Queue{"unread": {}, "paused": {Paused: true}, "blocked": {Blocked: true}} {
 		s := newShortage(1, q)
 		assert.Equal(t, stillFor, s.discardedAfter(0), name)
@@ -77,27 +77,27 @@ func TestAQueueThatStandsStillMakesWay(t *testing.T) {
 	assert.Equal(t, time.Hour, s.discardedAfter(0), "no partition waits")
 }
 
-func TestAQueueThatIsWantedAgainMakesItsTopicPatient(t *testing.T) {
+func TestAPartitionThatMovesAgainMakesItsTopicPatient(t *testing.T) {
 	s := newShortage(1, Queue{})
-	slowOne := s.queues[0].Account
-	s.discardedAfter(0)
-	s.now = start + 5*time.Second
-	s.Plan(defaults, Usage{}, Request{}, lineOf(slowOne), s.now)
-	s.Arrived(slowOne, batch, true, s.now)
+	for s.now <= start+5*time.Second {
+		s.review()
+	}
+	s.queues[0].Progress.Taken++
 	assert.InDelta(t, 16, s.discardedAfter(0).Seconds(), 1, "four times its pause, which fades")
 }
 
-func TestATurnLastsTwiceAsLongAsTheWaitingPartitionsStay(t *testing.T) {
-	for stay, turn := range map[time.Duration]time.Duration{quickFor: turnFor, cutStay: 2 * cutStay, 24 * time.Hour: maxTurn} {
+func TestATurnLastsTwiceAsLongAsTheWaitingPartitionsLastBatch(t *testing.T) {
+	for dwell, turn := range map[time.Duration]time.Duration{quickFor: turnFor, discardedDwell: 2 * discardedDwell, 24 * time.Hour: maxTurn} {
 		s := newShortage(1, Queue{})
-		s.queues[1].Account.stay = stay
+		s.queues[1].Account.dwell = dwell
+		s.queues[1].Account.Topic.arrivedAt = start + time.Hour // as if its other partitions kept getting batches
 		assert.Equal(t, turn, s.discardedAfter(time.Second))
-		assert.Equal(t, max(turn, cutStay), s.queues[0].Account.stay)
+		assert.Equal(t, max(turn, discardedDwell), s.queues[0].Account.dwell)
 	}
 }
 
 func TestATopicMakesWayForOneThatHasLess(t *testing.T) {
-	for used, want := range map[int]time.Duration{0: quickFor / 2, 56 * mib: turnFor, 57 * mib: time.Hour} {
+	for used, want := range map[int]time.Duration{0: quickFor / 2, 56 * mib: turnFor, 57 * mib: time.Minute} {
 		s := newShortage(1, Queue{})
 		s.queues[1].Account.Topic = &Topic{Used: used}
 		assert.Equal(t, want, s.discardedAfter(time.Second), "it has %d bytes", used)
@@ -154,8 +154,8 @@ func TestOnlyAPartitionThatIsHandedToARunningWorkerCountsAsQuick(t *testing.T) {
 	b.Arrived(slow(), batch, true, start)
 	isLight := func(openedAfter, askedAfter time.Duration) bool {
 		a := b.Open(new(Topic), start+openedAfter)
-		a.waits, a.waitingFrom = forMemory, start+openedAfter
-		return defaults.isLight(&Want{Account: &a}, batch, a.waitingFrom+askedAfter)
+		a.refusedAt = start + openedAfter
+		return defaults.isLight(&Want{Account: &a}, batch, a.refusedAt+askedAfter)
 	}
 	assert.False(t, isLight(0, 0), "it starts with the others")
 	assert.True(t, isLight(time.Minute, quickFor))

@@ -17,8 +17,8 @@ const (
 	maxEstimate    = 1 << 28  // so that sums of estimates cannot overflow
 	assumedGrowth  = 10       // until a batch of the topic has been decompressed
 
-	appetiteFetches = 8                    // see noteAppetite
-	slowFetch       = 5 * time.Millisecond // after quicker ones, larger requests would only cost memory
+	demandFetches = 8                    // see noteDemand
+	slowFetch     = 5 * time.Millisecond // after quicker ones, larger requests would only cost memory
 )
 
 // Batches describes one partition's part of a response, by the sizes of its batches on the wire.
@@ -74,25 +74,27 @@ func (l Limits) usual(growth float64) int {
 	return max(min(int(float64(memory)/growth), MaxPartBytes, l.Response), 1)
 }
 
-// noteAppetite estimates how much a partition that has just used up a response handles in the time of
+// noteDemand estimates how much a partition that has just used up a response handles in the time of
 // a few fetches. That exceeds the usual request only if fetches are what limits the partition.
-func (l Limits) noteAppetite(a *Account, idle bool, latency, now time.Duration) {
-	if !idle || a.usedUp {
-		return
+func (l Limits) noteDemand(a *Account, idle bool, latency, now time.Duration) {
+	if idle && !a.usedUp {
+		most := l.Memory / 4
+		if latency < slowFetch {
+			most = min(most/max(l.Waiting, 1), MaxPartBytes)
+		}
+		fetches := demandFetches * float64(latency) / float64(max(now-a.arrivedAt, 1))
+		a.demand, a.usedUp = int(min(float64(a.got)*fetches, float64(most))), true
 	}
-	most := l.Memory / 4
-	if latency < slowFetch {
-		most = min(most/max(l.Waiting, 1), MaxPartBytes)
+	if now < a.Topic.shortenedUntil {
+		a.demand = min(a.demand, l.Share())
 	}
-	fetches := appetiteFetches * float64(latency) / float64(max(now-a.arrivedAt, 1))
-	a.appetite, a.usedUp = int(min(float64(a.got)*fetches, float64(most))), true
 }
 
 // size is like usual, for a partition that is behind and has that much room. It gets more if it has the
-// appetite and the records, but exceeds MaxPartBytes only if few others are behind.
+// demand and the records, but exceeds MaxPartBytes only if few others are behind.
 func (l Limits) size(w *Want, room, behind int) int {
 	a := w.Account
-	wanted := int(min(float64(a.appetite)/a.Growth(), w.Backlog*1.25, float64(max(MaxPartBytes, l.Response/behind)), float64(l.Response)))
+	wanted := int(min(float64(a.demand)/a.Growth(), w.Backlog*1.25, float64(max(MaxPartBytes, l.Response/behind)), float64(l.Response)))
 	return min(max(wanted, l.usual(a.Growth())), int(float64(room)/a.Growth()))
 }
 
@@ -125,7 +127,7 @@ func (l Limits) wholeBatches(a *Account, usual int) int {
 		return max(first, usual)
 	case !uneven:
 		return first + max(usual-first, 0)/largest*largest
-	case s.next > 0 && float64(a.appetite) <= float64(s.next)*a.Growth(): // any further amount could end in a large batch, and more requests cost no time
+	case s.next > 0 && float64(a.demand) <= float64(s.next)*a.Growth(): // any further amount could end in a large batch, and more requests cost no time
 		usual = 0
 	}
 	return first + max(usual-first, 0)/largest*largest + min(largest/32, l.Share()) // small batches may follow

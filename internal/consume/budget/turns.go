@@ -17,10 +17,11 @@ type Topic struct {
 	Sizes
 	Used int // its part of the Usage; the caller sets it before each decision
 
-	arrivedAt time.Duration // of its newest batch
-	pause     time.Duration // see usualPause
-	pauseAt   time.Duration
-	wanted    int // scratch space of arrange
+	arrivedAt      time.Duration // of its newest batch
+	pause          time.Duration // see usualPause
+	pauseAt        time.Duration
+	shortenedUntil time.Duration // see shortenedFor
+	wanted         int           // scratch space of arrange
 }
 
 // Account is the state of the decisions for one partition. Budget.Open makes one.
@@ -28,60 +29,44 @@ type Account struct {
 	Sizes Sizes
 	Topic *Topic
 
-	turn   int64 // Budget.turns when it last used a reservation; the lowest of a topic goes first
-	misses int   // reservations since then that brought nothing
+	turn int64 // Budget.turns when it last used a reservation; the lowest of a topic goes first
 
-	waits       waitReason
-	waitingFrom time.Duration // when it was first refused memory
-	need        int           // the memory for its next request
-	newUntil    time.Duration // see newcomerFor; 0 once it has had a batch
+	waiting   bool          // it is behind, and was left out of the last request
+	refusedAt time.Duration // when it was first refused memory, or 0 if it only waits for a request
+	need      int           // the memory for its next request
+	newUntil  time.Duration // see newcomerFor; 0 once it has had a batch
 
 	got       int           // the memory that its newest response took
 	arrivedAt time.Duration // of that response
-	stay      time.Duration // for how long reviews have found that response in memory
-	appetite  int           // see noteAppetite
-	usedUp    bool          // appetite is that for the newest response
+	dwell     time.Duration // for how long reviews have found that response in memory
+	demand    int           // see noteDemand
+	usedUp    bool          // demand is that for the newest response
 
-	progress  Progress      // at the last review
-	held      int           // Queue.Held then
-	movedAt   time.Duration // when a review last found a change
-	abandoned bool          // its queue was discarded because it stood still, and it has not asked for it since
-	stalled   bool          // it was blocked then too, and has not finished a message since
+	progress Progress      // at the last review
+	held     int           // Queue.Held then
+	movedAt  time.Duration // when a review last found a change
+	stalled  bool          // its queue was discarded while it was blocked, and it has not finished a message since
 }
-
-// waitReason says why a partition that is behind is in no request.
-type waitReason uint8
-
-const (
-	notWaiting waitReason = iota
-	forRequest            // the request was full
-	forMemory
-)
 
 // Open returns the account of a partition that is being added.
 func (b *Budget) Open(topic *Topic, now time.Duration) Account {
 	if b.firstArrival != 0 && now-b.firstArrival >= quickFor {
 		return Account{Topic: topic, newUntil: now + newcomerFor}
 	}
-	return Account{Topic: topic, stay: quickFor} // or the first backlog would fill the express lane
+	return Account{Topic: topic, dwell: quickFor} // or the first backlog would fill the express lane
 }
 
 // Waiting reports whether the partition is behind, and waits for its turn to be fetched.
-func (a *Account) Waiting() bool { return a.waits != notWaiting }
+func (a *Account) Waiting() bool { return a.waiting }
 
 // LeaveLine notes that the partition no longer waits to be fetched.
-func (a *Account) LeaveLine() { a.waits = notWaiting }
+func (a *Account) LeaveLine() { a.waiting, a.refusedAt = false, 0 }
 
 // CaughtUp notes that the partition is at its end, and has nothing in memory.
-func (a *Account) CaughtUp() { a.stay = 0 }
+func (a *Account) CaughtUp() { a.dwell = 0 }
 
 // waited returns for how long the partition has been refused memory.
-func (a *Account) waited(now time.Duration) time.Duration {
-	if a.waits != forMemory {
-		return 0
-	}
-	return now - a.waitingFrom
-}
+func (a *Account) waited(now time.Duration) time.Duration { return now - cmp.Or(a.refusedAt, now) }
 
 // Want is a partition that is behind, and whose queue has room.
 type Want struct {
@@ -98,14 +83,14 @@ type Want struct {
 	Lane     Lane
 	Retry    bool // it may be chosen as soon as it has finished some messages
 
-	place int // the memory that its topic has once the partitions before it are served
+	topicUse int // the memory that its topic has once the partitions before it are served
 }
 
 // arrange sorts partitions into the order in which they get memory. The topic that has least goes
 // first, and the partitions of a topic take turns.
 func arrange(line []Want, now time.Duration) {
 	byTurn := func(x, y Want) int {
-		return cmp.Or(x.class()-y.class(), cmp.Compare(x.place, y.place), cmp.Compare(x.Account.turn, y.Account.turn), x.Index-y.Index)
+		return cmp.Or(x.class()-y.class(), cmp.Compare(x.topicUse, y.topicUse), cmp.Compare(x.Account.turn, y.Account.turn), x.Index-y.Index)
 	}
 	slices.SortFunc(line, byTurn)
 	for i := range line {
@@ -113,9 +98,9 @@ func arrange(line []Want, now time.Duration) {
 	}
 	for i := range line {
 		w, topic := &line[i], line[i].Account.Topic
-		w.place = topic.Used + topic.wanted
+		w.topicUse = topic.Used + topic.wanted
 		if topic.wanted == 0 && !w.Account.stalled && min(w.Account.waited(now), now-topic.arrivedAt) >= time.Minute {
-			w.place = 0 // blocked messages can make a topic the richest for good
+			w.topicUse = 0 // blocked messages can make a topic the richest for good
 		}
 		topic.wanted += min(w.Account.need, 2*maxEstimate-topic.wanted)
 	}
@@ -134,14 +119,14 @@ func (w *Want) class() int {
 }
 
 // withinShare reports whether the partition's topic stays within its fair share if it gets that much memory.
-func (l Limits) withinShare(w *Want, memory int) bool { return memory <= l.TopicShare-w.place }
+func (l Limits) withinShare(w *Want, memory int) bool { return memory <= l.TopicShare-w.topicUse }
 
 // isLight reports whether a partition asks for so little, in bytes or in time, that it should not wait
 // behind the others. Only such partitions use the express lane.
 func (l Limits) isLight(w *Want, memory int, now time.Duration) bool {
 	a := w.Account
 	// A far smaller response says little about the next one. Such a partition gets a try, but a crowd of them does not.
-	quick := a.stay < quickFor && w.Held <= l.floor() && (memory <= 2*a.got || a.waited(now) < quickFor)
+	quick := a.dwell < quickFor && w.Held <= l.floor() && (memory <= 2*a.got || a.waited(now) < quickFor)
 	return !a.stalled && (l.withinShare(w, memory) || memory+w.Held <= l.Share() || quick || now < a.newUntil)
 }
 

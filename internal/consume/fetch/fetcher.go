@@ -76,7 +76,7 @@ type route struct {
 	account   budget.Account
 	perOffset float64 // bytes on the wire for each offset of the last response
 	active    bool    // since the last checkSilence, it has received records or waited for its turn
-	omitted   bool    // the response to its first request had records, and left it out
+	omitted   bool    // the response to its last request had records, and left it out
 	endAsked  bool    // watchEnds has been woken for that reason
 
 	following        following     // the current redirect

@@ -225,7 +225,7 @@ func (p *Partition) nextRequest(c *candidate, limits budget.Limits, pending proj
 	}
 	c.lag = max(p.fetchedEnd, pending.end) - c.offset
 	// Kafka reports the end of every partition, but some brokers stop listing them when a response is full.
-	c.behind = c.lag > 0 || c.first && s.omitted && (p.logEnd < 0 || c.offset < p.logEnd)
+	c.behind = c.lag > 0 || s.omitted && (c.first && p.logEnd < 0 || c.offset < p.logEnd)
 	c.atEnd = !c.behind && p.logEnd >= 0
 	c.wire = kafka.FetchPart{
 		Topic: p.topic, TopicID: p.topicID, Partition: p.id, Offset: c.offset, LeaderEpoch: c.epoch, LastEpoch: lastEpoch,

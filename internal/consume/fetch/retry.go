@@ -127,16 +127,13 @@ func (b *broker) handleEmpty(r *request, response *kafka.FetchResponse) {
 	}
 	for i := range r.parts {
 		a, p := &r.parts[i], r.parts[i].p
-		if a.first {
-			if p.route.omitted = r.advanced && !a.reported; p.route.omitted && !p.route.endAsked {
-				p.route.endAsked = true
-				clock.Notify(f.unknownEnds)
-			}
+		if p.route.omitted = r.advanced && !a.reported; p.route.omitted && a.first && !p.route.endAsked {
+			p.route.endAsked = true
+			clock.Notify(f.unknownEnds)
 		}
 		if !a.empty || p.route.broker != b {
 			continue
 		}
-		f.budget.Missed(&p.route.account)
 		delete(f.suspects, p) // the broker accepted the offset
 		if response.Throttle > 0 || r.advanced && response.Bytes+a.maxBytes > r.maxBytes {
 			continue

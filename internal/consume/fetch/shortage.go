@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -46,11 +47,14 @@ func (f *Fetcher) reportStarvation(enough int64) {
 		f.config.Problems.Clear(key)
 		return
 	}
+	advice := fmt.Sprintf("raise MaxBufferedBytes from %.3g MiB to %d MiB, or add workers", float64(f.config.MaxBufferedBytes)/(1<<20), enough>>20+1)
+	if enough>>20+1 > math.MaxInt32>>20 {
+		advice = "add workers, because MaxBufferedBytes cannot reach the 2 GiB or more that one needs"
+	}
 	f.config.Hooks.Report(Problem{
 		Key: key, Began: time.Now().Add(-budget.StarvedAfter),
 		What: "the application has finished almost nothing for a minute while partitions wait for memory",
-		Err: fmt.Errorf("%w; add workers, or raise MaxBufferedBytes from %.3g MiB to %d MiB",
-			errStarved, float64(f.config.MaxBufferedBytes)/(1<<20), enough>>20+1),
+		Err:  fmt.Errorf("%w; unless its handlers hang or fail, %s", errStarved, advice),
 	})
 }
 
@@ -82,7 +86,7 @@ func (f *Fetcher) review() budget.Findings {
 func (p *Partition) describeQueue() budget.Queue {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	_, kept := p.withinShare()
+	_, kept := p.batchesInShare()
 	return budget.Queue{
 		Account:  p.account(),
 		Queued:   [...]int{budget.Main: p.queued - p.express, budget.Express: p.express},
@@ -94,9 +98,9 @@ func (p *Partition) describeQueue() budget.Queue {
 	}
 }
 
-// withinShare returns the number and the size of the queued batches that begin within the partition's
+// batchesInShare returns the number and the size of the queued batches that begin within the partition's
 // share. The caller holds p.mu.
-func (p *Partition) withinShare() (batches, bytes int) {
+func (p *Partition) batchesInShare() (batches, bytes int) {
 	share := p.fetcher.Share()
 	if p.queued <= share {
 		return len(p.queue), p.queued
@@ -109,7 +113,7 @@ func (p *Partition) withinShare() (batches, bytes int) {
 
 // shorten drops the batches that begin beyond the partition's share. The caller holds p.mu.
 func (p *Partition) shorten() {
-	kept, _ := p.withinShare()
+	kept, _ := p.batchesInShare()
 	if kept == len(p.queue) {
 		return
 	}

@@ -76,6 +76,14 @@ func (t *Topic) usualPause(now time.Duration) time.Duration {
 	return time.Duration(float64(t.pause) * math.Exp(-(now - t.pauseAt).Minutes()))
 }
 
+// endPause notes that the partition's queue has moved, or is wanted again after it was discarded for not moving.
+func (a *Account) endPause(until, now time.Duration) {
+	if t, pause := a.Topic, until-a.stillSince(); pause > t.usualPause(now) {
+		t.pause, t.pauseAt = pause, now
+	}
+	a.abandoned = false
+}
+
 // isStill reports whether the partition's queue has not moved for far longer than is usual for its topic.
 func (a *Account) isStill(now time.Duration) bool {
 	still := now - a.stillSince()
@@ -129,7 +137,7 @@ func (b *Budget) discard(l Limits, u *Usage, q *Queue, lane Lane, w *Want, now t
 		b.paidAt = paidAt
 	}
 	if verdict == Suspend {
-		a.dwell = max(a.dwell, discardedDwell)
+		a.dwell, a.abandoned = max(a.dwell, discardedDwell), still
 		a.stalled = still && (q.Blocked || q.Held > 0) && !q.Paused
 	} else {
 		a.Topic.shortenedUntil = now + shortenedFor

@@ -67,6 +67,9 @@ func (b *Budget) Plan(l Limits, u Usage, r Request, line []Want, now time.Durati
 	b.claims = slices.DeleteFunc(b.claims, func(c claim) bool { return c.broker == r.Broker })
 	for i := range line {
 		a := line[i].Account
+		if a.abandoned && !a.stalled {
+			a.endPause(now, now)
+		}
 		l.noteDemand(a, line[i].Idle, r.Latency, now)
 		_, a.need = l.request(a, l.usual(a.Growth()))
 	}

@@ -178,8 +178,8 @@ func (w *watch) observe(q *Queue, now time.Duration) {
 		return
 	}
 	// A partition that Run only fills up with further messages may still be blocked.
-	if t, pause := a.Topic, w.last-a.stillSince(); w.short && (q.hasFinished() || q.Held == 0) && pause > t.usualPause(now) {
-		t.pause, t.pauseAt = pause, now
+	if w.short && (q.hasFinished() || q.Held == 0) {
+		a.endPause(w.last, now)
 	}
 	a.stalled, a.progress, a.movedAt = a.stalled && !q.hasFinished(), q.Progress, now
 }

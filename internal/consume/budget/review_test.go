@@ -77,13 +77,23 @@ func TestAQueueThatDoesNotMoveMakesWay(t *testing.T) {
 	assert.Equal(t, time.Hour, s.discardedAfter(0), "no partition waits")
 }
 
+func TestAQueueThatIsWantedAgainMakesItsTopicPatient(t *testing.T) {
+	s := newShortage(1, Queue{})
+	slowOne := s.queues[0].Account
+	s.discardedAfter(0)
+	s.now = start + 5*time.Second
+	s.Plan(defaults, Usage{}, Request{}, lineOf(slowOne), s.now)
+	s.Arrived(slowOne, batch, true, s.now)
+	assert.InDelta(t, 16, s.discardedAfter(0).Seconds(), 1, "four times its pause, which fades")
+}
+
 func TestAPartitionThatMovesAgainMakesItsTopicPatient(t *testing.T) {
 	s := newShortage(1, Queue{})
 	for s.now <= start+5*time.Second {
 		s.review()
 	}
 	s.queues[0].Progress.Taken++
-	assert.InDelta(t, 16, s.discardedAfter(0).Seconds(), 1, "four times its pause, which fades")
+	assert.InDelta(t, 16, s.discardedAfter(0).Seconds(), 1)
 }
 
 func TestATurnLastsTwiceAsLongAsTheWaitingPartitionsLastBatch(t *testing.T) {

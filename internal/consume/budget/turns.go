@@ -42,10 +42,11 @@ type Account struct {
 	demand    int           // see noteDemand
 	usedUp    bool          // demand is that for the newest response
 
-	progress Progress      // at the last review
-	held     int           // Queue.Held then
-	movedAt  time.Duration // when a review last found a change
-	stalled  bool          // its queue was discarded while it was blocked, and it has not finished a message since
+	progress  Progress      // at the last review
+	held      int           // Queue.Held then
+	movedAt   time.Duration // when a review last found a change
+	abandoned bool          // its queue was discarded because it did not move, and it has not asked for it since
+	stalled   bool          // it was blocked then too, and has not finished a message since
 }
 
 // Open returns the account of a partition that is being added.

@@ -33,6 +33,24 @@ func newTestBroker(n int) *broker {
 	return b
 }
 
+// Some brokers stop listing partitions when a response is full, so only ListOffsets tells that one is behind.
+func TestAPartitionThatAResponseLeftOutIsBehindIfItsEndSaysSo(t *testing.T) {
+	b := newTestBroker(1)
+	p := b.partitions[0]
+	p.accepted = true
+	for _, end := range []int64{0, 10} {
+		r, _ := b.pick(longPoll, nil)
+		r.advanced = true // for another partition
+		b.handleEmpty(r, &kafka.FetchResponse{})
+		b.release(longPoll, r, nil)
+		p.setEnd(0, end)
+
+		r, _ = b.pick(longPoll, nil)
+		assert.Equal(t, end > 0, r.parts[0].reserved > 0, "its end is %d", end)
+		b.release(longPoll, r, nil)
+	}
+}
+
 // A broker returns an oversized batch only for the first partition of a request.
 func TestEachPartitionIsTheFirstOfARequestInTurn(t *testing.T) {
 	b := newTestBroker(8)

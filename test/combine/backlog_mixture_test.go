@@ -77,17 +77,30 @@ func newMixture(seed uint64) mixture {
 
 const messageOverhead = 400 // in memory, and about as much for a batch
 
-// finishes reports whether all messages of a topic must be handled. Under Run, the blocked messages of other topics
-// may use up the limit, and only messages that fit in their partition's share start then.
-func (m mixture) finishes(p topicPlan) bool {
-	partitions, held := 0, 0
-	for _, other := range m.Topics {
-		if partitions += other.Partitions; other.State == blocked || other.State == paused {
-			held += other.Partitions * (other.Sizes[0]/(other.Sizes[0]/other.Message) + messageOverhead)
+// blockedBytes returns the memory that Run holds for good: a message of each partition that is blocked or paused.
+func (m mixture) blockedBytes() (held int) {
+	for _, p := range m.Topics {
+		if (p.State == blocked || p.State == paused) && (m.Way == runByKey || m.Way == runByPartition) {
+			held += p.Partitions * (p.Sizes[0]/(p.Sizes[0]/p.Message) + messageOverhead)
 		}
 	}
-	noRoom := held+m.Memory/2 >= max(m.Memory, 4<<20) && 2*p.Message+messageOverhead > m.Memory/2/partitions
-	return (p.State == lagging || p.State == live) && !(noRoom && (m.Way == runByKey || m.Way == runByPartition))
+	return held
+}
+
+// partitionShare returns the part of the limit that each partition may use for unfinished messages.
+func (m mixture) partitionShare() int {
+	partitions := 0
+	for _, p := range m.Topics {
+		partitions += p.Partitions
+	}
+	return m.Memory / 2 / partitions
+}
+
+// finishes reports whether all messages of a topic must be handled. The blocked messages of other topics may use
+// up the limit, and only messages that fit in their partition's share start then.
+func (m mixture) finishes(p topicPlan) bool {
+	noRoom := m.blockedBytes()+m.Memory/2 >= max(m.Memory, 4<<20) && 2*p.Message+messageOverhead > m.partitionShare()
+	return (p.State == lagging || p.State == live) && !noRoom
 }
 
 // isModest reports whether a topic needs less than its share. That is a batch and its messages for each partition
@@ -104,6 +117,9 @@ func (m mixture) isModest(p topicPlan) bool {
 	// The allowance cannot pay for discarding such a batch in time, so only the eighth for light partitions is certain.
 	if slices.ContainsFunc(m.Topics, func(other topicPlan) bool { return other.Sizes[0] > m.Memory/8 }) {
 		shared = m.Memory / 8
+	}
+	if m.blockedBytes() >= m.Memory && batch > m.partitionShare()/8 { // nothing more is left to share
+		return false
 	}
 	return m.finishes(p) && 2*busy*batch <= shared/len(m.Topics)
 }

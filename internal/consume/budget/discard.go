@@ -8,11 +8,11 @@ import (
 )
 
 const (
-	stillFor = 1500 * time.Millisecond // a queue must not move for this long before that counts against it
+	stillFor = 1500 * time.Millisecond // a queue is still if it has not moved for at least this long
 	// A queue that moves has had its turn after twice the Account.dwell of the partition that waits, within these bounds.
 	turnFor, maxTurn = 30 * time.Second, 30 * time.Minute
-	// discardedDwell is the Account.dwell that is assumed for a response that was discarded. Its partition then waits for
-	// twice as long before it ends another's turn, so discards become rare once each has had one.
+	// discardedDwell is assumed for a response that was discarded. Its partition then waits for twice as
+	// long before it ends another's turn, so discards become rare once each has had one.
 	discardedDwell = 3 * time.Minute
 	// shortenedFor is how long the partitions of a topic ask only for their shares after one had to give up its Surplus.
 	shortenedFor = 30 * time.Second

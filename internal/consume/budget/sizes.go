@@ -91,7 +91,7 @@ func (l Limits) noteDemand(a *Account, idle bool, latency, now time.Duration) {
 }
 
 // size is like usual, for a partition that is behind and has that much room. It gets more if it has the
-// demand and the records, but exceeds MaxPartBytes only if few others are behind.
+// demand, but little more than its backlog, and more than MaxPartBytes only if few others are behind.
 func (l Limits) size(w *Want, room, behind int) int {
 	a := w.Account
 	wanted := int(min(float64(a.demand)/a.Growth(), w.Backlog*1.25, float64(max(MaxPartBytes, l.Response/behind)), float64(l.Response)))

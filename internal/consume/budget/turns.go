@@ -88,7 +88,7 @@ type Want struct {
 }
 
 // arrange sorts partitions into the order in which they get memory. The topic that has least goes
-// first, and the partitions of a topic take turns.
+// first, and so does one that has had no batch for a minute. The partitions of a topic take turns.
 func arrange(line []Want, now time.Duration) {
 	byTurn := func(x, y Want) int {
 		return cmp.Or(x.class()-y.class(), cmp.Compare(x.topicUse, y.topicUse), cmp.Compare(x.Account.turn, y.Account.turn), x.Index-y.Index)

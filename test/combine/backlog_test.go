@@ -212,6 +212,24 @@ func TestIdlePartitionsDoNotSlowADistantBacklog(t *testing.T) {
 	assert.Less(t, took[1], took[0]+15*b.Distance.roundTrip)
 }
 
+// Its first requests are for its small share, or for one batch of uneven size.
+func TestAPartitionThatFallsBehindLaterSoonAsksForMore(t *testing.T) {
+	for name, sizes := range rounds.Cases(t, map[string][]int{"even": {5 * kB}, "uneven": {500, 9 * kB}}, "uneven") {
+		t.Run(name, func(t *testing.T) {
+			b := backlog{Partitions: 1, Spare: 100, Sizes: sizes, Message: 5 * kB, Distance: distance{roundTrip: 100 * ms}}
+			playBacklog(t, b, func(t *testing.T, c *catchUp) {
+				c.co = crowdLimit
+				c.takes(100 * time.Microsecond)
+				c.join("a")
+				time.Sleep(5 * time.Second)
+				c.fill(c.topics[0], 600)
+				t.Logf("it took %v, and downloaded %.2f times", c.await(10*b.Distance.roundTrip), c.downloads())
+				assert.LessOrEqual(t, c.downloads(), 1.2)
+			})
+		})
+	}
+}
+
 func TestALargeMinBytesDoesNotSlowABacklog(t *testing.T) {
 	b := backlog{Partitions: 8, Spare: 2, Batches: 30, Sizes: []int{100 * kB}, Message: 50 * kB, Distance: distance{roundTrip: 10 * ms}}
 	var took []time.Duration

@@ -70,7 +70,7 @@ func (b *Budget) Plan(l Limits, u Usage, r Request, line []Want, now time.Durati
 		if a.abandoned && !a.stalled {
 			a.endPause(now, now)
 		}
-		l.noteDemand(a, line[i].Idle, r.Latency, now)
+		l.NoteDemand(a, line[i].Idle, r.Latency, now)
 		_, a.need = l.request(a, l.usual(a.Growth()))
 	}
 	arrange(line, now)

@@ -17,7 +17,7 @@ const (
 	maxEstimate    = 1 << 28  // so that sums of estimates cannot overflow
 	assumedGrowth  = 10       // until a batch of the topic has been decompressed
 
-	demandFetches = 8                    // see noteDemand
+	demandFetches = 8                    // see NoteDemand
 	slowFetch     = 5 * time.Millisecond // after quicker ones, larger requests would only cost memory
 )
 
@@ -74,9 +74,9 @@ func (l Limits) usual(growth float64) int {
 	return max(min(int(float64(memory)/growth), MaxPartBytes, l.Response), 1)
 }
 
-// noteDemand estimates how much a partition that has just used up a response handles in the time of
-// a few fetches. That exceeds the usual request only if fetches are what limits the partition.
-func (l Limits) noteDemand(a *Account, idle bool, latency, now time.Duration) {
+// NoteDemand estimates how much a partition handles in the time of a few fetches, once it is idle after
+// a response. That exceeds the usual request only if fetches are what limits the partition.
+func (l Limits) NoteDemand(a *Account, idle bool, latency, now time.Duration) {
 	if idle && !a.usedUp {
 		most := l.Memory / 4
 		if latency < slowFetch {

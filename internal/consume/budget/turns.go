@@ -39,7 +39,7 @@ type Account struct {
 	got       int           // the memory that its newest response took
 	arrivedAt time.Duration // of that response
 	dwell     time.Duration // for how long reviews have found that response in memory
-	demand    int           // see noteDemand
+	demand    int           // see NoteDemand
 	usedUp    bool          // demand is that for the newest response
 
 	progress  Progress      // at the last review

@@ -125,6 +125,13 @@ func (p *Partition) wants(l budget.Limits, queued int) bool {
 	return p.closed == nil && p.record.MayFetch() && !p.suspended && !(p.stalled && p.queued == 0) && l.Wants(&p.route.account, queued, p.allowance(l))
 }
 
+// isIdle reports whether p has no queued batch and holds no message. It takes p.mu.
+func (p *Partition) isIdle() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.queued == 0 && p.held.Load() == 0
+}
+
 // wantsMore is wants for the present queue. It takes p.mu.
 func (p *Partition) wantsMore() bool {
 	p.mu.Lock()

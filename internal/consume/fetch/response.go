@@ -71,7 +71,7 @@ func (b *broker) deliver(d *delivery, a *requestPart, part *kafka.FetchedPart) {
 		MaxBatchBytes: f.config.MaxBatchBytes, Leading: part.Batches, Copy: true,
 	})
 	in := appender{p: p, generation: a.generation, epoch: a.epoch, next: a.offset, end: max(f.readableEnd(part), a.leaderEnd)}
-	suspect, got := p.malformedAt(a.offset), receipt{reserved: a.reserved}
+	suspect, got := p.malformedAt(a.offset), receipt{reserved: a.reserved, idle: a.reserved > 0 && p.isIdle()}
 	for {
 		n, ok := decoder.NextBatch()
 		if !ok || suspect && in.bytes == 0 && !decoder.Check() {
@@ -129,6 +129,7 @@ type receipt struct {
 	reserved     int  // memory, by the request
 	wire, memory int  // the sizes of the batches that were decompressed
 	dropped      int  // the size on the wire of a batch for which there was no memory, or 0
+	idle         bool // the partition had nothing to work on when it arrived
 	advanced     bool // the next offset to fetch has moved
 }
 

@@ -98,6 +98,9 @@ func (b *broker) succeeded(p *Partition, got receipt, now time.Duration) {
 		account.Sizes.Dropped(got.dropped)
 	}
 	if got.advanced {
+		if got.reserved > 0 { // a small response is queued before the next request, which then never finds p idle
+			b.f.limits().NoteDemand(account, got.idle, b.latency, now)
+		}
 		b.f.budget.Arrived(account, got.memory, got.reserved > 0, now)
 		p.slow.Store(false)
 		p.route.active = true

@@ -153,14 +153,19 @@ func TestAWorkerAsksForMoreWhenFetchesAreTheLimit(t *testing.T) {
 	}
 	for name, race := range rounds.Cases(t, cases, "one partition") {
 		t.Run(name, func(t *testing.T) {
-			_, theirs := franzGoTimes(t, race.backlog, kgo.FetchMaxPartitionBytes(max(race.maxBytes, 1<<20)))
+			theirStart, theirData := franzGoTimes(t, race.backlog, kgo.FetchMaxPartitionBytes(max(race.maxBytes, 1<<20)))
 			playBacklog(t, race.backlog, func(t *testing.T, c *catchUp) {
 				c.co.MaxBytes = int(race.maxBytes)
+				began := time.Now()
 				c.join("a")
 				c.await(5 * time.Minute)
 				_, firstAt := c.gateway.downloaded()
-				t.Logf("%v from the first data; franz-go %v; downloaded %.2f times", time.Since(firstAt), theirs, c.downloads())
-				assert.GreaterOrEqual(t, theirs.Seconds()/time.Since(firstAt).Seconds(), race.least)
+				ours, theirs := time.Since(firstAt), theirData
+				if race.ReadTime > 0 { // joining takes no time here, but the first response takes seconds
+					ours, theirs = time.Since(began), theirStart
+				}
+				t.Logf("it took %v; franz-go %v; downloaded %.2f times", ours, theirs, c.downloads())
+				assert.GreaterOrEqual(t, theirs.Seconds()/ours.Seconds(), race.least)
 				assert.LessOrEqual(t, c.downloads(), 1.2)
 				c.checkMemoryAndHealth()
 			})

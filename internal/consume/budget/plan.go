@@ -188,7 +188,7 @@ func (b *Budget) Admit(l Limits, u Usage, a *Account, in Arrival, now time.Durat
 // Arrived notes that bytes have been queued for a partition. reserved says that it has used its turn for them.
 func (b *Budget) Arrived(a *Account, bytes int, reserved bool, now time.Duration) {
 	b.firstArrival, a.Topic.arrivedAt = cmp.Or(b.firstArrival, now), now
-	a.got, a.arrivedAt, a.dwell, a.newUntil, a.usedUp = bytes, now, 0, 0, false
+	a.got, a.queuedAt, a.arrivedAt, a.dwell, a.newUntil, a.usedUp = bytes, now, now, 0, 0, false
 	if reserved {
 		b.turns++
 		a.turn = b.turns

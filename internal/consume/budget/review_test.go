@@ -77,6 +77,13 @@ func TestAQueueThatDoesNotMoveMakesWay(t *testing.T) {
 	assert.Equal(t, time.Hour, s.discardedAfter(0), "no partition waits")
 }
 
+func TestAResponseThatIsBeingQueuedIsNotTakenForAnOldOne(t *testing.T) {
+	s := newShortage(1, Queue{Surplus: batch / 2})
+	s.now += 10 * time.Second
+	s.queues[0].Account.Saw(Batches{Smallest: batch, Largest: batch}, s.now)
+	assert.Equal(t, stillFor, s.discardedAfter(0))
+}
+
 func TestAQueueThatIsWantedAgainMakesItsTopicPatient(t *testing.T) {
 	s := newShortage(1, Queue{})
 	slowOne := s.queues[0].Account

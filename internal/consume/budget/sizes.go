@@ -65,6 +65,13 @@ func (s *Sizes) Dropped(wire int) { s.next, s.dropped = wire, true }
 // Missed learns that a request brought nothing, although the partition had records and the response had room.
 func (s *Sizes) Missed(requested int) { s.next, s.tooSmall = 0, requested }
 
+// Saw learns from a response before it is queued, so that a review does not take its batches for old ones.
+func (a *Account) Saw(b Batches, now time.Duration) {
+	a.Sizes.Saw(b)
+	a.Topic.Saw(b)
+	a.arrivedAt = now
+}
+
 // Growth returns the bytes of memory to expect for each byte that is fetched for the partition.
 func (a *Account) Growth() float64 { return cmp.Or(a.Sizes.growth, a.Topic.growth, assumedGrowth) }
 
@@ -82,7 +89,7 @@ func (l Limits) NoteDemand(a *Account, idle bool, latency, now time.Duration) {
 		if latency < slowFetch {
 			most = min(most/max(l.Waiting, 1), MaxPartBytes)
 		}
-		fetches := demandFetches * float64(latency) / float64(max(now-a.arrivedAt, 1))
+		fetches := demandFetches * float64(latency) / float64(max(now-a.queuedAt, 1))
 		a.demand, a.usedUp = int(min(float64(a.got)*fetches, float64(most))), true
 	}
 	if now < a.Topic.shortenedUntil {

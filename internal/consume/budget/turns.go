@@ -37,7 +37,8 @@ type Account struct {
 	newUntil  time.Duration // see newcomerFor; 0 once it has had a batch
 
 	got       int           // the memory that its newest response took
-	arrivedAt time.Duration // of that response
+	queuedAt  time.Duration // of that response
+	arrivedAt time.Duration // likewise, or of one that is being queued
 	dwell     time.Duration // for how long reviews have found that response in memory
 	demand    int           // see NoteDemand
 	usedUp    bool          // demand is that for the newest response

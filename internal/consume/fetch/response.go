@@ -12,6 +12,7 @@ import (
 
 // noteSizes learns the sizes of the batches in a response. order has the request part for each of its parts.
 func (b *broker) noteSizes(response *kafka.FetchResponse, order []*requestPart) {
+	now := b.f.config.Clock.Mono()
 	for i, a := range order {
 		if part := &response.Parts[i]; a.pending.raw > 0 {
 			var seen budget.Batches
@@ -19,8 +20,7 @@ func (b *broker) noteSizes(response *kafka.FetchResponse, order []*requestPart) 
 				continue
 			}
 			b.f.mu.Lock()
-			a.p.route.account.Sizes.Saw(seen)
-			a.p.route.account.Topic.Saw(seen)
+			a.p.route.account.Saw(seen, now)
 			if offsets := a.pending.next - a.offset; offsets > 0 {
 				a.p.route.perOffset = float64(a.pending.raw) / float64(offsets)
 			}

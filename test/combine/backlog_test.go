@@ -144,7 +144,7 @@ func TestAWorkerAsksForMoreWhenFetchesAreTheLimit(t *testing.T) {
 		maxBytes int32
 		least    float64 // of franz-go's rate
 	}
-	oneFarBehind := backlog{Partitions: 1, Batches: 1500, Sizes: []int{100 * kB}, Message: 50 * kB, Distance: distance{100 * ms, 125 * mB}}
+	oneFarBehind := backlog{Partitions: 1, Batches: 1500, Sizes: []int{100 * kB}, Message: 50 * kB, Distance: distance{roundTrip: 100 * ms, bandwidth: 125 * mB}}
 	tiered := backlog{Partitions: 48, Batches: 40, Sizes: []int{500 * kB}, Message: 100 * kB, Growth: 8, ReadTime: 100 * ms}
 	cases := map[string]race{
 		"one partition":      {oneFarBehind, 10 * mB, 0.8},

@@ -11,12 +11,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// distance is the network between the gateway's clients and the brokers. The zero value adds no delay.
-type distance struct {
-	roundTrip time.Duration
-	bandwidth int // bytes per second, which the responses on all connections share, or 0
-}
-
 // downloads is what the gateway knows of the topics whose fetches it follows.
 type downloads struct {
 	topics map[[16]byte]string
@@ -173,22 +167,6 @@ func (d *downloads) read(log []storedBatch, p *kmsg.FetchResponseTopicPartition,
 	}
 	d.scratch = d.scratch[:len(d.scratch)+len(records)]
 	return records
-}
-
-// travel waits until a response of that size has reached the client. It reports false if the test ends first.
-func (r *relay) travel(bytes int) bool {
-	const packet = 256 << 10 // concurrent responses take turns in pieces of this size
-	for ; bytes > 0 && r.distance.bandwidth > 0; bytes -= packet {
-		var wait time.Duration
-		r.locked(func() {
-			wait = max(time.Until(r.linkFreeAt), 0) + time.Duration(min(bytes, packet))*time.Second/time.Duration(r.distance.bandwidth)
-			r.linkFreeAt = time.Now().Add(wait)
-		})
-		if sleep(r.ctx, wait) != nil {
-			return false
-		}
-	}
-	return sleep(r.ctx, r.distance.roundTrip/2) == nil
 }
 
 // slowDown delays a broker's responses to the fetches of the followed topics. Call it before a worker starts.

@@ -1,6 +1,7 @@
 package combine
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
@@ -120,6 +121,32 @@ func (g *gateway) deliverRefused() (batches []batch) {
 type traffic struct {
 	largestRequest int // of any type
 	batches        []batchSummary
+
+	connections int                     // that have been opened
+	servedAt    map[account][]time.Time // of the latest large Produce requests
+	atOnce      int                     // the most of those that one client has had under way to one broker
+}
+
+// noteServed records that a Produce request has been served. It leaves out those that could be heartbeats.
+func (g *gateway) noteServed(a account, request inTransit) {
+	const heartbeat, kept = 64 * kB, 16
+	if len(request.frame) <= heartbeat {
+		return
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	served := append(g.traffic.servedAt[a], time.Now())
+	served = served[max(len(served)-kept, 0):]
+	overlapping := slices.DeleteFunc(slices.Clone(served), func(at time.Time) bool { return !at.After(request.departure) })
+	g.traffic.servedAt[a], g.traffic.atOnce = served, max(g.traffic.atOnce, len(overlapping))
+}
+
+// load returns how many connections have been opened, and the most large Produce requests that one client has had
+// under way to one broker.
+func (g *gateway) load() (connections, atOnce int) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.traffic.connections, g.traffic.atOnce
 }
 
 type batchSummary struct {
@@ -149,9 +176,10 @@ func (g *gateway) largestRequest() int {
 }
 
 // produce relays a Produce request. It returns the response, or nil to close the connection.
-func (r *relay) produce(frame []byte) []byte {
-	request := kmsg.NewPtrProduceRequest()
+func (r *relay) produce(arrived inTransit) []byte {
+	frame, request := arrived.frame, kmsg.NewPtrProduceRequest()
 	h := r.decodeRequest(frame, request)
+	defer r.noteServed(account{h.client, r.addr}, arrived)
 	batches := r.batchesOf(request)
 	m, refused := r.judge(h.client, batches)
 	if len(refused) > 0 && m.err == nil {
@@ -195,8 +223,8 @@ func (r *relay) produce(frame []byte) []byte {
 
 func (g *gateway) batchesOf(request *kmsg.ProduceRequest) (batches []batch) {
 	for _, topic := range request.Topics {
-		if topic.Topic == "" {
-			g.t.Errorf("the gateway needs the names of topics, which Produce v%d does not have", request.Version)
+		if topic.Topic == "" { // only franz-go uses a version without names
+			topic.Topic = fmt.Sprintf("%x", topic.TopicID)
 		}
 		for _, p := range topic.Partitions {
 			b := batch{place: place{Topic: topic.Topic, Partition: p.Partition}, encoded: p.Records}

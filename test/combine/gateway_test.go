@@ -17,11 +17,12 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// gateway stands between workers and the brokers, and relays one request at a time on each connection.
-// It adds what kfake and testutil's faults lack:
+// gateway stands between workers and the brokers. Like Kafka, it serves the requests of a connection one at a
+// time. It adds what kfake and testutil's faults lack:
 //
+//   - a distant network, and slow replication (gateway_network_test.go)
 //   - Produce requests that are late, repeated, refused or too large (gateway_produce_test.go)
-//   - batches that are cut short, and a distant network (gateway_fetch_test.go)
+//   - batches that are cut short (gateway_fetch_test.go)
 //   - byte-rate quotas (gateway_quota_test.go)
 //   - transaction timeouts that change (gateway_timeouts_test.go)
 //   - a topic whose deletion only a coordinator knows of (gateway_deletion_test.go)
@@ -46,13 +47,15 @@ type gateway struct {
 	refused    []refusedRequest
 	deletion   *earlyDeletion
 	downloads  *downloads
-	linkFreeAt time.Time
+	up, down   direction
+	endedAt    map[string]time.Time // see replicate
 }
 
 // newGateway returns a gateway that stops before the cluster does.
 func newGateway(t *testing.T, k *testutil.Cluster) *gateway {
 	ctx, cancel := context.WithCancel(bg)
-	g := &gateway{t: t, k: k, ctx: ctx, maxTimeout: 15 * time.Minute, timeouts: map[string]*timeout{}}
+	g := &gateway{t: t, k: k, ctx: ctx, maxTimeout: 15 * time.Minute, timeouts: map[string]*timeout{}, endedAt: map[string]time.Time{}}
+	g.traffic.servedAt = map[account][]time.Time{}
 	t.Cleanup(func() {
 		g.locked(cancel)
 		g.running.Wait()
@@ -88,8 +91,9 @@ type relay struct {
 	*gateway
 	addr           string
 	client, broker net.Conn
-	requests       chan []byte
-	responses      chan []byte
+	requests       chan inTransit
+	responses      chan []byte    // from the broker
+	returning      chan inTransit // to the client
 	clientGone     chan struct{}
 	mutedUntil     time.Time
 	response       []byte                                             // reused by fetch
@@ -103,11 +107,13 @@ func (g *gateway) dial(network, addr string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+	g.locked(func() { g.traffic.connections++ })
 	near, far := net.Pipe()
 	const socketBuffer = 8 // requests
 	r := &relay{
 		gateway: g, addr: addr, client: far, broker: broker,
-		requests: make(chan []byte, socketBuffer), responses: make(chan []byte), clientGone: make(chan struct{}),
+		requests: make(chan inTransit, socketBuffer), responses: make(chan []byte), returning: make(chan inTransit, socketBuffer),
+		clientGone: make(chan struct{}),
 	}
 	g.background(r.run)
 	return near, nil
@@ -122,16 +128,20 @@ func (r *relay) run() {
 	})
 	r.background(func() {
 		defer close(r.clientGone)
-		pump(ctx, r.client, r.requests, r.accepts)
+		r.upload(ctx)
 	})
 	r.background(func() {
 		defer close(r.responses)
-		pump(ctx, r.broker, r.responses, nil)
+		pump(ctx, r.broker, r.responses)
 	})
+	var delivering sync.WaitGroup
+	delivering.Go(r.deliver)
+	defer delivering.Wait()
+	defer close(r.returning)
 	for {
 		select {
-		case frame := <-r.requests:
-			if !r.serve(frame) {
+		case request := <-r.requests:
+			if !r.serve(request) {
 				return
 			}
 		case <-r.responses: // with no request, only because the broker has closed the connection
@@ -153,16 +163,20 @@ func (r *relay) accepts(size int) bool {
 }
 
 // serve relays a request and its response, and reports whether the connection stays open.
-func (r *relay) serve(frame []byte) bool {
+func (r *relay) serve(request inTransit) bool {
+	frame := request.frame
 	var limit requestLimit
 	r.locked(func() { limit = r.limit })
-	if sleep(r.ctx, max(time.Until(r.mutedUntil), r.distance.roundTrip/2)) != nil || limit.bytes > 0 && len(frame)-sizeBytes > limit.bytes {
+	if sleep(r.ctx, max(time.Until(r.mutedUntil), time.Until(request.arrival), 0)) != nil || limit.bytes > 0 && len(frame)-sizeBytes > limit.bytes {
+		return false
+	}
+	if !r.replicate(frame) {
 		return false
 	}
 	var response []byte
 	switch kmsg.Key(binary.BigEndian.Uint16(frame[sizeBytes:])) {
 	case kmsg.Produce:
-		response = r.produce(frame)
+		response = r.produce(request)
 	case kmsg.Fetch:
 		response = r.fetch(frame)
 	case kmsg.InitProducerID:
@@ -177,11 +191,7 @@ func (r *relay) serve(frame []byte) bool {
 	default:
 		response = r.exchange(frame)
 	}
-	if response == nil || !r.travel(len(response)) {
-		return false
-	}
-	_, err := r.client.Write(response)
-	return err == nil
+	return response != nil && r.download(response)
 }
 
 // exchange gives the broker a request, even if the client is gone. It returns the response, or nil if
@@ -217,8 +227,8 @@ func (g *gateway) exchangeApart(addr string, frame []byte) []byte {
 const sizeBytes = 4
 
 // pump reads frames until the connection or the context ends.
-func pump(ctx context.Context, from net.Conn, to chan<- []byte, accepts func(size int) bool) {
-	for frame := readFrame(from, accepts); frame != nil; frame = readFrame(from, accepts) {
+func pump(ctx context.Context, from net.Conn, to chan<- []byte) {
+	for frame := readFrame(from, nil); frame != nil; frame = readFrame(from, nil) {
 		select {
 		case to <- frame:
 		case <-ctx.Done():

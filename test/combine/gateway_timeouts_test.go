@@ -50,18 +50,22 @@ func (g *gateway) noteInit(frame []byte) []byte {
 	return h.encodeRequest(request)
 }
 
+// transactionalID returns the ID in an AddPartitionsToTxn, AddOffsetsToTxn or EndTxn request.
+func (g *gateway) transactionalID(frame []byte) string {
+	request := kmsg.RequestForKey(int16(frame[sizeBytes+1]))
+	g.decodeRequest(frame, request)
+	switch request := request.(type) {
+	case *kmsg.AddPartitionsToTxnRequest:
+		return request.TransactionalID
+	case *kmsg.AddOffsetsToTxnRequest:
+		return request.TransactionalID
+	}
+	return request.(*kmsg.EndTxnRequest).TransactionalID
+}
+
 // noteTransaction starts to watch the ID of an AddPartitionsToTxn or AddOffsetsToTxn request.
 func (g *gateway) noteTransaction(frame []byte) {
-	var id string
-	if kmsg.Key(frame[sizeBytes+1]) == kmsg.AddOffsetsToTxn {
-		request := kmsg.NewPtrAddOffsetsToTxnRequest()
-		g.decodeRequest(frame, request)
-		id = request.TransactionalID
-	} else {
-		request := kmsg.NewPtrAddPartitionsToTxnRequest()
-		g.decodeRequest(frame, request)
-		id = request.TransactionalID
-	}
+	id := g.transactionalID(frame)
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if limit := g.timeouts[id]; limit != nil && !limit.watched && g.ctx.Err() == nil {

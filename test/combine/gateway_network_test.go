@@ -1,0 +1,108 @@
+package combine
+
+import (
+	"context"
+	"encoding/binary"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// distance is what separates the gateway's clients from the brokers. The zero value adds no delay.
+type distance struct {
+	roundTrip time.Duration
+	bandwidth int           // bytes per second, which the responses on all connections share, or 0
+	uplink    int           // the same for requests; see also gateway.setUplink
+	ack       time.Duration // that a broker needs to replicate a write
+}
+
+// direction is one direction of the network.
+type direction struct {
+	freeAt time.Time
+	rate   int // replaces that of the distance, unless it is 0
+}
+
+// inTransit is a frame that has left its sender.
+type inTransit struct {
+	frame              []byte
+	departure, arrival time.Time
+}
+
+// setUplink changes the rate of requests, also of those that are being sent.
+func (g *gateway) setUplink(rate int) { g.locked(func() { g.up.rate = rate }) }
+
+// transmit sends a frame in one direction, and then puts it in a channel. It reports false if the test ends first.
+func (r *relay) transmit(ctx context.Context, frame []byte, w *direction, rate int, to chan<- inTransit) bool {
+	const packet = 256 << 10 // concurrent frames take turns in pieces of this size
+	departure := time.Now()
+	for left := len(frame); left > 0; left -= packet {
+		var wait time.Duration
+		r.locked(func() {
+			if w.rate > 0 {
+				rate = w.rate
+			}
+			if rate > 0 {
+				wait = max(time.Until(w.freeAt), 0) + time.Duration(min(left, packet))*time.Second/time.Duration(rate)
+				w.freeAt = time.Now().Add(wait)
+			}
+		})
+		if sleep(ctx, wait) != nil {
+			return false
+		}
+	}
+	select {
+	case to <- inTransit{frame, departure, time.Now().Add(r.distance.roundTrip / 2)}:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// upload sends the client's requests on their way, until the connection or the context ends.
+func (r *relay) upload(ctx context.Context) {
+	for {
+		frame := readFrame(r.client, r.accepts)
+		if frame == nil || !r.transmit(ctx, frame, &r.up, r.distance.uplink, r.requests) {
+			return
+		}
+	}
+}
+
+// download sends a response on its way. It reports false if the test ends first.
+func (r *relay) download(frame []byte) bool {
+	return r.transmit(r.ctx, frame, &r.down, r.distance.bandwidth, r.returning)
+}
+
+// deliver gives the client its responses as they arrive.
+func (r *relay) deliver() {
+	for response := range r.returning {
+		if sleep(r.ctx, max(time.Until(response.arrival), 0)) == nil {
+			_, _ = r.client.Write(response.frame) // upload notices a closed connection
+		}
+	}
+}
+
+// replicate waits for as long as the brokers need to replicate what a request writes. It reports false if the
+// test ends first.
+//
+// After it has responded to EndTxn, a coordinator writes the markers and then the transaction's end. The next
+// transaction of the ID waits for both.
+func (r *relay) replicate(frame []byte) bool {
+	ack := r.distance.ack
+	if ack == 0 {
+		return true
+	}
+	wait := ack
+	switch kmsg.Key(binary.BigEndian.Uint16(frame[sizeBytes:])) {
+	case kmsg.Produce, kmsg.InitProducerID, kmsg.OffsetCommit, kmsg.TxnOffsetCommit:
+	case kmsg.EndTxn:
+		id := r.transactionalID(frame)
+		r.locked(func() { r.endedAt[id] = time.Now().Add(3 * ack) })
+	case kmsg.AddPartitionsToTxn, kmsg.AddOffsetsToTxn:
+		id := r.transactionalID(frame)
+		r.locked(func() { wait += max(time.Until(r.endedAt[id]), 0) })
+	default:
+		return true
+	}
+	return sleep(r.ctx, wait) == nil
+}

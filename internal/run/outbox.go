@@ -303,6 +303,9 @@ func (o *outbox[M]) Take(maxBytes int, accept func(*output.Input) bool) []*outpu
 }
 
 func (o *outbox[M]) TakeMore(maxBytes int, accept func(*output.Input) bool) []*output.Entry {
+	if !o.queue.HasMore() { // the lock would stop every series
+		return nil
+	}
 	o.runner.lock()
 	defer o.runner.unlock()
 	c := o.runner.checkLease()

@@ -72,7 +72,7 @@ func (q *Queue) AddBundle(in *Input, e *Entry, partitioner *kafka.Partitioner) {
 		b.sequences[i] = q.sequenceOf(in, key)
 	}
 	q.outputs += e.outputs
-	q.added += e.bytes
+	q.setAdded(q.added + e.bytes)
 	in.shared.push(e) // it is not empty, because single messages precede each bundle
 	q.update(in.shared)
 }

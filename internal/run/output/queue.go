@@ -2,6 +2,7 @@ package output
 
 import (
 	"container/heap"
+	"sync/atomic"
 	"time"
 )
 
@@ -19,7 +20,7 @@ type Owner interface {
 }
 
 // Queue holds entries from the end of their calls until they are finished. It has no clock, lock or
-// goroutine, and is not safe for concurrent use.
+// goroutine. Except for HasMore, it is not safe for concurrent use.
 //
 // The entries of one key form a sequence, and these rules keep it in order:
 //   - A sequence is not taken again while a Sink has any of its entries, except into the same transaction.
@@ -32,7 +33,8 @@ type Owner interface {
 // no write is slow, because they then wait for the slowest leader.
 type Queue struct {
 	// TakeAll is for a Sink that writes one transaction at a time. Take then returns entries without
-	// records too, and may return no more of an input until those that it has returned are settled.
+	// records too, and may return no more of an input until those that it has returned are settled. TakeMore
+	// does return those, for the same transaction.
 	TakeAll bool
 	// CoordinationTopic may not be written to.
 	CoordinationTopic string
@@ -47,7 +49,9 @@ type Queue struct {
 	outputs int
 	awaited int
 	failing int // sequences
-	added   int // bytes, since a Sink last took entries
+
+	added  int         // bytes, since a Sink last took entries
+	plenty atomic.Bool // added has reached minMoreBytes
 
 	sharing   map[*Input]struct{} // those whose shared sequence has entries
 	shareFrom time.Duration       // see Separate
@@ -62,7 +66,7 @@ type sequence struct {
 	bytes       int
 	held        int // its part of Input.held
 	taken       int
-	lastTaken   *Entry        // valid while first is taken
+	lastTaken   *Entry        // valid only in Input.shared, while first is taken
 	awaited     int           // its part of Input.awaited
 	takenAt     time.Duration // when a Sink last took it
 	retryAt     time.Duration // 0 unless it must wait
@@ -126,7 +130,7 @@ func (q *Queue) Add(e *Entry, key uint64, now time.Duration) {
 	e.Sequence = q.sequenceOf(in, key)
 	e.outputs, e.bytes, e.written = len(e.Records), e.Size(), len(e.Records) == 0 && !q.TakeAll
 	q.outputs += e.outputs
-	q.added += e.bytes
+	q.setAdded(q.added + e.bytes)
 	if e.writesTo(q.CoordinationTopic) {
 		q.split(in)
 		e.failure = &Failure{Offset: e.Offset, Topic: q.CoordinationTopic, Err: errCoordination, Refused: true, Since: now, Attempts: 1}
@@ -310,7 +314,7 @@ func (s *sequence) forgive() {
 // Take carries out Outbox.Take, except for the check of the lease. It may postpone a retry; see Advance.
 func (q *Queue) Take(maxBytes int, accept func(*Input) bool, now time.Duration) (entries []*Entry) {
 	var passed []*sequence
-	q.added = 0
+	q.setAdded(0)
 	for bytes := 0; len(q.ready) > 0 && bytes < maxBytes; {
 		s := q.ready[0]
 		q.ready[0], q.ready = nil, q.ready[1:]
@@ -348,15 +352,24 @@ func (q *Queue) Take(maxBytes int, accept func(*Input) bool, now time.Duration) 
 	return entries
 }
 
+// HasMore reports whether TakeMore may return something. It is safe for concurrent use.
+func (q *Queue) HasMore() bool { return q.plenty.Load() }
+
+func (q *Queue) setAdded(bytes int) {
+	if q.added = bytes; q.plenty.Load() != (bytes >= minMoreBytes) { // a store for each message would be costly
+		q.plenty.Store(bytes >= minMoreBytes)
+	}
+}
+
 // TakeMore carries out Outbox.TakeMore, except for the check of the lease. It needs TakeAll.
 //
 // It takes only from shared sequences. An entry that is handed back leaves those with the later ones of its key,
 // so none can overtake it.
 func (q *Queue) TakeMore(maxBytes int, accept func(*Input) bool, now time.Duration) (entries []*Entry) {
-	if q.added < minMoreBytes {
+	if !q.HasMore() {
 		return nil
 	}
-	q.added = 0
+	q.setAdded(0)
 	for in := range q.sharing {
 		if in.Ctx.Err() != nil || !accept(in) {
 			continue

@@ -52,7 +52,7 @@ func (s *Sizer) Chunk() int {
 type Chunk struct {
 	Written bool // or it has run out of time
 	Bytes   int
-	Took    time.Duration // without the throttles before and after it, which a smaller chunk would not avoid
+	Took    time.Duration // without the coordinator and the throttles around it, which a smaller chunk would not avoid
 	Rounds  int           // of requests, one after the other
 	// Capacity is how many bytes would have made one request for each leader. A larger chunk is no faster, and
 	// a quota that is reached in its middle cannot stop it.
@@ -92,6 +92,9 @@ func (s *Sizer) Wrote(c Chunk, now time.Duration) {
 func (s *Sizer) MayAdd(bytes int, elapsed time.Duration) bool {
 	return elapsed < chunkTime || elapsed < fillFor && bytes <= s.Chunk()
 }
+
+// MayExtend reports whether a transaction that has been writing for this long may look for more messages.
+func (s *Sizer) MayExtend(elapsed time.Duration) bool { return elapsed < ExtendFor }
 
 // WriteLimit returns how long the step WriteOutputs may take in a transaction with this timeout.
 func WriteLimit(timeout time.Duration) time.Duration { return timeout - endReserve }

@@ -79,7 +79,7 @@ const (
 	idlePoll   = time.Second           // how often an idle Committer looks for checkpoints to refresh
 	minPause   = 20 * time.Millisecond // between rounds that commit nothing
 	abortLimit = time.Second           // how long it tries to abort when it stops
-	maxBytes   = 32 << 20              // that a transaction takes from one Source
+	maxBytes   = 32 << 20              // that a transaction takes from one Source at a time
 	refusedFor = 5 * time.Second       // how long an input waits after the brokers have refused its checkpoint
 )
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"slices"
 
-	"github.com/kafka-marshal/marshal/internal/protocol/txn"
 	"github.com/kafka-marshal/marshal/internal/run/output"
 )
 
@@ -16,7 +15,7 @@ import (
 // pass them to t.join.
 func (w *writing) extension(ctx context.Context, t *transaction) []*part {
 	c := w.c
-	if t.extendFrom == nil || w.elapsed() >= txn.ExtendFor {
+	if t.extendFrom == nil || !c.sizer.MayExtend(w.elapsed()) {
 		return nil
 	}
 	var more partSet
@@ -41,13 +40,23 @@ func (w *writing) extension(ctx context.Context, t *transaction) []*part {
 	})
 }
 
-// join adds parts whose writing has begun to t, which keeps one part for each input.
-func (t *transaction) join(parts []*part) {
+// join adds what writeParts has begun of some parts to t, which keeps one part for each input. It hands back the
+// other entries, and reports whether the checkpoints still have room for those that stay.
+func (t *transaction) join(parts []*part, metadataSize int) (covered bool) {
+	covered = true
 	for _, p := range parts {
+		if rest := p.entries[p.begun:]; len(rest) > 0 {
+			p.input.source.outbox.Settle(rest)
+			if p.entries = p.entries[:p.begun]; p.begun == 0 {
+				continue
+			}
+			covered = p.cover(t.mark, metadataSize) && covered
+		}
 		if earlier := p.earlier; earlier != nil {
 			earlier.entries, earlier.progress, earlier.offset = append(earlier.entries, p.entries...), p.progress, p.offset
 		} else {
 			t.parts = append(t.parts, p)
 		}
 	}
+	return covered
 }

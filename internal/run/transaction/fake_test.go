@@ -50,6 +50,7 @@ type rig struct {
 	epochEnd          kafka.OffsetResult
 	leaderEpoch       int32 // of every input; requests with an earlier one are fenced
 	writeTakesPerByte time.Duration
+	lastWriteTook     time.Duration
 	topic             kafka.Topic // the metadata of the input topic
 
 	// the group
@@ -126,8 +127,12 @@ func (r *rig) checkpoint(partition int32) progress.Set {
 
 // The brokers.
 
-func (r *rig) LastWrite() kafka.WriteSize { return kafka.WriteSize{Rounds: 1, Capacity: 2 << 20} }
-func (r *rig) Throttle() time.Duration    { return 0 }
+func (r *rig) Throttle() time.Duration { return 0 }
+
+func (r *rig) LastWrite() (last kafka.WriteSize) {
+	r.do(func() { last = kafka.WriteSize{Rounds: 1, Took: r.lastWriteTook, Capacity: 2 << 20} })
+	return last
+}
 
 func (r *rig) Reset(_ context.Context, timeout time.Duration) (err error) {
 	r.do(func() {
@@ -152,7 +157,9 @@ func (r *rig) Write(ctx context.Context, records []*kafka.Record) (err error) {
 			}
 		}
 	})
+	began := time.Now()
 	await(ctx, nil, takes)
+	r.do(func() { r.lastWriteTook = time.Since(began) })
 	return errors.Join(err, ctx.Err())
 }
 

@@ -22,6 +22,7 @@ type part struct {
 	input   *input
 	entries []*output.Entry
 	earlier *part // of the same input and transaction, if this one extends it
+	begun   int   // how many of the entries writeParts has begun to write
 
 	finished progress.Set    // what the partition's buffer regards as finished
 	progress progress.Set    // what the checkpoint will cover

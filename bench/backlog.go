@@ -13,11 +13,25 @@ import (
 // The kinds of backlog. Each is also the name that selects its workloads.
 const (
 	lagging = "lagging" // a slow handler, near the brokers
-	distant = "distant" // a handler that does nothing, behind distantNetwork
+	distant = "distant" // a handler that does nothing or only copies, behind a link
 )
 
 // distantNetwork is a link to another continent.
 var distantNetwork = network{roundTrip: 100 * time.Millisecond, rate: 60e6}
+
+// regionalNetwork is a link to a nearby region.
+var regionalNetwork = network{roundTrip: 20 * time.Millisecond, rate: 250e6}
+
+// network returns the link of a distant workload.
+func (c content) network() network {
+	if c.emits() {
+		return regionalNetwork
+	}
+	return distantNetwork
+}
+
+// minCopyRates is the least share of franz-go's rate for each distant workload that emits.
+var minCopyRates = map[string]float64{"distant_once": 0.4, "distant_emit": 0.45}
 
 const minBytesTopic = "lag_minbytes"
 
@@ -36,6 +50,13 @@ func allBacklogs() []content {
 		{Name: "distant_950k", Backlog: distant, Spread: 100, Records: 950, N: 190_000, Modes: both[:2]},
 		{Name: "distant_50k", Backlog: distant, Spread: 100, Records: 50, N: 200_000, Modes: both[:2], optional: true},
 		{Name: "distant_500k", Backlog: distant, Spread: 400, Records: 500, N: 200_000, Modes: both[:2], optional: true},
+	}
+	if hasEmit {
+		copied := func(name string, modes ...string) content {
+			return content{Name: name, Backlog: distant, Spread: outputPartitions, Inputs: outputPartitions, HashedKeys: true,
+				Records: 500, N: 200_000, Modes: modes, optional: true}
+		}
+		cs = append(cs, copied("distant_once", "marshal-once", "franz-transact"), copied("distant_emit", "marshal-emit", "franz-emit"))
 	}
 	for i := range cs {
 		c := &cs[i]
@@ -85,8 +106,7 @@ func readBacklog(ctx context.Context, c content, rounds int) (rs readings, err e
 	defer func() { err = errors.Join(err, remove(c)) }()
 	for i := range rounds {
 		round := map[string]result{}
-		for k := range c.Modes {
-			mode := c.Modes[(i+k)%len(c.Modes)]
+		for _, mode := range c.modesOfRound(i) {
 			r, err := readChecked(ctx, nil, mode, c)
 			if err != nil {
 				return rs, fmt.Errorf("round %d, %s: %w", i+1, mode, err)
@@ -116,6 +136,8 @@ func backlogBars() (bars []bar) {
 		switch {
 		case c.Name == minBytesTopic:
 			bars = append(bars, atLeast("rate", rateWithStart, 0.95)) // no slower, but for the noise of one round
+		case c.emits():
+			bars = append(bars, atLeast("rate", dataRate, minCopyRates[c.Name]))
 		case c.Backlog == distant:
 			bars = append(bars, atLeast("rate", dataRate, 0.9), atLeast("rate_with_start", rateWithStart, 0.7))
 		default:
@@ -128,11 +150,12 @@ func backlogBars() (bars []bar) {
 	return bars
 }
 
-// backlogTable has a row for each mode of each backlog of a kind. It is empty if there are none.
+// backlogTable has a row for each mode of each backlog of a kind that is only read. It is empty if
+// there are none.
 func backlogTable(all []readings, kind string) string {
 	var rows strings.Builder
 	for _, rs := range all {
-		if rs.Backlog != kind {
+		if rs.Backlog != kind || rs.emits() {
 			continue
 		}
 		for _, mode := range rs.Modes {
@@ -146,4 +169,24 @@ func backlogTable(all []readings, kind string) string {
 	}
 	return "| workload | mode | downloaded ÷ backlog | MB/s from the first data | MB/s with the start | first data, s | peak RSS, MiB |\n" +
 		"|---|---|---:|---:|---:|---:|---:|\n" + rows.String()
+}
+
+// copiedTable has a row for each mode of each backlog that is copied. It is empty if there are none.
+func copiedTable(all []readings) string {
+	var rows strings.Builder
+	for _, rs := range all {
+		if rs.Backlog == "" || !rs.emits() {
+			continue
+		}
+		for _, mode := range rs.Modes {
+			mid := func(of func(result) float64) float64 { return median(rs.values(of, mode)) }
+			fmt.Fprintf(&rows, "| %s | %s | %.1f | %.1f | %.2f | %.0f |\n",
+				rs.Name, mode, mid(dataRate), mid(rateWithStart), mid(cpuPerMillion), mid(rss))
+		}
+	}
+	if rows.Len() == 0 {
+		return ""
+	}
+	return "| workload | mode | MB/s from the first data | MB/s with the start | CPU s per million | peak RSS, MiB |\n" +
+		"|---|---|---:|---:|---:|---:|\n" + rows.String()
 }

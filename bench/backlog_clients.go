@@ -103,7 +103,7 @@ func (t *trafficMeter) DialContext(ctx context.Context, network, addr string) (n
 		if addr, err = relayOf(addr); err != nil {
 			return nil, err
 		}
-		time.Sleep(distantNetwork.roundTrip) // TCP's handshake, which a relay cannot delay
+		time.Sleep(*handshake) // TCP's handshake, which a relay cannot delay
 	}
 	conn, err := new(net.Dialer).DialContext(ctx, network, addr)
 	if err != nil {

@@ -17,7 +17,7 @@ func TestBacklogsAreSelectedByTheirKind(t *testing.T) {
 	defer func(names string, short bool) { *topics, *quick = names, short }(*topics, *quick)
 	*topics, *quick = "lagging,distant", false
 	require.NoError(t, checkSelection())
-	assert.Len(t, backlogContents(), 8)
+	assert.Len(t, backlogContents(), 10)
 	assert.Empty(t, keyedContents())
 	*topics = "run"
 	assert.Empty(t, backlogContents())
@@ -32,6 +32,25 @@ func TestDownloadsAreJudgedByTheWorseOrder(t *testing.T) {
 		"franz-by-key":         {Downloaded: 200, Stored: 100},
 	}}}}}, false)
 	assert.Contains(t, text, "bar downloads_lag_100k 1.300 ratio limit<=1.200 missed\n")
+}
+
+func TestCopiedBacklogsHaveTheirOwnTableAndBars(t *testing.T) {
+	defer func(names, other string) { *topics, *beside = names, other }(*topics, *beside)
+	*topics, *beside = "distant_once,distant_emit", "another"
+	var m measured
+	for _, c := range backlogContents() {
+		results := map[string]result{}
+		for i, mode := range c.modesOfRound(0) { // Marshal, franz-go, the other commit
+			results[mode] = result{Messages: 1e6, Bytes: 84e6, CPU: 3, RSS: 90, FirstData: 1, Seconds: 1 + []float64{2, 0.84, 8}[i]}
+		}
+		m.Topics = append(m.Topics, readings{c, []map[string]result{results}})
+	}
+	lines, _ := judgeAll(m, false)
+	assert.Contains(t, lines, "bar rate_distant_once 0.420 ratio limit>=")
+	assert.Contains(t, lines, "bar rate_distant_emit 0.420 ratio limit>=")
+	assert.Contains(t, copiedTable(m.Topics), "| distant_emit | marshal-emit | 42.0 | 28.0 | 3.00 | 90 |\n")
+	assert.Contains(t, overheadTable(m.Topics, true), "| distant_once | marshal-once | marshal-beside | 4.00 ")
+	assert.Empty(t, onceTable(m.Topics)+backlogTable(m.Topics, distant)+overheadTable(m.Topics, false))
 }
 
 func TestMeterNoticesTheFirstLargeResponse(t *testing.T) {

@@ -137,7 +137,8 @@ func runMode(ctx context.Context, mode string, c content, more ...string) (resul
 		return result{}, err
 	}
 	if mode == besideMode {
-		self, mode = *beside, overheadWorkloads[c.Name].mode
+		p, _ := c.pairing()
+		self, mode = *beside, p.mode
 	}
 	args := append([]string{"-brokers", *brokers, "-topic", c.topic(), "-n", fmt.Sprint(c.N), "-mode", mode,
 		"-keys", fmt.Sprint(c.Keys), "-delay", c.Delay.String(), "-steps", fmt.Sprint(stepsFor(c.Compute))}, more...)
@@ -157,12 +158,12 @@ func runMode(ctx context.Context, mode string, c content, more ...string) (resul
 		args = append(args, "-brokers", *secure, "-link", relay, "-ca", *caFile)
 	}
 	if c.Backlog == distant {
-		relays, stop, err := distantNetwork.listenLinks(addresses()...)
+		relays, stop, err := c.network().listenLinks(addresses()...)
 		if err != nil {
 			return result{}, err
 		}
 		defer stop()
-		args = append(args, "-link", relays)
+		args = append(args, "-link", relays, "-handshake", c.network().roundTrip.String())
 	}
 	cmd := exec.CommandContext(ctx, self, args...)
 	cmd.Stderr = os.Stderr

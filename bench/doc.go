@@ -17,14 +17,14 @@
 //   - TOPICS=100b,tail_5k runs only the named topics and workloads of docs/contributing/benchmarks.md. The names
 //     live, run (concurrent handlers), once, forward, lagging, distant and micro (needs no Kafka) each select a section.
 //   - BROKERS=3 starts three brokers, and leaves out the _secure workloads. With MARKDOWN, it regenerates only the
-//     lagging workloads' table for three brokers.
+//     tables for three brokers: those of the lagging workloads, distant_once and distant_emit.
 //   - CONTROL=idle runs only the rebalancing parts that match this regular expression: join, handover,
 //     kill9, cold and idle.
 //   - ROUNDS=7 is the number of times that each client reads each topic.
 //   - COMMIT=291f842 measures the library of that commit, with the working tree's workloads and
 //     thresholds.
 //   - BESIDE=b0d0893 also runs the library of that commit in each round of the workloads in overhead.go, and
-//     prints the ratios of both to franz-go.
+//     prints the ratios of both to the workload's peer and to each other.
 //   - RESULTS=file accumulates partial runs in a file. Use a separate file for each commit.
 //   - STRICT=1 fails if a threshold is missed.
 //   - MARKDOWN=docs/contributing/benchmarks.md regenerates that page's figures and chart.

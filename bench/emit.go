@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"time"
 
 	"github.com/IBM/sarama"
 
@@ -27,6 +28,12 @@ func marshalZstd(ctx context.Context, s *keyedSink) error {
 }
 
 func marshalCopy(ctx context.Context, s *keyedSink, consumer marshal.ConsumerOptions, options ...marshal.Option) error {
+	if *link != "" {
+		config := sarama.NewConfig()
+		config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, &traffic
+		options = append(options, marshal.WithSaramaConfig(config))
+		consumer.DrainTimeout = time.Minute // the outputs that remain after the last call can take seconds
+	}
 	m, c, err := openWith(consumer, options...)
 	if err != nil {
 		return err

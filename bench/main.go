@@ -21,7 +21,7 @@ var (
 	topics    = flag.String("topics", "", "only these, with commas; run selects all topics for Run and RunBatch, once those for ExactlyOnce, forward those for marshal forward, live all live workloads, lagging and distant those backlogs, micro the library's benchmarks")
 	library   = flag.String("library", "", "the test binary of the library's root package; empty: without its benchmarks")
 	released  = flag.String("released", "", "with -library: the same of the last release")
-	beside    = flag.String("beside", "", "this program, built with another commit of the library, which then runs the overhead workloads too")
+	beside    = flag.String("beside", "", "this program, built with another commit of the library, which then runs the workloads of overhead.go too")
 	results   = flag.String("results", "", "add what is measured to this file, and show all that it has")
 	strict    = flag.Bool("strict", false, "a missed bar is an error")
 	markdown  = flag.String("markdown", "", "put the tables into this file, between its markers, and draw the chart beside it")
@@ -44,6 +44,8 @@ var (
 	live     = flag.String("live", "", "with -mode: the live workload, as JSON")
 	link     = flag.String("link", "", "with -mode: the addresses of the relays that delay a secure or distant workload, in the order of -brokers")
 	cpuFile  = flag.String("cpuprofile", "", "with -mode: write a CPU profile there")
+
+	handshake = flag.Duration("handshake", 0, "with -link: the time that a distant workload takes to open a connection")
 
 	postTo   = flag.String("post", "", "with -mode: post -n requests to this URL, instead of reading a topic")
 	bodySize = flag.Int("size", 0, "with -post: the bytes of a request's body")
@@ -116,8 +118,9 @@ func measure(ctx context.Context) (err error) {
 	}
 	verdict, missed := verdicts(m, *quick)
 	plain := slices.DeleteFunc(slices.Clone(m.Topics), func(rs readings) bool { return rs.keyed() || rs.live() })
-	fmt.Printf("\n%s\n%s\n%s\n%s\n%s\n%s\n%s\n%s\n%s\n%s", tables(plain), runTable(m.Topics), batchTable(m.Topics), onceTable(m.Topics),
-		emitTable(m.Topics), forwardTable(m.Topics), liveTable(m.Topics), backlogTable(m.Topics, lagging), backlogTable(m.Topics, distant), verdict)
+	fmt.Printf("\n%s\n%s\n%s\n%s\n%s\n%s\n%s\n%s\n%s\n%s\n%s", tables(plain), runTable(m.Topics), batchTable(m.Topics), onceTable(m.Topics),
+		emitTable(m.Topics), forwardTable(m.Topics), liveTable(m.Topics), backlogTable(m.Topics, lagging), backlogTable(m.Topics, distant),
+		copiedTable(m.Topics), verdict)
 	fmt.Printf("\n%s\n", overheadTable(m.Topics, true))
 	fmt.Printf("took %v\n", time.Since(begun).Round(time.Second))
 	if *markdown != "" {
@@ -137,16 +140,17 @@ func publish(m measured, plain []readings) error {
 		"machine": machine(), "tables": summary(plain), "run": runTable(m.Topics), "live": liveTable(m.Topics),
 		"batch": batchTable(m.Topics), "once": onceTable(m.Topics), "emit": emitTable(m.Topics), "micro": microTable(m),
 		"forward": forwardTable(m.Topics), lagging: backlogTable(m.Topics, lagging), distant: backlogTable(m.Topics, distant),
-		"overhead": overheadTable(m.Topics, false),
+		"overhead": overheadTable(m.Topics, false), "copied": copiedTable(m.Topics),
 	}
-	if len(addresses()) > 1 && !*embedded { // the page's other figures are for one broker
-		return insert(*markdown, map[string]string{"lagging-3": backlogTable(m.Topics, lagging)})
+	several := len(addresses()) > 1 && !*embedded
+	if several { // the page's other figures are for one broker
+		sections = map[string]string{"lagging-3": sections[lagging], "copied-3": sections["copied"]}
 	}
 	if len(m.Topics) == 0 { // no broker was started
 		delete(sections, "machine")
 	}
 	maps.DeleteFunc(sections, func(_, text string) bool { return text == "" }) // not measured in this run
-	if err := insert(*markdown, sections); err != nil {
+	if err := insert(*markdown, sections); err != nil || several {
 		return err
 	}
 	svg, err := chart(m)

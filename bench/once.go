@@ -87,10 +87,10 @@ func emitting(read func(context.Context, *keyedSink) error) reader {
 
 // franzTransact copies with a GroupTransactSession, on one goroutine. Like Marshal, it does not compress.
 func franzTransact(ctx context.Context, s *keyedSink) error {
-	session, err := kgo.NewGroupTransactSession(
+	session, err := kgo.NewGroupTransactSession(withLink(
 		kgo.SeedBrokers(addresses()...), kgo.ConsumeTopics(*topic), kgo.ConsumerGroup(group), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
 		kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.TransactionalID(group),
-		kgo.DefaultProduceTopic(outputTopic(*topic)), kgo.ProducerBatchCompression(kgo.NoCompression()))
+		kgo.DefaultProduceTopic(outputTopic(*topic)), kgo.ProducerBatchCompression(kgo.NoCompression()))...)
 	if err != nil {
 		return err
 	}
@@ -117,31 +117,45 @@ func franzTransact(ctx context.Context, s *keyedSink) error {
 	return nil
 }
 
-// franzZstd copies at least once with a consumer group and an idempotent producer, on one goroutine. The group
-// commits a poll's offsets only after the next poll, so flushing in between makes that safe.
-func franzZstd(ctx context.Context, s *keyedSink) error {
-	client, err := kgo.NewClient(
-		kgo.SeedBrokers(addresses()...), kgo.ConsumeTopics(*topic), kgo.ConsumerGroup(group), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
-		kgo.DefaultProduceTopic(outputTopic(*topic)), kgo.ProducerBatchCompression(kgo.ZstdCompression()))
-	if err != nil {
-		return err
-	}
-	defer client.Close()
-	producing := context.WithoutCancel(ctx) // ctx ends with the last message
-	for ctx.Err() == nil {
-		fetches := client.PollFetches(ctx)
-		if err := fetches.Err(); err != nil {
+// franzCopy returns a mode that copies at least once with a consumer group and an idempotent
+// producer, on one goroutine. The group commits a poll's offsets only after the next poll, so
+// flushing in between makes that safe.
+func franzCopy(codec kgo.CompressionCodec) func(context.Context, *keyedSink) error {
+	return func(ctx context.Context, s *keyedSink) error {
+		client, err := kgo.NewClient(withLink(
+			kgo.SeedBrokers(addresses()...), kgo.ConsumeTopics(*topic), kgo.ConsumerGroup(group), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
+			kgo.DefaultProduceTopic(outputTopic(*topic)), kgo.ProducerBatchCompression(codec))...)
+		if err != nil {
 			return err
 		}
-		fetches.EachRecord(func(r *kgo.Record) {
-			client.Produce(producing, &kgo.Record{Key: r.Key, Value: r.Value}, nil) // countOutputs finds a failure
-			s.handle(r.Key, r.Partition, r.Offset)
-		})
-		if err := client.Flush(producing); err != nil {
-			return err
+		defer client.Close()
+		producing := context.WithoutCancel(ctx) // ctx ends with the last message
+		for ctx.Err() == nil {
+			fetches := client.PollFetches(ctx)
+			if err := fetches.Err(); err != nil {
+				return err
+			}
+			fetches.EachRecord(func(r *kgo.Record) {
+				client.Produce(producing, &kgo.Record{Key: r.Key, Value: r.Value}, nil) // countOutputs finds a failure
+				s.handle(r.Key, r.Partition, r.Offset)
+			})
+			if err := client.Flush(producing); err != nil {
+				return err
+			}
 		}
+		return client.CommitUncommittedOffsets(producing)
 	}
-	return client.CommitUncommittedOffsets(producing)
+}
+
+// withLink adds franz-go's options for the link, if the workload has one.
+//
+// After a retriable Produce error, franz-go waits for new metadata, by default for up to 5 s. With
+// several busy brokers, that can happen in every transaction.
+func withLink(options ...kgo.Opt) []kgo.Opt {
+	if *link == "" {
+		return options
+	}
+	return append(options, kgo.Dialer(traffic.DialContext), kgo.MetadataMinAge(10*time.Millisecond))
 }
 
 // runWithOutputs is runMode. If the workload emits, it gets a new output topic, which must end up with
@@ -156,6 +170,7 @@ func runWithOutputs(ctx context.Context, mode string, c content, more ...string)
 	}
 	r, err := runMode(ctx, mode, c, more...)
 	if err == nil {
+		r.Bytes = r.Messages * int64(c.Size)
 		var n int64
 		if n, r.Written, err = countOutputs(ctx, out.topic()); err == nil && n != c.N {
 			err = fmt.Errorf("%d messages have %d committed outputs", c.N, n)

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// pairing is one of Marshal's modes and the franz-go mode that does the same.
+// pairing is one of Marshal's modes and the mode that it is compared with.
 type pairing struct {
 	mode, peer string
 	rate       func(result) float64
@@ -26,13 +26,30 @@ var overheadWorkloads = map[string]pairing{
 	"1k":           {"marshal-batches", "franz-group", rate},
 }
 
-// besideMode is Marshal's mode of an overhead workload, run by the program that -beside names.
+// outputWorkloads are also run by the program that -beside names, but are not in the published table.
+var outputWorkloads = map[string]pairing{
+	"once_10ms":    {"marshal-emit", "marshal-once", handlerRate},
+	"emit_zstd":    {"marshal-zstd", "franz-zstd", rate},
+	"distant_once": {"marshal-once", "franz-transact", dataRate},
+	"distant_emit": {"marshal-emit", "franz-emit", dataRate},
+}
+
+// pairing returns the workload's pairing, and reports whether it has one.
+func (c content) pairing() (pairing, bool) {
+	if p, ok := outputWorkloads[c.Name]; ok {
+		return p, true
+	}
+	p, ok := overheadWorkloads[c.Name]
+	return p, ok
+}
+
+// besideMode is Marshal's mode of a pairing, run by the program that -beside names.
 const besideMode = "marshal-beside"
 
 // modesOfRound returns the modes in the order in which they read. Each begins a round in turn.
 func (c content) modesOfRound(round int) []string {
 	modes := c.Modes
-	if _, ok := overheadWorkloads[c.Name]; ok && *beside != "" {
+	if _, ok := c.pairing(); ok && *beside != "" {
 		modes = append(slices.Clone(modes), besideMode)
 	}
 	first := round % len(modes)
@@ -40,17 +57,20 @@ func (c content) modesOfRound(round int) []string {
 }
 
 // overheadTable has the ratios to franz-go of each overhead workload. It is empty if none was measured.
+// withBeside adds the output workloads, the other commit's ratios, and the ratios to that commit.
 func overheadTable(all []readings, withBeside bool) string {
 	var rows strings.Builder
 	for _, rs := range all {
 		p := overheadWorkloads[rs.Name]
-		modes := []string{p.mode}
+		pairs := [][2]string{{p.mode, p.peer}}
 		if withBeside {
-			modes = append(modes, besideMode)
+			p, _ = rs.pairing()
+			pairs = [][2]string{{p.mode, p.peer}, {besideMode, p.peer}, {p.mode, besideMode}}
 		}
-		for _, mode := range modes {
-			if cpu := rs.ratios(cpuPerMillion, mode, p.peer); len(cpu) > 0 {
-				fmt.Fprintf(&rows, "| %s | %s | %s | %s | %s |\n", rs.Name, mode, p.peer, spread(rs.ratios(p.rate, mode, p.peer)), spread(cpu))
+		for _, pair := range pairs {
+			mode, peer := pair[0], pair[1]
+			if cpu := rs.ratios(cpuPerMillion, mode, peer); len(cpu) > 0 {
+				fmt.Fprintf(&rows, "| %s | %s | %s | %s | %s |\n", rs.Name, mode, peer, spread(rs.ratios(p.rate, mode, peer)), spread(cpu))
 			}
 		}
 	}

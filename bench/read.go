@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kgo"
+
 	"github.com/kafka-marshal/marshal"
 )
 
@@ -27,7 +29,8 @@ var modes = map[string]reader{
 	"marshal-run": keyed(marshalRun), "franz-pool": keyed(franzPool), "no-kafka": keyed(noKafka),
 	"marshal-run-batch": keyed(marshalRunBatch), "franz-writers": keyed(franzWriters),
 	"marshal-once": emitting(marshalOnce), "marshal-emit": emitting(marshalEmit), "franz-transact": emitting(franzTransact),
-	"marshal-zstd": emitting(marshalZstd), "franz-zstd": emitting(franzZstd),
+	"marshal-zstd": emitting(marshalZstd), "franz-zstd": emitting(franzCopy(kgo.ZstdCompression())),
+	"franz-emit":     emitting(franzCopy(kgo.NoCompression())),
 	"marshal-by-key": marshalBacklog(marshal.OrderByKey, marshal.ConsumerOptions{}), "franz-by-key": franzBacklog(laneOfKey),
 	"marshal-by-partition": marshalBacklog(marshal.OrderByPartition, marshal.ConsumerOptions{}), "franz-by-partition": franzBacklog(laneOfPartition),
 	"marshal-minbytes": marshalBacklog(marshal.OrderByKey, largeFetches(10e6)), "marshal-no-minbytes": marshalBacklog(marshal.OrderByKey, largeFetches(1)),

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"strconv"
+
+	"github.com/twmb/franz-go/pkg/kgo"
 )
 
 const (
@@ -24,6 +26,7 @@ type writer struct {
 
 	partition int32
 	zipf      *rand.Zipf
+	keys      [][]byte // this partition's, with HashedKeys
 }
 
 func newWriter(c content, partition int32) *writer {
@@ -31,11 +34,23 @@ func newWriter(c content, partition int32) *writer {
 	if c.Zipf {
 		w.zipf = rand.NewZipf(w.random, 1.1, 1, uint64(c.Keys/int(c.partitions())-1))
 	}
+	if c.HashedKeys {
+		java := kgo.StickyKeyPartitioner(nil).ForTopic("")
+		for i := range c.Keys {
+			key := fmt.Appendf(nil, "%0*d", keyBytes, i)
+			if java.Partition(&kgo.Record{Key: key}, int(c.partitions())) == int(partition) {
+				w.keys = append(w.keys, key)
+			}
+		}
+	}
 	return w
 }
 
 // drawKey returns one of this partition's keys: a decimal number below Keys.
 func (w *writer) drawKey() []byte {
+	if w.HashedKeys {
+		return w.keys[w.random.IntN(len(w.keys))]
+	}
 	partitions := int(w.partitions())
 	rank := w.random.IntN(w.Keys / partitions)
 	if w.Zipf {

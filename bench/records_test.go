@@ -5,6 +5,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/segmentio/kafka-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -53,5 +54,14 @@ func TestKeysStayInOnePartitionAndFollowTheirDistribution(t *testing.T) {
 		}
 		assert.NotContains(t, counts, 0)
 		assert.Equal(t, zipf, slices.Max(counts) > draws/10)
+	}
+}
+
+func TestHashedKeysAreWhereJavasProducerPutsThem(t *testing.T) {
+	for p := range int32(keyedPartitions) {
+		w := newWriter(content{Keys: 400, HashedKeys: true}, p)
+		for range 1000 {
+			require.EqualValues(t, p, kafka.Murmur2Balancer{}.Balance(kafka.Message{Key: w.drawKey()}, 0, 1, 2, 3))
+		}
 	}
 }

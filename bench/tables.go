@@ -63,11 +63,12 @@ func batchTable(all []readings) string {
 	return keyedTable(all, "marshal-run-batch", "franz-group", "franz-writers")
 }
 
-// keyedTable has a row for each keyed topic that the first mode has read. It is empty if there are none.
+// keyedTable has a row for each keyed topic that the first mode has read, except for the backlogs.
+// It is empty if there are none.
 func keyedTable(all []readings, modes ...string) string {
 	var rows strings.Builder
 	for _, rs := range all {
-		if !rs.keyed() || !slices.Contains(rs.Modes, modes[0]) {
+		if !rs.keyed() || rs.Backlog != "" || !slices.Contains(rs.Modes, modes[0]) {
 			continue
 		}
 		fmt.Fprintf(&rows, "| %s |", rs.Name)

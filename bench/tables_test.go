@@ -42,7 +42,7 @@ func TestAnotherCommitIsComparedWithTheSamePeer(t *testing.T) {
 func TestBenchmarksPageHasEveryMarker(t *testing.T) {
 	page, err := os.ReadFile("../docs/contributing/benchmarks.md")
 	require.NoError(t, err)
-	for _, name := range []string{"machine", "tables", "live", "run", "batch", "once", "emit", "control", "micro", "overhead"} {
+	for _, name := range []string{"machine", "tables", "live", "run", "batch", "once", "emit", "control", "micro", "overhead", "copied", "copied-3"} {
 		_, err := between(string(page), name, "")
 		assert.NoError(t, err)
 	}

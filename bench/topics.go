@@ -37,6 +37,10 @@ type content struct {
 	Backlog string // lagging or distant
 	Spread  int32  // partitions
 	Padding int    // bytes of a value that are always the same
+
+	// HashedKeys puts each key in the partition that Java's producer would choose. Otherwise the
+	// partition is the key's number modulo the partition count.
+	HashedKeys bool
 }
 
 func (c content) live() bool { return c.Partitions > 0 }

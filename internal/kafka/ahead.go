@@ -2,6 +2,7 @@ package kafka
 
 import (
 	"context"
+	"slices"
 	"time"
 )
 
@@ -72,6 +73,29 @@ func (p *pool) reserve() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.reserved = true
+}
+
+// takeSpare returns an idle connection if that leaves another for heartbeats. Otherwise it returns nil, and opens
+// two for the next time. Other requests often borrow one of those.
+func (p *pool) takeSpare(ctx context.Context) *conn {
+	if !p.admits(ctx) {
+		return nil
+	}
+	want := need{prompt: true}
+	p.mu.Lock()
+	n := p.takeIdle(want)
+	another, open := slices.ContainsFunc(p.idle, want.metBy), len(p.idle)+p.borrowed
+	p.mu.Unlock()
+	if another {
+		return n
+	}
+	if n != nil {
+		p.release(n)
+	}
+	if p.client.DialQueueing() < longQueueing {
+		p.dialAhead(open + 2)
+	}
+	return nil
 }
 
 // dialAhead dials until n connections are open or opening, not counting those that fetches hold or wait for.

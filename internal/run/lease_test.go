@@ -79,7 +79,7 @@ func TestNoDeadLetterIsWrittenWithoutALease(t *testing.T) {
 		require.Equal(t, 1, r.InFlight(&h.partition).InTransit)
 
 		h.expireIn(0)
-		tasks, _ := r.takeLetters(new(deadletter.Topic))
+		tasks, _ := r.takeLetters(new(deadletter.Topic), 1<<20)
 		assert.Empty(t, tasks)
 		assert.Zero(t, h.position())
 	})

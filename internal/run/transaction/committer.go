@@ -35,6 +35,7 @@ type Producer interface {
 	Reset(ctx context.Context, timeout time.Duration) error
 	Throttle() time.Duration
 	LastWrite() kafka.WriteSize
+	Resume(ctx context.Context) error
 	Write(ctx context.Context, records []*kafka.Record) error
 	CommitOffsets(ctx context.Context, group string, cs []kafka.Committed) error
 	Commit(ctx context.Context) error
@@ -104,6 +105,7 @@ type Committer struct {
 	ready        bool              // the producer has been reset, and has not failed since
 	open         bool              // it may have an open transaction
 	previous     []kafka.Committed // the inputs of the last transaction, until its end is visible
+	backlogged   bool              // the last round has committed several chunks; see overlap.go
 	began        time.Time         // when the last transaction began
 	pace         txn.Pace
 	timeout      time.Duration   // of the producer's transactions since its last reset
@@ -201,6 +203,7 @@ func (c *Committer) round(ctx context.Context) (busy bool, err error) {
 	default:
 	}
 	transactions := c.take(inputs)
+	c.backlogged = c.backlogged && len(transactions) > 0
 	for i, t := range transactions {
 		if err == nil && i > 0 {
 			clock.Sleep(ctx, c.pace.Urgent-time.Since(c.began))
@@ -287,7 +290,7 @@ func (c *Committer) prepareProducer(ctx context.Context, long bool) error {
 	case !c.ready || c.timeout != txn.Timeout:
 		err = c.reset(ctx, txn.Timeout)
 	}
-	if err != nil {
+	if err != nil || c.backlogged {
 		return err
 	}
 	return c.awaitPrevious(ctx)

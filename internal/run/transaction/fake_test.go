@@ -144,6 +144,11 @@ func (r *rig) Reset(_ context.Context, timeout time.Duration) (err error) {
 	return err
 }
 
+func (r *rig) Resume(context.Context) (err error) {
+	r.do(func() { err = r.call("resume") })
+	return err
+}
+
 func (r *rig) Write(ctx context.Context, records []*kafka.Record) (err error) {
 	var takes time.Duration
 	r.do(func() {

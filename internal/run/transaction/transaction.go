@@ -29,6 +29,8 @@ type transaction struct {
 	long  bool // it has a single message, and more time; see long.go
 	mark  progress.Mark
 
+	chunks int // that its latest attempt has written
+
 	extendFrom map[*fetch.Partition]*input // nil if it may not take on more entries; see extend.go
 }
 
@@ -61,13 +63,8 @@ func (c *Committer) attempt(ctx context.Context, t *transaction) (left []*part, 
 		return nil, nil
 	}
 	c.ready, c.open, c.began = false, true, time.Now()
-	err = c.writeOutputs(ctx, t)
-	step := txn.WriteOutputs.Next(err == nil)
-	ctx, cancel := context.WithTimeout(ctx, min(c.timeout-time.Since(c.began), txn.Timeout))
-	defer cancel()
-	for ; !step.Over(); step = step.Next(err == nil) {
-		err = c.do(ctx, step, t.parts)
-	}
+	step, err := c.runSteps(ctx, t)
+	c.backlogged = step == txn.Committed && t.chunks > 1
 	switch step {
 	case txn.Committed:
 		c.ready, c.open = true, false
@@ -90,17 +87,47 @@ func (c *Committer) attempt(ctx context.Context, t *transaction) (left []*part, 
 	return nil, err
 }
 
-// do carries out a step that follows WriteOutputs.
-func (c *Committer) do(ctx context.Context, step txn.Step, parts []*part) error {
-	switch step {
-	case txn.WriteCheckpoints:
-		return c.writeCheckpoints(ctx, parts)
-	case txn.Heartbeat:
-		return c.heartbeat(ctx)
-	case txn.Check:
-		return c.check(ctx, parts)
+// runSteps carries out the steps of t, and returns its end. See overlap.go for the requests that it sends together.
+func (c *Committer) runSteps(ctx context.Context, t *transaction) (step txn.Step, err error) {
+	awaiting, giveUp := context.WithTimeout(ctx, txn.Timeout)
+	previous := &overlap{do: func() error { return c.awaitPrevious(awaiting) }}
+	checkpoints := &overlap{do: func() error {
+		if err := previous.result(); err != nil {
+			return err
+		}
+		ctx, cancel := c.withinTimeout(ctx)
+		defer cancel()
+		return c.writeCheckpoints(ctx, t.parts)
+	}}
+	defer func() {
+		giveUp()
+		previous.wait()
+	}()
+	if c.backlogged {
+		previous.begin()
 	}
-	return c.producer.Commit(ctx)
+	err = c.writeOutputs(ctx, t, checkpoints)
+
+	ending, cancel := c.withinTimeout(ctx)
+	defer cancel()
+	for step = txn.WriteOutputs.Next(err == nil); !step.Over(); step = step.Next(err == nil) {
+		switch step {
+		case txn.WriteCheckpoints:
+			err = checkpoints.result()
+		case txn.Heartbeat:
+			err = c.heartbeat(ending)
+		case txn.Check:
+			err = c.check(ending, t.parts)
+		default:
+			err = c.producer.Commit(ending)
+		}
+	}
+	return step, err
+}
+
+// withinTimeout returns a context for the steps that follow WriteOutputs.
+func (c *Committer) withinTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, min(c.timeout-time.Since(c.began), txn.Timeout))
 }
 
 func (c *Committer) writeCheckpoints(ctx context.Context, parts []*part) error {

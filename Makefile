@@ -75,7 +75,8 @@ BULK_TESTS = HandoverWithABusyKey BacklogUnderAQuota AdviceOnARecordThatTheBroke
 	LongSearches StartsThatRelyOnAnIndex KafkasOffsetsExposeAWrongIndex CommandsReadAnOldShardOnceAndSkipWhatIsIndexed \
 	AStartCatchesUpAfterALongSearch DrawnStarts ABacklogDoesNotDelay.* AHangingBacklogDoesNot.* ATopicWithBlockedPartitionsStillGetsTurns \
 	AnApplicationGetsABatchOfEveryPartitionIfTheyFit HealthyNamesTheMemoryThatAnApplicationNeeds \
-	DiscardsBecomeRareOnceEveryPartitionHasHadATurn AWorkerAsksForMoreWhenFetchesAreTheLimit AFullLinkIsNotTakenForSilence
+	DiscardsBecomeRareOnceEveryPartitionHasHadATurn AWorkerAsksForMoreWhenFetchesAreTheLimit AFullLinkIsNotTakenForSilence \
+	ABacklogKeepsEveryLeaderBusy TransactionsKeepUpWithSlowAcknowledgements ASuddenLimitCostsOnlyItsTime CopyingBesideFranzGo
 BULK = Test($(shell tr ' ' '|' <<<'$(BULK_TESTS)'))
 BULK_PACKAGES = $(sort $(addprefix ./,$(dir $(shell git grep --untracked -lwE '^func $(BULK)' -- '*_test.go'))))
 

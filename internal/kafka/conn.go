@@ -34,6 +34,7 @@ type conn struct {
 	session  *saslSession
 	corr     int32
 	out      []byte
+	borrowed *[]byte // from largeRequests, or nil; it holds the connection's own out meanwhile
 
 	readTimeout, writeTimeout time.Duration
 
@@ -50,6 +51,12 @@ type conn struct {
 	shut   sync.Once
 	closed atomic.Bool
 }
+
+// largeRequests holds the memory, as *[]byte, in which requests above largeRequest bytes are encoded. A connection
+// borrows it only until it has sent one, so that the many connections of a busy writer cost little.
+var largeRequests = sync.Pool{New: func() any { return new([]byte) }}
+
+const largeRequest = 64 << 10
 
 // maxResponseSize is the size limit, in bytes, for responses other than Fetch.
 const maxResponseSize = 100 << 20
@@ -116,6 +123,10 @@ func (n *conn) prepare(r *request) (kmsg.Response, error) {
 	if err := n.pick(r.msg, r.lo, r.hi); err != nil {
 		return nil, err
 	}
+	if r.size > largeRequest {
+		n.borrowed = largeRequests.Get().(*[]byte)
+		n.out, *n.borrowed = *n.borrowed, n.out
+	}
 	n.out = slices.Grow(n.out[:0], r.size)
 	n.encode(r.msg)
 	return r.msg.ResponseKind(), nil
@@ -133,6 +144,11 @@ func (n *conn) flush() error {
 		return err
 	}
 	_, err := n.nc.Write(n.out)
+	if n.borrowed != nil {
+		n.out, *n.borrowed = *n.borrowed, n.out
+		largeRequests.Put(n.borrowed)
+		n.borrowed = nil
+	}
 	return err
 }
 

@@ -314,3 +314,49 @@ func TestCheckTransactions(t *testing.T) {
 		})
 	}
 }
+
+func TestTheTimeOfAWriteLeavesOutTheCoordinator(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		k := newCluster(t, kfake.SeedTopics(1, "t"))
+		for key, takes := range map[kmsg.Key]time.Duration{kmsg.AddPartitionsToTxn: time.Second, kmsg.Produce: 100 * time.Millisecond} {
+			control(k, key, func(kmsg.Request) kmsg.Response {
+				k.SleepControl(func() { time.Sleep(takes) })
+				return nil
+			})
+		}
+		tx := newTransactor(t, k)
+		require.NoError(t, transact(t.Context(), tx, "a", 1))
+		assert.InDelta(t, 0.1, tx.LastWrite().Took.Seconds(), 0.05)
+		require.Error(t, transact(within(t, 500*time.Millisecond), tx, "b", 2))
+		assert.Zero(t, tx.LastWrite().Rounds)
+		time.Sleep(time.Second)
+	})
+}
+
+func TestResumeAddsOnlyThePartitionsThatWereLastWrittenTo(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		k := newCluster(t, kfake.SeedTopics(1, "t", "other"))
+		added := make(chan string, 10)
+		control(k, kmsg.AddPartitionsToTxn, func(req kmsg.Request) kmsg.Response {
+			var topics []string
+			for _, topic := range req.(*kmsg.AddPartitionsToTxnRequest).Topics {
+				topics = append(topics, topic.Topic)
+			}
+			added <- strings.Join(topics, " ")
+			return nil
+		})
+		tx, ctx := newTransactor(t, k), t.Context()
+		require.NoError(t, tx.Write(ctx, []*Record{{Topic: "t", Value: []byte("a")}, {Topic: "other"}}))
+		require.NoError(t, tx.Commit(ctx))
+		for _, value := range []string{"b", "c"} {
+			require.NoError(t, tx.Resume(ctx))
+			require.NoError(t, transact(ctx, tx, value, 1))
+		}
+		require.NoError(t, tx.Reset(ctx, time.Minute))
+		require.NoError(t, tx.Resume(ctx))
+		require.Len(t, added, 3)
+		assert.Equal(t, []string{"other t", "other t", "t"}, []string{<-added, <-added, <-added})
+		require.NoError(t, transact(ctx, tx, "end", 2))
+		assert.Equal(t, []string{"a", "b", "c"}, committedValues(t, k))
+	})
+}

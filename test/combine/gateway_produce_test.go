@@ -39,6 +39,7 @@ type mishap struct {
 	partly   bool          // a refusal concerns only the first batch of a request
 	client   string        // "" for all
 	count    int           // of the requests that it still applies to
+	spares   int           // so many requests pass before those
 }
 
 func (m mishap) String() string {
@@ -122,31 +123,8 @@ type traffic struct {
 	largestRequest int // of any type
 	batches        []batchSummary
 
-	connections int                     // that have been opened
-	servedAt    map[account][]time.Time // of the latest large Produce requests
-	atOnce      int                     // the most of those that one client has had under way to one broker
-}
-
-// noteServed records that a Produce request has been served. It leaves out those that could be heartbeats.
-func (g *gateway) noteServed(a account, request inTransit) {
-	const heartbeat, kept = 64 * kB, 16
-	if len(request.frame) <= heartbeat {
-		return
-	}
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	served := append(g.traffic.servedAt[a], time.Now())
-	served = served[max(len(served)-kept, 0):]
-	overlapping := slices.DeleteFunc(slices.Clone(served), func(at time.Time) bool { return !at.After(request.departure) })
-	g.traffic.servedAt[a], g.traffic.atOnce = served, max(g.traffic.atOnce, len(overlapping))
-}
-
-// load returns how many connections have been opened, and the most large Produce requests that one client has had
-// under way to one broker.
-func (g *gateway) load() (connections, atOnce int) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.traffic.connections, g.traffic.atOnce
+	load
+	passages []passage // the latest
 }
 
 type batchSummary struct {
@@ -179,9 +157,9 @@ func (g *gateway) largestRequest() int {
 func (r *relay) produce(arrived inTransit) []byte {
 	frame, request := arrived.frame, kmsg.NewPtrProduceRequest()
 	h := r.decodeRequest(frame, request)
-	defer r.noteServed(account{h.client, r.addr}, arrived)
 	batches := r.batchesOf(request)
 	m, refused := r.judge(h.client, batches)
+	defer r.noteServed(arrived, passage{account: account{h.client, r.addr}, produce: true, disturbed: m.accident != "" || len(refused) > 0})
 	if len(refused) > 0 && m.err == nil {
 		batches = slices.DeleteFunc(batches, func(b batch) bool { return refused[b.place] == nil })
 		r.locked(func() { r.refused = append(r.refused, refusedRequest{r.addr, frame, batches}) })
@@ -254,6 +232,10 @@ func (g *gateway) judge(client string, batches []batch) (mishap, map[place]*kerr
 		return mishap{}, refused
 	}
 	m := g.mishaps[i]
+	if m.spares > 0 {
+		m.spares--
+		return mishap{}, refused
+	}
 	m.count--
 	for j, b := range batches {
 		if m.err != nil && (j == 0 || !m.partly) {

@@ -23,6 +23,7 @@ import (
 //   - a distant network, and slow replication (gateway_network_test.go)
 //   - Produce requests that are late, repeated, refused or too large (gateway_produce_test.go)
 //   - batches that are cut short (gateway_fetch_test.go)
+//   - counts of the requests that are under way together (gateway_load_test.go)
 //   - byte-rate quotas (gateway_quota_test.go)
 //   - transaction timeouts that change (gateway_timeouts_test.go)
 //   - a topic whose deletion only a coordinator knows of (gateway_deletion_test.go)
@@ -55,7 +56,6 @@ type gateway struct {
 func newGateway(t *testing.T, k *testutil.Cluster) *gateway {
 	ctx, cancel := context.WithCancel(bg)
 	g := &gateway{t: t, k: k, ctx: ctx, maxTimeout: 15 * time.Minute, timeouts: map[string]*timeout{}, endedAt: map[string]time.Time{}}
-	g.traffic.servedAt = map[account][]time.Time{}
 	t.Cleanup(func() {
 		g.locked(cancel)
 		g.running.Wait()
@@ -181,7 +181,11 @@ func (r *relay) serve(request inTransit) bool {
 		response = r.fetch(frame)
 	case kmsg.InitProducerID:
 		response = r.exchange(r.noteInit(frame))
-	case kmsg.AddPartitionsToTxn, kmsg.AddOffsetsToTxn:
+	case kmsg.AddOffsetsToTxn:
+		h := r.decodeRequest(frame, kmsg.NewPtrAddOffsetsToTxnRequest())
+		r.noteServed(request, passage{account: account{h.client, r.addr}})
+		fallthrough
+	case kmsg.AddPartitionsToTxn:
 		r.noteTransaction(frame)
 		response = r.exchange(frame)
 	case kmsg.OffsetFetch:

@@ -34,7 +34,7 @@ type letter struct {
 
 // checkResults is told whether the workers have caught up. If not, it does not look for lost messages.
 func (s *simulation) checkResults(complete bool) {
-	outputs, outputsErr := readCommitted(s.broker.Cluster, "out", outputPartitions)
+	outputs, outputsErr := readCommitted(s.broker.Cluster, "out", s.outputPartitions())
 	letters, lettersErr := readCommitted(s.broker.Cluster, "dlq", 1)
 	s.mu.Lock()
 	defer s.mu.Unlock()

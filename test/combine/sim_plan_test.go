@@ -84,6 +84,8 @@ func newPlan(seed uint64) plan {
 		p.fillCheckpoint(r)
 	case seed%20 == 11:
 		p.fillMemory(r)
+	case seed%20 == 5:
+		p.emitPlenty(r)
 	case seed%10 == 3:
 		p.failOneMessage(r)
 	case seed%10 == 2:
@@ -98,6 +100,7 @@ func newPlan(seed uint64) plan {
 	p.chooseCallTime(rand.New(rand.NewPCG(seed, 8)))
 	p.chooseDistant(rand.New(rand.NewPCG(seed, 7)))
 	p.chooseWrites(rand.New(rand.NewPCG(seed, 1)))
+	p.chooseDistance(rand.New(rand.NewPCG(seed, 9)))
 	p.choosePostponements(rand.New(rand.NewPCG(seed, 2)))
 	p.chooseLateNews(rand.New(rand.NewPCG(seed, 7)))
 	return p

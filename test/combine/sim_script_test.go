@@ -15,8 +15,6 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-const outputPartitions = 2
-
 // play runs the simulation from start to end, on the fake clock.
 func (s *simulation) play(t *testing.T) {
 	s.t = t

@@ -31,12 +31,15 @@ func seedsToPlay() uint64 {
 // events while workers run the application (sim_handler_test.go and sim_hooks_test.go). The checks are in
 // the files sim_check_*_test.go. sim_writes_test.go adds the options and the faults of the producer.
 func TestSimulation(t *testing.T) {
+	var reached reach
+	t.Cleanup(func() { t.Log(&reached) })
 	for i := range seedsToPlay() {
 		seed := *firstSeed + i
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Parallel()
 			s := newSimulation(seed, newPlan(seed))
 			defer s.report(t)
+			defer reached.add(s)
 			s.playInBubble(t)
 		})
 	}

@@ -1,6 +1,7 @@
 package combine
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -21,6 +22,9 @@ type writePlan struct {
 	Compression sarama.CompressionCodec
 	Partitioner bool // RunOptions.Partitioner is partitionByLastByte
 	Timestamps  bool // most outputs have one
+
+	OutputPartitions int // 0 for the usual two
+	Distance         distance
 
 	BatchLimit   int // max.message.bytes of out and dlq; 0 for the default
 	RequestLimit bool
@@ -49,15 +53,20 @@ func (p *plan) chooseWrites(r *rand.Rand) {
 	if oneIn(r, 3) { // every record fits, even a dead letter with its headers
 		p.BatchLimit = max(p.Padding, p.OutputPadding) + pick(r, 4*kB, 64*kB)
 	}
+	if p.Theme == themeBusyOutputs {
+		p.Compression = sarama.CompressionNone // it would leave nothing of the padding
+	}
 	if !p.Emit && p.Callback || p.KillerAt > 0 || p.BusyKey || p.Pace > 0 { // nothing is written, or the theme needs calm
 		return
 	}
 	p.RequestLimit = p.Theme == themeFullMemory
 	// Most seeds without other faults stay so, because more is promised for them.
-	if p.hasFaults() != oneIn(r, 4) {
+	if p.hasFaults() != oneIn(r, 4) || p.Theme == themeBusyOutputs {
 		p.WriteEvents = append(someOf(r, eventFailedWrite, eventInvalidWrite, eventQuota), eventLateWrite)
 	}
 }
+
+func (p *plan) outputPartitions() int32 { return int32(cmp.Or(p.OutputPartitions, 2)) }
 
 // prepareWrites creates the topics that workers write to, and the gateway if the plan needs one.
 func (s *simulation) prepareWrites() {
@@ -65,10 +74,11 @@ func (s *simulation) prepareWrites() {
 	if s.BatchLimit > 0 {
 		configs["max.message.bytes"] = strconv.Itoa(s.BatchLimit)
 	}
-	must(s.t, s.broker.CreateTopic("out", outputPartitions, configs))
+	must(s.t, s.broker.CreateTopic("out", s.outputPartitions(), configs))
 	must(s.t, s.broker.CreateTopic("dlq", 1, configs))
-	if s.RequestLimit || len(s.WriteEvents) > 0 || slices.Contains(s.Events, eventEarlyDeletion) {
+	if s.RequestLimit || len(s.WriteEvents) > 0 || slices.Contains(s.Events, eventEarlyDeletion) || s.Distance != (distance{}) {
 		s.gateway = newGateway(s.t, s.broker.Cluster)
+		s.gateway.distance = s.Distance
 	}
 	if s.RequestLimit {
 		s.gateway.limitRequests(requestLimit{bytes: mB})
@@ -98,9 +108,9 @@ func (s *simulation) timestampOf(in *input) time.Time {
 func (s *simulation) checkOutputOptions(record *kgo.Record, in *input, c *call) {
 	want := record.Partition
 	if s.Partitioner {
-		want, _ = partitionByLastByte(record.Key, outputPartitions)
+		want, _ = partitionByLastByte(record.Key, s.outputPartitions())
 	} else if record.Key != nil {
-		want = javaPartition(record.Key, outputPartitions)
+		want = javaPartition(record.Key, int(s.outputPartitions()))
 	}
 	if record.Partition != want {
 		s.violate("Partitioner", fmt.Sprintf("an output of %v is in partition %d", in, record.Partition))
@@ -117,10 +127,10 @@ func (s *simulation) checkOutputOptions(record *kgo.Record, in *input, c *call) 
 	}
 }
 
-// disturbWrites causes an event at one step in four. It comes before the step's messages.
+// disturbWrites causes an event at one step in four, or more often with busy outputs. It comes before the step's messages.
 func (s *simulation) disturbWrites(step int) {
 	r := s.dice(decideWrites, step, 0)
-	if len(s.WriteEvents) > 0 && oneIn(r, 4) {
+	if len(s.WriteEvents) > 0 && (oneIn(r, 4) || s.Theme == themeBusyOutputs && oneIn(r, 2)) {
 		s.cause(pick(r, s.WriteEvents...), r)
 	}
 }
@@ -146,6 +156,9 @@ func (s *simulation) failWrites(t target) {
 // arrange lets a mishap happen to a few requests of the next seconds. The caller holds the lock.
 func (s *simulation) arrange(t target, m mishap) {
 	m.count = 1 + t.dice.IntN(3)
+	if s.Theme == themeBusyOutputs { // a leader earns further requests with the first ones
+		m.spares = t.dice.IntN(16)
+	}
 	if oneIn(t.dice, 2) {
 		m.client = t.worker.name
 	}

@@ -54,8 +54,8 @@ type Chunk struct {
 	Bytes   int
 	Took    time.Duration // without the coordinator and the throttles around it, which a smaller chunk would not avoid
 	Rounds  int           // of requests, one after the other
-	// Capacity is how many bytes would have made one request for each leader. A larger chunk is no faster, and
-	// a quota that is reached in its middle cannot stop it.
+	// Capacity is how many bytes the leaders may get at once. A larger chunk is no faster, and a quota that is
+	// reached in its middle cannot stop it.
 	Capacity int
 }
 

@@ -1,0 +1,178 @@
+package combine
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
+)
+
+// distantCopy is a backlog on three brokers in another region.
+var distantCopy = copyJob{
+	Way: writeOnce, Brokers: 3, Partitions: 16, Outputs: 16, Backlog: 200 * mB, Message: kB, Keys: 10_000,
+	Distance: distance{roundTrip: 20 * ms, bandwidth: 250 * mB, uplink: 250 * mB, ack: 5 * ms},
+}
+
+// briefCopy is long enough to reach full speed, and cheaper to play.
+var briefCopy = distantCopy.with(func(j *copyJob) { j.Backlog, j.Message, j.Brokers = 40*mB, 20*kB, 1 })
+
+func (j copyJob) with(change func(*copyJob)) copyJob {
+	change(&j)
+	return j
+}
+
+// A case takes about ten seconds, so they are played only without -short.
+func TestCopyingBesideFranzGo(t *testing.T) {
+	if testing.Short() {
+		t.Skip("TestABacklogKeepsEveryLeaderBusy covers the same paths")
+	}
+	for name, race := range map[string]struct {
+		change func(*copyJob)
+		least  float64 // of franz-go's rate
+	}{
+		"ExactlyOnce":           {func(*copyJob) {}, 0.4},
+		"ExactlyOnce, no keys":  {func(j *copyJob) { j.Keyless = true }, 0.4},
+		"ExactlyOnce at 1 ms":   {func(j *copyJob) { j.Distance.roundTrip = ms }, 0.55},
+		"ExactlyOnce at 100 ms": {func(j *copyJob) { j.Distance.roundTrip = 100 * ms }, 0.35},
+		"Emit":                  {func(j *copyJob) { j.Way = writePlain }, 0.6},
+		"Emit on one broker":    {func(j *copyJob) { j.Way, j.Brokers = writePlain, 1 }, 0.45},
+		"dead letters":          {func(j *copyJob) { j.Way = writeLetters }, 0.3},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var ours, theirs float64
+			playCopy(t, distantCopy.with(race.change), func(t *testing.T, c *copying) {
+				c.startFranzGo()
+				theirs = c.await(time.Minute)
+			})
+			playCopy(t, distantCopy.with(race.change), func(t *testing.T, c *copying) {
+				c.join("a")
+				ours = c.await(5 * time.Minute)
+			})
+			t.Logf("%.1f MB/s, which is %.2f of franz-go's %.1f", ours, ours/theirs, theirs)
+			assert.GreaterOrEqual(t, ours/theirs, race.least)
+		})
+	}
+}
+
+func TestABacklogKeepsEveryLeaderBusy(t *testing.T) {
+	type busy struct {
+		way     writing
+		keyless bool
+		least   float64 // MB/s
+	}
+	for name, b := range rounds.Cases(t, map[string]busy{
+		"ExactlyOnce": {writeOnce, false, 20}, "no keys": {writeOnce, true, 20}, "Emit": {writePlain, false, 40}, "dead letters": {writeLetters, false, 30},
+	}, "ExactlyOnce") {
+		t.Run(name, func(t *testing.T) {
+			playCopy(t, briefCopy.with(func(j *copyJob) { j.Way, j.Keyless = b.way, b.keyless }), func(t *testing.T, c *copying) {
+				c.join("a")
+				rate, load := c.await(time.Minute), c.gateway.load()
+				t.Logf("%.1f MB/s, %+v", rate, load)
+				assert.GreaterOrEqual(t, rate, b.least)
+				assert.Greater(t, load.atOnce, 2)
+				assert.LessOrEqual(t, load.atOnce, 8)
+				assert.LessOrEqual(t, load.connections, 14, "for fetches, the coordination topic, eight requests and spares")
+				assert.Equal(t, b.way == writeOnce, load.overlapped)
+				assert.Less(t, c.gateway.bytesSent("out"), c.Backlog*103/100)
+			})
+		})
+	}
+}
+
+// The leader earns a second request at this rate, but has no use for it.
+func TestLightTrafficOpensNoFurtherConnections(t *testing.T) {
+	for _, way := range []writing{writeOnce, writePlain} {
+		t.Run(string(way), func(t *testing.T) {
+			playCopy(t, briefCopy.with(func(j *copyJob) { j.Way, j.Backlog = way, 0 }), func(t *testing.T, c *copying) {
+				c.join("a")
+				time.Sleep(2 * time.Second) // or the first messages would be a backlog
+				c.feed(mB, 6*time.Second)
+				c.await(time.Second)
+				t.Logf("%+v, median %v", c.gateway.load(), c.latency(0.5))
+				assert.LessOrEqual(t, c.gateway.load().connections, 4, "two for fetches, one for the coordination topic and one for the rest")
+			})
+		})
+	}
+}
+
+func TestTransactionsKeepUpWithSlowAcknowledgements(t *testing.T) {
+	job := distantCopy.with(func(j *copyJob) {
+		j.Backlog, j.Message, j.Distance.ack = 0, int(rounds.Count(kB, 20*kB)), 400*ms
+	})
+	playCopy(t, job, func(t *testing.T, c *copying) {
+		c.join("a")
+		c.feed(mB, time.Duration(rounds.Count(180, 40))*time.Second)
+		c.await(10 * time.Second)
+		t.Logf("median %v, p99 %v", c.latency(0.5), c.latency(0.99))
+		assert.Less(t, c.latency(0.99), 12*time.Second)
+	})
+}
+
+// What is in flight at full speed must not cost a transaction, a lease or a second copy when the speed suddenly falls.
+func TestASuddenLimitCostsOnlyItsTime(t *testing.T) {
+	limits := map[string]func(*gateway){
+		"uplink": func(g *gateway) { g.setUplink(mB) },
+		"queue":  func(g *gateway) { g.setQuota(quota{rate: mB, plain: true}) },
+		"quota":  func(g *gateway) { g.setQuota(quota{rate: mB}) },
+	}
+	type fall struct {
+		way   writing
+		limit func(*gateway)
+	}
+	falls := map[string]fall{}
+	for name, limit := range limits {
+		for _, way := range []writing{writeOnce, writePlain, writeLetters} {
+			if !testing.Short() || name == "uplink" && way != writeLetters {
+				falls[fmt.Sprint(way, ", ", name)] = fall{way, limit}
+			}
+		}
+	}
+	for name, f := range rounds.Cases(t, falls, "ExactlyOnce, uplink") {
+		t.Run(name, func(t *testing.T) {
+			playCopy(t, briefCopy.with(func(j *copyJob) { j.Way = f.way }), func(t *testing.T, c *copying) {
+				c.join("a")
+				for c.gateway.bytesSent("out") < 22*mB && time.Since(c.began) < time.Minute {
+					time.Sleep(ms)
+				}
+				f.limit(c.gateway)
+				left, began := c.Backlog-c.gateway.bytesSent("out"), time.Now()
+				c.await(5 * time.Minute)
+				needed := quota{rate: mB}.timeFor(left)
+				t.Logf("%v for what needs %v; sent %.1f MB", time.Since(began), needed, float64(c.gateway.bytesSent("out"))/mB)
+				assert.Greater(t, c.gateway.load().atOnce, 2)
+				assert.Less(t, time.Since(began), needed*11/10+3*time.Second)
+				assert.Less(t, c.gateway.bytesSent("out"), c.Backlog*105/100)
+				assert.False(t, c.logged("lease has expired"))
+			})
+		})
+	}
+}
+
+// Each of several requests in flight must keep its own outcome.
+func TestMishapsAtFullSpeedRepeatNothing(t *testing.T) {
+	mishaps := []mishap{
+		{accident: responseCut, count: 4},
+		{accident: failsAfterAppend, err: afterAppend[0], partly: true, count: 2},
+		{accident: arrivesAfterReset, delay: 200 * ms, count: 2},
+		{accident: responseLost, count: 1},
+		{accident: arrivesTwice, delay: 30 * ms, count: 3},
+	}
+	for _, m := range mishaps[:rounds.Count(uint64(len(mishaps)), 1)] {
+		for _, way := range rounds.First(1, []writing{writePlain, writeOnce}) {
+			t.Run(fmt.Sprint(way, ", ", m), func(t *testing.T) {
+				playCopy(t, briefCopy.with(func(j *copyJob) { j.Way = way }), func(t *testing.T, c *copying) {
+					m.spares = 25
+					happened := c.gateway.arrange(m)
+					c.join("a")
+					c.await(time.Minute)
+					assert.True(t, happened())
+					assert.True(t, c.gateway.load().disturbed)
+					time.Sleep(15 * time.Second) // for a late copy
+				})
+			})
+		}
+	}
+}

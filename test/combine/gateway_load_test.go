@@ -1,0 +1,52 @@
+package combine
+
+import (
+	"slices"
+	"time"
+)
+
+// load describes how many requests the gateway's clients have had under way. It leaves out Produce requests that are
+// small enough to be heartbeats.
+type load struct {
+	connections int  // that have been opened
+	atOnce      int  // the most Produce requests of one client to one broker
+	disturbed   bool // one of several such requests had a mishap, or was refused
+	overlapped  bool // a client's AddOffsetsToTxn was under way beside a Produce request
+}
+
+// passage is a request that has been served.
+type passage struct {
+	account
+	produce, disturbed  bool
+	departure, servedAt time.Time
+}
+
+// load returns the load so far.
+func (g *gateway) load() load {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.traffic.load
+}
+
+// noteServed records that a Produce or AddOffsetsToTxn request has been served.
+func (g *gateway) noteServed(request inTransit, p passage) {
+	const heartbeat, kept = 64 * kB, 64
+	if p.produce && len(request.frame) <= heartbeat {
+		return
+	}
+	p.departure, p.servedAt = request.departure, time.Now()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	t, atOnce := &g.traffic, 1
+	for _, other := range t.passages {
+		switch {
+		case other.client != p.client || !other.servedAt.After(p.departure):
+		case other.produce != p.produce:
+			t.overlapped = true
+		case p.produce && other.addr == p.addr:
+			atOnce++
+			t.atOnce, t.disturbed = max(t.atOnce, atOnce), t.disturbed || p.disturbed || other.disturbed
+		}
+	}
+	t.passages = append(slices.Delete(t.passages, 0, max(len(t.passages)-kept, 0)), p)
+}

@@ -1,0 +1,58 @@
+package combine
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"sync/atomic"
+	"time"
+)
+
+// This file adds distant brokers, and enough outputs for a leader to get several requests at once.
+
+const themeBusyOutputs = "busy outputs"
+
+// emitPlenty writes tens of megabytes to many partitions, most of them while events happen.
+func (p *plan) emitPlenty(r *rand.Rand) {
+	p.Theme = themeBusyOutputs
+	p.liftLimits()
+	p.Emit, p.Consumer.ExactlyOnce = true, oneIn(r, 2)
+	p.Consumer.StrictOrdering = false
+	p.OutputPartitions, p.OutputPadding = magnitude(r, 4, 32), magnitude(r, 100*kB, 400*kB)
+	p.Partitions, p.Keys = 4, 100
+	p.Backlog, p.Burst = 4*mB/p.OutputPadding, 12*mB/p.OutputPadding
+	p.Run.Concurrency, p.MaxWork = 64, pick(r, 0, 5*ms)
+	p.Trouble, p.Killers = 100, 0
+	p.Steps = 10
+}
+
+// chooseDistance puts the brokers far away, or makes them replicate slowly. It leaves out the themes whose checks
+// depend on timing.
+func (p *plan) chooseDistance(r *rand.Rand) {
+	if p.Theme == themeBusyOutputs || p.Theme == themeMixed && p.Emit && oneIn(r, 3) {
+		p.Distance = distance{roundTrip: magnitude(r, 100*time.Microsecond, 100*ms), ack: magnitude(r, 100*time.Microsecond, 400*ms)}
+	}
+}
+
+// reach counts the seeds that have got as far as the paths for a backlog of outputs.
+type reach struct{ seeds, distant, atOnce, disturbed, overlapped atomic.Int64 }
+
+func (r *reach) add(s *simulation) {
+	r.seeds.Add(1)
+	if s.gateway == nil {
+		return
+	}
+	load := s.gateway.load()
+	for count, reached := range map[*atomic.Int64]bool{
+		&r.distant: s.Distance != distance{}, &r.atOnce: load.atOnce > 1, &r.disturbed: load.disturbed, &r.overlapped: load.overlapped,
+	} {
+		if reached {
+			count.Add(1)
+		}
+	}
+}
+
+func (r *reach) String() string {
+	return fmt.Sprintf("of %d seeds, %d had distant brokers; %d gave a leader several requests at once, of which %d lost, "+
+		"delayed or refused such a request; %d wrote checkpoints beside outputs",
+		r.seeds.Load(), r.distant.Load(), r.atOnce.Load(), r.disturbed.Load(), r.overlapped.Load())
+}

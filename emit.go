@@ -15,9 +15,9 @@ import (
 type Output struct {
 	// Topic must exist, because Marshal does not create it. The worker needs the Write ACL on it.
 	Topic string
-	// Key selects the partition, as in Java's producer, unless [RunOptions.Partitioner] is set. With a nil
-	// key, outputs that are sent together go to one random partition, so they have no order. A nil Value is
-	// a tombstone.
+	// Key selects the partition, as in Java's producer, unless [RunOptions.Partitioner] is set. Outputs
+	// with a nil key are spread over the partitions, so they have no order, even if they come from one message. A
+	// nil Value is a tombstone.
 	Key, Value []byte
 	Headers    []*sarama.RecordHeader
 	// Timestamp is the record's time, to the millisecond and not before 1970. Retention counts from it, and a

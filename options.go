@@ -220,6 +220,7 @@ type ConsumerOptions struct {
 	//
 	// This name is kept from the original Marshal. Under Run or RunBatch, new code should use
 	// [RunOptions.Order] and [RunOptions.Key]. StrictOrdering overrides both with OrderByPartition.
+	// With [Message.Emit] it is slow, because each message waits until the outputs of the previous one are written.
 	//
 	// Defaults to false.
 	StrictOrdering bool

@@ -176,3 +176,19 @@ func TestMishapsAtFullSpeedRepeatNothing(t *testing.T) {
 		}
 	}
 }
+
+// The manual gives these rates.
+func TestWhatWaitingForEachWriteCosts(t *testing.T) {
+	for _, wait := range []struct {
+		way       writing
+		strict    bool
+		perSecond float64
+	}{{writeLetters, false, 40}, {writePlain, true, 40}, {writeOnce, true, 6}} {
+		job := distantCopy.with(func(j *copyJob) { j.Way, j.Keys, j.Backlog = wait.way, 1, 100*j.Message })
+		playCopy(t, job, func(t *testing.T, c *copying) {
+			c.co.StrictOrdering = wait.strict
+			c.join("a")
+			assert.InEpsilon(t, wait.perSecond, c.await(time.Minute)*mB/float64(c.Message), 0.1, wait.way)
+		})
+	}
+}

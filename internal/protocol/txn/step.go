@@ -7,7 +7,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
-// Step is a stage of one transaction. Each begins only when the one before it has been acknowledged.
+// Step is a stage of one transaction. Each begins only when those before it have been acknowledged, except that
+// WriteCheckpoints may begin beside the end of WriteOutputs. Nobody sees outputs before End, so to other members a
+// failure of those is like a timeout after WriteCheckpoints.
 //
 // If Check passes, the pending offsets precede the heartbeat, which precedes any later claim. The load
 // of every later owner therefore waits for this transaction. If Check fails, it never commits.

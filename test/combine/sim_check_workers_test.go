@@ -70,7 +70,7 @@ func (s *simulation) checkShutdown(w *worker, err error) {
 	}
 	// A drain waits only for calls, hooks and Kafka, and not for DrainTimeout or BatchOptions.Wait.
 	idle := min(time.Since(w.stoppedAt), time.Since(w.busyUntil))
-	if idle > promptly && s.kafkaReliable() && s.count(eventStopAll) == 0 {
+	if idle > s.promptly() && s.kafkaReliable() && s.count(eventStopAll) == 0 {
 		s.violate("drains end in time", fmt.Sprintf("%v has nothing to wait for, but takes %v more", w, idle))
 	}
 	hasState := len(w.claims)+len(w.inHook) > 0
@@ -80,8 +80,11 @@ func (s *simulation) checkShutdown(w *worker, err error) {
 	}
 }
 
-// promptly allows for a hundred round trips at the highest latency.
-const promptly = 2 * time.Second
+// promptly allows for a hundred round trips at the highest Latency. A Distance adds its share of two transactions
+// and a handover.
+func (p *plan) promptly() time.Duration {
+	return 2*time.Second + 30*(p.Distance.roundTrip+p.Distance.ack)
+}
 
 // checkKafkaOffsets checks that the workers, which have all stopped, have copied their offsets to Kafka.
 func (s *simulation) checkKafkaOffsets() {

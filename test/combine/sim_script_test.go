@@ -190,8 +190,12 @@ func (s *simulation) replayEverything() bool {
 func (s *simulation) await(problem string, done func() bool) bool {
 	s.locked(func() { s.lastProgress = time.Now() })
 	for interval := 200 * ms; !done(); interval = min(2*interval, 3*time.Second) {
+		before := s.emitted()
 		time.Sleep(interval)
 		s.checkLimits()
+		if s.emitted() > before { // small batches to a slow leader can lag the calls by minutes
+			s.locked(func() { s.lastProgress = time.Now() })
+		}
 		if s.isStalled() {
 			diagnosis := s.diagnose()
 			s.locked(func() { s.violate("progress", problem+": "+diagnosis) })
@@ -199,6 +203,14 @@ func (s *simulation) await(problem string, done func() bool) bool {
 		}
 	}
 	return true
+}
+
+// emitted returns how many outputs the live workers have finished.
+func (s *simulation) emitted() (n int64) {
+	for _, w := range s.liveWorkers() {
+		n += w.c.Stats().Emitted
+	}
+	return n
 }
 
 // isStalled reports whether nothing has been finished for longer than the longest backoff, a lease and

@@ -333,7 +333,7 @@ func TestTheTimeOfAWriteLeavesOutTheCoordinator(t *testing.T) {
 	})
 }
 
-func TestResumeAddsOnlyThePartitionsThatWereLastWrittenTo(t *testing.T) {
+func TestResumeAddsOnlyThePartitionsThatWereLatelyWrittenTo(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.SeedTopics(1, "t", "other"))
 		added := make(chan string, 10)
@@ -348,15 +348,15 @@ func TestResumeAddsOnlyThePartitionsThatWereLastWrittenTo(t *testing.T) {
 		tx, ctx := newTransactor(t, k), t.Context()
 		require.NoError(t, tx.Write(ctx, []*Record{{Topic: "t", Value: []byte("a")}, {Topic: "other"}}))
 		require.NoError(t, tx.Commit(ctx))
-		for _, value := range []string{"b", "c"} {
+		for _, value := range []string{"b", "c", "d"} {
 			require.NoError(t, tx.Resume(ctx))
 			require.NoError(t, transact(ctx, tx, value, 1))
 		}
 		require.NoError(t, tx.Reset(ctx, time.Minute))
 		require.NoError(t, tx.Resume(ctx))
-		require.Len(t, added, 3)
-		assert.Equal(t, []string{"other t", "other t", "t"}, []string{<-added, <-added, <-added})
+		require.Len(t, added, 4)
+		assert.Equal(t, []string{"other t", "other t", "other t", "t"}, []string{<-added, <-added, <-added, <-added})
 		require.NoError(t, transact(ctx, tx, "end", 2))
-		assert.Equal(t, []string{"a", "b", "c"}, committedValues(t, k))
+		assert.Equal(t, []string{"a", "b", "c", "d"}, committedValues(t, k))
 	})
 }

@@ -2,6 +2,7 @@ package combine
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -12,7 +13,7 @@ import (
 
 // distantCopy is a backlog on three brokers in another region.
 var distantCopy = copyJob{
-	Way: writeOnce, Brokers: 3, Partitions: 16, Outputs: 16, Backlog: 200 * mB, Message: kB, Keys: 10_000,
+	Way: writeOnce, Brokers: 3, Partitions: 16, Outputs: 16, Backlog: 100 * mB, Message: kB, Keys: 10_000,
 	Distance: distance{roundTrip: 20 * ms, bandwidth: 250 * mB, uplink: 250 * mB, ack: 5 * ms},
 }
 
@@ -24,7 +25,7 @@ func (j copyJob) with(change func(*copyJob)) copyJob {
 	return j
 }
 
-// A case takes about ten seconds, so they are played only without -short.
+// A case takes about fifteen seconds, so they are played only without -short.
 func TestCopyingBesideFranzGo(t *testing.T) {
 	if testing.Short() {
 		t.Skip("TestABacklogKeepsEveryLeaderBusy covers the same paths")
@@ -42,17 +43,21 @@ func TestCopyingBesideFranzGo(t *testing.T) {
 		"dead letters":          {func(j *copyJob) { j.Way = writeLetters }, 0.3},
 	} {
 		t.Run(name, func(t *testing.T) {
-			var ours, theirs float64
-			playCopy(t, distantCopy.with(race.change), func(t *testing.T, c *copying) {
-				c.startFranzGo()
-				theirs = c.await(time.Minute)
-			})
-			playCopy(t, distantCopy.with(race.change), func(t *testing.T, c *copying) {
-				c.join("a")
-				ours = c.await(5 * time.Minute)
-			})
-			t.Logf("%.1f MB/s, which is %.2f of franz-go's %.1f", ours, ours/theirs, theirs)
-			assert.GreaterOrEqual(t, ours/theirs, race.least)
+			var ours, theirs []float64
+			for range 3 {
+				playCopy(t, distantCopy.with(race.change), func(t *testing.T, c *copying) {
+					c.startFranzGo()
+					theirs = append(theirs, c.await(time.Minute))
+				})
+				playCopy(t, distantCopy.with(race.change), func(t *testing.T, c *copying) {
+					c.join("a")
+					ours = append(ours, c.await(5*time.Minute))
+				})
+			}
+			slices.Sort(ours)
+			slices.Sort(theirs)
+			t.Logf("%.1f MB/s; franz-go %.1f; the ratio of the medians is %.2f", ours, theirs, ours[1]/theirs[1])
+			assert.GreaterOrEqual(t, ours[1]/theirs[1], race.least)
 		})
 	}
 }

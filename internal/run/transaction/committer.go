@@ -105,8 +105,8 @@ type Committer struct {
 	ready        bool              // the producer has been reset, and has not failed since
 	open         bool              // it may have an open transaction
 	previous     []kafka.Committed // the inputs of the last transaction, until its end is visible
-	backlogged   bool              // the last round has committed several chunks; see overlap.go
-	began        time.Time         // when the last transaction began
+	backlogged   bool              // the last transaction has just committed several chunks; see overlap.go
+	began, ended time.Time         // of the last transaction
 	pace         txn.Pace
 	timeout      time.Duration   // of the producer's transactions since its last reset
 	chunk        []*kafka.Record // empty; its memory is reused
@@ -187,6 +187,7 @@ func await(ctx context.Context, signal <-chan struct{}, limit time.Duration) {
 
 // round commits what is waiting. busy says that the next round should not wait for a Wake.
 func (c *Committer) round(ctx context.Context) (busy bool, err error) {
+	c.backlogged = c.backlogged && time.Since(c.ended) < idlePoll
 	inputs := c.runningInputs()
 	if len(inputs) == 0 || !c.config.Member.LeaseValid() {
 		return false, nil
@@ -203,7 +204,6 @@ func (c *Committer) round(ctx context.Context) (busy bool, err error) {
 	default:
 	}
 	transactions := c.take(inputs)
-	c.backlogged = c.backlogged && len(transactions) > 0
 	for i, t := range transactions {
 		if err == nil && i > 0 {
 			clock.Sleep(ctx, c.pace.Urgent-time.Since(c.began))

@@ -83,3 +83,17 @@ func TestOnlyTheCheckpointsOfABacklogWaitUntilThePreviousTransactionIsVisible(t 
 		assert.Len(t, r.outputs, 20)
 	})
 }
+
+func TestABacklogEndsWithAPauseAndNotWithAnEmptyRound(t *testing.T) {
+	for pause, resumes := range map[time.Duration]int{idlePoll / 2: 1, settled: 0} {
+		withRig(t, func(r *rig) {
+			a := r.start(0)
+			r.add(a.backlog(0, 4)...)
+			r.pass(pause)
+			r.add(a.entry(4))
+			r.pass(settled)
+			assert.Len(t, r.outputs, 5)
+			assert.Equal(t, resumes, r.count("resume"))
+		})
+	}
+}

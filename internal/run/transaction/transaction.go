@@ -64,7 +64,7 @@ func (c *Committer) attempt(ctx context.Context, t *transaction) (left []*part, 
 	}
 	c.ready, c.open, c.began = false, true, time.Now()
 	step, err := c.runSteps(ctx, t)
-	c.backlogged = step == txn.Committed && t.chunks > 1
+	c.backlogged, c.ended = step == txn.Committed && t.chunks > 1, time.Now()
 	switch step {
 	case txn.Committed:
 		c.ready, c.open = true, false

@@ -146,7 +146,7 @@ type compressor struct {
 
 // compress is encoder.compress with a spare encoder.
 func (c *compressor) compress(dst, batch []byte) (compressed []byte, err error) {
-	const window = 512 << 10 // spans a batch of maxBatchBytes
+	const window = 512 << 10 // spans a batch of usualBatchBytes
 	e, ok := c.spare.Get().(*encoder)
 	if !ok {
 		if e, err = c.newEncoder(window); err != nil {

@@ -33,6 +33,9 @@ func (p *plan) chooseDistance(r *rand.Rand) {
 	}
 }
 
+// forHandover returns how much longer two transactions and a handover take at this distance.
+func (d distance) forHandover() time.Duration { return 30 * (d.roundTrip + d.ack) }
+
 // reach counts the seeds that have got as far as the paths for a backlog of outputs.
 type reach struct{ seeds, distant, atOnce, disturbed, overlapped atomic.Int64 }
 

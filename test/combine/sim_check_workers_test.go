@@ -80,11 +80,8 @@ func (s *simulation) checkShutdown(w *worker, err error) {
 	}
 }
 
-// promptly allows for a hundred round trips at the highest Latency. A Distance adds its share of two transactions
-// and a handover.
-func (p *plan) promptly() time.Duration {
-	return 2*time.Second + 30*(p.Distance.roundTrip+p.Distance.ack)
-}
+// promptly allows for a hundred round trips at the highest Latency, beside what the Distance costs.
+func (p *plan) promptly() time.Duration { return 2*time.Second + p.Distance.forHandover() }
 
 // checkKafkaOffsets checks that the workers, which have all stopped, have copied their offsets to Kafka.
 func (s *simulation) checkKafkaOffsets() {

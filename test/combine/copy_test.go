@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
@@ -150,7 +151,7 @@ func TestASuddenLimitCostsOnlyItsTime(t *testing.T) {
 				assert.Greater(t, c.gateway.load().atOnce, 2)
 				assert.Less(t, time.Since(began), needed*11/10+3*time.Second)
 				assert.Less(t, c.gateway.bytesSent("out"), c.Backlog*105/100)
-				assert.False(t, c.logged("lease has expired"))
+				assert.False(t, c.logged("event="+marshal.HandOutSuspended.String()), "the lease has run out")
 			})
 		})
 	}

@@ -131,7 +131,8 @@ func (p *partition) catchingUp(w Worker) bool {
 // stay unfinished and that the crashed owner may have passed. So a few failures among many successes prolong
 // the watch only a little.
 func (p *partition) discount(w Worker, began, now time.Duration) {
-	if _, _, running := w.Running(p.claim); p.unfinished && p.highest+1 < p.end && (running || w.Ready(p.claim)) {
+	_, _, running := w.Running(p.claim)
+	if p.unfinished && p.highest+1 < p.end && (running || w.Ready(p.claim) || w.Retrying(p.claim, p.highest)) {
 		p.discounted = min(began+now-p.lastSync, now)
 	}
 	p.lastSync = now

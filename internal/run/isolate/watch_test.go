@@ -134,3 +134,18 @@ func TestTimeSpentOnUnfinishedMessagesDoesNotCountTowardsTheWatch(t *testing.T) 
 		})
 	}
 }
+
+// Each message of a backlog is postponed once, and holds back the others meanwhile.
+func TestWaitingForEachMessageOfABacklogDoesNotCountTowardsTheWatch(t *testing.T) {
+	w := afterOneCrash(t)
+	w.CatchUp(w.claim, 0, 100)
+	for offset := range int64(20) {
+		w.finish(offset)
+		w.Returned(w.claim, false)
+		w.failing = []int64{offset}
+		require.True(t, w.runUntil(time.Duration(offset+1)*3*time.Second), "the watch has ended at offset %d", offset)
+	}
+	w.failing = nil
+	w.Returned(w.claim, true)
+	w.requireWatchEndsAt(time.Minute + watchFor)
+}

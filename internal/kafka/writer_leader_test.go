@@ -122,7 +122,7 @@ func TestConnectionsThatCloseTogetherLowerNoLimit(t *testing.T) {
 		}
 		writeAll(t, b.w, slices.Concat(records, records)...)
 		assert.Equal(t, maxRequestBytes, b.w.sender.requests.max(time.Now()))
-		assert.Less(t, b.w.Earned(), 3*maxRequestBytes, "it must earn further requests again")
+		assert.Less(t, b.w.ExtraBytes(), 3*maxRequestBytes, "it must earn further requests again")
 	})
 }
 

@@ -2,11 +2,14 @@ package combine
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
@@ -155,6 +158,31 @@ func TestASuddenLimitCostsOnlyItsTime(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Dead letters that are written together need several requests, and the lease may expire between them.
+func TestALeaseThatExpiresStopsABatchOfDeadLetters(t *testing.T) {
+	playCopy(t, briefCopy.with(func(j *copyJob) { j.Way, j.Outputs, j.Backlog = writeLetters, 1, 24*mB }), func(t *testing.T, c *copying) {
+		c.join("a")
+		batchEnds := func() bool { // its last request is not full
+			sent := c.gateway.sent("out")
+			return c.gateway.bytesSent("out") > 14*mB && sent[len(sent)-1].bytes < 900*kB
+		}
+		for !batchEnds() && time.Since(c.began) < time.Minute {
+			time.Sleep(ms)
+		}
+		speedUp := c.gateway.arrange(mishap{accident: arrivesLate, delay: 4 * time.Second, count: math.MaxInt})
+		allowHeartbeats := c.gateway.forbid(kerr.NotEnoughReplicas, func(b batch) bool { return b.Topic == marshal.MarshalTopic })
+		require.True(t, within(time.Minute, func() bool { return c.logged("event=" + marshal.HandOutSuspended.String()) }))
+		sent := c.gateway.bytesSent("out")
+		require.Less(t, sent, c.Backlog)
+		speedUp()
+		time.Sleep(10 * time.Second)
+		assert.Equal(t, sent, c.gateway.bytesSent("out"))
+
+		allowHeartbeats()
+		c.await(time.Minute)
+	})
 }
 
 // Each of several requests in flight must keep its own outcome.

@@ -94,7 +94,7 @@ func (s *Sizer) MayAdd(bytes int, elapsed time.Duration) bool {
 }
 
 // MayExtend reports whether a transaction that has been writing for this long may look for more messages.
-func (s *Sizer) MayExtend(elapsed time.Duration) bool { return elapsed < ExtendFor }
+func MayExtend(elapsed time.Duration) bool { return elapsed < ExtendFor }
 
 // WriteLimit returns how long the step WriteOutputs may take in a transaction with this timeout.
 func WriteLimit(timeout time.Duration) time.Duration { return timeout - endReserve }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/kafka-marshal/marshal/internal/protocol/txn"
 	"github.com/kafka-marshal/marshal/internal/run/output"
 )
 
@@ -15,7 +16,7 @@ import (
 // pass them to t.join.
 func (w *writing) extension(ctx context.Context, t *transaction) []*part {
 	c := w.c
-	if t.extendFrom == nil || !c.sizer.MayExtend(w.elapsed()) {
+	if t.extendFrom == nil || !txn.MayExtend(w.elapsed()) {
 		return nil
 	}
 	var more partSet

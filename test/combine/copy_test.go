@@ -29,7 +29,7 @@ func (j copyJob) with(change func(*copyJob)) copyJob {
 	return j
 }
 
-// A case takes about fifteen seconds, so they are played only without -short.
+// A case takes about half a minute, so they are played only without -short.
 func TestCopyingBesideFranzGo(t *testing.T) {
 	if testing.Short() {
 		t.Skip("TestABacklogKeepsEveryLeaderBusy covers the same paths")
@@ -47,8 +47,9 @@ func TestCopyingBesideFranzGo(t *testing.T) {
 		"dead letters":          {func(j *copyJob) { j.Way = writeLetters }, 0.3},
 	} {
 		t.Run(name, func(t *testing.T) {
+			const runs = 5 // single ones differ by a tenth
 			var ours, theirs []float64
-			for range 3 {
+			for range runs {
 				playCopy(t, distantCopy.with(race.change), func(t *testing.T, c *copying) {
 					c.startFranzGo()
 					theirs = append(theirs, c.await(time.Minute))
@@ -60,8 +61,9 @@ func TestCopyingBesideFranzGo(t *testing.T) {
 			}
 			slices.Sort(ours)
 			slices.Sort(theirs)
-			t.Logf("%.1f MB/s; franz-go %.1f; the ratio of the medians is %.2f", ours, theirs, ours[1]/theirs[1])
-			assert.GreaterOrEqual(t, ours[1]/theirs[1], race.least)
+			ratio := ours[runs/2] / theirs[runs/2]
+			t.Logf("%.1f MB/s; franz-go %.1f; the ratio of the medians is %.2f", ours, theirs, ratio)
+			assert.GreaterOrEqual(t, ratio, race.least)
 		})
 	}
 }

@@ -152,11 +152,6 @@ func (c *Claim) End(cause error, handlers func() bool) {
 	if !c.abandoned {
 		c.handlers, c.giveUpAt = handlers, time.Now().Add(handlerGrace)
 	}
-	if set := slices.DeleteFunc(m.sets[c.key.Partition], func(o *Claim) bool { return o == c }); len(set) > 0 {
-		m.sets[c.key.Partition] = set
-	} else {
-		delete(m.sets, c.key.Partition)
-	}
 	c.stepSet()
 	m.notify()
 }
@@ -201,8 +196,17 @@ func (c *Claim) set() []*Claim {
 	return []*Claim{c}
 }
 
+// leaveSet copies the set, because stepSet may be in the middle of it.
+func (c *Claim) leaveSet() {
+	sets, partition := c.m.sets, c.key.Partition
+	sets[partition] = slices.DeleteFunc(slices.Clone(sets[partition]), func(o *Claim) bool { return o == c })
+	if len(sets[partition]) == 0 {
+		delete(sets, partition)
+	}
+}
+
 func (c *Claim) setIsLoading() bool {
-	return slices.ContainsFunc(c.set(), func(o *Claim) bool { return !o.usable() })
+	return slices.ContainsFunc(c.set(), func(o *Claim) bool { return o.cause == nil && !o.usable() })
 }
 
 // Loading explains why hooks keep a new claim from delivering, in words that are fit to publish. It

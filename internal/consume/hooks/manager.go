@@ -110,7 +110,7 @@ type Manager struct {
 	registry *Registry
 
 	claims   map[*Claim]struct{} // until they have ended and their last hook has returned
-	sets     map[int32][]*Claim  // with CoPartition, the claims that have not ended, by partition
+	sets     map[int32][]*Claim  // with CoPartition, by partition; a claim that has ended stays until OnLost starts
 	stopping bool
 	limit    time.Time     // while stopping, when to stop waiting for hooks; zero for never
 	closed   bool          // Close has returned

@@ -3,6 +3,7 @@ package hooks
 import (
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 )
@@ -43,4 +44,23 @@ func TestAResumedClaimWaitsForTheStateOfItsSet(t *testing.T) {
 		c.open("b", 0)
 		assert.Equal(t, Open, busy.State())
 	})
+}
+
+// One topic of a set may be re-created, or sought, while the set is being handed over.
+func TestOnRevokedWaitsForTheHandlersOfALostClaimOfItsSet(t *testing.T) {
+	for _, returnsAfter := range []time.Duration{handlerGrace / 2, time.Hour} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newConsumer(t, new(Registry), true)
+			busy, idle := c.open("a", 0), c.open("b", 0)
+			busy.Drain()
+			idle.handOver()
+			returnsAt := time.Now().Add(returnsAfter)
+			busy.End(errLost, func() bool { return time.Now().Before(returnsAt) })
+			time.Sleep(min(returnsAfter, handlerGrace) - time.Millisecond)
+			idle.expectNone()
+			time.Sleep(2 * pollEvery)
+			busy.expect(onLost)
+			idle.expect(onRevoked)
+		})
+	}
 }

@@ -50,6 +50,9 @@ func (c *Claim) step() {
 	case c.stage == assigned && !c.settledAt.IsZero() && !c.expired:
 		next = c.revoke(now)
 	}
+	if c.cause != nil && c.stage != assigned {
+		c.leaveSet()
+	}
 	if c.call != nil {
 		next = c.supervise(now)
 	} else if c.stage == closed || c.stage == unassigned && c.cause != nil {
@@ -112,6 +115,8 @@ func (c *Claim) revoke(now time.Time) time.Time {
 	}
 	for _, o := range c.set() {
 		switch {
+		case o.cause != nil: // its OnLost is waiting for its handlers
+			return earlier(now.Add(pollEvery), m.limit)
 		case o.settledAt.IsZero() && (o.draining || m.stopping):
 			return m.limit
 		case !o.handlersRun():

@@ -3,13 +3,9 @@
 package integration
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
-
-	"github.com/IBM/sarama"
 
 	"github.com/kafka-marshal/marshal/testutil"
 	"github.com/kafka-marshal/marshal/testutil/workers"
@@ -91,28 +87,6 @@ func (o *onceChaos) catch() *slot {
 		o.caught++
 	}
 	return s
-}
-
-// rotateLeaders gives every partition of the topics another leader. It keeps their replicas.
-func (o *onceChaos) rotateLeaders(topics ...string) {
-	for _, topic := range topics {
-		var assignment [][]int32
-		o.manage("reassigning "+topic, func(_ sarama.Client, admin sarama.ClusterAdmin) error {
-			described, err := admin.DescribeTopics([]string{topic})
-			if err != nil || len(described[0].Partitions) == 0 {
-				return cmp.Or(err, errNotYet)
-			}
-			assignment = make([][]int32, len(described[0].Partitions))
-			for _, p := range described[0].Partitions {
-				next := slices.Index(p.Replicas, p.Leader) + 1
-				assignment[p.ID] = slices.Concat(p.Replicas[next:], p.Replicas[:next])
-			}
-			return admin.AlterPartitionReassignments(topic, assignment)
-		})
-		o.manage("electing leaders of "+topic, func(_ sarama.Client, admin sarama.ClusterAdmin) error {
-			return elect(admin, sarama.PreferredElection, topic, len(assignment))
-		})
-	}
 }
 
 // end checks the outputs. losses are those of the coordination topic.

@@ -3,6 +3,7 @@
 package integration
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 	"testing"
@@ -77,6 +78,28 @@ func (s *stage) manage(what string, try func(sarama.Client, sarama.ClusterAdmin)
 		}
 		return err == nil
 	})
+}
+
+// rotateLeaders gives every partition of the topics another leader. It keeps their replicas.
+func (s *stage) rotateLeaders(topics ...string) {
+	for _, topic := range topics {
+		var assignment [][]int32
+		s.manage("reassigning "+topic, func(_ sarama.Client, admin sarama.ClusterAdmin) error {
+			described, err := admin.DescribeTopics([]string{topic})
+			if err != nil || len(described[0].Partitions) == 0 {
+				return cmp.Or(err, errNotYet)
+			}
+			assignment = make([][]int32, len(described[0].Partitions))
+			for _, p := range described[0].Partitions {
+				next := slices.Index(p.Replicas, p.Leader) + 1
+				assignment[p.ID] = slices.Concat(p.Replicas[next:], p.Replicas[:next])
+			}
+			return admin.AlterPartitionReassignments(topic, assignment)
+		})
+		s.manage("electing leaders of "+topic, func(_ sarama.Client, admin sarama.ClusterAdmin) error {
+			return elect(admin, sarama.PreferredElection, topic, len(assignment))
+		})
+	}
 }
 
 // electUnclean has a broker lead a topic of n partitions though others were in sync. As long as Kafka has not missed those, it says

@@ -46,7 +46,7 @@ type pipeline struct {
 
 	outputsMu sync.Mutex
 	outputs   []output
-	readTo    [outputPartitions]int64
+	readTo    []int64         // for each output partition
 	newest    map[int32]int64 // when the latest output of each input partition was written
 }
 
@@ -63,9 +63,13 @@ type output struct {
 }
 
 func newPipeline(s *stage, inputs int32, outputConfigs map[string]string) *pipeline {
+	return newPipelineTo(s, inputs, outputPartitions, outputConfigs)
+}
+
+func newPipelineTo(s *stage, inputs, outputs int32, outputConfigs map[string]string) *pipeline {
 	p := &pipeline{stage: s, in: s.topic("in", inputs, nil), inputs: inputs, newest: map[int32]int64{}}
-	p.out = p.in + "-out"
-	s.create(p.out, outputPartitions, outputConfigs)
+	p.out, p.readTo = p.in+"-out", make([]int64, outputs)
+	s.create(p.out, outputs, outputConfigs)
 	var err error
 	p.reader, err = kgo.NewClient(kgo.SeedBrokers(s.addrs...), kgo.ConsumeTopics(p.out), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.KeepControlRecords(), kgo.FetchMaxWait(100*time.Millisecond), kgo.MetadataMinAge(100*time.Millisecond))
@@ -108,10 +112,12 @@ func (p *pipeline) copier(process string, change ...func(*workers.Worker)) worke
 func (s *stage) checkpointGroup() string { return s.group + ".marshal-txn" }
 
 // feed writes n messages with the keys "0" to "999" in turn, and returns where each key's messages are.
-func (p *pipeline) feed(n int) map[string][]input {
+func (p *pipeline) feed(n int) map[string][]input { return p.feedValue(n, "message") }
+
+func (p *pipeline) feedValue(n int, value string) map[string][]input {
 	records := make([]*kgo.Record, n)
 	for i := range records {
-		records[i] = kgo.KeyStringRecord(strconv.Itoa((p.fed+i)%1000), "message")
+		records[i] = kgo.KeyStringRecord(strconv.Itoa((p.fed+i)%1000), value)
 	}
 	p.fed += n
 	return p.produce(records...)
@@ -159,7 +165,7 @@ func (p *pipeline) flowsSince(at int64) bool {
 func (p *pipeline) committedOutputs() []output {
 	p.t.Helper()
 	var queries []kafka.OffsetQuery
-	for partition := range int32(outputPartitions) {
+	for partition := range int32(len(p.readTo)) {
 		queries = append(queries, kafka.OffsetQuery{Topic: p.out, Partition: partition, At: sarama.OffsetNewest})
 	}
 	p.wait("the reader to reach the end of "+p.out, func() bool {

@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"io"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -19,8 +20,9 @@ import (
 
 // tap sees the requests of a worker in this process, one at a time, and decides what becomes of them.
 type tap struct {
-	mu     sync.Mutex
-	decide func(*tapped) fate
+	mu      sync.Mutex
+	decide  func(*tapped) fate
+	pending []*tapped // those that have passed, and have no response yet
 }
 
 type fate int
@@ -34,6 +36,7 @@ const (
 // tapped is a request that can be sent again later.
 type tapped struct {
 	kmsg.Request
+	conn  *tappedConn
 	addr  string
 	frame []byte // may be changed in place
 }
@@ -72,12 +75,15 @@ type tappedConn struct {
 
 // Write expects one whole request.
 func (c *tappedConn) Write(frame []byte) (int, error) {
-	r := &tapped{addr: c.addr, frame: bytes.Clone(frame)}
+	r := &tapped{conn: c, addr: c.addr, frame: bytes.Clone(frame)}
 	if err := r.decode(); err != nil {
 		return 0, err
 	}
 	c.tap.mu.Lock()
 	decision := c.tap.decide(r)
+	if decision == pass {
+		c.tap.pending = append(c.tap.pending, r)
+	}
 	c.tap.mu.Unlock()
 	switch decision {
 	case pass:
@@ -86,6 +92,14 @@ func (c *tappedConn) Write(frame []byte) (int, error) {
 		_, _ = exchange(c.Conn, r.frame) // the worker sees a closed connection in any case
 	}
 	return len(frame), c.Close()
+}
+
+func (c *tappedConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	c.tap.mu.Lock()
+	defer c.tap.mu.Unlock()
+	c.tap.pending = slices.DeleteFunc(c.tap.pending, func(r *tapped) bool { return r.conn == c })
+	return n, err
 }
 
 func (r *tapped) decode() error {

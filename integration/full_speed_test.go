@@ -1,0 +1,84 @@
+//go:build integration
+
+package integration
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal/testutil/workers"
+)
+
+// cutter is a tap that closes connections while a leader has several requests with outputs at once.
+type cutter struct {
+	tap
+	topic     string
+	due, cuts int
+}
+
+func newCutter(topic string) *cutter {
+	c := &cutter{topic: topic}
+	c.decide = func(r *tapped) fate {
+		beside := slices.IndexFunc(c.pending, func(o *tapped) bool { return o.addr == r.addr && c.hasOutputs(o) })
+		if c.cuts == c.due || !c.hasOutputs(r) || beside < 0 {
+			return pass
+		}
+		if c.cuts++; c.cuts%2 == 0 {
+			_ = c.pending[beside].conn.Close() // it may be closed already
+		}
+		return loseResponse
+	}
+	return c
+}
+
+func (c *cutter) hasOutputs(r *tapped) bool {
+	produce, ok := r.Request.(*kmsg.ProduceRequest)
+	return ok && produce.Topics[0].Topic == c.topic
+}
+
+// cutSoon makes one cut at the next opportunity.
+func (c *cutter) cutSoon() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.due = c.cuts + 1
+}
+
+// Only a backlog gives a leader several requests at once, and overlaps those of a transaction. No worker is killed
+// without ExactlyOnce, because outputs may then repeat.
+func TestCopyingAtFullSpeedThroughFaults(t *testing.T) {
+	on(t, threeBrokers)
+	const partitions, messages, size, strikes = 16, 75_000, 8000, 12
+	for _, once := range []bool{true, false} {
+		t.Run(fmt.Sprint("once-", once), func(t *testing.T) {
+			p := newPipelineTo(open(t), partitions, partitions, nil)
+			p.feedValue(messages, strings.Repeat("x", size))
+			wire := newCutter(p.out)
+			p.join(p.copier("cut", through(&wire.tap), func(w *workers.Worker) { w.Options.ExactlyOnce = once }))
+
+			faults := []func(){func() { p.rotateLeaders(p.out) }, func() { p.rotateLeaders(p.in) }}
+			if once {
+				victim := p.start(p.copier("victim", slowLink))
+				faults = append(faults, func() { p.rotateLeaders("__transaction_state", "__consumer_offsets") }, func() {
+					p.kill(victim)
+					victim = p.start(p.copier(victim.Process+"-again", as("victim"), slowLink))
+				})
+			}
+			struck := 0
+			for ; struck < strikes && p.count() < messages; struck++ {
+				p.awaitOutputs(messages * (struck + 1) / (strikes + 2))
+				wire.cutSoon()
+				faults[struck%len(faults)]()
+			}
+			p.awaitOutputs(messages)
+			result := p.finishAndCheck()
+			figure(t, "copying with ExactlyOnce=%t through %d elections or kills and %d cuts: %v", once, struck, wire.cuts, result)
+			assert.GreaterOrEqual(t, struck, len(faults), "the copy ended before each fault had struck")
+			assert.Positive(t, wire.cuts, "no leader got several requests at once")
+		})
+	}
+}

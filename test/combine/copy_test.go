@@ -200,7 +200,7 @@ func TestMishapsAtFullSpeedRepeatNothing(t *testing.T) {
 		for _, way := range rounds.First(1, []writing{writePlain, writeOnce}) {
 			t.Run(fmt.Sprint(way, ", ", m), func(t *testing.T) {
 				playCopy(t, briefCopy.with(func(j *copyJob) { j.Way = way }), func(t *testing.T, c *copying) {
-					m.spares = 25
+					m.crowded, m.spares = true, 8
 					happened := c.gateway.arrange(m)
 					c.join("a")
 					c.await(time.Minute)

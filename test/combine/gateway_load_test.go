@@ -5,6 +5,8 @@ import (
 	"time"
 )
 
+const maxHeartbeatBytes = 64 * kB
+
 // load describes how many requests the gateway's clients have had under way. It leaves out Produce requests that are
 // small enough to be heartbeats.
 type load struct {
@@ -28,10 +30,19 @@ func (g *gateway) load() load {
 	return g.traffic.load
 }
 
+// crowded reports whether another Produce request of the account was served while this one was under way.
+func (g *gateway) crowded(request inTransit, a account) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return len(request.frame) > maxHeartbeatBytes && slices.ContainsFunc(g.traffic.passages, func(other passage) bool {
+		return other.produce && other.account == a && other.servedAt.After(request.departure)
+	})
+}
+
 // noteServed records that a Produce or AddOffsetsToTxn request has been served.
 func (g *gateway) noteServed(request inTransit, p passage) {
-	const heartbeat, kept = 64 * kB, 64
-	if p.produce && len(request.frame) <= heartbeat {
+	const kept = 64
+	if p.produce && len(request.frame) <= maxHeartbeatBytes {
 		return
 	}
 	p.departure, p.servedAt = request.departure, time.Now()

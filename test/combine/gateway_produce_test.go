@@ -40,6 +40,7 @@ type mishap struct {
 	client   string        // "" for all
 	count    int           // of the requests that it still applies to
 	spares   int           // so many requests pass before those
+	crowded  bool          // it applies only to a request that has been under way beside another
 }
 
 func (m mishap) String() string {
@@ -158,7 +159,7 @@ func (r *relay) produce(arrived inTransit) []byte {
 	frame, request := arrived.frame, kmsg.NewPtrProduceRequest()
 	h := r.decodeRequest(frame, request)
 	batches := r.batchesOf(request)
-	m, refused := r.judge(h.client, batches)
+	m, refused := r.judge(h.client, batches, r.crowded(arrived, account{h.client, r.addr}))
 	defer r.noteServed(arrived, passage{account: account{h.client, r.addr}, produce: true, disturbed: m.accident != "" || len(refused) > 0})
 	if len(refused) > 0 && m.err == nil {
 		batches = slices.DeleteFunc(batches, func(b batch) bool { return refused[b.place] == nil })
@@ -214,7 +215,7 @@ func (g *gateway) batchesOf(request *kmsg.ProduceRequest) (batches []batch) {
 }
 
 // judge records a request. It returns its mishap, if any, and the errors for the batches that are refused.
-func (g *gateway) judge(client string, batches []batch) (mishap, map[place]*kerr.Error) {
+func (g *gateway) judge(client string, batches []batch, crowded bool) (mishap, map[place]*kerr.Error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	refused := map[place]*kerr.Error{}
@@ -226,7 +227,7 @@ func (g *gateway) judge(client string, batches []batch) (mishap, map[place]*kerr
 	}
 	i := slices.IndexFunc(g.mishaps, func(m *mishap) bool {
 		breaksRule := m.accident == failsAfterAppend && len(refused) > 0
-		return m.count > 0 && (m.client == "" || m.client == client) && !breaksRule
+		return m.count > 0 && (m.client == "" || m.client == client) && (crowded || !m.crowded) && !breaksRule
 	})
 	if i < 0 || slices.ContainsFunc(batches, func(b batch) bool { return b.Topic == marshal.MarshalTopic }) {
 		return mishap{}, refused

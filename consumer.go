@@ -506,7 +506,7 @@ func (c *Consumer) keep(ctx context.Context, cause error) (err error) {
 	for cl := range c.claims {
 		c.kept = append(c.kept, cl.key)
 	}
-	slices.SortFunc(c.kept, compareKeys)
+	slices.SortFunc(c.kept, lease.CompareKeys)
 	if m.member != nil {
 		m.handle(m.member.Positions(last, load, now))
 	}

@@ -38,7 +38,7 @@ func (c *Consumer) reportLoad(ctx context.Context) {
 		case <-timer.C:
 		}
 		parts := c.startedPartitions()
-		slices.SortFunc(parts, func(a, b *partition) int { return compareKeys(a.key(), b.key()) })
+		slices.SortFunc(parts, func(a, b *partition) int { return lease.CompareKeys(a.key(), b.key()) })
 		r.publish(parts, r.read(ctx, parts))
 		timer.Reset(r.interval)
 	}

@@ -224,7 +224,7 @@ func (c *Consumer) Stats() Stats {
 		}
 	}
 	parts := c.startedPartitions()
-	slices.SortFunc(parts, func(a, b *partition) int { return compareKeys(a.key(), b.key()) })
+	slices.SortFunc(parts, func(a, b *partition) int { return lease.CompareKeys(a.key(), b.key()) })
 	s.Partitions = slices.Grow(s.Partitions, len(parts))
 	for _, p := range parts {
 		s.Partitions = append(s.Partitions, p.stats())

@@ -39,7 +39,7 @@ func (m *Marshaler) subscriptions(now time.Duration) member.Wanted {
 		case c.topicSet.Outdated(): // it subscribes once it has loaded the new cluster's topics
 		case c.pins != nil:
 			if c.phase == consuming {
-				w.Pinned = slices.SortedFunc(maps.Keys(c.pins), compareKeys)
+				w.Pinned = slices.SortedFunc(maps.Keys(c.pins), lease.CompareKeys)
 			}
 		case c.phase == consuming, c.phase == keeping && c.keepUntil == 0: // still flushing
 			if c.monitor.Withdrawn() {

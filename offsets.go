@@ -1,11 +1,9 @@
 package marshal
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/IBM/sarama"
@@ -304,8 +302,4 @@ func (m *Marshaler) withdrawalRecorded(p *partition) bool {
 	_, recorded := extension.DecodeRanges(m.group.Log().Extension().RecordedRanges(p.key()))
 	position, finished := p.buffer.Progress()
 	return finished.Ranges.Cover(recorded, position)
-}
-
-func compareKeys(a, b lease.Key) int {
-	return cmp.Or(strings.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 }

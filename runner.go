@@ -483,7 +483,7 @@ func (c *Consumer) runTroubles(now time.Duration) []run.Trouble[Message] {
 // runErrors describes the lasting failures of each partition under Run.
 func (c *Consumer) runErrors(now time.Duration) (errs []error) {
 	troubles := c.runTroubles(now)
-	slices.SortStableFunc(troubles, func(a, b run.Trouble[Message]) int { return compareKeys(a.Partition.Key, b.Partition.Key) })
+	slices.SortStableFunc(troubles, func(a, b run.Trouble[Message]) int { return lease.CompareKeys(a.Partition.Key, b.Partition.Key) })
 	for _, t := range troubles {
 		key := t.Partition.Key
 		if t.KeyingAt != 0 && now-t.KeyingAt >= cmp.Or(c.options.StallTimeout, stalls.WarnAfter) {

@@ -223,7 +223,7 @@ func (m *Marshaler) handleStalls(now time.Duration) {
 			}
 		}
 	}
-	slices.SortFunc(pinned, compareKeys)
+	slices.SortFunc(pinned, lease.CompareKeys)
 	if changed || !slices.Equal(pinned, m.stalled) {
 		m.stalled = pinned
 		m.updateSubscriptions()

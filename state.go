@@ -335,7 +335,7 @@ func stateOf(name string, w *lease.World, ext *extension.State, planner *policy.
 		s.Keys = append(s.Keys, KeyState{Topic: k.Topic, Partition: k.Partition, Next: p.Next, Client: p.Client, Why: why})
 	}
 	slices.SortStableFunc(s.Keys, func(a, b KeyState) int {
-		return compareKeys(lease.Key{Topic: a.Topic, Partition: a.Partition}, lease.Key{Topic: b.Topic, Partition: b.Partition})
+		return lease.CompareKeys(lease.Key{Topic: a.Topic, Partition: a.Partition}, lease.Key{Topic: b.Topic, Partition: b.Partition})
 	})
 	s.addConditions(w, ext)
 	s.addControls(w, ext.Controls())
@@ -354,7 +354,7 @@ func (s *State) addConditions(w *lease.World, ext *extension.State) {
 		for _, c := range conditions {
 			claimed, _, _ := w.Owner(c.Key.Topic, c.Key.Partition)
 			at, _ := slices.BinarySearchFunc(s.Keys, claimed, func(k KeyState, key lease.Key) int {
-				return compareKeys(lease.Key{Topic: k.Topic, Partition: k.Partition}, key)
+				return lease.CompareKeys(lease.Key{Topic: k.Topic, Partition: k.Partition}, key)
 			})
 			s.Keys[at].Conditions = append(s.Keys[at].Conditions, Condition{
 				Partition: c.Key.Partition, Kind: ConditionKind(c.Kind.String()), Offset: c.Offset, Since: time.UnixMilli(c.Since),

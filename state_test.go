@@ -128,7 +128,7 @@ func largeGroup(t testing.TB) *Marshaler {
 	interest := lease.Interest{Topics: []lease.TopicInterest{{Topic: "t", Partitions: 10_000}}}
 	owner.TTL = lease.MaxTTL
 	owner.Join("a", interest)
-	owner.Claim(slices.SortedFunc(maps.Keys(m.claims), compareKeys)...)
+	owner.Claim(slices.SortedFunc(maps.Keys(m.claims), lease.CompareKeys)...)
 	m.group = groupOf(cluster.follower.Acquire(testGroup))
 	require.NoError(t, m.group.EnsureLive(within(t, patience)))
 	m.group.planner = nil

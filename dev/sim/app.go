@@ -211,16 +211,6 @@ func (a *agent) open(c *claim) {
 	}
 }
 
-func compareKeys(x, y lease.Key) int {
-	if x.Topic != y.Topic {
-		if x.Topic < y.Topic {
-			return -1
-		}
-		return 1
-	}
-	return int(x.Partition - y.Partition)
-}
-
 // work is the application's turn: it finishes some messages, takes some, and the positions are reported.
 func (p *process) work() {
 	p.workNow(false)

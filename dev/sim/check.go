@@ -57,7 +57,7 @@ func (st *state) read(w *lease.World) {
 func (st *state) marked(w *lease.World, id lease.InstanceID, k lease.Key) bool { return w.Unfit(id, k) }
 
 func (st *state) lease(k lease.Key) *leaseRow {
-	i, ok := slices.BinarySearchFunc(st.leases, k, func(l leaseRow, k lease.Key) int { return compareKeys(l.key, k) })
+	i, ok := slices.BinarySearchFunc(st.leases, k, func(l leaseRow, k lease.Key) int { return lease.CompareKeys(l.key, k) })
 	if !ok {
 		return nil
 	}
@@ -121,11 +121,11 @@ func changed[R comparable](before, after []R, compare func(x, y *R) int) iter.Se
 }
 
 func (r *reference) changedLeases() iter.Seq2[*leaseRow, *leaseRow] {
-	return changed(r.before.leases, r.after.leases, func(x, y *leaseRow) int { return compareKeys(x.key, y.key) })
+	return changed(r.before.leases, r.after.leases, func(x, y *leaseRow) int { return lease.CompareKeys(x.key, y.key) })
 }
 
 func (r *reference) changedProgress() iter.Seq2[*progressRow, *progressRow] {
-	return changed(r.before.progress, r.after.progress, func(x, y *progressRow) int { return compareKeys(x.key, y.key) })
+	return changed(r.before.progress, r.after.progress, func(x, y *progressRow) int { return lease.CompareKeys(x.key, y.key) })
 }
 
 func (r *reference) changedInstances() iter.Seq2[*instanceRow, *instanceRow] {

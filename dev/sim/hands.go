@@ -76,7 +76,7 @@ func (a *agent) handing(hands []hand, now member.Now) []hand {
 
 // claimOf finds the claim of a key, or where it would stand: claims are in the order of keys.
 func (a *agent) claimOf(k lease.Key) (int, bool) {
-	return slices.BinarySearchFunc(a.claims, k, func(c *claim, k lease.Key) int { return compareKeys(c.key, k) })
+	return slices.BinarySearchFunc(a.claims, k, func(c *claim, k lease.Key) int { return lease.CompareKeys(c.key, k) })
 }
 
 // listed is a key in the list of an agent.

@@ -142,7 +142,7 @@ func (r *Replay) Check(log *history.Log, topics map[string]kafka.Topic, now time
 	}
 	slices.SortStableFunc(r.queue, func(a, b int) int {
 		x, y := &r.Items[a], &r.Items[b] // a key's dead letters may be in several topics
-		return cmp.Or(compareKeys(x.Key, y.Key), cmp.Compare(x.Offset, y.Offset), compareRequests(x, y))
+		return cmp.Or(lease.CompareKeys(x.Key, y.Key), cmp.Compare(x.Offset, y.Offset), compareRequests(x, y))
 	})
 	r.findOwners(log, now)
 	if old, _ := r.tooOld(); old != "" {
@@ -153,11 +153,7 @@ func (r *Replay) Check(log *history.Log, topics map[string]kafka.Topic, now time
 
 // compareRequests returns 0 if two items can share a request.
 func compareRequests(a, b *ReplayItem) int {
-	return cmp.Or(compareKeys(a.Key, b.Key), cmp.Compare(a.Letter.Topic, b.Letter.Topic), bytes.Compare(a.Letter.TopicID[:], b.Letter.TopicID[:]))
-}
-
-func compareKeys(a, b lease.Key) int {
-	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+	return cmp.Or(lease.CompareKeys(a.Key, b.Key), cmp.Compare(a.Letter.Topic, b.Letter.Topic), bytes.Compare(a.Letter.TopicID[:], b.Letter.TopicID[:]))
 }
 
 // Execute joins the group after Check, and returns when every item has an outcome. It calls report,
@@ -368,7 +364,7 @@ func (r *Replay) newRequest(items []int) *followedRequest {
 func (r *Replay) findOwners(log *history.Log, now time.Time) {
 	w := log.World()
 	r.Progress.Waiting = nil
-	for _, k := range slices.SortedFunc(maps.Keys(r.pending), compareKeys) {
+	for _, k := range slices.SortedFunc(maps.Keys(r.pending), lease.CompareKeys) {
 		wait := ReplayWait{Key: k, Pending: r.pending[k]}
 		_, wait.Paused = log.Extension().Controls().Paused(k)
 		if _, l, owned := w.Owner(k.Topic, k.Partition); owned {

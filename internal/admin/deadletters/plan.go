@@ -78,7 +78,7 @@ func (b *Backlog) Plan(ctx context.Context, limit int, match func(Waiting) bool,
 		l.TopicID = ids[l.Topic]
 	}
 	slices.SortFunc(p.entries, func(a, b entry) int {
-		return cmp.Or(cmp.Compare(a.Key.Topic, b.Key.Topic), cmp.Compare(a.Key.Partition, b.Key.Partition), cmp.Compare(a.Offset, b.Offset))
+		return cmp.Or(lease.CompareKeys(a.Key, b.Key), cmp.Compare(a.Offset, b.Offset))
 	})
 	return p, err
 }

@@ -34,7 +34,7 @@ func (g *Group) readConditions() {
 		for _, c := range g.reports.all(k) {
 			r := &report{Condition: c, key: k, owner: g.w.Instance(l.Instance)}
 			g.reported[k] = append(g.reported[k], r)
-			if other := g.stalled[l.Instance]; c.Kind == "stalled" && (other == nil || compareKeys(k, other.key) < 0) {
+			if other := g.stalled[l.Instance]; c.Kind == "stalled" && (other == nil || lease.CompareKeys(k, other.key) < 0) {
 				g.stalled[l.Instance] = r
 			}
 		}

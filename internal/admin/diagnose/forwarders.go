@@ -67,7 +67,7 @@ func (g *Group) handoverAdvice(in *lease.Instance) string {
 func (g *Group) sourcesOf(p Problem) (sources sharing) {
 	keys := []lease.Key{{Topic: p.Topic, Partition: p.Partition}}
 	if p.Topic == "" {
-		keys = slices.SortedFunc(maps.Keys(g.reported), compareKeys)
+		keys = slices.SortedFunc(maps.Keys(g.reported), lease.CompareKeys)
 	}
 	for _, k := range keys {
 		for _, r := range g.reported[k] {

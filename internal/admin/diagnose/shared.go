@@ -114,7 +114,7 @@ func (s sharing) merge(p Problem, example *report) {
 // findShared finds the conditions that have a common cause.
 func (g *Group) findShared() {
 	var failing, postponed, unread, heldBack, letters, outputs sharing
-	for _, k := range slices.SortedFunc(maps.Keys(g.reported), compareKeys) {
+	for _, k := range slices.SortedFunc(maps.Keys(g.reported), lease.CompareKeys) {
 		for _, r := range g.reported[k] {
 			switch {
 			case r.Kind == "dead_lettering":
@@ -138,8 +138,4 @@ func (g *Group) findShared() {
 	if len(letters) > 0 {
 		letters.share(g.deadLetters(letters))
 	}
-}
-
-func compareKeys(a, b lease.Key) int {
-	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 }

@@ -265,7 +265,7 @@ func (s *State) AllConditions(w *lease.World, id lease.InstanceID) (conditions [
 }
 
 func compareConditionKeys(a, b Condition) int {
-	return cmp.Or(cmp.Compare(a.Key.Topic, b.Key.Topic), cmp.Compare(a.Key.Partition, b.Key.Partition))
+	return lease.CompareKeys(a.Key, b.Key)
 }
 
 // Flags of an encoded condition. A string that is not flagged repeats that of the previous entry.

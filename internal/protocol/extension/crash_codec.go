@@ -93,7 +93,7 @@ func (t *crashTable) appendSection(checkpoint []byte) []byte {
 
 // section encodes the histories. Each has a length prefix.
 func (t *crashTable) section() (section []byte) {
-	for _, k := range slices.SortedFunc(maps.Keys(t.entries), compareKeys) {
+	for _, k := range slices.SortedFunc(maps.Keys(t.entries), lease.CompareKeys) {
 		c := t.entries[k]
 		b := appendBytes(appendBytes(nil, []byte(k.Topic)), c.TopicID[:])
 		b = binary.AppendUvarint(appendNonNegative(b, int64(k.Partition)), uint64(c.Next+1))

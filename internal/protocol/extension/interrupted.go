@@ -1,7 +1,6 @@
 package extension
 
 import (
-	"cmp"
 	"encoding/binary"
 	"maps"
 	"math"
@@ -157,15 +156,11 @@ func (t *interruptions) forgetSeries(scope lease.Key) {
 // lose replaces the marks by what a snapshot without them shows: the partitions in a series of crashes.
 func (t *interruptions) lose(crashes *crashTable) {
 	*t = interruptions{}
-	for _, k := range slices.SortedFunc(maps.Keys(crashes.entries), compareKeys) {
+	for _, k := range slices.SortedFunc(maps.Keys(crashes.entries), lease.CompareKeys) {
 		if c := crashes.entries[k]; c.Count > 0 {
 			t.mark(k, seriesOf(c))
 		}
 	}
-}
-
-func compareKeys(a, b lease.Key) int {
-	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 }
 
 // appendSection adds the marks to a checkpoint, unless lose would derive that there are none.
@@ -174,7 +169,7 @@ func (t *interruptions) appendSection(checkpoint []byte, crashes *crashTable) []
 		return checkpoint
 	}
 	var section []byte
-	for _, k := range slices.SortedFunc(maps.Keys(t.keys), compareKeys) {
+	for _, k := range slices.SortedFunc(maps.Keys(t.keys), lease.CompareKeys) {
 		s := t.keys[k]
 		section = appendBytes(section, appendNonNegative(appendBytes(nil, []byte(k.Topic)),
 			int64(k.Partition), int64(s.count), s.suspects.From, s.suspects.To, s.reach.Committed, s.reach.Finished))

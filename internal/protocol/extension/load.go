@@ -191,7 +191,7 @@ func (t *loadTable) report(w *lease.World, rec *lease.Record) {
 // nextRound fixes the latest figures.
 func (t *loadTable) nextRound(offset int64) {
 	// A whole topic shares the entry of its partition 0, so the order matters.
-	for _, key := range slices.SortedFunc(maps.Keys(t.origins), compareLoadKeys) {
+	for _, key := range slices.SortedFunc(maps.Keys(t.origins), lease.CompareKeys) {
 		if e := t.topics[key.Topic].find(max(key.Partition, 0)); e != nil {
 			e.Left, e.leftAt = t.origins[key], t.tick
 		}

@@ -30,7 +30,7 @@ func (t *loadTable) section() []byte {
 		b = appendUints(b, m.slowness, m.relative, m.timedAt)
 	}
 	b = appendUints(b, int64(len(t.origins)))
-	for _, key := range slices.SortedFunc(maps.Keys(t.origins), compareLoadKeys) {
+	for _, key := range slices.SortedFunc(maps.Keys(t.origins), lease.CompareKeys) {
 		b = appendUints(appendBytes(b, []byte(key.Topic)), int64(key.Partition)+1)
 		instance(t.origins[key])
 	}

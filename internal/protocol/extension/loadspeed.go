@@ -128,7 +128,7 @@ func (t *loadTable) followCosts(typical int64) {
 // returns the members involved. Busier partitions are measured better, so they take precedence.
 func compareOwners(handovers []costChange, typical int64) map[*memberSpeed]bool {
 	slices.SortFunc(handovers, func(a, b costChange) int {
-		return cmp.Or(cmp.Compare(b.entry.Rate, a.entry.Rate), compareLoadKeys(a.key, b.key))
+		return cmp.Or(cmp.Compare(b.entry.Rate, a.entry.Rate), lease.CompareKeys(a.key, b.key))
 	})
 	compared := map[*memberSpeed]bool{}
 	for _, h := range handovers {
@@ -194,7 +194,3 @@ func scaleCost(cost, slowness, per int64) int64 { return min(max(cost*slowness/p
 func factor(a, b int64) int64 { return 100 * max(a, b) / min(a, b) }
 
 func similar(a, b int64) bool { return factor(a, b) < 125 }
-
-func compareLoadKeys(a, b lease.Key) int {
-	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
-}

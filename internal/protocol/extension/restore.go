@@ -65,7 +65,7 @@ func (s *State) RestoreNotices(w *lease.World) []string {
 	if len(kept) == 0 {
 		return nil
 	}
-	first := slices.MinFunc(kept, compareKeys)
+	first := slices.MinFunc(kept, lease.CompareKeys)
 	if old := s.CancelsRestore(w, first); old != nil {
 		return []string{DescribeCancelledRestore(first, old)}
 	}

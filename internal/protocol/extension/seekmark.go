@@ -1,7 +1,6 @@
 package extension
 
 import (
-	"cmp"
 	"encoding/binary"
 	"maps"
 	"math"
@@ -107,10 +106,7 @@ func (t *seekMarks) lose(w *lease.World, options *optionTable) {
 
 func (t *seekMarks) appendSection(b []byte) []byte {
 	section := binary.AppendUvarint(nil, uint64(t.floor))
-	byName := func(a, b lease.Key) int {
-		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
-	}
-	for _, key := range slices.SortedFunc(maps.Keys(t.keys), byName) {
+	for _, key := range slices.SortedFunc(maps.Keys(t.keys), lease.CompareKeys) {
 		section = binary.AppendUvarint(appendBytes(section, []byte(key.Topic)), uint64(int64(key.Partition)+1))
 		section = binary.AppendUvarint(section, uint64(t.keys[key].Offset))
 		section = binary.AppendUvarint(section, uint64(bitOf(t.keys[key].Exact)))

@@ -1,6 +1,7 @@
 package lease
 
 import (
+	"cmp"
 	"encoding/hex"
 	"time"
 )
@@ -33,6 +34,14 @@ const WholeTopic int32 = -1
 type Key struct {
 	Topic     string
 	Partition int32
+}
+
+// CompareKeys orders keys by topic, and then by partition. A whole topic precedes its partitions.
+func CompareKeys(a, b Key) int {
+	if a.Topic != b.Topic {
+		return cmp.Compare(a.Topic, b.Topic)
+	}
+	return cmp.Compare(a.Partition, b.Partition)
 }
 
 // Kind is the type of a record.

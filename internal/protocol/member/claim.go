@@ -82,7 +82,7 @@ func (m *Member) claimKeys(now Now) {
 			choose(k)
 		}
 	}
-	slices.SortFunc(keys, compareKeys)
+	slices.SortFunc(keys, lease.CompareKeys)
 	for _, part := range split(m.claimSets(keys, now), m.own.maxSize, claimSize) {
 		m.writeClaim(lease.Claim{Keys: part}, now)
 	}

@@ -298,7 +298,7 @@ func (e *encoder) passes(t *passes) {
 // each appends a map in the order of its keys.
 func each[V any](e *encoder, m map[lease.Key]V, value func(V)) {
 	e.num(uint64(len(m)))
-	for _, k := range slices.SortedFunc(maps.Keys(m), compareKeys) {
+	for _, k := range slices.SortedFunc(maps.Keys(m), lease.CompareKeys) {
 		e.key(k)
 		value(m[k])
 	}

@@ -135,7 +135,7 @@ func (m *Member) claimSets(keys []lease.Key, now Now) (others []lease.Key) {
 	}
 	for _, part := range split(sets, m.own.maxSize, total(claimSize)) {
 		claimed := slices.Concat(part...)
-		slices.SortFunc(claimed, compareKeys)
+		slices.SortFunc(claimed, lease.CompareKeys)
 		m.writeClaim(lease.Claim{Keys: claimed, Atomic: true}, now)
 	}
 	return others
@@ -194,7 +194,7 @@ func (m *Member) releaseSets(ready []lease.Key, known, changed bool, now Now) (o
 	for _, p := range order {
 		for _, part := range split(groups[p], m.own.maxSize, total(sizeOf)) {
 			keys := slices.Concat(part...)
-			slices.SortFunc(keys, func(a, b lease.ReleasedKey) int { return compareKeys(a.Key, b.Key) })
+			slices.SortFunc(keys, func(a, b lease.ReleasedKey) int { return lease.CompareKeys(a.Key, b.Key) })
 			m.writeRelease(p, keys, now)
 		}
 	}
@@ -241,7 +241,7 @@ func (m *Member) stalledKeys() []lease.Key {
 			}
 		}
 	}
-	slices.SortFunc(keys, compareKeys)
+	slices.SortFunc(keys, lease.CompareKeys)
 	return slices.Compact(keys)
 }
 

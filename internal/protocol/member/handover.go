@@ -205,7 +205,7 @@ func (m *Member) release(now Now) {
 	for k := range c.ready {
 		keys = append(keys, k)
 	}
-	slices.SortFunc(keys, compareKeys)
+	slices.SortFunc(keys, lease.CompareKeys)
 
 	var order []releaseGroup
 	groups := map[releaseGroup][]lease.ReleasedKey{}
@@ -264,7 +264,7 @@ func (m *Member) releasedKey(k lease.Key, c *claim) lease.ReleasedKey {
 		ps = m.unconfirmedPositions(k, c.epoch)
 		r.TopicID = m.topicIDOf(ps)
 	}
-	slices.SortFunc(ps, func(a, b Position) int { return compareKeys(a.Key, b.Key) })
+	slices.SortFunc(ps, func(a, b Position) int { return lease.CompareKeys(a.Key, b.Key) })
 	for _, p := range ps {
 		if p.TopicID.Same(r.TopicID) {
 			r.Partitions = append(r.Partitions, p.Key.Partition)
@@ -285,7 +285,7 @@ func (m *Member) unconfirmedPositions(k lease.Key, epoch int64) []Position {
 			ps = append(ps, p.Position)
 		}
 	}
-	slices.SortFunc(ps, func(a, b Position) int { return compareKeys(a.Key, b.Key) })
+	slices.SortFunc(ps, func(a, b Position) int { return lease.CompareKeys(a.Key, b.Key) })
 	return ps
 }
 

@@ -51,7 +51,7 @@ func (m *Member) writeInterruptions(now Now) {
 	}
 	var order []group
 	partitions := map[group][]int32{}
-	for _, k := range slices.SortedFunc(maps.Keys(m.interruptions), compareKeys) {
+	for _, k := range slices.SortedFunc(maps.Keys(m.interruptions), lease.CompareKeys) {
 		i := m.interruptions[k]
 		if _, l, owned := m.world().Owner(k.Topic, k.Partition); !owned || l.Instance != m.cfg.Instance {
 			delete(m.interruptions, k)

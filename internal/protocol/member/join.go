@@ -108,7 +108,7 @@ func (m *Member) desiredJoin() joinContent {
 	} else {
 		m.applyStalls(&c)
 	}
-	slices.SortFunc(c.pinned, compareKeys)
+	slices.SortFunc(c.pinned, lease.CompareKeys)
 	c.pinned = slices.Compact(c.pinned)
 	return c
 }

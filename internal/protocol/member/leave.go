@@ -86,7 +86,7 @@ func (m *Member) leaveIfDue(now Now) {
 // heartbeats if they are to be parked.
 func (m *Member) writeLeave(now Now) uint64 {
 	var list []lease.ReleasedKey
-	for _, k := range slices.SortedFunc(maps.Keys(m.claims.byKey), compareKeys) {
+	for _, k := range slices.SortedFunc(maps.Keys(m.claims.byKey), lease.CompareKeys) {
 		if c := m.claims.byKey[k]; !c.lost {
 			if r := m.releasedKey(k, c); len(r.Partitions) > 0 {
 				list = append(list, r)
@@ -117,7 +117,7 @@ func (m *Member) resolveLeave(r resolution) {
 
 // finishLeaving ends a member that has left as requested.
 func (m *Member) finishLeaving() {
-	for _, k := range slices.SortedFunc(maps.Keys(m.claims.byKey), compareKeys) {
+	for _, k := range slices.SortedFunc(maps.Keys(m.claims.byKey), lease.CompareKeys) {
 		if c := m.claims.byKey[k]; !c.lost {
 			m.finish(k, c)
 		}
@@ -128,7 +128,7 @@ func (m *Member) finishLeaving() {
 
 // end ends the member and stops all its claims.
 func (m *Member) end(reason string) {
-	for _, k := range slices.SortedFunc(maps.Keys(m.claims.byKey), compareKeys) {
+	for _, k := range slices.SortedFunc(maps.Keys(m.claims.byKey), lease.CompareKeys) {
 		m.stop(k, m.claims.byKey[k], reason)
 	}
 	m.out.Ended = true

@@ -123,7 +123,7 @@ func (m *Member) holdPassedKeys() {
 	if len(waiting) == 0 {
 		return
 	}
-	slices.SortFunc(waiting, compareKeys)
+	slices.SortFunc(waiting, lease.CompareKeys)
 	m.passes.held = map[lease.Key]bool{}
 	noticed := false
 	for _, k := range waiting {
@@ -165,7 +165,7 @@ func (m *Member) isSplit(k lease.Key) bool {
 // waitingSets returns the leads of the sets that wait here and lack only free keys. We claim those, so
 // that the sets can be read meanwhile.
 func (m *Member) waitingSets() (leads []lease.Key) {
-	for _, k := range slices.SortedFunc(maps.Keys(m.passes.held), compareKeys) {
+	for _, k := range slices.SortedFunc(maps.Keys(m.passes.held), lease.CompareKeys) {
 		if lead, inSet := m.leadOf(k); inSet && m.claims.plan.Incomplete(k) && !m.isSplit(k) {
 			leads = append(leads, lead)
 		}

@@ -1,7 +1,6 @@
 package member
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -90,10 +89,6 @@ func (c *claims) init() {
 	c.moves, c.surplus = map[lease.Key]policy.Move{}, map[lease.Key]bool{}
 	c.ready, c.releasing = map[lease.Key]bool{}, map[lease.Key]uint64{}
 	c.firstSubscribed, c.dueAt, c.stale = Never, Never, true
-}
-
-func compareKeys(a, b lease.Key) int {
-	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 }
 
 // wants returns the index of our interest that covers a key. No interest covers a partition beyond
@@ -239,7 +234,7 @@ func (m *Member) stopLost() {
 			gone = append(gone, k)
 		}
 	}
-	slices.SortFunc(gone, compareKeys)
+	slices.SortFunc(gone, lease.CompareKeys)
 	for _, k := range gone {
 		c := m.claims.byKey[k]
 		switch {
@@ -472,6 +467,6 @@ func (m *Member) Running() []lease.Key {
 			keys = append(keys, k)
 		}
 	}
-	slices.SortFunc(keys, compareKeys)
+	slices.SortFunc(keys, lease.CompareKeys)
 	return keys
 }

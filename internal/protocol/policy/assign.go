@@ -180,7 +180,7 @@ func (a *assigner) surplus(j int32, gaps []gap) []heldKey {
 		}
 	}
 	slices.SortFunc(all, func(x, y heldKey) int {
-		return cmp.Or(cmp.Compare(y.epoch, x.epoch), compareKeys(y.key, x.key))
+		return cmp.Or(cmp.Compare(y.epoch, x.epoch), lease.CompareKeys(y.key, x.key))
 	})
 	if a.byKeys {
 		all = a.smallestFirst(all)
@@ -189,7 +189,7 @@ func (a *assigner) surplus(j int32, gaps []gap) []heldKey {
 		a.count[h.subscriber]--
 		return a.count[h.subscriber] < 0
 	})
-	slices.SortFunc(all, func(x, y heldKey) int { return compareKeys(x.key, y.key) })
+	slices.SortFunc(all, func(x, y heldKey) int { return lease.CompareKeys(x.key, y.key) })
 	return all
 }
 
@@ -239,7 +239,7 @@ func (a *assigner) finish() {
 
 // indexMoves sorts the moves and indexes them by holder.
 func (p *Plan) indexMoves() {
-	slices.SortFunc(p.moves, func(x, y Move) int { return compareKeys(x.Key, y.Key) })
+	slices.SortFunc(p.moves, func(x, y Move) int { return lease.CompareKeys(x.Key, y.Key) })
 	p.byFrom = make(map[int32][]int32)
 	for i := range p.moves {
 		m := p.index[p.moves[i].From]

@@ -254,7 +254,7 @@ func (r *planReader) expandSets() {
 		var keys []lease.Key
 		for k := range r.w.HeldBy(r.members[m].id) {
 			lead, _ := r.Lead(k)
-			if _, over := slices.BinarySearchFunc(leads, lead, compareKeys); over {
+			if _, over := slices.BinarySearchFunc(leads, lead, lease.CompareKeys); over {
 				keys = append(keys, k)
 			}
 		}
@@ -308,6 +308,6 @@ func (p *Plan) Missing(id lease.InstanceID) []lease.Key { return p.missing[id] }
 // Incomplete reports whether k's set is split between members, or only partly owned.
 func (p *Plan) Incomplete(k lease.Key) bool {
 	lead, _ := p.Lead(k)
-	_, found := slices.BinarySearchFunc(p.incomplete, lead, compareKeys)
+	_, found := slices.BinarySearchFunc(p.incomplete, lead, lease.CompareKeys)
 	return found
 }

@@ -21,7 +21,7 @@ type freeKey struct {
 func (r *planReader) addFree(j int32, partition int32) {
 	k := lease.Key{Topic: r.names[j].topic, Partition: partition}
 	r.readMark(k, j)
-	_, pinned := slices.BinarySearchFunc(r.pinned, k, compareKeys)
+	_, pinned := slices.BinarySearchFunc(r.pinned, k, lease.CompareKeys)
 	f := freeKey{key: k, pool: j, to: -1, pinned: pinned}
 	if r.freeShared(&f) {
 		r.even.pools[j].units++
@@ -37,7 +37,7 @@ func (p *Plan) freePins(w *lease.World) []lease.Key {
 			pinned = append(pinned, pin.key)
 		}
 	}
-	slices.SortFunc(pinned, compareKeys)
+	slices.SortFunc(pinned, lease.CompareKeys)
 	return slices.Compact(pinned)
 }
 
@@ -45,13 +45,13 @@ func (p *Plan) freePins(w *lease.World) []lease.Key {
 func (r *planReader) addPins() {
 	covered := len(r.free)
 	for _, k := range r.pinned {
-		_, ok := slices.BinarySearchFunc(r.free[:covered], k, func(f freeKey, k lease.Key) int { return compareKeys(f.key, k) })
+		_, ok := slices.BinarySearchFunc(r.free[:covered], k, func(f freeKey, k lease.Key) int { return lease.CompareKeys(f.key, k) })
 		if !ok {
 			r.free = append(r.free, freeKey{key: k, pool: -1, to: -1, pinned: true})
 		}
 	}
 	if covered < len(r.free) {
-		slices.SortFunc(r.free, func(a, b freeKey) int { return compareKeys(a.key, b.key) })
+		slices.SortFunc(r.free, func(a, b freeKey) int { return lease.CompareKeys(a.key, b.key) })
 	}
 }
 

@@ -193,7 +193,7 @@ func (r *planReader) readMaxima() {
 				continue
 			}
 			slices.SortFunc(keys, func(a, b mine) int {
-				return cmp.Or(cmp.Compare(a.epoch, b.epoch), compareKeys(a.key, b.key))
+				return cmp.Or(cmp.Compare(a.epoch, b.epoch), lease.CompareKeys(a.key, b.key))
 			})
 			if r.over == nil {
 				r.over, r.overflow = make(map[lease.Key]struct{}), make(map[int32][]lease.Key)
@@ -202,7 +202,7 @@ func (r *planReader) readMaxima() {
 				r.over[h.key] = struct{}{}
 				r.overflow[m] = append(r.overflow[m], h.key)
 			}
-			slices.SortFunc(r.overflow[m], compareKeys)
+			slices.SortFunc(r.overflow[m], lease.CompareKeys)
 		}
 	}
 }

@@ -106,7 +106,7 @@ func (l *loadProblem) readPool(j int32) bool {
 	if !r.names[j].whole {
 		l.units = slices.Grow(l.units, int(r.parts[j]))
 	}
-	next, _ := slices.BinarySearchFunc(r.free, whole, func(f freeKey, k lease.Key) int { return compareKeys(f.key, k) })
+	next, _ := slices.BinarySearchFunc(r.free, whole, func(f freeKey, k lease.Key) int { return lease.CompareKeys(f.key, k) })
 	addFreeUpTo := func(partition int32) {
 		for ; next < len(r.free) && r.free[next].key.Partition <= partition && r.free[next].key.Topic == whole.Topic; next++ {
 			if f := &r.free[next]; f.pool == j {
@@ -191,7 +191,7 @@ func (l *loadProblem) origin(h heldKey) (owner lease.InstanceID, moved bool) {
 		return lease.InstanceID{}, false
 	}
 	keys := r.Set(h.key)
-	slices.SortFunc(keys, compareKeys)
+	slices.SortFunc(keys, lease.CompareKeys)
 	for _, k := range keys {
 		holder, changed := r.ext.Origin(k)
 		if !changed {

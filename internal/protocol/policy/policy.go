@@ -151,18 +151,8 @@ func (p *Plan) Overflow(id lease.InstanceID) []lease.Key {
 	return nil
 }
 
-func compareKeys(a, b lease.Key) int {
-	if a.Topic != b.Topic {
-		if a.Topic < b.Topic {
-			return -1
-		}
-		return 1
-	}
-	return int(int64(a.Partition) - int64(b.Partition))
-}
-
 func (p *Plan) findMove(k lease.Key) (Move, bool) {
-	i, ok := slices.BinarySearchFunc(p.moves, k, func(m Move, k lease.Key) int { return compareKeys(m.Key, k) })
+	i, ok := slices.BinarySearchFunc(p.moves, k, func(m Move, k lease.Key) int { return lease.CompareKeys(m.Key, k) })
 	if !ok {
 		return Move{}, false
 	}

@@ -170,13 +170,6 @@ func TestWhatAnInstanceWants(t *testing.T) {
 		assert.False(t, p.Wants(id("nobody"), k))
 	}
 	assert.Empty(t, p.Parked(id("nobody")))
-	keys := []lease.Key{key("a", -1), key("a", 0), key("a", 5), key("b", -1), key("b", 2)}
-	for i, a := range keys {
-		for j, b := range keys {
-			assert.Equal(t, i < j, compareKeys(a, b) < 0)
-			assert.Equal(t, i == j, compareKeys(a, b) == 0)
-		}
-	}
 }
 
 func TestAParkedKeyThatIsClaimedByHandNeedsNoRoom(t *testing.T) {

@@ -92,7 +92,7 @@ func (f *fleet) stepSets() (moved int, ok bool) {
 	for _, m := range plan.Moves() {
 		steps = append(steps, func() {
 			keys := withSet(m.Key, func(k lease.Key) bool { return f.owner(k) == f.owner(m.Key) })
-			slices.SortFunc(keys, compareKeys)
+			slices.SortFunc(keys, lease.CompareKeys)
 			f.release(m.Successor(), false, keys...)
 			moved = len(keys)
 		})

@@ -22,7 +22,7 @@ func (p *Plan) Free() []lease.Key {
 
 func (p *Plan) findFree(k lease.Key) *freeKey {
 	k, _ = p.Lead(k)
-	i, ok := slices.BinarySearchFunc(p.free, k, func(f freeKey, k lease.Key) int { return compareKeys(f.key, k) })
+	i, ok := slices.BinarySearchFunc(p.free, k, func(f freeKey, k lease.Key) int { return lease.CompareKeys(f.key, k) })
 	if !ok {
 		return nil
 	}
@@ -193,7 +193,7 @@ func (p *Plan) Greedy(id lease.InstanceID) []lease.Key {
 			keys = append(keys, p.greedy(m, u)...)
 		}
 	}
-	slices.SortFunc(keys, compareKeys)
+	slices.SortFunc(keys, lease.CompareKeys)
 	return keys
 }
 

@@ -154,7 +154,7 @@ func TestGreedyInterestsOfOneInstanceKeepToTheirTopics(t *testing.T) {
 	g.release("a", lease.InstanceID{}, true, key("u", 1))
 	keys := Compute(g.World).Greedy(id("a"))
 	require.Len(t, keys, 4, "not what is claimed by hand, nor what it is unfit for")
-	assert.True(t, slices.IsSortedFunc(keys, compareKeys))
+	assert.True(t, slices.IsSortedFunc(keys, lease.CompareKeys))
 	assert.Equal(t, []lease.Key{key("u", 0), key("u", 2)}, keys[2:])
 	for _, k := range keys[:2] {
 		assert.Equal(t, "t", k.Topic)

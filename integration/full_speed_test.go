@@ -29,7 +29,7 @@ func newCutter(topic string) *cutter {
 			return pass
 		}
 		if c.cuts++; c.cuts%2 == 0 {
-			_ = c.pending[beside].conn.Close() // it may be closed already
+			_ = c.pending[beside].conn.Conn.Close() // the worker's read then fails, and removes the request
 		}
 		return loseResponse
 	}

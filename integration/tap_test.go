@@ -95,11 +95,21 @@ func (c *tappedConn) Write(frame []byte) (int, error) {
 }
 
 func (c *tappedConn) Read(b []byte) (int, error) {
-	n, err := c.Conn.Read(b)
+	defer c.forget()
+	return c.Conn.Read(b)
+}
+
+// Close must not be called while a request is being decided.
+func (c *tappedConn) Close() error {
+	defer c.forget()
+	return c.Conn.Close()
+}
+
+// forget removes the connection's request from those that are pending.
+func (c *tappedConn) forget() {
 	c.tap.mu.Lock()
 	defer c.tap.mu.Unlock()
 	c.tap.pending = slices.DeleteFunc(c.tap.pending, func(r *tapped) bool { return r.conn == c })
-	return n, err
 }
 
 func (r *tapped) decode() error {

@@ -19,8 +19,13 @@ type load struct {
 // passage is a request that has been served.
 type passage struct {
 	account
-	produce, disturbed  bool
-	departure, servedAt time.Time
+	produce, disturbed bool
+	servedAt           time.Time
+}
+
+// overlaps reports whether p was served while a later request of the client was under way.
+func (p passage) overlaps(client string, later inTransit) bool {
+	return p.client == client && p.servedAt.After(later.departure)
 }
 
 // load returns the load so far.
@@ -35,7 +40,7 @@ func (g *gateway) crowded(request inTransit, a account) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return len(request.frame) > maxHeartbeatBytes && slices.ContainsFunc(g.traffic.passages, func(other passage) bool {
-		return other.produce && other.account == a && other.servedAt.After(request.departure)
+		return other.produce && other.addr == a.addr && other.overlaps(a.client, request)
 	})
 }
 
@@ -45,13 +50,13 @@ func (g *gateway) noteServed(request inTransit, p passage) {
 	if p.produce && len(request.frame) <= maxHeartbeatBytes {
 		return
 	}
-	p.departure, p.servedAt = request.departure, time.Now()
+	p.servedAt = time.Now()
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	t, atOnce := &g.traffic, 1
 	for _, other := range t.passages {
 		switch {
-		case other.client != p.client || !other.servedAt.After(p.departure):
+		case !other.overlaps(p.client, request):
 		case other.produce != p.produce:
 			t.overlapped = true
 		case p.produce && other.addr == p.addr:

@@ -123,6 +123,10 @@ func (m *modelled) serveConn(pipe net.Conn, conn *flowtest.Connection) {
 		if err != nil {
 			return
 		}
+		if request.Method == http.MethodOptions { // a check
+			respond(pipe, flowtest.Response{Status: http.StatusOK, Closes: true})
+			return
+		}
 		v := m.arrive(visitOf(request, body))
 		m.do(func() {
 			conn.Send(v.message, v.message%m.keys, func(r flowtest.Response) {

@@ -146,7 +146,9 @@ func (f *Forwarder) handle(ctx context.Context, m *marshal.Message) error {
 
 	f.mu.Lock()
 	ended := flow.Result{Outcome: r.outcome, Delay: r.delay, Misdirected: r.misdirected}
-	v := f.travels.End(origin, early, ended, f.flow.End(request, ended, time.Since(f.began)))
+	now := time.Since(f.began)
+	v := f.flow.End(request, ended, now)
+	v = f.travels.End(origin, early, ended, v, f.flow.Reach(), now)
 	if r.status == noConnection {
 		f.connectErr = r.err
 	}

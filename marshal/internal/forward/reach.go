@@ -19,7 +19,7 @@ const (
 	checkTick  = 500 * time.Millisecond
 )
 
-// watchService connects to the service whenever a check is due, until ctx ends. It closes decided at its first
+// watchService checks the service whenever a check is due, until ctx ends. It closes decided at its first
 // success, or at its first failure after firstWait.
 func (f *Forwarder) watchService(ctx context.Context, decided chan<- struct{}) {
 	for !f.check(ctx) && ctx.Err() == nil && time.Since(f.began) < firstWait {
@@ -36,19 +36,21 @@ func (f *Forwarder) watchService(ctx context.Context, decided chan<- struct{}) {
 	}
 }
 
-// check reports whether a connection can be made. The metrics count a failure as a request, so that alerts on the
-// share of failed requests also fire for a forwarder without partitions.
+// check reports whether the service is up. The metrics count a failure as a request, so that alerts on the share of
+// failed requests also fire for a forwarder without partitions.
 func (f *Forwarder) check(ctx context.Context) bool {
-	began := time.Since(f.began)
-	err := f.client.check(ctx)
+	f.mu.Lock()
+	began, down := time.Since(f.began), f.flow.Reach().Down
+	f.mu.Unlock()
+	contact, err := f.client.check(ctx, down)
 	if ctx.Err() != nil {
 		return false
 	}
 	now := time.Since(f.began)
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.flow.Checked(err == nil, began, now)
-	if err != nil {
+	f.flow.Checked(contact, began, now)
+	if err != nil && f.flow.Reach().Down {
 		f.connectErr = err
 		f.requests.start()
 		f.requests.end(noConnection, now-began)
@@ -61,11 +63,11 @@ func (f *Forwarder) service(othersAreDown bool) withdraw.Service {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.othersAreDown = othersAreDown
-	reach := f.flow.Reach(time.Since(f.began))
-	s := withdraw.Service{Connected: reach.Connected, DownFor: reach.DownFor}
+	reach := f.flow.Reach()
+	s := withdraw.Service{Connected: reach.Connected}
 	switch {
 	case reach.Down:
-		s.Err = f.connectErr
+		s.Err, s.DownFor = f.connectErr, time.Since(f.began)-reach.Since
 	case !reach.Connected: // the first check has not ended
 		s.Err = f.client.connectError(fmt.Errorf("no answer within %v", firstWait))
 	}

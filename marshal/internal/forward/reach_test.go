@@ -134,6 +134,13 @@ func TestNothingMovesWhileNoServiceWorks(t *testing.T) {
 	for name, traffic := range rounds.Cases(t, map[string]func(f *fleet){
 		"all have messages":                   func(f *fleet) { f.produce(fleetPartitions) },
 		"the others are idle, and must check": func(f *fleet) { f.produce(1) },
+		"all are in a crash loop": func(f *fleet) {
+			for _, to := range f.services {
+				to.loop(crashLoop{open: 2 * time.Second, closed: 18 * time.Second})
+				time.Sleep(3 * time.Second)
+			}
+			f.produce(fleetPartitions)
+		},
 	}, "the others are idle, and must check") {
 		t.Run(name, func(t *testing.T) {
 			playFleet(t, 0, func(t *testing.T, f *fleet) {
@@ -157,6 +164,122 @@ func TestNothingMovesWhileNoServiceWorks(t *testing.T) {
 				f.finish(5 * time.Second)
 				time.Sleep(20 * time.Second)
 				assert.Equal(t, before, f.moves())
+			})
+		})
+	}
+}
+
+func TestAServiceInACrashLoopLosesItsPartitionsUntilItAnswers(t *testing.T) {
+	const second = time.Second
+	gunicorn := crashLoop{open: 2 * second, closed: 18 * second}
+	for name, c := range rounds.Cases(t, map[string]struct {
+		crashLoop
+		before time.Duration // how long it has looped when its forwarder starts; 0 if it works at first
+		within time.Duration
+	}{
+		"2 s in 20":                    {gunicorn, 0, 75 * second},
+		"1 s in 3":                     {crashLoop{open: second, closed: 2 * second}, 0, 75 * second},
+		"40 s in 45":                   {crashLoop{open: 40 * second, closed: 5 * second}, 0, 150 * second},
+		"connections are reset":        {crashLoop{open: 5 * second, closed: 5 * second, holds: 100 * time.Millisecond}, 0, 75 * second},
+		"connections hang":             {crashLoop{open: 2 * second, closed: 8 * second, holds: time.Hour}, 0, 150 * second},
+		"the port is open at first":    {gunicorn, second / 2, 75 * second},
+		"the port is closed at first":  {gunicorn, 5 * second, 5 * second},
+		"the port opens after a while": {gunicorn, 19 * second, 5 * second},
+	}, "2 s in 20") {
+		t.Run(name, func(t *testing.T) {
+			playFleet(t, 0, func(t *testing.T, f *fleet) {
+				f.add(f.working())
+				to := f.working()
+				if c.before > 0 {
+					to.loop(c.crashLoop)
+					time.Sleep(c.before)
+					f.add(to)
+					time.Sleep(second)
+				} else {
+					f.add(to)
+					f.awaitShares(10*second, 3, 3)
+					to.loop(c.crashLoop)
+				}
+				f.produce(fleetKeys)
+				f.finish(c.within)
+				f.awaitShares(10*second, 6, 0)
+
+				moves := f.moves()
+				time.Sleep(2 * (c.open + c.closed))
+				assert.Equal(t, moves, f.moves())
+				assert.Regexp(t, `\Aerror dependency_down: .* b owns nothing.*\n\z`, f.why())
+
+				requests := len(f.requests(all))
+				to.resume()
+				f.awaitShares(35*second, 3, 3) // a check that hangs takes 30 s
+				assert.Len(t, f.requests(all), requests, "a check has reached the handler")
+				assert.Empty(t, f.deadLetters())
+			})
+		})
+	}
+}
+
+func TestAShortRequestTimeoutIsNoOutage(t *testing.T) {
+	const ms = time.Millisecond
+	for _, timeout := range rounds.First(1, []time.Duration{40 * ms, 5 * ms, 50 * ms, 60 * ms}) {
+		playFleet(t, 0, func(t *testing.T, f *fleet) {
+			for range 2 {
+				f.add(f.serve(&service{answer: takes(timeout / 2)}), func(f *flags) { f.Config.Timeout = timeout })
+			}
+			f.awaitShares(10*time.Second, 3, 3)
+			f.produce(fleetKeys)
+			f.finish(time.Second)
+			assert.Len(t, f.requests(all), fleetKeys)
+			assert.NotContains(t, f.logged(), "cannot connect")
+
+			f.produce(fleetPartitions)
+			for len(f.requests(func(v visit) bool { return inFlight(v) && f.workers[1].sends(&v) })) == 0 {
+				time.Sleep(ms)
+			}
+			f.services[1].stop() // those messages are sent again on new connections
+			f.services[1].resume()
+			f.finish(2 * time.Second)
+		})
+	}
+}
+
+func TestAFailingMessageDoesNotKeepItsPartitionWithAServiceThatDiesLater(t *testing.T) {
+	const second = time.Second
+	for name, c := range rounds.Cases(t, map[string]struct {
+		answer
+		diesAfter time.Duration
+		traffic   bool
+	}{
+		"500":                 {answer{status: http.StatusInternalServerError}, 40 * second, false},
+		"500 among successes": {answer{status: http.StatusInternalServerError}, 40 * second, true},
+		"501, and soon":       {answer{status: http.StatusNotImplemented}, 12 * second, false},
+		"a slow 500":          {answer{after: 4 * second, status: http.StatusInternalServerError}, 15 * second, false},
+		"a slow 429":          {answer{after: 8 * second, status: http.StatusTooManyRequests}, 20 * second, false},
+		"a timeout":           {answer{after: time.Hour}, 40 * second, false},
+	}, "500") {
+		t.Run(name, func(t *testing.T) {
+			playFleet(t, 0, func(t *testing.T, f *fleet) {
+				for range 2 {
+					f.add(f.serve(&service{answer: func(v visit) answer {
+						if v.message < fleetPartitions && v.arrived > time.Minute { // only the inherited ones are left
+							return c.answer
+						}
+						return answer{}
+					}}), func(f *flags) { f.MaxAttempts = 0 })
+				}
+				f.awaitShares(10*second, 3, 3)
+				f.services[0].stop()
+				f.produce(fleetPartitions)
+				f.awaitShares(70*second, 0, 6)
+				if c.traffic {
+					f.pass(c.diesAfter, 5*second)
+				} else {
+					time.Sleep(c.diesAfter)
+				}
+				f.services[1].stop()
+				time.Sleep(20 * second) // so that the second forwarder notices before the first takes its share
+				f.services[0].resume()
+				f.awaitShares(60*second, 6, 0)
 			})
 		})
 	}

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/kafka-marshal/marshal/internal/clock"
 )
 
 // visit is a request as a service sees it.
@@ -60,6 +62,7 @@ type service struct {
 
 	mu       sync.Mutex
 	process  *process // nil while it is down
+	booting  *boot    // while it is down, but has its port open
 	stopped  bool
 	crashes  int
 	dials    int
@@ -116,6 +119,57 @@ func (s *service) resume() {
 	s.start()
 }
 
+// boot is a time in which a service has its port open, but answers nothing.
+type boot struct {
+	context.Context               // ends when the port closes
+	holds           time.Duration // how long a connection stays open; 0 for as long as the port
+}
+
+func (b *boot) accept() net.Conn {
+	client, server := net.Pipe()
+	if b.holds > 0 {
+		_ = server.SetReadDeadline(time.Now().Add(b.holds))
+	} else {
+		context.AfterFunc(b, func() { server.Close() })
+	}
+	go func() {
+		defer server.Close()
+		_, _ = io.Copy(io.Discard, server)
+	}()
+	return client
+}
+
+// crashLoop describes a service that fails to boot again and again.
+type crashLoop struct {
+	open, closed time.Duration // its port, in that order
+	holds        time.Duration // see boot
+}
+
+// loop stops the service, and puts it in a crash loop until resume is called.
+func (s *service) loop(l crashLoop) {
+	set := func(b *boot) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.booting = b
+	}
+	ctx := s.scene.t.Context()
+	begin := func() context.CancelFunc {
+		open, closePort := context.WithCancel(ctx)
+		set(&boot{open, l.holds})
+		return closePort
+	}
+	closePort := begin()
+	s.stop()
+	go func() {
+		for ; ctx.Err() == nil; closePort = begin() {
+			clock.Sleep(ctx, l.open)
+			set(nil)
+			closePort()
+			clock.Sleep(ctx, l.closed)
+		}
+	}()
+}
+
 func (s *service) crashCount() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -134,12 +188,14 @@ func (s *service) dial(ctx context.Context, network, addr string) (net.Conn, err
 	case <-s.scene.t.Context().Done():
 	}
 	s.mu.Lock()
-	p := s.process
+	p, b := s.process, s.booting
 	s.dials++
 	s.mu.Unlock()
 	switch {
 	case p != nil:
 		return p.listener.dial(ctx, network, addr)
+	case b != nil:
+		return b.accept(), nil
 	case !s.portForwarded:
 		return nil, errors.New("connection refused")
 	}

@@ -2,8 +2,11 @@ package flow
 
 import "time"
 
-// Requests show whether the service can be reached. A forwarder that has none to send checks that by connecting,
-// but only if the answer matters. A service that sleeps while it is idle is otherwise left alone.
+// An outage begins when no connection can be made, and only a response ends it. A connection does not, because a
+// service in a crash loop can open its port long before it fails to boot.
+//
+// Requests show both. A forwarder that has none to send makes a check, but only if the answer matters. A service that
+// sleeps while it is idle is otherwise left alone.
 
 const (
 	checkWhileDown   = time.Second
@@ -11,70 +14,79 @@ const (
 	othersGoFirstFor = 15 * time.Second
 )
 
-// reach records whether connections to the service can be made.
-type reach struct {
-	connected bool // at least once
-	down      bool
-	since     time.Duration // when down last changed
-	learnedAt time.Duration // of the last result
+// Contact is how far a request or a check has got.
+type Contact int
+
+// The contacts.
+const (
+	NoConnection Contact = iota
+	NoResponse           // it has had a connection
+	Response             // with any status
+)
+
+// Reach is what the forwarder knows of its service's outages.
+type Reach struct {
+	Connected bool          // the service has been up at least once
+	Down      bool          // it is in an outage
+	Since     time.Duration // when Down last changed
+
+	learnedAt time.Duration // of the last check, or of the last request that has confirmed Down
 }
 
-// record takes the result of an attempt to connect, or of a request that shows as much.
-func (r *reach) record(connected bool, began, now time.Duration) {
+func (r *Reach) record(c Contact, began, now time.Duration) {
 	switch {
-	case connected && r.down:
-		r.since = now
-	case !connected && !r.down:
-		r.since = max(began, r.learnedAt)
+	case c == NoResponse && r.Down:
+		return
+	case c == Response && r.Down:
+		r.Since = now
+	case c == NoConnection && !r.Down:
+		r.Since = max(began, r.learnedAt)
 	}
-	r.connected, r.down, r.learnedAt = r.connected || connected, !connected, now
+	r.Down, r.learnedAt = c == NoConnection, now
+	r.Connected = r.Connected || !r.Down
 }
 
 // foundNoService reports whether no connection could be made.
 func (r Result) foundNoService() bool { return r.Outcome == Down && r.Delay == 0 }
 
-func (r *reach) ended(q Request, result Result, now time.Duration) {
-	if result.Outcome != TimedOut && result.Outcome != Abandoned { // the connection may lead to a host that is gone
-		r.record(!result.foundNoService(), q.began, now)
+func (r *Reach) ended(q Request, result Result, now time.Duration) {
+	switch {
+	case result.Outcome == TimedOut, result.Outcome == Abandoned: // the connection may lead to a host that is gone
+	case result.Outcome == Broken:
+		r.record(NoResponse, q.began, now)
+	case result.foundNoService():
+		r.record(NoConnection, q.began, now)
+	default:
+		r.record(Response, q.began, now)
 	}
-}
-
-// Reach describes the forwarder's connection to its service.
-type Reach struct {
-	Connected bool // at least once
-	Down      bool // the last attempt has failed
-	DownFor   time.Duration
 }
 
 // Reach returns what is known at present.
-func (c *Controller) Reach(now time.Duration) Reach {
-	if !c.reach.down {
-		return Reach{Connected: c.reach.connected}
-	}
-	return Reach{Connected: c.reach.connected, Down: true, DownFor: now - c.reach.since}
-}
+func (c *Controller) Reach() Reach { return c.reach }
 
-// CheckIsDue reports whether the forwarder should connect without a request, and pass the result to Checked.
+// CheckIsDue reports whether the forwarder should make a check, and pass the result to Checked. During an outage, the
+// check must ask for a response. Otherwise, it only connects.
 func (c *Controller) CheckIsDue(othersAreDown bool, now time.Duration) bool {
 	age := now - c.reach.learnedAt
-	return c.reach.down && age >= checkWhileDown || othersAreDown && age >= checkForOthers
+	return c.reach.Down && age >= checkWhileDown || othersAreDown && age >= checkForOthers
 }
 
 // Checked records the result of a check.
-func (c *Controller) Checked(connected bool, began, now time.Duration) {
-	c.reach.record(connected, began, now)
+func (c *Controller) Checked(contact Contact, began, now time.Duration) {
+	c.reach.record(contact, began, now)
+	c.reach.learnedAt = now
 }
 
 // HoldBack returns a verdict if a message must not be sent yet. That applies to one that may crash the service as
 // soon as it is back, after the forwarder has handed its other partitions over. Its breaks would then never count,
 // so other messages get time to arrive and go first.
 func (c *Controller) HoldBack(h History, now time.Duration) (Verdict, bool) {
-	switch wait := c.reach.since + othersGoFirstFor - now; {
+	switch wait := c.reach.Since + othersGoFirstFor - now; {
 	case !h.travelled || h.isProven(c.traffic):
 		return Verdict{}, false
-	case c.reach.down:
+	case c.reach.Down:
 		return Verdict{Action: WorkerWaits, Delay: probeInterval, History: h}, true
-	case c.reach.since > 0 && wait > 0:
+	case c.reach.Since > 0 && wait > 0:
 		return Verdict{Action: Repeat, Delay: wait, History: h}, true
 	}
 	return Verdict{}, false

@@ -6,10 +6,14 @@ import "time"
 // of them has crashed the service, it would crash the next one too, and so on for ever. This file recognizes a
 // message that may have done so twice. Its partition then stays where it is, until the message is finished.
 
-// firstPeriod is how long the requests of an inherited partition count as early, once it has finished a message. Those
-// that were in flight at the crash are its oldest, so they are sent first. If a crashing message gets its turn later
-// all the same, it moves once more, and then has fewer messages before it.
-const firstPeriod = 10 * time.Second
+const (
+	// firstPeriod is how long the requests of an inherited partition count as early, once the service has outlived one.
+	// Those that were in flight at the crash are its oldest, so they are sent first. If a crashing message gets its turn
+	// later all the same, it moves once more, and then has fewer messages before it.
+	firstPeriod = 10 * time.Second
+	// aftermath is how long after an error or a timeout the service may still die of that request.
+	aftermath = 5 * time.Second
+)
 
 // Partition identifies a partition.
 type Partition struct {
@@ -44,7 +48,7 @@ type position struct {
 type arrival struct {
 	token    int64
 	at       time.Duration // of its first request
-	finished bool          // a message
+	outlived bool          // a request has ended with a response or a timeout
 }
 
 // NewTravels returns the Travels of a forwarder with at most so many requests in flight.
@@ -62,23 +66,32 @@ func (t *Travels) Start(o Origin, now time.Duration) (early bool) {
 		a = &arrival{token: o.Token, at: now}
 		t.arrivals[o.Partition] = a
 	}
-	return !a.finished || now-a.at < firstPeriod
+	return !a.outlived || now-a.at < firstPeriod
 }
 
-// End takes the result of a request and the verdict on it, and returns the verdict to carry out.
-func (t *Travels) End(o Origin, early bool, r Result, v Verdict) Verdict {
-	if early && (v.Action == Commit || v.Action == DeadLetter) {
-		t.arrivals[o.Partition].finished = true
-	}
-	switch h := &v.History; {
+// End takes the result of a request, the verdict on it and the Reach after it. It returns the verdict to carry out.
+func (t *Travels) End(o Origin, early bool, r Result, v Verdict, reach Reach, now time.Duration) Verdict {
+	h := &v.History
+	switch failed := r.Outcome == Failed || r.Outcome == TimedOut; {
+	case r.Outcome == Abandoned:
+		return v
 	case r.Outcome == Broken:
-		h.travelled = t.hasReturned(o) || h.travelled || h.failedEarly || early
-	case r.Outcome == Failed, r.Outcome == TimedOut: // the service may be about to die of it
-		h.failedEarly = h.failedEarly || early
+		h.travelled = t.hasReturned(o) || h.travelled || early || now < h.blamedUntil
+		return v
 	case r.foundNoService():
-		h.travelled = h.travelled || h.failedEarly
-	case r.Outcome != Abandoned && h.breaks == 0: // the service survives it
+		h.travelled = h.travelled || reach.Since < h.blamedUntil
+		return v
+	case failed && h.blamedUntil <= reach.Since: // its first failure since the service came up
+		if early {
+			h.blamedUntil = max(t.arrivals[o.Partition].at+firstPeriod, now+aftermath)
+		} else if h.travelled {
+			h.blamedUntil = now + aftermath
+		}
+	case r.Outcome == Failed && now > h.blamedUntil, !failed && h.breaks == 0: // the service survives it
 		h.journey = journey{}
+	}
+	if early {
+		t.arrivals[o.Partition].outlived = true
 	}
 	return v
 }
@@ -99,8 +112,8 @@ func (t *Travels) hasReturned(o Origin) bool {
 
 // journey is what Travels has found out about a message.
 type journey struct {
-	failedEarly bool // with an error or a timeout, in one of the first requests of an inherited partition
-	travelled   bool // it may have crashed this service and that of an earlier owner
+	blamedUntil time.Duration // it has had an error or a timeout, which may be the cause of a crash before this time
+	travelled   bool          // it may have crashed this service and that of an earlier owner
 }
 
 // IsSuspect reports whether the message must keep its partition on this forwarder. It implements run.SuspectNote.

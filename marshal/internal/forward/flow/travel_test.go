@@ -13,7 +13,11 @@ func travel(t *Travels, o Origin, h History, outcome Outcome, now time.Duration)
 	if outcome == Accepted {
 		v.Action = Commit
 	}
-	return t.End(o, t.Start(o, now), Result{Outcome: outcome}, v).History
+	var reach Reach
+	if outcome == Down {
+		reach = Reach{Down: true, Since: now}
+	}
+	return t.End(o, t.Start(o, now), Result{Outcome: outcome}, v, reach, now).History
 }
 
 func TestOnlyTheFirstMessagesOfAnInheritedPartitionAreSuspects(t *testing.T) {
@@ -24,7 +28,7 @@ func TestOnlyTheFirstMessagesOfAnInheritedPartitionAreSuspects(t *testing.T) {
 	}
 	assert.False(t, breaks(false, 1, 0))
 	assert.True(t, breaks(true, 2, 0))
-	assert.True(t, breaks(true, 2, time.Hour), "nothing has been finished")
+	assert.True(t, breaks(true, 2, time.Hour), "the service has outlived no request")
 
 	assert.True(t, breaks(true, 3, 2*time.Hour))
 	travel(travels, Origin{Token: 3, Inherited: true}, History{}, Accepted, 2*time.Hour)
@@ -53,6 +57,33 @@ func TestASuspicionEndsWhenTheServiceSurvivesTheMessage(t *testing.T) {
 	h = travel(travels, o, h, Down, 0)
 	assert.True(t, h.IsSuspect())
 	assert.False(t, travel(travels, o, h, Rejected, 0).IsSuspect())
+}
+
+func TestAFailureExplainsOnlyACrashThatFollowsSoon(t *testing.T) {
+	const second = time.Second
+	for _, c := range []struct {
+		outcome           Outcome
+		takes, lastBlamed time.Duration
+	}{{Failed, second, 9 * second}, {Failed, 20 * second, 24 * second}, {TimedOut, timeout, 34 * second}} {
+		for _, crash := range []Outcome{Broken, Down} {
+			travels, o := NewTravels(2), Origin{Inherited: true}
+			h := travels.End(o, travels.Start(o, 0), Result{Outcome: c.outcome}, Verdict{}, Reach{}, c.takes).History
+			assert.True(t, travel(travels, o, h, crash, c.lastBlamed).IsSuspect(), "%+v", c)
+			assert.False(t, travel(travels, o, h, crash, c.lastBlamed+second).IsSuspect(), "%+v", c)
+		}
+	}
+}
+
+func TestASuspectThatKeepsFailingWithoutACrashIsCleared(t *testing.T) {
+	travels, h := NewTravels(2), History{journey: journey{travelled: true}}
+	fails := func(upSince, now time.Duration) bool {
+		h = travels.End(Origin{}, false, Result{Outcome: Failed}, Verdict{History: h}, Reach{Since: upSince}, now).History
+		return h.IsSuspect()
+	}
+	assert.True(t, fails(time.Minute, 2*time.Minute))
+	assert.True(t, fails(3*time.Minute, 4*time.Minute), "the service has restarted")
+	assert.True(t, fails(3*time.Minute, 4*time.Minute+aftermath))
+	assert.False(t, fails(3*time.Minute, 5*time.Minute))
 }
 
 func TestEarlierAnswersMakeOnlyOneDeadLetter(t *testing.T) {

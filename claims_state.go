@@ -111,7 +111,7 @@ func (c *claim) resumeOffsets() map[int32]start.Position {
 	at := maps.Clone(c.carried)
 	for _, p := range c.partitions() {
 		next, finished := p.buffer.Progress()
-		at[p.id] = start.Position{TopicID: p.topicID, Next: next, Reached: p.buffer.Status().Reached, Finished: finished, Epoch: c.epoch}
+		at[p.id] = start.Position{TopicID: p.topicID, Next: next, Reached: p.buffer.Status().Reached, Finished: finished, Token: p.inKafka.Token()}
 	}
 	maps.DeleteFunc(at, func(id int32, p start.Position) bool {
 		return !c.seeks.Empty() && c.seeks.Moved(id, p, c.m.recorded(lease.Key{Topic: c.key.Topic, Partition: id}).TopicID)

@@ -2,6 +2,7 @@ package combine
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -22,7 +23,8 @@ type lateSeek struct {
 	*scene
 	partitions int32
 	tool       *marshal.Marshaler
-	fails      string // part of the error that the late Seek returns, if any
+	fails      string      // part of the error that the late Seek returns, if any
+	stuck      atomic.Bool // the first message of each partition fails
 
 	mu      sync.Mutex
 	handled []string // partition@offset
@@ -69,6 +71,9 @@ func (l *lateSeek) recreate() { must(l.t, l.k.RecreateTopic("t", l.partitions, n
 // work starts a worker that notes each message. Under ExactlyOnce it also emits an output.
 func (l *lateSeek) work(id string) *process {
 	return l.start(id, func(_ context.Context, _ *process, batch []*marshal.Message) error {
+		if batch[0].Offset == 0 && l.stuck.Load() {
+			return errors.New("stuck")
+		}
 		name := fmt.Sprint(batch[0].Partition, "@", batch[0].Offset)
 		l.mu.Lock()
 		l.handled = append(l.handled, name)
@@ -342,6 +347,98 @@ func TestALateSeekThatOverwritesKafkasOffsetSkipsNothing(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		l.assertRecorded(b, 10)
 		assert.Subset(t, l.results()[10:], l.messages(7, 10))
+	})
+}
+
+// playBriefOwner begins with a late Seek on its way, and a worker whose checkpoint covers offsets 1 to 9. Kafka's
+// offset is 0. After f, another worker finishes the partition, and those offsets must have that many outputs each.
+func playBriefOwner(t *testing.T, outputs int, f func(l *lateSeek, a *process, returned <-chan struct{})) {
+	for name, whole := range map[string]bool{"partitions": false, "whole topic": true} {
+		t.Run(name, func(t *testing.T) {
+			playLateSeek(t, 1, func(t *testing.T, l *lateSeek) {
+				l.co = marshal.ConsumerOptions{ExactlyOnce: true, ClaimEntireTopic: whole, CommitInterval: 100 * ms}
+				l.ro = marshal.RunOptions{Concurrency: 4, Order: marshal.OrderByKey}
+				l.stuck.Store(true)
+				returned := l.seekAndRecreate()
+				a := l.workBriefly()
+				require.ElementsMatch(t, l.messages(1, 10), l.results())
+				f(l, a, returned)
+
+				l.stuck.Store(false)
+				last := l.work("last")
+				time.Sleep(20 * time.Second)
+				l.assertRecorded(last, 10)
+				assert.ElementsMatch(t, append(slices.Repeat(l.messages(1, 10), outputs), "0@0"), l.results())
+			})
+		})
+	}
+}
+
+// slowStart delays each request with which a process looks up a start.
+func (l *lateSeek) slowStart(id string) {
+	l.k.Faults().Add(testutil.Fault{Client: id, Do: testutil.DelayAnswers, Delay: 300 * ms, Keys: []kmsg.Key{kmsg.OffsetFetch}})
+}
+
+// killAfterCommit lets a process with a slow start correct the topic ID and commit to Kafka. Neither its position nor
+// a checkpoint gets through.
+func (l *lateSeek) killAfterCommit(p *process) {
+	recorded := func() int64 { return p.m.GetLastPartitionClaim("t", 0).LastOffset }
+	require.EqualValues(l.t, staleOffset, recorded())
+	require.Eventually(l.t, func() bool { return recorded() == 0 }, 5*time.Second, ms, "the first placeholder")
+	time.Sleep(200 * ms)
+	l.k.Faults().Add(testutil.Fault{Client: p.id, Do: testutil.Cut, Keys: []kmsg.Key{kmsg.Produce}})
+	var committed atomic.Bool
+	defer l.k.OnResponse(func(r kmsg.Response) {
+		if _, ok := r.(*kmsg.OffsetCommitResponse); ok {
+			committed.Store(true)
+		}
+	})()
+	require.Eventually(l.t, committed.Load, 5*time.Second, ms, "the commit to Kafka")
+	p.ends = context.DeadlineExceeded
+	p.kill()
+}
+
+func TestABriefOwnerAfterALateSeekRepeatsNoOutput(t *testing.T) {
+	playBriefOwner(t, 1, func(l *lateSeek, a *process, returned <-chan struct{}) {
+		a.stop()
+		<-returned
+		l.slowStart("b")
+		l.killAfterCommit(l.work("b"))
+	})
+}
+
+func TestAnOwnerThatDiesSoonAfterALateSeekRepeatsNoOutput(t *testing.T) {
+	playBriefOwner(t, 1, func(l *lateSeek, a *process, returned <-chan struct{}) {
+		l.slowStart("a")
+		<-returned
+		l.killAfterCommit(a)
+	})
+}
+
+func TestABriefOwnerBeforeALateSeekRepeatsNoOutput(t *testing.T) {
+	playBriefOwner(t, 1, func(l *lateSeek, a *process, returned <-chan struct{}) {
+		a.stop()
+		l.k.Faults().Add(testutil.Fault{Client: "b", Do: testutil.Cut, Keys: []kmsg.Key{kmsg.AddOffsetsToTxn}})
+		b := l.work("b")
+		time.Sleep(500 * ms)
+		b.stop()
+		<-returned
+	})
+}
+
+// The owner knows of a valid Seek, so its commit must keep the next owner from using the checkpoint.
+func TestABriefOwnerPassesOnASeekThatALateOneHides(t *testing.T) {
+	playBriefOwner(t, 2, func(l *lateSeek, a *process, returned <-chan struct{}) {
+		other, err := member(&link{k: l.k}, "other", "other", l.scene)
+		must(l.t, err)
+		defer other.Terminate()
+		time.Sleep(1500 * ms)
+		frozen := l.k.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Freeze, Keys: []kmsg.Key{kmsg.OffsetFetch}})
+		must(l.t, other.Seek(bg, "t", 0, 0))
+		<-returned
+		l.slowStart("a")
+		frozen.Remove()
+		l.killAfterCommit(a)
 	})
 }
 

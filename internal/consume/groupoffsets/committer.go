@@ -45,6 +45,9 @@ func (p *Partition) Init(key lease.Key, topicID lease.TopicID, token int64, sour
 	p.repeats.Store(2)
 }
 
+// Token returns the token that is committed with the offsets.
+func (p *Partition) Token() int64 { return p.token }
+
 // Committed returns the offset last committed to Kafka, or -1.
 func (p *Partition) Committed() int64 { return p.committed.Load() }
 

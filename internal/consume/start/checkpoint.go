@@ -54,6 +54,9 @@ func (c *Starter) loadCheckpoints(ctx context.Context, starts []*start) (loaded 
 		switch progress.Judge(l.found.TopicID, l.found.Mark, l.facts) {
 		case progress.Use:
 			l.checkpoint = &l.found.Set
+			if mark := l.found.Mark; l.recreated && mark.TokenBase == l.facts.TokenBase {
+				l.commitToken = min(l.Token, mark.TokenBase+mark.Offset)
+			}
 		case progress.Unproven:
 			l.unproven = &l.found.Set
 		}
@@ -131,11 +134,9 @@ func (c *Starter) gatherFacts(ctx context.Context, loads []*load) {
 	}
 	_ = c.config.Store.Fetch(ctx, ordinary) // each offset has its own error
 	for i, l := range doubted {
-		l.facts.Token, l.err = offsetrules.TokenOf(ordinary[i].Metadata), ordinary[i].Err
+		l.facts.Token, l.err = offsetrules.SeekBoundOf(ordinary[i].Metadata), ordinary[i].Err
 		if l.found.Mark.TokenBase == l.facts.TokenBase {
 			l.facts.Seek = l.seekMark(l.facts)
-		} else {
-			l.facts.Token = offsetrules.SeekBoundOf(ordinary[i].Metadata)
 		}
 	}
 }

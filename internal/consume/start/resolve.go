@@ -209,7 +209,7 @@ func (c *Starter) resumeAll(ctx context.Context, starts []*start) error {
 		}
 		contested = append(contested, s)
 		commits = append(commits, groupoffsets.Offset{Stray: s.stray, Committed: kafka.Committed{
-			Topic: s.Key.Topic, Partition: s.Key.Partition, Offset: s.next, Reached: s.reached, Metadata: c.config.Store.Metadata(s.TopicID, s.Token),
+			Topic: s.Key.Topic, Partition: s.Key.Partition, Offset: s.next, Reached: s.reached, Metadata: c.config.Store.Metadata(s.TopicID, s.commitToken),
 		}})
 	}
 	_ = c.config.Store.Commit(ctx, commits) // each commit has its own error

@@ -89,7 +89,7 @@ type Position struct {
 	Finished fetch.Finished // by earlier owners
 
 	Committed progress.Set // what the checkpoint covers; the other fields include it
-	Epoch     int64        // of the claim that left the partition here; set only by Claim.Carried
+	Token     int64        // to commit to Kafka with the partition's offsets; see start.commitToken
 }
 
 // Config configures a Starter.
@@ -142,7 +142,11 @@ type start struct {
 	rejected  bool // see progress.Rejects
 
 	carried      bool // next comes from the previous claim in this process
-	carriedEpoch int64
+	carriedToken int64
+
+	// commitToken is the claim's token, or the mark of a checkpoint that was used after a late Seek. Until the
+	// claim has replaced that checkpoint, a higher token would make the next owner ignore it; see seekMark.
+	commitToken int64
 
 	finished  fetch.Finished // by earlier owners
 	hasRanges bool           // see offsetrules.Facts
@@ -157,7 +161,7 @@ type start struct {
 
 // begin starts the partition at s.next.
 func (c *Starter) begin(s *start) {
-	at := Position{TopicID: s.TopicID, Next: s.next, Reached: s.reached, Finished: s.finished}
+	at := Position{TopicID: s.TopicID, Next: s.next, Reached: s.reached, Finished: s.finished, Token: s.commitToken}
 	c.applyCheckpoint(s, &at)
 	s.Claim.Begin(s.Key.Partition, at, s.unrecorded)
 }
@@ -230,7 +234,7 @@ func (c *Starter) RunResolver(ctx context.Context) {
 func (c *Starter) pendingStarts() (starts []*start, unknown bool) {
 	pending, unknown := c.config.Host.Pending()
 	for _, p := range pending {
-		starts = append(starts, &start{Partition: p, next: lease.NoProgress})
+		starts = append(starts, &start{Partition: p, next: lease.NoProgress, commitToken: p.Token})
 	}
 	return starts, unknown
 }
@@ -283,7 +287,7 @@ func (s *start) readCarried() {
 	}
 	s.unrecorded = s.next == lease.NoProgress
 	s.next, s.reached = at.Next, at.Reached
-	s.carried, s.carriedEpoch = true, at.Epoch
+	s.carried, s.carriedToken = true, at.Token
 	if progress.Ranges.Applies(at.TopicID, s.TopicID) && at.Finished.LeaderEpoch >= 0 {
 		s.finished, s.hasRanges = at.Finished, s.hasRanges || len(at.Finished.Ranges) > 0
 	}

@@ -104,17 +104,17 @@ func (c *Starter) startTime(s *start) int64 {
 func (s *start) hidesSeek() bool { return s.displaced && s.SoughtRepeatedly && !s.carried }
 
 // seekMark returns the mark by which a checkpoint is judged. If the last Seek was for another topic ID, its mark
-// says nothing. The checkpoint must then be from the last claim that is known to have run, or from a later one.
-// If the late Seek wrote Kafka's offset, the token is its own and no checkpoint passes. That is intended, because
+// says nothing. The last claim that is known to have run then bounds the Seeks that the checkpoint must follow.
+// If the late Seek wrote Kafka's offset, the bound is its own and no checkpoint passes. That is intended, because
 // the Seek may have erased every trace of a valid one.
 func (s *start) seekMark(f progress.Facts) progress.SeekMark {
 	switch {
 	case s.recreated && s.carried:
-		return progress.SeekMark{Offset: min(f.Seek.Offset, s.carriedEpoch), Exact: true}
-	case s.displaced && !s.hidesSeek():
-		return progress.SeekMark{Offset: min(f.Seek.Offset, max(f.Token-f.TokenBase, 0)), Exact: true}
+		f.Token = s.carriedToken
+	case !s.displaced || s.hidesSeek():
+		return f.Seek
 	}
-	return f.Seek
+	return progress.SeekMark{Offset: min(f.Seek.Offset, max(f.Token-f.TokenBase, 0)), Exact: true}
 }
 
 // originOf classifies Kafka's offset for a start. It disregards Marshal's own if a Seek may have outdated it.

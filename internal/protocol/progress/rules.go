@@ -91,9 +91,8 @@ type Facts struct {
 	TopicID   lease.TopicID
 	TokenBase int64 // of the group's present history
 	Seek      SeekMark
-	// Token is the fencing token of Marshal's last ordinary commit to Kafka, or 0. It matters only for a
-	// checkpoint of an earlier history, whose Seeks have left no other trace. For such a checkpoint it is
-	// the commit's bound on the tokens of those Seeks, if that is lower.
+	// Token is the highest fencing token that a Seek before Marshal's last ordinary commit to Kafka can have
+	// had, or 0. Judge needs it only for a checkpoint of an earlier history, whose Seeks have left no other trace.
 	Token int64
 }
 

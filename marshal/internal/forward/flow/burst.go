@@ -97,15 +97,12 @@ func (b *burst) accepted(q Request, expected bool) bool {
 	b.successes++
 	whileSent, whileQueued := b.limit*(q.began-b.began).Seconds(), b.whileQueued()
 	b.hopeful = b.hopeful || float64(b.successes) > whileQueued
-	exceeds := float64(b.successes) > b.luck()+max(whileSent, whileQueued)
-	if exceeds || b.hopeful && !q.wasRefused() && b.limit >= 2*lowRate { // at a lower limit, frequent bursts would cost too much
-		b.gap = min(b.gap, hopefulBurstGap)
+	if float64(b.successes) <= b.luck()+max(whileSent, whileQueued) {
+		return b.passed
 	}
-	switch {
-	case !exceeds:
-	case expected, b.second:
+	if b.gap = min(b.gap, hopefulBurstGap); expected || b.second {
 		*b = burst{gap: b.gap, takes: b.takes, passed: true}
-	default: // the next comes early
+	} else { // the next comes early
 		b.left, b.limit, b.paced = 0, 0, b.gap-firstBurstGap/2
 		b.taken = int(b.usual * b.paced.Seconds())
 	}

@@ -28,9 +28,9 @@ const (
 
 // Service is what a forwarder knows of its service.
 type Service struct {
-	Err       error         // why it cannot connect; nil if it can
+	Err       error         // why it cannot connect, until the service has responded again; otherwise nil
 	DownFor   time.Duration // how long that has lasted
-	Connected bool          // it has connected at least once
+	Connected bool          // the service has been up at least once
 
 	// Suspects holds the partitions with a message that may have crashed the services of two forwarders. They stay
 	// here, or that message could go round the group and never become a dead letter.

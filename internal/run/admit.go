@@ -126,7 +126,7 @@ func (l *throttle) cpuAdmits(busy int, now time.Duration) bool {
 func (r *Runner[M]) watchScheduler() {
 	governor := &r.throttle.governor
 	for r.ctx.Err() == nil {
-		r.lock()
+		r.lockAndStopSeries()
 		calls, due := r.pool.calls, governor.probeDue
 		r.unlock()
 		if due == 0 {
@@ -140,7 +140,7 @@ func (r *Runner[M]) watchScheduler() {
 		runtime.Gosched() // a timer puts its goroutine ahead of the others, but the network does not
 		p := probe{at: r.config.Clock.Mono(), runnable: clock.Runnable()}
 
-		r.lock()
+		r.lockAndStopSeries()
 		p.busy, p.calls = r.pool.busy, int(r.pool.calls-calls)
 		if governor.observe(p) {
 			r.host.Warn(fmt.Sprintf("CPU starvation: goroutines wait %v for a CPU (GOMAXPROCS is %d), so Run starts fewer handlers than "+
@@ -160,7 +160,7 @@ func (r *Runner[M]) watchLease() {
 	for r.ctx.Err() == nil {
 		// After a suspend of the machine, the lease is invalid before its monotonic deadline.
 		wait := min(r.config.Clock.Until(r.host.LeaseDeadline()), reviewEvery)
-		r.lock()
+		r.lockAndStopSeries()
 		if !r.checkLease().valid {
 			r.interrupt(cause)
 			wait = recheckLease

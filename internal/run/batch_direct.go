@@ -3,7 +3,7 @@ package run
 // Tasks cost more than the rest of a delivery. They are needed only to order messages against others, and
 // to treat some of a batch differently. So if a partition has nothing in the queue and enough for a full
 // batch, that batch starts without tasks. Runner.expand makes them later if anything needs them: another
-// message of the partition, a failure, a skip, a drain. This is to batches what proceed is to Run.
+// message of the partition, a failure, a skip, a drain. This is to batches what a series is to Run.
 
 // directBatch is the content of a batch that has no tasks. Its backup describes the messages, because the
 // handler may be changing them.

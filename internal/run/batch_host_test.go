@@ -302,8 +302,8 @@ func (h *batchHost) requireFinished() {
 		require.Zero(h.t, c.Buffer.Status().Kept, "memory of partition %d", id)
 	}
 	r := h.runner
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	r.lockAndStopSeries()
+	defer r.unlock()
 	require.Zero(h.t, r.active)
 	require.Zero(h.t, r.pool.busy)
 	for _, l := range r.lanes {

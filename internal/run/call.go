@@ -172,7 +172,7 @@ func (c *call[M]) outputs(i int) *output.Entry {
 func (r *Runner[M]) inspectCall(w *worker[M], err error) (res result) {
 	c := &w.call
 	if c.kind == callBatch {
-		r.lock()
+		r.lockAndStopSeries()
 		r.expandCall(c)
 		r.unlock()
 		res = r.batches.inspect(c, err)

@@ -171,7 +171,7 @@ func (r *Runner[M]) recordCrashes() {
 		case <-r.ctx.Done():
 			closed = true // the member may keep its leases, so withdraw the last record
 		}
-		r.lock()
+		r.lockAndStopSeries()
 		active, flush := r.isolation.active, r.isolation.graceEnds != 0 && (*isolatedWorker[M])(r).Idle()
 		if flush {
 			r.isolation.graceEnds = 0
@@ -190,7 +190,7 @@ func (r *Runner[M]) recordCrashes() {
 
 // syncCrashes is called without the lock.
 func (r *Runner[M]) syncCrashes(w *lease.World, s *extension.State) []lease.Directive {
-	r.lock()
+	r.lockAndStopSeries()
 	defer r.unlock()
 	directives, changed := r.isolation.policy.Sync(isolate.Log{World: w, State: s}, r.config.Clock.Mono())
 	r.isolation.active = r.isolation.policy.Active()

@@ -18,7 +18,7 @@ type Finding[M any] struct {
 // for one key or for their batch, or are postponed. A partition may have postponed messages beside another
 // of the waits. The caller must ask regularly.
 func (r *Runner[M]) Findings(now time.Duration) (letters, waits []Finding[M]) {
-	r.lock()
+	r.lockAndStopSeries()
 	defer r.unlock()
 	view := workerView{
 		now: now, paused: r.throttle.pauses.StartAt(outage.Handler) > now, rateReason: r.rateReason(),

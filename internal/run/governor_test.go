@@ -83,8 +83,8 @@ func TestBlockedHandlersReachConcurrency(t *testing.T) {
 		h.add(6000)
 		settle(200 * time.Millisecond)
 		assert.Equal(t, 5000, h.runner.InFlight(&h.partition).Calls)
-		h.runner.mu.Lock()
-		defer h.runner.mu.Unlock()
+		h.runner.lockAndStopSeries()
+		defer h.runner.unlock()
 		assert.Zero(t, h.runner.throttle.governor.probeDue, "nothing is left to measure")
 	})
 }

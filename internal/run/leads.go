@@ -60,7 +60,7 @@ func (r *Runner[M]) watchLeads() {
 // checkLeads replaces the leads that are blocked, and adds one if there is room. It is called without the lock.
 func (r *Runner[M]) checkLeads() {
 	idleCPU := r.runnable() == 0 // if all were busy, this goroutine would have displaced another
-	r.lock()
+	r.lockAndStopSeries()
 	defer r.unlock()
 	p, now := &r.pool, r.config.Clock.Mono()
 	p.watching = false

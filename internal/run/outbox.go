@@ -271,7 +271,7 @@ func (o *outbox[M]) wakeBy(at, now time.Duration) {
 
 // advance passes due retries to the sink. It is called without the lock.
 func (o *outbox[M]) advance() {
-	o.runner.lock()
+	o.runner.lockAndStopSeries()
 	defer o.runner.unlock()
 	o.timerAt = clock.Never
 	o.schedule(o.runner.config.Clock.Mono())
@@ -287,7 +287,7 @@ func (o *outbox[M]) schedule(now time.Duration) {
 func (o *outbox[M]) LeaseValid() bool { return o.runner.checkLease().valid }
 
 func (o *outbox[M]) Take(maxBytes int, accept func(*output.Input) bool) []*output.Entry {
-	o.runner.lock()
+	o.runner.lockAndStopSeries()
 	defer o.runner.unlock()
 	if !o.queue.Ready() {
 		return nil
@@ -306,7 +306,7 @@ func (o *outbox[M]) TakeMore(maxBytes int, accept func(*output.Input) bool) []*o
 	if !o.queue.HasMore() { // the lock would stop every series
 		return nil
 	}
-	o.runner.lock()
+	o.runner.lockAndStopSeries()
 	defer o.runner.unlock()
 	c := o.runner.checkLease()
 	if !c.valid {
@@ -316,14 +316,14 @@ func (o *outbox[M]) TakeMore(maxBytes int, accept func(*output.Input) bool) []*o
 }
 
 func (o *outbox[M]) Unpack(entries []*output.Entry) []*output.Entry {
-	o.runner.lock()
+	o.runner.lockAndStopSeries()
 	defer o.runner.unlock()
 	defer o.wake(false) // for the keys that no longer wait for others
 	return o.queue.Unpack(entries)
 }
 
 func (o *outbox[M]) Separate() {
-	o.runner.lock()
+	o.runner.lockAndStopSeries()
 	defer o.runner.unlock()
 	o.queue.Separate(o.runner.config.Clock.Mono())
 	o.wake(false)
@@ -331,7 +331,7 @@ func (o *outbox[M]) Separate() {
 
 func (o *outbox[M]) Settle(entries []*output.Entry) {
 	r := o.runner
-	r.lock()
+	r.lockAndStopSeries()
 	defer r.unlock()
 	now, urgent := r.config.Clock.Mono(), false
 	for i, e := range entries {

@@ -91,28 +91,6 @@ func (p *pool[M]) wakeIdle() {
 	p.idle = p.idle[:last]
 }
 
-// lock begins a critical section in which no series runs. Workers take mu directly between their calls, and stop
-// the series of others only if they have a failure to report.
-func (r *Runner[M]) lock() {
-	r.mu.Lock()
-	r.stopAllSeries()
-}
-
-// unlock ends a critical section. Any may have made work, so this is where a worker is woken for it.
-// That worker's own unlock wakes the next.
-func (r *Runner[M]) unlock() {
-	r.recruit()
-	r.mu.Unlock()
-}
-
-// recruit makes sure that work does not wait for long while a worker is free.
-func (r *Runner[M]) recruit() {
-	if r.pool.wantsWorker() {
-		r.wakeWorker()
-	}
-	r.watchLeads()
-}
-
 // wakeWorker wakes one worker if there is work for it.
 func (r *Runner[M]) wakeWorker() {
 	switch p := &r.pool; {
@@ -140,7 +118,7 @@ func (r *Runner[M]) hasWork() bool {
 
 // SetConcurrency replaces Options.Concurrency. Running calls are not affected.
 func (r *Runner[M]) SetConcurrency(n int) {
-	r.lock()
+	r.lockAndStopSeries()
 	defer r.unlock()
 	r.pool.setConcurrency(n)
 }

@@ -188,7 +188,7 @@ func TestALongDelayIsBoundedAndLeavesTheWorkerIdle(t *testing.T) {
 		pass(50 * time.Minute)
 		assert.Equal(t, calls, h.runner.Stats().HandlerTime.Count)
 		assert.Equal(t, 500, h.claims[0].Buffer.Status().Taken)
-		h.runner.lock()
+		h.runner.lockAndStopSeries()
 		assert.Zero(t, h.runner.lanes[h.claims[0].Key].Value.slabs, "record batches that are kept in memory")
 		h.runner.unlock()
 
@@ -349,7 +349,7 @@ func TestOnlyAShortPostponementProlongsTheWatchAfterACrash(t *testing.T) {
 			h := startHost(t, Config[message]{Handler: func(context.Context, *message) error { return Postpone(delay) }})
 			h.add(1)
 			pass(time.Second)
-			h.runner.lock()
+			h.runner.lockAndStopSeries()
 			defer h.runner.unlock()
 			assert.Equal(t, want, (*isolatedWorker[message])(h.runner).Retrying(h.partition.claim(), 0))
 		})

@@ -94,7 +94,7 @@ func (l *rateLimit) limitBatch(size int) int {
 // SetRateLimit replaces Options.RateLimit.
 func (r *Runner[M]) SetRateLimit(perSecond float64) {
 	all := r.host.Partitions()
-	r.lock()
+	r.lockAndStopSeries()
 	defer r.unlock()
 	r.throttle.rate.set(perSecond, r.config.Fetcher.Partitions(), all, r.config.Clock.Mono())
 }
@@ -103,14 +103,14 @@ func (r *Runner[M]) SetRateLimit(perSecond float64) {
 // lock.
 func (r *Runner[M]) watchPartitions() {
 	l := &r.throttle.rate
-	r.lock()
+	r.lockAndStopSeries()
 	limited := l.perSecond > 0
 	r.unlock()
 	if !limited {
 		return
 	}
 	all := r.host.Partitions()
-	r.lock()
+	r.lockAndStopSeries()
 	defer r.unlock()
 	if l.perSecond > 0 && all != l.all {
 		l.share(l.owned, all, r.config.Clock.Mono())

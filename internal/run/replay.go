@@ -36,7 +36,7 @@ func (r *Runner[M]) DeadLetterTopic() string { return r.config.DeadLetterTopic }
 // Replay makes p follow the group's requests for it, and returns the outcomes that they lack. It starts
 // on new requests, and drops the messages that have got an outcome elsewhere or whose request is gone.
 func (r *Runner[M]) Replay(p *Partition[M], requests []*extension.ReplayRequest) []extension.ReplayResult {
-	r.lock()
+	r.lockAndStopSeries()
 	defer r.unlock()
 	if p.replays == nil {
 		p.replays = &replayBook{room: make(chan struct{}, 1)}
@@ -137,7 +137,7 @@ type oversized struct {
 // the worker's. It would otherwise wait for as long as blocked keys or postponed messages keep them full.
 func (r *Runner[M]) awaitReplayRoom(s *source[M], refused oversized) (q *replayRequest, offsets []int64, room int, strict bool) {
 	p := s.partition.replays
-	r.lock()
+	r.lockAndStopSeries()
 	defer r.unlock()
 	for !s.ended() && !r.stopping() {
 		if limit := r.config.Fetcher.Share() / 2; p.hasRoom(limit) {
@@ -156,7 +156,7 @@ func (r *Runner[M]) awaitReplayRoom(s *source[M], refused oversized) (q *replayR
 		case <-s.ctx.Done():
 		case <-time.After(reviewEvery): // other partitions may have released memory
 		}
-		r.lock()
+		r.lockAndStopSeries()
 	}
 	p.reading = false
 	return nil, nil, 0, false
@@ -181,7 +181,7 @@ func (r *Runner[M]) replaysHoldTooMuch() bool {
 func (r *Runner[M]) addReplayed(s *source[M], q *replayRequest, found []reread) {
 	p := s.partition
 	finished := p.Buffer.FinishedNow()
-	r.lock()
+	r.lockAndStopSeries()
 	defer r.unlock()
 	if s.ended() {
 		return

@@ -125,7 +125,7 @@ func (r *Runner[M]) honour(err *callError, f *failure, now time.Duration) time.D
 // PauseError describes a lasting pause after Unavailable, or returns nil. The pause outlives the message
 // that caused it, if that is skipped or its partition moves.
 func (r *Runner[M]) PauseError(now time.Duration) error {
-	r.lock()
+	r.lockAndStopSeries()
 	defer r.unlock()
 	since, until := r.throttle.pauses.Period()
 	if left := until - now; left > 0 && now-since >= problems.LastsAfter {

@@ -39,9 +39,9 @@ type Runner[M any] struct {
 	newSink  func(*kafka.Client) output.Sink                                            // likewise
 	runnable func() int                                                                 // likewise
 
-	mu          sync.Mutex // use lock and unlock
-	started     bool       // Run has been called
-	terminating bool       // Stop has been called
+	mu          runnerMutex
+	started     bool // Run has been called
+	terminating bool // Stop has been called
 	alarm       alarm
 
 	// the messages
@@ -146,7 +146,7 @@ func (r *Runner[M]) Run() error {
 	}
 	r.wg.Go(r.watchScheduler)
 	defer r.close()
-	r.lock()
+	r.lockAndStopSeries()
 	r.started = true
 	if r.config.Transactions != nil {
 		r.startSink()
@@ -163,7 +163,7 @@ func (r *Runner[M]) Run() error {
 
 // Stop keeps any further call from starting. The host must then signal Changed.
 func (r *Runner[M]) Stop() {
-	r.lock()
+	r.lockAndStopSeries()
 	defer r.unlock()
 	r.terminating = true
 }
@@ -171,7 +171,7 @@ func (r *Runner[M]) Stop() {
 // TryAttach schedules the host's ready partitions on the caller's goroutine, which saves a goroutine
 // switch. It does not wait for the lock. If it returns false, the host must signal Changed.
 func (r *Runner[M]) TryAttach() bool {
-	if !r.mu.TryLock() {
+	if !r.tryLockBesideSeries() {
 		return false
 	}
 	defer r.unlock()
@@ -203,7 +203,7 @@ func (r *Runner[M]) supervise() {
 		if r.config.Clock.Mono() >= reviewAt {
 			r.watchPartitions()
 		}
-		r.lock()
+		r.lockAndStopSeries()
 		if !r.attachReady() {
 			r.unlock()
 			return
@@ -269,7 +269,7 @@ func (r *Runner[M]) shutDown() {
 
 // awaitDrain waits until no task is running and no output is pending, for at most DrainTimeout.
 func (r *Runner[M]) awaitDrain() {
-	r.lock()
+	r.lockAndStopSeries()
 	running := r.awaited()
 	if r.outbox != nil {
 		r.outbox.wake(true)
@@ -288,7 +288,7 @@ func (r *Runner[M]) awaitDrain() {
 func (r *Runner[M]) close() {
 	<-r.config.Closed
 	r.cancel(r.config.ErrTerminated)
-	r.lock()
+	r.lockAndStopSeries()
 	for len(r.pool.idle) > 0 {
 		r.pool.wakeIdle()
 	}

@@ -16,7 +16,7 @@ import (
 //
 // Two rules keep the rest of the runner from having to know:
 //   - No other worker takes work from the partition, until the lead is back or has been replaced.
-//   - Runner.lock stops every series, and records what it has finished. What remains is an ordinary running
+//   - Runner.lockAndStopSeries records what each series has finished. What remains is an ordinary running
 //     task. So whoever changes a limit or looks at the tasks finds them as if there had been no series.
 
 // A series is a partition's turn. It decodes no further chunk after this time, or this many calls.

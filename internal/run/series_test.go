@@ -20,7 +20,7 @@ import (
 
 // onCPUs makes the runner believe in so many CPUs. If they are busy, a short sleep stands for computing.
 func (h *batchHost) onCPUs(cpus int, busy bool) {
-	h.runner.lock()
+	h.runner.lockAndStopSeries()
 	defer h.runner.unlock()
 	h.runner.pool.cpus = cpus
 	h.runner.runnable = func() int {
@@ -33,15 +33,15 @@ func (h *batchHost) onCPUs(cpus int, busy bool) {
 
 // warmUp makes the runner believe that many calls have taken this long.
 func (h *batchHost) warmUp(took time.Duration) {
-	h.runner.lock()
+	h.runner.lockAndStopSeries()
 	defer h.runner.unlock()
 	h.runner.pool.meter.ShortCalls(1000, 1000*took)
 }
 
 // series returns the number of series, without stopping them.
 func (h *batchHost) series() int {
-	h.runner.mu.Lock()
-	defer h.runner.mu.Unlock()
+	h.runner.lockBesideSeries()
+	defer h.runner.unlockWithoutWaking()
 	return h.runner.pool.series
 }
 

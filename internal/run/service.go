@@ -52,7 +52,7 @@ func (r *Runner[M]) Service(othersAreDown bool) (withdraw.Service, bool) {
 	if r == nil {
 		return withdraw.Service{}, false
 	}
-	r.lock()
+	r.lockAndStopSeries()
 	defer r.unlock()
 	if r.steering == nil || r.steering.service == nil {
 		return withdraw.Service{}, false

@@ -12,7 +12,7 @@ import (
 // Skip drops a message that the runner has decoded. The partition must be closed until the caller has
 // also excluded the offset from its buffer.
 func (r *Runner[M]) Skip(p *Partition[M], offset int64) {
-	r.lock()
+	r.lockAndStopSeries()
 	defer r.unlock()
 	r.skip(p, offset)
 }
@@ -64,7 +64,7 @@ func (r *Runner[M]) skipActive(t *task[M]) {
 	ctx, limit := c.ctx, max(r.config.DrainTimeout, abandonAfter)
 	ctx.cancel(r.config.ErrSkipped)
 	time.AfterFunc(limit, func() {
-		r.lock()
+		r.lockAndStopSeries()
 		defer r.unlock()
 		if c.ctx == ctx && !c.abandoned && r.ctx.Err() == nil { // neither the call nor Run has returned
 			r.abandonCall(c, j, limit)

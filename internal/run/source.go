@@ -85,7 +85,7 @@ func (r *Runner[M]) attach(p *Partition[M]) {
 
 // Drop cancels the running tasks of a partition that has ended, and forgets the others.
 func (r *Runner[M]) Drop(p *Partition[M]) {
-	r.lock()
+	r.lockAndStopSeries()
 	defer r.unlock()
 	l := r.lanes[p.Key]
 	if l == nil || l.Value == nil || l.Value.partition != p {
@@ -279,7 +279,7 @@ func (r *Runner[M]) assignKeys(s *source[M], tasks []*task[M], next int) {
 	defer func() {
 		if next < len(tasks) {
 			err := inspect(Permanent(fmt.Errorf("key function: %w", newPanicError(recover()))))
-			r.lock()
+			r.lockAndStopSeries()
 			defer r.unlock()
 			j := &tasks[next].Value
 			j.own(j.record)
@@ -295,7 +295,7 @@ func (r *Runner[M]) assignKeys(s *source[M], tasks []*task[M], next int) {
 	}
 	next = len(tasks)
 
-	r.lock()
+	r.lockAndStopSeries()
 	defer r.unlock()
 	s.keyingAt = 0
 	if s.ended() {

@@ -50,7 +50,7 @@ func (h *Histogram) add(d time.Duration) { h[bits.Len64(uint64(max(d-1, 0)/first
 
 // Stats returns the counters.
 func (r *Runner[M]) Stats() Stats {
-	r.lock()
+	r.lockAndStopSeries()
 	defer r.unlock()
 	if r.outbox != nil {
 		r.stats.PendingOutputs = int64(r.outbox.queue.Outputs())
@@ -60,7 +60,7 @@ func (r *Runner[M]) Stats() Stats {
 
 // Cost returns what the handler calls of p have taken so far.
 func (r *Runner[M]) Cost(p *Partition[M]) extension.HandlerCost {
-	r.lock()
+	r.lockAndStopSeries()
 	defer r.unlock()
 	return p.cost
 }
@@ -79,7 +79,7 @@ type InFlight struct {
 
 // InFlight describes the running tasks of p, including those left from an earlier claim.
 func (r *Runner[M]) InFlight(p *Partition[M]) InFlight {
-	r.lock()
+	r.lockAndStopSeries()
 	defer r.unlock()
 	f := InFlight{Oldest: p.Buffer.Position(), Timeout: r.config.Timeout}
 	l := r.lanes[p.Key]
@@ -117,7 +117,7 @@ func (r *Runner[M]) HasUnwritten(p *Partition[M]) bool {
 	if r == nil {
 		return false
 	}
-	r.lock()
+	r.lockAndStopSeries()
 	defer r.unlock()
 	l := r.lanes[p.Key]
 	return l != nil && l.Value != nil && l.Value.outputs != nil && l.Value.outputs.input.Bytes() > 0
@@ -125,7 +125,7 @@ func (r *Runner[M]) HasUnwritten(p *Partition[M]) bool {
 
 // Starved returns the number of calls so far, and whether p has work while every worker is busy.
 func (r *Runner[M]) Starved(p *Partition[M]) (calls int64, starved bool) {
-	r.lock()
+	r.lockAndStopSeries()
 	defer r.unlock()
 	l := r.lanes[p.Key]
 	return r.pool.calls, l != nil && l.Ready() && r.pool.allBusy()
@@ -152,7 +152,7 @@ type Trouble[M any] struct {
 // Troubles returns the partitions with a lasting failure or a running key function, in no order.
 // Heartbeats wait for the lock, so the caller does the sorting and formatting.
 func (r *Runner[M]) Troubles(now time.Duration) (all []Trouble[M]) {
-	r.lock()
+	r.lockAndStopSeries()
 	defer r.unlock()
 	r.diagnosis.streaks.update(false, r.stats.Handled, now)
 	for _, l := range r.lanes {

@@ -55,9 +55,9 @@ func (r *Runner[M]) next(w *worker[M], err error) bool {
 // exchange is the part of next that needs the lock, and takes it. fresh is as for await.
 func (r *Runner[M]) exchange(w *worker[M], res result, check leaseCheck, fresh bool) bool {
 	c := &w.call
-	if !r.mu.TryLock() {
+	if !r.tryLockBesideSeries() {
 		fresh = false
-		r.mu.Lock()
+		r.lockBesideSeries()
 	}
 	defer r.unlock()
 	if w.series.source != nil {
@@ -105,15 +105,14 @@ func (r *Runner[M]) await(w *worker[M], check leaseCheck, fresh bool) bool {
 	return true
 }
 
-// park releases the lock until w is recruited. It wakes no other worker, which could do no more than w.
+// park releases the lock until w is woken. It wakes no other worker, which could do no more than w.
 func (r *Runner[M]) park(w *worker[M]) {
 	p := &r.pool
 	p.stepDown(w)
 	p.idle = append(p.idle, w)
-	r.watchLeads()
-	r.mu.Unlock()
+	r.unlockWithoutWaking()
 	<-w.wake
-	r.mu.Lock()
+	r.lockBesideSeries()
 	p.waking = false
 }
 

@@ -9,7 +9,7 @@ import (
 
 // Unless the pace is Slow, only a few workers take tasks, at most one for each CPU. They are the leads. Any call
 // can still block, so checkLeads replaces a lead whose call has lasted leadTimeout.
-const leadTimeout = time.Millisecond
+const leadTimeout = pace.LongCall
 
 // mayWork reports whether w may take a task. w is nil for a worker that has yet to be woken.
 func (p *pool[M]) mayWork(w *worker[M]) bool {
@@ -26,12 +26,6 @@ func (p *pool[M]) mayWork(w *worker[M]) bool {
 	return true
 }
 
-// wantsWorker reports whether new work is worth waking a worker at once. A few quick calls take less time than
-// that, so they get a further lead only from checkLeads.
-func (p *pool[M]) wantsWorker() bool {
-	return len(p.leads) == 0 || p.meter.Pace() != pace.Quick && p.mayWork(nil)
-}
-
 // noteLead is called when w starts a call.
 func (p *pool[M]) noteLead(w *worker[M]) {
 	if p.meter.Pace() == pace.Slow {
@@ -44,35 +38,30 @@ func (p *pool[M]) noteLead(w *worker[M]) {
 // stepDown notes that w takes no further task for now. It must not have a series.
 func (p *pool[M]) stepDown(w *worker[M]) {
 	if w.leads {
-		w.leads, w.lastSeries = false, nil
+		w.leads = false
 		p.leads = slices.DeleteFunc(p.leads, func(lead *worker[M]) bool { return lead == w })
 	}
 }
 
 // watchLeads schedules checkLeads if anything waits for the leads.
 func (r *Runner[M]) watchLeads() {
-	if p := &r.pool; !p.watching && (p.series > 0 || !p.wantsWorker() && r.hasWork()) {
+	if p := &r.pool; !p.watching && (p.series > 0 || !p.mayWork(nil) && r.hasWork()) {
 		p.watching = true
 		time.AfterFunc(leadTimeout, r.checkLeads)
 	}
 }
 
-// checkLeads replaces the leads that are blocked, and adds one if there is room. It is called without the lock.
+// checkLeads replaces the leads that are blocked. It is called without the lock.
 func (r *Runner[M]) checkLeads() {
-	idleCPU := r.runnable() == 0 // if all were busy, this goroutine would have displaced another
 	r.lockAndStopSeries()
 	defer r.unlock()
 	p, now := &r.pool, r.config.Clock.Mono()
 	p.watching = false
-	p.meter.Sample(idleCPU && !p.allBusy() && (p.series > 0 || r.hasWork()))
 	for _, w := range slices.Backward(p.leads) {
 		if now-w.call.startedAt >= leadTimeout {
 			r.endSeries(w)
 			p.stepDown(w)
-			p.meter.Blocked()
+			p.meter.Call(leadTimeout) // it may never end
 		}
-	}
-	if p.mayWork(nil) {
-		r.wakeWorker()
 	}
 }

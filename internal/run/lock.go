@@ -22,7 +22,7 @@ func (r *Runner[M]) tryLockBesideSeries() bool { return (*sync.Mutex)(&r.mu).Try
 // unlock ends a critical section. Any may have made work, so this is where a worker is woken for it.
 // That worker's own unlock wakes the next.
 func (r *Runner[M]) unlock() {
-	if r.pool.wantsWorker() {
+	if r.pool.mayWork(nil) {
 		r.wakeWorker()
 	}
 	r.unlockWithoutWaking()

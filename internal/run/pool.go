@@ -15,11 +15,10 @@ type worker[M any] struct {
 	call   call[M]
 	backup batchBackup // of a single message on its first attempt
 
-	contexts   []callContext // unused ones; see newContext
-	series     series[M]
-	lastSeries *source[M] // its source, until Runner.nextLane moves on
-	yieldDue   bool
-	yieldAt    time.Duration // Mono; see Runner.yield
+	contexts []callContext // unused ones; see newContext
+	series   series[M]
+	yieldDue bool
+	yieldAt  time.Duration // Mono; see Runner.yield
 }
 
 func newWorker[M any]() *worker[M] {
@@ -56,10 +55,8 @@ type pool[M any] struct {
 	cpus     int
 	meter    pace.Meter
 	leads    []*worker[M]
-	series   int      // leads that have one
-	watching bool     // Runner.checkLeads is scheduled
-	turn     *lane[M] // quick calls stay with it until calls reaches turnEnds
-	turnEnds int64
+	series   int  // leads that have one
+	watching bool // Runner.checkLeads is scheduled
 }
 
 // hasSurplus reports whether workers must end, because Concurrency has been lowered.

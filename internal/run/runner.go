@@ -37,7 +37,6 @@ type Runner[M any] struct {
 	drained  chan struct{}                                                              // signalled when nothing is left to wait for in a shutdown
 	reread   func(*fetch.Partition, context.Context, []int64, func(*record) bool) error // tests replace it
 	newSink  func(*kafka.Client) output.Sink                                            // likewise
-	runnable func() int                                                                 // likewise
 
 	mu          runnerMutex
 	started     bool // Run has been called
@@ -103,7 +102,7 @@ func New[M any](ctx context.Context, host Host[M], config Config[M]) *Runner[M] 
 	}
 	r := &Runner[M]{
 		config: config, host: host, seed: maphash.MakeSeed(), stop: ctx, drained: make(chan struct{}, 1),
-		reread: (*fetch.Partition).Reread, newSink: newAtLeastOnce, runnable: clock.Runnable,
+		reread: (*fetch.Partition).Reread, newSink: newAtLeastOnce,
 		alarm:   alarm{sooner: make(chan struct{}, 1)},
 		lanes:   map[lease.Key]*lane[M]{},
 		letters: letterQueue[M]{writesDue: make(chan struct{}, 1)},

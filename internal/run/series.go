@@ -19,16 +19,12 @@ import (
 //   - Runner.lockAndStopSeries records what each series has finished. What remains is an ordinary running
 //     task. So whoever changes a limit or looks at the tasks finds them as if there had been no series.
 
-// A series is a partition's turn. It decodes no further chunk after this time, or this many calls.
 const (
-	seriesTime  = 2 * time.Millisecond
+	// seriesCalls ends a partition's turn: a series decodes no further chunk after so many calls. checkLeads ends a
+	// turn of longer calls sooner.
 	seriesCalls = 1024
-)
-
-// These limit what a series collects before the runner learns of it.
-const (
-	seriesBytes   = 512 << 10 // of messages and outputs, beyond what the partition held at its start
-	seriesEntries = 64        // for the outbox, which should get them while they are in the CPU's cache
+	// seriesBytes limits the messages and outputs that a series collects, beyond what the partition held at its start.
+	seriesBytes = 512 << 10
 )
 
 // series is the state of a worker's series.
@@ -39,9 +35,8 @@ type series[M any] struct {
 	// While running is set, mu also guards the worker's call, its task and the source.
 	mu      sync.Mutex
 	running bool
-	endsAt  time.Duration // Mono
-	room    int           // bytes
-	key     keyqueue.Key  // of the current message
+	room    int          // bytes
+	key     keyqueue.Key // of the current message
 
 	// These describe the calls that have succeeded.
 	times     Durations
@@ -71,12 +66,9 @@ func (r *Runner[M]) beginSeries(w *worker[M], t *task[M]) {
 		return
 	}
 	w.series = series[M]{
-		source: s, running: true, endsAt: w.call.startedAt + seriesTime, key: t.Key,
+		source: s, running: true, key: t.Key,
 		room: min(seriesBytes, r.config.Fetcher.Share(), s.partition.Buffer.Room()), packer: w.series.packer,
 		yields: r.pool.meter.Pace() == pace.Quick && len(r.pool.leads) >= r.pool.cpus,
-	}
-	if w.lastSeries == s { // the turn was interrupted, and only its chunk is left
-		w.series.endsAt = 0
 	}
 	w.series.packer.Reset()
 	if s.outputs != nil {
@@ -100,7 +92,7 @@ func (r *Runner[M]) continueSeries(w *worker[M], check leaseCheck) bool {
 	if !series.running {
 		return false
 	}
-	if series.atLimit(c.outputs(0), check.now) {
+	if series.atLimit(c.outputs(0)) {
 		w.yieldDue = series.yields
 		return false
 	}
@@ -127,11 +119,8 @@ func (r *Runner[M]) continueSeries(w *worker[M], check leaseCheck) bool {
 }
 
 // atLimit reports whether the call that has just returned these outputs must be the last.
-func (s *series[M]) atLimit(outputs *output.Entry, now time.Duration) bool {
-	if len(s.source.decoded) == 0 && (now >= s.endsAt || s.times.Count >= seriesCalls) {
-		return true
-	}
-	return len(s.packer.Handled) >= seriesEntries || outputs != nil && outputs.Size() >= s.room
+func (s *series[M]) atLimit(outputs *output.Entry) bool {
+	return len(s.source.decoded) == 0 && s.times.Count >= seriesCalls || outputs != nil && outputs.Size() >= s.room
 }
 
 // finish commits the message of c, unless only the outbox can do that. It leaves the rest to stopSeries.
@@ -210,7 +199,7 @@ func (r *Runner[M]) endSeries(w *worker[M]) {
 		return
 	}
 	r.stopSeries(w)
-	w.series.source, w.lastSeries, s.inSeries = nil, s, false
+	w.series.source, s.inSeries = nil, false
 	r.pool.series--
 	if s.lane.Value == s {
 		r.queue.Wake(s.lane)

@@ -18,24 +18,18 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// onCPUs makes the runner believe in so many CPUs. If they are busy, a short sleep stands for computing.
-func (h *batchHost) onCPUs(cpus int, busy bool) {
+// onCPUs makes the runner believe in so many CPUs. A short sleep stands for computing.
+func (h *batchHost) onCPUs(cpus int) {
 	h.runner.lockAndStopSeries()
 	defer h.runner.unlock()
 	h.runner.pool.cpus = cpus
-	h.runner.runnable = func() int {
-		if busy {
-			return 1
-		}
-		return 0
-	}
 }
 
 // warmUp makes the runner believe that many calls have taken this long.
 func (h *batchHost) warmUp(took time.Duration) {
 	h.runner.lockAndStopSeries()
 	defer h.runner.unlock()
-	h.runner.pool.meter.ShortCalls(1000, 1000*took)
+	h.runner.pool.meter.ShortCalls(5000, 5000*took)
 }
 
 // series returns the number of series, without stopping them.
@@ -138,15 +132,11 @@ func TestACallThatBlocksInASeriesHoldsBackOnlyItsKey(t *testing.T) {
 	})
 }
 
-func TestShortCallsGetTheWorkersThatHelp(t *testing.T) {
+func TestShortCallsGetAWorkerForEachCPU(t *testing.T) {
 	const took, messages = 20 * time.Microsecond, 2400
-	for name, c := range map[string]struct {
-		partitions, workers, series int
-		compute                     bool
-	}{
-		"computing on many partitions": {partitions: 4, compute: true, workers: 4, series: 4},
-		"computing on one partition":   {partitions: 1, compute: true, workers: 4},
-		"waiting":                      {partitions: 4, workers: 16},
+	for name, c := range map[string]struct{ partitions, series int }{
+		"many partitions": {partitions: 4, series: 4},
+		"one partition":   {partitions: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -159,7 +149,7 @@ func TestShortCallsGetTheWorkersThatHelp(t *testing.T) {
 					time.Sleep(took)
 					return nil
 				})
-				h.onCPUs(4, c.compute)
+				h.onCPUs(4)
 				h.warmUp(took)
 				h.expireIn(0)
 				for id := range c.partitions {
@@ -168,7 +158,7 @@ func TestShortCallsGetTheWorkersThatHelp(t *testing.T) {
 				pass(0)
 				h.expireIn(time.Hour)
 				pass(2*leadTimeout + 5*took/2)
-				assert.EqualValues(t, c.workers, running.Load())
+				assert.EqualValues(t, 4, running.Load())
 				assert.Equal(t, c.series, h.series())
 				pass(time.Second)
 				h.requireFinished()
@@ -184,6 +174,28 @@ func TestShortCallsGetTheWorkersThatHelp(t *testing.T) {
 		})
 	}
 	assert.LessOrEqual(t, pace.ShortCall, firstBucket)
+}
+
+// A wait that ends before leadTimeout holds back every key of a series, so it must count in full.
+func TestRareWaitsDoNotHoldUpAPartition(t *testing.T) {
+	const messages = 20_000
+	for _, c := range []struct {
+		wait time.Duration
+		each int64
+	}{{100 * time.Microsecond, 20}, {500 * time.Microsecond, 200}, {900 * time.Microsecond, 300}} {
+		synctest.Test(t, func(t *testing.T) {
+			h := startEmitting(t, emitSetup{}, func(_ *emitHost, _ context.Context, m *message) error {
+				if m.Offset%c.each == 0 {
+					time.Sleep(c.wait)
+				}
+				return nil
+			})
+			h.produce(0, messages, 10_007)
+			allWaits := time.Duration(messages/c.each) * c.wait
+			pass(allWaits / 4)
+			assert.EqualValues(t, messages, h.runner.Stats().Handled, "%v in one call of %d", c.wait, c.each)
+		})
+	}
 }
 
 // slowHost is a Host that takes time under the runner's lock, as waking a thread does on some machines.
@@ -219,6 +231,7 @@ func TestSeriesTakeTurns(t *testing.T) {
 				}
 				return nil
 			})
+			h.onCPUs(1)
 			h.warmUp(0)
 			h.expireIn(0)
 			h.produce(0, 3000, 10)
@@ -294,7 +307,7 @@ func playSeries(t *testing.T, seed uint64) {
 		advance(handled, positionOf(m))
 		return nil
 	})
-	h.onCPUs(upTo(3), true)
+	h.onCPUs(upTo(3))
 	h.warmUp(took)
 	for id := range s.partitions {
 		h.produce(id, messages/s.partitions, int(keys))

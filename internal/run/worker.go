@@ -1,7 +1,5 @@
 package run
 
-import "github.com/kafka-marshal/marshal/internal/run/pace"
-
 // work makes calls until the runner stops. After a panic or runtime.Goexit in a call, a new goroutine
 // takes over w with that failure as err. It is called without the lock.
 func (r *Runner[M]) work(w *worker[M], err error) {
@@ -60,7 +58,7 @@ func (r *Runner[M]) exchange(w *worker[M], res result, check leaseCheck, fresh b
 		r.lockBesideSeries()
 	}
 	defer r.unlock()
-	if w.series.source != nil {
+	if w.leads && w.series.source != nil {
 		fresh = false
 		r.endSeries(w)
 	}
@@ -131,7 +129,7 @@ func (r *Runner[M]) step(w *worker[M], check leaseCheck) bool {
 	case r.startFromLine(w, check):
 		return true
 	}
-	l := r.nextLane(w)
+	l := r.queue.Next()
 	if l == nil {
 		return false
 	}
@@ -141,20 +139,6 @@ func (r *Runner[M]) step(w *worker[M], check leaseCheck) bool {
 	}
 	r.startTask(w, l, r.queue.Start(l), check)
 	return true
-}
-
-// nextLane returns the partition that w should serve, or nil. A lead stays with one for about a chunk, while
-// that is in the CPU's cache. Half a chunk that was left behind would also keep its record batch pinned.
-func (r *Runner[M]) nextLane(w *worker[M]) *lane[M] {
-	if s := w.lastSeries; s != nil && !s.inSeries && len(s.decoded) > 0 && s.lane.Ready() {
-		return s.lane
-	}
-	w.lastSeries = nil
-	p := &r.pool
-	if p.meter.Pace() != pace.Quick || !w.leads || p.turn == nil || !p.turn.Ready() || p.calls >= p.turnEnds {
-		p.turn, p.turnEnds = r.queue.Next(), p.calls+int64(chunkSize[M]())
-	}
-	return p.turn
 }
 
 // startTask carries out a task that the queue has just started, or loads more if t is nil.

@@ -24,24 +24,21 @@ const (
 	quickCall    = 2 * time.Microsecond // the longest average for Quick
 	quickMessage = quickCall / 4        // is added to quickCall for each further message of a batch
 
-	// One call counts for at most longCall, because any call looks slow when its thread is preempted.
-	longCall = 250 * time.Microsecond
-
-	tolerance = time.Millisecond // of both sums in a Meter
-	// idlePenalty takes thousands of calls to pay off, so that trying Short again wastes little time.
-	idlePenalty = 10 * tolerance
+	// LongCall is the most that one call counts for. The runner lets no call hold others back for longer.
+	LongCall = time.Millisecond
+	// tolerance is that of both sums in a Meter. It lets a few long calls pass, because any call looks slow when its
+	// thread is preempted.
+	tolerance = 4 * LongCall
 )
 
 // Meter follows the pace of a runner's calls.
 type Meter struct {
 	all    time.Duration // by how much they have exceeded quickCall
 	waited time.Duration // by how much the longer ones have exceeded ShortCall; the others pay that off slowly
-
-	wasIdle bool // in the last Sample
 }
 
 // NewMeter returns a Meter whose pace is Slow until some hundred calls have shown otherwise.
-func NewMeter() Meter { return Meter{all: 2 * tolerance, waited: 2 * tolerance} }
+func NewMeter() Meter { return Meter{all: tolerance + LongCall, waited: tolerance + LongCall} }
 
 // Pace returns the current pace.
 func (m *Meter) Pace() Pace {
@@ -60,7 +57,7 @@ func (m *Meter) Call(took time.Duration) {
 		m.ShortCalls(1, took)
 		return
 	}
-	took = min(took, longCall)
+	took = min(took, LongCall)
 	m.all, m.waited = add(m.all, took-quickCall), add(m.waited, took-ShortCall)
 }
 
@@ -72,23 +69,9 @@ func (m *Meter) ShortCalls(calls int64, total time.Duration) {
 
 // Batch records a call of a batch handler. Batches seldom take the lock, so they never make the pace Short.
 func (m *Meter) Batch(took time.Duration, messages int) {
-	m.all = add(m.all, min(took-time.Duration(messages-1)*quickMessage, longCall)-quickCall)
+	m.all = add(m.all, min(took-time.Duration(messages-1)*quickMessage, LongCall)-quickCall)
 	m.waited = 2 * tolerance
 }
 
-// Blocked records that a running call has held other work back.
-func (m *Meter) Blocked() { m.all, m.waited = add(m.all, longCall), add(m.waited, longCall) }
-
-// Sample records whether a CPU had nothing to do while work was held back. Twice in a row, that disproves Short.
-// Once, it may only mean that a worker was waiting for a lock.
-func (m *Meter) Sample(idleCPU bool) {
-	if idleCPU && m.wasIdle && m.Pace() == Short {
-		m.waited = idlePenalty
-	}
-	m.wasIdle = idleCPU
-}
-
 // add changes a sum. It lets none grow beyond twice the tolerance, so that old calls are soon forgotten.
-func add(sum, change time.Duration) time.Duration {
-	return min(max(sum+change, 0), max(sum, 2*tolerance))
-}
+func add(sum, change time.Duration) time.Duration { return min(max(sum+change, 0), 2*tolerance) }

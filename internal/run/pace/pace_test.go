@@ -25,7 +25,7 @@ func TestThePaceFollowsTheCalls(t *testing.T) {
 			for range 10_000 {
 				m.Call(before)
 			}
-			for i := range 3000 {
+			for i := range 12_000 {
 				if m.Call(c.usual); i%c.waitEach == 0 {
 					m.Call(10 * time.Millisecond)
 				}
@@ -43,15 +43,4 @@ func TestBatchesAreQuickOrSlow(t *testing.T) {
 		}
 		assert.Equal(t, want, m.Pace())
 	}
-}
-
-func TestOnlyALastingIdleCPUDisprovesShort(t *testing.T) {
-	m := NewMeter()
-	m.ShortCalls(1000, 1000*ShortCall)
-	for _, idle := range []bool{true, false, true} {
-		m.Sample(idle)
-		assert.Equal(t, Short, m.Pace())
-	}
-	m.Sample(true)
-	assert.Equal(t, Slow, m.Pace())
 }

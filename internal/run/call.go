@@ -108,7 +108,7 @@ func (r *Runner[M]) launch(w *worker[M], messages int) {
 	}
 	r.pool.noteLead(w)
 	r.pool.calls++
-	r.pool.addBusy(1)
+	r.pool.busy++
 }
 
 // invoke makes the call of w. It is called without the lock.
@@ -156,7 +156,9 @@ func (r *Runner[M]) invoke(w *worker[M]) error {
 // end ends the context, and takes the outputs. It is called without the lock.
 func (c *call[M]) end() {
 	c.ctx.end()
-	c.emitted = c.emitter.collect(c.emitted)
+	if c.ctx.emits.Load() {
+		c.emitted = c.emitter.collect(c.emitted)
+	}
 }
 
 // outputs returns what message i has emitted, or nil.
@@ -241,7 +243,7 @@ func (r *Runner[M]) freeWorker(c *call[M]) {
 	if c.slowRetry {
 		r.slow.Ended()
 	}
-	r.pool.addBusy(-1)
+	r.pool.busy--
 	r.isolation.noteBusy(r.pool.busy)
 }
 

@@ -13,7 +13,8 @@ type callContext struct {
 	parent  context.Context
 	state   atomic.Pointer[cancellable] // nil, returned, or the real context
 	emitter *emitter
-	replay  bool // see IsReplay
+	emits   atomic.Bool // Emit was called, so the worker must collect from the emitter
+	replay  bool        // see IsReplay
 }
 
 type cancellable struct {

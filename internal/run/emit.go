@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"sync"
-	"sync/atomic"
 
 	"github.com/kafka-marshal/marshal/internal/run/output"
 )
@@ -23,8 +22,6 @@ var ErrReturned = errors.New("marshal: Emit was called after the handler had ret
 // It goes on to the worker's next call. So whoever locks it must check that its call has not returned before
 // it uses the other fields.
 type emitter struct {
-	used atomic.Bool // until some call emits, the worker does not take the lock
-
 	mu      sync.Mutex
 	entries []*output.Entry // by the index of the message; may be shorter, or have gaps
 	spare   *output.Entry   // empty, or nil; the worker sets it between calls
@@ -37,9 +34,7 @@ func (c *Call) Emit(index int, outputs []output.Output, checkTopic func(string) 
 	all := c.emitter
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	if !all.used.Load() {
-		all.used.Store(true)
-	}
+	c.emits.Store(true)
 	// The worker ends the call before it looks for outputs, so it finds all that pass this check.
 	if c.hasReturned() {
 		return ErrReturned
@@ -92,9 +87,6 @@ func (c *Call) Emitted(index int) []output.Output {
 // collect returns the outputs of a call that has ended, in exchange for an empty slice. A message that the
 // application keeps then holds on to none of them.
 func (all *emitter) collect(empty []*output.Entry) (entries []*output.Entry) {
-	if !all.used.Load() {
-		return empty
-	}
 	all.mu.Lock()
 	entries, all.entries = all.entries, empty
 	all.mu.Unlock()

@@ -31,5 +31,6 @@ func (r *Runner[M]) unlock() {
 // unlockWithoutWaking is unlock for a caller that has made no work.
 func (r *Runner[M]) unlockWithoutWaking() {
 	r.watchLeads()
+	r.reportAsking()
 	(*sync.Mutex)(&r.mu).Unlock()
 }

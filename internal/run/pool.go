@@ -9,20 +9,30 @@ import (
 )
 
 // worker is the state of a goroutine that calls handlers.
+//
+// After a call that has waited, none of it is in the CPU's cache, and loading it is much of the cost of the next. So
+// what every call needs comes first and is allocated together.
 type worker[M any] struct {
-	wake   chan struct{}
-	leads  bool // it is in pool.leads
-	call   call[M]
-	backup batchBackup // of a single message on its first attempt
+	leads    bool // it is in pool.leads
+	yieldDue bool
+	backup   batchBackup // of a single message on its first attempt
+	single   struct {    // the memory of backup's and call's slices
+		offset [1]int64
+		record [1]savedRecord
+		task   [1]*task[M]
+	}
+	call call[M]
 
+	wake     chan struct{}
 	contexts []callContext // unused ones; see newContext
 	series   series[M]
-	yieldDue bool
 	yieldAt  time.Duration // Mono; see Runner.yield
 }
 
 func newWorker[M any]() *worker[M] {
-	return &worker[M]{wake: make(chan struct{}, 1), call: call[M]{emitter: new(emitter)}}
+	w := &worker[M]{wake: make(chan struct{}, 1), call: call[M]{emitter: new(emitter)}}
+	w.backup.offsets, w.backup.records, w.call.tasks = w.single.offset[:0], w.single.record[:0], w.single.task[:0]
+	return w
 }
 
 // newContext returns the context for a quick call. Allocating several at once is much cheaper, and one that
@@ -47,9 +57,7 @@ type pool[M any] struct {
 	calls       int64        // started so far
 	idle        []*worker[M] // a stack
 	waking      bool         // a worker has been woken and has not looked for a task yet
-
-	asking    bool // the last value given to setAsking
-	setAsking func(free bool)
+	asking      bool         // the last value given to Host.Asking
 
 	// see leads.go
 	cpus     int
@@ -66,19 +74,12 @@ func (p *pool[M]) mostWorkers() int { return max(p.concurrency, p.forProbes) }
 
 func (p *pool[M]) allBusy() bool { return p.busy >= p.concurrency }
 
-// addBusy counts a call in or out. To the watchdog, the application is asking for messages as long
-// as a worker is free.
-func (p *pool[M]) addBusy(delta int) {
-	p.busy += delta
-	if free := !p.allBusy(); free != p.asking {
-		p.asking = free
-		p.setAsking(free)
+// reportAsking tells the watchdog that the application is asking for messages as long as a worker is free.
+func (r *Runner[M]) reportAsking() {
+	if p := &r.pool; p.asking != (r.started && !p.allBusy()) {
+		p.asking = !p.asking
+		r.host.Asking(p.asking)
 	}
-}
-
-func (p *pool[M]) setConcurrency(n int) {
-	p.concurrency = n
-	p.addBusy(0)
 }
 
 // wakeIdle wakes the worker that became idle last.
@@ -117,5 +118,5 @@ func (r *Runner[M]) hasWork() bool {
 func (r *Runner[M]) SetConcurrency(n int) {
 	r.lockAndStopSeries()
 	defer r.unlock()
-	r.pool.setConcurrency(n)
+	r.pool.concurrency = n
 }

@@ -56,9 +56,9 @@ type Runner[M any] struct {
 	pool      pool[M]
 	throttle  throttle
 	outage    *outage.Policy[func(now time.Duration)] // nil without MaxOutage; see retry
+	steering  *steering[M]                            // nil without WithSteering
 	slow      turns.Slow[*task[M]]
 	isolation isolation
-	steering  *steering[M] // nil without WithSteering
 
 	// what is reported
 	stats      Stats
@@ -106,7 +106,7 @@ func New[M any](ctx context.Context, host Host[M], config Config[M]) *Runner[M] 
 		alarm:   alarm{sooner: make(chan struct{}, 1)},
 		lanes:   map[lease.Key]*lane[M]{},
 		letters: letterQueue[M]{writesDue: make(chan struct{}, 1)},
-		pool:    pool[M]{concurrency: config.Concurrency, cpus: runtime.GOMAXPROCS(0), meter: pace.NewMeter(), setAsking: host.Asking},
+		pool:    pool[M]{concurrency: config.Concurrency, cpus: runtime.GOMAXPROCS(0), meter: pace.NewMeter()},
 		throttle: throttle{
 			governor:  newGovernor(runtime.GOMAXPROCS(0), max(config.Lease/100, 50*time.Millisecond)),
 			probesDue: make(chan struct{}, 1),
@@ -150,7 +150,6 @@ func (r *Runner[M]) Run() error {
 	if r.config.Transactions != nil {
 		r.startSink()
 	}
-	r.pool.addBusy(0)
 	r.unlock()
 	r.supervise()
 	if r.stop.Err() == nil {

@@ -146,7 +146,7 @@ func (r *Runner[M]) followLimits(now time.Duration) {
 	s.rate.set(s.limits.PerSecond, 1, 1, now)
 	s.probes.Concurrency, s.probes.Probes = s.limits.Concurrency, s.limits.Probes
 	r.pool.forProbes = s.probes.Workers()
-	r.pool.setConcurrency(max(s.limits.Concurrency, 1)) // a dead letter may need a worker
+	r.pool.concurrency = max(s.limits.Concurrency, 1) // a dead letter may need a worker
 }
 
 // startAt returns the earliest time at which the Steerer's rate lets another call start.

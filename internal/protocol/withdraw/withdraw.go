@@ -6,7 +6,6 @@
 package withdraw
 
 import (
-	"cmp"
 	"slices"
 	"time"
 
@@ -148,9 +147,7 @@ func (f *Forwarder) Review(s Service, topics []string, g Group, now time.Duratio
 			withdrawn = nil // it may then be given more partitions
 		}
 	}
-	slices.SortFunc(pinned, func(a, b lease.Key) int {
-		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
-	})
+	slices.SortFunc(pinned, lease.CompareKeys)
 	changed = stance != f.stance || s.Connected != f.connected || !slices.Equal(withdrawn, f.withdrawn) || !slices.Equal(pinned, f.pinned)
 	f.stance, f.connected, f.withdrawn, f.pinned = stance, s.Connected, withdrawn, pinned
 	return changed

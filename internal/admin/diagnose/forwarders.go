@@ -44,7 +44,7 @@ func (g *Group) unconnected(in *lease.Instance) Problem {
 			return Problem{}
 		}
 	}
-	state := " owns nothing, and takes its share once it can connect"
+	state := " owns nothing, and takes its share once its service answers"
 	if g.w.HeldCount(in.ID) > 0 {
 		state = " keeps its partitions for now"
 	}

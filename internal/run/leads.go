@@ -38,7 +38,7 @@ func (p *pool[M]) noteLead(w *worker[M]) {
 // stepDown notes that w takes no further task for now. It must not have a series.
 func (p *pool[M]) stepDown(w *worker[M]) {
 	if w.leads {
-		w.leads = false
+		w.leads, w.lastSeries = false, nil
 		p.leads = slices.DeleteFunc(p.leads, func(lead *worker[M]) bool { return lead == w })
 	}
 }

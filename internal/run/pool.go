@@ -13,10 +13,11 @@ import (
 // After a call that has waited, none of it is in the CPU's cache, and loading it is much of the cost of the next. So
 // what every call needs comes first and is allocated together.
 type worker[M any] struct {
-	leads    bool // it is in pool.leads
-	yieldDue bool
-	backup   batchBackup // of a single message on its first attempt
-	single   struct {    // the memory of backup's and call's slices
+	leads      bool // it is in pool.leads
+	yieldDue   bool
+	lastSeries *source[M]  // its source, until Runner.nextLane moves on
+	backup     batchBackup // of a single message on its first attempt
+	single     struct {    // the memory of backup's and call's slices
 		offset [1]int64
 		record [1]savedRecord
 		task   [1]*task[M]

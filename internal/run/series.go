@@ -35,6 +35,7 @@ type series[M any] struct {
 	// While running is set, mu also guards the worker's call, its task and the source.
 	mu      sync.Mutex
 	running bool
+	resumed bool         // the turn was interrupted, and only its chunk is left
 	room    int          // bytes
 	key     keyqueue.Key // of the current message
 
@@ -66,7 +67,7 @@ func (r *Runner[M]) beginSeries(w *worker[M], t *task[M]) {
 		return
 	}
 	w.series = series[M]{
-		source: s, running: true, key: t.Key,
+		source: s, running: true, resumed: w.lastSeries == s, key: t.Key,
 		room: min(seriesBytes, r.config.Fetcher.Share(), s.partition.Buffer.Room()), packer: w.series.packer,
 		yields: r.pool.meter.Pace() == pace.Quick && len(r.pool.leads) >= r.pool.cpus,
 	}
@@ -120,7 +121,8 @@ func (r *Runner[M]) continueSeries(w *worker[M], check leaseCheck) bool {
 
 // atLimit reports whether the call that has just returned these outputs must be the last.
 func (s *series[M]) atLimit(outputs *output.Entry) bool {
-	return len(s.source.decoded) == 0 && s.times.Count >= seriesCalls || outputs != nil && outputs.Size() >= s.room
+	turnIsOver := len(s.source.decoded) == 0 && (s.resumed || s.times.Count >= seriesCalls)
+	return turnIsOver || outputs != nil && outputs.Size() >= s.room
 }
 
 // finish commits the message of c, unless only the outbox can do that. It leaves the rest to stopSeries.
@@ -199,7 +201,7 @@ func (r *Runner[M]) endSeries(w *worker[M]) {
 		return
 	}
 	r.stopSeries(w)
-	w.series.source, s.inSeries = nil, false
+	w.series.source, w.lastSeries, s.inSeries = nil, s, false
 	r.pool.series--
 	if s.lane.Value == s {
 		r.queue.Wake(s.lane)

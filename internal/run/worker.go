@@ -129,7 +129,7 @@ func (r *Runner[M]) step(w *worker[M], check leaseCheck) bool {
 	case r.startFromLine(w, check):
 		return true
 	}
-	l := r.queue.Next()
+	l := r.nextLane(w)
 	if l == nil {
 		return false
 	}
@@ -139,6 +139,16 @@ func (r *Runner[M]) step(w *worker[M], check leaseCheck) bool {
 	}
 	r.startTask(w, l, r.queue.Start(l), check)
 	return true
+}
+
+// nextLane returns the partition that w should serve, or nil. A lead finishes the chunk of its last series, while
+// that is in the CPU's cache. Half a chunk that was left behind would also keep its record batch pinned.
+func (r *Runner[M]) nextLane(w *worker[M]) *lane[M] {
+	if s := w.lastSeries; s != nil && !s.inSeries && len(s.decoded) > 0 && s.lane.Ready() {
+		return s.lane
+	}
+	w.lastSeries = nil
+	return r.queue.Next()
 }
 
 // startTask carries out a task that the queue has just started, or loads more if t is nil.

@@ -85,7 +85,7 @@ func (s *service) start() {
 		return
 	}
 	p := &process{service: s, listener: newPipeListener(), busy: make(chan struct{}, s.workers), died: make(chan struct{})}
-	p.server = &http.Server{Handler: p, IdleTimeout: s.idleTimeout, ErrorLog: quietLog}
+	p.server = &http.Server{Handler: p, IdleTimeout: s.idleTimeout, ErrorLog: quietLog, DisableGeneralOptionsHandler: true} // as Node.js
 	s.process = p
 	go p.server.Serve(p.listener)
 }

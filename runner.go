@@ -461,7 +461,7 @@ func (o runOwner) Trouble(offset int64, err error, text string) {
 // runDelivery is the delivery of a consumer that Run reads.
 type runDelivery struct{ *run.Runner[Message] }
 
-func (r runDelivery) deliverNow() bool                   { return r.TryAttach() }
+func (r runDelivery) deliverNow() bool                   { return false }
 func (r runDelivery) ignored(p *partition) (int64, bool) { return r.Starved(&p.run) }
 func (r runDelivery) skip(p *partition, offset int64)    { r.Skip(&p.run, offset) }
 func (r runDelivery) drop(p *partition)                  { r.Drop(&p.run) }

@@ -69,12 +69,13 @@ func TestNoDeadLetterIsWrittenWithoutALease(t *testing.T) {
 			Handler: func(context.Context, *message) error { return Permanent(errDeclined) },
 		})
 		r := h.runner // without Run, nothing takes the letters
-		r.started = true
 		defer r.close()
 		defer close(h.closed)
 		defer r.Stop()
 		h.add(1)
-		require.True(t, r.TryAttach())
+		r.lockAndStopSeries()
+		r.attachReady()
+		r.unlock()
 		settle(0)
 		require.Equal(t, 1, r.InFlight(&h.partition).InTransit)
 

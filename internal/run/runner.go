@@ -166,23 +166,11 @@ func (r *Runner[M]) Stop() {
 	r.terminating = true
 }
 
-// TryAttach schedules the host's ready partitions on the caller's goroutine, which saves a goroutine
-// switch. It does not wait for the lock. If it returns false, the host must signal Changed.
-func (r *Runner[M]) TryAttach() bool {
-	if !r.tryLockBesideSeries() {
-		return false
-	}
-	defer r.unlock()
-	r.stopAllSeries()
-	return r.attachReady()
-}
-
 func (r *Runner[M]) stopping() bool { return r.terminating || r.stop.Err() != nil }
 
-// attachReady schedules the partitions in the ready queue. It returns false if the runner has not
-// started or is stopping.
+// attachReady schedules the partitions in the ready queue. It returns false if the runner is stopping.
 func (r *Runner[M]) attachReady() bool {
-	if !r.started || r.stopping() {
+	if r.stopping() {
 		return false
 	}
 	for p := r.host.NextReady(); p != nil; p = r.host.NextReady() {

@@ -30,7 +30,7 @@ type Reach struct {
 	Down      bool          // it is in an outage
 	Since     time.Duration // when Down last changed
 
-	learnedAt time.Duration // of the last check, or of the last request that has confirmed Down
+	learnedAt time.Duration // of the last check, or of the last request that showed whether it is down
 }
 
 func (r *Reach) record(c Contact, began, now time.Duration) {

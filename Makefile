@@ -57,7 +57,7 @@ ONE_THREAD = $(if $(RACE),-cpu 1)
 NORACE = $(filter-out -race,$(TESTFLAGS))
 
 # These packages take longest or wait for processes, so they start first.
-SLOW = ./test/combine ./test ./examples . ./internal/run
+SLOW = ./test/combine ./test ./testutil/secure ./examples . ./internal/run
 
 # The race detector is not used on packages that have no concurrency.
 SEQUENTIAL = /internal/(.*/)?(audit|budget|diagnose|extension|flow|history|keyqueue|lease|member|offsetrules|outage|pace|policy|records|search|turns|txn|window|wire|withdraw)$$

@@ -36,6 +36,16 @@ func (p *plan) chooseDistance(r *rand.Rand) {
 // forHandover returns how much longer two transactions and a handover take at this distance.
 func (d distance) forHandover() time.Duration { return 30 * (d.roundTrip + d.ack) }
 
+// forBufferedOutputs returns how long a worker may need to write the outputs that it can buffer. They may all be
+// for one partition, which has one batch in flight, and large records can leave half of that batch empty.
+func (p *plan) forBufferedOutputs() time.Duration {
+	if p.Theme != themeBusyOutputs {
+		return 0
+	}
+	const batches = 64 * mB / (250 * kB)
+	return batches * (p.Distance.roundTrip + p.Distance.ack)
+}
+
 // reach counts the seeds that have got as far as the paths for a backlog of outputs.
 type reach struct{ seeds, distant, atOnce, disturbed, overlapped atomic.Int64 }
 

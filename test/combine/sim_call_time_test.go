@@ -55,9 +55,9 @@ func (p *plan) allowCallsOf(longest time.Duration) {
 }
 
 // drainTimeout returns the workers' DrainTimeout. Unless the plan sets one, it is long enough for any call,
-// and for the transactions that follow it.
+// and for the outputs and transactions that follow it.
 func (p *plan) drainTimeout() time.Duration {
-	return cmp.Or(p.Consumer.DrainTimeout, 5*time.Second+p.Stretch+p.Distance.forHandover())
+	return cmp.Or(p.Consumer.DrainTimeout, 5*time.Second+p.Stretch+p.Distance.forHandover()+p.forBufferedOutputs())
 }
 
 // failOneMessage has one message that keeps failing, while one worker handles a steady stream of others.

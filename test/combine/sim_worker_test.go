@@ -89,7 +89,7 @@ func (s *simulation) addWorker() *worker {
 // optionsOf returns the options of the plan, with the worker's functions.
 func (s *simulation) optionsOf(w *worker) (marshal.ConsumerOptions, marshal.RunOptions) {
 	consumer, run := s.Consumer, s.Run
-	if s.Stretch > 0 {
+	if s.Stretch > 0 || s.Theme == themeBusyOutputs {
 		consumer.DrainTimeout = s.drainTimeout()
 	}
 	if s.Hooks != noHooks {

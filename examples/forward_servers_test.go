@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"net/netip"
+	"net/url"
 	"os"
 	"regexp"
 	"strconv"
@@ -101,6 +102,7 @@ func (c serverCase) run(t *testing.T, binary string) {
 	s := newSite(t, c.workers, c.work, c.limit)
 	broker := testutil.NewCluster(t, testutil.WithTopic("orders", orderPartitions), testutil.WithTopic("orders.dlq", 1))
 	addr := c.serve(s)
+	s.requireAnswerToCheck(addr)
 	if c.live > 0 {
 		produceLive(t, broker, c.live)
 	} else {
@@ -133,6 +135,19 @@ func (c serverCase) run(t *testing.T, binary string) {
 	if c.live == 0 {
 		assert.Zero(t, finished.staleKeys, "stale keys")
 	}
+}
+
+// requireAnswerToCheck sends the request by which a forwarder learns that an outage is over.
+func (s *site) requireAnswerToCheck(addr netip.AddrPort) {
+	client := http.Client{Timeout: timeout, Transport: &http.Transport{DisableKeepAlives: true}}
+	response, err := client.Do(&http.Request{
+		Method: http.MethodOptions, URL: &url.URL{Scheme: "http", Host: addr.String(), Opaque: "*"},
+		Header: http.Header{"Expect": {"marshal-check"}},
+	})
+	require.NoError(s.t, err)
+	response.Body.Close()
+	s.t.Logf("OPTIONS * gets %s", response.Status)
+	require.Zero(s.t, s.logSize(), "the handler has taken the check for a message")
 }
 
 // shareAfterHang lets the database hang, and returns the share of the capacity as soon as it is
@@ -233,8 +248,8 @@ var requestCounter = regexp.MustCompile(`(?m)^marshal_forward_requests_total\{.*
 // requests returns how many of the forwarders' requests have ended with each status.
 func (f *fleet) requests() map[string]int {
 	t, client, counts := f.site.t, http.Client{Timeout: timeout}, map[string]int{}
-	for _, url := range f.metrics {
-		response, err := client.Get(url)
+	for _, page := range f.metrics {
+		response, err := client.Get(page)
 		require.NoError(t, err)
 		text, err := io.ReadAll(response.Body)
 		response.Body.Close()

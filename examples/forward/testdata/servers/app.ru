@@ -5,6 +5,8 @@ requests = Hash.new(0)
 counting = Mutex.new
 
 run lambda { |request|
+  next [405, { 'content-length' => '0' }, []] unless request['REQUEST_METHOD'] == 'POST'
+
   number = request['rack.input'].read
   if limit.positive? && counting.synchronize { requests[Time.now.to_i] += 1 } > limit
     next [429, { 'content-length' => '0' }, []]

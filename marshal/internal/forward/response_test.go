@@ -294,7 +294,7 @@ func TestATimeoutIsAnAttemptOnlyOnceConnected(t *testing.T) {
 			err := f.handle(t.Context(), m)
 			assert.Equal(t, "attempt", effect(err))
 			assert.ErrorIs(t, err, context.DeadlineExceeded)
-			assert.Equal(t, patience, time.Since(began))
+			assert.Equal(t, watchTime+patience, time.Since(began), "the service gets the whole timeout")
 			assert.Empty(t, m.Emitted())
 		}
 

@@ -458,7 +458,7 @@ func (o runOwner) Trouble(offset int64, err error, text string) {
 	o.claim.m.emit(logrus.WarnLevel, e)
 }
 
-// runDelivery is the delivery of a consumer that Run reads.
+// runDelivery is the delivery of a consumer that Run reads. It leaves ready partitions to the runner's goroutine.
 type runDelivery struct{ *run.Runner[Message] }
 
 func (r runDelivery) deliverNow() bool                   { return false }

@@ -61,7 +61,7 @@ type Runner[M any] struct {
 	isolation isolation
 
 	// what is reported
-	stats      Stats
+	stats      Stats // changes with each call, so keep it away from steering, which calls read without the lock
 	diagnosis  diagnosis
 	failureLog failureLog
 }

@@ -144,8 +144,8 @@ type start struct {
 	carried      bool // next comes from the previous claim in this process
 	carriedToken int64
 
-	// commitToken is the claim's token, or the mark of a checkpoint that was used after a late Seek. Until the
-	// claim has replaced that checkpoint, a higher token would make the next owner ignore it; see seekMark.
+	// commitToken goes with all of the claim's commits to Kafka. It is the claim's token, or the mark of a checkpoint
+	// that was used after a late Seek. A higher token would make the next owner ignore that checkpoint; see seekMark.
 	commitToken int64
 
 	finished  fetch.Finished // by earlier owners

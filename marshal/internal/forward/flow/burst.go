@@ -100,7 +100,8 @@ func (b *burst) accepted(q Request, expected bool) bool {
 	if float64(b.successes) <= b.luck()+max(whileSent, whileQueued) {
 		return b.passed
 	}
-	if b.gap = min(b.gap, hopefulBurstGap); expected || b.second {
+	b.gap = min(b.gap, hopefulBurstGap)
+	if expected || b.second {
 		*b = burst{gap: b.gap, takes: b.takes, passed: true}
 	} else { // the next comes early
 		b.left, b.limit, b.paced = 0, 0, b.gap-firstBurstGap/2

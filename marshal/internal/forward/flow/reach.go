@@ -74,7 +74,7 @@ func (c *Controller) CheckIsDue(othersAreDown bool, now time.Duration) bool {
 // Checked records the result of a check.
 func (c *Controller) Checked(contact Contact, began, now time.Duration) {
 	c.reach.record(contact, began, now)
-	c.reach.learnedAt = now
+	c.reach.learnedAt = now // also if it has shown nothing new, so that the next check waits
 }
 
 // HoldBack returns a verdict if a message must not be sent yet. That applies to one that may crash the service as

@@ -72,28 +72,34 @@ func (t *Travels) Start(o Origin, now time.Duration) (early bool) {
 // End takes the result of a request, the verdict on it and the Reach after it. It returns the verdict to carry out.
 func (t *Travels) End(o Origin, early bool, r Result, v Verdict, reach Reach, now time.Duration) Verdict {
 	h := &v.History
-	switch failed := r.Outcome == Failed || r.Outcome == TimedOut; {
+	switch {
 	case r.Outcome == Abandoned:
-		return v
 	case r.Outcome == Broken:
 		h.travelled = t.hasReturned(o) || h.travelled || early || now < h.blamedUntil
-		return v
 	case r.foundNoService():
 		h.travelled = h.travelled || reach.Since < h.blamedUntil
-		return v
-	case failed && h.blamedUntil <= reach.Since: // its first failure since the service came up
-		if early {
-			h.blamedUntil = max(t.arrivals[o.Partition].at+firstPeriod, now+aftermath)
-		} else if h.travelled {
-			h.blamedUntil = now + aftermath
-		}
-	case r.Outcome == Failed && now > h.blamedUntil, !failed && h.breaks == 0: // the service survives it
+	default:
+		t.outlived(o, early, r.Outcome, h, reach, now)
+	}
+	return v
+}
+
+// outlived records a request that has ended with a response or a timeout.
+func (t *Travels) outlived(o Origin, early bool, outcome Outcome, h *History, reach Reach, now time.Duration) {
+	failed := outcome == Failed || outcome == TimedOut
+	firstFailure := failed && h.blamedUntil <= reach.Since // since the service came up
+	switch {
+	case firstFailure && early:
+		h.blamedUntil = max(t.arrivals[o.Partition].at+firstPeriod, now+aftermath)
+	case firstFailure && h.travelled:
+		h.blamedUntil = now + aftermath
+	case firstFailure:
+	case outcome == Failed && now > h.blamedUntil, !failed && h.breaks == 0: // the service survives it
 		h.journey = journey{}
 	}
 	if early {
 		t.arrivals[o.Partition].outlived = true
 	}
-	return v
 }
 
 // hasReturned records a break, and reports whether the message had one under an earlier claim.

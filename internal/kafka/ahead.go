@@ -68,11 +68,18 @@ func (c *Client) PrepareCoordinator(group string) {
 	})
 }
 
-// reserve makes fetches leave one connection for other requests.
+// reserve makes fetches leave one connection for other requests. That can be one that nothing has used, because
+// the request for which it was dialed got its response elsewhere.
 func (p *pool) reserve() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.reserved = true
+	for _, d := range p.dials {
+		d.ahead = true
+	}
+	for _, n := range p.idle {
+		n.used = true
+	}
 }
 
 // takeSpare returns an idle connection if that leaves another for heartbeats. Otherwise it returns nil, and opens

@@ -68,18 +68,11 @@ func (c *Client) PrepareCoordinator(group string) {
 	})
 }
 
-// reserve makes fetches leave one connection for other requests. That can be one that nothing has used, because
-// the request for which it was dialed got its response elsewhere.
+// reserve makes fetches leave one connection for other requests.
 func (p *pool) reserve() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.reserved = true
-	for _, d := range p.dials {
-		d.ahead = true
-	}
-	for _, n := range p.idle {
-		n.used = true
-	}
 }
 
 // takeSpare returns an idle connection if that leaves another for heartbeats. Otherwise it returns nil, and opens
@@ -118,6 +111,6 @@ func (p *pool) dialAhead(n int) {
 		}
 	}
 	for range n - len(p.idle) - p.borrowed - len(p.dials) {
-		p.startDial(false).ahead = true
+		p.startDial(false).forFetch = false
 	}
 }

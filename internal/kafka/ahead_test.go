@@ -17,9 +17,7 @@ func TestFetchesLeaveAReservedConnectionThatNothingHasUsed(t *testing.T) {
 			p.mu.Lock()
 			p.startDial(false)
 			p.mu.Unlock()
-			if before > 0 {
-				time.Sleep(before)
-			}
+			time.Sleep(before)
 
 			p.reserve()
 			time.Sleep(time.Second)

@@ -39,7 +39,7 @@ type conn struct {
 	readTimeout, writeTimeout time.Duration
 
 	pool      *pool     // nil while it is being opened
-	used      bool      // it has been acquired before, or was not dialed for a waiter
+	forFetch  bool      // it was dialed for a fetch, and has not been acquired yet
 	dedicated bool      // see need
 	aliveAt   time.Time // when the latest response arrived
 	throttle  throttle  // announced in that response

@@ -71,7 +71,7 @@ type pendingDial struct {
 	*opening
 	failingAt time.Time // start of an outage that overlaps the dial, or zero
 	backup    bool      // started because another dial is overdue
-	ahead     bool      // see dialAhead
+	forFetch  bool      // started while a fetch was waiting for it
 }
 
 func (c *Client) pool(addr string) *pool {
@@ -162,7 +162,7 @@ func (p *pool) takeIdle(want need) *conn {
 	keepOne := want.dedicated && p.reserved && len(p.idle)+p.borrowed == 1
 	best := -1
 	for i, n := range slices.Backward(p.idle) {
-		if !want.metBy(n) || keepOne && n.used {
+		if !want.metBy(n) || keepOne && !n.forFetch {
 			continue
 		}
 		if best < 0 || n.throttle.remaining() < p.idle[best].throttle.remaining() {
@@ -174,7 +174,7 @@ func (p *pool) takeIdle(want need) *conn {
 	}
 	n := p.idle[best]
 	p.idle = slices.Delete(p.idle, best, best+1)
-	n.used, n.dedicated = true, want.dedicated
+	n.forFetch, n.dedicated = false, want.dedicated
 	if !want.dedicated {
 		p.borrowed++
 	}
@@ -249,6 +249,7 @@ func dialPatience(failing, connected bool, outage time.Duration) time.Duration {
 // startDial requires p.mu.
 func (p *pool) startDial(backup bool) *pendingDial {
 	d := &pendingDial{opening: p.client.newOpening(p.addr), failingAt: p.failingAt, backup: backup}
+	d.forFetch = slices.ContainsFunc(p.waiters, func(w *waiter) bool { return w.dedicated })
 	p.dials = append(p.dials, d)
 	p.client.background(func() {
 		began := time.Now()
@@ -268,7 +269,7 @@ func (p *pool) dialEnded(d *pendingDial, n *conn, began time.Time, err error) {
 		err = ErrClusterChanged
 	}
 	if err == nil {
-		n.pool, n.refusalPatience, n.used = p, p.nextRefusalPatience(), d.ahead
+		n.pool, n.refusalPatience, n.forFetch = p, p.nextRefusalPatience(), d.forFetch
 		p.idle, p.dialTime = append(p.idle, n), time.Since(cmp.Or(p.rejectedAt, began))
 		p.failingAt, p.rejectedAt = time.Time{}, time.Time{}
 		p.client.recordDial(p.dialTime)

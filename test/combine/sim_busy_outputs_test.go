@@ -36,14 +36,43 @@ func (p *plan) chooseDistance(r *rand.Rand) {
 // forHandover returns how much longer two transactions and a handover take at this distance.
 func (d distance) forHandover() time.Duration { return 30 * (d.roundTrip + d.ack) }
 
-// forBufferedOutputs returns how long a worker may need to write the outputs that it can buffer. They may all be
-// for one partition, which has one batch in flight, and large records can leave half of that batch empty.
+// forOutputs returns how long so many bytes of outputs may take. They may all be for one partition, which has one
+// batch in flight, and large records can leave half of that batch empty.
+func (d distance) forOutputs(bytes int) time.Duration {
+	return time.Duration(bytes/(250*kB)) * (d.roundTrip + d.ack)
+}
+
+// forBufferedOutputs returns how long a worker may need to write the outputs that it can buffer.
 func (p *plan) forBufferedOutputs() time.Duration {
 	if p.Theme != themeBusyOutputs {
 		return 0
 	}
-	const batches = 64 * mB / (250 * kB)
-	return batches * (p.Distance.roundTrip + p.Distance.ack)
+	return p.Distance.forOutputs(64 * mB)
+}
+
+// drain describes the start of a claim's drain.
+type drain struct {
+	began   time.Time
+	written int // the result of busyOutputBytes
+}
+
+// busyOutputBytes returns how many bytes of outputs the workers have sent, or 0 in other themes.
+func (s *simulation) busyOutputBytes() int {
+	if s.Theme != themeBusyOutputs {
+		return 0
+	}
+	return s.gateway.bytesSent("out")
+}
+
+// checkBusyDrain checks that a drain has used the time for buffered outputs only as far as outputs were being written.
+func (s *simulation) checkBusyDrain(w *worker, claim place, d *drain) {
+	if s.Theme != themeBusyOutputs || s.Consumer.DrainTimeout > 0 || !s.kafkaReliable() {
+		return
+	}
+	written := s.busyOutputBytes() - d.written
+	if took := time.Since(d.began); took > s.drainTimeout()-s.forBufferedOutputs()+s.Distance.forOutputs(written) {
+		s.violate("drains end in time", fmt.Sprintf("%v drains %v for %v, while %d bytes of outputs are written", w, claim, took, written))
+	}
 }
 
 // reach counts the seeds that have got as far as the paths for a backlog of outputs.

@@ -16,10 +16,17 @@ import (
 func (s *simulation) checkEvent(w *worker, e marshal.Event) {
 	s.checkReport(w, fmt.Sprint(e.Text, e.Err))
 	switch claim := (place{Topic: e.Topic, Partition: e.Partition}); e.Kind {
-	case marshal.ClaimDraining, marshal.ClaimResumed, marshal.ClaimStarted:
-		w.draining[claim] = e.Kind == marshal.ClaimDraining
+	case marshal.ClaimDraining:
+		w.draining[claim] = &drain{began: time.Now(), written: s.busyOutputBytes()}
+	case marshal.ClaimResumed, marshal.ClaimStarted:
+		delete(w.draining, claim)
 	case marshal.ClaimReleased:
-		if w.draining[claim] && strings.Contains(e.Text, "set by a Seek") {
+		d := w.draining[claim]
+		if d == nil {
+			return
+		}
+		s.checkBusyDrain(w, claim, d)
+		if strings.Contains(e.Text, "set by a Seek") {
 			for c := range w.running {
 				c.abandoned = c.abandoned || s.sharesOwner(c, claim)
 			}

@@ -25,7 +25,7 @@ type worker struct {
 	cutOff bool // at some time, so its calls may have outlived their claims
 	dead   bool
 
-	draining map[place]bool // by claim
+	draining map[place]*drain // by claim
 
 	running     map[*call]bool
 	concurrency int // the highest that it has had
@@ -73,7 +73,7 @@ func (s *simulation) addWorker() *worker {
 		concurrency: s.Run.Concurrency,
 		claims:      map[place]*claimState{},
 		inHook:      map[place]string{},
-		draining:    map[place]bool{},
+		draining:    map[place]*drain{},
 		cutOff:      s.underWay[string(eventQuota)],
 	}
 	w.clientID = w.name
@@ -89,7 +89,7 @@ func (s *simulation) addWorker() *worker {
 // optionsOf returns the options of the plan, with the worker's functions.
 func (s *simulation) optionsOf(w *worker) (marshal.ConsumerOptions, marshal.RunOptions) {
 	consumer, run := s.Consumer, s.Run
-	if s.Stretch > 0 || s.Theme == themeBusyOutputs {
+	if s.Stretch+s.forBufferedOutputs() > 0 {
 		consumer.DrainTimeout = s.drainTimeout()
 	}
 	if s.Hooks != noHooks {

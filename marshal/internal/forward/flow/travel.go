@@ -79,26 +79,25 @@ func (t *Travels) End(o Origin, early bool, r Result, v Verdict, reach Reach, no
 	case r.foundNoService():
 		h.travelled = h.travelled || reach.Since < h.blamedUntil
 	default:
-		t.outlived(o, early, r.Outcome, h, reach, now)
+		var earlyUntil time.Duration
+		if early {
+			a := t.arrivals[o.Partition]
+			a.outlived, earlyUntil = true, a.at+firstPeriod
+		}
+		h.survived(r.Outcome, earlyUntil, reach, now)
 	}
 	return v
 }
 
-// outlived records a request that has ended with a response or a timeout.
-func (t *Travels) outlived(o Origin, early bool, outcome Outcome, h *History, reach Reach, now time.Duration) {
+// survived records a request that has ended with a response or a timeout. earlyUntil is 0 unless it was early.
+func (h *History) survived(outcome Outcome, earlyUntil time.Duration, reach Reach, now time.Duration) {
 	failed := outcome == Failed || outcome == TimedOut
-	firstFailure := failed && h.blamedUntil <= reach.Since // since the service came up
-	switch {
-	case firstFailure && early:
-		h.blamedUntil = max(t.arrivals[o.Partition].at+firstPeriod, now+aftermath)
-	case firstFailure && h.travelled:
-		h.blamedUntil = now + aftermath
-	case firstFailure:
-	case outcome == Failed && now > h.blamedUntil, !failed && h.breaks == 0: // the service survives it
+	if failed && h.blamedUntil <= reach.Since { // its first failure since the service came up
+		if earlyUntil > 0 || h.travelled {
+			h.blamedUntil = max(earlyUntil, now+aftermath)
+		}
+	} else if outcome == Failed && now > h.blamedUntil || !failed && h.breaks == 0 { // it does not crash the service
 		h.journey = journey{}
-	}
-	if early {
-		t.arrivals[o.Partition].outlived = true
 	}
 }
 

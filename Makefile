@@ -56,8 +56,8 @@ RACE = $(filter -race,$(TESTFLAGS))
 ONE_THREAD = $(if $(RACE),-cpu 1)
 NORACE = $(filter-out -race,$(TESTFLAGS))
 
-# These packages take longest or wait for processes, so they start first.
-SLOW = ./test/combine ./test ./testutil/secure ./examples . ./internal/run
+# These packages take longest or wait on the real clock, so they start first.
+SLOW = ./test ./test/combine ./testutil/secure ./examples/... ./clientconfig ./internal/kafka . ./internal/run ./testutil
 
 # The race detector is not used on packages that have no concurrency.
 SEQUENTIAL = /internal/(.*/)?(audit|budget|diagnose|extension|flow|history|keyqueue|lease|member|offsetrules|outage|pace|policy|records|search|turns|txn|window|wire|withdraw)$$
@@ -91,10 +91,11 @@ test: ## Run the tests of the library, the command and the examples, in random o
 # Linking takes a quarter of the time, and Go's cache holds no test programs. With -o, Go keeps them in tmp/tests
 # (about 1 GB), and links only those that have changed. The command's has the root's name, so it gets its own directory.
 .PHONY: test-library test-command test-race test-norace test-modules
-# About twenty tests have cases that take seconds, and play only some of them here. With -race, as in CI, they play all.
+# Tests with costly cases play only some of them here. With -race, as in CI, they play all.
 test-library: export MARSHAL_FEW_CASES = $(if $(SHORT),1)
+test-library: export MARSHAL_EXAMPLES_DIR = $(CURDIR)/tmp/tests/programs/
 test-library:
-	$(LIST) && $(call TEST) -p 3 -o tmp/tests/ $(TESTFLAGS) $(SLOW) ./$(FORWARDER) $$(grep -v '/marshal/marshal$$' <<<"$$packages")
+	$(LIST) && $(call TEST) -p 4 -o tmp/tests/ $(TESTFLAGS) $(SLOW) ./$(FORWARDER) $$(grep -v '/marshal/marshal$$' <<<"$$packages")
 test-command:
 	$(call TEST) -o tmp/tests/command/ $(TESTFLAGS) ./marshal
 test-race:

@@ -12,15 +12,18 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// binaries is the directory of the programs that the tests have built.
-var binaries string
+// binaries is the directory of the programs that the tests have built. make test names one that it keeps, so that
+// Go links only those that have changed.
+var binaries = os.Getenv("MARSHAL_EXAMPLES_DIR")
 
 func TestMain(m *testing.M) {
-	var err error
-	if binaries, err = os.MkdirTemp("", "marshal-examples-"); err != nil {
-		log.Fatal(err)
+	if binaries == "" {
+		var err error
+		if binaries, err = os.MkdirTemp("", "marshal-examples-"); err != nil {
+			log.Fatal(err)
+		}
+		defer os.RemoveAll(binaries)
 	}
-	defer os.RemoveAll(binaries)
 	m.Run()
 }
 

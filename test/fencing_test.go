@@ -11,6 +11,7 @@ import (
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -158,7 +159,7 @@ func TestWrongRecordTimestampsDecideNothing(t *testing.T) {
 }
 
 func TestNobodyIsHandedAnythingOnceItsTrustIsOver(t *testing.T) {
-	for name, f := range map[string]testutil.Fault{
+	for name, f := range rounds.Cases(t, map[string]testutil.Fault{
 		"frozen":                  {Do: testutil.Freeze},
 		"answers later than ttl":  {Do: testutil.DelayAnswers, Delay: 2 * testTTL},
 		"requests later than ttl": {Do: testutil.DelayRequests, Delay: 2 * testTTL},
@@ -166,7 +167,7 @@ func TestNobodyIsHandedAnythingOnceItsTrustIsOver(t *testing.T) {
 		"reads are dropped":       {Do: testutil.Drop, Keys: testutil.Reads},
 		"writes are cut":          {Do: testutil.Cut, Keys: testutil.Writes},
 		"writes get no answer":    {Do: testutil.LoseAnswers, Keys: testutil.Writes},
-	} {
+	}, "frozen", "reads are dropped", "writes get no answer") {
 		simulateSubtest(t, name, func(t *testing.T) {
 			r := newTrial(t, newEnv(t, "t"))
 			m1, m2 := r.marshaler("a"), r.marshaler("b")

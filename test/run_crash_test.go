@@ -174,7 +174,7 @@ func TestRunDeadLettersOnlyTheMessageThatKillsTheProcess(t *testing.T) {
 		"whole topic":    {crasher{Poison: []string{"0/0"}, MaxCrashes: 2, Client: "a", Options: marshal.ConsumerOptions{ClaimEntireTopic: true}}, 1},
 		"three workers":  {crasher{Poison: one, MaxCrashes: 2}, 3},
 		"two neighbours": {crasher{Poison: []string{"2/700", "2/701"}, MaxCrashes: 2}, 1},
-	}, "new client IDs", "fast reclaim") {
+	}, "new client IDs") {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			b := newCrashEnv(t)

@@ -17,6 +17,7 @@ import (
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/testutil"
 	"github.com/kafka-marshal/marshal/testutil/workers"
 )
@@ -111,9 +112,9 @@ func TestConsumesOverASlowNetwork(t *testing.T) {
 
 func TestWorkersStartUnderAConnectionRateLimit(t *testing.T) {
 	const workers = 20
-	for name, c := range map[string]struct{ rejects, distant bool }{
+	for name, c := range rounds.Cases(t, map[string]struct{ rejects, distant bool }{
 		"delayed": {}, "closed": {rejects: true}, "delayed and distant": {distant: true},
-	} {
+	}, "delayed and distant") {
 		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnvWith(t, testutil.WithBrokers(1), testutil.WithTopic("t", workers))
 			b.ProduceNumbered("t", workers, 0, workers)

@@ -8,6 +8,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 // held is clean with what the processes were told of their claims: a hands t/0 over to b.
@@ -150,7 +152,7 @@ func long(n, each, readers int64) Evidence {
 // A long history is judged piece by piece, in seconds, and a fault anywhere in it is found.
 func TestALongHistoryIsJudgedInPieces(t *testing.T) {
 	for _, each := range []int64{700, 15_000} { // claims that are shorter and longer than a piece
-		for _, readers := range []int64{1, 4} {
+		for _, readers := range rounds.First(1, []int64{4, 1}) {
 			e := long(20_000, each, readers)
 			pieces, _ := cut(histories(e.Logs)[place], pieceSize)
 			require.GreaterOrEqual(t, len(pieces), 2)

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 // doubt is a reason for a worker to doubt the ranges that it has inherited. It lasts until heal is called.
@@ -62,7 +63,7 @@ var doubts = map[string]doubt{
 // Worker a finishes offsets 1 and 2 of key k while offset 0 waits. Worker b gets a reason to doubt that, and
 // stops if it repeats offset 1. Worker c finishes the partition.
 func TestAKeyEndsOnItsNewestMessage(t *testing.T) {
-	for name, doubt := range doubts {
+	for name, doubt := range rounds.Cases(t, doubts, "the high watermark lags") {
 		for _, once := range []bool{false, true} {
 			for _, when := range []string{"before the start", "during OnAssigned"} {
 				t.Run(fmt.Sprintf("%s/ExactlyOnce=%v/%s", name, once, when), func(t *testing.T) {

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 var errShardDown = errors.New("the shard is down")
@@ -42,7 +43,7 @@ func (l *longest) add(d time.Duration) time.Duration {
 
 func TestRecommendedOptionsWaitOutAPartialOutage(t *testing.T) {
 	aFifth := func(offset, _ int64) bool { return offset%5 == 0 }
-	for name, c := range map[string]struct {
+	for name, c := range rounds.Cases(t, map[string]struct {
 		lasts time.Duration
 		fails func(offset, call int64) bool
 	}{
@@ -50,7 +51,7 @@ func TestRecommendedOptionsWaitOutAPartialOutage(t *testing.T) {
 		"a fifth of the keys for 60 s":       {time.Minute, aFifth},
 		"a fifth of the keys for 20 minutes": {20 * time.Minute, aFifth},
 		"every second call":                  {time.Minute, func(_, call int64) bool { return call%2 == 0 }},
-	} {
+	}, "a fifth of the keys for 60 s", "every second call") {
 		t.Run(name, func(t *testing.T) {
 			play(t, 1, func(t *testing.T, s *scene) {
 				s.recommend()

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -20,7 +21,7 @@ import (
 const busyMessages, busyKeys = 3000, 500
 
 func TestABusyPartitionSurvivesEachMishap(t *testing.T) {
-	for _, m := range mishapsOfOneRequest() {
+	for _, m := range rounds.First(3, mishapsOfOneRequest()) {
 		bothModes(t, m.String(), 1, func(t *testing.T, s *scene) {
 			must(t, s.k.CreateTopic("wide", 6, nil))
 			s.put(0, busyMessages, cycle(busyKeys))

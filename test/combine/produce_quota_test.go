@@ -155,7 +155,7 @@ func TestBacklogUnderAQuota(t *testing.T) {
 		{bytes: 20 * mB, quota: quota{rate: 500 * kB, plain: true}},
 		{bytes: 60 * mB, quota: quota{rate: 500 * kB}, after: 20 * mB},
 	}
-	for _, test := range rounds.First(3, tests) {
+	for _, test := range rounds.First(2, tests) {
 		t.Run(fmt.Sprintf("%d MB, %v after %d MB", test.bytes/mB, test.quota, test.after/mB), func(t *testing.T) {
 			measure := func(exactlyOnce bool) (seconds, bytes float64) {
 				playWrites(t, partitions, exactlyOnce, func(t *testing.T, s *scene) {

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -195,22 +196,22 @@ func TestBadRecordBehindASlowLeader(t *testing.T) {
 // Requests for several partitions and brokers have mishaps again and again, while outputs keep coming.
 // A refusal follows each, so a batch whose outcome is unknown is also refused.
 func TestResentOutputsUnderLoad(t *testing.T) {
-	const rounds, perRound = 6, 50
+	const bursts, perBurst = 6, 50
 	refusals := []*kerr.Error{kerr.NotEnoughReplicas, kerr.TopicAuthorizationFailed, kerr.UnknownTopicOrPartition}
-	for _, m := range mishapsOfOneRequest() {
+	for _, m := range rounds.First(3, mishapsOfOneRequest()) {
 		bothModes(t, m.String(), 1, func(t *testing.T, s *scene) {
 			must(t, s.k.CreateTopic("wide", 6, nil))
 			s.startCopying("wide", 100)
 			m.count, m.partly = 1, true
-			for round := range rounds {
+			for burst := range bursts {
 				s.gateway.arrange(m)
-				s.gateway.arrange(mishap{accident: failsBeforeAppend, err: refusals[round%len(refusals)], count: 2})
-				s.put(0, perRound, cycle(10))
+				s.gateway.arrange(mishap{accident: failsBeforeAppend, err: refusals[burst%len(refusals)], count: 2})
+				s.put(0, perBurst, cycle(10))
 				time.Sleep(time.Second)
 			}
-			s.awaitCommit(rounds*perRound, 10*time.Minute)
+			s.awaitCommit(bursts*perBurst, 10*time.Minute)
 			time.Sleep(m.delay)
-			assert.Equal(t, onceEach(rounds*perRound, cycle(10)), s.outputs("wide"))
+			assert.Equal(t, onceEach(bursts*perBurst, cycle(10)), s.outputs("wide"))
 		}, testutil.WithBrokers(2))
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -23,7 +24,7 @@ func TestAdviceOnARecordThatTheBrokerDecompresses(t *testing.T) {
 	noise := make([]byte, 70*kB)
 	rand.Read(noise)
 	value := hex.AppendEncode(nil, noise)
-	for _, test := range []struct {
+	for _, test := range rounds.First(1, []struct {
 		topic, setting string
 		err            *kerr.Error
 		exactlyOnce    bool
@@ -31,7 +32,7 @@ func TestAdviceOnARecordThatTheBrokerDecompresses(t *testing.T) {
 		{"out", "max.message.bytes", kerr.MessageTooLarge, false},
 		{"dlq", "max.message.bytes", kerr.MessageTooLarge, false},
 		{"dlq", "segment.bytes", kerr.RecordListTooLarge, true},
-	} {
+	}) {
 		topic, setting := test.topic, test.setting
 		t.Run(topic+"/"+setting, func(t *testing.T) {
 			playWrites(t, 1, test.exactlyOnce, func(t *testing.T, s *scene) {

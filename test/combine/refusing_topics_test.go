@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -44,7 +45,7 @@ func problemsOfOutputs(t *testing.T, prepare func(*scene), outputsOf func(*marsh
 }
 
 func TestATopicThatRefusesEveryWriteIsOneProblem(t *testing.T) {
-	for name, c := range map[string]struct {
+	for name, c := range rounds.Cases(t, map[string]struct {
 		topic string
 		err   *kerr.Error
 	}{
@@ -53,7 +54,7 @@ func TestATopicThatRefusesEveryWriteIsOneProblem(t *testing.T) {
 		"ACL":       {"out", kerr.TopicAuthorizationFailed},
 		"invalid":   {"out", kerr.InvalidRecord},
 		"too large": {"out", kerr.MessageTooLarge},
-	} {
+	}, "missing", "ACL") {
 		t.Run(name, func(t *testing.T) {
 			problemsOfOutputs(t, func(s *scene) {
 				if c.err != nil {
@@ -102,7 +103,7 @@ func TestTwoRefusingTopicsAndARefusedMessageAreThreeProblems(t *testing.T) {
 }
 
 func TestAnyLastingBrokerErrorIsOneProblem(t *testing.T) {
-	for _, err := range []*kerr.Error{kerr.InvalidTimestamp, kerr.PolicyViolation, kerr.NotEnoughReplicas, {Code: 999}} {
+	for _, err := range rounds.First(1, []*kerr.Error{kerr.InvalidTimestamp, kerr.PolicyViolation, kerr.NotEnoughReplicas, {Code: 999}}) {
 		t.Run(fmt.Sprint("code ", err.Code), func(t *testing.T) {
 			problemsOfOutputs(t, func(s *scene) {
 				s.k.Kfake().Fault(kfake.Fault{Keys: testutil.Writes, Topic: "out", Err: err, Count: -1})

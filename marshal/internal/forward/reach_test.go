@@ -1,9 +1,14 @@
 package forward
 
 import (
+	"bufio"
+	"context"
 	"fmt"
+	"net"
 	"net/http"
+	"net/url"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -11,6 +16,7 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
+	"github.com/kafka-marshal/marshal/marshal/internal/forward/flow"
 )
 
 const fleetPartitions, fleetKeys = 6, 60
@@ -407,5 +413,28 @@ func TestServicesThatCrashOnEverythingMakeNoDeadLetters(t *testing.T) {
 		f.pass(ends, 30*time.Second)
 		f.finish(4 * time.Minute)
 		assert.Empty(t, f.deadLetters())
+	})
+}
+
+// The manual describes this request, and make servers sends the same one to real servers.
+func TestACheckAsksAboutTheServerAndCarriesNoSecret(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		near, far := net.Pipe()
+		go func() {
+			defer far.Close()
+			if r, err := http.ReadRequest(bufio.NewReader(far)); assert.NoError(t, err) {
+				assert.Equal(t, "OPTIONS *", r.Method+" "+r.RequestURI)
+				r.Header.Del("User-Agent")
+				assert.Equal(t, http.Header{"Expect": {"marshal-check"}, "Connection": {"close"}}, r.Header)
+				fmt.Fprint(far, "HTTP/1.1 417 Expectation Failed\r\nContent-Length: 0\r\n\r\n")
+			}
+		}()
+		c := newClient(Config{
+			URL:  &url.URL{Scheme: "http", User: url.UserPassword("user", "secret"), Host: "service", Path: "/orders", RawQuery: "key=secret"},
+			Dial: func(context.Context, string, string) (net.Conn, error) { return near, nil },
+		}, 1)
+		contact, err := c.check(t.Context(), true)
+		require.NoError(t, err)
+		assert.Equal(t, flow.Response, contact)
 	})
 }

@@ -58,8 +58,8 @@ func (d *deadline) missed(took, usual, silence, now time.Duration) bool {
 	}
 	d.age(now)
 	slowest := max(d.slowest[0], d.slowest[1])
-	// usual is unknown at first, and may include the queue of other forwarders.
-	late := usual > 0 && took > usual*5/4 || silence > d.own || withMargin(took) > d.timeout
+	// usual is unknown at first. It may include the queue of other forwarders, and so be close to the proxy's timeout.
+	late := usual > 0 || silence > d.own || withMargin(took) > d.timeout
 	if d.signs++; !late || took+took/100 < slowest {
 		d.signs = 0
 	}

@@ -46,6 +46,16 @@ func TestDrawnServices(t *testing.T) {
 	}
 }
 
+// A forwarder that finds the queue full takes that wait for usual, although it is nearly the proxy's timeout.
+func TestAProxysTimeoutIsRecognizedBehindTheQueueOfOthers(t *testing.T) {
+	const workers, until = 5, 15 * time.Minute
+	service := Service{Instances: []int{workers}, Takes: Always(time.Second), ProxyTimeout: 15 * time.Second, ProxyStatus: 504}
+	for _, load := range []Load{{Forwarders: 2, Apart: 18336 * ms}, {Forwarders: 4, Apart: 11433 * ms}} {
+		busy := time.Duration(Play(service, load, until).Tally(0, until).Accepted) * time.Second / workers
+		assert.Less(t, until-busy, time.Minute, "time lost with %+v", load)
+	}
+}
+
 // model is a service with one instance, and forwarders with endless backlogs of distinct keys.
 type model struct {
 	workers    int // 0 for any number

@@ -26,6 +26,7 @@ const (
 	firstRelease  version = "8d3e094" // feature level 2
 	secondRelease version = "291f842" // feature level 4
 	thirdRelease  version = "4e61078" // feature level 5
+	sixthRelease  version = "600d388" // the last that writes no snapshot in a short run
 	current       version = "current"
 )
 

@@ -18,10 +18,13 @@ import (
 // A job with an unfinished message in each partition runs every night, and retention keeps seven nights.
 // Release 600d388 writes no snapshot in such short runs, so after the rollback it needs the current version's.
 func TestANightlyJobKeepsItsStateThroughAnUpgradeAndARollback(t *testing.T) {
-	t.Parallel()
+	inParallelAgainst(t, built([]version{sixthRelease, lastRelease}), testNightlyJob)
+}
+
+func testNightlyJob(t *testing.T, release version) {
 	const retention = 7
 	nights := slices.Concat(slices.Repeat([]string{"released"}, 6), []string{"current", "current", "current", "released", "released", "current"})
-	f := newRunFleet(t, lastRelease)
+	f := newRunFleet(t, release)
 	f.producePoison()
 	starts := []int64{0} // of each night's coordination records
 	for night, worker := range nights {

@@ -13,6 +13,15 @@ func (g *group) announceKeeping(author byte) {
 	g.write(author, lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{Announces: true, KeepsSurplus: true}})
 }
 
+// The fixtures of the releases have too few ranges for a surplus.
+func TestTheSurplusUsesTheReleasedLayout(t *testing.T) {
+	const stored = "\x40\x17" + "\x09" + "\x01t\x00" + "\x10\x07\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00" + "\x01r"
+	s := Restore(newRangesGroup(key).world, stored)
+	assert.EqualValues(t, 9, s.surplus.since)
+	assert.Equal(t, "r", s.Finished(key, topicID))
+	assert.Equal(t, stored, string(s.surplus.appendSection(nil)))
+}
+
 func TestWhatEachRecordDoesToSurplusRanges(t *testing.T) {
 	const keeper = 4 // the other members are of earlier releases
 	evict := func(g *group) { g.write(keeper, (&crashGroup{group: g, owner: owner}).eviction(false)) }

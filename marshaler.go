@@ -247,7 +247,8 @@ func (m *Marshaler) Terminated() bool {
 	return m.closing
 }
 
-// Terminate calls [Marshaler.Close] with a timeout of 10 s and logs any error.
+// Terminate calls [Marshaler.Close] with a timeout of 10 s and logs any error. A second call waits for
+// the first.
 func (m *Marshaler) Terminate() {
 	m.mustBeReal()
 	ctx, cancel := context.WithTimeout(context.Background(), callLimit)
@@ -296,11 +297,11 @@ func (m *Marshaler) Close(ctx context.Context) error {
 	m.group.mu.Unlock()
 	m.cluster.forget(m)
 	m.group.Release()
-	close(m.closed)
-	m.events.EndAll()
 	if m.ownsCluster {
 		err = errors.Join(err, m.cluster.Close(ctx))
 	}
+	close(m.closed) // after the log is flushed, because the process may exit when a second call returns
+	m.events.EndAll()
 	return err
 }
 
@@ -704,19 +705,21 @@ func (m *Marshaler) State() State {
 }
 
 // PrintState logs [Marshaler.State], with one line for the group, each member and each partition.
-// It makes no request and does not block, except after Terminate, when it waits up to a second for
-// the logger.
+// It makes no request. docs/consuming.md#printing-the-state explains the lines.
 //
-// This name is kept from the original Marshal. It is still the way to log the state. To inspect the
-// state in a program, use [Marshaler.State].
+// It logs at info level, so a logger at warning level shows nothing. To print the same lines without
+// a logger, use [State.String]:
+//
+//	fmt.Println(m.State())
+//
+// PrintState waits until the logger has written the lines, after Marshal's earlier ones, so the process
+// may exit right after the call. It waits for at most a second. After a call has waited that long, later
+// calls do not wait until the logger has caught up. If a log hook calls it for one of Marshal's own
+// lines, it waits the whole second, and the state is written after the hook has returned.
 func (m *Marshaler) PrintState() {
 	lines := m.State().lines()
 	for i := range lines {
 		lines[i] = "marshal: " + lines[i]
 	}
-	if m.Terminated() { // the process may be about to exit
-		m.cluster.logger.LogNow(logrus.InfoLevel, m.fields(), lines...)
-		return
-	}
-	m.cluster.logger.Log(logrus.InfoLevel, m.fields(), lines...)
+	m.cluster.logger.LogNow(logrus.InfoLevel, m.fields(), lines...)
 }

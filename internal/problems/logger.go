@@ -15,6 +15,7 @@ type AsyncLogger struct {
 	log      logrus.FieldLogger
 	entries  chan logEntry
 	dropped  atomic.Int64
+	behind   atomic.Bool  // LogNow has waited in vain, and the logger has not caught up since
 	late     atomic.Int32 // goroutines started by writeLate
 	Problems Problems     // problems that belong to no single group
 	repeats  Limiter      // used by WarnAtOnce
@@ -26,9 +27,10 @@ type AsyncLogger struct {
 
 // logEntry holds lines that are written together.
 type logEntry struct {
-	level  logrus.Level
-	fields logrus.Fields
-	texts  []string
+	level   logrus.Level
+	fields  logrus.Fields
+	texts   []string
+	written chan struct{} // closed after the last line; may be nil
 }
 
 const (
@@ -71,18 +73,58 @@ func (l *AsyncLogger) Close() {
 }
 
 // Closed reports whether Close has been called.
-func (l *AsyncLogger) Closed() bool {
+func (l *AsyncLogger) Closed() bool { return isClosed(l.quit) }
+
+func isClosed(c <-chan struct{}) bool {
 	select {
-	case <-l.quit:
+	case <-c:
 		return true
 	default:
 		return false
 	}
 }
 
-// LogNow bypasses the queue, so it works after Close. It waits for up to FlushTimeout.
+// LogNow is like Log, but waits up to FlushTimeout until the lines are written. Once it has waited in
+// vain, it does not wait again until the logger has caught up.
 func (l *AsyncLogger) LogNow(level logrus.Level, fields logrus.Fields, texts ...string) {
-	await(l.writeLate(logEntry{level: level, fields: fields, texts: texts}), FlushTimeout)
+	if l.behind.Load() {
+		l.Log(level, fields, texts...)
+		return
+	}
+	e := logEntry{level: level, fields: fields, texts: texts, written: make(chan struct{})}
+	if !l.writeInTurn(e, time.After(FlushTimeout)) {
+		l.behind.Store(true)
+		if isClosed(e.written) { // write may have cleared the flag just before it was set
+			l.behind.Store(false)
+		}
+	}
+}
+
+// writeInTurn writes an entry after the queued ones, and reports whether it finished before the timeout.
+func (l *AsyncLogger) writeInTurn(e logEntry, timeout <-chan time.Time) bool {
+	for queue := l.entries; !isClosed(l.done); {
+		select {
+		case queue <- e:
+			queue = nil
+		case <-e.written:
+			return true
+		case <-l.done:
+		case <-timeout:
+			if queue != nil {
+				l.dropped.Add(int64(len(e.texts)))
+			}
+			return false
+		}
+	}
+	if isClosed(e.written) {
+		return true
+	}
+	select { // run has returned without the entry
+	case <-l.writeLate(e):
+		return true
+	case <-timeout:
+		return false
+	}
 }
 
 // writeLate writes an entry on a goroutine of its own. The channel is closed once the entry has been
@@ -127,6 +169,12 @@ func (l *AsyncLogger) write(e logEntry) {
 		default:
 			log.Info(text)
 		}
+	}
+	if e.written != nil {
+		close(e.written)
+	}
+	if len(l.entries) == 0 || l.Closed() { // Close may leave entries in the queue
+		l.behind.Store(false)
 	}
 }
 

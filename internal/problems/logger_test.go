@@ -69,3 +69,70 @@ func TestCloseStopsWritingToASlowLoggerAfterTheFlushTimeout(t *testing.T) {
 		assert.Less(t, written, 100)
 	})
 }
+
+func TestLogNowWaitsForRoomInTheQueue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := slowLog{delay: FlushTimeout / (2 * QueueSize)}
+		l := log.logger()
+		defer l.Close()
+		l.Info(nil, "being written")
+		synctest.Wait()
+		for range QueueSize {
+			l.Info(nil, "queued")
+		}
+		l.LogNow(logrus.InfoLevel, nil, "last")
+		assert.True(t, strings.HasSuffix(log.text.String(), "msg=last\n"))
+		assert.Equal(t, QueueSize+2, strings.Count(log.text.String(), "\n"))
+	})
+}
+
+func TestLogNowCountsTheLinesForWhichItFindsNoRoom(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := slowLog{delay: 2 * FlushTimeout}
+		l := log.logger()
+		l.Info(nil, "being written")
+		synctest.Wait()
+		for range QueueSize {
+			l.Info(nil, "queued")
+		}
+		l.LogNow(logrus.InfoLevel, nil, "one", "two")
+		time.Sleep(log.delay)
+		l.Close()
+		l.wg.Wait()
+		assert.Contains(t, log.text.String(), `too slow" lines=2`)
+	})
+}
+
+func TestLogNowWritesOnceAndLastWhileCloseFlushes(t *testing.T) {
+	for _, queued := range []int{0, 3, 100} { // Close gives up on the last of the 100
+		synctest.Test(t, func(t *testing.T) {
+			log := slowLog{delay: FlushTimeout / 10}
+			l := log.logger()
+			for range queued {
+				l.Info(nil, "queued")
+			}
+			go l.Close()
+			time.Sleep(2 * log.delay)
+			began := time.Now()
+			l.LogNow(logrus.InfoLevel, nil, "last")
+			assert.LessOrEqual(t, time.Since(began), FlushTimeout)
+			l.wg.Wait()
+			assert.True(t, strings.HasSuffix(log.text.String(), "msg=last\n"), log.text.String())
+			assert.Equal(t, 1, strings.Count(log.text.String(), "last"))
+		})
+	}
+}
+
+func TestLogNowWaitsAgainIfTheLoggerFinishesJustAtTheTimeout(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := slowLog{delay: FlushTimeout}
+		l := log.logger()
+		defer l.Close()
+		for range 100 {
+			began := time.Now()
+			l.LogNow(logrus.InfoLevel, nil, "line")
+			synctest.Wait()
+			assert.Equal(t, FlushTimeout, time.Since(began))
+		}
+	})
+}

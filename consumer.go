@@ -542,10 +542,8 @@ func (c *Consumer) reportProblem(key string, period time.Duration, e Event) {
 	}
 }
 
-// PrintState logs the state of the consumer's group; see [Marshaler.PrintState].
-//
-// This name is kept from the original Marshal. It is still a way to log the state. To inspect the state
-// in a program, use [Marshaler.State].
+// PrintState logs the state of the consumer's group at info level, and waits up to a second for the
+// logger. See [Marshaler.PrintState], which also shows how to print the state without a logger.
 func (c *Consumer) PrintState() {
 	c.mustBeReal()
 	c.m.PrintState()

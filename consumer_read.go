@@ -108,12 +108,17 @@ func sequence[T any](ctx context.Context, get func(context.Context) (*T, error))
 	}
 }
 
-// ConsumeChannel returns the channel of messages. Use it to wait for messages and other channels in one
-// select. The caller must commit each message.
+// ConsumeChannel returns the channel of messages. Range over it, from any number of goroutines, or
+// receive from it in a select. The caller must commit each message, as with [Consumer.Commit].
+// examples/channel is a complete program.
 //
-// Every call returns the same channel, which is closed when the consumer terminates. Partition errors
-// do not appear on it; see Healthy and Events. If FetchMessage, Messages or Batches is used too, each
-// message goes to only one of them.
+// The channel is closed as soon as the consumer starts to terminate, before its partitions are handed
+// over. So if another goroutine calls Terminate, main must also wait for Terminate before it returns.
+// Defer [Marshaler.Terminate] for that: it waits for a termination that has already begun. Otherwise the
+// exit counts as a crash. The partitions then wait until the lease expires, and messages repeat.
+//
+// Every call returns the same channel. Partition errors do not appear on it; see Healthy and Events. If
+// FetchMessage, Messages or Batches is used too, each message goes to only one of them.
 //
 // The channel buffers one message, so a process that was frozen for longer than its lease receives
 // at most one stale message. Commit withdraws that message if the lease has expired, so a loop that
@@ -122,9 +127,6 @@ func sequence[T any](ctx context.Context, get func(context.Context) (*T, error))
 //
 // Commit also refills the channel. A receive with no commit before it can wait 1 to 8 ms for its
 // message, or once for up to 64 ms after a long run of commits.
-//
-// This name is kept from the original Marshal. New code should use [Consumer.Run] or
-// [Consumer.Messages], unless it needs a select.
 func (c *Consumer) ConsumeChannel() <-chan *Message {
 	c.mustBeReal()
 	c.dispatcher.mu.Lock()
@@ -180,9 +182,8 @@ func (c *Consumer) wakeAllReaders() {
 	}
 }
 
-// Commit is the same as [Message.Commit].
-//
-// This name is kept from the original Marshal. New code should use [Message.Commit].
+// Commit marks one message as finished, and not those before it. Commit every message, in any order and
+// from any goroutine. It does not block. It is the same as [Message.Commit], which lists the errors.
 func (c *Consumer) Commit(m *Message) error { return m.Commit() }
 
 // CommitMessages commits messages and waits until the resulting offsets have been read back from the

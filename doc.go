@@ -29,11 +29,11 @@
 //
 // With these five, you commit each message and deal with failures yourself:
 //
+//   - [Consumer.ConsumeChannel] suits a pool of goroutines, or a select.
 //   - [Consumer.Messages] suits a for loop.
 //   - [Consumer.Batches] is the fastest way to read.
 //   - [Consumer.Claims] suits a goroutine per partition, as with sarama.
 //   - [Consumer.FetchMessage] returns one message per call, as in kafka-go.
-//   - [Consumer.ConsumeChannel] suits a select, and code written for the original Marshal.
 //
 // [Consumer.ReadMessage] commits a message before it returns it, so a crash can lose that message.
 // To read one partition without a group, use a [Reader].
@@ -73,9 +73,10 @@
 //
 // [WithSaramaConfig] configures TLS and SASL; package clientconfig reads them from a properties
 // file. [Marshaler.Healthy], [Marshaler.Events], [Marshaler.State] and [Consumer.Stats] show what a
-// worker is doing. [Consumer.Seek] moves the offset of a running group. [Admin] explains why a
-// partition is stuck. It can also pause a partition, skip a message, drain a worker and replay dead
-// letters. Every call that can block takes a context or documents its timeout.
+// worker is doing, and [Marshaler.PrintState] logs who owns each partition. [Consumer.Seek] moves the
+// offset of a running group. [Admin] explains why a partition is stuck. It can also pause a partition,
+// skip a message, drain a worker and replay dead letters. Every call that can block takes a context or
+// documents its timeout.
 //
 // # Names from the original Marshal
 //

@@ -28,7 +28,7 @@ func TestMain(m *testing.M) {
 }
 
 var (
-	buildExamples = buildOnce("./worker", "./migration", "./kubernetes")
+	buildExamples = buildOnce("./worker", "./channel", "./migration", "./kubernetes")
 	buildCommand  = buildOnce("../marshal") // only tests with a build tag need it
 )
 

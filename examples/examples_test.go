@@ -3,11 +3,14 @@ package examples
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -16,6 +19,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -28,11 +33,11 @@ type process struct {
 }
 
 func start(t *testing.T, binary string, args ...string) *process {
-	log, err := os.Create(filepath.Join(t.TempDir(), "stderr"))
+	log, err := os.Create(filepath.Join(t.TempDir(), "output"))
 	require.NoError(t, err)
 	defer log.Close()
 	cmd := exec.CommandContext(t.Context(), binary, args...)
-	cmd.Stderr = log
+	cmd.Stdout, cmd.Stderr = log, log
 	require.NoError(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Wait() })
 	return &process{t, cmd, log.Name()}
@@ -114,6 +119,47 @@ func TestWorkersShareThePartitions(t *testing.T) {
 	b.stop()
 	assert.Equal(t, produced, strings.Count(a.output()+b.output(), ": order\n"))
 	assertNoLag(t, broker)
+}
+
+func TestAChannelWorkerHandsOverOnSIGTERM(t *testing.T) {
+	t.Parallel()
+	binary, broker := build(t, "channel"), newBroker(t)
+	var want []string
+	var traffic sync.WaitGroup
+	busy, stopTraffic := context.WithCancel(t.Context())
+	defer traffic.Wait()
+	defer stopTraffic()
+	traffic.Go(func() {
+		for offset, pace := 0, time.Tick(5*time.Millisecond); busy.Err() == nil; offset++ {
+			produce(t, broker, "order", 0, 1)
+			want = append(want, fmt.Sprintf("partition 0 offset %d: order", offset), fmt.Sprintf("partition 1 offset %d: order", offset))
+			<-pace
+		}
+	})
+	a := start(t, binary, "-id", "a", "-broker", broker.Addrs()[0], "-state-interval", "100ms")
+	a.await(": order")
+	b := start(t, binary, "-id", "b", "-broker", broker.Addrs()[0])
+	b.await(": order")
+	a.await(`orders/\d next \d+: b `)
+
+	a.stop()
+	b.await("partition 0 offset")
+	b.await("partition 1 offset")
+	stopTraffic()
+	traffic.Wait()
+	produce(t, broker, "last", 0, 1)
+	b.await(`(?s): last.*: last`)
+	b.stop()
+	got := regexp.MustCompile(`partition \d offset \d+: order`).FindAllString(a.output()+b.output(), -1)
+	assert.Equal(t, slices.Sorted(slices.Values(want)), slices.Sorted(slices.Values(got)))
+	assertNoLag(t, broker)
+	handovers := 0
+	for _, value := range testenv.GroupRecords(t, broker, "billing") {
+		if record := testenv.Decode(value); record.Kind == lease.KindRelease && record.Release.Successor != (lease.InstanceID{}) {
+			handovers++
+		}
+	}
+	assert.Equal(t, 2, handovers, "one when b joins, and one when a stops")
 }
 
 // firstMessage is a sarama handler that marks one message of partition 0 and ends the session.

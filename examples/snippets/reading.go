@@ -7,6 +7,8 @@ import (
 	"log"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/kafka-marshal/marshal"
 )
 
@@ -63,6 +65,39 @@ func readOrders(ctx context.Context, m *marshal.Marshaler, process func(*marshal
 		}
 	}
 	return nil
+}
+
+// readInPool processes messages on several goroutines, until ctx ends or process fails.
+func readInPool(ctx context.Context, m *marshal.Marshaler, readers int, process func(*marshal.Message) error) error {
+	c, err := m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{})
+	if err != nil {
+		return err
+	}
+	defer c.Terminate(true) // hands the partitions over, after the readers have returned
+
+	messages := c.ConsumeChannel()
+	pool, ctx := errgroup.WithContext(ctx) // from golang.org/x/sync/errgroup
+	for range readers {
+		pool.Go(func() error {
+			for {
+				select {
+				case <-ctx.Done():
+					return nil
+				case msg, open := <-messages:
+					if !open {
+						return nil // another goroutine has called Terminate
+					}
+					if err := process(msg); err != nil {
+						return err // stops the other readers; the next owner gets the message again
+					}
+					if err := c.Commit(msg); err != nil {
+						log.Print(err) // the partition has moved, and its new owner gets the message again
+					}
+				}
+			}
+		})
+	}
+	return pool.Wait()
 }
 
 // printPartition writes the values of one partition to w, from its first message until ctx ends.

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -159,6 +160,41 @@ func TestALoopThatFailsResumesAtTheFailedMessage(t *testing.T) {
 			})
 		})
 		assert.Equal(t, testenv.UpTo(orders), processed)
+	})
+}
+
+func TestAPoolStopsAtAFailureAndLosesNothing(t *testing.T) {
+	memnet.Simulate(t, func(t *testing.T) {
+		broker := newBroker(t)
+		m := join(t, broker)
+		var store testenv.FlakyStore
+		save := func(msg *marshal.Message) error { return store.Save(msg.Offset) }
+		failures := 0
+		testenv.RunUntilCommitted(t, broker, "billing", []string{"orders"}, func(ctx context.Context) error {
+			for readInPool(ctx, m, 3, save) != nil {
+				failures++
+			}
+			return nil
+		})
+		assert.Positive(t, failures)
+		assert.Equal(t, testenv.UpTo(orders), store.Saved())
+	})
+}
+
+func TestAPoolReadsConcurrentlyUntilTerminate(t *testing.T) {
+	memnet.Simulate(t, func(t *testing.T) {
+		m := join(t, newBroker(t))
+		var started atomic.Int32
+		assert.NoError(t, readInPool(t.Context(), m, 3, func(*marshal.Message) error {
+			if started.Add(1) == 3 {
+				go m.Terminate()
+			}
+			time.Sleep(time.Second)
+			return nil
+		}))
+		m.Terminate()
+		assert.EqualValues(t, 3, started.Load())
+		assert.EqualValues(t, 3, m.State().Keys[0].Next)
 	})
 }
 

@@ -104,15 +104,15 @@ func TestLogNowCountsTheLinesForWhichItFindsNoRoom(t *testing.T) {
 }
 
 func TestLogNowWritesOnceAndLastWhileCloseFlushes(t *testing.T) {
-	for _, queued := range []int{0, 3, 100} { // Close gives up on the last of the 100
+	for _, queued := range []int{0, 75, 500} { // Close gives up on most of the 500
 		synctest.Test(t, func(t *testing.T) {
-			log := slowLog{delay: FlushTimeout / 10}
+			log := slowLog{delay: FlushTimeout / 100}
 			l := log.logger()
 			for range queued {
 				l.Info(nil, "queued")
 			}
 			go l.Close()
-			time.Sleep(2 * log.delay)
+			time.Sleep(FlushTimeout / 2)
 			began := time.Now()
 			l.LogNow(logrus.InfoLevel, nil, "last")
 			assert.LessOrEqual(t, time.Since(began), FlushTimeout)

@@ -56,11 +56,12 @@ type fleet struct {
 	kills    *testutil.HandoutLog
 	produced int64 // messages per partition
 
+	partitions  int32                              // of the topic
 	otherTopics map[testutil.Place][]testutil.Span // what a test has produced itself
 }
 
 func newFleet(t *testing.T, release version, options ...testutil.Option) *fleet {
-	f := &fleet{t: t, release: release, running: map[string]*workers.Process{}}
+	f := &fleet{t: t, release: release, partitions: partitions, running: map[string]*workers.Process{}}
 	f.Cluster = testutil.NewCluster(t, append(options, testutil.WithTopic(topic, partitions))...)
 	f.template = workers.Worker{
 		Brokers: f.Addrs(), Group: group, Topics: []string{topic}, Dir: t.TempDir(), TTL: leaseTTL,
@@ -146,7 +147,7 @@ func (f *fleet) kill(names ...string) {
 
 // produce appends n messages to every partition.
 func (f *fleet) produce(n int64) {
-	for p := range int32(partitions) {
+	for p := range f.partitions {
 		_, err := f.Fill(topic, p, int(n), 10)
 		require.NoError(f.t, err)
 	}
@@ -226,7 +227,7 @@ func (o committedOffset) owner() string {
 func (f *fleet) offsets() []committedOffset { return f.offsetsOf(group) }
 
 func (f *fleet) offsetsOf(kafkaGroup string) (all []committedOffset) {
-	for p := range int32(partitions) {
+	for p := range f.partitions {
 		offset, metadata, err := f.Committed(kafkaGroup, topic, p)
 		require.NoError(f.t, err)
 		all = append(all, committedOffset{p, offset, metadata})
@@ -332,7 +333,7 @@ func (f *fleet) finish(from int64) *testutil.Verdict {
 	logs, err := testutil.ReadHandoutLogs(f.template.Dir)
 	require.NoError(f.t, err)
 	evidence := testutil.Evidence{Logs: logs, Produced: map[testutil.Place][]testutil.Span{}, CommitWithin: leaseTTL}
-	for p := range int32(partitions) {
+	for p := range f.partitions {
 		evidence.Produced[testutil.Place{Topic: topic, Partition: p}] = []testutil.Span{{From: from, To: f.produced}}
 	}
 	maps.Copy(evidence.Produced, f.otherTopics)

@@ -52,12 +52,15 @@ func TestAllVersionsShareAGroup(t *testing.T) {
 	for _, release := range builtReleases {
 		names = append(names, string(release)+"-1")
 	}
+	f.partitions = int32(2*len(names) - 1) // each version gets one or two, however many releases there are
+	require.NoError(t, f.DeleteTopic(topic))
+	require.NoError(t, f.CreateTopic(topic, f.partitions, nil))
 	f.start(names...)
 	for _, name := range names { // each version leaves and joins the others
 		f.stop(name)
 		f.start(name + "-again")
 	}
-	assert.LessOrEqual(t, len(f.finish(0).Handovers), len(f.started)*partitions, "partitions move back and forth")
+	assert.LessOrEqual(t, len(f.finish(0).Handovers), len(f.started)*int(f.partitions), "partitions move back and forth")
 }
 
 var (

@@ -84,16 +84,6 @@ func TestTheNamesOfAKeyInJSON(t *testing.T) {
 		"pending":"p","paused":true,"draining":true,"stalled_ns":5,"failed":"f"}`, string(text))
 }
 
-// asking is a logger that takes its time, and asks while it writes.
-type asking struct {
-	sluggish
-	ask func()
-}
-
-func (a asking) Levels() []logrus.Level { return logrus.AllLevels }
-
-func (a asking) Fire(*logrus.Entry) error { a.ask(); return nil }
-
 // Four goroutines print the states all the time, to a logger that needs 100 ms for a line and asks the library meanwhile. Claims come and go, topics
 // are looked up all the time, and in the end everything terminates.
 func TestPrintingTheStateBlocksNothing(t *testing.T) {
@@ -107,7 +97,7 @@ func TestPrintingTheStateBlocksNothing(t *testing.T) {
 		log := logrus.New()
 		log.SetOutput(sluggish{ctx, make(chan struct{}, 1)})
 		log.SetNoLock() // the fake clock stops while a goroutine waits for a mutex
-		log.AddHook(asking{ask: func() {
+		log.AddHook(logHook(func(*logrus.Entry) {
 			select {
 			case <-made:
 				c1.Lag()
@@ -116,7 +106,7 @@ func TestPrintingTheStateBlocksNothing(t *testing.T) {
 				_, _ = c1.Position("t", 0)
 			default:
 			}
-		}})
+		}))
 		m1 = b.marshaler("a", marshal.WithLogger(log), unhurried)
 		m2 := b.marshaler("b", unhurried)
 		c1 = b.consumer(m1, marshal.ConsumerOptions{WatchInterval: 10 * time.Millisecond}, "t")

@@ -150,6 +150,38 @@ func TestAFailoverNeedsNoResponseFromTheLostCluster(t *testing.T) {
 	})
 }
 
+func TestTheBrokersNamesMayLeadToAnyBrokersOfTheMirror(t *testing.T) {
+	const partitions = 6
+	for _, nodes := range [][]int{{0, 0, 0}, {1, 2, 0}} {
+		simulateSubtest(t, fmt.Sprint(nodes), func(t *testing.T) {
+			clusters := testenv.NewMirrorOf(t, 3, 3, testutil.WithTopic("t", partitions))
+			source, mirror := &testEnv{t, clusters.A}, &testEnv{t, clusters.B}
+			for p := range int32(partitions) {
+				require.NoError(t, source.Kfake().MoveTopicPartition("t", p, p%3))
+				require.NoError(t, mirror.Kfake().MoveTopicPartition("t", p, p%3))
+			}
+			source.ProduceNumbered("t", partitions, 0, 10)
+			mirror.ProduceNumbered("t", partitions, 0, 20)
+			c := source.consumer(source.marshaler("a", marshal.WithSaramaConfig(clusters.Config("a"))), marshal.ConsumerOptions{}, "t")
+			k := collect(t, c)
+			for p := range int32(partitions) {
+				source.WaitCommitted("t", p, 10)
+			}
+
+			clusters.Lose(clusters.A)
+			source.CopyOffsets(clusters.B, testGroup, 0)
+			for i, name := range source.Addrs() {
+				clusters.Route(name, mirror.Addrs()[nodes[i]])
+			}
+			time.Sleep(moveTime)
+			for p := range int32(partitions) {
+				assert.Equal(t, upTo(20), k.offsets("t", p), "partition %d", p)
+			}
+			assert.NoError(t, c.Healthy())
+		})
+	}
+}
+
 func TestNoOutputOrProducerCrossesToTheMirror(t *testing.T) {
 	for _, once := range []bool{false, true} {
 		simulateSubtest(t, fmt.Sprint("ExactlyOnce ", once), func(t *testing.T) {

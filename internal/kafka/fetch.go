@@ -58,6 +58,7 @@ type FetchConn struct {
 	conn   *conn
 	set    FetchSettings
 	broker int32
+	addr   string // of the broker, according to the metadata at the last request
 
 	session   session
 	requested []FetchPart // the partitions of the pending fetch; in a full request, in its order
@@ -125,7 +126,7 @@ func (c *Client) openFetch(ctx context.Context, broker int32, s FetchSettings) (
 	} else if s.Rack == "" {
 		s.Rack = c.set.rack
 	}
-	f := &FetchConn{c: c, conn: n, set: s, broker: broker, overdueIn: min(IOLimit, c.set.readTimeout)}
+	f := &FetchConn{c: c, conn: n, set: s, broker: broker, addr: addr, overdueIn: min(IOLimit, c.set.readTimeout)}
 	f.ctx, f.cancel = context.WithCancel(OnDelay(n.pool.stay.ctx, func(reason error) { reportDelay(ctx, reason) }))
 	return f, nil
 }
@@ -203,9 +204,7 @@ func (f *FetchConn) send(wait time.Duration, build func() error) error {
 	if !f.setBusy(true) {
 		return ErrClosed
 	}
-	if f.conn.suspect {
-		f.replaceSuspect()
-	}
+	f.replaceSuspect()
 	if wait < 0 {
 		wait = f.set.MaxWait
 	}

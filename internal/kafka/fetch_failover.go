@@ -67,7 +67,7 @@ func (f *FetchConn) repeat(ctx context.Context, aliveSince time.Time, timeout ti
 	if err != nil {
 		return nil, nil, err
 	}
-	backup := &FetchConn{c: f.c, conn: n, set: f.set, broker: f.broker, overdueIn: timeout, isBackup: true}
+	backup := &FetchConn{c: f.c, conn: n, set: f.set, broker: f.broker, addr: f.addr, overdueIn: timeout, isBackup: true}
 	backup.ctx, backup.cancel = context.WithCancel(ctx)
 	parts := make([]FetchPart, len(f.requested))
 	for i, place := range f.places {

@@ -70,6 +70,27 @@ func TestAConnectionToTheWrongBrokerIsReplaced(t *testing.T) {
 	})
 }
 
+// The old address may lead to a replica that serves fetches, and never refuses one.
+func TestAFetchFollowsItsBrokerToANewAddress(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		k := newFaultyCluster(t, 2)
+		poll, old := poller(t, k.client), k.ListenAddrs()[0]
+		require.NoError(t, poll(t.Context()))
+		network := memnet.Of(t)
+		before := network.Dials()
+
+		k.client.updateAddress(0, "localhost", 1)
+		require.NoError(t, retryFor(t, time.Minute, poll), "an address that does not work costs nothing")
+		assert.LessOrEqual(t, network.Dials(), before+1)
+
+		network.Redirect("localhost:2", old)
+		k.client.updateAddress(0, "localhost", 2)
+		require.NoError(t, poll(t.Context()))
+		assert.False(t, k.client.historyOf("localhost:1").proven.Load())
+		assert.True(t, k.client.historyOf("localhost:2").proven.Load())
+	})
+}
+
 func TestErrorsThatAreNotTheConnectionsFaultCauseFewDials(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newFaultyCluster(t, 2)

@@ -147,18 +147,24 @@ func (p *pool) nextRefusalPatience() time.Duration {
 	return p.refusalPatience
 }
 
-// replaceSuspect moves f to another connection, with a new fetch session. If none can be had soon, f
-// keeps its connection, which may still serve other partitions. No response may be due.
+// replaceSuspect moves f to another connection, with a new fetch session, if its own is suspect or the
+// metadata has named another address for the broker. If none can be had soon, f keeps its connection,
+// which may still serve some partitions. No response may be due.
 func (f *FetchConn) replaceSuspect() {
+	if addr, known := f.c.address(f.broker); known && addr != f.addr {
+		f.addr = addr
+	} else if !f.conn.suspect {
+		return
+	}
 	f.conn.suspect = false
 	ctx, cancel := context.WithTimeout(f.ctx, IOLimit+f.c.SlowestDial())
 	defer cancel()
-	n, err := f.conn.pool.acquire(ctx, need{dedicated: true, aliveSince: time.Now().Add(-maxFetchIdle)})
+	n, err := f.c.pool(f.addr).acquire(ctx, need{dedicated: true, aliveSince: time.Now().Add(-maxFetchIdle)})
 	if err != nil {
 		f.conn.refusalPatience = min(2*f.conn.refusalPatience, maxRefusalPatience)
 		return
 	}
+	f.conn.pool.endSession(f.session.id)
 	f.switchTo(n)
-	n.pool.endSession(f.session.id)
 	f.session = session{}
 }

@@ -1,6 +1,7 @@
 package testenv
 
 import (
+	"cmp"
 	"net"
 	"os"
 	"slices"
@@ -22,25 +23,32 @@ import (
 const mirrorName = "localhost:9092"
 
 // Mirror is two clusters, and a name that leads to one of them. Each cluster advertises its own
-// addresses. Only clients that dial through the Mirror can lose a cluster, so the methods of A and B
-// always work.
+// addresses. Only clients that dial through the Mirror can lose a cluster or be misled by [Mirror.Route],
+// so the methods of A and B always work.
 type Mirror struct {
 	A, B *Broker // their cluster IDs are "A" and "B"
 
-	mu      sync.Mutex
-	current *Broker
-	lost    map[*Broker]bool
-	conns   map[*Broker][]net.Conn
+	mu     sync.Mutex
+	routes map[string]string
+	lost   map[*Broker]bool
+	conns  map[*Broker][]net.Conn
 }
 
 // NewMirror starts two clusters with the same options. The name leads to A.
 func NewMirror(t testing.TB, options ...testutil.Option) *Mirror {
 	t.Helper()
-	start := func(id string) *Broker {
-		return NewBroker(t, append(slices.Clone(options), testutil.WithKfake(kfake.ClusterID(id)))...)
+	return NewMirrorOf(t, 1, 1, options...)
+}
+
+// NewMirrorOf is NewMirror for clusters of a and b brokers.
+func NewMirrorOf(t testing.TB, a, b int, options ...testutil.Option) *Mirror {
+	t.Helper()
+	start := func(id string, brokers int) *Broker {
+		return NewBroker(t, append(slices.Clone(options), testutil.WithBrokers(brokers), testutil.WithKfake(kfake.ClusterID(id)))...)
 	}
-	a, b := start("A"), start("B")
-	return &Mirror{A: a, B: b, current: a, lost: map[*Broker]bool{}, conns: map[*Broker][]net.Conn{}}
+	m := &Mirror{A: start("A", a), B: start("B", b), routes: map[string]string{}, lost: map[*Broker]bool{}, conns: map[*Broker][]net.Conn{}}
+	m.MoveName(m.A)
+	return m
 }
 
 // Addrs returns the name, as a list of bootstrap addresses.
@@ -53,13 +61,11 @@ func (m *Mirror) Config(clientID string) *sarama.Config {
 	return config
 }
 
-// Dial connects to the name or to a broker. It implements sarama's Net.Proxy.Dialer.
+// Dial connects to a name or to a broker. It implements sarama's Net.Proxy.Dialer.
 func (m *Mirror) Dial(network, addr string) (net.Conn, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if addr == mirrorName {
-		addr = m.current.Addrs()[0]
-	}
+	addr = cmp.Or(m.routes[addr], addr)
 	b := m.A
 	if slices.Contains(m.B.Addrs(), addr) {
 		b = m.B
@@ -74,11 +80,15 @@ func (m *Mirror) Dial(network, addr string) (net.Conn, error) {
 	return conn, err
 }
 
-// MoveName makes the name lead to b. As after a change in DNS, open connections stay as they are.
-func (m *Mirror) MoveName(b *Broker) {
+// MoveName makes the name lead to the first broker of b.
+func (m *Mirror) MoveName(b *Broker) { m.Route(mirrorName, b.Addrs()[0]) }
+
+// Route makes any name, even a broker's own, lead to the broker at addr. As after a change in DNS, open
+// connections stay as they are.
+func (m *Mirror) Route(name, addr string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.current = b
+	m.routes[name] = addr
 }
 
 // Lose closes the connections to b, and refuses new ones.

@@ -10,7 +10,7 @@ import (
 
 // operate runs a command in a new process, as the marshal command does.
 func (l *life) operate(what string, command func(context.Context, *marshal.KafkaCluster) error) {
-	cluster, err := marshal.Dial("ops", l.mirror.Addrs(), marshal.WithSaramaConfig(l.mirror.Config("ops")), marshal.WithLogger(quiet()))
+	cluster, err := marshal.Dial("ops", l.bootstrap(), marshal.WithSaramaConfig(l.mirror.Config("ops")), marshal.WithLogger(quiet()))
 	l.succeed("Dial", err)
 	defer cluster.Terminate()
 	ctx, cancel := context.WithTimeout(bg, 2*time.Minute)

@@ -38,13 +38,15 @@ func (l *life) move() {
 
 	l.mirror.Restore(to.Broker)
 	if planned {
-		l.mirror.MoveName(to.Broker)
+		l.moveNames(to, from)
 	} else {
 		l.mirror.Lose(from.Broker)
 	}
 	l.produce()
 	l.pass(gap)
-	l.mirror.MoveName(to.Broker)
+	if !planned {
+		l.moveNames(to, from)
+	}
 	if running { // they stay on a cluster for as long as it responds
 		l.mirror.Lose(from.Broker)
 	}

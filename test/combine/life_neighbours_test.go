@@ -66,7 +66,7 @@ func (l *life) indexShard() {
 	}
 	logger := logrus.New()
 	logger.SetOutput(io.Discard)
-	m, err := marshal.NewMarshaler("neighbour", testenv.GroupsInShard(lifeShard, "upgraded", 1)[0], l.mirror.Addrs(),
+	m, err := marshal.NewMarshaler("neighbour", testenv.GroupsInShard(lifeShard, "upgraded", 1)[0], l.bootstrap(),
 		marshal.WithSaramaConfig(l.mirror.Config("neighbour")), marshal.WithLogger(logger))
 	l.succeed("a neighbour's NewMarshaler", err)
 	m.Terminate()

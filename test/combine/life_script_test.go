@@ -8,7 +8,7 @@ import (
 // play alternates runs and stops. In the last run nothing holds the group back.
 func (l *life) play(t *testing.T) {
 	l.t = t
-	l.history.Printf("the plan: %+v %+v", l.lifePlan, l.neighbourPlan)
+	l.history.Printf("the plan: %+v %+v %+v", l.lifePlan, l.neighbourPlan, l.layout)
 	l.startClusters()
 	defer func() {
 		for _, w := range l.workers {

@@ -43,12 +43,13 @@ func (s *site) commit(group string, partition int32) (commit kfake.GroupCommit, 
 func milliseconds(d time.Duration) string { return fmt.Sprint(d.Milliseconds()) }
 
 func (l *life) startClusters() {
-	l.mirror = testenv.NewMirror(l.t, testutil.WithKfake(kfake.BrokerConfigs(map[string]string{
+	l.mirror = testenv.NewMirrorOf(l.t, l.Brokers[0], l.Brokers[1], testutil.WithKfake(kfake.BrokerConfigs(map[string]string{
 		"offset.retention.ms":                 milliseconds(l.OffsetRetention),
 		"offsets.retention.check.interval.ms": milliseconds(l.OffsetRetention / 50),
 		"log.cleaner.backoff.ms":              milliseconds(l.HistoryRetention / 50), // kfake applies retention.ms this often
 	})))
 	l.here, l.there = l.newSite(l.mirror.A, "A", max(-l.Shift, 0)), l.newSite(l.mirror.B, "B", max(l.Shift, 0))
+	l.moveNames(l.here, l.there)
 }
 
 func (l *life) newSite(b *testenv.Broker, name string, base int) *site {
@@ -62,6 +63,7 @@ func (l *life) newSite(b *testenv.Broker, name string, base int) *site {
 			"retention.ms": milliseconds(l.HistoryRetention), "message.timestamp.type": "LogAppendTime",
 		}))
 	}
+	l.placeLeaders(s)
 	l.addNeighbours(s)
 	b.ProduceNumbered("t", l.Partitions, 0, base)
 	for p := range l.Partitions {

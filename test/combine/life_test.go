@@ -36,6 +36,7 @@ func TestLives(t *testing.T) {
 			r := rand.New(rand.NewPCG(seed, 61))
 			l := &life{lifePlan: newLifePlan(r), random: r, history: log.New(&record, "", 0)}
 			l.neighbourPlan = newNeighbourPlan(rand.New(rand.NewPCG(seed, 71)))
+			l.layout = newLayout(rand.New(rand.NewPCG(seed, 87)), l.Moves)
 			pprof.Do(bg, pprof.Labels("seed", fmt.Sprint(seed)), func(context.Context) { bubble(t, l.play) })
 		})
 	}
@@ -45,6 +46,7 @@ func TestLives(t *testing.T) {
 type life struct {
 	lifePlan
 	neighbourPlan
+	layout
 	t       *testing.T
 	history *log.Logger
 	mirror  *testenv.Mirror

@@ -85,7 +85,7 @@ func (l *life) join(w *lifeWorker) *marshal.Marshaler {
 	config := l.mirror.Config(w.name)
 	config.Net.Proxy.Dialer = w
 	began, limit := time.Now(), l.startLimit()
-	m, err := marshal.NewMarshaler(fmt.Sprint("c", l.clientIDs), "g", l.mirror.Addrs(),
+	m, err := marshal.NewMarshaler(fmt.Sprint("c", l.clientIDs), "g", l.bootstrap(),
 		marshal.WithSaramaConfig(config), marshal.WithLogger(logger), marshal.WithLease(l.Lease, l.Lease/5))
 	l.succeed("NewMarshaler", err)
 	if took := time.Since(began); took > 3*time.Second && !l.here.forgotten {

@@ -1,0 +1,62 @@
+package combine
+
+import (
+	"fmt"
+	"math/rand/v2"
+)
+
+// layout says how many brokers a life's clusters have, and by which names the clients know them.
+type layout struct {
+	Brokers [2]int // of A and of B
+	Names   int    // in the bootstrap list; 0 if it has the brokers of A
+
+	// TakeOver says that a move also points the brokers' own names to the other cluster.
+	TakeOver bool
+
+	places *rand.Rand // draws the leaders, and where each name leads
+}
+
+// newLayout draws several brokers only for a life with moves, because they cost more CPU time.
+func newLayout(r *rand.Rand, moves bool) layout {
+	if !moves {
+		return layout{Brokers: [2]int{1, 1}, Names: 1, places: r}
+	}
+	l := layout{Brokers: [2]int{1 + r.IntN(4), 1 + r.IntN(4)}, Names: pick(r, 0, 1+r.IntN(3)), places: r}
+	l.TakeOver = l.Names == 0 || oneIn(r, 2)
+	return l
+}
+
+func (l *life) bootstrap() (names []string) {
+	if l.Names == 0 {
+		return l.mirror.A.Addrs()
+	}
+	for i := range l.Names {
+		names = append(names, fmt.Sprint("localhost:", 9092+i))
+	}
+	return names
+}
+
+func (l *life) placeLeaders(s *site) {
+	for p := range l.Partitions {
+		must(l.t, s.Kfake().MoveTopicPartition("t", p, l.places.Int32N(int32(len(s.Addrs())))))
+	}
+}
+
+// moveNames makes each name lead to any broker of a cluster. That cluster's own names lead to their brokers.
+func (l *life) moveNames(to, from *site) {
+	names := l.bootstrap()
+	if l.TakeOver {
+		names = append(names, from.Addrs()...)
+	}
+	routes := map[string]string{}
+	for _, name := range names {
+		routes[name] = pick(l.places, to.Addrs()...)
+	}
+	for _, addr := range to.Addrs() {
+		routes[addr] = addr
+	}
+	l.history.Printf("the names lead to %s: %v", to.name, routes)
+	for name, addr := range routes {
+		l.mirror.Route(name, addr)
+	}
+}

@@ -1,6 +1,7 @@
 package test
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -326,6 +327,32 @@ func TestStartLatestAppliesToPartitionsWithoutAnOffset(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestATopicThatWasRecreatedAfterACrashIsReadFromItsStart(t *testing.T) {
+	for name, c := range map[string]struct {
+		start     func() marshal.StartOffset
+		maxClaims int // of the worker that crashes
+	}{
+		"StartLatest": {start: func() marshal.StartOffset { return marshal.StartLatest }},
+		"StartAt":     {start: func() marshal.StartOffset { return marshal.StartAt(time.Now()) }},
+		"StartLatest, and partitions that never started": {func() marshal.StartOffset { return marshal.StartLatest }, 1},
+	} {
+		simulateSubtest(t, name, func(t *testing.T) {
+			b := newEnv(t, "t")
+			crashed := b.marshaler("a")
+			first := b.consumer(crashed, marshal.ConsumerOptions{StartOffset: c.start(), MaximumClaims: c.maxClaims}, "t")
+			eventually(t, "a start", func() bool { return len(first.Stats().Partitions) == cmp.Or(c.maxClaims, 4) })
+			time.Sleep(time.Second)
+			b.crash(crashed)
+			require.NoError(t, b.RecreateTopic("t", 4, nil))
+			b.ProduceNumbered("t", 4, 0, 25)
+			time.Sleep(time.Minute)
+
+			k := collect(t, b.consumer(b.marshaler("b"), marshal.ConsumerOptions{StartOffset: c.start()}, "t"))
+			eventually(t, "all messages", func() bool { return k.count() == 100 })
+		})
+	}
 }
 
 func TestWorkerStartsIfTheBrokerRefusesToDescribeGroups(t *testing.T) {

@@ -90,10 +90,10 @@ func (c *Starter) reinstate(ctx context.Context, starts []*start) error {
 	return doubts
 }
 
-// startTime is Host.StartTime, except that a partition that has lost its progress starts at its oldest record.
-// The end, or a time, can lie beyond where the partition was.
+// startTime is Host.StartTime, except that a partition whose progress is for another topic ID starts at its
+// oldest record. The end, or a time, can lie beyond messages that the group has not read.
 func (c *Starter) startTime(s *start) int64 {
-	if s.displaced {
+	if s.recreated {
 		return sarama.OffsetOldest
 	}
 	return c.config.Host.StartTime(s.Key)

@@ -88,11 +88,11 @@ func (c *Set) countsOfTheGroup(g Group, counts map[string]int32) {
 	for key, p := range w.AllProgress() {
 		owned[key.Topic] = owned[key.Topic] || p.Client != ""
 		switch {
-		case told[key.Topic] || !c.Subscribes(key.Topic):
-		case p.TopicID.Same(c.metadata[key.Topic].ID):
+		case !c.Subscribes(key.Topic):
+		case !p.TopicID.Same(c.metadata[key.Topic].ID): // it was re-created, which a crashed member does not know
+			counts[key.Topic], told[key.Topic] = 0, true
+		case !told[key.Topic]:
 			counts[key.Topic] = max(counts[key.Topic], key.Partition+1)
-		default:
-			counts[key.Topic], told[key.Topic] = 0, true // the topic was re-created after the group first ran
 		}
 	}
 	for topic := range counts {

@@ -81,7 +81,10 @@ func (t *Transactor) commitOffsets(ctx context.Context, group string, cs []Commi
 		req.Topics[at].Partitions = append(req.Topics[at].Partitions, p)
 	}
 	// COORDINATOR_NOT_AVAILABLE is also the code for a write that has timed out and is still under way.
-	retry := func(err error) bool { return busy(err) || errors.Is(err, sarama.ErrNotCoordinatorForConsumer) }
+	// For NETWORK_EXCEPTION, see mayProduceAgain.
+	retry := func(err error) bool {
+		return busy(err) || errors.Is(err, sarama.ErrNotCoordinatorForConsumer) || errors.Is(err, sarama.ErrNetworkException)
+	}
 	const firstWithLeaderEpoch = 2
 	r := &request{msg: req, lo: firstWithLeaderEpoch, hi: maxTxnVersion}
 	return t.send(ctx, coordinatorKey{name: group}, r, retry, func(resp kmsg.Response) error {

@@ -213,6 +213,17 @@ func TestMishapsAtFullSpeedRepeatNothing(t *testing.T) {
 	}
 }
 
+// Kafka 3.6.1 verifies one request of a transaction at a time, and refuses the others (KAFKA-16386).
+func TestDisplacedVerificationsAbortNoTransaction(t *testing.T) {
+	playCopy(t, briefCopy, func(t *testing.T, c *copying) {
+		c.gateway.arrange(mishap{accident: failsBeforeAppend, err: kerr.NetworkException, crowded: true, count: math.MaxInt})
+		c.join("a")
+		c.await(10 * time.Second)
+		assert.True(t, c.gateway.load().disturbed)
+		assert.Len(t, c.gateway.producerInits(), 1)
+	})
+}
+
 // The manual gives these rates.
 func TestWhatWaitingForEachWriteCosts(t *testing.T) {
 	for _, wait := range []struct {

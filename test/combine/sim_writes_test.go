@@ -148,7 +148,8 @@ func (s *simulation) failWrites(t target) {
 	if oneIn(t.dice, 2) {
 		m.accident = failsBeforeAppend
 		m.err = pick(t.dice, kerr.NotLeaderForPartition, kerr.RequestTimedOut, kerr.NotEnoughReplicas,
-			kerr.KafkaStorageError, kerr.UnknownTopicOrPartition, kerr.TopicAuthorizationFailed)
+			kerr.KafkaStorageError, kerr.UnknownTopicOrPartition, kerr.TopicAuthorizationFailed, kerr.NetworkException,
+			kerr.ConcurrentTransactions, kerr.NotCoordinator)
 	}
 	s.arrange(t, m)
 }

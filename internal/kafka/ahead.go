@@ -20,11 +20,14 @@ const (
 	longQueueing = 200 * time.Millisecond
 )
 
-// DialQueueing returns the part of SlowestDial that the distance to the brokers does not explain.
-// Callers use it to judge whether a spare connection is cheap.
+// DialQueueing returns the part of SlowestDial that the distance to the brokers does not explain, or 0
+// after maxIdle without a slow dial. Callers use it to judge whether a spare connection is cheap.
 func (c *Client) DialQueueing() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if time.Since(c.slowDialAt) >= maxIdle {
+		return 0
+	}
 	return max(0, c.slowestDial-dialRoundTrips*c.fastestResponse)
 }
 
@@ -111,6 +114,6 @@ func (p *pool) dialAhead(n int) {
 		}
 	}
 	for range n - len(p.idle) - p.borrowed - len(p.dials) {
-		p.startDial(false).forFetch = false
+		p.startDial(pendingDial{})
 	}
 }

@@ -56,7 +56,6 @@ type Client struct {
 	avoided      string             // the address that last failed sendToAny or sent stale metadata
 	brokers      map[int32]string   // addresses by broker ID
 	clusterID    string
-	slowestDial  time.Duration
 	controller   int32                     // -1 if unknown
 	topics       map[string]Topic          // the latest metadata, by name
 	staleSince   map[string]time.Time      // by topic: since when metadata has had older leader epochs
@@ -67,7 +66,9 @@ type Client struct {
 	loggedAt     map[string]time.Time // by subject
 	warned       []string             // the subjects of warnOnce
 
-	responded       bool // fastestResponse is known
+	slowestDial     time.Duration
+	slowDialAt      time.Time // when a dial was last the slowest, or was queued for longQueueing
+	responded       bool      // fastestResponse is known
 	fastestResponse time.Duration
 }
 
@@ -160,7 +161,7 @@ func (c *Client) ClusterID() string {
 func (c *Client) RequestTimeout() time.Duration { return c.set.dialTimeout + c.set.readTimeout }
 
 // SlowestDial returns the longest time that opening a connection has taken, including earlier tries
-// that the broker disconnected.
+// that the broker disconnected. The first dial after maxIdle without a slow one replaces it.
 func (c *Client) SlowestDial() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -170,7 +171,12 @@ func (c *Client) SlowestDial() time.Duration {
 func (c *Client) recordDial(took time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.slowestDial = max(c.slowestDial, took)
+	if time.Since(c.slowDialAt) >= maxIdle {
+		c.slowestDial = 0
+	}
+	if took >= min(c.slowestDial, dialRoundTrips*c.fastestResponse+longQueueing) {
+		c.slowestDial, c.slowDialAt = max(c.slowestDial, took), time.Now()
+	}
 }
 
 // register adds n to the open connections. It returns false if the client is closed.

@@ -201,12 +201,13 @@ func (p *pool) dispatch() {
 	if demand == 0 {
 		return
 	}
+	forFetch := slices.ContainsFunc(p.waiters, func(w *waiter) bool { return w.dedicated })
 	for range demand - len(p.dials) {
-		p.startDial(false)
+		p.startDial(pendingDial{forFetch: forFetch})
 	}
 	if p.dialsOverdue() {
 		p.cancelDials(func(d *pendingDial) bool { return d.backup })
-		p.startDial(len(p.dials) > 0)
+		p.startDial(pendingDial{forFetch: forFetch, backup: len(p.dials) > 0})
 	}
 }
 
@@ -246,17 +247,15 @@ func dialPatience(failing, connected bool, outage time.Duration) time.Duration {
 	return min(max(IOLimit, outage/4), maxDialPatience)
 }
 
-// startDial requires p.mu.
-func (p *pool) startDial(backup bool) *pendingDial {
-	d := &pendingDial{opening: p.client.newOpening(p.addr), failingAt: p.failingAt, backup: backup}
-	d.forFetch = slices.ContainsFunc(p.waiters, func(w *waiter) bool { return w.dedicated })
-	p.dials = append(p.dials, d)
+// startDial starts a dial with the flags of d. It requires p.mu.
+func (p *pool) startDial(d pendingDial) {
+	d.opening, d.failingAt = p.client.newOpening(p.addr), p.failingAt
+	p.dials = append(p.dials, &d)
 	p.client.background(func() {
 		began := time.Now()
 		n, err := p.client.open(d.opening)
-		p.dialEnded(d, n, began, err)
+		p.dialEnded(&d, n, began, err)
 	})
-	return d
 }
 
 func (p *pool) dialEnded(d *pendingDial, n *conn, began time.Time, err error) {
@@ -267,6 +266,9 @@ func (p *pool) dialEnded(d *pendingDial, n *conn, began time.Time, err error) {
 	if err == nil && Moved(p.stay.ctx) { // n may lead to the next cluster
 		n.close()
 		err = ErrClusterChanged
+	}
+	if began.Sub(p.rejectedAt) >= maxIdle { // this is no longer a retry of that dial
+		p.rejectedAt = time.Time{}
 	}
 	if err == nil {
 		n.pool, n.refusalPatience, n.forFetch = p, p.nextRefusalPatience(), d.forFetch

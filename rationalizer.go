@@ -119,10 +119,10 @@ func (g *group) Applied(e *coordlog.Entry, rec *lease.Record, events []lease.Eve
 
 // forgedReason describes a record that names a local member as its author but has a sequence number
 // that the member has not reached. Otherwise it returns "". The record still takes effect, because
-// other members cannot detect the forgery.
+// other members cannot detect the forgery. A member that has left no longer knows its sequence number.
 func (g *group) forgedReason(rec *lease.Record) string {
 	for _, m := range g.members {
-		if m.instance == rec.Instance && m.member != nil && rec.Seq > m.member.Seq() {
+		if m.instance == rec.Instance && m.member != nil && !m.hasLeft && rec.Seq > m.member.Seq() {
 			return fmt.Sprintf("names this process (%s) as its author but was written elsewhere; applied anyway", problems.Printable(m.clientID))
 		}
 	}

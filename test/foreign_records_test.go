@@ -45,6 +45,23 @@ func TestLateRecordsOfMembersAreNotForeign(t *testing.T) {
 	})
 }
 
+// On a slow link, a heartbeat can fall due between the Leave and its reading.
+func TestAMembersOwnRecordsAfterItsLeaveAreNotForeign(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		log, seen := testenv.CaptureLogs(t)
+		config := b.NewLink(testenv.Gigabit, 300*time.Millisecond).Config("a")
+		for i := range 20 {
+			m := b.marshaler("a", marshal.WithSaramaConfig(config), marshal.WithLogger(log), marshal.WithLease(10*time.Second, 2*time.Second))
+			b.consumer(m, marshal.ConsumerOptions{}, "t")
+			eventually(t, "claims", func() bool { return holds(m) == 4 })
+			time.Sleep(time.Duration(i) * 100 * time.Millisecond)
+			require.NoError(t, m.Close(t.Context()))
+		}
+		assert.Zero(t, seen.Count("warning", "another program"))
+	})
+}
+
 // target is a group of two at work, which somebody is about to attack. Each partition has 10 messages, and they are read.
 type target struct {
 	*testEnv

@@ -107,9 +107,13 @@ func (r *Relay) Explain(err error) error {
 	return r.latest.explain(err)
 }
 
-// LogProgress returns a context whose searches describe their progress to log: 3 s after the first response,
-// and then every 10 s.
+// LogProgress returns a context whose long searches describe their progress to log.
 func LogProgress(ctx context.Context, log func(text string)) context.Context {
+	return OnLongSearch(ctx, func(p Progress) { log(p.String()) })
+}
+
+// OnLongSearch is like OnProgress, but calls handle only 3 s after the first response, and then every 10 s.
+func OnLongSearch(ctx context.Context, handle func(Progress)) context.Context {
 	var mu sync.Mutex
 	var next time.Time
 	return OnProgress(ctx, func(p Progress) {
@@ -119,7 +123,7 @@ func LogProgress(ctx context.Context, log func(text string)) context.Context {
 			next = now.Add(firstReport)
 		} else if !now.Before(next) {
 			next = now.Add(reportEvery)
-			log(p.String())
+			handle(p)
 		}
 	})
 }

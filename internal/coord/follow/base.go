@@ -42,15 +42,12 @@ func (g *Group) findBase(ctx context.Context, reader *coordlog.Reader, unchanged
 	defer sharing.Wait()
 	searching, done := context.WithCancel(ctx)
 	defer done()
-	ctx = coordlog.LogProgress(ctx, func(text string) {
+	ctx = coordlog.OnLongSearch(coordlog.LogProgress(ctx, g.inform), func(coordlog.Progress) {
 		g.r.startPolling() // or a long search would end far behind the neighbours
 		g.problems.Clear(replayProblem)
 		if learn(); purpose == search.ToJoin { // so that the next process gets further if this one is killed
 			sharing.Go(func() { g.shareIndex(searching) })
 		}
-		g.mu.Lock()
-		defer g.mu.Unlock()
-		g.listener.Emit(logrus.InfoLevel, event.Event{Kind: event.Trouble, Text: text})
 	})
 	err = reader.SearchGroup(ctx, s, func(ctx context.Context) (int64, error) {
 		if purpose == search.ToShow { // an observer has seen a record of the group, and needs no ACL for it
@@ -77,14 +74,19 @@ func (g *Group) baseOf(ctx context.Context, reader *coordlog.Reader, f *baseSear
 	}
 	explanation := fmt.Sprintf("the start of the group's history may have been deleted (%v starts at offset %d); %s",
 		reader, f.Trail().From(), f.explainWait(time.Now()))
-	g.mu.Lock()
-	g.listener.Emit(logrus.InfoLevel, event.Event{Kind: event.Trouble, Text: explanation})
-	g.mu.Unlock()
+	g.inform(explanation)
 	base, err := g.awaitBase(ctx, reader, f)
 	if err != nil {
 		return base, errors.Join(f.scan().Err(), fmt.Errorf("%s: %w", explanation, err))
 	}
 	return base, nil
+}
+
+// inform logs why the start takes long.
+func (g *Group) inform(text string) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.listener.Emit(logrus.InfoLevel, event.Event{Kind: event.Trouble, Text: text})
 }
 
 // explainWait says what a member that found no base waits for, and why.

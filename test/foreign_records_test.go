@@ -45,18 +45,27 @@ func TestLateRecordsOfMembersAreNotForeign(t *testing.T) {
 	})
 }
 
-// On a slow link, a heartbeat can fall due between the Leave and its reading.
+// A worker that was handed partitions commits their offsets after it has left. On a slow link, it meanwhile reads a
+// heartbeat that fell due after its Leave.
 func TestAMembersOwnRecordsAfterItsLeaveAreNotForeign(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 1)
 		log, seen := testenv.CaptureLogs(t)
-		config := b.NewLink(testenv.Gigabit, 300*time.Millisecond).Config("a")
-		for i := range 20 {
-			m := b.marshaler("a", marshal.WithSaramaConfig(config), marshal.WithLogger(log), marshal.WithLease(10*time.Second, 2*time.Second))
-			b.consumer(m, marshal.ConsumerOptions{}, "t")
-			eventually(t, "claims", func() bool { return holds(m) == 4 })
-			time.Sleep(time.Duration(i) * 100 * time.Millisecond)
-			require.NoError(t, m.Close(t.Context()))
+		link := b.NewLink(testenv.Gigabit, 300*time.Millisecond)
+		start := func(client string) *marshal.Marshaler {
+			m := b.marshaler(client, marshal.WithSaramaConfig(link.Config(client)), marshal.WithLogger(log), unhurried)
+			collect(t, b.consumer(m, marshal.ConsumerOptions{}, "t"))
+			return m
+		}
+		for i := range 10 {
+			first, second := start("a"), start("b")
+			share(t, 4, first, second)
+			time.Sleep(2 * time.Second)
+			go first.Terminate()
+			time.Sleep(time.Duration(i) * 200 * time.Millisecond)
+			require.NoError(t, second.Close(t.Context()))
+			first.Terminate()
 		}
 		assert.Zero(t, seen.Count("warning", "another program"))
 	})

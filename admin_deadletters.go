@@ -156,6 +156,9 @@ const maxNotReplayed = 100
 // handover, a crash or the end of ctx; call Replay again to follow it and to send the rest. Replay
 // waits for partitions that are paused or have no owner. It returns [ErrMemberTooOld] if an owner
 // cannot replay. A message that cannot be replayed is counted in the result, and is not an error.
+//
+// A request that makes no progress for over seven days is dropped, for example while the group is
+// stopped. Call Replay again then.
 func (a *Admin) Replay(ctx context.Context, group string, filter DeadLetterFilter, o ReplayOptions) (ReplayResult, error) {
 	return a.runReplay(ctx, group, o, func(ctx context.Context) (*deadletters.Plan, error) {
 		backlog, err := a.backlog(ctx, group, filter.DeadLetterTopic)

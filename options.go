@@ -164,7 +164,9 @@ const (
 	StartEarliest StartOffset = 0
 	// StartLatest starts after the newest record, or at the last stable offset with ReadCommitted.
 	// It applies to the partitions that exist when the group first runs. A partition added later
-	// starts at offset 0, so that its first records are not skipped.
+	// starts at offset 0, so that its first records are not skipped. But if a topic is first
+	// created while the whole group is stopped, the records that it has at the next start are
+	// skipped, unless the group has read another match of its TopicPattern.
 	StartLatest StartOffset = -1
 )
 
@@ -391,7 +393,8 @@ type ConsumerOptions struct {
 	// TopicPattern also subscribes to every topic whose name matches. The match is not anchored,
 	// so write ^orders\. for a prefix. Topics are picked up and dropped within WatchInterval of
 	// their creation or deletion. StartOffset applies only to the matches of the group's first
-	// run; later ones are read from their start.
+	// run; later ones are read from their start. If nothing has matched yet and the whole group
+	// stops, its next start counts as its first run.
 	//
 	// Finding topics takes the metadata of the whole cluster. Above 2,000 partitions the interval
 	// therefore grows in proportion, up to 5 minutes: it is 10 times as long for 20,000. If the

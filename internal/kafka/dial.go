@@ -301,7 +301,7 @@ func (d *dialer) hint(err error, history *dialHistory) string {
 	return ""
 }
 
-const hintDisconnected = "the broker closed the connection: check TLS, SASL and the credentials"
+const hintDisconnected = "the broker closed the connection: check TLS, SASL and the credentials, and the broker's max.connections.per.ip"
 
 func disconnected(err error) bool {
 	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || neterr.Reset(err)

@@ -21,17 +21,17 @@ import (
 
 var compacted = map[string]string{"cleanup.policy": "compact"}
 
-// mishapsOfOneRequest returns each way in which a request can be in doubt.
+// mishapsOfOneRequest returns each way in which a request can be in doubt. Some tests play only the first three.
 func mishapsOfOneRequest() []mishap {
 	all := []mishap{
 		{accident: arrivesLate, delay: 4 * time.Second},
+		{accident: arrivesAfterReset, delay: 5 * ms},
+		{accident: responseCut},
 		{accident: arrivesLate, delay: 15 * time.Second},
 		{accident: arrivesLate, delay: 70 * time.Second},
-		{accident: arrivesAfterReset, delay: 5 * ms},
 		{accident: arrivesAfterReset, delay: 4 * time.Second},
 		{accident: arrivesTwice, delay: 4 * time.Second},
 		{accident: responseLost},
-		{accident: responseCut},
 	}
 	for _, err := range afterAppend {
 		all = append(all, mishap{accident: failsAfterAppend, err: err})

@@ -26,12 +26,14 @@ func (f *Forwarder) watchService(ctx context.Context, decided chan<- struct{}) {
 		clock.Sleep(ctx, firstRetry)
 	}
 	close(decided)
-	for ; ctx.Err() == nil; clock.Sleep(ctx, checkTick) {
+	for ctx.Err() == nil {
 		f.mu.Lock()
 		due := f.flow.CheckIsDue(f.othersAreDown, time.Since(f.began))
 		f.mu.Unlock()
 		if due {
 			f.check(ctx)
+		} else {
+			clock.Sleep(ctx, checkTick)
 		}
 	}
 }
@@ -40,9 +42,9 @@ func (f *Forwarder) watchService(ctx context.Context, decided chan<- struct{}) {
 // failed requests also fire for a forwarder without partitions.
 func (f *Forwarder) check(ctx context.Context) bool {
 	f.mu.Lock()
-	began, down := time.Since(f.began), f.flow.Reach().Down
+	began, reach := time.Since(f.began), f.flow.Reach()
 	f.mu.Unlock()
-	contact, err := f.client.check(ctx, down)
+	contact, err := f.client.check(ctx, reach.Patience(began))
 	if ctx.Err() != nil {
 		return false
 	}

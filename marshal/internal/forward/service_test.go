@@ -1,6 +1,7 @@
 package forward
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"io"
@@ -56,7 +57,8 @@ type service struct {
 	restart       time.Duration // from a crash until it listens again
 	idleTimeout   time.Duration
 	connectTime   time.Duration
-	portForwarded bool // while it is down, connections are accepted and closed
+	portForwarded bool          // while it is down, connections are accepted and closed
+	dropsChecks   time.Duration // if set, it closes the connection of a check after that time, without a response
 
 	scene *scene
 
@@ -193,7 +195,11 @@ func (s *service) dial(ctx context.Context, network, addr string) (net.Conn, err
 	s.mu.Unlock()
 	switch {
 	case p != nil:
-		return p.listener.dial(ctx, network, addr)
+		conn, err := p.listener.dial(ctx, network, addr)
+		if err == nil && s.dropsChecks > 0 {
+			conn = checkDropper{conn, s.dropsChecks}
+		}
+		return conn, err
 	case b != nil:
 		return b.accept(), nil
 	case !s.portForwarded:
@@ -210,6 +216,20 @@ func (s *service) dial(ctx context.Context, network, addr string) (net.Conn, err
 		}
 	}()
 	return client, nil
+}
+
+// checkDropper is a connection that keeps a check from the server, and closes some time after it.
+type checkDropper struct {
+	net.Conn
+	after time.Duration
+}
+
+func (c checkDropper) Write(p []byte) (int, error) {
+	if !bytes.HasPrefix(p, []byte("OPTIONS * ")) {
+		return c.Conn.Write(p)
+	}
+	time.AfterFunc(c.after, func() { c.Close() })
+	return len(p), nil
 }
 
 func (p *process) ServeHTTP(w http.ResponseWriter, r *http.Request) {

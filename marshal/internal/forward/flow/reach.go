@@ -2,8 +2,9 @@ package flow
 
 import "time"
 
-// An outage begins when no connection can be made, and only a response ends it. A connection does not, because a
-// service in a crash loop can open its port long before it fails to boot.
+// An outage begins when no connection can be made, and a response ends it. A connection does not, because a service in
+// a crash loop can open its port long before it fails to boot. But some healthy services never answer a check, so a
+// connection is enough once the port has been open for openEnough.
 //
 // Requests show both. A forwarder that has none to send makes a check, but only if the answer matters. A service that
 // sleeps while it is idle is otherwise left alone.
@@ -12,6 +13,8 @@ const (
 	checkWhileDown   = time.Second
 	checkForOthers   = 5 * time.Second // while another forwarder may want to hand partitions over
 	othersGoFirstFor = 15 * time.Second
+	openEnough       = time.Minute
+	firstPatience    = 5 * time.Second
 )
 
 // Contact is how far a request or a check has got.
@@ -31,16 +34,30 @@ type Reach struct {
 	Since     time.Duration // when Down last changed
 
 	learnedAt time.Duration // of the last check, or of the last request that showed whether it is down
+	closedAt  time.Duration // when a connection last could not be made
+}
+
+// Patience returns how long a check that begins now waits for a response, or 0 if it only connects. The first checks
+// give up sooner, because a connection to a host that is gone stays open, and would hide that the port has closed.
+func (r Reach) Patience(now time.Duration) time.Duration {
+	open := now - r.closedAt
+	if !r.Down || open >= openEnough {
+		return 0
+	}
+	return min(max(open, firstPatience), openEnough-open)
 }
 
 func (r *Reach) record(c Contact, began, now time.Duration) {
 	switch {
-	case c == NoResponse && r.Down:
+	case c == NoResponse && r.Patience(began) > 0:
 		return
-	case c == Response && r.Down:
+	case c != NoConnection && r.Down:
 		r.Since = now
 	case c == NoConnection && !r.Down:
 		r.Since = max(began, r.learnedAt)
+	}
+	if c == NoConnection {
+		r.closedAt = now
 	}
 	r.Down, r.learnedAt = c == NoConnection, now
 	r.Connected = r.Connected || !r.Down
@@ -64,17 +81,17 @@ func (r *Reach) ended(q Request, result Result, now time.Duration) {
 // Reach returns what is known at present.
 func (c *Controller) Reach() Reach { return c.reach }
 
-// CheckIsDue reports whether the forwarder should make a check, and pass the result to Checked. During an outage, the
-// check must ask for a response. Otherwise, it only connects.
+// CheckIsDue reports whether the forwarder should make a check, and pass the result to Checked.
 func (c *Controller) CheckIsDue(othersAreDown bool, now time.Duration) bool {
 	age := now - c.reach.learnedAt
 	return c.reach.Down && age >= checkWhileDown || othersAreDown && age >= checkForOthers
 }
 
-// Checked records the result of a check.
+// Checked records the result of a check. If it has waited in vain, the next is due at once: a crash may have ended the
+// wait, and the port may be closed only for a moment.
 func (c *Controller) Checked(contact Contact, began, now time.Duration) {
 	c.reach.record(contact, began, now)
-	c.reach.learnedAt = now // also if it has shown nothing new, so that the next check waits
+	c.reach.learnedAt = max(c.reach.learnedAt, began)
 }
 
 // HoldBack returns a verdict if a message must not be sent yet. That applies to one that may crash the service as

@@ -267,6 +267,32 @@ func TestAServiceThatAnswersNoCheckIsUpOnceItsPortHasBeenOpenForAMinute(t *testi
 	}
 }
 
+func TestACrashLoopWhosePortStaysOpenForOverAMinuteLosesItsPartitionsToo(t *testing.T) {
+	const second = time.Second
+	const handover = 110 * second // 10 s until the crash, a minute of outage, and the drain timeout for requests that hang
+	for _, closed := range rounds.First(1, []time.Duration{second / 2, 5 * second, time.Minute}) {
+		playFleet(t, 0, func(t *testing.T, f *fleet) {
+			f.add(f.working())
+			f.add(f.working())
+			f.awaitShares(10*second, 3, 3)
+			f.crashInRequest(1)
+			time.Sleep(2 * second)
+			l := crashLoop{open: 70 * second, closed: closed}
+			f.services[1].loop(l)
+			f.awaitShares(handover, 6, 0)
+
+			f.awaitShares(l.open+l.closed, 3, 3) // nothing tells it from a healthy service yet
+			f.produce(fleetPartitions)
+			f.awaitShares(handover, 6, 0)
+			f.finish(5 * second)
+
+			moves := f.moves()
+			time.Sleep(l.open + l.closed + time.Minute)
+			assert.Equal(t, moves, f.moves())
+		})
+	}
+}
+
 func TestAShortRequestTimeoutIsNoOutage(t *testing.T) {
 	const ms = time.Millisecond
 	for _, timeout := range rounds.First(1, []time.Duration{40 * ms, 5 * ms, 50 * ms, 60 * ms}) {

@@ -6,15 +6,20 @@ import "time"
 // a crash loop can open its port long before it fails to boot. But some healthy services never answer a check, so a
 // connection is enough once the port has been open for openEnough.
 //
-// Requests show both. A forwarder that has none to send makes a check, but only if the answer matters. A service that
-// sleeps while it is idle is otherwise left alone.
+// A boot may take longer than that. So until the next response, a message that gets none counts as a closed port, and
+// each further outage needs an open port for twice as long.
+//
+// A forwarder that has no request to send makes a check, but only if the answer matters. A service that sleeps while
+// it is idle is otherwise left alone.
 
 const (
 	checkWhileDown   = time.Second
 	checkForOthers   = 5 * time.Second // while another forwarder may want to hand partitions over
 	othersGoFirstFor = 15 * time.Second
 	openEnough       = time.Minute
-	firstPatience    = 5 * time.Second
+	mostDoublings    = 3
+
+	leastPatience, mostPatience = 5 * time.Second, 30 * time.Second
 )
 
 // Contact is how far a request or a check has got.
@@ -34,17 +39,18 @@ type Reach struct {
 	Since     time.Duration // when Down last changed
 
 	learnedAt time.Duration // of the last check, or of the last request that showed whether it is down
-	closedAt  time.Duration // when a connection last could not be made
+	failedAt  time.Duration // when the port was last closed, or counted as closed
+	doublings int           // of openEnough: the outages that have ended since the last response
 }
 
 // Patience returns how long a check that begins now waits for a response, or 0 if it only connects. The first checks
 // give up sooner, because a connection to a host that is gone stays open, and would hide that the port has closed.
 func (r Reach) Patience(now time.Duration) time.Duration {
-	open := now - r.closedAt
-	if !r.Down || open >= openEnough {
+	open, enough := now-r.failedAt, openEnough<<r.doublings
+	if !r.Down || open >= enough {
 		return 0
 	}
-	return min(max(open, firstPatience), openEnough-open)
+	return min(max(open, leastPatience), mostPatience, enough-open)
 }
 
 func (r *Reach) record(c Contact, began, now time.Duration) {
@@ -52,12 +58,15 @@ func (r *Reach) record(c Contact, began, now time.Duration) {
 	case c == NoResponse && r.Patience(began) > 0:
 		return
 	case c != NoConnection && r.Down:
-		r.Since = now
+		r.Since, r.doublings = now, min(r.doublings+1, mostDoublings)
 	case c == NoConnection && !r.Down:
 		r.Since = max(began, r.learnedAt)
 	}
-	if c == NoConnection {
-		r.closedAt = now
+	switch c {
+	case NoConnection:
+		r.failedAt = now
+	case Response:
+		r.doublings = 0
 	}
 	r.Down, r.learnedAt = c == NoConnection, now
 	r.Connected = r.Connected || !r.Down
@@ -67,12 +76,15 @@ func (r *Reach) record(c Contact, began, now time.Duration) {
 func (r Result) foundNoService() bool { return r.Outcome == Down && r.Delay == 0 }
 
 func (r *Reach) ended(q Request, result Result, now time.Duration) {
+	silent := result.Outcome == TimedOut || result.Outcome == Broken
 	switch {
+	case silent && r.Down:
+		r.failedAt = now
+	case silent && r.doublings > 0, result.foundNoService():
+		r.record(NoConnection, q.began, now)
 	case result.Outcome == TimedOut, result.Outcome == Abandoned: // the connection may lead to a host that is gone
 	case result.Outcome == Broken:
 		r.record(NoResponse, q.began, now)
-	case result.foundNoService():
-		r.record(NoConnection, q.began, now)
 	default:
 		r.record(Response, q.began, now)
 	}

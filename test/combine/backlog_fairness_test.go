@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -200,6 +201,98 @@ func TestATopicWithBlockedPartitionsStillGetsTurns(t *testing.T) {
 		took := c.awaitPartition(healthy, 3, 10*time.Minute)
 		t.Logf("three batches took %v", took)
 		assert.Less(t, took, 4*time.Minute, "each may wait for a minute, and its call takes 10 s")
+	})
+}
+
+// The link limits the backlog, so its topic never uses much memory, and its partitions fill every request. The
+// other topic has far more memory, which its blocked partitions keep.
+func TestABacklogDoesNotDelayATopicWithBlockedPartitionsOnAFullLink(t *testing.T) {
+	type setup struct {
+		way               reading
+		postpone          bool
+		blocked           int // partitions, which share 30 MB
+		backlogs, brokers int
+	}
+	cases := map[string]setup{
+		"postponed messages": {runByKey, true, 2, 1, 1},
+		"calls that hang":    {runByKey, false, 2, 1, 1},
+		"two backlogs":       {runByKey, true, 2, 2, 1},
+		"three brokers":      {runByKey, true, 2, 1, 3},
+		"Claims":             {readClaims, false, 30, 1, 1},
+		"ConsumeChannel":     {readChannel, false, 30, 1, 1},
+	}
+	scale := int(rounds.Count(1, 8)) // divides the sizes and the bandwidth, and leaves the times as they are
+	for name, s := range rounds.Cases(t, cases, "postponed messages") {
+		t.Run(name, func(t *testing.T) {
+			b := backlog{
+				Partitions: s.blocked, Spare: 10, Batches: 30 / s.blocked, Sizes: []int{mB / scale}, Message: 20 * kB / scale,
+				Brokers: s.brokers, Distance: distance{roundTrip: ms, bandwidth: 10 * mB / scale, gradual: true},
+			}
+			quick := backlog{Partitions: 48 / s.backlogs, Sizes: []int{mB / scale}, Message: 250 * kB / scale}
+			playBacklog(t, b.beside(slices.Repeat([]backlog{quick}, s.backlogs)...), func(t *testing.T, c *catchUp) {
+				c.co.MaxBufferedBytes, c.co.MaxBytes = 64<<20/scale, 8<<20/scale
+				if c.way = s.way; s.way == readChannel {
+					c.readChannelInParallel()
+				}
+				c.takesByTopic(ms, ms, ms)
+				c.block(c.topics[0].lagging(), s.postpone)
+				c.join("a")
+				time.Sleep(10 * time.Second)
+				for _, topic := range c.topics[1:] {
+					c.fill(topic, 9)
+				}
+				for range 5 {
+					time.Sleep(4 * time.Second)
+					for _, p := range c.topics[0].spare() {
+						c.append(p, 100*kB) // more than a partition's first request is for
+					}
+				}
+				live, backlog := c.slowestOf(c.topics[0].spare(), time.Minute), time.Duration(0)
+				for i := range s.backlogs {
+					backlog = max(backlog, c.slowest(1+i, time.Minute))
+				}
+				t.Logf("a live message took at most %v, and the backlog %v; downloaded %.2f times", live, backlog, c.downloads())
+				assert.Less(t, live, 12*time.Second)
+				assert.Less(t, backlog, 52*time.Second, "the link needs 43 s for it")
+				assert.Less(t, c.downloads(), 1.1)
+			})
+		})
+	}
+}
+
+// block makes the calls for some partitions hang, or postpone their messages. Call it after setting c.work.
+func (c *catchUp) block(partitions []int32, postpone bool) {
+	if postpone {
+		c.postponed = append(c.postponed, partitions...)
+	}
+	work := c.work
+	c.work = func(ctx context.Context, p int32) {
+		if slices.Contains(partitions, p) {
+			<-ctx.Done()
+		}
+		work(ctx, p)
+	}
+}
+
+// The first topic fills the memory while its calls hang, and its queues are discarded for the backlog. When the calls
+// return, no partition waits for memory any more.
+func TestABacklogDoesNotDelayPartitionsThatWereBlockedOnAFullLink(t *testing.T) {
+	b := backlog{Partitions: 30, Batches: 2, Sizes: []int{125 * kB}, Message: 5 * kB, Distance: distance{roundTrip: ms, bandwidth: mB}}
+	forEachWay(t, b.beside(backlog{Partitions: 48, Sizes: []int{60 * kB}, Message: 60 * kB}), func(t *testing.T, c *catchUp) {
+		c.co.MaxBufferedBytes, c.co.MaxBytes = 4<<20, 128<<10
+		c.takesByTopic(ms, ms)
+		until := time.Now().Add(30 * time.Second)
+		c.work = func(ctx context.Context, p int32) {
+			if c.topicOf(p) == 0 {
+				_ = sleep(ctx, time.Until(until))
+			}
+		}
+		c.join("a")
+		time.Sleep(10 * time.Second)
+		c.fill(c.topics[1], 25)
+		took := c.slowest(0, 2*time.Minute) - 30*time.Second
+		t.Logf("the topic took %v after its calls returned", took)
+		assert.Less(t, took, 20*time.Second, "half of the link needs 15 s for it")
 	})
 }
 

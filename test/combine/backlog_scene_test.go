@@ -42,7 +42,6 @@ type stock struct {
 	first   int32                // the scene's number of partition 0
 	encoded map[int]encodedBatch // by size
 	random  *rand.Rand
-	slowest time.Duration // the longest time from appending a message to the end of its call
 
 	handled, beforeLastStart int // messages; the latter when the last of its partitions got its first call
 }
@@ -54,6 +53,12 @@ func (s *stock) partitions() (numbers []int32) {
 	}
 	return numbers
 }
+
+// lagging returns those that are not spare.
+func (s *stock) lagging() []int32 { return s.partitions()[:s.Partitions] }
+
+// spare returns the others.
+func (s *stock) spare() []int32 { return s.partitions()[s.Partitions:] }
 
 // reading is a way to read.
 type reading string
@@ -77,7 +82,8 @@ type catchUp struct {
 	way  reading
 	work func(ctx context.Context, partition int32) // a call of the application, for a message or a batch
 
-	reader func(context.Context, *marshal.Consumer) error // for readOwnWay
+	reader    func(context.Context, *marshal.Consumer) error // for readOwnWay
+	postponed []int32                                        // partitions whose messages Run's handler always postpones
 
 	topics        []*stock // the backlog itself, which is topic t, and its Others
 	random        *rand.Rand
@@ -89,12 +95,13 @@ type catchUp struct {
 	ends     []int64
 	seen     [][]bool
 	appended [][]time.Time
-	left     int           // messages
-	lastSeen []time.Time   // by partition
-	longest  time.Duration // see longestWait
-	peak     int           // BufferedBytes of a worker
-	troubles []string      // partitions that Healthy has called stuck or unreadable
-	starved  string        // what Healthy has last said about MaxBufferedBytes
+	left     int             // messages
+	lastSeen []time.Time     // by partition
+	took     []time.Duration // likewise: the longest time from appending a message to the end of its call
+	longest  time.Duration   // see longestWait
+	peak     int             // BufferedBytes of a worker
+	troubles []string        // partitions that Healthy has called stuck or unreadable
+	starved  string          // what Healthy has last said about MaxBufferedBytes
 }
 
 type encodedBatch struct {
@@ -118,6 +125,7 @@ func playBacklog(t *testing.T, b backlog, f func(*testing.T, *catchUp)) {
 			scene: &scene{t: t, k: k, began: time.Now(), gateway: newGateway(t, k)}, backlog: b, way: runByKey,
 			work: func(context.Context, int32) {}, random: topics[0].random, topics: topics,
 			ends: make([]int64, n), seen: make([][]bool, n), appended: make([][]time.Time, n), lastSeen: make([]time.Time, n),
+			took: make([]time.Duration, n),
 		}
 		c.gateway.distance = b.Distance
 		c.gateway.follow(c.topicNames(), !b.WholeBatches)
@@ -154,7 +162,7 @@ func (c *catchUp) numberOf(m *marshal.Message) int32 {
 
 // fill adds that many batches to each partition of a topic, except for the spare ones.
 func (c *catchUp) fill(s *stock, batches int) {
-	for _, p := range s.partitions()[:s.Partitions] {
+	for _, p := range s.lagging() {
 		for range batches {
 			c.append(p, pick(s.random, s.Sizes...))
 		}
@@ -222,6 +230,9 @@ func (c *catchUp) handle(ctx context.Context, messages ...*marshal.Message) erro
 		c.lastSeen[p] = time.Now()
 	}
 	c.tally.Unlock()
+	if slices.Contains(c.postponed, c.numberOf(messages[0])) {
+		return marshal.Postpone(time.Hour)
+	}
 	if c.work(ctx, c.numberOf(messages[0])); ctx.Err() != nil {
 		return ctx.Err()
 	}
@@ -231,7 +242,7 @@ func (c *catchUp) handle(ctx context.Context, messages ...*marshal.Message) erro
 		if p := c.numberOf(m); !c.seen[p][m.Offset] {
 			s := c.topics[c.topicOf(p)]
 			c.seen[p][m.Offset], c.left = true, c.left-1
-			s.handled, s.slowest = s.handled+1, max(s.slowest, time.Since(c.appended[p][m.Offset]))
+			s.handled, c.took[p] = s.handled+1, max(c.took[p], time.Since(c.appended[p][m.Offset]))
 		}
 	}
 	return nil
@@ -408,15 +419,23 @@ func (c *catchUp) awaitPartition(partition int32, n int, limit time.Duration) ti
 // slowest returns the longest time that a message of a topic has taken, from when it was appended. It waits
 // until all have been handled, and returns more than limit if that takes longer.
 func (c *catchUp) slowest(topic int, limit time.Duration) time.Duration {
-	s, began := c.topics[topic], time.Now()
-	for _, p := range s.partitions() {
+	return c.slowestOf(c.topics[topic].partitions(), limit)
+}
+
+// slowestOf is like slowest, for some partitions.
+func (c *catchUp) slowestOf(partitions []int32, limit time.Duration) (took time.Duration) {
+	began := time.Now()
+	for _, p := range partitions {
 		if c.awaitPartition(p, int(c.ends[p]), limit-time.Since(began)); time.Since(began) > limit {
 			return time.Since(began)
 		}
 	}
 	c.tally.Lock()
 	defer c.tally.Unlock()
-	return s.slowest
+	for _, p := range partitions {
+		took = max(took, c.took[p])
+	}
+	return took
 }
 
 // longestWait returns the longest time that a partition with a backlog has gone without a message.

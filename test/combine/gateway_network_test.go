@@ -3,6 +3,7 @@ package combine
 import (
 	"context"
 	"encoding/binary"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -14,6 +15,7 @@ type distance struct {
 	bandwidth int           // bytes per second, which the responses on all connections share, or 0
 	uplink    int           // the same for requests; see also gateway.setUplink
 	ack       time.Duration // that a broker needs to replicate a write
+	gradual   bool          // a response arrives piece by piece, so one that takes many seconds is not taken for silence
 }
 
 // direction is one direction of the network.
@@ -70,7 +72,16 @@ func (r *relay) upload(ctx context.Context) {
 
 // download sends a response on its way. It reports false if the test ends first.
 func (r *relay) download(frame []byte) bool {
-	return r.transmit(r.ctx, frame, &r.down, r.distance.bandwidth, r.returning)
+	size := len(frame)
+	if r.distance.gradual {
+		size = max(r.distance.bandwidth/50, 1500) // sarama would hold a mutex between the pieces of a handshake, which stops the fake clock
+	}
+	for piece := range slices.Chunk(frame, size) {
+		if !r.transmit(r.ctx, piece, &r.down, r.distance.bandwidth, r.returning) {
+			return false
+		}
+	}
+	return true
 }
 
 // deliver gives the client its responses as they arrive.

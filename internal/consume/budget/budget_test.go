@@ -139,12 +139,58 @@ func TestTheTopicThatHasLeastGoesFirst(t *testing.T) {
 		line = append(line, Want{Account: &Account{Topic: topic, need: batch}, Index: i, Empty: true, Bytes: 1})
 	}
 	fresh := slices.Clone(line)
-	arrange(line, start)
+	arrange(line, false, start)
 	assert.Equal(t, []int{3, 4, 5, 0, 6, 1, 2}, chosen(line))
 
 	fresh[0].Account.refusedAt = start - time.Minute
-	arrange(fresh, start)
+	arrange(fresh, false, start)
 	assert.Equal(t, []int{0, 3, 4, 5, 6, 1, 2}, chosen(fresh), "a topic that has had no batch for a minute gets one")
+}
+
+func TestTopicsShareRequestsWhileThoseAreTheLimit(t *testing.T) {
+	for name, c := range map[string]struct {
+		usage   Usage
+		crowded bool
+		ofRich  int // of 20 batches
+	}{
+		"requests are full":                {Usage{Queued: [Lanes]int{Main: 30 * mib}}, true, 10},
+		"requests have most of the memory": {Usage{Held: 30 * mib, Reserved: [Lanes]int{Main: 17 * mib}}, false, 10},
+		"queues have most of the memory":   {leaving(mib), false, 0},
+	} {
+		var b Budget
+		rich, poor := &Topic{Used: 30 * mib}, &Topic{}
+		var accounts []*Account
+		for i := range 25 {
+			accounts = append(accounts, slow())
+			if accounts[i].Topic = poor; i < 5 {
+				accounts[i].Topic = rich
+			}
+		}
+		got := map[*Topic]int{}
+		for range 20 {
+			line := lineOf(accounts...)
+			b.Plan(Limits{Memory: 64 * mib, Response: mib, Partitions: 120}, c.usage, Request{Crowded: c.crowded}, line, start)
+			require.Len(t, chosen(line), 1, name)
+			a := accounts[chosen(line)[0]]
+			b.Arrived(a, batch, true, start)
+			a.dwell = quickFor
+			got[a.Topic]++
+		}
+		assert.InDelta(t, c.ofRich, got[rich], 1, name)
+	}
+}
+
+func TestAStalledPartitionGoesLastUntilItFinishesAMessage(t *testing.T) {
+	stalled, other := slow(), slow()
+	stalled.stalled, stalled.progress = true, Progress{Taken: 5, Unfinished: 5}
+	first := func(p Progress) *Account {
+		stalled.NoteProgress(p)
+		line := lineOf(stalled, other)
+		arrange(line, true, start)
+		return line[0].Account
+	}
+	assert.Same(t, other, first(Progress{Taken: 6, Unfinished: 6}))
+	assert.Same(t, stalled, first(Progress{Taken: 6, Unfinished: 5}))
 }
 
 func TestTurnsHoldAcrossBrokersUnlessOneIsDown(t *testing.T) {

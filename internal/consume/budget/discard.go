@@ -24,7 +24,7 @@ const (
 
 // makeRoom frees memory for the partitions in line, in their order. It sets the verdicts in queues.
 func (b *Budget) makeRoom(l Limits, u Usage, queues []Queue, line []Want, now time.Duration) {
-	arrange(line, now)
+	arrange(line, false, now)
 	occupants := [Lanes][]*Queue{Main: occupantsOf(queues, Main), Express: occupantsOf(queues, Express)}
 	for i := range line {
 		w, need := &line[i], line[i].Account.need

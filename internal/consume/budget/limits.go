@@ -14,8 +14,8 @@
 //	 2/16  the express lane, for partitions that ask for little; see Limits.isLight.
 //
 // Only Run holds messages, so otherwise the main lane has 14/16. An empty main lane takes a batch of any size.
-// Topics share the main lane equally, and the partitions of a topic take turns. Queues are discarded only
-// for partitions that wait, and at a limited rate.
+// Topics share the main lane equally, or the requests while those are the limit. The partitions of a topic take
+// turns. Queues are discarded only for partitions that wait, and at a limited rate.
 //
 // Read limits.go, sizes.go, turns.go, plan.go, review.go and discard.go in that order.
 package budget

@@ -50,6 +50,7 @@ type Request struct {
 	// PollGrowth is the highest Growth of the partitions in it that are not behind, or 0 if there are none.
 	PollGrowth float64
 	Latency    time.Duration // until the broker's last response with records began
+	Crowded    bool          // the broker's last long poll was; see Plan
 }
 
 // Plan is the result of Budget.Plan.
@@ -73,7 +74,7 @@ func (b *Budget) Plan(l Limits, u Usage, r Request, line []Want, now time.Durati
 		l.NoteDemand(a, line[i].Idle, r.Latency, now)
 		_, a.need = l.request(a, l.usual(a.Growth()))
 	}
-	arrange(line, now)
+	arrange(line, r.Crowded || u.Reserved[Main] > u.Queued[Main], now) // requests are full, or have most of the memory
 	wire, reserved := 0, [Lanes]int{}
 	for i := range line {
 		w, a := &line[i], line[i].Account
@@ -102,13 +103,16 @@ func (b *Budget) Plan(l Limits, u Usage, r Request, line []Want, now time.Durati
 			a.LeaveLine()
 			w.Bytes, w.Reserved, w.Lane = bytes, memory, lane
 			wire += bytes
+			a.Topic.granted += memory
 			reserved[lane] += memory
 			u.Reserved[lane] += memory
 			r.Reserved[lane] += memory
 		}
 	}
 	for i := range line {
-		if w := &line[i]; w.Bytes == 0 && w.Empty && w.Held == 0 {
+		w, a := &line[i], line[i].Account
+		a.served += (a.Topic.granted - a.served) / 4
+		if w.Bytes == 0 && w.Empty && w.Held == 0 {
 			plan.Waiting++
 		}
 	}

@@ -181,5 +181,6 @@ func (w *watch) observe(q *Queue, now time.Duration) {
 	if w.short && (q.hasFinished() || q.Held == 0) {
 		a.endPause(w.last, now)
 	}
-	a.stalled, a.progress, a.movedAt = a.stalled && !q.hasFinished(), q.Progress, now
+	a.NoteProgress(q.Progress)
+	a.progress, a.movedAt = q.Progress, now
 }

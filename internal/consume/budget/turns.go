@@ -21,7 +21,8 @@ type Topic struct {
 	pause          time.Duration // see usualPause
 	pauseAt        time.Duration
 	shortenedUntil time.Duration // see shortenedFor
-	wanted         int           // scratch space of arrange
+
+	wanted, served, granted int // scratch space of arrange and Plan
 }
 
 // Account is the state of the decisions for one partition. Budget.Open makes one.
@@ -34,6 +35,7 @@ type Account struct {
 	waiting   bool          // it is behind, and was left out of the last request
 	refusedAt time.Duration // when it was first refused memory, or 0 if it only waits for a request
 	need      int           // the memory for its next request
+	served    int           // the memory that its topic has reserved in a request to its broker, on average lately
 	newUntil  time.Duration // see newcomerFor; 0 once it has had a batch
 
 	got       int           // the memory that its newest response took
@@ -67,6 +69,11 @@ func (a *Account) LeaveLine() { a.waiting, a.refusedAt = false, 0 }
 // CaughtUp notes that the partition is at its end, and has nothing in memory.
 func (a *Account) CaughtUp() { a.dwell = 0 }
 
+// NoteProgress ends a stall once the partition has finished a message. No review may be due to find that.
+func (a *Account) NoteProgress(p Progress) {
+	a.stalled = a.stalled && p.finished() <= a.progress.finished()
+}
+
 // waited returns for how long the partition has been refused memory.
 func (a *Account) waited(now time.Duration) time.Duration { return now - cmp.Or(a.refusedAt, now) }
 
@@ -86,23 +93,33 @@ type Want struct {
 	Retry    bool // it may be chosen as soon as it has finished some messages
 
 	topicUse int // the memory that its topic has once the partitions before it are served
+	place    int // in the line
 }
 
 // arrange sorts partitions into the order in which they get memory. The topic that has least goes
 // first, and so does one that has had no batch for a minute. The partitions of a topic take turns.
-func arrange(line []Want, now time.Duration) {
+//
+// If requests are what partitions wait for, the topic that has had least of those goes first instead. A backlog
+// that the network limits never has much memory, and would fill every request.
+func arrange(line []Want, forRequests bool, now time.Duration) {
 	byTurn := func(x, y Want) int {
-		return cmp.Or(x.class()-y.class(), cmp.Compare(x.topicUse, y.topicUse), cmp.Compare(x.Account.turn, y.Account.turn), x.Index-y.Index)
+		return cmp.Or(x.class()-y.class(), cmp.Compare(x.place, y.place), cmp.Compare(x.Account.turn, y.Account.turn), x.Index-y.Index)
 	}
 	slices.SortFunc(line, byTurn)
 	for i := range line {
-		line[i].Account.Topic.wanted = 0
+		line[i].Account.Topic.wanted, line[i].Account.Topic.granted = 0, 0
 	}
 	for i := range line {
 		w, topic := &line[i], line[i].Account.Topic
 		w.topicUse = topic.Used + topic.wanted
 		if topic.wanted == 0 && !w.Account.stalled && min(w.Account.waited(now), now-topic.arrivedAt) >= time.Minute {
 			w.topicUse = 0 // blocked messages can make a topic the richest for good
+		}
+		if topic.wanted == 0 {
+			topic.served = w.Account.served
+		}
+		if w.place = w.topicUse; forRequests {
+			w.place = topic.served + topic.wanted
 		}
 		topic.wanted += min(w.Account.need, 2*maxEstimate-topic.wanted)
 	}

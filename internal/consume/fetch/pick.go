@@ -128,7 +128,7 @@ func (b *broker) pick(which int, previous *request) (*request, time.Duration) {
 // limits of r. pollGrowth is that of budget.Request. The caller holds Fetcher.mu.
 func (b *broker) addBacklog(r *request, pollGrowth float64, now time.Duration) {
 	f, polled := b.f, len(r.parts)
-	about := budget.Request{Broker: b.id, PollGrowth: pollGrowth, Reserved: load(&b.reserved), Latency: b.latency}
+	about := budget.Request{Broker: b.id, PollGrowth: pollGrowth, Reserved: load(&b.reserved), Latency: b.latency, Crowded: b.crowded}
 	for _, other := range f.brokers {
 		about.Brokers += min(len(other.partitions), 1)
 	}
@@ -212,6 +212,7 @@ func (p *Partition) nextRequest(c *candidate, limits budget.Limits, pending proj
 	if c.room = p.wants(limits, c.buffered); !c.room {
 		return
 	}
+	s.account.NoteProgress(p.progress())
 	c.requestPart = requestPart{
 		p: p, offset: p.next, generation: p.generation, epoch: s.epoch, leaderEnd: s.following.leaderEnd,
 		maxBytes: limits.Poll(&s.account), first: !p.accepted && !s.failing,

@@ -90,12 +90,17 @@ func (p *Partition) describeQueue() budget.Queue {
 	return budget.Queue{
 		Account:  p.account(),
 		Queued:   [...]int{budget.Main: p.queued - p.express, budget.Express: p.express},
-		Progress: budget.Progress{Taken: p.taken, Bytes: p.popped, Unfinished: p.win.Pending()},
+		Progress: p.progress(),
 		Paused:   !p.owner.Open(),
 		Blocked:  p.stalled || p.refused || p.room() <= 0,
 		Surplus:  p.queued - kept,
 		Held:     int(p.held.Load()),
 	}
+}
+
+// progress returns how far the application has got with p. The caller holds p.mu.
+func (p *Partition) progress() budget.Progress {
+	return budget.Progress{Taken: p.taken, Bytes: p.popped, Unfinished: p.win.Pending()}
 }
 
 // batchesInShare returns the number and the size of the queued batches that begin within the partition's

@@ -103,7 +103,7 @@ func (b *Budget) Plan(l Limits, u Usage, r Request, line []Want, now time.Durati
 			a.LeaveLine()
 			w.Bytes, w.Reserved, w.Lane = bytes, memory, lane
 			wire += bytes
-			a.Topic.granted += memory
+			a.Topic.granted += bytes
 			reserved[lane] += memory
 			u.Reserved[lane] += memory
 			r.Reserved[lane] += memory

@@ -35,7 +35,7 @@ type Account struct {
 	waiting   bool          // it is behind, and was left out of the last request
 	refusedAt time.Duration // when it was first refused memory, or 0 if it only waits for a request
 	need      int           // the memory for its next request
-	served    int           // the memory that its topic has reserved in a request to its broker, on average lately
+	served    int           // the bytes that a request to its broker has asked for its topic, on average lately
 	newUntil  time.Duration // see newcomerFor; 0 once it has had a batch
 
 	got       int           // the memory that its newest response took
@@ -119,7 +119,8 @@ func arrange(line []Want, forRequests bool, now time.Duration) {
 			topic.served = w.Account.served
 		}
 		if w.place = w.topicUse; forRequests {
-			w.place = topic.served + topic.wanted
+			w.place = topic.served
+			topic.served += min(int(float64(w.Account.need)/w.Account.Growth()), 2*maxEstimate-topic.served)
 		}
 		topic.wanted += min(w.Account.need, 2*maxEstimate-topic.wanted)
 	}

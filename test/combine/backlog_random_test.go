@@ -97,12 +97,17 @@ func (p backlogPlan) serialFetches() int {
 
 // TestRandomBacklogs draws one to four topics, a network, an application and MaxBufferedBytes, each over its
 // orders of magnitude. It checks the bytes downloaded, the memory, the time, and that no partition starves.
-// A single topic also meets events. Several topics are a mixture (backlog_mixture_test.go).
+// A single topic also meets events. Several topics are a mixture (backlog_mixture_test.go). Every third
+// seed is a mixture whose limit is the link.
 func TestRandomBacklogs(t *testing.T) {
 	for i := range seedsToPlay() {
 		seed := *firstSeed + i
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Parallel()
+			if seed%3 == 2 {
+				newLinkMixture(seed).checkLink(t)
+				return
+			}
 			if m := newMixture(seed); len(m.Topics) > 1 {
 				m.check(t)
 				return

@@ -204,7 +204,7 @@ func (p backlogPlan) play(t *testing.T, c *catchUp) {
 		wait += time.Duration(p.Partitions+2) * (2*p.Call + 100*ms)
 	}
 	// Unlike Kafka, the embedded broker visits the idle partitions of a fetch session last, and not at all if the
-	// others fill the response. It then does not tell the worker of the message.
+	// others fill the response. The worker then learns of the message only when it next reads the end offsets.
 	if took := c.awaitPartition(live, 1, wait); !p.WholeBatches {
 		assert.Less(t, took, wait, "a live message")
 	}

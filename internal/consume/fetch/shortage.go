@@ -49,7 +49,7 @@ func (f *Fetcher) reportStarvation(enough int64) {
 	}
 	advice := fmt.Sprintf("raise MaxBufferedBytes from %.3g MiB to %d MiB, or add workers", float64(f.config.MaxBufferedBytes)/(1<<20), enough>>20+1)
 	if enough>>20+1 > math.MaxInt32>>20 {
-		advice = "add workers, because MaxBufferedBytes cannot reach the 2 GiB or more that one needs"
+		advice = "add workers, because this one would need more memory than MaxBufferedBytes can allow"
 	}
 	f.config.Hooks.Report(Problem{
 		Key: key, Began: time.Now().Add(-budget.StarvedAfter),

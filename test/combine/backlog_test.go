@@ -202,6 +202,23 @@ func TestAFullLinkIsNotTakenForSilence(t *testing.T) {
 	}
 }
 
+// A live partition is in the long poll whose response takes 20 s, while the other connection gets many small ones.
+func TestASlowResponseBesideQuickOnesIsNotTakenForSilence(t *testing.T) {
+	large := backlog{Partitions: 1, Spare: 1, Sizes: []int{2 * mB}, Message: mB, Distance: distance{roundTrip: ms, bandwidth: 100 * kB, gradual: true}}
+	small := backlog{Partitions: 1, Batches: 60, Sizes: []int{5 * kB}, Message: 5 * kB}
+	playBacklog(t, large.beside(small), func(t *testing.T, c *catchUp) {
+		c.way, c.co = runByPartition, marshal.ConsumerOptions{MaxBufferedBytes: 32 << 10, LagInterval: time.Second}
+		c.takesByTopic(ms, 500*ms)
+		c.join("a")
+		time.Sleep(3 * time.Second)
+		c.fill(c.topics[0], 1)
+		time.Sleep(time.Second)
+		c.append(c.topics[0].spare()[0], 100)
+		c.await(2 * time.Minute)
+		assert.False(t, c.logged("is stuck at"))
+	})
+}
+
 func TestIdlePartitionsDoNotSlowADistantBacklog(t *testing.T) {
 	b := backlog{Partitions: 2, Batches: 100, Sizes: []int{100 * kB}, Message: 50 * kB, Distance: distance{roundTrip: 100 * ms}}
 	var took []time.Duration

@@ -107,7 +107,7 @@ type broker struct {
 	wakeups          [2]chan struct{}
 	pausedUntil      time.Duration       // set by throttle and pace, Mono
 	throttleLoggedAt time.Duration       // Mono, or 0
-	responses        int                 // counts its responses, for silentSince
+	responses        [2]int              // counts each connection's, for silentSince
 	conns            [2]*kafka.FetchConn // the latest, or nil
 	down             atomic.Bool         // the last attempt on either connection failed
 

@@ -160,7 +160,7 @@ func (b *broker) handleEmpty(r *request, response *kafka.FetchResponse) {
 func (b *broker) pace(r *request, response *kafka.FetchResponse) {
 	b.f.mu.Lock()
 	defer b.f.mu.Unlock()
-	b.responses++
+	b.responses[r.conn]++
 	switch {
 	case r.advanced, r.wait > 0 && response.Began.Sub(response.Sent) >= r.wait/2:
 		b.early = 0

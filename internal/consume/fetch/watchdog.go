@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/IBM/sarama"
@@ -24,7 +23,7 @@ const verifyEvery = 6
 type observation struct {
 	end       int64 // according to ListOffsets; 0 means no observation
 	at        time.Time
-	responses int // of its broker until then
+	responses [2]int // on each connection to its broker until then
 }
 
 // endIsStale reports whether the end offset of p should be requested.
@@ -56,16 +55,18 @@ func (f *Fetcher) silentSince(p *Partition) (next, end int64, since time.Time) {
 	case seen.end == 0 || p.fetchedEnd >= seen.end || active:
 		p.observation = observation{p.logEnd, now, s.broker.responses}
 	// On a slow link, the two requests from before the observation and the next two may take any time.
-	case s.broker.responses-seen.responses < 4 && s.broker.isReceiving():
+	case s.broker.isReceiving(longPoll, seen), s.broker.isReceiving(shortPoll, seen):
 	case now.Sub(seen.at) >= f.config.MaxWait+kafka.IOLimit: // a response may take this long to begin
 		since = seen.at
 	}
 	return p.next, p.logEnd, since
 }
 
-// isReceiving reports whether a response is arriving. The caller holds Fetcher.mu.
-func (b *broker) isReceiving() bool {
-	return slices.ContainsFunc(b.conns[:], func(conn *kafka.FetchConn) bool { return conn != nil && conn.Receiving() })
+// isReceiving reports whether one of the first four responses since an observation is arriving on a connection. At
+// most two of the other connection's count. The caller holds Fetcher.mu.
+func (b *broker) isReceiving(which int, since observation) bool {
+	own, other := b.responses[which]-since.responses[which], b.responses[1-which]-since.responses[1-which]
+	return own+min(other, 2) < 4 && b.conns[which] != nil && b.conns[which].Receiving()
 }
 
 // checkSilence examines a partition whose end offset was just read.

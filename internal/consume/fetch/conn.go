@@ -93,7 +93,7 @@ func (b *broker) use(ctx context.Context, which int, conn *kafka.FetchConn) erro
 	}()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	b.f.mu.Lock()
-	b.conns[which] = conn
+	b.conns[which], b.quickest = conn, 0 // the broker may now be farther away
 	b.f.mu.Unlock()
 	var decoder records.Reader
 	var freeAt time.Time

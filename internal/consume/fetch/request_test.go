@@ -6,12 +6,15 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/rcrowley/go-metrics"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kfake"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/kafka/records"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
 // openOwner always wants messages. Any other call panics.
@@ -235,4 +238,31 @@ func TestRenewOnlyWhileNothingElseHappens(t *testing.T) {
 			assert.False(t, r.parts[5].obsolete())
 		})
 	}
+}
+
+func TestANewConnectionMeasuresTheDistanceAgain(t *testing.T) {
+	metrics.NewMeter().Stop() // starts a goroutine of sarama's metrics that never ends, outside the simulation
+	memnet.Simulate(t, func(t *testing.T) {
+		cluster, err := kfake.NewCluster(kfake.ListenFn(memnet.Of(t).Listen))
+		require.NoError(t, err)
+		defer cluster.Close()
+		client, err := kafka.Dial(t.Context(), "test", cluster.ListenAddrs(), memnet.Configure(t, nil))
+		require.NoError(t, err)
+		defer client.Close()
+		conn, err := client.OpenFetch(t.Context(), 0, kafka.FetchSettings{})
+		require.NoError(t, err)
+
+		b := newTestBroker(0)
+		staggers := func(roundTrip time.Duration) bool {
+			b.crowded, b.sentAt[shortPoll] = true, b.f.config.Clock.Mono()
+			response := &kafka.FetchResponse{Sent: time.Now().Add(-roundTrip), Began: time.Now(), Bytes: 1 << 20}
+			return b.stagger(&request{conn: longPoll}, response) > 0
+		}
+		assert.False(t, staggers(100*time.Microsecond))
+		assert.False(t, staggers(100*time.Millisecond), "a near broker is only slow")
+		ended, cancel := context.WithCancel(t.Context())
+		cancel()
+		require.NoError(t, b.use(ended, longPoll, conn))
+		assert.True(t, staggers(100*time.Millisecond))
+	})
 }

@@ -50,7 +50,7 @@ type Request struct {
 	// PollGrowth is the highest Growth of the partitions in it that are not behind, or 0 if there are none.
 	PollGrowth float64
 	Latency    time.Duration // until the broker's last response with records began
-	Crowded    bool          // the broker's last long poll was; see Plan
+	Crowded    bool          // the broker's last long poll left partitions for another request
 }
 
 // Plan is the result of Budget.Plan.
@@ -74,7 +74,7 @@ func (b *Budget) Plan(l Limits, u Usage, r Request, line []Want, now time.Durati
 		l.NoteDemand(a, line[i].Idle, r.Latency, now)
 		_, a.need = l.request(a, l.usual(a.Growth()))
 	}
-	arrange(line, r.Crowded || u.Reserved[Main] > u.Queued[Main], now) // requests are full, or have most of the memory
+	arrange(line, r.Crowded || u.Reserved[Main] > u.Queued[Main], now) // requests are full, or reserve most of the memory in use
 	wire, reserved := 0, [Lanes]int{}
 	for i := range line {
 		w, a := &line[i], line[i].Account

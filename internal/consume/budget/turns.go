@@ -35,7 +35,7 @@ type Account struct {
 	waiting   bool          // it is behind, and was left out of the last request
 	refusedAt time.Duration // when it was first refused memory, or 0 if it only waits for a request
 	need      int           // the memory for its next request
-	served    int           // the bytes that a request to its broker has asked for its topic, on average lately
+	served    int           // a moving average of its topic's bytes in the requests to its broker
 	newUntil  time.Duration // see newcomerFor; 0 once it has had a batch
 
 	got       int           // the memory that its newest response took
@@ -69,7 +69,8 @@ func (a *Account) LeaveLine() { a.waiting, a.refusedAt = false, 0 }
 // CaughtUp notes that the partition is at its end, and has nothing in memory.
 func (a *Account) CaughtUp() { a.dwell = 0 }
 
-// NoteProgress ends a stall once the partition has finished a message. No review may be due to find that.
+// NoteProgress ends a stall once the partition has finished a message. Reviews alone would miss that, because
+// they stop when no partition waits for memory.
 func (a *Account) NoteProgress(p Progress) {
 	a.stalled = a.stalled && p.finished() <= a.progress.finished()
 }

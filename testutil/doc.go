@@ -44,6 +44,8 @@
 //   - On a LogAppendTime topic, a lookup of an offset by time is exact to the record, not to the
 //     batch.
 //   - The response to an out-of-range fetch contains the true log start offset.
+//   - While a transaction has pending offsets, all offsets of its group are unstable. So after a crash,
+//     the other workers' transactions can wait for up to 10 s.
 //   - A transactional ID keeps its first transaction timeout. Marshal therefore cannot extend the
 //     timeout for a message whose outputs take long to write.
 //

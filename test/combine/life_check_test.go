@@ -18,6 +18,7 @@ func (l *life) checkDelivery(w *lifeWorker, m *marshal.Message, replay bool) {
 	case replay && !l.replaying:
 		l.violate("replays and discards last", "%s replays %s unasked", w.name, g.describe(n))
 	case replay, duty == dutyPassed && l.holds(n): // a retry can start while a seek is on its way
+	case duty == dutyFinished && l.ExactlyOnce && g.entries[n].by != w && g.site.mayHoldUp(g.entries[n].at):
 	case duty == dutyFinished, duty == dutyPassed, duty == dutySkipped:
 		l.violate("no repeat without a cause", "%s gets %s", w.name, g.describe(n))
 	}

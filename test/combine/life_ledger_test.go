@@ -2,7 +2,10 @@ package combine
 
 import (
 	"fmt"
+	"slices"
 	"time"
+
+	"github.com/kafka-marshal/marshal/internal/protocol/txn"
 )
 
 // duty is what the manual says about the next delivery of a message.
@@ -73,10 +76,19 @@ func (g *ledger) waive(below int) {
 	}
 }
 
+const unreported = 1500 * ms // CommitInterval, a transaction and some round trips
+
+// mayHoldUp reports whether a crashed worker's open transaction may have kept another worker from committing what
+// it finished at a time. The embedded broker then reports every partition of the group as unstable; Kafka does not.
+func (s *site) mayHoldUp(finished time.Time) bool {
+	return slices.ContainsFunc(s.crashes, func(crash time.Time) bool {
+		return finished.After(crash.Add(-unreported)) && finished.Before(crash.Add(txn.Timeout))
+	})
+}
+
 // interrupt lets the messages repeat that a worker may not have reported yet.
 func (s *site) interrupt(w *lifeWorker) {
-	const unreported = 1500 * ms // CommitInterval, a transaction and some round trips
-	s.crashed = true
+	s.crashed, s.crashes = true, append(s.crashes, time.Now())
 	for _, g := range s.ledgers {
 		for n := range g.entries {
 			if e := &g.entries[n]; e.duty == dutyFinished && e.by == w && time.Since(e.at) <= unreported {

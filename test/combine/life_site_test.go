@@ -23,8 +23,9 @@ type site struct {
 	neighbours *testenv.Neighbours
 
 	lastRun   time.Time
-	forgotten bool           // the coordination topic may have no history of the group
-	crashed   bool           // a worker has, and the group has not caught up since
+	forgotten bool // the coordination topic may have no history of the group
+	crashed   bool // a worker has, and the group has not caught up since
+	crashes   []time.Time
 	waiting   map[int64]bool // by offset, whether a dead letter must be waiting or must not
 }
 

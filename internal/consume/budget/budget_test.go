@@ -155,6 +155,7 @@ func TestTopicsShareRequestsWhileThoseAreTheLimit(t *testing.T) {
 	}{
 		"requests are full":                {Usage{Queued: [Lanes]int{Main: 30 * mib}}, true, 10},
 		"requests have most of the memory": {Usage{Held: 30 * mib, Reserved: [Lanes]int{Main: 17 * mib}}, false, 10},
+		"the main lane is empty":           {Usage{Held: 30 * mib}, false, 10},
 		"queues have most of the memory":   {leaving(mib), false, 0},
 	} {
 		var b Budget

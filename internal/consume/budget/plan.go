@@ -74,7 +74,7 @@ func (b *Budget) Plan(l Limits, u Usage, r Request, line []Want, now time.Durati
 		l.NoteDemand(a, line[i].Idle, r.Latency, now)
 		_, a.need = l.request(a, l.usual(a.Growth()))
 	}
-	arrange(line, r.Crowded || u.Reserved[Main] > u.Queued[Main], now) // requests are full, or reserve most of the memory in use
+	arrange(line, r.Crowded || u.Reserved[Main] >= u.Queued[Main], now) // requests are full, or little waits for the application
 	wire, reserved := 0, [Lanes]int{}
 	for i := range line {
 		w, a := &line[i], line[i].Account

@@ -27,7 +27,7 @@ const (
 
 // Service is what a forwarder knows of its service.
 type Service struct {
-	Err       error         // why it cannot connect, until the outage ends; otherwise nil
+	Err       error         // why it cannot connect, until the service has responded again; otherwise nil
 	DownFor   time.Duration // how long that has lasted
 	Connected bool          // the service has been up at least once
 

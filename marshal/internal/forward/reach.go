@@ -26,14 +26,12 @@ func (f *Forwarder) watchService(ctx context.Context, decided chan<- struct{}) {
 		clock.Sleep(ctx, firstRetry)
 	}
 	close(decided)
-	for ctx.Err() == nil {
+	for ; ctx.Err() == nil; clock.Sleep(ctx, checkTick) {
 		f.mu.Lock()
 		due := f.flow.CheckIsDue(f.othersAreDown, time.Since(f.began))
 		f.mu.Unlock()
 		if due {
 			f.check(ctx)
-		} else {
-			clock.Sleep(ctx, checkTick)
 		}
 	}
 }
@@ -42,9 +40,9 @@ func (f *Forwarder) watchService(ctx context.Context, decided chan<- struct{}) {
 // failed requests also fire for a forwarder without partitions.
 func (f *Forwarder) check(ctx context.Context) bool {
 	f.mu.Lock()
-	began, reach := time.Since(f.began), f.flow.Reach()
+	began, down := time.Since(f.began), f.flow.Reach().Down
 	f.mu.Unlock()
-	contact, err := f.client.check(ctx, reach.Patience(began))
+	contact, err := f.client.check(ctx, down)
 	if ctx.Err() != nil {
 		return false
 	}

@@ -188,7 +188,6 @@ func TestAServiceInACrashLoopLosesItsPartitionsUntilItAnswers(t *testing.T) {
 		"40 s in 45":                   {crashLoop{open: 40 * second, closed: 5 * second}, 0, 150 * second},
 		"connections are reset":        {crashLoop{open: 5 * second, closed: 5 * second, holds: 100 * time.Millisecond}, 0, 75 * second},
 		"connections hang":             {crashLoop{open: 2 * second, closed: 8 * second, holds: time.Hour}, 0, 150 * second},
-		"the port closes for a moment": {crashLoop{open: 20 * second, closed: second / 5}, 20*second + second/10, 5 * second},
 		"the port is open at first":    {gunicorn, second / 2, 75 * second},
 		"the port is closed at first":  {gunicorn, 5 * second, 5 * second},
 		"the port opens after a while": {gunicorn, 19 * second, 5 * second},
@@ -212,83 +211,16 @@ func TestAServiceInACrashLoopLosesItsPartitionsUntilItAnswers(t *testing.T) {
 				f.awaitShares(10*second, 6, 0)
 
 				moves := f.moves()
-				time.Sleep(max(2*(c.open+c.closed), 70*second)) // a port that stayed open would end the outage
+				time.Sleep(2 * (c.open + c.closed))
 				assert.Equal(t, moves, f.moves())
 				assert.Regexp(t, `\Aerror dependency_down: .* b owns nothing.*\n\z`, f.why())
 
 				requests := len(f.requests(all))
 				to.resume()
-				f.awaitShares(35*second, 3, 3) // a check that hangs takes up to 30 s
+				f.awaitShares(35*second, 3, 3) // a check that hangs takes 30 s
 				assert.Len(t, f.requests(all), requests, "a check has reached the handler")
 				assert.Empty(t, f.deadLetters())
 			})
-		})
-	}
-}
-
-func TestAServiceThatAnswersNoCheckIsUpOnceItsPortHasBeenOpenForAMinute(t *testing.T) {
-	const second = time.Second
-	for name, c := range rounds.Cases(t, map[string]struct {
-		dropsAfter, timeout time.Duration
-		hasWorked           bool
-	}{
-		"it closes the connection":      {time.Millisecond, 30 * second, false},
-		"it closes it later":            {3 * second, 30 * second, false},
-		"it leaves it open":             {time.Hour, 30 * second, false},
-		"the request timeout is long":   {time.Hour, 10 * time.Minute, false},
-		"its forwarder has handed over": {time.Millisecond, 30 * second, true},
-	}, "it closes the connection") {
-		t.Run(name, func(t *testing.T) {
-			playFleet(t, 0, func(t *testing.T, f *fleet) {
-				f.add(f.working())
-				to := f.serve(&service{answer: takes(second), dropsChecks: c.dropsAfter})
-				if !c.hasWorked {
-					to.stop()
-				}
-				f.add(to, func(f *flags) { f.Config.Timeout = c.timeout })
-				if time.Sleep(5 * second); c.hasWorked {
-					f.crashInRequest(1)
-					f.awaitShares(70*second, 6, 0)
-				}
-				dials := to.dialCount()
-				to.resume()
-				time.Sleep(55 * second)
-				assert.Equal(t, []int{6, 0}, f.shares())
-				assert.ErrorContains(t, f.workers[1].consumer.Healthy(), "its port is open again, but it does not answer")
-				assert.LessOrEqual(t, to.dialCount()-dials, 56, "at most one check a second")
-
-				f.awaitShares(10*second, 3, 3)
-				f.produce(fleetPartitions)
-				f.finish(5 * second)
-				assert.Equal(t, "no problem", f.why())
-				assert.NoError(t, f.workers[1].consumer.Healthy())
-			})
-		})
-	}
-}
-
-func TestACrashLoopWhosePortStaysOpenForOverAMinuteLosesItsPartitionsToo(t *testing.T) {
-	const second = time.Second
-	const handover = 110 * second // 10 s until the crash, a minute of outage, and the drain timeout for requests that hang
-	for _, closed := range rounds.First(1, []time.Duration{second / 2, 5 * second, time.Minute}) {
-		playFleet(t, 0, func(t *testing.T, f *fleet) {
-			f.add(f.working())
-			f.add(f.working())
-			f.awaitShares(10*second, 3, 3)
-			f.crashInRequest(1)
-			time.Sleep(2 * second)
-			l := crashLoop{open: 70 * second, closed: closed}
-			f.services[1].loop(l)
-			f.awaitShares(handover, 6, 0)
-
-			f.awaitShares(l.open+l.closed, 3, 3) // nothing tells it from a healthy service yet
-			f.produce(fleetPartitions)
-			f.awaitShares(handover, 6, 0)
-			f.finish(5 * second)
-
-			moves := f.moves()
-			time.Sleep(l.open + l.closed + time.Minute)
-			assert.Equal(t, moves, f.moves())
 		})
 	}
 }
@@ -501,7 +433,7 @@ func TestACheckAsksAboutTheServerAndCarriesNoSecret(t *testing.T) {
 			URL:  &url.URL{Scheme: "http", User: url.UserPassword("user", "secret"), Host: "service", Path: "/orders", RawQuery: "key=secret"},
 			Dial: func(context.Context, string, string) (net.Conn, error) { return near, nil },
 		}, 1)
-		contact, err := c.check(t.Context(), time.Second)
+		contact, err := c.check(t.Context(), true)
 		require.NoError(t, err)
 		assert.Equal(t, flow.Response, contact)
 	})

@@ -1,7 +1,6 @@
 package forward
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"io"
@@ -57,8 +56,7 @@ type service struct {
 	restart       time.Duration // from a crash until it listens again
 	idleTimeout   time.Duration
 	connectTime   time.Duration
-	portForwarded bool          // while it is down, connections are accepted and closed
-	dropsChecks   time.Duration // if set, it closes the connection of a check after that time, without a response
+	portForwarded bool // while it is down, connections are accepted and closed
 
 	scene *scene
 
@@ -195,11 +193,7 @@ func (s *service) dial(ctx context.Context, network, addr string) (net.Conn, err
 	s.mu.Unlock()
 	switch {
 	case p != nil:
-		conn, err := p.listener.dial(ctx, network, addr)
-		if err == nil && s.dropsChecks > 0 {
-			conn = checkDropper{conn, s.dropsChecks}
-		}
-		return conn, err
+		return p.listener.dial(ctx, network, addr)
 	case b != nil:
 		return b.accept(), nil
 	case !s.portForwarded:
@@ -216,20 +210,6 @@ func (s *service) dial(ctx context.Context, network, addr string) (net.Conn, err
 		}
 	}()
 	return client, nil
-}
-
-// checkDropper is a connection that keeps a check from the server, and closes some time after it.
-type checkDropper struct {
-	net.Conn
-	after time.Duration
-}
-
-func (c checkDropper) Write(p []byte) (int, error) {
-	if !bytes.HasPrefix(p, []byte("OPTIONS * ")) {
-		return c.Conn.Write(p)
-	}
-	time.AfterFunc(c.after, func() { c.Close() })
-	return len(p), nil
 }
 
 func (p *process) ServeHTTP(w http.ResponseWriter, r *http.Request) {

@@ -119,7 +119,6 @@ func (s *simulation) newService() *simService {
 	to.service = s.serve(&service{
 		workers: pick(s, 0, 0, 2, 4, 16), restart: s.between(10*time.Millisecond, pick(s, time.Second, time.Second, 20*time.Second, 20*time.Second, 3*time.Minute)),
 		idleTimeout: s.between(time.Millisecond, 2*time.Second), connectTime: pick(s, 0, 0, 0, time.Second), portForwarded: s.random.IntN(2) == 0,
-		dropsChecks: pick(s, 0, 0, 0, time.Millisecond, time.Hour),
 		answer: func(v visit) answer {
 			a := answer{after: latency * time.Duration(1+v.message%7) / 7}
 			to.mu.Lock()

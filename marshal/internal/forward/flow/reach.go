@@ -2,24 +2,16 @@ package flow
 
 import "time"
 
-// An outage begins when no connection can be made, and a response ends it. A connection does not, because a service in
-// a crash loop can open its port long before it fails to boot. But some healthy services never answer a check, so a
-// connection is enough once the port has been open for openEnough.
+// An outage begins when no connection can be made, and only a response ends it. A connection does not, because a
+// service in a crash loop can open its port long before it fails to boot.
 //
-// A boot may take longer than that. So until the next response, a message that gets none counts as a closed port, and
-// each further outage needs an open port for twice as long.
-//
-// A forwarder that has no request to send makes a check, but only if the answer matters. A service that sleeps while
-// it is idle is otherwise left alone.
+// Requests show both. A forwarder that has none to send makes a check, but only if the answer matters. A service that
+// sleeps while it is idle is otherwise left alone.
 
 const (
 	checkWhileDown   = time.Second
 	checkForOthers   = 5 * time.Second // while another forwarder may want to hand partitions over
 	othersGoFirstFor = 15 * time.Second
-	openEnough       = time.Minute
-	mostDoublings    = 3
-
-	leastPatience, mostPatience = 5 * time.Second, 30 * time.Second
 )
 
 // Contact is how far a request or a check has got.
@@ -39,34 +31,16 @@ type Reach struct {
 	Since     time.Duration // when Down last changed
 
 	learnedAt time.Duration // of the last check, or of the last request that showed whether it is down
-	failedAt  time.Duration // when the port was last closed, or counted as closed
-	doublings int           // of openEnough: the outages that have ended since the last response
-}
-
-// Patience returns how long a check that begins now waits for a response, or 0 if it only connects. The first checks
-// give up sooner, because a connection to a host that is gone stays open, and would hide that the port has closed.
-func (r Reach) Patience(now time.Duration) time.Duration {
-	open, enough := now-r.failedAt, openEnough<<r.doublings
-	if !r.Down || open >= enough {
-		return 0
-	}
-	return min(max(open, leastPatience), mostPatience, enough-open)
 }
 
 func (r *Reach) record(c Contact, began, now time.Duration) {
 	switch {
-	case c == NoResponse && r.Patience(began) > 0:
+	case c == NoResponse && r.Down:
 		return
-	case c != NoConnection && r.Down:
-		r.Since, r.doublings = now, min(r.doublings+1, mostDoublings)
+	case c == Response && r.Down:
+		r.Since = now
 	case c == NoConnection && !r.Down:
 		r.Since = max(began, r.learnedAt)
-	}
-	switch c {
-	case NoConnection:
-		r.failedAt = now
-	case Response:
-		r.doublings = 0
 	}
 	r.Down, r.learnedAt = c == NoConnection, now
 	r.Connected = r.Connected || !r.Down
@@ -76,15 +50,12 @@ func (r *Reach) record(c Contact, began, now time.Duration) {
 func (r Result) foundNoService() bool { return r.Outcome == Down && r.Delay == 0 }
 
 func (r *Reach) ended(q Request, result Result, now time.Duration) {
-	silent := result.Outcome == TimedOut || result.Outcome == Broken
 	switch {
-	case silent && r.Down:
-		r.failedAt = now
-	case silent && r.doublings > 0, result.foundNoService():
-		r.record(NoConnection, q.began, now)
 	case result.Outcome == TimedOut, result.Outcome == Abandoned: // the connection may lead to a host that is gone
 	case result.Outcome == Broken:
 		r.record(NoResponse, q.began, now)
+	case result.foundNoService():
+		r.record(NoConnection, q.began, now)
 	default:
 		r.record(Response, q.began, now)
 	}
@@ -93,17 +64,17 @@ func (r *Reach) ended(q Request, result Result, now time.Duration) {
 // Reach returns what is known at present.
 func (c *Controller) Reach() Reach { return c.reach }
 
-// CheckIsDue reports whether the forwarder should make a check, and pass the result to Checked.
+// CheckIsDue reports whether the forwarder should make a check, and pass the result to Checked. During an outage, the
+// check must ask for a response. Otherwise, it only connects.
 func (c *Controller) CheckIsDue(othersAreDown bool, now time.Duration) bool {
 	age := now - c.reach.learnedAt
 	return c.reach.Down && age >= checkWhileDown || othersAreDown && age >= checkForOthers
 }
 
-// Checked records the result of a check. If it has waited in vain, the next is due at once: a crash may have ended the
-// wait, and the port may be closed only for a moment.
+// Checked records the result of a check.
 func (c *Controller) Checked(contact Contact, began, now time.Duration) {
 	c.reach.record(contact, began, now)
-	c.reach.learnedAt = max(c.reach.learnedAt, began)
+	c.reach.learnedAt = now // also if it has shown nothing new, so that the next check waits
 }
 
 // HoldBack returns a verdict if a message must not be sent yet. That applies to one that may crash the service as

@@ -130,9 +130,11 @@ func (s *site) apache() netip.AddrPort {
 }
 
 // fpm starts PHP-FPM behind nginx.
-func (s *site) fpm() netip.AddrPort {
-	addr := s.unusedAddr()
-	values := map[string]any{"Listen": addr}
+func (s *site) fpm() netip.AddrPort { return s.fpmAt(s.unusedAddr(), "") }
+
+// fpmAt is like fpm. The option is a further part of nginx's server block.
+func (s *site) fpmAt(addr netip.AddrPort, option string) netip.AddrPort {
+	values := map[string]any{"Listen": addr, "Option": option}
 	s.start(s.installed("/usr/sbin/php-fpm*"), "-n", "-F", "-y", s.configure("fpm.conf", values)).await("ready to handle connections")
 	s.start("nginx", "-e", "stderr", "-p", s.dir, "-c", s.configure("nginx.conf", values))
 	return s.awaitListener(addr)

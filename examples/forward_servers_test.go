@@ -5,11 +5,13 @@ package examples
 import (
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"net/netip"
 	"net/url"
 	"os"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -19,6 +21,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -96,6 +99,44 @@ func TestRealServers(t *testing.T) {
 			c.run(t, binary)
 		})
 	}
+	t.Run("nginx-drops-options", func(t *testing.T) {
+		t.Parallel()
+		testLateNginx(t, binary)
+	})
+}
+
+// testLateNginx starts an nginx that drops "OPTIONS *" after its forwarder, while another forwarder has all partitions.
+func testLateNginx(t *testing.T, binary string) {
+	const messages = 10 * orderPartitions * messagesPerKey
+	broker := testutil.NewCluster(t, testutil.WithTopic("orders", orderPartitions), testutil.WithTopic("orders.dlq", 1))
+	early, late := newSite(t, 2, time.Millisecond, 0), newSite(t, 2, time.Millisecond, 0)
+	startFleet(early, binary, 1, broker, early.fpm())
+	addr := late.unusedAddr()
+	forwarder := startFleet(late, binary, 1, broker, addr).forwarders[0]
+	forwarder.await("leaves the partitions to the others")
+	cluster, err := marshal.Dial("admin", broker.Addrs(), marshal.WithLogger(testutil.Logger(t)))
+	require.NoError(t, err)
+	defer cluster.Terminate()
+
+	late.fpmAt(addr, "error_page 400 =444 /dropped; location = /dropped { return 444; }")
+	began := time.Now()
+	_, err = sendOptions(addr)
+	require.Error(t, err, "nginx has answered")
+	require.EventuallyWithT(t, func(c *assert.CollectT) {
+		state, err := cluster.Admin().State(t.Context(), "billing")
+		require.NoError(c, err)
+		shares := map[string]int{}
+		for _, k := range state.Keys {
+			shares[k.Client]++
+		}
+		assert.Equal(c, []int{orderPartitions / 2, orderPartitions / 2}, slices.Collect(maps.Values(shares)))
+	}, 30*time.Second, tick)
+	t.Logf("the forwarder had its share after %v", time.Since(began))
+	require.Zero(t, late.logSize(), "the handler has taken a check for a message")
+
+	produceBacklog(t, broker, messages)
+	require.Eventually(t, func() bool { return early.finished().messages+late.finished().messages == messages }, timeout, tick)
+	assert.Equal(t, messages/2, late.finished().messages)
 }
 
 func (c serverCase) run(t *testing.T, binary string) {
@@ -137,16 +178,23 @@ func (c serverCase) run(t *testing.T, binary string) {
 	}
 }
 
-// requireAnswerToCheck sends the request by which a forwarder learns that an outage is over.
-func (s *site) requireAnswerToCheck(addr netip.AddrPort) {
+// sendOptions sends the first request by which a forwarder learns that an outage is over.
+func sendOptions(addr netip.AddrPort) (status string, err error) {
 	client := http.Client{Timeout: timeout, Transport: &http.Transport{DisableKeepAlives: true}}
 	response, err := client.Do(&http.Request{
 		Method: http.MethodOptions, URL: &url.URL{Scheme: "http", Host: addr.String(), Opaque: "*"},
 		Header: http.Header{"Expect": {"marshal-check"}},
 	})
+	if err != nil {
+		return "", err
+	}
+	return response.Status, response.Body.Close()
+}
+
+func (s *site) requireAnswerToCheck(addr netip.AddrPort) {
+	status, err := sendOptions(addr)
 	require.NoError(s.t, err)
-	response.Body.Close()
-	s.t.Logf("OPTIONS * gets %s", response.Status)
+	s.t.Logf("OPTIONS * gets %s", status)
 	require.Zero(s.t, s.logSize(), "the handler has taken the check for a message")
 }
 

@@ -50,7 +50,8 @@ func (g *Group) unconnected(in *lease.Instance) Problem {
 	}
 	return Problem{
 		Code: "dependency_down", Severity: Error, Text: noConnection.String() + ": " + in.Client + state,
-		Advice: strings.TrimSpace(faultAdvice(noConnection) + " " + g.handoverAdvice(in)),
+		Advice: strings.TrimSpace(faultAdvice(noConnection) +
+			" If the service answers only POST, make it answer other methods with any status. " + g.handoverAdvice(in)),
 	}
 }
 

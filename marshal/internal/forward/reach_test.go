@@ -1,14 +1,9 @@
 package forward
 
 import (
-	"bufio"
-	"context"
 	"fmt"
-	"net"
 	"net/http"
-	"net/url"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -16,7 +11,6 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
-	"github.com/kafka-marshal/marshal/marshal/internal/forward/flow"
 )
 
 const fleetPartitions, fleetKeys = 6, 60
@@ -71,16 +65,6 @@ func (f *fleet) crashInRequest(i int) {
 	time.Sleep(700 * time.Millisecond)
 	require.NotEmpty(f.t, f.requests(func(v visit) bool { return inFlight(v) && f.workers[i].sends(&v) }))
 	f.services[i].stop()
-}
-
-// moves returns the sum of the partitions' epochs, which any change of owner raises.
-func (f *fleet) moves() (sum int64) {
-	state, err := f.admin().State(f.t.Context(), "billing")
-	require.NoError(f.t, err)
-	for _, k := range state.Keys {
-		sum += k.Epoch
-	}
-	return sum
 }
 
 func TestForwardersWithoutAServiceLeaveThePartitionsToTheOthers(t *testing.T) {
@@ -413,28 +397,5 @@ func TestServicesThatCrashOnEverythingMakeNoDeadLetters(t *testing.T) {
 		f.pass(ends, 30*time.Second)
 		f.finish(4 * time.Minute)
 		assert.Empty(t, f.deadLetters())
-	})
-}
-
-// The manual describes this request, and make servers sends the same one to real servers.
-func TestACheckAsksAboutTheServerAndCarriesNoSecret(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		near, far := net.Pipe()
-		go func() {
-			defer far.Close()
-			if r, err := http.ReadRequest(bufio.NewReader(far)); assert.NoError(t, err) {
-				assert.Equal(t, "OPTIONS *", r.Method+" "+r.RequestURI)
-				r.Header.Del("User-Agent")
-				assert.Equal(t, http.Header{"Expect": {"marshal-check"}, "Connection": {"close"}}, r.Header)
-				fmt.Fprint(far, "HTTP/1.1 417 Expectation Failed\r\nContent-Length: 0\r\n\r\n")
-			}
-		}()
-		c := newClient(Config{
-			URL:  &url.URL{Scheme: "http", User: url.UserPassword("user", "secret"), Host: "service", Path: "/orders", RawQuery: "key=secret"},
-			Dial: func(context.Context, string, string) (net.Conn, error) { return near, nil },
-		}, 1)
-		contact, err := c.check(t.Context(), true)
-		require.NoError(t, err)
-		assert.Equal(t, flow.Response, contact)
 	})
 }

@@ -305,6 +305,16 @@ func (s *scene) deadLetters() map[int]string {
 
 func (s *scene) deadNumbers() []int { return slices.Sorted(maps.Keys(s.deadLetters())) }
 
+// moves returns the sum of the partitions' epochs, which any change of owner raises.
+func (s *scene) moves() (sum int64) {
+	state, err := s.admin().State(s.t.Context(), "billing")
+	require.NoError(s.t, err)
+	for _, k := range state.Keys {
+		sum += k.Epoch
+	}
+	return sum
+}
+
 // why returns the problems of the group as "marshal why" explains them, one on each line.
 func (s *scene) why() string {
 	state, err := s.admin().State(s.t.Context(), "billing")

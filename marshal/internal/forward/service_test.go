@@ -1,11 +1,13 @@
 package forward
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"io"
 	"net"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -56,7 +58,8 @@ type service struct {
 	restart       time.Duration // from a crash until it listens again
 	idleTimeout   time.Duration
 	connectTime   time.Duration
-	portForwarded bool // while it is down, connections are accepted and closed
+	portForwarded bool     // while it is down, connections are accepted and closed
+	drops         []string // the methods on which it closes the connection without a response
 
 	scene *scene
 
@@ -170,6 +173,11 @@ func (s *service) loop(l crashLoop) {
 	}()
 }
 
+// openPort makes the service accept connections and answer nothing, until resume is called. For holds, see boot.
+func (s *service) openPort(holds time.Duration) {
+	s.loop(crashLoop{open: 24 * time.Hour, holds: holds})
+}
+
 func (s *service) crashCount() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -193,7 +201,11 @@ func (s *service) dial(ctx context.Context, network, addr string) (net.Conn, err
 	s.mu.Unlock()
 	switch {
 	case p != nil:
-		return p.listener.dial(ctx, network, addr)
+		conn, err := p.listener.dial(ctx, network, addr)
+		if err == nil && len(s.drops) > 0 {
+			conn = methodDropper{conn, s.drops}
+		}
+		return conn, err
 	case b != nil:
 		return b.accept(), nil
 	case !s.portForwarded:
@@ -210,6 +222,19 @@ func (s *service) dial(ctx context.Context, network, addr string) (net.Conn, err
 		}
 	}()
 	return client, nil
+}
+
+// methodDropper is a connection that closes instead of passing on a request with one of the methods.
+type methodDropper struct {
+	net.Conn
+	methods []string
+}
+
+func (c methodDropper) Write(p []byte) (int, error) {
+	if method, _, _ := bytes.Cut(p, []byte(" ")); slices.Contains(c.methods, string(method)) {
+		return len(p), c.Close()
+	}
+	return c.Conn.Write(p)
 }
 
 func (p *process) ServeHTTP(w http.ResponseWriter, r *http.Request) {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"flag"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"net/http"
 	"slices"
@@ -52,7 +53,8 @@ type simulation struct {
 	pods            []*pod
 	sharesService   bool
 	slowestRestart  time.Duration
-	mayReject       int // good messages that may have become dead letters while a service rejected everything
+	calmAt          time.Duration // when the last refusal or outage of the events ends
+	mayReject       int           // good messages that may have become dead letters while a service rejected everything
 }
 
 // pod is a forwarder with its service, which it may share.
@@ -71,6 +73,11 @@ type simService struct {
 
 func (s *simulation) between(least, most time.Duration) time.Duration {
 	return least + time.Duration(s.random.Int64N(int64(most-least)))
+}
+
+// magnitude is like between, but each order of magnitude is equally likely.
+func (s *simulation) magnitude(least, most time.Duration) time.Duration {
+	return time.Duration(float64(least) * math.Pow(float64(most)/float64(least), s.random.Float64()))
 }
 
 func pick[T any](s *simulation, choices ...T) T { return choices[s.random.IntN(len(choices))] }
@@ -110,7 +117,49 @@ func (s *simulation) run() {
 		require.Less(s.t, s.now()-began, 30*time.Minute+50*s.slowestRestart, "messages are still unfinished")
 		s.produce(2)
 	}
+	if s.random.IntN(3) == 0 {
+		s.loseSeveralServices()
+	}
 	s.checkLetters()
+}
+
+// loseSeveralServices adds forwarders without a service, and stops some or all of the other services. Their ports
+// then open at different times, but they answer nothing. The bad messages are finished by now, so no message is to
+// blame. If any service still works, no partition has a reason to move.
+func (s *simulation) loseSeveralServices() {
+	time.Sleep(max(s.calmAt-s.now(), 0) + s.slowestRestart + 30*time.Second)
+	s.finish(5 * time.Minute)
+	var dead []*simService
+	for _, p := range s.pods {
+		if s.random.IntN(3) == 0 && !slices.Contains(dead, p.to) {
+			p.to.stop()
+			dead = append(dead, p.to)
+		}
+	}
+	for range 1 + s.random.IntN(2) {
+		to := s.newService()
+		to.stop()
+		dead = append(dead, to)
+		s.pods = append(s.pods, &pod{s.forward(fmt.Sprint("pod-", len(s.pods)), to.service, s.flags), to})
+	}
+	time.Sleep(90 * time.Second) // the new forwarders make the others check their services, and hand over
+
+	moves := s.moves()
+	anyWorks := slices.ContainsFunc(s.pods, func(p *pod) bool { return !slices.Contains(dead, p.to) })
+	for _, to := range dead {
+		to.openPort(pick(s, 0, s.magnitude(dropTime, time.Minute)))
+		for range 2 {
+			time.Sleep(s.magnitude(time.Second, 4*time.Minute))
+			if s.produce(1 + s.random.IntN(scenePartitions)); anyWorks {
+				require.Equal(s.t, moves, s.moves(), "partitions have moved, although no dead service has answered")
+				s.finish(time.Minute)
+			}
+		}
+	}
+	for _, to := range dead {
+		to.resume()
+	}
+	s.finish(5 * time.Minute)
 }
 
 func (s *simulation) newService() *simService {
@@ -119,6 +168,7 @@ func (s *simulation) newService() *simService {
 	to.service = s.serve(&service{
 		workers: pick(s, 0, 0, 2, 4, 16), restart: s.between(10*time.Millisecond, pick(s, time.Second, time.Second, 20*time.Second, 20*time.Second, 3*time.Minute)),
 		idleTimeout: s.between(time.Millisecond, 2*time.Second), connectTime: pick(s, 0, 0, 0, time.Second), portForwarded: s.random.IntN(2) == 0,
+		drops: pick(s, nil, nil, []string{http.MethodOptions}),
 		answer: func(v visit) answer {
 			a := answer{after: latency * time.Duration(1+v.message%7) / 7}
 			to.mu.Lock()
@@ -148,7 +198,9 @@ func (s *simulation) crashRepeatedly(p *pod) {
 // loseService stops a service for long enough that its forwarder tells the group, and perhaps hands its partitions over.
 func (s *simulation) loseService(p *pod) {
 	p.to.stop()
-	resumes := time.AfterFunc(s.between(10*time.Second, 2*time.Minute), p.to.resume)
+	lasts := s.between(10*time.Second, 2*time.Minute)
+	s.calmAt = max(s.calmAt, s.now()+lasts)
+	resumes := time.AfterFunc(lasts, p.to.resume)
 	s.t.Cleanup(func() { resumes.Stop() })
 }
 
@@ -168,6 +220,7 @@ func (s *simulation) refuse(p *pod) {
 	p.to.mu.Lock()
 	defer p.to.mu.Unlock()
 	p.to.status, p.to.until = status, s.now()+s.between(time.Second, time.Minute)
+	s.calmAt = max(s.calmAt, p.to.until)
 }
 
 func (s *simulation) loseLease(p *pod) {

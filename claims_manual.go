@@ -106,10 +106,8 @@ func (m *Marshaler) Heartbeat(topic string, partID int, lastOffset int64) error 
 	if err != nil {
 		return err
 	}
-	for _, p := range g.claim.partitions() {
-		if p.id == key.Partition {
-			return asNotClaimed(key, g.claim.progress(ctx, p, lastOffset))
-		}
+	if p := g.claim.partition(key.Partition); p != nil {
+		return asNotClaimed(key, g.claim.progress(ctx, p, lastOffset))
 	}
 	return notClaimed(key)
 }
@@ -208,6 +206,17 @@ func (m *Marshaler) tokenOf(k lease.Key) int64 {
 // covering returns the claim on k or on its whole topic, or nil. The caller holds the group's lock.
 func covering(claims map[lease.Key]*claim, k lease.Key) *claim {
 	return cmp.Or(claims[k], claims[lease.Key{Topic: k.Topic, Partition: lease.WholeTopic}])
+}
+
+// nextToRead returns a partition's recorded offset with its topic ID, or the start of a manual claim
+// that has recorded none yet. The caller holds the group's lock.
+func (m *Marshaler) nextToRead(w *lease.World, k lease.Key) (int64, lease.TopicID) {
+	offset, id := next(w, k.Topic, k.Partition), m.recorded(k).TopicID
+	p := covering(m.claims, k).partition(k.Partition)
+	if p != nil && p.claim.consumer == m.manual && (offset == lease.NoProgress || !id.Same(p.topicID)) {
+		return p.start, p.topicID
+	}
+	return offset, id
 }
 
 // manualClaim returns the manual claim that covers k.

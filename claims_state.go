@@ -326,11 +326,7 @@ func (c *claim) begin(p *partition) bool {
 }
 
 // has reports whether a partition has started.
-func (c *claim) has(id int32) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return slices.ContainsFunc(c.parts, func(p *partition) bool { return p.id == id })
-}
+func (c *claim) has(id int32) bool { return c.partition(id) != nil }
 
 // restart ends the partitions and the application's Claim, so that they can start again. It reports
 // whether the application held a Claim. The caller holds the group's lock.

@@ -462,7 +462,7 @@ func (m *Marshaler) consumerOf(topic string) *Consumer {
 // returns.
 type PartitionClaim struct {
 	LastHeartbeat int64 // Unix seconds by the broker's clock, for display only; 0 if unknown
-	LastOffset    int64 // the next offset to read, from the coordination topic; -1 if unknown
+	LastOffset    int64 // the next offset to read, or -1 if unknown; see Marshaler.GetPartitionClaim
 	ClientID      string
 	GroupID       string
 	InstanceID    string // identifies one run of the client; empty if the partition has no owner now
@@ -470,7 +470,7 @@ type PartitionClaim struct {
 }
 
 // PartitionOffsets holds the offsets of one partition:
-//   - Current is the group's next offset to read, from the coordination topic, or -1 if unknown.
+//   - Current is the group's next offset to read, as in [Marshaler.GetPartitionClaim], or -1 if unknown.
 //   - Earliest and Latest are the partition's start and end offsets.
 //   - Committed is the group's committed offset in Kafka, or -1 if there is none.
 type PartitionOffsets struct {
@@ -528,6 +528,11 @@ func (m *Marshaler) IsClaimed(topicName string, partID int) bool {
 // GetPartitionClaim returns the owner of the partition or its whole topic. It returns the zero
 // value whenever [Marshaler.IsClaimed] would return false. It makes no request.
 //
+// LastOffset comes from the coordination topic. Until that has an offset for a manual claim of this
+// Marshaler, it is the claim's start. The partitions of a whole topic start only after the claim has
+// returned, so LastOffset can then be -1, which Kafka clients take for the end, or the offset of a
+// deleted topic. To read with your own client, claim single partitions.
+//
 // This name is kept from the original Marshal. New code should use [Marshaler.State], whose Keys list
 // the owners.
 func (m *Marshaler) GetPartitionClaim(topicName string, partID int) PartitionClaim {
@@ -574,7 +579,8 @@ func (m *Marshaler) holderOf(w *lease.World, topic string, partition int32) Part
 	if !held {
 		return PartitionClaim{}
 	}
-	c := PartitionClaim{LastOffset: next(w, topic, partition), GroupID: m.groupID, InstanceID: l.Instance.String(), Epoch: l.Epoch}
+	offset, _ := m.nextToRead(w, lease.Key{Topic: topic, Partition: partition})
+	c := PartitionClaim{LastOffset: offset, GroupID: m.groupID, InstanceID: l.Instance.String(), Epoch: l.Epoch}
 	if i := w.Instance(l.Instance); i != nil {
 		c.ClientID, c.LastHeartbeat = i.Client, max(i.RenewedTime/1000, 0)
 	}
@@ -624,8 +630,8 @@ func (m *Marshaler) offsetsOf(ctx context.Context, k lease.Key) (o PartitionOffs
 	m.group.mu.Lock()
 	defer m.group.mu.Unlock()
 	if m.group.Live() {
-		if p, ok := m.group.Log().World().Progress(k.Topic, k.Partition); ok && p.TopicID.Same(topic.ID) {
-			o.Current = p.Next
+		if offset, id := m.nextToRead(m.group.Log().World(), k); id.Same(topic.ID) {
+			o.Current = offset
 		}
 	}
 	return o, nil

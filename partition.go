@@ -28,6 +28,7 @@ type partition struct {
 	id       int32
 	topicID  lease.TopicID
 	token    int64
+	start    int64           // the offset at which it started
 	ctx      context.Context // of its messages; cancelled when the claim ends
 	cancel   context.CancelCauseFunc
 	liveness *stalls.Liveness
@@ -53,7 +54,7 @@ type partition struct {
 const spareAges = 1024
 
 func newPartition(c *claim, id int32, at start.Position, limit int) *partition {
-	p := &partition{claim: c, topic: c.key.Topic, id: id, topicID: at.TopicID, token: c.token, liveness: c.consumer.liveness}
+	p := &partition{claim: c, topic: c.key.Topic, id: id, topicID: at.TopicID, token: c.token, start: at.Next, liveness: c.consumer.liveness}
 	p.ctx, p.cancel = context.WithCancelCause(context.Background())
 	p.run = run.Partition[Message]{Owner: runOwner{p}, Key: p.key(), TopicID: p.topicID, Ctx: p.ctx, Buffer: &p.buffer, Inherited: c.inherited}
 	p.monitor = stalls.Partition{Owner: monitorOwner{p}, Key: p.key(), Epoch: c.epoch, Buffer: &p.buffer}

@@ -52,7 +52,9 @@ func (c *claim) partition(id int32) *partition {
 	if c == nil {
 		return nil
 	}
-	for _, p := range c.partitions() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, p := range c.parts {
 		if p.id == id {
 			return p
 		}

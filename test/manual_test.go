@@ -45,6 +45,51 @@ func TestAPartitionClaimedByHandIsHeldUntilItIsReleased(t *testing.T) {
 	})
 }
 
+// A program passes this offset to its own client, which would take -1 for the end.
+func TestANewManualClaimReportsItsStartAtOnce(t *testing.T) {
+	for name, c := range map[string]struct {
+		prepare func(b *testEnv, m *marshal.Marshaler)
+		start   int64
+	}{
+		"a new group":              {func(*testEnv, *marshal.Marshaler) {}, 0},
+		"old records have expired": {func(b *testEnv, _ *marshal.Marshaler) { require.NoError(b.t, b.DeleteRecords("t", 0, 30)) }, 30},
+		"only Kafka has an offset": {func(b *testEnv, m *marshal.Marshaler) { require.NoError(b.t, m.CommitOffsets("t", 0, 40)) }, 40},
+		"the topic was re-created": {func(b *testEnv, m *marshal.Marshaler) {
+			require.True(b.t, m.ClaimPartition("t", 0))
+			require.NoError(b.t, m.ReleasePartition("t", 0, 70))
+			require.NoError(b.t, b.DeleteTopic("t"))
+			b.CreateFilled("t", 100)
+		}, 0},
+	} {
+		simulateSubtest(t, name, func(t *testing.T) {
+			b := newEnv(t)
+			b.CreateFilled("t", 100)
+			m := b.marshaler("a")
+			reports := func(want int64) {
+				t.Helper()
+				assert.Equal(t, want, m.GetPartitionClaim("t", 0).LastOffset)
+				assert.Equal(t, want, m.GetLastPartitionClaim("t", 0).LastOffset)
+				offsets, err := m.GetPartitionOffsets("t", 0)
+				require.NoError(t, err)
+				assert.Equal(t, want, offsets.Current)
+			}
+			c.prepare(b, m)
+			require.True(t, m.ClaimPartition("t", 0))
+			reports(c.start)
+
+			outage := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.Produce}, Do: testutil.Freeze})
+			claim, err := m.Claim(within(t, 100*time.Millisecond), "t", 0)
+			require.NoError(t, err)
+			require.Error(t, claim.Progress(within(t, 100*time.Millisecond), 90))
+			reports(c.start) // a crash would lose that progress
+
+			outage.Remove()
+			require.NoError(t, m.Heartbeat("t", 0, 90))
+			reports(90)
+		})
+	}
+}
+
 func TestAHeartbeatByHandIsDurableAndNeverGoesBack(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")

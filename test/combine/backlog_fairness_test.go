@@ -296,6 +296,50 @@ func TestABacklogDoesNotDelayPartitionsThatWereBlockedOnAFullLink(t *testing.T) 
 	})
 }
 
+// The first topic has had whole requests to itself, which must not count against it once it has caught up.
+func TestABacklogDoesNotDelayATopicThatHasCaughtUpOnAFullLink(t *testing.T) {
+	scale := int(rounds.Count(1, 8)) // divides the sizes and the bandwidth, and leaves the times as they are
+	for name, holdsMessages := range rounds.Cases(t, map[string]bool{"it is idle": false, "some calls hang": true}, "some calls hang") {
+		t.Run(name, func(t *testing.T) {
+			batch := 400 * kB / scale
+			b := backlog{
+				Partitions: 100, Batches: 3, Sizes: []int{batch}, Message: batch / 4,
+				Distance: distance{roundTrip: ms, bandwidth: 10 * mB / scale, gradual: true},
+			}
+			other := backlog{Partitions: 6, Sizes: []int{mB / scale}, Message: 250 * kB / scale}
+			playBacklog(t, b.beside(slices.Repeat([]backlog{other}, 8)...), func(t *testing.T, c *catchUp) {
+				c.co.MaxBufferedBytes, c.co.MaxBytes, c.co.DrainTimeout = 64<<20/scale, 8<<20/scale, time.Second
+				c.way = readOwnWay
+				c.reader = func(ctx context.Context, consumer *marshal.Consumer) error {
+					return consumer.Run(ctx, func(call context.Context, m *marshal.Message) error {
+						err := c.handle(call, m)
+						if holdsMessages && m.Topic == "t" && m.Offset == 0 {
+							<-call.Done()
+						}
+						return err
+					}, marshal.RunOptions{Concurrency: 1000, Order: marshal.OrderNone})
+				}
+				c.join("a")
+				c.await(time.Minute)
+				time.Sleep(5 * time.Second)
+				clear(c.took)
+
+				for _, topic := range c.topics[1:] {
+					c.fill(topic, 12)
+				}
+				for _, p := range c.random.Perm(b.Partitions)[:50] {
+					time.Sleep(time.Second)
+					c.append(int32(p), batch)
+				}
+				live := c.slowest(0, time.Minute)
+				t.Logf("a live message took at most %v", live)
+				assert.Less(t, live, 8*time.Second)
+				c.await(20 * time.Second) // the link needs a minute for everything
+			})
+		})
+	}
+}
+
 // merge makes the application take the next message of each claim in turn.
 func (c *catchUp) merge() {
 	c.way = readOwnWay

@@ -35,6 +35,9 @@ type backlog struct {
 	Others            []backlog     // further topics, on the same brokers and network
 }
 
+// topicLetters holds the names of a scene's topics, in order.
+const topicLetters = "tuvwxyzab"
+
 // stock is one topic of a scene. The scene numbers the partitions of all its topics consecutively.
 type stock struct {
 	backlog
@@ -116,7 +119,7 @@ func playBacklog(t *testing.T, b backlog, f func(*testing.T, *catchUp)) {
 		k := testutil.NewCluster(t, testutil.WithBrokers(cmp.Or(b.Brokers, 1)))
 		var topics []*stock
 		for i, topic := range append([]backlog{b}, b.Others...) {
-			s := &stock{backlog: topic, name: string(rune('t' + i)), first: int32(n), encoded: map[int]encodedBatch{}}
+			s := &stock{backlog: topic, name: topicLetters[i : i+1], first: int32(n), encoded: map[int]encodedBatch{}}
 			must(t, k.CreateTopic(s.name, int32(s.Partitions+s.Spare), map[string]string{"max.message.bytes": "20000000"}))
 			s.random = rand.New(rand.NewPCG(1, uint64(n+s.Partitions+s.Spare)))
 			topics, n = append(topics, s), n+s.Partitions+s.Spare
@@ -157,7 +160,7 @@ func (c *catchUp) topicOf(partition int32) int {
 
 // numberOf returns the scene's number of a message's partition.
 func (c *catchUp) numberOf(m *marshal.Message) int32 {
-	return c.topics[m.Topic[0]-'t'].first + m.Partition
+	return c.topics[strings.Index(topicLetters, m.Topic)].first + m.Partition
 }
 
 // fill adds that many batches to each partition of a topic, except for the spare ones.

@@ -66,8 +66,13 @@ func (a *Account) Waiting() bool { return a.waiting }
 // LeaveLine notes that the partition no longer waits to be fetched.
 func (a *Account) LeaveLine() { a.waiting, a.refusedAt = false, 0 }
 
-// CaughtUp notes that the partition is at its end, and has nothing in memory.
-func (a *Account) CaughtUp() { a.dwell = 0 }
+// CaughtUp notes that the partition is at its end. empty says that it also has nothing in memory.
+func (a *Account) CaughtUp(empty bool) {
+	a.served = 0 // Plan updates it only while the partition is behind
+	if empty {
+		a.dwell = 0
+	}
+}
 
 // NoteProgress ends a stall once the partition has finished a message. Reviews alone would miss that, because
 // they stop when no partition waits for memory.

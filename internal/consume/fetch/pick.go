@@ -84,9 +84,7 @@ func (b *broker) pick(which int, previous *request) (*request, time.Duration) {
 		default:
 			if s.account.LeaveLine(); c.atEnd {
 				p.setUnread(false)
-				if c.idle && c.buffered == 0 {
-					s.account.CaughtUp()
-				}
+				s.account.CaughtUp(c.idle && c.buffered == 0)
 			}
 			r.grow(len(b.partitions) - i)
 			r.add(&c)

@@ -86,7 +86,7 @@ func (c *Consumer) newStarter() *start.Starter {
 	return start.New(start.Config{
 		Client: c.m.cluster.client, Host: &startHost{c: c}, Store: c.store, Reporter: c.reporter(),
 		RetryBackoffMin: c.options.RetryBackoffMin, RetryBackoffMax: c.options.RetryBackoffMax, ReadCommitted: c.readsCommitted(),
-		ExactlyOnce: c.options.ExactlyOnce, Checkpoints: c.m.cluster.client,
+		ExactlyOnce: c.options.ExactlyOnce, Checkpoints: c.m.cluster.client, StartEarliest: c.options.StartOffset == StartEarliest,
 	})
 }
 

@@ -171,7 +171,8 @@ const (
 )
 
 // StartAt starts at the first record with a timestamp at or after t. If there is none, it starts at
-// the end of the partition, which is the last stable offset with ReadCommitted.
+// the end of the partition, which is the last stable offset with ReadCommitted. If the topic is
+// re-created, the partitions for which the group had an offset start at their oldest record.
 func StartAt(t time.Time) StartOffset { return StartOffset(max(t.UnixMilli(), 1)) }
 
 // OutOfRange selects what happens when a partition no longer contains the offset to be read.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -353,6 +354,65 @@ func TestATopicThatWasRecreatedAfterACrashIsReadFromItsStart(t *testing.T) {
 			eventually(t, "all messages", func() bool { return k.count() == 100 })
 		})
 	}
+}
+
+func TestTheLogSaysWhyARecreatedTopicIsReadFromItsStart(t *testing.T) {
+	written := time.Date(1999, 12, 31, 23, 0, 0, 0, time.UTC) // an hour before the fake clock starts
+	later := marshal.StartAt(written.Add(time.Minute))
+	for name, c := range map[string]struct {
+		marshal.ConsumerOptions
+		topics   []string
+		restarts bool
+	}{
+		"StartAt":                  {marshal.ConsumerOptions{StartOffset: later}, []string{"t"}, false},
+		"StartAt, after a restart": {marshal.ConsumerOptions{StartOffset: later}, []string{"t"}, true},
+		"StartAt with a pattern":   {marshal.ConsumerOptions{StartOffset: later, TopicPattern: regexp.MustCompile("^t$")}, nil, true},
+		"StartLatest":              {marshal.ConsumerOptions{StartOffset: marshal.StartLatest}, []string{"t"}, true},
+		"StartEarliest":            {marshal.ConsumerOptions{}, []string{"t"}, true},
+	} {
+		simulateSubtest(t, name, func(t *testing.T) {
+			b := newEnv(t)
+			require.NoError(t, b.CreateTopic("t", 1, nil))
+			log, seen := testenv.CaptureLogs(t)
+			m := b.marshaler("a", marshal.WithLogger(log))
+			k := collect(t, b.consumer(m, c.ConsumerOptions, c.topics...))
+			b.WaitCommitted("t", 0, 0)
+			if time.Sleep(3 * time.Second); c.restarts {
+				m.Terminate()
+			}
+			require.NoError(t, b.RecreateTopic("t", 1, nil))
+			for range 10 {
+				_, err := b.Produce("t", 0, testutil.Message{Value: []byte("x"), Time: written})
+				require.NoError(t, err)
+			}
+			if c.restarts {
+				m = b.marshaler("b", marshal.WithLogger(log))
+				k = collect(t, b.consumer(m, c.ConsumerOptions, c.topics...))
+			}
+			eventually(t, "all messages", func() bool { return k.count() == 10 })
+			m.Terminate()
+
+			usual, warnings := 1, 1 // the first start is at StartOffset
+			if c.StartOffset == marshal.StartEarliest {
+				usual, warnings = 2, 0
+			}
+			assert.Equal(t, usual, seen.Count("info", "starting at StartOffset"))
+			assert.Equal(t, warnings, seen.Count("warning", "StartOffset does not apply to a topic that was re-created; use `marshal seek`"))
+		})
+	}
+}
+
+func TestTheLogSaysWhyStartLatestReadsANewPartitionFromItsStart(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 10)
+		log, seen := testenv.CaptureLogs(t)
+		b.consumer(b.marshaler("a", marshal.WithLogger(log)), marshal.ConsumerOptions{StartOffset: marshal.StartLatest}, "t")
+		b.WaitCommitted("t", 0, 10)
+		b.AddPartitions("t", 2)
+		assert.True(t, seen.WaitFor("info", "t [1]; starting at the oldest record, because StartOffset does not apply to partitions that are newer"))
+		assert.Equal(t, 1, seen.Count("info", "starting at StartOffset"))
+	})
 }
 
 func TestWorkerStartsIfTheBrokerRefusesToDescribeGroups(t *testing.T) {

@@ -56,6 +56,7 @@ var phrases = []struct{ library, forwarder string }{
 
 	// Claims and leases.
 	{"starting at StartOffset", "starting where -start says"},
+	{"because StartOffset does not apply", "because -start does not apply"},
 	{"set by a Seek", "set by a seek"},
 	{" (FastReclaim takes over from a single crashed instance in about a second)", ""},
 	{"A longer lease (WithLease, up to", "A longer lease (-lease, up to"},

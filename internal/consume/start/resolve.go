@@ -251,7 +251,7 @@ func (c *Starter) startFresh(ctx context.Context, starts []*start) error {
 		queries[i] = kafka.OffsetQuery{Topic: s.Key.Topic, Partition: s.Key.Partition, At: c.startTime(s), ReadCommitted: c.config.ReadCommitted}
 	}
 	var failed problems.PartitionErrors
-	begun := map[string][]int32{}
+	usual, recreated, added := map[string][]int32{}, map[string][]int32{}, map[string][]int32{}
 	for i, result := range c.config.Client.OffsetsOrEnd(ctx, queries) {
 		s := starts[i]
 		if result.Err != nil {
@@ -261,17 +261,27 @@ func (c *Starter) startFresh(ctx context.Context, starts []*start) error {
 		}
 		s.next, s.unrecorded = result.Offset, true
 		c.beginResolved(s)
-		begun[s.Key.Topic] = append(begun[s.Key.Topic], s.Key.Partition)
+		switch topic := s.Key.Topic; {
+		case c.config.StartEarliest || queries[i].At != sarama.OffsetOldest:
+			usual[topic] = append(usual[topic], s.Key.Partition)
+		case s.recreated:
+			recreated[topic] = append(recreated[topic], s.Key.Partition)
+		default:
+			added[topic] = append(added[topic], s.Key.Partition)
+		}
 	}
-	c.logFreshStarts(begun)
+	const oldest = "starting at the oldest record, because StartOffset does not apply to "
+	c.logFreshStarts(logrus.InfoLevel, usual, "starting at StartOffset")
+	c.logFreshStarts(logrus.InfoLevel, added, oldest+"partitions that are newer than the group")
+	c.logFreshStarts(logrus.WarnLevel, recreated, oldest+"a topic that was re-created; use `marshal seek` to start later")
 	return failed.Wrap("offset of")
 }
 
-// logFreshStarts logs the partitions that start at StartOffset. A group whose offsets have all
+// logFreshStarts logs where partitions without an offset start. A group whose offsets have all
 // expired looks the same as a new one.
-func (c *Starter) logFreshStarts(byTopic map[string][]int32) {
+func (c *Starter) logFreshStarts(level logrus.Level, byTopic map[string][]int32, where string) {
 	if len(byTopic) > 0 {
-		c.config.Reporter.Log(logrus.InfoLevel, "no committed offset for "+problems.PartitionNames(byTopic)+"; starting at StartOffset")
+		c.config.Reporter.Log(level, "no committed offset for "+problems.PartitionNames(byTopic)+"; "+where)
 	}
 }
 

@@ -104,6 +104,7 @@ type Config struct {
 
 	RetryBackoffMin, RetryBackoffMax time.Duration
 	ReadCommitted                    bool
+	StartEarliest                    bool // StartOffset asks for the oldest record
 }
 
 // ProblemKey is the key under which a Starter reports that it cannot start all partitions.

@@ -325,6 +325,19 @@ func (c *claim) begin(p *partition) bool {
 	return true
 }
 
+// partition returns a started partition, or nil. c may be nil.
+func (c *claim) partition(id int32) *partition {
+	if c == nil {
+		return nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if i := slices.IndexFunc(c.parts, func(p *partition) bool { return p.id == id }); i >= 0 {
+		return c.parts[i]
+	}
+	return nil
+}
+
 // has reports whether a partition has started.
 func (c *claim) has(id int32) bool { return c.partition(id) != nil }
 

@@ -129,13 +129,8 @@ func (c *Consumer) positions(ps []member.Position, load *lease.Load, urgent bool
 func (c *Consumer) Position(topic string, partition int32) (int64, bool) {
 	c.mustBeReal()
 	for _, cl := range c.running() {
-		if cl.key.Topic != topic {
-			continue
-		}
-		for _, p := range cl.partitions() {
-			if p.id == partition && !p.ended() {
-				return p.position(), true
-			}
+		if p := cl.partition(partition); p != nil && p.topic == topic && !p.ended() {
+			return p.position(), true
 		}
 	}
 	return 0, false

@@ -47,21 +47,6 @@ func (c *Consumer) checkSkipAhead(ctx context.Context, k lease.Key, next int64) 
 		problems.KeyName(k), at, next)
 }
 
-// partition returns a started partition, or nil. c may be nil.
-func (c *claim) partition(id int32) *partition {
-	if c == nil {
-		return nil
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, p := range c.parts {
-		if p.id == id {
-			return p
-		}
-	}
-	return nil
-}
-
 // noteInterruption marks the partitions whose messages in flight or refused outputs the claim is about to
 // give up on. The caller holds the group's lock.
 func (c *claim) noteInterruption() {

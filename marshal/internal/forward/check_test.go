@@ -49,6 +49,8 @@ func TestAMessageWaitsWhileAllServicesDropEveryRequest(t *testing.T) {
 			f.add(f.working())
 		}
 		f.awaitShares(10*time.Second, 3, 3)
+		f.produce(fleetKeys) // only a service that has answered others can have a message blamed
+		f.finish(20 * time.Second)
 		for _, to := range f.services {
 			to.stop()
 		}
@@ -58,7 +60,7 @@ func TestAMessageWaitsWhileAllServicesDropEveryRequest(t *testing.T) {
 		for _, to := range f.services {
 			to.openPort(dropTime)
 		}
-		time.Sleep(time.Duration(rounds.Count(55, 2)) * time.Minute) // less than -max-outage
+		time.Sleep(time.Duration(rounds.Count(70, 2)) * time.Minute)
 		assert.Empty(t, f.deadLetters())
 		assert.Equal(t, moves, f.moves(), "a move would make the message a suspect")
 

@@ -529,9 +529,9 @@ func (m *Marshaler) IsClaimed(topicName string, partID int) bool {
 // value whenever [Marshaler.IsClaimed] would return false. It makes no request.
 //
 // LastOffset comes from the coordination topic. Until that has an offset for a manual claim of this
-// Marshaler, it is the claim's start. The partitions of a whole topic start only after the claim has
-// returned, so LastOffset can then be -1, which Kafka clients take for the end, or the offset of a
-// deleted topic. To read with your own client, claim single partitions.
+// Marshaler, it is the claim's start. But a claim of a whole topic returns before its start offsets
+// are known, so LastOffset can at first be outdated, or -1, which Kafka clients take for the end.
+// To read with your own client, claim single partitions.
 //
 // This name is kept from the original Marshal. New code should use [Marshaler.State], whose Keys list
 // the owners.

@@ -303,7 +303,7 @@ func TestABacklogDoesNotDelayATopicThatHasCaughtUpOnAFullLink(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			batch := 400 * kB / scale
 			b := backlog{
-				Partitions: 100, Batches: 3, Sizes: []int{batch}, Message: batch / 4,
+				Partitions: 100, Sizes: []int{batch}, Message: batch / 4,
 				Distance: distance{roundTrip: ms, bandwidth: 10 * mB / scale, gradual: true},
 			}
 			other := backlog{Partitions: 6, Sizes: []int{mB / scale}, Message: 250 * kB / scale}
@@ -319,7 +319,13 @@ func TestABacklogDoesNotDelayATopicThatHasCaughtUpOnAFullLink(t *testing.T) {
 						return err
 					}, marshal.RunOptions{Concurrency: 1000, Order: marshal.OrderNone})
 				}
+				// The messages that hang are small. If they made the memory short, their topic would go last for that reason.
+				for _, p := range c.topics[0].partitions() {
+					c.append(p, 10)
+				}
 				c.join("a")
+				c.await(5 * time.Second)
+				c.fill(c.topics[0], 3)
 				c.await(time.Minute)
 				time.Sleep(5 * time.Second)
 				clear(c.took)

@@ -16,6 +16,12 @@ import (
 // cutLog deletes every record of the stage's own coordination topic.
 func (s *stage) cutLog() {
 	s.t.Helper()
+	require.NoError(s.t, s.admin.DeleteRecords(s.coordination, s.logEnds()))
+}
+
+// logEnds returns the end offsets of the coordination topic's partitions that have been written to.
+func (s *stage) logEnds() map[int32]int64 {
+	s.t.Helper()
 	topics, err := s.client.Topics(s.within(patience), s.coordination)
 	require.NoError(s.t, err)
 	var queries []kafka.OffsetQuery
@@ -30,7 +36,7 @@ func (s *stage) cutLog() {
 		}
 	}
 	require.NotEmpty(s.t, ends)
-	require.NoError(s.t, s.admin.DeleteRecords(s.coordination, ends))
+	return ends
 }
 
 // The start of the coordination log goes away while members live: they go on, and who comes later begins at their snapshot.
@@ -44,9 +50,11 @@ func TestCoordinationLogCutBeforeLivingMembers(t *testing.T) {
 	s.start(s.worker("b", []string{topic}))
 	s.balanced(2, partitions)
 	for _, name := range []string{"c", "d"} {
+		// Like retention, spare the newest records. A member that has yet to read them would rightly give up its claims.
+		ends := s.logEnds()
 		s.rest(time.Second)
 		before := s.look()
-		s.cutLog()
+		require.NoError(t, s.admin.DeleteRecords(s.coordination, ends))
 		s.rest(time.Second)
 		assert.Zero(t, moved(before, s.look()), "nobody noticed")
 		begun := time.Now()

@@ -129,8 +129,10 @@ func (c *Consumer) positions(ps []member.Position, load *lease.Load, urgent bool
 func (c *Consumer) Position(topic string, partition int32) (int64, bool) {
 	c.mustBeReal()
 	for _, cl := range c.running() {
-		if p := cl.partition(partition); p != nil && p.topic == topic && !p.ended() {
-			return p.position(), true
+		if cl.key.Topic == topic {
+			if p := cl.partition(partition); p != nil && !p.ended() {
+				return p.position(), true
+			}
 		}
 	}
 	return 0, false

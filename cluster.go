@@ -64,6 +64,9 @@ func Dial(name string, brokers []string, options ...Option) (*KafkaCluster, erro
 // validates the coordination topic. The name appears in log lines and is the default client.id. The
 // brokers must run Kafka 2.4 or later.
 //
+// A scheme in an address, as in "PLAINTEXT://host:port", is dropped. Only [WithSaramaConfig] sets up TLS
+// and a login, so an address is invalid if it has credentials, or suggests TLS while that is off.
+//
 // It retries unreachable brokers until ctx is done. It fails immediately on an invalid argument, an
 // unsafe coordination topic or [ErrAuthentication], and returns [ErrAuthorization] if an ACL is
 // missing. An error says what was tried, and leaves no connection or goroutine behind.

@@ -23,7 +23,7 @@ func (t *tool) addresses() []string {
 
 // checkBrokers returns a usage error unless the command can connect as -brokers asks.
 func (t *tool) checkBrokers() error {
-	if mayHoldCredentials(*t.brokers) {
+	if typed.MayHoldCredentials(*t.brokers) {
 		return usagef("-brokers: use host:port, and put credentials in the -config file")
 	}
 	if err := t.checkListeners(); err != nil {
@@ -54,9 +54,6 @@ func (t *tool) checkListeners() error {
 	}
 	return nil
 }
-
-// mayHoldCredentials reports whether text has the user or the query of a URL.
-func mayHoldCredentials(text string) bool { return strings.ContainsAny(text, "@?") }
 
 var hostName = regexp.MustCompile(`^[\w.-]*[A-Za-z.][\w.-]*$`)
 

@@ -203,7 +203,7 @@ func setArgument(f *flagSet, name, value string) error {
 		return err
 	case name != "":
 		return setFlag(f, name, value)
-	case strings.Contains(value, "://") && mayHoldCredentials(value):
+	case strings.Contains(value, "://") && typed.MayHoldCredentials(value):
 		return usagef("unexpected argument: a URL must follow a flag")
 	case takesPlaces(f):
 		return usagef("unexpected argument %q: this command takes flags, and a partition as in orders/3", value)

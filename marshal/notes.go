@@ -31,14 +31,17 @@ func (t *tool) noteTypos(c *sarama.Config) *sarama.Config {
 
 // noteUnreachable says, once, that the command is waiting for a broker that it cannot reach.
 func (t *tool) noteUnreachable(reason error) {
-	advice := "-brokers and -config"
-	if !errors.As(reason, new(*kafka.UnreachableError)) {
-		if op, ok := errors.AsType[*net.OpError](reason); !ok || op.Op != "dial" {
-			return
-		}
-		advice = "that broker and its advertised.listeners"
+	advice := ""
+	switch op, ok := errors.AsType[*net.OpError](reason); {
+	case errors.Is(reason, kafka.ErrAdvertised): // it includes its advice
+	case errors.As(reason, new(*kafka.UnreachableError)):
+		advice = "; check -brokers and -config"
+	case ok && op.Op == "dial":
+		advice = "; check that broker"
+	default:
+		return
 	}
-	t.noted.Do(func() { t.notef("%v; check %s (retrying; -timeout is %v)", reason, advice, *t.timeout) })
+	t.noted.Do(func() { t.notef("%v%s (retrying; -timeout is %v)", reason, advice, *t.timeout) })
 }
 
 // warningHook is a logrus hook that receives the errors of the library's warnings.

@@ -101,7 +101,7 @@ func (k kind) clean(text string) (value string, warnings []string) {
 	}
 	switch {
 	case reference == "":
-	case k == urlKind || k == listKind && mayHoldCredentials(value): // it could be part of a password
+	case k == urlKind || k == listKind && typed.MayHoldCredentials(value): // it could be part of a password
 		warnings = append(warnings, "seems to contain a variable that was not expanded")
 	default:
 		warnings = append(warnings, fmt.Sprintf("contains %s, which looks like a variable that was not expanded", printable(reference)))

@@ -3,7 +3,6 @@ package kafka
 import (
 	"fmt"
 	"net"
-	"strings"
 	"time"
 
 	"github.com/IBM/sarama"
@@ -78,25 +77,4 @@ func (s settings) dialer() *dialer {
 		d.tls, d.file = tlsConfig(n.TLS.Config), FileSettingsOf(s.user)
 	}
 	return d
-}
-
-// seeds splits, trims and validates the user's bootstrap addresses.
-func seeds(brokers []string) ([]string, error) {
-	var all []string
-	for _, b := range brokers {
-		for _, a := range strings.Split(b, ",") {
-			if a = strings.TrimSpace(a); a != "" {
-				all = append(all, a)
-			}
-		}
-	}
-	if len(all) == 0 {
-		return nil, fmt.Errorf("no broker addresses given")
-	}
-	for _, a := range all {
-		if _, _, err := net.SplitHostPort(a); err != nil {
-			return nil, fmt.Errorf("broker address %q: %w", a, err)
-		}
-	}
-	return all, nil
 }

@@ -280,6 +280,13 @@ func (d *dialer) dialled() bool {
 	return d.raw != nil
 }
 
+// answered reports whether the peer has completed a TLS handshake or sent anything else.
+func (d *dialer) answered() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.tls != nil && d.nc != nil || len(d.head) > 0
+}
+
 // hint returns the likely configuration mistake behind err, or "". It judges by the peer's first
 // bytes, or their absence. A broker that has worked before and disconnects only a few times is
 // probably restarting, and gets no hint.

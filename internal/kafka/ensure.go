@@ -37,16 +37,27 @@ const adminWait = 3 * time.Second
 func (c *Client) EnsureTopic(ctx context.Context, s TopicSpec, mayGrow func(Topic) error) (Topic, []string, error) {
 	ctx, done := c.beginCall(ctx)
 	defer done()
-	e := &ensure{c: c, spec: s, mayGrow: mayGrow}
+	e := &ensure{c: c, spec: s, mayGrow: mayGrow, began: time.Now()}
+	watched := OnDelay(ctx, func(reason error) {
+		e.warnOfAddress(reason)
+		reportDelay(ctx, reason)
+	})
 	backoff := Backoff{Max: 250 * time.Millisecond} // the first start waits for this loop
+	var lastErr error                               // of the previous step
 	for {
-		t, end, err := e.step(ctx)
+		stepBegan := time.Now()
+		t, end, err := e.step(watched)
+		if ctx.Err() != nil && outOfTime(err) && lastErr != nil && time.Since(stepBegan) < IOLimit {
+			err = fmt.Errorf("%w: %w", ctx.Err(), lastErr) // this step had no time to find the cause
+		}
 		if err != nil && (!Retriable(err) || ctx.Err() != nil) {
 			return t, e.warnings, c.endedOr(ctx, fmt.Errorf("coordination topic %s: %w", s.Name, err))
 		}
 		if end && err == nil {
 			return t, e.warnings, nil
 		}
+		lastErr = err
+		e.warnOfAddress(err)
 		if stop := backoff.Wait(ctx); stop != nil {
 			if err == nil {
 				err = fmt.Errorf("%w: some partitions have no leader yet", ErrNotLeader)
@@ -61,6 +72,7 @@ type ensure struct {
 	c        *Client
 	spec     TopicSpec
 	mayGrow  func(Topic) error
+	began    time.Time
 	checked  bool
 	changed  bool // this call created the topic or added partitions
 	warnings []string
@@ -110,6 +122,14 @@ func (e *ensure) warn(format string, args ...any) {
 	e.warnings = append(e.warnings, fmt.Sprintf(format, args...))
 }
 
+// warnOfAddress logs err if an advertised address has held the call up. Unlike the other warnings, it
+// cannot wait until the call returns.
+func (e *ensure) warnOfAddress(err error) {
+	if errors.Is(err, ErrAdvertised) && time.Since(e.began) >= IOLimit {
+		e.c.loggerFor("advertised address").Warn(fmt.Sprintf("still trying to set up coordination topic %s: %v", e.spec.Name, err))
+	}
+}
+
 // admin returns the commands for this topic, addressed to one of the cluster's brokers.
 func (e *ensure) admin() adminCommands {
 	admin := adminCommands{spec: e.spec, server: "HOST:PORT"}
@@ -134,6 +154,8 @@ func (e *ensure) handleMissing(ctx context.Context) error {
 	switch err := e.create(ctx); {
 	case err == nil, errors.Is(err, sarama.ErrTopicAlreadyExists):
 		return nil
+	case errors.Is(err, ErrAdvertised):
+		return fmt.Errorf("cannot create it: %w", err)
 	case Unauthorized(err):
 		return fmt.Errorf("cannot create it: %w; grant Create on it, or have an administrator run: %s", err, command)
 	default:

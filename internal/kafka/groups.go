@@ -309,6 +309,10 @@ type coordinatorKey struct {
 	transactional bool
 }
 
+// internalTopicReplicas is Kafka's default replication factor for its offsets and transaction topics.
+// A cluster with fewer brokers cannot create them, and tells clients only that it has no coordinator.
+const internalTopicReplicas = 3
+
 // coordinator finds the address of a coordinator.
 func (c *Client) coordinator(ctx context.Context, key coordinatorKey) (string, error) {
 	c.mu.Lock()
@@ -329,6 +333,10 @@ func (c *Client) coordinator(ctx context.Context, key coordinatorKey) (string, e
 	}
 	r := resp.(*kmsg.FindCoordinatorResponse)
 	if err := brokerError(r.ErrorCode, r.ErrorMessage); err != nil {
+		if n := len(c.Brokers()); n < internalTopicReplicas && !key.transactional && errors.Is(err, sarama.ErrConsumerCoordinatorNotAvailable) {
+			err = fmt.Errorf("%w: creating the topic __consumer_offsets needs %d brokers by default, and the cluster has %d; "+
+				"if this lasts on a new cluster, add brokers, or set offsets.topic.replication.factor=%[3]d on them", err, internalTopicReplicas, n)
+		}
 		return "", fmt.Errorf("find coordinator: %w", withACLHint(err, "Read", "group", key.name))
 	}
 	addr = hostPort(r.Host, r.Port)

@@ -84,11 +84,11 @@ func Dial(ctx context.Context, name string, brokers []string, user *sarama.Confi
 
 // DialForTopics is Dial followed by Client.Topics, with one request for both.
 func DialForTopics(ctx context.Context, name string, brokers []string, user *sarama.Config, topics ...string) (*Client, map[string]Topic, error) {
-	seeds, err := seeds(brokers)
+	set, err := newSettings(name, user)
 	if err != nil {
 		return nil, nil, err
 	}
-	set, err := newSettings(name, user)
+	seeds, err := set.seeds(brokers)
 	if err != nil {
 		return nil, nil, err
 	}

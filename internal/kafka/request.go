@@ -44,7 +44,8 @@ func (c *Client) sendTo(ctx context.Context, addr string, r *request) (kmsg.Resp
 	}
 }
 
-// connect acquires a connection, unless the route becomes obsolete first.
+// connect acquires a connection to an address that the cluster has named, unless the route becomes
+// obsolete first.
 func (c *Client) connect(ctx context.Context, p *pool, want need, obsolete func() bool) (*conn, error) {
 	n := p.tryAcquire(ctx, want)
 	if n != nil {
@@ -53,11 +54,12 @@ func (c *Client) connect(ctx context.Context, p *pool, want need, obsolete func(
 	ctx, cancel := context.WithTimeout(ctx, c.RequestTimeout())
 	defer cancel()
 	f := failover{addr: p.addr, op: opConnect, overdueIn: IOLimit, obsolete: obsolete}
-	err := c.withFailover(ctx, f, func(ctx context.Context) (err error) {
+	explained := OnDelay(ctx, func(reason error) { reportDelay(ctx, p.withAddressHint(reason)) })
+	err := c.withFailover(explained, f, func(ctx context.Context) (err error) {
 		n, err = p.acquire(ctx, want)
 		return err
 	})
-	return n, err
+	return n, p.withAddressHint(err)
 }
 
 // roundTrip sends r on n and releases n. If the response is overdue, it also sends r on

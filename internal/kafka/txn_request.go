@@ -115,17 +115,16 @@ func (c *Client) roundTripOnce(ctx context.Context, n *conn, r *request) (resp k
 // withReplicationHint explains why a small cluster may have no transaction coordinator. With their
 // default settings, brokers cannot create the transaction topic there, and tell clients only to wait.
 func (c *Client) withReplicationHint(of coordinatorKey, err error) error {
-	const defaultReplicas = 3
 	if !of.transactional || !errors.Is(err, sarama.ErrConsumerCoordinatorNotAvailable) {
 		return err
 	}
 	c.mu.Lock()
 	brokers := len(c.brokers)
 	c.mu.Unlock()
-	if brokers >= defaultReplicas {
+	if brokers >= internalTopicReplicas {
 		return err
 	}
 	return fmt.Errorf("%w: the topic __transaction_state needs %d brokers by default, and the cluster has %d; "+
 		"if this lasts, add brokers, or set transaction.state.log.replication.factor=%[3]d and transaction.state.log.min.isr=1 on them",
-		err, defaultReplicas, brokers)
+		err, internalTopicReplicas, brokers)
 }

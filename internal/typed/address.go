@@ -15,6 +15,12 @@ func CutScheme(addr string) (scheme, rest string) {
 	return scheme, strings.TrimSuffix(rest, "/")
 }
 
+var credentials = regexp.MustCompile(`[@?]|;\w+=`)
+
+// MayHoldCredentials reports whether text has the user or the query of a URL, or a field of a connection
+// string, such as ;SharedAccessKey=.
+func MayHoldCredentials(text string) bool { return credentials.MatchString(text) }
+
 var (
 	tlsProtocol = regexp.MustCompile(`(?i)^(ssl|sasl_ssl|tls|https|.*\+ssl)$`)
 	tlsSuffix   = regexp.MustCompile(`(?i)(ssl|tls|^https|^kafkas)$`)

@@ -1,0 +1,20 @@
+package kafka
+
+import (
+	"testing"
+
+	"github.com/IBM/sarama"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestSeedsWithSchemes(t *testing.T) {
+	s := settings{user: sarama.NewConfig()}
+	s.user.Net.TLS.Enable = true
+	got, err := s.seeds([]string{"SASL_SSL://a:1, SSL://[::1]:2/", "PLAINTEXT://c:3", "kafka://d"})
+	require.NoError(t, err)
+	assert.Equal(t, []string{"a:1", "[::1]:2", "c:3", "kafka://d"}, got)
+
+	_, err = s.seeds([]string{"kafka://d"})
+	assert.ErrorContains(t, err, "missing port")
+}

@@ -234,7 +234,10 @@ func (c *claim) drained(now time.Duration) (done bool, deadline time.Duration) {
 func (c *claim) describeTimeout(inFlight int) string {
 	text := fmt.Sprintf("drain timed out: handing %s over with %d messages uncommitted; %s", problems.KeyName(c.key), inFlight, c.describeRedelivery())
 	if c.consumer.runner.Load() == nil {
-		text += "; to avoid the wait, commit when Claim.Draining is closed"
+		text += "; " + problems.Drain{
+			Timeout: c.consumer.options.DrainTimeout, CutShort: c.deadline == c.consumer.drainBy,
+			Manual: c.consumer.pins != nil, HasClaim: c.hasHandle() || c.consumer.hooks.OnAssigned != nil,
+		}.Advice()
 	}
 	return text
 }

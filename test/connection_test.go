@@ -1,6 +1,7 @@
 package test
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"fmt"
@@ -29,12 +30,15 @@ import (
 // Brokers: those that are not there at the start, that throttle, and that do not let us in any more.
 
 // badNet adds two hosts to a network: "lost" does not resolve, and SYNs to "hole" vanish.
-type badNet struct{ rest *memnet.Network }
+type badNet struct {
+	rest    *memnet.Network
+	aliases map[string]string // addresses that lead to others
+}
 
 // onBadNet returns the option with which a client dials through a badNet.
 func onBadNet(t *testing.T) marshal.Option {
 	config := sarama.NewConfig()
-	config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, badNet{memnet.Of(t)}
+	config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, badNet{rest: memnet.Of(t)}
 	return marshal.WithSaramaConfig(config)
 }
 
@@ -43,6 +47,7 @@ func (n badNet) Dial(network, addr string) (net.Conn, error) {
 }
 
 func (n badNet) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
+	addr = cmp.Or(n.aliases[addr], addr)
 	switch host, _, _ := strings.Cut(addr, ":"); host {
 	case "lost":
 		return nil, &net.DNSError{Err: "no such host", Name: host, IsNotFound: true}

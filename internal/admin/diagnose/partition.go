@@ -15,6 +15,7 @@ type Partition struct {
 	Key       lease.Key
 	Next, End int64         // -1 if unknown
 	Unchanged time.Duration // how long its owner and committed offset have been the same, at least
+	NewOwner  bool          // the committed offset has not advanced, except within Patience of the owner's claim
 	Late      bool          // its oldest uncommitted message is older than Patience
 	Age       time.Duration // of that message by its timestamp; 0 if there is none, and -1 if unknown
 	Finished  int64         // offsets between Next and End that need no delivery
@@ -268,12 +269,17 @@ func (g *Group) progress(p Partition, owner *lease.Instance, queued bool) Proble
 	case working && p.Age >= 0 && p.Age < extension.MaxStall+Patience && (p.Age-p.Unchanged < Patience || p.Lag() <= owner.Load.InFlight):
 		return Problem{} // it commits in batches
 	case working, p.Unchanged < Patience:
-		return g.behind(p, owner)
-	case owner.Load.InFlight > 0:
-		return Problem{
-			Code: "stuck", Severity: Error, Text: stuck + ", and " + owner.Client + " has messages in flight",
-			Advice: "The application has probably not committed that message. Look for a hung handler or a missing Commit.",
+		behind := g.behind(p, owner)
+		if p.NewOwner {
+			behind.Advice = fmt.Sprintf("Its owner is new, and is at offset %d. If workers keep exiting there, read their last output. %s", p.Next, behind.Advice)
 		}
+		return behind
+	case owner.Load.InFlight > 0:
+		advice := "The application has probably not committed that message. Look for a hung handler or a missing Commit."
+		if k, _, _ := g.w.Owner(p.Key.Topic, p.Key.Partition); g.w.HeldCount(owner.ID) > 1 || k != p.Key {
+			advice += " If the owner's other partitions advance, this one may only be waiting for its turn. In that case, " + g.speedAdvice(p, owner)
+		}
+		return Problem{Code: "stuck", Severity: Error, Text: stuck + ", and " + owner.Client + " has messages in flight", Advice: advice}
 	}
 	return Problem{
 		Code: "stuck", Severity: Error, Text: stuck + ", and " + owner.Client + " has no message in flight",
@@ -282,8 +288,13 @@ func (g *Group) progress(p Partition, owner *lease.Instance, queued bool) Proble
 	}
 }
 
-// behind reports a partition whose owner is too slow. It suggests more workers only if one would get work.
+// behind reports a partition whose owner is too slow.
 func (g *Group) behind(p Partition, owner *lease.Instance) Problem {
+	return Problem{Code: "behind", Severity: Warning, Text: p.backlog(), Advice: "If the lag keeps growing, " + g.speedAdvice(p, owner)}
+}
+
+// speedAdvice says how to read a partition faster. It suggests more workers only if one would get work.
+func (g *Group) speedAdvice(p Partition, owner *lease.Instance) string {
 	advice := "add workers or make the handler faster."
 	switch k, _, _ := g.w.Owner(p.Key.Topic, p.Key.Partition); {
 	case g.w.HeldCount(owner.ID) == 1 && k == p.Key:
@@ -296,5 +307,5 @@ func (g *Group) behind(p Partition, owner *lease.Instance) Problem {
 	if g.slow != nil && g.slow != owner {
 		advice += " " + g.slow.Client + " takes little or none of the load, because BalanceByLoad has measured it as slow."
 	}
-	return Problem{Code: "behind", Severity: Warning, Text: p.backlog(), Advice: "If the lag keeps growing, " + advice}
+	return advice
 }

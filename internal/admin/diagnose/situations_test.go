@@ -149,8 +149,18 @@ func situations() []situation {
 		{"slow", func(s *scene) { s.owner(); s.Late = true }, `
 			warning behind: lag is 95, and the oldest uncommitted message is over 15s old
 			If the lag keeps growing, add workers or make the handler faster.`},
+		{"slow with a new owner", func(s *scene) { s.owner(); s.Late, s.NewOwner = true, true }, `
+			warning behind: lag is 95, and the oldest uncommitted message is over 15s old
+			Its owner is new, and is at offset 5. If workers keep exiting there, read their last output. If the lag keeps growing, add workers or make the handler faster.`},
 		{"quiet partition with a new message", func(s *scene) { s.owner(); s.Unchanged = time.Hour }, ``},
 		{"stuck with messages in flight", func(s *scene) { s.heartbeat(s.owner(), 1); s.Late, s.Unchanged = true, 2*time.Minute }, `
+			error stuck: the committed offset has been 5 for at least 2m0s, and a has messages in flight
+			The application has probably not committed that message. Look for a hung handler or a missing Commit. If the owner's other partitions advance, this one may only be waiting for its turn. In that case, add workers or make the handler faster.`},
+		{"stuck with one partition", func(s *scene) {
+			s.heartbeat(s.join("a", plain, first), 1)
+			s.join("b", plain, second)
+			s.Late, s.Unchanged = true, 2*time.Minute
+		}, `
 			error stuck: the committed offset has been 5 for at least 2m0s, and a has messages in flight
 			The application has probably not committed that message. Look for a hung handler or a missing Commit.`},
 		{"stuck with none", func(s *scene) { s.owner(); s.Late, s.Unchanged = true, Patience }, `

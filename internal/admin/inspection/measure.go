@@ -29,7 +29,7 @@ func (r *Replay) Measure(ctx context.Context, client *kafka.Client, keys []lease
 	var existing, unfinished, lagging []*diagnose.Partition
 	for i, k := range keys {
 		p := &partitions[i]
-		*p = diagnose.Partition{Key: k, Next: lease.NoProgress, End: -1, Age: -1, Unchanged: at.Sub(r.unchangedSince(k))}
+		*p = diagnose.Partition{Key: k, Next: lease.NoProgress, End: -1, Age: -1, Unchanged: at.Sub(r.unchangedSince(k)), NewOwner: r.hasNewOwner(k)}
 		if progress, ok := r.Log.World().Progress(k.Topic, k.Partition); ok {
 			p.Next = progress.Next
 		}

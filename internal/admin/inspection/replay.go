@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
 	"github.com/kafka-marshal/marshal/internal/protocol/audit"
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
@@ -38,13 +39,23 @@ type memo struct {
 }
 
 // advance is the latest change of a partition's committed offset or epoch.
-type advance struct{ next, timestamp int64 }
+type advance struct {
+	next, timestamp int64
+	claimed         int64 // the timestamp of the latest change of owner; 0 if the replay has seen none
+}
 
 // unchangedSince returns a time since which a partition's owner and committed offset have been the
 // same. They may have been for longer.
 func (r *Replay) unchangedSince(k lease.Key) time.Time {
 	whole := lease.Key{Topic: k.Topic, Partition: lease.WholeTopic}
 	return time.UnixMilli(max(r.began, r.advanced[k].timestamp, r.advanced[whole].timestamp))
+}
+
+// hasNewOwner returns the value of diagnose.Partition.NewOwner.
+func (r *Replay) hasNewOwner(k lease.Key) bool {
+	whole := lease.Key{Topic: k.Topic, Partition: lease.WholeTopic}
+	claimed := time.UnixMilli(max(r.advanced[k].claimed, r.advanced[whole].claimed))
+	return r.unchangedSince(k).Sub(claimed) < diagnose.Patience
 }
 
 func newReplay(base history.Base) *Replay {
@@ -85,11 +96,13 @@ func (r *Replay) apply(rec *lease.Record, value []byte, moved func(audit.Move)) 
 	for i := range r.events {
 		switch e := &r.events[i]; e.Kind {
 		case lease.Progressed:
-			if r.advanced[e.Key].next != e.Next {
-				r.advanced[e.Key] = advance{e.Next, rec.Timestamp}
+			if last := r.advanced[e.Key]; last.next != e.Next {
+				r.advanced[e.Key] = advance{e.Next, rec.Timestamp, last.claimed}
 			}
-		case lease.Granted, lease.HandedOver, lease.TakenOver, lease.Sought:
-			r.advanced[e.Key] = advance{lease.NoProgress, rec.Timestamp}
+		case lease.Granted, lease.HandedOver, lease.TakenOver:
+			r.advanced[e.Key] = advance{lease.NoProgress, rec.Timestamp, rec.Timestamp}
+		case lease.Sought:
+			r.advanced[e.Key] = advance{lease.NoProgress, rec.Timestamp, r.advanced[e.Key].claimed}
 		case lease.Rebased:
 			clear(r.advanced)
 		case lease.Newer:

@@ -145,7 +145,8 @@ func (c *Claim) only() (*partition, error) {
 // are redelivered. If a handover is under way, Release completes it at once.
 //
 // It waits until the coordination topic confirms the release. If ctx ends first, the release still
-// happens later. If the claim has already ended, Release returns the cause of Context. The release
+// happens later, except for a manual claim on a topic that this Marshaler also consumes; call Release
+// again for that. If the claim has already ended, Release returns the cause of Context. The release
 // waits for [ClaimHooks], so a call from one of the claim's hooks only requests it.
 //
 // A released manual claim is free. A Consumer's claim goes to the member that it is assigned to

@@ -95,6 +95,10 @@ func (m *Marshaler) ClaimPartition(topic string, partID int) bool {
 // Consumer of this Marshaler owns the partition, ErrTerminated after Terminate, and an error if
 // lastOffset is below the committed offset.
 //
+// After a timeout or a refused offset, the claim can still be held, and the Marshaler keeps renewing it.
+// If the caller only stops reading, no other worker takes over. So either pause until another Heartbeat
+// succeeds, or give the claim up with [Marshaler.ReleasePartition].
+//
 // This name is kept from the original Marshal. New code should use [Claim.Progress], or
 // [Message.Commit] for a claim of a whole topic.
 func (m *Marshaler) Heartbeat(topic string, partID int, lastOffset int64) error {
@@ -115,6 +119,9 @@ func (m *Marshaler) Heartbeat(topic string, partID int, lastOffset int64) error 
 // ReleasePartition releases a manual claim. lastOffset is the next offset to read, or -1 to keep the
 // committed offset; a whole topic (partID -1) accepts only -1. It waits up to 10 s for the
 // coordination topic to confirm the release, and returns the errors of [Marshaler.Heartbeat].
+//
+// After a timeout or a refused offset, the claim can still be held. Call ReleasePartition again with a
+// lastOffset of -1, and repeat that while the error is [context.DeadlineExceeded].
 //
 // This name is kept from the original Marshal. New code should use [Claim.Release].
 func (m *Marshaler) ReleasePartition(topic string, partID int, lastOffset int64) error {

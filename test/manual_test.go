@@ -110,6 +110,29 @@ func TestAHeartbeatByHandIsDurableAndNeverGoesBack(t *testing.T) {
 	})
 }
 
+func TestAManualClaimOutlivesErrorsUntilItIsReleased(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 10)
+		m, other := b.process("a", testGroup, 0), b.process("b", testGroup, 0)
+		require.True(t, m.ClaimPartition("t", 0))
+		outage := func() { time.AfterFunc(12*time.Second, b.Faults().Add(testutil.Fault{Do: testutil.Cut}).Remove) }
+
+		outage()
+		require.ErrorIs(t, m.Heartbeat("t", 0, 5), context.DeadlineExceeded)
+		require.Error(t, m.ReleasePartition("t", 0, 4), "the offset is too low")
+		time.Sleep(time.Minute)
+		assert.False(t, other.ClaimPartition("t", 0))
+		assert.NoError(t, m.Heartbeat("t", 0, 5))
+
+		outage()
+		require.ErrorIs(t, m.ReleasePartition("t", 0, -1), context.DeadlineExceeded)
+		require.NoError(t, m.ReleasePartition("t", 0, -1))
+		eventually(t, "the partition is free", func() bool { return other.ClaimPartition("t", 0) })
+		assert.EqualValues(t, 5, other.GetPartitionClaim("t", 0).LastOffset)
+	})
+}
+
 func TestClaimByHandOfWhatAnotherHoldsTellsWhoAtOnce(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")

@@ -96,8 +96,9 @@ func (m *Marshaler) ClaimPartition(topic string, partID int) bool {
 // lastOffset is below the committed offset.
 //
 // After a timeout or a refused offset, the claim can still be held, and the Marshaler keeps renewing it.
-// If the caller only stops reading, no other worker takes over. So either pause until another Heartbeat
-// succeeds, or give the claim up with [Marshaler.ReleasePartition].
+// If the caller only stops reading, no other worker takes over. So pause reading, and repeat the call
+// while the error is [context.DeadlineExceeded]. After any other error, or to stop trying, give the claim
+// up with [Marshaler.ReleasePartition], and claim again before reading on.
 //
 // This name is kept from the original Marshal. New code should use [Claim.Progress], or
 // [Message.Commit] for a claim of a whole topic.

@@ -40,7 +40,7 @@ func (b *testEnv) advertise(target string) marshal.Option {
 }
 
 func TestAnAdvertisedAddressThatDoesNotWorkIsNamed(t *testing.T) {
-	for _, kind := range []string{"nobody", "a name without host", "a black hole", "silence", "one that hangs up", "a web server"} {
+	for _, kind := range []string{"nobody", "a name without host", "a black hole", "silence", "one that hangs up", "a web server", "another cluster"} {
 		for _, start := range []string{"first worker", "later worker", "reader"} {
 			simulateSubtest(t, kind+"/"+start, func(t *testing.T) {
 				b := newEnv(t, "t")
@@ -48,7 +48,11 @@ func TestAnAdvertisedAddressThatDoesNotWorkIsNamed(t *testing.T) {
 					b.marshaler("earlier").Terminate()
 				}
 				logger, logs := testenv.CaptureLogs(t)
-				options := []marshal.Option{b.advertise(badAddrs(t)[kind]), marshal.WithLogger(logger)}
+				target := badAddrs(t)[kind]
+				if kind == "another cluster" {
+					target = testutil.NewCluster(t, testutil.WithKfake(kfake.ClusterID("other"))).Addrs()[0]
+				}
+				options := []marshal.Option{b.advertise(target), marshal.WithLogger(logger)}
 				time.AfterFunc(5*time.Second, func() {
 					assert.Regexp(t, "warning.*"+b.Addrs()[0]+".*"+listenersHint, strings.Join(logs.Lines(), "\n"))
 				})
@@ -94,9 +98,10 @@ func TestDialNamesWhatKeptItFromCreatingTheTopicWheneverItEnds(t *testing.T) {
 func TestAnAdvertisedAddressThatWorksIsNotBlamed(t *testing.T) {
 	simulateSubtest(t, "on a slow link", func(t *testing.T) {
 		b := newEnv(t)
-		b.Faults().Add(testutil.Fault{Do: testutil.DelayAnswers, Delay: 1500 * time.Millisecond})
+		memnet.Of(t).Redirect(bootstrapAddr, b.Addrs()[0])
+		link := b.NewLink(1e6, 1500*time.Millisecond)
 		logger, logs := testenv.CaptureLogs(t)
-		c, err := marshal.Dial("a", []string{bootstrapAddr}, b.advertise(b.Addrs()[0]), marshal.WithLogger(logger))
+		c, err := marshal.Dial("a", []string{bootstrapAddr}, marshal.WithSaramaConfig(link.Config("a")), marshal.WithLogger(logger))
 		require.NoError(t, err)
 		c.Terminate()
 		assert.False(t, logs.Has("warning", listenersHint))
@@ -120,7 +125,8 @@ func TestASmallClusterWithoutACoordinatorIsToldOfTheReplicationFactor(t *testing
 		simulateSubtest(t, fmt.Sprint(brokers), func(t *testing.T) {
 			b := newEnvWith(t, testutil.WithBrokers(brokers))
 			b.CreateFilled("t", 1)
-			fault := b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.FindCoordinator}, Err: kerr.CoordinatorNotAvailable, Count: -1})
+			unavailable := kfake.Fault{Keys: []kmsg.Key{kmsg.FindCoordinator, kmsg.OffsetCommit}, Err: kerr.CoordinatorNotAvailable, Count: -1}
+			fault := b.Fault(unavailable)
 			logger, logs := testenv.CaptureLogs(t)
 			m := b.marshaler("a", marshal.WithLogger(logger), marshal.WithLease(0, 0))
 			got := collect(t, b.consumer(m, marshal.ConsumerOptions{}, "t"))
@@ -135,6 +141,11 @@ func TestASmallClusterWithoutACoordinatorIsToldOfTheReplicationFactor(t *testing
 			fault.Remove()
 			eventually(t, "messages arrive", func() bool { return got.count() > 0 })
 			healthy(t, m)
+
+			defer b.Fault(unavailable).Remove()
+			err := m.CommitOffsets("t", 0, 1)
+			require.ErrorContains(t, err, "find coordinator")
+			assert.NotContains(t, err.Error(), setting, "the offsets topic exists now")
 		})
 	}
 }
@@ -159,7 +170,7 @@ func TestBrokerAddressesAsCopiedFromAConsole(t *testing.T) {
 		for _, list := range []string{
 			"SASL_SSL://host:9092", "host:9092,internal_tls://host:9093", "SSL://host",
 			"kafka://user:secret@host:9092", "SSL://user:secret@host:9092", "user:secret@host", "kafka://user:secret,secret@host:9092",
-			"host:9092?password=secret", "Endpoint=sb://host/;SharedAccessKeyName=a;SharedAccessKey=secret",
+			"host:9092?password=secret", "kafka://host:9092; sasl.password=secret", "Endpoint=sb://host/;SharedAccessKeyName=a;SharedAccessKey=secret",
 		} {
 			_, err := marshal.NewMarshaler("a", testGroup, strings.Split(list, ","), onBadNet(t), marshal.WithLogger(logger))
 			require.ErrorContains(t, err, "WithSaramaConfig", list)
@@ -192,12 +203,12 @@ func (b *testEnv) oldBacklog(partitions int32, messages int) {
 	}
 }
 
-// readSlowly ranges over the channel for the rest of the test, and takes 4 s for each message.
-func readSlowly(t *testing.T, c *marshal.Consumer) {
+// readSlowly ranges over the channel for the rest of the test, and takes a while for each message.
+func readSlowly(t *testing.T, c *marshal.Consumer, each time.Duration) {
 	var loop sync.WaitGroup
 	loop.Go(func() {
 		for msg := range c.ConsumeChannel() {
-			time.Sleep(4 * time.Second)
+			time.Sleep(each)
 			assert.NoError(t, c.Commit(msg))
 		}
 	})
@@ -228,7 +239,7 @@ func TestDiagnosisOfWorkersThatKeepExitingAtOneMessage(t *testing.T) {
 				m.Terminate()
 			}
 
-			readSlowly(t, b.consumer(b.process("a", testGroup, 0), options, "t"))
+			readSlowly(t, b.consumer(b.process("a", testGroup, 0), options, "t"), time.Second) // too quick to count as stalled
 			time.Sleep(20 * time.Second)
 			advice := adviceFor(t, admin, "behind")
 			require.Len(t, advice, 1)
@@ -242,7 +253,7 @@ func TestDiagnosisOfPartitionsThatWaitForASlowLoop(t *testing.T) {
 		b := newEnv(t)
 		b.oldBacklog(24, 200)
 		options := marshal.ConsumerOptions{DrainTimeout: 5 * time.Second, WatchInterval: time.Minute}
-		readSlowly(t, b.consumer(b.process("a", testGroup, 0), options, "t"))
+		readSlowly(t, b.consumer(b.process("a", testGroup, 0), options, "t"), 4*time.Second)
 		admin := b.admin()
 		var all []string
 		for range 15 {

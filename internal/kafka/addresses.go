@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/IBM/sarama"
@@ -29,21 +30,31 @@ func (s settings) seeds(brokers []string) ([]string, error) {
 		return nil, errors.New("no broker addresses given")
 	}
 	for i, addr := range all {
-		scheme, rest := typed.CutScheme(addr)
-		if typed.SuggestsTLS(scheme) && !s.user.Net.TLS.Enable {
-			return nil, fmt.Errorf("broker address %q suggests TLS, which is off; turn it on with WithSaramaConfig, "+
-				"or write only host:port if the listener has no TLS", addr)
-		}
-		switch _, _, err := net.SplitHostPort(rest); {
-		case err == nil:
-			all[i] = rest
-		case strings.Count(addr, ":") == 1 && scheme != "" && (s.user.Net.Proxy.Enable || len(all) > 1):
-			// It has no port, like unix:///path. The user's dialer may understand it, or another address may work.
-		default:
+		var err error
+		if all[i], err = s.seed(addr, len(all) == 1); err != nil {
 			return nil, fmt.Errorf("broker address %q: %w", addr, err)
 		}
 	}
 	return all, nil
+}
+
+// seed returns the address to dial for addr. alone says that there is no other.
+func (s settings) seed(addr string, alone bool) (string, error) {
+	_, _, syntaxErr := net.SplitHostPort(addr)
+	scheme, rest := typed.CutScheme(addr)
+	_, port, _ := net.SplitHostPort(rest)
+	_, portErr := strconv.ParseUint(port, 10, 16)
+	switch {
+	case scheme == "":
+		return addr, syntaxErr
+	case typed.SuggestsTLS(scheme) && !s.user.Net.TLS.Enable:
+		return "", errors.New("it suggests TLS, which is off; turn it on with WithSaramaConfig, or write only host:port if the listener has no TLS")
+	case portErr == nil:
+		return rest, nil
+	case syntaxErr == nil && (s.user.Net.Proxy.Enable || !alone):
+		return addr, nil // such as unix:///path: the user's dialer may understand it, or another address may work
+	}
+	return "", errors.New("it must end in host:port")
 }
 
 // ErrAdvertised ends the error for an address that the cluster has named, and that has never worked.
@@ -52,18 +63,14 @@ var ErrAdvertised = errors.New("the cluster advertises this address, so check th
 // withAddressHint adds ErrAdvertised to a failure to connect to a broker, unless its address has worked
 // before or cannot be the cause.
 func (p *pool) withAddressHint(err error) error {
-	switch {
-	case !errors.As(err, new(*ConnError)), errors.Is(err, context.Canceled), errors.Is(err, sarama.ErrSASLAuthenticationFailed):
+	if !errors.As(err, new(*ConnError)) || errors.Is(err, context.Canceled) || errors.Is(err, sarama.ErrSASLAuthenticationFailed) {
 		return err
-	case p.client.historyOf(p.addr).proven.Load(), outOfTime(err) && p.dialAnswered():
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	onlySlow := outOfTime(err) && slices.ContainsFunc(p.dials, func(d *pendingDial) bool { return d.d.answered() })
+	if p.worked || onlySlow {
 		return err
 	}
 	return fmt.Errorf("%w; %w", err, ErrAdvertised)
-}
-
-// dialAnswered reports whether the broker has responded to a dial that is still running.
-func (p *pool) dialAnswered() bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return slices.ContainsFunc(p.dials, func(d *pendingDial) bool { return d.d.answered() })
 }

@@ -15,6 +15,8 @@ func TestSeedsWithSchemes(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, []string{"a:1", "[::1]:2", "c:3", "kafka://d"}, got)
 
-	_, err = s.seeds([]string{"kafka://d"})
-	assert.ErrorContains(t, err, "missing port")
+	for _, addr := range []string{"kafka://d", "kafka://d:1/topic", "kafka://d:65536"} {
+		_, err = s.seeds([]string{addr})
+		assert.ErrorContains(t, err, "must end in host:port")
+	}
 }

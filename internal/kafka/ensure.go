@@ -29,6 +29,10 @@ const LogRetention = 7 * 24 * time.Hour
 // adminWait is how long a broker may take to create a topic, on top of the request timeout.
 const adminWait = 3 * time.Second
 
+// addressPatience is how long EnsureTopic tries an advertised address before it warns. It is above IOLimit,
+// because a distant broker can take that long to respond to a dial.
+const addressPatience = 3 * time.Second
+
 // EnsureTopic creates the coordination topic if it is missing, adds partitions if it has too few,
 // and checks its settings. It returns the topic and warnings for the application log.
 //
@@ -48,22 +52,22 @@ func (c *Client) EnsureTopic(ctx context.Context, s TopicSpec, mayGrow func(Topi
 		stepBegan := time.Now()
 		t, end, err := e.step(watched)
 		if ctx.Err() != nil && outOfTime(err) && lastErr != nil && time.Since(stepBegan) < IOLimit {
-			err = fmt.Errorf("%w: %w", ctx.Err(), lastErr) // this step had no time to find the cause
+			err = lastErr // this step had no time to find the cause
 		}
-		if err != nil && (!Retriable(err) || ctx.Err() != nil) {
+		if err != nil && !Retriable(err) {
 			return t, e.warnings, c.endedOr(ctx, fmt.Errorf("coordination topic %s: %w", s.Name, err))
 		}
 		if end && err == nil {
 			return t, e.warnings, nil
 		}
-		lastErr = err
-		e.warnOfAddress(err)
 		if stop := backoff.Wait(ctx); stop != nil {
 			if err == nil {
 				err = fmt.Errorf("%w: some partitions have no leader yet", ErrNotLeader)
 			}
 			return t, e.warnings, c.endedOr(ctx, fmt.Errorf("coordination topic %s: %w: %w", s.Name, stop, err))
 		}
+		lastErr = err
+		e.warnOfAddress(err)
 	}
 }
 
@@ -125,7 +129,7 @@ func (e *ensure) warn(format string, args ...any) {
 // warnOfAddress logs err if an advertised address has held the call up. Unlike the other warnings, it
 // cannot wait until the call returns.
 func (e *ensure) warnOfAddress(err error) {
-	if errors.Is(err, ErrAdvertised) && time.Since(e.began) >= IOLimit {
+	if errors.Is(err, ErrAdvertised) && time.Since(e.began) >= addressPatience {
 		e.c.loggerFor("advertised address").Warn(fmt.Sprintf("still trying to set up coordination topic %s: %v", e.spec.Name, err))
 	}
 }

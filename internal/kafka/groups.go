@@ -333,11 +333,15 @@ func (c *Client) coordinator(ctx context.Context, key coordinatorKey) (string, e
 	}
 	r := resp.(*kmsg.FindCoordinatorResponse)
 	if err := brokerError(r.ErrorCode, r.ErrorMessage); err != nil {
-		if n := len(c.Brokers()); n < internalTopicReplicas && !key.transactional && errors.Is(err, sarama.ErrConsumerCoordinatorNotAvailable) {
+		mayLackTopic := !key.transactional && !c.hasOffsets.Load() && errors.Is(err, sarama.ErrConsumerCoordinatorNotAvailable)
+		if n := len(c.Brokers()); mayLackTopic && n < internalTopicReplicas {
 			err = fmt.Errorf("%w: creating the topic __consumer_offsets needs %d brokers by default, and the cluster has %d; "+
 				"if this lasts on a new cluster, add brokers, or set offsets.topic.replication.factor=%[3]d on them", err, internalTopicReplicas, n)
 		}
 		return "", fmt.Errorf("find coordinator: %w", withACLHint(err, "Read", "group", key.name))
+	}
+	if !key.transactional {
+		c.hasOffsets.Store(true)
 	}
 	addr = hostPort(r.Host, r.Port)
 	c.mu.Lock()

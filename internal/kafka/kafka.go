@@ -46,6 +46,7 @@ type Client struct {
 	endingSessions sync.WaitGroup // see pool.endSession
 	surveying      atomic.Bool    // see checkClusterID
 	refreshing     atomic.Bool    // see refreshRoutes
+	hasOffsets     atomic.Bool    // a group coordinator has been found, so the offsets topic exists
 
 	mu           sync.Mutex
 	closing      bool // Close has been called

@@ -35,6 +35,7 @@ type pool struct {
 	reserved   bool    // fetches must leave one connection for other requests
 	waiters    []*waiter
 	dials      []*pendingDial // oldest first
+	worked     bool           // a dial has succeeded
 	dialTime   time.Duration  // of the latest successful dial
 	failingAt  time.Time      // when a connection broke or fell silent; zero after any success
 	rejectedAt time.Time      // start of the first dial that the broker disconnected since one succeeded
@@ -274,6 +275,7 @@ func (p *pool) dialEnded(d *pendingDial, n *conn, began time.Time, err error) {
 		n.pool, n.refusalPatience, n.forFetch = p, p.nextRefusalPatience(), d.forFetch
 		p.idle, p.dialTime = append(p.idle, n), time.Since(cmp.Or(p.rejectedAt, began))
 		p.failingAt, p.rejectedAt = time.Time{}, time.Time{}
+		p.worked = true
 		p.client.recordDial(p.dialTime)
 		if d.backup { // brokers accept in order, so the dials that it overtook are lost
 			p.cancelDials((*pendingDial).overdue)

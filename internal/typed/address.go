@@ -15,10 +15,10 @@ func CutScheme(addr string) (scheme, rest string) {
 	return scheme, strings.TrimSuffix(rest, "/")
 }
 
-var credentials = regexp.MustCompile(`[@?]|;\w+=`)
+var credentials = regexp.MustCompile(`[@?]|:[^,]*=`)
 
-// MayHoldCredentials reports whether text has the user or the query of a URL, or a field of a connection
-// string, such as ;SharedAccessKey=.
+// MayHoldCredentials reports whether text has the user or the query of a URL, or a setting after an
+// address, as in host:9092;password=secret.
 func MayHoldCredentials(text string) bool { return credentials.MatchString(text) }
 
 var (

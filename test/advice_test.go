@@ -109,8 +109,10 @@ func TestAnAdvertisedAddressThatWorksIsNotBlamed(t *testing.T) {
 	simulateSubtest(t, "in an outage", func(t *testing.T) {
 		b := newEnv(t)
 		logger, logs := testenv.CaptureLogs(t)
-		b.marshaler("a", marshal.WithLogger(logger))
 		network, addr := memnet.Of(t), b.Addrs()[0]
+		m, err := marshal.NewMarshaler("a", testGroup, []string{bootstrapAddr}, b.advertise(addr), marshal.WithLogger(logger))
+		require.NoError(t, err)
+		defer m.Terminate()
 		network.Redirect(addr, testenv.RefusingAddr(t))
 		defer network.Redirect(addr, addr)
 		network.Cut()

@@ -275,17 +275,24 @@ func (g *Group) progress(p Partition, owner *lease.Instance, queued bool) Proble
 		}
 		return behind
 	case owner.Load.InFlight > 0:
-		advice := "The application has probably not committed that message. Look for a hung handler or a missing Commit."
-		if k, _, _ := g.w.Owner(p.Key.Topic, p.Key.Partition); g.w.HeldCount(owner.ID) > 1 || k != p.Key {
-			advice += " If the owner's other partitions advance, this one may only be waiting for its turn. In that case, " + g.speedAdvice(p, owner)
+		return Problem{
+			Code: "stuck", Severity: Error, Text: stuck + ", and " + owner.Client + " has messages in flight",
+			Advice: "The application has probably not committed that message. Look for a hung handler or a missing Commit." + g.turnAdvice(p, owner),
 		}
-		return Problem{Code: "stuck", Severity: Error, Text: stuck + ", and " + owner.Client + " has messages in flight", Advice: advice}
 	}
 	return Problem{
 		Code: "stuck", Severity: Error, Text: stuck + ", and " + owner.Client + " has no message in flight",
 		Advice: "The application may have stopped reading, or an open transaction holds it back. " +
-			"Look for PartitionPaused, PartitionFailed or HandOutSuspended in the owner's log.",
+			"Look for PartitionPaused, PartitionFailed or HandOutSuspended in the owner's log." + g.turnAdvice(p, owner),
 	}
+}
+
+// turnAdvice returns what to add to the advice for a stuck partition if its owner may be busy with others.
+func (g *Group) turnAdvice(p Partition, owner *lease.Instance) string {
+	if k, _, _ := g.w.Owner(p.Key.Topic, p.Key.Partition); k == p.Key && g.w.HeldCount(owner.ID) == 1 {
+		return ""
+	}
+	return " If the owner's other partitions advance, this one may only be waiting for its turn. In that case, " + g.speedAdvice(p, owner)
 }
 
 // behind reports a partition whose owner is too slow.

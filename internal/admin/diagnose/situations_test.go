@@ -165,7 +165,7 @@ func situations() []situation {
 			The application has probably not committed that message. Look for a hung handler or a missing Commit.`},
 		{"stuck with none", func(s *scene) { s.owner(); s.Late, s.Unchanged = true, Patience }, `
 			error stuck: the committed offset has been 5 for at least 15s, and a has no message in flight
-			The application may have stopped reading, or an open transaction holds it back. Look for PartitionPaused, PartitionFailed or HandOutSuspended in the owner's log.`},
+			The application may have stopped reading, or an open transaction holds it back. Look for PartitionPaused, PartitionFailed or HandOutSuspended in the owner's log. If the owner's other partitions advance, this one may only be waiting for its turn. In that case, add workers or make the handler faster.`},
 		{"stalled", reporting("stalled", extension.ReasonUncommitted), `
 			error stalled: offset 7 was delivered and has been unfinished for 1m0s: the message was delivered and is not committed
 			Look for a missing Commit, or take a goroutine dump to see what the application waits for. If the message may stay unprocessed, skip it.

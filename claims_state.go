@@ -236,7 +236,7 @@ func (c *claim) describeTimeout(inFlight int) string {
 	if c.consumer.runner.Load() == nil {
 		text += "; " + problems.Drain{
 			Timeout: c.consumer.options.DrainTimeout, CutShort: c.deadline == c.consumer.drainBy,
-			Manual: c.consumer.pins != nil, HasClaim: c.hasHandle() || c.consumer.hooks.OnAssigned != nil,
+			Manual: c.consumer.pins != nil, HasClaim: c.hasHandle(), HasHooks: c.consumer.lifecycle != nil,
 		}.Advice()
 	}
 	return text

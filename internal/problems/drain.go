@@ -11,6 +11,7 @@ type Drain struct {
 	CutShort bool          // the time limit of Terminate or Close came first
 	Manual   bool          // the claim is manual, so the application cannot set its DrainTimeout
 	HasClaim bool          // the application has the Claim, so it can see a drain begin
+	HasHooks bool          // it has ClaimHooks, so it can get the Claim
 }
 
 // Advice says what the application can do about the timeout.
@@ -26,6 +27,8 @@ func (d Drain) Advice() string {
 	otherwise := "look for a read loop that has stopped, or a late or missing Commit"
 	if d.HasClaim {
 		otherwise = commitEarly
+	} else if d.HasHooks {
+		otherwise = "keep the Claim that OnAssigned gets, and " + commitEarly
 	}
 	return "if they were still being processed, " + longer + "; otherwise " + otherwise
 }

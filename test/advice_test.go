@@ -218,36 +218,34 @@ func readSlowly(t *testing.T, c *marshal.Consumer, each time.Duration) {
 }
 
 func TestDiagnosisOfWorkersThatKeepExitingAtOneMessage(t *testing.T) {
-	for _, whole := range []bool{false, true} {
-		simulateSubtest(t, fmt.Sprint("whole topic ", whole), func(t *testing.T) {
-			b := newEnv(t)
-			b.oldBacklog(1, 100)
-			options := marshal.ConsumerOptions{ClaimEntireTopic: whole, DrainTimeout: 5 * time.Second, WatchInterval: time.Minute}
-			b.process("a", testGroup, 0).Terminate()
-			admin := b.admin()
-			for range 20 {
-				m := b.process("a", testGroup, 0)
-				for msg := range b.consumer(m, options, "t").ConsumeChannel() {
-					if msg.Offset == 7 {
-						break
-					}
-					require.NoError(t, msg.Commit())
+	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
+		b := newEnv(t)
+		b.oldBacklog(1, 100)
+		options := marshal.ConsumerOptions{ClaimEntireTopic: whole, DrainTimeout: 5 * time.Second, WatchInterval: time.Minute}
+		b.process("a", testGroup, 0).Terminate()
+		admin := b.admin()
+		for range 20 {
+			m := b.process("a", testGroup, 0)
+			for msg := range b.consumer(m, options, "t").ConsumeChannel() {
+				if msg.Offset == 7 {
+					break
 				}
-				if !whole { // State lists the partitions of a whole topic only while a worker subscribes to it
-					go m.Terminate()
-				}
-				time.Sleep(3 * time.Second)
-				assert.Regexp(t, "offset 7.*keep exiting.*last output.*make the handler faster", adviceFor(t, admin, "behind"))
-				m.Terminate()
+				require.NoError(t, msg.Commit())
 			}
+			if !whole { // State lists the partitions of a whole topic only while a worker subscribes to it
+				go m.Terminate()
+			}
+			time.Sleep(3 * time.Second)
+			assert.Regexp(t, "offset 7.*keep exiting.*last output.*make the handler faster", adviceFor(t, admin, "behind"))
+			m.Terminate()
+		}
 
-			readSlowly(t, b.consumer(b.process("a", testGroup, 0), options, "t"), time.Second) // too quick to count as stalled
-			time.Sleep(20 * time.Second)
-			advice := adviceFor(t, admin, "behind")
-			require.Len(t, advice, 1)
-			assert.NotContains(t, advice[0], "exiting", "this owner keeps advancing")
-		})
-	}
+		readSlowly(t, b.consumer(b.process("a", testGroup, 0), options, "t"), time.Second) // too quick to count as stalled
+		time.Sleep(20 * time.Second)
+		advice := adviceFor(t, admin, "behind")
+		require.Len(t, advice, 1)
+		assert.NotContains(t, advice[0], "exiting", "this owner keeps advancing")
+	})
 }
 
 func TestDiagnosisOfPartitionsThatWaitForASlowLoop(t *testing.T) {

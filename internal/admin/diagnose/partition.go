@@ -15,7 +15,7 @@ type Partition struct {
 	Key       lease.Key
 	Next, End int64         // -1 if unknown
 	Unchanged time.Duration // how long its owner and committed offset have been the same, at least
-	NewOwner  bool          // the committed offset has not advanced, except within Patience of the owner's claim
+	NewOwner  bool          // its owner has not yet shown lasting progress
 	Late      bool          // its oldest uncommitted message is older than Patience
 	Age       time.Duration // of that message by its timestamp; 0 if there is none, and -1 if unknown
 	Finished  int64         // offsets between Next and End that need no delivery

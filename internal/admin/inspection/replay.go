@@ -51,7 +51,8 @@ func (r *Replay) unchangedSince(k lease.Key) time.Time {
 	return time.UnixMilli(max(r.began, r.advanced[k].timestamp, r.advanced[whole].timestamp))
 }
 
-// hasNewOwner returns the value of diagnose.Partition.NewOwner.
+// hasNewOwner reports whether a partition's owner is new. An owner stops being new when it advances the
+// committed offset after holding the claim for diagnose.Patience.
 func (r *Replay) hasNewOwner(k lease.Key) bool {
 	whole := lease.Key{Topic: k.Topic, Partition: lease.WholeTopic}
 	claimed := time.UnixMilli(max(r.advanced[k].claimed, r.advanced[whole].claimed))

@@ -37,8 +37,12 @@ func (c *Consumer) FetchMessage(ctx context.Context) (*Message, error) {
 // It returns ErrCommitPending only if an earlier message was read in another way and is still
 // uncommitted.
 //
-// Its errors are those of both calls. If the commit cannot be confirmed, it returns the message with
-// the error, and that message may be redelivered.
+// If ctx ends before there is a message, it takes none. If ctx ends after it has taken one, it waits up
+// to a second longer for the confirmation, and then returns the message without an error.
+//
+// Its errors are those of both calls. If the commit is not confirmed, as in an outage or with very slow
+// brokers, it returns the message together with the error. After that extra second, it is the error of ctx.
+// The commit can still take effect, so the message is lost if the caller drops it. It may also be redelivered.
 func (c *Consumer) ReadMessage(ctx context.Context) (*Message, error) {
 	c.mustBeReal()
 	if ctx == nil {
@@ -57,7 +61,16 @@ func (c *Consumer) ReadMessage(ctx context.Context) (*Message, error) {
 	if err != nil {
 		return nil, err
 	}
-	return m, confirmCommits(ctx, map[*partition]int64{m.from: m.offset + 1})
+	want := map[*partition]int64{m.from: m.offset + 1}
+	if err = confirmCommits(ctx, want); err != nil && ctx.Err() != nil {
+		// The message is already committed, so a caller that took ctx's error for "no message" would lose it.
+		grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+		defer cancel()
+		if confirmCommits(grace, want) == nil {
+			return m, nil
+		}
+	}
+	return m, err
 }
 
 // Messages yields the consumer's messages one at a time. Use it to read in a for loop, if you want to
@@ -120,10 +133,10 @@ func sequence[T any](ctx context.Context, get func(context.Context) (*T, error))
 // Every call returns the same channel. Partition errors do not appear on it; see Healthy and Events. If
 // FetchMessage, Messages or Batches is used too, each message goes to only one of them.
 //
-// The channel buffers one message, so a process that was frozen for longer than its lease receives
-// at most one stale message. Commit withdraws that message if the lease has expired, so a loop that
-// commits before it receives again gets none. If the application receives several messages before it
-// commits, a second one may be waiting.
+// A process that was frozen for longer than its lease can receive up to two stale messages. One is in
+// the channel's buffer. A second can be waiting if the application receives several messages before it
+// commits. Commit withdraws them if the lease has expired, so a loop that commits before it receives
+// again gets none.
 //
 // Commit also refills the channel. A receive with no commit before it can wait 1 to 8 ms for its
 // message, or once for up to 64 ms after a long run of commits.

@@ -492,7 +492,8 @@ func (a *Admin) checkKey(ctx context.Context, s State, key lease.Key) error {
 	return nil
 }
 
-// AllPartitions makes [Admin.Pause] and [Admin.Resume] apply to a whole topic.
+// AllPartitions stands for a whole topic in the Pause and Resume methods of [Admin] and [Consumer], in
+// [Marshaler.Claim] and in a [DeadLetterFilter]. Calls that need one partition, such as Seek, refuse it.
 const AllPartitions int32 = -1
 
 // ErrMemberTooOld means that a member would have to carry out a command of an [Admin], but its feature

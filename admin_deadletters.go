@@ -44,7 +44,7 @@ type DeadLetterFilter struct {
 	DeadLetterTopic string
 
 	Topic        string    // of the message that failed
-	Partitions   []int32   // of the message that failed
+	Partitions   []int32   // of the message that failed; AllPartitions selects any
 	Key          []byte    // the whole key; nil selects any
 	Error        string    // a part of the error, in which * stands for any text
 	Since, Until time.Time // the dead letter was written at or after Since, and before Until
@@ -270,7 +270,9 @@ func (a *Admin) searchError(ctx context.Context, filter DeadLetterFilter, found 
 	}
 	_, err = a.findTopic(ctx, filter.Topic, false)
 	for i := 0; err == nil && i < len(filter.Partitions); i++ {
-		_, err = a.findPartition(ctx, filter.Topic, filter.Partitions[i])
+		if filter.Partitions[i] != AllPartitions {
+			_, err = a.findPartition(ctx, filter.Topic, filter.Partitions[i])
+		}
 	}
 	if _, ok := errors.AsType[*NotFoundError](err); ok {
 		return err

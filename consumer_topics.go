@@ -173,9 +173,9 @@ func (ps *pauses) set(paused bool, partitions []int32) (changed []int32) {
 	return changed
 }
 
-// Pause stops delivering and fetching the given partitions of a topic, or all its present and future
-// partitions if none are given. A message that is being received at that moment may still arrive.
-// Messages in flight can be committed, and buffered ones are kept.
+// Pause stops delivering and fetching the given partitions of a topic. With none, or with
+// [AllPartitions], it pauses all its present and future partitions. A message that is being received
+// at that moment may still arrive. Messages in flight can be committed, and buffered ones are kept.
 //
 // Pause is local: the consumer keeps its claims, and a partition that moves is read by its new
 // owner. [Admin.Pause] pauses the whole group. Pause lasts until Resume, even if a partition leaves
@@ -187,8 +187,8 @@ func (c *Consumer) Pause(topic string, partitions ...int32) {
 	c.dispatcher.retract()
 }
 
-// Resume undoes Pause for the given partitions, or for the whole topic if none are given. It does not
-// end an operator's group-wide pause, and does nothing after Terminate.
+// Resume undoes Pause for the given partitions. With none, or with [AllPartitions], it resumes the whole
+// topic. It does not end an operator's group-wide pause, and does nothing after Terminate.
 func (c *Consumer) Resume(topic string, partitions ...int32) {
 	c.mustBeReal()
 	c.setPaused(false, topic, partitions)
@@ -197,6 +197,9 @@ func (c *Consumer) Resume(topic string, partitions ...int32) {
 func (c *Consumer) setPaused(paused bool, topic string, partitions []int32) {
 	if c.Terminated() || !c.topicSet.MayInclude(topic) {
 		return
+	}
+	if slices.Contains(partitions, AllPartitions) {
+		partitions = nil
 	}
 	c.pauses.set(paused, topic, partitions, func(changed []int32) { c.emitPaused(paused, topic, changed) })
 	for _, cl := range c.running() {

@@ -23,7 +23,8 @@ func (c *Cluster) OnResponse(change func(kmsg.Response)) (remove func()) {
 }
 
 // OnFetch is like [Cluster.OnResponse], but calls change with one partition's part of each Fetch
-// response. Use it to simulate disk corruption, truncation or compaction.
+// response, or with every partition's part if partition is -1. Use it to simulate disk corruption,
+// truncation or compaction.
 //
 // OnFetch looks up the topic ID once, when it is called. If the topic is created or re-created
 // later, change does not see the responses that identify the topic by its new ID.
@@ -41,7 +42,7 @@ func (c *Cluster) OnFetch(topic string, partition int32, change func(*kmsg.Fetch
 		for _, t := range fetched.Topics {
 			named := t.Topic == topic || t.Topic == "" && t.TopicID == id
 			for i := range t.Partitions {
-				if named && t.Partitions[i].Partition == partition {
+				if named && (partition == -1 || t.Partitions[i].Partition == partition) {
 					change(&t.Partitions[i])
 				}
 			}

@@ -18,6 +18,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/consume/reader"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/run/deadletter"
 )
 
@@ -101,7 +102,7 @@ type Filter struct {
 func (f Filter) Match(w Waiting) bool {
 	written := w.Record.Timestamp
 	return (f.Topic == "" || f.Topic == w.Source.Topic) &&
-		(len(f.Partitions) == 0 || slices.Contains(f.Partitions, w.Source.Partition)) &&
+		(len(f.Partitions) == 0 || slices.Contains(f.Partitions, w.Source.Partition) || slices.Contains(f.Partitions, lease.WholeTopic)) &&
 		(len(f.Offsets) == 0 || slices.Contains(f.Offsets, w.Source.Offset)) &&
 		(f.Key == nil || w.Record.Key != nil && bytes.Equal(f.Key, w.Record.Key)) &&
 		(f.Since.IsZero() || !written.Before(f.Since)) && (f.Until.IsZero() || written.Before(f.Until)) &&

@@ -67,6 +67,10 @@ func Dial(name string, brokers []string, options ...Option) (*KafkaCluster, erro
 // A scheme in an address, as in "PLAINTEXT://host:port", is dropped. Only [WithSaramaConfig] sets up TLS
 // and a login, so an address is invalid if it has credentials, or suggests TLS while that is off.
 //
+// Addresses with one colon that are not host:port, such as "tls://gateway" or "deploy@bastion:9092", are dialed
+// unchanged. They need a dialer of your own (Net.Proxy) or a plain host:port beside them, and no scheme://host:port
+// in the same list. One with a password, or with a setting that is named like a secret, is always invalid.
+//
 // It retries unreachable brokers until ctx is done. It fails immediately on an invalid argument, an
 // unsafe coordination topic or [ErrAuthentication], and returns [ErrAuthorization] if an ACL is
 // missing. An error says what was tried, and leaves no connection or goroutine behind.

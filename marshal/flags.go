@@ -205,6 +205,8 @@ func setArgument(f *flagSet, name, value string) error {
 		return setFlag(f, name, value)
 	case strings.Contains(value, "://") && typed.MayHoldCredentials(value):
 		return usagef("unexpected argument: a URL must follow a flag")
+	case typed.HoldsSecret(value):
+		return usagef("unexpected argument, which is not shown because it may hold credentials; a value must follow its flag")
 	case takesPlaces(f):
 		return usagef("unexpected argument %q: this command takes flags, and a partition as in orders/3", value)
 	}

@@ -16,18 +16,21 @@ import (
 
 // seeds splits, trims and validates the user's bootstrap addresses, and drops their schemes.
 func (s settings) seeds(brokers []string) ([]string, error) {
-	list := strings.Join(brokers, ",")
-	if typed.MayHoldCredentials(list) { // before splitting, because a password can contain a comma
-		return nil, errors.New("a broker address seems to contain credentials; write only host:port, and pass the login with WithSaramaConfig")
-	}
 	var all []string
-	for addr := range strings.SplitSeq(list, ",") {
+	for addr := range strings.SplitSeq(strings.Join(brokers, ","), ",") {
 		if addr = strings.TrimSpace(addr); addr != "" {
 			all = append(all, addr)
 		}
 	}
 	if len(all) == 0 {
 		return nil, errors.New("no broker addresses given")
+	}
+	list := strings.Join(all, ",") // checked as a whole, because a password can contain a comma
+	if s.mayWorkAsWritten(all) && !typed.HoldsSecret(list) {
+		return all, nil
+	}
+	if typed.MayHoldCredentials(list) {
+		return nil, errors.New("a broker address seems to contain credentials; write only host:port, and pass the login with WithSaramaConfig")
 	}
 	for i, addr := range all {
 		var err error
@@ -36,6 +39,21 @@ func (s settings) seeds(brokers []string) ([]string, error) {
 		}
 	}
 	return all, nil
+}
+
+// mayWorkAsWritten reports whether addresses can go to the dialer unchanged. Each must split into two parts
+// as host:port does. Odd ones, such as tls://gateway, need the user's own dialer or an ordinary address beside them.
+func (s settings) mayWorkAsWritten(all []string) bool {
+	usable := s.user.Net.Proxy.Enable
+	for _, addr := range all {
+		_, port, err := net.SplitHostPort(addr)
+		if err != nil {
+			return false
+		}
+		_, err = strconv.ParseUint(port, 10, 16)
+		usable = usable || err == nil && !typed.MayHoldCredentials(addr)
+	}
+	return usable
 }
 
 // seed returns the address to dial for addr. alone says that there is no other.

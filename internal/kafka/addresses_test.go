@@ -20,3 +20,16 @@ func TestSeedsWithSchemes(t *testing.T) {
 		assert.ErrorContains(t, err, "must end in host:port")
 	}
 }
+
+func TestSeedsWithoutADialerNeedOneOrdinaryAddress(t *testing.T) {
+	s := settings{user: sarama.NewConfig()}
+	for _, odd := range []string{"tls://gateway", "SSL://host", "deploy@bastion:9092", "unix:@kafka"} {
+		for _, list := range [][]string{{"a:1", odd}, {odd, "a:1"}} {
+			got, err := s.seeds(list)
+			require.NoError(t, err)
+			assert.Equal(t, list, got)
+		}
+		_, err := s.seeds([]string{odd})
+		assert.ErrorContains(t, err, "WithSaramaConfig", odd)
+	}
+}

@@ -15,11 +15,25 @@ func CutScheme(addr string) (scheme, rest string) {
 	return scheme, strings.TrimSuffix(rest, "/")
 }
 
-var credentials = regexp.MustCompile(`[@?]|:[^,]*=`)
+var (
+	secretSetting = regexp.MustCompile(`(?i)(pass|pwd|secret|key|token|auth|cred)[\w.-]*\s*=`)
+	portInList    = regexp.MustCompile(`:\d+,`)
+	urlPassword   = regexp.MustCompile(`:[^/@:\]][^:\]]*@`) // not unix:@name, ssh://user@host or the end of an IPv6 address
+	userOrQuery   = regexp.MustCompile(`[@?]`)
+	anySetting    = regexp.MustCompile(`:[^,]*=|=[^,:]*(,|$)`) // not name=host:port
+)
 
-// MayHoldCredentials reports whether text has the user or the query of a URL, or a setting after an
-// address, as in host:9092;password=secret.
-func MayHoldCredentials(text string) bool { return credentials.MatchString(text) }
+// HoldsSecret reports whether a list of addresses has a password, as in user:password@host, or a setting
+// that is named like a secret. A password may contain commas.
+func HoldsSecret(list string) bool {
+	return secretSetting.MatchString(list) || urlPassword.MatchString(portInList.ReplaceAllString(list, ","))
+}
+
+// MayHoldCredentials reports whether a list of addresses has the user or the query of a URL, or a setting,
+// as in host:9092;name=value. It is true whenever HoldsSecret is.
+func MayHoldCredentials(list string) bool {
+	return userOrQuery.MatchString(list) || anySetting.MatchString(list) || HoldsSecret(list)
+}
 
 var (
 	tlsProtocol = regexp.MustCompile(`(?i)^(ssl|sasl_ssl|tls|https|.*\+ssl)$`)

@@ -206,7 +206,8 @@ func describeMove(c *marshal.OwnershipChange) string {
 	return c.Kind
 }
 
-// printProblems prints each distinct problem once, with the partitions that have it.
+// printProblems prints each distinct problem once, with the partitions that have it. Beyond a limit, it
+// prints only the first problem of each code that has not appeared.
 func printProblems(w io.Writer, problems []marshal.Problem) error {
 	const shown = 20
 	var distinct []marshal.Problem
@@ -223,7 +224,13 @@ func printProblems(w io.Writer, problems []marshal.Problem) error {
 		affected[shared] = append(affected[shared], name)
 	}
 	var b strings.Builder
-	for _, p := range distinct[:min(len(distinct), shown)] {
+	printed, hidden := map[string]bool{}, 0
+	for i, p := range distinct {
+		if i >= shown && printed[p.Code] {
+			hidden++
+			continue
+		}
+		printed[p.Code] = true
 		fmt.Fprintf(&b, "\n%s %s: %s\n  %s\n", strings.ToUpper(p.Severity), p.Code, shortList(affected[p]), printable(p.Text))
 		if p.Advice != "" {
 			fmt.Fprintf(&b, "  %s\n", printable(p.Advice))
@@ -234,8 +241,8 @@ func printProblems(w io.Writer, problems []marshal.Problem) error {
 	}
 	if len(distinct) == 0 {
 		b.WriteString("\nNo problem found.\n")
-	} else if len(distinct) > shown {
-		fmt.Fprintf(&b, "\n%d more; use -topic or -o json\n", len(distinct)-shown)
+	} else if hidden > 0 {
+		fmt.Fprintf(&b, "\n%d more; use -topic or -o json\n", hidden)
 	}
 	_, err := io.WriteString(w, b.String())
 	return err

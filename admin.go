@@ -166,8 +166,9 @@ type KeyLag struct {
 	// [Consumer.Run] does. For a whole topic it is a sum.
 	Unfinished int64 `json:"unfinished"`
 	// LagTime is the age of the oldest unfinished message by its timestamp, or 0 if there is none. For a
-	// whole topic it is the maximum. It is unknown if the message cannot be read or has no timestamp,
-	// unless the owner reports it in a condition. One query reads at most 256 such messages.
+	// whole topic it is the maximum. It is unknown if the message cannot be read, or if its timestamp is
+	// missing or over 15 s in the future, unless the owner reports the message in a condition. One query
+	// reads at most 256 such messages.
 	LagTime time.Duration `json:"lag_ns"`
 	// PartUnfinished and PartLagTimes hold these for each partition of a whole topic.
 	PartUnfinished []int64         `json:"part_unfinished,omitempty"`

@@ -104,7 +104,7 @@ func TestAdminReadsLagTimeWhateverTheOwner(t *testing.T) {
 			assert.Equal(t, 3-next, d.Key.Unfinished)
 			return d.Key.LagTime
 		}
-		assert.Zero(t, lagTimeAt(admin, 0), "in the future")
+		assert.Negative(t, lagTimeAt(admin, 0), "in the future")
 		assertAgeSince(t, old, lagTimeAt(admin, 1))
 
 		var denied atomic.Int32
@@ -129,5 +129,24 @@ func TestAdminReadsLagTimeWhateverTheOwner(t *testing.T) {
 
 		assert.Negative(t, lagTimeAt(admin, 2), "no timestamp")
 		assert.Zero(t, lagTimeAt(admin, 3))
+	})
+}
+
+// The committed offset is at a transaction marker, whose timestamp is old.
+func TestLagTimeIsUnknownForATimestampInTheFuture(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		admin := b.admin()
+		b.transact("t", 0, true, "finished")
+		_, err := b.Produce("t", 0, testutil.Message{Time: time.Now().Add(5 * time.Minute)})
+		require.NoError(t, err)
+		time.Sleep(time.Minute)
+		owner, epoch := b.silentOwner(lease.WireVersion, lease.MaxTTL)
+		owner.HeartbeatAt(adminKey, epoch, 1)
+
+		d, err := admin.Why(within(t, patience), testGroup, "t", 0)
+		require.NoError(t, err)
+		assert.EqualValues(t, -1, d.Key.LagTime)
+		assert.Empty(t, d.Problems, "an unknown age does not make the partition behind")
 	})
 }

@@ -211,7 +211,8 @@ func (g *Group) splitSet(k lease.Key) Problem {
 // absence reports an owner that has stopped or sends no heartbeats.
 func (g *Group) absence(k lease.Key, owner *lease.Instance) Problem {
 	silence := g.silence(owner)
-	const check = "If its process is running, it is frozen or cannot reach the coordination topic: look for HandOutSuspended in its log."
+	const check = "If its process is running, it is frozen or cannot reach the coordination topic: look for HandOutSuspended in its log. " +
+		"If its silence does not grow when you ask again, compare the clocks: this machine's may be ahead of the broker's."
 	switch {
 	case silence > owner.TTL:
 		p := Problem{

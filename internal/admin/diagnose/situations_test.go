@@ -133,13 +133,13 @@ func situations() []situation {
 			Start a worker with that client ID, or wait until the reservation ends.`},
 		{"silent or suspended", func(s *scene) { s.owner(); s.wait(6) }, `
 			warning owner_silent: a has sent no heartbeat for 6s; its lease expires in 4s
-			No other worker is running that could take over then. If its process is running, it is frozen or cannot reach the coordination topic: look for HandOutSuspended in its log.`},
+			No other worker is running that could take over then. If its process is running, it is frozen or cannot reach the coordination topic: look for HandOutSuspended in its log. If its silence does not grow when you ask again, compare the clocks: this machine's may be ahead of the broker's.`},
 		{"dead and alone, with an old report", func(s *scene) { reporting("stalled", "")(s); s.wait(11) }, `
 			error owner_dead: the lease of a has expired: its last heartbeat was 11s ago
-			Start a worker: none is running that could take over. If its process is running, it is frozen or cannot reach the coordination topic: look for HandOutSuspended in its log.`},
+			Start a worker: none is running that could take over. If its process is running, it is frozen or cannot reach the coordination topic: look for HandOutSuspended in its log. If its silence does not grow when you ask again, compare the clocks: this machine's may be ahead of the broker's.`},
 		{"dead with a peer", func(s *scene) { s.join("a", plain, first); s.wait(11); s.join("b", plain, second) }, `
 			error owner_dead: the lease of a has expired: its last heartbeat was 11s ago
-			Another member is about to evict it. If its process is running, it is frozen or cannot reach the coordination topic: look for HandOutSuspended in its log.`},
+			Another member is about to evict it. If its process is running, it is frozen or cannot reach the coordination topic: look for HandOutSuspended in its log. If its silence does not grow when you ask again, compare the clocks: this machine's may be ahead of the broker's.`},
 		{"split set", func(s *scene) {
 			set := lease.Interest{Options: lease.CoPartition, Topics: []lease.TopicInterest{{Topic: "orders", Partitions: 2}, {Topic: "paid", Partitions: 2}}}
 			s.join("a", set, first)
@@ -243,7 +243,7 @@ func situations() []situation {
 			warning awaiting_lease: b owns nothing yet: it waits for the lease of a, which has been silent for 6s; that lease expires in 4s
 			Wait. The partitions get a new owner when the lease has expired. A clean shutdown avoids this delay.
 			warning owner_silent: a has sent no heartbeat for 6s; its lease expires in 4s
-			Another member can take over then. If its process is running, it is frozen or cannot reach the coordination topic: look for HandOutSuspended in its log.`},
+			Another member can take over then. If its process is running, it is frozen or cannot reach the coordination topic: look for HandOutSuspended in its log. If its silence does not grow when you ask again, compare the clocks: this machine's may be ahead of the broker's.`},
 		{"a spare member that has heard from all", func(s *scene) {
 			a, b := s.join("a", plain, first), s.join("b", plain, second)
 			s.join("c", plain)

@@ -51,6 +51,8 @@ func (r *Replay) measureAges(ctx context.Context, client *kafka.Client, partitio
 		case !o.found || o.next != p.Next:
 		case o.none:
 			p.Age, p.Finished, p.Late = 0, p.Lag(), false
+		case o.timestamp.Sub(at) > diagnose.Patience: // the producer's clock or unit is wrong
+			p.Age, p.Late = -1, false
 		case o.timestamp.UnixMilli() > 0:
 			p.Age = max(at.Sub(o.timestamp), 0)
 			p.Late = p.Age > diagnose.Patience

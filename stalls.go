@@ -88,7 +88,7 @@ func (c *Consumer) fetchFailures(parts []*partition, now time.Duration) (found [
 	for _, p := range parts {
 		condition := extension.Condition{Kind: extension.ConditionFailed, Offset: p.position(), Reason: unreachable[&p.buffer]}
 		if e := failed[p.key()]; e != nil {
-			condition.Offset, condition.Reason = e.Offset, fetch.PublicCause(e.Err)
+			condition.Offset, condition.Reason = e.Offset, fetch.PublicFailure(e.Err, p.position())
 		}
 		if condition.Reason != "" && !p.ended() {
 			found = append(found, p.monitor.Condition(now-problems.LastsAfter, condition))

@@ -2,6 +2,7 @@ package test
 
 import (
 	"bytes"
+	"slices"
 	"strconv"
 	"sync/atomic"
 	"testing"
@@ -339,6 +340,38 @@ func TestAMissingRightToAskWhereAPartitionBeginsIsTypedAndNotTheEnd(t *testing.T
 			p.assertOneASecond(t, began)
 			h.Remove()
 			eventually(t, "all", func() bool { return k.count() == 40 })
+		})
+	}
+}
+
+func TestWhyGivesTheOffsetAfterACorruptBatch(t *testing.T) {
+	const atMagic, atLastOffsetDelta, atCount = 16, 23, 57
+	for name, at := range map[string]int{"record": 200, "magic": atMagic, "last offset delta": atLastOffsetDelta + 2, "count": atCount + 2} {
+		simulateSubtest(t, name, func(t *testing.T) {
+			b := newEnv(t)
+			require.NoError(t, b.CreateTopic("t", 1, nil))
+			b.transact("t", 0, true, "first") // its marker has offset 1
+			b.ProduceNumbered("t", 1, 0, 40)
+			b.ProduceNumbered("t", 1, 40, 40)
+			b.OnBatch("t", marshal.AllPartitions, testenv.ChangeBatchAt(2, func(b []byte) []byte { b[at] ^= 1; return b }))
+			c, admin := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t"), b.admin()
+			awaitText := func(want string) {
+				require.EventuallyWithT(t, func(ct *assert.CollectT) {
+					d, err := admin.Why(t.Context(), testGroup, "t", 0)
+					require.NoError(ct, err)
+					i := slices.IndexFunc(d.Problems, func(p marshal.Problem) bool { return p.Code == "failed" })
+					require.NotEqual(ct, -1, i)
+					assert.Regexp(ct, want+"$", d.Problems[i].Text)
+				}, patience, 500*time.Millisecond)
+			}
+			awaitText("; do not seek yet, because messages before it are unfinished")
+			got, _ := readAll(t, c)
+			awaitText("; to pass it, seek to offset 42")
+
+			require.NoError(t, c.Seek(within(t, patience), "t", 0, 42))
+			b.WaitCommitted("t", 0, 82)
+			assert.Equal(t, append([]int64{0}, upTo(82)[42:]...), got.offsets("t", 0))
+			awaitProblems(t, admin)
 		})
 	}
 }

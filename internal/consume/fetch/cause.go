@@ -33,6 +33,19 @@ func PublicCause(err error) string {
 	return "see the owner's log"
 }
 
+// PublicFailure is PublicCause for a partition with the given committed offset. For a corrupt batch, it adds
+// the offset to seek to, but only if that seek would pass no readable message.
+func PublicFailure(err error, committed int64) string {
+	bad, ok := errors.AsType[*records.Error](err)
+	switch {
+	case !ok || bad.LostTo <= max(committed, 0):
+		return PublicCause(err)
+	case committed < bad.LostFrom:
+		return PublicCause(err) + "; do not seek yet, because messages before it are unfinished"
+	}
+	return fmt.Sprintf("%s; to pass it, seek to offset %d", PublicCause(err), bad.LostTo)
+}
+
 // Unreachable returns the partitions whose broker has a lasting problem, with its public cause.
 func (f *Fetcher) Unreachable() map[*Partition]string {
 	f.mu.Lock()

@@ -61,6 +61,10 @@ type Error struct {
 	Offset int64 // base offset of the batch
 	Next   int64 // the offset after the batch, which may be an estimate; above every offset read so far
 	Err    error
+
+	// Offsets from LostFrom up to LostTo hold no readable message, and LostTo is after the batch. Unlike Next,
+	// this is no estimate. Both are 0 if the batch's end is in doubt, or if its messages may still be readable.
+	LostFrom, LostTo int64
 }
 
 func (e *Error) Error() string {

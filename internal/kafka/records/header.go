@@ -107,6 +107,31 @@ func checksumMatches(b []byte) bool {
 	return crc32.Checksum(b[atAttrs:], castagnoli) == binary.BigEndian.Uint32(b[atChecksum:])
 }
 
+// confirmedEnd returns the offset after the damaged batch b, which rest follows. It reports false if that
+// offset is in doubt.
+//
+// Three fields indicate the end: the last offset delta, the number of records, and the base offset of the
+// following batch, which is found by b's length. Any of them may be the damaged one, so two must support
+// the result. They agree in an intact log, except that compaction lowers the number and leaves gaps between batches.
+func confirmedEnd(b, rest []byte) (end int64, ok bool) {
+	be := binary.BigEndian
+	if len(b) < headerSize {
+		return 0, false
+	}
+	base := int64(be.Uint64(b))
+	byDelta := base + int64(be.Uint32(b[atLastDelta:])) + 1
+	byCount := base + int64(be.Uint32(b[atCount:]))
+	if len(rest) < lengthEnd {
+		return byDelta, byDelta == byCount || checksumMatches(b)
+	}
+	following := int64(be.Uint64(rest))
+	if following == byDelta || following == byCount {
+		return following, true
+	}
+	end = min(byDelta, following)
+	return end, byCount <= end
+}
+
 // isAbort reports whether the control batch b is an abort marker.
 func (h *header) isAbort(b []byte) bool {
 	_, _, at, end, ok := recordHead(b, headerSize)

@@ -2,6 +2,7 @@ package records
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"math"
 
@@ -61,7 +62,7 @@ func (r *Reader) NextBatch() (n int, ok bool) {
 		}
 		if err := r.header.parse(b); err != nil {
 			r.estimateBatchEnd()
-			return 0, r.fail(err)
+			return 0, r.failBatch(b, err)
 		}
 		r.epoch = r.header.epoch
 		if r.shouldSkip(b) {
@@ -69,7 +70,7 @@ func (r *Reader) NextBatch() (n int, ok bool) {
 			continue
 		}
 		if err := r.open(b, borrowed); err != nil {
-			return 0, r.fail(err)
+			return 0, r.failBatch(b, err)
 		}
 		r.wireSize = len(b)
 		return r.current.Left(), true
@@ -199,6 +200,23 @@ func (r *Reader) fail(err error) bool {
 	return false
 }
 
+// failBatch is fail for the complete batch b. It also notes which offsets are lost, if that is known.
+func (r *Reader) failBatch(b []byte, err error) bool {
+	r.fail(err)
+	if end, ok := confirmedEnd(b, r.following()); ok && end > r.next && !errors.Is(err, ErrTooLarge) {
+		r.err.LostFrom, r.err.LostTo = r.next, end
+	}
+	return false
+}
+
+// following returns the input after the current batch, or its first part.
+func (r *Reader) following() []byte {
+	if len(r.o.Leading) > 0 {
+		return r.o.Leading[0]
+	}
+	return r.raw
+}
+
 // stop stops reading until Skip is called.
 func (r *Reader) stop(err *Error) { r.err, r.current, r.size = err, Cursor{}, 0 }
 
@@ -206,11 +224,7 @@ func (r *Reader) stop(err *Error) { r.err, r.current, r.size = err, Cursor{}, 0 
 // the following batch if that is plausible. Otherwise it uses the header, but covers at least one
 // unread offset, so that skipping the batch always makes progress.
 func (r *Reader) estimateBatchEnd() {
-	rest := r.raw
-	if len(r.o.Leading) > 0 {
-		rest = r.o.Leading[0]
-	}
-	if len(rest) >= lengthEnd {
+	if rest := r.following(); len(rest) >= lengthEnd {
 		following := int64(binary.BigEndian.Uint64(rest))
 		if n := following - r.base; r.base >= 0 && 0 < n && n <= math.MaxInt32 {
 			r.last = following - 1

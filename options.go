@@ -433,9 +433,8 @@ type ConsumerOptions struct {
 	// An output partition that fails during a transaction can stall all of the
 	// worker's partitions. So can a message whose outputs take more than 7 s to write, for up to 2 minutes.
 	//
-	// No call starts whose result might not fit in the record. So if some 1,500 scattered messages of a
-	// partition are unfinished, or 16,000 in a row with different keys, later ones wait for them.
-	// docs/exactly-once.md has the assumptions.
+	// No call starts whose result might not fit in the record. So if very many messages of a partition are
+	// unfinished, later ones wait for them. docs/exactly-once.md has those limits, and the guarantee's assumptions.
 	//
 	// Defaults to false.
 	ExactlyOnce bool

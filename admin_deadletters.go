@@ -269,10 +269,8 @@ func (a *Admin) searchError(ctx context.Context, filter DeadLetterFilter, found 
 		return prefixed(err)
 	}
 	_, err = a.findTopic(ctx, filter.Topic, false)
-	for i := 0; err == nil && i < len(filter.Partitions); i++ {
-		if filter.Partitions[i] != AllPartitions {
-			_, err = a.findPartition(ctx, filter.Topic, filter.Partitions[i])
-		}
+	for i := 0; err == nil && i < len(filter.Partitions) && filter.Partitions[i] != AllPartitions; i++ {
+		_, err = a.findPartition(ctx, filter.Topic, filter.Partitions[i])
 	}
 	if _, ok := errors.AsType[*NotFoundError](err); ok {
 		return err

@@ -62,8 +62,9 @@ type Error struct {
 	Next   int64 // the offset after the batch, which may be an estimate; above every offset read so far
 	Err    error
 
-	// Offsets from LostFrom up to LostTo hold no readable message, and LostTo is after the batch. Unlike Next,
-	// this is no estimate. Both are 0 if the batch's end is in doubt, or if its messages may still be readable.
+	// Offsets from LostFrom up to LostTo hold no readable message. LostTo is the offset after the batch. It can be
+	// too low for a compacted batch with a damaged header, but unlike Next it is never too high. Both are 0 if
+	// the batch's end is in doubt, or if its messages may still be readable.
 	LostFrom, LostTo int64
 }
 

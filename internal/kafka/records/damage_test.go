@@ -84,3 +84,23 @@ func TestLostOffsetsAreUnknownIfTheBatchIsInDoubt(t *testing.T) {
 		assert.Zero(t, to, name)
 	}
 }
+
+// A compressed batch in an older format starts with its last offset, which says nothing of the batch before it.
+func TestLostOffsetsNeverIncludeAGoodMessageInAnOlderFormat(t *testing.T) {
+	wrapper := func(magic int8, first int64) []byte {
+		var inner []byte
+		for offset := first; offset < first+40; offset++ {
+			inner = append(inner, encodeLegacy(magic, 0, offset-int64(magic)*first, []byte("order"))...)
+		}
+		return encodeLegacy(magic, int8(snappyCodec), first+39, packXerial(inner))
+	}
+	for name, batch := range map[string][]byte{"v0": wrapper(0, 40), "v1": wrapper(1, 40), "v2": batchAt(40, numbered(40)).build()} {
+		rest := slices.Concat(wrapper(1, 80), wrapper(1, 120))
+		for bit := range 8 * len(batch) {
+			raw := slices.Concat(batch, rest)
+			raw[bit/8] ^= 1 << (bit % 8)
+			_, to := lostOffsets(t, raw, 0)
+			require.LessOrEqual(t, to, int64(80), "%s, bit %d", name, bit)
+		}
+	}
+}

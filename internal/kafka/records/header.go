@@ -115,13 +115,13 @@ func checksumMatches(b []byte) bool {
 // the result. They agree in an intact log, except that compaction lowers the number and leaves gaps between batches.
 func confirmedEnd(b, rest []byte) (end int64, ok bool) {
 	be := binary.BigEndian
-	if len(b) < headerSize {
+	if len(b) < headerSize || b[atMagic] != 2 && !checksumMatches(b) { // older formats lack these fields
 		return 0, false
 	}
 	base := int64(be.Uint64(b))
 	byDelta := base + int64(be.Uint32(b[atLastDelta:])) + 1
 	byCount := base + int64(be.Uint32(b[atCount:]))
-	if len(rest) < lengthEnd {
+	if len(rest) < magicEnd || rest[atMagic] != 2 { // a batch in an older format starts with its last offset
 		return byDelta, byDelta == byCount || checksumMatches(b)
 	}
 	following := int64(be.Uint64(rest))

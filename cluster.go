@@ -69,7 +69,8 @@ func Dial(name string, brokers []string, options ...Option) (*KafkaCluster, erro
 //
 // Addresses with one colon that are not host:port, such as "tls://gateway" or "deploy@bastion:9092", are dialed
 // unchanged. They need a dialer of your own (Net.Proxy) or a plain host:port beside them, and no scheme://host:port
-// in the same list. One with a password, or with a setting that is named like a secret, is always invalid.
+// in the same list. They are invalid if they have user:password@, or a setting that is named like a secret.
+// Errors show the others in full.
 //
 // It retries unreachable brokers until ctx is done. It fails immediately on an invalid argument, an
 // unsafe coordination topic or [ErrAuthentication], and returns [ErrAuthorization] if an ACL is

@@ -168,7 +168,7 @@ func TestBrokerAddressesAsCopiedFromAConsole(t *testing.T) {
 	})
 	simulateSubtest(t, "for the user's dialer", func(t *testing.T) {
 		b := newEnv(t, "t")
-		for _, addr := range []string{"tls://gateway", "SSL://host", "deploy@bastion:9092", "ssh://deploy@bastion", "unix:@kafka", "gateway:9092?region=eu"} {
+		for _, addr := range []string{"tls://gateway", "SSL://host", "deploy@bastion:9092", "ssh://deploy@bastion", "unix:@kafka", "gateway:9092?region=eu", "auth-kafka=a:1"} {
 			memnet.Of(t).Redirect(addr, b.Addrs()[0])
 			for _, brokers := range [][]string{{addr}, {"[::1]:9092", addr}} {
 				m, err := marshal.NewMarshaler("a", testGroup, brokers, b.network(), marshal.WithLogger(testutil.Logger(t)))
@@ -184,6 +184,7 @@ func TestBrokerAddressesAsCopiedFromAConsole(t *testing.T) {
 			"SASL_SSL://host:9092", "host:9092,internal_tls://host:9093",
 			"host:9092,password=secret", "password=secret,host:9092", "host:9092,name=secret", "host:9092 apiKey = secret",
 			"user:secret,secret@host:9092", "host:9092,user:secret/secret@host", "kafka://user:1,secret@host:9092",
+			"host:9092;pw=secret", "host:9092?sig=secret", "host:9092;sasl.jaas.config=secret", "host:9092,password=secret:1",
 			"kafka://user:secret@host:9092", "SSL://user:secret@host:9092", "user:secret@host", "kafka://user:secret,secret@host:9092",
 			"host:9092?password=secret", "kafka://host:9092; sasl.password=secret", "Endpoint=sb://host/;SharedAccessKeyName=a;SharedAccessKey=secret",
 		} {

@@ -16,7 +16,8 @@ func CutScheme(addr string) (scheme, rest string) {
 }
 
 var (
-	secretSetting = regexp.MustCompile(`(?i)(pass|pwd|secret|key|token|auth|cred)[\w.-]*\s*=`)
+	secretSetting = regexp.MustCompile(`(?i)((passw|passphrase|secret|token|credential|authorization|signature|jaas)[\w.-]*|` +
+		`pass|pwd?|key|auth|sig|jwt|psk|bearer)\s*=`) // the short words must end the name, unlike in keycloak
 	portInList    = regexp.MustCompile(`:\d+,`)
 	urlPassword   = regexp.MustCompile(`:[^/@:\]][^:\]]*@`) // not unix:@name, ssh://user@host or the end of an IPv6 address
 	userOrQuery   = regexp.MustCompile(`[@?]`)

@@ -16,12 +16,14 @@ func CutScheme(addr string) (scheme, rest string) {
 }
 
 var (
+	// The short words must end the setting's name, because they also occur in names such as keycloak.
 	secretSetting = regexp.MustCompile(`(?i)((passw|passphrase|secret|token|credential|authorization|signature|jaas)[\w.-]*|` +
-		`pass|pwd?|key|auth|sig|jwt|psk|bearer)\s*=`) // the short words must end the name, unlike in keycloak
-	portInList    = regexp.MustCompile(`:\d+,`)
-	urlPassword   = regexp.MustCompile(`:[^/@:\]][^:\]]*@`) // not unix:@name, ssh://user@host or the end of an IPv6 address
-	userOrQuery   = regexp.MustCompile(`[@?]`)
-	anySetting    = regexp.MustCompile(`:[^,]*=|=[^,:]*(,|$)`) // not name=host:port
+		`pass|pwd?|key|auth|sig|jwt|psk|bearer)\s*=`)
+
+	portInList  = regexp.MustCompile(`:\d+,`)
+	urlPassword = regexp.MustCompile(`:[^/@:\]][^:\]]*@`) // not unix:@name, ssh://user@host or the end of an IPv6 address
+	userOrQuery = regexp.MustCompile(`[@?]`)
+	anySetting  = regexp.MustCompile(`:[^,]*=|=[^,:]*(,|$)`) // not name=host:port
 )
 
 // HoldsSecret reports whether a list of addresses has a password, as in user:password@host, or a setting

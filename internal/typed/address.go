@@ -21,9 +21,8 @@ var (
 		`pass|pwd?|key|auth|sig|jwt|psk|bearer)\s*=`)
 
 	portInList  = regexp.MustCompile(`:\d+,`)
-	urlPassword = regexp.MustCompile(`:[^/@:\]][^:\]]*@`) // not unix:@name, ssh://user@host or the end of an IPv6 address
-	userOrQuery = regexp.MustCompile(`[@?]`)
-	anySetting  = regexp.MustCompile(`:[^,]*=|=[^,:]*(,|$)`) // not name=host:port
+	urlPassword = regexp.MustCompile(`:[^/@:\]][^:\]]*@`)         // not unix:@name, ssh://user@host or the end of an IPv6 address
+	credentials = regexp.MustCompile(`[@?]|:[^,]*=|=[^,:]*(,|$)`) // not name=host:port
 )
 
 // HoldsSecret reports whether a list of addresses has a password, as in user:password@host, or a setting
@@ -35,7 +34,7 @@ func HoldsSecret(list string) bool {
 // MayHoldCredentials reports whether a list of addresses has the user or the query of a URL, or a setting,
 // as in host:9092;name=value. It is true whenever HoldsSecret is.
 func MayHoldCredentials(list string) bool {
-	return userOrQuery.MatchString(list) || anySetting.MatchString(list) || HoldsSecret(list)
+	return credentials.MatchString(list) || HoldsSecret(list)
 }
 
 var (

@@ -38,7 +38,7 @@ func (c *Consumer) FetchMessage(ctx context.Context) (*Message, error) {
 // uncommitted.
 //
 // If ctx ends before there is a message, it takes none. If ctx ends after it has taken one, it waits up
-// to a second longer for the confirmation, and then returns the message without an error.
+// to a second longer for the confirmation. If that arrives, it returns the message without an error.
 //
 // Its errors are those of both calls. If the commit is not confirmed, as in an outage or with very slow
 // brokers, it returns the message together with the error. After that extra second, it is the error of ctx.

@@ -22,6 +22,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/testutil"
 	"github.com/kafka-marshal/marshal/testutil/secure"
 	"github.com/kafka-marshal/marshal/testutil/workers"
@@ -73,7 +74,7 @@ func TestDemoThroughTLSAndSASLWithALongRoundTrip(t *testing.T) {
 	const password = "a-demo-password"
 	// The demo takes about 18 s and 300 round trips. Either round trip lengthens its leases.
 	roundTrip := 100 * time.Millisecond
-	if testing.Short() {
+	if !rounds.Full() {
 		roundTrip = 20 * time.Millisecond
 	}
 	require.Greater(t, leaseFor(roundTrip), shortestDemoLease)

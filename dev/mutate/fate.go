@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"os"
 	"regexp"
 	"strconv"
 	"sync"
@@ -78,7 +77,7 @@ func run(ctx context.Context, p *pkg, binary string, b batch, id int) (fate, str
 	timed, cancel := context.WithTimeout(ctx, time.Minute+100*b.cost)
 	defer cancel()
 	cmd, out := command(timed, p, binary, l, "-test.failfast", "-test.run", b.pattern)
-	cmd.Env = append(os.Environ(), "MUTANT="+strconv.Itoa(id), "MUTANT_CPU="+most.String(), "GOMAXPROCS=1")
+	cmd.Env = append(cmd.Env, "MUTANT="+strconv.Itoa(id), "MUTANT_CPU="+most.String(), "GOMAXPROCS=1")
 	err := cmd.Run()
 	switch {
 	case ctx.Err() != nil:

@@ -71,7 +71,7 @@ func (t *test) measure(ctx context.Context, p *pkg, binary, dir string, mutants 
 		return false, err
 	}
 	cmd, _ := command(ctx, p, binary, plenty, "-test.run", "^"+t.name+"$")
-	cmd.Env = append(os.Environ(), "MUTANT_REACHED="+file, "GOMAXPROCS=1")
+	cmd.Env = append(cmd.Env, "MUTANT_REACHED="+file, "GOMAXPROCS=1")
 	if err := cmd.Run(); err != nil {
 		return false, ctx.Err()
 	}

@@ -29,9 +29,9 @@ func (j copyJob) with(change func(*copyJob)) copyJob {
 	return j
 }
 
-// A case takes about half a minute, so they are played only without -short.
+// A case takes about half a minute, so they are played only with MARSHAL_LONG_TESTS=1.
 func TestCopyingBesideFranzGo(t *testing.T) {
-	if testing.Short() {
+	if !rounds.Full() {
 		t.Skip("TestABacklogKeepsEveryLeaderBusy covers the same paths")
 	}
 	for name, race := range map[string]struct {
@@ -136,7 +136,7 @@ func TestASuddenLimitCostsOnlyItsTime(t *testing.T) {
 	falls := map[string]fall{}
 	for name, limit := range limits {
 		for _, way := range []writing{writeOnce, writePlain, writeLetters} {
-			if !testing.Short() || name == "uplink" && way != writeLetters {
+			if rounds.Full() || name == "uplink" && way != writeLetters {
 				falls[fmt.Sprint(way, ", ", name)] = fall{way, limit}
 			}
 		}

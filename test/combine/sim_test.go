@@ -15,7 +15,7 @@ import (
 )
 
 var (
-	seedCount  = flag.Uint64("seeds", 0, "how many seeds TestSimulation plays (default 10, or 2 with -short)")
+	seedCount  = flag.Uint64("seeds", 0, "how many seeds TestSimulation plays (default 2, or 10 with MARSHAL_LONG_TESTS=1)")
 	firstSeed  = flag.Uint64("first", 0, "the first of those seeds")
 	historyDir = flag.String("logs", "", "a directory for the histories of failed seeds, which are otherwise printed")
 )

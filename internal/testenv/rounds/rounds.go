@@ -1,5 +1,8 @@
-// Package rounds sizes the tests that play many rounds or cases. It imports no other package of this
-// module, so that the tests of the pure packages can use it.
+// Package rounds sizes the tests that play many random rounds or costly cases. By default they play
+// few, so that go test is quick. The environment variable MARSHAL_LONG_TESTS=1 makes them play all.
+// Together with -short, it plays all cases but few rounds, which suits the race detector.
+//
+// The package imports no other package of this module, so that the tests of the pure packages can use it.
 package rounds
 
 import (
@@ -7,18 +10,20 @@ import (
 	"testing"
 )
 
-// Count returns how many independent random rounds a test plays: short with go test -short, and otherwise full.
-func Count(full, short uint64) uint64 {
-	if testing.Short() {
-		return short
+func long() bool { return os.Getenv("MARSHAL_LONG_TESTS") == "1" }
+
+// Full reports whether tests play all their rounds: with MARSHAL_LONG_TESTS=1 and without -short.
+func Full() bool { return long() && !testing.Short() }
+
+// Count returns how many independent random rounds a test plays: full if [Full] is true, and otherwise few.
+func Count(full, few uint64) uint64 {
+	if Full() {
+		return full
 	}
-	return full
+	return few
 }
 
-// few reports whether tests with costly cases play only some. make test asks for that, and CI does not.
-func few() bool { return os.Getenv("MARSHAL_FEW_CASES") != "" }
-
-// Cases returns the cases of a costly test: all of them, or only the named ones in make test.
+// Cases returns the cases of a costly test: the named ones, or all with MARSHAL_LONG_TESTS=1.
 func Cases[C any](t *testing.T, all map[string]C, names ...string) map[string]C {
 	t.Helper()
 	named := map[string]C{}
@@ -29,16 +34,16 @@ func Cases[C any](t *testing.T, all map[string]C, names ...string) map[string]C 
 		}
 		named[name] = c
 	}
-	if few() {
-		return named
+	if long() {
+		return all
 	}
-	return all
+	return named
 }
 
-// First is [Cases] for a list, of which make test plays the first n.
+// First is [Cases] for a list, of which the first n are played by default.
 func First[C any](n int, all []C) []C {
-	if few() {
-		return all[:n]
+	if long() {
+		return all
 	}
-	return all
+	return all[:n]
 }

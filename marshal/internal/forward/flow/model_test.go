@@ -18,7 +18,7 @@ import (
 const ms = time.Millisecond
 
 var (
-	seeds     = flag.Uint64("seeds", 0, "number of seeds that TestDrawnServices plays (default 100, or 4 with -short)")
+	seeds     = flag.Uint64("seeds", 0, "number of seeds that TestDrawnServices plays (default 4, or 100 with MARSHAL_LONG_TESTS=1)")
 	firstSeed = flag.Uint64("first", 0, "the first of those seeds")
 )
 

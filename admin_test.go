@@ -28,7 +28,7 @@ func TestAdminRejectsInvalidQueries(t *testing.T) {
 	})
 }
 
-func TestWhyNamesTheTopicOrPartitionThatDoesNotExist(t *testing.T) {
+func TestWhyReportsAMissingTopicOrPartition(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "orders")
 		m := b.marshaler("a")

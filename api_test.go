@@ -29,32 +29,35 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// What every public method does after Terminate, when its context has ended, and while no broker answers.
+// These tests check what every public method does after Terminate, when its context has ended, and
+// while no broker responds.
 
-// stage is one object of each type. The consumer has a message in hand, which is finished, and one as a batch, which is not; there is nothing
-// more to read, and no other claim to be given.
-type stage struct {
+// fixture holds one object of each public type. Its consumer has delivered two messages: msg, which is
+// committed, and one in batch, which is not. The consumer has no more messages to deliver and no more
+// claims to yield.
+type fixture struct {
 	cluster *KafkaCluster
 	m       *Marshaler
 	c       *Consumer
-	claim   *Claim // by hand
+	claim   *Claim // a manual claim
 	msg     *Message
 	batch   *Batch
 }
 
-func newStage(t *testing.T, b *testEnv, name string) *stage {
+func newFixture(t *testing.T, b *testEnv, name string) *fixture {
 	t.Helper()
-	s := readingStage(t, b, name)
+	s := newReadingFixture(t, b, name)
 	claimed(t, s.c)
 	return s
 }
 
-// readingStage is one whose consumer still hands out itself.
-func readingStage(t *testing.T, b *testEnv, name string) *stage {
+// newReadingFixture returns a fixture whose consumer still delivers messages itself, because Claims has
+// not been called.
+func newReadingFixture(t *testing.T, b *testEnv, name string) *fixture {
 	t.Helper()
-	s := &stage{}
+	s := &fixture{}
 	var err error
-	// The lease outlasts every call, so that a stage whose network is cut keeps its claims.
+	// The lease outlasts every call, so that a fixture keeps its claims when its network fails.
 	s.cluster, err = Dial(name, b.Addrs(), b.network(), WithLease(30*time.Second, 0), WithLogger(testutil.Logger(t)))
 	require.NoError(t, err)
 	t.Cleanup(s.cluster.Terminate)
@@ -73,29 +76,30 @@ func readingStage(t *testing.T, b *testEnv, name string) *stage {
 	return s
 }
 
-// newStages makes stages whose clients have names that begin with "s".
-func newStages(t *testing.T) (b *testEnv, open func() *stage) {
+// newFixtures returns a broker and a function that creates fixtures on it. Their client IDs begin with "s".
+func newFixtures(t *testing.T) (b *testEnv, open func() *fixture) {
 	b = newEnv(t)
 	b.CreateFilled("read", 2)
 	b.CreateFilled("held", 5)
 	b.CreateFilled("free", 1)
 	n := 0
-	return b, func() *stage { n++; return newStage(t, b, fmt.Sprint("s", n)) }
+	return b, func() *fixture { n++; return newFixture(t, b, fmt.Sprint("s", n)) }
 }
 
-// method is a public method, and what it does.
+// method describes how to call a public method, and what to expect of it.
 type method struct {
-	call    func(s *stage, ctx context.Context) any // gives its error, its value, or how many an iterator has yielded
-	after   any                                     // what it gives after Terminate: that error, that value; errSame
-	limit   time.Duration                           // of one without a context that may block
-	alone   bool                                    // it changes what others rely on, so it gets a stage of its own
-	refused error                                   // what it returns on a stage, whether or not its context has ended
+	call            func(s *fixture, ctx context.Context) any // returns the method's error, its value, or the number of items that its iterator yielded
+	after           any                                       // the error or value that call returns after Terminate, or errSame
+	limit           time.Duration                             // the time limit of a method that takes no context and may block
+	needsOwnFixture bool                                      // the call changes state that other calls rely on
+	refused         error                                     // the error that the method always returns on a fixture, even if its context has ended
 }
 
-// errSame is for what a method gives after Terminate as it did before.
+// errSame means that a method returns the same result after Terminate as before.
 var errSame = errors.New("the same as before")
 
-func yields[T any](seq iter.Seq2[T, error]) any {
+// countYields returns the number of items that seq yields, or its last error if that is ErrNilContext.
+func countYields[T any](seq iter.Seq2[T, error]) any {
 	n := 0
 	var last error
 	for _, err := range seq {
@@ -108,7 +112,8 @@ func yields[T any](seq iter.Seq2[T, error]) any {
 	return n
 }
 
-func happens(seq iter.Seq[Event]) any {
+// firstClaimStarted returns the first ClaimStarted event of seq, or 0 if seq ends without one.
+func firstClaimStarted(seq iter.Seq[Event]) any {
 	for e := range seq {
 		if e.Kind == ClaimStarted {
 			return e
@@ -117,10 +122,10 @@ func happens(seq iter.Seq[Event]) any {
 	return 0
 }
 
-func second[T any](_ T, err error) any { return err }
+func errorOf[T any](_ T, err error) any { return err }
 
-// hasEnded tells whether a channel is closed.
-func hasEnded[T any](c <-chan T) any {
+// isClosed reports whether a channel is closed.
+func isClosed[T any](c <-chan T) any {
 	select {
 	case _, open := <-c:
 		return !open
@@ -129,142 +134,142 @@ func hasEnded[T any](c <-chan T) any {
 	}
 }
 
-// done is for a method that gives nothing.
-func done() any { return nil }
+// noResult stands for the result of a method that returns nothing.
+func noResult() any { return nil }
 
-// methods are all of them.
+// methods lists every public method of publicTypes.
 var methods = map[string]method{
-	"KafkaCluster.Close": {alone: true, call: func(s *stage, ctx context.Context) any { return s.cluster.Close(ctx) }},
-	"KafkaCluster.Log": {after: ErrTerminated, call: func(s *stage, ctx context.Context) any {
+	"KafkaCluster.Close": {needsOwnFixture: true, call: func(s *fixture, ctx context.Context) any { return s.cluster.Close(ctx) }},
+	"KafkaCluster.Log": {after: ErrTerminated, call: func(s *fixture, ctx context.Context) any {
 		var last error
 		for _, err := range s.cluster.Log(ctx, s.m.GroupID()) {
 			last = err
 		}
 		return last
 	}},
-	"KafkaCluster.NewMarshaler": {after: ErrTerminated, limit: joinLimit, call: func(s *stage, _ context.Context) any {
-		return second(s.cluster.NewMarshaler("new", "group"))
+	"KafkaCluster.NewMarshaler": {after: ErrTerminated, limit: joinLimit, call: func(s *fixture, _ context.Context) any {
+		return errorOf(s.cluster.NewMarshaler("new", "group"))
 	}},
-	"KafkaCluster.NewMarshalerContext": {after: ErrTerminated, call: func(s *stage, ctx context.Context) any {
-		return second(s.cluster.NewMarshalerContext(ctx, "new", "group"))
+	"KafkaCluster.NewMarshalerContext": {after: ErrTerminated, call: func(s *fixture, ctx context.Context) any {
+		return errorOf(s.cluster.NewMarshalerContext(ctx, "new", "group"))
 	}},
-	"KafkaCluster.Admin": {after: errSame, call: func(s *stage, _ context.Context) any { return s.cluster.Admin() != nil }},
-	"KafkaCluster.State": {after: 0, call: func(s *stage, _ context.Context) any { return len(s.cluster.State()) }},
-	"KafkaCluster.Terminate": {alone: true, limit: callLimit, call: func(s *stage, _ context.Context) any {
+	"KafkaCluster.Admin": {after: errSame, call: func(s *fixture, _ context.Context) any { return s.cluster.Admin() != nil }},
+	"KafkaCluster.State": {after: 0, call: func(s *fixture, _ context.Context) any { return len(s.cluster.State()) }},
+	"KafkaCluster.Terminate": {needsOwnFixture: true, limit: callLimit, call: func(s *fixture, _ context.Context) any {
 		s.cluster.Terminate()
-		return done()
+		return noResult()
 	}},
-	"KafkaCluster.Terminated": {after: true, call: func(s *stage, _ context.Context) any { return s.cluster.Terminated() }},
+	"KafkaCluster.Terminated": {after: true, call: func(s *fixture, _ context.Context) any { return s.cluster.Terminated() }},
 
-	"Marshaler.Claim": {after: ErrTerminated, call: func(s *stage, ctx context.Context) any {
-		return second(s.m.Claim(ctx, "free", 0))
+	"Marshaler.Claim": {after: ErrTerminated, call: func(s *fixture, ctx context.Context) any {
+		return errorOf(s.m.Claim(ctx, "free", 0))
 	}},
-	"Marshaler.ClaimPartition": {after: false, limit: callLimit, call: func(s *stage, _ context.Context) any { return s.m.ClaimPartition("free", 0) }},
-	"Marshaler.ClientID":       {after: errSame, call: func(s *stage, _ context.Context) any { return s.m.ClientID() }},
-	"Marshaler.Close":          {alone: true, call: func(s *stage, ctx context.Context) any { return s.m.Close(ctx) }},
-	"Marshaler.CommitOffsets": {after: ErrTerminated, limit: callLimit, call: func(s *stage, _ context.Context) any {
+	"Marshaler.ClaimPartition": {after: false, limit: callLimit, call: func(s *fixture, _ context.Context) any { return s.m.ClaimPartition("free", 0) }},
+	"Marshaler.ClientID":       {after: errSame, call: func(s *fixture, _ context.Context) any { return s.m.ClientID() }},
+	"Marshaler.Close":          {needsOwnFixture: true, call: func(s *fixture, ctx context.Context) any { return s.m.Close(ctx) }},
+	"Marshaler.CommitOffsets": {after: ErrTerminated, limit: callLimit, call: func(s *fixture, _ context.Context) any {
 		return s.m.CommitOffsets("held", 0, 1)
 	}},
-	"Marshaler.Events": {after: 0, call: func(s *stage, ctx context.Context) any { return happens(s.m.Events(ctx)) }},
-	"Marshaler.GetLastPartitionClaim": {after: PartitionClaim{}, call: func(s *stage, _ context.Context) any {
+	"Marshaler.Events": {after: 0, call: func(s *fixture, ctx context.Context) any { return firstClaimStarted(s.m.Events(ctx)) }},
+	"Marshaler.GetLastPartitionClaim": {after: PartitionClaim{}, call: func(s *fixture, _ context.Context) any {
 		return s.m.GetLastPartitionClaim("held", 0)
 	}},
-	"Marshaler.GetPartitionClaim": {after: PartitionClaim{}, call: func(s *stage, _ context.Context) any { return s.m.GetPartitionClaim("held", 0) }},
-	"Marshaler.GetPartitionOffsets": {after: ErrTerminated, limit: callLimit, call: func(s *stage, _ context.Context) any {
-		return second(s.m.GetPartitionOffsets("held", 0))
+	"Marshaler.GetPartitionClaim": {after: PartitionClaim{}, call: func(s *fixture, _ context.Context) any { return s.m.GetPartitionClaim("held", 0) }},
+	"Marshaler.GetPartitionOffsets": {after: ErrTerminated, limit: callLimit, call: func(s *fixture, _ context.Context) any {
+		return errorOf(s.m.GetPartitionOffsets("held", 0))
 	}},
-	"Marshaler.Admin":            {after: errSame, call: func(s *stage, _ context.Context) any { return s.m.Admin() != nil }},
-	"Marshaler.LivenessHandler":  {after: errSame, call: func(s *stage, _ context.Context) any { return s.m.LivenessHandler() != nil }},
-	"Marshaler.ReadinessHandler": {after: errSame, call: func(s *stage, _ context.Context) any { return s.m.ReadinessHandler() != nil }},
-	"Marshaler.GroupID":          {after: errSame, call: func(s *stage, _ context.Context) any { return s.m.GroupID() }},
-	"Marshaler.Healthy":          {after: ErrTerminated, call: func(s *stage, _ context.Context) any { return s.m.Healthy() }},
-	"Marshaler.Heartbeat":        {alone: true, after: ErrTerminated, limit: callLimit, call: func(s *stage, _ context.Context) any { return s.m.Heartbeat("held", 0, 3) }},
-	"Marshaler.IsClaimed":        {after: false, call: func(s *stage, _ context.Context) any { return s.m.IsClaimed("held", 0) }},
-	"Marshaler.NewConsumer": {after: ErrTerminated, limit: callLimit, call: func(s *stage, _ context.Context) any {
-		return second(s.m.NewConsumer([]string{"free"}, ConsumerOptions{}))
+	"Marshaler.Admin":            {after: errSame, call: func(s *fixture, _ context.Context) any { return s.m.Admin() != nil }},
+	"Marshaler.LivenessHandler":  {after: errSame, call: func(s *fixture, _ context.Context) any { return s.m.LivenessHandler() != nil }},
+	"Marshaler.ReadinessHandler": {after: errSame, call: func(s *fixture, _ context.Context) any { return s.m.ReadinessHandler() != nil }},
+	"Marshaler.GroupID":          {after: errSame, call: func(s *fixture, _ context.Context) any { return s.m.GroupID() }},
+	"Marshaler.Healthy":          {after: ErrTerminated, call: func(s *fixture, _ context.Context) any { return s.m.Healthy() }},
+	"Marshaler.Heartbeat":        {needsOwnFixture: true, after: ErrTerminated, limit: callLimit, call: func(s *fixture, _ context.Context) any { return s.m.Heartbeat("held", 0, 3) }},
+	"Marshaler.IsClaimed":        {after: false, call: func(s *fixture, _ context.Context) any { return s.m.IsClaimed("held", 0) }},
+	"Marshaler.NewConsumer": {after: ErrTerminated, limit: callLimit, call: func(s *fixture, _ context.Context) any {
+		return errorOf(s.m.NewConsumer([]string{"free"}, ConsumerOptions{}))
 	}},
-	"Marshaler.Partitions": {after: 0, limit: callLimit, call: func(s *stage, _ context.Context) any { return s.m.Partitions("held") }},
-	"Marshaler.PrintState": {call: func(s *stage, _ context.Context) any { s.m.PrintState(); return done() }},
-	"Marshaler.ReleasePartition": {after: ErrTerminated, limit: callLimit, alone: true, call: func(s *stage, _ context.Context) any {
+	"Marshaler.Partitions": {after: 0, limit: callLimit, call: func(s *fixture, _ context.Context) any { return s.m.Partitions("held") }},
+	"Marshaler.PrintState": {call: func(s *fixture, _ context.Context) any { s.m.PrintState(); return noResult() }},
+	"Marshaler.ReleasePartition": {after: ErrTerminated, limit: callLimit, needsOwnFixture: true, call: func(s *fixture, _ context.Context) any {
 		return s.m.ReleasePartition("held", 0, 2)
 	}},
-	"Marshaler.Seek":       {after: ErrTerminated, call: func(s *stage, ctx context.Context) any { return s.m.Seek(ctx, "read", 0, 0) }},
-	"Marshaler.State":      {after: 0, call: func(s *stage, _ context.Context) any { return len(s.m.State().Instances) }},
-	"Marshaler.Terminate":  {alone: true, limit: callLimit, call: func(s *stage, _ context.Context) any { s.m.Terminate(); return done() }},
-	"Marshaler.Terminated": {after: true, call: func(s *stage, _ context.Context) any { return s.m.Terminated() }},
-	"Marshaler.Topics":     {after: []string(nil), limit: callLimit, call: func(s *stage, _ context.Context) any { return s.m.Topics() }},
+	"Marshaler.Seek":       {after: ErrTerminated, call: func(s *fixture, ctx context.Context) any { return s.m.Seek(ctx, "read", 0, 0) }},
+	"Marshaler.State":      {after: 0, call: func(s *fixture, _ context.Context) any { return len(s.m.State().Instances) }},
+	"Marshaler.Terminate":  {needsOwnFixture: true, limit: callLimit, call: func(s *fixture, _ context.Context) any { s.m.Terminate(); return noResult() }},
+	"Marshaler.Terminated": {after: true, call: func(s *fixture, _ context.Context) any { return s.m.Terminated() }},
+	"Marshaler.Topics":     {after: []string(nil), limit: callLimit, call: func(s *fixture, _ context.Context) any { return s.m.Topics() }},
 
-	"Consumer.Batches":        {after: 0, call: func(s *stage, ctx context.Context) any { return yields(s.c.Batches(ctx)) }},
-	"Consumer.Claims":         {after: 0, call: func(s *stage, ctx context.Context) any { return yields(s.c.Claims(ctx)) }},
-	"Consumer.Close":          {alone: true, call: func(s *stage, ctx context.Context) any { return s.c.Close(ctx) }},
-	"Consumer.Commit":         {after: ErrClaimLost, call: func(s *stage, _ context.Context) any { return s.c.Commit(s.msg) }},
-	"Consumer.CommitMessages": {alone: true, after: ErrClaimLost, call: func(s *stage, ctx context.Context) any { return s.c.CommitMessages(ctx, &s.batch.Messages[0]) }},
-	"Consumer.ConsumeChannel": {after: true, call: func(s *stage, _ context.Context) any { return hasEnded(s.c.ConsumeChannel()) }},
-	"Consumer.Events":         {after: 0, call: func(s *stage, ctx context.Context) any { return happens(s.c.Events(ctx)) }},
-	"Consumer.FetchMessage":   {after: ErrTerminated, call: func(s *stage, ctx context.Context) any { return second(s.c.FetchMessage(ctx)) }},
-	"Consumer.Flush": {alone: true, after: ErrTerminated, call: func(s *stage, ctx context.Context) any {
-		_ = s.batch.Commit() // something to flush, unless it is over
+	"Consumer.Batches":        {after: 0, call: func(s *fixture, ctx context.Context) any { return countYields(s.c.Batches(ctx)) }},
+	"Consumer.Claims":         {after: 0, call: func(s *fixture, ctx context.Context) any { return countYields(s.c.Claims(ctx)) }},
+	"Consumer.Close":          {needsOwnFixture: true, call: func(s *fixture, ctx context.Context) any { return s.c.Close(ctx) }},
+	"Consumer.Commit":         {after: ErrClaimLost, call: func(s *fixture, _ context.Context) any { return s.c.Commit(s.msg) }},
+	"Consumer.CommitMessages": {needsOwnFixture: true, after: ErrClaimLost, call: func(s *fixture, ctx context.Context) any { return s.c.CommitMessages(ctx, &s.batch.Messages[0]) }},
+	"Consumer.ConsumeChannel": {after: true, call: func(s *fixture, _ context.Context) any { return isClosed(s.c.ConsumeChannel()) }},
+	"Consumer.Events":         {after: 0, call: func(s *fixture, ctx context.Context) any { return firstClaimStarted(s.c.Events(ctx)) }},
+	"Consumer.FetchMessage":   {after: ErrTerminated, call: func(s *fixture, ctx context.Context) any { return errorOf(s.c.FetchMessage(ctx)) }},
+	"Consumer.Flush": {needsOwnFixture: true, after: ErrTerminated, call: func(s *fixture, ctx context.Context) any {
+		_ = s.batch.Commit() // leaves something to flush, unless the consumer has terminated
 		return s.c.Flush(ctx)
 	}},
-	"Consumer.GetCurrentLag":  {after: int64(0), call: func(s *stage, _ context.Context) any { return s.c.GetCurrentLag() }},
-	"Consumer.GetCurrentLoad": {after: 0, call: func(s *stage, _ context.Context) any { return s.c.GetCurrentLoad() }},
-	"Consumer.GetCurrentTopicClaims": {after: map[string]bool(nil), call: func(s *stage, _ context.Context) any {
+	"Consumer.GetCurrentLag":  {after: int64(0), call: func(s *fixture, _ context.Context) any { return s.c.GetCurrentLag() }},
+	"Consumer.GetCurrentLoad": {after: 0, call: func(s *fixture, _ context.Context) any { return s.c.GetCurrentLoad() }},
+	"Consumer.GetCurrentTopicClaims": {after: map[string]bool(nil), call: func(s *fixture, _ context.Context) any {
 		topics, _ := s.c.GetCurrentTopicClaims()
 		return topics
 	}},
-	"Consumer.Healthy":   {after: ErrTerminated, call: func(s *stage, _ context.Context) any { return s.c.Healthy() }},
-	"Consumer.Lag":       {after: int64(0), call: func(s *stage, _ context.Context) any { return s.c.Lag() }},
-	"Consumer.Messages":  {after: 0, call: func(s *stage, ctx context.Context) any { return yields(s.c.Messages(ctx)) }},
-	"Consumer.Topics":    {after: errSame, call: func(s *stage, _ context.Context) any { return s.c.Topics() }},
-	"Consumer.Marshaler": {after: errSame, call: func(s *stage, _ context.Context) any { return s.c.Marshaler() == s.m }},
-	"Consumer.Options":   {after: errSame, call: func(s *stage, _ context.Context) any { return s.c.Options() }},
-	"Consumer.Pause":     {call: func(s *stage, _ context.Context) any { s.c.Pause("read", 7); return done() }},
-	"Consumer.Position": {after: false, call: func(s *stage, _ context.Context) any {
+	"Consumer.Healthy":   {after: ErrTerminated, call: func(s *fixture, _ context.Context) any { return s.c.Healthy() }},
+	"Consumer.Lag":       {after: int64(0), call: func(s *fixture, _ context.Context) any { return s.c.Lag() }},
+	"Consumer.Messages":  {after: 0, call: func(s *fixture, ctx context.Context) any { return countYields(s.c.Messages(ctx)) }},
+	"Consumer.Topics":    {after: errSame, call: func(s *fixture, _ context.Context) any { return s.c.Topics() }},
+	"Consumer.Marshaler": {after: errSame, call: func(s *fixture, _ context.Context) any { return s.c.Marshaler() == s.m }},
+	"Consumer.Options":   {after: errSame, call: func(s *fixture, _ context.Context) any { return s.c.Options() }},
+	"Consumer.Pause":     {call: func(s *fixture, _ context.Context) any { s.c.Pause("read", 7); return noResult() }},
+	"Consumer.Position": {after: false, call: func(s *fixture, _ context.Context) any {
 		_, held := s.c.Position("read", 0)
 		return held
 	}},
-	"Consumer.PrintState":  {call: func(s *stage, _ context.Context) any { s.c.PrintState(); return done() }},
-	"Consumer.ReadLag":     {after: ErrTerminated, call: func(s *stage, ctx context.Context) any { return second(s.c.ReadLag(ctx)) }},
-	"Consumer.ReadMessage": {after: ErrTerminated, call: func(s *stage, ctx context.Context) any { return second(s.c.ReadMessage(ctx)) }},
-	"Consumer.Resume":      {call: func(s *stage, _ context.Context) any { s.c.Resume("read", 7); return done() }},
-	"Consumer.RunBatch": {after: ErrTerminated, refused: ErrRunConflict, call: func(s *stage, ctx context.Context) any {
+	"Consumer.PrintState":  {call: func(s *fixture, _ context.Context) any { s.c.PrintState(); return noResult() }},
+	"Consumer.ReadLag":     {after: ErrTerminated, call: func(s *fixture, ctx context.Context) any { return errorOf(s.c.ReadLag(ctx)) }},
+	"Consumer.ReadMessage": {after: ErrTerminated, call: func(s *fixture, ctx context.Context) any { return errorOf(s.c.ReadMessage(ctx)) }},
+	"Consumer.Resume":      {call: func(s *fixture, _ context.Context) any { s.c.Resume("read", 7); return noResult() }},
+	"Consumer.RunBatch": {after: ErrTerminated, refused: ErrRunConflict, call: func(s *fixture, ctx context.Context) any {
 		return s.c.RunBatch(ctx, func(context.Context, []*Message) error { return nil }, BatchOptions{}, RunOptions{})
 	}},
-	"Consumer.Run": {after: ErrTerminated, refused: ErrRunConflict, call: func(s *stage, ctx context.Context) any {
+	"Consumer.Run": {after: ErrTerminated, refused: ErrRunConflict, call: func(s *fixture, ctx context.Context) any {
 		return s.c.Run(ctx, func(context.Context, *Message) error { return nil }, RunOptions{})
 	}},
-	"Consumer.Seek":           {after: ErrTerminated, call: func(s *stage, ctx context.Context) any { return s.c.Seek(ctx, "read", 0, 0) }},
-	"Consumer.SeekTime":       {after: ErrTerminated, call: func(s *stage, ctx context.Context) any { return s.c.SeekTime(ctx, "read", time.Time{}) }},
-	"Consumer.SetConcurrency": {after: ErrTerminated, call: func(s *stage, _ context.Context) any { return s.c.SetConcurrency(8) }},
-	"Consumer.SetRateLimit":   {after: ErrTerminated, call: func(s *stage, _ context.Context) any { return s.c.SetRateLimit(1000) }},
-	"Consumer.Stats":          {after: 0, call: func(s *stage, _ context.Context) any { return len(s.c.Stats().Partitions) }},
-	"Consumer.Terminate":      {after: true, alone: true, limit: callLimit, call: func(s *stage, _ context.Context) any { return s.c.Terminate(true) }},
-	"Consumer.Terminated":     {after: true, call: func(s *stage, _ context.Context) any { return s.c.Terminated() }},
-	"Consumer.TopicClaims":    {after: true, call: func(s *stage, _ context.Context) any { return hasEnded(s.c.TopicClaims()) }},
+	"Consumer.Seek":           {after: ErrTerminated, call: func(s *fixture, ctx context.Context) any { return s.c.Seek(ctx, "read", 0, 0) }},
+	"Consumer.SeekTime":       {after: ErrTerminated, call: func(s *fixture, ctx context.Context) any { return s.c.SeekTime(ctx, "read", time.Time{}) }},
+	"Consumer.SetConcurrency": {after: ErrTerminated, call: func(s *fixture, _ context.Context) any { return s.c.SetConcurrency(8) }},
+	"Consumer.SetRateLimit":   {after: ErrTerminated, call: func(s *fixture, _ context.Context) any { return s.c.SetRateLimit(1000) }},
+	"Consumer.Stats":          {after: 0, call: func(s *fixture, _ context.Context) any { return len(s.c.Stats().Partitions) }},
+	"Consumer.Terminate":      {after: true, needsOwnFixture: true, limit: callLimit, call: func(s *fixture, _ context.Context) any { return s.c.Terminate(true) }},
+	"Consumer.Terminated":     {after: true, call: func(s *fixture, _ context.Context) any { return s.c.Terminated() }},
+	"Consumer.TopicClaims":    {after: true, call: func(s *fixture, _ context.Context) any { return isClosed(s.c.TopicClaims()) }},
 
-	"Claim.Context":  {after: ErrClaimLost, call: func(s *stage, _ context.Context) any { return context.Cause(s.claim.Context()) }},
-	"Claim.Draining": {after: true, call: func(s *stage, _ context.Context) any { return testenv.IsClosed(s.claim.Draining()) }},
-	"Claim.Messages": {after: 0, call: func(s *stage, ctx context.Context) any { return yields(s.claim.Messages(ctx)) }},
-	"Claim.Progress": {alone: true, after: ErrClaimLost, call: func(s *stage, ctx context.Context) any { return s.claim.Progress(ctx, 3) }},
-	"Claim.Release":  {after: ErrClaimLost, alone: true, call: func(s *stage, ctx context.Context) any { return s.claim.Release(ctx, -1) }},
-	"Claim.Token":    {after: errSame, call: func(s *stage, _ context.Context) any { return s.claim.Token() }},
+	"Claim.Context":  {after: ErrClaimLost, call: func(s *fixture, _ context.Context) any { return context.Cause(s.claim.Context()) }},
+	"Claim.Draining": {after: true, call: func(s *fixture, _ context.Context) any { return testenv.IsClosed(s.claim.Draining()) }},
+	"Claim.Messages": {after: 0, call: func(s *fixture, ctx context.Context) any { return countYields(s.claim.Messages(ctx)) }},
+	"Claim.Progress": {needsOwnFixture: true, after: ErrClaimLost, call: func(s *fixture, ctx context.Context) any { return s.claim.Progress(ctx, 3) }},
+	"Claim.Release":  {after: ErrClaimLost, needsOwnFixture: true, call: func(s *fixture, ctx context.Context) any { return s.claim.Release(ctx, -1) }},
+	"Claim.Token":    {after: errSame, call: func(s *fixture, _ context.Context) any { return s.claim.Token() }},
 
-	"Message.Clone":   {after: errSame, call: func(s *stage, _ context.Context) any { return *s.msg.Clone() }},
-	"Message.Commit":  {after: ErrClaimLost, call: func(s *stage, _ context.Context) any { return s.msg.Clone().Commit() }},
-	"Message.Context": {after: ErrClaimLost, call: func(s *stage, _ context.Context) any { return context.Cause(s.msg.Context()) }},
-	"Message.Emit":    {after: errSame, call: func(s *stage, _ context.Context) any { return s.msg.Emit(Output{Topic: "out"}) != nil }},
-	"Message.Emitted": {after: errSame, call: func(s *stage, _ context.Context) any { return len(s.msg.Emitted()) }},
-	"Message.Token":   {after: errSame, call: func(s *stage, _ context.Context) any { return s.msg.Token() }},
-	"Batch.Commit":    {after: ErrClaimLost, call: func(s *stage, _ context.Context) any { return s.batch.Commit() }},
-	"Batch.Context":   {after: ErrClaimLost, call: func(s *stage, _ context.Context) any { return context.Cause(s.batch.Context()) }},
-	"Batch.Partition": {after: errSame, call: func(s *stage, _ context.Context) any { return s.batch.Partition() }},
-	"Batch.Token":     {after: errSame, call: func(s *stage, _ context.Context) any { return s.batch.Token() }},
-	"Batch.Topic":     {after: errSame, call: func(s *stage, _ context.Context) any { return s.batch.Topic() }},
+	"Message.Clone":   {after: errSame, call: func(s *fixture, _ context.Context) any { return *s.msg.Clone() }},
+	"Message.Commit":  {after: ErrClaimLost, call: func(s *fixture, _ context.Context) any { return s.msg.Clone().Commit() }},
+	"Message.Context": {after: ErrClaimLost, call: func(s *fixture, _ context.Context) any { return context.Cause(s.msg.Context()) }},
+	"Message.Emit":    {after: errSame, call: func(s *fixture, _ context.Context) any { return s.msg.Emit(Output{Topic: "out"}) != nil }},
+	"Message.Emitted": {after: errSame, call: func(s *fixture, _ context.Context) any { return len(s.msg.Emitted()) }},
+	"Message.Token":   {after: errSame, call: func(s *fixture, _ context.Context) any { return s.msg.Token() }},
+	"Batch.Commit":    {after: ErrClaimLost, call: func(s *fixture, _ context.Context) any { return s.batch.Commit() }},
+	"Batch.Context":   {after: ErrClaimLost, call: func(s *fixture, _ context.Context) any { return context.Cause(s.batch.Context()) }},
+	"Batch.Partition": {after: errSame, call: func(s *fixture, _ context.Context) any { return s.batch.Partition() }},
+	"Batch.Token":     {after: errSame, call: func(s *fixture, _ context.Context) any { return s.batch.Token() }},
+	"Batch.Topic":     {after: errSame, call: func(s *fixture, _ context.Context) any { return s.batch.Topic() }},
 }
 
 var publicTypes = []any{&KafkaCluster{}, &Marshaler{}, &Consumer{}, &Claim{}, &Message{}, &Batch{}}
 
-// takesContext lists the public methods, and tells of each whether it takes a context.
+// takesContext maps the name of each public method to whether it takes a context.
 func takesContext() map[string]bool {
 	takes := map[string]bool{}
 	for _, of := range publicTypes {
@@ -276,11 +281,11 @@ func takesContext() map[string]bool {
 	return takes
 }
 
-func TestThePublicMethodsAreAllInTheTable(t *testing.T) {
+func TestMethodTableListsEveryPublicMethod(t *testing.T) {
 	takes := takesContext()
 	for name, m := range methods {
 		if assert.Contains(t, takes, name) && takes[name] {
-			assert.Zero(t, m.limit, "%s has a context", name)
+			assert.Zero(t, m.limit, "%s takes a context, so it needs no limit", name)
 		}
 	}
 	for name := range takes {
@@ -288,24 +293,24 @@ func TestThePublicMethodsAreAllInTheTable(t *testing.T) {
 	}
 }
 
-// bounds name the limits in the table that a test prints.
-var bounds = map[time.Duration]string{0: "does not block", callLimit: "10s"}
+// limitLabels describes each time limit for the table that a test logs.
+var limitLabels = map[time.Duration]string{0: "does not block", callLimit: "10s"}
 
 // bound is how long a call may take beyond its limit.
 const bound = 10 * time.Millisecond
 
-// answer is what a call gives, and fails where it does not within limit and bound.
-func answer(t *testing.T, name string, limit time.Duration, call func() any) (got any, ok bool) {
+// callWithin returns the result of call. It fails the test if call takes longer than limit plus bound.
+func callWithin(t *testing.T, name string, limit time.Duration, call func() any) (got any, ok bool) {
 	t.Helper()
-	answers := make(chan any, 1)
+	results := make(chan any, 1)
 	var wg sync.WaitGroup
-	wg.Go(func() { answers <- call() })
+	wg.Go(func() { results <- call() })
 	late := within(t, limit+bound)
 	select {
-	case got = <-answers:
+	case got = <-results:
 		return got, true
 	case <-late.Done():
-		return nil, assert.Fail(t, "no answer", "%s within %v", name, limit+bound)
+		return nil, assert.Fail(t, "the call did not return", "%s within %v", name, limit+bound)
 	}
 }
 
@@ -313,17 +318,17 @@ func TestCallsAfterTerminateFailImmediately(t *testing.T) {
 	everything := []string{"KafkaCluster", "Marshaler", "Consumer", "Claim", "Message", "Batch"}
 	for _, end := range []struct {
 		name string
-		by   func(*stage)
-		of   []string // what is over then
-		lost error    // of a message in hand
+		by   func(*fixture)
+		of   []string // the types that this terminates
+		lost error    // the error from committing a message in flight
 	}{
-		{"KafkaCluster", func(s *stage) { s.cluster.Terminate() }, everything, ErrClaimLost},
-		{"Marshaler", func(s *stage) { s.m.Terminate() }, everything[1:], ErrClaimLost},
-		{"Consumer, with release", func(s *stage) { s.c.Terminate(true) }, []string{"Consumer", "Message", "Batch"}, ErrClaimLost},
-		{"Consumer, without", func(s *stage) { s.c.Terminate(false) }, []string{"Consumer", "Message", "Batch"}, ErrTerminated},
+		{"KafkaCluster", func(s *fixture) { s.cluster.Terminate() }, everything, ErrClaimLost},
+		{"Marshaler", func(s *fixture) { s.m.Terminate() }, everything[1:], ErrClaimLost},
+		{"Consumer, with release", func(s *fixture) { s.c.Terminate(true) }, []string{"Consumer", "Message", "Batch"}, ErrClaimLost},
+		{"Consumer, without release", func(s *fixture) { s.c.Terminate(false) }, []string{"Consumer", "Message", "Batch"}, ErrTerminated},
 	} {
 		simulateSubtest(t, end.name, func(t *testing.T) {
-			_, open := newStages(t)
+			_, open := newFixtures(t)
 			s := open()
 			before := map[string]any{}
 			for name, m := range methods {
@@ -337,17 +342,17 @@ func TestCallsAfterTerminateFailImmediately(t *testing.T) {
 					if !strings.HasPrefix(name, of+".") {
 						continue
 					}
-					got, ok := answer(t, name, 0, func() any { return m.call(s, context.Background()) })
+					got, ok := callWithin(t, name, 0, func() any { return m.call(s, context.Background()) })
 					err, isError := got.(error)
 					switch want := m.after; {
 					case !ok:
 					case want == errSame:
 						assert.Equal(t, before[name], got, name)
 					case want == ErrClaimLost:
-						require.True(t, isError, "%s gives %v", name, got)
+						require.True(t, isError, "%s must return an error, but returned %v", name, got)
 						assert.ErrorIs(t, err, end.lost, name)
 					case want == ErrTerminated:
-						require.True(t, isError, "%s gives %v", name, got)
+						require.True(t, isError, "%s must return an error, but returned %v", name, got)
 						assert.ErrorIs(t, err, ErrTerminated, name)
 					default:
 						assert.Equal(t, want, got, name)
@@ -358,19 +363,19 @@ func TestCallsAfterTerminateFailImmediately(t *testing.T) {
 	}
 }
 
-// endsWith checks what a call gives whose context has ended.
-func endsWith(t *testing.T, name string, got any, want error) {
+// assertEndedWith checks the result of a call whose context has ended.
+func assertEndedWith(t *testing.T, name string, got any, want error) {
 	t.Helper()
 	if err, isError := got.(error); isError {
 		assert.ErrorIs(t, err, want, name)
 		return
 	}
-	assert.Equal(t, 0, got, "%s yields nothing and ends without an error", name)
+	assert.Equal(t, 0, got, "%s must yield nothing and end without an error", name)
 }
 
-func TestACallWhoseContextHasEndedReturnsAtOnce(t *testing.T) {
+func TestCallsWithACancelledContextReturnImmediately(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		_, open := newStages(t)
+		_, open := newFixtures(t)
 		shared := open()
 		over, cancel := context.WithCancel(context.Background())
 		cancel()
@@ -380,11 +385,11 @@ func TestACallWhoseContextHasEndedReturnsAtOnce(t *testing.T) {
 				continue
 			}
 			s := shared
-			if m.alone {
+			if m.needsOwnFixture {
 				s = open()
 			}
-			if got, ok := answer(t, name, 0, func() any { return m.call(s, over) }); ok {
-				endsWith(t, name, got, cmp.Or(m.refused, context.Canceled))
+			if got, ok := callWithin(t, name, 0, func() any { return m.call(s, over) }); ok {
+				assertEndedWith(t, name, got, cmp.Or(m.refused, context.Canceled))
 			}
 		}
 	})
@@ -420,17 +425,17 @@ func TestAReaderRejectsANilContextAndKeepsItsOffset(t *testing.T) {
 	})
 }
 
-func TestACallWithoutAContextDoesNothing(t *testing.T) {
+func TestCallsWithANilContextHaveNoEffect(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		_, open := newStages(t)
+		_, open := newFixtures(t)
 		s := open()
 		for name, takes := range takesContext() {
 			if !takes || strings.HasSuffix(name, ".Events") {
 				continue
 			}
-			if got, ok := answer(t, name, 0, func() any { return methods[name].call(s, nil) }); ok {
+			if got, ok := callWithin(t, name, 0, func() any { return methods[name].call(s, nil) }); ok {
 				err, isError := got.(error)
-				require.True(t, isError, "%s gives %v", name, got)
+				require.True(t, isError, "%s must return an error, but returned %v", name, got)
 				assert.ErrorIs(t, err, ErrNilContext, name)
 			}
 		}
@@ -442,7 +447,7 @@ func TestACallWithoutAContextDoesNothing(t *testing.T) {
 				break
 			}
 		}
-		for name, m := range methods { // nothing has ended, nothing is committed
+		for name, m := range methods { // the calls above have terminated nothing
 			if strings.HasSuffix(name, ".Terminated") {
 				assert.Equal(t, false, m.call(s, context.Background()), name)
 			}
@@ -451,44 +456,44 @@ func TestACallWithoutAContextDoesNothing(t *testing.T) {
 	})
 }
 
-func TestNoCallOutlivesItsContextOrItsLimitWhileNoBrokerAnswers(t *testing.T) {
+func TestCallsReturnInTimeWhileNoBrokerResponds(t *testing.T) {
 	for _, effect := range []testutil.Effect{testutil.Cut, testutil.Drop} {
 		simulateSubtest(t, effect.String(), func(t *testing.T) {
-			b, open := newStages(t)
+			b, open := newFixtures(t)
 			shared := open()
-			stages := map[string]*stage{}
+			fixtures := map[string]*fixture{}
 			for name, m := range methods {
-				stages[name] = shared
-				if m.alone {
-					stages[name] = open()
+				fixtures[name] = shared
+				if m.needsOwnFixture {
+					fixtures[name] = open()
 				}
 			}
 			fault := b.Faults().Add(testutil.Fault{Client: "s*", Do: effect})
 			defer fault.Remove()
 			var wg sync.WaitGroup
 			var mu sync.Mutex
-			var table []string // with -v: call, its documented bound, how long it took
+			var table []string // logged with -v: each call, its documented limit and how long it took
 			note := func(name, bound string, begin time.Time) {
 				mu.Lock()
 				defer mu.Unlock()
 				table = append(table, fmt.Sprintf("| %s | %s | %v |", name, bound, time.Since(begin).Round(100*time.Microsecond)))
 			}
 			for name, takes := range takesContext() {
-				m, s := methods[name], stages[name]
+				m, s := methods[name], fixtures[name]
 				switch {
 				case takes:
 					wg.Go(func() {
 						ctx, cancel := context.WithTimeout(context.Background(), 300*time.Millisecond)
 						defer cancel()
 						defer note(name, "its context, 300ms here", time.Now())
-						if got, ok := answer(t, name, 300*time.Millisecond, func() any { return m.call(s, ctx) }); ok {
-							endsWith(t, name, got, cmp.Or(m.refused, context.DeadlineExceeded))
+						if got, ok := callWithin(t, name, 300*time.Millisecond, func() any { return m.call(s, ctx) }); ok {
+							assertEndedWith(t, name, got, cmp.Or(m.refused, context.DeadlineExceeded))
 						}
 					})
-				case m.limit <= callLimit: // the limit of NewMarshaler is 40 s; what it does with it is what NewMarshalerContext does
+				case m.limit <= callLimit: // leaves out NewMarshaler, whose limit is 40 s; NewMarshalerContext covers the same code
 					wg.Go(func() {
-						defer note(name, bounds[m.limit], time.Now())
-						got, ok := answer(t, name, m.limit, func() any { return m.call(s, nil) })
+						defer note(name, limitLabels[m.limit], time.Now())
+						got, ok := callWithin(t, name, m.limit, func() any { return m.call(s, nil) })
 						if err, isError := got.(error); ok && isError && m.limit > 0 {
 							assert.ErrorIs(t, err, context.DeadlineExceeded, name)
 						}
@@ -497,15 +502,16 @@ func TestNoCallOutlivesItsContextOrItsLimitWhileNoBrokerAnswers(t *testing.T) {
 			}
 			wg.Wait()
 			slices.Sort(table)
-			t.Logf("no broker answers (%v), the client's settings as they are by default:\n%s", effect, strings.Join(table, "\n"))
+			t.Logf("no broker responds (%v), with the default client settings:\n%s", effect, strings.Join(table, "\n"))
 		})
 	}
 }
 
-// Everything is called by ten goroutines while everything ends. The calls are those of the methods table.
+// Ten goroutines each call every method in the methods table while the consumer, the Marshaler and the
+// cluster terminate.
 func TestCallsDuringTerminateReturn(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		_, open := newStages(t)
+		_, open := newFixtures(t)
 		s := open()
 		var wg sync.WaitGroup
 		ctx := within(t, patience)
@@ -514,8 +520,8 @@ func TestCallsDuringTerminateReturn(t *testing.T) {
 			begun.Add(1)
 			wg.Go(func() {
 				begun.Done()
-				for name, m := range methods { // in an order of chance
-					runtime.Gosched() // the goroutines take turns, also on one thread
+				for name, m := range methods { // in random order
+					runtime.Gosched() // makes the goroutines take turns, even on one thread
 					began := time.Now()
 					m.call(s, ctx)
 					assert.Less(t, time.Since(began), callLimit, name)
@@ -531,14 +537,15 @@ func TestCallsDuringTerminateReturn(t *testing.T) {
 	})
 }
 
-// Each is refused where it is given, nothing is written, and nothing is left running (TestMain looks). Several topics without topic mode are
-// fine, other than in the original.
+// Each invalid argument is rejected by the call that receives it. Nothing is written to the
+// coordination topic, and no goroutine is left running, which TestMain checks. Unlike in the original
+// Marshal, a consumer may have several topics without ClaimEntireTopic.
 func TestInvalidArgumentsAreRejectedWithoutSideEffects(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t", "u")
 		m := b.marshaler("a")
 		eventually(t, "a member", func() bool { return alive(m) == 1 })
-		written := func() (n int) { // but for heartbeats
+		written := func() (n int) { // counts all records except heartbeats
 			for _, v := range b.Records() {
 				var r coordlog.Decoder
 				r.Decode(&coordlog.Entry{Value: v})
@@ -551,10 +558,10 @@ func TestInvalidArgumentsAreRejectedWithoutSideEffects(t *testing.T) {
 		before := written()
 		quiet := WithLogger(testutil.Logger(t))
 		for name, options := range map[string][]Option{
-			"a lease of nothing": {WithLease(time.Nanosecond, 0)}, "a negative lease": {WithLease(-time.Second, 0)}, "a lease too long": {WithLease(time.Hour, 0)},
-			"heartbeats as long as the lease": {WithLease(time.Second, time.Second)}, "negative heartbeats": {WithLease(time.Second, -1)},
-			"a topic that cannot be": {WithTopic("no/slash")}, "no topic": {WithTopic("")}, "dots": {WithTopic("..")},
-			"no logger": {WithLogger(nil)}, "a logger that is nil": {WithLogger((*logrus.Logger)(nil))}, "no option": {nil},
+			"tiny lease": {WithLease(time.Nanosecond, 0)}, "negative lease": {WithLease(-time.Second, 0)}, "lease too long": {WithLease(time.Hour, 0)},
+			"heartbeat interval as long as the lease": {WithLease(time.Second, time.Second)}, "negative heartbeat interval": {WithLease(time.Second, -1)},
+			"invalid topic name": {WithTopic("no/slash")}, "no topic": {WithTopic("")}, "dots": {WithTopic("..")},
+			"nil logger": {WithLogger(nil)}, "typed nil logger": {WithLogger((*logrus.Logger)(nil))}, "nil option": {nil},
 		} {
 			_, err := Dial("x", b.Addrs(), append([]Option{b.network(), quiet}, options...)...)
 			assert.Error(t, err, name)
@@ -590,14 +597,15 @@ func TestInvalidArgumentsAreRejectedWithoutSideEffects(t *testing.T) {
 		require.NoError(t, NewConsumerOptions().Validate())
 		require.NoError(t, (ConsumerOptions{}).Validate())
 		assert.Empty(t, m.State().Keys)
-		assert.Equal(t, before, written(), "nothing was written")
+		assert.Equal(t, before, written(), "rejected calls must write nothing")
 		assert.Equal(t, 1, alive(m))
 		b.consumer(m, ConsumerOptions{}, "t", "u")
-		eventually(t, "two topics", func() bool { return holds(m) == 8 })
+		eventually(t, "the partitions of both topics", func() bool { return holds(m) == 8 })
 	})
 }
 
-// Nobody ever reads the map of topics, while a second member comes and goes, so that most of the five topics change hands each time.
+// The application does not read TopicClaims while a second member joins and leaves repeatedly. Each
+// time, some of the five topics move.
 func TestUnreadTopicClaimsChannelBlocksNothingAndHoldsLatestMap(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		topics := []string{"t", "u", "v", "w", "x"}
@@ -607,28 +615,28 @@ func TestUnreadTopicClaimsChannelBlocksNothingAndHoldsLatestMap(t *testing.T) {
 		c1 := b.consumer(m1, whole, topics...)
 		k := collect(t, c1)
 		heard := listen(t, c1)
-		eventually(t, "all", func() bool { return holds(m1) == 5 })
+		eventually(t, "member a to own all topics", func() bool { return holds(m1) == 5 })
 		for round := 0; len(heard.of(ClaimStarted, ClaimReleased)) < 50; round++ {
 			m2, err := NewMarshaler("b", testGroup, b.Addrs(), b.network(), longLease, WithLogger(testutil.Logger(t)))
 			require.NoError(t, err)
 			b.consumer(m2, whole, topics...)
-			eventually(t, "some at the other", func() bool { return holds(m2) >= 2 })
+			eventually(t, "member b to own some topics", func() bool { return holds(m2) >= 2 })
 			m2.Terminate()
-			eventually(t, "all", func() bool { return holds(m1) == 5 })
+			eventually(t, "member a to own all topics again", func() bool { return holds(m1) == 5 })
 			b.ProduceNumbered("t", 4, round, 1)
-			eventually(t, "what is new", func() bool { return len(k.offsets("t", 0)) == round+1 })
+			eventually(t, "the new message", func() bool { return len(k.offsets("t", 0)) == round+1 })
 		}
 		m2 := b.marshaler("b")
 		b.consumer(m2, whole, topics...)
 		var held map[string]bool
-		eventually(t, "it has given some up", func() bool {
+		eventually(t, "member a to hand some topics over", func() bool {
 			held, _ = c1.GetCurrentTopicClaims()
 			return len(held) == 3 && holds(m2) == 2 || len(held) == 2 && holds(m2) == 3
 		})
-		assert.Equal(t, held, <-c1.TopicClaims(), "who reads late gets the newest map, whole")
+		assert.Equal(t, held, <-c1.TopicClaims(), "a late reader must get the latest complete map")
 		select {
 		case again := <-c1.TopicClaims():
-			assert.Fail(t, "nothing has changed since", "%v", again)
+			assert.Fail(t, "received another map although nothing has changed", "%v", again)
 		default:
 		}
 		began := time.Now()
@@ -638,9 +646,9 @@ func TestUnreadTopicClaimsChannelBlocksNothingAndHoldsLatestMap(t *testing.T) {
 		_, open := <-c1.TopicClaims()
 		assert.False(t, open)
 
-		unread := m2.consumers[0] // of which nobody ever reads anything
+		unread := m2.consumers[0] // its TopicClaims channel has never been read
 		require.True(t, unread.Terminate(true))
-		assert.Empty(t, <-unread.TopicClaims(), "the last map, and then the end")
+		assert.Empty(t, <-unread.TopicClaims(), "the last map before the channel closes must be empty")
 		_, open = <-unread.TopicClaims()
 		assert.False(t, open)
 		_, err := unread.GetCurrentTopicClaims()
@@ -648,8 +656,8 @@ func TestUnreadTopicClaimsChannelBlocksNothingAndHoldsLatestMap(t *testing.T) {
 	})
 }
 
-// happening has something happen again and again, until what it gives is called.
-func happening(s *stage) (stop func()) {
+// publishRepeatedly publishes an event every 2 ms until stop is called.
+func publishRepeatedly(s *fixture) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -667,43 +675,43 @@ func happening(s *stage) (stop func()) {
 	return func() { cancel(); wg.Wait() }
 }
 
-// Whoever is told of something, or is handed something, may call what he likes before he asks for the next.
-func TestEveryMethodMayBeCalledFromWithinALoop(t *testing.T) {
+// The body of a loop over events or messages may call any method before it takes the next item.
+func TestEveryMethodMayBeCalledInsideAnIteratorLoop(t *testing.T) {
 	const brief = 50 * time.Millisecond // for a call that takes a context
-	for where, loop := range map[string]func(s *stage, do func()){
-		"Events of a Marshaler": func(s *stage, do func()) {
-			defer happening(s)()
+	for where, loop := range map[string]func(s *fixture, do func()){
+		"Events of a Marshaler": func(s *fixture, do func()) {
+			defer publishRepeatedly(s)()
 			for range s.m.Events(context.Background()) {
 				do()
 				return
 			}
 		},
-		"Events of a Consumer": func(s *stage, do func()) {
-			defer happening(s)()
+		"Events of a Consumer": func(s *fixture, do func()) {
+			defer publishRepeatedly(s)()
 			for range s.c.Events(context.Background()) {
 				do()
 				return
 			}
 		},
-		"Messages": func(s *stage, do func()) {
+		"Messages": func(s *fixture, do func()) {
 			for range s.c.Messages(context.Background()) {
 				do()
 				return
 			}
 		},
-		"Batches": func(s *stage, do func()) {
+		"Batches": func(s *fixture, do func()) {
 			for range s.c.Batches(context.Background()) {
 				do()
 				return
 			}
 		},
-		"ConsumeChannel": func(s *stage, do func()) {
+		"ConsumeChannel": func(s *fixture, do func()) {
 			for range s.c.ConsumeChannel() {
 				do()
 				return
 			}
 		},
-		"Messages of a Claim": func(s *stage, do func()) {
+		"Messages of a Claim": func(s *fixture, do func()) {
 			for range s.claim.Messages(context.Background()) {
 				do()
 				return
@@ -711,21 +719,21 @@ func TestEveryMethodMayBeCalledFromWithinALoop(t *testing.T) {
 		},
 	} {
 		simulateSubtest(t, where, func(t *testing.T) {
-			b, _ := newStages(t)
-			s := readingStage(t, b, "within")
+			b, _ := newFixtures(t)
+			s := newReadingFixture(t, b, "within")
 			for name, m := range methods {
-				if m.alone || name == "Consumer.Claims" { // which takes away what the loop reads
+				if m.needsOwnFixture || name == "Consumer.Claims" { // Claims would take over the messages that the loop reads
 					continue
 				}
 				b.ProduceNumbered("read", 1, 0, 5)
 				b.ProduceNumbered("held", 1, 0, 5)
 				called := false
-				answer(t, where, patience, func() any {
+				callWithin(t, where, patience, func() any {
 					loop(s, func() {
 						ctx, cancel := context.WithTimeout(context.Background(), brief)
 						defer cancel()
 						called = true
-						answer(t, name+" within "+where, cmp.Or(m.limit, brief), func() any { return m.call(s, ctx) })
+						callWithin(t, name+" within "+where, cmp.Or(m.limit, brief), func() any { return m.call(s, ctx) })
 					})
 					return nil
 				})
@@ -733,62 +741,64 @@ func TestEveryMethodMayBeCalledFromWithinALoop(t *testing.T) {
 			}
 			b.ProduceNumbered("read", 1, 0, 5)
 			b.ProduceNumbered("held", 1, 0, 5)
-			answer(t, where, callLimit, func() any {
+			callWithin(t, where, callLimit, func() any {
 				loop(s, func() { s.m.Terminate() })
 				return nil
 			})
-			assert.True(t, s.m.Terminated(), "even the end")
+			assert.True(t, s.m.Terminated(), "Terminate must work inside the loop too")
 		})
 	}
 }
 
-// Everything at once: a few processes in one group make random calls of the whole API while their network fails. Afterwards all of
-// it must have ended in time, no message may be lost but where a Seek went forward, none may come again that was finished but where a
-// Seek went back or a claim was lost, and the log must hold what the protocol demands.
+// In TestRandomAPICallsUnderNetworkFaults, a few processes of one group make random calls to the whole
+// API while their network fails. Every call must return in time. No message may be lost, unless a Seek
+// moved forward. No committed message may be redelivered, unless a Seek moved back or a claim was lost.
+// The coordination topic must follow the protocol.
 //
-//	go test -run TestRandomCallsOfEverybody -chaos.seed 7 -chaos.time 20s .
+//	go test -run TestRandomAPICallsUnderNetworkFaults -chaos.seed 7 -chaos.time 20s .
 var (
-	chaosSeed = flag.Uint64("chaos.seed", 0, "seed of TestRandomCallsOfEverybody; 0: another each time")
-	chaosTime = flag.Duration("chaos.time", 3*time.Second, "how long it makes calls")
+	chaosSeed = flag.Uint64("chaos.seed", 0, "seed of TestRandomAPICallsUnderNetworkFaults; 0 picks a random one")
+	chaosTime = flag.Duration("chaos.time", 3*time.Second, "how long TestRandomAPICallsUnderNetworkFaults makes calls")
 )
 
-// storm is one run of it. Topics: "t" is shared and never sought, "s" is sought, "w" is claimed as a whole, "h" by hand alone.
-type storm struct {
+// chaosRun is one run of TestRandomAPICallsUnderNetworkFaults. It uses four topics: "t" is shared and
+// has no seeks, "s" has seeks, "w" is claimed as a whole, and "h" has only manual claims.
+type chaosRun struct {
 	*testEnv
 	seed   uint64
 	ctx    context.Context
 	stop   context.CancelFunc
 	wg     sync.WaitGroup
-	made   atomic.Int64
+	joined atomic.Int64
 	calls  atomic.Int64
 	latest atomic.Int64 // the last result of now
 
-	mu        sync.Mutex
-	actors    []*actor // that live
-	all       []*actor
-	written   map[testutil.Place]int64
-	excused   map[int64]bool // tokens of claims that were lost: what was finished under them may come again
-	restarted map[int64]bool // tokens of claims that restarted after their drain timed out, and so redelivered what was uncommitted
-	kept      map[int64]bool // tokens of claims that a consumer of the same process may go on under: Terminate(false) kept them, or they were by hand
+	mu         sync.Mutex
+	actors     []*actor // the processes that are running
+	all        []*actor
+	written    map[testutil.Place]int64
+	lostTokens map[int64]bool // tokens of lost claims, whose committed messages may be redelivered
+	restarted  map[int64]bool // tokens of claims that restarted after their drain timed out, and so redelivered what was uncommitted
+	keptTokens map[int64]bool // tokens that another consumer of the same process may reuse: those kept by Terminate(false), and those of manual claims
 }
 
-// actor is one run of one process.
+// actor is one process, from its start to its shutdown.
 type actor struct {
-	s    *storm
+	s    *chaosRun
 	m    *Marshaler
 	name string
 
 	mu        sync.Mutex
 	consumers []*Consumer
-	log       testutil.ProcessLog // what was handed out, and what was about to be finished
-	sure      []testutil.Finish   // and what was finished without an error
+	log       testutil.ProcessLog // the deliveries and the attempted commits
+	confirmed []testutil.Finish   // the commits that returned no error
 }
 
-func (s *storm) random(n uint64) *rand.Rand { return rand.New(rand.NewPCG(s.seed, n)) }
+func (s *chaosRun) random(n uint64) *rand.Rand { return rand.New(rand.NewPCG(s.seed, n)) }
 
 // now returns the time in nanoseconds. Much happens at one instant of the fake clock, so now never
 // returns a value twice: the checkers need the order.
-func (s *storm) now() int64 {
+func (s *chaosRun) now() int64 {
 	for {
 		last := s.latest.Load()
 		if next := max(last+1, time.Now().UnixNano()); s.latest.CompareAndSwap(last, next) {
@@ -797,8 +807,8 @@ func (s *storm) now() int64 {
 	}
 }
 
-// within makes a call and checks that it ends in time.
-func (s *storm) within(limit time.Duration, what string, call func()) {
+// within makes a call and checks that it returns within limit.
+func (s *chaosRun) within(limit time.Duration, what string, call func()) {
 	begin := time.Now()
 	call()
 	s.calls.Add(1)
@@ -807,26 +817,26 @@ func (s *storm) within(limit time.Duration, what string, call func()) {
 	}
 }
 
-// briefly gives a context that lasts for up to most.
-func briefly(r *rand.Rand, most time.Duration) (context.Context, context.CancelFunc, time.Duration) {
+// randomTimeout returns a context with a random timeout below most, and that timeout.
+func randomTimeout(r *rand.Rand, most time.Duration) (context.Context, context.CancelFunc, time.Duration) {
 	d := time.Duration(r.Int64N(int64(most)))
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	return ctx, cancel, d
 }
 
-// listen records the starts and ends of a process's claims, until it has ended.
+// listen records when the claims of a process start and end, until the process shuts down.
 func (a *actor) listen(events iter.Seq[Event]) {
 	s := a.s
 	timedOut := map[place]bool{} // the claims whose drain has timed out
 	for e := range events {
 		if e.Kind == ClaimLost || e.Missed > 0 {
-			s.excuse(e.Token)
+			s.markLost(e.Token)
 		}
 		if e.Missed > 0 {
 			s.t.Errorf("%s missed %d events", a.name, e.Missed)
 		}
 		claim := place{testutil.Place{Topic: e.Topic, Partition: e.Partition}, e.Token}
-		// The handover was called off, or a new consumer took the claim before the terminating one had released it.
+		// The handover was cancelled, or a new consumer took the claim before the terminating one had released it.
 		restarts := timedOut[claim] && (e.Kind == ClaimResumed || e.Kind == ClaimStarted)
 		if restarts {
 			delete(timedOut, claim)
@@ -842,7 +852,7 @@ func (a *actor) listen(events iter.Seq[Event]) {
 		case ClaimStarted:
 			a.noteHolding(e, false)
 		case ClaimResumed:
-			if restarts { // it ends, and starts again at its committed offsets
+			if restarts { // the claim ends, and starts again at its committed offsets
 				a.noteHolding(e, true)
 				a.noteHolding(e, false)
 			}
@@ -858,13 +868,13 @@ func (a *actor) noteHolding(e Event, over bool) {
 	a.log.Holdings = append(a.log.Holdings, h)
 }
 
-// join begins a process; nil: it could not in time.
-func (s *storm) join(client string) *actor {
+// join starts a process. It returns nil if the process could not join in time.
+func (s *chaosRun) join(client string) *actor {
 	m, err := NewMarshaler(client, testGroup, s.Addrs(), s.network(), shortLease, WithLogger(testutil.Logger(s.t)))
 	if err != nil {
-		return nil // a fault was in the way for too long
+		return nil // a network fault lasted too long
 	}
-	a := &actor{s: s, m: m, name: fmt.Sprintf("%s.%d", client, s.made.Add(1))}
+	a := &actor{s: s, m: m, name: fmt.Sprintf("%s.%d", client, s.joined.Add(1))}
 	a.log.Process, a.log.Client = a.name, client
 	events := m.Events(context.Background())
 	s.wg.Go(func() { a.listen(events) })
@@ -875,13 +885,13 @@ func (s *storm) join(client string) *actor {
 	return a
 }
 
-func (s *storm) excuse(token int64) {
+func (s *chaosRun) markLost(token int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.excused[token] = true
+	s.lostTokens[token] = true
 }
 
-func (s *storm) actor(r *rand.Rand) *actor {
+func (s *chaosRun) actor(r *rand.Rand) *actor {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.actors) == 0 {
@@ -890,7 +900,7 @@ func (s *storm) actor(r *rand.Rand) *actor {
 	return s.actors[r.IntN(len(s.actors))]
 }
 
-// consume adds a consumer and reads it in one way or more.
+// consume adds a consumer and reads from it through one or more of its APIs.
 func (a *actor) consume(r *rand.Rand, o ConsumerOptions, topics ...string) {
 	o.WatchInterval, o.DrainTimeout, o.CommitInterval = 100*time.Millisecond, 300*time.Millisecond, 30*time.Millisecond
 	o.RestartGrace = 200 * time.Millisecond
@@ -908,7 +918,7 @@ func (a *actor) consume(r *rand.Rand, o ConsumerOptions, topics ...string) {
 	a.mu.Lock()
 	a.consumers = append(a.consumers, c)
 	a.mu.Unlock()
-	ways := []int{0} // what the channel offers may be received late: beside other ways there is no order to hold anybody to
+	ways := []int{0} // ConsumeChannel is used alone: its messages may be received late, so their order among those of other APIs is undefined
 	if r.IntN(4) > 0 {
 		ways = []int{1 + r.IntN(5), 1 + r.IntN(5), 1 + r.IntN(5)}[:1+r.IntN(3)]
 	}
@@ -918,11 +928,12 @@ func (a *actor) consume(r *rand.Rand, o ConsumerOptions, topics ...string) {
 	}
 }
 
-// read reads a consumer in one of the ways until it ends.
+// read reads from a consumer until it terminates. way selects the API: 0 is ConsumeChannel, 1 and 2 are
+// FetchMessage, 3 is Messages, 4 is Batches, and any other is Claims.
 func (a *actor) read(r *rand.Rand, c *Consumer, way int) {
 	ctx := context.Background()
-	hand := &bag{a: a, r: r, c: c}
-	defer hand.finish(0)
+	held := &heldMessages{a: a, r: r, c: c}
+	defer held.finish(0)
 	switch way {
 	case 0:
 		for {
@@ -931,27 +942,27 @@ func (a *actor) read(r *rand.Rand, c *Consumer, way int) {
 			if !open {
 				return
 			}
-			hand.take(before, m)
+			held.take(before, m)
 		}
 	case 1, 2:
 		for {
-			soon, cancel, _ := briefly(r, 100*time.Millisecond)
+			soon, cancel, _ := randomTimeout(r, 100*time.Millisecond)
 			before := a.s.now()
 			m, err := c.FetchMessage(soon)
 			cancel()
 			if errors.Is(err, ErrTerminated) {
 				return
 			}
-			hand.take(before, m)
+			held.take(before, m)
 		}
 	case 3:
 		for {
 			before := a.s.now()
 			for m, err := range c.Messages(ctx) {
 				if err == nil {
-					hand.take(before, m)
+					held.take(before, m)
 				}
-				if r.IntN(10) == 0 { // on with another
+				if r.IntN(10) == 0 { // continue with a new iterator
 					break
 				}
 				before = a.s.now()
@@ -965,10 +976,10 @@ func (a *actor) read(r *rand.Rand, c *Consumer, way int) {
 		for b, err := range c.Batches(ctx) {
 			if err == nil {
 				for i := range b.Messages {
-					hand.take(before, &b.Messages[i])
+					held.take(before, &b.Messages[i])
 				}
 				if r.IntN(2) == 0 {
-					hand.commit(b.Messages, b.Commit)
+					held.commit(b.Messages, b.Commit)
 				}
 			}
 			before = a.s.now()
@@ -983,24 +994,24 @@ func (a *actor) read(r *rand.Rand, c *Consumer, way int) {
 	}
 }
 
-// readClaim lives by one claim.
+// readClaim reads from one claim until it ends, and calls Progress and Release at random.
 func (a *actor) readClaim(r *rand.Rand, c *Consumer, claim *Claim) {
-	hand := &bag{a: a, r: r, c: c}
+	held := &heldMessages{a: a, r: r, c: c}
 	before := a.s.now()
 	last := int64(-1)
 	var draining <-chan struct{}
 	for m, err := range claim.Messages(context.Background()) {
 		if err == nil {
 			last = m.Offset
-			hand.take(before, m)
+			held.take(before, m)
 			if claim.Partition >= 0 && r.IntN(20) == 0 {
-				hand.forget()
-				ctx, cancel, d := briefly(r, 300*time.Millisecond)
-				a.about(m.Topic, m.Partition, m.Token(), claim.Start, last)
+				held.forget()
+				ctx, cancel, d := randomTimeout(r, 300*time.Millisecond)
+				a.noteCommitAttempt(m.Topic, m.Partition, m.Token(), claim.Start, last)
 				a.s.within(d, "Progress", func() { err = claim.Progress(ctx, last+1) })
 				cancel()
 				if err == nil {
-					a.finished(m.Topic, m.Partition, m.Token(), claim.Start, last)
+					a.noteCommit(m.Topic, m.Partition, m.Token(), claim.Start, last)
 				}
 			}
 		}
@@ -1009,21 +1020,21 @@ func (a *actor) readClaim(r *rand.Rand, c *Consumer, claim *Claim) {
 		}
 		draining = claim.Draining()
 		if testenv.IsClosed(draining) {
-			hand.finish(0)
+			held.finish(0)
 		}
 		before = a.s.now()
 	}
-	hand.finish(0)
+	held.finish(0)
 	if claim.Context().Err() == nil && r.IntN(2) == 0 {
-		ctx, cancel, d := briefly(r, 300*time.Millisecond)
+		ctx, cancel, d := randomTimeout(r, 300*time.Millisecond)
 		a.s.within(d, "Release", func() { _ = claim.Release(ctx, -1) })
 		cancel()
 	}
 	before = a.s.now()
-	for m, err := range claim.Messages(context.Background()) { // it may go on
+	for m, err := range claim.Messages(context.Background()) { // the claim may still be active
 		if err == nil {
-			hand.take(before, m)
-			hand.finish(0)
+			held.take(before, m)
+			held.finish(0)
 		}
 		before = a.s.now()
 	}
@@ -1032,25 +1043,25 @@ func (a *actor) readClaim(r *rand.Rand, c *Consumer, claim *Claim) {
 	}
 }
 
-// bag is what a reader has in hand.
-type bag struct {
+// heldMessages holds the messages that a reader has received and not yet committed.
+type heldMessages struct {
 	a  *actor
 	r  *rand.Rand
 	c  *Consumer
 	ms []*Message
 }
 
-func (h *bag) take(before int64, m *Message) {
+func (h *heldMessages) take(before int64, m *Message) {
 	if m == nil {
 		return
 	}
-	h.a.handed(before, h.a.s.now(), m)
+	h.a.noteDelivery(before, h.a.s.now(), m)
 	h.ms = append(h.ms, m)
 	h.finish(h.r.IntN(12))
 }
 
-// finish finishes messages in any order, in any way, until only so many are left.
-func (h *bag) finish(leave int) {
+// finish commits random messages, each through a random API, until at most leave remain.
+func (h *heldMessages) finish(leave int) {
 	for len(h.ms) > leave {
 		i := h.r.IntN(len(h.ms))
 		m := h.ms[i]
@@ -1058,12 +1069,12 @@ func (h *bag) finish(leave int) {
 		h.commit([]Message{*m}, func() error {
 			switch h.r.IntN(30) {
 			case 0:
-				ctx, cancel, d := briefly(h.r, 200*time.Millisecond)
+				ctx, cancel, d := randomTimeout(h.r, 200*time.Millisecond)
 				defer cancel()
 				var err error
 				h.a.s.within(d, "CommitMessages", func() { err = h.c.CommitMessages(ctx, m) })
 				if errors.Is(err, ErrCommitPending) || errors.Is(err, context.DeadlineExceeded) {
-					err = nil // it is remembered
+					err = nil // the commit is recorded, and will be written later
 				}
 				return err
 			case 1:
@@ -1076,22 +1087,22 @@ func (h *bag) finish(leave int) {
 	}
 }
 
-func (h *bag) forget() { h.ms = nil }
+func (h *heldMessages) forget() { h.ms = nil }
 
-// commit notes what is finished, and surely finished.
-func (h *bag) commit(ms []Message, commit func() error) {
+// commit records an attempt to commit ms, calls commit, and records whether it succeeded.
+func (h *heldMessages) commit(ms []Message, commit func() error) {
 	for i := range ms {
-		h.a.about(ms[i].Topic, ms[i].Partition, ms[i].Token(), ms[i].Offset, ms[i].Offset)
+		h.a.noteCommitAttempt(ms[i].Topic, ms[i].Partition, ms[i].Token(), ms[i].Offset, ms[i].Offset)
 	}
 	if commit() != nil {
 		return
 	}
 	for i := range ms {
-		h.a.finished(ms[i].Topic, ms[i].Partition, ms[i].Token(), ms[i].Offset, ms[i].Offset)
+		h.a.noteCommit(ms[i].Topic, ms[i].Partition, ms[i].Token(), ms[i].Offset, ms[i].Offset)
 	}
 }
 
-func (a *actor) handed(before, after int64, m *Message) {
+func (a *actor) noteDelivery(before, after int64, m *Message) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.log.Handouts = append(a.log.Handouts, testutil.Handout{
@@ -1099,12 +1110,12 @@ func (a *actor) handed(before, after int64, m *Message) {
 	})
 }
 
-func (a *actor) about(topic string, partition int32, token, first, last int64) {
+func (a *actor) noteCommitAttempt(topic string, partition int32, token, first, last int64) {
 	a.note(&a.log.Finishes, topic, partition, token, first, last)
 }
 
-func (a *actor) finished(topic string, partition int32, token, first, last int64) {
-	a.note(&a.sure, topic, partition, token, first, last)
+func (a *actor) noteCommit(topic string, partition int32, token, first, last int64) {
+	a.note(&a.confirmed, topic, partition, token, first, last)
 }
 
 func (a *actor) note(in *[]testutil.Finish, topic string, partition int32, token, first, last int64) {
@@ -1115,7 +1126,7 @@ func (a *actor) note(in *[]testutil.Finish, topic string, partition int32, token
 	})
 }
 
-// consumer picks one; nil: there is none.
+// consumer returns a random consumer of the process, or nil if it has none.
 func (a *actor) consumer(r *rand.Rand) *Consumer {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -1131,8 +1142,8 @@ func (a *actor) drop(c *Consumer) {
 	a.consumers = slices.DeleteFunc(a.consumers, func(o *Consumer) bool { return o == c })
 }
 
-// mark notes the tokens under which a process was handed anything.
-func (a *actor) mark(tokens map[int64]bool) {
+// markTokens adds to tokens every token under which the process has delivered a message.
+func (a *actor) markTokens(tokens map[int64]bool) {
 	a.s.mu.Lock()
 	defer a.s.mu.Unlock()
 	a.mu.Lock()
@@ -1142,8 +1153,8 @@ func (a *actor) mark(tokens map[int64]bool) {
 	}
 }
 
-// equip gives a process its consumers.
-func (a *actor) equip(r *rand.Rand) {
+// addConsumers starts consumers with random options in the process.
+func (a *actor) addConsumers(r *rand.Rand) {
 	o := ConsumerOptions{FastReclaim: r.IntN(2) == 0, MaxInFlight: []int{0, 20}[r.IntN(2)], StrictOrdering: r.IntN(8) == 0}
 	if r.IntN(3) == 0 {
 		o.StallTimeout = 500 * time.Millisecond
@@ -1166,7 +1177,7 @@ func (a *actor) equip(r *rand.Rand) {
 	}
 }
 
-// end closes a process.
+// end shuts a process down.
 func (a *actor) end(limit time.Duration) {
 	a.s.mu.Lock()
 	was := len(a.s.actors)
@@ -1180,28 +1191,28 @@ func (a *actor) end(limit time.Duration) {
 	defer cancel()
 	a.s.within(limit, "Marshaler.Close", func() {
 		if a.m.Close(ctx) != nil {
-			a.mark(a.s.excused)
+			a.markTokens(a.s.lostTokens)
 		}
 	})
 }
 
-// act makes one random call.
-func (s *storm) act(r *rand.Rand) {
+// randomCall makes one random call.
+func (s *chaosRun) randomCall(r *rand.Rand) {
 	a := s.actor(r)
 	if a == nil {
 		return
 	}
 	m, c := a.m, a.consumer(r)
 	topic, partition := []string{"t", "s", "w", "h"}[r.IntN(4)], int32(r.IntN(5))
-	ctx, cancel, d := briefly(r, 500*time.Millisecond)
+	ctx, cancel, d := randomTimeout(r, 500*time.Millisecond)
 	defer cancel()
 	switch n := r.IntN(20); {
 	case n < 4:
-		s.byHand(r, a, ctx, d)
+		s.claimManually(r, a, ctx, d)
 	case n < 8:
-		s.ask(r, m, c, topic, int(partition))
+		s.query(r, m, c, topic, int(partition))
 	case c == nil:
-		s.within(callLimit, "equip", func() { a.equip(r) })
+		s.within(callLimit, "addConsumers", func() { a.addConsumers(r) })
 	case n < 10:
 		s.within(d, "Seek", func() {
 			if _, end, err := s.Offsets("s", partition%4); err == nil {
@@ -1223,21 +1234,21 @@ func (s *storm) act(r *rand.Rand) {
 		a.drop(c)
 		release := r.IntN(2) == 0
 		if !release {
-			a.mark(s.kept) // the next consumer goes on under the same tokens
+			a.markTokens(s.keptTokens) // the next consumer resumes under the same tokens
 		}
 		s.within(callLimit, "Terminate", func() {
 			if !c.Terminate(release) {
-				a.mark(s.excused)
+				a.markTokens(s.lostTokens)
 			}
 		})
 		if !release {
-			a.mark(s.kept)
+			a.markTokens(s.keptTokens)
 		}
 	case n == 16:
 		a.drop(c)
 		s.within(d, "Consumer.Close", func() {
 			if c.Close(ctx) != nil {
-				a.mark(s.excused)
+				a.markTokens(s.lostTokens)
 			}
 		})
 	case n == 17 && r.IntN(2) == 0:
@@ -1255,8 +1266,8 @@ func (s *storm) act(r *rand.Rand) {
 	}
 }
 
-// byHand claims by hand, and does something with it.
-func (s *storm) byHand(r *rand.Rand, a *actor, ctx context.Context, d time.Duration) {
+// claimManually makes a manual claim, uses it and releases it.
+func (s *chaosRun) claimManually(r *rand.Rand, a *actor, ctx context.Context, d time.Duration) {
 	topic, partition := []string{"h", "h", "h", "s", "t"}[r.IntN(5)], int32(r.IntN(4))
 	if r.IntN(8) == 0 {
 		partition = lease.WholeTopic
@@ -1272,15 +1283,15 @@ func (s *storm) byHand(r *rand.Rand, a *actor, ctx context.Context, d time.Durat
 	if claim == nil {
 		return
 	}
-	hands, err := a.m.manualConsumer()
+	manual, err := a.m.manualConsumer()
 	if err != nil {
 		return
 	}
-	hand := &bag{a: a, r: r, c: hands}
+	held := &heldMessages{a: a, r: r, c: manual}
 	before := a.s.now()
 	for m, err := range claim.Messages(ctx) {
 		if err == nil {
-			hand.take(before, m)
+			held.take(before, m)
 		}
 		if r.IntN(50) == 0 {
 			break
@@ -1288,13 +1299,13 @@ func (s *storm) byHand(r *rand.Rand, a *actor, ctx context.Context, d time.Durat
 		before = a.s.now()
 	}
 	if r.IntN(2) == 0 {
-		hand.finish(0)
+		held.finish(0)
 	}
-	hand.forget()
+	held.forget()
 	s.mu.Lock()
-	s.kept[claim.Token()] = true
+	s.keptTokens[claim.Token()] = true
 	s.mu.Unlock()
-	soon, cancel, d := briefly(r, 500*time.Millisecond)
+	soon, cancel, d := randomTimeout(r, 500*time.Millisecond)
 	defer cancel()
 	s.within(d, "Release", func() { _ = claim.Release(soon, -1) })
 	if r.IntN(2) == 0 {
@@ -1302,8 +1313,8 @@ func (s *storm) byHand(r *rand.Rand, a *actor, ctx context.Context, d time.Durat
 	}
 }
 
-// ask makes calls that change nothing.
-func (s *storm) ask(r *rand.Rand, m *Marshaler, c *Consumer, topic string, partition int) {
+// query makes read-only calls.
+func (s *chaosRun) query(r *rand.Rand, m *Marshaler, c *Consumer, topic string, partition int) {
 	s.within(0, "status", func() {
 		_ = m.State().String()
 		_ = m.cluster.State()
@@ -1334,15 +1345,15 @@ func (s *storm) ask(r *rand.Rand, m *Marshaler, c *Consumer, topic string, parti
 		s.within(callLimit, "GetPartitionOffsets", func() { _, _ = m.GetPartitionOffsets(topic, partition) })
 	default:
 		if c != nil {
-			ctx, cancel, d := briefly(r, 300*time.Millisecond)
+			ctx, cancel, d := randomTimeout(r, 300*time.Millisecond)
 			s.within(d, "ReadLag", func() { _, _ = c.ReadLag(ctx) })
 			cancel()
 		}
 	}
 }
 
-// trouble lets the network of one process fail for a while.
-func (s *storm) trouble(r *rand.Rand) {
+// injectFault makes the network of one process, or of all, fail for a while.
+func (s *chaosRun) injectFault(r *rand.Rand) {
 	f := testutil.Fault{
 		Client: []string{"a", "b", "c", "*"}[r.IntN(4)], Do: testutil.Effect(1 + r.IntN(7)), Delay: time.Duration(r.IntN(300)) * time.Millisecond,
 		Keys: [][]kmsg.Key{nil, testutil.Reads, testutil.Writes, {kmsg.OffsetCommit, kmsg.OffsetFetch}, {kmsg.ListOffsets, kmsg.Metadata}}[r.IntN(5)],
@@ -1356,8 +1367,9 @@ func (s *storm) trouble(r *rand.Rand) {
 	clock.Sleep(s.ctx, time.Duration(r.IntN(700))*time.Millisecond)
 }
 
-// write writes to all topics, to partitions that came later too.
-func (s *storm) write(r *rand.Rand) {
+// write produces messages to a random partition of a random topic, including partitions that are added
+// during the run.
+func (s *chaosRun) write(r *rand.Rand) {
 	topic := []string{"t", "s", "w", "h"}[r.IntN(4)]
 	place := testutil.Place{Topic: topic, Partition: int32(r.IntN(6))}
 	if _, next, err := s.Offsets(place.Topic, place.Partition); err != nil || next < 0 {
@@ -1372,13 +1384,13 @@ func (s *storm) write(r *rand.Rand) {
 	clock.Sleep(s.ctx, time.Duration(r.IntN(8))*time.Millisecond)
 }
 
-func TestRandomCallsOfEverybody(t *testing.T) {
+func TestRandomAPICallsUnderNetworkFaults(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		s := &storm{testEnv: newEnv(t, "t", "s", "w", "h"), seed: *chaosSeed, written: map[testutil.Place]int64{}, excused: map[int64]bool{}, restarted: map[int64]bool{}, kept: map[int64]bool{}}
+		s := &chaosRun{testEnv: newEnv(t, "t", "s", "w", "h"), seed: *chaosSeed, written: map[testutil.Place]int64{}, lostTokens: map[int64]bool{}, restarted: map[int64]bool{}, keptTokens: map[int64]bool{}}
 		if s.seed == 0 {
 			s.seed = rand.Uint64N(1 << 32)
 		}
-		t.Logf("again: go test -run TestRandomCallsOfEverybody -chaos.seed %d -chaos.time %v .", s.seed, *chaosTime)
+		t.Logf("to reproduce: go test -run TestRandomAPICallsUnderNetworkFaults -chaos.seed %d -chaos.time %v .", s.seed, *chaosTime)
 		s.ctx, s.stop = context.WithCancel(context.Background())
 		defer s.stop()
 		loop := func(n uint64, do func(*rand.Rand)) {
@@ -1391,7 +1403,7 @@ func TestRandomCallsOfEverybody(t *testing.T) {
 		}
 		for i, client := range []string{"a", "b", "c"} {
 			if a := s.join(client); a != nil {
-				a.equip(s.random(uint64(100 + i)))
+				a.addConsumers(s.random(uint64(100 + i)))
 			}
 		}
 		for r := s.random(53); len(s.written) == 0; {
@@ -1403,12 +1415,12 @@ func TestRandomCallsOfEverybody(t *testing.T) {
 			r := s.random(n)
 			calls.Go(func() {
 				for s.ctx.Err() == nil {
-					s.act(r)
-					clock.Sleep(s.ctx, time.Millisecond) // or the fake clock would stop while no process lives
+					s.randomCall(r)
+					clock.Sleep(s.ctx, time.Millisecond) // otherwise the fake clock would stop while no process is running
 				}
 			})
 		}
-		calls.Go(func() { // who ends is followed by another, or the same again
+		calls.Go(func() { // replaces processes that have shut down, under the same client ID or another
 			r := s.random(50)
 			for s.ctx.Err() == nil {
 				s.mu.Lock()
@@ -1416,13 +1428,13 @@ func TestRandomCallsOfEverybody(t *testing.T) {
 				s.mu.Unlock()
 				if n < 3 || n < 5 && r.IntN(20) == 0 {
 					if a := s.join([]string{"a", "b", "c", "d"}[r.IntN(4)]); a != nil {
-						a.equip(r)
+						a.addConsumers(r)
 					}
 				}
 				clock.Sleep(s.ctx, 100*time.Millisecond)
 			}
 		})
-		loop(51, s.trouble)
+		loop(51, s.injectFault)
 		loop(52, s.write)
 		calls.Go(func() {
 			clock.Sleep(s.ctx, *chaosTime/2)
@@ -1438,8 +1450,8 @@ func TestRandomCallsOfEverybody(t *testing.T) {
 		for _, a := range last {
 			a.end(callLimit)
 		}
-		s.wg.Wait() // every reader and listener has ended
-		s.judge()
+		s.wg.Wait() // waits for every reader and listener
+		s.verify()
 	})
 }
 
@@ -1449,14 +1461,15 @@ type place struct {
 	token int64
 }
 
-// holes are the first offsets that were handed out and not finished: no position can pass them.
+// holes returns the first offset that was delivered but not committed, for each partition and claim.
+// The committed offset cannot pass it.
 func (a *actor) holes() map[place]int64 {
 	type one struct {
 		place
 		offset int64
 	}
 	done := map[one]bool{}
-	for _, f := range a.sure {
+	for _, f := range a.confirmed {
 		for o := f.First; o <= f.Last; o++ {
 			done[one{place{f.Place, f.Token}, o}] = true
 		}
@@ -1471,8 +1484,8 @@ func (a *actor) holes() map[place]int64 {
 	return holes
 }
 
-// judge has one more process read what is left, and judges.
-func (s *storm) judge() {
+// verify starts one more process to read the remaining messages, and then checks the whole run.
+func (s *chaosRun) verify() {
 	t := s.t
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	z := s.join("z")
@@ -1481,12 +1494,12 @@ func (s *storm) judge() {
 		c, err := z.m.NewConsumer([]string{topic}, ConsumerOptions{ClaimEntireTopic: topic == "w", CommitInterval: 20 * time.Millisecond})
 		require.NoError(t, err)
 		s.wg.Go(func() {
-			hand := &bag{a: z, r: s.random(99), c: c}
+			held := &heldMessages{a: z, r: s.random(99), c: c}
 			before := s.now()
 			for m, err := range c.Messages(context.Background()) {
 				if err == nil {
-					hand.take(before, m)
-					hand.finish(0)
+					held.take(before, m)
+					held.finish(0)
 				}
 				before = s.now()
 			}
@@ -1498,7 +1511,7 @@ func (s *storm) judge() {
 				}
 			}
 			return true
-		}, 2*patience, 5*time.Millisecond, "%s is read to its end", topic)
+		}, 2*patience, 5*time.Millisecond, "%s must be read to its end", topic)
 	}
 	z.end(callLimit)
 	s.wg.Wait()
@@ -1507,17 +1520,18 @@ func (s *storm) judge() {
 	for place, next := range s.written {
 		tried.Produced[place] = []testutil.Span{{From: 0, To: next}}
 	}
-	sure := tried
+	confirmed := tried
 	for _, a := range s.all {
 		tried.Logs = append(tried.Logs, a.log)
 		certain := a.log
 		holes := a.holes()
-		certain.Finishes = slices.DeleteFunc(a.sure, func(f testutil.Finish) bool {
+		certain.Finishes = slices.DeleteFunc(a.confirmed, func(f testutil.Finish) bool {
 			hole, there := holes[place{f.Place, f.Token}]
-			// What a consumer has finished behind a hole is forgotten with it, and who goes on under its token may fill the hole.
-			return s.excused[f.Token] || s.kept[f.Token] || there && f.Last >= hole
+			// Commits after a hole are forgotten when their consumer ends, and a consumer that resumes
+			// under the same token may fill the hole.
+			return s.lostTokens[f.Token] || s.keptTokens[f.Token] || there && f.Last >= hole
 		})
-		sure.Logs = append(sure.Logs, certain)
+		confirmed.Logs = append(confirmed.Logs, certain)
 	}
 	again := func(f testutil.Finding) bool { return strings.Contains(f.Text, "again, which") }
 	verdict := testutil.Judge(tried)
@@ -1527,17 +1541,17 @@ func (s *storm) judge() {
 			_, _ = fmt.Sscan(rest, &token)
 		}
 		resumed := s.restarted[token] && strings.Contains(f.Text, "after offset")
-		if !again(f) && !resumed && !s.kept[token] && (f.Topic != "s" || f.Kind != "lost") {
-			assert.Fail(t, "judged", "%v", f)
+		if !again(f) && !resumed && !s.keptTokens[token] && (f.Topic != "s" || f.Kind != "lost") {
+			assert.Fail(t, "the checker found a violation", "%v", f)
 		}
 	}
 	linear := tried
 	linear.FastReclaim = true
 	l := testutil.Linearize(linear)
 	assert.NoError(t, l.Err())
-	for _, f := range testutil.Judge(sure).Findings {
+	for _, f := range testutil.Judge(confirmed).Findings {
 		if again(f) && f.Topic != "s" {
-			assert.Fail(t, "judged", "%v", f)
+			assert.Fail(t, "the checker found a violation", "%v", f)
 		}
 	}
 	looker, err := Dial("looker", s.Addrs(), s.network(), WithLogger(testutil.Logger(t)))
@@ -1549,5 +1563,5 @@ func (s *storm) judge() {
 		assert.Empty(t, r.Findings, "%d: %s", r.Offset, r.Text)
 		records++
 	}
-	t.Logf("%d calls, %d processes, %d records, %d claims lost; %s %s", s.calls.Load(), len(s.all), records, len(s.excused), verdict.Line(), l.Line())
+	t.Logf("%d calls, %d processes, %d records, %d claims lost; %s %s", s.calls.Load(), len(s.all), records, len(s.lostTokens), verdict.Line(), l.Line())
 }

@@ -33,8 +33,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
-// BenchmarkCommit measures Message.Commit on a partition without a broker behind it: Commit does no I/O. ns/op is for one
-// message, and has its part of the reservation that hand-out makes for every 64.
+// BenchmarkCommit measures Message.Commit on a partition that has no broker, since Commit does no I/O.
+// One op is one message. It includes that message's part of the cost of reserving offsets, which
+// delivery does for 64 messages at a time.
 func BenchmarkCommit(b *testing.B) {
 	for _, stuck := range []bool{false, true} {
 		for _, goroutines := range []int{1, 8} {
@@ -51,26 +52,26 @@ func benchmarkCommit(b *testing.B, stuck bool, goroutines int) {
 	b.ReportAllocs()
 	limit := NewConsumerOptions().MaxInFlight
 	if goroutines > 1 {
-		limit = 1_000_000 // the others are not to wait for one that the machine lets stand
+		limit = 1_000_000 // so that no goroutine waits for one that the scheduler has suspended
 	}
 	cl := &claim{key: lease.Key{Topic: "t"}, consumer: unconnectedConsumer(b)}
 	cl.dispatcher.Store(cl.consumer.dispatcher)
 	o := &offsetSource{p: newPartition(cl, 0, start.Position{}, limit), stuck: stuck, held: -1}
 	run := func(more func() bool) {
-		var hand [chunkSize]Message
-		at := len(hand)
+		var chunk [chunkSize]Message
+		at := len(chunk)
 		for more() {
-			if at == len(hand) {
-				o.reserve(&hand)
+			if at == len(chunk) {
+				o.reserve(&chunk)
 				at = 0
 			}
-			if err := hand[at].Commit(); err != nil {
+			if err := chunk[at].Commit(); err != nil {
 				b.Error(err)
 			}
 			at++
 		}
-		for ; at < len(hand); at++ {
-			_ = hand[at].Commit() // or the position would wait for it
+		for ; at < len(chunk); at++ {
+			_ = chunk[at].Commit() // otherwise the committed offset would stop at this message
 		}
 	}
 	used := testenv.CPUTime()
@@ -86,11 +87,11 @@ func benchmarkCommit(b *testing.B, stuck bool, goroutines int) {
 	require.Equal(b, o.next, o.p.position())
 }
 
-// offsetSource hands messages of a partition out, as reading.refill does.
+// offsetSource delivers the offsets of a partition in chunks, as the dispatcher does.
 type offsetSource struct {
 	p     *partition
-	stuck bool  // there is always one that nobody finishes, until the window is full
-	held  int64 // that one; -1: none
+	stuck bool  // always leave one message uncommitted, until the window is full
+	held  int64 // the offset of that message, or -1
 	next  int64
 }
 
@@ -145,16 +146,18 @@ func unconnectedConsumer(b *testing.B) *Consumer {
 	return c
 }
 
-// What a consumer needs beside what MaxBufferedBytes and MaxInFlight count: answers in the works, requests, connections.
+// otherHeap is the memory that a consumer needs besides what MaxBufferedBytes and MaxInFlight limit:
+// responses being processed, requests and connections.
 const otherHeap = 8 << 20
 
 func TestMemoryIsBoundedBehindAStuckMessage(t *testing.T) {
 	grown, bound := memoryBehindAStuckMessage(t, 200_000)
-	t.Logf("heap grown by %d of %d bytes", grown, bound)
+	t.Logf("the heap grew by %d bytes, of %d allowed", grown, bound)
 	assert.LessOrEqual(t, grown, bound)
 }
 
-// BenchmarkMemoryBehindAStuckMessage is the test of that name with ten million messages behind the stuck one.
+// BenchmarkMemoryBehindAStuckMessage repeats TestMemoryIsBoundedBehindAStuckMessage with ten million
+// messages behind the stuck one.
 func BenchmarkMemoryBehindAStuckMessage(b *testing.B) {
 	n := 10_000_000
 	if testing.Short() {
@@ -165,11 +168,12 @@ func BenchmarkMemoryBehindAStuckMessage(b *testing.B) {
 		b.ReportMetric(float64(grown), "heap_bytes")
 		b.ReportMetric(float64(bound), "bound_bytes")
 	}
-	conclude(b, n)
+	reportSampleCount(b, n)
 }
 
-// memoryBehindAStuckMessage reads until a message that is never finished stops its partition, with n behind it, and gives by
-// how much the heap has grown since before the member was made, and what the options allow.
+// memoryBehindAStuckMessage reads a partition of n messages and never commits the first, until
+// MaxInFlight stops delivery. It returns how much the heap has grown since before the member was
+// created, and how much the options allow.
 func memoryBehindAStuckMessage(t testing.TB, n int) (grown, bound int64) {
 	k := newEnv(t)
 	require.NoError(t, k.CreateTopic("t", 1, nil))
@@ -190,17 +194,18 @@ func memoryBehindAStuckMessage(t testing.TB, n int) (grown, bound int64) {
 		}
 	}
 	p := c.running()[0].partitions()[0]
-	waitFor(t, "as much as may be buffered", func() bool {
+	waitFor(t, "the buffer to fill", func() bool {
 		s := p.buffer.Status()
 		return s.Blocked && s.Bytes >= 1<<20
 	})
 	return testenv.LiveHeap() - before, bound
 }
 
-// BenchmarkHandOut measures what a message costs from its batch on: to be checked, decoded, handed out and committed, one
-// partition and one goroutine of the application. No broker is behind it.
+// BenchmarkHandOut measures the cost of one message once its batch has been fetched: checking,
+// decoding, delivering and committing it. It uses one partition, one application goroutine and no
+// broker.
 func BenchmarkHandOut(b *testing.B) {
-	ctx, cancel := context.WithCancel(b.Context()) // as applications have it
+	ctx, cancel := context.WithCancel(b.Context()) // applications use a cancellable context
 	defer cancel()
 	for name, read := range map[string]func(c *Consumer, n int) error{
 		"Batches": func(c *Consumer, n int) error {
@@ -270,14 +275,14 @@ func BenchmarkHandOut(b *testing.B) {
 			return nil
 		},
 	} {
-		b.Run(name, func(b *testing.B) { benchmarkHandOut(b, read, NewConsumerOptions().MaxInFlight) })
+		b.Run(name, func(b *testing.B) { benchmarkDelivery(b, read, NewConsumerOptions().MaxInFlight) })
 		if name == "FetchMessage" {
-			b.Run("StrictOrdering", func(b *testing.B) { benchmarkHandOut(b, read, 1) })
+			b.Run("StrictOrdering", func(b *testing.B) { benchmarkDelivery(b, read, 1) })
 		}
 	}
 }
 
-func benchmarkHandOut(b *testing.B, read func(*Consumer, int) error, maxInFlight int) {
+func benchmarkDelivery(b *testing.B, read func(*Consumer, int) error, maxInFlight int) {
 	b.ReportAllocs()
 	c := unconnectedConsumer(b)
 	cl := &claim{m: c.m, consumer: c, key: lease.Key{Topic: "t"}}
@@ -305,7 +310,7 @@ func benchmarkHandOut(b *testing.B, read func(*Consumer, int) error, maxInFlight
 	c.wg.Wait()
 }
 
-// oneBatch is a record batch with values of 100 bytes.
+// oneBatch returns a record batch of n records with values of 100 bytes.
 func oneBatch(n int) []byte {
 	value := make([]byte, 100)
 	b := kmsg.RecordBatch{Magic: 2, LastOffsetDelta: int32(n - 1), NumRecords: int32(n), FirstTimestamp: 1_700_000_000_000, MaxTimestamp: 1_700_000_000_000}
@@ -318,45 +323,48 @@ func oneBatch(n int) []byte {
 	return testenv.FixChecksum(b.AppendTo(nil))
 }
 
-// The benchmarks of this file give the figures of a group at work on the embedded broker: all members are in this process and
-// share its processors with the broker. An op is a whole series; -short takes a few samples only.
+// The benchmarks below measure a running group on the embedded broker. All members are in this process
+// and share its processors with the broker. One op is a whole series of samples; -short takes only a
+// few.
 
-// BenchmarkHandover measures planned hand-overs of one partition: from the last message at the old owner to the first at the
-// new one. One of two partitions goes to a member that joins, and comes back when it leaves, again and again. The control is the
-// time between two messages of one partition without any hand-over.
+// BenchmarkHandover measures planned handovers of one partition, from the last message at the old owner
+// to the first at the new one. One of two partitions repeatedly moves to a member that joins, and moves
+// back when that member leaves. The control is the time between two messages of one partition without a
+// handover.
 func BenchmarkHandover(b *testing.B) {
-	const ttl = 3 * time.Second // the newcomer waits less for membership to be still; the rest is as with 10 s
+	const ttl = 3 * time.Second // shortens the new member's wait for a stable membership; the rest is the same as with 10 s
 	var joins, leaves, control []time.Duration
 	for range b.N {
 		k := newEnv(b)
 		require.NoError(b, k.CreateTopic("t", 2, nil))
 		tr := newTrace(b)
-		tr.ahead(k, 5_000)
+		tr.produceAhead(k, 5_000)
 		defer tr.read(k, k.process("a", testGroup, ttl))()
-		waitFor(b, "both partitions at the first member", func() bool { return tr.owned("a", some) })
+		waitFor(b, "the first member to own both partitions", func() bool { return tr.owned("a", minMessages) })
 		for range (samples(500) + 1) / 2 {
-			tr.ahead(k, 5_000)
+			tr.produceAhead(k, 5_000)
 			m := k.process("b", testGroup, ttl)
 			stop := tr.read(k, m)
-			waitFor(b, "one at the member that joins", func() bool { return tr.owned("b", some) })
+			waitFor(b, "the new member to own one partition", func() bool { return tr.owned("b", minMessages) })
 			m.Terminate()
 			stop()
-			waitFor(b, "both at the first member again", func() bool { return tr.owned("a", some) })
+			waitFor(b, "the first member to own both partitions again", func() bool { return tr.owned("a", minMessages) })
 		}
 		took := tr.moves()
 		joins, leaves = append(joins, took["b"]...), append(leaves, took["a"]...)
 		control = append(control, tr.gaps...)
 	}
 	all := slices.Concat(joins, leaves)
-	report(b, "", all, 0.5, 0.99, 1)
-	report(b, "joining_", joins, 0.5, 0.99)
-	report(b, "leaving_", leaves, 0.5, 0.99)
-	report(b, "control_", control, 0.5, 0.99, 1)
-	conclude(b, len(all))
+	reportQuantiles(b, "", all, 0.5, 0.99, 1)
+	reportQuantiles(b, "joining_", joins, 0.5, 0.99)
+	reportQuantiles(b, "leaving_", leaves, 0.5, 0.99)
+	reportQuantiles(b, "control_", control, 0.5, 0.99, 1)
+	reportSampleCount(b, len(all))
 }
 
-// BenchmarkFailover measures how much later than a ttl after the crash of its owner the first message of a partition
-// comes out at the survivor. Negative: a lease is counted from its last heartbeat, which is older than the crash.
+// BenchmarkFailover measures the time from the crash of a partition's owner to the first message at the
+// survivor, minus the TTL. The result can be negative, because a lease counts from the last heartbeat,
+// which precedes the crash.
 func BenchmarkFailover(b *testing.B) {
 	const ttl = time.Second
 	var beyond []time.Duration
@@ -366,34 +374,34 @@ func BenchmarkFailover(b *testing.B) {
 		tr := newTrace(b)
 		defer tr.read(k, k.process("survivor", testGroup, ttl))()
 		for i := range samples(20) {
-			tr.ahead(k, 20_000)
-			waitFor(b, "both partitions at the survivor", func() bool { return tr.owned("survivor", some) })
+			tr.produceAhead(k, 20_000)
+			waitFor(b, "the survivor to own both partitions", func() bool { return tr.owned("survivor", minMessages) })
 			victim := fmt.Sprint("victim", i)
-			messages := some * (1 + i) // so that it crashes anywhere between two heartbeats
+			messages := minMessages * (1 + i) // varies where the crash falls between two heartbeats
 			m := k.process(victim, testGroup, ttl)
 			stop := tr.read(k, m)
-			waitFor(b, "one at the victim", func() bool { return tr.owned(victim, messages) })
+			waitFor(b, "the victim to own one partition", func() bool { return tr.owned(victim, messages) })
 			at := time.Since(tr.origin)
 			k.crash(m)
 			stop()
-			waitFor(b, "its partition at the survivor", func() bool { return tr.owner(moved).who == "survivor" })
-			beyond = append(beyond, tr.owner(moved).first-at-ttl)
+			waitFor(b, "the survivor to take over the victim's partition", func() bool { return tr.owner(movedPartition).client == "survivor" })
+			beyond = append(beyond, tr.owner(movedPartition).first-at-ttl)
 			abandon(m)
 		}
 	}
-	report(b, "beyond_ttl_", beyond, 0.5, 1)
-	conclude(b, len(beyond))
+	reportQuantiles(b, "beyond_ttl_", beyond, 0.5, 1)
+	reportSampleCount(b, len(beyond))
 }
 
-// abandon ends a member that is cut off, and does not wait for what cannot come.
+// abandon closes a member that is disconnected, without waiting for the brokers.
 func abandon(m *Marshaler) {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
-	_ = m.Close(ctx) // it cannot say goodbye
+	_ = m.Close(ctx) // the member cannot write its Leave record
 }
 
-// BenchmarkJoin measures how long it takes a fifth member, from NewMarshaler on, to read its share of 12 partitions, with
-// the default lease.
+// BenchmarkJoin measures how long a fifth member takes from NewMarshaler until it reads its assignment
+// out of 12 partitions, with the default lease.
 func BenchmarkJoin(b *testing.B) {
 	var took []time.Duration
 	for range b.N {
@@ -404,30 +412,31 @@ func BenchmarkJoin(b *testing.B) {
 			consumers = append(consumers, k.consumer(k.process(fmt.Sprint("m", i), testGroup, 0), ConsumerOptions{}, "t"))
 		}
 		for range samples(10) {
-			waitFor(b, "three each", func() bool { return allRead(consumers, 3) })
+			waitFor(b, "three partitions for each member", func() bool { return allDeliver(consumers, 3) })
 			begun := time.Now()
 			m := k.process("joining", testGroup, 0)
 			c := k.consumer(m, ConsumerOptions{}, "t")
-			waitFor(b, "its share", func() bool { return reads(c) == 2 })
+			waitFor(b, "the new member's two partitions", func() bool { return deliveringPartitions(c) == 2 })
 			took = append(took, time.Since(begun))
 			m.Terminate()
 		}
 	}
-	report(b, "share_", took, 0.5, 1)
-	conclude(b, len(took))
+	reportQuantiles(b, "share_", took, 0.5, 1)
+	reportSampleCount(b, len(took))
 }
 
-func allRead(consumers []*Consumer, partitions int) bool {
+func allDeliver(consumers []*Consumer, partitions int) bool {
 	for _, c := range consumers {
-		if reads(c) != partitions {
+		if deliveringPartitions(c) != partitions {
 			return false
 		}
 	}
 	return true
 }
 
-// BenchmarkColdClaim measures how long it takes until all of 1,000 partitions are read that nobody had before: by one
-// process from NewConsumer on, and by ten that are started together, from their NewMarshaler on, until each has its hundred.
+// BenchmarkColdClaim measures how long it takes until 1,000 partitions that never had an owner are all
+// being read. "One" times a single process from NewConsumer. "Ten" times ten processes that start
+// together, from NewMarshaler until each has 100 partitions.
 func BenchmarkColdClaim(b *testing.B) {
 	const partitions = 1000
 	b.Run("One", func(b *testing.B) {
@@ -439,13 +448,13 @@ func BenchmarkColdClaim(b *testing.B) {
 				m := k.process("m", fmt.Sprint("group", i), 0)
 				begun := time.Now()
 				c := k.consumer(m, ConsumerOptions{}, "t")
-				waitFor(b, "everything", func() bool { return reads(c) == partitions })
+				waitFor(b, "all partitions", func() bool { return deliveringPartitions(c) == partitions })
 				took = append(took, time.Since(begun))
 				m.Terminate()
 			}
 		}
-		report(b, "held_", took, 0.5, 1)
-		conclude(b, len(took))
+		reportQuantiles(b, "held_", took, 0.5, 1)
+		reportSampleCount(b, len(took))
 	})
 	b.Run("Ten", func(b *testing.B) {
 		const members = 10
@@ -457,12 +466,12 @@ func BenchmarkColdClaim(b *testing.B) {
 				took = append(took, k.startTogether(members, partitions, fmt.Sprint("group", i)))
 			}
 		}
-		report(b, "balanced_", took, 0.5, 1)
-		conclude(b, len(took))
+		reportQuantiles(b, "balanced_", took, 0.5, 1)
+		reportSampleCount(b, len(took))
 	})
 }
 
-// startTogether starts members at the same time and gives the time until each reads its share.
+// startTogether starts members at the same time and returns how long it takes until each reads its assignment.
 func (b *testEnv) startTogether(members, partitions int, group string) time.Duration {
 	ms, consumers, errs := make([]*Marshaler, members), make([]*Consumer, members), make([]error, members)
 	var starting, ending sync.WaitGroup
@@ -481,7 +490,7 @@ func (b *testEnv) startTogether(members, partitions int, group string) time.Dura
 		}
 		require.NoError(b.t, errs[i])
 	}
-	waitFor(b.t, "balance", func() bool { return allRead(consumers, partitions/members) })
+	waitFor(b.t, "a balanced assignment", func() bool { return allDeliver(consumers, partitions/members) })
 	took := time.Since(begun)
 	for _, m := range ms {
 		ending.Go(m.Terminate)
@@ -490,8 +499,8 @@ func (b *testEnv) startTogether(members, partitions int, group string) time.Dura
 	return took
 }
 
-// BenchmarkIdleTraffic measures what a settled member with 100 partitions and nothing to read writes to the coordination
-// topic, with the default lease: bytes as the broker stores them.
+// BenchmarkIdleTraffic measures how much an idle member with 100 partitions writes to the coordination
+// topic, with the default lease. It counts bytes as the broker stores them.
 func BenchmarkIdleTraffic(b *testing.B) {
 	var records, bytes float64
 	var spent time.Duration
@@ -500,7 +509,7 @@ func BenchmarkIdleTraffic(b *testing.B) {
 		require.NoError(b, k.CreateTopic("t", 100, nil))
 		m := k.process("m", testGroup, 0)
 		c := k.consumer(m, ConsumerOptions{}, "t")
-		waitFor(b, "all partitions", func() bool { return reads(c) == 100 })
+		waitFor(b, "all partitions", func() bool { return deliveringPartitions(c) == 100 })
 		require.NoError(b, c.Flush(within(b, patience)))
 		size := func() (int64, int64) {
 			p := k.Kfake().PartitionInfo(MarshalTopic, lease.ShardOf(testGroup))
@@ -512,24 +521,24 @@ func BenchmarkIdleTraffic(b *testing.B) {
 			at, total := size()
 			return time.Now(), at, total
 		}
-		begun, from, fromBytes := next(from + 2) // the first may be due to what went before
+		begun, from, fromBytes := next(from + 2) // the first record may be left over from the setup
 		ended, to, toBytes := next(from + int64(samples(11)))
 		records, bytes, spent = records+float64(to-from), bytes+float64(toBytes-fromBytes), spent+ended.Sub(begun)
 	}
 	b.ReportMetric(records/spent.Minutes(), "records/min")
 	b.ReportMetric(bytes/spent.Minutes(), "bytes/min")
 	b.ReportMetric(spent.Seconds(), "measured_s")
-	conclude(b, int(records))
+	reportSampleCount(b, int(records))
 }
 
-// quantile of sorted times, q from 0 to 1: the smallest that so large a part of all is not above.
+// quantile returns the q-quantile of sorted, for q from 0 to 1, by the nearest-rank method.
 func quantile(sorted []time.Duration, q float64) time.Duration {
 	i := int(math.Ceil(q*float64(len(sorted)))) - 1
 	return sorted[min(max(i, 0), len(sorted)-1)]
 }
 
-// report gives quantiles of times as figures, in ms: "<name>p50_ms" and so on.
-func report(b *testing.B, name string, times []time.Duration, quantiles ...float64) {
+// reportQuantiles reports quantiles of times as metrics in milliseconds, named "<name>p50_ms" and so on.
+func reportQuantiles(b *testing.B, name string, times []time.Duration, quantiles ...float64) {
 	b.Helper()
 	require.NotEmpty(b, times, name)
 	sorted := slices.Sorted(slices.Values(times))
@@ -542,9 +551,9 @@ func report(b *testing.B, name string, times []time.Duration, quantiles ...float
 	}
 }
 
-// conclude reports how many samples there are and how busy the machine is, and drops what one op took: here an op is the
-// whole series of samples.
-func conclude(b *testing.B, n int) {
+// reportSampleCount reports the number of samples and the machine's load. It suppresses ns/op, because
+// one op is a whole series of samples.
+func reportSampleCount(b *testing.B, n int) {
 	b.ReportMetric(float64(n), "n")
 	b.ReportMetric(0, "ns/op")
 	if text, err := os.ReadFile("/proc/loadavg"); err == nil {
@@ -554,7 +563,7 @@ func conclude(b *testing.B, n int) {
 	}
 }
 
-// samples is how many samples a figure is taken from; few with -short, to see that its benchmark works.
+// samples returns how many samples to take: n, or with -short just enough to check that the benchmark works.
 func samples(n int) int {
 	if testing.Short() {
 		return min(n, 4)
@@ -562,8 +571,7 @@ func samples(n int) int {
 	return n
 }
 
-// process makes a member that logs nothing, of a group of its own choice. What is measured is said by the caller; a
-// lease of 0 is the default one.
+// process starts a member of the given group that logs nothing. A ttl of 0 selects the default lease.
 func (b *testEnv) process(client, group string, ttl time.Duration) *Marshaler {
 	b.t.Helper()
 	m, err := b.dial(client, group, ttl)
@@ -578,7 +586,7 @@ func (b *testEnv) dial(client, group string, ttl time.Duration) (*Marshaler, err
 	return NewMarshaler(client, group, b.Addrs(), b.network(), WithLease(ttl, 0), WithLogger(quiet))
 }
 
-// waitFor looks again and again until a condition holds. It is for work that takes seconds.
+// waitFor polls a condition for up to a minute. Use it for work that takes seconds.
 func waitFor(t testing.TB, what string, ok func() bool) {
 	t.Helper()
 	limit, again := time.NewTimer(time.Minute), time.NewTicker(time.Millisecond)
@@ -588,13 +596,14 @@ func waitFor(t testing.TB, what string, ok func() bool) {
 		select {
 		case <-again.C:
 		case <-limit.C:
-			require.FailNow(t, "waited in vain for "+what)
+			require.FailNow(t, "timed out waiting for: "+what)
 		}
 	}
 }
 
-// reads counts the partitions that a consumer hands messages out of: claimed, begun, and not being handed over.
-func reads(c *Consumer) int {
+// deliveringPartitions counts the partitions that a consumer delivers from: those that are claimed,
+// started and not being handed over.
+func deliveringPartitions(c *Consumer) int {
 	n := 0
 	for _, cl := range c.running() {
 		if cl.open.Load() {
@@ -604,52 +613,54 @@ func reads(c *Consumer) int {
 	return n
 }
 
-// tenure is all that was handed out of a partition under one token. Times count from the beginning of the trace; a
-// message is handed out when the call that gave it has returned, as testutil.Judge has it.
+// tenure summarizes the messages of a partition that were delivered under one token. Times count from
+// the start of the trace. As in testutil.Judge, a message is delivered when the call that received it
+// returns.
 type tenure struct {
-	who         string
+	client      string
 	token       int64
 	from, next  int64 // offsets
 	first, last time.Duration
 	count       int
 }
 
-// trace remembers who was handed what, and when.
+// trace records which member received which messages, and when.
 type trace struct {
 	t      testing.TB
 	origin time.Time
 
 	mu      sync.Mutex
-	tenures map[int32][]tenure // by partition, in the order of time
-	gaps    []time.Duration    // between messages of one partition that one owner got one after the other
+	tenures map[int32][]tenure // by partition, oldest first
+	gaps    []time.Duration    // between consecutive messages of one partition at the same owner
 }
 
 func newTrace(t testing.TB) *trace {
 	return &trace{t: t, origin: time.Now(), tenures: map[int32][]tenure{}}
 }
 
-// workers is how many goroutines read a consumer, and rest what each does after a message.
+// workers goroutines read from each consumer, and each sleeps for handlerTime after a message.
 const (
-	workers = 4
-	rest    = time.Millisecond
+	workers     = 4
+	handlerTime = time.Millisecond
 )
 
-// read has a new consumer's messages noted and committed by workers that rest after each, until the consumer ends or stop is
-// called, which waits for them. One message of a partition is in flight at most, or they would be noted out of order.
+// read starts a consumer, and workers that record and commit its messages. They run until the consumer
+// terminates or stop is called, which waits for them. At most one message of a partition is in flight,
+// so that messages are recorded in order.
 func (tr *trace) read(b *testEnv, m *Marshaler) (stop func()) {
-	c, who := b.consumer(m, ConsumerOptions{MaxInFlight: 1}, "t"), m.ClientID()
+	c, client := b.consumer(m, ConsumerOptions{MaxInFlight: 1}, "t"), m.ClientID()
 	ctx, cancel := context.WithCancel(context.Background())
 	var working sync.WaitGroup
 	for range workers {
-		working.Go(func() { tr.work(ctx, who, c) })
+		working.Go(func() { tr.work(ctx, client, c) })
 	}
 	stop = func() { cancel(); working.Wait() }
 	tr.t.Cleanup(stop)
 	return stop
 }
 
-func (tr *trace) work(ctx context.Context, who string, c *Consumer) {
-	resting := time.NewTimer(rest)
+func (tr *trace) work(ctx context.Context, client string, c *Consumer) {
+	resting := time.NewTimer(handlerTime)
 	defer resting.Stop()
 	for ctx.Err() == nil {
 		m, err := c.FetchMessage(ctx)
@@ -659,9 +670,9 @@ func (tr *trace) work(ctx context.Context, who string, c *Consumer) {
 		case err != nil:
 			continue
 		}
-		tr.note(who, m, time.Since(tr.origin))
-		_ = m.Commit() // refused where the claim was lost: who has it now begins there again
-		resting.Reset(rest)
+		tr.note(client, m, time.Since(tr.origin))
+		_ = m.Commit() // fails if the claim was lost, and the next owner then redelivers the message
+		resting.Reset(handlerTime)
 		select {
 		case <-resting.C:
 		case <-ctx.Done():
@@ -669,7 +680,7 @@ func (tr *trace) work(ctx context.Context, who string, c *Consumer) {
 	}
 }
 
-func (tr *trace) note(who string, m *Message, at time.Duration) {
+func (tr *trace) note(client string, m *Message, at time.Duration) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	all := tr.tenures[m.Partition]
@@ -679,10 +690,10 @@ func (tr *trace) note(who string, m *Message, at time.Duration) {
 		all[n-1].count++
 		return
 	}
-	tr.tenures[m.Partition] = append(all, tenure{who: who, token: m.Token(), from: m.Offset, next: m.Offset + 1, first: at, last: at, count: 1})
+	tr.tenures[m.Partition] = append(all, tenure{client: client, token: m.Token(), from: m.Offset, next: m.Offset + 1, first: at, last: at, count: 1})
 }
 
-// owner is who was handed the newest message of a partition.
+// owner returns the latest tenure of a partition.
 func (tr *trace) owner(partition int32) tenure {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
@@ -692,22 +703,25 @@ func (tr *trace) owner(partition int32) tenure {
 	return tenure{}
 }
 
-// moved is the partition that the members of these figures take from each other. They have two, of which a plan takes the newest
-// lease, and among equals the one with the larger number; the other stays, and is empty, so that nothing keeps the workers busy
-// when a message of this one comes.
-const moved = 1
+// movedPartition is the partition that moves between members in these benchmarks. The topic has two.
+// The planner moves the one with the newest lease, or on a tie the one with the higher number. The
+// other partition stays, and is empty, so that the workers are idle when a message of movedPartition
+// arrives.
+const movedPartition = 1
 
-// some is how many messages an owner of the moved partition is handed at least: it is well in the middle of its work then.
-const some = 50
+// minMessages is how many messages an owner of movedPartition receives before the partition moves
+// again, so that it moves in the middle of steady work.
+const minMessages = 50
 
-// owned tells whether the newest owner of the moved partition is who, and was handed so many messages of it.
-func (tr *trace) owned(who string, messages int) bool {
-	t := tr.owner(moved)
-	return t.who == who && t.count >= messages
+// owned reports whether client is the latest owner of movedPartition, and has received at least that
+// many messages from it.
+func (tr *trace) owned(client string, messages int) bool {
+	t := tr.owner(movedPartition)
+	return t.client == client && t.count >= messages
 }
 
-// moves gives the times from the last message at one owner to the first at the next, by the name of the next, and fails where a
-// message was skipped or came twice.
+// moves returns the times from the last message at one owner to the first at the next, keyed by the
+// next owner's client ID. It fails if a message was skipped or delivered twice.
 func (tr *trace) moves() map[string][]time.Duration {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
@@ -716,28 +730,29 @@ func (tr *trace) moves() map[string][]time.Duration {
 		for i := 1; i < len(all); i++ {
 			x, y := all[i-1], all[i]
 			require.Greater(tr.t, y.token, x.token, "partition %d", p)
-			require.Equal(tr.t, x.next, y.from, "partition %d, from %s to %s", p, x.who, y.who)
-			if x.who != y.who {
-				took[y.who] = append(took[y.who], y.first-x.last)
+			require.Equal(tr.t, x.next, y.from, "partition %d, from %s to %s", p, x.client, y.client)
+			if x.client != y.client {
+				took[y.client] = append(took[y.client], y.first-x.last)
 			}
 		}
 	}
 	return took
 }
 
-// ahead keeps some messages before the readers of the moved partition, in batches of a hundred as a producer that lingers a
-// little writes them: its rhythm must not be what is measured.
-func (tr *trace) ahead(b *testEnv, least int64) {
-	_, end, err := b.Offsets("t", moved)
+// produceAhead keeps at least least unread messages in movedPartition, so that the benchmark does not
+// measure the producer's pace. It writes batches of 100, as a producer with a short linger time would.
+func (tr *trace) produceAhead(b *testEnv, least int64) {
+	_, end, err := b.Offsets("t", movedPartition)
 	require.NoError(tr.t, err)
-	for ; end < tr.owner(moved).next+least; end += 100 {
-		_, err := b.Fill("t", moved, 100, 100)
+	for ; end < tr.owner(movedPartition).next+least; end += 100 {
+		_, err := b.Fill("t", movedPartition, 100, 100)
 		require.NoError(tr.t, err)
 	}
 }
 
-// replayLog writes n messages of a busy group: 20 instances on 1,000 partitions, 90 % of the records heartbeats with three
-// positions, the others hand-overs, claims, changed interests and probes.
+// replayLog returns n coordination records of a busy group with 20 instances and 1,000 partitions. 90%
+// of the records are heartbeats with three committed offsets. The others are handovers, claims,
+// subscription changes and probes.
 func replayLog(t testing.TB, n int) (values [][]byte) {
 	r := rand.New(rand.NewPCG(1, 1))
 	topics := []string{"orders", "payments", "shipments", "page-views", "audit"}
@@ -820,7 +835,8 @@ func replayLog(t testing.TB, n int) (values [][]byte) {
 	return values
 }
 
-// BenchmarkReplay decodes and applies a group's log, as a process does that starts. One op is one record.
+// BenchmarkReplay decodes and applies a group's coordination records, as a process does at startup. One
+// op is one record.
 func BenchmarkReplay(b *testing.B) {
 	values := replayLog(b, 50_000)
 	var d wire.Decoder

@@ -13,7 +13,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestAClaimGoesOnWhereOthersHaveReadSoFar(t *testing.T) {
+func TestClaimResumesAfterMessagesAlreadyDelivered(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 300)
@@ -21,12 +21,12 @@ func TestAClaimGoesOnWhereOthersHaveReadSoFar(t *testing.T) {
 		first, err := c.FetchMessage(within(t, patience))
 		require.NoError(t, err)
 		require.NoError(t, first.Commit())
-		second, err := c.FetchMessage(within(t, patience)) // more of them are in hand now
+		second, err := c.FetchMessage(within(t, patience)) // the dispatcher has reserved further messages by now
 		require.NoError(t, err)
 		messages := c.ConsumeChannel()
-		eventually(t, "an offer", func() bool { return c.dispatcher.offering() == 2 })
+		eventually(t, "a message in the channel", func() bool { return c.dispatcher.offering() == 2 })
 		claim := claimed(t, c)
-		assert.EqualValues(t, 1, claim.Start, "that one is not finished")
+		assert.EqualValues(t, 1, claim.Start, "offset 1 is still uncommitted")
 		ms := take(t, claim, 298)
 		for i, m := range ms {
 			require.EqualValues(t, i+2, m.Offset)
@@ -34,7 +34,7 @@ func TestAClaimGoesOnWhereOthersHaveReadSoFar(t *testing.T) {
 		}
 		select {
 		case m := <-messages:
-			assert.Fail(t, "handed out twice", "%d", m.Offset)
+			assert.Fail(t, "a message was delivered twice", "%d", m.Offset)
 		default:
 		}
 		require.NoError(t, second.Commit())
@@ -43,12 +43,12 @@ func TestAClaimGoesOnWhereOthersHaveReadSoFar(t *testing.T) {
 	})
 }
 
-func TestAClaimHasWhatWasFetchedBeforeItWasYielded(t *testing.T) {
+func TestClaimDeliversMessagesFetchedBeforeItWasYielded(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)
 		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
-		eventually(t, "all of it fetched", func() bool {
+		eventually(t, "all messages to be fetched", func() bool {
 			parts := c.startedPartitions()
 			if len(parts) == 0 {
 				return false
@@ -79,18 +79,18 @@ func TestReleaseWhileDrainingHandsOverAtOnce(t *testing.T) {
 		k2 := collect(t, b.consumer(m2, ConsumerOptions{}, "t"))
 		for range 2 {
 			var id int32
-			eventually(t, "one that is to be handed over", func() bool {
+			eventually(t, "a claim that is draining", func() bool {
 				id = (id + 1) % 4
 				return claims[id] != nil && testenv.IsClosed(claims[id].Draining())
 			})
 			require.NoError(t, claims[id].Release(within(t, patience), 6))
-			eventually(t, "the rest at the other", func() bool { return len(k2.offsets("t", id)) == 4 })
+			eventually(t, "the new owner to read the remaining messages", func() bool { return len(k2.offsets("t", id)) == 4 })
 			assert.EqualValues(t, 6, k2.offsets("t", id)[0])
 			delete(claims, id)
 		}
 		m1.group.mu.Lock()
 		for id := range int32(4) {
-			assert.False(t, m1.group.Log().World().HasMark(lease.Key{Topic: "t", Partition: id}), "nobody is unfit")
+			assert.False(t, m1.group.Log().World().HasMark(lease.Key{Topic: "t", Partition: id}), "no member must be marked unfit")
 		}
 		m1.group.mu.Unlock()
 		for _, claim := range claims {
@@ -99,7 +99,7 @@ func TestReleaseWhileDrainingHandsOverAtOnce(t *testing.T) {
 	})
 }
 
-func TestTerminateWithReleaseDrainsGivenClaims(t *testing.T) {
+func TestTerminateWithReleaseDrainsYieldedClaims(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)
@@ -117,13 +117,13 @@ func TestTerminateWithReleaseDrainsGivenClaims(t *testing.T) {
 		assert.True(t, <-done)
 		assert.ErrorIs(t, context.Cause(claim.Context()), ErrClaimLost)
 		for range c.Claims(context.Background()) {
-			assert.Fail(t, "it has ended")
+			assert.Fail(t, "Claims yielded a claim after Terminate")
 		}
 		assert.EqualValues(t, 4, m.GetLastPartitionClaim("t", 0).LastOffset)
 	})
 }
 
-func TestASuspendedClaimGoesOnWhenItsLeaseIsConfirmed(t *testing.T) {
+func TestSuspendedClaimResumesWhenItsLeaseIsConfirmed(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)
@@ -132,20 +132,20 @@ func TestASuspendedClaimGoesOnWhenItsLeaseIsConfirmed(t *testing.T) {
 		claim := claimed(t, c)
 		require.NoError(t, take(t, claim, 1)[0].Commit())
 		f := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Drop})
-		eventually(t, "trust that ends", func() bool { return !m.leaseValid() })
+		eventually(t, "the lease to become invalid", func() bool { return !m.leaseValid() })
 		got := make(chan *Message, 1)
 		m.wg.Go(func() { got <- take(t, claim, 1)[0] })
-		eventually(t, "somebody who waits", func() bool {
+		eventually(t, "the reader to block", func() bool {
 			return claim.dispatcher.waiters.Load() > 0
 		})
-		require.NoError(t, claim.Context().Err(), "a suspension is no loss")
+		require.NoError(t, claim.Context().Err(), "a suspension must not end the claim")
 		f.Remove()
 		assert.EqualValues(t, 1, (<-got).Offset)
 		require.NoError(t, claim.Progress(within(t, patience), 2))
 	})
 }
 
-func TestOfTwoWhoClaimByHandOneGetsIt(t *testing.T) {
+func TestManualClaimHasOneWinner(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		ms := []*Marshaler{b.marshaler("a"), b.marshaler("b")}
@@ -168,7 +168,7 @@ func TestOfTwoWhoClaimByHandOneGetsIt(t *testing.T) {
 	})
 }
 
-func TestMessagesOfAClaimByHandAreFetchedOnceSomebodyWantsThem(t *testing.T) {
+func TestManualClaimFetchesOnlyOnceMessagesIsCalled(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 20)
@@ -177,7 +177,7 @@ func TestMessagesOfAClaimByHandAreFetchedOnceSomebodyWantsThem(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, c.Progress(within(t, patience), 5))
 		p := c.claim.partitions()[0]
-		assert.EqualValues(t, -1, p.buffer.Status().End, "nothing was fetched")
+		assert.EqualValues(t, -1, p.buffer.Status().End, "nothing must be fetched yet")
 		want := int64(5)
 		for msg, err := range c.Messages(within(t, patience)) {
 			require.NoError(t, err)
@@ -193,14 +193,14 @@ func TestMessagesOfAClaimByHandAreFetchedOnceSomebodyWantsThem(t *testing.T) {
 	})
 }
 
-func TestProgressPastWhatIsBufferedGivesItsRoomBack(t *testing.T) {
+func TestProgressPastBufferedMessagesFreesTheBuffer(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 5000)
 		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
 		claim := claimed(t, c)
 		p := claim.claim.partitions()[0]
-		eventually(t, "all buffered", func() bool {
+		eventually(t, "all messages to be buffered", func() bool {
 			return p.buffer.Status().Next == 5000
 		})
 		require.NoError(t, claim.Progress(within(t, patience), 4999))
@@ -209,20 +209,20 @@ func TestProgressPastWhatIsBufferedGivesItsRoomBack(t *testing.T) {
 	})
 }
 
-func TestAClaimThatEndsWhileItBeginsIsForgotten(t *testing.T) {
+func TestClaimThatEndsWhileStartingIsNotYielded(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)
 		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
-		eventually(t, "it has begun", func() bool {
+		eventually(t, "the claim to start", func() bool {
 			c.dispatcher.mu.Lock()
 			defer c.dispatcher.mu.Unlock()
 			return len(c.dispatcher.unyielded) == 1
 		})
 		cl := c.running()[0]
 		require.NoError(t, c.Seek(within(t, patience), "t", 0, 5))
-		eventually(t, "it has ended", cl.isOver)
-		c.dispatcher.list(cl) // as who began it does a moment later
+		eventually(t, "the claim to end", cl.isOver)
+		c.dispatcher.list(cl) // as the goroutine that started the claim would, a moment later
 		c.dispatcher.mu.Lock()
 		defer c.dispatcher.mu.Unlock()
 		assert.NotContains(t, c.dispatcher.unyielded, cl)

@@ -25,7 +25,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestAProblemReachesAReaderThatAlwaysHasSomethingToRead(t *testing.T) {
+func TestPartitionErrorIsReturnedAheadOfBufferedMessages(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 2, nil))
@@ -33,18 +33,18 @@ func TestAProblemReachesAReaderThatAlwaysHasSomethingToRead(t *testing.T) {
 		b.OnBatch("t", 1, testenv.ChangeBatchAt(0, func(b []byte) []byte { b[len(b)-1] ^= 1; return b }))
 		c := b.consumer(b.marshaler("a"), ConsumerOptions{DrainTimeout: time.Millisecond}, "t")
 		msg, err := c.FetchMessage(within(t, patience))
-		for err != nil { // the broken one began first
+		for err != nil { // the corrupt partition started first
 			msg, err = c.FetchMessage(within(t, patience))
 		}
 		require.Zero(t, msg.Partition)
-		eventually(t, "a problem", func() bool {
+		eventually(t, "a partition error", func() bool {
 			c.dispatcher.mu.Lock()
 			defer c.dispatcher.mu.Unlock()
 			return len(c.dispatcher.problems) > 0
 		})
 		_, err = c.FetchMessage(within(t, patience))
 		var problem *PartitionError
-		require.ErrorAs(t, err, &problem, "though 999 messages are there")
+		require.ErrorAs(t, err, &problem, "the error must come before the 999 remaining messages")
 		assert.EqualValues(t, 1, problem.Partition)
 		msg, err = c.FetchMessage(within(t, patience))
 		require.NoError(t, err)
@@ -52,11 +52,12 @@ func TestAProblemReachesAReaderThatAlwaysHasSomethingToRead(t *testing.T) {
 	})
 }
 
-// A pump that cannot get rid of its message, and an application that goes on committing what it has, hold up nothing.
+// The application stops receiving from ConsumeChannel while a message waits there, and keeps committing
+// the messages that it has. No call may block.
 func TestUnreadChannelBlocksNothingAndCommitsAreDurable(t *testing.T) {
 	for name, end := range map[string]func(c *Consumer) bool{
 		"with release":       func(c *Consumer) bool { return c.Terminate(true) },
-		"to be resumed":      func(c *Consumer) bool { return c.Terminate(false) },
+		"without release":    func(c *Consumer) bool { return c.Terminate(false) },
 		"with the marshaler": func(c *Consumer) bool { return c.m.Close(context.Background()) == nil },
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
@@ -64,14 +65,14 @@ func TestUnreadChannelBlocksNothingAndCommitsAreDurable(t *testing.T) {
 			b.ProduceNumbered("t", 4, 0, 100)
 			m := b.marshaler("a")
 			c := b.consumer(m, ConsumerOptions{DrainTimeout: time.Minute}, "t")
-			eventually(t, "all", func() bool { return len(c.Stats().Partitions) == 4 })
+			eventually(t, "all partitions to start", func() bool { return len(c.Stats().Partitions) == 4 })
 			var held []*Message
 			for msg := range c.ConsumeChannel() {
-				if held = append(held, msg); len(held) == 250 { // of three partitions, and a few more
+				if held = append(held, msg); len(held) == 250 { // spans at least three partitions
 					break
 				}
 			}
-			eventually(t, "the next one is offered", func() bool { m := offer(c.dispatcher); return m != nil && m != held[len(held)-1] })
+			eventually(t, "the next message in the channel", func() bool { m := offer(c.dispatcher); return m != nil && m != held[len(held)-1] })
 			var wg sync.WaitGroup
 			call := func(what string, f func()) {
 				wg.Go(func() {
@@ -80,7 +81,7 @@ func TestUnreadChannelBlocksNothingAndCommitsAreDurable(t *testing.T) {
 					assert.Less(t, time.Since(began), 2*time.Second, what)
 				})
 			}
-			next := map[int32]int64{} // behind the last that was accepted
+			next := map[int32]int64{} // the offset after the last successful commit
 			ctx := within(t, patience)
 			call("Commit", func() {
 				for _, msg := range held {
@@ -92,7 +93,7 @@ func TestUnreadChannelBlocksNothingAndCommitsAreDurable(t *testing.T) {
 				}
 			})
 			call("Terminate", func() { assert.True(t, end(c)) })
-			call("Flush", func() { _ = c.Flush(ctx) }) // ErrTerminated if it comes late
+			call("Flush", func() { _ = c.Flush(ctx) }) // returns ErrTerminated if the consumer has already terminated
 			call("GetCurrentLag", func() { c.GetCurrentLag() })
 			call("PrintState", func() { c.PrintState(); m.PrintState() })
 			wg.Wait()
@@ -121,14 +122,14 @@ func TestUnusedGroupsAreForgotten(t *testing.T) {
 			two, err := cluster.NewMarshaler("b", group)
 			require.NoError(t, err)
 			one.Terminate()
-			assert.Equal(t, 1, kept(), "somebody uses it")
+			assert.Equal(t, 1, kept(), "the other member still uses the group")
 			two.Terminate()
 			assert.Zero(t, kept())
 		}
 	})
 }
 
-func TestATopicRecreatedWhileAPartitionBeginsIsReadInItsNewLife(t *testing.T) {
+func TestTopicRecreatedWhileAPartitionStartsIsReadUnderItsNewID(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -146,11 +147,11 @@ func TestATopicRecreatedWhileAPartitionBeginsIsReadInItsNewLife(t *testing.T) {
 		require.NoError(t, b.RecreateTopic("t", 1, nil))
 		b.ProduceNumbered("t", 1, 100, 10)
 		var p *partition
-		eventually(t, "its new life", func() bool { p = begun(); return p != nil && p.topicID != old.topicID })
+		eventually(t, "the new topic ID", func() bool { p = begun(); return p != nil && p.topicID != old.topicID })
 		c.m.group.mu.Lock()
 		p.claim.restart(ErrClaimLost)
 		c.m.group.mu.Unlock()
-		startingClaim{p.claim, &startHost{c: c}}.Begin(0, start.Position{TopicID: old.topicID}, false) // as a starter does that has asked for the offset before
+		startingClaim{p.claim, &startHost{c: c}}.Begin(0, start.Position{TopicID: old.topicID}, false) // as a starter would that looked up the offset before the topic was re-created
 		c.starter.Wake()
 		msg, err := c.FetchMessage(within(t, patience))
 		require.NoError(t, err)
@@ -159,12 +160,12 @@ func TestATopicRecreatedWhileAPartitionBeginsIsReadInItsNewLife(t *testing.T) {
 	})
 }
 
-func TestKeysStayKeptWhateverElseIsWantedWhileTheirConsumerFlushes(t *testing.T) {
+func TestTerminateKeepsPartitionsWhileAnotherConsumerSubscribes(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t", "u")
 		m := b.marshaler("a", WithLease(10*time.Second, 0))
 		c := b.consumer(m, ConsumerOptions{RestartGrace: time.Minute, CommitInterval: 20 * time.Millisecond}, "t")
-		eventually(t, "all", func() bool { return holds(m) == 4 && len(c.running()) == 4 })
+		eventually(t, "all partitions to be claimed", func() bool { return holds(m) == 4 && len(c.running()) == 4 })
 		before := m.State().Keys
 		b.ProduceNumbered("t", 4, 0, 1)
 		msg, err := c.FetchMessage(within(t, patience))
@@ -174,11 +175,11 @@ func TestKeysStayKeptWhateverElseIsWantedWhileTheirConsumerFlushes(t *testing.T)
 		require.NoError(t, f.Wait(within(t, patience), 1))
 		var wg sync.WaitGroup
 		wg.Go(func() { c.Terminate(false) })
-		eventually(t, "a consumer that flushes", c.Terminated)
+		eventually(t, "the consumer to start its final flush", c.Terminated)
 		_, err = m.NewConsumer([]string{"t"}, ConsumerOptions{})
 		assert.ErrorIs(t, err, ErrAlreadyConsuming)
 		b.consumer(m, ConsumerOptions{}, "u")
-		eventually(t, "the other topic too", func() bool {
+		eventually(t, "the other topic to be claimed too", func() bool {
 			held := 0
 			for _, k := range m.State().Keys {
 				if k.Topic == "u" && k.Instance != "" {
@@ -189,7 +190,7 @@ func TestKeysStayKeptWhateverElseIsWantedWhileTheirConsumerFlushes(t *testing.T)
 		})
 		f.Remove()
 		wg.Wait()
-		eventually(t, "all", func() bool { return holds(m) == 8 })
+		eventually(t, "the partitions of both topics", func() bool { return holds(m) == 8 })
 		for i, k := range m.State().Keys[:4] {
 			assert.Equal(t, before[i].Epoch, k.Epoch, "%s/%d", k.Topic, k.Partition)
 		}
@@ -198,28 +199,29 @@ func TestKeysStayKeptWhateverElseIsWantedWhileTheirConsumerFlushes(t *testing.T)
 
 var quickCommits = ConsumerOptions{CommitInterval: 20 * time.Millisecond}
 
-func TestAMissingTopicIsNoTroubleOnceNothingOfItIsClaimedByHand(t *testing.T) {
+func TestHealthyIgnoresADeletedTopicAfterItsManualClaimIsReleased(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
 		h, err := m.Claim(within(t, patience), "t", 0)
 		require.NoError(t, err)
-		hand, err := m.manualConsumer()
+		manual, err := m.manualConsumer()
 		require.NoError(t, err)
 		require.NoError(t, b.DeleteTopic("t"))
-		eventually(t, "it is told", func() bool { hand.fetcher.RefreshMetadata(); return m.Healthy() != nil })
+		eventually(t, "Healthy to report the missing topic", func() bool { manual.fetcher.RefreshMetadata(); return m.Healthy() != nil })
 		require.NoError(t, h.Release(within(t, patience), -1))
-		eventually(t, "nothing is wrong any more", func() bool { hand.fetcher.RefreshMetadata(); return m.Healthy() == nil })
+		eventually(t, "Healthy to return nil", func() bool { manual.fetcher.RefreshMetadata(); return m.Healthy() == nil })
 	})
 }
 
-// Who ends with Terminate(false) collects the positions itself, while the loop may be doing so: shown by the race detector.
-func TestPositionsMayBeCollectedBesideTheLoop(t *testing.T) {
+// Terminate(false) collects the committed offsets itself, possibly while the Marshaler's loop does the
+// same. This test relies on the race detector.
+func TestCommittedOffsetsMayBeCollectedConcurrently(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
 		c := b.consumer(b.marshaler("a"), quickCommits, "t")
-		eventually(t, "begun", func() bool { return len(c.Stats().Partitions) == 4 })
+		eventually(t, "all partitions to start", func() bool { return len(c.Stats().Partitions) == 4 })
 		hold(t, c, 12)
 		var both sync.WaitGroup
 		for range 2 {
@@ -235,14 +237,14 @@ func TestPositionsMayBeCollectedBesideTheLoop(t *testing.T) {
 	})
 }
 
-func TestWhatPauseAndResumeAddUpTo(t *testing.T) {
+func TestPauseAndResumeSequences(t *testing.T) {
 	type call struct {
 		pause bool
 		parts []int32
 	}
 	for name, c := range map[string]struct {
 		calls []call
-		want  []bool // of partitions 0, 1, 2
+		want  []bool // whether partitions 0, 1 and 2 are paused
 	}{
 		"nothing":                       {nil, []bool{false, false, false}},
 		"one":                           {[]call{{true, []int32{1}}}, []bool{false, true, false}},
@@ -269,7 +271,7 @@ func TestWhatPauseAndResumeAddUpTo(t *testing.T) {
 	}
 }
 
-func TestAPausedPartitionHandsOutNothingAndKeepsItsClaim(t *testing.T) {
+func TestPausedPartitionDeliversNothingAndKeepsItsClaim(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 100)
@@ -277,23 +279,23 @@ func TestAPausedPartitionHandsOutNothingAndKeepsItsClaim(t *testing.T) {
 		c := b.consumer(m, ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t")
 		c.Pause("t", 1) // before it is claimed
 		k := collect(t, c)
-		eventually(t, "the others", func() bool { return k.count() == 300 && len(c.startedPartitions()) == 4 })
+		eventually(t, "the messages of the other partitions", func() bool { return k.count() == 300 && len(c.startedPartitions()) == 4 })
 		assert.True(t, c.Stats().Partitions[1].Paused)
 		assert.False(t, c.Stats().Partitions[0].Paused)
 		b.ProduceNumbered("t", 4, 100, 100)
-		eventually(t, "what comes later of the others", func() bool { return k.count() == 600 })
+		eventually(t, "the later messages of the other partitions", func() bool { return k.count() == 600 })
 		assert.Empty(t, k.offsets("t", 1))
 		at, held := c.Position("t", 1)
-		assert.True(t, held, "it keeps its claim")
+		assert.True(t, held, "the paused partition must keep its claim")
 		assert.Zero(t, at)
 		assert.Equal(t, 4, holds(m))
 		epochs := m.State().Keys
 
 		c.Resume("t", 1)
-		eventually(t, "all of it", func() bool { return k.count() == 800 })
+		eventually(t, "all messages", func() bool { return k.count() == 800 })
 		assert.Equal(t, upTo(200), k.offsets("t", 1))
 		for i, now := range m.State().Keys {
-			assert.Equal(t, epochs[i].Epoch, now.Epoch, "nothing was claimed anew")
+			assert.Equal(t, epochs[i].Epoch, now.Epoch, "no partition must have been claimed again")
 		}
 	})
 }
@@ -317,7 +319,7 @@ func TestAPausedPartitionIsNotFetched(t *testing.T) {
 			return n
 		}
 		eventually(t, "every partition", func() bool { return len(c.running()) == 8 })
-		b.ProduceNumbered("t", 4, 0, 10) // a request that was under way when it was paused may still bring this
+		b.ProduceNumbered("t", 4, 0, 10) // a fetch that was in flight when the topic was paused may still return these
 		for n := 10; n < 50; n += 10 {
 			b.ProduceNumbered("u", 4, n, 10)
 			eventually(t, "the other topic", func() bool { return k.count() == 4*(n+10) })
@@ -329,11 +331,11 @@ func TestAPausedPartitionIsNotFetched(t *testing.T) {
 		}
 		assert.LessOrEqual(t, fetched(), int64(40))
 		c.Resume("t")
-		eventually(t, "all", func() bool { return k.count() == 360+80 })
+		eventually(t, "all messages", func() bool { return k.count() == 360+80 })
 	})
 }
 
-func TestAPauseOfATopicHoldsForPartitionsThatComeLater(t *testing.T) {
+func TestPauseOfATopicAppliesToPartitionsAddedLater(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
@@ -343,27 +345,27 @@ func TestAPauseOfATopicHoldsForPartitionsThatComeLater(t *testing.T) {
 		b.AddPartitions("t", 6)
 		b.ProduceNumbered("t", 6, 0, 10)
 		eventually(t, "the new partitions", func() bool { return len(c.startedPartitions()) == 6 })
-		eventually(t, "the one that was resumed", func() bool { return k.count() == 10 })
+		eventually(t, "the messages of the resumed partition", func() bool { return k.count() == 10 })
 		_, held := c.Position("t", 4)
 		assert.True(t, held)
 		assert.Equal(t, upTo(10), k.offsets("t", 5))
 		c.Resume("t")
-		eventually(t, "all", func() bool { return k.count() == 60 })
+		eventually(t, "all messages", func() bool { return k.count() == 60 })
 	})
 }
 
-func TestAPauseTakesBackWhatTheChannelOffers(t *testing.T) {
+func TestPauseWithdrawsTheMessageInTheChannel(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
 		b.ProduceNumbered("t", 1, 0, 10)
 		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
 		messages := c.ConsumeChannel()
-		eventually(t, "an offer", func() bool { return c.dispatcher.offering() == 0 })
+		eventually(t, "a message in the channel", func() bool { return c.dispatcher.offering() == 0 })
 		c.Pause("t", 0)
 		select {
 		case m := <-messages:
-			assert.Fail(t, "handed out", "%d", m.Offset)
+			assert.Fail(t, "a paused partition delivered a message", "%d", m.Offset)
 		case <-time.After(50 * time.Millisecond):
 		}
 		c.Resume("t", 0)
@@ -372,20 +374,20 @@ func TestAPauseTakesBackWhatTheChannelOffers(t *testing.T) {
 			case m := <-messages:
 				assert.Equal(t, want, m.Offset)
 			case <-time.After(patience):
-				require.Fail(t, "nothing came")
+				require.Fail(t, "no message arrived")
 			}
 		}
 	})
 }
 
-// claimsUntil reads maps until one is what is wanted.
-func claimsUntil(t *testing.T, c *Consumer, topics ...string) {
+// waitForTopicClaims reads TopicClaims until it reports exactly the given topics.
+func waitForTopicClaims(t *testing.T, c *Consumer, topics ...string) {
 	t.Helper()
 	want := map[string]bool{}
 	for _, topic := range topics {
 		want[topic] = true
 	}
-	eventually(t, "these topics alone", func() bool {
+	eventually(t, "TopicClaims to report exactly the expected topics", func() bool {
 		select {
 		case got, open := <-c.TopicClaims():
 			require.True(t, open)
@@ -401,13 +403,13 @@ func claimsUntil(t *testing.T, c *Consumer, topics ...string) {
 	})
 }
 
-func TestTopicClaimsFollowWhatIsHeld(t *testing.T) {
+func TestTopicClaimsTracksOwnedTopics(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t", "u")
 		whole := ConsumerOptions{ClaimEntireTopic: true, RestartGrace: time.Minute}
 		m1 := b.marshaler("a")
 		c1 := b.consumer(m1, whole, "t", "u")
-		claimsUntil(t, c1, "t", "u")
+		waitForTopicClaims(t, c1, "t", "u")
 		m2 := b.marshaler("b", shortLease)
 		c2 := b.consumer(m2, whole, "t", "u")
 		var one, other string
@@ -424,39 +426,39 @@ func TestTopicClaimsFollowWhatIsHeld(t *testing.T) {
 			}
 			return len(first) == 1 && len(second) == 1 && one != other
 		})
-		claimsUntil(t, c1, one)
-		claimsUntil(t, c2, other)
+		waitForTopicClaims(t, c1, one)
+		waitForTopicClaims(t, c2, other)
 
-		// A lost claim, and one that comes back.
+		// The second member loses its claim, and then rejoins.
 		m2.group.mu.Lock()
-		m2.end("a test wants it so")
+		m2.end("forced by the test")
 		m2.group.mu.Unlock()
-		claimsUntil(t, c2)
+		waitForTopicClaims(t, c2)
 		m2.group.mu.Lock()
 		m2.rejoin()
 		m2.group.mu.Unlock()
 		require.True(t, c1.Terminate(true))
-		assert.Empty(t, <-c1.TopicClaims(), "the last one")
+		assert.Empty(t, <-c1.TopicClaims(), "the last map must be empty")
 		_, open := <-c1.TopicClaims()
 		assert.False(t, open)
-		claimsUntil(t, c2, "t", "u")
+		waitForTopicClaims(t, c2, "t", "u")
 
-		// After Terminate(false) they are kept.
+		// After Terminate(false), the topics stay claimed.
 		require.True(t, c2.Terminate(false))
 		_, open = <-c2.TopicClaims()
-		assert.False(t, open, "no change, and the end")
+		assert.False(t, open, "the channel must close without another map")
 		kept, err := c2.GetCurrentTopicClaims()
 		require.NoError(t, err)
 		assert.Equal(t, map[string]bool{"t": true, "u": true}, kept)
 	})
 }
 
-func TestAnUnreadMapOfTopicClaimsIsReplacedByTheNewest(t *testing.T) {
+func TestTopicClaimsReplacesAnUnreadMapWithTheLatest(t *testing.T) {
 	tc := newTopicClaims()
 	tc.set(map[string]bool{})
 	select {
 	case <-tc.channel:
-		assert.Fail(t, "nothing has changed")
+		assert.Fail(t, "received a map although nothing has changed")
 	default:
 	}
 	tc.set(map[string]bool{"t": true})
@@ -464,15 +466,15 @@ func TestAnUnreadMapOfTopicClaimsIsReplacedByTheNewest(t *testing.T) {
 	got := <-tc.channel
 	assert.Equal(t, map[string]bool{"t": true, "u": true}, got)
 	got["mine"] = true
-	assert.NotContains(t, tc.get(), "mine", "what is given is the application's own")
+	assert.NotContains(t, tc.get(), "mine", "the application must get its own copy")
 	tc.get()["mine"] = true
 	assert.NotContains(t, tc.get(), "mine")
 }
 
-// late is a consumer's options with which the log hears of no position by itself before a test is over.
+// late has a CommitInterval so long that no periodic commit reaches the coordination topic during a test.
 var late = ConsumerOptions{CommitInterval: time.Minute}
 
-// inOrder reads and commits messages, and wants those of each partition to come without a gap or a repetition.
+// inOrder reads and commits messages, and checks that each partition's offsets have no gaps or duplicates.
 type inOrder struct {
 	t    *testing.T
 	ctx  context.Context
@@ -498,7 +500,8 @@ func (o *inOrder) read(c *Consumer, n int) {
 	}
 }
 
-// beginUnwritten has a process hold a topic as a whole and begin at its end, 10. The log hears of that when the fault is removed.
+// beginUnwritten starts a consumer that claims a whole topic and starts at its end, offset 10. That
+// start offset reaches the coordination topic only when the returned fault is removed.
 func (b *testEnv) beginUnwritten(m *Marshaler, partitions int32) (*Consumer, *testutil.ActiveFault) {
 	b.t.Helper()
 	require.NoError(b.t, b.CreateTopic("t", partitions, nil))
@@ -507,15 +510,16 @@ func (b *testEnv) beginUnwritten(m *Marshaler, partitions int32) (*Consumer, *te
 	options.ClaimEntireTopic, options.StartOffset = true, StartLatest
 	asking := b.Faults().Add(testutil.Fault{Client: m.ClientID(), Keys: []kmsg.Key{kmsg.ListOffsets}, Do: testutil.Freeze})
 	c := b.consumer(m, options, "t")
-	eventually(b.t, "the key is held, and asks where to begin", func() bool { return asking.Hits() > 0 })
+	eventually(b.t, "the owner to look up its start offsets", func() bool { return asking.Hits() > 0 })
 	unwritten := b.Faults().Add(testutil.Fault{Client: m.ClientID(), Keys: []kmsg.Key{kmsg.Produce}, Do: testutil.Freeze})
 	asking.Remove()
-	eventually(b.t, "all have begun", func() bool { return len(c.Stats().Partitions) == int(partitions) })
+	eventually(b.t, "all partitions to start", func() bool { return len(c.Stats().Partitions) == int(partitions) })
 	return c, unwritten
 }
 
-// Its Release was void, or not written yet when nobody was there any more who would take the key.
-func TestADrainThatWasCutAndCameToNothingBringsOnlyAgainWhatWasInHand(t *testing.T) {
+// A drain times out, and then its handover is cancelled. That happens when the Release record has no
+// effect, or when no successor is left before it is written.
+func TestCancelledDrainRedeliversOnlyMessagesInFlight(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -524,21 +528,22 @@ func TestADrainThatWasCutAndCameToNothingBringsOnlyAgainWhatWasInHand(t *testing
 		c := b.consumer(b.marshaler("a"), late, "t")
 		for range 5 {
 			o.read(c, 7)
-			inHand := o.fetch(c)
+			inFlight := o.fetch(c)
 			c.m.group.mu.Lock()
-			cl := c.m.claims[inHand.from.key()]
+			cl := c.m.claims[inFlight.from.key()]
 			cl.drain()
 			done, _ := cl.drained(cl.deadline)
 			cl.resume()
 			c.m.group.mu.Unlock()
 			require.True(t, done)
-			require.ErrorIs(t, inHand.Commit(), ErrClaimLost)
+			require.ErrorIs(t, inFlight.Commit(), ErrClaimLost)
 		}
 	})
 }
 
-// Else a log that is cut meanwhile and grows again would be read on behind what is new in it.
-func TestAPartitionGoesOnWithTheLeaderEpochThatItHasReached(t *testing.T) {
+// A Seek restarts every partition of a whole-topic claim. If a partition forgot its leader epoch, it
+// would not detect that its log was truncated and has grown again, and would skip the new messages.
+func TestRestartedPartitionKeepsItsLeaderEpoch(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 2, nil))
@@ -559,13 +564,14 @@ func TestAPartitionGoesOnWithTheLeaderEpochThatItHasReached(t *testing.T) {
 		require.Positive(t, was)
 		c.Pause("t", 0)
 		require.NoError(t, c.Seek(o.ctx, "t", 1, 10))
-		eventually(t, "begun anew", func() bool { return len(c.Stats().Partitions) == 2 })
+		eventually(t, "both partitions to restart", func() bool { return len(c.Stats().Partitions) == 2 })
 		assert.Equal(t, was, reached())
 	})
 }
 
-// Its lease is ours still, but what became of the Release decides when it begins anew.
-func TestASeekThatMakesAReleaseVoidLosesNothingOfTheOtherPartitions(t *testing.T) {
+// A Seek changes the claim's epoch, so a Release that is being written has no effect. The member keeps
+// its lease, but restarts the claim only when it knows the outcome of that Release.
+func TestSeekThatVoidsAReleaseLosesNoMessagesOfOtherPartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		o, m, tool := newInOrder(t), b.marshaler("a"), b.marshaler("tool")
@@ -574,10 +580,10 @@ func TestASeekThatMakesAReleaseVoidLosesNothingOfTheOtherPartitions(t *testing.T
 		m.group.mu.Lock()
 		m.handle(m.member.ReleaseUnfit(cl.key, cl.epoch, m.cluster.clock.Now()))
 		m.group.mu.Unlock()
-		eventually(t, "drained", func() bool { return !cl.draining.Load() && !cl.open.Load() })
+		eventually(t, "the drain to finish", func() bool { return !cl.draining.Load() && !cl.open.Load() })
 		b.ProduceNumbered("t", 3, 10, 5)
 		require.NoError(t, tool.Seek(o.ctx, "t", 0, 10))
-		require.NoError(t, tool.Seek(o.ctx, "t", 1, 3), "the second while it is waited for")
+		require.NoError(t, tool.Seek(o.ctx, "t", 1, 3), "a second Seek while the Release is pending")
 		unwritten.Remove()
 		o.next = map[int32]int64{0: 10, 1: 3, 2: 10}
 		o.read(c, 22)
@@ -596,7 +602,7 @@ func TestRunHandlesNothingUntilThePatternExcludesItsDeadLetters(t *testing.T) {
 
 	var running sync.WaitGroup
 	t.Cleanup(running.Wait)
-	m.group.mu.Lock() // holds Run up before it changes the subscription
+	m.group.mu.Lock() // blocks Run before it changes the subscription
 	defer m.group.mu.Unlock()
 	handled := make(chan *Message, 1)
 	running.Go(func() {
@@ -608,7 +614,8 @@ func TestRunHandlesNothingUntilThePatternExcludesItsDeadLetters(t *testing.T) {
 	assert.Never(t, func() bool { return len(handled) > 0 }, 200*time.Millisecond, 10*time.Millisecond)
 }
 
-// heldNow are the keys of this very instance: its client id may be another's too.
+// heldNow returns the partitions and topics that this instance owns. It does not go by the client ID,
+// which another instance may have too.
 func (m *Marshaler) heldNow() (keys []lease.Key) {
 	m.group.mu.Lock()
 	defer m.group.mu.Unlock()
@@ -620,7 +627,8 @@ func (m *Marshaler) heldNow() (keys []lease.Key) {
 	return keys
 }
 
-// What is not held any more counts nowhere: handed over, taken since it was silent, terminated, or of a topic as it was before.
+// A partition stops counting when it is handed over, when its silent owner is evicted and when its
+// owner terminates. Partitions of a topic that has since been re-created do not count either.
 func TestLagAndLoadCountOnlyOwnedPartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
@@ -635,32 +643,33 @@ func TestLagAndLoadCountOnlyOwnedPartitions(t *testing.T) {
 					c1.GetCurrentLag() == int64(lag)/4*int64(load1)
 			}
 		}
-		eventually(t, "all at one", func() bool { return c1.GetCurrentLoad() == 4 && c1.GetCurrentLag() == 4*n })
+		eventually(t, "member p to own all partitions", func() bool { return c1.GetCurrentLoad() == 4 && c1.GetCurrentLag() == 4*n })
 		m2 := b.marshaler("q")
 		c2 := b.consumer(m2, o, "t")
-		eventually(t, "two are handed over", sums(2, 2, 4*n, c2))
+		eventually(t, "two partitions to be handed over", sums(2, 2, 4*n, c2))
 		f := b.Faults().Add(testutil.Fault{Client: "p", Keys: testutil.Writes, Do: testutil.Drop})
-		eventually(t, "who is silent has none", sums(0, 4, 4*n, c2))
+		eventually(t, "the silent member to lose its partitions", sums(0, 4, 4*n, c2))
 		b.ProduceNumbered("t", 4, n, n)
-		eventually(t, "more comes", sums(0, 4, 8*n, c2))
+		eventually(t, "the lag to include the new messages", sums(0, 4, 8*n, c2))
 		f.Remove()
-		eventually(t, "two each again", sums(2, 2, 8*n, c2))
+		eventually(t, "two partitions each again", sums(2, 2, 8*n, c2))
 		held := c1.m.heldNow()
 		at := held[0].Partition
 		require.NoError(t, c1.Seek(within(t, patience), "t", at, 2*n))
-		eventually(t, "what a Seek passed is no lag", func() bool { return c1.GetCurrentLag()+c2.GetCurrentLag() == 6*n && c1.GetCurrentLoad() == 2 })
+		eventually(t, "the lag to exclude what the Seek skipped", func() bool { return c1.GetCurrentLag()+c2.GetCurrentLag() == 6*n && c1.GetCurrentLoad() == 2 })
 		require.NoError(t, b.RecreateTopic("t", 4, nil))
 		b.ProduceNumbered("t", 4, 0, 5)
-		eventually(t, "of the new topic alone", sums(2, 2, 20, c2))
+		eventually(t, "the lag of the re-created topic only", sums(2, 2, 20, c2))
 		m1.Terminate()
-		eventually(t, "all at the other", sums(0, 4, 20, c2))
+		eventually(t, "member q to own all partitions", sums(0, 4, 20, c2))
 		m2.Terminate()
 		assert.Zero(t, c2.GetCurrentLag())
 		assert.Zero(t, c2.GetCurrentLoad())
 	})
 }
 
-// Each claim that is lost is one line, with what an operator asks next: which, why, how far it was, and who has it now.
+// Each lost claim is logged in one line that says what an operator needs: the partition, the reason,
+// its committed offset and its new owner.
 func TestLostClaimIsLoggedOnceWithDetails(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
@@ -670,17 +679,17 @@ func TestLostClaimIsLoggedOnceWithDetails(t *testing.T) {
 		heard := listen(t, m1)
 		c1 := b.consumer(m1, ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t")
 		k := collect(t, c1)
-		eventually(t, "all", func() bool { return k.count() == 40 && c1.Lag() == 0 })
+		eventually(t, "all messages to be committed", func() bool { return k.count() == 40 && c1.Lag() == 0 })
 		require.NoError(t, c1.Flush(within(t, patience)))
 		f := b.Faults().Add(testutil.Fault{Client: "p", Do: testutil.Freeze})
 		m2 := b.marshaler("q")
 		c2 := b.consumer(m2, ConsumerOptions{}, "t")
-		eventually(t, "all at the other", func() bool { return holds(m2) == 4 && len(c2.Stats().Partitions) == 4 })
+		eventually(t, "member q to own all partitions", func() bool { return holds(m2) == 4 && len(c2.Stats().Partitions) == 4 })
 		f.Remove()
-		eventually(t, "the end of its claims", func() bool { return len(heard.of(ClaimLost)) == 4 })
+		eventually(t, "member p to lose its claims", func() bool { return len(heard.of(ClaimLost)) == 4 })
 		for p := range int32(4) {
 			name := fmt.Sprintf("claim of t/%d lost: ", p)
-			eventually(t, "its line", func() bool { return seen.Count("warning", name) == 1 })
+			eventually(t, "the warning", func() bool { return seen.Count("warning", name) == 1 })
 			assert.True(t, seen.WaitFor("warning: marshal: "+name, "its committed offset was 10"), name)
 		}
 		for _, e := range heard.of(ClaimLost) {
@@ -691,7 +700,7 @@ func TestLostClaimIsLoggedOnceWithDetails(t *testing.T) {
 		}
 		assert.Zero(t, seen.Count("error", ""))
 
-		// One that is lost alone, to somebody: the world says who it is.
+		// If another instance has taken over a single claim, the event names it from the world state.
 		m2.group.mu.Lock()
 		defer m2.group.mu.Unlock()
 		for key, c := range m2.claims {
@@ -710,15 +719,15 @@ func TestLostClaimIsLoggedOnceWithDetails(t *testing.T) {
 	})
 }
 
-// Whatever has no context and no limit in its documentation answers from memory, while no broker answers anything.
+// A method that has no context and no documented time limit must return from memory, even while no broker responds.
 func TestStatusDoesNotWaitForBrokers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		b, open := newStages(t)
+		b, open := newFixtures(t)
 		s := open()
 		log := logrus.New()
 		log.SetOutput(io.Discard)
 		whole := b.consumer(b.marshaler("s-whole", WithLogger(log)), ConsumerOptions{ClaimEntireTopic: true}, "free")
-		eventually(t, "held", func() bool { topics, _ := whole.GetCurrentTopicClaims(); return topics["free"] })
+		eventually(t, "the topic to be claimed", func() bool { topics, _ := whole.GetCurrentTopicClaims(); return topics["free"] })
 		f := b.Faults().Add(testutil.Fault{Client: "s*", Do: testutil.Freeze})
 		defer f.Remove()
 		require.NoError(t, f.Wait(within(t, patience), 2))
@@ -729,7 +738,7 @@ func TestStatusDoesNotWaitForBrokers(t *testing.T) {
 		}
 		takes := takesContext()
 		for name, m := range methods {
-			if !takes[name] && m.limit == 0 && !m.alone {
+			if !takes[name] && m.limit == 0 && !m.needsOwnFixture {
 				calls[name] = func() { m.call(s, nil) }
 			}
 		}
@@ -738,26 +747,27 @@ func TestStatusDoesNotWaitForBrokers(t *testing.T) {
 			for range 100 {
 				call()
 			}
-			assert.Zero(t, time.Since(began), "%s has waited", name)
+			assert.Zero(t, time.Since(began), "%s must not block", name)
 		}
 		assert.GreaterOrEqual(t, len(calls), 30)
 	})
 }
 
-// hung gives a consumer whose one goroutine hangs at a message, and whose partitions have all gone to another member because of that.
-func hung(t *testing.T, take func(*testing.T, *Consumer) *Message) (*Consumer, *Message) {
+// hungConsumer returns a consumer whose only goroutine hangs on a message, and that message. The
+// consumer has released its stalled partitions to another member.
+func hungConsumer(t *testing.T, take func(*testing.T, *Consumer) *Message) (*Consumer, *Message) {
 	b := newEnv(t, "t")
 	b.ProduceNumbered("t", 4, 0, 10)
 	m := b.marshaler("hung")
 	c := b.consumer(m, stallOptions, "t")
-	eventually(t, "begun", func() bool { return len(c.Stats().Partitions) == 4 })
+	eventually(t, "all partitions to start", func() bool { return len(c.Stats().Partitions) == 4 })
 	heard := listen(t, c)
 	msg := take(t, c)
 	heard.wait(t, ClaimStalled)
 	k := collect(t, b.consumer(b.marshaler("well"), stallOptions, "t"))
-	eventually(t, "its claim has ended", func() bool { return c.monitor.Problem(0) != nil })
-	eventually(t, "the other handles it", func() bool { return slices.Contains(k.offsets("t", msg.Partition), msg.Offset) })
-	eventually(t, "nothing stands still here", func() bool {
+	eventually(t, "the stalled claim to end", func() bool { return c.monitor.Problem(0) != nil })
+	eventually(t, "the other member to handle the message", func() bool { return slices.Contains(k.offsets("t", msg.Partition), msg.Offset) })
+	eventually(t, "the hung consumer to have no stalled partition left", func() bool {
 		return !slices.ContainsFunc(c.startedPartitions(), func(p *partition) bool { return p.stalledFor() > 0 })
 	})
 	return c, msg
@@ -767,44 +777,44 @@ func fetchOne(t *testing.T, c *Consumer) *Message { return hold(t, c, 1)[0] }
 
 func fromChannel(_ *testing.T, c *Consumer) *Message { return <-c.ConsumeChannel() }
 
-func TestHealthyStaysStalledAfterAGiveUpUntilTheApplicationShowsLife(t *testing.T) {
+func TestHealthyReportsAReleasedStallUntilTheApplicationIsActive(t *testing.T) {
 	ended, cancel := context.WithCancel(context.Background())
 	cancel()
 	for name, s := range map[string]struct {
-		take func(*testing.T, *Consumer) *Message
-		life func(*testing.T, *Consumer, *Message)
+		take     func(*testing.T, *Consumer) *Message
+		activity func(*testing.T, *Consumer, *Message)
 	}{
-		"it asks for a message": {fetchOne, func(_ *testing.T, c *Consumer, _ *Message) { _, _ = c.FetchMessage(ended) }},
-		"it commits":            {fetchOne, func(t *testing.T, _ *Consumer, m *Message) { assert.ErrorIs(t, m.Commit(), ErrClaimLost) }},
-		"it commits a batch":    {fetchOne, func(_ *testing.T, _ *Consumer, m *Message) { _ = (&Batch{Messages: []Message{*m}}).Commit() }},
-		"it asks for batches": {fetchOne, func(_ *testing.T, c *Consumer, _ *Message) {
-			for range c.Batches(ended) { // it asks once
+		"FetchMessage":   {fetchOne, func(_ *testing.T, c *Consumer, _ *Message) { _, _ = c.FetchMessage(ended) }},
+		"Message.Commit": {fetchOne, func(t *testing.T, _ *Consumer, m *Message) { assert.ErrorIs(t, m.Commit(), ErrClaimLost) }},
+		"Batch.Commit":   {fetchOne, func(_ *testing.T, _ *Consumer, m *Message) { _ = (&Batch{Messages: []Message{*m}}).Commit() }},
+		"Batches": {fetchOne, func(_ *testing.T, c *Consumer, _ *Message) {
+			for range c.Batches(ended) { // polls once
 			}
 		}},
-		"it finishes what came": {fromChannel, func(_ *testing.T, _ *Consumer, m *Message) { _ = m.Commit() }},
+		"Commit of a message from the channel": {fromChannel, func(_ *testing.T, _ *Consumer, m *Message) { _ = m.Commit() }},
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
-			c, msg := hung(t, s.take)
+			c, msg := hungConsumer(t, s.take)
 			for range 3 {
 				require.ErrorIs(t, c.Healthy(), ErrStalled)
 				require.ErrorIs(t, c.m.Healthy(), ErrStalled)
 				require.ErrorContains(t, c.Healthy(), "t/")
 				testenv.WaitTicks(t, 1, stallOptions.StallTimeout/4)
 			}
-			s.life(t, c, msg)
-			eventually(t, "it has shown life", func() bool { return !errors.Is(c.Healthy(), ErrStalled) })
+			s.activity(t, c, msg)
+			eventually(t, "Healthy to stop reporting the stall", func() bool { return !errors.Is(c.Healthy(), ErrStalled) })
 		})
 	}
 }
 
-func TestWhoWaitsForAMessageIsAlive(t *testing.T) {
+func TestHealthyCountsWaitingForAMessageAsActivity(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		c, _ := hung(t, fetchOne)
+		c, _ := hungConsumer(t, fetchOne)
 		require.ErrorIs(t, c.Healthy(), ErrStalled)
 		c.Pause("t")
 		k := collect(t, c)
-		eventually(t, "it waits", func() bool { return c.liveness.Asking.Load() == 1 })
-		c.liveness.NoteHang(new(stalls.Hang)) // whoever hung while it waited was another
+		eventually(t, "the reader to block", func() bool { return c.liveness.Asking.Load() == 1 })
+		c.liveness.NoteHang(new(stalls.Hang)) // another goroutine hangs while the reader waits
 		require.NotErrorIs(t, c.Healthy(), ErrStalled)
 		k.stop()
 		assert.Zero(t, c.liveness.Asking.Load())
@@ -812,9 +822,9 @@ func TestWhoWaitsForAMessageIsAlive(t *testing.T) {
 	})
 }
 
-func TestWhoWaitsForClaimsShowsNoLife(t *testing.T) {
+func TestHealthyDoesNotCountWaitingForClaimsAsActivity(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		c, _ := hung(t, fetchOne)
+		c, _ := hungConsumer(t, fetchOne)
 		ctx, cancel := context.WithCancel(context.Background())
 		cancel()
 		for range c.Claims(ctx) {
@@ -823,30 +833,31 @@ func TestWhoWaitsForClaimsShowsNoLife(t *testing.T) {
 	})
 }
 
-// Receiving from the channel shows life; that the pump offers, and that an offer is taken back, does not.
-func TestWhoReceivesFromTheChannelIsAlive(t *testing.T) {
+// Receiving from ConsumeChannel shows that the application is active. It does not count when Marshal
+// puts a message in the channel or withdraws it.
+func TestHealthyCountsReceivingFromTheChannelAsActivity(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)
 		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
 		<-c.ConsumeChannel()
-		eventually(t, "the next one is offered", func() bool { return c.dispatcher.offering() == 1 })
+		eventually(t, "the next message in the channel", func() bool { return c.dispatcher.offering() == 1 })
 		c.liveness.NoteHang(new(stalls.Hang))
 		c.Pause("t")
-		eventually(t, "it is taken back", func() bool { return c.dispatcher.offering() == -1 })
+		eventually(t, "the message to be withdrawn", func() bool { return c.dispatcher.offering() == -1 })
 		c.Resume("t")
-		eventually(t, "it is offered again", func() bool { return c.dispatcher.offering() == 1 })
+		eventually(t, "the message to be in the channel again", func() bool { return c.dispatcher.offering() == 1 })
 		require.ErrorIs(t, c.Healthy(), ErrStalled)
 		<-c.ConsumeChannel()
-		<-c.ConsumeChannel() // the first may have been wanted back
-		eventually(t, "it has shown life", func() bool { return c.Healthy() == nil })
+		<-c.ConsumeChannel() // the first receive may be mistaken for a withdrawal
+		eventually(t, "Healthy to return nil", func() bool { return c.Healthy() == nil })
 	})
 }
 
 func TestReadLagWaitsForTheFirstAssignment(t *testing.T) {
 	owner := func(b *testEnv, client string, o ConsumerOptions, options ...Option) *Consumer {
 		c := b.consumer(b.marshaler(client, options...), o, "t")
-		eventually(b.t, "the first owner has started", func() bool { return c.Lag() == 100 })
+		eventually(b.t, "the first owner to start", func() bool { return c.Lag() == 100 })
 		return c
 	}
 	crashed := func(client string) func(*testEnv) {
@@ -897,17 +908,17 @@ func TestLagOfAPartitionThatIsOutOfRangeIsNotZero(t *testing.T) {
 		o := ConsumerOptions{OnOutOfRange: FailOutOfRange, LagInterval: 100 * time.Millisecond}
 		c := b.consumer(m, o, "t")
 		eventually(t, "lag", func() bool { return c.Lag() == 10 })
-		m.withMember(func(now member.Now) member.Output { // which nobody would do by Seek
+		m.withMember(func(now member.Now) member.Output { // bypasses Seek, which would not accept an offset out of range
 			return m.member.Seek(lease.Key{Topic: "t"}, lease.TopicID{}, 500, lease.NoEpoch, now)
 		})
-		eventually(t, "out of range", func() bool { return m.State().Keys[0].Next == 500 && c.Lag() == 10 })
+		eventually(t, "the offset to be out of range", func() bool { return m.State().Keys[0].Next == 500 && c.Lag() == 10 })
 		b.ProduceNumbered("t", 1, 10, 5)
-		eventually(t, "all that the log has", func() bool { return c.Lag() == 15 })
+		eventually(t, "the lag to cover the whole partition", func() bool { return c.Lag() == 15 })
 		lag, err := c.ReadLag(ctx)
 		require.NoError(t, err)
 		assert.EqualValues(t, 15, lag)
 		require.NoError(t, c.Seek(ctx, "t", 0, 12))
-		eventually(t, "in range again", func() bool { return c.Lag() == 3 })
+		eventually(t, "the offset to be in range again", func() bool { return c.Lag() == 3 })
 	})
 }
 
@@ -937,8 +948,9 @@ func TestPoisonMessageAtALaterOffsetMovesAgain(t *testing.T) {
 
 var stallOptions = ConsumerOptions{StallTimeout: 150 * time.Millisecond, CommitInterval: 20 * time.Millisecond, DrainTimeout: 50 * time.Millisecond}
 
-// Alone it keeps what is stalled: hand-out goes on behind the message, and once it is finished the stall is over.
-func TestAStalledPartitionOfTheOnlyMemberGoesOn(t *testing.T) {
+// A member without peers keeps a stalled partition. It still delivers the later messages, and the stall
+// ends when the stuck message is committed.
+func TestStalledPartitionStaysWithTheOnlyMember(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -956,8 +968,8 @@ func TestAStalledPartitionOfTheOnlyMemberGoesOn(t *testing.T) {
 			}
 			return m.Offset == 3
 		})
-		eventually(t, "told", func() bool { return seen.Has("warning", "t/0: offset 3 is still uncommitted") })
-		eventually(t, "the messages behind it", func() bool { return k.count() == 10 })
+		eventually(t, "the warning", func() bool { return seen.Has("warning", "t/0: offset 3 is still uncommitted") })
+		eventually(t, "the messages after the stuck one", func() bool { return k.count() == 10 })
 		p := c.startedPartitions()[0]
 		assert.GreaterOrEqual(t, p.stalledFor(), stallOptions.StallTimeout)
 		epoch := keyOf(m, "t", 0).Epoch
@@ -966,10 +978,10 @@ func TestAStalledPartitionOfTheOnlyMemberGoesOn(t *testing.T) {
 		mu.Lock()
 		require.NoError(t, stuck.Commit())
 		mu.Unlock()
-		eventually(t, "it is over", func() bool { return p.stalledFor() == 0 })
+		eventually(t, "the stall to end", func() bool { return p.stalledFor() == 0 })
 		assert.Equal(t, epoch, keyOf(m, "t", 0).Epoch)
 		assert.Zero(t, keyOf(m, "t", 0).Stalled)
 		require.NoError(t, c.Healthy())
-		assert.Equal(t, 1, seen.Count("warning", "is still uncommitted"), "told once")
+		assert.Equal(t, 1, seen.Count("warning", "is still uncommitted"), "the stall must be logged once")
 	})
 }

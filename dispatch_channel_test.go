@@ -19,7 +19,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// read receives n messages of the one partition of a topic, which must be those from an offset on.
+// receive receives n messages from a topic with one partition, and checks that their offsets count up from from.
 func receive(t *testing.T, ch <-chan *Message, from, n int64) (ms []*Message) {
 	t.Helper()
 	for want := from; want < from+n; want++ {
@@ -28,12 +28,13 @@ func receive(t *testing.T, ch <-chan *Message, from, n int64) (ms []*Message) {
 			require.Equal(t, want, m.Offset)
 			ms = append(ms, m)
 		case <-time.After(patience):
-			require.Fail(t, "nothing came", "%d", want)
+			require.Fail(t, "no message arrived", "%d", want)
 		}
 	}
 	return ms
 }
 
+// hasSecond reports whether the dispatcher is sending a second message, behind the one that the channel buffers.
 func (r *dispatcher) hasSecond() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -44,14 +45,14 @@ func (r *dispatcher) hasSecond() bool {
 func (b *testEnv) expireLease(m *Marshaler) (restore func()) {
 	renewals := b.Faults().Add(testutil.Fault{Client: m.ClientID(), Keys: testutil.Writes, Do: testutil.Freeze})
 	m.cluster.clock.WallOffset.Store(int64(time.Hour))
-	time.Sleep(wallEvery) // a newer reading of the wall clock is reused
+	time.Sleep(wallEvery) // a recent reading of the wall clock would be reused
 	return func() {
 		m.cluster.clock.WallOffset.Store(0)
 		renewals.Remove()
 	}
 }
 
-func TestCommitHasTheNextMessageReadyInTheChannel(t *testing.T) {
+func TestCommitRefillsTheChannel(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 1000)
@@ -59,26 +60,26 @@ func TestCommitHasTheNextMessageReadyInTheChannel(t *testing.T) {
 		ch := c.ConsumeChannel()
 		for i := range int64(900) {
 			require.NoError(t, receive(t, ch, i, 1)[0].Commit())
-			require.Len(t, ch, 1, "behind %d", i)
+			require.Len(t, ch, 1, "after committing offset %d", i)
 			require.False(t, c.dispatcher.hasSecond())
 		}
 	})
 }
 
-func TestASecondMessageWaitsOnlyForWhoReceivesSeveralBeforeItCommits(t *testing.T) {
+func TestChannelSendsAheadOnlyWhileCommitsAreDeferred(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 2*maxSendAhead)
 		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
 		ch := c.ConsumeChannel()
 		held := receive(t, ch, 0, 1)
-		eventually(t, "the next one is offered", func() bool { return c.dispatcher.offering() == 1 })
-		require.Never(t, c.dispatcher.hasSecond, 3*pumpPollFactor*pumpPollMin, pumpPollMin, "one is in hand, as it always is")
+		eventually(t, "the next message in the channel", func() bool { return c.dispatcher.offering() == 1 })
+		require.Never(t, c.dispatcher.hasSecond, 3*pumpPollFactor*pumpPollMin, pumpPollMin, "one message in flight is normal, and must not start sending ahead")
 		held = append(held, receive(t, ch, 1, 9)...)
-		eventually(t, "a second one", c.dispatcher.hasSecond)
+		eventually(t, "a second waiting message", c.dispatcher.hasSecond)
 
 		c.Pause("t")
-		require.Empty(t, ch, "both are taken back")
+		require.Empty(t, ch, "Pause must withdraw both messages")
 		require.False(t, c.dispatcher.hasSecond())
 		c.Resume("t")
 		held = append(held, receive(t, ch, 10, 90)...)
@@ -89,28 +90,29 @@ func TestASecondMessageWaitsOnlyForWhoReceivesSeveralBeforeItCommits(t *testing.
 		for ; c.dispatcher.hasSecond() && at < 2*maxSendAhead-1; at++ {
 			require.NoError(t, receive(t, ch, at, 1)[0].Commit())
 		}
-		require.Less(t, at, int64(2*maxSendAhead-1), "it commits each message again")
+		require.Less(t, at, int64(2*maxSendAhead-1), "sending ahead must stop once each message is committed right away")
 	})
 }
 
-// A process that was frozen, or its machine suspended, goes on where it was: in the middle of a message. It finishes that before it
-// receives the next, and must not get what has waited since.
-func TestCommitTakesBackWhatWaitsInTheChannelOnceTrustIsOver(t *testing.T) {
+// A process that was frozen or suspended resumes in the middle of a message. It commits that message
+// before it receives the next, and must not receive one that has waited in the channel since before the
+// lease expired.
+func TestCommitWithdrawsChannelMessagesAfterTheLeaseExpires(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 100)
-		m := b.marshaler("a", WithLease(20*time.Second, 2*time.Second)) // nothing happens by itself in the moments of this test
+		m := b.marshaler("a", WithLease(20*time.Second, 2*time.Second)) // no heartbeat is due during this test
 		c := b.consumer(m, ConsumerOptions{}, "t")
 		ch := c.ConsumeChannel()
 		at := int64(0)
-		for _, commits := range []bool{true, false} { // with one that waits, and with two
+		for _, commits := range []bool{true, false} { // with one waiting message, and then with two
 			held := receive(t, ch, at, 1)
 			if !commits {
 				held = append(held, receive(t, ch, at+1, 9)...)
-				eventually(t, "a second one", c.dispatcher.hasSecond)
+				eventually(t, "a second waiting message", c.dispatcher.hasSecond)
 			}
 			at += int64(len(held))
-			eventually(t, "an offer", func() bool { return c.dispatcher.offering() == at })
+			eventually(t, "a message in the channel", func() bool { return c.dispatcher.offering() == at })
 			restore := b.expireLease(m)
 			require.False(t, c.dispatcher.refilled(), "a Commit that saw the channel empty a moment ago must still check the lease")
 			require.NoError(t, held[0].Commit())
@@ -126,13 +128,13 @@ func TestCommitTakesBackWhatWaitsInTheChannelOnceTrustIsOver(t *testing.T) {
 	})
 }
 
-// What may be handed out changes at any moment, also while somebody takes back what may not.
-func TestWhatIsTakenBackWhilePausesComeAndGoStaysInOrder(t *testing.T) {
+// A partition may be paused or resumed at any moment, even while its messages are being withdrawn from the channel.
+func TestChannelKeepsOrderWhenWithdrawalsRaceWithPauses(t *testing.T) {
 	t.Parallel() // on the real clock, because the fake one stops while a goroutine spins
 	b := newEnv(t)
 	b.CreateFilled("t", 2000)
 	c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
-	eventually(t, "begun", func() bool { return len(c.Stats().Partitions) == 1 })
+	eventually(t, "the partition to start", func() bool { return len(c.Stats().Partitions) == 1 })
 	p := c.startedPartitions()[0]
 	var disturbing sync.WaitGroup
 	over := make(chan struct{})
@@ -156,17 +158,18 @@ func TestWhatIsTakenBackWhilePausesComeAndGoStaysInOrder(t *testing.T) {
 	}
 }
 
-// Whoever receives several messages before it commits waits for a look of the pump now and then, and not each time. With StrictOrdering one
-// message of each partition can be had before one must be committed.
-func TestWhoReceivesSeveralMessagesBeforeItCommitsIsNotHeldUp(t *testing.T) {
+// An application that receives several messages before it commits must wait for the pump's poll only
+// occasionally, not for each message. The pump is the goroutine that fills the channel. With
+// StrictOrdering, the application can receive one message of each partition before it must commit.
+func TestChannelDoesNotSlowAReceiverThatCommitsInGroups(t *testing.T) {
 	for name, of := range map[string]struct {
 		partitions int32
 		strict     bool
 		group      int
 	}{
-		"two of one":                   {1, false, 2},
-		"ten of four":                  {4, false, 10},
-		"one of each of two, strictly": {2, true, 2}, "one of each of four, strictly": {4, true, 4},
+		"groups of 2, 1 partition":          {1, false, 2},
+		"groups of 10, 4 partitions":        {4, false, 10},
+		"groups of 2, 2 partitions, strict": {2, true, 2}, "groups of 4, 4 partitions, strict": {4, true, 4},
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t)
@@ -174,14 +177,14 @@ func TestWhoReceivesSeveralMessagesBeforeItCommitsIsNotHeldUp(t *testing.T) {
 			b.ProduceNumbered("t", of.partitions, 0, 2000/int(of.partitions))
 			m := b.marshaler("a", func(s *settings) { s.pumpPoll = patience / 20 })
 			c := b.consumer(m, ConsumerOptions{StrictOrdering: of.strict}, "t")
-			eventually(t, "begun", func() bool { return len(c.Stats().Partitions) == int(of.partitions) })
+			eventually(t, "all partitions to start", func() bool { return len(c.Stats().Partitions) == int(of.partitions) })
 			ch, held, n := c.ConsumeChannel(), []*Message(nil), 0
 			for over := time.After(patience); n < 2000; n++ {
 				select {
 				case msg := <-ch:
 					held = append(held, msg)
 				case <-over:
-					require.Fail(t, "held up", "after %d", n)
+					require.Fail(t, "delivery is too slow", "after %d messages", n)
 				}
 				if len(held) == of.group {
 					for _, msg := range held {
@@ -194,15 +197,15 @@ func TestWhoReceivesSeveralMessagesBeforeItCommitsIsNotHeldUp(t *testing.T) {
 	}
 }
 
-// Whoever was frozen while it handled a message finds no more than one that waits.
-func TestNoSecondMessageWaitsForWhoIsSlow(t *testing.T) {
+// A process that was frozen while it handled a message must find at most one message waiting.
+func TestChannelDoesNotSendAheadToASlowReceiver(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
 		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
 		ch := c.ConsumeChannel()
-		eventually(t, "an offer", func() bool { return c.dispatcher.offering() == 0 })
-		testenv.WaitTicks(t, 1, 2*pumpPollFactor*pumpPollMin) // it comes to the channel a little later
+		eventually(t, "a message in the channel", func() bool { return c.dispatcher.offering() == 0 })
+		testenv.WaitTicks(t, 1, 2*pumpPollFactor*pumpPollMin) // the application starts receiving a little later
 		for range 30 {
 			m := <-ch
 			testenv.WaitTicks(t, 1, 2*pumpPollFactor*pumpPollMin)
@@ -212,54 +215,55 @@ func TestNoSecondMessageWaitsForWhoIsSlow(t *testing.T) {
 	})
 }
 
-func TestWhoTakesBackSecondWaitsForTheFirst(t *testing.T) {
+func TestChannelWithdrawalWaitsForAConcurrentWithdrawal(t *testing.T) {
 	t.Parallel() // on the real clock, because the fake one stops while a goroutine waits for a lock
 	b := newEnv(t)
 	b.CreateFilled("t", 100)
 	c := b.consumer(b.marshaler("a", WithLease(20*time.Second, 0)), ConsumerOptions{}, "t")
 	c.ConsumeChannel()
-	eventually(t, "an offer", func() bool { return c.dispatcher.offering() == 0 })
+	eventually(t, "a message in the channel", func() bool { return c.dispatcher.offering() == 0 })
 	var given *Claim
-	eventually(t, "its claim", func() bool { // which is listed after its fetching has started
+	eventually(t, "the claim", func() bool { // it is listed only after its fetching has started
 		c.dispatcher.mu.Lock()
 		defer c.dispatcher.mu.Unlock()
 		given = c.dispatcher.nextUnyielded() // as nextClaim does
 		return given != nil
 	})
-	given.dispatcher.mu.Lock() // the first cannot put it back yet
+	given.dispatcher.mu.Lock() // keeps the first withdrawal from requeueing the message
 	var both sync.WaitGroup
 	both.Go(c.dispatcher.retract)
-	eventually(t, "it was taken", func() bool { return len(c.dispatcher.channel) == 0 })
+	eventually(t, "the message to leave the channel", func() bool { return len(c.dispatcher.channel) == 0 })
 	second := make(chan struct{})
 	both.Go(func() { c.dispatcher.retract(); close(second) })
 	select {
 	case <-second:
-		assert.Fail(t, "the message is not back yet")
+		assert.Fail(t, "the second withdrawal returned before the message was requeued")
 	case <-time.After(50 * time.Millisecond):
 	}
 	given.dispatcher.mu.Unlock()
 	both.Wait()
 }
 
-func TestARefusedCommitTakesBackWhatWaitsInTheChannelToo(t *testing.T) {
+func TestRejectedCommitAlsoWithdrawsChannelMessages(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 2, 0, 100)
 		m := b.marshaler("a", WithLease(20*time.Second, 2*time.Second))
 		c := b.consumer(m, ConsumerOptions{}, "t")
 		ch := c.ConsumeChannel()
-		eventually(t, "begun", func() bool { return len(c.Stats().Partitions) == 4 })
+		eventually(t, "all partitions to start", func() bool { return len(c.Stats().Partitions) == 4 })
 		msg := <-ch
-		eventually(t, "an offer", func() bool { return c.dispatcher.offering() >= 0 })
+		eventually(t, "a message in the channel", func() bool { return c.dispatcher.offering() >= 0 })
 		restore := b.expireLease(m)
-		msg.from.end(ErrClaimLost) // as in the middle of the end of its claim
+		msg.from.end(ErrClaimLost) // as if its claim were in the middle of ending
 		require.ErrorIs(t, msg.Commit(), ErrClaimLost)
 		assert.Empty(t, ch)
 		restore()
 	})
 }
 
-// What waits in the channel is not in hand: an application may rest with it, and one that is slow is not twice as slow.
+// A message that waits in the channel is not in flight. So an application may leave it there without
+// losing the partition, and a slow application does not look twice as slow.
 func TestAnApplicationThatReceivesNothingKeepsItsPartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
@@ -273,8 +277,8 @@ func TestAnApplicationThatReceivesNothingKeepsItsPartitions(t *testing.T) {
 		require.NoError(t, first.Commit())
 		require.NoError(t, second.Commit())
 		b.consumer(b.marshaler("b"), o, "t").ConsumeChannel()
-		eventually(t, "each has its share, and an offer", func() bool { return holds(m) == 2 && offer(c.dispatcher) != nil })
-		eventually(t, "that is told", func() bool { return errors.Is(c.Healthy(), ErrStalled) }) // after many times StallTimeout
+		eventually(t, "two partitions and a message in the channel", func() bool { return holds(m) == 2 && offer(c.dispatcher) != nil })
+		eventually(t, "Healthy to report the stall", func() bool { return errors.Is(c.Healthy(), ErrStalled) }) // takes several times StallTimeout
 		assert.ErrorContains(t, c.Healthy(), "the application is not reading")
 		assert.Equal(t, 2, holds(m))
 		assert.Empty(t, heard.of(ClaimGivenUp))
@@ -284,8 +288,9 @@ func TestAnApplicationThatReceivesNothingKeepsItsPartitions(t *testing.T) {
 	})
 }
 
-// What waits in the channel is the oldest of its partition. Left there, it would hold up what is committed, and look like a message in hand.
-func TestWhoFetchesGetsWhatTheChannelOffersFirst(t *testing.T) {
+// The message in the channel is the oldest undelivered one of its partition. If it stayed there, it
+// would hold back the committed offset and look like a message in flight.
+func TestFetchMessageAndBatchesTakeTheChannelMessageFirst(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 1000)
@@ -294,7 +299,7 @@ func TestWhoFetchesGetsWhatTheChannelOffersFirst(t *testing.T) {
 		for range 20 {
 			held := receive(t, ch, next, 10)
 			next += 10
-			eventually(t, "an offer", func() bool { return c.dispatcher.offering() == next })
+			eventually(t, "a message in the channel", func() bool { return c.dispatcher.offering() == next })
 			for range 10 {
 				m, err := c.FetchMessage(within(t, patience))
 				require.NoError(t, err)
@@ -302,7 +307,7 @@ func TestWhoFetchesGetsWhatTheChannelOffersFirst(t *testing.T) {
 				held = append(held, m)
 				next++
 			}
-			eventually(t, "another", func() bool { return c.dispatcher.offering() == next })
+			eventually(t, "another message in the channel", func() bool { return c.dispatcher.offering() == next })
 			for batch, err := range c.Batches(within(t, patience)) {
 				require.NoError(t, err)
 				require.Equal(t, next, batch.Messages[0].Offset)
@@ -322,7 +327,7 @@ func TestWhoFetchesGetsWhatTheChannelOffersFirst(t *testing.T) {
 	})
 }
 
-func TestTakingTheOfferedMessageBackRacesWithTheApplicationAndTheEnd(t *testing.T) {
+func TestChannelWithdrawalRacesWithReceiveAndStop(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -369,12 +374,12 @@ func offeringClaim(t *testing.T) (*claim, <-chan *Message) {
 	c := b.consumer(m, ConsumerOptions{}, "t")
 	ch := c.ConsumeChannel()
 	require.NoError(t, (<-ch).Commit())
-	eventually(t, "an offer", func() bool { return offer(c.dispatcher) != nil })
-	t.Cleanup(func() { b.crash(m) }) // the claim ends behind the member's back, so Terminate would wait for its release
+	eventually(t, "a message in the channel", func() bool { return offer(c.dispatcher) != nil })
+	t.Cleanup(func() { b.crash(m) }) // the member does not know that the claim has ended, so Terminate would wait for its release
 	return c.running()[0], ch
 }
 
-func TestTheChannelOffersNothingOfWhatHasEnded(t *testing.T) {
+func TestChannelDeliversNothingFromAnEndedClaim(t *testing.T) {
 	t.Parallel() // on the real clock, because the fake one stops while a goroutine waits for a lock
 	endings := maps.Clone(claimEndings)
 	endings["the topic recreated"] = func(cl *claim) { cl.restart(ErrClaimLost) }
@@ -382,19 +387,19 @@ func TestTheChannelOffersNothingOfWhatHasEnded(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			cl, ch := offeringClaim(t)
-			cl.m.group.mu.Lock() // so nothing else of the process can take the message back
+			cl.m.group.mu.Lock() // so that no other goroutine can withdraw the message
 			defer cl.m.group.mu.Unlock()
 			end(cl)
 			select {
 			case late := <-ch:
-				assert.Fail(t, "a message of a claim that has ended", late.Offset)
+				assert.Fail(t, "received a message of a claim that has ended", late.Offset)
 			case <-time.After(30 * time.Millisecond):
 			}
 		})
 	}
 }
 
-func TestTurnsFollowThePaceOfTheApplication(t *testing.T) {
+func TestPartitionTurnQuotaFollowsTheHandlerSpeed(t *testing.T) {
 	current := turn{quota: chunkSize}
 	for _, step := range []struct {
 		each time.Duration
@@ -403,7 +408,7 @@ func TestTurnsFollowThePaceOfTheApplication(t *testing.T) {
 		current.next(current.began+step.each*time.Duration(current.quota), current.delivered+int64(current.quota))
 		assert.Equal(t, step.want, current.quota)
 		current.next(current.began+time.Hour, current.delivered)
-		assert.Equal(t, step.want, current.quota, "waiting for messages is not slowness")
+		assert.Equal(t, step.want, current.quota, "time spent waiting for messages must not reduce the quota")
 	}
 }
 
@@ -412,7 +417,7 @@ func TestPartitionsTakeTurnsWithASlowHandler(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 200)
 		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
-		eventually(t, "all are fetched", func() bool {
+		eventually(t, "all messages to be fetched", func() bool {
 			parts := c.startedPartitions()
 			return len(parts) == 4 && !slices.ContainsFunc(parts, func(p *partition) bool { return p.buffer.Status().Next < 200 })
 		})
@@ -422,7 +427,7 @@ func TestPartitionsTakeTurnsWithASlowHandler(t *testing.T) {
 			require.Equal(t, next[m.Partition], m.Offset)
 			next[m.Partition]++
 			if n < 12 {
-				testenv.WaitTicks(t, 1, maxTurn/2) // the handler
+				testenv.WaitTicks(t, 1, maxTurn/2) // simulates a slow handler
 			} else {
 				require.Len(t, next, 4)
 			}
@@ -431,7 +436,7 @@ func TestPartitionsTakeTurnsWithASlowHandler(t *testing.T) {
 	})
 }
 
-func TestPollsSlowDownWhileNoReceiverNeedsThem(t *testing.T) {
+func TestChannelPollsSlowDownWhileNoReceiverNeedsThem(t *testing.T) {
 	const ms = time.Millisecond
 	assert.Equal(t, ms, pollPace{neededAt: time.Hour, refills: steadyRefills}.interval(time.Hour, ms))
 	assert.Equal(t, 10*ms, pollPace{refills: steadyRefills}.interval(160*ms, ms))
@@ -439,7 +444,7 @@ func TestPollsSlowDownWhileNoReceiverNeedsThem(t *testing.T) {
 	assert.Equal(t, 8*ms, pollPace{}.interval(time.Hour, ms), "commits are not known to refill the channel")
 }
 
-func TestPollsSpeedUpAfterADeferredCommit(t *testing.T) {
+func TestChannelPollsSpeedUpAfterADeferredCommit(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 200)
@@ -478,14 +483,14 @@ func TestLockSoonWaitsForTheHolder(t *testing.T) {
 	assert.Equal(t, 800, count)
 }
 
-func TestTheEndOfAClaimIsReportedOnlyOnceItsOfferIsWithdrawn(t *testing.T) {
+func TestClaimEndIsReportedOnlyAfterItsChannelMessageIsWithdrawn(t *testing.T) {
 	for name, end := range claimEndings {
 		simulateSubtest(t, name, func(t *testing.T) {
 			cl, ch := offeringClaim(t)
 			m, c := cl.m, cl.consumer
 			reports := func() int64 { s := c.counters.snapshot(); return s.Losses + s.Releases }
 
-			c.dispatcher.retracting.Lock() // holds up the withdrawal
+			c.dispatcher.retracting.Lock() // blocks the withdrawal
 			var ending sync.WaitGroup
 			ending.Go(func() {
 				m.group.mu.Lock()

@@ -75,7 +75,7 @@ func newEnv(t testing.TB, topics ...string) *testEnv {
 // network returns the option with which a client reaches the broker in a simulated test.
 func (b *testEnv) network() Option { return WithSaramaConfig(memnet.Configure(b.t, nil)) }
 
-// marshaler joins the group under a client id, which is the client.id of its connections too.
+// marshaler joins the test group. client is both its client ID and the client.id of its connections.
 func (b *testEnv) marshaler(client string, options ...Option) *Marshaler {
 	b.t.Helper()
 	options = append([]Option{b.network(), longLease, WithLogger(testutil.Logger(b.t))}, options...)
@@ -91,14 +91,14 @@ func (b *testEnv) consumer(m *Marshaler, o ConsumerOptions, topics ...string) *C
 		o.WatchInterval = testWatchInterval
 	}
 	if o.DrainTimeout == 0 {
-		o.DrainTimeout = 2 * time.Second // what a test leaves in hand must not hold up its end for long
+		o.DrainTimeout = 2 * time.Second // messages that a test leaves in flight must not delay its cleanup for long
 	}
 	c, err := m.NewConsumer(topics, o)
 	require.NoError(b.t, err)
 	return c
 }
 
-// holds is how many keys the consumers' process has, as its world says.
+// holds returns how many partitions and whole topics m's client ID owns, according to m's world state.
 func holds(m *Marshaler) int {
 	n := 0
 	for _, k := range m.State().Keys {
@@ -109,12 +109,12 @@ func holds(m *Marshaler) int {
 	return n
 }
 
-// collector reads a consumer in the background, commits what it reads, and remembers it.
+// collector reads from a consumer in the background, and records and commits each message.
 type collector struct {
 	mu     sync.Mutex
 	seen   map[string][]int64 // offsets by topic/partition, in the order of arrival
 	total  int
-	hold   func(*Message) bool // not to be committed
+	hold   func(*Message) bool // reports whether to leave a message uncommitted
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 }
@@ -139,7 +139,7 @@ func collectBut(t testing.TB, c *Consumer, hold func(*Message) bool) *collector 
 			k.total++
 			k.mu.Unlock()
 			if !k.hold(m) {
-				_ = m.Commit() // a claim that was lost is another test's matter
+				_ = m.Commit() // other tests cover lost claims
 			}
 		}
 	})
@@ -168,7 +168,7 @@ func claimed(t testing.TB, c *Consumer) *Claim {
 		require.NoError(t, err)
 		return claim
 	}
-	require.Fail(t, "no claim came")
+	require.Fail(t, "the consumer yielded no claim")
 	return nil
 }
 
@@ -185,13 +185,13 @@ func take(t testing.TB, c *Claim, n int) (ms []*Message) {
 	return ms
 }
 
-// crash cuts a process off for good, as kill -9 does.
+// crash disconnects a process permanently, as kill -9 would.
 func (b *testEnv) crash(m *Marshaler) {
 	b.Faults().Add(testutil.Fault{Client: m.ClientID(), Do: testutil.Cut})
 	b.t.Cleanup(func() { _ = m.Close(within(b.t, 10*time.Millisecond)) }) // Terminate would wait 10 s for the brokers
 }
 
-// ear remembers the events of a Marshaler or a Consumer.
+// ear records the events of a Marshaler or a Consumer.
 type ear struct {
 	mu   sync.Mutex
 	all  []Event
@@ -238,7 +238,7 @@ func (h *ear) of(kinds ...EventKind) []Event {
 	return es
 }
 
-// wait waits for an event of a kind and gives the first.
+// wait waits for an event of the given kind and returns the first.
 func (h *ear) wait(t *testing.T, kind EventKind) Event {
 	t.Helper()
 	eventually(t, kind.String(), func() bool { return len(h.of(kind)) > 0 })
@@ -266,10 +266,10 @@ func (b *testEnv) problems() []string {
 	})
 }
 
-// alive is how many members a process knows of.
+// alive returns the number of members in m's world state.
 func alive(m *Marshaler) int { return len(m.State().Instances) }
 
-// offer is what waits in the channel; nil: nothing.
+// offer returns the message that waits in the ConsumeChannel, or nil.
 func offer(r *dispatcher) *Message {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -279,7 +279,7 @@ func offer(r *dispatcher) *Message {
 	return r.first
 }
 
-// offering is the offset of that; -1: nothing.
+// offering returns the offset of the message that waits in the ConsumeChannel, or -1.
 func (r *dispatcher) offering() int64 {
 	if m := offer(r); m != nil {
 		return m.Offset
@@ -299,7 +299,7 @@ func hold(t *testing.T, c *Consumer, n int) []*Message {
 	return held
 }
 
-// keyOf is what m knows of a key.
+// keyOf returns the state of a partition in m's world state.
 func keyOf(m *Marshaler, topic string, partition int32) KeyState {
 	for _, k := range m.State().Keys {
 		if k.Topic == topic && k.Partition == partition {

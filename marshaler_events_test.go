@@ -25,7 +25,7 @@ func (h *ear) waitText(t *testing.T, kind EventKind, part string) {
 	})
 }
 
-func TestOneKindOfForeignRecordDoesNotHideAnother(t *testing.T) {
+func TestEachKindOfForeignRecordIsReported(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.SkipAudit = "the test writes foreign records"
@@ -39,7 +39,7 @@ func TestOneKindOfForeignRecordDoesNotHideAnother(t *testing.T) {
 		heard.waitText(t, ForeignRecord, "names this process")
 		heard.waitText(t, ForeignRecord, "has never joined")
 		heard.waitText(t, ForeignRecord, "cannot be read")
-		assert.Len(t, heard.of(ForeignRecord), 3, "repeats are still limited")
+		assert.Len(t, heard.of(ForeignRecord), 3, "repeats of one kind must still be suppressed")
 		_ = m.Close(within(t, time.Millisecond)) // its Leave would be ignored, as older than the forged record
 	})
 }
@@ -88,7 +88,7 @@ func TestARefusedJoinIsReportedAndMakesTheMemberUnhealthy(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
 		heard := listen(t, m)
-		synctest.Wait() // until the first heartbeat is written, or it could take the refusals
+		synctest.Wait() // waits until the first heartbeat is written, which could otherwise use up the refusals
 		// After a batch is refused, its first record is sent alone, so two refusals reach the Join.
 		b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: MarshalTopic, Err: kerr.MessageTooLarge, Count: 2})
 		b.consumer(m, ConsumerOptions{}, "t")
@@ -107,10 +107,10 @@ func TestAWorkerWhoseRecordsAreAllRefusedWritesSlowlyAndRecovers(t *testing.T) {
 		b.consumer(m, ConsumerOptions{}, "t")
 		require.Eventually(t, func() bool { return holds(m) > 0 }, time.Minute, 10*time.Millisecond)
 
-		// A limited count ends a loop without pauses, in which the fake clock would never advance.
+		// The limited count ends a retry loop that never pauses, in which the fake clock would never advance.
 		refusals := b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: MarshalTopic, Err: kerr.MessageTooLarge, Count: 1000})
 		require.Eventually(t, func() bool { return m.Healthy() != nil }, time.Minute, 10*time.Millisecond)
-		assert.Less(t, refusals.Hits(), 3*int(ttl/interval), "two in each interval, and a few extra heartbeats")
+		assert.Less(t, refusals.Hits(), 3*int(ttl/interval), "expected two writes in each interval, and a few extra heartbeats")
 
 		refusals.Remove()
 		assert.Eventually(t, func() bool { return m.Healthy() == nil && holds(m) > 0 }, time.Minute, 10*time.Millisecond)

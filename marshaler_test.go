@@ -27,13 +27,13 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// Eight that begin at the same moment, as processes of their own and as members of one, all want one partition: one of them has it, by the
-// first Claim in the log, and the others are idle.
-func TestFirstOfConcurrentClaimsInTheLogWins(t *testing.T) {
+// Eight members subscribe to one partition at the same moment, either from separate processes or from
+// one. The first Claim record in the coordination topic wins, and the other members stay idle.
+func TestFirstOfConcurrentClaimsWins(t *testing.T) {
 	const members = 8
 	races := int(rounds.Count(10, 3))
-	for name, greedy := range map[string]bool{"greedy": true, "by the plan": false} {
-		for where, together := range map[string]bool{"in processes": false, "in one process": true} {
+	for name, greedy := range map[string]bool{"greedy": true, "assigned": false} {
+		for where, together := range map[string]bool{"in separate processes": false, "in one process": true} {
 			simulateSubtest(t, name+" "+where, func(t *testing.T) {
 				b := newEnv(t)
 				var ms []*Marshaler
@@ -66,7 +66,7 @@ func TestFirstOfConcurrentClaimsInTheLogWins(t *testing.T) {
 									return
 								}
 								if got[i]++; msg.Offset == 1 {
-									cancel() // nobody has anything more to wait for
+									cancel() // this is the last message
 								}
 							}
 						})
@@ -97,9 +97,9 @@ func TestFirstOfConcurrentClaimsInTheLogWins(t *testing.T) {
 					if r.Kind != "claim" {
 						continue
 					}
-					for _, c := range r.Changes { // those of one record are of one key
+					for _, c := range r.Changes { // all changes of one record concern the same partition
 						if !first[c.Topic] {
-							assert.Equal(t, "granted", c.Kind, "the first of %s: %s", c.Topic, r.Text)
+							assert.Equal(t, "granted", c.Kind, "the first claim of %s: %s", c.Topic, r.Text)
 						}
 						first[c.Topic] = true
 					}
@@ -110,9 +110,9 @@ func TestFirstOfConcurrentClaimsInTheLogWins(t *testing.T) {
 	}
 }
 
-// There is no renewal of a single partition, so a process loses one of two only where the log gives it to somebody else: here by a
-// Release that is in its name, with somebody else as the successor. Everything that tells of a claim tells so at once, and the other
-// partition goes on.
+// A lease is renewed for all partitions at once, so a process loses only one of its two partitions only
+// if a record gives it to another member. Here that is a forged Release in the owner's name. Every API
+// must report the loss at once, and the other partition must continue.
 func TestLossOfOnePartitionIsReportedAndTheOtherContinues(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
@@ -157,7 +157,7 @@ func TestLossOfOnePartitionIsReportedAndTheOtherContinues(t *testing.T) {
 		assert.EqualValues(t, 1, c.Stats().Losses)
 		assert.Equal(t, "q", keyOf(m, "t", 1).Client)
 
-		require.NoError(t, mine[1].Commit(), "the other goes on")
+		require.NoError(t, mine[1].Commit(), "the other partition must continue")
 		take(t, claims[0], 7)
 		require.NoError(t, claims[0].Context().Err())
 		assert.Len(t, heard.of(ClaimLost), 1)
@@ -165,8 +165,8 @@ func TestLossOfOnePartitionIsReportedAndTheOtherContinues(t *testing.T) {
 	})
 }
 
-// A machine that was suspended for a whole lease: of its clocks only the wall clock shows that at once.
-func TestWhoWakesUpAfterItsLeaseHandsOutNothingOfWhatItHas(t *testing.T) {
+// The machine is suspended for a whole lease. When it wakes up, only its wall clock shows that.
+func TestSuspendedWorkerDeliversNothingAfterItsLease(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -174,10 +174,10 @@ func TestWhoWakesUpAfterItsLeaseHandsOutNothingOfWhatItHas(t *testing.T) {
 		c := b.consumer(m, ConsumerOptions{}, "t")
 		_, err := c.FetchMessage(within(t, patience))
 		require.NoError(t, err)
-		eventually(t, "more in hand", func() bool { c.dispatcher.mu.Lock(); defer c.dispatcher.mu.Unlock(); return c.dispatcher.held() > 0 })
-		network := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Freeze}) // or it would be confirmed again
+		eventually(t, "more messages to be ready for delivery", func() bool { c.dispatcher.mu.Lock(); defer c.dispatcher.mu.Unlock(); return c.dispatcher.held() > 0 })
+		network := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Freeze}) // otherwise the lease would be confirmed again
 		m.cluster.clock.WallOffset.Add(int64(testTTL))
-		time.Sleep(wallEvery) // a real suspend takes monotonic time too, and a newer reading of the wall clock is reused
+		time.Sleep(wallEvery) // a real suspend takes monotonic time too, and a recent reading of the wall clock would be reused
 		_, err = c.FetchMessage(within(t, 50*time.Millisecond))
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		network.Remove()
@@ -186,8 +186,9 @@ func TestWhoWakesUpAfterItsLeaseHandsOutNothingOfWhatItHas(t *testing.T) {
 	})
 }
 
-// The wall clock of a process is set by an hour, back by an hour, and by a day, in mid-life. It ends trust, as a suspended machine would,
-// until a heartbeat is read back; leases are counted by the clock that nobody can set, so nothing moves, and the dead are found as ever.
+// The wall clock of a running process steps forward and back by hours. A step can suspend delivery
+// until the next heartbeat is read back, as a machine's sleep would. Leases are timed by the monotonic
+// clock, so no partition moves, and a crashed member is still evicted on time.
 func TestWallClockStepMovesNoPartition(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
@@ -207,9 +208,9 @@ func TestWallClockStepMovesNoPartition(t *testing.T) {
 			b.ProduceNumbered("t", 4, n, 10)
 			n += 10
 			eventually(t, "all messages", func() bool { return kp.count()+kq.count() == 4*n && p.leaseValid() })
-			require.NoError(t, beats.Wait(within(t, patience), wrote+3), "the step delays no heartbeat")
+			require.NoError(t, beats.Wait(within(t, patience), wrote+3), "the step must not delay heartbeats")
 			count := time.Duration(beats.Hits() - wrote)
-			assert.Greater(t, time.Since(begun)/count, 10*time.Millisecond, "no busy loop")
+			assert.Greater(t, time.Since(begun)/count, 10*time.Millisecond, "heartbeats must not be written in a busy loop")
 		}
 		for i, k := range p.State().Keys {
 			assert.Equal(t, before[i].Epoch, k.Epoch, "%s/%d", k.Topic, k.Partition)
@@ -217,13 +218,14 @@ func TestWallClockStepMovesNoPartition(t *testing.T) {
 		assert.Empty(t, append(heard.of(MemberEvicted, ClaimLost), other.of(MemberEvicted, ClaimLost)...))
 		b.crash(q)
 		began := time.Now()
-		eventually(t, "all at the one whose clock was set", func() bool { return holds(p) == 4 })
+		eventually(t, "member p to own all partitions", func() bool { return holds(p) == 4 })
 		assert.Less(t, time.Since(began), ttl+2*time.Second)
-		b.Faults().Clear() // it ends faster
+		b.Faults().Clear() // speeds up the cleanup
 	})
 }
 
-func TestTrustEndsByTheClockThatRunsWhileTheMachineSleeps(t *testing.T) {
+// The boot clock keeps running while the machine is suspended.
+func TestLeaseExpiresByTheBootClock(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -237,7 +239,7 @@ func TestTrustEndsByTheClockThatRunsWhileTheMachineSleeps(t *testing.T) {
 		require.True(t, m.leaseValid())
 		now := m.cluster.clock.Tick()
 		if now.Boot == 0 {
-			t.Skip("this system has no such clock")
+			t.Skip("this system has no boot clock")
 		}
 		now.Boot += time.Hour
 		m.tick(now)
@@ -251,20 +253,20 @@ func TestFastReclaimAfterACrash(t *testing.T) {
 		b.ProduceNumbered("t", 4, 0, 10)
 		m1 := b.marshaler("a", WithLease(10*time.Second, 0))
 		b.consumer(m1, ConsumerOptions{}, "t")
-		eventually(t, "all", func() bool { return holds(m1) == 4 })
+		eventually(t, "all partitions to be claimed", func() bool { return holds(m1) == 4 })
 		f := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Cut})
 		m1.cancel()                                  // as if the process were gone
-		_ = m1.Close(within(t, 10*time.Millisecond)) // what is left of it
+		_ = m1.Close(within(t, 10*time.Millisecond)) // cleans up what is left of it
 		f.Remove()
 		began := time.Now()
 		m2 := b.marshaler("a", WithLease(10*time.Second, 0))
 		k2 := collect(t, b.consumer(m2, ConsumerOptions{FastReclaim: true}, "t"))
-		eventually(t, "its messages", func() bool { return k2.count() >= 40 })
-		assert.Less(t, time.Since(began), 8*time.Second, "without waiting for the lease")
+		eventually(t, "all messages", func() bool { return k2.count() >= 40 })
+		assert.Less(t, time.Since(began), 8*time.Second, "FastReclaim must not wait for the old lease")
 	})
 }
 
-func TestWaitingCallsEndWithTheirContext(t *testing.T) {
+func TestFetchMessageReturnsOnTimeoutAndOnTerminate(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
@@ -275,13 +277,13 @@ func TestWaitingCallsEndWithTheirContext(t *testing.T) {
 			_, err := c.FetchMessage(context.Background())
 			assert.True(t, errors.Is(err, ErrTerminated))
 		})
-		eventually(t, "a waiter", func() bool { return c.dispatcher.waiters.Load() > 0 })
+		eventually(t, "FetchMessage to block", func() bool { return c.dispatcher.waiters.Load() > 0 })
 		c.Terminate(true)
 		wg.Wait()
 	})
 }
 
-func TestPartitionsOfAClusterThatDoesNotAnswerIsBounded(t *testing.T) {
+func TestPartitionsReturnsInTimeWhileNoBrokerResponds(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("m")
@@ -292,12 +294,12 @@ func TestPartitionsOfAClusterThatDoesNotAnswerIsBounded(t *testing.T) {
 		assert.Zero(t, <-done)
 		assert.Less(t, time.Since(began), callLimit+patience)
 		began = time.Now()
-		_ = m.Close(within(t, 100*time.Millisecond)) // an error, unless it is between two lives: then there is nothing to leave
+		_ = m.Close(within(t, 100*time.Millisecond)) // fails, unless the member is between two instances and has nothing to leave
 		assert.Less(t, time.Since(began), patience)
 	})
 }
 
-func TestEveryKindOfEventHasANameOfItsOwn(t *testing.T) {
+func TestEventKindNamesAreUniqueAndRoundTrip(t *testing.T) {
 	seen := map[string]bool{}
 	for k := MemberJoined; k <= BalancingChanged; k++ {
 		text, err := k.MarshalText()
@@ -318,7 +320,7 @@ func TestEveryKindOfEventHasANameOfItsOwn(t *testing.T) {
 	assert.ErrorContains(t, k.UnmarshalText([]byte("Nonsense")), "Nonsense")
 }
 
-func TestWhoHasLeftIsNotToldThatItsLeaseIsUnconfirmed(t *testing.T) {
+func TestLeavingMemberReportsNoSuspendedDelivery(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
@@ -326,7 +328,7 @@ func TestWhoHasLeftIsNotToldThatItsLeaseIsUnconfirmed(t *testing.T) {
 		require.NoError(t, m.leave(t.Context()))
 		m.cancel() // only one goroutine may call runOnce
 		m.wg.Wait()
-		m.runOnce() // the loop may have one more before Close ends it
+		m.runOnce() // the loop may run once more before Close ends it
 		m.Terminate()
 		<-heard.done
 		assert.Len(t, heard.of(MemberLeft), 1)
@@ -343,9 +345,9 @@ func TestEventsEndWithTheContext(t *testing.T) {
 		assert.True(t, m.events.HasSubscribers())
 		cancel()
 		for range events {
-			t.Error("its context has ended")
+			t.Error("received an event after the context ended")
 		}
-		eventually(t, "nobody who listens", func() bool { return !m.events.HasSubscribers() })
+		eventually(t, "the subscription to end", func() bool { return !m.events.HasSubscribers() })
 	})
 }
 
@@ -363,7 +365,7 @@ func TestEventsSayHowManyWereMissed(t *testing.T) {
 	assert.False(t, m.events.HasSubscribers())
 }
 
-func TestAListenerOfAConsumerHearsWhatConcernsIt(t *testing.T) {
+func TestConsumerEventsAreFilteredByTopicAndClient(t *testing.T) {
 	c := &Consumer{m: &Marshaler{clientID: "me"}}
 	c.topicSet = topics.New(topics.Config{Names: []string{"t"}})
 	for _, x := range []struct {
@@ -390,7 +392,7 @@ func TestWithoutListenersAnEventAllocatesNothing(t *testing.T) {
 	assert.Zero(t, testing.AllocsPerRun(100, func() { cl.publish(ClaimStarted, "is ours") }))
 }
 
-func TestAForeignSnapshotAndANewerVersionAreHeard(t *testing.T) {
+func TestHistoryDiffersAndUpgradeNeededReachConsumerEvents(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
@@ -408,9 +410,10 @@ func TestAForeignSnapshotAndANewerVersionAreHeard(t *testing.T) {
 	})
 }
 
-// TestAnotherHashWhereNoBaseIsLeftEndsNoClaim: the log's start has passed every base; what is left is held against what this
-// process remembers.
-func TestAnotherHashWhereNoBaseIsLeftEndsNoClaim(t *testing.T) {
+// A heartbeat carries a different history hash, after retention has deleted every record from which the
+// group's history could be replayed. The process then compares the remaining records with those that it
+// remembers.
+func TestHashMismatchAfterRetentionEndsNoClaim(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
@@ -420,11 +423,11 @@ func TestAnotherHashWhereNoBaseIsLeftEndsNoClaim(t *testing.T) {
 		require.NoError(t, b.DeleteRecords(MarshalTopic, lease.ShardOf(testGroup), last))
 		b.AppendRecords(wire.AppendRecord(nil, &lease.Record{Kind: lease.KindHeartbeat, Version: lease.WireVersion, Instance: lease.InstanceID{9}, Seq: 2,
 			Heartbeat: lease.Heartbeat{P: last, Hash: 1}}))
-		eventually(t, "the second reading", func() bool {
+		eventually(t, "the history to be reread", func() bool {
 			return slices.ContainsFunc(own.of(HistoryDiffers), func(e Event) bool { return strings.Contains(e.Text, "history is unchanged") })
 		})
 		assert.Empty(t, own.of(ClaimLost))
-		eventually(t, "no doubt any more", func() bool {
+		eventually(t, "the history to be confirmed", func() bool {
 			m.group.mu.Lock()
 			defer m.group.mu.Unlock()
 			return !m.group.Log().Doubted()
@@ -432,11 +435,11 @@ func TestAnotherHashWhereNoBaseIsLeftEndsNoClaim(t *testing.T) {
 	})
 }
 
-// TestTheLogIsInDoubtUntilItCouldBeReadAgain: a second reading that fails decides nothing.
-func TestTheLogIsInDoubtUntilItCouldBeReadAgain(t *testing.T) {
+// A hash mismatch makes a process reread the group's history. A reread that fails decides nothing.
+func TestHistoryStaysInDoubtUntilARereadSucceeds(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
-		b.SkipAudit = "a heartbeat says that its author has read another history"
+		b.SkipAudit = "a heartbeat reports a different history hash"
 		m := b.marshaler("a", WithLease(10*time.Second, 0))
 		_, own := b.listenedConsumer(t, m, ConsumerOptions{}, "t")
 		eventually(t, "claims", func() bool { return len(own.of(ClaimStarted)) == 4 })
@@ -450,20 +453,20 @@ func TestTheLogIsInDoubtUntilItCouldBeReadAgain(t *testing.T) {
 			defer m.group.mu.Unlock()
 			return m.group.Log().Doubted()
 		}
-		// The consumer sends ListOffsets too, so the fault's hits say nothing about the second reading.
-		eventually(t, "a second reading that keeps failing", func() bool {
+		// The consumer sends ListOffsets too, so the fault's hits say nothing about the reread.
+		eventually(t, "a reread that keeps failing", func() bool {
 			return slices.ContainsFunc(own.of(Trouble), func(e Event) bool {
 				return strings.Contains(e.Text, "cannot read the group's history again")
 			})
 		})
 		assert.True(t, doubted())
 		refused.Remove()
-		eventually(t, "it could be read", func() bool { return !doubted() })
+		eventually(t, "the reread to succeed", func() bool { return !doubted() })
 		assert.Empty(t, own.of(ClaimLost))
 	})
 }
 
-// stuck is what a logger writes to that blocks until the test ends.
+// stuck is a log output that blocks until the test ends.
 type stuck struct{ free <-chan struct{} }
 
 func (s stuck) Write(p []byte) (int, error) {
@@ -471,7 +474,7 @@ func (s stuck) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func TestALoggerThatBlocksForEverHoldsCloseUpForASecond(t *testing.T) {
+func TestBlockedLoggerDelaysCloseOnlyBriefly(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		log, free := logrus.New(), make(chan struct{})
@@ -495,7 +498,7 @@ func TestALoggerThatBlocksForEverHoldsCloseUpForASecond(t *testing.T) {
 	})
 }
 
-func TestAStateOfMoreLinesThanTheQueueHasRoomForIsPrintedWhole(t *testing.T) {
+func TestLoggerWritesAStateLongerThanItsQueueInFull(t *testing.T) {
 	log, seen := logrus.New(), &testenv.Logs{}
 	log.SetOutput(io.Discard)
 	log.AddHook(seen)
@@ -507,7 +510,7 @@ func TestAStateOfMoreLinesThanTheQueueHasRoomForIsPrintedWhole(t *testing.T) {
 	}
 	r.Log(logrus.InfoLevel, m.fields(), texts...)
 	r.Log(logrus.InfoLevel, m.fields(), "after it")
-	eventually(t, "all", func() bool { return seen.Has("info", "after it") })
+	eventually(t, "all lines", func() bool { return seen.Has("info", "after it") })
 	r.Close()
 	require.Len(t, seen.Lines(), 3*problems.QueueSize+1)
 	assert.Equal(t, "info: t/0", seen.Lines()[0])
@@ -515,8 +518,9 @@ func TestAStateOfMoreLinesThanTheQueueHasRoomForIsPrintedWhole(t *testing.T) {
 	assert.False(t, seen.Has("warning", "dropped"))
 }
 
-// TestWhatACutDrainHadInHandComesAgainWhenTheDrainComesToNothing: its commits were refused, so nothing else would finish it.
-func TestWhatACutDrainHadInHandComesAgainWhenTheDrainComesToNothing(t *testing.T) {
+// After the drain times out, commits of the messages in flight are rejected. Without redelivery,
+// nothing would ever commit them.
+func TestCancelledDrainRedeliversMessagesWhoseCommitWasRejected(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 1, 0, 10)

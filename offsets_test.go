@@ -16,23 +16,23 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// A message is of the claim under which it was handed out. When the same offset is handed out again under another, the old one is refused:
-// the position passes it once, by the new one.
+// A message belongs to the claim that delivered it. When a later claim redelivers the same offset, a
+// commit of the old message is rejected. Only the new message advances the committed offset.
 func TestCommitOfDeliveryFromEarlierClaimIsRejected(t *testing.T) {
 	for how, again := range map[string]func(t *testing.T, b *testEnv, m *Marshaler, c *Consumer){
 		"evicted": func(t *testing.T, b *testEnv, m *Marshaler, _ *Consumer) {
-			defer b.marshaler("watcher").Terminate() // or it could evict the next instance too
+			defer b.marshaler("watcher").Terminate() // stops the watcher, which could otherwise evict the next instance too
 			f := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Drop})
-			eventually(t, "its end", func() bool { return !m.leaseValid() && keyOf(m, "t", 0).Instance == "" })
+			eventually(t, "the eviction", func() bool { return !m.leaseValid() && keyOf(m, "t", 0).Instance == "" })
 			f.Remove()
 		},
-		"set back": func(t *testing.T, _ *testEnv, _ *Marshaler, c *Consumer) {
+		"rewound by a Seek": func(t *testing.T, _ *testEnv, _ *Marshaler, c *Consumer) {
 			require.NoError(t, c.Seek(within(t, patience), "t", 0, 10))
 		},
-		"released": func(t *testing.T, b *testEnv, m *Marshaler, _ *Consumer) { // by somebody in its name
+		"released": func(t *testing.T, b *testEnv, m *Marshaler, _ *Consumer) { // by a forged record
 			epoch := keyOf(m, "t", 0).Epoch
 			b.forgeNext(m, func(x *testenv.FakeMember) { x.ReleaseAt(lease.Key{Topic: "t"}, epoch, 10) })
-			eventually(t, "its release", func() bool { return keyOf(m, "t", 0).Epoch != epoch })
+			eventually(t, "the release", func() bool { return keyOf(m, "t", 0).Epoch != epoch })
 		},
 	} {
 		for ordering, strict := range map[string]bool{"": false, " strict": true} {
@@ -53,7 +53,7 @@ func TestCommitOfDeliveryFromEarlierClaimIsRejected(t *testing.T) {
 				old := read()
 				require.EqualValues(t, 10, old.Offset)
 				again(t, b, m, c)
-				eventually(t, "the end of the old one", func() bool { return old.Context().Err() != nil })
+				eventually(t, "the old claim to end", func() bool { return old.Context().Err() != nil })
 				renewed := read()
 				require.EqualValues(t, 10, renewed.Offset)
 				require.Greater(t, renewed.Token(), old.Token())
@@ -62,17 +62,17 @@ func TestCommitOfDeliveryFromEarlierClaimIsRejected(t *testing.T) {
 				for range 2 {
 					require.ErrorIs(t, old.Commit(), ErrClaimLost)
 					require.ErrorIs(t, c.CommitMessages(ctx, old), ErrClaimLost)
-					require.EqualValues(t, 10, position(), "not by the old one")
+					require.EqualValues(t, 10, position(), "the old message must not advance the committed offset")
 					require.EqualValues(t, 1, inFlight())
 				}
 				if strict {
 					_, err := c.FetchMessage(within(t, 20*time.Millisecond))
-					require.ErrorIs(t, err, context.DeadlineExceeded, "the old one opens no permit")
+					require.ErrorIs(t, err, context.DeadlineExceeded, "committing the old message must not allow the next delivery")
 				}
 				require.NoError(t, renewed.Commit())
 				require.EqualValues(t, 11, position())
 				require.ErrorIs(t, old.Commit(), ErrClaimLost)
-				require.NoError(t, renewed.Commit(), "again does no harm")
+				require.NoError(t, renewed.Commit(), "a repeated commit must be harmless")
 				require.EqualValues(t, 11, position())
 				require.Zero(t, inFlight())
 				for want := int64(11); want < 20; want++ {
@@ -87,7 +87,8 @@ func TestCommitOfDeliveryFromEarlierClaimIsRejected(t *testing.T) {
 	}
 }
 
-// What is committed just before an end is written by it, in whatever way it ends, and whoever calls it: also the goroutine that reads.
+// Every way of shutting down must write the commits made just before it, even when the goroutine that
+// reads the channel calls it.
 func TestCommitsJustBeforeShutdownAreKept(t *testing.T) {
 	for how, end := range map[string]func(t *testing.T, c *Consumer){
 		"Terminate(true)":      func(t *testing.T, c *Consumer) { assert.True(t, c.Terminate(true)) },
@@ -98,7 +99,7 @@ func TestCommitsJustBeforeShutdownAreKept(t *testing.T) {
 		"KafkaCluster.Close":   func(t *testing.T, c *Consumer) { assert.NoError(t, c.m.cluster.Close(within(t, patience))) },
 		"Claim.Release of all": nil,
 	} {
-		for _, by := range []string{"who reads the channel", "another"} {
+		for _, by := range []string{"the reading goroutine", "another goroutine"} {
 			simulateSubtest(t, how+" by "+by, func(t *testing.T) {
 				b := newEnv(t)
 				b.CreateFilled("t", 110)
@@ -122,12 +123,12 @@ func TestCommitsJustBeforeShutdownAreKept(t *testing.T) {
 					n := 0
 					for msg := range c.ConsumeChannel() {
 						if n++; n > 100 {
-							continue // it was on its way out
+							continue // delivered while the shutdown was starting
 						}
 						require.NoError(t, msg.Commit())
 						switch {
 						case n < 100:
-						case by == "another":
+						case by == "another goroutine":
 							ended.Go(func() { end(t, c) })
 						default:
 							end(t, c)
@@ -136,9 +137,9 @@ func TestCommitsJustBeforeShutdownAreKept(t *testing.T) {
 					ended.Wait()
 				}
 				m.Terminate()
-				require.EqualValues(t, 100, b.CommittedSum("t", 1), "in Kafka")
+				require.EqualValues(t, 100, b.CommittedSum("t", 1), "the committed offset in Kafka")
 				next := b.marshaler("p")
-				require.EqualValues(t, 100, keyOf(next, "t", 0).Next, "in the log")
+				require.EqualValues(t, 100, keyOf(next, "t", 0).Next, "the committed offset in the coordination topic")
 				msg, err := b.consumer(next, ConsumerOptions{}, "t").FetchMessage(within(t, patience))
 				require.NoError(t, err)
 				assert.EqualValues(t, 100, msg.Offset)
@@ -178,15 +179,15 @@ func TestSeekSurvivesTheEndOfItsInstance(t *testing.T) {
 		m := b.marshaler("a", shortLease)
 		c := b.consumer(m, ConsumerOptions{}, "t")
 		k := collect(t, c)
-		eventually(t, "all", func() bool { return k.count() == 10 && c.Lag() == 0 })
+		eventually(t, "all messages to be committed", func() bool { return k.count() == 10 && c.Lag() == 0 })
 		m.group.mu.Lock()
-		m.end("a test wants it so")
+		m.end("forced by the test")
 		m.group.mu.Unlock()
 		done := make(chan error, 1)
 		ctx, wait := context.WithTimeout(context.Background(), patience)
 		defer wait()
 		c.wg.Go(func() { done <- c.Seek(ctx, "t", 0, 6) })
-		eventually(t, "it is waited for", func() bool {
+		eventually(t, "the Seek to be pending", func() bool {
 			m.group.mu.Lock()
 			defer m.group.mu.Unlock()
 			return len(m.seeks) == 1
@@ -195,12 +196,12 @@ func TestSeekSurvivesTheEndOfItsInstance(t *testing.T) {
 		m.rejoin()
 		m.group.mu.Unlock()
 		require.NoError(t, <-done)
-		eventually(t, "again from there", func() bool { return k.count() >= 14 })
+		eventually(t, "redelivery from offset 6", func() bool { return k.count() >= 14 })
 	})
 }
 
-// The last commit of who handed a partition over may come to Kafka after the first one of who has it now.
-func TestKafkasOffsetDoesNotStayBehindAfterAHandOver(t *testing.T) {
+// The previous owner's last commit may reach Kafka after the new owner's first one.
+func TestKafkaOffsetIsCorrectedAfterALateCommitOfTheOldOwner(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -214,24 +215,24 @@ func TestKafkasOffsetDoesNotStayBehindAfterAHandOver(t *testing.T) {
 		m2 := b.marshaler("b")
 		k := collect(t, b.consumer(m2, ConsumerOptions{CommitInterval: 500 * time.Millisecond}, "t"))
 		m1.Terminate()
-		eventually(t, "handed over", func() bool { return k.count() == 9 })
+		eventually(t, "the new owner to read the remaining messages", func() bool { return k.count() == 9 })
 		b.WaitCommitted("t", 0, 10)
-		late := []kafka.Committed{{Topic: "t", Offset: 1, Metadata: m1.offsetStore().Metadata(lifeOf(m2), msg.Token())}}
+		late := []kafka.Committed{{Topic: "t", Offset: 1, Metadata: m1.offsetStore().Metadata(topicIDOf(m2), msg.Token())}}
 		require.NoError(t, b.Client().CommitOffsets(ctx, testGroup, late))
 		require.NoError(t, late[0].Err)
 		b.WaitCommitted("t", 0, 10)
 	})
 }
 
-// lifeOf is the topic id of t.
-func lifeOf(m *Marshaler) lease.TopicID {
+// topicIDOf returns the ID of topic "t" in m's world state.
+func topicIDOf(m *Marshaler) lease.TopicID {
 	m.group.mu.Lock()
 	defer m.group.mu.Unlock()
 	p, _ := m.group.Log().World().Progress("t", 0)
 	return p.TopicID
 }
 
-func TestSeeksThatAreOvertakenBeforeTheyAreWrittenAreDone(t *testing.T) {
+func TestSeeksSupersededBeforeTheyAreWrittenSucceed(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 100)
@@ -240,7 +241,7 @@ func TestSeeksThatAreOvertakenBeforeTheyAreWrittenAreDone(t *testing.T) {
 		eventually(t, "the partition", func() bool { return len(c.Stats().Partitions) == 1 })
 		fault := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.Produce}, Do: testutil.Freeze})
 		m.group.mu.Lock()
-		m.end("a test wants it so")
+		m.end("forced by the test")
 		m.rejoin() // its Seeks wait until its Join is read back
 		m.group.mu.Unlock()
 		ctx, cancel := context.WithTimeout(context.Background(), patience)
@@ -249,7 +250,7 @@ func TestSeeksThatAreOvertakenBeforeTheyAreWrittenAreDone(t *testing.T) {
 		errs := make([]error, 4)
 		for i, to := range []int64{10, 20, 20, 30} {
 			wg.Go(func() { errs[i] = c.Seek(ctx, "t", 0, to) })
-			eventually(t, "it is waited for", func() bool {
+			eventually(t, "the Seek to be pending", func() bool {
 				m.group.mu.Lock()
 				defer m.group.mu.Unlock()
 				return len(m.seeks) == i+1 && m.seeks[i].by == m.instance
@@ -260,14 +261,14 @@ func TestSeeksThatAreOvertakenBeforeTheyAreWrittenAreDone(t *testing.T) {
 		for _, err := range errs {
 			assert.NoError(t, err)
 		}
-		assert.EqualValues(t, 30, m.State().Keys[0].Next, "the last one counts")
+		assert.EqualValues(t, 30, m.State().Keys[0].Next, "the last Seek must win")
 		k := collect(t, c)
-		eventually(t, "from there", func() bool { return k.count() == 70 })
+		eventually(t, "the messages from offset 30 on", func() bool { return k.count() == 70 })
 		assert.EqualValues(t, 30, k.offsets("t", 0)[0])
 	})
 }
 
-func TestASeekIsNotTakenForDoneByAnEarlierOneToTheSameOffset(t *testing.T) {
+func TestSeekIsNotCompletedByAnEarlierSeekToTheSameOffset(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 100)
@@ -279,10 +280,10 @@ func TestASeekIsNotTakenForDoneByAnEarlierOneToTheSameOffset(t *testing.T) {
 		late := &pendingSeek{key: key, next: 10, by: m.instance}
 		m.seeks = []*pendingSeek{late}
 		m.seeks.written(&lease.Record{Kind: lease.KindDirective, Seq: 8, Directive: lease.Directive{Kind: lease.Seek, Key: key, Next: 10, Epoch: 7}}, m.instance)
-		assert.Zero(t, late.seq, "that is an offset from outside, under an epoch: it may come to nothing")
+		assert.Zero(t, late.seq, "a Seek record with an epoch adopts an external offset and may have no effect, so it must not match")
 		m.seeks.written(&lease.Record{Kind: lease.KindDirective, Seq: 9, Directive: lease.Directive{Kind: lease.Seek, Key: key, Next: 10, Epoch: lease.NoEpoch}}, m.instance)
 		m.sought(&lease.Event{Kind: lease.Sought, Author: m.instance, Key: key, Next: 10, Seq: 5})
-		assert.False(t, late.over, "nobody waits for that one any more")
+		assert.False(t, late.over, "an earlier Seek must not complete the pending one")
 		m.sought(&lease.Event{Kind: lease.Sought, Author: m.instance, Key: key, Next: 10, Seq: 9})
 		assert.True(t, late.over)
 	})

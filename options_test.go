@@ -21,7 +21,8 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// buffered sums up what is decoded and not handed out, and tells of how many partitions there is something.
+// buffered returns the number of bytes that are decoded but not delivered, and the number of partitions
+// that hold any.
 func buffered(c *Consumer) (bytes, of int) {
 	for _, cl := range c.running() {
 		for _, p := range cl.partitions() {
@@ -34,7 +35,7 @@ func buffered(c *Consumer) (bytes, of int) {
 	return bytes, of
 }
 
-func TestMemoryIsBoundedWhenNobodyReadsHoweverManyPartitions(t *testing.T) {
+func TestMemoryIsBoundedWithManyUnreadPartitions(t *testing.T) {
 	const partitions, limit = 32, 4 << 20
 	b := newEnv(t)
 	require.NoError(t, b.CreateTopic("t", partitions, nil))
@@ -46,7 +47,7 @@ func TestMemoryIsBoundedWhenNobodyReadsHoweverManyPartitions(t *testing.T) {
 	c := b.consumer(b.marshaler("a"), ConsumerOptions{MaxBufferedBytes: limit, MaxWait: 50 * time.Millisecond, DrainTimeout: time.Millisecond}, "t")
 	most := 0
 	var quiet time.Time
-	eventually(t, "a buffer that is full", func() bool {
+	eventually(t, "the buffer to fill", func() bool {
 		now, _ := buffered(c)
 		if now > most || now == 0 {
 			most, quiet = now, time.Now()
@@ -55,15 +56,15 @@ func TestMemoryIsBoundedWhenNobodyReadsHoweverManyPartitions(t *testing.T) {
 	})
 	bytes, of := buffered(c)
 	grown := testenv.LiveHeap() - before
-	t.Logf("%d bytes buffered of %d partitions, heap grown by %d", bytes, of, grown)
+	t.Logf("%d bytes buffered in %d partitions; the heap grew by %d", bytes, of, grown)
 	const batch = 530 * 1020
-	assert.LessOrEqual(t, bytes, limit+3*batch, "one of each of the two connections, and one that was let past")
+	assert.LessOrEqual(t, bytes, limit+3*batch, "the limit may be exceeded by one batch for each of the two connections, and one more")
 	assert.LessOrEqual(t, grown, int64(limit+3*batch+otherHeap))
 	k := collect(t, c)
-	waitFor(t, "all, once somebody reads", func() bool { return k.count() == 2000*partitions })
+	waitFor(t, "all messages, once the application reads", func() bool { return k.count() == 2000*partitions })
 }
 
-func TestPartitionsThatStandStillWithAFullBufferDoNotStarveTheOthers(t *testing.T) {
+func TestStalledPartitionsWithFullBuffersDoNotStarveOthers(t *testing.T) {
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 16, nil))
@@ -83,7 +84,7 @@ func TestPartitionsThatStandStillWithAFullBufferDoNotStarveTheOthers(t *testing.
 			}
 			return m.Partition < 12
 		})
-		waitFor(t, "the others", func() bool { return k.count() >= 12*600+4*2000 })
+		waitFor(t, "the messages of the other partitions", func() bool { return k.count() >= 12*600+4*2000 })
 		bytes, _ := buffered(c)
 		assert.LessOrEqual(t, bytes, limit+3*530*1020)
 		mu.Lock()
@@ -91,39 +92,39 @@ func TestPartitionsThatStandStillWithAFullBufferDoNotStarveTheOthers(t *testing.
 			require.NoError(t, m.Commit())
 		}
 		mu.Unlock()
-		waitFor(t, "some of those that stood still", func() bool { return k.count() >= 12*1200+4*2000 })
+		waitFor(t, "the stalled partitions to resume", func() bool { return k.count() >= 12*1200+4*2000 })
 		for p := range int32(16) {
 			got := k.offsets("t", p)
-			assert.Equal(t, upTo(int64(len(got))), got, "in order, without a gap")
+			assert.Equal(t, upTo(int64(len(got))), got, "messages must be in order, without gaps")
 		}
 	})
 }
 
-// everything remembers what is logged, with its fields.
-type everything struct {
+// logRecorder is a logrus hook that records every entry with its fields.
+type logRecorder struct {
 	mu sync.Mutex
 	b  strings.Builder
 }
 
-func (l *everything) Levels() []logrus.Level { return logrus.AllLevels }
+func (l *logRecorder) Levels() []logrus.Level { return logrus.AllLevels }
 
-func (l *everything) Fire(e *logrus.Entry) error {
+func (l *logRecorder) Fire(e *logrus.Entry) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	fmt.Fprintf(&l.b, "%s %v\n", e.Message, e.Data)
 	return nil
 }
 
-func TestSecretsAreInNoTextThatTheLibraryGives(t *testing.T) {
+func TestSecretsAppearInNoLogErrorOrState(t *testing.T) {
 	const secret, wrong = "hunter2-distinctive", "swordfish-distinctive"
 	for _, mechanism := range []sarama.SASLMechanism{sarama.SASLTypePlaintext, sarama.SASLTypeSCRAMSHA256, sarama.SASLTypeSCRAMSHA512} {
 		simulateSubtest(t, string(mechanism), func(t *testing.T) {
 			b := newEnvWith(t, testutil.WithUser(sarama.SASLTypePlaintext, "user", secret), testutil.WithUser(string(mechanism), "user", secret))
 			require.NoError(t, b.CreateTopic("t", 4, nil))
 			b.ProduceNumbered("t", 4, 0, 10)
-			log, told := testutil.Logger(t), &everything{}
+			log, logged := testutil.Logger(t), &logRecorder{}
 			log.SetLevel(logrus.TraceLevel)
-			log.AddHook(told)
+			log.AddHook(logged)
 			login := func(client, password string) Option {
 				cfg := b.Config(client)
 				cfg.Net.SASL.Password = password
@@ -134,7 +135,7 @@ func TestSecretsAreInNoTextThatTheLibraryGives(t *testing.T) {
 			}
 			option := login("bad", wrong)
 			_, refused := DialContext(within(t, 3*time.Second), "bad", b.Addrs(), option, WithLogger(log))
-			require.Error(t, refused) // this broker hangs up
+			require.Error(t, refused) // this broker closes the connection
 			_, unreached := DialContext(within(t, time.Second), "none", []string{testenv.RefusingAddr(t)}, login("none", wrong), WithLogger(log))
 			require.Error(t, unreached)
 
@@ -142,31 +143,31 @@ func TestSecretsAreInNoTextThatTheLibraryGives(t *testing.T) {
 			ear := listen(t, m)
 			c := b.consumer(m, ConsumerOptions{}, "t")
 			k := collect(t, c)
-			eventually(t, "all", func() bool { return k.count() == 40 })
-			var trusts atomic.Bool
+			eventually(t, "all messages", func() bool { return k.count() == 40 })
+			var accepting atomic.Bool
 			b.Kfake().ControlKey(int16(kmsg.SASLAuthenticate), func(kr kmsg.Request) (kmsg.Response, error, bool) {
 				b.Kfake().KeepControl()
-				if trusts.Load() {
+				if accepting.Load() {
 					return nil, nil, false
 				}
 				resp := kr.ResponseKind().(*kmsg.SASLAuthenticateResponse)
 				resp.ErrorCode, resp.ErrorMessage = 58, kmsg.StringPtr("not any more")
 				return resp, nil, true
 			})
-			_, said := DialContext(within(t, 3*time.Second), "bad", b.Addrs(), option, WithLogger(log))
-			require.ErrorIs(t, said, ErrAuthentication)
+			_, rejected := DialContext(within(t, 3*time.Second), "bad", b.Addrs(), option, WithLogger(log))
+			require.ErrorIs(t, rejected, ErrAuthentication)
 			b.Faults().Kill("a")
-			eventually(t, "credentials that are refused", func() bool { return errors.Is(m.Healthy(), ErrAuthentication) })
+			eventually(t, "the credentials to be rejected", func() bool { return errors.Is(m.Healthy(), ErrAuthentication) })
 			m.PrintState()
-			texts := []string{refused.Error(), said.Error(), unreached.Error(), m.Healthy().Error(), m.State().String(), fmt.Sprintf("%+v %+v", m.State(), c.Stats())}
+			texts := []string{refused.Error(), rejected.Error(), unreached.Error(), m.Healthy().Error(), m.State().String(), fmt.Sprintf("%+v %+v", m.State(), c.Stats())}
 			end, cancel := context.WithTimeout(context.Background(), time.Second)
 			defer cancel()
 			if err := m.Close(end); err != nil {
 				texts = append(texts, err.Error())
 			}
-			trusts.Store(true)
+			accepting.Store(true)
 			k.stop()
-			cluster := &KafkaCluster{name: m.cluster.name, settings: m.cluster.settings} // all that does not change: the rest cannot be read without its locks
+			cluster := &KafkaCluster{name: m.cluster.name, settings: m.cluster.settings} // copies only the immutable fields; the others cannot be read without locks
 			member := &Marshaler{cluster: cluster}
 			for _, format := range []string{"%v", "%+v", "%#v", "%s"} {
 				for _, of := range []any{cluster, member, &Consumer{m: member}, option, &PartitionError{Err: refused}} {
@@ -174,9 +175,9 @@ func TestSecretsAreInNoTextThatTheLibraryGives(t *testing.T) {
 				}
 				texts = append(texts, fmt.Sprintf(format, refused), fmt.Sprintf(format, unreached), fmt.Sprintf(format, ear.of()))
 			}
-			told.mu.Lock()
-			texts = append(texts, told.b.String())
-			told.mu.Unlock()
+			logged.mu.Lock()
+			texts = append(texts, logged.b.String())
+			logged.mu.Unlock()
 			for _, text := range texts {
 				for _, word := range []string{secret, wrong} {
 					assert.NotContains(t, text, word)
@@ -186,7 +187,7 @@ func TestSecretsAreInNoTextThatTheLibraryGives(t *testing.T) {
 	}
 }
 
-func TestTheDefaultsOfAProcess(t *testing.T) {
+func TestSettingsDefaultsAndLeaseLimits(t *testing.T) {
 	s, err := newSettings(nil)
 	require.NoError(t, err)
 	assert.Equal(t, LeaseTTL, s.ttl)

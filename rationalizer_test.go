@@ -31,12 +31,13 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// A log from which records were removed in the middle tells another history, so a compacted topic is refused.
+// Compaction removes records from the middle of the coordination topic. That would change the group's
+// history, so a compacted topic is rejected.
 func TestCompactedCoordinationTopicIsRejected(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for _, policy := range []string{"compact", "compact,delete", "delete,compact"} {
 			b := newEnv(t)
-			b.SkipAudit = "it is refused"
+			b.SkipAudit = "the coordination topic is rejected"
 			require.NoError(t, b.CreateTopic(MarshalTopic, 32, map[string]string{"cleanup.policy": policy}))
 			for _, o := range []Option{func(*settings) {}, WithoutTopicCreation(), WithAllGroups()} {
 				began := time.Now()
@@ -47,15 +48,15 @@ func TestCompactedCoordinationTopicIsRejected(t *testing.T) {
 			}
 			_, end, err := b.Offsets(MarshalTopic, lease.ShardOf(testGroup))
 			require.NoError(t, err)
-			assert.Zero(t, end, "nothing was written")
+			assert.Zero(t, end, "nothing must be written")
 		}
 	})
 }
 
-// share waits until the processes hold all n keys among them, evenly, and know of each other and nobody else.
+// share waits until the members have divided all n partitions evenly, and each sees exactly these members.
 func share(t testing.TB, n int, ms ...*Marshaler) {
 	t.Helper()
-	eventually(t, "a share for each", func() bool {
+	eventually(t, "a balanced assignment", func() bool {
 		sum := 0
 		for _, m := range ms {
 			h := holds(m)
@@ -83,7 +84,7 @@ func TestGroupsAreIsolatedFromEachOther(t *testing.T) {
 			var c [2]*Consumer
 			for i, client := range []string{"same", "other"} {
 				ttl := longLease
-				if g == groups[0] && i == 0 { // it dies
+				if g == groups[0] && i == 0 { // this member crashes later
 					ttl = shortLease
 				}
 				var err error
@@ -98,7 +99,7 @@ func TestGroupsAreIsolatedFromEachOther(t *testing.T) {
 		count := func(i int) int { return ks[i][0].count() + ks[i][1].count() }
 		for i := range groups {
 			share(t, 4, ms[i][:]...)
-			eventually(t, "all messages for each", func() bool { return count(i) >= 100 })
+			eventually(t, "each group to read all messages", func() bool { return count(i) >= 100 })
 		}
 		epochs := func() (all [][]int64) {
 			for _, m := range ms[1:] {
@@ -114,17 +115,17 @@ func TestGroupsAreIsolatedFromEachOther(t *testing.T) {
 		for i := range groups {
 			seen[i] = count(i)
 		}
-		cs[0][0].Pause("t") // one group pauses,
+		cs[0][0].Pause("t") // The first group pauses,
 		cs[0][1].Pause("t")
-		require.True(t, cs[0][1].Terminate(true)) // releases,
-		eventually(t, "all at the other of it", func() bool { return holds(ms[0][0]) == 4 })
-		ms[0][0].cancel() // and dies
-		eventually(t, "nobody", func() bool { return alive(ms[0][1]) == 1 })
-		_ = ms[0][0].Close(within(t, 10*time.Millisecond)) // what is left of it
+		require.True(t, cs[0][1].Terminate(true)) // hands its partitions over,
+		eventually(t, "the remaining consumer to own all partitions", func() bool { return holds(ms[0][0]) == 4 })
+		ms[0][0].cancel() // and crashes.
+		eventually(t, "the crashed member to be evicted", func() bool { return alive(ms[0][1]) == 1 })
+		_ = ms[0][0].Close(within(t, 10*time.Millisecond)) // cleans up what is left of it
 		b.ProduceNumbered("t", 4, 25, 5)
 		for i := 1; i < len(groups); i++ {
-			eventually(t, "the new ones for the others", func() bool { return count(i) >= seen[i]+20 })
-			assert.Equal(t, seen[i]+20, count(i), "each once")
+			eventually(t, "the other groups to read the new messages", func() bool { return count(i) >= seen[i]+20 })
+			assert.Equal(t, seen[i]+20, count(i), "each message must be delivered once")
 			assert.Equal(t, 2, alive(ms[i][0]))
 			s := ms[i][0].State()
 			assert.Equal(t, groups[i], s.Group)
@@ -135,12 +136,12 @@ func TestGroupsAreIsolatedFromEachOther(t *testing.T) {
 				}
 			}
 		}
-		assert.Equal(t, before, epochs(), "no claim of theirs moved")
-		assert.Equal(t, seen[0], count(0), "it is paused, gone and dead")
+		assert.Equal(t, before, epochs(), "no claim of the other groups must move")
+		assert.Equal(t, seen[0], count(0), "the first group must read nothing more")
 	})
 }
 
-// shardMate is another group of the same shard.
+// shardMate returns the name of another group that uses the same partition of the coordination topic.
 func shardMate(group string) string {
 	for i := 0; ; i++ {
 		if name := fmt.Sprint("mate", i); lease.ShardOf(name) == lease.ShardOf(group) {
@@ -149,27 +150,27 @@ func shardMate(group string) string {
 	}
 }
 
-func TestAForeignRecordIsToldOnceAndCounted(t *testing.T) {
+func TestForeignRecordIsReportedOnceAndCounted(t *testing.T) {
 	for name, c := range map[string]struct {
 		value []byte
 		says  string
 	}{
-		"cannot be read":       {[]byte("nonsense"), "cannot be read"},
-		"empty":                {nil, "cannot be read"},
-		"of the original":      {[]byte("Heartbeat/1/1448572397/instance/client/group/topic/3/12345"), "is from the original Marshal"},
-		"of one who never was": {testenv.ForeignHeartbeat(), "is from instance 01000000, which has never joined"},
-		"newer, of nobody":     {append([]byte{0, 3}, testenv.ForeignHeartbeat()[2:]...), "is from instance 01000000, which has never joined"},
+		"unreadable":                             {[]byte("nonsense"), "cannot be read"},
+		"empty":                                  {nil, "cannot be read"},
+		"from the original Marshal":              {[]byte("Heartbeat/1/1448572397/instance/client/group/topic/3/12345"), "is from the original Marshal"},
+		"from an unknown instance":               {testenv.ForeignHeartbeat(), "is from instance 01000000, which has never joined"},
+		"newer version from an unknown instance": {append([]byte{0, 3}, testenv.ForeignHeartbeat()[2:]...), "is from instance 01000000, which has never joined"},
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t)
-			b.ExpectForeign("foreign records are what this is about")
+			b.ExpectForeign("the test writes foreign records")
 			log, seen := testenv.CaptureLogs(t)
 			m := b.marshaler("a", WithLogger(log))
 			other := b.marshaler("b")
 			heard, heardToo := listen(t, m), listen(t, other)
 			require.Zero(t, m.State().Foreign)
 			b.AppendRecords(c.value, c.value, c.value)
-			eventually(t, "all counted", func() bool { return m.State().Foreign == 3 && other.State().Foreign == 3 })
+			eventually(t, "all three records to be counted", func() bool { return m.State().Foreign == 3 && other.State().Foreign == 3 })
 			e := heard.wait(t, ForeignRecord)
 			heardToo.wait(t, ForeignRecord)
 			assert.Equal(t, testGroup, e.Group)
@@ -177,7 +178,7 @@ func TestAForeignRecordIsToldOnceAndCounted(t *testing.T) {
 			for _, part := range []string{fmt.Sprintf("%s/%d offset %d (%d bytes)", MarshalTopic, lease.ShardOf(testGroup), e.Offset, len(c.value)), c.says} {
 				assert.Contains(t, e.Text, part)
 			}
-			eventually(t, "a line", func() bool { return seen.Has("warning", e.Text) })
+			eventually(t, "the warning", func() bool { return seen.Has("warning", e.Text) })
 			assert.Equal(t, 1, seen.Count("warning", "another program writes"))
 			assert.Len(t, heard.of(ForeignRecord), 1)
 			assert.Contains(t, m.State().String(), "3 foreign records")
@@ -186,12 +187,12 @@ func TestAForeignRecordIsToldOnceAndCounted(t *testing.T) {
 			m.group.foreign.repeats = problems.Limiter{}
 			m.group.mu.Unlock()
 			b.AppendRecords(c.value)
-			eventually(t, "told again with the count", func() bool { return seen.Has("warning", "skipped, 4 so far") })
+			eventually(t, "a second warning with the count", func() bool { return seen.Has("warning", "skipped, 4 so far") })
 		})
 	}
 }
 
-// What the members of before a Base had under way is late, too.
+// A Base record resets the group's history. Records that the earlier members had in flight may still arrive after it.
 func TestRecordsJustAfterABaseAreNotForeign(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
@@ -220,8 +221,9 @@ func (b *testEnv) forgeNext(m *Marshaler, write func(*testenv.FakeMember)) {
 // forge writes member a's next record.
 func (x *target) forge(write func(*testenv.FakeMember)) { x.forgeNext(x.m, write) }
 
-// forgeAhead uses a sequence number that a cannot reach before it reads the record, which is how it
-// detects a forgery. Its own records are then ignored, so forgeAhead waits for its eviction.
+// forgeAhead forges a record with a sequence number that member a cannot reach before it reads the
+// record, which is how the member detects the forgery. Its own records are then ignored, so forgeAhead
+// waits for its eviction.
 func (x *target) forgeAhead(write func(*testenv.FakeMember)) {
 	x.t.Helper()
 	x.forge(func(f *testenv.FakeMember) {
@@ -231,8 +233,8 @@ func (x *target) forgeAhead(write func(*testenv.FakeMember)) {
 	eventually(x.t, "the eviction", func() bool { return len(x.ear.of(MemberEvicted)) > 0 })
 }
 
-// ofA is a partition that member a holds.
-func (x *target) ofA() KeyState {
+// partitionOfA returns a partition that member a owns.
+func (x *target) partitionOfA() KeyState {
 	x.t.Helper()
 	keys := x.m.State().Keys
 	i := slices.IndexFunc(keys, func(k KeyState) bool { return k.Client == "a" && k.Instance != "" })
@@ -242,10 +244,11 @@ func (x *target) ofA() KeyState {
 
 func (k KeyState) key() lease.Key { return lease.Key{Topic: k.Topic, Partition: k.Partition} }
 
-// absurd is what one who has joined may write of himself. Nothing of it concerns what others hold.
-func absurd(x *target, by *testenv.FakeMember) []lease.Record {
+// hostileRecords returns records with absurd values that a member can write in its own name. None of
+// them may affect what other members own.
+func hostileRecords(x *target, by *testenv.FakeMember) []lease.Record {
 	const most = math.MaxInt64 / 2
-	held := x.ofA()
+	held := x.partitionOfA()
 	many := make([]lease.Key, 10_000)
 	for i := range many {
 		many[i] = lease.Key{Topic: "nobody's", Partition: int32(i)}
@@ -278,32 +281,32 @@ func absurd(x *target, by *testenv.FakeMember) []lease.Record {
 	}
 }
 
-func TestHostileValuesOfOneWhoHasJoinedChangeNothingForOthers(t *testing.T) {
+func TestHostileValuesFromAMemberDoNotAffectOthers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		x := newTarget(t)
-		x.SkipAudit = "its records are judged here"
+		x.SkipAudit = "the test checks the findings itself"
 		eve := x.NewFakeMember(9)
 		eve.TTL = time.Hour
 		eve.Join("eve")
-		for _, rec := range absurd(x, eve) {
+		for _, rec := range hostileRecords(x, eve) {
 			eve.Write(rec)
 		}
 		eve.Seq += 1 << 63
 		eve.Heartbeat()
 		eve.Seq -= 1<<63 + 1
 		last := eve.Heartbeat()
-		eventually(t, "read", func() bool { return readUpTo(x.m) >= last && readUpTo(x.other) >= last })
+		eventually(t, "both members to read the records", func() bool { return readUpTo(x.m) >= last && readUpTo(x.other) >= last })
 		s := x.m.State()
-		assert.Greater(t, len(s.Keys), 10_000, "what nobody has is granted")
+		assert.Greater(t, len(s.Keys), 10_000, "claims of unowned partitions must be granted")
 		assert.Positive(t, s.Foreign)
 		ours := regexp.MustCompile(`^  (member|t/|"|nobody's|n{249}/)`)
 		for _, line := range strings.Split(s.String(), "\n")[1:] {
-			assert.Regexp(t, ours, line, "no line but ours")
+			assert.Regexp(t, ours, line, "a hostile name must not add a line to the state")
 		}
 		assert.NotContains(t, s.String(), "\x1b")
 		x.ProduceNumbered("t", 4, x.filled, 10)
 		x.filled += 10
-		eventually(t, "all is read", func() bool { return x.a.count()+x.b.count() == 4*x.filled })
+		eventually(t, "all messages", func() bool { return x.a.count()+x.b.count() == 4*x.filled })
 		for p := range int32(4) {
 			assert.Equal(t, upTo(int64(x.filled)), slices.Concat(x.a.offsets("t", p), x.b.offsets("t", p)))
 		}
@@ -316,7 +319,8 @@ func TestHostileValuesOfOneWhoHasJoinedChangeNothingForOthers(t *testing.T) {
 	})
 }
 
-// Records of others, at once and later, and those of other groups under this one's name.
+// The test appends copies of the members' records, both at once and later. It also copies another
+// group's records into this group.
 func TestHostileCopiesOfRecordsChangeNothing(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		x := newTarget(t)
@@ -328,10 +332,10 @@ func TestHostileCopiesOfRecordsChangeNothing(t *testing.T) {
 		x.AppendRecords(records...)
 		late := x.marshaler("late")
 		at := x.m.State().Offset
-		eventually(t, "read", func() bool { return late.State().Offset >= at })
-		assert.Zero(t, x.m.State().Foreign, "copies are what retries leave, too")
+		eventually(t, "the new member to catch up", func() bool { return late.State().Offset >= at })
+		assert.Zero(t, x.m.State().Foreign, "copies must not count as foreign, because producer retries cause them too")
 
-		x.SkipAudit = "its records are judged here"
+		x.SkipAudit = "the test checks the findings itself"
 		y, err := x.m.cluster.NewMarshaler("y", "another")
 		require.NoError(t, err)
 		require.NoError(t, y.Close(within(t, patience)))
@@ -343,24 +347,24 @@ func TestHostileCopiesOfRecordsChangeNothing(t *testing.T) {
 		var theirs [][]byte
 		require.NoError(t, tl.ReadTo(within(t, patience), end, func(e *coordlog.Entry) { theirs = append(theirs, bytes.Clone(e.Value)) }))
 		require.Greater(t, len(theirs), 2)
-		x.AppendRecords(theirs[1:]...) // all but the Join: by that it would be a member here
-		eventually(t, "counted", func() bool { return x.m.State().Foreign == int64(len(theirs)-1) })
+		x.AppendRecords(theirs[1:]...) // all but the Join, which would make their author a member of this group
+		eventually(t, "the foreign records to be counted", func() bool { return x.m.State().Foreign == int64(len(theirs)-1) })
 		assert.Contains(t, strings.Join(x.findings(), "\n"), "has never joined")
 		x.work()
 		for p := range int32(4) {
 			assert.Equal(t, upTo(int64(x.filled)), slices.Concat(x.a.offsets("t", p), x.b.offsets("t", p)))
 		}
 		assert.Empty(t, x.ear.of(ClaimLost, HandOutSuspended, MemberEvicted))
-		assert.LessOrEqual(t, len(x.ear.of(HistoryDiffers)), 2, "a hash of another history has this one read again, once in ten seconds")
+		assert.LessOrEqual(t, len(x.ear.of(HistoryDiffers)), 2, "a hash of another history must cause at most one reread in ten seconds")
 	})
 }
 
-// evict has member a declared dead by a stranger who joins for that.
+// evict makes a fake member join the group and evict member a.
 func (x *target) evict() {
 	eve := x.NewFakeMember(9)
 	eve.Join("eve")
 	id := x.m.instance
-	eventually(x.t, "an Evict that names its newest record", func() bool {
+	eventually(x.t, "an Evict that names the member's latest record", func() bool {
 		x.other.group.mu.Lock()
 		a := *x.other.group.Log().World().Instance(id)
 		x.other.group.mu.Unlock()
@@ -372,47 +376,47 @@ func (x *target) evict() {
 	})
 }
 
-// Each of these is believed, since nobody can tell it from a member's own. Something happens to the group, and is told; the group goes on, and
-// hands out every message: some may come twice.
-func TestHostileRecordsInAnothersNameAreToldAndLoseNothing(t *testing.T) {
+// The group accepts each of these records, because it cannot tell them from a member's own. It must
+// report the effect, recover, and deliver every message, though some may be delivered twice.
+func TestHostileRecordsForgedForAMemberAreReportedAndLoseNothing(t *testing.T) {
 	for name, c := range map[string]struct {
 		do   func(x *target)
 		kind EventKind
 		says string
-		bad  string // what marshal verify finds; "": nothing
+		bad  string // what marshal verify finds, if anything
 	}{
 		"a heartbeat": {func(x *target) { x.forgeAhead(func(f *testenv.FakeMember) { f.Heartbeat() }) }, ForeignRecord,
 			"names this process (a) as its author but was written elsewhere", ""},
 		"a claim": {func(x *target) {
 			x.forgeAhead(func(f *testenv.FakeMember) { f.Claim(lease.Key{Topic: "t", Partition: 9}) })
 		}, ForeignRecord, "names this process", ""},
-		"a number far ahead": {func(x *target) {
+		"a sequence number far ahead": {func(x *target) {
 			x.forge(func(f *testenv.FakeMember) {
 				f.Seq += 1<<32 - 5
 				f.Heartbeat()
 			})
 		}, MemberEvicted, "evicted by b", "foreign: seq jumps"},
 		"a release": {func(x *target) {
-			k := x.ofA()
+			k := x.partitionOfA()
 			x.forge(func(f *testenv.FakeMember) { f.ReleaseAt(k.key(), k.Epoch, k.Next) })
 		}, ClaimLost, "its committed offset was 10", ""},
 		"a leave": {func(x *target) {
 			x.forge(func(f *testenv.FakeMember) { f.Write(lease.Record{Kind: lease.KindLeave}) })
 		}, MemberEvicted, "ended by a record in this member's name that it did not write", ""},
-		"a leave that keeps": {func(x *target) {
+		"a leave that keeps its partitions": {func(x *target) {
 			x.forge(func(f *testenv.FakeMember) {
 				f.Write(lease.Record{Kind: lease.KindLeave, Leave: lease.Leave{Keep: true, Grace: time.Hour}})
 			})
 		}, MemberEvicted, "ended by a record in this member's name that it did not write", ""},
 		"an eviction": {(*target).evict, MemberEvicted, "evicted by eve", ""},
-		"a new beginning": {func(x *target) {
+		"a history reset": {func(x *target) {
 			for begin := time.Now(); time.Since(begin) < patience && len(x.ear.of(HistoryDiffers)) == 0; clock.Sleep(context.Background(), 20*time.Millisecond) {
-				_, end, err := x.Offsets(MarshalTopic, lease.ShardOf(testGroup)) // nothing may come between
+				_, end, err := x.Offsets(MarshalTopic, lease.ShardOf(testGroup)) // the Base counts only if it is the very next record
 				require.NoError(x.t, err)
 				x.AppendRecords(wire.AppendRecord(nil, &lease.Record{Kind: lease.KindBase, Base: lease.Base{Seen: end - 1, TokenBase: 1}}))
 			}
 		}, HistoryDiffers, "the group's history was reset", "regression: fencing tokens continue at"},
-		"partitions that are not there": {func(x *target) {
+		"partitions that do not exist": {func(x *target) {
 			x.NewFakeMember(9).Join("eve", lease.Interest{Topics: []lease.TopicInterest{{Topic: "t", Partitions: 2000}}})
 		}, MemberJoined, "member eve", ""},
 	} {
@@ -422,16 +426,16 @@ func TestHostileRecordsInAnothersNameAreToldAndLoseNothing(t *testing.T) {
 			eventually(t, c.says, func() bool {
 				return slices.ContainsFunc(x.ear.of(c.kind), func(e Event) bool { return strings.Contains(e.Text, c.says) })
 			})
-			eventually(t, "both have a share again, and nobody else", func() bool { return x.atWork("a") == 2 && x.atWork("b") == 2 && x.atWork("eve") < 0 })
+			eventually(t, "a and b to own two partitions each, and eve to be gone", func() bool { return x.ownedBy("a") == 2 && x.ownedBy("b") == 2 && x.ownedBy("eve") < 0 })
 			x.work()
 			for p := range int32(4) {
 				got := slices.Concat(x.a.offsets("t", p), x.b.offsets("t", p))
 				slices.Sort(got)
 				assert.Equal(t, upTo(int64(x.filled)), slices.Compact(got), "t/%d", p)
 			}
-			eventually(t, "health", func() bool { return x.m.Healthy() == nil })
+			eventually(t, "Healthy to return nil", func() bool { return x.m.Healthy() == nil })
 			found := x.problems()
-			x.SkipAudit = "its records are judged here"
+			x.SkipAudit = "the test checks the findings itself"
 			if c.bad == "" {
 				assert.Empty(t, found)
 			} else {
@@ -442,30 +446,31 @@ func TestHostileRecordsInAnothersNameAreToldAndLoseNothing(t *testing.T) {
 	}
 }
 
-// One owner is a promise of members to each other. Where an owner cannot read the topic at that moment, a forged Evict gives its partitions
-// to others while it goes on: until its lease ends. Its token is the older one.
-func TestHostileEvictionsOfWhoCannotReadMakeTwoOwnersUntilTheLeaseEnds(t *testing.T) {
+// Exclusive ownership depends on members following the protocol. If an owner cannot read the
+// coordination topic, a forged Evict gives its partitions to others while it keeps delivering, until
+// its lease expires. Its fencing token is the older one.
+func TestHostileEvictionOfAnIsolatedOwnerOverlapsUntilLeaseExpiry(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		x := newTarget(t, WithLease(5*time.Second, 0))
-		k := x.ofA()
+		k := x.partitionOfA()
 		x.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Reads, Do: testutil.Cut})
 		x.evict()
-		eventually(t, "all at the other", func() bool { return holds(x.other) == 4 })
-		assert.True(t, x.m.leaseValid(), "it has not heard of it")
+		eventually(t, "member b to own all partitions", func() bool { return holds(x.other) == 4 })
+		assert.True(t, x.m.leaseValid(), "member a cannot have read the eviction yet")
 		s := x.other.State()
 		i := slices.IndexFunc(s.Keys, func(o KeyState) bool { return o.key() == k.key() })
 		assert.Greater(t, s.Keys[i].Token, k.Token)
-		eventually(t, "the end of its lease", func() bool { return !x.m.leaseValid() })
+		eventually(t, "member a's lease to expire", func() bool { return !x.m.leaseValid() })
 		x.Faults().Clear()
-		eventually(t, "both again", func() bool { return x.atWork("a") == 2 && x.atWork("b") == 2 })
+		eventually(t, "two partitions each again", func() bool { return x.ownedBy("a") == 2 && x.ownedBy("b") == 2 })
 	})
 }
 
-// A snapshot that differs is told once a minute, however many there are.
-func TestHostileSnapshotsAreToldOnceAndChangeNothing(t *testing.T) {
+// Snapshots that differ from the world state are reported once a minute, however many there are.
+func TestHostileSnapshotsAreReportedOnceAndChangeNothing(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		x := newTarget(t)
-		x.SkipAudit = "wrong snapshots are what this is about"
+		x.SkipAudit = "the test writes wrong snapshots"
 		eve := x.NewFakeMember(9)
 		eve.Join("eve")
 		for range 20 {
@@ -473,7 +478,7 @@ func TestHostileSnapshotsAreToldOnceAndChangeNothing(t *testing.T) {
 			x.AppendRecords(wire.AppendRecord(nil, &lease.Record{Kind: lease.KindSnapshot, Snapshot: lease.Snapshot{Upto: at, Author: eve.ID, Count: 1, Chunk: random(1000)}}))
 		}
 		x.work()
-		eventually(t, "told", func() bool { return x.log.Has("error", "differs from this process's world state") })
+		eventually(t, "the error to be logged", func() bool { return x.log.Has("error", "differs from this process's world state") })
 		assert.Equal(t, 1, x.log.Count("error", "differs from this process's world state"))
 		x.ear.wait(t, HistoryDiffers)
 		assert.Len(t, x.ear.of(HistoryDiffers), 1)
@@ -484,15 +489,16 @@ func TestHostileSnapshotsAreToldOnceAndChangeNothing(t *testing.T) {
 	})
 }
 
-// findings is what marshal verify finds.
+// findings returns what marshal verify finds.
 func (x *target) findings() []string {
 	x.SkipAudit = ""
-	defer func() { x.SkipAudit = "its records were judged" }()
+	defer func() { x.SkipAudit = "the test has checked the findings" }()
 	return x.problems()
 }
 
-// atWork is how many keys a member that is neither parked nor silent holds; -1: there is none of that name.
-func (x *target) atWork(client string) int {
+// ownedBy returns how many partitions the member with that client ID owns. It returns -1 if there is no
+// such member, or only a parked one.
+func (x *target) ownedBy(client string) int {
 	x.m.group.mu.Lock() // State is too slow to poll in a large group
 	defer x.m.group.mu.Unlock()
 	if x.m.group.Log() == nil {
@@ -507,12 +513,13 @@ func (x *target) atWork(client string) int {
 	return -1
 }
 
-// A position that is set forward has messages left out. It is told who did it, and to where; by a Seek in his own name anybody's position can be
-// moved, and by a heartbeat in the owner's name the one that the next owner begins at.
-func TestHostilePositionsLeaveMessagesOutAndAreTold(t *testing.T) {
+// Moving a committed offset forward skips messages. Any member can move any offset with a Seek in its
+// own name, and an event says who moved it and to where. A heartbeat forged in the owner's name moves
+// the offset at which the next owner starts, and is reported too.
+func TestHostileOffsetsSkipMessagesAndAreReported(t *testing.T) {
 	simulateSubtest(t, "a seek", func(t *testing.T) {
 		x := newTarget(t)
-		k := x.ofA()
+		k := x.partitionOfA()
 		x.ca.Pause("t", k.Partition)
 		x.ProduceNumbered("t", 4, x.filled, 10)
 		eve := x.NewFakeMember(9)
@@ -521,27 +528,27 @@ func TestHostilePositionsLeaveMessagesOutAndAreTold(t *testing.T) {
 		e := x.ear.wait(t, OffsetChanged)
 		assert.Equal(t, fmt.Sprintf("the offset of t/%d was set to 18 by eve (09090900)", k.Partition), e.Text)
 		x.ca.Resume("t", k.Partition)
-		eventually(t, "what is behind", func() bool { return len(x.a.offsets("t", k.Partition)) == 12 })
+		eventually(t, "the messages after the new offset", func() bool { return len(x.a.offsets("t", k.Partition)) == 12 })
 		assert.Equal(t, append(upTo(10), 18, 19), x.a.offsets("t", k.Partition))
 	})
 	simulateSubtest(t, "a heartbeat in the owner's name", func(t *testing.T) {
 		x := newTarget(t, shortLease)
-		x.ExpectForeign("nothing: the record is one that the owner could have written")
-		k := x.ofA()
+		x.ExpectForeign("a heartbeat is forged, though the owner could have written it")
+		k := x.partitionOfA()
 		x.ca.Pause("t", k.Partition)
 		x.ProduceNumbered("t", 4, x.filled, 10)
 		x.forgeAhead(func(f *testenv.FakeMember) { f.HeartbeatAt(k.key(), k.Epoch, k.Next+8) })
 		e := x.ear.wait(t, ForeignRecord)
 		assert.Contains(t, e.Text, "names this process (a) as its author but was written elsewhere; applied anyway")
 		x.m.Terminate()
-		eventually(t, "what is behind, at the next owner", func() bool { return len(x.b.offsets("t", k.Partition)) == 2 })
+		eventually(t, "the next owner to read from the new offset", func() bool { return len(x.b.offsets("t", k.Partition)) == 2 })
 		assert.Equal(t, []int64{18, 19}, x.b.offsets("t", k.Partition))
 		x.ForeignReason = ""
 	})
 }
 
-// By one record of a version that does not exist a whole group is stopped, until an operator cuts the record off.
-func TestHostileVersionsStopAGroupUntilTheRecordIsCutOff(t *testing.T) {
+// One record of an unknown version stops a whole group, until an operator deletes it from the coordination topic.
+func TestHostileVersionStopsAGroupUntilTheRecordIsDeleted(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		x := newTarget(t)
 		eve := x.NewFakeMember(9)
@@ -550,7 +557,7 @@ func TestHostileVersionsStopAGroupUntilTheRecordIsCutOff(t *testing.T) {
 		value[1] = lease.WireVersion + 1
 		x.AppendRecords(value)
 		x.ear.wait(t, UpgradeNeeded)
-		eventually(t, "both are out", func() bool { return x.m.Healthy() != nil && x.other.Healthy() != nil })
+		eventually(t, "both members to be unhealthy", func() bool { return x.m.Healthy() != nil && x.other.Healthy() != nil })
 		assert.ErrorIs(t, x.m.Healthy(), ErrUpgradeNeeded)
 		_, err := x.m.cluster.NewMarshaler("newcomer", testGroup)
 		require.ErrorIs(t, err, ErrUpgradeNeeded)
@@ -560,18 +567,19 @@ func TestHostileVersionsStopAGroupUntilTheRecordIsCutOff(t *testing.T) {
 		ctx, cancel := context.WithCancel(context.Background())
 		time.AfterFunc(200*time.Millisecond, cancel)
 		_, err = x.m.cluster.NewMarshalerContext(ctx, "newcomer", testGroup)
-		require.ErrorIs(t, err, context.Canceled, "it waits for 30 s, as where a group is new to a shard whose beginning is gone")
+		require.ErrorIs(t, err, context.Canceled, "the new member must wait 30 s, as for any new group in a shard whose first records are deleted")
 		assert.NotErrorIs(t, err, ErrUpgradeNeeded)
 	})
 }
 
-// target is a group of two at work, which somebody is about to attack. Each partition has 10 messages, and they are read.
+// target is a running group of two members, a and b, to which a test writes hostile records. Each
+// partition starts with 10 messages, which the group has already read.
 type target struct {
 	*testEnv
 	m, other *Marshaler
 	ear      *ear
 	log      *testenv.Logs
-	ca       *Consumer // of m
+	ca       *Consumer // the consumer of m
 	a, b     *collector
 	filled   int
 }
@@ -591,12 +599,13 @@ func newTarget(t *testing.T, options ...Option) *target {
 	return x
 }
 
-// work has the group read 10 more messages of each partition, and waits until all positions are in the log.
+// work produces 10 more messages to each partition, and waits until their offsets are committed in the
+// coordination topic.
 func (x *target) work() {
 	x.t.Helper()
 	x.ProduceNumbered("t", 4, x.filled, 10)
 	x.filled += 10
-	eventually(x.t, "all positions in the log", func() bool {
+	eventually(x.t, "all offsets to be committed", func() bool {
 		s := x.m.State()
 		return len(s.Keys) >= 4 && !slices.ContainsFunc(s.Keys, func(k KeyState) bool { return k.Topic == "t" && k.Partition < 4 && k.Next != int64(x.filled) })
 	})
@@ -625,7 +634,7 @@ func (b *testEnv) looker() *KafkaCluster {
 	require.NoError(b.t, err)
 	b.t.Cleanup(func() {
 		c.Terminate()
-		assert.Zero(b.t, writes.Hits(), "reading the log writes nothing")
+		assert.Zero(b.t, writes.Hits(), "reading the coordination topic must write nothing")
 	})
 	return c
 }
@@ -640,8 +649,9 @@ func (b *testEnv) log(c *KafkaCluster, group string) (all []LogRecord) {
 	return all
 }
 
-// §3: "A process follows only the shards of its own groups", and reads them uncommitted.
-func TestAProcessFollowsTheShardsOfItsGroupsAlone(t *testing.T) {
+// As section 3 of docs/contributing/protocol.md requires, a process reads only the shards of its own
+// groups, and reads them uncommitted. A shard is a partition of the coordination topic.
+func TestProcessReadsOnlyTheShardsOfItsGroups(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		var others, committed atomic.Int32
@@ -671,7 +681,7 @@ func TestAProcessFollowsTheShardsOfItsGroupsAlone(t *testing.T) {
 	})
 }
 
-func TestAnOffsetThatWasSetFromOutsideIsTakenAfterACrashAndAFastReclaimToo(t *testing.T) {
+func TestFastReclaimAfterACrashAdoptsExternallySetOffsets(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for _, whole := range []bool{false, true} {
 			b := newEnv(t)
@@ -691,9 +701,9 @@ func TestAnOffsetThatWasSetFromOutsideIsTakenAfterACrashAndAFastReclaimToo(t *te
 			set := []kafka.Committed{{Topic: "t", Offset: 2}, {Topic: "t", Partition: 1, Offset: 3}, {Topic: "t", Partition: 2, Offset: 1}}
 			require.NoError(t, b.Client().CommitOffsets(within(t, patience), testGroup, set))
 			again := collect(t, b.consumer(next, o, "t"))
-			eventually(t, "what was set back", func() bool { return again.count() == 24 })
+			eventually(t, "the rewound messages", func() bool { return again.count() == 24 })
 			for p, from := range []int64{2, 3, 1} {
-				assert.Equal(t, upTo(10)[from:], again.offsets("t", int32(p)), "once each, whole %t", whole)
+				assert.Equal(t, upTo(10)[from:], again.offsets("t", int32(p)), "each message must be delivered once (whole topic: %t)", whole)
 			}
 			next.Terminate()
 		}
@@ -712,7 +722,7 @@ func TestAMemberWhoseWorldStateIsLostRejoinsAsANewInstance(t *testing.T) {
 		before := m.State().Offset
 		m.group.mu.Lock()
 		was := m.instance
-		m.group.Lost("a test wants it so")
+		m.group.Lost("forced by the test")
 		assert.Nil(t, m.member)
 		m.group.Restored()
 		m.group.mu.Unlock()
@@ -741,7 +751,7 @@ func newEnvWithOwner(t *testing.T, options ...testutil.Option) *testEnv {
 	return b
 }
 
-func TestReplayByLogReportsSkippedBatch(t *testing.T) {
+func TestLogReportsASkippedBatch(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWithOwner(t)
 		b.ExpectForeign("the batch is too large to be a member's")
@@ -753,8 +763,9 @@ func TestReplayByLogReportsSkippedBatch(t *testing.T) {
 	})
 }
 
-// A process of a large group is not woken for each heartbeat of the others; when something happens it reads it as it comes.
-func TestHeartbeatsOfALargeGroupAreReadTogether(t *testing.T) {
+// In a large group, a process fetches with a larger MinBytes, so that it does not wake for each
+// heartbeat of the others. While it waits for a record, it fetches each one as it arrives.
+func TestHeartbeatsOfALargeGroupAreFetchedInBatches(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const members, beat = 60, 500 * time.Millisecond
 		k := newEnv(t, "t")
@@ -768,7 +779,7 @@ func TestHeartbeatsOfALargeGroupAreReadTogether(t *testing.T) {
 		joining.Wait()
 		require.NoError(t, errors.Join(errs...))
 		c := k.consumer(one, ConsumerOptions{}, "t")
-		var gathering, prompt atomic.Int64
+		var batched, immediate atomic.Int64
 		k.Kfake().ControlKey(int16(kmsg.Fetch), func(req kmsg.Request) (kmsg.Response, error, bool) {
 			k.Kfake().KeepControl()
 			for _, topic := range req.(*kmsg.FetchRequest).Topics {
@@ -776,23 +787,23 @@ func TestHeartbeatsOfALargeGroupAreReadTogether(t *testing.T) {
 					continue
 				}
 				if req.(*kmsg.FetchRequest).MinBytes > 1 {
-					gathering.Add(1)
+					batched.Add(1)
 				} else {
-					prompt.Add(1)
+					immediate.Add(1)
 				}
 			}
 			return nil, nil, false
 		})
-		waitFor(t, "polls of both processes that gather", func() bool { return gathering.Load() > 20 })
-		before := prompt.Load()
+		waitFor(t, "both processes to fetch in batches", func() bool { return batched.Load() > 20 })
+		before := immediate.Load()
 		for _, m := range hold(t, c, 3) {
 			require.NoError(t, c.CommitMessages(within(t, patience), m))
 		}
-		require.Greater(t, prompt.Load(), before, "somebody waits for a heartbeat")
-		before = gathering.Load()
-		waitFor(t, "polls that gather again", func() bool { return gathering.Load() > before+20 })
+		require.Greater(t, immediate.Load(), before, "a commit that waits for a heartbeat must fetch immediately")
+		before = batched.Load()
+		waitFor(t, "batched fetches to resume", func() bool { return batched.Load() > before+20 })
 		require.NoError(t, one.Close(within(t, patience)))
-		before = prompt.Load()
-		waitFor(t, "polls that do not", func() bool { return prompt.Load() > before+10 })
+		before = immediate.Load()
+		waitFor(t, "immediate fetches after a member has left", func() bool { return immediate.Load() > before+10 })
 	})
 }

@@ -28,7 +28,7 @@ import (
 
 var errBug = Permanent(errors.New("bug"))
 
-// replayEnv has the topics "t" and "dead", and an operator.
+// replayEnv is a broker with the topics "t" and "dead", and an Admin that acts as the operator.
 type replayEnv struct {
 	*testEnv
 	admin *Admin
@@ -52,7 +52,7 @@ func (b *replayEnv) produce(partition int32, n int) {
 	require.NoError(b.t, err)
 }
 
-// run starts Run with a dead-letter topic. stop ends it in the orderly way.
+// run starts Run with a dead-letter topic. stop shuts it down cleanly.
 func (b *replayEnv) run(m *Marshaler, o ConsumerOptions, handler Handler) (c *Consumer, stop func()) {
 	c = b.consumer(m, o, "t")
 	ctx, cancel := context.WithCancel(context.Background())
@@ -110,7 +110,7 @@ func (b *replayEnv) replay(items []control.ReplayItem) []extension.ReplayOutcome
 	return p.Outcomes
 }
 
-// request ends the command as soon as the group has recorded all items.
+// request starts a replay, and cancels the call as soon as the group has recorded all items.
 func (b *replayEnv) request(items []control.ReplayItem) control.ReplayProgress {
 	b.t.Helper()
 	ctx, cancel := context.WithCancel(within(b.t, patience))
@@ -208,7 +208,7 @@ func TestReplayOfTenThousandDeadLettersSurvivesACrash(t *testing.T) {
 	})
 }
 
-func TestReplayChecksEachMessage(t *testing.T) {
+func TestReplayReportsAnOutcomeForEachMessage(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newReplayEnv(t, 1)
 		b.produce(0, 5)
@@ -237,7 +237,7 @@ func TestReplayChecksEachMessage(t *testing.T) {
 			extension.ReplayGone, extension.ReplayHandled, extension.ReplayFailedAgain, extension.ReplayDiffers, extension.ReplayGone, extension.ReplayRefused,
 		}
 		assert.Equal(t, want, b.replay(append(items, foreign)))
-		assert.Len(t, b.waiting(), 4, "three that were not delivered, and a new one")
+		assert.Len(t, b.waiting(), 4, "expected the three dead letters that were not delivered, and a new one")
 		b.replay(items[:3])
 		assert.Equal(t, []int64{1, 6}, []int64{c.Stats().Handled, c.Stats().DeadLettered})
 		position, _ := c.Position("t", 0)
@@ -309,13 +309,13 @@ func TestSkipAndReplayUndoEachOther(t *testing.T) {
 			if isReplay {
 				b.request(atOffsets(0))
 			}
-			eventually(t, "a call", func() bool { return len(calls) > 0 })
+			eventually(t, "a handler call", func() bool { return len(calls) > 0 })
 			ctx := <-calls
 			assert.Equal(t, isReplay, IsReplay(ctx))
 			result, err := b.admin.Skip(within(t, patience), testGroup, "t", 0, 0, ControlOptions{})
 			require.NoError(t, err)
 			assert.True(t, result.Changed)
-			eventually(t, "its end", func() bool { return errors.Is(context.Cause(ctx), ErrSkipped) })
+			eventually(t, "the handler's context to be cancelled", func() bool { return errors.Is(context.Cause(ctx), ErrSkipped) })
 			b.WaitCommitted("t", 0, 1)
 		}
 		fixed.Store(true)
@@ -355,11 +355,11 @@ func TestWhyNamesAReplayedMessageThatIsBlocked(t *testing.T) {
 
 		_, err := b.admin.Skip(within(t, patience), testGroup, "t", 0, 1, ControlOptions{})
 		require.NoError(t, err)
-		eventually(t, "its key to be free", func() bool { return c.Healthy() == nil })
+		eventually(t, "the message's key to be unblocked", func() bool { return c.Healthy() == nil })
 	})
 }
 
-func TestReplayWaitsOutAPauseAndOutlastsItsCommand(t *testing.T) {
+func TestReplayWaitsForResumeAndOutlivesItsCommand(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newReplayEnv(t, 1)
 		b.produce(0, 3)
@@ -376,7 +376,7 @@ func TestReplayWaitsOutAPauseAndOutlastsItsCommand(t *testing.T) {
 		b.WaitCommitted("t", 0, 3)
 		_, err := b.admin.Pause(within(t, patience), testGroup, "t", 0, ControlOptions{})
 		require.NoError(t, err)
-		for range 2 { // the second command follows the first one's request
+		for range 2 { // the second command reuses the first one's request
 			assert.Equal(t, []control.ReplayWait{{Key: lease.Key{Topic: "t"}, Pending: 3, Client: "a", Paused: true}}, b.request(b.waiting()).Waiting)
 		}
 
@@ -424,7 +424,7 @@ func TestACleanShutdownReportsTheLastOutcomesOfAReplay(t *testing.T) {
 			t.Cleanup(stop)
 			b.WaitCommitted("t", 0, 1)
 
-			// Only urgent reports now pass, as just after any report of a running replay.
+			// From here on only urgent reports are written, as is the case just after any report of a running replay.
 			m.group.mu.Lock()
 			m.replays.pacer.Due(extension.ReplayReport(key, []extension.ReplayResult{{Request: 1, Outcome: extension.ReplayHandled}}),
 				m.cluster.clock.Now().Mono+time.Hour, true)
@@ -442,7 +442,7 @@ func TestACleanShutdownReportsTheLastOutcomesOfAReplay(t *testing.T) {
 	}
 }
 
-func TestReplayNamesAnOwnerThatCannotCarryItOut(t *testing.T) {
+func TestReplayNamesAnOwnerThatCannotReplay(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newReplayEnv(t, 1)
 		b.produce(0, 1)

@@ -32,7 +32,7 @@ func TestRunBatchRejectsInvalidArguments(t *testing.T) {
 	})
 }
 
-func TestABatchSpansClaimsAndEachMessageHasItsToken(t *testing.T) {
+func TestRunBatchSpansClaimsAndEachMessageHasItsToken(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t", "u")
 		for _, topic := range []string{"t", "u"} {
@@ -42,7 +42,7 @@ func TestABatchSpansClaimsAndEachMessageHasItsToken(t *testing.T) {
 		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t", "u")
 		ctx, stop := context.WithTimeout(t.Context(), patience)
 		defer stop()
-		var letter *Message
+		var deadLetter *Message
 		require.NoError(t, c.RunBatch(ctx, func(_ context.Context, ms []*Message) error {
 			tokens, want := map[string]int64{}, map[string]int64{}
 			for _, m := range ms {
@@ -56,18 +56,18 @@ func TestABatchSpansClaimsAndEachMessageHasItsToken(t *testing.T) {
 			return fmt.Errorf("insert: %w", BatchErrors{ms[1]: Permanent(errors.New("bad row"))})
 		}, BatchOptions{Size: 2, Wait: time.Hour}, RunOptions{OnDeadLetter: func(_ context.Context, m *Message, cause error) error {
 			assert.EqualError(t, cause, "bad row")
-			letter = m
+			deadLetter = m
 			stop()
 			return nil
 		}}))
-		require.NotNil(t, letter)
-		assert.Equal(t, letter.Topic, string(letter.Value))
-		assert.Positive(t, letter.Token())
+		require.NotNil(t, deadLetter)
+		assert.Equal(t, deadLetter.Topic, string(deadLetter.Value))
+		assert.Positive(t, deadLetter.Token())
 		assert.EqualValues(t, 1, c.Stats().Handled)
 	})
 }
 
-func TestTheTextOfBatchErrorsIsShortAndAlwaysTheSame(t *testing.T) {
+func TestBatchErrorsTextIsShortAndDeterministic(t *testing.T) {
 	failed := BatchErrors{new(Message): nil}
 	assert.EqualError(t, failed, "no message of the batch failed")
 	for i := range 1000 {
@@ -77,7 +77,7 @@ func TestTheTextOfBatchErrorsIsShortAndAlwaysTheSame(t *testing.T) {
 	assert.EqualError(t, BatchErrors{nil: errors.New("bad row")}, "1 message of the batch failed: /0 offset 0: bad row")
 }
 
-func TestErrIsNilUnlessAMessageFailed(t *testing.T) {
+func TestBatchErrorsErrIsNilUnlessAMessageFailed(t *testing.T) {
 	good, bad := new(Message), new(Message)
 	for _, none := range []BatchErrors{nil, {}, {good: nil}, {good: Permanent(nil), bad: nil}} {
 		assert.True(t, none.Err() == nil, "%#v", none)

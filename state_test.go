@@ -17,14 +17,14 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/member"
 )
 
-func TestStateTellsWhatIsUpWithOurOwnClaims(t *testing.T) {
+func TestStateShowsPausedFailedAndDrainingClaims(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
 		m := b.marshaler("a")
 		c := b.consumer(m, ConsumerOptions{OnOutOfRange: FailOutOfRange, DrainTimeout: time.Minute}, "t")
 		ctx := within(t, patience)
-		eventually(t, "all begun", func() bool { return c.Lag() == 40 })
+		eventually(t, "all partitions to start", func() bool { return c.Lag() == 40 })
 		for p := range int32(4) {
 			k := keyOf(m, "t", p)
 			assert.Empty(t, k.Pending)
@@ -39,26 +39,26 @@ func TestStateTellsWhatIsUpWithOurOwnClaims(t *testing.T) {
 		m.withMember(func(now member.Now) member.Output {
 			return m.member.Seek(lease.Key{Topic: "t", Partition: 2}, lease.TopicID{}, 500, lease.NoEpoch, now)
 		})
-		eventually(t, "failed", func() bool { return keyOf(m, "t", 2).Failed != "" })
+		eventually(t, "the partition to fail", func() bool { return keyOf(m, "t", 2).Failed != "" })
 		assert.Contains(t, keyOf(m, "t", 2).Failed, "out of range")
 		assert.Contains(t, keyOf(m, "t", 2).String(), "out of range")
 		assert.Empty(t, keyOf(m, "t", 1).Failed)
 
 		msg, err := c.FetchMessage(ctx)
-		for err != nil { // the partition that failed
+		for err != nil { // skips the errors of the failed partition
 			require.NoError(t, ctx.Err())
 			msg, err = c.FetchMessage(ctx)
 		}
 		done := make(chan bool, 1)
 		var wg sync.WaitGroup
 		wg.Go(func() { done <- c.Terminate(true) })
-		eventually(t, "draining", func() bool { return keyOf(m, "t", msg.Partition).Draining })
+		eventually(t, "the partition to drain", func() bool { return keyOf(m, "t", msg.Partition).Draining })
 		require.NoError(t, msg.Commit())
 		require.True(t, <-done)
 	})
 }
 
-func TestAMemberIsInTheLogOnceItIsThere(t *testing.T) {
+func TestNewMarshalerReturnsOnceTheMemberIsInTheState(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		m1 := b.marshaler("a")
@@ -73,7 +73,7 @@ func TestAMemberIsInTheLogOnceItIsThere(t *testing.T) {
 	})
 }
 
-func TestASummary(t *testing.T) {
+func TestSummaryTracksCountSumMinAndMax(t *testing.T) {
 	var s Summary[time.Duration]
 	for _, v := range []time.Duration{3, 1, 2} {
 		s.add(v * time.Second)
@@ -81,25 +81,25 @@ func TestASummary(t *testing.T) {
 	assert.Equal(t, Summary[time.Duration]{Count: 3, Sum: 6 * time.Second, Min: time.Second, Max: 3 * time.Second}, s)
 }
 
-func TestTheStatusOfAMemberAndWhyItsKeysStandStill(t *testing.T) {
+func TestStateExplainsMemberStatusAndIdlePartitions(t *testing.T) {
 	now := time.Date(2026, 1, 2, 15, 4, 5, 0, time.UTC)
 	for name, c := range map[string]struct {
-		heard, measured time.Duration // measured -1: by the broker's clock
+		heard, measured time.Duration // the age of the last heartbeat, and the measured silence; -1 means to use the broker's clock
 		parked          bool
 		claims          int
 		alone           bool
 		status, why     string
 	}{
-		"heard of":                    {heard: 4 * time.Second, measured: -1, claims: 1, status: "alive"},
-		"by the broker's clock":       {heard: 9 * time.Second, measured: -1, claims: 1, status: "silent", why: "its owner is missing heartbeats (last heartbeat 9s ago, lease 10s)"},
-		"measured":                    {heard: 9 * time.Second, measured: 0, claims: 1, status: "alive"},
-		"measured silence":            {heard: time.Second, measured: 5 * time.Second, claims: 1, status: "silent", why: "last heartbeat 5s ago"},
-		"overdue":                     {heard: 11 * time.Second, measured: -1, claims: 1, status: "overdue", why: "(last heartbeat 11s ago, lease 10s) and will be evicted"},
-		"overdue, and nobody is left": {heard: time.Hour, measured: -1, claims: 1, alone: true, status: "overdue", why: "its owner looks dead (last heartbeat 1h0m0s ago) and no member is running: start a process"},
-		"parked":                      {heard: 3 * time.Second, measured: -1, parked: true, claims: 1, status: "parked", why: "parked, reserved for a restart of a, for up to 7s more, until 15:04:12Z"},
-		"parked for too long":         {heard: 13 * time.Second, measured: -1, parked: true, claims: 1, status: "parked", why: "parked, reserved for a restart of a; the grace period has expired: free soon"},
-		"and nobody is there":         {heard: 13 * time.Second, measured: -1, parked: true, claims: 1, alone: true, status: "parked", why: "the grace period has expired and no member is running: start a process"},
-		"replaced":                    {heard: 3 * time.Second, measured: -1, parked: true, status: "replaced", why: "reserved"},
+		"recent heartbeat":                           {heard: 4 * time.Second, measured: -1, claims: 1, status: "alive"},
+		"silent by the broker's clock":               {heard: 9 * time.Second, measured: -1, claims: 1, status: "silent", why: "its owner is missing heartbeats (last heartbeat 9s ago, lease 10s)"},
+		"alive by measurement":                       {heard: 9 * time.Second, measured: 0, claims: 1, status: "alive"},
+		"measured silence":                           {heard: time.Second, measured: 5 * time.Second, claims: 1, status: "silent", why: "last heartbeat 5s ago"},
+		"overdue":                                    {heard: 11 * time.Second, measured: -1, claims: 1, status: "overdue", why: "(last heartbeat 11s ago, lease 10s) and will be evicted"},
+		"overdue with no member running":             {heard: time.Hour, measured: -1, claims: 1, alone: true, status: "overdue", why: "its owner looks dead (last heartbeat 1h0m0s ago) and no member is running: start a process"},
+		"parked":                                     {heard: 3 * time.Second, measured: -1, parked: true, claims: 1, status: "parked", why: "parked, reserved for a restart of a, for up to 7s more, until 15:04:12Z"},
+		"parked for too long":                        {heard: 13 * time.Second, measured: -1, parked: true, claims: 1, status: "parked", why: "parked, reserved for a restart of a; the grace period has expired: free soon"},
+		"parked for too long with no member running": {heard: 13 * time.Second, measured: -1, parked: true, claims: 1, alone: true, status: "parked", why: "the grace period has expired and no member is running: start a process"},
+		"replaced":                                   {heard: 3 * time.Second, measured: -1, parked: true, status: "replaced", why: "reserved"},
 	} {
 		i := InstanceState{Instance: "x", Client: "a", TTL: 10 * time.Second, LastHeartbeat: now.Add(-c.heard), Silent: c.measured, Parked: c.parked, Claims: c.claims}
 		i.Status = i.status(now)
@@ -165,7 +165,7 @@ func TestStateOnlyCopiesUnderTheGroupLock(t *testing.T) {
 	require.Len(t, s.Keys, 10_000)
 	assert.Equal(t, "unlocked", s.Keys[0].Pending)
 	assert.Equal(t, "free, to be claimed by a", s.Keys[9999].Why)
-	assert.Less(t, testing.AllocsPerRun(5, func() { m.group.copyState(m) }), 500.0, "no allocation per partition")
+	assert.Less(t, testing.AllocsPerRun(5, func() { m.group.copyState(m) }), 500.0, "copyState must not allocate for each partition")
 }
 
 func BenchmarkState(b *testing.B) {
@@ -182,7 +182,7 @@ func BenchmarkState(b *testing.B) {
 	})
 }
 
-func TestThePrintedStateHasTheOperatorsRequestsAndTheMembersTroubles(t *testing.T) {
+func TestStateStringShowsPausesDrainsAndMemberProblems(t *testing.T) {
 	at := time.Date(2026, 1, 2, 16, 4, 5, 0, time.FixedZone("CET", 3600))
 	s := State{
 		Group: "billing", Offset: 12, Notices: []string{"balancing is off"},

@@ -14,7 +14,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// onFakeClock runs f with a consumer of the only partition of t, which has three messages.
+// onFakeClock runs f with a consumer of topic "t", which has one partition with three messages.
 func onFakeClock(t *testing.T, f func(*testing.T, *testEnv, *Consumer)) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWith(t, testutil.WithTopic("t", 1))
@@ -40,12 +40,12 @@ func TestFlushBacksOffWhileItsRecordsHaveNoEffect(t *testing.T) {
 		require.NoError(t, msg.Commit())
 		began := time.Now()
 		require.NoError(t, c.Flush(t.Context()))
-		assert.Less(t, time.Since(began), 10*time.Millisecond, "the next call does not pause")
+		assert.Less(t, time.Since(began), 10*time.Millisecond, "the next Flush must not back off")
 	})
 }
 
-// A worker whose metadata goes back to a deleted topic for a moment reports that topic's ID.
-func TestARunningClaimCorrectsAnOutdatedIDInItsOwnHeartbeat(t *testing.T) {
+// A worker whose metadata briefly reverts to a deleted topic reports that topic's ID in a heartbeat.
+func TestRunningClaimCorrectsAnOutdatedTopicIDInItsHeartbeat(t *testing.T) {
 	onFakeClock(t, func(t *testing.T, _ *testEnv, c *Consumer) {
 		m := c.m
 		first, err := c.ReadMessage(t.Context())

@@ -219,3 +219,90 @@ func (c *Claim) end(err error) {
 	c.cancel(err)
 	c.dispatcher.stop()
 }
+
+// PartitionClaim describes the current or last owner of a partition. The zero value means that
+// there is none.
+//
+// This name is kept from the original Marshal. New code should use [KeyState], which [Marshaler.State]
+// returns.
+type PartitionClaim struct {
+	LastHeartbeat int64 // Unix seconds by the broker's clock, for display only; 0 if unknown
+	LastOffset    int64 // the next offset to read, or -1 if unknown; see Marshaler.GetPartitionClaim
+	ClientID      string
+	GroupID       string
+	InstanceID    string // identifies one run of the client; empty if the partition has no owner now
+	Epoch         int64  // the epoch of the current or last lease
+}
+
+// IsClaimed reports whether a member of the group owns the partition or its whole topic. A claim that
+// is reserved for a restart counts. It makes no request, and uses what this process has read from the
+// coordination topic. It returns false while the process is still reading the group's history, and
+// after Terminate.
+//
+// This name is kept from the original Marshal. New code should use [Marshaler.State], in which
+// [KeyState.Instance] is empty if there is no owner.
+func (m *Marshaler) IsClaimed(topicName string, partID int) bool {
+	return m.GetPartitionClaim(topicName, partID) != PartitionClaim{}
+}
+
+// GetPartitionClaim returns the owner of the partition or its whole topic. It returns the zero
+// value whenever [Marshaler.IsClaimed] would return false. It makes no request.
+//
+// LastOffset comes from the coordination topic. Until that has an offset for a manual claim of this
+// Marshaler, it is the claim's start. But a claim of a whole topic returns before its start offsets
+// are known, so LastOffset can at first be outdated, or -1, which Kafka clients take for the end.
+// To read with your own client, claim single partitions.
+//
+// This name is kept from the original Marshal. New code should use [Marshaler.State], whose Keys list
+// the owners.
+func (m *Marshaler) GetPartitionClaim(topicName string, partID int) PartitionClaim {
+	m.mustBeReal()
+	return m.view(func(w *lease.World) PartitionClaim { return m.holderOf(w, topicName, toPartition(partID)) })
+}
+
+// GetLastPartitionClaim is like [Marshaler.GetPartitionClaim], but for an unowned partition it
+// returns the last owner and the committed offset, which outlives the lease. It returns the zero
+// value if the group has no record of the partition, and after Terminate.
+//
+// This name is kept from the original Marshal. New code should use [Marshaler.State], in which
+// [KeyState.Client] is the current or last owner.
+func (m *Marshaler) GetLastPartitionClaim(topicName string, partID int) PartitionClaim {
+	m.mustBeReal()
+	return m.view(func(w *lease.World) PartitionClaim {
+		id := toPartition(partID)
+		if c := m.holderOf(w, topicName, id); c != (PartitionClaim{}) {
+			return c
+		}
+		p, known := w.Progress(topicName, id)
+		if !known {
+			return PartitionClaim{}
+		}
+		return PartitionClaim{LastOffset: p.Next, ClientID: p.Client, GroupID: m.groupID, Epoch: p.Epoch}
+	})
+}
+
+// view runs a query on the world state, or returns the zero value if that is unavailable.
+func (m *Marshaler) view(query func(*lease.World) PartitionClaim) PartitionClaim {
+	if m.Terminated() {
+		return PartitionClaim{}
+	}
+	m.group.mu.Lock()
+	defer m.group.mu.Unlock()
+	if !m.group.Live() {
+		return PartitionClaim{}
+	}
+	return query(m.group.Log().World())
+}
+
+func (m *Marshaler) holderOf(w *lease.World, topic string, partition int32) PartitionClaim {
+	_, l, held := w.Owner(topic, partition)
+	if !held {
+		return PartitionClaim{}
+	}
+	offset, _ := m.nextToRead(w, lease.Key{Topic: topic, Partition: partition})
+	c := PartitionClaim{LastOffset: offset, GroupID: m.groupID, InstanceID: l.Instance.String(), Epoch: l.Epoch}
+	if i := w.Instance(l.Instance); i != nil {
+		c.ClientID, c.LastHeartbeat = i.Client, max(i.RenewedTime/1000, 0)
+	}
+	return c
+}

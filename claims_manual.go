@@ -140,40 +140,6 @@ func (m *Marshaler) ReleasePartition(topic string, partID int, lastOffset int64)
 	return asNotClaimed(key, g.Release(ctx, lastOffset))
 }
 
-// CommitOffsets writes an offset to Kafka's offset store only; lastOffset is the next offset to
-// read. It does not check ownership and does not count as a reset, and the owner's next commit
-// overwrites it. It blocks for up to 10 s, and returns ErrTerminated after Terminate.
-//
-// This name is kept from the original Marshal. New code should use [Claim.Progress] to commit the
-// offset of a manual claim, or [Marshaler.Seek] to move the group's offset. Both also update Kafka's
-// offset store.
-func (m *Marshaler) CommitOffsets(topic string, partID int, lastOffset int64) error {
-	m.mustBeReal()
-	ctx, cancel := context.WithTimeout(m.ctx, callLimit)
-	defer cancel()
-	key := lease.Key{Topic: topic, Partition: toPartition(partID)}
-	if lastOffset < 0 {
-		return fmt.Errorf("marshal: committing %s: offset %d is negative", problems.KeyName(key), lastOffset)
-	}
-	ctx, release := m.cluster.client.Hold(ctx)
-	defer release()
-	known, err := m.topicWith(ctx, key)
-	if err == nil && key.Partition == lease.WholeTopic {
-		err = errors.New("a partition is needed")
-	}
-	if err == nil {
-		committed := []kafka.Committed{{Topic: topic, Partition: key.Partition, Offset: lastOffset, Metadata: m.offsetStore().Metadata(known.ID, m.tokenOf(key))}}
-		err = errors.Join(m.cluster.client.CommitOffsets(ctx, m.groupID, committed), committed[0].Err)
-	}
-	switch {
-	case m.Terminated():
-		return ErrTerminated
-	case err != nil:
-		return fmt.Errorf("marshal: committing %s: %w", problems.KeyName(key), err)
-	}
-	return nil
-}
-
 // toPartition converts a partition number. An invalid one becomes a number that no topic has.
 func toPartition(id int) int32 {
 	if id < int(lease.WholeTopic) || id >= math.MaxInt32 {
@@ -199,16 +165,6 @@ func (m *Marshaler) topicWith(ctx context.Context, k lease.Key) (kafka.Topic, er
 		return kafka.Topic{}, fmt.Errorf("%w: topic %s has %d partitions", kafka.ErrUnknownTopic, k.Topic, n)
 	}
 	return t, nil
-}
-
-// tokenOf returns the token of this member's claim on k, or 0.
-func (m *Marshaler) tokenOf(k lease.Key) int64 {
-	m.group.mu.Lock()
-	defer m.group.mu.Unlock()
-	if c := covering(m.claims, k); c != nil {
-		return c.token
-	}
-	return 0
 }
 
 // covering returns the claim on k or on its whole topic, or nil. The caller holds the group's lock.

@@ -185,8 +185,7 @@ func (c *KafkaCluster) NewMarshaler(clientID, groupID string) (*Marshaler, error
 // That normally takes a few round trips and some megabytes. It takes longer in two cases, and log lines
 // explain both:
 //   - A new or stopped group reads what other groups have written to its partition of the coordination
-//     topic, unless a worker has indexed that. Releases up to 0.6.0 write no index, and each busy worker
-//     adds about 100 MB a week. See [WithTopic].
+//     topic, unless a worker has indexed that. Each busy worker adds about 100 MB a week. See [WithTopic].
 //   - It can wait for 30 s, the longest lease, if retention has deleted the start of the coordination
 //     topic, no snapshot is left and no member is running.
 //

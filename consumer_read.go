@@ -121,37 +121,6 @@ func sequence[T any](ctx context.Context, get func(context.Context) (*T, error))
 	}
 }
 
-// ConsumeChannel returns the channel of messages. Range over it, from any number of goroutines, or
-// receive from it in a select. The caller must commit each message, as with [Consumer.Commit].
-// examples/channel is a complete program.
-//
-// The channel is closed as soon as the consumer starts to terminate, before its partitions are handed
-// over. So if another goroutine calls Terminate, main must also wait for Terminate before it returns.
-// Defer [Marshaler.Terminate] for that: it waits for a termination that has already begun. Otherwise the
-// exit counts as a crash. The partitions then wait until the lease expires, and messages repeat.
-//
-// Every call returns the same channel. Partition errors do not appear on it; see Healthy and Events. If
-// FetchMessage, Messages or Batches is used too, each message goes to only one of them.
-//
-// A process that was frozen for longer than its lease can receive up to two stale messages. One is in
-// the channel's buffer. A second can be waiting if the application receives several messages before it
-// commits. Commit withdraws them if the lease has expired, so a loop that commits before it receives
-// again gets none.
-//
-// Commit also refills the channel. A receive with no commit before it can wait 1 to 8 ms for its
-// message, or once for up to 64 ms after a long run of commits.
-func (c *Consumer) ConsumeChannel() <-chan *Message {
-	c.mustBeReal()
-	c.dispatcher.mu.Lock()
-	defer c.dispatcher.mu.Unlock()
-	if c.dispatcher.replaced {
-		c.m.cluster.logger.Warn(c.m.fields(), "marshal: ConsumeChannel delivers nothing, because Run is reading this consumer or it has ExactlyOnce")
-	} else if !c.dispatcher.pumping.Swap(true) {
-		c.wg.Go(func() { c.dispatcher.pump(c.m.cluster.settings.pumpPoll) })
-	}
-	return c.dispatcher.channel
-}
-
 // Claims yields each of the consumer's current and future claims once. Use it to process each partition
 // in its own goroutine, as with sarama.
 //
@@ -194,10 +163,6 @@ func (c *Consumer) wakeAllReaders() {
 		}
 	}
 }
-
-// Commit marks one message as finished, and not those before it. Commit every message, in any order and
-// from any goroutine. It does not block. It is the same as [Message.Commit], which lists the errors.
-func (c *Consumer) Commit(m *Message) error { return m.Commit() }
 
 // CommitMessages commits messages and waits until the resulting offsets have been read back from the
 // coordination topic. After that no restart redelivers them. Concurrent calls share a heartbeat;

@@ -12,7 +12,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/IBM/sarama"
 	"github.com/sirupsen/logrus"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
@@ -455,28 +454,6 @@ func (m *Marshaler) consumerOf(topic string) *Consumer {
 	return nil
 }
 
-// PartitionClaim describes the current or last owner of a partition. The zero value means that
-// there is none.
-//
-// This name is kept from the original Marshal. New code should use [KeyState], which [Marshaler.State]
-// returns.
-type PartitionClaim struct {
-	LastHeartbeat int64 // Unix seconds by the broker's clock, for display only; 0 if unknown
-	LastOffset    int64 // the next offset to read, or -1 if unknown; see Marshaler.GetPartitionClaim
-	ClientID      string
-	GroupID       string
-	InstanceID    string // identifies one run of the client; empty if the partition has no owner now
-	Epoch         int64  // the epoch of the current or last lease
-}
-
-// PartitionOffsets holds the offsets of one partition:
-//   - Current is the group's next offset to read, as in [Marshaler.GetPartitionClaim], or -1 if unknown.
-//   - Earliest and Latest are the partition's start and end offsets.
-//   - Committed is the group's committed offset in Kafka, or -1 if there is none.
-type PartitionOffsets struct {
-	Current, Earliest, Latest, Committed int64
-}
-
 // Partitions asks the cluster for the number of partitions of a topic. It returns 0 if the topic
 // does not exist, the Marshaler is terminated, or the request fails or takes over 10 s. A failure
 // is logged.
@@ -512,129 +489,6 @@ func (m *Marshaler) Topics() []string {
 		m.emit(logrus.WarnLevel, Event{Kind: Trouble, Err: err, Text: fmt.Sprintf("cannot list topics: %v", err)})
 	}
 	return slices.DeleteFunc(names, func(name string) bool { return name == m.cluster.settings.topic })
-}
-
-// IsClaimed reports whether a member of the group owns the partition or its whole topic. A claim that
-// is reserved for a restart counts. It makes no request, and uses what this process has read from the
-// coordination topic. It returns false while the process is still reading the group's history, and
-// after Terminate.
-//
-// This name is kept from the original Marshal. New code should use [Marshaler.State], in which
-// [KeyState.Instance] is empty if there is no owner.
-func (m *Marshaler) IsClaimed(topicName string, partID int) bool {
-	return m.GetPartitionClaim(topicName, partID) != PartitionClaim{}
-}
-
-// GetPartitionClaim returns the owner of the partition or its whole topic. It returns the zero
-// value whenever [Marshaler.IsClaimed] would return false. It makes no request.
-//
-// LastOffset comes from the coordination topic. Until that has an offset for a manual claim of this
-// Marshaler, it is the claim's start. But a claim of a whole topic returns before its start offsets
-// are known, so LastOffset can at first be outdated, or -1, which Kafka clients take for the end.
-// To read with your own client, claim single partitions.
-//
-// This name is kept from the original Marshal. New code should use [Marshaler.State], whose Keys list
-// the owners.
-func (m *Marshaler) GetPartitionClaim(topicName string, partID int) PartitionClaim {
-	m.mustBeReal()
-	return m.view(func(w *lease.World) PartitionClaim { return m.holderOf(w, topicName, toPartition(partID)) })
-}
-
-// GetLastPartitionClaim is like [Marshaler.GetPartitionClaim], but for an unowned partition it
-// returns the last owner and the committed offset, which outlives the lease. It returns the zero
-// value if the group has no record of the partition, and after Terminate.
-//
-// This name is kept from the original Marshal. New code should use [Marshaler.State], in which
-// [KeyState.Client] is the current or last owner.
-func (m *Marshaler) GetLastPartitionClaim(topicName string, partID int) PartitionClaim {
-	m.mustBeReal()
-	return m.view(func(w *lease.World) PartitionClaim {
-		id := toPartition(partID)
-		if c := m.holderOf(w, topicName, id); c != (PartitionClaim{}) {
-			return c
-		}
-		p, known := w.Progress(topicName, id)
-		if !known {
-			return PartitionClaim{}
-		}
-		return PartitionClaim{LastOffset: p.Next, ClientID: p.Client, GroupID: m.groupID, Epoch: p.Epoch}
-	})
-}
-
-// view runs a query on the world state, or returns the zero value if that is unavailable.
-func (m *Marshaler) view(query func(*lease.World) PartitionClaim) PartitionClaim {
-	if m.Terminated() {
-		return PartitionClaim{}
-	}
-	m.group.mu.Lock()
-	defer m.group.mu.Unlock()
-	if !m.group.Live() {
-		return PartitionClaim{}
-	}
-	return query(m.group.Log().World())
-}
-
-func (m *Marshaler) holderOf(w *lease.World, topic string, partition int32) PartitionClaim {
-	_, l, held := w.Owner(topic, partition)
-	if !held {
-		return PartitionClaim{}
-	}
-	offset, _ := m.nextToRead(w, lease.Key{Topic: topic, Partition: partition})
-	c := PartitionClaim{LastOffset: offset, GroupID: m.groupID, InstanceID: l.Instance.String(), Epoch: l.Epoch}
-	if i := w.Instance(l.Instance); i != nil {
-		c.ClientID, c.LastHeartbeat = i.Client, max(i.RenewedTime/1000, 0)
-	}
-	return c
-}
-
-// GetPartitionOffsets requests the offsets of a partition, with a timeout of 10 s. If any of them
-// is unavailable, the error wraps the broker's. After Terminate it returns [ErrTerminated].
-//
-// This name is kept from the original Marshal. It is still the way to get all four offsets of a
-// partition. To measure lag, use [Consumer.ReadLag] or [Admin.State].
-func (m *Marshaler) GetPartitionOffsets(topicName string, partID int) (PartitionOffsets, error) {
-	m.mustBeReal()
-	ctx, cancel := context.WithTimeout(m.ctx, callLimit)
-	defer cancel()
-	none := PartitionOffsets{-1, -1, -1, -1}
-	k := lease.Key{Topic: topicName, Partition: toPartition(partID)}
-	o, err := m.offsetsOf(ctx, k)
-	switch {
-	case m.Terminated():
-		return none, ErrTerminated
-	case err != nil:
-		return none, fmt.Errorf("marshal: offsets of %s: %w", problems.KeyName(k), err)
-	}
-	return o, nil
-}
-
-func (m *Marshaler) offsetsOf(ctx context.Context, k lease.Key) (o PartitionOffsets, err error) {
-	ctx, release := m.cluster.client.Hold(ctx)
-	defer release()
-	topic, err := m.topicWith(ctx, k)
-	if err != nil {
-		return o, err
-	}
-	if k.Partition == lease.WholeTopic {
-		return o, errors.New("the partition must not be negative")
-	}
-	ends := m.cluster.client.Offsets(ctx, []kafka.OffsetQuery{
-		{Topic: k.Topic, Partition: k.Partition, At: sarama.OffsetOldest}, {Topic: k.Topic, Partition: k.Partition, At: sarama.OffsetNewest},
-	})
-	committed := []kafka.Committed{{Topic: k.Topic, Partition: k.Partition}}
-	err = errors.Join(ends[0].Err, ends[1].Err, m.cluster.client.FetchOffsets(ctx, m.groupID, committed), committed[0].Err)
-	if err != nil {
-		return o, err
-	}
-	o = PartitionOffsets{Current: lease.NoProgress, Earliest: ends[0].Offset, Latest: ends[1].Offset, Committed: committed[0].Offset}
-	m.group.mu.Lock()
-	defer m.group.mu.Unlock()
-	if m.group.Live() {
-		if offset, id := m.nextToRead(m.group.Log().World(), k); id.Same(topic.ID) {
-			o.Current = offset
-		}
-	}
-	return o, nil
 }
 
 // Healthy returns nil if the member and its Consumers are working normally. Otherwise it joins all

@@ -9,6 +9,13 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/audit"
 )
 
+// A message of the coordination topic has the group ID as its key. Its value is a zero byte, the wire
+// version and a protobuf record, such as a heartbeat, a claim or a release.
+//
+// This file has the decoded form that [KafkaCluster.Log] returns. The schema (record.proto) and the codec
+// are in internal/protocol/wire, and the record types in internal/protocol/lease.
+// docs/contributing/protocol.md specifies the format.
+
 // LogRecord describes a message of the coordination topic, its effects and any protocol violations.
 type LogRecord struct {
 	Shard  int32     `json:"shard"`

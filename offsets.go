@@ -2,6 +2,7 @@ package marshal
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -18,8 +19,110 @@ import (
 	"github.com/kafka-marshal/marshal/internal/run/output"
 )
 
-// This file connects a Consumer to package start, which finds where its partitions start, and to
-// package groupoffsets, which copies their offsets to Kafka.
+// PartitionOffsets holds the offsets of one partition:
+//   - Current is the group's next offset to read, as in [Marshaler.GetPartitionClaim], or -1 if unknown.
+//   - Earliest and Latest are the partition's start and end offsets.
+//   - Committed is the group's committed offset in Kafka, or -1 if there is none.
+type PartitionOffsets struct {
+	Current, Earliest, Latest, Committed int64
+}
+
+// GetPartitionOffsets requests the offsets of a partition, with a timeout of 10 s. If any of them
+// is unavailable, the error wraps the broker's. After Terminate it returns [ErrTerminated].
+//
+// This name is kept from the original Marshal. It is still the way to get all four offsets of a
+// partition. To measure lag, use [Consumer.ReadLag] or [Admin.State].
+func (m *Marshaler) GetPartitionOffsets(topicName string, partID int) (PartitionOffsets, error) {
+	m.mustBeReal()
+	ctx, cancel := context.WithTimeout(m.ctx, callLimit)
+	defer cancel()
+	none := PartitionOffsets{-1, -1, -1, -1}
+	k := lease.Key{Topic: topicName, Partition: toPartition(partID)}
+	o, err := m.offsetsOf(ctx, k)
+	switch {
+	case m.Terminated():
+		return none, ErrTerminated
+	case err != nil:
+		return none, fmt.Errorf("marshal: offsets of %s: %w", problems.KeyName(k), err)
+	}
+	return o, nil
+}
+
+func (m *Marshaler) offsetsOf(ctx context.Context, k lease.Key) (o PartitionOffsets, err error) {
+	ctx, release := m.cluster.client.Hold(ctx)
+	defer release()
+	topic, err := m.topicWith(ctx, k)
+	if err != nil {
+		return o, err
+	}
+	if k.Partition == lease.WholeTopic {
+		return o, errors.New("the partition must not be negative")
+	}
+	ends := m.cluster.client.Offsets(ctx, []kafka.OffsetQuery{
+		{Topic: k.Topic, Partition: k.Partition, At: sarama.OffsetOldest}, {Topic: k.Topic, Partition: k.Partition, At: sarama.OffsetNewest},
+	})
+	committed := []kafka.Committed{{Topic: k.Topic, Partition: k.Partition}}
+	err = errors.Join(ends[0].Err, ends[1].Err, m.cluster.client.FetchOffsets(ctx, m.groupID, committed), committed[0].Err)
+	if err != nil {
+		return o, err
+	}
+	o = PartitionOffsets{Current: lease.NoProgress, Earliest: ends[0].Offset, Latest: ends[1].Offset, Committed: committed[0].Offset}
+	m.group.mu.Lock()
+	defer m.group.mu.Unlock()
+	if m.group.Live() {
+		if offset, id := m.nextToRead(m.group.Log().World(), k); id.Same(topic.ID) {
+			o.Current = offset
+		}
+	}
+	return o, nil
+}
+
+// CommitOffsets writes an offset to Kafka's offset store only; lastOffset is the next offset to
+// read. It does not check ownership and does not count as a reset, and the owner's next commit
+// overwrites it. It blocks for up to 10 s, and returns ErrTerminated after Terminate.
+//
+// This name is kept from the original Marshal. New code should use [Claim.Progress] to commit the
+// offset of a manual claim, or [Marshaler.Seek] to move the group's offset. Both also update Kafka's
+// offset store.
+func (m *Marshaler) CommitOffsets(topic string, partID int, lastOffset int64) error {
+	m.mustBeReal()
+	ctx, cancel := context.WithTimeout(m.ctx, callLimit)
+	defer cancel()
+	key := lease.Key{Topic: topic, Partition: toPartition(partID)}
+	if lastOffset < 0 {
+		return fmt.Errorf("marshal: committing %s: offset %d is negative", problems.KeyName(key), lastOffset)
+	}
+	ctx, release := m.cluster.client.Hold(ctx)
+	defer release()
+	known, err := m.topicWith(ctx, key)
+	if err == nil && key.Partition == lease.WholeTopic {
+		err = errors.New("a partition is needed")
+	}
+	if err == nil {
+		committed := []kafka.Committed{{Topic: topic, Partition: key.Partition, Offset: lastOffset, Metadata: m.offsetStore().Metadata(known.ID, m.tokenOf(key))}}
+		err = errors.Join(m.cluster.client.CommitOffsets(ctx, m.groupID, committed), committed[0].Err)
+	}
+	switch {
+	case m.Terminated():
+		return ErrTerminated
+	case err != nil:
+		return fmt.Errorf("marshal: committing %s: %w", problems.KeyName(key), err)
+	}
+	return nil
+}
+
+// tokenOf returns the token of this member's claim on k, or 0.
+func (m *Marshaler) tokenOf(k lease.Key) int64 {
+	m.group.mu.Lock()
+	defer m.group.mu.Unlock()
+	if c := covering(m.claims, k); c != nil {
+		return c.token
+	}
+	return 0
+}
+
+// The rest of this file connects a Consumer to package start, which finds where its partitions start,
+// and to package groupoffsets, which copies their offsets to Kafka.
 
 // offsetStore returns the group's offsets in Kafka's own offset store.
 func (m *Marshaler) offsetStore() *groupoffsets.Store {

@@ -17,6 +17,13 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
+// A rationalizer is a goroutine that reads one partition of the coordination topic. It applies each
+// group's records, in order, to that group's world state, which holds the members, their claims and the
+// committed offsets. Every process applies the same records, so all of them reach the same state.
+//
+// This file passes the results on to the Marshalers of this process. The read loop is in
+// internal/coord/follow/rationalizer.go, and the effect of each record in internal/protocol/lease.
+
 // group connects the world state of a group, which package follow maintains, to the group's members
 // in this process. It checks each record for a foreign author and steps the members.
 type group struct {
@@ -24,8 +31,8 @@ type group struct {
 	cluster *KafkaCluster
 
 	// mu, the group lock, guards the world state and the local members, which the rationalizer
-	// steps and their timers tick. Code that holds it must not do I/O, block on a channel or call
-	// the application.
+	// steps and their timers tick. Code that holds it must not do I/O or call the application. It
+	// must not block on a channel either, except in dispatcher.retract.
 	mu      *sync.Mutex
 	planner *policy.Planner
 	members []*Marshaler

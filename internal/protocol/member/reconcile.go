@@ -447,6 +447,10 @@ func (m *Member) leaseValid(now Now) bool {
 // MayDeliver reports whether a message of k may be delivered now, and returns the epoch to deliver it
 // under. The lease deadline must not have passed, the world state must show our lease, and the key
 // must not be draining, drained or only kept.
+//
+// Only the simulator, the explorer and tests call it. The library has its own gate, which it derives
+// from the member's Output: a claim opens and closes with the actions, and each delivery checks the
+// deadline. docs/contributing/architecture.md names the tests of that gate.
 func (m *Member) MayDeliver(k lease.Key, now Now) (epoch int64, ok bool) {
 	c := m.claims.byKey[k]
 	if m.stage != joined || c == nil || c.idle || c.unread || c.lost || !m.leaseValid(now) || !m.holds(k, c) {

@@ -11,8 +11,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
-// crowd is the log of a group of n instances that have joined.
-func crowd(n int) (*Shared, []lease.InstanceID) {
+// joinedGroup returns the shared state of a group that n instances have joined, and their IDs.
+func joinedGroup(n int) (*Shared, []lease.InstanceID) {
 	log := history.NewLog(history.Base{World: lease.NewWorld(lease.TopicID{})})
 	ids := make([]lease.InstanceID, n)
 	for i := range ids {
@@ -23,11 +23,11 @@ func crowd(n int) (*Shared, []lease.InstanceID) {
 	return &Shared{Log: log, Planner: &policy.Planner{}}, ids
 }
 
-// BenchmarkMeet makes a member in a group, which meets all others.
+// BenchmarkMeet measures creating a member in a group, which adds a peer for every other instance.
 func BenchmarkMeet(b *testing.B) {
 	for _, n := range []int{10, 1000, 10_000} {
 		b.Run(fmt.Sprint(n), func(b *testing.B) {
-			s, _ := crowd(n)
+			s, _ := joinedGroup(n)
 			for b.Loop() {
 				New(Config{Instance: instance("me"), Seed: 1}, s, Now{Mono: time.Hour})
 			}
@@ -35,11 +35,11 @@ func BenchmarkMeet(b *testing.B) {
 	}
 }
 
-// BenchmarkStep tells a member of a settled group that one other has written a heartbeat.
+// BenchmarkStep measures how a member of a stable group processes another member's heartbeat.
 func BenchmarkStep(b *testing.B) {
 	for _, n := range []int{10, 1000, 10_000} {
 		b.Run(fmt.Sprint(n), func(b *testing.B) {
-			s, ids := crowd(n)
+			s, ids := joinedGroup(n)
 			now := Now{Mono: time.Hour}
 			m := New(Config{Instance: instance("me"), Seed: 1}, s, now)
 			out := m.Want(want(), now)

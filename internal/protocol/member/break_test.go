@@ -12,34 +12,36 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
-// Each script ends in what the rule forbids, if it is broken.
+// Each script reports whether the outcome that its rule forbids has happened. That must be so only when
+// the rule is switched off.
 func TestBrokenRules(t *testing.T) {
 	forbidden := map[rule.Rule]func(s *script) bool{
-		// It was silent for most of its ttl when the log went away: what is missing nobody can prove before the log is back.
+		// q has been silent for most of its TTL when the coordination topic becomes unavailable. The
+		// outage must not count towards the rest of the TTL.
 		rule.OpenGap: func(s *script) bool {
-			p := s.process("p", Config{}, want(some(2)))
-			q := s.process("q", Config{}, want(some(2)))
-			s.until(5*time.Second, "balance", func() bool { return q.runs() == 1 })
+			p := s.process("p", Config{}, want(partitionsOfT(2)))
+			q := s.process("q", Config{}, want(partitionsOfT(2)))
+			s.until(5*time.Second, "balance", func() bool { return q.numRunning() == 1 })
 			q.silent = true
 			s.until(10*time.Second, "silence", func() bool { return p.m.LiveTime(q.id) > 8*time.Second })
 			s.outage = true
 			s.pass(time.Hour)
-			return len(p.of(lease.KindEvict)) > 0
+			return len(p.recordsOf(lease.KindEvict)) > 0
 		},
 		rule.TakeoverOrder: func(s *script) bool {
-			old := s.process("old", Config{Client: "c"}, want(some(4)))
+			old := s.process("old", Config{Client: "c"}, want(partitionsOfT(4)))
 			s.pass(3 * time.Second)
-			p := s.process("new", Config{Client: "c"}, fast(some(4)))
+			p := s.process("new", Config{Client: "c"}, wantFastReclaim(partitionsOfT(4)))
 			s.pass(2 * time.Second)
-			return len(p.of(lease.KindEvict)) > 0 && old.ended
+			return len(p.recordsOf(lease.KindEvict)) > 0 && old.ended
 		},
 	}
 	for r, is := range forbidden {
 		t.Run(r.String(), func(t *testing.T) {
 			t.Cleanup(func() { rule.Break(rule.None) })
-			require.False(t, is(newScript(t)), "kept")
+			require.False(t, is(newScript(t)), "the forbidden outcome must not happen while the rule is on")
 			rule.Break(r)
-			require.True(t, is(newScript(t)), "broken")
+			require.True(t, is(newScript(t)), "the forbidden outcome must happen when the rule is off")
 			t.Logf("caught by the script after 1 log")
 		})
 	}

@@ -12,14 +12,14 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
-// calls are all that may be called on a member, with arguments that change as little as they can.
+// calls holds a call of each Member method that returns an Output, with arguments that change as little as possible.
 var calls = map[string]func(m *Member, now Now) Output{
 	"Step":               func(m *Member, now Now) Output { return m.Step(nil, now) },
 	"Tick":               func(m *Member, now Now) Output { return m.Tick(now) },
 	"Positions":          func(m *Member, now Now) Output { return m.Positions(nil, lease.Load{}, now) },
 	"ReportPlaceholders": func(m *Member, now Now) Output { return m.ReportPlaceholders(nil, now) },
 	"Flush":              func(m *Member, now Now) Output { return m.Flush(now) },
-	"Want":               func(m *Member, now Now) Output { return m.Want(want(some(2)), now) },
+	"Want":               func(m *Member, now Now) Output { return m.Want(want(partitionsOfT(2)), now) },
 	"Drained":            func(m *Member, now Now) Output { return m.Drained(part(9), 1, lease.TopicID{}, nil, now) },
 	"ReleaseStalled":     func(m *Member, now Now) Output { return m.ReleaseStalled(part(9), 1, now) },
 	"ReleaseUnfit":       func(m *Member, now Now) Output { return m.ReleaseUnfit(part(9), 1, now) },
@@ -32,14 +32,14 @@ var calls = map[string]func(m *Member, now Now) Output{
 	"Abandon":            func(m *Member, now Now) Output { return m.Abandon(now) },
 }
 
-func TestAMemberThatIsOverDoesNothingWhateverIsCalled(t *testing.T) {
+func TestEndedMemberIgnoresEveryCall(t *testing.T) {
 	for name, call := range calls {
 		t.Run(name, func(t *testing.T) {
 			s := newScript(t)
-			p := s.process("p", Config{}, want(some(2)))
+			p := s.process("p", Config{}, want(partitionsOfT(2)))
 			s.pass(3 * time.Second)
 			p.leave(false, 0)
-			s.until(time.Second, "the end", func() bool { return p.left })
+			s.until(time.Second, "p to leave", func() bool { return p.left })
 			assert.Equal(t, Output{Wake: Never}, call(p.m, p.clock(true)))
 			assert.Empty(t, p.m.Running())
 			assert.True(t, p.m.StallSuccessor(part(0)).IsZero())
@@ -54,9 +54,9 @@ func TestAMemberThatIsOverDoesNothingWhateverIsCalled(t *testing.T) {
 	}
 }
 
-func TestWhoAbandonsBeforeItsJoinIsReadIsOver(t *testing.T) {
+func TestAbandonBeforeJoinIsReadBackEndsTheMember(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(2)))
+	p := s.process("p", Config{}, want(partitionsOfT(2)))
 	out := p.m.Abandon(p.clock(false))
 	assert.Equal(t, Output{Wake: Never, Ended: true}, out)
 	for name, call := range calls {
@@ -64,41 +64,42 @@ func TestWhoAbandonsBeforeItsJoinIsReadIsOver(t *testing.T) {
 	}
 }
 
-func TestEveryCallTakesTheTime(t *testing.T) {
+func TestEveryCallAdvancesTheMembersTime(t *testing.T) {
 	for name, call := range calls {
 		t.Run(name, func(t *testing.T) {
 			s := newScript(t)
-			p := s.process("p", Config{}, want(some(2)))
+			p := s.process("p", Config{}, want(partitionsOfT(2)))
 			s.pass(3 * time.Second)
 			now := p.clock(false)
 			now.Mono += 300 * ms
 			out := call(p.m, now)
 			assert.Equal(t, now.Mono, p.m.now)
-			assert.GreaterOrEqual(t, out.Wake, now.Mono, "and says when it wants to be called again")
+			assert.GreaterOrEqual(t, out.Wake, now.Mono, "Wake must not be in the past")
 			now.Mono -= 200 * ms
 			call(p.m, now)
-			assert.Equal(t, now.Mono+200*ms, p.m.now, "but not back")
+			assert.Equal(t, now.Mono+200*ms, p.m.now, "the member's time must not go back")
 		})
 	}
 }
 
-func TestWhatIsWantedIsTheMembersOwn(t *testing.T) {
+func TestWantCopiesItsArgument(t *testing.T) {
 	s := newScript(t)
-	w := Wanted{Interests: []lease.Interest{some(2)}, Pinned: []lease.Key{part(7)}, Kept: []lease.Key{part(8)}, KeptUntil: Never}
+	w := Wanted{Interests: []lease.Interest{partitionsOfT(2)}, Pinned: []lease.Key{part(7)}, Kept: []lease.Key{part(8)}, KeptUntil: Never}
 	p := s.process("p", Config{}, w)
 	w.Interests[0].Topics[0].Partitions, w.Pinned[0], w.Kept[0] = 9, part(1), part(1)
-	assert.Equal(t, []lease.Interest{some(2)}, p.m.claims.want.Interests)
+	assert.Equal(t, []lease.Interest{partitionsOfT(2)}, p.m.claims.want.Interests)
 	assert.Equal(t, []lease.Key{part(7)}, p.m.claims.want.Pinned)
 	assert.Equal(t, []lease.Key{part(8)}, p.m.claims.want.Kept)
 }
 
-// What a member keeps beside its claims, to find them without a look at each, is what a look at each would find.
-func TestWhatIsCountedIsThere(t *testing.T) {
+// A member keeps counters and indexes so that it need not scan its claims and peers. They must match
+// what a scan finds.
+func TestCountersAndIndexesMatchClaimsAndPeers(t *testing.T) {
 	drains, releases := 0, 0
 	for seed := range uint64(4) {
-		storm(t, seed, func(s *script) {
+		runRandomFaults(t, seed, func(s *script) {
 			for _, p := range s.procs {
-				p.slow = true // drains end at the next call at the earliest
+				p.manualDrain = true // a drain ends no earlier than the next call of this function
 				c, underway := &p.m.claims, 0
 				for k, q := range c.byKey {
 					if q.phase == draining {
@@ -141,17 +142,17 @@ func TestWhatIsCountedIsThere(t *testing.T) {
 	require.NotZero(t, releases)
 }
 
-func TestOnlyOneThatIsJoinedAndWasHeardOfLatelyIsFit(t *testing.T) {
+func TestEligibleSuccessorIsAliveAndRenewedRecently(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(2)))
-	q := s.process("q", Config{}, want(some(2)))
-	assert.True(t, p.m.StallSuccessor(part(0)).IsZero(), "nobody is known before the Join is read")
+	p := s.process("p", Config{}, want(partitionsOfT(2)))
+	q := s.process("q", Config{}, want(partitionsOfT(2)))
+	assert.True(t, p.m.StallSuccessor(part(0)).IsZero(), "there is no successor before the Join is read back")
 	s.pass(5 * time.Second)
 	require.True(t, p.m.isEligible(q.id))
 	assert.False(t, p.m.isEligible(instance("stranger")))
 	peer := p.m.detector.byID[q.id]
 	peer.silent = 4*time.Second - 1
-	assert.True(t, p.m.isEligible(q.id), "two of its intervals")
+	assert.True(t, p.m.isEligible(q.id), "silent for just under two heartbeat intervals")
 	peer.silent++
 	assert.False(t, p.m.isEligible(q.id))
 	peer.silent = 0
@@ -161,8 +162,8 @@ func TestOnlyOneThatIsJoinedAndWasHeardOfLatelyIsFit(t *testing.T) {
 	assert.False(t, p.m.isEligible(q.id), "parked")
 }
 
-func TestBalanceWaitsForThreeRoundTripsWhereTheyAreLong(t *testing.T) {
-	m := watcher(&peer{ttl: 10 * time.Second})
+func TestRebalanceWaitsThreeRoundTripsOnASlowLink(t *testing.T) {
+	m := memberWithPeers(&peer{ttl: 10 * time.Second})
 	m.detector.changedAt = m.now
 	m.claims.moveSince[part(0)] = m.now
 	mv := policy.Move{Key: part(0), To: instance("a")}
@@ -172,18 +173,18 @@ func TestBalanceWaitsForThreeRoundTripsWhereTheyAreLong(t *testing.T) {
 		assert.Equal(t, time.Hour+c.until, m.claims.dueAt)
 		m.now += c.until
 		m.claims.dueAt = Never
-		assert.False(t, m.mayMove(mv), "nobody of that name is in the world")
-		assert.Equal(t, Never, m.claims.dueAt, "but time alone changes nothing any more")
+		assert.False(t, m.mayMove(mv), "the successor is not in the world state")
+		assert.Equal(t, Never, m.claims.dueAt, "no timer is needed once the wait is over")
 		m.now = time.Hour
 	}
 }
 
-func TestWhoIsToGetAKeyIsWhomThePlanNamesUnlessItIsSilentOrTheKeyIsGivenUp(t *testing.T) {
+func TestSuccessorFollowsTheAssignmentUnlessExpiredOrUnfit(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(8)))
+	p := s.process("p", Config{}, want(partitionsOfT(8)))
 	var others []*proc
 	for _, n := range []string{"q", "r", "s"} {
-		others = append(others, s.process(n, Config{}, want(some(8))))
+		others = append(others, s.process(n, Config{}, want(partitionsOfT(8))))
 	}
 	s.pass(30 * time.Second)
 	require.NotEmpty(t, p.m.Running())
@@ -198,26 +199,26 @@ func TestWhoIsToGetAKeyIsWhomThePlanNamesUnlessItIsSilentOrTheKeyIsGivenUp(t *te
 	}
 	p.m.claims.moves[k] = policy.Move{Key: k, To: other.id}
 	assert.Equal(t, other.id, p.m.successor(k, false))
-	assert.Equal(t, first, p.m.successor(k, true), "the plan's move is for balance: who gives it up looks for somebody fitter")
+	assert.Equal(t, first, p.m.successor(k, true), "an unfit release ignores a move that is only for balance")
 	p.m.claims.moves[k] = policy.Move{Key: k}
-	assert.True(t, p.m.successor(k, false).IsZero(), "the plan has it free")
+	assert.True(t, p.m.successor(k, false).IsZero(), "the assignment frees the partition")
 	p.m.claims.moves[k] = policy.Move{Key: k, To: other.id}
 	p.m.detector.byID[other.id].expired = true
-	assert.Equal(t, first, p.m.successor(k, false), "the one that the plan names is silent")
+	assert.Equal(t, first, p.m.successor(k, false), "the assigned successor has expired")
 	delete(p.m.claims.moves, k)
 	p.m.detector.byID[first].expired = true
 	assert.NotContains(t, []lease.InstanceID{first, other.id, p.id}, p.m.successor(k, false))
 }
 
-func TestAClaimIsGivenUpUnderItsOwnEpochAlone(t *testing.T) {
+func TestReleaseStalledAndReleaseUnfitNeedTheClaimsEpoch(t *testing.T) {
 	for name, give := range map[string]func(p *proc, k lease.Key, epoch int64){
 		"ReleaseStalled": func(p *proc, k lease.Key, epoch int64) { p.do(p.m.ReleaseStalled(k, epoch, p.clock(false))) },
 		"ReleaseUnfit":   func(p *proc, k lease.Key, epoch int64) { p.do(p.m.ReleaseUnfit(k, epoch, p.clock(false))) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newScript(t)
-			p := s.process("p", Config{}, want(some(2)))
-			s.process("q", Config{}, want(some(2)))
+			p := s.process("p", Config{}, want(partitionsOfT(2)))
+			s.process("q", Config{}, want(partitionsOfT(2)))
 			s.pass(10 * time.Second)
 			require.Len(t, p.m.Running(), 1)
 			k := p.m.Running()[0]
@@ -232,12 +233,12 @@ func TestAClaimIsGivenUpUnderItsOwnEpochAlone(t *testing.T) {
 	}
 }
 
-func TestWhatWasDrainedIsInTheLogThoughTheReleaseComesToNothing(t *testing.T) {
+func TestDrainedOffsetIsRecordedEvenIfTheReleaseIsLost(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1)))
-	s.process("q", Config{}, want(some(2)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
+	s.process("q", Config{}, want(partitionsOfT(2)))
 	s.pass(10 * time.Second)
-	require.True(t, p.hands(part(0)) || p.runs() == 0)
+	require.True(t, p.delivers(part(0)) || p.numRunning() == 0)
 	for _, o := range s.procs {
 		if o.holds(part(0)) {
 			p = o
@@ -246,7 +247,7 @@ func TestWhatWasDrainedIsInTheLogThoughTheReleaseComesToNothing(t *testing.T) {
 	p.lose = func(r *lease.Record) bool { return r.Kind == lease.KindRelease }
 	p.done[part(0)] = 77
 	p.do(p.m.ReleaseUnfit(part(0), p.keys[part(0)].Epoch, p.clock(false)))
-	require.NotEmpty(t, p.of(lease.KindRelease))
+	require.NotEmpty(t, p.recordsOf(lease.KindRelease))
 	d, ok := p.m.unconfirmed(part(0))
 	assert.True(t, ok)
 	assert.Equal(t, int64(77), d.Next)
@@ -257,13 +258,13 @@ func TestWhatWasDrainedIsInTheLogThoughTheReleaseComesToNothing(t *testing.T) {
 	assert.False(t, ok)
 }
 
-// Order is not left to maps: equal members write equal records.
-func TestRecordsNameKeysInOrder(t *testing.T) {
+// The order must not depend on map iteration, because equal members must write equal records.
+func TestHeartbeatAndReleaseListPartitionsInOrder(t *testing.T) {
 	s := newScript(t)
 	topic := func(name string) lease.TopicInterest { return lease.TopicInterest{Topic: name, Partitions: 20} }
 	p := s.process("p", Config{}, want(lease.Interest{Topics: []lease.TopicInterest{topic("b"), topic("a")}}))
 	s.pass(3 * time.Second)
-	require.Equal(t, 40, p.runs())
+	require.Equal(t, 40, p.numRunning())
 	var ps []Position
 	for k, a := range p.keys {
 		ps = append(ps, Position{Key: k, Epoch: a.Epoch, Next: 5})
@@ -281,7 +282,7 @@ func TestRecordsNameKeysInOrder(t *testing.T) {
 	}
 	n = len(p.written)
 	p.leave(false, 0)
-	s.until(time.Second, "the end", func() bool { return p.left })
+	s.until(time.Second, "p to leave", func() bool { return p.left })
 	var keys []lease.Key
 	for _, r := range p.written[n:] {
 		for _, k := range r.Release.Keys {

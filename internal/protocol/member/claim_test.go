@@ -12,29 +12,29 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
-func TestOneClaimRecordTakesAllTheKeysWantedAtThatMoment(t *testing.T) {
+func TestOneClaimTakesAllPartitionsThatAreDue(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1000)))
+	p := s.process("p", Config{}, want(partitionsOfT(1000)))
 	s.pass(time.Second)
-	claims := p.of(lease.KindClaim)
+	claims := p.recordsOf(lease.KindClaim)
 	require.Len(t, claims, 1)
 	assert.Len(t, claims[0].Claim.Keys, 1000)
-	assert.Equal(t, 1000, p.runs())
+	assert.Equal(t, 1000, p.numRunning())
 }
 
 func TestClaimsLargerThanTheLimitAreSplit(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{MaxReleaseBytes: minRecordSize}, want(some(1000)))
+	p := s.process("p", Config{MaxReleaseBytes: minRecordSize}, want(partitionsOfT(1000)))
 	s.pass(time.Second)
-	claims := p.of(lease.KindClaim)
+	claims := p.recordsOf(lease.KindClaim)
 	require.Greater(t, len(claims), 2)
 	for _, c := range claims {
 		assert.LessOrEqual(t, c.SizeBound(), 2*minRecordSize)
 	}
-	assert.Equal(t, 1000, p.runs())
+	assert.Equal(t, 1000, p.numRunning())
 }
 
-func TestThePlanNamesWhoClaimsAFreeKeyTheOthersWaitATurn(t *testing.T) {
+func TestAssignedMemberClaimsFirstAndOthersWaitTheirTurn(t *testing.T) {
 	s := newScript(t)
 	var ps []*proc
 	for _, n := range []string{"p1", "p2", "p3"} {
@@ -42,13 +42,13 @@ func TestThePlanNamesWhoClaimsAFreeKeyTheOthersWaitATurn(t *testing.T) {
 	}
 	s.pass(3 * time.Second)
 	for _, p := range ps {
-		p.want(want(some(1)))
+		p.want(want(partitionsOfT(1)))
 	}
-	// All interests are in the world before anybody claims; then nobody's Claim arrives.
+	// All subscriptions reach the world state before any member claims. Every Claim is then lost.
 	for _, p := range ps {
 		p.lose = func(r *lease.Record) bool { return r.Kind == lease.KindClaim }
 	}
-	s.pass(writing + reading)
+	s.pass(writeDelay + readDelay)
 	seen := s.now
 	s.pass(1500 * ms)
 	plan := policy.Compute(ps[0].log.World())
@@ -57,15 +57,15 @@ func TestThePlanNamesWhoClaimsAFreeKeyTheOthersWaitATurn(t *testing.T) {
 		require.True(t, ok)
 		for _, p := range ps {
 			if p.id == id {
-				require.NotEmpty(t, p.of(lease.KindClaim), "turn %d", turn)
-				assert.InDelta(t, time.Duration(turn)*minTurn, p.when(lease.KindClaim)[0]-seen, float64(10*ms), "turn %d", turn)
+				require.NotEmpty(t, p.recordsOf(lease.KindClaim), "turn %d", turn)
+				assert.InDelta(t, time.Duration(turn)*minTurn, p.timesOf(lease.KindClaim)[0]-seen, float64(10*ms), "turn %d", turn)
 			}
 		}
 	}
 }
 
-func TestATurnIsThreeRoundTripsAtLeastFiftyMilliseconds(t *testing.T) {
-	m := watcher()
+func TestClaimTurnIsThreeRoundTripsAndAtLeast50ms(t *testing.T) {
+	m := memberWithPeers()
 	for _, c := range []struct{ trip, want time.Duration }{{0, 50 * ms}, {10 * ms, 50 * ms}, {17 * ms, 51 * ms}, {time.Second, 3 * time.Second}} {
 		m.own.roundTrip = c.trip
 		assert.Equal(t, c.want, m.turnLength())
@@ -73,97 +73,97 @@ func TestATurnIsThreeRoundTripsAtLeastFiftyMilliseconds(t *testing.T) {
 }
 
 func TestTheRoundTripIsSmoothed(t *testing.T) {
-	m := watcher()
+	m := memberWithPeers()
 	m.measureRoundTrip(80 * ms)
 	assert.Equal(t, 80*ms, m.own.roundTrip)
 	m.measureRoundTrip(0)
 	assert.Equal(t, 70*ms, m.own.roundTrip)
 	m.measureRoundTrip(time.Hour)
-	assert.Less(t, m.own.roundTrip, 400*ms, "an outage says nothing of the usual")
+	assert.Less(t, m.own.roundTrip, 400*ms, "an outage must not distort the usual round trip")
 }
 
-func TestGreedyConsumersClaimAtOnceAllThatTheyMay(t *testing.T) {
+func TestGreedyConsumerClaimsUpToItsMaximumAtOnce(t *testing.T) {
 	s := newScript(t)
-	dead := s.process("dead", Config{}, want(some(8))) // named by the plan as well
-	s.pass(writing + reading)
+	dead := s.process("dead", Config{}, want(partitionsOfT(8))) // it is assigned partitions too
+	s.pass(writeDelay + readDelay)
 	s.flights = nil
 	dead.crashed = true
-	greedy := some(8)
+	greedy := partitionsOfT(8)
 	greedy.Greedy, greedy.Max = true, 6
 	p := s.process("p", Config{}, want(greedy))
-	joined := s.now + writing + reading
+	joined := s.now + writeDelay + readDelay
 	s.pass(20 * ms)
-	require.Equal(t, []time.Duration{joined}, p.when(lease.KindClaim))
-	assert.Equal(t, 6, p.runs())
+	require.Equal(t, []time.Duration{joined}, p.timesOf(lease.KindClaim))
+	assert.Equal(t, 6, p.numRunning())
 }
 
-func TestNobodyClaimsMoreThanItsMaximum(t *testing.T) {
+func TestMemberNeverClaimsMoreThanItsMaximum(t *testing.T) {
 	s := newScript(t)
-	i := some(8)
+	i := partitionsOfT(8)
 	i.Max = 3
 	i.Weight = 1
-	other := some(8)
-	other.Weight = 3 // the plan gives it 6 of 8
+	other := partitionsOfT(8)
+	other.Weight = 3 // it is assigned 6 of the 8
 	p := s.process("p", Config{}, want())
 	dead := s.process("dead", Config{}, want(other))
 	dead.lose = func(r *lease.Record) bool { return r.Kind == lease.KindClaim }
-	s.pass(writing + reading)
+	s.pass(writeDelay + readDelay)
 	dead.crashed = true
 	p.want(want(i))
-	s.pass(writing + reading - 1)
+	s.pass(writeDelay + readDelay - 1)
 	p.lose = func(r *lease.Record) bool { return r.Kind == lease.KindHeartbeat }
 	p.silent = true
-	s.pass(500 * ms) // all turns are over while its first Claim is on its way
+	s.pass(500 * ms) // all turns end while p's first Claim is still in flight
 	asked := func() (n int) {
-		for _, c := range p.of(lease.KindClaim) {
+		for _, c := range p.recordsOf(lease.KindClaim) {
 			n += len(c.Claim.Keys)
 		}
 		return n
 	}
 	require.Equal(t, 3, asked())
-	require.Len(t, p.of(lease.KindClaim), 2, "two by the plan, one more when its turn came")
+	require.Len(t, p.recordsOf(lease.KindClaim), 2, "one Claim for the two assigned partitions, and one for a third when p's turn came")
 	p.lose = nil
 	p.release()
 	s.pass(5 * time.Second)
-	assert.Equal(t, 3, p.runs())
+	assert.Equal(t, 3, p.numRunning())
 	assert.Equal(t, 3, asked())
 }
 
-func TestAVoidClaimIsWrittenAnew(t *testing.T) {
+func TestLostClaimIsWrittenAgain(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want())
 	s.pass(time.Second)
 	p.lose = func(r *lease.Record) bool { return r.Kind == lease.KindClaim }
-	p.want(want(some(2)))
-	s.until(3*time.Second, "two claims", func() bool { return len(p.of(lease.KindClaim)) == 2 })
+	p.want(want(partitionsOfT(2)))
+	s.until(3*time.Second, "two claims", func() bool { return len(p.recordsOf(lease.KindClaim)) == 2 })
 	p.lose = nil
 	s.pass(5 * time.Second)
-	assert.Len(t, p.of(lease.KindClaim), 3)
-	assert.Equal(t, 2, p.runs())
+	assert.Len(t, p.recordsOf(lease.KindClaim), 3)
+	assert.Equal(t, 2, p.numRunning())
 }
 
-func TestKeysClaimedByHandAreRunAndNotBalanced(t *testing.T) {
+func TestManualClaimsAreDeliveredAndNotRebalanced(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want())
-	q := s.process("q", Config{}, want(some(4)))
+	q := s.process("q", Config{}, want(partitionsOfT(4)))
 	s.pass(time.Second)
 	p.want(Wanted{Pinned: []lease.Key{part(7), part(2)}})
 	s.pass(10 * ms)
-	require.True(t, p.hands(part(7)), "a free one is claimed at once")
-	require.False(t, p.holds(part(2)), "held by the other")
+	require.True(t, p.delivers(part(7)), "a free partition is claimed at once")
+	require.False(t, p.holds(part(2)), "q holds this partition")
 	q.leave(false, 0)
-	s.until(5*time.Second, "the other's key", func() bool { return p.hands(part(2)) })
-	_ = s.process("r", Config{}, want(some(8)))
+	s.until(5*time.Second, "p to take the partition that q held", func() bool { return p.delivers(part(2)) })
+	_ = s.process("r", Config{}, want(partitionsOfT(8)))
 	s.pass(30 * time.Second)
-	assert.Equal(t, 2, p.runs())
+	assert.Equal(t, 2, p.numRunning())
 	p.want(Wanted{Pinned: []lease.Key{part(2)}})
 	s.pass(time.Second)
 	assert.True(t, p.did(Drain, part(7)))
-	assert.Equal(t, 1, p.runs())
+	assert.Equal(t, 1, p.numRunning())
 }
 
-func TestARefusedClaimOfAnotherReasonIsNotRepeatedAtOnce(t *testing.T) {
-	m := watcher()
+func TestRefusedClaimBacksOffUnlessAnotherMemberWon(t *testing.T) {
+	m := memberWithPeers()
 	m.claimRefused(part(1), lease.HeldByOther)
 	assert.True(t, m.mayClaim(part(1)))
 	m.claimRefused(part(1), lease.TooMany)
@@ -172,9 +172,9 @@ func TestARefusedClaimOfAnotherReasonIsNotRepeatedAtOnce(t *testing.T) {
 	assert.True(t, m.mayClaim(part(1)))
 }
 
-func TestOnlyOneInstanceRunsAKeyThatManyClaimAtOnce(t *testing.T) {
+func TestConcurrentClaimsGiveEachPartitionOneOwner(t *testing.T) {
 	s := newScript(t)
-	greedy := some(20)
+	greedy := partitionsOfT(20)
 	greedy.Greedy = true
 	var ps []*proc
 	for i := range 6 {
@@ -183,7 +183,7 @@ func TestOnlyOneInstanceRunsAKeyThatManyClaimAtOnce(t *testing.T) {
 	s.pass(time.Second)
 	total := 0
 	for _, p := range ps {
-		total += p.runs()
+		total += p.numRunning()
 	}
 	assert.Equal(t, 20, total)
 }

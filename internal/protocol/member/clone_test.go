@@ -14,12 +14,12 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// settable makes a field that is not exported one that can be set.
+// settable returns a settable view of v, even if v is an unexported field.
 func settable(v reflect.Value) reflect.Value {
 	return reflect.NewAt(v.Type(), unsafe.Pointer(v.UnsafeAddr())).Elem()
 }
 
-// fill puts something into every field, one element into every slice and map.
+// fill sets every field to a non-zero value, and puts one element into every slice and map.
 func fill(v reflect.Value, leaveOut map[string]string, path string) {
 	if leaveOut[path] != "" {
 		return
@@ -55,8 +55,8 @@ func fill(v reflect.Value, leaveOut map[string]string, path string) {
 	}
 }
 
-// change changes every field in turn, calls look, and changes it back.
-func change(v reflect.Value, leaveOut map[string]string, path string, look func(path string)) {
+// mutateEachField changes each field in turn, calls check, and restores the field.
+func mutateEachField(v reflect.Value, leaveOut map[string]string, path string, check func(path string)) {
 	if leaveOut[path] != "" {
 		return
 	}
@@ -64,7 +64,7 @@ func change(v reflect.Value, leaveOut map[string]string, path string, look func(
 	was := reflect.New(v.Type()).Elem()
 	was.Set(v)
 	try := func(path string) {
-		look(path)
+		check(path)
 		v.Set(was)
 	}
 	switch v.Kind() {
@@ -85,12 +85,12 @@ func change(v reflect.Value, leaveOut map[string]string, path string, look func(
 		try(path)
 	case reflect.Struct:
 		for i := range v.NumField() {
-			change(v.Field(i), leaveOut, path+"."+v.Type().Field(i).Name, look)
+			mutateEachField(v.Field(i), leaveOut, path+"."+v.Type().Field(i).Name, check)
 		}
 	case reflect.Pointer:
-		change(v.Elem(), leaveOut, path, look)
+		mutateEachField(v.Elem(), leaveOut, path, check)
 	case reflect.Slice:
-		change(v.Index(0), leaveOut, path, look)
+		mutateEachField(v.Index(0), leaveOut, path, check)
 		v.SetLen(0)
 		try(path + " emptied")
 	case reflect.Map:
@@ -98,14 +98,14 @@ func change(v reflect.Value, leaveOut map[string]string, path string, look func(
 		k, value := reflect.New(key.Type()).Elem(), reflect.New(v.Type().Elem()).Elem()
 		k.Set(key)
 		value.Set(v.MapIndex(key))
-		change(k, leaveOut, path+" key", func(path string) {
+		mutateEachField(k, leaveOut, path+" key", func(path string) {
 			v.Set(reflect.MakeMap(v.Type()))
 			v.SetMapIndex(k, value)
 			try(path)
 		})
-		change(value, leaveOut, path, func(path string) {
+		mutateEachField(value, leaveOut, path, func(path string) {
 			v.SetMapIndex(key, value)
-			look(path)
+			check(path)
 		})
 		v.SetMapIndex(key, value)
 		v.Set(reflect.MakeMap(v.Type()))
@@ -113,61 +113,64 @@ func change(v reflect.Value, leaveOut map[string]string, path string, look func(
 	}
 }
 
-// derived are the fields that follow from others, or from what a member was made with.
+// derived lists the fields that the canonical encoding leaves out, each with the reason. Most follow
+// from other fields or from the arguments of New.
 var derived = map[string]string{
-	".cfg":                      "what it was made with",
-	".shared":                   "what it shares with others",
+	".cfg":                      "an argument of New",
+	".shared":                   "shared with other members",
 	".out":                      "empty between two calls",
-	".join.first":               "what latest and the start say, until it is read back",
-	".detector.byID":            "peers by id",
+	".join.first":               "follows from latest and the start time, until it is read back",
+	".detector.byID":            "an index of peers by ID",
 	".detector.version":         "counts changes, only to be compared with intervalVersion, rank and expiry",
-	".detector.expired":         "how many peers are",
-	".detector.intervalVersion": "whether interval is worked out already",
-	".detector.expiry":          "worked out from peers and own",
-	".detector.peers.rank":      "worked out from peers",
-	".claims.plan":              "of version",
-	".claims.version":           "whether it is the world's",
-	".claims.releaseVersion":    "whether it is version, while a Release is under way",
-	".claims.moves":             "of plan",
-	".claims.surplus":           "of plan",
-	".claims.subscribed":        "of want",
-	".claims.pinned":            "of want",
+	".detector.expired":         "the number of expired peers",
+	".detector.intervalVersion": "says whether interval is up to date",
+	".detector.expiry":          "computed from peers and own",
+	".detector.peers.rank":      "computed from peers",
+	".claims.plan":              "follows from version",
+	".claims.version":           "only whether it matches the world state matters",
+	".claims.releaseVersion":    "only whether it equals version matters, while a Release is in flight",
+	".claims.moves":             "follows from plan",
+	".claims.surplus":           "follows from plan",
+	".claims.subscribed":        "follows from want",
+	".claims.pinned":            "follows from want",
 	".passes.byKey.since":       "for display only",
 	".passes.notice":            "for display only",
 	".seeks.d.Body":             "a Seek has none",
 	".seeks.d.Kind":             "all are Seeks",
 }
 
-// alone is a world without anybody.
-func alone() *Shared {
+// emptyShared returns the shared state of a group without members.
+func emptyShared() *Shared {
 	return &Shared{Log: history.NewLog(history.Base{World: lease.NewWorld(lease.TopicID{})})}
 }
 
-// What the canonical form leaves out the explorer cannot tell apart, and takes two states for one.
-func TestTheCanonicalFormShowsEveryField(t *testing.T) {
-	m := Member{shared: alone()}
+// The state explorer treats two states as one if their canonical encodings are equal, so the encoding
+// must cover every field.
+func TestCanonicalEncodingCoversEveryField(t *testing.T) {
+	m := Member{shared: emptyShared()}
 	fill(reflect.ValueOf(&m).Elem(), derived, "")
 	before := string(m.AppendBinary(nil, 0, 2*Never, 1))
 	fields := 0
-	change(reflect.ValueOf(&m).Elem(), derived, "", func(path string) {
+	mutateEachField(reflect.ValueOf(&m).Elem(), derived, "", func(path string) {
 		fields++
 		switch path {
-		case ".claims.kept", ".claims.reclaimed", ".claims.ready": // sets: a key that is in one is true
+		case ".claims.kept", ".claims.reclaimed", ".claims.ready": // these maps are sets, so their values are always true
 		default:
 			assert.NotEqual(t, before, string(m.AppendBinary(nil, 0, 2*Never, 1)), path)
 		}
 	})
-	require.Equal(t, before, string(m.AppendBinary(nil, 0, 2*Never, 1)), "all was changed back")
+	require.Equal(t, before, string(m.AppendBinary(nil, 0, 2*Never, 1)), "every field should have been restored")
 	require.Greater(t, fields, 100)
 }
 
-// Two that go the same way at different times are in the same state; one whose other clocks went their own way is not.
-func TestTheCanonicalFormTellsTimesFromNow(t *testing.T) {
+// Two members that do the same things at different times are in the same state. A member whose wall or
+// boot clock has drifted is in a different one.
+func TestCanonicalEncodingUsesRelativeTimes(t *testing.T) {
 	form := func(start, wall, boot time.Duration) string {
 		s := newScript(t)
 		s.now = start
-		p := s.process("p", Config{}, want(some(3)))
-		s.process("q", Config{}, want(some(3)))
+		p := s.process("p", Config{}, want(partitionsOfT(3)))
+		s.process("q", Config{}, want(partitionsOfT(3)))
 		s.pass(10 * time.Second)
 		p.wall, p.boot = wall, boot
 		p.do(p.m.Tick(p.clock(true)))
@@ -181,7 +184,7 @@ func TestTheCanonicalFormTellsTimesFromNow(t *testing.T) {
 	assert.NotEqual(t, same, form(time.Hour, 0, ms), "the boot clock ran ahead")
 }
 
-func TestTheCanonicalFormShowsHowLongTrustLasts(t *testing.T) {
+func TestCanonicalEncodingCoversTheLeaseDeadline(t *testing.T) {
 	m, _, _ := settledMember(t, 2)
 	require.NotZero(t, m.own.deadline)
 	form := func() string { return string(m.AppendBinary(nil, 0, 2*Never, 1)) }
@@ -189,15 +192,15 @@ func TestTheCanonicalFormShowsHowLongTrustLasts(t *testing.T) {
 	m.own.deadline.Mono += time.Second
 	m.own.deadline.Wall += time.Second
 	longer := form()
-	assert.NotEqual(t, before, longer, "all clocks alike")
+	assert.NotEqual(t, before, longer, "a deadline that is later on all clocks must encode differently")
 	m.own.deadline = Now{}
 	none := form()
 	assert.NotContains(t, []string{before, longer}, none)
 	m.own.deadline = Now{Mono: m.now - 2*time.Hour, Wall: 1}
-	assert.NotEqual(t, none, form(), "long past is not never")
+	assert.NotEqual(t, none, form(), "a deadline long past must differ from no deadline")
 }
 
-func TestTheCanonicalFormShowsThatTheWorldHasMovedOn(t *testing.T) {
+func TestCanonicalEncodingShowsThatTheWorldStateChanged(t *testing.T) {
 	m, log, _ := settledMember(t, 2)
 	before := string(m.AppendBinary(nil, 0, 2*Never, 1))
 	p, _ := log.Position()
@@ -206,8 +209,8 @@ func TestTheCanonicalFormShowsThatTheWorldHasMovedOn(t *testing.T) {
 	assert.NotEqual(t, before, string(m.AppendBinary(nil, 0, 2*Never, 1)))
 }
 
-// What is written one after the other cannot be read in two ways.
-func TestTheCanonicalFormMarksWhereEachPartEnds(t *testing.T) {
+// Consecutive values must not run together, or two different states could encode alike.
+func TestCanonicalEncodingDelimitsEachPart(t *testing.T) {
 	form := func(put func(*encoder)) string {
 		var e encoder
 		put(&e)
@@ -223,12 +226,12 @@ func TestTheCanonicalFormMarksWhereEachPartEnds(t *testing.T) {
 	assert.Len(t, form(func(e *encoder) { e.bit(true, false) }), 2)
 }
 
-// shared lists the maps, slices and pointers that two values have in common.
-func shared(a, b reflect.Value, path string) (paths []string) {
+// sharedPaths returns the paths of the maps, slices and pointers that two values have in common.
+func sharedPaths(a, b reflect.Value, path string) (paths []string) {
 	switch a.Kind() {
 	case reflect.Struct:
 		for i := range a.NumField() {
-			paths = append(paths, shared(a.Field(i), b.Field(i), path+"."+a.Type().Field(i).Name)...)
+			paths = append(paths, sharedPaths(a.Field(i), b.Field(i), path+"."+a.Type().Field(i).Name)...)
 		}
 	case reflect.Pointer:
 		if a.IsNil() || b.IsNil() {
@@ -237,7 +240,7 @@ func shared(a, b reflect.Value, path string) (paths []string) {
 		if a.Pointer() == b.Pointer() {
 			return []string{path}
 		}
-		paths = shared(a.Elem(), b.Elem(), path)
+		paths = sharedPaths(a.Elem(), b.Elem(), path)
 	case reflect.Slice:
 		if a.Len() == 0 || b.Len() == 0 {
 			return nil
@@ -245,7 +248,7 @@ func shared(a, b reflect.Value, path string) (paths []string) {
 		if a.Pointer() == b.Pointer() {
 			return []string{path}
 		}
-		paths = shared(a.Index(0), b.Index(0), path)
+		paths = sharedPaths(a.Index(0), b.Index(0), path)
 	case reflect.Map:
 		if a.Len() == 0 || b.Len() == 0 {
 			return nil
@@ -253,34 +256,35 @@ func shared(a, b reflect.Value, path string) (paths []string) {
 		if a.Pointer() == b.Pointer() {
 			return []string{path}
 		}
-		paths = shared(a.MapIndex(a.MapKeys()[0]), b.MapIndex(b.MapKeys()[0]), path)
+		paths = sharedPaths(a.MapIndex(a.MapKeys()[0]), b.MapIndex(b.MapKeys()[0]), path)
 	}
 	return paths
 }
 
-func TestACloneSharesNothingThatChanges(t *testing.T) {
+func TestCloneSharesNoMutableState(t *testing.T) {
 	var m Member
 	v := reflect.ValueOf(&m).Elem()
 	fill(v, map[string]string{".shared": "shared", ".claims.plan": "never changed"}, "")
-	other := alone()
-	m.shared = alone()
+	other := emptyShared()
+	m.shared = emptyShared()
 	c := m.Clone(other)
 	assert.Same(t, other, c.shared)
-	for _, path := range shared(v, reflect.ValueOf(c).Elem(), "") {
+	for _, path := range sharedPaths(v, reflect.ValueOf(c).Elem(), "") {
 		whole := false
-		for _, replaced := range []string{".join.", ".claims.want.", ".out."} { // set anew as a whole, never changed
+		for _, replaced := range []string{".join.", ".claims.want.", ".out."} { // these are replaced whole, and never modified in place
 			whole = whole || strings.HasPrefix(path, replaced)
 		}
 		assert.True(t, whole, path)
 	}
 	assert.Same(t, c.detector.peers[0], c.detector.byID[c.detector.peers[0].id])
-	assert.Nil(t, c.detector.expiry.of, "it is one of the other's")
+	assert.Nil(t, c.detector.expiry.of, "the clone must not point to a peer of the original")
 	assert.Equal(t, m.AppendBinary(nil, 0, 2*Never, 1), c.AppendBinary(nil, 0, 2*Never, 1))
 	assert.Nil(t, (&Member{}).Clone(other).claims.byKey)
 }
 
-// By which plan a Release that is on its way was written counts while it is, and only whether it is the present one.
-func TestTheCanonicalFormShowsThatAReleaseIsOfAnOlderPlan(t *testing.T) {
+// The assignment under which a Release was written matters only while that Release is in flight. Even
+// then, all that matters is whether it is the current assignment.
+func TestCanonicalEncodingShowsAReleaseFromAnOlderAssignment(t *testing.T) {
 	m, _, _ := settledMember(t, 2)
 	form := func(releasing bool, written uint64) string {
 		m.claims.releasing = map[lease.Key]uint64{}

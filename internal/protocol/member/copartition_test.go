@@ -19,9 +19,9 @@ func wantSets(t, u int32) Wanted {
 
 func partOfU(n int32) lease.Key { return lease.Key{Topic: "u", Partition: n} }
 
-func (p *proc) deliversSet(n int32) bool { return p.hands(part(n)) && p.hands(partOfU(n)) }
+func (p *proc) deliversSet(n int32) bool { return p.delivers(part(n)) && p.delivers(partOfU(n)) }
 
-// oneSet returns the owner of the only set, and an idle member.
+// oneSet starts a group with one co-partitioned set. p owns the set, and q is idle.
 func oneSet(t *testing.T, cfg Config) (s *script, p, q *proc) {
 	s = newScript(t)
 	p = s.process("p", cfg, wantSets(1, 1))
@@ -32,7 +32,7 @@ func oneSet(t *testing.T, cfg Config) (s *script, p, q *proc) {
 	return s, p, q
 }
 
-func TestSetIsClaimedAndReleasedInOneRecordAfterAllOfItHasDrained(t *testing.T) {
+func TestCoPartitionedSetIsClaimedAndReleasedAtomically(t *testing.T) {
 	withdrawn := wantSets(1, 1)
 	withdrawn.Withdrawn = []int{0}
 	for name, begin := range map[string]func(*proc){
@@ -48,46 +48,46 @@ func TestSetIsClaimedAndReleasedInOneRecordAfterAllOfItHasDrained(t *testing.T) 
 	} {
 		t.Run(name, func(t *testing.T) {
 			s, p, q := oneSet(t, Config{MaxReleaseBytes: 1})
-			assert.Equal(t, lease.Claim{Keys: []lease.Key{part(0), partOfU(0)}, Atomic: true}, p.of(lease.KindClaim)[0].Claim)
-			p.slow = true
+			assert.Equal(t, lease.Claim{Keys: []lease.Key{part(0), partOfU(0)}, Atomic: true}, p.recordsOf(lease.KindClaim)[0].Claim)
+			p.manualDrain = true
 			begin(p)
 			s.pass(time.Second)
-			assert.False(t, p.hands(part(0)) || p.hands(partOfU(0)))
+			assert.False(t, p.delivers(part(0)) || p.delivers(partOfU(0)))
 			p.drained(partOfU(0))
 			s.pass(time.Second)
-			assert.Empty(t, p.of(lease.KindRelease))
+			assert.Empty(t, p.recordsOf(lease.KindRelease))
 			p.drained(part(0))
 			s.pass(20 * time.Second)
-			assert.Len(t, p.of(lease.KindRelease), 1)
+			assert.Len(t, p.recordsOf(lease.KindRelease), 1)
 			assert.True(t, q.deliversSet(0))
 		})
 	}
 }
 
-func TestSetThatASeekSplitsIsWithheldUntilItIsComplete(t *testing.T) {
+func TestCoPartitionedSetSplitBySeekIsWithheldUntilComplete(t *testing.T) {
 	for _, sought := range []lease.Key{part(0), partOfU(0)} {
 		s, p, q := oneSet(t, Config{})
-		p.slow = true
+		p.manualDrain = true
 		p.leave(false, 0)
 		s.pass(time.Second)
-		p.blind = true
+		p.readsBlocked = true
 		q.do(q.m.Seek(sought, lease.TopicID{}, 7, lease.NoEpoch, q.clock(false)))
 		p.drained(part(0))
 		p.drained(partOfU(0))
 		s.pass(time.Second)
 		require.NotEqual(t, q.holds(part(0)), q.holds(partOfU(0)))
-		assert.Zero(t, q.runs())
+		assert.Zero(t, q.numRunning())
 		assert.False(t, q.m.Assigned())
-		p.blind = false
+		p.readsBlocked = false
 		s.pass(time.Second)
 		assert.True(t, q.deliversSet(0))
 		assert.EqualValues(t, 7, q.done[sought])
 	}
 }
 
-func TestSetStaysWithItsPoisonedPartition(t *testing.T) {
+func TestCoPartitionedSetStaysWithItsStalledPartition(t *testing.T) {
 	s, p, _ := oneSet(t, Config{})
-	p.slow = true
+	p.manualDrain = true
 	p.do(p.m.ReleaseStalled(part(0), p.keys[part(0)].Epoch, p.clock(false)))
 	w := wantSets(1, 1)
 	w.Stalled, w.Withdrawn = []lease.Key{partOfU(0)}, []int{0}
@@ -97,7 +97,7 @@ func TestSetStaysWithItsPoisonedPartition(t *testing.T) {
 	assert.Zero(t, p.m.StallSuccessor(part(0)))
 }
 
-func TestSetsFitWithinTheMaximum(t *testing.T) {
+func TestCoPartitionedSetsFitWithinTheMaximum(t *testing.T) {
 	s, w := newScript(t), wantSets(4, 4)
 	w.Interests[0].Max = 5
 	p := s.process("p", Config{}, w)
@@ -111,18 +111,18 @@ func TestSetsFitWithinTheMaximum(t *testing.T) {
 	}
 }
 
-func TestSetsGrowOneTopicAtATime(t *testing.T) {
+func TestCoPartitionedSetsGrowOneTopicAtATime(t *testing.T) {
 	s, p, q := oneSet(t, Config{})
 	p.want(wantSets(1, 2))
 	s.pass(time.Second)
-	assert.True(t, q.hands(partOfU(1)))
+	assert.True(t, q.delivers(partOfU(1)))
 	p.want(wantSets(2, 2))
 	s.pass(time.Second)
 	assert.True(t, q.deliversSet(1))
 	assert.False(t, p.did(Drain, part(0)))
 }
 
-func TestSetsWaitBrieflyForOthersToListANewTopic(t *testing.T) {
+func TestCoPartitionWaitsBrieflyForOthersToAddANewTopic(t *testing.T) {
 	for _, follows := range []bool{true, false} {
 		s, p, q := oneSet(t, Config{})
 		w, added := wantSets(1, 1), lease.Key{Topic: "a"}
@@ -132,29 +132,29 @@ func TestSetsWaitBrieflyForOthersToListANewTopic(t *testing.T) {
 			p.want(w)
 		}
 		s.pass(5 * time.Second)
-		assert.Equal(t, follows, p.hands(added))
+		assert.Equal(t, follows, p.delivers(added))
 		assert.Equal(t, !follows, q.did(Start, added))
 		assert.True(t, p.deliversSet(0))
 	}
 }
 
-func TestSetReturnsToARestartedMember(t *testing.T) {
+func TestCoPartitionedSetReturnsToARestartedMember(t *testing.T) {
 	s, p, q := oneSet(t, Config{})
 	p.leave(true, time.Minute)
 	s.pass(20 * time.Second)
 	next := s.process("next", Config{Client: "p"}, wantSets(1, 1))
 	s.pass(time.Second)
 	assert.True(t, next.deliversSet(0))
-	assert.Empty(t, slices.Concat(q.of(lease.KindClaim), next.of(lease.KindClaim)[1:]))
+	assert.Empty(t, slices.Concat(q.recordsOf(lease.KindClaim), next.recordsOf(lease.KindClaim)[1:]))
 }
 
-func TestSetOptionsAreRestatedAfterAnOldSnapshot(t *testing.T) {
+func TestCoPartitionOptionIsRestatedAfterAnOldMembersSnapshot(t *testing.T) {
 	s, p, _ := oneSet(t, Config{})
 	plain := s.process("plain", Config{}, Wanted{})
 	s.pass(time.Second)
 	s.append(lease.Record{Kind: lease.KindJoin, Instance: instance("old"), Seq: 1, Join: lease.Join{MaxVersion: lease.WireVersion}})
 	s.append(lease.Record{Kind: lease.KindHeartbeat, Instance: instance("old"), Seq: 2, Heartbeat: lease.Heartbeat{Announces: true, P: -1}})
 	s.pass(time.Second)
-	assert.Len(t, p.of(lease.KindJoin), 2)
-	assert.Len(t, plain.of(lease.KindJoin), 1)
+	assert.Len(t, p.recordsOf(lease.KindJoin), 2)
+	assert.Len(t, plain.recordsOf(lease.KindJoin), 1)
 }

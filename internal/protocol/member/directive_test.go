@@ -11,9 +11,9 @@ import (
 
 func TestPublishWritesOnlyWhileRecordsAreReadBack(t *testing.T) {
 	published := func(p *proc) bool {
-		before := len(p.of(lease.KindDirective))
+		before := len(p.recordsOf(lease.KindDirective))
 		p.do(p.m.Publish(lease.Directive{}, p.clock(false)))
-		return len(p.of(lease.KindDirective)) > before
+		return len(p.recordsOf(lease.KindDirective)) > before
 	}
 	s := newScript(t)
 	p, q := s.process("p", Config{}, want()), s.process("q", Config{}, want())
@@ -25,9 +25,9 @@ func TestPublishWritesOnlyWhileRecordsAreReadBack(t *testing.T) {
 		assert.True(t, published(p))
 		p.do(p.m.Flush(p.clock(false)))
 	}
-	assert.False(t, published(p), "its heartbeats pile up")
+	assert.False(t, published(p), "too many heartbeats are not read back")
 
-	q.blind = true
-	s.until(time.Minute, "it notices", q.m.writesSuspended)
+	q.readsBlocked = true
+	s.until(time.Minute, "an overdue read-back", q.m.writesSuspended)
 	assert.False(t, published(q), "it cannot read")
 }

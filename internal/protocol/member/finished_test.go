@@ -15,7 +15,7 @@ var rangesTopic = lease.TopicID{7}
 
 func rangesOwner(t *testing.T, cfg Config, partitions int32) (*script, *proc) {
 	s := newScript(t)
-	p := s.process("p", cfg, want(some(partitions)))
+	p := s.process("p", cfg, want(partitionsOfT(partitions)))
 	s.pass(time.Second)
 	return s, p
 }
@@ -37,19 +37,19 @@ func (p *proc) recordedRanges(n int32) string {
 	return p.log.Extension().Finished(part(n), rangesTopic)
 }
 
-func TestRangesAloneGoOutWithinTheCommitInterval(t *testing.T) {
+func TestFinishedRangesAloneAreWrittenWithinTheCommitInterval(t *testing.T) {
 	s, p := rangesOwner(t, Config{CommitInterval: 50 * ms}, 1)
 	for _, ranges := range []string{"a", "b", ""} {
 		p.reportRanges(ranges)
 		require.True(t, p.m.Unconfirmed(part(0)))
-		s.pass(50*ms + writing + reading)
+		s.pass(50*ms + writeDelay + readDelay)
 		require.Equal(t, ranges, p.recordedRanges(0))
 		p.reportRanges(ranges)
 		require.False(t, p.m.Unconfirmed(part(0)))
 	}
 }
 
-func TestTheLatestRangesSurviveLateLostAndDuplicatedHeartbeats(t *testing.T) {
+func TestFinishedRangesSurviveLateLostAndDuplicatedHeartbeats(t *testing.T) {
 	s, p := rangesOwner(t, Config{}, 1)
 	p.reportRanges("a")
 	s.pass(5 * time.Second)
@@ -61,12 +61,12 @@ func TestTheLatestRangesSurviveLateLostAndDuplicatedHeartbeats(t *testing.T) {
 	p.do(p.m.Flush(p.clock(false)))
 	p.lose = nil
 	s.pass(5 * time.Second)
-	p.fly(late)
+	p.send(late)
 	s.pass(time.Second)
 	assert.Equal(t, "a", p.recordedRanges(0))
 }
 
-func TestRangesAreSplitOverHeartbeatsAndCutToFit(t *testing.T) {
+func TestFinishedRangesAreSplitOverHeartbeatsAndTruncatedToFit(t *testing.T) {
 	s, p := rangesOwner(t, Config{MaxReleaseBytes: 1000}, 5)
 	all := []string{"", strings.Repeat("a", 600), "", strings.Repeat("b", 600), strings.Repeat("c", 1500)}
 	before := len(p.written)
@@ -80,7 +80,7 @@ func TestRangesAreSplitOverHeartbeatsAndCutToFit(t *testing.T) {
 	assert.Empty(t, p.m.heartbeat.dirty)
 }
 
-func TestRangesGiveWayWhenTheBrokerRejectsRecords(t *testing.T) {
+func TestFinishedRangesShrinkWhenTheBrokerRejectsRecords(t *testing.T) {
 	for _, test := range []struct{ configured, bound, want int }{
 		{minRecordSize, minRecordSize, minRecordSize}, {4 * minRecordSize, 2 * minRecordSize, 2 * minRecordSize}, {4 * minRecordSize, minRecordSize, 0},
 	} {
@@ -92,21 +92,21 @@ func TestRangesGiveWayWhenTheBrokerRejectsRecords(t *testing.T) {
 	}
 }
 
-func TestAReleaseCarriesTheLatestRangesOfItsOwnTopicID(t *testing.T) {
+func TestReleaseCarriesTheLatestFinishedRangesOfItsTopicID(t *testing.T) {
 	for id, ranges := range map[lease.TopicID][]string{rangesTopic: {"late"}, {}: nil} {
 		s, p := rangesOwner(t, Config{MaxReleaseBytes: 4}, 1)
-		p.slow = true
+		p.manualDrain = true
 		p.leave(false, 0)
 		p.do(p.m.Drained(part(0), p.keys[part(0)].Epoch, id, p.withRanges("a"), p.clock(false)))
 		p.reportRanges("later")
 		s.pass(time.Second)
-		assert.Equal(t, ranges, p.of(lease.KindRelease)[0].Release.Keys[0].Finished)
+		assert.Equal(t, ranges, p.recordsOf(lease.KindRelease)[0].Release.Keys[0].Finished)
 	}
 }
 
-func TestParkingCarriesRanges(t *testing.T) {
+func TestParkingCarriesFinishedRanges(t *testing.T) {
 	s, p := rangesOwner(t, Config{}, 1)
-	p.slow = true
+	p.manualDrain = true
 	p.reportRanges("a")
 	p.leave(true, time.Minute)
 	s.pass(10 * ms)

@@ -16,19 +16,19 @@ import (
 
 const ms = time.Millisecond
 
-// stage of a script: a slice as the log, and processes that follow it. Writing and reading take a while of their own; in
-// between time jumps from one thing that is due to the next.
+// script simulates a group on a fake clock. A slice stands for the coordination topic, and each process
+// reads it. Writes and reads have fixed delays. Time jumps from one due event to the next.
 type script struct {
-	t       *testing.T
-	now     time.Duration
-	log     []lease.Record
-	landed  []time.Duration // when each came into the log
-	flights []flight
-	procs   []*proc
-	outage  bool // nothing is appended, nothing is read; what is written waits
+	t          *testing.T
+	now        time.Duration
+	log        []lease.Record
+	appendedAt []time.Duration // when each record was appended
+	flights    []flight
+	procs      []*proc
+	outage     bool // nothing is appended or read; written records wait until it ends
 }
 
-// flight is a record on its way to the log.
+// flight is a record that has been written and not yet appended to the coordination topic.
 type flight struct {
 	at   time.Duration
 	from *proc
@@ -36,8 +36,8 @@ type flight struct {
 }
 
 const (
-	writing = 2 * ms // from a member's output to the log
-	reading = 1 * ms // from the log to the members
+	writeDelay = 2 * ms // from a member's output to the coordination topic
+	readDelay  = 1 * ms // from the coordination topic to the members
 )
 
 // proc is one process with one member.
@@ -47,49 +47,49 @@ type proc struct {
 	id   lease.InstanceID
 	m    *Member
 	log  *history.Log
-	next int // offset to read
+	next int // the next offset to read
 	wake time.Duration
-	wall time.Duration // how much the wall clock is ahead of the monotonic one
-	boot time.Duration // and the boot clock
+	wall time.Duration // how far the wall clock is ahead of the monotonic clock
+	boot time.Duration // how far the boot clock is ahead of the monotonic clock
 
-	crashed bool
-	blind   bool                     // reads nothing
-	silent  bool                     // what it writes is held back
-	acks    bool                     // acknowledgements come
-	lose    func(*lease.Record) bool // what it writes is lost
-	slow    bool                     // does not answer Drain by itself
-	held    []lease.Record           // back
+	crashed      bool
+	readsBlocked bool                     // it reads nothing from the coordination topic
+	silent       bool                     // the records that it writes are held back until release
+	acks         bool                     // the broker acknowledges its records
+	lose         func(*lease.Record) bool // reports whether a record that it writes is lost
+	manualDrain  bool                     // it does not complete a Drain until the test calls drained
+	held         []lease.Record           // the records held back while silent is set
 
-	written []lease.Record // all that it wrote
+	written []lease.Record // every record that it wrote
 	at      []time.Duration
 	actions []Action
 	notices []Notice
 	reopens int
 	ended   bool
 	left    bool
-	keys    map[lease.Key]Action // started and neither stopped nor finished
-	done    map[lease.Key]int64  // next offset of each partition, as the application has it
+	keys    map[lease.Key]Action // the claims that were started, and neither stopped nor finished
+	done    map[lease.Key]int64  // the application's next offset for each partition
 }
 
 func newScript(t *testing.T) *script { return &script{t: t, now: time.Hour} }
 
-// id makes an instance id from a name.
+// instance makes an instance ID from a name.
 func instance(name string) (id lease.InstanceID) {
 	copy(id[:], name)
 	return id
 }
 
-// part is a key of topic t.
+// part returns the key of partition n of topic t.
 func part(n int32) lease.Key { return lease.Key{Topic: "t", Partition: n} }
 
-// some gives an interest in partitions 0..n-1 of topic t.
-func some(n int32) lease.Interest {
+// partitionsOfT returns a subscription to partitions 0 to n-1 of topic t.
+func partitionsOfT(n int32) lease.Interest {
 	return lease.Interest{Topics: []lease.TopicInterest{{Topic: "t", Partitions: n}}}
 }
 
 func want(i ...lease.Interest) Wanted { return Wanted{Interests: i} }
 
-// process starts a process whose log is the world so far.
+// process starts a process that has already read the coordination topic up to its end.
 func (s *script) process(name string, cfg Config, w Wanted) *proc {
 	p := &proc{s: s, name: name, id: instance(name), keys: map[lease.Key]Action{}, done: map[lease.Key]int64{}, acks: true}
 	cfg.Instance = p.id
@@ -116,9 +116,10 @@ func (p *proc) clock(boot bool) Now {
 	return n
 }
 
+// do carries out a member's output.
 func (p *proc) do(out Output) {
 	s := p.s
-	p.m.keptUp(s.t)
+	p.m.checkCaches(s.t)
 	for _, a := range out.Appends {
 		p.written = append(p.written, a.Record)
 		p.at = append(p.at, s.now)
@@ -127,7 +128,7 @@ func (p *proc) do(out Output) {
 		case p.silent:
 			p.held = append(p.held, a.Record)
 		default:
-			p.fly(a.Record)
+			p.send(a.Record)
 		}
 	}
 	p.notices = append(p.notices, out.Notices...)
@@ -145,14 +146,14 @@ func (p *proc) do(out Output) {
 	}
 }
 
-func (p *proc) fly(rec lease.Record) {
-	p.s.flights = append(p.s.flights, flight{p.s.now + writing, p, rec})
+func (p *proc) send(rec lease.Record) {
+	p.s.flights = append(p.s.flights, flight{p.s.now + writeDelay, p, rec})
 }
 
 func (p *proc) act(a Action) {
 	p.actions = append(p.actions, a)
-	_, runs := p.keys[a.Key]
-	require.Equal(p.s.t, a.Kind != Start, runs, "%s: %v of %v", p.name, a.Kind, a.Key)
+	_, numRunning := p.keys[a.Key]
+	require.Equal(p.s.t, a.Kind != Start, numRunning, "%s: %v of %v", p.name, a.Kind, a.Key)
 	switch a.Kind {
 	case Start:
 		p.keys[a.Key] = a
@@ -163,13 +164,13 @@ func (p *proc) act(a Action) {
 		require.Equal(p.s.t, p.keys[a.Key].Epoch, a.Epoch)
 		delete(p.keys, a.Key)
 	case Drain:
-		if !p.slow {
+		if !p.manualDrain {
 			p.drained(a.Key)
 		}
 	}
 }
 
-// drained answers a Drain.
+// drained completes the Drain of k.
 func (p *proc) drained(k lease.Key) {
 	var ps []Position
 	if next, ok := p.done[k]; ok {
@@ -178,7 +179,7 @@ func (p *proc) drained(k lease.Key) {
 	p.do(p.m.Drained(k, p.keys[k].Epoch, lease.TopicID{}, ps, p.clock(false)))
 }
 
-// commit says that the application has finished all below next.
+// commit reports that the application has finished every offset below next.
 func (p *proc) commit(k lease.Key, next int64) {
 	p.done[k] = next
 	p.do(p.m.Positions([]Position{{Key: k, Epoch: p.keys[k].Epoch, Next: next}}, lease.Load{}, p.clock(false)))
@@ -186,10 +187,10 @@ func (p *proc) commit(k lease.Key, next int64) {
 
 func (p *proc) want(w Wanted)                         { p.do(p.m.Want(w, p.clock(false))) }
 func (p *proc) leave(keep bool, grace time.Duration)  { p.do(p.m.Leave(keep, grace, p.clock(false))) }
-func (p *proc) hands(k lease.Key) bool                { _, ok := p.m.MayDeliver(k, p.clock(false)); return ok }
+func (p *proc) delivers(k lease.Key) bool             { _, ok := p.m.MayDeliver(k, p.clock(false)); return ok }
 func (p *proc) lease(k lease.Key) (lease.Lease, bool) { return p.log.World().Lease(k) }
 func (p *proc) holds(k lease.Key) bool                { l, ok := p.lease(k); return ok && l.Instance == p.id }
-func (p *proc) runs() int                             { return len(p.keys) }
+func (p *proc) numRunning() int                       { return len(p.keys) }
 func (p *proc) has(kind NoticeKind) bool {
 	return slices.ContainsFunc(p.notices, func(n Notice) bool { return n.Kind == kind })
 }
@@ -197,7 +198,7 @@ func (p *proc) did(kind ActionKind, k lease.Key) bool {
 	return slices.ContainsFunc(p.actions, func(a Action) bool { return a.Kind == kind && a.Key == k })
 }
 
-// kinds lists the kinds of the records written since from.
+// kinds returns the kinds of the records that p wrote, starting at index from.
 func (p *proc) kinds(from int) (kinds []lease.Kind) {
 	for _, r := range p.written[from:] {
 		kinds = append(kinds, r.Kind)
@@ -205,8 +206,8 @@ func (p *proc) kinds(from int) (kinds []lease.Kind) {
 	return kinds
 }
 
-// of lists the records of a kind that it wrote.
-func (p *proc) of(kind lease.Kind) (recs []lease.Record) {
+// recordsOf returns the records of one kind that p wrote.
+func (p *proc) recordsOf(kind lease.Kind) (recs []lease.Record) {
 	for _, r := range p.written {
 		if r.Kind == kind {
 			recs = append(recs, r)
@@ -215,8 +216,8 @@ func (p *proc) of(kind lease.Kind) (recs []lease.Record) {
 	return recs
 }
 
-// when gives the times of the records of a kind that it wrote.
-func (p *proc) when(kind lease.Kind) (at []time.Duration) {
+// timesOf returns the times at which p wrote records of one kind.
+func (p *proc) timesOf(kind lease.Kind) (at []time.Duration) {
 	for i, r := range p.written {
 		if r.Kind == kind {
 			at = append(at, p.at[i])
@@ -225,13 +226,13 @@ func (p *proc) when(kind lease.Kind) (at []time.Duration) {
 	return at
 }
 
-// read lets it read all that has arrived, as one batch.
+// read makes p read all the records that have arrived, as one batch.
 func (p *proc) read() {
-	if p.crashed || p.blind || p.s.outage || p.next >= len(p.s.log) || p.ended || p.left {
+	if p.crashed || p.readsBlocked || p.s.outage || p.next >= len(p.s.log) || p.ended || p.left {
 		return
 	}
 	var events []lease.Event
-	for p.next < len(p.s.log) && p.s.landed[p.next]+reading <= p.s.now {
+	for p.next < len(p.s.log) && p.s.appendedAt[p.next]+readDelay <= p.s.now {
 		rec := p.s.log[p.next]
 		events, _ = p.log.Take(&rec, nil, events)
 		p.next++
@@ -241,28 +242,28 @@ func (p *proc) read() {
 	}
 }
 
-// release lets go what was held back.
+// release sends the records that were held back, and ends p's silence.
 func (p *proc) release() {
 	p.silent = false
 	for _, r := range p.held {
-		p.fly(r)
+		p.send(r)
 	}
 	p.held = nil
 }
 
-// append puts a record of somebody into the log.
+// append adds a record directly to the coordination topic.
 func (s *script) append(rec lease.Record) {
 	rec.Offset = int64(len(s.log))
 	s.log = append(s.log, rec)
-	s.landed = append(s.landed, s.now)
+	s.appendedAt = append(s.appendedAt, s.now)
 }
 
-// pass lets time go by, and everything happen that is due meanwhile.
+// pass advances the clock by d, and runs everything that becomes due meanwhile.
 func (s *script) pass(d time.Duration) {
 	end := s.now + d
 	for steps := 0; ; steps++ {
 		if steps == 1_000_000 {
-			s.t.Fatalf("time stands still at %v", s.now)
+			s.t.Fatalf("the clock is stuck at %v", s.now)
 		}
 		next := end
 		if !s.outage {
@@ -273,19 +274,19 @@ func (s *script) pass(d time.Duration) {
 		for _, p := range s.procs {
 			if !p.crashed && !p.ended && !p.left {
 				next = min(next, p.wake)
-				if !s.outage && !p.blind && p.next < len(s.log) {
-					next = min(next, s.landed[p.next]+reading)
+				if !s.outage && !p.readsBlocked && p.next < len(s.log) {
+					next = min(next, s.appendedAt[p.next]+readDelay)
 				}
 			}
 		}
 		s.now = max(s.now, next)
-		s.land()
+		s.appendArrived()
 		for _, p := range s.procs {
 			p.read()
 			if !p.crashed && !p.ended && !p.left && p.wake <= s.now {
 				p.do(p.m.Tick(p.clock(true)))
 				if p.wake <= s.now && !p.ended && !p.left {
-					s.t.Fatalf("%s wants a tick at once after a tick", p.name)
+					s.t.Fatalf("%s asks for another tick immediately after a tick", p.name)
 				}
 			}
 		}
@@ -295,8 +296,8 @@ func (s *script) pass(d time.Duration) {
 	}
 }
 
-// land appends what has arrived.
-func (s *script) land() {
+// appendArrived appends the records whose write delay has passed.
+func (s *script) appendArrived() {
 	if s.outage {
 		return
 	}
@@ -310,12 +311,12 @@ func (s *script) land() {
 	}
 }
 
-// until lets time go by until something is so, at most for d.
-func (s *script) until(d time.Duration, what string, so func() bool) {
+// until advances the clock until done returns true. It fails the test if that takes longer than d.
+func (s *script) until(d time.Duration, what string, done func() bool) {
 	s.t.Helper()
-	for end := s.now + d; !so(); s.pass(ms) {
+	for end := s.now + d; !done(); s.pass(ms) {
 		if s.now >= end {
-			s.t.Fatalf("not within %v: %s", d, what)
+			s.t.Fatalf("timed out after %v waiting for: %s", d, what)
 		}
 	}
 }
@@ -326,7 +327,7 @@ func (k ActionKind) String() string {
 
 func (p *proc) String() string { return fmt.Sprintf("%s %v", p.name, p.keys) }
 
-// unconfirmed is the newest position of a partition that was reported here and is not read back yet.
+// unconfirmed returns the latest offset that was reported for a partition and has not been read back yet.
 func (m *Member) unconfirmed(k lease.Key) (Position, bool) {
 	if d := m.heartbeat.dirty[k]; d != nil {
 		return d.Position, true

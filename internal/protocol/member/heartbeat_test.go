@@ -12,33 +12,33 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestANewInstanceHeartbeatsWhenItReadsItsJoinBackAndAgainAnEighthOfAnIntervalLater(t *testing.T) {
+func TestNewMemberHeartbeatsAtOnceAndAfterAnEighthOfAnInterval(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want())
-	read := s.now + writing + reading
+	read := s.now + writeDelay + readDelay
 	s.pass(time.Second)
-	assert.Equal(t, []time.Duration{read, read + 250*ms}, p.when(lease.KindHeartbeat))
+	assert.Equal(t, []time.Duration{read, read + 250*ms}, p.timesOf(lease.KindHeartbeat))
 }
 
-func TestAnInstanceWritesNothingButItsJoinUntilThatIsReadBack(t *testing.T) {
+func TestNewMemberWritesOnlyItsJoinUntilThatIsReadBack(t *testing.T) {
 	s := newScript(t)
 	_ = s.process("other", Config{}, want())
 	s.pass(time.Second)
-	p := s.process("p", Config{}, want(some(3)))
-	p.blind = true
+	p := s.process("p", Config{}, want(partitionsOfT(3)))
+	p.readsBlocked = true
 	s.pass(4 * time.Second)
-	p.want(want(some(5)))
+	p.want(want(partitionsOfT(5)))
 	p.do(p.m.Flush(p.clock(false)))
 	s.pass(4 * time.Second)
 	assert.Equal(t, []lease.Kind{lease.KindJoin}, p.kinds(0))
 }
 
-func TestAnIdleSettledInstanceWritesOneHeartbeatPerIntervalAndNothingElse(t *testing.T) {
+func TestIdleMemberWritesOnlyOneHeartbeatPerInterval(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(100)))
-	q := s.process("q", Config{}, want(some(100)))
+	p := s.process("p", Config{}, want(partitionsOfT(100)))
+	q := s.process("q", Config{}, want(partitionsOfT(100)))
 	s.pass(10 * time.Second)
-	require.Equal(t, 50, q.runs())
+	require.Equal(t, 50, q.numRunning())
 	for _, x := range []*proc{p, q} {
 		from := len(x.written)
 		begun := s.now
@@ -55,10 +55,10 @@ func TestAnIdleSettledInstanceWritesOneHeartbeatPerIntervalAndNothingElse(t *tes
 	}
 }
 
-func TestPositionsThatMovedGoOutWithinTheCommitInterval(t *testing.T) {
+func TestChangedOffsetsAreWrittenWithinTheCommitInterval(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{CommitInterval: 300 * ms}, want(some(2)))
-	s.until(20*time.Second, "a heartbeat", func() bool { return len(p.of(lease.KindHeartbeat)) == 5 })
+	p := s.process("p", Config{CommitInterval: 300 * ms}, want(partitionsOfT(2)))
+	s.until(20*time.Second, "a heartbeat", func() bool { return len(p.recordsOf(lease.KindHeartbeat)) == 5 })
 	s.pass(100 * ms)
 	n := len(p.written)
 	moved := s.now
@@ -77,13 +77,13 @@ func TestPositionsThatMovedGoOutWithinTheCommitInterval(t *testing.T) {
 	assert.Equal(t, []int64{9, 3}, topics[0].Next)
 	assert.Equal(t, []int64{p.keys[part(0)].Epoch, p.keys[part(1)].Epoch}, topics[0].Epochs)
 	s.pass(time.Minute)
-	assert.Empty(t, p.written[n+1].Heartbeat.Topics, "what was read back is not sent again")
+	assert.Empty(t, p.written[n+1].Heartbeat.Topics, "an offset that was read back must not be sent again")
 	assert.Empty(t, p.m.heartbeat.dirty)
 }
 
-func TestAHeartbeatCarriesWhatChangedSinceOurLastHeartbeatReadBack(t *testing.T) {
+func TestHeartbeatRepeatsTheOffsetsOfALostHeartbeat(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(2)))
+	p := s.process("p", Config{}, want(partitionsOfT(2)))
 	s.pass(5 * time.Second)
 	p.commit(part(0), 7)
 	p.lose = func(r *lease.Record) bool { return r.Kind == lease.KindHeartbeat }
@@ -99,13 +99,13 @@ func TestAHeartbeatCarriesWhatChangedSinceOurLastHeartbeatReadBack(t *testing.T)
 	assert.EqualValues(t, 7, w.Next)
 }
 
-func TestProgressThatTheWorldDoesNotTakeIsNotSentForEver(t *testing.T) {
+func TestOffsetThatTheWorldStateSkipsIsNotResentForever(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.pass(time.Second)
 	p.commit(part(0), 7)
 	s.pass(2 * time.Second)
-	// Behind what is stored, and then under an id that was replaced.
+	// Report an offset below the stored one, and then an offset under a topic ID that was replaced.
 	n := len(p.written)
 	p.do(p.m.Positions([]Position{{Key: part(0), Epoch: p.keys[part(0)].Epoch, Next: 5}}, lease.Load{}, p.clock(false)))
 	old, now := lease.TopicID{1}, lease.TopicID{2}
@@ -121,15 +121,15 @@ func TestProgressThatTheWorldDoesNotTakeIsNotSentForEver(t *testing.T) {
 	}
 }
 
-func TestProgressIsNeverReportedUnderAnOlderEpochThanTheNewestRead(t *testing.T) {
+func TestHeartbeatOmitsOffsetsFromAnOlderEpoch(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.pass(time.Second)
 	old := p.keys[part(0)].Epoch
 	p.commit(part(0), 7)
 	p.do(p.m.Seek(part(0), lease.TopicID{}, 2, old, p.clock(false)))
 	n := len(p.written)
-	s.pass(writing + reading)
+	s.pass(writeDelay + readDelay)
 	require.NotEqual(t, old, p.keys[part(0)].Epoch)
 	p.do(p.m.Positions([]Position{{Key: part(0), Epoch: old, Next: 9}}, lease.Load{}, p.clock(false)))
 	s.pass(5 * time.Second)
@@ -140,9 +140,9 @@ func TestProgressIsNeverReportedUnderAnOlderEpochThanTheNewestRead(t *testing.T)
 	assert.EqualValues(t, 2, w.Next)
 }
 
-func TestFlushHeartbeatsAtOnceWithAllPositions(t *testing.T) {
+func TestFlushHeartbeatsAtOnceWithAllOffsets(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.pass(time.Second)
 	p.commit(part(0), 7)
 	n := len(p.written)
@@ -151,18 +151,18 @@ func TestFlushHeartbeatsAtOnceWithAllPositions(t *testing.T) {
 	assert.Equal(t, []int64{7}, p.written[n].Heartbeat.Topics[0].Next)
 }
 
-func TestAHeartbeatSaysWhatItsAuthorHasApplied(t *testing.T) {
+func TestHeartbeatStatesTheLastOffsetItsAuthorApplied(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want())
 	s.pass(5 * time.Second)
 	h := p.written[len(p.written)-1].Heartbeat
 	at, hash := p.log.Position()
-	assert.Equal(t, at-1, h.P, "itself not counted")
+	assert.Equal(t, at-1, h.P, "the heartbeat itself is not counted")
 	_ = hash
 }
 
-func TestOneRecordNamesOneIDPerTopicAndLargeOnesAreSplit(t *testing.T) {
-	m := watcher()
+func TestHeartbeatIsSplitByTopicIDAndBySize(t *testing.T) {
+	m := memberWithPeers()
 	list := func(ids ...byte) (ps []*progress) {
 		for i, id := range ids {
 			ps = append(ps, &progress{Position: Position{Key: part(int32(i)), TopicID: lease.TopicID{id}, Epoch: 3, Next: 4}})
@@ -190,15 +190,15 @@ func TestOneRecordNamesOneIDPerTopicAndLargeOnesAreSplit(t *testing.T) {
 	assert.Equal(t, 1000, total)
 }
 
-func TestAHeartbeatThatIsRefusedAsTooLargeIsFollowedAtOnceByAnEmptyOne(t *testing.T) {
+func TestOversizedHeartbeatIsFollowedAtOnceByAnEmptyOne(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(300)))
+	p := s.process("p", Config{}, want(partitionsOfT(300)))
 	s.pass(time.Second)
 	for k := range p.keys {
 		p.done[k] = 7
 		p.do(p.m.Positions([]Position{{Key: k, Epoch: p.keys[k].Epoch, Next: 7}}, lease.Load{}, p.clock(false)))
 	}
-	limit := 6000 // of the broker
+	limit := 6000 // the broker's size limit
 	refused := 0
 	p.lose = func(r *lease.Record) bool { return r.SizeBound() > limit }
 	n := len(p.written)
@@ -223,9 +223,9 @@ func TestAHeartbeatThatIsRefusedAsTooLargeIsFollowedAtOnceByAnEmptyOne(t *testin
 	}
 }
 
-func TestARejectedSubstituteIsNotFollowedBeforeTheNextHeartbeatIsDue(t *testing.T) {
+func TestRejectedEmptyHeartbeatIsNotRetriedUntilTheNextIsDue(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.pass(3 * time.Second)
 	p.lose = func(*lease.Record) bool { return true }
 	first := len(p.written)
@@ -234,7 +234,7 @@ func TestARejectedSubstituteIsNotFollowedBeforeTheNextHeartbeatIsDue(t *testing.
 	require.Len(t, p.written, first+2)
 	for i := first; i < len(p.written); i++ {
 		p.do(p.m.Rejected(p.written[i].Seq, p.clock(false)))
-		require.LessOrEqual(t, len(p.written), first+4, "one substitute for each of the two")
+		require.LessOrEqual(t, len(p.written), first+4, "at most one empty heartbeat for each of the two rejected ones")
 	}
 	require.Len(t, p.written, first+4)
 
@@ -243,7 +243,7 @@ func TestARejectedSubstituteIsNotFollowedBeforeTheNextHeartbeatIsDue(t *testing.
 	assert.Equal(t, []time.Duration{rejected + p.m.interval}, p.at[first+4:])
 }
 
-func TestThePartsOfAHeartbeatAreMarked(t *testing.T) {
+func TestSplitHeartbeatSetsSupersedesAndContinues(t *testing.T) {
 	for name, c := range map[string]struct {
 		config Config
 		change func(p *Position)
@@ -268,7 +268,7 @@ func TestThePartsOfAHeartbeatAreMarked(t *testing.T) {
 
 			substitute := p.m.Rejected(parts[0].Record.Seq, p.clock(false)).Appends
 			require.Len(t, substitute, 1)
-			assert.False(t, substitute[0].Supersedes || substitute[0].Continues, "it repeats no position")
+			assert.False(t, substitute[0].Supersedes || substitute[0].Continues, "the empty heartbeat repeats no offsets, so it replaces nothing")
 		})
 	}
 }

@@ -12,8 +12,8 @@ import (
 
 func TestALeaveDrainsAndHandsOverFirst(t *testing.T) {
 	s := newScript(t)
-	p, q := pair(s)
-	p.slow = true
+	p, q := balancedPair(s)
+	p.manualDrain = true
 	n := len(p.written)
 	p.leave(false, 0)
 	s.pass(100 * ms)
@@ -23,90 +23,90 @@ func TestALeaveDrainsAndHandsOverFirst(t *testing.T) {
 	p.done[keys[0]] = 17
 	p.drained(keys[0])
 	p.do(p.m.Tick(p.clock(true)))
-	require.Equal(t, []lease.Kind{lease.KindJoin, lease.KindRelease}, p.kinds(n), "one does not wait for the other")
+	require.Equal(t, []lease.Kind{lease.KindJoin, lease.KindRelease}, p.kinds(n), "a drained partition must not wait for the other one")
 	s.pass(2 * time.Second)
-	require.Empty(t, p.of(lease.KindLeave))
-	assert.True(t, q.hands(keys[0]))
+	require.Empty(t, p.recordsOf(lease.KindLeave))
+	assert.True(t, q.delivers(keys[0]))
 	assert.EqualValues(t, 17, q.done[keys[0]])
 	p.drained(keys[1])
 	s.until(time.Second, "left", func() bool { return p.left })
 	assert.False(t, p.ended)
-	assert.Empty(t, p.of(lease.KindLeave)[0].Release.Keys, "it carries nothing")
-	assert.False(t, p.of(lease.KindLeave)[0].Leave.Keep)
+	assert.Empty(t, p.recordsOf(lease.KindLeave)[0].Release.Keys, "the Leave should carry no partitions")
+	assert.False(t, p.recordsOf(lease.KindLeave)[0].Leave.Keep)
 	s.pass(10 * ms)
-	assert.Equal(t, 4, q.runs())
-	assert.Zero(t, p.runs())
+	assert.Equal(t, 4, q.numRunning())
+	assert.Zero(t, p.numRunning())
 	assert.False(t, p.did(Stop, keys[0]))
 	out := p.m.Tick(p.clock(true))
 	assert.Equal(t, Output{Wake: Never}, out)
 }
 
-func TestKeysThatAreHandedToOneThatLeavesAreHandedOnUnread(t *testing.T) {
+func TestLeavingMemberHandsOnNewPartitionsWithoutStartingThem(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(2)))
+	p := s.process("p", Config{}, want(partitionsOfT(2)))
 	s.pass(5 * time.Second)
-	q := s.process("q", Config{}, want(some(2)))
-	s.until(5*time.Second, "a Release to it", func() bool { return len(p.of(lease.KindRelease)) == 1 })
+	q := s.process("q", Config{}, want(partitionsOfT(2)))
+	s.until(5*time.Second, "a Release to q", func() bool { return len(p.recordsOf(lease.KindRelease)) == 1 })
 	q.leave(false, 0)
 	s.until(2*time.Second, "left", func() bool { return q.left })
 	s.pass(10 * ms)
 	assert.Empty(t, q.actions)
-	assert.Equal(t, 2, p.runs())
+	assert.Equal(t, 2, p.numRunning())
 }
 
-func TestAbandonWritesLeaveWithWhatIsKnownAtOnce(t *testing.T) {
+func TestAbandonWritesALeaveAtOnceWithTheKnownOffsets(t *testing.T) {
 	s := newScript(t)
-	p, q := pair(s)
-	p.slow = true
-	k := first(p)
+	p, q := balancedPair(s)
+	p.manualDrain = true
+	k := firstRunning(p)
 	s.pass(ms)
 	p.commit(k, 23)
 	p.leave(false, 0)
 	s.pass(100 * ms)
-	require.Empty(t, p.of(lease.KindLeave))
+	require.Empty(t, p.recordsOf(lease.KindLeave))
 	p.do(p.m.Abandon(p.clock(false)))
-	require.Len(t, p.of(lease.KindLeave), 1)
-	r := p.of(lease.KindLeave)[0].Release.Keys
+	require.Len(t, p.recordsOf(lease.KindLeave), 1)
+	r := p.recordsOf(lease.KindLeave)[0].Release.Keys
 	require.Len(t, r, 1)
 	assert.Equal(t, k, r[0].Key)
 	assert.Equal(t, []int64{23}, r[0].Next)
 	s.until(time.Second, "left", func() bool { return p.left })
-	s.until(time.Second, "taken", func() bool { return q.runs() == 4 })
+	s.until(time.Second, "q to take all partitions", func() bool { return q.numRunning() == 4 })
 	assert.EqualValues(t, 23, q.done[k])
 	assert.True(t, p.did(Finish, k))
 }
 
-func TestALeaveWithKeepParksTheKeysWithTheirPositionsAndHandsNothingOver(t *testing.T) {
+func TestLeaveWithKeepParksPartitionsWithTheirOffsets(t *testing.T) {
 	s := newScript(t)
-	p, q := pair(s)
-	k := first(p)
+	p, q := balancedPair(s)
+	k := firstRunning(p)
 	p.commit(k, 31)
 	n := len(p.written)
 	p.leave(true, 20*time.Second)
 	require.Equal(t, []lease.Kind{lease.KindLeave}, p.kinds(n))
 	assert.Equal(t, lease.Leave{Keep: true, Grace: 20 * time.Second}, p.written[n].Leave)
 	assert.Equal(t, []int64{31}, p.written[n].Release.Keys[0].Next)
-	assert.False(t, p.hands(k), "not from before the first attempt on")
+	assert.False(t, p.delivers(k), "delivery must stop before the Leave is written")
 	s.until(time.Second, "left", func() bool { return p.left })
 	s.pass(15 * time.Second)
-	assert.Equal(t, 2, q.runs())
-	assert.Empty(t, q.of(lease.KindClaim), "they are for the next run of its client id alone")
+	assert.Equal(t, 2, q.numRunning())
+	assert.Empty(t, q.recordsOf(lease.KindClaim), "parked partitions are reserved for the same client ID")
 	l, ok := q.lease(k)
 	assert.True(t, ok)
 	assert.Equal(t, p.id, l.Instance)
-	s.until(10*time.Second, "the end of the grace", func() bool { return q.runs() == 4 })
+	s.until(10*time.Second, "the end of the grace period", func() bool { return q.numRunning() == 4 })
 	assert.EqualValues(t, 31, q.done[k])
 }
 
-func TestAVoidLeaveIsWrittenAnew(t *testing.T) {
+func TestLostLeaveIsWrittenAgain(t *testing.T) {
 	for _, keep := range []bool{false, true} {
 		s := newScript(t)
-		p := s.process("p", Config{}, want(some(1)))
+		p := s.process("p", Config{}, want(partitionsOfT(1)))
 		s.pass(3 * time.Second)
 		p.lose = func(r *lease.Record) bool { return r.Kind == lease.KindLeave }
 		p.leave(keep, time.Minute)
-		s.until(5*time.Second, "two", func() bool { return len(p.of(lease.KindLeave)) == 2 })
-		assert.False(t, p.hands(part(0)))
+		s.until(5*time.Second, "a second Leave", func() bool { return len(p.recordsOf(lease.KindLeave)) == 2 })
+		assert.False(t, p.delivers(part(0)))
 		p.lose = nil
 		s.until(5*time.Second, "left", func() bool { return p.left })
 	}
@@ -114,9 +114,9 @@ func TestAVoidLeaveIsWrittenAnew(t *testing.T) {
 
 func TestALeaveThatIsTooLargeIsPrecededByReleases(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{MaxReleaseBytes: minRecordSize}, want(some(200)))
+	p := s.process("p", Config{MaxReleaseBytes: minRecordSize}, want(partitionsOfT(200)))
 	s.pass(3 * time.Second)
-	p.slow = true
+	p.manualDrain = true
 	commit := func(p *proc) {
 		for k := range p.keys {
 			p.commit(k, 5)
@@ -126,13 +126,13 @@ func TestALeaveThatIsTooLargeIsPrecededByReleases(t *testing.T) {
 	p.leave(false, 0)
 	p.do(p.m.Abandon(p.clock(false)))
 	s.until(time.Second, "left", func() bool { return p.left })
-	require.NotEmpty(t, p.of(lease.KindRelease))
-	q := s.process("q", Config{MaxReleaseBytes: minRecordSize}, want(some(200)))
+	require.NotEmpty(t, p.recordsOf(lease.KindRelease))
+	q := s.process("q", Config{MaxReleaseBytes: minRecordSize}, want(partitionsOfT(200)))
 	s.pass(3 * time.Second)
 	for k := range q.keys {
 		require.EqualValues(t, 5, q.done[k])
 	}
-	// One with keep by heartbeats: its keys stay.
+	// A Leave with keep is preceded by heartbeats instead, because its partitions must stay parked.
 	for k := range q.keys {
 		q.commit(k, 6)
 	}
@@ -140,29 +140,29 @@ func TestALeaveThatIsTooLargeIsPrecededByReleases(t *testing.T) {
 	q.leave(true, time.Minute)
 	s.until(time.Second, "parked", func() bool { return q.left })
 	assert.Greater(t, len(q.kinds(n)), 2)
-	r := s.process("r", Config{Client: "q"}, want(some(200)))
+	r := s.process("r", Config{Client: "q"}, want(partitionsOfT(200)))
 	s.pass(time.Second)
-	assert.Equal(t, 200, r.runs())
+	assert.Equal(t, 200, r.numRunning())
 	for k := range r.keys {
 		require.EqualValues(t, 6, r.done[k])
 	}
 }
 
-func TestWhoIsEvictedWhileItLeavesHasEnded(t *testing.T) {
+func TestEvictionDuringLeaveReportsEndedNotLeft(t *testing.T) {
 	s := newScript(t)
-	p, q := pair(s)
-	p.slow = true
+	p, q := balancedPair(s)
+	p.manualDrain = true
 	p.leave(false, 0)
 	s.pass(time.Second)
-	p.silent, p.blind = true, true
-	s.until(20*time.Second, "eviction", func() bool { return q.runs() == 4 })
-	p.blind = false
+	p.silent, p.readsBlocked = true, true
+	s.until(20*time.Second, "eviction", func() bool { return q.numRunning() == 4 })
+	p.readsBlocked = false
 	s.pass(ms)
 	assert.True(t, p.ended)
 	assert.False(t, p.left)
 }
 
-func TestWhoLeavesBeforeItsJoinIsWrittenHasLeft(t *testing.T) {
+func TestLeaveBeforeTheJoinIsWrittenCompletesAtOnce(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want())
 	m := New(Config{Instance: instance("x")}, p.m.shared, p.clock(true))
@@ -171,43 +171,44 @@ func TestWhoLeavesBeforeItsJoinIsWrittenHasLeft(t *testing.T) {
 	assert.Empty(t, out.Appends)
 }
 
-func TestWhoLeavesBeforeItsJoinIsReadWaitsForItOrAbandons(t *testing.T) {
+func TestLeaveWaitsForTheJoinUnlessAbandoned(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	p.leave(false, 0)
 	require.Equal(t, []lease.Kind{lease.KindJoin}, p.kinds(0))
 	s.until(time.Second, "left", func() bool { return p.left })
 
-	q := s.process("q", Config{}, want(some(1)))
+	q := s.process("q", Config{}, want(partitionsOfT(1)))
 	q.leave(false, 0)
 	q.do(q.m.Abandon(q.clock(false)))
 	assert.True(t, q.ended)
 }
 
-func TestNothingIsHandedOutFromALeaveOn(t *testing.T) {
+func TestLeaveStopsDeliveryAtOnce(t *testing.T) {
 	for _, keep := range []bool{false, true} {
 		s := newScript(t)
-		p := s.process("p", Config{}, want(some(2)))
+		p := s.process("p", Config{}, want(partitionsOfT(2)))
 		s.pass(3 * time.Second)
-		p.slow = true
+		p.manualDrain = true
 		p.leave(keep, time.Minute)
 		for n := range int32(2) {
-			assert.False(t, p.hands(part(n)))
-			assert.True(t, p.did(Drain, part(n)), "the process is told")
+			assert.False(t, p.delivers(part(n)))
+			assert.True(t, p.did(Drain, part(n)), "the process should get a Drain action")
 		}
 	}
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.pass(3 * time.Second)
 	p.do(p.m.Abandon(p.clock(false)))
 	assert.True(t, p.did(Drain, part(0)))
-	require.Len(t, p.of(lease.KindLeave), 1)
+	require.Len(t, p.recordsOf(lease.KindLeave), 1)
 }
 
-// Who may write to the topic may write our Leave. It is the end of our instance, and not of us.
-func TestALeaveInOurNameThatIsNotOursMakesUsJoinAnew(t *testing.T) {
+// Anyone who may write to the coordination topic can forge our Leave. That ends our instance, but the
+// process rejoins.
+func TestForgedLeaveMakesTheMemberRejoin(t *testing.T) {
 	for _, kind := range []lease.EventKind{lease.Left, lease.Parked} {
-		m := watcher()
+		m := memberWithPeers()
 		out := m.Step([]lease.Event{{Kind: kind, Instance: instance("me")}}, Now{Mono: m.now})
 		assert.True(t, out.Ended, kind)
 		assert.False(t, out.Left, kind)

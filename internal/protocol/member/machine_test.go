@@ -15,16 +15,16 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// seeds is how many storms a test runs.
+// seeds returns how many seeds a test passes to runRandomFaults.
 func seeds() uint64 { return rounds.Count(25, 3) }
 
-// storm runs a few processes under random faults and wishes.
-func storm(t *testing.T, seed uint64, each func(s *script)) *script {
+// runRandomFaults runs a few processes under random faults and random calls. It calls each after every step.
+func runRandomFaults(t *testing.T, seed uint64, each func(s *script)) *script {
 	r := rand.New(rand.NewPCG(seed, 1))
 	s := newScript(t)
 	n := 0
 	start := func() {
-		i := some(1 + r.Int32N(8))
+		i := partitionsOfT(1 + r.Int32N(8))
 		i.Max, i.Weight, i.Greedy, i.Whole = r.Int32N(4), r.Int32N(3), r.IntN(4) == 0, r.IntN(8) == 0
 		n++
 		s.process(fmt.Sprintf("p%d", n), Config{
@@ -43,7 +43,7 @@ func storm(t *testing.T, seed uint64, each func(s *script)) *script {
 		case 3:
 			s.outage = !s.outage
 		case 4:
-			p.blind = !p.blind
+			p.readsBlocked = !p.readsBlocked
 		case 5:
 			if p.silent {
 				p.release()
@@ -60,7 +60,7 @@ func storm(t *testing.T, seed uint64, each func(s *script)) *script {
 			}
 		case 8:
 			if !over {
-				p.want(want(some(r.Int32N(6))))
+				p.want(want(partitionsOfT(r.Int32N(6))))
 			}
 		case 9:
 			lost := r.IntN(3)
@@ -92,10 +92,10 @@ func storm(t *testing.T, seed uint64, each func(s *script)) *script {
 	return s
 }
 
-// The harness itself checks, in each of its ticks, that no tick asks for another one at once.
-func TestWakeIsAlwaysLaterAndATickTooManyIsHarmless(t *testing.T) {
+// The harness also checks after every tick that the member does not ask for another one immediately.
+func TestExtraTickIsHarmlessAndWakeIsInTheFuture(t *testing.T) {
 	for seed := range seeds() {
-		storm(t, seed, func(s *script) {
+		runRandomFaults(t, seed, func(s *script) {
 			for _, p := range s.procs {
 				if p.crashed || p.ended || p.left {
 					continue
@@ -103,7 +103,7 @@ func TestWakeIsAlwaysLaterAndATickTooManyIsHarmless(t *testing.T) {
 				p.do(p.m.Tick(p.clock(true))) // a Positions call may have moved the wake
 				n := len(p.written)
 				out := p.m.Tick(p.clock(true))
-				require.Empty(t, out.Appends, "%s wrote %d", p.name, n)
+				require.Empty(t, out.Appends, "an extra tick of %s wrote a record after its first %d", p.name, n)
 				require.Empty(t, out.Actions)
 				require.Greater(t, out.Wake, s.now)
 			}
@@ -111,41 +111,41 @@ func TestWakeIsAlwaysLaterAndATickTooManyIsHarmless(t *testing.T) {
 	}
 }
 
-func TestNoTwoMembersRunOneKeyAndEveryFreeKeyIsHeldAgain(t *testing.T) {
+func TestRandomFaultsKeepOneOwnerAndEndInBalance(t *testing.T) {
 	for seed := range seeds() {
-		s := storm(t, seed, func(s *script) {
+		s := runRandomFaults(t, seed, func(s *script) {
 			owner := map[lease.Key]string{}
 			for _, p := range s.procs {
 				for k := range p.keys {
-					if p.hands(k) && !p.crashed && !p.ended && !p.left {
-						require.Empty(t, owner[k], "seed %d: %v by %s", seed, k, p.name)
+					if p.delivers(k) && !p.crashed && !p.ended && !p.left {
+						require.Empty(t, owner[k], "seed %d: %v is also delivered by %s", seed, k, p.name)
 						owner[k] = p.name
 					}
 				}
 			}
 		})
-		// The faults end; somebody who wants all is there.
+		// The faults end, and two new members subscribe to all partitions.
 		s.outage = false
 		for _, p := range s.procs {
 			p.crashed, p.silent, p.lose = true, false, nil
 		}
-		a := s.process("last", Config{TTL: time.Second}, want(some(6)))
-		b := s.process("very last", Config{TTL: time.Second}, want(some(6)))
+		a := s.process("last", Config{TTL: time.Second}, want(partitionsOfT(6)))
+		b := s.process("very last", Config{TTL: time.Second}, want(partitionsOfT(6)))
 		s.pass(2 * time.Minute)
-		require.Equal(t, 3, a.runs(), "seed %d", seed)
-		require.Equal(t, 3, b.runs(), "seed %d", seed)
+		require.Equal(t, 3, a.numRunning(), "seed %d", seed)
+		require.Equal(t, 3, b.numRunning(), "seed %d", seed)
 		from := len(s.log)
 		s.pass(time.Minute)
 		for _, r := range s.log[from:] {
-			require.Equal(t, lease.KindHeartbeat, r.Kind, "balance is reached, and then nothing more is written")
+			require.Equal(t, lease.KindHeartbeat, r.Kind, "a balanced group should write only heartbeats")
 		}
 	}
 }
 
-func TestEqualInputsGiveEqualOutputs(t *testing.T) {
+func TestMemberIsDeterministic(t *testing.T) {
 	for seed := range rounds.Count(10, 3) {
-		a := storm(t, seed, func(*script) {})
-		b := storm(t, seed, func(*script) {})
+		a := runRandomFaults(t, seed, func(*script) {})
+		b := runRandomFaults(t, seed, func(*script) {})
 		require.Equal(t, len(a.procs), len(b.procs))
 		for i, p := range a.procs {
 			q := b.procs[i]
@@ -157,7 +157,7 @@ func TestEqualInputsGiveEqualOutputs(t *testing.T) {
 }
 
 func TestACloneIsEqualAndIndependent(t *testing.T) {
-	storm(t, 7, func(s *script) {
+	runRandomFaults(t, 7, func(s *script) {
 		for _, p := range s.procs {
 			if p.ended || p.left || p.crashed {
 				continue
@@ -168,23 +168,23 @@ func TestACloneIsEqualAndIndependent(t *testing.T) {
 			now := p.clock(true)
 			now.Mono += 5 * time.Second
 			out := c.Tick(now)
-			c.Want(want(some(3)), now)
+			c.Want(want(partitionsOfT(3)), now)
 			c.Step([]lease.Event{{Kind: lease.Renewed, Instance: p.id, Author: p.id, Seq: c.own.seq}}, now)
 			c.Drained(part(0), 1, lease.TopicID{}, nil, now)
-			require.Equal(t, before, p.m.AppendBinary(nil, 0, 2*Never, 1), "what the clone does leaves the original alone")
+			require.Equal(t, before, p.m.AppendBinary(nil, 0, 2*Never, 1), "calls on the clone must not change the original")
 			again := p.m.Clone(p.m.shared)
-			require.Equal(t, out, again.Tick(now), "and another does the same")
+			require.Equal(t, out, again.Tick(now), "a second clone should behave the same")
 		}
 	})
 }
 
-func TestTheCanonicalFormTellsMembersApart(t *testing.T) {
+func TestCanonicalEncodingChangesWithEachCall(t *testing.T) {
 	m, log, now := settledMember(t, 2)
 	e := func() int64 { l, _ := log.World().Lease(part(0)); return l.Epoch }()
 	seen := map[string]string{}
 	note := func(what string) {
 		b := string(m.AppendBinary(nil, 0, 2*Never, 1))
-		require.Empty(t, seen[b], "as before %s", what)
+		require.Empty(t, seen[b], "the encoding after %s repeats an earlier one", what)
 		seen[b] = what
 	}
 	note("start")
@@ -198,12 +198,12 @@ func TestTheCanonicalFormTellsMembersApart(t *testing.T) {
 	for seq := range uint64(3) {
 		rec := lease.Record{Kind: lease.KindHeartbeat, Instance: instance("other"), Seq: seq + 1, Offset: offset + 1 + int64(seq)}
 		if seq == 0 {
-			rec.Kind, rec.Join = lease.KindJoin, lease.Join{Client: "o", TTL: 10 * time.Second, Interests: []lease.Interest{some(2)}}
+			rec.Kind, rec.Join = lease.KindJoin, lease.Join{Client: "o", TTL: 10 * time.Second, Interests: []lease.Interest{partitionsOfT(2)}}
 		}
 		events, _ := log.Take(&rec, nil, nil)
 		m.Step(events, now)
 	}
-	note("somebody who is fit")
+	note("eligible successor")
 	m.ReleaseStalled(part(0), e, now)
 	note("drain")
 	m.Drained(part(0), e, lease.TopicID{}, nil, now)
@@ -216,12 +216,12 @@ func TestTheCanonicalFormTellsMembersApart(t *testing.T) {
 	note("leave")
 }
 
-// settledMember is one that holds n keys, with another one beside it.
+// settledMember returns the only member of a group, once it holds n partitions and has read back all its records.
 func settledMember(t testing.TB, n int32) (*Member, *history.Log, Now) {
 	log := history.NewLog(history.Base{World: lease.NewWorld(lease.TopicID{})})
 	now := Now{Mono: time.Hour, Wall: 1000 * time.Hour}
 	m := New(Config{Instance: instance("me"), TTL: 10 * time.Second}, &Shared{Log: log, Planner: &policy.Planner{}}, now)
-	queue := m.Want(want(some(n)), now).Appends
+	queue := m.Want(want(partitionsOfT(n)), now).Appends
 	offset := int64(0)
 	for len(queue) > 0 {
 		now.Mono += ms
@@ -236,7 +236,7 @@ func settledMember(t testing.TB, n int32) (*Member, *history.Log, Now) {
 	return m, log, now
 }
 
-func TestASettledInstanceDoesNoWorkPerKeyForAHeartbeat(t *testing.T) {
+func TestPeerHeartbeatAllocationsDoNotGrowWithPartitions(t *testing.T) {
 	cost := func(n int32) float64 {
 		m, log, now := settledMember(t, n)
 		offset, _ := log.Position()

@@ -13,17 +13,17 @@ import (
 
 const defaultInterval = 2 * time.Second
 
-// contrarian is a member with another assignment. It hands every key back at once, unless it is told to
-// keep them.
+// contrarian is a fake member that disagrees with the assignment. It hands every partition back at
+// once, unless keeps is set.
 type contrarian struct {
 	s     *script
-	p     *proc // to which it hands keys
+	p     *proc // the process to which it hands partitions back
 	id    lease.InstanceID
 	seq   uint64
 	beat  time.Duration
 	keeps bool
-	unfit bool            // it releases keys as unfit
-	gotAt []time.Duration // when it found that it held keys
+	unfit bool            // it releases partitions as unfit
+	gotAt []time.Duration // the times at which it found that it held partitions
 }
 
 func newContrarian(s *script, p *proc, level uint8, in lease.Interest) *contrarian {
@@ -43,7 +43,7 @@ func (c *contrarian) run(d time.Duration, k lease.Key) float64 {
 	const step = 20 * ms
 	var delivering time.Duration
 	for end := c.s.now + d; c.s.now < end; c.s.pass(step) {
-		if c.p.hands(k) {
+		if c.p.delivers(k) {
 			delivering += step
 		}
 		release := lease.Release{Successor: c.p.id, Unfit: c.unfit}
@@ -61,18 +61,18 @@ func (c *contrarian) run(d time.Duration, k lease.Key) float64 {
 	return float64(delivering) / float64(d)
 }
 
-// disagreement starts a member with two partitions, and a contrarian of the first release.
+// disagreement starts a member with two partitions, and a contrarian at the lowest feature level.
 func disagreement(t *testing.T) (*script, *proc, *contrarian) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(2)))
+	p := s.process("p", Config{}, want(partitionsOfT(2)))
 	s.pass(time.Second)
-	return s, p, newContrarian(s, p, lease.WireVersion, some(2))
+	return s, p, newContrarian(s, p, lease.WireVersion, partitionsOfT(2))
 }
 
-func TestAKeyThatKeepsComingBackWaitsLongerEachTime(t *testing.T) {
+func TestPassedBackPartitionWaitsLongerEachTime(t *testing.T) {
 	_, p, q := disagreement(t)
 	delivering := q.run(20*time.Minute, part(1))
-	assert.Greater(t, delivering, 0.99, "it is read meanwhile")
+	assert.Greater(t, delivering, 0.99, "the partition should be delivered while it waits")
 
 	waits := []time.Duration{1, 2, 4, 8, 16, 32, 64, 128, 128, 128, 128}
 	require.Len(t, q.gotAt, len(waits))
@@ -86,13 +86,13 @@ func TestAKeyThatKeepsComingBackWaitsLongerEachTime(t *testing.T) {
 	}
 	l, _ := p.lease(part(1))
 	assert.Equal(t, []extension.Condition{{
-		Key: part(1), Epoch: l.Epoch, Kind: extension.ConditionPassedBack, Offset: -1, Since: (q.gotAt[0] + reading + 1000*time.Hour).Milliseconds(),
+		Key: part(1), Epoch: l.Epoch, Kind: extension.ConditionPassedBack, Offset: -1, Since: (q.gotAt[0] + readDelay + 1000*time.Hour).Milliseconds(),
 		Reason: "it came back 11 times in a row after a handover, so the next one waits for 4m16s",
 	}}, p.m.PassedBack())
 }
 
-func TestAWholeTopicThatComesBackWaits(t *testing.T) {
-	s, whole, other := newScript(t), some(2), some(1)
+func TestPassedBackWholeTopicWaits(t *testing.T) {
+	s, whole, other := newScript(t), partitionsOfT(2), partitionsOfT(1)
 	other.Topics[0].Topic = "a"
 	whole.Topics, whole.Whole = append(other.Topics, whole.Topics...), true
 	p := s.process("p", Config{}, want(whole))
@@ -104,7 +104,7 @@ func TestAWholeTopicThatComesBackWaits(t *testing.T) {
 	assert.Zero(t, p.m.PassedBack()[0].Key.Partition)
 }
 
-func TestPassesAreForgottenOnceTheKeyStaysAway(t *testing.T) {
+func TestPassedBackCountResetsOnceThePartitionStaysAway(t *testing.T) {
 	_, p, q := disagreement(t)
 	q.run(10*time.Second, part(1))
 	q.keeps = true
@@ -119,13 +119,13 @@ func TestPassesAreForgottenOnceTheKeyStaysAway(t *testing.T) {
 	assert.Equal(t, 1, p.notices[0].Returns)
 }
 
-func TestAWaitDoesNotDelayOtherHandovers(t *testing.T) {
+func TestPassedBackWaitDoesNotDelayOtherHandovers(t *testing.T) {
 	for name, change := range map[string]func(s *script, p *proc){
 		"shutdown":     func(_ *script, p *proc) { p.leave(false, 0) },
 		"unsubscribed": func(_ *script, p *proc) { p.want(Wanted{}) },
-		"new member":   func(s *script, _ *proc) { s.process("r", Config{}, want(some(2))) },
+		"new member":   func(s *script, _ *proc) { s.process("r", Config{}, want(partitionsOfT(2))) },
 		"lower maximum": func(_ *script, p *proc) {
-			in := some(2)
+			in := partitionsOfT(2)
 			in.Max = 1
 			p.want(want(in))
 		},
@@ -146,7 +146,7 @@ func TestAWaitDoesNotDelayOtherHandovers(t *testing.T) {
 	}
 }
 
-func TestAKeyThatComesBackAfterAStallDoesNotWait(t *testing.T) {
+func TestPartitionReturnedAsUnfitIsNotPassedBack(t *testing.T) {
 	_, p, q := disagreement(t)
 	q.unfit = true
 	q.run(5*time.Second, part(1))
@@ -157,13 +157,13 @@ func TestAKeyThatComesBackAfterAStallDoesNotWait(t *testing.T) {
 	}
 }
 
-func TestAMemberThatJoinsAndLeavesAgainAndAgainIsNeverKeptWaiting(t *testing.T) {
+func TestPassedBackWaitIgnoresMembersThatJoinAndLeave(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(2)))
+	p := s.process("p", Config{}, want(partitionsOfT(2)))
 	for _, name := range []string{"q", "r", "s", "t", "u"} {
-		s.until(time.Second, "p has both", func() bool { return p.runs() == 2 })
-		visitor := s.process(name, Config{}, want(some(2)))
-		s.until(defaultInterval+time.Second, "the visitor has one", func() bool { return visitor.runs() == 1 })
+		s.until(time.Second, "p has both", func() bool { return p.numRunning() == 2 })
+		visitor := s.process(name, Config{}, want(partitionsOfT(2)))
+		s.until(defaultInterval+time.Second, "the visitor has one", func() bool { return visitor.numRunning() == 1 })
 		visitor.leave(false, 0)
 	}
 	s.pass(time.Second)
@@ -171,9 +171,10 @@ func TestAMemberThatJoinsAndLeavesAgainAndAgainIsNeverKeptWaiting(t *testing.T) 
 	assert.Empty(t, p.m.passes.byKey)
 }
 
-// A set whose lead is free cannot be read, so the member claims the lead instead of only waiting.
-func TestAnIncompleteSetThatComesBackIsCompletedAndRead(t *testing.T) {
-	in, lead := some(2), lease.Key{Topic: "a", Partition: 1}
+// A co-partitioned set cannot be read while its first partition (the lead) is free. The member
+// therefore claims the lead instead of only waiting.
+func TestPassedBackIncompleteSetIsCompletedAndDelivered(t *testing.T) {
+	in, lead := partitionsOfT(2), lease.Key{Topic: "a", Partition: 1}
 	in.Topics, in.Options = append(in.Topics, lease.TopicInterest{Topic: "a", Partitions: 2}), lease.CoPartition
 	s := newScript(t)
 	p := s.process("p", Config{}, want(in))
@@ -188,12 +189,12 @@ func TestAnIncompleteSetThatComesBackIsCompletedAndRead(t *testing.T) {
 	s.pass(10 * ms)
 	q.keeps = false
 	assert.Greater(t, q.run(time.Second, part(1)), 0.9)
-	assert.True(t, p.hands(lead))
+	assert.True(t, p.delivers(lead))
 	assert.Len(t, q.gotAt, 1)
 }
 
-func TestPartOfASplitSetWaitsOnlyOneInterval(t *testing.T) {
-	in, lead := some(2), lease.Key{Topic: "a", Partition: 1}
+func TestPassedBackPartOfASplitSetWaitsOnlyOneInterval(t *testing.T) {
+	in, lead := partitionsOfT(2), lease.Key{Topic: "a", Partition: 1}
 	in.Topics, in.Options = append(in.Topics, lease.TopicInterest{Topic: "a", Partitions: 2}), lease.CoPartition
 	s := newScript(t)
 	p := s.process("p", Config{}, want(in))

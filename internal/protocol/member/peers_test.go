@@ -15,8 +15,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
-// watcher is a member that is in the world, with peers set by hand.
-func watcher(peers ...*peer) *Member {
+// memberWithPeers returns a member in the joined stage, with the given peers put directly into its failure detector.
+func memberWithPeers(peers ...*peer) *Member {
 	log := history.NewLog(history.Base{World: lease.NewWorld(lease.TopicID{})})
 	m := New(Config{Instance: instance("me"), TTL: 10 * time.Second}, &Shared{Log: log, Planner: &policy.Planner{}}, Now{Mono: time.Hour})
 	m.stage, m.interval = joined, 2*time.Second
@@ -29,28 +29,28 @@ func watcher(peers ...*peer) *Member {
 	return m
 }
 
-func TestSuspicionGrowsByTheTimeBetweenTwoOfOurRecordsReadBack(t *testing.T) {
+func TestPeerSilenceGrowsByShortGapsBetweenReadBacks(t *testing.T) {
 	const sec = time.Second
 	for _, c := range []struct {
 		name       string
 		ttl        time.Duration
 		pace       time.Duration
-		since      time.Duration // since our previous record read back
-		readBefore time.Duration // how long ago the renewal was read
+		since      time.Duration // time since our previous read-back
+		readBefore time.Duration // how long ago the peer's renewal was read
 		want       time.Duration
 	}{
 		{"usual", 10 * sec, 2 * sec, 2 * sec, 3 * sec, 2 * sec},
-		{"not further back than the reading of the renewal", 10 * sec, 2 * sec, 2 * sec, 500 * ms, 500 * ms},
+		{"counted only since the renewal was read", 10 * sec, 2 * sec, 2 * sec, 500 * ms, 500 * ms},
 		{"under two intervals", 10 * sec, 2 * sec, 4*sec - 1, 9 * sec, 4*sec - 1},
-		{"not two intervals", 10 * sec, 2 * sec, 4 * sec, 9 * sec, 0},
+		{"two intervals is too long", 10 * sec, 2 * sec, 4 * sec, 9 * sec, 0},
 		{"under a quarter of its ttl though over two intervals", 20 * sec, sec, 5*sec - 1, 9 * sec, 5*sec - 1},
-		{"not a quarter of its ttl", 20 * sec, sec, 5 * sec, 9 * sec, 0},
-		{"not half its ttl, though under two intervals", 3 * sec, 2 * sec, 1500 * ms, 9 * sec, 0},
+		{"a quarter of its ttl is too long", 20 * sec, sec, 5 * sec, 9 * sec, 0},
+		{"half its ttl is too long, though under two intervals", 3 * sec, 2 * sec, 1500 * ms, 9 * sec, 0},
 		{"under half its ttl", 3 * sec, 2 * sec, 1500*ms - 1, 9 * sec, 1500*ms - 1},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			p := &peer{ttl: c.ttl, readAt: time.Hour + c.since - c.readBefore}
-			m := watcher(p)
+			m := memberWithPeers(p)
 			m.interval = c.pace
 			m.addSilence(time.Hour + c.since)
 			assert.Equal(t, c.want, p.silent)
@@ -58,17 +58,17 @@ func TestSuspicionGrowsByTheTimeBetweenTwoOfOurRecordsReadBack(t *testing.T) {
 	}
 }
 
-func TestTheProbeGrowsWhileOurRecordsAreReadBackWithinItsLength(t *testing.T) {
+func TestChallengeSilenceGrowsOnlyByShortGaps(t *testing.T) {
 	p := challenge{active: true, since: time.Hour}
 	p.addSilence(500*ms, time.Hour+200*ms)
-	assert.Equal(t, 200*ms, p.silent, "it counts from the Join")
+	assert.Equal(t, 200*ms, p.silent, "the silence counts from the Join")
 	p.addSilence(999*ms, time.Hour+1199*ms)
 	assert.Equal(t, 1199*ms, p.silent)
 	p.addSilence(challengeSilence, time.Hour+3*time.Second)
 	assert.Equal(t, 1199*ms, p.silent)
 }
 
-func TestARenewalEndsSuspicion(t *testing.T) {
+func TestRenewalResetsPeerSilence(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want())
 	q := s.process("q", Config{}, want())
@@ -77,43 +77,43 @@ func TestARenewalEndsSuspicion(t *testing.T) {
 	s.pass(8 * time.Second)
 	require.Greater(t, p.m.LiveTime(q.id), 5*time.Second)
 	q.release()
-	s.pass(writing + reading)
+	s.pass(writeDelay + readDelay)
 	assert.Zero(t, p.m.LiveTime(q.id))
 	assert.Zero(t, p.m.LiveTime(instance("nobody")))
 }
 
-func TestWhileTheLogIsUnavailableTimeStandsStill(t *testing.T) {
+func TestCoordinationTopicOutageEvictsNoMember(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(2)))
-	q := s.process("q", Config{}, want(some(2)))
-	s.until(5*time.Second, "balance", func() bool { return q.runs() == 1 })
+	p := s.process("p", Config{}, want(partitionsOfT(2)))
+	q := s.process("q", Config{}, want(partitionsOfT(2)))
+	s.until(5*time.Second, "balance", func() bool { return q.numRunning() == 1 })
 	for _, d := range []time.Duration{5 * time.Second, 9 * time.Second, 11 * time.Second, time.Hour} {
 		s.outage = true
 		s.pass(d)
 		s.outage = false
 		s.pass(6 * time.Second)
-		require.Empty(t, append(p.of(lease.KindEvict), q.of(lease.KindEvict)...), "after %v", d)
-		assert.True(t, p.runs() == 1 && q.runs() == 1, "after %v", d)
+		require.Empty(t, append(p.recordsOf(lease.KindEvict), q.recordsOf(lease.KindEvict)...), "after %v", d)
+		assert.True(t, p.numRunning() == 1 && q.numRunning() == 1, "after %v", d)
 	}
 }
 
-func TestWhoIsAmongTheFirstTwoHeartbeatsExactlyWhenTheTTLIsOver(t *testing.T) {
+func TestWatcherHeartbeatsExactlyWhenAPeersTTLEnds(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1)))
-	q := s.process("q", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
+	q := s.process("q", Config{}, want(partitionsOfT(1)))
 	s.pass(3 * time.Second)
 	q.crashed = true
 	s.flights = nil
-	last := s.log[lastOf(s.log, q.id)].Offset
-	require.Greater(t, s.now, s.landed[last])
-	read := s.landed[last] + reading
-	s.until(12*time.Second, "eviction", func() bool { return len(p.of(lease.KindEvict)) == 1 })
-	at := p.when(lease.KindEvict)[0]
-	assert.Equal(t, read+10*time.Second+writing+reading, at, "a heartbeat at exactly a ttl, and the Evict when it is read back")
-	assert.Equal(t, last, p.of(lease.KindEvict)[0].Evict.Targets[0].Renewed, "the eviction names that renewal")
+	last := s.log[lastRecordIndex(s.log, q.id)].Offset
+	require.Greater(t, s.now, s.appendedAt[last])
+	read := s.appendedAt[last] + readDelay
+	s.until(12*time.Second, "eviction", func() bool { return len(p.recordsOf(lease.KindEvict)) == 1 })
+	at := p.timesOf(lease.KindEvict)[0]
+	assert.Equal(t, read+10*time.Second+writeDelay+readDelay, at, "a heartbeat at exactly a ttl, and the Evict when it is read back")
+	assert.Equal(t, last, p.recordsOf(lease.KindEvict)[0].Evict.Targets[0].Renewed, "the Evict should name the peer's last renewal")
 }
 
-func TestTheThirdInTheOrderHeartbeatsAsUsual(t *testing.T) {
+func TestOnlyTheFirstTwoWatchersWriteAnExpiryHeartbeat(t *testing.T) {
 	s := newScript(t)
 	var ps []*proc
 	for _, n := range []string{"p1", "p2", "p3"} {
@@ -124,17 +124,17 @@ func TestTheThirdInTheOrderHeartbeatsAsUsual(t *testing.T) {
 	order := rendezvous(dead.id[:], ps)
 	dead.crashed = true
 	s.flights = nil
-	proof := s.landed[lastOf(s.log, dead.id)] + reading + 10*time.Second
+	proof := s.appendedAt[lastRecordIndex(s.log, dead.id)] + readDelay + 10*time.Second
 	for _, p := range ps {
 		p.lose = func(r *lease.Record) bool { return r.Kind == lease.KindEvict }
 	}
 	s.pass(11 * time.Second)
-	assert.Contains(t, order[0].when(lease.KindHeartbeat), proof)
-	assert.Contains(t, order[1].when(lease.KindHeartbeat), proof)
-	assert.NotContains(t, order[2].when(lease.KindHeartbeat), proof)
+	assert.Contains(t, order[0].timesOf(lease.KindHeartbeat), proof)
+	assert.Contains(t, order[1].timesOf(lease.KindHeartbeat), proof)
+	assert.NotContains(t, order[2].timesOf(lease.KindHeartbeat), proof)
 }
 
-func lastOf(log []lease.Record, id lease.InstanceID) int {
+func lastRecordIndex(log []lease.Record, id lease.InstanceID) int {
 	for i := len(log) - 1; i >= 0; i-- {
 		if log[i].Instance == id {
 			return i
@@ -143,7 +143,7 @@ func lastOf(log []lease.Record, id lease.InstanceID) int {
 	return -1
 }
 
-func TestTheFirstInRendezvousOrderEvictsAtOnceTheOthersLater(t *testing.T) {
+func TestEvictTurnsFollowTheRendezvousOrder(t *testing.T) {
 	s := newScript(t)
 	var ps []*proc
 	for _, n := range []string{"p1", "p2", "p3", "p4"} {
@@ -156,31 +156,31 @@ func TestTheFirstInRendezvousOrderEvictsAtOnceTheOthersLater(t *testing.T) {
 		require.Equal(t, i, p.m.peersAhead(p.m.detector.byID[dead.id], len(ps)))
 	}
 	dead.crashed = true
-	// The Evicts of all but the last come to nothing.
+	// The Evicts of all members but the last are lost.
 	for _, p := range order[:3] {
 		p.lose = func(r *lease.Record) bool { return r.Kind == lease.KindEvict }
 	}
-	s.until(15*time.Second, "eviction by the last", func() bool { return len(order[3].of(lease.KindEvict)) > 0 })
+	s.until(15*time.Second, "eviction by the last", func() bool { return len(order[3].recordsOf(lease.KindEvict)) > 0 })
 	for i, p := range order {
-		require.NotEmpty(t, p.of(lease.KindEvict))
-		passed := p.when(lease.KindEvict)[0] - time.Duration(i)*evictTurn
-		assert.Contains(t, arrivals(s, p), passed, "%d turns after a record of its own was read back", i)
+		require.NotEmpty(t, p.recordsOf(lease.KindEvict))
+		passed := p.timesOf(lease.KindEvict)[0] - time.Duration(i)*evictTurn
+		assert.Contains(t, readBackTimes(s, p), passed, "the Evict should come %d turns after a read-back", i)
 	}
 	s.pass(10 * ms)
 	assert.Equal(t, lease.Ended, order[0].log.World().Instance(dead.id).Status)
 }
 
-// arrivals are the times at which p read a record of its own.
-func arrivals(s *script, p *proc) (at []time.Duration) {
+// readBackTimes returns the times at which p read its own records back.
+func readBackTimes(s *script, p *proc) (at []time.Duration) {
 	for i, r := range s.log {
 		if r.Instance == p.id {
-			at = append(at, s.landed[i]+reading)
+			at = append(at, s.appendedAt[i]+readDelay)
 		}
 	}
 	return at
 }
 
-// rendezvous sorts processes by a second version of the rendezvous order.
+// rendezvous sorts processes with an independent implementation of the rendezvous order.
 func rendezvous(x []byte, ps []*proc) []*proc {
 	sorted := slices.Clone(ps)
 	slices.SortFunc(sorted, func(a, b *proc) int {
@@ -190,7 +190,7 @@ func rendezvous(x []byte, ps []*proc) []*proc {
 	return sorted
 }
 
-func TestARendezvousOrderIsTheOneOfTheLease(t *testing.T) {
+func TestRendezvousRankAgreesWithPlace(t *testing.T) {
 	ids := []lease.InstanceID{instance("a"), instance("b"), instance("c"), instance("d"), instance("e")}
 	x := []byte("x")
 	lease.Rank(x, ids)
@@ -200,7 +200,7 @@ func TestARendezvousOrderIsTheOneOfTheLease(t *testing.T) {
 	}
 }
 
-func TestOnlyLiveInstancesCountInTheOrder(t *testing.T) {
+func TestRendezvousOrderCountsOnlyLiveInstances(t *testing.T) {
 	s := newScript(t)
 	var ps []*proc
 	for _, n := range []string{"p1", "p2", "p3", "p4", "p5"} {
@@ -247,71 +247,71 @@ func TestOnlyLiveInstancesCountInTheOrder(t *testing.T) {
 	check()
 }
 
-func TestAVoidEvictIsJudgedAnew(t *testing.T) {
+func TestLostEvictIsRetriedOnlyIfStillDue(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want())
 	q := s.process("q", Config{}, want())
 	s.pass(3 * time.Second)
 	q.silent = true
 	p.lose = func(r *lease.Record) bool { return r.Kind == lease.KindEvict }
-	s.until(15*time.Second, "an Evict", func() bool { return len(p.of(lease.KindEvict)) == 1 })
+	s.until(15*time.Second, "an Evict", func() bool { return len(p.recordsOf(lease.KindEvict)) == 1 })
 	s.pass(ms)
-	require.Len(t, p.of(lease.KindEvict), 1, "one at a time")
-	q.release() // its renewal comes before our next record
+	require.Len(t, p.recordsOf(lease.KindEvict), 1, "only one Evict may be in flight")
+	q.release() // q's renewal arrives before p's next record
 	p.lose = nil
 	s.pass(5 * time.Second)
-	assert.Len(t, p.of(lease.KindEvict), 1, "not needed any more")
+	assert.Len(t, p.recordsOf(lease.KindEvict), 1, "the Evict is no longer needed")
 	assert.False(t, q.ended)
 
 	q.silent = true
 	p.lose = func(r *lease.Record) bool { return r.Kind == lease.KindEvict }
-	s.until(15*time.Second, "an Evict", func() bool { return len(p.of(lease.KindEvict)) == 2 })
+	s.until(15*time.Second, "an Evict", func() bool { return len(p.recordsOf(lease.KindEvict)) == 2 })
 	p.lose = nil
-	s.until(3*time.Second, "another", func() bool { return len(p.of(lease.KindEvict)) == 3 })
+	s.until(3*time.Second, "another Evict", func() bool { return len(p.recordsOf(lease.KindEvict)) == 3 })
 	s.pass(10 * ms)
 	assert.Equal(t, lease.Ended, p.log.World().Instance(q.id).Status)
 }
 
-func TestAParkedInstanceExpiresByItsGrace(t *testing.T) {
+func TestParkedInstanceIsEvictedAfterItsGracePeriod(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(2)))
-	q := s.process("q", Config{}, want(some(2)))
-	s.until(5*time.Second, "balance", func() bool { return q.runs() == 1 })
+	p := s.process("p", Config{}, want(partitionsOfT(2)))
+	q := s.process("q", Config{}, want(partitionsOfT(2)))
+	s.until(5*time.Second, "balance", func() bool { return q.numRunning() == 1 })
 	q.leave(true, time.Minute)
 	s.until(time.Second, "park", func() bool { return q.left })
 	parked := s.now
 	s.pass(59 * time.Second)
-	assert.Equal(t, 1, p.runs())
-	s.until(5*time.Second, "eviction", func() bool { return p.runs() == 2 })
+	assert.Equal(t, 1, p.numRunning())
+	s.until(5*time.Second, "eviction", func() bool { return p.numRunning() == 2 })
 	assert.Greater(t, s.now-parked, time.Minute)
 }
 
-func TestTheInterval(t *testing.T) {
+func TestHeartbeatIntervalFitsOwnAndWatchedTTLs(t *testing.T) {
 	const sec = time.Second
 	for _, c := range []struct {
 		name  string
-		own   time.Duration // setting
+		own   time.Duration // the configured heartbeat interval
 		ttl   time.Duration
 		peers []*peer
 		want  time.Duration
 	}{
-		{"own setting", sec, 10 * sec, nil, sec},
-		{"a fifth of its ttl", 5 * sec, 10 * sec, nil, 2 * sec},
-		{"a fifth of the ttl of one it watches first", 5 * sec, 10 * sec, []*peer{{ttl: 4 * sec, rank: rank{ahead: 0, complete: true}}}, 800 * ms},
-		{"or second", 5 * sec, 10 * sec, []*peer{{ttl: 4 * sec, rank: rank{ahead: 1, complete: true}}}, 800 * ms},
-		{"not third", 5 * sec, 10 * sec, []*peer{{ttl: 4 * sec, rank: rank{ahead: 2, complete: true}}}, 2 * sec},
+		{"the configured interval", sec, 10 * sec, nil, sec},
+		{"a fifth of its own ttl", 5 * sec, 10 * sec, nil, 2 * sec},
+		{"a fifth of a peer's ttl, as its first watcher", 5 * sec, 10 * sec, []*peer{{ttl: 4 * sec, rank: rank{ahead: 0, complete: true}}}, 800 * ms},
+		{"a fifth of a peer's ttl, as its second watcher", 5 * sec, 10 * sec, []*peer{{ttl: 4 * sec, rank: rank{ahead: 1, complete: true}}}, 800 * ms},
+		{"third in a peer's order, so not a watcher", 5 * sec, 10 * sec, []*peer{{ttl: 4 * sec, rank: rank{ahead: 2, complete: true}}}, 2 * sec},
 		{"the shortest of all", 5 * sec, 10 * sec, []*peer{{ttl: 4 * sec, rank: rank{ahead: 1, complete: true}}, {ttl: 3 * sec, rank: rank{ahead: 1, complete: true}}, {ttl: sec, rank: rank{ahead: 3, complete: true}}}, 600 * ms},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			m := watcher(c.peers...)
+			m := memberWithPeers(c.peers...)
 			m.cfg.Heartbeat, m.cfg.TTL = c.own, c.ttl
 			assert.Equal(t, c.want, m.computeInterval())
 		})
 	}
 }
 
-// keptUp checks what is not worked out for each record against what it would be.
-func (m *Member) keptUp(t testing.TB) {
+// checkCaches checks that the member's cached values match freshly computed ones.
+func (m *Member) checkCaches(t testing.TB) {
 	dead := 0
 	for _, p := range m.detector.peers {
 		if p.expired {
@@ -337,13 +337,13 @@ func (m *Member) keptUp(t testing.TB) {
 	m.detector.expiry = before
 }
 
-func TestAPeerThatIsHeardOfNeedsNoProof(t *testing.T) {
+func TestPeerRenewalCancelsItsExpiryHeartbeat(t *testing.T) {
 	const sec = time.Second
 	p, q := &peer{ttl: 10 * sec, readAt: time.Hour, silent: 9 * sec}, &peer{ttl: 10 * sec, readAt: time.Hour, silent: 8 * sec}
-	m := watcher(p, q)
+	m := memberWithPeers(p, q)
 	require.Equal(t, time.Hour+sec, m.expiryHeartbeatDue(time.Hour+3*sec))
 	m.peerRenewed(p.id, Now{Mono: time.Hour + 500*ms})
-	require.Equal(t, time.Hour+2*sec, m.expiryHeartbeatDue(time.Hour+3*sec), "the next one is due")
+	require.Equal(t, time.Hour+2*sec, m.expiryHeartbeatDue(time.Hour+3*sec), "the next peer's expiry should be due")
 	m.peerRenewed(q.id, Now{Mono: time.Hour + 600*ms})
-	require.Equal(t, time.Hour+3*sec, m.expiryHeartbeatDue(time.Hour+3*sec), "the regular one serves")
+	require.Equal(t, time.Hour+3*sec, m.expiryHeartbeatDue(time.Hour+3*sec), "the regular heartbeat should be enough")
 }

@@ -19,19 +19,19 @@ func (p *proc) progress() lease.Progress {
 	return recorded
 }
 
-func TestPlaceholdersMakeTheWorldStateAcceptAReplacedID(t *testing.T) {
+func TestPlaceholdersMakeTheWorldStateAcceptAReplacedTopicID(t *testing.T) {
 	s, p := rangesOwner(t, Config{}, 1)
 	live, epoch := lease.TopicID{1}, p.keys[part(0)].Epoch
-	for _, id := range []lease.TopicID{live, {2}, live, {3}, live} { // the second time, placeholders are remembered
+	for _, id := range []lease.TopicID{live, {2}, live, {3}, live} { // in the second round, the world state still remembers the earlier placeholders
 		written := 0
 		for ; rules.Rejects(p.progress(), id) && written <= lease.MaxReplaced; written++ {
 			before := len(p.written)
 			for range 3 {
 				p.do(p.m.ReportPlaceholders([]Position{{Key: part(0), Epoch: epoch}}, p.clock(false)))
 			}
-			assert.Len(t, p.written, before+1, "a placeholder that is on its way is not repeated")
-			assert.Empty(t, p.m.unconfirmedPositions(part(0), epoch), "a Release would not carry it")
-			s.pass(writing + reading)
+			assert.Len(t, p.written, before+1, "a placeholder that is in flight must not be repeated")
+			assert.Empty(t, p.m.unconfirmedPositions(part(0), epoch), "a Release must not carry a placeholder")
+			s.pass(writeDelay + readDelay)
 		}
 		assert.LessOrEqual(t, written, lease.MaxReplaced)
 		p.reportID(id, 5)
@@ -41,7 +41,7 @@ func TestPlaceholdersMakeTheWorldStateAcceptAReplacedID(t *testing.T) {
 	assert.Equal(t, epoch, p.keys[part(0)].Epoch)
 }
 
-func TestAHigherOffsetOfTheDeletedTopicDoesNotConfirmTheNewOne(t *testing.T) {
+func TestRecreatedTopicIsRecordedDespiteAHigherOldOffset(t *testing.T) {
 	s, p := rangesOwner(t, Config{}, 1)
 	p.reportID(lease.TopicID{1}, 100)
 	p.do(p.m.Flush(p.clock(false)))

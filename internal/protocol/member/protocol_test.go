@@ -10,26 +10,28 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// The arithmetic of "why it is safe" in docs/contributing/protocol.md: an owner whose clock is 5 % slow has stopped before an evictor whose clock
-// is 5 % fast has counted a ttl, although both begin at the same moment of real time (the owner begins earlier).
-func TestTrustEndsBeforeAnEvictionWithClocksFivePercentOff(t *testing.T) {
+// This checks the arithmetic of "Why it is safe" in docs/contributing/protocol.md. An owner whose clock
+// is 5% slow stops before an evictor whose clock is 5% fast has counted a TTL. That holds even if both
+// start counting at the same real time, although the owner really starts earlier.
+func TestLeaseDeadlinePrecedesEvictionWithClocksFivePercentOff(t *testing.T) {
 	const slow, fast, whole = 95, 105, 100 // per cent of the true rate
 	check := func(ttl time.Duration) {
-		trust := deadlineFrom(Now{}, ttl).Mono
-		// Real time is trust/0.95 at the owner and ttl/1.05 at the evictor; both sides times 0.95 x 1.05 / 1 %.
-		require.Less(t, trust*fast*whole, ttl*slow*whole, "ttl %v", ttl)
+		deadline := deadlineFrom(Now{}, ttl).Mono
+		// In real time, the owner stops after deadline/0.95 and the evictor acts after ttl/1.05. Both
+		// sides are multiplied out to stay in integers.
+		require.Less(t, deadline*fast*whole, ttl*slow*whole, "ttl %v", ttl)
 	}
 	for ttl := lease.MinTTL; ttl <= lease.MaxTTL; ttl += time.Millisecond {
 		check(ttl)
 		check(ttl + 7*time.Nanosecond)
 	}
-	// What is left at the default: 9 s at 0.95 is 9.474 s, 10 s at 1.05 is 9.524 s.
+	// The margin at the default TTL: 9 s at a rate of 0.95 takes 9.474 s, and 10 s at 1.05 takes 9.524 s.
 	const ttl = 10 * time.Second
 	left := ttl*whole/fast - deadlineFrom(Now{}, ttl).Mono*whole/slow
 	assert.InDelta(t, 50*time.Millisecond, left, float64(time.Millisecond))
 }
 
-// §4: an Evict larger than the limit is split by its writer.
+// A writer splits an Evict that is larger than the limit (docs/contributing/protocol.md §4).
 func TestEvictsLargerThanTheLimitAreSplit(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{MaxReleaseBytes: 2 * targetSize}, want())
@@ -38,7 +40,7 @@ func TestEvictsLargerThanTheLimitAreSplit(t *testing.T) {
 		dead = append(dead, s.process(n, Config{}, want()))
 	}
 	s.pass(3 * time.Second)
-	// A single record of each is read at one moment, and nothing after it.
+	// The last record of each peer is read at the same moment, so they all expire together.
 	for _, d := range dead {
 		d.do(d.m.Flush(d.clock(false)))
 	}
@@ -54,7 +56,7 @@ func TestEvictsLargerThanTheLimitAreSplit(t *testing.T) {
 		return true
 	})
 	var sizes []int
-	for _, r := range p.of(lease.KindEvict) {
+	for _, r := range p.recordsOf(lease.KindEvict) {
 		sizes = append(sizes, len(r.Evict.Targets))
 	}
 	assert.Equal(t, []int{2, 2, 1}, sizes)

@@ -10,81 +10,81 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestHeldButNeitherWantedNorKeptIsReleasedAtOnceToThePlansSuccessor(t *testing.T) {
+func TestReconcileReleasesAnUnsubscribedPartitionAtOnce(t *testing.T) {
 	s := newScript(t)
-	p, q := pair(s)
+	p, q := balancedPair(s)
 	r := s.process("r", Config{}, want())
 	s.pass(3 * time.Second)
-	k := first(p)
-	// Handed to one that does not want it (any more).
+	k := firstRunning(p)
+	// The partition is handed to a member that does not subscribe to it.
 	p.m.own.seq++
 	s.append(lease.Record{Kind: lease.KindRelease, Instance: p.id, Seq: p.m.own.seq,
 		Release: lease.Release{Successor: r.id, Keys: []lease.ReleasedKey{{Key: k, Epoch: p.keys[k].Epoch}}}})
-	s.pass(reading)
+	s.pass(readDelay)
 	require.True(t, r.holds(k))
 	require.Empty(t, r.actions)
-	require.Len(t, r.of(lease.KindRelease), 1)
-	assert.False(t, r.of(lease.KindRelease)[0].Release.Successor.IsZero())
-	s.pass(writing + reading)
-	assert.True(t, p.hands(k) || q.hands(k))
+	require.Len(t, r.recordsOf(lease.KindRelease), 1)
+	assert.False(t, r.recordsOf(lease.KindRelease)[0].Release.Successor.IsZero())
+	s.pass(writeDelay + readDelay)
+	assert.True(t, p.delivers(k) || q.delivers(k))
 }
 
-func TestRunningButNotHeldStops(t *testing.T) {
+func TestReconcileStopsAClaimThatIsNoLongerHeld(t *testing.T) {
 	s := newScript(t)
-	p, q := pair(s)
-	k := first(p)
+	p, q := balancedPair(s)
+	k := firstRunning(p)
 	p.m.own.seq++
 	s.append(lease.Record{Kind: lease.KindRelease, Instance: p.id, Seq: p.m.own.seq,
 		Release: lease.Release{Successor: q.id, Keys: []lease.ReleasedKey{{Key: k, Epoch: p.keys[k].Epoch}}}})
-	s.pass(reading)
+	s.pass(readDelay)
 	require.True(t, p.did(Stop, k))
 	last := p.actions[len(p.actions)-1]
 	assert.Equal(t, "q ("+q.id.String()+") owns it", last.Reason)
 }
 
-func TestHeldAndWantedButNotRunningStarts(t *testing.T) {
+func TestReconcileStartsAHeldAndSubscribedPartition(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(3)))
+	p := s.process("p", Config{}, want(partitionsOfT(3)))
 	s.pass(time.Second)
-	q := s.process("q", Config{}, want(some(3)))
-	s.until(5*time.Second, "balance", func() bool { return q.runs() == 1 })
-	k := first(q)
+	q := s.process("q", Config{}, want(partitionsOfT(3)))
+	s.until(5*time.Second, "balance", func() bool { return q.numRunning() == 1 })
+	k := firstRunning(q)
 	require.Equal(t, Action{Kind: Start, Key: k, Epoch: q.keys[k].Epoch}, q.actions[0])
 	l, _ := q.lease(k)
 	assert.Equal(t, l.Epoch, q.keys[k].Epoch)
-	assert.Equal(t, 2, p.runs())
+	assert.Equal(t, 2, p.numRunning())
 }
 
-func TestAPartitionThatNobodySeesAnyMoreIsLetGo(t *testing.T) {
+func TestPartitionBeyondEveryMembersCountIsReleased(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(2)))
-	q := s.process("q", Config{}, want(some(6)))
+	p := s.process("p", Config{}, want(partitionsOfT(2)))
+	q := s.process("q", Config{}, want(partitionsOfT(6)))
 	s.pass(5 * time.Second)
-	require.Equal(t, 3, p.runs(), "what one sees all believe")
-	q.want(want(some(2)))
+	require.Equal(t, 3, p.numRunning(), "all members should use the largest partition count")
+	q.want(want(partitionsOfT(2)))
 	s.pass(5 * time.Second)
-	assert.Equal(t, 1, p.runs())
-	assert.Equal(t, 1, q.runs())
+	assert.Equal(t, 1, p.numRunning())
+	assert.Equal(t, 1, q.numRunning())
 	assert.Zero(t, p.log.World().Partitions("t")-2)
 	for k := range p.log.World().Leases() {
 		assert.Less(t, k.Partition, int32(2))
 	}
 }
 
-func TestATopicThatNobodySeesAnyMoreIsLetGoAsAWhole(t *testing.T) {
-	whole := func(n int32) lease.Interest { i := some(n); i.Whole = true; return i }
+func TestDeletedWholeTopicIsReleasedAndClaimedWhenItReturns(t *testing.T) {
+	whole := func(n int32) lease.Interest { i := partitionsOfT(n); i.Whole = true; return i }
 	s := newScript(t)
 	p := s.process("p", Config{}, want(whole(2)))
-	s.until(time.Second, "the topic", func() bool { return p.runs() == 1 })
+	s.until(time.Second, "the topic", func() bool { return p.numRunning() == 1 })
 	p.want(want(whole(0)))
-	s.until(time.Second, "nothing", func() bool { return p.runs() == 0 })
+	s.until(time.Second, "the release of the topic", func() bool { return p.numRunning() == 0 })
 	p.want(want(whole(3)))
-	s.until(time.Second, "it again", func() bool { return p.runs() == 1 })
+	s.until(time.Second, "the topic to be claimed again", func() bool { return p.numRunning() == 1 })
 }
 
-func TestTerminateFalseOfAConsumerTurnsItsKeysIntoPinnedOnesUnreadForRestartGrace(t *testing.T) {
+func TestKeptPartitionsArePinnedAndUnreadUntilTheGraceEnds(t *testing.T) {
 	s := newScript(t)
-	p, q := pair(s)
+	p, q := balancedPair(s)
 	kept := p.m.Running()
 	p.commit(kept[0], 12)
 	p.want(Wanted{Kept: kept, KeptUntil: s.now + 30*time.Second})
@@ -94,80 +94,80 @@ func TestTerminateFalseOfAConsumerTurnsItsKeysIntoPinnedOnesUnreadForRestartGrac
 	for _, k := range kept {
 		assert.True(t, p.did(Finish, k))
 		assert.True(t, p.keys[k].Unread)
-		assert.False(t, p.hands(k))
+		assert.False(t, p.delivers(k))
 	}
 	s.pass(29 * time.Second)
-	assert.Equal(t, 2, q.runs())
+	assert.Equal(t, 2, q.numRunning())
 	w, _ := q.log.World().Progress("t", kept[0].Partition)
-	assert.EqualValues(t, 12, w.Next, "flushed")
+	assert.EqualValues(t, 12, w.Next, "the committed offset should have been written")
 	until := s.now + time.Second
-	s.until(2*time.Second, "handed over", func() bool { return q.runs() == 4 })
+	s.until(2*time.Second, "handed over", func() bool { return q.numRunning() == 4 })
 	assert.Less(t, s.now, until+20*ms)
-	assert.Empty(t, p.of(lease.KindJoin)[len(p.of(lease.KindJoin))-1].Join.Pinned)
-	assert.Zero(t, p.runs())
-	assert.False(t, p.did(Drain, kept[0]), "nothing is in flight of what is unread")
+	assert.Empty(t, p.recordsOf(lease.KindJoin)[len(p.recordsOf(lease.KindJoin))-1].Join.Pinned)
+	assert.Zero(t, p.numRunning())
+	assert.False(t, p.did(Drain, kept[0]), "an unread partition has nothing to drain")
 }
 
-func TestAKeyBeginsAnewWhereAnInterestTakesOverWhatWasClaimedByHand(t *testing.T) {
+func TestClaimRestartsWhenASubscriptionReplacesAManualClaim(t *testing.T) {
 	s := newScript(t)
 	k := part(1)
-	p := s.process("p", Config{}, Wanted{Interests: []lease.Interest{some(2)}, Pinned: []lease.Key{k}})
-	s.until(time.Second, "both keys", func() bool { return p.runs() == 2 })
+	p := s.process("p", Config{}, Wanted{Interests: []lease.Interest{partitionsOfT(2)}, Pinned: []lease.Key{k}})
+	s.until(time.Second, "both partitions", func() bool { return p.numRunning() == 2 })
 	p.commit(k, 7)
 	s.pass(2 * time.Second)
 	epoch, from := p.keys[k].Epoch, len(p.actions)
-	p.want(want(some(2)))
+	p.want(want(partitionsOfT(2)))
 	assert.Equal(t, []Action{{Kind: Finish, Key: k, Epoch: epoch}, {Kind: Start, Key: k, Epoch: epoch}}, p.actions[from:])
 	assert.EqualValues(t, 7, p.done[k])
-	assert.True(t, p.hands(k))
-	p.want(Wanted{Interests: []lease.Interest{some(2)}, Pinned: []lease.Key{k}})
-	assert.Len(t, p.actions, from+4, "and back")
+	assert.True(t, p.delivers(k))
+	p.want(Wanted{Interests: []lease.Interest{partitionsOfT(2)}, Pinned: []lease.Key{k}})
+	assert.Len(t, p.actions, from+4, "the claim should restart again when it becomes manual")
 	s.pass(5 * time.Second)
 	assert.Len(t, p.actions, from+4)
-	assert.Empty(t, p.of(lease.KindRelease))
+	assert.Empty(t, p.recordsOf(lease.KindRelease))
 }
 
-func TestANewConsumerReadsWhatWasKeptForIt(t *testing.T) {
+func TestNewConsumerResumesKeptPartitions(t *testing.T) {
 	s := newScript(t)
-	p, q := pair(s)
+	p, q := balancedPair(s)
 	kept := p.m.Running()
 	p.want(Wanted{Kept: kept, KeptUntil: s.now + 30*time.Second})
 	s.pass(5 * time.Second)
-	p.want(Wanted{Interests: []lease.Interest{some(4)}})
+	p.want(Wanted{Interests: []lease.Interest{partitionsOfT(4)}})
 	for _, k := range kept {
-		assert.True(t, p.hands(k), "at once")
+		assert.True(t, p.delivers(k), "delivery should resume at once")
 		assert.False(t, p.keys[k].Unread)
 	}
 	s.pass(time.Minute)
 	assert.Equal(t, kept, p.m.Running())
-	assert.Equal(t, 2, q.runs())
+	assert.Equal(t, 2, q.numRunning())
 }
 
-func TestTheInterestsInTheWorldAndOurOwnAreComparedToo(t *testing.T) {
+func TestJoinIsWrittenUntilTheWorldStateHasTheSubscriptions(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(2)))
+	p := s.process("p", Config{}, want(partitionsOfT(2)))
 	s.pass(time.Second)
-	p.want(want(some(2)))
+	p.want(want(partitionsOfT(2)))
 	s.pass(time.Second)
-	require.Len(t, p.of(lease.KindJoin), 1, "nothing changed")
+	require.Len(t, p.recordsOf(lease.KindJoin), 1, "nothing changed")
 	p.lose = func(r *lease.Record) bool { return r.Kind == lease.KindJoin }
-	p.want(want(some(3)))
-	p.want(want(some(4)))
-	require.Len(t, p.of(lease.KindJoin), 2, "one on its way at a time")
-	s.until(3*time.Second, "void and written anew", func() bool { return len(p.of(lease.KindJoin)) == 3 })
+	p.want(want(partitionsOfT(3)))
+	p.want(want(partitionsOfT(4)))
+	require.Len(t, p.recordsOf(lease.KindJoin), 2, "only one Join may be in flight")
+	s.until(3*time.Second, "the lost Join to be written again", func() bool { return len(p.recordsOf(lease.KindJoin)) == 3 })
 	p.lose = nil
 	s.pass(3 * time.Second)
 	assert.EqualValues(t, 4, p.log.World().Instance(p.id).Interests[0].Topics[0].Partitions)
-	assert.Equal(t, 4, p.runs())
+	assert.Equal(t, 4, p.numRunning())
 }
 
-func TestAnInstanceThatReadsItsOwnEndStopsEverything(t *testing.T) {
+func TestEvictedMemberStopsAllClaims(t *testing.T) {
 	s := newScript(t)
-	p, q := pair(s)
+	p, q := balancedPair(s)
 	keys := p.m.Running()
 	s.append(lease.Record{Kind: lease.KindEvict, Instance: q.id, Seq: q.m.own.seq + 1,
 		Evict: lease.Evict{Targets: []lease.Target{{Instance: p.id, Renewed: p.log.World().Instance(p.id).Renewed}}}})
-	s.pass(reading)
+	s.pass(readDelay)
 	require.True(t, p.ended)
 	assert.Equal(t, []Notice{{Kind: Rejoining, Other: q.id}}, p.notices)
 	for _, k := range keys {
@@ -179,73 +179,73 @@ func TestAnInstanceThatReadsItsOwnEndStopsEverything(t *testing.T) {
 	assert.Equal(t, Output{Wake: Never}, p.m.Step(nil, p.clock(false)))
 }
 
-func TestAnInstanceThatReadsAValidBaseStopsEverything(t *testing.T) {
+func TestValidBaseStopsAllClaims(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.pass(time.Second)
 	s.append(lease.Record{Kind: lease.KindBase, Base: lease.Base{Seen: int64(len(s.log) - 1)}})
-	s.pass(reading)
+	s.pass(readDelay)
 	assert.True(t, p.ended)
 	assert.True(t, p.did(Stop, part(0)))
 }
 
-func TestABaseBeforeItsJoinEndsNobody(t *testing.T) {
+func TestBaseBeforeTheJoinDoesNotEndTheMember(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.append(lease.Record{Kind: lease.KindBase, Base: lease.Base{Seen: -1}})
 	s.pass(time.Second)
 	assert.False(t, p.ended)
-	assert.Equal(t, 1, p.runs())
+	assert.Equal(t, 1, p.numRunning())
 }
 
-func TestAMemberThatReadsANewerVersionEndsItsClaimsAndReportsIt(t *testing.T) {
+func TestNewerWireVersionEndsClaimsAndReportsUpgradeNeeded(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	q := s.process("q", Config{}, want())
 	s.pass(time.Second)
 	k := part(0)
 	p.commit(k, 3)
 	s.append(lease.Record{Kind: lease.KindNewer, Version: 3, Instance: q.id, Seq: q.m.own.seq + 1})
-	s.pass(reading)
+	s.pass(readDelay)
 	assert.True(t, p.has(UpgradeNeeded))
 	assert.True(t, p.ended)
 	assert.True(t, p.did(Stop, k))
-	require.Len(t, p.of(lease.KindLeave), 1, "its keys are free at once")
-	assert.Equal(t, []int64{3}, p.of(lease.KindLeave)[0].Release.Keys[0].Next)
+	require.Len(t, p.recordsOf(lease.KindLeave), 1, "a Leave should free its partitions at once")
+	assert.Equal(t, []int64{3}, p.recordsOf(lease.KindLeave)[0].Release.Keys[0].Next)
 }
 
-func TestASeekIsWrittenOnceAndAgainIfVoid(t *testing.T) {
+func TestLostSeekIsWrittenAgainUnlessSuperseded(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.pass(time.Second)
 	e := p.keys[part(0)].Epoch
 	p.lose = func(r *lease.Record) bool { return r.Kind == lease.KindDirective }
 	p.do(p.m.Seek(part(0), lease.TopicID{}, 5, e, p.clock(false)))
 	p.do(p.m.Seek(part(0), lease.TopicID{}, 6, e, p.clock(false)))
-	require.Len(t, p.of(lease.KindDirective), 2)
-	s.until(3*time.Second, "written anew", func() bool { return len(p.of(lease.KindDirective)) == 3 })
-	assert.EqualValues(t, 6, p.of(lease.KindDirective)[2].Directive.Next, "only the newest for the key")
+	require.Len(t, p.recordsOf(lease.KindDirective), 2)
+	s.until(3*time.Second, "the Seek to be written again", func() bool { return len(p.recordsOf(lease.KindDirective)) == 3 })
+	assert.EqualValues(t, 6, p.recordsOf(lease.KindDirective)[2].Directive.Next, "only the partition's newest Seek is repeated")
 	p.lose = nil
 	s.pass(5 * time.Second)
-	require.Len(t, p.of(lease.KindDirective), 4)
+	require.Len(t, p.recordsOf(lease.KindDirective), 4)
 	w, _ := p.log.World().Progress("t", 0)
 	assert.EqualValues(t, 6, w.Next)
 	assert.Empty(t, p.m.seeks)
 
-	// One that names an epoch that is over is not wanted any more.
+	// A lost Seek is not repeated if it names an epoch that has ended.
 	e = p.keys[part(0)].Epoch
 	p.lose = func(r *lease.Record) bool { return r.Kind == lease.KindDirective && r.Directive.Epoch == e }
 	p.do(p.m.Seek(part(0), lease.TopicID{}, 7, e, p.clock(false)))
 	p.do(p.m.Seek(lease.Key{Topic: "t", Partition: lease.WholeTopic}, lease.TopicID{}, 8, lease.NoEpoch, p.clock(false)))
 	s.pass(5 * time.Second)
 	assert.Empty(t, p.m.seeks)
-	assert.Len(t, p.of(lease.KindDirective), 6)
+	assert.Len(t, p.recordsOf(lease.KindDirective), 6)
 }
 
-func TestASeekDuringAHandOverKeepsTheKeyGatedUntilTheReleaseIsKnown(t *testing.T) {
+func TestSeekDuringHandoverBlocksDeliveryUntilTheReleaseResolves(t *testing.T) {
 	s := newScript(t)
-	p, _ := pair(s)
-	k := first(p)
+	p, _ := balancedPair(s)
+	k := firstRunning(p)
 	p.silent = true
 	p.do(p.m.ReleaseStalled(k, p.keys[k].Epoch, p.clock(false)))
 	require.Len(t, p.held, 1)
@@ -254,48 +254,48 @@ func TestASeekDuringAHandOverKeepsTheKeyGatedUntilTheReleaseIsKnown(t *testing.T
 	o.do(o.m.Seek(k, lease.TopicID{}, 1, lease.NoEpoch, o.clock(false)))
 	s.pass(10 * ms)
 	require.True(t, p.did(Stop, k))
-	require.False(t, p.hands(k))
+	require.False(t, p.delivers(k))
 	p.release()
 	s.pass(10 * ms)
-	assert.True(t, p.hands(k), "the Release named the old epoch and did nothing")
+	assert.True(t, p.delivers(k), "the Release named the old epoch and did nothing")
 }
 
-func TestWhatTheWorldWillNotTakeIsNotWrittenInALoop(t *testing.T) {
+func TestRefusedJoinIsNotRetriedInALoop(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want())
 	s.pass(time.Second)
-	i := some(1)
+	i := partitionsOfT(1)
 	for n := range 70_000 {
 		i.Topics = append(i.Topics, lease.TopicInterest{Topic: string(rune(n + 100)), Partitions: 1})
 	}
 	p.want(want(i))
 	s.pass(time.Minute)
 	if p.log.World().Instance(p.id).Interests != nil {
-		t.Skip("within the limits of the world")
+		t.Skip("the Join is within the limits of the world state")
 	}
-	assert.Len(t, p.of(lease.KindJoin), 2)
+	assert.Len(t, p.recordsOf(lease.KindJoin), 2)
 	assert.True(t, p.has(JoinRefused))
-	p.want(want(some(1)))
+	p.want(want(partitionsOfT(1)))
 	s.pass(time.Second)
-	assert.Equal(t, 1, p.runs())
+	assert.Equal(t, 1, p.numRunning())
 }
 
-func TestAFirstJoinThatIsTooLargeIsTriedAgainWhenSomethingElseIsWanted(t *testing.T) {
+func TestOversizedFirstJoinIsRetriedWhenSubscriptionsChange(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(9)))
+	p := s.process("p", Config{}, want(partitionsOfT(9)))
 	s.flights = nil // the broker refuses it
 	p.do(p.m.Rejected(1, p.clock(false)))
 	s.pass(time.Minute)
 	require.Len(t, p.written, 1)
 	require.True(t, p.has(JoinRefused))
-	p.want(want(some(1)))
+	p.want(want(partitionsOfT(1)))
 	require.Len(t, p.written, 2)
-	assert.EqualValues(t, 1, p.written[1].Seq, "only seq 1 makes an instance")
+	assert.EqualValues(t, 1, p.written[1].Seq, "only a Join with seq 1 creates an instance")
 	s.pass(time.Second)
-	assert.Equal(t, 1, p.runs())
+	assert.Equal(t, 1, p.numRunning())
 }
 
-func TestASeekThatNamesAnEpochDoesNotReplaceOneThatCountsUnderAny(t *testing.T) {
+func TestSeekWithAnEpochDoesNotSupersedeOneWithout(t *testing.T) {
 	any, ours := lease.Directive{Key: part(0), Epoch: lease.NoEpoch}, lease.Directive{Key: part(0), Epoch: 7}
 	elsewhere, newer := lease.Directive{Key: part(1), Epoch: lease.NoEpoch}, lease.Directive{Key: part(0), Epoch: 9}
 	for _, c := range []struct {
@@ -309,7 +309,7 @@ func TestASeekThatNamesAnEpochDoesNotReplaceOneThatCountsUnderAny(t *testing.T) 
 	}
 
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.pass(time.Second)
 	p.lose = func(r *lease.Record) bool { return r.Kind == lease.KindDirective }
 	p.do(p.m.Seek(part(0), lease.TopicID{}, 5, lease.NoEpoch, p.clock(false)))
@@ -317,6 +317,6 @@ func TestASeekThatNamesAnEpochDoesNotReplaceOneThatCountsUnderAny(t *testing.T) 
 	p.lose = nil
 	s.pass(5 * time.Second)
 	w, _ := p.log.World().Progress("t", 0)
-	assert.EqualValues(t, 5, w.Next, "both were lost; the one under our epoch went out with the other, which gave it a new epoch")
+	assert.EqualValues(t, 5, w.Next, "both Seeks were lost and repeated together; the first changed the epoch, so the second had no effect")
 	assert.Empty(t, p.m.seeks)
 }

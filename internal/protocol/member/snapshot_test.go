@@ -19,11 +19,11 @@ func announcements(p *proc) (at []time.Duration) {
 	return at
 }
 
-func TestTheFirstLiveInstanceInRendezvousOrderOfTheGroupAnnouncesASnapshotTheNextAHeartbeatLater(t *testing.T) {
+func TestSnapshotIsAnnouncedInRendezvousOrderAHeartbeatApart(t *testing.T) {
 	s := newScript(t)
 	var ps []*proc
 	for _, n := range []string{"p1", "p2", "p3"} {
-		ps = append(ps, s.process(n, Config{Group: "g"}, want(some(1))))
+		ps = append(ps, s.process(n, Config{Group: "g"}, want(partitionsOfT(1))))
 	}
 	s.pass(5 * time.Second)
 	for _, p := range ps {
@@ -32,14 +32,14 @@ func TestTheFirstLiveInstanceInRendezvousOrderOfTheGroupAnnouncesASnapshotTheNex
 	order := rendezvous([]byte("g"), ps)
 	s.append(lease.Record{Kind: lease.KindProbe, Probe: lease.Probe{Nonce: 1, WantsBase: true}})
 	asked := s.now
-	// The first announces, but no Snapshot comes.
+	// The first member announces a snapshot, but never writes it.
 	s.until(3*time.Second, "an announcement", func() bool { return len(announcements(order[0])) == 1 })
 	require.Empty(t, announcements(order[1]))
 	require.Empty(t, announcements(order[2]))
-	s.until(6*time.Second, "the second", func() bool { return len(announcements(order[1])) == 1 })
+	s.until(6*time.Second, "the second member's announcement", func() bool { return len(announcements(order[1])) == 1 })
 	assert.GreaterOrEqual(t, s.now-asked, 2*time.Second)
 	assert.Empty(t, announcements(order[2]))
-	assert.Len(t, announcements(order[0]), 1, "not in each heartbeat")
+	assert.Len(t, announcements(order[0]), 1, "the announcement must not be repeated in every heartbeat")
 	records := order[0].log.TakeSnapshot()
 	require.NotEmpty(t, records)
 	assert.Equal(t, lease.KindSnapshot, records[0].Kind)
@@ -54,7 +54,7 @@ func TestAJoinProposesATokenBase(t *testing.T) {
 	assert.Equal(t, (seen+1)<<20, q.written[0].Join.TokenBase)
 }
 
-func TestNobodyWritesAboveTheLowestVersionOfTheJoined(t *testing.T) {
+func TestRecordsUseWireVersion2AndJoinStatesTheFeatureLevel(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want())
 	s.pass(5 * time.Second)

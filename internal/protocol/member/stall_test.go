@@ -10,19 +10,19 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestAWithdrawnMemberKeepsOnlyItsStalledKeys(t *testing.T) {
+func TestWithdrawnMemberKeepsOnlyItsStalledPartitions(t *testing.T) {
 	s := newScript(t)
-	p, q := s.process("p", Config{}, want(some(4))), s.process("q", Config{}, want(some(4)))
+	p, q := s.process("p", Config{}, want(partitionsOfT(4))), s.process("q", Config{}, want(partitionsOfT(4)))
 	s.pass(10 * time.Second)
 	stalled := p.m.Running()[0]
-	w := want(some(4))
+	w := want(partitionsOfT(4))
 	w.Withdrawn, w.Stalled = []int{0}, []lease.Key{stalled, q.m.Running()[0]}
 	p.want(w)
 	s.pass(10 * time.Second)
 	assert.Equal(t, []lease.Key{stalled}, p.m.Running())
-	assert.Equal(t, []lease.Key{stalled}, p.m.self().Pinned, "only a held key is pinned")
+	assert.Equal(t, []lease.Key{stalled}, p.m.self().Pinned, "only a held partition is pinned")
 	assert.False(t, p.did(Drain, stalled))
-	assert.Equal(t, 3, q.runs())
+	assert.Equal(t, 3, q.numRunning())
 	assert.True(t, p.m.OthersSubscribe([]string{"t"}))
 	assert.False(t, p.m.OthersSubscribe([]string{"u"}))
 	assert.False(t, q.m.OthersSubscribe([]string{"t"}))
@@ -30,28 +30,28 @@ func TestAWithdrawnMemberKeepsOnlyItsStalledKeys(t *testing.T) {
 	w.Stalled = nil
 	p.want(w)
 	s.pass(10 * time.Second)
-	assert.Zero(t, p.runs())
+	assert.Zero(t, p.numRunning())
 
-	p.want(want(some(4)))
+	p.want(want(partitionsOfT(4)))
 	s.pass(10 * time.Second)
-	assert.Equal(t, 2, p.runs())
+	assert.Equal(t, 2, p.numRunning())
 }
 
-func TestAWithdrawnMemberKeepsWhatNoOtherWants(t *testing.T) {
+func TestWithdrawnMemberKeepsPartitionsWithNoOtherSubscriber(t *testing.T) {
 	s := newScript(t)
-	w := want(some(4))
+	w := want(partitionsOfT(4))
 	p := s.process("p", Config{}, w)
 	s.pass(time.Second)
 	w.Withdrawn = []int{0}
 	p.want(w)
 	s.pass(10 * time.Second)
-	assert.Equal(t, 4, p.runs())
+	assert.Equal(t, 4, p.numRunning())
 }
 
-func TestStalledKeysCountTowardsTheMaximum(t *testing.T) {
+func TestStalledPartitionsCountTowardsTheMaximum(t *testing.T) {
 	for most, announced := range map[int32][]int32{0: {0}, 1: nil, 2: {1}} {
 		s := newScript(t)
-		w := want(some(4))
+		w := want(partitionsOfT(4))
 		w.Interests[0].Max = most
 		p := s.process("p", Config{}, w)
 		s.pass(time.Second)
@@ -68,16 +68,16 @@ func TestStalledKeysCountTowardsTheMaximum(t *testing.T) {
 	}
 }
 
-func TestAStalledKeyCallsItsHandoverOffAtOnce(t *testing.T) {
+func TestStalledPartitionCancelsItsHandoverAtOnce(t *testing.T) {
 	s := newScript(t)
-	w := want(some(2))
+	w := want(partitionsOfT(2))
 	p := s.process("p", Config{}, w)
-	p.slow = true
+	p.manualDrain = true
 	s.pass(time.Second)
 	s.process("q", Config{}, w)
 	s.pass(3 * time.Second)
-	require.NotEqual(t, p.hands(part(0)), p.hands(part(1)), "one is draining")
+	require.NotEqual(t, p.delivers(part(0)), p.delivers(part(1)), "one partition should be draining")
 	w.Stalled = p.m.Running()
 	p.want(w)
-	assert.True(t, p.hands(part(0)) && p.hands(part(1)))
+	assert.True(t, p.delivers(part(0)) && p.delivers(part(1)))
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
-func TestWhoIsDeafOrLeavesClaimsNothing(t *testing.T) {
-	byHand := Wanted{Pinned: []lease.Key{part(7)}}
+func TestNoClaimWhileReadBackIsOverdueOrMemberIsLeaving(t *testing.T) {
+	manual := Wanted{Pinned: []lease.Key{part(7)}}
 	s := newScript(t)
 	p := s.process("p", Config{}, want())
 	s.pass(time.Second)
@@ -25,23 +25,23 @@ func TestWhoIsDeafOrLeavesClaimsNothing(t *testing.T) {
 	p.lose = func(r *lease.Record) bool { return r.Kind == lease.KindHeartbeat }
 	s.pass(5 * time.Second)
 	require.True(t, p.has(ReadBackOverdue))
-	p.want(byHand)
-	s.append(lease.Record{Kind: lease.Foreign}) // it hears, but nothing of its own
+	p.want(manual)
+	s.append(lease.Record{Kind: lease.Foreign}) // it reads a record, but none of its own
 	s.pass(time.Second)
-	assert.Empty(t, p.of(lease.KindClaim))
+	assert.Empty(t, p.recordsOf(lease.KindClaim))
 
-	q := s.process("q", Config{}, want(some(1)))
-	s.until(5*time.Second, "a key", func() bool { return q.hands(part(0)) })
-	q.slow = true
+	q := s.process("q", Config{}, want(partitionsOfT(1)))
+	s.until(5*time.Second, "q to deliver the partition", func() bool { return q.delivers(part(0)) })
+	q.manualDrain = true
 	q.leave(false, 0)
-	n = len(q.of(lease.KindClaim))
-	q.want(byHand)
+	n = len(q.recordsOf(lease.KindClaim))
+	q.want(manual)
 	s.pass(time.Second)
 	require.False(t, q.left)
-	assert.Len(t, q.of(lease.KindClaim), n)
+	assert.Len(t, q.recordsOf(lease.KindClaim), n)
 }
 
-func TestAfterARefusalNothingIsWrittenAnewForAnInterval(t *testing.T) {
+func TestRejectedClaimOrReleaseIsRetriedAfterAnInterval(t *testing.T) {
 	for _, kind := range []lease.Kind{lease.KindClaim, lease.KindRelease} {
 		s := newScript(t)
 		p := s.process("p", Config{}, want())
@@ -52,45 +52,45 @@ func TestAfterARefusalNothingIsWrittenAnewForAnInterval(t *testing.T) {
 		if kind == lease.KindRelease {
 			p.want(want())
 		}
-		s.until(time.Second, "the record", func() bool { return len(p.of(kind)) == 1 })
+		s.until(time.Second, "the first attempt", func() bool { return len(p.recordsOf(kind)) == 1 })
 		refused := s.now
-		for _, r := range p.of(kind) {
+		for _, r := range p.recordsOf(kind) {
 			p.do(p.m.Rejected(r.Seq, p.clock(false)))
 		}
-		for range 5 { // what else it reads is no reason
+		for range 5 { // reading other records must not cause an earlier retry
 			s.append(lease.Record{Kind: lease.KindJoin, Instance: instance("o" + string(rune('0'+len(s.log)))), Seq: 1, Join: lease.Join{Client: "o", TTL: time.Minute}})
 			s.pass(100 * ms)
 		}
-		require.Len(t, p.of(kind), 1)
+		require.Len(t, p.recordsOf(kind), 1)
 		p.lose = nil
 		s.pass(2 * time.Second)
-		require.Len(t, p.of(kind), 2)
-		assert.Equal(t, refused+2*time.Second, p.when(kind)[1])
+		require.Len(t, p.recordsOf(kind), 2)
+		assert.Equal(t, refused+2*time.Second, p.timesOf(kind)[1])
 	}
 }
 
-func TestAReleaseOfWhoLeavesThatIsRefusedIsWrittenAnewAfterAnInterval(t *testing.T) {
+func TestRejectedReleaseDuringLeaveIsRetriedAfterAnInterval(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(2)))
+	p := s.process("p", Config{}, want(partitionsOfT(2)))
 	s.pass(3 * time.Second)
 	p.lose = func(r *lease.Record) bool { return r.Kind == lease.KindRelease }
 	p.leave(false, 0)
-	s.until(time.Second, "the release", func() bool { return len(p.of(lease.KindRelease)) == 1 })
+	s.until(time.Second, "the first Release", func() bool { return len(p.recordsOf(lease.KindRelease)) == 1 })
 	p.lose = nil
 	refused := s.now
-	p.do(p.m.Rejected(p.of(lease.KindRelease)[0].Seq, p.clock(false)))
-	s.until(10*time.Second, "another", func() bool { return len(p.of(lease.KindRelease)) == 2 })
-	assert.Equal(t, refused+2*time.Second, p.when(lease.KindRelease)[1])
-	s.until(time.Second, "the end", func() bool { return p.left })
+	p.do(p.m.Rejected(p.recordsOf(lease.KindRelease)[0].Seq, p.clock(false)))
+	s.until(10*time.Second, "a second Release", func() bool { return len(p.recordsOf(lease.KindRelease)) == 2 })
+	assert.Equal(t, refused+2*time.Second, p.timesOf(lease.KindRelease)[1])
+	s.until(time.Second, "p to leave", func() bool { return p.left })
 }
 
-func TestAClaimNamesEachKeyOnceInOrder(t *testing.T) {
+func TestClaimListsEachPartitionOnceInOrder(t *testing.T) {
 	s := newScript(t)
-	greedy := some(8)
+	greedy := partitionsOfT(8)
 	greedy.Greedy = true
 	s.process("p", Config{}, Wanted{Interests: []lease.Interest{greedy}, Pinned: []lease.Key{part(12), part(11), {Topic: "s", Partition: 3}}})
 	s.pass(20 * ms)
-	claims := s.procs[0].of(lease.KindClaim)
+	claims := s.procs[0].recordsOf(lease.KindClaim)
 	require.Len(t, claims, 1)
 	want := []lease.Key{{Topic: "s", Partition: 3}}
 	for p := range int32(8) {
@@ -99,34 +99,35 @@ func TestAClaimNamesEachKeyOnceInOrder(t *testing.T) {
 	assert.Equal(t, append(want, part(11), part(12)), claims[0].Claim.Keys)
 }
 
-func TestTheLastRunsKeysAreClaimedOnce(t *testing.T) {
+func TestRestartedMemberClaimsItsParkedPartitionsOnce(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p1", Config{Client: "c"}, Wanted{Interests: []lease.Interest{some(4)}, Pinned: []lease.Key{part(7)}})
+	p := s.process("p1", Config{Client: "c"}, Wanted{Interests: []lease.Interest{partitionsOfT(4)}, Pinned: []lease.Key{part(7)}})
 	s.pass(3 * time.Second)
 	p.leave(true, time.Minute)
 	s.until(time.Second, "parking", func() bool { return p.left })
-	next := s.process("p2", Config{Client: "c"}, Wanted{Interests: []lease.Interest{some(4)}, Pinned: []lease.Key{part(7)}})
+	next := s.process("p2", Config{Client: "c"}, Wanted{Interests: []lease.Interest{partitionsOfT(4)}, Pinned: []lease.Key{part(7)}})
 	s.pass(20 * ms)
-	claims := next.of(lease.KindClaim)
+	claims := next.recordsOf(lease.KindClaim)
 	require.Len(t, claims, 1)
 	assert.Equal(t, []lease.Key{part(0), part(1), part(2), part(3), part(7)}, claims[0].Claim.Keys)
 }
 
-// 4 KiB are 15 keys of 273 bytes.
-func TestTheNameOfATopicCountsInTheSizeOfAClaim(t *testing.T) {
+// A record of 4 KiB holds 15 keys of 273 bytes each.
+func TestClaimSizeIncludesTheTopicName(t *testing.T) {
 	s := newScript(t)
 	name := strings.Repeat("n", 249)
 	p := s.process("p", Config{MaxReleaseBytes: minRecordSize}, want(lease.Interest{Topics: []lease.TopicInterest{{Topic: name, Partitions: 40}}}))
 	s.pass(time.Second)
 	var sizes []int
-	for _, r := range p.of(lease.KindClaim) {
+	for _, r := range p.recordsOf(lease.KindClaim) {
 		sizes = append(sizes, len(r.Claim.Keys))
 	}
 	assert.Equal(t, []int{15, 15, 10}, sizes)
 }
 
-// Whoever comes fifth in the order waits four turns, whatever it reads meanwhile.
-func TestATurnIsWaitedForThoughSomethingElseHappens(t *testing.T) {
+// Each candidate for a free partition waits one turn for each candidate ahead of it, however often it
+// reconciles meanwhile. The fifth waits four turns.
+func TestClaimWaitsForItsTurnDespiteOtherEvents(t *testing.T) {
 	s := newScript(t)
 	var ps []*proc
 	for _, n := range []string{"p1", "p2", "p3", "p4", "p5"} {
@@ -134,10 +135,10 @@ func TestATurnIsWaitedForThoughSomethingElseHappens(t *testing.T) {
 	}
 	s.pass(3 * time.Second)
 	for _, p := range ps {
-		p.want(want(some(1)))
+		p.want(want(partitionsOfT(1)))
 		p.lose = func(r *lease.Record) bool { return r.Kind == lease.KindClaim }
 	}
-	s.pass(writing + reading)
+	s.pass(writeDelay + readDelay)
 	seen := s.now
 	plan := policy.Compute(ps[0].log.World())
 	for range 50 {
@@ -151,29 +152,30 @@ func TestATurnIsWaitedForThoughSomethingElseHappens(t *testing.T) {
 		id, _ := plan.Claimant(part(0), turn)
 		for _, p := range ps {
 			if p.id == id {
-				require.NotEmpty(t, p.when(lease.KindClaim), turn)
-				assert.InDelta(t, time.Duration(turn)*minTurn, p.when(lease.KindClaim)[0]-seen, float64(10*ms), "turn %d", turn)
+				require.NotEmpty(t, p.timesOf(lease.KindClaim), turn)
+				assert.InDelta(t, time.Duration(turn)*minTurn, p.timesOf(lease.KindClaim)[0]-seen, float64(10*ms), "turn %d", turn)
 			}
 		}
 	}
 }
 
-// Keys that it holds, and those that it has asked for, count in an interest's maximum; one that is claimed by hand does not.
-func TestWhatIsHeldCountsInTheMaximumWhatIsClaimedByHandDoesNot(t *testing.T) {
+// Partitions that a member holds or has requested count towards a subscription's maximum. A manually
+// claimed partition does not.
+func TestMaximumCountsHeldPartitionsButNotManualClaims(t *testing.T) {
 	s := newScript(t)
-	i, other := some(8), some(8)
-	i.Max, i.Weight, other.Weight = 3, 1, 3 // the plan gives the other 6 of 8
+	i, other := partitionsOfT(8), partitionsOfT(8)
+	i.Max, i.Weight, other.Weight = 3, 1, 3 // the other member is assigned 6 of the 8
 	p := s.process("p", Config{}, want())
 	dead := s.process("dead", Config{}, want(other))
 	dead.lose = func(r *lease.Record) bool { return r.Kind == lease.KindClaim }
-	s.pass(writing + reading)
+	s.pass(writeDelay + readDelay)
 	dead.crashed = true
 	p.want(Wanted{Interests: []lease.Interest{i}, Pinned: []lease.Key{part(7)}})
-	s.pass(5 * time.Second) // all turns are over, and nobody is evicted yet
+	s.pass(5 * time.Second) // all turns are over, and no member has been evicted yet
 	require.True(t, p.holds(part(7)))
 	assert.Len(t, p.keys, 4)
 	asked := map[lease.Key]bool{}
-	for _, c := range p.of(lease.KindClaim) {
+	for _, c := range p.recordsOf(lease.KindClaim) {
 		for _, k := range c.Claim.Keys {
 			assert.False(t, asked[k], k)
 			asked[k] = true
@@ -182,24 +184,24 @@ func TestWhatIsHeldCountsInTheMaximumWhatIsClaimedByHandDoesNot(t *testing.T) {
 	assert.Len(t, asked, 4)
 }
 
-// A maximum is that of the interest which covers a key, whichever that is.
-func TestEachInterestHasItsOwnMaximum(t *testing.T) {
+// A partition counts only towards the maximum of the subscription that covers it.
+func TestEachSubscriptionHasItsOwnMaximum(t *testing.T) {
 	s := newScript(t)
-	first, second := lease.Interest{Topics: []lease.TopicInterest{{Topic: "s", Partitions: 4}}, Greedy: true}, some(8)
+	first, second := lease.Interest{Topics: []lease.TopicInterest{{Topic: "s", Partitions: 4}}, Greedy: true}, partitionsOfT(8)
 	second.Max, second.Greedy = 3, true
 	p := s.process("p", Config{}, want(first, second))
 	s.pass(20 * ms)
-	claims := p.of(lease.KindClaim)
+	claims := p.recordsOf(lease.KindClaim)
 	require.Len(t, claims, 1)
-	of := map[string]int{}
+	perTopic := map[string]int{}
 	for _, k := range claims[0].Claim.Keys {
-		of[k.Topic]++
+		perTopic[k.Topic]++
 	}
-	assert.Equal(t, map[string]int{"s": 4, "t": 3}, of)
+	assert.Equal(t, map[string]int{"s": 4, "t": 3}, perTopic)
 }
 
-func TestPartitionsOfAParkedRunMayBecomeAWholeTopicAndAWholeTopicPartitions(t *testing.T) {
-	whole := some(3)
+func TestRestartCanSwitchBetweenWholeTopicAndPartitions(t *testing.T) {
+	whole := partitionsOfT(3)
 	whole.Whole = true
 	all := lease.Key{Topic: "t", Partition: lease.WholeTopic}
 	for _, c := range []struct {
@@ -207,9 +209,9 @@ func TestPartitionsOfAParkedRunMayBecomeAWholeTopicAndAWholeTopicPartitions(t *t
 		before, after lease.Interest
 		keys          []lease.Key
 	}{
-		{"a whole topic", some(3), whole, []lease.Key{all}},
-		{"partitions", whole, some(3), []lease.Key{part(0), part(1), part(2)}},
-		{"the same", some(3), some(3), []lease.Key{part(0), part(1), part(2)}},
+		{"partitions to whole topic", partitionsOfT(3), whole, []lease.Key{all}},
+		{"whole topic to partitions", whole, partitionsOfT(3), []lease.Key{part(0), part(1), part(2)}},
+		{"unchanged", partitionsOfT(3), partitionsOfT(3), []lease.Key{part(0), part(1), part(2)}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := newScript(t)
@@ -220,14 +222,14 @@ func TestPartitionsOfAParkedRunMayBecomeAWholeTopicAndAWholeTopicPartitions(t *t
 			next := s.process("p2", Config{Client: "c"}, want(c.after))
 			s.pass(time.Second)
 			assert.Equal(t, c.keys, next.m.Running())
-			require.Len(t, next.of(lease.KindClaim), 1)
-			assert.Equal(t, c.keys, next.of(lease.KindClaim)[0].Claim.Keys)
+			require.Len(t, next.recordsOf(lease.KindClaim), 1)
+			assert.Equal(t, c.keys, next.recordsOf(lease.KindClaim)[0].Claim.Keys)
 		})
 	}
 }
 
-func TestARefusedKeyIsAskedForAgainAfterASecond(t *testing.T) {
-	m := watcher()
+func TestRefusedClaimIsRetriedAfterOneSecond(t *testing.T) {
+	m := memberWithPeers()
 	m.claims.dueAt = Never
 	m.claimRefused(part(1), lease.TooMany)
 	m.now += time.Second - 1
@@ -237,21 +239,21 @@ func TestARefusedKeyIsAskedForAgainAfterASecond(t *testing.T) {
 	assert.True(t, m.mayClaim(part(1)))
 }
 
-func TestHeartbeatsOnTheirWayAreBounded(t *testing.T) {
+func TestHeartbeatsSlowDownWhenManyAreNotReadBack(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.pass(3 * time.Second)
 	s.outage = true
-	at := len(p.when(lease.KindHeartbeat))
+	at := len(p.timesOf(lease.KindHeartbeat))
 	s.pass(10 * time.Minute)
-	times := p.when(lease.KindHeartbeat)[at:]
+	times := p.timesOf(lease.KindHeartbeat)[at:]
 	var gaps []time.Duration
 	for i := 1; i < len(times); i++ {
 		gaps = append(gaps, times[i]-times[i-1])
 	}
-	slow := slices.IndexFunc(gaps, func(d time.Duration) bool { return d > 3*time.Second })
-	assert.Equal(t, 31, slow, "32 at the pace of heartbeats")
-	for _, d := range gaps[slow:] {
-		assert.Equal(t, 10*time.Second, d, "then one a ttl")
+	firstSlow := slices.IndexFunc(gaps, func(d time.Duration) bool { return d > 3*time.Second })
+	assert.Equal(t, 31, firstSlow, "the first 32 heartbeats come at the usual interval")
+	for _, d := range gaps[firstSlow:] {
+		assert.Equal(t, 10*time.Second, d, "later heartbeats come once per TTL")
 	}
 }

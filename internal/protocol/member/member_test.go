@@ -11,22 +11,22 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
-func TestWhatIsNotSetHasItsDefaultAndATTLItsBounds(t *testing.T) {
+func TestConfigAppliesDefaultsAndClampsTheTTL(t *testing.T) {
 	for given, want := range map[time.Duration]time.Duration{
 		0: 10 * time.Second, -1: 10 * time.Second, 1: lease.MinTTL, lease.MinTTL: lease.MinTTL, 20 * time.Second: 20 * time.Second, 1000 * time.Hour: lease.MaxTTL,
 	} {
-		m := New(Config{TTL: given}, alone(), Now{})
+		m := New(Config{TTL: given}, emptyShared(), Now{})
 		assert.Equal(t, want, m.cfg.TTL, given)
 		assert.Equal(t, 2*time.Second, m.cfg.Heartbeat)
 		assert.Equal(t, time.Second, m.cfg.CommitInterval)
 		assert.Equal(t, 512<<10, m.own.maxSize)
 	}
-	m := New(Config{Heartbeat: 3, CommitInterval: 4, MaxReleaseBytes: 5}, alone(), Now{})
+	m := New(Config{Heartbeat: 3, CommitInterval: 4, MaxReleaseBytes: 5}, emptyShared(), Now{})
 	assert.True(t, m.cfg.Heartbeat == 3 && m.cfg.CommitInterval == 4 && m.own.maxSize == 5)
 }
 
-// Callers read the clock before they take the lock: a call may bring an older time than the one before.
-func TestAClockThatStepsBackStandsStill(t *testing.T) {
+// Callers read the clock before they take the lock, so a call may pass an earlier time than the previous call.
+func TestCallWithAnEarlierTimeUsesTheLatestTime(t *testing.T) {
 	m, log, now := settledMember(t, 1)
 	at := m.now
 	back := now
@@ -47,7 +47,7 @@ func TestAClockThatStepsBackStandsStill(t *testing.T) {
 	assert.Equal(t, at, m.own.sent[len(m.own.sent)-1].started.Mono)
 }
 
-func TestWhileReleasesLingerATickIsWantedAtOnce(t *testing.T) {
+func TestDeferredReleaseRequestsAnImmediateTick(t *testing.T) {
 	m, _, now := settledMember(t, 1)
 	require.Greater(t, m.nextWake(), m.now)
 	m.claims.deferRelease = true
@@ -55,33 +55,33 @@ func TestWhileReleasesLingerATickIsWantedAtOnce(t *testing.T) {
 	assert.Greater(t, m.Tick(now).Wake, m.now)
 }
 
-func TestHearingAgainWhatWasWrittenEndsDeafness(t *testing.T) {
-	for seq, deaf := range map[uint64]uint64{4: 5, 5: 0, 6: 0} {
-		m := watcher()
+func TestReadBackOfTheOverdueOrALaterRecordClearsOverdue(t *testing.T) {
+	for seq, overdue := range map[uint64]uint64{4: 5, 5: 0, 6: 0} {
+		m := memberWithPeers()
 		m.own.overdue, m.claims.stale = 5, false
 		m.readBack(seq, Now{Mono: m.now})
-		assert.Equal(t, deaf, m.own.overdue)
-		assert.Equal(t, deaf == 0, m.claims.stale, "what was held back")
+		assert.Equal(t, overdue, m.own.overdue)
+		assert.Equal(t, overdue == 0, m.claims.stale, "a reconcile is needed to write what was held back")
 	}
 }
 
-func TestWeAreDeafToTheFirstThatWasAcknowledgedHalfATTLAgo(t *testing.T) {
-	m := watcher()
+func TestOverdueRecordIsTheFirstAcknowledgedHalfATTLAgo(t *testing.T) {
+	m := memberWithPeers()
 	m.own.sent = []sentRecord{{seq: 3, acked: -1}, {seq: 4, acked: m.now - 5*time.Second + 1}, {seq: 5, acked: m.now - 5*time.Second}, {seq: 6, acked: m.now - 6*time.Second}}
 	m.checkReadBack()
 	assert.Equal(t, uint64(5), m.own.overdue)
 	assert.Equal(t, []Notice{{Kind: ReadBackOverdue}}, m.out.Notices)
 	assert.True(t, m.out.Reopen)
 
-	m = watcher()
+	m = memberWithPeers()
 	m.now = 5 * time.Second
 	m.own.sent = []sentRecord{{seq: 4}}
 	m.checkReadBack()
-	assert.Equal(t, uint64(4), m.own.overdue, "acknowledged at the origin of the clock")
+	assert.Equal(t, uint64(4), m.own.overdue, "an acknowledgement at time zero counts")
 }
 
 func TestTheFirstAcknowledgementOfARecordCounts(t *testing.T) {
-	m := watcher()
+	m := memberWithPeers()
 	m.own.sent = []sentRecord{{seq: 3, acked: -1}, {seq: 4, acked: 0}, {seq: 5, acked: m.now - 1}, {seq: 6, acked: -1}}
 	for seq := range uint64(6) {
 		m.Acked(seq, Now{Mono: m.now})
@@ -93,8 +93,8 @@ func TestTheFirstAcknowledgementOfARecordCounts(t *testing.T) {
 	assert.Equal(t, []time.Duration{m.now, 0, m.now - 1, -1}, acked)
 }
 
-func TestTheFirstRoundTripIsTakenWholeOfEachOtherAnEighth(t *testing.T) {
-	m := watcher()
+func TestRoundTripTakesTheFirstSampleThenAnEighthOfEach(t *testing.T) {
+	m := memberWithPeers()
 	for _, c := range []struct{ sample, trip time.Duration }{{80 * ms, 80 * ms}, {160 * ms, 90 * ms}, {-time.Second, 90*ms - 90*ms/8}} {
 		m.measureRoundTrip(c.sample)
 		assert.Equal(t, c.trip, m.own.roundTrip)
@@ -104,10 +104,10 @@ func TestTheFirstRoundTripIsTakenWholeOfEachOtherAnEighth(t *testing.T) {
 	assert.Equal(t, m.interval, m.own.roundTrip, "at most an interval")
 }
 
-func TestTheBoundsOfWhatIsRememberedAndSplit(t *testing.T) {
+func TestSentRecordsAndRecordSizeAreBounded(t *testing.T) {
 	assert.Equal(t, 128, maxSent)
 	assert.Equal(t, 4<<10, minRecordSize)
-	m := watcher()
+	m := memberWithPeers()
 	for range 200 {
 		m.write(lease.Record{Kind: lease.KindClaim}, Now{Mono: m.now})
 	}
@@ -118,7 +118,7 @@ func TestTheBoundsOfWhatIsRememberedAndSplit(t *testing.T) {
 	assert.Equal(t, 4096, m.own.maxSize)
 }
 
-func TestAListIsSplitWhereTheNextWouldBeTooMuch(t *testing.T) {
+func TestSplitStartsANewPartBeforeTheLimitIsExceeded(t *testing.T) {
 	self := func(n int) int { return n }
 	for _, c := range []struct {
 		list []int
@@ -137,8 +137,8 @@ func TestAListIsSplitWhereTheNextWouldBeTooMuch(t *testing.T) {
 	assert.Equal(t, topicSize+keySize+3+2*positionSize, sizeOf(lease.ReleasedKey{Key: lease.Key{Topic: "abc"}, Partitions: []int32{1, 2}}))
 }
 
-func TestAHeartbeatHasWhatFitsAndOnePositionAtLeast(t *testing.T) {
-	m := watcher()
+func TestHeartbeatPacksAsManyOffsetsAsFitAndAtLeastOne(t *testing.T) {
+	m := memberWithPeers()
 	list := []*progress{{Position: Position{Key: part(0)}}, {Position: Position{Key: part(1)}}, {Position: Position{Key: part(2)}}}
 	for bound, want := range map[int]int{
 		0: 1, topicSize + 1 + 2*positionSize - 1: 1, topicSize + 1 + 2*positionSize: 2, topicSize + 1 + 3*positionSize - 1: 2, topicSize + 1 + 3*positionSize: 3,
@@ -149,8 +149,8 @@ func TestAHeartbeatHasWhatFitsAndOnePositionAtLeast(t *testing.T) {
 	}
 }
 
-func TestTheFirstIntervalIsDrawnToo(t *testing.T) {
-	m := watcher()
+func TestFirstHeartbeatIntervalHasJitter(t *testing.T) {
+	m := memberWithPeers()
 	m.cfg.Seed, m.heartbeat.jitter = 1, 0
 	m.startHeartbeats()
 	assert.GreaterOrEqual(t, m.heartbeat.jitter, time.Duration(900))
@@ -158,20 +158,20 @@ func TestTheFirstIntervalIsDrawnToo(t *testing.T) {
 	assert.Equal(t, m.now+m.interval/8, m.heartbeat.second)
 }
 
-func TestAHeartbeatAtOnceIsForASuspensionAlone(t *testing.T) {
+func TestImmediateHeartbeatOnlyAfterASuspension(t *testing.T) {
 	sec := time.Second
 	for _, c := range []struct {
 		name             string
-		mono, wall, boot time.Duration // of trust, from now
+		mono, wall, boot time.Duration // time left until the lease deadline on each clock
 		awake            bool
 	}{
-		{"all are left", 1, 1, 1, false},
+		{"time is left on all clocks", 1, 1, 1, false},
 		{"the wall clock has run ahead", 1, 0, 1, true},
 		{"the boot clock has run ahead", 1, 1, 0, true},
-		{"trust has just ended by itself", 0, -sec, 1, false},
-		{"long ago", -sec, -sec, -sec, false},
+		{"the deadline has just passed normally", 0, -sec, 1, false},
+		{"the deadline passed long ago", -sec, -sec, -sec, false},
 	} {
-		m := watcher()
+		m := memberWithPeers()
 		now := Now{Mono: m.now, Wall: 1000 * time.Hour, Boot: 7 * time.Hour}
 		m.own.deadline = Now{Mono: now.Mono + c.mono, Wall: now.Wall + c.wall, Boot: now.Boot + c.boot}
 		m.renewAfterSuspend(now)
@@ -183,8 +183,8 @@ func TestAHeartbeatAtOnceIsForASuspensionAlone(t *testing.T) {
 	}
 }
 
-func TestWhoJoinsLooksAtEverythingAndCountsAsAMove(t *testing.T) {
-	m := watcher()
+func TestOwnJoinTriggersAReconcileAndCountsAsAMembershipChange(t *testing.T) {
+	m := memberWithPeers()
 	m.stage, m.claims.stale, m.detector.changedAt = joining, false, 0
 	m.join.first.Seq = 1
 	m.ownJoinRead(Now{Mono: m.now})
@@ -193,29 +193,29 @@ func TestWhoJoinsLooksAtEverythingAndCountsAsAMove(t *testing.T) {
 	assert.Equal(t, m.now, m.detector.changedAt)
 	m.claims.stale, m.detector.changedAt = false, 0
 	m.ownJoinRead(Now{Mono: m.now})
-	assert.False(t, m.claims.stale, "once")
+	assert.False(t, m.claims.stale, "only the first Join has this effect")
 	assert.Zero(t, m.detector.changedAt)
 }
 
-func TestOnlyAnIgnoredRecordOfOurOwnAndAsAWholeIsRefused(t *testing.T) {
+func TestOnlyOurOwnWhollyIgnoredRecordCountsAsRefused(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		author  lease.InstanceID
 		key     lease.Key
 		refused bool
 	}{
-		{"ours", instance("me"), lease.Key{}, true},
-		{"one key of ours", instance("me"), part(1), false},
-		{"another's", instance("a"), lease.Key{}, false},
+		{"our record", instance("me"), lease.Key{}, true},
+		{"one key of our record", instance("me"), part(1), false},
+		{"another member's record", instance("a"), lease.Key{}, false},
 	} {
-		m := watcher()
+		m := memberWithPeers()
 		m.own.sent = []sentRecord{{seq: 7, kind: lease.KindClaim, acked: -1}}
 		m.read([]lease.Event{{Kind: lease.Ignored, Author: c.author, Key: c.key, Seq: 7, Reason: lease.TooMany}}, Now{Mono: m.now})
 		assert.Equal(t, c.refused, len(m.own.sent) == 0, c.name)
 	}
 }
 
-func TestWhatComesAfterOurEndInABatchIsNotRead(t *testing.T) {
+func TestEventsAfterTheMembersEndAreIgnored(t *testing.T) {
 	for _, last := range []lease.Event{
 		{Kind: lease.Left, Instance: instance("me")},
 		{Kind: lease.Parked, Instance: instance("me")},
@@ -223,7 +223,7 @@ func TestWhatComesAfterOurEndInABatchIsNotRead(t *testing.T) {
 		{Kind: lease.Rebased},
 		{Kind: lease.Newer},
 	} {
-		m := watcher()
+		m := memberWithPeers()
 		m.leaving.active = true
 		out := m.Step([]lease.Event{last, {Kind: lease.Evicted, Instance: instance("me"), By: instance("b")}, last, {Kind: lease.Newer}}, Now{Mono: m.now})
 		assert.Equal(t, last.Kind != lease.Left && last.Kind != lease.Parked, out.Ended, last.Kind)
@@ -235,15 +235,15 @@ func TestWhatComesAfterOurEndInABatchIsNotRead(t *testing.T) {
 	}
 }
 
-func TestOneWhomTheWorldHasForgottenIsNotMet(t *testing.T) {
-	m := watcher()
+func TestInstanceMissingFromTheWorldStateIsNotAddedAsAPeer(t *testing.T) {
+	m := memberWithPeers()
 	m.peerJoined(instance("x"), Now{Mono: m.now})
 	assert.Empty(t, m.detector.peers)
 }
 
-// To one that is still joining a namesake's Join is no question.
-func TestWhoIsNotJoinedAnswersNobody(t *testing.T) {
-	m := watcher()
+// A Join with the same client ID does not challenge a member that is still joining.
+func TestJoiningMemberDoesNotRespondToAChallenge(t *testing.T) {
+	m := memberWithPeers()
 	m.stage = joining
 	m.challenge = challenge{active: true, target: instance("a")}
 	m.sameClientJoined(instance("b"), nil)
@@ -252,12 +252,12 @@ func TestWhoIsNotJoinedAnswersNobody(t *testing.T) {
 	m.stage = joined
 	m.sameClientJoined(instance("b"), nil)
 	assert.Equal(t, m.now, m.heartbeat.extraAt)
-	assert.Equal(t, []Notice{{Kind: ClientInUse, Other: instance("b")}}, m.out.Notices, "that one lives; of the one that was there before nothing is known")
+	assert.Equal(t, []Notice{{Kind: ClientInUse, Other: instance("b")}}, m.out.Notices, "only b is known to be running; nothing is known about the earlier instance")
 }
 
-func TestTheLastRunsKeysWaitUntilTheWorldKnowsWhatWeWant(t *testing.T) {
+func TestParkedPartitionsAreClaimedOnlyOnceTheJoinIsCurrent(t *testing.T) {
 	s := newScript(t)
-	old := s.process("old", Config{Client: "c"}, want(some(3)))
+	old := s.process("old", Config{Client: "c"}, want(partitionsOfT(3)))
 	s.pass(3 * time.Second)
 	old.leave(true, time.Minute)
 	s.until(time.Second, "parked", func() bool { return old.left })
@@ -266,15 +266,15 @@ func TestTheLastRunsKeysWaitUntilTheWorldKnowsWhatWeWant(t *testing.T) {
 	m := p.m
 	require.NotNil(t, m.claims.plan)
 	require.True(t, m.joinIsCurrent())
-	assert.Empty(t, m.parkedKeys(), "nothing is wanted")
-	m.claims.want.Interests = []lease.Interest{some(3)}
+	assert.Empty(t, m.parkedKeys(), "the member subscribes to nothing")
+	m.claims.want.Interests = []lease.Interest{partitionsOfT(3)}
 	require.False(t, m.joinIsCurrent())
-	assert.Empty(t, m.parkedKeys(), "nobody knows of it yet")
+	assert.Empty(t, m.parkedKeys(), "the subscription is not in a Join yet")
 	m.join.latest = m.desiredJoin()
 	assert.Len(t, m.parkedKeys(), 3)
 }
 
-func TestAStampTellsHowFarTheClocksRanApartUnlessItIsLongPast(t *testing.T) {
+func TestCanonicalEncodingShowsClockDriftWithinTheHorizon(t *testing.T) {
 	const sec = time.Second
 	for _, c := range []struct {
 		name  string
@@ -297,17 +297,18 @@ func TestAStampTellsHowFarTheClocksRanApartUnlessItIsLongPast(t *testing.T) {
 		want.span(c.spans...)
 		assert.Equal(t, want.b, e.b, c.name)
 	}
-	m := Member{shared: alone()}
+	m := Member{shared: emptyShared()}
 	before := string(m.AppendBinary(nil, 0, 2*Never, 1))
 	m.lastTick.Boot = 1
-	assert.NotEqual(t, before, string(m.AppendBinary(nil, 0, 2*Never, 1)), "whether the boot clock was ever read")
+	assert.NotEqual(t, before, string(m.AppendBinary(nil, 0, 2*Never, 1)), "the encoding must show whether the boot clock was ever read")
 }
 
-// Who may claim a free key does so when those before have had their turns, however it comes to look.
-func TestATurnBeginsWhenThoseBeforeHaveHadTheirs(t *testing.T) {
+// A candidate may claim a free partition once each candidate ahead of it has had its turn, no matter
+// when it first checks.
+func TestClaimTurnBeginsAfterAllEarlierTurns(t *testing.T) {
 	k := part(0)
 	for round := range 12 {
-		shared := alone()
+		shared := emptyShared()
 		shared.Planner = &policy.Planner{}
 		m := New(Config{Instance: instance("me"), TTL: 10 * time.Second}, shared, Now{Mono: time.Hour})
 		names := []lease.InstanceID{m.cfg.Instance}
@@ -315,11 +316,11 @@ func TestATurnBeginsWhenThoseBeforeHaveHadTheirs(t *testing.T) {
 			names = append(names, instance(string([]byte{byte('a' + round), byte('0' + i)})))
 		}
 		for _, id := range append(names, instance("idle")) {
-			join := lease.Join{Client: "o", TTL: 10 * time.Second, Interests: []lease.Interest{some(1)}}
+			join := lease.Join{Client: "o", TTL: 10 * time.Second, Interests: []lease.Interest{partitionsOfT(1)}}
 			if id == instance("idle") {
 				join.Interests = nil
 			}
-			m.logged(lease.Record{Kind: lease.KindJoin, Instance: id, Seq: 1, Join: join})
+			m.applySilently(lease.Record{Kind: lease.KindJoin, Instance: id, Seq: 1, Join: join})
 		}
 		m.claims.plan = shared.Planner.Plan(m.world())
 		for _, id := range names {
@@ -328,28 +329,28 @@ func TestATurnBeginsWhenThoseBeforeHaveHadTheirs(t *testing.T) {
 			for begun := range 6 {
 				for _, d := range []time.Duration{0, minTurn - 1} {
 					m.pending.free = map[lease.Key]freeKey{k: {m.now - time.Duration(begun)*minTurn - d, 1}}
-					assert.Equal(t, begun >= max(turn, 1), m.isOurTurn(k), "%d of %d", turn, begun)
+					assert.Equal(t, begun >= max(turn, 1), m.isOurTurn(k), "turn %d, after %d turns have passed", turn, begun)
 				}
 			}
 		}
 		m.cfg.Instance, _ = m.claims.plan.Claimant(k, 0)
 		m.pending.free[k] = freeKey{m.now, 0}
-		assert.True(t, m.isOurTurn(k), "the first")
+		assert.True(t, m.isOurTurn(k), "the first candidate claims at once")
 		m.pending.requested[k] = 4
-		assert.False(t, m.isOurTurn(k), "it is asked for")
+		assert.False(t, m.isOurTurn(k), "a Claim is already in flight")
 		delete(m.pending.requested, k)
 		m.pending.free[k] = freeKey{m.now, -1}
-		assert.False(t, m.isOurTurn(k), "none is ours")
+		assert.False(t, m.isOurTurn(k), "the member has no turn")
 		m.cfg.Instance = instance("idle")
 		m.pending.free[k] = freeKey{m.now - time.Hour, 1}
-		assert.False(t, m.isOurTurn(k), "none is found to be ours")
+		assert.False(t, m.isOurTurn(k), "a member without a subscription turns out to have no turn")
 		assert.Equal(t, -1, m.pending.free[k].turn)
 	}
 }
 
-func TestOnlyWhatAnInterestCoversTakesUpItsRoom(t *testing.T) {
-	m := watcher()
-	most := some(8)
+func TestMaximumCountsOnlyPartitionsOfItsSubscription(t *testing.T) {
+	m := memberWithPeers()
+	most := partitionsOfT(8)
 	most.Max = 3
 	u := lease.TopicInterest{Topic: "u", Partitions: 4}
 	m.Want(want(most, lease.Interest{Topics: []lease.TopicInterest{u}}), Now{Mono: m.now})
@@ -358,7 +359,7 @@ func TestOnlyWhatAnInterestCoversTakesUpItsRoom(t *testing.T) {
 	assert.Equal(t, room{0: 2}, m.room())
 }
 
-func TestTheFormOfAnAcknowledgementSaysWhenItCame(t *testing.T) {
+func TestCanonicalEncodingIncludesTheAcknowledgementTime(t *testing.T) {
 	form := func(acked time.Duration) int {
 		var e encoder
 		e.grain = 1

@@ -11,16 +11,16 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
-func TestADrainedPositionIsRaisedNeverLowered(t *testing.T) {
+func TestDrainedOffsetIsRaisedButNeverLowered(t *testing.T) {
 	id := lease.TopicID{1}
 	for _, c := range []struct {
 		name string
 		p    Position
 		want []int64
 	}{
-		{"further on", Position{Key: part(1), TopicID: id, Next: 8}, []int64{5, 8}},
-		{"in a life that is not known", Position{Key: part(1), Next: 8}, []int64{5, 8}},
-		{"further back", Position{Key: part(1), TopicID: id, Next: 6}, []int64{5, 7}},
+		{"higher offset", Position{Key: part(1), TopicID: id, Next: 8}, []int64{5, 8}},
+		{"unknown topic ID", Position{Key: part(1), Next: 8}, []int64{5, 8}},
+		{"lower offset", Position{Key: part(1), TopicID: id, Next: 6}, []int64{5, 7}},
 		{"another partition", Position{Key: part(2), TopicID: id, Next: 8}, []int64{5, 7}},
 	} {
 		q := claim{topicID: id, offsets: []Position{{Key: part(0), Next: 5}, {Key: part(1), Next: 7}}}
@@ -44,7 +44,7 @@ func TestATopicRecreatedAfterTheDrainKeepsItsNewID(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newScript(t)
-			interest, key := some(1), part(0)
+			interest, key := partitionsOfT(1), part(0)
 			if interest.Whole = test.whole; test.whole {
 				key.Partition = lease.WholeTopic
 			}
@@ -52,13 +52,13 @@ func TestATopicRecreatedAfterTheDrainKeepsItsNewID(t *testing.T) {
 			s.pass(3 * time.Second)
 			epoch := p.keys[key].Epoch
 
-			p.slow = true
+			p.manualDrain = true
 			p.lose = func(r *lease.Record) bool { return r.Kind == lease.KindRelease || r.Kind == lease.KindLeave }
 			test.stop(p)
 			p.do(p.m.Drained(key, epoch, old, []Position{{Key: part(0), TopicID: old, Next: 5}}, p.clock(false)))
 			p.do(p.m.Positions([]Position{{Key: part(0), Epoch: epoch, TopicID: recreated}}, lease.Load{}, p.clock(false)))
 			p.do(p.m.Flush(p.clock(false)))
-			s.pass(writing + reading)
+			s.pass(writeDelay + readDelay)
 			require.True(t, p.holds(key))
 			p.lose = nil
 			s.until(time.Minute, "released", func() bool { return !p.holds(key) })
@@ -74,13 +74,13 @@ func TestATopicRecreatedAfterTheDrainKeepsItsNewID(t *testing.T) {
 func TestADrainDoesNotRecordAnOffsetUnderAnotherTopicID(t *testing.T) {
 	old, recreated := lease.TopicID{1}, lease.TopicID{2}
 	whole := lease.Key{Topic: "t", Partition: lease.WholeTopic}
-	interest := some(2)
+	interest := partitionsOfT(2)
 	interest.Whole = true
 	s := newScript(t)
 	p := s.process("p", Config{}, want(interest))
 	s.pass(3 * time.Second)
 
-	p.slow = true
+	p.manualDrain = true
 	p.want(want())
 	positions := []Position{{Key: part(0), TopicID: recreated}, {Key: part(1), TopicID: old, Next: 100}}
 	p.do(p.m.Drained(whole, p.keys[whole].Epoch, recreated, positions, p.clock(false)))
@@ -93,41 +93,42 @@ func TestADrainDoesNotRecordAnOffsetUnderAnotherTopicID(t *testing.T) {
 	assert.NotEqual(t, recreated, progress.TopicID, "the next owner would skip 100 messages of the new topic")
 }
 
-// The plan does not know yet what a Release under way makes of the shares.
-func TestBalanceWaitsForTheReleaseThatIsUnderWay(t *testing.T) {
+// The assignment does not yet reflect a Release that is in flight.
+func TestMayMoveWaitsForAReleaseInFlight(t *testing.T) {
 	s := newScript(t)
-	p, q := pair(s)
-	mv := policy.Move{Key: first(p), To: q.id}
+	p, q := balancedPair(s)
+	mv := policy.Move{Key: firstRunning(p), To: q.id}
 	s.pass(20 * time.Second)
 	p.m.claims.dueAt, p.m.claims.waiting = Never, false
 	require.True(t, p.m.mayMove(mv))
 	p.m.claims.releasing[part(9)] = 1
 	assert.False(t, p.m.mayMove(mv))
-	assert.Equal(t, Never, p.m.claims.dueAt, "what becomes of it brings us here again")
+	assert.Equal(t, Never, p.m.claims.dueAt, "no timer is needed, because the outcome of the Release triggers a reconcile")
 	assert.False(t, p.m.claims.waiting)
 	delete(p.m.claims.releasing, part(9))
 	p.m.detector.byID[q.id].silent = 4 * time.Second
 	assert.False(t, p.m.mayMove(mv))
-	assert.True(t, p.m.claims.waiting, "until it is heard of")
+	assert.True(t, p.m.claims.waiting, "the move should wait for the successor's renewal")
 }
 
-// Of two Releases the later one came into the log first, so the earlier one is void: what it was about is to go where the plan of now
-// wants it, but that may be where what is still under way goes by the plan before.
-func TestWhatBalanceWantsWaitsForReleasesThatWereWrittenByAnOlderPlan(t *testing.T) {
+// Suppose that the later of two Releases is appended first, so the earlier one has no effect. Its
+// partitions should then go where the current assignment says. But Releases that are still in flight
+// under the previous assignment may be going to the same member, so a move for balance waits for them.
+func TestRebalanceWaitsForReleasesFromAnOlderAssignment(t *testing.T) {
 	for _, c := range []struct {
 		name                    string
 		underway, older, forced bool
 		released                bool
 	}{
-		{"by an older plan", true, true, false, false},
-		{"by the same plan", true, false, false, true},
-		{"none is under way any more", false, true, false, true},
-		{"it may not be kept", true, true, true, true},
+		{"in flight under an older assignment", true, true, false, false},
+		{"in flight under the same assignment", true, false, false, true},
+		{"no Release in flight", false, true, false, true},
+		{"forced move", true, true, true, true},
 	} {
 		s := newScript(t)
-		p, q := pair(s)
+		p, q := balancedPair(s)
 		s.pass(20 * time.Second)
-		m, k := p.m, first(p)
+		m, k := p.m, firstRunning(p)
 		m.claims.moves[k] = policy.Move{Key: k, From: p.id, To: q.id, Forced: c.forced}
 		m.claims.byKey[k].phase, m.claims.ready[k] = drained, true
 		m.claims.releaseVersion = m.claims.version
@@ -144,30 +145,30 @@ func TestWhatBalanceWantsWaitsForReleasesThatWereWrittenByAnOlderPlan(t *testing
 	}
 }
 
-// Nobody gets a key back that it has given up, though the holder does not give it up.
-func TestAKeyIsHandedToNobodyWhoHasAMarkAgainstIt(t *testing.T) {
+// A member does not get back a partition that it released as unfit, even if the new owner releases it normally.
+func TestSuccessorIsNeverAMemberWithAnUnfitMark(t *testing.T) {
 	s := newScript(t)
-	q := s.process("q", Config{}, want(some(2)))
+	q := s.process("q", Config{}, want(partitionsOfT(2)))
 	s.pass(5 * time.Second)
-	p := s.process("p", Config{}, want(some(2)))
-	s.until(5*time.Second, "balance", func() bool { return p.runs() == 1 && q.runs() == 1 })
+	p := s.process("p", Config{}, want(partitionsOfT(2)))
+	s.until(5*time.Second, "balance", func() bool { return p.numRunning() == 1 && q.numRunning() == 1 })
 	s.pass(5 * time.Second)
-	k := first(q)
+	k := firstRunning(q)
 	require.Equal(t, p.id, q.m.successor(k, false))
 	q.do(q.m.ReleaseStalled(k, q.keys[k].Epoch, q.clock(false)))
-	s.until(time.Second, "given up", func() bool { return p.hands(k) })
+	s.until(time.Second, "the unfit release to p", func() bool { return p.delivers(k) })
 	require.True(t, p.log.World().Unfit(q.id, k))
 	assert.True(t, p.m.successor(k, true).IsZero())
 	assert.True(t, p.m.successor(k, false).IsZero())
 	other := part(1 - k.Partition)
-	assert.Equal(t, q.id, p.m.successor(other, true), "the mark is against one key")
+	assert.Equal(t, q.id, p.m.successor(other, true), "the mark applies to only one partition")
 }
 
-func TestTheLifeOfATopicInARecordIsTheOneThatTheWorldDoesNotHave(t *testing.T) {
+func TestTopicIDOfPrefersTheIDThatTheWorldStateLacks(t *testing.T) {
 	m, _, _ := settledMember(t, 4)
 	old, fresh, none := lease.TopicID{1}, lease.TopicID{2}, lease.TopicID{}
 	l, _ := m.world().Lease(part(1))
-	m.logged(lease.Record{Kind: lease.KindHeartbeat, Instance: m.cfg.Instance, Seq: m.own.seq + 1, Heartbeat: lease.Heartbeat{
+	m.applySilently(lease.Record{Kind: lease.KindHeartbeat, Instance: m.cfg.Instance, Seq: m.own.seq + 1, Heartbeat: lease.Heartbeat{
 		Topics: []lease.TopicProgress{{Topic: "t", TopicID: old, Partitions: []int32{1}, Epochs: []int64{l.Epoch}, Next: []int64{5}}}}})
 	known, _ := m.world().Progress("t", 1)
 	require.Equal(t, old, known.TopicID)
@@ -194,8 +195,8 @@ func TestTheLifeOfATopicInARecordIsTheOneThatTheWorldDoesNotHave(t *testing.T) {
 	}
 }
 
-func TestWhatWasReportedUnderAClaimIsListedInOrder(t *testing.T) {
-	m := watcher()
+func TestUnconfirmedPositionsOfAClaimAreSorted(t *testing.T) {
+	m := memberWithPeers()
 	whole := lease.Key{Topic: "t", Partition: lease.WholeTopic}
 	for i := range int32(9) {
 		m.heartbeat.dirty[part(i)] = &progress{Position: Position{Key: part(i), Epoch: 5, Next: int64(i)}}
@@ -210,8 +211,8 @@ func TestWhatWasReportedUnderAClaimIsListedInOrder(t *testing.T) {
 	assert.Equal(t, []Position{{Key: part(3), Epoch: 5, Next: 3}}, m.unconfirmedPositions(part(3), 5))
 }
 
-// ready is a member whose first key is drained, and nothing else is to be done.
-func ready(t *testing.T) (m *Member, k lease.Key, now Now) {
+// drainedMember returns a member whose first partition is drained, and that has nothing else to do.
+func drainedMember(t *testing.T) (m *Member, k lease.Key, now Now) {
 	m, _, now = settledMember(t, 2)
 	k = part(0)
 	m.claims.byKey[k].phase = drained
@@ -220,8 +221,8 @@ func ready(t *testing.T) (m *Member, k lease.Key, now Now) {
 	return m, k, now
 }
 
-func TestWhatIsDrainedAndNotToGoAnyMoreIsNotReleased(t *testing.T) {
-	m, k, now := ready(t)
+func TestDrainedPartitionResumesIfItNoLongerHasToMove(t *testing.T) {
+	m, k, now := drainedMember(t)
 	epoch := m.claims.byKey[k].epoch
 	m.release(now)
 	assert.Empty(t, m.out.Appends)
@@ -230,18 +231,18 @@ func TestWhatIsDrainedAndNotToGoAnyMoreIsNotReleased(t *testing.T) {
 	assert.Equal(t, running, m.claims.byKey[k].phase)
 }
 
-func TestWhatIsNotWantedIsReleasedAfterTheJoinThatSaysSoWhatIsGivenUpAtOnce(t *testing.T) {
+func TestReleaseWaitsForTheJoinUnlessItIsUnfit(t *testing.T) {
 	for _, c := range []struct {
 		name           string
 		settled, leave bool
 		released       bool
 	}{
-		{"given up, and the world knows what we want", true, false, true},
-		{"given up", false, false, true},
-		{"leaving", false, true, false},
-		{"leaving, and the world knows", true, true, true},
+		{"unfit, Join is current", true, false, true},
+		{"unfit, Join is not current", false, false, true},
+		{"leaving, Join is not current", false, true, false},
+		{"leaving, Join is current", true, true, true},
 	} {
-		m, k, now := ready(t)
+		m, k, now := drainedMember(t)
 		m.leaving.active = c.leave
 		m.join.latest = m.desiredJoin()
 		q := m.claims.byKey[k]
@@ -253,7 +254,7 @@ func TestWhatIsNotWantedIsReleasedAfterTheJoinThatSaysSoWhatIsGivenUpAtOnce(t *t
 	}
 }
 
-func TestWhatBecameOfAReleaseEndsItsBeingUnderWay(t *testing.T) {
+func TestResolveReleasesHandlesEachOutcome(t *testing.T) {
 	for _, c := range []struct {
 		name     string
 		seq      uint64
@@ -263,12 +264,12 @@ func TestWhatBecameOfAReleaseEndsItsBeingUnderWay(t *testing.T) {
 		ready    bool
 		released bool
 	}{
-		{"earlier ones were read", 4, false, true, true, false, false},
-		{"taken", 5, false, true, false, false, true},
-		{"void", 6, false, true, false, true, false},
-		{"void, and the key was lost meanwhile", 6, true, false, false, false, false},
+		{"unresolved", 4, false, true, true, false, false},
+		{"accepted", 5, false, true, false, false, true},
+		{"no effect", 6, false, true, false, true, false},
+		{"no effect, and the lease was lost meanwhile", 6, true, false, false, false, false},
 	} {
-		m, k, _ := ready(t)
+		m, k, _ := drainedMember(t)
 		q := m.claims.byKey[k]
 		delete(m.claims.ready, k)
 		q.release, q.lost, m.claims.releasing[k], m.claims.stale = 5, c.lost, 5, false
@@ -282,7 +283,7 @@ func TestWhatBecameOfAReleaseEndsItsBeingUnderWay(t *testing.T) {
 	}
 }
 
-func TestALeaveCarriesWhatFitsAndTheRestGoesBeforeIt(t *testing.T) {
+func TestLeaveCarriesWhatFitsAndEarlierRecordsCarryTheRest(t *testing.T) {
 	kinds := func(m *Member) (kinds []lease.Kind) {
 		for _, a := range m.out.Appends {
 			kinds = append(kinds, a.Record.Kind)
@@ -291,19 +292,19 @@ func TestALeaveCarriesWhatFitsAndTheRestGoesBeforeIt(t *testing.T) {
 	}
 	for _, c := range []struct {
 		name   string
-		keys   int32 // with a position each
-		fit    int   // in a record
+		keys   int32 // the number of partitions that have an offset
+		fit    int   // how many of them fit in one record
 		keep   bool
 		before []lease.Kind
-		last   int // keys in the Leave
+		last   int // the number of partitions in the Leave
 	}{
-		{"nothing", 0, 9, false, nil, 0},
-		{"nothing to keep", 0, 9, true, nil, 0},
-		{"all", 3, 9, false, nil, 3},
-		{"all that is kept", 3, 9, true, nil, 3},
+		{"no offsets", 0, 9, false, nil, 0},
+		{"no offsets, with keep", 0, 9, true, nil, 0},
+		{"all fit", 3, 9, false, nil, 3},
+		{"all fit, with keep", 3, 9, true, nil, 3},
 		{"two records", 2, 1, false, []lease.Kind{lease.KindRelease}, 1},
 		{"three records", 3, 1, false, []lease.Kind{lease.KindRelease, lease.KindRelease}, 1},
-		{"too much that is kept", 3, 2, true, []lease.Kind{lease.KindHeartbeat}, 0},
+		{"too many, with keep", 3, 2, true, []lease.Kind{lease.KindHeartbeat}, 0},
 	} {
 		m, _, now := settledMember(t, 4)
 		m.leaving = leaveRequest{active: true, keep: c.keep}
@@ -324,7 +325,7 @@ func TestALeaveCarriesWhatFitsAndTheRestGoesBeforeIt(t *testing.T) {
 	}
 }
 
-func TestALeaveWaitsUntilSomethingMayBeWrittenAnew(t *testing.T) {
+func TestLeaveWaitsForTheRetryBackoff(t *testing.T) {
 	m, _, _ := settledMember(t, 1)
 	assert.Equal(t, Never, m.leaveDue())
 	m.leaving = leaveRequest{active: true, keep: true}
@@ -335,7 +336,7 @@ func TestALeaveWaitsUntilSomethingMayBeWrittenAnew(t *testing.T) {
 	assert.Equal(t, Never, m.leaveDue())
 }
 
-func TestWhoLeavesAsksNobodyWhetherItLives(t *testing.T) {
+func TestLeaveCancelsTheChallenge(t *testing.T) {
 	m, _, now := settledMember(t, 1)
 	m.challenge = challenge{active: true, target: instance("other"), since: m.now}
 	m.Leave(false, 0, now)

@@ -10,44 +10,44 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestASeekWaitsWhileWeAreDeafAndOnlyTheNewestIsWritten(t *testing.T) {
+func TestSeekWaitsWhileReadBackIsOverdueAndKeepsOnlyTheNewest(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(2)))
+	p := s.process("p", Config{}, want(partitionsOfT(2)))
 	s.pass(3 * time.Second)
-	p.blind = true
-	s.until(20*time.Second, "deafness", func() bool { return p.has(ReadBackOverdue) })
+	p.readsBlocked = true
+	s.until(20*time.Second, "an overdue read-back", func() bool { return p.has(ReadBackOverdue) })
 	for _, next := range []int64{5, 6, 7} {
 		p.do(p.m.Seek(part(0), lease.TopicID{}, next, lease.NoEpoch, p.clock(false)))
 	}
 	p.do(p.m.Seek(part(1), lease.TopicID{}, 9, lease.NoEpoch, p.clock(false)))
-	require.Empty(t, p.of(lease.KindDirective))
-	p.blind = false
+	require.Empty(t, p.recordsOf(lease.KindDirective))
+	p.readsBlocked = false
 	s.pass(10 * ms)
-	seeks := p.of(lease.KindDirective)
+	seeks := p.recordsOf(lease.KindDirective)
 	require.Len(t, seeks, 2)
 	assert.Equal(t, int64(7), seeks[0].Directive.Next)
 	assert.Equal(t, int64(9), seeks[1].Directive.Next)
 }
 
-func TestASeekThatIsRefusedIsWrittenAnewAfterAnInterval(t *testing.T) {
+func TestRejectedSeekIsRetriedAfterAnInterval(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.pass(3 * time.Second)
 	p.lose = func(r *lease.Record) bool { return r.Kind == lease.KindDirective }
 	p.do(p.m.Seek(part(0), lease.TopicID{}, 5, lease.NoEpoch, p.clock(false)))
-	require.Len(t, p.of(lease.KindDirective), 1)
+	require.Len(t, p.recordsOf(lease.KindDirective), 1)
 	p.lose = nil
 	refused := s.now
-	p.do(p.m.Rejected(p.of(lease.KindDirective)[0].Seq, p.clock(false)))
+	p.do(p.m.Rejected(p.recordsOf(lease.KindDirective)[0].Seq, p.clock(false)))
 	s.pass(5 * time.Second)
-	require.Len(t, p.of(lease.KindDirective), 2)
-	assert.Equal(t, refused+2*time.Second, p.when(lease.KindDirective)[1])
+	require.Len(t, p.recordsOf(lease.KindDirective), 2)
+	assert.Equal(t, refused+2*time.Second, p.timesOf(lease.KindDirective)[1])
 }
 
-// What another is told, granted or refused is not ours.
-func TestEventsOfOthersAreNotOurs(t *testing.T) {
+// Grants, refusals and other events that concern another instance must not change this member's state.
+func TestEventsAboutOtherInstancesDoNotChangeTheMember(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.pass(3 * time.Second)
 	p.commit(part(0), 9)
 	other := instance("other")
@@ -81,26 +81,26 @@ func TestEventsOfOthersAreNotOurs(t *testing.T) {
 	}
 }
 
-func TestWhoReadsAValidBaseSaysSoAndReadsNothingMoreOfItsBatch(t *testing.T) {
+func TestValidBaseEndsTheMemberAndSkipsTheRestOfTheBatch(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.pass(3 * time.Second)
 	out := p.m.Step([]lease.Event{{Kind: lease.Rebased}, {Kind: lease.Evicted, Instance: p.id, Author: instance("o"), By: instance("o")}}, p.clock(false))
 	assert.Equal(t, []Notice{{Kind: Rejoining}}, out.Notices)
 	assert.True(t, out.Ended)
 
 	s = newScript(t)
-	q := s.process("q", Config{}, want(some(1)))
+	q := s.process("q", Config{}, want(partitionsOfT(1)))
 	s.pass(3 * time.Second)
 	out = q.m.Step([]lease.Event{{Kind: lease.Evicted, Instance: q.id, Author: instance("o"), By: instance("o")}, {Kind: lease.Rebased}}, q.clock(false))
 	assert.Equal(t, []Notice{{Kind: Rejoining, Other: instance("o")}}, out.Notices)
 }
 
-func TestWhoJoinsForgetsWhoWasThereBeforeABase(t *testing.T) {
+func TestBaseMakesAJoiningMemberForgetItsPeers(t *testing.T) {
 	s := newScript(t)
-	s.process("q", Config{}, want(some(1)))
+	s.process("q", Config{}, want(partitionsOfT(1)))
 	s.pass(3 * time.Second)
-	p := s.process("p", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.flights = nil
 	require.Len(t, p.m.detector.peers, 1)
 	s.append(lease.Record{Kind: lease.KindBase, Version: 2, Base: lease.Base{Seen: int64(len(s.log)) - 1, TokenBase: 1 << 40}})
@@ -109,13 +109,13 @@ func TestWhoJoinsForgetsWhoWasThereBeforeABase(t *testing.T) {
 	assert.False(t, p.ended)
 }
 
-func TestWhoIsThatHoldsAKeyIsSaidInWords(t *testing.T) {
+func TestDescribeOwnerNamesTheCurrentOwner(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{Client: "pc"}, want(some(1)))
+	p := s.process("p", Config{Client: "pc"}, want(partitionsOfT(1)))
 	whole := lease.Interest{Whole: true, Topics: []lease.TopicInterest{{Topic: "u", Partitions: 2}}}
 	q := s.process("q", Config{Client: "qc"}, want(whole))
 	s.pass(3 * time.Second)
-	require.True(t, p.hands(part(0)))
+	require.True(t, p.delivers(part(0)))
 	e := p.keys[part(0)].Epoch
 	assert.Contains(t, p.m.describeOwner(part(0)), "this member owns it under epoch "+string(rune('0'+e)))
 	assert.Contains(t, q.m.describeOwner(part(0)), "pc (")

@@ -10,20 +10,21 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// logged puts a record of somebody into the log of a member, and nobody tells the member of it.
-func (m *Member) logged(rec lease.Record) int64 {
+// applySilently applies a record to the member's world state, without passing its events to the member.
+// It returns the record's offset.
+func (m *Member) applySilently(rec lease.Record) int64 {
 	p, _ := m.shared.Log.Position()
 	rec.Offset = p + 1
 	m.shared.Log.Take(&rec, nil, nil)
 	return rec.Offset
 }
 
-// hear is logged for the Join of another.
-func (m *Member) hear(id lease.InstanceID) int64 {
-	return m.logged(lease.Record{Kind: lease.KindJoin, Instance: id, Seq: 1, Join: lease.Join{Client: "o", TTL: 10 * time.Second}})
+// applyJoinSilently calls applySilently with the first Join of another instance.
+func (m *Member) applyJoinSilently(id lease.InstanceID) int64 {
+	return m.applySilently(lease.Record{Kind: lease.KindJoin, Instance: id, Seq: 1, Join: lease.Join{Client: "o", TTL: 10 * time.Second}})
 }
 
-func TestAnEvictNamesThoseAloneWhoseTurnHasCome(t *testing.T) {
+func TestEvictNamesOnlyPeersWhoseEvictionIsDue(t *testing.T) {
 	const ttl = 10 * time.Second
 	live := &peer{ttl: ttl}
 	due := &peer{ttl: ttl, expired: true, expiredAt: time.Hour, rank: rank{complete: true}}
@@ -31,11 +32,11 @@ func TestAnEvictNamesThoseAloneWhoseTurnHasCome(t *testing.T) {
 	later := &peer{ttl: ttl, expired: true, expiredAt: time.Hour, rank: rank{ahead: 1, complete: true}}
 	gone := &peer{ttl: ttl, expired: true, expiredAt: time.Hour, rank: rank{complete: true}}
 	also := &peer{ttl: ttl, expired: true, expiredAt: time.Hour, rank: rank{complete: true}}
-	m := watcher(live, due, asked, later, gone, also)
+	m := memberWithPeers(live, due, asked, later, gone, also)
 	m.detector.expired = 5
 	renewed := map[*peer]int64{}
 	for _, p := range []*peer{live, due, asked, later, also} {
-		renewed[p] = m.hear(p.id)
+		renewed[p] = m.applyJoinSilently(p.id)
 	}
 	m.evict(Now{Mono: m.now})
 	require.Len(t, m.out.Appends, 1)
@@ -54,67 +55,68 @@ func TestAnEvictNamesThoseAloneWhoseTurnHasCome(t *testing.T) {
 	assert.Equal(t, []lease.Target{{Instance: later.id, Renewed: renewed[later]}}, m.out.Appends[1].Record.Evict.Targets)
 }
 
-func TestWhoMustNotWriteEvictsNobody(t *testing.T) {
+func TestNoEvictWhileWritesAreSuspendedOrBackingOff(t *testing.T) {
 	p := &peer{ttl: 10 * time.Second, expired: true, expiredAt: time.Hour, rank: rank{complete: true}}
-	m := watcher(p)
+	m := memberWithPeers(p)
 	m.detector.expired = 1
-	m.hear(p.id)
+	m.applyJoinSilently(p.id)
 	m.own.overdue = 5
 	m.evict(Now{Mono: m.now})
 	m.own.overdue, m.pending.retryAt = 0, m.now+1
 	m.evict(Now{Mono: m.now})
-	assert.Empty(t, m.out.Appends, "deaf, and refused a moment ago")
+	assert.Empty(t, m.out.Appends, "no Evict while a read-back is overdue, or just after a rejection")
 	m.pending.retryAt--
 	m.evict(Now{Mono: m.now})
 	assert.Len(t, m.out.Appends, 1)
 }
 
-// When a proof is due is worked out when something changes that it follows from.
-func TestWhenAProofIsDueFollowsFromEachOfItsReasons(t *testing.T) {
+// The time of the heartbeat that proves a peer's expiry is cached. It must be recomputed when any of
+// its inputs changes.
+func TestExpiryHeartbeatIsRecomputedWhenAnInputChanges(t *testing.T) {
 	const sec = time.Second
 	for _, c := range []struct {
 		name   string
 		change func(m *Member, p *peer)
 		want   time.Duration
 	}{
-		{"nothing", func(*Member, *peer) {}, sec},
-		{"a record of ours is read", func(m *Member, _ *peer) { m.own.readAt += 500 * ms }, 1500 * ms},
-		{"our newest record serves", func(m *Member, _ *peer) { m.own.sent[0].started.Mono = time.Hour + sec }, 3 * sec},
+		{"no change", func(*Member, *peer) {}, sec},
+		{"a record of ours is read back", func(m *Member, _ *peer) { m.own.readAt += 500 * ms }, 1500 * ms},
+		{"our newest record will prove the expiry", func(m *Member, _ *peer) { m.own.sent[0].started.Mono = time.Hour + sec }, 3 * sec},
 		{"our newest record is just too early", func(m *Member, _ *peer) { m.own.sent[0].started.Mono = time.Hour + sec - 1 }, sec},
-		{"its ttl", func(m *Member, p *peer) { p.ttl += sec; m.detector.version++ }, 2 * sec},
-		{"two are before us", func(m *Member, p *peer) {
+		{"the peer's TTL changes", func(m *Member, p *peer) { p.ttl += sec; m.detector.version++ }, 2 * sec},
+		{"two watchers are ahead of us", func(m *Member, p *peer) {
 			m.detector.version++
 			p.rank = rank{ahead: 2, complete: true, version: m.detector.version}
 		}, 3 * sec},
-		{"one is before us", func(m *Member, p *peer) {
+		{"one watcher is ahead of us", func(m *Member, p *peer) {
 			m.detector.version++
 			p.rank = rank{ahead: 1, complete: true, version: m.detector.version}
 		}, sec},
-		{"it is dead", func(m *Member, p *peer) { m.setLiveness(p, false, true) }, 3 * sec},
-		{"no record of ours was read", func(m *Member, _ *peer) { m.own.anyRead = false }, 3 * sec},
+		{"the peer has expired", func(m *Member, p *peer) { m.setLiveness(p, false, true) }, 3 * sec},
+		{"no record of ours was read back", func(m *Member, _ *peer) { m.own.anyRead = false }, 3 * sec},
 	} {
 		p := &peer{ttl: 10 * sec, readAt: time.Hour, silent: 9 * sec}
-		m := watcher(p)
+		m := memberWithPeers(p)
 		m.own.sent = []sentRecord{{seq: 4, started: Now{Mono: time.Hour - sec}, acked: -1}}
 		require.Equal(t, time.Hour+sec, m.expiryHeartbeatDue(time.Hour+3*sec))
 		c.change(m, p)
 		assert.Equal(t, time.Hour+c.want, m.expiryHeartbeatDue(time.Hour+3*sec), c.name)
 	}
-	m := watcher(&peer{ttl: 10 * sec, readAt: time.Hour, silent: 9 * sec})
+	m := memberWithPeers(&peer{ttl: 10 * sec, readAt: time.Hour, silent: 9 * sec})
 	require.Equal(t, time.Hour+sec, m.expiryHeartbeatDue(time.Hour+3*sec))
-	assert.Equal(t, time.Hour+500*ms, m.expiryHeartbeatDue(time.Hour+500*ms), "the regular one is earlier")
-	assert.Equal(t, m.own.readAt, m.lastWriteTime(), "nothing is on its way")
+	assert.Equal(t, time.Hour+500*ms, m.expiryHeartbeatDue(time.Hour+500*ms), "the regular heartbeat is earlier")
+	assert.Equal(t, m.own.readAt, m.lastWriteTime(), "no record is in flight")
 }
 
-func TestNothingIsProvedBeforeARecordOfOursIsRead(t *testing.T) {
+func TestPeerSilenceIsNotCountedBeforeTheFirstReadBack(t *testing.T) {
 	p := &peer{ttl: 10 * time.Second, readAt: time.Hour}
-	m := watcher(p)
+	m := memberWithPeers(p)
 	m.own.anyRead = false
 	m.addSilence(time.Hour + time.Second)
 	assert.Zero(t, p.silent)
 }
 
-func TestThePlanIsLookedAtAnewWhenSomebodyIsLiveOrNoLonger(t *testing.T) {
+func TestPeerLivenessChangeTriggersAReconcile(t *testing.T) {
 	for _, c := range []struct{ fromParked, fromDead, toParked, toDead, stale bool }{
 		{false, false, true, false, true},
 		{false, false, false, true, true},
@@ -125,7 +127,7 @@ func TestThePlanIsLookedAtAnewWhenSomebodyIsLiveOrNoLonger(t *testing.T) {
 		{false, false, false, false, false},
 	} {
 		p := &peer{ttl: 10 * time.Second, parked: c.fromParked, expired: c.fromDead}
-		m := watcher(p)
+		m := memberWithPeers(p)
 		m.claims.stale = false
 		m.setLiveness(p, c.toParked, c.toDead)
 		assert.Equal(t, c.stale, m.claims.stale, c)
@@ -133,8 +135,8 @@ func TestThePlanIsLookedAtAnewWhenSomebodyIsLiveOrNoLonger(t *testing.T) {
 	}
 }
 
-func TestNeitherWeNorWhoHasEndedIsWatched(t *testing.T) {
-	m := watcher()
+func TestUpdatePeerSkipsSelfAndEndedInstances(t *testing.T) {
+	m := memberWithPeers()
 	m.updatePeer(&lease.Instance{ID: m.cfg.Instance, Status: lease.Alive}, Now{Mono: m.now})
 	m.updatePeer(&lease.Instance{ID: instance("ended"), Status: lease.Ended}, Now{Mono: m.now})
 	assert.Empty(t, m.detector.peers)
@@ -145,5 +147,5 @@ func TestNeitherWeNorWhoHasEndedIsWatched(t *testing.T) {
 	other.TTL = 2 * time.Second
 	m.updatePeer(other, Now{Mono: m.now})
 	assert.Equal(t, 2*time.Second, m.detector.peers[0].ttl)
-	assert.Greater(t, m.detector.version, turn, "what follows from its ttl is worked out anew")
+	assert.Greater(t, m.detector.version, turn, "a new TTL must invalidate the cached values")
 }

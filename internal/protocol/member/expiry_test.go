@@ -8,9 +8,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestAPeerIsPastItsTTLFromExactlyThenOn(t *testing.T) {
+func TestPeerExpiresExactlyAtItsTTL(t *testing.T) {
 	p := &peer{ttl: 10 * time.Second, silent: 10*time.Second - 1}
-	m := watcher(p)
+	m := memberWithPeers(p)
 	m.checkExpiry(p, m.now)
 	assert.False(t, p.expired)
 	p.silent++
@@ -19,10 +19,10 @@ func TestAPeerIsPastItsTTLFromExactlyThenOn(t *testing.T) {
 	assert.Equal(t, m.now, p.expiredAt)
 	assert.Equal(t, 1, m.detector.expired)
 	m.checkExpiry(p, m.now+5)
-	assert.Equal(t, m.now, p.expiredAt, "since then")
+	assert.Equal(t, m.now, p.expiredAt, "the time of expiry must not change")
 }
 
-func TestAClockThatOneSideHasNotReadIsNotLookedAt(t *testing.T) {
+func TestBeforeIgnoresTheBootClockUnlessBothSidesReadIt(t *testing.T) {
 	earlier, later := Now{Mono: 1, Wall: 1}, Now{Mono: 2, Wall: 2}
 	for _, c := range []struct {
 		n, t   time.Duration
@@ -34,32 +34,32 @@ func TestAClockThatOneSideHasNotReadIsNotLookedAt(t *testing.T) {
 	}
 }
 
-func TestTheRoundTripIsThatOfRecordsReadBack(t *testing.T) {
+func TestRoundTripIsMeasuredFromWriteToReadBack(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.pass(10 * time.Second)
-	assert.Equal(t, writing+reading, p.m.own.roundTrip)
+	assert.Equal(t, writeDelay+readDelay, p.m.own.roundTrip)
 }
 
-func TestWhatIsReadBackWhileTheLogIsInDoubtGivesNoTrust(t *testing.T) {
+func TestLeaseIsNotExtendedWhileCoordinationTopicMayHaveChanged(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.pass(3 * time.Second)
-	require.True(t, p.hands(part(0)))
+	require.True(t, p.delivers(part(0)))
 	before := p.m.LeaseDeadline()
 	p.log.Doubt(true)
 	seq := p.m.own.seq
 	s.pass(before.Mono - p.clock(false).Mono)
-	assert.Greater(t, p.m.own.seq, seq, "it goes on to write")
+	assert.Greater(t, p.m.own.seq, seq, "the member should keep writing")
 	assert.Equal(t, before, p.m.LeaseDeadline())
-	assert.False(t, p.hands(part(0)))
+	assert.False(t, p.delivers(part(0)))
 	p.log.Doubt(false)
-	s.until(10*time.Second, "trust again", func() bool { return p.hands(part(0)) })
+	s.until(10*time.Second, "delivery to resume", func() bool { return p.delivers(part(0)) })
 }
 
-func TestARefusalOfWhatIsNotWaitedForChangesNothing(t *testing.T) {
+func TestRejectedAffectsOnlyRecordsThatAwaitReadBack(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.pass(3 * time.Second)
 	p.do(p.m.Tick(p.clock(true)))
 	before := string(p.m.AppendBinary(nil, 0, 2*Never, 1))
@@ -71,15 +71,15 @@ func TestARefusalOfWhatIsNotWaitedForChangesNothing(t *testing.T) {
 	p.do(p.m.Acked(seq, p.clock(false)))
 	p.do(p.m.Rejected(seq, p.clock(false)))
 	for _, r := range p.m.own.sent {
-		assert.NotEqual(t, seq, r.seq, "what was refused is not waited for")
+		assert.NotEqual(t, seq, r.seq, "a rejected record must not be awaited")
 	}
 	assert.Equal(t, 256<<10, p.m.own.maxSize)
 }
 
-func TestTheTimesOfTheProtocol(t *testing.T) {
+func TestProtocolTimingConstants(t *testing.T) {
 	for what, c := range map[string]struct{ is, want time.Duration }{
-		"silence": {challengeSilence, time.Second}, "reclaimWait": {reclaimWait, 5 * time.Second}, "evictTurn": {evictTurn, 50 * ms},
-		"minTurn": {minTurn, 50 * ms}, "minRetake": {minClaimBackoff, time.Second}, "maxRetake": {maxClaimBackoff, time.Minute},
+		"challengeSilence": {challengeSilence, time.Second}, "reclaimWait": {reclaimWait, 5 * time.Second}, "evictTurn": {evictTurn, 50 * ms},
+		"minTurn": {minTurn, 50 * ms}, "minClaimBackoff": {minClaimBackoff, time.Second}, "maxClaimBackoff": {maxClaimBackoff, time.Minute},
 		"refusedWait": {refusedWait, time.Second},
 	} {
 		assert.Equal(t, c.want, c.is, what)

@@ -10,51 +10,51 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestAnyChangeOfWhatIsWantedIsSaidInAJoin(t *testing.T) {
-	whole, greedy, most, weight, fewer, other := some(4), some(4), some(4), some(4), some(3), some(4)
+func TestEverySubscriptionChangeWritesOneJoin(t *testing.T) {
+	whole, greedy, most, weight, fewer, other := partitionsOfT(4), partitionsOfT(4), partitionsOfT(4), partitionsOfT(4), partitionsOfT(3), partitionsOfT(4)
 	whole.Whole, greedy.Greedy, most.Max, weight.Weight = true, true, 9, 7
 	other.Topics = []lease.TopicInterest{{Topic: "u", Partitions: 4}}
 	for name, w := range map[string]Wanted{
 		"whole": want(whole), "greedy": want(greedy), "maximum": want(most), "weight": want(weight), "partitions": want(fewer),
-		"topic": want(other), "a second": want(some(4), other), "none": want(),
-		"by hand": {Interests: []lease.Interest{some(4)}, Pinned: []lease.Key{part(9)}},
+		"topic": want(other), "second subscription": want(partitionsOfT(4), other), "none": want(),
+		"manual claim": {Interests: []lease.Interest{partitionsOfT(4)}, Pinned: []lease.Key{part(9)}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newScript(t)
-			p := s.process("p", Config{}, want(some(4)))
+			p := s.process("p", Config{}, want(partitionsOfT(4)))
 			s.pass(3 * time.Second)
-			require.Len(t, p.of(lease.KindJoin), 1)
-			p.want(want(some(4)))
+			require.Len(t, p.recordsOf(lease.KindJoin), 1)
+			p.want(want(partitionsOfT(4)))
 			s.pass(10 * ms)
-			require.Len(t, p.of(lease.KindJoin), 1, "the same once more")
+			require.Len(t, p.recordsOf(lease.KindJoin), 1, "an unchanged subscription needs no Join")
 			p.want(w)
 			s.pass(10 * ms)
-			joins := p.of(lease.KindJoin)
+			joins := p.recordsOf(lease.KindJoin)
 			require.Len(t, joins, 2)
 			assert.Equal(t, w.Interests, joins[1].Join.Interests)
 			s.pass(3 * time.Second)
-			assert.Len(t, p.of(lease.KindJoin), 2)
+			assert.Len(t, p.recordsOf(lease.KindJoin), 2)
 		})
 	}
 }
 
-func TestAJoinNamesEachKeyClaimedByHandOrKeptOnceInOrder(t *testing.T) {
+func TestJoinListsEachPinnedPartitionOnceInOrder(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, Wanted{Pinned: []lease.Key{part(7), part(2)}})
 	s.pass(3 * time.Second)
 	p.want(Wanted{Pinned: []lease.Key{part(7), part(5), part(2)}, Kept: []lease.Key{part(2), part(7)}, KeptUntil: s.now + time.Minute})
 	s.pass(10 * ms)
-	joins := p.of(lease.KindJoin)
+	joins := p.recordsOf(lease.KindJoin)
 	assert.Equal(t, []lease.Key{part(2), part(5), part(7)}, joins[len(joins)-1].Join.Pinned)
 }
 
-func TestAFirstJoinThatTheWorldIgnoresIsTriedAgainAfterATTL(t *testing.T) {
+func TestIgnoredFirstJoinIsRetriedAfterATTL(t *testing.T) {
 	for _, c := range []struct {
 		why  lease.Reason
 		told bool
 	}{{lease.TooMany, true}, {lease.Malformed, true}, {lease.OtherTopic, false}} {
 		s := newScript(t)
-		p := s.process("p", Config{}, want(some(1)))
+		p := s.process("p", Config{}, want(partitionsOfT(1)))
 		s.flights = nil
 		p.do(p.m.Acked(1, p.clock(false)))
 		s.pass(3 * time.Second)
@@ -63,31 +63,31 @@ func TestAFirstJoinThatTheWorldIgnoresIsTriedAgainAfterATTL(t *testing.T) {
 		s.pass(10*time.Second - 1)
 		require.Len(t, p.written, 1)
 		s.pass(1)
-		assert.Len(t, p.written, 2, "a ttl after that was read, though it was acknowledged")
+		assert.Len(t, p.written, 2, "the retry should come one TTL after the Join was ignored, although it was acknowledged")
 		s.pass(time.Second)
-		assert.True(t, p.hands(part(0)))
+		assert.True(t, p.delivers(part(0)))
 	}
 }
 
-// A broker's clock may begin at any time: an acknowledgement at 0 is one.
-func TestAnAcknowledgementAtTheOriginOfTheClockCounts(t *testing.T) {
+// The clock can start at any value, so an acknowledgement at time zero is valid.
+func TestAcknowledgementAtTimeZeroCounts(t *testing.T) {
 	s := newScript(t)
 	s.now = 0
-	p := s.process("p", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.flights = nil
 	p.do(p.m.Acked(1, p.clock(false)))
 	assert.Equal(t, 20*time.Second, p.m.firstJoinDue())
 	assert.Equal(t, 5*time.Second, p.m.readBackDue())
 }
 
-func TestAPositionReportedWhileAnOlderOneIsOnItsWayIsNotLost(t *testing.T) {
+func TestOffsetReportedWhileAnOlderOneIsInFlightIsNotLost(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(2)))
+	p := s.process("p", Config{}, want(partitionsOfT(2)))
 	s.pass(3 * time.Second)
 	p.commit(part(0), 5)
 	p.do(p.m.Flush(p.clock(false)))
 	p.commit(part(0), 6)
-	s.pass(writing + reading)
+	s.pass(writeDelay + readDelay)
 	w, _ := p.log.World().Progress("t", 0)
 	require.Equal(t, int64(5), w.Next)
 	d, ok := p.m.unconfirmed(part(0))
@@ -100,9 +100,9 @@ func TestAPositionReportedWhileAnOlderOneIsOnItsWayIsNotLost(t *testing.T) {
 	assert.False(t, ok)
 }
 
-func TestAPositionThatTheWorldHasIsNotReported(t *testing.T) {
+func TestKnownOrStaleOffsetIsNotWritten(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(2)))
+	p := s.process("p", Config{}, want(partitionsOfT(2)))
 	s.pass(3 * time.Second)
 	p.commit(part(0), 5)
 	s.pass(3 * time.Second)
@@ -118,20 +118,20 @@ func TestAPositionThatTheWorldHasIsNotReported(t *testing.T) {
 	p.do(p.m.Flush(p.clock(false)))
 	n := len(p.written)
 	p.commit(part(0), 6)
-	s.pass(time.Second + writing + reading)
+	s.pass(time.Second + writeDelay + readDelay)
 	for _, r := range p.written[n:] {
-		assert.Empty(t, r.Heartbeat.Topics, "it is on its way already")
+		assert.Empty(t, r.Heartbeat.Topics, "the offset is already in flight")
 	}
 	p.do(p.m.Positions([]Position{{Key: part(1), Epoch: p.keys[part(1)].Epoch - 1, Next: 3}}, lease.Load{}, p.clock(false)))
 	_, dirty := p.m.unconfirmed(part(1))
-	assert.False(t, dirty, "of an older epoch")
+	assert.False(t, dirty, "an offset from an older epoch should be ignored")
 	p.do(p.m.Positions([]Position{{Key: part(9), Epoch: 1, Next: 3}}, lease.Load{}, p.clock(false)))
 	_, dirty = p.m.unconfirmed(part(9))
-	assert.False(t, dirty, "of a key that is not run")
+	assert.False(t, dirty, "an offset of a partition that is not claimed should be ignored")
 }
 
-// carried lists when heartbeats with positions were written since from.
-func (p *proc) carried(from int) (at []time.Duration) {
+// progressHeartbeatTimes returns when p wrote heartbeats that carry offsets, starting at index from of its records.
+func (p *proc) progressHeartbeatTimes(from int) (at []time.Duration) {
 	for i, r := range p.written[from:] {
 		if len(r.Heartbeat.Topics) > 0 {
 			at = append(at, p.at[from+i])
@@ -140,9 +140,9 @@ func (p *proc) carried(from int) (at []time.Duration) {
 	return at
 }
 
-func TestAPositionThatIsOnItsWayIsNotSentAgainBecauseItIsReportedAgain(t *testing.T) {
+func TestOffsetInFlightIsNotResentWhenReportedAgain(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.pass(3 * time.Second)
 	p.commit(part(0), 6)
 	p.do(p.m.Flush(p.clock(false)))
@@ -151,44 +151,44 @@ func TestAPositionThatIsOnItsWayIsNotSentAgainBecauseItIsReportedAgain(t *testin
 	p.commit(part(0), 6)
 	p.commit(part(0), 5)
 	s.pass(1500 * ms)
-	assert.Empty(t, p.carried(n))
+	assert.Empty(t, p.progressHeartbeatTimes(n))
 	p.commit(part(0), 7)
 	s.pass(time.Second)
-	assert.NotEmpty(t, p.carried(n))
+	assert.NotEmpty(t, p.progressHeartbeatTimes(n))
 }
 
-func TestAPositionIsConfirmedByTheFirstHeartbeatThatCarriesIt(t *testing.T) {
+func TestOffsetIsConfirmedByTheFirstHeartbeatThatCarriesIt(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.pass(3 * time.Second)
 	p.commit(part(0), 6)
 	p.do(p.m.Flush(p.clock(false)))
 	p.lose = func(*lease.Record) bool { return true }
 	p.do(p.m.Flush(p.clock(false)))
-	s.pass(writing + reading)
+	s.pass(writeDelay + readDelay)
 	_, ok := p.m.unconfirmed(part(0))
-	assert.False(t, ok, "though a second one with it is on its way")
+	assert.False(t, ok, "the offset is confirmed, although a second heartbeat with it is in flight")
 }
 
-func TestAPositionWhoseHeartbeatWasVoidGoesOutWithinTheCommitInterval(t *testing.T) {
+func TestOffsetOfALostHeartbeatIsResentWithinTheCommitInterval(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.pass(3 * time.Second)
 	p.commit(part(0), 6)
 	p.lose = func(r *lease.Record) bool { return r.Kind == lease.KindHeartbeat }
 	p.do(p.m.Flush(p.clock(false)))
 	p.lose = nil
 	n := len(p.written)
-	p.want(Wanted{Interests: []lease.Interest{some(1)}, Pinned: []lease.Key{part(7)}})
-	s.pass(writing + reading)
+	p.want(Wanted{Interests: []lease.Interest{partitionsOfT(1)}, Pinned: []lease.Key{part(7)}})
+	s.pass(writeDelay + readDelay)
 	known := s.now
 	s.pass(time.Second)
-	assert.Equal(t, []time.Duration{known + time.Second}, p.carried(n))
+	assert.Equal(t, []time.Duration{known + time.Second}, p.progressHeartbeatTimes(n))
 }
 
-func TestPositionsOfAHeartbeatThatIsTooLargeGoOutWithinTheCommitInterval(t *testing.T) {
+func TestOffsetOfARejectedHeartbeatIsResentWithinTheCommitInterval(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.pass(3 * time.Second)
 	p.commit(part(0), 6)
 	p.lose = func(r *lease.Record) bool { return len(r.Heartbeat.Topics) > 0 }
@@ -197,14 +197,14 @@ func TestPositionsOfAHeartbeatThatIsTooLargeGoOutWithinTheCommitInterval(t *test
 	n := len(p.written)
 	p.do(p.m.Rejected(p.written[n-1].Seq, p.clock(false)))
 	refused := s.now
-	require.Empty(t, p.carried(n), "an empty one first")
+	require.Empty(t, p.progressHeartbeatTimes(n), "an empty heartbeat should come first")
 	s.pass(time.Second)
-	assert.Equal(t, []time.Duration{refused + time.Second}, p.carried(n))
+	assert.Equal(t, []time.Duration{refused + time.Second}, p.progressHeartbeatTimes(n))
 }
 
-func TestAHeartbeatTellsTheLoadAsItWasReportedLast(t *testing.T) {
+func TestHeartbeatCarriesTheLatestLoad(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.pass(3 * time.Second)
 	assert.Equal(t, p.id, p.m.Instance())
 	p.do(p.m.Positions(nil, lease.Load{InFlight: 5, Lag: 6}, p.clock(false)))
@@ -214,10 +214,10 @@ func TestAHeartbeatTellsTheLoadAsItWasReportedLast(t *testing.T) {
 	assert.Equal(t, lease.Load{InFlight: 5, Lag: 6}, p.written[n].Heartbeat.Load)
 }
 
-// A move that was wanted, was not for a while, and is again, is wanted since then.
-func TestHowLongAMoveIsWantedCountsFromWhenItWasWantedAgain(t *testing.T) {
+// If the assignment stops asking for a move and later asks again, the wait for that move starts over.
+func TestMoveWaitIsResetWhenTheAssignmentDropsTheMove(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(4)))
+	p := s.process("p", Config{}, want(partitionsOfT(4)))
 	s.pass(3 * time.Second)
 	p.m.claims.moveSince[part(3)] = s.now - time.Hour
 	s.process("q", Config{}, want())
@@ -225,14 +225,14 @@ func TestHowLongAMoveIsWantedCountsFromWhenItWasWantedAgain(t *testing.T) {
 	assert.NotContains(t, p.m.claims.moveSince, part(3))
 }
 
-func TestPositionsOfAKeyThatIsLostAreForgotten(t *testing.T) {
+func TestForgetPositionsDropsOnlyTheOffsetsOfThatClaim(t *testing.T) {
 	s := newScript(t)
-	i := some(2)
+	i := partitionsOfT(2)
 	i.Whole = true
 	p := s.process("p", Config{}, want(i, lease.Interest{Topics: []lease.TopicInterest{{Topic: "u", Partitions: 2}}}))
 	s.pass(3 * time.Second)
 	whole, one := lease.Key{Topic: "t", Partition: lease.WholeTopic}, lease.Key{Topic: "u", Partition: 1}
-	require.True(t, p.hands(whole) && p.hands(one))
+	require.True(t, p.delivers(whole) && p.delivers(one))
 	report := func() {
 		p.do(p.m.Positions([]Position{
 			{Key: part(0), Epoch: p.keys[whole].Epoch, Next: 4}, {Key: part(1), Epoch: p.keys[whole].Epoch, Next: 4},
@@ -250,7 +250,7 @@ func TestPositionsOfAKeyThatIsLostAreForgotten(t *testing.T) {
 	assert.Len(t, p.m.heartbeat.dirty, 2)
 }
 
-func TestWhatIsReleasedOfATopicIsInOrder(t *testing.T) {
+func TestWholeTopicReleaseListsPartitionsInOrder(t *testing.T) {
 	whole := lease.Key{Topic: "t", Partition: lease.WholeTopic}
 	for name, end := range map[string]func(p *proc, ps []Position){
 		"drained": func(p *proc, ps []Position) {
@@ -265,12 +265,12 @@ func TestWhatIsReleasedOfATopicIsInOrder(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newScript(t)
-			i := some(50)
+			i := partitionsOfT(50)
 			i.Whole = true
 			p := s.process("p", Config{}, want(i))
 			s.pass(3 * time.Second)
-			require.True(t, p.hands(whole))
-			p.slow = true
+			require.True(t, p.delivers(whole))
+			p.manualDrain = true
 			var ps []Position
 			for n := range int32(50) {
 				ps = append(ps, Position{Key: part(n * 7 % 50), Epoch: p.keys[whole].Epoch, TopicID: lease.TopicID{7}, Next: 5})
@@ -291,11 +291,11 @@ func TestWhatIsReleasedOfATopicIsInOrder(t *testing.T) {
 	}
 }
 
-func TestWhatIsDrainedIsReportedUnderTheClaimsEpochAndTopicID(t *testing.T) {
+func TestDrainedOffsetIsReportedWithTheClaimsEpochAndTopicID(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{}, want(some(1)))
+	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.pass(3 * time.Second)
-	p.slow = true
+	p.manualDrain = true
 	p.do(p.m.ReleaseUnfit(part(0), p.keys[part(0)].Epoch, p.clock(false)))
 	require.True(t, p.did(Drain, part(0)))
 	epoch := p.keys[part(0)].Epoch
@@ -304,10 +304,10 @@ func TestWhatIsDrainedIsReportedUnderTheClaimsEpochAndTopicID(t *testing.T) {
 	assert.Equal(t, Position{Key: part(0), TopicID: lease.TopicID{7}, Epoch: epoch, Next: 5}, got)
 }
 
-// 4 KiB are one topic of 48 bytes and its name of 1, and 134 positions of 30.
-func TestPositionsAreSplitByTheirSize(t *testing.T) {
+// A record of 4 KiB holds one topic entry (48 bytes, plus 1 for its name) and 134 offsets of 30 bytes each.
+func TestHeartbeatOffsetsAreSplitBySize(t *testing.T) {
 	s := newScript(t)
-	p := s.process("p", Config{MaxReleaseBytes: minRecordSize}, want(some(300)))
+	p := s.process("p", Config{MaxReleaseBytes: minRecordSize}, want(partitionsOfT(300)))
 	s.pass(3 * time.Second)
 	var ps []Position
 	for k, a := range p.keys {

@@ -9,7 +9,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// move is a move as a test writes it.
+// move builds a Move from member names. If to is empty, the partition is freed.
 func move(k lease.Key, from, to string) Move {
 	m := Move{Key: k, From: id(from)}
 	if to != "" {
@@ -20,8 +20,8 @@ func move(k lease.Key, from, to string) Move {
 
 func forced(m Move) Move { m.Forced = true; return m }
 
-func TestTheSurplusIsTheLargestEpochAndKeyAndGoesToTheTakersInOrder(t *testing.T) {
-	for _, others := range []int32{1, 40} { // whether it is found among what the giver holds, or among the topic's leases
+func TestNewestLeasesMoveFirstAndGoToReceiversInOrder(t *testing.T) {
+	for _, others := range []int32{1, 40} { // the surplus is found by scanning the holder's leases in one case, and the topic's in the other
 		g := newGroup()
 		g.join("a", "a", topics(6, "t"), topics(others, "u"))
 		g.claim("a", key("t", 3))
@@ -39,11 +39,11 @@ func TestTheSurplusIsTheLargestEpochAndKeyAndGoesToTheTakersInOrder(t *testing.T
 		g.carryOut(Compute(g.World).Moves()[3])
 		assert.Equal(t, []Move{move(key("t", 0), "a", "b"), move(key("t", 2), "a", "b"), move(key("t", 4), "a", "c")}, Compute(g.World).Moves())
 		g.leave("c", false)
-		assert.Equal(t, []Move{move(key("t", 0), "a", "b"), move(key("t", 2), "a", "b")}, Compute(g.World).Moves(), "of equal epochs the larger key is newer")
+		assert.Equal(t, []Move{move(key("t", 0), "a", "b"), move(key("t", 2), "a", "b")}, Compute(g.World).Moves(), "among equal epochs, the larger partition counts as newer")
 	}
 }
 
-func TestAMarkedKeyIsNobodysSurplusHoweverNewItIs(t *testing.T) {
+func TestPartitionWithAnUnfitMarkIsNotMovedForBalance(t *testing.T) {
 	g := newGroup()
 	g.join("a", "a", topics(5, "t"))
 	g.join("b", "b", topics(5, "t"))
@@ -54,7 +54,7 @@ func TestAMarkedKeyIsNobodysSurplusHoweverNewItIs(t *testing.T) {
 	assert.Equal(t, []Move{move(key("t", 2), "a", "b"), move(key("t", 3), "a", "b")}, Compute(g.World).Moves())
 }
 
-func TestMovesAreInTheOrderOfKeysWhateverTheyAreFor(t *testing.T) {
+func TestMovesAreSortedByTopicAndPartition(t *testing.T) {
 	g := newGroup()
 	g.join("a", "a", topics(4, "b", "d"), whole(topics(1, "a", "e")))
 	for part := range int32(4) {
@@ -84,8 +84,8 @@ func TestMovesAreInTheOrderOfKeysWhateverTheyAreFor(t *testing.T) {
 	}
 }
 
-// Keys of a topic that is held in both modes are of two pools.
-func TestWhatIsHeldOfATopicAsAWholeIsNotOfItsPartitions(t *testing.T) {
+// A topic that is subscribed to both as a whole and by partition forms two separate pools.
+func TestWholeTopicAndItsPartitionsAreSeparatePools(t *testing.T) {
 	g := newGroup()
 	g.join("a", "a", topics(2, "s", "t"))
 	for _, topic := range []string{"s", "t"} {
@@ -115,7 +115,7 @@ func TestWhatIsHeldOfATopicAsAWholeIsNotOfItsPartitions(t *testing.T) {
 	}
 }
 
-func TestTakersAreServedInOrderWhileTheyHaveRoom(t *testing.T) {
+func TestReceiversAreServedInOrderWhileTheyHaveRoom(t *testing.T) {
 	room := []int32{5, 0, 1, noLimit, 3}
 	gaps := []gap{{0, 0, -2}, {0, 1, 2}, {0, 2, 2}, {0, 3, 2}, {0, 4, 1}}
 	tk := &receivers{gaps: gaps, room: room}
@@ -128,9 +128,9 @@ func TestTakersAreServedInOrderWhileTheyHaveRoom(t *testing.T) {
 	assert.Equal(t, []gap{{0, 0, -2}, {0, 1, 2}, {0, 2, 1}, {0, 3, 0}, {0, 4, 0}}, gaps)
 }
 
-func TestWhoIsFullIsGivenNothingThoughThePlanMakesRoom(t *testing.T) {
+func TestMemberAtItsMaximumGetsNothingUntilItHasRoom(t *testing.T) {
 	g := newGroup()
-	g.join("a", "a", atMost(4, topics(4, "t", "u")))
+	g.join("a", "a", withMax(4, topics(4, "t", "u")))
 	g.join("b", "b", topics(4, "u"))
 	g.claim("a", key("t", 0), key("t", 1), key("t", 2), key("t", 3))
 	g.claim("b", key("u", 0), key("u", 1), key("u", 2), key("u", 3))
@@ -141,12 +141,13 @@ func TestWhoIsFullIsGivenNothingThoughThePlanMakesRoom(t *testing.T) {
 	}
 	require.NotEmpty(t, p.Moves())
 	g.carryOut(p.Moves()[0])
-	require.Len(t, Compute(g.World).MovesOf(id("b")), 1, "it has room for one now")
+	require.Len(t, Compute(g.World).MovesOf(id("b")), 1, "a should now have room for one partition")
 	assert.Equal(t, id("a"), Compute(g.World).MovesOf(id("b"))[0].To)
 }
 
-// A key that is run again once something else is gone is as many as the holder should have of its pool, and no more.
-func TestOverAMaximumSoMuchStaysAsIsInTheShare(t *testing.T) {
+// A member above its maximum keeps an overflowing partition if another move will make room for it. It
+// keeps only as many as its share of that topic.
+func TestMemberAboveItsMaximumKeepsOnlyItsShareOfATopic(t *testing.T) {
 	g := newGroup()
 	in := lease.Interest{Topics: []lease.TopicInterest{{Topic: "t", Partitions: 3}, {Topic: "u", Partitions: 1}}}
 	g.join("a", "a", in)
@@ -154,7 +155,7 @@ func TestOverAMaximumSoMuchStaysAsIsInTheShare(t *testing.T) {
 	g.claim("a", key("u", 0))
 	g.claim("a", key("t", 1))
 	g.claim("a", key("t", 2))
-	g.join("a", "a", atMost(2, in))
+	g.join("a", "a", withMax(2, in))
 	g.join("b", "b", topics(1, "u"))
 	p := Compute(g.World)
 	assert.Equal(t, []lease.Key{key("t", 1), key("t", 2)}, p.Overflow(id("a")))
@@ -164,8 +165,9 @@ func TestOverAMaximumSoMuchStaysAsIsInTheShare(t *testing.T) {
 	assert.Equal(t, []Move{forced(move(key("t", 1), "a", "c")), forced(move(key("t", 2), "a", "c"))}, p.Moves())
 }
 
-// What must go and is in nobody's share goes to who is furthest behind, within maxima.
-func TestMarkedKeysOfOneWhoDrainsAreSpread(t *testing.T) {
+// A partition with an unfit mark is in no member's share. If it must move, it goes to the member that
+// is furthest below its share and has room.
+func TestMarkedPartitionsOfADrainingMemberAreSpreadEvenly(t *testing.T) {
 	const parts = 12
 	g := newGroup()
 	for _, n := range []string{"b", "c", "d"} {
@@ -188,7 +190,7 @@ func TestMarkedKeysOfOneWhoDrainsAreSpread(t *testing.T) {
 		assert.True(t, m.Forced)
 		got[m.To]++
 	}
-	assert.Equal(t, map[lease.InstanceID]int{id("b"): parts - 2, id("d"): 2}, got, "not to who is unfit, and to nobody above its maximum")
+	assert.Equal(t, map[lease.InstanceID]int{id("b"): parts - 2, id("d"): 2}, got, "no partition should go to the unfit member, or above a maximum")
 	g.join("d", "d", topics(parts, "t"))
 	clear(got)
 	for _, m := range Compute(g.World).Moves() {
@@ -197,7 +199,7 @@ func TestMarkedKeysOfOneWhoDrainsAreSpread(t *testing.T) {
 	assert.Equal(t, map[lease.InstanceID]int{id("b"): parts / 2, id("d"): parts / 2}, got)
 }
 
-func TestTheFirstMemberIsAGoodSuccessorToo(t *testing.T) {
+func TestDrainedPartitionsGoToSuccessorsInMemberOrder(t *testing.T) {
 	g := newGroup()
 	g.join("first", "first", topics(12, "t"))
 	g.join("old", "old", topics(12, "t"))
@@ -211,43 +213,43 @@ func TestTheFirstMemberIsAGoodSuccessorToo(t *testing.T) {
 		if i >= 6 {
 			to = "third"
 		}
-		assert.Equal(t, forced(move(key("t", int32(i)), "old", to)), m, "the members' gaps in order, not who is best for each key")
+		assert.Equal(t, forced(move(key("t", int32(i)), "old", to)), m, "each successor should get all its partitions before the next gets any")
 	}
 }
 
-func TestFreeKeysThatAreInNobodysShareYetAreNotNamed(t *testing.T) {
+func TestFreeListsOnlyPartitionsThatSomeMemberMayClaim(t *testing.T) {
 	g := newGroup()
-	g.join("a", "same", atMost(1, topics(3, "t")))
+	g.join("a", "same", withMax(1, topics(3, "t")))
 	g.claim("a", key("t", 0))
-	g.join("b", "same", topics(3, "t")) // perhaps a's next run: it attracts nothing
+	g.join("b", "same", topics(3, "t")) // possibly a restart of a, so it is assigned nothing
 	p := Compute(g.World)
-	assert.Empty(t, p.Planned(id("a")), "it is full")
-	assert.Equal(t, []lease.Key{key("t", 1), key("t", 2)}, p.Planned(id("b")), "the only one in turn")
+	assert.Empty(t, p.Planned(id("a")), "a is at its maximum")
+	assert.Equal(t, []lease.Key{key("t", 1), key("t", 2)}, p.Planned(id("b")), "b is the only member that may claim them")
 	assert.Equal(t, []lease.Key{key("t", 1), key("t", 2)}, p.Free())
 	g.join("c", "c", topics(1, "u"))
-	g.join("d", "d", atMost(1, topics(1, "u", "v")))
+	g.join("d", "d", withMax(1, topics(1, "u", "v")))
 	g.claim("c", key("u", 0))
 	assert.Equal(t, []lease.Key{key("t", 1), key("t", 2), key("v", 0)}, Compute(g.World).Free())
 	g.claim("d", key("v", 0))
 	g.leave("c", false)
-	assert.Equal(t, []lease.Key{key("t", 1), key("t", 2)}, Compute(g.World).Free(), "nobody has room for the other topic")
+	assert.Equal(t, []lease.Key{key("t", 1), key("t", 2)}, Compute(g.World).Free(), "no subscriber has room for topic u")
 	g.joinPinned("e", "e", []lease.Key{key("u", 0)})
-	assert.Equal(t, []lease.Key{key("t", 1), key("t", 2), key("u", 0)}, Compute(g.World).Free(), "but for who claims it by hand")
+	assert.Equal(t, []lease.Key{key("t", 1), key("t", 2), key("u", 0)}, Compute(g.World).Free(), "a manual claim makes the partition claimable")
 }
 
-func TestFreeKeysAreNamedWithinWhatTheSharesLeave(t *testing.T) {
+func TestFreePartitionsAreAssignedOnlyUpToTheMaximum(t *testing.T) {
 	g := newGroup()
-	g.join("a", "a", atMost(3, topics(8, "t")))
+	g.join("a", "a", withMax(3, topics(8, "t")))
 	g.join("b", "b", topics(8, "t"))
 	g.claim("b", key("t", 0))
 	g.release("b", lease.InstanceID{}, true, key("t", 0))
 	g.claim("a", key("t", 0))
 	p := Compute(g.World)
-	assert.Len(t, p.Planned(id("a")), 2, "the marked key counts for its maximum, though it is in nobody's share")
+	assert.Len(t, p.Planned(id("a")), 2, "the marked partition counts towards a's maximum, although it is in no member's share")
 	assert.Len(t, p.Planned(id("b")), 5)
 }
 
-func TestKeysThatTheirHolderDoesNotWantMustGo(t *testing.T) {
+func TestUnsubscribedPartitionsGetForcedMoves(t *testing.T) {
 	g := newGroup()
 	g.join("z", "z", topics(2, "z"))
 	g.join("b", "b", topics(2, "b"))
@@ -276,19 +278,20 @@ func TestKeysThatTheirHolderDoesNotWantMustGo(t *testing.T) {
 	assert.Len(t, want, 8)
 }
 
-func TestWhoHoldsMoreThanItsShareRoundedUpInTotalGivesTheRest(t *testing.T) {
+func TestSinglePartitionTopicsAreBalancedByTheirTotal(t *testing.T) {
 	g := newGroup()
 	for _, n := range names(3) {
 		g.join(n, n, topics(1, "t", "u", "v"))
 	}
 	g.claim("m0", key("t", 0), key("u", 0), key("v", 0))
 	p := Compute(g.World)
-	require.Len(t, p.Moves(), 2, "though its share of each is less than one")
+	require.Len(t, p.Moves(), 2, "two should move, although m0's share of each topic rounds up to one")
 	assert.NotEqual(t, p.Moves()[0].To, p.Moves()[1].To)
 }
 
-// Interests that differ make no difference to the order in which members are served, nor do maxima that bind elsewhere.
-func TestTakersAreServedInTheOrderOfMembersWhateverElseTheyWant(t *testing.T) {
+// The order in which members receive partitions depends neither on their other subscriptions, nor on a
+// maximum that limits another topic.
+func TestReceiverOrderIgnoresOtherSubscriptions(t *testing.T) {
 	for _, full := range []bool{false, true} {
 		g := newGroup()
 		g.join("h", "h", topics(8, "t"))
@@ -296,7 +299,7 @@ func TestTakersAreServedInTheOrderOfMembersWhateverElseTheyWant(t *testing.T) {
 		g.join("c", "c", topics(8, "t"))
 		g.join("d", "d", topics(8, "t"), topics(0, "x"))
 		if full {
-			g.join("full", "full", atMost(1, topics(8, "y")))
+			g.join("full", "full", withMax(1, topics(8, "y")))
 		}
 		for part := range int32(8) {
 			g.claim("h", key("t", part))
@@ -309,12 +312,13 @@ func TestTakersAreServedInTheOrderOfMembersWhateverElseTheyWant(t *testing.T) {
 	}
 }
 
-// Where a maximum binds, what is left of it is divided among the others, but nothing goes to who is greedy or attracts nothing.
-func TestSharesWhereAMaximumBinds(t *testing.T) {
+// What a member cannot take because of its maximum is divided among the others. None of it goes to a
+// greedy member, or to one that may be in a crash loop.
+func TestExcessAboveAMaximumIsDividedAmongTheOthers(t *testing.T) {
 	g := newGroup()
 	both := topics(6, "t", "u")
 	g.join("old", "same")
-	g.join("full", "full", atMost(1, both))
+	g.join("full", "full", withMax(1, both))
 	g.join("greedy", "greedy", greedy(both))
 	g.join("new", "same", both)
 	g.join("a", "a", both)
@@ -334,13 +338,13 @@ func TestSharesWhereAMaximumBinds(t *testing.T) {
 	for _, n := range []string{"full", "a", "b"} {
 		named += len(p.Planned(id(n)))
 	}
-	assert.Equal(t, 6, named, "all that is free is in somebody's share, the other topic's only key too")
+	assert.Equal(t, 6, named, "every free partition should be assigned, including the only one of topic x")
 	assert.Zero(t, got[id("new")]+got[id("greedy")])
 	assert.LessOrEqual(t, got[id("full")], 1)
 	assert.GreaterOrEqual(t, got[id("b")], 2)
 	ns := []string{"full", "a", "b"}
 	g.settle(ns)
 	assert.Equal(t, 1, g.HeldCount(id("full")))
-	assert.Contains(t, [][]int{{6, 6}, {5, 7}}, g.counts(ns)[1:], "five and a half of the two topics each, and the third")
+	assert.Contains(t, [][]int{{6, 6}, {5, 7}}, g.counts(ns)[1:], "a and b should share the other 11 partitions of t and u, and b also has x")
 	assert.Zero(t, g.HeldCount(id("new"))+g.HeldCount(id("greedy")))
 }

@@ -8,13 +8,13 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// shape is a group of some size: so many members that want the same topics, of so many partitions each.
+// shape describes a group whose members all subscribe to the same topics, each with the same number of partitions.
 type shape struct {
 	members    int
 	topics     int32
 	partitions int32
 	whole      bool
-	most       int32 // of every member
+	most       int32 // each member's maximum, or 0 for none
 }
 
 func (s shape) String() string {
@@ -35,7 +35,7 @@ func (s shape) interest() lease.Interest {
 	return in
 }
 
-// cold makes the group before anybody has claimed anything.
+// cold returns the group before any member has claimed anything.
 func (s shape) cold() *group {
 	g, in := newGroup(), s.interest()
 	for _, n := range names(s.members) {
@@ -44,7 +44,7 @@ func (s shape) cold() *group {
 	return g
 }
 
-// claimAll lets everybody claim what the plan names it for.
+// claimAll makes each member claim the free partitions that are assigned to it.
 func (g *group) claimAll(members int) {
 	name := map[lease.InstanceID]string{}
 	for _, n := range names(members) {
@@ -64,8 +64,9 @@ func (g *group) claimAll(members int) {
 	}
 }
 
-// BenchmarkPlan plans groups of many sizes and shapes after one change: settled, one has joined, one has died, one key was
-// handed to another, one of ten is parked or about to have its keys again, and nobody has anything yet.
+// BenchmarkPlan computes assignments for groups of many sizes and shapes. It measures each group before
+// any claim, when it is balanced, after one handover, after a member has left, after one has joined,
+// and during a rolling restart in which every tenth member is parked.
 func BenchmarkPlan(b *testing.B) {
 	for _, s := range []shape{
 		{members: 10, topics: 10, partitions: 100}, {members: 50, topics: 100, partitions: 100},
@@ -85,12 +86,12 @@ func BenchmarkPlan(b *testing.B) {
 					b.ReportAllocs()
 					best := time.Hour
 					for b.Loop() {
-						p.version++ // as if it were another world
+						p.version++ // invalidate the cached assignment
 						start := time.Now()
 						p.Plan(g.World)
 						best = min(best, time.Since(start))
 					}
-					b.ReportMetric(float64(best), "best-ns/op") // of a machine that has other things to do
+					b.ReportMetric(float64(best), "best-ns/op") // the fastest run is least affected by other load on the machine
 					b.ReportMetric(float64(len(p.plan.Moves())), "moves")
 				})
 			}

@@ -12,10 +12,10 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// passesOfALeaderlessSet puts CoPartition and BalanceByLoad into effect, by ending the one worker
-// without them. That frees a/3, the lead of its set. It returns how often the plan then moves b/3, up
-// to 10, if that move always comes first.
-func passesOfALeaderlessSet(t *testing.T, level uint8, rates [4]int64) (passes int) {
+// movesOfSetWithFreeLead puts CoPartition and BalanceByLoad into effect, by ending the one worker
+// without them. That frees a/3, the lead (first key) of its set. It returns how often the assignment
+// then moves b/3, up to 10, if that move is always carried out first.
+func movesOfSetWithFreeLead(t *testing.T, level uint8, rates [4]int64) (passes int) {
 	f, in := newFleet(t, 0, 0, nil), coPartitioned(4, "a", "b")
 	in.Options |= lease.BalanceByLoad
 	p, q := f.join("p", level, in), f.join("q", extension.Level, in)
@@ -37,17 +37,17 @@ func passesOfALeaderlessSet(t *testing.T, level uint8, rates [4]int64) (passes i
 	return passes
 }
 
-func TestASetWhoseLeadIsFreeMovesAtMostOnce(t *testing.T) {
+func TestCoPartitionedSetWithAFreeLeadMovesAtMostOnce(t *testing.T) {
 	most := 0
 	for n := range int64(4 * 4 * 4 * 4) {
 		rates := [4]int64{1 + n%4, 1 + n/4%4, 1 + n/16%4, 1 + n/64}
-		assert.LessOrEqual(t, passesOfALeaderlessSet(t, extension.Level, rates), 1, "rates %v", rates)
-		most = max(most, passesOfALeaderlessSet(t, 5, rates))
+		assert.LessOrEqual(t, movesOfSetWithFreeLead(t, extension.Level, rates), 1, "rates %v", rates)
+		most = max(most, movesOfSetWithFreeLead(t, 5, rates))
 	}
 	assert.Equal(t, 10, most, "the assignment of level 5 never settles for some of these rates")
 }
 
-func TestThePlanDoesNotSwitchFromAPartitionToASet(t *testing.T) {
+func TestCoPartitionAssignmentDoesNotSwitchToALargerSetHalfway(t *testing.T) {
 	g, limited := &setGroup{group: newGroup()}, coPartitioned(2, "a", "b", "c")
 	limited.Max = 3
 	g.subscribe("p", limited)
@@ -59,7 +59,7 @@ func TestThePlanDoesNotSwitchFromAPartitionToASet(t *testing.T) {
 	assert.Len(t, g.plan().Moves(), 1)
 }
 
-func TestASplitSetGoesToAMemberThatHoldsPartOfIt(t *testing.T) {
+func TestSplitSetGoesToAMemberThatHoldsPartOfIt(t *testing.T) {
 	g := &setGroup{group: newGroup()}
 	for _, name := range []string{"p", "q", "r"} {
 		g.subscribe(name, coPartitioned(3, "a", "b"))
@@ -73,7 +73,7 @@ func TestASplitSetGoesToAMemberThatHoldsPartOfIt(t *testing.T) {
 	}, g.plan().Moves())
 }
 
-func TestTheSmallestSetMovesFirst(t *testing.T) {
+func TestSmallestCoPartitionedSetMovesFirst(t *testing.T) {
 	g, in := &setGroup{group: newGroup()}, coPartitioned(1, "a", "b")
 	in.Topics[0].Partitions = 2
 	g.subscribe("p", in)
@@ -83,9 +83,10 @@ func TestTheSmallestSetMovesFirst(t *testing.T) {
 	assert.Equal(t, []Move{{Key: key("a", 1), From: id("p"), To: id("q")}}, g.plan().Moves())
 }
 
-// extraMovesOfScatteredSets returns the most moves beyond its first plan that a group makes, over many
-// orders of its handovers. A subscriber of b and c has just left, so a and b have become a family. Its
-// lead is b, which has the most partitions, but a split set counts as owned by the holder of a.
+// extraMovesOfScatteredSets tries many orders of a group's handovers, and returns the largest number of
+// moves beyond those of the first assignment. A subscriber of b and c has just left, so a and b have
+// become co-partitioned. Their lead topic is b, which has the most partitions, but a split set counts
+// as owned by the holder of a.
 func extraMovesOfScatteredSets(t *testing.T, level uint8) (extra int) {
 	for seed := range uint64(100) {
 		f, all := newFleet(t, seed, 0, nil), coPartitioned(4, "a", "b", "c")
@@ -114,16 +115,16 @@ func extraMovesOfScatteredSets(t *testing.T, level uint8) (extra int) {
 
 func TestScatteredSetsComeTogetherWithoutExtraMoves(t *testing.T) {
 	assert.Zero(t, extraMovesOfScatteredSets(t, extension.Level))
-	assert.Positive(t, extraMovesOfScatteredSets(t, 5), "the assignment of level 5 makes some")
+	assert.Positive(t, extraMovesOfScatteredSets(t, 5), "the assignment of level 5 makes extra moves")
 }
 
-// However the members interleave, they move no more keys than the first plan names.
-func TestSetsNeedNoMoreMovesThanPlanned(t *testing.T) {
-	for _, scene := range []setScene{{}, {free: true}, {byLoad: true}, {byLoad: true, free: true}} {
-		t.Run(fmt.Sprintf("%+v", scene), func(t *testing.T) {
-			scene.level = extension.Level
+// In any order of handovers, the members move no more partitions than the first assignment asks for.
+func TestCoPartitionedSetsNeedNoMoreMovesThanPlanned(t *testing.T) {
+	for _, config := range []setConfig{{}, {free: true}, {byLoad: true}, {byLoad: true, free: true}} {
+		t.Run(fmt.Sprintf("%+v", config), func(t *testing.T) {
+			config.level = extension.Level
 			for seed := range rounds.Count(1000, 60) {
-				f := scatteredSets(t, seed, scene)
+				f := scatteredSets(t, seed, config)
 				for planned := len(f.plan().Moves()); ; {
 					moved, ok := f.stepSets()
 					if !ok {
@@ -140,10 +141,10 @@ func TestSetsNeedNoMoreMovesThanPlanned(t *testing.T) {
 	}
 }
 
-// A member at its maximum must make room first, so later plans may add moves, but they come to an end.
-func TestSetsSettleUnderMaxima(t *testing.T) {
+// A member at its maximum must make room first, so later assignments may add moves. The moves must still end.
+func TestCoPartitionedSetsSettleDespiteMaximumClaims(t *testing.T) {
 	for seed := range rounds.Count(1000, 100) {
-		f := scatteredSets(t, seed, setScene{level: extension.Level, maxima: true, byLoad: seed&2 != 0, free: seed&4 != 0})
+		f := scatteredSets(t, seed, setConfig{level: extension.Level, maxima: true, byLoad: seed&2 != 0, free: seed&4 != 0})
 		_, settled := f.settleSets()
 		require.True(t, settled, "seed %d", seed)
 		for k := range f.w.Leases() {
@@ -152,7 +153,8 @@ func TestSetsSettleUnderMaxima(t *testing.T) {
 	}
 }
 
-// BenchmarkPlanOfSplitSets plans the largest group in which keys are counted, with every set split.
+// BenchmarkPlanOfSplitSets computes the assignment of the largest group for which moves are counted by
+// partition (maxKeyProblem), with every set split.
 func BenchmarkPlanOfSplitSets(b *testing.B) {
 	for _, members := range []int32{10, 100, 250} {
 		b.Run(fmt.Sprint(members), func(b *testing.B) {

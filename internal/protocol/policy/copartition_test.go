@@ -11,7 +11,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// setGroup is a group whose members can have options. Those from group.join are of the old release.
+// setGroup is a group whose members can set options such as CoPartition. Members added with group.join
+// are of an older release, without options.
 type setGroup struct {
 	*group
 	ext     extension.State
@@ -41,7 +42,7 @@ func crossedSets() *setGroup {
 	return g
 }
 
-func TestSplitSetsGoToThePlannedOwner(t *testing.T) {
+func TestSplitSetsGoToTheAssignedOwner(t *testing.T) {
 	g := crossedSets()
 	g.join("old tool", "tool")
 	g.join("old worker", "worker", topics(1, "unrelated"))
@@ -59,7 +60,7 @@ func TestSplitSetsGoToThePlannedOwner(t *testing.T) {
 	assert.NotContains(t, g.plan().Free(), key("a", 1))
 }
 
-func TestSetsFallBackToTheDefaultPlanAndRecover(t *testing.T) {
+func TestCoPartitionFallsBackToTheDefaultAssignmentAndRecovers(t *testing.T) {
 	small := coPartitioned(2, "a", "b")
 	small.Max = 1
 	for _, c := range []struct {
@@ -89,7 +90,7 @@ func TestSetsFallBackToTheDefaultPlanAndRecover(t *testing.T) {
 	}
 }
 
-func TestSetsKeepTheTopicsThatAllMembersList(t *testing.T) {
+func TestCoPartitionCoversOnlyTopicsThatAllMembersList(t *testing.T) {
 	g := crossedSets()
 	g.subscribe("p", coPartitioned(2, "a", "b", "c"))
 	assert.Equal(t, []lease.Key{key("a", 0), key("b", 0)}, g.plan().Set(key("b", 0)))
@@ -97,7 +98,7 @@ func TestSetsKeepTheTopicsThatAllMembersList(t *testing.T) {
 	assert.True(t, g.plan().Disputed("c"))
 }
 
-func TestSetsOfUnequalAndMissingTopics(t *testing.T) {
+func TestCoPartitionWithUnequalAndMissingTopics(t *testing.T) {
 	g, in := &setGroup{group: newGroup()}, coPartitioned(0, "a", "b", "missing")
 	in.Topics[0].Partitions, in.Topics[1].Partitions = 1, 2
 	g.subscribe("p", in)
@@ -109,7 +110,7 @@ func TestSetsOfUnequalAndMissingTopics(t *testing.T) {
 	assert.Contains(t, g.plan().SetProblems()[0].Describe(""), "b has 2 and a has 1")
 }
 
-func TestSetsWaitForAParkedPart(t *testing.T) {
+func TestCoPartitionedSetWaitsForAParkedPart(t *testing.T) {
 	g := crossedSets()
 	g.leave("q", true)
 	assert.Empty(t, g.plan().Moves())

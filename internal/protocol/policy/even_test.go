@@ -9,26 +9,27 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// randomEven makes a problem without limits, and the same as an even one. Consumers of a crowd have the same weight and
-// want the same pools; those of the second crowds are second interests of their members, in other pools; some attract
-// nothing.
+// randomEven returns a random problem without limits, in both its general and its even form. The
+// consumers of a cohort have the same weight and subscribe to the same pools. The second half of the
+// cohorts holds members' second subscriptions, which cover other pools. Some consumers are assigned
+// nothing new.
 func randomEven(r *rand.Rand, members, pools, units int) (*problem, *evenProblem) {
 	p, e := &problem{members: members}, &evenProblem{}
-	crowds := 1 + r.IntN(3)
-	wanted := make([][]bool, 2*crowds)
-	weights := make([]int32, 2*crowds)
+	cohorts := 1 + r.IntN(3)
+	wanted := make([][]bool, 2*cohorts)
+	weights := make([]int32, 2*cohorts)
 	for c := range wanted {
 		wanted[c] = make([]bool, pools)
 		for j := range wanted[c] {
-			wanted[c][j] = r.IntN(4) > 0 && (c < crowds || !wanted[c-crowds][j])
+			wanted[c][j] = r.IntN(4) > 0 && (c < cohorts || !wanted[c-cohorts][j])
 		}
 		weights[c] = int32(1 + r.IntN(1+3*r.IntN(2)))
 	}
-	e.cohorts = make([][]int32, 2*crowds)
+	e.cohorts = make([][]int32, 2*cohorts)
 	var kind []int
 	for m := range members {
-		first := r.IntN(crowds)
-		for _, c := range []int{first, first + crowds}[:1+r.IntN(3)/2] {
+		first := r.IntN(cohorts)
+		for _, c := range []int{first, first + cohorts}[:1+r.IntN(3)/2] {
 			u := int32(len(p.consumers))
 			p.consumers = append(p.consumers, consumer{member: int32(m), limit: noLimit})
 			e.member, e.weight = append(e.member, int32(m)), append(e.weight, weights[c])
@@ -75,8 +76,8 @@ func randomEven(r *rand.Rand, members, pools, units int) (*problem, *evenProblem
 	return p, e
 }
 
-// answerOf gives the even answer as that of the problem.
-func (p *problem) answerOf(e *evenProblem) []int32 {
+// evenSolution returns the solution of e in the form of p, as a number of units for each stake.
+func (p *problem) evenSolution(e *evenProblem) []int32 {
 	x := make([]int32, len(p.stakes))
 	for j := range e.pools {
 		for _, b := range e.blocksOf(int32(j)) {
@@ -99,26 +100,27 @@ func (p *problem) answerOf(e *evenProblem) []int32 {
 	return x
 }
 
-// Where no limit binds the even answer is as good as the best, by each of the four rules in their order.
-func TestTheEvenAnswerIsAsGoodAsTheBest(t *testing.T) {
+// Without limits, the even solution is as good as the best one found by brute force, by each of the
+// four goals of problem in order.
+func TestEvenSolverMatchesBruteForce(t *testing.T) {
 	for seed := range rounds.Count(5000, 500) {
 		r := rand.New(rand.NewPCG(seed, 6))
 		p, e := randomEven(r, 1+r.IntN(4), 1+r.IntN(3), 3)
 		e.solve(p.members)
 		p.divide()
 		want := p.bestPrice()
-		require.Zerof(t, p.price(p.answerOf(e)).compare(want), "seed %d: %+v, want %+v", seed, p.price(p.answerOf(e)), want)
+		require.Zerof(t, p.price(p.evenSolution(e)).compare(want), "seed %d: %+v, want %+v", seed, p.price(p.evenSolution(e)), want)
 	}
 }
 
-// And as that of the search over all stakes, where trying every answer takes too long.
-func TestTheEvenAnswerIsAsGoodAsTheGeneralOne(t *testing.T) {
+// For problems that are too large for brute force, the even solution is compared with that of the general solver.
+func TestEvenSolverMatchesTheGeneralSolver(t *testing.T) {
 	for seed := range uint64(2000) {
 		r := rand.New(rand.NewPCG(seed, 7))
 		p, e := randomEven(r, 1+r.IntN(20), 1+r.IntN(12), 1+r.IntN(30))
 		e.solve(p.members)
 		p.solve()
-		require.Zerof(t, p.price(p.answerOf(e)).compare(p.price(p.answer())), "seed %d: %+v, want %+v",
-			seed, p.price(p.answerOf(e)), p.price(p.answer()))
+		require.Zerof(t, p.price(p.evenSolution(e)).compare(p.price(p.solution())), "seed %d: %+v, want %+v",
+			seed, p.price(p.evenSolution(e)), p.price(p.solution()))
 	}
 }

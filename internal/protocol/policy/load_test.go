@@ -61,7 +61,7 @@ func TestLoadMovesNothingInAnHourOfNoise(t *testing.T) {
 }
 
 // With more members, some have a single partition, so noise averages out less.
-func TestLoadMovesNothingInNoiseBesideADominantPartition(t *testing.T) {
+func TestLoadMovesNothingInNoiseWithADominantPartition(t *testing.T) {
 	for name, seed := range map[string]uint64{"a ban on returning expires": 5, "a member looks 25% faster": 99} {
 		f := newFleet(t, seed, 7, byRank(24))
 		f.noise = 0.2
@@ -97,7 +97,7 @@ func TestLoadFollowsTheHotPartition(t *testing.T) {
 	})
 }
 
-func TestLoadLevelsTheRestBesideADominantPartition(t *testing.T) {
+func TestLoadBalancesTheRestAroundADominantPartition(t *testing.T) {
 	forShuffles(t, func(t *testing.T, f *fleet) {
 		f.hottest().rate *= 10
 		f.requireSettles(time.Minute, 12)
@@ -194,7 +194,7 @@ func TestLoadFollowsJoinsAndExits(t *testing.T) {
 	})
 }
 
-func TestLoadGivesWorkToANewcomerInALargeGroup(t *testing.T) {
+func TestLoadGivesWorkToANewMemberInALargeGroup(t *testing.T) {
 	f := newFleet(t, 0, 40, slices.Repeat([]float64{100}, 320))
 	require.Zero(t, f.run(time.Minute))
 	w := f.join("new", extension.Level, loadInterest(320, "t"))
@@ -307,7 +307,8 @@ func TestLoadSumsThePartitionsOfAWholeTopic(t *testing.T) {
 	assert.InDeltaSlice(t, []float64{0.5, 0.5}, f.loads(), 0.001)
 }
 
-// requireCountPlan carries out the plan, and checks at each step that it is the one without options.
+// requireCountPlan carries out the assignment, and checks at each step that it equals the assignment by
+// count, which ignores options.
 func (f *fleet) requireCountPlan() {
 	f.t.Helper()
 	for more := true; more; more = f.step() {
@@ -317,7 +318,7 @@ func (f *fleet) requireCountPlan() {
 	}
 }
 
-func TestLoadFallsBackToCountsBesideAnotherKindOfMember(t *testing.T) {
+func TestLoadFallsBackToCountsIfASubscriberLacksTheOption(t *testing.T) {
 	for level, cause := range map[uint8]string{2: "runs an older release", extension.Level: "does not set the option"} {
 		f := newFleet(t, 0, 3, byRank(24))
 		f.run(time.Minute)
@@ -337,7 +338,7 @@ func TestLoadFallsBackToCountsBesideAnotherKindOfMember(t *testing.T) {
 	}
 }
 
-func TestLoadUsesCountsWithoutFiguresOrTraffic(t *testing.T) {
+func TestLoadUsesCountsWithoutMeasurementsOrTraffic(t *testing.T) {
 	f := newFleet(t, 0, 3, append(make([]float64, 23), 0.3))
 	f.requireCountPlan()
 	assert.Zero(t, f.run(5*time.Minute))
@@ -346,7 +347,7 @@ func TestLoadUsesCountsWithoutFiguresOrTraffic(t *testing.T) {
 	assert.Len(t, f.moves, 6)
 }
 
-func TestLoadPlanIsTheSameFromAnyCheckpoint(t *testing.T) {
+func TestLoadAssignmentIsTheSameFromAnyCheckpoint(t *testing.T) {
 	history := func(restore bool) ([]Move, string) {
 		f := newFleet(t, 3, 4, byRank(24))
 		f.noise, f.workers[0].slowness = 0.2, 3
@@ -431,7 +432,7 @@ func TestLoadConvergesInRandomGroups(t *testing.T) {
 func TestLoadSpreadsManyMovesOverSeveralRounds(t *testing.T) {
 	const members, each = 600, 20
 	var p packing
-	for b := range members { // half of them have nothing, so one round hardly lowers the peak
+	for b := range members { // half of the members have nothing, so one round hardly lowers the peak
 		p.bins = append(p.bins, bin{factor: 1024, room: noLimit, pools: []int32{0}})
 		for range b % 2 * each {
 			p.bins[b].items, p.bins[b].load = append(p.bins[b].items, int32(len(p.items))), p.bins[b].load+1024
@@ -450,7 +451,7 @@ func TestLoadSpreadsManyMovesOverSeveralRounds(t *testing.T) {
 func TestLoadExchangesOneItemForSeveral(t *testing.T) {
 	p := packing{bins: []bin{{factor: 1024, room: noLimit, pools: []int32{0}}, {factor: 1024, room: noLimit, pools: []int32{0}}}}
 	p.rank()
-	for i, work := range []int64{1, 1, 1, 1, 1, 1, 1, 1, 6, 6} { // 8 against 12, and no move or swap helps
+	for i, work := range []int64{1, 1, 1, 1, 1, 1, 1, 1, 6, 6} { // the loads are 8 and 12, and no single move or swap helps
 		p.items = append(p.items, item{work: work, bin: none, avoid: none})
 		p.put(int32(i), int32(i/8))
 	}

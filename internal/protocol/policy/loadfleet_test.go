@@ -15,8 +15,8 @@ import (
 
 const reportInterval = 4 * time.Second
 
-// fleet simulates workers that measure synthetic traffic with the real meters and follow the plan,
-// one handover at a time and in random order.
+// fleet simulates workers that measure synthetic traffic with the real meters and follow the
+// assignment, one handover at a time and in random order.
 type fleet struct {
 	t       testing.TB
 	rng     *rand.Rand
@@ -30,7 +30,7 @@ type fleet struct {
 	noise   float64 // rates and costs vary by up to this fraction
 	poisson bool    // messages arrive independently, and their costs are exponential
 	queued  bool    // each worker has one handler, so messages can wait; see serve
-	moves   []Move  // of the last run
+	moves   []Move  // the moves made during the last call of run
 }
 
 type worker struct {
@@ -53,7 +53,7 @@ type traffic struct {
 	meter     *extension.LoadMeter
 	epoch     int64
 	lease     lease.Lease // see leaseOf
-	version   uint64      // of the world, when lease was looked up
+	version   uint64      // the world state's version when lease was looked up
 }
 
 // byRank returns rates in proportion to 1/rank.
@@ -125,7 +125,7 @@ func (f *fleet) owner(k lease.Key) *worker {
 }
 
 // leaseOf returns the lease that covers a partition. Every report needs it for all partitions, so it is
-// looked up only when the world has changed.
+// looked up only when the world state has changed.
 func (f *fleet) leaseOf(p *traffic) *lease.Lease {
 	if p.version != f.w.Version() {
 		_, p.lease, _ = f.w.Owner(p.key.Topic, p.key.Partition)
@@ -143,7 +143,7 @@ func (f *fleet) release(to lease.InstanceID, unfit bool, keys ...lease.Key) {
 	f.write(f.owner(keys[0]), lease.Record{Kind: lease.KindRelease, Release: release})
 }
 
-// step makes one claim or handover, and returns false if the plan asks for none.
+// step makes one claim or handover, and returns false if the assignment asks for none.
 func (f *fleet) step() bool {
 	plan := f.plan()
 	for _, w := range f.workers {
@@ -171,7 +171,7 @@ func (f *fleet) step() bool {
 
 func (f *fleet) settle() {
 	for steps := 0; f.step(); steps++ {
-		require.Less(f.t, steps, 1000, "the plan does not converge")
+		require.Less(f.t, steps, 1000, "the assignment does not converge")
 	}
 }
 

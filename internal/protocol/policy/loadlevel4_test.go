@@ -12,10 +12,10 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// Members of level 4 compute the assignment too, so beside one it must stay exactly theirs. The
-// expected digest comes from this test on release 291f842. The figures are integers, because the
-// meters' floating point may differ between machines.
-func TestTheAssignmentBesideAMemberOfLevel4IsThatOfItsRelease(t *testing.T) {
+// Members of feature level 4 also compute the assignment, so in a group with such a member it must be
+// exactly theirs. The expected digest comes from running this test on release 291f842. The load figures
+// are integers, because the meters' floating point may differ between machines.
+func TestLoadAssignmentMatchesFeatureLevel4(t *testing.T) {
 	digest, moves := sha256.New(), 0
 	for seed := range uint64(40) {
 		f := newFleet(t, seed, 3, make([]float64, 12))

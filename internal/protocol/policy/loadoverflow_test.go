@@ -13,9 +13,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// overfill starts four members, of which the last has the given level and the first a maximum of two
-// keys. It then hands the first one key too many, as a Release does that was decided under an earlier
-// assignment. It returns the fleet, that key and its previous owner.
+// overfill starts four members. The last has the given feature level, and the first has a maximum of
+// two partitions. It then hands the first member one partition too many, as a Release under an earlier
+// assignment can. It returns the fleet, that partition and its previous owner.
 func overfill(t *testing.T, seed uint64, level uint8) (*fleet, lease.Key, *worker) {
 	f := newFleet(t, seed, 3, slices.Repeat([]float64{100}, 16))
 	f.join("last", level, loadInterest(16, "t"))
@@ -33,7 +33,7 @@ func overfill(t *testing.T, seed uint64, level uint8) (*fleet, lease.Key, *worke
 	return f, k, origin
 }
 
-func TestLoadReturnsAKeyThatArrivesAboveAMaximumWithoutADetour(t *testing.T) {
+func TestLoadReturnsAPartitionAboveAMaximumToItsPreviousOwner(t *testing.T) {
 	for seed := range rounds.Count(20, 4) {
 		f, k, origin := overfill(t, seed, extension.Level)
 		assert.Equal(t, []Move{{Key: k, From: f.workers[0].id, To: origin.id, Forced: true}}, f.plan().Moves(), "seed %d", seed)
@@ -41,16 +41,18 @@ func TestLoadReturnsAKeyThatArrivesAboveAMaximumWithoutADetour(t *testing.T) {
 	}
 }
 
-// A member of level 5 computes the assignment too. Its release, 4e61078, passes this test.
-func TestAKeyAboveAMaximumGoesToTheLeastLoadedMemberBesideAnOlderOne(t *testing.T) {
+// A member of feature level 5 also computes the assignment, so the result must match its release. That
+// release, 4e61078, passes this test.
+func TestLoadSendsOverflowToTheLeastLoadedMemberAtLevel5(t *testing.T) {
 	for seed := range rounds.Count(20, 4) {
 		f, k, _ := overfill(t, seed, 5)
 		assert.Equal(t, []Move{{Key: k, From: f.workers[0].id, To: f.workers[1].id, Forced: true}}, f.plan().Moves(), "seed %d", seed)
 	}
 }
 
-// A greedy member lowers its maximum, so the group has more to balance than the round's owners show.
-func TestLoadKeepsItsPlanWhileAGreedyMemberShedsKeys(t *testing.T) {
+// A greedy member lowers its maximum. The group then has more partitions to balance than it had when
+// the balancing round began.
+func TestLoadKeepsItsAssignmentWhileAGreedyMemberShedsPartitions(t *testing.T) {
 	for seed := range rounds.Count(40, 8) {
 		f := newFleet(t, seed, 4, byRank(16))
 		f.run(10 * time.Minute)

@@ -83,8 +83,8 @@ func (f *fleet) until(limit time.Duration, what string, done func() bool) time.D
 	return f.now - start
 }
 
-// sideline slows a worker down until it has lost all its work.
-func (f *fleet) sideline(w *worker) {
+// slowUntilIdle slows a worker down, and runs the fleet until the worker has lost all its work.
+func (f *fleet) slowUntilIdle(w *worker) {
 	f.t.Helper()
 	w.slowness = 15
 	f.until(5*time.Minute, "the slow worker loses its partitions", func() bool { return f.active(w) == 0 })
@@ -104,7 +104,7 @@ func (f *fleet) announceSnapshot(w *worker) {
 	f.write(w, lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{Announces: true}})
 }
 
-func TestAWorkerThatWasSlowForAWhileGetsItsShareBack(t *testing.T) {
+func TestLoadTrialRestoresTheShareOfARecoveredWorker(t *testing.T) {
 	for _, c := range rounds.First(3, []struct {
 		name                             string
 		members, partitions, empty, slow int
@@ -125,7 +125,7 @@ func TestAWorkerThatWasSlowForAWhileGetsItsShareBack(t *testing.T) {
 		{name: "5 times slower", members: 3, partitions: 6, slowness: 5},
 		{name: "50 times slower", members: 3, partitions: 6, slowness: 50},
 	}) {
-		// The spell lasts a minute, or ends some seconds after the worker has lost its work: before,
+		// The slowdown lasts a minute, or ends some seconds after the worker has lost its work: before,
 		// during or after its first trial. A worker that keeps some work is slow for 10 minutes.
 		const oneMinute = -1
 		for _, seconds := range []time.Duration{oneMinute, 0, 44, 52, 64} {
@@ -165,10 +165,10 @@ func TestAWorkerThatWasSlowForAWhileGetsItsShareBack(t *testing.T) {
 	}
 }
 
-func TestAWorkerThatStaysSlowIsTriedLessAndLessOften(t *testing.T) {
+func TestLoadTrialsBackOffWhileAWorkerStaysSlow(t *testing.T) {
 	f := busyFleet(t, 3, 6, 0)
 	w := f.workers[0]
-	f.sideline(w)
+	f.slowUntilIdle(w)
 	var waits []time.Duration
 	for range 9 {
 		wait, length := f.nextTrial(w, 14*time.Minute)
@@ -183,24 +183,24 @@ func TestAWorkerThatStaysSlowIsTriedLessAndLessOften(t *testing.T) {
 	w.slowness = 1
 	f.until(15*time.Minute, "it has its share", func() bool { return f.active(w) == 2 })
 	f.run(6 * time.Minute)
-	f.sideline(w)
+	f.slowUntilIdle(w)
 	f.nextTrial(w, time.Minute) // the backoff has been forgotten
 }
 
-func TestATrialOfAWorkerThatFinishesNothingEnds(t *testing.T) {
+func TestLoadTrialEndsEvenIfTheWorkerFinishesNothing(t *testing.T) {
 	f := busyFleet(t, 3, 6, 0)
 	w := f.workers[0]
-	f.sideline(w)
+	f.slowUntilIdle(w)
 	w.slowness = 1e6
 	first, _ := f.nextTrial(w, time.Minute)
 	second, _ := f.nextTrial(w, 2*time.Minute)
 	assert.Greater(t, second, first)
 }
 
-func TestTimeWithoutTrafficDoesNotCountAsFailedTrials(t *testing.T) {
+func TestLoadTrialsDoNotBackOffWhileThereIsNoTraffic(t *testing.T) {
 	f := busyFleet(t, 3, 6, 0)
 	w, rate := f.workers[0], f.traffic[0].rate
-	f.sideline(w)
+	f.slowUntilIdle(w)
 	for _, p := range f.traffic {
 		p.rate = 0
 	}
@@ -211,18 +211,18 @@ func TestTimeWithoutTrafficDoesNotCountAsFailedTrials(t *testing.T) {
 	f.nextTrial(w, time.Minute)
 }
 
-func TestASlowWorkerIsNotTriedIfTheGroupHasNoUseForIt(t *testing.T) {
+func TestLoadTrialIsSkippedIfTheGroupHasSpareWorkers(t *testing.T) {
 	f := busyFleet(t, 3, 3, 0)
 	f.join("spare", extension.Level, loadInterest(3, "t"))
-	f.sideline(f.workers[0])
+	f.slowUntilIdle(f.workers[0])
 	assert.Zero(t, f.run(30*time.Minute))
 	assert.Empty(t, f.plan().Underused(), "there are more members than partitions")
 }
 
-func TestARestartedSlowWorkerIsTriedWithinAMinute(t *testing.T) {
+func TestLoadTrialOfARestartedWorkerBeginsWithinAMinute(t *testing.T) {
 	f := busyFleet(t, 3, 6, 6)
 	w := f.workers[0]
-	f.sideline(w)
+	f.slowUntilIdle(w)
 	for range 4 {
 		f.nextTrial(w, 14*time.Minute)
 	}
@@ -231,12 +231,12 @@ func TestARestartedSlowWorkerIsTriedWithinAMinute(t *testing.T) {
 	f.until(time.Minute, "it is tried", func() bool { return f.active(w) > 0 })
 }
 
-func TestTrialsWaitUntilNoSubscriberIsOfLevel4(t *testing.T) {
+func TestLoadTrialsWaitUntilNoSubscriberIsAtLevel4(t *testing.T) {
 	f := busyFleet(t, 3, 8, 0)
 	w, old := f.workers[0], f.join("old", 4, loadInterest(8, "t"))
 	f.join("tool", 4, topics(1, "other"))
 	f.run(time.Minute)
-	f.sideline(w)
+	f.slowUntilIdle(w)
 	w.slowness = 1
 	f.run(time.Minute)
 	assert.Zero(t, f.run(20*time.Minute))
@@ -247,7 +247,7 @@ func TestTrialsWaitUntilNoSubscriberIsOfLevel4(t *testing.T) {
 	f.until(time.Minute, "it has its share", func() bool { return f.active(w) >= 2 })
 }
 
-func TestTrialsAreTheSameFromAnyCheckpoint(t *testing.T) {
+func TestLoadTrialsAreTheSameFromAnyCheckpoint(t *testing.T) {
 	history := func(restore bool) (moves []Move) {
 		f := busyFleet(t, 3, 6, 0)
 		f.workers[0].slowness = 15
@@ -266,11 +266,11 @@ func TestTrialsAreTheSameFromAnyCheckpoint(t *testing.T) {
 	assert.Equal(t, moves, history(true))
 }
 
-// A snapshot of level 4 has the figures but not the trials, and later readers may start from it.
-func TestASnapshotOfLevel4DropsTheTrialsAndKeepsTheFigures(t *testing.T) {
+// A snapshot from feature level 4 has the load figures but not the trials, and later readers may start from it.
+func TestLevel4SnapshotDropsLoadTrialsButKeepsLoadFigures(t *testing.T) {
 	f := busyFleet(t, 3, 6, 0)
 	w, tool := f.workers[0], f.join("tool", 4, topics(1, "other"))
-	f.sideline(w)
+	f.slowUntilIdle(w)
 	f.until(time.Minute, "a trial begins", func() bool { return f.active(w) > 0 })
 	f.announceSnapshot(f.workers[1])
 	require.Equal(t, extension.OnTrial, f.ext.Trial(w.id))
@@ -279,12 +279,12 @@ func TestASnapshotOfLevel4DropsTheTrialsAndKeepsTheFigures(t *testing.T) {
 	f.announceSnapshot(tool)
 	assert.Equal(t, extension.NoTrial, f.ext.Trial(w.id))
 	assert.EqualValues(t, 15*extension.TypicalSlowness, f.ext.Slowness(w.id))
-	assert.Equal(t, new(Planner).PlanWith(f.w, &f.ext).Moves(), f.plan().Moves(), "the cached plan is replaced")
+	assert.Equal(t, new(Planner).PlanWith(f.w, &f.ext).Moves(), f.plan().Moves(), "the cached assignment should be replaced")
 	assert.NotEmpty(t, f.plan().Moves())
 }
 
 // Partitions without traffic all have the same work, so ties decide which of them is swapped.
-func TestASwapAtTheMaximumIsCompletedAmongPartitionsOfEqualWork(t *testing.T) {
+func TestLoadCompletesASwapAtTheMaximumAmongEqualPartitions(t *testing.T) {
 	for seed := range rounds.Count(20, 5) {
 		f := newFleet(t, seed, 3, append(byRank(4), make([]float64, 8)...))
 		f.resubscribe(func(_ int, in *lease.Interest) { in.Max = 4 })
@@ -299,7 +299,7 @@ func TestASwapAtTheMaximumIsCompletedAmongPartitionsOfEqualWork(t *testing.T) {
 }
 
 // The partitions that the worker keeps count as busy only while it is slow.
-func TestARecoveredWorkerGetsItsShareBackAlthoughEachPartitionCountsAsIdle(t *testing.T) {
+func TestLoadRestoresARecoveredWorkerWhosePartitionsCountAsIdle(t *testing.T) {
 	f := newFleet(t, 0, 3, slices.Repeat([]float64{0.75}, 60))
 	for _, p := range f.traffic {
 		p.cost = 50 * time.Millisecond

@@ -13,11 +13,11 @@ func greedy(in lease.Interest) lease.Interest { in.Greedy = true; return in }
 
 func whole(in lease.Interest) lease.Interest { in.Whole = true; return in }
 
-func atMost(n int32, in lease.Interest) lease.Interest { in.Max = n; return in }
+func withMax(n int32, in lease.Interest) lease.Interest { in.Max = n; return in }
 
-func weighing(n int32, in lease.Interest) lease.Interest { in.Weight = n; return in }
+func withWeight(n int32, in lease.Interest) lease.Interest { in.Weight = n; return in }
 
-func TestSharesAreWithinOneOfEvenPerTopicAndInTotal(t *testing.T) {
+func TestAssignmentIsEvenPerTopicAndInTotal(t *testing.T) {
 	g, ns := newGroup(), names(3)
 	for _, n := range ns {
 		g.join(n, n, topics(4, "a", "b"))
@@ -26,21 +26,21 @@ func TestSharesAreWithinOneOfEvenPerTopicAndInTotal(t *testing.T) {
 	assert.ElementsMatch(t, []int{3, 3, 2}, g.counts(ns))
 	ns = append(ns, "new")
 	g.join("new", "new", topics(4, "a", "b"))
-	assert.Equal(t, 2, g.settle(ns), "a newcomer costs as many moves as it is to have keys")
+	assert.Equal(t, 2, g.settle(ns), "a new member should cause only as many moves as it gets partitions")
 	assert.Equal(t, []int{2, 2, 2, 2}, g.counts(ns))
-	assert.Empty(t, Compute(g.World).Moves(), "what is balanced stays")
+	assert.Empty(t, Compute(g.World).Moves(), "a balanced group should need no moves")
 }
 
-func TestSharesAreByWeight(t *testing.T) {
+func TestAssignmentIsProportionalToWeight(t *testing.T) {
 	g, ns := newGroup(), names(3)
-	g.join("m0", "m0", weighing(2, topics(1, "a", "b", "c", "d", "e", "f", "g", "h")))
+	g.join("m0", "m0", withWeight(2, topics(1, "a", "b", "c", "d", "e", "f", "g", "h")))
 	g.join("m1", "m1", topics(1, "a", "b", "c", "d", "e", "f", "g", "h"))
 	g.join("m2", "m2", topics(1, "a", "b", "c", "d", "e", "f", "g", "h"))
 	g.settle(ns)
-	assert.Equal(t, []int{4, 2, 2}, g.counts(ns), "also where each topic has one partition only")
+	assert.Equal(t, []int{4, 2, 2}, g.counts(ns), "weights should apply even if each topic has only one partition")
 }
 
-func TestWholeTopicsAreCountedAsTopics(t *testing.T) {
+func TestWholeTopicCountsAsOneUnit(t *testing.T) {
 	g, ns := newGroup(), names(2)
 	for _, n := range ns {
 		g.join(n, n, whole(topics(50, "a", "b", "c")))
@@ -52,50 +52,50 @@ func TestWholeTopicsAreCountedAsTopics(t *testing.T) {
 	}
 }
 
-func TestNobodyGetsMoreThanItsMaximum(t *testing.T) {
+func TestAssignmentRespectsEachMaximum(t *testing.T) {
 	g, ns := newGroup(), names(3)
-	g.join("m0", "m0", atMost(2, topics(6, "a", "b")))
+	g.join("m0", "m0", withMax(2, topics(6, "a", "b")))
 	g.join("m1", "m1", topics(6, "a", "b"))
-	g.join("m2", "m2", atMost(3, topics(6, "a")))
+	g.join("m2", "m2", withMax(3, topics(6, "a")))
 	g.settle(ns)
 	assert.Equal(t, []int{2, 7, 3}, g.counts(ns))
-	g.join("m1", "m1", atMost(1, topics(6, "a", "b")))
+	g.join("m1", "m1", withMax(1, topics(6, "a", "b")))
 	g.settle(ns)
 	assert.Equal(t, []int{2, 1, 3}, g.counts(ns))
 	p := Compute(g.World)
-	assert.Empty(t, p.Free(), "what nobody may have is not offered")
+	assert.Empty(t, p.Free(), "a partition for which no member has room must not be listed as free")
 	assert.Equal(t, -1, p.TurnOf(key("a", 0), id("m0")))
 }
 
-func TestOverTheMaximumTheSurplusIsTheLargestEpochAndKey(t *testing.T) {
+func TestOverflowIsTheNewestLeasesAboveTheMaximum(t *testing.T) {
 	g := newGroup()
 	g.join("a", "a", topics(4, "t"))
 	g.claim("a", key("t", 3))
 	g.claim("a", key("t", 1), key("t", 0))
 	g.claim("a", key("t", 2))
-	g.join("a", "a", atMost(2, topics(4, "t")))
+	g.join("a", "a", withMax(2, topics(4, "t")))
 	p := Compute(g.World)
 	assert.Equal(t, []lease.Key{key("t", 1), key("t", 2)}, p.Overflow(id("a")))
 	assert.Equal(t, []Move{{Key: key("t", 1), From: id("a"), Forced: true}, {Key: key("t", 2), From: id("a"), Forced: true}},
-		p.MovesOf(id("a")), "nobody else is there")
+		p.MovesOf(id("a")), "there is no other member, so the partitions are freed")
 	assert.Empty(t, Compute(g.World).Overflow(id("b")))
 }
 
-func TestLeasesOfTheParkedAreFixed(t *testing.T) {
+func TestParkedLeasesAreReservedForTheSameClientID(t *testing.T) {
 	g := newGroup()
 	g.join("a", "one", topics(4, "t"))
 	g.claim("a", key("t", 0), key("t", 1), key("t", 2))
 	g.leave("a", true)
-	g.join("b", "one", atMost(2, topics(4, "t")))
+	g.join("b", "one", withMax(2, topics(4, "t")))
 	g.join("c", "two", topics(4, "t"))
 	p := Compute(g.World)
 	assert.Equal(t, []lease.Key{key("t", 3)}, p.Free())
 	assert.Empty(t, p.Moves())
-	assert.Equal(t, []lease.Key{key("t", 0), key("t", 1)}, p.Parked(id("b")), "its namesake may claim them, as many as it may have")
+	assert.Equal(t, []lease.Key{key("t", 0), key("t", 1)}, p.Parked(id("b")), "an instance with the same client ID may claim them, up to its maximum")
 	assert.Empty(t, p.Parked(id("c")))
 }
 
-func TestParkedKeysInTheOtherMode(t *testing.T) {
+func TestParkedLeasesConvertBetweenWholeTopicAndPartitions(t *testing.T) {
 	g := newGroup()
 	g.join("a", "one", whole(topics(2, "t")))
 	g.claim("a", key("t", lease.WholeTopic))
@@ -108,7 +108,7 @@ func TestParkedKeysInTheOtherMode(t *testing.T) {
 	assert.Equal(t, []lease.Key{key("t", lease.WholeTopic)}, Compute(g.World).Parked(id("c")))
 }
 
-func TestLeasesOfGreedyMembersAreNobodysSurplus(t *testing.T) {
+func TestGreedyMemberKeepsItsLeasesUpToItsMaximum(t *testing.T) {
 	g := newGroup()
 	g.join("a", "a", greedy(topics(8, "t")))
 	assert.Len(t, Compute(g.World).Greedy(id("a")), 8)
@@ -121,22 +121,22 @@ func TestLeasesOfGreedyMembersAreNobodysSurplus(t *testing.T) {
 	for part := int32(5); part < 8; part++ {
 		first, ok := p.Claimant(key("t", part), 0)
 		assert.True(t, ok)
-		assert.NotEqual(t, id("a"), first, "who shares comes first in turn")
+		assert.NotEqual(t, id("a"), first, "members that are not greedy have the first turn")
 	}
 	g.settle([]string{"b", "c"})
-	assert.ElementsMatch(t, []int{1, 2}, g.counts([]string{"b", "c"}), "shares are of what is not the greedy one's")
-	g.join("a", "a", greedy(atMost(4, topics(8, "t"))))
+	assert.ElementsMatch(t, []int{1, 2}, g.counts([]string{"b", "c"}), "only the partitions that the greedy member does not hold are balanced")
+	g.join("a", "a", greedy(withMax(4, topics(8, "t"))))
 	moves := Compute(g.World).Moves()
-	require.Len(t, moves, 1, "over its maximum it has a surplus")
+	require.Len(t, moves, 1, "a greedy member gives up what is above its maximum")
 	assert.Equal(t, key("t", 4), moves[0].Key)
 	assert.True(t, moves[0].Forced)
 }
 
-func TestGreedyOnesWithALimitBeginAtPlacesOfTheirOwn(t *testing.T) {
+func TestGreedyMembersWithAMaximumPickDifferentPartitions(t *testing.T) {
 	g := newGroup()
 	taken := map[lease.Key]int{}
 	for _, n := range names(8) {
-		g.join(n, n, greedy(atMost(10, topics(200, "t"))))
+		g.join(n, n, greedy(withMax(10, topics(200, "t"))))
 	}
 	p := Compute(g.World)
 	for _, n := range names(8) {
@@ -153,11 +153,11 @@ func TestGreedyOnesWithALimitBeginAtPlacesOfTheirOwn(t *testing.T) {
 	assert.Greater(t, len(taken), 40)
 }
 
-func TestPinnedKeysAreNobodysSurplusAndInNobodysShare(t *testing.T) {
+func TestPinnedPartitionsAreLeftOutOfBalancing(t *testing.T) {
 	g, ns := newGroup(), []string{"a", "b"}
 	g.joinPinned("a", "a", []lease.Key{key("t", 0), key("t", 1), key("u", 9)}, topics(6, "t"))
 	p := Compute(g.World)
-	assert.Equal(t, 0, p.TurnOf(key("u", 9), id("a")), "who claims by hand comes first, whatever it is interested in")
+	assert.Equal(t, 0, p.TurnOf(key("u", 9), id("a")), "a manual claim has the first turn, even without a subscription")
 	assert.True(t, p.Wants(id("a"), key("u", 9)))
 	assert.False(t, p.Wants(id("a"), key("u", 8)))
 	g.claim("a", key("t", 0), key("t", 1), key("u", 9))
@@ -166,8 +166,9 @@ func TestPinnedKeysAreNobodysSurplusAndInNobodysShare(t *testing.T) {
 	assert.Equal(t, []int{5, 2}, g.counts(ns))
 }
 
-// What comes to who claims it by hand is in nobody's share from then on, so the shares of the rest are made anew.
-func TestAKeyThatComesToWhoClaimsItByHandLeavesTheShares(t *testing.T) {
+// Once a partition reaches a member that has pinned it, it is no longer balanced. The shares of the
+// other partitions are then recomputed.
+func TestPartitionLeavesBalancingOnceItsNewOwnerHasPinnedIt(t *testing.T) {
 	g, ns := newGroup(), []string{"a", "b"}
 	g.join("a", "a", topics(3, "t"))
 	g.claim("a", key("t", 0), key("t", 1), key("t", 2))
@@ -177,7 +178,7 @@ func TestAKeyThatComesToWhoClaimsItByHandLeavesTheShares(t *testing.T) {
 	assert.Equal(t, []int{1, 2}, g.counts(ns))
 }
 
-func TestAnUnfitMarkCountsOnlyWhileSomeInterestedInstanceHasNone(t *testing.T) {
+func TestUnfitMarkCountsOnlyWhileSomeSubscriberHasNone(t *testing.T) {
 	g, ns := newGroup(), []string{"a", "b"}
 	for _, n := range ns {
 		g.join(n, n, topics(4, "t"))
@@ -187,19 +188,19 @@ func TestAnUnfitMarkCountsOnlyWhileSomeInterestedInstanceHasNone(t *testing.T) {
 	g.release("a", lease.InstanceID{}, true, key("t", 0))
 	p := Compute(g.World)
 	assert.Equal(t, 0, p.TurnOf(key("t", 0), id("b")))
-	assert.Equal(t, 1, p.TurnOf(key("t", 0), id("a")), "it stays the last resort: a key is never orphaned")
+	assert.Equal(t, 1, p.TurnOf(key("t", 0), id("a")), "the unfit member remains the last resort, so that the partition always gets an owner")
 	assert.Equal(t, id("b"), p.Successor(key("t", 0), id("c"), nil))
 	g.claim("b", key("t", 0))
-	assert.Empty(t, Compute(g.World).Moves(), "a key with a mark is nobody's surplus and in nobody's share")
+	assert.Empty(t, Compute(g.World).Moves(), "a partition with an unfit mark is left out of balancing")
 	g.release("b", lease.InstanceID{}, true, key("t", 0))
 	p = Compute(g.World)
-	assert.Equal(t, 0, p.TurnOf(key("t", 0), id("a")), "both are unfit, so it is as if none were, and a has fewer")
+	assert.Equal(t, 0, p.TurnOf(key("t", 0), id("a")), "both are unfit, so the marks do not count, and a has fewer partitions")
 	g.claim("b", key("t", 0))
-	assert.Len(t, Compute(g.World).Moves(), 1, "it is in the shares again: three against one")
+	assert.Len(t, Compute(g.World).Moves(), 1, "the partition is balanced again, and b has three to a's one")
 	assert.Equal(t, []int{1, 3}, g.counts(ns))
 }
 
-func TestACrashLoopAttractsNothingThoughItMayClaimAFreeKeyAfterItsTurn(t *testing.T) {
+func TestPossibleCrashLoopIsAssignedNothingAndClaimsLast(t *testing.T) {
 	g := newGroup()
 	g.join("a", "same", topics(6, "t"))
 	g.claim("a", key("t", 0), key("t", 1), key("t", 2))
@@ -210,18 +211,18 @@ func TestACrashLoopAttractsNothingThoughItMayClaimAFreeKeyAfterItsTurn(t *testin
 	p := planner.Plan(g.World)
 	assert.Empty(t, p.Moves())
 	assert.Equal(t, 0, p.TurnOf(key("t", 5), id("b")))
-	assert.Equal(t, 2, p.TurnOf(key("t", 5), id("a2")), "after everybody else")
+	assert.Equal(t, 2, p.TurnOf(key("t", 5), id("a2")), "a2 should come after all other members")
 	assert.Equal(t, lease.InstanceID{}, p.Successor(key("t", 0), id("a"), func(i lease.InstanceID) bool { return i == id("b") }))
 	assert.Same(t, p, planner.Plan(g.World))
-	g.beat("b")
-	assert.Same(t, p, planner.Plan(g.World), "a renewal is nothing new")
-	g.beat("a")
+	g.heartbeat("b")
+	assert.Same(t, p, planner.Plan(g.World), "this renewal should not change the assignment")
+	g.heartbeat("a")
 	p = planner.Plan(g.World)
-	assert.Equal(t, 0, p.TurnOf(key("t", 5), id("a2")), "but now the older one lives, so both count")
+	assert.Equal(t, 0, p.TurnOf(key("t", 5), id("a2")), "the older instance has renewed, so both are assigned partitions")
 	assert.Len(t, p.Moves(), 1)
 }
 
-func TestWhoHasParkedKeysToInheritAttractsNothingUntilItHasThem(t *testing.T) {
+func TestRestartedMemberIsAssignedNothingUntilItReclaims(t *testing.T) {
 	g := newGroup()
 	g.join("a", "one", topics(6, "t"))
 	g.join("b", "two", topics(6, "t"))
@@ -230,18 +231,18 @@ func TestWhoHasParkedKeysToInheritAttractsNothingUntilItHasThem(t *testing.T) {
 	g.leave("a", true)
 	assert.Empty(t, Compute(g.World).Moves())
 	g.join("a2", "one", topics(6, "t"))
-	assert.Empty(t, Compute(g.World).Moves(), "it will have three")
+	assert.Empty(t, Compute(g.World).Moves(), "a2 is about to reclaim three partitions")
 	g.claim("a2", key("t", 0), key("t", 1), key("t", 2))
 	assert.Empty(t, Compute(g.World).Moves())
 
 	g.leave("a2", true)
 	g.join("c", "three", topics(6, "t"))
-	assert.Len(t, Compute(g.World).MovesOf(id("b")), 1, "others have nothing to inherit")
+	assert.Len(t, Compute(g.World).MovesOf(id("b")), 1, "a member with another client ID has nothing to reclaim")
 	g.join("a3", "one", topics(6, "other"))
 	p := Compute(g.World)
-	assert.Len(t, p.MovesOf(id("b")), 1, "nor has its next run, where it does not want them")
+	assert.Len(t, p.MovesOf(id("b")), 1, "a restarted member that subscribes to another topic has nothing to reclaim")
 	assert.False(t, p.getsNothing[p.index[id("a3")]])
-	g.join("a3", "one", atMost(1, topics(6, "t")))
+	g.join("a3", "one", withMax(1, topics(6, "t")))
 	g.claim("a3", key("t", 0))
 	for _, m := range Compute(g.World).Moves() {
 		assert.NotEqual(t, id("a3"), m.To, "it is at its maximum")
@@ -263,11 +264,11 @@ func TestADrainingInstanceHandsOverAllThatItHolds(t *testing.T) {
 		assert.Equal(t, m.To, p.Successor(m.Key, m.From, nil))
 		got[m.To]++
 	}
-	assert.ElementsMatch(t, []int{1, 2}, []int{got[id("m1")], got[id("m2")]}, "evenly")
+	assert.ElementsMatch(t, []int{1, 2}, []int{got[id("m1")], got[id("m2")]}, "the partitions should be spread evenly")
 	g.join("m1", "m1")
 	g.join("m2", "m2")
 	for _, m := range Compute(g.World).Moves() {
-		assert.Zero(t, m.To, "nobody is eligible")
+		assert.Zero(t, m.To, "no other member subscribes")
 	}
 }
 
@@ -279,38 +280,38 @@ func TestWholeTopicsAndPartitionsOfOneTopicNeverLivelock(t *testing.T) {
 	assert.Equal(t, []lease.Key{key("t", lease.WholeTopic), key("t", 0), key("t", 1), key("t", 2)}, p.Free())
 	g.claim("p", key("t", 1))
 	p = Compute(g.World)
-	assert.Equal(t, []lease.Key{key("t", 0), key("t", 2)}, p.Free(), "conflicts block")
+	assert.Equal(t, []lease.Key{key("t", 0), key("t", 2)}, p.Free(), "a held partition blocks the whole topic")
 	assert.Equal(t, -1, p.TurnOf(key("t", 0), id("w")))
 	g.claim("p", key("t", 0), key("t", 2))
-	assert.Empty(t, Compute(g.World).Moves(), "the first in the log keeps it")
+	assert.Empty(t, Compute(g.World).Moves(), "the member that claimed first keeps the topic")
 	g.join("p", "p", whole(topics(3, "t")))
 	p = Compute(g.World)
 	assert.Empty(t, p.Free())
 	assert.Len(t, p.Moves(), 3)
 	for _, m := range p.Moves() {
-		assert.Zero(t, m.To, "nobody wants partitions any more")
+		assert.Zero(t, m.To, "no member subscribes by partition any more")
 		g.carryOut(m)
 	}
 	assert.Equal(t, []lease.Key{key("t", lease.WholeTopic)}, Compute(g.World).Free())
 }
 
-func TestPartitionsAreThoseThatTheWorldKnows(t *testing.T) {
+func TestPartitionCountIsTheLargestThatAnyMemberStates(t *testing.T) {
 	g, ns := newGroup(), []string{"a", "b"}
 	g.join("a", "a", topics(2, "t"))
 	g.join("b", "b", topics(4, "t"))
 	p := Compute(g.World)
-	assert.Len(t, p.Free(), 4, "the largest count counts for everybody")
+	assert.Len(t, p.Free(), 4, "the largest partition count applies to all members")
 	assert.True(t, p.Wants(id("a"), key("t", 3)))
 	assert.False(t, p.Wants(id("a"), key("t", 4)))
 	g.settle(ns)
 	g.join("b", "b", topics(2, "t"))
 	for _, part := range []int32{2, 3} {
 		m, ok := Compute(g.World).findMove(key("t", part))
-		assert.True(t, ok && m.Forced && m.To.IsZero(), "what is no partition of the topic is let go")
+		assert.True(t, ok && m.Forced && m.To.IsZero(), "a partition beyond the count should be freed")
 	}
 }
 
-func TestATopicThatNobodySeesAnyMoreIsLetGoAsAWholeToo(t *testing.T) {
+func TestDeletedWholeTopicIsFreed(t *testing.T) {
 	g := newGroup()
 	whole := func(n int32) lease.Interest { i := topics(n, "t"); i.Whole = true; return i }
 	g.join("a", "a", whole(3))
@@ -327,16 +328,16 @@ func TestATopicThatNobodySeesAnyMoreIsLetGoAsAWholeToo(t *testing.T) {
 	assert.Empty(t, Compute(g.World).Free())
 }
 
-func TestInterestsMayDiffer(t *testing.T) {
+func TestAssignmentWithDifferentSubscriptions(t *testing.T) {
 	g, ns := newGroup(), names(3)
 	g.join("m0", "m0", topics(4, "a"))
 	g.join("m1", "m1", topics(4, "a"), topics(6, "b"))
 	g.join("m2", "m2", topics(6, "b"))
 	g.settle(ns)
-	assert.Equal(t, []int{2, 5, 3}, g.counts(ns), "each topic is divided among those who want it")
+	assert.Equal(t, []int{2, 5, 3}, g.counts(ns), "each topic is divided among its subscribers")
 }
 
-func TestTheOthersFollowInRendezvousOrder(t *testing.T) {
+func TestLaterClaimTurnsFollowTheRendezvousOrder(t *testing.T) {
 	g, ns := newGroup(), names(6)
 	for _, n := range ns {
 		g.join(n, n, topics(6, "t"))
@@ -364,7 +365,7 @@ func TestTheOthersFollowInRendezvousOrder(t *testing.T) {
 	}
 }
 
-func TestSuccessorIsWhoIsFurthestBelowItsShare(t *testing.T) {
+func TestSuccessorIsTheMemberFurthestBelowItsShare(t *testing.T) {
 	g := newGroup()
 	for _, n := range names(4) {
 		g.join(n, n, topics(8, "t"))
@@ -378,13 +379,13 @@ func TestSuccessorIsWhoIsFurthestBelowItsShare(t *testing.T) {
 	next := p.Successor(key("t", 0), id("m0"), func(i lease.InstanceID) bool { return i == id("m3") })
 	ids := []lease.InstanceID{id("m1"), id("m2")}
 	lease.Rank(keyBytes(key("t", 0)), ids)
-	assert.Equal(t, ids[0], next, "ties by rendezvous of the key")
+	assert.Equal(t, ids[0], next, "ties are broken by the partition's rendezvous order")
 	assert.Zero(t, p.Successor(key("t", 0), id("m0"), func(lease.InstanceID) bool { return true }))
 }
 
-func TestWhoIsFullMayNotClaim(t *testing.T) {
+func TestMemberAtItsMaximumHasNoClaimTurn(t *testing.T) {
 	g := newGroup()
-	g.join("a", "a", atMost(1, topics(3, "t")))
+	g.join("a", "a", withMax(1, topics(3, "t")))
 	g.join("b", "b", topics(3, "t"))
 	g.claim("a", key("t", 0))
 	p := Compute(g.World)
@@ -393,7 +394,7 @@ func TestWhoIsFullMayNotClaim(t *testing.T) {
 	assert.Zero(t, p.Successor(key("t", 1), id("b"), nil))
 }
 
-func TestTheUnfitComeLastForEveryKey(t *testing.T) {
+func TestUnfitMemberHasTheLastClaimTurn(t *testing.T) {
 	g := newGroup()
 	g.join("a", "a", topics(12, "t"))
 	g.join("b", "b", topics(12, "t"))
@@ -409,18 +410,18 @@ func TestTheUnfitComeLastForEveryKey(t *testing.T) {
 	}
 }
 
-func TestAKeyOverTheMaximumStaysWhereAnotherIsToGo(t *testing.T) {
+func TestOverflowStaysIfAnotherMoveMakesRoom(t *testing.T) {
 	g := newGroup()
 	g.join("a", "a", topics(2, "t", "u"))
 	g.claim("a", key("t", 0))
 	g.claim("a", key("u", 0))
 	g.claim("a", key("t", 1))
-	only := atMost(2, lease.Interest{Topics: []lease.TopicInterest{{Topic: "t", Partitions: 2}, {Topic: "u", Partitions: 1}}})
+	only := withMax(2, lease.Interest{Topics: []lease.TopicInterest{{Topic: "t", Partitions: 2}, {Topic: "u", Partitions: 1}}})
 	g.join("a", "a", only)
 	g.join("b", "b", topics(1, "u"))
 	p := Compute(g.World)
 	assert.Equal(t, []lease.Key{key("t", 1)}, p.Overflow(id("a")))
-	assert.Equal(t, []Move{{Key: key("u", 0), From: id("a"), To: id("b")}}, p.Moves(), "nobody else wants the other topic")
+	assert.Equal(t, []Move{{Key: key("u", 0), From: id("a"), To: id("b")}}, p.Moves(), "no other member subscribes to topic t")
 	g.carryOut(p.Moves()[0])
 	p = Compute(g.World)
 	assert.Empty(t, p.Overflow(id("a")))

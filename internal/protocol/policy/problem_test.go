@@ -11,8 +11,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// randomProblem makes a small problem: members with one or two consumers, weights, limits, stakes in some of the pools,
-// and units that are held already.
+// randomProblem returns a small random problem. Its members have one or two consumers, and some units
+// are already held. Unless equal is set, the consumers also have weights and limits, and stakes in only
+// some of the pools.
 func randomProblem(r *rand.Rand, equal bool) *problem {
 	p := &problem{members: 1 + r.IntN(4)}
 	for m := range p.members {
@@ -57,7 +58,8 @@ func randomProblem(r *rand.Rand, equal bool) *problem {
 	return p
 }
 
-// price is what an answer is worth, worst part first, computed from the answer alone.
+// price is the cost of a solution, computed from the solution alone. Its fields are the four goals of
+// problem, the most important first.
 type price struct {
 	unplaced, pool int64
 	total          *big.Int
@@ -94,7 +96,7 @@ func (a price) compare(b price) int {
 	return 0
 }
 
-// best tries every answer.
+// bestPrice returns the lowest price of any solution, by brute force.
 func (p *problem) bestPrice() price {
 	x := make([]int32, len(p.stakes))
 	left := make([]int32, len(p.pools))
@@ -125,7 +127,7 @@ func (p *problem) bestPrice() price {
 	return *best
 }
 
-func (p *problem) answer() []int32 {
+func (p *problem) solution() []int32 {
 	x := make([]int32, len(p.stakes))
 	for i := range x {
 		x[i] = p.stakes[i].x
@@ -133,20 +135,20 @@ func (p *problem) answer() []int32 {
 	return x
 }
 
-// The answer is as good as the best of all answers, by each of the four rules in their order.
-func TestNoAnswerIsBetter(t *testing.T) {
+// The solution is as good as the best one found by brute force, by each of the four goals of problem in order.
+func TestGeneralSolverMatchesBruteForce(t *testing.T) {
 	for seed := range rounds.Count(1500, 150) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		p := randomProblem(r, seed%4 == 0)
 		p.solve()
-		got, want := p.price(p.answer()), p.bestPrice()
+		got, want := p.price(p.solution()), p.bestPrice()
 		require.Zerof(t, got.compare(want), "seed %d: %+v, want %+v\n%+v", seed, got, want, p)
 	}
 }
 
-// The first answer and the levelling only save work: from the worst answer of all, in which nobody has anything, the search
-// finds one that is just as good.
-func TestTheSearchAloneFindsTheBest(t *testing.T) {
+// The initial solution and the levelling are only shortcuts. Starting from the worst solution, in which
+// no unit is placed, the search finds one that is just as good.
+func TestSolverSearchAloneFindsTheOptimum(t *testing.T) {
 	for seed := range rounds.Count(1000, 200) {
 		p := randomProblem(rand.New(rand.NewPCG(seed, 2)), false)
 		p.divide()
@@ -158,18 +160,18 @@ func TestTheSearchAloneFindsTheBest(t *testing.T) {
 			p.pools[j].unplaced = p.pools[j].units
 		}
 		newBalance(p).run()
-		require.Zero(t, p.price(p.answer()).compare(p.bestPrice()), "seed %d", seed)
+		require.Zero(t, p.price(p.solution()).compare(p.bestPrice()), "seed %d", seed)
 	}
 }
 
-// A half carried out plan leaves the rest of itself: whatever part of the difference is made up, the best that is left
-// costs exactly the rest of the moves.
-func TestTheRestOfAPlanIsTheNextPlan(t *testing.T) {
+// After any part of a solution's moves has been carried out, the next solution needs exactly the
+// remaining number of moves.
+func TestHalfFinishedAssignmentNeedsOnlyTheRemainingMoves(t *testing.T) {
 	for seed := range uint64(3000) {
 		r := rand.New(rand.NewPCG(seed, 3))
 		p := randomProblem(r, seed%2 == 0)
 		p.solve()
-		first := p.answer()
+		first := p.solution()
 		all := p.price(first).moves
 		q := *p
 		q.stakes = append([]stake(nil), p.stakes...)
@@ -180,10 +182,10 @@ func TestTheRestOfAPlanIsTheNextPlan(t *testing.T) {
 		}
 		var done int64
 		for j := range q.pools {
-			// some of those who should have less give, and as much is taken by some of those who should have more
-			nobody := q.pools[j].units
+			// Some consumers with too many units give some up, and some with too few take them.
+			unheld := q.pools[j].units
 			for _, s := range q.stakesOf(j) {
-				nobody -= s.held
+				unheld -= s.held
 			}
 			gain := int32(0)
 			stakes := q.stakesOf(j)
@@ -194,7 +196,7 @@ func TestTheRestOfAPlanIsTheNextPlan(t *testing.T) {
 					gain += n
 				}
 			}
-			gain += nobody - int32(r.IntN(int(nobody)+1))
+			gain += unheld - int32(r.IntN(int(unheld)+1))
 			for i := range stakes {
 				if s := &stakes[i]; s.x > s.held && gain > 0 {
 					n := min(gain, s.x-s.held)
@@ -205,16 +207,16 @@ func TestTheRestOfAPlanIsTheNextPlan(t *testing.T) {
 			}
 		}
 		q.solve()
-		require.Equal(t, all-done, q.price(q.answer()).moves, "seed %d", seed)
+		require.Equal(t, all-done, q.price(q.solution()).moves, "seed %d", seed)
 		for i := range first {
 			before, now, then := p.stakes[i].held, q.stakes[i].held, q.stakes[i].x
-			require.True(t, before <= now && now <= then || before >= now && now >= then || before == now, "seed %d: a way back", seed)
+			require.True(t, before <= now && now <= then || before >= now && now >= then || before == now, "seed %d: a unit would move back", seed)
 		}
 	}
 }
 
-// Shares are by weight, cut at the limits, and what is cut off is divided by weight again.
-func TestShares(t *testing.T) {
+// Shares are proportional to weight and capped at the limits. The excess is divided by weight among the others.
+func TestSharesFollowWeightsUpToTheLimits(t *testing.T) {
 	one := func(units int32, stakes ...stake) []float64 {
 		p := &problem{members: len(stakes), pools: []pool{{units: units, to: int32(len(stakes))}}}
 		for i := range stakes {
@@ -242,7 +244,7 @@ func TestShares(t *testing.T) {
 	assert.Equal(t, []float64{1 << 18, 1 << 18}, one(1<<19, stake{weight: most}, stake{weight: most}))
 }
 
-// Where no limit binds, everybody has its exact share of each pool and in total rounded up or down.
+// Without limits, each member gets its exact share rounded up or down, both for each pool and in total.
 func TestSharesAreRoundedUpOrDown(t *testing.T) {
 	for seed := range rounds.Count(2000, 400) {
 		r := rand.New(rand.NewPCG(seed, 4))
@@ -280,7 +282,7 @@ func TestSharesAreRoundedUpOrDown(t *testing.T) {
 	}
 }
 
-func TestAVeryLargeGroupIsBalanced(t *testing.T) {
+func TestSolverBalancesAVeryLargeGroup(t *testing.T) {
 	const members = 3000
 	p := &problem{members: members, pools: []pool{{units: 3*members - 7, to: members}}}
 	for m := range p.members {

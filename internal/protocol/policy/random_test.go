@@ -11,18 +11,18 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// randomGroup is a group to which random things happen.
+// randomGroup is a group with random members, topics and changes.
 type randomGroup struct {
 	*group
 	r      *rand.Rand
 	names  []string
 	topics []string
 	parts  map[string]int32
-	odd    bool // with limits, greed, whole topics, pins, marks, namesakes, weights
+	mixed  bool // also use maxima, greedy claims, whole topics, pins, unfit marks, shared client IDs and weights
 }
 
-func newRandomGroup(seed uint64, odd bool) *randomGroup {
-	g := &randomGroup{group: newGroup(), r: rand.New(rand.NewPCG(seed, 9)), parts: map[string]int32{}, odd: odd}
+func newRandomGroup(seed uint64, mixed bool) *randomGroup {
+	g := &randomGroup{group: newGroup(), r: rand.New(rand.NewPCG(seed, 9)), parts: map[string]int32{}, mixed: mixed}
 	for i := range 1 + g.r.IntN(5) {
 		t := fmt.Sprintf("t%d", i)
 		g.topics = append(g.topics, t)
@@ -46,8 +46,8 @@ func (g *randomGroup) rejoin(n string) {
 	for _, t := range g.topics {
 		ti := lease.TopicInterest{Topic: t, Partitions: g.parts[t]}
 		switch {
-		case g.odd && g.r.IntN(5) == 0:
-		case g.odd && g.r.IntN(4) == 0:
+		case g.mixed && g.r.IntN(5) == 0:
+		case g.mixed && g.r.IntN(4) == 0:
 			second.Topics = append(second.Topics, ti)
 		default:
 			in.Topics = append(in.Topics, ti)
@@ -55,7 +55,7 @@ func (g *randomGroup) rejoin(n string) {
 	}
 	client := n
 	var pinned []lease.Key
-	if g.odd {
+	if g.mixed {
 		for _, i := range []*lease.Interest{&in, &second} {
 			i.Whole = g.r.IntN(4) == 0
 			i.Greedy = g.r.IntN(8) == 0
@@ -79,8 +79,8 @@ func (g *randomGroup) key() lease.Key {
 	return key(t, int32(g.r.IntN(int(g.parts[t])+1))-1)
 }
 
-// happen is one thing that may happen to a group.
-func (g *randomGroup) happen() {
+// randomChange makes one random change to the group.
+func (g *randomGroup) randomChange() {
 	n := g.names[g.r.IntN(len(g.names))]
 	switch g.r.IntN(7) {
 	case 0, 1:
@@ -88,18 +88,18 @@ func (g *randomGroup) happen() {
 	case 2:
 		g.leave(n, false)
 	case 3:
-		g.leave(n, g.odd)
+		g.leave(n, g.mixed)
 	case 4:
 		g.rejoin(n)
 	case 5:
-		if g.odd {
+		if g.mixed {
 			for k := range g.HeldBy(id(n)) {
 				g.release(n, lease.InstanceID{}, true, k)
 				break
 			}
 		}
 	case 6:
-		if g.odd {
+		if g.mixed {
 			for range 20 {
 				g.claim(n, g.key())
 			}
@@ -107,12 +107,13 @@ func (g *randomGroup) happen() {
 	}
 }
 
-// settleAtRandom carries out moves and claims in a random order, each alone, planning anew after each. It checks that no
-// key is moved twice.
+// settleAtRandom carries out moves and claims one at a time in random order, and recomputes the
+// assignment after each. It checks that no partition moves twice, or more than three times in a mixed
+// group.
 func (g *randomGroup) settleAtRandom(t *testing.T, seed uint64) (moved map[lease.Key]int) {
 	moved = map[lease.Key]int{}
 	for step := 0; ; step++ {
-		require.Less(t, step, 5000, "seed %d: no end", seed)
+		require.Less(t, step, 5000, "seed %d: the moves never end", seed)
 		p := Compute(g.World)
 		g.check(t, seed, p)
 		moves, free := p.Moves(), p.Free()
@@ -122,12 +123,12 @@ func (g *randomGroup) settleAtRandom(t *testing.T, seed uint64) (moved map[lease
 		if i := g.r.IntN(len(moves) + len(free)); i < len(moves) {
 			m := moves[i]
 			moved[m.Key]++
-			require.True(t, moved[m.Key] < 2 || g.odd && moved[m.Key] < 4, "seed %d: %v is moved again", seed, m.Key)
+			require.True(t, moved[m.Key] < 2 || g.mixed && moved[m.Key] < 4, "seed %d: %v is moved again", seed, m.Key)
 			g.carryOut(m)
 		} else {
 			k := free[i-len(moves)]
 			first, ok := p.Claimant(k, 0)
-			require.True(t, ok, "seed %d: nobody for %v", seed, k)
+			require.True(t, ok, "seed %d: no member may claim %v", seed, k)
 			for _, n := range g.names {
 				if id(n) == first {
 					g.claim(n, k)
@@ -139,7 +140,7 @@ func (g *randomGroup) settleAtRandom(t *testing.T, seed uint64) (moved map[lease
 	}
 }
 
-// check holds what must be true of every plan.
+// check asserts the invariants of every assignment.
 func (g *randomGroup) check(t *testing.T, seed uint64, p *Plan) {
 	for _, m := range p.Moves() {
 		l, ok := g.Lease(m.Key)
@@ -168,7 +169,8 @@ func contains(keys []lease.Key, k lease.Key) bool {
 	return false
 }
 
-// From a fixed set of instances the plan reaches balance in any order of moves, moves no key twice, and then is still.
+// With a fixed set of members, any order of moves reaches balance and moves no partition twice. The
+// assignment then asks for nothing more.
 func TestAnyOrderOfMovesReachesBalanceAndMovesNothingTwice(t *testing.T) {
 	for seed := range rounds.Count(60, 10) {
 		g := newRandomGroup(seed, false)
@@ -177,16 +179,16 @@ func TestAnyOrderOfMovesReachesBalanceAndMovesNothingTwice(t *testing.T) {
 			free := len(planned.Free())
 			moved := g.settleAtRandom(t, seed)
 			if free == 0 {
-				require.Equal(t, len(planned.Moves()), len(moved), "seed %d: as many as were planned", seed)
+				require.Equal(t, len(planned.Moves()), len(moved), "seed %d: the number of moves should equal that of the first assignment", seed)
 			}
-			g.even(t, seed)
-			g.happen()
+			g.requireEven(t, seed)
+			g.randomChange()
 		}
 	}
 }
 
-// even checks that everybody has its share, to within one, per topic and in total.
-func (g *randomGroup) even(t *testing.T, seed uint64) {
+// requireEven checks that the members' partition counts differ by at most one, for each topic and in total.
+func (g *randomGroup) requireEven(t *testing.T, seed uint64) {
 	var alive []lease.InstanceID
 	for in := range g.Instances() {
 		if len(in.Interests) > 0 && len(in.Interests[0].Topics) > 0 {
@@ -202,12 +204,12 @@ func (g *randomGroup) even(t *testing.T, seed uint64) {
 				total[l.Instance]++
 			}
 		}
-		within(t, seed, alive, in)
+		requireWithinOne(t, seed, alive, in)
 	}
-	within(t, seed, alive, total)
+	requireWithinOne(t, seed, alive, total)
 }
 
-func within(t *testing.T, seed uint64, alive []lease.InstanceID, n map[lease.InstanceID]int) {
+func requireWithinOne(t *testing.T, seed uint64, alive []lease.InstanceID, n map[lease.InstanceID]int) {
 	lo, hi := 1<<30, 0
 	for _, i := range alive {
 		lo, hi = min(lo, n[i]), max(hi, n[i])
@@ -215,8 +217,9 @@ func within(t *testing.T, seed uint64, alive []lease.InstanceID, n map[lease.Ins
 	require.True(t, len(alive) == 0 || hi-lo <= 1, "seed %d: %v", seed, n)
 }
 
-// Whatever mix of interests, limits, greed, whole topics, pins, marks and namesakes there is, plans are sound and moves end.
-func TestMovesEndWhateverTheMix(t *testing.T) {
+// The assignment is valid and its moves end, for any mix of subscriptions, maxima, greedy claims, whole
+// topics, pins, unfit marks and shared client IDs.
+func TestAssignmentConvergesWithAnyMixOfOptions(t *testing.T) {
 	again := 0
 	for seed := range rounds.Count(50, 5) {
 		g := newRandomGroup(seed, true)
@@ -230,15 +233,15 @@ func TestMovesEndWhateverTheMix(t *testing.T) {
 				l, _ := g.Lease(k)
 				require.NotContains(t, Compute(g.World).Overflow(l.Instance), k, "seed %d", seed)
 			}
-			g.happen()
-			g.happen()
+			g.randomChange()
+			g.randomChange()
 		}
 	}
-	t.Logf("keys moved more than once: %d", again)
+	t.Logf("partitions moved more than once: %d", again)
 }
 
-// A member that joins or ends moves at most its share, but for rounding.
-func TestOneChangeMovesAtMostAShare(t *testing.T) {
+// When a member joins or leaves, at most its share of the partitions changes owner, apart from rounding.
+func TestJoinOrLeaveMovesAtMostOneMembersShare(t *testing.T) {
 	for seed := range uint64(80) {
 		g := newRandomGroup(seed, false)
 		g.settle(g.names)
@@ -252,7 +255,7 @@ func TestOneChangeMovesAtMostAShare(t *testing.T) {
 			n++
 		}
 		moves := Compute(g.World).Moves()
-		require.LessOrEqual(t, len(moves), keys/n+len(g.topics), "seed %d: its share, and rounding once for each topic", seed)
+		require.LessOrEqual(t, len(moves), keys/n+len(g.topics), "seed %d: at most the new member's share should move, plus one per topic for rounding", seed)
 		g.settle(g.names)
 		g.leave(g.names[0], false)
 		free := len(Compute(g.World).Free())
@@ -261,12 +264,12 @@ func TestOneChangeMovesAtMostAShare(t *testing.T) {
 	}
 }
 
-// Equal worlds give equal plans, whatever the history of the maps that they are kept in.
-func TestPlansAreDeterministic(t *testing.T) {
+// Equal world states produce equal assignments, whatever the history of the maps that hold them.
+func TestAssignmentIsDeterministic(t *testing.T) {
 	for seed := range uint64(100) {
 		g := newRandomGroup(seed, true)
 		for range 5 {
-			g.happen()
+			g.randomChange()
 			w, err := lease.ParseWorld(g.AppendBinary(nil))
 			require.NoError(t, err)
 			a, b := Compute(g.World), Compute(w)
@@ -283,15 +286,15 @@ func TestPlansAreDeterministic(t *testing.T) {
 	}
 }
 
-// Who plans record by record has the same plan as who has just read a snapshot, whatever it planned before.
-func TestWhoFollowsTheLogPlansAsANewcomerDoes(t *testing.T) {
+// A planner that has followed every record computes the same assignment as one that has just read a snapshot.
+func TestReusedPlannerMatchesAFreshOne(t *testing.T) {
 	for seed := range rounds.Count(60, 30) {
 		g := newRandomGroup(seed, seed%3 > 0)
 		var old Planner
 		for range 25 {
 			switch p := old.Plan(g.World); g.r.IntN(4) {
 			case 0:
-				g.happen()
+				g.randomChange()
 			case 1:
 				g.claimTurns(p, g.names)
 			case 2:

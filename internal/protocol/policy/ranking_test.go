@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestARankingGivesTheLowestFirstAndOfEqualOnesTheLowestNumber(t *testing.T) {
+func TestRankingPopsLowestValueFirstThenLowestID(t *testing.T) {
 	by := []fixed{3, 1, 2, 1, 3, 0, 2, 2, 1, 0, 3}
 	want := []int32{5, 9, 1, 3, 8, 2, 6, 7, 0, 4, 10}
 	ids := make([]int32, len(by))
@@ -20,13 +20,13 @@ func TestARankingGivesTheLowestFirstAndOfEqualOnesTheLowestNumber(t *testing.T) 
 		}
 		return all
 	}
-	for turn := range ids { // in the order of numbers, against it, and begun anywhere
+	for turn := range ids { // try every rotation of the IDs, forwards and backwards
 		begun := append(slices.Clone(ids[turn:]), ids[:turn]...)
 		backwards := slices.Clone(begun)
 		slices.Reverse(backwards)
 		for _, order := range [][]int32{begun, backwards} {
 			r := newRanking(order, func(i int32) fixed { return by[i] })
-			assert.Equal(t, ranked{0, 5}, r[0], "a new one is in order")
+			assert.Equal(t, ranked{0, 5}, r[0], "a new ranking should be sorted")
 			assert.True(t, slices.IsSortedFunc(r, func(a, b ranked) int {
 				if a.by != b.by {
 					return int(a.by - b.by)

@@ -11,7 +11,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestAPlannerKeepsWhatHasNotChanged(t *testing.T) {
+func TestPlannerReusesAnUnchangedRosterAndLayout(t *testing.T) {
 	g := newGroup()
 	g.join("z", "z", topics(9, "t"))
 	g.leave("z", true)
@@ -24,8 +24,8 @@ func TestAPlannerKeepsWhatHasNotChanged(t *testing.T) {
 		do()
 		p := planner.Plan(g.World)
 		assert.NotSame(t, before, p)
-		assert.Equal(t, sameRoster, before.roster == p.roster, "who is there and what they want")
-		assert.Equal(t, sameLayout, before.layout == p.layout, "what is wanted")
+		assert.Equal(t, sameRoster, before.roster == p.roster, "the roster should be reused only if the members and their subscriptions are unchanged")
+		assert.Equal(t, sameLayout, before.layout == p.layout, "the layout should be reused only if the distinct subscriptions are unchanged")
 		fresh := Compute(g.World)
 		assert.Equal(t, fresh.members, p.members)
 		assert.Equal(t, fresh.Free(), p.Free())
@@ -44,14 +44,14 @@ func TestAPlannerKeepsWhatHasNotChanged(t *testing.T) {
 	step(func() { g.join("a", "a", topics(8, "t", "u")) }, false, false)
 	step(func() { g.join("a", "a", whole(topics(8, "t", "u"))) }, false, false)
 	step(func() { g.join("a", "a", greedy(whole(topics(8, "t", "u")))) }, false, false)
-	step(func() { g.join("a", "a", atMost(3, topics(8, "t", "u"))) }, false, false)
-	step(func() { g.join("a", "a", weighing(3, topics(8, "t", "u"))) }, false, false)
+	step(func() { g.join("a", "a", withMax(3, topics(8, "t", "u"))) }, false, false)
+	step(func() { g.join("a", "a", withWeight(3, topics(8, "t", "u"))) }, false, false)
 	step(func() { g.join("a", "a", topics(8, "t"), topics(8, "u")) }, false, false)
 	step(func() { g.leave("a", false) }, false, false)
 	step(func() { g.join("d", "d", topics(1, "t")) }, false, false)
 }
 
-func TestAMemberIsTheSameWhileItWantsTheSame(t *testing.T) {
+func TestRosterMemberMatchesOnlyTheSameIDSubscriptionsAndPins(t *testing.T) {
 	wants, pins := []lease.Interest{topics(1, "t")}, []lease.Key{key("t", 0)}
 	in := lease.Instance{ID: id("a"), Interests: wants, Pinned: pins}
 	m := member{id: id("a"), wants: &wants[0], pinned: &pins[0]}
@@ -73,19 +73,19 @@ func TestAMemberIsTheSameWhileItWantsTheSame(t *testing.T) {
 	assert.False(t, none.matches(&in))
 }
 
-func TestWishesThatAreEqualAreOne(t *testing.T) {
+func TestEqualSubscriptionListsShareAnIndex(t *testing.T) {
 	all := func() [][]lease.Interest {
 		return [][]lease.Interest{
 			nil, {topics(1, "t")}, {topics(2, "t")}, {topics(1, "u")}, {topics(1, "t", "u")}, {topics(1, "t"), topics(1, "u")},
-			{topics(1, "t"), topics(1, "v")}, {whole(topics(1, "t"))}, {greedy(topics(1, "t"))}, {atMost(1, topics(1, "t"))},
-			{weighing(2, topics(1, "t"))}, {lease.Interest{}}, {topics(1, "t", "v")},
+			{topics(1, "t"), topics(1, "v")}, {whole(topics(1, "t"))}, {greedy(topics(1, "t"))}, {withMax(1, topics(1, "t"))},
+			{withWeight(2, topics(1, "t"))}, {lease.Interest{}}, {topics(1, "t", "v")},
 		}
 	}
 	w := subscriptionIndex{at: map[*lease.Interest]int32{}, byFingerprint: map[fingerprint][]int32{}}
 	for range 2 {
 		for i, in := range all() {
 			assert.EqualValues(t, i, w.number(in))
-			assert.EqualValues(t, i, w.number(in), "and once more")
+			assert.EqualValues(t, i, w.number(in), "a second lookup should return the same index")
 		}
 	}
 	assert.Len(t, w.list, len(all()))
@@ -103,15 +103,15 @@ func TestWishesThatAreEqualAreOne(t *testing.T) {
 	assert.False(t, l.matches(append([]subscriptionList{w.list[1]}, w.list[1:]...)))
 }
 
-func TestALayoutNamesEachTopicOnceForEachWish(t *testing.T) {
+func TestLayoutCountsEachTopicOncePerSubscriptionList(t *testing.T) {
 	twice := lease.Interest{Topics: append(topics(2, "b").Topics, topics(1, "b", "a").Topics...)}
 	l := newLayout([]subscriptionList{
 		{interests: []lease.Interest{twice, topics(5, "b", "c")}},
-		{interests: []lease.Interest{greedy(whole(atMost(3, topics(4, "b")))), weighing(7, topics(0, "d"))}},
+		{interests: []lease.Interest{greedy(whole(withMax(3, topics(4, "b")))), withWeight(7, topics(0, "d"))}},
 	})
 	assert.Equal(t, []poolName{{"a", false}, {"b", true}, {"b", false}, {"c", false}, {"d", false}}, l.names)
 	assert.Equal(t, []int32{1, 5, 5, 5, 0}, l.parts)
-	assert.Equal(t, [][]int32{{0}, {2}, {0}, {1}, {3}}, l.wanted, "the first interest that names a topic has it")
+	assert.Equal(t, [][]int32{{0}, {2}, {0}, {1}, {3}}, l.wanted, "a topic belongs to the first subscription that names it")
 	assert.Equal(t, []bool{true, false, true, true, true}, l.shared)
 	assert.Equal(t, []kind{
 		{max: noLimit, weight: 1, pools: []int32{0, 2}}, {max: noLimit, weight: 1, pools: []int32{3}},
@@ -136,7 +136,7 @@ func TestALayoutNamesEachTopicOnceForEachWish(t *testing.T) {
 	}
 }
 
-func TestAMaximumCountsTheKeysOfItsInterestAndNoOthers(t *testing.T) {
+func TestMaximumCountsOnlyPartitionsOfItsSubscription(t *testing.T) {
 	g := newGroup()
 	pinned := []lease.Key{key("t", 4)}
 	g.join("z", "z", topics(1, "z"))
@@ -144,20 +144,20 @@ func TestAMaximumCountsTheKeysOfItsInterestAndNoOthers(t *testing.T) {
 	g.claim("a", key("u", 0), key("u", 1), key("u", 2), key("t", 3))
 	g.claim("a", key("t", 2), key("t", 4))
 	g.claim("a", key("t", 0))
-	g.joinPinned("a", "a", pinned, atMost(3, topics(6, "t")), topics(6, "u"))
-	assert.Empty(t, Compute(g.World).Overflow(id("a")), "three of the topic, one claimed by hand, three of the other")
-	g.joinPinned("a", "a", pinned, atMost(1, topics(6, "t")), topics(6, "u"))
+	g.joinPinned("a", "a", pinned, withMax(3, topics(6, "t")), topics(6, "u"))
+	assert.Empty(t, Compute(g.World).Overflow(id("a")), "a holds three partitions of t, one manual claim, and three of u")
+	g.joinPinned("a", "a", pinned, withMax(1, topics(6, "t")), topics(6, "u"))
 	p := Compute(g.World)
-	assert.Equal(t, []lease.Key{key("t", 0), key("t", 2)}, p.Overflow(id("a")), "in the order of keys, though the other is newer")
+	assert.Equal(t, []lease.Key{key("t", 0), key("t", 2)}, p.Overflow(id("a")), "the overflow should be sorted by partition, not by age")
 	assert.Empty(t, p.Overflow(id("z")))
 	assert.Empty(t, p.Overflow(id("nobody")))
-	g.joinPinned("a", "a", pinned, atMost(4, topics(6, "t")), topics(6, "u"))
-	assert.Empty(t, Compute(g.World).Overflow(id("a")), "fewer of the topic than its maximum, more in all")
-	g.joinPinned("a", "a", pinned, atMost(1, topics(6, "t")), atMost(1, topics(6, "u")))
+	g.joinPinned("a", "a", pinned, withMax(4, topics(6, "t")), topics(6, "u"))
+	assert.Empty(t, Compute(g.World).Overflow(id("a")), "a is below its maximum for t, although it holds more in total")
+	g.joinPinned("a", "a", pinned, withMax(1, topics(6, "t")), withMax(1, topics(6, "u")))
 	assert.Equal(t, []lease.Key{key("t", 0), key("t", 2), key("u", 1), key("u", 2)}, Compute(g.World).Overflow(id("a")))
 }
 
-func TestWhatAnInstanceWants(t *testing.T) {
+func TestWantsCoversSubscriptionsAndPins(t *testing.T) {
 	g := newGroup()
 	g.joinPinned("a", "a", []lease.Key{key("x", 7)}, topics(3, "t"), whole(topics(2, "u")))
 	g.join("b", "b", topics(2, "u"))
@@ -172,20 +172,20 @@ func TestWhatAnInstanceWants(t *testing.T) {
 	assert.Empty(t, p.Parked(id("nobody")))
 }
 
-func TestAParkedKeyThatIsClaimedByHandNeedsNoRoom(t *testing.T) {
+func TestManualClaimOfAParkedPartitionIgnoresTheMaximum(t *testing.T) {
 	g := newGroup()
 	g.join("z", "z", topics(1, "t"))
 	g.join("a", "one", topics(5, "t", "u"))
 	g.claim("a", key("t", 1), key("t", 2), key("t", 3), key("u", 0))
 	g.leave("a", true)
-	g.joinPinned("b", "one", []lease.Key{key("t", 1), key("t", 3)}, atMost(1, topics(5, "t")))
-	assert.Equal(t, []lease.Key{key("t", 1), key("t", 2), key("t", 3)}, Compute(g.World).Parked(id("b")), "what it does not want is not among them")
+	g.joinPinned("b", "one", []lease.Key{key("t", 1), key("t", 3)}, withMax(1, topics(5, "t")))
+	assert.Equal(t, []lease.Key{key("t", 1), key("t", 2), key("t", 3)}, Compute(g.World).Parked(id("b")), "a partition that b does not subscribe to should be left out")
 	assert.Empty(t, Compute(g.World).Parked(id("z")))
 	g.join("c", "one", topics(5, "u"))
 	assert.Equal(t, []lease.Key{key("u", 0)}, Compute(g.World).Parked(id("c")))
 }
 
-func TestPinnedKeysThatAreFreeAreListedInOrder(t *testing.T) {
+func TestFreePinnedPartitionsAreListedInOrder(t *testing.T) {
 	g := newGroup()
 	g.join("a", "a", topics(3, "m"))
 	g.joinPinned("b", "b", []lease.Key{key("z", 1), key("m", 1), key("b", 4), key("b", 2), key("m", 9)})
@@ -213,7 +213,7 @@ func intersect(a, b []lease.Key) (both []lease.Key) {
 	return both
 }
 
-func TestMarksOfWhatIsHeld(t *testing.T) {
+func TestUnfitMarksOnHeldPartitions(t *testing.T) {
 	g := newGroup()
 	for _, n := range []string{"a", "b", "c"} {
 		g.join(n, n, topics(3, "t"))
@@ -231,35 +231,35 @@ func TestMarksOfWhatIsHeld(t *testing.T) {
 	g.claim("c", key("t", 0), key("t", 1), key("t", 2), key("x", 0))
 	p := Compute(g.World)
 	assert.Equal(t, []int32{0, 1}, p.marks[key("t", 0)])
-	assert.Len(t, p.marks, 1, "where all are unfit, or nobody wants it, nobody is")
+	assert.Len(t, p.marks, 1, "marks do not count if all subscribers are unfit, or if there is no subscriber")
 	assert.Equal(t, []bool{true, true, false}, []bool{p.isUnfit(0, key("t", 0)), p.isUnfit(1, key("t", 0)), p.isUnfit(2, key("t", 0))})
 	assert.False(t, p.isUnfit(0, key("t", 1)))
 	assert.Equal(t, []Move{move(key("t", 2), "c", "a"), forced(move(key("x", 0), "c", ""))}, p.Moves())
 	g.leave("c", true)
 	p = Compute(g.World)
 	assert.Empty(t, p.Moves())
-	assert.Empty(t, p.Free(), "what is parked is nobody's")
+	assert.Empty(t, p.Free(), "parked partitions are not free")
 }
 
-func TestACrashLoopIsWhatIsNotHeardOfSinceItsNamesakeCame(t *testing.T) {
+func TestCrashLoopIsSuspectedUntilAllOlderInstancesRenew(t *testing.T) {
 	g := newGroup()
 	g.join("a", "same", topics(4, "t"))
 	g.join("b", "same", topics(4, "t"))
 	g.join("c", "same", topics(4, "t"))
 	shadowed := func() []bool { return Compute(g.World).getsNothing }
 	assert.Equal(t, []bool{false, true, true}, shadowed())
-	g.beat("a")
-	assert.Equal(t, []bool{false, false, true}, shadowed(), "there is another that is not heard of")
-	g.beat("b")
+	g.heartbeat("a")
+	assert.Equal(t, []bool{false, false, true}, shadowed(), "b has not renewed since c joined")
+	g.heartbeat("b")
 	assert.Equal(t, []bool{false, false, false}, shadowed())
 	g.join("d", "same", topics(4, "t"))
-	g.beat("c")
-	assert.Equal(t, []bool{false, false, false, true}, shadowed(), "any one will do, not the newest alone")
+	g.heartbeat("c")
+	assert.Equal(t, []bool{false, false, false, true}, shadowed(), "any silent older instance counts, not only the newest")
 }
 
-// Where a maximum binds, who is rounded up of those who are equally far behind is decided by a number that is the same for everybody
-// and differs between topics.
-func TestTiesAreBrokenByTheNumberOfMemberAndTopic(t *testing.T) {
+// When a maximum applies and members are equally far behind, tieNumber decides which is rounded up.
+// That number is the same in every process, and differs between topics.
+func TestTiesAreBrokenByAHashOfMemberAndTopic(t *testing.T) {
 	seed := func(name string) uint64 {
 		i := id(name)
 		var a, b uint64
@@ -273,12 +273,12 @@ func TestTiesAreBrokenByTheNumberOfMemberAndTopic(t *testing.T) {
 		topic := names(24)[i]
 		g := newGroup()
 		in := topics(2, topic)
-		g.join("full", "full", atMost(1, in))
+		g.join("full", "full", withMax(1, in))
 		g.join("y", "y", in)
 		g.join("x", "x", in)
 		g.claim("x", key(topic, 1))
 		g.release("x", lease.InstanceID{}, true, key(topic, 1))
-		g.claim("full", key(topic, 1)) // in nobody's share, but it counts
+		g.claim("full", key(topic, 1)) // it is in no member's share, but counts towards the maximum
 		sum := uint64(crc32.ChecksumIEEE([]byte(topic)))
 		want := "y"
 		if tieNumber(sum, seed("x")) < tieNumber(sum, seed("y")) {
@@ -291,10 +291,10 @@ func TestTiesAreBrokenByTheNumberOfMemberAndTopic(t *testing.T) {
 	}
 	assert.Greater(t, min(first["x"], first["y"]), 4)
 	assert.EqualValues(t, 0, tieNumber(0, 0))
-	assert.Equal(t, [3]uint32{0x1130efe8, 0x0adaf0e7, 0xd0c7a4f8}, [3]uint32{tieNumber(1, 2), tieNumber(2, 1), tieNumber(1<<31, 1<<63)}, "for ever: members of several versions compute one plan")
+	assert.Equal(t, [3]uint32{0x1130efe8, 0x0adaf0e7, 0xd0c7a4f8}, [3]uint32{tieNumber(1, 2), tieNumber(2, 1), tieNumber(1<<31, 1<<63)}, "these values must never change, because members of different releases must compute the same assignment")
 }
 
-func TestAMaximumThatLeavesRoomForTheShareDoesNotBind(t *testing.T) {
+func TestMaximumBindsOnlyIfItIsBelowTheShare(t *testing.T) {
 	binds := func(do func(g *group)) bool {
 		g := newGroup()
 		do(g)
@@ -311,7 +311,7 @@ func TestAMaximumThatLeavesRoomForTheShareDoesNotBind(t *testing.T) {
 		want        bool
 		why         string
 	}{
-		{0, 9, 1, false, "there is none"},
+		{0, 9, 1, false, "no maximum"},
 		{5, 9, 1, false, "a share of 4.5 rounded up"},
 		{4, 9, 1, true, "less than the share"},
 		{4, 8, 1, false, "exactly the share"},
@@ -323,12 +323,12 @@ func TestAMaximumThatLeavesRoomForTheShareDoesNotBind(t *testing.T) {
 			for _, n := range names(c.others) {
 				g.join(n, n, in)
 			}
-			g.join("full", "full", atMost(c.most, in))
+			g.join("full", "full", withMax(c.most, in))
 		}), "%s: %+v", c.why, c)
 	}
 	twoTopics := func(most int32) func(g *group) {
 		return func(g *group) {
-			g.join("full", "full", atMost(most, topics(3, "t", "u")))
+			g.join("full", "full", withMax(most, topics(3, "t", "u")))
 			g.join("other", "other", topics(3, "t", "u"))
 		}
 	}
@@ -336,7 +336,7 @@ func TestAMaximumThatLeavesRoomForTheShareDoesNotBind(t *testing.T) {
 	assert.False(t, binds(twoTopics(3)))
 	roundedUp := func(most int32) func(g *group) {
 		return func(g *group) {
-			g.join("full", "full", atMost(most, topics(3, "t")))
+			g.join("full", "full", withMax(most, topics(3, "t")))
 			g.join("other", "other", topics(3, "t"))
 			g.claim("full", key("t", 0), key("t", 1))
 		}
@@ -344,7 +344,7 @@ func TestAMaximumThatLeavesRoomForTheShareDoesNotBind(t *testing.T) {
 	assert.False(t, binds(roundedUp(2)))
 	aside := func(g *group) {
 		g.join("other", "other", topics(5, "t"))
-		g.join("full", "full", atMost(2, topics(5, "t")))
+		g.join("full", "full", withMax(2, topics(5, "t")))
 		g.claim("other", key("t", 0))
 		g.release("other", lease.InstanceID{}, true, key("t", 0))
 		g.claim("full", key("t", 0))
@@ -363,21 +363,21 @@ func TestAMaximumThatLeavesRoomForTheShareDoesNotBind(t *testing.T) {
 			}
 		}
 	}
-	assert.True(t, binds(twoInterests(1, 1)), "totals are level, so both of two halves are rounded up in one interest")
+	assert.True(t, binds(twoInterests(1, 1)), "to keep the totals even, both half shares of one subscription are rounded up")
 	assert.False(t, binds(twoInterests(1, 2)))
 	assert.True(t, binds(twoInterests(3, 3)))
 	assert.False(t, binds(twoInterests(3, 4)))
-	assert.True(t, binds(aside), "of four two would be its share, but one is taken")
+	assert.True(t, binds(aside), "its share is two of four, but a marked partition already uses some of its maximum")
 }
 
-func TestALeaseOfTheFirstMemberIsNotParked(t *testing.T) {
+func TestLeaseOfTheFirstMemberIsNotMistakenForParked(t *testing.T) {
 	g := newGroup()
 	g.join("a", "", topics(2, "t"))
 	g.claim("a", key("t", 0))
 	assert.Empty(t, Compute(g.World).Parked(id("a")))
 }
 
-func TestStakesAreCountedForEverybodyInEverything(t *testing.T) {
+func TestStakesCountsEachSubscriberInEachPool(t *testing.T) {
 	g := newGroup()
 	g.join("a", "a", topics(2, "t", "u", "v"))
 	g.join("b", "b", topics(2, "t", "u", "v"), topics(1, "w"))
@@ -385,14 +385,14 @@ func TestStakesAreCountedForEverybodyInEverything(t *testing.T) {
 	assert.Equal(t, 3+4+3, newRoster(g.World.Instances(), nil).stakes())
 }
 
-func TestHowFarEverybodyIsAheadOfItsShare(t *testing.T) {
+func TestAheadIsHeldPartitionsMinusTheShare(t *testing.T) {
 	for _, full := range []bool{false, true} {
 		g := newGroup()
 		g.join("a", "a", topics(6, "t"))
-		g.join("b", "b", weighing(2, topics(6, "t")))
+		g.join("b", "b", withWeight(2, topics(6, "t")))
 		want := []fixed{2 * unit, -4 * unit}
 		if full {
-			g.join("full", "full", atMost(1, weighing(3, topics(6, "t"))))
+			g.join("full", "full", withMax(1, withWeight(3, topics(6, "t"))))
 			want = []fixed{4*unit - fix(5)/3, -2 * fix(5) / 3, -unit}
 		}
 		g.claim("a", key("t", 0), key("t", 1), key("t", 2), key("t", 3))

@@ -8,35 +8,35 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// setScene chooses the features of a random group with co-partitioned topics.
-type setScene struct {
-	level  uint8 // of the first worker; the others are of this release
+// setConfig chooses the features of a random group with co-partitioned topics.
+type setConfig struct {
+	level  uint8 // the first worker's feature level; the others have the current one
 	byLoad bool
 	maxima bool
-	free   bool // some keys have no owner
+	free   bool // some partitions have no owner
 }
 
-// scatteredSets returns a group whose keys have random owners, as they do when CoPartition comes into
-// effect. The topics a, b and perhaps c are co-partitioned. Some workers also read the topic d.
-func scatteredSets(t testing.TB, seed uint64, scene setScene) *fleet {
+// scatteredSets returns a group whose partitions have random owners, as they do when CoPartition comes
+// into effect. The topics a, b and perhaps c are co-partitioned. Some workers also read the topic d.
+func scatteredSets(t testing.TB, seed uint64, config setConfig) *fleet {
 	f := newFleet(t, seed, 0, nil)
 	count := 1 + f.rng.Int32N(7)
 	in := topics(count, []string{"a", "b", "c"}[:2+f.rng.IntN(2)]...)
 	in.Topics[1].Partitions += f.rng.Int32N(2)
 	in.Options = lease.CoPartition
-	if scene.byLoad {
+	if config.byLoad {
 		in.Options |= lease.BalanceByLoad
 	}
 	lone := lease.TopicInterest{Topic: "d", Partitions: 1 + f.rng.Int32N(4)}
 	for i, name := range names(2 + f.rng.IntN(5)) {
 		own, level := in, uint8(extension.Level)
 		if i == 0 {
-			level = scene.level
+			level = config.level
 		} else if seed%2 == 0 && f.rng.IntN(3) > 0 {
 			own.Topics = append(slices.Clone(in.Topics), lone)
 		}
 		own.Weight = f.rng.Int32N(3)
-		if scene.maxima && f.rng.IntN(2) == 0 {
+		if config.maxima && f.rng.IntN(2) == 0 {
 			own.Max = 4 + f.rng.Int32N(8)
 		}
 		f.join(name, level, own)
@@ -44,12 +44,12 @@ func scatteredSets(t testing.TB, seed uint64, scene setScene) *fleet {
 	for _, topic := range append(in.Topics, lone) {
 		for p := range topic.Partitions {
 			w, k := f.workers[f.rng.IntN(len(f.workers))], key(topic.Topic, p)
-			if f.plan().Wants(w.id, k) && (!scene.free || f.rng.IntN(4) > 0) {
+			if f.plan().Wants(w.id, k) && (!config.free || f.rng.IntN(4) > 0) {
 				f.claim(w, k)
 			}
 		}
 	}
-	if scene.byLoad {
+	if config.byLoad {
 		f.publish(func(lease.Key) int64 { return 1000 << f.rng.IntN(6) })
 	}
 	return f
@@ -59,7 +59,7 @@ func (f *fleet) claim(w *worker, keys ...lease.Key) {
 	f.write(w, lease.Record{Kind: lease.KindClaim, Claim: lease.Claim{Keys: keys}})
 }
 
-// publish reports the rates of the held keys until a round has begun with them.
+// publish reports the rates of the held partitions until a balancing round has begun with them.
 func (f *fleet) publish(rate func(lease.Key) int64) {
 	reports := map[*worker][]extension.PartitionLoad{}
 	for k := range f.w.Leases() {
@@ -73,8 +73,8 @@ func (f *fleet) publish(rate func(lease.Key) int64) {
 	}
 }
 
-// stepSets makes one of the claims or handovers that the plan asks for, chosen at random. It returns
-// the number of keys that it moved, and false if the plan asks for nothing.
+// stepSets makes one of the claims or handovers that the assignment asks for, chosen at random. It
+// returns the number of partitions that it moved, and false if the assignment asks for nothing.
 func (f *fleet) stepSets() (moved int, ok bool) {
 	plan := f.plan()
 	withSet := func(k lease.Key, keep func(lease.Key) bool) []lease.Key {
@@ -104,8 +104,8 @@ func (f *fleet) stepSets() (moved int, ok bool) {
 	return moved, true
 }
 
-// settleSets carries the plan out, and returns the number of keys that it moved. It gives up and
-// returns false after far more steps than a group of this size needs.
+// settleSets carries out the assignment, and returns the number of partitions that it moved. It gives
+// up and returns false after far more steps than a group of this size needs.
 func (f *fleet) settleSets() (moved int, settled bool) {
 	for range 300 {
 		n, ok := f.stepSets()

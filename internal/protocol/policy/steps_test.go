@@ -10,17 +10,17 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// consistent checks what is true between any two steps of an even answer.
-func (e *evenProblem) consistent(t *testing.T, p *problem) {
+// requireConsistent checks the invariants that hold between any two steps of the even solver.
+func (e *evenProblem) requireConsistent(t *testing.T, p *problem) {
 	t.Helper()
 	share, ahead := make([]fixed, p.members), make([]fixed, p.members)
-	for i, x := range p.answerOf(e) {
+	for i, x := range p.evenSolution(e) {
 		m := p.consumers[p.stakes[i].consumer].member
 		share[m] += p.stakes[i].share
 		ahead[m] += fix(x) - p.stakes[i].share
 	}
-	require.Equal(t, share, e.share, "everybody's share in total")
-	require.Equal(t, ahead, e.ahead, "what the answer gives, less the share")
+	require.Equal(t, share, e.share, "each member's total share")
+	require.Equal(t, ahead, e.ahead, "ahead should be each member's units minus its share")
 	for j := range e.pools {
 		seen := map[int32]bool{}
 		for _, s := range e.slotsOf(int32(j)) {
@@ -28,12 +28,12 @@ func (e *evenProblem) consistent(t *testing.T, p *problem) {
 			if s.subscriber < 0 {
 				continue
 			}
-			require.False(t, seen[s.subscriber], "nobody is rounded up twice")
+			require.False(t, seen[s.subscriber], "a subscriber must not be rounded up twice")
 			seen[s.subscriber] = true
 			i := slices.IndexFunc(p.stakesOf(j), func(o stake) bool { return o.consumer == s.subscriber })
-			require.GreaterOrEqual(t, i, 0, "who is rounded up wants the pool")
+			require.GreaterOrEqual(t, i, 0, "a subscriber that is rounded up must subscribe to the pool")
 			o := &p.stakesOf(j)[i]
-			require.Less(t, o.lo, o.hi, "and has a share to round")
+			require.Less(t, o.lo, o.hi, "a subscriber that is rounded up must have a fractional share")
 			require.Equal(t, o.held > o.lo, s.kept)
 		}
 	}
@@ -52,7 +52,7 @@ func (e *evenProblem) consistent(t *testing.T, p *problem) {
 	}
 }
 
-// squares is how far an answer is from level totals.
+// squares measures how uneven the members' totals are, as a sum of squares.
 func (e *evenProblem) squares() (sum float64) {
 	for _, a := range e.ahead {
 		sum += float64(a) * float64(a)
@@ -60,8 +60,8 @@ func (e *evenProblem) squares() (sum float64) {
 	return sum
 }
 
-// Each step of the even answer does what it says, as told by trying everybody.
-func TestTheStepsOfAnEvenAnswer(t *testing.T) {
+// Each step of the even solver is checked against a simple computation over all subscribers.
+func TestEvenSolverStepsMatchASimpleModel(t *testing.T) {
 	for seed := range uint64(120) {
 		r := rand.New(rand.NewPCG(seed, 8))
 		p, e := randomEven(r, 1+r.IntN(10), 1+r.IntN(6), 14)
@@ -69,7 +69,7 @@ func TestTheStepsOfAnEvenAnswer(t *testing.T) {
 		e.reset(p.members)
 
 		e.divide()
-		e.consistent(t, p)
+		e.requireConsistent(t, p)
 		for j := range e.pools {
 			left, eligible := p.pools[j].units, int32(0)
 			for _, s := range p.stakesOf(j) {
@@ -78,12 +78,12 @@ func TestTheStepsOfAnEvenAnswer(t *testing.T) {
 					eligible++
 				}
 			}
-			require.EqualValues(t, max(0, min(left, eligible)), len(e.slotsOf(int32(j))), "as many are rounded up as units are left")
+			require.EqualValues(t, max(0, min(left, eligible)), len(e.slotsOf(int32(j))), "there should be one slot for each unit left after rounding down")
 		}
 
 		ahead := slices.Clone(e.ahead)
 		e.keep()
-		e.consistent(t, p)
+		e.requireConsistent(t, p)
 		for j := range e.pools {
 			var want []int32
 			for _, s := range p.stakesOf(j) {
@@ -102,7 +102,7 @@ func TestTheStepsOfAnEvenAnswer(t *testing.T) {
 					got = append(got, s.subscriber)
 				}
 			}
-			require.ElementsMatch(t, want, got, "seed %d: who has it keeps it, of too many those furthest behind", seed)
+			require.ElementsMatch(t, want, got, "seed %d: current holders should keep their slots; if there are too few, those furthest behind", seed)
 			for _, u := range want {
 				ahead[e.member[u]] += unit
 			}
@@ -110,7 +110,7 @@ func TestTheStepsOfAnEvenAnswer(t *testing.T) {
 
 		before := slices.Clone(e.slots)
 		e.fill()
-		e.consistent(t, p)
+		e.requireConsistent(t, p)
 		for j := range e.pools {
 			taken := map[int32]bool{}
 			pl := e.pools[j].slots
@@ -137,7 +137,7 @@ func TestTheStepsOfAnEvenAnswer(t *testing.T) {
 						first = of
 					}
 				}
-				require.Equal(t, first, u, "seed %d: the one furthest behind, of equal ones the first", seed)
+				require.Equal(t, first, u, "seed %d: the slot should go to the first of the subscribers furthest behind", seed)
 				taken[u] = true
 				ahead[e.member[u]] += unit
 			}
@@ -145,24 +145,25 @@ func TestTheStepsOfAnEvenAnswer(t *testing.T) {
 
 		squares := e.squares()
 		e.level()
-		e.consistent(t, p)
+		e.requireConsistent(t, p)
 		require.LessOrEqual(t, e.squares(), squares)
 		squares = e.squares()
 		e.improve()
-		e.consistent(t, p)
+		e.requireConsistent(t, p)
 		require.LessOrEqual(t, e.squares(), squares)
 
 		slots, lost := slices.Clone(e.slots), e.lost
 		e.solve(p.members)
-		e.consistent(t, p)
-		require.Equal(t, slots, e.slots, "seed %d: whatever was solved before in the same memory", seed)
+		e.requireConsistent(t, p)
+		require.Equal(t, slots, e.slots, "seed %d: solving again in the same memory should give the same result", seed)
 		require.Equal(t, lost, e.lost)
 	}
 }
 
-// alike is an even problem whose members all want all pools, each with less than one unit for everybody, and in which those
-// who are named are rounded up.
-func alike(members int32, pools ...[]int32) (*problem, *evenProblem) {
+// uniformProblem returns a problem, in both forms, whose members all subscribe to all pools. Each list
+// in pools names the members to round up in one pool, and that pool has one unit for each of them. A
+// list must be shorter than the group, so that every share is less than one unit.
+func uniformProblem(members int32, pools ...[]int32) (*problem, *evenProblem) {
 	p, e := &problem{members: int(members)}, &evenProblem{cohorts: make([][]int32, 1)}
 	for m := range members {
 		p.consumers = append(p.consumers, consumer{member: m, limit: noLimit})
@@ -180,8 +181,8 @@ func alike(members int32, pools ...[]int32) (*problem, *evenProblem) {
 	return p, e
 }
 
-// round gives the slots to those who are named, in order, as if the answer were so far.
-func (e *evenProblem) round(pools ...[]int32) {
+// roundUp gives the slots to the listed subscribers in order, as if the solver had chosen them.
+func (e *evenProblem) roundUp(pools ...[]int32) {
 	i := 0
 	for _, up := range pools {
 		for _, u := range up {
@@ -192,7 +193,7 @@ func (e *evenProblem) round(pools ...[]int32) {
 	}
 }
 
-func TestLevellingAloneMakesTotalsLevel(t *testing.T) {
+func TestEvenLevellingAloneBalancesTheTotals(t *testing.T) {
 	for _, pools := range [][][]int32{
 		{{0, 1}, {0, 1}, {0, 1}, {0, 1}, {0, 1}, {0, 1}},
 		{{4, 3}, {4, 3}, {4, 3}, {4, 3}, {4, 3}, {4, 3}},
@@ -202,39 +203,39 @@ func TestLevellingAloneMakesTotalsLevel(t *testing.T) {
 		{{0}, {1}, {1}, {3}},
 		{{0, 1, 2, 3}, {0, 1, 2, 4}, {0, 1, 2, 3}, {0, 1, 3, 2}, {2}, {3}, {4, 0}},
 	} {
-		p, e := alike(5, pools...)
+		p, e := uniformProblem(5, pools...)
 		p.divide()
 		e.reset(5)
 		e.divide()
 		require.Len(t, e.slots, len(slices.Concat(pools...)))
-		e.round(pools...)
+		e.roundUp(pools...)
 		least, most := e.spread()
 		assert.Equal(t, slices.Min(e.ahead), least)
 		assert.Equal(t, slices.Max(e.ahead), most)
 		e.level()
-		e.consistent(t, p)
+		e.requireConsistent(t, p)
 		least, most = e.spread()
 		assert.LessOrEqual(t, most-least, unit, "%v", pools)
-		assert.False(t, e.lost, "nobody had anything")
+		assert.False(t, e.lost, "no member held a unit, so none can have lost one")
 	}
 }
 
-func TestLevellingMovesNothingThatIsLevel(t *testing.T) {
+func TestEvenLevellingLeavesBalancedTotalsAlone(t *testing.T) {
 	pools := [][]int32{{0}, {1}, {3}, {2}}
-	_, e := alike(5, pools...)
+	_, e := uniformProblem(5, pools...)
 	e.reset(5)
 	e.divide()
-	e.round(pools...)
+	e.roundUp(pools...)
 	before := slices.Clone(e.slots)
 	e.level()
 	e.improve()
 	assert.Equal(t, before, e.slots)
 }
 
-func TestWhoIsAheadGivesFirstWhatItDoesNotHold(t *testing.T) {
+func TestEvenLevellingPrefersSlotsThatAreNotHeldYet(t *testing.T) {
 	for _, kept := range [][]int{{0, 2}, {4, 1}, {3, 4}} {
 		pools := [][]int32{{1}, {1}, {1}, {1}, {1}}
-		p, e := alike(3, pools...)
+		p, e := uniformProblem(3, pools...)
 		for j := range e.pools {
 			e.pools[j].holds.from = int32(len(e.holds))
 			if slices.Contains(kept, j) {
@@ -246,14 +247,14 @@ func TestWhoIsAheadGivesFirstWhatItDoesNotHold(t *testing.T) {
 		p.divide()
 		e.reset(3)
 		e.divide()
-		e.round(pools...)
+		e.roundUp(pools...)
 		for _, j := range kept {
 			e.slots[j].kept = true
 		}
 		e.level()
-		e.consistent(t, p)
+		e.requireConsistent(t, p)
 		for _, j := range kept {
-			assert.EqualValues(t, 1, e.slots[j].subscriber, "it keeps what it holds")
+			assert.EqualValues(t, 1, e.slots[j].subscriber, "the member should keep the units that it holds")
 		}
 		assert.False(t, e.lost)
 		least, most := e.spread()
@@ -261,8 +262,9 @@ func TestWhoIsAheadGivesFirstWhatItDoesNotHold(t *testing.T) {
 	}
 }
 
-func TestAGiftIsToSomebodyWhoMayHaveIt(t *testing.T) {
-	// member 0 and 1 want all pools, the second interest of 1 wants the last alone, and 2 attracts nothing
+func TestFindTransferPicksAnEligibleReceiver(t *testing.T) {
+	// Members 0 and 1 subscribe to the first two pools. Member 1 has a second subscription to the last
+	// pool. Member 2 is assigned nothing new.
 	e := &evenProblem{
 		member: []int32{0, 1, 1, 2}, weight: []int32{1, 1, 1, 1}, cohort: []int32{0, 0, 1, noCohort},
 		cohorts: [][]int32{{0, 1}, {2}},
@@ -285,28 +287,28 @@ func TestAGiftIsToSomebodyWhoMayHaveIt(t *testing.T) {
 	e.slots[1].kept = true
 	e.link()
 	has := make([]int32, 3)
-	gift := func(from, to, step int32) [2]int32 {
+	transfer := func(from, to, step int32) [2]int32 {
 		i, u := e.findTransfer(from, to, has, step)
 		if i == none {
 			return [2]int32{none, none}
 		}
 		return [2]int32{i, u}
 	}
-	assert.Equal(t, [2]int32{0, 1}, gift(0, 1, 1), "what costs no move")
-	assert.Equal(t, [2]int32{1, 3}, gift(0, 2, 1), "the only one that it may have")
-	assert.Equal(t, [2]int32{none, none}, gift(1, 0, 1), "who has nothing gives nothing")
+	assert.Equal(t, [2]int32{0, 1}, transfer(0, 1, 1), "a slot that costs no move is preferred")
+	assert.Equal(t, [2]int32{1, 3}, transfer(0, 2, 1), "the only slot for which member 2 is eligible")
+	assert.Equal(t, [2]int32{none, none}, transfer(1, 0, 1), "a member without slots has none to give")
 	has[0] = 1
-	assert.Equal(t, [2]int32{1, 1}, gift(0, 1, 1), "where it has none yet")
-	assert.Equal(t, [2]int32{0, 1}, gift(0, 1, 2))
+	assert.Equal(t, [2]int32{1, 1}, transfer(0, 1, 1), "the pool in which the receiver has no slot yet")
+	assert.Equal(t, [2]int32{0, 1}, transfer(0, 1, 2))
 	e.slots[0].kept, e.slots[1].kept = true, false
-	assert.Equal(t, [2]int32{1, 1}, gift(0, 1, 2), "what costs no move, though it comes later")
+	assert.Equal(t, [2]int32{1, 1}, transfer(0, 1, 2), "a slot that costs no move is preferred, even if it comes later")
 	e.pass(0, 1)
-	assert.True(t, e.lost, "it held that")
+	assert.True(t, e.lost, "a held slot was passed on")
 	assert.Equal(t, []int32{1, 0, none}, e.first)
 }
 
-// at makes a problem of stakes, each of a consumer and a member of its own where the pools do not overlap.
-func at(units int32, stakes ...stake) *problem {
+// onePoolProblem returns a problem with one pool, in which each stake has its own consumer and member.
+func onePoolProblem(units int32, stakes ...stake) *problem {
 	p := &problem{members: len(stakes), pools: []pool{{units: units, to: int32(len(stakes))}}, ahead: make([]fixed, len(stakes))}
 	for i := range stakes {
 		stakes[i].consumer = int32(i)
@@ -319,23 +321,23 @@ func at(units int32, stakes ...stake) *problem {
 	return p
 }
 
-func TestWhatRoundingDoesNotPlaceGoesToWhoIsLeastAboveItsShare(t *testing.T) {
-	p := at(10, stake{x: 1, hi: 1}, stake{x: 1, hi: 3}, stake{x: 1, hi: 5, most: 1})
+func TestSpreadGivesLeftoverUnitsToTheStakeLeastAboveItsShare(t *testing.T) {
+	p := onePoolProblem(10, stake{x: 1, hi: 1}, stake{x: 1, hi: 3}, stake{x: 1, hi: 5, most: 1})
 	p.spread(0)
-	assert.Equal(t, []int32{4, 5, 1}, p.answer(), "in turn once they are equal")
+	assert.Equal(t, []int32{4, 5, 1}, p.solution(), "stakes should take turns once they are equal")
 	assert.Zero(t, p.pools[0].unplaced)
 	assert.Equal(t, []fixed{3 * unit, 4 * unit, 0}, p.ahead)
-	p = at(10, stake{x: 1, hi: 1}, stake{x: 1, hi: 3}, stake{x: 1, hi: 5, most: 1})
+	p = onePoolProblem(10, stake{x: 1, hi: 1}, stake{x: 1, hi: 3}, stake{x: 1, hi: 5, most: 1})
 	p.consumers[0].limit, p.consumers[1].limit = 2, 3
 	p.spread(0)
-	assert.Equal(t, []int32{2, 3, 1}, p.answer())
+	assert.Equal(t, []int32{2, 3, 1}, p.solution())
 	assert.EqualValues(t, 4, p.pools[0].unplaced)
-	p = at(3, stake{x: 1, hi: 1}, stake{x: 2, hi: 2})
+	p = onePoolProblem(3, stake{x: 1, hi: 1}, stake{x: 2, hi: 2})
 	p.spread(0)
-	assert.Equal(t, []int32{1, 2}, p.answer())
+	assert.Equal(t, []int32{1, 2}, p.solution())
 }
 
-func TestTheFirstAnswer(t *testing.T) {
+func TestInitialSolutionPrefersHoldersThenMembersBehind(t *testing.T) {
 	two := func() *problem {
 		p := &problem{members: 3, pools: []pool{{units: 5, from: 0, to: 3}, {units: 5, from: 3, to: 6}}}
 		for m := range int32(3) {
@@ -350,7 +352,7 @@ func TestTheFirstAnswer(t *testing.T) {
 	p.stakes[2].held = 2
 	p.divide()
 	p.start()
-	assert.Equal(t, []int32{1, 2, 2, 2, 1, 2}, p.answer(), "who holds it, then who is furthest behind, then by the tie")
+	assert.Equal(t, []int32{1, 2, 2, 2, 1, 2}, p.solution(), "holders come first, then the member furthest behind, then the tie number")
 	assert.Equal(t, []int32{3, 3, 4}, []int32{p.consumers[0].used, p.consumers[1].used, p.consumers[2].used})
 	assert.Equal(t, []int32{0, 0}, []int32{p.pools[0].unplaced, p.pools[1].unplaced})
 	for m := range p.ahead {
@@ -361,51 +363,51 @@ func TestTheFirstAnswer(t *testing.T) {
 	p.stakes[3].held, p.stakes[4].held, p.stakes[5].held = 2, 2, 1
 	p.divide()
 	p.start()
-	assert.Equal(t, []int32{1, 2, 2, 2, 2, 1}, p.answer(), "what is held stays")
+	assert.Equal(t, []int32{1, 2, 2, 2, 2, 1}, p.solution(), "held units should stay")
 	p = two()
 	p.stakes[1].held, p.stakes[4].held = 5, 5
 	p.divide()
 	p.start()
-	assert.Equal(t, []int32{1, 2, 2, 2, 2, 1}, p.answer())
+	assert.Equal(t, []int32{1, 2, 2, 2, 2, 1}, p.solution())
 	p = two()
 	p.divide()
 	p.consumers[1].limit = 2
 	p.start()
-	assert.Equal(t, []int32{2, 1, 2, 2, 1, 2}, p.answer(), "nobody above its limit")
+	assert.Equal(t, []int32{2, 1, 2, 2, 1, 2}, p.solution(), "no consumer may exceed its limit")
 }
 
-func TestAStakeIsLevelledFromWhoIsFurthestAhead(t *testing.T) {
-	anew := func() *problem {
-		p := at(9, stake{x: 1, lo: 1, hi: 2}, stake{x: 2, lo: 1, hi: 2}, stake{x: 2, lo: 1, hi: 2}, stake{x: 2, lo: 2, hi: 3}, stake{x: 2, lo: 1, hi: 2})
+func TestLevelStakeTakesFromTheMemberFurthestAhead(t *testing.T) {
+	newProblem := func() *problem {
+		p := onePoolProblem(9, stake{x: 1, lo: 1, hi: 2}, stake{x: 2, lo: 1, hi: 2}, stake{x: 2, lo: 1, hi: 2}, stake{x: 2, lo: 2, hi: 3}, stake{x: 2, lo: 1, hi: 2})
 		p.ahead = []fixed{-unit, unit / 2, unit, 3 * unit, unit}
 		return p
 	}
-	p := anew()
+	p := newProblem()
 	p.levelStake(&p.stakes[0])
-	assert.Equal(t, []int32{2, 2, 1, 2, 2}, p.answer(), "the first of them, not one that is not rounded up")
+	assert.Equal(t, []int32{2, 2, 1, 2, 2}, p.solution(), "the unit should come from the first such member that is rounded up")
 	assert.Equal(t, []fixed{0, unit / 2, 0, 3 * unit, unit}, p.ahead)
 	p.ahead[4] = unit
 	p.stakes[2].x, p.stakes[0].x = 2, 1
 	p.levelStake(&p.stakes[0])
-	assert.Equal(t, []int32{1, 2, 2, 2, 2}, p.answer(), "a unit more than it: that is level")
-	p = anew()
+	assert.Equal(t, []int32{1, 2, 2, 2, 2}, p.solution(), "a difference of one unit is already level")
+	p = newProblem()
 	p.level()
-	assert.Equal(t, []int32{2, 2, 1, 2, 2}, p.answer())
-	p = anew()
+	assert.Equal(t, []int32{2, 2, 1, 2, 2}, p.solution())
+	p = newProblem()
 	p.consumers[0].limit = 1
 	p.level()
-	assert.Equal(t, []int32{1, 2, 2, 2, 2}, p.answer(), "who is full takes nothing")
-	p = anew()
+	assert.Equal(t, []int32{1, 2, 2, 2, 2}, p.solution(), "a consumer at its limit should take nothing")
+	p = newProblem()
 	p.stakes[0].most = 1
 	p.level()
-	assert.Equal(t, []int32{1, 2, 2, 2, 2}, p.answer())
-	p = anew()
+	assert.Equal(t, []int32{1, 2, 2, 2, 2}, p.solution())
+	p = newProblem()
 	p.stakes[0].hi = 1
 	p.level()
-	assert.Equal(t, []int32{1, 2, 2, 2, 2}, p.answer(), "nor who is rounded up already")
+	assert.Equal(t, []int32{1, 2, 2, 2, 2}, p.solution(), "a stake that is already rounded up should take nothing")
 }
 
-func TestLevellingTheGeneralProblem(t *testing.T) {
+func TestGeneralLevellingBalancesTheTotals(t *testing.T) {
 	const members, pools = 4, 6
 	for _, first := range []int32{0, 2} {
 		p := &problem{members: members, ahead: make([]fixed, members)}
@@ -447,8 +449,9 @@ func TestLevellingTheGeneralProblem(t *testing.T) {
 	}
 }
 
-// What one unit more costs is what it adds to the squares of what is outside the rounded share, and to the moves.
-func TestThePriceOfAUnit(t *testing.T) {
+// The cost of one more unit is what it adds to the squared distance from the rounded share, and to the
+// number of moves.
+func TestCostOfAddingOrRemovingAUnit(t *testing.T) {
 	square := func(s stake) int64 { out := int64(max(s.lo-s.x, s.x-s.hi, 0)); return out * out }
 	for lo := range int32(3) {
 		for hi := lo; hi <= lo+1; hi++ {
@@ -478,24 +481,24 @@ func TestThePriceOfAUnit(t *testing.T) {
 	assert.Equal(t, cost{4, 7, 10}, cost{1, 2, 3}.plus(cost{3, 5, 7}))
 }
 
-// Members who cannot give each other anything do not hinder the others.
-func TestLevellingAmongThoseWhoWantDifferentPools(t *testing.T) {
+// Members without a common pool cannot exchange units. That must not stop the levelling of the others.
+func TestEvenLevellingBalancesDisjointSubscriptions(t *testing.T) {
 	for seed := range uint64(40) {
 		r := rand.New(rand.NewPCG(seed, 10))
-		const crowds, members, each = 3, 9, 4
-		e := &evenProblem{cohorts: make([][]int32, crowds)}
+		const cohorts, members, each = 3, 9, 4
+		e := &evenProblem{cohorts: make([][]int32, cohorts)}
 		for m := range int32(members) {
-			e.member, e.weight, e.cohort = append(e.member, m), append(e.weight, 1), append(e.cohort, m%crowds)
-			e.cohorts[m%crowds] = append(e.cohorts[m%crowds], m)
+			e.member, e.weight, e.cohort = append(e.member, m), append(e.weight, 1), append(e.cohort, m%cohorts)
+			e.cohorts[m%cohorts] = append(e.cohorts[m%cohorts], m)
 		}
-		for j := range int32(crowds * each) {
-			e.pools = append(e.pools, evenPool{units: 1 + r.Int32N(2), cohorts: []int32{j % crowds}})
+		for j := range int32(cohorts * each) {
+			e.pools = append(e.pools, evenPool{units: 1 + r.Int32N(2), cohorts: []int32{j % cohorts}})
 		}
 		e.reset(members)
 		e.divide()
 		for i := range e.slots {
 			s := &e.slots[i]
-			of, first := e.cohorts[s.pool%crowds], r.IntN(1+r.IntN(3))
+			of, first := e.cohorts[s.pool%cohorts], r.IntN(1+r.IntN(3))
 			if i > 0 && e.slots[i-1].pool == s.pool && e.slots[i-1].subscriber == of[first] {
 				first = (first + 1) % len(of)
 			}
@@ -513,8 +516,8 @@ func TestLevellingAmongThoseWhoWantDifferentPools(t *testing.T) {
 	}
 }
 
-// The steps before only save work: from any rounding at all the search finds an answer that is as good as the best.
-func TestImprovingAloneFindsTheBestRounding(t *testing.T) {
+// The earlier steps are only shortcuts. Starting from any rounding, improve finds an optimal solution.
+func TestEvenImproveAloneFindsTheBestRounding(t *testing.T) {
 	for seed := range uint64(150) {
 		r := rand.New(rand.NewPCG(seed, 11))
 		p, e := randomEven(r, 1+r.IntN(4), 1+r.IntN(3), 3)
@@ -540,8 +543,8 @@ func TestImprovingAloneFindsTheBestRounding(t *testing.T) {
 		e.lost = true
 		e.link()
 		e.improve()
-		e.consistent(t, p)
-		got, want := p.price(p.answerOf(e)), p.bestPrice()
+		e.requireConsistent(t, p)
+		got, want := p.price(p.evenSolution(e)), p.bestPrice()
 		require.Zerof(t, got.compare(want), "seed %d: %+v, want %+v", seed, got, want)
 	}
 }

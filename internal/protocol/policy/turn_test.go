@@ -11,10 +11,10 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestATurnIsFoundWithoutTheWholeOrder(t *testing.T) {
+func TestClaimTurnLookupsAgreeWithTheFullClaimOrder(t *testing.T) {
 	g, ns := newGroup(), names(12)
 	for i, n := range ns {
-		g.join(n, fmt.Sprintf("client-%d", i%9), topics(8, "t")) // some are namesakes, and attract nothing yet
+		g.join(n, fmt.Sprintf("client-%d", i%9), topics(8, "t")) // some share a client ID, and are assigned nothing yet
 	}
 	g.joinPinned("pins", "pins", []lease.Key{key("t", 0), key("t", 1), key("u", 9)}, topics(8, "t"))
 	g.joinPinned("pins too", "pins too", []lease.Key{key("t", 0)})
@@ -49,7 +49,7 @@ func TestATurnIsFoundWithoutTheWholeOrder(t *testing.T) {
 				first = append(first, k)
 			}
 		}
-		assert.Equal(t, first, p.Planned(id(n)), "what it is the first in turn for")
+		assert.Equal(t, first, p.Planned(id(n)), "Planned should list the partitions for which the member has the first turn")
 	}
 	for i := range p.free {
 		f := &p.free[i]
@@ -69,7 +69,7 @@ func TestATurnIsFoundWithoutTheWholeOrder(t *testing.T) {
 	assert.Equal(t, -1, p.TurnWithin(key("t", 7), id("m0"), 5), "it is not free")
 }
 
-func TestWhoClaimsByHandComesFirstThenWhomThePlanNamesAndTheUnfitLast(t *testing.T) {
+func TestClaimOrderIsManualThenAssignedWithUnfitLast(t *testing.T) {
 	g := newGroup()
 	in := topics(1, "t")
 	g.join("ordinary", "one", in)
@@ -79,7 +79,7 @@ func TestWhoClaimsByHandComesFirstThenWhomThePlanNamesAndTheUnfitLast(t *testing
 	g.join("next", "one", in)
 	g.joinPinned("hand", "hand", []lease.Key{key("t", 0)})
 	g.join("stranger", "stranger", topics(1, "u"))
-	g.join("full", "full", atMost(1, topics(1, "t", "v")))
+	g.join("full", "full", withMax(1, topics(1, "t", "v")))
 	g.claim("full", key("v", 0))
 	p := Compute(g.World)
 	f := p.findFree(key("t", 0))
@@ -93,14 +93,14 @@ func TestWhoClaimsByHandComesFirstThenWhomThePlanNamesAndTheUnfitLast(t *testing
 	}
 	f.to, f.pinned = p.index[id("named")], false
 	assert.Equal(t, named, p.class(f, f.to))
-	assert.Equal(t, excluded, p.class(f, p.index[id("hand")]), "where nobody's pins count its own do not")
+	assert.Equal(t, excluded, p.class(f, p.index[id("hand")]), "a member's pin is ignored unless the free partition is flagged as pinned")
 	only := freeKey{key: key("t", 0), pool: -1, to: -1, pinned: true}
 	assert.Equal(t, excluded, p.class(&only, p.index[id("named")]))
 	assert.Equal(t, manual, p.class(&only, p.index[id("hand")]))
 	assert.Equal(t, []byte("t\x00\x00\x00\x01\x02"), keyBytes(key("t", 258)))
 }
 
-func TestTheSuccessorIsThePlansChoiceForTheHolderAlone(t *testing.T) {
+func TestSuccessorFollowsTheAssignedMoveOnlyForTheHolder(t *testing.T) {
 	g := newGroup()
 	for _, n := range []string{"a", "b", "c", "d"} {
 		g.join(n, n, topics(8, "t"))
@@ -112,26 +112,26 @@ func TestTheSuccessorIsThePlansChoiceForTheHolderAlone(t *testing.T) {
 	k := key("t", 7)
 	m, ok := p.findMove(k)
 	require.True(t, ok)
-	assert.Equal(t, id("c"), m.To, "the last in order has the last key")
+	assert.Equal(t, id("c"), m.To, "the last member should get the last partition")
 	assert.Equal(t, m.To, p.Successor(k, id("d"), nil))
 	others := []lease.InstanceID{id("a"), id("b")}
 	lease.Rank(keyBytes(k), others)
 	assert.Equal(t, others[0], p.Successor(k, id("d"), func(i lease.InstanceID) bool { return i == m.To }))
 	all := append(others, id("c"))
 	lease.Rank(keyBytes(k), all)
-	assert.Equal(t, all[0], p.Successor(k, id("stranger"), nil), "who does not hold it is told who is best")
+	assert.Equal(t, all[0], p.Successor(k, id("stranger"), nil), "for an instance that is not the holder, the result is the best subscriber")
 	for _, holder := range all {
 		rest := slices.DeleteFunc(slices.Clone(all), func(i lease.InstanceID) bool { return i == holder })
-		assert.Equal(t, rest[0], p.Successor(k, holder, nil), "and is not that itself")
+		assert.Equal(t, rest[0], p.Successor(k, holder, nil), "an instance is never its own successor")
 	}
 	assert.Equal(t, all[0], p.Successor(k, id("stranger"), func(lease.InstanceID) bool { return false }))
 	for _, n := range []string{"b", "c", "d"} {
 		g.leave(n, false)
 	}
 	p = Compute(g.World)
-	assert.Equal(t, id("a"), p.Successor(k, id("stranger"), nil), "the first member too")
+	assert.Equal(t, id("a"), p.Successor(k, id("stranger"), nil), "the member with index 0 can be a successor too")
 	assert.Zero(t, p.Successor(k, id("a"), nil))
-	assert.Zero(t, p.Successor(key("x", 0), id("b"), nil), "nobody wants it")
+	assert.Zero(t, p.Successor(key("x", 0), id("b"), nil), "no member subscribes to this topic")
 }
 
 func TestAGreedySuccessorIsTheLastResort(t *testing.T) {
@@ -142,18 +142,18 @@ func TestAGreedySuccessorIsTheLastResort(t *testing.T) {
 	g.claim("holder", key("t", 0))
 	g.claim("busy", key("u", 0), key("u", 1), key("u", 2), key("u", 3), key("t", 1), key("t", 2), key("t", 3))
 	p := Compute(g.World)
-	assert.Equal(t, id("busy"), p.Successor(key("t", 0), id("holder"), nil), "however much it has")
+	assert.Equal(t, id("busy"), p.Successor(key("t", 0), id("holder"), nil), "a member that is not greedy is preferred, however many partitions it has")
 	assert.Equal(t, id("greedy"), p.Successor(key("t", 0), id("holder"), func(i lease.InstanceID) bool { return i == id("busy") }))
 }
 
-func TestGreedyInterestsOfOneInstanceKeepToTheirTopics(t *testing.T) {
+func TestGreedyListsOnlyPartitionsOfGreedySubscriptions(t *testing.T) {
 	g := newGroup()
-	g.joinPinned("a", "a", []lease.Key{key("t", 1), key("x", 3)}, greedy(topics(3, "u")), topics(2, "s"), greedy(atMost(2, topics(4, "t"))))
+	g.joinPinned("a", "a", []lease.Key{key("t", 1), key("x", 3)}, greedy(topics(3, "u")), topics(2, "s"), greedy(withMax(2, topics(4, "t"))))
 	g.join("b", "b", topics(3, "u", "t"))
 	g.claim("a", key("u", 1))
 	g.release("a", lease.InstanceID{}, true, key("u", 1))
 	keys := Compute(g.World).Greedy(id("a"))
-	require.Len(t, keys, 4, "not what is claimed by hand, nor what it is unfit for")
+	require.Len(t, keys, 4, "pinned partitions and those with its unfit mark should be left out")
 	assert.True(t, slices.IsSortedFunc(keys, lease.CompareKeys))
 	assert.Equal(t, []lease.Key{key("u", 0), key("u", 2)}, keys[2:])
 	for _, k := range keys[:2] {
@@ -164,13 +164,13 @@ func TestGreedyInterestsOfOneInstanceKeepToTheirTopics(t *testing.T) {
 	assert.Empty(t, Compute(g.World).Greedy(id("nobody")))
 }
 
-func TestWhatIsFreeIsFoundBehindATopicOfWhichNothingIsHeld(t *testing.T) {
+func TestFreeFindsPartitionsAfterATopicWithoutLeases(t *testing.T) {
 	g := newGroup()
 	g.join("full", "full", lease.Interest{Topics: append(topics(3, "t").Topics, topics(2, "u").Topics...), Max: 1})
 	g.claim("full", key("u", 1))
 	g.join("roomy", "roomy", topics(2, "u"))
 	p := Compute(g.World)
-	assert.Equal(t, []lease.Key{key("u", 0)}, p.Free(), "nobody has room for what is free of the topic before")
+	assert.Equal(t, []lease.Key{key("u", 0)}, p.Free(), "no subscriber has room for the free partitions of topic t")
 	assert.Equal(t, []lease.Key{key("u", 0)}, p.Planned(id("roomy")))
 
 	g.join("all", "all", topics(3, "t"), topics(2, "u"))

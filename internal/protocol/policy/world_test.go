@@ -8,7 +8,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// group is a world and the log that makes it.
+// group builds a world state by applying records in the name of its members.
 type group struct {
 	*lease.World
 	at  int64
@@ -19,7 +19,7 @@ func newGroup() *group {
 	return &group{World: lease.NewWorld(lease.TopicID{}), seq: make(map[string]uint64)}
 }
 
-// id makes the id of a named instance.
+// id derives an instance ID from a name.
 func id(name string) (i lease.InstanceID) {
 	sum := sha256.Sum256([]byte(name))
 	copy(i[:], sum[:])
@@ -33,7 +33,7 @@ func (g *group) apply(name string, rec lease.Record) []lease.Event {
 	return g.Apply(&rec, nil)
 }
 
-// join makes an instance, or changes what it wants.
+// join creates an instance, or changes its subscriptions.
 func (g *group) join(name, client string, interests ...lease.Interest) {
 	g.joinPinned(name, client, nil, interests...)
 }
@@ -44,7 +44,7 @@ func (g *group) joinPinned(name, client string, pinned []lease.Key, interests ..
 	}})
 }
 
-func (g *group) beat(name string) { g.apply(name, lease.Record{Kind: lease.KindHeartbeat}) }
+func (g *group) heartbeat(name string) { g.apply(name, lease.Record{Kind: lease.KindHeartbeat}) }
 
 func (g *group) claim(name string, keys ...lease.Key) {
 	g.apply(name, lease.Record{Kind: lease.KindClaim, Claim: lease.Claim{Keys: keys}})
@@ -61,7 +61,7 @@ func (g *group) leave(name string, keep bool) {
 	g.apply(name, lease.Record{Kind: lease.KindLeave, Leave: lease.Leave{Keep: keep, Grace: time.Minute}})
 }
 
-// carryOut makes a move.
+// carryOut applies the Release that performs a move.
 func (g *group) carryOut(m Move) {
 	for name := range g.seq {
 		if id(name) == m.From {
@@ -72,7 +72,8 @@ func (g *group) carryOut(m Move) {
 	panic("a move of an unknown instance")
 }
 
-// settle claims what is free and makes the moves until nothing is left to do. It gives the number of moves.
+// settle claims free partitions and carries out moves until the assignment asks for nothing more. It
+// returns the number of moves.
 func (g *group) settle(names []string) (moves int) {
 	for range 10_000 {
 		p := Compute(g.World)
@@ -85,10 +86,11 @@ func (g *group) settle(names []string) (moves int) {
 		g.carryOut(p.Moves()[0])
 		moves++
 	}
-	panic("no end of moves")
+	panic("the moves never end")
 }
 
-// claimTurns lets everybody claim what it is the first for.
+// claimTurns makes each member claim the free partitions for which it has the first turn. It reports
+// whether any member did.
 func (g *group) claimTurns(p *Plan, names []string) (any bool) {
 	for _, n := range names {
 		if keys := p.Planned(id(n)); len(keys) > 0 {

@@ -9,10 +9,10 @@ import (
 
 const second = time.Second
 
-func TestTheAgeIsThatOfTheOldestUnfinishedOffset(t *testing.T) {
+func TestAgeIsThatOfTheOldestUnfinishedOffset(t *testing.T) {
 	var a Ages
 	_, ok := a.Since(0)
-	assert.False(t, ok, "nothing was handed out")
+	assert.False(t, ok, "nothing was delivered")
 	a.Note(5, 5, second)
 	a.Note(6, 69, 2*second)
 	a.Note(80, 80, 3*second)
@@ -31,12 +31,12 @@ func TestTheAgeIsThatOfTheOldestUnfinishedOffset(t *testing.T) {
 	assert.Equal(t, 4*second, at)
 }
 
-func TestWhatWasTakenBackCountsFromWhenItIsHandedOutAgain(t *testing.T) {
+func TestAgeRestartsWhenAnOffsetIsRedelivered(t *testing.T) {
 	var a Ages
 	a.Note(0, 9, 1*second)
 	a.Note(10, 19, 2*second)
 	a.Note(20, 29, 3*second)
-	a.Note(15, 15, 9*second) // 15 to 29 came back
+	a.Note(15, 15, 9*second) // 15 to 29 were withdrawn, and 15 is delivered again
 	for position, want := range map[int64]time.Duration{0: second, 10: 2 * second, 14: 2 * second, 15: 9 * second} {
 		b := Ages{marks: append([]mark(nil), a.marks...)}
 		at, ok := b.Since(position)
@@ -45,12 +45,12 @@ func TestWhatWasTakenBackCountsFromWhenItIsHandedOutAgain(t *testing.T) {
 	}
 	a.Note(10, 10, 10*second)
 	assert.Equal(t, []mark{{9, second}, {10, 10 * second}}, a.marks)
-	a.Note(0, 0, 11*second) // all of it
+	a.Note(0, 0, 11*second) // delivery restarts from the beginning
 	at, _ := a.Since(0)
 	assert.Equal(t, 11*second, at)
 }
 
-func TestOffsetsHandedOutWithin10MsShareTheAgeOfTheFirst(t *testing.T) {
+func TestAgeIsSharedByOffsetsDeliveredWithin10ms(t *testing.T) {
 	var a Ages
 	a.Note(0, 4, second)
 	a.Note(5, 9, second+sameAge-1)
@@ -61,14 +61,14 @@ func TestOffsetsHandedOutWithin10MsShareTheAgeOfTheFirst(t *testing.T) {
 		assert.True(t, ok, position)
 		assert.Equal(t, want, at, position)
 	}
-	a.Note(9, 9, 2*second) // the last that share the first's
+	a.Note(9, 9, 2*second) // redeliver the last offset that shares the age of the first
 	at, _ := a.Since(8)
 	assert.Equal(t, second, at)
 	at, _ = a.Since(9)
 	assert.Equal(t, 2*second, at)
 }
 
-func TestAgesCostTimeNotMessages(t *testing.T) {
+func TestAgesMemoryGrowsWithTimeNotWithMessages(t *testing.T) {
 	var a Ages
 	for i := range int64(1_000_000) { // 1 µs each
 		a.Note(i, i, time.Duration(i)*time.Microsecond)

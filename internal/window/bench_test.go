@@ -2,7 +2,7 @@ package window
 
 import "testing"
 
-// BenchmarkAddDone finishes each message before the next is handed out.
+// BenchmarkAddDone finishes each message before the next is delivered.
 func BenchmarkAddDone(b *testing.B) {
 	b.ReportAllocs()
 	w, o := New(0, 10_000), int64(0)
@@ -16,7 +16,8 @@ func BenchmarkAddDone(b *testing.B) {
 	}
 }
 
-// BenchmarkReverse hands out 1,000 messages at a time and finishes them from the last to the first. ns/op: one message.
+// BenchmarkReverse delivers 1,000 messages at a time and finishes them in reverse order. One operation
+// is one message.
 func BenchmarkReverse(b *testing.B) {
 	b.ReportAllocs()
 	w := New(0, 10_000)
@@ -33,7 +34,7 @@ func BenchmarkReverse(b *testing.B) {
 	}
 }
 
-// BenchmarkSparse is BenchmarkReverse on offsets of which every seventh is a hole.
+// BenchmarkSparse is like BenchmarkReverse, but every seventh offset is missing.
 func BenchmarkSparse(b *testing.B) {
 	b.ReportAllocs()
 	w := New(0, 10_000)
@@ -51,7 +52,8 @@ func BenchmarkSparse(b *testing.B) {
 	}
 }
 
-// BenchmarkStuck has one message in hand for ever and all others finished behind it, 9,999 at most. ns/op: one message.
+// BenchmarkStuck keeps one message in flight until the window is full, while up to 9,999 later ones
+// finish. One operation is one message.
 func BenchmarkStuck(b *testing.B) {
 	b.ReportAllocs()
 	w, o := New(0, 10_000), int64(0)
@@ -67,7 +69,7 @@ func BenchmarkStuck(b *testing.B) {
 	}
 }
 
-// BenchmarkAdd shows what handing out alone costs; the window is made anew when it is full.
+// BenchmarkAdd measures Add alone. It resets the window whenever that is full.
 func BenchmarkAdd(b *testing.B) {
 	b.ReportAllocs()
 	w, o := New(0, 1<<14), int64(0)

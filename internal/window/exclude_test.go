@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestExcludedOffsetsAreOmittedWithTheInheritedOnes(t *testing.T) {
+func TestOmittedCombinesExcludedAndInheritedOffsets(t *testing.T) {
 	w := New(0, 10)
 	w.Inherit(Ranges{{3, 6}, {7, 8}})
 	w.Add(0)
@@ -23,7 +23,7 @@ func TestExcludedOffsetsAreOmittedWithTheInheritedOnes(t *testing.T) {
 	assert.Nil(t, w.Omitted())
 }
 
-func TestTheNextOffsetStaysExcludedUntilItIsPassed(t *testing.T) {
+func TestExcludedOffsetStaysExcludedUntilSkipped(t *testing.T) {
 	w := New(5, 10)
 	w.Inherit(Ranges{{8, 9}})
 	w.Exclude(5)

@@ -91,7 +91,7 @@ func TestMemoryDependsOnThePendingOffsetsOnly(t *testing.T) {
 	}
 }
 
-func TestInheritedRangesMergeButDoNotMoveThePosition(t *testing.T) {
+func TestInheritedRangesMergeButDoNotAdvancePosition(t *testing.T) {
 	w, inherited := New(2, 10), Ranges{{0, 3}, {5, 8}, {9, 10}}
 	w.Inherit(inherited)
 	assert.EqualValues(t, 2, w.Position())

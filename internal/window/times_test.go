@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestTimesBehindAStuckMessageAreBounded(t *testing.T) {
+func TestTimesUsesBoundedMemoryBehindAStuckMessage(t *testing.T) {
 	const day = 86_400
 	var times Times
 	for second := range int64(day) {
@@ -25,7 +25,7 @@ func TestTimesBehindAStuckMessageAreBounded(t *testing.T) {
 
 	times.Note(2*day, 5000, 2*day)
 	times.Note(2*day+1, 6000, 2*day)
-	assert.EqualValues(t, 6000, times.At(2*day+1), "it is exact again after catching up")
+	assert.EqualValues(t, 6000, times.At(2*day+1), "timestamps should be exact again after catching up")
 }
 
 func TestTimesOfRefetchedMessagesAreReplaced(t *testing.T) {
@@ -38,7 +38,7 @@ func TestTimesOfRefetchedMessagesAreReplaced(t *testing.T) {
 	assert.Equal(t, []int64{10_000, 10_000, 7000}, []int64{times.At(5), times.At(19), times.At(35)})
 }
 
-func TestUnfinishedLeavesOutWhatIsFinished(t *testing.T) {
+func TestUnfinishedExcludesDoneAndInheritedOffsets(t *testing.T) {
 	w := New(0, 100)
 	for _, offset := range []int64{0, 1, 5} {
 		w.Add(offset)

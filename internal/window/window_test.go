@@ -9,31 +9,31 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// model says the same as Window in the dumbest way: a list of all offsets that were ever handed out.
+// model is the simplest implementation of Window. It keeps a list of every offset that was ever delivered.
 type model struct {
-	handed []int64
-	done   map[int64]bool
-	start  int64
-	skip   int64
-	limit  int
+	delivered []int64
+	done      map[int64]bool
+	start     int64
+	skip      int64
+	limit     int
 }
 
 func (m *model) position() int64 {
-	for _, o := range m.handed {
+	for _, o := range m.delivered {
 		if !m.done[o] {
 			return o
 		}
 	}
 	p := max(m.start, m.skip)
-	if n := len(m.handed); n > 0 {
-		p = max(p, m.handed[n-1]+1)
+	if n := len(m.delivered); n > 0 {
+		p = max(p, m.delivered[n-1]+1)
 	}
 	return p
 }
 
 func (m *model) len() (n int) {
 	position := m.position()
-	for _, o := range m.handed {
+	for _, o := range m.delivered {
 		if o >= position {
 			n++
 		}
@@ -42,7 +42,7 @@ func (m *model) len() (n int) {
 }
 
 func (m *model) pending() (n int) {
-	for _, o := range m.handed {
+	for _, o := range m.delivered {
 		if !m.done[o] {
 			n++
 		}
@@ -54,17 +54,17 @@ func (m *model) add(o int64) bool {
 	if o == math.MaxInt64 || m.len() >= m.limit || o < max(m.start, m.skip) {
 		return false
 	}
-	for _, h := range m.handed {
+	for _, h := range m.delivered {
 		if o <= h {
 			return false
 		}
 	}
-	m.handed = append(m.handed, o)
+	m.delivered = append(m.delivered, o)
 	return true
 }
 
 func (m *model) finish(o int64) bool {
-	for _, h := range m.handed {
+	for _, h := range m.delivered {
 		if h == o && !m.done[o] {
 			m.done[o] = true
 			return true
@@ -74,7 +74,7 @@ func (m *model) finish(o int64) bool {
 }
 
 func (m *model) finishBelow(next int64) {
-	for _, h := range m.handed {
+	for _, h := range m.delivered {
 		if h < next {
 			m.done[h] = true
 		}
@@ -91,7 +91,7 @@ func check(t *testing.T, w *Window, m *model) {
 	require.Equal(t, m.limit-m.len(), w.Room(), "room")
 }
 
-// run plays a script of bytes on a Window and on the model.
+// run interprets script as a sequence of operations, applies them to a Window and to the model, and compares the two.
 func run(t *testing.T, start int64, limit int, script []byte) {
 	w, m := New(start, limit), &model{start: start, limit: limit, done: map[int64]bool{}}
 	next := start
@@ -100,7 +100,7 @@ func run(t *testing.T, start int64, limit int, script []byte) {
 		script = script[2:]
 		before := w.Position()
 		switch op {
-		case 0, 1, 2: // hand out, the next offset or behind a hole
+		case 0, 1, 2: // deliver the next offset, or one after a gap
 			o := next
 			if op == 2 && arg < math.MaxInt64-next {
 				o += arg
@@ -110,15 +110,15 @@ func run(t *testing.T, start int64, limit int, script []byte) {
 			if ok && o < math.MaxInt64-1 {
 				next = o + 1
 			}
-		case 3, 4: // finish some offset that was handed out
-			if n := int64(len(m.handed)); n > 0 {
-				o := m.handed[arg*7%n]
+		case 3, 4: // finish an offset that was delivered
+			if n := int64(len(m.delivered)); n > 0 {
+				o := m.delivered[arg*7%n]
 				require.Equal(t, m.finish(o), w.Done(o), "done %d", o)
 			}
 		case 5: // finish the lowest
 			o := w.Position()
 			require.Equal(t, m.finish(o), w.Done(o), "done %d", o)
-		case 6: // offsets that make no sense
+		case 6: // arbitrary offsets, most of them invalid
 			o := next - arg
 			require.Equal(t, m.finish(o), w.Done(o), "done %d", o)
 			o = start - arg
@@ -131,13 +131,13 @@ func run(t *testing.T, start int64, limit int, script []byte) {
 			m.skip = max(m.skip, o)
 			next = max(next, o)
 			w.Skip(o)
-		case 8: // finish all below some offset, handed out or not
+		case 8: // finish everything below an offset, whether or not that was delivered
 			o := next
-			switch n := int64(len(m.handed)); {
+			switch n := int64(len(m.delivered)); {
 			case arg%3 == 0 && arg < math.MaxInt64-next:
 				o += arg % 5
 			case n > 0:
-				o = m.handed[arg*7%n]
+				o = m.delivered[arg*7%n]
 			}
 			m.finishBelow(o)
 			next = max(next, o)
@@ -168,7 +168,7 @@ func FuzzWindow(f *testing.F) {
 	})
 }
 
-func TestThePositionMovesOverTheFinishedPrefixOnly(t *testing.T) {
+func TestPositionAdvancesOnlyOverTheFinishedPrefix(t *testing.T) {
 	w := New(10, 100)
 	for o := int64(10); o < 15; o++ {
 		require.True(t, w.Add(o))
@@ -176,7 +176,7 @@ func TestThePositionMovesOverTheFinishedPrefixOnly(t *testing.T) {
 	require.True(t, w.Done(12))
 	require.True(t, w.Done(11))
 	assert.Equal(t, int64(10), w.Position())
-	assert.Equal(t, 5, w.Len(), "finished ones behind a hole count")
+	assert.Equal(t, 5, w.Len(), "finished offsets after an unfinished one still count")
 	assert.Equal(t, 3, w.Pending())
 	require.True(t, w.Done(10))
 	assert.Equal(t, int64(13), w.Position())
@@ -187,23 +187,23 @@ func TestDoneIsIdempotent(t *testing.T) {
 	w := New(0, 10)
 	require.True(t, w.Add(0))
 	require.True(t, w.Add(1))
-	assert.False(t, w.Done(2), "never handed out")
+	assert.False(t, w.Done(2), "2 was never delivered")
 	require.True(t, w.Done(1))
-	assert.False(t, w.Done(1), "finished before, behind a hole")
+	assert.False(t, w.Done(1), "1 is already finished, and above the position")
 	require.True(t, w.Done(0))
-	assert.False(t, w.Done(0), "finished before, below the position")
+	assert.False(t, w.Done(0), "0 is already finished, and below the position")
 	assert.Equal(t, int64(2), w.Position())
 }
 
 func TestSkipMovesThePositionWhenAllIsFinished(t *testing.T) {
 	w := New(0, 10)
 	w.Skip(3)
-	assert.Equal(t, int64(3), w.Position(), "nothing was handed out")
+	assert.Equal(t, int64(3), w.Position(), "nothing was delivered")
 	require.True(t, w.Add(3))
 	w.Skip(9)
 	w.Skip(5)
-	assert.Equal(t, int64(3), w.Position(), "3 is in hand")
-	assert.False(t, w.Add(8), "nothing below 9 was to come")
+	assert.Equal(t, int64(3), w.Position(), "3 is in flight")
+	assert.False(t, w.Add(8), "offsets below 9 were skipped")
 	require.True(t, w.Done(3))
 	assert.Equal(t, int64(9), w.Position())
 	assert.True(t, w.Add(9))
@@ -219,22 +219,22 @@ func TestDoneBelowFinishesEverythingBefore(t *testing.T) {
 	assert.Equal(t, int64(2), w.Position())
 	assert.Equal(t, 2, w.Pending())
 	w.DoneBelow(1)
-	assert.Equal(t, int64(2), w.Position(), "never back")
+	assert.Equal(t, int64(2), w.Position(), "the position must never go back")
 	w.DoneBelow(3)
 	assert.Equal(t, int64(4), w.Position(), "3 was finished before")
 	w.DoneBelow(9)
-	assert.Equal(t, int64(9), w.Position(), "also over what was not handed out")
+	assert.Equal(t, int64(9), w.Position(), "the position should also pass offsets that were not delivered")
 	assert.Zero(t, w.Pending())
 	assert.Zero(t, w.Len())
 	assert.False(t, w.Add(8))
 	assert.True(t, w.Add(9))
 }
 
-func TestTheLastOffsets(t *testing.T) {
+func TestWindowHandlesOffsetsNearMaxInt64(t *testing.T) {
 	w := New(math.MaxInt64-2, 10)
 	require.True(t, w.Add(math.MaxInt64-2))
 	require.True(t, w.Add(math.MaxInt64-1))
-	assert.False(t, w.Add(math.MaxInt64), "no position lies behind it")
+	assert.False(t, w.Add(math.MaxInt64), "no position follows MaxInt64")
 	assert.False(t, w.Add(math.MinInt64))
 	assert.False(t, w.Done(math.MaxInt64))
 	assert.False(t, w.Done(math.MinInt64))
@@ -243,7 +243,7 @@ func TestTheLastOffsets(t *testing.T) {
 	assert.Equal(t, int64(math.MaxInt64), w.Position())
 }
 
-func TestOffsetsFarApartAreFound(t *testing.T) {
+func TestDoneFindsOffsetsThatAreFarApart(t *testing.T) {
 	w := New(0, 1000)
 	var offsets []int64
 	for o := int64(1); o > 0 && o < math.MaxInt64/2; o *= 2 {
@@ -264,9 +264,9 @@ func TestOffsetsFarApartAreFound(t *testing.T) {
 	assert.Zero(t, w.Len())
 }
 
-func TestMemoryFollowsUse(t *testing.T) {
+func TestRingGrowsAndShrinksWithUse(t *testing.T) {
 	w := New(0, 1<<20)
-	assert.Zero(t, cap(w.ring), "unused: nothing")
+	assert.Zero(t, cap(w.ring), "an unused window should allocate nothing")
 	next := int64(0)
 	round := func(n int) {
 		for range n {
@@ -284,20 +284,20 @@ func TestMemoryFollowsUse(t *testing.T) {
 	for range 20 * shrinkAfter {
 		round(1)
 	}
-	assert.Len(t, w.ring, minRingSize, "what a burst took comes back")
+	assert.Len(t, w.ring, minRingSize, "the ring should shrink after a burst")
 
 	for range 5 {
 		round(10_000)
 		for range shrinkAfter - 1 {
 			round(1)
 		}
-		require.Len(t, w.ring, 16384, "bursts that come again and again keep their room")
+		require.Len(t, w.ring, 16384, "the ring should keep its size between regular bursts")
 	}
 	assert.Equal(t, next, w.Position())
 	assert.Zero(t, w.Len())
 }
 
-func TestARingIsHalvedAfter64RoundsThatLeaveThreeQuartersUnused(t *testing.T) {
+func TestRingIsHalvedAfter64RoundsThatUseAtMostAQuarter(t *testing.T) {
 	for name, finish := range map[string]func(w *Window, from, next int64){
 		"Done": func(w *Window, from, next int64) {
 			for o := from; o < next; o++ {
@@ -324,7 +324,7 @@ func TestARingIsHalvedAfter64RoundsThatLeaveThreeQuartersUnused(t *testing.T) {
 			for range shrinkAfter {
 				w.DoneBelow(next) // it is empty already
 			}
-			require.Len(t, w.ring, 64, "no round")
+			require.Len(t, w.ring, 64, "calls on an empty window must not count as rounds")
 			round(16)
 			assert.Len(t, w.ring, 32)
 			for range 2 * shrinkAfter {

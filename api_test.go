@@ -6,6 +6,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"io"
 	"iter"
 	"math/rand/v2"
 	"reflect"
@@ -505,6 +506,40 @@ func TestCallsReturnInTimeWhileNoBrokerResponds(t *testing.T) {
 			t.Logf("no broker responds (%v), with the default client settings:\n%s", effect, strings.Join(table, "\n"))
 		})
 	}
+}
+
+// A method that has no context and no documented time limit must return from memory, even while no broker responds.
+func TestStatusDoesNotWaitForBrokers(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b, open := newFixtures(t)
+		s := open()
+		log := logrus.New()
+		log.SetOutput(io.Discard)
+		whole := b.consumer(b.marshaler("s-whole", WithLogger(log)), ConsumerOptions{ClaimEntireTopic: true}, "free")
+		eventually(t, "the topic to be claimed", func() bool { topics, _ := whole.GetCurrentTopicClaims(); return topics["free"] })
+		f := b.Faults().Add(testutil.Fault{Client: "s*", Do: testutil.Freeze})
+		defer f.Remove()
+		require.NoError(t, f.Wait(within(t, patience), 2))
+		calls := map[string]func(){
+			"GetCurrentTopicClaims of a topic": func() { _, _ = whole.GetCurrentTopicClaims() },
+			"GetCurrentLoad of a topic":        func() { whole.GetCurrentLoad() },
+			"PrintState of a topic":            whole.PrintState,
+		}
+		takes := takesContext()
+		for name, m := range methods {
+			if !takes[name] && m.limit == 0 && !m.needsOwnFixture {
+				calls[name] = func() { m.call(s, nil) }
+			}
+		}
+		for name, call := range calls {
+			began := time.Now()
+			for range 100 {
+				call()
+			}
+			assert.Zero(t, time.Since(began), "%s must not block", name)
+		}
+		assert.GreaterOrEqual(t, len(calls), 30)
+	})
 }
 
 // Ten goroutines each call every method in the methods table while the consumer, the Marshaler and the

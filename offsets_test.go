@@ -288,3 +288,28 @@ func TestSeekIsNotCompletedByAnEarlierSeekToTheSameOffset(t *testing.T) {
 		assert.True(t, late.over)
 	})
 }
+
+var quickCommits = ConsumerOptions{CommitInterval: 20 * time.Millisecond}
+
+// Terminate(false) collects the committed offsets itself, possibly while the Marshaler's loop does the
+// same. This test relies on the race detector.
+func TestCommittedOffsetsMayBeCollectedConcurrently(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 10)
+		c := b.consumer(b.marshaler("a"), quickCommits, "t")
+		eventually(t, "all partitions to start", func() bool { return len(c.Stats().Partitions) == 4 })
+		hold(t, c, 12)
+		var both sync.WaitGroup
+		for range 2 {
+			both.Go(func() {
+				for range 2000 {
+					var load lease.Load
+					c.positions(nil, &load, true)
+					assert.EqualValues(t, 12, load.InFlight)
+				}
+			})
+		}
+		both.Wait()
+	})
+}

@@ -681,6 +681,27 @@ func TestProcessReadsOnlyTheShardsOfItsGroups(t *testing.T) {
 	})
 }
 
+func TestUnusedGroupsAreForgotten(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		cluster, err := Dial("a", b.Addrs(), b.network(), longLease, WithLogger(testutil.Logger(t)))
+		require.NoError(t, err)
+		defer cluster.Terminate()
+		kept := func() int { return len(cluster.follower.Groups()) }
+		for i := range 10 {
+			group := fmt.Sprint("tenant", i)
+			one, err := cluster.NewMarshaler("a", group)
+			require.NoError(t, err)
+			two, err := cluster.NewMarshaler("b", group)
+			require.NoError(t, err)
+			one.Terminate()
+			assert.Equal(t, 1, kept(), "the other member still uses the group")
+			two.Terminate()
+			assert.Zero(t, kept())
+		}
+	})
+}
+
 func TestFastReclaimAfterACrashAdoptsExternallySetOffsets(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for _, whole := range []bool{false, true} {
@@ -707,6 +728,62 @@ func TestFastReclaimAfterACrashAdoptsExternallySetOffsets(t *testing.T) {
 			}
 			next.Terminate()
 		}
+	})
+}
+
+// A heartbeat carries a different history hash, after retention has deleted every record from which the
+// group's history could be replayed. The process then compares the remaining records with those that it
+// remembers.
+func TestHashMismatchAfterRetentionEndsNoClaim(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("a")
+		_, own := b.listenedConsumer(t, m, ConsumerOptions{}, "t")
+		eventually(t, "claims", func() bool { return len(own.of(ClaimStarted)) == 4 })
+		last := m.State().Offset
+		require.NoError(t, b.DeleteRecords(MarshalTopic, lease.ShardOf(testGroup), last))
+		b.AppendRecords(wire.AppendRecord(nil, &lease.Record{Kind: lease.KindHeartbeat, Version: lease.WireVersion, Instance: lease.InstanceID{9}, Seq: 2,
+			Heartbeat: lease.Heartbeat{P: last, Hash: 1}}))
+		eventually(t, "the history to be reread", func() bool {
+			return slices.ContainsFunc(own.of(HistoryDiffers), func(e Event) bool { return strings.Contains(e.Text, "history is unchanged") })
+		})
+		assert.Empty(t, own.of(ClaimLost))
+		eventually(t, "the history to be confirmed", func() bool {
+			m.group.mu.Lock()
+			defer m.group.mu.Unlock()
+			return !m.group.Log().Doubted()
+		})
+	})
+}
+
+// A hash mismatch makes a process reread the group's history. A reread that fails decides nothing.
+func TestHistoryStaysInDoubtUntilARereadSucceeds(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.SkipAudit = "a heartbeat reports a different history hash"
+		m := b.marshaler("a", WithLease(10*time.Second, 0))
+		_, own := b.listenedConsumer(t, m, ConsumerOptions{}, "t")
+		eventually(t, "claims", func() bool { return len(own.of(ClaimStarted)) == 4 })
+		_, next, err := b.Offsets(MarshalTopic, lease.ShardOf(testGroup))
+		require.NoError(t, err)
+		refused := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.ListOffsets}, Do: testutil.Cut})
+		b.AppendRecords(wire.AppendRecord(nil, &lease.Record{Kind: lease.KindHeartbeat, Version: lease.WireVersion, Instance: lease.InstanceID{9}, Seq: 2,
+			Heartbeat: lease.Heartbeat{P: next - 1, Hash: 1}}))
+		doubted := func() bool {
+			m.group.mu.Lock()
+			defer m.group.mu.Unlock()
+			return m.group.Log().Doubted()
+		}
+		// The consumer sends ListOffsets too, so the fault's hits say nothing about the reread.
+		eventually(t, "a reread that keeps failing", func() bool {
+			return slices.ContainsFunc(own.of(Trouble), func(e Event) bool {
+				return strings.Contains(e.Text, "cannot read the group's history again")
+			})
+		})
+		assert.True(t, doubted())
+		refused.Remove()
+		eventually(t, "the reread to succeed", func() bool { return !doubted() })
+		assert.Empty(t, own.of(ClaimLost))
 	})
 }
 

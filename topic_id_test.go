@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/kafka-marshal/marshal/internal/consume/start"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/member"
 	"github.com/kafka-marshal/marshal/testutil"
@@ -77,5 +78,36 @@ func TestWaitingForAnOffsetEndsWhenItsTopicIsRecreated(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		assert.ErrorIs(t, c.awaitDurable(ctx, map[*partition]int64{msg.from: 1}), ErrClaimLost)
+	})
+}
+
+func TestTopicRecreatedWhileAPartitionStartsIsReadUnderItsNewID(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
+		begun := func() *partition {
+			for _, cl := range c.running() {
+				for _, p := range cl.partitions() {
+					return p
+				}
+			}
+			return nil
+		}
+		eventually(t, "the partition", func() bool { return begun() != nil })
+		old := begun()
+		require.NoError(t, b.RecreateTopic("t", 1, nil))
+		b.ProduceNumbered("t", 1, 100, 10)
+		var p *partition
+		eventually(t, "the new topic ID", func() bool { p = begun(); return p != nil && p.topicID != old.topicID })
+		c.m.group.mu.Lock()
+		p.claim.restart(ErrClaimLost)
+		c.m.group.mu.Unlock()
+		startingClaim{p.claim, &startHost{c: c}}.Begin(0, start.Position{TopicID: old.topicID}, false) // as a starter would that looked up the offset before the topic was re-created
+		c.starter.Wake()
+		msg, err := c.FetchMessage(within(t, patience))
+		require.NoError(t, err)
+		assert.Equal(t, "100", string(msg.Value))
+		require.NoError(t, msg.Commit())
 	})
 }

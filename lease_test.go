@@ -1,0 +1,94 @@
+package marshal
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/testutil"
+)
+
+// The machine is suspended for a whole lease. When it wakes up, only its wall clock shows that.
+func TestSuspendedWorkerDeliversNothingAfterItsLease(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 10)
+		m := b.marshaler("a", shortLease)
+		c := b.consumer(m, ConsumerOptions{}, "t")
+		_, err := c.FetchMessage(within(t, patience))
+		require.NoError(t, err)
+		eventually(t, "more messages to be ready for delivery", func() bool { c.dispatcher.mu.Lock(); defer c.dispatcher.mu.Unlock(); return c.dispatcher.held() > 0 })
+		network := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Freeze}) // otherwise the lease would be confirmed again
+		m.cluster.clock.WallOffset.Add(int64(testTTL))
+		time.Sleep(wallEvery) // a real suspend takes monotonic time too, and a recent reading of the wall clock would be reused
+		_, err = c.FetchMessage(within(t, 50*time.Millisecond))
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		network.Remove()
+		_, err = c.FetchMessage(within(t, patience))
+		require.NoError(t, err)
+	})
+}
+
+// The wall clock of a running process steps forward and back by hours. A step can suspend delivery
+// until the next heartbeat is read back, as a machine's sleep would. Leases are timed by the monotonic
+// clock, so no partition moves, and a crashed member is still evicted on time.
+func TestWallClockStepMovesNoPartition(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		const ttl = testTTL
+		p, q := b.marshaler("p"), b.marshaler("q", WithLease(ttl, 0))
+		cp := b.consumer(p, ConsumerOptions{CommitInterval: 50 * time.Millisecond}, "t")
+		kp, kq := collect(t, cp), collect(t, b.consumer(q, ConsumerOptions{CommitInterval: 50 * time.Millisecond}, "t"))
+		share(t, 4, p, q)
+		before := p.State().Keys
+		heard, other := listen(t, p), listen(t, q)
+		beats := b.Faults().Add(testutil.Fault{Client: "p", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Microsecond})
+		n := 0
+		for _, step := range []time.Duration{time.Hour, -2 * time.Hour, 25 * time.Hour, -24 * time.Hour} {
+			begun := time.Now()
+			wrote := beats.Hits()
+			p.cluster.clock.WallOffset.Add(int64(step))
+			b.ProduceNumbered("t", 4, n, 10)
+			n += 10
+			eventually(t, "all messages", func() bool { return kp.count()+kq.count() == 4*n && p.leaseValid() })
+			require.NoError(t, beats.Wait(within(t, patience), wrote+3), "the step must not delay heartbeats")
+			count := time.Duration(beats.Hits() - wrote)
+			assert.Greater(t, time.Since(begun)/count, 10*time.Millisecond, "heartbeats must not be written in a busy loop")
+		}
+		for i, k := range p.State().Keys {
+			assert.Equal(t, before[i].Epoch, k.Epoch, "%s/%d", k.Topic, k.Partition)
+		}
+		assert.Empty(t, append(heard.of(MemberEvicted, ClaimLost), other.of(MemberEvicted, ClaimLost)...))
+		b.crash(q)
+		began := time.Now()
+		eventually(t, "member p to own all partitions", func() bool { return holds(p) == 4 })
+		assert.Less(t, time.Since(began), ttl+2*time.Second)
+		b.Faults().Clear() // speeds up the cleanup
+	})
+}
+
+// The boot clock keeps running while the machine is suspended.
+func TestLeaseExpiresByTheBootClock(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 10)
+		m := b.marshaler("a", WithLease(30*time.Second, 0))
+		c := b.consumer(m, ConsumerOptions{}, "t")
+		msg, err := c.FetchMessage(within(t, patience))
+		require.NoError(t, err)
+		require.NoError(t, msg.Commit())
+		m.group.mu.Lock()
+		defer m.group.mu.Unlock()
+		require.True(t, m.leaseValid())
+		now := m.cluster.clock.Tick()
+		if now.Boot == 0 {
+			t.Skip("this system has no boot clock")
+		}
+		now.Boot += time.Hour
+		m.tick(now)
+		assert.False(t, m.leaseValid())
+	})
+}

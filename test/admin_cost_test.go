@@ -14,8 +14,8 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// padShard fills the test group's shard with other records. It returns the new end, and a count of
-// the fetches in the older half.
+// padShard fills the test group's shard with junk records. It returns the number of records, and a
+// counter of the fetches that start in the older half of them.
 func (b *testEnv) padShard() (end int64, oldFetches *atomic.Int32) {
 	const records = 12_000
 	b.SkipAudit = "the shard is padded with junk"
@@ -65,7 +65,7 @@ func TestAdminSearchesOldRecordsOnce(t *testing.T) {
 	})
 }
 
-func TestAdminHistoryOfANewGroupOnAnOldShard(t *testing.T) {
+func TestAdminHistoryOfNewGroupSkipsOldRecords(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		admin := b.admin()

@@ -19,7 +19,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// meteredAdmin returns an Admin that dials through a link.
+// meteredAdmin returns an Admin, and the link that limits its bandwidth and counts its downloads.
 func (b *testEnv) meteredAdmin(bandwidth int64) (*marshal.Admin, *testenv.Link) {
 	link := b.NewLink(bandwidth, 2*time.Millisecond)
 	c, err := marshal.Dial("admin", b.Addrs(), marshal.WithSaramaConfig(link.Config("admin")), marshal.WithLogger(testutil.Logger(b.t)))
@@ -49,10 +49,10 @@ func TestAdminFindsAGroupThatAWrongIndexHides(t *testing.T) {
 		size := b.ShardBytes(lease.ShardOf(testGroup))
 
 		_, err := b.admin().State(ctx, testGroup)
-		assert.NoError(t, err, "Kafka has its offsets")
+		assert.NoError(t, err, "the group has offsets in Kafka, so it must be found")
 		b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.OffsetFetch}, Err: kerr.GroupAuthorizationFailed, Count: -1})
 		_, err = b.admin().State(ctx, testGroup)
-		assert.NoError(t, err, "Kafka may have its offsets")
+		assert.NoError(t, err, "the group may have offsets in Kafka, so it must be found")
 		list, err := b.admin().AllGroups(ctx)
 		assert.NoError(t, err)
 		assert.Equal(t, []string{testGroup}, list.Names)
@@ -60,7 +60,7 @@ func TestAdminFindsAGroupThatAWrongIndexHides(t *testing.T) {
 	})
 }
 
-func TestAdminObeysAGapThatVoidsWhatItHasRead(t *testing.T) {
+func TestAdminDiscardsRecordsThatALaterGapVoids(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b, ctx := newEnv(t, "t"), within(t, time.Minute)
 		b.SkipAudit = "a gap voids records"
@@ -83,7 +83,7 @@ func TestAdminObeysAGapThatVoidsWhatItHasRead(t *testing.T) {
 	})
 }
 
-func TestAdminShowsThePresentAfterALongSearch(t *testing.T) {
+func TestAdminStateIsCurrentAfterALongSearch(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.marshaler("lives")

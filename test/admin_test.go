@@ -33,7 +33,8 @@ func (b *testEnv) admin() *marshal.Admin {
 	return c.Admin()
 }
 
-// silentOwner claims adminKey for a member that writes nothing more by itself.
+// silentOwner joins a fake member that claims adminKey and then sends no heartbeats. It returns the
+// member and the claim's epoch.
 func (b *testEnv) silentOwner(level uint8, ttl time.Duration) (owner *testenv.FakeMember, epoch int64) {
 	owner = b.NewFakeMember(1)
 	owner.Write(lease.Record{Kind: lease.KindJoin, Join: lease.Join{Client: "a", TTL: ttl, MaxVersion: level, Interests: []lease.Interest{adminInterest}}})
@@ -128,7 +129,7 @@ func TestAdminStartsAtTheLatestSnapshot(t *testing.T) {
 		assert.WithinRange(t, s.Instances[0].LastHeartbeat, began, time.Now(), "a snapshot has no heartbeat times")
 		d, err := admin.Why(ctx, testGroup, "t", 0)
 		require.NoError(t, err)
-		assert.Equal(t, []string{"claim unowned >a"}, changeNames(d.History), "from before the snapshot")
+		assert.Equal(t, []string{"claim unowned >a"}, changeNames(d.History), "the history must include changes from before the snapshot")
 
 		require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, shard, epoch+1))
 		d, err = admin.Why(ctx, testGroup, "t", 0)
@@ -159,7 +160,7 @@ func TestAdminWhyFindsAnOldBacklog(t *testing.T) {
 	})
 }
 
-func TestAdminRefusesWhatAnOldOwnerWouldIgnore(t *testing.T) {
+func TestAdminPauseFailsIfTheOwnerIsTooOld(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		admin := b.admin()
@@ -195,7 +196,7 @@ func TestAdminPauseWaitsForTheOwner(t *testing.T) {
 func TestAdminPauseDoesNotWaitForAnExpiredOwner(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
-		require.NoError(t, b.CreateTopic(marshal.MarshalTopic, lease.Shards, nil)) // with producers' timestamps
+		require.NoError(t, b.CreateTopic(marshal.MarshalTopic, lease.Shards, nil)) // The topic keeps the producers' timestamps.
 		owner := b.NewFakeMember(1)
 		owner.TTL, owner.Skew = lease.MaxTTL, -time.Hour
 		owner.Join("a", adminInterest)
@@ -221,7 +222,7 @@ func TestAdminCommandAsksForASnapshotIfNoneIsLeft(t *testing.T) {
 	})
 }
 
-func TestAdminCommandDoesNotWaitForAnACL(t *testing.T) {
+func TestAdminCommandFailsAtOnceWithoutPermission(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		admin, ctx := b.admin(), within(t, patience)

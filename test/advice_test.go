@@ -22,7 +22,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// What errors, warnings and diagnoses advise after common mistakes.
+// These tests check the advice that errors, warnings and diagnoses give after common mistakes.
 
 const (
 	bootstrapAddr = "bootstrap:9092"
@@ -39,7 +39,7 @@ func (b *testEnv) advertise(target string) marshal.Option {
 	return marshal.WithSaramaConfig(config)
 }
 
-func TestAnAdvertisedAddressThatDoesNotWorkIsNamed(t *testing.T) {
+func TestUnusableAdvertisedAddressIsNamedInTheError(t *testing.T) {
 	for _, kind := range []string{"nobody", "a name without host", "a black hole", "silence", "one that hangs up", "a web server", "another cluster"} {
 		for _, start := range []string{"first worker", "later worker", "reader"} {
 			simulateSubtest(t, kind+"/"+start, func(t *testing.T) {
@@ -75,8 +75,9 @@ func TestAnAdvertisedAddressThatDoesNotWorkIsNamed(t *testing.T) {
 	}
 }
 
-// With distant brokers, the time usually runs out during a request that is not at fault.
-func TestDialNamesWhatKeptItFromCreatingTheTopicWheneverItEnds(t *testing.T) {
+// With distant brokers, the deadline usually passes during a request that is not at fault. The error
+// must name the real cause, wherever the deadline falls.
+func TestDialTimeoutNamesWhyTopicCreationFailed(t *testing.T) {
 	for want, unwanted := range map[string]string{listenersHint: createCommand, createCommand: listenersHint} {
 		simulateSubtest(t, want, func(t *testing.T) {
 			b := newEnv(t)
@@ -122,7 +123,7 @@ func TestAnAdvertisedAddressThatWorksIsNotBlamed(t *testing.T) {
 	})
 }
 
-func TestASmallClusterWithoutACoordinatorIsToldOfTheReplicationFactor(t *testing.T) {
+func TestMissingCoordinatorOnSmallClusterHintsAtReplicationFactor(t *testing.T) {
 	for brokers := 1; brokers <= 3; brokers++ {
 		simulateSubtest(t, fmt.Sprint(brokers), func(t *testing.T) {
 			b := newEnvWith(t, testutil.WithBrokers(brokers))
@@ -152,7 +153,7 @@ func TestASmallClusterWithoutACoordinatorIsToldOfTheReplicationFactor(t *testing
 	}
 }
 
-func TestBrokerAddressesAsCopiedFromAConsole(t *testing.T) {
+func TestBrokerAddressFormatsAreAcceptedOrRejected(t *testing.T) {
 	simulateSubtest(t, "accepted", func(t *testing.T) {
 		b := newEnv(t, "t")
 		memnet.Of(t).Redirect("unix:///kafka.sock", b.Addrs()[0])
@@ -281,7 +282,7 @@ func TestDiagnosisOfPartitionsThatWaitForASlowLoop(t *testing.T) {
 	})
 }
 
-func TestTheAdviceAfterADrainTimeoutFitsTheWayOfReading(t *testing.T) {
+func TestDrainTimeoutAdviceFitsTheConsumingAPI(t *testing.T) {
 	const raise, draining = "raise DrainTimeout (now 2s)", "Claim.Draining"
 	hooks := &marshal.ClaimHooks{OnAssigned: func(context.Context, *marshal.Claim) error { return nil }}
 	for _, c := range []struct {

@@ -20,10 +20,12 @@ import (
 
 var startRecords = flag.Int("start-records", 60_000, "the records in an old shard; a week of 10 busy workers has 6,000,000")
 
-// indexedStart is the most that a start may read in an indexed shard that is quiet now.
-const indexedStart = 3_000_000
+// indexedStart is the most bytes that a starting worker may download from a shard that has an index and
+// little traffic.
+const maxIndexedStartBytes = 3_000_000
 
-// oldShard is the test group's shard, beside generated workers that write no index.
+// oldShard is the test group's partition of the coordination topic. The group shares it with
+// neighbours: generated workers of other groups, which write no index.
 type oldShard struct {
 	*testEnv
 	neighbours *testenv.Neighbours
@@ -40,7 +42,7 @@ func newOldShard(t *testing.T, options ...testutil.Option) *oldShard {
 	return s
 }
 
-// age lets days pass, and returns the bytes that the neighbours have written.
+// age lets three days pass, and returns the number of bytes that the neighbours wrote in that time.
 func (s *oldShard) age() float64 {
 	before := s.ShardBytes(s.shard)
 	s.neighbours.Age(72*time.Hour, *startRecords)
@@ -62,20 +64,20 @@ func (s *oldShard) connect(link *testenv.Link, options ...marshal.Option) *marsh
 	return c
 }
 
-// started is a worker with what its start has cost.
-type started struct {
+// startedWorker is a worker, with the bytes that it downloaded and the time that it took to start.
+type startedWorker struct {
 	*marshal.Marshaler
 	stop  func()
 	bytes float64
 	took  time.Duration
 }
 
-func (s *oldShard) start(link *testenv.Link, group string, options ...marshal.Option) started {
+func (s *oldShard) start(link *testenv.Link, group string, options ...marshal.Option) startedWorker {
 	s.t.Helper()
 	began, c := time.Now(), s.connect(link, options...)
 	m, err := c.NewMarshaler("worker", group)
 	require.NoError(s.t, err)
-	w := started{m, c.Terminate, float64(link.Downloaded()), time.Since(began)}
+	w := startedWorker{m, c.Terminate, float64(link.Downloaded()), time.Since(began)}
 	s.t.Logf("%s started in %v, and read %.1f of %.1f MB", group, w.took, w.bytes/1e6, float64(s.ShardBytes(s.shard))/1e6)
 	return w
 }
@@ -103,7 +105,7 @@ func TestANewGroupReadsAnOldShardOnce(t *testing.T) {
 		link := s.slowLink()
 		c := s.connect(link, marshal.WithLogger(logger))
 		var joins sync.WaitGroup
-		for _, client := range []string{"a", "b"} { // one waits for the other's search
+		for _, client := range []string{"a", "b"} { // One worker waits for the other's search.
 			joins.Go(func() {
 				_, err := c.NewMarshaler(client, testGroup)
 				assert.NoError(t, err)
@@ -116,19 +118,19 @@ func TestANewGroupReadsAnOldShardOnce(t *testing.T) {
 	})
 }
 
-func TestLongSearches(t *testing.T) {
+func TestStartupSearchOfALongShard(t *testing.T) {
 	for name, test := range rounds.Cases(t, map[string]func(*testing.T){
-		"the user's limit":  aSearchEndsAtTheUsersLimitAndTheNextGetsFurther,
+		"the user's limit":  searchStopsAtDeadlineAndNextSearchReadsLess,
 		"retention":         retentionDoesNotRestartASearch,
-		"a stopped group":   aStoppedGroupReadsWhatWasWrittenSinceOnce,
-		"loud neighbours":   aJoinBesideLoudNeighboursReadsBackToItsSnapshot,
+		"a stopped group":   stoppedGroupReadsLaterRecordsOnce,
+		"busy neighbours":   joinOnBusyShardReadsOnlyBackToItsSnapshot,
 		"large checkpoints": aJoinReadsLargeCheckpointsAtMostTwice,
 	}, "the user's limit") {
 		simulateSubtest(t, name, test)
 	}
 }
 
-func aSearchEndsAtTheUsersLimitAndTheNextGetsFurther(t *testing.T) {
+func searchStopsAtDeadlineAndNextSearchReadsLess(t *testing.T) {
 	s := newOldShard(t)
 	size := s.age()
 	c := s.connect(s.slowLink())
@@ -148,11 +150,11 @@ func retentionDoesNotRestartASearch(t *testing.T) {
 	assert.Less(t, w.bytes, 1.2*0.75*size)
 	assert.Less(t, w.took, 90*time.Second)
 	next := s.start(s.fastLink(), s.others[0])
-	assert.Less(t, next.bytes, float64(indexedStart))
+	assert.Less(t, next.bytes, float64(maxIndexedStartBytes))
 	assert.Less(t, next.took, time.Second)
 }
 
-func aStoppedGroupReadsWhatWasWrittenSinceOnce(t *testing.T) {
+func stoppedGroupReadsLaterRecordsOnce(t *testing.T) {
 	s := newOldShard(t)
 	s.neighbours.Age(72*time.Hour, *startRecords/2)
 	s.runAndPause()
@@ -162,10 +164,10 @@ func aStoppedGroupReadsWhatWasWrittenSinceOnce(t *testing.T) {
 	assert.Len(t, w.State().Pauses, 1)
 }
 
-func aJoinBesideLoudNeighboursReadsBackToItsSnapshot(t *testing.T) {
+func joinOnBusyShardReadsOnlyBackToItsSnapshot(t *testing.T) {
 	s := newOldShard(t)
 	s.start(s.fastLink(), testGroup)
-	records := max(130_000, min(*startRecords, 2_490_000)) // a snapshot is due after each 100,000
+	records := max(130_000, min(*startRecords, 2_490_000)) // A snapshot is due after every 100,000 records.
 	s.neighbours.Age(time.Duration(records/2000)*time.Second, records)
 	assert.Less(t, s.start(s.fastLink(), testGroup).bytes, 20e6)
 }
@@ -175,7 +177,7 @@ func TestStartsInAnIndexedShardAreCheap(t *testing.T) {
 		s := newOldShard(t)
 		s.runAndPause()
 		s.age()
-		for range 3 { // a neighbour's restarts carry the index on
+		for range 3 { // Each restart of a neighbour extends the index.
 			s.index()
 			s.neighbours.Age(11*time.Minute, 1000)
 		}
@@ -189,7 +191,7 @@ func TestStartsInAnIndexedShardAreCheap(t *testing.T) {
 				if assert.NoError(t, err) {
 					t.Logf("%s started in %v, and read %.1f MB", group, time.Since(began), float64(link.Downloaded())/1e6)
 					assert.Less(t, time.Since(began), time.Second)
-					assert.Less(t, link.Downloaded(), int64(indexedStart))
+					assert.Less(t, link.Downloaded(), int64(maxIndexedStartBytes))
 					assert.Equal(t, group == testGroup, len(m.State().Pauses) == 1)
 					eventually(t, "the other members", func() bool { return alive(m) == 6 })
 				}
@@ -199,7 +201,7 @@ func TestStartsInAnIndexedShardAreCheap(t *testing.T) {
 	})
 }
 
-func TestAGroupWithOldRecordsAndNoBaseStartsAtOnce(t *testing.T) {
+func TestStartIsImmediateWithOldRecordsAndNoBase(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		s := newOldShard(t)
 		owner := s.NewFakeMember(1)
@@ -245,6 +247,6 @@ func TestAnObserverReadsAnOldShardOnce(t *testing.T) {
 		}
 		assert.Less(t, observe(s.slowLink()), 1.2*size)
 		s.index()
-		assert.Less(t, observe(s.fastLink()), float64(indexedStart))
+		assert.Less(t, observe(s.fastLink()), float64(maxIndexedStartBytes))
 	})
 }

@@ -30,7 +30,7 @@ func TestAllPartitionsPausesAndResumesTheWholeTopic(t *testing.T) {
 			time.Sleep(5 * time.Second)
 			require.Equal(t, 4*round, got.count(), "after a pause of %v", tt.pause)
 			c.Resume("t", tt.resume...)
-			eventually(t, "a message of each partition", func() bool { return got.count() == 4*(round+1) })
+			eventually(t, "a message from each partition", func() bool { return got.count() == 4*(round+1) })
 		}
 	})
 }

@@ -18,7 +18,8 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// Each message is committed three times and more, each time in another way, some of them at once, some after a Flush.
+// Each message is committed several times, through different APIs. Some of the commits are concurrent,
+// and some come after a Flush.
 func TestCommittingAMessageAgainDoesNothing(t *testing.T) {
 	for name, strict := range map[string]bool{"in any order": false, "strict ordering": true} {
 		simulateSubtest(t, name, func(t *testing.T) {
@@ -34,10 +35,10 @@ func TestCommittingAMessageAgainDoesNothing(t *testing.T) {
 				require.NoError(t, err)
 				require.EqualValues(t, i, msg.Offset)
 				if strict {
-					require.Equal(t, 1, inFlight(), "however often the one before was committed")
+					require.Equal(t, 1, inFlight(), "one message must be in flight, however often the previous one was committed")
 					if i%20 == 0 {
 						_, err = c.FetchMessage(within(t, 20*time.Millisecond))
-						require.ErrorIs(t, err, context.DeadlineExceeded, "two commits open no two permits")
+						require.ErrorIs(t, err, context.DeadlineExceeded, "committing a message twice must not allow two messages in flight")
 					}
 				}
 				var wg sync.WaitGroup
@@ -65,9 +66,10 @@ func TestCommittingAMessageAgainDoesNothing(t *testing.T) {
 	}
 }
 
-// Names are kept as they are, in records, in the state, and in Kafka's offsets, or refused by NewMarshaler. A newcomer that replays them
-// understands them; in the log and the printed state they cannot pass for lines of their own.
-func TestNamesRoundTrip(t *testing.T) {
+// A client ID or group name is either refused by NewMarshaler, or kept unchanged in the coordination
+// records, the state and Kafka's offsets. A member that joins later reads the same name. No name can
+// add a line to the application log or the printed state.
+func TestUnusualClientAndGroupNamesRoundTrip(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 5)
@@ -87,17 +89,17 @@ func TestNamesRoundTrip(t *testing.T) {
 				require.NoError(t, c.CommitMessages(ctx, msg))
 			}
 			require.NoError(t, c.Flush(ctx))
-			next, err := marshal.NewMarshaler(name, group, b.Addrs(), b.network(), marshal.WithLease(testTTL, 0), marshal.WithLogger(log)) // which replays what the first has written
+			next, err := marshal.NewMarshaler(name, group, b.Addrs(), b.network(), marshal.WithLease(testTTL, 0), marshal.WithLogger(log)) // This member replays the first one's records.
 			require.NoError(t, err, "%q", name)
 			for _, member := range []*marshal.Marshaler{m, next} {
-				eventually(t, "both", func() bool { return len(member.State().Instances) == 2 })
+				eventually(t, "the member to see both instances", func() bool { return len(member.State().Instances) == 2 })
 				s := member.State()
 				for _, i := range s.Instances {
 					assert.Equal(t, name, i.Client)
 				}
 				assert.Equal(t, group, s.Group)
 				assert.EqualValues(t, 5, s.Keys[0].Next)
-				assert.Len(t, strings.Split(s.String(), "\n"), 4, "%q makes no lines of its own: %s", name, s)
+				assert.Len(t, strings.Split(s.String(), "\n"), 4, "%q must not add lines to the printed state: %s", name, s)
 				member.PrintState()
 			}
 			at, _, err := b.Committed(group, "t", 0)
@@ -120,8 +122,9 @@ func TestNamesRoundTrip(t *testing.T) {
 	})
 }
 
-// There is no partition below 0, and none as high as can be; nobody panics, hangs or makes something of it.
-func TestPartitionsThatCannotBe(t *testing.T) {
+// Calls for a partition that is negative or beyond the topic's last one fail or do nothing. None of
+// them panics, hangs or adds a partition to the state.
+func TestInvalidPartitionNumbersAreRejected(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
@@ -153,11 +156,11 @@ func TestPartitionsThatCannotBe(t *testing.T) {
 		require.Len(t, after.Keys, len(before.Keys))
 		b.ProduceNumbered("t", 4, 0, 3)
 		k := collect(t, c)
-		eventually(t, "all is as before", func() bool { return k.count() == 12 })
+		eventually(t, "all messages, despite the invalid calls", func() bool { return k.count() == 12 })
 	})
 }
 
-func TestMessagesAndBatchesOfNobody(t *testing.T) {
+func TestCommitRejectsNilAndUndeliveredMessages(t *testing.T) {
 	require.ErrorIs(t, (&marshal.Batch{}).Commit(), marshal.ErrNotHandedOut)
 	require.ErrorIs(t, (&marshal.Batch{Messages: make([]marshal.Message, 2)}).Commit(), marshal.ErrNotHandedOut)
 	require.ErrorIs(t, (*marshal.Message)(nil).Commit(), marshal.ErrNotHandedOut)
@@ -166,7 +169,7 @@ func TestMessagesAndBatchesOfNobody(t *testing.T) {
 	require.ErrorIs(t, new(marshal.Message).Commit(), marshal.ErrNotHandedOut)
 }
 
-func TestTwoRangesOverOneSequenceOfEventsBothEnd(t *testing.T) {
+func TestTerminateEndsEveryLoopOverEvents(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		m := b.marshaler("a")
@@ -181,7 +184,7 @@ func TestTwoRangesOverOneSequenceOfEventsBothEnd(t *testing.T) {
 		m.Terminate()
 		wg.Wait()
 		for e := range events {
-			assert.Fail(t, "after the end", "%v", e.Kind)
+			assert.Fail(t, "got an event after Terminate", "%v", e.Kind)
 		}
 	})
 }

@@ -9,8 +9,9 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-// A record by nobody, and one by a member that acts as the owner of what it was never granted, are found at the end of a test.
-func TestABadLogIsFoundAtTheEndOfATest(t *testing.T) {
+// The audit that runs at the end of each test reports a foreign record unless the test expects one. It
+// also reports a test that expects foreign records and has none.
+func TestAuditReportsForeignRecordsUnlessExpected(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
@@ -25,8 +26,8 @@ func TestABadLogIsFoundAtTheEndOfATest(t *testing.T) {
 		require.Empty(t, b.problems())
 
 		other := newEnv(t)
-		other.ExpectForeign("nobody writes anything strange")
-		assert.Len(t, other.problems(), 1, "an exception without a need is one too many")
+		other.ExpectForeign("no foreign record is written, so this expectation fails")
+		assert.Len(t, other.problems(), 1, "an unnecessary ExpectForeign must be reported")
 		other.ForeignReason = ""
 	})
 }

@@ -23,13 +23,14 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// Who has what: nothing is orphaned, everybody has a share, and getting there is cheap.
+// These tests check the assignment: every partition has an owner, the members get equal numbers of
+// partitions, and few partitions move to get there.
 
 func TestBalancedMembersTakeOverPartitionsOfDeadMember(t *testing.T) {
 	for name, c := range map[string]struct {
 		maximum int
-		left    int // to how many keys nobody may come
-	}{"no maximum": {0, 0}, "a maximum that suffices": {3, 0}, "a maximum that does not": {2, 2}} {
+		left    int // the number of partitions that stay unowned
+	}{"no maximum": {0, 0}, "a sufficient maximum": {3, 0}, "an insufficient maximum": {2, 2}} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t)
 			require.NoError(t, b.CreateTopic("t", 6, nil))
@@ -44,9 +45,9 @@ func TestBalancedMembersTakeOverPartitionsOfDeadMember(t *testing.T) {
 			began := time.Now()
 			b.crash(ms[2])
 			b.ProduceNumbered("t", 6, 0, 10)
-			eventually(t, "all that they may hold", func() bool { return alive(ms[0]) == 2 && alive(ms[1]) == 2 && holds(ms[0])+holds(ms[1]) == 6-c.left })
+			eventually(t, "the survivors to claim as many partitions as they may", func() bool { return alive(ms[0]) == 2 && alive(ms[1]) == 2 && holds(ms[0])+holds(ms[1]) == 6-c.left })
 			assert.Less(t, time.Since(began), testTTL+bound)
-			eventually(t, "its messages", func() bool { return ks[0].count()+ks[1].count() >= 10*(6-c.left) })
+			eventually(t, "the messages of the claimed partitions", func() bool { return ks[0].count()+ks[1].count() >= 10*(6-c.left) })
 			if c.left > 0 {
 				n := 0
 				for _, k := range ms[0].State().Keys {
@@ -55,13 +56,14 @@ func TestBalancedMembersTakeOverPartitionsOfDeadMember(t *testing.T) {
 						n++
 					}
 				}
-				assert.Equal(t, c.left, n, "and it is said why")
+				assert.Equal(t, c.left, n, "number of unowned partitions, each with a reason")
 			}
 		})
 	}
 
-	// All of them lose the network for 3 H. Nobody could renew, so nobody is declared dead, and all goes on when it is back.
-	simulateSubtest(t, "an outage for everybody", func(t *testing.T) {
+	// All members lose the network for longer than a lease. None of them can renew its lease, so none
+	// is evicted. All resume when the network is back.
+	simulateSubtest(t, "an outage of all members", func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 6, nil))
 		var ms []*marshal.Marshaler
@@ -74,7 +76,7 @@ func TestBalancedMembersTakeOverPartitionsOfDeadMember(t *testing.T) {
 		share(t, 6, ms...)
 		out := b.Faults().Add(testutil.Fault{Client: "*", Do: testutil.Cut})
 		for _, m := range ms {
-			eventually(t, "trust that ends", func() bool { return !leaseValid(m) })
+			eventually(t, "the lease to expire", func() bool { return !leaseValid(m) })
 		}
 		testenv.WaitTicks(t, 1, 3*testTTL/2)
 		b.ProduceNumbered("t", 6, 0, 10)
@@ -86,8 +88,9 @@ func TestBalancedMembersTakeOverPartitionsOfDeadMember(t *testing.T) {
 	})
 }
 
-// From the same world everybody computes the same plan: not within three of each other, but even, each time. Late ones get their share.
-func TestSharesAreEvenInAnyStartOrder(t *testing.T) {
+// Every member computes the same assignment from the same world state, so the result is exactly even
+// every time. A member that joins late gets as many partitions as the others.
+func TestAssignmentIsEvenInAnyStartOrder(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 20, nil))
@@ -97,44 +100,45 @@ func TestSharesAreEvenInAnyStartOrder(t *testing.T) {
 		for worker := range atOnce {
 			wg.Go(func() {
 				for round := worker; round < total; round += atOnce {
-					b.even(t, fmt.Sprint("group", round))
+					b.checkEvenAssignment(t, fmt.Sprint("group", round))
 				}
 			})
 		}
 		wg.Wait()
 
 		var ms []*marshal.Marshaler
-		for i := range 4 { // greedy ones keep what they have: who comes later gets what is free, and it is said why
+		for i := range 4 { // Greedy members keep their partitions, so a later member gets only free ones.
 			m := b.process(fmt.Sprint("greedy", i), "greedy", testTTL)
 			ms = append(ms, m)
 			b.consumer(m, marshal.ConsumerOptions{GreedyClaims: true}, "t")
 		}
-		eventually(t, "all, as the first sees them too", func() bool {
-			return holdsAll(ms) == 20 && !slices.ContainsFunc(ms[0].State().Keys, func(k marshal.KeyState) bool { return k.Instance == "" })
+		eventually(t, "all partitions to be owned, also in the first member's state", func() bool {
+			return totalClaims(ms) == 20 && !slices.ContainsFunc(ms[0].State().Keys, func(k marshal.KeyState) bool { return k.Instance == "" })
 		})
 		before := ms[0].State().Keys
 		late := b.process("late", "greedy", testTTL)
 		b.consumer(late, marshal.ConsumerOptions{GreedyClaims: true}, "t")
-		eventually(t, "it is known", func() bool { return alive(ms[0]) == 5 && leaseValid(late) })
+		eventually(t, "the late member to join", func() bool { return alive(ms[0]) == 5 && leaseValid(late) })
 		testenv.WaitTicks(t, 1, testTTL/5*2)
 		assert.Zero(t, holds(late))
 		for i, k := range late.State().Keys {
 			assert.Equal(t, before[i].Epoch, k.Epoch)
 		}
 		ms[1].Terminate()
-		eventually(t, "all again", func() bool { return holdsAll(ms[:1])+holdsAll(ms[2:])+holds(late) == 20 })
+		eventually(t, "all partitions to be owned again", func() bool { return totalClaims(ms[:1])+totalClaims(ms[2:])+holds(late) == 20 })
 	})
 }
 
-func holdsAll(ms []*marshal.Marshaler) (n int) {
+func totalClaims(ms []*marshal.Marshaler) (n int) {
 	for _, m := range ms {
 		n += holds(m)
 	}
 	return n
 }
 
-// even starts four members at once, and a fifth later.
-func (b *testEnv) even(t *testing.T, group string) {
+// checkEvenAssignment starts four members at once and a fifth later, and checks each time that they own
+// equal numbers of partitions.
+func (b *testEnv) checkEvenAssignment(t *testing.T, group string) {
 	ms := make([]*marshal.Marshaler, 5)
 	start := func(i int) {
 		var err error
@@ -156,7 +160,7 @@ func (b *testEnv) even(t *testing.T, group string) {
 	wait := func(of []*marshal.Marshaler) {
 		for begin := time.Now(); !evenly(of); <-again.C {
 			if time.Since(begin) > patience {
-				assert.Fail(t, "no even share", "%s: %d members", group, len(of))
+				assert.Fail(t, "the assignment did not become even", "%s: %d members", group, len(of))
 				return
 			}
 		}
@@ -175,7 +179,8 @@ func (b *testEnv) even(t *testing.T, group string) {
 	wg.Wait()
 }
 
-// Thirty who begin at once: each key is claimed once or moved a few times until all have their share, and then there is peace.
+// Thirty members start at once. Each partition changes owner only a few times before the assignment is
+// even, and then stays where it is.
 func TestMembersThatStartTogetherConvergeAndStayStable(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const members, partitions = 30, 16
@@ -212,7 +217,7 @@ func TestMembersThatStartTogetherConvergeAndStayStable(t *testing.T) {
 			began := time.Now()
 			close(begin)
 			wg.Wait()
-			shared := func() bool { // two have none of it only where there is none left
+			shared := func() bool { // There are fewer partitions than members, so no member may own two.
 				n, top := 0, 0
 				for _, m := range ms {
 					h := holds(m)
@@ -220,15 +225,15 @@ func TestMembersThatStartTogetherConvergeAndStayStable(t *testing.T) {
 				}
 				return n == partitions && top == 1
 			}
-			eventually(t, "a share for each", shared)
+			eventually(t, "an even assignment", shared)
 			slowest = max(slowest, time.Since(began))
-			eventually(t, "the first to read the last Join", func() bool { return alive(ms[0]) >= members })
-			lives := map[string]bool{}
+			eventually(t, "the first member to read the last Join", func() bool { return alive(ms[0]) >= members })
+			instances := map[string]bool{}
 			for _, i := range ms[0].State().Instances {
-				lives[i.Instance] = true
+				instances[i.Instance] = true
 			}
-			assert.Len(t, lives, members, "nobody has begun anew")
-			claims := map[int32]int{} // of each key
+			assert.Len(t, instances, members, "no member may have rejoined as a new instance")
+			claims := map[int32]int{} // by partition
 			for _, r := range b.log(looker, group) {
 				for _, c := range r.Changes {
 					if c.Kind == "granted" || c.Kind == "handed_over" {
@@ -243,7 +248,7 @@ func TestMembersThatStartTogetherConvergeAndStayStable(t *testing.T) {
 			if round == 0 {
 				testenv.WaitTicks(t, 1, testTTL/5*4)
 				for i, k := range ms[0].State().Keys {
-					assert.Equal(t, before[i].Epoch, k.Epoch, "it is quiet")
+					assert.Equal(t, before[i].Epoch, k.Epoch, "no partition may move once the assignment is even")
 				}
 			}
 			for _, m := range ms {
@@ -251,13 +256,14 @@ func TestMembersThatStartTogetherConvergeAndStayStable(t *testing.T) {
 			}
 			wg.Wait()
 		}
-		t.Logf("%d rounds: the slowest took %v, at most %d claims and hand-overs of one key", total, slowest, most)
+		t.Logf("%d rounds: the slowest took %v, at most %d claims and handovers of one partition", total, slowest, most)
 		assert.LessOrEqual(t, most, 10)
 		assert.Less(t, slowest, 3*testTTL/2+bound)
 	})
 }
 
-// A process that loses its keys and has them again holds no permit of before: what was in hand comes again, one at a time.
+// When a worker loses its partitions and claims them again, the messages that were in flight do not
+// block them. Those messages are redelivered, one at a time.
 func TestStrictOrderingResumesAfterRepeatedClaimLoss(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
@@ -267,15 +273,15 @@ func TestStrictOrderingResumesAfterRepeatedClaimLoss(t *testing.T) {
 		b.ProduceNumbered("t", 3, 0, rounds+2)
 		m := b.marshaler("a", marshal.WithLease(ttl, 0))
 		c := b.consumer(m, marshal.ConsumerOptions{StrictOrdering: true, CommitInterval: 10 * time.Millisecond}, "t")
-		q := b.marshaler("b", unhurried) // who declares it dead, and wants nothing of what it has
+		q := b.marshaler("b", unhurried) // This member evicts a, and subscribes to another topic.
 		b.consumer(q, marshal.ConsumerOptions{}, "u")
 		ctx := within(t, 4*patience)
-		take := func() map[int32]*marshal.Message { // the one of each partition
+		take := func() map[int32]*marshal.Message { // returns one message from each partition
 			got := map[int32]*marshal.Message{}
 			for len(got) < 3 {
 				msg, err := c.FetchMessage(ctx)
 				require.NoError(t, err)
-				require.Nil(t, got[msg.Partition], "never two of one partition")
+				require.Nil(t, got[msg.Partition], "a partition must not have two messages in flight")
 				got[msg.Partition] = msg
 			}
 			return got
@@ -285,48 +291,49 @@ func TestStrictOrderingResumesAfterRepeatedClaimLoss(t *testing.T) {
 			held := take()
 			out := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Cut})
 			for _, msg := range held { // b's state may still show the eviction of the last round
-				eventually(t, "the loss of its claim", func() bool { return msg.Context().Err() != nil })
+				eventually(t, "the message's claim to be lost", func() bool { return msg.Context().Err() != nil })
 			}
 			out.Remove()
-			eventually(t, "it hears of it", func() bool { return len(lost.of(marshal.ClaimLost)) >= 3 })
+			eventually(t, "a ClaimLost event for each partition", func() bool { return len(lost.of(marshal.ClaimLost)) >= 3 })
 			again := take()
 			for p, msg := range held {
 				assert.ErrorIs(t, msg.Commit(), marshal.ErrClaimLost, "round %d", round)
-				assert.Equal(t, msg.Offset, again[p].Offset, "round %d: it comes again", round)
+				assert.Equal(t, msg.Offset, again[p].Offset, "round %d: the message must be redelivered", round)
 				assert.Greater(t, again[p].Token(), msg.Token())
 			}
 			soon, cancel := context.WithTimeout(ctx, 5*time.Millisecond)
 			_, err := c.FetchMessage(soon)
 			cancel()
-			require.ErrorIs(t, err, context.DeadlineExceeded, "round %d: one of each", round)
+			require.ErrorIs(t, err, context.DeadlineExceeded, "round %d: only one message per partition may be in flight", round)
 			for _, msg := range again {
 				require.NoError(t, msg.Commit())
 			}
-			require.NoError(t, c.Flush(ctx), "or what was finished comes again after the next loss")
+			require.NoError(t, c.Flush(ctx), "without a Flush, committed messages are redelivered after the next loss")
 		}
-		for p, msg := range take() { // behind what the log has of the last round
-			assert.Positive(t, msg.Offset, "partition %d goes on", p)
+		for p, msg := range take() { // These follow the offsets that the last round committed.
+			assert.Positive(t, msg.Offset, "partition %d must have advanced", p)
 		}
 	})
 }
 
-// There is no coordinator to ask for who has what: a member joins and claims without. Only Kafka's own offsets are at one: a group that
-// has a position in the log goes on without it, and one that has none waits, rather than begin where it should not, and says so; where
-// the offsets decide even what is to be counted as new (StartLatest), NewConsumer gives an error in time.
+// Members join and claim partitions without Kafka's group coordinator, which only stores Kafka's copy
+// of the offsets. A group with committed offsets in the coordination topic keeps consuming. A group
+// without them logs a warning and waits, rather than start at a wrong offset. With StartLatest,
+// NewConsumer itself needs the coordinator, and returns an error within its time limit.
 func TestMissingCoordinatorDoesNotStopGroupWithCommittedOffsets(t *testing.T) {
 	for name, fault := range map[string]*kerr.Error{
 		"not available": kerr.CoordinatorNotAvailable, "unknown": kerr.UnknownServerError,
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t")
-			quickBeats := marshal.WithLease(marshal.LeaseTTL, 120*time.Millisecond) // a lease that lapses would be another warning
+			quickBeats := marshal.WithLease(marshal.LeaseTTL, 120*time.Millisecond) // An expired lease would add a warning.
 			b.ProduceNumbered("t", 4, 0, 10)
 			log, seen := testenv.CaptureLogs(t)
 			m := b.marshaler("a", quickBeats, marshal.WithLogger(log))
 			c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: 10 * time.Millisecond}, "t")
 			k := collect(t, c)
 			eventually(t, "all messages, and offsets in Kafka", func() bool { return k.count() == 40 && b.CommittedSum("t", 4) == 40 })
-			keys := []kmsg.Key{kmsg.FindCoordinator, kmsg.OffsetCommit, kmsg.OffsetFetch} // whoever was known is asked in vain too
+			keys := []kmsg.Key{kmsg.FindCoordinator, kmsg.OffsetCommit, kmsg.OffsetFetch} // Requests to an already known coordinator fail too.
 			h := b.Fault(
 				kfake.Fault{Keys: keys[:1], Err: fault, Count: -1}, kfake.Fault{Keys: keys[1:], Group: testGroup, Err: kerr.NotCoordinator, Count: -1})
 			defer h.Remove()
@@ -351,36 +358,36 @@ func TestMissingCoordinatorDoesNotStopGroupWithCommittedOffsets(t *testing.T) {
 				assert.ErrorContains(t, err, "find coordinator")
 				assert.Less(t, time.Since(called), callLimit+bound)
 			})
-			eventually(t, "claims without it", func() bool { return holds(fresh) == 4 })
+			eventually(t, "claims without a coordinator", func() bool { return holds(fresh) == 4 })
 
 			beats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Microsecond})
-			require.NoError(t, beats.Wait(within(t, 2*patience), 50), "20 H")
+			require.NoError(t, beats.Wait(within(t, 2*patience), 50), "member a must keep writing heartbeats")
 			b.ProduceNumbered("t", 4, 10, 5)
-			eventually(t, "it reads on", func() bool { return keyOf(m, "t", 0).Next == 15 && keyOf(m, "t", 3).Next == 15 }) // durable in the log
-			eventually(t, "it is told", func() bool { return seen.Has("warning", "offsets") })
+			eventually(t, "the group to keep consuming", func() bool { return keyOf(m, "t", 0).Next == 15 && keyOf(m, "t", 3).Next == 15 }) // Next is the offset in the coordination topic.
+			eventually(t, "a warning about offsets", func() bool { return seen.Has("warning", "offsets") })
 			perMember := int(time.Since(began)/(10*time.Second) + 1)
 			commits, starts := seen.Count("warning", "cannot commit"), seen.Count("warning", "cannot start")
-			assert.LessOrEqual(t, commits, 2*perMember, "a and b each warn once in 10 s")
-			assert.LessOrEqual(t, starts, perMember, "and so does c")
+			assert.LessOrEqual(t, commits, 2*perMember, "a and b may each warn once in 10 s")
+			assert.LessOrEqual(t, starts, perMember, "c may warn once in 10 s")
 			for _, line := range seen.Lines() {
 				if strings.HasPrefix(line, "warning") {
-					assert.Regexp(t, "cannot commit|cannot start|replication factor 1|message.timestamp.type", line, "there is no other warning")
+					assert.Regexp(t, "cannot commit|cannot start|replication factor 1|message.timestamp.type", line, "unexpected warning")
 				}
 			}
 			wg.Wait()
-			eventually(t, "who has no position waits, and says for what", func() bool { return seen.Has("warning", "cannot start all partitions yet: committed offsets") })
+			eventually(t, "the group without offsets to log what it waits for", func() bool { return seen.Has("warning", "cannot start all partitions yet: committed offsets") })
 			assert.NotEmpty(t, keyOf(fresh, "t", 0).Pending)
 			assert.Zero(t, f.count())
 			h.Remove()
-			eventually(t, "committed again", func() bool { return b.CommittedSum("t", 4) == 60 })
-			eventually(t, "the fresh group begins", func() bool { return len(first.Stats().Partitions) == 4 })
+			eventually(t, "commits to Kafka to resume", func() bool { return b.CommittedSum("t", 4) == 60 })
+			eventually(t, "the fresh group to start its partitions", func() bool { return len(first.Stats().Partitions) == 4 })
 			b.ProduceNumbered("t", 4, 15, 1)
-			eventually(t, "its messages", func() bool { return f.count() == 16*4 })
+			eventually(t, "the fresh group's messages", func() bool { return f.count() == 16*4 })
 		})
 	}
 }
 
-func TestReadLagFailsWhileItCannotKnow(t *testing.T) {
+func TestReadLagFailsBeforePartitionsHaveStarted(t *testing.T) {
 	for name, blocked := range map[string]kmsg.Key{"no assignment": kmsg.Produce, "no start offset": kmsg.OffsetFetch} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t")

@@ -59,7 +59,7 @@ func (r *writtenRows) sorted() []int64 {
 	return slices.Sorted(slices.Values(r.offsets))
 }
 
-const ledgerPartitions, ledgerKeys = 4, 25 // keys of each partition, which its messages have in turn
+const ledgerPartitions, ledgerKeys = 4, 25 // Each partition's messages cycle through ledgerKeys keys.
 
 // batchLedger is a sink that takes 20 ms for a batch, and checks the order of each key.
 type batchLedger struct {
@@ -67,7 +67,7 @@ type batchLedger struct {
 
 	mu                   sync.Mutex
 	counts               [ledgerPartitions][ledgerKeys]int64
-	holder               [ledgerPartitions][ledgerKeys]*marshal.Message // the first of the key's running batch
+	holder               [ledgerPartitions][ledgerKeys]*marshal.Message // the first message of the running batch that has this key
 	unexpected, overlaps int
 	longest              time.Duration
 }

@@ -23,30 +23,30 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// The recipe moves leaders each second for a minute; here they move as soon as what was written around the last move has been read, which
-// says the same in less time. The rows below the first are other ways in which who leads is not who led.
+// The leaders move again as soon as the messages produced around the previous move have been read,
+// which is quicker than moving them on a timer. The other cases change the leaders in other ways.
 func TestLeaderChangesLoseNoClaimOrMessage(t *testing.T) {
 	shard := lease.ShardOf(testGroup)
-	move := func(r *trial, to int32) {
+	move := func(r *checkedRun, to int32) {
 		for p := range int32(4) {
 			require.NoError(r.t, r.Kfake().MoveTopicPartition("t", p, (to+p)%3))
 		}
 		require.NoError(r.t, r.Kfake().MoveTopicPartition(marshal.MarshalTopic, shard, to%3))
 	}
-	for name, disturb := range map[string]func(r *trial, i int32){
+	for name, disturb := range map[string]func(r *checkedRun, i int32){
 		"leaders move": move,
-		"each broker stops, and comes back": func(r *trial, i int32) {
+		"each broker stops and restarts": func(r *checkedRun, i int32) {
 			if i > 0 {
 				require.NoError(r.t, r.StartBroker((i-1)%3))
 			}
 			require.NoError(r.t, r.StopBroker(i%3))
 		},
-		"leaders move, and nobody tells where for a while": func(r *trial, i int32) {
+		"leaders move, and metadata has no leader for a while": func(r *checkedRun, i int32) {
 			r.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Metadata}, Topic: "t", Err: kerr.LeaderNotAvailable, Count: 10},
 				kfake.Fault{Keys: []kmsg.Key{kmsg.Metadata}, Topic: marshal.MarshalTopic, Err: kerr.LeaderNotAvailable, Count: 10})
 			move(r, i)
 		},
-		"leaders move, and brokers do not know their own epoch yet": func(r *trial, i int32) {
+		"leaders move, and brokers do not know their own epoch yet": func(r *checkedRun, i int32) {
 			move(r, i)
 			r.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Fetch}, Topic: "t", Err: kerr.UnknownLeaderEpoch, Count: 10},
 				kfake.Fault{Keys: []kmsg.Key{kmsg.Fetch}, Topic: "t", Err: kerr.FencedLeaderEpoch, Count: 10})
@@ -60,7 +60,7 @@ func TestLeaderChangesLoseNoClaimOrMessage(t *testing.T) {
 			r.watch("a", r.consumer(m1, o, "t"), time.Microsecond)
 			r.watch("b", r.consumer(m2, o, "t"), time.Microsecond)
 			share(t, 4, m1, m2)
-			eventually(t, "all claims, as this one sees them", func() bool {
+			eventually(t, "the first member to see all claims", func() bool {
 				seen := epochs(m1)
 				return len(seen) == 4 && !slices.Contains(slices.Collect(maps.Values(seen)), 0)
 			})
@@ -82,7 +82,8 @@ func TestLeaderChangesLoseNoClaimOrMessage(t *testing.T) {
 	}
 }
 
-// Topics grow while two processes run, with each way of claiming, while the partitions are paused, and although a broker lags behind.
+// Partitions are added while two members run. The cases cover each way of claiming, a paused topic, and
+// a broker with stale metadata.
 func TestRunningMembersReadNewPartitionsFromTheFirstRecord(t *testing.T) {
 	for name, s := range map[string]struct {
 		o      marshal.ConsumerOptions
@@ -99,13 +100,13 @@ func TestRunningMembersReadNewPartitionsFromTheFirstRecord(t *testing.T) {
 				}
 			},
 			after: func(b *testEnv, cs ...*marshal.Consumer) {
-				eventually(b.t, "claims of all", func() bool { return len(cs[0].Stats().Partitions)+len(cs[1].Stats().Partitions) == 6 })
+				eventually(b.t, "claims on all partitions", func() bool { return len(cs[0].Stats().Partitions)+len(cs[1].Stats().Partitions) == 6 })
 				for _, c := range cs {
 					c.Resume("t")
 				}
 			},
 		},
-		"an answer that knows fewer partitions comes after one that knows all": {
+		"stale metadata follows current metadata": {
 			before: func(b *testEnv, _ ...*marshal.Consumer) {
 				var odd atomic.Int64
 				b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Metadata}, Topic: "t", Partitions: []int32{2, 3, 4, 5}, Err: kerr.LeaderNotAvailable, Count: 20,
@@ -116,7 +117,7 @@ func TestRunningMembersReadNewPartitionsFromTheFirstRecord(t *testing.T) {
 		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t)
 			require.NoError(t, b.CreateTopic("t", 2, nil))
-			s.o.StartOffset = marshal.StartLatest // which must not apply to what appears later
+			s.o.StartOffset = marshal.StartLatest // This must not apply to partitions added later.
 			m1, m2 := b.marshaler("a"), b.marshaler("b")
 			c1, c2 := b.consumer(m1, s.o, "t"), b.consumer(m2, s.o, "t")
 			k1, k2 := collect(t, c1), collect(t, c2)
@@ -124,9 +125,9 @@ func TestRunningMembersReadNewPartitionsFromTheFirstRecord(t *testing.T) {
 			if s.o.ClaimEntireTopic {
 				keys = 1
 			}
-			eventually(t, "what is there", func() bool { return holds(m1)+holds(m2) == keys && alive(m1) == 2 && alive(m2) == 2 })
+			eventually(t, "claims on the existing partitions", func() bool { return holds(m1)+holds(m2) == keys && alive(m1) == 2 && alive(m2) == 2 })
 			if s.o.ClaimEntireTopic {
-				eventually(t, "the claim, as the first sees it", func() bool { return keyOf(m1, "t", -1).Instance != "" })
+				eventually(t, "the first member to see the claim", func() bool { return keyOf(m1, "t", -1).Instance != "" })
 			}
 			before := epochs(m1)
 			if s.before != nil {
@@ -141,20 +142,21 @@ func TestRunningMembersReadNewPartitionsFromTheFirstRecord(t *testing.T) {
 			if s.after != nil {
 				s.after(b, c1, c2)
 			}
-			eventually(t, "all of the new ones", func() bool { return k1.count()+k2.count() >= 400 })
-			assert.Less(t, time.Since(began), testWatchInterval+testTTL, "the next look at the topic, and a claim")
+			eventually(t, "all messages of the new partitions", func() bool { return k1.count()+k2.count() >= 400 })
+			assert.Less(t, time.Since(began), testWatchInterval+testTTL, "new partitions must be read within one WatchInterval and one lease")
 			for p := int32(2); p < 6; p++ {
-				assert.Subset(t, append(k1.offsets("t", p), k2.offsets("t", p)...), upTo(100), "t/%d from its first record on", p)
+				assert.Subset(t, append(k1.offsets("t", p), k2.offsets("t", p)...), upTo(100), "t/%d must be read from its first record", p)
 			}
 			if s.o.ClaimEntireTopic {
-				assert.Equal(t, before, epochs(m1), "the topic was not given up")
+				assert.Equal(t, before, epochs(m1), "the topic must not be released")
 				assert.Equal(t, 400, k1.count()+k2.count())
 			}
 		})
 	}
 }
 
-// A partition of the data without a leader from the start on holds nobody up, whatever has to be asked about it.
+// A data partition that has no leader from the start delays no other partition, although every request
+// about it fails.
 func TestLeaderlessPartitionBlocksNoOtherPartition(t *testing.T) {
 	for name, whole := range map[string]bool{"partitions": false, "topics": true} {
 		simulateSubtest(t, name, func(t *testing.T) {
@@ -165,21 +167,21 @@ func TestLeaderlessPartitionBlocksNoOtherPartition(t *testing.T) {
 			m := b.marshaler("a", marshal.WithLogger(log))
 			c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: whole}, "t")
 			k := collect(t, c)
-			eventually(t, "the others", func() bool { return k.count() == 30 })
-			eventually(t, "the reader of the log knows", func() bool { return seen.Has("warning", "t/2") })
+			eventually(t, "the other partitions' messages", func() bool { return k.count() == 30 })
+			eventually(t, "a warning that names the leaderless partition", func() bool { return seen.Has("warning", "t/2") })
 			assert.Empty(t, k.offsets("t", 2))
 			assert.Error(t, c.Healthy())
 			b.ProduceNumbered("t", 2, 10, 5)
-			eventually(t, "the others go on", func() bool { return k.count() == 40 })
+			eventually(t, "more messages from the other partitions", func() bool { return k.count() == 40 })
 			h.Remove()
-			eventually(t, "all", func() bool { return k.count() == 50 })
+			eventually(t, "all messages", func() bool { return k.count() == 50 })
 			assert.Equal(t, upTo(10), k.offsets("t", 2))
 			healthy(t, c)
 		})
 	}
 }
 
-// leaderless takes the leader of some partitions away until the handle is removed.
+// leaderless makes the partitions appear to have no leader until the returned fault is removed.
 func (b *testEnv) leaderless(topic string, partitions ...int32) *kfake.FaultHandle {
 	return b.Fault(
 		kfake.Fault{Topic: topic, Partitions: partitions, Keys: []kmsg.Key{kmsg.Metadata}, Err: kerr.LeaderNotAvailable, Count: -1},
@@ -187,8 +189,9 @@ func (b *testEnv) leaderless(topic string, partitions ...int32) *kfake.FaultHand
 	)
 }
 
-// A group is in one partition of the coordination topic: it alone stops when that one has no leader, and goes on where it was. A process
-// can start meanwhile, whose group is elsewhere; one of this group says what it waits for.
+// A group's records are all in one shard (partition) of the coordination topic. While that shard has no
+// leader, only its groups stop, and they later resume where they were. A worker whose group is in
+// another shard can start meanwhile. A worker of this group gets an error that names the shard.
 func TestLeaderlessShardStopsOnlyItsOwnGroups(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
@@ -203,14 +206,14 @@ func TestLeaderlessShardStopsOnlyItsOwnGroups(t *testing.T) {
 		before, beforeOther := epochs(m), epochs(other)
 
 		h := b.leaderless(marshal.MarshalTopic, lease.ShardOf(testGroup))
-		eventually(t, "trust ends", func() bool { return !leaseValid(m) })
+		eventually(t, "the lease to expire", func() bool { return !leaseValid(m) })
 		assert.ErrorIs(t, m.Healthy(), marshal.ErrSuspended)
 		b.ProduceNumbered("t", 4, 10, 10)
-		eventually(t, "the other group goes on", func() bool { return kOther.count() == 80 })
+		eventually(t, "the other group to keep consuming", func() bool { return kOther.count() == 80 })
 		assert.True(t, leaseValid(other))
-		assert.Equal(t, 40, k.count(), "nothing is handed out without a lease")
+		assert.Equal(t, 40, k.count(), "nothing may be delivered without a lease")
 		late, err := marshal.NewMarshaler("c", "elsewhere", b.Addrs(), b.network(), marshal.WithLease(testTTL, 0), marshal.WithLogger(testutil.Logger(t)))
-		require.NoError(t, err, "who starts needs its own shard alone")
+		require.NoError(t, err, "a starting worker needs only its own group's shard")
 		late.Terminate()
 		cluster, err := marshal.Dial("d", b.Addrs(), b.network(), marshal.WithLease(testTTL, 0), marshal.WithLogger(testutil.Logger(t)))
 		require.NoError(t, err)
@@ -218,34 +221,35 @@ func TestLeaderlessShardStopsOnlyItsOwnGroups(t *testing.T) {
 		_, err = cluster.NewMarshalerContext(within(t, 300*time.Millisecond), "d", testGroup)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		named := fmt.Sprintf("%[1]s/%[2]d|shard %[2]d of topic %[1]s", marshal.MarshalTopic, lease.ShardOf(testGroup))
-		assert.Regexp(t, named, err.Error(), "whether or not a request has failed yet")
+		assert.Regexp(t, named, err.Error(), "the error must name the shard, whether or not a request has failed yet")
 
 		h.Remove()
-		eventually(t, "it goes on", func() bool { return k.count() == 80 })
-		assert.Equal(t, before, epochs(m), "its claims were its own all the time")
+		eventually(t, "the group to resume", func() bool { return k.count() == 80 })
+		assert.Equal(t, before, epochs(m), "the member must have kept its claims")
 		assert.Equal(t, beforeOther, epochs(other))
 	})
 }
 
-// Coordinators move each 100 ms, and one broker goes. Then one that answers for the group with each error there is, and, since
-// agreement does not need it, no coordinator at all.
+// In the first case the group coordinator moves every 100 ms, and one broker stops. In the second it
+// returns one error after another. In the third there is no coordinator, which the members do not need
+// to agree on ownership.
 func TestCoordinatorChangesLoseNoOffset(t *testing.T) {
 	for name, s := range map[string]struct {
-		disturb func(r *trial, i int)
-		after   func(r *trial)
+		disturb func(r *checkedRun, i int)
+		after   func(r *checkedRun)
 	}{
-		"it moves, and a broker goes": {disturb: func(r *trial, i int) {
+		"the coordinator moves, and a broker stops": {disturb: func(r *checkedRun, i int) {
 			if i == 5 {
 				require.NoError(r.t, r.StopBroker(r.Kfake().CoordinatorFor(testGroup)))
 			}
 			r.Kfake().RehashCoordinators()
 		}},
-		"it refuses": {disturb: func(r *trial, i int) {
+		"the coordinator refuses commits": {disturb: func(r *checkedRun, i int) {
 			errs := []*kerr.Error{kerr.NotCoordinator, kerr.CoordinatorNotAvailable, kerr.CoordinatorLoadInProgress, kerr.RequestTimedOut}
 			r.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.OffsetCommit}, Err: errs[i%len(errs)], Count: 3})
 		}},
-		"there is none": {
-			disturb: func(r *trial, i int) {
+		"there is no coordinator": {
+			disturb: func(r *checkedRun, i int) {
 				if i == 0 {
 					r.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.FindCoordinator}, Err: kerr.CoordinatorNotAvailable, Count: 15},
 						kfake.Fault{Keys: []kmsg.Key{kmsg.OffsetCommit}, Err: kerr.NotCoordinator, Count: 15})
@@ -258,7 +262,7 @@ func TestCoordinatorChangesLoseNoOffset(t *testing.T) {
 			require.NoError(t, r.CreateTopic("t", 4, nil))
 			m := r.marshaler("a")
 			r.watch("a", r.consumer(m, marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t"), time.Microsecond)
-			eventually(t, "all", func() bool { return holds(m) == 4 })
+			eventually(t, "all claims", func() bool { return holds(m) == 4 })
 			before := epochs(m)
 			tick := time.NewTicker(100 * time.Millisecond)
 			defer tick.Stop()
@@ -275,26 +279,26 @@ func TestCoordinatorChangesLoseNoOffset(t *testing.T) {
 	}
 }
 
-func TestABrokerThatIsGoneForGoodIsNotAskedForEver(t *testing.T) {
+func TestStoppedBrokerDoesNotCauseEndlessMetadataRequests(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWith(t, testutil.WithBrokers(3))
 		require.NoError(t, b.CreateTopic("t", 6, nil))
 		m := b.marshaler("a")
 		k := collect(t, b.consumer(m, marshal.ConsumerOptions{WatchInterval: time.Minute}, "t"))
-		eventually(t, "all", func() bool { return holds(m) == 6 })
+		eventually(t, "all claims", func() bool { return holds(m) == 6 })
 		b.ProduceNumbered("t", 6, 0, 10)
-		eventually(t, "messages of each", func() bool { return k.count() == 60 })
+		eventually(t, "the messages of every partition", func() bool { return k.count() == 60 })
 		require.NoError(t, b.StopBroker(2))
 		b.ProduceNumbered("t", 6, 10, 10)
-		eventually(t, "messages from the others", func() bool { return k.count() == 120 })
+		eventually(t, "messages from the remaining brokers", func() bool { return k.count() == 120 })
 		asked := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.Metadata}, Do: testutil.DelayAnswers, Delay: time.Microsecond})
 		beats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Microsecond})
 		require.NoError(t, beats.Wait(within(t, patience), 8))
-		assert.LessOrEqual(t, asked.Hits(), 8, "nobody needs that broker")
+		assert.LessOrEqual(t, asked.Hits(), 8, "too many metadata requests, although no partition needs the stopped broker")
 	})
 }
 
-func TestAPartitionThatAnswersLeaveOutComesBackByItself(t *testing.T) {
+func TestPartitionMissingFromFetchResponsesRecovers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		k := collect(t, b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MaxWait: 20 * time.Millisecond, RetryBackoffMin: time.Millisecond, RetryBackoffMax: 20 * time.Millisecond}, "t"))
@@ -318,8 +322,8 @@ func TestAPartitionThatAnswersLeaveOutComesBackByItself(t *testing.T) {
 			return nil, nil, false
 		})
 		b.ProduceNumbered("t", 4, 10, 10)
-		eventually(t, "the others", func() bool { return k.count() >= 70 })
-		eventually(t, "all", func() bool { return k.count() == 80 })
+		eventually(t, "the other partitions' messages", func() bool { return k.count() >= 70 })
+		eventually(t, "all messages", func() bool { return k.count() == 80 })
 		assert.Equal(t, upTo(20), k.offsets("t", 3))
 	})
 }
@@ -328,7 +332,7 @@ func TestAPartitionThatAnswersLeaveOutComesBackByItself(t *testing.T) {
 // its heartbeats then needs two records.
 func TestAWorkerRecordsAllPartitionsAfterAnUpgradeAddsTopicIDs(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		const partitions, pace = 4, 900 * time.Millisecond // every heartbeat has progress of every partition
+		const partitions, pace = 4, 900 * time.Millisecond // Every heartbeat has a new offset for every partition.
 		defaultLease := marshal.WithLease(10*time.Second, 0)
 		options := marshal.ConsumerOptions{WatchInterval: 5 * time.Second}
 		dir := testutil.WithDataDir(t.TempDir())

@@ -17,7 +17,8 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// read receives n messages of the one partition of a topic, which must be those from an offset on.
+// receive receives n messages from a topic with one partition, and checks that their offsets count up
+// from the given one.
 func receive(t *testing.T, ch <-chan *marshal.Message, from, n int64) (ms []*marshal.Message) {
 	t.Helper()
 	for want := from; want < from+n; want++ {
@@ -26,21 +27,22 @@ func receive(t *testing.T, ch <-chan *marshal.Message, from, n int64) (ms []*mar
 			require.Equal(t, want, m.Offset)
 			ms = append(ms, m)
 		case <-time.After(patience):
-			require.Fail(t, "nothing came", "%d", want)
+			require.Fail(t, "timed out waiting for a message", "%d", want)
 		}
 	}
 	return ms
 }
 
-// Whoever reads, however it commits, and whatever is taken back meanwhile: each message comes once, in its partition's order.
-func TestNothingInTheChannelIsLostDoubledOrOvertaken(t *testing.T) {
+// Each message is delivered once and in its partition's order, however the reader commits. This holds
+// although Pause keeps withdrawing messages from the channel.
+func TestConsumeChannelDeliversEachMessageOnceInOrder(t *testing.T) {
 	const partitions, each = 4, 5000
 	for name, commit := range map[string]func(held []*marshal.Message) (now bool){
-		"each":              func([]*marshal.Message) bool { return true },
-		"in twos":           func(held []*marshal.Message) bool { return len(held) == 2 },
-		"in tens":           func(held []*marshal.Message) bool { return len(held) >= 10 },
-		"in thousands":      func(held []*marshal.Message) bool { return len(held) >= 1000 },
-		"as it comes about": func([]*marshal.Message) bool { return rand.IntN(20) == 0 },
+		"each":         func([]*marshal.Message) bool { return true },
+		"in twos":      func(held []*marshal.Message) bool { return len(held) == 2 },
+		"in tens":      func(held []*marshal.Message) bool { return len(held) >= 10 },
+		"in thousands": func(held []*marshal.Message) bool { return len(held) >= 1000 },
+		"at random":    func([]*marshal.Message) bool { return rand.IntN(20) == 0 },
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t")
@@ -52,7 +54,7 @@ func TestNothingInTheChannelIsLostDoubledOrOvertaken(t *testing.T) {
 				for range disturb {
 					p := int32(rand.IntN(partitions))
 					c.Pause("t", p)
-					runtime.Gosched() // the reader runs meanwhile, also on one thread
+					runtime.Gosched() // This lets the reader run meanwhile, even on one thread.
 					c.Resume("t", p)
 				}
 			})
@@ -71,7 +73,7 @@ func TestNothingInTheChannelIsLostDoubledOrOvertaken(t *testing.T) {
 					next[m.Partition]++
 					held = append(held, m)
 				case <-timeout:
-					require.Fail(t, "nothing came", "%v", next)
+					require.Fail(t, "timed out waiting for a message", "%v", next)
 				}
 				if commit(held) {
 					for _, m := range held {
@@ -91,8 +93,9 @@ func TestNothingInTheChannelIsLostDoubledOrOvertaken(t *testing.T) {
 	}
 }
 
-// Many goroutines may receive from the channel: while there is enough, none waits for what another does with its message.
-func TestEachGoroutineAtTheChannelHasAMessageInHand(t *testing.T) {
+// Many goroutines may receive from the channel. As long as there are enough messages, none waits for
+// another to commit.
+func TestConsumeChannelServesManyGoroutinesAtOnce(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 1000)
@@ -104,7 +107,7 @@ func TestEachGoroutineAtTheChannelHasAMessageInHand(t *testing.T) {
 				working.Go(func() {
 					m := <-c.ConsumeChannel()
 					all.Done()
-					all.Wait() // until the others have theirs
+					all.Wait() // until the other goroutines have a message too
 					assert.NoError(t, m.Commit())
 				})
 			}
@@ -113,8 +116,9 @@ func TestEachGoroutineAtTheChannelHasAMessageInHand(t *testing.T) {
 	})
 }
 
-// The pump that waits for a second message to offer is not an application that waits.
-func TestAnApplicationThatLeavesTheLastMessageIsToldOf(t *testing.T) {
+// The goroutine that fills the channel is waiting for another message to offer. That must not be
+// mistaken for an application that is waiting for a message.
+func TestUnreadLastMessageInChannelIsReportedAsStall(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 11)
@@ -122,20 +126,22 @@ func TestAnApplicationThatLeavesTheLastMessageIsToldOf(t *testing.T) {
 		for _, m := range receive(t, c.ConsumeChannel(), 0, 10) {
 			require.NoError(t, m.Commit())
 		}
-		eventually(t, "that is told", func() bool { // a slow commit above is a stall too
+		eventually(t, "Healthy to report the stall", func() bool { // a slow commit above is a stall too
 			err := c.Healthy()
 			return errors.Is(err, marshal.ErrStalled) && strings.Contains(err.Error(), "the application is not reading")
 		})
 	})
 }
 
-// However it is read, and although everything ends in the middle: no nil message, each with its own place, and the end of a channel is its close.
+// The topic has null and empty records, transaction markers and compacted offsets, and the consumer is
+// terminated partway through it. The channel yields no nil message, keeps each partition's order, and
+// is closed at the end.
 func TestRangingOverChannelYieldsMessagesUntilItCloses(t *testing.T) {
 	for name, release := range map[string]bool{"handed over": true, "kept": false} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t)
 			require.NoError(t, b.CreateTopic("t", 2, nil))
-			remove := b.OnBatch("t", 0, func(raw []byte) []byte { // the cleaner was there
+			remove := b.OnBatch("t", 0, func(raw []byte) []byte { // simulates log compaction
 				return testutil.Compact(raw, func(offset int64) bool { return offset%7 != 3 })
 			})
 			defer remove()
@@ -160,11 +166,11 @@ func TestRangingOverChannelYieldsMessagesUntilItCloses(t *testing.T) {
 					assert.Equal(t, "t", msg.Topic)
 					assert.GreaterOrEqual(t, msg.Offset, next[msg.Partition], "in order, and none twice")
 					if msg.Partition == 0 {
-						assert.NotEqualValues(t, 3, msg.Offset%7, "the cleaner has removed it")
+						assert.NotEqualValues(t, 3, msg.Offset%7, "compaction has removed this offset")
 					}
 					next[msg.Partition] = msg.Offset + 1
 					n[msg.Partition]++
-					_ = msg.Commit() // refused at the end
+					_ = msg.Commit() // Commits fail after Terminate.
 					if n[0]+n[1] == 60 {
 						got <- struct{}{}
 					}

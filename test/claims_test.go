@@ -14,14 +14,14 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// claimed waits for the next claim of a consumer.
-func claimed(t testing.TB, c *marshal.Consumer) *marshal.Claim {
+// nextClaim waits for the next claim of a consumer.
+func nextClaim(t testing.TB, c *marshal.Consumer) *marshal.Claim {
 	t.Helper()
 	for claim, err := range c.Claims(within(t, patience)) {
 		require.NoError(t, err)
 		return claim
 	}
-	require.Fail(t, "no claim came")
+	require.Fail(t, "timed out waiting for a claim")
 	return nil
 }
 
@@ -38,11 +38,11 @@ func take(t testing.TB, c *marshal.Claim, n int) (ms []*marshal.Message) {
 	return ms
 }
 
-// nothing checks that a claim hands out nothing for now.
-func nothing(t testing.TB, c *marshal.Claim) {
+// assertNoDelivery checks that a claim delivers no message within 50 ms.
+func assertNoDelivery(t testing.TB, c *marshal.Claim) {
 	t.Helper()
 	for m := range c.Messages(within(t, 50*time.Millisecond)) {
-		require.Fail(t, "handed out", "%d", m.Offset)
+		require.Fail(t, "unexpected message", "%d", m.Offset)
 	}
 }
 
@@ -80,8 +80,8 @@ func TestClaimsYieldsEachClaimOnceWithItsOwnMessages(t *testing.T) {
 			}
 		}
 		_, err := c.FetchMessage(within(t, 50*time.Millisecond))
-		assert.ErrorIs(t, err, context.DeadlineExceeded, "all of it is the claims'")
-		eventually(t, "all", func() bool {
+		assert.ErrorIs(t, err, context.DeadlineExceeded, "all messages must go to the claims, and none to FetchMessage")
+		eventually(t, "all messages to be committed", func() bool {
 			for id := range int32(4) {
 				if at, _ := c.Position("t", id); at < 100 {
 					return false
@@ -100,20 +100,20 @@ func TestClaimsYieldsEachClaimOnceWithItsOwnMessages(t *testing.T) {
 	})
 }
 
-func TestWhatWasNotYieldedIsReadAsEver(t *testing.T) {
+func TestPartitionsNotYieldedByClaimsAreDeliveredNormally(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
 		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
-		mine := claimed(t, c)
+		mine := nextClaim(t, c)
 		k := collect(t, c)
-		eventually(t, "the rest", func() bool { return k.count() == 30 })
+		eventually(t, "the other partitions' messages", func() bool { return k.count() == 30 })
 		assert.Empty(t, k.offsets("t", mine.Partition))
 		assert.EqualValues(t, 9, take(t, mine, 10)[9].Offset)
 	})
 }
 
-func TestDrainingAndContextFollowAHandOver(t *testing.T) {
+func TestClaimDrainingAndContextFollowAHandover(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -122,7 +122,7 @@ func TestDrainingAndContextFollowAHandOver(t *testing.T) {
 		claims := map[int32]*marshal.Claim{}
 		last := map[int32]*marshal.Message{}
 		for range 4 {
-			claim := claimed(t, c1)
+			claim := nextClaim(t, c1)
 			claims[claim.Partition] = claim
 			ms := take(t, claim, 4)
 			for _, m := range ms[:3] {
@@ -132,7 +132,7 @@ func TestDrainingAndContextFollowAHandOver(t *testing.T) {
 		}
 		k2 := collect(t, b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t"))
 		var moving []*marshal.Claim
-		eventually(t, "two that are to move", func() bool {
+		eventually(t, "two claims to start draining", func() bool {
 			moving = nil
 			for _, claim := range claims {
 				if testenv.IsClosed(claim.Draining()) {
@@ -141,37 +141,37 @@ func TestDrainingAndContextFollowAHandOver(t *testing.T) {
 			}
 			return len(moving) == 2
 		})
-		assert.Zero(t, k2.count(), "what is in flight is waited for")
+		assert.Zero(t, k2.count(), "the handover must wait for the messages in flight")
 		for _, claim := range moving {
 			require.NoError(t, claim.Context().Err())
-			nothing(t, claim)
+			assertNoDelivery(t, claim)
 			require.NoError(t, last[claim.Partition].Commit())
 			<-claim.Context().Done()
 			assert.ErrorIs(t, context.Cause(claim.Context()), marshal.ErrClaimLost)
 			for range claim.Messages(context.Background()) {
-				assert.Fail(t, "it has ended")
+				assert.Fail(t, "got a message after the claim ended")
 			}
-			eventually(t, "the rest at the other", func() bool { return len(k2.offsets("t", claim.Partition)) == 6 })
+			eventually(t, "the new owner to read the remaining messages", func() bool { return len(k2.offsets("t", claim.Partition)) == 6 })
 			assert.EqualValues(t, 4, k2.offsets("t", claim.Partition)[0])
 			delete(claims, claim.Partition)
 		}
 		for _, claim := range claims {
 			require.NoError(t, claim.Context().Err())
 			require.NoError(t, last[claim.Partition].Commit())
-			assert.EqualValues(t, 4, take(t, claim, 1)[0].Offset, "nobody else stops")
+			assert.EqualValues(t, 4, take(t, claim, 1)[0].Offset, "the claims that do not move must keep delivering")
 			require.NoError(t, claim.Release(within(t, patience), -1))
 		}
 	})
 }
 
-func TestADrainThatComesToNothingGoesOnWithANewDraining(t *testing.T) {
+func TestCancelledDrainResumesClaimWithNewDrainingChannel(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
 		c1 := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{DrainTimeout: time.Minute}, "t")
 		var claims []*marshal.Claim
 		for range 4 {
-			claim := claimed(t, c1)
+			claim := nextClaim(t, c1)
 			take(t, claim, 1)
 			claims = append(claims, claim)
 		}
@@ -179,7 +179,7 @@ func TestADrainThatComesToNothingGoesOnWithANewDraining(t *testing.T) {
 		c2 := b.consumer(m2, marshal.ConsumerOptions{}, "t")
 		var moving []*marshal.Claim
 		var old []<-chan struct{}
-		eventually(t, "two that are to move", func() bool {
+		eventually(t, "two claims to start draining", func() bool {
 			moving, old = nil, nil
 			for _, claim := range claims {
 				if d := claim.Draining(); testenv.IsClosed(d) {
@@ -190,8 +190,8 @@ func TestADrainThatComesToNothingGoesOnWithANewDraining(t *testing.T) {
 		})
 		assert.True(t, c2.Terminate(true))
 		for i, claim := range moving {
-			eventually(t, "it goes on", func() bool { return !testenv.IsClosed(claim.Draining()) })
-			assert.True(t, testenv.IsClosed(old[i]), "the old one says what it said")
+			eventually(t, "the claim to resume", func() bool { return !testenv.IsClosed(claim.Draining()) })
+			assert.True(t, testenv.IsClosed(old[i]), "the old Draining channel must stay closed")
 			require.NoError(t, claim.Context().Err())
 			assert.EqualValues(t, 1, take(t, claim, 1)[0].Offset)
 		}
@@ -207,33 +207,33 @@ func TestReleaseOfAConsumersClaimGoesToAnotherMember(t *testing.T) {
 		m1, m2 := b.marshaler("a"), b.marshaler("b")
 		c1 := b.consumer(m1, marshal.ConsumerOptions{DrainTimeout: time.Minute}, "t")
 		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "t"))
-		eventually(t, "two each", func() bool { return holds(m1) == 2 && holds(m2) == 2 })
-		b.ProduceNumbered("t", 4, 0, 10) // not before: the one who comes first holds all for a moment, and would read it
-		claim := claimed(t, c1)
+		eventually(t, "each member to own two partitions", func() bool { return holds(m1) == 2 && holds(m2) == 2 })
+		b.ProduceNumbered("t", 4, 0, 10) // Not earlier: the first member briefly owns every partition, and would read these.
+		claim := nextClaim(t, c1)
 		ms := take(t, claim, 8) // all in flight
 		released := time.Now()
 		require.NoError(t, claim.Release(within(t, patience), 5))
-		eventually(t, "the rest at the other", func() bool { return len(k2.offsets("t", claim.Partition)) == 5 })
+		eventually(t, "the new owner to read the remaining messages", func() bool { return len(k2.offsets("t", claim.Partition)) == 5 })
 		assert.EqualValues(t, 5, k2.offsets("t", claim.Partition)[0])
 		assert.ErrorIs(t, ms[6].Commit(), marshal.ErrClaimLost)
-		assert.ErrorIs(t, claim.Release(within(t, patience), 6), marshal.ErrClaimLost, "it is over")
+		assert.ErrorIs(t, claim.Release(within(t, patience), 6), marshal.ErrClaimLost, "the claim has already ended")
 		assert.ErrorIs(t, claim.Progress(within(t, patience), 6), marshal.ErrClaimLost)
 		assert.True(t, testenv.IsClosed(claim.Draining()))
 		if holds(m1) != 1 {
-			assert.GreaterOrEqual(t, time.Since(released), 900*time.Millisecond, "it does not come back within a second")
+			assert.GreaterOrEqual(t, time.Since(released), 900*time.Millisecond, "the partition must not return within a second")
 		}
 	})
 }
 
-func TestReleaseOfAClaimThatNobodyElseWantsComesBackLater(t *testing.T) {
+func TestReleasedClaimReturnsLaterToTheOnlyMember(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)
 		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
-		claim := claimed(t, c)
+		claim := nextClaim(t, c)
 		released := time.Now()
 		require.NoError(t, claim.Release(within(t, patience), 3))
-		again := claimed(t, c)
+		again := nextClaim(t, c)
 		assert.GreaterOrEqual(t, time.Since(released), 900*time.Millisecond)
 		assert.EqualValues(t, 3, again.Start)
 		assert.EqualValues(t, 3, take(t, again, 1)[0].Offset)
@@ -242,30 +242,30 @@ func TestReleaseOfAClaimThatNobodyElseWantsComesBackLater(t *testing.T) {
 	})
 }
 
-func TestProgressMovesThePositionAndWaitsUntilItIsDurable(t *testing.T) {
+func TestClaimProgressCommitsAndWaitsUntilDurable(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 100)
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: time.Minute}, "t")
-		claim := claimed(t, c)
+		claim := nextClaim(t, c)
 		ms := take(t, claim, 10)
 		ctx := within(t, patience)
 		require.NoError(t, claim.Progress(ctx, 7))
-		assert.EqualValues(t, 7, m.GetPartitionClaim("t", 0).LastOffset, "it is in the log")
+		assert.EqualValues(t, 7, m.GetPartitionClaim("t", 0).LastOffset, "the offset must be in the coordination topic")
 		require.NoError(t, ms[8].Commit())
 		require.NoError(t, claim.Progress(ctx, 7))
 		require.NoError(t, claim.Progress(ctx, 8))
-		assert.EqualValues(t, 9, m.GetPartitionClaim("t", 0).LastOffset, "8 was finished before")
+		assert.EqualValues(t, 9, m.GetPartitionClaim("t", 0).LastOffset, "offset 8 was already committed")
 		assert.ErrorContains(t, claim.Progress(ctx, 6), "cannot go back")
 		require.NoError(t, claim.Progress(ctx, 40))
-		assert.EqualValues(t, 40, take(t, claim, 1)[0].Offset, "over what was fetched and in hand")
+		assert.EqualValues(t, 40, take(t, claim, 1)[0].Offset, "Progress must skip messages that were fetched or in flight")
 		require.NoError(t, claim.Progress(ctx, 99))
 		assert.EqualValues(t, 99, take(t, claim, 1)[0].Offset)
 		require.NoError(t, claim.Progress(ctx, 100))
 		b.ProduceNumbered("t", 1, 100, 1)
 		assert.EqualValues(t, 100, take(t, claim, 1)[0].Offset)
-		held := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Freeze}) // or it may be durable before ctx is looked at
+		held := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Freeze}) // Otherwise the offset may be durable before Progress checks its context.
 		done, cancel := context.WithCancel(context.Background())
 		cancel()
 		assert.ErrorIs(t, claim.Progress(done, 101), context.Canceled)
@@ -274,14 +274,14 @@ func TestProgressMovesThePositionAndWaitsUntilItIsDurable(t *testing.T) {
 	})
 }
 
-func TestProgressDuringAHandOverIsDurable(t *testing.T) {
+func TestClaimProgressDuringAHandoverIsDurable(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
 		c1 := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{DrainTimeout: time.Minute}, "t")
 		claims := map[int32]*marshal.Claim{}
 		for range 4 {
-			claim := claimed(t, c1)
+			claim := nextClaim(t, c1)
 			claims[claim.Partition] = claim
 			take(t, claim, 4)
 		}
@@ -289,7 +289,7 @@ func TestProgressDuringAHandOverIsDurable(t *testing.T) {
 		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "t"))
 		for range 2 {
 			var moving *marshal.Claim
-			eventually(t, "a claim that drains", func() bool {
+			eventually(t, "a claim to start draining", func() bool {
 				for _, claim := range claims {
 					if testenv.IsClosed(claim.Draining()) {
 						moving = claim
@@ -297,8 +297,8 @@ func TestProgressDuringAHandOverIsDurable(t *testing.T) {
 				}
 				return moving != nil
 			})
-			require.NoError(t, moving.Progress(within(t, patience), 4), "the hand-over itself confirms it")
-			eventually(t, "the rest at the other", func() bool { return len(k2.offsets("t", moving.Partition)) == 6 })
+			require.NoError(t, moving.Progress(within(t, patience), 4), "the handover itself must confirm the offset")
+			eventually(t, "the new owner to read the remaining messages", func() bool { return len(k2.offsets("t", moving.Partition)) == 6 })
 			delete(claims, moving.Partition)
 		}
 		for _, claim := range claims {
@@ -307,13 +307,13 @@ func TestProgressDuringAHandOverIsDurable(t *testing.T) {
 	})
 }
 
-func TestTerminateWithoutReleaseEndsGivenClaims(t *testing.T) {
+func TestTerminateWithoutReleaseEndsYieldedClaims(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
-		claim := claimed(t, c)
+		claim := nextClaim(t, c)
 		ms := take(t, claim, 4)
 		require.NoError(t, ms[0].Commit())
 		require.True(t, c.Terminate(false))
@@ -322,23 +322,23 @@ func TestTerminateWithoutReleaseEndsGivenClaims(t *testing.T) {
 		assert.ErrorIs(t, claim.Progress(within(t, patience), 3), marshal.ErrTerminated)
 		assert.ErrorIs(t, claim.Release(within(t, patience), 3), marshal.ErrTerminated)
 		for range claim.Messages(context.Background()) {
-			assert.Fail(t, "it has ended")
+			assert.Fail(t, "got a message after the claim ended")
 		}
 		assert.EqualValues(t, 1, m.GetPartitionClaim("t", 0).LastOffset)
 	})
 }
 
-func TestAClaimThatBeginsAnewIsYieldedAgain(t *testing.T) {
+func TestClaimsYieldsANewClaimAfterSeekOrTopicRecreation(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)
 		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
-		first := claimed(t, c)
+		first := nextClaim(t, c)
 		for _, m := range take(t, first, 8) {
 			require.NoError(t, m.Commit())
 		}
 		require.NoError(t, c.Seek(within(t, patience), "t", 0, 3))
-		second := claimed(t, c)
+		second := nextClaim(t, c)
 		assert.ErrorIs(t, context.Cause(first.Context()), marshal.ErrClaimLost)
 		assert.EqualValues(t, 3, second.Start)
 		assert.Greater(t, second.Token(), first.Token())
@@ -346,7 +346,7 @@ func TestAClaimThatBeginsAnewIsYieldedAgain(t *testing.T) {
 
 		require.NoError(t, b.RecreateTopic("t", 1, nil))
 		b.ProduceNumbered("t", 1, 0, 2)
-		third := claimed(t, c)
+		third := nextClaim(t, c)
 		assert.ErrorIs(t, context.Cause(second.Context()), marshal.ErrClaimLost)
 		assert.Zero(t, third.Start)
 		for i, m := range take(t, third, 2) {
@@ -358,13 +358,13 @@ func TestAClaimThatBeginsAnewIsYieldedAgain(t *testing.T) {
 	})
 }
 
-func TestAClaimOfAWholeTopicHasTheMessagesOfAllItsPartitions(t *testing.T) {
+func TestWholeTopicClaimDeliversAllItsPartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t")
-		claim := claimed(t, c)
+		claim := nextClaim(t, c)
 		assert.EqualValues(t, -1, claim.Partition)
 		assert.EqualValues(t, -1, claim.Start)
 		for _, m := range take(t, claim, 40) {
@@ -382,15 +382,15 @@ func TestAClaimOfAWholeTopicHasTheMessagesOfAllItsPartitions(t *testing.T) {
 	})
 }
 
-func TestAPauseHoldsForAClaimThatWasYielded(t *testing.T) {
+func TestPauseAppliesToAYieldedClaim(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)
 		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
-		claim := claimed(t, c)
+		claim := nextClaim(t, c)
 		require.NoError(t, take(t, claim, 1)[0].Commit())
 		c.Pause("t")
-		nothing(t, claim)
+		assertNoDelivery(t, claim)
 		c.Resume("t")
 		require.NoError(t, take(t, claim, 1)[0].Commit())
 	})

@@ -32,6 +32,7 @@ func newPacedWorker(t *testing.T, o marshal.ConsumerOptions) pacedWorker {
 // settle waits until the partition has started.
 func (pacedWorker) settle() { time.Sleep(2 * time.Second) }
 
+// recorded returns the partition's committed offset in the coordination topic.
 func (w pacedWorker) recorded() int64 { return positionOf(keyOf(w.m, "t", 0), 0) }
 
 // heartbeats produces two messages a second for d, and returns how many heartbeats were written meanwhile.
@@ -172,7 +173,7 @@ func TestALongCommitIntervalDelaysNoTransaction(t *testing.T) {
 		emit := func(_ context.Context, m *marshal.Message) error { return m.Emit(marshal.Output{Topic: "out"}) }
 		go func() { _ = w.c.Run(t.Context(), emit, marshal.RunOptions{}) }()
 		w.settle()
-		assert.InDelta(t, 20, w.heartbeats(10*time.Second), 1, "one for each transaction")
+		assert.InDelta(t, 20, w.heartbeats(10*time.Second), 1, "want one heartbeat for each transaction")
 		next, _ := w.c.Position("t", 0)
 		assert.EqualValues(t, 21, next)
 		time.Sleep(slowHeartbeat + time.Second)

@@ -18,19 +18,20 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// Offsets: positions go on from owner to owner, and never back.
+// These tests check that committed offsets pass from owner to owner and never move back.
 
-// A position outlives the claims of its partition: one that comes to nothing leaves it as it is, whoever has read the log, from wherever.
+// A committed offset outlives the claims on its partition. A claim that ends without progress leaves it
+// unchanged, both for a running member and for one that replays the coordination topic later.
 func TestUnusedClaimKeepsTheCommittedOffset(t *testing.T) {
 	for name, end := range map[string]func(f *testenv.FakeMember, k lease.Key, epoch int64){
-		"declared dead": func(*testenv.FakeMember, lease.Key, int64) {},
-		"gone": func(f *testenv.FakeMember, _ lease.Key, _ int64) {
+		"evicted": func(*testenv.FakeMember, lease.Key, int64) {},
+		"left": func(f *testenv.FakeMember, _ lease.Key, _ int64) {
 			f.Write(lease.Record{Kind: lease.KindLeave})
 		},
-		"gone, without a word of its offset": func(f *testenv.FakeMember, k lease.Key, epoch int64) {
+		"left without stating an offset": func(f *testenv.FakeMember, k lease.Key, epoch int64) {
 			f.Write(lease.Record{Kind: lease.KindLeave, Release: lease.Release{Keys: []lease.ReleasedKey{{Key: k, Epoch: epoch}}}})
 		},
-		"gone, at an offset below": func(f *testenv.FakeMember, k lease.Key, epoch int64) {
+		"left at a lower offset": func(f *testenv.FakeMember, k lease.Key, epoch int64) {
 			f.ReleaseAt(k, epoch, 0)
 			f.Write(lease.Record{Kind: lease.KindLeave})
 		},
@@ -55,7 +56,7 @@ func TestUnusedClaimKeepsTheCommittedOffset(t *testing.T) {
 				end(x, k, x.Claim(k))
 				evictions.Remove()
 				eventually(t, "a free partition", func() bool { key := keyOf(watcher, "t", 0); return key.Instance == "" && key.Client == "b" })
-				p := b.marshaler("p") // it replays the log
+				p := b.marshaler("p") // This member replays the coordination topic.
 				for _, m := range []*marshal.Marshaler{watcher, p} {
 					assert.EqualValues(t, 500, keyOf(m, "t", 0).Next)
 				}
@@ -71,8 +72,9 @@ func TestUnusedClaimKeepsTheCommittedOffset(t *testing.T) {
 	}
 }
 
-// positions gives the positions of each partition in the order in which the log has them: of heartbeats, releases and ends.
-func (b *testEnv) positions() map[int32][]int64 {
+// recordedOffsets returns each partition's offsets in the order in which the coordination topic has
+// them, from Heartbeat, Release and Leave records.
+func (b *testEnv) recordedOffsets() map[int32][]int64 {
 	b.t.Helper()
 	all := map[int32][]int64{}
 	for _, v := range b.Records() {
@@ -95,9 +97,10 @@ func (b *testEnv) positions() map[int32][]int64 {
 	return all
 }
 
-// One of two partitions goes to a member that comes, and back to the one that stays, ten times: each goes on exactly where the other has
-// stopped, and what is written in both places never goes down. (Kafka's own offsets are not fenced, so a commit that was on its way while
-// the partition moved may come late, which is allowed once.)
+// One of two partitions moves to a joining member and back, ten times. Each owner resumes exactly where
+// the other stopped, and the offsets in the coordination topic and in Kafka never decrease. Kafka's
+// offsets are not fenced, so a commit that was in flight during a handover may arrive late. The test
+// allows that once.
 func TestRepeatedHandoversNeverLowerTheCommittedOffset(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
@@ -106,30 +109,30 @@ func TestRepeatedHandoversNeverLowerTheCommittedOffset(t *testing.T) {
 		o := marshal.ConsumerOptions{CommitInterval: 10 * time.Millisecond}
 		p := b.marshaler("p")
 		kp := collect(t, b.consumer(p, o, "t"))
-		eventually(t, "both", func() bool { return holds(p) == 2 })
+		eventually(t, "the first member to own both partitions", func() bool { return holds(p) == 2 })
 		written, others := 0, 0
 		for range 10 {
 			q := b.marshaler("q")
 			kq := collect(t, b.consumer(q, o, "t"))
-			eventually(t, "one each", func() bool { return holds(p) == 1 && holds(q) == 1 })
+			eventually(t, "each member to own one partition", func() bool { return holds(p) == 1 && holds(q) == 1 })
 			b.ProduceNumbered("t", 2, written, 100)
 			written += 100
 			eventually(t, "all messages", func() bool { return kp.count()+others+kq.count() == 2*written })
 			q.Terminate()
 			others += kq.count()
-			eventually(t, "both at the first", func() bool { return holds(p) == 2 })
+			eventually(t, "both partitions to return to the first member", func() bool { return holds(p) == 2 })
 			b.ProduceNumbered("t", 2, written, 100)
 			written += 100
 			eventually(t, "all messages", func() bool { return kp.count()+others == 2*written })
 		}
 		assert.Equal(t, 1000, others)
 		for id := range int32(2) {
-			assert.True(t, slices.IsSorted(kp.offsets("t", id)), "of %d at the first: %v", id, kp.offsets("t", id))
+			assert.True(t, slices.IsSorted(kp.offsets("t", id)), "offsets of partition %d at the first member: %v", id, kp.offsets("t", id))
 		}
 		p.Terminate()
 		require.EqualValues(t, 2*written, b.CommittedSum("t", 2))
-		for id, offsets := range b.positions() {
-			assert.True(t, slices.IsSorted(offsets), "of %d in the log: %v", id, offsets)
+		for id, offsets := range b.recordedOffsets() {
+			assert.True(t, slices.IsSorted(offsets), "offsets of partition %d in the coordination topic: %v", id, offsets)
 		}
 		late := 0
 		for _, offsets := range stored() {
@@ -139,11 +142,12 @@ func TestRepeatedHandoversNeverLowerTheCommittedOffset(t *testing.T) {
 				}
 			}
 		}
-		assert.LessOrEqual(t, late, 1, "of 20 hand-overs")
+		assert.LessOrEqual(t, late, 1, "late commits in 20 handovers")
 	})
 }
 
-// The same where the first does not give it away, but is cut off: what it knew is void when it comes back.
+// The first owner does not hand the partition over, but is cut off from Kafka. When it regains the
+// partition, it must not use the offset that it remembers.
 func TestRegainedPartitionResumesWhereTheOtherOwnerStopped(t *testing.T) {
 	for _, way := range []testutil.Effect{testutil.Freeze, testutil.Cut} {
 		simulateSubtest(t, way.String(), func(t *testing.T) {
@@ -159,12 +163,12 @@ func TestRegainedPartitionResumesWhereTheOtherOwnerStopped(t *testing.T) {
 			q := b.marshaler("q", unhurried)
 			kq := collect(t, b.consumer(q, o, "t"))
 			b.ProduceNumbered("t", 1, 100, 100)
-			eventually(t, "what is new at the other", func() bool { return kq.count() == 100 })
+			eventually(t, "the second member to read the new messages", func() bool { return kq.count() == 100 })
 			b.Faults().Clear()
-			eventually(t, "a new life", func() bool { return alive(q) == 2 })
+			eventually(t, "the first member to rejoin", func() bool { return alive(q) == 2 })
 			q.Terminate()
 			b.ProduceNumbered("t", 1, 200, 100)
-			eventually(t, "what is new at the first", func() bool { return kp.count() == 200 })
+			eventually(t, "the first member to read the new messages", func() bool { return kp.count() == 200 })
 			assert.Equal(t, append(upTo(100), upTo(300)[200:]...), kp.offsets("t", 0))
 			assert.Equal(t, upTo(200)[100:], kq.offsets("t", 0))
 			b.WaitCommitted("t", 0, 300)
@@ -172,7 +176,8 @@ func TestRegainedPartitionResumesWhereTheOtherOwnerStopped(t *testing.T) {
 	}
 }
 
-// The position moves over finished messages without a gap, so a crash repeats what lies behind one that is not finished, and loses none.
+// The committed offset advances only over consecutive finished messages. A crash therefore redelivers
+// an unfinished message and all that follow it, and loses none.
 func TestOutOfOrderCommitsNeverPassAnUnfinishedMessage(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
@@ -197,7 +202,7 @@ func TestOutOfOrderCommitsNeverPassAnUnfinishedMessage(t *testing.T) {
 			}
 			require.NoError(t, c.Flush(ctx))
 			if but >= 0 {
-				assert.ErrorIs(t, c.CommitMessages(ctx, last), marshal.ErrCommitPending, "remembered, and not durable")
+				assert.ErrorIs(t, c.CommitMessages(ctx, last), marshal.ErrCommitPending, "the commit is remembered, but not yet durable")
 			}
 			b.crash(m)
 			return m, got
@@ -212,12 +217,12 @@ func TestOutOfOrderCommitsNeverPassAnUnfinishedMessage(t *testing.T) {
 		assert.EqualValues(t, 10, msg.Offset)
 		require.NoError(t, msg.Commit())
 		b.Faults().Clear()
-		eventually(t, "told to who was cut off, when it can read", func() bool { return errors.Is(first[2].Commit(), marshal.ErrClaimLost) })
+		eventually(t, "the crashed member to get ErrClaimLost once it can read again", func() bool { return errors.Is(first[2].Commit(), marshal.ErrClaimLost) })
 	})
 }
 
-// Commits by many, flushes by others, and an end by two, at a heartbeat of 50 ms: what is written in both places never goes down, and no
-// Commit waits for any of it.
+// Eight goroutines commit, four flush and two terminate the consumer, with a heartbeat every 50 ms. The
+// offsets in the coordination topic and in Kafka never decrease, and Commit never waits for a request.
 func TestConcurrentCommitsAndFlushesNeverLowerTheOffset(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
@@ -272,10 +277,10 @@ func TestConcurrentCommitsAndFlushesNeverLowerTheOffset(t *testing.T) {
 		}
 		ends.Wait()
 		assert.Equal(t, int64(4000), b.CommittedSum("t", 4))
-		for where, all := range map[string]map[int32][]int64{"Kafka": stored(), "the log": b.positions()} {
+		for where, all := range map[string]map[int32][]int64{"Kafka": stored(), "the coordination topic": b.recordedOffsets()} {
 			assert.Len(t, all, 4)
 			for id, offsets := range all {
-				assert.True(t, slices.IsSorted(offsets), "of %d in %s: %v", id, where, offsets)
+				assert.True(t, slices.IsSorted(offsets), "offsets of partition %d in %s: %v", id, where, offsets)
 			}
 		}
 	})

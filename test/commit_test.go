@@ -15,14 +15,15 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// Flush and CommitMessages wait for the positions as they were read back, so they do not give nil for what is only on its way. After a crash
-// the next begins where the last nil said.
-func TestFlushSucceedsOnlyOnceTheOffsetIsInTheLog(t *testing.T) {
+// Flush and CommitMessages wait until the offsets have been read back from the coordination topic, so
+// they do not succeed while a write is still in flight. After a crash, the next owner starts at the
+// offset of the last successful call.
+func TestFlushSucceedsOnlyOnceTheOffsetIsDurable(t *testing.T) {
 	for name, f := range map[string]testutil.Fault{
 		"the write vanishes":          {Keys: testutil.Writes, Do: testutil.Drop},
 		"the write is refused":        {Keys: testutil.Writes, Do: testutil.Cut},
 		"nothing is read":             {Keys: testutil.Reads, Do: testutil.Cut},
-		"its answer is lost":          {Keys: []kmsg.Key{kmsg.Produce, kmsg.Fetch}, Do: testutil.LoseAnswers},
+		"the response is lost":        {Keys: []kmsg.Key{kmsg.Produce, kmsg.Fetch}, Do: testutil.LoseAnswers},
 		"only Kafka's offset is late": {Keys: []kmsg.Key{kmsg.OffsetCommit}, Do: testutil.Drop},
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
@@ -42,7 +43,7 @@ func TestFlushSucceedsOnlyOnceTheOffsetIsInTheLog(t *testing.T) {
 			for _, msg := range got[:10] {
 				require.NoError(t, msg.Commit())
 			}
-			require.NoError(t, active.Wait(within(t, patience), 1), "an internal tick has tried")
+			require.NoError(t, active.Wait(within(t, patience), 1), "a background commit must have hit the fault")
 			if slices.Equal(f.Keys, []kmsg.Key{kmsg.OffsetCommit}) {
 				eventually(t, "the offset in the coordination topic", func() bool { return keyOf(m, "t", 0).Next == 10 })
 			}
@@ -51,24 +52,25 @@ func TestFlushSucceedsOnlyOnceTheOffsetIsInTheLog(t *testing.T) {
 			want := "offsets are not confirmed in the coordination topic"
 			if slices.Equal(f.Keys, []kmsg.Key{kmsg.OffsetCommit}) {
 				want = "offsets are not committed to Kafka"
-				assert.NoError(t, c.CommitMessages(within(t, patience), got[9]), "that does not wait for Kafka's offset")
+				assert.NoError(t, c.CommitMessages(within(t, patience), got[9]), "CommitMessages does not wait for Kafka's offset")
 			} else {
 				assert.ErrorIs(t, c.CommitMessages(within(t, 100*time.Millisecond), got[9]), context.DeadlineExceeded)
 			}
 			require.ErrorContains(t, err, want)
 			active.Remove()
-			require.NoError(t, c.Flush(within(t, patience)), "it is asked for again")
+			require.NoError(t, c.Flush(within(t, patience)), "the write must be retried")
 			require.EqualValues(t, 10, keyOf(m, "t", 0).Next)
 			require.EqualValues(t, 10, b.CommittedSum("t", 1))
 			b.crash(m)
 			reader := b.marshaler("b")
-			assert.EqualValues(t, 10, keyOf(reader, "t", 0).Next, "as whoever comes next will find it")
+			assert.EqualValues(t, 10, keyOf(reader, "t", 0).Next, "the next member must see the flushed offset")
 			b.Faults().Clear()
 		})
 	}
 }
 
-// The same where the process is gone in the middle: what its Flush has not confirmed may be lost, and comes again.
+// The owner crashes after a Flush has failed. A commit that no Flush confirmed may be lost, and its
+// message is redelivered.
 func TestSuccessorOfKilledOwnerStartsAtLastFlushedOffset(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
@@ -95,9 +97,9 @@ func TestSuccessorOfKilledOwnerStartsAtLastFlushedOffset(t *testing.T) {
 	})
 }
 
-// twoInFlight returns a consumer that has delivered offsets 0 to 9 of t/0 and t/1, and those
+// twoPartitionsInFlight returns a consumer that has delivered offsets 0 to 9 of t/0 and t/1, and those
 // messages by partition.
-func twoInFlight(t *testing.T) (*testEnv, *marshal.Consumer, [2][]*marshal.Message) {
+func twoPartitionsInFlight(t *testing.T) (*testEnv, *marshal.Consumer, [2][]*marshal.Message) {
 	b := newEnv(t, "t")
 	b.ProduceNumbered("t", 2, 0, 10)
 	c := b.consumer(b.marshaler("a", marshal.WithLease(marshal.LeaseTTL, 0)), marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "t")
@@ -108,7 +110,7 @@ func twoInFlight(t *testing.T) (*testEnv, *marshal.Consumer, [2][]*marshal.Messa
 	return b, c, ms
 }
 
-func twoPositions(c *marshal.Consumer) (at [2]int64) {
+func committedOffsetsOfBoth(c *marshal.Consumer) (at [2]int64) {
 	at[0], _ = c.Position("t", 0)
 	at[1], _ = c.Position("t", 1)
 	return at
@@ -125,47 +127,47 @@ func commitAsBatch(ms ...*marshal.Message) error {
 func TestCommitFinishesExactlyItsMessages(t *testing.T) {
 	for _, call := range []string{"Batch.Commit", "CommitMessages"} {
 		simulateSubtest(t, call, func(t *testing.T) {
-			_, c, ms := twoInFlight(t)
+			_, c, ms := twoPartitionsInFlight(t)
 			commit := commitAsBatch
 			if call == "CommitMessages" {
 				commit = func(ms ...*marshal.Message) error { return c.CommitMessages(within(t, patience), ms...) }
 			}
 			foreign := &marshal.Message{ConsumerMessage: ms[0][1].ConsumerMessage}
 			assert.ErrorIs(t, commit(ms[0][0], foreign, ms[1][0]), marshal.ErrNotHandedOut)
-			assert.Equal(t, [2]int64{0, 0}, twoPositions(c), "a refused call changes nothing")
+			assert.Equal(t, [2]int64{0, 0}, committedOffsetsOfBoth(c), "a refused call changes nothing")
 
 			assert.NoError(t, commit(append([]*marshal.Message{ms[0][0]}, ms[1]...)...))
-			assert.Equal(t, [2]int64{1, 10}, twoPositions(c), "two partitions in one call")
+			assert.Equal(t, [2]int64{1, 10}, committedOffsetsOfBoth(c), "two partitions in one call")
 
 			changed := ms[0][1]
 			changed.Topic, changed.Partition, changed.Offset = "other", 1, 2
 			assert.NoError(t, commit(changed.Clone()))
-			assert.Equal(t, [2]int64{2, 10}, twoPositions(c), "exported fields do not matter")
+			assert.Equal(t, [2]int64{2, 10}, committedOffsetsOfBoth(c), "exported fields do not matter")
 
 			ms[0][2].Offset++
 			assert.NoError(t, ms[0][2].Commit())
-			assert.Equal(t, [2]int64{3, 10}, twoPositions(c))
+			assert.Equal(t, [2]int64{3, 10}, committedOffsetsOfBoth(c))
 		})
 	}
 }
 
 func TestCommitWithALostClaimAmongLiveOnes(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		_, c, ms := twoInFlight(t)
+		_, c, ms := twoPartitionsInFlight(t)
 		ctx := within(t, patience)
 		require.NoError(t, c.Seek(ctx, "t", 1, 0))
 		<-ms[1][0].Context().Done()
 		hold(t, c, 10)
 		assert.ErrorIs(t, commitAsBatch(ms[0][0], ms[1][0]), marshal.ErrClaimLost)
-		assert.Equal(t, [2]int64{0, 0}, twoPositions(c), "a Batch is refused as a whole")
+		assert.Equal(t, [2]int64{0, 0}, committedOffsetsOfBoth(c), "a Batch is refused as a whole")
 		assert.ErrorIs(t, c.CommitMessages(ctx, ms[1][0], ms[0][0]), marshal.ErrClaimLost)
-		assert.Equal(t, [2]int64{1, 0}, twoPositions(c), "a handover of t/1 must not stall t/0")
+		assert.Equal(t, [2]int64{1, 0}, committedOffsetsOfBoth(c), "a handover of t/1 must not stall t/0")
 	})
 }
 
-func TestCommitOfMixedBatchesInOppositeOrders(t *testing.T) {
+func TestConcurrentBatchCommitsInOppositeOrdersDoNotDeadlock(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		_, c, ms := twoInFlight(t)
+		_, c, ms := twoPartitionsInFlight(t)
 		var wg sync.WaitGroup
 		for first := range 2 {
 			wg.Go(func() {
@@ -175,6 +177,6 @@ func TestCommitOfMixedBatchesInOppositeOrders(t *testing.T) {
 			})
 		}
 		wg.Wait()
-		assert.Equal(t, [2]int64{10, 10}, twoPositions(c))
+		assert.Equal(t, [2]int64{10, 10}, committedOffsetsOfBoth(c))
 	})
 }

@@ -27,12 +27,13 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// Brokers: those that are not there at the start, that throttle, and that do not let us in any more.
+// These tests cover brokers that are unreachable at the start, that throttle, or that stop accepting
+// the client's credentials.
 
 // badNet adds two hosts to a network: "lost" does not resolve, and SYNs to "hole" vanish.
 type badNet struct {
 	rest    *memnet.Network
-	aliases map[string]string // addresses that lead to others
+	aliases map[string]string // maps a dialed address to the one that is connected to instead
 }
 
 // onBadNet returns the option with which a client dials through a badNet.
@@ -58,7 +59,9 @@ func (n badNet) DialContext(ctx context.Context, network, addr string) (net.Conn
 	return n.rest.DialContext(ctx, network, addr)
 }
 
-// badAddrs are addresses where no broker is, by what is there.
+// badAddrs returns addresses that have no broker, keyed by what a client finds there. For example,
+// "nobody" refuses connections, "a name without host" does not resolve, "silence" accepts connections
+// but never responds, and "a TLS server's end" responds with a TLS alert.
 func badAddrs(t *testing.T) map[string]string {
 	serve := func(each func(net.Conn)) string {
 		l, err := memnet.Of(t).Listen("tcp", "127.0.0.1:0")
@@ -94,8 +97,8 @@ func badAddrs(t *testing.T) map[string]string {
 	}
 }
 
-func TestOneReachableBrokerSufficesAndNoneIsAnErrorNamingTheAddresses(t *testing.T) {
-	simulateSubtest(t, "a bad one and a broker", func(t *testing.T) {
+func TestDialNeedsOneReachableBrokerOrNamesTheAddresses(t *testing.T) {
+	simulateSubtest(t, "a bad address and a broker", func(t *testing.T) {
 		b := newEnv(t)
 		for name, addr := range badAddrs(t) {
 			began := time.Now()
@@ -105,7 +108,7 @@ func TestOneReachableBrokerSufficesAndNoneIsAnErrorNamingTheAddresses(t *testing
 			m.Terminate()
 		}
 	})
-	simulateSubtest(t, "none", func(t *testing.T) {
+	simulateSubtest(t, "no broker", func(t *testing.T) {
 		for name, addr := range badAddrs(t) {
 			began := time.Now()
 			_, err := marshal.DialContext(within(t, 2500*time.Millisecond), "a", []string{addr}, onBadNet(t), marshal.WithLogger(testutil.Logger(t)))
@@ -114,7 +117,7 @@ func TestOneReachableBrokerSufficesAndNoneIsAnErrorNamingTheAddresses(t *testing
 			assert.Less(t, time.Since(began), 5*time.Second, name)
 		}
 	})
-	simulateSubtest(t, "a broker that comes later", func(t *testing.T) {
+	simulateSubtest(t, "a broker that starts later", func(t *testing.T) {
 		b := newEnv(t)
 		addr := b.Addrs()[0]
 		memnet.Of(t).Redirect(addr, testenv.RefusingAddr(t))
@@ -126,11 +129,11 @@ func TestOneReachableBrokerSufficesAndNoneIsAnErrorNamingTheAddresses(t *testing
 				c.Terminate()
 			}
 		})
-		eventually(t, "whoever reads the log knows what it waits for", func() bool { return seen.Has("warning", "cannot connect to any of ["+addr+"] yet") })
+		eventually(t, "a warning that names the unreachable broker", func() bool { return seen.Has("warning", "cannot connect to any of ["+addr+"] yet") })
 		memnet.Of(t).Redirect(addr, addr)
 		wg.Wait()
 	})
-	simulateSubtest(t, "a broker that tells of an address where nobody is", func(t *testing.T) {
+	simulateSubtest(t, "a broker that advertises an unreachable address", func(t *testing.T) {
 		liar := newEnv(t)
 		liar.Kfake().ControlKey(int16(kmsg.Metadata), func(req kmsg.Request) (kmsg.Response, error, bool) {
 			liar.Kfake().KeepControl()
@@ -152,7 +155,7 @@ func TestOneReachableBrokerSufficesAndNoneIsAnErrorNamingTheAddresses(t *testing
 	})
 }
 
-// Real sockets add resets and the system's own errors to what the bad addresses do.
+// On real sockets, the bad addresses also cause connection resets and the operating system's own errors.
 func TestDialOnSocketsNamesEveryBadAddressAndFindsTheBrokerAmongThem(t *testing.T) {
 	t.Parallel()
 	bad := slices.Collect(maps.Values(badAddrs(t)))
@@ -165,7 +168,9 @@ func TestDialOnSocketsNamesEveryBadAddressAndFindsTheBrokerAmongThem(t *testing.
 	cluster.Terminate()
 }
 
-// throttled answers the next n requests of a kind that f takes with a throttle time and nothing else; -1: all of them.
+// throttled makes the broker send an empty response with a throttle time to the next n requests of a
+// kind for which f returns true, or to all of them if n is -1. It returns a counter of how many are
+// left.
 func (b *testEnv) throttled(key kmsg.Key, n int64, millis int32, f func(kmsg.Request) bool) *atomic.Int64 {
 	left := new(atomic.Int64)
 	left.Store(n)
@@ -182,7 +187,7 @@ func (b *testEnv) throttled(key kmsg.Key, n int64, millis int32, f func(kmsg.Req
 	return left
 }
 
-// fetches tells requests for the data of a topic from others.
+// fetchesOf returns a function that reports whether a Fetch request includes the topic.
 func (b *testEnv) fetchesOf(topic string) func(kmsg.Request) bool {
 	id := b.Kfake().TopicInfo(topic).TopicID
 	return func(req kmsg.Request) bool {
@@ -190,8 +195,9 @@ func (b *testEnv) fetchesOf(topic string) func(kmsg.Request) bool {
 	}
 }
 
-// A throttled answer is empty and comes at once. It is kept to, and is neither an answer that lacks something nor a broker that is lost. In the
-// coordination topic it may come as often as it likes, as long as heartbeats come back within the lease.
+// A throttled response is empty and arrives at once. The client honours the throttle time, and treats
+// the response neither as incomplete nor as a lost broker. Fetches of the coordination topic may be
+// throttled any number of times, as long as heartbeats are read back within the lease.
 func TestFetchThrottlingIsHonouredAndIsNotAFailure(t *testing.T) {
 	const times, millis = 20, 100
 	for _, name := range []string{"data", "coordination"} {
@@ -211,14 +217,14 @@ func TestFetchThrottlingIsHonouredAndIsNotAFailure(t *testing.T) {
 			begin := time.Now()
 			left := b.throttled(kmsg.Fetch, times, millis, b.fetchesOf(topic))
 			b.ProduceNumbered("t", 4, 10, 10)
-			trusted := true
-			eventually(t, "the end of it", func() bool {
-				trusted = trusted && leaseValid(m)
+			leaseStayedValid := true
+			eventually(t, "the throttling to end and all messages to arrive", func() bool {
+				leaseStayedValid = leaseStayedValid && leaseValid(m)
 				return left.Load() == 0 && k.count() == 80
 			})
-			assert.True(t, trusted)
+			assert.True(t, leaseStayedValid)
 			took := time.Since(begin)
-			assert.GreaterOrEqual(t, took, times/2*millis*time.Millisecond, "either connection keeps to what it was told")
+			assert.GreaterOrEqual(t, took, times/2*millis*time.Millisecond, "each of the two connections must wait for the throttle time")
 			assert.Equal(t, before, epochs(m), "nothing was released")
 			assert.LessOrEqual(t, c.Stats().Dials-dials, int64(took/time.Second), "no reconnecting")
 			assert.Zero(t, c.Stats().Losses)
@@ -228,13 +234,14 @@ func TestFetchThrottlingIsHonouredAndIsNotAFailure(t *testing.T) {
 				assert.True(t, seen.WaitFor("info", "is throttling fetches"))
 				assert.Equal(t, 1, seen.Count("info", "is throttling fetches"))
 			}
-			assert.LessOrEqual(t, seen.Len()-quietly, 1+int(took/(millis*time.Millisecond)), "a line for each period at most")
+			assert.LessOrEqual(t, seen.Len()-quietly, 1+int(took/(millis*time.Millisecond)), "want at most one log line for each throttle period")
 		})
 	}
 }
 
-// A throttled producer is one whose next request is not read for a while; of old brokers, one that is answered late. The recipe has the answer come at
-// once and say "twice the heartbeat interval", which nothing waits for.
+// A broker throttles a producer by not reading its next request for a while. An old broker delays the
+// response instead. The test simulates both delays. It does not send a prompt response with a long
+// throttle time, because the producer would not wait for that.
 func TestThrottledHeartbeatArrivesInTime(t *testing.T) {
 	for _, effect := range []testutil.Effect{testutil.DelayRequests, testutil.DelayAnswers} {
 		simulateSubtest(t, effect.String(), func(t *testing.T) {
@@ -243,16 +250,16 @@ func TestThrottledHeartbeatArrivesInTime(t *testing.T) {
 			const ttl = 3 * testTTL
 			m := b.marshaler("a", marshal.WithLogger(log), marshal.WithLease(ttl, 0))
 			k := collect(t, b.consumer(m, marshal.ConsumerOptions{CommitInterval: 50 * time.Millisecond}, "t"))
-			eventually(t, "all", func() bool { return holds(m) == 4 })
+			eventually(t, "all claims", func() bool { return holds(m) == 4 })
 			before := epochs(m)
 			f := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: effect, Delay: ttl / 4})
-			trusted := true
+			leaseStayedValid := true
 			for i := 0; f.Hits() < 6; i++ {
 				testenv.WaitTicks(t, 1, ttl/100) // paces the traffic
 				b.ProduceNumbered("t", 4, i*5, 5)
-				eventually(t, "messages", func() bool { trusted = trusted && leaseValid(m); return k.count() >= 20*(i+1) })
+				eventually(t, "messages", func() bool { leaseStayedValid = leaseStayedValid && leaseValid(m); return k.count() >= 20*(i+1) })
 			}
-			assert.True(t, trusted)
+			assert.True(t, leaseStayedValid)
 			f.Remove()
 			assert.Equal(t, before, epochs(m))
 			assert.Zero(t, seen.Count("warning", "append")+seen.Count("error", ""))
@@ -260,20 +267,21 @@ func TestThrottledHeartbeatArrivesInTime(t *testing.T) {
 	}
 }
 
-// Credentials that worked stop working, the connections end, and later they work again. Each is refused at the start too.
+// Working credentials become invalid, the connections are closed, and later the credentials work again.
+// A new client that dials meanwhile gets an error.
 func TestRevokedCredentialsEndTheLeaseAreReportedAndRecover(t *testing.T) {
 	for name, s := range map[string]struct {
 		open   func(t *testing.T) (b *testEnv, refuse func(bool))
 		reason string
 	}{
-		"a password that was changed": {openPassword, "authentication failed"},
-		"a certificate nobody trusts": {openCertificate(func(t *testing.T, _ *testutil.Authority) tls.Certificate {
+		"a password that was changed": {newPasswordEnv, "authentication failed"},
+		"an untrusted certificate": {newCertificateEnv(func(t *testing.T, _ *testutil.Authority) tls.Certificate {
 			other, err := testutil.NewAuthority()
 			require.NoError(t, err)
-			return issue(t, other, time.Now().Add(time.Hour))
+			return issueCertificate(t, other, time.Now().Add(time.Hour))
 		}), "certificate"},
-		"a certificate that has expired": {openCertificate(func(t *testing.T, a *testutil.Authority) tls.Certificate {
-			return issue(t, a, time.Now().Add(-time.Hour))
+		"a certificate that has expired": {newCertificateEnv(func(t *testing.T, a *testutil.Authority) tls.Certificate {
+			return issueCertificate(t, a, time.Now().Add(-time.Hour))
 		}), "certificate"},
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
@@ -289,27 +297,28 @@ func TestRevokedCredentialsEndTheLeaseAreReportedAndRecover(t *testing.T) {
 			refuse(true)
 			dialed := time.Now()
 			_, err := marshal.DialContext(within(t, 3*time.Second), "new", b.Addrs(), marshal.WithSaramaConfig(b.Config("new")), marshal.WithLogger(testutil.Logger(t)))
-			require.ErrorContains(t, err, s.reason, "at the start it is an error")
+			require.ErrorContains(t, err, s.reason, "Dial must return the reason")
 			require.ErrorIs(t, err, marshal.ErrAuthentication)
 			assert.Less(t, time.Since(dialed), 5*time.Second)
 
 			b.Faults().Kill("a")
 			begin := time.Now()
 			lines := seen.Len()
-			eventually(t, "trust that ends", func() bool { return !leaseValid(m) })
-			eventually(t, "a line that says why", func() bool { return seen.Has("warning", s.reason) || seen.Has("error", s.reason) })
+			eventually(t, "the lease to expire", func() bool { return !leaseValid(m) })
+			eventually(t, "a log line with the reason", func() bool { return seen.Has("warning", s.reason) || seen.Has("error", s.reason) })
 			assert.ErrorIs(t, m.Healthy(), marshal.ErrAuthentication)
 			assert.ErrorIs(t, c.Healthy(), marshal.ErrSuspended)
-			assert.LessOrEqual(t, seen.Len()-lines, 10+int(time.Since(begin)/time.Second), "however often it is tried")
+			assert.LessOrEqual(t, seen.Len()-lines, 10+int(time.Since(begin)/time.Second), "retries must not flood the application log")
 			refuse(false)
 			b.ProduceNumbered("t", 4, 10, 10)
-			eventually(t, "it goes on by itself", func() bool { return k.count() >= 80 })
+			eventually(t, "the consumer to resume by itself", func() bool { return k.count() >= 80 })
 			healthy(t, m)
 		})
 	}
 }
 
-func openPassword(t *testing.T) (*testEnv, func(bool)) {
+// newPasswordEnv returns a broker that requires a password, and a function that sets whether it rejects the password.
+func newPasswordEnv(t *testing.T) (*testEnv, func(bool)) {
 	b := newEnvWith(t, testutil.WithUser(sarama.SASLTypePlaintext, "user", "right"))
 	var refuses atomic.Bool
 	b.Kfake().ControlKey(int16(kmsg.SASLAuthenticate), func(kr kmsg.Request) (kmsg.Response, error, bool) {
@@ -324,8 +333,9 @@ func openPassword(t *testing.T) (*testEnv, func(bool)) {
 	return b, refuses.Store
 }
 
-// openCertificate is a broker that shows another certificate while it refuses.
-func openCertificate(bad func(*testing.T, *testutil.Authority) tls.Certificate) func(t *testing.T) (*testEnv, func(bool)) {
+// newCertificateEnv returns a function like newPasswordEnv for a TLS broker. While it is set to refuse,
+// the broker presents the certificate that bad returns.
+func newCertificateEnv(bad func(*testing.T, *testutil.Authority) tls.Certificate) func(t *testing.T) (*testEnv, func(bool)) {
 	return func(t *testing.T) (*testEnv, func(bool)) {
 		var now atomic.Pointer[tls.Certificate]
 		var good, wrong tls.Certificate
@@ -345,7 +355,7 @@ func openCertificate(bad func(*testing.T, *testutil.Authority) tls.Certificate) 
 	}
 }
 
-func issue(t *testing.T, a *testutil.Authority, end time.Time) tls.Certificate {
+func issueCertificate(t *testing.T, a *testutil.Authority, end time.Time) tls.Certificate {
 	c, err := a.Issue("broker", end)
 	require.NoError(t, err)
 	return c

@@ -32,7 +32,7 @@ func TestOneConsumerReadsEverythingOnceAndInOrder(t *testing.T) {
 	})
 }
 
-func TestTerminateWithReleaseMakesTheNextRunGoOnExactlyThere(t *testing.T) {
+func TestTerminateWithReleaseLetsNextOwnerResumeExactly(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 100)
@@ -53,24 +53,24 @@ func TestTerminateWithReleaseMakesTheNextRunGoOnExactlyThere(t *testing.T) {
 	})
 }
 
-func TestASecondMemberGetsItsShareAndNothingIsReadTwice(t *testing.T) {
+func TestSecondMemberGetsHalfThePartitionsWithoutRedelivery(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 100)
 		m1 := b.marshaler("a")
 		k1 := collect(t, b.consumer(m1, marshal.ConsumerOptions{}, "t"))
-		eventually(t, "all messages at the first", func() bool { return k1.count() == 400 })
+		eventually(t, "the first member to read all messages", func() bool { return k1.count() == 400 })
 		m2 := b.marshaler("b")
 		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "t"))
-		eventually(t, "two each", func() bool { return holds(m1) == 2 && holds(m2) == 2 })
+		eventually(t, "each member to own two partitions", func() bool { return holds(m1) == 2 && holds(m2) == 2 })
 		b.ProduceNumbered("t", 4, 100, 50)
-		eventually(t, "the rest", func() bool { return k1.count()+k2.count() == 600 })
+		eventually(t, "the remaining messages", func() bool { return k1.count()+k2.count() == 600 })
 		assert.Equal(t, 500, k1.count())
 		assert.Equal(t, 100, k2.count())
 	})
 }
 
-func TestCommitMessagesIsDurableForACrash(t *testing.T) {
+func TestCommitMessagesSurvivesACrash(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -91,7 +91,7 @@ func TestCommitMessagesIsDurableForACrash(t *testing.T) {
 	})
 }
 
-func TestAProcessThatIsCutOffStopsAndItsKeysMoveOnAfterTheLease(t *testing.T) {
+func TestDisconnectedWorkerLosesItsPartitionsAfterTheLease(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -101,15 +101,15 @@ func TestAProcessThatIsCutOffStopsAndItsKeysMoveOnAfterTheLease(t *testing.T) {
 		require.NoError(t, err)
 		m2 := b.marshaler("b")
 		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{GreedyClaims: true}, "t"))
-		eventually(t, "a member that waits", func() bool { return len(m1.State().Instances) == 2 })
+		eventually(t, "the second member to join", func() bool { return len(m1.State().Instances) == 2 })
 
 		f := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.Produce}, Do: testutil.Drop})
-		eventually(t, "everything at the other", func() bool { return holds(m2) == 4 })
-		eventually(t, "its messages again", func() bool { return k2.count() >= 40 })
-		eventually(t, "the commit of before refused", func() bool { return errors.Is(first.Commit(), marshal.ErrClaimLost) })
+		eventually(t, "the second member to own all partitions", func() bool { return holds(m2) == 4 })
+		eventually(t, "the messages to be redelivered", func() bool { return k2.count() >= 40 })
+		eventually(t, "the old owner's commit to be refused", func() bool { return errors.Is(first.Commit(), marshal.ErrClaimLost) })
 		assert.ErrorIs(t, context.Cause(first.Context()), marshal.ErrClaimLost)
 		f.Remove()
-		eventually(t, "a new life", func() bool { return len(m2.State().Instances) == 2 })
+		eventually(t, "the first member to rejoin", func() bool { return len(m2.State().Instances) == 2 })
 	})
 }
 
@@ -126,17 +126,17 @@ func TestStrictOrderingHasOneMessageInFlight(t *testing.T) {
 			_, err = c.FetchMessage(within(t, 20*time.Millisecond))
 			require.ErrorIs(t, err, context.DeadlineExceeded)
 			require.NoError(t, msg.Commit())
-			require.NoError(t, msg.Commit(), "a second time does no harm, and opens no second permit")
+			require.NoError(t, msg.Commit(), "a second commit must succeed, and must not allow a second message in flight")
 		}
 	})
 }
 
-func TestMaxInFlightPausesThePartitionAlone(t *testing.T) {
+func TestMaxInFlightPausesOnlyTheFullPartition(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 100)
 		k := collectBut(t, b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MaxInFlight: 10}, "t"), func(m *marshal.Message) bool { return m.Partition == 0 })
-		eventually(t, "the others", func() bool { return k.count() == 310 })
+		eventually(t, "the other partitions' messages", func() bool { return k.count() == 310 })
 		assert.Equal(t, upTo(10), k.offsets("t", 0))
 	})
 }
@@ -149,7 +149,7 @@ func TestConsumeChannelIsClosedOnceAndPendingSendsDoNotBlockTerminate(t *testing
 			c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{DrainTimeout: 200 * time.Millisecond}, "t")
 			ch := c.ConsumeChannel()
 			first := <-ch
-			require.NotNil(t, first) // in flight; and the pump offers the next, which nobody takes
+			require.NotNil(t, first) // This message is in flight, and the next one waits unread in the channel.
 			began := time.Now()
 			assert.True(t, c.Terminate(release))
 			assert.Less(t, time.Since(began), 5*time.Second)
@@ -163,15 +163,15 @@ func TestConsumeChannelIsClosedOnceAndPendingSendsDoNotBlockTerminate(t *testing
 	})
 }
 
-func TestMaximumClaimsIsKept(t *testing.T) {
+func TestMaximumClaimsIsRespected(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
 		b.consumer(m, marshal.ConsumerOptions{MaximumClaims: 3}, "t")
-		eventually(t, "three", func() bool { return holds(m) == 3 })
+		eventually(t, "three claims", func() bool { return holds(m) == 3 })
 		m2 := b.marshaler("b")
 		b.consumer(m2, marshal.ConsumerOptions{MaximumClaims: 3}, "t")
-		eventually(t, "the rest", func() bool { return holds(m)+holds(m2) == 4 })
+		eventually(t, "the remaining partition to be claimed", func() bool { return holds(m)+holds(m2) == 4 })
 		assert.LessOrEqual(t, holds(m), 3)
 	})
 }
@@ -184,12 +184,12 @@ func TestWholeTopicsGoToOneProcessEach(t *testing.T) {
 		m1, m2 := b.marshaler("a"), b.marshaler("b")
 		k1 := collect(t, b.consumer(m1, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t", "u"))
 		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t", "u"))
-		eventually(t, "one topic each", func() bool { return holds(m1) == 1 && holds(m2) == 1 })
-		eventually(t, "everything", func() bool { return k1.count()+k2.count() >= 400 })
+		eventually(t, "each member to own one topic", func() bool { return holds(m1) == 1 && holds(m2) == 1 })
+		eventually(t, "all messages", func() bool { return k1.count()+k2.count() >= 400 })
 	})
 }
 
-func TestStartOffsets(t *testing.T) {
+func TestStartLatestSkipsExistingMessages(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -197,12 +197,12 @@ func TestStartOffsets(t *testing.T) {
 		k := collect(t, b.consumer(m, marshal.ConsumerOptions{StartOffset: marshal.StartLatest}, "t"))
 		eventually(t, "claims", func() bool { return len(m.State().Keys) == 4 && m.State().Keys[3].Next == 10 })
 		b.ProduceNumbered("t", 4, 10, 1)
-		eventually(t, "only what is new", func() bool { return k.count() == 4 })
+		eventually(t, "only the new messages", func() bool { return k.count() == 4 })
 		assert.Equal(t, []int64{10}, k.offsets("t", 0))
 	})
 }
 
-func TestBatchesGiveWholeRuns(t *testing.T) {
+func TestBatchesYieldsConsecutiveMessagesOfOnePartition(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 3000)
@@ -225,8 +225,9 @@ func TestBatchesGiveWholeRuns(t *testing.T) {
 	})
 }
 
-// A second consumer of a topic is refused within a Marshaler, whatever way of claiming it has; beside it, in another Marshaler, it shares. Neither
-// who is refused nor who ends disturbs who is there.
+// A Marshaler refuses a second consumer of a topic, in either claim mode. A consumer in another
+// Marshaler shares the topic's partitions. Neither a refused consumer nor one that terminates disturbs
+// the existing one.
 func TestTwoConsumersOfOneTopic(t *testing.T) {
 	for name, first := range map[string]marshal.ConsumerOptions{"partitions": {}, "topics": {ClaimEntireTopic: true}} {
 		simulateSubtest(t, "one Marshaler, "+name, func(t *testing.T) {
@@ -262,11 +263,11 @@ func TestTwoConsumersOfOneTopic(t *testing.T) {
 				})
 			}
 			wg.Wait()
-			assert.EqualValues(t, 1, made.Load(), "of several at once one is first")
+			assert.EqualValues(t, 1, made.Load(), "exactly one of the concurrent calls must succeed")
 			require.True(t, c.Terminate(true))
 			again := collect(t, b.consumer(m, first, "t", "u"))
 			b.ProduceNumbered("u", 4, 0, 10)
-			eventually(t, "the next one has them", func() bool { return again.count() == 40 })
+			eventually(t, "the next consumer to read the messages", func() bool { return again.count() == 40 })
 		})
 	}
 	simulateSubtest(t, "two Marshalers of one client id", func(t *testing.T) {
@@ -276,17 +277,17 @@ func TestTwoConsumersOfOneTopic(t *testing.T) {
 		c1 := r.consumer(m1, marshal.ConsumerOptions{}, "t")
 		r.watch("one", c1, time.Microsecond)
 		r.watch("two", c2, time.Microsecond)
-		eventually(t, "each its half", func() bool { return len(ownKeys(c1)) == 2 && len(ownKeys(c2)) == 2 })
+		eventually(t, "each consumer to own half of the partitions", func() bool { return len(ownKeys(c1)) == 2 && len(ownKeys(c2)) == 2 })
 		r.produce("t", 4, 50)
 		r.read()
 		first := ownKeys(c1)
 		require.True(t, c2.Terminate(true))
 		r.produce("t", 4, 50)
 		r.read()
-		assert.Subset(t, ownKeys(c1), first, "what the first had it has")
+		assert.Subset(t, ownKeys(c1), first, "the first consumer must keep its partitions")
 		r.judge()
 	})
-	simulateSubtest(t, "two Marshalers of one cluster, and lists that overlap in topic mode", func(t *testing.T) {
+	simulateSubtest(t, "two Marshalers of one cluster with overlapping whole topics", func(t *testing.T) {
 		b := newEnv(t, "t", "u", "v")
 		for _, topic := range []string{"t", "u", "v"} {
 			b.ProduceNumbered(topic, 4, 0, 10)
@@ -304,10 +305,10 @@ func TestTwoConsumersOfOneTopic(t *testing.T) {
 		}
 		eventually(t, "all messages", func() bool { return ks[0].count()+ks[1].count() >= 120 })
 		for i, topic := range []string{"t", "v"} {
-			assert.Empty(t, ks[1-i].offsets(topic, 0), "who does not want %s does not get it", topic)
+			assert.Empty(t, ks[1-i].offsets(topic, 0), "a member that does not subscribe to %s must not get its messages", topic)
 		}
 		ms[0].Terminate()
 		b.ProduceNumbered("u", 4, 10, 10)
-		eventually(t, "the other has what both want", func() bool { return len(ks[1].offsets("u", 0)) >= 10 })
+		eventually(t, "the remaining member to read the topic that both subscribed to", func() bool { return len(ks[1].offsets("u", 0)) >= 10 })
 	})
 }

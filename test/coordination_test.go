@@ -25,8 +25,9 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// Whoever was there notices by the topic's id, ends its claims, and begins anew on the new topic; positions are kept by Kafka. That
-// two owners overlap for a ttl at most is exception 2 of docs/contributing/protocol.md: nobody can say of a log that is gone what was in it.
+// Running members notice the new topic ID, end their claims, and rejoin on the new topic. They resume
+// at Kafka's committed offsets. Two owners may overlap for up to one lease, because the records of a
+// deleted topic cannot be known. That is exception 2 in docs/contributing/protocol.md.
 func TestGroupRecoversFromRecreatedCoordinationTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for _, pause := range []bool{false, true} {
@@ -54,18 +55,18 @@ func TestGroupRecoversFromRecreatedCoordinationTopic(t *testing.T) {
 
 			require.NoError(t, b.DeleteTopic(marshal.MarshalTopic))
 			if pause {
-				eventually(t, "claims that end", func() bool { return ms[0].State().Offset < 0 })
+				eventually(t, "the claims to end", func() bool { return ms[0].State().Offset < 0 })
 			}
 			require.NoError(t, b.CreateTopic(marshal.MarshalTopic, 32, nil))
-			eventually(t, "claims that end", func() bool { return ms[0].State().Offset < 0 || len(ms[0].State().Instances) < 3 })
+			eventually(t, "the claims to end", func() bool { return ms[0].State().Offset < 0 || len(ms[0].State().Instances) < 3 })
 			share(t, 9, ms...)
 			b.ProduceNumbered("t", 9, 50, 10)
-			eventually(t, "what is new", func() bool { return count() >= before+90 })
-			assert.Equal(t, before+90, count(), "positions were kept")
-			last := b.marshaler("d") // who has never seen the old one
+			eventually(t, "the new messages", func() bool { return count() >= before+90 })
+			assert.Equal(t, before+90, count(), "the committed offsets must survive")
+			last := b.marshaler("d") // This member has never seen the old topic.
 			b.consumer(last, marshal.ConsumerOptions{}, "t")
 			share(t, 9, append(ms, last)...)
-			eventually(t, "one world", func() bool {
+			eventually(t, "all members to have the same world state", func() bool {
 				for _, m := range ms {
 					if !reflect.DeepEqual(m.State().Keys, last.State().Keys) {
 						return false
@@ -77,7 +78,7 @@ func TestGroupRecoversFromRecreatedCoordinationTopic(t *testing.T) {
 	})
 }
 
-// garbage is what nobody of ours writes.
+// garbage returns record values that no Marshal worker writes.
 func garbage() [][]byte {
 	random := make([]byte, 5000)
 	for i := range random {
@@ -99,9 +100,9 @@ func TestGarbageInTheCoordinationTopicChangesNothing(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		require.NoError(t, b.CreateTopic(marshal.MarshalTopic, 32, map[string]string{"message.timestamp.type": "LogAppendTime"}))
-		b.ExpectForeign("garbage is what this is about")
-		b.AppendRecords(garbage()...) // as the first records
-		everywhere := func() {        // in every shard, under the group's name and under none
+		b.ExpectForeign("the test writes garbage")
+		b.AppendRecords(garbage()...) // before any valid record
+		everywhere := func() {        // writes to every shard, with the group's name as the key and with an invalid key
 			for shard := range int32(32) {
 				for _, v := range garbage()[:8] {
 					_, err := b.Produce(marshal.MarshalTopic, shard, testutil.Message{Key: []byte(testGroup), Value: v}, testutil.Message{Key: bytes.Repeat([]byte{0xff}, 9), Value: v})
@@ -116,18 +117,18 @@ func TestGarbageInTheCoordinationTopicChangesNothing(t *testing.T) {
 		b.consumer(m2, marshal.ConsumerOptions{}, "t")
 		share(t, 4, m1, m2)
 		for _, v := range b.Records()[len(garbage())+8:] {
-			b.AppendRecords(v, v[:len(v)/2], v[:len(v)-1], append(bytes.Clone(v), 0xff)) // in the middle, truncated and longer; and the record again
+			b.AppendRecords(v, v[:len(v)/2], v[:len(v)-1], append(bytes.Clone(v), 0xff)) // each valid record again: unchanged, truncated and extended
 		}
-		b.AppendRecords(garbage()...) // and as the last
+		b.AppendRecords(garbage()...) // after the last valid record
 		_, err := b.Produce(marshal.MarshalTopic, lease.ShardOf(testGroup), testutil.Message{}, testutil.Message{Headers: []kmsg.Header{{Key: "h"}}}, testutil.Text("no key"))
 		require.NoError(t, err)
 		everywhere()
 		began := time.Now()
 		m3 := b.marshaler("c")
-		assert.Less(t, time.Since(began), bound, "garbage at the end is an end like any other")
+		assert.Less(t, time.Since(began), bound, "garbage at the end of the shard must not delay a join")
 		b.consumer(m3, marshal.ConsumerOptions{}, "t")
 		share(t, 4, m1, m2, m3)
-		eventually(t, "one world", func() bool {
+		eventually(t, "all members to have the same world state", func() bool {
 			s := m3.State()
 			return reflect.DeepEqual(m1.State().Keys, s.Keys) && reflect.DeepEqual(m2.State().Keys, s.Keys)
 		})
@@ -135,8 +136,9 @@ func TestGarbageInTheCoordinationTopicChangesNothing(t *testing.T) {
 	})
 }
 
-// The shard of a group follows from its name alone, so whoever sees more partitions looks where everybody looks. A topic that is too small
-// is grown at the start, before anybody works on it.
+// A group's shard depends only on its name, so a member that sees more partitions reads the same shard
+// as the others. A coordination topic with too few partitions is grown at the start, before any member
+// uses it.
 func TestExtraCoordinationTopicPartitionsChangeNothing(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		r := newTrial(t, newEnv(t))
@@ -160,7 +162,7 @@ func TestExtraCoordinationTopicPartitionsChangeNothing(t *testing.T) {
 				moved++
 			}
 		}
-		assert.Equal(t, 4, moved, "only what went to the newcomer")
+		assert.Equal(t, 4, moved, "only the new member's partitions may move")
 		r.produce("t", 12, 50)
 		r.judge()
 	})
@@ -171,24 +173,24 @@ func TestInvisibleTailOfShardDoesNotBlockJoining(t *testing.T) {
 	for name, hide := range map[string]func(b *testEnv, first *marshal.Marshaler){
 		"a commit marker": func(b *testEnv, _ *marshal.Marshaler) {
 			b.transact(marshal.MarshalTopic, shard, true, "foreign")
-			b.ExpectForeign("they come with the marker")
+			b.ExpectForeign("the transaction contains a foreign record")
 		},
 		"an abort marker": func(b *testEnv, _ *marshal.Marshaler) {
 			b.transact(marshal.MarshalTopic, shard, false, "foreign")
-			b.ExpectForeign("they come with the marker")
+			b.ExpectForeign("the transaction contains a foreign record")
 		},
-		"nothing":     func(*testEnv, *marshal.Marshaler) {},
-		"a cut start": (*testEnv).expireHistory,
-		"a batch of which the cleaner has left nothing": func(b *testEnv, _ *marshal.Marshaler) {
-			b.ExpectForeign("the cleaner's work is their records")
+		"nothing":           func(*testEnv, *marshal.Marshaler) {},
+		"a truncated start": (*testEnv).expireHistory,
+		"a batch emptied by compaction": func(b *testEnv, _ *marshal.Marshaler) {
+			b.ExpectForeign("the records to be compacted are foreign")
 			first, err := b.Produce(marshal.MarshalTopic, shard, testutil.Text("of nobody"), testutil.Text("of nobody"))
 			require.NoError(b.t, err)
 			b.t.Cleanup(b.OnBatch(marshal.MarshalTopic, shard, func(raw []byte) []byte {
 				return testutil.Compact(raw, func(offset int64) bool { return offset != first && offset != first+1 })
 			}))
 		},
-		"a batch that is gone": func(b *testEnv, _ *marshal.Marshaler) {
-			b.ExpectForeign("they write what is gone then")
+		"a missing batch": func(b *testEnv, _ *marshal.Marshaler) {
+			b.ExpectForeign("the batch to be hidden has a foreign record")
 			first, err := b.Produce(marshal.MarshalTopic, shard, testutil.Text("of nobody"))
 			require.NoError(b.t, err)
 			b.t.Cleanup(b.OnBatch(marshal.MarshalTopic, shard, func(raw []byte) []byte {
@@ -198,8 +200,8 @@ func TestInvisibleTailOfShardDoesNotBlockJoining(t *testing.T) {
 				return raw
 			}))
 		},
-		"records that never end": func(b *testEnv, _ *marshal.Marshaler) {
-			b.ExpectForeign("another group's records are no records of ours here")
+		"an endless stream of records": func(b *testEnv, _ *marshal.Marshaler) {
+			b.ExpectForeign("the streamed records are foreign")
 			ctx, cancel := context.WithCancel(context.Background())
 			var wg sync.WaitGroup
 			b.t.Cleanup(func() { cancel(); wg.Wait() })
@@ -211,15 +213,15 @@ func TestInvisibleTailOfShardDoesNotBlockJoining(t *testing.T) {
 			})
 		},
 	} {
-		for _, alone := range []bool{false, true} { // nobody lives whose next record would come after what nobody sees
-			if alone && name == "a cut start" {
-				continue // it waits for the largest lease: TestANewcomerToAShardWhoseBeginningIsGoneAndWhereNobodyIsBeginsAfresh
+		for _, alone := range []bool{false, true} { // If alone, no live member writes a record after the invisible tail.
+			if alone && name == "a truncated start" {
+				continue // This case waits for the longest lease; see TestJoinAfterRetentionWithoutMembersStartsAtKafkaOffsets.
 			}
 			simulateSubtest(t, fmt.Sprintf("%s, alone %t", name, alone), func(t *testing.T) {
 				b := newEnv(t, "t")
 				m := b.marshaler("a")
 				b.consumer(m, marshal.ConsumerOptions{}, "t")
-				eventually(t, "all", func() bool { return holds(m) == 4 })
+				eventually(t, "all claims", func() bool { return holds(m) == 4 })
 				if alone {
 					m.Terminate()
 				}
@@ -238,15 +240,16 @@ func TestInvisibleTailOfShardDoesNotBlockJoining(t *testing.T) {
 	}
 }
 
-// The log is cut, by an election that loses records, after a newcomer has asked for its end: it does not wait for what is not there. It
-// has lost nothing that it had read, so there is nothing to warn of, unless it lasts.
-func TestLogTruncatedDuringReplayIsReplayedAgain(t *testing.T) {
-	for name, beyond := range map[string]int64{"of what the newcomer is reading": 50, "of nothing that it needs": 0} {
+// A leader election truncates the coordination topic after a joining member has asked for its end
+// offset. The member must not wait for records that no longer exist. It has lost nothing that it had
+// read, so a warning is due only if the situation lasts.
+func TestShardTruncatedDuringReplayDoesNotBlockJoining(t *testing.T) {
+	for name, beyond := range map[string]int64{"the end offset is 50 too high": 50, "the end offset is correct": 0} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t")
 			m := b.marshaler("a")
 			b.consumer(m, marshal.ConsumerOptions{}, "t")
-			eventually(t, "all", func() bool { return holds(m) == 4 })
+			eventually(t, "all claims", func() bool { return holds(m) == 4 })
 			m.Terminate()
 			var ended atomic.Bool
 			b.Kfake().ControlKey(int16(kmsg.ListOffsets), func(kr kmsg.Request) (kmsg.Response, error, bool) {
@@ -267,9 +270,9 @@ func TestLogTruncatedDuringReplayIsReplayedAgain(t *testing.T) {
 			began := time.Now()
 			next := b.marshaler("b")
 			assert.Less(t, time.Since(began), 5*time.Second)
-			require.True(t, ended.Load(), "it was told another end")
+			require.True(t, ended.Load(), "the member must have received the fake end offset")
 			b.consumer(next, marshal.ConsumerOptions{}, "t")
-			eventually(t, "all", func() bool { return holds(next) == 4 })
+			eventually(t, "all claims", func() bool { return holds(next) == 4 })
 		})
 	}
 }
@@ -286,33 +289,33 @@ func TestMemberBehindShardStartDiscardsWorldStateAndRejoins(t *testing.T) {
 		before := m1.State().Instances[at].Instance
 		eventually(t, "all messages", func() bool { return k1.count()+k2.count() >= 200 })
 		f := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Reads, Do: testutil.Cut})
-		eventually(t, "all at the other", func() bool { return holds(m2) == 4 })
+		eventually(t, "the second member to own all partitions", func() bool { return holds(m2) == 4 })
 		_, end, err := b.Offsets(marshal.MarshalTopic, lease.ShardOf(testGroup))
 		require.NoError(t, err)
 		require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, lease.ShardOf(testGroup), end))
 		was := k1.count()
 		b.ProduceNumbered("t", 4, 50, 10)
-		eventually(t, "what is new at the other", func() bool {
+		eventually(t, "the second member to read the new messages", func() bool {
 			return !slices.ContainsFunc([]int32{0, 1, 2, 3}, func(p int32) bool { return !slices.Contains(k2.offsets("t", p), 59) })
 		})
 		f.Remove()
-		eventually(t, "a new life", func() bool { return alive(m1) == 2 && alive(m2) == 2 })
-		assert.Equal(t, was, k1.count(), "nothing by the old world")
+		eventually(t, "the first member to rejoin", func() bool { return alive(m1) == 2 && alive(m2) == 2 })
+		assert.Equal(t, was, k1.count(), "nothing may be delivered under the discarded world state")
 		for _, r := range b.log(b.looker(), testGroup) {
-			assert.NotEqual(t, before, r.Instance, "nothing was written by the old world: %s", r.Text)
+			assert.NotEqual(t, before, r.Instance, "the old instance must write nothing more: %s", r.Text)
 		}
 		share(t, 4, m1, m2)
 		b.ProduceNumbered("t", 4, 60, 10)
-		eventually(t, "it competes again", func() bool { return k1.count() > was && k1.count()+k2.count() >= 280 })
+		eventually(t, "the first member to receive messages again", func() bool { return k1.count() > was && k1.count()+k2.count() >= 280 })
 	})
 }
 
-func TestANewcomerToAShardWhoseBeginningIsGoneStartsFromASnapshotOfThoseWhoAreThere(t *testing.T) {
+func TestJoinAfterRetentionStartsFromALiveMembersSnapshot(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m1 := b.marshaler("a")
 		b.consumer(m1, marshal.ConsumerOptions{}, "t")
-		eventually(t, "all", func() bool { return holds(m1) == 4 })
+		eventually(t, "all claims", func() bool { return holds(m1) == 4 })
 		b.expireHistory(m1)
 		m2 := b.marshaler("b")
 		b.consumer(m2, marshal.ConsumerOptions{}, "t")
@@ -323,7 +326,7 @@ func TestANewcomerToAShardWhoseBeginningIsGoneStartsFromASnapshotOfThoseWhoAreTh
 	})
 }
 
-func TestANewcomerToAShardWhoseBeginningIsGoneAndWhereNobodyIsBeginsAfresh(t *testing.T) {
+func TestJoinAfterRetentionWithoutMembersStartsAtKafkaOffsets(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -335,12 +338,12 @@ func TestANewcomerToAShardWhoseBeginningIsGoneAndWhereNobodyIsBeginsAfresh(t *te
 		c, err := marshal.Dial("b", b.Addrs(), b.network(), marshal.WithLease(testTTL, 0), marshal.WithLogger(testutil.Logger(t)))
 		require.NoError(t, err)
 		defer c.Terminate()
-		m2, err := c.NewMarshaler("b", testGroup) // without a context too
+		m2, err := c.NewMarshaler("b", testGroup) // This must also work without a context.
 		require.NoError(t, err)
 		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "t"))
 		b.ProduceNumbered("t", 4, 10, 1)
-		eventually(t, "what is new", func() bool { return k2.count() >= 4 })
-		assert.Equal(t, []int64{10}, k2.offsets("t", 0), "the position was kept by Kafka")
+		eventually(t, "the new messages", func() bool { return k2.count() >= 4 })
+		assert.Equal(t, []int64{10}, k2.offsets("t", 0), "the member must start at Kafka's committed offset")
 	})
 }
 
@@ -349,21 +352,21 @@ func TestNewerVersionRecordsFromNonMembersAreIgnored(t *testing.T) {
 		b := newEnv(t, "t")
 		m1 := b.marshaler("a")
 		b.consumer(m1, marshal.ConsumerOptions{}, "t")
-		eventually(t, "all", func() bool { return holds(m1) == 4 })
+		eventually(t, "all claims", func() bool { return holds(m1) == 4 })
 		before := m1.State().Keys
-		b.ExpectForeign("strangers write in a newer version")
+		b.ExpectForeign("non-members write in a newer version")
 		for _, v := range b.Records() {
 			if len(v) > 20 {
-				v[1]++ // of a newer version
+				v[1]++ // raises the wire version
 				for i := range 16 {
-					v[6+i] ^= 0x55 // and somewhere in it another instance
+					v[6+i] ^= 0x55 // changes the instance ID
 				}
 				b.AppendRecords(v)
 			}
 		}
 		m2 := b.marshaler("b")
 		b.consumer(m2, marshal.ConsumerOptions{MaximumClaims: 1}, "t")
-		eventually(t, "three and one", func() bool { return holds(m1) == 3 && holds(m2) == 1 })
+		eventually(t, "the members to own three partitions and one", func() bool { return holds(m1) == 3 && holds(m2) == 1 })
 		kept := 0
 		for i, k := range m2.State().Keys {
 			if k.Epoch == before[i].Epoch {
@@ -374,7 +377,7 @@ func TestNewerVersionRecordsFromNonMembersAreIgnored(t *testing.T) {
 	})
 }
 
-func TestWhoCanWriteButNotReadIsSilentAndLosesItsKeys(t *testing.T) {
+func TestMemberThatCanWriteButNotReadLosesItsPartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -382,16 +385,16 @@ func TestWhoCanWriteButNotReadIsSilentAndLosesItsKeys(t *testing.T) {
 		k1, k2 := collect(t, b.consumer(m1, marshal.ConsumerOptions{}, "t")), collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "t"))
 		share(t, 4, m1, m2)
 		f := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Reads, Do: testutil.Drop})
-		eventually(t, "trust that ends", func() bool { return !leaseValid(m1) })
-		eventually(t, "all at the other", func() bool { return holds(m2) == 4 })
+		eventually(t, "the lease to expire", func() bool { return !leaseValid(m1) })
+		eventually(t, "the second member to own all partitions", func() bool { return holds(m2) == 4 })
 		b.ProduceNumbered("t", 4, 10, 10)
 		eventually(t, "all messages", func() bool { return k1.count()+k2.count() >= 80 })
 		f.Remove()
-		eventually(t, "a new life", func() bool { return alive(m1) == 2 && alive(m2) == 2 && leaseValid(m1) })
+		eventually(t, "the first member to rejoin", func() bool { return alive(m1) == 2 && alive(m2) == 2 && leaseValid(m1) })
 	})
 }
 
-func TestADeletedCoordinationTopicIsMadeAgain(t *testing.T) {
+func TestDeletedCoordinationTopicIsRecreated(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -404,6 +407,6 @@ func TestADeletedCoordinationTopicIsMadeAgain(t *testing.T) {
 		require.NoError(t, b.DeleteTopic(marshal.MarshalTopic))
 		b.ProduceNumbered("t", 4, 10, 5)
 		eventually(t, "the new messages", func() bool { return k.count() >= 60 })
-		eventually(t, "the topic", func() bool { return b.Kfake().TopicInfo(marshal.MarshalTopic) != nil }) // trust may last until then
+		eventually(t, "the topic to be re-created", func() bool { return b.Kfake().TopicInfo(marshal.MarshalTopic) != nil }) // The old lease may stay valid until then.
 	})
 }

@@ -19,8 +19,9 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// Whoever may makes the topic with the documented settings; whoever may not says so. No metadata request has a broker make a topic its
-// own way, neither this one nor one of data.
+// A client that may create the coordination topic creates it with the documented settings. One that may
+// not returns an error. No metadata request makes a broker auto-create a topic, whether the
+// coordination topic or a data topic.
 func TestMissingTopicIsCreatedExplicitlyOrNotAtAll(t *testing.T) {
 	for _, auto := range []bool{false, true} {
 		simulateSubtest(t, fmt.Sprint("auto creation ", auto), func(t *testing.T) {
@@ -33,9 +34,9 @@ func TestMissingTopicIsCreatedExplicitlyOrNotAtAll(t *testing.T) {
 				began := time.Now()
 				_, err := marshal.Dial("a", b.Addrs(), b.network(), marshal.WithoutTopicCreation(), marshal.WithLogger(testutil.Logger(t)))
 				require.ErrorContains(t, err, marshal.MarshalTopic)
-				require.ErrorContains(t, err, "--partitions 32 --replication-factor 3 --config cleanup.policy=delete", "how to make it")
+				require.ErrorContains(t, err, "--partitions 32 --replication-factor 3 --config cleanup.policy=delete", "the error must say how to create the topic")
 				assert.Less(t, time.Since(began), bound)
-				assert.Empty(t, b.Kfake().PartitionInfos(marshal.MarshalTopic), "it does not exist afterwards")
+				assert.Empty(t, b.Kfake().PartitionInfos(marshal.MarshalTopic), "the topic must not have been created")
 			}
 			_, err := marshal.Dial("observer", b.Addrs(), b.network(), marshal.WithAllGroups(), marshal.WithLogger(testutil.Logger(t)))
 			require.ErrorContains(t, err, marshal.MarshalTopic)
@@ -52,34 +53,34 @@ func TestMissingTopicIsCreatedExplicitlyOrNotAtAll(t *testing.T) {
 				}
 			}
 			c, err := marshal.Dial("a", b.Addrs(), b.network(), marshal.WithoutTopicCreation(), marshal.WithLogger(testutil.Logger(t)))
-			require.NoError(t, err, "once it is there")
+			require.NoError(t, err, "Dial must succeed once the topic exists")
 			c.Terminate()
 
 			cons := b.consumer(m, marshal.ConsumerOptions{WatchInterval: 20 * time.Millisecond}, "data")
 			k := collect(t, cons)
-			eventually(t, "it is said", func() bool {
+			eventually(t, "the state to explain why the topic is unclaimed", func() bool {
 				return keyOf(m, "data", -1).Why != "" || len(m.State().Keys) == 1 && m.State().Keys[0].Why != ""
 			})
 			_, err = m.GetPartitionOffsets("data", 0)
 			require.Error(t, err)
 			assert.Zero(t, m.Partitions("data"))
 			beats := b.Faults().Add(testutil.Fault{Client: "b", Keys: []kmsg.Key{kmsg.Metadata}, Do: testutil.DelayAnswers, Delay: time.Microsecond})
-			require.NoError(t, beats.Wait(within(t, patience), 3), "it is asked for")
-			assert.Nil(t, b.Kfake().TopicInfo("data"), "nobody has made it by asking")
+			require.NoError(t, beats.Wait(within(t, patience), 3), "the member must keep requesting metadata")
+			assert.Nil(t, b.Kfake().TopicInfo("data"), "a metadata request must not create the topic")
 			require.NoError(t, b.CreateTopic("data", 2, nil))
 			b.ProduceNumbered("data", 2, 0, 5)
-			eventually(t, "its messages", func() bool { return k.count() == 10 })
+			eventually(t, "the new topic's messages", func() bool { return k.count() == 10 })
 		})
 	}
 }
 
-// acls is a testEnv where a user may do what is granted.
-type acls struct {
+// aclEnv is a testEnv whose user "limited" has only the permissions that the test grants.
+type aclEnv struct {
 	*testEnv
 	admin sarama.ClusterAdmin
 }
 
-func newACLs(t *testing.T) *acls {
+func newACLEnv(t *testing.T) *aclEnv {
 	b := newEnvWith(t, testutil.WithUser(sarama.SASLTypePlaintext, "worker", "w"),
 		testutil.WithKfake(kfake.User(sarama.SASLTypePlaintext, "limited", "l"), kfake.EnableACLs()))
 	cfg := b.Config("admin")
@@ -91,7 +92,7 @@ func newACLs(t *testing.T) *acls {
 	c, err := marshal.Dial("maker", b.Addrs(), marshal.WithSaramaConfig(b.Config("maker")), marshal.WithLogger(testutil.Logger(t)))
 	require.NoError(t, err)
 	c.Terminate()
-	return &acls{testEnv: b, admin: admin}
+	return &aclEnv{testEnv: b, admin: admin}
 }
 
 type acl struct {
@@ -101,15 +102,15 @@ type acl struct {
 }
 
 var (
-	readLog   = acl{sarama.AclResourceTopic, marshal.MarshalTopic, sarama.AclOperationRead}
-	writeLog  = acl{sarama.AclResourceTopic, marshal.MarshalTopic, sarama.AclOperationWrite}
-	readData  = acl{sarama.AclResourceTopic, "t", sarama.AclOperationRead}
-	readGroup = acl{sarama.AclResourceGroup, testGroup, sarama.AclOperationRead}
+	readCoordination  = acl{sarama.AclResourceTopic, marshal.MarshalTopic, sarama.AclOperationRead}
+	writeCoordination = acl{sarama.AclResourceTopic, marshal.MarshalTopic, sarama.AclOperationWrite}
+	readData          = acl{sarama.AclResourceTopic, "t", sarama.AclOperationRead}
+	readGroup         = acl{sarama.AclResourceGroup, testGroup, sarama.AclOperationRead}
 )
 
-func (a *acls) grant(rights ...acl) {
+func (a *aclEnv) grant(permissions ...acl) {
 	a.t.Helper()
-	for _, r := range rights {
+	for _, r := range permissions {
 		require.NoError(a.t, a.admin.CreateACLs([]*sarama.ResourceAcls{{
 			Resource: sarama.Resource{ResourceType: r.of, ResourceName: r.name, ResourcePatternType: sarama.AclPatternLiteral},
 			Acls:     []*sarama.Acl{{Principal: "User:limited", Host: "*", Operation: r.op, PermissionType: sarama.AclPermissionAllow}},
@@ -117,7 +118,7 @@ func (a *acls) grant(rights ...acl) {
 	}
 }
 
-func (a *acls) revoke(r acl) {
+func (a *aclEnv) revoke(r acl) {
 	a.t.Helper()
 	who, host := "User:limited", "*"
 	gone, err := a.admin.DeleteACL(sarama.AclFilter{
@@ -128,22 +129,24 @@ func (a *acls) revoke(r acl) {
 	require.NotEmpty(a.t, gone)
 }
 
-func (a *acls) limited() marshal.Option {
+func (a *aclEnv) limited() marshal.Option {
 	cfg := a.Config("a")
 	cfg.Net.SASL.User, cfg.Net.SASL.Password = "limited", "l"
 	return marshal.WithSaramaConfig(cfg)
 }
 
-// What a right is missing for is said by name, tried seldom, logged more seldom, and goes on when it is granted. (What is said in
-// each case, and that an observer needs less, is in testutil/secure.)
+// A missing permission is named in the error or warning. The request is retried slowly and logged even
+// less often, and the worker resumes once the permission is granted. The tests in testutil/secure check
+// the text for each case, and that an observer needs fewer permissions.
 func TestMissingPermissionIsNamedAndRetriedSlowly(t *testing.T) {
 	const span = 3 * time.Second
-	// seldom lets a while pass and looks at how often the client asks for what it may not, and what it logs.
-	seldom := func(t *testing.T, a *acls, seen *testenv.Logs, keys ...kmsg.Key) {
+	// assertSlowRetries waits a while, and checks how often the client repeats the forbidden request
+	// and how much it logs.
+	assertSlowRetries := func(t *testing.T, a *aclEnv, seen *testenv.Logs, keys ...kmsg.Key) {
 		asked := a.Faults().Add(testutil.Fault{Client: "a", Keys: keys, Do: testutil.DelayAnswers, Delay: time.Microsecond})
 		before, begin := seen.Len(), time.Now()
 		testenv.WaitTicks(t, 1, span)
-		eventually(t, "another try", func() bool { return asked.Hits() > 0 })
+		eventually(t, "a retry", func() bool { return asked.Hits() > 0 })
 		n, said, s := asked.Hits(), seen.Len()-before, time.Since(begin).Seconds()
 		asked.Remove()
 		t.Logf("%d requests and %d lines in %.1f s", n, said, s)
@@ -155,11 +158,11 @@ func TestMissingPermissionIsNamedAndRetriedSlowly(t *testing.T) {
 		lacks acl
 		says  string
 	}{
-		"to write the log": {[]acl{readLog, readData, readGroup}, writeLog, "Write on topic " + marshal.MarshalTopic},
-		"to read the log":  {[]acl{writeLog, readData, readGroup}, readLog, "Read on topic " + marshal.MarshalTopic},
+		"to write the coordination topic": {[]acl{readCoordination, readData, readGroup}, writeCoordination, "Write on topic " + marshal.MarshalTopic},
+		"to read the coordination topic":  {[]acl{writeCoordination, readData, readGroup}, readCoordination, "Read on topic " + marshal.MarshalTopic},
 	} {
-		simulateSubtest(t, "start without the right "+name, func(t *testing.T) {
-			a := newACLs(t)
+		simulateSubtest(t, "start without permission "+name, func(t *testing.T) {
+			a := newACLEnv(t)
 			a.grant(c.has...)
 			log, seen := testenv.CaptureLogs(t)
 			begin := time.Now()
@@ -189,13 +192,13 @@ func TestMissingPermissionIsNamedAndRetriedSlowly(t *testing.T) {
 		stops bool
 		says  string
 	}{
-		"to write the log":      {writeLog, []kmsg.Key{kmsg.Produce}, true, "Write on topic " + marshal.MarshalTopic},
-		"to read the log":       {readLog, []kmsg.Key{kmsg.Fetch}, true, "Read on topic " + marshal.MarshalTopic},
-		"to commit its offsets": {readGroup, []kmsg.Key{kmsg.OffsetCommit, kmsg.FindCoordinator}, false, "Read on group " + testGroup},
+		"to write the coordination topic": {writeCoordination, []kmsg.Key{kmsg.Produce}, true, "Write on topic " + marshal.MarshalTopic},
+		"to read the coordination topic":  {readCoordination, []kmsg.Key{kmsg.Fetch}, true, "Read on topic " + marshal.MarshalTopic},
+		"to commit its offsets":           {readGroup, []kmsg.Key{kmsg.OffsetCommit, kmsg.FindCoordinator}, false, "Read on group " + testGroup},
 	} {
-		simulateSubtest(t, "running, without the right "+name+" any more", func(t *testing.T) {
-			a := newACLs(t)
-			a.grant(readLog, writeLog, readData, readGroup)
+		simulateSubtest(t, "permission "+name+" is revoked while running", func(t *testing.T) {
+			a := newACLEnv(t)
+			a.grant(readCoordination, writeCoordination, readData, readGroup)
 			log, seen := testenv.CaptureLogs(t)
 			m := a.marshaler("a", a.limited(), marshal.WithLogger(log))
 			cons := a.consumer(m, marshal.ConsumerOptions{CommitInterval: 50 * time.Millisecond, MaxWait: 5 * time.Second}, "t")
@@ -204,34 +207,34 @@ func TestMissingPermissionIsNamedAndRetriedSlowly(t *testing.T) {
 			eventually(t, "all messages", func() bool { return k.count() == 20 && a.CommittedSum("t", 4) == 20 })
 			a.revoke(c.lacks)
 			if c.stops {
-				eventually(t, "hand-out stops", func() bool { return !leaseValid(m) })
+				eventually(t, "delivery to stop", func() bool { return !leaseValid(m) })
 			} else {
 				a.ProduceNumbered("t", 4, 5, 5)
-				eventually(t, "it goes on", func() bool { return k.count() == 40 })
+				eventually(t, "delivery to continue", func() bool { return k.count() == 40 })
 			}
-			seldom(t, a, seen, c.keys...)
+			assertSlowRetries(t, a, seen, c.keys...)
 			assert.True(t, seen.WaitFor("warning", c.says))
 			assert.ErrorIs(t, m.Healthy(), marshal.ErrAuthorization)
 			a.grant(c.lacks)
 			a.ProduceNumbered("t", 4, 10, 5)
-			eventually(t, "all, and its offsets", func() bool {
-				return keyOf(m, "t", 3).Next == cap15(c.stops) && a.CommittedSum("t", 4) == 4*cap15(c.stops)
+			eventually(t, "all messages to be committed", func() bool {
+				return keyOf(m, "t", 3).Next == wantEndOffset(c.stops) && a.CommittedSum("t", 4) == 4*wantEndOffset(c.stops)
 			})
 		})
 	}
 }
 
-// cap15 is where a partition of the test above ends.
-func cap15(stopped bool) int64 {
+// wantEndOffset returns each partition's final offset in TestMissingPermissionIsNamedAndRetriedSlowly.
+func wantEndOffset(stopped bool) int64 {
 	if stopped {
 		return 10
 	}
 	return 15
 }
 
-// A later version adds fields and contents: what it does not understand it skips, and the key that the author holds is not free for that.
-// A record of a newer wire version is another matter (TestANewerVersionOfAMemberIsHeardAndEndsTheClaims): who cannot know what it did
-// ends its claims.
+// A later release may add fields and kinds of content. A member skips those that it does not know, and
+// still respects the author's claims. A record in a newer wire version is different: a member cannot
+// know its effect, and ends its claims (see TestUpgradeNeededEventEndsAllClaims).
 func TestRecordsWithUnknownFieldsKeepTheirAuthorsClaims(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		extra := func(v []byte) []byte {
@@ -250,7 +253,7 @@ func TestRecordsWithUnknownFieldsKeepTheirAuthorsClaims(t *testing.T) {
 		late := b.marshaler("b")
 		b.consumer(late, marshal.ConsumerOptions{GreedyClaims: true}, "t")
 		for _, of := range []*marshal.Marshaler{m, late} {
-			eventually(t, "the others are held", func() bool { return holderOf(of, "t", 2) != "" && holderOf(of, "t", 3) != "" })
+			eventually(t, "the other partitions to be claimed", func() bool { return holderOf(of, "t", 2) != "" && holderOf(of, "t", 3) != "" })
 			testenv.WaitTicks(t, 1, testTTL/5)
 			assert.Equal(t, "later", holderOf(of, "t", 0))
 			assert.Equal(t, "later", holderOf(of, "t", 1))
@@ -258,13 +261,14 @@ func TestRecordsWithUnknownFieldsKeepTheirAuthorsClaims(t *testing.T) {
 	})
 }
 
-// Should it be compacted all the same, by somebody who changes the policy of a running fleet, nobody goes on as if nothing were: the
-// newcomer's history is not that of the others, all of them notice by its hash, and agree anew. (Until then owners may overlap, as after
-// any loss of records: exception 2 of docs/contributing/protocol.md.)
-func TestGroupDetectsCompactedLogAndConvergesAgain(t *testing.T) {
+// An operator may turn on compaction for the coordination topic of a running group. A joining member
+// then reads a different history from the others. All members detect that from the rolling hash, and
+// converge again. Until then owners may overlap, as after any loss of records: exception 2 in
+// docs/contributing/protocol.md.
+func TestGroupDetectsCompactedCoordinationTopicAndConverges(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
-		b.SkipAudit = "the cleaner has been at it"
+		b.SkipAudit = "the coordination topic is compacted"
 		b.ProduceNumbered("t", 4, 0, 10)
 		m1, m2 := b.marshaler("a"), b.marshaler("b")
 		o := marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}
@@ -274,16 +278,16 @@ func TestGroupDetectsCompactedLogAndConvergesAgain(t *testing.T) {
 		_, end, err := b.Offsets(marshal.MarshalTopic, lease.ShardOf(testGroup))
 		require.NoError(t, err)
 		t.Cleanup(b.OnBatch(marshal.MarshalTopic, lease.ShardOf(testGroup), func(raw []byte) []byte {
-			return testutil.Compact(raw, func(offset int64) bool { return offset >= end-1 }) // the last of each key
+			return testutil.Compact(raw, func(offset int64) bool { return offset >= end-1 }) // Compaction keeps each key's last record.
 		}))
-		heard := listen(t, m1)
+		events := listen(t, m1)
 		m3 := b.marshaler("c")
 		k3 := collect(t, b.consumer(m3, o, "t"))
-		heard.wait(t, marshal.HistoryDiffers)
-		eventually(t, "one world again", func() bool { return alive(m1) == 3 && alive(m2) == 3 && alive(m3) == 3 })
+		events.wait(t, marshal.HistoryDiffers)
+		eventually(t, "all members to see each other again", func() bool { return alive(m1) == 3 && alive(m2) == 3 && alive(m3) == 3 })
 		share(t, 4, m1, m2, m3)
 		b.ProduceNumbered("t", 4, 10, 10)
-		eventually(t, "what is new", func() bool {
+		eventually(t, "the new messages", func() bool {
 			n := map[string]bool{}
 			for _, k := range []*collector{k1, k2, k3} {
 				for p := range int32(4) {
@@ -297,15 +301,16 @@ func TestGroupDetectsCompactedLogAndConvergesAgain(t *testing.T) {
 	})
 }
 
-// §3: the shard is a constant of the group's name, so these never change.
-func TestTheShardOfAGroupFollowsFromItsNameAlone(t *testing.T) {
+// A group's shard depends only on its name, so these values must never change (protocol.md §3).
+func TestShardOfDependsOnlyOnTheGroupName(t *testing.T) {
 	for group, shard := range map[string]int32{"": 20, "g": 5, "billing": 23, "grüße": 4} {
 		assert.Equal(t, shard, lease.ShardOf(group), "%q", group)
 	}
 }
 
-// §3: "Never grow a topic that holds text records of the original Marshal younger than an hour."
-func TestATopicThatTheOriginalUsesIsNotGrown(t *testing.T) {
+// A coordination topic is never grown while it holds text records of the original Marshal that are less
+// than an hour old (protocol.md §3).
+func TestCoordinationTopicUsedByOriginalMarshalIsNotGrown(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		text := testutil.Text("Heartbeat/1/1448572397/instance/client/group/topic/3/12345")
 		dial := func(b *testEnv) error {
@@ -331,7 +336,7 @@ func TestATopicThatTheOriginalUsesIsNotGrown(t *testing.T) {
 
 		b = newEnv(t)
 		require.NoError(t, b.CreateTopic(marshal.MarshalTopic, 8, old))
-		b.ExpectForeign("the original's records are what this is about")
+		b.ExpectForeign("the test writes records of the original Marshal")
 		text.Time = time.Now().Add(-70 * time.Minute)
 		_, err = b.Produce(marshal.MarshalTopic, 5, text)
 		require.NoError(t, err)
@@ -340,8 +345,8 @@ func TestATopicThatTheOriginalUsesIsNotGrown(t *testing.T) {
 	})
 }
 
-// §7: the claims of a process whose coordination topic is another one end, and a process that starts then goes on at
-// Kafka's offsets.
+// When the coordination topic is re-created, a worker's claims end. A worker that starts afterwards
+// resumes at Kafka's committed offsets (protocol.md §7).
 func TestARecreatedCoordinationTopicEndsEveryClaim(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
@@ -364,19 +369,20 @@ func TestARecreatedCoordinationTopicEndsEveryClaim(t *testing.T) {
 		select {
 		case <-held.Context().Done():
 		case <-ctx.Done():
-			require.Fail(t, "the claim goes on")
+			require.Fail(t, "the claim did not end")
 		}
 		require.ErrorIs(t, held.Commit(), marshal.ErrClaimLost)
-		c.Terminate(true) // or a joins again after its lease, and may claim the partition before b
+		c.Terminate(true) // Otherwise a rejoins after its lease, and may claim the partition before b.
 		again, err := b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t").FetchMessage(ctx)
 		require.NoError(t, err)
-		assert.EqualValues(t, 3, again.Offset, "at Kafka's offset, for there is no progress")
-		assert.Greater(t, again.Token(), held.Token(), "tokens grow over topics")
+		assert.EqualValues(t, 3, again.Offset, "want Kafka's offset, because the new topic has none")
+		assert.Greater(t, again.Token(), held.Token(), "fencing tokens must keep growing when the topic is re-created")
 	})
 }
 
-// §3: to a newcomer a history in which a joined author wrote a newer version has no base: it is told to upgrade.
-func TestANewcomerThatMeetsANewerVersionIsToldToUpgrade(t *testing.T) {
+// A joining worker cannot use a history in which a member wrote a newer wire version, so it gets
+// ErrUpgradeNeeded (protocol.md §3).
+func TestJoinFailsWithErrUpgradeNeededAfterANewerVersionRecord(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		joins := lease.Record{Kind: lease.KindJoin, Instance: lease.InstanceID{9}, Seq: 1, Version: 2, Join: lease.Join{Client: "new", TTL: time.Second, MaxVersion: 3}}
 		newer := lease.Record{Kind: lease.KindHeartbeat, Instance: lease.InstanceID{9}, Seq: 2, Version: 3}
@@ -396,8 +402,8 @@ func TestANewcomerThatMeetsANewerVersionIsToldToUpgrade(t *testing.T) {
 				require.ErrorIs(t, err, marshal.ErrUpgradeNeeded)
 				continue
 			}
-			require.NoError(t, err, "of a stranger it is foreign")
-			b.ExpectForeign("a stranger writes in a newer version")
+			require.NoError(t, err, "a newer record from a non-member is only a foreign record")
+			b.ExpectForeign("a non-member writes in a newer version")
 			m.Terminate()
 		}
 	})

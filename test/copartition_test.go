@@ -22,7 +22,7 @@ import (
 
 var coPartition = marshal.ConsumerOptions{CoPartition: true, WatchInterval: 200 * time.Millisecond, CommitInterval: 100 * time.Millisecond}
 
-func newJoinEnv(t *testing.T, partitions int32) *testEnv {
+func newCoPartitionEnv(t *testing.T, partitions int32) *testEnv {
 	return newEnvWith(t, testutil.WithTopic("left", partitions), testutil.WithTopic("right", partitions))
 }
 
@@ -51,7 +51,7 @@ func TestCoPartitionThroughJoinsExitsKillsAndSeeks(t *testing.T) {
 		const partitions = 12
 		var readers sync.WaitGroup
 		t.Cleanup(readers.Wait)
-		b := newJoinEnv(t, partitions)
+		b := newCoPartitionEnv(t, partitions)
 		var mu sync.Mutex
 		var logs []testutil.ProcessLog
 		var members []*marshal.Marshaler
@@ -62,7 +62,7 @@ func TestCoPartitionThroughJoinsExitsKillsAndSeeks(t *testing.T) {
 				logs = append(logs, testutil.ProcessLog{Process: name})
 				mu.Unlock()
 				leaseOption := noEviction
-				if i == 0 { // the one that is killed
+				if i == 0 { // This worker will be killed.
 					leaseOption = marshal.WithLease(testTTL, 0)
 				}
 				m := b.marshaler(name, leaseOption)
@@ -137,15 +137,15 @@ func TestCoPartitionDrainsASetOfWhichOnePartitionIsPaused(t *testing.T) {
 		awaitSets(t, 3, 6, second)
 		b.ProduceNumbered("u", 1, 1, 1)
 		b.WaitCommitted("u", 0, 2)
-		assert.Less(t, keyOf(second, "t", 0).Next, int64(1), "the pause holds")
+		assert.Less(t, keyOf(second, "t", 0).Next, int64(1), "the partition must stay paused")
 		operator.resume(0)
 		b.WaitCommitted("t", 0, 1)
 	})
 }
 
-func TestCoPartitionRefusesWhatCannotWork(t *testing.T) {
+func TestCoPartitionRejectsUnequalTopicsAndConflictingOptions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		b := newJoinEnv(t, 2)
+		b := newCoPartitionEnv(t, 2)
 		require.NoError(t, b.CreateTopic("wide", 3, nil))
 		m := b.marshaler("a", noEviction)
 		for text, o := range map[string]marshal.ConsumerOptions{
@@ -171,7 +171,7 @@ func awaitSetProblem(t *testing.T, m *marshal.Marshaler, events *ear, text strin
 
 func TestCoPartitionReportsConflictsAndRecovers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		b := newJoinEnv(t, 3)
+		b := newCoPartitionEnv(t, 3)
 		m, other := b.marshaler("a", noEviction), b.marshaler("b", noEviction)
 		events := listen(t, m)
 		b.consumer(m, coPartition, "left", "right")
@@ -192,7 +192,7 @@ func TestCoPartitionReportsConflictsAndRecovers(t *testing.T) {
 
 func TestCoPartitionFollowsGrowthAndATopicPattern(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		b := newJoinEnv(t, 2)
+		b := newCoPartitionEnv(t, 2)
 		m, other, o := b.marshaler("a", noEviction), b.marshaler("b", noEviction), coPartition
 		events := listen(t, m)
 		o.TopicPattern = regexp.MustCompile("^(left|right|extra)$")
@@ -222,7 +222,7 @@ func TestCoPartitionFollowsGrowthAndATopicPattern(t *testing.T) {
 
 func TestCoPartitionMovesAPoisonedSetOnce(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		b := newJoinEnv(t, 3)
+		b := newCoPartitionEnv(t, 3)
 		o := coPartition
 		o.StallTimeout, o.DrainTimeout = time.Second, 50*time.Millisecond
 		var visits atomic.Int32

@@ -22,7 +22,7 @@ func handleUntilCleanup(t *testing.T, c *marshal.Consumer, handler marshal.Handl
 	t.Cleanup(func() { <-done })
 }
 
-// awaitProblems waits until the group has problems with just these codes, in any number.
+// awaitProblems waits until the group's problems have exactly these codes. Each code may occur any number of times.
 func awaitProblems(t *testing.T, admin *marshal.Admin, codes ...string) (s marshal.GroupState) {
 	t.Helper()
 	require.EventuallyWithT(t, func(c *assert.CollectT) {

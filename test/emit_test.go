@@ -33,7 +33,7 @@ func forward(_ context.Context, m *marshal.Message) error {
 	return m.Emit(marshal.Output{Topic: "out", Key: m.Key, Value: strconv.AppendInt(nil, m.Offset, 10)})
 }
 
-// readOut reads all that "out" holds, with franz-go.
+// readOut reads all records of "out" with franz-go.
 func (b *testEnv) readOut() (all []*kgo.Record) {
 	b.t.Helper()
 	var total int64
@@ -52,8 +52,9 @@ func (b *testEnv) readOut() (all []*kgo.Record) {
 	return all
 }
 
-// requireForwarded checks that "out" has the offsets below n, in Java's partitions and first in the order
-// of their keys. It returns the number of repeats.
+// requireForwarded checks that "out" has an output for each offset below n, apart from those in except.
+// Each output must be in the partition that the Java client would choose, and the first copies must be
+// in order for each key. It returns the number of duplicates.
 func (b *testEnv) requireForwarded(n int, except ...int) (repeats int) {
 	b.t.Helper()
 	seen, last := map[int]bool{}, map[string]int{}
@@ -74,7 +75,7 @@ func (b *testEnv) requireForwarded(n int, except ...int) (repeats int) {
 	return repeats
 }
 
-// failOut makes writes to "out" fail until the result is removed.
+// failOut makes writes to "out" fail until the returned fault is removed.
 func (b *testEnv) failOut(err *kerr.Error) *kfake.FaultHandle {
 	return b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: "out", Err: err, Count: -1})
 }
@@ -140,7 +141,7 @@ func TestEmitKeepsKeyOrderThroughLeaderChanges(t *testing.T) {
 	})
 }
 
-func TestAHandoverWaitsForOutputsAndRepeatsNone(t *testing.T) {
+func TestHandoverWaitsForEmittedOutputsAndRepeatsNone(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := emitEnv(t)
 		b.produceKeys(0, cycleKeys(100, emitKeys)...)
@@ -166,7 +167,7 @@ func TestUnacknowledgedOutputsAreWrittenAfterACrash(t *testing.T) {
 		b.produceKeys(0, cycleKeys(100, emitKeys)...)
 		failing := b.failOut(kerr.NotEnoughReplicas)
 		old := b.runWorker("a", quickCommits, marshal.RunOptions{}, forward)
-		old.awaitProblem("an output could not be written") // by now, heartbeats would have carried a wrong offset
+		old.awaitProblem("an output could not be written") // By now, a heartbeat would have recorded any wrongly advanced offset.
 		assert.EqualValues(t, 100, old.Stats().PendingOutputs)
 		b.crash(old.m)
 		failing.Remove()
@@ -204,7 +205,7 @@ func TestARefusedOutputIsExplainedAndCanBeSkipped(t *testing.T) {
 			assert.True(t, w.logs.WaitFor("warning", test.advice))
 			problem := awaitProblems(t, b.admin(), "blocked").Problems[0]
 			assert.Regexp(t, "outputs of offset 11 .*"+test.advice+".*topic "+test.output.Topic, problem.Text)
-			eventually(t, "the other keys", func() bool { return w.Stats().Emitted == 28 })
+			eventually(t, "the other keys' outputs", func() bool { return w.Stats().Emitted == 28 })
 			w.awaitPosition(11)
 
 			b.onCall().skip(11)
@@ -215,7 +216,7 @@ func TestARefusedOutputIsExplainedAndCanBeSkipped(t *testing.T) {
 	}
 }
 
-func TestOutputsAreWrittenOnceTheirTopicIsAllowed(t *testing.T) {
+func TestEmitResumesOnceWritePermissionIsGranted(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := emitEnv(t)
 		b.produceKeys(0, cycleKeys(100, emitKeys)...)

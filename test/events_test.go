@@ -19,7 +19,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestAnEventAsJSON(t *testing.T) {
+func TestEventMarshalsToJSON(t *testing.T) {
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	for want, e := range map[string]marshal.Event{
 		`{"time":"2026-01-02T03:04:05Z","kind":"PartitionFailed","group":"g","topic":"t","partition":0,"offset":0,"token":7,"err":"bad","text":"no"}`: {
@@ -36,7 +36,7 @@ func TestAnEventAsJSON(t *testing.T) {
 	}
 }
 
-func TestEventsComeInOrderFromTheCallOnAndEndWithTheLast(t *testing.T) {
+func TestEventsArriveInOrderFromSubscriptionUntilTerminate(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
@@ -44,7 +44,7 @@ func TestEventsComeInOrderFromTheCallOnAndEndWithTheLast(t *testing.T) {
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
 		own := listen(t, c)
 		eventually(t, "claims", func() bool { return len(before.of(marshal.ClaimStarted)) == 4 })
-		late := c.Events(context.Background()) // from here on, although it is looked at only when all is over
+		late := c.Events(context.Background()) // The subscription starts here, although it is read only after Terminate.
 		started := before.of(marshal.ClaimStarted)
 		slices.SortFunc(started, func(a, b marshal.Event) int { return int(a.Partition - b.Partition) })
 		for i, e := range started {
@@ -56,7 +56,7 @@ func TestEventsComeInOrderFromTheCallOnAndEndWithTheLast(t *testing.T) {
 		}
 		require.True(t, c.Terminate(true))
 		<-own.done
-		assert.Len(t, own.of(marshal.ClaimReleased), 4, "its last events still come")
+		assert.Len(t, own.of(marshal.ClaimReleased), 4, "the consumer's last events must be delivered")
 		var kinds []marshal.EventKind
 		for e := range late {
 			kinds = append(kinds, e.Kind)
@@ -64,7 +64,7 @@ func TestEventsComeInOrderFromTheCallOnAndEndWithTheLast(t *testing.T) {
 		assert.Len(t, slices.DeleteFunc(slices.Clone(kinds), func(k marshal.EventKind) bool { return k != marshal.ClaimReleased }), 4)
 		assert.NotContains(t, kinds, marshal.ClaimStarted)
 		for range c.Events(context.Background()) {
-			t.Error("it is over")
+			t.Error("got an event from a terminated consumer")
 		}
 		assert.Empty(t, before.of(marshal.MemberLeft))
 		m.Terminate()
@@ -75,90 +75,90 @@ func TestEventsComeInOrderFromTheCallOnAndEndWithTheLast(t *testing.T) {
 		assert.True(t, slices.IsSortedFunc(all, func(a, b marshal.Event) int { return a.Time.Compare(b.Time) }))
 		assert.Equal(t, marshal.MemberLeft, all[len(all)-1].Kind)
 		for range m.Events(context.Background()) {
-			t.Error("it is over")
+			t.Error("got an event from a terminated Marshaler")
 		}
 	})
 }
 
-func TestKeptClaimsAreReleasedForTheirConsumerTheLastItHears(t *testing.T) {
+func TestClaimReleasedEventsFollowTerminateWithoutRelease(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
-		c, heard := b.listenedConsumer(t, m, marshal.ConsumerOptions{}, "t")
-		eventually(t, "claims", func() bool { return len(heard.of(marshal.ClaimStarted)) == 4 })
+		c, events := b.listenedConsumer(t, m, marshal.ConsumerOptions{}, "t")
+		eventually(t, "claims", func() bool { return len(events.of(marshal.ClaimStarted)) == 4 })
 		require.True(t, c.Terminate(false))
-		<-heard.done
-		assert.Len(t, heard.of(marshal.ClaimReleased), 4)
-		assert.Empty(t, heard.of(marshal.ClaimLost))
+		<-events.done
+		assert.Len(t, events.of(marshal.ClaimReleased), 4)
+		assert.Empty(t, events.of(marshal.ClaimLost))
 	})
 }
 
-func TestAThousandClaimsAreOneLineAndAThousandEvents(t *testing.T) {
+func TestThousandClaimsEmitThousandEventsButFewLogLines(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("wide", 1000, nil))
 		log, seen := testenv.CaptureLogs(t)
 		m := b.marshaler("a", marshal.WithLogger(log))
-		heard := listen(t, m)
+		events := listen(t, m)
 		b.consumer(m, marshal.ConsumerOptions{}, "wide")
-		eventually(t, "claims", func() bool { return len(heard.of(marshal.ClaimStarted)) == 1000 })
-		eventually(t, "a line", func() bool { return seen.Has("info", "holds wide [1000 partitions]") })
+		eventually(t, "claims", func() bool { return len(events.of(marshal.ClaimStarted)) == 1000 })
+		eventually(t, "a log line about the claims", func() bool { return seen.Has("info", "holds wide [1000 partitions]") })
 		assert.Less(t, len(seen.Lines()), 20)
-		for _, e := range heard.of() {
+		for _, e := range events.of() {
 			assert.Zero(t, e.Missed)
 		}
 	})
 }
 
-func TestWhoComesAndGoesIsHeard(t *testing.T) {
+func TestEventsReportMembershipChanges(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
-		heard := listen(t, m)
+		events := listen(t, m)
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
 		own := listen(t, c)
 		eventually(t, "claims, before b can take the topic", func() bool { return holds(m) == 4 })
 		m2 := b.marshaler("b")
 		c2 := b.consumer(m2, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t")
-		assert.Equal(t, "b", heard.wait(t, marshal.MemberJoined).Client)
-		mixed := heard.wait(t, marshal.MixedClaims)
+		assert.Equal(t, "b", events.wait(t, marshal.MemberJoined).Client)
+		mixed := events.wait(t, marshal.MixedClaims)
 		assert.Equal(t, []any{"t", int32(-1), "b"}, []any{mixed.Topic, mixed.Partition, mixed.Client})
 		c2.Terminate(true)
 		c2 = b.consumer(m2, marshal.ConsumerOptions{}, "t")
-		heard.wait(t, marshal.ClaimDraining)
-		assert.Contains(t, heard.wait(t, marshal.ClaimReleased).Text, "was handed over to b (")
-		eventually(t, "claims for b to keep", func() bool { return holds(m2) == 2 })
+		events.wait(t, marshal.ClaimDraining)
+		assert.Contains(t, events.wait(t, marshal.ClaimReleased).Text, "was handed over to b (")
+		eventually(t, "b to claim the partitions that it will keep", func() bool { return holds(m2) == 2 })
 		c2.Terminate(false)
 		m2.Terminate()
-		parked := heard.wait(t, marshal.MemberParked)
+		parked := events.wait(t, marshal.MemberParked)
 		assert.Equal(t, "b", parked.Client)
 		assert.Len(t, parked.Instance, 8)
 		m3 := b.marshaler("c")
 		b.crash(m3)
-		evicted := heard.wait(t, marshal.MemberEvicted)
+		evicted := events.wait(t, marshal.MemberEvicted)
 		assert.Equal(t, "c", evicted.Client)
 		assert.Contains(t, evicted.Text, "did not renew its lease")
 		b.marshaler("d").Terminate()
-		assert.Equal(t, "d", heard.wait(t, marshal.MemberLeft).Client)
-		assert.Empty(t, own.of(marshal.MemberJoined, marshal.MemberEvicted, marshal.MemberLeft, marshal.MemberParked), "others are not the consumer's matter")
+		assert.Equal(t, "d", events.wait(t, marshal.MemberLeft).Client)
+		assert.Empty(t, own.of(marshal.MemberJoined, marshal.MemberEvicted, marshal.MemberLeft, marshal.MemberParked), "a consumer must get no events about other members")
 		own.wait(t, marshal.MixedClaims)
 	})
 }
 
-func TestSuspensionAndEvictionAreHeard(t *testing.T) {
+func TestEventsReportSuspensionAndEviction(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a", marshal.WithLease(time.Second, 0))
 		_, own := b.listenedConsumer(t, m, marshal.ConsumerOptions{}, "t")
 		eventually(t, "claims", func() bool { return len(own.of(marshal.ClaimStarted)) == 4 })
-		b.marshaler("b", unhurried) // who evicts it
+		b.marshaler("b", unhurried) // This member evicts a.
 		f := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Cut})
 		suspended := own.wait(t, marshal.HandOutSuspended)
 		assert.Equal(t, "a", suspended.Client)
 		assert.Regexp(t, `no heartbeat came back from __marshal/\d+ to renew the 1s lease.*WithLease`, suspended.Text)
 		evicted := own.wait(t, marshal.MemberEvicted)
 		assert.Contains(t, evicted.Text, "evicted by b (")
-		eventually(t, "the end of each claim", func() bool { return len(own.of(marshal.ClaimLost)) >= 4 })
+		eventually(t, "a ClaimLost event for each claim", func() bool { return len(own.of(marshal.ClaimLost)) >= 4 })
 		lost := own.of(marshal.ClaimLost)
 		require.Len(t, lost, 4)
 		assert.ErrorIs(t, lost[0].Err, marshal.ErrClaimLost)
@@ -166,43 +166,43 @@ func TestSuspensionAndEvictionAreHeard(t *testing.T) {
 		assert.Contains(t, lost[0].Text, fmt.Sprintf("claim of t/%d lost: ", lost[0].Partition))
 		f.Remove()
 		own.wait(t, marshal.HandOutResumed)
-		assert.Equal(t, "a", own.wait(t, marshal.MemberJoined).Client, "it joins again")
+		assert.Equal(t, "a", own.wait(t, marshal.MemberJoined).Client, "the member must rejoin")
 	})
 }
 
-func TestTopicLifeIsHeard(t *testing.T) {
+func TestTopicChangedEventsReportCreationGrowthAndDeletion(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		m := b.marshaler("a")
-		heard := listen(t, m)
+		events := listen(t, m)
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
 		own := listen(t, c)
-		assert.Equal(t, "topic t does not exist; checking again every 100ms", heard.wait(t, marshal.TopicChanged).Text)
+		assert.Equal(t, "topic t does not exist; checking again every 100ms", events.wait(t, marshal.TopicChanged).Text)
 		require.NoError(t, b.CreateTopic("t", 2, nil))
-		says := func(text string) {
+		awaitEvent := func(text string) {
 			t.Helper()
 			eventually(t, text, func() bool {
 				return slices.ContainsFunc(own.of(marshal.TopicChanged), func(e marshal.Event) bool { return e.Topic == "t" && e.Partition == -1 && e.Text == text })
 			})
 		}
-		says("topic t now exists, with 2 partitions")
+		awaitEvent("topic t now exists, with 2 partitions")
 		b.AddPartitions("t", 3)
-		says("topic t has 3 partitions now (previously 2)")
+		awaitEvent("topic t has 3 partitions now (previously 2)")
 		require.NoError(t, b.DeleteTopic("t"))
-		says("topic t does not exist; checking again every 100ms")
+		awaitEvent("topic t does not exist; checking again every 100ms")
 		require.NoError(t, b.CreateTopic("t", 3, nil))
-		says("topic t was re-created; its partitions start over")
+		awaitEvent("topic t was re-created; its partitions start over")
 	})
 }
 
-func TestAStalledAndACutPartitionAreHeard(t *testing.T) {
+func TestEventsReportAStallAndADrainTimeout(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 1, 0, 100)
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{MaxInFlight: 20, CommitInterval: 20 * time.Millisecond, DrainTimeout: 50 * time.Millisecond}, "t")
 		own := listen(t, c)
-		hold(t, c, 20) // nobody waits for more
+		hold(t, c, 20) // The application then stops reading.
 		stalled := own.wait(t, marshal.ClaimStalled)
 		assert.ErrorIs(t, stalled.Err, marshal.ErrStalled)
 		assert.Equal(t, []any{"t", int32(0)}, []any{stalled.Topic, stalled.Partition})
@@ -213,7 +213,7 @@ func TestAStalledAndACutPartitionAreHeard(t *testing.T) {
 	})
 }
 
-func TestAPartitionThatCannotBeReadIsHeard(t *testing.T) {
+func TestPartitionFailedEventReportsACorruptBatch(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -227,30 +227,30 @@ func TestAPartitionThatCannotBeReadIsHeard(t *testing.T) {
 	})
 }
 
-func TestTroubleWithTheBrokersIsHeard(t *testing.T) {
+func TestTroubleEventsReportUnreachableBrokers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
-		heard := listen(t, m)
+		events := listen(t, m)
 		f := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Cut})
 		defer f.Remove()
-		says := func(text string) {
+		awaitEvent := func(text string) {
 			t.Helper()
 			eventually(t, text, func() bool {
-				return slices.ContainsFunc(heard.of(marshal.Trouble), func(e marshal.Event) bool {
+				return slices.ContainsFunc(events.of(marshal.Trouble), func(e marshal.Event) bool {
 					return e.Err != nil && len(e.Text) > len(text) && e.Text[:len(text)] == text
 				})
 			})
 		}
-		says("cannot read the coordination topic (__marshal/")
-		says("cannot write to the coordination topic (the lease will expire if this persists): ")
+		awaitEvent("cannot read the coordination topic (__marshal/")
+		awaitEvent("cannot write to the coordination topic (the lease will expire if this persists): ")
 		assert.ErrorContains(t, m.Healthy(), "cannot read __marshal/")
 	})
 }
 
-// Events that take more than one process, or a log that is not what it was.
+// The remaining tests cover events that involve several processes, or a changed coordination topic.
 
-func TestAPositionThatWasSetIsHeardWithWhereAndByWhom(t *testing.T) {
+func TestOffsetChangedEventNamesTheOffsetAndTheClient(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)
@@ -265,7 +265,7 @@ func TestAPositionThatWasSetIsHeardWithWhereAndByWhom(t *testing.T) {
 	})
 }
 
-func TestEachPositionThatWasSetUnderAWholeTopicsClaimIsHeard(t *testing.T) {
+func TestOffsetChangedEventForEachPartitionOfAWholeTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 3, nil))
@@ -275,11 +275,11 @@ func TestEachPositionThatWasSetUnderAWholeTopicsClaimIsHeard(t *testing.T) {
 		eventually(t, "the claim", func() bool { return len(c.Stats().Partitions) == 3 })
 		own := listen(t, c)
 		require.NoError(t, b.consumer(b.marshaler("tool"), marshal.ConsumerOptions{ClaimEntireTopic: true}, "t").SeekTime(within(t, patience), "t", time.Now().Add(time.Hour)))
-		eventually(t, "one for each partition", func() bool { return len(own.of(marshal.OffsetChanged)) == 3 })
+		eventually(t, "an OffsetChanged event for each partition", func() bool { return len(own.of(marshal.OffsetChanged)) == 3 })
 	})
 }
 
-func TestADrainThatComesToNothingIsHeard(t *testing.T) {
+func TestClaimResumedEventFollowsACancelledDrain(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -287,9 +287,9 @@ func TestADrainThatComesToNothingIsHeard(t *testing.T) {
 		own := listen(t, c1)
 		held := hold(t, c1, 4)
 		c2 := b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t")
-		eventually(t, "two that are to move", func() bool { return len(own.of(marshal.ClaimDraining)) == 2 })
+		eventually(t, "two claims to start draining", func() bool { return len(own.of(marshal.ClaimDraining)) == 2 })
 		assert.True(t, c2.Terminate(true))
-		eventually(t, "both go on", func() bool { return len(own.of(marshal.ClaimResumed)) == 2 })
+		eventually(t, "both claims to resume", func() bool { return len(own.of(marshal.ClaimResumed)) == 2 })
 		assert.Empty(t, own.of(marshal.ClaimReleased, marshal.ClaimLost))
 		for _, e := range own.of(marshal.ClaimResumed) {
 			assert.Equal(t, held[0].Topic, e.Topic)
@@ -301,7 +301,7 @@ func TestADrainThatComesToNothingIsHeard(t *testing.T) {
 	})
 }
 
-func TestAStalledPartitionThatIsGivenUpIsHeard(t *testing.T) {
+func TestClaimGivenUpEventReportsAStalledPartition(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)
@@ -312,13 +312,13 @@ func TestAStalledPartitionThatIsGivenUpIsHeard(t *testing.T) {
 		k := collect(t, b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t"))
 		e := own.wait(t, marshal.ClaimGivenUp)
 		assert.Equal(t, []any{"t", int32(0)}, []any{e.Topic, e.Partition})
-		eventually(t, "all at the other", func() bool { return k.count() == 10 })
+		eventually(t, "the second member to read all messages", func() bool { return k.count() == 10 })
 		own.wait(t, marshal.ClaimReleased)
-		assert.Empty(t, own.of(marshal.ClaimLost), "it is not against our will")
+		assert.Empty(t, own.of(marshal.ClaimLost), "a claim that is given up is released, not lost")
 	})
 }
 
-func TestAHistoryThatBeganAnewIsHeard(t *testing.T) {
+func TestHistoryDiffersEventReportsRecreatedCoordinationTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
@@ -326,12 +326,12 @@ func TestAHistoryThatBeganAnewIsHeard(t *testing.T) {
 		eventually(t, "claims", func() bool { return len(own.of(marshal.ClaimStarted)) == 4 })
 		require.NoError(t, b.RecreateTopic(marshal.MarshalTopic, 32, nil))
 		own.wait(t, marshal.HistoryDiffers)
-		eventually(t, "the end of each", func() bool { return len(own.of(marshal.ClaimLost)) == 4 })
+		eventually(t, "a ClaimLost event for each claim", func() bool { return len(own.of(marshal.ClaimLost)) == 4 })
 		eventually(t, "new claims", func() bool { return len(own.of(marshal.ClaimStarted)) == 8 })
 	})
 }
 
-func TestANewerVersionOfAMemberIsHeardAndEndsTheClaims(t *testing.T) {
+func TestUpgradeNeededEventEndsAllClaims(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
@@ -342,7 +342,7 @@ func TestANewerVersionOfAMemberIsHeardAndEndsTheClaims(t *testing.T) {
 		b.AppendRecords(wire.AppendRecord(nil, &joins), wire.AppendRecord(nil, &newer))
 		e := own.wait(t, marshal.UpgradeNeeded)
 		assert.ErrorIs(t, e.Err, marshal.ErrUpgradeNeeded)
-		eventually(t, "the end of each", func() bool { return len(own.of(marshal.ClaimLost)) == 4 })
+		eventually(t, "a ClaimLost event for each claim", func() bool { return len(own.of(marshal.ClaimLost)) == 4 })
 		assert.ErrorIs(t, m.Healthy(), marshal.ErrUpgradeNeeded)
 		assert.ErrorIs(t, c.Healthy(), marshal.ErrUpgradeNeeded)
 	})

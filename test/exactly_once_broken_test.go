@@ -16,7 +16,7 @@ func TestBrokenRules(t *testing.T) {
 			rule.Break(r)
 			t.Cleanup(func() { rule.Break(rule.None) })
 			b := onceEnv(t)
-			script.play(t, b)
+			script.run(t, b)
 			outputs := b.committedOutputs()
 			require.NotEqual(t, script.want, outputs)
 			t.Logf("caught by the script after 1 run: outputs %v", outputs)

@@ -19,10 +19,10 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// onceScripts holds a script for each rule of exactly-once output. It ends with the wanted outputs only
-// if the rule holds; TestBrokenRules shows that.
+// onceScripts holds a script for each rule of exactly-once output. A script produces the wanted outputs
+// only if its rule holds, as TestBrokenRules shows.
 var onceScripts = map[rule.Rule]struct {
-	play func(*testing.T, *testEnv)
+	run  func(*testing.T, *testEnv)
 	want []int64
 }{
 	rule.TxnHeartbeat: {reclaimFromARunningWorker, []int64{0}},
@@ -32,17 +32,17 @@ var onceScripts = map[rule.Rule]struct {
 	rule.LostMark:     {seekBeforeAnOldSnapshot, []int64{0, 1, 0, 1, 2}},
 }
 
-func TestTheRulesOfExactlyOnceHold(t *testing.T) {
+func TestExactlyOnceRulesHold(t *testing.T) {
 	for r, script := range onceScripts {
 		simulateSubtest(t, r.String(), func(t *testing.T) {
 			b := onceEnv(t)
-			script.play(t, b)
+			script.run(t, b)
 			assert.Equal(t, script.want, b.committedOutputs())
 		})
 	}
 }
 
-// fencesOf matches InitProducerId for the transactional ID of m.
+// fencesOf returns a fault that matches the InitProducerId requests that fence m's transactional ID.
 func fencesOf(m *marshal.Marshaler) kfake.Fault {
 	prefix := txn.Group(testGroup) + "/" + instanceOf(m)
 	return kfake.Fault{Keys: []kmsg.Key{kmsg.InitProducerID}, Count: -1, When: func(r kmsg.Request) bool {
@@ -57,8 +57,8 @@ func (b *testEnv) watchFences(w *runWorker) *kfake.FaultHandle {
 	return b.Fault(fault)
 }
 
-// allow gives something that must not happen the time to happen.
-func allow(happened func() bool) {
+// waitBrieflyFor waits up to half a second for something that must not happen, so that it has the chance to.
+func waitBrieflyFor(happened func() bool) {
 	for range 100 {
 		if happened() {
 			return
@@ -67,8 +67,8 @@ func allow(happened func() bool) {
 	}
 }
 
-// The old process is cut off with a valid lease, just before its offsets become pending. It goes on when
-// its successor has loaded, and nothing fences it.
+// The old worker is cut off with a valid lease, just before its offsets become pending in the
+// transaction. It continues after its successor has loaded the checkpoint, and nothing fences it.
 func reclaimFromARunningWorker(t *testing.T, b *testEnv) {
 	var running sync.WaitGroup
 	t.Cleanup(running.Wait)
@@ -95,12 +95,12 @@ func reclaimFromARunningWorker(t *testing.T, b *testEnv) {
 	successor := start("new")
 	eventually(t, "the successor's commit", func() bool { at, _ := successor.Position("t", 0); return at == 1 })
 	offsets.Remove()
-	allow(func() bool { at, _ := old.Position("t", 0); return at == 1 })
+	waitBrieflyFor(func() bool { at, _ := old.Position("t", 0); return at == 1 })
 	unfenced.Remove()
 	coordination.Remove()
 }
 
-// The drain times out while EndTxn is on its way, so the Release has the old offset.
+// The drain times out while EndTxn is in flight, so the Release has the old offset.
 func handOverDuringEndTxn(t *testing.T, b *testEnv) {
 	old := b.runWorker("a", marshal.ConsumerOptions{ExactlyOnce: true, DrainTimeout: 10 * time.Millisecond}, marshal.RunOptions{}, emitOffset)
 	b.awaitCheckpoint(0)
@@ -113,13 +113,14 @@ func handOverDuringEndTxn(t *testing.T, b *testEnv) {
 	require.NoError(t, held.Wait(within(t, patience), 1))
 	old.cancel()
 	eventually(t, "the handover", func() bool { return holds(successor.m) == 1 })
-	allow(func() bool { return successor.Stats().Handled > 0 })
+	waitBrieflyFor(func() bool { return successor.Stats().Handled > 0 })
 	held.Remove()
 	successor.awaitPosition(1)
 }
 
 func loseTheResponseToEndTxn(t *testing.T, b *testEnv) {
-	// The broker shows a checkpoint before the worker has the response. The position moves only after it.
+	// The broker shows a checkpoint before the worker has the response. The worker's committed offset
+	// moves only after the response.
 	b.produceKeys(0, "a")
 	w := b.runWorker("a", once, marshal.RunOptions{}, emitOffset)
 	w.awaitPosition(1)
@@ -138,7 +139,8 @@ func seekBelowTheCheckpoint(t *testing.T, b *testEnv) {
 	w.awaitPosition(3)
 }
 
-// An old member seeks the stopped group, and then announces a snapshot that cannot carry the mark.
+// A member of an older release seeks the stopped group. It then announces a snapshot, which in its
+// format cannot record that there was a seek.
 func seekBeforeAnOldSnapshot(t *testing.T, b *testEnv) {
 	b.produceKeys(0, "a", "a")
 	w := b.runWorker("a", once, marshal.RunOptions{}, emitOffset)

@@ -97,13 +97,13 @@ func (b *testEnv) awaitCheckpoint(end int64) {
 	synctest.Wait() // the broker shows the checkpoint before it sends the response
 }
 
-// kill cuts a worker off for good.
+// kill simulates a worker's crash: it disconnects the worker permanently and closes it.
 func (b *testEnv) kill(w *runWorker) {
 	b.crash(w.m)
 	_ = w.m.Close(within(b.t, 10*time.Millisecond))
 }
 
-// dieWithRanges has a worker commit the outputs of offsets 1 and 2, but not 0, and die.
+// dieWithRanges starts a worker that commits the outputs of offsets 1 and 2, but not of 0, and then kills it.
 func (b *testEnv) dieWithRanges() {
 	b.t.Helper()
 	b.produceKeys(0, "bad", "a", "b")
@@ -113,7 +113,7 @@ func (b *testEnv) dieWithRanges() {
 	b.kill(w)
 }
 
-func TestExactlyOnceCommitsOutputsAndKeepsKafkasOffset(t *testing.T) {
+func TestExactlyOnceCommitsOutputsAndUpdatesKafkaOffset(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := onceEnv(t, "a", "filtered", "a")
 		b.transact("t", 0, false, "aborted") // offsets 3 and 4
@@ -296,7 +296,7 @@ func TestExactlyOnceAfterEachKindOfSeek(t *testing.T) {
 	}
 }
 
-func TestExactlyOnceRepeatsOnlyTheSoughtPartitionOfAWholeTopic(t *testing.T) {
+func TestExactlyOnceSeekRepeatsOnlyThatPartitionOfAWholeTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWith(t, testutil.WithTopic("t", 2), testutil.WithTopic("out", 1))
 		options := marshal.ConsumerOptions{ExactlyOnce: true, ClaimEntireTopic: true}
@@ -327,7 +327,7 @@ func TestExactlyOnceNamesARefusedOutputAndSkipFreesItsKey(t *testing.T) {
 		assert.ErrorContains(t, w.awaitProblem("missing"), "offset 0")
 		b.awaitCheckpoint(4)
 		admin := b.admin()
-		eventually(t, "why to name the message", func() bool {
+		eventually(t, "Why to name the message", func() bool {
 			d, err := admin.Why(within(t, patience), testGroup, "t", 0)
 			return err == nil && strings.Contains(fmt.Sprint(d), "-offset 0")
 		})
@@ -348,7 +348,8 @@ func TestExactlyOnceHoldsASkippedKeyUntilItsTransactionHasEnded(t *testing.T) {
 		b.produceKeys(0, "a")
 		require.NoError(t, held.Wait(within(t, patience), 1))
 		b.produceKeys(0, "a", "a")
-		// Offset 0 is in the transaction. Offset 1 is buffered only until that times out, so it goes first.
+		// Offset 0 is in the transaction. Offset 1 stays buffered only until the transaction times out,
+		// so it is skipped first.
 		for _, offset := range []int64{1, 0} {
 			_, err := admin.Skip(within(t, patience), testGroup, "t", 0, offset, marshal.ControlOptions{})
 			require.NoError(t, err)

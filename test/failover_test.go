@@ -23,11 +23,11 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// moveTime is enough for workers to follow a name to another cluster, and to join there.
+// moveTime is long enough for workers to follow a DNS name to another cluster, and to join there.
 const moveTime = 15 * time.Second
 
-// failover is a cluster whose address can lead to its mirror. The source has the messages "0" to "599" in t/0.
-// The mirror has "500" to "1199", so its offsets are 500 lower.
+// failover is a source cluster whose DNS name can be moved to its mirror. The source has the messages
+// "0" to "599" in t/0. The mirror has "500" to "1199", so its offsets are 500 lower.
 type failover struct {
 	*testEnv
 	mirror *testEnv
@@ -43,7 +43,7 @@ func newFailover(t *testing.T) *failover {
 	return f
 }
 
-// nameDialer takes the source's address for the name.
+// nameDialer dials the movable DNS name in place of the source cluster's address.
 type nameDialer struct{ name *testenv.Mirror }
 
 func (d nameDialer) Dial(network, addr string) (net.Conn, error) {
@@ -53,14 +53,14 @@ func (d nameDialer) Dial(network, addr string) (net.Conn, error) {
 	return d.name.Dial(network, addr)
 }
 
-// follows returns the option for a client that follows the name.
+// follows returns the option with which a client follows the DNS name when it moves.
 func (f *failover) follows() marshal.Option {
 	config := f.name.Config("follower")
 	config.Net.Proxy.Dialer = nameDialer{f.name}
 	return marshal.WithSaramaConfig(config)
 }
 
-// lose loses the source, whose offsets have been synced, and makes its address lead to the mirror.
+// lose shuts the source cluster off, copies its offsets to the mirror, and moves the DNS name there.
 func (f *failover) lose() {
 	f.name.Lose(f.name.A)
 	f.CopyOffsets(f.name.B, testGroup, -500)
@@ -72,7 +72,7 @@ func (f *failover) failOver() {
 	time.Sleep(moveTime)
 }
 
-// payloads collects the numbers in messages.
+// payloads collects the numbers in message values.
 type payloads struct {
 	mu  sync.Mutex
 	all []int64
@@ -101,7 +101,7 @@ func (b *testEnv) readUntilSilent(topic string) (all []*kgo.Record) {
 	return all
 }
 
-func TestAFailoverResumesAtTheMirroredOffset(t *testing.T) {
+func TestFailoverResumesAtTheMirroredOffset(t *testing.T) {
 	for name, o := range map[string]marshal.ConsumerOptions{
 		"default":     {},
 		"whole topic": {ClaimEntireTopic: true, FinishedRanges: true},
@@ -133,7 +133,7 @@ func TestAFailoverResumesAtTheMirroredOffset(t *testing.T) {
 	}
 }
 
-func TestAFailoverNeedsNoResponseFromTheLostCluster(t *testing.T) {
+func TestFailoverNeedsNoResponseFromTheLostCluster(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFailover(t)
 		m, err := marshal.NewMarshaler("a", testGroup, f.name.Addrs(), marshal.WithSaramaConfig(f.name.Config("a")), marshal.WithLogger(testutil.Logger(t)))
@@ -150,7 +150,7 @@ func TestAFailoverNeedsNoResponseFromTheLostCluster(t *testing.T) {
 	})
 }
 
-func TestTheBrokersNamesMayLeadToAnyBrokersOfTheMirror(t *testing.T) {
+func TestFailoverWorksWhicheverMirrorBrokersTheNamesResolveTo(t *testing.T) {
 	const partitions = 6
 	for _, nodes := range [][]int{{0, 0, 0}, {1, 2, 0}} {
 		simulateSubtest(t, fmt.Sprint(nodes), func(t *testing.T) {
@@ -182,7 +182,7 @@ func TestTheBrokersNamesMayLeadToAnyBrokersOfTheMirror(t *testing.T) {
 	}
 }
 
-func TestNoOutputOrProducerCrossesToTheMirror(t *testing.T) {
+func TestFailoverCarriesNoOutputOrProducerIDToTheMirror(t *testing.T) {
 	for _, once := range []bool{false, true} {
 		simulateSubtest(t, fmt.Sprint("ExactlyOnce ", once), func(t *testing.T) {
 			f := newFailover(t)
@@ -273,7 +273,7 @@ func TestCallsThatWaitDuringAFailoverChangeNothingOnTheMirror(t *testing.T) {
 	})
 }
 
-// A call that is not bound to a cluster fails after a move; see internal/kafka/stay.go.
+// A call that is not bound to a cluster would fail after a failover; see internal/kafka/stay.go.
 func TestEveryCallWorksAfterAFailover(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f, ctx := newFailover(t), within(t, time.Minute)
@@ -289,7 +289,7 @@ func TestEveryCallWorksAfterAFailover(t *testing.T) {
 		claim, err := m.Claim(ctx, "dead", 0)
 		require.NoError(t, err)
 		f.WaitCommitted("t", 0, 600)
-		succeeds(admin.Pause(ctx, testGroup, "t", 0, marshal.ControlOptions{})) // it stays behind
+		succeeds(admin.Pause(ctx, testGroup, "t", 0, marshal.ControlOptions{})) // This pause stays on the source cluster.
 		f.lose()
 		other, err := idle.NewMarshaler("b", "other")
 		require.NoError(t, err)
@@ -326,7 +326,7 @@ func TestEveryCallWorksAfterAFailover(t *testing.T) {
 	})
 }
 
-func TestAConsumerLoadsTheMirrorsTopicsLikeANewOne(t *testing.T) {
+func TestFailoverReloadsTopicsFromTheMirror(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFailover(t)
 		f.CreateFilled("t.source", 0)
@@ -351,7 +351,7 @@ func TestAConsumerLoadsTheMirrorsTopicsLikeANewOne(t *testing.T) {
 	})
 }
 
-func TestWorkersRefuseAnUnsafeCoordinationTopicOnTheMirror(t *testing.T) {
+func TestFailoverRefusesACompactedCoordinationTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFailover(t)
 		require.NoError(t, f.mirror.CreateTopic(marshal.MarshalTopic, 32, map[string]string{"cleanup.policy": "compact"}))
@@ -367,7 +367,7 @@ func TestWorkersRefuseAnUnsafeCoordinationTopicOnTheMirror(t *testing.T) {
 	})
 }
 
-func TestWorkersFollowTheNameBack(t *testing.T) {
+func TestFailbackResumesOnTheOriginalCluster(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFailover(t)
 		var handled payloads

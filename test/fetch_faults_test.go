@@ -111,7 +111,7 @@ func TestBriefOutOfRangeDoesNotResetTheOffset(t *testing.T) {
 			p.ErrorCode = int16(sarama.ErrOffsetOutOfRange)
 			return fetches.Add(1) <= 2
 		})
-		eventually(t, "the errors pass", func() bool { return fetches.Load() > 3 })
+		eventually(t, "the errors to end", func() bool { return fetches.Load() > 3 })
 		b.ProduceNumbered("t", 1, 100, 1)
 		eventually(t, "the next message", func() bool { return k.count() > 100 })
 		require.Equal(t, upTo(101), k.offsets("t", 0))
@@ -137,7 +137,7 @@ func TestLeaderChangeDoesNotWaitForTimers(t *testing.T) {
 	}
 }
 
-// It measures the heap, so it is not parallel, and it uses sockets, whose buffers are not on the heap.
+// This test measures the heap, so it is not parallel. It uses real sockets, whose buffers are not on the heap.
 func TestHeldMessagesDoNotPinTheirResponses(t *testing.T) {
 	const rounds = 40
 	b := newEnvWith(t, testutil.WithTopic("t", 1))
@@ -163,7 +163,7 @@ func TestHeldMessagesDoNotPinTheirResponses(t *testing.T) {
 	require.Len(t, small, rounds)
 }
 
-func TestSpareConnectionsWaitWhenDialsAreSlow(t *testing.T) {
+func TestSlowDialOpensNoSpareConnections(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newSinglePartition(t)
 		b.Faults().Add(testutil.Fault{Keys: []kmsg.Key{kmsg.ApiVersions}, Do: testutil.DelayAnswers, Delay: 600 * time.Millisecond, Count: 1})

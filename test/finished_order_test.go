@@ -18,14 +18,14 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestRunDoesNotEndAKeyOnAnOlderMessageAfterALeaderChange(t *testing.T) {
+func TestRunKeepsKeyOrderWithFinishedRangesAfterLeaderChange(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const failing = 300
 		b := runEnv(t, cycleKeys(failing, failing)...)
 		b.produceKeys(0, strconv.Itoa(failing), "K")
 		b.produceKeys(0, "K")
 		var mu sync.Mutex
-		var handled []int64 // of K
+		var handled []int64 // the offsets with key K
 		handle := func(others func() error) marshal.Handler {
 			return func(_ context.Context, m *marshal.Message) error {
 				if string(m.Key) != "K" {
@@ -61,7 +61,7 @@ func TestRunDoesNotEndAKeyOnAnOlderMessageAfterALeaderChange(t *testing.T) {
 		eventually(t, "the next owner to fetch everything", func() bool { return buffered() > 0 })
 		require.NoError(t, b.Kfake().MoveTopicPartition("t", 0, 0))
 		b.produceKeys(0, "after the election")
-		eventually(t, "a response of the new leader", func() bool { return fetchedTo.Load() == failing+5 && buffered() > 0 })
+		eventually(t, "a response from the new leader", func() bool { return fetchedTo.Load() == failing+5 && buffered() > 0 })
 		close(busy)
 		next.awaitPosition(failing + 5)
 		mu.Lock()
@@ -70,9 +70,9 @@ func TestRunDoesNotEndAKeyOnAnOlderMessageAfterALeaderChange(t *testing.T) {
 	})
 }
 
-// An owner that cannot use the recorded ranges repeats offset 3 and crashes. If the next owner could
-// still use them, a key with messages at 3 and 4 would end on 3.
-func TestRangesThatAnOwnerDroppedDoNotReturnAfterItsCrash(t *testing.T) {
+// An owner that cannot use the recorded finished ranges redelivers offset 3 and crashes. If the next
+// owner could still use the ranges, a key with messages at offsets 3 and 4 would have 3 handled last.
+func TestDroppedFinishedRangesDoNotReturnAfterACrash(t *testing.T) {
 	for name, doubt := range map[string]func(b *testEnv) (heal func()){
 		"the leader names another epoch": func(b *testEnv) func() {
 			var healed atomic.Bool
@@ -118,7 +118,7 @@ func TestRangesThatAnOwnerDroppedDoNotReturnAfterItsCrash(t *testing.T) {
 	}
 }
 
-func TestDroppedRangesAreNotRedeliveredWhileTheDropCannotBeRecorded(t *testing.T) {
+func TestRedeliveryWaitsUntilDroppedRangesAreRecorded(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		a := newRangesOwner(t, withRanges(false))
 		a.m.Terminate()
@@ -140,7 +140,7 @@ func TestDroppedRangesAreNotRedeliveredWhileTheDropCannotBeRecorded(t *testing.T
 	})
 }
 
-func TestRangesEndWhenAManualClaimIsReadByOtherMeans(t *testing.T) {
+func TestFinishedRangesAreDroppedByAManualReleaseWithOffset(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		a := newRangesOwner(t, withRanges(false))
 		a.m.Terminate()

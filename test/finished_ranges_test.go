@@ -79,7 +79,8 @@ func (b *testEnv) nextOwner(client string, whole bool) *marshal.Consumer {
 	return b.consumer(b.marshaler(client), o, "t")
 }
 
-// heartbeatsWithRanges counts those in the coordination topic that follow the last announcement of a snapshot.
+// heartbeatsWithRanges counts the heartbeats with finished ranges that follow the last announcement of
+// a snapshot in the coordination topic.
 func (b *testEnv) heartbeatsWithRanges() (n int) {
 	for _, value := range b.Records() {
 		if h := testenv.Decode(value).Heartbeat; h.Announces {
@@ -91,7 +92,8 @@ func (b *testEnv) heartbeatsWithRanges() (n int) {
 	return n
 }
 
-// elect starts a new leader epoch of t/0. The leader then says where the given epoch has ended.
+// elect starts a new leader epoch of t/0. The leader then responds to OffsetForLeaderEpoch with the
+// given epoch and end offset.
 func (b *testEnv) elect(epoch int32, end int64) {
 	require.NoError(b.t, b.Kfake().MoveTopicPartition("t", 0, 0))
 	b.OnResponse(func(r kmsg.Response) {
@@ -156,7 +158,7 @@ func TestFinishedRangesReachTheNextOwner(t *testing.T) {
 	}
 }
 
-func TestFinishedRangesInDoubtAreDropped(t *testing.T) {
+func TestFinishedRangesThatMayBeStaleAreDropped(t *testing.T) {
 	for name, test := range map[string]struct {
 		whileUnowned func(t *testing.T, b *testEnv)
 		from, to     int64
@@ -215,7 +217,7 @@ func TestFinishedRangesNeedTheOptionAndTopicIDs(t *testing.T) {
 	})
 }
 
-func TestFinishedRangesAreWrittenWhileThePositionStands(t *testing.T) {
+func TestFinishedRangesAreRecordedWhileTheOffsetIsStuck(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		a := newRangesOwner(t, withRanges(false))
 		require.NoError(t, a.c.Flush(within(t, patience)))
@@ -231,7 +233,7 @@ func TestFinishedRangesAreWrittenWhileThePositionStands(t *testing.T) {
 	})
 }
 
-func TestFinishedRangesEndWithASeekOfTheirOwnPartitionOnly(t *testing.T) {
+func TestSeekDropsOnlyItsOwnPartitionsFinishedRanges(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for sought, want := range [][]int64{upTo(10), {0, 6}} {
 			b := newEnvWith(t, testutil.WithTopic("t", 2))
@@ -282,7 +284,7 @@ func TestFinishedRangesAreNeitherInFlightNorDownloadedAgain(t *testing.T) {
 	})
 }
 
-func TestFinishedRangesHoldAFullWindowOfScatteredMessages(t *testing.T) {
+func TestFinishedRangesCoverMaxInFlightScatteredMessages(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWith(t, testutil.WithTopic("t", 1))
 		_, err := b.Fill("t", 0, 30_000, 1)

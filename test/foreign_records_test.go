@@ -36,17 +36,17 @@ func TestLateRecordsOfMembersAreNotForeign(t *testing.T) {
 		require.True(t, c.Terminate(false))
 		parked.Terminate()
 		of = append(of, b.Records()...)
-		b.AppendRecords(of...) // of ended, parked and living ones, all a second time
-		b.AppendRecords(nil)   // and one that is foreign
+		b.AppendRecords(of...) // duplicates all records of ended, parked and live members
+		b.AppendRecords(nil)   // adds one foreign record
 		b.ExpectForeign("the last one is foreign")
-		eventually(t, "read", func() bool { return m.State().Foreign > 0 })
+		eventually(t, "the foreign record to be counted", func() bool { return m.State().Foreign > 0 })
 		assert.EqualValues(t, 1, m.State().Foreign)
-		eventually(t, "told", func() bool { return seen.Has("warning", "cannot be read") })
+		eventually(t, "a warning about the foreign record", func() bool { return seen.Has("warning", "cannot be read") })
 	})
 }
 
-// A worker that was handed partitions commits their offsets after it has left. On a slow link, it meanwhile reads a
-// heartbeat that fell due after its Leave.
+// A worker that received partitions in a handover commits their offsets after it has left. On a slow
+// link, it meanwhile reads back a heartbeat that it wrote after its Leave.
 func TestAMembersOwnRecordsAfterItsLeaveAreNotForeign(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
@@ -71,18 +71,20 @@ func TestAMembersOwnRecordsAfterItsLeaveAreNotForeign(t *testing.T) {
 	})
 }
 
-// target is a group of two at work, which somebody is about to attack. Each partition has 10 messages, and they are read.
+// target is a running group of two members, to whose coordination topic a test writes hostile records.
+// Each partition starts with 10 messages, which the group has read.
 type target struct {
 	*testEnv
 	m, other *marshal.Marshaler
 	ear      *ear
 	log      *testenv.Logs
-	ca       *marshal.Consumer // of m
+	ca       *marshal.Consumer // m's consumer
 	a, b     *collector
 	filled   int
 }
 
-// unhurried is a lease that outlasts the faults of most tests, and on sockets the pauses of a busy machine.
+// unhurried is a lease that outlasts the faults of most tests. On real sockets, it also outlasts the
+// pauses of a busy machine.
 var unhurried = marshal.WithLease(10*time.Second, 300*time.Millisecond)
 
 func newTarget(t *testing.T, options ...marshal.Option) *target {
@@ -99,19 +101,20 @@ func newTarget(t *testing.T, options ...marshal.Option) *target {
 	return x
 }
 
-// work has the group read 10 more messages of each partition, and waits until all positions are in the log.
+// work produces 10 more messages to each partition, and waits until the coordination topic shows them committed.
 func (x *target) work() {
 	x.t.Helper()
 	x.ProduceNumbered("t", 4, x.filled, 10)
 	x.filled += 10
-	eventually(x.t, "all positions in the log", func() bool {
+	eventually(x.t, "all committed offsets in the coordination topic", func() bool {
 		s := x.m.State()
 		return len(s.Keys) >= 4 && !slices.ContainsFunc(s.Keys, func(k marshal.KeyState) bool { return k.Topic == "t" && k.Partition < 4 && k.Next != int64(x.filled) })
 	})
 }
 
-// unharmed holds that nothing was lost or came twice, that no claim moved, and that a newcomer sees the same world.
-func (x *target) unharmed() {
+// assertUnharmed checks that no message was lost or redelivered, that no claim moved, and that a new
+// member sees the same world state.
+func (x *target) assertUnharmed() {
 	x.t.Helper()
 	x.work()
 	for p := range int32(4) {
@@ -119,21 +122,22 @@ func (x *target) unharmed() {
 	}
 	assert.Empty(x.t, x.ear.of(marshal.ClaimLost, marshal.ClaimReleased, marshal.HandOutSuspended, marshal.MemberEvicted, marshal.MemberLeft, marshal.HistoryDiffers))
 	late := x.marshaler("late")
-	eventually(x.t, "one world", func() bool {
+	eventually(x.t, "the new member to have the same world state", func() bool {
 		s, u := x.m.State(), late.State()
 		return s.Offset == u.Offset && assert.ObjectsAreEqual(s.Keys, u.Keys)
 	})
 }
 
-// seen waits until so many records count as foreign, and checks how they were reported.
-func (x *target) seen(n int64) {
+// awaitForeign waits until both members have counted n foreign records, and checks how they were reported.
+func (x *target) awaitForeign(n int64) {
 	x.t.Helper()
-	eventually(x.t, "all counted", func() bool { return x.m.State().Foreign == n && x.other.State().Foreign == n })
-	eventually(x.t, "an event", func() bool { return len(x.ear.of(marshal.ForeignRecord)) > 0 })
+	eventually(x.t, "both members to count all foreign records", func() bool { return x.m.State().Foreign == n && x.other.State().Foreign == n })
+	eventually(x.t, "a ForeignRecord event", func() bool { return len(x.ear.of(marshal.ForeignRecord)) > 0 })
 	assertForeignRecordsLoggedOnce(x.t, x.log)
 }
 
-// assertForeignRecordsLoggedOnce waits for a warning, and checks that no reason has two.
+// assertForeignRecordsLoggedOnce waits for a warning about foreign records, and checks that each reason
+// is logged at most once.
 func assertForeignRecordsLoggedOnce(t testing.TB, log *testenv.Logs) {
 	t.Helper()
 	require.True(t, log.WaitFor("warning", "another program writes"))
@@ -141,12 +145,13 @@ func assertForeignRecordsLoggedOnce(t testing.TB, log *testenv.Logs) {
 		lines := slices.DeleteFunc(log.Lines(), func(l string) bool {
 			return !strings.Contains(l, "another program writes") || !strings.Contains(l, reason)
 		})
-		assert.LessOrEqual(t, len(lines), 1, "a minute until the next: %q", lines)
+		assert.LessOrEqual(t, len(lines), 1, "each reason may be logged only once a minute: %q", lines)
 	}
 }
 
-// squeezed writes values under a group's name to its shard, as batches of one record that hardly need room at the broker.
-func (x *target) squeezed(group string, values ...[]byte) {
+// writeCompressed writes values to a group's shard with the group's name as the key. Each is a
+// compressed batch of one record, which takes little room on the broker.
+func (x *target) writeCompressed(group string, values ...[]byte) {
 	x.t.Helper()
 	p := x.Kgo(kgo.ClientID("compressor"), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.DisableIdempotentWrite(),
 		kgo.ProducerBatchCompression(kgo.ZstdCompression()), kgo.ProducerBatchMaxBytes(64<<20), kgo.ProducerLinger(0))
@@ -163,7 +168,7 @@ func random(n int) []byte {
 	return b
 }
 
-// nested is a record that holds a message in a message in a message …, as deep as n bytes allow.
+// nested returns a record whose protobuf messages are nested as deeply as n bytes allow.
 func nested(n int) []byte {
 	b, at := make([]byte, n), n
 	for at > 16 {
@@ -174,8 +179,9 @@ func nested(n int) []byte {
 	return append([]byte{wire.HeaderMark, wire.FirstVersion}, protowire.AppendBytes(protowire.AppendTag(nil, 3, protowire.BytesType), b[at:])...)
 }
 
-// largest writes the largest value that the broker takes, and gives its size.
-func (x *target) largest() int {
+// maxValueSize returns the size of the largest value that the broker accepts. It finds it by writing to
+// another shard.
+func (x *target) maxValueSize() int {
 	x.t.Helper()
 	fits, not := 900_000, 2<<20
 	for fits+1 < not {
@@ -190,11 +196,11 @@ func (x *target) largest() int {
 	return fits
 }
 
-func TestHostileRecordsThatCannotBeReadAreSkippedWhateverTheirSizeAndShape(t *testing.T) {
+func TestHostileRecordsOfAnySizeAndShapeAreSkipped(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		x := newTarget(t, unhurried)
-		x.ExpectForeign("they are what this is about")
-		most := x.largest()
+		x.ExpectForeign("the test writes hostile records")
+		most := x.maxValueSize()
 		require.Greater(t, most, 1_000_000)
 		before := x.m.State()
 		junk := [][]byte{
@@ -205,19 +211,20 @@ func TestHostileRecordsThatCannotBeReadAreSkippedWhateverTheirSizeAndShape(t *te
 			junk = append(junk, append([]byte{wire.HeaderMark, wire.FirstVersion, byte(protowire.EncodeTag(1, protowire.BytesType)), 16}, random(200)...)) // its author is a random id
 		}
 		x.AppendRecords(junk...)
-		x.squeezed(testGroup, make([]byte, 60<<20), append([]byte{wire.HeaderMark, wire.FirstVersion}, make([]byte, 12<<20)...)) // too large to be unpacked; and not
-		x.seen(int64(len(junk) + 1))
+		x.writeCompressed(testGroup, make([]byte, 60<<20), append([]byte{wire.HeaderMark, wire.FirstVersion}, make([]byte, 12<<20)...)) // Only the first is too large to decompress.
+		x.awaitForeign(int64(len(junk) + 1))
 		assert.Equal(t, before.Keys, x.m.State().Keys)
-		x.unharmed()
+		x.assertUnharmed()
 	})
 }
 
-// A record of ours is decoded into the room that those before it have left. Nobody can make that room grow for ever, be it by records that
-// are valid, or of those who never joined: each of these, a few bytes in the log, needs some MiB of it, in another place than the others.
+// The decoder reuses the buffers of earlier records. No writer may be able to make those buffers grow
+// without limit, whether with valid records or with those of a non-member. Each record here takes a few
+// bytes in the coordination topic but some MiB when decoded, and each in a different buffer.
 func TestHostileRecordsLeaveNoMemoryBehind(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		x := newTarget(t, unhurried)
-		x.ExpectForeign("they are what this is about")
+		x.ExpectForeign("the test writes hostile records")
 		name := []byte("t")
 		topic := protowire.AppendBytes(protowire.AppendTag(nil, 1, protowire.BytesType), protowire.AppendBytes(protowire.AppendTag(nil, 1, protowire.BytesType), name))
 		const size = 300_000
@@ -244,16 +251,16 @@ func TestHostileRecordsLeaveNoMemoryBehind(t *testing.T) {
 				record(6, place(1, small, slices.Concat(small, numbers(5), numbers(6)))),                          // keys of a Release
 				record(5, bytes.Repeat(topic, size/len(topic))), record(8, bytes.Repeat([]byte{0x0a, 0}, size/2))) // Claim, Evict
 		}
-		x.squeezed(testGroup, records[:5]...)
-		x.seen(5)
+		x.writeCompressed(testGroup, records[:5]...)
+		x.awaitForeign(5)
 		before := testenv.LiveHeap()
-		x.squeezed(testGroup, records[5:]...)
-		eventually(t, "all counted", func() bool {
+		x.writeCompressed(testGroup, records[5:]...)
+		eventually(t, "both members to count all foreign records", func() bool {
 			return x.m.State().Foreign == int64(len(records)) && x.other.State().Foreign == int64(len(records))
 		})
 		grown := testenv.LiveHeap() - before
 		t.Logf("%d KiB more after %d records of %d bytes", grown>>10, len(records)-5, size)
 		assert.Less(t, grown, int64(64<<20))
-		x.unharmed()
+		x.assertUnharmed()
 	})
 }

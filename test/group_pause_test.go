@@ -24,7 +24,8 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// onCall gives commands about the test group and topic "t". Each returns once it is in effect.
+// onCall sends an operator's commands for the test group and topic "t". Each method returns once its
+// command is in effect.
 type onCall struct {
 	t     testing.TB
 	admin *marshal.Admin
@@ -111,7 +112,7 @@ func TestGroupPauseCoversAddedPartitionsAndIsIndependentOfLocalPause(t *testing.
 
 		c.Pause("t", 2)
 		op.resume(marshal.AllPartitions)
-		eventually(t, "all but partition 2", func() bool { return got.count() >= 12 })
+		eventually(t, "the messages of all partitions but 2", func() bool { return got.count() >= 12 })
 		assert.Empty(t, got.offsets("t", 2))
 		assert.Empty(t, m.State().Pauses)
 		c.Resume("t")
@@ -178,7 +179,7 @@ func TestGroupPauseWithdrawsTheBufferedMessageAndSuspendsStallTimeout(t *testing
 		require.NoError(t, held.Commit())
 		op.resume(0)
 		for want := int64(1); want <= 2; want++ {
-			m := awaitValue(t, ch, "the rest")
+			m := awaitValue(t, ch, "the remaining messages")
 			assert.Equal(t, want, m.Offset)
 			require.NoError(t, m.Commit())
 		}
@@ -230,7 +231,7 @@ func firstOf[T any](t *testing.T, values iter.Seq2[*T, error]) *T {
 	return nil
 }
 
-func TestDrainMovesEverythingOnceItCanAndSurvivesARestart(t *testing.T) {
+func TestAdminDrainMovesAllPartitionsAndSurvivesARestart(t *testing.T) {
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b, o := newEnv(t, "t"), marshal.ConsumerOptions{ClaimEntireTopic: whole}
 		a := b.marshaler("a")
@@ -240,7 +241,7 @@ func TestDrainMovesEverythingOnceItCanAndSurvivesARestart(t *testing.T) {
 		assert.Len(t, op.drain("a"), holds(a), "the last member keeps its partitions")
 		assert.Equal(t, "a", events.wait(t, marshal.MemberDrained).Client)
 		b.ProduceNumbered("t", 4, 0, 1)
-		eventually(t, "it keeps consuming", func() bool { return got.count() == 4 })
+		eventually(t, "the drained member to keep consuming", func() bool { return got.count() == 4 })
 
 		op.pause(marshal.AllPartitions)
 		b.ProduceNumbered("t", 4, 1, 1)
@@ -256,7 +257,7 @@ func TestDrainMovesEverythingOnceItCanAndSurvivesARestart(t *testing.T) {
 		assert.Never(t, func() bool { return holds(a) > 0 }, 300*time.Millisecond, 20*time.Millisecond)
 		assert.True(t, a.State().Instances[0].Drained)
 		op.done(op.admin.Undrain(within(t, patience), testGroup, "a", incident))
-		eventually(t, "the rest", func() bool { return got.count() == 4 })
+		eventually(t, "the remaining messages", func() bool { return got.count() == 4 })
 		assert.Equal(t, []int64{1}, got.offsets("t", 0))
 	})
 }
@@ -281,9 +282,9 @@ func TestPausedPartitionIsNeverHandedToAnOldMember(t *testing.T) {
 		stays := op.drain("a")
 		assert.Len(t, stays, 3)
 		assert.Contains(t, stays[0], "too old")
-		eventually(t, "the unpaused partition", func() bool { return holderOf(a, "t", 3) == "old" })
+		eventually(t, "the unpaused partition to move to the old member", func() bool { return holderOf(a, "t", 3) == "old" })
 		successor := b.member("b", testGroup, "t")
-		eventually(t, "the paused ones", func() bool { return holds(successor) == 3 })
+		eventually(t, "the paused partitions to move to the new member", func() bool { return holds(successor) == 3 })
 
 		events := listen(t, a)
 		successor.Terminate()
@@ -352,7 +353,7 @@ func TestJoinerFindsAPauseInABusyShard(t *testing.T) {
 	}
 	for name, test := range map[string]struct {
 		gap         int  // offsets between the pause and the records of other groups
-		oldSnapshot bool // follows them
+		oldSnapshot bool // whether an older release's snapshot follows those records
 		pauses      int
 	}{
 		"idle group":                {history.CheckpointReach, false, 1},

@@ -18,7 +18,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestHealthyIsNilWhileAllIsWellAndErrTerminatedAfterwards(t *testing.T) {
+func TestHealthyReturnsNilAndThenErrTerminated(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -30,20 +30,20 @@ func TestHealthyIsNilWhileAllIsWellAndErrTerminatedAfterwards(t *testing.T) {
 		healthy(t, c)
 		require.True(t, c.Terminate(true))
 		assert.Equal(t, marshal.ErrTerminated, c.Healthy())
-		assert.NoError(t, m.Healthy(), "a consumer that ended as wanted is no fault")
+		assert.NoError(t, m.Healthy(), "a terminated consumer must not make its Marshaler unhealthy")
 		m.Terminate()
 		assert.Equal(t, marshal.ErrTerminated, m.Healthy())
 	})
 }
 
-func TestHealthySaysThatHandOutIsSuspendedWithTheCauseAndWhenItGoesOn(t *testing.T) {
+func TestHealthyReportsSuspendedDeliveryUntilItResumes(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a", marshal.WithLease(time.Second, 0))
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
 		healthy(t, c)
 		f := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Cut})
-		eventually(t, "the cause", func() bool {
+		eventually(t, "Healthy to report the suspension and its cause", func() bool {
 			err := m.Healthy()
 			return errors.Is(err, marshal.ErrSuspended) && strings.Contains(err.Error(), "the lease was not confirmed in time: ")
 		})
@@ -54,23 +54,23 @@ func TestHealthySaysThatHandOutIsSuspendedWithTheCauseAndWhenItGoesOn(t *testing
 	})
 }
 
-func TestHealthySaysWhatIsWrongWithAConsumerAndNotWithTheOther(t *testing.T) {
+func TestHealthyReportsOnlyTheConsumersOwnProblems(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t", "u")
 		b.ProduceNumbered("u", 1, 0, 100)
 		m := b.marshaler("a")
 		missing := b.consumer(m, marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t", "late")
 		stuck := b.consumer(m, marshal.ConsumerOptions{MaxInFlight: 20, CommitInterval: 20 * time.Millisecond}, "u")
-		assert.ErrorContains(t, missing.Healthy(), "topic late does not exist", "at once")
+		assert.ErrorContains(t, missing.Healthy(), "topic late does not exist", "a missing topic must be reported at once")
 		held := hold(t, stuck, 20)
 		wait := within(t, 50*time.Millisecond)
 		_, err := stuck.FetchMessage(wait)
-		require.ErrorIs(t, err, wait.Err(), "there is no room for another")
-		eventually(t, "a full window", func() bool { return errors.Is(stuck.Healthy(), marshal.ErrStalled) })
+		require.ErrorIs(t, err, wait.Err(), "MaxInFlight allows no further message")
+		eventually(t, "Healthy to report the stall at MaxInFlight", func() bool { return errors.Is(stuck.Healthy(), marshal.ErrStalled) })
 		assert.ErrorContains(t, stuck.Healthy(), "u/0 is paused at MaxInFlight: 20 messages were delivered from offset 0,")
 		assert.NotErrorIs(t, missing.Healthy(), marshal.ErrStalled)
 		assert.NotContains(t, stuck.Healthy().Error(), "late")
-		assert.ErrorIs(t, m.Healthy(), marshal.ErrStalled, "the marshaler's has both")
+		assert.ErrorIs(t, m.Healthy(), marshal.ErrStalled, "the Marshaler must report the problems of both consumers")
 		assert.ErrorContains(t, m.Healthy(), "topic late does not exist")
 		require.NoError(t, b.CreateTopic("late", 1, nil))
 		healthy(t, missing)
@@ -81,7 +81,7 @@ func TestHealthySaysWhatIsWrongWithAConsumerAndNotWithTheOther(t *testing.T) {
 	})
 }
 
-func TestHealthyGivesThePartitionThatCannotBeRead(t *testing.T) {
+func TestHealthyNamesAnUnreadablePartition(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -95,35 +95,36 @@ func TestHealthyGivesThePartitionThatCannotBeRead(t *testing.T) {
 		assert.ErrorAs(t, m.Healthy(), &failure)
 		remove()
 		healthy(t, c)
-		eventually(t, "the rest", func() bool { return k.count() == 40 })
+		eventually(t, "the remaining messages", func() bool { return k.count() == 40 })
 	})
 }
 
-func TestASecondProcessWithOurClientIDIsShownWhileItLives(t *testing.T) {
+func TestHealthyReportsADuplicateClientIDWhileItIsInUse(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		log, seen := testenv.CaptureLogs(t)
 		m := b.marshaler("a", marshal.WithLogger(log))
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
 		healthy(t, c)
-		heard := listen(t, m)
+		events := listen(t, m)
 		m2 := b.marshaler("a")
-		eventually(t, "the fault", func() bool { return strings.Contains(fmt.Sprint(m.Healthy()), "another running process, a (") })
+		eventually(t, "Healthy to report the other process", func() bool { return strings.Contains(fmt.Sprint(m.Healthy()), "another running process, a (") })
 		assert.ErrorContains(t, c.Healthy(), "uses this client ID")
-		heard.wait(t, marshal.ClientIDInUse)
-		eventually(t, "a line", func() bool { return seen.Has("warning", "another running process, a (") })
+		events.wait(t, marshal.ClientIDInUse)
+		eventually(t, "a warning about the other process", func() bool { return seen.Has("warning", "another running process, a (") })
 		m2.Terminate()
 		healthy(t, m)
 		assert.Len(t, slices.DeleteFunc(seen.Lines(), func(s string) bool { return !strings.Contains(s, "uses this client ID") }), 1)
 	})
 }
 
-// Whose former runs died is told why it gets nothing yet, and not that they live: of two nobody can be asked.
-func TestWhoFollowsOnTwoRunsThatDiedIsToldWhatItWaitsFor(t *testing.T) {
+// Two earlier instances with this client ID have died. FastReclaim takes over only from a single one,
+// so the worker waits and logs why. It must not report that its client ID is in use.
+func TestRestartAfterTwoDeadInstancesLogsWhatItWaitsFor(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		require.NoError(t, b.CreateTopic(marshal.MarshalTopic, lease.Shards, nil))
-		for id := range byte(2) { // nobody is there to evict them before the next run joins
+		for id := range byte(2) { // No member is there to evict them before the next instance joins.
 			run := b.NewFakeMember(id + 1)
 			run.TTL = 4 * time.Second
 			run.Join("p", lease.Interest{Topics: []lease.TopicInterest{{Topic: "t", Partitions: 4}}})
@@ -131,24 +132,24 @@ func TestWhoFollowsOnTwoRunsThatDiedIsToldWhatItWaitsFor(t *testing.T) {
 		}
 		log, seen := testenv.CaptureLogs(t)
 		m := b.marshaler("p", marshal.WithLogger(log))
-		heard := listen(t, m)
+		events := listen(t, m)
 		b.consumer(m, marshal.ConsumerOptions{FastReclaim: true}, "t")
 		assert.True(t, seen.WaitFor("info", "holds nothing yet"))
 		assert.Equal(t, 1, seen.Count("info", "holds nothing yet: an earlier instance with this client ID ("))
-		eventually(t, "all", func() bool { return holds(m) == 4 })
-		assert.Empty(t, heard.of(marshal.ClientIDInUse))
+		eventually(t, "all claims", func() bool { return holds(m) == 4 })
+		assert.Empty(t, events.of(marshal.ClientIDInUse))
 		healthy(t, m)
 	})
 }
 
-func TestHealthyTellsOfBrokersThatRefuseAndOfClaimsThatCannotBegin(t *testing.T) {
+func TestHealthyReportsPartitionsThatCannotStart(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 1)
 		m := b.marshaler("a", unhurried)
 		f := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.OffsetFetch}, Do: testutil.Cut})
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
-		eventually(t, "what is wrong", func() bool {
+		eventually(t, "Healthy to report the partitions", func() bool {
 			err := c.Healthy()
 			return err != nil && strings.Contains(err.Error(), "cannot start all partitions yet")
 		})
@@ -158,7 +159,7 @@ func TestHealthyTellsOfBrokersThatRefuseAndOfClaimsThatCannotBegin(t *testing.T)
 	})
 }
 
-func TestHealthySaysThatAPartitionIsStalledUntilItIsFinished(t *testing.T) {
+func TestHealthyReportsAStallUntilTheMessageIsCommitted(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 1, 0, 1) // a second, unread message would be another stall

@@ -73,7 +73,7 @@ func joinCluster(t *testing.T, cluster *marshal.KafkaCluster, client string) *ma
 	return m
 }
 
-func TestCallsThatWouldWaitForTheirOwnHookReturn(t *testing.T) {
+func TestHookCallsThatWouldWaitForTheHookDoNotDeadlock(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := runEnv(t, "a", "b")
 		script, o := scriptHooks(t, endlessDrain)

@@ -82,20 +82,20 @@ func (s *hookScript) expectNone() {
 	require.Empty(s.t, s.calls)
 }
 
-func deliversNothing(t *testing.T, c *marshal.Consumer) {
+func requireNoMessage(t *testing.T, c *marshal.Consumer) {
 	t.Helper()
 	_, err := c.FetchMessage(within(t, moment))
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 }
 
-// terminating calls Terminate in the background.
+// terminating calls Terminate in the background, and returns a channel for its result.
 func terminating(c *marshal.Consumer, release bool) <-chan bool {
 	confirmed := make(chan bool, 1)
 	go func() { confirmed <- c.Terminate(release) }()
 	return confirmed
 }
 
-func TestHooksKeepTotalsExactThroughCleanMoves(t *testing.T) {
+func TestHooksKeepTotalsExactAcrossHandovers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const partitions, each, moves = 2, 200, 10
 		b := newEnvWith(t, testutil.WithTopic("t", partitions))
@@ -138,7 +138,7 @@ func TestHooksKeepTotalsExactThroughCleanMoves(t *testing.T) {
 		for i := range moves {
 			before := handled.Load()
 			b.ProduceNumbered("t", partitions, i*each, each)
-			eventually(t, "the owner to be at work", func() bool { return handled.Load() > before && w.Stats().Handled > 0 })
+			eventually(t, "the owner to handle a message", func() bool { return handled.Load() > before && w.Stats().Handled > 0 })
 			next := start(fmt.Sprint("worker", i))
 			w.stop()
 			w.m.Terminate()
@@ -244,13 +244,13 @@ func TestHooksRunWhenPartitionsAreKept(t *testing.T) {
 	})
 }
 
-func TestOnLostFollowsEachEndWithoutADrain(t *testing.T) {
+func TestOnLostRunsWhenAClaimEndsWithoutADrain(t *testing.T) {
 	for name, end := range map[string]func(*testing.T, *testEnv, *marshal.Consumer){
 		"seek": func(t *testing.T, _ *testEnv, c *marshal.Consumer) {
 			require.NoError(t, c.Seek(within(t, patience), "t", 0, 0))
 		},
 		"re-creation": func(t *testing.T, b *testEnv, c *marshal.Consumer) {
-			defer b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Freeze}).Remove() // or it could see a deletion, and drain
+			defer b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Freeze}).Remove() // Otherwise the member could see the deletion, and drain.
 			require.NoError(t, b.RecreateTopic("t", 1, nil))
 		},
 		"eviction": func(t *testing.T, b *testEnv, _ *marshal.Consumer) {
@@ -271,7 +271,7 @@ func TestOnLostFollowsEachEndWithoutADrain(t *testing.T) {
 			assert.Same(t, first.Claim, lost.Claim)
 			assert.ErrorIs(t, context.Cause(lost.Context()), marshal.ErrClaimLost)
 			eventually(t, "the next claim", func() bool { return len(ownKeys(c)) == 1 })
-			deliversNothing(t, c)
+			requireNoMessage(t, c)
 			assert.Empty(t, script.calls)
 			lost.result <- nil
 			next := script.pass("OnAssigned")
@@ -282,7 +282,7 @@ func TestOnLostFollowsEachEndWithoutADrain(t *testing.T) {
 	}
 }
 
-func TestOnRevokedFollowsDrainsThatTheApplicationDidNotAskFor(t *testing.T) {
+func TestOnRevokedRunsAfterAStallOrTopicDeletion(t *testing.T) {
 	for name, drain := range map[string]func(*testing.T, *testEnv, *marshal.Consumer){
 		"stall": func(t *testing.T, b *testEnv, c *marshal.Consumer) {
 			b.produceKeys(0, "a")
@@ -297,7 +297,7 @@ func TestOnRevokedFollowsDrainsThatTheApplicationDidNotAskFor(t *testing.T) {
 			m := b.marshaler("a")
 			c := b.consumer(m, o, "t")
 			script.pass("OnAssigned")
-			eventually(t, "the start", func() bool { return keyOf(m, "t", 0).Pending == "" })
+			eventually(t, "the partition to start", func() bool { return keyOf(m, "t", 0).Pending == "" })
 			drain(t, b, c)
 			script.pass("OnRevoked")
 			eventually(t, "the release", func() bool { return holds(m) == 0 })
@@ -323,7 +323,7 @@ func TestNoHookRunsWhenAnExpiredLeaseIsRenewed(t *testing.T) {
 	})
 }
 
-func TestHandoverThatIsCalledOffDuringOnRevokedAssignsAgain(t *testing.T) {
+func TestHandoverCancelledDuringOnRevokedRunsOnAssignedAgain(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWith(t, testutil.WithTopic("t", 2))
 		b.ProduceNumbered("t", 2, 0, 1)
@@ -333,27 +333,27 @@ func TestHandoverThatIsCalledOffDuringOnRevokedAssignsAgain(t *testing.T) {
 		script.pass("OnAssigned")
 		script.pass("OnAssigned")
 		held := hold(t, c, 2)
-		callOff := func(times int, meanwhile func()) {
+		cancelHandover := func(times int, meanwhile func()) {
 			other := b.consumer(b.marshaler(fmt.Sprint("other", times)), marshal.ConsumerOptions{}, "t")
 			eventually(t, "the drain", func() bool { return len(events.of(marshal.ClaimDraining)) == times })
 			meanwhile()
 			other.Marshaler().Terminate()
-			eventually(t, "its end", func() bool { return len(events.of(marshal.ClaimResumed)) == times })
+			eventually(t, "the claim to resume", func() bool { return len(events.of(marshal.ClaimResumed)) == times })
 		}
-		callOff(1, script.expectNone)
+		cancelHandover(1, script.expectNone)
 		require.NoError(t, errors.Join(held[0].Commit(), held[1].Commit()))
 		script.expectNone()
 
 		var save *hookCall
-		callOff(2, func() { save = script.expect("OnRevoked") })
+		cancelHandover(2, func() { save = script.expect("OnRevoked") })
 		b.produceKeys(save.Partition, "a")
-		deliversNothing(t, c)
+		requireNoMessage(t, c)
 		assert.NoError(t, save.ctx.Err())
 		save.result <- nil
 		load := script.expect("OnAssigned")
 		assert.Equal(t, []int64{1, save.Token()}, []int64{load.Start, load.Token()})
 		assert.Error(t, save.Context().Err())
-		deliversNothing(t, c)
+		requireNoMessage(t, c)
 		load.result <- nil
 		m := hold(t, c, 1)[0]
 		assert.EqualValues(t, 1, m.Offset)
@@ -449,7 +449,7 @@ func TestHooksOfACoPartitionedSetWaitForEachOther(t *testing.T) {
 			loads[call.Topic] = call
 		}
 		loads["t"].result <- nil
-		deliversNothing(t, c)
+		requireNoMessage(t, c)
 		loads["empty"].result <- nil
 		m := hold(t, c, 1)[0]
 		confirmed := terminating(c, true)
@@ -461,7 +461,7 @@ func TestHooksOfACoPartitionedSetWaitForEachOther(t *testing.T) {
 	})
 }
 
-func TestACoPartitionedSetWaitsWhileOnePartitionLoadsAgain(t *testing.T) {
+func TestCoPartitionedSetWaitsWhileOnePartitionRerunsOnAssigned(t *testing.T) {
 	for name, restart := range map[string]func(*testEnv, *marshal.Consumer) error{
 		"Seek":       func(b *testEnv, c *marshal.Consumer) error { return c.Seek(within(b.t, patience), "table", 0, 0) },
 		"re-created": func(b *testEnv, _ *marshal.Consumer) error { return b.RecreateTopic("table", 1, nil) },
@@ -478,7 +478,7 @@ func TestACoPartitionedSetWaitsWhileOnePartitionLoadsAgain(t *testing.T) {
 			require.NoError(t, restart(b, c))
 			script.pass("OnLost")
 			load := script.expect("OnAssigned")
-			deliversNothing(t, c)
+			requireNoMessage(t, c)
 			load.result <- nil
 			m := hold(t, c, 1)[0]
 			assert.EqualValues(t, 1, m.Offset)
@@ -501,14 +501,14 @@ func TestHooksMayCallTheLibrary(t *testing.T) {
 		c.Pause("t")
 		require.NoError(t, c.Seek(within(t, patience), "t", 0, 1))
 		assert.ErrorIs(t, context.Cause(load.ctx), marshal.ErrClaimLost)
-		load.result <- nil // too late, but it counts
+		load.result <- nil // The claim is already lost, but the hook's success still counts.
 		script.pass("OnLost")
 
 		load = script.expect("OnAssigned")
 		assert.EqualValues(t, 1, load.Start)
 		require.NoError(t, errors.Join(load.Progress(load.ctx, 2), c.Flush(load.ctx)))
 		load.result <- nil
-		deliversNothing(t, c)
+		requireNoMessage(t, c)
 		c.Resume("t")
 		assert.EqualValues(t, 2, hold(t, c, 1)[0].Offset)
 

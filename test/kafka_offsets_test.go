@@ -25,10 +25,11 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// Where Kafka has forgotten them the group goes on by the coordination topic. Where that has nothing either, nobody can tell the group
-// from a new one: StartOffset decides, and a line says so.
+// If Kafka has lost the group's offsets, the group resumes from the coordination topic. If that has
+// none either, the group looks like a new one: StartOffset decides where it starts, and a log line says
+// so.
 func TestGroupResumesAfterKafkaLosesItsOffsets(t *testing.T) {
-	for name, gone := range map[string]bool{"Kafka's": false, "both": true} {
+	for name, gone := range map[string]bool{"Kafka's offsets are lost": false, "the coordination topic is lost too": true} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t)
 			b.CreateFilled("t", 1000)
@@ -47,7 +48,7 @@ func TestGroupResumesAfterKafkaLosesItsOffsets(t *testing.T) {
 			const line = "no committed offset for t [0]; starting at StartOffset"
 			if gone {
 				assert.Zero(t, msg.Offset)
-				eventually(t, "a line", func() bool { return seen.Count("info", line) == 1 })
+				eventually(t, "a log line about StartOffset", func() bool { return seen.Count("info", line) == 1 })
 			} else {
 				assert.EqualValues(t, 1000, msg.Offset)
 				b.WaitCommitted("t", 0, 1000)
@@ -58,13 +59,14 @@ func TestGroupResumesAfterKafkaLosesItsOffsets(t *testing.T) {
 	}
 }
 
-// lift makes t/0 a log of three records from an offset on that no log of a test can reach.
-func (b *testEnv) lift(base int64) {
+// createAtOffset creates t/0 with three records that appear to start at base, which may be higher than
+// any offset that a test could reach by producing.
+func (b *testEnv) createAtOffset(base int64) {
 	b.t.Helper()
 	b.CreateFilled("t", 3)
 	var batch atomic.Value
 	b.OnFetch("t", 0, func(p *kmsg.FetchResponseTopicPartition) {
-		if len(p.RecordBatches) > 0 { // somebody reads it from its real beginning
+		if len(p.RecordBatches) > 0 { // A consumer is reading from the real beginning.
 			lifted := bytes.Clone(p.RecordBatches)
 			binary.BigEndian.PutUint64(lifted, uint64(base))
 			batch.Store(lifted)
@@ -81,12 +83,12 @@ func (b *testEnv) lift(base int64) {
 	m.Terminate()
 }
 
-// Offsets beyond 32 and 53 bits, up to the last there can be, are handed out and committed as they are.
-func TestOffsetsAtTheEdgesOfTheirRange(t *testing.T) {
+// Offsets beyond 32 and 53 bits, up to the largest possible one, are delivered and committed unchanged.
+func TestVeryLargeOffsetsAreDeliveredAndCommitted(t *testing.T) {
 	for _, base := range []int64{1<<31 - 2, 1<<31 + 5, 1<<32 - 1, 1<<53 + 1, math.MaxInt64 - 3} {
 		simulateSubtest(t, fmt.Sprint(base), func(t *testing.T) {
 			b := newEnv(t)
-			b.lift(base)
+			b.createAtOffset(base)
 			m := b.marshaler("a")
 			b.SetOffset("t", 0, base)
 			c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t")
@@ -103,7 +105,7 @@ func TestOffsetsAtTheEdgesOfTheirRange(t *testing.T) {
 			assert.Equal(t, base+3, keyOf(m, "t", 0).Next)
 			assert.Zero(t, c.Lag())
 			_, err := c.FetchMessage(within(t, 50*time.Millisecond))
-			require.Error(t, err, "nothing twice")
+			require.Error(t, err, "no message may be delivered twice")
 			m.Terminate()
 			next := b.marshaler("b")
 			assert.Equal(t, base+3, keyOf(next, "t", 0).Next)
@@ -111,12 +113,13 @@ func TestOffsetsAtTheEdgesOfTheirRange(t *testing.T) {
 	}
 }
 
-// What no position can be is skipped and told; the highest that can be is one like any other, and who stands there is out of range.
+// A committed offset that is negative or overflows 64 bits is skipped and reported. The largest
+// possible offset is accepted like any other, and a consumer that starts there is out of range.
 func TestImpossibleCommittedOffsetsAreSkipped(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)
-		b.ExpectForeign("positions that no member writes")
+		b.ExpectForeign("the test writes offsets that no member would")
 		log, seen := testenv.CaptureLogs(t)
 		p := b.marshaler("p", marshal.WithLogger(log))
 		k := lease.Key{Topic: "t"}
@@ -124,7 +127,9 @@ func TestImpossibleCommittedOffsetsAreSkipped(t *testing.T) {
 		a.TTL = lease.MaxTTL
 		a.Join("a")
 		epoch := a.Claim(k)
-		read := func(at int64) { eventually(t, "it is read", func() bool { return p.State().Offset >= at }) }
+		read := func(at int64) {
+			eventually(t, "the member to read the record", func() bool { return p.State().Offset >= at })
+		}
 		read(a.HeartbeatAt(k, epoch, 5))
 		for _, next := range []int64{-1, -2, math.MinInt64, math.MinInt64 + 1} {
 			read(a.HeartbeatAt(k, epoch, next))
@@ -137,22 +142,23 @@ func TestImpossibleCommittedOffsetsAreSkipped(t *testing.T) {
 		require.Positive(t, at)
 		long := slices.Insert(bytes.Clone(whole), at, 0xff, 0xff) // more digits than 64 bits have
 		b.AppendRecords(long)
-		eventually(t, "told", func() bool { return seen.Has("warning", "another program writes") })
+		eventually(t, "a warning about the foreign record", func() bool { return seen.Has("warning", "another program writes") })
 		require.EqualValues(t, 5, keyOf(p, "t", 0).Next)
 
 		read(a.HeartbeatAt(k, epoch, math.MaxInt64))
 		require.EqualValues(t, int64(math.MaxInt64), keyOf(p, "t", 0).Next)
 		a.Write(lease.Record{Kind: lease.KindLeave})
-		c, heard := b.listenedConsumer(t, p, marshal.ConsumerOptions{}, "t")
+		c, events := b.listenedConsumer(t, p, marshal.ConsumerOptions{}, "t")
 		got := collect(t, c)
-		eventually(t, "all that is there", func() bool { return got.count() == 10 })
-		assert.EqualValues(t, 0, heard.wait(t, marshal.OffsetChanged).Offset)
+		eventually(t, "all messages", func() bool { return got.count() == 10 })
+		assert.EqualValues(t, 0, events.wait(t, marshal.OffsetChanged).Offset)
 		b.WaitCommitted("t", 0, 10)
 	})
 }
 
-// Only an answer about the partition says that nothing is committed. Until there is one the claim is held, and nothing is handed out.
-func TestResponseThatOmitsAPartitionDoesNotMeanNoOffset(t *testing.T) {
+// Only a response that lists the partition can show that it has no committed offset. Until one arrives,
+// the member keeps the claim and delivers nothing.
+func TestOffsetFetchThatOmitsAPartitionDoesNotMeanNoOffset(t *testing.T) {
 	for name, start := range map[string]marshal.StartOffset{"earliest": marshal.StartEarliest, "latest": marshal.StartLatest} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t)
@@ -166,12 +172,12 @@ func TestResponseThatOmitsAPartitionDoesNotMeanNoOffset(t *testing.T) {
 				func(r *kmsg.OffsetFetchResponse, g *kmsg.OffsetFetchResponseGroup) {
 					r.ErrorCode, g.ErrorCode = kerr.NotCoordinator.Code, kerr.NotCoordinator.Code
 				},
-				func(*kmsg.OffsetFetchResponse, *kmsg.OffsetFetchResponseGroup) {}, // with nothing in it
-				func(r *kmsg.OffsetFetchResponse, g *kmsg.OffsetFetchResponseGroup) { // of another partition
+				func(*kmsg.OffsetFetchResponse, *kmsg.OffsetFetchResponseGroup) {}, // an empty response
+				func(r *kmsg.OffsetFetchResponse, g *kmsg.OffsetFetchResponseGroup) { // about another partition
 					r.Topics = []kmsg.OffsetFetchResponseTopic{{Topic: "t", Partitions: []kmsg.OffsetFetchResponseTopicPartition{{Partition: 1, Offset: -1}}}}
 					g.Topics = []kmsg.OffsetFetchResponseGroupTopic{{Topic: "t", Partitions: []kmsg.OffsetFetchResponseGroupTopicPartition{{Partition: 1, Offset: -1}}}}
 				},
-				func(r *kmsg.OffsetFetchResponse, g *kmsg.OffsetFetchResponseGroup) { // of another group
+				func(r *kmsg.OffsetFetchResponse, g *kmsg.OffsetFetchResponseGroup) { // about another group
 					g.Group, r.ErrorCode = "another", kerr.NotCoordinator.Code
 				},
 				func(r *kmsg.OffsetFetchResponse, g *kmsg.OffsetFetchResponseGroup) {
@@ -181,7 +187,7 @@ func TestResponseThatOmitsAPartitionDoesNotMeanNoOffset(t *testing.T) {
 				},
 			}
 			var step atomic.Int64
-			var last atomic.Bool // the one that lasts, until the test has looked
+			var last atomic.Bool // The last response repeats until this is set.
 			b.Kfake().ControlKey(int16(kmsg.OffsetFetch), func(req kmsg.Request) (kmsg.Response, error, bool) {
 				b.Kfake().KeepControl()
 				n := int(step.Add(1)) - 1
@@ -201,7 +207,7 @@ func TestResponseThatOmitsAPartitionDoesNotMeanNoOffset(t *testing.T) {
 				return r, nil, true
 			})
 			var wg sync.WaitGroup
-			if start == marshal.StartLatest { // NewConsumer asks already, and waits for an answer: what it gives is the end of the trouble
+			if start == marshal.StartLatest { // NewConsumer itself waits for the offsets, so the faults must end in the background.
 				wg.Go(func() {
 					assert.Eventually(t, func() bool { return int(step.Load()) > len(steps)+1 }, patience, time.Millisecond)
 					last.Store(true)
@@ -215,12 +221,12 @@ func TestResponseThatOmitsAPartitionDoesNotMeanNoOffset(t *testing.T) {
 				assert.Equal(t, upTo(800)[700:], k.offsets("t", 0))
 				return
 			}
-			eventually(t, "each answer, and the last again", func() bool { return int(step.Load()) > len(steps)+1 })
+			eventually(t, "each faulty response, and the last one again", func() bool { return int(step.Load()) > len(steps)+1 })
 			held := keyOf(m, "t", 0)
-			eventually(t, "a lease and more", func() bool { return leaseValid(m) && m.State().Offset > held.Epoch+8 })
-			assert.Equal(t, held.Epoch, keyOf(m, "t", 0).Epoch, "it is held meanwhile")
+			eventually(t, "more than one lease to pass", func() bool { return leaseValid(m) && m.State().Offset > held.Epoch+8 })
+			assert.Equal(t, held.Epoch, keyOf(m, "t", 0).Epoch, "the member must keep its claim meanwhile")
 			assert.Equal(t, instanceOf(m), keyOf(m, "t", 0).Instance)
-			assert.Zero(t, k.count(), "nothing is handed out meanwhile")
+			assert.Zero(t, k.count(), "nothing may be delivered meanwhile")
 			last.Store(true)
 			eventually(t, "the messages", func() bool { return k.count() == 100 })
 			assert.Equal(t, upTo(800)[700:], k.offsets("t", 0))
@@ -228,14 +234,14 @@ func TestResponseThatOmitsAPartitionDoesNotMeanNoOffset(t *testing.T) {
 	}
 }
 
-// The first process to start after a reset cannot ask for the offsets yet, and hands half of the partitions on.
-func TestOffsetsSetFromOutsideAreTakenWhereAPartitionIsHandedOnBeforeItBegan(t *testing.T) {
+// The first worker to start after a reset cannot fetch Kafka's offsets yet, and hands half of the partitions over.
+func TestOffsetResetAppliesToPartitionsHandedOverBeforeStarting(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
 		m := b.marshaler("a")
 		k := collect(t, b.consumer(m, quickCommits, "t"))
-		eventually(t, "all", func() bool { return k.count() == 40 })
+		eventually(t, "all messages", func() bool { return k.count() == 40 })
 		m.Terminate()
 		tool := b.marshaler("tool")
 		b.reset(map[int32]int64{0: 2, 1: 2, 2: 2, 3: 2})
@@ -244,45 +250,47 @@ func TestOffsetsSetFromOutsideAreTakenWhereAPartitionIsHandedOnBeforeItBegan(t *
 		f := b.Faults().Add(testutil.Fault{Client: "x", Keys: []kmsg.Key{kmsg.OffsetFetch}, Do: testutil.Freeze})
 		x, y := b.marshaler("x"), b.marshaler("y")
 		kx := collect(t, b.consumer(x, quickCommits, "t"))
-		eventually(t, "all at the first", func() bool { return holds(x) == 4 })
+		eventually(t, "the first worker to own all partitions", func() bool { return holds(x) == 4 })
 		ky := collect(t, b.consumer(y, quickCommits, "t"))
-		eventually(t, "two each", func() bool { return holds(x) == 2 && holds(y) == 2 })
-		eventually(t, "those handed on, from 2 on", func() bool { return ky.count() == 16 })
+		eventually(t, "each worker to own two partitions", func() bool { return holds(x) == 2 && holds(y) == 2 })
+		eventually(t, "the second worker to read from offset 2", func() bool { return ky.count() == 16 })
 		f.Remove()
-		eventually(t, "the others too", func() bool { return kx.count() == 16 })
+		eventually(t, "the first worker to read from offset 2", func() bool { return kx.count() == 16 })
 	})
 }
 
-// coordinatorAway has no broker know the group's coordinator.
-func (b *testEnv) coordinatorAway() *kfake.FaultHandle {
+// hideCoordinator makes the group's coordinator unavailable until the returned fault is removed.
+func (b *testEnv) hideCoordinator() *kfake.FaultHandle {
 	keys := []kmsg.Key{kmsg.FindCoordinator, kmsg.OffsetCommit, kmsg.OffsetFetch}
 	return b.Fault(
 		kfake.Fault{Keys: keys[:1], Err: kerr.CoordinatorNotAvailable, Count: -1}, kfake.Fault{Keys: keys[1:], Group: testGroup, Err: kerr.NotCoordinator, Count: -1})
 }
 
-// A partition that is new to the group waits for the coordinator. One that is handed over with its position does not wait for it as well.
-func TestAHandOverDoesNotWaitForWhatWaitsForTheCoordinator(t *testing.T) {
+// A partition that is new to the group waits for the coordinator. That must not delay one that is
+// handed over with its committed offset.
+func TestHandoverDoesNotWaitForAMissingCoordinator(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t", "u")
 		b.ProduceNumbered("t", 4, 0, 10)
 		m := b.marshaler("a")
 		k := collect(t, b.consumer(m, quickCommits, "t"))
-		eventually(t, "all", func() bool { return k.count() == 40 })
-		away := b.coordinatorAway()
+		eventually(t, "all messages", func() bool { return k.count() == 40 })
+		away := b.hideCoordinator()
 		defer away.Remove()
 		other := b.marshaler("b")
 		k2 := collect(t, b.consumer(other, marshal.ConsumerOptions{}, "u", "t"))
-		eventually(t, "shared out", func() bool { return holds(m) == 2 && holds(other) == 6 })
+		eventually(t, "an even assignment", func() bool { return holds(m) == 2 && holds(other) == 6 })
 		b.ProduceNumbered("t", 4, 10, 1)
 		began := time.Now()
-		eventually(t, "what was handed over", func() bool { return k2.count() == 2 })
-		assert.Less(t, time.Since(began), callLimit, "the first tries are short")
+		eventually(t, "messages from the partitions that were handed over", func() bool { return k2.count() == 2 })
+		assert.Less(t, time.Since(began), callLimit, "the first attempts to reach the coordinator must be short")
 	})
 }
 
-// §8: an offset that somebody else has committed in Kafka, and that differs from the progress, is taken by a Seek: the claim
-// begins again under a new epoch, there, and Kafka's offset carries our metadata from then on.
-func TestAnOffsetThatWasSetFromOutsideIsTakenByASeek(t *testing.T) {
+// If another program commits an offset to Kafka that differs from the one in the coordination topic,
+// the owner adopts it with a Seek. The claim restarts there under a new epoch, and Kafka's offset
+// carries Marshal's metadata from then on (protocol.md §8).
+func TestExternallyCommittedOffsetIsAdoptedWithASeek(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -301,15 +309,15 @@ func TestAnOffsetThatWasSetFromOutsideIsTakenByASeek(t *testing.T) {
 		msg, err = b.consumer(m, marshal.ConsumerOptions{}, "t").FetchMessage(ctx)
 		require.NoError(t, err)
 		assert.EqualValues(t, 7, msg.Offset)
-		assert.EqualValues(t, 7, m.State().Keys[0].Next, "it is the progress")
+		assert.EqualValues(t, 7, m.State().Keys[0].Next, "the offset must be in the world state")
 		_, metadata, err := b.Committed(testGroup, "t", 0)
 		require.NoError(t, err)
 		assert.Contains(t, metadata, "client=b")
 	})
 }
 
-// §9: owners commit to Kafka not only every commit interval, but also when they leave.
-func TestWhoLeavesCommitsToKafka(t *testing.T) {
+// An owner commits its offsets to Kafka when it leaves, and not only at each commit interval.
+func TestTerminateCommitsOffsetsToKafka(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))

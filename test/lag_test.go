@@ -17,17 +17,17 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestLagCountsWhatIsHeldAndNotFinished(t *testing.T) {
+func TestLagCountsUncommittedMessagesOfOwnedPartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{MaximumClaims: 3}, "t")
-		eventually(t, "of three partitions", func() bool { return c.Lag() == 30 })
+		eventually(t, "the lag of three partitions", func() bool { return c.Lag() == 30 })
 		assert.EqualValues(t, 30, c.GetCurrentLag())
 		msg, err := c.FetchMessage(within(t, patience))
 		require.NoError(t, err)
-		assert.EqualValues(t, 30, c.Lag(), "handed out is not finished")
+		assert.EqualValues(t, 30, c.Lag(), "a delivered message counts until it is committed")
 		require.NoError(t, msg.Commit())
 		assert.EqualValues(t, 29, c.Lag())
 		c.Terminate(true)
@@ -37,7 +37,8 @@ func TestLagCountsWhatIsHeldAndNotFinished(t *testing.T) {
 	})
 }
 
-// noFetches lets all fetches of data bring nothing, and nothing else: what the coordination topic brings is fetched by another connection.
+// noFetches makes every fetch of the topic return an empty response. The coordination topic is not
+// affected, because it is fetched on another connection.
 func (b *testEnv) noFetches(topic string) {
 	id := b.Kfake().TopicInfo(topic).TopicID
 	b.Kfake().ControlKey(int16(kmsg.Fetch), func(req kmsg.Request) (kmsg.Response, error, bool) {
@@ -51,7 +52,7 @@ func (b *testEnv) noFetches(topic string) {
 	})
 }
 
-func TestReadLagAsksTheBrokersNow(t *testing.T) {
+func TestReadLagRequestsCurrentEndOffsets(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -61,11 +62,11 @@ func TestReadLagAsksTheBrokersNow(t *testing.T) {
 		eventually(t, "lag", func() bool { return c.Lag() == 40 })
 		b.noFetches("t")
 		b.ProduceNumbered("t", 4, 10, 5)
-		assert.EqualValues(t, 40, c.Lag(), "as last seen")
+		assert.EqualValues(t, 40, c.Lag(), "Lag must use the end offsets that were last seen")
 		lag, err := c.ReadLag(ctx)
 		require.NoError(t, err)
 		assert.EqualValues(t, 60, lag)
-		assert.EqualValues(t, 60, c.Lag(), "that is what was last seen now")
+		assert.EqualValues(t, 60, c.Lag(), "ReadLag must update Lag")
 
 		b.refuseListOffsets("t", 2)
 		_, err = c.ReadLag(ctx)
@@ -74,7 +75,7 @@ func TestReadLagAsksTheBrokersNow(t *testing.T) {
 	})
 }
 
-func TestTheEndsOfLogsAreAskedForEachLagInterval(t *testing.T) {
+func TestLagRefreshesEndOffsetsEveryLagInterval(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -83,11 +84,11 @@ func TestTheEndsOfLogsAreAskedForEachLagInterval(t *testing.T) {
 		eventually(t, "lag", func() bool { return c.Lag() == 40 })
 		b.noFetches("t")
 		b.ProduceNumbered("t", 4, 10, 5)
-		eventually(t, "news without a fetch", func() bool { return c.Lag() == 60 })
+		eventually(t, "the lag to update without a fetch", func() bool { return c.Lag() == 60 })
 	})
 }
 
-func TestLagOfReadersOfWhatIsCommittedEndsBeforeAnOpenTransaction(t *testing.T) {
+func TestLagWithReadCommittedExcludesAnOpenTransaction(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -109,21 +110,21 @@ func TestLagOfReadersOfWhatIsCommittedEndsBeforeAnOpenTransaction(t *testing.T) 
 	})
 }
 
-func TestLoadCountsPartitions(t *testing.T) {
+func TestGetCurrentLoadCountsPartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t", "u")
 		m1 := b.marshaler("a")
 		c1 := b.consumer(m1, marshal.ConsumerOptions{}, "t", "u")
-		eventually(t, "all", func() bool { return c1.GetCurrentLoad() == 8 })
+		eventually(t, "all eight partitions", func() bool { return c1.GetCurrentLoad() == 8 })
 		m2 := b.marshaler("b")
 		c2 := b.consumer(m2, marshal.ConsumerOptions{}, "t", "u")
-		eventually(t, "a half each", func() bool { return c1.GetCurrentLoad() == 4 && c2.GetCurrentLoad() == 4 })
+		eventually(t, "each consumer to own half of the partitions", func() bool { return c1.GetCurrentLoad() == 4 && c2.GetCurrentLoad() == 4 })
 		m1.Terminate()
 		m2.Terminate()
 		assert.Zero(t, c1.GetCurrentLoad())
 		m := b.marshaler("c")
 		c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: true, MaximumClaims: 1}, "t", "u")
-		eventually(t, "those of one topic", func() bool { return c.GetCurrentLoad() == 4 })
+		eventually(t, "the partitions of one topic", func() bool { return c.GetCurrentLoad() == 4 })
 	})
 }
 
@@ -132,7 +133,7 @@ func TestLagNeverBlocksOnTheNetwork(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t")
-		eventually(t, "held", func() bool { return holds(m) == 1 })
+		eventually(t, "the claim", func() bool { return holds(m) == 1 })
 		f := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Freeze})
 		began := time.Now()
 		for range 1000 {
@@ -151,18 +152,18 @@ func TestLagNeverBlocksOnTheNetwork(t *testing.T) {
 	})
 }
 
-func TestLagIsUnknownWhereNobodyTellsTheEndForLong(t *testing.T) {
+func TestLagBecomesUnknownWhenEndOffsetRequestsKeepFailing(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
 		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{LagInterval: 100 * time.Millisecond, MaxWait: 100 * time.Millisecond}, "t")
 		eventually(t, "lag", func() bool { return c.Lag() == 40 })
-		b.refuseListOffsets("t", 2) // the others are told to end at 0, which is not believed
+		b.refuseListOffsets("t", 2) // The response says that the other partitions end at 0.
 		b.noFetches("t")
 		lag := func(id int) [2]int64 { p := c.Stats().Partitions[id]; return [2]int64{p.End, p.Lag} }
-		eventually(t, "not known any more", func() bool { return lag(2) == [2]int64{-1, -1} })
+		eventually(t, "the lag of partition 2 to become unknown", func() bool { return lag(2) == [2]int64{-1, -1} })
 		assert.EqualValues(t, 0, lag(1)[0])
-		assert.Zero(t, c.Lag(), "of the others, as they are told")
+		assert.Zero(t, c.Lag(), "Lag must count only the other partitions, with the reported end offsets")
 		n, err := c.ReadLag(within(t, patience))
 		require.EqualError(t, err, "marshal: lag of t/2: not authorized for the topic: broker error 29 TOPIC_AUTHORIZATION_FAILED (The client is not authorized to access this topic): grant Read on topic t")
 		require.ErrorIs(t, err, marshal.ErrAuthorization)
@@ -170,8 +171,8 @@ func TestLagIsUnknownWhereNobodyTellsTheEndForLong(t *testing.T) {
 	})
 }
 
-// What cannot be asked for now is not in the sum, although it was known a moment ago.
-func TestReadLagLeavesOutWhatItCouldNotAsk(t *testing.T) {
+// A partition whose end offset cannot be requested now is left out of the sum, although it was known a moment ago.
+func TestReadLagLeavesOutPartitionsWhoseRequestFailed(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -186,27 +187,27 @@ func TestReadLagLeavesOutWhatItCouldNotAsk(t *testing.T) {
 	})
 }
 
-// ends are the ends of a topic's logs over time, to be told late.
-type ends struct {
+// endOffsetHistory records a topic's end offsets over time, so that a broker can report stale ones.
+type endOffsetHistory struct {
 	mu  sync.Mutex
 	at  []time.Time
 	end []int64
 }
 
-func (e *ends) note(end int64) {
+func (e *endOffsetHistory) note(end int64) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.at, e.end = append(e.at, time.Now()), append(e.end, end)
 }
 
-func (e *ends) forget() {
+func (e *endOffsetHistory) forget() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.at, e.end = nil, nil
 }
 
-// old is the end as it was a second ago.
-func (e *ends) old() int64 {
+// old returns the end offset of one second ago.
+func (e *endOffsetHistory) old() int64 {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	i, _ := slices.BinarySearchFunc(e.at, time.Now().Add(-time.Second), time.Time.Compare)
@@ -216,13 +217,14 @@ func (e *ends) old() int64 {
 	return e.end[i-1]
 }
 
-// Brokers tell the ends of the logs as they were a second ago, in answers to fetches (as a replica that is behind does) and to questions, while
-// thousands of messages a second are read. Then the topic is made anew: what was the end of the old one is none of the new.
+// The brokers report the end offsets of one second ago, in Fetch responses (as a lagging replica does)
+// and in ListOffsets responses. Meanwhile the consumer reads thousands of messages a second. Then the
+// topic is re-created, and the old topic's end offsets must not be used for the new one.
 func TestLagIsNeverNegativeNorMoreThanWasWritten(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 2, nil))
-		var late ends
+		var late endOffsetHistory
 		stale := func(p *kmsg.FetchResponseTopicPartition) { p.HighWatermark = min(p.HighWatermark, late.old()) }
 		removes := []func(){b.OnFetch("t", 0, stale), b.OnFetch("t", 1, stale)}
 		b.Kfake().ControlKey(int16(kmsg.ListOffsets), func(kr kmsg.Request) (kmsg.Response, error, bool) {
@@ -260,7 +262,7 @@ func TestLagIsNeverNegativeNorMoreThanWasWritten(t *testing.T) {
 			require.LessOrEqual(t, lag, written()-before)
 			for _, p := range c.Stats().Partitions {
 				require.GreaterOrEqual(t, p.Lag, int64(-1))
-				require.Equal(t, p.End < 0, p.Lag < 0, "unknown is unknown, and nothing else is negative: %+v", p)
+				require.Equal(t, p.End < 0, p.Lag < 0, "the lag must be negative exactly when the end offset is unknown: %+v", p)
 			}
 		}
 		tick := time.NewTicker(5 * time.Millisecond)
@@ -283,10 +285,10 @@ func TestLagIsNeverNegativeNorMoreThanWasWritten(t *testing.T) {
 		for _, remove := range removes {
 			remove()
 		}
-		late.forget() // of the new topic nobody knew anything a second ago
+		late.forget() // The new topic did not exist a second ago.
 		require.NoError(t, b.RecreateTopic("t", 2, nil))
 		b.ProduceNumbered("t", 2, 0, 10)
-		eventually(t, "the new ones", func() bool { sane(func() int64 { return int64(2*n + 20) }); return k.count() == 2*n+20 })
+		eventually(t, "the new topic's messages", func() bool { sane(func() int64 { return int64(2*n + 20) }); return k.count() == 2*n+20 })
 		eventually(t, "no lag", func() bool { return c.Lag() == 0 && positions() == 20 })
 	})
 }

@@ -88,7 +88,7 @@ func TestLagTimeWithoutAUsableTimestamp(t *testing.T) {
 	})
 }
 
-func TestAdminReadsLagTimeWhateverTheOwner(t *testing.T) {
+func TestAdminLagTimeComesFromTheMessagesTimestamp(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		admin, old := b.admin(), time.Now().Add(-time.Hour)
@@ -104,7 +104,7 @@ func TestAdminReadsLagTimeWhateverTheOwner(t *testing.T) {
 			assert.Equal(t, 3-next, d.Key.Unfinished)
 			return d.Key.LagTime
 		}
-		assert.Negative(t, lagTimeAt(admin, 0), "in the future")
+		assert.Negative(t, lagTimeAt(admin, 0), "a timestamp in the future must give an unknown lag time")
 		assertAgeSince(t, old, lagTimeAt(admin, 1))
 
 		var denied atomic.Int32
@@ -121,13 +121,13 @@ func TestAdminReadsLagTimeWhateverTheOwner(t *testing.T) {
 			response.Topics = []kmsg.FetchResponseTopic{{Topic: "t", Partitions: []kmsg.FetchResponseTopicPartition{part}}}
 			return response, nil, true
 		})
-		assertAgeSince(t, old, lagTimeAt(admin, 1)) // it is remembered
+		assertAgeSince(t, old, lagTimeAt(admin, 1)) // The timestamp is cached.
 		other := b.admin()
 		assert.Negative(t, lagTimeAt(other, 1))
 		assert.Negative(t, lagTimeAt(other, 1))
 		assert.EqualValues(t, 1, denied.Load())
 
-		assert.Negative(t, lagTimeAt(admin, 2), "no timestamp")
+		assert.Negative(t, lagTimeAt(admin, 2), "a message without a timestamp must give an unknown lag time")
 		assert.Zero(t, lagTimeAt(admin, 3))
 	})
 }

@@ -14,17 +14,21 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv"
 )
 
-// A log that an election cut while nobody read it (KIP-320). Kafka keeps with a group's offset the leader epoch in which the log
-// reached it; kfake does not compare it when it is asked for, as real brokers do: that part is played here, and real in integration.
+// These tests cover a partition that a leader election truncated while no worker was reading it
+// (KIP-320). Kafka stores a leader epoch with each committed offset. Unlike a real broker, kfake does
+// not check that epoch in a fetch, so these tests simulate the check. The integration tests use a real
+// broker.
 
-// earlierMember has the options of a consumer that stops before lostFrom. Its MaxWait is below any that the library chooses.
+// earlierMember has the options of a consumer that stops before lostFrom is called. Its MaxWait is
+// below any that the library chooses.
 var earlierMember = marshal.ConsumerOptions{MaxWait: 3 * time.Millisecond}
 
-// lostFrom has the broker say that an epoch of t/0 ended at an offset, if the next fetch goes beyond it and names one. It gives the
-// epoch which that fetch names. The broker keeps saying so until a fetch goes back.
+// lostFrom simulates a truncation of t/0 at offset end. If the next fetch is beyond end and names a
+// leader epoch, the broker responds that the epoch ended there, and keeps doing so until a fetch goes
+// back. The returned channel receives the epoch that the fetch named.
 //
-// kfake shows a long poll to its controls again when it ends, even if its member has stopped. So fetches that wait as long as
-// those of earlierMember are ignored.
+// kfake passes a long poll to its control functions again when the poll ends, even if its member has
+// stopped. So lostFrom ignores fetches with earlierMember's MaxWait.
 func (b *testEnv) lostFrom(end int64) (named <-chan int32) {
 	id := b.Kfake().TopicInfo("t").TopicID
 	var diverges atomic.Bool
@@ -56,32 +60,33 @@ func (b *testEnv) lostFrom(end int64) (named <-chan int32) {
 	return first
 }
 
-func TestALogThatWasCutWhileNobodyReadItIsReadFromThere(t *testing.T) {
+func TestPartitionTruncatedWhileUnownedIsReadFromTheTruncation(t *testing.T) {
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		o := earlierMember
 		o.ClaimEntireTopic = whole
 		b.readTo(10, o)
 
-		m := b.marshaler("idle") // who reads nothing keeps what is known
+		m := b.marshaler("idle") // An owner that reads nothing must keep the stored leader epoch.
 		c := b.consumer(m, o, "t")
-		lag, err := c.ReadLag(within(t, patience)) // unlike Lag, it waits for the partitions to start
+		lag, err := c.ReadLag(within(t, patience)) // Unlike Lag, ReadLag waits for the partitions to start.
 		require.NoError(t, err)
 		require.Zero(t, lag)
 		m.Terminate()
 
-		b.lostFrom(7) // 7, 8 and 9 are others now
+		b.lostFrom(7) // Offsets 7, 8 and 9 now hold different messages.
 		m, o.MaxWait = b.marshaler("b"), 20*time.Millisecond
 		k := collect(t, b.consumer(m, o, "t"))
-		eventually(t, "those that came in their place", func() bool { return k.count() == 3 })
+		eventually(t, "the messages that replaced the truncated ones", func() bool { return k.count() == 3 })
 		assert.Equal(t, upTo(10)[7:], k.offsets("t", 0))
 		b.ProduceNumbered("t", 1, 10, 5)
-		eventually(t, "what is new", func() bool { return k.count() == 8 })
+		eventually(t, "the new messages", func() bool { return k.count() == 8 })
 	})
 }
 
-// An epoch speaks for one offset: another one may have been read in a later epoch, and would look cut.
-func TestNoEpochIsNamedForAnOffsetThatItWasNotCommittedWith(t *testing.T) {
+// A stored leader epoch applies only to the offset that it was committed with. Another offset may have
+// been read in a later epoch, and would look truncated.
+func TestLeaderEpochIsSentOnlyWithItsCommittedOffset(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.readTo(10, earlierMember)
@@ -97,7 +102,7 @@ func TestNoEpochIsNamedForAnOffsetThatItWasNotCommittedWith(t *testing.T) {
 		k := collect(t, b.consumer(m, marshal.ConsumerOptions{MaxWait: 20 * time.Millisecond}, "t"))
 		assert.EqualValues(t, -1, <-named)
 		b.ProduceNumbered("t", 1, 10, 1)
-		eventually(t, "what is new", func() bool { return k.count() == 1 })
+		eventually(t, "the new message", func() bool { return k.count() == 1 })
 		assert.Equal(t, []int64{10}, k.offsets("t", 0))
 	})
 }

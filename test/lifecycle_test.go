@@ -55,10 +55,10 @@ func TestUseDuringAndAfterTermination(t *testing.T) {
 		_, open := <-k.ConsumeChannel()
 		assert.False(t, open)
 		for range k.Messages(ctx) {
-			assert.Fail(t, "a message after the end")
+			assert.Fail(t, "got a message after Terminate")
 		}
 		for range k.Batches(ctx) {
-			assert.Fail(t, "a batch after the end")
+			assert.Fail(t, "got a batch after Terminate")
 		}
 		_, err = m.NewConsumer([]string{"t"}, marshal.ConsumerOptions{})
 		assert.ErrorIs(t, err, marshal.ErrTerminated)
@@ -71,14 +71,14 @@ func TestUseDuringAndAfterTermination(t *testing.T) {
 	})
 }
 
-func TestAMessageThatIsNotOursCannotBeCommitted(t *testing.T) {
+func TestZeroMessageCannotBeCommitted(t *testing.T) {
 	var m marshal.Message
 	assert.ErrorIs(t, m.Commit(), marshal.ErrNotHandedOut)
 	assert.Zero(t, m.Token())
 	assert.NoError(t, m.Context().Err())
 }
 
-func TestTerminateWithoutReleaseKeepsTheKeysForTheNextRun(t *testing.T) {
+func TestTerminateWithoutReleaseReservesPartitionsForARestart(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 100)
@@ -88,7 +88,7 @@ func TestTerminateWithoutReleaseKeepsTheKeysForTheNextRun(t *testing.T) {
 		eventually(t, "all messages", func() bool { return k1.count() == 400 })
 		m2 := b.marshaler("b")
 		b.consumer(m2, marshal.ConsumerOptions{MaximumClaims: 1}, "t")
-		eventually(t, "one at the other", func() bool { return holds(m2) == 1 })
+		eventually(t, "the second member to own one partition", func() bool { return holds(m2) == 1 })
 		require.True(t, c1.Terminate(false))
 		m1.Terminate()
 		eventually(t, "a parked member", func() bool {
@@ -102,14 +102,14 @@ func TestTerminateWithoutReleaseKeepsTheKeysForTheNextRun(t *testing.T) {
 
 		m3 := b.marshaler("a")
 		k3 := collect(t, b.consumer(m3, marshal.ConsumerOptions{}, "t"))
-		eventually(t, "its keys again", func() bool { return holds(m3) == 3 })
+		eventually(t, "the restarted member to get its partitions back", func() bool { return holds(m3) == 3 })
 		b.ProduceNumbered("t", 4, 100, 1)
-		eventually(t, "only what is new", func() bool { return k3.count() >= 3 })
+		eventually(t, "only the new messages", func() bool { return k3.count() >= 3 })
 		assert.Equal(t, 3, k3.count())
 	})
 }
 
-func TestWhatIsCommittedWhileTerminateFalseIsUnderWayIsDurableOrRefused(t *testing.T) {
+func TestCommitDuringTerminateWithoutReleaseIsDurableOrRefused(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		const n = 5000
@@ -121,7 +121,7 @@ func TestWhatIsCommittedWhileTerminateFalseIsUnderWayIsDurableOrRefused(t *testi
 			c := b.consumer(m, marshal.ConsumerOptions{}, topic)
 			ms := hold(t, c, n)
 			begun := make(chan struct{})
-			next := int64(0) // behind the last whose commit was accepted
+			next := int64(0) // the offset after the last message whose commit was accepted
 			var wg sync.WaitGroup
 			wg.Go(func() {
 				for i, msg := range ms {
@@ -147,21 +147,21 @@ func TestWhatIsCommittedWhileTerminateFalseIsUnderWayIsDurableOrRefused(t *testi
 	})
 }
 
-func TestKeysThatNobodyComesBackForAreFreeAfterTheGrace(t *testing.T) {
+func TestReservedPartitionsAreFreedAfterRestartGrace(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m1 := b.marshaler("a")
 		c1 := b.consumer(m1, marshal.ConsumerOptions{RestartGrace: 500 * time.Millisecond}, "t")
-		eventually(t, "all", func() bool { return holds(m1) == 4 })
+		eventually(t, "all claims", func() bool { return holds(m1) == 4 })
 		require.True(t, c1.Terminate(false))
 		m1.Terminate()
 		m2 := b.marshaler("b")
 		b.consumer(m2, marshal.ConsumerOptions{}, "t")
-		eventually(t, "all at the other", func() bool { return holds(m2) == 4 })
+		eventually(t, "the second member to own all partitions", func() bool { return holds(m2) == 4 })
 	})
 }
 
-func TestTerminateIsBoundedWhenTheNetworkIsGone(t *testing.T) {
+func TestCloseReturnsInTimeWhenTheNetworkIsDown(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -180,7 +180,7 @@ func TestTerminateIsBoundedWhenTheNetworkIsGone(t *testing.T) {
 	})
 }
 
-func TestDialSaysWhatItTried(t *testing.T) {
+func TestDialErrorNamesTheAddressesItTried(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b, addr := newEnv(t), testenv.RefusingAddr(t)
 		began := time.Now()
@@ -199,7 +199,7 @@ func TestDialSaysWhatItTried(t *testing.T) {
 	})
 }
 
-func TestStateTellsWhatNobodyHoldsAndWhy(t *testing.T) {
+func TestStateExplainsWhyPartitionsAreUnowned(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
@@ -219,13 +219,13 @@ func TestStateTellsWhatNobodyHoldsAndWhy(t *testing.T) {
 	})
 }
 
-func TestTerminateWithoutReleaseTellsOfMessagesInHand(t *testing.T) {
+func TestTerminateWithoutReleaseReportsMessagesInFlight(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 2, 0, 10)
 		log, seen := testenv.CaptureLogs(t)
 		c := b.consumer(b.marshaler("a", marshal.WithLogger(log)), marshal.ConsumerOptions{}, "t")
-		heard := listen(t, c)
+		events := listen(t, c)
 		held := hold(t, c, 12)
 		require.NoError(t, held[0].Commit())
 		busy := map[int32]int{}
@@ -233,15 +233,15 @@ func TestTerminateWithoutReleaseTellsOfMessagesInHand(t *testing.T) {
 			busy[m.Partition]++
 		}
 		require.True(t, c.Terminate(false))
-		<-heard.done
-		cuts := heard.of(marshal.DrainCut)
+		<-events.done
+		cuts := events.of(marshal.DrainCut)
 		require.Len(t, cuts, len(busy))
 		for _, e := range cuts {
 			assert.Contains(t, e.Text, fmt.Sprintf("keeping t/%d with %d messages uncommitted", e.Partition, busy[e.Partition]))
 			assert.Contains(t, e.Text, "they will be redelivered")
 			assert.Positive(t, e.Token)
 		}
-		eventually(t, "a line of each", func() bool { return seen.Count("warning", "they will be redelivered") == len(busy) })
+		eventually(t, "a warning for each partition", func() bool { return seen.Count("warning", "they will be redelivered") == len(busy) })
 		require.ErrorIs(t, held[1].Commit(), marshal.ErrTerminated)
 	})
 }

@@ -14,24 +14,26 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// With the margin of trust broken in the shipped code, an owner that is cut off hands out for longer than its lease lasts for others:
-// porcupine finds it, and finds nothing where no rule is broken. (What else can be broken about hand-out binds the member alone: the
-// runtime has a gate of its own.)
+// This test turns off the lease's safety margin in the production code. An owner that is cut off then
+// keeps delivering after the others consider its lease expired. The porcupine checker must find that,
+// and must find nothing while no rule is broken. The other delivery rules that can be turned off affect
+// only package member, because the runtime has a check of its own.
 //
 //	go test -tags marshalbreak -run TestABrokenMarginIsNotLinearizable ./test
 func TestABrokenMarginIsNotLinearizable(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		require.NoError(t, cutOffInTheMiddle(t).Err())
+		require.NoError(t, linearizeWithCutOffOwner(t).Err())
 		rule.Break(rule.Margin)
 		defer rule.Break(rule.None)
-		err := cutOffInTheMiddle(t).Err()
+		err := linearizeWithCutOffOwner(t).Err()
 		assert.ErrorContains(t, err, "a receives")
 		t.Log(err)
 	})
 }
 
-// cutOffInTheMiddle has one of two members cut off while it has enough to hand out for longer than its lease, and judges.
-func cutOffInTheMiddle(t *testing.T) *testutil.Linearity {
+// linearizeWithCutOffOwner cuts one of two members off from Kafka while it has enough buffered messages
+// to outlast its lease. It returns the result of the linearizability check.
+func linearizeWithCutOffOwner(t *testing.T) *testutil.Linearity {
 	r := newTrial(t, newEnv(t, "t"))
 	m1, m2 := r.marshaler("a"), r.marshaler("b")
 	o := marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}
@@ -39,14 +41,14 @@ func cutOffInTheMiddle(t *testing.T) *testutil.Linearity {
 	r.watch("b", r.consumer(m2, o, "t"), 100*time.Microsecond)
 	share(t, 4, m1, m2)
 	r.produce("t", 4, 2000)
-	eventually(t, "messages of both its partitions", func() bool {
+	eventually(t, "messages from both of the first member's partitions", func() bool {
 		w1.mu.Lock()
 		defer w1.mu.Unlock()
 		return len(w1.seen) == 2
 	})
 	f := r.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Freeze})
-	eventually(t, "all at the other", func() bool { return holds(m2) == 4 })
-	eventually(t, "the end of its trust", func() bool { return !leaseValid(m1) })
+	eventually(t, "the second member to own all partitions", func() bool { return holds(m2) == 4 })
+	eventually(t, "the first member's lease to expire", func() bool { return !leaseValid(m1) })
 	f.Remove()
 	r.cancel()
 	r.wg.Wait()

@@ -66,7 +66,7 @@ func busiest(m *marshal.Marshaler, loads []float64) (highest float64) {
 func TestBalanceByLoadReachesTheOptimumWithTheDefaultLease(t *testing.T) {
 	for _, order := range []string{"in order", "shuffled"} {
 		simulateSubtest(t, order, func(t *testing.T) {
-			const hottest = 200 // more than a fair share, so it is also the best possible peak
+			const hottest = 200 // more than a worker's fair share of the load, so also the lowest possible peak
 			rates := make([]float64, 24)
 			for p := range rates {
 				rates[p] = hottest / float64(p+1)
@@ -87,7 +87,7 @@ func TestBalanceByLoadReachesTheOptimumWithTheDefaultLease(t *testing.T) {
 			require.NoError(t, err)
 			assert.True(t, slices.ContainsFunc(history.Changes, func(c marshal.OwnershipChange) bool {
 				return c.Cause == "load" && strings.Contains(c.Text, "the busiest member goes from")
-			}), "the history gives the reason")
+			}), "the history must state the reason")
 		})
 	}
 }
@@ -100,7 +100,7 @@ func TestBalanceByLoadMeasuresDemandOnASaturatedMember(t *testing.T) {
 			time.Sleep(400 * time.Millisecond)
 			return nil
 		})
-		eventually(t, "the arrival rate, and work for 400 handlers", func() bool {
+		eventually(t, "the measured arrival rate, and demand for about 400 handlers", func() bool {
 			k := keyOf(w.m, "t", 0)
 			return k.Rate > 800 && k.Rate < 1200 && k.Busy > 320
 		})

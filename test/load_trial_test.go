@@ -33,8 +33,8 @@ func TestBalanceByLoadExplainsASlowWorkerAndTriesItAgain(t *testing.T) {
 			return err == nil && slices.ContainsFunc(s.Problems, func(p marshal.Problem) bool {
 				return strings.HasPrefix(p.Text, "slow owns nothing: when BalanceByLoad last measured it")
 			})
-		}, time.Minute, 100*time.Millisecond, "the problem gives the reason")
+		}, time.Minute, 100*time.Millisecond, "a problem must state the reason")
 		recovered.Store(true)
-		require.Eventually(t, func() bool { return holds(slow.m) >= 2 }, time.Minute, 100*time.Millisecond, "it has its share again")
+		require.Eventually(t, func() bool { return holds(slow.m) >= 2 }, time.Minute, 100*time.Millisecond, "the recovered worker must get its partitions back")
 	})
 }

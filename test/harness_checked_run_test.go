@@ -15,26 +15,26 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// witness reads a consumer, commits what it reads, and writes both down for the judge.
-type witness struct {
+// recordingReader reads a consumer, commits what it reads, and records both in a delivery log for checkedRun.verify.
+type recordingReader struct {
 	log  *testutil.HandoutLog
 	mu   sync.Mutex
 	seen map[testutil.Place]bool // the partitions of which it has committed a message
 }
 
-// trial is a run that is judged.
-type trial struct {
+// checkedRun is a test run that records every claim and delivery, so that verify can check them at the end.
+type checkedRun struct {
 	*testEnv
-	dir       string
-	cancel    context.CancelFunc
-	ctx       context.Context
-	wg        sync.WaitGroup
-	witnesses []*witness
-	next      map[testutil.Place]int64
-	clocks    clocks
+	dir              string
+	cancel           context.CancelFunc
+	ctx              context.Context
+	wg               sync.WaitGroup
+	recordingReaders []*recordingReader
+	next             map[testutil.Place]int64
+	clocks           clocks
 
 	mu        sync.Mutex
-	committed map[message]bool // by any witness
+	committed map[message]bool // by any reader
 	commits   int              // including those of redelivered messages
 }
 
@@ -66,8 +66,8 @@ func (c *clocks) before(t time.Time) int64 {
 	return c.real[max(reached-1, 0)]
 }
 
-func newTrial(t *testing.T, b *testEnv) *trial {
-	r := &trial{testEnv: b, dir: t.TempDir(), next: map[testutil.Place]int64{}, committed: map[message]bool{}}
+func newTrial(t *testing.T, b *testEnv) *checkedRun {
+	r := &checkedRun{testEnv: b, dir: t.TempDir(), next: map[testutil.Place]int64{}, committed: map[message]bool{}}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	t.Cleanup(func() { r.cancel(); r.wg.Wait() })
 	r.clocks.read()
@@ -79,8 +79,8 @@ func newTrial(t *testing.T, b *testEnv) *trial {
 	return r
 }
 
-// watch reads c, a message each pace.
-func (r *trial) watch(process string, c *marshal.Consumer, pace time.Duration) *witness {
+// watch starts a recordingReader that reads one message from c in each interval of length pace.
+func (r *checkedRun) watch(process string, c *marshal.Consumer, pace time.Duration) *recordingReader {
 	log, err := testutil.OpenHandoutLog(r.dir, process, process)
 	require.NoError(r.t, err)
 	events := c.Events(r.ctx)
@@ -93,14 +93,14 @@ func (r *trial) watch(process string, c *marshal.Consumer, pace time.Duration) *
 				held[place] = e.Token
 				log.Held(r.clocks.before(e.Time), e.Topic, e.Partition, e.Token)
 			case marshal.ClaimReleased, marshal.ClaimLost:
-				if held[place] == e.Token { // else it began before anybody listened
+				if held[place] == e.Token { // Otherwise the claim began before this loop did.
 					log.Over(r.clocks.before(e.Time), e.Topic, e.Partition, e.Token)
 				}
 			}
 		}
 	})
-	w := &witness{log: log, seen: map[testutil.Place]bool{}}
-	r.witnesses = append(r.witnesses, w)
+	w := &recordingReader{log: log, seen: map[testutil.Place]bool{}}
+	r.recordingReaders = append(r.recordingReaders, w)
 	r.wg.Go(func() {
 		tick := time.NewTicker(pace)
 		defer tick.Stop()
@@ -127,7 +127,7 @@ func (r *trial) watch(process string, c *marshal.Consumer, pace time.Duration) *
 }
 
 // noteCommit counts m as committed by w.
-func (r *trial) noteCommit(w *witness, m *marshal.Message) {
+func (r *checkedRun) noteCommit(w *recordingReader, m *marshal.Message) {
 	place := testutil.Place{Topic: m.Topic, Partition: m.Partition}
 	w.mu.Lock()
 	w.seen[place] = true
@@ -139,10 +139,10 @@ func (r *trial) noteCommit(w *witness, m *marshal.Message) {
 }
 
 // produce writes n messages to each of the first partitions.
-func (r *trial) produce(topic string, partitions int32, n int) {
+func (r *checkedRun) produce(topic string, partitions int32, n int) {
 	for p := range partitions {
 		place := testutil.Place{Topic: topic, Partition: p}
-		eventually(r.t, "a broker that takes messages", func() bool { // its leader may be moving
+		eventually(r.t, "a broker to accept the messages", func() bool { // The partition's leader may be moving.
 			_, err := r.Fill(topic, p, n, 20)
 			return err == nil
 		})
@@ -150,31 +150,35 @@ func (r *trial) produce(topic string, partitions int32, n int) {
 	}
 }
 
-// read waits until everything that was written has been read and finished by somebody.
-// Its time limit applies to each step, because the witnesses are paced.
-func (r *trial) read() {
+// read waits until every produced message has been committed by some reader. Its time limit applies to
+// each further commit and not to the whole wait, because the readers are paced.
+func (r *checkedRun) read() {
 	r.t.Helper()
 	produced := 0
 	for _, n := range r.next {
 		produced += int(n)
 	}
 	for commits, distinct := r.progress(); distinct != produced; commits, distinct = r.progress() {
-		eventually(r.t, "more messages read", func() bool { now, _ := r.progress(); return now > commits })
+		eventually(r.t, "another commit", func() bool { now, _ := r.progress(); return now > commits })
 	}
 }
 
 // progress returns the number of commits, and of distinct messages among them.
-func (r *trial) progress() (commits, distinct int) {
+func (r *checkedRun) progress() (commits, distinct int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.commits, len(r.committed)
 }
 
-func (r *trial) judge() {
+//
+
+// verify waits until all messages are committed, and stops the readers. It then runs testutil's
+// delivery and linearizability checks on their logs.
+func (r *checkedRun) judge() {
 	r.read()
 	r.cancel()
 	r.wg.Wait()
-	for _, w := range r.witnesses {
+	for _, w := range r.recordingReaders {
 		require.NoError(r.t, w.log.Close())
 	}
 	logs, err := testutil.ReadHandoutLogs(r.dir)

@@ -19,16 +19,16 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// batchCutScene is a backlog of rows without keys, and the options with which RunBatch reads it.
-type batchCutScene struct {
+// batchBacklog is a backlog of rows without keys, and the options with which RunBatch reads it.
+type batchBacklog struct {
 	partitions    int32
-	rows, rowSize int // rows of each partition
+	rows, rowSize int // rows counts the rows in each partition
 	consumer      marshal.ConsumerOptions
 	batch         marshal.BatchOptions
 	run           marshal.RunOptions
 }
 
-func (s batchCutScene) newEnv(t *testing.T) *testEnv {
+func (s batchBacklog) newEnv(t *testing.T) *testEnv {
 	b := newEnvWith(t, testutil.WithBrokers(1), testutil.WithTopic("t", s.partitions))
 	for p := range s.partitions {
 		_, err := b.Fill("t", p, s.rows, s.rowSize)
@@ -37,9 +37,9 @@ func (s batchCutScene) newEnv(t *testing.T) *testEnv {
 	return b
 }
 
-// play handles total messages with calls of 200 ms. It returns the sizes of the batches, and the warnings about them.
-// Messages with the key "bad" always fail.
-func (s batchCutScene) play(b *testEnv, total int) (sizes []int, warnings []string) {
+// consume handles total messages, taking 200 ms for each batch. It returns the sizes of the batches,
+// and the warnings about them. Messages with the key "bad" always fail.
+func (s batchBacklog) consume(b *testEnv, total int) (sizes []int, warnings []string) {
 	log, seen := testenv.CaptureLogs(b.t)
 	m := b.marshaler("a", marshal.WithLogger(log))
 	ctx, stop := context.WithTimeout(b.t.Context(), 5*time.Minute)
@@ -61,28 +61,28 @@ func (s batchCutScene) play(b *testEnv, total int) (sizes []int, warnings []stri
 		return failed.Err()
 	}, s.batch, s.run))
 	require.Zero(b.t, total)
-	m.Terminate() // which writes the queued log lines
+	m.Terminate() // This writes the queued log lines.
 	return sizes, slices.DeleteFunc(seen.Lines(), func(line string) bool { return !strings.Contains(line, "BatchOptions.Size") })
 }
 
-func TestOneWarningNamesTheLimitThatKeepsCuttingBatches(t *testing.T) {
+func TestRunBatchWarnsOnceOfTheLimitThatShrinksBatches(t *testing.T) {
 	large := marshal.BatchOptions{Size: 1000, Wait: 5 * time.Second}
 	for _, c := range []struct {
 		name, advice string
-		batchCutScene
+		batchBacklog
 	}{
 		{"MaxInFlight", "about 600 messages although BatchOptions.Size is 1000 and more are waiting, because their partitions reach MaxInFlight (100)",
-			batchCutScene{partitions: 6, rows: 1500, rowSize: 20, batch: large, consumer: marshal.ConsumerOptions{MaxInFlight: 100}}},
+			batchBacklog{partitions: 6, rows: 1500, rowSize: 20, batch: large, consumer: marshal.ConsumerOptions{MaxInFlight: 100}}},
 		{"MaxInFlight after Wait has ended", "raise ConsumerOptions.MaxInFlight",
-			batchCutScene{partitions: 6, rows: 1500, rowSize: 20, batch: marshal.BatchOptions{Wait: time.Millisecond}, consumer: marshal.ConsumerOptions{MaxInFlight: 100}}},
+			batchBacklog{partitions: 6, rows: 1500, rowSize: 20, batch: marshal.BatchOptions{Wait: time.Millisecond}, consumer: marshal.ConsumerOptions{MaxInFlight: 100}}},
 		{"MaxInFlight by partition", "raise ConsumerOptions.MaxInFlight",
-			batchCutScene{partitions: 2, rows: 1500, rowSize: 20, batch: marshal.BatchOptions{ByPartition: true}, consumer: marshal.ConsumerOptions{MaxInFlight: 100}}},
+			batchBacklog{partitions: 2, rows: 1500, rowSize: 20, batch: marshal.BatchOptions{ByPartition: true}, consumer: marshal.ConsumerOptions{MaxInFlight: 100}}},
 		{"MaxBufferedBytes", "raise ConsumerOptions.MaxBufferedBytes",
-			batchCutScene{partitions: 6, rows: 1500, rowSize: 200, batch: large, consumer: marshal.ConsumerOptions{MaxBufferedBytes: 640 << 10}}},
+			batchBacklog{partitions: 6, rows: 1500, rowSize: 200, batch: large, consumer: marshal.ConsumerOptions{MaxBufferedBytes: 640 << 10}}},
 	} {
 		simulateSubtest(t, c.name, func(t *testing.T) {
-			sizes, warnings := c.play(c.newEnv(t), int(c.partitions)*c.rows)
-			assert.Greater(t, len(sizes), 10, "enough for a second warning")
+			sizes, warnings := c.consume(c.newEnv(t), int(c.partitions)*c.rows)
+			assert.Greater(t, len(sizes), 10, "there must be enough batches to trigger a second warning")
 			require.Len(t, warnings, 1, "batches of %v", sizes)
 			assert.Contains(t, warnings[0], c.advice)
 			assert.True(t, strings.HasPrefix(warnings[0], "warning: "), warnings[0])
@@ -90,10 +90,10 @@ func TestOneWarningNamesTheLimitThatKeepsCuttingBatches(t *testing.T) {
 	}
 }
 
-// Its cases take seconds, so make test plays none.
-func TestWarningAboutVeryLargeBatches(t *testing.T) {
+// These cases take seconds, so make test runs none of them.
+func TestRunBatchWarnsWhenALimitShrinksVeryLargeBatches(t *testing.T) {
 	rows := marshal.BatchOptions{Size: 100_000, Wait: 5 * time.Second}
-	for advice, s := range rounds.Cases(t, map[string]batchCutScene{
+	for advice, s := range rounds.Cases(t, map[string]batchBacklog{
 		"raise ConsumerOptions.MaxInFlight":      {partitions: 6, rows: 70_000, rowSize: 200, batch: rows},
 		"raise ConsumerOptions.MaxBufferedBytes": {partitions: 6, rows: 70_000, rowSize: 200, batch: rows, consumer: marshal.ConsumerOptions{MaxInFlight: 200_000}},
 		"use more partitions or OrderByPartition": {
@@ -102,22 +102,22 @@ func TestWarningAboutVeryLargeBatches(t *testing.T) {
 		},
 	}) {
 		simulateSubtest(t, advice, func(t *testing.T) {
-			sizes, warnings := s.play(s.newEnv(t), int(s.partitions)*s.rows)
+			sizes, warnings := s.consume(s.newEnv(t), int(s.partitions)*s.rows)
 			require.Len(t, warnings, 1, "batches of %v", sizes)
 			assert.Contains(t, warnings[0], advice)
 		})
 	}
 }
 
-func TestNoWarningAboutBatchesThatNoLimitKeepsCutting(t *testing.T) {
-	for name, s := range map[string]batchCutScene{
-		"full batches":     {partitions: 2, rows: 2000, batch: marshal.BatchOptions{Size: 100}, consumer: marshal.ConsumerOptions{MaxInFlight: 200}},
-		"cut now and then": {partitions: 1, rows: 5000, batch: marshal.BatchOptions{Size: 100}, consumer: marshal.ConsumerOptions{MaxInFlight: 350}},
-		"Bytes":            {partitions: 2, rows: 1000, rowSize: 100, batch: marshal.BatchOptions{Bytes: 10_000}},
-		"RateLimit":        {partitions: 2, rows: 1000, run: marshal.RunOptions{RateLimit: 500}},
+func TestRunBatchDoesNotWarnOfHarmlessSmallBatches(t *testing.T) {
+	for name, s := range map[string]batchBacklog{
+		"full batches":         {partitions: 2, rows: 2000, batch: marshal.BatchOptions{Size: 100}, consumer: marshal.ConsumerOptions{MaxInFlight: 200}},
+		"occasionally limited": {partitions: 1, rows: 5000, batch: marshal.BatchOptions{Size: 100}, consumer: marshal.ConsumerOptions{MaxInFlight: 350}},
+		"Bytes":                {partitions: 2, rows: 1000, rowSize: 100, batch: marshal.BatchOptions{Bytes: 10_000}},
+		"RateLimit":            {partitions: 2, rows: 1000, run: marshal.RunOptions{RateLimit: 500}},
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
-			sizes, warnings := s.play(s.newEnv(t), int(s.partitions)*s.rows)
+			sizes, warnings := s.consume(s.newEnv(t), int(s.partitions)*s.rows)
 			assert.Greater(t, len(sizes), 10)
 			assert.Empty(t, warnings, "batches of %v", sizes)
 		})
@@ -125,7 +125,7 @@ func TestNoWarningAboutBatchesThatNoLimitKeepsCutting(t *testing.T) {
 	// Each burst is one batch. The larger ones reach MaxInFlight, but nothing more is waiting.
 	for _, burst := range []int{10, 100} {
 		simulateSubtest(t, fmt.Sprint("bursts of ", burst), func(t *testing.T) {
-			s := batchCutScene{partitions: 1, consumer: marshal.ConsumerOptions{MaxInFlight: 100}}
+			s := batchBacklog{partitions: 1, consumer: marshal.ConsumerOptions{MaxInFlight: 100}}
 			b := s.newEnv(t)
 			var producer sync.WaitGroup
 			defer producer.Wait()
@@ -135,18 +135,18 @@ func TestNoWarningAboutBatchesThatNoLimitKeepsCutting(t *testing.T) {
 					b.ProduceNumbered("t", 1, 0, burst)
 				}
 			})
-			sizes, warnings := s.play(b, 12*burst)
+			sizes, warnings := s.consume(b, 12*burst)
 			assert.Len(t, sizes, 12)
 			assert.Empty(t, warnings)
 		})
 	}
 	simulateSubtest(t, "a blocked key fills the partition", func(t *testing.T) {
-		s := batchCutScene{partitions: 1, batch: marshal.BatchOptions{Size: 100}, consumer: marshal.ConsumerOptions{MaxInFlight: 300}}
+		s := batchBacklog{partitions: 1, batch: marshal.BatchOptions{Size: 100}, consumer: marshal.ConsumerOptions{MaxInFlight: 300}}
 		b := s.newEnv(t)
 		_, err := b.Produce("t", 0, slices.Repeat([]testutil.Message{{Key: []byte("bad")}}, 290)...)
 		require.NoError(t, err)
 		b.ProduceNumbered("t", 1, 0, 200)
-		sizes, warnings := s.play(b, 200)
+		sizes, warnings := s.consume(b, 200)
 		assert.Greater(t, len(sizes), 10)
 		assert.Empty(t, warnings, "batches of %v", sizes)
 	})

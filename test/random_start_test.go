@@ -26,23 +26,23 @@ var (
 	firstStart = flag.Uint64("start-first", 1, "the first seed for TestDrawnStarts")
 )
 
-// startPlan describes processes that start at the same time, while their neighbours keep writing.
-type startPlan struct {
-	Records   int // in the shard at the start
+// startScenario describes workers that start at the same time, while other groups keep writing to their shard.
+type startScenario struct {
+	Records   int // the number of records in the shard at the start
 	Stopped   bool
 	Truncated bool
 	Indexed   bool
-	Workers   int   // each has twice the bandwidth of the one before; with none, an observer starts
+	Workers   int   // each has twice the bandwidth of the one before; if 0, an observer starts instead
 	Bandwidth int64 // in bytes per second
 	RoundTrip time.Duration
-	Load      float64       // the share of the bandwidth that following the neighbours takes
-	Elections time.Duration // the time between them, or 0
+	Load      float64       // the fraction of the bandwidth that the other groups' records use
+	Elections time.Duration // the time between leader elections, or 0 for none
 }
 
-func drawStart(seed uint64) startPlan {
+func randomStartScenario(seed uint64) startScenario {
 	r := rand.New(rand.NewPCG(seed, 0))
 	between := func(least, most float64) float64 { return least * math.Pow(most/least, r.Float64()) }
-	return startPlan{
+	return startScenario{
 		Records: int(between(10_000, 300_000)), Stopped: r.IntN(2) == 0, Truncated: r.IntN(2) == 0, Indexed: r.IntN(4) == 0,
 		Workers: r.IntN(4), Bandwidth: int64(between(250e3, 25e6)), RoundTrip: time.Duration(between(1, 200)) * time.Millisecond,
 		Load: between(0.01, 0.3), Elections: time.Duration(r.IntN(2)) * time.Duration(between(2, 100)) * time.Second,
@@ -50,23 +50,24 @@ func drawStart(seed uint64) startPlan {
 }
 
 func TestAStartCatchesUpAfterALongSearch(t *testing.T) {
-	for name, p := range rounds.Cases(t, map[string]startPlan{
+	for name, p := range rounds.Cases(t, map[string]startScenario{
 		"a gap":       {Workers: 2},
 		"no base":     {Workers: 2, Truncated: true},
 		"an observer": {Stopped: true, Truncated: true, Elections: time.Minute},
 	}, "a gap") {
 		p.Records, p.Bandwidth, p.Load = 100_000, 160_000, 0.35
-		simulateSubtest(t, name, p.play)
+		simulateSubtest(t, name, p.run)
 	}
 }
 
+// TestDrawnStarts starts workers on a long shard, in scenarios that are drawn at random from seeds.
 func TestDrawnStarts(t *testing.T) {
 	for i := range cmp.Or(*startSeeds, rounds.Count(20, 1)) {
-		simulateSubtest(t, fmt.Sprint(*firstStart+i), drawStart(*firstStart+i).play)
+		simulateSubtest(t, fmt.Sprint(*firstStart+i), randomStartScenario(*firstStart+i).run)
 	}
 }
 
-func (p startPlan) play(t *testing.T) {
+func (p startScenario) run(t *testing.T) {
 	const heartbeatBytes = 165
 	t.Logf("%+v", p)
 	s := newOldShard(t, testutil.WithBrokers(2))
@@ -81,7 +82,7 @@ func (p startPlan) play(t *testing.T) {
 	if p.Indexed {
 		s.index()
 	}
-	written := int64(p.Load * float64(p.Bandwidth)) // in each second
+	written := int64(p.Load * float64(p.Bandwidth)) // bytes per second
 	s.neighbours.Run(int(written / heartbeatBytes))
 	if p.Elections > 0 {
 		defer s.electEvery(p.Elections)()
@@ -105,8 +106,8 @@ func (p startPlan) play(t *testing.T) {
 			size := s.ShardBytes(s.shard)
 			t.Logf("read %d of %d bytes in %v", link.Downloaded(), size, time.Since(began))
 			assert.Equal(t, p.Stopped, len(state.Pauses) == 1)
-			rereads := 10 * written // the last seconds are read to confirm a gap, to replay, and to follow
-			assert.Less(t, link.Downloaded(), size*12/10+indexedStart+rereads)
+			rereads := 10 * written // The last seconds are read several times: to confirm a gap, to replay, and to follow.
+			assert.Less(t, link.Downloaded(), size*12/10+maxIndexedStartBytes+rereads)
 		})
 	}
 	starts.Wait()
@@ -117,7 +118,7 @@ func (p startPlan) play(t *testing.T) {
 	assert.Zero(t, logs.Count("warning", "different group history"))
 }
 
-// electEvery moves the shard between two brokers until stop is called.
+// electEvery moves the shard's leader between two brokers at each interval, until stop is called.
 func (s *oldShard) electEvery(interval time.Duration) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var electing sync.WaitGroup

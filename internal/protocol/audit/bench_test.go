@@ -8,7 +8,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// BenchmarkTake audits heartbeats with three positions, which most of a log consists of.
+// BenchmarkTake audits heartbeats with three committed offsets each. Most records of a coordination
+// topic are heartbeats.
 func BenchmarkTake(b *testing.B) {
 	a := New(&history.Base{World: lease.NewWorld(coordination)})
 	keys := []lease.Key{key("t/0"), key("t/1"), key("t/2")}

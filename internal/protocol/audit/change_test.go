@@ -12,7 +12,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestKeysThatFollowEachOtherAreARange(t *testing.T) {
+func TestKeyListPrintsConsecutivePartitionsAsRanges(t *testing.T) {
 	for want, keys := range map[string][]string{
 		"":                                 nil,
 		"t/3":                              {"t/3"},
@@ -36,8 +36,9 @@ func TestKeysThatFollowEachOtherAreARange(t *testing.T) {
 	}
 }
 
-// TestChangesNameEveryKey: what the words leave out, a program finds in the changes.
-func TestChangesNameEveryKey(t *testing.T) {
+// The text in Entry.Effects abbreviates a long list of partitions. Entry.Changes is for programs, and
+// must list every one.
+func TestChangesListEveryPartition(t *testing.T) {
 	s := newScript(t)
 	s.join("a", "b")
 	require.Equal(t, []Change{{Kind: "joined", Partition: -1, Client: "client-b", Instance: "62000000", Offset: -1}}, s.last.Changes)
@@ -55,9 +56,9 @@ func TestChangesNameEveryKey(t *testing.T) {
 	c := s.last.Changes[0]
 	assert.Equal(t, []string{"refused", "client-b", "61000000", "held"}, []string{c.Kind, c.Client, c.By, c.Reason})
 	s.progress("a", "t/4", e, 0)
-	assert.Equal(t, []Change{{Kind: "progress", Topic: "t", Partition: 4, Client: "client-a", Instance: "61000000", Epoch: e}}, s.last.Changes, "0 is a position")
+	assert.Equal(t, []Change{{Kind: "progress", Topic: "t", Partition: 4, Client: "client-a", Instance: "61000000", Epoch: e}}, s.last.Changes, "offset 0 must be reported like any other")
 	s.write("b", lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{P: -1}})
-	assert.Empty(t, s.last.Changes, "it only renews")
+	assert.Empty(t, s.last.Changes, "a heartbeat that only renews its author must list no changes")
 	s.write("a", lease.Record{Kind: lease.KindLeave, Leave: lease.Leave{Keep: true, Grace: time.Minute}})
 	require.Len(t, s.last.Changes, 41)
 	assert.Equal(t, "parked", s.last.Changes[0].Kind)
@@ -69,7 +70,7 @@ func TestChangesNameEveryKey(t *testing.T) {
 	assert.Equal(t, "released", s.last.Changes[7].Kind)
 }
 
-func TestAFormerRunIsReplacedAndNotEvicted(t *testing.T) {
+func TestTakeoverIsDescribedAsAReplacementNotAnEviction(t *testing.T) {
 	s := newScript(t)
 	join := lease.Record{Kind: lease.KindJoin, Join: lease.Join{Client: "c", Host: "h", TTL: time.Second, TopicID: coordination, MaxVersion: 2}}
 	s.write("a", join)

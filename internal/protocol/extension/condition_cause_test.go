@@ -7,13 +7,13 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestCausesAndRatesUseTheReleasedLayout(t *testing.T) {
+func TestConditionCausesAndRatesKeepTheReleasedEncoding(t *testing.T) {
 	conditions := []Condition{
 		{Key: key, Kind: ConditionRetrying, Cause: CauseOutage, Attempts: 3, Failing: 4},
 		{Key: key, Kind: ConditionDeadLettering, Cause: CauseCallback, Offset: -1, PerHour: 5, Percent: 100},
 	}
 	report := NewConditionReport(conditions)
-	// Released readers ignore unknown flags, and skip an entry of an unknown kind after its eight numbers.
+	// Earlier releases ignore unknown flags. They skip an entry of an unknown kind by reading its eight numbers.
 	assert.Equal(t, "\x00"+"\x0a\x03\x00\x00\x01\x00\x03\x04\x01t"+"\x38\x08\x00\x00\x00\x00\x05\x64", report.body)
 	decoded, _ := DecodeConditions(report.body)
 	assert.Equal(t, conditions, decoded)
@@ -22,7 +22,7 @@ func TestCausesAndRatesUseTheReleasedLayout(t *testing.T) {
 	assert.Equal(t, report.outline, NewConditionReport(conditions).outline)
 }
 
-func TestABatchIsKnownByItsFlagOrByTheTextOfLevel5(t *testing.T) {
+func TestBatchConditionIsDecodedFromItsFlagOrLevel5Text(t *testing.T) {
 	c := Condition{Key: key, Kind: ConditionRetrying, Batch: true, Reason: "why"}
 	const numbers, text = "\x03\x00\x00\x01\x00\x00\x00\x01t", "\x23it is one of a batch, for which why"
 	assert.Equal(t, "\x00\x86\x02"+numbers+text, NewConditionReport([]Condition{c}).body)
@@ -41,7 +41,7 @@ func TestABatchIsKnownByItsFlagOrByTheTextOfLevel5(t *testing.T) {
 	assert.Equal(t, []Condition{c, second, single}, decoded)
 }
 
-func TestPostponedMessagesLookLikeAPauseToReleasedReaders(t *testing.T) {
+func TestPostponedConditionIsEncodedAsPausedForOldReaders(t *testing.T) {
 	conditions := []Condition{{Key: key, Kind: ConditionThrottled, Cause: CauseDelayed, Offset: -1}}
 	report := NewConditionReport(conditions)
 	assert.Equal(t, "\x00"+"\x52\x07\x00\x00\x00\x00\x00\x00\x01t", report.body)
@@ -49,7 +49,7 @@ func TestPostponedMessagesLookLikeAPauseToReleasedReaders(t *testing.T) {
 	assert.Equal(t, conditions, decoded)
 }
 
-func TestDeadLettersWithTheSameErrorAreInTheFlagsAndInTheText(t *testing.T) {
+func TestConditionEncodesDeadLettersInItsFlagsAndText(t *testing.T) {
 	c := Condition{Key: key, Kind: ConditionRetrying, Batch: true, Reason: "why", Letters: 488, LettersToCallback: true}
 	report := NewConditionReport([]Condition{c})
 	assert.Contains(t, report.body, "why; recent dead letters had the same error")

@@ -9,8 +9,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// Released readers show the first entry of each partition.
-func TestFurtherConditionsFollowAllFirstOnes(t *testing.T) {
+// A partition can have several conditions. The additional ones (Condition.Further) must come last,
+// because earlier releases show the first entry of each partition.
+func TestAdditionalConditionsAreEncodedLast(t *testing.T) {
 	key := lease.Key{Topic: "t"}
 	first := Condition{Key: key, Kind: ConditionDeadLettering, Offset: -1, PerHour: 5, Detail: DetailPermanent}
 	further := Condition{Key: key, Kind: ConditionRetrying, Failing: 9, Count: 4, Letters: 1 << 30, Successes: SuccessesAgain, Detail: DetailQueued}
@@ -21,7 +22,7 @@ func TestFurtherConditionsFollowAllFirstOnes(t *testing.T) {
 	assert.Zero(t, omitted)
 }
 
-func TestFurtherConditionsDisplaceNoPartition(t *testing.T) {
+func TestFullConditionReportDropsAdditionalConditionsFirst(t *testing.T) {
 	var all []Condition
 	for p := range int32(2000) {
 		key := lease.Key{Topic: "t", Partition: p}
@@ -33,7 +34,9 @@ func TestFurtherConditionsDisplaceNoPartition(t *testing.T) {
 	assert.Equal(t, ConditionStalled, got[len(got)-1].Kind)
 }
 
-func TestACountThatChangesTheAdviceIsPublishedAtOnce(t *testing.T) {
+// A report whose outline changes is published immediately. The outline must change when the number of
+// failing messages reaches ManyMessages, because the advice to the operator changes there.
+func TestConditionOutlineChangesAtManyMessages(t *testing.T) {
 	outline := func(n int) string {
 		return NewConditionReport([]Condition{{Kind: ConditionRetrying, Failing: n}}).outline
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 func (g *group) reportConditions(author byte, conditions ...Condition) {
-	g.direct(author, directive(ReportConditions, "", []byte(NewConditionReport(conditions).body)))
+	g.writeDirectives(author, directive(ReportConditions, "", []byte(NewConditionReport(conditions).body)))
 }
 
 func (g *group) conditionsOf(author byte) []Condition {
@@ -20,12 +20,14 @@ func (g *group) conditionsOf(author byte) []Condition {
 	return conditions
 }
 
-func TestConditionEnds(t *testing.T) {
+func TestEventsThatClearACondition(t *testing.T) {
 	for name, end := range map[string]func(*group){
 		"empty report": func(g *group) { g.reportConditions(1) },
 		"committed":    (*group).progress,
-		"new epoch":    func(g *group) { g.direct(2, lease.Directive{Kind: lease.Seek, Key: key, Epoch: lease.NoEpoch}) },
-		"malformed":    func(g *group) { g.direct(1, directive(ReportConditions, "", []byte{0, 2, 1})) },
+		"new epoch": func(g *group) {
+			g.writeDirectives(2, lease.Directive{Kind: lease.Seek, Key: key, Epoch: lease.NoEpoch})
+		},
+		"malformed": func(g *group) { g.writeDirectives(1, directive(ReportConditions, "", []byte{0, 2, 1})) },
 		"owner left": func(g *group) {
 			g.write(1, lease.Record{Kind: lease.KindLeave})
 			assert.Empty(t, g.conditions)
@@ -90,7 +92,7 @@ func TestConditionReportsPerMinute(t *testing.T) {
 			}
 			if d, due := p.Next(&g.State, lease.InstanceID{1}, NewConditionReport(c.at(tick)), time.Duration(tick)*time.Second/10); due {
 				if written++; written > c.lost {
-					g.direct(1, d)
+					g.writeDirectives(1, d)
 				}
 			}
 		}
@@ -98,7 +100,7 @@ func TestConditionReportsPerMinute(t *testing.T) {
 	}
 }
 
-func TestStallThresholdFollowsASlowApplicationButNotAnOutage(t *testing.T) {
+func TestStallThresholdAdaptsToSlowHandlersButNotToOutages(t *testing.T) {
 	const s = time.Second
 	var threshold StallThreshold
 	for i := range time.Duration(10) {

@@ -11,7 +11,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestValidControlsSurviveEncodingAndOthersAreRejected(t *testing.T) {
+func TestControlEncodingAndValidation(t *testing.T) {
 	text := func(n int) string { return strings.Repeat("x", n) }
 	for i, c := range []struct{ valid, invalid Control }{
 		{Control{Kind: Pause, Key: key}, Control{Kind: Pause - 1, Key: key}},
@@ -33,7 +33,7 @@ func TestValidControlsSurviveEncodingAndOthersAreRejected(t *testing.T) {
 	}
 }
 
-func TestVerb(t *testing.T) {
+func TestControlVerb(t *testing.T) {
 	for kind, want := range map[lease.DirectiveKind]string{
 		Pause - 1: "unknown", Pause: "pause", Resume: "resume", Drain: "drain", Undrain: "undrain", Skip: "skip", Acknowledge: "unknown",
 	} {
@@ -67,7 +67,7 @@ func TestNeedsCheckpoint(t *testing.T) {
 	assert.False(t, needs(lease.KindDirective, 4, Pause-1))
 }
 
-func TestRestoreIgnoresControlsThatAreOutOfOrderOrInTheFuture(t *testing.T) {
+func TestRestoreIgnoresOutOfOrderAndFutureControls(t *testing.T) {
 	g := newGroup() // its last record is at offset 2
 	drain := func(client string, at int64) Control { return Control{Kind: Drain, Client: client, At: at} }
 	list := []Control{drain("a", 1), drain("b", 1), drain("c", 2), drain("d", 1)}

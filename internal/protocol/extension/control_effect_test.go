@@ -22,8 +22,8 @@ func instanceIDs(members ...byte) (ids []lease.InstanceID) {
 	return ids
 }
 
-// newControlledGroup returns a group that reads three partitions. newWorker owns t/0 and t/1, and
-// oldWorker, which knows no controls, owns t/2. The operator does not subscribe.
+// newControlledGroup returns a group that consumes three partitions. newWorker owns t/0 and t/1.
+// oldWorker, which is too old to support operator controls, owns t/2. The operator does not subscribe.
 func newControlledGroup() *group {
 	g := &group{world: lease.NewWorld(lease.TopicID{}), seq: map[byte]uint64{}}
 	g.subscribeToT(newWorker, "new", levelFleet)
@@ -41,16 +41,16 @@ func (g *group) subscribeToT(author byte, client string, level uint8, pinned ...
 	g.write(author, lease.Record{Kind: lease.KindJoin, Join: lease.Join{Client: client, MaxVersion: level, Interests: interests, Pinned: pinned}})
 }
 
-// command writes a control, and returns it as the group has read it.
+// command writes an operator command, and returns it with the offset of its record.
 func (g *group) command(c Control) Control {
-	g.direct(operator, c.Directive())
+	g.writeDirectives(operator, c.Directive())
 	c.At = g.world.Last()
 	return c
 }
 
 func (g *group) effectOf(c Control) Effect { return g.Controls().Effect(g.world, c, nil) }
 
-func TestADrainStandsUntilItIsUndone(t *testing.T) {
+func TestDrainAppliesUntilUndrain(t *testing.T) {
 	g := newControlledGroup()
 	controls := g.Controls()
 	require.Zero(t, controls.Revision())
@@ -80,7 +80,7 @@ func TestTheLast32CommandsAreRemembered(t *testing.T) {
 		all = append(all, g.command(controlOf(Resume, p)))
 	}
 	assert.Equal(t, all[8:], g.Controls().Recent())
-	assert.True(t, g.Controls().Empty(), "a resume stands only within a paused topic")
+	assert.True(t, g.Controls().Empty(), "a Resume must be kept only if its topic is paused")
 }
 
 func TestPausesAndSkipsRestrictTheirPartitionAndItsTopic(t *testing.T) {
@@ -98,7 +98,7 @@ func TestPausesAndSkipsRestrictTheirPartitionAndItsTopic(t *testing.T) {
 		if pause, paused := g.controls.Paused(key); paused {
 			assert.Equal(t, c, pause)
 		}
-		g.direct(operator, undo)
+		g.writeDirectives(operator, undo)
 		assert.Equal(t, []bool{false, false, false}, restricted())
 		assert.Empty(t, g.controls.pauses)
 		assert.Empty(t, g.controls.skips)
@@ -124,19 +124,19 @@ func TestEffectOfPausingATopic(t *testing.T) {
 	assert.True(t, g.effectOf(unwritten).Recorded)
 
 	resume := g.command(controlOf(Resume, 2))
-	assert.Equal(t, Effect{Recorded: true}, g.effectOf(resume), "the old worker never stopped")
+	assert.Equal(t, Effect{Recorded: true}, g.effectOf(resume), "the old worker never paused, so it need not resume")
 	exempt := Effect{Recorded: true, Awaited: instanceIDs(newWorker), Exposed: instanceIDs(oldWorker)}
 	assert.Equal(t, exempt, g.effectOf(pause), "the resumed partition is exempt")
-	assert.Equal(t, Effect{Awaited: instanceIDs(newWorker), TooOld: instanceIDs(oldWorker)}, g.effectOf(unwritten), "a new pause would cover it")
+	assert.Equal(t, Effect{Awaited: instanceIDs(newWorker), TooOld: instanceIDs(oldWorker)}, g.effectOf(unwritten), "a new Pause of the topic would cover the resumed partition")
 
 	release := func(author byte, k lease.Key) {
 		held, _ := g.world.Lease(k)
 		g.write(author, lease.Record{Kind: lease.KindRelease, Release: lease.Release{Keys: []lease.ReleasedKey{{Key: k, Epoch: held.Epoch}}}})
 	}
 	release(oldWorker, partitionOfT(2))
-	assert.Equal(t, exempt, g.effectOf(pause), "it does not matter who claims an exempt partition")
+	assert.Equal(t, exempt, g.effectOf(pause), "the owner of an exempt partition does not matter")
 	release(newWorker, partitionOfT(1))
-	assert.Equal(t, Effect{Recorded: true, Awaited: instanceIDs(newWorker), TooOld: instanceIDs(oldWorker)}, g.effectOf(pause), "it may claim a paused one")
+	assert.Equal(t, Effect{Recorded: true, Awaited: instanceIDs(newWorker), TooOld: instanceIDs(oldWorker)}, g.effectOf(pause), "the old worker may claim the free, paused partition")
 
 	assert.False(t, Effect{}.Done())
 	assert.False(t, exempt.Done())
@@ -145,7 +145,7 @@ func TestEffectOfPausingATopic(t *testing.T) {
 
 func TestEffectOfADrain(t *testing.T) {
 	g := newControlledGroup()
-	// effect returns the effect if the plan can choose among the given members.
+	// effect returns the command's effect if the assignment can choose a successor among candidates.
 	effect := func(c Control, candidates ...byte) Effect {
 		return g.controls.Effect(g.world, c, func(_ lease.Key, _ lease.InstanceID, not func(lease.InstanceID) bool) lease.InstanceID {
 			return append(slices.DeleteFunc(instanceIDs(candidates...), not), lease.InstanceID{})[0]
@@ -156,9 +156,9 @@ func TestEffectOfADrain(t *testing.T) {
 
 	g.command(controlOf(Pause, 1))
 	drain := g.command(Control{Kind: Drain, Client: "new"})
-	g.direct(newWorker, Acknowledgement(drain.At))
+	g.writeDirectives(newWorker, Acknowledgement(drain.At))
 	t0, t1, awaited := partitionOfT(0), partitionOfT(1), instanceIDs(newWorker)
-	assert.Equal(t, Effect{Recorded: true, Awaited: awaited}, g.effectOf(drain), "it still subscribes")
+	assert.Equal(t, Effect{Recorded: true, Awaited: awaited}, g.effectOf(drain), "the drained member still subscribes")
 
 	g.join(newWorker, "new", levelFleet)
 	assert.Equal(t, Effect{Recorded: true, Awaited: awaited, Moving: []lease.Key{t0, t1}}, effect(drain, spareWorker))
@@ -172,16 +172,16 @@ func TestEffectOfADrain(t *testing.T) {
 	assert.Equal(t, Effect{Recorded: true, Staying: []Staying{{t0, StaysParked}, {t1, StaysParked}}}, effect(drain, spareWorker))
 }
 
-func TestWhoHasAcknowledgedACommand(t *testing.T) {
+func TestCommandAcknowledgement(t *testing.T) {
 	g := newControlledGroup()
 	acknowledged := func(member byte, c Control) bool {
 		return g.controls.Acknowledged(g.world.Instance(lease.InstanceID{member}), c.At)
 	}
 	pause := g.command(controlOf(Pause, 0))
-	assert.True(t, acknowledged(operator, pause), "its author has nothing to carry out")
-	assert.False(t, acknowledged(operator, g.command(Control{Kind: Drain, Client: "tool"})), "unless it drains itself")
-	g.direct(newWorker, Acknowledgement(g.world.Last()+1))
-	assert.False(t, acknowledged(newWorker, pause), "it cannot have read its own record")
+	assert.True(t, acknowledged(operator, pause), "a command's author need not acknowledge it")
+	assert.False(t, acknowledged(operator, g.command(Control{Kind: Drain, Client: "tool"})), "an author that drains itself must acknowledge the command")
+	g.writeDirectives(newWorker, Acknowledgement(g.world.Last()+1))
+	assert.False(t, acknowledged(newWorker, pause), "a member cannot acknowledge the offset of the acknowledgement itself")
 }
 
 func TestViolationsListTheControlsThatOldMembersIgnore(t *testing.T) {

@@ -14,13 +14,13 @@ func controlOf(kind lease.DirectiveKind, partition int32) Control {
 	return Control{Kind: kind, Key: lease.Key{Topic: "t", Partition: partition}, By: "ops", Reason: "why"}
 }
 
-func TestTheLastCommandThatCoversAPartitionDecides(t *testing.T) {
+func TestLastPauseOrResumeOfAPartitionWins(t *testing.T) {
 	for script := range 6 * 6 * 6 * 6 {
 		g := newGroup()
 		var want [3]bool
 		for n, rest := 0, script; n < 4; n, rest = n+1, rest/6 {
 			c := controlOf(Pause+lease.DirectiveKind(rest%2), int32(rest/2%3)-1)
-			g.direct(2, c.Directive())
+			g.writeDirectives(2, c.Directive())
 			require.True(t, g.controls.Effect(g.world, c, nil).Recorded)
 			for p := range want {
 				if c.Key.Partition == lease.WholeTopic || int(c.Key.Partition) == p {
@@ -30,7 +30,7 @@ func TestTheLastCommandThatCoversAPartitionDecides(t *testing.T) {
 		}
 		copies := []State{g.Clone(), Restore(g.world, g.Checkpoint())}
 		revision := g.controls.Revision()
-		g.direct(2, controlOf(Resume, lease.WholeTopic).Directive())
+		g.writeDirectives(2, controlOf(Resume, lease.WholeTopic).Directive())
 		require.True(t, g.controls.Empty())
 		for _, s := range copies {
 			require.Equal(t, revision, s.controls.Revision())
@@ -42,11 +42,11 @@ func TestTheLastCommandThatCoversAPartitionDecides(t *testing.T) {
 	}
 }
 
-func TestASkipStandsUntilProgressPassesItOrASeek(t *testing.T) {
+func TestSkipLastsUntilACommitPassesItOrASeek(t *testing.T) {
 	g := newGroup()
 	skip := func(offsets ...int64) {
 		for _, offset := range offsets {
-			g.direct(2, Control{Kind: Skip, Key: key, TopicID: lease.TopicID{1}, Offset: offset}.Directive())
+			g.writeDirectives(2, Control{Kind: Skip, Key: key, TopicID: lease.TopicID{1}, Offset: offset}.Directive())
 		}
 	}
 	skip(9, 4, 5, 9)
@@ -63,7 +63,7 @@ func TestASkipStandsUntilProgressPassesItOrASeek(t *testing.T) {
 
 	for partition, cancels := range map[int32]bool{1: false, 0: true, lease.WholeTopic: true} {
 		skip(9)
-		g.direct(2, lease.Directive{Kind: lease.Seek, Key: lease.Key{Topic: "t", Partition: partition}, Epoch: lease.NoEpoch})
+		g.writeDirectives(2, lease.Directive{Kind: lease.Seek, Key: lease.Key{Topic: "t", Partition: partition}, Epoch: lease.NoEpoch})
 		assert.Equal(t, cancels, g.controls.Empty(), "Seek of partition %d", partition)
 	}
 }
@@ -72,17 +72,17 @@ func TestControlsAreBoundedAndMalformedOnesIgnored(t *testing.T) {
 	g := newGroup()
 	cut, long := controlOf(Pause, 0).Directive(), controlOf(Pause, 0)
 	cut.Body, long.Reason = cut.Body[:len(cut.Body)-1], strings.Repeat("r", MaxReason+1)
-	g.direct(2, cut, long.Directive(), controlOf(Skip, lease.WholeTopic).Directive(), Control{Kind: Drain}.Directive(), Control{Kind: Pause}.Directive())
-	g.direct(9, controlOf(Pause, 0).Directive()) // not a member
+	g.writeDirectives(2, cut, long.Directive(), controlOf(Skip, lease.WholeTopic).Directive(), Control{Kind: Drain}.Directive(), Control{Kind: Pause}.Directive())
+	g.writeDirectives(9, controlOf(Pause, 0).Directive()) // not a member
 	require.Empty(t, g.controls.Recent())
 
 	long.Reason = long.Reason[1:]
 	for long.Key.Partition = range 2500 {
-		g.direct(2, long.Directive())
+		g.writeDirectives(2, long.Directive())
 	}
 	assert.False(t, g.controls.Fits(long))
 	assert.Less(t, len(g.Checkpoint()), MaxControlBytes+maxRecent*long.size())
-	g.direct(2, controlOf(Resume, 0).Directive())
+	g.writeDirectives(2, controlOf(Resume, 0).Directive())
 	assert.True(t, g.controls.Fits(long))
 }
 
@@ -92,13 +92,13 @@ func TestACommandIsInEffectOnceItsOwnersAcknowledgeIt(t *testing.T) {
 	effect := func(c Control) Effect { return g.controls.Effect(g.world, c, nil) }
 	g.write(2, lease.Record{Kind: lease.KindJoin, Join: lease.Join{Interests: []lease.Interest{{Topics: []lease.TopicInterest{{Topic: "t", Partitions: 2}}}}}})
 	assert.Equal(t, []lease.InstanceID{{1}}, effect(controlOf(Pause, 0)).TooOld, "the owner")
-	assert.Equal(t, []lease.InstanceID{{2}}, effect(c).TooOld, "it may claim the free partition")
+	assert.Equal(t, []lease.InstanceID{{2}}, effect(c).TooOld, "this member may claim the free partition")
 
 	g.write(3, lease.Record{Kind: lease.KindJoin, Join: lease.Join{Client: "c", MaxVersion: Level}})
 	g.write(3, lease.Record{Kind: lease.KindClaim, Claim: lease.Claim{Keys: []lease.Key{c.Key}}})
-	g.direct(3, Acknowledgement(1000), c.Directive())
+	g.writeDirectives(3, Acknowledgement(1000), c.Directive())
 	assert.Equal(t, Effect{Recorded: true, Awaited: []lease.InstanceID{{3}}, Exposed: []lease.InstanceID{{2}}}, effect(c))
-	g.direct(3, Acknowledgement(g.controls.Latest()))
+	g.writeDirectives(3, Acknowledgement(g.controls.Latest()))
 	g.State = Restore(g.world, g.Checkpoint())
 	assert.True(t, effect(c).Done())
 	g.write(3, lease.Record{Kind: lease.KindLeave})

@@ -7,28 +7,30 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestWhatAReplayDoesToABlame(t *testing.T) {
+// A Blame records that an owner crashed while one message was running alone. Each case starts with one,
+// for offset 7, which is also being replayed from the dead-letter topic.
+func TestDeadLetterReplayClearsCrashBlame(t *testing.T) {
 	for name, c := range map[string]struct {
 		blames int
 		event  func(*crashGroup)
 	}{
-		"new request":                {0, func(g *crashGroup) { g.direct(peer, requestOf(2, 7, 1).Directive()) }},
-		"request for another offset": {1, func(g *crashGroup) { g.direct(peer, requestOf(2, 8, 1).Directive()) }},
-		"same request":               {1, func(g *crashGroup) { g.direct(peer, requestOf(1, 6, 2).Directive()) }},
-		"failed again":               {0, func(g *crashGroup) { g.direct(g.owner, outcomesOf(1, ReplayPending, ReplayFailedAgain)) }},
-		"skipped":                    {0, func(g *crashGroup) { g.direct(peer, Control{Kind: Skip, Key: key, Offset: 7}.Directive()) }},
-		"unfinished":                 {1, func(g *crashGroup) { g.direct(g.owner, outcomesOf(1, ReplayPending, ReplayUnfinished)) }},
-		"outcome of another offset":  {1, func(g *crashGroup) { g.direct(g.owner, outcomesOf(1, ReplayHandled)) }},
+		"new request":                {0, func(g *crashGroup) { g.writeDirectives(peer, requestOf(2, 7, 1).Directive()) }},
+		"request for another offset": {1, func(g *crashGroup) { g.writeDirectives(peer, requestOf(2, 8, 1).Directive()) }},
+		"same request":               {1, func(g *crashGroup) { g.writeDirectives(peer, requestOf(1, 6, 2).Directive()) }},
+		"failed again":               {0, func(g *crashGroup) { g.writeDirectives(g.owner, outcomesOf(1, ReplayPending, ReplayFailedAgain)) }},
+		"skipped":                    {0, func(g *crashGroup) { g.writeDirectives(peer, Control{Kind: Skip, Key: key, Offset: 7}.Directive()) }},
+		"unfinished":                 {1, func(g *crashGroup) { g.writeDirectives(g.owner, outcomesOf(1, ReplayPending, ReplayUnfinished)) }},
+		"outcome of another offset":  {1, func(g *crashGroup) { g.writeDirectives(g.owner, outcomesOf(1, ReplayHandled)) }},
 		"outcome from another member": {1, func(g *crashGroup) {
-			g.direct(peer, outcomesOf(1, ReplayPending, ReplayHandled))
+			g.writeDirectives(peer, outcomesOf(1, ReplayPending, ReplayHandled))
 		}},
 	} {
 		var states []crashTable
 		for _, fromSnapshot := range []bool{false, true} {
 			g := newCrashGroup(key)
 			g.report(g.owner, topicID, 100)
-			g.direct(peer, requestOf(1, 6, 2).Directive())
-			g.blameSeven(false)
+			g.writeDirectives(peer, requestOf(1, 6, 2).Directive())
+			g.blameOffset7(false)
 			require.Len(t, g.history().Blames, 1)
 			if fromSnapshot {
 				g.State = Restore(g.world, g.Checkpoint())

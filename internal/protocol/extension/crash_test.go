@@ -10,7 +10,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
-// crashGroup is a group in which the newest member owns a key that covers t/0.
+// crashGroup is a group whose newest member owns t/0, either as a partition or as part of the whole topic.
 type crashGroup struct {
 	*group
 	claimed lease.Key
@@ -36,9 +36,10 @@ func (g *crashGroup) crash(takeover bool) {
 	}
 }
 
-func (g *crashGroup) announceRun(r CrashReport) {
+// reportRunning writes the owner's report of which messages it is running.
+func (g *crashGroup) reportRunning(r CrashReport) {
 	r.Epoch = g.epoch
-	g.direct(g.owner, CrashDirectives("t", topicID, []CrashReport{r})...)
+	g.writeDirectives(g.owner, CrashDirectives("t", topicID, []CrashReport{r})...)
 }
 
 func (g *crashGroup) history() Crashes {
@@ -46,21 +47,22 @@ func (g *crashGroup) history() Crashes {
 	return c
 }
 
-// blameSeven has three owners crash, the last one while offset 7 runs alone, and records it again.
-func (g *crashGroup) blameSeven(takeover bool) {
+// blameOffset7 makes three owners crash, the last one while offset 7 runs alone. The fourth owner then
+// reports that it runs offset 7 alone too.
+func (g *crashGroup) blameOffset7(takeover bool) {
 	g.crash(takeover)
-	g.announceRun(CrashReport{Running: window.Range{From: 6, To: 14}})
+	g.reportRunning(CrashReport{Running: window.Range{From: 6, To: 14}})
 	g.crash(takeover)
-	g.announceRun(CrashReport{Alone: true, Offset: 7})
+	g.reportRunning(CrashReport{Alone: true, Offset: 7})
 	g.crash(takeover)
-	g.announceRun(CrashReport{Alone: true, Offset: 7})
+	g.reportRunning(CrashReport{Alone: true, Offset: 7})
 }
 
-func TestCrashesNarrowDownToOneMessage(t *testing.T) {
+func TestRepeatedCrashesBlameASingleMessage(t *testing.T) {
 	for _, claimed := range []lease.Key{key, wholeTopic} {
 		for _, takeover := range []bool{false, true} {
 			g := newCrashGroup(claimed)
-			g.blameSeven(takeover)
+			g.blameOffset7(takeover)
 			c := g.history()
 			assert.Equal(t, 2, c.Count)
 			assert.Equal(t, window.Range{From: 6, To: 14}, c.Suspects)
@@ -71,7 +73,7 @@ func TestCrashesNarrowDownToOneMessage(t *testing.T) {
 	}
 }
 
-func TestWhatEndsOrAddsABlame(t *testing.T) {
+func TestEventsThatAddOrClearCrashBlame(t *testing.T) {
 	for name, c := range map[string]struct {
 		blames int
 		event  func(*crashGroup)
@@ -83,23 +85,23 @@ func TestWhatEndsOrAddsABlame(t *testing.T) {
 			g.State = Restore(g.world, g.Checkpoint())
 			g.crash(false)
 		}},
-		"crash after the call returned": {1, func(g *crashGroup) { g.announceRun(CrashReport{}); g.crash(false) }},
+		"crash after the call returned": {1, func(g *crashGroup) { g.reportRunning(CrashReport{}); g.crash(false) }},
 		"retraction": {0, func(g *crashGroup) {
-			g.direct(peer, CrashDirectives("t", topicID, []CrashReport{{Epoch: g.history().Blames[0].Epoch}})...)
+			g.writeDirectives(peer, CrashDirectives("t", topicID, []CrashReport{{Epoch: g.history().Blames[0].Epoch}})...)
 		}},
-		"commit up to it":  {1, func(g *crashGroup) { g.report(g.owner, topicID, 7) }},
-		"commit past it":   {0, func(g *crashGroup) { g.report(g.owner, topicID, 8) }},
-		"done":             {1, func(g *crashGroup) { g.announceRun(CrashReport{Done: true}); g.crash(false) }},
-		"seek":             {0, func(g *crashGroup) { g.seek(wholeTopic, 5, lease.NoEpoch) }},
-		"re-created topic": {0, func(g *crashGroup) { g.report(g.owner, lease.TopicID{8}, 0) }},
-		"snapshot":         {1, func(g *crashGroup) { g.announce(peer) }},
+		"commit up to the message": {1, func(g *crashGroup) { g.report(g.owner, topicID, 7) }},
+		"commit past the message":  {0, func(g *crashGroup) { g.report(g.owner, topicID, 8) }},
+		"done":                     {1, func(g *crashGroup) { g.reportRunning(CrashReport{Done: true}); g.crash(false) }},
+		"seek":                     {0, func(g *crashGroup) { g.seek(wholeTopic, 5, lease.NoEpoch) }},
+		"re-created topic":         {0, func(g *crashGroup) { g.report(g.owner, lease.TopicID{8}, 0) }},
+		"snapshot":                 {1, func(g *crashGroup) { g.announceSnapshot(peer) }},
 		"snapshot of level 4": {0, func(g *crashGroup) {
 			g.join(9, "released", levelFleet)
-			g.announce(9)
+			g.announceSnapshot(9)
 		}},
 	} {
 		g := newCrashGroup(key)
-		g.blameSeven(false)
+		g.blameOffset7(false)
 		c.event(g)
 		assert.Len(t, g.history().Blames, c.blames, name)
 		assert.LessOrEqual(t, g.history().Count, 3, name)
@@ -107,7 +109,7 @@ func TestWhatEndsOrAddsABlame(t *testing.T) {
 	}
 }
 
-func TestProgressEndsASeriesOfCrashes(t *testing.T) {
+func TestCommitResetsTheCrashCount(t *testing.T) {
 	g := newCrashGroup(key)
 	g.crash(false)
 	g.report(g.owner, topicID, 5)
@@ -122,7 +124,7 @@ func TestProgressEndsASeriesOfCrashes(t *testing.T) {
 
 func FuzzCrashes(f *testing.F) {
 	g := newCrashGroup(key)
-	g.blameSeven(false)
+	g.blameOffset7(false)
 	f.Add(string(g.crashes.appendSection(nil)))
 	f.Add(CrashDirectives("t", topicID, []CrashReport{g.history().Report})[0].Body)
 	g.crashes.diverge()
@@ -130,8 +132,8 @@ func FuzzCrashes(f *testing.F) {
 	f.Add(string(g.crashes.appendSections(nil)))
 	f.Fuzz(func(t *testing.T, text string) {
 		g := newCrashGroup(key)
-		g.blameSeven(false)
-		g.direct(g.owner, directive(ReportCrashes, "t", []byte(text)))
+		g.blameOffset7(false)
+		g.writeDirectives(g.owner, directive(ReportCrashes, "t", []byte(text)))
 		g.crash(false)
 		require.Equal(t, g.crashes, Restore(g.world, g.Checkpoint()).crashes)
 		s := Restore(g.world, text)

@@ -18,14 +18,14 @@ func discardOf(letters ...Letter) *Discard {
 	return d
 }
 
-func TestADiscardMarksOnlyItsLettersAndTheirGaps(t *testing.T) {
+func TestDiscardMarksOnlyItsDeadLettersAndTheirGaps(t *testing.T) {
 	g := replayGroup()
 	afterGap := letterAt(6)
 	afterGap.Gap = 2
 	d := discardOf(letterAt(1), letterAt(3), afterGap)
 	assert.Equal(t, window.Ranges{{From: 1, To: 2}, {From: 3, To: 7}}, d.Ranges)
 	assert.False(t, g.replays.Discarded(d))
-	g.direct(3, d.Directive())
+	g.writeDirectives(3, d.Directive())
 	assert.Equal(t, g.world.Last(), g.replays.LatestDiscard())
 
 	for _, s := range []State{g.State, Restore(g.world, g.Checkpoint())} {
@@ -34,14 +34,14 @@ func TestADiscardMarksOnlyItsLettersAndTheirGaps(t *testing.T) {
 			assert.Equal(t, next, s.replays.NextWaiting(letterAt(int64(offset))), offset)
 		}
 	}
-	g.announce(5)
+	g.announceSnapshot(5)
 	repeated, ok := g.replays.Repeat(g.world, lease.InstanceID{3})
-	require.True(t, ok, "an older member's snapshot has dropped it")
+	require.True(t, ok, "the discard must be rewritten after an older member's snapshot drops it")
 	_, isDiscard := ParseDiscard(&repeated)
-	assert.False(t, isDiscard, "the log must not show a second command")
+	assert.False(t, isDiscard, "the rewritten discard must not look like a second operator command")
 }
 
-func TestMalformedFieldsOfADiscardDoNotVoidItsMarks(t *testing.T) {
+func TestMalformedDiscardStillMarksDeadLettersDone(t *testing.T) {
 	d := discardOf(letterAt(1))
 	directive := d.Directive()
 	parsed, ok := ParseDiscard(&directive)
@@ -51,28 +51,29 @@ func TestMalformedFieldsOfADiscardDoNotVoidItsMarks(t *testing.T) {
 	for n := len(d.set().encode().Body); n < len(directive.Body); n++ {
 		g, short := replayGroup(), directive
 		short.Body = directive.Body[:n]
-		g.direct(3, short)
-		assert.True(t, g.replays.Done(letterAt(1)), "level 5 marks it too")
+		g.writeDirectives(3, short)
+		assert.True(t, g.replays.Done(letterAt(1)), "a level 5 reader marks the dead letter done, so this one must too")
 		assert.Zero(t, g.replays.LatestDiscard())
 	}
 }
 
-func TestADiscardInARecreatedTopicWithoutAnIDHidesNoOtherLetter(t *testing.T) {
+// The dead-letter topic has no topic ID here, so only timestamps show that it was re-created.
+func TestDiscardInARecreatedTopicHidesNoOtherDeadLetter(t *testing.T) {
 	at := func(offset, timestamp int64) Letter {
 		return Letter{Topic: "dead", Offset: offset, Timestamp: timestamp}
 	}
 	g := replayGroup()
-	g.direct(3, discardOf(at(0, 1000), at(1, 1000)).Directive())
+	g.writeDirectives(3, discardOf(at(0, 1000), at(1, 1000)).Directive())
 
 	first, second := discardOf(at(2, 2002)), discardOf(at(4, 2004))
 	first.Recreated, second.Recreated = 2000, 2000
-	g.direct(3, first.Directive(), second.Directive())
+	g.writeDirectives(3, first.Directive(), second.Directive())
 	for offset := range int64(5) {
 		assert.Equal(t, offset == 2 || offset == 4, g.replays.Done(at(offset, 2000+offset)), offset)
 	}
 }
 
-func TestRoomForDiscards(t *testing.T) {
+func TestRoomForReportsWhetherDiscardsFit(t *testing.T) {
 	scattered := func(partition int32, n int64) (discards []*Discard) {
 		for i := range n {
 			l := letterAt(2 * i)
@@ -83,10 +84,10 @@ func TestRoomForDiscards(t *testing.T) {
 		return discards
 	}
 	g := replayGroup()
-	g.direct(3, scattered(0, 1)[0].Directive())
+	g.writeDirectives(3, scattered(0, 1)[0].Directive())
 	for n, want := range map[int64][2]bool{MaxDoneRanges - 1: {true, false}, MaxDoneRanges: {true, true}, MaxDoneRanges + 1: {false, true}} {
 		fits, displaces := g.replays.RoomFor(scattered(1, n))
 		assert.Equal(t, want, [2]bool{fits, displaces}, n)
 	}
-	assert.Len(t, g.replays.done, 1, "the check changes nothing")
+	assert.Len(t, g.replays.done, 1, "RoomFor must not change the state")
 }

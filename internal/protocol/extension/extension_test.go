@@ -10,13 +10,14 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// group is a coordination log in which members 1 and 2 have joined, and 1 owns t/0.
+// group applies a group's records to a world state and an extension state. In the group that newGroup
+// returns, members 1 and 2 have joined, and member 1 owns t/0.
 type group struct {
 	State
 	world *lease.World
 	seq   map[byte]uint64
 	epoch int64
-	also  func(lease.Record, []lease.Event) // another reader; may be nil
+	also  func(lease.Record, []lease.Event) // if not nil, is called with each record, to feed another reader
 }
 
 var key = lease.Key{Topic: "t"}
@@ -40,28 +41,29 @@ func (g *group) write(author byte, rec lease.Record) {
 	}
 }
 
-func (g *group) direct(author byte, directives ...lease.Directive) {
+func (g *group) writeDirectives(author byte, directives ...lease.Directive) {
 	for _, d := range directives {
 		g.write(author, lease.Record{Kind: lease.KindDirective, Directive: d})
 	}
 }
 
+// progress makes member 1 commit offset 5 of t/0.
 func (g *group) progress() {
 	g.write(1, lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{
 		Topics: []lease.TopicProgress{{Topic: "t", Partitions: []int32{0}, Epochs: []int64{g.epoch}, Next: []int64{5}}},
 	}})
 }
 
-func TestOnlyACleanExitEndsConsuming(t *testing.T) {
+func TestConsumingMarkIsClearedOnlyByACleanExit(t *testing.T) {
 	g := newGroup()
-	require.False(t, g.Consuming("t"), "a claim alone may be a worker that stands by")
+	require.False(t, g.Consuming("t"), "a claim alone must not set the mark, since the worker may be on standby")
 	g.progress()
 	require.True(t, g.Consuming("t"))
 	g.write(1, lease.Record{Kind: lease.KindLeave})
 	assert.False(t, g.Consuming("t"))
 
 	g = newGroup()
-	g.direct(1, StartConsuming("t"), StartConsuming("unclaimed"))
+	g.writeDirectives(1, StartConsuming("t"), StartConsuming("unclaimed"))
 	g.write(2, lease.Record{Kind: lease.KindEvict, Evict: lease.Evict{Targets: []lease.Target{{Instance: lease.InstanceID{1}, Renewed: g.world.Last()}}}})
 	g.write(2, lease.Record{Kind: lease.KindLeave})
 	require.False(t, isClaimed(g.world, "t"))
@@ -71,25 +73,26 @@ func TestOnlyACleanExitEndsConsuming(t *testing.T) {
 	assert.False(t, g.Consuming("t"))
 }
 
+// A stray is another Kafka client that uses the group's ID.
 func TestStraysAreRecordedByMembersOnly(t *testing.T) {
 	g := newGroup()
 	strays := []Stray{{0, -1, true}, {math.MaxInt32, math.MaxInt64, false}}
-	g.direct(3, StrayDirectives(lease.StraysSeen, "t", strays)...)
-	g.direct(1, directive(lease.StraysSeen, "t", []byte{1, 0, 1}))
+	g.writeDirectives(3, StrayDirectives(lease.StraysSeen, "t", strays)...)
+	g.writeDirectives(1, directive(lease.StraysSeen, "t", []byte{1, 0, 1}))
 	require.False(t, g.HasStrayMember("t"))
-	g.direct(1, StrayDirectives(lease.StraysSeen, "t", strays)...)
+	g.writeDirectives(1, StrayDirectives(lease.StraysSeen, "t", strays)...)
 	restored := Restore(g.world, g.Checkpoint())
 	for _, want := range strays {
 		got, _ := restored.Stray("t", want.Partition)
 		assert.Equal(t, want, got)
 	}
 	before := g.Clone()
-	g.direct(2, StrayDirectives(lease.StraysGone, "t", strays[:1])...)
+	g.writeDirectives(2, StrayDirectives(lease.StraysGone, "t", strays[:1])...)
 	assert.False(t, g.HasStrayMember("t"))
 	assert.True(t, before.HasStrayMember("t"))
 }
 
-func TestRestoreTellsAnEmptySectionFromAMissingOne(t *testing.T) {
+func TestRestoreDistinguishesEmptyAndMissingSections(t *testing.T) {
 	g := newGroup()
 	empty := g.Checkpoint()
 	g.progress()
@@ -102,7 +105,7 @@ func TestRestoreTellsAnEmptySectionFromAMissingOne(t *testing.T) {
 func FuzzRestore(f *testing.F) {
 	g := newGroup()
 	g.progress()
-	g.direct(1, StrayDirectives(lease.StraysSeen, "t", []Stray{{3, 500, true}})...)
+	g.writeDirectives(1, StrayDirectives(lease.StraysSeen, "t", []Stray{{3, 500, true}})...)
 	f.Add(g.Checkpoint())
 	f.Fuzz(func(t *testing.T, checkpoint string) {
 		first := Restore(g.world, checkpoint[:min(len(checkpoint), maxCheckpoint/2)])

@@ -19,7 +19,7 @@ var (
 	wholeTopic = lease.Key{Topic: "t", Partition: lease.WholeTopic}
 )
 
-// newRangesGroup returns a group whose owner has claimed a key and recorded ranges "r" for t/0.
+// newRangesGroup returns a group in which owner holds claimed, and has recorded the finished ranges "r" for t/0.
 func newRangesGroup(claimed lease.Key) *group {
 	g := &group{world: lease.NewWorld(lease.TopicID{}), seq: map[byte]uint64{}}
 	g.join(owner, "a", Level)
@@ -53,7 +53,7 @@ func (g *group) report(author byte, id lease.TopicID, next int64, finished ...st
 	g.heartbeat(author, entry(id, 0, g.epoch, next, finished...))
 }
 
-// release ends the owner's claim with ranges "s".
+// release ends the owner's claim with a Release or Leave that carries the finished ranges "s".
 func (g *group) release(kind lease.Kind, successor byte) {
 	held, _, _ := g.world.Owner("t", 0)
 	g.write(owner, lease.Record{Kind: kind, Release: lease.Release{Successor: lease.InstanceID{successor}, Keys: []lease.ReleasedKey{
@@ -62,10 +62,10 @@ func (g *group) release(kind lease.Kind, successor byte) {
 }
 
 func (g *group) seek(k lease.Key, next, epoch int64) {
-	g.direct(oldPeer, lease.Directive{Kind: lease.Seek, Key: k, Next: next, Epoch: epoch})
+	g.writeDirectives(oldPeer, lease.Directive{Kind: lease.Seek, Key: k, Next: next, Epoch: epoch})
 }
 
-func (g *group) announce(author byte) {
+func (g *group) announceSnapshot(author byte) {
 	g.write(author, lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{Announces: true}})
 }
 
@@ -75,7 +75,7 @@ func (g *group) takeOver(level uint8) {
 	g.write(4, lease.Record{Kind: lease.KindEvict, Evict: lease.Evict{Takeover: true, Targets: []lease.Target{target}}})
 }
 
-func TestWhatEachRecordDoesToFinishedRanges(t *testing.T) {
+func TestFinishedRangesAfterEachKindOfRecord(t *testing.T) {
 	const anyEpoch = lease.NoEpoch
 	for name, test := range map[string]struct {
 		want string
@@ -114,8 +114,8 @@ func TestWhatEachRecordDoesToFinishedRanges(t *testing.T) {
 		"takeover":                     {"r", func(g *group) { g.takeOver(Level) }},
 		"takeover by an old member":    {"", func(g *group) { g.takeOver(2) }},
 
-		"snapshot":                  {"r", func(g *group) { g.announce(peer); g.State = Restore(g.world, g.Checkpoint()) }},
-		"snapshot by an old member": {"", func(g *group) { g.announce(oldPeer) }},
+		"snapshot":                  {"r", func(g *group) { g.announceSnapshot(peer); g.State = Restore(g.world, g.Checkpoint()) }},
+		"snapshot by an old member": {"", func(g *group) { g.announceSnapshot(oldPeer) }},
 		"damaged checkpoint":        {"", func(g *group) { g.State = Restore(g.world, strings.TrimSuffix(g.Checkpoint(), "r")) }},
 		"Base": {"", func(g *group) {
 			g.write(0, lease.Record{Kind: lease.KindBase, Base: lease.Base{Seen: g.world.Last()}})
@@ -138,11 +138,11 @@ func TestFinishedRangesAreBoundedAndAgreeWithTheSnapshot(t *testing.T) {
 		g.heartbeat(owner, entry(topicID, int32(id), g.epoch, 5, ranges))
 	}
 	require.Equal(t, maxFinished/MaxRangeBytes, len(g.finished.topics["t"]))
-	g.announce(peer)
+	g.announceSnapshot(peer)
 	assert.Less(t, len(g.Checkpoint()), maxFinishedCheckpoint)
 	assert.Equal(t, g.finished, Restore(g.world, g.Checkpoint()).finished)
 	assert.Equal(t, "small", g.Finished(lease.Key{Topic: "t", Partition: 600}, topicID))
-	g.announce(oldPeer)
+	g.announceSnapshot(oldPeer)
 	assert.Zero(t, g.finished.size)
 	assert.Empty(t, g.finished.topics)
 }

@@ -18,15 +18,15 @@ func TestACheckpointDoesNotDependOnMapOrder(t *testing.T) {
 	g := newGroup()
 	for member := byte(3); member < 20; member++ {
 		g.write(member, lease.Record{Kind: lease.KindJoin, Join: lease.Join{Interests: []lease.Interest{{Options: lease.CoPartition}}}})
-		g.direct(member, Acknowledgement(1))
-		g.direct(member, StrayDirectives(lease.StraysSeen, "t", []Stray{{Partition: int32(member)}})...)
+		g.writeDirectives(member, Acknowledgement(1))
+		g.writeDirectives(member, StrayDirectives(lease.StraysSeen, "t", []Stray{{Partition: int32(member)}})...)
 	}
 	for range 10 {
 		require.Equal(t, g.Checkpoint(), g.Checkpoint())
 	}
 }
 
-func TestASectionIsLeftOutIfItDoesNotFit(t *testing.T) {
+func TestCheckpointOmitsASectionThatDoesNotFit(t *testing.T) {
 	before, section := make([]byte, 200<<10), make([]byte, 56<<10+1)
 	assert.Equal(t, len(before), len(appendSection(before, sectionStrays, section)))
 	assert.Greater(t, len(appendSection(before, sectionStrays, section[1:])), 256<<10)
@@ -37,26 +37,26 @@ func TestStraysAreSplitAmongDirectives(t *testing.T) {
 	assert.Len(t, StrayDirectives(lease.StraysSeen, "t", make([]Stray, 8193)), 2)
 
 	g := newGroup()
-	g.direct(1, StrayDirectives(lease.StraysSeen, "t", []Stray{{Offset: 5}})...)
+	g.writeDirectives(1, StrayDirectives(lease.StraysSeen, "t", []Stray{{Offset: 5}})...)
 	stray, ok := g.Stray("t", 0)
 	assert.True(t, ok)
 	assert.Equal(t, Stray{Offset: 5}, stray)
 }
 
-func TestConsumingStartsAgainAfterACleanExit(t *testing.T) {
+func TestConsumingMarkIsSetAgainAfterACleanExit(t *testing.T) {
 	g := newGroup()
 	claimed := Restore(g.world, "")
-	assert.False(t, claimed.Consuming("t"), "it has no progress")
+	assert.False(t, claimed.Consuming("t"), "the topic has no committed offset")
 	g.progress()
 	g.write(1, lease.Record{Kind: lease.KindRelease, Release: lease.Release{Keys: []lease.ReleasedKey{{Key: key, Epoch: g.epoch}}}})
 	released := Restore(g.world, "")
-	assert.False(t, released.Consuming("t"), "it has no owner")
+	assert.False(t, released.Consuming("t"), "the topic has no owner")
 	g.claim(1, key)
 	g.heartbeat(1, entry(lease.TopicID{}, 0, g.epoch, 6))
 	assert.True(t, g.Consuming("t"))
 }
 
-func TestRangesWithANumberOutOfRangeAreDropped(t *testing.T) {
+func TestDecodeRangesRejectsNumbersOutOfRange(t *testing.T) {
 	const overflow = 1 << 63
 	for _, numbers := range [][]uint64{
 		{math.MaxInt32 + 2, 1, 1}, {overflow, 1, 1}, {1, 5, 5, overflow, 1}, {1, 5, overflow},
@@ -78,7 +78,7 @@ func TestMalformedConditionReportsCountAsEmpty(t *testing.T) {
 		return string(appendCondition([]byte{3}, &c, &Condition{}))
 	}
 	text := func(n int) string { return strings.Repeat("x", n) }
-	padded := func(length int) string { // with entries of an unknown kind
+	padded := func(length int) string { // pads a report with entries of an unknown kind
 		return encode(Condition{Reason: text(6 + length%8)}) + strings.Repeat("\x00", (length-16)/8*8)
 	}
 	for valid, invalid := range map[string]string{
@@ -98,7 +98,7 @@ func TestMalformedConditionReportsCountAsEmpty(t *testing.T) {
 
 	g := newGroup()
 	for body, stored := range map[string]int{"": 0, padded(16 << 10): 1, padded(16<<10 + 1): 0} {
-		g.direct(1, directive(ReportConditions, "", []byte(body)))
+		g.writeDirectives(1, directive(ReportConditions, "", []byte(body)))
 		assert.Len(t, g.conditions, stored)
 	}
 }
@@ -112,7 +112,7 @@ func TestConditionsAreSortedAndEndWhenTheirMessageIsCommitted(t *testing.T) {
 	for first.Kind = ConditionFailed; first.Kind <= ConditionPaused; first.Kind++ {
 		for first.Offset = 4; first.Offset <= 5; first.Offset++ {
 			body := appendCondition(appendCondition([]byte{7}, &second, &Condition{}), &first, &second)
-			g.direct(1, directive(ReportConditions, "", body), StartConsuming("t"))
+			g.writeDirectives(1, directive(ReportConditions, "", body), StartConsuming("t"))
 			want := []Condition{first, second}
 			if first.Offset == 4 && slices.Contains([]ConditionKind{ConditionBlocked, ConditionRetrying, ConditionStalled}, first.Kind) {
 				want = want[1:]
@@ -126,32 +126,32 @@ func TestConditionsAreSortedAndEndWhenTheirMessageIsCommitted(t *testing.T) {
 	assert.Zero(t, omitted)
 }
 
-func TestWhenAConditionReportIsWritten(t *testing.T) {
+func TestConditionPublisherTiming(t *testing.T) {
 	g := newGroup()
 	var p ConditionPublisher
 	writes := func(offset int64, attempts int, now time.Duration, arrives bool) bool {
 		want := NewConditionReport([]Condition{{Key: key, Kind: ConditionRetrying, Offset: offset, Attempts: attempts}})
 		d, ok := p.Next(&g.State, lease.InstanceID{1}, want, now)
 		if ok && arrives {
-			g.direct(1, d)
+			g.writeDirectives(1, d)
 		}
 		return ok
 	}
 	const s = time.Second
 	assert.True(t, writes(1, 1, 0, false))
-	assert.False(t, writes(1, 1, 3*s-1, false), "it may still arrive")
+	assert.False(t, writes(1, 1, 3*s-1, false), "the previous report may still arrive")
 	assert.True(t, writes(1, 1, 3*s, true))
 	assert.False(t, writes(1, 2, 13*s-1, true), "only a count has changed")
 	assert.True(t, writes(1, 2, 13*s, true))
-	assert.True(t, writes(2, 1, 13*s, true), "the last one has arrived")
+	assert.True(t, writes(2, 1, 13*s, true), "the previous report has arrived")
 
 	for offset := range int64(5) {
-		assert.Equal(t, offset < 4, writes(10+offset, 1, time.Hour, true), "a burst")
+		assert.Equal(t, offset < 4, writes(10+offset, 1, time.Hour, true), "a burst must be limited to four reports")
 	}
 	assert.True(t, writes(20, 1, time.Hour+5*s, true))
 }
 
-func TestStallThresholdIsLimitedAndForgets(t *testing.T) {
+func TestStallThresholdIsCappedAndForgetsOldWaits(t *testing.T) {
 	var threshold StallThreshold
 	now := time.Hour
 	wait := func(d time.Duration, times int) {
@@ -188,10 +188,10 @@ func TestAFullStrayTableStillTakesUpdates(t *testing.T) {
 	assert.Equal(t, Stray{Offset: 5}, s.strays[key])
 }
 
-func TestOptionsAreKeptOnlyForInterestsThatExist(t *testing.T) {
+func TestRestoreKeepsOptionsOnlyForExistingSubscriptions(t *testing.T) {
 	g := newGroup()
 	var stale State
-	for member := range byte(3) { // 0 is not a member, and the others have no interests
+	for member := range byte(3) { // 0 is not a member, and the others have no subscriptions
 		stale.options.set(lease.InstanceID{member}, []byte{byte(lease.CoPartition)})
 	}
 	assert.Empty(t, Restore(g.world, stale.Checkpoint()).options.members)
@@ -216,11 +216,11 @@ func TestFinishedRangesMayFillTheirLimitsExactly(t *testing.T) {
 	}
 	assert.Equal(t, 16<<20, g.finished.size)
 	g.join(4, "d", 3) // the first level that knows ranges
-	g.announce(4)
+	g.announceSnapshot(4)
 	assert.Equal(t, 192<<10, g.finished.size)
 }
 
-func TestCutRangesDoNotCoverAnExtensionOfTheirLastOne(t *testing.T) {
+func TestTruncatedRangesDoNotCoverALongerLastRange(t *testing.T) {
 	encoded := EncodeRanges(0, spaced(200_000, 1))
 	require.Len(t, encoded, MaxRangeBytes)
 	_, have := DecodeRanges(encoded)

@@ -11,7 +11,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// loadGroup has a current member (1) that owns t/0, and an old one (2).
+// loadGroup has a member of this release (1), which owns t/0, and a member of an old release (2).
 type loadGroup struct {
 	State
 	w   *lease.World
@@ -54,19 +54,19 @@ func TestLoadIsTakenOnlyFromWellFormedReportsOfTheOwner(t *testing.T) {
 	assert.EqualValues(t, 1, g.Demand(loadKey).Rate)
 }
 
-func TestLoadIsDroppedWithItsLastReporterAndAtAnOldSnapshot(t *testing.T) {
-	announce := lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{Announces: true}}
-	for author, rec := range map[byte]lease.Record{1: {Kind: lease.KindLeave}, 2: announce} {
+func TestLoadIsDroppedOnLastReportersLeaveOrOldSnapshot(t *testing.T) {
+	announceSnapshot := lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{Announces: true}}
+	for author, rec := range map[byte]lease.Record{1: {Kind: lease.KindLeave}, 2: announceSnapshot} {
 		g := newLoadGroup()
 		g.report(1, rateReport(1))
-		g.write(1, announce)
+		g.write(1, announceSnapshot)
 		require.Positive(t, g.load.size)
 		g.write(author, rec)
 		assert.Zero(t, g.load)
 	}
 }
 
-func TestLoadReportIsCutAtItsLimit(t *testing.T) {
+func TestLoadReportIsTruncatedAtItsLimit(t *testing.T) {
 	report := EncodeLoad(slices.Repeat([]PartitionLoad{{Key: loadKey}}, MaxLoadReport))
 	assert.NotEmpty(t, decodeLoad(report))
 	assert.Nil(t, decodeLoad(report+rateReport(1)))
@@ -98,12 +98,12 @@ func TestLoadMeter(t *testing.T) {
 	}
 	assert.InDelta(t, 100, measure(300, 100).PerSecond(), 5, "one burst is averaged")
 	assert.InDelta(t, 100, measure(-5000, 100).PerSecond(), 1, "truncation is not a sample")
-	assert.InDelta(t, 900, measure(400, 900).PerSecond(), 1, "a step is followed")
+	assert.InDelta(t, 900, measure(400, 900).PerSecond(), 1, "a lasting change of rate must be followed")
 	assert.True(t, measure(400).Settling)
 	assert.False(t, measure(400, 900, 900, 900).Settling)
 
 	m := NewLoadMeter(LoadReading{Paused: true}, LoadFigure{})
-	assert.False(t, m.Measure(LoadReading{At: 1, Paused: true, Position: 5}).Paused, "back-pressure")
+	assert.False(t, m.Measure(LoadReading{At: 1, Paused: true, Position: 5}).Paused, "a paused partition that advances is under back-pressure, and must not count as paused")
 	assert.True(t, m.Measure(LoadReading{At: 2, Paused: true, Position: 5}).Paused)
 }
 
@@ -116,7 +116,7 @@ func TestLoadMeterLeavesOutTheRetriesOfAPoisonMessage(t *testing.T) {
 		r.Cost.Add(time.Millisecond, true)
 	}
 	f := m.Measure(r)
-	assert.False(t, f.Paused, "other keys are being handled")
+	assert.False(t, f.Paused, "the partition is not paused while other messages succeed")
 	assert.EqualValues(t, time.Millisecond, f.Cost)
 }
 

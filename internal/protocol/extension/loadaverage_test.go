@@ -7,26 +7,26 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestAverageFollowsStepsAndSmoothsNoise(t *testing.T) {
+func TestLoadAverageFollowsLastingChangesAndSmoothsNoise(t *testing.T) {
 	steady := average{mean: 100, deviation: 4, samples: 3}
 	for name, c := range map[string]struct {
 		from    average
 		samples []float64
 		want    average
 	}{
-		"the first sample":               {average{}, []float64{7}, average{mean: 7, samples: 1}},
-		"noise":                          {steady, []float64{112}, average{mean: 103, deviation: 6, samples: 4}},
-		"the deviation falls slowly":     {steady, []float64{100}, average{mean: 100, deviation: 3.75, samples: 4}},
-		"30% is still noise":             {steady, []float64{70}, average{mean: 92.5, deviation: 10.5, samples: 4}},
-		"more is held back":              {steady, []float64{131}, average{mean: 100, deviation: 4, outlier: 31, samples: 3}},
-		"a step up":                      {steady, []float64{140, 180}, average{mean: 180, deviation: 14, samples: 1}},
-		"a step down":                    {steady, []float64{60, 20}, average{mean: 20, deviation: 14, samples: 1}},
-		"one outlier counts after all":   {steady, []float64{140, 110}, average{mean: 110, deviation: 12.1875, samples: 5}},
-		"outliers on both sides":         {steady, []float64{140, 60}, average{mean: 100, deviation: 20.4, samples: 5}},
-		"three deviations are noise":     {average{mean: 100, deviation: 20, samples: 1}, []float64{160}, average{mean: 130, deviation: 40, samples: 2}},
-		"more than three are not":        {average{mean: 100, deviation: 50, samples: 1}, []float64{251}, average{mean: 100, deviation: 50, outlier: 151, samples: 1}},
-		"with bursts, ten are":           {average{mean: 100, deviation: 60, samples: 1}, []float64{700}, average{mean: 400, deviation: 330, samples: 2}},
-		"an old average keeps its count": {average{mean: 100, samples: 48}, []float64{124}, average{mean: 100.5, deviation: 1.5, samples: 48}},
+		"the first sample":           {average{}, []float64{7}, average{mean: 7, samples: 1}},
+		"noise":                      {steady, []float64{112}, average{mean: 103, deviation: 6, samples: 4}},
+		"the deviation falls slowly": {steady, []float64{100}, average{mean: 100, deviation: 3.75, samples: 4}},
+		"30% is still noise":         {steady, []float64{70}, average{mean: 92.5, deviation: 10.5, samples: 4}},
+		"a larger change is set aside as an outlier": {steady, []float64{131}, average{mean: 100, deviation: 4, outlier: 31, samples: 3}},
+		"a step up":   {steady, []float64{140, 180}, average{mean: 180, deviation: 14, samples: 1}},
+		"a step down": {steady, []float64{60, 20}, average{mean: 20, deviation: 14, samples: 1}},
+		"a single outlier is averaged in with the next sample": {steady, []float64{140, 110}, average{mean: 110, deviation: 12.1875, samples: 5}},
+		"outliers on both sides":                               {steady, []float64{140, 60}, average{mean: 100, deviation: 20.4, samples: 5}},
+		"three deviations are noise":                           {average{mean: 100, deviation: 20, samples: 1}, []float64{160}, average{mean: 130, deviation: 40, samples: 2}},
+		"more than three deviations are an outlier":            {average{mean: 100, deviation: 50, samples: 1}, []float64{251}, average{mean: 100, deviation: 50, outlier: 151, samples: 1}},
+		"ten deviations are noise for a bursty series":         {average{mean: 100, deviation: 60, samples: 1}, []float64{700}, average{mean: 400, deviation: 330, samples: 2}},
+		"the sample count is capped":                           {average{mean: 100, samples: 48}, []float64{124}, average{mean: 100.5, deviation: 1.5, samples: 48}},
 	} {
 		a := c.from
 		for _, sample := range c.samples {
@@ -37,7 +37,7 @@ func TestAverageFollowsStepsAndSmoothsNoise(t *testing.T) {
 	}
 }
 
-func TestACostSampleGrowsUntilItIsPrecise(t *testing.T) {
+func TestHandlerCostNeedsEnoughCallsToBePrecise(t *testing.T) {
 	const ms = time.Millisecond
 	var before HandlerCost
 	for range 3 {
@@ -79,7 +79,7 @@ func TestACostSampleGrowsUntilItIsPrecise(t *testing.T) {
 	}
 }
 
-func TestLoadMeterCountsAnUncertainCostOnlyIfThePartitionIsBusy(t *testing.T) {
+func TestLoadMeterCountsUncertainCostOnlyOnBusyPartitions(t *testing.T) {
 	// measure returns the figures after each second in which ten messages took the given time each.
 	measure := func(previous LoadFigure, costs ...time.Duration) (figures []LoadFigure) {
 		r := LoadReading{At: time.Hour, End: 1000}

@@ -14,15 +14,15 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// loadHistory writes a random but plausible log of a group at feature level 4 that reports load.
+// loadHistory writes a random but plausible series of records for a group at feature level 4 that reports load.
 type loadHistory struct {
 	*group
 	random  *rand.Rand
 	keys    []lease.Key
-	figures map[lease.Key]*LoadFigure // Cost is that on a member with a slowness of 100
+	figures map[lease.Key]*LoadFigure // Cost is for a member with a slowness of 100%
 	workers []*reportingWorker
 	lastID  byte
-	copies  []*State // these follow the log too
+	copies  []*State // further states to which each record is applied
 }
 
 type reportingWorker struct {
@@ -97,7 +97,8 @@ func (h *loadHistory) report(w *reportingWorker) {
 	h.write(w.id, lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{LoadReport: EncodeLoad(loads)}})
 }
 
-// step writes a report or, with a chance of one in calm, changes something.
+// step writes one random record or event. That is usually a load report. With a chance of one in calm,
+// it changes an owner, a member or a load instead.
 func (h *loadHistory) step(now, calm int) {
 	r := h.random
 	w, k := h.workers[r.IntN(len(h.workers))], h.keys[r.IntN(len(h.keys))]
@@ -145,7 +146,7 @@ func (h *loadHistory) step(now, calm int) {
 	}
 }
 
-// describe encodes what the planner of level 4 can read of s, and its section of the checkpoint.
+// describe encodes everything that a level 4 assignment can read from s, and the load section of its checkpoint.
 func (h *loadHistory) describe(s *State) []byte {
 	round := s.LoadRound()
 	b := appendUints(s.load.section(), round.Start, bitOf(round.Changed), bitOf(round.Moved))
@@ -163,10 +164,10 @@ func (h *loadHistory) describe(s *State) []byte {
 	return b
 }
 
-// assertDerivedAsInTheRelease hashes the load table after each record of several histories. Members
-// of different releases plan from that table, so they must derive the same one from a log. The
-// digests are those of 291f842, and must not change.
-func assertDerivedAsInTheRelease(t *testing.T, histories uint64, steps, calm int, want uint64) {
+// assertLoadTableDigest hashes the load table after each step of several random histories. Members of
+// different releases compute the assignment from that table, so they must derive the same table from
+// the same records. The expected digests come from commit 291f842, and must not change.
+func assertLoadTableDigest(t *testing.T, histories uint64, steps, calm int, want uint64) {
 	digest := fnv.New64()
 	for seed := range histories {
 		h := newLoadHistory(seed)
@@ -178,19 +179,19 @@ func assertDerivedAsInTheRelease(t *testing.T, histories uint64, steps, calm int
 	assert.Equal(t, want, digest.Sum64())
 }
 
-func TestLoadTableOfAGroupThatKeepsChanging(t *testing.T) {
-	assertDerivedAsInTheRelease(t, 100, 150, 4, 0xf9167b0741b1d290)
+func TestLoadTableMatchesTheReleaseUnderFrequentChanges(t *testing.T) {
+	assertLoadTableDigest(t, 100, 150, 4, 0xf9167b0741b1d290)
 }
 
-func TestLoadTableOfAGroupThatSometimesChanges(t *testing.T) {
-	assertDerivedAsInTheRelease(t, 20, 1000, 20, 0x41f5e263ca03806c)
+func TestLoadTableMatchesTheReleaseUnderOccasionalChanges(t *testing.T) {
+	assertLoadTableDigest(t, 20, 1000, 20, 0x41f5e263ca03806c)
 }
 
-func TestLoadTableOfASettledGroup(t *testing.T) {
-	assertDerivedAsInTheRelease(t, 4, 8000, 200, 0x07f3149567f042d4)
+func TestLoadTableMatchesTheReleaseInAStableGroup(t *testing.T) {
+	assertLoadTableDigest(t, 4, 8000, 200, 0x07f3149567f042d4)
 }
 
-func TestACheckpointOrCloneOfTheLoadTableFollowsTheLogAlike(t *testing.T) {
+func TestRestoredOrClonedLoadTableMatchesTheOriginal(t *testing.T) {
 	for seed := range uint64(10) {
 		h := newLoadHistory(seed)
 		for now := 0; now < 500; {
@@ -202,7 +203,7 @@ func TestACheckpointOrCloneOfTheLoadTableFollowsTheLogAlike(t *testing.T) {
 			require.Equal(t, h.describe(&h.State), h.describe(&restored), "seed %d, step %d", seed, now)
 			require.Equal(t, h.Checkpoint(), restored.Checkpoint(), "seed %d, step %d", seed, now)
 			require.Equal(t, h.Checkpoint(), clone.Checkpoint(), "seed %d, step %d", seed, now)
-			require.Equal(t, before, frozen.Checkpoint(), "a clone shares memory")
+			require.Equal(t, before, frozen.Checkpoint(), "a clone must not share memory with the original")
 		}
 	}
 }
@@ -243,7 +244,7 @@ func TestLoadThatDoesNotFitIsLeftOut(t *testing.T) {
 	for extra, size := range []int{1, 0} {
 		topic := strings.Repeat("x", padding+extra)
 		g.load.topics[topic] = nil
-		g.announce(3)
+		g.announceSnapshot(3)
 		assert.Equal(t, size, g.load.size, "a section of 4 MiB + %d", extra)
 		delete(g.load.topics, topic)
 	}

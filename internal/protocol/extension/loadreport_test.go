@@ -25,7 +25,7 @@ func TestLoadReportEncodingIsStable(t *testing.T) {
 	assert.Len(t, decodeLoad(EncodeLoad(many)), 43_690)
 }
 
-func TestLoadReportLeavesOutWhatTheGroupHas(t *testing.T) {
+func TestLoadReportOmitsUnchangedFigures(t *testing.T) {
 	first, second := PartitionLoad{Key: key}, lease.Key{Topic: "t", Partition: 1}
 	known := LoadFigure{Rate: 6400, Deviation: 1000, Cost: 12_800, Samples: 8}
 	g := newGroup()
@@ -35,7 +35,7 @@ func TestLoadReportLeavesOutWhatTheGroupHas(t *testing.T) {
 	}
 	includes := func(owner byte, f LoadFigure) bool {
 		loads := decodeLoad(g.LoadReport(lease.InstanceID{owner}, []PartitionLoad{first, {second, f}}))
-		assert.Equal(t, first, loads[0], "the first entry ends a tick")
+		assert.Equal(t, first, loads[0], "the first entry must always be reported, because it ends a tick of the load table")
 		return len(loads) == 2
 	}
 	assert.True(t, includes(1, known), "the group has no figure")
@@ -75,7 +75,7 @@ func TestLoadReportLeavesOutWhatTheGroupHas(t *testing.T) {
 	assert.True(t, includes(1, known), "a figure is repeated after 16 ticks")
 }
 
-func TestBusyAndIdle(t *testing.T) {
+func TestLoadFigureBusyAndIdle(t *testing.T) {
 	assert.Equal(t, 0.5, LoadFigure{Rate: 25_000, Cost: 20e6}.Busy())
 	assert.True(t, LoadFigure{Rate: 999}.Idle())
 	assert.False(t, LoadFigure{Rate: 1000}.Idle())

@@ -10,7 +10,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestEachStepOfTheTrialCycle(t *testing.T) {
+// A trial gives work to a member that was found to be slow, to measure whether it has recovered.
+func TestSlowMemberTrialPhaseTransitions(t *testing.T) {
 	const now = 1000
 	ago := func(phase TrialPhase, ticks, doublings int64) trial { return trial{phase, now - ticks, doublings} }
 	var none trialEvidence
@@ -21,9 +22,9 @@ func TestEachStepOfTheTrialCycle(t *testing.T) {
 		evidence trialEvidence
 		want     trial
 	}{
-		"slow without work":      {ago(NoTrial, 1, 2), true, none, ago(AwaitingTrial, 0, 2)},
-		"slow with work":         {ago(NoTrial, 14, 2), true, measurable, ago(NoTrial, 14, 2)},
-		"a doubling is forgiven": {ago(AfterTrial, 15, 2), false, none, ago(NoTrial, 0, 1)},
+		"slow without work": {ago(NoTrial, 1, 2), true, none, ago(AwaitingTrial, 0, 2)},
+		"slow with work":    {ago(NoTrial, 14, 2), true, measurable, ago(NoTrial, 14, 2)},
+		"the backoff shrinks while the member is not slow": {ago(AfterTrial, 15, 2), false, none, ago(NoTrial, 0, 1)},
 		"still waiting":          {ago(AwaitingTrial, 23, 2), true, none, ago(AwaitingTrial, 23, 2)},
 		"the wait is over":       {ago(AwaitingTrial, 24, 2), true, none, ago(OnTrial, 0, 2)},
 		"recovered meanwhile":    {ago(AwaitingTrial, 24, 2), false, none, ago(NoTrial, 0, 2)},
@@ -37,7 +38,7 @@ func TestEachStepOfTheTrialCycle(t *testing.T) {
 	}
 }
 
-func TestWhatAMembersPartitionsShowAboutIt(t *testing.T) {
+func TestTrialEvidenceFromAMembersPartitions(t *testing.T) {
 	member, previous := lease.InstanceID{1}, lease.InstanceID{2}
 	evidence := func(f LoadFigure, timedBy lease.InstanceID, measured ...lease.InstanceID) trialEvidence {
 		table := loadTable{topics: map[string]loadEntries{"t": {
@@ -54,7 +55,7 @@ func TestWhatAMembersPartitionsShowAboutIt(t *testing.T) {
 	assert.Zero(t, evidence(LoadFigure{Rate: 250, Cost: 1, Paused: true}, previous))
 }
 
-func TestTrialsFollowTheLogAndEndAtASnapshotOfLevel4(t *testing.T) {
+func TestTrialsAdvanceWithReportsAndEndAtALevel4Snapshot(t *testing.T) {
 	const fast, slow, level4 = 1, 2, 3
 	g := &group{world: lease.NewWorld(lease.TopicID{}), seq: map[byte]uint64{}}
 	g.join(fast, "fast", 5)
@@ -63,7 +64,8 @@ func TestTrialsFollowTheLogAndEndAtASnapshotOfLevel4(t *testing.T) {
 	g.claim(fast, partitionOfT(0))
 	g.claim(slow, partitionOfT(1))
 	require.False(t, SupportsTrials(g.world, lease.InstanceID{9}))
-	// phasesAfter returns the phases of both members after some ticks with this cost on the slow one.
+	// phasesAfter writes load reports for some ticks, with the given handler cost on the slow member.
+	// It returns the trial phases of both members.
 	phasesAfter := func(ticks int, cost time.Duration) []TrialPhase {
 		for range ticks {
 			for p, cost := range []time.Duration{time.Millisecond, cost} {
@@ -76,11 +78,11 @@ func TestTrialsFollowTheLogAndEndAtASnapshotOfLevel4(t *testing.T) {
 	assert.Equal(t, []TrialPhase{NoTrial, AwaitingTrial}, phasesAfter(3, time.Second/100))
 	assert.Equal(t, []TrialPhase{NoTrial, OnTrial}, phasesAfter(6, time.Second/100))
 
-	g.announce(fast)
+	g.announceSnapshot(fast)
 	require.Len(t, g.load.trials, 1)
 	restored := Restore(g.world, g.Checkpoint())
 	assert.Equal(t, g.load.trials, restored.load.trials)
-	g.announce(level4)
+	g.announceSnapshot(level4)
 	assert.Empty(t, g.load.trials)
 	assert.NotEqual(t, restored.Version(), g.Version())
 
@@ -90,7 +92,7 @@ func TestTrialsFollowTheLogAndEndAtASnapshotOfLevel4(t *testing.T) {
 	assert.Empty(t, g.load.trials)
 }
 
-func TestARecoveryNeedsAPreviousCostAndEnoughRecentCalls(t *testing.T) {
+func TestLoadMeterRecoveryNeedsAPreviousCostAndEnoughCalls(t *testing.T) {
 	calls := func(sum HandlerCost, n int, took time.Duration) HandlerCost {
 		for range n {
 			sum.Add(took, true)
@@ -106,7 +108,7 @@ func TestARecoveryNeedsAPreviousCostAndEnoughRecentCalls(t *testing.T) {
 	_, ok = m.matchesPreviousOwner(calls(first.Cost, 7, ms))
 	assert.False(t, ok)
 	_, ok = m.matchesPreviousOwner(calls(first.Cost, 8, ms))
-	assert.True(t, ok, "the seven calls still count")
+	assert.True(t, ok, "the first seven calls must still count towards the sample")
 	_, ok = m.matchesPreviousOwner(calls(first.Cost, 9, ms))
-	assert.False(t, ok, "the eight do not count again")
+	assert.False(t, ok, "the first eight calls must not be counted again")
 }

@@ -27,7 +27,7 @@ func TestRangeEncodingIsStable(t *testing.T) {
 	assert.Empty(t, EncodeRanges(0, nil))
 }
 
-func TestTheSizeCapDropsTheHighestRanges(t *testing.T) {
+func TestEncodeRangesDropsTheHighestRangesAtTheSizeLimit(t *testing.T) {
 	for _, fits := range []window.Ranges{spaced(10_000, 8191), spaced(130_000, 1), {{From: 0, To: math.MaxInt64}}} {
 		epoch, got := DecodeRanges(EncodeRanges(math.MaxInt32, fits))
 		assert.EqualValues(t, math.MaxInt32, epoch)
@@ -55,7 +55,7 @@ func FuzzDecodeRanges(f *testing.F) {
 		}
 		for n := 0; n < min(len(encoded), 100) && ranges != nil; n++ {
 			_, lowest := DecodeRanges(encoded[:n])
-			require.True(t, slices.Equal(ranges[:len(lowest)], lowest), "cut at %d", n)
+			require.True(t, slices.Equal(ranges[:len(lowest)], lowest), "truncated to %d bytes", n)
 		}
 	})
 }

@@ -25,7 +25,8 @@ func letterAt(offset int64) Letter {
 	return Letter{Topic: "dead", TopicID: lease.TopicID{9}, Partition: 2, Offset: offset, Timestamp: 1000}
 }
 
-// requestOf asks for n offsets, whose dead letters have the same offsets.
+// requestOf returns a request to replay n offsets, starting at from. Each dead letter has the same
+// offset as its original message.
 func requestOf(id uint64, from, n int64) *ReplayRequest {
 	q := &ReplayRequest{ID: id, Key: key, By: "ops", LetterTopic: "dead", LetterTopicID: lease.TopicID{9}, NewestLetter: 1000, Outcomes: make([]ReplayOutcome, n)}
 	for offset := from; offset < from+n; offset++ {
@@ -42,7 +43,7 @@ func outcomesOf(id uint64, outcomes ...ReplayOutcome) lease.Directive {
 	return ReplayReport(key, results)
 }
 
-// pendingLetters returns those of the first ten offsets whose dead letters are being replayed.
+// pendingLetters returns the offsets below 10 whose dead letters are being replayed.
 func pendingLetters(r *Replays) (offsets []int64) {
 	for offset := range int64(10) {
 		if r.Requested().Pending(letterAt(offset)) {
@@ -52,16 +53,16 @@ func pendingLetters(r *Replays) (offsets []int64) {
 	return offsets
 }
 
-func TestOnlyTheOwnersFirstOutcomeCounts(t *testing.T) {
+func TestReplayCountsOnlyTheOwnersFirstOutcome(t *testing.T) {
 	g := replayGroup()
 	request := requestOf(7, 0, 8).Directive()
-	g.direct(3, request, outcomesOf(7, ReplayHandled))
+	g.writeDirectives(3, request, outcomesOf(7, ReplayHandled))
 	require.Len(t, pendingLetters(&g.replays), 8)
 	before := g.Clone()
 
 	want := []ReplayOutcome{ReplayHandled, ReplayFailedAgain, ReplayPending, ReplayDiffers, ReplayGone, ReplayRefused, ReplayUnfinished, 99}
-	g.direct(1, outcomesOf(7, want...), outcomesOf(7, ReplayGone, ReplayGone), outcomesOf(8, ReplayHandled))
-	g.direct(3, request)
+	g.writeDirectives(1, outcomesOf(7, want...), outcomesOf(7, ReplayGone, ReplayGone), outcomesOf(8, ReplayHandled))
+	g.writeDirectives(3, request)
 	for _, s := range []State{g.State, Restore(g.world, g.Checkpoint())} {
 		require.Len(t, s.replays.Requests(), 1)
 		assert.Equal(t, want, s.replays.Requests()[0].Outcomes)
@@ -77,30 +78,32 @@ func TestOnlyTheOwnersFirstOutcomeCounts(t *testing.T) {
 func TestASkipEndsAReplayBelowTheCommittedOffset(t *testing.T) {
 	g := replayGroup()
 	g.progress()
-	g.direct(3, requestOf(7, 1, 2).Directive())
+	g.writeDirectives(3, requestOf(7, 1, 2).Directive())
 	g.reportConditions(1, Condition{Key: key, Epoch: g.epoch, Kind: ConditionBlocked, Offset: 1})
 	assert.Len(t, g.conditionsOf(1), 1)
 
-	g.direct(3, Control{Kind: Skip, Key: key, Offset: 1}.Directive())
+	g.writeDirectives(3, Control{Kind: Skip, Key: key, Offset: 1}.Directive())
 	assert.Equal(t, []ReplayOutcome{ReplaySkipped, ReplayPending}, g.replays.Requests()[0].Outcomes)
 	assert.Empty(t, g.conditionsOf(1))
-	assert.Empty(t, g.controls.Recent(), "the previous release ignores it, and must agree on the controls")
+	assert.Empty(t, g.controls.Recent(), "the previous release ignores this Skip, and both releases must have the same controls")
 }
 
-func TestTheOldestMemberRepeatsWhatAnOlderSnapshotDrops(t *testing.T) {
+// The snapshot of an older release has no replay state. The oldest member of this release, and no
+// other, must write that state again.
+func TestReplayStateIsRewrittenAfterAnOldSnapshotDropsIt(t *testing.T) {
 	g := replayGroup()
-	g.direct(3, PublishLetterTopic("dead"), requestOf(7, 0, 2).Directive())
-	g.direct(1, outcomesOf(7, ReplayHandled))
+	g.writeDirectives(3, PublishLetterTopic("dead"), requestOf(7, 0, 2).Directive())
+	g.writeDirectives(1, outcomesOf(7, ReplayHandled))
 	many := doneSet{key: lease.Key{Topic: "dead"}}
 	for i := range int64(2*maxDoneDirective + 1) {
 		many.ranges = append(many.ranges, window.Range{From: 2 * i, To: 2*i + 1})
 	}
-	g.direct(3, many.encode())
-	g.announce(4)
+	g.writeDirectives(3, many.encode())
+	g.announceSnapshot(4)
 	want := g.replays.replayTable
 
-	g.announce(5)
-	g.announce(5)
+	g.announceSnapshot(5)
+	g.announceSnapshot(5)
 	require.Zero(t, g.replays.replayTable)
 	assert.True(t, g.replays.Done(letterAt(0)))
 	assert.Len(t, g.replays.ByPartition()[key], 1)
@@ -109,7 +112,7 @@ func TestTheOldestMemberRepeatsWhatAnOlderSnapshotDrops(t *testing.T) {
 	for range 6 {
 		d, ok := g.replays.Repeat(g.world, lease.InstanceID{3})
 		require.True(t, ok)
-		g.direct(3, d)
+		g.writeDirectives(3, d)
 	}
 	_, repeats = g.replays.Repeat(g.world, lease.InstanceID{3})
 	assert.False(t, repeats)
@@ -125,13 +128,13 @@ func TestReplayRequestsAreBoundedAndExpire(t *testing.T) {
 	g := replayGroup()
 	const fitting = maxReplayed / MaxReplayEntries
 	for id := range uint64(fitting + 1) {
-		g.direct(3, requestOf(id, int64(id)*MaxReplayEntries, MaxReplayEntries).Directive())
+		g.writeDirectives(3, requestOf(id, int64(id)*MaxReplayEntries, MaxReplayEntries).Directive())
 	}
 	require.Len(t, g.replays.Requests(), fitting)
 	assert.Less(t, len(g.Checkpoint()), 1<<20)
 
-	g.direct(1, ReplayReport(key, Refuse(g.replays.Requests()[:2])))
-	g.direct(3, requestOf(fitting, 0, MaxReplayEntries).Directive())
+	g.writeDirectives(1, ReplayReport(key, Refuse(g.replays.Requests()[:2])))
+	g.writeDirectives(3, requestOf(fitting, 0, MaxReplayEntries).Directive())
 	require.Len(t, g.replays.Requests(), fitting)
 	assert.EqualValues(t, 1, g.replays.Requests()[0].ID, "the oldest finished request made room")
 
@@ -144,7 +147,7 @@ func TestReplayRequestsAreBoundedAndExpire(t *testing.T) {
 	}
 }
 
-func TestMarksAgreeWithASet(t *testing.T) {
+func TestDoneTableMatchesASimpleSet(t *testing.T) {
 	var table doneTable
 	rng, want := rand.New(rand.NewPCG(1, 2)), map[int64]bool{}
 	for range 60 {
@@ -176,11 +179,11 @@ func TestMarksAgreeWithASet(t *testing.T) {
 	assert.Equal(t, many.ranges[1:], table[0].ranges)
 }
 
-func TestMarksDoNotApplyToARecreatedDeadLetterTopic(t *testing.T) {
+func TestDoneMarksDoNotApplyToARecreatedDeadLetterTopic(t *testing.T) {
 	for _, id := range []lease.TopicID{{9}, {}} {
 		g, q, l := replayGroup(), requestOf(1, 0, 2), letterAt(1)
 		q.LetterTopicID, l.TopicID = id, id
-		g.direct(1, q.Directive(), outcomesOf(1, ReplayHandled, ReplayHandled))
+		g.writeDirectives(1, q.Directive(), outcomesOf(1, ReplayHandled, ReplayHandled))
 		require.True(t, g.replays.Done(l))
 
 		q = requestOf(2, 0, 1)
@@ -188,14 +191,14 @@ func TestMarksDoNotApplyToARecreatedDeadLetterTopic(t *testing.T) {
 		l.Timestamp++
 		q.LetterTopicID, q.NewestLetter = l.TopicID, l.Timestamp
 		assert.False(t, g.replays.Done(l))
-		g.direct(1, q.Directive(), outcomesOf(2, ReplayHandled))
-		assert.False(t, g.replays.Done(l), "only its neighbour was replayed")
+		g.writeDirectives(1, q.Directive(), outcomesOf(2, ReplayHandled))
+		assert.False(t, g.replays.Done(l), "only the dead letter before this one was replayed")
 	}
 }
 
 func TestFingerprint(t *testing.T) {
 	f := Fingerprint(1, []byte("k"), []byte("v"))
-	assert.Equal(t, uint64(0x6936aac1e50f302b), f, "it is a stored format")
+	assert.Equal(t, uint64(0x6936aac1e50f302b), f, "fingerprints are stored, so the value must not change")
 	assert.NotEqual(t, f, Fingerprint(2, []byte("k"), []byte("v")))
 	assert.NotEqual(t, f, Fingerprint(1, []byte("kv"), nil))
 	assert.Equal(t, Fingerprint(-1, nil, nil), Fingerprint(time.Time{}.UnixMilli(), nil, nil))
@@ -219,7 +222,7 @@ func FuzzReplayDirectives(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, kind uint8, body string) {
 		g := replayGroup()
-		g.direct(1, requestOf(7, 0, 2).Directive(), lease.Directive{Kind: RequestReplay + lease.DirectiveKind(kind%4), Key: key, Body: body})
+		g.writeDirectives(1, requestOf(7, 0, 2).Directive(), lease.Directive{Kind: RequestReplay + lease.DirectiveKind(kind%4), Key: key, Body: body})
 		require.Equal(t, g.replays.replayTable, Restore(g.world, g.Checkpoint()).replays.replayTable)
 		new(replayTable).restore(&reader{rest: []byte(body)})
 	})

@@ -20,8 +20,8 @@ func seekTo(next int64, body string) lease.Directive {
 	return lease.Directive{Kind: lease.Seek, Key: key, TopicID: topicID, Next: next, Epoch: lease.NoEpoch, Body: body}
 }
 
-func (g *crashGroup) seekOwn(next int64, body string) {
-	g.direct(g.owner, seekTo(next, body))
+func (g *crashGroup) seekAsOwner(next int64, body string) {
+	g.writeDirectives(g.owner, seekTo(next, body))
 	g.epoch = g.world.Last()
 }
 
@@ -35,72 +35,75 @@ func announcement() lease.Record {
 	return lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{Announces: true}}
 }
 
-func TestARestoringSeekKeepsSkipsAndBlamesEvenAfterTheyWerePassed(t *testing.T) {
+// A restoring Seek moves a partition to an offset that the application has stored. Unlike an ordinary
+// Seek, it keeps skips and crash blames, and brings back those that the committed offset had passed.
+func TestRestoringSeekKeepsSkipsAndCrashBlames(t *testing.T) {
 	for _, claimed := range []lease.Key{key, wholeTopic} {
 		g := newCrashGroup(claimed)
-		g.blameSeven(false)
-		g.direct(peer, skipOf(8))
+		g.blameOffset7(false)
+		g.writeDirectives(peer, skipOf(8))
 		kept := func(want int) {
 			t.Helper()
 			g.State = Restore(g.world, g.Checkpoint())
 			require.Len(t, g.history().Blames, want)
 			require.Len(t, g.Controls().Skips(key), want)
 		}
-		g.seekOwn(2, RestoringSeek)
+		g.seekAsOwner(2, RestoringSeek)
 		kept(1)
 		assert.Equal(t, window.Range{From: 6, To: 14}, g.history().Suspects)
 		g.commit(20)
 		kept(0)
-		g.seekOwn(9, RestoringSeek)
+		g.seekAsOwner(9, RestoringSeek)
 		kept(0)
-		g.seekOwn(7, RestoringSeek)
+		g.seekAsOwner(7, RestoringSeek)
 		kept(1)
-		g.seekOwn(30, RestoringSeek)
+		g.seekAsOwner(30, RestoringSeek)
 		kept(0)
-		g.seekOwn(30, "")
-		g.seekOwn(0, RestoringSeek)
+		g.seekAsOwner(30, "")
+		g.seekAsOwner(0, RestoringSeek)
 		kept(0)
 	}
 }
 
-func TestOnlyNewProgressEndsASeriesOfCrashesAfterARestoringSeek(t *testing.T) {
+func TestCrashCountResetsOnlyOnNewCommitsAfterARestoringSeek(t *testing.T) {
 	g := newCrashGroup(key)
 	g.commit(50)
 	g.crash(false)
 	g.commit(60) // from a transaction's checkpoint
-	g.seekOwn(10, RestoringSeek)
+	g.seekAsOwner(10, RestoringSeek)
 	g.commit(60)
 	assert.Equal(t, 1, g.history().Count)
 	g.commit(61)
 	assert.Zero(t, g.history())
 }
 
-func TestOnlyAnOwnerEndsAnInterruption(t *testing.T) {
+func TestOnlyTheOwnerClearsAPartitionsInterruptedFlag(t *testing.T) {
 	g := newCrashGroup(key)
 	g.crash(false)
 	g.commit(60)
-	g.seekOwn(10, "")
-	g.direct(peer, InterruptionDirectives("t", []int32{0}, false)...)
-	g.direct(g.owner, directive(ReportInterruptions, "t", []byte{0, 2, 0, 0x80}))
+	g.seekAsOwner(10, "")
+	g.writeDirectives(peer, InterruptionDirectives("t", []int32{0}, false)...)
+	g.writeDirectives(g.owner, directive(ReportInterruptions, "t", []byte{0, 2, 0, 0x80}))
 	require.True(t, g.Interrupted(key))
-	g.direct(g.owner, InterruptionDirectives("t", []int32{0}, false)...)
+	g.writeDirectives(g.owner, InterruptionDirectives("t", []int32{0}, false)...)
 	assert.False(t, g.HasInterruptions())
 }
 
-func TestANoticeNamesAnOlderMemberWhileARestoringSeekKeepsSomething(t *testing.T) {
+// The notice appears only while a restoring Seek keeps a skip or a crash blame that the older member would drop.
+func TestRestoreNoticeNamesAMemberTooOldForRestoringSeeks(t *testing.T) {
 	const older = 9
 	for name, prepare := range map[string]func(*crashGroup){
-		"a blame": func(g *crashGroup) { g.blameSeven(false) },
+		"a blame": func(g *crashGroup) { g.blameOffset7(false) },
 		"a skip": func(g *crashGroup) {
 			g.crash(false)
-			g.commit(1) // ends the series of crashes
-			g.direct(peer, skipOf(8))
+			g.commit(1) // resets the crash count
+			g.writeDirectives(peer, skipOf(8))
 		},
 	} {
 		g := newCrashGroup(key)
 		prepare(g)
 		assert.Empty(t, g.RestoreNotices(g.world), "%s, before the Seek", name)
-		g.seekOwn(2, RestoringSeek)
+		g.seekAsOwner(2, RestoringSeek)
 		for _, in := range slices.Collect(g.world.Instances()) {
 			if in.MaxVersion < levelRestore {
 				g.write(in.ID[0], lease.Record{Kind: lease.KindLeave})
@@ -112,7 +115,7 @@ func TestANoticeNamesAnOlderMemberWhileARestoringSeekKeepsSomething(t *testing.T
 		require.Len(t, g.RestoreNotices(g.world), 1, name)
 		assert.Contains(t, g.RestoreNotices(g.world)[0], "t/0, but member older is too old", name)
 		g.commit(20)
-		assert.Empty(t, g.RestoreNotices(g.world), "%s, once it is passed", name)
+		assert.Empty(t, g.RestoreNotices(g.world), "%s, after the committed offset has passed it", name)
 	}
 }
 
@@ -128,9 +131,10 @@ func withoutLevel6(checkpoint string) string {
 	return string(b)
 }
 
-// A reader of level 5 is modelled as one that sees no body in a Seek. Its snapshots must agree with those
-// of level 6 in every section that it knows, and readers must agree whichever snapshot they start from.
-func TestReadersOfBothLevelsAgreeAcrossRestoringSeeks(t *testing.T) {
+// A level 5 reader is modelled as one that sees no body in a Seek. Its snapshots must agree with those
+// of level 6 in every section that it knows. Readers must also agree whichever snapshot they start
+// from.
+func TestLevel5And6ReadersAgreeAcrossRestoringSeeks(t *testing.T) {
 	const older = 9
 	for seed := range rounds.Count(300, 40) {
 		rng := rand.New(rand.NewPCG(seed, 0))
@@ -150,17 +154,17 @@ func TestReadersOfBothLevelsAgreeAcrossRestoringSeeks(t *testing.T) {
 			case 0, 1:
 				g.crash(false)
 			case 2:
-				g.announceRun(CrashReport{Running: window.Range{From: offset, To: offset + 8}, Done: offset < 5})
+				g.reportRunning(CrashReport{Running: window.Range{From: offset, To: offset + 8}, Done: offset < 5})
 			case 3, 4:
-				g.announceRun(CrashReport{Alone: true, Offset: offset})
+				g.reportRunning(CrashReport{Alone: true, Offset: offset})
 			case 5:
-				g.direct(peer, skipOf(offset))
+				g.writeDirectives(peer, skipOf(offset))
 			case 6:
 				g.commit(offset)
 			case 7, 8:
-				g.seekOwn(offset, []string{"", RestoringSeek}[min(rng.IntN(5), 1)])
+				g.seekAsOwner(offset, []string{"", RestoringSeek}[min(rng.IntN(5), 1)])
 			case 9:
-				g.direct(g.owner, InterruptionDirectives("t", []int32{0}, offset < 10)...)
+				g.writeDirectives(g.owner, InterruptionDirectives("t", []int32{0}, offset < 10)...)
 			case 10:
 				g.write(peer, announcement())
 				late, level5 = Restore(g.world, g.Checkpoint()), Restore(g.world, withoutLevel6(g.Checkpoint()))
@@ -174,15 +178,15 @@ func TestReadersOfBothLevelsAgreeAcrossRestoringSeeks(t *testing.T) {
 	}
 }
 
-func TestPassedSkipsAndBlamesAreBounded(t *testing.T) {
+func TestHistoryOfPassedSkipsAndBlamesIsBounded(t *testing.T) {
 	g := newCrashGroup(key)
 	for offset := int64(3900); offset < 5000; offset++ {
-		g.direct(peer, Control{Kind: Skip, Key: key, TopicID: topicID, Offset: offset, Reason: strings.Repeat("x", MaxReason)}.Directive())
+		g.writeDirectives(peer, Control{Kind: Skip, Key: key, TopicID: topicID, Offset: offset, Reason: strings.Repeat("x", MaxReason)}.Directive())
 		g.commit(offset + 1)
 		g.crashes.rememberPassed(passedBlame{key, topicID, Blame{Offset: offset}})
 	}
 	g.State = Restore(g.world, g.Checkpoint())
-	g.seekOwn(0, RestoringSeek)
+	g.seekAsOwner(0, RestoringSeek)
 	skips := g.Controls().Skips(key)
 	assert.Len(t, skips, maxPassedSkips/skips[0].size())
 	assert.EqualValues(t, 4999, skips[len(skips)-1].Offset)

@@ -15,14 +15,14 @@ func TestSeekMarksNameTheLastSeekOfEachPartition(t *testing.T) {
 	assert.Zero(t, g.SeekMark(key))
 	g.seek(key, 0, lease.NoEpoch)
 	first := SeekMark{Offset: g.world.Last(), Exact: true}
-	g.seek(key, 0, 1<<40) // it has no effect
+	g.seek(key, 0, 1<<40) // the epoch is wrong, so this Seek has no effect
 	before := g.Clone()
 	assert.Equal(t, first, g.SeekMark(key))
-	assert.Zero(t, g.SeekMark(other), "only its lease has a new epoch")
+	assert.Zero(t, g.SeekMark(other), "the Seek changes the epoch of the whole topic, but must not mark its other partitions")
 
 	g.seek(wholeTopic, 0, lease.NoEpoch)
 	second := SeekMark{Offset: g.world.Last(), Exact: true}
-	g.announce(peer)
+	g.announceSnapshot(peer)
 	for _, s := range []State{g.State, Restore(g.world, g.Checkpoint())} {
 		assert.Equal(t, []SeekMark{second, second, {}}, []SeekMark{s.SeekMark(key), s.SeekMark(other), s.SeekMark(lease.Key{Topic: "other"})})
 	}
@@ -31,7 +31,7 @@ func TestSeekMarksNameTheLastSeekOfEachPartition(t *testing.T) {
 	g.write(0, lease.Record{Kind: lease.KindBase, Base: lease.Base{Seen: g.world.Last()}})
 	assert.Zero(t, g.SeekMark(key))
 	empty := Restore(lease.NewWorld(lease.TopicID{}), "")
-	assert.Zero(t, empty.SeekMark(key), "a new history has lost nothing")
+	assert.Zero(t, empty.SeekMark(key), "an empty world state has no Seek whose mark could have been lost")
 }
 
 func TestAnOlderSnapshotLosesSeekMarksForEveryReader(t *testing.T) {
@@ -44,7 +44,7 @@ func TestAnOlderSnapshotLosesSeekMarksForEveryReader(t *testing.T) {
 		epoch := g.world.Last()
 		g.join(older, "older", level)
 		g.seek(key, 0, lease.NoEpoch)
-		g.announce(older)
+		g.announceSnapshot(older)
 
 		lost, checkpoint := SeekMark{Offset: g.world.Last()}, ""
 		wantHeld := lost

@@ -9,12 +9,14 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func (g *group) announceKeeping(author byte) {
+func (g *group) announceKeepingSurplus(author byte) {
 	g.write(author, lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{Announces: true, KeepsSurplus: true}})
 }
 
-// The fixtures of the releases have too few ranges for a surplus.
-func TestTheSurplusUsesTheReleasedLayout(t *testing.T) {
+// Surplus ranges are the finished ranges that do not fit in the checkpoint's section for them. The
+// fixtures recorded from earlier releases have too few ranges to cover their encoding, so this test
+// does.
+func TestSurplusRangesKeepTheReleasedEncoding(t *testing.T) {
 	const stored = "\x40\x17" + "\x09" + "\x01t\x00" + "\x10\x07\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00" + "\x01r"
 	s := Restore(newRangesGroup(key).world, stored)
 	assert.EqualValues(t, 9, s.surplus.since)
@@ -22,14 +24,14 @@ func TestTheSurplusUsesTheReleasedLayout(t *testing.T) {
 	assert.Equal(t, stored, string(s.surplus.appendSection(nil)))
 }
 
-func TestWhatEachRecordDoesToSurplusRanges(t *testing.T) {
+func TestSurplusRangesAfterEachKindOfRecord(t *testing.T) {
 	const keeper = 4 // the other members are of earlier releases
 	evict := func(g *group) { g.write(keeper, (&crashGroup{group: g, owner: owner}).eviction(false)) }
 	for name, test := range map[string]struct {
 		want string
 		do   func(g *group)
 	}{
-		"another snapshot":                {"r", func(g *group) { g.announceKeeping(keeper) }},
+		"another snapshot":                {"r", func(g *group) { g.announceKeepingSurplus(keeper) }},
 		"claim":                           {"r", func(g *group) { evict(g); g.claim(keeper, key); g.heartbeat(keeper) }},
 		"new ranges":                      {"s", func(g *group) { evict(g); g.claim(keeper, key); g.report(keeper, topicID, 5, "s") }},
 		"offset without ranges":           {"", func(g *group) { evict(g); g.claim(keeper, key); g.report(keeper, topicID, 5) }},
@@ -37,7 +39,7 @@ func TestWhatEachRecordDoesToSurplusRanges(t *testing.T) {
 		"bystander of an earlier release": {"r", func(g *group) { g.heartbeat(peer) }},
 		"owner of an earlier release":     {"", func(g *group) { g.heartbeat(owner) }},
 		"claim by an earlier release":     {"", func(g *group) { evict(g); g.join(5, "e", Level); g.claim(5, wholeTopic) }},
-		"snapshot by an earlier release":  {"", func(g *group) { g.announce(peer) }},
+		"snapshot by an earlier release":  {"", func(g *group) { g.announceSnapshot(peer) }},
 	} {
 		for _, fromSnapshot := range []bool{false, true} {
 			g := newRangesGroup(key)
@@ -45,7 +47,7 @@ func TestWhatEachRecordDoesToSurplusRanges(t *testing.T) {
 				g.finished.set(lease.Key{Topic: "a", Partition: p}, finishedEntry{topicID, strings.Repeat("r", 32<<10-33)})
 			}
 			g.write(keeper, lease.Record{Kind: lease.KindJoin, Join: lease.Join{Client: "d", MaxVersion: Level, KeepsSurplus: true}})
-			g.announceKeeping(keeper)
+			g.announceKeepingSurplus(keeper)
 			if fromSnapshot {
 				g.State = Restore(g.world, g.Checkpoint())
 			}
@@ -58,8 +60,8 @@ func TestWhatEachRecordDoesToSurplusRanges(t *testing.T) {
 	}
 }
 
-func TestReadersAgreeOnTheSurplusAfterAnEarlierReleasesSnapshot(t *testing.T) {
+func TestReadersAgreeOnSurplusRangesAfterAnOldSnapshot(t *testing.T) {
 	g := newRangesGroup(key)
-	g.announce(peer)
+	g.announceSnapshot(peer)
 	assert.Equal(t, g.surplus, Restore(g.world, "").surplus)
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// start is a BaseWaiter at a shard of which offsets 100 to 200 are other groups', and the clock.
-type start struct {
+// waiterEnv runs a BaseWaiter on a fake clock. Offsets 100 to 200 of its shard hold only records of other groups.
+type waiterEnv struct {
 	t    *testing.T
 	b    *BaseWaiter
 	now  time.Duration
@@ -19,27 +19,28 @@ type start struct {
 	ms   int64 // the broker's clock
 }
 
-func newStart(t *testing.T) *start {
-	s := &start{t: t, now: time.Hour, next: 201, ms: 1e12}
+func newWaiterEnv(t *testing.T) *waiterEnv {
+	s := &waiterEnv{t: t, now: time.Hour, next: 201, ms: 1e12}
 	s.b = NewBaseWaiter(NewScan(coordination, 100), 200, 42, s.now)
 	return s
 }
 
-func (s *start) tick() (records []lease.Record) {
+func (s *waiterEnv) tick() (records []lease.Record) {
 	records, wake := s.b.Tick(s.now, 7<<20)
 	require.Greater(s.t, wake, s.now)
 	return records
 }
 
-// log appends a record and lets the BaseWaiter read it.
-func (s *start) log(rec lease.Record) {
+// log appends a record to the shard, and passes it to the BaseWaiter.
+func (s *waiterEnv) log(rec lease.Record) {
 	rec.Offset, rec.Timestamp = s.next, s.ms
 	s.next++
 	s.b.Add(&rec, []byte("v"), s.now)
 }
 
-// pass lets time pass; what is to be written is written and read back at once. It gives the Bases among it.
-func (s *start) pass(d time.Duration) (bases []lease.Record) {
+// pass advances the clock by d. Each Probe that the BaseWaiter produces is written and read back
+// immediately. Its Base records are not written; pass returns them.
+func (s *waiterEnv) pass(d time.Duration) (bases []lease.Record) {
 	for end := s.now + d; ; {
 		for records := s.tick(); len(records) > 0; records = s.tick() {
 			for _, rec := range records {
@@ -58,8 +59,8 @@ func (s *start) pass(d time.Duration) (bases []lease.Record) {
 	}
 }
 
-func TestAProbeGoesOutEverySecondAndWantsABase(t *testing.T) {
-	s := newStart(t)
+func TestBaseWaiterProbesForASnapshotEverySecond(t *testing.T) {
+	s := newWaiterEnv(t)
 	for range 5 {
 		records := s.tick()
 		require.Len(t, records, 1)
@@ -71,7 +72,8 @@ func TestAProbeGoesOutEverySecondAndWantsABase(t *testing.T) {
 	}
 }
 
-func TestRuleAAnHourWithoutARecordOfTheGroup(t *testing.T) {
+// This is rule a of "Finding a base" in docs/contributing/protocol.md §7.
+func TestBaseWaiterWritesABaseIfTheGroupIsIdleForAnHour(t *testing.T) {
 	for _, c := range []struct {
 		name       string
 		before     time.Duration
@@ -80,13 +82,13 @@ func TestRuleAAnHourWithoutARecordOfTheGroup(t *testing.T) {
 	}{
 		{"an hour before our Probe", time.Hour, true, true},
 		{"less than an hour", time.Hour - time.Millisecond, true, false},
-		{"a time that its producer made up", 2 * time.Hour, false, false},
+		{"a timestamp set by the producer", 2 * time.Hour, false, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			s := newStart(t)
+			s := newWaiterEnv(t)
 			s.b.SilentSince(s.ms-c.before.Milliseconds(), c.appendTime)
 			records := s.tick()
-			require.Len(t, records, 1, "nothing before our Probe is read back")
+			require.Len(t, records, 1, "no Base may be written before our Probe is read back")
 			s.log(records[0])
 			records = s.tick()
 			require.Equal(t, c.base, len(records) == 1)
@@ -95,64 +97,66 @@ func TestRuleAAnHourWithoutARecordOfTheGroup(t *testing.T) {
 			}
 		})
 	}
-	s := newStart(t)
+	s := newWaiterEnv(t)
 	s.b.SilentSince(s.ms-2*time.Hour.Milliseconds(), true)
 	s.log(s.tick()[0])
 	s.log(lease.Record{Kind: lease.Foreign})
-	assert.Empty(t, s.tick(), "a record of the group that comes late counts, too")
+	assert.Empty(t, s.tick(), "a late record of the group must prevent the Base too")
 }
 
-func TestRuleB30SecondsOfLogLiveTimeWithoutARecordOfTheGroup(t *testing.T) {
-	s := newStart(t)
+// This is rule b of "Finding a base" in docs/contributing/protocol.md §7. The 30 seconds are log-live
+// time: time in which the waiter's own Probes show that the coordination topic is available.
+func TestBaseWaiterWritesABaseAfter30SecondsOfSilence(t *testing.T) {
+	s := newWaiterEnv(t)
 	assert.Empty(t, s.pass(29*time.Second))
 	bases := s.pass(time.Second)
 	require.Len(t, bases, 1)
-	assert.Equal(t, s.next-1, bases[0].Base.Seen, "the last offset of the shard that it has read")
+	assert.Equal(t, s.next-1, bases[0].Base.Seen, "Seen must be the last offset of the shard that was read")
 }
 
-func TestARecordOfTheGroupBeginsRuleBAnew(t *testing.T) {
-	s := newStart(t)
+func TestBaseWaiterRestartsItsWaitAtARecordOfTheGroup(t *testing.T) {
+	s := newWaiterEnv(t)
 	s.pass(20 * time.Second)
 	s.log(lease.Record{Kind: lease.Foreign})
 	assert.Empty(t, s.pass(29*time.Second))
 	assert.NotEmpty(t, s.pass(time.Second))
-	s = newStart(t)
+	s = newWaiterEnv(t)
 	s.pass(20 * time.Second)
 	s.log(lease.Record{Kind: lease.KindProbe, Probe: lease.Probe{Nonce: 1}})
-	assert.NotEmpty(t, s.pass(10*time.Second), "another's Probe is no record of the group")
+	assert.NotEmpty(t, s.pass(10*time.Second), "another process's Probe must not restart the wait")
 }
 
-func TestOnlyOwnProbesTellThatTheLogIsLive(t *testing.T) {
-	s := newStart(t)
+func TestBaseWaiterCountsTimeOnlyByItsOwnProbes(t *testing.T) {
+	s := newWaiterEnv(t)
 	s.pass(20 * time.Second)
 	s.now += time.Second
 	s.log(lease.Record{Kind: lease.KindProbe, Probe: lease.Probe{Nonce: 1}})
-	assert.Equal(t, 20*time.Second, s.b.live, "another's Probe shows that it can write, not that we can")
+	assert.Equal(t, 20*time.Second, s.b.live, "another process's Probe does not show that this one can write")
 	assert.Equal(t, s.ms, s.b.probedAt)
 	s.ms += 5000
 	s.log(lease.Record{Kind: lease.KindProbe, Probe: lease.Probe{Nonce: 1}})
 	assert.Equal(t, s.ms-5000, s.b.probedAt)
 
-	s = newStart(t)
+	s = newWaiterEnv(t)
 	s.b.nonce = 0
 	s.pass(20 * time.Second)
 	s.now += maxProbeGap / 2
 	s.log(lease.Record{Kind: lease.Foreign})
 	s.now += maxProbeGap / 2
 	s.log(lease.Record{Kind: lease.KindProbe})
-	assert.Zero(t, s.b.live, "a record that is no Probe is not ours, whatever our nonce")
+	assert.Zero(t, s.b.live, "a record that is not a Probe must not count as ours, even if our nonce is 0")
 }
 
-func TestWhileTheLogIsUnavailableTheTimeStandsStill(t *testing.T) {
-	s := newStart(t)
+func TestBaseWaiterCountsNoTimeDuringAnOutage(t *testing.T) {
+	s := newWaiterEnv(t)
 	s.pass(20 * time.Second)
 	probe := lease.Record{Kind: lease.KindProbe, Probe: lease.Probe{Nonce: 42}}
 	s.now += maxProbeGap
 	s.log(probe)
-	assert.Equal(t, 20*time.Second, s.b.live, "too far apart")
+	assert.Equal(t, 20*time.Second, s.b.live, "the gap between the Probes is too long to count")
 	assert.Empty(t, s.pass(9*time.Second))
 	assert.NotEmpty(t, s.pass(time.Second))
-	s = newStart(t)
+	s = newWaiterEnv(t)
 	s.pass(20 * time.Second)
 	s.now += maxProbeGap - 1
 	s.log(probe)
@@ -161,13 +165,13 @@ func TestWhileTheLogIsUnavailableTheTimeStandsStill(t *testing.T) {
 	s.log(lease.Record{Kind: lease.Foreign})
 	s.now += time.Second
 	s.log(probe)
-	assert.Equal(t, time.Second, s.b.live, "not further back than the reading of the record")
+	assert.Equal(t, time.Second, s.b.live, "only the time since the group's last record may count")
 	s.now += time.Hour
-	assert.Equal(t, time.Second, s.b.live, "and our own Probes alone tell the time")
+	assert.Equal(t, time.Second, s.b.live, "no time may count until a Probe is read back")
 }
 
-func TestSeenIsTheLastOffsetOfTheShardThatWasRead(t *testing.T) {
-	s := newStart(t)
+func TestBaseWaiterSetsSeenToTheLastOffsetRead(t *testing.T) {
+	s := newWaiterEnv(t)
 	s.pass(30 * time.Second)
 	s.b.Read(5000, s.now)
 	s.b.Read(4000, s.now)
@@ -175,7 +179,7 @@ func TestSeenIsTheLastOffsetOfTheShardThatWasRead(t *testing.T) {
 	assert.Equal(t, int64(5000), s.tick()[0].Base.Seen)
 }
 
-func TestASnapshotThatComesMeanwhileIsABase(t *testing.T) {
+func TestBaseWaiterAcceptsASnapshotThatArrivesWhileItWaits(t *testing.T) {
 	sh := newShard(t)
 	sh.next = 300
 	sh.join("a")
@@ -187,7 +191,7 @@ func TestASnapshotThatComesMeanwhileIsABase(t *testing.T) {
 		last.rec.Offset = from + 10
 		b.Add(&last.rec, last.value, 0)
 		base, ok := b.Base()
-		assert.Equal(t, from == upto+1, ok, "if everything after its upto has been read")
+		assert.Equal(t, from == upto+1, ok, "a snapshot is a base only if every record after its Upto was read")
 		if ok {
 			assert.Equal(t, upto+1, base.From)
 			records, _ := b.Tick(time.Second, 1)
@@ -196,13 +200,13 @@ func TestASnapshotThatComesMeanwhileIsABase(t *testing.T) {
 	}
 }
 
-func TestABaseReadBackIsTheBase(t *testing.T) {
-	s := newStart(t)
+func TestBaseWaiterResendsItsBaseUntilItIsReadBack(t *testing.T) {
+	s := newWaiterEnv(t)
 	bases := s.pass(30 * time.Second)
 	require.Len(t, bases, 1)
 	s.now += time.Second
-	again := s.tick()
-	require.Equal(t, lease.KindBase, again[0].Kind, "not read back: it may be lost")
+	replayAll := s.tick()
+	require.Equal(t, lease.KindBase, replayAll[0].Kind, "a Base that was not read back may be lost, and must be resent")
 	s.log(bases[0])
 	b, ok := s.b.Base()
 	require.True(t, ok)
@@ -211,8 +215,8 @@ func TestABaseReadBackIsTheBase(t *testing.T) {
 	assert.Empty(t, s.tick())
 }
 
-func TestOfTwoBasesTheFirstIsValid(t *testing.T) {
-	s := newStart(t)
+func TestBaseWaiterUsesTheFirstOfTwoConcurrentBases(t *testing.T) {
+	s := newWaiterEnv(t)
 	bases := s.pass(30 * time.Second)
 	first := s.next
 	s.log(bases[0])

@@ -13,7 +13,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// newMixedShard returns a log with an old member, and a new one that has paused t/0.
+// newMixedShard returns a shard whose group has a member of an old release, and a member of this
+// release that has paused t/0.
 func newMixedShard(t *testing.T) *shard {
 	s := newShard(t)
 	s.join("old")
@@ -27,7 +28,7 @@ func (s *shard) pause(partition int32, reason string) {
 	s.write("new", lease.Record{Kind: lease.KindDirective, Directive: c.Directive()})
 }
 
-// oldSnapshot writes a snapshot without a checkpoint.
+// oldSnapshot writes a snapshot as an old release does, without a checkpoint of the extension state.
 func (s *shard) oldSnapshot() (upto int64) {
 	s.log.Own(id("old"))
 	upto = s.announce("old")
@@ -55,7 +56,7 @@ func TestReadersReplayThroughOldSnapshots(t *testing.T) {
 	base, _ = s.scan(checkpoint + 2).Base()
 	assert.True(t, base.Partial)
 	assert.Less(t, base.From, last, "the second pause can still be replayed")
-	assert.True(t, NewLog(base).SnapshotDue(0), "later readers need not search")
+	assert.True(t, NewLog(base).SnapshotDue(0), "a snapshot must be due, to save later readers the search")
 }
 
 func TestAGroupOfOldMembersStartsFromItsNewestSnapshot(t *testing.T) {
@@ -71,7 +72,7 @@ func TestAGroupOfOldMembersStartsFromItsNewestSnapshot(t *testing.T) {
 	}
 }
 
-func TestAJoinerAsksForACheckpointForOneLease(t *testing.T) {
+func TestJoiningWorkerRequestsACheckpointForOneTTL(t *testing.T) {
 	s := newMixedShard(t)
 	from := s.oldSnapshot()
 	b := NewBaseWaiter(s.scan(from), s.next-1, 7, 0)
@@ -94,7 +95,7 @@ func TestAJoinerAsksForACheckpointForOneLease(t *testing.T) {
 	assert.True(t, found && !base.Partial)
 }
 
-func TestOnlyACheckpointSettlesADueSnapshot(t *testing.T) {
+func TestSnapshotStaysDueUntilOneWithACheckpointArrives(t *testing.T) {
 	for name, cause := range map[string]func(*shard) time.Duration{
 		"age":        func(*shard) time.Duration { return snapshotAge },
 		"probe":      func(s *shard) time.Duration { s.probe(); return 0 },

@@ -11,8 +11,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// again replays what is in the shard into a new Log.
-func (s *shard) again() *Log {
+// replayAll applies all of the shard's records to a new Log.
+func (s *shard) replayAll() *Log {
 	l := NewLog(emptyBase(coordination, 0))
 	for _, e := range s.entries {
 		l.Take(&e.rec, e.value, nil)
@@ -20,8 +20,8 @@ func (s *shard) again() *Log {
 	return l
 }
 
-// same tells apart Logs that would do different things with what comes.
-func same(t *testing.T, want, got *Log) {
+// assertIdenticalLogs compares all the state that affects how two Logs treat further records.
+func assertIdenticalLogs(t *testing.T, want, got *Log) {
 	t.Helper()
 	assert.Equal(t, want.world.AppendBinary(nil), got.world.AppendBinary(nil))
 	assert.Equal(t, want.hash, got.hash)
@@ -32,7 +32,7 @@ func same(t *testing.T, want, got *Log) {
 	assert.Equal(t, w, g)
 }
 
-func TestACloneOfALogIsEqualAndGoesItsOwnWay(t *testing.T) {
+func TestLogCloneIsEqualAndIndependent(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	s.claim("a", 1, 2, 3)
@@ -40,11 +40,11 @@ func TestACloneOfALogIsEqualAndGoesItsOwnWay(t *testing.T) {
 	s.log.Own(id("a"))
 	s.announce("a")
 	s.log.Disown(id("a"))
-	chunks := smaller(s.log.TakeSnapshot(), 20)
+	chunks := rechunk(s.log.TakeSnapshot(), 20)
 	require.Greater(t, len(chunks), 2)
 	s.append(chunks[0])
 	whole, before := s.log, s.entries
-	same(t, s.again(), whole.Clone())
+	assertIdenticalLogs(t, s.replayAll(), whole.Clone())
 
 	for name, further := range map[string]func(){
 		"a snapshot completed": func() {
@@ -53,29 +53,29 @@ func TestACloneOfALogIsEqualAndGoesItsOwnWay(t *testing.T) {
 				assert.Equal(t, Fine, s.outcome)
 			}
 		},
-		"another announced": func() { s.announce("a"); s.claim("a", 7) },
-		"a Base":            func() { s.base(s.next - 1) },
+		"another snapshot announced": func() { s.announce("a"); s.claim("a", 7) },
+		"a Base":                     func() { s.base(s.next - 1) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s.log = whole.Clone()
 			s.entries, s.next = before[:len(before):len(before)], int64(len(before))
 			seq := s.seqs["a"]
 			further()
-			same(t, s.again(), s.log)
+			assertIdenticalLogs(t, s.replayAll(), s.log)
 			s.entries, s.seqs["a"] = before, seq
-			same(t, s.again(), whole)
+			assertIdenticalLogs(t, s.replayAll(), whole)
 		})
 	}
 }
 
-func TestACloneOfALogWritesNobodysSnapshots(t *testing.T) {
+func TestLogCloneWritesNoSnapshots(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	s.log.Own(id("a"))
 	s.announce("a")
 	c := s.log.Clone()
 	assert.Empty(t, c.TakeSnapshot())
-	assert.NotEmpty(t, s.log.TakeSnapshot(), "that of which it is a clone still does")
+	assert.NotEmpty(t, s.log.TakeSnapshot(), "the original must still write its snapshot")
 	whole := s.log
 	s.log = c
 	s.announce("a")
@@ -83,15 +83,15 @@ func TestACloneOfALogWritesNobodysSnapshots(t *testing.T) {
 	assert.Equal(t, []lease.InstanceID{id("a")}, whole.snapshots.own)
 }
 
-// le puts numbers after a byte, eight bytes each.
-func le(b []byte, ds ...time.Duration) []byte {
+// appendDurations appends each duration to b as eight little-endian bytes.
+func appendDurations(b []byte, ds ...time.Duration) []byte {
 	for _, d := range ds {
 		b = binary.LittleEndian.AppendUint64(b, uint64(d))
 	}
 	return b
 }
 
-func TestTheTimesOfALogAreToldFromNowAndNoFurtherBackThanTheHorizon(t *testing.T) {
+func TestLogAppendTimesIsRelativeToNowAndClampedAtTheHorizon(t *testing.T) {
 	const now, horizon = time.Hour, 10 * time.Second
 	l := NewLog(emptyBase(coordination, 0))
 	assert.Equal(t, []byte{9, byte(unset), byte(unset), byte(unset)}, l.AppendTimes([]byte{9}, now, horizon))
@@ -100,26 +100,26 @@ func TestTheTimesOfALogAreToldFromNowAndNoFurtherBackThanTheHorizon(t *testing.T
 	} {
 		s := stamp{set, at}
 		l.snapshots.doneAt, l.snapshots.dueAt, l.snapshots.waitAt = s, stamp{}, stamp{state: waiting, at: 7}
-		assert.Equal(t, append(le([]byte{byte(set)}, want), byte(unset), byte(waiting)), l.AppendTimes(nil, now, horizon))
+		assert.Equal(t, append(appendDurations([]byte{byte(set)}, want), byte(unset), byte(waiting)), l.AppendTimes(nil, now, horizon))
 		l.snapshots.doneAt, l.snapshots.dueAt, l.snapshots.waitAt = stamp{}, s, stamp{}
-		assert.Equal(t, append(le([]byte{byte(unset), byte(set)}, want), byte(unset)), l.AppendTimes(nil, now, horizon))
+		assert.Equal(t, append(appendDurations([]byte{byte(unset), byte(set)}, want), byte(unset)), l.AppendTimes(nil, now, horizon))
 		l.snapshots.doneAt, l.snapshots.dueAt, l.snapshots.waitAt = stamp{}, stamp{}, s
-		assert.Equal(t, le([]byte{byte(unset), byte(unset), byte(set)}, want), l.AppendTimes(nil, now, horizon))
+		assert.Equal(t, appendDurations([]byte{byte(unset), byte(unset), byte(set)}, want), l.AppendTimes(nil, now, horizon))
 	}
 }
 
-func TestTheTimesOfABaseWaiterAreToldFromNowAndNoFurtherBackThanTheHorizon(t *testing.T) {
+func TestBaseWaiterAppendTimesIsRelativeToNowAndClamped(t *testing.T) {
 	const now, horizon = time.Hour, 10 * time.Second
-	b := newStart(t).b
+	b := newWaiterEnv(t).b
 	b.countedTo, b.lastReadBack, b.nextProbe, b.nextBase, b.live = now-1, now-horizon-1, now+3, now-horizon, 3*horizon
-	want := le([]byte{9}, -1, -horizon, 3, -horizon, 3*horizon)
+	want := appendDurations([]byte{9}, -1, -horizon, 3, -horizon, 3*horizon)
 	assert.Equal(t, append(want, 0), b.AppendTimes([]byte{9}, now, horizon))
 	b.probeSeen = true
 	assert.Equal(t, append(want, 1), b.AppendTimes([]byte{9}, now, horizon))
 }
 
-func TestACloneOfABaseWaiterIsEqualAndGoesItsOwnWay(t *testing.T) {
-	s := newStart(t)
+func TestBaseWaiterCloneIsEqualAndIndependent(t *testing.T) {
+	s := newWaiterEnv(t)
 	chunk := func(i uint32) lease.Record {
 		return lease.Record{Kind: lease.KindSnapshot, Snapshot: lease.Snapshot{Upto: 200, Author: id("a"), Index: i, Count: 3, Chunk: []byte{byte(i)}}}
 	}
@@ -141,12 +141,12 @@ func TestACloneOfABaseWaiterIsEqualAndGoesItsOwnWay(t *testing.T) {
 	_, found = whole.Base()
 	assert.False(t, found)
 
-	s = newStart(t)
+	s = newWaiterEnv(t)
 	begin()
-	assert.Equal(t, s.b, whole, "nothing has happened to it")
+	assert.Equal(t, s.b, whole, "the original must be unchanged")
 }
 
-func TestALogIsInDoubtWhileSomebodySaysSo(t *testing.T) {
+func TestLogDoubtFlagIsSetClonedAndCleared(t *testing.T) {
 	l := newShard(t).log
 	assert.False(t, l.Doubted())
 	l.Doubt(true)

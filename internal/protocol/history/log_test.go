@@ -17,21 +17,22 @@ var coordination = lease.TopicID{0xc0}
 
 func id(name string) (i lease.InstanceID) { copy(i[:], name); return i }
 
-// entry is a message of the group as it stands in the log.
+// entry is one of the group's records in the coordination topic, decoded and raw.
 type entry struct {
 	rec   lease.Record
 	value []byte
 }
 
-// shard is a log that is being written, and the Log of one who reads all of it.
+// shard simulates one partition of the coordination topic. Its field log is the Log of a reader that
+// applies every record as it is written.
 type shard struct {
 	t       *testing.T
 	entries []entry
 	next    int64
 	seqs    map[string]uint64
 	log     *Log
-	events  []lease.Event // of the newest record
-	outcome Outcome       // and what it brought
+	events  []lease.Event // the events of the latest record
+	outcome Outcome       // the outcome of the latest record
 }
 
 func newShard(t *testing.T) *shard {
@@ -45,7 +46,8 @@ func (s *shard) write(author string, rec lease.Record) int64 {
 	return s.append(rec)
 }
 
-// append appends a record as it is; its value is some bytes of its own.
+// append appends a record without filling in its author or sequence number. The raw value is a few
+// bytes derived from the record's kind and sequence number.
 func (s *shard) append(rec lease.Record) int64 {
 	rec.Offset, rec.Timestamp = s.next, 1_000_000+s.next
 	if rec.Version == 0 {
@@ -75,13 +77,13 @@ func (s *shard) claim(name string, parts ...int32) int64 {
 	return s.write(name, lease.Record{Kind: lease.KindClaim, Claim: lease.Claim{Keys: keys}})
 }
 
-// beat writes a heartbeat that tells where the reader of all is.
-func (s *shard) beat(name string) int64 {
+// heartbeat writes a heartbeat that carries the latest offset and rolling hash of s.log.
+func (s *shard) heartbeat(name string) int64 {
 	p, hash := s.log.Position()
-	return s.beatAt(name, p, hash)
+	return s.heartbeatAt(name, p, hash)
 }
 
-func (s *shard) beatAt(name string, p int64, hash uint64) int64 {
+func (s *shard) heartbeatAt(name string, p int64, hash uint64) int64 {
 	return s.write(name, lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{P: p, Hash: hash}})
 }
 
@@ -90,19 +92,19 @@ func (s *shard) announce(name string) int64 {
 	return s.write(name, lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{P: p, Hash: hash, Announces: true}})
 }
 
-// snapshot announces one and writes it, in chunks of the given size.
+// snapshot announces a snapshot and writes it, in chunks of the given size.
 func (s *shard) snapshot(name string, size int) (upto int64) {
 	s.log.Own(id(name))
 	upto = s.announce(name)
 	s.log.Disown(id(name))
-	for _, rec := range smaller(s.log.TakeSnapshot(), size) {
+	for _, rec := range rechunk(s.log.TakeSnapshot(), size) {
 		s.append(rec)
 	}
 	return upto
 }
 
-// smaller cuts a snapshot anew.
-func smaller(records []lease.Record, size int) []lease.Record {
+// rechunk splits a snapshot again, into chunks of the given size.
+func rechunk(records []lease.Record, size int) []lease.Record {
 	var payload []byte
 	for _, r := range records {
 		payload = append(payload, r.Snapshot.Chunk...)
@@ -128,7 +130,7 @@ func (s *shard) base(seen int64) int64 {
 	return s.append(lease.Record{Kind: lease.KindBase, Base: lease.Base{Seen: seen, TokenBase: 5 << 40}})
 }
 
-// scan reads the shard from an offset on.
+// scan returns a Scan that has read the shard starting at offset from.
 func (s *shard) scan(from int64) *Scan {
 	sc := NewScan(coordination, from)
 	for _, e := range s.entries {
@@ -139,7 +141,7 @@ func (s *shard) scan(from int64) *Scan {
 	return sc
 }
 
-// follow reads the shard from a base on.
+// follow returns a Log that has read the shard starting at base b.
 func (s *shard) follow(b Base) *Log {
 	l := NewLog(b)
 	for _, e := range s.entries {
@@ -150,8 +152,8 @@ func (s *shard) follow(b Base) *Log {
 	return l
 }
 
-// equal checks that two have the same world and hash.
-func equal(t *testing.T, want, got *Log, msg ...any) {
+// assertSameWorldAndHash checks that two Logs have the same world state, offset and rolling hash.
+func assertSameWorldAndHash(t *testing.T, want, got *Log, msg ...any) {
 	t.Helper()
 	assert.Equal(t, want.World().AppendBinary(nil), got.World().AppendBinary(nil), msg...)
 	assert.Equal(t, want.World().Digest(), got.World().Digest(), msg...)
@@ -161,13 +163,13 @@ func equal(t *testing.T, want, got *Log, msg ...any) {
 	assert.Equal(t, hash, other, msg...)
 }
 
-func TestEveryMessageMovesTheHashWhateverItsValueAProbeAloneExcepted(t *testing.T) {
+func TestEveryRecordExceptAProbeChangesTheRollingHash(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	seen := map[uint64]bool{}
 	for _, write := range []func() int64{
-		func() int64 { return s.beat("a") }, s.foreign,
-		func() int64 { return s.beat("nobody") },
+		func() int64 { return s.heartbeat("a") }, s.foreign,
+		func() int64 { return s.heartbeat("nobody") },
 		func() int64 { return s.append(lease.Record{Kind: lease.KindSnapshot}) },
 		func() int64 { return s.append(lease.Record{Kind: lease.KindNewer}) },
 		func() int64 { return s.base(0) },
@@ -185,19 +187,19 @@ func TestEveryMessageMovesTheHashWhateverItsValueAProbeAloneExcepted(t *testing.
 	assert.Equal(t, hash, same)
 }
 
-func TestTheHashDependsOnOffsetOrderAndValue(t *testing.T) {
+func TestRollingHashDependsOnOffsetOrderAndValue(t *testing.T) {
 	assert.NotEqual(t, roll(1, 5, []byte("x")), roll(1, 6, []byte("x")))
-	assert.NotEqual(t, roll(1, 4, []byte("x")), roll(1, 5, []byte("x")), "neighbours")
+	assert.NotEqual(t, roll(1, 4, []byte("x")), roll(1, 5, []byte("x")), "adjacent offsets must hash differently")
 	assert.NotEqual(t, roll(1, 5, []byte("x")), roll(1, 5, []byte("y")))
 	assert.NotEqual(t, roll(1, 5, []byte("x")), roll(2, 5, []byte("x")))
 	assert.NotEqual(t, roll(1, 5, []byte{}), roll(1, 5, []byte{0}))
-	assert.NotEqual(t, roll(1, 5, []byte("\xff\xff\xff\xff")), roll(1, 5, []byte("\xff\xff\xff\xff\x00")), "equal checksums of unequal length")
+	assert.NotEqual(t, roll(1, 5, []byte("\xff\xff\xff\xff")), roll(1, 5, []byte("\xff\xff\xff\xff\x00")), "values with equal checksums but different lengths must hash differently")
 	r := rand.New(rand.NewPCG(1, 1))
 	seen := map[uint64]bool{}
 	for range 100_000 {
 		seen[roll(uint64(r.IntN(4)), int64(r.IntN(300)), []byte{byte(r.IntN(100))})] = true
 	}
-	assert.Greater(t, len(seen), 65_000, "of 120,000 possible inputs")
+	assert.Greater(t, len(seen), 65_000, "too few distinct hashes for 120,000 possible inputs")
 	ones := 0
 	for hash := range seen {
 		ones += bits.OnesCount64(hash)
@@ -205,7 +207,7 @@ func TestTheHashDependsOnOffsetOrderAndValue(t *testing.T) {
 	assert.InDelta(t, 32, float64(ones)/float64(len(seen)), 0.1, "half of the bits are set")
 }
 
-func TestAnOffsetNotAboveTheLastIsRewound(t *testing.T) {
+func TestTakeReportsRewoundForAnOffsetNotAboveTheLast(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	s.probe()
@@ -214,41 +216,41 @@ func TestAnOffsetNotAboveTheLastIsRewound(t *testing.T) {
 	for _, back := range []int64{0, 1} {
 		rec := lease.Record{Kind: lease.Foreign, Offset: back}
 		events, outcome := s.log.Take(&rec, nil, earlier)
-		assert.Equal(t, earlier, events, "it appends nothing")
+		assert.Equal(t, earlier, events, "a rewound record must append no events")
 		assert.Equal(t, Rewound, outcome)
 	}
 	events, outcome := s.log.Take(&lease.Record{Kind: lease.KindProbe, Offset: 2}, nil, earlier)
-	assert.Equal(t, earlier, events, "nor does a Probe")
+	assert.Equal(t, earlier, events, "a Probe must append no events")
 	assert.Equal(t, Fine, outcome)
 	assert.Equal(t, before, s.log.World().Digest())
 }
 
-func TestWhoMeetsAnotherHashForAPositionThatItHasFindsOut(t *testing.T) {
+func TestTakeDetectsAHeartbeatWithADifferentHash(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	s.join("b")
 	p, hash := s.log.Position()
 	s.foreign()
 	q, _ := s.log.Position()
-	s.beatAt("a", p, hash)
+	s.heartbeatAt("a", p, hash)
 	assert.Equal(t, Fine, s.outcome)
-	s.beatAt("a", p, hash+1)
+	s.heartbeatAt("a", p, hash+1)
 	assert.Equal(t, HashDiffers, s.outcome, "another hash")
 	s.probe()
 	s.foreign()
-	s.beatAt("a", q+3, hash)
-	assert.Equal(t, HashDiffers, s.outcome, "a position at which we have nothing")
-	s.beatAt("a", -1, 0)
-	assert.Equal(t, Fine, s.outcome, "one who has nothing says nothing")
-	s.beatAt("stranger", p, hash+1)
-	assert.Equal(t, HashDiffers, s.outcome, "its Join may stand where we have read a record that the log has lost")
-	s.beatAt("a", s.next+10, 3)
-	assert.Equal(t, Fine, s.outcome, "nor does nonsense")
-	s.beatAt("a", s.next, 3)
-	assert.Equal(t, Fine, s.outcome, "nobody knows the hash at the record that it writes")
+	s.heartbeatAt("a", q+3, hash)
+	assert.Equal(t, HashDiffers, s.outcome, "the heartbeat names an offset at which this reader has no hash")
+	s.heartbeatAt("a", -1, 0)
+	assert.Equal(t, Fine, s.outcome, "a heartbeat without a hash must not be compared")
+	s.heartbeatAt("stranger", p, hash+1)
+	assert.Equal(t, HashDiffers, s.outcome, "an unknown author's hash counts too: its Join may have replaced a record that the brokers lost")
+	s.heartbeatAt("a", s.next+10, 3)
+	assert.Equal(t, Fine, s.outcome, "a hash for a future offset must be ignored")
+	s.heartbeatAt("a", s.next, 3)
+	assert.Equal(t, Fine, s.outcome, "a hash for the heartbeat's own offset must be ignored")
 }
 
-func TestPositionsBelowTheBaseAreNotJudged(t *testing.T) {
+func TestTakeIgnoresHashesForOffsetsBelowTheBase(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	old, _ := s.log.Position()
@@ -265,16 +267,16 @@ func TestPositionsBelowTheBaseAreNotJudged(t *testing.T) {
 		return outcome
 	}
 	assert.Equal(t, Fine, at(old, 12345))
-	assert.Equal(t, HashDiffers, at(upto, b.Hash+1), "the base's own position is known")
+	assert.Equal(t, HashDiffers, at(upto, b.Hash+1), "the hash at the base's own offset must be compared")
 	assert.Equal(t, Fine, at(upto, b.Hash))
 	w := lease.NewWorld(coordination)
 	w.Apply(&lease.Record{Kind: lease.Foreign, Offset: 0}, nil)
 	l = NewLog(Base{From: 1, World: w, Hash: 9})
-	assert.Equal(t, HashDiffers, at(0, 8), "so is one at the first offset of all")
+	assert.Equal(t, HashDiffers, at(0, 8), "the hash of a base at offset 0 must be compared too")
 	assert.Equal(t, Fine, at(0, 9))
 }
 
-func TestTheNewest4096PositionsAreRemembered(t *testing.T) {
+func TestHashRingRemembersTheLatest4096Offsets(t *testing.T) {
 	var r ring
 	r2 := rand.New(rand.NewPCG(5, 5))
 	_, ok := r.find(0)
@@ -296,20 +298,20 @@ func TestTheNewest4096PositionsAreRemembered(t *testing.T) {
 		for n, p := range all {
 			hash, ok := r.find(p)
 			if ok != (n >= len(all)-int(r.kept())) || ok && hash != uint64(p)*3 {
-				t.Fatalf("position %d of %d: found %v with the hash %d", n, len(all), ok, hash)
+				t.Fatalf("entry %d of %d: found %v with the hash %d", n, len(all), ok, hash)
 			}
 			if _, ok = r.find(p + 1); ok && (n+1 == len(all) || all[n+1] != p+1) {
 				t.Fatalf("found offset %d, which was never added", p+1)
 			}
 		}
 	}
-	assert.Len(t, r.entries, 4096, "and it takes no more memory")
+	assert.Len(t, r.entries, 4096, "the ring must not grow beyond 4096 entries")
 	r.reset()
 	_, ok = r.find(o)
 	assert.False(t, ok)
 }
 
-func TestARingThatWasResetKnowsOnlyWhatCameAfter(t *testing.T) {
+func TestHashRingResetForgetsEarlierOffsets(t *testing.T) {
 	var r ring
 	for o := range int64(300) {
 		r.add(o, 5)
@@ -329,7 +331,7 @@ func TestARingThatWasResetKnowsOnlyWhatCameAfter(t *testing.T) {
 	assert.False(t, ok)
 }
 
-func TestAPositionThatWasOverwrittenInItsOwnBucketIsNotFound(t *testing.T) {
+func TestHashRingForgetsAnEntryOverwrittenFromTheSameBucket(t *testing.T) {
 	var r ring
 	for o := range int64(ringSize) {
 		r.add(o, uint64(o))
@@ -346,7 +348,7 @@ func TestAPositionThatWasOverwrittenInItsOwnBucketIsNotFound(t *testing.T) {
 	assert.Equal(t, uint64(7), hash)
 }
 
-func TestTheHashStartsAgainAtABase(t *testing.T) {
+func TestRollingHashRestartsAtABase(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	s.claim("a", 1, 2)
@@ -362,9 +364,9 @@ func TestTheHashStartsAgainAtABase(t *testing.T) {
 	for _, sh := range []*shard{s, other} {
 		sh.join("b")
 	}
-	equal(t, s.log, other.log)
-	s.beatAt("b", p, hash+5)
-	assert.Equal(t, Fine, s.outcome, "positions before it are forgotten")
+	assertSameWorldAndHash(t, s.log, other.log)
+	s.heartbeatAt("b", p, hash+5)
+	assert.Equal(t, Fine, s.outcome, "hashes from before the Base must be forgotten")
 }
 
 func BenchmarkTakeHeartbeat(b *testing.B) {
@@ -379,7 +381,8 @@ func BenchmarkTakeHeartbeat(b *testing.B) {
 	}
 }
 
-// BenchmarkApplyHeartbeat is what BenchmarkTakeHeartbeat costs without history.
+// BenchmarkApplyHeartbeat applies the heartbeats of BenchmarkTakeHeartbeat directly to the world state.
+// The difference is the cost of this package.
 func BenchmarkApplyHeartbeat(b *testing.B) {
 	rec, _, l := heartbeats()
 	b.ReportAllocs()

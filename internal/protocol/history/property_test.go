@@ -11,8 +11,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// randomShard writes a log in which everything happens: duplicates, garbage, snapshots in pieces, some missing, Bases
-// valid and not, Probes.
+// randomShard writes a random mix of records: duplicates, garbage, Probes, valid and invalid Bases, and
+// snapshots in several chunks, some of which are missing.
 func randomShard(t *testing.T, seed uint64) *shard {
 	r := rand.New(rand.NewPCG(seed, 7))
 	s := newShard(t)
@@ -20,28 +20,28 @@ func randomShard(t *testing.T, seed uint64) *shard {
 	var pieces []lease.Record
 	for range 20 + r.IntN(150) {
 		n := names[r.IntN(len(names))]
-		s.next += int64(r.IntN(3)) // other groups
+		s.next += int64(r.IntN(3)) // offsets taken by other groups
 		switch r.IntN(12) {
 		case 0:
 			s.join(n)
 		case 1, 2:
 			s.claim(n, int32(r.IntN(9)), int32(r.IntN(9)))
 		case 3:
-			s.beat(n)
+			s.heartbeat(n)
 		case 4:
 			s.foreign()
 		case 5:
 			s.probe()
 		case 6:
 			if len(s.entries) > 0 {
-				s.append(s.entries[r.IntN(len(s.entries))].rec) // once more, or late
+				s.append(s.entries[r.IntN(len(s.entries))].rec) // a duplicate or late record
 			}
 		case 7, 8:
 			s.log.Own(id(n))
 			s.announce(n)
 			s.log.Disown(id(n))
 			if made := s.log.TakeSnapshot(); len(made) > 0 {
-				for _, p := range smaller(made, 1+r.IntN(120)) {
+				for _, p := range rechunk(made, 1+r.IntN(120)) {
 					if r.IntN(60) > 0 {
 						pieces = append(pieces, p)
 					}
@@ -73,8 +73,9 @@ func randomShard(t *testing.T, seed uint64) *shard {
 	return s
 }
 
-// S1: an equal sequence of records gives an equal world and hash, through whatever snapshot or base it is read.
-func TestAnyBaseGivesTheSameWorldAndHash(t *testing.T) {
+// This is invariant S1 of docs/contributing/protocol.md §9: the same records produce the same world
+// state and rolling hash, whichever snapshot or Base the reader starts from.
+func TestReplayFromAnyBaseYieldsTheSameWorldAndHash(t *testing.T) {
 	snapshots, bases, none := 0, 0, 0
 	for seed := range rounds.Count(40, 6) {
 		s := randomShard(t, seed)
@@ -91,12 +92,12 @@ func TestAnyBaseGivesTheSameWorldAndHash(t *testing.T) {
 					snapshots++
 				}
 			}
-			require.True(t, b.From >= from, "seed %d: everything from the base on can be read", seed)
+			require.True(t, b.From >= from, "seed %d: the base must not lie before the scanned range", seed)
 			l := s.follow(b)
 			require.Equal(t, s.log.World().AppendBinary(nil), l.World().AppendBinary(nil), "seed %d from %d", seed, from)
 			require.Equal(t, s.log.hash, l.hash, "seed %d from %d", seed, from)
 			b, _ = s.scan(from).Base()
-			same, reached := s.second(s.log, b, asItIs).Same()
+			same, reached := s.reread(s.log, b, keepEntry).Same()
 			require.True(t, same && reached, "seed %d from %d", seed, from)
 		}
 	}
@@ -106,8 +107,9 @@ func TestAnyBaseGivesTheSameWorldAndHash(t *testing.T) {
 	t.Logf("through snapshots %d, through bases %d, without a base %d", snapshots, bases, none)
 }
 
-// A Scan takes exactly those Bases that Apply took, as far as it can know.
-func TestAScanJudgesABaseAsApplyDoes(t *testing.T) {
+// A Scan accepts exactly the Base records that World.Apply accepts, provided that it has read enough of
+// the shard to check them.
+func TestScanAndApplyAgreeOnWhichBasesAreValid(t *testing.T) {
 	for seed := range uint64(300) {
 		s := newShard(t)
 		r := rand.New(rand.NewPCG(seed, 8))
@@ -143,8 +145,8 @@ func TestAScanJudgesABaseAsApplyDoes(t *testing.T) {
 	}
 }
 
-// Whatever the pieces are, Take neither panics nor keeps more than it may, and a Scan of the same finds no base that does
-// not parse.
+// FuzzTake feeds arbitrary snapshot chunks to a Log and a Scan. Neither may panic or exceed its memory
+// limits, and the Scan must not return a base without a world state.
 func FuzzTake(f *testing.F) {
 	f.Add([]byte{1, 2, 3, 4, 5, 6, 7, 8, 9})
 	s := newShard(nil)
@@ -175,7 +177,7 @@ func FuzzTake(f *testing.F) {
 				rec.Probe.WantsBase = n(2) == 0
 			case 1:
 				s.announce("a")
-				for _, made := range smaller(s.log.TakeSnapshot(), 1+n(200)) {
+				for _, made := range rechunk(s.log.TakeSnapshot(), 1+n(200)) {
 					s.append(made)
 				}
 				continue
@@ -198,7 +200,7 @@ func FuzzTake(f *testing.F) {
 			sc.Add(&e.rec, e.value)
 			for _, a := range []*assembler{&s.log.snapshots.chunks, &sc.chunks} {
 				if a.pending > maxPending || len(a.open) > maxOpen || len(s.log.snapshots.announcements) > maxAnnouncements {
-					t.Fatal("too much is kept")
+					t.Fatal("the retained chunks or announcements exceed their limits")
 				}
 			}
 			s.log.SnapshotOverdue(time.Duration(s.next)*time.Second, time.Second)

@@ -9,8 +9,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// second reads the shard again from a base, entries changed on the way.
-func (s *shard) second(l *Log, b Base, change func(*entry) bool) *Recheck {
+// reread reads the shard a second time, from base b, into a Recheck of l. change may modify each entry,
+// or return false to drop it.
+func (s *shard) reread(l *Log, b Base, change func(*entry) bool) *Recheck {
 	r := l.Recheck(b)
 	for _, e := range s.entries {
 		if e.rec.Offset >= b.From && change(&e) {
@@ -20,9 +21,9 @@ func (s *shard) second(l *Log, b Base, change func(*entry) bool) *Recheck {
 	return r
 }
 
-func asItIs(*entry) bool { return true }
+func keepEntry(*entry) bool { return true }
 
-func TestASecondReadingOfTheSameLogIsTheSame(t *testing.T) {
+func TestRecheckOfUnchangedRecordsMatches(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	s.foreign()
@@ -32,25 +33,25 @@ func TestASecondReadingOfTheSameLogIsTheSame(t *testing.T) {
 	s.claim("a", 1)
 	s.probe()
 	s.snapshot("a", 60)
-	s.beat("a")
+	s.heartbeat("a")
 	for _, from := range []int64{0, 1, 4} {
 		b, ok := s.scan(from).Base()
 		require.True(t, ok)
-		same, reached := s.second(s.log, b, asItIs).Same()
+		same, reached := s.reread(s.log, b, keepEntry).Same()
 		assert.True(t, same && reached)
 	}
-	same, reached := s.second(s.log, emptyBase(coordination, 0), asItIs).Same()
+	same, reached := s.reread(s.log, emptyBase(coordination, 0), keepEntry).Same()
 	assert.True(t, same && reached)
 }
 
-func TestASecondReadingOfAnotherLogDiffers(t *testing.T) {
+func TestRecheckDetectsAChangedOrMissingRecord(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	for range 5 {
-		s.beat("a")
+		s.heartbeat("a")
 	}
 	at := func(o int64, change func(*entry) bool) (same, reached bool) {
-		return s.second(s.log, emptyBase(coordination, 0), func(e *entry) bool {
+		return s.reread(s.log, emptyBase(coordination, 0), func(e *entry) bool {
 			return e.rec.Offset != o || change(e)
 		}).Same()
 	}
@@ -58,20 +59,20 @@ func TestASecondReadingOfAnotherLogDiffers(t *testing.T) {
 		same, reached := at(o, func(e *entry) bool { e.value = []byte("other"); return true })
 		assert.True(t, !same && reached, "another value at %d", o)
 		same, reached = at(o, func(*entry) bool { return false })
-		assert.False(t, same, "nothing at %d", o)
-		assert.Equal(t, o != s.next-1, reached, "a reading that ends before the position has not reached it")
+		assert.False(t, same, "the record at %d is missing", o)
+		assert.Equal(t, o != s.next-1, reached, "a reading that ends before the Log's last offset must not count as complete")
 	}
 	s.foreign()
 	s.log.hash++
-	same, reached := s.second(s.log, emptyBase(coordination, 0), asItIs).Same()
+	same, reached := s.reread(s.log, emptyBase(coordination, 0), keepEntry).Same()
 	assert.True(t, !same && reached)
 }
 
-func TestTheLogMayGoOnBesideARecheck(t *testing.T) {
+func TestLogMayAdvanceDuringARecheck(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	r := s.log.Recheck(emptyBase(coordination, 0))
-	s.beat("a")
+	s.heartbeat("a")
 	for _, e := range s.entries {
 		r.Add(&e.rec, e.value)
 	}
@@ -79,28 +80,31 @@ func TestTheLogMayGoOnBesideARecheck(t *testing.T) {
 	assert.True(t, same && reached)
 }
 
-// A log that takes nothing more is held against the second reading where it stands, however far that reads on.
-func TestASecondReadingMayGoOnBeyondThePosition(t *testing.T) {
+// If the Log stops taking records, the Recheck is compared with it at the Log's last offset, however
+// much further the Recheck reads.
+func TestRecheckMayReadPastTheLogsLastOffset(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	upto := s.snapshot("a", 1<<20)
-	s.beat("a")
+	s.heartbeat("a")
 	log, at := s.log, s.next
 	s.log = nil
 	for range 3 {
 		s.foreign()
 	}
 	for _, b := range []Base{emptyBase(coordination, 0), {From: upto + 1, World: log.World(), Hash: log.hash}} {
-		r := s.second(log, b, asItIs)
+		r := s.reread(log, b, keepEntry)
 		same, reached := r.Same()
 		assert.True(t, same && reached, "from %d", b.From)
-		r = s.second(log, b, func(e *entry) bool { return e.rec.Offset >= at })
+		r = s.reread(log, b, func(e *entry) bool { return e.rec.Offset >= at })
 		_, reached = r.Same()
-		assert.Equal(t, b.From > 0, reached, "from %d: one that leaves the position out cannot be judged", b.From)
+		assert.Equal(t, b.From > 0, reached, "from %d: a reading that skips the Log's last offset cannot be compared", b.From)
 	}
 }
 
-func TestABaseNewerThanThePositionAtWhichTheLogHasNothingIsOfAnother(t *testing.T) {
+// The Recheck starts from a base that is ahead of the Log. When the Log gets there, the two differ if
+// the Log has another hash at the base's offset, or no record at all.
+func TestRecheckFromANewerBaseDetectsAWrongOrMissingHash(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	behind, without := s.follow(emptyBase(coordination, 0)), s.follow(emptyBase(coordination, 0))
@@ -111,7 +115,7 @@ func TestABaseNewerThanThePositionAtWhichTheLogHasNothingIsOfAnother(t *testing.
 	behind.Take(&s.entries[upto].rec, s.entries[upto].value, nil)
 	require.Equal(t, upto, behind.World().Last())
 	same, reached := exact.Same()
-	assert.True(t, same && reached, "the log stands exactly there")
+	assert.True(t, same && reached, "the Log is exactly at the base's offset")
 	same, reached = other.Same()
 	assert.True(t, !same && reached)
 
@@ -119,10 +123,10 @@ func TestABaseNewerThanThePositionAtWhichTheLogHasNothingIsOfAnother(t *testing.
 	rec := lease.Record{Kind: lease.Foreign, Offset: upto + 1}
 	without.Take(&rec, nil, nil)
 	same, reached = r.Same()
-	assert.True(t, !same && reached, "no hash there, and 0 is none")
+	assert.True(t, !same && reached, "the Log has no hash at that offset, which must not match a hash of 0")
 }
 
-func TestABaseNewerThanThePositionIsComparedWhenTheLogIsThere(t *testing.T) {
+func TestRecheckFromANewerBaseWaitsForTheLogToCatchUp(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	behind := s.follow(emptyBase(coordination, 0))
@@ -138,20 +142,20 @@ func TestABaseNewerThanThePositionIsComparedWhenTheLogIsThere(t *testing.T) {
 	same, reached := r.Same()
 	assert.True(t, same && reached)
 	b.Hash++
-	same, reached = s.second(behind, b, asItIs).Same()
+	same, reached = s.reread(behind, b, keepEntry).Same()
 	assert.True(t, !same && reached)
 	empty := NewLog(emptyBase(coordination, 0))
 	same, reached = empty.Recheck(emptyBase(coordination, 0)).Same()
-	assert.True(t, same && reached, "nothing is the same as nothing")
+	assert.True(t, same && reached, "two empty histories must match")
 }
 
-// TestASecondReadingWithoutABaseBeginsAtWhatIsRemembered: the log's start may have passed every base, and who has read what the log
-// has lost must notice all the same.
-func TestASecondReadingWithoutABaseBeginsAtWhatIsRemembered(t *testing.T) {
+// Retention may have removed every base. A reader that has applied records which the brokers have since
+// lost must still detect that, so RecheckFrom starts from a hash that the Log remembers.
+func TestRecheckWithoutABaseStartsFromARememberedHash(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	for range 6 {
-		s.beat("a")
+		s.heartbeat("a")
 	}
 	read := func(l *Log, start int64, change func(*entry) bool) (same, reached bool) {
 		_, ok := s.scan(start).Base()
@@ -167,7 +171,7 @@ func TestASecondReadingWithoutABaseBeginsAtWhatIsRemembered(t *testing.T) {
 		return r.Same()
 	}
 	for start := int64(1); start < s.next; start++ {
-		same, reached := read(s.log, start, asItIs)
+		same, reached := read(s.log, start, keepEntry)
 		assert.True(t, same && reached, "from %d", start)
 		for o := start; o < s.next; o++ {
 			same, reached = read(s.log, start, func(e *entry) bool {
@@ -179,8 +183,8 @@ func TestASecondReadingWithoutABaseBeginsAtWhatIsRemembered(t *testing.T) {
 			assert.True(t, !same && reached, "from %d, another value at %d", start, o)
 		}
 	}
-	same, reached := read(s.log, s.next, asItIs)
-	assert.True(t, same && reached, "nothing is left to tell")
+	same, reached := read(s.log, s.next, keepEntry)
+	assert.True(t, same && reached, "no record is left to compare")
 
 	late := s.follow(emptyBase(coordination, 0))
 	late.ring.reset()
@@ -188,8 +192,8 @@ func TestASecondReadingWithoutABaseBeginsAtWhatIsRemembered(t *testing.T) {
 	late.Take(&rec, nil, nil)
 	_, from, ok := late.RecheckFrom(1)
 	require.True(t, ok)
-	assert.Equal(t, s.next+1, from, "the oldest that is remembered is above the start")
+	assert.Equal(t, s.next+1, from, "the oldest remembered hash is above the log start offset")
 
 	_, _, ok = NewLog(emptyBase(coordination, 0)).RecheckFrom(0)
-	assert.False(t, ok, "nothing is remembered")
+	assert.False(t, ok, "a new Log remembers no hash")
 }

@@ -11,7 +11,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// joinRefreshers adds a member for each letter.
+// joinRefreshers adds one member for each letter. These members are recent enough to refresh an old
+// base, by writing a snapshot.
 func (s *shard) joinRefreshers(letters string) {
 	for name := range strings.SplitSeq(letters, "") {
 		s.write(name, lease.Record{Kind: lease.KindJoin, Join: lease.Join{Client: name, MaxVersion: extension.Level, KeepsSurplus: true}})
@@ -20,7 +21,7 @@ func (s *shard) joinRefreshers(letters string) {
 
 type turns map[string]time.Duration
 
-// turns returns how long each refresher still waits.
+// turns returns how long each member in the refresh queue must still wait before it announces a snapshot.
 func (s *shard) turns(now time.Duration) turns {
 	waits := turns{}
 	for name := range s.seqs {
@@ -31,7 +32,7 @@ func (s *shard) turns(now time.Duration) turns {
 	return waits
 }
 
-func TestTheFirstMembersToJoinAnOldBaseTakeTurns(t *testing.T) {
+func TestFirstMembersToJoinTakeTurnsRefreshingAnOldBase(t *testing.T) {
 	s := newShard(t)
 	s.joinRefreshers("x")
 	s.next = snapshotAge.Milliseconds() // timestamps follow offsets
@@ -47,7 +48,7 @@ func TestTheFirstMembersToJoinAnOldBaseTakeTurns(t *testing.T) {
 	s.announce("a")
 	others := turns{"b": refreshTurn, "c": 2 * refreshTurn, "d": 3 * refreshTurn}
 	assert.Equal(t, others, s.turns(time.Second))
-	s.append(smaller(s.log.TakeSnapshot(), 40)[0])
+	s.append(rechunk(s.log.TakeSnapshot(), 40)[0])
 	assert.Equal(t, others, s.turns(2*time.Second), "a is still writing")
 
 	s.next += announcementTimeout.Milliseconds()
@@ -65,8 +66,8 @@ func TestASnapshotIsDueWhenOtherGroupsHaveFilledTheShard(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	s.next = snapshotReach*snapshotRecords - 1
-	s.beat("a")
+	s.heartbeat("a")
 	assert.False(t, s.log.SnapshotDue(0))
-	s.beat("a")
+	s.heartbeat("a")
 	assert.True(t, s.log.SnapshotDue(0))
 }

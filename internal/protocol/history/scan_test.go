@@ -15,55 +15,55 @@ func TestOffset0IsABase(t *testing.T) {
 	b, ok := s.scan(0).Base()
 	require.True(t, ok)
 	assert.Equal(t, int64(0), b.From)
-	equal(t, s.log, s.follow(b))
+	assertSameWorldAndHash(t, s.log, s.follow(b))
 	_, ok = s.scan(1).Base()
 	assert.False(t, ok)
 }
 
-func TestTheCompleteSnapshotWithTheLargestUptoIsTheBase(t *testing.T) {
+func TestScanChoosesTheNewestCompleteSnapshot(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	s.claim("a", 1, 2, 3)
 	first := s.snapshot("a", 40)
 	s.claim("a", 4)
-	second := s.snapshot("a", 40)
-	s.beat("a")
+	reread := s.snapshot("a", 40)
+	s.heartbeat("a")
 	third := s.announce("a")
 	s.log.Own(id("a"))
 	s.announce("a")
-	for _, rec := range smaller(s.log.TakeSnapshot(), 40)[1:] {
+	for _, rec := range rechunk(s.log.TakeSnapshot(), 40)[1:] {
 		s.append(rec) // the first chunk is missing
 	}
 	for from := range s.next {
 		b, ok := s.scan(from).Base()
 		switch {
-		case from <= second+1:
+		case from <= reread+1:
 			require.True(t, ok, "from %d", from)
-			assert.Equal(t, second+1, b.From)
-			assert.Equal(t, second, b.World.Last())
-			equal(t, s.log, s.follow(b))
+			assert.Equal(t, reread+1, b.From)
+			assert.Equal(t, reread, b.World.Last())
+			assertSameWorldAndHash(t, s.log, s.follow(b))
 		default:
-			assert.False(t, ok, "from %d: a snapshot serves only who can read every record after its upto", from)
+			assert.False(t, ok, "from %d: a snapshot is a base only if every record after its Upto was read", from)
 		}
 	}
 	assert.Less(t, first, third)
 }
 
-func TestChunksMayInterleaveAndComeTwice(t *testing.T) {
+func TestScanAcceptsInterleavedAndDuplicateChunks(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	s.join("b")
 	s.log.Own(id("a"))
 	s.log.Own(id("b"))
 	s.announce("a")
-	as := smaller(s.log.TakeSnapshot(), 30)
+	as := rechunk(s.log.TakeSnapshot(), 30)
 	upto := s.announce("b")
-	bs := smaller(s.log.TakeSnapshot(), 30)
+	bs := rechunk(s.log.TakeSnapshot(), 30)
 	require.Greater(t, len(as), 3)
 	for i := len(as) - 1; i > 0; i-- {
 		for _, rec := range []lease.Record{as[i], as[i], bs[i]} {
 			s.append(rec)
-			require.Equal(t, Fine, s.outcome, "twice is not two")
+			require.Equal(t, Fine, s.outcome, "a duplicate chunk must not count as a second chunk")
 		}
 	}
 	for _, bad := range []func(*lease.Snapshot){
@@ -88,11 +88,12 @@ func TestChunksMayInterleaveAndComeTwice(t *testing.T) {
 	b, ok := s.scan(1).Base()
 	require.True(t, ok)
 	assert.Equal(t, upto+1, b.From)
-	equal(t, s.log, s.follow(b))
+	assertSameWorldAndHash(t, s.log, s.follow(b))
 }
 
-// What is no snapshot that its author could have announced makes no base.
-func TestNothingUnreadableMakesABase(t *testing.T) {
+// A snapshot is not a base if it cannot be parsed, or if its world state does not show that its author
+// wrote the announcement at Upto.
+func TestScanRejectsMalformedAndInconsistentSnapshots(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	s.log.Own(id("a"))
@@ -112,17 +113,17 @@ func TestNothingUnreadableMakesABase(t *testing.T) {
 	assert.True(t, try(func(*lease.Record) {}))
 	assert.False(t, try(func(r *lease.Record) { r.Snapshot.Chunk = r.Snapshot.Chunk[:len(r.Snapshot.Chunk)-1] }))
 	assert.False(t, try(func(r *lease.Record) { r.Snapshot.Chunk = r.Snapshot.Chunk[:5] }))
-	assert.False(t, try(func(r *lease.Record) { r.Snapshot.Author = id("b") }), "not its author")
-	assert.False(t, try(func(r *lease.Record) { r.Snapshot.Upto-- }), "another upto")
-	assert.False(t, try(func(r *lease.Record) { r.Snapshot.TopicID = lease.TopicID{1} }), "another incarnation of the topic")
+	assert.False(t, try(func(r *lease.Record) { r.Snapshot.Author = id("b") }), "wrong author")
+	assert.False(t, try(func(r *lease.Record) { r.Snapshot.Upto-- }), "wrong Upto")
+	assert.False(t, try(func(r *lease.Record) { r.Snapshot.TopicID = lease.TopicID{1} }), "the ID of a deleted coordination topic")
 	assert.True(t, try(func(r *lease.Record) { r.Snapshot.TopicID = lease.TopicID{} }))
 	at := s.foreign()
 	later := appendPayload(nil, 1, s.log.World())
 	assert.False(t, try(func(r *lease.Record) { r.Snapshot.Chunk = later }), "a world of a later offset")
-	assert.False(t, try(func(r *lease.Record) { r.Snapshot.Chunk, r.Snapshot.Upto = later, at }), "at an offset that is not its heartbeat's")
+	assert.False(t, try(func(r *lease.Record) { r.Snapshot.Chunk, r.Snapshot.Upto = later, at }), "Upto is not the offset of the author's heartbeat")
 }
 
-func TestABaseServesOnlyWhoHasReadFromSeenPlusOneOn(t *testing.T) {
+func TestScanUsesABaseOnlyIfItReadEverythingAfterSeen(t *testing.T) {
 	s := newShard(t)
 	s.foreign() // 0
 	s.foreign() // 1
@@ -138,56 +139,56 @@ func TestABaseServesOnlyWhoHasReadFromSeenPlusOneOn(t *testing.T) {
 		}
 		require.True(t, ok, "from %d", from)
 		assert.Equal(t, o, b.From)
-		equal(t, s.log, s.follow(b))
+		assertSameWorldAndHash(t, s.log, s.follow(b))
 	}
 }
 
-func TestABaseIsValidIffLastIsNotAboveSeenAndSeenIsBeforeIt(t *testing.T) {
+func TestScanRejectsABaseWithInvalidSeenOrTokenBase(t *testing.T) {
 	s := newShard(t)
 	s.next = 3
 	s.foreign() // 3
-	s.probe()   // 4: no record of the group
+	s.probe()   // offset 4; a Probe does not count as a record of the group
 	o := s.base(2)
 	_, ok := s.scan(1).Base()
-	assert.False(t, ok, "3 is above its seen")
+	assert.False(t, ok, "the record at offset 3 is after the Base's Seen")
 	s.base(4)
 	_, ok = s.scan(1).Base()
 	assert.False(t, ok, "the invalid Base at %d is a record of the group too", o)
 	s.base(s.next)
 	_, ok = s.scan(1).Base()
-	assert.False(t, ok, "nobody has read the record that it writes")
+	assert.False(t, ok, "Seen cannot be the Base's own offset")
 	s.append(lease.Record{Kind: lease.KindBase, Base: lease.Base{Seen: s.next - 1, TokenBase: lease.MaxTokenBase}})
 	_, ok = s.scan(1).Base()
-	assert.False(t, ok, "absurd")
+	assert.False(t, ok, "the token base is out of range")
 	o = s.base(s.next - 1)
 	b, ok := s.scan(1).Base()
 	assert.True(t, ok)
 	assert.Equal(t, o, b.From)
 }
 
-func TestABaseMayHaveSeenNothingAndProposeAnyTokenBase(t *testing.T) {
+func TestBaseBoundsForSeenAndTokenBase(t *testing.T) {
 	for _, c := range []struct {
 		name            string
 		seen, tokenBase int64
 		valid           bool
 	}{
 		{"an empty shard", -1, 0, true},
-		{"below an empty shard", -2, 0, false},
+		{"Seen below -1", -2, 0, false},
 		{"a token base below 0", -1, -1, false},
 		{"the largest token base", -1, lease.MaxTokenBase - 1, true},
-		{"above the largest", -1, lease.MaxTokenBase, false},
+		{"a token base above the largest", -1, lease.MaxTokenBase, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := newShard(t)
 			rec := lease.Record{Kind: lease.KindBase, Base: lease.Base{Seen: c.seen, TokenBase: c.tokenBase}}
 			assert.Equal(t, c.valid, validBase(&rec, -1))
 			s.append(rec)
-			assert.Equal(t, c.valid, hasEvent(s.events, lease.Rebased), "as Apply judges it")
+			assert.Equal(t, c.valid, hasEvent(s.events, lease.Rebased), "Apply must agree with validBase")
 		})
 	}
 }
 
-func TestTheNewestBaseWins(t *testing.T) {
+func TestScanChoosesTheNewestBase(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	upto := s.snapshot("a", 1<<20)
@@ -204,5 +205,5 @@ func TestTheNewestBaseWins(t *testing.T) {
 	upto = s.snapshot("b", 1<<20)
 	b, _ = s.scan(0).Base()
 	assert.Equal(t, upto+1, b.From)
-	equal(t, s.log, s.follow(b))
+	assertSameWorldAndHash(t, s.log, s.follow(b))
 }

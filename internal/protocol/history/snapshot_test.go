@@ -11,20 +11,20 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestTheAuthorWritesTheWorldAtExactlyItsHeartbeat(t *testing.T) {
+func TestSnapshotHoldsTheWorldAsOfItsAnnouncement(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	s.join("b")
 	s.log.Own(id("a"))
 	s.claim("a", 1, 2)
 	s.announce("b")
-	assert.Empty(t, s.log.TakeSnapshot(), "another's is not ours to write")
+	assert.Empty(t, s.log.TakeSnapshot(), "another member's snapshot is not ours to write")
 	s.announce("a")
 	want, hash := s.log.World().AppendBinary(nil), s.log.hash
 	s.claim("b", 3)
 	records := s.log.TakeSnapshot()
 	require.Len(t, records, 1)
-	assert.Empty(t, s.log.TakeSnapshot(), "once")
+	assert.Empty(t, s.log.TakeSnapshot(), "a snapshot must be returned only once")
 	got, w, err := parsePayload(records[0].Snapshot.Chunk)
 	require.NoError(t, err)
 	assert.Equal(t, hash, got, "the hash is part of the snapshot")
@@ -36,7 +36,7 @@ func TestTheAuthorWritesTheWorldAtExactlyItsHeartbeat(t *testing.T) {
 	assert.Empty(t, s.log.TakeSnapshot())
 }
 
-func TestChunksAreBelowTheRecordLimit(t *testing.T) {
+func TestSnapshotChunksAreBelowTheRecordSizeLimit(t *testing.T) {
 	s := newShard(t)
 	var topics []lease.TopicInterest
 	for i := range 4000 {
@@ -59,10 +59,10 @@ func TestChunksAreBelowTheRecordLimit(t *testing.T) {
 	}
 	b, ok := s.scan(1).Base()
 	require.True(t, ok)
-	equal(t, s.log, s.follow(b))
+	assertSameWorldAndHash(t, s.log, s.follow(b))
 }
 
-func TestTheOthersCompareTheHash(t *testing.T) {
+func TestReadersVerifyAnAnnouncedSnapshot(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	s.claim("a", 1)
@@ -87,10 +87,10 @@ func TestTheOthersCompareTheHash(t *testing.T) {
 	}), "a world of another offset")
 	assert.Equal(t, Fine, wrong(func(p []byte) []byte { return p }))
 	s.append(lease.Record{Kind: lease.KindSnapshot, Snapshot: lease.Snapshot{Upto: 1, Author: id("a"), Count: 1, Chunk: []byte("x")}})
-	assert.Equal(t, Fine, s.outcome, "what was not announced is compared with nothing")
+	assert.Equal(t, Fine, s.outcome, "an unannounced snapshot must not be compared")
 }
 
-func TestASnapshotIsDueAfter20000RecordsOrFourPerKey(t *testing.T) {
+func TestSnapshotIsDueAfter20000RecordsInASmallGroup(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	for range snapshotRecords - 2 {
@@ -115,10 +115,10 @@ func TestASnapshotIsDueAfter20000RecordsOrFourPerKey(t *testing.T) {
 		parts = append(parts, p)
 	}
 	s.claim("a", parts...)
-	assert.False(t, s.log.SnapshotDue(0), "four records for each of 6,000 keys")
+	assert.False(t, s.log.SnapshotDue(0), "with 6,000 partitions, the threshold rises to 24,000 records")
 }
 
-func TestASnapshotIsDueAfterFourRecordsForEachKey(t *testing.T) {
+func TestSnapshotIsDueAfterFourRecordsPerHeldPartition(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	s.snapshot("a", 1<<20)
@@ -151,7 +151,7 @@ func TestASnapshotIsDueWhenTheLastIs10MinutesOld(t *testing.T) {
 	assert.True(t, s.log.SnapshotDue(start+21*time.Minute))
 }
 
-func TestASnapshotIsDueWhenAProbeWantsOne(t *testing.T) {
+func TestSnapshotIsDueWhenAProbeRequestsOne(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	s.append(lease.Record{Kind: lease.KindProbe})
@@ -163,26 +163,28 @@ func TestASnapshotIsDueWhenAProbeWantsOne(t *testing.T) {
 	old := s.entries[len(s.entries)-1].rec
 	s.probe()
 	s.append(old)
-	assert.True(t, s.log.SnapshotDue(time.Second), "the old one once more is not a new one")
+	assert.True(t, s.log.SnapshotDue(time.Second), "a duplicate of the old snapshot must not satisfy the Probe")
 }
 
-func TestTheKthAnnouncesKHeartbeatsLaterIfNoCompleteOneCame(t *testing.T) {
+// SnapshotOverdue returns for how many heartbeat intervals a snapshot has been due, or -1. The k-th
+// member in line announces the snapshot when that count reaches k.
+func TestSnapshotOverdueCountsHeartbeatIntervals(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	s.probe()
-	const beat = 2 * time.Second
-	assert.Equal(t, 0, s.log.SnapshotOverdue(time.Minute, beat))
-	assert.Equal(t, 0, s.log.SnapshotOverdue(time.Minute+beat-1, beat))
-	assert.Equal(t, 1, s.log.SnapshotOverdue(time.Minute+beat, beat))
+	const interval = 2 * time.Second
+	assert.Equal(t, 0, s.log.SnapshotOverdue(time.Minute, interval))
+	assert.Equal(t, 0, s.log.SnapshotOverdue(time.Minute+interval-1, interval))
+	assert.Equal(t, 1, s.log.SnapshotOverdue(time.Minute+interval, interval))
 	s.announce("a")
-	assert.Equal(t, -1, s.log.SnapshotOverdue(time.Minute+beat, beat), "one was announced: it is waited for")
-	assert.Equal(t, -1, s.log.SnapshotOverdue(time.Minute+beat+announcementTimeout-1, beat))
-	assert.Equal(t, int((beat+announcementTimeout)/beat), s.log.SnapshotOverdue(time.Minute+beat+announcementTimeout, beat), "it did not come")
+	assert.Equal(t, -1, s.log.SnapshotOverdue(time.Minute+interval, interval), "an announced snapshot must be waited for")
+	assert.Equal(t, -1, s.log.SnapshotOverdue(time.Minute+interval+announcementTimeout-1, interval))
+	assert.Equal(t, int((interval+announcementTimeout)/interval), s.log.SnapshotOverdue(time.Minute+interval+announcementTimeout, interval), "the announced snapshot did not arrive in time")
 	s.snapshot("a", 1<<20)
-	assert.Equal(t, -1, s.log.SnapshotOverdue(2*time.Minute, beat))
+	assert.Equal(t, -1, s.log.SnapshotOverdue(2*time.Minute, interval))
 }
 
-func TestABaseForgetsWhatWasAnnounced(t *testing.T) {
+func TestBaseCancelsAnnouncedSnapshots(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	s.log.Own(id("a"))
@@ -201,28 +203,29 @@ func TestABaseCountsAsASnapshot(t *testing.T) {
 	for range snapshotRecords - 2 {
 		s.foreign()
 	}
-	s.announce("a") // it is waited for in vain
+	s.announce("a") // this snapshot is never written
 	s.base(s.next - 1)
 	require.Equal(t, lease.Rebased, s.events[0].Kind)
-	assert.False(t, s.log.SnapshotDue(9*time.Minute), "the records before it do not count")
-	assert.False(t, s.log.SnapshotDue(19*time.Minute-1), "nor does their age")
-	assert.True(t, s.log.SnapshotDue(19*time.Minute), "nor what was announced before it")
+	assert.False(t, s.log.SnapshotDue(9*time.Minute), "the records before the Base must not count")
+	assert.False(t, s.log.SnapshotDue(19*time.Minute-1), "the 10 minutes must restart after the Base")
+	assert.True(t, s.log.SnapshotDue(19*time.Minute), "an announcement before the Base must not delay the next snapshot")
 	assert.Empty(t, s.log.snapshots.chunks.open)
 }
 
-func TestWhatABaseCutsOffIsKeptNoLonger(t *testing.T) {
+func TestBaseDiscardsIncompleteSnapshots(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	s.log.Own(id("a"))
 	s.announce("a")
-	s.append(smaller(s.log.TakeSnapshot(), 40)[0])
+	s.append(rechunk(s.log.TakeSnapshot(), 40)[0])
 	require.NotZero(t, s.log.snapshots.chunks.pending)
 	s.base(s.next - 1)
 	assert.Zero(t, s.log.snapshots.chunks.pending)
 }
 
-// The k-th announces k heartbeats after a snapshot became due, whether it asked how overdue it is or only whether it is due.
-func TestASnapshotIsOverdueFromWhenItWasFirstSeenToBeDue(t *testing.T) {
+// The k-th member in line announces a snapshot k heartbeats after it became due. That time starts at
+// the first call that finds it due, whether of SnapshotDue or of SnapshotOverdue.
+func TestSnapshotOverdueCountsFromWhenItWasFirstFoundDue(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	s.probe()
@@ -230,15 +233,15 @@ func TestASnapshotIsOverdueFromWhenItWasFirstSeenToBeDue(t *testing.T) {
 	assert.Equal(t, 2, s.log.SnapshotOverdue(time.Minute+2*time.Second, time.Second))
 }
 
-// A heartbeat of one who has ended, or never joined, announces nothing.
-func TestAVoidHeartbeatAnnouncesNothing(t *testing.T) {
+// A heartbeat from an instance that is not a member announces no snapshot.
+func TestIgnoredHeartbeatAnnouncesNoSnapshot(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	s.log.Own(id("stranger"))
 	s.announce("stranger")
 	assert.Empty(t, s.log.TakeSnapshot())
-	s.beat("a")
-	assert.Empty(t, s.log.snapshots.announcements, "and one that does not announce neither")
+	s.heartbeat("a")
+	assert.Empty(t, s.log.snapshots.announcements, "an ordinary heartbeat must not announce a snapshot either")
 }
 
 func TestSixteenAnnouncedSnapshotsAreRemembered(t *testing.T) {
@@ -248,11 +251,11 @@ func TestSixteenAnnouncedSnapshotsAreRemembered(t *testing.T) {
 		s.announce("a")
 	}
 	require.Len(t, s.log.snapshots.announcements, 16)
-	assert.Equal(t, s.next-16, s.log.snapshots.announcements[0].offset, "the newest of them")
+	assert.Equal(t, s.next-16, s.log.snapshots.announcements[0].offset, "the newest announcements must be kept")
 	assert.Equal(t, s.next-1, s.log.snapshots.announcements[15].offset)
 }
 
-func TestASnapshotIsCutInto480KiB(t *testing.T) {
+func TestSnapshotIsSplitInto480KiBChunks(t *testing.T) {
 	for size, want := range map[int][]int{1: {1}, 480 << 10: {480 << 10}, 480<<10 + 1: {480 << 10, 1}, 960 << 10: {480 << 10, 480 << 10}, 960<<10 - 1: {480 << 10, 480<<10 - 1}} {
 		records := splitSnapshot(&lease.Record{Offset: 5, Instance: id("a")}, coordination, make([]byte, size), "")
 		var sizes []int
@@ -265,8 +268,8 @@ func TestASnapshotIsCutInto480KiB(t *testing.T) {
 	}
 }
 
-// The memory that pieces of snapshots take is bounded, whatever is written.
-func TestPiecesTakeBoundedMemory(t *testing.T) {
+// The memory that chunks of incomplete snapshots take is bounded, whatever is written.
+func TestSnapshotChunksTakeBoundedMemory(t *testing.T) {
 	var a assembler
 	chunk := make([]byte, 1<<20)
 	for i := range int64(500) {

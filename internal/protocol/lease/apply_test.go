@@ -6,9 +6,9 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// A replay of the coordination topic is nine tenths heartbeats.
+// Nine in ten records of a coordination topic are heartbeats, so they determine the cost of a replay.
 func TestAHeartbeatAllocatesNothing(t *testing.T) {
-	w, epochs := hold(2, 10)
+	w, epochs := worldWithOwners(2, 10)
 	rec := Record{Kind: KindHeartbeat, Instance: numbered(1), Seq: 2, Heartbeat: Heartbeat{Topics: []TopicProgress{{
 		Topic: "topic", TopicID: TopicID{7}, Partitions: []int32{10, 15, 19}, Epochs: []int64{epochs[1], epochs[1], epochs[1]}, Next: []int64{1, 1, 1},
 	}}}}
@@ -24,8 +24,8 @@ func TestAHeartbeatAllocatesNothing(t *testing.T) {
 	assert.Zero(t, allocations)
 }
 
-// The slice of events is the caller's, to be used again.
-func TestApplyAppendsToTheEventsThatItIsGiven(t *testing.T) {
+// Apply appends to the caller's slice, so that the caller can reuse it.
+func TestApplyAppendsToTheCallersEvents(t *testing.T) {
 	w := NewWorld(TopicID{})
 	before := []Event{{Kind: Newer}}
 	rec := join("client")

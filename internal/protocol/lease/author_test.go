@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// docs/contributing/protocol.md §5.1 to §5.3 and §5.6: who is heard at all.
+// These tests cover steps 1 to 3 and 6 of docs/contributing/protocol.md §5: which authors' records are accepted.
 
 func TestEndedOrParkedAuthorIsIgnored(t *testing.T) {
 	s := newScript(t)
@@ -33,7 +33,7 @@ func TestEndedOrParkedAuthorIsIgnored(t *testing.T) {
 	s.holds("parked", "t/0", e)
 }
 
-func TestNotJoinedOnlyAJoinWithSeq1Counts(t *testing.T) {
+func TestUnknownAuthorMustStartWithAJoinOfSeq1(t *testing.T) {
 	for kind := KindJoin; kind <= KindDirective; kind++ {
 		s := newScript(t)
 		rec := join("client")
@@ -41,7 +41,7 @@ func TestNotJoinedOnlyAJoinWithSeq1Counts(t *testing.T) {
 		s.writeSeq("a", 2, rec)
 		s.ignored(AuthorUnknown)
 		if s.writeSeq("a", 1, rec); kind == KindJoin {
-			s.happened("joined a")
+			s.assertEvents("joined a")
 			continue
 		}
 		s.ignored(AuthorUnknown)
@@ -49,7 +49,7 @@ func TestNotJoinedOnlyAJoinWithSeq1Counts(t *testing.T) {
 	}
 }
 
-func TestNotJoinedOnlyAJoinWithThatTopicIDCounts(t *testing.T) {
+func TestFirstJoinMustNameTheCoordinationTopicsID(t *testing.T) {
 	rec := join("client")
 	rec.Join.TopicID = TopicID{1}
 	s := newScript(t)
@@ -58,21 +58,21 @@ func TestNotJoinedOnlyAJoinWithThatTopicIDCounts(t *testing.T) {
 	assert.Nil(t, s.w.Instance(id("a")))
 }
 
-func TestZeroTopicIDOnEitherSideComparesAsEqual(t *testing.T) {
+func TestZeroCoordinationTopicIDMatchesAny(t *testing.T) {
 	rec := join("client")
 	rec.Join.TopicID = TopicID{}
 	s := newScript(t)
 	s.write("a", rec)
-	s.happened("joined a")
+	s.assertEvents("joined a")
 
 	rec.Join.TopicID = TopicID{1}
 	s = newScript(t)
 	s.w = NewWorld(TopicID{})
 	s.write("a", rec)
-	s.happened("joined a")
+	s.assertEvents("joined a")
 }
 
-func TestNobodyWithoutAnID(t *testing.T) {
+func TestRecordWithoutAnInstanceIDIsMalformed(t *testing.T) {
 	s := newScript(t)
 	s.write("", join("client"))
 	s.ignored(Malformed)
@@ -89,15 +89,15 @@ func TestSeqNotAboveTheLastIsIgnored(t *testing.T) {
 	s.isFree("t/1")
 	assert.Equal(t, e, s.renewed("a"))
 
-	// An append that arrived late: its successor has been read.
+	// Seq 3 arrives late, after seq 4 has been applied.
 	s.writeSeq("a", 4, Record{Kind: KindHeartbeat})
-	s.happened()
+	s.assertEvents()
 	s.writeSeq("a", 3, Record{Kind: KindRelease, Release: Release{Keys: []ReleasedKey{releasing("t/0", e)}}})
 	s.ignored(Echo)
 	s.holds("a", "t/0", e)
 }
 
-func TestEveryRecordThatIsTakenRenewsItsAuthor(t *testing.T) {
+func TestEveryAcceptedRecordRenewsItsAuthor(t *testing.T) {
 	s := newScript(t)
 	s.join("a", "b")
 	for _, rec := range []Record{
@@ -105,16 +105,17 @@ func TestEveryRecordThatIsTakenRenewsItsAuthor(t *testing.T) {
 	} {
 		b := s.renewed("b")
 		o := s.write("a", rec)
-		s.happened(map[bool][]string{true: {"interested a"}, false: nil}[rec.Kind == KindJoin]...)
+		s.assertEvents(map[bool][]string{true: {"interested a"}, false: nil}[rec.Kind == KindJoin]...)
 		assert.Equal(t, o, s.renewed("a"))
 		assert.Equal(t, s.seqs["a"], s.w.Instance(id("a")).Seq)
-		assert.Equal(t, 1_000+o, s.w.Instance(id("a")).RenewedTime, "display only: the broker's time of it")
-		assert.Equal(t, b, s.renewed("b"), "nobody else")
+		assert.Equal(t, 1_000+o, s.w.Instance(id("a")).RenewedTime, "RenewedTime, which is only for display, must be the record's timestamp")
+		assert.Equal(t, b, s.renewed("b"), "no other instance may be renewed")
 	}
 }
 
-// §3: "Absurd values (token base ≥ 2^62, a jump of seq over 2^32) are malformed."
-func TestAbsurdValuesAreMalformed(t *testing.T) {
+// A token base of 2^62 or more, a seq more than 2^32 above the last, and other invalid values make a
+// record malformed (docs/contributing/protocol.md §3).
+func TestRecordsWithInvalidValuesAreMalformed(t *testing.T) {
 	s := newScript(t)
 	for _, base := range []int64{1 << 62, math.MaxInt64, -1} {
 		rec := join("client")
@@ -131,7 +132,7 @@ func TestAbsurdValuesAreMalformed(t *testing.T) {
 	s.ignored(Malformed)
 	assert.Equal(t, was, s.renewed("b"))
 	s.writeSeq("b", 1+1<<32, Record{Kind: KindHeartbeat})
-	s.happened()
+	s.assertEvents()
 
 	broken := at("t/0", 1, 2)
 	broken.Next = nil
@@ -158,8 +159,9 @@ func TestAbsurdValuesAreMalformed(t *testing.T) {
 	}
 }
 
-// §3: a record of a newer version by a joined author is met, not applied; by anybody else it is foreign.
-func TestNewerVersionByAJoinedAuthor(t *testing.T) {
+// A record in a newer wire version is reported, but not applied, if its author is alive. From any other
+// author it is foreign (docs/contributing/protocol.md §3).
+func TestNewerWireVersionIsReportedButNotApplied(t *testing.T) {
 	s := newScript(t)
 	s.join("a", "left", "parked")
 	s.leave("left")
@@ -167,11 +169,11 @@ func TestNewerVersionByAJoinedAuthor(t *testing.T) {
 	was, seq := s.renewed("a"), s.w.Instance(id("a")).Seq
 	o := s.write("a", Record{Kind: KindNewer, Version: 3})
 	if assert.Len(t, s.last, 1) {
-		assert.Equal(t, "newer a", did(s.last[0]))
+		assert.Equal(t, "newer a", describeEvent(s.last[0]))
 	}
-	assert.Equal(t, was, s.renewed("a"), "it does not renew")
+	assert.Equal(t, was, s.renewed("a"), "the record must not renew its author")
 	assert.Equal(t, seq, s.w.Instance(id("a")).Seq)
-	assert.Equal(t, o, s.w.Last(), "it moves world.last")
+	assert.Equal(t, o, s.w.Last(), "the record must advance World.Last")
 	for _, other := range []string{"nobody", "left", "parked"} {
 		o = s.write(other, Record{Kind: KindNewer, Version: 3})
 		s.ignored(Malformed)
@@ -179,15 +181,16 @@ func TestNewerVersionByAJoinedAuthor(t *testing.T) {
 	}
 }
 
-// §3: "nobody writes above the lowest of the joined."
-func TestWireVersionIsTheLowestOfTheJoined(t *testing.T) {
+// No instance may write a version above the lowest that an alive instance supports
+// (docs/contributing/protocol.md §3).
+func TestWireVersionIsTheLowestOfTheAliveInstances(t *testing.T) {
 	s := newScript(t)
 	with := func(v uint8) Record {
 		rec := join("client")
 		rec.Join.MaxVersion = v
 		return rec
 	}
-	assert.EqualValues(t, 2, s.w.WireVersion(), "nobody there")
+	assert.EqualValues(t, 2, s.w.WireVersion(), "an empty group uses version 2")
 	s.write("new", with(5))
 	assert.EqualValues(t, 5, s.w.WireVersion())
 	s.write("newer", with(9))
@@ -200,7 +203,7 @@ func TestWireVersionIsTheLowestOfTheJoined(t *testing.T) {
 	s.write("odd", with(0))
 	assert.EqualValues(t, 2, s.w.WireVersion(), "at least 2")
 	s.write("odd", with(9))
-	assert.EqualValues(t, 2, s.w.WireVersion(), "the first Join says it")
+	assert.EqualValues(t, 2, s.w.WireVersion(), "only the first Join sets an instance's version")
 }
 
 func TestEndedInstancesAreForgotten65536OffsetsLater(t *testing.T) {
@@ -214,7 +217,8 @@ func TestEndedInstancesAreForgotten65536OffsetsLater(t *testing.T) {
 	s.ignored(AuthorEnded)
 	s.status("a", Ended)
 
-	// The record of the group that is one offset too far meets it for the last time: the check of its author comes first.
+	// The first record beyond that distance still finds the ended instance, because Apply checks the
+	// author before it forgets instances.
 	s.writeSeq("a", 1, join("client"))
 	s.ignored(AuthorEnded)
 	assert.Nil(t, s.w.Instance(id("a")))
@@ -224,10 +228,10 @@ func TestEndedInstancesAreForgotten65536OffsetsLater(t *testing.T) {
 	s.append(Record{Kind: KindSnapshot})
 	assert.Nil(t, s.w.Instance(id("b")), "b ended one offset after a")
 	s.writeSeq("a", 1, join("client"))
-	s.happened("joined a")
+	s.assertEvents("joined a")
 }
 
-func TestLastMovesByEveryRecordOfTheGroupButAProbe(t *testing.T) {
+func TestEveryRecordExceptAProbeAdvancesLast(t *testing.T) {
 	s := newScript(t)
 	assert.EqualValues(t, -1, s.w.Last())
 	s.join("a")

@@ -7,9 +7,10 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// docs/contributing/protocol.md §7: "Valid iff world.last <= seen < o. Then the world is the empty world, with that token base".
+// These tests cover Base records (docs/contributing/protocol.md §7). A Base is valid only if
+// world.last <= seen < its own offset. A valid Base empties the world state and sets its token base.
 
-func TestBaseIsValidIffLastIsSeenAndSeenIsBeforeIt(t *testing.T) {
+func TestBaseIsValidOnlyIfItsAuthorReadEveryEarlierRecord(t *testing.T) {
 	for _, c := range []struct {
 		seen  int64
 		valid bool
@@ -20,7 +21,7 @@ func TestBaseIsValidIffLastIsSeenAndSeenIsBeforeIt(t *testing.T) {
 		o := s.base(c.seen, 7)
 		assert.Equal(t, o, s.w.Last())
 		if c.valid {
-			assert.Equal(t, "rebased", did(s.last[0]))
+			assert.Equal(t, "rebased", describeEvent(s.last[0]))
 			assert.Len(t, s.last, 1)
 			assert.Nil(t, s.w.Instance(id("a")))
 			continue
@@ -30,12 +31,12 @@ func TestBaseIsValidIffLastIsSeenAndSeenIsBeforeIt(t *testing.T) {
 	}
 	s := newScript(t)
 	s.base(-1, 7)
-	assert.Equal(t, "rebased", did(s.last[0]), "of a log of which nothing was read")
+	assert.Equal(t, "rebased", describeEvent(s.last[0]), "a Base must be valid in an empty coordination topic")
 }
 
-func TestAValidBaseMakesTheEmptyWorldWithThatTokenBase(t *testing.T) {
+func TestValidBaseEmptiesTheWorldAndSetsTheTokenBase(t *testing.T) {
 	s := newScript(t)
-	rec := wanting("client", TopicInterest{"t", 4, 0})
+	rec := subscribe("client", TopicInterest{"t", 4, 0})
 	rec.Join.TokenBase = 5
 	s.write("a", rec)
 	s.join("ended", "parked", "unfit")
@@ -57,9 +58,9 @@ func TestAValidBaseMakesTheEmptyWorldWithThatTokenBase(t *testing.T) {
 	assert.False(t, known)
 	assert.Zero(t, s.w.Partitions("t"))
 
-	// No memory of ended ones either.
+	// The Base also forgets ended instances.
 	s.writeSeq("ended", 1, join("client"))
-	s.happened("joined ended")
+	s.assertEvents("joined ended")
 	assert.EqualValues(t, 9, s.w.TokenBase())
 }
 

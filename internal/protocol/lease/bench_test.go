@@ -5,8 +5,9 @@ import (
 	"testing"
 )
 
-// hold makes a world in which instances hold keys of one topic, so many each.
-func hold(instances, each int) (*World, []int64) {
+// worldWithOwners returns a world state in which each instance owns the same number of partitions of
+// one topic. It also returns each instance's epoch.
+func worldWithOwners(instances, each int) (*World, []int64) {
 	w := NewWorld(TopicID{})
 	epochs := make([]int64, instances)
 	var events []Event
@@ -25,14 +26,15 @@ func hold(instances, each int) (*World, []int64) {
 	return w, epochs
 }
 
+// numbered returns the ID of the i-th instance.
 func numbered(i int) InstanceID { return InstanceID{1, byte(i), byte(i >> 8)} }
 
-// BenchmarkApply/heartbeat is a heartbeat with three positions, by the instances in turn; as behind a decoder there is one
-// record, filled anew each time.
+// BenchmarkApply/heartbeat applies heartbeats with three committed offsets each, from each instance in
+// turn. It reuses one Record, as a decoder does.
 func BenchmarkApply(b *testing.B) {
 	for _, g := range []struct{ instances, each int }{{10, 100}, {1_000, 10}, {10_000, 100}} {
 		b.Run(fmt.Sprintf("heartbeat/instances=%d/keys=%d", g.instances, g.instances*g.each), func(b *testing.B) {
-			w, epochs := hold(g.instances, g.each)
+			w, epochs := worldWithOwners(g.instances, g.each)
 			rec := Record{Kind: KindHeartbeat, Heartbeat: Heartbeat{Topics: []TopicProgress{{
 				Topic: "topic", TopicID: TopicID{7}, Partitions: make([]int32, 3), Epochs: make([]int64, 3), Next: make([]int64, 3),
 			}}}}
@@ -51,25 +53,25 @@ func BenchmarkApply(b *testing.B) {
 				n++
 			}
 			if len(events) != 4 || events[3].Kind != Progressed {
-				b.Fatal("the heartbeats did not count")
+				b.Fatal("the heartbeats had no effect")
 			}
 		})
 	}
 	const instances, each = 10, 100
 	b.Run("mixed", func(b *testing.B) {
-		w, epochs := hold(instances, each)
+		w, epochs := worldWithOwners(instances, each)
 		var events []Event
 		seqs := make([]uint64, instances)
 		var beat, other Record
 		beat.Heartbeat.Topics = []TopicProgress{{Topic: "topic", Partitions: make([]int32, 3), Epochs: make([]int64, 3), Next: make([]int64, 3)}}
 		other.Release.Keys = []ReleasedKey{{Partitions: make([]int32, 1), Next: make([]int64, 1)}}
-		owner, epoch := 0, epochs[0] // of the key that goes round
+		owner, epoch := 0, epochs[0] // of the partition that is handed from one instance to the next
 		n := 0
 		b.ReportAllocs()
 		for b.Loop() {
 			i := n % instances
 			rec := &beat
-			if n%10 == 9 { // nine heartbeats, then a hand-over
+			if n%10 == 9 { // nine heartbeats, then a handover
 				rec, i = &other, owner
 				owner = (owner + 1) % instances
 				rec.Kind = KindRelease
@@ -92,13 +94,13 @@ func BenchmarkApply(b *testing.B) {
 			n++
 		}
 		if w.HeldCount(numbered(owner)) < each {
-			b.Fatal("the hand-overs did not count")
+			b.Fatal("the handovers had no effect")
 		}
 	})
 }
 
 func BenchmarkDigest(b *testing.B) {
-	w, _ := hold(10, 10_000)
+	w, _ := worldWithOwners(10, 10_000)
 	for b.Loop() {
 		w.Digest()
 	}
@@ -107,7 +109,7 @@ func BenchmarkDigest(b *testing.B) {
 func BenchmarkClone(b *testing.B) {
 	for _, each := range []int{1, 10_000} {
 		b.Run(fmt.Sprint(each*10), func(b *testing.B) {
-			w, _ := hold(10, each)
+			w, _ := worldWithOwners(10, each)
 			b.ReportAllocs()
 			for b.Loop() {
 				w.Clone()
@@ -117,7 +119,7 @@ func BenchmarkClone(b *testing.B) {
 }
 
 func BenchmarkParseWorld(b *testing.B) {
-	w, _ := hold(10, 10_000)
+	w, _ := worldWithOwners(10, 10_000)
 	bytes := w.AppendBinary(nil)
 	b.SetBytes(int64(len(bytes)))
 	b.ReportAllocs()
@@ -128,9 +130,9 @@ func BenchmarkParseWorld(b *testing.B) {
 	}
 }
 
-// BenchmarkSnapshot is what the author of a snapshot, and who starts from one, stands still for.
+// BenchmarkSnapshot measures how long a worker pauses to write a snapshot, or to start from one.
 func BenchmarkSnapshot(b *testing.B) {
-	for _, s := range []shape{{100_000, 100, 100}, {1_000_000, 100, 1_000}} {
+	for _, s := range []groupShape{{100_000, 100, 100}, {1_000_000, 100, 1_000}} {
 		w := s.build()
 		bytes := w.AppendBinary(nil)
 		b.Run(fmt.Sprintf("append/%v", s), func(b *testing.B) {
@@ -157,20 +159,21 @@ func BenchmarkSnapshot(b *testing.B) {
 	}
 }
 
-// BenchmarkMemory tells what a key and a member take, as TestAKeyTakesLessThan250Bytes does, of larger groups too.
+// BenchmarkMemory reports the heap used per partition and per member. It measures them as
+// TestWorldUsesUnder250BytesPerPartition does, but includes larger groups.
 func BenchmarkMemory(b *testing.B) {
 	for _, keys := range []int{10_000, 100_000, 1_000_000} {
 		for _, topics := range []int{1, 100, 10_000} {
 			for _, owners := range []int{10, 400, 1_000, 10_000} {
 				if topics*owners > 4_000_000 {
-					continue // more interests than all Joins of a group may have
+					continue // the subscriptions would exceed the limit on a group's Joins
 				}
-				s := shape{keys, topics, owners}
+				s := groupShape{keys, topics, owners}
 				b.Run(s.String(), func(b *testing.B) {
 					for b.Loop() {
-						member, key := s.sizes(b)
+						plainJoin, key := s.sizes(b)
 						b.ReportMetric(key, "bytes/key")
-						b.ReportMetric(member, "bytes/member")
+						b.ReportMetric(plainJoin, "bytes/member")
 					}
 				})
 			}

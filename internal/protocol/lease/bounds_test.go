@@ -9,8 +9,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The limits are part of the protocol: a changed one is a new wire version. So they stand here once more.
-func TestTheLimitsAreThoseOfTheProtocol(t *testing.T) {
+// The limits are part of the protocol, and changing one requires a new wire version. This test repeats
+// their values to catch an accidental change.
+func TestLimitsMatchTheProtocol(t *testing.T) {
 	for what, c := range map[string]struct{ is, want int }{
 		"MaxTopicName": {MaxTopicName, 249}, "MaxLabel": {MaxLabel, 1024}, "MaxJoinSize": {MaxJoinSize, 1_048_576},
 		"MaxJoinsSize": {MaxJoinsSize, 268_435_456}, "MaxInstances": {MaxInstances, 10_000}, "MaxKeys": {MaxKeys, 1_048_576},
@@ -20,9 +21,9 @@ func TestTheLimitsAreThoseOfTheProtocol(t *testing.T) {
 	}
 }
 
-// sized is a Join of exactly that size.
-func sized(size int) Record {
-	rec := member()
+// joinOfSize returns a Join of exactly the given size.
+func joinOfSize(size int) Record {
+	rec := plainJoin()
 	left := size - joinSize(rec.Join.Client, rec.Join.Host, rec.Join.Interests, rec.Join.Pinned)
 	for left > 0 {
 		name := min(left-32, MaxTopicName)
@@ -35,34 +36,34 @@ func sized(size int) Record {
 	return rec
 }
 
-// What is at a limit is taken, by Apply and from a snapshot; what is one above it is taken by neither.
-func TestALimitIsTheMostThatIsTaken(t *testing.T) {
+// Apply and ParseWorld both accept a Join that is exactly at a limit, and both reject one that exceeds it by one.
+func TestJoinLimitsAreInclusive(t *testing.T) {
 	label := func(n int) string { return strings.Repeat("x", n) }
 	for _, c := range []struct {
 		name string
 		join func(more int) Record
 	}{
-		{"client", func(more int) Record { r := member(); r.Join.Client = label(1024 + more); return r }},
-		{"host", func(more int) Record { r := member(); r.Join.Host = label(1024 + more); return r }},
-		{"size", func(more int) Record { return sized(1<<20 + more) }},
+		{"client", func(more int) Record { r := plainJoin(); r.Join.Client = label(1024 + more); return r }},
+		{"host", func(more int) Record { r := plainJoin(); r.Join.Host = label(1024 + more); return r }},
+		{"size", func(more int) Record { return joinOfSize(1<<20 + more) }},
 		{"partitions", func(more int) Record {
-			r := member()
+			r := plainJoin()
 			r.Join.Interests = []Interest{{Topics: []TopicInterest{{"t", 1<<20 - 7 + int32(more), 0}, {"u", 7, 0}}}}
 			return r
 		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			f := newFlood(t)
+			f := newBulkWriter(t)
 			require.Len(t, f.write(numbered(1), c.join(0)), 2)
 			require.NoError(t, checkWorld(f.w))
-			f = newFlood(t)
+			f = newBulkWriter(t)
 			f.ignored(f.write(numbered(1), c.join(1)))
 			assert.Zero(t, f.w.joins)
 
-			// What Apply does not take is in nobody's snapshot either.
-			f = newFlood(t)
+			// ParseWorld must reject a snapshot that contains what Apply rejects.
+			f = newBulkWriter(t)
 			rec := c.join(1)
-			f.write(numbered(1), member())
+			f.write(numbered(1), plainJoin())
 			in := f.w.instances[numbered(1)]
 			in.Client, in.Host, in.Interests, in.Pinned = rec.Join.Client, rec.Join.Host, rec.Join.Interests, rec.Join.Pinned
 			_, err := ParseWorld(f.w.AppendBinary(nil))
@@ -71,10 +72,10 @@ func TestALimitIsTheMostThatIsTaken(t *testing.T) {
 	}
 }
 
-// An instance that says less than before makes room for others.
-func TestOfTheJoinsOfAnInstanceTheNewestCounts(t *testing.T) {
-	f := newFlood(t)
-	large, small := sized(1<<20), sized(1<<19)
+// An instance that replaces its Join with a smaller one makes room for other Joins.
+func TestJoinSizeLimitCountsOnlyEachInstancesLatestJoin(t *testing.T) {
+	f := newBulkWriter(t)
+	large, small := joinOfSize(1<<20), joinOfSize(1<<19)
 	f.write(numbered(1), large)
 	require.Equal(t, 1<<20, f.w.joins)
 	f.write(numbered(1), small)
@@ -84,15 +85,15 @@ func TestOfTheJoinsOfAnInstanceTheNewestCounts(t *testing.T) {
 		require.Len(t, f.write(numbered(i+2), large), 2)
 	}
 	assert.Equal(t, MaxJoinsSize-1<<19, f.w.joins)
-	f.ignored(f.write(numbered(1), sized(1<<20+1)))
-	assert.Len(t, f.write(numbered(1), large), 2, "just as much as there may be")
+	f.ignored(f.write(numbered(1), joinOfSize(1<<20+1)))
+	assert.Len(t, f.write(numbered(1), large), 2, "a Join that reaches the limit exactly must be accepted")
 	assert.Equal(t, MaxJoinsSize, f.w.joins)
-	f.ignored(f.write(numbered(1000), member()))
+	f.ignored(f.write(numbered(1000), plainJoin()))
 	f.write(numbered(1), Record{Kind: KindLeave})
 	assert.Equal(t, MaxJoinsSize-1<<20, f.w.joins)
 }
 
-func TestParseWorldSaysWhatIsWrong(t *testing.T) {
+func TestParseWorldErrorsNameTheProblem(t *testing.T) {
 	slotOf := func(s *script, k string) *slot { return s.w.topics.find(key(k).Topic).find(key(k).Partition) }
 	a := func(s *script) *instance { return s.w.instances[id("a")] }
 	for says, change := range map[string]func(s *script){
@@ -100,7 +101,7 @@ func TestParseWorldSaysWhatIsWrong(t *testing.T) {
 		"key without a topic":                     func(s *script) { a(s).Pinned = []Key{{"", 1}} },
 		"ended instances out of order":            func(s *script) { s.w.ended = append(s.w.ended, s.w.ended[0]); s.w.ended[1] = twin(s.w.ended[0]) },
 		"instances out of order":                  func(s *script) { a(s).FirstJoin = s.w.present[1].FirstJoin },
-		"interests over the limit":                func(s *script) { a(s).Pinned = sized(MaxJoinSize + 1).Join.Pinned },
+		"interests over the limit":                func(s *script) { a(s).Pinned = joinOfSize(MaxJoinSize + 1).Join.Pinned },
 		"key of which nothing is known":           func(s *script) { s.w.makeSlot(s.w.topic("x"), 5) },
 		"topic id without progress":               func(s *script) { slotOf(s, "v").idChain = chainOf("A") },
 		"progress of a whole topic":               func(s *script) { slotOf(s, "v").next = 5 },
@@ -114,7 +115,7 @@ func TestParseWorldSaysWhatIsWrong(t *testing.T) {
 		"something known before the first record": func(s *script) { s.w.last = -1 },
 	} {
 		t.Run(says, func(t *testing.T) {
-			s := rich(t)
+			s := sampleWorld(t)
 			change(s)
 			_, err := ParseWorld(s.w.AppendBinary(nil))
 			require.ErrorIs(t, err, errWorld)
@@ -126,20 +127,20 @@ func TestParseWorldSaysWhatIsWrong(t *testing.T) {
 		"1 bytes too many": func(b []byte) []byte { return append(b, 0) },
 		"cut short":        func(b []byte) []byte { return b[:10] },
 		"bad number":       func(b []byte) []byte { return b[:17] },
-		"not in canonical form": func(b []byte) []byte { // the last number in two bytes
+		"not in canonical form": func(b []byte) []byte { // encodes the last number in two bytes
 			return append(append(b[:len(b)-1:len(b)-1], b[len(b)-1]|0x80), 0)
 		},
 	} {
 		t.Run(says, func(t *testing.T) {
-			_, err := ParseWorld(change(rich(t).w.AppendBinary(nil)))
+			_, err := ParseWorld(change(sampleWorld(t).w.AppendBinary(nil)))
 			require.ErrorIs(t, err, errWorld)
 			assert.ErrorContains(t, err, says)
 		})
 	}
 }
 
-// What the bytes would spell alike is looked at all the same.
-func TestParseWorldRefusesWhatTheBytesSpellWell(t *testing.T) {
+// These invalid world states encode to well-formed bytes, so ParseWorld must check the values too.
+func TestParseWorldRejectsWellFormedBytesWithInvalidValues(t *testing.T) {
 	slotOf := func(s *script, k string) *slot { return s.w.topics.find(key(k).Topic).find(key(k).Partition) }
 	for _, c := range []struct {
 		says   string
@@ -160,7 +161,7 @@ func TestParseWorldRefusesWhatTheBytesSpellWell(t *testing.T) {
 		}},
 	} {
 		t.Run(c.says, func(t *testing.T) {
-			s := rich(t)
+			s := sampleWorld(t)
 			c.change(s)
 			_, err := ParseWorld(s.w.AppendBinary(nil))
 			require.ErrorIs(t, err, errWorld)
@@ -169,8 +170,7 @@ func TestParseWorldRefusesWhatTheBytesSpellWell(t *testing.T) {
 	}
 }
 
-// The bound of a record's size counts each of its parts.
-func TestTheBoundOfASizeCountsEachPart(t *testing.T) {
+func TestSizeBoundCountsEveryField(t *testing.T) {
 	id, number, length := 2+5+16, 2+10, 2+5
 	head := 2 + id + 2*number + length
 	k := length + length + len("topic") + number
@@ -195,14 +195,15 @@ func TestTheBoundOfASizeCountsEachPart(t *testing.T) {
 	}
 }
 
-// twin is an ended instance of the same time.
+// twin returns a copy of an ended instance with a different ID.
 func twin(in *instance) *instance {
 	other := *in
 	other.ID = id("twin")
 	return &other
 }
 
-// A number ends with its bytes, wherever they are cut: what is read after the first error is nothing.
+// Reading a missing, truncated or oversized number fails and returns zero. The parser then keeps that
+// first error, and has no input left.
 func TestAParserReadsZerosAfterItsFirstError(t *testing.T) {
 	for name, read := range map[string]func(p *parser) any{
 		"uint":   func(p *parser) any { return p.uint() },
@@ -212,7 +213,7 @@ func TestAParserReadsZerosAfterItsFirstError(t *testing.T) {
 		"string": func(p *parser) any { return p.string(9) },
 		"offset": func(p *parser) any { return p.offset() },
 	} {
-		for what, b := range map[string][]byte{"nothing": {}, "cut": {0x80}, "too long": []byte(strings.Repeat("\xff", 11)), "too large": {99}} {
+		for what, b := range map[string][]byte{"nothing": {}, "truncated": {0x80}, "too long": []byte(strings.Repeat("\xff", 11)), "too large": {99}} {
 			if (name == "uint" || name == "signed") && what == "too large" {
 				continue
 			}
@@ -226,6 +227,6 @@ func TestAParserReadsZerosAfterItsFirstError(t *testing.T) {
 		}
 	}
 	p := parser{rest: []byte{4}, w: NewWorld(TopicID{})}
-	assert.Zero(t, p.count(1), "four things of a byte each do not fit into nothing")
+	assert.Zero(t, p.count(1), "a count of four must be rejected when no bytes follow it")
 	assert.Error(t, p.err)
 }

@@ -13,7 +13,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
-// What a simulation breaks is really broken: each log ends in a world that the rule forbids.
+// TestBrokenRules checks that switching a rule off has a real effect. Each script must reach a
+// forbidden world state when its rule is broken, and only then.
 func TestBrokenRules(t *testing.T) {
 	forbidden := map[rule.Rule]func(s *script) bool{
 		rule.Epoch: func(s *script) bool {
@@ -79,15 +80,16 @@ func TestBrokenRules(t *testing.T) {
 	for r, is := range forbidden {
 		t.Run(r.String(), func(t *testing.T) {
 			t.Cleanup(func() { rule.Break(rule.None) })
-			require.False(t, is(newScript(t)), "kept")
+			require.False(t, is(newScript(t)), "the forbidden state was reached with the rule in force")
 			rule.Break(r)
-			require.True(t, is(newScript(t)), "broken")
+			require.True(t, is(newScript(t)), "the forbidden state was not reached with the rule broken")
 			t.Logf("caught by the script after 1 log")
 		})
 	}
 }
 
-// TestBrokenByFuzz breaks one rule after the other: random logs that find nothing prove nothing.
+// TestBrokenByFuzz breaks each rule in turn, and requires the random record sequences to detect it.
+// Otherwise their passing would prove nothing.
 func TestBrokenByFuzz(t *testing.T) {
 	const logs, length = 20_000, 3000
 	for _, r := range mutants.For(mutants.Fuzz) {
@@ -95,14 +97,14 @@ func TestBrokenByFuzz(t *testing.T) {
 			t.Cleanup(func() { rule.Break(rule.None) })
 			rule.Break(r)
 			for n := range logs {
-				_, trace, err := judgeLog(randomBytes(uint64(n), length))
+				_, trace, err := checkLog(randomBytes(uint64(n), length))
 				if err != nil {
 					check, _, _ := strings.Cut(err.Error(), ":")
 					t.Logf("caught by %s after %d logs, %d records\n%s\n%v", check, n+1, len(trace), tail(trace), err)
 					return
 				}
 			}
-			t.Errorf("nobody noticed in %d logs", logs)
+			t.Errorf("the broken rule was not detected in %d random logs", logs)
 		})
 	}
 }

@@ -6,8 +6,9 @@ import (
 	"fmt"
 )
 
-// checkWorld checks what must hold of any world by what it says of itself, and that its bytes, its digest and its copy
-// are as good as it is.
+// checkWorld checks the invariants that can be seen in a single world state. It also checks that the
+// state survives encoding and cloning, with the same digest and version. Labels such as S1 name the
+// invariants of docs/contributing/protocol.md §9.
 func checkWorld(w *World) error {
 	if err := checkOwners(w); err != nil {
 		return err
@@ -15,17 +16,17 @@ func checkWorld(w *World) error {
 	b := w.AppendBinary(nil)
 	parsed, err := ParseWorld(b)
 	if err != nil {
-		return fmt.Errorf("S1: own bytes: %w", err)
+		return fmt.Errorf("S1: cannot parse the world state's own encoding: %w", err)
 	}
 	copied := w.Clone()
 	for what, o := range map[string]*World{"parsed": parsed, "copied": copied} {
 		switch {
 		case !bytes.Equal(b, o.AppendBinary(nil)):
-			return fmt.Errorf("S1: %s: other bytes", what)
+			return fmt.Errorf("S1: %s: the encoding differs", what)
 		case w.Digest() != o.Digest():
-			return fmt.Errorf("S1: %s: other digest", what)
+			return fmt.Errorf("S1: %s: the digest differs", what)
 		case w.Version() != o.Version():
-			return fmt.Errorf("S1: %s: other version", what)
+			return fmt.Errorf("S1: %s: the version differs", what)
 		}
 		if err := checkOwners(o); err != nil {
 			return fmt.Errorf("%w (%s)", err, what)
@@ -34,7 +35,7 @@ func checkWorld(w *World) error {
 	return nil
 }
 
-// checkOwners checks S2, and that all that can be asked for tells the same.
+// checkOwners checks that no partition has two owners (S2), and that all query methods agree with each other.
 func checkOwners(w *World) error {
 	if err := checkCounts(w); err != nil {
 		return err
@@ -63,14 +64,14 @@ func checkOwners(w *World) error {
 		in := w.Instance(l.Instance)
 		switch {
 		case in == nil || in.Status == Ended:
-			return fmt.Errorf("S2: %v is held by somebody who is not there", k)
+			return fmt.Errorf("S2: %v is held by an unknown or ended instance", k)
 		case l.Epoch > w.Last() || l.Epoch <= in.FirstJoin:
-			return fmt.Errorf("S5: %v has epoch %d of no time of its owner", k, l.Epoch)
+			return fmt.Errorf("S5: %v has epoch %d, which is before its owner joined or after the last record", k, l.Epoch)
 		}
 		if k.Partition == WholeTopic {
 			whole[k.Topic] = true
 		} else if whole[k.Topic] {
-			return fmt.Errorf("S2: %s is held whole and in parts", k.Topic)
+			return fmt.Errorf("S2: %s is held both as a whole topic and by partition", k.Topic)
 		}
 		if got, ok := w.Lease(k); !ok || got != l {
 			return fmt.Errorf("Lease(%v) differs from Leases", k)
@@ -104,13 +105,13 @@ func checkOwners(w *World) error {
 	present := int64(-1)
 	for in := range w.Instances() {
 		if in.Status == Ended || in.FirstJoin <= present {
-			return errors.New("Instances: an ended one, or out of order")
+			return errors.New("Instances yields an ended instance, or is out of order")
 		}
 		present = in.FirstJoin
 		n := 0
 		for k, l := range w.HeldBy(in.ID) {
 			if got, ok := w.Lease(k); !ok || got != l || l.Instance != in.ID {
-				return fmt.Errorf("HeldBy tells of %v", k)
+				return fmt.Errorf("HeldBy and Lease disagree on %v", k)
 			}
 			n++
 		}

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// checkCounts counts anew what a world counts as it goes.
+// checkCounts recomputes the counters and indexes that a World maintains incrementally, and compares them.
 func checkCounts(w *World) error {
 	var keys, marked, joins int
 	var partitions int64
@@ -26,7 +26,7 @@ func checkCounts(w *World) error {
 				leased++
 			}
 			if t.slots.at(s.partition) != s {
-				return fmt.Errorf("%v is not where it is looked for", s.key())
+				return fmt.Errorf("%v is not found by its partition number", s.key())
 			}
 		}
 		if int(t.known) != known || int(t.leased) != leased {
@@ -42,7 +42,7 @@ func checkCounts(w *World) error {
 			return fmt.Errorf("%v is not found by its id", in.ID)
 		}
 		if ended := i >= len(w.present); ended != (in.Status == Ended) {
-			return fmt.Errorf("%v is among the wrong ones", in.ID)
+			return fmt.Errorf("%v is in the wrong list for its status", in.ID)
 		}
 		if in.Status == Alive {
 			alive[in.Client] = append(alive[in.Client], in)
@@ -51,12 +51,12 @@ func checkCounts(w *World) error {
 		}
 		for n, s := range in.held.slots {
 			if s != nil && (s.owner != in || int(s.at) != n || w.topics.find(s.topic.name).find(s.partition) != s) {
-				return fmt.Errorf("%v: the place of %v is wrong", in.ID, s.key())
+				return fmt.Errorf("%v: its list of leases has a wrong entry for %v", in.ID, s.key())
 			}
 		}
 		for _, s := range in.marks {
 			if !slices.Contains(w.marks[s], in) {
-				return fmt.Errorf("%v has a mark against %v that it has not", in.ID, s.key())
+				return fmt.Errorf("%v lists an unfit mark for %v that the world state does not have", in.ID, s.key())
 			}
 			marked++
 		}
@@ -64,7 +64,7 @@ func checkCounts(w *World) error {
 	of := 0
 	for s, who := range w.marks {
 		if len(who) == 0 {
-			return fmt.Errorf("%v is marked by nobody", s.key())
+			return fmt.Errorf("%v has an empty list of unfit marks", s.key())
 		}
 		of += len(who)
 	}
@@ -73,17 +73,17 @@ func checkCounts(w *World) error {
 		return fmt.Errorf("%d keys, %d marks, joins of %d, %d partitions; counted: %d, %d (%d), %d, %d",
 			w.keys, w.marked, w.joins, w.partitions, keys, marked, of, joins, partitions)
 	case versions != w.versions || len(alive) != len(w.clients) || len(w.instances) != len(w.present)+len(w.ended):
-		return fmt.Errorf("versions, clients or instances are not those of the present")
+		return fmt.Errorf("the indexes of versions, clients or instances do not match the instances")
 	}
 	for client, list := range alive {
 		if !slices.Equal(list, w.clients[client]) {
-			return fmt.Errorf("the instances of %s are others, or out of order", client)
+			return fmt.Errorf("the instances indexed for client %s are wrong or out of order", client)
 		}
 	}
 	return nil
 }
 
-func TestEveryByteOfATextMovesItsHash(t *testing.T) {
+func TestHashStringDependsOnEveryByte(t *testing.T) {
 	seen := map[uint64]string{}
 	for length := range 20 {
 		text := slices.Repeat([]byte{'a'}, length)
@@ -101,8 +101,9 @@ func TestEveryByteOfATextMovesItsHash(t *testing.T) {
 	}
 }
 
-// The digest is a sum, so what is summed must neither lose a bit nor keep the structure of what it was made of.
-func TestASumOfHashesKeepsNoStructure(t *testing.T) {
+// The digest is a sum of hashes. Each hash must therefore depend on every input bit, and must not be
+// linear, or different world states would have equal sums.
+func TestDigestHashesUseEveryBitAndAreNotLinear(t *testing.T) {
 	mixed, finished := map[uint64]bool{mix(tagLease, 0): true}, map[uint64]bool{finish(0): true}
 	for i := range 64 {
 		mixed[mix(tagLease, 1<<i)] = true
@@ -127,8 +128,8 @@ func TestASumOfHashesKeepsNoStructure(t *testing.T) {
 	assert.InDelta(t, 32, float64(ones)/10_000, 0.5, "half of the bits are set")
 }
 
-func TestTheDigestShowsWhoHeldAKeyLast(t *testing.T) {
-	s := rich(t)
+func TestDigestIncludesAFreePartitionsLastOwner(t *testing.T) {
+	s := sampleWorld(t)
 	k := s.w.topics.find("t").find(1)
 	require.False(t, k.held())
 	before, version := s.w.Digest(), s.w.Version()
@@ -136,11 +137,11 @@ func TestTheDigestShowsWhoHeldAKeyLast(t *testing.T) {
 	k.owner = &instance{Instance: Instance{Client: "another"}}
 	s.w.addLeaseSums(k)
 	assert.NotEqual(t, before, s.w.Digest())
-	assert.Equal(t, version, s.w.Version(), "no plan depends on it")
+	assert.Equal(t, version, s.w.Version(), "the assignment does not depend on the last owner")
 }
 
-// What partitions of a topic know alike they share, and nothing else.
-func TestALifeIsSharedWhereItIsTheSame(t *testing.T) {
+// The partitions of a topic share one idChain (the history of topic IDs) if their histories are equal, and only then.
+func TestInternChainSharesOnlyEqualTopicIDHistories(t *testing.T) {
 	var topic topic
 	of := func(id string, before ...string) *idChain {
 		return topic.internChain(topicID(id), chainOf(before...))
@@ -157,9 +158,9 @@ func TestALifeIsSharedWhereItIsTheSame(t *testing.T) {
 	assert.Equal(t, topicID("D"), of("D", "A", "B").id)
 }
 
-// A copy is right whatever was asked for before: what is numbered is numbered anew.
-func TestACopyOfAWorldThatHasMovedOnSinceItWasLastWritten(t *testing.T) {
-	s := rich(t)
+// AppendBinary numbers the instances. Clone must not rely on those numbers, since instances may have left in between.
+func TestCloneIsCorrectAfterChangesSinceTheLastEncoding(t *testing.T) {
+	s := sampleWorld(t)
 	s.join("c", "d")
 	s.claim("d", "z/1")
 	s.w.AppendBinary(nil)

@@ -8,12 +8,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The limits once more, on small worlds that are told to be large: which side of a limit each look at it is on.
+// Most of these tests check each limit at its exact boundary. They use small world states whose
+// counters are set close to the limit.
 
-// crowded is a world of two topics in which t/0 is held, t/1 was, and of "whole" all is held; of that two partitions are stated.
-func crowded(t *testing.T) (f *flood, held, whole int64) {
-	f = newFlood(t)
-	rec := member()
+// smallWorld returns a world state with two topics, and the epochs of their leases. t/0 is held, and
+// t/1 has been released. The topic "whole" has two partitions and is held as a whole.
+func smallWorld(t *testing.T) (f *bulkWriter, held, whole int64) {
+	f = newBulkWriter(t)
+	rec := plainJoin()
 	rec.Join.Interests = []Interest{{Topics: []TopicInterest{{"whole", 2, 0}}}}
 	f.write(numbered(1), rec)
 	f.write(numbered(1), Record{Kind: KindClaim, Claim: Claim{Keys: keys("t/0", "t/1")}})
@@ -23,28 +25,28 @@ func crowded(t *testing.T) (f *flood, held, whole int64) {
 	return f, held, f.w.Last()
 }
 
-func TestTheLastKeyThatThereIsRoomForIsTaken(t *testing.T) {
+func TestMaxKeysBoundary(t *testing.T) {
 	seek := func(k string) Record {
 		return Record{Kind: KindDirective, Directive: Directive{Kind: Seek, Key: key(k), Epoch: NoEpoch, Next: 5}}
 	}
 	for _, c := range []struct {
 		name string
 		rec  func(held, whole int64) Record
-		more int // keys that it needs
+		more int // how many entries the record adds to the world state
 	}{
 		{"a claim", func(int64, int64) Record { return Record{Kind: KindClaim, Claim: Claim{Keys: keys("u/0")}} }, 1},
-		{"a claim of what is known", func(int64, int64) Record { return Record{Kind: KindClaim, Claim: Claim{Keys: keys("t/1")}} }, 0},
-		{"progress", func(_, whole int64) Record {
+		{"a claim of a known partition", func(int64, int64) Record { return Record{Kind: KindClaim, Claim: Claim{Keys: keys("t/1")}} }, 0},
+		{"a commit", func(_, whole int64) Record {
 			return Record{Kind: KindHeartbeat, Heartbeat: Heartbeat{Topics: []TopicProgress{at("whole/1", whole, 5)}}}
 		}, 1},
-		{"progress of what is known", func(held, _ int64) Record {
+		{"a commit for a known partition", func(held, _ int64) Record {
 			return Record{Kind: KindHeartbeat, Heartbeat: Heartbeat{Topics: []TopicProgress{at("t/0", held, 5)}}}
 		}, 0},
 		{"a seek", func(int64, int64) Record { return seek("u/0") }, 1},
-		{"a seek of what is known", func(int64, int64) Record { return seek("t/1") }, 0},
+		{"a seek of a known partition", func(int64, int64) Record { return seek("t/1") }, 0},
 		{"a seek of a topic", func(int64, int64) Record { return seek("whole") }, 2},
 	} {
-		f, held, whole := crowded(t)
+		f, held, whole := smallWorld(t)
 		f.w.keys = MaxKeys - c.more
 		events := f.write(numbered(1), c.rec(held, whole))
 		require.Greater(t, len(events), 1, c.name)
@@ -52,23 +54,23 @@ func TestTheLastKeyThatThereIsRoomForIsTaken(t *testing.T) {
 			assert.NotEqual(t, TooMany, e.Reason, c.name)
 		}
 		if c.more > 0 {
-			f, held, whole = crowded(t)
+			f, held, whole = smallWorld(t)
 			f.w.keys = MaxKeys - c.more + 1
 			events = f.write(numbered(1), c.rec(held, whole))
 			assert.Equal(t, TooMany, events[len(events)-1].Reason, c.name)
 			assert.Nil(t, f.w.topics.find("u"))
 		}
 	}
-	f, _, whole := crowded(t)
+	f, _, whole := smallWorld(t)
 	f.write(numbered(1), Record{Kind: KindHeartbeat, Heartbeat: Heartbeat{Topics: []TopicProgress{at("whole/1", whole, 5)}}})
 	f.w.keys = MaxKeys - 1
 	events := f.write(numbered(1), seek("whole"))
 	assert.NotEqual(t, TooMany, events[len(events)-1].Reason, "one of its partitions is known")
 }
 
-func TestTheLastMarkThatThereIsRoomForIsTaken(t *testing.T) {
+func TestMaxMarksBoundary(t *testing.T) {
 	for marked, taken := range map[int]bool{MaxMarks - 1: true, MaxMarks: false} {
-		f, held, _ := crowded(t)
+		f, held, _ := smallWorld(t)
 		f.w.marked = marked
 		events := f.write(numbered(1), Record{Kind: KindRelease, Release: Release{Unfit: true, Keys: []ReleasedKey{releasing("t/0", held)}}})
 		last := events[len(events)-1]
@@ -76,28 +78,28 @@ func TestTheLastMarkThatThereIsRoomForIsTaken(t *testing.T) {
 		assert.Equal(t, !taken, last.Reason == TooMany)
 		assert.Equal(t, MaxMarks, f.w.marked)
 	}
-	assert.False(t, newFlood(t).w.HasMarks())
+	assert.False(t, newBulkWriter(t).w.HasMarks())
 }
 
-func TestTheLastJoinThatThereIsRoomForIsTaken(t *testing.T) {
-	rec := member()
+func TestMaxJoinsSizeBoundary(t *testing.T) {
+	rec := plainJoin()
 	size := joinSize(rec.Join.Client, rec.Join.Host, nil, nil)
 	for before, taken := range map[int]bool{MaxJoinsSize - size: true, MaxJoinsSize - size + 1: false} {
-		f := newFlood(t)
+		f := newBulkWriter(t)
 		f.w.joins = before
 		events := f.write(numbered(1), rec)
 		assert.Equal(t, taken, events[0].Kind != Ignored)
 		if taken {
 			assert.Equal(t, MaxJoinsSize, f.w.joins)
-			assert.NotEqual(t, Ignored, f.write(numbered(1), rec)[0].Kind, "the same once more takes nothing more")
-			rec := member()
+			assert.NotEqual(t, Ignored, f.write(numbered(1), rec)[0].Kind, "repeating the same Join must need no extra room")
+			rec := plainJoin()
 			rec.Join.Interests = []Interest{{Topics: []TopicInterest{{"t", 1, 0}}}}
 			assert.Equal(t, TooMany, f.write(numbered(1), rec)[0].Reason)
 		}
 	}
 }
 
-func TestAParserHoldsEachLimit(t *testing.T) {
+func TestParserEnforcesEachLimit(t *testing.T) {
 	parse := func(b []byte, set func(*World), read func(*parser)) string {
 		p := parser{rest: b, w: NewWorld(TopicID{}), former: map[string]*instance{}}
 		if set != nil {
@@ -148,7 +150,7 @@ func TestAParserHoldsEachLimit(t *testing.T) {
 	assert.ErrorIs(t, p.err, ErrTwoOwners)
 }
 
-func TestATopicOfWhichNothingIsKnownIsForgottenInEachList(t *testing.T) {
+func TestUnusedTopicIsRemovedFromEveryIndex(t *testing.T) {
 	w := NewWorld(TopicID{})
 	x := w.topic("x")
 	require.Len(t, w.orderedTopics(), 1)
@@ -165,7 +167,7 @@ func TestATopicOfWhichNothingIsKnownIsForgottenInEachList(t *testing.T) {
 	assert.Zero(t, w.partitions)
 }
 
-func TestAWalkOfPartitionsEndsWhereItIsLeft(t *testing.T) {
+func TestPartitionIteratorStopsAtBreak(t *testing.T) {
 	w := NewWorld(TopicID{})
 	x := w.topic("x")
 	all := []int32{0, 3, 1 << 20, 1 << 21, 1 << 22}
@@ -183,8 +185,8 @@ func TestAWalkOfPartitionsEndsWhereItIsLeft(t *testing.T) {
 	}
 }
 
-func TestACopyNumbersTheInstancesItself(t *testing.T) {
-	s := rich(t)
+func TestCloneRenumbersInstances(t *testing.T) {
+	s := sampleWorld(t)
 	for _, in := range s.w.present {
 		in.index = 99
 	}
@@ -196,14 +198,16 @@ func TestACopyNumbersTheInstancesItself(t *testing.T) {
 	require.NoError(t, checkWorld(copied))
 }
 
-func TestWhatIsNoRecordOfTheGroupLeavesTheEventsAsTheyWere(t *testing.T) {
+func TestProbeAppendsNoEventsAndDoesNotAdvanceLast(t *testing.T) {
 	before := []Event{{Kind: Renewed}}
 	w := NewWorld(TopicID{})
 	assert.Equal(t, before, w.Apply(&Record{Kind: KindProbe, Offset: 5}, before))
 	assert.EqualValues(t, -1, w.Last())
 }
 
-func TestAKeyIsForgottenWhereverItIsKept(t *testing.T) {
+// A topic's index keeps low partition numbers in a slice, and high ones elsewhere. dropSlot must remove
+// a partition from either place.
+func TestDropSlotRemovesDenseAndSparsePartitions(t *testing.T) {
 	for far := int32(16); far < 48; far++ {
 		for near := range far {
 			w := NewWorld(TopicID{})

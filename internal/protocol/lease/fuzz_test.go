@@ -17,17 +17,20 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// runLog applies a log made of bytes, and fails the test where judgeLog finds something. It gives what occurred.
+// runLog calls checkLog, and fails the test if that finds a fault. It returns how often each event and
+// reason occurred.
 func runLog(t testing.TB, input []byte) map[string]int {
-	occurred, trace, err := judgeLog(input)
+	occurred, trace, err := checkLog(input)
 	require.NoError(t, err, "%s", tail(trace))
 	return occurred
 }
 
-// judgeLog applies a log made of bytes to a world and to the model, and checks after each record that S2, S4, S5 and S6 hold,
-// that the world is as good as its bytes and its copy, and that it is the model's. It gives what occurred, the log, and the
-// first thing that is wrong, which begins with the name of the check.
-func judgeLog(input []byte) (occurred map[string]int, trace []string, err error) {
+// checkLog generates a sequence of records from input, and applies each to a World and to the model.
+// After each record it checks invariants S2, S4, S5 and S6 of docs/contributing/protocol.md §9, that
+// the World survives encoding and cloning, and that it equals the model. It returns how often each
+// event and reason occurred, a trace of the records, and the first fault. The error starts with the
+// name of the check.
+func checkLog(input []byte) (occurred map[string]int, trace []string, err error) {
 	defer func() {
 		if r := recover(); r != nil {
 			err = fmt.Errorf("panic: %v", r)
@@ -36,7 +39,7 @@ func judgeLog(input []byte) (occurred map[string]int, trace []string, err error)
 	src := newSource(input)
 	w, m := NewWorld(TopicID{9}), newModel(TopicID{9})
 	occurred = map[string]int{}
-	before := takeImage(w)
+	before := observeState(w)
 	for err == nil && !src.done() {
 		rec := src.record(w)
 		trace = append(trace, show(&rec))
@@ -48,24 +51,25 @@ func judgeLog(input []byte) (occurred map[string]int, trace []string, err error)
 			occurred[eventNames[e.Kind]]++
 			occurred[reasonNames[e.Reason]]++
 		}
-		after := takeImage(w)
+		after := observeState(w)
 		err = cmp.Or(checkStep(before, after, &rec, events), checkWorld(w), checkCopy(w, old, oldBytes, &rec, events), checkModel(w, m))
 		before = after
 	}
 	return occurred, trace, err
 }
 
-// checkCopy checks that a copy from before the record did not change with its original, goes the same way, and that Version tells
-// whether what a plan depends on has changed.
+// checkCopy checks old, a clone taken before rec was applied to w. The clone must not have changed with
+// w, and applying rec to it must have the same result. Version must change exactly when an input of the
+// assignment changes.
 func checkCopy(w, old *World, oldBytes []byte, rec *Record, events []Event) error {
 	if !bytes.Equal(oldBytes, old.AppendBinary(nil)) {
-		return errors.New("copy: it changed with its original")
+		return errors.New("copy: the clone changed with its original")
 	}
-	if (w.Version() == old.Version()) != (planDump(w) == planDump(old)) {
-		return errors.New("version: what a plan depends on, or its version, changed without the other")
+	if (w.Version() == old.Version()) != (dumpAssignmentInputs(w) == dumpAssignmentInputs(old)) {
+		return errors.New("version: Version and the inputs of the assignment did not change together")
 	}
 	if again := old.Apply(rec, nil); !slices.Equal(events, again) || old.Digest() != w.Digest() {
-		return errors.New("copy: it went another way")
+		return errors.New("copy: the record had a different effect on the clone")
 	}
 	return nil
 }
@@ -78,7 +82,7 @@ func checkModel(w *World, m *model) error {
 	return nil
 }
 
-// show tells a record by what its kind gives a meaning to.
+// show formats a record with only the fields that its kind uses.
 func show(r *Record) string {
 	content := map[Kind]any{
 		KindJoin: r.Join, KindHeartbeat: r.Heartbeat, KindClaim: r.Claim, KindRelease: r.Release, KindLeave: []any{r.Leave, r.Release},
@@ -95,8 +99,9 @@ func tail(trace []string) string {
 	return b.String()
 }
 
-// planDump is what a plan depends on, as text: all that Version must tell apart, and nothing else.
-func planDump(w *World) string {
+// dumpAssignmentInputs returns everything that the assignment depends on, as text. Version must change
+// exactly when this text does.
+func dumpAssignmentInputs(w *World) string {
 	var b strings.Builder
 	for in := range w.Instances() {
 		unheard := false
@@ -114,16 +119,16 @@ func planDump(w *World) string {
 	return b.String()
 }
 
-// image is what S4, S5 and S6 are about, taken from outside.
-type image struct {
+// observedState is a copy of the state that invariants S4, S5 and S6 concern, read through World's exported methods.
+type observedState struct {
 	last      int64
 	leases    map[Key]Lease
 	progress  map[Key]Progress
 	instances map[InstanceID]Instance
 }
 
-func takeImage(w *World) image {
-	im := image{w.Last(), map[Key]Lease{}, map[Key]Progress{}, map[InstanceID]Instance{}}
+func observeState(w *World) observedState {
+	im := observedState{w.Last(), map[Key]Lease{}, map[Key]Progress{}, map[InstanceID]Instance{}}
 	for k, l := range w.Leases() {
 		im.leases[k] = l
 	}
@@ -138,8 +143,9 @@ func takeImage(w *World) image {
 	return im
 }
 
-// checkStep checks what one record may have changed. It knows nothing of how.
-func checkStep(before, after image, rec *Record, events []Event) error {
+// checkStep checks that one record made only the changes that the invariants allow. It does not depend
+// on how Apply works.
+func checkStep(before, after observedState, rec *Record, events []Event) error {
 	if rec.Kind == KindBase && len(after.instances) == 0 {
 		return nil
 	}
@@ -158,7 +164,7 @@ func checkStep(before, after image, rec *Record, events []Event) error {
 	}
 	for k, old := range before.leases {
 		if _, is := after.leases[k]; !is && old.Instance != author && rec.Kind != KindEvict && before.instances[old.Instance].Status != IsParked {
-			return fmt.Errorf("S6: %v was freed by a record of another", k)
+			return fmt.Errorf("S6: %v was freed by another instance's record", k)
 		}
 	}
 	for k, old := range before.progress {
@@ -172,7 +178,7 @@ func checkStep(before, after image, rec *Record, events []Event) error {
 		case p.TopicID == old.TopicID && p.Next < old.Next:
 			return fmt.Errorf("S4: progress of %v went from %d to %d", k, old.Next, p.Next)
 		case before.leases[k].Instance != author && before.leases[Key{k.Topic, WholeTopic}].Instance != author:
-			return fmt.Errorf("S6: progress of %v was moved by somebody who does not hold it", k)
+			return fmt.Errorf("S6: progress of %v was changed by an instance that does not hold it", k)
 		}
 		if len(p.Replaced) > MaxReplaced {
 			return fmt.Errorf("S4: %d replaced topic ids of %v", len(p.Replaced), k)
@@ -183,49 +189,49 @@ func checkStep(before, after image, rec *Record, events []Event) error {
 		switch {
 		case id == author:
 		case !was:
-			return fmt.Errorf("S6: %v was made by another", id)
+			return fmt.Errorf("S6: %v was created by another instance's record", id)
 		case in.Status != old.Status && rec.Kind != KindEvict:
-			return fmt.Errorf("S6: the status of %v was changed by another", id)
+			return fmt.Errorf("S6: the status of %v was changed by another instance's record", id)
 		case in.Status != Ended && (in.Renewed != old.Renewed || in.Seq != old.Seq):
-			return fmt.Errorf("S6: %v was renewed by another", id)
+			return fmt.Errorf("S6: %v was renewed by another instance's record", id)
 		}
 	}
 	return checkEvents(before, after, events)
 }
 
-// checkEvents checks that the events tell exactly which leases changed hands.
-func checkEvents(before, after image, events []Event) error {
-	told := map[Key]Lease{}
+// checkEvents checks that the events report exactly the leases that changed.
+func checkEvents(before, after observedState, events []Event) error {
+	fromEvents := map[Key]Lease{}
 	for k, l := range before.leases {
-		told[k] = l
+		fromEvents[k] = l
 	}
 	for _, e := range events {
 		switch e.Kind {
 		case Granted, HandedOver, TakenOver:
-			told[e.Key] = Lease{e.Instance, e.Epoch}
+			fromEvents[e.Key] = Lease{e.Instance, e.Epoch}
 		case Released:
-			if told[e.Key] != (Lease{e.Instance, e.Epoch}) {
-				return fmt.Errorf("event: %v released by %v, who did not hold it", e.Key, e.Instance)
+			if fromEvents[e.Key] != (Lease{e.Instance, e.Epoch}) {
+				return fmt.Errorf("event: %v released by %v, which did not hold it", e.Key, e.Instance)
 			}
-			delete(told, e.Key)
+			delete(fromEvents, e.Key)
 		case Sought:
 			if e.Epoch == NoEpoch {
 				break
 			}
-			if _, ok := told[e.Key]; ok {
-				told[e.Key] = Lease{e.Instance, e.Epoch}
+			if _, ok := fromEvents[e.Key]; ok {
+				fromEvents[e.Key] = Lease{e.Instance, e.Epoch}
 			} else {
-				told[Key{e.Key.Topic, WholeTopic}] = Lease{e.Instance, e.Epoch}
+				fromEvents[Key{e.Key.Topic, WholeTopic}] = Lease{e.Instance, e.Epoch}
 			}
 		}
 	}
-	for k, l := range told {
+	for k, l := range fromEvents {
 		if after.leases[k] != l {
-			return fmt.Errorf("event: told of %v %v, it is %v", k, l, after.leases[k])
+			return fmt.Errorf("event: the events imply that the lease on %v is %v, but it is %v", k, l, after.leases[k])
 		}
 	}
-	if len(told) != len(after.leases) {
-		return fmt.Errorf("event: told of %d leases of %d", len(told), len(after.leases))
+	if len(fromEvents) != len(after.leases) {
+		return fmt.Errorf("event: the events imply %d leases, but there are %d", len(fromEvents), len(after.leases))
 	}
 	return nil
 }
@@ -239,7 +245,8 @@ func randomBytes(seed uint64, n int) []byte {
 	return b[:n]
 }
 
-// Random logs, and a proof that they reach everything there is.
+// Besides comparing with the model, this test checks that the random records produce every kind of
+// event and every reason.
 func TestRandomLogsMatchTheModel(t *testing.T) {
 	occurred := map[string]int{}
 	for seed := range rounds.Count(40, 10) {
@@ -252,7 +259,7 @@ func TestRandomLogsMatchTheModel(t *testing.T) {
 		assert.NotZero(t, occurred[what], "%s never happened", what)
 	}
 	for reason, what := range reasonNames {
-		if reason != TooMany { // see TestLimits
+		if reason != TooMany { // limits_test.go covers TooMany
 			assert.NotZero(t, occurred[what], "%s was never a reason", what)
 		}
 	}
@@ -284,16 +291,16 @@ func FuzzParseWorld(f *testing.F) {
 		require.Equal(t, input, w.AppendBinary(nil))
 		known := 0
 		for range w.AllProgress() {
-			if known++; known > 10_000 { // a few bytes can name as many as there may be: to check them again and again takes seconds
+			if known++; known > 10_000 { // a few bytes can describe a million partitions, and checking those repeatedly takes seconds
 				return
 			}
 		}
 		require.NoError(t, checkWorld(w))
-		// What was read is a world to live in.
+		// A parsed world state must stay valid as further records are applied.
 		src := newSource(input)
 		for range 20 {
 			rec := src.record(w)
-			if rec.Offset < 0 { // the last offset there is has been used
+			if rec.Offset < 0 { // the offset has overflowed
 				return
 			}
 			w.Apply(&rec, nil)

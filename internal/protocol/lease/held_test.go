@@ -10,8 +10,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// What is walked is in order and whole, whatever was added and removed since the last walk.
-func TestHeldListIsASetInOrder(t *testing.T) {
+// ordered must return every element in order, whatever was added and removed since it was last called.
+func TestHeldListIsAnOrderedSet(t *testing.T) {
 	for seed := range rounds.Count(50, 10) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		topics := []*topic{{name: "a"}, {name: "b"}, {name: "c"}}
@@ -23,7 +23,7 @@ func TestHeldListIsASetInOrder(t *testing.T) {
 		}
 		for range 500 {
 			switch s := all[rng.IntN(len(all))]; {
-			case rng.IntN(20) == 0: // a walk
+			case rng.IntN(20) == 0: // iterate
 				got := l.ordered()
 				require.True(t, slices.IsSortedFunc(got, compareSlots), "seed %d", seed)
 				require.Len(t, got, len(want))
@@ -51,8 +51,8 @@ func TestHeldListIsASetInOrder(t *testing.T) {
 	}
 }
 
-// A topic finds its partitions whatever the order in which they come, and walks them in order.
-func TestIndexInAnyOrder(t *testing.T) {
+// A topic's index finds its partitions in whatever order they were added, and iterates over them in ascending order.
+func TestPartitionIndexAcceptsAnyInsertionOrder(t *testing.T) {
 	for seed := range uint64(20) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		partitions := rng.Perm(2000)
@@ -71,7 +71,7 @@ func TestIndexInAnyOrder(t *testing.T) {
 			i++
 		}
 		require.Equal(t, len(partitions), i)
-		require.LessOrEqual(t, len(x.near), 2*(4*len(partitions)+16), "in proportion to the slots")
+		require.LessOrEqual(t, len(x.near), 2*(4*len(partitions)+16), "the index's size must be proportional to the number of partitions")
 		x.drop(1 << 30)
 		require.Nil(t, x.at(1<<30))
 	}

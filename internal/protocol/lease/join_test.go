@@ -7,9 +7,10 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// docs/contributing/protocol.md §5 Join and Leave.
+// These tests cover Join and Leave in docs/contributing/protocol.md §5.
 
-func wanting(client string, topics ...TopicInterest) Record {
+// subscribe returns a Join with one subscription to the given topics.
+func subscribe(client string, topics ...TopicInterest) Record {
 	rec := join(client)
 	rec.Join.Interests = []Interest{{Topics: topics}}
 	return rec
@@ -22,7 +23,7 @@ func TestFirstJoinSetsClientTTLHostVersion(t *testing.T) {
 	o := s.write("a", rec)
 	rec.Join = Join{Client: "second", Host: "other", TTL: time.Second, MaxVersion: 9, TopicID: TopicID{1}}
 	s.write("a", rec)
-	s.happened("interested a")
+	s.assertEvents("interested a")
 	in := s.w.Instance(id("a"))
 	assert.Equal(t, "first", in.Client)
 	assert.Equal(t, "host", in.Host)
@@ -43,17 +44,17 @@ func TestTTLIsClamped(t *testing.T) {
 	}
 }
 
-func TestEveryJoinSetsTheInterests(t *testing.T) {
+func TestEveryJoinReplacesTheSubscriptions(t *testing.T) {
 	s := newScript(t)
-	rec := wanting("client", TopicInterest{"t", 3, 0})
+	rec := subscribe("client", TopicInterest{"t", 3, 0})
 	rec.Join.Pinned = keys("u/1", "v")
 	s.write("a", rec)
-	s.happened("joined a")
+	s.assertEvents("joined a")
 	in := s.w.Instance(id("a"))
 	assert.Equal(t, rec.Join.Interests, in.Interests)
 	assert.Equal(t, rec.Join.Pinned, in.Pinned)
 
-	// The world keeps copies: a decoder uses its Record again.
+	// The world state must keep copies, because a decoder reuses its Record.
 	rec.Join.Interests[0].Topics[0].Topic, rec.Join.Pinned[0].Topic = "changed", "changed"
 	assert.Equal(t, "t", in.Interests[0].Topics[0].Topic)
 	assert.Equal(t, "u", in.Pinned[0].Topic)
@@ -65,26 +66,26 @@ func TestEveryJoinSetsTheInterests(t *testing.T) {
 	assert.Empty(t, in.Pinned)
 }
 
-// "A topic's partition count in the world is the largest that a joined instance's newest Join states."
-func TestPartitionCountIsTheLargestThatTheJoinedState(t *testing.T) {
+// A topic's partition count is the largest that the latest Joins of the alive instances state.
+func TestPartitionCountIsTheLargestOfTheAliveInstances(t *testing.T) {
 	s := newScript(t)
 	assert.Zero(t, s.w.Partitions("t"))
-	s.write("a", wanting("a", TopicInterest{"t", 3, 0}, TopicInterest{"u", 1, 0}))
-	s.write("b", wanting("b", TopicInterest{"t", 5, 0}, TopicInterest{"t", 2, 0}))
-	s.write("c", wanting("c", TopicInterest{"t", 5, 0}))
+	s.write("a", subscribe("a", TopicInterest{"t", 3, 0}, TopicInterest{"u", 1, 0}))
+	s.write("b", subscribe("b", TopicInterest{"t", 5, 0}, TopicInterest{"t", 2, 0}))
+	s.write("c", subscribe("c", TopicInterest{"t", 5, 0}))
 	assert.EqualValues(t, 5, s.w.Partitions("t"))
-	s.write("b", wanting("b", TopicInterest{"t", 4, 0}))
-	assert.EqualValues(t, 5, s.w.Partitions("t"), "c states it still")
+	s.write("b", subscribe("b", TopicInterest{"t", 4, 0}))
+	assert.EqualValues(t, 5, s.w.Partitions("t"), "c still states 5 partitions")
 	s.park("c", time.Minute)
-	assert.EqualValues(t, 4, s.w.Partitions("t"), "the parked are not joined")
-	s.write("b", wanting("b", TopicInterest{"v", 4, 0}))
+	assert.EqualValues(t, 4, s.w.Partitions("t"), "a parked instance's count must be ignored")
+	s.write("b", subscribe("b", TopicInterest{"v", 4, 0}))
 	assert.EqualValues(t, 3, s.w.Partitions("t"))
 	s.evict("b", "a", s.renewed("a"))
 	assert.Zero(t, s.w.Partitions("t"))
 	assert.Zero(t, s.w.Partitions("u"))
 }
 
-// §3: "token_base is set once, while it is 0, by a Join or by the Base that carries one, and never changes after."
+// The token base is set once, while it is 0, by a first Join or a Base (docs/contributing/protocol.md §3).
 func TestTokenBaseIsSetOnceByAFirstJoin(t *testing.T) {
 	with := func(base int64) Record {
 		rec := join("client")
@@ -99,20 +100,20 @@ func TestTokenBaseIsSetOnceByAFirstJoin(t *testing.T) {
 	rec := with(6)
 	rec.Join.TopicID = TopicID{1}
 	s.write("b", rec)
-	assert.Zero(t, s.w.TokenBase(), "nor one that is not valid")
+	assert.Zero(t, s.w.TokenBase(), "an ignored Join does not set it")
 	s.write("c", with(1<<62-1))
 	assert.Equal(t, MaxTokenBase-1, s.w.TokenBase())
 	s.write("d", with(8))
 	assert.Equal(t, MaxTokenBase-1, s.w.TokenBase())
 }
 
-func TestLeaveWithoutKeepFreesItsLeasesAndEndsIt(t *testing.T) {
+func TestLeaveWithoutKeepEndsItsAuthorAndFreesItsLeases(t *testing.T) {
 	s := newScript(t)
 	s.join("a", "b")
 	e := s.claim("a", "t/1", "t/0", "u")
 	b := s.claim("b", "v")
 	o := s.leave("a", releasing("t/0", e, 7), releasing("u", e, 1, 2))
-	s.happened("progressed a t/0 @102 =7", "progressed a u/0 @102 =1", "progressed a u/1 @102 =2",
+	s.assertEvents("progressed a t/0 @102 =7", "progressed a u/0 @102 =1", "progressed a u/1 @102 =2",
 		"left a", "released a t/0 @102", "released a t/1 @102", "released a u @102")
 	s.isFree("t/0", "t/1", "u")
 	s.holds("b", "v", b)
@@ -123,39 +124,39 @@ func TestLeaveWithoutKeepFreesItsLeasesAndEndsIt(t *testing.T) {
 	}
 }
 
-func TestLeaveTakesProgressAsInRelease(t *testing.T) {
+func TestLeaveCommitsOffsetsLikeRelease(t *testing.T) {
 	s := newScript(t)
 	s.join("a", "b")
 	e := s.claim("a", "t/0", "t/1")
 	f := s.claim("b", "u/0")
 	s.heartbeat("a", at("t/1", e, 9))
 	s.leave("a", releasing("t/0", e-1, 5), releasing("t/1", e, 8), releasing("u/0", f, 3))
-	s.happened("ignored a t/0: old epoch", "ignored a t/1: behind", "ignored a u/0: not held",
+	s.assertEvents("ignored a t/0: old epoch", "ignored a t/1: behind", "ignored a u/0: not held",
 		"left a", "released a t/0 @102", "released a t/1 @102")
 	s.progress("t/0", NoProgress)
 	s.progress("t/1", 9)
 }
 
-func TestLeaveWithKeepParksIt(t *testing.T) {
+func TestLeaveWithKeepParksItsAuthor(t *testing.T) {
 	for grace, want := range map[time.Duration]time.Duration{
 		0: 10 * time.Second, -1: 10 * time.Second, time.Second: 10 * time.Second, time.Minute: time.Minute,
 		time.Hour: time.Hour, time.Hour + 1: time.Hour,
 	} {
 		s := newScript(t)
-		s.write("a", wanting("client", TopicInterest{"t", 2, 0}))
+		s.write("a", subscribe("client", TopicInterest{"t", 2, 0}))
 		e := s.claim("a", "t/0")
 		o := s.park("a", grace, releasing("t/0", e, 7))
-		s.happened("progressed a t/0 @101 =7", "parked a")
+		s.assertEvents("progressed a t/0 @101 =7", "parked a")
 		s.status("a", IsParked)
 		s.holds("a", "t/0", e)
 		in := s.w.Instance(id("a"))
-		assert.Equal(t, want, in.TTL, "max(its ttl, grace), grace at most an hour")
+		assert.Equal(t, want, in.TTL, "the TTL must be the larger of the old TTL and the grace period, which is capped at an hour")
 		assert.Equal(t, o, in.Renewed)
 		assert.Empty(t, in.Interests)
 	}
 }
 
-func TestInstancesComeInTheOrderOfTheirFirstJoin(t *testing.T) {
+func TestInstancesAreOrderedByTheirFirstJoin(t *testing.T) {
 	s := newScript(t)
 	s.join("z", "m", "a", "k")
 	s.join("z")
@@ -169,6 +170,6 @@ func TestInstancesComeInTheOrderOfTheirFirstJoin(t *testing.T) {
 	assert.Nil(t, s.w.Instance(id("nobody")))
 	assert.Zero(t, s.w.HeldCount(id("nobody")))
 	for range s.w.HeldBy(id("nobody")) {
-		assert.Fail(t, "nobody holds nothing")
+		assert.Fail(t, "HeldBy must yield nothing for an unknown instance")
 	}
 }

@@ -10,41 +10,46 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// flood is a foreign writer: it applies records without the checks of a script, which the large worlds here are too slow for.
-type flood struct {
+// bulkWriter applies records without the checks that script runs after each one, which are too slow for
+// the large world states here.
+type bulkWriter struct {
 	t    *testing.T
 	w    *World
 	seqs map[InstanceID]uint64
 }
 
-func newFlood(t *testing.T) *flood {
-	return &flood{t: t, w: NewWorld(TopicID{}), seqs: map[InstanceID]uint64{}}
+func newBulkWriter(t *testing.T) *bulkWriter {
+	return &bulkWriter{t: t, w: NewWorld(TopicID{}), seqs: map[InstanceID]uint64{}}
 }
 
-func (f *flood) write(author InstanceID, rec Record) []Event { return f.appendEvents(nil, author, rec) }
+func (f *bulkWriter) write(author InstanceID, rec Record) []Event {
+	return f.appendEvents(nil, author, rec)
+}
 
 // appendEvents writes a record and appends its effects to events.
-func (f *flood) appendEvents(events []Event, author InstanceID, rec Record) []Event {
+func (f *bulkWriter) appendEvents(events []Event, author InstanceID, rec Record) []Event {
 	f.seqs[author]++
 	rec.Instance, rec.Seq, rec.Offset = author, f.seqs[author], f.w.Last()+1
 	return f.w.Apply(&rec, events)
 }
 
-func (f *flood) ignored(events []Event) {
+// ignored asserts that the record was ignored because it exceeds a limit.
+func (f *bulkWriter) ignored(events []Event) {
 	f.t.Helper()
 	require.Len(f.t, events, 1)
 	assert.Equal(f.t, Ignored, events[0].Kind)
 	assert.Equal(f.t, TooMany, events[0].Reason)
 }
 
-func member() Record {
+// plainJoin returns a Join with no subscriptions and a zero coordination topic ID.
+func plainJoin() Record {
 	rec := join("client")
 	rec.Join.TopicID = TopicID{}
 	return rec
 }
 
-// fill claims keys of one topic until the world is full.
-func (f *flood) fill(author InstanceID) {
+// fill claims partitions of one topic until the world state has MaxKeys entries.
+func (f *bulkWriter) fill(author InstanceID) {
 	var events []Event
 	claim := Record{Kind: KindClaim}
 	for f.w.keys < MaxKeys {
@@ -56,9 +61,9 @@ func (f *flood) fill(author InstanceID) {
 	}
 }
 
-func TestLimitOfKeys(t *testing.T) {
-	f := newFlood(t)
-	f.write(numbered(1), member())
+func TestMaxKeysLimitsKnownPartitions(t *testing.T) {
+	f := newBulkWriter(t)
+	f.write(numbered(1), plainJoin())
 	f.write(numbered(1), Record{Kind: KindClaim, Claim: Claim{Keys: keys("whole")}})
 	whole := f.w.Last()
 	f.fill(numbered(1))
@@ -67,21 +72,21 @@ func TestLimitOfKeys(t *testing.T) {
 	events := f.write(numbered(1), Record{Kind: KindClaim, Claim: Claim{Keys: keys("u/0", "t/5")}})
 	assert.Equal(t, []Reason{TooMany, NoReason}, []Reason{events[1].Reason, events[2].Reason})
 	assert.Equal(t, Refused, events[1].Kind)
-	assert.Nil(t, f.w.topics.find("u"), "what is refused leaves nothing behind")
+	assert.Nil(t, f.w.topics.find("u"), "a refused claim must leave no trace")
 	events = f.write(numbered(1), Record{Kind: KindHeartbeat, Heartbeat: Heartbeat{Topics: []TopicProgress{at("whole/1", whole, 5)}}})
 	assert.Equal(t, TooMany, events[1].Reason)
 	for _, k := range []string{"u/0", "whole/1"} {
 		events = f.write(numbered(1), Record{Kind: KindDirective, Directive: Directive{Kind: Seek, Key: key(k), Epoch: NoEpoch}})
 		assert.Equal(t, TooMany, events[1].Reason)
 	}
-	rec := member()
+	rec := plainJoin()
 	rec.Join.Interests = []Interest{{Topics: []TopicInterest{{"whole", 2, 0}, {"v", 1, 0}}}}
 	f.write(numbered(2), rec)
 	for _, topic := range []string{"whole", "v"} {
 		events = f.write(numbered(1), Record{Kind: KindDirective, Directive: Directive{Kind: Seek, Key: key(topic), Epoch: NoEpoch}})
-		assert.Equal(t, TooMany, events[1].Reason, "all of its partitions or none")
+		assert.Equal(t, TooMany, events[1].Reason, "a Seek of a topic must apply to all of its partitions or none")
 	}
-	// What is known goes on.
+	// Partitions that are already known still accept commits.
 	events = f.write(numbered(1), Record{Kind: KindHeartbeat, Heartbeat: Heartbeat{Topics: []TopicProgress{at("t/7", whole+1, 5)}}})
 	assert.Equal(t, Progressed, events[1].Kind)
 
@@ -91,9 +96,9 @@ func TestLimitOfKeys(t *testing.T) {
 	assert.Equal(t, f.w.Digest(), parsed.Digest())
 }
 
-func TestLimitOfMarks(t *testing.T) {
-	f := newFlood(t)
-	f.write(numbered(1), member())
+func TestMaxMarksLimitsUnfitMarks(t *testing.T) {
+	f := newBulkWriter(t)
+	f.write(numbered(1), plainJoin())
 	for range MaxMarks / 1024 {
 		claim, release := Record{Kind: KindClaim}, Record{Kind: KindRelease, Release: Release{Unfit: true}}
 		for range 1024 {
@@ -110,27 +115,27 @@ func TestLimitOfMarks(t *testing.T) {
 	assert.Equal(t, []EventKind{Renewed, Released, Ignored}, []EventKind{events[0].Kind, events[1].Kind, events[2].Kind})
 	assert.Equal(t, TooMany, events[2].Reason)
 	assert.False(t, f.w.HasMark(key("u/0")))
-	f.write(numbered(1), member())
+	f.write(numbered(1), plainJoin())
 	assert.Zero(t, f.w.marked)
 	require.NoError(t, checkWorld(f.w))
 }
 
-func TestLimitOfInstances(t *testing.T) {
-	f := newFlood(t)
+func TestMaxInstancesLimitsNewMembers(t *testing.T) {
+	f := newBulkWriter(t)
 	for i := range MaxInstances {
-		rec := member()
+		rec := plainJoin()
 		rec.Join.Client = fmt.Sprint(i)
 		require.Len(t, f.write(numbered(i), rec), 2)
 	}
-	f.ignored(f.write(numbered(MaxInstances), member()))
+	f.ignored(f.write(numbered(MaxInstances), plainJoin()))
 	assert.Nil(t, f.w.Instance(numbered(MaxInstances)))
-	assert.Len(t, f.write(numbered(5), member()), 2, "who is there may still say what it wants")
+	assert.Len(t, f.write(numbered(5), plainJoin()), 2, "an existing member may still change its subscriptions")
 	f.write(numbered(5), Record{Kind: KindLeave})
 	f.seqs[numbered(MaxInstances)] = 0
-	assert.Len(t, f.write(numbered(MaxInstances), member()), 2, "there is room again")
+	assert.Len(t, f.write(numbered(MaxInstances), plainJoin()), 2, "there is room again")
 }
 
-func TestLimitsOfOneJoin(t *testing.T) {
+func TestOversizedJoinIsIgnored(t *testing.T) {
 	topics := func(n, length int) (all []TopicInterest) {
 		for i := range n {
 			all = append(all, TopicInterest{fmt.Sprintf("%0*d", length, i), 1, 0})
@@ -148,8 +153,8 @@ func TestLimitsOfOneJoin(t *testing.T) {
 		},
 	} {
 		t.Run(what, func(t *testing.T) {
-			f := newFlood(t)
-			rec := member()
+			f := newBulkWriter(t)
+			rec := plainJoin()
 			rec.Join.Interests = []Interest{{Topics: []TopicInterest{{"t", 3, 0}}}}
 			f.write(numbered(1), rec)
 			version := f.w.Version()
@@ -168,8 +173,8 @@ func TestLimitsOfOneJoin(t *testing.T) {
 			require.NoError(t, checkWorld(f.w))
 		})
 	}
-	f := newFlood(t)
-	rec := member()
+	f := newBulkWriter(t)
+	rec := plainJoin()
 	rec.Join.Interests = []Interest{{Topics: []TopicInterest{{strings.Repeat("t", MaxTopicName), 1, 0}}}}
 	assert.Len(t, f.write(numbered(1), rec), 2)
 	rec.Join.Interests[0].Topics[0].Topic += "t"
@@ -182,9 +187,9 @@ func fillKeys(ks []Key) {
 	}
 }
 
-func TestLimitOfAllJoins(t *testing.T) {
-	f := newFlood(t)
-	rec := member()
+func TestMaxJoinsSizeLimitsTheTotalOfAllJoins(t *testing.T) {
+	f := newBulkWriter(t)
+	rec := plainJoin()
 	topic := strings.Repeat("t", MaxTopicName)
 	rec.Join.Interests = []Interest{{Topics: []TopicInterest{{topic, 1, 0}}}}
 	rec.Join.Pinned = slices.Repeat([]Key{{topic, 0}}, MaxJoinSize/(MaxTopicName+32)-2)
@@ -197,13 +202,13 @@ func TestLimitOfAllJoins(t *testing.T) {
 	f.write(numbered(0), Record{Kind: KindLeave})
 	f.seqs[numbered(n)] = 0
 	assert.Len(t, f.write(numbered(n), rec), 2)
-	f.write(numbered(1), member())
+	f.write(numbered(1), plainJoin())
 	assert.Equal(t, (n-1)*size+joinSize("client", "host", nil, nil), f.w.joins)
 }
 
-// §3's pages promise that 100,000 partitions work.
-func TestAHundredThousandPartitionsWork(t *testing.T) {
-	w, _ := hold(10, 10_000)
+// The manual promises that a group can have 100,000 partitions.
+func TestWorldWith100000PartitionsSurvivesEncoding(t *testing.T) {
+	w, _ := worldWithOwners(10, 10_000)
 	parsed, err := ParseWorld(w.AppendBinary(nil))
 	require.NoError(t, err)
 	n := 0

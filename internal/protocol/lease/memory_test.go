@@ -11,16 +11,16 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// shape is a settled group: every key held, with progress and the id of its topic.
-type shape struct{ keys, topics, owners int }
+// groupShape is the size of a stable group, in which every partition has an owner, a committed offset and a topic ID.
+type groupShape struct{ keys, topics, owners int }
 
-func (s shape) String() string {
+func (s groupShape) String() string {
 	return fmt.Sprintf("keys=%d/topics=%d/owners=%d", s.keys, s.topics, s.owners)
 }
 
-// build plays the records that make such a group: everybody joins with an interest in every topic, and claims its share
-// of consecutive keys; then everybody's heartbeat tells the positions.
-func (s shape) build() *World {
+// build applies the records that create such a group. Every member subscribes to every topic, claims an
+// equal range of consecutive partitions, and commits their offsets in a heartbeat.
+func (s groupShape) build() *World {
 	w := s.members([]Interest{s.interest()})
 	for i := range s.owners {
 		from, to := s.keys*i/s.owners, s.keys*(i+1)/s.owners
@@ -43,8 +43,8 @@ func (s shape) build() *World {
 	return w
 }
 
-// members makes a world in which everybody is there and holds nothing.
-func (s shape) members(interests []Interest) *World {
+// members returns a world state in which all members have joined and own nothing.
+func (s groupShape) members(interests []Interest) *World {
 	w := NewWorld(TopicID{})
 	for i := range s.owners {
 		w.Apply(&Record{Kind: KindJoin, Instance: numbered(i), Seq: 1, Offset: w.Last() + 1, Join: Join{
@@ -54,20 +54,21 @@ func (s shape) members(interests []Interest) *World {
 	return w
 }
 
-func (s shape) each() int { return s.keys / s.topics }
+// each returns the number of partitions per topic.
+func (s groupShape) each() int { return s.keys / s.topics }
 
-// topic gives a name of the length that names have.
-func (s shape) topic(i int) string { return fmt.Sprintf("orders.eu-west.%05d", i) }
+// topic returns a topic name of realistic length.
+func (s groupShape) topic(i int) string { return fmt.Sprintf("orders.eu-west.%05d", i) }
 
-func (s shape) interest() (in Interest) {
+func (s groupShape) interest() (in Interest) {
 	for i := range s.topics {
 		in.Topics = append(in.Topics, TopicInterest{s.topic(i), int32(s.each()), 0})
 	}
 	return in
 }
 
-// heap is how much more of the heap is in use after make has made something.
-func heap(make func() *World) (*World, int) {
+// heapGrowth returns the World that make builds, and by how many bytes the live heap has grown.
+func heapGrowth(make func() *World) (*World, int) {
 	var before, after runtime.MemStats
 	runtime.GC()
 	runtime.GC()
@@ -79,12 +80,13 @@ func heap(make func() *World) (*World, int) {
 	return w, int(after.HeapAlloc) - int(before.HeapAlloc)
 }
 
-// sizes measures what a member of a group of this shape takes of the heap, and what a key takes: all of the rest, with
-// what everybody wants and what a walk over the leases keeps.
-func (s shape) sizes(t testing.TB) (member, key float64) {
-	members, base := heap(func() *World { return s.members(nil) })
+// sizes measures the heap used per member and per partition in a group of this shape. The figure per
+// partition includes everything except the bare members, such as subscriptions and what iterating over
+// the leases caches.
+func (s groupShape) sizes(t testing.TB) (plainJoin, key float64) {
+	members, base := heapGrowth(func() *World { return s.members(nil) })
 	held := 0
-	w, size := heap(func() *World {
+	w, size := heapGrowth(func() *World {
 		w := s.build()
 		for range w.Leases() {
 			held++
@@ -97,20 +99,20 @@ func (s shape) sizes(t testing.TB) (member, key float64) {
 	return float64(base) / float64(s.owners), float64(size-base) / float64(s.keys)
 }
 
-// A key takes less than 250 bytes of the heap, be the topics large or of one partition, and the owners few or many. What a
-// member takes is told apart: there may be as many of them as there are keys.
-func TestAKeyTakesLessThan250Bytes(t *testing.T) {
-	for _, s := range rounds.First(4, []shape{
+// A partition takes less than 250 bytes of heap, whether topics are large or small and owners few or
+// many. Members are measured separately, because there may be as many members as partitions.
+func TestWorldUsesUnder250BytesPerPartition(t *testing.T) {
+	for _, s := range rounds.First(4, []groupShape{
 		{10_000, 1, 10}, {10_000, 100, 10}, {10_000, 10_000, 10},
 		{10_000, 100, 10_000},
 		{100_000, 1, 10}, {100_000, 100, 10}, {100_000, 10_000, 10},
 		{100_000, 1, 1_000}, {100_000, 100, 1_000},
 	}) {
-		member, key := s.sizes(t)
-		t.Logf("%v: %.1f bytes/key, %.0f bytes/member", s, key, member)
+		plainJoin, key := s.sizes(t)
+		t.Logf("%v: %.1f bytes/key, %.0f bytes/member", s, key, plainJoin)
 		assert.Less(t, key, 250.0, "%v", s)
-		if s.owners >= 1_000 { // of a few the runtime's own allocations are a part
-			assert.Less(t, member, 1_000.0, "%v", s)
+		if s.owners >= 1_000 { // with few members, the runtime's own allocations distort the figure
+			assert.Less(t, plainJoin, 1_000.0, "%v", s)
 		}
 	}
 }

@@ -7,14 +7,15 @@ import (
 	"strings"
 )
 
-// model is a second, dumb version of World, written from docs/contributing/protocol.md §5 and §8 with nothing but maps: no index, no cache,
-// no digest, no undo (an atomic Claim is tried on a copy). It has no limits of size: the logs it is given are small.
+// model is a simple second implementation of World, written from docs/contributing/protocol.md §5 and
+// §8 using only maps. It has no index, cache, digest or undo; an atomic Claim is tried on a copy. It
+// has no size limits, because its inputs are small.
 type model struct {
 	topicID         TopicID
 	last, tokenBase int64
 	instances       map[InstanceID]modelInstance
 	leases          map[Key]Lease
-	owners          map[Key]modelOwner // the last one, or the one that is
+	owners          map[Key]modelOwner // the current owner, or else the last one
 	progress        map[Key]modelProgress
 	marks           map[modelMark]bool
 }
@@ -92,7 +93,7 @@ func (m *model) apply(r *Record) {
 func (m *model) applyAuthored(r *Record) {
 	o, me := r.Offset, r.Instance
 	a, known := m.instances[me]
-	if me == (InstanceID{}) || m.absurd(r) || known && a.status != Alive {
+	if me == (InstanceID{}) || m.malformed(r) || known && a.status != Alive {
 		return
 	}
 	if !known {
@@ -200,8 +201,8 @@ func (m *model) applyAuthored(r *Record) {
 	m.instances[me] = a
 }
 
-// absurd values make a record one of nobody's.
-func (m *model) absurd(r *Record) bool {
+// malformed reports whether a record has invalid values, which make Apply ignore it.
+func (m *model) malformed(r *Record) bool {
 	bad := false
 	switch r.Kind {
 	case KindJoin:
@@ -244,7 +245,7 @@ func (m *model) grant(k Key, id InstanceID, client string, o int64) bool {
 	return true
 }
 
-// move moves progress; ids are those that the record named already.
+// move advances a partition's committed offset. ids holds the topic IDs that the same record has already named.
 func (m *model) move(ids map[string]TopicID, k Key, id TopicID, next int64) {
 	if named := ids[k.Topic]; k.Partition < 0 || next < 0 || id != (TopicID{}) && named != (TopicID{}) && named != id {
 		return
@@ -337,7 +338,7 @@ func (m *model) end(id InstanceID, in *modelInstance, o int64) {
 	*in = modelInstance{client: in.client, status: Ended, first: in.first, ended: o}
 }
 
-// dump is the model as sorted text; topics are those whose partition counts are told.
+// dump returns the model as sorted text, including the partition counts of the given topics.
 func (m *model) dump(topics []string) string {
 	lines := []string{fmt.Sprintf("last %d, token base %d, wire version %d", m.last, m.tokenBase, m.wireVersion())}
 	for id, in := range m.instances {
@@ -398,7 +399,7 @@ func (m *model) wireVersion() uint8 {
 	return max(v, 2)
 }
 
-// dumpWorld is a world as the same text, by what it tells of itself: about these instances, keys and topics.
+// dumpWorld returns a World in the format of model.dump, by querying it for the given instances, keys and topics.
 func dumpWorld(w *World, ids []InstanceID, ks []Key, topics []string) string {
 	lines := []string{fmt.Sprintf("last %d, token base %d, wire version %d", w.Last(), w.TokenBase(), w.WireVersion())}
 	for _, id := range ids {

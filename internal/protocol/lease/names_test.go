@@ -10,7 +10,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-func TestTopicTableIsAMap(t *testing.T) {
+func TestTopicTableBehavesLikeAMap(t *testing.T) {
 	for seed := range rounds.Count(20, 5) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		var x topicTable
@@ -34,6 +34,6 @@ func TestTopicTableIsAMap(t *testing.T) {
 			n++
 		}
 		require.Equal(t, len(want), n)
-		require.LessOrEqual(t, len(x.cells), max(8, 4*most), "in proportion to the topics")
+		require.LessOrEqual(t, len(x.cells), max(8, 4*most), "the table's size must be proportional to the number of topics")
 	}
 }

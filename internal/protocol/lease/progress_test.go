@@ -7,33 +7,34 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// docs/contributing/protocol.md §5 Heartbeat, and §5.5.
+// These tests cover "Heartbeat" and step 5 in docs/contributing/protocol.md §5. Progress is a
+// partition's committed offset in the world state.
 
-func TestProgressMovesForTheHolderWithExactlyThisEpoch(t *testing.T) {
+func TestHeartbeatCommitsOnlyForTheOwnerWithTheCurrentEpoch(t *testing.T) {
 	s := newScript(t)
 	s.join("a", "b")
 	e := s.claim("a", "t/0")
 	s.heartbeat("a", at("t/0", e, 5))
-	s.happened("progressed a t/0 @102 =5")
+	s.assertEvents("progressed a t/0 @102 =5")
 	s.heartbeat("a", at("t/0", e-1, 6))
-	s.happened("ignored a t/0: old epoch")
+	s.assertEvents("ignored a t/0: old epoch")
 	s.heartbeat("a", at("t/0", e+1, 6))
-	s.happened("ignored a t/0: old epoch")
+	s.assertEvents("ignored a t/0: old epoch")
 	s.heartbeat("b", at("t/0", e, 6))
-	s.happened("ignored b t/0: not held")
+	s.assertEvents("ignored b t/0: not held")
 	s.heartbeat("a", at("t/1", e, 6), at("u/0", e, 6), at("t/-1", e, 6), at("t/-7", e, 6))
-	s.happened("ignored a t/1: not held", "ignored a u/0: not held", "ignored a t: not held", "ignored a t/-7: not held")
+	s.assertEvents("ignored a t/1: not held", "ignored a u/0: not held", "ignored a t: not held", "ignored a t/-7: not held")
 	s.progress("t/0", 5)
 }
 
-func TestProgressMovesForTheHolderOfTheWholeTopic(t *testing.T) {
+func TestHeartbeatCommitsForTheOwnerOfTheWholeTopic(t *testing.T) {
 	s := newScript(t)
 	s.join("a", "b")
 	e := s.claim("a", "t")
 	s.heartbeat("a", at("t/3", e, 5), at("t/0", e, 6), at("t/1", e-1, 6), at("t", e, 6), at("t/-3", e, 6))
-	s.happened("progressed a t/3 @102 =5", "progressed a t/0 @102 =6", "ignored a t/1: old epoch", "ignored a t: malformed", "ignored a t/-3: malformed")
+	s.assertEvents("progressed a t/3 @102 =5", "progressed a t/0 @102 =6", "ignored a t/1: old epoch", "ignored a t: malformed", "ignored a t/-3: malformed")
 	s.heartbeat("b", at("t/3", e, 9))
-	s.happened("ignored b t/3: not held")
+	s.assertEvents("ignored b t/3: not held")
 	s.progress("t/3", 5)
 	_, known := s.w.Progress("t", WholeTopic)
 	assert.False(t, known)
@@ -41,33 +42,33 @@ func TestProgressMovesForTheHolderOfTheWholeTopic(t *testing.T) {
 	assert.False(t, known)
 }
 
-func TestProgressNeverGoesDown(t *testing.T) {
+func TestHeartbeatNeverLowersTheCommittedOffset(t *testing.T) {
 	s := newScript(t)
 	s.join("a")
 	e := s.claim("a", "t/0")
 	s.heartbeat("a", at("t/0", e, 5))
 	s.heartbeat("a", at("t/0", e, 4))
-	s.happened("ignored a t/0: behind")
+	s.assertEvents("ignored a t/0: behind")
 	s.heartbeat("a", at("t/0", e, 5))
-	s.happened("progressed a t/0 @101 =5")
+	s.assertEvents("progressed a t/0 @101 =5")
 	s.heartbeat("a", at("t/0", e, -1))
-	s.happened("ignored a t/0: malformed")
+	s.assertEvents("ignored a t/0: malformed")
 	s.heartbeat("a", at("t/0", e, math.MaxInt64))
-	s.happened("progressed a t/0 @101 =9223372036854775807")
+	s.assertEvents("progressed a t/0 @101 =9223372036854775807")
 }
 
-func TestAnotherTopicIDReplacesTheKnownOne(t *testing.T) {
+func TestHeartbeatWithANewTopicIDReplacesTheOffset(t *testing.T) {
 	s := newScript(t)
 	s.join("a")
 	e := s.claim("a", "t/0")
 	s.heartbeat("a", atID("t/0", "A", e, 100))
 	s.heartbeat("a", atID("t/0", "B", e, 5))
-	s.happened("progressed a t/0 @101 =5")
+	s.assertEvents("progressed a t/0 @101 =5")
 	p, _ := s.w.Progress("t", 0)
 	assert.Equal(t, Progress{TopicID: topicID("B"), Next: 5, Replaced: []TopicID{topicID("A")}, Client: "client-a", Epoch: e}, p)
 }
 
-func TestAnEntryWithARememberedIDIsSkipped(t *testing.T) {
+func TestHeartbeatSkipsTheLastFourReplacedTopicIDs(t *testing.T) {
 	s := newScript(t)
 	s.join("a")
 	e := s.claim("a", "t/0")
@@ -75,48 +76,48 @@ func TestAnEntryWithARememberedIDIsSkipped(t *testing.T) {
 	for i, topic := range []string{"B", "C", "D", "E"} {
 		s.heartbeat("a", atID("t/0", topic, e, int64(i)))
 		s.heartbeat("a", atID("t/0", "A", e, 200))
-		s.happened("ignored a t/0: old topic")
+		s.assertEvents("ignored a t/0: old topic")
 	}
 	s.progress("t/0", 3)
-	s.heartbeat("a", atID("t/0", "F", e, 1)) // the newest four: B, C, D, E
+	s.heartbeat("a", atID("t/0", "F", e, 1)) // the last four replaced IDs become B, C, D and E
 	s.heartbeat("a", atID("t/0", "B", e, 1))
-	s.happened("ignored a t/0: old topic")
+	s.assertEvents("ignored a t/0: old topic")
 	s.heartbeat("a", atID("t/0", "A", e, 1))
-	s.happened("progressed a t/0 @101 =1")
+	s.assertEvents("progressed a t/0 @101 =1")
 	p, _ := s.w.Progress("t", 0)
 	assert.Equal(t, []TopicID{topicID("C"), topicID("D"), topicID("E"), topicID("F")}, p.Replaced)
 }
 
-func TestZeroTopicIDOfAnEntryComparesAsEqual(t *testing.T) {
+func TestHeartbeatWithAZeroTopicIDMatchesAny(t *testing.T) {
 	s := newScript(t)
 	s.join("a")
 	e := s.claim("a", "t/0")
 	s.heartbeat("a", at("t/0", e, 5))
 	s.heartbeat("a", atID("t/0", "A", e, 4))
-	s.happened("ignored a t/0: behind")
+	s.assertEvents("ignored a t/0: behind")
 	s.heartbeat("a", atID("t/0", "A", e, 6))
 	p, _ := s.w.Progress("t", 0)
-	assert.Equal(t, topicID("A"), p.TopicID, "what was unknown is known now")
+	assert.Equal(t, topicID("A"), p.TopicID, "the first real topic ID must be stored")
 	assert.Empty(t, p.Replaced)
 	s.heartbeat("a", at("t/0", e, 5))
-	s.happened("ignored a t/0: behind")
+	s.assertEvents("ignored a t/0: behind")
 	s.heartbeat("a", at("t/0", e, 7))
 	p, _ = s.w.Progress("t", 0)
 	assert.Equal(t, Progress{TopicID: topicID("A"), Next: 7, Client: "client-a", Epoch: e}, p)
 }
 
-func TestOneRecordNamesOneIDPerTopic(t *testing.T) {
+func TestHeartbeatMayNameOnlyOneIDPerTopic(t *testing.T) {
 	s := newScript(t)
 	s.join("a")
 	e := s.claim("a", "t/0", "t/1", "u/0")
 	s.heartbeat("a", at("t/0", e, 1), atID("t/1", "A", e, 2), atID("t/0", "B", e, 3), atID("u/0", "B", e, 4), atID("t/0", "A", e, 5))
-	s.happened("progressed a t/0 @101 =1", "progressed a t/1 @101 =2", "ignored a t/0: malformed",
+	s.assertEvents("progressed a t/0 @101 =1", "progressed a t/1 @101 =2", "ignored a t/0: malformed",
 		"progressed a u/0 @101 =4", "progressed a t/0 @101 =5")
 	s.heartbeat("a", atID("t/0", "B", e, 3))
-	s.happened("progressed a t/0 @101 =3")
+	s.assertEvents("progressed a t/0 @101 =3")
 }
 
-func TestLoadIsKept(t *testing.T) {
+func TestHeartbeatLoadIsStored(t *testing.T) {
 	s := newScript(t)
 	s.join("a")
 	s.write("a", Record{Kind: KindHeartbeat, Heartbeat: Heartbeat{Load: Load{InFlight: 3, Lag: -4}}})
@@ -125,15 +126,15 @@ func TestLoadIsKept(t *testing.T) {
 	assert.Equal(t, Load{3, -4}, s.w.Instance(id("a")).Load)
 }
 
-func TestAnnouncementIsToldLast(t *testing.T) {
+func TestSnapshotAnnouncementIsAHeartbeatsLastEvent(t *testing.T) {
 	s := newScript(t)
 	s.join("a")
 	e := s.claim("a", "t/0")
 	s.write("a", Record{Kind: KindHeartbeat, Heartbeat: Heartbeat{Announces: true, Topics: []TopicProgress{at("t/0", e, 5)}}})
-	s.happened("progressed a t/0 @101 =5", "announced a")
+	s.assertEvents("progressed a t/0 @101 =5", "announced a")
 }
 
-func TestAFreeKeyKeepsItsProgressAndItsLastOwner(t *testing.T) {
+func TestFreePartitionKeepsItsOffsetAndLastOwner(t *testing.T) {
 	s := newScript(t)
 	s.join("a", "b", "c")
 	e := s.claim("a", "t/0", "t/1")
@@ -147,18 +148,18 @@ func TestAFreeKeyKeepsItsProgressAndItsLastOwner(t *testing.T) {
 	assert.True(t, known)
 	assert.Equal(t, Progress{Next: NoProgress, Client: "client-a", Epoch: e}, p)
 
-	// also when the instance itself is forgotten
+	// They remain after the evicted instance is forgotten.
 	s.foreign(2 * EndedMemory)
 	p, _ = s.w.Progress("t", 0)
 	assert.Equal(t, want, p)
 
-	// the next owner starts there
+	// The next owner starts at that offset.
 	f := s.claim("b", "t/0")
 	p, _ = s.w.Progress("t", 0)
 	assert.Equal(t, Progress{TopicID: topicID("A"), Next: 5, Client: "client-b", Epoch: f}, p)
 }
 
-func TestTheLastOwnerOfAPartitionMayBeThatOfItsTopic(t *testing.T) {
+func TestPartitionsLastOwnerMayBeTheWholeTopicsOwner(t *testing.T) {
 	s := newScript(t)
 	s.join("a", "b")
 	e := s.claim("a", "t/0")
@@ -174,7 +175,8 @@ func TestTheLastOwnerOfAPartitionMayBeThatOfItsTopic(t *testing.T) {
 	assert.Equal(t, Progress{Next: 5, Client: "client-a", Epoch: g}, p)
 }
 
-// S6: "records of a former owner change nothing: not owner, not progress, not liveness of anyone else."
+// This is invariant S6 of docs/contributing/protocol.md §9: the records of a former owner change
+// neither the owner, nor the committed offset, nor any other instance's renewal.
 func TestRecordsOfAFormerOwnerChangeNothing(t *testing.T) {
 	s := newScript(t)
 	s.join("a", "b")
@@ -183,11 +185,11 @@ func TestRecordsOfAFormerOwnerChangeNothing(t *testing.T) {
 	f := s.release("a", "b", releasing("t/0", e, 6))
 	b := s.renewed("b")
 	s.heartbeat("a", at("t/0", e, 50))
-	s.happened("ignored a t/0: not held")
+	s.assertEvents("ignored a t/0: not held")
 	s.release("a", "", releasing("t/0", e, 60))
-	s.happened("ignored a t/0: not held")
+	s.assertEvents("ignored a t/0: not held")
 	s.leave("a", releasing("t/0", e, 70))
-	s.happened("ignored a t/0: not held", "left a")
+	s.assertEvents("ignored a t/0: not held", "left a")
 	s.heartbeat("a", at("t/0", e, 80))
 	s.ignored(AuthorEnded)
 	s.holds("b", "t/0", f)

@@ -7,10 +7,10 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// Sentences of docs/contributing/protocol.md about what is ignored as a whole.
+// These tests cover the rules of docs/contributing/protocol.md §5 for records that are ignored entirely.
 
-// §5: a record that is malformed, or over a limit, changes nothing at all: it does not renew its author, and its seq may be used
-// again.
+// A Join that is malformed or over a limit changes nothing. It does not renew its author, and its seq
+// may be used again.
 func TestAMalformedJoinDoesNotRenew(t *testing.T) {
 	for reason, change := range map[Reason]func(*Join){
 		Malformed: func(j *Join) { j.TokenBase = MaxTokenBase },
@@ -25,14 +25,15 @@ func TestAMalformedJoinDoesNotRenew(t *testing.T) {
 		s.ignored(reason)
 		assert.Equal(t, before, *s.w.Instance(id("a")))
 		s.writeSeq("a", 2, Record{Kind: KindHeartbeat})
-		s.happened()
+		s.assertEvents()
 		assert.Equal(t, s.w.Last(), s.renewed("a"))
 	}
 }
 
-// §5.3: the order of the checks. Who has ended is not heard, whatever it writes; a malformed record is malformed although it is
-// an echo too.
-func TestTheAuthorIsLookedAtBeforeTheValues(t *testing.T) {
+// Apply checks the author, then the values, then the seq. A record from an ended instance is ignored as
+// such, whatever it contains. A malformed record is reported as malformed even if it is also a
+// duplicate.
+func TestApplyChecksTheAuthorBeforeTheValues(t *testing.T) {
 	s := newScript(t)
 	s.join("a", "b")
 	s.leave("a")

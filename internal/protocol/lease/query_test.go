@@ -10,15 +10,16 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The shard of a group is the first eight bytes of the SHA-256 of its name, big-endian, modulo 32. These were computed elsewhere.
-func TestTheShardOfAGroup(t *testing.T) {
+// A group's shard is the first eight bytes of the SHA-256 of its name, big-endian, modulo 32. The
+// expected values were computed independently.
+func TestShardOfKnownGroups(t *testing.T) {
 	assert.Equal(t, 32, Shards)
 	for group, want := range map[string]int32{"": 20, "a": 10, "billing": 23, "orders": 4} {
 		assert.Equal(t, want, ShardOf(group), group)
 	}
 }
 
-func TestAPlaceIsWhatRankSortsBy(t *testing.T) {
+func TestRankSortsByDescendingPlace(t *testing.T) {
 	ids := []InstanceID{id("a"), id("b"), id("c"), id("d"), id("e")}
 	Rank([]byte("x"), ids)
 	for i, in := range ids[1:] {
@@ -27,8 +28,8 @@ func TestAPlaceIsWhatRankSortsBy(t *testing.T) {
 	}
 }
 
-func TestAWalkEndsWhereItIsLeft(t *testing.T) {
-	s := rich(t)
+func TestWorldIteratorsStopWhenYieldReturnsFalse(t *testing.T) {
+	s := sampleWorld(t)
 	s.claim("a", "t/1", "t/2", "far/1000000", "far/1")
 	require.NoError(t, checkWorld(s.w))
 	for name, walk := range map[string]func(each func() bool){
@@ -56,8 +57,8 @@ func TestAWalkEndsWhereItIsLeft(t *testing.T) {
 	}
 }
 
-func TestWhoHoldsWhatIsInTheWay(t *testing.T) {
-	s := rich(t)
+func TestConflictsListsConflictingLeases(t *testing.T) {
+	s := sampleWorld(t)
 	s.claim("a", "t/2")
 	ways := func(k string) (in []string) {
 		for c, l := range s.w.Conflicts(key(k)) {
@@ -76,13 +77,13 @@ func TestWhoHoldsWhatIsInTheWay(t *testing.T) {
 	assert.False(t, ok)
 }
 
-func TestWhatIsAskedOfAWorld(t *testing.T) {
-	s := rich(t)
+func TestHasMarkAndHasMarksReportUnfitMarks(t *testing.T) {
+	s := sampleWorld(t)
 	assert.True(t, s.w.HasMarks())
 	assert.True(t, s.w.HasMark(key("t/1")))
 	assert.False(t, s.w.HasMark(key("t/0")))
 	s.park("a", time.Minute)
-	s.write("b", wanting("client-b", TopicInterest{"t", 4, 0}))
+	s.write("b", subscribe("client-b", TopicInterest{"t", 4, 0}))
 	marked := slices.Collect(func(yield func(Key) bool) {
 		for _, k := range keys("t/0", "t/1", "u") {
 			if s.w.HasMark(k) && !yield(k) {

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestKeysAreOrderedByTopicAndThenByPartition(t *testing.T) {
+func TestCompareKeysOrdersByTopicThenPartition(t *testing.T) {
 	keys := []Key{{"a", WholeTopic}, {"a", 0}, {"a", math.MaxInt32}, {"b", WholeTopic}, {"b", 2}}
 	for i, a := range keys {
 		for j, b := range keys {

@@ -10,14 +10,15 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// script is a log being written and applied, record by record: the language of the tests of this package. Instances are
-// named by a letter, and their seq counts by itself. After every record the digest, the bytes and a copy are checked.
+// script writes records to a simulated coordination topic and applies each one to a world state. Most
+// tests of this package use it. Instances are identified by short names, and their sequence numbers are
+// assigned automatically. checkWorld runs after every record.
 type script struct {
 	t    *testing.T
 	w    *World
 	next int64 // offset of the next record
 	seqs map[string]uint64
-	last []Event // of the newest record
+	last []Event // the events of the latest record
 }
 
 var coordination = TopicID{0xc0}
@@ -26,7 +27,7 @@ func newScript(t *testing.T) *script {
 	return &script{t: t, w: NewWorld(coordination), next: 100, seqs: map[string]uint64{}}
 }
 
-// id is the id of an instance by its name.
+// id returns the instance ID for a name.
 func id(name string) (i InstanceID) {
 	if name != "" {
 		copy(i[:], name)
@@ -34,7 +35,7 @@ func id(name string) (i InstanceID) {
 	return i
 }
 
-// key reads "topic/3", or "topic" for a whole topic.
+// key parses "topic/3" as a partition, or "topic" as a whole topic.
 func key(text string) Key {
 	topic, p, found := strings.Cut(text, "/")
 	k := Key{Topic: topic, Partition: WholeTopic}
@@ -53,13 +54,13 @@ func keys(text ...string) (ks []Key) {
 	return ks
 }
 
-// topicID is a topic id by a letter; "" is the unknown one.
+// topicID returns the topic ID for a name. The name "" stands for the zero ID, which means unknown.
 func topicID(name string) (t TopicID) {
 	copy(t[:], name)
 	return t
 }
 
-// write appends a record by an instance, with its next seq, and gives the record's offset.
+// write appends a record with its author's next sequence number, and returns the record's offset.
 func (s *script) write(author string, rec Record) int64 {
 	s.t.Helper()
 	s.seqs[author]++
@@ -72,7 +73,7 @@ func (s *script) writeSeq(author string, seq uint64, rec Record) int64 {
 	return s.append(rec)
 }
 
-// append appends a record as it is.
+// append appends a record without filling in its author or sequence number, and returns its offset.
 func (s *script) append(rec Record) int64 {
 	s.t.Helper()
 	rec.Offset = s.next
@@ -81,13 +82,13 @@ func (s *script) append(rec Record) int64 {
 	s.last = s.w.Apply(&rec, nil)
 	for _, e := range s.last {
 		require.Equal(s.t, Event{Offset: rec.Offset, Seq: rec.Seq, Author: rec.Instance, Record: rec.Kind},
-			Event{Offset: e.Offset, Seq: e.Seq, Author: e.Author, Record: e.Record}, "every event tells its record")
+			Event{Offset: e.Offset, Seq: e.Seq, Author: e.Author, Record: e.Record}, "every event must identify its record")
 	}
 	require.NoError(s.t, checkWorld(s.w))
 	return rec.Offset
 }
 
-// joinAs makes an instance with a client id.
+// joinAs writes a Join for an instance with the given client ID.
 func (s *script) joinAs(name, client string) int64 {
 	s.t.Helper()
 	return s.write(name, join(client))
@@ -97,7 +98,7 @@ func join(client string) Record {
 	return Record{Kind: KindJoin, Join: Join{Client: client, Host: "host", TTL: 10 * time.Second, TopicID: coordination, MaxVersion: 2}}
 }
 
-// join makes instances, each with a client id of its own.
+// join writes a Join for each name, each with a different client ID.
 func (s *script) join(names ...string) {
 	s.t.Helper()
 	for _, name := range names {
@@ -110,7 +111,7 @@ func (s *script) heartbeat(author string, entries ...TopicProgress) int64 {
 	return s.write(author, Record{Kind: KindHeartbeat, Heartbeat: Heartbeat{Topics: entries}})
 }
 
-// at is one entry of a heartbeat.
+// at returns a heartbeat entry that commits offset next for partition k.
 func at(k string, epoch, next int64) TopicProgress { return atID(k, "", epoch, next) }
 
 func atID(k, topic string, epoch, next int64) TopicProgress {
@@ -129,7 +130,8 @@ func (s *script) claimAtomic(author string, ks ...string) int64 {
 	return s.write(author, Record{Kind: KindClaim, Claim: Claim{Keys: keys(ks...), Atomic: true}})
 }
 
-// releasing is one key of a Release or Leave, with next offsets of its partitions, from the first on.
+// releasing returns one entry of a Release or Leave. next holds the committed offsets of consecutive
+// partitions, starting at k's partition, or at 0 for a whole topic.
 func releasing(k string, epoch int64, next ...int64) ReleasedKey {
 	r := ReleasedKey{Key: key(k), Epoch: epoch, Next: next}
 	for i := range next {
@@ -138,7 +140,8 @@ func releasing(k string, epoch int64, next ...int64) ReleasedKey {
 	return r
 }
 
-func (r ReleasedKey) of(topic string) ReleasedKey {
+// withTopicID returns the entry with the topic ID for the given name.
+func (r ReleasedKey) withTopicID(topic string) ReleasedKey {
 	r.TopicID = topicID(topic)
 	return r
 }
@@ -185,15 +188,16 @@ func (s *script) base(seen, tokenBase int64) int64 {
 	return s.append(Record{Kind: KindBase, Base: Base{Seen: seen, TokenBase: tokenBase}})
 }
 
-// foreign lets the log grow by so many records that are none of ours.
+// foreign advances the coordination topic by n offsets, the last of which holds an undecodable record.
 func (s *script) foreign(n int64) {
 	s.t.Helper()
 	s.next += n - 1
 	s.append(Record{Kind: Foreign})
 }
 
-// did is an event by what tells it from others, as text.
-func did(e Event) string {
+// describeEvent formats an event for comparison. For example, "progressed a t/0 @102 =5" means that
+// instance a committed offset 5 of t/0 under epoch 102.
+func describeEvent(e Event) string {
 	text := eventNames[e.Kind]
 	if e.Instance != (InstanceID{}) {
 		text += " " + name(e.Instance)
@@ -223,28 +227,29 @@ func did(e Event) string {
 
 func name(i InstanceID) string { return strings.TrimRight(string(i[:]), "\x00") }
 
-// happened asserts what the newest record did, beside the renewal of its author.
-func (s *script) happened(want ...string) {
+// assertEvents asserts that the latest record renewed its author, and then produced exactly these
+// events. They are in the format of describeEvent.
+func (s *script) assertEvents(want ...string) {
 	s.t.Helper()
 	require.NotEmpty(s.t, s.last)
-	require.Equal(s.t, Renewed, s.last[0].Kind, "a record that is taken renews its author: %s", did(s.last[0]))
+	require.Equal(s.t, Renewed, s.last[0].Kind, "an accepted record must renew its author first, but got: %s", describeEvent(s.last[0]))
 	require.Equal(s.t, s.last[0].Author, s.last[0].Instance)
 	var got []string
 	for _, e := range s.last[1:] {
-		got = append(got, did(e))
+		got = append(got, describeEvent(e))
 	}
 	assert.Equal(s.t, want, got)
 }
 
-// ignored asserts that the newest record was ignored as a whole.
+// ignored asserts that the latest record was ignored entirely, for the given reason.
 func (s *script) ignored(reason Reason) {
 	s.t.Helper()
 	require.Len(s.t, s.last, 1)
-	assert.Equal(s.t, Ignored, s.last[0].Kind, did(s.last[0]))
+	assert.Equal(s.t, Ignored, s.last[0].Kind, describeEvent(s.last[0]))
 	assert.Equal(s.t, reasonNames[reason], reasonNames[s.last[0].Reason])
 }
 
-// holds asserts who holds a key, and its epoch.
+// holds asserts that an instance holds the lease on k with the given epoch.
 func (s *script) holds(who, k string, epoch int64) {
 	s.t.Helper()
 	l, ok := s.w.Lease(key(k))
@@ -261,12 +266,12 @@ func (s *script) isFree(ks ...string) {
 	}
 }
 
-// progress asserts the next offset of a partition.
+// progress asserts the committed offset of a partition.
 func (s *script) progress(k string, next int64) {
 	s.t.Helper()
 	p, ok := s.w.Progress(key(k).Topic, key(k).Partition)
-	assert.True(s.t, ok, "nothing known of %s", k)
-	assert.Equal(s.t, next, p.Next, "progress of %s", k)
+	assert.True(s.t, ok, "the world state has no entry for %s", k)
+	assert.Equal(s.t, next, p.Next, "committed offset of %s", k)
 }
 
 func (s *script) status(who string, want Status) {
@@ -277,6 +282,7 @@ func (s *script) status(who string, want Status) {
 	}
 }
 
+// renewed returns the offset of an instance's latest accepted record.
 func (s *script) renewed(who string) int64 {
 	s.t.Helper()
 	in := s.w.Instance(id(who))

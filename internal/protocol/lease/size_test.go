@@ -12,25 +12,28 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// worst encodes a value as its kind of field takes most: every number ten bytes, every tag two.
-type worst []byte
+// worstEncoding builds the largest possible protobuf encoding, in which every number takes ten bytes
+// and every tag two.
+type worstEncoding []byte
 
-func (b *worst) number(n int) {
+func (b *worstEncoding) number(n int) {
 	for range n {
 		*b = protowire.AppendTag(*b, 2047, protowire.VarintType)
 		*b = protowire.AppendVarint(*b, math.MaxUint64)
 	}
 }
 
-func (b *worst) bytes(v []byte) {
+func (b *worstEncoding) bytes(v []byte) {
 	*b = protowire.AppendTag(*b, 2047, protowire.BytesType)
 	*b = protowire.AppendBytes(*b, v)
 }
 
-func (b *worst) packed(n int) { b.bytes(bytes.Repeat(protowire.AppendVarint(nil, math.MaxUint64), n)) }
+func (b *worstEncoding) packed(n int) {
+	b.bytes(bytes.Repeat(protowire.AppendVarint(nil, math.MaxUint64), n))
+}
 
-func (b *worst) key(k Key) {
-	var in worst
+func (b *worstEncoding) key(k Key) {
+	var in worstEncoding
 	in.bytes([]byte(k.Topic))
 	in.number(1)
 	b.bytes(in)
@@ -41,17 +44,17 @@ func TestSizeBoundIsAboveTheWorstEncoding(t *testing.T) {
 	id := make([]byte, 16)
 	records := map[Kind]struct {
 		rec  Record
-		size func(b *worst)
+		size func(b *worstEncoding)
 	}{
 		KindJoin: {Record{Join: Join{
 			Client: long, Host: "h", Interests: []Interest{{Topics: []TopicInterest{{long, 1, 0}, {"u", 2, 0}}}, {}}, Pinned: keys(long+"/1", "u"),
-		}}, func(b *worst) {
+		}}, func(b *worstEncoding) {
 			b.bytes([]byte(long))
 			b.bytes([]byte("h"))
 			b.number(3)
 			b.bytes(id)
 			for _, topics := range [][]string{{long, "u"}, {}} {
-				var in worst
+				var in worstEncoding
 				for _, topic := range topics {
 					in.key(Key{Topic: topic})
 				}
@@ -61,9 +64,9 @@ func TestSizeBoundIsAboveTheWorstEncoding(t *testing.T) {
 			b.key(key(long))
 			b.key(key("u"))
 		}},
-		KindHeartbeat: {Record{Heartbeat: Heartbeat{Topics: []TopicProgress{{Topic: long, Partitions: make([]int32, 1000), Epochs: make([]int64, 1000), Next: make([]int64, 1000)}, {Topic: "u"}}}}, func(b *worst) {
+		KindHeartbeat: {Record{Heartbeat: Heartbeat{Topics: []TopicProgress{{Topic: long, Partitions: make([]int32, 1000), Epochs: make([]int64, 1000), Next: make([]int64, 1000)}, {Topic: "u"}}}}, func(b *worstEncoding) {
 			for topic, n := range map[string]int{long: 1000, "u": 0} {
-				var in worst
+				var in worstEncoding
 				in.bytes([]byte(topic))
 				in.bytes(id)
 				in.packed(n)
@@ -71,19 +74,19 @@ func TestSizeBoundIsAboveTheWorstEncoding(t *testing.T) {
 				in.packed(n)
 				b.bytes(in)
 			}
-			var load worst
+			var load worstEncoding
 			load.number(2)
 			b.bytes(load)
 			b.number(3)
 		}},
-		KindClaim: {Record{Claim: Claim{Keys: keys(long+"/1", "u")}}, func(b *worst) {
+		KindClaim: {Record{Claim: Claim{Keys: keys(long+"/1", "u")}}, func(b *worstEncoding) {
 			b.key(key(long))
 			b.key(key("u"))
 			b.number(1)
 		}},
-		KindRelease: {Record{Release: Release{Keys: []ReleasedKey{releasing(long, 1, 2, 3), releasing("u/1", 4)}}}, func(b *worst) {
+		KindRelease: {Record{Release: Release{Keys: []ReleasedKey{releasing(long, 1, 2, 3), releasing("u/1", 4)}}}, func(b *worstEncoding) {
 			for topic, n := range map[string]int{long: 2, "u": 0} {
-				var in worst
+				var in worstEncoding
 				in.key(Key{Topic: topic})
 				in.number(1)
 				in.bytes(id)
@@ -94,35 +97,35 @@ func TestSizeBoundIsAboveTheWorstEncoding(t *testing.T) {
 			b.bytes(id)
 			b.number(1)
 		}},
-		KindEvict: {Record{Evict: Evict{Targets: make([]Target, 100)}}, func(b *worst) {
+		KindEvict: {Record{Evict: Evict{Targets: make([]Target, 100)}}, func(b *worstEncoding) {
 			for range 100 {
-				var in worst
+				var in worstEncoding
 				in.bytes(id)
 				in.number(1)
 				b.bytes(in)
 			}
 			b.number(1)
 		}},
-		KindDirective: {Record{Directive: Directive{Key: key(long)}}, func(b *worst) {
+		KindDirective: {Record{Directive: Directive{Key: key(long)}}, func(b *worstEncoding) {
 			b.number(4)
 			b.key(key(long))
 			b.bytes(id)
 		}},
-		KindSnapshot: {Record{Snapshot: Snapshot{Chunk: make([]byte, 100_000)}}, func(b *worst) {
+		KindSnapshot: {Record{Snapshot: Snapshot{Chunk: make([]byte, 100_000)}}, func(b *worstEncoding) {
 			b.number(3)
 			b.bytes(id)
 			b.bytes(id)
 			b.bytes(make([]byte, 100_000))
 		}},
-		KindBase:  {Record{}, func(b *worst) { b.number(2) }},
-		KindProbe: {Record{}, func(b *worst) { b.number(2) }},
+		KindBase:  {Record{}, func(b *worstEncoding) { b.number(2) }},
+		KindProbe: {Record{}, func(b *worstEncoding) { b.number(2) }},
 	}
 	leave := records[KindRelease]
 	records[KindLeave] = leave
 	for kind := KindJoin; kind <= KindProbe; kind++ {
 		r := records[kind]
 		r.rec.Kind = kind
-		var content, record worst
+		var content, record worstEncoding
 		r.size(&content)
 		if kind == KindLeave {
 			content.number(2)
@@ -132,7 +135,7 @@ func TestSizeBoundIsAboveTheWorstEncoding(t *testing.T) {
 		record.bytes(content)
 		bound := r.rec.SizeBound()
 		assert.GreaterOrEqual(t, bound, len(record)+2, "kind %d", kind)
-		assert.Less(t, bound, 2*len(record)+200, "kind %d: it is a bound, but not just any", kind)
+		assert.Less(t, bound, 2*len(record)+200, "kind %d: the bound is too loose", kind)
 	}
 }
 

@@ -7,10 +7,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A thousand members that want the same topics keep the list of them once, and the last one who goes takes it away.
-func TestWhatManyWantIsKeptOnce(t *testing.T) {
+// Members with equal subscriptions share one copy of them, which is removed when the last of those members leaves.
+func TestEqualSubscriptionsAreStoredOnce(t *testing.T) {
 	s := newScript(t)
-	two, one := wanting("client", TopicInterest{"t", 4, 0}, TopicInterest{"u", 2, 0}), wanting("client", TopicInterest{"t", 4, 0})
+	two, one := subscribe("client", TopicInterest{"t", 4, 0}, TopicInterest{"u", 2, 0}), subscribe("client", TopicInterest{"t", 4, 0})
 	s.write("a", two)
 	s.write("b", two)
 	s.write("c", one)
@@ -20,9 +20,9 @@ func TestWhatManyWantIsKeptOnce(t *testing.T) {
 	two.Join.Interests[0].Topics[0].Topic = "changed by its writer"
 	assert.Equal(t, "t", topics("a").Topic)
 
-	s.write("c", wanting("client", TopicInterest{"t", 4, 0}, TopicInterest{"u", 2, 0}))
+	s.write("c", subscribe("client", TopicInterest{"t", 4, 0}, TopicInterest{"u", 2, 0}))
 	assert.Same(t, topics("a"), topics("c"), "a later Join shares too")
-	assert.Len(t, s.w.subscriptions, 1, "nobody wants just one any more")
+	assert.Len(t, s.w.subscriptions, 1, "the subscription to t alone is unused, and must be removed")
 
 	copied := s.w.Clone()
 	parsed, err := ParseWorld(s.w.AppendBinary(nil))
@@ -48,17 +48,17 @@ func TestWhatManyWantIsKeptOnce(t *testing.T) {
 	}
 }
 
-// Two lists that differ and have one hash stand beside each other.
-func TestWantsThatHaveOneHash(t *testing.T) {
+// Two different subscriptions with the same hash must not be confused.
+func TestSubscriptionsWithAHashCollisionStaySeparate(t *testing.T) {
 	s := newScript(t)
 	first := []Interest{{Topics: []TopicInterest{{"t", 4, 0}}}}
 	other := []Interest{{Topics: []TopicInterest{{"u", 4, 0}}}}
 	s.w.subscriptions[hashInterests(other)] = &subscription{first, 1}
-	s.write("a", wanting("client", TopicInterest{"u", 4, 0}))
+	s.write("a", subscribe("client", TopicInterest{"u", 4, 0}))
 	got := s.w.Instance(id("a")).Interests
 	if hashInterests(got) == hashInterests(other) {
 		assert.Equal(t, "u", got[0].Topics[0].Topic)
 	}
 	s.leave("a")
-	assert.Equal(t, 1, s.w.subscriptions[hashInterests(other)].times, "another's is left alone")
+	assert.Equal(t, 1, s.w.subscriptions[hashInterests(other)].times, "the other subscription's reference count must be unchanged")
 }

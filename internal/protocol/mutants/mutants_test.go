@@ -12,7 +12,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
-func TestEveryRuleHasItsNets(t *testing.T) {
+func TestEveryRuleIsListedOnceWithAChecker(t *testing.T) {
 	listed := map[rule.Rule]int{}
 	for _, m := range List() {
 		listed[m.Rule]++
@@ -21,7 +21,7 @@ func TestEveryRuleHasItsNets(t *testing.T) {
 	for _, r := range rule.All() {
 		assert.Equal(t, 1, listed[r], "%s", r)
 		found, ok := rule.Parse(r.String())
-		assert.True(t, ok && found == r, "the name %q stands for one rule", r)
+		assert.True(t, ok && found == r, "the name %q must identify exactly one rule", r)
 	}
 	assert.Len(t, listed, len(rule.All()))
 }

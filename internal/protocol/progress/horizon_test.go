@@ -13,7 +13,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
-func TestNoChoiceOfFinishedOffsetsExceedsTheBounds(t *testing.T) {
+// A hole is a run of unfinished offsets between finished ranges. Whichever of its offsets finish, the
+// checkpoint must not grow beyond what holeBits allows for.
+func TestHoleBitsBoundsAnyChoiceOfFinishedOffsets(t *testing.T) {
 	lengths := []int64{1, 2, 3, 4, 7, 15}
 	for length := int64(1); length <= 9; length++ {
 		for _, before := range lengths {
@@ -36,7 +38,7 @@ func TestNoChoiceOfFinishedOffsetsExceedsTheBounds(t *testing.T) {
 	}
 }
 
-// owner takes messages as Run does.
+// owner simulates a partition's owner, which starts messages as Run does.
 type owner struct {
 	Record
 	next    int64
@@ -53,7 +55,7 @@ func newOwner(capacity int, from Set) *owner {
 	return o
 }
 
-// take takes the messages below end that the horizon allows. gap returns the distance to the next message.
+// take starts the messages below end that Record.Horizon allows. gap returns the distance to the next message.
 func (o *owner) take(end int64, gap func() int64) {
 	for o.next < end && o.next < o.Horizon(o.next) {
 		offset := o.next + gap()
@@ -75,7 +77,7 @@ func (o *owner) recorded() Set {
 
 func noGap() int64 { return 0 }
 
-func TestWhateverFinishesFitsAndThePartitionIsCompleted(t *testing.T) {
+func TestHorizonKeepsTheCheckpointWithinCapacityWithoutStalling(t *testing.T) {
 	const capacity, end = 100, 20_000
 	for seed := range rounds.Count(60, 12) {
 		rng := rand.New(rand.NewPCG(seed, 0))
@@ -85,7 +87,7 @@ func TestWhateverFinishesFitsAndThePartitionIsCompleted(t *testing.T) {
 		}
 		for o := newOwner(capacity, Set{}); o.window.Position() < end; {
 			o.take(end, gap)
-			require.True(t, len(o.pending) > 0 || o.next >= end, "seed %d: the message at the position cannot start", seed)
+			require.True(t, len(o.pending) > 0 || o.next >= end, "seed %d: the message at the committed offset cannot start", seed)
 			share, period := rng.Float64(), 2+rng.Int64N(4)
 			o.finish(func(offset int64) bool { return seed%2 == 0 && offset%period < period/2 || rng.Float64() < share*share })
 			o.window.Skip(o.next)
@@ -97,7 +99,7 @@ func TestWhateverFinishesFitsAndThePartitionIsCompleted(t *testing.T) {
 	}
 }
 
-func TestABlockedKeyUsesNearlyAllOfTheCapacity(t *testing.T) {
+func TestHorizonLetsABlockedKeyUseNearlyAllTheCapacity(t *testing.T) {
 	const capacity = 3000
 	for _, every := range []int64{2, 3, 10, 100} {
 		o := newOwner(capacity, Set{})
@@ -114,7 +116,7 @@ func TestABlockedKeyUsesNearlyAllOfTheCapacity(t *testing.T) {
 	}
 }
 
-func TestWithoutRoomTheMessageAtThePositionIsTaken(t *testing.T) {
+func TestHorizonAlwaysAdmitsTheMessageAtTheCommittedOffset(t *testing.T) {
 	o := newOwner(0, Set{Next: 5, Ranges: ranges(15, 16)})
 	for want := range int64(3) {
 		o.take(100, noGap)
@@ -123,7 +125,7 @@ func TestWithoutRoomTheMessageAtThePositionIsTaken(t *testing.T) {
 	}
 }
 
-func TestTheHorizonIsOffUnlessItIsAskedFor(t *testing.T) {
+func TestHorizonIsUnlimitedByDefault(t *testing.T) {
 	r := NewRecord(window.New(0, 1), Finished{})
 	r.UseCheckpoint(0)
 	assert.EqualValues(t, int64(math.MaxInt64), r.Horizon(0))

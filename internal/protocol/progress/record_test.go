@@ -18,14 +18,14 @@ func ranges(bounds ...int64) (rs window.Ranges) {
 	return rs
 }
 
-// inherit returns a Record with ranges of leader epoch 3.
+// inherit returns a Record that has inherited finished ranges of leader epoch 3 from an earlier owner.
 func inherit(checkpoint window.Ranges) *Record {
 	r := NewRecord(window.New(0, 100), Finished{Ranges: ranges(2, 4, 6, 8, 10, 12), LeaderEpoch: 3})
 	r.InheritCheckpoint(checkpoint)
 	return &r
 }
 
-func TestWhatAnElectionLeavesOfInheritedRanges(t *testing.T) {
+func TestInheritedRangesAfterALeaderElection(t *testing.T) {
 	all := ranges(2, 4, 6, 8, 10, 12)
 	for name, test := range map[string]struct {
 		checkpoint window.Ranges
@@ -52,7 +52,7 @@ func TestWhatAnElectionLeavesOfInheritedRanges(t *testing.T) {
 	}
 }
 
-func TestFailedRequestsDropRangesInTheEndButNeverACheckpoint(t *testing.T) {
+func TestFailedEpochRequestsDropRangesButNeverACheckpoint(t *testing.T) {
 	failuresUntilDrop := func(r *Record) int {
 		for failures := 1; failures < 1000; failures++ {
 			require.Equal(t, Ask, r.Fetched(0, 12, 4))
@@ -66,7 +66,7 @@ func TestFailedRequestsDropRangesInTheEndButNeverACheckpoint(t *testing.T) {
 	assert.Equal(t, math.MaxInt, failuresUntilDrop(inherit(ranges(2, 4))))
 }
 
-func TestTheApplicationsOffsetDropsRangesOnlyBeforeAFetch(t *testing.T) {
+func TestAdvanceDropsInheritedRangesOnlyBeforeTheFirstFetch(t *testing.T) {
 	assert.Equal(t, Withdraw, inherit(nil).Advance(1, 0, false))
 	assert.Equal(t, Proceed, inherit(nil).Advance(0, 0, false))
 	assert.Equal(t, Proceed, inherit(nil).Advance(1, 0, true))

@@ -10,7 +10,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
-// random returns progress in which each offset from start to end is finished with probability p.
+// random returns a Set in which each offset from start to end is finished with probability p.
 func random(r *rand.Rand, start, end int64, p float64) Set {
 	var offsets []int64
 	for offset := start; offset < end; offset++ {
@@ -29,7 +29,7 @@ func requireNormal(t *testing.T, p Set) {
 	}
 }
 
-func TestUnionAgreesWithSets(t *testing.T) {
+func TestUnionMatchesSetSemantics(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	for range 2000 {
 		a, b := random(r, r.Int64N(8), 16, r.Float64()), random(r, r.Int64N(8), 16, r.Float64())
@@ -43,7 +43,7 @@ func TestUnionAgreesWithSets(t *testing.T) {
 	}
 }
 
-func TestUnionHasTheEpochOfTheOneThatReachesFurther(t *testing.T) {
+func TestUnionKeepsTheLeaderEpochOfTheHighestOffset(t *testing.T) {
 	near, far := Set{Next: 5, LeaderEpoch: 3}, Set{Next: 2, Ranges: window.Ranges{{From: 7, To: 9}}, LeaderEpoch: -1}
 	assert.EqualValues(t, -1, near.Union(far).LeaderEpoch, "epoch 3 may end at offset 5")
 	assert.EqualValues(t, -1, far.Union(near).LeaderEpoch)

@@ -17,16 +17,16 @@ func parseIndex(encoded string, offset int64) *Index {
 	return IndexOf(&lease.Record{Kind: lease.KindProbe, Offset: offset, Probe: lease.Probe{Index: encoded}}, topicID)
 }
 
-func TestTheLayoutOfAnIndex(t *testing.T) {
+func TestIndexEncodingIsStable(t *testing.T) {
 	x := NewIndex(lease.Span{From: 100, To: 300})
 	x.Note("billing", 299, true)
 	x.Note("junk", 105, false)
 	assert.Equal(t, storedIndex, x.Record(topicID).Probe.Index)
 	assert.Equal(t, x, parseIndex(storedIndex+"a later field", 300))
-	assert.Nil(t, parseIndex(storedIndex, 299), "about later offsets")
-	assert.Nil(t, parseIndex("\x08"+storedIndex[1:], 300), "about another topic")
+	assert.Nil(t, parseIndex(storedIndex, 299), "an index that covers offsets after its own must be rejected")
+	assert.Nil(t, parseIndex("\x08"+storedIndex[1:], 300), "an index of another coordination topic must be rejected")
 	for length := range len(storedIndex) {
-		assert.Nil(t, parseIndex(storedIndex[:length], 300), "cut after %d bytes", length)
+		assert.Nil(t, parseIndex(storedIndex[:length], 300), "truncated to %d bytes", length)
 	}
 }
 
@@ -45,7 +45,7 @@ func FuzzIndex(f *testing.F) {
 	})
 }
 
-func TestAGroupForEachPodKeepsIndexesSmallAndSearchesShort(t *testing.T) {
+func TestIndexesStaySmallAndSearchesShortWithManyGroups(t *testing.T) {
 	s, indexBytes := newShard(t), 0
 	name := func(pod int) string { return fmt.Sprintf("%0200d", pod) } // long, so that few fill an index
 	for pod := range 1500 {
@@ -55,7 +55,7 @@ func TestAGroupForEachPodKeepsIndexesSmallAndSearchesShort(t *testing.T) {
 			indexBytes += len(rec.Probe.Index)
 			s.add(name(pod), rec)
 		}
-		s.beat("neighbour", 300)
+		s.addHeartbeats("neighbour", 300)
 	}
 	assert.LessOrEqual(t, int64(indexBytes), bytesPerRecord*s.end())
 	found := s.search(Options{Group: name(3), Purpose: ToJoin})
@@ -64,20 +64,20 @@ func TestAGroupForEachPodKeepsIndexesSmallAndSearchesShort(t *testing.T) {
 	assert.Less(t, found.read, s.end()/3)
 }
 
-func TestAnIndexIsDueIfItAddsSomething(t *testing.T) {
+func TestIndexIsDueOnlyIfItCoversMoreThanTheLastOne(t *testing.T) {
 	s := newShard(t)
 	due := func(k *Indexer, start int64) bool {
 		_, due := k.Due(start)
 		return due
 	}
-	s.beat("neighbour", MinIndexed-1)
+	s.addHeartbeats("neighbour", MinIndexed-1)
 	assert.False(t, due(s.indexer, 0), "a small shard")
-	s.beat("neighbour", 1)
+	s.addHeartbeats("neighbour", 1)
 	assert.True(t, due(s.indexer, 0))
-	assert.False(t, due(s.indexer, 0), "just written")
+	assert.False(t, due(s.indexer, 0), "an index was just written")
 
 	s.add("late", NewIndex(lease.Span{From: s.end(), To: s.end()}).Record(topicID))
-	assert.True(t, due(s.indexer, 0), "the newest reaches less far back")
+	assert.True(t, due(s.indexer, 0), "the newest index does not reach as far back")
 
 	s.index()
 	s.base("g")

@@ -13,7 +13,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestRightIndexesAndWindowsNeverChangeTheResult(t *testing.T) {
+// The indexes here are all correct. They let a search skip offsets, but must never change what it finds.
+func TestSearchResultIsIndependentOfIndexesAndWindowSize(t *testing.T) {
 	groups, skips := []string{"a", "b", "c", "d"}, 0
 	for seed := range uint64(150) {
 		r, s := rand.New(rand.NewPCG(seed, 1)), newShard(t)
@@ -22,11 +23,11 @@ func TestRightIndexesAndWindowsNeverChangeTheResult(t *testing.T) {
 			case 0:
 				s.base(group)
 			case 1:
-				s.snapshot(group, false, func() { s.beat("a", r.IntN(20)) })
+				s.snapshot(group, false, func() { s.addHeartbeats("a", r.IntN(20)) })
 			case 2, 3:
 				s.index()
 			default:
-				s.beat(group, 1<<r.IntN(8))
+				s.addHeartbeats(group, 1<<r.IntN(8))
 			}
 		}
 		start, window := int64(r.IntN(2))*r.Int64N(s.end()), int64(1)<<(2+r.IntN(6))
@@ -48,19 +49,20 @@ func TestRightIndexesAndWindowsNeverChangeTheResult(t *testing.T) {
 	assert.Greater(t, skips, 100)
 }
 
-// Gaps are drawn at random here, so they overlap, repeat and contradict each other.
-func TestASearchAndARunningLogAgreeOnGaps(t *testing.T) {
+// A gap is a Probe that removes a range of offsets from the group's history. The gaps here are random,
+// so they overlap, repeat and contradict each other.
+func TestSearchAndRunningLogAgreeOnGaps(t *testing.T) {
 	voided := 0
 	for seed := range uint64(150) {
 		r, s := rand.New(rand.NewPCG(seed, 2)), newShard(t)
 		log := history.NewLog(history.Base{World: lease.NewWorld(topicID)})
 		want, latest := []int64{}, int64(-1)
-		histories := [][]int64{want} // after each record
+		histories := [][]int64{want} // the group's history after each record
 		for range 30 {
-			s.beat("neighbour", 1+r.IntN(4))
+			s.addHeartbeats("neighbour", 1+r.IntN(4))
 			rec, before := lease.Record{Kind: lease.Foreign, Offset: s.end()}, want
 			if r.IntN(3) > 0 {
-				want = append(slices.Clip(want), s.beat("g", 1))
+				want = append(slices.Clip(want), s.addHeartbeats("g", 1))
 				histories = append(histories, want)
 			} else {
 				chosen, gap := histories[r.IntN(len(histories))], Gap{}
@@ -89,11 +91,11 @@ func TestASearchAndARunningLogAgreeOnGaps(t *testing.T) {
 	assert.Greater(t, voided, 100)
 }
 
-func TestASnapshotThatWasAnnouncedInAGapIsNoBase(t *testing.T) {
+func TestSnapshotAnnouncedInAGapIsNotABase(t *testing.T) {
 	s := newShard(t)
 	base := s.base("g")
 	s.snapshot("g", false, func() {
-		s.beat("neighbour", 5)
+		s.addHeartbeats("neighbour", 5)
 		s.add("g", Gap{from: base + 1}.Record(s.end()))
 	})
 	for window := range s.end() {
@@ -101,14 +103,16 @@ func TestASnapshotThatWasAnnouncedInAGapIsNoBase(t *testing.T) {
 	}
 }
 
-func TestOnlyTheSameValidGapConfirmsASkip(t *testing.T) {
+// A joining worker that has skipped offsets declares a gap. It may join only if the group's next record
+// is a valid gap with the same start.
+func TestGapIsConfirmedOnlyByAValidGapWithTheSameStart(t *testing.T) {
 	s := newShard(t)
 	s.base("g")
-	last := s.beat("g", 3)
-	s.beat("neighbour", 500)
+	last := s.addHeartbeats("g", 3)
+	s.addHeartbeats("neighbour", 500)
 	s.index()
 	found := s.search(Options{Group: "g", Purpose: ToJoin, Window: 10})
-	assert.Equal(t, []lease.Span{{From: last + 11, To: s.end() - 70}}, found.Skipped(), "all but the last minute and a margin")
+	assert.Equal(t, []lease.Span{{From: last + 11, To: s.end() - 70}}, found.Skipped(), "the search must skip everything except the last minute and a margin")
 	assert.Equal(t, 1<<20+last, found.MaxToken())
 	gap, needed := found.Gap()
 	require.True(t, needed)
@@ -116,13 +120,13 @@ func TestOnlyTheSameValidGapConfirmsASkip(t *testing.T) {
 		rec                lease.Record
 		decided, confirmed bool
 	}{
-		"its own":               {gap.Record(s.end()), true, true},
-		"another worker's":      {gap.Record(s.end() - 70), true, true},
-		"of unknown validity":   {gap.Record(s.end() - 71), true, false},
-		"after another record":  {Gap{from: last}.Record(s.end()), true, false},
-		"beyond its own offset": {gap.Record(s.end() + 1), false, false},
-		"an ordinary Probe":     {lease.Record{Kind: lease.KindProbe}, false, false},
-		"a Join":                {lease.Record{Kind: lease.KindJoin}, true, false},
+		"this worker's gap":                    {gap.Record(s.end()), true, true},
+		"another worker's gap":                 {gap.Record(s.end() - 70), true, true},
+		"a gap of unknown validity":            {gap.Record(s.end() - 71), true, false},
+		"a gap with a different start":         {Gap{from: last}.Record(s.end()), true, false},
+		"a gap that ends after its own offset": {gap.Record(s.end() + 1), false, false},
+		"an ordinary Probe":                    {lease.Record{Kind: lease.KindProbe}, false, false},
+		"a Join":                               {lease.Record{Kind: lease.KindJoin}, true, false},
 	} {
 		c.rec.Offset = s.end()
 		decided, confirmed := gap.Check(&c.rec)
@@ -130,30 +134,30 @@ func TestOnlyTheSameValidGapConfirmsASkip(t *testing.T) {
 	}
 
 	s.add("g", gap.Record(s.end()))
-	s.beat("g", 1)
+	s.addHeartbeats("g", 1)
 	next := s.search(Options{Group: "g", Purpose: ToJoin, Window: 10})
 	_, needed = next.Gap()
 	assert.False(t, needed)
-	assert.EqualValues(t, 14, next.read, "the next worker follows the gap")
+	assert.EqualValues(t, 14, next.read, "the next worker must use the gap to skip those offsets")
 }
 
-func TestALongReadIsDeclaredAsAGapThatNeedsNoConfirmation(t *testing.T) {
+func TestLongSearchDeclaresAGapThatNeedsNoConfirmation(t *testing.T) {
 	s := newShard(t)
-	s.beat("neighbour", MinIndexed-1)
+	s.addHeartbeats("neighbour", MinIndexed-1)
 	_, needed := s.search(Options{Group: "g", Purpose: ToJoin}).Gap()
 	assert.False(t, needed)
-	s.beat("neighbour", 1)
+	s.addHeartbeats("neighbour", 1)
 	gap, needed := s.search(Options{Group: "g", Purpose: ToJoin}).Gap()
 	require.True(t, needed)
 	_, confirmed := gap.Check(&lease.Record{Kind: lease.KindJoin})
 	assert.True(t, confirmed)
 }
 
-func TestAnIndexThatMissedTheLastRecordsIsNotBelieved(t *testing.T) {
+func TestSearchIgnoresAnIndexThatMissedTheLatestRecords(t *testing.T) {
 	s := newShard(t)
-	stale := s.beat("g", 5)
-	s.beat("g", 100)
-	s.beat("neighbour", 500)
+	stale := s.addHeartbeats("g", 5)
+	s.addHeartbeats("g", 100)
+	s.addHeartbeats("neighbour", 500)
 	wrong := NewIndex(lease.Span{To: s.end()})
 	wrong.Note("g", stale, true)
 	s.add("neighbour", wrong.Record(topicID))
@@ -162,14 +166,14 @@ func TestAnIndexThatMissedTheLastRecordsIsNotBelieved(t *testing.T) {
 	assert.Empty(t, found.Skipped())
 
 	wrong.merge(found.Index())
-	assert.EqualValues(t, 105, wrong.absent("g").From, "what the search has learned corrects it")
+	assert.EqualValues(t, 105, wrong.absent("g").From, "merging the search's index must correct the wrong one")
 }
 
 func TestASearchLooksForACheckpointBeforeAnOldSnapshot(t *testing.T) {
 	for _, distance := range []int{1000, history.CheckpointReach + 20_000} {
 		s := newShard(t)
 		checkpoint := s.snapshot("g", false, func() {})
-		s.beat("neighbour", distance)
+		s.addHeartbeats("neighbour", distance)
 		old := s.snapshot("g", true, func() {})
 		base, _ := s.search(Options{Group: "g", Likely: old - 5}).Trail().Scan().Base()
 		assert.Equal(t, distance > history.CheckpointReach, base.Partial)
@@ -177,9 +181,9 @@ func TestASearchLooksForACheckpointBeforeAnOldSnapshot(t *testing.T) {
 	}
 }
 
-func TestATrailKeepsWhatFitsAndNamesTheRest(t *testing.T) {
+func TestTrailKeepsRecordsUpToItsLimitAndListsTheRest(t *testing.T) {
 	s, large := newShard(t), make([]byte, 1<<20)
-	s.snapshot("g", false, func() { s.beat("neighbour", 10) })
+	s.snapshot("g", false, func() { s.addHeartbeats("neighbour", 10) })
 	for range 30 {
 		s.addValue("g", large)
 	}
@@ -189,10 +193,10 @@ func TestATrailKeepsWhatFitsAndNamesTheRest(t *testing.T) {
 		assert.LessOrEqual(t, trail.kept.weight, maxKept)
 		assert.False(t, trail.NeedsRescan())
 	}
-	assert.True(t, s.search(Options{Start: 5, Group: "g", Window: 4}).Trail().NeedsRescan(), "no base among what was kept")
+	assert.True(t, s.search(Options{Start: 5, Group: "g", Window: 4}).Trail().NeedsRescan(), "the kept records contain no base")
 }
 
-func TestASearchForEveryGroupKeepsTheMostRecent(t *testing.T) {
+func TestSearchOfAllGroupsKeepsTheMostRecentOnes(t *testing.T) {
 	s := newShard(t)
 	for i := range 20 {
 		s.base(fmt.Sprint("group-", i))

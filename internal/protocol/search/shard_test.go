@@ -12,8 +12,8 @@ import (
 
 var topicID = lease.TopicID{7}
 
-// shard is a log in memory. One record is written each second. It is its own Decoder: a value is the place
-// of a record in records.
+// shard is an in-memory partition of the coordination topic, with one record per second. It is its own
+// Decoder: a message's value is an index into records.
 type shard struct {
 	t       *testing.T
 	entries []Entry
@@ -52,7 +52,7 @@ func (s *shard) add(key string, rec lease.Record) int64 {
 	return s.addValue(key, binary.AppendUvarint(nil, uint64(len(s.records)-1)))
 }
 
-func (s *shard) beat(key string, n int) (last int64) {
+func (s *shard) addHeartbeats(key string, n int) (last int64) {
 	for range n {
 		last = s.addValue(key, heartbeat)
 	}
@@ -65,8 +65,9 @@ func (s *shard) base(key string) int64 {
 
 func (s *shard) index() { s.add("neighbour", s.indexer.Index().Record(topicID)) }
 
-// snapshot writes the whole history of a group, which ends with a snapshot, and returns where a replay from that
-// starts. An old member's has no checkpoint. between is called after the announcement.
+// snapshot writes a group's whole history, ending with a snapshot, and returns the offset at which a
+// replay from that snapshot starts. If old is set, the snapshot has no checkpoint, like an old
+// member's. between is called after the announcement.
 func (s *shard) snapshot(key string, old bool, between func()) (from int64) {
 	id, log := lease.InstanceID{2}, history.NewLog(history.Base{World: lease.NewWorld(topicID)})
 	log.Own(id)
@@ -92,7 +93,7 @@ func (s *shard) snapshot(key string, old bool, between func()) (from int64) {
 type result struct {
 	*Search
 	trails map[string]*Trail
-	read   int64 // offsets
+	read   int64 // how many offsets the search has read
 }
 
 func (s *shard) search(o Options) result {

@@ -26,12 +26,12 @@ func TestParseAcceptsTheLowestAndHighestValues(t *testing.T) {
 
 func TestParseRejectsValuesThatNoOwnerWrites(t *testing.T) {
 	for name, spoil := range map[string]func(*Checkpoint){
-		"negative offset":       func(c *Checkpoint) { c.Next = -1 },
-		"negative leader epoch": func(c *Checkpoint) { c.LeaderEpoch = -2 },
-		"negative token base":   func(c *Checkpoint) { c.Mark.TokenBase = -1 },
-		"negative mark":         func(c *Checkpoint) { c.Mark.Offset = -1 },
-		"a range at the offset": func(c *Checkpoint) { c.Ranges = window.Ranges{{From: 0, To: 3}} },
-		"ranges that were cut": func(c *Checkpoint) {
+		"negative offset":                             func(c *Checkpoint) { c.Next = -1 },
+		"negative leader epoch":                       func(c *Checkpoint) { c.LeaderEpoch = -2 },
+		"negative token base":                         func(c *Checkpoint) { c.Mark.TokenBase = -1 },
+		"negative mark":                               func(c *Checkpoint) { c.Mark.Offset = -1 },
+		"a range that starts at the committed offset": func(c *Checkpoint) { c.Ranges = window.Ranges{{From: 0, To: 3}} },
+		"truncated ranges": func(c *Checkpoint) {
 			for i := range int64(extension.MaxRangeBytes) {
 				c.Ranges = append(c.Ranges, window.Range{From: 1000*i + 1, To: 1000*i + 500})
 			}

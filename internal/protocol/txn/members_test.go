@@ -10,7 +10,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// group is the state of a coordination topic.
+// group is the state that a group's records in the coordination topic produce.
 type group struct {
 	world *lease.World
 	ext   *extension.State

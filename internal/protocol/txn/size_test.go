@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestChunksAreSizedByTheirTime(t *testing.T) {
+func TestSizerAdaptsChunkSizeToWriteTime(t *testing.T) {
 	const capacity = 3 << 20
 	var s Sizer
 	write := func(bytesPerSecond int64, now time.Duration) int {
@@ -22,17 +22,17 @@ func TestChunksAreSizedByTheirTime(t *testing.T) {
 	assert.Equal(t, capacity, s.Chunk())
 
 	s.Wrote(Chunk{Written: true, Bytes: 100, Capacity: 100, Took: time.Minute}, 0)
-	assert.Equal(t, capacity, s.Chunk(), "a small chunk that is slow says nothing about size")
+	assert.Equal(t, capacity, s.Chunk(), "a small, slow chunk must not shrink the size")
 
 	assert.Equal(t, 1<<18, write(1<<18, time.Minute))
-	assert.Equal(t, 1<<18, write(1e9, time.Minute+holdChunk-1), "a burst")
+	assert.Equal(t, 1<<18, write(1e9, time.Minute+holdChunk-1), "a fast write soon after shrinking must not grow the size")
 	assert.Equal(t, 1<<19, write(1e9, time.Minute+holdChunk))
 	s.Wrote(Chunk{Bytes: 1 << 19, Capacity: capacity, Took: time.Second}, time.Hour)
-	assert.Equal(t, 1<<16, s.Chunk(), "it has run out of time")
+	assert.Equal(t, 1<<16, s.Chunk(), "a chunk that timed out must shrink the size")
 	assert.Equal(t, minChunk, write(10, time.Hour))
 }
 
-func TestLatencyDoesNotMakeChunksSmall(t *testing.T) {
+func TestSizerDoesNotShrinkChunksForLatencyAlone(t *testing.T) {
 	const capacity = 1 << 20
 	for _, latency := range []time.Duration{600 * time.Millisecond, 1100 * time.Millisecond, 4 * time.Second} {
 		for _, start := range []int{minChunk, firstChunk, capacity} {
@@ -53,7 +53,7 @@ func TestALargeMessageMustBeginEarlyInItsTransaction(t *testing.T) {
 	assert.False(t, s.MayAdd(firstChunk+1, chunkTime))
 }
 
-func TestTooSlow(t *testing.T) {
+func TestTooSlowPredictsATransactionTimeout(t *testing.T) {
 	const s = time.Second
 	for _, c := range []struct {
 		progress Progress

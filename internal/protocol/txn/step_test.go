@@ -9,7 +9,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestStepsFollowEachOtherUntilOneFails(t *testing.T) {
+func TestCommitStepsRunInOrderUntilOneFails(t *testing.T) {
 	steps := []Step{WriteOutputs, WriteCheckpoints, Heartbeat, Check, End, Committed}
 	afterFailure := []Step{Aborted, Aborted, Aborted, Aborted, Unknown}
 	for i, failed := range afterFailure {
@@ -21,20 +21,20 @@ func TestStepsFollowEachOtherUntilOneFails(t *testing.T) {
 	assert.True(t, Committed.Over())
 }
 
-func TestOnlyTheRunningClaimOfTheCurrentLeaseHolds(t *testing.T) {
+func TestHoldsRequiresARunningClaimWithTheCurrentLease(t *testing.T) {
 	g, owner, key := newGroup(), lease.InstanceID{1}, lease.Key{Topic: "t"}
 	g.join(owner)
 	g.write(owner, lease.Record{Kind: lease.KindClaim, Claim: lease.Claim{Keys: []lease.Key{key}}})
 	epoch := g.world.Last()
 
 	assert.True(t, Holds(g.world, Claim{key, owner, epoch}, true))
-	assert.False(t, Holds(g.world, Claim{key, owner, epoch}, false), "the partition has ended")
+	assert.False(t, Holds(g.world, Claim{key, owner, epoch}, false), "the claim is no longer running")
 	assert.False(t, Holds(g.world, Claim{key, owner, epoch - 1}, true), "an earlier lease")
 	assert.False(t, Holds(g.world, Claim{key, lease.InstanceID{2}, epoch}, true), "another instance")
 	assert.False(t, Holds(g.world, Claim{lease.Key{Topic: "free"}, owner, epoch}, true), "a free partition")
 }
 
-func TestThePaceFollowsTheSizeOfTheGroup(t *testing.T) {
+func TestCommitPaceDependsOnGroupSize(t *testing.T) {
 	const ms = time.Millisecond
 	assert.Equal(t, Pace{Usual: 100 * ms, Urgent: 2 * ms}, PaceOf(1))
 	assert.Equal(t, Pace{Usual: 400 * ms, Urgent: 400 * ms}, PaceOf(200))

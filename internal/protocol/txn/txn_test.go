@@ -17,7 +17,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
-// random returns progress in which each offset from start to end is finished with probability p.
+// random returns a Set in which each offset from start to end is finished with probability p.
 func random(r *rand.Rand, start, end int64, p float64) progress.Set {
 	var offsets []int64
 	for offset := start; offset < end; offset++ {
@@ -36,8 +36,8 @@ func requireNormal(t *testing.T, p progress.Set) {
 	}
 }
 
-// The text is stored in users' clusters, so it must never change.
-func TestTheMetadataIsStable(t *testing.T) {
+// This metadata is stored in users' clusters, so its format must never change.
+func TestCheckpointMetadataIsStable(t *testing.T) {
 	c := Checkpoint{
 		Set:     progress.Set{Next: 100, Ranges: window.Ranges{{From: 101, To: 105}}, LeaderEpoch: 7},
 		TopicID: lease.TopicID{0: 1, 15: 2}, Mark: progress.Mark{TokenBase: 3, Offset: 4},
@@ -87,11 +87,11 @@ func TestFitKeepsWhatIsCommittedAndAddsTheLowestOffsets(t *testing.T) {
 			requireNormal(t, next)
 			require.LessOrEqual(t, len(Checkpoint{Set: next}.Metadata()), limit)
 			require.True(t, next.Includes(committed) && committed.Union(wanted).Includes(next))
-			require.Greater(t, next.Next, committed.Next, "the message at the position always fits")
+			require.Greater(t, next.Next, committed.Next, "the message at the committed offset must always fit")
 			held := false
 			for offset := committed.Next; offset < end; offset++ {
 				if wanted.Covers(offset) && !committed.Covers(offset) {
-					require.False(t, held && next.Covers(offset), "offset %d has overtaken a lower one", offset)
+					require.False(t, held && next.Covers(offset), "offset %d was added although a lower one was left out", offset)
 					held = !next.Covers(offset)
 				}
 			}
@@ -100,19 +100,19 @@ func TestFitKeepsWhatIsCommittedAndAddsTheLowestOffsets(t *testing.T) {
 	}
 }
 
-func TestOneFailingKeyOfAHundredFitsAmong100000Messages(t *testing.T) {
+func TestCheckpointFits100000MessagesWithOnePercentUnfinished(t *testing.T) {
 	wanted := random(rand.New(rand.NewPCG(7, 8)), 0, 100_000, 0.99)
 	assert.Equal(t, wanted, progress.Fit(progress.Set{}, wanted, Capacity(MaxMetadata)))
 }
 
-func TestAGroupWritesAtMost1000RecordsASecond(t *testing.T) {
+func TestCommitPaceLimitsAGroupTo1000RecordsPerSecond(t *testing.T) {
 	assert.Equal(t, 100*time.Millisecond, PaceOf(50).Usual)
 	for members := 1; members <= 1000; members++ {
 		pace := PaceOf(members)
 		each := 1 / pace.Urgent.Seconds()
 		switch {
 		case !pace.Crowded:
-			each++ // for offsets, every CommitInterval
+			each++ // one more heartbeat each CommitInterval, for the offsets
 		case pace.Usual > 1800*time.Millisecond: // a regular heartbeat can come between two commits
 			each *= 2
 		}
@@ -120,15 +120,15 @@ func TestAGroupWritesAtMost1000RecordsASecond(t *testing.T) {
 	}
 }
 
-func TestTheEvictorAndTheNewOwnerFence(t *testing.T) {
-	dead, evictor, heir, other := lease.InstanceID{1}, lease.InstanceID{2}, lease.InstanceID{3}, lease.InstanceID{4}
+func TestEvictorAndNewOwnerBothFenceAnEvictedMember(t *testing.T) {
+	dead, evictor, newOwner, other := lease.InstanceID{1}, lease.InstanceID{2}, lease.InstanceID{3}, lease.InstanceID{4}
 	a, b := lease.Key{Topic: "t"}, lease.Key{Topic: "t", Partition: 1}
 	eviction := []lease.Event{
 		{Kind: lease.Evicted, Instance: dead, By: evictor},
 		{Kind: lease.Released, Record: lease.KindEvict, Instance: dead, Key: a}, {Kind: lease.Released, Record: lease.KindEvict, Instance: dead, Key: b},
 	}
-	claim := []lease.Event{{Kind: lease.Granted, Instance: heir, Key: a}, {Kind: lease.Granted, Instance: heir, Key: b}}
-	for self, want := range map[lease.InstanceID][2][]lease.InstanceID{evictor: {{dead}, nil}, heir: {nil, {dead}}, other: {}} {
+	claim := []lease.Event{{Kind: lease.Granted, Instance: newOwner, Key: a}, {Kind: lease.Granted, Instance: newOwner, Key: b}}
+	for self, want := range map[lease.InstanceID][2][]lease.InstanceID{evictor: {{dead}, nil}, newOwner: {nil, {dead}}, other: {}} {
 		var f Fences
 		assert.Equal(t, want, [2][]lease.InstanceID{f.Observe(eviction, self), f.Observe(claim, self)})
 		assert.Empty(t, f.orphans)

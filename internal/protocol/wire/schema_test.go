@@ -18,7 +18,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// schema is the message Record of record.proto, compiled by somebody else's compiler.
+// schema returns the message Record of record.proto, compiled by an independent protobuf compiler.
 func schema(t testing.TB) protoreflect.MessageDescriptor {
 	c := protocompile.Compiler{Resolver: &protocompile.SourceResolver{}}
 	files, err := c.Compile(t.Context(), "record.proto")
@@ -28,7 +28,7 @@ func schema(t testing.TB) protoreflect.MessageDescriptor {
 	return d
 }
 
-// msg is a message by the names of record.proto. Zero values and nil slices stay unset.
+// msg holds a protobuf message's values by their field names in record.proto. Zero values and nil slices stay unset.
 type msg map[string]any
 
 func (m msg) proto(d protoreflect.MessageDescriptor) *dynamicpb.Message {
@@ -75,7 +75,7 @@ func idBytes(id [16]byte) []byte {
 	return id[:]
 }
 
-// asMessage says a record in the words of record.proto.
+// asMessage converts a record to the fields of record.proto.
 func asMessage(r *lease.Record) msg {
 	m := msg{"seq": r.Seq}
 	set := func(m msg, name string, id [16]byte) msg {
@@ -160,7 +160,7 @@ func asMessage(r *lease.Record) msg {
 	return m
 }
 
-// fieldsSet notes each field of the schema that m has set, as message.field.
+// fieldsSet adds each field that is set in m to seen, as "message.field".
 func fieldsSet(m protoreflect.Message, seen map[string]bool) {
 	for f, v := range m.Range {
 		seen[string(f.FullName())] = true
@@ -185,7 +185,7 @@ func allFields(d protoreflect.MessageDescriptor, all map[string]bool) {
 	}
 }
 
-// leaves notes each field of a struct that is not zero, by its path of names.
+// leaves records in seen, for the path of each leaf field of a struct, whether that field has been non-zero.
 func leaves(v reflect.Value, path string, seen map[string]bool) {
 	switch v.Kind() {
 	case reflect.Struct:
@@ -202,16 +202,16 @@ func leaves(v reflect.Value, path string, seen map[string]bool) {
 	}
 }
 
-func TestRecordsAreWhatRecordProtoSays(t *testing.T) {
+func TestCodecMatchesRecordProto(t *testing.T) {
 	t.Parallel()
 	d := schema(t)
 	r := rand.New(rand.NewPCG(1, 1))
-	set, travelled := map[string]bool{}, map[string]bool{}
+	set, goFieldsSet := map[string]bool{}, map[string]bool{}
 	for i := range rounds.Count(20_000, 2_000) {
 		rec := randomRecord(r)
 		want := asMessage(rec).proto(d)
 		fieldsSet(want, set)
-		leaves(reflect.ValueOf(*rec), "Record", travelled)
+		leaves(reflect.ValueOf(*rec), "Record", goFieldsSet)
 
 		ours := AppendRecord([]byte("before"), rec)[len("before"):]
 		require.Equal(t, []byte{0, 2}, ours[:2])
@@ -232,16 +232,17 @@ func TestRecordsAreWhatRecordProtoSays(t *testing.T) {
 	for name := range all {
 		assert.True(t, set[name], "no record had %s set", name)
 	}
-	for path, filled := range travelled {
+	for path, filled := range goFieldsSet {
 		switch path {
-		case "Record.Offset", "Record.Timestamp": // Kafka's
+		case "Record.Offset", "Record.Timestamp": // these come from Kafka, not from the value
 		default:
 			assert.True(t, filled, "no record had %s set", path)
 		}
 	}
 }
 
-// withUnknown encodes m with the bytes of unknown fields before, between and after those of m and of every message in it.
+// withUnknown encodes m with the given unknown fields inserted before, between and after its own
+// fields. It does the same in every nested message.
 func withUnknown(m protoreflect.Message, unknown []byte) []byte {
 	out := append([]byte(nil), unknown...)
 	one := func(f protoreflect.FieldDescriptor, v protoreflect.Value) {

@@ -126,7 +126,8 @@ func decode(value []byte) *lease.Record {
 	return rec
 }
 
-// A decoder and a Record serve a whole shard, one record after the other, so nothing of one may be left in the next.
+// One Decoder and one Record are reused for all of a shard's messages, so nothing of one message may
+// leak into the next.
 func TestDecodeReusesARecord(t *testing.T) {
 	r := rand.New(rand.NewPCG(2, 2))
 	var d Decoder
@@ -137,7 +138,7 @@ func TestDecodeReusesARecord(t *testing.T) {
 		d.Decode(value, &reused)
 		require.Equal(t, rec.Kind, reused.Kind)
 		require.Equal(t, value, AppendRecord(nil, &reused))
-		if r.IntN(3) == 0 { // one that breaks off in the middle
+		if r.IntN(3) == 0 { // a truncated record
 			d.Decode(value[:r.IntN(len(value))], &reused)
 		}
 	}
@@ -156,14 +157,15 @@ func TestDecodedRecordsDoNotPointIntoTheValue(t *testing.T) {
 	}
 }
 
-func TestDecodeLeavesOffsetAndTimestamp(t *testing.T) {
+func TestDecodePreservesOffsetAndTimestamp(t *testing.T) {
 	rec := &lease.Record{Offset: 7, Timestamp: 8}
 	new(Decoder).Decode(AppendRecord(nil, &lease.Record{Kind: lease.KindProbe}), rec)
 	assert.Equal(t, &lease.Record{Offset: 7, Timestamp: 8, Kind: lease.KindProbe, Version: 2}, rec)
 }
 
-// "A Join with seq 1, a Base and a Probe are written in version 2 for ever" (and nothing is written in a lower one).
-func TestAJoinWithSeq1ABaseAndAProbeAreWrittenInVersion2(t *testing.T) {
+// A first Join, a Base and a Probe are always written in version 2, and nothing is written in a lower
+// version (docs/contributing/protocol.md §3).
+func TestFirstJoinBaseAndProbeAreAlwaysWrittenInVersion2(t *testing.T) {
 	for _, c := range []struct {
 		kind      lease.Kind
 		seq       uint64
@@ -184,22 +186,22 @@ func TestAJoinWithSeq1ABaseAndAProbeAreWrittenInVersion2(t *testing.T) {
 
 var author = lease.InstanceID{1, 2, 3}
 
-// "`instance`, `seq` and the version are readable in every version."
-func TestARecordOfANewerVersionIsKnownByAuthorSeqAndVersion(t *testing.T) {
+// The instance, the seq and the version must be readable in every version (docs/contributing/protocol.md §3).
+func TestDecodeReadsAuthorAndSeqOfANewerVersion(t *testing.T) {
 	rec := &lease.Record{Kind: lease.KindHeartbeat, Version: 3, Instance: author, Seq: 77, Heartbeat: lease.Heartbeat{P: -1}}
 	want := &lease.Record{Kind: lease.KindNewer, Version: 3, Instance: author, Seq: 77}
 	assert.Equal(t, want, decode(AppendRecord(nil, rec)))
 
 	unknown := protowire.AppendTag(AppendRecord(nil, rec), 900, protowire.Fixed32Type)
 	unknown = protowire.AppendFixed32(unknown, 1)
-	assert.Equal(t, want, decode(unknown), "with content that nobody knows today")
+	assert.Equal(t, want, decode(unknown), "with an unknown field")
 
 	whatever := protowire.AppendBytes(protowire.AppendTag(AppendRecord(nil, rec), 3, protowire.BytesType), []byte("not what a Join is today"))
-	assert.Equal(t, want, decode(whatever), "with content that reads otherwise today")
+	assert.Equal(t, want, decode(whatever), "with a field that has a different meaning in this version")
 
 	rec.Instance = lease.InstanceID{}
-	assert.Equal(t, lease.Foreign, decode(AppendRecord(nil, rec)).Kind, "nobody's")
-	assert.Equal(t, lease.Foreign, decode(unknown[:len(unknown)-1]).Kind, "an envelope that breaks off")
+	assert.Equal(t, lease.Foreign, decode(AppendRecord(nil, rec)).Kind, "a newer record without an instance must be foreign")
+	assert.Equal(t, lease.Foreign, decode(unknown[:len(unknown)-1]).Kind, "a truncated newer record must be foreign")
 }
 
 func TestUnknownFieldsAreSkipped(t *testing.T) {
@@ -208,7 +210,7 @@ func TestUnknownFieldsAreSkipped(t *testing.T) {
 	for range rounds.Count(3000, 300) {
 		rec := randomRecord(r)
 		m := asMessage(rec).proto(d)
-		// After every known field and message comes one of each wire type with a number that is not used.
+		// Every known field and message is followed by one unknown field of each wire type.
 		unknown := protowire.AppendVarint(protowire.AppendTag(nil, 1000, protowire.VarintType), r.Uint64())
 		unknown = protowire.AppendBytes(protowire.AppendTag(unknown, 1001, protowire.BytesType), []byte("later"))
 		unknown = protowire.AppendFixed64(protowire.AppendTag(unknown, 1002, protowire.Fixed64Type), 1)
@@ -218,7 +220,7 @@ func TestUnknownFieldsAreSkipped(t *testing.T) {
 	}
 }
 
-func TestWhatCannotBeReadIsForeign(t *testing.T) {
+func TestDecodeReportsMalformedValuesAsForeign(t *testing.T) {
 	tag := func(n protowire.Number, w protowire.Type) []byte { return protowire.AppendTag(nil, n, w) }
 	num := func(n protowire.Number, v int64) []byte {
 		return protowire.AppendVarint(tag(n, protowire.VarintType), uint64(v))
@@ -260,83 +262,83 @@ func TestWhatCannotBeReadIsForeign(t *testing.T) {
 		"probe":     value(str(12)),
 	}
 	for name, v := range good {
-		assert.NotEqual(t, lease.Foreign, decode(v).Kind, "%s is what the bad ones are made from", name)
+		assert.NotEqual(t, lease.Foreign, decode(v).Kind, "%s must be valid, because the malformed values are derived from it", name)
 		for n := range v {
 			rec := decode(v[:n])
-			assert.Equal(t, lease.Foreign, rec.Kind, "%s cut to %d bytes", name, n)
+			assert.Equal(t, lease.Foreign, rec.Kind, "%s truncated to %d bytes", name, n)
 			assert.Equal(t, &lease.Record{Kind: lease.Foreign}, &lease.Record{Kind: rec.Kind, Instance: rec.Instance, Seq: rec.Seq, Version: rec.Version})
 		}
 	}
 	for name, v := range map[string][]byte{
-		"nil":                              nil,
-		"a zero":                           {0},
-		"text of the original":             []byte("Heartbeat/1/1448572397/instance/client/group/topic/3/12345"),
-		"version 0":                        append([]byte{0, 0}, good["join"][2:]...),
-		"version 1":                        append([]byte{0, 1}, good["join"][2:]...),
-		"another mark":                     append([]byte{1, 2}, good["join"][2:]...),
-		"header only":                      {0, 2},
-		"no content":                       by(),
-		"unknown content":                  by(str(13, []byte("x"))),
-		"content of another wire type":     by(num(4, 1)),
-		"two contents":                     by(str(4), str(5)),
-		"the same content twice":           by(str(4), str(4)),
-		"no instance":                      value(num(2, 1), str(4)),
-		"short instance":                   value(str(1, author[:15]), num(2, 1), str(4)),
-		"long instance":                    value(str(1, author[:], []byte{0}), num(2, 1), str(4)),
-		"no seq":                           value(id, str(4)),
-		"field number 0":                   by(str(4), []byte{0, 1}),
-		"end of no group":                  by(str(4), tag(99, protowire.EndGroupType)),
-		"varint of eleven bytes":           by(str(4), tag(99, protowire.VarintType), bytes.Repeat([]byte{0x80}, 10), []byte{1}),
-		"negative ttl":                     join(num(3, -1)),
-		"short topic id in a join":         join(str(4, []byte("short"))),
-		"max version 256":                  join(num(5, 256)),
-		"negative token base":              join(num(6, -1)),
-		"token base 2^62":                  join(num(6, lease.MaxTokenBase)),
-		"client is not UTF-8":              join(str(1, []byte{0xff})),
-		"negative maximum":                 join(str(7, num(3, -1))),
-		"absurd weight":                    join(str(7, num(4, huge))),
-		"interest in a topic without name": join(str(7, str(1, num(2, 3)))),
-		"negative partition count":         join(str(7, str(1, topic, num(2, -1)))),
-		"pinned key without topic":         join(str(8, num(2, 2))),
-		"negative p":                       heartbeat(num(4, -1)),
-		"fewer epochs than partitions":     progress(topic, packed(3, 1, 2), packed(4, 1), packed(5, 1, 2)),
-		"more offsets than partitions":     progress(topic, packed(3, 1, 2), packed(4, 1, 2), packed(5, 1, 2, 3)),
-		"progress without topic":           progress(packed(3, 1), packed(4, 1), packed(5, 1)),
-		"progress of partition -1":         progress(topic, packed(3, -1), packed(4, 1), packed(5, 1)),
-		"progress of partition 2^31":       progress(topic, packed(3, huge), packed(4, 1), packed(5, 1)),
-		"negative epoch":                   progress(topic, packed(3, 1), packed(4, -1), packed(5, 1)),
-		"negative offset":                  progress(topic, packed(3, 1), packed(4, 1), packed(5, -1)),
-		"array that is not packed":         progress(topic, num(3, 1), num(4, 1), num(5, 1)),
-		"array that breaks off":            progress(topic, str(3, []byte{0x80})),
-		"topic id of 17 bytes":             progress(topic, str(2, make([]byte, 17))),
-		"topic of 250 bytes":               claim(str(1, bytes.Repeat([]byte("t"), 250))),
-		"topic is not UTF-8":               claim(str(1, []byte{'t', 0xff})),
-		"key without topic":                claim(num(2, 1)),
-		"partition -2":                     claim(topic, num(2, int64(protowire.EncodeZigZag(-2)))),
-		"partition 2^31":                   claim(topic, num(2, int64(protowire.EncodeZigZag(huge)))),
-		"short successor":                  release(str(2, []byte{1})),
-		"released without topic":           released(num(3, 1)),
-		"released with negative epoch":     released(topic, num(3, -1)),
-		"released arrays differ":           released(topic, packed(5, 1, 2), packed(6, 1)),
-		"released array is not packed":     released(topic, num(5, 1), num(6, 1)),
-		"negative grace":                   by(str(7, num(3, -1))),
-		"target without instance":          evict(num(2, 5)),
-		"target renewed before the log":    evict(id, num(2, -1)),
-		"seek without topic":               seek(num(5, 1)),
-		"seek before the log":              seek(str(2, []byte("t")), num(5, -1)),
-		"seek with epoch -2":               seek(str(2, []byte("t")), num(6, -2)),
-		"snapshot without author":          snapshot(num(5, 1)),
-		"snapshot without chunks":          snapshot(str(2, author[:])),
-		"snapshot chunk 3 of 3":            snapshot(str(2, author[:]), num(4, 3), num(5, 3)),
-		"snapshot upto -1":                 snapshot(str(2, author[:]), num(5, 1), num(1, -1)),
-		"base that saw -2":                 value(str(11, num(1, int64(protowire.EncodeZigZag(-2))))),
-		"base with token base 2^62":        value(str(11, num(2, lease.MaxTokenBase))),
+		"nil":                                 nil,
+		"a single zero byte":                  {0},
+		"text record of the original Marshal": []byte("Heartbeat/1/1448572397/instance/client/group/topic/3/12345"),
+		"version 0":                           append([]byte{0, 0}, good["join"][2:]...),
+		"version 1":                           append([]byte{0, 1}, good["join"][2:]...),
+		"non-zero first byte":                 append([]byte{1, 2}, good["join"][2:]...),
+		"header only":                         {0, 2},
+		"no content":                          by(),
+		"unknown content":                     by(str(13, []byte("x"))),
+		"content of another wire type":        by(num(4, 1)),
+		"two contents":                        by(str(4), str(5)),
+		"the same content twice":              by(str(4), str(4)),
+		"no instance":                         value(num(2, 1), str(4)),
+		"short instance":                      value(str(1, author[:15]), num(2, 1), str(4)),
+		"long instance":                       value(str(1, author[:], []byte{0}), num(2, 1), str(4)),
+		"no seq":                              value(id, str(4)),
+		"field number 0":                      by(str(4), []byte{0, 1}),
+		"end-group tag without a start":       by(str(4), tag(99, protowire.EndGroupType)),
+		"varint of eleven bytes":              by(str(4), tag(99, protowire.VarintType), bytes.Repeat([]byte{0x80}, 10), []byte{1}),
+		"negative ttl":                        join(num(3, -1)),
+		"short topic id in a join":            join(str(4, []byte("short"))),
+		"max version 256":                     join(num(5, 256)),
+		"negative token base":                 join(num(6, -1)),
+		"token base 2^62":                     join(num(6, lease.MaxTokenBase)),
+		"client is not UTF-8":                 join(str(1, []byte{0xff})),
+		"negative maximum":                    join(str(7, num(3, -1))),
+		"weight out of range":                 join(str(7, num(4, huge))),
+		"subscription without a topic name":   join(str(7, str(1, num(2, 3)))),
+		"negative partition count":            join(str(7, str(1, topic, num(2, -1)))),
+		"pinned key without topic":            join(str(8, num(2, 2))),
+		"negative p":                          heartbeat(num(4, -1)),
+		"fewer epochs than partitions":        progress(topic, packed(3, 1, 2), packed(4, 1), packed(5, 1, 2)),
+		"more offsets than partitions":        progress(topic, packed(3, 1, 2), packed(4, 1, 2), packed(5, 1, 2, 3)),
+		"progress without topic":              progress(packed(3, 1), packed(4, 1), packed(5, 1)),
+		"progress of partition -1":            progress(topic, packed(3, -1), packed(4, 1), packed(5, 1)),
+		"progress of partition 2^31":          progress(topic, packed(3, huge), packed(4, 1), packed(5, 1)),
+		"negative epoch":                      progress(topic, packed(3, 1), packed(4, -1), packed(5, 1)),
+		"negative offset":                     progress(topic, packed(3, 1), packed(4, 1), packed(5, -1)),
+		"array that is not packed":            progress(topic, num(3, 1), num(4, 1), num(5, 1)),
+		"truncated array":                     progress(topic, str(3, []byte{0x80})),
+		"topic id of 17 bytes":                progress(topic, str(2, make([]byte, 17))),
+		"topic of 250 bytes":                  claim(str(1, bytes.Repeat([]byte("t"), 250))),
+		"topic is not UTF-8":                  claim(str(1, []byte{'t', 0xff})),
+		"key without topic":                   claim(num(2, 1)),
+		"partition -2":                        claim(topic, num(2, int64(protowire.EncodeZigZag(-2)))),
+		"partition 2^31":                      claim(topic, num(2, int64(protowire.EncodeZigZag(huge)))),
+		"short successor":                     release(str(2, []byte{1})),
+		"released without topic":              released(num(3, 1)),
+		"released with negative epoch":        released(topic, num(3, -1)),
+		"released arrays differ":              released(topic, packed(5, 1, 2), packed(6, 1)),
+		"released array is not packed":        released(topic, num(5, 1), num(6, 1)),
+		"negative grace":                      by(str(7, num(3, -1))),
+		"target without instance":             evict(num(2, 5)),
+		"target with a negative renewal":      evict(id, num(2, -1)),
+		"seek without topic":                  seek(num(5, 1)),
+		"seek to a negative offset":           seek(str(2, []byte("t")), num(5, -1)),
+		"seek with epoch -2":                  seek(str(2, []byte("t")), num(6, -2)),
+		"snapshot without author":             snapshot(num(5, 1)),
+		"snapshot without chunks":             snapshot(str(2, author[:])),
+		"snapshot chunk 3 of 3":               snapshot(str(2, author[:]), num(4, 3), num(5, 3)),
+		"snapshot upto -1":                    snapshot(str(2, author[:]), num(5, 1), num(1, -1)),
+		"base with seen -2":                   value(str(11, num(1, int64(protowire.EncodeZigZag(-2))))),
+		"base with token base 2^62":           value(str(11, num(2, lease.MaxTokenBase))),
 	} {
 		assert.Equal(t, lease.Foreign, decode(v).Kind, name)
 	}
 }
 
-// A record of another directive than Seek "is valid, renews its author and does nothing more".
+// A Directive of an unknown kind is valid and renews its author, so it must decode, and not as a Seek.
 func TestUnknownDirectivesAreReadable(t *testing.T) {
 	for _, kind := range []uint64{2, 5, 255, 256, 1 << 40} {
 		v := append([]byte{0, 2}, appendID(nil, tagInstance, author)...)
@@ -350,8 +352,8 @@ func TestUnknownDirectivesAreReadable(t *testing.T) {
 	}
 }
 
-func TestLengthsOfEverySizeAreClosed(t *testing.T) {
-	for _, n := range []int{0, 1, 126, 127, 128, 129, 16383, 16384, MaxRecord - 100} { // larger ones nobody reads
+func TestLengthPrefixesOfEverySizeRoundTrip(t *testing.T) {
+	for _, n := range []int{0, 1, 126, 127, 128, 129, 16383, 16384, MaxRecord - 100} { // larger records are rejected as foreign
 		chunk := bytes.Repeat([]byte{1, 2, 3}, n/3+1)[:n]
 		rec := &lease.Record{Kind: lease.KindSnapshot, Snapshot: lease.Snapshot{Author: author, Count: 1, Chunk: chunk}}
 		require.True(t, bytes.Equal(chunk, decode(AppendRecord(nil, rec)).Snapshot.Chunk), "%d", n)
@@ -359,7 +361,7 @@ func TestLengthsOfEverySizeAreClosed(t *testing.T) {
 }
 
 // Writers split a record by its SizeBound, before it is encoded.
-func TestNoRecordIsLargerThanItsBound(t *testing.T) {
+func TestEncodedRecordNeverExceedsSizeBound(t *testing.T) {
 	r := rand.New(rand.NewPCG(6, 6))
 	for range rounds.Count(20_000, 4_000) {
 		rec := randomRecord(r)
@@ -373,7 +375,7 @@ func TestNoRecordIsLargerThanItsBound(t *testing.T) {
 	require.LessOrEqual(t, len(AppendRecord(nil, most)), most.SizeBound())
 }
 
-func TestTheNamesOfTopicsAreBounded(t *testing.T) {
+func TestDecoderCacheOfTopicNamesIsBounded(t *testing.T) {
 	var d Decoder
 	var rec lease.Record
 	for i := range 3 * maxInterned {
@@ -385,8 +387,8 @@ func TestTheNamesOfTopicsAreBounded(t *testing.T) {
 	}
 }
 
-// Sizes that a record claims and does not have must cost nothing.
-func TestClaimedSizesAreNotAllocated(t *testing.T) {
+// A length prefix that is larger than the record must not cause an allocation of that size.
+func TestDecodeDoesNotAllocateForFalseLengths(t *testing.T) {
 	claims := [][]byte{}
 	for field := protowire.Number(1); field < 13; field++ {
 		b := append([]byte{0, 2}, protowire.AppendTag(nil, field, protowire.BytesType)...)
@@ -406,7 +408,7 @@ func TestClaimedSizesAreNotAllocated(t *testing.T) {
 	assert.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(1<<16))
 }
 
-// footprint is what the slices of a record take, used or not.
+// footprint returns the bytes that a record's slices take, including unused capacity.
 func footprint(r *lease.Record) (n int) {
 	n += size(r.Join.Interests) + size(r.Join.Pinned) + size(r.Heartbeat.Topics) + size(r.Claim.Keys) +
 		size(r.Release.Keys) + size(r.Evict.Targets) + size(r.Snapshot.Chunk)
@@ -424,8 +426,9 @@ func footprint(r *lease.Record) (n int) {
 
 func size[T any](s []T) int { return cap(s) * int(unsafe.Sizeof(*new(T))) }
 
-// Heartbeats are decoded on a way of their own. Whatever goes there must come to the same on the other one.
-func TestTheQuickWayTakesAHeartbeatForWhatItIs(t *testing.T) {
+// Heartbeats are decoded by a fast path. Whatever it accepts, even if corrupted, must decode
+// identically on the general path.
+func TestHeartbeatFastPathMatchesTheGeneralDecoder(t *testing.T) {
 	r := rand.New(rand.NewPCG(6, 6))
 	var d Decoder
 	taken, whole := 0, 0
@@ -434,12 +437,12 @@ func TestTheQuickWayTakesAHeartbeatForWhatItIs(t *testing.T) {
 		for rec.Kind != lease.KindHeartbeat {
 			rec = randomRecord(r)
 		}
-		if r.IntN(10) > 0 { // as it should be
+		if r.IntN(10) > 0 { // usually make the lag non-negative, as in a real heartbeat
 			rec.Heartbeat.Load.Lag = -rec.Heartbeat.Load.Lag
 		}
 		value := AppendRecord(nil, rec)
 		var quick, other lease.Record
-		require.True(t, d.record(value, &other)) // knows the topics from now on
+		require.True(t, d.record(value, &other)) // this also caches the topic names, which the fast path needs
 		if d.quickHeartbeat(value, &quick) {
 			whole++
 			require.Equal(t, other, quick)
@@ -463,8 +466,8 @@ func TestTheQuickWayTakesAHeartbeatForWhatItIs(t *testing.T) {
 			require.Equal(t, other, quick, "%x", value)
 		}
 	}
-	assert.Greater(t, whole, 15_000, "as they are written")
-	assert.Greater(t, taken, 1_000, "changed")
+	assert.Greater(t, whole, 15_000, "the fast path accepted too few intact heartbeats")
+	assert.Greater(t, taken, 1_000, "the fast path accepted too few corrupted heartbeats for a useful comparison")
 }
 
 func TestHeartbeatWithAnOutOfRangePartitionIsForeignOnBothPaths(t *testing.T) {
@@ -500,7 +503,7 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// heartbeatRecord is what the coordination topic mostly consists of.
+// heartbeatRecord returns a typical heartbeat, the most common record in the coordination topic.
 func heartbeatRecord() *lease.Record {
 	return &lease.Record{Kind: lease.KindHeartbeat, Instance: author, Seq: 123456, Heartbeat: lease.Heartbeat{
 		Topics: []lease.TopicProgress{{Topic: "orders-incoming", TopicID: lease.TopicID{9, 8, 7}, Partitions: []int32{3, 17, 42},
@@ -509,8 +512,9 @@ func heartbeatRecord() *lease.Record {
 	}}
 }
 
-// A settled group writes one record of well under 200 bytes per member and heartbeat, and a dozen bytes more for each
-// position that has moved. The message's key, the group's name, and Kafka's own frame come on top.
+// In a stable group, each heartbeat is one record of well under 200 bytes, plus about 12 bytes for each
+// committed offset that has changed. That excludes the message key, which is the group's name, and
+// Kafka's own framing.
 func TestAHeartbeatIsSmall(t *testing.T) {
 	size := func(positions int, changed func(r *lease.Record)) int {
 		r := &lease.Record{Kind: lease.KindHeartbeat, Version: lease.WireVersion, Instance: lease.InstanceID{1}, Seq: 1 << 20}
@@ -533,11 +537,11 @@ func TestAHeartbeatIsSmall(t *testing.T) {
 		r.Seq, r.Heartbeat.P, r.Heartbeat.Announces = math.MaxUint64, math.MaxInt64, true
 		r.Heartbeat.Load = lease.Load{InFlight: math.MaxInt64, Lag: math.MaxInt64}
 	})
-	t.Logf("idle %d, at most %d; one position %d, three %d, a hundred of one topic %d", idle, largest, one, three, hundred)
+	t.Logf("bytes: idle %d, at most %d; with one offset %d, three %d, a hundred of one topic %d", idle, largest, one, three, hundred)
 	assert.LessOrEqual(t, idle, 52)
-	assert.Less(t, largest, 80, "whatever the numbers are")
+	assert.Less(t, largest, 80, "an idle heartbeat must stay small even with the largest numbers")
 	assert.Less(t, three, 200)
-	assert.LessOrEqual(t, (hundred-one)/99, 12, "a position")
+	assert.LessOrEqual(t, (hundred-one)/99, 12, "bytes per additional offset")
 }
 
 func BenchmarkDecodeHeartbeat(b *testing.B) {
@@ -564,10 +568,11 @@ func BenchmarkEncodeHeartbeat(b *testing.B) {
 	b.SetBytes(int64(len(value)))
 }
 
-// What no member writes need not be unpacked, however small it is in the log.
+// No member writes a record of more than 1 MiB, so a reader need not decode one, however small it was
+// when compressed.
 func TestARecordOfMoreThanOneMebibyteIsForeign(t *testing.T) {
 	rec := &lease.Record{Kind: lease.KindSnapshot, Version: lease.WireVersion, Snapshot: lease.Snapshot{Author: lease.InstanceID{1}, Count: 1}}
-	rec.Snapshot.Chunk = make([]byte, MaxRecord-len(AppendRecord(nil, rec))-8) // and the lengths that become longer by it
+	rec.Snapshot.Chunk = make([]byte, MaxRecord-len(AppendRecord(nil, rec))-8) // leaves room for the length prefixes to grow
 	value := AppendRecord(nil, rec)
 	for len(value) < MaxRecord {
 		rec.Snapshot.Chunk = append(rec.Snapshot.Chunk, 0)

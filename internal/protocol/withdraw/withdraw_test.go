@@ -13,8 +13,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/member"
 )
 
-// scene is a forwarder and the state of its group.
-type scene struct {
+// forwarderEnv is a forwarder and the state of its group.
+type forwarderEnv struct {
 	Group
 	Forwarder
 	topics []string
@@ -31,9 +31,9 @@ func interest(topics ...string) lease.Interest {
 
 var other = lease.InstanceID{2}
 
-// newScene returns a forwarder that holds so many partitions of each topic.
-func newScene(held int32, topics ...string) *scene {
-	s := &scene{
+// newForwarderEnv returns a forwarder that owns the given number of partitions of each topic.
+func newForwarderEnv(held int32, topics ...string) *forwarderEnv {
+	s := &forwarderEnv{
 		Group:  Group{World: lease.NewWorld(lease.TopicID{}), Extension: new(extension.State), Self: lease.InstanceID{1}},
 		topics: topics, seq: map[lease.InstanceID]uint64{},
 	}
@@ -48,7 +48,7 @@ func newScene(held int32, topics ...string) *scene {
 	return s
 }
 
-func (s *scene) write(author lease.InstanceID, r lease.Record) {
+func (s *forwarderEnv) write(author lease.InstanceID, r lease.Record) {
 	s.seq[author]++
 	r.Instance, r.Seq, r.Offset = author, s.seq[author], s.World.Last()+1
 	events := s.World.Apply(&r, nil)
@@ -56,12 +56,13 @@ func (s *scene) write(author lease.InstanceID, r lease.Record) {
 	s.Observe(events, s.Group)
 }
 
-func (s *scene) join(id lease.InstanceID, interests ...lease.Interest) {
+func (s *forwarderEnv) join(id lease.InstanceID, interests ...lease.Interest) {
 	s.write(id, lease.Record{Kind: lease.KindJoin, Join: lease.Join{Client: id.String(), MaxVersion: extension.Level, Interests: interests}})
 }
 
-// after reviews an outage that began at time 0, and returns the subscribed topics and the pins.
-func (s *scene) after(d time.Duration, suspects ...lease.Key) (topics []string, pins []lease.Key) {
+// after calls Review for an outage of the service that has lasted d. It returns the topics that the
+// forwarder still subscribes to, and the partitions that it pins.
+func (s *forwarderEnv) after(d time.Duration, suspects ...lease.Key) (topics []string, pins []lease.Key) {
 	s.Review(Service{Err: errors.New("refused"), Connected: true, DownFor: d, Suspects: suspects}, s.topics, s.Group, d)
 	w := s.Apply(member.Wanted{Interests: []lease.Interest{interest(s.topics...)}, Readers: []int{1}})
 	for _, i := range w.Withdrawn {
@@ -75,8 +76,8 @@ func (s *scene) after(d time.Duration, suspects ...lease.Key) (topics []string, 
 	return topics, w.Stalled
 }
 
-func TestItWithdrawsOnlyFromTopicsThatOthersCanConsume(t *testing.T) {
-	s := newScene(1, "bills", "orders", "refunds")
+func TestForwarderWithdrawsOnlyFromTopicsThatOthersCanConsume(t *testing.T) {
+	s := newForwarderEnv(1, "bills", "orders", "refunds")
 	s.join(other, interest("orders"))
 	s.join(lease.InstanceID{3}, interest("bills"), extension.CannotConnectSign(true))
 	s.join(lease.InstanceID{4}, lease.Interest{Whole: true, Topics: interest("refunds").Topics})
@@ -98,8 +99,10 @@ func TestItWithdrawsOnlyFromTopicsThatOthersCanConsume(t *testing.T) {
 	assert.Equal(t, s.topics, topics)
 }
 
-func TestOnlyASuspectsPartitionStays(t *testing.T) {
-	s, suspect := newScene(3, "orders"), lease.Key{Topic: "orders", Partition: 1}
+// A suspect is a message that may have crashed the service. Its partition stays pinned, so that a
+// handover does not reset its count of crashes.
+func TestForwarderKeepsOnlyThePartitionOfASuspectMessage(t *testing.T) {
+	s, suspect := newForwarderEnv(3, "orders"), lease.Key{Topic: "orders", Partition: 1}
 	s.join(other, interest("orders"))
 	_, pins := s.after(tellAfter, suspect)
 	assert.Len(t, pins, 3)
@@ -109,9 +112,9 @@ func TestOnlyASuspectsPartitionStays(t *testing.T) {
 	}
 }
 
-func TestPartitionsThatDoNotFitInAJoinWaitWithoutPins(t *testing.T) {
+func TestForwarderStaysSubscribedIfItsPinsDoNotFitInAJoin(t *testing.T) {
 	long := strings.Repeat("o", lease.MaxTopicName)
-	s := newScene(2000, long)
+	s := newForwarderEnv(2000, long)
 	s.join(other, interest(long))
 	topics, pins := s.after(tellAfter)
 	assert.Len(t, topics, 1)
@@ -120,8 +123,8 @@ func TestPartitionsThatDoNotFitInAJoinWaitWithoutPins(t *testing.T) {
 	assert.Empty(t, topics)
 }
 
-func TestAPartitionIsInheritedOnlyFromAForwarderThatHasLostItsService(t *testing.T) {
-	s, k := newScene(0, "orders"), lease.Key{Topic: "orders"}
+func TestPartitionIsInheritedOnlyFromAForwarderThatLostItsService(t *testing.T) {
+	s, k := newForwarderEnv(0, "orders"), lease.Key{Topic: "orders"}
 	release := func(from, to lease.InstanceID) {
 		l, _ := s.World.Lease(k)
 		s.write(from, lease.Record{Kind: lease.KindRelease, Release: lease.Release{Keys: []lease.ReleasedKey{{Key: k, Epoch: l.Epoch}}, Successor: to}})
@@ -141,5 +144,5 @@ func TestAPartitionIsInheritedOnlyFromAForwarderThatHasLostItsService(t *testing
 	release(s.Self, other)
 	s.join(other, extension.CannotConnectSign(false))
 	release(other, s.Self)
-	assert.False(t, s.Inherited(k), "it has sent no message")
+	assert.False(t, s.Inherited(k), "a forwarder that never connected has sent no message to its service")
 }

@@ -9,89 +9,90 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/member"
 )
 
-// agentPlan is what one Marshaler of a process is made with, in this run of it and in the next.
-type agentPlan struct {
+// agentConfig is the configuration of one Marshaler in a process. It survives restarts of the process.
+type agentConfig struct {
 	client         string
 	ttl, heartbeat time.Duration
-	grace          time.Duration // RestartGrace
-	maxBytes       int           // where its records are split
+	grace          time.Duration // the RestartGrace option
+	maxBytes       int           // the size at which its records are split
 	wanted         member.Wanted
-	unable         map[lease.Key]bool // what it cannot run, by partition or topic
-	hangs          bool               // its applications finish nothing for now
+	stallsOn       map[lease.Key]bool // the partitions or whole topics on which its handler stalls
+	hangs          bool               // its application finishes no messages while this is set
 }
 
-// agent is one Marshaler: it drives one member, has its outputs carried out in order, and runs its claims.
+// agent is one simulated Marshaler. It drives one member.Member, carries out the member's outputs in
+// order, and runs its claims.
 type agent struct {
-	sim  *simulation
-	p    *process
-	name string
-	plan *agentPlan
-	id   lease.InstanceID
-	m    *member.Member
-	out  *producer
+	sim    *simulation
+	p      *process
+	name   string
+	config *agentConfig
+	id     lease.InstanceID
+	m      *member.Member
+	out    *producer
 
 	conditions  extension.ConditionPublisher
 	replayPacer extension.ReplayPacer
 
-	tick     uint64 // counts the timers that were armed; only the newest fires
-	claims   []*claim
-	pinned   []lease.Key // the manual claims that its member knows of
-	hands    []hand      // the keys that it could deliver after its last step, with their epochs
-	spare    []hand      // room for the next list
-	leaving  bool
-	over     bool
-	outdated bool // a newer version is written in the group: joining again is no use
-	held     bool // trust has ended under a claim and has not come back
+	tick         uint64 // counts the timers that were set; only the newest one fires
+	claims       []*claim
+	pinned       []lease.Key // the manual claims that its member knows about
+	deliverable  []ownedKey  // the partitions that it could deliver after its last step, with their epochs
+	spare        []ownedKey  // a buffer for the next such list
+	leaving      bool
+	stopped      bool
+	outdated     bool // the group uses a newer wire version, so the agent must not rejoin
+	leaseExpired bool // its lease deadline passed while it had claims, and has not been extended since
 
-	missedBoot bool // the machine was suspended after its latest tick
-	heir       bool // it has claimed keys that were parked for its client ID
+	missedBoot      bool // the machine was suspended after its latest tick
+	reclaimedParked bool // it has claimed partitions that were parked for its client ID
 
-	wrote    map[lease.Key]int64 // releases written: the epoch by key, to see void ones written anew
-	cameBack map[lease.Key]bool  // the keys whose handover it has delayed since the end of all faults
-	evicted  bool                // its instance has ended in the reference
-	firstAt  int64               // offset of its first Join in the reference; -1: not there
-	joinedAt time.Duration
-	made     time.Duration // when its member was made, by the process's clock
+	wrote       map[lease.Key]int64 // the epoch in its last Release of each partition, to detect repeated Releases
+	passedBack  map[lease.Key]bool  // the partitions whose handover it has delayed since the faults ended
+	evicted     bool                // its instance has ended in the reference world state
+	firstJoinAt int64               // the offset of its first Join in the reference, or -1 if there is none yet
+	joinedAt    time.Duration
+	createdAt   time.Duration // when its member was created, by the process's monotonic clock
 }
 
-// newAgent makes a Marshaler in p, as at its start or after its instance has ended.
-func (p *process) newAgent(plan *agentPlan, name string) *agent {
+// newAgent creates a simulated Marshaler in p, and lets it join the group.
+func (p *process) newAgent(config *agentConfig, name string) *agent {
 	s := p.sim
-	a := &agent{sim: s, p: p, name: name, plan: plan, firstAt: -1, wrote: map[lease.Key]int64{}}
+	a := &agent{sim: s, p: p, name: name, config: config, firstJoinAt: -1, wrote: map[lease.Key]int64{}}
 	p.agents = append(p.agents, a)
 	s.agents = append(s.agents, a)
 	a.join()
 	return a
 }
 
-// join makes the member, with a new instance.
+// join creates the agent's member, with a new instance ID.
 func (a *agent) join() {
 	s, p := a.sim, a.p
 	a.id = s.randomID()
-	a.firstAt, a.evicted, a.held = -1, false, false
+	a.firstJoinAt, a.evicted, a.leaseExpired = -1, false, false
 	a.joinedAt = s.now
 	s.byID[a.id] = a
 	s.names[a.id] = a.name + "." + a.id.String()[:4]
 	a.out = p.newProducer(a, p.window, p.timeout)
 	p.log.Own(a.id)
 	now := p.nowClocks()
-	a.made = now.Mono
+	a.createdAt = now.Mono
 	a.m = member.New(member.Config{
-		Instance: a.id, Client: a.plan.client, Host: p.name, Group: group, TTL: a.plan.ttl, Heartbeat: a.plan.heartbeat,
+		Instance: a.id, Client: a.config.client, Host: p.name, Group: group, TTL: a.config.ttl, Heartbeat: a.config.heartbeat,
 		CommitInterval: s.commitEvery, Seed: s.rng.Uint64(), LargestSeen: p.largestSeen(),
-		MaxReleaseBytes: a.plan.maxBytes,
+		MaxReleaseBytes: a.config.maxBytes,
 	}, &member.Shared{Log: p.log, Planner: p.planner}, now)
-	s.tracef("%s joins as %s, client %s, ttl %s", a.name, s.names[a.id], a.plan.client, a.plan.ttl)
-	a.want()
-	a.arm(a.m.Tick(p.clock.at(s.now, true)))
+	s.tracef("%s joins as %s, client %s, ttl %s", a.name, s.names[a.id], a.config.client, a.config.ttl)
+	a.updateWanted()
+	a.handleTick(a.m.Tick(p.clock.at(s.now, true)))
 }
 
-// want tells the member what its consumers want.
-func (a *agent) want() {
-	w := a.plan.wanted
+// updateWanted passes the agent's current subscriptions and manual claims to its member.
+func (a *agent) updateWanted() {
+	w := a.config.wanted
 	a.pinned = w.Pinned
-	w.FastReclaim = w.FastReclaim && len(w.Interests) > 0 // it is a consumer's option
-	a.do(a.m.Want(w, a.p.nowClocks()))
+	w.FastReclaim = w.FastReclaim && len(w.Interests) > 0 // FastReclaim is a consumer's option, so it needs a consumer
+	a.handle(a.m.Want(w, a.p.nowClocks()))
 }
 
 func (a *agent) step(events []lease.Event, now member.Now) {
@@ -100,31 +101,33 @@ func (a *agent) step(events []lease.Event, now member.Now) {
 	}
 	for i := range events {
 		e := &events[i]
-		// Members that share a history which the log has lost can apply a takeover that the reference refuses.
-		if a.sim.lost && e.Kind == lease.TakenOver {
+		// Members can share records that the coordination topic has lost. They may then apply a
+		// takeover that the reference rejects.
+		if a.sim.historyLost && e.Kind == lease.TakenOver {
 			a.sim.ref.takenOver[e.By] = true
 		}
-		a.heir = a.heir || e.Kind == lease.Granted && e.Instance == a.id && !e.By.IsZero()
+		a.reclaimedParked = a.reclaimedParked || e.Kind == lease.Granted && e.Instance == a.id && !e.By.IsZero()
 	}
-	if !a.over {
-		a.do(a.m.Step(events, now))
+	if !a.stopped {
+		a.handle(a.m.Step(events, now))
 	}
 }
 
 func (a *agent) acked(seq uint64) {
 	if a.m != nil {
-		a.do(a.m.Acked(seq, a.p.nowClocks()))
+		a.handle(a.m.Acked(seq, a.p.nowClocks()))
 	}
 }
 
-// arm carries out an output that came from a tick.
-func (a *agent) arm(out member.Output) { a.do(out) }
+// handleTick carries out the output of a tick.
+func (a *agent) handleTick(out member.Output) { a.handle(out) }
 
-// do carries out an output: actions at once, appends in order after those before, the timer anew.
-func (a *agent) do(out member.Output) {
+// handle carries out a member's output. It queues the records in order, performs the actions
+// immediately, and resets the timer.
+func (a *agent) handle(out member.Output) {
 	s, p := a.sim, a.p
 	p.stepped = true
-	if a.over {
+	if a.stopped {
 		return
 	}
 	a.noteSplit(out.Appends)
@@ -141,8 +144,8 @@ func (a *agent) do(out member.Output) {
 		a.notice(n)
 	}
 	if out.Reopen {
-		s.table.branch(deafBranch)
-		s.tracef("%s is deaf and reopens its reading side", a.name)
+		s.table.branch(readerReopenedBranch)
+		s.tracef("%s cannot read its own records back, and reconnects its reader", a.name)
 		p.link.stuckFetch = false
 		p.fetch()
 	}
@@ -166,8 +169,8 @@ func (a *agent) setTimer(wake time.Duration) {
 	late := s.between(0, p.lateness())
 	s.at(p.clock.real(wake)+late, func() {
 		if a.tick == tick {
-			p.deliver(run, func() {
-				if a.tick == tick && !a.over {
+			p.dispatch(run, func() {
+				if a.tick == tick && !a.stopped {
 					a.onTimer(wake)
 				}
 			})
@@ -175,10 +178,10 @@ func (a *agent) setTimer(wake time.Duration) {
 	})
 }
 
-// lateness is how late a timer of the process may fire.
+// lateness returns the longest delay with which a timer of the process may fire.
 func (p *process) lateness() time.Duration { return min(2*time.Millisecond, p.timeout/50) }
 
-// onTimer ticks the member, or waits on where the clock stood still meanwhile.
+// onTimer ticks the member. If a suspension has held the monotonic clock back, it sets the timer again instead.
 func (a *agent) onTimer(wake time.Duration) {
 	now := a.p.clock.at(a.sim.now, true)
 	if now.Mono < wake {
@@ -191,12 +194,13 @@ func (a *agent) onTimer(wake time.Duration) {
 	a.followReplays(now)
 	a.publishCrashReports(now)
 	a.followRestores(now)
-	if !a.over {
-		a.arm(a.m.Tick(now))
+	if !a.stopped {
+		a.handleTick(a.m.Tick(now))
 	}
 }
 
-// append hands one record to the producer.
+// append passes one record to the producer. In some runs it simulates the rejection of a heartbeat as
+// too large instead.
 func (a *agent) append(rec lease.Record) {
 	s := a.sim
 	if rec.Kind == lease.KindJoin && rec.Join.MaxVersion != 0 && s.cfg.Level != 0 {
@@ -206,41 +210,41 @@ func (a *agent) append(rec lease.Record) {
 		s.tracef("%s writes %s", a.name, recordString(&rec))
 	}
 	a.noteWritten(&rec)
-	if rec.Kind == lease.KindHeartbeat && !s.quiet && s.rejects > 0 && s.chance(s.rejects) {
+	if rec.Kind == lease.KindHeartbeat && !s.faultsEnded && s.rejects > 0 && s.chance(s.rejects) {
 		s.table.branch(rejectedBranch)
 		run, m := a.p.run, a.m
 		s.after(a.p.delay(), func() {
-			a.p.deliver(run, func() {
-				if a.m == m && !a.over {
-					a.do(a.m.Rejected(rec.Seq, a.p.nowClocks()))
+			a.p.dispatch(run, func() {
+				if a.m == m && !a.stopped {
+					a.handle(a.m.Rejected(rec.Seq, a.p.nowClocks()))
 				}
 			})
 		})
 		return
 	}
-	a.out.add(rec, nil, origin{by: a, readTo: a.p.log.World().Last(), strange: a.p.strange()})
+	a.out.add(rec, nil, origin{by: a, readTo: a.p.log.World().Last(), historyDiffers: a.p.historyDiffers()})
 }
 
-// noteWritten counts what can be told from the records that a member writes.
+// noteWritten counts the protocol branches that a member's record reveals. It also checks that an Evict is justified.
 func (a *agent) noteWritten(rec *lease.Record) {
 	t := &a.sim.table
 	switch rec.Kind {
 	case lease.KindRelease:
-		anew := false
+		rewritten := false
 		for i := range rec.Release.Keys {
 			k := &rec.Release.Keys[i]
 			if e, ok := a.wrote[k.Key]; ok && e == k.Epoch {
-				anew = true
+				rewritten = true
 			}
 			a.wrote[k.Key] = k.Epoch
 		}
-		if anew {
-			t.branch(voidRewrittenBranch)
+		if rewritten {
+			t.branch(releaseRepeatedBranch)
 		}
 		switch {
 		case rec.Release.Successor.IsZero():
-			t.branch(releaseToNobodyBranch)
-		case a.leaving || len(a.plan.wanted.Interests) == 0:
+			t.branch(releaseWithoutSuccessorBranch)
+		case a.leaving || len(a.config.wanted.Interests) == 0:
 			t.branch(drainingMoveBranch)
 		default:
 			a.noteMoves(rec)
@@ -249,11 +253,12 @@ func (a *agent) noteWritten(rec *lease.Record) {
 		if len(rec.Evict.Targets) > 1 {
 			t.branch(evictManyBranch)
 		}
-		a.checkProof(rec)
+		a.checkEvictJustified(rec)
 	}
 }
 
-// noteSplit counts what was too large for one record: two of a kind at once, each with contents.
+// noteSplit counts a heartbeat or Leave that was too large for one record. The output then holds
+// several non-empty records of that kind.
 func (a *agent) noteSplit(appends []member.Append) {
 	heartbeats, releases := 0, 0
 	for i := range appends {
@@ -273,7 +278,7 @@ func (a *agent) noteSplit(appends []member.Append) {
 	}
 }
 
-// noteMoves tells whether a hand-over is a matter of balance.
+// noteMoves counts the reason for each handover in a Release, such as balance or load.
 func (a *agent) noteMoves(rec *lease.Record) {
 	t := &a.sim.table
 	for _, mv := range a.p.currentPlan().MovesOf(a.id) {
@@ -311,28 +316,28 @@ func (a *agent) notice(n member.Notice) {
 		a.outdated = true
 	}
 	if a.sim.tracing() {
-		a.sim.tracef("%s notices %d (%s)", a.name, n.Kind, a.sim.names[n.Other])
+		a.sim.tracef("%s gets a notice of kind %d (%s)", a.name, n.Kind, a.sim.names[n.Other])
 	}
 }
 
-// rejoin makes a new instance in the place of one that has ended.
+// rejoin replaces the agent's ended instance with a new one.
 func (a *agent) rejoin() {
 	s := a.sim
-	if a.firstAt >= 0 && a.firstAt < s.ref.baseAt {
+	if a.firstJoinAt >= 0 && a.firstJoinAt < s.ref.baseAt {
 		s.table.branch(rejoinByBaseBranch)
 	} else {
 		s.table.branch(rejoinBranch)
 	}
-	s.tracef("%s: its instance has ended, it joins anew", a.name)
+	s.tracef("%s rejoins because its instance has ended", a.name)
 	a.p.log.Disown(a.id)
 	a.stopAll()
-	a.closeAll()
-	a.unlist()
+	a.noteAllStopped()
+	a.clearDeliverable()
 	a.wrote = map[lease.Key]int64{}
 	a.join()
 }
 
-// leave ends the agent after its Leave was read back. The process ends with its last one.
+// leave stops the agent after its Leave was read back. The process exits when its last agent has stopped.
 func (a *agent) leave() {
 	p := a.p
 	if p.log != nil {
@@ -345,20 +350,20 @@ func (a *agent) leave() {
 	}
 }
 
-// end takes it out of the simulation.
+// end removes the agent from the simulation.
 func (a *agent) end() {
 	a.stopAll()
-	a.over = true
-	a.closeAll()
-	a.unlist()
+	a.stopped = true
+	a.noteAllStopped()
+	a.clearDeliverable()
 	s := a.sim
 	s.agents = slices.DeleteFunc(s.agents, func(o *agent) bool { return o == a })
 }
 
-// recordString is a record as the trace prints it, without what is long.
+// recordString formats a record for the trace, without its bulky fields.
 func recordString(rec *lease.Record) string {
 	return kindNames[rec.Kind] + recordDetail(rec)
 }
 
-// stopAll forgets every claim: whatever is in flight is lost.
+// stopAll drops all claims. Their messages in flight are never finished.
 func (a *agent) stopAll() { a.claims = nil }

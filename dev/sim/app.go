@@ -9,33 +9,33 @@ import (
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
-// topic is a data topic: the messages of each partition are the offsets from 0 on, without end.
+// topic is a data topic. Each of its partitions has an endless supply of messages, starting at offset 0.
 type topic struct {
 	name  string
-	id    lease.TopicID // of now; changes when the topic is recreated
-	count int32         // partitions that are there
+	id    lease.TopicID // the current ID, which changes when the topic is re-created
+	count int32         // the current number of partitions
 	parts []*partition
 
-	handing []listed // who hands out the topic as a whole
+	deliverers []deliverer // the agents that deliver the topic under a whole-topic lease
 }
 
-// partition is what the judge knows of one partition.
+// partition holds what the checkers know about one partition.
 type partition struct {
-	key       lease.Key
-	done      map[lease.TopicID]*finished
-	committed int64 // Kafka's committed offset, of topic id committedOf; -1: none
-	of        lease.TopicID
-	starts    []started
-	token     int64 // largest token under which a message was handed out
-	holder    lease.InstanceID
-	handing   []listed // who hands it out by itself
-	sought    int64    // offset of the newest Seek of it, or of the Base that came after
-	cancelled int64    // offset of the newest Seek of it that was not a restoring one
-	openUntil time.Duration
-	gap       time.Duration // longest standstill
+	key              lease.Key
+	done             map[lease.TopicID]*finished
+	committed        int64 // Kafka's committed offset, which belongs to committedTopicID; -1 if there is none
+	committedTopicID lease.TopicID
+	starts           []startOffset
+	token            int64 // the largest fencing token under which a message was delivered
+	holder           lease.InstanceID
+	deliverers       []deliverer // the agents that deliver it under a lease on this partition
+	lastSeek         int64       // the offset of its latest Seek in the coordination topic, or -1
+	lastOrdinarySeek int64       // the offset of its latest Seek that did not just restore a stored offset
+	deliverableUntil time.Duration
+	downtime         time.Duration // the longest time during which no agent could deliver it
 }
 
-// finished holds under which epoch each offset was finished last.
+// finished holds, for each offset of a partition, the highest epoch under which that message was finished.
 type finished struct {
 	epochs []int64
 }
@@ -47,20 +47,21 @@ func (f *finished) mark(offset, epoch int64) {
 	f.epochs[offset] = max(f.epochs[offset], epoch)
 }
 
-func (f *finished) by(offset int64) int64 {
+func (f *finished) finishedEpoch(offset int64) int64 {
 	if offset < 0 || offset >= int64(len(f.epochs)) {
 		return -1
 	}
 	return f.epochs[offset]
 }
 
-// started is an offset from which a claim read although the world knew of no progress.
-type started struct {
+// startOffset is Kafka's committed offset at which a claim started, because the world state had no
+// offset for the partition.
+type startOffset struct {
 	id   lease.TopicID
 	next int64
 }
 
-// start gives where the reading that came to next began.
+// start returns the highest recorded start offset that is not above next, or 0 if there is none.
 func (p *partition) start(id lease.TopicID, next int64) int64 {
 	var from int64
 	for _, st := range p.starts {
@@ -80,31 +81,31 @@ func (p *partition) finished(id lease.TopicID) *finished {
 	return f
 }
 
-// claim is the life of one held key in a process.
+// claim is an agent's work on one partition or whole topic under one lease.
 type claim struct {
-	key      lease.Key
-	epoch    int64
-	unread   bool
-	parts    []*read
-	started  bool // its start offsets are known
-	draining bool
-	deadline time.Duration // of the drain, real time
-	answered bool          // Drained was called
-	stuck    bool          // the process cannot run it: it never finishes a message
-	stuckAt  time.Duration // when it gives up
+	key           lease.Key
+	epoch         int64
+	unread        bool
+	parts         []*partitionReader
+	started       bool // its start offsets are known
+	draining      bool
+	deadline      time.Duration // the real time at which the drain times out
+	drainReported bool          // Member.Drained was called
+	stuck         bool          // the handler is stalled and finishes no messages
+	stuckAt       time.Duration // when the agent next tries to release the stalled claim
 }
 
-// read is one partition under a claim.
-type read struct {
+// partitionReader is the state of reading one partition under a claim.
+type partitionReader struct {
 	part     *partition
 	topicID  lease.TopicID
-	next     int64 // to hand out
+	next     int64 // the next offset to deliver
 	win      *window.Window
-	flying   []int64
+	inFlight []int64
 	reported member.Position
 }
 
-// act does what the member says of a claim.
+// act carries out a member's action on a claim, such as Start or Drain.
 func (a *agent) act(act member.Action) {
 	s := a.sim
 	if s.tracing() {
@@ -114,7 +115,7 @@ func (a *agent) act(act member.Action) {
 	switch act.Kind {
 	case member.Start:
 		if running {
-			s.fail("S4", "%s starts %s, which it runs already", a.name, keyString(act.Key))
+			s.fail("S4", "%s starts %s, which it is already running", a.name, keyString(act.Key))
 			return
 		}
 		a.startClaim(act)
@@ -130,11 +131,11 @@ func (a *agent) act(act member.Action) {
 	c := a.claims[i]
 	switch act.Kind {
 	case member.Drain:
-		c.draining, c.answered = true, false
+		c.draining, c.drainReported = true, false
 		c.deadline = s.now + s.between(s.drainTimeout/10, s.drainTimeout)
 		a.soon(func() { a.drained(c) })
 	case member.Resume:
-		c.draining, c.answered = false, false
+		c.draining, c.drainReported = false, false
 	case member.Stop, member.Finish:
 		a.claims = slices.Delete(a.claims, i, i+1)
 	}
@@ -144,23 +145,23 @@ var actionNames = [...]string{
 	member.Start: "starts", member.Drain: "drains", member.Stop: "stops", member.Finish: "finishes", member.Resume: "resumes",
 }
 
-// soon runs fn after what is going on.
+// soon runs fn after the current event, unless the agent has stopped by then.
 func (a *agent) soon(fn func()) {
 	run := a.p.run
 	a.sim.after(0, func() {
-		a.p.deliver(run, func() {
-			if !a.over {
+		a.p.dispatch(run, func() {
+			if !a.stopped {
 				fn()
 			}
 		})
 	})
 }
 
-// startClaim begins a claim; where it starts to read is known a little later.
+// startClaim starts a claim. Its start offsets are looked up after a short delay.
 func (a *agent) startClaim(act member.Action) {
 	s := a.sim
 	c := &claim{key: act.Key, epoch: act.Epoch, unread: act.Unread}
-	if a.plan.unable[act.Key] && !s.quiet {
+	if a.config.stallsOn[act.Key] && !s.faultsEnded {
 		c.stuck = true
 		c.stuckAt = s.now + s.between(s.commitEvery/2, 2*s.commitEvery)
 	}
@@ -172,7 +173,7 @@ func (a *agent) startClaim(act member.Action) {
 	}
 	run := a.p.run
 	s.after(s.between(0, 4*time.Millisecond), func() {
-		a.p.deliver(run, func() {
+		a.p.dispatch(run, func() {
 			if slices.Contains(a.claims, c) {
 				a.open(c)
 			}
@@ -180,7 +181,8 @@ func (a *agent) startClaim(act member.Action) {
 	})
 }
 
-// open finds the start offsets: the world's progress, else Kafka's committed offset, else the beginning.
+// open chooses a claim's start offsets. It prefers the offset in the world state, then Kafka's
+// committed offset, and then offset 0.
 func (a *agent) open(c *claim) {
 	s := a.sim
 	t := s.data[c.key.Topic]
@@ -190,14 +192,14 @@ func (a *agent) open(c *claim) {
 	}
 	for n := first; n < end; n++ {
 		part := t.parts[n]
-		r := &read{part: part, topicID: t.id}
+		r := &partitionReader{part: part, topicID: t.id}
 		progress, ok := a.p.log.World().Progress(c.key.Topic, n)
 		switch {
 		case ok && progress.Next != lease.NoProgress && progress.TopicID.Same(t.id):
 			r.next = progress.Next
-		case part.committed >= 0 && part.of == t.id:
+		case part.committed >= 0 && part.committedTopicID == t.id:
 			r.next = part.committed
-			part.starts = append(part.starts, started{t.id, r.next})
+			part.starts = append(part.starts, startOffset{t.id, r.next})
 		}
 		r.win = s.newWindow(r.next)
 		a.inherit(c, r)
@@ -207,35 +209,36 @@ func (a *agent) open(c *claim) {
 	if s.chance(s.foreignCommits) {
 		s.table.branch(foreignCommitBranch)
 		r := pick(s, c.parts)
-		a.do(a.m.Seek(r.part.key, r.topicID, r.next+s.rng.Int64N(5), c.epoch, a.p.nowClocks()))
+		a.handle(a.m.Seek(r.part.key, r.topicID, r.next+s.rng.Int64N(5), c.epoch, a.p.nowClocks()))
 	}
 }
 
-// work is the application's turn: it finishes some messages, takes some, and the positions are reported.
+// work runs one round of the application and schedules the next. A round finishes some messages,
+// receives some, and reports the committed offsets.
 func (p *process) work() {
 	p.workNow(false)
 	if p.phase == following {
 		run := p.run
-		p.sim.after(p.sim.between(p.appEvery/2, p.appEvery*3/2), func() { p.deliver(run, p.work) })
+		p.sim.after(p.sim.between(p.appEvery/2, p.appEvery*3/2), func() { p.dispatch(run, p.work) })
 	}
 }
 
 func (p *process) workNow(waking bool) {
 	for _, a := range slices.Clone(p.agents) {
 		for _, c := range slices.Clone(a.claims) {
-			if a.over {
+			if a.stopped {
 				break
 			}
-			a.turn(c, waking)
+			a.workOnClaim(c, waking)
 		}
-		if !a.over && !waking {
+		if !a.stopped && !waking {
 			a.report(p.nowClocks())
 		}
 	}
 }
 
-// turn is one claim's share of the application's turn.
-func (a *agent) turn(c *claim, waking bool) {
+// workOnClaim runs one claim's part of a round of the application.
+func (a *agent) workOnClaim(c *claim, waking bool) {
 	s := a.sim
 	if !c.started || c.unread {
 		if c.draining {
@@ -245,16 +248,16 @@ func (a *agent) turn(c *claim, waking bool) {
 	}
 	if c.stuck && s.now >= c.stuckAt && !waking && !c.draining {
 		c.stuckAt = s.now + s.between(4*s.commitEvery, 8*s.commitEvery)
-		if heir := s.byID[a.m.StallSuccessor(c.key)]; heir != nil && heir.p != a.p && heir.p.phase != dead && !s.quiet && s.chance(0.3) {
-			s.after(s.between(s.commitEvery, s.ttl/2), heir.p.dieForAWhile) // so that the key comes back to who gave it up
+		if successor := s.byID[a.m.StallSuccessor(c.key)]; successor != nil && successor.p != a.p && successor.p.phase != dead && !s.faultsEnded && s.chance(0.3) {
+			s.after(s.between(s.commitEvery, s.ttl/2), successor.p.crashAndRestart) // so that the partition returns to the agent that released it
 		}
-		a.do(a.m.ReleaseStalled(c.key, c.epoch, a.p.nowClocks()))
+		a.handle(a.m.ReleaseStalled(c.key, c.epoch, a.p.nowClocks()))
 		return
 	}
 	r := pick(s, c.parts)
-	if !waking && !(c.stuck && !s.quiet) && !a.plan.hangs {
-		for len(r.flying) > 0 && s.chance(0.7) {
-			a.finish(c, r, s.rng.IntN(len(r.flying)))
+	if !waking && !(c.stuck && !s.faultsEnded) && !a.config.hangs {
+		for len(r.inFlight) > 0 && s.chance(0.7) {
+			a.finish(c, r, s.rng.IntN(len(r.inFlight)))
 		}
 	}
 	if c.draining {
@@ -264,13 +267,14 @@ func (a *agent) turn(c *claim, waking bool) {
 	a.takeMessages(c, r)
 }
 
-// takeMessages asks the gate before each message, as the caller of Fetch does.
-func (a *agent) takeMessages(c *claim, r *read) {
+// takeMessages delivers up to two messages. It calls Member.MayDeliver before each one, where the
+// library would ask its own delivery gate.
+func (a *agent) takeMessages(c *claim, r *partitionReader) {
 	s := a.sim
 	if id := s.data[c.key.Topic].id; r.topicID != id {
 		a.recreated(c, id)
 	}
-	if !a.obey(r) {
+	if !a.applyControls(r) {
 		return
 	}
 	for n := 1 + s.rng.IntN(2); n > 0; n-- {
@@ -279,50 +283,50 @@ func (a *agent) takeMessages(c *claim, r *read) {
 		if !ok || epoch != c.epoch || !r.win.Add(r.next) {
 			return
 		}
-		s.judge(a, c, r)
-		s.checkObeyed(a, r)
-		r.flying = append(r.flying, r.next)
+		s.checkToken(a, c, r)
+		s.checkControls(a, r)
+		r.inFlight = append(r.inFlight, r.next)
 		r.next++
 	}
 }
 
-// recreated goes over to the topic's new incarnation, from its beginning, with all that a claim reads of it.
+// recreated restarts all partitions of a claim at offset 0, under the ID of the re-created topic.
 func (a *agent) recreated(c *claim, id lease.TopicID) {
 	for _, r := range c.parts {
-		r.topicID, r.next, r.flying = id, 0, nil
+		r.topicID, r.next, r.inFlight = id, 0, nil
 		r.win = a.sim.newWindow(0)
 	}
 }
 
-func (a *agent) finish(c *claim, r *read, i int) {
-	offset := r.flying[i]
-	r.flying = slices.Delete(r.flying, i, i+1)
+func (a *agent) finish(c *claim, r *partitionReader, i int) {
+	offset := r.inFlight[i]
+	r.inFlight = slices.Delete(r.inFlight, i, i+1)
 	r.win.Done(offset)
 	r.part.finished(r.topicID).mark(offset, c.epoch)
 }
 
-// drained answers a drain when nothing is in flight any more, or when time is up.
+// drained reports the end of a drain to the member, once no messages are in flight or the drain has timed out.
 func (a *agent) drained(c *claim) {
 	s := a.sim
-	if !c.draining || c.answered || !slices.Contains(a.claims, c) {
+	if !c.draining || c.drainReported || !slices.Contains(a.claims, c) {
 		return
 	}
 	var positions []member.Position
 	var id lease.TopicID
 	if c.started {
 		for _, r := range c.parts {
-			for !c.stuck && !a.plan.hangs && len(r.flying) > 0 && s.chance(0.8) {
-				a.finish(c, r, s.rng.IntN(len(r.flying)))
+			for !c.stuck && !a.config.hangs && len(r.inFlight) > 0 && s.chance(0.8) {
+				a.finish(c, r, s.rng.IntN(len(r.inFlight)))
 			}
-			if len(r.flying) > 0 && s.now < c.deadline {
-				a.p.laterDrain(a, c)
+			if len(r.inFlight) > 0 && s.now < c.deadline {
+				a.p.retryDrainLater(a, c)
 				return
 			}
 		}
 		for _, r := range c.parts {
-			if len(r.flying) > 0 {
+			if len(r.inFlight) > 0 {
 				s.table.branch(drainTimeoutBranch)
-				if a.plan.hangs {
+				if a.config.hangs {
 					s.table.branch(drainEndlessBranch)
 				}
 			}
@@ -331,39 +335,40 @@ func (a *agent) drained(c *claim) {
 			a.commit(r)
 		}
 	}
-	c.answered = true
-	a.do(a.m.Drained(c.key, c.epoch, id, positions, a.p.nowClocks()))
+	c.drainReported = true
+	a.handle(a.m.Drained(c.key, c.epoch, id, positions, a.p.nowClocks()))
 }
 
-func (p *process) laterDrain(a *agent, c *claim) {
+func (p *process) retryDrainLater(a *agent, c *claim) {
 	run := p.run
 	p.sim.after(p.appEvery/4, func() {
-		p.deliver(run, func() {
-			if !a.over {
+		p.dispatch(run, func() {
+			if !a.stopped {
 				a.drained(c)
 			}
 		})
 	})
 }
 
-// commit is Kafka's own offset: written beside the log, not fenced.
-func (a *agent) commit(r *read) {
+// commit stores the offset in Kafka's own offset store. Such commits bypass the coordination topic and
+// are not fenced.
+func (a *agent) commit(r *partitionReader) {
 	if r.win.Position() > 0 {
-		r.part.committed, r.part.of = r.win.Position(), r.topicID
+		r.part.committed, r.part.committedTopicID = r.win.Position(), r.topicID
 	}
 }
 
-// report gives the member the positions that moved.
+// report passes the committed offsets that have changed to the member.
 func (a *agent) report(now member.Now) {
 	s := a.sim
 	var moved []member.Position
 	var load lease.Load
 	for _, c := range a.claims {
-		if !c.started || c.unread || c.answered {
+		if !c.started || c.unread || c.drainReported {
 			continue
 		}
 		for _, r := range c.parts {
-			load.InFlight += int64(len(r.flying))
+			load.InFlight += int64(len(r.inFlight))
 			if p := s.position(c, r); p != r.reported && (p.Next > 0 || p.Finished != "") {
 				r.reported = p
 				moved = append(moved, p)
@@ -373,8 +378,8 @@ func (a *agent) report(now member.Now) {
 			}
 		}
 	}
-	if len(moved) > 0 && !a.over {
+	if len(moved) > 0 && !a.stopped {
 		now.Boot = 0
-		a.do(a.m.Positions(moved, load, now))
+		a.handle(a.m.Positions(moved, load, now))
 	}
 }

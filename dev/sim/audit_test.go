@@ -16,18 +16,19 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// foreigners are the faults by which somebody writes who is no member, or by which the log loses records: there the audit is
-// to find something.
-var foreigners = []faultKind{
+// auditableFaults are the faults in which a non-member writes records, or the coordination topic loses
+// records. An audit is expected to report those.
+var auditableFaults = []faultKind{
 	truncateFault, truncateBlindFault, foreignFault, unknownAuthorFault, seqJumpFault, absurdJoinFault, endedAuthorFault, otherTopicFault,
 	newerUnknownFault, newerJoinedFault, forgedHashFault, junkSnapshotFault, staleBaseFault, toolFault,
 }
 
-// written runs a seed and gives the group's messages in its log. honest: by members alone, and none is lost.
-func written(t testing.TB, seed uint64, honest bool) (*simulation, []*entry) {
+// groupRecordsOfRun runs a seed and returns the group's records in the coordination topic. With
+// membersOnly, only members write records, and none are lost.
+func groupRecordsOfRun(t testing.TB, seed uint64, membersOnly bool) (*simulation, []*entry) {
 	s := newSimulation(Config{Schedule: Schedule{Seed: seed}, Limits: func(s *scenario) {
-		if honest {
-			for _, k := range foreigners {
+		if membersOnly {
+			for _, k := range auditableFaults {
 				s.weights[k] = 0
 			}
 		}
@@ -45,14 +46,15 @@ func written(t testing.TB, seed uint64, honest bool) (*simulation, []*entry) {
 	return s, es
 }
 
-// found is a finding of an audit, and the message that it is about.
-type found struct {
+// locatedFinding is a finding of an audit, together with the record that it is about.
+type locatedFinding struct {
 	audit.Finding
 	at *entry
 }
 
-// examine audits messages from the log's first record on, as somebody does who reads it much later.
-func examine(from int64, es []*entry) (all []found, judged int) {
+// auditRecords audits records from offset from on, as a later run of "marshal verify" would. It returns
+// the findings, and the number of records that the audit could apply.
+func auditRecords(from int64, es []*entry) (all []locatedFinding, judged int) {
 	scan := history.NewScan(topicID, from)
 	var base *history.Base
 	for _, e := range es {
@@ -71,13 +73,13 @@ func examine(from int64, es []*entry) (all []found, judged int) {
 			judged++
 		}
 		for _, f := range got.Findings {
-			all = append(all, found{f, e})
+			all = append(all, locatedFinding{f, e})
 		}
 	}
 	return all, judged
 }
 
-// eachSeed runs a function for seeds on two cores.
+// eachSeed calls f for n seeds, starting at first, in two goroutines.
 func eachSeed(first, n uint64, f func(seed uint64)) {
 	var next atomic.Uint64
 	var workers sync.WaitGroup
@@ -98,60 +100,63 @@ func auditSeeds() uint64 {
 	return 120
 }
 
-func TestAnAuditOfWhatMembersWroteFindsNothing(t *testing.T) {
+func TestAuditFindsNothingInMembersRecords(t *testing.T) {
 	var records, judgedRecords atomic.Int64
 	eachSeed(500_000, auditSeeds(), func(seed uint64) {
-		s, es := written(t, seed, true)
-		all, judged := examine(s.log.first, es)
+		s, es := groupRecordsOfRun(t, seed, true)
+		all, judged := auditRecords(s.log.first, es)
 		records.Add(int64(len(es)))
 		judgedRecords.Add(int64(judged))
 		for _, f := range all {
 			if f.Kind == audit.Regression && f.at.rec.Kind == lease.KindBase && s.ref.tokensFell {
-				continue // the exception of S5: the author of a Base had a clock behind
+				continue // the exception of S5: the clock of the Base's author was behind
 			}
 			t.Errorf("seed %d: @%d %s%s: %v", seed, f.at.offset, s.authorOf(f.at), recordString(&f.at.rec), f.Finding)
 		}
 	})
-	t.Logf("%d records, %d judged", records.Load(), judgedRecords.Load())
+	t.Logf("%d records, %d of them applied by the audit", records.Load(), judgedRecords.Load())
 	assert.Greater(t, judgedRecords.Load(), records.Load()*9/10)
 }
 
-// TestAnAuditBlamesNobodyButForeigners: whatever foreigners write, findings are about their records alone.
-func TestAnAuditBlamesNobodyButForeigners(t *testing.T) {
+// With injected records in the coordination topic, every finding must be about an injected record,
+// never about a member's.
+func TestAuditReportsOnlyInjectedRecords(t *testing.T) {
 	var mu sync.Mutex
 	kinds := map[string]int{}
-	eachSeed(600_000, max(auditSeeds(), 80), func(seed uint64) { // fewer do not meet every kind of foreign record
-		s, es := written(t, seed, false)
-		if s.lost {
+	eachSeed(600_000, max(auditSeeds(), 80), func(seed uint64) { // fewer seeds do not produce every kind of foreign record
+		s, es := groupRecordsOfRun(t, seed, false)
+		if s.historyLost {
 			return
 		}
-		all, _ := examine(s.log.first, es)
+		all, _ := auditRecords(s.log.first, es)
 		mu.Lock()
 		defer mu.Unlock()
 		for _, f := range all {
-			raw := f.at.origin.raw
-			kinds[cmp.Or(raw, "members")+": "+f.Kind.String()]++
+			injected := f.at.origin.injected
+			kinds[cmp.Or(injected, "members")+": "+f.Kind.String()]++
 			if f.Kind == audit.Regression && f.at.rec.Kind == lease.KindBase && s.ref.tokensFell {
 				continue
 			}
-			if raw == "" {
+			if injected == "" {
 				t.Errorf("seed %d: @%d %s%s: %v", seed, f.at.offset, s.authorOf(f.at), recordString(&f.at.rec), f.Finding)
 			}
 		}
 	})
 	t.Log(kinds)
-	for _, raw := range []string{rawGarbage, rawUnknown, rawJump, rawAbsurd, rawJunk} {
-		assert.Positive(t, kinds[raw+": foreign"], raw)
+	for _, injected := range []string{injectedGarbage, injectedUnknownAuthor, injectedSeqJump, injectedInvalidJoin, injectedJunkSnapshot} {
+		assert.Positive(t, kinds[injected+": foreign"], injected)
 	}
 }
 
-// plant makes a record that nobody can have written in a world; false: there is nothing in it to make one of.
-type plant struct {
+// forgery describes a record that no correct member could write, and the kind of finding that it must
+// cause. build creates the record for a world state, and returns false if that state offers nothing to
+// base it on.
+type forgery struct {
 	kind  audit.FindingKind
-	plant func(rng *rand.Rand, w *lease.World, rec *lease.Record) bool
+	build func(rng *rand.Rand, w *lease.World, rec *lease.Record) bool
 }
 
-// someLease is one of the leases of a world.
+// someLease returns a random lease of the world state.
 func someLease(rng *rand.Rand, w *lease.World) (k lease.Key, l lease.Lease, ok bool) {
 	n := 0
 	for key, lease := range w.Leases() {
@@ -162,8 +167,8 @@ func someLease(rng *rand.Rand, w *lease.World) (k lease.Key, l lease.Lease, ok b
 	return k, l, ok
 }
 
-// someOther is somebody who is alive, other than id.
-func someOther(w *lease.World, id lease.InstanceID) *lease.Instance {
+// otherAliveInstance returns an alive instance other than id, or nil.
+func otherAliveInstance(w *lease.World, id lease.InstanceID) *lease.Instance {
 	for i := range w.Instances() {
 		if i.Status == lease.Alive && i.ID != id {
 			return i
@@ -172,10 +177,10 @@ func someOther(w *lease.World, id lease.InstanceID) *lease.Instance {
 	return nil
 }
 
-var plants = map[string]plant{
-	"a heartbeat under another's epoch": {audit.TwoOwners, func(rng *rand.Rand, w *lease.World, rec *lease.Record) bool {
+var forgeries = map[string]forgery{
+	"a heartbeat with another member's epoch": {audit.TwoOwners, func(rng *rand.Rand, w *lease.World, rec *lease.Record) bool {
 		k, l, ok := someLease(rng, w)
-		other := someOther(w, l.Instance)
+		other := otherAliveInstance(w, l.Instance)
 		if !ok || other == nil || k.Partition == lease.WholeTopic {
 			return false
 		}
@@ -184,30 +189,31 @@ var plants = map[string]plant{
 		}}}}
 		return true
 	}},
-	"a release of what another holds": {audit.TwoOwners, func(rng *rand.Rand, w *lease.World, rec *lease.Record) bool {
+	"a Release of another member's partition": {audit.TwoOwners, func(rng *rand.Rand, w *lease.World, rec *lease.Record) bool {
 		k, l, ok := someLease(rng, w)
-		other := someOther(w, l.Instance)
+		other := otherAliveInstance(w, l.Instance)
 		if !ok || other == nil {
 			return false
 		}
 		*rec = lease.Record{Kind: lease.KindRelease, Instance: other.ID, Seq: other.Seq + 1, Release: lease.Release{Keys: []lease.ReleasedKey{{Key: k, Epoch: l.Epoch}}}}
 		return true
 	}},
-	"a position that goes back": {audit.Regression, func(rng *rand.Rand, w *lease.World, rec *lease.Record) bool {
+	"a committed offset that goes back": {audit.Regression, func(rng *rand.Rand, w *lease.World, rec *lease.Record) bool {
 		k, l, ok := someLease(rng, w)
 		i := w.Instance(l.Instance)
 		p, known := w.Progress(k.Topic, k.Partition)
 		if !ok || i.Status != lease.Alive || !known || p.Next < 0 || k.Partition == lease.WholeTopic {
 			return false
 		}
-		// First on, then back: where it stands now may have been reached before its owner began to want it anew.
+		// The offset first advances and then goes back. A lower offset alone might be legal, because
+		// the owner may have subscribed again since the current offset was reached.
 		*rec = lease.Record{Kind: lease.KindHeartbeat, Instance: i.ID, Seq: i.Seq + 1, Heartbeat: lease.Heartbeat{P: -1, Topics: []lease.TopicProgress{{
 			Topic: k.Topic, TopicID: p.TopicID, Partitions: []int32{k.Partition, k.Partition}, Epochs: []int64{l.Epoch, l.Epoch}, Next: []int64{p.Next + 1, p.Next},
 		}}}}
 		return true
 	}},
 	"a wrong hash": {audit.Disagreement, func(rng *rand.Rand, w *lease.World, rec *lease.Record) bool {
-		i := someOther(w, lease.InstanceID{})
+		i := otherAliveInstance(w, lease.InstanceID{})
 		if i == nil {
 			return false
 		}
@@ -218,33 +224,33 @@ var plants = map[string]plant{
 		*rec = lease.Record{Kind: lease.KindHeartbeat, Instance: lease.InstanceID{0xff, byte(rng.Uint32())}, Seq: 7, Heartbeat: lease.Heartbeat{P: -1}}
 		return true
 	}},
-	"a jump of seq": {audit.Foreign, func(rng *rand.Rand, w *lease.World, rec *lease.Record) bool {
-		i := someOther(w, lease.InstanceID{})
+	"a jump in the sequence number": {audit.Foreign, func(rng *rand.Rand, w *lease.World, rec *lease.Record) bool {
+		i := otherAliveInstance(w, lease.InstanceID{})
 		if i == nil {
 			return false
 		}
 		*rec = lease.Record{Kind: lease.KindHeartbeat, Instance: i.ID, Seq: i.Seq + 1<<21 + rng.Uint64N(1<<40), Heartbeat: lease.Heartbeat{P: -1}}
 		return true
 	}},
-	"what cannot be read": {audit.Foreign, func(_ *rand.Rand, _ *lease.World, rec *lease.Record) bool {
+	"a record that cannot be decoded": {audit.Foreign, func(_ *rand.Rand, _ *lease.World, rec *lease.Record) bool {
 		*rec = lease.Record{Kind: lease.Foreign}
 		return true
 	}},
 }
 
-// TestAnAuditFindsWhatIsPlanted ends an honest log with one record that nobody can have written.
-func TestAnAuditFindsWhatIsPlanted(t *testing.T) {
-	planted := map[string]*atomic.Int64{}
-	for name := range plants {
-		planted[name] = &atomic.Int64{}
+// The test appends one forged record to records that members wrote. The audit must report exactly that record.
+func TestAuditFindsForgedRecord(t *testing.T) {
+	tried := map[string]*atomic.Int64{}
+	for name := range forgeries {
+		tried[name] = &atomic.Int64{}
 	}
 	eachSeed(700_000, auditSeeds()/4, func(seed uint64) {
-		s, es := written(t, seed, true)
+		s, es := groupRecordsOfRun(t, seed, true)
 		if s.log.first > 0 || s.ref.tokensFell {
 			return
 		}
 		rng := rand.New(rand.NewPCG(seed, 1))
-		for name, p := range plants {
+		for name, p := range forgeries {
 			cut := es[:1+rng.IntN(len(es))]
 			w := lease.NewWorld(topicID)
 			for _, e := range cut {
@@ -252,20 +258,20 @@ func TestAnAuditFindsWhatIsPlanted(t *testing.T) {
 				w.Apply(&rec, nil)
 			}
 			var rec lease.Record
-			if !p.plant(rng, w, &rec) {
+			if !p.build(rng, w, &rec) {
 				continue
 			}
 			rec.Offset = cut[len(cut)-1].offset + 1
-			all, _ := examine(0, append(cut[:len(cut):len(cut)], &entry{offset: rec.Offset, group: true, rec: rec}))
-			what := fmt.Sprintf("seed %d, %s behind %d: %v", seed, name, w.Last(), all)
+			all, _ := auditRecords(0, append(cut[:len(cut):len(cut)], &entry{offset: rec.Offset, group: true, rec: rec}))
+			what := fmt.Sprintf("seed %d, %s after offset %d: %v", seed, name, w.Last(), all)
 			if assert.Len(t, all, 1, what) {
 				assert.Equal(t, p.kind, all[0].Kind, what)
 				assert.Equal(t, rec.Offset, all[0].at.offset, what)
 			}
-			planted[name].Add(1)
+			tried[name].Add(1)
 		}
 	})
-	for name, n := range planted {
+	for name, n := range tried {
 		t.Logf("%s: %d times", name, n.Load())
 		require.Positive(t, n.Load(), name)
 	}

@@ -9,7 +9,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
-// TestEveryBrokenRuleIsCaught breaks one rule after the other: a simulation that does not notice proves nothing.
+// TestEveryBrokenRuleIsCaught switches off one protocol rule at a time, and expects a violation. That
+// shows that the simulator's checks can fail.
 func TestEveryBrokenRuleIsCaught(t *testing.T) {
 	for _, r := range mutants.For(mutants.Simulator) {
 		t.Run(r.String(), func(t *testing.T) {
@@ -23,7 +24,7 @@ func TestEveryBrokenRuleIsCaught(t *testing.T) {
 					}
 				}
 			}
-			t.Error("nobody noticed")
+			t.Error("no seed found a violation, although the rule is broken")
 		})
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// state is what the checkers look at of a world, copied out of it.
+// state is a copy of the parts of a world state that the checkers examine.
 type state struct {
 	leases    []leaseRow
 	progress  []progressRow
@@ -37,8 +37,8 @@ type instanceRow struct {
 	firstJoin int64
 }
 
-// read copies a world's state; leases and progress come in the order of topic and partition, instances in that of their
-// first Join.
+// read copies a world state. Leases and committed offsets are sorted by topic and partition, and
+// instances by their first Join.
 func (st *state) read(w *lease.World) {
 	st.leases, st.progress, st.instances = st.leases[:0], st.progress[:0], st.instances[:0]
 	for k, l := range w.Leases() {
@@ -53,7 +53,7 @@ func (st *state) read(w *lease.World) {
 	st.tokenBase = w.TokenBase()
 }
 
-// marked tells whether the instance is marked unfit for a key.
+// marked reports whether the instance has an unfit mark for k.
 func (st *state) marked(w *lease.World, id lease.InstanceID, k lease.Key) bool { return w.Unfit(id, k) }
 
 func (st *state) lease(k lease.Key) *leaseRow {
@@ -73,7 +73,7 @@ func (st *state) instance(id lease.InstanceID) *instanceRow {
 	return nil
 }
 
-// holds tells whether id holds k or its whole topic.
+// holds reports whether id holds k or its whole topic.
 func (st *state) holds(id lease.InstanceID, k lease.Key) bool {
 	for _, key := range [2]lease.Key{k, {Topic: k.Topic, Partition: lease.WholeTopic}} {
 		if l := st.lease(key); l != nil && l.owner == id {
@@ -83,8 +83,8 @@ func (st *state) holds(id lease.InstanceID, k lease.Key) bool {
 	return false
 }
 
-// changed gives the rows that two states do not have in common, each with the one in the same place of the other: nil
-// where there is none. Both are in the order of compare.
+// changed yields the rows that differ between two lists, as pairs of the old and the new row. A row
+// that was added or removed is paired with nil. Both lists must be sorted by compare.
 func changed[R comparable](before, after []R, compare func(x, y *R) int) iter.Seq2[*R, *R] {
 	return func(yield func(was, is *R) bool) {
 		for i, j := 0, 0; i < len(before) || j < len(after); {
@@ -132,7 +132,8 @@ func (r *reference) changedInstances() iter.Seq2[*instanceRow, *instanceRow] {
 	return changed(r.before.instances, r.after.instances, func(x, y *instanceRow) int { return cmp.Compare(x.firstJoin, y.firstJoin) })
 }
 
-// checkRecord compares the reference before and after one record. None of this knows how Apply works.
+// checkRecord compares the reference world state before and after one record. The checks are
+// independent of World.Apply.
 func (s *simulation) checkRecord(e *entry) {
 	s.checkHolders(e)
 	s.checkLeases(e)
@@ -140,8 +141,8 @@ func (s *simulation) checkRecord(e *entry) {
 	s.checkInstances(e)
 }
 
-// checkHolders: at most one instance holds a key, never a whole topic beside one of its partitions, and whoever holds
-// one has not ended (S2).
+// checkHolders checks S2: a partition has at most one holder, a whole topic is never held together with
+// one of its partitions, and no holder has ended.
 func (s *simulation) checkHolders(e *entry) {
 	after := &s.ref.after
 	if !s.ref.unchecked && slices.Equal(s.ref.before.leases, after.leases) && s.sameInstances() {
@@ -154,37 +155,39 @@ func (s *simulation) checkHolders(e *entry) {
 		if l.key.Partition == lease.WholeTopic {
 			whole = l
 		} else if whole != nil && whole.key.Topic == l.key.Topic {
-			s.fail("S2", "@%d: %s is held beside its whole topic", e.offset, keyString(l.key))
+			s.fail("S2", "@%d: %s and its whole topic are both held", e.offset, keyString(l.key))
 		}
 		if i > 0 && after.leases[i-1].key == l.key {
 			s.fail("S2", "@%d: %s is held twice", e.offset, keyString(l.key))
 		}
 		if after.instance(l.owner) == nil {
-			s.fail("S2", "@%d: %s is held by %s, which is not there", e.offset, keyString(l.key), s.names[l.owner])
+			s.fail("S2", "@%d: %s is held by %s, which is not in the group", e.offset, keyString(l.key), s.names[l.owner])
 		}
 	}
 }
 
-// sameInstances tells whether those who have not ended are the same as before.
+// sameInstances reports whether the record has left the set of alive and parked instances unchanged.
 func (s *simulation) sameInstances() bool {
 	return slices.EqualFunc(s.ref.before.instances, s.ref.after.instances, func(x, y instanceRow) bool { return x.id == y.id })
 }
 
-// checkLeases: a lease passes on only by its holder's own record, by the holder's end, or from the parked to their
-// client's next run (S2); with an epoch that was never there (S5); and not by a copy, a foreigner or one that has ended
-// (S6, S7).
+// checkLeases checks every lease that a record has changed:
+//   - A lease changes hands only by its holder's own record, by the holder's end, or from a parked
+//     instance to one with the same client ID (S2).
+//   - A new lease has a new epoch (S5).
+//   - Duplicates, foreign records and records of ended instances change no lease (S6, S7).
 func (s *simulation) checkLeases(e *entry) {
 	r := &s.ref
 	for was, is := range r.changedLeases() {
 		if was != nil && (is == nil || is.owner != was.owner) {
-			s.checkLost(e, was, is)
+			s.checkLeaseEnd(e, was, is)
 		}
 		if is == nil {
 			continue
 		}
-		s.checkNothingBy(e, "the lease of "+keyString(is.key))
+		s.checkMayChange(e, "the lease of "+keyString(is.key))
 		if is.epoch <= r.lastEpoch[is.key] || is.epoch != e.offset {
-			s.fail("S5", "@%d: epoch %d of %s after %d", e.offset, is.epoch, keyString(is.key), r.lastEpoch[is.key])
+			s.fail("S5", "@%d: the new epoch %d of %s is not the record's offset, or not above the previous epoch %d", e.offset, is.epoch, keyString(is.key), r.lastEpoch[is.key])
 		}
 		if was == nil && e.rec.Kind != lease.KindClaim {
 			s.checkGrantWithoutClaim(e, is)
@@ -193,14 +196,14 @@ func (s *simulation) checkLeases(e *entry) {
 	}
 }
 
-// checkGrantWithoutClaim: a free key is granted by a Claim alone; a parked whole topic may give way to a partition.
+// checkGrantWithoutClaim reports that a record other than a Claim has granted a free partition (S2).
 func (s *simulation) checkGrantWithoutClaim(e *entry, is *leaseRow) {
-	s.fail("S2", "@%d: free %s is granted to %s by a %s", e.offset, keyString(is.key), s.names[is.owner], kindNames[e.rec.Kind])
+	s.fail("S2", "@%d: %s was free and is granted to %s by a %s instead of a Claim", e.offset, keyString(is.key), s.names[is.owner], kindNames[e.rec.Kind])
 }
 
-func (s *simulation) checkLost(e *entry, was, is *leaseRow) {
+func (s *simulation) checkLeaseEnd(e *entry, was, is *leaseRow) {
 	r := &s.ref
-	s.checkNothingBy(e, "the lease of "+keyString(was.key))
+	s.checkMayChange(e, "the lease of "+keyString(was.key))
 	holder := r.before.instance(was.owner)
 	author := r.before.instance(e.rec.Instance)
 	ok := false
@@ -218,18 +221,19 @@ func (s *simulation) checkLost(e *entry, was, is *leaseRow) {
 		ok = holder != nil && author != nil && holder.status == lease.IsParked && holder.client == author.client
 	}
 	if !ok {
-		s.fail("S2", "@%d: %s loses %s by a %s of %s", e.offset, s.names[was.owner], keyString(was.key), kindNames[e.rec.Kind], s.authorOf(e))
+		s.fail("S2", "@%d: %s must not lose %s through a %s from %s", e.offset, s.names[was.owner], keyString(was.key), kindNames[e.rec.Kind], s.authorOf(e))
 	}
 }
 
-// checkNothingBy fails where a record that must not change anything has changed something.
-func (s *simulation) checkNothingBy(e *entry, what string) {
+// checkMayChange is called when a record has changed something. It fails if that record should have had no effect.
+func (s *simulation) checkMayChange(e *entry, what string) {
 	switch {
-	case e.copyOf:
-		s.fail("S7", "@%d: a copy of a record changed %s", e.offset, what)
-	case harmless[e.origin.raw] && !(e.origin.raw == rawEnded && e.anew):
-		// One that had ended may be forgotten when its record comes, or comes back: to the world it is somebody new then.
-		s.fail("S7", "@%d: a foreign record (%s) changed %s", e.offset, e.origin.raw, what)
+	case e.duplicate:
+		s.fail("S7", "@%d: a duplicate record changed %s", e.offset, what)
+	case harmless[e.origin.injected] && !(e.origin.injected == injectedEndedAuthor && e.countsAgain):
+		// The exception is for an ended author that was forgotten before its record arrived. The world
+		// state treats it as a new instance.
+		s.fail("S7", "@%d: a foreign record (%s) changed %s", e.offset, e.origin.injected, what)
 	case e.rec.Kind == lease.KindBase || e.rec.Kind == lease.KindSnapshot || e.rec.Kind == lease.KindProbe || e.rec.Kind == lease.Foreign:
 		if e.rec.Kind != lease.KindBase {
 			s.fail("S7", "@%d: a %s changed %s", e.offset, kindNames[e.rec.Kind], what)
@@ -240,13 +244,14 @@ func (s *simulation) checkNothingBy(e *entry, what string) {
 			return
 		}
 		if author == nil || author.status != lease.Alive {
-			s.fail("S6", "@%d: %s, which has ended, changed %s by a %s", e.offset, s.authorOf(e), what, kindNames[e.rec.Kind])
+			s.fail("S6", "@%d: %s is not alive, but changed %s with a %s", e.offset, s.authorOf(e), what, kindNames[e.rec.Kind])
 		}
 	}
 }
 
-// checkProgress: progress goes down by a Seek alone, passes no unfinished message, and is moved only by a holder that has
-// read the newest Seek (S4, S6).
+// checkProgress checks every committed offset that a record has changed (S4, S6). Only a Seek may lower
+// an offset. An offset never passes an unfinished message, and only a holder that has read the latest
+// Seek may advance it.
 func (s *simulation) checkProgress(e *entry) {
 	r := &s.ref
 	if e.rec.Kind == lease.KindBase && r.baseAt == e.offset {
@@ -255,23 +260,23 @@ func (s *simulation) checkProgress(e *entry) {
 	for was, is := range r.changedProgress() {
 		if is == nil {
 			if was.next != lease.NoProgress {
-				s.fail("S4", "@%d: progress of %s is gone", e.offset, keyString(was.key))
+				s.fail("S4", "@%d: the committed offset of %s has disappeared", e.offset, keyString(was.key))
 			}
 			continue
 		}
 		if is.next == lease.NoProgress {
 			continue
 		}
-		s.checkNothingBy(e, "the progress of "+keyString(is.key))
+		s.checkMayChange(e, "the committed offset of "+keyString(is.key))
 		if e.rec.Kind == lease.KindDirective {
 			s.checkSeek(e, is.key)
 			continue
 		}
-		s.checkMoved(e, was, is)
+		s.checkOffsetChange(e, was, is)
 	}
 }
 
-// checkSeek: the Seek of an owner counts only while it is the owner, under the epoch that it names.
+// checkSeek checks that a Seek that names an epoch takes effect only while that epoch is current.
 func (s *simulation) checkSeek(e *entry, k lease.Key) {
 	d := &e.rec.Directive
 	if d.Epoch == lease.NoEpoch || d.Key.Partition == lease.WholeTopic {
@@ -282,44 +287,45 @@ func (s *simulation) checkSeek(e *entry, k lease.Key) {
 			return
 		}
 	}
-	s.fail("S6", "@%d: a Seek of %s under e%d, which it does not have any more, moved its progress", e.offset, keyString(k), d.Epoch)
+	s.fail("S6", "@%d: a Seek of %s changed the committed offset, although its epoch e%d is no longer current", e.offset, keyString(k), d.Epoch)
 }
 
-func (s *simulation) checkMoved(e *entry, was, is *progressRow) {
+func (s *simulation) checkOffsetChange(e *entry, was, is *progressRow) {
 	r := &s.ref
 	if !r.before.holds(e.rec.Instance, is.key) {
-		s.fail("S6", "@%d: %s, which does not hold %s, moved its progress", e.offset, s.authorOf(e), keyString(is.key))
+		s.fail("S6", "@%d: %s does not hold %s, but changed its committed offset", e.offset, s.authorOf(e), keyString(is.key))
 	}
 	t := s.data[is.key.Topic]
-	if t == nil || e.origin.by == nil || s.lost && e.origin.strange { // it knows another progress
+	if t == nil || e.origin.by == nil || s.historyLost && e.origin.historyDiffers { // in the last case, the author knows other offsets than the reference
 		return
 	}
 	part := t.parts[is.key.Partition]
-	if e.origin.readTo < part.sought {
-		s.fail("S4", "@%d: progress of %s by %s, which had read up to %d, not the Seek at %d", e.offset, keyString(is.key),
-			s.authorOf(e), e.origin.readTo, part.sought)
+	if e.origin.readTo < part.lastSeek {
+		s.fail("S4", "@%d: the committed offset of %s was changed by %s, which had read only up to %d and so missed the Seek at %d", e.offset, keyString(is.key),
+			s.authorOf(e), e.origin.readTo, part.lastSeek)
 	}
 	from := int64(0)
 	switch {
 	case was != nil && was.next != lease.NoProgress && was.topicID.Same(is.topicID):
 		from = was.next
 		if is.next < was.next {
-			s.fail("S4", "@%d: progress of %s goes from %d down to %d", e.offset, keyString(is.key), was.next, is.next)
+			s.fail("S4", "@%d: the committed offset of %s falls from %d to %d without a Seek", e.offset, keyString(is.key), was.next, is.next)
 		}
 	default:
 		from = part.start(is.topicID, is.next)
 	}
 	done := part.finished(is.topicID)
 	for o := from; o < is.next; o++ {
-		if by := done.by(o); by < part.sought {
-			s.fail("S4", "@%d: progress of %s passes %d, which is not finished (last under epoch %d, Seek at %d)", e.offset,
-				keyString(is.key), o, by, part.sought)
+		if finishedEpoch := done.finishedEpoch(o); finishedEpoch < part.lastSeek {
+			s.fail("S4", "@%d: the committed offset of %s passes message %d, which is unfinished (last finished under epoch %d, Seek at %d)", e.offset,
+				keyString(is.key), o, finishedEpoch, part.lastSeek)
 			return
 		}
 	}
 }
 
-// checkInstances: nobody is kept alive, revived or ended by another's record, an Evict apart (S6, S7).
+// checkInstances checks that no record renews, revives or ends an instance other than its author. The
+// exception is that an Evict ends its targets (S6, S7).
 func (s *simulation) checkInstances(e *entry) {
 	r := &s.ref
 	if e.rec.Kind == lease.KindBase && r.baseAt == e.offset {
@@ -328,52 +334,55 @@ func (s *simulation) checkInstances(e *entry) {
 	for was, is := range r.changedInstances() {
 		switch {
 		case is == nil:
-			s.checkNothingBy(e, "that "+s.names[was.id]+" is there")
+			s.checkMayChange(e, "the membership of "+s.names[was.id]+" in the group")
 			if was.id != e.rec.Instance && e.rec.Kind != lease.KindEvict {
-				s.fail("S6", "@%d: a %s of %s ended %s", e.offset, kindNames[e.rec.Kind], s.authorOf(e), s.names[was.id])
+				s.fail("S6", "@%d: a %s from %s ended another instance, %s", e.offset, kindNames[e.rec.Kind], s.authorOf(e), s.names[was.id])
 			}
 		case was == nil:
-			s.checkNothingBy(e, "who is there")
+			s.checkMayChange(e, "the set of members")
 			if is.id != e.rec.Instance || e.rec.Kind != lease.KindJoin || e.rec.Seq != 1 {
-				s.fail("S6", "@%d: %s is there by a %s", e.offset, s.names[is.id], kindNames[e.rec.Kind])
+				s.fail("S6", "@%d: %s was added by a %s that is not its own first Join", e.offset, s.names[is.id], kindNames[e.rec.Kind])
 			}
 			if first, ok := r.firstJoin[is.id]; ok && first != e.offset && first > r.baseAt {
-				s.fail("S6", "@%d: %s, which has ended, is there again", e.offset, s.names[is.id])
+				s.fail("S6", "@%d: %s had ended, but is a member again", e.offset, s.names[is.id])
 			}
 		default:
-			s.checkNothingBy(e, "the liveness of "+s.names[is.id])
+			s.checkMayChange(e, "the liveness of "+s.names[is.id])
 			if is.id != e.rec.Instance {
-				s.fail("S6", "@%d: a record of %s renewed %s", e.offset, s.authorOf(e), s.names[is.id])
+				s.fail("S6", "@%d: a record from %s renewed another instance, %s", e.offset, s.authorOf(e), s.names[is.id])
 			}
 		}
 	}
 }
 
-// checkTakeover: a namesake loses its keys by fast reclaim only if it could append nothing since the newcomer joined (the
-// first exception of S3).
+// checkTakeover checks that fast reclaim takes partitions only from an instance that has not renewed
+// since the new instance with its client ID joined (exception 1 of S3).
 func (s *simulation) checkTakeover(e *entry, t lease.InstanceID) {
 	first, ok := s.ref.firstJoin[e.rec.Instance]
 	if !ok {
 		return
 	}
 	for _, x := range s.log.between(first+1, e.offset) {
-		if x.group && x.rec.Instance == t && x.took {
-			s.fail("S3", "@%d: takeover from %s, which wrote @%d after the newcomer's Join @%d", e.offset, s.names[t], x.offset, first)
+		if x.group && x.rec.Instance == t && x.renewedAuthor {
+			s.fail("S3", "@%d: takeover from %s, although it wrote @%d after the new instance's Join at @%d", e.offset, s.names[t], x.offset, first)
 			return
 		}
 	}
 }
 
-// checkEviction: nobody is evicted whom no fault has troubled, whatever happened to the log and to the others (L3).
+// checkEviction checks that no healthy instance is evicted, whatever has happened to the coordination
+// topic or to other members (L3).
 func (s *simulation) checkEviction(e *entry, t lease.InstanceID) {
-	if !e.rec.Evict.Takeover && e.origin.by != nil && s.untroubled(t) {
-		s.fail("L3", "@%d: %s evicts %s, which no fault has troubled for %s", e.offset, s.authorOf(e), s.names[t], s.now-s.byID[t].p.touched)
+	if !e.rec.Evict.Takeover && e.origin.by != nil && s.healthy(t) {
+		s.fail("L3", "@%d: %s evicts %s, which has had no fault for %s", e.offset, s.authorOf(e), s.names[t], s.now-s.byID[t].p.faultyUntil)
 	}
 }
 
-// checkProof: who evicts has read a record of its own a ttl, by its own clock, after it read the target's newest renewal: only that
-// proves that the log was there (L3). A time that is short of a ttl altogether is a matter of S3.
-func (a *agent) checkProof(rec *lease.Record) {
+// checkEvictJustified checks that a member evicts a peer only with evidence that the coordination topic
+// was available (L3). It must have read back one of its own records at least a TTL, by its own clock,
+// after it read the peer's last renewal. An eviction before a TTL has passed at all is left to the
+// checks of S3.
+func (a *agent) checkEvictJustified(rec *lease.Record) {
 	s, p, w := a.sim, a.p, a.p.log.World()
 	me := w.Instance(a.id)
 	if rec.Evict.Takeover || me == nil {
@@ -386,29 +395,29 @@ func (a *agent) checkProof(rec *lease.Record) {
 		if t == nil || !known || !remembered {
 			continue
 		}
-		heard = max(heard, a.made)
+		heard = max(heard, a.createdAt)
 		if now := p.nowClocks().Mono; now-heard >= t.TTL && proved-heard < t.TTL {
-			s.fail("L3", "%s evicts %s, of whose silence for %s its own records prove %s", a.name, s.names[t.ID], now-heard, proved-heard)
+			s.fail("L3", "%s evicts %s after a silence of %s, but its own records show that the coordination topic was available for only %s", a.name, s.names[t.ID], now-heard, proved-heard)
 		}
 	}
 }
 
-// checkBase: a Base begins a new history only where the old one has nobody left whom no fault has troubled (L3).
+// checkBase checks that a Base, which restarts the group's history, ends no healthy instance (L3).
 func (s *simulation) checkBase(e *entry) {
 	for i := range s.ref.before.instances {
-		if t := s.ref.before.instances[i].id; s.untroubled(t) {
-			s.fail("L3", "@%d: a Base ends %s, which no fault has troubled for %s", e.offset, s.names[t], s.now-s.byID[t].p.touched)
+		if t := s.ref.before.instances[i].id; s.healthy(t) {
+			s.fail("L3", "@%d: a Base ends %s, which has had no fault for %s", e.offset, s.names[t], s.now-s.byID[t].p.faultyUntil)
 		}
 	}
 }
 
-// untroubled tells whether an instance is a running member's, and its process could reach the log all the time, unless
-// nobody could, for so long that it must have renewed.
-func (s *simulation) untroubled(t lease.InstanceID) bool {
+// healthy reports whether an instance belongs to a running member that has been free of faults for so
+// long that it must have renewed. Outages of the coordination topic do not count towards that time.
+func (s *simulation) healthy(t lease.InstanceID) bool {
 	a := s.byID[t]
-	if a == nil || a.id != t || a.over || a.leaving || s.lost || s.upgrade || a.p.frozen || a.p.phase != following {
+	if a == nil || a.id != t || a.stopped || a.leaving || s.historyLost || s.upgrade || a.p.frozen || a.p.phase != following {
 		return false
 	}
-	since := max(a.p.touched, a.joinedAt)
-	return s.now-since-s.downSince(since) >= a.plan.ttl*5/2
+	since := max(a.p.faultyUntil, a.joinedAt)
+	return s.now-since-s.outageTimeSince(since) >= a.config.ttl*5/2
 }

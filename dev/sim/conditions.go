@@ -5,16 +5,16 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/member"
 )
 
-// publishConditions reports each partition with messages in flight as stalled, in a quarter of
-// the runs. Conditions steer nothing, but their records must leave every invariant intact.
+// publishConditions reports each partition with messages in flight as stalled, in a quarter of the
+// runs. Conditions are for display only, but their records must not break any invariant.
 func (a *agent) publishConditions(now member.Now) {
-	if a.over || a.sim.cfg.Seed%4 != 3 {
+	if a.stopped || a.sim.cfg.Seed%4 != 3 {
 		return
 	}
 	var conditions []extension.Condition
 	for _, c := range a.claims {
 		for _, r := range c.parts {
-			if len(r.flying) > 0 {
+			if len(r.inFlight) > 0 {
 				conditions = append(conditions, extension.Condition{
 					Key: r.part.key, Epoch: c.epoch, Kind: extension.ConditionStalled, Offset: r.win.Position(),
 				})
@@ -22,6 +22,6 @@ func (a *agent) publishConditions(now member.Now) {
 		}
 	}
 	if d, due := a.conditions.Next(a.p.log.Extension(), a.id, extension.NewConditionReport(conditions), now.Mono); due {
-		a.do(a.m.Publish(d, now))
+		a.handle(a.m.Publish(d, now))
 	}
 }

@@ -11,7 +11,7 @@ import (
 // operator issues pauses, drains and skips, and checks that members obey them (S8, L4).
 type operator struct {
 	active   bool
-	commands []extension.Control // accepted since the last Base; the model for the checks
+	commands []extension.Control // the commands accepted since the last Base, which the checks compare with
 }
 
 func (s *simulation) setUpOperator() {
@@ -26,49 +26,50 @@ func (s *simulation) setUpOperator() {
 // command has a random member write a random command.
 func (s *simulation) command() {
 	a := s.someAgent()
-	if a == nil || s.quiet {
+	if a == nil || s.faultsEnded {
 		return
 	}
 	t := pick(s, s.topics)
 	c := extension.Control{
 		Kind: extension.Pause + lease.DirectiveKind(s.rng.IntN(5)),
-		Key:  lease.Key{Topic: t.name, Partition: s.rng.Int32N(t.count)}, Client: pick(s, s.agents).plan.client,
+		Key:  lease.Key{Topic: t.name, Partition: s.rng.Int32N(t.count)}, Client: pick(s, s.agents).config.client,
 	}
 	if c.Kind == extension.Skip {
 		progress, _ := s.ref.world.Progress(t.name, c.Key.Partition)
 		c.TopicID, c.Offset = t.id, max(progress.Next, 0)+s.rng.Int64N(8)
-		if progress.TopicID != t.id { // a report for the previous topic would cancel it
+		if progress.TopicID != t.id { // an offset report for the topic's previous ID would cancel the skip
 			return
 		}
 	} else if s.chance(0.3) {
 		c.Key.Partition = lease.WholeTopic
 	}
-	a.do(a.m.Publish(c.Directive(), a.p.nowClocks()))
+	a.handle(a.m.Publish(c.Directive(), a.p.nowClocks()))
 }
 
-// referControls follows a record that the reference has just applied.
-func (s *simulation) referControls(e *entry) {
+// trackControls updates the list of commands after the reference has applied a record. It also checks
+// acknowledgements of drains (S8).
+func (s *simulation) trackControls(e *entry) {
 	o, w := &s.operator, s.ref.world
-	if !o.active || s.lost {
+	if !o.active || s.historyLost {
 		return
 	}
 	if rebased(s.ref.events) {
 		o.commands = nil
 	}
-	if !e.took || e.rec.Kind != lease.KindDirective {
+	if !e.renewedAuthor || e.rec.Kind != lease.KindDirective {
 		return
 	}
 	if c, ok := extension.ParseControl(&e.rec); ok {
-		if c.Kind != extension.Skip || s.ref.extension.Controls().Latest() == c.At { // progress may have passed it
+		if c.Kind != extension.Skip || s.ref.extension.Controls().Latest() == c.At { // a skip is ignored if the committed offset has passed it
 			o.commands = append(o.commands, c)
 		}
-		s.rearm()
+		s.extendBounds()
 	}
 	in, d := w.Instance(e.rec.Instance), &e.rec.Directive
 	if d.Kind == extension.Acknowledge && o.last(d.Next, ofClient(in.Client)).Kind == extension.Drain {
 		s.table.branch(drainedBranch)
-		if len(in.Interests) > 0 && !s.ref.ghosts[in.ID] { // see the exception of S7
-			s.fail("S8", "@%d: %s acknowledges its drain and still subscribes", e.offset, s.authorOf(e))
+		if len(in.Interests) > 0 && !s.ref.resurrected[in.ID] { // a resurrected instance is the exception of S7
+			s.fail("S8", "@%d: %s acknowledges its drain, but still has subscriptions", e.offset, s.authorOf(e))
 		}
 	}
 }
@@ -87,15 +88,16 @@ func ofClient(client string) func(extension.Control) bool {
 	return func(c extension.Control) bool { return c.Client == client }
 }
 
-// obey does what a worker does before a delivery, and reports whether the partition may deliver. A
-// skipped message counts as finished at its command's offset, so S4 fails if it outlives an ordinary Seek.
-func (a *agent) obey(r *read) bool {
+// applyControls applies skips and pauses, as a worker does before a delivery. It reports whether the
+// partition may deliver. A skipped message counts as finished as of the command's offset in the
+// coordination topic, so S4 fails if a skip outlasts an ordinary Seek.
+func (a *agent) applyControls(r *partitionReader) bool {
 	controls := a.p.log.Extension().Controls()
 	for _, skip := range controls.Skips(r.part.key) {
 		if skip.TopicID == r.topicID {
 			a.sim.table.branch(skippedBranch)
 			r.win.Exclude(skip.Offset)
-			r.flying = slices.DeleteFunc(r.flying, func(offset int64) bool { return offset == skip.Offset })
+			r.inFlight = slices.DeleteFunc(r.inFlight, func(offset int64) bool { return offset == skip.Offset })
 			r.part.finished(r.topicID).mark(skip.Offset, r.part.skippedAt(skip))
 		}
 	}
@@ -106,51 +108,52 @@ func (a *agent) obey(r *read) bool {
 	return !paused
 }
 
-// checkObeyed fails if a message is delivered against a command that its owner has read, or that a
-// tool would report as being in effect (S8).
-func (s *simulation) checkObeyed(a *agent, r *read) {
+// checkControls fails if a message is delivered despite a pause or skip that its owner has read, or
+// that a tool would report as being in effect (S8).
+func (s *simulation) checkControls(a *agent, r *partitionReader) {
 	o, k, readTo := &s.operator, r.part.key, a.p.log.World().Last()
-	if len(o.commands) == 0 || s.lost || s.ref.takenOver[a.id] {
+	if len(o.commands) == 0 || s.historyLost || s.ref.takenOver[a.id] {
 		return
 	}
 	pauses := func(c extension.Control) bool {
 		return c.Kind != extension.Skip && (c.Key == k || c.Key == lease.Key{Topic: k.Topic, Partition: lease.WholeTopic})
 	}
 	skips := func(c extension.Control) bool {
-		stands := c.At > r.part.sought || c.At > r.part.cancelled && readTo >= r.part.sought
+		stands := c.At > r.part.lastSeek || c.At > r.part.lastOrdinarySeek && readTo >= r.part.lastSeek
 		return c.Kind == extension.Skip && c.Key == k && c.TopicID == r.topicID && c.Offset == r.next && stands
 	}
 	for _, c := range []extension.Control{o.last(readTo, pauses), o.last(s.log.end(), pauses), o.last(s.log.end(), skips)} {
 		if c.Kind != extension.Pause && c.Kind != extension.Skip {
 			continue
 		}
-		// A skip ends once progress passes it. An agent can still deliver there before it reads a Seek,
-		// or after its claim restarts: unlike a worker, it does not carry its offsets over.
+		// A skip ends once the committed offset passes it. An agent can still deliver that message
+		// before it reads a Seek. It can also do so after its claim restarts, because unlike a real
+		// worker it does not carry its offsets over.
 		if effect := s.ref.extension.Controls().Effect(s.ref.world, c, nil); !effect.Passed && (c.At <= readTo || effect.Done()) {
-			s.fail("S8", "%s delivers %s:%d after the %s at %d", a.name, keyString(k), r.next, c.Verb(), c.At)
+			s.fail("S8", "%s delivers %s:%d despite the %s at %d", a.name, keyString(k), r.next, c.Verb(), c.At)
 		}
 	}
 }
 
-// evacuating reports whether the agent has read a drain of its client ID.
-func (a *agent) evacuating() bool {
+// drainedByOperator reports whether the agent has read an operator's drain command for its client ID.
+func (a *agent) drainedByOperator() bool {
 	if a.p.log == nil {
 		return false
 	}
-	_, drained := a.p.log.Extension().Controls().Drained(a.plan.client)
+	_, drained := a.p.log.Extension().Controls().Drained(a.config.client)
 	return drained
 }
 
-// checkInEffect fails if a tool would still wait for a command in a settled group (L4).
+// checkInEffect fails if an operator's command has not taken effect although the group has settled (L4).
 func (s *simulation) checkInEffect() {
-	if s.lost || s.upgrade {
+	if s.historyLost || s.upgrade {
 		return
 	}
 	controls, w := s.ref.extension.Controls(), s.ref.world
 	for _, c := range controls.Standing() {
 		effect := controls.Effect(w, c, s.ref.plan().Successor)
 		for _, id := range effect.Awaited {
-			if a := s.byID[id]; a != nil && a.id == id && !a.over {
+			if a := s.byID[id]; a != nil && a.id == id && !a.stopped {
 				s.fail("L4", "the %s at %d still waits for %s, which has to move %v", c.Verb(), c.At, a.name, effect.Moving)
 			}
 		}

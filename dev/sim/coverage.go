@@ -7,19 +7,20 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// coverageBits is the size of the map that what a run came by is hashed into.
+// coverageBits is the size of the bitmap into which coverage points are hashed.
 const coverageBits = 1 << 18
 
-// Coverage is a set of things that happened: the rows of the table, by the magnitude of their counts, and which events
-// happened to a member at which stage of its life soon after which faults.
+// Coverage is a set of coverage points, which stand for situations that runs have reached. A point is
+// either a row of the Table with the magnitude of its count, or a combination of an event, the stage of
+// the member that it concerns, and the latest faults.
 type Coverage struct {
 	bits  [coverageBits / 64]uint64
 	Count int
 }
 
-// Add puts one thing in, and tells whether it is new.
-func (c *Coverage) Add(thing uint32) bool {
-	at, bit := thing/64, uint64(1)<<(thing%64)
+// Add adds a coverage point, and reports whether it is new.
+func (c *Coverage) Add(point uint32) bool {
+	at, bit := point/64, uint64(1)<<(point%64)
 	if c.bits[at]&bit != 0 {
 		return false
 	}
@@ -28,8 +29,8 @@ func (c *Coverage) Add(thing uint32) bool {
 	return true
 }
 
-// things lists what is in it.
-func (c *Coverage) things() []uint32 {
+// points returns the coverage points in the set.
+func (c *Coverage) points() []uint32 {
 	list := make([]uint32, 0, c.Count)
 	for at, word := range c.bits {
 		for ; word != 0; word &= word - 1 {
@@ -39,8 +40,8 @@ func (c *Coverage) things() []uint32 {
 	return list
 }
 
-// thing hashes some small numbers into the map.
-func thing(of ...int) uint32 {
+// coveragePoint hashes a few small numbers to a position in the bitmap.
+func coveragePoint(of ...int) uint32 {
 	h := uint64(len(of))
 	for _, n := range of {
 		h = (h ^ uint64(n)) * 0x9e3779b97f4a7c15
@@ -49,28 +50,28 @@ func thing(of ...int) uint32 {
 	return uint32(h % coverageBits)
 }
 
-// The stages of a member that are told apart.
+// These are the stages of a member that coverage distinguishes.
 const (
-	nobodysStage = iota // it belongs to no process that runs
+	noAgentStage = iota // the instance belongs to no agent
 	deadStage
 	frozenStage
 	suspendedStage
-	absentStage // its process has no world
+	noWorldStage // its process has no world state
 	endedStage
 	leavingStage
-	untrustedStage
+	leaseExpiredStage
 	drainingStage
 	stuckStage
 	holdingStage
 	idleStage
 )
 
-// stage tells where the member of an instance stands.
+// stage returns the current stage of an instance's member.
 func (s *simulation) stage(id lease.InstanceID) int {
 	a := s.byID[id]
 	switch {
 	case a == nil:
-		return nobodysStage
+		return noAgentStage
 	case a.p.phase == dead:
 		return deadStage
 	case a.p.suspended:
@@ -78,13 +79,13 @@ func (s *simulation) stage(id lease.InstanceID) int {
 	case a.p.frozen:
 		return frozenStage
 	case a.p.phase != following:
-		return absentStage
-	case a.over || a.evicted:
+		return noWorldStage
+	case a.stopped || a.evicted:
 		return endedStage
 	case a.leaving:
 		return leavingStage
-	case a.held:
-		return untrustedStage
+	case a.leaseExpired:
+		return leaseExpiredStage
 	}
 	for _, c := range a.claims {
 		switch {
@@ -100,40 +101,41 @@ func (s *simulation) stage(id lease.InstanceID) int {
 	return idleStage
 }
 
-// noteFault keeps the two newest faults.
+// noteFault records a fault. Only the latest two are kept.
 func (s *simulation) noteFault(k faultKind) {
-	s.newest[1] = s.newest[0]
-	s.newest[0] = aFault{int(k) + 1, s.now}
+	s.latestFaults[1] = s.latestFaults[0]
+	s.latestFaults[0] = faultOccurrence{int(k) + 1, s.now}
 }
 
-// aFault is a fault that has happened, counted from 1, and when.
-type aFault struct {
+// faultOccurrence is a fault that was injected. kind is its faultKind plus 1, so that 0 means none.
+type faultOccurrence struct {
 	kind int
 	at   time.Duration
 }
 
-// recent gives the newest fault but one or two, if its consequences may still be felt.
+// recent returns the kind of the latest fault (i = 0) or the one before it (i = 1). It returns 0 if
+// that fault is too old to have an effect.
 func (s *simulation) recent(i int) int {
-	if f := s.newest[i]; s.now-f.at < 3*s.maxTTL {
+	if f := s.latestFaults[i]; s.now-f.at < 3*s.maxTTL {
 		return f.kind
 	}
 	return 0
 }
 
-// coverEvent notes what happened to whom, and after what.
+// coverEvent adds coverage points for an event, combined with the member's stage and the latest faults.
 func (s *simulation) coverEvent(ev *lease.Event) {
 	stage := s.stage(ev.Instance)
 	last, before := s.recent(0), s.recent(1)
-	s.cover.Add(thing(last, stage, int(ev.Kind), int(ev.Reason)))
-	s.cover.Add(thing(before, last, stage, int(ev.Kind)))
+	s.cover.Add(coveragePoint(last, stage, int(ev.Kind), int(ev.Reason)))
+	s.cover.Add(coveragePoint(before, last, stage, int(ev.Kind)))
 }
 
-// covered is all that the run has come by.
+// covered returns all coverage points that the run has reached.
 func (s *simulation) covered() []uint32 {
 	for row, n := range s.table.Count {
 		if n > 0 {
-			s.cover.Add(thing(row, bits.Len64(uint64(n))))
+			s.cover.Add(coveragePoint(row, bits.Len64(uint64(n))))
 		}
 	}
-	return s.cover.things()
+	return s.cover.points()
 }

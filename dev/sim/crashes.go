@@ -6,12 +6,12 @@ import (
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
-// publishCrashReports writes the records of MaxCrashes for partitions whose last owner was evicted,
-// in an eighth of the runs. They must leave every invariant intact, and only the eviction of their
-// author may turn one into a blame (S10).
+// publishCrashReports writes the crash reports that the MaxCrashes option uses, for partitions whose
+// last owner was evicted. It does so in an eighth of the runs. The reports must not break any
+// invariant, and a message may be blamed only after the report's author was evicted (S10).
 func (a *agent) publishCrashReports(now member.Now) {
 	s := a.sim
-	if a.over || s.cfg.Seed%8 != 6 {
+	if a.stopped || s.cfg.Seed%8 != 6 {
 		return
 	}
 	w := a.p.log.World()
@@ -37,10 +37,10 @@ func (a *agent) publishCrashReports(now member.Now) {
 			next := r.win.Position()
 			report := extension.CrashReport{
 				Partition: key.Partition, Epoch: c.epoch, Serial: history.Report.Serial + 1,
-				Running: window.Range{From: next, To: next + 8}, Alone: len(r.flying) > 0, Offset: next, Done: s.quiet,
+				Running: window.Range{From: next, To: next + 8}, Alone: len(r.inFlight) > 0, Offset: next, Done: s.faultsEnded,
 			}
-			a.do(a.m.Publish(extension.CrashDirectives(key.Topic, r.topicID, []extension.CrashReport{report})[0], now))
-			return // that may have changed the claims
+			a.handle(a.m.Publish(extension.CrashDirectives(key.Topic, r.topicID, []extension.CrashReport{report})[0], now))
+			return // publishing may have changed the claims
 		}
 	}
 }

@@ -8,10 +8,11 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
-// faultKind is something that a scenario does to the processes, the network or the log.
+// faultKind is a kind of fault that a scenario injects into the processes, the network or the coordination topic.
 type faultKind int
 
-// The faults. Those up to lastEvent happen at a moment; the others belong to a whole run, or to single messages.
+// The faults before timedFaults are injected at a point in time. The others apply to a whole run, or to
+// single requests.
 const (
 	crashFault faultKind = iota
 	restartSameFault
@@ -27,29 +28,29 @@ const (
 	cutFault
 	cutWritesFault
 	cutReadsFault
-	cutAnswersFault
+	cutResponsesFault
 	stuckFetchFault
 	slowLinkFault
 	slowReadFault
 	lossyLinkFault
 	newcomerFault
-	namesakeFault
-	muteNamesakeFault
+	duplicateClientFault
+	mutedDuplicateClientFault
 	leaveFault
 	parkFault
 	parkLateFault
-	everybodyLeavesFault
-	sleepersFault
-	darkBeginFault
-	everybodyDiesFault
+	allLeaveFault
+	allSilentFault
+	baseWaitOutageFault
+	allCrashFault
 	massRestartFault
 	rollingRestartFault
-	interestFault
+	subscriptionFault
 	growTopicFault
 	recreateTopicFault
-	pinFault
+	manualClaimFault
 	keepFault
-	unableFault
+	stallFault
 	hangFault
 	seekFault
 	seekFreeFault
@@ -76,7 +77,7 @@ const (
 	toolFault
 	flushFault
 	abandonFault
-	lastEvent
+	timedFaults
 
 	fastReclaimFault = iota - 1
 	maxFault
@@ -91,34 +92,44 @@ const (
 	lossFault
 	duplicateFault
 	lateEvictFault
-	crowdFault
-	multitudeFault
+	manyMembersFault
+	veryManyMembersFault
 	manyKeysFault
 	faultKinds
 )
 
+// faultNames holds the labels that "make sim" prints and that schedules use, so they must not change.
+// Some of them use short terms:
+//   - "log" is the coordination topic, and a "key" is a partition or a whole topic.
+//   - A "cut" is a network partition, and "answers" are responses.
+//   - A "newcomer" is a new process, and a "namesake" is another instance with the same client ID.
+//   - "interests" are subscriptions, and "by hand" means a manual claim.
+//   - "cannot run a key" means that the handler stalls on a partition.
+//   - "rule b" lets a process write a Base after 30 s without a record of the group.
+//   - "fetch is blind" means that fetches do not report the truncation.
+//   - "an unknown" is an instance that never joined, and a "world" is a process's world state.
 var faultNames = [faultKinds]string{
 	crashFault: "crash", restartSameFault: "crash, restart with the same client id", restartOtherFault: "crash, restart with another client id",
 	restartFastFault: "crash, quick restart with fast reclaim", freezeFault: "freeze", longFreezeFault: "freeze beyond the ttl", suspendFault: "machine suspended",
 	wallForwardFault: "wall clock stepped on", wallBackFault: "wall clock stepped back", outageShortFault: "log outage shorter than ttl", outageLongFault: "log outage longer than ttl",
 	cutFault: "process cut off", cutWritesFault: "one way cut: writes lost", cutReadsFault: "one way cut: reads lost, writes acknowledged",
-	cutAnswersFault: "one way cut: all answers lost", stuckFetchFault: "fetch connection hangs", slowLinkFault: "delays up to ttl", slowReadFault: "slow reader", lossyLinkFault: "lossy link",
-	newcomerFault: "newcomer", namesakeFault: "living namesake", muteNamesakeFault: "namesake that cannot append, fast reclaim",
+	cutResponsesFault: "one way cut: all answers lost", stuckFetchFault: "fetch connection hangs", slowLinkFault: "delays up to ttl", slowReadFault: "slow reader", lossyLinkFault: "lossy link",
+	newcomerFault: "newcomer", duplicateClientFault: "living namesake", mutedDuplicateClientFault: "namesake that cannot append, fast reclaim",
 	leaveFault: "terminate(true)", parkFault: "terminate(false), restart in time", parkLateFault: "terminate(false), restart too late",
-	everybodyLeavesFault: "everybody leaves", everybodyDiesFault: "everybody dies", massRestartFault: "everybody restarts at once", rollingRestartFault: "rolling restart", sleepersFault: "everybody silent beyond the silence of rule b",
-	darkBeginFault: "outage beyond that silence, a newcomer without a base", interestFault: "interests change", growTopicFault: "topic grows", recreateTopicFault: "topic recreated",
-	pinFault: "keys claimed by hand", keepFault: "consumer terminated(false)", unableFault: "member cannot run a key", hangFault: "application hangs: drains without end", seekFault: "seek by the owner", seekFreeFault: "seek from outside", seekTopicFault: "seek of a topic",
+	allLeaveFault: "everybody leaves", allCrashFault: "everybody dies", massRestartFault: "everybody restarts at once", rollingRestartFault: "rolling restart", allSilentFault: "everybody silent beyond the silence of rule b",
+	baseWaitOutageFault: "outage beyond that silence, a newcomer without a base", subscriptionFault: "interests change", growTopicFault: "topic grows", recreateTopicFault: "topic recreated",
+	manualClaimFault: "keys claimed by hand", keepFault: "consumer terminated(false)", stallFault: "member cannot run a key", hangFault: "application hangs: drains without end", seekFault: "seek by the owner", seekFreeFault: "seek from outside", seekTopicFault: "seek of a topic",
 	retentionFault: "retention cuts the log", brokerClockFault: "broker's clock jumps", truncateFault: "log loses its tail", truncateBlindFault: "log loses its tail, fetch is blind", skipFault: "65,537 offsets or more of other groups", holdSnapshotFault: "snapshots held up",
 	probeFault: "tool asks for a snapshot", foreignFault: "foreign message", unknownAuthorFault: "record of an unknown", seqJumpFault: "absurd seq", absurdJoinFault: "absurd join",
 	endedAuthorFault: "record of one that has ended", otherTopicFault: "join for another topic", newerUnknownFault: "newer version by an unknown", newerJoinedFault: "newer version by a member",
 	forgedHashFault: "forged hash", junkSnapshotFault: "junk snapshot", staleBaseFault: "stale base", lateCopyFault: "late copy of a record", toolFault: "tool with decisions of its own",
 	flushFault: "flush", abandonFault: "leave abandoned", fastReclaimFault: "consumer with fast reclaim", maxFault: "maximum", weightFault: "weight", greedyFault: "greedy", lateStartFault: "log starts late",
 	skewFault: "clock rate and skew", pipelineFault: "producer pipelines", twoMembersFault: "two members on one world", unequalFault: "unequal ttl", delayFault: "message delayed", lossFault: "message lost",
-	duplicateFault: "message duplicated", lateEvictFault: "evict delayed", crowdFault: "8 members or more", multitudeFault: "20 members or more", manyKeysFault: "100 keys or more",
+	duplicateFault: "message duplicated", lateEvictFault: "evict delayed", manyMembersFault: "8 members or more", veryManyMembersFault: "20 members or more", manyKeysFault: "100 keys or more",
 }
 
-// weigh chooses how often each fault comes in this run: some often, some never.
-func (s *simulation) weigh() {
+// chooseFaultWeights chooses how frequent each fault is in this run. Some are frequent, and some never occur.
+func (s *simulation) chooseFaultWeights() {
 	for i := range s.weights {
 		s.weights[i] = 1
 		if s.chance(0.3) {
@@ -127,12 +138,12 @@ func (s *simulation) weigh() {
 	}
 	s.weights[fastReclaimFault] = pick(s, []float64{0, 0, 0.2, 1})
 	s.weights[lateStartFault] = 0.2
-	for _, k := range []faultKind{everybodyLeavesFault, everybodyDiesFault, sleepersFault, darkBeginFault, brokerClockFault, recreateTopicFault, growTopicFault} {
+	for _, k := range []faultKind{allLeaveFault, allCrashFault, allSilentFault, baseWaitOutageFault, brokerClockFault, recreateTopicFault, growTopicFault} {
 		s.weights[k] *= 0.3
 	}
-	if s.period > lease.MaxTTL*3/2 { // few runs last as long as these take
-		s.weights[sleepersFault] *= 6
-		s.weights[darkBeginFault] *= 4
+	if s.period > lease.MaxTTL*3/2 { // few runs are long enough for these two faults, so favour them here
+		s.weights[allSilentFault] *= 6
+		s.weights[baseWaitOutageFault] *= 4
 	}
 	for _, k := range []faultKind{truncateFault, truncateBlindFault} {
 		s.weights[k] = 0
@@ -148,8 +159,8 @@ func (s *simulation) weigh() {
 	}
 }
 
-// bias makes the faults frequent that a broken rule protects from.
-func (s *simulation) bias(r rule.Rule) {
+// favourFaultsFor raises the frequency of the faults that rule r protects against.
+func (s *simulation) favourFaultsFor(r rule.Rule) {
 	often := map[rule.Rule][]faultKind{
 		rule.Epoch:          {seekFault, seekFreeFault, seekTopicFault, slowLinkFault},
 		rule.SeekSkips:      {seekFault, seekFreeFault, seekTopicFault},
@@ -162,23 +173,23 @@ func (s *simulation) bias(r rule.Rule) {
 		rule.EndedMemory:    {leaveFault, crashFault, probeFault, newcomerFault, retentionFault},
 		rule.BaseSeen:       {staleBaseFault, retentionFault, lateCopyFault},
 		rule.Successor:      {leaveFault, toolFault, newcomerFault},
-		rule.TakeoverOrder:  {toolFault, restartFastFault, namesakeFault},
+		rule.TakeoverOrder:  {toolFault, restartFastFault, duplicateClientFault},
 		rule.ParkedClient:   {parkFault, parkLateFault, toolFault},
-		rule.ReleaseGate:    {newcomerFault, leaveFault, slowReadFault, interestFault},
-		rule.Gate:           {newcomerFault, leaveFault, slowReadFault, interestFault},
+		rule.ReleaseGate:    {newcomerFault, leaveFault, slowReadFault, subscriptionFault},
+		rule.Gate:           {newcomerFault, leaveFault, slowReadFault, subscriptionFault},
 		rule.Margin:         {cutWritesFault, cutFault, freezeFault},
 		rule.NoMargin:       {cutWritesFault, cutFault, freezeFault},
-		rule.Attempt:        {cutAnswersFault, cutWritesFault, slowReadFault},
+		rule.Attempt:        {cutResponsesFault, cutWritesFault, slowReadFault},
 		rule.EvictEarly:     {cutWritesFault, slowLinkFault, freezeFault},
 		rule.Timestamps:     {brokerClockFault, outageShortFault},
 		rule.OpenGap:        {crashFault, restartOtherFault, newcomerFault},
 		rule.OwnTTL:         {cutWritesFault, cutFault, freezeFault},
-		rule.TTLOnce:        {interestFault, cutWritesFault, longFreezeFault},
+		rule.TTLOnce:        {subscriptionFault, cutWritesFault, longFreezeFault},
 		rule.BaseWait:       {retentionFault, newcomerFault, slowReadFault},
-		rule.BaseForgets:    {sleepersFault, leaveFault, crashFault},
+		rule.BaseForgets:    {allSilentFault, leaveFault, crashFault},
 		rule.Holder:         {toolFault},
 		rule.JoinAfterEnd:   {endedAuthorFault, lateCopyFault, leaveFault, crashFault},
-		rule.LiveNamesake:   {namesakeFault, restartFastFault, slowLinkFault},
+		rule.LiveNamesake:   {duplicateClientFault, restartFastFault, slowLinkFault},
 		rule.TakeoverClient: {fastReclaimFault, newcomerFault, cutWritesFault, crashFault},
 		rule.TopicConflict:  {newcomerFault, slowLinkFault},
 	}
@@ -194,42 +205,42 @@ func (s *simulation) bias(r rule.Rule) {
 	case rule.TopicConflict:
 		s.mixed = true
 	case rule.Holder, rule.ParkedClient:
-		s.scheme = 5
+		s.toolCase = 5
 	case rule.TTLOnce:
 		s.faults = 60
 	case rule.TakeoverClient:
 		s.ttl = max(s.ttl, 5*time.Second)
 	case rule.Successor:
-		s.scheme = 4
+		s.toolCase = 4
 	case rule.LogLive:
 		s.ttl = max(s.ttl, time.Second)
 	}
 }
 
-// fault lets one of them happen now.
+// fault injects a random fault, chosen by weight.
 func (s *simulation) fault() {
-	if s.quiet {
+	if s.faultsEnded {
 		return
 	}
-	if s.forkTo > 0 && s.faulted == s.forkAt {
+	if s.forkTo > 0 && s.faultsSoFar == s.forkAt {
 		s.rng = rand.New(rand.NewPCG(s.cfg.Seed, uint64(s.forkTo)))
 	}
-	s.faulted++
+	s.faultsSoFar++
 	var sum float64
-	for k := range lastEvent {
+	for k := range timedFaults {
 		sum += s.weights[k]
 	}
 	at := s.rng.Float64() * sum
-	for k := range lastEvent {
+	for k := range timedFaults {
 		if at -= s.weights[k]; at < 0 {
-			s.cause(k)
-			s.noteLonely()
+			s.inject(k)
+			s.noteUnsubscribedTopics()
 			return
 		}
 	}
 }
 
-// alive lists the processes that run and are not frozen.
+// alive returns the processes that follow the coordination topic and are not frozen.
 func (s *simulation) alive() []*process {
 	var ps []*process
 	for _, p := range s.procs {
@@ -240,7 +251,7 @@ func (s *simulation) alive() []*process {
 	return ps
 }
 
-// victim chooses a running process; nil: there is none.
+// victim returns a random running process, or nil if there is none.
 func (s *simulation) victim() *process {
 	ps := s.alive()
 	if len(ps) == 0 {
@@ -249,7 +260,8 @@ func (s *simulation) victim() *process {
 	return pick(s, ps)
 }
 
-// someAgent chooses an agent of a running process.
+// someAgent returns a random agent of a running process. It returns nil if there is none, or if the
+// chosen one is leaving.
 func (s *simulation) someAgent() *agent {
 	p := s.victim()
 	if p == nil || len(p.agents) == 0 {
@@ -261,28 +273,28 @@ func (s *simulation) someAgent() *agent {
 	return nil
 }
 
-// cause lets a fault happen, and counts it if there is whom it can happen to.
-func (s *simulation) cause(k faultKind) {
+// inject injects a fault, and counts it if it could be applied.
+func (s *simulation) inject(k faultKind) {
 	done := false
 	switch {
 	case k <= restartFastFault:
-		done = s.causeCrash(k)
+		done = s.injectCrash(k)
 	case k <= wallBackFault:
-		done = s.causeFreeze(k)
+		done = s.injectFreeze(k)
 	case k <= lossyLinkFault:
-		done = s.causeNetwork(k)
-	case k <= everybodyDiesFault:
-		done = s.causeMembership(k)
+		done = s.injectNetworkFault(k)
+	case k <= allCrashFault:
+		done = s.injectMembershipChange(k)
 	case k <= rollingRestartFault:
-		done = s.causeRestart(k)
+		done = s.injectRestart(k)
 	case k <= seekTopicFault:
-		done = s.causeWish(k)
+		done = s.injectAppChange(k)
 	case k <= holdSnapshotFault:
-		done = s.causeLog(k)
+		done = s.injectLogFault(k)
 	case k < flushFault:
-		done = s.causeRecord(k)
+		done = s.injectRecord(k)
 	default:
-		done = s.causeCall(k)
+		done = s.injectCall(k)
 	}
 	if done {
 		s.table.fault(k)

@@ -7,30 +7,31 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// Records that no member wrote. Those named harmless must change nothing in any world (S7).
+// These are the kinds of injected records, which no member wrote. The kinds listed in harmless must not
+// change any world state (S7).
 const (
-	rawGarbage = "garbage"
-	rawUnknown = "an unknown"
-	rawJump    = "absurd seq"
-	rawAbsurd  = "absurd join"
-	rawEnded   = "one that has ended"
-	rawOther   = "another topic's"
-	rawNewer   = "a newer unknown"
-	rawUpgrade = "a newer member"
-	rawForged  = "a forger"
-	rawJunk    = "junk snapshot"
-	rawBase    = "stale base"
-	rawProbe   = "probe"
-	rawTool    = "tool"
+	injectedGarbage       = "garbage"
+	injectedUnknownAuthor = "unknown author"
+	injectedSeqJump       = "absurd seq"
+	injectedInvalidJoin   = "absurd join"
+	injectedEndedAuthor   = "ended author"
+	injectedOtherTopic    = "join for another topic"
+	injectedNewerUnknown  = "newer version from an unknown author"
+	injectedNewerMember   = "newer version from a member"
+	injectedWrongHash     = "wrong hash"
+	injectedJunkSnapshot  = "junk snapshot"
+	injectedStaleBase     = "stale base"
+	injectedProbe         = "probe"
+	injectedByTool        = "tool"
 )
 
 var harmless = map[string]bool{
-	rawGarbage: true, rawUnknown: true, rawJump: true, rawAbsurd: true, rawEnded: true, rawOther: true, rawNewer: true,
-	rawJunk: true, rawBase: true, rawProbe: true,
+	injectedGarbage: true, injectedUnknownAuthor: true, injectedSeqJump: true, injectedInvalidJoin: true, injectedEndedAuthor: true, injectedOtherTopic: true, injectedNewerUnknown: true,
+	injectedJunkSnapshot: true, injectedStaleBase: true, injectedProbe: true,
 }
 
-// raw appends an injected record, after a delay.
-func (s *simulation) raw(kind string, d time.Duration, rec lease.Record) {
+// appendInjected appends an injected record to the coordination topic after d, unless there is an outage then.
+func (s *simulation) appendInjected(kind string, d time.Duration, rec lease.Record) {
 	s.uid++
 	uid := s.uid
 	if rec.Version == 0 {
@@ -38,55 +39,55 @@ func (s *simulation) raw(kind string, d time.Duration, rec lease.Record) {
 	}
 	s.after(d, func() {
 		if !s.log.down {
-			s.append(&rec, uidBytes(uid), uid, true, origin{raw: kind})
+			s.append(&rec, uidBytes(uid), uid, true, origin{injected: kind})
 		}
 	})
 }
 
-// causeRecord puts a record into the log that no member decided to write.
-func (s *simulation) causeRecord(k faultKind) bool {
+// injectRecord appends a record that no member decided to write.
+func (s *simulation) injectRecord(k faultKind) bool {
 	w := s.ref.world
 	switch k {
 	case probeFault:
-		s.raw(rawProbe, 0, lease.Record{Kind: lease.KindProbe, Probe: lease.Probe{Nonce: s.rng.Uint64(), WantsBase: true}})
+		s.appendInjected(injectedProbe, 0, lease.Record{Kind: lease.KindProbe, Probe: lease.Probe{Nonce: s.rng.Uint64(), WantsBase: true}})
 	case foreignFault:
-		s.raw(rawGarbage, 0, lease.Record{Kind: lease.Foreign})
+		s.appendInjected(injectedGarbage, 0, lease.Record{Kind: lease.Foreign})
 	case unknownAuthorFault:
 		rec := s.someRecord(s.randomID(), uint64(1+s.rng.IntN(9)))
 		if rec.Kind == lease.KindJoin && rec.Seq == 1 {
 			rec.Seq = 2
 		}
-		s.raw(rawUnknown, 0, rec)
+		s.appendInjected(injectedUnknownAuthor, 0, rec)
 	case seqJumpFault:
 		a := s.someAgent()
 		if a == nil || w.Instance(a.id) == nil {
 			return false
 		}
-		const laterRecords = 1 << 24 // more than a member writes in a run, so that a late copy jumps too far as well
-		s.raw(rawJump, 0, s.someRecord(a.id, w.Instance(a.id).Seq+lease.MaxSeqJump+laterRecords+s.rng.Uint64N(1000)))
+		const laterRecords = 1 << 24 // more than a member writes in a run, so that the jump is still too large for a late duplicate
+		s.appendInjected(injectedSeqJump, 0, s.someRecord(a.id, w.Instance(a.id).Seq+lease.MaxSeqJump+laterRecords+s.rng.Uint64N(1000)))
 	case absurdJoinFault:
 		rec := s.someRecord(s.randomID(), 1)
 		rec.Kind = lease.KindJoin
 		rec.Join = lease.Join{Client: "absurd", TTL: s.ttl, TopicID: topicID, TokenBase: lease.MaxTokenBase + s.rng.Int64N(1000)}
-		s.raw(rawAbsurd, 0, rec)
+		s.appendInjected(injectedInvalidJoin, 0, rec)
 	case endedAuthorFault:
 		return s.endedAuthor()
 	case otherTopicFault:
 		id := lease.InstanceID(s.randomID())
-		s.raw(rawOther, 0, lease.Record{Kind: lease.KindJoin, Instance: id, Seq: 1, Join: lease.Join{Client: "other", TTL: s.ttl, TopicID: lease.TopicID{1}}})
+		s.appendInjected(injectedOtherTopic, 0, lease.Record{Kind: lease.KindJoin, Instance: id, Seq: 1, Join: lease.Join{Client: "other", TTL: s.ttl, TopicID: lease.TopicID{1}}})
 	case newerUnknownFault:
-		s.raw(rawNewer, 0, lease.Record{Kind: lease.KindNewer, Version: lease.WireVersion + 1, Instance: s.randomID(), Seq: 3})
+		s.appendInjected(injectedNewerUnknown, 0, lease.Record{Kind: lease.KindNewer, Version: lease.WireVersion + 1, Instance: s.randomID(), Seq: 3})
 	case newerJoinedFault:
 		a := s.someAgent()
 		if a == nil || w.Instance(a.id) == nil {
 			return false
 		}
 		s.upgrade = true
-		s.raw(rawUpgrade, 0, lease.Record{Kind: lease.KindNewer, Version: lease.WireVersion + 1, Instance: a.id, Seq: w.Instance(a.id).Seq + 1})
+		s.appendInjected(injectedNewerMember, 0, lease.Record{Kind: lease.KindNewer, Version: lease.WireVersion + 1, Instance: a.id, Seq: w.Instance(a.id).Seq + 1})
 	case forgedHashFault:
-		return s.forge()
+		return s.injectWrongHash()
 	case junkSnapshotFault:
-		s.raw(rawJunk, 0, lease.Record{Kind: lease.KindSnapshot, Snapshot: lease.Snapshot{
+		s.appendInjected(injectedJunkSnapshot, 0, lease.Record{Kind: lease.KindSnapshot, Snapshot: lease.Snapshot{
 			Upto: max(0, s.log.end()-1-s.rng.Int64N(5)), Author: s.randomID(), TopicID: topicID, Count: 1, Chunk: uidBytes(s.rng.Uint64()),
 		}})
 	case staleBaseFault:
@@ -96,8 +97,8 @@ func (s *simulation) causeRecord(k faultKind) bool {
 		d := s.between(0, s.ttl/2)
 		base := lease.Record{Kind: lease.KindBase, Base: lease.Base{Seen: w.Last() - 1 - s.rng.Int64N(3), TokenBase: s.brokerMillis() << 20}}
 		s.after(d, func() {
-			if s.ref.world == w { // else the log has lost what makes it stale
-				s.raw(rawBase, 0, base)
+			if s.ref.world == w { // otherwise records were lost, and the Base may no longer be stale
+				s.appendInjected(injectedStaleBase, 0, base)
 			}
 		})
 	case lateCopyFault:
@@ -108,7 +109,7 @@ func (s *simulation) causeRecord(k faultKind) bool {
 	return true
 }
 
-// someRecord makes a record of any kind that tries to change something.
+// someRecord returns a record of a random kind that tries to change the world state.
 func (s *simulation) someRecord(id lease.InstanceID, seq uint64) lease.Record {
 	t := pick(s, s.topics)
 	key := lease.Key{Topic: t.name, Partition: s.rng.Int32N(t.count)}
@@ -143,7 +144,7 @@ func (s *simulation) someRecord(id lease.InstanceID, seq uint64) lease.Record {
 	return rec
 }
 
-// endedAuthor writes in the name of an instance that has ended, or is parked.
+// endedAuthor writes a record in the name of an instance that has ended or is parked.
 func (s *simulation) endedAuthor() bool {
 	var ended []lease.InstanceID
 	for _, e := range slices.Backward(s.log.entries) {
@@ -161,11 +162,11 @@ func (s *simulation) endedAuthor() bool {
 		return false
 	}
 	id := pick(s, ended)
-	s.raw(rawEnded, 0, s.someRecord(id, s.ref.world.Instance(id).Seq+1))
+	s.appendInjected(injectedEndedAuthor, 0, s.someRecord(id, s.ref.world.Instance(id).Seq+1))
 	return true
 }
 
-// lateCopy appends a copy of one of the newest records again, as a retry does that was long under way.
+// lateCopy appends a duplicate of a recent record, as a long-delayed retry would.
 func (s *simulation) lateCopy() bool {
 	n := len(s.log.entries)
 	if n == 0 {
@@ -179,31 +180,33 @@ func (s *simulation) lateCopy() bool {
 	return true
 }
 
-// forge writes a heartbeat of a tool with a wrong hash: everybody who meets it reads the log again and finds it right.
-func (s *simulation) forge() bool {
+// injectWrongHash has a tool write a heartbeat with a wrong rolling hash. Each process that reads it
+// rereads the coordination topic, and finds that its own hash is correct.
+func (s *simulation) injectWrongHash() bool {
 	if s.ref.world.Last() < 0 {
 		return false
 	}
 	s.forgedHash = true
 	id := s.newTool("forger")
-	s.raw(rawForged, s.ttl/10, lease.Record{Kind: lease.KindHeartbeat, Instance: id, Seq: 2, Heartbeat: lease.Heartbeat{P: s.ref.world.Last(), Hash: s.rng.Uint64()}})
+	s.appendInjected(injectedWrongHash, s.ttl/10, lease.Record{Kind: lease.KindHeartbeat, Instance: id, Seq: 2, Heartbeat: lease.Heartbeat{P: s.ref.world.Last(), Hash: s.rng.Uint64()}})
 	return true
 }
 
-// newTool joins an instance that no process runs, with no interests; it ends by eviction.
+// newTool joins an instance that has no process and no subscriptions. It never renews on its own, so it
+// is eventually evicted.
 func (s *simulation) newTool(client string) lease.InstanceID {
 	id := lease.InstanceID(s.randomID())
 	s.tools++
 	s.names[id] = "tool." + id.String()[:4]
-	s.raw(rawTool, 0, lease.Record{Kind: lease.KindJoin, Instance: id, Seq: 1, Join: lease.Join{
+	s.appendInjected(injectedByTool, 0, lease.Record{Kind: lease.KindJoin, Instance: id, Seq: 1, Join: lease.Join{
 		Client: client, Host: "tool", TTL: min(s.ttl, 2*time.Second), TopicID: topicID, MaxVersion: lease.WireVersion,
 		TokenBase: (s.brokerMillis() + 1) << 20,
 	}})
 	return id
 }
 
-// useTool joins a tool that writes what a member with old news, or without the manners of ours, would write. What it
-// writes must be refused, apart from claims of free keys.
+// useTool joins a tool that writes what an outdated or misbehaving member might write. Most of those
+// records must be rejected. Claims of free partitions, for example, are valid.
 func (s *simulation) useTool() bool {
 	w := s.ref.world
 	t := pick(s, s.topics)
@@ -216,80 +219,81 @@ func (s *simulation) useTool() bool {
 		return false
 	}
 	client := "tool"
-	scheme := s.rng.IntN(8)
-	if s.scheme >= 0 && s.chance(0.8) {
-		scheme = s.scheme
+	toolCase := s.rng.IntN(8)
+	if s.toolCase >= 0 && s.chance(0.8) {
+		toolCase = s.toolCase
 	}
-	if scheme == 0 {
-		client = other.plan.client
+	if toolCase == 0 {
+		client = other.config.client
 	}
 	id := s.newTool(client)
 	soon := s.between(0, s.ttl/2)
-	switch scheme {
-	case 0: // a takeover of a namesake that has answered, by whatever its newest renewal is
+	switch toolCase {
+	case 0: // a takeover from an instance with the same client ID, although that has renewed since the tool joined
 		s.after(soon, func() {
 			i, me := w.Instance(other.id), w.Instance(id)
 			if i != nil && me != nil && i.Renewed > me.FirstJoin && s.ref.world == w {
-				s.raw(rawTool, 0, lease.Record{Kind: lease.KindEvict, Instance: id, Seq: 2, Evict: lease.Evict{
+				s.appendInjected(injectedByTool, 0, lease.Record{Kind: lease.KindEvict, Instance: id, Seq: 2, Evict: lease.Evict{
 					Takeover: true, Targets: []lease.Target{{Instance: other.id, Renewed: i.Renewed}},
 				}})
 			}
 		})
-	case 1: // all of a topic at once, or nothing
+	case 1: // an atomic Claim of all partitions of a topic
 		rec := lease.Record{Kind: lease.KindClaim, Instance: id, Seq: 2, Claim: lease.Claim{Atomic: true}}
 		for i := range t.count {
 			rec.Claim.Keys = append(rec.Claim.Keys, lease.Key{Topic: t.name, Partition: i})
 		}
-		s.raw(rawTool, soon, rec)
-	case 2: // itself, and somebody who never was
-		s.raw(rawTool, soon, lease.Record{Kind: lease.KindEvict, Instance: id, Seq: 2, Evict: lease.Evict{
+		s.appendInjected(injectedByTool, soon, rec)
+	case 2: // an Evict of the tool itself, and of an instance that never joined
+		s.appendInjected(injectedByTool, soon, lease.Record{Kind: lease.KindEvict, Instance: id, Seq: 2, Evict: lease.Evict{
 			Targets: []lease.Target{{Instance: id, Renewed: w.Last() + 1}, {Instance: s.randomID(), Renewed: 1}},
 		}})
-	case 3: // an old renewal
+	case 3: // an Evict that names an outdated renewal
 		renewed := w.Instance(other.id).Renewed
-		s.raw(rawTool, s.ttl/2, lease.Record{Kind: lease.KindEvict, Instance: id, Seq: 2, Evict: lease.Evict{
+		s.appendInjected(injectedByTool, s.ttl/2, lease.Record{Kind: lease.KindEvict, Instance: id, Seq: 2, Evict: lease.Evict{
 			Targets: []lease.Target{{Instance: other.id, Renewed: renewed - 1}},
 		}})
-	case 4: // takes what is free, and hands it to one that is not there any more
-		s.raw(rawTool, soon, lease.Record{Kind: lease.KindClaim, Instance: id, Seq: 2, Claim: lease.Claim{Keys: []lease.Key{key}}})
+	case 4: // a Claim of a partition and, if that succeeds, a handover to an instance that has ended
+		s.appendInjected(injectedByTool, soon, lease.Record{Kind: lease.KindClaim, Instance: id, Seq: 2, Claim: lease.Claim{Keys: []lease.Key{key}}})
 		s.after(soon+time.Millisecond, func() {
 			if l, ok := w.Lease(key); ok && l.Instance == id {
-				s.raw(rawTool, 0, lease.Record{Kind: lease.KindRelease, Instance: id, Seq: 3, Release: lease.Release{
-					Keys: []lease.ReleasedKey{{Key: key, Epoch: l.Epoch}}, Successor: s.someoneEnded(),
+				s.appendInjected(injectedByTool, 0, lease.Record{Kind: lease.KindRelease, Instance: id, Seq: 3, Release: lease.Release{
+					Keys: []lease.ReleasedKey{{Key: key, Epoch: l.Epoch}}, Successor: s.someEndedInstance(),
 				}})
 			}
 		})
-	case 5: // what is parked for another client, what is held, what it does not hold
+	case 5: // a Claim of all held and parked partitions, then a Release and an offset for one that it does not hold
 		rec := lease.Record{Kind: lease.KindClaim, Instance: id, Seq: 2}
 		for k := range w.Leases() {
 			rec.Claim.Keys = append(rec.Claim.Keys, k)
 		}
-		s.raw(rawTool, soon, rec)
-		s.raw(rawTool, soon+time.Millisecond, s.someRelease(id, key))
-		s.raw(rawTool, soon+2*time.Millisecond, s.somePosition(id, key, t.id))
-	case 6: // a seek from outside
-		s.raw(rawTool, soon, lease.Record{Kind: lease.KindDirective, Instance: id, Seq: 2, Directive: lease.Directive{
+		s.appendInjected(injectedByTool, soon, rec)
+		s.appendInjected(injectedByTool, soon+time.Millisecond, s.someRelease(id, key))
+		s.appendInjected(injectedByTool, soon+2*time.Millisecond, s.offsetReportByNonOwner(id, key, t.id))
+	case 6: // a Seek by a non-owner
+		s.appendInjected(injectedByTool, soon, lease.Record{Kind: lease.KindDirective, Instance: id, Seq: 2, Directive: lease.Directive{
 			Kind: lease.Seek, Key: key, TopicID: t.id, Next: s.rng.Int64N(20), Epoch: lease.NoEpoch,
 		}})
-	case 7: // a topic of its own, recreated, and old positions of it
-		s.oldTopic(id, soon)
+	case 7: // outdated offsets for a re-created topic that only the tool uses
+		s.reportStaleOffsets(id, soon)
 	}
 	return true
 }
 
-// oldTopic claims a partition that nobody else wants and moves its progress in one incarnation of the topic, in the
-// next, in the first again, and back.
-func (s *simulation) oldTopic(id lease.InstanceID, soon time.Duration) {
+// reportStaleOffsets claims a partition that no member subscribes to, and reports four offsets for it.
+// The first is for the original topic ID, and the second for a new one. The third is for the original
+// ID again, and the fourth is a lower offset for the new ID.
+func (s *simulation) reportStaleOffsets(id lease.InstanceID, soon time.Duration) {
 	key := lease.Key{Topic: "tools"}
-	s.raw(rawTool, soon, lease.Record{Kind: lease.KindClaim, Instance: id, Seq: 2, Claim: lease.Claim{Keys: []lease.Key{key}}})
+	s.appendInjected(injectedByTool, soon, lease.Record{Kind: lease.KindClaim, Instance: id, Seq: 2, Claim: lease.Claim{Keys: []lease.Key{key}}})
 	s.after(soon+time.Millisecond, func() {
 		l, ok := s.ref.world.Lease(key)
 		if !ok || l.Instance != id {
 			return
 		}
-		next := []int64{1, 2, 3, 1} // the last is behind
+		next := []int64{1, 2, 3, 1} // the last offset is below the one stored for its topic ID
 		for i, topic := range []byte{1, 2, 1, 2} {
-			s.raw(rawTool, 0, lease.Record{Kind: lease.KindHeartbeat, Instance: id, Seq: uint64(3 + i), Heartbeat: lease.Heartbeat{
+			s.appendInjected(injectedByTool, 0, lease.Record{Kind: lease.KindHeartbeat, Instance: id, Seq: uint64(3 + i), Heartbeat: lease.Heartbeat{
 				P: -1, Topics: []lease.TopicProgress{{
 					Topic: key.Topic, TopicID: lease.TopicID{topic}, Partitions: []int32{0}, Epochs: []int64{l.Epoch}, Next: next[i : i+1],
 				}},
@@ -302,15 +306,16 @@ func (s *simulation) someRelease(id lease.InstanceID, key lease.Key) lease.Recor
 	return lease.Record{Kind: lease.KindRelease, Instance: id, Seq: 3, Release: lease.Release{Keys: []lease.ReleasedKey{{Key: key, Epoch: s.ref.lastEpoch[key]}}}}
 }
 
-// somePosition is a heartbeat of one that does not hold the key, ahead of whoever does.
-func (s *simulation) somePosition(id lease.InstanceID, key lease.Key, topic lease.TopicID) lease.Record {
+// offsetReportByNonOwner returns a heartbeat from an instance that does not hold the partition, with an
+// offset far ahead of the owner's.
+func (s *simulation) offsetReportByNonOwner(id lease.InstanceID, key lease.Key, topic lease.TopicID) lease.Record {
 	return lease.Record{Kind: lease.KindHeartbeat, Instance: id, Seq: 4, Heartbeat: lease.Heartbeat{P: -1, Topics: []lease.TopicProgress{{
 		Topic: key.Topic, TopicID: topic, Partitions: []int32{max(0, key.Partition)}, Epochs: []int64{s.ref.lastEpoch[key]}, Next: []int64{1 << 30},
 	}}}}
 }
 
-// someoneEnded is an instance that has ended, if one is remembered.
-func (s *simulation) someoneEnded() lease.InstanceID {
+// someEndedInstance returns an ended instance that the reference still remembers, or else a random ID.
+func (s *simulation) someEndedInstance() lease.InstanceID {
 	for _, e := range slices.Backward(s.log.entries) {
 		if e.group && !e.rec.Instance.IsZero() {
 			if i := s.ref.world.Instance(e.rec.Instance); i != nil && i.Status == lease.Ended {

@@ -5,9 +5,10 @@ import (
 	"math/rand/v2"
 )
 
-// Guide chooses schedules: every other one is a seed that was never run, the others are near schedules that came by something new.
-// What it chooses depends on the first seed and on what it has learned, in order; so a run can be repeated whatever the
-// number of workers, as long as a generation is chosen before the first of it is run.
+// Guide chooses schedules by coverage. Every second schedule is a new seed, and the others are
+// mutations of schedules that reached new coverage. Its choices depend only on the first seed and on
+// the results passed to Learn, in order. A run is therefore repeatable with any number of goroutines,
+// provided that each generation is chosen before any of its schedules runs.
 type Guide struct {
 	rng    *rand.Rand
 	plain  bool
@@ -16,13 +17,13 @@ type Guide struct {
 	Seen   Coverage
 }
 
-// parent is a schedule that came by something new.
+// parent is a schedule that reached new coverage, and so is worth mutating.
 type parent struct {
 	schedule Schedule
-	worth    float64 // how much, for its length; a long one may cost more than it brings
+	worth    float64 // its new coverage relative to its length, because long runs cost more
 }
 
-// NewGuide makes a guide that takes its seeds from first on. A plain one takes nothing but seeds.
+// NewGuide returns a Guide whose seeds start at first. With plain, it returns only new seeds and no mutations.
 func NewGuide(first uint64, plain bool) *Guide {
 	return &Guide{rng: rand.New(rand.NewPCG(first, 0x6775696465)), plain: plain, next: first}
 }
@@ -41,10 +42,10 @@ func (g *Guide) Next(n int) []Schedule {
 	return list
 }
 
-// NextSeed is the first seed that was not chosen yet.
+// NextSeed returns the first seed that has not been chosen yet.
 func (g *Guide) NextSeed() uint64 { return g.next }
 
-// choose takes a schedule of the corpus: of some the one that was worth most.
+// choose draws four schedules from the corpus, and returns the one with the highest worth.
 func (g *Guide) choose() Schedule {
 	best := &g.corpus[g.rng.IntN(len(g.corpus))]
 	for range 3 {
@@ -55,18 +56,18 @@ func (g *Guide) choose() Schedule {
 	return best.schedule
 }
 
-// Learn takes in what a schedule came to.
+// Learn records the coverage of a run, and adds its schedule to the corpus if any of that was new.
 func (g *Guide) Learn(res *Result) {
-	news := 0
+	newPoints := 0
 	for _, t := range res.Covered {
 		if g.Seen.Add(t) {
-			news++
+			newPoints++
 		}
 	}
-	if news > 0 && len(res.Schedule.Set) < maxSettings {
-		g.corpus = append(g.corpus, parent{res.Schedule, float64(news) / math.Sqrt(float64(res.Steps+500))})
+	if newPoints > 0 && len(res.Schedule.Set) < maxSettings {
+		g.corpus = append(g.corpus, parent{res.Schedule, float64(newPoints) / math.Sqrt(float64(res.Steps+500))})
 	}
 }
 
-// maxSettings keeps what is printed of a schedule short.
+// maxSettings limits the settings of a mutated schedule, so that its printed form stays short.
 const maxSettings = 10

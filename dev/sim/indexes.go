@@ -9,33 +9,36 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/search"
 )
 
-// In one run of eight, a neighbour fills the shard and writes indexes, which may be lost, stale or wrong. After
-// the usual faults, the whole group falls silent a few times. New processes then search by those indexes,
-// while earlier members come back. No offsets in Kafka expose a wrong index here, and S1 to S3 get no
-// exception for one.
+// In one run of eight, a worker of another group writes records and indexes to the same partition of
+// the coordination topic. An index lists each group's last offset, so that a search for a base can skip
+// records. These indexes may be lost, stale or wrong.
+//
+// After the usual faults, the whole group falls silent a few times. New processes then search by those
+// indexes, while earlier members come back. The simulation has no offsets in Kafka that could expose a
+// wrong index, and S1 to S3 must hold in spite of one.
 
 // indexQuality says what is wrong with the indexes of a run.
 type indexQuality int
 
 const (
 	noIndexes    indexQuality = iota
-	lostIndexes               // they are right, but some are lost
+	lostIndexes               // the indexes are correct, but some are lost
 	staleIndexes              // their author misses truncations
-	wrongIndexes              // they say anything
+	wrongIndexes              // their contents are random
 )
 
-// neighbour is a worker of another group.
+// neighbour is a worker of another group that uses the same partition of the coordination topic.
 type neighbour struct {
 	quality indexQuality
 	indexer *search.Indexer
 	cursor  int64
-	window  int64 // of the run's searches
+	window  int64 // the number of offsets that this run's searches read at a time
 	loss    float64
 }
 
-func (n *neighbour) misleads() bool { return n.quality >= staleIndexes }
+func (n *neighbour) hasBadIndexes() bool { return n.quality >= staleIndexes }
 
-// setUpNeighbour returns what happens at the end of the period of faults.
+// setUpNeighbour adds a neighbour to some runs. It returns the function to call when the period of faults ends.
 func (s *simulation) setUpNeighbour() (afterFaults func()) {
 	n := &s.neighbour
 	switch {
@@ -44,25 +47,26 @@ func (s *simulation) setUpNeighbour() (afterFaults func()) {
 	case s.cfg.Seed%8 == 7 && s.cfg.Limits == nil:
 		n.quality = pick(s, []indexQuality{lostIndexes, staleIndexes, wrongIndexes, wrongIndexes})
 	default:
-		return s.calm
+		return s.endFaults
 	}
 	n.cursor, n.window, n.loss = s.log.start, 50<<s.rng.IntN(5), pick(s, []float64{0, 0.5, 0.95})
 	n.indexer = search.NewIndexer(topicID, &s.log, n.cursor)
-	s.weights[retentionFault] /= 10 // a gap needs a base before it
+	s.weights[retentionFault] /= 10 // a gap needs a base before it, which retention would remove
 	s.neighbourWrites()
 	s.every(3*time.Second, s.neighbourWrites)
 	return func() { s.fallSilent(1 + s.rng.IntN(3)) }
 }
 
-// neighbourWrites adds records and an index to the shard.
+// neighbourWrites appends some of the neighbour's records, and an index.
 func (s *simulation) neighbourWrites() {
 	n := &s.neighbour
-	if s.quiet || s.log.down {
+	if s.faultsEnded || s.log.down {
 		return
 	}
 	s.neighbourFills(1 + s.rng.Int64N(4*n.window))
 	if n.quality == staleIndexes && n.cursor == s.log.end() && s.chance(0.1) {
-		// The shard loses records that only the neighbour has read. It misses those that get their offsets.
+		// A truncation removes records that only the neighbour has read. The neighbour then misses the
+		// new records that reuse those offsets.
 		end := s.log.end()
 		s.neighbourFills(1 + s.rng.Int64N(30*n.window))
 		s.log.cut(end)
@@ -80,7 +84,7 @@ func (s *simulation) neighbourWrites() {
 	s.wakeReaders()
 }
 
-// neighbourFills adds a number of the neighbour's records, and lets it read on.
+// neighbourFills appends the given number of the neighbour's records, and lets its indexer read to the end.
 func (s *simulation) neighbourFills(records int64) {
 	n := &s.neighbour
 	s.uid++
@@ -91,11 +95,12 @@ func (s *simulation) neighbourFills(records int64) {
 	n.cursor = max(n.cursor, s.log.end())
 }
 
-// fallSilent stops every process in some way, for a time around search.Recent. They come back at about the
-// same moment as a new one starts.
+// fallSilent silences the whole group the given number of times, each for about search.Recent. Each
+// process crashes, leaves, freezes or loses its writes. They all return at about the time when a new
+// process starts.
 func (s *simulation) fallSilent(times int) {
 	if times == 0 {
-		s.calm()
+		s.endFaults()
 		return
 	}
 	silence := pick(s, []time.Duration{s.between(0, s.maxTTL), s.between(0, search.Recent), search.Recent * 5 / 4, search.Recent * 3 / 2})
@@ -111,25 +116,26 @@ func (s *simulation) fallSilent(times int) {
 			p.leaveAll(s.chance(0.3), s.between(s.ttl, 4*s.ttl))
 			s.after(d, p.startAgain)
 		case way == 3:
-			s.mute(p, d)
+			s.dropWrites(p, d)
 		default:
 			p.freeze(d, false)
 		}
 	}
 	if s.chance(0.2) {
-		s.after(silence*3/4, func() { s.cause(brokerClockFault) })
+		s.after(silence*3/4, func() { s.inject(brokerClockFault) })
 	}
-	s.after(silence+s.between(0, spread), func() { s.cause(newcomerFault) })
+	s.after(silence+s.between(0, spread), func() { s.inject(newcomerFault) })
 	s.after(silence+s.between(0, 2*spread), s.fault)
 	s.after(silence+spread+s.between(0, 3*s.ttl), func() { s.fallSilent(times - 1) })
 }
 
-// jumpBrokerClock advances the broker's clock by hours. The protocol assumes that this does not make a valid
-// lease look expired to rule a, or to a search that meets a wrong index.
+// jumpBrokerClock advances the broker's clock by hours. It declines if that could make a valid lease
+// look expired, either to a process that waits for a base (rule a) or to a search that meets a wrong
+// index. The protocol assumes that neither happens.
 func (s *simulation) jumpBrokerClock() bool {
-	if e := s.log.before(s.log.end()); e != nil && s.now-e.real-s.downSince(e.real) < lease.MaxTTL {
+	if e := s.log.before(s.log.end()); e != nil && s.now-e.real-s.outageTimeSince(e.real) < lease.MaxTTL {
 		for _, p := range s.procs {
-			if p.phase == beginning || s.neighbour.misleads() {
+			if p.phase == awaitingBase || s.neighbour.hasBadIndexes() {
 				return false
 			}
 		}
@@ -139,7 +145,8 @@ func (s *simulation) jumpBrokerClock() bool {
 	return true
 }
 
-// searchEntry returns a message as a search sees it. Its value is its offset, which the vlog can decode.
+// searchEntry converts an entry to the form that a search reads. The value holds the offset, from which
+// virtualLog.Decode finds the record.
 func (s *simulation) searchEntry(e *entry) *search.Entry {
 	key := "neighbour"
 	if e.group {
@@ -152,16 +159,16 @@ func (s *simulation) searchEntry(e *entry) *search.Entry {
 }
 
 // Decode implements search.Decoder.
-func (l *vlog) Decode(value []byte, rec *lease.Record) {
+func (l *virtualLog) Decode(value []byte, rec *lease.Record) {
 	*rec = l.at(int64(binary.LittleEndian.Uint64(value))).rec
 }
 
 // StartsAsProbe implements search.Decoder.
-func (l *vlog) StartsAsProbe([]byte) bool { return true }
+func (l *virtualLog) StartsAsProbe([]byte) bool { return true }
 
-// markVoid marks the records that valid gaps take out of the history, and reports whether that has changed
-// anything but Probes. It shares no code with package search.
-func (l *vlog) markVoid() (changed bool) {
+// markVoid marks the records that valid gaps remove from the group's history. It reports whether the
+// mark of any record other than a Probe has changed. It shares no code with package search.
+func (l *virtualLog) markVoid() (changed bool) {
 	below := l.end() // the history continues below this offset
 	for i := len(l.entries) - 1; i >= 0; i-- {
 		e := l.entries[i]
@@ -185,19 +192,19 @@ func (e *entry) isGap() bool {
 	return e.group && e.rec.Kind == lease.KindProbe && 0 < e.rec.Probe.Gap.To && e.rec.Probe.Gap.To <= e.offset
 }
 
-// referGap makes the reference obey a gap.
-func (s *simulation) referGap(e *entry) {
+// applyGap applies a gap record to the reference, which is rebuilt if the gap removes records.
+func (s *simulation) applyGap(e *entry) {
 	if !s.log.markVoid() {
 		return
 	}
-	if !s.neighbour.misleads() && !s.truncated {
-		s.fail("S1", "@%d: a gap leaves out records although every index was right", e.offset)
+	if !s.neighbour.hasBadIndexes() && !s.truncated {
+		s.fail("S1", "@%d: a gap removes records although every index was correct", e.offset)
 	}
 	if s.neighbour.quality == staleIndexes {
 		s.table.branch(staleIndexBranch)
 	} else {
 		s.table.branch(wrongIndexBranch)
 	}
-	s.tracef("the history loses @%d and what follows", e.rec.Probe.Gap.From)
+	s.tracef("a gap removes the group's records from @%d on", e.rec.Probe.Gap.From)
 	s.rebuildReference(e.rec.Probe.Gap.From)
 }

@@ -8,34 +8,35 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
-// Liveness is how a run came to rest after the end of all faults, and how it had to at the latest.
+// Liveness reports how long the group took to settle after the faults ended, and the bounds that applied.
 type Liveness struct {
-	Owned, OwnedBound       time.Duration // until every key that somebody wants was held by one who is there and wants it
-	Balanced, BalancedBound time.Duration // until nothing moved any more, and each holder handed out
-	Moves                   int64         // keys that one who lives handed to another although it wanted and might keep them
-	MovesBound              int64         // what the plans needed, and what had been begun when a plan changed
-	Delayed                 int64         // how often, also during faults, a member delayed the handover of keys that had come back
+	Owned, OwnedBound       time.Duration // until every subscribed partition was held by a running subscriber
+	Balanced, BalancedBound time.Duration // until no partitions moved any more, and every owner was delivering
+	Moves                   int64         // handovers of partitions that their owner still subscribed to and could have kept
+	MovesBound              int64         // the moves that the assignments required, plus those under way when an assignment changed
+	Delayed                 int64         // how often a member delayed the handover of partitions that had returned to it, also during faults
 }
 
-// moveCount holds what is moved against what the plan needs. Open is how many moves the plan of the log's newest world has: a
-// hand-over that the plan wants makes it one less, and only who comes, goes, or wants something else may make it more.
+// moveCount compares the handovers with those that the assignment requires. pending is the number of
+// moves in the assignment of the latest reference world state. A required handover lowers it by one.
+// Only a member that joins, leaves or changes its subscriptions may raise it.
 type moveCount struct {
-	open    int64
-	plan    *policy.Plan
-	key     map[lease.Key]lease.InstanceID
-	changes []change
-	revived int64 // moves that the newest Release made wanted by its being a renewal
+	pending   int64
+	plan      *policy.Plan
+	targets   map[lease.Key]lease.InstanceID
+	changes   []change
+	unblocked int64 // the moves that the latest Release added to the assignment just by renewing its author
 }
 
-// change is a record after which the plan wants something else than before, but for what the record itself has moved.
+// change is a record that changed the assignment, other than by completing its own moves.
 type change struct {
 	offset int64
-	known  lease.InstanceID // who had to reckon with it before it read it: of a Release that did no more than to move, its author
-	readTo int64            // by which offset that one decided it: what else was decided there, by the same plan, could not reckon with it
+	known  lease.InstanceID // the member that could foresee the change: the author, if the record is a Release that only moves partitions
+	readTo int64            // how far that member had read; its other decisions at this offset could not foresee the change
 }
 
-// since tells whether the plan was changed after an offset by what id could not know.
-func (c *moveCount) since(offset int64, id lease.InstanceID) bool {
+// changedSince reports whether the assignment has changed after an offset in a way that member id could not foresee.
+func (c *moveCount) changedSince(offset int64, id lease.InstanceID) bool {
 	for _, ch := range slices.Backward(c.changes) {
 		if ch.offset <= offset {
 			return false
@@ -47,52 +48,54 @@ func (c *moveCount) since(offset int64, id lease.InstanceID) bool {
 	return false
 }
 
-// read takes what a plan wants moved to somebody, and gives what of it the plan before did not want.
-func (c *moveCount) read(plan *policy.Plan) (news []policy.Move) {
-	before := c.key
-	c.open, c.plan, c.key = 0, plan, map[lease.Key]lease.InstanceID{}
+// read stores the moves of an assignment that have a target. It returns those that the previous
+// assignment did not have.
+func (c *moveCount) read(plan *policy.Plan) (newMoves []policy.Move) {
+	before := c.targets
+	c.pending, c.plan, c.targets = 0, plan, map[lease.Key]lease.InstanceID{}
 	for _, mv := range plan.Moves() {
 		if !mv.To.IsZero() {
-			c.open++
-			c.key[mv.Key] = mv.To
+			c.pending++
+			c.targets[mv.Key] = mv.To
 			if before[mv.Key] != mv.To {
-				news = append(news, mv)
+				newMoves = append(newMoves, mv)
 			}
 		}
 	}
-	return news
+	return newMoves
 }
 
-// beginMoves starts the count at the end of all faults.
+// beginMoves starts counting moves. It is called when the faults end.
 func (s *simulation) beginMoves() {
 	c := &s.ref.moved
 	c.read(s.ref.plan())
 	s.tracePlan(c.plan)
-	s.live.MovesBound = c.open
+	s.live.MovesBound = c.pending
 	c.changes = []change{{offset: s.log.end() - 1}}
 }
 
-// beforeRelease finds out what a Release does to the plan beside what it moves: it shows that its author is alive, and so
-// lets a newer namesake of it take part.
+// beforeRelease computes how many moves a Release adds to the assignment as a side effect. The record
+// shows that its author is alive, so a newer instance with the same client ID can be assigned
+// partitions.
 func (s *simulation) beforeRelease(rec *lease.Record) {
 	c := &s.ref.moved
 	w := s.ref.world.Clone()
 	beat := lease.Record{Kind: lease.KindHeartbeat, Version: rec.Version, Instance: rec.Instance, Seq: rec.Seq, Offset: rec.Offset}
 	w.Apply(&beat, nil)
-	before := c.open
+	before := c.pending
 	after := moveCount{}
 	after.read(new(policy.Planner).PlanWith(w, &s.ref.extension))
-	c.revived = max(0, after.open-before)
+	c.unblocked = max(0, after.pending-before)
 }
 
-// haunted tells whether the world still has somebody who is not there, or two of one client id: a plan that gives shares to the dead,
-// or to one namesake for as long as the other is there, may want more when some of it is done. Where all are there and each has
-// a name of its own, what is done of a plan is done.
-func (s *simulation) haunted() bool {
+// hasDeadOrDuplicateClients reports whether the world state contains a dead instance, or two instances
+// with the same client ID. Completing a move may then add new moves to the assignment. Otherwise, it
+// never does.
+func (s *simulation) hasDeadOrDuplicateClients() bool {
 	clients := map[string]bool{}
 	for i := range s.ref.world.Instances() {
 		a := s.byID[i.ID]
-		if a == nil || a.over || a.id != i.ID || clients[i.Client] {
+		if a == nil || a.stopped || a.id != i.ID || clients[i.Client] {
 			return true
 		}
 		clients[i.Client] = true
@@ -100,26 +103,26 @@ func (s *simulation) haunted() bool {
 	return false
 }
 
-// limited tells whether some interest of the agent has a maximum.
-func (a *agent) limited() bool {
-	return slices.ContainsFunc(a.plan.wanted.Interests, func(in lease.Interest) bool { return in.Max > 0 })
+// hasMaximum reports whether one of the agent's subscriptions sets MaximumClaims.
+func (a *agent) hasMaximum() bool {
+	return slices.ContainsFunc(a.config.wanted.Interests, func(in lease.Interest) bool { return in.Max > 0 })
 }
 
-// madeRoomFor counts the new moves to an agent with a maximum that has just released keys. A plan leaves out the moves for
-// which there is no room yet. The agent may be nil.
-func madeRoomFor(a *agent, news []policy.Move) (moves int64) {
-	for _, mv := range news {
-		if a != nil && mv.To == a.id && a.limited() {
+// madeRoomFor counts the new moves to an agent that has a maximum and has just released partitions. An
+// assignment omits the moves for which there is no room yet. The agent may be nil.
+func madeRoomFor(a *agent, newMoves []policy.Move) (moves int64) {
+	for _, mv := range newMoves {
+		if a != nil && mv.To == a.id && a.hasMaximum() {
 			moves++
 		}
 	}
 	return moves
 }
 
-// waitingAt counts the new moves from a member that has just become full. A plan leaves out a move whose target has no
-// room, until its holder is full too and has to free the key.
-func waitingAt(receiver lease.InstanceID, news []policy.Move) (moves int64) {
-	for _, mv := range news {
+// waitingAt counts the new moves from a member that has just reached its maximum. An assignment omits a
+// move whose target has no room, until the holder is full too and has to free the partition.
+func waitingAt(receiver lease.InstanceID, newMoves []policy.Move) (moves int64) {
+	for _, mv := range newMoves {
 		if mv.From == receiver && mv.Indirect && !mv.Forced {
 			moves++
 		}
@@ -127,33 +130,36 @@ func waitingAt(receiver lease.InstanceID, news []policy.Move) (moves int64) {
 	return moves
 }
 
-// addsFixedLoad reports whether a key that was handed over counts towards its new owner's load without being balanced.
-// The load plan treats a key or set with an unfit mark so, and evens out the other keys around it.
+// addsFixedLoad reports whether a partition that was handed over adds to its new owner's load, but
+// cannot be moved for balance. With BalanceByLoad, that applies to a partition or set with an unfit
+// mark. The other partitions are balanced around it.
 func (s *simulation) addsFixedLoad(k lease.Key) bool {
 	return s.options&lease.BalanceByLoad != 0 && s.ref.world.HasMark(k)
 }
 
-// noteMoves counts the moves of a record against the plan that it was decided by.
+// noteMoves counts the moves of a record, and updates the bound on moves. It fails if there are more
+// moves than the assignments required (L2).
 func (s *simulation) noteMoves(e *entry) {
 	c := &s.ref.moved
 	moved, freed, pinned, planned := false, false, false, int64(0)
 	var receiver lease.InstanceID
 	for i := range s.ref.events {
 		ev := &s.ref.events[i]
-		freed = freed || ev.Kind == lease.Released && e.rec.Kind == lease.KindRelease && !c.key[ev.Key].IsZero()
-		if a := e.origin.by; ev.Kind != lease.HandedOver || a == nil || a.leaving || e.rec.Release.Unfit || !a.wantsKey(ev.Key) {
-			continue // what is handed over otherwise is given up, not moved
+		freed = freed || ev.Kind == lease.Released && e.rec.Kind == lease.KindRelease && !c.targets[ev.Key].IsZero()
+		if a := e.origin.by; ev.Kind != lease.HandedOver || a == nil || a.leaving || e.rec.Release.Unfit || !a.subscribesToKey(ev.Key) {
+			continue // the owner had to give this partition up, so it does not count as a move
 		}
-		if c.key[ev.Key] != ev.Instance && slices.Contains(c.plan.Overflow(e.rec.Instance), ev.Key) {
-			continue // so is what its holder must not run, where the plan would rather have it wait until something else has gone
+		if c.targets[ev.Key] != ev.Instance && slices.Contains(c.plan.Overflow(e.rec.Instance), ev.Key) {
+			continue // nor does a partition above the owner's maximum, which the assignment would have moved later
 		}
 		moved, receiver = true, ev.Instance
 		pinned = pinned || slices.Contains(s.ref.world.Instance(ev.Instance).Pinned, ev.Key) || s.addsFixedLoad(ev.Key)
 		s.live.Moves++
-		if c.key[ev.Key] == ev.Instance {
+		if c.targets[ev.Key] == ev.Instance {
 			planned++
-		} else if c.since(e.origin.readTo, e.rec.Instance) {
-			// Decided by a plan that had changed when the record came: it was for nothing, and is undone.
+		} else if c.changedSince(e.origin.readTo, e.rec.Instance) {
+			// The assignment changed while this Release was in flight. Allow for the needless move, and
+			// for undoing it.
 			s.live.MovesBound += 2
 		}
 	}
@@ -161,112 +167,118 @@ func (s *simulation) noteMoves(e *entry) {
 	if plan == c.plan {
 		return
 	}
-	before := c.open
-	news := c.read(plan)
+	before := c.pending
+	newMoves := c.read(plan)
 	s.tracePlan(plan)
-	if len(news) > 0 || !moved || pinned { // a key that leaves the shares can also make a move unnecessary
+	if len(newMoves) > 0 || !moved || pinned { // a partition that becomes pinned can also make a move unnecessary
 		ch := change{offset: e.offset}
-		if e.rec.Kind == lease.KindRelease && !pinned && c.revived == 0 && !s.haunted() {
+		if e.rec.Kind == lease.KindRelease && !pinned && c.unblocked == 0 && !s.hasDeadOrDuplicateClients() {
 			ch.known, ch.readTo = e.rec.Instance, e.origin.readTo
 		}
 		c.changes = append(c.changes, ch)
 	}
 	switch {
 	case !moved && freed:
-		// Keys that are freed for a swap leave the plan without being counted as moves, and make room as a handover does.
-		s.live.MovesBound += max(c.open-before, madeRoomFor(e.origin.by, news))
+		// Partitions that are freed for a swap leave the assignment's moves without being counted, and
+		// make room as a handover does.
+		s.live.MovesBound += max(c.pending-before, madeRoomFor(e.origin.by, newMoves))
 	case !moved:
-		s.live.MovesBound += max(0, c.open-before)
-	case pinned || s.haunted():
-		// A key that its new owner pins, or that adds a fixed load, changes the shares of the other keys.
-		s.live.MovesBound += max(0, c.open-(before-planned))
+		s.live.MovesBound += max(0, c.pending-before)
+	case pinned || s.hasDeadOrDuplicateClients():
+		// A partition that its new owner pins, or that adds a fixed load, changes the assignment of the
+		// other partitions.
+		s.live.MovesBound += max(0, c.pending-(before-planned))
 	default:
-		s.live.MovesBound += c.revived + madeRoomFor(e.origin.by, news) + waitingAt(receiver, news)
+		s.live.MovesBound += c.unblocked + madeRoomFor(e.origin.by, newMoves) + waitingAt(receiver, newMoves)
 	}
-	if s.live.Moves > s.live.MovesBound && !s.lost && !s.upgrade {
-		s.fail("L2", "@%d: since the end of all faults %d keys were moved, and the plans needed %d", e.offset, s.live.Moves, s.live.MovesBound)
+	if s.live.Moves > s.live.MovesBound && !s.historyLost && !s.upgrade {
+		s.fail("L2", "@%d: since the faults ended, %d partitions were moved, but the assignments required only %d", e.offset, s.live.Moves, s.live.MovesBound)
 	}
 }
 
-// slowly is how long a duration takes by the slowest clock there is.
-func slowly(d time.Duration) time.Duration { return d * 100 / 95 }
+// onSlowestClock returns the real time that d takes on the slowest allowed clock, which runs 5% slow.
+func onSlowestClock(d time.Duration) time.Duration { return d * 100 / 95 }
 
-// wishUntil notes that an application will want something else at a time to come.
-func (s *simulation) wishUntil(t time.Duration) { s.lastWish = max(s.lastWish, t) }
+// expectAppChangeBy records that an application will change its subscriptions or manual claims, at time
+// t at the latest.
+func (s *simulation) expectAppChangeBy(t time.Duration) { s.lastAppChange = max(s.lastAppChange, t) }
 
-// bounds is by when, from now on and without faults, every key is owned, and by when nothing moves any more. All that it is
-// made of are numbers of the run and of the rules; where several things go on at once it takes them one after the other.
+// bounds returns the longest times, from now and without further faults, until every partition is owned
+// and until no partitions move any more. It uses only the run's parameters and the protocol's
+// constants. Steps that can overlap are added up as if they were sequential.
 func (s *simulation) bounds() (owned, balanced time.Duration) {
-	w := s.restWorld()
+	w := s.agreedWorld()
 	trip, timeout := s.roundTrip()
 	longest, shortest := s.maxTTL, s.maxTTL
 	reclaims := false
 	for i := range w.Instances() {
-		longest = max(longest, i.TTL) // of the parked: their grace
+		longest = max(longest, i.TTL) // a parked instance's TTL is its grace period
 		shortest = min(shortest, i.TTL)
 	}
 	for _, a := range s.agents {
 		if a.leaving {
-			longest = max(longest, 4*s.ttl) // it may park
+			longest = max(longest, 4*s.ttl) // it may park, with a grace period of up to four TTLs
 		}
-		reclaims = reclaims || a.plan.wanted.FastReclaim
+		reclaims = reclaims || a.config.wanted.FastReclaim
 	}
 
-	// What was written before the end of the faults may arrive as late as the slowest link allows, and what was lost then is
-	// written again when its time is over.
+	// A record written before the faults ended may arrive as late as the slowest link allows. A lost
+	// one is written again after the request timeout.
 	owned = max(s.ttl*5/4, s.maxTTL) + timeout
-	owned += s.readiness(longest) + s.backlog()
-	// Who is dead is evicted when it was silent for its ttl. Where ttls differ, those whose heartbeats are too rare to tell
-	// of a short one count only when those before them in its order are known to be dead themselves.
-	death := slowly(longest)
+	owned += s.startupTime(longest) + s.catchUpTime()
+	// A dead instance is evicted after a TTL of silence. If TTLs differ, some members heartbeat too
+	// rarely to measure a short TTL. They start counting only once the members before them in the
+	// rendezvous order are known to be dead.
+	eviction := onSlowestClock(longest)
 	if shortest < longest {
-		death *= 2
+		eviction *= 2
 	}
-	death += time.Duration(len(s.agents)) * 50 * time.Millisecond
-	owned += max(death, s.lastWish-s.now)
-	// Then what it held is claimed: at once by the first in turn, a turn later by each further one, a second later by one
-	// who was refused; by a namesake that reclaims after its probe of a second. What was a namesake's, or is parked for one, is
-	// kept for 5 s for consumers to come.
-	turn := max(slowly(3*trip), 50*time.Millisecond)
-	owned += time.Duration(len(s.agents))*turn + slowly(time.Second)
+	eviction += time.Duration(len(s.agents)) * 50 * time.Millisecond
+	owned += max(eviction, s.lastAppChange-s.now)
+	// The freed partitions are then claimed. The first member in turn claims immediately, and each
+	// further one a turn later. A member whose Claim was rejected retries after a second. Fast reclaim
+	// waits a second for the old instance to respond. Partitions inherited from an instance with the
+	// same client ID are held for 5 s, so that consumers can subscribe.
+	turn := max(onSlowestClock(3*trip), 50*time.Millisecond)
+	owned += time.Duration(len(s.agents))*turn + onSlowestClock(time.Second)
 	if reclaims {
-		owned += slowly(time.Second)
+		owned += onSlowestClock(time.Second)
 	}
-	if reclaims || s.inherits(w) || s.heirKeepsUnwanted(w) {
-		owned += slowly(5 * time.Second)
+	if reclaims || s.hasDuplicateClients(w) || s.holdsUnsubscribedReclaim(w) {
+		owned += onSlowestClock(5 * time.Second)
 	}
-	// Who gave a key up takes it again a minute later at most.
+	// A member that released a partition as unfit claims it again within a minute.
 	if s.marked(w) {
-		owned += slowly(time.Minute)
+		owned += onSlowestClock(time.Minute)
 	}
-	// A leaver, and one who has to let go, drains first; each step is a record written and read.
-	owned += s.drainTime() + 6*trip + s.look()
+	// A member that leaves, or has to give up partitions, drains first. Each step writes a record and reads it back.
+	owned += s.drainTime() + 6*trip + s.checkInterval()
 
-	// A move waits until membership was still, for four intervals at most, and for two heartbeats of its successor; a drain
-	// is as long as it may be.
-	interval := slowly(s.maxTTL / 5 * 11 / 10)
-	balanced = owned + 4*interval + 2*interval + s.drainTime() + 4*trip + s.look()
+	// A move waits up to four heartbeat intervals for stable membership, and then for two heartbeats of
+	// the successor. Its drain may take the full drain timeout.
+	interval := onSlowestClock(s.maxTTL / 5 * 11 / 10)
+	balanced = owned + 4*interval + 2*interval + s.drainTime() + 4*trip + s.checkInterval()
 	return owned, balanced
 }
 
-// roundTrip is how long it takes at most to write a record and read it back, behind others of the same burst, and how long
-// until a lost request is made again.
+// roundTrip returns the longest time to write a record and read it back, when it is queued behind a
+// burst of others. It also returns the timeout after which a lost request is retried.
 func (s *simulation) roundTrip() (trip, timeout time.Duration) {
-	var way time.Duration
+	var oneWay time.Duration
 	burst := 1
 	for _, p := range s.procs {
-		way = max(way, p.link.high+p.lateness())
+		oneWay = max(oneWay, p.link.high+p.lateness())
 		timeout = max(timeout, p.timeout)
-		for i := range p.plan {
-			if b := p.plan[i].maxBytes; b > 0 {
+		for i := range p.configs {
+			if b := p.configs[i].maxBytes; b > 0 {
 				burst = max(burst, 2+s.keys*60/b)
 			}
 		}
 	}
-	return time.Duration(2*burst+4) * way, timeout
+	return time.Duration(2*burst+4) * oneWay, timeout
 }
 
-// drainTime is how long a drain takes at most, and until its end is noticed.
+// drainTime returns the longest time that a drain takes, including the delay until its end is noticed.
 func (s *simulation) drainTime() time.Duration {
 	d := s.drainTimeout
 	for _, p := range s.procs {
@@ -275,10 +287,10 @@ func (s *simulation) drainTime() time.Duration {
 	return d
 }
 
-// backlog is how long it takes the one who is furthest behind to read on.
-func (s *simulation) backlog() (d time.Duration) {
+// catchUpTime returns how long the process that is furthest behind needs to reach the end of the coordination topic.
+func (s *simulation) catchUpTime() (d time.Duration) {
 	for _, p := range s.procs {
-		if p.phase == following || p.phase == beginning {
+		if p.phase == following || p.phase == awaitingBase {
 			behind := len(s.log.entries) - s.log.index(p.cursor)
 			d = max(d, time.Duration(behind/p.batch+1)*2*p.link.high)
 		}
@@ -286,77 +298,80 @@ func (s *simulation) backlog() (d time.Duration) {
 	return d
 }
 
-// readiness is how long it takes those to have a world that have none: to look for a base, to wait for silence where there is
-// none, and before both to wait a ttl where they dropped what they had.
-func (s *simulation) readiness(longest time.Duration) (d time.Duration) {
+// startupTime returns how long the processes without a world state need to build one. A process that
+// has discarded its world state first waits a TTL. It then searches for a base and, if there is none,
+// waits for the silence that lets it write one.
+func (s *simulation) startupTime(longest time.Duration) (d time.Duration) {
 	silence := time.Duration(0)
 	if s.log.start > 0 {
-		silence = slowly(lease.MaxTTL+2*time.Second) + s.slowAppend
+		silence = onSlowestClock(lease.MaxTTL+2*time.Second) + s.slowAppend
 	}
-	nobody := true
+	noneRunning := true
 	for _, p := range s.procs {
 		scan := p.timeout + 12*p.link.high
 		switch {
 		case p.phase == dead:
 			continue
 		case p.phase == waiting:
-			d = max(d, slowly(longest)+scan+silence)
-		case p.phase == beginning:
+			d = max(d, onSlowestClock(longest)+scan+silence)
+		case p.phase == awaitingBase:
 			d = max(d, silence)
 		case p.phase == scanning || !p.ready:
 			d = max(d, scan+silence)
 		}
-		nobody = false
+		noneRunning = false
 	}
-	if nobody {
+	if noneRunning {
 		d = time.Second + silence
 	}
-	if s.lost {
-		d += 3*longest + slowly(lease.MaxTTL+10*time.Second) // who finds out that the log lost records drops its world
+	if s.historyLost {
+		d += 3*longest + onSlowestClock(lease.MaxTTL+10*time.Second) // a process that detects lost records discards its world state
 	}
 	return d
 }
 
-// look is how often it is looked whether all have come to rest.
-func (s *simulation) look() time.Duration { return s.ttl/8 + 20*time.Millisecond }
+// checkInterval returns the time between two checks of whether the group has settled.
+func (s *simulation) checkInterval() time.Duration { return s.ttl/8 + 20*time.Millisecond }
 
-// rearm gives the run time anew: something that a fault had left behind has shown only now.
-func (s *simulation) rearm() {
-	if !s.quiet {
+// extendBounds restarts the time allowed for settling. It is called when an effect of an earlier fault,
+// or a command, shows up after the faults have ended.
+func (s *simulation) extendBounds() {
+	if !s.faultsEnded {
 		return
 	}
 	owned, balanced := s.bounds()
-	s.live.OwnedBound = max(s.live.OwnedBound, s.now-s.calmAt+owned)
-	s.live.BalancedBound = max(s.live.BalancedBound, s.now-s.calmAt+balanced)
+	s.live.OwnedBound = max(s.live.OwnedBound, s.now-s.faultsEndedAt+owned)
+	s.live.BalancedBound = max(s.live.BalancedBound, s.now-s.faultsEndedAt+balanced)
 }
 
-// rest looks again and again whether every key is owned (L1), whether everybody has come to rest (L2), and then whether it
-// stays like this. since is when it last became true, moves how many Claims and Releases there were then.
-func (s *simulation) rest(since time.Duration, moves int64) {
-	s.after(s.look(), func() {
+// awaitSettled checks periodically whether every partition is owned (L1) and whether the group has
+// settled (L2). It ends the run once the group has stayed settled for long enough. since is the time at
+// which the group last became settled, and moves is the number of Claims and Releases at that time.
+func (s *simulation) awaitSettled(since time.Duration, moves int64) {
+	s.after(s.checkInterval(), func() {
 		if !slices.ContainsFunc(s.procs, func(p *process) bool { return p.phase != dead }) {
-			pick(s, s.procs).start() // the last ones have left
-			s.rearm()
+			pick(s, s.procs).start() // all processes have exited, so restart one
+			s.extendBounds()
 		}
 		l := &s.live
-		if unrest := s.unrest(true); unrest != "" {
-			if l.Owned = s.now - s.calmAt; l.Owned > l.OwnedBound {
-				s.fail("L1", "after %s without faults, and within %s: %s", l.Owned, l.OwnedBound, unrest)
+		if unsettledReason := s.unsettledReason(true); unsettledReason != "" {
+			if l.Owned = s.now - s.faultsEndedAt; l.Owned > l.OwnedBound {
+				s.fail("L1", "partitions are not all owned %s after the faults ended (the bound is %s): %s", l.Owned, l.OwnedBound, unsettledReason)
 			}
 		}
-		unrest := s.unrest(false)
-		if unrest != "" || s.ref.moves != moves {
-			if l.Balanced = s.now - s.calmAt; l.Balanced > l.BalancedBound {
-				if unrest == "" {
-					unrest = "there are still Claims and Releases"
+		unsettledReason := s.unsettledReason(false)
+		if unsettledReason != "" || s.ref.moves != moves {
+			if l.Balanced = s.now - s.faultsEndedAt; l.Balanced > l.BalancedBound {
+				if unsettledReason == "" {
+					unsettledReason = "members still write Claims and Releases"
 				}
-				s.fail("L2", "after %s without faults, and within %s: %s", l.Balanced, l.BalancedBound, unrest)
+				s.fail("L2", "the group has not settled %s after the faults ended (the bound is %s): %s", l.Balanced, l.BalancedBound, unsettledReason)
 			}
-			s.rest(s.now, s.ref.moves)
+			s.awaitSettled(s.now, s.ref.moves)
 			return
 		}
-		if s.now-max(since, s.lastWish, s.replays.retryBy) < 2*s.maxTTL+time.Second {
-			s.rest(since, moves)
+		if s.now-max(since, s.lastAppChange, s.replays.retryBy) < 2*s.maxTTL+time.Second {
+			s.awaitSettled(since, moves)
 			return
 		}
 		s.checkBalance()
@@ -366,8 +381,9 @@ func (s *simulation) rest(since time.Duration, moves int64) {
 	})
 }
 
-// inherits tells whether somebody is the heir of a client id: of its earlier run, which parked, or of a namesake who leaves.
-func (s *simulation) inherits(w *lease.World) bool {
+// hasDuplicateClients reports whether two instances that have not ended share a client ID. One may then
+// inherit the partitions of the other, which has parked or is leaving.
+func (s *simulation) hasDuplicateClients(w *lease.World) bool {
 	clients := map[string]bool{}
 	for i := range w.Instances() {
 		if i.Status != lease.Ended && clients[i.Client] {
@@ -378,17 +394,18 @@ func (s *simulation) inherits(w *lease.World) bool {
 	return false
 }
 
-// heirKeepsUnwanted reports whether a member that has already claimed its parked keys holds one that it does not want.
-func (s *simulation) heirKeepsUnwanted(w *lease.World) bool {
+// holdsUnsubscribedReclaim reports whether a member that has claimed its parked partitions holds one
+// that it does not subscribe to.
+func (s *simulation) holdsUnsubscribedReclaim(w *lease.World) bool {
 	for k, l := range w.Leases() {
-		if a := s.byID[l.Instance]; a != nil && a.heir && !a.wantsKey(k) {
+		if a := s.byID[l.Instance]; a != nil && a.reclaimedParked && !a.subscribesToKey(k) {
 			return true
 		}
 	}
 	return false
 }
 
-// marked tells whether somebody is marked unfit for some key.
+// marked reports whether any partition or topic has an unfit mark.
 func (s *simulation) marked(w *lease.World) bool {
 	for _, t := range s.topics {
 		for n := lease.WholeTopic; n < t.count; n++ {

@@ -10,9 +10,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// calmRun is a run without faults, that something happens to after their end.
-func calmRun(seed uint64, after func(s *simulation)) *simulation {
-	s := newSimulation(Config{Schedule: Schedule{Seed: seed}.with(members, 3).with(keys, 8).with(faultsOf, 0).with(ttlOf, 1000)})
+// runWithoutFaults runs a simulation with no random faults, and calls after just when the period of faults has ended.
+func runWithoutFaults(seed uint64, after func(s *simulation)) *simulation {
+	s := newSimulation(Config{Schedule: Schedule{Seed: seed}.with(members, 3).with(keys, 8).with(numFaults, 0).with(ttlMillis, 1000)})
 	s.setUp()
 	s.at(s.period+time.Millisecond, func() { after(s) })
 	for s.violation == nil && !s.settled {
@@ -26,24 +26,25 @@ func calmRun(seed uint64, after func(s *simulation)) *simulation {
 	return s
 }
 
-// TestWhoNeverComesToRestIsFoundAtTheBound freezes a process when all faults are over: its keys pass to the others, but it is
-// not there itself.
-func TestWhoNeverComesToRestIsFoundAtTheBound(t *testing.T) {
-	s := calmRun(1, func(s *simulation) {
+// The test freezes a process after the faults have ended. Its partitions pass to the others, but the
+// process itself never recovers. L1 must fail as soon as the time bound has passed.
+func TestLivenessCheckFailsAtBoundForFrozenProcess(t *testing.T) {
+	s := runWithoutFaults(1, func(s *simulation) {
 		p := s.alive()[0]
 		p.freeze(time.Hour, false)
-		p.touchUntil(s.now + time.Hour)
+		p.markFaultyUntil(s.now + time.Hour)
 	})
 	require.NotNil(t, s.violation)
 	assert.Equal(t, "L1", s.violation.Invariant, "%s", s.violation)
-	assert.Greater(t, s.violation.At, s.calmAt+s.live.OwnedBound)
-	assert.LessOrEqual(t, s.violation.At, s.calmAt+s.live.OwnedBound+2*s.look())
+	assert.Greater(t, s.violation.At, s.faultsEndedAt+s.live.OwnedBound)
+	assert.LessOrEqual(t, s.violation.At, s.faultsEndedAt+s.live.OwnedBound+2*s.checkInterval())
 	assert.Less(t, s.live.OwnedBound, time.Minute)
 }
 
-// TestAMoveThatNoPlanWantsIsFound lets a member hand a key on at rest, as one would that plans otherwise than the others.
-func TestAMoveThatNoPlanWantsIsFound(t *testing.T) {
-	s := calmRun(1, func(s *simulation) {
+// The test makes a member of a settled group hand over a partition, as if it had computed a different
+// assignment from the others.
+func TestLivenessCheckDetectsUnneededMove(t *testing.T) {
+	s := runWithoutFaults(1, func(s *simulation) {
 		s.after(s.ttl, func() {
 			for k, l := range s.ref.world.Leases() {
 				from := s.byID[l.Instance]
@@ -63,13 +64,14 @@ func TestAMoveThatNoPlanWantsIsFound(t *testing.T) {
 	})
 	require.NotNil(t, s.violation)
 	assert.Equal(t, "L2", s.violation.Invariant, "%s", s.violation)
-	assert.Contains(t, s.violation.Text, "keys were moved, and the plans needed")
+	assert.Contains(t, s.violation.Text, "partitions were moved, but the assignments required")
 }
 
-// TestBoundsFollowFromTheScenario: a longer ttl, a longer drain, a mark and a process without a world each take their time.
-func TestBoundsFollowFromTheScenario(t *testing.T) {
+// Each of these must raise the time bounds: a longer TTL, a longer drain timeout, a pending change of
+// subscriptions, and a process without a world state.
+func TestLivenessBoundsGrowWithScenario(t *testing.T) {
 	bounds := func(change func(s *simulation)) (time.Duration, time.Duration) {
-		s := newSimulation(Config{Schedule: Schedule{Seed: 3}.with(members, 3).with(faultsOf, 0).with(ttlOf, 2000)})
+		s := newSimulation(Config{Schedule: Schedule{Seed: 3}.with(members, 3).with(numFaults, 0).with(ttlMillis, 2000)})
 		s.setUp()
 		change(s)
 		return s.bounds()
@@ -77,10 +79,10 @@ func TestBoundsFollowFromTheScenario(t *testing.T) {
 	owned, balanced := bounds(func(*simulation) {})
 	assert.Greater(t, balanced, owned)
 	for name, change := range map[string]func(s *simulation){
-		"ttl":   func(s *simulation) { s.maxTTL += time.Second },
-		"drain": func(s *simulation) { s.drainTimeout += time.Second },
-		"wish":  func(s *simulation) { s.wishUntil(s.now + time.Minute) },
-		"world": func(s *simulation) { s.procs[0].phase, s.log.start = beginning, 5 },
+		"ttl":                         func(s *simulation) { s.maxTTL += time.Second },
+		"drain":                       func(s *simulation) { s.drainTimeout += time.Second },
+		"pending subscription change": func(s *simulation) { s.expectAppChangeBy(s.now + time.Minute) },
+		"no world state":              func(s *simulation) { s.procs[0].phase, s.log.start = awaitingBase, 5 },
 	} {
 		o, b := bounds(change)
 		assert.GreaterOrEqual(t, o, owned+time.Second, name)

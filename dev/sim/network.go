@@ -7,47 +7,48 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/member"
 )
 
-// link is the way between one process and the log.
+// link is the network connection between one process and the coordination topic.
 type link struct {
-	writeCut, ackCut, readCut bool          // each direction by itself: requests out, acknowledgements back, fetches
-	stuckFetch                bool          // the fetch connection hangs; opening it anew cures it
-	low, high                 time.Duration // the usual delay of one way
-	tail                      float64       // share of messages that take up to tailMax instead
+	writeCut, ackCut, readCut bool          // drop all produce requests, produce responses and fetches, respectively
+	stuckFetch                bool          // the fetch connection hangs until it is reopened
+	low, high                 time.Duration // the range of the usual one-way delay
+	tail                      float64       // the fraction of requests and responses that take up to tailMax instead
 	tailMax                   time.Duration
-	loss                      float64 // share of messages that never arrive
+	loss                      float64 // the fraction of requests and responses that are lost
 }
 
-// delay draws how long one message takes, and touches the process where that is long.
+// delay returns a random delay for one request or response. An unusually long delay marks the process as faulty.
 func (p *process) delay() time.Duration {
 	s, l := p.sim, &p.link
 	d := s.between(l.low, l.high)
 	if l.tail > 0 && s.chance(l.tail) {
 		d = s.between(l.high, l.tailMax)
 		s.table.fault(delayFault)
-		p.touchUntil(s.now + d)
+		p.markFaultyUntil(s.now + d)
 	}
 	return d
 }
 
-// lose tells whether a message of p is lost. An outage of the log is nobody's own fault: it touches nobody.
+// lose reports whether a request or response of p is lost, and if so marks p as faulty. An outage of
+// the coordination topic marks no process, because it must not lead to evictions.
 func (p *process) lose(cut bool) bool {
 	s := p.sim
 	if s.log.down {
 		return true
 	}
 	if cut {
-		p.touchUntil(s.now)
+		p.markFaultyUntil(s.now)
 		return true
 	}
 	if p.link.loss > 0 && s.chance(p.link.loss) {
 		s.table.fault(lossFault)
-		p.touchUntil(s.now)
+		p.markFaultyUntil(s.now)
 		return true
 	}
 	return false
 }
 
-// outgoing is one record on its way to the log.
+// outgoing is a record that a producer has yet to get acknowledged.
 type outgoing struct {
 	rec    lease.Record
 	value  []byte
@@ -56,19 +57,21 @@ type outgoing struct {
 	acked  bool
 }
 
-// producer appends records in order and repeats each until it is acknowledged: at least once. With a window above one,
-// records overtake each other; with late requests, an old copy arrives after newer records.
+// producer sends records in order, and retries each until it is acknowledged, so each is appended at
+// least once. With a window above one, records can overtake each other. A delayed request can append a
+// duplicate after newer records.
 type producer struct {
-	p       *process
-	a       *agent // whose Acked is called; nil: nobody's
-	run     int    // of the process
-	window  int
-	timeout time.Duration
-	waiting []*outgoing
-	flying  int
+	p        *process
+	a        *agent // the agent that receives the acknowledgements, or nil
+	run      int    // the run of the process that the producer belongs to
+	window   int
+	timeout  time.Duration
+	waiting  []*outgoing
+	inFlight int
 }
 
-// attempter is a member that hears of each attempt: where the rule is broken that a retry keeps the start of the first one.
+// attempter is a member that is notified of each attempt to send a record. BREAK=attempt uses it to
+// break the rule that a retry keeps the start time of the first attempt.
 type attempter interface {
 	Attempted(seq uint64, now member.Now)
 }
@@ -77,7 +80,7 @@ func (p *process) newProducer(a *agent, window int, timeout time.Duration) *prod
 	return &producer{p: p, a: a, run: p.run, window: window, timeout: timeout}
 }
 
-// add queues records, in order.
+// add queues a record behind the earlier ones.
 func (pr *producer) add(rec lease.Record, value []byte, o origin) {
 	pr.p.sim.uid++
 	uid := pr.p.sim.uid
@@ -89,15 +92,15 @@ func (pr *producer) add(rec lease.Record, value []byte, o origin) {
 }
 
 func (pr *producer) pump() {
-	for pr.flying < pr.window && len(pr.waiting) > 0 {
+	for pr.inFlight < pr.window && len(pr.waiting) > 0 {
 		o := pr.waiting[0]
 		pr.waiting = pr.waiting[1:]
-		pr.flying++
+		pr.inFlight++
 		pr.attempt(o)
 	}
 }
 
-// attempt sends one copy, and another when no acknowledgement comes in time.
+// attempt sends a record, and schedules a retry in case no acknowledgement arrives in time.
 func (pr *producer) attempt(o *outgoing) {
 	p, s := pr.p, pr.p.sim
 	if o.acked {
@@ -118,17 +121,17 @@ func (pr *producer) attempt(o *outgoing) {
 			d += s.heldUntil - s.now
 			again += s.heldUntil - s.now
 		}
-		if o.rec.Kind == lease.KindEvict && !s.quiet && s.lateEvicts > 0 && s.chance(s.lateEvicts) {
+		if o.rec.Kind == lease.KindEvict && !s.faultsEnded && s.lateEvicts > 0 && s.chance(s.lateEvicts) {
 			d += s.between(0, s.maxTTL)
-			p.touchUntil(s.now + d) // what comes after it may have to wait
+			p.markFaultyUntil(s.now + d) // the process's later records may have to wait for it
 			s.table.fault(lateEvictFault)
 		}
 		s.after(d, func() { pr.arrive(o) })
 	}
-	s.after(again, func() { p.deliver(pr.run, func() { pr.attempt(o) }) })
+	s.after(again, func() { p.dispatch(pr.run, func() { pr.attempt(o) }) })
 }
 
-// arrive is the request at the log.
+// arrive handles a produce request at the broker.
 func (pr *producer) arrive(o *outgoing) {
 	p, s := pr.p, pr.p.sim
 	if s.log.down {
@@ -138,7 +141,7 @@ func (pr *producer) arrive(o *outgoing) {
 	if s.violation != nil || p.lose(p.link.ackCut) {
 		return
 	}
-	s.after(p.delay(), func() { p.deliver(pr.run, func() { pr.acked(o) }) })
+	s.after(p.delay(), func() { p.dispatch(pr.run, func() { pr.acked(o) }) })
 }
 
 func (pr *producer) acked(o *outgoing) {
@@ -146,7 +149,7 @@ func (pr *producer) acked(o *outgoing) {
 		return
 	}
 	o.acked = true
-	pr.flying--
+	pr.inFlight--
 	if pr.a != nil && o.rec.Seq > 0 {
 		pr.a.acked(o.rec.Seq)
 	}
@@ -161,8 +164,8 @@ func uidBytes(uid uint64) []byte {
 	return b
 }
 
-// fetch follows the log from the process's cursor: a request, then an answer when there is something. Only one is under
-// way: starting one ends the one before.
+// fetch requests records from the process's cursor on. The response comes once there are any. A process
+// has only one fetch in flight, so a new one cancels the previous one.
 func (p *process) fetch() {
 	s := p.sim
 	p.fetchRun++
@@ -174,7 +177,7 @@ func (p *process) fetch() {
 			}
 		}
 	}
-	again := current(func() { p.deliver(run, current(p.fetch)) })
+	again := current(func() { p.dispatch(run, current(p.fetch)) })
 	if p.lose(p.link.readCut) || p.link.stuckFetch {
 		if !p.link.stuckFetch {
 			s.after(p.timeout, again)
@@ -190,50 +193,51 @@ func (p *process) fetch() {
 	}))
 }
 
-// poll is the fetch request at the log.
+// poll handles a fetch request at the broker.
 func (p *process) poll(current func(func()) func(), again func()) {
 	s := p.sim
 	run := p.run
-	answer := func(fn func()) {
+	respond := func(fn func()) {
 		if p.lose(p.link.readCut) || p.link.stuckFetch {
 			if !p.link.stuckFetch {
 				s.after(p.timeout, again)
 			}
 			return
 		}
-		s.after(p.delay()+p.readLag(), current(func() { p.deliver(run, current(fn)) }))
+		s.after(p.delay()+p.readLag(), current(func() { p.dispatch(run, current(fn)) }))
 	}
 	switch {
 	case p.cursor < s.log.start:
-		answer(func() { p.dropWorld(offStartBranch) })
+		respond(func() { p.dropWorld(belowLogStartBranch) })
 		return
 	case !s.log.blind && p.diverged():
-		answer(func() { p.dropWorld(rewoundBranch) })
+		respond(func() { p.dropWorld(rewoundBranch) })
 		return
 	case p.cursor >= s.log.end():
-		p.parked = func() { s.after(0, current(func() { p.poll(current, again) })) }
+		p.waitingFetch = func() { s.after(0, current(func() { p.poll(current, again) })) }
 		return
 	}
 	batch := s.log.read(p.cursor, p.batch)
-	answer(func() {
+	respond(func() {
 		p.take(batch)
-		if p.phase == following || p.phase == beginning {
+		if p.phase == following || p.phase == awaitingBase {
 			p.fetch()
 		}
 	})
 }
 
-// readLag is how much longer a fetch takes at a process that reads slowly.
+// readLag returns a random extra delay for a fetch, if the process is a slow reader.
 func (p *process) readLag() time.Duration {
 	if p.slowRead == 0 {
 		return 0
 	}
 	d := p.sim.between(0, p.slowRead)
-	p.touchUntil(p.sim.now + d)
+	p.markFaultyUntil(p.sim.now + d)
 	return d
 }
 
-// diverged tells whether the log no longer holds what the process read last: the leader epoch's work in Kafka.
+// diverged reports whether the coordination topic has lost the record that the process read last. Kafka
+// detects this with leader epochs.
 func (p *process) diverged() bool {
 	l := &p.sim.log
 	if p.lastRead == nil || p.lastRead.offset < l.start {

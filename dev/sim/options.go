@@ -9,18 +9,18 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
-// assignment says how the members of a run use CoPartition and BalanceByLoad.
-type assignment struct {
+// assignmentOptions says how the members of a run use CoPartition and BalanceByLoad.
+type assignmentOptions struct {
 	options   lease.Options
-	conflicts bool // some members have other options or topics
+	conflicts bool // some members use different options or topics than the rest
 }
 
-// chooseAssignment gives options to four seeds in nine.
-func (s *simulation) chooseAssignment() {
+// chooseAssignmentOptions enables CoPartition, BalanceByLoad or both for four seeds in nine.
+func (s *simulation) chooseAssignmentOptions() {
 	const both = lease.CoPartition | lease.BalanceByLoad
 	switch s.cfg.Broken {
 	case rule.None:
-		s.assignment = [9]assignment{{options: lease.CoPartition}, {options: lease.BalanceByLoad}, {options: both}, {both, true}}[s.cfg.Seed%9]
+		s.assignmentOptions = [9]assignmentOptions{{options: lease.CoPartition}, {options: lease.BalanceByLoad}, {options: both}, {both, true}}[s.cfg.Seed%9]
 	case rule.CompleteSet:
 		s.options = lease.CoPartition
 		s.weights[seekTopicFault], s.weights[seekFreeFault], s.weights[newcomerFault], s.weights[slowLinkFault] = 12, 12, 12, 12
@@ -31,20 +31,20 @@ func (s *simulation) chooseAssignment() {
 	s.topicCount, s.keys = max(s.topicCount, 2), max(s.keys, 8)
 	s.whole, s.mixed = false, s.mixed && s.conflicts
 	if s.members < 8 {
-		s.members |= 1 // 3, 5 or 7
-		s.crowd = max(s.crowd, s.members+2)
+		s.members |= 1 // an odd number: 3, 5 or 7
+		s.maxProcs = max(s.maxProcs, s.members+2)
 	}
 }
 
 // partitionCounts returns the size of each topic. Most co-partitioned topics start out equal.
 func (s *simulation) partitionCounts() []int32 {
 	if s.options&lease.CoPartition == 0 || s.chance(0.2) {
-		return s.shares()
+		return s.spreadPartitions()
 	}
 	return slices.Repeat([]int32{int32(max(1, s.keys/s.topicCount))}, s.topicCount)
 }
 
-// withOptions adapts a member's interests to the run's options.
+// withOptions adapts a member's subscriptions to the run's options.
 func (s *simulation) withOptions(interests []lease.Interest) []lease.Interest {
 	if s.conflicts && s.chance(0.15) {
 		return interests
@@ -66,10 +66,11 @@ func (s *simulation) withOptions(interests []lease.Interest) []lease.Interest {
 	return interests
 }
 
-// reportLoad has each owner publish rates of 1/rank. The hot partition changes every two leases.
-// Reports end with the faults, so that the bounds on moves apply to fixed figures.
+// reportLoad has each owner publish message rates that are proportional to 1/rank. The busiest
+// partition changes every two TTLs. The reports stop when the faults end, so that the bound on moves
+// applies to a fixed load.
 func (s *simulation) reportLoad() {
-	if s.options&lease.BalanceByLoad == 0 || s.quiet {
+	if s.options&lease.BalanceByLoad == 0 || s.faultsEnded {
 		return
 	}
 	for _, a := range s.agents {
@@ -96,12 +97,12 @@ func (p *process) currentPlan() *policy.Plan {
 // checkSets fails if two members deliver the same partition number of co-partitioned topics, or
 // one delivers from part of a set (S9). It does not ask the planner which topics those are.
 func (s *simulation) checkSets(a *agent) {
-	if s.options&lease.CoPartition == 0 || len(a.hands) == 0 || !a.seesAgreement() {
+	if s.options&lease.CoPartition == 0 || len(a.deliverable) == 0 || !a.seesAllCoPartitioned() {
 		return
 	}
 	s.table.branch(setsBranch)
 	w := a.p.log.World()
-	for _, h := range a.hands {
+	for _, h := range a.deliverable {
 		if slices.Contains(a.pinned, h.key) || h.key.Partition >= w.Partitions(h.key.Topic) {
 			continue
 		}
@@ -109,7 +110,7 @@ func (s *simulation) checkSets(a *agent) {
 			if t.name == h.key.Topic || h.key.Partition >= w.Partitions(t.name) {
 				continue
 			}
-			if b, o := s.rival(a, h, t.parts[h.key.Partition].handing); b != nil {
+			if b, o := s.findConflict(a, h, t.parts[h.key.Partition].deliverers); b != nil {
 				s.fail("S9", "%s delivers %s while %s delivers %s", s.names[a.id], keyString(h.key), s.names[b.id], keyString(o.key))
 			}
 			other := t.parts[h.key.Partition].key
@@ -120,9 +121,9 @@ func (s *simulation) checkSets(a *agent) {
 	}
 }
 
-// seesAgreement reports whether, as far as the agent has read, all subscribers co-partition all
-// topics and nothing else is in the way.
-func (a *agent) seesAgreement() bool {
+// seesAllCoPartitioned reports whether, as far as the agent has read, all subscribers co-partition all
+// topics. It is false if an old member, a whole-topic lease or too low a maximum prevents that.
+func (a *agent) seesAllCoPartitioned() bool {
 	w, topics := a.p.log.World(), a.sim.topics
 	for in := range w.Instances() {
 		if !extension.Supports(w, in.ID) && len(in.Interests)+w.HeldCount(in.ID) > 0 {
@@ -141,10 +142,11 @@ func (a *agent) seesAgreement() bool {
 	})
 }
 
-// usage returns what counts against an interest's maximum, and that maximum, both in sets.
+// usage returns how much of a subscription's maximum the agent uses, and that maximum. With
+// CoPartition, both count sets instead of partitions.
 func (a *agent) usage(w *lease.World, in lease.Interest) (used, limit int32) {
 	if in.Options&lease.CoPartition == 0 {
-		return held(w, a.id, in), in.Max
+		return heldCount(w, a.id, in), in.Max
 	}
 	plan, sets := a.p.currentPlan(), map[lease.Key]bool{}
 	for k := range w.HeldBy(a.id) {

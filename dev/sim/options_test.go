@@ -8,12 +8,12 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestSetsStayTogetherThroughJoinsExitsKillsAndSeeks(t *testing.T) {
+func TestCoPartitionedSetsStayTogetherUnderFaults(t *testing.T) {
 	for _, members := range []int{3, 5, 7} {
 		for seed := range uint64(6) {
 			result := Run(Config{Schedule: Schedule{Seed: 9 * seed}, Limits: func(s *scenario) {
 				assert.Equal(t, lease.CoPartition, s.options)
-				s.members, s.crowd, s.keys, s.topicCount, s.faults = members, members+2, 24, 2, 20
+				s.members, s.maxProcs, s.keys, s.topicCount, s.faults = members, members+2, 24, 2, 20
 				clear(s.weights[:])
 				for _, k := range []faultKind{newcomerFault, leaveFault, parkFault, crashFault, seekFault, seekTopicFault, slowLinkFault} {
 					s.weights[k] = 1

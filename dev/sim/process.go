@@ -12,101 +12,103 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/search"
 )
 
-// phase is where a process stands.
+// phase is the stage that a process has reached in its startup.
 type phase int
 
 const (
-	dead      phase = iota // not running
-	scanning               // looks for a base
-	beginning              // declares a gap, or found no base and probes
-	following              // applies the log, runs members
-	waiting                // dropped its world, waits before it starts as a newcomer
+	dead         phase = iota // not running
+	scanning                  // searching for a base
+	awaitingBase              // declaring a gap, or writing Probes because it found no base
+	following                 // applying the coordination topic's records and running its members
+	waiting                   // has discarded its world state, and waits before it starts afresh
 )
 
-// process is one machine with one process on it: what floor 3 does around the pure core, without threads.
+// process is one machine with one process on it. It does what the library's runtime does around the
+// pure protocol packages, but without goroutines.
 type process struct {
-	sim    *simulation
-	name   string
-	clock  clock
-	link   link
-	client string
-	plan   []agentPlan // what its next run runs
+	sim     *simulation
+	name    string
+	clock   clock
+	link    link
+	client  string
+	configs []agentConfig // the agents to create at each start
 
-	phase     phase
-	run       int // counts its runs; what belongs to an older one is dropped
-	frozen    bool
-	suspended bool // frozen, and its monotonic clock too
-	frozeAt   time.Duration
-	pending   []func()
-	touched   time.Duration // real time until which a fault troubled it
-	stepBack  time.Duration // when its wall clock was last set back
-	batch     int           // messages of one fetch at most
-	timeout   time.Duration // of a request
-	slowRead  time.Duration // how much longer its fetches take at most
-	window    int           // of its producers
-	appEvery  time.Duration
+	phase         phase
+	run           int // counts its starts; events of an earlier run are dropped
+	frozen        bool
+	suspended     bool // frozen, with its monotonic clock stopped too
+	frozeAt       time.Duration
+	pending       []func()
+	faultyUntil   time.Duration // the real time until which a fault affects it
+	wallSetBackAt time.Duration // when its wall clock was last set back
+	batch         int           // the most records in one fetch response
+	timeout       time.Duration // the request timeout
+	slowRead      time.Duration // the longest extra delay of a fetch
+	window        int           // the most requests in flight per producer
+	appEvery      time.Duration
 
-	log        *history.Log
-	planner    *policy.Planner
-	found      *search.Search
-	kept       []*entry    // by that search
-	gap        *search.Gap // set while it waits for its gap
-	baseWaiter *history.BaseWaiter
-	began      time.Duration // real time of its first Probe
-	dark       time.Duration // for how long the log is away once it has no base and has read a Probe back; 0: not at all
-	aux        *producer     // of snapshots, probes and bases
-	cursor     int64         // next offset to fetch
-	lastRead   *entry
-	chain      uint64   // identifies the sequence of messages that its world has applied
-	read       []passed // every message of this run that it has applied
-	fetchRun   int
-	parked     func() // a fetch that waits for something to arrive
-	ready      bool
-	stepped    bool // something was asked of a member, or its world moved on: it may hand out something else now
-	rechecks   int
-	agents     []*agent
-	events     []lease.Event
-	rec        lease.Record // the one that is being applied
+	log              *history.Log
+	planner          *policy.Planner
+	found            *search.Search
+	kept             []*entry    // the group's records that the search has kept
+	gap              *search.Gap // set while it waits to read back its gap record
+	baseWaiter       *history.BaseWaiter
+	firstProbeAt     time.Duration // the real time of its first Probe
+	outageAfterProbe time.Duration // the length of an outage that starts when it reads back its first Probe; 0 for none
+	aux              *producer     // writes Snapshots, Probes and Bases
+	cursor           int64         // next offset to fetch
+	lastRead         *entry
+	chain            uint64          // a hash that identifies the sequence of records that it has applied
+	applied          []appliedRecord // every record that it has applied since it started
+	fetchRun         int
+	waitingFetch     func() // resumes a fetch that is waiting for new records
+	ready            bool
+	stepped          bool // a member was called or the world state changed, so ownership must be checked again
+	rechecks         int
+	agents           []*agent
+	events           []lease.Event
+	rec              lease.Record // the record that is being applied
 }
 
-// passed is a place in a history.
-type passed struct {
+// appliedRecord says when a process applied a record, and what its chain hash was afterwards.
+type appliedRecord struct {
 	offset int64
 	chain  uint64
 	mono   time.Duration // when it was read, by the process's own clock
 }
 
-// pass notes that the process has applied one more message. A history begins anew at a Base that counts.
-func (p *process) pass(e *entry, events []lease.Event) {
+// noteApplied records that the process has applied one more record. A valid Base resets the chain hash.
+func (p *process) noteApplied(e *entry, events []lease.Event) {
 	if rebased(events) {
 		p.chain = 0
 	}
-	p.chain = link64(p.chain, e)
-	p.read = append(p.read, passed{e.offset, p.chain, p.nowClocks().Mono})
+	p.chain = extendChain(p.chain, e)
+	p.applied = append(p.applied, appliedRecord{e.offset, p.chain, p.nowClocks().Mono})
 }
 
-// chainAt is the process's history up to an offset that it has applied in this run.
+// chainAt returns the process's chain hash after the record at offset, if it has applied that since it started.
 func (p *process) chainAt(offset int64) (uint64, bool) {
-	at := p.passedAt(offset)
+	at := p.appliedAt(offset)
 	return at.chain, at.chain != 0
 }
 
-// readAt is when the process read an offset in this run.
+// readAt returns when the process read the record at offset, if it has applied that since it started.
 func (p *process) readAt(offset int64) (time.Duration, bool) {
-	at := p.passedAt(offset)
+	at := p.appliedAt(offset)
 	return at.mono, at.chain != 0
 }
 
-func (p *process) passedAt(offset int64) passed {
-	i, found := slices.BinarySearchFunc(p.read, offset, func(at passed, o int64) int { return cmp.Compare(at.offset, o) })
+func (p *process) appliedAt(offset int64) appliedRecord {
+	i, found := slices.BinarySearchFunc(p.applied, offset, func(at appliedRecord, o int64) int { return cmp.Compare(at.offset, o) })
 	if !found {
-		return passed{}
+		return appliedRecord{}
 	}
-	return p.read[i]
+	return p.applied[i]
 }
 
-// deliver runs something of one run of the process: at once, or when it wakes up, or never when that run is over.
-func (p *process) deliver(run int, fn func()) {
+// dispatch runs fn in the given run of the process, and then checks ownership. If the process is
+// frozen, fn runs when it wakes up. If that run has ended, fn is dropped.
+func (p *process) dispatch(run int, fn func()) {
 	if p.run != run || p.phase == dead {
 		return
 	}
@@ -121,43 +123,43 @@ func (p *process) deliver(run int, fn func()) {
 	fn()
 	if p.stepped {
 		p.stepped = false
-		p.sim.checkHands(p)
+		p.sim.checkSingleOwner(p)
 	}
 }
 
-// touchUntil notes that a fault troubles the process until then: it may be evicted by right.
-func (p *process) touchUntil(t time.Duration) { p.touched = max(p.touched, t) }
+// markFaultyUntil records that a fault affects the process until t, so that its eviction is justified.
+func (p *process) markFaultyUntil(t time.Duration) { p.faultyUntil = max(p.faultyUntil, t) }
 
 func (p *process) nowClocks() member.Now { return p.clock.at(p.sim.now, false) }
 
 // suspensionUnread reports whether a member of the process has not read the boot clock since the machine was suspended.
 func (p *process) suspensionUnread() bool {
-	return p.suspended || slices.ContainsFunc(p.agents, func(a *agent) bool { return !a.over && a.missedBoot })
+	return p.suspended || slices.ContainsFunc(p.agents, func(a *agent) bool { return !a.stopped && a.missedBoot })
 }
 
-// start begins a run: look for a base.
+// start starts a new run of the process, which begins by searching for a base.
 func (p *process) start() {
 	p.run++
 	p.phase, p.frozen, p.suspended, p.pending = scanning, false, false, nil
 	p.log, p.planner, p.baseWaiter, p.agents = nil, nil, nil, nil
-	p.read = p.read[:0]
-	p.lastRead, p.parked, p.ready, p.rechecks = nil, nil, false, 0
+	p.applied = p.applied[:0]
+	p.lastRead, p.waitingFetch, p.ready, p.rechecks = nil, nil, false, 0
 	p.aux = p.newProducer(nil, 1, p.timeout)
-	for i := range p.plan {
-		p.plan[i].wanted.Kept = nil // what was kept was the old run's
+	for i := range p.configs {
+		p.configs[i].wanted.Kept = nil // the partitions kept by Terminate(false) belonged to the previous run
 	}
 	p.sim.tracef("%s starts, run %d", p.name, p.run)
-	p.look()
+	p.findBase()
 }
 
-// take applies a batch and steps the members.
+// take applies a batch of fetched records, and passes the resulting events to the members.
 func (p *process) take(batch []*entry) {
 	if p.gap != nil {
 		p.takeUntilGap(batch)
 		return
 	}
-	if p.phase == beginning {
-		p.takeBeginning(batch)
+	if p.phase == awaitingBase {
+		p.takeWithoutBase(batch)
 		return
 	}
 	s := p.sim
@@ -171,7 +173,7 @@ func (p *process) take(batch []*entry) {
 		if !e.group {
 			continue
 		}
-		p.rec = e.rec // as a decoder does: one record, used again
+		p.rec = e.rec // reuse one record, as the real decoder does
 		var out history.Outcome
 		before := len(p.events)
 		p.events, out = p.log.Take(&p.rec, e.value, p.events)
@@ -179,10 +181,10 @@ func (p *process) take(batch []*entry) {
 			p.dropWorld(voidedBranch)
 			return
 		}
-		p.pass(e, p.events[before:])
+		p.noteApplied(e, p.events[before:])
 		worst = max(worst, out)
 		if out == history.SnapshotWrong && !s.truncated {
-			s.fail("S1", "%s: the snapshot at %d differs from its world", p.name, e.offset)
+			s.fail("S1", "%s: the snapshot at %d differs from its world state", p.name, e.offset)
 		}
 		if e.rec.Kind == lease.KindSnapshot && out == history.Fine && e.rec.Snapshot.Index+1 == e.rec.Snapshot.Count {
 			s.table.branch(snapshotCheckedBranch)
@@ -201,24 +203,24 @@ func (p *process) take(batch []*entry) {
 	}
 	now := p.nowClocks()
 	for _, a := range slices.Clone(p.agents) {
-		if !a.over && len(p.events) > 0 {
+		if !a.stopped && len(p.events) > 0 {
 			a.step(p.events, now)
 		}
 	}
 	p.takeSnapshots()
 }
 
-// reportAll brings the positions of all members up to date, before the world moves on.
+// reportAll reports the committed offsets of all agents to their members, before the world state changes.
 func (p *process) reportAll() {
 	now := p.nowClocks()
 	for _, a := range slices.Clone(p.agents) {
-		if !a.over {
+		if !a.stopped {
 			a.report(now)
 		}
 	}
 }
 
-// takeSnapshots appends what own instances have announced.
+// takeSnapshots writes the Snapshots that the process's own instances have announced.
 func (p *process) takeSnapshots() {
 	if p.log == nil {
 		return
@@ -230,12 +232,12 @@ func (p *process) takeSnapshots() {
 	}
 }
 
-// recheck reads the group's records from the base again.
+// recheck rereads the group's records from a base after a hash mismatch, and discards the world state if they differ.
 func (p *process) recheck() {
 	s, run := p.sim, p.run
 	s.table.branch(hashDiffersBranch)
-	if !s.lost && !s.forgedHash {
-		s.fail("S1", "%s meets another hash although the log lost nothing", p.name)
+	if !s.historyLost && !s.forgedHash {
+		s.fail("S1", "%s sees a hash mismatch although the coordination topic lost no records", p.name)
 	}
 	if p.rechecks > 0 {
 		return
@@ -244,7 +246,7 @@ func (p *process) recheck() {
 	log := p.log
 	log.Doubt(true)
 	s.after(p.delay()+p.delay(), func() {
-		p.deliver(run, func() {
+		p.dispatch(run, func() {
 			if p.log != log {
 				return
 			}
@@ -278,7 +280,8 @@ func (p *process) recheck() {
 	})
 }
 
-// dropWorld ends all claims, waits the largest ttl of the old world's joined, and starts as a newcomer.
+// dropWorld discards the world state and ends all claims. The process waits for the largest TTL of the
+// alive instances that it knew, and then starts afresh.
 func (p *process) dropWorld(why branch) {
 	s := p.sim
 	s.table.branch(why)
@@ -297,28 +300,28 @@ func (p *process) dropWorld(why branch) {
 			ttl = max(ttl, i.TTL)
 		}
 	}
-	s.tracef("%s drops its world (%s), waits %s", p.name, branchNames[why], ttl)
+	s.tracef("%s discards its world state (%s) and waits %s", p.name, branchNames[why], ttl)
 	p.endRun()
 	p.phase = waiting
 	s.at(p.clock.real(p.nowClocks().Mono+ttl), p.restartIf(p.run))
-	s.rearm()
+	s.extendBounds()
 }
 
 func (p *process) restartIf(run int) func() {
-	return func() { p.deliver(run, p.start) }
+	return func() { p.dispatch(run, p.start) }
 }
 
-// endRun ends everything of this run at once.
+// endRun immediately stops the process's agents and its fetch.
 func (p *process) endRun() {
 	for _, a := range p.agents {
 		a.end()
 	}
-	p.agents, p.log, p.baseWaiter, p.parked = nil, nil, nil, nil
+	p.agents, p.log, p.baseWaiter, p.waitingFetch = nil, nil, nil, nil
 	p.fetchRun++
 	p.ready = false
 }
 
-// crash is kill -9: what is on the way to the log still arrives.
+// crash simulates kill -9. Requests that are already in flight still reach the broker.
 func (p *process) crash() {
 	p.endRun()
 	p.run++
@@ -326,13 +329,13 @@ func (p *process) crash() {
 	p.sim.tracef("%s is dead", p.name)
 }
 
-// freeze stops the process for d; its clocks go on, but for the monotonic one of a suspended machine.
+// freeze stops the process for d. Its clocks keep running, except that suspend also stops the monotonic clock.
 func (p *process) freeze(d time.Duration, suspend bool) {
 	s, run := p.sim, p.run
 	p.frozen, p.suspended, p.frozeAt = true, suspend, s.now
-	p.touchUntil(s.now + d)
+	p.markFaultyUntil(s.now + d)
 	for _, a := range p.agents {
-		a.closeAll()
+		a.noteAllStopped()
 	}
 	s.tracef("%s is frozen for %s (suspended: %t)", p.name, d, suspend)
 	s.after(d, func() {
@@ -342,7 +345,8 @@ func (p *process) freeze(d time.Duration, suspend bool) {
 	})
 }
 
-// wake goes on. The application may be the first to run: it takes a message before any tick or fetch.
+// wake resumes a frozen process. The application often runs first, and so asks for a message before any
+// tick or fetch.
 func (p *process) wake() {
 	s := p.sim
 	if p.suspended {
@@ -352,14 +356,14 @@ func (p *process) wake() {
 		}
 	}
 	p.frozen, p.suspended = false, false
-	p.touchUntil(s.now)
+	p.markFaultyUntil(s.now)
 	s.tracef("%s wakes up", p.name)
 	s.checkWake(p)
 	pending := p.pending
 	p.pending = nil
 	if s.chance(0.8) {
 		p.workNow(true)
-		s.checkHands(p)
+		s.checkSingleOwner(p)
 	}
 	if s.chance(0.3) {
 		s.rng.Shuffle(len(pending), func(i, j int) { pending[i], pending[j] = pending[j], pending[i] })
@@ -370,6 +374,6 @@ func (p *process) wake() {
 			continue
 		}
 		fn()
-		s.checkHands(p)
+		s.checkSingleOwner(p)
 	}
 }

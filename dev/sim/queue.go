@@ -2,7 +2,7 @@ package sim
 
 import "time"
 
-// event is something that happens at a moment of real (virtual) time. seq orders those of one moment.
+// event is a function that is scheduled for a time in the simulation. seq orders events with the same time.
 type event struct {
 	at  time.Duration
 	seq uint64
@@ -26,12 +26,12 @@ func (q *queue) push(at time.Duration, fn func()) {
 	q.seq++
 	h := append(q.heap, event{at: at, seq: q.seq, fn: fn})
 	for i := len(h) - 1; i > 0; {
-		up := (i - 1) / 2
-		if !h[i].before(h[up]) {
+		endOutage := (i - 1) / 2
+		if !h[i].before(h[endOutage]) {
 			break
 		}
-		h[i], h[up] = h[up], h[i]
-		i = up
+		h[i], h[endOutage] = h[endOutage], h[i]
+		i = endOutage
 	}
 	q.heap = h
 }

@@ -10,15 +10,15 @@ import (
 func (s *simulation) tracksRanges() bool { return s.cfg.Seed%2 == 1 }
 
 func (s *simulation) newWindow(position int64) *window.Window {
-	w := window.New(position, s.inFlight)
+	w := window.New(position, s.maxInFlight)
 	if s.tracksRanges() {
 		w.LimitPending()
 	}
 	return w
 }
 
-// position returns what a worker reports of a partition.
-func (s *simulation) position(c *claim, r *read) member.Position {
+// position returns the committed offset and finished ranges that an agent reports for a partition.
+func (s *simulation) position(c *claim, r *partitionReader) member.Position {
 	p := member.Position{Key: r.part.key, TopicID: r.topicID, Epoch: c.epoch, Next: r.win.Position()}
 	if s.tracksRanges() {
 		p.Finished = extension.EncodeRanges(0, r.win.Finished())
@@ -26,21 +26,22 @@ func (s *simulation) position(c *claim, r *read) member.Position {
 	return p
 }
 
-// inherit gives a new owner the recorded ranges, and checks that each of their offsets was finished
-// after the latest Seek (S4). checkMoved checks them again when progress passes them.
-func (a *agent) inherit(c *claim, r *read) {
+// inherit gives a new owner the recorded finished ranges, and checks that each of their offsets was
+// finished after the latest Seek (S4). checkOffsetChange checks them again when the committed offset
+// passes them.
+func (a *agent) inherit(c *claim, r *partitionReader) {
 	s := a.sim
 	_, ranges := extension.DecodeRanges(a.p.log.Extension().Finished(r.part.key, r.topicID))
 	r.win.Inherit(ranges)
-	if s.lost || c.epoch < r.part.sought { // it has read another log, or has yet to read the Seek
+	if s.historyLost || c.epoch < r.part.lastSeek { // the agent may have read lost records, or has yet to read the Seek
 		return
 	}
 	for _, finished := range ranges {
 		s.table.branch(rangesBranch)
 		for o := finished.From; o < finished.To; o++ {
-			if by := r.part.finished(r.topicID).by(o); by < r.part.sought {
-				s.fail("S4", "%s skips offset %d of %s, which is not finished (last under epoch %d, Seek at %d)",
-					a.name, o, keyString(r.part.key), by, r.part.sought)
+			if finishedEpoch := r.part.finished(r.topicID).finishedEpoch(o); finishedEpoch < r.part.lastSeek {
+				s.fail("S4", "%s skips offset %d of %s, which is unfinished (last finished under epoch %d, Seek at %d)",
+					a.name, o, keyString(r.part.key), finishedEpoch, r.part.lastSeek)
 				return
 			}
 		}

@@ -11,8 +11,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
-// reference is the world as the log itself would have it: it applies each record at the moment when the log takes it,
-// from the log's first record on. What each record changed is checked here (S2, S4 .. S7).
+// reference is the world state that a perfect reader would have. It applies every record from the first
+// one on, as soon as the record is appended. The checks of S2 and S4 to S7 examine what each record
+// changes in it.
 type reference struct {
 	world     *lease.World
 	extension extension.State
@@ -20,27 +21,27 @@ type reference struct {
 	chain     uint64
 	records   int64
 	events    []lease.Event
-	rec       lease.Record // the one that is being applied
+	rec       lease.Record // the record that is being applied
 
 	before, after state
-	unchecked     bool // the world was made anew: after is not what the next record finds
+	unchecked     bool // the world state was rebuilt, so the copy in after is outdated
 	lastEpoch     map[lease.Key]int64
 	firstJoin     map[lease.InstanceID]int64
 	endedAt       map[lease.InstanceID]int64
-	ghosts        map[lease.InstanceID]bool // there again after they were forgotten
-	announced     []announcement            // snapshots that are not complete yet
-	written       announcement              // the newest complete one, and when it was
+	resurrected   map[lease.InstanceID]bool // ended instances that were forgotten, and that a late Join then created again
+	announced     []announcement            // the Snapshots that are announced but incomplete
+	written       announcement              // the latest complete Snapshot
 	writtenAt     time.Duration
-	takenOver     map[lease.InstanceID]bool // by a namesake: exception 1 of S3
-	uids          map[uint64]int64          // offset of the first copy
-	baseAt        int64                     // offset of the newest valid Base; -1: none
-	tokensFell    bool                      // the author of a Base had a clock behind: tokens may have gone back (S5)
+	takenOver     map[lease.InstanceID]bool // the instances that lost partitions to fast reclaim (exception 1 of S3)
+	uids          map[uint64]int64          // the offset of each record's first copy
+	baseAt        int64                     // the offset of the latest valid Base, or -1
+	tokensFell    bool                      // the clock of a Base's author was behind, so tokens may have decreased (S5)
 	moved         moveCount
 	reversals     reversals
 	moves         int64 // Claims and Releases so far
 }
 
-// append puts a message into the log, applies it to the reference and wakes who waits for something to read.
+// append appends a record to the coordination topic, applies it to the reference, and resumes the waiting fetches.
 func (s *simulation) append(rec *lease.Record, value []byte, uid uint64, group bool, o origin) *entry {
 	e := &entry{
 		millis: s.brokerMillis(), group: group, rec: *rec, value: value, uid: uid, origin: o, real: s.now,
@@ -48,17 +49,17 @@ func (s *simulation) append(rec *lease.Record, value []byte, uid uint64, group b
 	s.log.add(e)
 	e.rec.Offset, e.rec.Timestamp = e.offset, e.millis
 	if group {
-		s.refer(e)
+		s.applyToReference(e)
 	}
 	s.wakeReaders()
 	return e
 }
 
-// wakeReaders lets the fetches go on that wait for something to read.
+// wakeReaders resumes the fetches that are waiting for new records.
 func (s *simulation) wakeReaders() {
 	for _, p := range s.procs {
-		if wake := p.parked; wake != nil {
-			p.parked = nil
+		if wake := p.waitingFetch; wake != nil {
+			p.waitingFetch = nil
 			wake()
 		}
 	}
@@ -66,10 +67,11 @@ func (s *simulation) wakeReaders() {
 
 func (s *simulation) brokerMillis() int64 { return s.log.millis + s.now.Milliseconds() }
 
-// link64 carries the identity of a sequence of messages one message further, as the rolling hash does.
-func link64(chain uint64, e *entry) uint64 {
+// extendChain adds a record to a chain hash, which identifies a sequence of records as the protocol's
+// rolling hash does.
+func extendChain(chain uint64, e *entry) uint64 {
 	if e.rec.Kind == lease.KindProbe {
-		return chain // no world and no hash tells of it
+		return chain // Probes affect neither the world state nor the rolling hash
 	}
 	x := chain ^ e.uid*0x9e3779b97f4a7c15 ^ uint64(e.offset)*0xbf58476d1ce4e5b9
 	x ^= x >> 31
@@ -77,25 +79,25 @@ func link64(chain uint64, e *entry) uint64 {
 	return x ^ x>>29
 }
 
-// rebased tells whether a valid Base is among the events of a record.
+// rebased reports whether a record's events show that it is a valid Base.
 func rebased(events []lease.Event) bool {
 	return slices.ContainsFunc(events, func(ev lease.Event) bool { return ev.Kind == lease.Rebased })
 }
 
-// refer applies one message of the group to the reference and checks what it did.
-func (s *simulation) refer(e *entry) {
+// applyToReference applies one of the group's records to the reference, and checks its effects.
+func (s *simulation) applyToReference(e *entry) {
 	r := &s.ref
 	r.records++
 	if e.isGap() {
-		s.referGap(e)
+		s.applyGap(e)
 	}
 	first, again := r.uids[e.uid]
 	if !again {
 		first = e.offset
 	}
-	e.anew = s.countsAnew(e, first)
-	if again && !e.anew {
-		e.copyOf = first > r.baseAt
+	e.countsAgain = s.copyCountsAgain(e, first)
+	if again && !e.countsAgain {
+		e.duplicate = first > r.baseAt
 		s.table.fault(duplicateFault)
 	} else {
 		r.uids[e.uid] = e.offset
@@ -117,7 +119,7 @@ func (s *simulation) refer(e *entry) {
 	if rec.Kind == lease.KindRelease {
 		plan = r.plan()
 	}
-	if s.quiet && rec.Kind == lease.KindRelease {
+	if s.faultsEnded && rec.Kind == lease.KindRelease {
 		s.beforeRelease(rec)
 	}
 	r.events = r.world.Apply(rec, r.events[:0])
@@ -125,14 +127,14 @@ func (s *simulation) refer(e *entry) {
 	if rebased(r.events) {
 		r.chain = 0
 	}
-	r.chain = link64(r.chain, e)
+	r.chain = extendChain(r.chain, e)
 	e.chain, e.digest = r.chain, r.world.Digest()
 	if s.rng.IntN(32) == 0 {
 		e.bytes = r.world.AppendBinary(nil)
 	}
 	r.after.read(r.world)
 	now := r.after.instance(rec.Instance)
-	e.took = now != nil && now.renewed == e.offset
+	e.renewedAuthor = now != nil && now.renewed == e.offset
 	if s.tracing() {
 		s.tracef("  @%d %s %s%s", e.offset, s.authorOf(e), recordString(rec), eventStrings(r.events, s.names))
 	}
@@ -141,16 +143,16 @@ func (s *simulation) refer(e *entry) {
 		s.coverEvent(&r.events[i])
 		s.noteEvent(e, &r.events[i])
 	}
-	if rec.Kind == lease.KindSnapshot && e.origin.raw == "" && rec.Snapshot.Index+1 == rec.Snapshot.Count {
+	if rec.Kind == lease.KindSnapshot && e.origin.injected == "" && rec.Snapshot.Index+1 == rec.Snapshot.Count {
 		s.noteSnapshot(&rec.Snapshot)
 	}
 	s.checkRecord(e)
-	s.referControls(e)
-	s.referReplays(e)
+	s.trackControls(e)
+	s.trackReplays(e)
 	if rec.Kind == lease.KindRelease {
 		s.checkReversals(e, plan)
 	}
-	if s.quiet {
+	if s.faultsEnded {
 		s.noteMoves(e)
 	}
 	if rec.Kind == lease.KindClaim || rec.Kind == lease.KindRelease {
@@ -162,8 +164,8 @@ func (s *simulation) authorOf(e *entry) string {
 	if name, ok := s.names[e.rec.Instance]; ok {
 		return name
 	}
-	if e.origin.raw != "" {
-		return "(" + e.origin.raw + ")"
+	if e.origin.injected != "" {
+		return "(" + e.origin.injected + ")"
 	}
 	return "-"
 }
@@ -180,7 +182,7 @@ func eventStrings(events []lease.Event, names map[lease.InstanceID]string) strin
 	return b.String()
 }
 
-// noteClaim counts in whose turn a claim was made.
+// noteClaim counts what kind of Claim this is: by the first member in turn, by a later one, or by a greedy one.
 func (s *simulation) noteClaim(plan *policy.Plan, rec *lease.Record) {
 	if len(rec.Claim.Keys) > 1 {
 		s.table.branch(claimManyBranch)
@@ -202,7 +204,8 @@ func (s *simulation) noteClaim(plan *policy.Plan, rec *lease.Record) {
 	}
 }
 
-// noteEvent keeps what the checkers need of the past, and counts branches.
+// noteEvent records what later checks need to know about an event, checks evictions and Bases, and
+// counts protocol branches.
 func (s *simulation) noteEvent(e *entry, ev *lease.Event) {
 	r, t := &s.ref, &s.table
 	switch ev.Kind {
@@ -214,10 +217,10 @@ func (s *simulation) noteEvent(e *entry, ev *lease.Event) {
 	switch ev.Kind {
 	case lease.Joined:
 		if r.noteJoined(e) {
-			t.branch(ghostBranch)
+			t.branch(resurrectedBranch)
 		}
 		if a := s.byID[ev.Instance]; a != nil && a.id == ev.Instance {
-			a.firstAt = e.offset
+			a.firstJoinAt = e.offset
 		}
 	case lease.Evicted:
 		was := r.before.instance(ev.Instance)
@@ -231,8 +234,8 @@ func (s *simulation) noteEvent(e *entry, ev *lease.Event) {
 		default:
 			t.branch(evictBranch)
 		}
-		if r.ghosts[ev.Instance] {
-			t.branch(ghostGoneBranch)
+		if r.resurrected[ev.Instance] {
+			t.branch(resurrectedEvictedBranch)
 		}
 		s.checkEviction(e, ev.Instance)
 		s.noteEnd(e, ev.Instance)
@@ -242,13 +245,13 @@ func (s *simulation) noteEvent(e *entry, ev *lease.Event) {
 		s.noteAnnounced(announcement{e.rec.Instance, e.offset})
 	case lease.Parked:
 		t.branch(parkBranch)
-		s.rearm()
+		s.extendBounds()
 	case lease.Granted:
 		if !ev.By.IsZero() {
 			t.branch(reclaimParkedBranch)
 		}
 		if a := s.byID[ev.Instance]; a != nil {
-			for _, k := range a.plan.wanted.Pinned {
+			for _, k := range a.config.wanted.Pinned {
 				if k == ev.Key {
 					t.branch(pinnedBranch)
 				}
@@ -256,7 +259,7 @@ func (s *simulation) noteEvent(e *entry, ev *lease.Event) {
 		}
 	case lease.Marked:
 		t.branch(unfitBranch)
-		s.rearm()
+		s.extendBounds()
 	case lease.Sought:
 		switch {
 		case ev.Epoch == lease.NoEpoch:
@@ -276,24 +279,25 @@ func (s *simulation) noteEvent(e *entry, ev *lease.Event) {
 		r.tokensFell = r.tokensFell || e.rec.Base.TokenBase < r.before.tokenBase
 		r.baseAt = e.offset
 		s.checkBase(e)
-		s.rearm()
+		s.extendBounds()
 		for _, in := range r.before.instances {
 			s.noteEnd(e, in.id)
 		}
 	}
 }
 
-// noteJoined keeps where the author of a Join was first there, and tells whether it is there again after it was forgotten.
+// noteJoined records the offset of an instance's first Join. It reports whether the Join has
+// resurrected an instance that was forgotten.
 func (r *reference) noteJoined(e *entry) bool {
-	id, ghost := e.rec.Instance, r.forgotten(e)
-	if first, ok := r.firstJoin[id]; !ok || first <= r.baseAt || ghost {
+	id, wasForgotten := e.rec.Instance, r.forgotten(e)
+	if first, ok := r.firstJoin[id]; !ok || first <= r.baseAt || wasForgotten {
 		r.firstJoin[id] = e.offset
 	}
-	if ghost {
-		r.ghosts[id] = true
+	if wasForgotten {
+		r.resurrected[id] = true
 		delete(r.endedAt, id)
 	}
-	return ghost
+	return wasForgotten
 }
 
 func (s *simulation) wholeLease(topic string) bool {
@@ -308,21 +312,21 @@ func (s *simulation) noteSeek(e *entry, k lease.Key) {
 	}
 	for i, p := range t.parts {
 		if k.Partition == lease.WholeTopic || k.Partition == int32(i) {
-			p.sought = e.offset
+			p.lastSeek = e.offset
 			if !extension.IsRestoringSeek(&e.rec.Directive) {
-				p.cancelled = e.offset
+				p.lastOrdinarySeek = e.offset
 			}
 		}
 	}
 }
 
-// announcement is a snapshot that somebody is to write.
+// announcement identifies a Snapshot that a member has promised to write.
 type announcement struct {
 	by   lease.InstanceID
 	upto int64
 }
 
-// noteAnnounced counts snapshots that are announced while another is not complete.
+// noteAnnounced counts Snapshots that are announced while another is incomplete.
 func (s *simulation) noteAnnounced(an announcement) {
 	r := &s.ref
 	if len(r.announced) > 0 {
@@ -331,7 +335,7 @@ func (s *simulation) noteAnnounced(an announcement) {
 	r.announced = append(r.announced, an)
 }
 
-// noteSnapshot counts snapshots that come at the same time.
+// noteSnapshot records a complete Snapshot, and counts those that two authors complete within 100 ms.
 func (s *simulation) noteSnapshot(rec *lease.Snapshot) {
 	r := &s.ref
 	an := announcement{rec.Author, rec.Upto}
@@ -349,14 +353,14 @@ func (s *simulation) noteEnd(e *entry, id lease.InstanceID) {
 	}
 }
 
-// chainBelow identifies the history that a base stands for.
+// chainBelow returns the chain hash of the records that a base summarizes.
 func (s *simulation) chainBelow(base history.Base) uint64 {
 	e := s.log.before(base.From - 1)
 	if e == nil {
 		return 0
 	}
 	if s.truncated && base.World.Last() >= 0 {
-		// It may be a snapshot of the history that was lost: it is up to the hashes to find out.
+		// The Snapshot may include records that were lost. The protocol's rolling hashes have to detect that.
 		for _, e := range slices.Backward(s.log.between(base.From, s.log.end())) {
 			if e.rec.Kind == lease.KindSnapshot && e.rec.Snapshot.Upto == base.From-1 && e.origin.chain != 0 {
 				return e.origin.chain
@@ -366,34 +370,36 @@ func (s *simulation) chainBelow(base history.Base) uint64 {
 	return e.chain
 }
 
-// compareBase holds a base's world against the reference (S1, through snapshots).
+// compareBase checks that the world state that a process has loaded from a Snapshot equals the
+// reference's at that offset (S1).
 func (s *simulation) compareBase(p *process, from int64) {
 	e := s.log.before(from - 1)
 	if e == nil || p.chain != e.chain {
 		return
 	}
 	if got := p.log.World().Digest(); got != e.digest {
-		s.fail("S1", "%s starts at %d with a world that differs from the log's", p.name, from)
+		s.fail("S1", "%s starts at %d with a world state that differs from the reference", p.name, from)
 	}
 }
 
-// compareWorlds holds the world of a process after a message against the reference after the same messages (S1).
+// compareWorlds checks that a process's world state after a record equals the reference's after the
+// same records (S1).
 func (s *simulation) compareWorlds(p *process, e *entry) {
-	if e.void && e.rec.Kind == lease.KindProbe { // a gap's author reads it with the new history, and others with the old
+	if e.void && e.rec.Kind == lease.KindProbe { // a gap's author reads this Probe with the new history, and other processes with the old one
 		return
 	}
 	if p.chain != e.chain {
 		if !s.truncated {
-			s.fail("S1", "%s has read another sequence of messages at %d", p.name, e.offset)
+			s.fail("S1", "%s has applied a different sequence of records than the reference at %d", p.name, e.offset)
 		}
 		return
 	}
 	w := p.log.World()
 	if w.Digest() != e.digest {
-		s.fail("S1", "the world of %s at %d differs from the log's", p.name, e.offset)
+		s.fail("S1", "the world state of %s at %d differs from the reference", p.name, e.offset)
 		return
 	}
 	if e.bytes != nil && !bytes.Equal(w.AppendBinary(nil), e.bytes) {
-		s.fail("S1", "the world of %s at %d has the log's digest but not its bytes", p.name, e.offset)
+		s.fail("S1", "the world state of %s at %d has the reference's digest, but a different encoding", p.name, e.offset)
 	}
 }

@@ -6,8 +6,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// causeRestart restarts everybody, at once or one after the other.
-func (s *simulation) causeRestart(k faultKind) bool {
+// injectRestart restarts all processes, either at once or one after another.
+func (s *simulation) injectRestart(k faultKind) bool {
 	ps := s.alive()
 	if len(ps) < 2 {
 		return false
@@ -19,20 +19,21 @@ func (s *simulation) causeRestart(k faultKind) bool {
 		}
 		return true
 	}
-	s.roll(ps, s.rng.IntN(3))
+	s.restartInTurn(ps, s.rng.IntN(3))
 	return true
 }
 
-// roll restarts the first of some processes in one of three ways, and goes on with the next when it is there again.
-func (s *simulation) roll(ps []*process, way int) {
+// restartInTurn does a rolling restart of ps. Depending on way, each process leaves (0), parks (1) or
+// crashes (2). The next one restarts once the previous one is ready again.
+func (s *simulation) restartInTurn(ps []*process, way int) {
 	for len(ps) > 0 && (ps[0].phase != following || ps[0].frozen) {
 		ps = ps[1:]
 	}
-	if s.quiet {
+	if s.faultsEnded {
 		return
 	}
 	if len(ps) == 0 {
-		s.table.branch(rolledBranch)
+		s.table.branch(rollingRestartBranch)
 		return
 	}
 	p := ps[0]
@@ -45,14 +46,14 @@ func (s *simulation) roll(ps []*process, way int) {
 		p.crash()
 	}
 	s.restartWhenGone(p, s.between(0, s.ttl/8))
-	s.whenBack(p, p.run, func() { s.roll(ps[1:], way) })
+	s.whenBack(p, p.run, func() { s.restartInTurn(ps[1:], way) })
 }
 
-// whenBack calls fn soon after a later run of a process than this one is ready.
+// whenBack calls fn soon after the process has restarted from the given run and is ready.
 func (s *simulation) whenBack(p *process, run int, fn func()) {
 	s.after(s.ttl/10, func() {
 		switch {
-		case s.quiet:
+		case s.faultsEnded:
 		case p.ready && (p.run > run || run == 0):
 			fn()
 		default:
@@ -61,14 +62,14 @@ func (s *simulation) whenBack(p *process, run int, fn func()) {
 	})
 }
 
-// hang lets an application stop to finish messages: its drains do not end before their limit.
+// hang makes an application stop finishing messages for a while, so that its drains time out.
 func (a *agent) hang() bool {
-	s, plan := a.sim, a.plan
-	if len(a.claims) == 0 || plan.hangs {
+	s, config := a.sim, a.config
+	if len(a.claims) == 0 || config.hangs {
 		return false
 	}
-	plan.hangs = true
-	s.after(s.between(2*s.ttl, 6*s.ttl), func() { plan.hangs = false })
+	config.hangs = true
+	s.after(s.between(2*s.ttl, 6*s.ttl), func() { config.hangs = false })
 	if s.chance(0.5) {
 		a.p.leaveAll(s.chance(0.3), s.between(s.ttl, 3*s.ttl))
 		s.restartWhenGone(a.p, s.between(0, s.ttl))
@@ -76,25 +77,25 @@ func (a *agent) hang() bool {
 	return true
 }
 
-// holdSnapshots lets somebody ask for a snapshot, and holds what is written of one up until others have given it up and
-// announced their own.
+// holdSnapshots injects a request for a Snapshot, and delays all Snapshot chunks until other members
+// stop waiting and announce their own.
 func (s *simulation) holdSnapshots() bool {
 	if len(s.alive()) < 2 || s.now < s.heldUntil || s.log.down {
 		return false
 	}
 	s.heldUntil = s.now + s.between(4*time.Second, 8*time.Second)
-	s.raw(rawProbe, 0, lease.Record{Kind: lease.KindProbe, Probe: lease.Probe{Nonce: s.rng.Uint64(), WantsBase: true}})
+	s.appendInjected(injectedProbe, 0, lease.Record{Kind: lease.KindProbe, Probe: lease.Probe{Nonce: s.rng.Uint64(), WantsBase: true}})
 	return true
 }
 
-// skipOffsets lets other groups write more into the shard than an instance that has ended is remembered for, and records
-// of such a one come back.
+// skipOffsets lets other groups write so many records that ended instances are forgotten. Duplicates of
+// the records of one such instance then arrive.
 func (s *simulation) skipOffsets() bool {
 	if s.log.down {
 		return false
 	}
 	if p := s.victim(); p != nil && s.chance(0.3) {
-		p.freeze(s.between(s.ttl, 3*s.ttl), false) // it comes back behind them
+		p.freeze(s.between(s.ttl, 3*s.ttl), false) // it wakes up after those records
 		s.after(s.between(s.ttl, 2*s.ttl), s.skip)
 		return true
 	}
@@ -117,7 +118,8 @@ func (s *simulation) skip() {
 	if len(old) == 0 {
 		return
 	}
-	// Its Join comes back first, or only something later: what an application of it wrote once counts anew after the Join.
+	// The first duplicate is either the instance's Join or a later record. After the Join, duplicates
+	// of its other records take effect again.
 	at := s.between(s.ttl/10, s.ttl)
 	for n := 1 + s.rng.IntN(4); n > 0 && len(old) > 0; n-- {
 		e := old[0]
@@ -134,15 +136,16 @@ func (s *simulation) skip() {
 	}
 }
 
-// countsAnew tells whether a copy of a record, the first of which is at an offset, is a copy to nobody: its author was
-// forgotten meanwhile. This is how far the memory of a world goes (docs/contributing/protocol.md §5); such an instance holds nothing of what it
-// had, nobody acts for it, and it ends by eviction.
-func (s *simulation) countsAnew(e *entry, first int64) bool {
+// copyCountsAgain reports whether no reader can recognize a record as a duplicate, because its author
+// was forgotten in the meantime. first is the offset of the original. The world state remembers ended
+// instances for a limited number of offsets (docs/contributing/protocol.md §5). A resurrected instance
+// has none of its old leases and no process, and is eventually evicted.
+func (s *simulation) copyCountsAgain(e *entry, first int64) bool {
 	id := e.rec.Instance
-	return s.ref.forgotten(e) || s.ref.ghosts[id] && first < s.ref.firstJoin[id]
+	return s.ref.forgotten(e) || s.ref.resurrected[id] && first < s.ref.firstJoin[id]
 }
 
-// forgotten tells whether the author of a record is one that has ended so long ago that no world remembers it.
+// forgotten reports whether a record's author ended so long ago that no world state remembers it.
 func (r *reference) forgotten(e *entry) bool {
 	ended, ok := r.endedAt[e.rec.Instance]
 	return ok && e.offset-ended > lease.EndedMemory

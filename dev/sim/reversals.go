@@ -6,12 +6,14 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
-// reversals counts, for each key, the handovers in a row that the plan asked for and then wanted undone.
+// reversals counts, for each partition, the consecutive handovers that the assignment required and then
+// required to be undone.
 type reversals map[lease.Key]int
 
-// checkReversals fails if a Release makes the plan turn around for the second time in a row (L2). before
-// is the plan before that record. The check looks only at plans, and applies during faults too, so it
-// does not depend on whether the members go on passing the key.
+// checkReversals fails if, for the second time in a row, the assignment after a Release moves the
+// partition straight back (L2). before is the assignment before that record. The check looks only at
+// assignments, and applies during faults too. It therefore does not depend on whether the members keep
+// passing the partition.
 func (s *simulation) checkReversals(e *entry, before *policy.Plan) {
 	r := &s.ref
 	for i := range r.events {
@@ -28,29 +30,29 @@ func (s *simulation) checkReversals(e *entry, before *policy.Plan) {
 		}
 		r.reversals[ev.Key]++
 		if r.reversals[ev.Key] > 1 {
-			s.fail("L2", "@%d: the plan sends %s back and forth between %s and %s", e.offset, keyString(ev.Key), s.names[ev.By], s.names[ev.Instance])
+			s.fail("L2", "@%d: the assignment sends %s back and forth between %s and %s", e.offset, keyString(ev.Key), s.names[ev.By], s.names[ev.Instance])
 		}
 	}
 }
 
-// notePassedBack fails if a key has come back to a member twice in a row without faults (L2). The member
-// now slows its handovers, so the bound on moves might never be reached. A single return can be due to
-// concurrent Releases.
+// notePassedBack fails if a partition has returned to a member twice in a row without faults (L2). Such
+// a member slows its handovers, so the bound on moves might never be reached. A single return can be
+// due to concurrent Releases.
 func (s *simulation) notePassedBack(a *agent, n member.Notice) {
 	s.live.Delayed++
-	if !s.quiet || s.lost || s.upgrade {
+	if !s.faultsEnded || s.historyLost || s.upgrade {
 		return
 	}
-	if a.cameBack[n.Key] && n.Returns > 1 {
-		s.fail("L2", "%s came back to %s %d times in a row", keyString(n.Key), a.name, n.Returns)
+	if a.passedBack[n.Key] && n.Returns > 1 {
+		s.fail("L2", "%s returned to %s %d times in a row", keyString(n.Key), a.name, n.Returns)
 	}
-	if a.cameBack == nil {
-		a.cameBack = map[lease.Key]bool{}
+	if a.passedBack == nil {
+		a.passedBack = map[lease.Key]bool{}
 	}
-	a.cameBack[n.Key] = true
+	a.passedBack[n.Key] = true
 }
 
-// asksFor reports whether a plan moves a key from one instance to another.
+// asksFor reports whether an assignment moves k from one instance to another.
 func asksFor(plan *policy.Plan, k lease.Key, from, to lease.InstanceID) bool {
 	for _, mv := range plan.MovesOf(from) {
 		if mv.Key == k {

@@ -9,48 +9,48 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/member"
 )
 
-// scenario is what a seed chooses for the whole run.
+// scenario holds the settings that a seed chooses for a whole run.
 type scenario struct {
-	assignment
+	assignmentOptions
 
-	members        int // processes at the start
-	crowd          int // and at the same time at most, newcomers too
+	members        int // the number of processes at the start
+	maxProcs       int // the most processes that run at once, including later ones
 	keys           int
 	topicCount     int
-	pace           time.Duration // how much slower than the quickest the applications are
+	pace           time.Duration // the factor by which applications are slower than the fastest
 	forkAt, forkTo int
-	ttl            time.Duration // most agents' ttl; the others' are near it
+	ttl            time.Duration // the TTL of most agents; the others have between half and about 2.5 times as much
 	maxTTL         time.Duration
-	period         time.Duration // of faults
+	period         time.Duration // how long faults are injected
 	faults         int
 	commitEvery    time.Duration
 	drainTimeout   time.Duration
-	inFlight       int
-	foreignCommits float64 // share of claims that find a foreign commit
-	rejects        float64 // share of heartbeats that are refused as too large
+	maxInFlight    int
+	foreignCommits float64 // the fraction of claims that find an offset committed by another Kafka client
+	rejects        float64 // the fraction of heartbeats that are rejected as too large
 	slowAppend     time.Duration
 	lateEvicts     float64
 	whole, mixed   bool
 	fastNetwork    bool
 	weights        [faultKinds]float64
-	scheme         int // what tools mostly do; -1: anything
+	toolCase       int // the case of useTool to prefer, or -1 for none
 
-	heldUntil  time.Duration // snapshots arrive no sooner
-	forgedHash bool          // a foreign record carries a wrong hash
-	lonely     map[string]time.Duration
-	names      map[lease.InstanceID]string
-	downs      []span
+	heldUntil        time.Duration // Snapshot chunks are delayed until this time
+	forgedHash       bool          // a foreign record carries a wrong hash
+	lastUnsubscribed map[string]time.Duration
+	names            map[lease.InstanceID]string
+	outages          []span
 }
 
 // span is a stretch of real time.
 type span struct{ from, to time.Duration }
 
-// setUp makes the world of the run: log, topics, processes, faults to come.
+// setUp creates the coordination topic, the data topics and the processes, and schedules the faults.
 func (s *simulation) setUp() {
 	s.data, s.byID = map[string]*topic{}, map[lease.InstanceID]*agent{}
-	s.names, s.lonely = map[lease.InstanceID]string{}, map[string]time.Duration{}
+	s.names, s.lastUnsubscribed = map[lease.InstanceID]string{}, map[string]time.Duration{}
 	s.choose()
-	s.chooseAssignment()
+	s.chooseAssignmentOptions()
 	if s.cfg.Limits != nil {
 		s.cfg.Limits(&s.scenario)
 	}
@@ -64,7 +64,7 @@ func (s *simulation) setUp() {
 	for i := range s.faults {
 		s.at(s.period*time.Duration(i)/time.Duration(s.faults)+s.between(0, s.period/time.Duration(s.faults)), s.fault)
 	}
-	s.every(250*time.Millisecond, s.noteLonely)
+	s.every(250*time.Millisecond, s.noteUnsubscribedTopics)
 	s.at(s.period, afterFaults)
 }
 
@@ -77,15 +77,15 @@ func (s *simulation) every(d time.Duration, fn func()) {
 }
 
 func (s *simulation) setUpLog() {
-	s.log = vlog{millis: 1_700_000_000_000 + s.rng.Int64N(1e9)}
+	s.log = virtualLog{millis: 1_700_000_000_000 + s.rng.Int64N(1e9)}
 	s.ref = reference{
 		world: lease.NewWorld(topicID), baseAt: -1, lastEpoch: map[lease.Key]int64{}, firstJoin: map[lease.InstanceID]int64{},
-		takenOver: map[lease.InstanceID]bool{}, endedAt: map[lease.InstanceID]int64{}, ghosts: map[lease.InstanceID]bool{}, uids: map[uint64]int64{},
+		takenOver: map[lease.InstanceID]bool{}, endedAt: map[lease.InstanceID]int64{}, resurrected: map[lease.InstanceID]bool{}, uids: map[uint64]int64{},
 	}
 	if !s.chance(s.weights[lateStartFault]) {
 		return
 	}
-	// The shard is older than its log start, and holds other groups' records only.
+	// Retention has already removed the start of the coordination topic, and only other groups' records remain.
 	s.table.fault(lateStartFault)
 	s.log.first = 1 + s.rng.Int64N(1_000_000)
 	s.log.start, s.log.next = s.log.first, s.log.first
@@ -100,23 +100,23 @@ func (s *simulation) setUpLog() {
 func (s *simulation) setUpTopics() {
 	for i, count := range s.partitionCounts() {
 		t := &topic{name: fmt.Sprintf("t%d", i), id: s.randomID(), count: count}
-		for p := range t.count + 3 { // some are there for later
+		for p := range t.count + 3 { // three spare partitions let the topic grow
 			t.parts = append(t.parts, &partition{
-				key: lease.Key{Topic: t.name, Partition: p}, done: map[lease.TopicID]*finished{}, committed: -1, sought: -1,
+				key: lease.Key{Topic: t.name, Partition: p}, done: map[lease.TopicID]*finished{}, committed: -1, lastSeek: -1,
 			})
 		}
 		s.topics = append(s.topics, t)
 		s.data[t.name] = t
 	}
-	s.still.topics = s.topics
+	s.downtimes.topics = s.topics
 }
 
 func (s *simulation) setUpProcesses() {
 	if s.members >= 8 {
-		s.table.fault(crowdFault)
+		s.table.fault(manyMembersFault)
 	}
 	if s.members >= 20 {
-		s.table.fault(multitudeFault)
+		s.table.fault(veryManyMembersFault)
 	}
 	if s.keys >= 100 {
 		s.table.fault(manyKeysFault)
@@ -131,7 +131,7 @@ func (s *simulation) setUpProcesses() {
 	}
 }
 
-// newProcess makes a machine with a process that is not started yet.
+// newProcess creates a machine with a process, but does not start it.
 func (s *simulation) newProcess() *process {
 	i := len(s.procs)
 	p := &process{sim: s, name: fmt.Sprintf("p%d", i), client: fmt.Sprintf("c%d", i)}
@@ -146,7 +146,8 @@ func (s *simulation) newProcess() *process {
 	p.timeout = min(max(s.ttl/8, 30*time.Millisecond), time.Second)
 	p.appEvery = s.pace*s.between(s.ttl/16, s.ttl/4) + 10*time.Millisecond
 	p.batch = 100
-	// After a long silence, muted processes write hundreds of queued records, which small fetches cannot keep up with.
+	// After a long silence, processes whose writes were dropped send hundreds of queued records. Small
+	// fetches cannot keep up with those, so runs with a neighbour do not use them.
 	if s.ttl >= time.Second && s.chance(0.3) && s.neighbour.quality == noIndexes {
 		p.batch = 5
 	}
@@ -156,16 +157,16 @@ func (s *simulation) newProcess() *process {
 		p.window = 2 + s.rng.IntN(3)
 	}
 	p.usualLink()
-	p.plan = []agentPlan{s.newPlan(p.client)}
+	p.configs = []agentConfig{s.newAgentConfig(p.client)}
 	if s.chance(0.15) {
 		s.table.fault(twoMembersFault)
-		p.plan = append(p.plan, s.newPlan(p.client+"b"))
+		p.configs = append(p.configs, s.newAgentConfig(p.client+"b"))
 	}
 	s.procs = append(s.procs, p)
 	return p
 }
 
-// usualLink is the network without faults.
+// usualLink resets the process's network connection to one without faults.
 func (p *process) usualLink() {
 	s := p.sim
 	p.link = link{low: 200 * time.Microsecond, high: min(s.between(1*time.Millisecond, 20*time.Millisecond), s.ttl/60)}
@@ -175,28 +176,28 @@ func (p *process) usualLink() {
 	p.slowRead = 0
 }
 
-func (s *simulation) newPlan(client string) agentPlan {
-	pl := agentPlan{client: client, ttl: s.ttl, grace: s.between(s.ttl/2, 3*s.ttl), unable: map[lease.Key]bool{}}
+func (s *simulation) newAgentConfig(client string) agentConfig {
+	cfg := agentConfig{client: client, ttl: s.ttl, grace: s.between(s.ttl/2, 3*s.ttl), stallsOn: map[lease.Key]bool{}}
 	if s.chance(0.3) {
 		s.table.fault(unequalFault)
-		pl.ttl = min(max(s.ttl*time.Duration(5+s.rng.IntN(20))/10, lease.MinTTL), lease.MaxTTL)
+		cfg.ttl = min(max(s.ttl*time.Duration(5+s.rng.IntN(20))/10, lease.MinTTL), lease.MaxTTL)
 	}
-	s.maxTTL = max(s.maxTTL, pl.ttl)
-	pl.heartbeat = pl.ttl / 5
+	s.maxTTL = max(s.maxTTL, cfg.ttl)
+	cfg.heartbeat = cfg.ttl / 5
 	if s.chance(0.1) {
-		pl.heartbeat = pl.ttl / 8
+		cfg.heartbeat = cfg.ttl / 8
 	}
 	if s.chance(0.1) {
-		pl.maxBytes = max(200, 10*s.keys)
+		cfg.maxBytes = max(200, 10*s.keys)
 	}
-	pl.wanted = member.Wanted{Interests: s.newInterests(), FastReclaim: s.chance(s.weights[fastReclaimFault])}
-	if pl.wanted.FastReclaim {
+	cfg.wanted = member.Wanted{Interests: s.newInterests(), FastReclaim: s.chance(s.weights[fastReclaimFault])}
+	if cfg.wanted.FastReclaim {
 		s.table.fault(fastReclaimFault)
 	}
-	return pl
+	return cfg
 }
 
-// newInterests is what the consumers of one Marshaler want: mostly one consumer of all topics.
+// newInterests returns random subscriptions for one Marshaler. Most have one consumer that subscribes to all topics.
 func (s *simulation) newInterests() []lease.Interest {
 	whole := s.whole
 	if s.mixed {
@@ -233,18 +234,18 @@ func (s *simulation) newInterests() []lease.Interest {
 	return s.withOptions([]lease.Interest{in})
 }
 
-// noteLonely keeps when a topic was last wanted by nobody who is there.
-func (s *simulation) noteLonely() {
+// noteUnsubscribedTopics records the current time for each topic that has no active subscriber.
+func (s *simulation) noteUnsubscribedTopics() {
 	for _, t := range s.topics {
-		wanted := slices.ContainsFunc(s.agents, func(a *agent) bool { return !a.leaving && !a.evacuating() && a.wants(t.name) })
+		wanted := slices.ContainsFunc(s.agents, func(a *agent) bool { return !a.leaving && !a.drainedByOperator() && a.subscribesTo(t.name) })
 		if !wanted {
-			s.lonely[t.name] = s.now
+			s.lastUnsubscribed[t.name] = s.now
 		}
 	}
 }
 
-func (a *agent) wants(topic string) bool {
-	for _, in := range a.plan.wanted.Interests {
+func (a *agent) subscribesTo(topic string) bool {
+	for _, in := range a.config.wanted.Interests {
 		for _, t := range in.Topics {
 			if t.Topic == topic {
 				return true
@@ -254,10 +255,10 @@ func (a *agent) wants(topic string) bool {
 	return false
 }
 
-// downSince is for how long the log was down since a moment.
-func (s *simulation) downSince(from time.Duration) time.Duration {
+// outageTimeSince returns the total time since from for which the coordination topic was unreachable.
+func (s *simulation) outageTimeSince(from time.Duration) time.Duration {
 	var d time.Duration
-	for _, sp := range s.downs {
+	for _, sp := range s.outages {
 		d += max(0, min(sp.to, s.now)-max(sp.from, from))
 	}
 	return d

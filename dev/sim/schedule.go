@@ -8,25 +8,25 @@ import (
 	"strings"
 )
 
-// Schedule names a run: a seed, and what in it is not as the seed says. It is written as "7331" or as
-// "7331,members=30,often=freeze", and the same one gives the same run.
+// Schedule identifies a run by a seed and by overrides of some parameters. It is written as "7331" or
+// as "7331,members=30,often=freeze". The same schedule always produces the same run.
 type Schedule struct {
 	Seed uint64
-	Set  []Setting // at most one of each parameter, in the order of the parameters
+	Set  []Setting // the overrides, sorted by parameter; at most one for each
 }
 
-// Setting gives one parameter of a run a value.
+// Setting overrides one parameter of a run.
 type Setting struct {
 	Parameter Parameter
 	Value     int
 }
 
-// ParseSchedule reads what String has written.
+// ParseSchedule parses the format that Schedule.String writes.
 func ParseSchedule(text string) (Schedule, error) {
 	seed, settings, more := strings.Cut(text, ",")
 	n, err := strconv.ParseUint(seed, 10, 64)
 	if err != nil {
-		return Schedule{}, fmt.Errorf("a schedule begins with its seed: %w", err)
+		return Schedule{}, fmt.Errorf("a schedule must begin with a seed: %w", err)
 	}
 	sc := Schedule{Seed: n}
 	for more {
@@ -35,7 +35,7 @@ func ParseSchedule(text string) (Schedule, error) {
 		name, value, _ = strings.Cut(setting, "=")
 		p := slices.Index(parameterNames[:], name)
 		if p < 0 {
-			return Schedule{}, fmt.Errorf("no parameter is called %q", name)
+			return Schedule{}, fmt.Errorf("unknown parameter %q", name)
 		}
 		v, err := Parameter(p).parse(value)
 		if err != nil {
@@ -55,7 +55,7 @@ func (sc Schedule) String() string {
 	return b.String()
 }
 
-// with gives the schedule with one parameter set.
+// with returns a copy of the schedule with one parameter overridden.
 func (sc Schedule) with(p Parameter, value int) Schedule {
 	sc.Set = slices.Clone(sc.Set)
 	i, found := slices.BinarySearchFunc(sc.Set, p, func(s Setting, p Parameter) int { return int(s.Parameter - p) })
@@ -68,13 +68,13 @@ func (sc Schedule) with(p Parameter, value int) Schedule {
 
 func (p Parameter) isFault() bool { return p == often1 || p == often2 || p == often3 }
 
-// faultLabel is the name of a fault as a schedule has it.
+// faultLabel returns the name of a fault in the form that schedules use.
 func faultLabel(k faultKind) string {
 	return strings.NewReplacer(" ", "-", ",", "", ":", "", "(", "-", ")", "").Replace(faultNames[k])
 }
 
 func (p Parameter) format(v int) string {
-	if p.isFault() && v > 0 && v <= int(lastEvent) {
+	if p.isFault() && v > 0 && v <= int(timedFaults) {
 		return faultLabel(faultKind(v - 1))
 	}
 	return strconv.Itoa(v)
@@ -82,7 +82,7 @@ func (p Parameter) format(v int) string {
 
 func (p Parameter) parse(text string) (int, error) {
 	if p.isFault() {
-		for k := range lastEvent {
+		for k := range timedFaults {
 			if faultLabel(k) == text {
 				return int(k) + 1, nil
 			}
@@ -93,24 +93,24 @@ func (p Parameter) parse(text string) (int, error) {
 		return 0, fmt.Errorf("%s=%s: %w", parameterNames[p], text, err)
 	}
 	if v < 0 || p.isFault() && v != 0 {
-		return 0, fmt.Errorf("%s=%s: no such value", parameterNames[p], text)
+		return 0, fmt.Errorf("%s=%s: invalid value", parameterNames[p], text)
 	}
 	return v, nil
 }
 
-// Mutate gives a schedule near this one: one parameter has another value, some faults are more frequent, or from some fault
-// on everything comes otherwise. partner is another schedule whose settings may be taken over.
+// Mutate returns a similar schedule. It changes one parameter, makes one fault frequent, switches to
+// another random stream at some fault, or copies the settings of partner and takes a new seed.
 func (sc Schedule) Mutate(rng *rand.Rand, partner Schedule) Schedule {
 	switch rng.IntN(8) {
 	case 0, 1, 2:
 		return sc.with(forkAt, rng.IntN(12)).with(forkTo, 1+rng.IntN(1<<20))
 	case 3, 4:
-		return sc.with(often1+Parameter(rng.IntN(3)), 1+rng.IntN(int(lastEvent)))
+		return sc.with(often1+Parameter(rng.IntN(3)), 1+rng.IntN(int(timedFaults)))
 	case 5:
 		for _, s := range partner.Set {
 			sc = sc.with(s.Parameter, s.Value)
 		}
-		if len(sc.Set) > 0 { // without settings, another seed would not be near this schedule
+		if len(sc.Set) > 0 { // without settings, a new seed would have nothing in common with this schedule
 			sc.Seed = rng.Uint64() >> 24
 			return sc
 		}

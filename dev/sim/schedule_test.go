@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestAScheduleIsReadAsItIsWritten(t *testing.T) {
+func TestScheduleRoundTrip(t *testing.T) {
 	for _, text := range []string{"0", "7331", "7331,members=30", "1,keys=400,often=freeze,often2=terminate-true,fork=3,forkto=9"} {
 		sc, err := ParseSchedule(text)
 		require.NoError(t, err)
@@ -31,45 +31,46 @@ func TestAScheduleIsReadAsItIsWritten(t *testing.T) {
 	}
 }
 
-func TestEveryFaultHasALabelOfItsOwn(t *testing.T) {
+func TestFaultLabelsAreUnique(t *testing.T) {
 	seen := map[string]bool{}
-	for k := range lastEvent {
+	for k := range timedFaults {
 		assert.False(t, seen[faultLabel(k)], faultLabel(k))
 		assert.NotContains(t, faultLabel(k), ",")
 		seen[faultLabel(k)] = true
 	}
 }
 
-// TestASettingChangesOnlyWhatItNames: the same seed with one parameter set draws the others as before.
-func TestASettingChangesOnlyWhatItNames(t *testing.T) {
+// With one parameter overridden, the same seed must draw the same values for all the others.
+func TestScheduleSettingChangesOnlyItsParameter(t *testing.T) {
 	for seed := range uint64(50) {
 		plain := newSimulation(Config{Schedule: Schedule{Seed: seed}})
 		plain.choose()
 		set := newSimulation(Config{Schedule: Schedule{Seed: seed}.with(members, 11)})
 		set.choose()
 		assert.Equal(t, 11, set.members)
-		plain.members, plain.crowd, set.crowd = 11, 0, 0
+		plain.members, plain.maxProcs, set.maxProcs = 11, 0, 0
 		assert.Equal(t, plain.scenario, set.scenario)
 	}
 }
 
-// TestAForkGoesAnotherWayFromThereOn: up to the fault of the fork the run is the same.
-func TestAForkGoesAnotherWayFromThereOn(t *testing.T) {
+// The "fork" setting switches to another random stream at a given fault. The run must start as before,
+// and then differ.
+func TestScheduleForkKeepsStartOfRun(t *testing.T) {
 	traced := func(sc Schedule) (lines []string) {
 		Run(Config{Schedule: sc, Trace: func(line string) { lines = append(lines, line) }})
 		return lines
 	}
-	base := Schedule{Seed: 31}.with(faultsOf, 6)
+	base := Schedule{Seed: 31}.with(numFaults, 6)
 	plain, forked := traced(base), traced(base.with(forkAt, 4).with(forkTo, 1))
 	same := 0
 	for same < min(len(plain), len(forked)) && plain[same] == forked[same] {
 		same++
 	}
-	assert.Greater(t, same, 10, "the beginning is the same")
+	assert.Greater(t, same, 10, "both traces must start with the same lines")
 	assert.NotEqual(t, plain, forked)
 }
 
-func TestAMutatedScheduleIsNeverAPlainSeed(t *testing.T) {
+func TestMutatedScheduleAlwaysHasSettings(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for seed := range uint64(200) {
 		assert.NotEmpty(t, Schedule{Seed: seed}.Mutate(rng, Schedule{Seed: seed + 1}).Set, "seed %d", seed)

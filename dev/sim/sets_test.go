@@ -7,16 +7,17 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Each schedule must still break L2 with the assignment of level 5, which remains in use beside older
-// members. That shows that it still reaches its scenario. If a change to the simulator ends that, find
-// another schedule that fails in the same way with "go -C dev run ./sim/run -level 5 -all".
-func TestSetsSettleWhereLevel5DoesNot(t *testing.T) {
+// Each seed must pass at the current feature level, and must break L2 with the assignment of level 5,
+// which remains in use beside older members. That failure shows that the seed still reaches its
+// scenario. If a change to the simulator ends that, find another seed that fails in the same way with
+// "go -C dev run ./sim/run -level 5 -all".
+func TestCoPartitionedSetsSettleUnlikeAtLevel5(t *testing.T) {
 	for _, c := range []struct {
 		seed              uint64
 		scenario, symptom string
 	}{
-		{21345258, "an eviction starts balancing by load, and frees the lead key of a set", "back and forth"},
-		{30111609, "either a set or a single partition can move", "keys were moved"},
+		{21345258, "an eviction starts balancing by load, and frees the first partition of a set", "back and forth"},
+		{30111609, "either a set or a single partition can move", "partitions were moved"},
 	} {
 		t.Run(c.scenario, func(t *testing.T) {
 			assert.Nil(t, Run(Config{Schedule: Schedule{Seed: c.seed}}).Violation)

@@ -10,35 +10,35 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
-// Config says which run it is.
+// Config describes one run.
 type Config struct {
 	Schedule
-	Broken rule.Rule         // chooses the faults that the rule protects from; the rule itself is broken by rule.Break
-	Level  uint8             // the feature level that members state, and so plan by; 0: that of this release
-	Trace  func(line string) // nil: no trace
-	Limits func(*scenario)   // tests narrow the scenario; nil: as the seed says
+	Broken rule.Rule         // favours the faults that this rule protects against; call rule.Break to switch the rule off
+	Level  uint8             // the feature level that members state, which selects the assignment rules; 0 for the current one
+	Trace  func(line string) // receives each line of the trace, if not nil
+	Limits func(*scenario)   // lets a test adjust the scenario that the seed has chosen, if not nil
 }
 
 // Violation is an invariant of docs/contributing/protocol.md §9 that did not hold.
 type Violation struct {
-	Invariant string // S1 … S9, L1 … L4, or "panic"
+	Invariant string // S1 … S10, L1 … L4, or "panic"
 	Text      string
 	At        time.Duration
 }
 
 func (v *Violation) String() string { return fmt.Sprintf("%s: %s (at %s)", v.Invariant, v.Text, v.At) }
 
-// Result is what a run came to. It depends on the Config alone.
+// Result is the outcome of a run. It depends only on the Config.
 type Result struct {
-	Schedule   Schedule
-	Steps      int64
-	Records    int64
-	Virtual    time.Duration
-	Violation  *Violation
-	Table      Table
-	Covered    []uint32 // what it came by
-	Standstill Standstill
-	Liveness   Liveness
+	Schedule  Schedule
+	Steps     int64
+	Records   int64
+	Virtual   time.Duration
+	Violation *Violation
+	Table     Table
+	Covered   []uint32 // the coverage points that the run reached
+	Downtimes Downtimes
+	Liveness  Liveness
 }
 
 // simulation is one run.
@@ -49,12 +49,12 @@ type simulation struct {
 	queue queue
 	scenario
 
-	log    vlog
+	log    virtualLog
 	ref    reference
 	data   map[string]*topic
 	topics []*topic
 	procs  []*process
-	agents []*agent // that live, of all processes, in the order of their making
+	agents []*agent // the running agents of all processes, in order of creation
 	byID   map[lease.InstanceID]*agent
 	tools  int
 
@@ -62,32 +62,32 @@ type simulation struct {
 	replays   replayModel
 	neighbour neighbour
 
-	faulted   int // faults whose moment has come
-	newest    [2]aFault
-	cover     Coverage
-	quiet     bool // no more faults
-	settled   bool
-	calmAt    time.Duration // when the faults ended
-	lastWish  time.Duration // when an application wants something else for the last time
-	live      Liveness
-	still     standstill
-	uid       uint64
-	lossUntil time.Duration // exception 2 of S3 holds until then
-	truncated bool          // the log lost records in this run
-	lost      bool          // the group's history did, in that way or by a gap
-	upgrade   bool          // a joined author wrote in a newer version: members end, and nothing is promised of the rest
-	violation *Violation
-	steps     int64
-	table     Table
+	faultsSoFar   int // how many of the scheduled faults have been due
+	latestFaults  [2]faultOccurrence
+	cover         Coverage
+	faultsEnded   bool // no more faults are injected
+	settled       bool
+	faultsEndedAt time.Duration // when the faults ended
+	lastAppChange time.Duration // the time of the last pending change of subscriptions or manual claims
+	live          Liveness
+	downtimes     downtimeTracker
+	uid           uint64
+	lossUntil     time.Duration // exception 2 of S3 (lost records) applies until this time
+	truncated     bool          // the coordination topic was truncated in this run
+	historyLost   bool          // the group's history lost records, by truncation or by a gap
+	upgrade       bool          // a member's record had a newer wire version, so members leave and liveness is not checked
+	violation     *Violation
+	steps         int64
+	table         Table
 }
 
-// Run runs one seed to its end or to its first violation.
+// Run runs one schedule until the group has settled or an invariant is violated.
 func Run(cfg Config) Result {
 	s := newSimulation(cfg)
 	s.run()
 	return Result{
 		Schedule: cfg.Schedule, Steps: s.steps, Records: s.ref.records, Virtual: s.now, Violation: s.violation,
-		Table: s.table, Covered: s.covered(), Standstill: s.still.longest(), Liveness: s.live,
+		Table: s.table, Covered: s.covered(), Downtimes: s.downtimes.longest(), Liveness: s.live,
 	}
 }
 
@@ -106,7 +106,7 @@ func (s *simulation) run() {
 	for s.violation == nil && !s.settled {
 		e, ok := s.queue.pop()
 		if !ok {
-			s.fail("L1", "nothing is left to happen")
+			s.fail("L1", "the event queue is empty, but the group has not settled")
 			break
 		}
 		s.now = e.at
@@ -115,13 +115,13 @@ func (s *simulation) run() {
 	}
 }
 
-// at schedules fn; moments of the past become now.
+// at schedules fn for time t, or for now if t has passed.
 func (s *simulation) at(t time.Duration, fn func()) { s.queue.push(max(t, s.now), fn) }
 
-// after schedules fn in d.
+// after schedules fn to run after d.
 func (s *simulation) after(d time.Duration, fn func()) { s.at(s.now+d, fn) }
 
-// fail notes the first violation; the run ends with it.
+// fail records a violation, which ends the run. Only the first one is kept.
 func (s *simulation) fail(invariant, format string, args ...any) {
 	if s.violation != nil {
 		return
@@ -134,17 +134,17 @@ func (s *simulation) fail(invariant, format string, args ...any) {
 
 func (s *simulation) tracing() bool { return s.cfg.Trace != nil }
 
-// tracef writes one line of the trace. Callers on hot paths ask tracing first.
+// tracef writes one line of the trace. Callers on hot paths call tracing first.
 func (s *simulation) tracef(format string, args ...any) {
 	if s.cfg.Trace != nil {
 		s.cfg.Trace(fmt.Sprintf("%11.6fs  ", s.now.Seconds()) + fmt.Sprintf(format, args...))
 	}
 }
 
-// chance is true with probability p.
+// chance returns true with probability p.
 func (s *simulation) chance(p float64) bool { return s.rng.Float64() < p }
 
-// between gives a duration in [a, b).
+// between returns a random duration in [a, b).
 func (s *simulation) between(a, b time.Duration) time.Duration {
 	if b <= a {
 		return a
@@ -162,5 +162,5 @@ func (s *simulation) randomID() (id [16]byte) {
 	return id
 }
 
-// pick chooses one of a list.
+// pick returns a random element of list.
 func pick[T any](s *simulation, list []T) T { return list[s.rng.IntN(len(list))] }

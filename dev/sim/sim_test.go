@@ -17,7 +17,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
-// runSeeds runs seeds on two cores and gives the results in the order of the seeds.
+// runSeeds runs seeds in two goroutines, and returns the results in the order of the seeds.
 func runSeeds(first, seeds uint64, broken rule.Rule) []Result {
 	results := make([]Result, seeds)
 	var next atomic.Uint64
@@ -42,7 +42,7 @@ func requireNoViolation(t *testing.T, results []Result) {
 	}
 }
 
-// TestEveryInvariantHolds is the fixed slice of the simulation that belongs to the tests; make sim runs more.
+// TestEveryInvariantHolds runs a small, fixed set of seeds. "make sim" runs more.
 func TestEveryInvariantHolds(t *testing.T) {
 	seeds := uint64(400)
 	if raceEnabled || testing.Short() {
@@ -55,12 +55,12 @@ func TestEveryInvariantHolds(t *testing.T) {
 	for i := range results {
 		table.Add(&results[i].Table)
 	}
-	assert.Less(t, len(table.Zeros()), rows/4, "most of what can occur occurs even in so few seeds: %v", table.Zeros())
+	assert.Less(t, len(table.Zeros()), rows/4, "even these few seeds must reach three quarters of the coverage table's rows; missing: %v", table.Zeros())
 }
 
-// TestNothingIsFoundWhereNothingIsBroken runs the fault mixes that are meant for broken rules with all rules whole: what
-// the broken build catches is the broken rule, not the mix.
-func TestNothingIsFoundWhereNothingIsBroken(t *testing.T) {
+// The test runs the mix of faults that is meant for each broken rule, but with all rules intact. That
+// shows that the violations in TestEveryBrokenRuleIsCaught come from the broken rule, not from the mix.
+func TestBrokenRuleFaultMixesPassWithRulesIntact(t *testing.T) {
 	seeds := uint64(6)
 	if raceEnabled || testing.Short() {
 		seeds = 1
@@ -86,80 +86,81 @@ func TestSameSeedSameResult(t *testing.T) {
 		assert.Equal(t, first, second, "seed %d", 100+seed)
 		assert.Equal(t, firstTrace, secondTrace, "trace of seed %d", 100+seed)
 		assert.Positive(t, lines)
-		assert.Equal(t, first, Run(Config{Schedule: Schedule{Seed: 100 + seed}}), "a trace changes nothing, seed %d", 100+seed)
+		assert.Equal(t, first, Run(Config{Schedule: Schedule{Seed: 100 + seed}}), "tracing must not change the result, seed %d", 100+seed)
 	}
 	assert.NotEqual(t, Run(Config{Schedule: Schedule{Seed: 1}}).Steps, Run(Config{Schedule: Schedule{Seed: 2}}).Steps)
 }
 
-// failed are seeds that once failed, each with what it found. A change of the simulator gives a seed another run, so this
-// table is a memory more than a proof: who changes the simulator breaks the code anew and looks for new seeds.
-var failed = []struct {
+// regressionSeeds are seeds that have found a bug, each with its cause. Any change to the simulator can
+// give a seed a different run, so a pass proves little. After such a change, reintroduce the bug and
+// look for a new seed.
+var regressionSeeds = []struct {
 	seed  uint64
-	story string
+	cause string
 }{
-	{593, "a log lost its tail unseen; a newcomer's Join stood where the old readers were past, so they took no notice of its hash: two owners for ever"},
-	{1340, "the same, at rest: one process keeps a history that the log has lost"},
-	{3993, "a reclaimed key over the maximum of one of two consumers is held and not run: the simulator had added their maxima"},
-	{247, "a member began a move by a plan that did not know of its own Release under way: one key more was handed on than had to be"},
-	{556, "the same, with nothing but the shares of newcomers to be made"},
-	{5030065, "what a plan moved was claimed by hand where it came to, so the shares of the rest were made anew: the simulator had not allowed for it"},
-	{5006312, "a move was decided before its author's own late heartbeat came, which changed the plan: the simulator had taken it for one that its author knew of"},
-	{5008074, "the later of two Releases came first; what the earlier had been about went by the newer plan to where the older had just brought another key"},
-	{5507485, "two Releases were decided at once; when the first had come, an equally good plan took the place of theirs: the simulator had taken the second for one that knew"},
-	{21346689, "the load plan took a split set to start from its lead key's holder; policy.TestScatteredSetsComeTogetherWithoutExtraMoves has its state"},
-	{60002885, "a key was freed for a swap, and the move that this made room for was not counted as needed"},
+	{593, "the coordination topic was truncated unnoticed; a new member's Join got an offset that the old members had passed, so they missed its hash and a partition had two owners forever"},
+	{1340, "an unnoticed truncation in a settled group: one process kept records that the coordination topic had lost"},
+	{3993, "a reclaimed partition above the maximum of one of two consumers is held but not delivered; the simulator had added up the two maximums"},
+	{247, "a member started a move by an assignment that ignored its own Release in flight, so one partition too many was handed over"},
+	{556, "a member ignored its own Release in flight, when only new members still needed partitions"},
+	{5030065, "the new owner of a moved partition claimed it manually, so the others were reassigned; the simulator had not allowed for that"},
+	{5006312, "a member decided a move before its own delayed heartbeat arrived and changed the assignment; the simulator assumed that the member knew of the change"},
+	{5008074, "two Releases arrived out of order, and the newer assignment sent the earlier one's partition to the member that had just received the other"},
+	{5507485, "two Releases were decided together, and after the first an equally good assignment replaced theirs; the simulator assumed that the second knew of the change"},
+	{21346689, "balancing by load assumed that a split set was all at the holder of its first partition; policy.TestScatteredSetsComeTogetherWithoutExtraMoves has that state"},
+	{60002885, "a partition was freed for a swap, and the move that this made room for was not counted as needed"},
 	{60005636, "heartbeats overtook the report of a replay ten times in a row, and the simulator did not wait for the next"},
-	{70001526, "a fast reclaim took part of a set from a running instance, and the simulator told the victim by the epochs of different keys"},
-	{110022644, "a move that waited for room appeared in the plan when its holder became full, and was not counted as needed"},
+	{70001526, "a fast reclaim took part of a set from a running instance, and the simulator identified the former owner by comparing epochs of different partitions"},
+	{110022644, "a move that waited for room appeared in the assignment when its holder became full, and was not counted as needed"},
 	{150018638, "the wall clock was set back between a suspension and the next tick, which is exception 3 of S3"},
-	{180087325, "a key went to a member that pins it, which withdrew a move that was under way; the simulator noted no change of plan"},
-	{102705, "a token handed out under a lost record was held against those after it, although the loss is an exception"},
+	{180087325, "a partition went to a member that pins it, which cancelled a move in progress; the simulator recorded no change of the assignment"},
+	{102705, "a fencing token that stemmed from a lost record was compared with later tokens, although lost records are an exception of S3"},
 }
 
-func TestSeedsThatOnceFailed(t *testing.T) {
-	for _, f := range failed {
+func TestRegressionSeeds(t *testing.T) {
+	for _, f := range regressionSeeds {
 		res := Run(Config{Schedule: Schedule{Seed: f.seed}})
-		assert.Nil(t, res.Violation, "seed %d: %s", f.seed, f.story)
+		assert.Nil(t, res.Violation, "seed %d: %s", f.seed, f.cause)
 	}
 }
 
-// failedSchedules are those that were found near seeds.
-var failedSchedules = map[string]string{
-	"100073225,often2=crash-restart-with-the-same-client-id": "a late Release put a member above its maximum, and the load plan " +
+// regressionSchedules are mutated schedules that have found a bug, each with its cause.
+var regressionSchedules = map[string]string{
+	"100073225,often2=crash-restart-with-the-same-client-id": "a late Release put a member above its maximum, and balancing by load " +
 		"sent that set back by way of a third member",
-	"110000602,topics=2,fork=6,forkto=842783": "the load plan changed once a greedy member had shed its surplus",
+	"110000602,topics=2,fork=6,forkto=842783": "the assignment by load changed once a greedy member had released its surplus",
 	"915163632686,often2=junk-snapshot,fork=4,forkto=131784": "a set with an unfit mark brought its load to a member, and the " +
 		"simulator did not count the moves that even this out as needed",
-	"130011452,topics=3":  "the simulator's record with too high a seq was within the limit by the time that its copy arrived",
-	"170000686,keys=16":   "a restarted member kept inherited keys for the specified 5 s, which the bound allowed only before its Claim",
+	"130011452,topics=3":  "an injected record's seq was too high, but was within the limit by the time its duplicate arrived",
+	"170000686,keys=16":   "a restarted member kept inherited partitions for the specified 5 s, which the time bound allowed only before its Claim",
 	"100160740,foreign=5": "a partition above a member's maximum went back by way of a third member",
-	"80000873,often3=tool-asks-for-a-snapshot,fork=3,forkto=686008": "a fast reclaim took effect only in a history that the log had lost, " +
+	"80000873,often3=tool-asks-for-a-snapshot,fork=3,forkto=686008": "a fast reclaim took effect only in records that the coordination topic had lost, " +
 		"so the simulator did not allow its exception",
-	"5508619,often2=log-loses-its-tail-fetch-is-blind,fork=9,forkto=285912": "who was frozen while the brokers lost its Join woke up, read its own " +
-		"heartbeat back among records of unknown authors, and handed out until it had read the log a second time",
-	"5292808,pace=2,often=log-loses-its-tail,fork=5,forkto=73863": "who is alone and whose heartbeat the brokers had acknowledged and lost waited for it for ever",
+	"5508619,often2=log-loses-its-tail-fetch-is-blind,fork=9,forkto=285912": "a member was frozen while the brokers lost its Join; it woke up, read its own " +
+		"heartbeat back among records of unknown authors, and delivered until it had reread the coordination topic",
+	"5292808,pace=2,often=log-loses-its-tail,fork=5,forkto=73863": "the only member waited forever for a heartbeat that the brokers had acknowledged and then lost",
 }
 
-func TestSchedulesThatOnceFailed(t *testing.T) {
-	for text, story := range failedSchedules {
+func TestRegressionSchedules(t *testing.T) {
+	for text, cause := range regressionSchedules {
 		schedule, err := ParseSchedule(text)
 		require.NoError(t, err)
-		assert.Nil(t, Run(Config{Schedule: schedule}).Violation, "%s: %s", text, story)
+		assert.Nil(t, Run(Config{Schedule: schedule}).Violation, "%s: %s", text, cause)
 	}
 }
 
-func TestEveryRowOfTheTableHasAName(t *testing.T) {
+func TestCoverageTableRowsHaveUniqueNames(t *testing.T) {
 	seen := map[string]bool{}
 	for i := range rows {
 		name := rowName(i)
 		assert.NotContains(t, []string{"fault: ", "branch: ", "event: ", "reason: "}, name, "row %d", i)
-		assert.False(t, seen[name], "%q stands for two rows", name)
+		assert.False(t, seen[name], "two rows are named %q", name)
 		seen[name] = true
 	}
 }
 
-// TestEventsComeInOrder holds the heap against a stable sort.
-func TestEventsComeInOrder(t *testing.T) {
+// The test compares the queue's order with that of a stable sort.
+func TestEventQueuePopsInTimeOrder(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 200 {
 		var q queue
@@ -180,7 +181,7 @@ func TestEventsComeInOrder(t *testing.T) {
 	}
 }
 
-func TestTheMonotonicClockStandsStillWhileSuspended(t *testing.T) {
+func TestMonotonicClockStopsWhileSuspended(t *testing.T) {
 	c := clock{rate: 1.05, mono: time.Hour, wall: 2 * time.Hour, boot: 3 * time.Hour}
 	before := c.at(10*time.Second, true)
 	c.suspended += 5 * time.Second
@@ -188,7 +189,7 @@ func TestTheMonotonicClockStandsStillWhileSuspended(t *testing.T) {
 	assert.Equal(t, before.Mono, after.Mono)
 	assert.Equal(t, before.Wall+5250*time.Millisecond, after.Wall)
 	assert.Equal(t, before.Boot+5250*time.Millisecond, after.Boot)
-	assert.Zero(t, c.at(time.Second, false).Boot, "the boot clock is read on ticks only")
+	assert.Zero(t, c.at(time.Second, false).Boot, "the boot clock must be read only on ticks")
 
 	for _, mono := range []time.Duration{time.Hour, time.Hour + 1, time.Hour + 7*time.Second + 13} {
 		real := c.real(mono)

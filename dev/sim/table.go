@@ -9,8 +9,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// Table counts how often each thing occurred. What never occurred in a long run is a hole in the simulation, so every
-// row is there from the start and a zero is seen.
+// Table is the coverage table that "make sim" prints. It counts how often each fault, protocol branch,
+// event and reason for rejecting a record has occurred. A row that stays at zero in a long run shows a
+// hole in the simulation.
 type Table struct {
 	Count [rows]int64
 }
@@ -22,7 +23,7 @@ func (t *Table) Add(o *Table) {
 	}
 }
 
-// Zeros lists the rows that never occurred.
+// Zeros returns the names of the rows whose count is zero.
 func (t *Table) Zeros() []string {
 	var zeros []string
 	for i, n := range t.Count {
@@ -33,7 +34,7 @@ func (t *Table) Zeros() []string {
 	return zeros
 }
 
-// Print writes the table, one row a line; zeros stand out.
+// Print writes the table with one row per line, and marks the zeros.
 func (t *Table) Print(w io.Writer) error {
 	for i, n := range t.Count {
 		mark := ""
@@ -47,10 +48,11 @@ func (t *Table) Print(w io.Writer) error {
 	return nil
 }
 
-// branch is a branch of the rules of member, policy and history, told from records, actions and notices.
+// branch is a case in the logic of packages member, policy and history. The simulator infers it from
+// records, actions and notices.
 type branch int
 
-// The branches.
+// These are the branches that the Table counts. branchNames describes them.
 const (
 	evictBranch branch = iota
 	evictManyBranch
@@ -65,8 +67,8 @@ const (
 	forcedMoveBranch
 	wholeMoveBranch
 	drainingMoveBranch
-	releaseToNobodyBranch
-	voidRewrittenBranch
+	releaseWithoutSuccessorBranch
+	releaseRepeatedBranch
 	resumeBranch
 	parkBranch
 	parkExpiredBranch
@@ -89,11 +91,11 @@ const (
 	reuniteBranch
 	loadMoveBranch
 	lostClaimBranch
-	suspendedTrustBranch
-	trustEndedBranch
-	trustBackBranch
+	expiredBySuspensionBranch
+	leaseExpiredBranch
+	leaseResumedBranch
 	wakeRefusedBranch
-	deafBranch
+	readerReopenedBranch
 	rejoinBranch
 	rejoinByBaseBranch
 	upgradeBranch
@@ -103,12 +105,12 @@ const (
 	flushBranch
 	drainTimeoutBranch
 	drainEndlessBranch
-	rolledBranch
+	rollingRestartBranch
 	twoAnnouncedBranch
 	twoWrittenBranch
 	forgottenBranch
-	ghostBranch
-	ghostGoneBranch
+	resurrectedBranch
+	resurrectedEvictedBranch
 	snapshotStartBranch
 	snapshotCheckedBranch
 	originStartBranch
@@ -125,38 +127,49 @@ const (
 	recheckSameBranch
 	recheckOtherBranch
 	rewoundBranch
-	offStartBranch
+	belowLogStartBranch
 	worldDroppedBranch
-	exceptNamesakeBranch
+	fastReclaimOverlapBranch
 	branches
 )
 
+// branchNames holds the labels that "make sim" prints. Some of them use short terms, beside those
+// explained at faultNames:
+//   - "trust" is the validity of a lease, which ends at the lease deadline. A "hand-out" is a delivery.
+//   - A "void record written anew" is a Release that had no effect and is repeated.
+//   - A drain that "came to nothing" was cancelled.
+//   - "the marked" is a member that has released the partition as unfit before.
+//   - A "kept" key was left by a consumer that called Terminate(false).
+//   - A "foreign commit" is an offset that another Kafka client committed.
+//   - A "deaf" member cannot read its own records back, and reconnects its reader.
+//   - "a" and "b" are the two rules that let a process write a Base (docs/contributing/protocol.md §7).
+//   - A "second reading" rereads the coordination topic after a hash mismatch.
 var branchNames = [branches]string{
 	evictBranch: "evict", evictManyBranch: "evict of several at once", takeoverBranch: "takeover by a namesake",
 	takeoverRefusedBranch: "takeover refused", clientInUseBranch: "client id in use reported",
 	claimFirstTurnBranch: "claim by the first in turn", claimLaterTurnBranch: "claim by a later turn", claimGreedyBranch: "greedy claim",
 	claimManyBranch: "claim of several keys", balanceMoveBranch: "balance move", forcedMoveBranch: "forced move", wholeMoveBranch: "move of a whole topic",
-	drainingMoveBranch: "hand-over by a leaver", releaseToNobodyBranch: "release without successor", voidRewrittenBranch: "void record written anew",
+	drainingMoveBranch: "hand-over by a leaver", releaseWithoutSuccessorBranch: "release without successor", releaseRepeatedBranch: "void record written anew",
 	resumeBranch: "drain came to nothing, resumed", parkBranch: "parked", parkExpiredBranch: "parked until evicted", reclaimParkedBranch: "parked keys reclaimed",
 	unfitBranch: "unfit: given up", unfitRetakenBranch: "unfit: taken again by the marked", overflowBranch: "over the maximum", pinnedBranch: "pinned key held", keptBranch: "kept key held unread",
 	seekHeldBranch: "seek of a held key", seekFreeBranch: "seek of a free key", seekWholeBranch: "seek under a whole topic", foreignCommitBranch: "seek to a foreign commit",
 	rangesBranch: "finished range inherited",
 	pausedBranch: "delivery held by a pause", drainedBranch: "drain acknowledged", skippedBranch: "message skipped", replayedBranch: "dead letter replayed",
 	setsBranch: "co-partitioned delivery checked", reuniteBranch: "part of a set released", loadMoveBranch: "move by load",
-	lostClaimBranch: "claim lost", suspendedTrustBranch: "suspension ends trust", trustEndedBranch: "trust ended under a claim", trustBackBranch: "trust came back, claim kept",
-	wakeRefusedBranch: "hand-out refused at wake-up", deafBranch: "deaf: reopened", rejoinBranch: "rejoined after eviction", rejoinByBaseBranch: "rejoined after a base", upgradeBranch: "upgrade needed",
-	splitBranch: "record split", rejectedBranch: "heartbeat too large", abandonBranch: "leave abandoned", flushBranch: "flush", drainTimeoutBranch: "drain timed out", drainEndlessBranch: "drain without end cut off", rolledBranch: "rolling restart of all",
+	lostClaimBranch: "claim lost", expiredBySuspensionBranch: "suspension ends trust", leaseExpiredBranch: "trust ended under a claim", leaseResumedBranch: "trust came back, claim kept",
+	wakeRefusedBranch: "hand-out refused at wake-up", readerReopenedBranch: "deaf: reopened", rejoinBranch: "rejoined after eviction", rejoinByBaseBranch: "rejoined after a base", upgradeBranch: "upgrade needed",
+	splitBranch: "record split", rejectedBranch: "heartbeat too large", abandonBranch: "leave abandoned", flushBranch: "flush", drainTimeoutBranch: "drain timed out", drainEndlessBranch: "drain without end cut off", rollingRestartBranch: "rolling restart of all",
 	twoAnnouncedBranch: "two snapshots announced at once", twoWrittenBranch: "two snapshots written at once", forgottenBranch: "record of a forgotten instance",
-	ghostBranch: "forgotten instance there by its old join", ghostGoneBranch: "and evicted again",
+	resurrectedBranch: "forgotten instance there by its old join", resurrectedEvictedBranch: "and evicted again",
 	snapshotStartBranch: "start from a snapshot", snapshotCheckedBranch: "snapshot checked by others", originStartBranch: "start from offset 0", baseStartBranch: "start from a base",
 	baseAfterHourBranch: "base by a (an hour old log)", baseAfterSilenceBranch: "base by b (silence)", probeAnsweredBranch: "probe answered by a snapshot",
 	gapConfirmedBranch: "gap confirmed", gapOvertakenBranch: "gap overtaken by another record", staleIndexBranch: "stale index hides records",
 	wrongIndexBranch: "wrong index hides records", voidedBranch: "process has applied what a gap leaves out",
-	hashDiffersBranch: "another hash met", recheckSameBranch: "second reading: the same", recheckOtherBranch: "second reading: another", rewoundBranch: "offset went back", offStartBranch: "fell off the log's start",
-	worldDroppedBranch: "world dropped", exceptNamesakeBranch: "overlap: exception 1 (namesake)",
+	hashDiffersBranch: "another hash met", recheckSameBranch: "second reading: the same", recheckOtherBranch: "second reading: another", rewoundBranch: "offset went back", belowLogStartBranch: "fell off the log's start",
+	worldDroppedBranch: "world dropped", fastReclaimOverlapBranch: "overlap: exception 1 (namesake)",
 }
 
-// lengthening of the table: faults, branches, event kinds, reasons.
+// These constants give the first row of each section of the table: faults, branches, event kinds and reasons.
 const (
 	faultRows  = 0
 	branchRows = faultRows + int(faultKinds)
@@ -165,8 +178,9 @@ const (
 	rows       = reasonRows + len(reasonNames)
 )
 
-// reasonNames names the reasons that a record can be refused or ignored for. AuthorForgotten is reserved: no world says it. TooMany is
-// beyond what a simulation of some seconds reaches (thousands of instances): the tests of lease have it.
+// reasonNames names the reasons for which a record can be rejected or ignored. "echo" is a duplicate or
+// overtaken record. Two reasons are left out. AuthorForgotten is reserved and never occurs. TooMany
+// needs thousands of instances, so only the tests of package lease reach it.
 var reasonNames = [...]string{
 	"author unknown", "author ended", "author parked", "other topic", "echo", "malformed", "not held", "old epoch", "behind",
 	"old topic", "held by other", "atomic partner", "not successor", "target unknown", "target ended", "target self",
@@ -203,11 +217,12 @@ func (t *Table) event(e *lease.Event) {
 	}
 }
 
-// Standstill gathers how long keys stood still.
-type Standstill []int64 // milliseconds, the longest of each key of each seed
+// Downtimes lists the longest time for which each partition of each run could not be delivered. The run
+// command also uses the type for the quantiles of other figures.
+type Downtimes []int64 // in milliseconds
 
-// Quantile gives the q-th quantile.
-func (s Standstill) Quantile(q float64) int64 {
+// Quantile returns the q-th quantile, or 0 if the list is empty.
+func (s Downtimes) Quantile(q float64) int64 {
 	if len(s) == 0 {
 		return 0
 	}
@@ -216,7 +231,7 @@ func (s Standstill) Quantile(q float64) int64 {
 	return sorted[min(len(sorted)-1, int(q*float64(len(sorted))))]
 }
 
-// eventString is one event as the trace prints it.
+// eventString formats an event for the trace.
 func eventString(e *lease.Event) string {
 	var b strings.Builder
 	b.WriteString(eventNames[e.Kind-1])

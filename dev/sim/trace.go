@@ -16,7 +16,7 @@ var kindNames = [...]string{
 	lease.KindProbe: "Probe", lease.KindNewer: "newer",
 }
 
-// recordDetail is what one wants to see of a record in a trace.
+// recordDetail formats the fields of a record that are useful in a trace.
 func recordDetail(rec *lease.Record) string {
 	var b strings.Builder
 	if rec.Seq > 0 {
@@ -90,7 +90,7 @@ func recordDetail(rec *lease.Record) string {
 	return b.String()
 }
 
-// tracePlan writes the moves that a plan asks for, with the counts that L2 compares.
+// tracePlan traces the moves that an assignment requires, with the counts that L2 compares.
 func (s *simulation) tracePlan(plan *policy.Plan) {
 	if !s.tracing() {
 		return
@@ -99,5 +99,5 @@ func (s *simulation) tracePlan(plan *policy.Plan) {
 	for _, mv := range plan.Moves() {
 		fmt.Fprintf(&moves, " %s %s>%s", keyString(mv.Key), s.names[mv.From], s.names[mv.To])
 	}
-	s.tracef("  plan after %d of %d moves:%s", s.live.Moves, s.live.MovesBound, moves.String())
+	s.tracef("  assignment after %d of %d allowed moves:%s", s.live.Moves, s.live.MovesBound, moves.String())
 }

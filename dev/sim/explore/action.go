@@ -10,89 +10,91 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
-// actionKind tells the actions apart.
+// actionKind is the kind of an action.
 type actionKind uint8
 
-// What the adversary may choose. What it does not choose does not happen: a record that it never appends is lost, a process
-// that it never lets run is paused.
+// These are the adversary's choices. Nothing happens unless it chooses so: a record that it never
+// appends is lost, and a process that it never runs is paused.
 const (
-	advance    actionKind = iota + 1 // time goes on by a quantum
-	tick                             // a process runs, whose time has come
-	read                             // a process reads the next record
-	readAll                          // a process reads all that there is, as one batch
-	appendOne                        // a record reaches the log
-	appendCopy                       // a record reaches the log, and another copy of it stays on its way
-	wish                             // something of Config.Wishes happens
-	take                             // an application takes the next message of a key
-	finish                           // an application finishes the message in flight, and its position is reported
-	finishLate                       // it finishes one whose claim is over
-	drained                          // nothing is in flight: what was asked for by a Drain is told
-	cut                              // DrainTimeout: it is told although a message is in flight
-	overtake                         // a later message is taken and finished while one is in flight
+	advance      actionKind = iota + 1 // time advances by one quantum
+	tick                               // a process's timer fires
+	read                               // a process reads the next record
+	readAll                            // a process reads all remaining records as one batch
+	appendOne                          // a record is appended to the coordination topic
+	appendCopy                         // a record is appended, and a duplicate of it stays in flight
+	trigger                            // one of Config.Triggers happens
+	take                               // an application receives the next message of a partition
+	finish                             // an application finishes its message in flight, and the offset is reported
+	finishLate                         // an application finishes a message whose claim has ended
+	drained                            // a drain completes, because no message is in flight
+	drainTimeout                       // a drain ends although a message is in flight
+	overtake                           // a later message is received and finished while an earlier one is in flight
 )
 
+// actionNames holds the words that scripts use for the actions. "wish" fires a trigger, and "cut" is a drain timeout.
 var actionNames = [...]string{advance: "advance", tick: "tick", read: "read", readAll: "readall", appendOne: "append",
-	appendCopy: "copy", wish: "wish", take: "take", finish: "finish", finishLate: "late", drained: "drained", cut: "cut", overtake: "overtake"}
+	appendCopy: "copy", trigger: "wish", take: "take", finish: "finish", finishLate: "late", drained: "drained", drainTimeout: "cut", overtake: "overtake"}
 
 // action is one choice of the adversary.
 type action struct {
 	kind actionKind
 	proc uint8
-	arg  int32 // key, wish, late message or record
+	arg  int32 // the index of a partition, trigger, late message or record, depending on kind
 }
 
-// outcome is what came of letting a process run.
+// outcome is the result of running a process for one action.
 type outcome struct {
-	local   int32 // -1: the process is over
-	records []int32
-	illegal bool // beyond a bound
+	procState   int32 // the process's new state, or -1 if it has exited
+	records     []int32
+	outOfBounds bool // the process has written more records than the Config allows
 }
 
-// call names one run of a process: whatever has the same name comes to the same.
+// call holds all inputs of running a process for one action. Equal calls have equal outcomes, so it
+// serves as a cache key.
 type call struct {
-	local  int32
-	target int32 // node that is read up to
-	arg    int32
-	age    uint8
-	kind   actionKind
+	procState int32
+	target    int32 // the node up to which the process reads
+	arg       int32
+	age       uint8
+	kind      actionKind
 }
 
-// let lets a process run.
-func (sp *space) let(proc int, c call) outcome {
-	if o, ok := sp.calls[c]; ok && !sp.plain {
+// runCached returns the outcome of a call, from the cache if possible.
+func (sp *space) runCached(proc int, c call) outcome {
+	if o, ok := sp.calls[c]; ok && !sp.noInterning {
 		return o
 	}
-	o := sp.work(proc, c)
-	if !sp.plain {
+	o := sp.runProcess(proc, c)
+	if !sp.noInterning {
 		sp.calls[c] = o
 	}
 	return o
 }
 
-// work does what let remembers.
-func (sp *space) work(proc int, c call) outcome {
-	l := sp.locals[c.local].copyOf()
+// runProcess computes the outcome of a call.
+func (sp *space) runProcess(proc int, c call) outcome {
+	l := sp.procStates[c.procState].clone()
 	l.now += sp.elapsed(proc, c.age)
-	if l.begins != nil {
-		return sp.workToBegin(proc, l, c)
+	if l.baseWaiter != nil {
+		return sp.runWithoutBase(proc, l, c)
 	}
 	var events []lease.Event
-	if sp.cfg.Own {
+	if sp.cfg.SeparateLogs {
 		log := l.shared.Log.Clone()
 		log.Own(l.m.Instance())
 		l.shared = &member.Shared{Log: log, Planner: &policy.Planner{}}
 	}
 	if c.kind == read || c.kind == readAll {
 		for at, ok := sp.next(l.node, c.target); ok; at, ok = sp.next(at, c.target) {
-			if sp.cfg.Own {
-				rec := sp.place(sp.nodes[at].rec, int64(sp.nodes[at].depth-1))
+			if sp.cfg.SeparateLogs {
+				rec := sp.recordAt(sp.nodes[at].rec, int64(sp.nodes[at].depth-1))
 				events, _ = l.shared.Log.Take(&rec, sp.recs[sp.nodes[at].rec].value, events)
 			} else {
 				events = append(events, sp.nodes[at].events...)
 			}
 		}
 		l.node = c.target
-		if !sp.cfg.Own {
+		if !sp.cfg.SeparateLogs {
 			l.shared = sp.nodes[c.target].shared
 		}
 	}
@@ -103,54 +105,55 @@ func (sp *space) work(proc int, c call) outcome {
 		out = l.m.Tick(l.clock(true))
 	case read, readAll:
 		out = l.m.Step(events, l.clock(false))
-	case wish:
-		out = sp.grant(l, &sp.cfg.Wishes[c.arg])
+	case trigger:
+		out = sp.fire(l, &sp.cfg.Triggers[c.arg])
 	case take:
-		l.runs[l.runOf(c.arg)].next++
+		l.claims[l.claimOf(c.arg)].next++
 		out.Wake = l.wake
 	case finish:
-		r := &l.runs[l.runOf(c.arg)]
+		r := &l.claims[l.claimOf(c.arg)]
 		r.done = r.unfinishedFrom(r.done + 1)
 		r.next = r.done
 		out = l.m.Positions(sp.position(r), lease.Load{}, l.clock(false))
 	case overtake:
-		r := &l.runs[l.runOf(c.arg)]
-		r.ahead |= 1 << r.unfinishedFrom(r.next)
+		r := &l.claims[l.claimOf(c.arg)]
+		r.finishedAhead |= 1 << r.unfinishedFrom(r.next)
 		out = l.m.Positions(sp.position(r), lease.Load{}, l.clock(false))
 	case finishLate:
-		f := l.late[c.arg]
-		l.late = slices.Delete(l.late, int(c.arg), int(c.arg)+1)
+		f := l.lateMessage[c.arg]
+		l.lateMessage = slices.Delete(l.lateMessage, int(c.arg), int(c.arg)+1)
 		out = l.m.Positions([]member.Position{{Key: sp.cfg.Keys[f.key], Epoch: f.epoch, Next: f.offset + 1}}, lease.Load{}, l.clock(false))
 	case appendOne:
 		out = l.m.Acked(uint64(c.arg), l.clock(false))
-	case drained, cut:
-		r := &l.runs[l.runOf(c.arg)]
+	case drained, drainTimeout:
+		r := &l.claims[l.claimOf(c.arg)]
 		out = l.m.Drained(sp.cfg.Keys[r.key], r.epoch, sp.cfg.dataTopicID(), sp.position(r), l.clock(false))
 		if r.busy() {
-			l.late = append(l.late, late{r.key, r.epoch, r.done})
+			l.lateMessage = append(l.lateMessage, lateMessage{r.key, r.epoch, r.done})
 			r.next = r.done
 		}
 	}
-	return sp.settle(proc, l, out)
+	return sp.handleOutput(proc, l, out)
 }
 
-// workToBegin lets a process run that looks for a base. Once it has one it applies what it has read since, and joins.
-func (sp *space) workToBegin(proc int, l *local, c call) outcome {
-	b := l.begins.Clone()
-	l.begins = b
+// runWithoutBase runs a process that is waiting for a base. Once it has one, it applies the records
+// that it has read since, and joins.
+func (sp *space) runWithoutBase(proc int, l *procState, c call) outcome {
+	b := l.baseWaiter.Clone()
+	l.baseWaiter = b
 	target := l.node
 	if c.kind != tick {
 		target = c.target
 	}
 	for at, ok := sp.next(l.node, target); ok; at, ok = sp.next(at, target) {
-		rec := sp.place(sp.nodes[at].rec, int64(sp.nodes[at].depth-1))
+		rec := sp.recordAt(sp.nodes[at].rec, int64(sp.nodes[at].depth-1))
 		b.Add(&rec, sp.recs[sp.nodes[at].rec].value, l.now)
 		l.node = at
 	}
 	if base, found := b.Base(); found {
 		l.shared = &member.Shared{Log: sp.follow(base, l.node), Planner: &policy.Planner{}}
-		l, out := sp.begin(proc, l, l.born+1)
-		return sp.settle(proc, l, out)
+		l, out := sp.newInstance(proc, l, l.instances+1)
+		return sp.handleOutput(proc, l, out)
 	}
 	records, wake := b.Tick(l.now, 3<<20)
 	var o outcome
@@ -158,10 +161,10 @@ func (sp *space) workToBegin(proc int, l *local, c call) outcome {
 		o.records = append(o.records, sp.write(proc, records[i]))
 	}
 	l.wake = wake
-	return sp.finish(proc, l, o)
+	return sp.internOutcome(proc, l, o)
 }
 
-// follow applies everything from a base to a node.
+// follow replays the records from a base up to a node, and checks that the world state equals the node's (S1).
 func (sp *space) follow(base history.Base, to int32) *history.Log {
 	var path []int32
 	for at := to; int64(sp.nodes[at].depth) > base.From; at = sp.nodes[at].parent {
@@ -169,17 +172,17 @@ func (sp *space) follow(base history.Base, to int32) *history.Log {
 	}
 	log := history.NewLog(history.Base{From: base.From, World: base.World.Clone(), Hash: base.Hash, Extension: base.Extension})
 	for _, at := range slices.Backward(path) {
-		rec := sp.place(sp.nodes[at].rec, int64(sp.nodes[at].depth-1))
+		rec := sp.recordAt(sp.nodes[at].rec, int64(sp.nodes[at].depth-1))
 		log.Take(&rec, sp.recs[sp.nodes[at].rec].value, nil)
 	}
-	if sp.wrong == "" && log.World().Digest() != sp.nodes[to].log().World().Digest() {
-		sp.wrong = "S1: from a base on the world is another one"
+	if sp.violation == "" && log.World().Digest() != sp.nodes[to].log().World().Digest() {
+		sp.violation = "S1: replaying from a base produces a different world state"
 	}
 	return log
 }
 
-// grant does what is wished of a member.
-func (sp *space) grant(l *local, w *Wish) member.Output {
+// fire makes the call on a member that a trigger stands for.
+func (sp *space) fire(l *procState, w *Trigger) member.Output {
 	now := l.clock(false)
 	switch w.Kind {
 	case Leave:
@@ -191,11 +194,11 @@ func (sp *space) grant(l *local, w *Wish) member.Output {
 	case Seek:
 		return l.m.Seek(w.Key, lease.TopicID{}, w.Next, lease.NoEpoch, now)
 	}
-	panic(fmt.Sprintf("explore: nobody can be asked to %s", wishNames[w.Kind]))
+	panic(fmt.Sprintf("explore: a running member cannot handle the trigger %s", triggerNames[w.Kind]))
 }
 
-// settle carries out what a member wants.
-func (sp *space) settle(proc int, l *local, out member.Output) outcome {
+// handleOutput carries out a member's output.
+func (sp *space) handleOutput(proc int, l *procState, out member.Output) outcome {
 	var o outcome
 	add := func(appends []member.Append) {
 		for i := range appends {
@@ -203,42 +206,43 @@ func (sp *space) settle(proc int, l *local, out member.Output) outcome {
 		}
 	}
 	add(out.Appends)
-	sp.obey(l, out.Actions)
-	if sp.cfg.Own {
+	sp.applyActions(l, out.Actions)
+	if sp.cfg.SeparateLogs {
 		for _, rec := range l.shared.Log.TakeSnapshot() {
 			o.records = append(o.records, sp.write(proc, rec))
 		}
 	}
 	if out.Ended && !out.Left {
-		for len(l.runs) > 0 {
+		for len(l.claims) > 0 {
 			l.end(0)
 		}
-		l, out = sp.begin(proc, l, l.born+1)
+		l, out = sp.newInstance(proc, l, l.instances+1)
 		add(out.Appends)
 	}
 	l.wake = out.Wake
 	if out.Left {
 		l = nil
 	}
-	return sp.finish(proc, l, o)
+	return sp.internOutcome(proc, l, o)
 }
 
-// finish counts what a process has written, and interns what has become of it; nil: it is over.
-func (sp *space) finish(proc int, l *local, o outcome) outcome {
-	o.local = -1
+// internOutcome counts the records that a process has written, and interns its new state. l is nil if
+// the process has exited.
+func (sp *space) internOutcome(proc int, l *procState, o outcome) outcome {
+	o.procState = -1
 	if l == nil {
 		return o
 	}
-	if sp.free {
+	if sp.afterSetUp {
 		if l.written += uint8(len(o.records)); int(l.written) > sp.cfg.written(proc) {
-			return outcome{illegal: true}
+			return outcome{outOfBounds: true}
 		}
 	}
-	o.local = sp.intern(proc, l)
+	o.procState = sp.intern(proc, l)
 	return o
 }
 
-// write interns a record.
+// write interns a record, and returns its index.
 func (sp *space) write(proc int, rec lease.Record) int32 {
 	v := value(&rec)
 	if id, ok := sp.recIndex[string(v)]; ok {
@@ -250,6 +254,6 @@ func (sp *space) write(proc int, rec lease.Record) int32 {
 	return id
 }
 
-func (l *local) runOf(key int32) int {
-	return slices.IndexFunc(l.runs, func(r run) bool { return int32(r.key) == key })
+func (l *procState) claimOf(key int32) int {
+	return slices.IndexFunc(l.claims, func(r claim) bool { return int32(r.key) == key })
 }

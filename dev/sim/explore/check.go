@@ -8,41 +8,45 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// checkHands: no two processes hand out one key, or a whole topic and one of its partitions, at one moment (S3). Where a
-// namesake took over by fast reclaim, who lost the key may go on until it reads that (docs/contributing/protocol.md §9, exception 1).
-func (sp *space) checkHands(s *state) string {
+// checkSingleOwner checks that no two processes may deliver the same partition at the same time, nor a
+// whole topic and one of its partitions (S3). After a fast reclaim, the former owner may deliver until
+// it reads the takeover (docs/contributing/protocol.md §9, exception 1).
+//
+// The check asks Member.MayDeliver, which the library itself never calls. The library has its own gate,
+// built on the same lease deadline.
+func (sp *space) checkSingleOwner(s *state) string {
 	for p := range sp.cfg.Procs {
-		if s.local[p] < 0 {
+		if s.procState[p] < 0 {
 			continue
 		}
-		mine := sp.handing(p, s.local[p], s.age[p])
+		mine := sp.deliverableKeys(p, s.procState[p], s.age[p])
 		if mine == 0 {
 			continue
 		}
-		if text := sp.checkOwn(p, s.local[p], mine); text != "" {
+		if text := sp.checkHoldsLease(p, s.procState[p], mine); text != "" {
 			return text
 		}
 		for q := p + 1; q < len(sp.cfg.Procs); q++ {
-			if s.local[q] < 0 {
+			if s.procState[q] < 0 {
 				continue
 			}
-			if theirs := sp.handing(q, s.local[q], s.age[q]); sp.clash(mine)&theirs != 0 && !sp.excepted(s, p, q) {
-				return fmt.Sprintf("S3: %s and %s both deliver %s", sp.cfg.Procs[p].Name, sp.cfg.Procs[q].Name, sp.keys(sp.clash(mine)&theirs))
+			if theirs := sp.deliverableKeys(q, s.procState[q], s.age[q]); sp.conflictsWith(mine)&theirs != 0 && !sp.overlapAllowed(s, p, q) {
+				return fmt.Sprintf("S3: %s and %s both deliver %s", sp.cfg.Procs[p].Name, sp.cfg.Procs[q].Name, sp.keys(sp.conflictsWith(mine)&theirs))
 			}
 		}
 	}
 	return ""
 }
 
-// checkOwn: nobody hands out what it does not hold by its own world.
-func (sp *space) checkOwn(p int, id int32, hands mask) string {
-	l := sp.locals[id]
+// checkHoldsLease checks that a process may deliver only partitions that it holds in its own world state (S3, S9).
+func (sp *space) checkHoldsLease(p int, id int32, deliverable mask) string {
+	l := sp.procStates[id]
 	for i, k := range sp.cfg.Keys {
-		if hands&(1<<i) == 0 {
+		if deliverable&(1<<i) == 0 {
 			continue
 		}
 		if held, ok := l.shared.Log.World().Lease(k); !ok || held.Instance != l.m.Instance() {
-			return fmt.Sprintf("S3: %s hands out %s, which by its own world it does not hold", sp.cfg.Procs[p].Name, keyName(k))
+			return fmt.Sprintf("S3: %s may deliver %s, but does not hold it in its own world state", sp.cfg.Procs[p].Name, keyName(k))
 		}
 		if missing, ok := sp.cfg.missingFromSet(l, k); ok {
 			return fmt.Sprintf("S9: %s delivers %s without holding %s", sp.cfg.Procs[p].Name, keyName(k), keyName(missing))
@@ -51,56 +55,58 @@ func (sp *space) checkOwn(p int, id int32, hands mask) string {
 	return ""
 }
 
-func (sp *space) excepted(s *state, p, q int) bool {
-	gone := sp.nodes[s.tip].takenOver // of two that hand out, neither is without a member
-	return slices.Contains(gone, sp.locals[s.local[p]].m.Instance()) || slices.Contains(gone, sp.locals[s.local[q]].m.Instance())
+func (sp *space) overlapAllowed(s *state, p, q int) bool {
+	gone := sp.nodes[s.tip].takenOver // both processes are delivering, so both have a member
+	return slices.Contains(gone, sp.procStates[s.procState[p]].m.Instance()) || slices.Contains(gone, sp.procStates[s.procState[q]].m.Instance())
 }
 
-// clash gives the keys that conflict with some of these.
-func (sp *space) clash(hands mask) (m mask) {
+// conflictsWith returns the partitions and whole topics that conflict with any of the given ones.
+func (sp *space) conflictsWith(deliverable mask) (m mask) {
 	for i := range sp.cfg.Keys {
-		if hands&(1<<i) != 0 {
+		if deliverable&(1<<i) != 0 {
 			m |= sp.conflicts[i]
 		}
 	}
 	return m
 }
 
-func (sp *space) keys(hands mask) string {
+func (sp *space) keys(deliverable mask) string {
 	var names []string
 	for i, k := range sp.cfg.Keys {
-		if hands&(1<<i) != 0 {
+		if deliverable&(1<<i) != 0 {
 			names = append(names, keyName(k))
 		}
 	}
 	return fmt.Sprint(names)
 }
 
-// conflicting tells whether two keys may not be held by two.
+// conflicting reports whether a and b overlap: they are the same partition or topic, or one is the
+// other's whole topic.
 func conflicting(a, b lease.Key) bool {
 	return a.Topic == b.Topic && (a.Partition == b.Partition || a.Partition == lease.WholeTopic || b.Partition == lease.WholeTopic)
 }
 
-// checkRecord looks at what one record has done to the world, by rules of its own: it does not know how Apply works. All
-// worlds here are small.
+// checkRecord checks what one record has changed in the world state, and returns the first violation or
+// "". The checks are independent of World.Apply. They use linear searches, because the explored world
+// states are small.
 func (sp *space) checkRecord(before *lease.World, rec *lease.Record, after *lease.World) string {
-	c := check{rec: rec, before: look(before), after: look(after)}
+	c := check{rec: rec, before: viewOf(before), after: viewOf(after)}
 	c.author = c.before.instance(rec.Instance)
 	in := before.Instance(rec.Instance)
 	c.ended = in != nil && in.Status == lease.Ended
-	c.echo()
-	c.owners()
-	c.leases()
-	c.progress()
-	c.instances()
-	c.same(before, after)
-	return c.wrong
+	c.checkNoEffect()
+	c.checkOwners()
+	c.checkLeases()
+	c.checkProgress()
+	c.checkInstances()
+	c.checkEncoding(before, after)
+	return c.violation
 }
 
-// view is a world, copied out of it.
+// view is a copy of the parts of a world state that the checks examine.
 type view struct {
 	leases    []heldKey
-	progress  []progressed
+	progress  []keyProgress
 	instances []lease.Instance
 	tokenBase int64
 	last      int64
@@ -111,22 +117,22 @@ type heldKey struct {
 	lease lease.Lease
 }
 
-type progressed struct {
+type keyProgress struct {
 	key lease.Key
 	at  lease.Progress
 }
 
-func (p progressed) equal(o progressed) bool {
+func (p keyProgress) equal(o keyProgress) bool {
 	return p.key == o.key && p.at.Next == o.at.Next && p.at.TopicID == o.at.TopicID
 }
 
-func look(w *lease.World) view {
+func viewOf(w *lease.World) view {
 	v := view{tokenBase: w.TokenBase(), last: w.Last()}
 	for k, l := range w.Leases() {
 		v.leases = append(v.leases, heldKey{k, l})
 	}
 	for k, p := range w.AllProgress() {
-		v.progress = append(v.progress, progressed{k, p})
+		v.progress = append(v.progress, keyProgress{k, p})
 	}
 	for in := range w.Instances() {
 		v.instances = append(v.instances, *in)
@@ -151,30 +157,32 @@ func (v *view) lease(k lease.Key) (lease.Lease, bool) {
 }
 
 func (v *view) at(k lease.Key) lease.Progress {
-	i := slices.IndexFunc(v.progress, func(p progressed) bool { return p.key == k })
+	i := slices.IndexFunc(v.progress, func(p keyProgress) bool { return p.key == k })
 	if i < 0 {
 		return lease.Progress{Next: lease.NoProgress}
 	}
 	return v.progress[i].at
 }
 
-// check is the look at one record.
+// check holds the state of checking one record.
 type check struct {
 	rec           *lease.Record
 	before, after view
-	author        *lease.Instance // as it was; nil: not there
-	ended         bool            // it was there once
-	wrong         string
+	author        *lease.Instance // the author before the record, or nil if it was not in the group
+	ended         bool            // the author had already ended
+	violation     string
 }
 
 func (c *check) fail(format string, args ...any) {
-	if c.wrong == "" {
-		c.wrong = fmt.Sprintf("%s (a %s at %d)", fmt.Sprintf(format, args...), kindNames[c.rec.Kind], c.rec.Offset)
+	if c.violation == "" {
+		c.violation = fmt.Sprintf("%s (a %s at %d)", fmt.Sprintf(format, args...), kindNames[c.rec.Kind], c.rec.Offset)
 	}
 }
 
-// counts tells whether the record may do anything: its author is there, and has said nothing later; a Base's has seen everything.
-func (c *check) counts() bool {
+// mayHaveEffect reports whether the record may change the world state. Its author must be alive and
+// must not have used this seq or a later one, unless the record is a first Join. The author of a Base
+// must have read all earlier records.
+func (c *check) mayHaveEffect() bool {
 	switch c.rec.Kind {
 	case lease.KindSnapshot, lease.KindProbe:
 		return false
@@ -187,12 +195,12 @@ func (c *check) counts() bool {
 	return c.author.Status == lease.Alive && c.rec.Seq > c.author.Seq
 }
 
-// echo: copies, and records of those that are not there, change nothing (S6, S7).
-func (c *check) echo() {
-	if c.counts() {
+// checkNoEffect checks that duplicates, and records whose author is not alive, change nothing (S6, S7).
+func (c *check) checkNoEffect() {
+	if c.mayHaveEffect() {
 		return
 	}
-	same := slices.Equal(c.before.leases, c.after.leases) && slices.EqualFunc(c.before.progress, c.after.progress, progressed.equal) &&
+	same := slices.Equal(c.before.leases, c.after.leases) && slices.EqualFunc(c.before.progress, c.after.progress, keyProgress.equal) &&
 		len(c.before.instances) == len(c.after.instances)
 	for i := range c.before.instances {
 		if b := &c.before.instances[i]; same {
@@ -201,15 +209,16 @@ func (c *check) echo() {
 		}
 	}
 	if !same {
-		c.fail("S7: a copy, or a record of one that is not there, changed the world")
+		c.fail("S7: a duplicate, or a record whose author is not alive, changed the world state")
 	}
 }
 
-// owners: never a whole topic beside one of its partitions, and nobody holds anything who is not there (S2).
-func (c *check) owners() {
+// checkOwners checks that a whole topic is never held together with one of its partitions, and that
+// every holder is in the group (S2).
+func (c *check) checkOwners() {
 	for i, h := range c.after.leases {
 		if c.after.instance(h.lease.Instance) == nil {
-			c.fail("S2: %s is held by one that is not there", keyName(h.key))
+			c.fail("S2: %s is held by an instance that is not in the group", keyName(h.key))
 		}
 		for _, o := range c.after.leases[i+1:] {
 			if conflicting(h.key, o.key) {
@@ -219,16 +228,17 @@ func (c *check) owners() {
 	}
 }
 
-// leases: a lease ends by its holder's own word, by the holder's end, or because the holder is parked and its client's next
-// run asks; it begins with an epoch that never was (S2, S5, S6).
-func (c *check) leases() {
+// checkLeases checks the leases that the record has changed (S2, S5, S6). A lease ends only by its
+// holder's own record, by the holder's end, or when an instance with the parked holder's client ID
+// claims it. A new lease must have the record's offset as its epoch.
+func (c *check) checkLeases() {
 	for _, h := range c.before.leases {
 		is, ok := c.after.lease(h.key)
 		if ok && is == h.lease {
 			continue
 		}
 		if !c.mayEnd(h, is, ok) {
-			c.fail("S2: %s is lost", keyName(h.key))
+			c.fail("S2: %s is lost by its holder through a record that may not end the lease", keyName(h.key))
 		}
 	}
 	for _, h := range c.after.leases {
@@ -237,13 +247,13 @@ func (c *check) leases() {
 			continue
 		}
 		if h.lease.Epoch != c.rec.Offset {
-			c.fail("S5: %s has epoch %d", keyName(h.key), h.lease.Epoch)
+			c.fail("S5: the new lease on %s has epoch %d instead of the record's offset", keyName(h.key), h.lease.Epoch)
 		}
 		if !ok && c.rec.Kind != lease.KindClaim {
-			c.fail("S2: %s is granted", keyName(h.key))
+			c.fail("S2: %s is granted without a Claim", keyName(h.key))
 		}
 		if in := c.after.instance(h.lease.Instance); was.Instance != h.lease.Instance && in != nil && in.Status != lease.Alive {
-			c.fail("S2: %s goes to one that is parked", keyName(h.key))
+			c.fail("S2: %s goes to an instance that is parked", keyName(h.key))
 		}
 	}
 	if c.rec.Kind == lease.KindClaim && c.rec.Claim.Atomic && c.author != nil {
@@ -255,7 +265,7 @@ func (c *check) leases() {
 		}
 		granted := slices.ContainsFunc(c.after.leases, func(h heldKey) bool { return h.lease.Epoch == c.rec.Offset })
 		if granted && got != len(c.rec.Claim.Keys) {
-			c.fail("S2: an atomic claim got a part")
+			c.fail("S2: an atomic Claim was granted only in part")
 		}
 	}
 }
@@ -288,27 +298,28 @@ func (c *check) mayEnd(h heldKey, is lease.Lease, held bool) bool {
 	return false
 }
 
-// progress: it goes down by a Seek alone, and is moved by a holder under its epoch (S4, S6).
-func (c *check) progress() {
+// checkProgress checks that only a Seek lowers a committed offset, and that otherwise only the holder
+// changes it, under its current epoch (S4, S6).
+func (c *check) checkProgress() {
 	if c.rec.Kind == lease.KindBase || c.rec.Kind == lease.KindDirective {
 		return
 	}
 	for _, p := range c.after.progress {
 		was := c.before.at(p.key)
-		if p.equal(progressed{p.key, was}) || p.at.Next == lease.NoProgress {
+		if p.equal(keyProgress{p.key, was}) || p.at.Next == lease.NoProgress {
 			continue
 		}
 		if p.at.Next < was.Next && p.at.TopicID.Same(was.TopicID) {
-			c.fail("S4: the progress of %s goes down", keyName(p.key))
+			c.fail("S4: the committed offset of %s falls without a Seek", keyName(p.key))
 		}
-		if !c.names(p.key) {
-			c.fail("S6: the progress of %s is moved by one that does not hold it, or under another epoch", keyName(p.key))
+		if !c.namesCurrentEpoch(p.key) {
+			c.fail("S6: the committed offset of %s is changed by a non-holder, or under a wrong epoch", keyName(p.key))
 		}
 	}
 }
 
-// names tells whether the record speaks of k under the epoch with which its author holds it.
-func (c *check) names(k lease.Key) bool {
+// namesCurrentEpoch reports whether the record's author holds k, and the record mentions k with that lease's epoch.
+func (c *check) namesCurrentEpoch(k lease.Key) bool {
 	epochs := map[int64]bool{}
 	for _, t := range c.rec.Heartbeat.Topics {
 		for i, p := range t.Partitions {
@@ -332,9 +343,12 @@ func (c *check) names(k lease.Key) bool {
 	return false
 }
 
-// instances: who ends is the author, or a target whose renewal is the one that was named; who comes is the author of a first
-// Join; nobody else is renewed; a ttl and the token base stay what they are (S5, S6, S7).
-func (c *check) instances() {
+// checkInstances checks the record's effects on instances (S5, S6, S7):
+//   - Only the author ends, or the target of an Evict that names its latest renewal.
+//   - Only a first Join adds an instance, namely its author.
+//   - No instance other than the author is renewed.
+//   - TTLs and the token base do not change.
+func (c *check) checkInstances() {
 	base := c.rec.Kind == lease.KindBase
 	for _, in := range c.before.instances {
 		is := c.after.instance(in.ID)
@@ -344,20 +358,20 @@ func (c *check) instances() {
 		case is == nil && !mine:
 			named := c.rec.Kind == lease.KindEvict && slices.Contains(c.rec.Evict.Targets, lease.Target{Instance: in.ID, Renewed: in.Renewed})
 			if !named {
-				c.fail("S6: %v has ended", in.ID)
+				c.fail("S6: %v is ended by another instance's record that is no valid Evict", in.ID)
 			}
-			if c.rec.Evict.Takeover && !c.mayTake(in) {
-				c.fail("S2: %v is taken over by one that may not", in.ID)
+			if c.rec.Evict.Takeover && !c.mayTakeOver(in) {
+				c.fail("S2: %v is taken over, although the conditions for fast reclaim do not hold", in.ID)
 			}
 		case is != nil && !mine && (is.Renewed != in.Renewed || is.Seq != in.Seq || is.Status != in.Status):
-			c.fail("S6: %v is renewed by another", in.ID)
+			c.fail("S6: %v is renewed by another instance's record", in.ID)
 		case is != nil && is.TTL != in.TTL && is.Status == in.Status:
-			c.fail("S3: the ttl of %v changes", in.ID)
+			c.fail("S3: the TTL of %v changes", in.ID)
 		}
 	}
 	for _, in := range c.after.instances {
 		if c.before.instance(in.ID) == nil && (in.ID != c.rec.Instance || c.rec.Kind != lease.KindJoin || c.rec.Seq != 1) {
-			c.fail("S6: %v is there", in.ID)
+			c.fail("S6: %v is added by a record that is not its own first Join", in.ID)
 		}
 	}
 	if c.before.tokenBase != 0 && c.after.tokenBase != c.before.tokenBase && !base {
@@ -365,29 +379,30 @@ func (c *check) instances() {
 	}
 }
 
-func (c *check) mayTake(t lease.Instance) bool {
-	namesakes := 0
+func (c *check) mayTakeOver(t lease.Instance) bool {
+	sameClient := 0
 	for _, in := range c.before.instances {
 		if in.Client == c.author.Client && in.Status == lease.Alive {
-			namesakes++
+			sameClient++
 		}
 	}
-	return t.Client == c.author.Client && t.Status == lease.Alive && t.Renewed < c.author.FirstJoin && namesakes == 2
+	return t.Client == c.author.Client && t.Status == lease.Alive && t.Renewed < c.author.FirstJoin && sameClient == 2
 }
 
-// same: a world that was written down and read again takes the record as the other did (S1).
-func (c *check) same(before, after *lease.World) {
+// checkEncoding checks that the record has the same effect on a world state that was encoded and
+// decoded, as in a Snapshot (S1).
+func (c *check) checkEncoding(before, after *lease.World) {
 	read, err := lease.ParseWorld(before.AppendBinary(nil))
 	if err != nil {
-		c.fail("S1: a world cannot be read again: %v", err)
+		c.fail("S1: an encoded world state cannot be decoded: %v", err)
 		return
 	}
 	read.Apply(c.rec, nil)
-	if c.rec.Kind == lease.KindBase && c.counts() { // then it does not matter what was there
+	if c.rec.Kind == lease.KindBase && c.mayHaveEffect() { // a valid Base must have the same result on an empty world state
 		read = lease.NewWorld(before.TopicID())
 		read.Apply(c.rec, nil)
 	}
 	if !bytes.Equal(read.AppendBinary(nil), after.AppendBinary(nil)) {
-		c.fail("S1: a world that was written down takes the record otherwise")
+		c.fail("S1: the record has a different effect on a decoded world state")
 	}
 }

@@ -7,62 +7,62 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/member"
 )
 
-// Bounds of a Config, so that a state has a fixed size.
+// These limits on a Config give a state a fixed size.
 const (
-	maxProcs  = 4
-	maxKeys   = 4
-	maxFlight = 24
-	maxWishes = 8
+	maxProcs    = 4
+	maxKeys     = 4
+	maxInFlight = 24
+	maxTriggers = 8
 )
 
-// Config is one exploration.
+// Config describes one exploration: its processes, its first state and its bounds.
 type Config struct {
-	Name, About string
-	Procs       []Proc
-	Keys        []lease.Key   // that are watched
-	Quantum     time.Duration // by which time advances
-	Setup       string        // script that leads to the first state
-	Records     int           // how many records may be appended after it
-	Written     int           // how many records each process may write after it
-	Copies      int           // how many of the records may be appended and stay on their way
-	Messages    int           // of each partition, for the application to take and finish
-	Ranges      bool          // messages may finish out of order, and finished ranges are recorded
-	Sets        bool          // the topics of Keys are co-partitioned
-	Wishes      []Wish        // what may happen once, at any time
-	Batches     bool          // a process may read all that there is at once, beside one by one
-	Acks        bool          // who appended hears of it, so may find out that it is deaf
-	Authors     []Author      // instead of processes: they write what they like (pens.go)
-	Own         bool          // each process has a log of its own: snapshots are asked for, which is a matter of its clock
+	Name, About  string
+	Procs        []Proc
+	Keys         []lease.Key   // the partitions and whole topics to check
+	Quantum      time.Duration // the step by which time advances
+	Setup        string        // the script that leads to the first state
+	Records      int           // how many records may be appended after the set-up
+	Written      int           // how many records each process may write after the set-up
+	Copies       int           // how many records may be appended while a duplicate stays in flight
+	Messages     int           // how many messages each partition has for the application
+	Ranges       bool          // messages may finish out of order, and finished ranges are recorded
+	Sets         bool          // the topics of Keys are co-partitioned
+	Triggers     []Trigger     // external events, each of which may happen once, at any time
+	Batches      bool          // a process may also read all remaining records as one batch
+	Acks         bool          // authors receive acknowledgements, and so can notice that they do not read their records back
+	Authors      []Author      // replaces Procs with authors that write arbitrary records; see authors.go
+	SeparateLogs bool          // each process has its own history.Log, because requests for Snapshots depend on its clock
 }
 
 // Proc is one process, which runs one member at a time.
 type Proc struct {
 	Name, Client string        // Client defaults to Name
 	TTL          time.Duration // defaults to a second
-	Rate         int           // of its clocks, in thousandths of true time; defaults to 1000
+	Rate         int           // the rate of its clocks, in thousandths of real time; defaults to 1000
 	Wanted       member.Wanted
-	Written      int  // instead of the Config's; negative: none
-	Newcomer     bool // it cannot read what is in the log when it starts, so it has to find or write a base
+	Written      int  // overrides Config.Written unless it is 0; negative for no records
+	Newcomer     bool // it cannot read the records from before its start, so it has to wait for a base or write one
 }
 
-// WishKind tells the wishes apart.
-type WishKind uint8
+// TriggerKind is the kind of a Trigger.
+type TriggerKind uint8
 
-// What an operator, an application or fate may wish.
+// These are the external events that a Config can allow.
 const (
-	Start   WishKind = iota + 1 // the process begins
-	Leave                       // Terminate(true)
-	Park                        // Terminate(false)
-	Abandon                     // Terminate whose time is up
-	Seek                        // to Next
+	Start   TriggerKind = iota + 1 // the process starts
+	Leave                          // Terminate(true)
+	Park                           // Terminate(false)
+	Abandon                        // Terminate times out
+	Seek                           // a Seek to Trigger.Next
 )
 
-var wishNames = [...]string{Start: "start", Leave: "leave", Park: "park", Abandon: "abandon", Seek: "seek"}
+var triggerNames = [...]string{Start: "start", Leave: "leave", Park: "park", Abandon: "abandon", Seek: "seek"}
 
-// Wish is one of them.
-type Wish struct {
+// Trigger is an external event at one process, such as its start or a call of Terminate. Scripts call it a "wish".
+type Trigger struct {
 	Proc string
-	Kind WishKind
+	Kind TriggerKind
 	Key  lease.Key
 	Next int64
 }
@@ -90,7 +90,7 @@ func (p *Proc) ttl() time.Duration {
 	return p.TTL
 }
 
-// written is how many records a process may write after the set-up.
+// written returns how many records a process may write after the set-up.
 func (c *Config) written(proc int) int {
 	if n := c.Procs[proc].Written; n != 0 {
 		return max(n, 0)
@@ -98,7 +98,7 @@ func (c *Config) written(proc int) int {
 	return c.Written
 }
 
-// step is how far the clocks of a process go while true time goes on by d.
+// step returns how far the process's clocks advance in real time d.
 func (p *Proc) step(d time.Duration) time.Duration {
 	if p.Rate == 0 {
 		return d
@@ -106,8 +106,8 @@ func (p *Proc) step(d time.Duration) time.Duration {
 	return d * time.Duration(p.Rate) / 1000
 }
 
-// horizon is how far back a process looks at most: longer than a ttl at any rate, and than whatever a member waits for that
-// is not asked for by name.
+// horizon returns the age beyond which the search treats all past times as equal. It is longer than a
+// TTL at any clock rate, and than every wait of a member that a Config does not explicitly ask for.
 func (c *Config) horizon() time.Duration {
 	ttl := time.Duration(0)
 	for i := range c.Procs {
@@ -116,5 +116,5 @@ func (c *Config) horizon() time.Duration {
 	return ttl + ttl/2
 }
 
-// oldest is the largest age that is told apart, in quanta.
-func (c *Config) oldest() uint8 { return uint8(min(c.horizon()/c.Quantum, 250)) }
+// maxAge returns the horizon in quanta. The search does not distinguish larger ages.
+func (c *Config) maxAge() uint8 { return uint8(min(c.horizon()/c.Quantum, 250)) }

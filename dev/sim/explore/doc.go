@@ -1,15 +1,26 @@
-// Package explore searches, breadth first and whole, what a few processes can come to: the shipped world, history and
-// member under an adversary who chooses at each moment which record is appended, twice or not at all, who reads, who runs,
-// who crashes, and when time goes on (docs/contributing/protocol.md §9).
+// Package explore checks every reachable state of a small group, breadth first, against the invariants
+// in docs/contributing/protocol.md §9. It runs the production packages lease, history and member under
+// an adversary. At each step, the adversary chooses which record is appended, duplicated or lost, which
+// process reads or runs, and when time advances. A process that it never runs again has in effect
+// crashed.
 //
-// A Config says who takes part and what bounds the search: not its depth, but how many records the adversary may append and
-// a process may write after the set-up. Everything else follows until nothing new is found. Two things make that cheap.
-// Parts are interned: a place in the log is a node (its parent, its record), a process at rest is a local (its node and its
-// member's canonical form, with times told from its own clock), so that a state is a handful of numbers. And what a local
-// does is a pure function of the local, of how long ago it ran last, and of what happens to it, so it is worked out once.
+// Single ownership (S3) is checked by asking Member.MayDeliver. The library itself never calls that
+// method. It has its own delivery gate, which is built on the same lease deadline, and which the
+// explorer does not run.
 //
-// What is not explored is said by the Config: clocks move in steps of its Quantum, each at a rate of its own; heartbeats have
-// no jitter; the smoothed round trip is told to a Quantum; what lies more than the horizon back is all the same.
+// A Config lists the processes and bounds the search. It limits not the depth, but how many records the
+// adversary may append, and each process may write, after the set-up. The search continues until it
+// finds no new state. Two techniques make that cheap:
+//   - The parts of a state are interned, so a state is only a few numbers. The contents of the
+//     coordination topic are a node, which is a parent node plus one record. A process between two
+//     steps is a procState, which is its node plus the canonical form of its member, with times
+//     relative to its own clock.
+//   - A process's next step is a pure function of its procState, the time since it last ran, and the
+//     action. Each step is therefore computed only once.
 //
-// A violation comes with the script that leads to it, which Replay runs again (script.go).
+// The search simplifies time. Clocks advance in steps of Config.Quantum, each at its own rate.
+// Heartbeats have no jitter, and the smoothed round trip is rounded to a quantum. All times further
+// back than the Config's horizon count as equal.
+//
+// A violation comes with a script that leads to it, which Replay can run again. script.go describes the format.
 package explore

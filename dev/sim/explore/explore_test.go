@@ -12,8 +12,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// TestNothingIsFoundNearTheBeginning is the slice of the exploration that belongs to the tests; make explore does all of it.
-func TestNothingIsFoundNearTheBeginning(t *testing.T) {
+// The test explores only the first few thousand states of each configuration. "make explore" covers all of them.
+func TestSearchFindsNoViolationInFirstStates(t *testing.T) {
 	states := 5000
 	if testing.Short() {
 		states = 1000
@@ -25,13 +25,13 @@ func TestNothingIsFoundNearTheBeginning(t *testing.T) {
 			r, err := Search(c, Options{States: states})
 			require.NoError(t, err)
 			require.Empty(t, r.Violation, r.Script)
-			assert.NotEmpty(t, r.Events, "nothing happens in it")
+			assert.NotEmpty(t, r.Events, "no record had any effect in this configuration")
 		})
 	}
 }
 
-// TestInterningChangesNothing walks at random twice: once as the search does, once with every process by itself, its times
-// never told anew. Whatever can happen in one can happen in the other, and the same is handed out.
+// TestInterningChangesNothing takes the same random walk twice: with interned process states, as the
+// search does, and without. Both walks must offer the same actions, and allow the same deliveries.
 func TestInterningChangesNothing(t *testing.T) {
 	for i := range Configs {
 		c := &Configs[i]
@@ -40,30 +40,30 @@ func TestInterningChangesNothing(t *testing.T) {
 		}
 		t.Run(c.Name, func(t *testing.T) {
 			t.Parallel()
-			together, apart := newSpace(c), newSpace(c)
-			apart.plain = true
-			together.grain = 1 // the search tells the round trip less exactly
-			begin, err := together.setUp()
+			interned, separate := newSpace(c), newSpace(c)
+			separate.noInterning = true
+			interned.grain = 1 // the search would round the round trip to a quantum
+			newInstance, err := interned.setUp()
 			require.NoError(t, err)
-			same, err := apart.setUp()
+			same, err := separate.setUp()
 			require.NoError(t, err)
 			for seed := range uint64(15) {
-				walk(t, seed, together, begin, apart, same)
+				walk(t, seed, interned, newInstance, separate, same)
 			}
 		})
 	}
 }
 
-func walk(t *testing.T, seed uint64, sp *space, s state, plain *space, p state) {
+func walk(t *testing.T, seed uint64, sp *space, s state, noInterning *space, p state) {
 	rng := rand.New(rand.NewPCG(seed, 1))
 	for range 60 {
-		can, also := sp.actions(&s, nil), plain.actions(&p, nil)
-		lines, alsoLines := linesOf(sp, &s, can), linesOf(plain, &p, also)
+		can, also := sp.actions(&s, nil), noInterning.actions(&p, nil)
+		lines, alsoLines := linesOf(sp, &s, can), linesOf(noInterning, &p, also)
 		require.Equal(t, slices.Sorted(slices.Values(lines)), slices.Sorted(slices.Values(alsoLines)), "seed %d", seed)
 		for i := range sp.cfg.Procs {
-			require.Equal(t, s.local[i] < 0, p.local[i] < 0)
-			if s.local[i] >= 0 {
-				require.Equal(t, sp.handing(i, s.local[i], s.age[i]), plain.handing(i, p.local[i], p.age[i]), "seed %d", seed)
+			require.Equal(t, s.procState[i] < 0, p.procState[i] < 0)
+			if s.procState[i] >= 0 {
+				require.Equal(t, sp.deliverableKeys(i, s.procState[i], s.age[i]), noInterning.deliverableKeys(i, p.procState[i], p.age[i]), "seed %d", seed)
 			}
 		}
 		if len(can) == 0 {
@@ -71,7 +71,7 @@ func walk(t *testing.T, seed uint64, sp *space, s state, plain *space, p state) 
 		}
 		i := rng.IntN(len(can))
 		n, ok, violation := sp.apply(s, can[i])
-		q, alsoOK, alsoViolation := plain.apply(p, also[slices.Index(alsoLines, lines[i])])
+		q, alsoOK, alsoViolation := noInterning.apply(p, also[slices.Index(alsoLines, lines[i])])
 		require.Equal(t, ok, alsoOK)
 		require.Equal(t, violation, alsoViolation)
 		if ok {
@@ -88,41 +88,41 @@ func linesOf(sp *space, s *state, actions []action) []string {
 	return lines
 }
 
-func TestAStateIsFoundOnce(t *testing.T) {
-	tr := newTrail(state{})
+func TestVisitedSetAddsEachStateOnce(t *testing.T) {
+	tr := newVisitedSet(state{})
 	assert.False(t, tr.add(&state{}, 0, action{}))
 	for i := range int32(200_000) {
 		require.True(t, tr.add(&state{tip: i + 1}, 0, action{kind: advance}))
 	}
 	assert.False(t, tr.add(&state{tip: 77}, 0, action{}))
 	assert.True(t, tr.add(&state{tip: 77, finished: [maxKeys]uint8{0, 1}}, 76, action{kind: tick}))
-	assert.Equal(t, []action{{kind: advance}, {kind: tick}}, tr.to(uint32(len(tr.from)-1)))
+	assert.Equal(t, []action{{kind: advance}, {kind: tick}}, tr.pathTo(uint32(len(tr.from)-1)))
 
-	full := state{n: 3, flight: [maxFlight]int32{4, 5, 6}}
+	full := state{n: 3, inFlight: [maxInFlight]int32{4, 5, 6}}
 	other := full
-	other.flight[2] = 7
+	other.inFlight[2] = 7
 	assert.NotEqual(t, full.hash(), other.hash())
 	other = full
-	other.local[3] = 9
+	other.procState[3] = 9
 	assert.NotEqual(t, full.hash(), other.hash())
 	other = full
-	other.age[3], other.born[0] = 1, 1
+	other.age[3], other.instances[0] = 1, 1
 	assert.NotEqual(t, full.hash(), other.hash())
 }
 
-func TestRecordsAreOnTheirWayInOrderAndOnce(t *testing.T) {
+func TestRecordsInFlightAreSortedAndUnique(t *testing.T) {
 	var s state
-	require.True(t, s.launch([]int32{5, 3, 9, 3}))
-	assert.Equal(t, []int32{3, 5, 9}, s.flight[:s.n])
-	s.land(1)
-	assert.Equal(t, []int32{3, 9, 0}, s.flight[:3])
-	for i := range int32(maxFlight - 2) {
-		require.True(t, s.launch([]int32{100 + i}))
+	require.True(t, s.addInFlight([]int32{5, 3, 9, 3}))
+	assert.Equal(t, []int32{3, 5, 9}, s.inFlight[:s.n])
+	s.removeInFlight(1)
+	assert.Equal(t, []int32{3, 9, 0}, s.inFlight[:3])
+	for i := range int32(maxInFlight - 2) {
+		require.True(t, s.addInFlight([]int32{100 + i}))
 	}
-	assert.False(t, s.launch([]int32{1000}), "there is no room for more")
+	assert.False(t, s.addInFlight([]int32{1000}), "adding a record beyond the limit must fail")
 }
 
-func TestAScriptIsTakenAsItIsPrinted(t *testing.T) {
+func TestReplayFollowsPrintedScript(t *testing.T) {
 	c := Named("balance")
 	sp := newSpace(c)
 	s, err := sp.setUp()
@@ -150,21 +150,21 @@ func TestAScriptIsTakenAsItIsPrinted(t *testing.T) {
 	assert.Equal(t, strings.Split(strings.TrimSpace(script), "\n"), trace[len(trace)-len(path):])
 }
 
-func TestAScriptThatCannotBeIsRefused(t *testing.T) {
+func TestReplayRejectsInvalidScript(t *testing.T) {
 	for _, c := range []struct{ script, says string }{
 		{"jump", "no such action"},
-		{"read", "what?"},
+		{"read", "missing argument"},
 		{"read z", "no such process"},
 		{"append a:99", "no such record"},
-		{"take a t/7", "no such key"},
-		{"take a", "which?"},
+		{"take a t/7", "no such partition"},
+		{"take a", "expected a process and one more argument"},
 		{"wish 9", "no such wish"},
 		{"late a 3", "cannot happen now"},
-		{"fair", "how long?"},
+		{"fair", "expected a duration or a record kind"},
 		{"fair soon", "invalid duration"},
 		{"fair 1s until b", "neither hold nor stop"},
-		{"until join", "beyond a bound"},
-		{"start z", "which process?"},
+		{"until join", "exceeds a bound"},
+		{"start z", "expected the name of a process"},
 	} {
 		_, err := Replay(Named("balance"), "\n# nothing\n"+c.script, nil)
 		require.Error(t, err, c.script)
@@ -173,8 +173,8 @@ func TestAScriptThatCannotBeIsRefused(t *testing.T) {
 	}
 }
 
-// TestTheChecksSeeWhatARecordMustNotDo gives the checks worlds that Apply would not make.
-func TestTheChecksSeeWhatARecordMustNotDo(t *testing.T) {
+// The test gives checkRecord pairs of world states that World.Apply would never produce from the record.
+func TestCheckRecordDetectsIllegalChanges(t *testing.T) {
 	world := func(records ...lease.Record) *lease.World {
 		w := lease.NewWorld(topicID)
 		for i := range records {
@@ -208,9 +208,9 @@ func TestTheChecksSeeWhatARecordMustNotDo(t *testing.T) {
 	assert.Empty(t, sp.checkRecord(both, &lease.Record{Kind: lease.KindClaim, Instance: a, Seq: 2, Offset: 2, Claim: claim.Claim}, held))
 }
 
-// found are scripts that once ended in a violation, each with its story.
-var found = []struct{ config, story, script string }{
-	{"late", "a message that was finished after a drain was cut off counted as one that nobody had finished, though its key had no other owner since: a fault of the check", `
+// regressionScripts are scripts that have ended in a violation, each with its cause.
+var regressionScripts = []struct{ config, cause, script string }{
+	{"late", "a bug in the check: a message that was finished after a drain timeout counted as unfinished, although its partition had no other owner in between", `
 		wish 0
 		cut a t/0
 		late a 0
@@ -219,13 +219,13 @@ var found = []struct{ config, story, script string }{
 		advance`},
 }
 
-func TestScriptsThatOnceFailed(t *testing.T) {
-	for _, f := range found {
+func TestRegressionScripts(t *testing.T) {
+	for _, f := range regressionScripts {
 		c := *Named(f.config)
 		c.Setup = "start a\nfair 250ms\nstart b\nfair 500ms\ntake a t/0"
-		c.Procs[0].Written, c.Wishes = 5, []Wish{{Proc: "a", Kind: Leave}}
+		c.Procs[0].Written, c.Triggers = 5, []Trigger{{Proc: "a", Kind: Leave}}
 		violation, err := Replay(&c, f.script, nil)
-		require.NoError(t, err, f.story)
-		assert.Empty(t, violation, f.story)
+		require.NoError(t, err, f.cause)
+		assert.Empty(t, violation, f.cause)
 	}
 }

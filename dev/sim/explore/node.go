@@ -7,35 +7,36 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
-// node is a place in the tree of all logs: what is below it is its parent's log, and its record is the newest.
+// node is one possible content of the coordination topic: that of its parent, plus one record. The nodes form a tree.
 type node struct {
 	parent, rec int32
-	depth       int32 // how many nodes are above it
+	depth       int32 // the number of its ancestors, which is also the number of records
 	events      []lease.Event
-	shared      *member.Shared     // the log and the plan of everybody who has read up to here
-	takenOver   []lease.InstanceID // whose keys a namesake took by fast reclaim, up to here
-	children    map[int32]int32    // by record
+	shared      *member.Shared     // the history and planner shared by all processes that have read up to here
+	takenOver   []lease.InstanceID // the instances that have lost partitions to fast reclaim so far
+	children    map[int32]int32    // the child nodes, by the index of their record
 }
 
 func (n *node) log() *history.Log { return n.shared.Log }
 
-// plant makes the root: the empty log.
-func (sp *space) plant() {
+// addRoot creates the root node, which is the empty coordination topic.
+func (sp *space) addRoot() {
 	log := history.NewLog(history.Base{World: lease.NewWorld(topicID)})
 	sp.nodes = []*node{{parent: -1, rec: -1, shared: &member.Shared{Log: log, Planner: &policy.Planner{}}}}
 }
 
 var topicID = lease.TopicID{0xc0}
 
-// grow gives the log of a node with one more record, and what is wrong with what the record did.
-func (sp *space) grow(at, rec int32) (int32, string) {
+// appendRecord returns the node that results from appending a record to node at, and any violation that
+// the record causes.
+func (sp *space) appendRecord(at, rec int32) (int32, string) {
 	n := sp.nodes[at]
 	if child, ok := n.children[rec]; ok {
 		return child, ""
 	}
 	child := &node{parent: at, rec: rec, depth: n.depth + 1, takenOver: n.takenOver}
 	log := n.log().Clone()
-	r := sp.place(rec, int64(n.depth))
+	r := sp.recordAt(rec, int64(n.depth))
 	var found history.Outcome
 	child.events, found = log.Take(&r, sp.recs[rec].value, nil)
 	child.shared = &member.Shared{Log: log, Planner: &policy.Planner{}}
@@ -51,19 +52,20 @@ func (sp *space) grow(at, rec int32) (int32, string) {
 	n.children[rec] = id
 	sp.nodes = append(sp.nodes, child)
 	if found != history.Fine && len(sp.cfg.Authors) == 0 {
-		return id, "S1: a process finds that the log is another one, or a snapshot wrong"
+		return id, "S1: a process reports a changed coordination topic or a wrong snapshot"
 	}
 	return id, sp.checkRecord(n.log().World(), &r, log.World())
 }
 
-// place is a record as it stands at an offset. Time goes on in the log by a second a record: nothing may depend on it.
-func (sp *space) place(rec int32, offset int64) lease.Record {
+// recordAt returns a record with the given offset. Timestamps advance by a second per record, which is
+// arbitrary because nothing may depend on them.
+func (sp *space) recordAt(rec int32, offset int64) lease.Record {
 	r := sp.recs[rec].rec
 	r.Offset, r.Timestamp = offset, offset*1000
 	return r
 }
 
-// next is the node after one on the way to another; ok is false where that is the same.
+// next returns the child of from on the path to its descendant to. It returns false if the two are the same node.
 func (sp *space) next(from, to int32) (int32, bool) {
 	if from == to {
 		return 0, false

@@ -16,25 +16,26 @@ func (c *Config) dataTopicID() lease.TopicID {
 }
 
 // unfinishedFrom returns the lowest offset at or above offset that was not finished out of order.
-func (r *run) unfinishedFrom(offset int64) int64 {
-	for r.ahead&(1<<offset) != 0 {
+func (r *claim) unfinishedFrom(offset int64) int64 {
+	for r.finishedAhead&(1<<offset) != 0 {
 		offset++
 	}
 	return offset
 }
 
 // ranges encodes the offsets finished out of order, as the library does.
-func (r *run) ranges() string {
+func (r *claim) ranges() string {
 	w := window.New(r.done, 8)
-	for o := r.done; r.ahead>>o != 0; o++ {
-		if w.Add(o); r.ahead&(1<<o) != 0 {
+	for o := r.done; r.finishedAhead>>o != 0; o++ {
+		if w.Add(o); r.finishedAhead&(1<<o) != 0 {
 			w.Done(o)
 		}
 	}
 	return extension.EncodeRanges(0, w.Finished())
 }
 
-// recorded returns one bit for each offset that a new owner of k would skip.
+// recorded returns one bit for each offset that a new owner of k would skip, because it is in a
+// recorded finished range.
 func (sp *space) recorded(log *history.Log, k lease.Key) (offsets uint8) {
 	_, ranges := extension.DecodeRanges(log.Extension().Finished(k, sp.cfg.dataTopicID()))
 	for _, r := range ranges {

@@ -7,15 +7,15 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// record is one that somebody wrote.
+// record is a record that a process or author has written.
 type record struct {
 	rec   lease.Record
-	value []byte // stands for the bytes in the log
-	label string // author and seq, for scripts
+	value []byte // stands in for the record's encoding in the coordination topic
+	label string // its author and seq, as scripts name it
 	proc  int8
 }
 
-// value is the record in a form of which equal records have the same.
+// value returns a canonical encoding of a record, so equal records have equal values.
 func value(rec *lease.Record) []byte {
 	var content any
 	switch rec.Kind {
@@ -52,12 +52,12 @@ var kindNames = map[lease.Kind]string{
 	lease.KindBase: "base", lease.KindProbe: "probe",
 }
 
-// instanceOf is the id of a process's n-th instance.
+// instanceOf returns the ID of a process's n-th instance.
 func instanceOf(proc, n int) lease.InstanceID {
 	return lease.InstanceID{0xe0 + byte(proc), byte(n)}
 }
 
-// name is an instance for people: a, or a2 for the second.
+// name returns a readable name for an instance, such as "a" for process a's first and "a2" for its second.
 func (c *Config) name(id lease.InstanceID) string {
 	p := int(id[0]) - 0xe0
 	if p < 0 || p >= max(len(c.Procs), len(c.Authors)) {
@@ -72,7 +72,7 @@ func (c *Config) name(id lease.InstanceID) string {
 	return fmt.Sprintf("%s%d", c.Procs[p].Name, id[1])
 }
 
-// label names a record that is on its way: no two of one label are so at a time.
+// label returns the name of a record in scripts. No two records in flight have the same label.
 func (c *Config) label(proc int, rec *lease.Record) string {
 	author := c.name(instanceOf(proc, 1))
 	switch rec.Kind {
@@ -93,12 +93,12 @@ func keyName(k lease.Key) string {
 	return fmt.Sprintf("%s/%d", k.Topic, k.Partition)
 }
 
-// nameOf is a line about a record in a log.
+// nameOf formats a record as one line, with its offset and author.
 func (sp *space) nameOf(rec *lease.Record) string {
 	return fmt.Sprintf("@%d %s:%d %s\n", rec.Offset, sp.cfg.name(rec.Instance), rec.Seq, sp.cfg.describe(rec))
 }
 
-// describe is a record's content for people.
+// describe formats a record's kind and contents for a reader.
 func (c *Config) describe(rec *lease.Record) string {
 	var b strings.Builder
 	b.WriteString(kindNames[rec.Kind])

@@ -11,16 +11,21 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// A script has an action on each line, after "#" nothing counts:
+// A script has one action per line, and "#" starts a comment. Set-ups mostly use these commands:
 //
-//	fair 1s [hold a,b] [stop c]   time goes on, and everybody does at once what it can; held ones reach nothing, stopped ones do not run
-//	until evict [hold a] [stop c] the same, up to the moment at which somebody has written an Evict
-//	start a                       a process starts, whatever the Config wishes
+//	fair 1s [hold a,b] [stop c]   advance time, while every process ticks, reads and appends without delay
+//	until evict [hold a] [stop c] the same, until a process has written a record of this kind
+//	start a                       start a process, even if the Config has no trigger for that
 //
-// and, as a counterexample prints them: advance, tick a, read a, readall a, append a:3, copy a:3, wish 0, take a t/0,
-// finish a t/0, late a 0, drained a t/0, cut a t/0. The line "free" ends the set-up: from there on bounds count.
+// "hold" keeps the records of the named processes from being appended. "stop" also keeps those
+// processes from running. The Config's bounds on records apply from the end of the set-up.
+//
+// A counterexample consists of single actions, which action.go describes:
+//
+//	advance, tick a, read a, readall a, append a:3, copy a:3, wish 0
+//	take a t/0, overtake a t/0, finish a t/0, late a 0, drained a t/0, cut a t/0
 
-// replay is a script being run.
+// replay holds the state of a running script.
 type replay struct {
 	sp        *space
 	s         state
@@ -28,7 +33,7 @@ type replay struct {
 	violation string
 }
 
-// setUp runs the Config's Setup, and gives the state that the search begins with.
+// setUp runs the Config's Setup script, and returns the first state of the search.
 func (sp *space) setUp() (state, error) {
 	r := sp.replay(nil)
 	if err := r.run(sp.cfg.Setup); err != nil {
@@ -37,39 +42,39 @@ func (sp *space) setUp() (state, error) {
 	if r.violation != "" {
 		return state{}, fmt.Errorf("set-up of %s: %s", sp.cfg.Name, r.violation)
 	}
-	r.begin()
+	r.endSetUp()
 	return r.s, nil
 }
 
 func (sp *space) replay(trace func(string)) *replay {
 	r := &replay{sp: sp, trace: trace}
-	for i := range r.s.local {
-		r.s.local[i] = -1
+	for i := range r.s.procState {
+		r.s.procState[i] = -1
 	}
 	return r
 }
 
-// begin ends the set-up.
-func (r *replay) begin() {
+// endSetUp ends the set-up, so that the Config's bounds apply from now on.
+func (r *replay) endSetUp() {
 	sp := r.sp
-	sp.free = true
-	sp.begun = sp.nodes[r.s.tip].depth
+	sp.afterSetUp = true
+	sp.setUpDepth = sp.nodes[r.s.tip].depth
 	clear(sp.calls)
-	if int(r.s.free) == sp.cfg.Records {
-		r.s.flight, r.s.n = [maxFlight]int32{}, 0
+	if int(r.s.afterSetUp) == sp.cfg.Records {
+		r.s.inFlight, r.s.n = [maxInFlight]int32{}, 0
 	}
 }
 
-// Replay runs a script that Search has printed, after the Config's Setup, and gives the violation that it ends with; trace
-// is told each step and what it did, if it is not nil.
+// Replay runs the Config's Setup, followed by a script from Search. It returns the violation that the
+// script causes, or "". If trace is not nil, it receives a line for each step.
 func Replay(cfg *Config, script string, trace func(line string)) (violation string, err error) {
 	sp := newSpace(cfg)
-	sp.plain = true
+	sp.noInterning = true
 	r := sp.replay(trace)
 	if err := r.run(cfg.Setup); err != nil {
 		return "", fmt.Errorf("set-up of %s: %w", cfg.Name, err)
 	}
-	r.begin()
+	r.endSetUp()
 	if err := r.run(script); err != nil {
 		return "", err
 	}
@@ -99,12 +104,12 @@ func (r *replay) line(words []string) error {
 		return r.fair(words)
 	case "start":
 		if len(words) != 2 || r.sp.cfg.proc(words[1]) < 0 {
-			return errors.New("which process?")
+			return errors.New("expected the name of a process")
 		}
 		p := r.sp.cfg.proc(words[1])
 		var ok bool
 		if r.s, ok, r.violation = r.sp.start(r.s, p); !ok {
-			return errors.New("it cannot start")
+			return errors.New("the process cannot start within the configuration's bounds")
 		}
 		return nil
 	}
@@ -120,11 +125,11 @@ func (r *replay) do(a action) error {
 		r.trace(r.sp.line(&r.s, a))
 	}
 	if !slices.Contains(r.sp.actions(&r.s, nil), a) {
-		return errors.New("that cannot happen now")
+		return errors.New("this action cannot happen now")
 	}
 	s, ok, violation := r.sp.apply(r.s, a)
 	if !ok {
-		return errors.New("beyond a bound")
+		return errors.New("the action exceeds a bound of the configuration")
 	}
 	r.s, r.violation = s, violation
 	if violation != "" && r.trace != nil {
@@ -133,7 +138,7 @@ func (r *replay) do(a action) error {
 	return nil
 }
 
-// parse makes an action of a line.
+// parse parses the words of a line as an action.
 func (r *replay) parse(words []string) (action, error) {
 	kind := slices.Index(actionNames[:], words[0])
 	if kind <= 0 {
@@ -146,37 +151,37 @@ func (r *replay) parse(words []string) (action, error) {
 		return a, nil
 	case appendOne, appendCopy:
 		if len(args) != 1 {
-			return a, errors.New("which record?")
+			return a, errors.New("expected the label of a record")
 		}
-		for _, rec := range r.s.flight[:r.s.n] {
+		for _, rec := range r.s.inFlight[:r.s.n] {
 			if r.sp.recs[rec].label == args[0] {
 				a.arg = rec
 				return a, nil
 			}
 		}
-		return a, errors.New("no such record is on its way")
+		return a, errors.New("no such record is in flight")
 	}
 	if len(args) == 0 {
-		return a, errors.New("what?")
+		return a, errors.New("missing argument")
 	}
-	if a.kind == wish {
+	if a.kind == trigger {
 		n, err := strconv.Atoi(args[0])
-		if err != nil || n < 0 || n >= len(r.sp.cfg.Wishes) {
-			return a, errors.New("no such wish")
+		if err != nil || n < 0 || n >= len(r.sp.cfg.Triggers) {
+			return a, errors.New("no such wish in the configuration's Triggers")
 		}
-		a.arg, a.proc = int32(n), uint8(r.sp.cfg.proc(r.sp.cfg.Wishes[n].Proc))
+		a.arg, a.proc = int32(n), uint8(r.sp.cfg.proc(r.sp.cfg.Triggers[n].Proc))
 		return a, nil
 	}
 	p := r.sp.cfg.proc(args[0])
-	if p < 0 || r.s.local[p] < 0 {
-		return a, errors.New("no such process runs")
+	if p < 0 || r.s.procState[p] < 0 {
+		return a, errors.New("no such process is running")
 	}
 	a.proc = uint8(p)
 	switch {
 	case a.kind == tick || a.kind == read || a.kind == readAll:
 		return a, nil
 	case len(args) != 2:
-		return a, errors.New("which?")
+		return a, errors.New("expected a process and one more argument")
 	case a.kind == finishLate:
 		n, err := strconv.Atoi(args[1])
 		a.arg = int32(n)
@@ -184,15 +189,16 @@ func (r *replay) parse(words []string) (action, error) {
 	}
 	a.arg = int32(slices.IndexFunc(r.sp.cfg.Keys, func(k lease.Key) bool { return keyName(k) == args[1] }))
 	if a.arg < 0 {
-		return a, errors.New("no such key is watched")
+		return a, errors.New("no such partition or topic in the configuration's Keys")
 	}
 	return a, nil
 }
 
-// fair lets time go on while everybody does at once what it can: for some time, or until a record of some kind is written.
+// fair runs a "fair" or "until" line. Time advances while every process acts without delay, either for
+// a duration or until a record of some kind is written.
 func (r *replay) fair(words []string) error {
 	if len(words) < 2 {
-		return errors.New("how long?")
+		return errors.New("expected a duration or a record kind")
 	}
 	var quanta time.Duration
 	var kind lease.Kind
@@ -221,7 +227,7 @@ func (r *replay) fair(words []string) error {
 		}
 	}
 	written := func() bool {
-		return slices.ContainsFunc(r.s.flight[:r.s.n], func(i int32) bool { return r.sp.recs[i].rec.Kind == kind })
+		return slices.ContainsFunc(r.s.inFlight[:r.s.n], func(i int32) bool { return r.sp.recs[i].rec.Kind == kind })
 	}
 	for range quanta {
 		for a, ok := r.fairNext(held, stopped); ok; a, ok = r.fairNext(held, stopped) {
@@ -234,12 +240,12 @@ func (r *replay) fair(words []string) error {
 		}
 	}
 	if kind != 0 {
-		return errors.New("nobody writes that")
+		return errors.New("no process wrote a record of that kind")
 	}
 	return nil
 }
 
-// fairNext is the first thing that somebody can do at once.
+// fairNext returns the first action that a process can take without time advancing.
 func (r *replay) fairNext(held, stopped []string) (action, bool) {
 	name := func(p uint8) string { return r.sp.cfg.Procs[p].Name }
 	for _, a := range r.sp.actions(&r.s, nil) {
@@ -257,7 +263,7 @@ func (r *replay) fairNext(held, stopped []string) (action, bool) {
 	return action{}, false
 }
 
-// script prints actions as lines that Replay reads, with what they did beside them.
+// script formats a path of actions as a script for Replay, with explanations as comments.
 func (sp *space) script(root state, path []action) string {
 	var b strings.Builder
 	s := root
@@ -268,7 +274,7 @@ func (sp *space) script(root state, path []action) string {
 	return b.String()
 }
 
-// line prints an action that is about to happen.
+// line formats an action that is about to happen in state s.
 func (sp *space) line(s *state, a action) string {
 	text, note := actionNames[a.kind], ""
 	proc := func() string { return " " + sp.cfg.Procs[a.proc].Name }
@@ -277,18 +283,18 @@ func (sp *space) line(s *state, a action) string {
 	case appendOne, appendCopy:
 		text += " " + sp.recs[a.arg].label
 		note = fmt.Sprintf("@%d %s", sp.nodes[s.tip].depth, sp.cfg.describe(&sp.recs[a.arg].rec))
-	case wish:
+	case trigger:
 		text += fmt.Sprintf(" %d", a.arg)
-		w := &sp.cfg.Wishes[a.arg]
-		note = w.Proc + " " + wishNames[w.Kind]
+		w := &sp.cfg.Triggers[a.arg]
+		note = w.Proc + " " + triggerNames[w.Kind]
 	case read:
 		text += proc()
-		if at, ok := sp.next(sp.locals[s.local[a.proc]].node, s.tip); ok {
+		if at, ok := sp.next(sp.procStates[s.procState[a.proc]].node, s.tip); ok {
 			note = fmt.Sprintf("@%d %s", sp.nodes[at].depth-1, sp.recs[sp.nodes[at].rec].label)
 		}
 	case finishLate:
 		text += proc() + fmt.Sprintf(" %d", a.arg)
-	case take, overtake, finish, drained, cut:
+	case take, overtake, finish, drained, drainTimeout:
 		text += proc() + " " + keyName(sp.cfg.Keys[a.arg])
 	default:
 		text += proc()

@@ -8,31 +8,31 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// space is what a search has found of one Config.
+// space holds the interned nodes, records and process states of one Config's search.
 type space struct {
-	cfg        *Config
-	step       [maxProcs]time.Duration // of each process's clock, for a quantum
-	oldest     uint8
-	horizon    time.Duration
-	grain      time.Duration // to which the round trip is told
-	conflicts  [maxKeys]mask
-	nodes      []*node
-	recs       []record
-	recIndex   map[string]int32
-	locals     []*local
-	localIndex map[[16]byte]int32
-	calls      map[call]outcome
-	buf        []byte
-	begun      int32  // depth of the log when the set-up was over
-	free       bool   // the set-up is over: bounds hold
-	full       bool   // more records were on their way than fit
-	wrong      string // what was found wrong while a process ran
-	plain      bool   // intern nothing: to hold the search against
+	cfg            *Config
+	step           [maxProcs]time.Duration // how far each process's clock advances per quantum
+	maxAge         uint8
+	horizon        time.Duration
+	grain          time.Duration // the precision to which round trips are rounded
+	conflicts      [maxKeys]mask
+	nodes          []*node
+	recs           []record
+	recIndex       map[string]int32
+	procStates     []*procState
+	procStateIndex map[[16]byte]int32
+	calls          map[call]outcome
+	buf            []byte
+	setUpDepth     int32  // the number of records at the end of the set-up
+	afterSetUp     bool   // the set-up has ended, so the Config's bounds apply
+	full           bool   // more records were in flight than a state can hold
+	violation      string // a violation that was found while a process ran
+	noInterning    bool   // share and cache no process states; for Replay, and to test interning
 }
 
 func newSpace(cfg *Config) *space {
-	sp := &space{cfg: cfg, oldest: cfg.oldest(), horizon: cfg.horizon(), grain: cfg.Quantum, recIndex: map[string]int32{},
-		localIndex: map[[16]byte]int32{}, calls: map[call]outcome{}}
+	sp := &space{cfg: cfg, maxAge: cfg.maxAge(), horizon: cfg.horizon(), grain: cfg.Quantum, recIndex: map[string]int32{},
+		procStateIndex: map[[16]byte]int32{}, calls: map[call]outcome{}}
 	for p := range cfg.Procs {
 		sp.step[p] = cfg.Procs[p].step(cfg.Quantum)
 	}
@@ -43,29 +43,29 @@ func newSpace(cfg *Config) *space {
 			}
 		}
 	}
-	sp.plant()
+	sp.addRoot()
 	return sp
 }
 
-// Result is what a search came to.
+// Result is the outcome of a search.
 type Result struct {
 	Config      string
-	States      int // different ones
+	States      int // the number of distinct states
 	Transitions int
-	Depth       int            // of the last state that was found
-	Nodes       int            // different logs
-	Locals      int            // different processes
-	Events      map[string]int // what the records of the search did, in different logs
-	Handing     [maxProcs]int  // states in which each process hands something out
+	Depth       int            // the depth of the last state that was found
+	Nodes       int            // the number of distinct contents of the coordination topic
+	ProcStates  int            // the number of distinct process states
+	Events      map[string]int // how often each event occurred, counted once per node
+	Delivering  [maxProcs]int  // for each process, the number of states in which it may deliver
 	Complete    bool
 	Violation   string
-	Script      string // that leads to it from nothing
+	Script      string // the actions that lead from the first state to the violation
 	Took        time.Duration
 }
 
-// Options bound a search beyond its Config.
+// Options limits a search further than its Config does.
 type Options struct {
-	States int // stop there, and say that it is not complete; 0: no bound
+	States int // stop after this many states, and report the search as incomplete; 0 for no limit
 }
 
 // Search explores a Config.
@@ -73,7 +73,7 @@ func Search(cfg *Config, o Options) (Result, error) {
 	began := time.Now()
 	if len(cfg.Authors) > 0 {
 		r := Result{Config: cfg.Name, Events: map[string]int{}}
-		pens(cfg, o, &r)
+		searchAuthors(cfg, o, &r)
 		r.Took = time.Since(began)
 		return r, nil
 	}
@@ -83,19 +83,19 @@ func Search(cfg *Config, o Options) (Result, error) {
 		return Result{}, err
 	}
 	r := Result{Config: cfg.Name}
-	t := newTrail(root)
+	t := newVisitedSet(root)
 	level, next := []state{root}, []state(nil)
-	first := uint32(0) // number of level[0]
-	var room []action
+	first := uint32(0) // the index of level[0] in the visited set
+	var buf []action
 search:
 	for len(level) > 0 {
 		for i := range level {
-			room = sp.actions(&level[i], room[:0])
-			for _, a := range room {
+			buf = sp.actions(&level[i], buf[:0])
+			for _, a := range buf {
 				s, ok, violation := sp.apply(level[i], a)
 				r.Transitions++
 				if violation != "" {
-					r.Violation, r.Script = violation, sp.script(root, append(t.to(first+uint32(i)), a))
+					r.Violation, r.Script = violation, sp.script(root, append(t.pathTo(first+uint32(i)), a))
 					break search
 				}
 				if ok && t.add(&s, first+uint32(i), a) {
@@ -113,27 +113,27 @@ search:
 			r.Depth++
 		}
 	}
-	r.States, r.Nodes, r.Locals = len(t.from), len(sp.nodes), len(sp.locals)
+	r.States, r.Nodes, r.ProcStates = len(t.from), len(sp.nodes), len(sp.procStates)
 	r.Events = sp.events()
 	r.Complete = r.Violation == "" && len(level) == 0 && !sp.full
 	r.Took = time.Since(began)
 	return r, nil
 }
 
-// count notes who hands out.
+// count adds a new state to the counts of the processes that may deliver in it.
 func (sp *space) count(s *state, r *Result) {
 	for p := range sp.cfg.Procs {
-		if s.local[p] >= 0 && sp.handing(p, s.local[p], s.age[p]) != 0 {
-			r.Handing[p]++
+		if s.procState[p] >= 0 && sp.deliverableKeys(p, s.procState[p], s.age[p]) != 0 {
+			r.Delivering[p]++
 		}
 	}
 }
 
-// events counts what the records after the set-up did.
+// events counts the events of the records after the set-up.
 func (sp *space) events() map[string]int {
 	counts := map[string]int{}
 	for _, n := range sp.nodes {
-		if n.depth > sp.begun {
+		if n.depth > sp.setUpDepth {
 			sp.countEvents(n.events, counts)
 		}
 	}
@@ -168,21 +168,21 @@ var reasonNames = map[lease.Reason]string{
 	lease.RenewedSince: "renewed since", lease.NoTakeover: "no takeover", lease.BaseNotEmpty: "base not empty",
 }
 
-// trail remembers which states were found, and from which other each was found first.
-type trail struct {
-	table [][2]uint64 // open addressing; {0, 0}: empty
+// visitedSet holds the hashes of the visited states, and the state and action from which each was first reached.
+type visitedSet struct {
+	table [][2]uint64 // a hash table with open addressing; {0, 0} is an empty slot
 	from  []uint32
 	by    []action
 }
 
-func newTrail(root state) *trail {
-	t := &trail{table: make([][2]uint64, 1<<16)}
+func newVisitedSet(root state) *visitedSet {
+	t := &visitedSet{table: make([][2]uint64, 1<<16)}
 	t.add(&root, 0, action{})
 	return t
 }
 
-// add notes a state; false: it is known.
-func (t *trail) add(s *state, from uint32, by action) bool {
+// add adds a state, and reports whether it is new.
+func (t *visitedSet) add(s *state, from uint32, by action) bool {
 	h := s.hash()
 	i := t.slot(h)
 	if t.table[i] == h {
@@ -202,7 +202,7 @@ func (t *trail) add(s *state, from uint32, by action) bool {
 	return true
 }
 
-func (t *trail) slot(h [2]uint64) int {
+func (t *visitedSet) slot(h [2]uint64) int {
 	i := int(h[0]) & (len(t.table) - 1)
 	for t.table[i] != ([2]uint64{}) && t.table[i] != h {
 		i = (i + 1) & (len(t.table) - 1)
@@ -210,8 +210,8 @@ func (t *trail) slot(h [2]uint64) int {
 	return i
 }
 
-// to lists the actions that lead to a state.
-func (t *trail) to(n uint32) []action {
+// pathTo returns the actions that lead to the state with index n.
+func (t *visitedSet) pathTo(n uint32) []action {
 	var path []action
 	for ; n != 0; n = t.from[n] {
 		path = append(path, t.by[n])
@@ -222,11 +222,11 @@ func (t *trail) to(n uint32) []action {
 	return path
 }
 
-// HandingOut says in how many states each process hands something out.
-func (r *Result) HandingOut(c *Config) string {
+// DeliverySummary formats, for each process, the number of states in which it may deliver.
+func (r *Result) DeliverySummary(c *Config) string {
 	var b strings.Builder
 	for p := range c.Procs {
-		fmt.Fprintf(&b, "%s %d ", c.Procs[p].Name, r.Handing[p])
+		fmt.Fprintf(&b, "%s %d ", c.Procs[p].Name, r.Delivering[p])
 	}
 	return strings.TrimSpace(b.String())
 }

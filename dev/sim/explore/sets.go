@@ -7,7 +7,7 @@ import (
 
 var u0 = lease.Key{Topic: "u", Partition: 0}
 
-// coPartitioned subscribes to t and u, of one partition each, with CoPartition and BalanceByLoad.
+// coPartitioned returns a subscription to topics t and u, of one partition each, with CoPartition and BalanceByLoad.
 func coPartitioned() member.Wanted {
 	return member.Wanted{Interests: []lease.Interest{{
 		Topics:  []lease.TopicInterest{{Topic: "t", Partitions: 1}, {Topic: "u", Partitions: 1}},
@@ -15,13 +15,13 @@ func coPartitioned() member.Wanted {
 	}}}
 }
 
-// exclusive reports whether two members must not deliver these keys at the same time (S3, S9).
+// exclusive reports whether two members must not deliver these partitions or topics at the same time (S3, S9).
 func (c *Config) exclusive(a, b lease.Key) bool {
 	return conflicting(a, b) || c.Sets && a.Partition == b.Partition
 }
 
-// missingFromSet returns a key of k's set that the member does not hold by its own world state.
-func (c *Config) missingFromSet(l *local, k lease.Key) (lease.Key, bool) {
+// missingFromSet returns a partition of k's co-partitioned set that the member does not hold in its own world state.
+func (c *Config) missingFromSet(l *procState, k lease.Key) (lease.Key, bool) {
 	for _, other := range c.Keys {
 		if held, _ := l.shared.Log.World().Lease(other); c.Sets && other.Partition == k.Partition && held.Instance != l.m.Instance() {
 			return other, true

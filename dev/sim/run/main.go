@@ -1,9 +1,13 @@
 // Command run runs the simulator over many schedules: `make sim SEEDS=n FIRST=m`, `make sim BREAK=rule`.
 //
-// Its last line is "sim: seeds=… steps=… violations=…". It exits 1 on a violation, after a rerun command and a trace.
-// With -break it runs until the broken rule is noticed, which is exit 1 too; exit 0 means that nobody noticed. A rule can
-// be broken only in a build with -tags marshalbreak. With -results a run that has come to its end, or to a violation, adds
-// a line to a file; -sum adds such a file up.
+// Its last line is "sim: seeds=… steps=… violations=…". On a violation, it prints a trace and a
+// command to repeat the run, and exits with 1.
+//
+// With -break, it switches off a protocol rule and runs until a check fails. Exit code 1 then means
+// that the broken rule was caught, and 0 that it was missed. Rules can be broken only in a build with
+// -tags marshalbreak.
+//
+// With -results, each run appends a line to a file, also after a violation. -sum adds up such a file.
 package main
 
 import (
@@ -20,8 +24,8 @@ import (
 )
 
 const (
-	enough  = 2000 // how many seeds must leave no zero in the table of occurrences
-	guiding = 5000 // from how many on a run is guided by what it has come by
+	fullCoverageSeeds = 2000 // from this many seeds on, a zero in the coverage table fails the run
+	guidedSeeds       = 5000 // from this many seeds on, schedules are guided by coverage by default
 )
 
 func main() { os.Exit(run(os.Args[1:], os.Stdout)) }
@@ -35,29 +39,29 @@ type options struct {
 	all          bool
 	guided       bool
 	results      string
-	commit       string // when the run began
+	commit       string // the Git commit at the start of the run
 }
 
 func run(args []string, out io.Writer) int {
 	flags := flag.NewFlagSet("sim", flag.ContinueOnError)
 	flags.SetOutput(out)
-	debug.SetGCPercent(-1) // runs are short-lived garbage: it is enough to collect it now and then
+	debug.SetGCPercent(-1) // runs create only short-lived garbage, so collect only at the memory limit
 	debug.SetMemoryLimit(256 << 20)
 	var o options
 	var name, schedule, guided string
 	var trace, sum bool
-	flags.Uint64Var(&o.seeds, "seeds", 1000, "how many schedules to run")
-	flags.Uint64Var(&o.first, "first", 0, "the first seed; 0: the first after those of the results file, or 1")
-	flags.StringVar(&schedule, "schedule", "", "run this one schedule, as a rerun line names it, and print its trace")
-	flags.StringVar(&name, "break", "", "break this rule, which must be noticed; \"list\" names them")
-	flags.StringVar(&guided, "guided", "", "yes or no: let half of the schedules be near those that came by something new; yes in a long run")
-	flags.StringVar(&o.results, "results", "", "add a line to this file")
-	flags.BoolVar(&sum, "sum", false, "add up the results file, and run nothing")
+	flags.Uint64Var(&o.seeds, "seeds", 1000, "number of schedules to run")
+	flags.Uint64Var(&o.first, "first", 0, "first seed; 0 continues after the seeds in the results file, or starts at 1")
+	flags.StringVar(&schedule, "schedule", "", "run only this schedule, as printed in a \"rerun:\" line, and print its trace")
+	flags.StringVar(&name, "break", "", "switch off this protocol rule, and run until a check fails; \"list\" prints the rules")
+	flags.StringVar(&guided, "guided", "", "yes or no: make half of the schedules mutations of those that reached new coverage (default yes from 5000 seeds on)")
+	flags.StringVar(&o.results, "results", "", "append a summary of the run to this file")
+	flags.BoolVar(&sum, "sum", false, "print the totals of the results file instead of running")
 	flags.BoolVar(&trace, "trace", false, "print the trace of each seed")
-	flags.UintVar(&o.level, "level", 0, "the feature level that members state, such as 5 for the older assignment; 0: that of this release")
-	flags.IntVar(&o.workers, "workers", runtime.GOMAXPROCS(0), "schedules at a time")
-	flags.BoolVar(&o.all, "all", false, "go on after a violation, and list all of them without their traces")
-	flags.IntVar(&o.lines, "lines", 400, "lines of trace before a violation; 0: all")
+	flags.UintVar(&o.level, "level", 0, "feature level that members state, such as 5 for the older assignment rules; 0 for the current level")
+	flags.IntVar(&o.workers, "workers", runtime.GOMAXPROCS(0), "number of schedules to run in parallel")
+	flags.BoolVar(&o.all, "all", false, "continue after a violation, and list all violations without traces")
+	flags.IntVar(&o.lines, "lines", 400, "number of trace lines to print before a violation; 0 for all")
 	if err := flags.Parse(args); err != nil {
 		return 2
 	}
@@ -70,11 +74,11 @@ func run(args []string, out io.Writer) int {
 	if name != "" {
 		r, ok := rule.Parse(name)
 		if !ok {
-			fmt.Fprintf(out, "sim: no rule is called %q (-break list)\n", name)
+			fmt.Fprintf(out, "sim: unknown rule %q; -break list prints the rules\n", name)
 			return 2
 		}
 		if !rule.Breakable {
-			fmt.Fprintln(out, "sim: this build cannot break rules: go -C dev run -tags marshalbreak ./sim/run -break", r)
+			fmt.Fprintln(out, "sim: this build cannot break rules; use go -C dev run -tags marshalbreak ./sim/run -break", r)
 			return 2
 		}
 		rule.Break(r)
@@ -109,11 +113,11 @@ func run(args []string, out io.Writer) int {
 			return 2
 		}
 	}
-	o.guided = guided == "yes" || guided == "" && o.seeds >= guiding && o.broken == rule.None
+	o.guided = guided == "yes" || guided == "" && o.seeds >= guidedSeeds && o.broken == rule.None
 	return o.runAll(out)
 }
 
-// trace prints the traces of schedules, one after the other.
+// trace runs the schedules one after another, and prints their traces.
 func (o options) trace(out io.Writer, schedules []sim.Schedule) int {
 	w := bufio.NewWriter(out)
 	defer w.Flush()

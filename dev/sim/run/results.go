@@ -12,16 +12,16 @@ import (
 	"time"
 )
 
-// result is a line of the results file: one run.
+// result is one line of the results file, which sums up one run of the command.
 type result struct {
 	date, commit       string
-	first, last        uint64 // seeds; mutated schedules have seeds of others, or of nobody
+	first, last        uint64 // the range of plain seeds; mutated schedules reuse those or draw random ones
 	schedules, mutated int64
 	steps              int64
 	violations, zeros  int
 	coverage           int
 	took               time.Duration
-	failed             string // the first schedule that violated something; "": none
+	failed             string // the first schedule with a violation, or ""
 }
 
 const resultFormat = "%s commit=%s seeds=%d..%d schedules=%d mutated=%d steps=%d violations=%d zeros=%d coverage=%d took=%s"
@@ -38,7 +38,7 @@ func (r *result) String() string {
 func parseResult(line string) (r result, err error) {
 	line, r.failed, _ = strings.Cut(line, " schedule=")
 	var took string
-	// Scanf has no use for text that ends within a word, so the range is two words to it.
+	// Sscanf cannot end a value in the middle of a word, so split the range of seeds into two words.
 	_, err = fmt.Sscanf(strings.NewReplacer("commit=", "", "..", " ").Replace(line), strings.NewReplacer("commit=", "", "..", " ").Replace(resultFormat), &r.date, &r.commit, &r.first, &r.last, &r.schedules,
 		&r.mutated, &r.steps, &r.violations, &r.zeros, &r.coverage, &took)
 	if err != nil {
@@ -51,7 +51,7 @@ func parseResult(line string) (r result, err error) {
 // results are the runs of a results file.
 type results []result
 
-// readResults reads a results file: lines that begin with a # are comments. One that is not there has no lines.
+// readResults reads a results file, skipping lines that begin with #. A missing file counts as empty.
 func readResults(name string) (results, error) {
 	if name == "" {
 		return nil, nil
@@ -78,7 +78,7 @@ func readResults(name string) (results, error) {
 	return rs, lines.Err()
 }
 
-// next is the first seed after all that were run.
+// next returns the seed after the highest one that was run.
 func (rs results) next() uint64 {
 	next := uint64(1)
 	for i := range rs {
@@ -87,7 +87,8 @@ func (rs results) next() uint64 {
 	return next
 }
 
-// sum adds the runs up. Seeds that were run again count once, and of the mutated schedules of such a run as small a share.
+// sum returns a line with the totals of all runs. A seed that was run again counts once. The mutated
+// schedules of such a run are discounted in the same proportion.
 func (rs results) sum() string {
 	commits := map[string]bool{}
 	var schedules, again, steps int64
@@ -97,7 +98,7 @@ func (rs results) sum() string {
 		commits[strings.TrimSuffix(r.commit, "-dirty")] = true
 		violations += r.violations
 		steps += r.steps
-		fresh := int64(float64(r.schedules) * float64(rs[:i].without(r.first, r.last)) / float64(r.last+1-r.first))
+		fresh := int64(float64(r.schedules) * float64(rs[:i].uncoveredSeeds(r.first, r.last)) / float64(r.last+1-r.first))
 		schedules += fresh
 		again += r.schedules - fresh
 	}
@@ -105,8 +106,8 @@ func (rs results) sum() string {
 		schedules, again, len(rs), len(commits), steps, violations)
 }
 
-// without counts the seeds from first to last that none of the runs has drawn.
-func (rs results) without(first, last uint64) uint64 {
+// uncoveredSeeds counts the seeds from first to last that none of the runs has covered.
+func (rs results) uncoveredSeeds(first, last uint64) uint64 {
 	for i := range rs {
 		r := &rs[i]
 		if r.last < first || r.first > last {
@@ -114,17 +115,17 @@ func (rs results) without(first, last uint64) uint64 {
 		}
 		var n uint64
 		if r.first > first {
-			n += rs[i+1:].without(first, r.first-1)
+			n += rs[i+1:].uncoveredSeeds(first, r.first-1)
 		}
 		if r.last < last {
-			n += rs[i+1:].without(r.last+1, last)
+			n += rs[i+1:].uncoveredSeeds(r.last+1, last)
 		}
 		return n
 	}
 	return last + 1 - first
 }
 
-// record adds a line for a run that has come to its end.
+// record appends the line for a finished run to the results file.
 func (o options) record(t *total) error {
 	r := result{
 		date: time.Now().UTC().Format(time.RFC3339), commit: o.commit, first: o.first, last: t.guide.NextSeed() - 1,
@@ -145,15 +146,16 @@ func (o options) record(t *total) error {
 	return f.Close()
 }
 
-// headCommit names the commit that is checked out, with a mark where files differ from it, the results file apart.
+// headCommit returns the Git commit that is checked out. It adds "-dirty" if any file other than the
+// results file has changed.
 func headCommit(results string) (string, error) {
 	head, err := exec.Command("git", "rev-parse", "--short=12", "HEAD").Output()
 	if err != nil {
-		return "", fmt.Errorf("which commit this is: %w", err)
+		return "", fmt.Errorf("finding the current commit: %w", err)
 	}
 	status, err := exec.Command("git", "status", "--porcelain").Output()
 	if err != nil {
-		return "", fmt.Errorf("whether files differ from the commit: %w", err)
+		return "", fmt.Errorf("checking for uncommitted changes: %w", err)
 	}
 	commit := strings.TrimSpace(string(head))
 	for line := range strings.Lines(string(status)) {

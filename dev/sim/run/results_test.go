@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestAResultIsReadAsItIsWritten(t *testing.T) {
+func TestResultLineRoundTrip(t *testing.T) {
 	for _, failed := range []string{"", "77,members=3"} {
 		r := result{"2026-01-02T03:04:05Z", "0123456789ab-dirty", 5, 104, 200, 100, 12345, 0, 1, 999, 90 * time.Second, failed}
 		read, err := parseResult(r.String())
@@ -23,7 +23,7 @@ func TestAResultIsReadAsItIsWritten(t *testing.T) {
 	assert.Error(t, err)
 }
 
-func TestTheSumCountsEachSeedOnce(t *testing.T) {
+func TestResultsSumCountsEachSeedOnce(t *testing.T) {
 	rs := results{
 		{commit: "a", first: 1, last: 100, schedules: 200, mutated: 100, steps: 10},
 		{commit: "a-dirty", first: 51, last: 150, schedules: 200, mutated: 100, steps: 10},
@@ -34,8 +34,9 @@ func TestTheSumCountsEachSeedOnce(t *testing.T) {
 	assert.Equal(t, uint64(1), results(nil).next())
 }
 
-// TestARunAddsALineAndGoesOnAfterIt runs a few schedules twice, and once more on one worker.
-func TestARunAddsALineAndGoesOnAfterIt(t *testing.T) {
+// The test runs a few schedules twice with a results file. A third run, without the file and in one
+// goroutine, must print the same summary as the first.
+func TestResultsFileRecordsRunAndResumesAfterIt(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "results.txt")
 	require.NoError(t, os.WriteFile(file, []byte("# what this is\n\n"), 0o644))
 	line := func(args ...string) string {
@@ -52,7 +53,7 @@ func TestARunAddsALineAndGoesOnAfterIt(t *testing.T) {
 	require.Len(t, rs, 2)
 	assert.Equal(t, uint64(1), rs[0].first)
 	assert.Equal(t, rs[0].last+1, rs[1].first)
-	assert.Equal(t, first, line("-workers", "1"), "the number of workers changes nothing, and nothing is written unless asked for")
+	assert.Equal(t, first, line("-workers", "1"), "the summary must not depend on -workers")
 	again, err := readResults(file)
 	require.NoError(t, err)
 	assert.Equal(t, rs, again)

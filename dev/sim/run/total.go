@@ -11,19 +11,19 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
-// total gathers the results of a run.
+// total sums up the results of all schedules.
 type total struct {
-	schedules  int64
-	mutated    int64
-	steps      int64
-	records    int64
-	virtual    time.Duration
-	took       time.Duration
-	table      sim.Table
-	standstill sim.Standstill
-	live       lives
-	failed     []sim.Result
-	guide      *sim.Guide
+	schedules int64
+	mutated   int64
+	steps     int64
+	records   int64
+	virtual   time.Duration
+	took      time.Duration
+	table     sim.Table
+	downtimes sim.Downtimes
+	live      livenessStats
+	failed    []sim.Result
+	guide     *sim.Guide
 }
 
 func (t *total) add(res *sim.Result) {
@@ -35,7 +35,7 @@ func (t *total) add(res *sim.Result) {
 	t.records += res.Records
 	t.virtual += res.Virtual
 	t.table.Add(&res.Table)
-	t.standstill = append(t.standstill, res.Standstill...)
+	t.downtimes = append(t.downtimes, res.Downtimes...)
 	t.live.add(&res.Liveness)
 	if res.Violation != nil {
 		t.failed = append(t.failed, *res)
@@ -43,7 +43,7 @@ func (t *total) add(res *sim.Result) {
 	t.guide.Learn(res)
 }
 
-// runAll runs generation after generation, up to the first violation unless all are wanted.
+// runAll runs the schedules in generations of up to 1000. It stops at the first violation, unless -all is set.
 func (o options) runAll(out io.Writer) int {
 	began := time.Now()
 	t := total{guide: sim.NewGuide(o.first, !o.guided)}
@@ -54,8 +54,8 @@ func (o options) runAll(out io.Writer) int {
 	return o.report(out, &t)
 }
 
-// generation runs n schedules on all cores. What it adds to the total does not depend on how many these are: after a
-// violation the schedules that are after it are left out.
+// generation runs n schedules in parallel. The total does not depend on the number of goroutines,
+// because the schedules after the first violation are left out.
 func (o options) generation(t *total, n uint64) {
 	schedules := t.guide.Next(int(n))
 	results := make([]sim.Result, n)
@@ -103,7 +103,7 @@ func (o options) report(out io.Writer, t *total) int {
 		if len(t.failed) > 0 {
 			fmt.Fprintf(out, "sim: rule=%s caught by %s at seed %s\n", o.broken, t.failed[0].Violation.Invariant, t.failed[0].Schedule)
 		} else {
-			fmt.Fprintf(out, "sim: rule=%s is broken and nobody noticed\n", o.broken)
+			fmt.Fprintf(out, "sim: rule=%s is broken, but no check failed\n", o.broken)
 		}
 	} else if o.results != "" {
 		if err := o.record(t); err != nil {
@@ -114,11 +114,13 @@ func (o options) report(out io.Writer, t *total) int {
 	if o.broken == rule.None {
 		t.live.print(out)
 	}
+	// "standstill" is the longest time for which a subscribed partition could not be delivered. "zeros"
+	// counts the rows of the coverage table that never occurred.
 	fmt.Fprintf(out, "sim: seeds=%d steps=%d violations=%d zeros=%d mutated=%d coverage=%d records=%d virtual_h=%.1f standstill_max_ms=%d standstill_p50_ms=%d standstill_p99_ms=%d standstill_p999_ms=%d settled_p50_ms=%d settled_p99_ms=%d settled_max_ms=%d took=%s\n",
-		t.schedules, t.steps, len(t.failed), len(zeros), t.mutated, t.guide.Seen.Count, t.records, t.virtual.Hours(), t.standstill.Quantile(1), t.standstill.Quantile(0.5),
-		t.standstill.Quantile(0.99), t.standstill.Quantile(0.999),
+		t.schedules, t.steps, len(t.failed), len(zeros), t.mutated, t.guide.Seen.Count, t.records, t.virtual.Hours(), t.downtimes.Quantile(1), t.downtimes.Quantile(0.5),
+		t.downtimes.Quantile(0.99), t.downtimes.Quantile(0.999),
 		t.live.balanced.took.Quantile(0.5), t.live.balanced.took.Quantile(0.99), t.live.balanced.took.Quantile(1), t.took.Round(time.Second/10))
-	if len(t.failed) > 0 || o.broken == rule.None && t.schedules >= enough && len(zeros) > 0 {
+	if len(t.failed) > 0 || o.broken == rule.None && t.schedules >= fullCoverageSeeds && len(zeros) > 0 {
 		return 1
 	}
 	return 0
@@ -134,12 +136,12 @@ func (o options) rerun(sc sim.Schedule) string {
 	return fmt.Sprintf("go -C dev run ./sim/run -schedule %s", sc)
 }
 
-// printTrace runs a failed schedule again and prints what led to the violation.
+// printTrace runs a failed schedule again, and prints the trace that leads to the violation.
 func (o options) printTrace(out io.Writer, failed sim.Result) {
 	var lines []string
 	sim.Run(sim.Config{Schedule: failed.Schedule, Broken: o.broken, Level: uint8(o.level), Trace: func(line string) { lines = append(lines, line) }})
 	if o.lines > 0 && len(lines) > o.lines {
-		fmt.Fprintf(out, "… %d lines before these\n", len(lines)-o.lines)
+		fmt.Fprintf(out, "… %d earlier lines omitted\n", len(lines)-o.lines)
 		lines = lines[len(lines)-o.lines:]
 	}
 	for _, line := range lines {

@@ -11,8 +11,8 @@ func (m *model) successors(s state, yield func(worker int, action string, next s
 	do := func(i int, action string, change func(*state, *worker)) {
 		next := s
 		change(&next, &next.workers[i])
-		if w := &next.workers[i]; w.step == 0 && m.knowsItsEnd(w) {
-			*w = worker{phase: ended} // nothing else matters any more
+		if w := &next.workers[i]; w.step == 0 && m.knowsClaimEnded(w) {
+			*w = worker{phase: ended} // the other fields no longer matter, so merge such states
 		}
 		yield(i, action, next)
 	}
@@ -22,17 +22,17 @@ func (m *model) successors(s state, yield func(worker int, action string, next s
 	}
 }
 
-// knowsItsEnd reports whether a claim has ended in its own process, or has read that its lease is lost.
-func (m *model) knowsItsEnd(w *worker) bool {
+// knowsClaimEnded reports whether a worker has ended its claim, or has read that its lease is lost.
+func (m *model) knowsClaimEnded(w *worker) bool {
 	return w.phase == ended || m.logs.at(w.view).claim() != m.logs.at(w.claimed).claim()
 }
 
-type doer func(worker int, action string, change func(*state, *worker))
+type actionFunc func(worker int, action string, change func(*state, *worker))
 
-func (m *model) groupActions(s state, do doer) {
+func (m *model) groupActions(s state, do actionFunc) {
 	i := int(s.started)
 	if i > 0 && m.seeks && !s.lostMarks {
-		do(i-1, "a member of level 4 writes a snapshot", func(s *state, _ *worker) {
+		do(i-1, "a member at feature level 4 writes a snapshot", func(s *state, _ *worker) {
 			s.log, s.lostMarks = m.logs.after(s.log, oldSnapshot), true
 		})
 	}
@@ -64,7 +64,7 @@ func (m *model) groupActions(s state, do doer) {
 	}
 }
 
-func (m *model) workerActions(s state, i int, do doer) {
+func (m *model) workerActions(s state, i int, do actionFunc) {
 	w := s.workers[i]
 	current := i == int(s.started)-1
 	unstable := s.workers[0].pending || s.workers[1].pending || s.workers[2].pending
@@ -73,7 +73,7 @@ func (m *model) workerActions(s state, i int, do doer) {
 	case w.phase == loading && mayLoad:
 		do(i, "loads", m.load)
 	case w.phase == running && w.step == 0:
-		for batch := range m.messages + 1 { // an empty one is the commit after a load
+		for batch := range m.messages + 1 { // an empty batch stands for the commit that follows loading a checkpoint
 			if batch&w.finished == 0 {
 				do(i, "writes its outputs", func(_ *state, w *worker) { m.begin(w, batch) })
 			}
@@ -86,7 +86,7 @@ func (m *model) workerActions(s state, i int, do doer) {
 		m.stepActions(s, i, do)
 	}
 	if current && w.phase == running && w.finished != s.reported {
-		do(i, "reports its progress", func(s *state, w *worker) { s.reported = w.finished })
+		do(i, "reports its committed offset", func(s *state, w *worker) { s.reported = w.finished })
 	}
 	if w.open && s.failures < m.failures {
 		do(i, "its transaction times out", func(s *state, w *worker) {
@@ -104,14 +104,14 @@ var stepNames = map[txn.Step]string{
 	txn.Check: "checks its claim", txn.End: "sends EndTxn",
 }
 
-func (m *model) stepActions(s state, i int, do doer) {
+func (m *model) stepActions(s state, i int, do actionFunc) {
 	step := s.workers[i].step
 	do(i, stepNames[step], func(s *state, w *worker) {
 		ok := w.open
 		switch step {
 		case txn.WriteCheckpoints:
 			w.pending = w.open
-		case txn.Heartbeat: // an evicted instance's has no effect, which the check sees just as well
+		case txn.Heartbeat: // an evicted instance's heartbeat has no effect, but the next step sees the eviction anyway
 			w.view, ok = s.log, true
 		case txn.Check:
 			ok = txn.Holds(m.logs.at(w.view).world, m.logs.at(w.claimed).claim(), w.phase == running)
@@ -122,12 +122,12 @@ func (m *model) stepActions(s state, i int, do doer) {
 		}
 		w.advance(ok)
 	})
-	if step == txn.End && s.failures < m.failures { // the failure of an earlier step is like a timeout
-		do(i, "sends EndTxn and gets no answer", func(s *state, w *worker) {
+	if step == txn.End && s.failures < m.failures { // the failure of an earlier step has the same effect as a transaction timeout
+		do(i, "sends EndTxn and gets no response", func(s *state, w *worker) {
 			s.failures++
 			w.endInFlight = w.open
 			if w.step = step.Next(false); w.step != txn.Unknown && w.open {
-				m.commit(s, w) // before the worker aborts
+				m.commit(s, w) // the EndTxn takes effect before the worker aborts
 			}
 			w.finishStep()
 		})
@@ -172,7 +172,7 @@ func (m *model) load(s *state, w *worker) {
 		w.finished = setOf(w.finished.progress().Union(c.Set))
 	case progress.Unproven:
 		if s.warned = true; !s.lostMarks {
-			m.violation = "needless warning: a checkpoint was ignored although no mark was lost"
+			m.violation = "needless warning: a checkpoint was ignored although no seek mark was lost"
 		}
 	}
 	if w == &s.workers[s.started-1] && w.finished&^s.outputs[w.round] != 0 {
@@ -180,7 +180,7 @@ func (m *model) load(s *state, w *worker) {
 	}
 }
 
-// commit is what the brokers do at EndTxn.
+// commit does what the brokers do when they receive EndTxn.
 func (m *model) commit(s *state, w *worker) {
 	if s.outputs[w.round]&w.batch != 0 && !s.warned {
 		m.violation = "repeated output: a message's output is committed twice"

@@ -19,20 +19,20 @@ type change uint8
 
 const (
 	newOwner    change = iota // the owner is evicted, and a new instance joins and claims the partition
-	seek                      // the old member seeks to the start
-	oldSnapshot               // it announces a snapshot, which lacks the seek marks
+	seek                      // the member at feature level 4 seeks to the start
+	oldSnapshot               // that member announces a snapshot, which lacks the seek marks (the offsets of the latest Seeks)
 )
 
-// log is what a reader of the coordination topic knows.
+// log is the state that a reader has derived from the coordination topic.
 type log struct {
 	world     *lease.World
 	extension extension.State
-	next      [3]logID // by change; 0 until it is needed
+	next      [3]logID // the log after each kind of change; 0 until it is needed
 }
 
 type logID uint16
 
-// logs holds each log once, so that a state can name it by a number.
+// logs interns logs, so that a state can refer to one by a number.
 type logs []*log
 
 func newLogs() logs {

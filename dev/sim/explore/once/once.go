@@ -1,12 +1,12 @@
 // Package once checks every reachable state of a model of exactly-once output (docs/contributing/protocol.md §8).
 //
-// Claims of one partition follow each other at any moment, within the bounds of a scenario:
-// after an eviction, after a Seek to the start, or by a restart under the same epoch. The
-// earlier ones go on running until they read the coordination topic. A step can fail, a transaction can
-// time out, an EndTxn can arrive late, and a member of level 4 can write a snapshot.
+// Successive claims of one partition can start at any moment, within the bounds of a scenario. A claim
+// starts after an eviction, after a Seek to the start, or by a restart under the same epoch. Earlier
+// claims keep running until they read the coordination topic. A step can fail, a transaction can time
+// out, an EndTxn can arrive late, and a member at feature level 4 can write a snapshot.
 //
-// The world state, the seek marks and every decision are the shipped code: packages lease, extension and
-// txn. The brokers are modelled. No clock and no fence is involved.
+// The world state, the seek marks and every decision come from the production packages lease, extension
+// and txn. The brokers are modelled. The model relies on neither clocks nor fencing.
 package once
 
 import (
@@ -24,11 +24,11 @@ const (
 	About = "successive claims commit transactions, with a Seek, a lost snapshot section and a failed step"
 )
 
-// scenario bounds a search. Two messages can finish in either order.
+// scenario bounds a search. If it has two messages, they can finish in either order.
 type scenario struct {
 	claims, failures uint8
 	messages         set
-	seeks            bool // there may be one Seek, and one snapshot that loses the marks
+	seeks            bool // allows one Seek, and one snapshot that loses the seek marks
 }
 
 var scenarios = []scenario{
@@ -67,33 +67,33 @@ func (s set) progress() progress.Set {
 type phase uint8
 
 const (
-	unborn phase = iota
+	notStarted phase = iota
 	loading
 	running
-	ended // in its own process; a transaction that it has begun goes on
+	ended // the worker has ended its claim, but a transaction that it has begun continues
 )
 
 // worker is one local claim and its transaction.
 type worker struct {
 	phase    phase
-	claimed  logID // the log when the claim started
-	view     logID // what it has read
-	finished set   // from the usual start, and from checkpoints
+	claimed  logID // the coordination topic when the claim started
+	view     logID // the coordination topic as far as the worker has read it
+	finished set   // the messages that it knows to be finished, from its start offset, checkpoints and own transactions
 	round    uint8 // the number of Seeks before its claim
 
 	step    txn.Step // 0 between transactions
 	batch   set
 	attempt checkpointID
 
-	open, pending, endInFlight bool // at the brokers: the transaction, its offsets, and an unanswered EndTxn
+	open, pending, endInFlight bool // at the brokers: the transaction is open, it has offsets, and an EndTxn has had no response
 }
 
 type state struct {
 	log        logID
-	reported   set // the progress and ranges in the coordination topic
+	reported   set // the finished messages according to the coordination topic
 	checkpoint checkpointID
 	workers    [claims]worker
-	outputs    [2]set // committed, before and after the Seek
+	outputs    [2]set // the messages whose outputs are committed, before and after the Seek
 
 	started, failures uint8
 	sought, lostMarks bool
@@ -111,19 +111,19 @@ type Result struct {
 type model struct {
 	scenario
 	logs        logs
-	checkpoints []txn.Checkpoint // by ID - 1
+	checkpoints []txn.Checkpoint // indexed by checkpointID - 1
 	ids         map[stored]checkpointID
 	violation   string
 }
 
-type checkpointID uint16 // 0 is none
+type checkpointID uint16 // 0 means no checkpoint
 
 type stored struct {
 	offset   int64
 	metadata string
 }
 
-// store returns the ID of a checkpoint as a reader gets it back from the brokers.
+// store encodes and decodes a checkpoint, as storing it in Kafka would, and returns the ID of the result.
 func (m *model) store(c txn.Checkpoint) checkpointID {
 	key := stored{c.Next, c.Metadata()}
 	if m.ids[key] == 0 {

@@ -7,10 +7,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestNoOutputIsLostOrRepeated(t *testing.T) {
+func TestExactlyOnceLosesAndRepeatsNoOutput(t *testing.T) {
 	r := Search()
 	t.Logf("%d states, %d transitions", r.States, r.Transitions)
 	require.Empty(t, r.Violation, r.Script)
-	assert.Positive(t, r.Finished, "outputs are committed before and after the Seek")
-	assert.Positive(t, r.Warned, "a lost mark is reached")
+	assert.Positive(t, r.Finished, "the search must reach a state with all outputs committed before and after the Seek")
+	assert.Positive(t, r.Warned, "the search must reach the warning about a lost seek mark")
 }

@@ -1,8 +1,12 @@
-// Command run explores what a few processes can come to: `make explore`.
+// Command run checks every reachable state of a small group. It implements `make explore`.
 //
-// Its last line is "explore: configs=… states=… violations=…". It exits 1 on a violation, after the script that leads to it,
-// or where a configuration was not exhausted. With -break (built with -tags marshalbreak) it searches until the broken rule
-// is noticed, which is exit 1 too; exit 0 means that nobody noticed. -replay FILE runs a printed script again.
+// Its last line is "explore: configs=… states=… violations=…". On a violation, it prints the
+// script that leads to it and exits with 1. It also exits with 1 if a search without -states was
+// incomplete. -replay FILE runs a printed script again.
+//
+// With -break, it switches off a protocol rule and searches until a check fails. Exit code 1 then means
+// that the broken rule was caught, and 0 that it was missed. Rules can be broken only in a build with
+// -tags marshalbreak.
 package main
 
 import (
@@ -33,7 +37,7 @@ type options struct {
 	broken  rule.Rule
 	replay  string
 	setup   bool
-	once    bool // the model of exactly-once output is searched too
+	once    bool // also search the model of exactly-once output
 }
 
 func run(args []string, out io.Writer) int {
@@ -42,12 +46,12 @@ func run(args []string, out io.Writer) int {
 	debug.SetGCPercent(200)
 	o := options{}
 	var only, broken string
-	flags.StringVar(&only, "config", "", "explore these only, by name with commas between; \"list\" tells them")
-	flags.IntVar(&o.states, "states", 0, "stop each after so many states, exhausted or not; 0: no bound")
-	flags.IntVar(&o.workers, "workers", runtime.GOMAXPROCS(0), "configurations at a time")
-	flags.StringVar(&broken, "break", "", "break this rule, which must be noticed")
-	flags.StringVar(&o.replay, "replay", "", "run the script in this file again, in the one -config, and print what each step does")
-	flags.BoolVar(&o.setup, "setup", false, "print what the set-up does, and do not search")
+	flags.StringVar(&only, "config", "", "comma-separated names of the configurations to explore; \"list\" prints them")
+	flags.IntVar(&o.states, "states", 0, "stop each configuration after this many states; 0 for no limit")
+	flags.IntVar(&o.workers, "workers", runtime.GOMAXPROCS(0), "number of configurations to explore in parallel")
+	flags.StringVar(&broken, "break", "", "switch off this protocol rule, and search until a check fails")
+	flags.StringVar(&o.replay, "replay", "", "run the script in this file and print each step; requires exactly one -config")
+	flags.BoolVar(&o.setup, "setup", false, "print the steps of the set-up instead of searching")
 	if err := flags.Parse(args); err != nil {
 		return 2
 	}
@@ -65,7 +69,7 @@ func run(args []string, out io.Writer) int {
 		}
 		c := explore.Named(name)
 		if c == nil {
-			fmt.Fprintf(out, "explore: there is no configuration %q (-config list)\n", name)
+			fmt.Fprintf(out, "explore: unknown configuration %q; -config list prints the names\n", name)
 			return 2
 		}
 		o.configs = append(o.configs, c)
@@ -79,7 +83,7 @@ func run(args []string, out io.Writer) int {
 	if broken != "" {
 		r, ok := rule.Parse(broken)
 		if !ok || !rule.Breakable {
-			fmt.Fprintf(out, "explore: %q is no rule, or this build cannot break it: go -C dev run -tags marshalbreak ./sim/explore/run -break …\n", broken)
+			fmt.Fprintf(out, "explore: rule %q is unknown, or this build cannot break rules; use go -C dev run -tags marshalbreak ./sim/explore/run -break …\n", broken)
 			return 2
 		}
 		rule.Break(r)
@@ -89,7 +93,7 @@ func run(args []string, out io.Writer) int {
 		return o.trace(out)
 	}
 	if o.broken != rule.None && o.states == 0 {
-		for _, o.states = range []int{20_000, 200_000, 2_000_000} { // most that is broken shows soon, in one of them
+		for _, o.states = range []int{20_000, 200_000, 2_000_000} { // most broken rules show up early in some configuration, so start with low limits
 			if code := o.search(out); code != 0 || o.states == 2_000_000 {
 				return code
 			}
@@ -101,7 +105,7 @@ func run(args []string, out io.Writer) int {
 // trace prints each step of a script, or of a set-up.
 func (o options) trace(out io.Writer) int {
 	if len(o.configs) != 1 {
-		fmt.Fprintln(out, "explore: which -config?")
+		fmt.Fprintln(out, "explore: -replay and -setup require exactly one -config")
 		return 2
 	}
 	var script []byte
@@ -125,7 +129,7 @@ func (o options) trace(out io.Writer) int {
 	return 0
 }
 
-// search explores all configurations, as many at a time as there are workers, and prints them in their order.
+// search explores the selected configurations, o.workers at a time, and prints the results in order.
 func (o options) search(out io.Writer) int {
 	began := time.Now()
 	results := make([]explore.Result, len(o.configs))
@@ -145,7 +149,7 @@ func (o options) search(out io.Writer) int {
 					if o.broken != rule.None && results[i].Violation != "" {
 						found.Store(true)
 					}
-					debug.FreeOSMemory() // each leaves gigabytes behind
+					debug.FreeOSMemory() // a search can leave gigabytes of garbage
 				}
 				close(done[i])
 			}
@@ -164,7 +168,7 @@ func (o options) search(out io.Writer) int {
 	return o.report(out, &all, time.Since(began))
 }
 
-// total sums the configurations up.
+// total sums up the results of all configurations.
 type total struct {
 	configs, states, transitions, violations, incomplete, failed int
 	caught                                                       *explore.Result
@@ -194,7 +198,7 @@ func (o options) add(t *total, out io.Writer, c *explore.Config, r *explore.Resu
 		return
 	}
 	if r.States == 0 && r.Violation == "" {
-		return // not searched any more
+		return // skipped, because another configuration has already caught the broken rule
 	}
 	t.states += r.States
 	t.transitions += r.Transitions
@@ -206,9 +210,11 @@ func (o options) add(t *total, out io.Writer, c *explore.Config, r *explore.Resu
 	if o.broken != rule.None && r.Violation == "" {
 		return
 	}
+	// "logs" counts the distinct contents of the coordination topic, and "locals" the distinct process
+	// states. "handing out" gives, for each process, the number of states in which it may deliver.
 	fmt.Fprintf(out, "%-12s %s: states=%d transitions=%d depth=%d logs=%d locals=%d per_s=%.0f\n", c.Name, how, r.States, r.Transitions,
-		r.Depth, r.Nodes, r.Locals, float64(r.States)/r.Took.Seconds())
-	fmt.Fprintf(out, "%-12s handing out: %s; records:", "", r.HandingOut(c))
+		r.Depth, r.Nodes, r.ProcStates, float64(r.States)/r.Took.Seconds())
+	fmt.Fprintf(out, "%-12s handing out: %s; records:", "", r.DeliverySummary(c))
 	for _, name := range slices.Sorted(maps.Keys(r.Events)) {
 		fmt.Fprintf(out, " %s %d,", name, r.Events[name])
 	}
@@ -227,7 +233,7 @@ func (o options) report(out io.Writer, t *total, took time.Duration) int {
 			invariant, _, _ := strings.Cut(t.caught.Violation, ":")
 			fmt.Fprintf(out, "explore: rule=%s caught by %s in config %s after %d states\n", o.broken, invariant, t.caught.Config, t.caught.States)
 		} else {
-			fmt.Fprintf(out, "explore: rule=%s is broken and nobody noticed in %d states of each\n", o.broken, o.states)
+			fmt.Fprintf(out, "explore: rule=%s is broken, but no check failed in %d states of each configuration\n", o.broken, o.states)
 		}
 	}
 	fmt.Fprintf(out, "explore: configs=%d states=%d violations=%d exhausted=%d transitions=%d states_per_s=%.0f took=%s\n", t.configs, t.states,

@@ -7,10 +7,11 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// pens is the search of a Config without processes: its Authors write whatever they like, right or wrong, and every sequence
-// of Records of it is applied. Members would never write most of that; a bug of theirs, a copy that arrives late or somebody
-// else with a producer may.
-func pens(cfg *Config, o Options, r *Result) {
+// searchAuthors explores a Config that has Authors instead of processes, such as "pens". The authors
+// write arbitrary records, valid or not, and the search applies every sequence of up to Config.Records
+// of them. Correct members would never write most of those, but a bug, a late duplicate or another
+// producer might.
+func searchAuthors(cfg *Config, o Options, r *Result) {
 	sp := newSpace(cfg)
 	seen := map[[16]byte]bool{}
 	level, next := []int32{0}, []int32(nil)
@@ -18,11 +19,11 @@ func pens(cfg *Config, o Options, r *Result) {
 	for depth := 0; depth < cfg.Records; depth++ {
 		for _, at := range level {
 			w := sp.nodes[at].log().World()
-			for _, rec := range sp.menu(w) {
-				id, violation := sp.grow(at, sp.write(0, rec))
+			for _, rec := range sp.candidateRecords(w) {
+				id, violation := sp.appendRecord(at, sp.write(0, rec))
 				r.Transitions++
 				if violation != "" {
-					r.Violation, r.Script = violation, sp.story(id)
+					r.Violation, r.Script = violation, sp.formatRecords(id)
 					r.Complete = false
 					return
 				}
@@ -33,7 +34,7 @@ func pens(cfg *Config, o Options, r *Result) {
 				sum := sha256.Sum256(sp.buf)
 				key := [16]byte(sum[:16])
 				if seen[key] || depth == cfg.Records-1 {
-					sp.nodes[id] = nil // nothing comes after it, and there are many
+					sp.nodes[id] = nil // this node gets no children, so free its memory
 				} else {
 					next = append(next, id)
 				}
@@ -52,29 +53,29 @@ func pens(cfg *Config, o Options, r *Result) {
 	}
 }
 
-// story prints the records of a log.
-func (sp *space) story(at int32) string {
+// formatRecords returns one line for each record from the root to a node.
+func (sp *space) formatRecords(at int32) string {
 	text := ""
 	for ; at > 0; at = sp.nodes[at].parent {
-		rec := sp.place(sp.nodes[at].rec, int64(sp.nodes[at].depth-1))
+		rec := sp.recordAt(sp.nodes[at].rec, int64(sp.nodes[at].depth-1))
 		text = sp.nameOf(&rec) + text
 	}
 	return text
 }
 
-// menu is what anybody may write next.
-func (sp *space) menu(w *lease.World) []lease.Record {
+// candidateRecords returns all records that any author may write next.
+func (sp *space) candidateRecords(w *lease.World) []lease.Record {
 	var all []lease.Record
-	v := look(w)
+	v := viewOf(w)
 	for i := range sp.cfg.Authors {
-		m := pen{sp: sp, v: &v, id: instanceOf(i, 1), author: &sp.cfg.Authors[i]}
+		m := recordGenerator{sp: sp, v: &v, id: instanceOf(i, 1), author: &sp.cfg.Authors[i]}
 		m.seq = 1
 		if in := v.instance(m.id); in != nil {
 			m.seq = in.Seq + 1
 		}
 		m.joins()
 		if m.seq == 1 {
-			m.seq = 2 // one that never joined, or has ended
+			m.seq = 2 // the author never joined, or has ended
 		}
 		m.heartbeats()
 		m.claims()
@@ -89,8 +90,8 @@ func (sp *space) menu(w *lease.World) []lease.Record {
 	return all
 }
 
-// pen is one author at a moment.
-type pen struct {
+// recordGenerator generates the records that one author may write in one world state.
+type recordGenerator struct {
 	sp     *space
 	v      *view
 	id     lease.InstanceID
@@ -99,47 +100,47 @@ type pen struct {
 	out    []lease.Record
 }
 
-// Author is one that writes in a Config without processes.
+// Author is an instance that writes arbitrary records, in a Config without processes.
 type Author struct {
 	Client string
 	TTL    time.Duration
 }
 
-// put adds a record under the author's next seq.
-func (m *pen) put(rec lease.Record) {
+// put adds a record with the author's next seq.
+func (m *recordGenerator) put(rec lease.Record) {
 	rec.Instance, rec.Version = m.id, lease.WireVersion
 	rec.Seq = m.seq
 	m.out = append(m.out, rec)
 }
 
-// stale adds one under its last seq: an echo.
-func (m *pen) stale(rec lease.Record) {
+// stale adds a record with the author's previous seq, which readers must treat as a duplicate.
+func (m *recordGenerator) stale(rec lease.Record) {
 	rec.Instance, rec.Version = m.id, lease.WireVersion
 	if rec.Seq = m.seq - 1; rec.Seq > 0 {
 		m.out = append(m.out, rec)
 	}
 }
 
-func (m *pen) joins() {
+func (m *recordGenerator) joins() {
 	first := lease.Record{Kind: lease.KindJoin, Join: lease.Join{Client: m.author.Client, TTL: m.author.TTL, TokenBase: 1 << 20}}
 	m.put(first)
 	first.Seq = 1
-	if m.seq > 1 { // once more under its first seq, and one that says something else
+	if m.seq > 1 { // add a duplicate of the first Join, and a Join with another TTL and token base
 		first.Instance, first.Version = m.id, lease.WireVersion
 		m.out = append(m.out, first)
 		m.put(lease.Record{Kind: lease.KindJoin, Join: lease.Join{Client: m.author.Client, TTL: 2 * m.author.TTL, TokenBase: 2 << 20}})
 	}
 }
 
-// epochs are those under which something is said of a key: that of its lease, and one that it has not.
-func (m *pen) epochs(k lease.Key) []int64 {
+// epochs returns the epochs to try for k: that of its lease, if it has one, and a wrong one.
+func (m *recordGenerator) epochs(k lease.Key) []int64 {
 	if l, ok := m.v.lease(k); ok {
 		return []int64{l.Epoch, l.Epoch + 1}
 	}
 	return []int64{0}
 }
 
-func (m *pen) heartbeats() {
+func (m *recordGenerator) heartbeats() {
 	m.put(lease.Record{Kind: lease.KindHeartbeat})
 	k := m.sp.cfg.Keys[0]
 	for _, e := range m.epochs(k) {
@@ -150,7 +151,7 @@ func (m *pen) heartbeats() {
 	}
 }
 
-func (m *pen) claims() {
+func (m *recordGenerator) claims() {
 	for _, k := range m.sp.cfg.Keys {
 		claim := lease.Record{Kind: lease.KindClaim, Claim: lease.Claim{Keys: []lease.Key{k}}}
 		m.put(claim)
@@ -165,7 +166,7 @@ func (m *pen) claims() {
 	}
 }
 
-func (m *pen) releases() {
+func (m *recordGenerator) releases() {
 	k := m.sp.cfg.Keys[0]
 	for _, e := range m.epochs(k) {
 		for to := range len(m.sp.cfg.Authors) + 1 {
@@ -187,7 +188,7 @@ func (m *pen) releases() {
 	m.stale(lease.Record{Kind: lease.KindLeave})
 }
 
-func (m *pen) evicts() {
+func (m *recordGenerator) evicts() {
 	for _, in := range m.v.instances {
 		for _, renewed := range []int64{in.Renewed, in.Renewed - 1} {
 			rec := lease.Record{Kind: lease.KindEvict, Evict: lease.Evict{Targets: []lease.Target{{Instance: in.ID, Renewed: renewed}}}}
@@ -198,7 +199,7 @@ func (m *pen) evicts() {
 	}
 }
 
-func (m *pen) seeks() {
+func (m *recordGenerator) seeks() {
 	k := m.sp.cfg.Keys[0]
 	for _, e := range append(m.epochs(k), lease.NoEpoch) {
 		m.put(lease.Record{Kind: lease.KindDirective, Directive: lease.Directive{Kind: lease.Seek, Key: k, Next: 1, Epoch: e}})

@@ -9,15 +9,15 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
-// causeCrash kills a process; it may come back.
-func (s *simulation) causeCrash(k faultKind) bool {
+// injectCrash kills a process. Depending on the fault, the process restarts later.
+func (s *simulation) injectCrash(k faultKind) bool {
 	p := s.victim()
 	if p == nil {
 		return false
 	}
 	if k == restartFastFault {
-		for i := range p.plan {
-			p.plan[i].wanted.FastReclaim = true
+		for i := range p.configs {
+			p.configs[i].wanted.FastReclaim = true
 		}
 	}
 	p.crash()
@@ -27,8 +27,8 @@ func (s *simulation) causeCrash(k faultKind) bool {
 		return true
 	case restartOtherFault:
 		p.client += "x"
-		for i := range p.plan {
-			p.plan[i].client += "x"
+		for i := range p.configs {
+			p.configs[i].client += "x"
 		}
 	case restartFastFault:
 		back = s.between(0, s.ttl/4)
@@ -37,22 +37,22 @@ func (s *simulation) causeCrash(k faultKind) bool {
 	return true
 }
 
-// dieForAWhile kills a process that may have died meanwhile, and starts it again later.
-func (p *process) dieForAWhile() {
-	if s := p.sim; p.phase != dead && !s.quiet {
+// crashAndRestart kills a process unless it is already dead, and restarts it later.
+func (p *process) crashAndRestart() {
+	if s := p.sim; p.phase != dead && !s.faultsEnded {
 		p.crash()
 		s.after(s.between(2*s.ttl, 4*s.ttl), p.startAgain)
 	}
 }
 
-// startAgain starts a dead process.
+// startAgain restarts a dead process, unless the faults have ended.
 func (p *process) startAgain() {
-	if p.phase == dead && !p.sim.quiet {
+	if p.phase == dead && !p.sim.faultsEnded {
 		p.start()
 	}
 }
 
-func (s *simulation) causeFreeze(k faultKind) bool {
+func (s *simulation) injectFreeze(k faultKind) bool {
 	p := s.victim()
 	if p == nil {
 		return false
@@ -63,25 +63,25 @@ func (s *simulation) causeFreeze(k faultKind) bool {
 	case longFreezeFault:
 		p.freeze(s.between(s.ttl/2, 3*s.ttl), false)
 	case suspendFault:
-		if s.now-p.stepBack < 2*s.maxTTL && p.stepBack > 0 {
-			return false // a wall clock set back hides a suspension until the next tick: exception 3 of S3
+		if s.now-p.wallSetBackAt < 2*s.maxTTL && p.wallSetBackAt > 0 {
+			return false // a backward step of the wall clock hides a suspension until the next tick (exception 3 of S3)
 		}
 		p.freeze(s.between(s.ttl/10, 3*s.ttl), true)
 	case wallForwardFault:
 		p.clock.wall += s.between(0, 2*s.ttl)
-		p.touchUntil(s.now + s.ttl)
+		p.markFaultyUntil(s.now + s.ttl)
 	case wallBackFault:
 		if p.suspensionUnread() {
-			return false // the same exception, in the other order
+			return false // the same exception, with the suspension before the clock step
 		}
 		p.clock.wall -= s.between(0, 10*time.Minute)
-		p.stepBack = s.now
+		p.wallSetBackAt = s.now
 	}
 	return true
 }
 
-// causeNetwork troubles the log, or one process's way to it, for a while.
-func (s *simulation) causeNetwork(k faultKind) bool {
+// injectNetworkFault temporarily disrupts the coordination topic, or one process's connection to it.
+func (s *simulation) injectNetworkFault(k faultKind) bool {
 	d := s.between(s.ttl/4, 2*s.ttl)
 	switch k {
 	case outageShortFault:
@@ -101,12 +101,12 @@ func (s *simulation) causeNetwork(k faultKind) bool {
 		l.writeCut = true
 	case cutReadsFault:
 		l.readCut = true
-	case cutAnswersFault:
+	case cutResponsesFault:
 		l.ackCut, l.readCut = true, true
 	case stuckFetchFault:
 		l.stuckFetch = true
 		p.fetchRun++
-		p.touchUntil(s.now + 2*s.maxTTL)
+		p.markFaultyUntil(s.now + 2*s.maxTTL)
 		return true
 	case slowLinkFault:
 		l.tail, l.tailMax = 0.05+0.4*s.rng.Float64(), s.between(s.ttl/10, s.ttl*5/4)
@@ -118,67 +118,67 @@ func (s *simulation) causeNetwork(k faultKind) bool {
 		l.loss = 0.05 + 0.4*s.rng.Float64()
 		d = s.between(s.ttl, 5*s.ttl)
 	}
-	p.touchUntil(s.now + d)
+	p.markFaultyUntil(s.now + d)
 	s.after(d, func() {
 		stuck := p.link.stuckFetch
 		p.usualLink()
 		p.link.stuckFetch = stuck
-		p.touchUntil(s.now + p.timeout)
+		p.markFaultyUntil(s.now + p.timeout)
 	})
 	return true
 }
 
-// outage takes the log away from everybody.
+// outage makes the coordination topic unreachable for all processes, for d.
 func (s *simulation) outage(d time.Duration) bool {
 	if s.log.down {
 		return false
 	}
 	s.log.down = true
-	s.downs = append(s.downs, span{s.now, s.now + d})
-	s.after(d, s.up)
+	s.outages = append(s.outages, span{s.now, s.now + d})
+	s.after(d, s.endOutage)
 	return true
 }
 
-// up ends an outage.
-func (s *simulation) up() {
+// endOutage makes the coordination topic reachable again.
+func (s *simulation) endOutage() {
 	if !s.log.down {
 		return
 	}
 	s.log.down = false
-	s.downs[len(s.downs)-1].to = s.now
-	s.tracef("the log is back")
+	s.outages[len(s.outages)-1].to = s.now
+	s.tracef("the coordination topic is reachable again")
 }
 
-func (s *simulation) causeMembership(k faultKind) bool {
+func (s *simulation) injectMembershipChange(k faultKind) bool {
 	switch k {
-	case newcomerFault, namesakeFault, muteNamesakeFault:
+	case newcomerFault, duplicateClientFault, mutedDuplicateClientFault:
 		var same *process
 		if k != newcomerFault {
 			if same = s.victim(); same == nil {
 				return false
 			}
 		}
-		if s.crowded() {
+		if s.atMaxProcs() {
 			return false
 		}
 		p := s.newProcess()
 		if same != nil {
 			p.client = same.client
-			p.plan[0].client = same.plan[0].client
-			if k == muteNamesakeFault {
-				p.plan[0].wanted.FastReclaim = true
-				s.mute(same, s.between(s.ttl, 2*s.ttl))
+			p.configs[0].client = same.configs[0].client
+			if k == mutedDuplicateClientFault {
+				p.configs[0].wanted.FastReclaim = true
+				s.dropWrites(same, s.between(s.ttl, 2*s.ttl))
 			}
 		}
 		p.start()
 		return true
-	case sleepersFault:
-		return s.sleepers()
-	case darkBeginFault:
-		return s.darkBegin()
-	case everybodyLeavesFault, everybodyDiesFault:
+	case allSilentFault:
+		return s.silenceAll()
+	case baseWaitOutageFault:
+		return s.outageDuringBaseWait()
+	case allLeaveFault, allCrashFault:
 		for _, p := range s.alive() {
-			if k == everybodyDiesFault {
+			if k == allCrashFault {
 				p.crash()
 			} else {
 				p.leaveAll(false, 0)
@@ -209,18 +209,20 @@ func (s *simulation) causeMembership(k faultKind) bool {
 	return true
 }
 
-// mute loses what a process writes, for a while.
-func (s *simulation) mute(p *process, d time.Duration) {
+// dropWrites drops all writes of a process, for d.
+func (s *simulation) dropWrites(p *process, d time.Duration) {
 	p.link.writeCut = true
-	p.touchUntil(s.now + d)
+	p.markFaultyUntil(s.now + d)
 	s.after(d, func() {
 		p.usualLink()
-		p.touchUntil(s.now + p.timeout)
+		p.markFaultyUntil(s.now + p.timeout)
 	})
 }
 
-// sleepers silences everybody for longer than a newcomer without a base waits: it begins a new history beside them.
-func (s *simulation) sleepers() bool {
+// silenceAll silences all processes for longer than a new process waits for a base, and starts a new
+// process that finds no base. That process writes a Base, which restarts the group's history while the
+// others still exist.
+func (s *simulation) silenceAll() bool {
 	ps := s.alive()
 	if len(ps) == 0 || s.log.end()-s.log.start < 2 || s.now+lease.MaxTTL > s.period {
 		return false
@@ -231,32 +233,33 @@ func (s *simulation) sleepers() bool {
 			p.freeze(d, false)
 			continue
 		}
-		s.mute(p, d)
+		s.dropWrites(p, d)
 	}
 	s.log.start = s.log.end()
 	s.newProcess().start()
 	return true
 }
 
-// darkBegin takes the log away for longer than a newcomer without a base waits, once it has read its first Probe back: silence of a log
-// that nobody reaches proves nothing.
-func (s *simulation) darkBegin() bool {
-	if len(s.alive()) == 0 || s.log.end()-s.log.start < 2 || s.now+lease.MaxTTL > s.period || s.crowded() {
+// outageDuringBaseWait starts a process that finds no base. Once that has read back its first Probe,
+// the coordination topic becomes unreachable for longer than the wait for a base. The process must not
+// count the outage as silence of the group.
+func (s *simulation) outageDuringBaseWait() bool {
+	if len(s.alive()) == 0 || s.log.end()-s.log.start < 2 || s.now+lease.MaxTTL > s.period || s.atMaxProcs() {
 		return false
 	}
 	s.log.start = s.log.end()
 	p := s.newProcess()
-	p.dark = lease.MaxTTL + s.between(5*time.Second, 15*time.Second)
+	p.outageAfterProbe = lease.MaxTTL + s.between(5*time.Second, 15*time.Second)
 	p.start()
 	return true
 }
 
-// restartWhenGone starts a process again some time after it has ended by itself.
+// restartWhenGone waits for a process to exit, and restarts it d later.
 func (s *simulation) restartWhenGone(p *process, d time.Duration) {
 	run := p.run
 	if p.phase != dead && p.run == run {
 		s.after(s.ttl/10, func() {
-			if !s.quiet {
+			if !s.faultsEnded {
 				s.restartWhenGone(p, d)
 			}
 		})
@@ -265,21 +268,22 @@ func (s *simulation) restartWhenGone(p *process, d time.Duration) {
 	s.after(d, p.startAgain)
 }
 
-// leaveAll ends all Marshalers of a process: the drain first where keys are not kept.
+// leaveAll terminates all Marshalers of a process. Unless keep is set, they first drain and release their partitions.
 func (p *process) leaveAll(keep bool, grace time.Duration) {
 	for _, a := range slices.Clone(p.agents) {
-		if a.over || a.leaving {
+		if a.stopped || a.leaving {
 			continue
 		}
 		a.leaving = true
-		a.do(a.m.Leave(keep, grace, p.nowClocks()))
+		a.handle(a.m.Leave(keep, grace, p.nowClocks()))
 	}
 }
 
-// up to here faults of machines and network; the calls of an application are in wishes.go, records in foreign.go.
+// The faults above affect machines and the network. Changes of subscriptions are in appchanges.go, and
+// injected records are in foreign.go.
 
-// causeCall is a call of the application.
-func (s *simulation) causeCall(k faultKind) bool {
+// injectCall makes an application call Flush, or start a shutdown and abandon it.
+func (s *simulation) injectCall(k faultKind) bool {
 	switch k {
 	case flushFault:
 		a := s.someAgent()
@@ -288,7 +292,7 @@ func (s *simulation) causeCall(k faultKind) bool {
 		}
 		s.table.branch(flushBranch)
 		a.report(a.p.nowClocks())
-		a.do(a.m.Flush(a.p.nowClocks()))
+		a.handle(a.m.Flush(a.p.nowClocks()))
 		return true
 	default:
 		p := s.victim()
@@ -298,10 +302,10 @@ func (s *simulation) causeCall(k faultKind) bool {
 		p.leaveAll(s.chance(0.3), s.between(s.ttl, 3*s.ttl))
 		run := p.run
 		s.after(s.between(0, s.ttl/2), func() {
-			p.deliver(run, func() {
+			p.dispatch(run, func() {
 				for _, a := range slices.Clone(p.agents) {
 					s.table.branch(abandonBranch)
-					a.do(a.m.Abandon(p.nowClocks()))
+					a.handle(a.m.Abandon(p.nowClocks()))
 				}
 			})
 		})
@@ -310,8 +314,8 @@ func (s *simulation) causeCall(k faultKind) bool {
 	}
 }
 
-// causeLog is what happens to the log itself.
-func (s *simulation) causeLog(k faultKind) bool {
+// injectLogFault injects a fault into the coordination topic itself, such as retention or truncation.
+func (s *simulation) injectLogFault(k faultKind) bool {
 	l := &s.log
 	switch k {
 	case retentionFault:
@@ -332,7 +336,8 @@ func (s *simulation) causeLog(k faultKind) bool {
 	return true
 }
 
-// truncate loses the newest records, acknowledged or not, as an unclean leader election does: exception 2 of S3.
+// truncate removes the newest records, even acknowledged ones, as an unclean leader election does. This
+// is exception 2 of S3. With blind, fetches do not report the truncation.
 func (s *simulation) truncate(blind bool) bool {
 	l := &s.log
 	n := 1 + s.rng.Int64N(8)
@@ -342,17 +347,18 @@ func (s *simulation) truncate(blind bool) bool {
 	s.truncated, l.blind = true, blind
 	cut := l.end() - n
 	l.cut(cut)
-	s.tracef("the log loses @%d and what follows", cut)
+	s.tracef("the coordination topic is truncated at @%d", cut)
 	s.lossUntil = s.now + 3*s.maxTTL
 	l.markVoid()
 	s.rebuildReference(cut)
 	return true
 }
 
-// rebuildReference replays the log after the history has lost its records from offset cut on.
+// rebuildReference rebuilds the reference world state after the group's history has lost the records
+// from offset cut on.
 func (s *simulation) rebuildReference(cut int64) {
 	l, r := &s.log, &s.ref
-	s.lost, r.chain = true, 0
+	s.historyLost, r.chain = true, 0
 	for uid, first := range r.uids {
 		if first >= cut {
 			delete(r.uids, uid)
@@ -363,7 +369,7 @@ func (s *simulation) rebuildReference(cut int64) {
 	}
 	clear(r.firstJoin)
 	clear(r.endedAt)
-	clear(r.ghosts)
+	clear(r.resurrected)
 	r.world, r.planner, r.baseAt, r.unchecked = lease.NewWorld(topicID), policy.Planner{}, -1, true
 	r.extension = extension.State{}
 	for _, e := range l.entries {
@@ -393,8 +399,8 @@ func (s *simulation) rebuildReference(cut int64) {
 	for _, t := range s.topics {
 		for _, p := range t.parts {
 			p.token = 0
-			if p.sought >= cut {
-				p.sought = -1
+			if p.lastSeek >= cut {
+				p.lastSeek = -1
 			}
 		}
 	}

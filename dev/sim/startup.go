@@ -11,31 +11,31 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/search"
 )
 
-// look searches for a base.
-func (p *process) look() { p.lookFor(3) }
+// findBase searches the coordination topic for a base, which is a point from which the world state can be rebuilt.
+func (p *process) findBase() { p.findBaseInTrips(3) }
 
-// lookFor searches for a base. If there is none, that takes the given number of round trips.
-func (p *process) lookFor(trips int) {
+// findBaseInTrips searches for a base. If there is none, the search takes the given number of round trips.
+func (p *process) findBaseInTrips(trips int) {
 	s, run := p.sim, p.run
 	p.phase, p.gap = scanning, nil
 	p.fetchRun++
 	s.after(p.delay()+p.delay(), func() {
-		p.deliver(run, func() {
+		p.dispatch(run, func() {
 			if p.lose(p.link.readCut) {
-				s.after(p.timeout, func() { p.deliver(run, p.look) })
+				s.after(p.timeout, func() { p.dispatch(run, p.findBase) })
 				return
 			}
 			found, kept := s.search(s.log.end(), search.ToJoin)
 			if _, ok := found.Trail().Scan().Base(); !ok && trips > 1 {
-				p.lookFor(trips - 1)
+				p.findBaseInTrips(trips - 1)
 				return
 			}
-			p.begin(found, kept)
+			p.afterSearch(found, kept)
 		})
 	})
 }
 
-// search carries out a search below end. It also returns the group's messages that the search has kept.
+// search searches for a base below offset end. It also returns the group's records that the search has kept.
 func (s *simulation) search(end int64, purpose search.Purpose) (found *search.Search, kept []*entry) {
 	found = search.New(search.Options{
 		TopicID: topicID, Decoder: &s.log, Start: s.log.start, End: end, Purpose: purpose, Group: group,
@@ -53,10 +53,11 @@ func (s *simulation) search(end int64, purpose search.Purpose) (found *search.Se
 	return found, kept
 }
 
-// begin continues after a search: with its base, by declaring a gap, or by probing until there is a base.
-func (p *process) begin(found *search.Search, kept []*entry) {
+// afterSearch continues the startup. The process declares a gap if the search has skipped offsets, or
+// else starts from the base that it found. Without a base, it writes Probes until there is one.
+func (p *process) afterSearch(found *search.Search, kept []*entry) {
 	s, run := p.sim, p.run
-	p.phase, p.found, p.kept, p.began = beginning, found, kept, s.now
+	p.phase, p.found, p.kept, p.firstProbeAt = awaitingBase, found, kept, s.now
 	p.cursor, p.lastRead = found.End(), s.log.below(found.End())
 	if gap, needed := found.Gap(); needed {
 		p.gap = &gap
@@ -72,10 +73,10 @@ func (p *process) begin(found *search.Search, kept []*entry) {
 	s.tracef("%s finds no base in %d..%d", p.name, found.Trail().From(), p.cursor)
 	p.baseWaiter = found.Waiter(s.rng.Uint64(), p.nowClocks().Mono)
 	p.fetch()
-	p.deliver(run, p.tickBaseWaiter)
+	p.dispatch(run, p.tickBaseWaiter)
 }
 
-// takeUntilGap reads what comes while the process waits for its gap.
+// takeUntilGap processes fetched records while the process waits to read back its gap record.
 func (p *process) takeUntilGap(batch []*entry) {
 	for _, e := range batch {
 		p.cursor, p.lastRead = e.offset+1, e
@@ -88,7 +89,7 @@ func (p *process) takeUntilGap(batch []*entry) {
 			return
 		default:
 			p.sim.table.branch(gapOvertakenBranch)
-			p.look()
+			p.findBase()
 			return
 		}
 	}
@@ -96,14 +97,14 @@ func (p *process) takeUntilGap(batch []*entry) {
 
 func (p *process) tickBaseWaiter() {
 	s, run := p.sim, p.run
-	if p.phase != beginning {
+	if p.phase != awaitingBase {
 		return
 	}
 	records, wake := p.baseWaiter.Tick(p.nowClocks().Mono, p.tokenBase())
 	for _, rec := range records {
 		if rec.Kind == lease.KindBase {
-			// An hour's rule needs no time; silence takes the largest ttl.
-			if s.now-p.began > lease.MaxTTL*9/10 {
+			// Rule a (the last record is an hour old) applies immediately. Rule b (silence) takes the maximum TTL.
+			if s.now-p.firstProbeAt > lease.MaxTTL*9/10 {
 				s.table.branch(baseAfterSilenceBranch)
 			} else {
 				s.table.branch(baseAfterHourBranch)
@@ -112,14 +113,14 @@ func (p *process) tickBaseWaiter() {
 		s.tracef("%s writes %s", p.name, recordString(&rec))
 		p.aux.add(rec, nil, origin{readTo: -1})
 	}
-	s.at(p.clock.real(wake), func() { p.deliver(run, p.tickBaseWaiter) })
+	s.at(p.clock.real(wake), func() { p.dispatch(run, p.tickBaseWaiter) })
 }
 
 func (p *process) tokenBase() int64 {
 	return max(p.nowClocks().Wall.Milliseconds(), p.largestSeen()+1) << 20
 }
 
-// largestSeen is the largest timestamp that the process can have seen in the shard.
+// largestSeen returns the largest timestamp that the process can have seen in the coordination topic.
 func (p *process) largestSeen() int64 {
 	l := &p.sim.log
 	if e := l.below(p.cursor); e != nil {
@@ -128,8 +129,8 @@ func (p *process) largestSeen() int64 {
 	return 0
 }
 
-// takeBeginning reads what comes while there is no base.
-func (p *process) takeBeginning(batch []*entry) {
+// takeWithoutBase processes fetched records while the process waits for a base.
+func (p *process) takeWithoutBase(batch []*entry) {
 	s := p.sim
 	now := p.nowClocks().Mono
 	for _, e := range batch {
@@ -143,8 +144,8 @@ func (p *process) takeBeginning(batch []*entry) {
 		if !ok {
 			continue
 		}
-		if base.From < s.log.start { // what follows it cannot be read any more: all is looked for again
-			p.dropWorld(offStartBranch)
+		if base.From < s.log.start { // retention has removed records after the base, so the search starts again
+			p.dropWorld(belowLogStartBranch)
 			return
 		}
 		if base.World.Last() >= 0 {
@@ -153,15 +154,15 @@ func (p *process) takeBeginning(batch []*entry) {
 		p.follow(base)
 		return
 	}
-	if d := p.dark; d > 0 {
-		p.dark = 0
+	if d := p.outageAfterProbe; d > 0 {
+		p.outageAfterProbe = 0
 		s.outage(d)
 	}
 	run := p.run
-	p.deliver(run, p.tickBaseWaiter)
+	p.dispatch(run, p.tickBaseWaiter)
 }
 
-// follow starts the world at a base, and applies what the process has read from there on.
+// follow builds the world state from a base, and applies the records that the process has read since that base.
 func (p *process) follow(base history.Base) {
 	s := p.sim
 	end, last := p.cursor, p.lastRead
@@ -178,7 +179,7 @@ func (p *process) follow(base history.Base) {
 	p.phase, p.baseWaiter, p.gap = following, nil, nil
 	p.log, p.planner = history.NewLog(base), &policy.Planner{}
 	p.cursor = base.From
-	s.tracef("%s bases its world on %d", p.name, base.From)
+	s.tracef("%s builds its world state from offset %d", p.name, base.From)
 	if base.World.Last() >= 0 {
 		s.compareBase(p, base.From)
 	}
@@ -187,23 +188,25 @@ func (p *process) follow(base history.Base) {
 		return
 	}
 	p.cursor, p.lastRead = end, last
-	p.begun()
+	p.startAgents()
 	p.fetch()
 }
 
-// begun makes the members: everything that stood in the log at the start has been applied.
-func (p *process) begun() {
+// startAgents creates the process's agents. It is called once the process has applied all records that
+// existed at its start.
+func (p *process) startAgents() {
 	if p.ready {
 		return
 	}
 	p.ready = true
 	if s := p.sim; s.truncated && s.diverged(p) {
-		// Nobody alive could tell that the log had lost what all had read; p can show it to them. Exception 2 of S3 begins here.
+		// The running processes have all read the lost records, so none of them could detect the loss.
+		// p's hashes will reveal it. Exception 2 of S3 therefore starts here.
 		s.lossUntil = max(s.lossUntil, s.now+s.maxTTL)
 	}
-	for i := range p.plan {
-		p.newAgent(&p.plan[i], fmt.Sprintf("%s%c", p.name, 'a'+i))
+	for i := range p.configs {
+		p.newAgent(&p.configs[i], fmt.Sprintf("%s%c", p.name, 'a'+i))
 	}
 	run := p.run
-	p.sim.after(p.sim.between(0, p.appEvery), func() { p.deliver(run, p.work) })
+	p.sim.after(p.sim.between(0, p.appEvery), func() { p.dispatch(run, p.work) })
 }

@@ -8,22 +8,22 @@ import (
 	"github.com/kafka-marshal/marshal/dev/sim"
 )
 
-// lives gathers how runs came to rest, each against its own bound.
-type lives struct {
-	owned, balanced times
+// livenessStats sums up how quickly the runs settled, each compared with its own bounds.
+type livenessStats struct {
+	owned, balanced settleTimes
 	moves, needed   int64
 	delayed         int64
-	most            int64 // of one run
+	maxMoves        int64 // the most moves in one run
 }
 
-// times are those of many runs, and how much of its bound each took.
-type times struct {
-	took  sim.Standstill // ms
-	share sim.Standstill // thousandths of the bound
-	bound sim.Standstill // ms
+// settleTimes holds how long each run took to reach a goal, and which fraction of its bound that was.
+type settleTimes struct {
+	took  sim.Downtimes // the time taken, in ms
+	share sim.Downtimes // the time taken, in thousandths of the bound
+	bound sim.Downtimes // the bound, in ms
 }
 
-func (t *times) add(took, bound time.Duration) {
+func (t *settleTimes) add(took, bound time.Duration) {
 	t.took = append(t.took, took.Milliseconds())
 	t.bound = append(t.bound, bound.Milliseconds())
 	if bound > 0 {
@@ -31,23 +31,23 @@ func (t *times) add(took, bound time.Duration) {
 	}
 }
 
-func (t *times) print(out io.Writer, what string) {
+func (t *settleTimes) print(out io.Writer, what string) {
 	fmt.Fprintf(out, "sim: %s_ms p50=%d p99=%d max=%d bound_p50=%d bound_max=%d share_p50=%.2f share_p99=%.2f share_max=%.2f\n", what,
 		t.took.Quantile(0.5), t.took.Quantile(0.99), t.took.Quantile(1), t.bound.Quantile(0.5), t.bound.Quantile(1),
 		float64(t.share.Quantile(0.5))/1000, float64(t.share.Quantile(0.99))/1000, float64(t.share.Quantile(1))/1000)
 }
 
-func (l *lives) add(live *sim.Liveness) {
+func (l *livenessStats) add(live *sim.Liveness) {
 	l.owned.add(live.Owned, live.OwnedBound)
 	l.balanced.add(live.Balanced, live.BalancedBound)
 	l.moves += live.Moves
 	l.needed += live.MovesBound
 	l.delayed += live.Delayed
-	l.most = max(l.most, live.Moves)
+	l.maxMoves = max(l.maxMoves, live.Moves)
 }
 
-func (l *lives) print(out io.Writer) {
+func (l *livenessStats) print(out io.Writer) {
 	l.owned.print(out, "owned")
 	l.balanced.print(out, "balanced")
-	fmt.Fprintf(out, "sim: moves=%d moves_bound=%d moves_max=%d delayed=%d\n", l.moves, l.needed, l.most, l.delayed)
+	fmt.Fprintf(out, "sim: moves=%d moves_bound=%d moves_max=%d delayed=%d\n", l.moves, l.needed, l.maxMoves, l.delayed)
 }

@@ -29,7 +29,7 @@ func get(t *testing.T, registry *prometheus.Registry) string {
 	return response.Body.String()
 }
 
-func TestOnlyALargeGroupReusesASample(t *testing.T) {
+func TestCollectorCachesItsSampleOnlyForALargeGroup(t *testing.T) {
 	const terminated = `kind="terminated"} 1`
 	for partitions, reused := range map[int32]bool{1: false, largeGroup + 1: true} {
 		memnet.Simulate(t, func(t *testing.T) {

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestASlowSubscriberLosesTheOldestEventsAndIsToldHowMany(t *testing.T) {
+func TestSlowSubscriberLosesTheOldestEventsAndGetsTheirCount(t *testing.T) {
 	var bus Bus[int]
 	slow := bus.Subscribe(t.Context(), nil, make(chan struct{}))
 	for i := range QueueSize + 10 {

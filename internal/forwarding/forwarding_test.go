@@ -13,7 +13,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/forwarding/forwardingtest"
 )
 
-func TestReadReason(t *testing.T) {
+func TestReadReasonRewordsAFailureForForwarders(t *testing.T) {
 	const paused = " and paused the worker with Unavailable"
 	for reason, want := range map[string]string{
 		"an error of type forward.errorStatus (500 Internal Server Error)":    "the service answered 500 Internal Server Error",
@@ -30,7 +30,7 @@ func TestReadReason(t *testing.T) {
 	}
 }
 
-func TestAReasonThatIsCutOffNamesNoTypeAndNoWrongStatus(t *testing.T) {
+func TestTruncatedReasonNamesNoGoTypeAndNoWrongStatus(t *testing.T) {
 	const start = "dead-letter topic dlq is missing; "
 	reason := start + failedWith + Fault{Rejection, "422 Unprocessable Entity"}.Class()
 	for end := len(start); end <= len(reason); end++ {
@@ -41,12 +41,13 @@ func TestAReasonThatIsCutOffNamesNoTypeAndNoWrongStatus(t *testing.T) {
 }
 
 // The fourth release's "marshal why" looks for this text, with the space.
-func TestTheClassKeepsItsReleasedForm(t *testing.T) {
+func TestFaultClassKeepsItsReleasedText(t *testing.T) {
 	assert.Contains(t, Fault{WrongURLOrCredential, "401 Unauthorized"}.Class(), "an error of type forward.wrongURLOrCredential ")
 }
 
-// A text that is reworded in the library would otherwise reach forwarders unnoticed.
-func TestTheLibraryStillHasEachPhrase(t *testing.T) {
+// If the library reworded one of these phrases, users of "marshal forward" would get it untranslated,
+// and no other test would notice.
+func TestEveryTranslatedPhraseStillExistsInTheLibrary(t *testing.T) {
 	var source strings.Builder
 	module := os.DirFS("../..")
 	require.NoError(t, fs.WalkDir(module, ".", func(path string, d fs.DirEntry, err error) error {
@@ -62,7 +63,7 @@ func TestTheLibraryStillHasEachPhrase(t *testing.T) {
 		}
 		return err
 	}))
-	// The library puts these together, so the second parts are searched for.
+	// The library builds some phrases from two parts, so the test searches only for the second part.
 	prefixes := regexp.MustCompile(`^(retrying because the handler |use ConsumerOptions\.|\. |RunOptions\.)`)
 	joined := strings.NewReplacer("\"+\n\t\t\t\t\"", "", "\"+\n\t\t\t\"", "", "\"+\n\t\t\"", "", "up to %v", "up to 30s").Replace(source.String())
 	for _, p := range phrases {

@@ -30,7 +30,7 @@ var (
 	errTooOld = errors.New("too old to obey")
 )
 
-// fakeGroup implements Group and Member on a coordination log in memory.
+// fakeGroup implements Group and Member on an in-memory coordination topic.
 type fakeGroup struct {
 	log     *history.Log
 	planner policy.Planner
@@ -59,7 +59,7 @@ func (g *fakeGroup) write(author byte, r lease.Record) {
 	g.log.Take(&r, wire.AppendRecord(nil, &r), nil)
 }
 
-func (g *fakeGroup) direct(author byte, d lease.Directive) {
+func (g *fakeGroup) writeDirective(author byte, d lease.Directive) {
 	g.write(author, lease.Record{Kind: lease.KindDirective, Directive: d})
 }
 
@@ -92,14 +92,14 @@ func (g *fakeGroup) pause(t *testing.T) (Result, error) {
 	return c.Result, err
 }
 
-func TestALostCommandIsSentAgainUntilTheOwnerConfirmsIt(t *testing.T) {
+func TestCommandIsResentUntilTheOwnerConfirmsIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(false)
 		var sent []time.Time
 		g.onPublish = func(d lease.Directive) {
 			if sent = append(sent, time.Now()); len(sent) > 1 {
-				g.direct(operator, d)
-				g.direct(owner, extension.Acknowledgement(g.log.World().Last()))
+				g.writeDirective(operator, d)
+				g.writeDirective(owner, extension.Acknowledgement(g.log.World().Last()))
 			}
 		}
 		result, err := g.pause(t)
@@ -111,13 +111,13 @@ func TestALostCommandIsSentAgainUntilTheOwnerConfirmsIt(t *testing.T) {
 	})
 }
 
-func TestAnErrorSaysHowFarTheCommandGot(t *testing.T) {
+func TestCommandErrorSaysHowFarTheCommandGot(t *testing.T) {
 	for want, onPublish := range map[string]func(*fakeGroup, lease.Directive){
 		"was not confirmed, but may still take effect":     func(*fakeGroup, lease.Directive) {},
-		"is recorded and stays, but owner has not carried": func(g *fakeGroup, d lease.Directive) { g.direct(operator, d) },
+		"is recorded and stays, but owner has not carried": func(g *fakeGroup, d lease.Directive) { g.writeDirective(operator, d) },
 		"a later command has undone the pause": func(g *fakeGroup, d lease.Directive) {
-			g.direct(operator, d)
-			g.direct(owner, extension.Control{Kind: extension.Resume, Key: key}.Directive())
+			g.writeDirective(operator, d)
+			g.writeDirective(owner, extension.Control{Kind: extension.Resume, Key: key}.Directive())
 		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -131,7 +131,7 @@ func TestAnErrorSaysHowFarTheCommandGot(t *testing.T) {
 	}
 }
 
-func TestAnOldOwnerFailsTheCheck(t *testing.T) {
+func TestCommandCheckFailsIfTheOwnerIsTooOld(t *testing.T) {
 	g := newGroup(true)
 	result, err := g.pause(t)
 	assert.ErrorIs(t, err, errTooOld)

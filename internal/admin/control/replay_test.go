@@ -47,7 +47,7 @@ func (g *replayGroup) command(n int64) *Replay {
 	return r
 }
 
-// send applies the directives of r until it has no more, and returns their number.
+// send writes the directives of r until it has no more, and returns their number.
 func (g *replayGroup) send(r *Replay) (n int) {
 	for due := r.advance(g.replays(), g.now); len(due) > 0; due = r.advance(g.replays(), g.now) {
 		for _, d := range due {
@@ -76,7 +76,7 @@ func (g *replayGroup) discard(offset int64) {
 	g.write(lease.Record{Kind: lease.KindDirective, Directive: d.Directive()})
 }
 
-func TestALargeReplayGoesInRoundsAndASecondCommandContinuesIt(t *testing.T) {
+func TestLargeReplayRunsInRoundsAndASecondCommandContinuesIt(t *testing.T) {
 	const n = 60_000
 	g := newReplayGroup(t)
 	killed := g.command(n)
@@ -102,7 +102,7 @@ func TestALargeReplayGoesInRoundsAndASecondCommandContinuesIt(t *testing.T) {
 	assert.Zero(t, g.send(third))
 }
 
-func TestALostRequestIsWrittenAgainBeforeTheNext(t *testing.T) {
+func TestLostReplayRequestIsRewrittenBeforeTheNextOne(t *testing.T) {
 	g := newReplayGroup(t)
 	r := g.command(extension.MaxReplayEntries + 1)
 	lost := r.advance(g.replays(), g.now)
@@ -114,7 +114,7 @@ func TestALostRequestIsWrittenAgainBeforeTheNext(t *testing.T) {
 	assert.Len(t, g.handle(), extension.MaxReplayEntries+1)
 }
 
-func TestTheDeadLettersOfOneMessageShareARequest(t *testing.T) {
+func TestDeadLettersOfOneMessageShareAReplayRequest(t *testing.T) {
 	g := newReplayGroup(t)
 	r := g.command(extension.MaxReplayEntries + 1)
 	r.Items[0].Offset--
@@ -137,7 +137,7 @@ func TestDeadLettersOfSeveralTopicsAreReplayedInOffsetOrder(t *testing.T) {
 	assert.Equal(t, 4, r.Progress.Count(extension.ReplayHandled))
 }
 
-func TestALetterThatIsDiscardedBeforeItsRequestDoesNotCountAsHandled(t *testing.T) {
+func TestDeadLetterDiscardedBeforeItsReplayRequestCountsAsSkipped(t *testing.T) {
 	g := newReplayGroup(t)
 	r := g.command(3)
 	g.discard(1)
@@ -147,7 +147,7 @@ func TestALetterThatIsDiscardedBeforeItsRequestDoesNotCountAsHandled(t *testing.
 	assert.Equal(t, []extension.ReplayOutcome{extension.ReplayHandled, extension.ReplaySkipped, extension.ReplayHandled}, r.Progress.Outcomes)
 }
 
-func TestALetterThatIsDiscardedWhileItsRequestIsLostDoesNotCountAsHandled(t *testing.T) {
+func TestDeadLetterDiscardedWhileItsReplayRequestIsLostCountsAsSkipped(t *testing.T) {
 	g := newReplayGroup(t)
 	r := g.command(2)
 	require.Len(t, r.advance(g.replays(), g.now), 1)
@@ -159,7 +159,8 @@ func TestALetterThatIsDiscardedWhileItsRequestIsLostDoesNotCountAsHandled(t *tes
 	assert.Equal(t, []extension.ReplayOutcome{extension.ReplayHandled, extension.ReplaySkipped}, r.Progress.Outcomes)
 }
 
-func TestARequestThatFinishesUnseenCountsAsHandledDespiteAnEarlierDiscard(t *testing.T) {
+// The request finishes, and the group forgets it, before the command has seen its results.
+func TestForgottenReplayRequestCountsAsHandledDespiteAnEarlierDiscard(t *testing.T) {
 	g := newReplayGroup(t)
 	r := g.command(1)
 	g.discard(7)

@@ -17,12 +17,12 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestDiscardsCoverNoUnselectedLetter(t *testing.T) {
+func TestDiscardCoversNoUnselectedDeadLetter(t *testing.T) {
 	p := newPlanTest(t)
-	p.produce("a", "junk", "good", "junk")                                  // 0 to 2
-	p.letter(&sarama.ConsumerMessage{}, deadletter.Failure{Group: "other"}) // 3
-	p.produce("b", "junk", "junk being replayed", "junk", "not this")       // 4 to 7
-	p.produce("c", "junk", "replayed", "junk")                              // 8 to 10
+	p.produce("a", "junk", "good", "junk")                                           // 0 to 2
+	p.writeDeadLetter(&sarama.ConsumerMessage{}, deadletter.Failure{Group: "other"}) // 3
+	p.produce("b", "junk", "junk being replayed", "junk", "not this")                // 4 to 7
+	p.produce("c", "junk", "replayed", "junk")                                       // 8 to 10
 	p.done = []int64{9}
 	b := p.backlog()
 	b.Requested = extension.IndexLetters(&extension.ReplayRequest{
@@ -37,7 +37,8 @@ func TestDiscardsCoverNoUnselectedLetter(t *testing.T) {
 	assert.Equal(t, 6, d.Records[0].Count)
 }
 
-// markedRanges implements Marks.
+// markedRanges implements Marks, which is a group's record of the dead letters that are replayed or
+// discarded. It counts the lookups.
 type markedRanges struct {
 	window.Ranges
 	extension.Replays
@@ -46,7 +47,7 @@ type markedRanges struct {
 
 func (m *markedRanges) NextWaiting(l extension.Letter) int64 { m.lookups++; return m.Next(l.Offset) }
 
-func TestReadPassesOverLongRunsOfMarkedLetters(t *testing.T) {
+func TestReadSkipsLongRunsOfFinishedDeadLetters(t *testing.T) {
 	p := newPlanTest(t)
 	var letter testutil.Message
 	for _, h := range deadletter.Headers(&sarama.ConsumerMessage{Topic: "t"}, deadletter.Failure{Group: "g"}) {

@@ -16,8 +16,9 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// timedLetters writes a dead letter for each of the offsets from 0 to n-1, with 1000 plus that as its timestamp.
-func (p *planTest) timedLetters(n int64) {
+// writeTimedDeadLetters writes a dead letter for each of the offsets from 0 to n-1. Its timestamp is
+// 1000 plus the offset, in milliseconds.
+func (p *planTest) writeTimedDeadLetters(n int64) {
 	for offset := range n {
 		letter := testutil.Message{Time: time.UnixMilli(1000 + offset)}
 		for _, h := range deadletter.Headers(&sarama.ConsumerMessage{Topic: "t", Offset: offset}, deadletter.Failure{Group: "g"}) {
@@ -28,10 +29,10 @@ func (p *planTest) timedLetters(n int64) {
 	}
 }
 
-func TestTheLastMarkShowsWhetherAPartitionWasRecreated(t *testing.T) {
+func TestRecreatedPartitionIsDetectedFromTheLastFinishedDeadLetter(t *testing.T) {
 	const compacted = 3
 	p := newPlanTest(t)
-	p.timedLetters(6)
+	p.writeTimedDeadLetters(6)
 	require.NoError(t, p.DeleteRecords("dead", 0, 1))
 	p.OnBatch("dead", 0, func(batch []byte) []byte {
 		if binary.BigEndian.Uint64(batch) == compacted {
@@ -44,7 +45,7 @@ func TestTheLastMarkShowsWhetherAPartitionWasRecreated(t *testing.T) {
 		offset, timestamp int64
 		same              bool
 	}{
-		"it is there":                         {2, 1002, true},
+		"the dead letter is still there":      {2, 1002, true},
 		"a newer record has its offset":       {2, 1001, false},
 		"the partition ends before it":        {6, 2000, false},
 		"the partition starts after it":       {0, 1, true},
@@ -57,9 +58,11 @@ func TestTheLastMarkShowsWhetherAPartitionWasRecreated(t *testing.T) {
 	}
 }
 
-func TestADiscardWithoutATopicIDIsAsNewAsTheLettersThatAReplayCanRequest(t *testing.T) {
+// The timestamp covers dead letters that the discard does not select. A concurrent replay of those
+// would otherwise look like a re-creation of the topic.
+func TestDiscardWithoutATopicIDRecordsTheNewestDeadLettersTimestamp(t *testing.T) {
 	p := newPlanTest(t)
-	p.timedLetters(3)
+	p.writeTimedDeadLetters(3)
 	b := p.backlog()
 	b.Spans[0].TopicID = [16]byte{}
 	d, err := b.Discards(testenv.Within(t, testenv.Patience), Filter{Offsets: []int64{0}}.Match, "ops", "")

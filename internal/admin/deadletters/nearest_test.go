@@ -13,7 +13,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/run/deadletter"
 )
 
-func someLetters() (letters []Waiting) {
+func sampleDeadLetters() (letters []Waiting) {
 	add := func(topic string, partition int32, key, text string) {
 		w := Waiting{Record: &sarama.ConsumerMessage{Key: []byte(key), Timestamp: sent.Add(time.Duration(len(letters)) * time.Minute)}}
 		w.Source, w.Error = deadletter.Origin{Topic: topic, Partition: partition, Offset: int64(10 * len(letters))}, text
@@ -34,8 +34,8 @@ func nearestTo(f Filter, letters []Waiting) *Nearest {
 	return n
 }
 
-func TestTheNearestFilter(t *testing.T) {
-	letters := someLetters()
+func TestNearestSuggestsASimilarFilterThatMatches(t *testing.T) {
+	letters := sampleDeadLetters()
 	for _, c := range []struct{ given, want Filter }{
 		{Filter{Error: "vat"}, Filter{Error: "VAT"}},
 		{Filter{Error: "Order*vat"}, Filter{Error: "order*VAT"}},

@@ -27,7 +27,7 @@ type planTest struct {
 	*testenv.Broker
 	extension.Replays
 	t    *testing.T
-	done []int64 // offsets of "dead"
+	done []int64 // the offsets in "dead" that are already replayed or discarded
 }
 
 func newPlanTest(t *testing.T) *planTest {
@@ -35,7 +35,7 @@ func newPlanTest(t *testing.T) *planTest {
 	return &planTest{Broker: testenv.NewBroker(t, testutil.WithTopic("t", 1), testutil.WithTopic("dead", 1)), t: t}
 }
 
-// produce writes a message, and a dead letter of the group "g" for each of causes. "-" is no key.
+// produce writes a message, and a dead letter of the group "g" for each of causes. The key "-" stands for a nil key.
 func (p *planTest) produce(key string, causes ...string) {
 	m := &sarama.ConsumerMessage{Topic: "t", Key: []byte(key), Value: []byte("v"), Timestamp: sent}
 	if key == "-" {
@@ -45,11 +45,11 @@ func (p *planTest) produce(key string, causes ...string) {
 	m.Offset, err = p.Produce("t", 0, testutil.Message{Key: m.Key, Value: m.Value, Time: sent})
 	require.NoError(p.t, err)
 	for _, cause := range causes {
-		p.letter(m, deadletter.Failure{Group: "g", Error: cause})
+		p.writeDeadLetter(m, deadletter.Failure{Group: "g", Error: cause})
 	}
 }
 
-func (p *planTest) letter(m *sarama.ConsumerMessage, f deadletter.Failure) {
+func (p *planTest) writeDeadLetter(m *sarama.ConsumerMessage, f deadletter.Failure) {
 	letter := testutil.Message{Key: m.Key, Value: m.Value}
 	for _, h := range deadletter.Headers(m, f) {
 		letter.Headers = append(letter.Headers, kmsg.Header{Key: string(h.Key), Value: h.Value})
@@ -58,7 +58,7 @@ func (p *planTest) letter(m *sarama.ConsumerMessage, f deadletter.Failure) {
 	require.NoError(p.t, err)
 }
 
-// NextWaiting replaces that of the empty Replays.
+// NextWaiting overrides the method of the embedded, empty Replays. It skips the offsets in p.done.
 func (p *planTest) NextWaiting(l extension.Letter) int64 {
 	for slices.Contains(p.done, l.Offset) {
 		l.Offset++
@@ -94,7 +94,7 @@ func outcomes(r *Request) (all []string) {
 	return all
 }
 
-func TestAMessageIsSupersededByALaterOneThatIsNotWaiting(t *testing.T) {
+func TestDeadLetterIsSupersededByALaterHandledMessageWithItsKey(t *testing.T) {
 	p := newPlanTest(t)
 	p.produce("replayed", "x")      // 0: superseded by 1
 	p.produce("replayed", "x")      // 1: done
@@ -121,7 +121,7 @@ func TestAMessageIsSupersededByALaterOneThatIsNotWaiting(t *testing.T) {
 	assert.Equal(t, 2, plan.Request(true).Omitted, "a recorded request cannot be left out")
 }
 
-func TestAPlanFindsMessagesThatAreGoneOrDiffer(t *testing.T) {
+func TestReplayPlanFindsMessagesThatAreGoneOrDiffer(t *testing.T) {
 	p := newPlanTest(t)
 	p.produce("deleted", "x")
 	p.produce("k", "x")
@@ -138,16 +138,19 @@ func TestAPlanFindsMessagesThatAreGoneOrDiffer(t *testing.T) {
 	} {
 		m := &sarama.ConsumerMessage{Topic: "t", Offset: 1, Key: []byte("k"), Value: []byte("v"), Timestamp: sent}
 		change(m)
-		p.letter(m, deadletter.Failure{Group: "g"})
+		p.writeDeadLetter(m, deadletter.Failure{Group: "g"})
 	}
 	assert.ElementsMatch(t, []string{
 		"t@0 gone", "t@1 pending", "t@1 differs", "t@1 differs", "t@1 differs", "t@2 gone", "t@1 gone", "t@1 gone", "@1 gone", "missing@1 gone",
 	}, outcomes(p.plan(100, Filter{}).Request(false)))
 }
 
-func TestAPlanIsBoundedAndItsGapsHoldNoLetterOfTheGroup(t *testing.T) {
+// A dead letter's Gap is the number of offsets directly before it that hold no dead letter of the group.
+func TestReplayPlanIsBoundedAndItsGapsHoldNoDeadLetterOfTheGroup(t *testing.T) {
 	p := newPlanTest(t)
-	foreign := func() { p.letter(&sarama.ConsumerMessage{Topic: "t"}, deadletter.Failure{Group: "h", Error: "x"}) }
+	foreign := func() {
+		p.writeDeadLetter(&sarama.ConsumerMessage{Topic: "t"}, deadletter.Failure{Group: "h", Error: "x"})
+	}
 	foreign()
 	foreign()
 	p.produce("a", "x")

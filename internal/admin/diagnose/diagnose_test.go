@@ -20,8 +20,8 @@ var (
 	whole  = lease.Key{Topic: "orders", Partition: lease.WholeTopic}
 )
 
-// scene builds a group from records.
-type scene struct {
+// groupBuilder builds the state of a group from coordination records.
+type groupBuilder struct {
 	Partition
 	Reports
 	w     *lease.World
@@ -30,13 +30,13 @@ type scene struct {
 	ext   extension.State
 }
 
-func (s *scene) write(id lease.InstanceID, r lease.Record) {
+func (s *groupBuilder) write(id lease.InstanceID, r lease.Record) {
 	r.Offset, r.Timestamp, r.Version, r.Instance = s.w.Last()+1, s.now.UnixMilli(), lease.WireVersion, id
 	r.Seq = cmp.Or(r.Seq, uint64(r.Offset)+1)
 	s.ext.Apply(s.w, &r, s.w.Apply(&r, nil))
 }
 
-func (s *scene) join(client string, interest lease.Interest, keys ...lease.Key) lease.InstanceID {
+func (s *groupBuilder) join(client string, interest lease.Interest, keys ...lease.Key) lease.InstanceID {
 	if interest.Topics == nil {
 		interest.Topics = []lease.TopicInterest{{Topic: "orders", Partitions: 2}}
 	}
@@ -48,20 +48,22 @@ func (s *scene) join(client string, interest lease.Interest, keys ...lease.Key) 
 	return id
 }
 
-func (s *scene) owner() lease.InstanceID { return s.join("a", lease.Interest{}, first, second) }
+func (s *groupBuilder) owner() lease.InstanceID { return s.join("a", lease.Interest{}, first, second) }
 
-func (s *scene) heartbeat(id lease.InstanceID, inFlight int64) {
+func (s *groupBuilder) heartbeat(id lease.InstanceID, inFlight int64) {
 	s.write(id, lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{Load: lease.Load{InFlight: inFlight}}})
 }
 
-func (s *scene) wait(seconds time.Duration) { s.now = s.now.Add(seconds * time.Second) }
+func (s *groupBuilder) wait(seconds time.Duration) { s.now = s.now.Add(seconds * time.Second) }
 
-func (s *scene) pause(k lease.Key) { s.Pauses = map[lease.Key]Request{k: {"ops", "outage", s.now}} }
+func (s *groupBuilder) pause(k lease.Key) {
+	s.Pauses = map[lease.Key]Request{k: {"ops", "outage", s.now}}
+}
 
-func (s *scene) drain() { s.Drains = map[string]Request{"a": {By: "ops", Since: s.now}} }
+func (s *groupBuilder) drain() { s.Drains = map[string]Request{"a": {By: "ops", Since: s.now}} }
 
-func reporting(kind, reason string) func(*scene) {
-	return func(s *scene) {
+func reporting(kind, reason string) func(*groupBuilder) {
+	return func(s *groupBuilder) {
 		s.owner()
 		s.Late = true
 		s.Conditions = map[lease.Key]Condition{first: {Kind: kind, Reason: reason, Offset: 7, Since: s.now.Add(-time.Minute), Attempts: 3}}
@@ -72,14 +74,14 @@ func subscription(topic string, partitions int32) lease.Interest {
 	return lease.Interest{Topics: []lease.TopicInterest{{Topic: topic, Partitions: partitions}}}
 }
 
-func TestTotalIsUnknownIfATermIs(t *testing.T) {
+func TestTotalLagIsUnknownIfAPartitionsOffsetIsUnknown(t *testing.T) {
 	for _, c := range []struct{ next, end, wantEnd, wantLag int64 }{{3, 10, 30, 23}, {12, 10, 30, 16}, {-1, 10, 30, -1}, {3, -1, -1, -1}} {
 		end, lag := Total([]Partition{{Next: c.next, End: c.end}, {Next: 4, End: 20}})
 		assert.Equal(t, [2]int64{c.wantEnd, c.wantLag}, [2]int64{end, lag}, "%+v", c)
 	}
 }
 
-func TestFlagSurvivesAShell(t *testing.T) {
+func TestFlagIsQuotedForAShell(t *testing.T) {
 	assert.Equal(t, " -group=-n", Flag("group", "-n"))
 	if _, err := exec.LookPath("bash"); err != nil {
 		t.Skip("bash is not installed")
@@ -93,8 +95,8 @@ func TestFlagSurvivesAShell(t *testing.T) {
 	}
 }
 
-func TestAPartitionThatIsPassedBackCanAlsoBeBehind(t *testing.T) {
-	s := &scene{Partition: Partition{Key: first, Next: 5, End: 100}, w: lease.NewWorld(lease.TopicID{}), now: time.Unix(1e9, 0), level: extension.Level}
+func TestPassedBackPartitionIsAlsoReportedAsBehind(t *testing.T) {
+	s := &groupBuilder{Partition: Partition{Key: first, Next: 5, End: 100}, w: lease.NewWorld(lease.TopicID{}), now: time.Unix(1e9, 0), level: extension.Level}
 	reporting("passed_back", "")(s)
 	var codes []string
 	for _, p := range NewGroup("g", s.w, s.Reports, policy.Compute(s.w), s.now).Partition(s.Partition) {

@@ -22,15 +22,16 @@ import (
 
 var asForwarder = lease.Interest{Options: lease.Forwarder}
 
-func forwardScene() *scene {
-	return &scene{
+func newForwarderGroup() *groupBuilder {
+	return &groupBuilder{
 		w: lease.NewWorld(lease.TopicID{}), now: time.Unix(1_700_000_000, 0), level: extension.Level,
 		Partition: Partition{Next: 7, End: 100},
 	}
 }
 
-// publishes makes a member report a condition of offset 7 for each of some partitions, as on the wire.
-func (s *scene) publishes(id lease.InstanceID, c extension.Condition, keys ...lease.Key) {
+// publishes makes a member report a condition of offset 7 in each of the given partitions, through a
+// real coordination record.
+func (s *groupBuilder) publishes(id lease.InstanceID, c extension.Condition, keys ...lease.Key) {
 	var all []extension.Condition
 	for _, k := range keys {
 		_, l, _ := s.w.Owner(k.Topic, k.Partition)
@@ -42,8 +43,8 @@ func (s *scene) publishes(id lease.InstanceID, c extension.Condition, keys ...le
 	s.write(id, lease.Record{Kind: lease.KindDirective, Directive: d})
 }
 
-// told returns the problems of both partitions and of the members, one on each line.
-func (s *scene) told() string {
+// diagnosis returns the problems of both partitions and of the members, one on each line.
+func (s *groupBuilder) diagnosis() string {
 	s.Conditions = map[lease.Key]Condition{}
 	s.AddConditions(s.w, &s.ext)
 	g := NewGroup("billing", s.w, s.Reports, new(policy.Planner).PlanWith(s.w, &s.ext), s.now)
@@ -62,7 +63,7 @@ const (
 	withPause      = " and paused the worker with Unavailable"
 )
 
-// forwarderConditions returns one of each kind and cause that a forwarder can publish.
+// forwarderConditions returns a condition of each kind and cause that a forwarder can publish.
 func forwarderConditions() (all []extension.Condition) {
 	add := func(kind extension.ConditionKind, reason string, causes ...extension.Cause) {
 		for _, cause := range causes {
@@ -121,35 +122,35 @@ func forwarderConditions() (all []extension.Condition) {
 	return all
 }
 
-// forwarderSituations are those in which no forwarder reports a condition.
-func forwarderSituations() []func(*scene) {
-	owner := func(s *scene) lease.InstanceID { return s.join("a", asForwarder, first, second) }
+// forwarderSituations returns the states of a group in which no forwarder reports a condition.
+func forwarderSituations() []func(*groupBuilder) {
+	owner := func(s *groupBuilder) lease.InstanceID { return s.join("a", asForwarder, first, second) }
 	of := func(topic string, partitions int32) lease.Interest {
 		i := subscription(topic, partitions)
 		i.Options = lease.Forwarder
 		return i
 	}
-	return []func(*scene){
-		func(s *scene) {},
-		func(s *scene) { owner(s) },
-		func(s *scene) { owner(s); s.wait(5) },
-		func(s *scene) { owner(s); s.wait(11) },
-		func(s *scene) { owner(s); s.wait(5); s.join("b", asForwarder) },
-		func(s *scene) { owner(s); s.wait(11); s.join("b", asForwarder) },
-		func(s *scene) { owner(s); s.join("a", asForwarder) },
-		func(s *scene) { a := owner(s); s.join("a", asForwarder); s.heartbeat(a, 0) },
-		func(s *scene) { owner(s); s.join("b", asForwarder); s.join("c", asForwarder) },
-		func(s *scene) { s.join("a", asForwarder, first); s.join("b", asForwarder, second) },
-		func(s *scene) { s.heartbeat(owner(s), 5) },
-		func(s *scene) { s.heartbeat(owner(s), 5); s.Unchanged = time.Hour },
-		func(s *scene) { owner(s); s.Unchanged = time.Hour },
-		func(s *scene) { owner(s); s.pause(first) },
-		func(s *scene) { owner(s); s.drain() },
-		func(s *scene) { s.join("a", asForwarder) },
-		func(s *scene) { s.join("a", of("orders", 0)) },
-		func(s *scene) { s.join("a", of("orders", 1), first) },
-		func(s *scene) { s.join("a", of("bills", 1)) },
-		func(s *scene) {
+	return []func(*groupBuilder){
+		func(s *groupBuilder) {},
+		func(s *groupBuilder) { owner(s) },
+		func(s *groupBuilder) { owner(s); s.wait(5) },
+		func(s *groupBuilder) { owner(s); s.wait(11) },
+		func(s *groupBuilder) { owner(s); s.wait(5); s.join("b", asForwarder) },
+		func(s *groupBuilder) { owner(s); s.wait(11); s.join("b", asForwarder) },
+		func(s *groupBuilder) { owner(s); s.join("a", asForwarder) },
+		func(s *groupBuilder) { a := owner(s); s.join("a", asForwarder); s.heartbeat(a, 0) },
+		func(s *groupBuilder) { owner(s); s.join("b", asForwarder); s.join("c", asForwarder) },
+		func(s *groupBuilder) { s.join("a", asForwarder, first); s.join("b", asForwarder, second) },
+		func(s *groupBuilder) { s.heartbeat(owner(s), 5) },
+		func(s *groupBuilder) { s.heartbeat(owner(s), 5); s.Unchanged = time.Hour },
+		func(s *groupBuilder) { owner(s); s.Unchanged = time.Hour },
+		func(s *groupBuilder) { owner(s); s.pause(first) },
+		func(s *groupBuilder) { owner(s); s.drain() },
+		func(s *groupBuilder) { s.join("a", asForwarder) },
+		func(s *groupBuilder) { s.join("a", of("orders", 0)) },
+		func(s *groupBuilder) { s.join("a", of("orders", 1), first) },
+		func(s *groupBuilder) { s.join("a", of("bills", 1)) },
+		func(s *groupBuilder) {
 			owner(s)
 			s.Crashes = func(lease.Key) (extension.Crashes, bool) {
 				return extension.Crashes{Count: 3, At: s.now.UnixMilli()}, true
@@ -158,29 +159,29 @@ func forwarderSituations() []func(*scene) {
 	}
 }
 
-func TestNoProblemOfForwardersHasAWordOfTheLibrary(t *testing.T) {
+func TestProblemsOfForwardersUseNoLibraryTerms(t *testing.T) {
 	situations := forwarderSituations()
 	for _, c := range forwarderConditions() {
 		for _, keys := range [][]lease.Key{{first}, {first, second}} {
-			situations = append(situations, func(s *scene) { s.publishes(s.join("a", asForwarder, first, second), c, keys...) })
+			situations = append(situations, func(s *groupBuilder) { s.publishes(s.join("a", asForwarder, first, second), c, keys...) })
 		}
 	}
 	lines, digits := map[string]bool{}, regexp.MustCompile(`\d+`)
 	for _, arrange := range situations {
 		for _, late := range []bool{false, true} {
-			s := forwardScene()
+			s := newForwarderGroup()
 			s.Late = late
 			arrange(s)
-			for line := range strings.Lines(digits.ReplaceAllString(s.told(), "0")) {
+			for line := range strings.Lines(digits.ReplaceAllString(s.diagnosis(), "0")) {
 				lines[line] = true
 			}
 		}
 	}
-	told := strings.Join(slices.Sorted(maps.Keys(lines)), "")
-	assert.Empty(t, forwardingtest.LibraryWords(told))
-	assert.NotRegexp(t, `(?m)\. $`, told, "a problem without advice")
+	diagnosis := strings.Join(slices.Sorted(maps.Keys(lines)), "")
+	assert.Empty(t, forwardingtest.LibraryWords(diagnosis))
+	assert.NotRegexp(t, `(?m)\. $`, diagnosis, "a problem without advice")
 
-	// A new code needs a situation above, or a place in this list.
+	// A new problem code needs a situation above, or a place in this list.
 	needsLibraryWorker := []string{
 		"batching", "paused_locally", "owner_parked", "maximum_claims", "released_after_stall", "set_split", "mixed_claims",
 		"pause_ignored", "drain_ignored", "notice",
@@ -191,37 +192,37 @@ func TestNoProblemOfForwardersHasAWordOfTheLibrary(t *testing.T) {
 	rows := regexp.MustCompile("(?m)^\\| `([a-z_]+)`").FindAllStringSubmatch(strings.Split(codes, "\n## ")[0], -1)
 	require.Greater(t, len(rows), 30)
 	for _, row := range rows {
-		assert.True(t, strings.Contains(told, " "+row[1]+": ") || slices.Contains(needsLibraryWorker, row[1]), "no situation has the code %s", row[1])
+		assert.True(t, strings.Contains(diagnosis, " "+row[1]+": ") || slices.Contains(needsLibraryWorker, row[1]), "no situation has the code %s", row[1])
 	}
 }
 
-func TestEachMemberOfAMixedGroupGetsItsOwnTerms(t *testing.T) {
-	s := forwardScene()
+func TestMixedGroupAdvisesForwardersAndLibraryWorkersInTheirOwnTerms(t *testing.T) {
+	s := newForwarderGroup()
 	a, b := s.join("a", asForwarder, first), s.join("b", lease.Interest{}, second)
 	s.Late = true
-	assert.Regexp(t, `\Awarning behind: .*the service.*\nwarning behind: .*the handler.*\n\z`, s.told())
+	assert.Regexp(t, `\Awarning behind: .*the service.*\nwarning behind: .*the handler.*\n\z`, s.diagnosis())
 
 	timeouts := extension.Condition{Kind: extension.ConditionRetrying, Cause: extension.CauseUnproven, Failing: 50, Reason: failedWith + "a timeout"}
 	s.Late = false
 	s.publishes(a, timeouts, first)
-	assert.Regexp(t, `\Aerror dependency_down: .*-request-timeout.*\n\z`, s.told())
-	assert.Empty(t, forwardingtest.LibraryWords(s.told()))
+	assert.Regexp(t, `\Aerror dependency_down: .*-request-timeout.*\n\z`, s.diagnosis())
+	assert.Empty(t, forwardingtest.LibraryWords(s.diagnosis()))
 
 	s.publishes(b, timeouts, second)
-	assert.Regexp(t, `\Aerror dependency_down: .*MaxOutage.* For the forwarders: .*-max-outage.*\n\z`, s.told())
+	assert.Regexp(t, `\Aerror dependency_down: .*MaxOutage.* For the forwarders: .*-max-outage.*\n\z`, s.diagnosis())
 }
 
 func TestAdviceOnDeadLettersFitsTheForwardersFlags(t *testing.T) {
-	s := forwardScene()
+	s := newForwarderGroup()
 	letters := extension.Condition{Kind: extension.ConditionDeadLettering, PerHour: 600, Percent: 90, Detail: extension.DetailAttempts}
 	letters.Reason = failedWith + forwarding.Fault{Kind: forwarding.ErrorStatus, Status: "500 Internal Server Error"}.Class()
 	s.publishes(s.join("a", asForwarder, first, second), letters, first)
-	assert.Regexp(t, `\Aerror dead_lettering: .*answered 500.*With -max-attempts 0.*pause the topic`, s.told())
+	assert.Regexp(t, `\Aerror dead_lettering: .*answered 500.*With -max-attempts 0.*pause the topic`, s.diagnosis())
 	s.pause(first)
-	assert.NotContains(t, s.told(), "pause the topic")
+	assert.NotContains(t, s.diagnosis(), "pause the topic")
 }
 
-func TestEachFaultOfARequestHasItsOwnAdvice(t *testing.T) {
+func TestEachKindOfFailedHTTPRequestHasItsOwnAdvice(t *testing.T) {
 	for fault, advice := range map[forwarding.Fault]string{
 		{Kind: forwarding.TooLargeForNow, Status: "413 Request Entity Too Large"}:     "too large only for now",
 		{Kind: forwarding.WrongURLOrCredential, Status: "415 Unsupported Media Type"}: "Check -content-type",
@@ -232,22 +233,22 @@ func TestEachFaultOfARequestHasItsOwnAdvice(t *testing.T) {
 		{Kind: forwarding.EncodedReply}:              "Turn compression off",
 		{Kind: forwarding.ReplyTooLarge}:             "Make the service's reply smaller",
 	} {
-		s := forwardScene()
+		s := newForwarderGroup()
 		retrying := extension.Condition{Kind: extension.ConditionRetrying, Attempts: 3, Failing: 1, Reason: failedWith + fault.Class()}
 		s.publishes(s.join("a", asForwarder, first, second), retrying, first)
-		told := s.told()
-		assert.Contains(t, told, fault.String())
-		assert.Contains(t, told, advice)
-		assert.Empty(t, forwardingtest.LibraryWords(told))
+		diagnosis := s.diagnosis()
+		assert.Contains(t, diagnosis, fault.String())
+		assert.Contains(t, diagnosis, advice)
+		assert.Empty(t, forwardingtest.LibraryWords(diagnosis))
 	}
 }
 
-func TestAForwarderOfThePreviousReleaseIsKnownByItsErrors(t *testing.T) {
-	s := forwardScene()
+func TestForwarderOfThePreviousReleaseIsRecognizedByItsErrors(t *testing.T) {
+	s := newForwarderGroup()
 	s.publishes(s.owner(), extension.Condition{
 		Kind: extension.ConditionRetrying, Cause: extension.CausePostponed, Failing: 20,
 		Reason: failedWith + "an error of type forward.wrongURLOrCredential" + withRetryAfter,
 	}, first, second)
-	assert.Regexp(t, `\Aerror postponed: the service answered with a redirect, 401, .* in 2 partitions on a\. .*-header-file.*\n\z`, s.told())
-	assert.Empty(t, forwardingtest.LibraryWords(s.told()))
+	assert.Regexp(t, `\Aerror postponed: the service answered with a redirect, 401, .* in 2 partitions on a\. .*-header-file.*\n\z`, s.diagnosis())
+	assert.Empty(t, forwardingtest.LibraryWords(s.diagnosis()))
 }

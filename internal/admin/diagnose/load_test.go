@@ -12,10 +12,10 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
-// idleByLoad returns a group in which b has handed its only partition to a, which needs 200 ms for
-// a message. On b a message took the given time.
+// idleByLoad returns a group in which b has handed its only partition over to a. A message takes 200 ms
+// on a, and took the given cost on b.
 func idleByLoad(level uint8, cost time.Duration, secondRate int64) *Group {
-	s := &scene{w: lease.NewWorld(lease.TopicID{}), now: time.Unix(1e9, 0), level: level}
+	s := &groupBuilder{w: lease.NewWorld(lease.TopicID{}), now: time.Unix(1e9, 0), level: level}
 	byLoad := lease.Interest{Options: lease.BalanceByLoad}
 	a, b := s.join("a", byLoad, first), s.join("b", byLoad, second)
 	report := func(id lease.InstanceID, k lease.Key, rate int64, cost time.Duration) {
@@ -35,7 +35,7 @@ func idleByLoad(level uint8, cost time.Duration, secondRate int64) *Group {
 	return NewGroup("g", s.w, s.Reports, new(policy.Planner).PlanWith(s.w, &s.ext), s.now)
 }
 
-func TestAMemberThatIsIdleBecauseOfLoadIsNotBlamedOnThePartitionCount(t *testing.T) {
+func TestMemberIdledByBalanceByLoadIsNotBlamedOnThePartitionCount(t *testing.T) {
 	for want, g := range map[string]*Group{
 		"^b owns nothing: .* 15.0 times as long .*at growing intervals":            idleByLoad(extension.Level, 3*time.Second, 4000),
 		"^b owns nothing: .* 15.0 times as long .*While a runs an older release":   idleByLoad(4, 3*time.Second, 4000),
@@ -48,7 +48,7 @@ func TestAMemberThatIsIdleBecauseOfLoadIsNotBlamedOnThePartitionCount(t *testing
 	}
 }
 
-func TestAPartitionThatIsBehindNamesTheSlowMember(t *testing.T) {
+func TestAdviceForALaggingPartitionNamesTheSlowMember(t *testing.T) {
 	problems := idleByLoad(extension.Level, 3*time.Second, 4000).Partition(Partition{Key: first, Next: 5, End: 900, Late: true})
 	require.Len(t, problems, 1)
 	assert.Contains(t, problems[0].Advice, "b takes little or none of the load")

@@ -13,7 +13,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
-func TestProblemsOfOutputs(t *testing.T) {
+func TestOutputFailuresAreMergedByTopicOrBlamedOnAMessage(t *testing.T) {
 	const (
 		missing  = "the topic of an output is missing; create it or correct the handler"
 		large    = "an output is too large; raise max.message.bytes of its topic"
@@ -33,24 +33,24 @@ func TestProblemsOfOutputs(t *testing.T) {
 		first, second Condition
 		want          string
 	}{
-		"one topic":                  {refused(missing, "x", 1), refused(missing, "x", 1), merged("topic x")},
-		"two releases":               {refused(oldCode, "x", 1), refused(code, "x", 1), merged("topic x")},
-		"two topics":                 {refused(missing, "x", 9), refused(missing, "xy", 9), notBlame + notBlame},
-		"a message beside a topic":   {refused(missing, "x", 9), refused(code, "y", 1), notBlame + skip},
-		"a large one beside a topic": {refused(code, "x", 9), refused(large, "x", 9), notBlame + skip},
-		"a few large messages":       {refused(large, "x", 1), refused(large, "x", 1), skip + skip},
-		"all are too large":          {refused(large, "x", 9), refused(large, "x", 9), merged("topic x")},
-		"two sizes":                  {refused(large+" above 9000", "x", 9), refused(large+" above 20000", "x", 9), `output_failing .* above 20000 \[\]\n`},
-		"the Partitioner":            {refused("the Partitioner has failed", "x", 1), refused("the Partitioner has failed", "x", 1), skip + skip},
-		"slow outputs":               {refused("the outputs take too long to write", "x", 1), refused("the outputs take too long to write", "x", 1), skip + skip},
-		"full checkpoints":           {refused("the checkpoint is full", "x", 9), refused("the checkpoint is full", "x", 9), notBlame + notBlame},
-		"cut at two lengths":         {refused(oldCode, long, 1), refused(code, long, 1), merged(`topic x{209}\.\.\.`)},
-		"cut and whole":              {refused(oldCode, long[:200], 1), refused(code, long[:200], 1), merged(`topic x{200}`)},
-		"two long names":             {refused(code, "a"+long[1:], 9), refused(code, "b"+long[1:], 9), notBlame + notBlame},
-		"no room for the name":       {refused(code+long, "x", 1), refused(code+long, "x", 1), `output_failing /-1 outputs have .*\n`},
-		"a stalled transaction":      {stalled, stalled, `output_failing /-1 outputs have .*\n`},
+		"one topic":                          {refused(missing, "x", 1), refused(missing, "x", 1), merged("topic x")},
+		"two releases":                       {refused(oldCode, "x", 1), refused(code, "x", 1), merged("topic x")},
+		"two topics":                         {refused(missing, "x", 9), refused(missing, "xy", 9), notBlame + notBlame},
+		"a failing topic and a bad message":  {refused(missing, "x", 9), refused(code, "y", 1), notBlame + skip},
+		"a failing topic and large messages": {refused(code, "x", 9), refused(large, "x", 9), notBlame + skip},
+		"a few large messages":               {refused(large, "x", 1), refused(large, "x", 1), skip + skip},
+		"all are too large":                  {refused(large, "x", 9), refused(large, "x", 9), merged("topic x")},
+		"two sizes":                          {refused(large+" above 9000", "x", 9), refused(large+" above 20000", "x", 9), `output_failing .* above 20000 \[\]\n`},
+		"the Partitioner":                    {refused("the Partitioner has failed", "x", 1), refused("the Partitioner has failed", "x", 1), skip + skip},
+		"slow outputs":                       {refused("the outputs take too long to write", "x", 1), refused("the outputs take too long to write", "x", 1), skip + skip},
+		"full checkpoints":                   {refused("the checkpoint is full", "x", 9), refused("the checkpoint is full", "x", 9), notBlame + notBlame},
+		"truncated at two lengths":           {refused(oldCode, long, 1), refused(code, long, 1), merged(`topic x{209}\.\.\.`)},
+		"truncated and complete":             {refused(oldCode, long[:200], 1), refused(code, long[:200], 1), merged(`topic x{200}`)},
+		"two long names":                     {refused(code, "a"+long[1:], 9), refused(code, "b"+long[1:], 9), notBlame + notBlame},
+		"no room for the name":               {refused(code+long, "x", 1), refused(code+long, "x", 1), `output_failing /-1 outputs have .*\n`},
+		"a stalled transaction":              {stalled, stalled, `output_failing /-1 outputs have .*\n`},
 	} {
-		s := &scene{w: lease.NewWorld(lease.TopicID{}), now: time.Unix(1e9, 0), level: extension.Level}
+		s := &groupBuilder{w: lease.NewWorld(lease.TopicID{}), now: time.Unix(1e9, 0), level: extension.Level}
 		s.join("a", lease.Interest{}, first)
 		s.join("b", lease.Interest{}, second)
 		s.Conditions = map[lease.Key]Condition{first: c.first, second: c.second}

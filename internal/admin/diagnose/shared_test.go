@@ -13,7 +13,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
-func TestConditionsWithACause(t *testing.T) {
+func TestDiagnosisDependsOnTheCauseOfACondition(t *testing.T) {
 	outage := Condition{Kind: "retrying", Cause: extension.CauseOutage, Failing: 1}
 	hung := Condition{Kind: "stalled", Cause: extension.CauseOutage}
 	like := Condition{Kind: "retrying", Cause: extension.CauseUnproven, Failing: 1, Reason: "why", Letters: 7}
@@ -22,34 +22,34 @@ func TestConditionsWithACause(t *testing.T) {
 		conditions []Condition // of the two partitions, which have an owner each
 		want       string
 	}{
-		"one message on an idle topic": {[]Condition{outage}, `^error retrying .*marshal skip`},
-		"every partition":              {[]Condition{outage, outage}, `^error dependency_down .*2 partitions on a, b.*\[\]$`},
-		"every handler hangs":          {[]Condition{hung, hung}, `^error dependency_down .*goroutine dump.*\[\]$`},
-		"one worker":                   {[]Condition{{Kind: "retrying", Cause: extension.CauseOutage, Failing: 9}}, `^error dependency_down .*orders/0 on a.*\[\]$`},
-		"MaxOutage on an idle topic":   {[]Condition{{Kind: "retrying", Cause: extension.CauseUnproven}}, `^warning retrying .*MaxOutage.*\[marshal peek`},
-		"passed":                       {[]Condition{{Kind: "stalled", Cause: extension.CausePassed}}, `^warning stalled .*marshal skip`},
-		"one of a failed batch":        {[]Condition{{Kind: "retrying", Batch: true}}, `^error retrying .*\[\]$`},
-		"one of a hung batch":          {[]Condition{{Kind: "stalled", Batch: true}}, `^error stalled .*\[\]$`},
-		"a batch that fills":           {[]Condition{{Kind: "throttled", Cause: extension.CauseGathering}}, `^info batching `},
-		"one refused output":           {[]Condition{{Kind: "blocked", Cause: extension.CauseOutput, Failing: 1}}, `marshal skip`},
-		"many refused outputs":         {[]Condition{{Kind: "blocked", Cause: extension.CauseOutput, Failing: 20}}, `^error blocked .*\[\]$`},
-		"an output that is retried":    {[]Condition{{Kind: "retrying", Cause: extension.CauseOutput, Failing: 1}}, `^error retrying .*\[\]$`},
-		"unknown cause":                {[]Condition{{Kind: "retrying", Cause: 31}}, `^error retrying `},
-		"dead letters":                 {[]Condition{letters, letters}, `^error dead_lettering 100% .*200 per second.*\[marshal deadletters -group g\]$`},
-		"postponed messages":           {[]Condition{{Kind: "throttled", Cause: extension.CauseDelayed}}, `^info delayed .*\[\]$`},
-		"a few failures":               {[]Condition{outage, outage}, `may not be at fault, but only 2 are failing`},
-		"many failures":                {[]Condition{{Kind: "retrying", Cause: extension.CauseOutage, Failing: 99}}, `probably down.*probably not at fault`},
-		"like dead letters":            {[]Condition{like, like}, `^error dependency_down the messages are bad, or .*; 14 recent dead letters had the same error The.*\[marshal deadletters -group g\]$`},
-		"some like dead letters":       {[]Condition{outage, like}, `7 recent dead letters had the same error as a message of orders/1 on b`},
-		"one like dead letters":        {[]Condition{like}, `^warning retrying .*; 7 recent dead letters had the same error`},
-		"like a callback's letters": {
+		"one message on an idle topic":        {[]Condition{outage}, `^error retrying .*marshal skip`},
+		"every partition":                     {[]Condition{outage, outage}, `^error dependency_down .*2 partitions on a, b.*\[\]$`},
+		"every handler hangs":                 {[]Condition{hung, hung}, `^error dependency_down .*goroutine dump.*\[\]$`},
+		"one worker":                          {[]Condition{{Kind: "retrying", Cause: extension.CauseOutage, Failing: 9}}, `^error dependency_down .*orders/0 on a.*\[\]$`},
+		"MaxOutage on an idle topic":          {[]Condition{{Kind: "retrying", Cause: extension.CauseUnproven}}, `^warning retrying .*MaxOutage.*\[marshal peek`},
+		"later messages have finished":        {[]Condition{{Kind: "stalled", Cause: extension.CausePassed}}, `^warning stalled .*marshal skip`},
+		"one of a failed batch":               {[]Condition{{Kind: "retrying", Batch: true}}, `^error retrying .*\[\]$`},
+		"one of a hung batch":                 {[]Condition{{Kind: "stalled", Batch: true}}, `^error stalled .*\[\]$`},
+		"a batch that fills":                  {[]Condition{{Kind: "throttled", Cause: extension.CauseGathering}}, `^info batching `},
+		"one refused output":                  {[]Condition{{Kind: "blocked", Cause: extension.CauseOutput, Failing: 1}}, `marshal skip`},
+		"many refused outputs":                {[]Condition{{Kind: "blocked", Cause: extension.CauseOutput, Failing: 20}}, `^error blocked .*\[\]$`},
+		"an output that is retried":           {[]Condition{{Kind: "retrying", Cause: extension.CauseOutput, Failing: 1}}, `^error retrying .*\[\]$`},
+		"unknown cause":                       {[]Condition{{Kind: "retrying", Cause: 31}}, `^error retrying `},
+		"dead letters":                        {[]Condition{letters, letters}, `^error dead_lettering 100% .*200 per second.*\[marshal deadletters -group g\]$`},
+		"postponed messages":                  {[]Condition{{Kind: "throttled", Cause: extension.CauseDelayed}}, `^info delayed .*\[\]$`},
+		"a few failures":                      {[]Condition{outage, outage}, `may not be at fault, but only 2 are failing`},
+		"many failures":                       {[]Condition{{Kind: "retrying", Cause: extension.CauseOutage, Failing: 99}}, `probably down.*probably not at fault`},
+		"same error as dead letters":          {[]Condition{like, like}, `^error dependency_down the messages are bad, or .*; 14 recent dead letters had the same error The.*\[marshal deadletters -group g\]$`},
+		"some with the error of dead letters": {[]Condition{outage, like}, `7 recent dead letters had the same error as a message of orders/1 on b`},
+		"one with the error of dead letters":  {[]Condition{like}, `^warning retrying .*; 7 recent dead letters had the same error`},
+		"same error as OnDeadLetter calls": {
 			[]Condition{{Kind: "retrying", Cause: extension.CauseOutage, Failing: 3, Letters: 1, LettersToCallback: true}}, `1 recent dead letter had.*\[\]$`,
 		},
-		"a few, to a callback": {
+		"a few, to OnDeadLetter": {
 			[]Condition{{Kind: "dead_lettering", Cause: extension.CauseCallback, PerHour: 600, Percent: 10}}, `^warning dead_lettering 10% .*10 per minute.*\[\]$`,
 		},
 	} {
-		s := &scene{w: lease.NewWorld(lease.TopicID{}), now: time.Unix(1e9, 0), level: extension.Level}
+		s := &groupBuilder{w: lease.NewWorld(lease.TopicID{}), now: time.Unix(1e9, 0), level: extension.Level}
 		s.join("a", lease.Interest{}, first)
 		s.join("b", lease.Interest{}, second)
 		partitions := []Partition{{Key: first, End: 9}, {Key: second, End: 9}}
@@ -65,7 +65,7 @@ func TestConditionsWithACause(t *testing.T) {
 	}
 }
 
-func TestASinkWhoseOwnerReportsNothing(t *testing.T) {
+func TestUnchangedOffsetWithoutAReportedConditionIsBehindOrStuck(t *testing.T) {
 	for _, c := range []struct {
 		level          uint8
 		age, unchanged time.Duration
@@ -74,9 +74,9 @@ func TestASinkWhoseOwnerReportsNothing(t *testing.T) {
 		{extension.Level, 29 * time.Second, 30 * time.Second, ""},
 		{extension.Level, time.Hour, 30 * time.Second, "behind"},
 		{extension.Level, time.Hour, time.Hour, "stuck"},
-		{2, 29 * time.Second, 30 * time.Second, "stuck"}, // it cannot report
+		{2, 29 * time.Second, 30 * time.Second, "stuck"}, // the owner is too old to report conditions
 	} {
-		s := &scene{w: lease.NewWorld(lease.TopicID{}), now: time.Unix(1e9, 0), level: c.level}
+		s := &groupBuilder{w: lease.NewWorld(lease.TopicID{}), now: time.Unix(1e9, 0), level: c.level}
 		s.heartbeat(s.owner(), 50)
 		g, got := NewGroup("g", s.w, s.Reports, new(policy.Planner).PlanWith(s.w, &s.ext), s.now), ""
 		for _, p := range g.Partition(Partition{Key: first, End: 60, Late: true, Age: c.age, Unchanged: c.unchanged}) {

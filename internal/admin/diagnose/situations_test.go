@@ -18,10 +18,10 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
-// published makes the owner of both partitions report conditions, as on the wire. Each has lasted a minute,
-// and is of the first partition unless it names another.
-func published(conditions ...extension.Condition) func(*scene) {
-	return func(s *scene) {
+// published makes the owner of both partitions report conditions, through a real coordination record.
+// Each condition has lasted a minute, and applies to the first partition unless it names another.
+func published(conditions ...extension.Condition) func(*groupBuilder) {
+	return func(s *groupBuilder) {
 		id, seen := s.owner(), map[lease.Key]bool{}
 		var all []extension.Condition
 		for i, c := range conditions {
@@ -55,7 +55,7 @@ func givenUp(n int, d extension.Detail) extension.Condition {
 	return extension.Condition{Kind: extension.ConditionBlocked, Failing: n, Detail: d, Reason: anError + "; neither DeadLetterTopic nor OnDeadLetter is set"}
 }
 
-func lettering(percent int, d extension.Detail) extension.Condition {
+func deadLettering(percent int, d extension.Detail) extension.Condition {
 	return extension.Condition{Kind: extension.ConditionDeadLettering, Percent: percent, PerHour: 1200, Detail: d, Reason: anError}
 }
 
@@ -63,11 +63,11 @@ func waiting(cause extension.Cause, d extension.Detail, reason string) extension
 	return extension.Condition{Kind: extension.ConditionThrottled, Cause: cause, Detail: d, Reason: reason}
 }
 
-// situation is a state of a group, with all that an operator is told about its members, its first
-// partition and, if that has a condition, its second.
+// situation is a state of a group, with the problems that an operator must see for it. They cover the
+// members, the first partition and, if it has a condition, the second.
 type situation struct {
 	name  string
-	build func(*scene)
+	build func(*groupBuilder)
 	want  string // for each problem, a line with "severity code: text", and one each for its advice and command
 }
 
@@ -79,91 +79,91 @@ func situations() []situation {
 		Kind: extension.ConditionBlocked, Cause: extension.CauseOutput, Failing: 1, Reason: "the topic of an output is missing (topic bills)",
 	}
 	return []situation{
-		{"healthy", func(s *scene) { s.owner() }, ``},
-		{"restart after a crash", func(s *scene) { s.owner(); s.wait(3); s.join("a", plain) }, `
+		{"healthy", func(s *groupBuilder) { s.owner() }, ``},
+		{"restart after a crash", func(s *groupBuilder) { s.owner(); s.wait(3); s.join("a", plain) }, `
 			warning awaiting_lease: a has restarted, but the lease of its previous process lasts another 7s
 			Wait. A clean shutdown avoids this delay. Without FastReclaim, it lasts until that lease expires.`},
-		{"duplicate client ID", func(s *scene) { a := s.owner(); s.join("a", plain); s.heartbeat(a, 0) }, `
+		{"duplicate client ID", func(s *groupBuilder) { a := s.owner(); s.join("a", plain); s.heartbeat(a, 0) }, `
 			error duplicate_client: two processes use the client ID a, on host and host
 			Give each process its own client ID.`},
-		{"member blocked by mixed claims", func(s *scene) { s.owner(); s.join("b", lease.Interest{Whole: true}) }, `
+		{"member blocked by mixed claims", func(s *groupBuilder) { s.owner(); s.join("b", lease.Interest{Whole: true}) }, `
 			error mixed_claims: b claims orders as a whole and a by partition, so one blocks the other
 			Use the same ClaimEntireTopic in the whole group.`},
-		{"partition blocked by mixed claims", func(s *scene) { s.join("a", lease.Interest{Whole: true}, second) }, `
+		{"partition blocked by mixed claims", func(s *groupBuilder) { s.join("a", lease.Interest{Whole: true}, second) }, `
 			error mixed_claims: a claims orders as a whole and a by partition, so one blocks the other
 			Use the same ClaimEntireTopic in the whole group.`},
-		{"spare member", func(s *scene) { s.join("a", plain, first); s.join("b", plain, second); s.join("c", plain) }, `
+		{"spare member", func(s *groupBuilder) { s.join("a", plain, first); s.join("b", plain, second); s.join("c", plain) }, `
 			info idle_member: c owns nothing: there are more members than partitions
 			It takes over when another member stops. If a has stopped and stays silent, its lease expires in 10s.`},
-		{"greedy peer", func(s *scene) { s.join("a", lease.Interest{Greedy: true}, first, second); s.join("b", plain) }, `
+		{"greedy peer", func(s *groupBuilder) { s.join("a", lease.Interest{Greedy: true}, first, second); s.join("b", plain) }, `
 			info idle_member: b owns nothing: members with GreedyClaims keep the partitions of orders
 			Turn GreedyClaims off if the members should share the topic.`},
-		{"maximum", func(s *scene) { s.join("a", lease.Interest{Max: 1}, second) }, `
+		{"maximum", func(s *groupBuilder) { s.join("a", lease.Interest{Max: 1}, second) }, `
 			error maximum_claims: no owner: every subscriber is at MaximumClaims
 			Start another worker, or raise MaximumClaims.`},
-		{"unfit", func(s *scene) {
+		{"released after a stall", func(s *groupBuilder) {
 			a := s.join("a", lease.Interest{Max: 1}, first, second)
 			s.write(a, lease.Record{Kind: lease.KindRelease, Release: lease.Release{Unfit: true, Keys: []lease.ReleasedKey{{Key: first, Epoch: 1}}}})
 		}, `
 			error released_after_stall: no owner: it was released after a stall, and the other workers are at MaximumClaims
 			Restart the worker that stalled, start another, or raise MaximumClaims.`},
-		{"empty group", func(*scene) {}, `
+		{"empty group", func(*groupBuilder) {}, `
 			error no_workers: no owner: no running worker subscribes to the topic
 			Start a worker. If one is running, its log says what it waits for, such as a consumer group with the same ID.`},
-		{"only a dead subscriber", func(s *scene) { s.join("a", plain); s.wait(11) }, `
+		{"only a dead subscriber", func(s *groupBuilder) { s.join("a", plain); s.wait(11) }, `
 			error no_workers: no owner: no running worker subscribes to the topic
 			Start a worker. If one is running, its log says what it waits for, such as a consumer group with the same ID.`},
-		{"no subscriber", func(s *scene) { s.join("a", subscription("other", 1), lease.Key{Topic: "other"}) }, `
+		{"no subscriber", func(s *groupBuilder) { s.join("a", subscription("other", 1), lease.Key{Topic: "other"}) }, `
 			warning no_subscriber: no owner: no member subscribes to the topic
 			If the group should still consume the topic, start a worker that subscribes to it.`},
-		{"missing topic", func(s *scene) { s.join("a", subscription("orders", 0), lease.Key{Topic: "other"}) }, `
+		{"missing topic", func(s *groupBuilder) { s.join("a", subscription("orders", 0), lease.Key{Topic: "other"}) }, `
 			error topic_missing: the topic does not exist, or the workers may not describe it
 			Create the topic, or grant the workers Describe and Read on it.`},
-		{"new partition", func(s *scene) { s.owner(); s.Key.Partition = 2 }, `
+		{"new partition", func(s *groupBuilder) { s.owner(); s.Key.Partition = 2 }, `
 			info partition_unknown: no owner: the workers see only 2 partitions
 			A new partition is claimed after the workers' next metadata refresh.`},
-		{"about to be claimed", func(s *scene) { s.join("a", plain, second) }, `
+		{"about to be claimed", func(s *groupBuilder) { s.join("a", plain, second) }, `
 			warning claim_pending: no owner yet: a is next to claim it
 			Check again in a few seconds. If nothing changes, read that worker's log.`},
-		{"parked", func(s *scene) {
+		{"parked", func(s *groupBuilder) {
 			s.write(s.owner(), lease.Record{Kind: lease.KindLeave, Leave: lease.Leave{Keep: true, Grace: time.Minute}})
 			s.wait(20)
 		}, `
 			warning owner_parked: reserved for a restart of a, for another 40s
 			Start a worker with that client ID, or wait until the reservation ends.`},
-		{"silent or suspended", func(s *scene) { s.owner(); s.wait(6) }, `
+		{"silent or suspended", func(s *groupBuilder) { s.owner(); s.wait(6) }, `
 			warning owner_silent: a has sent no heartbeat for 6s; its lease expires in 4s
 			No other worker is running that could take over then. If its process is running, it is frozen or cannot reach the coordination topic: look for HandOutSuspended in its log. If its silence does not grow when you ask again, compare the clocks: this machine's may be ahead of the broker's.`},
-		{"dead and alone, with an old report", func(s *scene) { reporting("stalled", "")(s); s.wait(11) }, `
+		{"dead and alone, with an old report", func(s *groupBuilder) { reporting("stalled", "")(s); s.wait(11) }, `
 			error owner_dead: the lease of a has expired: its last heartbeat was 11s ago
 			Start a worker: none is running that could take over. If its process is running, it is frozen or cannot reach the coordination topic: look for HandOutSuspended in its log. If its silence does not grow when you ask again, compare the clocks: this machine's may be ahead of the broker's.`},
-		{"dead with a peer", func(s *scene) { s.join("a", plain, first); s.wait(11); s.join("b", plain, second) }, `
+		{"dead with a peer", func(s *groupBuilder) { s.join("a", plain, first); s.wait(11); s.join("b", plain, second) }, `
 			error owner_dead: the lease of a has expired: its last heartbeat was 11s ago
 			Another member is about to evict it. If its process is running, it is frozen or cannot reach the coordination topic: look for HandOutSuspended in its log. If its silence does not grow when you ask again, compare the clocks: this machine's may be ahead of the broker's.`},
-		{"split set", func(s *scene) {
+		{"split set", func(s *groupBuilder) {
 			set := lease.Interest{Options: lease.CoPartition, Topics: []lease.TopicInterest{{Topic: "orders", Partitions: 2}, {Topic: "paid", Partitions: 2}}}
 			s.join("a", set, first)
 		}, `
 			warning set_split: not delivered until one member owns all its co-partitioned partitions
 			This is normal during a handover. If it lasts, check the same partition of the other topics.`},
-		{"slow", func(s *scene) { s.owner(); s.Late = true }, `
+		{"slow", func(s *groupBuilder) { s.owner(); s.Late = true }, `
 			warning behind: lag is 95, and the oldest uncommitted message is over 15s old
 			If the lag keeps growing, add workers or make the handler faster.`},
-		{"slow with a new owner", func(s *scene) { s.owner(); s.Late, s.NewOwner = true, true }, `
+		{"slow with a new owner", func(s *groupBuilder) { s.owner(); s.Late, s.NewOwner = true, true }, `
 			warning behind: lag is 95, and the oldest uncommitted message is over 15s old
 			Its owner is new, and is at offset 5. If workers keep exiting there, read their last output. If the lag keeps growing, add workers or make the handler faster.`},
-		{"quiet partition with a new message", func(s *scene) { s.owner(); s.Unchanged = time.Hour }, ``},
-		{"stuck with messages in flight", func(s *scene) { s.heartbeat(s.owner(), 1); s.Late, s.Unchanged = true, 2*time.Minute }, `
+		{"quiet partition with a new message", func(s *groupBuilder) { s.owner(); s.Unchanged = time.Hour }, ``},
+		{"stuck with messages in flight", func(s *groupBuilder) { s.heartbeat(s.owner(), 1); s.Late, s.Unchanged = true, 2*time.Minute }, `
 			error stuck: the committed offset has been 5 for at least 2m0s, and a has messages in flight
 			The application has probably not committed that message. Look for a hung handler or a missing Commit. If the owner's other partitions advance, this one may only be waiting for its turn. In that case, add workers or make the handler faster.`},
-		{"stuck with one partition", func(s *scene) {
+		{"stuck with one partition", func(s *groupBuilder) {
 			s.heartbeat(s.join("a", plain, first), 1)
 			s.join("b", plain, second)
 			s.Late, s.Unchanged = true, 2*time.Minute
 		}, `
 			error stuck: the committed offset has been 5 for at least 2m0s, and a has messages in flight
 			The application has probably not committed that message. Look for a hung handler or a missing Commit.`},
-		{"stuck with none", func(s *scene) { s.owner(); s.Late, s.Unchanged = true, Patience }, `
+		{"stuck with no message in flight", func(s *groupBuilder) { s.owner(); s.Late, s.Unchanged = true, Patience }, `
 			error stuck: the committed offset has been 5 for at least 15s, and a has no message in flight
 			The application may have stopped reading, or an open transaction holds it back. Look for PartitionPaused, PartitionFailed or HandOutSuspended in the owner's log. If the owner's other partitions advance, this one may only be waiting for its turn. In that case, add workers or make the handler faster.`},
 		{"stalled", reporting("stalled", extension.ReasonUncommitted), `
@@ -181,7 +181,7 @@ func situations() []situation {
 		{"unread", reporting("unread", ""), `
 			error unread: messages are ready, but the application has taken none for 1m0s
 			Its read loop has stopped, or all its handlers are busy. Take a goroutine dump, and restart the worker if it hangs.`},
-		{"unread behind a stall", func(s *scene) {
+		{"unread behind a stall", func(s *groupBuilder) {
 			reporting("unread", "")(s)
 			s.Conditions[second] = Condition{Kind: "stalled", Offset: 9, Since: s.now.Add(-time.Minute)}
 		}, `
@@ -191,7 +191,7 @@ func situations() []situation {
 			error stalled: offset 9 was delivered and has been unfinished for 1m0s
 			Take a goroutine dump to see what the handler waits for. If the message may stay unprocessed, skip it.
 			marshal skip -group 'my group' -topic orders -partition 1 -offset 9`},
-		{"unread during a flush", func(s *scene) {
+		{"unread during a flush", func(s *groupBuilder) {
 			reporting("unread", "")(s)
 			s.Conditions[second] = Condition{Kind: "stalled", Offset: 9, Since: s.now.Add(-time.Minute), Cause: extension.CauseUsual}
 		}, `
@@ -211,40 +211,40 @@ func situations() []situation {
 		{"paused by the application", reporting("paused", ""), `
 			info paused_locally: the owner's application called Pause 1m0s ago
 			Only that application can resume it; marshal resume does not.`},
-		{"passed back", func(s *scene) { reporting("passed_back", "it came back once")(s); s.Late = false }, `
+		{"passed back", func(s *groupBuilder) { reporting("passed_back", "it came back once")(s); s.Late = false }, `
 			warning passed_back: the workers disagree about who should own it: it came back once
 			Its owner reads it meanwhile. If this lasts, run the same release with the same options on all workers; a worker that joins or leaves also makes the group plan again.`},
 		{"condition of a later release", reporting("other", "details"), `
 			warning notice: the owner reports a condition that this release does not know: details`},
-		{"paused topic", func(s *scene) { s.owner(); s.Late = true; s.pause(whole) }, `
+		{"paused topic", func(s *groupBuilder) { s.owner(); s.Late = true; s.pause(whole) }, `
 			info paused: paused by ops 0s ago (outage)
 			Resume it when the pause is no longer needed.
 			marshal resume -group 'my group' -topic orders`},
-		{"resumed partition of a paused topic", func(s *scene) { s.owner(); s.pause(whole); s.Resumed = map[lease.Key]bool{first: true} }, ``},
-		{"report about a committed message", func(s *scene) { reporting("stalled", "")(s); s.Next, s.Late = 8, false }, ``},
-		{"paused partition", func(s *scene) { s.owner(); s.pause(first) }, `
+		{"resumed partition of a paused topic", func(s *groupBuilder) { s.owner(); s.pause(whole); s.Resumed = map[lease.Key]bool{first: true} }, ``},
+		{"report about a committed message", func(s *groupBuilder) { reporting("stalled", "")(s); s.Next, s.Late = 8, false }, ``},
+		{"paused partition", func(s *groupBuilder) { s.owner(); s.pause(first) }, `
 			info paused: paused by ops 0s ago (outage)
 			Resume it when the pause is no longer needed.
 			marshal resume -group 'my group' -topic orders -partition 0`},
-		{"paused under an old owner", func(s *scene) { s.level = 2; s.owner(); s.pause(first) }, `
+		{"paused under an old owner", func(s *groupBuilder) { s.level = 2; s.owner(); s.pause(first) }, `
 			error pause_ignored: paused by ops 0s ago (outage), but a is too old to obey and consumes it
 			Upgrade or stop that worker.`},
-		{"drained", func(s *scene) { s.owner(); s.drain() }, `
+		{"drained", func(s *groupBuilder) { s.owner(); s.drain() }, `
 			info drained: a was drained by ops 0s ago
 			Undrain it when it should take partitions again.
 			marshal undrain -group 'my group' -client a`},
-		{"drained but old", func(s *scene) { s.level = 2; s.owner(); s.drain() }, `
+		{"drained but old", func(s *groupBuilder) { s.level = 2; s.owner(); s.drain() }, `
 			error drain_ignored: a was drained by ops 0s ago, but is too old to obey
 			Upgrade or stop that worker.`},
-		{"a successor just after a kill", func(s *scene) { s.owner(); s.wait(1); s.join("b", plain) }, `
+		{"a successor just after a kill", func(s *groupBuilder) { s.owner(); s.wait(1); s.join("b", plain) }, `
 			info idle_member: b owns nothing yet: it waits for a to hand partitions over
 			Wait. If a has stopped and stays silent, its lease expires in 9s.`},
-		{"a successor of a silent member", func(s *scene) { s.owner(); s.wait(6); s.join("b", plain) }, `
+		{"a successor of a silent member", func(s *groupBuilder) { s.owner(); s.wait(6); s.join("b", plain) }, `
 			warning awaiting_lease: b owns nothing yet: it waits for the lease of a, which has been silent for 6s; that lease expires in 4s
 			Wait. The partitions get a new owner when the lease has expired. A clean shutdown avoids this delay.
 			warning owner_silent: a has sent no heartbeat for 6s; its lease expires in 4s
 			Another member can take over then. If its process is running, it is frozen or cannot reach the coordination topic: look for HandOutSuspended in its log. If its silence does not grow when you ask again, compare the clocks: this machine's may be ahead of the broker's.`},
-		{"a spare member that has heard from all", func(s *scene) {
+		{"a spare member whose peers have all sent a heartbeat", func(s *groupBuilder) {
 			a, b := s.join("a", plain, first), s.join("b", plain, second)
 			s.join("c", plain)
 			s.heartbeat(a, 0)
@@ -252,22 +252,22 @@ func situations() []situation {
 		}, `
 			info idle_member: c owns nothing: there are more members than partitions
 			It takes over when another member stops. Add partitions to keep it busy.`},
-		{"a spare member of a whole topic", func(s *scene) { a := s.join("a", entire, whole); s.join("b", entire); s.heartbeat(a, 0) }, `
+		{"a spare member of a whole topic", func(s *groupBuilder) { a := s.join("a", entire, whole); s.join("b", entire); s.heartbeat(a, 0) }, `
 			info idle_member: b owns nothing: ClaimEntireTopic gives each topic one owner
 			It takes over when another member stops.`},
-		{"a member without topics", func(s *scene) { s.owner(); s.join("b", subscription("other", 0)) }, `
+		{"a member without topics", func(s *groupBuilder) { s.owner(); s.join("b", subscription("other", 0)) }, `
 			info idle_member: b owns nothing: it has found no topic to consume
 			Check the names or the pattern of its topics, and that it may describe them.`},
-		{"slow with one partition", func(s *scene) { s.join("a", plain, first); s.join("b", plain, second); s.Late = true }, `
+		{"slow with one partition", func(s *groupBuilder) { s.join("a", plain, first); s.join("b", plain, second); s.Late = true }, `
 			warning behind: lag is 95, and the oldest uncommitted message is over 15s old
 			If the lag keeps growing, make the handler faster or add partitions. More workers cannot help, because its owner has no other partition.`},
-		{"slow with a whole topic", func(s *scene) { s.join("a", entire, whole); s.Late = true }, `
+		{"slow with a whole topic", func(s *groupBuilder) { s.join("a", entire, whole); s.Late = true }, `
 			warning behind: lag is 95, and the oldest uncommitted message is over 15s old
 			If the lag keeps growing, make the handler faster. More workers cannot help, because ClaimEntireTopic gives the topic one owner.`},
-		{"slow and greedy", func(s *scene) { s.join("a", lease.Interest{Greedy: true}, first, second); s.Late = true }, `
+		{"slow and greedy", func(s *groupBuilder) { s.join("a", lease.Interest{Greedy: true}, first, second); s.Late = true }, `
 			warning behind: lag is 95, and the oldest uncommitted message is over 15s old
 			If the lag keeps growing, make the handler faster. More workers cannot help while members with GreedyClaims keep their partitions.`},
-		{"crashes", func(s *scene) {
+		{"crashes", func(s *groupBuilder) {
 			s.owner()
 			s.Crashes = func(lease.Key) (extension.Crashes, bool) {
 				return extension.Crashes{Count: 3, At: s.now.UnixMilli()}, true
@@ -327,7 +327,7 @@ func situations() []situation {
 		{"the end of a backlog fails", published(failing(20, extension.CauseOutage, extension.SuccessesBefore)), `
 			error dependency_down: the messages are bad, or a dependency is down: 20 messages have been failing for 1m0s in orders/0 on a: the handler failed with an error; others succeeded before that, but hardly any since
 			The messages may not be at fault, but only 20 are failing, and bad ones with no other traffic look the same. Read the error in the workers' logs, and check what the handler calls and the latest deploy.`},
-		{"it does so in one partition, and earlier messages in another", published(
+		{"the end of one partition's backlog fails, and earlier messages of another", published(
 			failing(5, extension.CauseOutage, extension.SuccessesBefore), inSecond(failing(15, none, among)),
 		), `
 			error retrying: a dependency may be partly down, or some messages are bad: 20 messages fail, the oldest for 1m0s, in 2 partitions on a, but others have succeeded: the handler failed with an error
@@ -379,40 +379,43 @@ func situations() []situation {
 			warning postponed: offset 8 has been postponed for 1m0s: the handler failed with an error; 200 messages are failing
 			The owner's log has the error. The message is retried when the handler asked, and no attempt is counted.
 			marshal peek -topic orders -partition 1 -offset 8`},
-		{"a few Permanent errors", published(lettering(2, extension.DetailPermanent)), `
+		{"a few Permanent errors", published(deadLettering(2, extension.DetailPermanent)), `
 			warning dead_lettering: 2% of the recent messages have become dead letters, 20 per minute, in orders/0 on a: the handler failed with an error
 			The handler has returned Permanent for them. List the dead letters to see their errors.
 			marshal deadletters -group 'my group'`},
-		{"very few Permanent errors", published(lettering(0, extension.DetailPermanent)), `
+		{"very few Permanent errors", published(deadLettering(0, extension.DetailPermanent)), `
 			warning dead_lettering: less than 1% of the recent messages have become dead letters, 20 per minute, in orders/0 on a: the handler failed with an error
 			The handler has returned Permanent for them. List the dead letters to see their errors.
 			marshal deadletters -group 'my group'`},
-		{"an outage uses up MaxAttempts", published(lettering(20, extension.DetailAttempts)), `
+		{"an outage uses up MaxAttempts", published(deadLettering(20, extension.DetailAttempts)), `
 			warning dead_lettering: 20% of the recent messages have become dead letters, 20 per minute, in orders/0 on a: the handler failed with an error
 			Messages have used up RunOptions.MaxAttempts, which good ones also do during an outage. To avoid that, remove MaxAttempts and return Permanent for a bad message. If the messages are not at fault, pause the topic until the handler works. List the dead letters to see their errors.
 			marshal deadletters -group 'my group'`},
-		{"dead letters under an older release", published(lettering(90, extension.DetailUnknown)), `
+		{"dead letters under an older release", published(deadLettering(90, extension.DetailUnknown)), `
 			error dead_lettering: 90% of the recent messages have become dead letters, 20 per minute, in orders/0 on a: the handler failed with an error
 			If RunOptions.MaxAttempts is set, an outage can use it up for good messages. If the messages are not at fault, pause the topic until the handler works. List the dead letters to see their errors.
 			marshal deadletters -group 'my group'`},
-		{"dead letters of a topic that is paused already", func(s *scene) { published(lettering(90, extension.DetailPermanent))(s); s.pause(whole) }, `
+		{"dead letters of a topic that is paused already", func(s *groupBuilder) { published(deadLettering(90, extension.DetailPermanent))(s); s.pause(whole) }, `
 			info paused: paused by ops 0s ago (outage)
 			Resume it when the pause is no longer needed.
 			marshal resume -group 'my group' -topic orders
 			error dead_lettering: 90% of the recent messages have become dead letters, 20 per minute, in orders/0 on a: the handler failed with an error
 			The handler has returned Permanent for them. List the dead letters to see their errors.
 			marshal deadletters -group 'my group'`},
-		{"dead letters and a failing message", published(lettering(10, extension.DetailPermanent), failing(1, none, among)), `
+		{"dead letters and a failing message", published(deadLettering(10, extension.DetailPermanent), failing(1, none, among)), `
 			warning dead_lettering: 10% of the recent messages have become dead letters, 20 per minute, in orders/0 on a: the handler failed with an error
 			The handler has returned Permanent for them. List the dead letters to see their errors.
 			marshal deadletters -group 'my group'
 			error retrying: offset 8 has been retried for 1m0s (attempt 3): the handler failed with an error
 			The owner's log has the error. If the message may stay unprocessed, skip it.
 			marshal skip -group 'my group' -topic orders -partition 0 -offset 8`},
-		{"postponed messages", func(s *scene) { published(waiting(extension.CauseDelayed, 0, "some are postponed"))(s); s.Late = true }, `
+		{"postponed messages", func(s *groupBuilder) {
+			published(waiting(extension.CauseDelayed, 0, "some are postponed"))(s)
+			s.Late = true
+		}, `
 			info delayed: some are postponed
 			These messages have not failed. The handler gets them again when they are due, and the lag includes them until then.`},
-		{"postponed messages and a backlog", func(s *scene) {
+		{"postponed messages and a backlog", func(s *groupBuilder) {
 			published(waiting(extension.CauseDelayed, extension.DetailQueued, "some are postponed"))(s)
 			s.Late = true
 		}, `
@@ -436,26 +439,26 @@ func situations() []situation {
 	}
 }
 
-func TestWhatEachSituationIsTold(t *testing.T) {
+func TestDiagnosisOfEachSituation(t *testing.T) {
 	for _, c := range situations() {
 		t.Run(c.name, func(t *testing.T) {
-			s := &scene{Partition: Partition{Key: first, Next: 5, End: 100}, w: lease.NewWorld(lease.TopicID{}), now: time.Unix(1e9, 0), level: extension.Level}
+			s := &groupBuilder{Partition: Partition{Key: first, Next: 5, End: 100}, w: lease.NewWorld(lease.TopicID{}), now: time.Unix(1e9, 0), level: extension.Level}
 			c.build(s)
 			g := NewGroup("my group", s.w, s.Reports, new(policy.Planner).PlanWith(s.w, &s.ext), s.now)
 			partitions := []Partition{s.Partition}
 			if _, reported := s.Conditions[second]; reported {
 				partitions = append(partitions, Partition{Key: second, Next: 5, End: 100})
 			}
-			var told string
+			var output string
 			for _, p := range append(g.Members(), g.Partitions(partitions)...) {
-				told += strings.TrimRight(fmt.Sprintf("\n%s %s: %s\n%s\n%s", p.Severity, p.Code, p.Text, p.Advice, p.Command), "\n")
+				output += strings.TrimRight(fmt.Sprintf("\n%s %s: %s\n%s\n%s", p.Severity, p.Code, p.Text, p.Advice, p.Command), "\n")
 			}
-			assert.Equal(t, strings.ReplaceAll(c.want, "\t", ""), told)
+			assert.Equal(t, strings.ReplaceAll(c.want, "\t", ""), output)
 		})
 	}
 }
 
-func TestEveryCodeHasASituationAndIsInTheManual(t *testing.T) {
+func TestEveryProblemCodeIsTestedAndDocumented(t *testing.T) {
 	var codes []string
 	for kind := extension.ConditionKind(1); kind.String() != ""; kind++ {
 		if kind != extension.ConditionThrottled { // its causes have codes of their own
@@ -472,16 +475,16 @@ func TestEveryCodeHasASituationAndIsInTheManual(t *testing.T) {
 			codes = append(codes, match[1])
 		}
 	}
-	require.Subset(t, codes, []string{"behind", "delayed"}, "both ways to set a code")
+	require.Subset(t, codes, []string{"behind", "delayed"}, "the search must find both ways to set a code")
 
 	manual, err := os.ReadFile("../../../docs/operations.md")
 	require.NoError(t, err)
-	var told strings.Builder
+	var output strings.Builder
 	for _, c := range situations() {
-		told.WriteString(c.want)
+		output.WriteString(c.want)
 	}
 	for _, code := range codes {
-		assert.True(t, regexp.MustCompile(`\t(error|warning|info) `+code+": ").MatchString(told.String()), "no situation has the code %s", code)
+		assert.True(t, regexp.MustCompile(`\t(error|warning|info) `+code+": ").MatchString(output.String()), "no situation has the code %s", code)
 		assert.True(t, regexp.MustCompile("(?m)^\\|[^|]*`"+code+"`").Match(manual), "the manual has no row for %s", code)
 	}
 }

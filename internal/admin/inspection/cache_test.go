@@ -9,7 +9,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestACacheServesOnlyTheLogThatItWasReadFrom(t *testing.T) {
+func TestCacheIsDroppedIfTheCoordinationTopicIsTruncatedOrReplaced(t *testing.T) {
 	log := logID{"A", lease.TopicID{1}}
 	for name, c := range map[string]struct {
 		log  logID
@@ -37,7 +37,8 @@ func TestACacheIsBounded(t *testing.T) {
 	assert.Len(t, h, maxHoles)
 }
 
-func TestHolesAreMergedAndSkipped(t *testing.T) {
+// A hole is a range of offsets that is known to hold no record of the group, so a read can skip it.
+func TestRangesWithoutRecordsOfAGroupAreMergedAndSkipped(t *testing.T) {
 	h := holes{}.with(2000, 4000).with(6000, 8000).with(4000, 6000).with(8500, 8600).with(10_000, 20_000)
 	assert.Equal(t, lease.Span{From: 0, To: 2000}, h.next(0, 30_000))
 	assert.Equal(t, lease.Span{From: 8000, To: 10_000}, h.next(2000, 30_000))

@@ -7,7 +7,9 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// shortage is a full main lane with some queues of one topic, and a slow partition of that topic that waits.
+// shortage is a Budget whose memory is full of the queued batches of one topic. A slow partition of
+// that topic waits for memory. The tests call Budget.Review, which decides which queues to discard for
+// waiting partitions.
 type shortage struct {
 	Budget
 	queues []Queue // the waiting partition is the last
@@ -31,7 +33,7 @@ func (s *shortage) wait(topic *Topic) *Account {
 	a, full := slow(), leaving(0)
 	a.Topic, full.Queued[Express] = topic, 8*mib
 	s.queues = append(s.queues, Queue{Account: a})
-	s.Plan(defaults, full, Request{}, lineOf(a), s.now)
+	s.Plan(defaults, full, Request{}, fetchCandidates(a), s.now)
 	return a
 }
 
@@ -52,7 +54,8 @@ func (s *shortage) review() (found Findings, discards int) {
 	return found, discards
 }
 
-// discardedAfter reviews for up to an hour. The first queue finishes a message at the given interval, unless that is 0.
+// discardedAfter runs reviews for up to an hour, and returns the time until one discards a queue. The
+// first queue finishes a message at the given interval, unless that is 0.
 func (s *shortage) discardedAfter(finishEvery time.Duration) time.Duration {
 	for began := s.now; s.now < began+time.Hour; {
 		passed := s.now - began
@@ -66,7 +69,7 @@ func (s *shortage) discardedAfter(finishEvery time.Duration) time.Duration {
 	return time.Hour
 }
 
-func TestAQueueThatDoesNotMoveMakesWay(t *testing.T) {
+func TestIdleQueueIsDiscardedForAWaitingPartition(t *testing.T) {
 	for name, q := range map[string]Queue{"unread": {}, "paused": {Paused: true}, "blocked": {Blocked: true}} {
 		s := newShortage(1, q)
 		assert.Equal(t, stillFor, s.discardedAfter(0), name)
@@ -77,24 +80,24 @@ func TestAQueueThatDoesNotMoveMakesWay(t *testing.T) {
 	assert.Equal(t, time.Hour, s.discardedAfter(0), "no partition waits")
 }
 
-func TestAResponseThatIsBeingQueuedIsNotTakenForAnOldOne(t *testing.T) {
+func TestResponseThatIsBeingQueuedIsNotDiscardedAsIdle(t *testing.T) {
 	s := newShortage(1, Queue{Surplus: batch / 2})
 	s.now += 10 * time.Second
 	s.queues[0].Account.Saw(Batches{Smallest: batch, Largest: batch}, s.now)
 	assert.Equal(t, stillFor, s.discardedAfter(0))
 }
 
-func TestAQueueThatIsWantedAgainMakesItsTopicPatient(t *testing.T) {
+func TestRefetchOfADiscardedQueueDelaysTheNextDiscard(t *testing.T) {
 	s := newShortage(1, Queue{})
 	slowOne := s.queues[0].Account
 	s.discardedAfter(0)
 	s.now = start + 5*time.Second
-	s.Plan(defaults, Usage{}, Request{}, lineOf(slowOne), s.now)
+	s.Plan(defaults, Usage{}, Request{}, fetchCandidates(slowOne), s.now)
 	s.Arrived(slowOne, batch, true, s.now)
-	assert.InDelta(t, 16, s.discardedAfter(0).Seconds(), 1, "four times its pause, which fades")
+	assert.InDelta(t, 16, s.discardedAfter(0).Seconds(), 1, "expected four times the partition's pause, less what has decayed since")
 }
 
-func TestAPartitionThatMovesAgainMakesItsTopicPatient(t *testing.T) {
+func TestProgressAfterAPauseDelaysTheNextDiscard(t *testing.T) {
 	s := newShortage(1, Queue{})
 	for s.now <= start+5*time.Second {
 		s.review()
@@ -103,7 +106,7 @@ func TestAPartitionThatMovesAgainMakesItsTopicPatient(t *testing.T) {
 	assert.InDelta(t, 16, s.discardedAfter(0).Seconds(), 1)
 }
 
-func TestATurnLastsTwiceAsLongAsTheWaitingPartitionsLastBatch(t *testing.T) {
+func TestBusyQueueIsKeptTwiceAsLongAsTheWaitingPartitionsLastBatchTook(t *testing.T) {
 	for dwell, turn := range map[time.Duration]time.Duration{quickFor: turnFor, discardedDwell: 2 * discardedDwell, 24 * time.Hour: maxTurn} {
 		s := newShortage(1, Queue{})
 		s.queues[1].Account.dwell = dwell
@@ -113,15 +116,15 @@ func TestATurnLastsTwiceAsLongAsTheWaitingPartitionsLastBatch(t *testing.T) {
 	}
 }
 
-func TestATopicMakesWayForOneThatHasLess(t *testing.T) {
+func TestQueueIsDiscardedSoonerForATopicWithLessMemory(t *testing.T) {
 	for used, want := range map[int]time.Duration{0: quickFor / 2, 56 * mib: turnFor, 57 * mib: time.Minute} {
 		s := newShortage(1, Queue{})
 		s.queues[1].Account.Topic = &Topic{Used: used}
-		assert.Equal(t, want, s.discardedAfter(time.Second), "it has %d bytes", used)
+		assert.Equal(t, want, s.discardedAfter(time.Second), "the waiting topic has %d bytes", used)
 	}
 }
 
-func TestDiscardsStayWithinTheAllowance(t *testing.T) {
+func TestDiscardsAreRateLimited(t *testing.T) {
 	s, other := newShortage(50, Queue{}), new(Topic)
 	for range 25 {
 		s.wait(other)
@@ -137,7 +140,7 @@ func TestDiscardsStayWithinTheAllowance(t *testing.T) {
 	assert.InEpsilon(t, defaults.Memory/2+600*defaults.Memory/64, discarded, 0.01)
 }
 
-func TestOnlyASluggishApplicationHasItsBatchesTrimmed(t *testing.T) {
+func TestBatchesAreTrimmedOnlyForASlowApplication(t *testing.T) {
 	for perSecond, want := range map[int64]Findings{100: {Pace: Sluggish, HeldBack: 1}, 100_000: {Pace: Brisk}} {
 		s := newShortage(1, Queue{})
 		var found Findings
@@ -151,8 +154,8 @@ func TestOnlyASluggishApplicationHasItsBatchesTrimmed(t *testing.T) {
 	}
 }
 
-func TestAnApplicationIsStarvedOnlyIfTheWaitingTopicFinishesNothing(t *testing.T) {
-	for name, moves := range map[string]int{"the waiting topic moves": 0, "another topic moves": 2} {
+func TestStarvationIsReportedOnlyIfTheWaitingTopicFinishesNothing(t *testing.T) {
+	for name, moves := range map[string]int{"the waiting topic makes progress": 0, "another topic makes progress": 2} {
 		s := newShortage(1, Queue{})
 		s.queues[0].Queued[Main] = 0 // so that nothing is discarded
 		s.queues = append(s.queues, Queue{Account: slow()})
@@ -166,7 +169,7 @@ func TestAnApplicationIsStarvedOnlyIfTheWaitingTopicFinishesNothing(t *testing.T
 	}
 }
 
-func TestOnlyAPartitionThatIsHandedToARunningWorkerCountsAsQuick(t *testing.T) {
+func TestNewPartitionGetsFetchPriorityOnlyOnARunningWorker(t *testing.T) {
 	var b Budget
 	b.Arrived(slow(), batch, true, start)
 	isLight := func(openedAfter, askedAfter time.Duration) bool {
@@ -174,7 +177,7 @@ func TestOnlyAPartitionThatIsHandedToARunningWorkerCountsAsQuick(t *testing.T) {
 		a.refusedAt = start + openedAfter
 		return defaults.isLight(&Want{Account: &a}, batch, a.refusedAt+askedAfter)
 	}
-	assert.False(t, isLight(0, 0), "it starts with the others")
+	assert.False(t, isLight(0, 0), "a partition that starts with the others must get no priority")
 	assert.True(t, isLight(time.Minute, quickFor))
 	assert.False(t, isLight(time.Minute, newcomerFor))
 }

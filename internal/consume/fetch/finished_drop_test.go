@@ -12,7 +12,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
-func TestDroppingRangesKeepsThoseAlreadyFetchedAndWaitsForTheOwner(t *testing.T) {
+func TestLeaderChangeDropsUnfetchedFinishedRangesAndNotifiesTheOwner(t *testing.T) {
 	var p Partition
 	withdrawals := make(chan struct{}, 1)
 	p.Init(&Fetcher{}, nil, Start{
@@ -24,7 +24,7 @@ func TestDroppingRangesKeepsThoseAlreadyFetchedAndWaitsForTheOwner(t *testing.T)
 
 	in.epoch = 4
 	assert.False(t, in.put(&Batch{}, 12, 3), "the response must be discarded")
-	assert.False(t, p.record.MayFetch(), "until the leader has responded")
+	assert.False(t, p.record.MayFetch(), "nothing may be fetched until the leader has responded")
 	p.follow(p.record.Answered(p.next, progress.EpochEnd{Asked: 4, Epoch: 2, Offset: 12}))
 	_, finished := p.Progress()
 	assert.Equal(t, Finished{Ranges: window.Ranges{{From: 2, To: 5}}, LeaderEpoch: 4, Withdrawing: true}, finished)
@@ -37,8 +37,9 @@ func TestDroppingRangesKeepsThoseAlreadyFetchedAndWaitsForTheOwner(t *testing.T)
 	assert.Equal(t, Finished{Ranges: window.Ranges{{From: 2, To: 5}}, LeaderEpoch: 4}, finished)
 }
 
-// Whenever the leader changes, the finished offsets that are delivered again are the highest ones.
-func TestRepeatedOffsetsAreASuffixOfTheInheritedOnes(t *testing.T) {
+// The partition inherits finished ranges from its previous owner. Whenever the leader changes, the
+// finished offsets that are redelivered are the highest ones.
+func TestLeaderChangeRedeliversOnlyTheHighestFinishedOffsets(t *testing.T) {
 	const end = 40
 	for seed := range uint64(500) {
 		rng := rand.New(rand.NewPCG(seed, 0))

@@ -10,7 +10,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
-func TestProgressReadsThePositionAndRangesTogether(t *testing.T) {
+func TestProgressReadsTheOffsetAndFinishedRangesAtomically(t *testing.T) {
 	const messages = 2000
 	var p Partition
 	p.Init(nil, nil, Start{MaxInFlight: messages})
@@ -33,7 +33,7 @@ func TestProgressReadsThePositionAndRangesTogether(t *testing.T) {
 	}
 }
 
-func TestInheritedRangesAreSkippedOnlyUnderTheirLeaderEpoch(t *testing.T) {
+func TestInheritedFinishedRangesAreSkippedOnlyUnderTheirLeaderEpoch(t *testing.T) {
 	for name, test := range map[string]struct {
 		epoch           int32
 		end, read, want int64

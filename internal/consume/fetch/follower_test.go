@@ -10,7 +10,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv"
 )
 
-func TestRedirectExpires(t *testing.T) {
+func TestRedirectToAFollowerExpires(t *testing.T) {
 	cluster := testenv.NewBroker(t)
 	require.NoError(t, cluster.CreateTopic("topic", 1, nil))
 	follower := newTestBroker(1)

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestTheMetadataIntervalGrowsWithTheResponse(t *testing.T) {
+func TestMetadataIntervalGrowsWithThePartitionCount(t *testing.T) {
 	for partitions, want := range map[int]time.Duration{
 		0: 10 * time.Second, 2000: 10 * time.Second, 3000: 15 * time.Second, 20_000: 100 * time.Second, math.MaxInt32: 5 * time.Minute,
 	} {

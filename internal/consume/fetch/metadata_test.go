@@ -9,7 +9,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 )
 
-func TestTopicDeletionIsConfirmedFirst(t *testing.T) {
+func TestTopicDeletionIsAcceptedOnlyIfItLasts(t *testing.T) {
 	present := kafka.Topic{ID: [16]byte{1}, Partitions: make([]kafka.Partition, 2)}
 	missing := kafka.Topic{Err: kafka.ErrUnknownTopic}
 	shrunk := shrunkTopics{}

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestClosedPartitionKeepsItsPosition(t *testing.T) {
+func TestClosedPartitionKeepsItsCommittedOffset(t *testing.T) {
 	b := newTestBroker(1)
 	p := b.partitions[0]
 	in := appender{p: p}
@@ -29,7 +29,7 @@ func TestClosedPartitionKeepsItsPosition(t *testing.T) {
 	assert.Zero(t, p.Position(), "dropped messages are not finished")
 }
 
-func TestReleaseReopensAFullPartitionWhoseShareHasGrown(t *testing.T) {
+func TestFreeingMemoryReopensAFullPartitionWhoseShareHasGrown(t *testing.T) {
 	f := &Fetcher{config: Config{MaxBufferedBytes: 400}}
 	f.memory.sharers.Store(2)
 	var p Partition

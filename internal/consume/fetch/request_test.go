@@ -17,7 +17,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
-// openOwner always wants messages. Any other call panics.
+// openOwner is an Owner that always accepts messages. Any other call panics.
 type openOwner struct{ Owner }
 
 func (openOwner) Open() bool { return true }
@@ -36,26 +36,27 @@ func newTestBroker(n int) *broker {
 	return b
 }
 
-// Some brokers stop listing partitions when a response is full, so only ListOffsets tells that one is behind.
-func TestAPartitionThatAResponseLeftOutIsBehindIfItsEndSaysSo(t *testing.T) {
+// Some brokers stop listing partitions when a response is full, so only ListOffsets shows that such a
+// partition is behind.
+func TestPartitionMissingFromAResponseIsBehindIfItsEndOffsetIsAhead(t *testing.T) {
 	b := newTestBroker(1)
 	p := b.partitions[0]
 	p.accepted = true
 	for _, end := range []int64{0, 10} {
 		r, _ := b.pick(longPoll, nil)
-		r.advanced = true // for another partition
+		r.advanced = true // the response had records for another partition
 		b.handleEmpty(r, &kafka.FetchResponse{})
 		b.release(longPoll, r, nil)
 		p.setEnd(0, end)
 
 		r, _ = b.pick(longPoll, nil)
-		assert.Equal(t, end > 0, r.parts[0].reserved > 0, "its end is %d", end)
+		assert.Equal(t, end > 0, r.parts[0].reserved > 0, "the end offset is %d", end)
 		b.release(longPoll, r, nil)
 	}
 }
 
 // A broker returns an oversized batch only for the first partition of a request.
-func TestEachPartitionIsTheFirstOfARequestInTurn(t *testing.T) {
+func TestFirstPartitionOfAFetchRequestRotates(t *testing.T) {
 	b := newTestBroker(8)
 	var first []int32
 	for range 8 {
@@ -64,7 +65,7 @@ func TestEachPartitionIsTheFirstOfARequestInTurn(t *testing.T) {
 		require.Len(t, r.parts, 8)
 		first = append(first, r.wire[0].Partition)
 		none, _ := b.pick(shortPoll, nil)
-		require.Nil(t, none, "all are asked for already")
+		require.Nil(t, none, "all partitions are already in a request")
 		b.release(longPoll, r, nil)
 	}
 	assert.ElementsMatch(t, []int32{0, 1, 2, 3, 4, 5, 6, 7}, first)
@@ -82,9 +83,9 @@ func TestRequestGrowsForOversizedBatch(t *testing.T) {
 	}
 	waits := kafka.FetchedPart{HighWatermark: 5}
 	assert.EqualValues(t, 64<<10, ask(100, kafka.FetchedPart{}))
-	assert.EqualValues(t, 64<<10, ask(100, waits), "there was nothing to give")
+	assert.EqualValues(t, 64<<10, ask(100, waits), "the request must not grow if the broker had no records")
 	assert.InEpsilon(t, 1<<20, ask(b.f.config.MaxBytes, waits), 0.001, "each smaller step would cost a round trip")
-	assert.InEpsilon(t, 1<<20, ask(100, waits), 0.001, "the response was full")
+	assert.InEpsilon(t, 1<<20, ask(100, waits), 0.001, "the request must not grow after a full response")
 	for _, want := range []int{2 << 20, 4 << 20, 8 << 20, 8 << 20} {
 		assert.InEpsilon(t, want, ask(100, waits), 0.001)
 	}
@@ -92,11 +93,11 @@ func TestRequestGrowsForOversizedBatch(t *testing.T) {
 }
 
 // In a fetch session, the broker omits partitions that have not changed.
-func TestIncrementalResponseConfirmsOmittedEnds(t *testing.T) {
+func TestIncrementalResponseConfirmsTheEndOffsetsOfOmittedPartitions(t *testing.T) {
 	b := newTestBroker(5)
 	r, _ := b.pick(longPoll, nil)
 	require.NotNil(t, r)
-	for i := range 4 { // the end of the last one is unknown
+	for i := range 4 { // the last partition's end offset is unknown
 		b.partitions[i].logEnd = 0
 	}
 	b.partitions[2].generation++                                                             // moved meanwhile
@@ -116,7 +117,8 @@ func TestIncrementalResponseConfirmsOmittedEnds(t *testing.T) {
 	assert.Zero(t, b.partitions[0].endAt, "only an incremental response confirms the end")
 }
 
-// On the other connection they would be polled without a pause.
+// A fetch session omits the partitions that have not changed. If they moved to the broker's other
+// connection, they would be polled without a pause.
 func TestOmittedPartitionsStayOnTheirConnection(t *testing.T) {
 	for _, which := range []int{longPoll, shortPoll} {
 		for name, parts := range map[string][]kafka.FetchedPart{"nothing": nil, "one": {{At: 1, HighWatermark: 7}}, "one that fails": {{At: 1, Err: kafka.ErrNotLeader}}} {
@@ -153,9 +155,10 @@ func TestOmittedPartitionsStayOnTheirConnection(t *testing.T) {
 	}
 }
 
-// The second connection gives up a partition that has no room, while the first is parked for long with another one that has no data.
-// Once it has room again, it is asked for at once.
-func TestAPartitionThatHasRoomAgainDoesNotWaitForAParkedPoll(t *testing.T) {
+// The second connection stops fetching a partition whose buffer is full. Meanwhile the first connection
+// waits in a long poll for another partition, which has no data. Once the buffer has room again, its
+// partition is fetched at once.
+func TestPartitionWithRoomAgainDoesNotWaitForALongPoll(t *testing.T) {
 	b := newTestBroker(2)
 	idle, busy := b.partitions[0], b.partitions[1]
 	busy.queued = 1 << 30
@@ -169,7 +172,7 @@ func TestAPartitionThatHasRoomAgainDoesNotWaitForAParkedPoll(t *testing.T) {
 		require.Same(t, busy, r.parts[0].p)
 		r.parts[0].continues, r.parts[0].pending = true, projection{raw: 1 << 30, next: r.parts[0].offset + 1}
 		next, _ := b.pick(shortPoll, r)
-		require.Nil(t, next, "what comes fills it")
+		require.Nil(t, next, "the pending response fills the partition's buffer")
 		b.release(shortPoll, r, nil)
 	}
 
@@ -177,11 +180,11 @@ func TestAPartitionThatHasRoomAgainDoesNotWaitForAParkedPoll(t *testing.T) {
 	r, _ := b.pick(shortPoll, nil)
 	b.release(longPoll, parked, nil)
 	parked, _ = b.pick(longPoll, nil)
-	require.Len(t, parked.parts, 1, "the other one is still asked for")
+	require.Len(t, parked.parts, 1, "the other partition is still in a request")
 	assert.LessOrEqual(t, parked.wait, shortWait)
 	r.parts[0].continues = true
 	next, _ := b.pick(shortPoll, r)
-	require.Nil(t, next, "the next long poll will include it")
+	require.Nil(t, next, "the next long poll will include the partition")
 	b.release(shortPoll, r, nil)
 	none, _ := b.pick(shortPoll, nil)
 	assert.Nil(t, none)
@@ -190,7 +193,7 @@ func TestAPartitionThatHasRoomAgainDoesNotWaitForAParkedPoll(t *testing.T) {
 	assert.Len(t, parked.parts, 2)
 }
 
-func TestMovedPartitionDoesNotWaitForItsOldRequest(t *testing.T) {
+func TestPartitionThatChangesBrokerDoesNotWaitForItsOldRequest(t *testing.T) {
 	from := newTestBroker(1)
 	p := from.partitions[0]
 	old, _ := from.pick(longPoll, nil)
@@ -206,7 +209,7 @@ func TestMovedPartitionDoesNotWaitForItsOldRequest(t *testing.T) {
 	assert.Nil(t, duplicate)
 }
 
-func TestRenewOnlyWhileNothingElseHappens(t *testing.T) {
+func TestLongPollIsReusedOnlyIfNothingElseHasChanged(t *testing.T) {
 	for name, happen := range map[string]func(*broker, *Partition){
 		"nothing":              nil,
 		"a partition is woken": func(b *broker, _ *Partition) { b.wake() },
@@ -240,7 +243,7 @@ func TestRenewOnlyWhileNothingElseHappens(t *testing.T) {
 	}
 }
 
-func TestANewConnectionMeasuresTheDistanceAgain(t *testing.T) {
+func TestNewConnectionMeasuresTheRoundTripTimeAgain(t *testing.T) {
 	metrics.NewMeter().Stop() // starts a goroutine of sarama's metrics that never ends, outside the simulation
 	memnet.Simulate(t, func(t *testing.T) {
 		cluster, err := kfake.NewCluster(kfake.ListenFn(memnet.Of(t).Listen))
@@ -259,7 +262,7 @@ func TestANewConnectionMeasuresTheDistanceAgain(t *testing.T) {
 			return b.stagger(&request{conn: longPoll}, response) > 0
 		}
 		assert.False(t, staggers(100*time.Microsecond))
-		assert.False(t, staggers(100*time.Millisecond), "a near broker is only slow")
+		assert.False(t, staggers(100*time.Millisecond), "a slow response does not make a near broker a distant one")
 		ended, cancel := context.WithCancel(t.Context())
 		cancel()
 		require.NoError(t, b.use(ended, longPoll, conn))

@@ -22,12 +22,12 @@ var (
 	topicID = lease.TopicID{7}
 )
 
-type position struct{ atomic.Int64 }
+type offsetSource struct{ atomic.Int64 }
 
-func (p *position) Offset() (int64, int32) { return p.Load(), 1 }
+func (p *offsetSource) Offset() (int64, int32) { return p.Load(), 1 }
 
-func partitionAt(next int64) (*Partition, *position) {
-	p, at := new(Partition), new(position)
+func partitionAt(next int64) (*Partition, *offsetSource) {
+	p, at := new(Partition), new(offsetSource)
 	at.Store(next)
 	p.Init(key, topicID, 1, at)
 	return p, at
@@ -54,8 +54,8 @@ func newFixture(owned ...*Partition) *fixture {
 	return f
 }
 
-// pass lets fake time pass, and the committer finish what became due.
-func pass(d time.Duration) {
+// advance moves the fake clock forward, and waits until the committer has finished the work that became due.
+func advance(d time.Duration) {
 	<-time.After(d)
 	synctest.Wait()
 }
@@ -65,12 +65,12 @@ func TestAnIdleOffsetIsCommittedTwiceMoreAndThenEveryHour(t *testing.T) {
 		p, at := partitionAt(10)
 		f := newFixture(p)
 		go f.Run(t.Context())
-		pass(time.Hour - time.Second)
+		advance(time.Hour - time.Second)
 		assert.Equal(t, []int64{10, 10, 10}, f.kafka.Commits())
-		pass(time.Second)
+		advance(time.Second)
 		assert.Equal(t, []int64{10, 10, 10, 10}, f.kafka.Commits())
 		at.Store(11)
-		pass(time.Minute)
+		advance(time.Minute)
 		assert.Equal(t, []int64{10, 10, 10, 10, 11}, f.kafka.Commits())
 		assert.EqualValues(t, 11, p.Committed())
 	})
@@ -82,17 +82,17 @@ func TestAFailedCommitIsReportedAndRetried(t *testing.T) {
 		f := newFixture(p)
 		f.kafka.Fail(io.EOF)
 		go f.Run(t.Context())
-		pass(time.Minute)
+		advance(time.Minute)
 		assert.ErrorIs(t, f.reports.Problem("commit"), io.EOF)
 		assert.EqualValues(t, -1, p.Committed())
 		f.kafka.Fail(nil)
-		pass(2 * time.Second)
+		advance(2 * time.Second)
 		assert.NoError(t, f.reports.Problem("commit"))
 		assert.EqualValues(t, 10, p.Committed())
 	})
 }
 
-func TestFinalOffsetsThatKafkaDoesNotTakeAreKeptOncePerPartition(t *testing.T) {
+func TestFailedFinalCommitsKeepOnlyTheLatestOffsetOfAPartition(t *testing.T) {
 	f := newFixture()
 	f.kafka.Fail(io.EOF)
 	for next := range int64(5) {
@@ -116,7 +116,7 @@ func TestAFinalOffsetIsDroppedOnceThePartitionHasAnOwner(t *testing.T) {
 	assert.Empty(t, f.kafka.Commits())
 }
 
-func TestALeavingConsumerCommitsAFinalOffsetUnlessTheNextOwnerHasMovedOn(t *testing.T) {
+func TestLeavingConsumerCommitsItsFinalOffsetUnlessTheNextOwnerIsAhead(t *testing.T) {
 	for next, want := range map[int64][]int64{5: {5}, 6: nil} {
 		f := newFixture()
 		p, _ := partitionAt(5)
@@ -140,7 +140,8 @@ func TestAFinalOffsetIsDroppedOnceALaterOwnerHasReleasedAHigherOne(t *testing.T)
 	}
 }
 
-func TestAStrayCommitIsRecordedUntilItCanBeOverwritten(t *testing.T) {
+// A stray commit is one that another Kafka client has made under the group's ID.
+func TestCommitOfAnotherClientIsRecordedUntilItCanBeOverwritten(t *testing.T) {
 	p, _ := partitionAt(10)
 	f := newFixture(p)
 	f.group.Claim(key, topicID, 10, "")
@@ -158,7 +159,7 @@ func TestAStrayCommitIsRecordedUntilItCanBeOverwritten(t *testing.T) {
 	assert.False(t, recorded)
 }
 
-func TestASeekIsCommittedOnlyWithoutAnOwnerOrOverAStrayCommit(t *testing.T) {
+func TestSeekIsCommittedOnlyWithoutAnOwnerOrOverAnotherClientsCommit(t *testing.T) {
 	f := newFixture()
 	f.kafka.Set(kafka.Committed{Topic: "t", Partition: 2, Offset: 99})
 	require.NoError(t, f.store.CommitSeeks(t.Context(), []Seek{

@@ -14,7 +14,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// receive returns a Received of a member to which an owner with epoch 7 has handed offset 5.
+// receive returns the Received of a member that has got offset 5 in a handover, from an owner with
+// epoch 7. The coordination topic has the offset recorded.
 func (f *fixture) receive(recorded int64) (r *Received, token int64) {
 	r, self := f.received, lease.InstanceID{1}
 	f.group.Claim(key, topicID, recorded, "")
@@ -26,7 +27,7 @@ func (f *fixture) receive(recorded int64) (r *Received, token int64) {
 	return r, token
 }
 
-func TestAReceivedOffsetReplacesOnlyAnOlderCommitOfTheGroup(t *testing.T) {
+func TestHandoverOffsetReplacesOnlyAnOlderCommitOfTheGroup(t *testing.T) {
 	own := func(offset, laterBy int64) func(*fixture, *Received, int64) {
 		return func(f *fixture, _ *Received, token int64) {
 			f.kafka.Set(kafka.Committed{Topic: "t", Offset: offset, Metadata: f.store.Metadata(topicID, token+laterBy)})
@@ -37,14 +38,14 @@ func TestAReceivedOffsetReplacesOnlyAnOlderCommitOfTheGroup(t *testing.T) {
 		given    func(f *fixture, r *Received, token int64)
 		want     []int64
 	}{
-		"no commit":                {5, func(*fixture, *Received, int64) {}, []int64{5}},
-		"of the previous owner":    {5, own(3, 0), []int64{5}},
-		"the same offset":          {5, own(5, 0), nil},
-		"of a later owner":         {5, own(6, 1), nil},
-		"the group has moved on":   {6, own(3, 0), nil},
-		"the partition has begun":  {5, func(_ *fixture, r *Received, _ int64) { r.Started(key) }, nil},
-		"an operator's reset":      {5, func(f *fixture, _ *Received, _ int64) { f.kafka.Set(kafka.Committed{Topic: "t", Offset: 3}) }, nil},
-		"a foreign consumer group": {5, func(f *fixture, _ *Received, _ int64) { f.kafka.SetMembers(kafka.GroupMember{Topics: []string{"t"}}) }, nil},
+		"no commit":                       {5, func(*fixture, *Received, int64) {}, []int64{5}},
+		"of the previous owner":           {5, own(3, 0), []int64{5}},
+		"the same offset":                 {5, own(5, 0), nil},
+		"of a later owner":                {5, own(6, 1), nil},
+		"the group's offset has advanced": {6, own(3, 0), nil},
+		"the partition has started":       {5, func(_ *fixture, r *Received, _ int64) { r.Started(key) }, nil},
+		"an operator's reset":             {5, func(f *fixture, _ *Received, _ int64) { f.kafka.Set(kafka.Committed{Topic: "t", Offset: 3}) }, nil},
+		"a foreign consumer group":        {5, func(f *fixture, _ *Received, _ int64) { f.kafka.SetMembers(kafka.GroupMember{Topics: []string{"t"}}) }, nil},
 	} {
 		f := newFixture()
 		r, token := f.receive(test.recorded)
@@ -55,20 +56,20 @@ func TestAReceivedOffsetReplacesOnlyAnOlderCommitOfTheGroup(t *testing.T) {
 	}
 }
 
-func TestAReceivedOffsetIsRetriedUntilKafkaTakesIt(t *testing.T) {
+func TestHandoverOffsetIsRetriedUntilKafkaAcceptsIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture()
 		r, _ := f.receive(5)
 		f.kafka.Fail(io.EOF)
 		go r.Run(t.Context())
-		pass(time.Hour)
+		advance(time.Hour)
 		f.kafka.Fail(nil)
-		pass(2 * maxReceivedPause)
+		advance(2 * maxReceivedPause)
 		assert.Equal(t, []int64{5}, f.kafka.Commits())
 	})
 }
 
-// The successor handles offset 5 and stops, while the leaving consumer's commit of 5 is on its way.
+// The successor handles offset 5 and stops, while the leaving consumer's commit of 5 is in flight.
 func TestALeavingConsumerRestoresALaterFinalOffsetThatItHasOverwritten(t *testing.T) {
 	for name, test := range map[string]struct {
 		given func(f *fixture)
@@ -78,7 +79,7 @@ func TestALeavingConsumerRestoresALaterFinalOffsetThatItHasOverwritten(t *testin
 		"its commit came first": {func(f *fixture) {
 			f.kafka.Set(kafka.Committed{Topic: "t", Offset: 6, Metadata: f.store.Metadata(topicID, 1)})
 		}, []int64{5}},
-		"it has the partition again": {func(f *fixture) { f.received.Started(key) }, []int64{5}},
+		"it owns the partition again": {func(f *fixture) { f.received.Started(key) }, []int64{5}},
 	} {
 		f := newFixture()
 		p, _ := partitionAt(5)

@@ -57,8 +57,8 @@ func newConsumer(t *testing.T, registry *Registry, coPartition bool) *consumer {
 	return c
 }
 
-// scenario runs a test with fake time.
-func scenario(t *testing.T, test func(t *testing.T, c *consumer)) {
+// withConsumer runs a test with a new consumer, on a fake clock.
+func withConsumer(t *testing.T, test func(t *testing.T, c *consumer)) {
 	synctest.Test(t, func(t *testing.T) { test(t, newConsumer(t, new(Registry), false)) })
 }
 
@@ -80,8 +80,8 @@ func (c *consumer) health() error {
 	return errors.Join(c.Problems()...)
 }
 
-// scripted is a claim whose hooks ignore their context, and do what the test tells them.
-type scripted struct {
+// scriptedClaim is a claim whose hooks ignore their context, and return when and what the test chooses.
+type scriptedClaim struct {
 	*Claim
 	t     *testing.T
 	calls chan *scriptedCall
@@ -93,7 +93,7 @@ type scriptedCall struct {
 	do   chan func() error
 }
 
-func (s *scripted) run(ctx context.Context, name hook) error {
+func (s *scriptedClaim) run(ctx context.Context, name hook) error {
 	call := &scriptedCall{name, ctx, make(chan func() error)}
 	s.calls <- call
 	select {
@@ -104,9 +104,9 @@ func (s *scripted) run(ctx context.Context, name hook) error {
 	}
 }
 
-func (s *scripted) OnAssigned(ctx context.Context) error { return s.run(ctx, onAssigned) }
-func (s *scripted) OnRevoked(ctx context.Context) error  { return s.run(ctx, onRevoked) }
-func (s *scripted) OnLost()                              { _ = s.run(context.Background(), onLost) }
+func (s *scriptedClaim) OnAssigned(ctx context.Context) error { return s.run(ctx, onAssigned) }
+func (s *scriptedClaim) OnRevoked(ctx context.Context) error  { return s.run(ctx, onRevoked) }
+func (s *scriptedClaim) OnLost()                              { _ = s.run(context.Background(), onLost) }
 
 func (c *scriptedCall) finishWith(do func() error) {
 	c.do <- do
@@ -115,21 +115,21 @@ func (c *scriptedCall) finishWith(do func() error) {
 
 func (c *scriptedCall) finish(err error) { c.finishWith(func() error { return err }) }
 
-func (c *consumer) begin(topic string, partition int32) *scripted {
-	s := &scripted{Claim: c.Add(lease.Key{Topic: topic, Partition: partition}, 7), t: c.t, calls: make(chan *scriptedCall, 10)}
+func (c *consumer) begin(topic string, partition int32) *scriptedClaim {
+	s := &scriptedClaim{Claim: c.Add(lease.Key{Topic: topic, Partition: partition}, 7), t: c.t, calls: make(chan *scriptedCall, 10)}
 	s.Begin(s)
 	return s
 }
 
-// open returns a claim that delivers.
-func (c *consumer) open(topic string, partition int32) *scripted {
+// open returns a claim whose OnAssigned has succeeded, so that it may deliver messages.
+func (c *consumer) open(topic string, partition int32) *scriptedClaim {
 	s := c.begin(topic, partition)
 	s.expect(onAssigned).finish(nil)
 	require.Equal(c.t, Open, s.State())
 	return s
 }
 
-func (s *scripted) expect(name hook) *scriptedCall {
+func (s *scriptedClaim) expect(name hook) *scriptedCall {
 	s.t.Helper()
 	synctest.Wait()
 	require.Len(s.t, s.calls, 1, "expected %s", name)
@@ -138,14 +138,14 @@ func (s *scripted) expect(name hook) *scriptedCall {
 	return call
 }
 
-func (s *scripted) expectNone() {
+func (s *scriptedClaim) expectNone() {
 	s.t.Helper()
 	synctest.Wait()
 	require.Empty(s.t, s.calls)
 }
 
 // handOver begins a drain with no messages in flight.
-func (s *scripted) handOver() {
+func (s *scriptedClaim) handOver() {
 	s.Drain()
 	s.Settle(nil)
 }
@@ -156,7 +156,7 @@ func sleep(d time.Duration) {
 }
 
 func TestHandoverWaitsForMessagesAndThenForOnRevoked(t *testing.T) {
-	scenario(t, func(t *testing.T, c *consumer) {
+	withConsumer(t, func(t *testing.T, c *consumer) {
 		s := c.begin("t", 0)
 		load := s.expect(onAssigned)
 		sleep(time.Hour)
@@ -192,7 +192,7 @@ type nilError struct{ text string }
 
 func (e *nilError) Error() string { return e.text }
 
-// failures are the ways in which a hook can fail, by a part of the resulting text.
+// failures holds the ways in which a hook can fail. Each key is a part of the resulting error text.
 var failures = map[string]func() error{
 	"the store is down": func() error { return errStore },
 	"panic: boom":       func() error { panic("boom") },
@@ -202,7 +202,7 @@ var failures = map[string]func() error{
 
 func TestOnAssignedIsRetriedAndReported(t *testing.T) {
 	for text, fail := range failures {
-		scenario(t, func(t *testing.T, c *consumer) {
+		withConsumer(t, func(t *testing.T, c *consumer) {
 			s := c.begin("t", 0)
 			for i := range 12 {
 				s.expect(onAssigned).finishWith(fail)
@@ -211,7 +211,7 @@ func TestOnAssignedIsRetriedAndReported(t *testing.T) {
 				s.expectNone()
 				sleep(901 * time.Millisecond)
 			}
-			assert.Equal(t, 2, c.warnings(text), "at once, and after 10 s")
+			assert.Equal(t, 2, c.warnings(text), "expected one warning at once, and one after 10 s")
 			assert.ErrorContains(t, c.health(), text)
 			assert.Equal(t, extension.ReasonHookFailing, s.Loading())
 			assert.Equal(t, Hold, s.State())
@@ -224,8 +224,8 @@ func TestOnAssignedIsRetriedAndReported(t *testing.T) {
 	}
 }
 
-func TestNothingFollowsAFailedOnAssigned(t *testing.T) {
-	scenario(t, func(t *testing.T, c *consumer) {
+func TestNoOtherHookRunsAfterAFailedOnAssigned(t *testing.T) {
+	withConsumer(t, func(t *testing.T, c *consumer) {
 		s := c.begin("t", 0)
 		s.expect(onAssigned).finish(errStore)
 		s.handOver()
@@ -238,9 +238,9 @@ func TestNothingFollowsAFailedOnAssigned(t *testing.T) {
 	})
 }
 
-func TestFailedLastHooksAreReportedAndNotRetried(t *testing.T) {
+func TestFailedOnRevokedAndOnLostAreReportedAndNotRetried(t *testing.T) {
 	for text, fail := range failures {
-		scenario(t, func(t *testing.T, c *consumer) {
+		withConsumer(t, func(t *testing.T, c *consumer) {
 			s := c.open("t", 0)
 			s.handOver()
 			s.expect(onRevoked).finishWith(fail)
@@ -261,9 +261,9 @@ func TestFailedLastHooksAreReportedAndNotRetried(t *testing.T) {
 }
 
 func TestDrainDuringOnAssigned(t *testing.T) {
-	drain := func(name string, test func(t *testing.T, c *consumer, s *scripted, load *scriptedCall)) {
+	drain := func(name string, test func(t *testing.T, c *consumer, s *scriptedClaim, load *scriptedCall)) {
 		t.Run(name, func(t *testing.T) {
-			scenario(t, func(t *testing.T, c *consumer) {
+			withConsumer(t, func(t *testing.T, c *consumer) {
 				s := c.begin("t", 0)
 				load := s.expect(onAssigned)
 				s.handOver()
@@ -273,20 +273,20 @@ func TestDrainDuringOnAssigned(t *testing.T) {
 			})
 		})
 	}
-	drain("gives up", func(t *testing.T, c *consumer, s *scripted, load *scriptedCall) {
+	drain("returns its context's error", func(t *testing.T, c *consumer, s *scriptedClaim, load *scriptedCall) {
 		load.finish(load.ctx.Err())
 		assert.True(t, s.Released())
 		assert.Zero(t, c.warnings(""))
 		assert.True(t, s.Resume())
 		assert.NoError(t, s.expect(onAssigned).ctx.Err())
 	})
-	drain("succeeds", func(t *testing.T, _ *consumer, s *scripted, load *scriptedCall) {
+	drain("succeeds", func(t *testing.T, _ *consumer, s *scriptedClaim, load *scriptedCall) {
 		load.finish(nil)
 		assert.Equal(t, Hold, s.State())
 		assert.False(t, s.Released())
 		s.expect(onRevoked)
 	})
-	drain("succeeds after the end", func(t *testing.T, _ *consumer, s *scripted, load *scriptedCall) {
+	drain("succeeds after the claim has ended", func(t *testing.T, _ *consumer, s *scriptedClaim, load *scriptedCall) {
 		sleep(drainTimeout)
 		assert.True(t, s.Released())
 		s.End(errLost, nil)
@@ -296,8 +296,8 @@ func TestDrainDuringOnAssigned(t *testing.T) {
 	})
 }
 
-func TestDrainThatIsCalledOff(t *testing.T) {
-	scenario(t, func(t *testing.T, c *consumer) {
+func TestCancelledDrainResumesTheClaimUnlessOnRevokedHasStarted(t *testing.T) {
+	withConsumer(t, func(t *testing.T, c *consumer) {
 		s := c.open("t", 0)
 		s.Drain()
 		assert.Equal(t, Hold, s.State())
@@ -317,7 +317,7 @@ func TestDrainThatIsCalledOff(t *testing.T) {
 
 func TestHookThatIgnoresItsContextHoldsUpOnlyItsPartition(t *testing.T) {
 	for _, keys := range [][2]int32{{0, 0}, {0, lease.WholeTopic}, {lease.WholeTopic, 3}} {
-		scenario(t, func(t *testing.T, c *consumer) {
+		withConsumer(t, func(t *testing.T, c *consumer) {
 			s := c.open("t", keys[0])
 			s.handOver()
 			save := s.expect(onRevoked)
@@ -352,8 +352,8 @@ func TestHookThatIgnoresItsContextHoldsUpOnlyItsPartition(t *testing.T) {
 	}
 }
 
-func TestLastHookWaitsForCancelledHandlers(t *testing.T) {
-	scenario(t, func(t *testing.T, c *consumer) {
+func TestOnRevokedAndOnLostWaitForCancelledHandlers(t *testing.T) {
+	withConsumer(t, func(t *testing.T, c *consumer) {
 		var running atomic.Bool
 		for _, last := range []hook{onRevoked, onLost} {
 			running.Store(true)
@@ -376,7 +376,7 @@ func TestLastHookWaitsForCancelledHandlers(t *testing.T) {
 		s := c.open("t", 0)
 		s.Drain()
 		s.Settle(running.Load)
-		assert.False(t, s.Resume(), "its partitions have ended")
+		assert.False(t, s.Resume(), "the claim cannot resume after its partitions have ended")
 		sleep(handlerGrace)
 		s.expectNone()
 		assert.Equal(t, Replace, s.State())
@@ -386,7 +386,7 @@ func TestLastHookWaitsForCancelledHandlers(t *testing.T) {
 }
 
 func TestHooksWaitForAValidLease(t *testing.T) {
-	scenario(t, func(t *testing.T, c *consumer) {
+	withConsumer(t, func(t *testing.T, c *consumer) {
 		s := c.open("t", 0)
 		c.leaseExpired.Store(true)
 		s.handOver()
@@ -429,8 +429,8 @@ func TestCoPartitionedClaimsWaitForEachOther(t *testing.T) {
 	})
 }
 
-func TestTerminationSharesItsTimeLimit(t *testing.T) {
-	scenario(t, func(t *testing.T, c *consumer) {
+func TestHooksShareTheTimeLimitOfTermination(t *testing.T) {
+	withConsumer(t, func(t *testing.T, c *consumer) {
 		slow, late, loading := c.open("t", 0), c.open("t", 1), c.begin("t", 2)
 		load := loading.expect(onAssigned)
 		began := time.Now()
@@ -450,7 +450,7 @@ func TestTerminationSharesItsTimeLimit(t *testing.T) {
 		c.AwaitReleased(ctx)
 		assert.WithinDuration(t, deadline, time.Now(), time.Millisecond)
 
-		for _, s := range []*scripted{slow, late, loading} {
+		for _, s := range []*scriptedClaim{slow, late, loading} {
 			s.End(errTerminated, nil)
 		}
 		late.expect(onLost).finish(nil)
@@ -460,8 +460,8 @@ func TestTerminationSharesItsTimeLimit(t *testing.T) {
 	})
 }
 
-func TestNilFunctionsSucceed(t *testing.T) {
-	scenario(t, func(t *testing.T, c *consumer) {
+func TestNilHookFunctionsSucceed(t *testing.T) {
+	withConsumer(t, func(t *testing.T, c *consumer) {
 		for _, drains := range []bool{false, true} {
 			claim := c.Add(lease.Key{Topic: "t"}, 1)
 			claim.Begin(Functions[int]{}.Bind(0))
@@ -479,7 +479,7 @@ func TestNilFunctionsSucceed(t *testing.T) {
 	})
 }
 
-func TestMessagesLeaveTimeForOnRevoked(t *testing.T) {
+func TestDrainOfMessagesLeavesTimeForOnRevoked(t *testing.T) {
 	assert.Equal(t, 10*time.Second, (*Manager)(nil).ShareOfMessages(10*time.Second))
 	assert.Equal(t, 10*time.Second, New(nil, Config{DrainTimeout: time.Hour}).ShareOfMessages(10*time.Second))
 	assert.Equal(t, 8*time.Second, New(nil, Config{DrainTimeout: time.Hour, Revokes: true}).ShareOfMessages(10*time.Second))
@@ -487,7 +487,7 @@ func TestMessagesLeaveTimeForOnRevoked(t *testing.T) {
 
 func TestCloseWaitsForOnLostButNotForever(t *testing.T) {
 	for _, takes := range []time.Duration{3 * time.Second, time.Hour} {
-		scenario(t, func(t *testing.T, c *consumer) {
+		withConsumer(t, func(t *testing.T, c *consumer) {
 			s := c.open("t", 0)
 			c.Stop(context.Background())
 			s.End(errTerminated, nil)

@@ -16,8 +16,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// ledger checks the hooks of all claims in a random run.
-type ledger struct {
+// hookChecker checks the hooks of all claims in a random run.
+type hookChecker struct {
 	t      *testing.T
 	mu     sync.Mutex
 	claims []*randomClaim
@@ -26,9 +26,9 @@ type ledger struct {
 // randomClaim is a claim whose hooks take a random time, may ignore their context, and may fail.
 type randomClaim struct {
 	*Claim
-	ledger *ledger
+	hookChecker *hookChecker
 
-	// guarded by the ledger's lock
+	// guarded by hookChecker.mu
 	random  *rand.Rand
 	running bool
 	history string // a: OnAssigned failed, A: it succeeded, R: OnRevoked started, L: OnLost started
@@ -47,7 +47,7 @@ func overlap(a, b lease.Key) bool {
 }
 
 func (c *randomClaim) run(ctx context.Context, letter string) error {
-	l := c.ledger
+	l := c.hookChecker
 	l.mu.Lock()
 	for _, o := range l.claims {
 		if overlap(c.key, o.key) {
@@ -55,7 +55,7 @@ func (c *randomClaim) run(ctx context.Context, letter string) error {
 			assert.False(l.t, o != c && hasState.MatchString(o.history), "%v starts before the last hook of %v", c.key, o.key)
 		}
 	}
-	assert.True(l.t, letter != "L" || c.ended, "OnLost before the end")
+	assert.True(l.t, letter != "L" || c.ended, "OnLost ran before the claim ended")
 	c.running, c.history = true, c.history+letter
 	takes, obeys, outcome := randomTime(c.random), c.random.IntN(3) > 0, c.random.IntN(10)
 	l.mu.Unlock()
@@ -96,13 +96,13 @@ func randomTime(r *rand.Rand) time.Duration {
 }
 
 func (c *randomClaim) end() {
-	c.ledger.mu.Lock()
+	c.hookChecker.mu.Lock()
 	c.ended = true
-	c.ledger.mu.Unlock()
+	c.hookChecker.mu.Unlock()
 	c.End(errLost, nil)
 }
 
-// act makes one of the calls that the root package could make now, and reports whether the claim goes on.
+// act makes one of the calls that the root package could make now, and reports whether the claim is still active.
 func (c *randomClaim) act(r *rand.Rand) bool {
 	switch n := r.IntN(12); {
 	case n == 0, c.State() == Replace, n < 6 && c.drains && c.Settled() && c.Released():
@@ -124,9 +124,9 @@ func (c *randomClaim) act(r *rand.Rand) bool {
 		c.Settle(nil)
 	}
 	if c.State() == Open {
-		c.ledger.mu.Lock()
-		defer c.ledger.mu.Unlock()
-		assert.Regexp(c.ledger.t, hasState, c.history, "it delivers without its state")
+		c.hookChecker.mu.Lock()
+		defer c.hookChecker.mu.Unlock()
+		assert.Regexp(c.hookChecker.t, hasState, c.history, "the claim delivers although OnAssigned has not succeeded, or a later hook has started")
 	}
 	return true
 }
@@ -136,9 +136,9 @@ func TestHooksArePairedAndNeverOverlap(t *testing.T) {
 	endings := map[string]int{}
 	for seed := range uint64(150) {
 		synctest.Test(t, func(t *testing.T) {
-			r, l, registry := rand.New(rand.NewPCG(seed, 0)), &ledger{t: t}, new(Registry)
+			r, l, registry := rand.New(rand.NewPCG(seed, 0)), &hookChecker{t: t}, new(Registry)
 			var consumers []*consumer
-			for range 3 { // the hooks of one may outlive it
+			for range 3 { // a consumer's hooks may outlive it
 				c := newConsumer(t, registry, seed%2 == 0)
 				consumers = append(consumers, c)
 				held := map[lease.Key]*randomClaim{}
@@ -152,7 +152,7 @@ func TestHooksArePairedAndNeverOverlap(t *testing.T) {
 						}
 					}
 					if held[key] == nil {
-						held[key] = &randomClaim{Claim: c.Add(key, 1), ledger: l, random: rand.New(rand.NewPCG(r.Uint64(), 0))}
+						held[key] = &randomClaim{Claim: c.Add(key, 1), hookChecker: l, random: rand.New(rand.NewPCG(r.Uint64(), 0))}
 						l.mu.Lock()
 						l.claims = append(l.claims, held[key])
 						l.mu.Unlock()

@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestASeekOutlivesOnlyTheEndOfItsClaim(t *testing.T) {
-	scenario(t, func(t *testing.T, c *consumer) {
+func TestSeekInAHookOutlivesItsClaimButNotItsOwnContext(t *testing.T) {
+	withConsumer(t, func(t *testing.T, c *consumer) {
 		s := c.begin("t", 0)
 		load := s.expect(onAssigned)
 		limited, cancel := context.WithTimeout(load.ctx, time.Second)
@@ -31,8 +31,8 @@ func TestASeekOutlivesOnlyTheEndOfItsClaim(t *testing.T) {
 	})
 }
 
-func TestOnlyAConsumersOwnHooksAreKeptFromWaitingForIt(t *testing.T) {
-	scenario(t, func(t *testing.T, c *consumer) {
+func TestReadWithoutADeadlineIsRefusedOnlyInTheConsumersOwnHook(t *testing.T) {
+	withConsumer(t, func(t *testing.T, c *consumer) {
 		other := newConsumer(t, c.registry, false)
 		load := c.begin("t", 0).expect(onAssigned)
 		assert.False(t, c.BlocksDelivery(t.Context()))

@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// The claims of a set are resumed one after the other, in any order.
-func TestCallingOffTheDrainOfASetRevokesNoneOfIt(t *testing.T) {
+// The claims of a set of co-partitioned partitions are resumed one after the other, in any order.
+func TestCancelledDrainOfCoPartitionedClaimsCallsNoOnRevoked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newConsumer(t, new(Registry), true)
 		busy, idle := c.open("a", 0), c.open("b", 0)
@@ -24,12 +24,12 @@ func TestCallingOffTheDrainOfASetRevokesNoneOfIt(t *testing.T) {
 		idle.handOver()
 		busy.Resume()
 		assert.False(t, idle.Settled())
-		idle.Settle(nil) // it leaves alone
+		idle.Settle(nil) // only this claim is handed over
 		idle.expect(onRevoked)
 	})
 }
 
-func TestAResumedClaimWaitsForTheStateOfItsSet(t *testing.T) {
+func TestResumedClaimWaitsForOnAssignedOfItsCoPartitionedClaim(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newConsumer(t, new(Registry), true)
 		busy, late := c.open("a", 0), c.open("b", 0)
@@ -46,8 +46,8 @@ func TestAResumedClaimWaitsForTheStateOfItsSet(t *testing.T) {
 	})
 }
 
-// One topic of a set may be re-created, or sought, while the set is being handed over.
-func TestOnRevokedWaitsForTheHandlersOfALostClaimOfItsSet(t *testing.T) {
+// One of the co-partitioned topics may be re-created, or get a seek, while their partitions are being handed over.
+func TestOnRevokedWaitsForTheHandlersOfALostCoPartitionedClaim(t *testing.T) {
 	for _, returnsAfter := range []time.Duration{handlerGrace / 2, time.Hour} {
 		synctest.Test(t, func(t *testing.T) {
 			c := newConsumer(t, new(Registry), true)

@@ -8,7 +8,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestOffsetZeroIsACommit(t *testing.T) {
+func TestCommittedOffsetZeroCountsAsACommit(t *testing.T) {
 	assert.Equal(t, Foreign, OriginOf(0, "", lease.TopicID{1}, "east"))
 }
 
@@ -22,11 +22,11 @@ func TestAClaimIsOrphanedOnlyByTheEvictionOfAnOwnerThatWasSeenAlive(t *testing.T
 		records [][]lease.Event
 		want    bool
 	}{
-		"evicted":               {[][]lease.Event{{renewed}, {event(lease.Evicted, 1), released}}, true},
-		"never seen alive":      {[][]lease.Event{{event(lease.Evicted, 1), released}}, false},
-		"left":                  {[][]lease.Event{{renewed}, {event(lease.Left, 1), released}}, false},
-		"released":              {[][]lease.Event{{renewed, released}}, false},
-		"another one's release": {[][]lease.Event{{renewed}, {event(lease.Evicted, 1), event(lease.Released, 2)}}, false},
+		"evicted":                  {[][]lease.Event{{renewed}, {event(lease.Evicted, 1), released}}, true},
+		"never seen alive":         {[][]lease.Event{{event(lease.Evicted, 1), released}}, false},
+		"left":                     {[][]lease.Event{{renewed}, {event(lease.Left, 1), released}}, false},
+		"released":                 {[][]lease.Event{{renewed, released}}, false},
+		"another member's release": {[][]lease.Event{{renewed}, {event(lease.Evicted, 1), event(lease.Released, 2)}}, false},
 	} {
 		var o Orphans
 		for _, events := range c.records {

@@ -10,7 +10,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestDecide(t *testing.T) {
+// In the case names, a stray is another Kafka client that joins or commits under the group's ID.
+func TestDecideStartOffset(t *testing.T) {
 	const none = lease.NoProgress
 	resume := func(offset int64) Start { return Start{Resume, offset, -1, false} }
 	adopt := func(offset int64) Start { return Start{Adopt, offset, -1, false} }
@@ -60,7 +61,7 @@ func TestDecide(t *testing.T) {
 	}
 }
 
-func TestOriginOf(t *testing.T) {
+func TestOriginOfACommittedOffset(t *testing.T) {
 	id, other, unknown := lease.TopicID{1}, lease.TopicID{2}, lease.TopicID{}
 	released := "marshal topic=" + id.String() + " token=7 client=w"
 	assert.True(t, strings.HasPrefix(Metadata(id, 7, "w", "east"), released))
@@ -86,7 +87,7 @@ func TestOriginOf(t *testing.T) {
 	}
 }
 
-func TestInitialPartitions(t *testing.T) {
+func TestInitialPartitionCountFollowsFromCommittedOffsets(t *testing.T) {
 	assert.EqualValues(t, 3, InitialPartitions([]Origin{None, Foreign, None}))
 	assert.EqualValues(t, 2, InitialPartitions([]Origin{Own, Foreign, None}))
 	assert.EqualValues(t, 1, InitialPartitions([]Origin{Mirrored, None}))

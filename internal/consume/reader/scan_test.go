@@ -16,7 +16,8 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// scanTest is a measured partition with six messages, each of which takes a fetch of its own.
+// scanTest is a partition with six messages, each of which takes a fetch of its own. span holds its
+// start and end offsets.
 type scanTest struct {
 	*testenv.Broker
 	ctx    context.Context
@@ -51,7 +52,7 @@ func (s *scanTest) scan(change func()) (offsets []int64, err error) {
 	return offsets, err
 }
 
-func TestScanEndsWhereThePartitionEndedAndPassesDeletedOffsets(t *testing.T) {
+func TestScanStopsAtTheOriginalEndAndSkipsDeletedOffsets(t *testing.T) {
 	s, fetches := newScanTest(t), 0
 	s.ctx = OnProgress(s.ctx, func() { fetches++ })
 	offsets, err := s.scan(func() {

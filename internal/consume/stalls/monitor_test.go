@@ -14,7 +14,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestWatchdogWithdraws(t *testing.T) {
+func TestWatchdogUnsubscribesAHungApplication(t *testing.T) {
 	t.Parallel()
 	const limit = time.Second
 	busy, withdrawn := watchdog{busy: true}, watchdog{busy: true, withdrawn: true}
@@ -47,7 +47,8 @@ func TestWatchdogWithdraws(t *testing.T) {
 	}
 }
 
-func TestStalledClaimIsGivenUpOrPinned(t *testing.T) {
+// A pinned claim stays with its owner during a rebalance, so that its message cannot hang another worker.
+func TestStalledClaimIsReleasedOrPinned(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		facts         ClaimFacts
@@ -67,8 +68,8 @@ func TestStalledClaimIsGivenUpOrPinned(t *testing.T) {
 	}
 }
 
-// fake is a Host, and the Owner of one partition.
-type fake struct {
+// fakeHost is a Host, and the Owner of one partition.
+type fakeHost struct {
 	*Monitor
 	parts      []*Partition
 	deliveries Deliveries
@@ -79,8 +80,8 @@ type fake struct {
 
 var errStalled = errors.New("stalled")
 
-func newFake(stallTimeout time.Duration) *fake {
-	f := new(fake)
+func newFakeHost(stallTimeout time.Duration) *fakeHost {
+	f := new(fakeHost)
 	f.Monitor = New(f, Config{StallTimeout: stallTimeout, ErrStalled: errStalled})
 	p := &Partition{Owner: f, Key: lease.Key{Topic: "t"}, Buffer: new(fetch.Partition)}
 	p.Buffer.Init(fetch.New(context.Background(), fetch.Config{MaxBufferedBytes: 1 << 20}), nil, fetch.Start{Offset: 7, MaxInFlight: 10})
@@ -88,17 +89,17 @@ func newFake(stallTimeout time.Duration) *fake {
 	return f
 }
 
-func (f *fake) Deliveries() Deliveries                 { return f.deliveries }
-func (f *fake) Ignored() (int64, bool)                 { return 0, f.unread }
-func (f *fake) GroupPaused() bool                      { return f.paused }
-func (f *fake) PausedLocally() bool                    { return false }
-func (f *fake) Stalled(_ *Partition, s Stall)          { f.stalls = append(f.stalls, s) }
-func (f *fake) Report(_ string, _ *Partition, s Stall) { f.stalls = append(f.stalls, s) }
-func (f *fake) Warn(text string)                       { f.stalls = append(f.stalls, Stall{Text: text}) }
-func (f *fake) Clear(string)                           {}
+func (f *fakeHost) Deliveries() Deliveries                 { return f.deliveries }
+func (f *fakeHost) Ignored() (int64, bool)                 { return 0, f.unread }
+func (f *fakeHost) GroupPaused() bool                      { return f.paused }
+func (f *fakeHost) PausedLocally() bool                    { return false }
+func (f *fakeHost) Stalled(_ *Partition, s Stall)          { f.stalls = append(f.stalls, s) }
+func (f *fakeHost) Report(_ string, _ *Partition, s Stall) { f.stalls = append(f.stalls, s) }
+func (f *fakeHost) Warn(text string)                       { f.stalls = append(f.stalls, Stall{Text: text}) }
+func (f *fakeHost) Clear(string)                           {}
 
-// rounds runs one round per second.
-func (f *fake) rounds(from, to time.Duration) {
+// rounds runs the monitor's checks once for each second between two times.
+func (f *fakeHost) rounds(from, to time.Duration) {
 	for now := from; now <= to; now += time.Second {
 		f.Check(f.parts, false, now)
 		f.UpdateConditions(f.parts, nil, now, time.Unix(0, 0).Add(now))
@@ -106,7 +107,7 @@ func (f *fake) rounds(from, to time.Duration) {
 }
 
 func TestAnUncommittedMessageTimesOutUnlessThePartitionIsPaused(t *testing.T) {
-	f := newFake(5 * time.Second)
+	f := newFakeHost(5 * time.Second)
 	f.deliveries = Deliveries{Held: 1, Oldest: 7, Since: time.Second}
 	f.rounds(time.Second, 5*time.Second)
 	assert.Zero(t, f.parts[0].StalledFor(5*time.Second))
@@ -124,9 +125,9 @@ func TestAnUncommittedMessageTimesOutUnlessThePartitionIsPaused(t *testing.T) {
 	assert.Zero(t, f.parts[0].StalledFor(time.Minute))
 }
 
-// Rounds can be further apart than StallTimeout, and the loop calls CheckHang between them.
-func TestTheTimeSinceTheLastRoundDoesNotCountAsAHang(t *testing.T) {
-	f := newFake(100 * time.Millisecond)
+// The monitor's checks can be further apart than StallTimeout, and the Marshaler's loop calls CheckHang between them.
+func TestTimeSinceTheLastCheckDoesNotCountAsAHang(t *testing.T) {
+	f := newFakeHost(100 * time.Millisecond)
 	others := func() HangFacts { return HangFacts{Others: true} }
 	f.deliveries = Deliveries{Held: 1, Oldest: 7, Since: time.Second}
 	f.Asking.Add(1)
@@ -139,7 +140,7 @@ func TestTheTimeSinceTheLastRoundDoesNotCountAsAHang(t *testing.T) {
 }
 
 func TestWithoutStallTimeoutAnUncommittedMessageIsOnlyLoggedEveryMinute(t *testing.T) {
-	f := newFake(0)
+	f := newFakeHost(0)
 	f.deliveries = Deliveries{Held: 1, Oldest: 7, Since: time.Second}
 	f.rounds(time.Second, 90*time.Second)
 	assert.Len(t, f.stalls, 2)
@@ -147,8 +148,8 @@ func TestWithoutStallTimeoutAnUncommittedMessageIsOnlyLoggedEveryMinute(t *testi
 	assert.NoError(t, f.Problem(90*time.Second))
 }
 
-func TestAConditionKeepsItsBeginningAndYieldsToAFailure(t *testing.T) {
-	f := newFake(0)
+func TestConditionKeepsItsStartTimeUntilAFailureReplacesIt(t *testing.T) {
+	f := newFakeHost(0)
 	f.unread = true
 	f.rounds(time.Second, 3*time.Second)
 	assert.Empty(t, f.Conditions())

@@ -113,7 +113,7 @@ func (*fake) CheckTopicID(context.Context, string, [16]byte) error { return nil 
 
 func (*fake) Serves(context.Context, int32, string, [16]byte, int32) (bool, error) { return true, nil }
 
-// EpochEnds responds that the epoch has no end, unless the test has set one or an error.
+// EpochEnds responds that the epoch has no end, unless the test has set an end offset or an error.
 func (f *fake) EpochEnds(_ context.Context, parts []kafka.FetchPart) []kafka.EpochEnd {
 	end := progress.EpochEnd{Asked: parts[0].LeaderEpoch, Epoch: -1, Offset: cmp.Or(f.epochEnd.Offset, math.MaxInt64)}
 	if f.intact {
@@ -138,7 +138,7 @@ func (f *fake) run(t *testing.T) *Starter {
 	return s
 }
 
-func TestWhereAPartitionStarts(t *testing.T) {
+func TestStartOffsetComesFromTheRightSource(t *testing.T) {
 	recorded := func(f *fake) { f.group.Claim(key, topicID, 10, "") }
 	withRanges := func(f *fake) { f.group.Claim(key, topicID, 10, extension.EncodeRanges(1, ranges)) }
 	carry := func(f *fake, at Position) { f.carried = map[int32]Position{0: at} }
@@ -163,15 +163,15 @@ func TestWhereAPartitionStarts(t *testing.T) {
 			f.handedOver = true
 			f.kafka.Fail(io.EOF)
 		}, result{begun: true, next: 10}},
-		"carried from a claim that was ahead": {func(f *fake) {
+		"this worker's previous claim was ahead": {func(f *fake) {
 			recorded(f)
 			carry(f, Position{TopicID: topicID, Next: 11})
 		}, result{begun: true, next: 11}},
-		"carried from a claim that was behind": {func(f *fake) {
+		"this worker's previous claim was behind": {func(f *fake) {
 			recorded(f)
 			carry(f, Position{TopicID: topicID, Next: 9})
 		}, result{begun: true, next: 10}},
-		"carried from a claim that was withdrawing ranges": {func(f *fake) {
+		"this worker's previous claim was withdrawing ranges": {func(f *fake) {
 			withRanges(f)
 			carry(f, Position{TopicID: topicID, Next: 10, Finished: fetch.Finished{LeaderEpoch: -1, Withdrawing: true}})
 		}, result{begun: true, next: 10, finished: fetch.Finished{Ranges: ranges, LeaderEpoch: 1, Withdrawing: true}}},

@@ -14,12 +14,12 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// brokersFake adds brokers at which t has the ID live.
+// brokersFake extends fake with brokers that report the field live as the ID of topic t.
 type brokersFake struct {
 	*fake
 	live       lease.TopicID
-	old        bool // they do not fetch by topic ID
-	lagging    bool // only the one that is asked first has that ID
+	old        bool // the brokers do not fetch by topic ID
+	lagging    bool // only the broker that is asked first knows the live ID
 	reinstated atomic.Bool
 }
 
@@ -48,6 +48,7 @@ func (f *brokersFake) Reinstate(ctx context.Context, _ []Partition) error {
 }
 
 // An owner with stale metadata must not undo the work of one with current metadata.
+// To reinstate a topic ID is to make the world state accept it again, which erases the offsets of the other ID.
 func TestOnlyTheLiveTopicIDIsReinstated(t *testing.T) {
 	other := lease.TopicID{8}
 	for _, old := range []bool{false, true} {

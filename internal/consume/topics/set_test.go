@@ -108,13 +108,13 @@ func (f *fake) refresh(t *testing.T, s *Set) {
 	require.True(t, s.ApplyMetadata(topics))
 }
 
-// pass lets fake time pass, and the Set finish what became due.
-func pass(d time.Duration) {
+// advance moves the fake clock forward, and waits until the Set has finished the work that became due.
+func advance(d time.Duration) {
 	<-time.After(d)
 	synctest.Wait()
 }
 
-func TestASetFollowsATopicFromCreationToRecreation(t *testing.T) {
+func TestTopicSetFollowsATopicFromCreationToRecreation(t *testing.T) {
 	f := newFake()
 	s := f.load(t, nil, "t")
 	assert.ErrorContains(t, f.reports.Problem(missing+"t"), "topic t does not exist")
@@ -136,7 +136,7 @@ func TestASetFollowsATopicFromCreationToRecreation(t *testing.T) {
 	assert.True(t, s.IfCurrent("t", lease.TopicID{2}, func() bool { return true }))
 }
 
-func TestAMetadataErrorKeepsWhatWasKnown(t *testing.T) {
+func TestMetadataErrorKeepsThePreviousMetadata(t *testing.T) {
 	f := newFake()
 	f.create("t", 1, 2)
 	s := f.load(t, nil, "t")
@@ -148,7 +148,7 @@ func TestAMetadataErrorKeepsWhatWasKnown(t *testing.T) {
 	assert.NoError(t, f.reports.Problem(topicErrorKey+"t"))
 }
 
-func TestAPatternAddsAndDropsTopics(t *testing.T) {
+func TestTopicPatternAddsAndDropsTopics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		for _, name := range []string{"in.a", "in.taken", "in.a.dlq", "in.letters", "other"} {
@@ -161,10 +161,10 @@ func TestAPatternAddsAndDropsTopics(t *testing.T) {
 		go s.WatchPattern(t.Context())
 		f.create("in.b", 1, 1)
 		f.remove("in.a")
-		pass(watchInterval)
+		advance(watchInterval)
 		assert.Equal(t, []string{"in.listed", "in.b"}, s.Names())
 		assert.True(t, s.Tracks("in.a"), "its claims may still be draining")
-		pass(watchInterval)
+		advance(watchInterval)
 		assert.NotContains(t, s.Metadata(), "in.a")
 	})
 }
@@ -175,7 +175,7 @@ func TestALargeClusterIsListedRarelyUnlessAPeerFindsAMatch(t *testing.T) {
 		f.create("other", 1, 20_000)
 		s := f.load(t, regexp.MustCompile(`^in\.`))
 		go s.WatchPattern(t.Context())
-		pass(10*time.Minute + 5*time.Second)
+		advance(10*time.Minute + 5*time.Second)
 		f.Update(func(Group) { assert.Equal(t, 1+6, f.listings) })
 
 		f.create("in.a", 1, 1)

@@ -12,7 +12,7 @@ import (
 )
 
 // hold keeps a message in flight from one time to another, and returns the causes that are published.
-func (f *fake) hold(from, to time.Duration) (causes []extension.Cause) {
+func (f *fakeHost) hold(from, to time.Duration) (causes []extension.Cause) {
 	f.deliveries = Deliveries{Held: 1, Oldest: f.parts[0].Buffer.Position(), Since: from}
 	for now := from; now < to; now += time.Second {
 		f.rounds(now, now)
@@ -25,9 +25,9 @@ func (f *fake) hold(from, to time.Duration) (causes []extension.Cause) {
 	return causes
 }
 
-func TestASinkIsNotAtFaultUntilItMissesItsFlush(t *testing.T) {
+func TestPeriodicCommitIsNotAFaultUntilItIsOverdue(t *testing.T) {
 	for period, learning := range map[time.Duration]int{30 * time.Second: 0, 5 * time.Minute: 2, 12 * time.Minute: 2} {
-		f, now := newFake(0), time.Hour
+		f, now := newFakeHost(0), time.Hour
 		for flush := range 6 {
 			if causes := f.hold(now, now+period); flush >= learning {
 				assert.Subset(t, []extension.Cause{extension.CauseUsual}, causes, "flush %d, every %v", flush, period)
@@ -40,14 +40,14 @@ func TestASinkIsNotAtFaultUntilItMissesItsFlush(t *testing.T) {
 	}
 }
 
-func TestAWaitIsAFaultAfterStallTimeout(t *testing.T) {
+func TestUncommittedMessageIsAFaultAfterStallTimeout(t *testing.T) {
 	usual, overdue := extension.CauseUsual, extension.CauseOutage
-	assert.Equal(t, []extension.Cause{usual, overdue}, newFake(10*time.Second).hold(time.Hour, time.Hour+12*time.Second))
-	assert.Equal(t, []extension.Cause{usual}, newFake(time.Hour).hold(time.Hour, time.Hour+50*time.Minute))
+	assert.Equal(t, []extension.Cause{usual, overdue}, newFakeHost(10*time.Second).hold(time.Hour, time.Hour+12*time.Second))
+	assert.Equal(t, []extension.Cause{usual}, newFakeHost(time.Hour).hold(time.Hour, time.Hour+50*time.Minute))
 }
 
-func TestAMessageThatOthersPassIsSuspectedSooner(t *testing.T) {
-	m := newFake(0).Monitor
+func TestOvertakenMessageIsReportedSooner(t *testing.T) {
+	m := newFakeHost(0).Monitor
 	for wait, want := range map[time.Duration]extension.Cause{5 * time.Second: extension.CausePassed, time.Minute: extension.CauseNone} {
 		m.conditions.now = wait
 		assert.Equal(t, want, m.judge(&Found{Condition: extension.Condition{Kind: extension.ConditionStalled}, passed: true}))
@@ -55,7 +55,7 @@ func TestAMessageThatOthersPassIsSuspectedSooner(t *testing.T) {
 }
 
 func TestPostponedMessagesHideNoOtherCondition(t *testing.T) {
-	f := newFake(0)
+	f := newFakeHost(0)
 	published := func(now time.Duration) extension.Condition {
 		postponed := f.parts[0].Condition(now, extension.Condition{Kind: extension.ConditionThrottled, Cause: extension.CauseDelayed})
 		f.Check(f.parts, true, now)
@@ -73,9 +73,9 @@ func TestPostponedMessagesHideNoOtherCondition(t *testing.T) {
 	assert.Equal(t, first, published(time.Hour+2*time.Minute))
 }
 
-func TestCallsThatTimeOutDoNotMakeLongOnesUsual(t *testing.T) {
+func TestTimedOutCallsDoNotRaiseTheStallThreshold(t *testing.T) {
 	for timeout, want := range map[time.Duration]time.Duration{10 * time.Second: extension.MinStall, time.Hour: 20 * time.Second} {
-		f, now := newFake(0), time.Hour
+		f, now := newFakeHost(0), time.Hour
 		for offset := range int64(4) {
 			f.deliveries = Deliveries{Held: 1, Oldest: offset, Since: now, Calls: true, Timeout: timeout}
 			f.rounds(now, now+9*time.Second)

@@ -33,7 +33,7 @@ func TestRetryAfterDelaysOnlyItsKeyAndCountsNoAttempt(t *testing.T) {
 	})
 }
 
-func TestDelaysThatAreOutOfRange(t *testing.T) {
+func TestRetryAfterWithAnOutOfRangeDelay(t *testing.T) {
 	for delay, calls := range map[time.Duration]int64{0: 11, -time.Hour: 11, 1<<63 - 1: 1} {
 		synctest.Test(t, func(t *testing.T) {
 			h := startHost(t, Config[message]{Handler: func(context.Context, *message) error { return Delay(errDeclined, delay, false) }})
@@ -44,7 +44,7 @@ func TestDelaysThatAreOutOfRange(t *testing.T) {
 	}
 }
 
-func TestUnavailablePausesAllKeysButNotForAHungCall(t *testing.T) {
+func TestUnavailablePausesAllKeysAndDoesNotWaitForAHungCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
 		h := startHost(t, Config[message]{Options: Options{Concurrency: 2}, Handler: func(_ context.Context, m *message) error {
@@ -93,7 +93,7 @@ func TestRateLimitCountsRetriesAndFollowsChanges(t *testing.T) {
 	})
 }
 
-func TestConcurrencyChangesWhileRunning(t *testing.T) {
+func TestSetConcurrencyAppliesWhileRunning(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startHost(t, Config[message]{Options: Options{Concurrency: 8}, Handler: func(context.Context, *message) error {
 			select {

@@ -19,7 +19,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
-// startBatches starts a host whose first partition is the group's.
+// startBatches starts RunBatch on two partitions. The first has the group's history of crashes.
 func (g *crashedGroup) startBatches(t *testing.T, handler func(context.Context, []*message) error) *batchHost {
 	return startBatches(t, batchSetup{
 		partitions: 2, Config: Config[message]{Coordination: g, Options: Options{MaxCrashes: 2}}, BatchConfig: limits{Size: 100},
@@ -27,10 +27,10 @@ func (g *crashedGroup) startBatches(t *testing.T, handler func(context.Context, 
 	}, handler)
 }
 
-func TestSuspectsRunAloneAndOthersInRecordedBatches(t *testing.T) {
+func TestCrashSuspectsRunAloneAndOtherMessagesInBatches(t *testing.T) {
 	for _, keys := range []int{1, 7, 5000} {
 		inBubble(t, fmt.Sprint(keys, " keys"), func(t *testing.T) {
-			g := suspecting()
+			g := groupWithSuspects()
 			var running, alone atomic.Int64
 			h := g.startBatches(t, func(_ context.Context, ms []*message) error {
 				running.Add(1)
@@ -44,7 +44,7 @@ func TestSuspectsRunAloneAndOthersInRecordedBatches(t *testing.T) {
 						assert.True(t, len(ms) == 1 && first.Alone && first.Offset == m.Offset && running.Load() == 1, "offset %d", m.Offset)
 						continue
 					}
-					assert.False(t, first.Alone || last.Alone, "a crash at offset %d would blame another", m.Offset)
+					assert.False(t, first.Alone || last.Alone, "a crash at offset %d would blame another message", m.Offset)
 					if r := last.Running; m.Partition == 0 {
 						assert.True(t, r.From <= m.Offset && m.Offset < r.To, "offset %d is outside %v", m.Offset, r)
 					}
@@ -63,7 +63,7 @@ func TestSuspectsRunAloneAndOthersInRecordedBatches(t *testing.T) {
 
 func TestAMessageThatCrashedTheProcessIsInNoBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := suspecting()
+		g := groupWithSuspects()
 		for range 2 {
 			g.crashWith(extension.CrashReport{Running: window.Range{From: 20, To: 30}, Alone: true, Offset: 25})
 		}
@@ -76,7 +76,8 @@ func TestAMessageThatCrashedTheProcessIsInNoBatch(t *testing.T) {
 	})
 }
 
-// slowGroup makes each Sync take time, so that a livelock fails a test instead of hanging it.
+// slowGroup makes each update of the coordination topic take time, so that a livelock fails a test
+// instead of hanging it.
 type slowGroup struct{ *crashedGroup }
 
 func (g slowGroup) Update(f func(*lease.World, *extension.State) []lease.Directive) <-chan struct{} {
@@ -84,14 +85,14 @@ func (g slowGroup) Update(f func(*lease.World, *extension.State) []lease.Directi
 	return g.crashedGroup.Update(f)
 }
 
-func TestASplitBatchAndASuspectDoNotDisplaceEachOtherForever(t *testing.T) {
+func TestSplitBatchAndCrashSuspectDoNotLivelock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := suspecting()
+		g := groupWithSuspects()
 		h := startBatches(t, batchSetup{
 			Config:  Config[message]{Coordination: slowGroup{g}, Options: Options{MaxCrashes: 2, MaxAttempts: 1}},
 			prepare: func(h *batchHost) { h.claims[0].InheritCrashes(g.epoch, &g.state) },
 		}, rejecting(0, errDeclined))
-		h.produce(0, 21, 21) // 0 is a bad row, and 20 is a suspect
+		h.produce(0, 21, 21) // offset 0 is a bad message, and 20 is a crash suspect
 		settle(3 * time.Second)
 		assert.Equal(t, []position{{0, 0}}, h.dead())
 		h.requireFinished()

@@ -11,9 +11,9 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// slowLetters starts a batch of four keys that takes a second. All become dead letters, which take a second
-// each. It returns the number of those calls.
-func slowLetters(t *testing.T, concurrency int) (*batchHost, *atomic.Int64) {
+// startSlowDeadLetters starts a batch of four keys that takes a second. All its messages become dead
+// letters, and each call of OnDeadLetter takes a second. It returns the count of those calls.
+func startSlowDeadLetters(t *testing.T, concurrency int) (*batchHost, *atomic.Int64) {
 	letters := new(atomic.Int64)
 	config := withOptions(Options{Concurrency: concurrency, KeepPartitions: true})
 	config.OnDeadLetter = func(context.Context, *message, error) error {
@@ -23,7 +23,7 @@ func slowLetters(t *testing.T, concurrency int) (*batchHost, *atomic.Int64) {
 	}
 	h := startBatches(t, batchSetup{Config: config, BatchConfig: limits{Size: 4}}, func(ctx context.Context, ms []*message) error {
 		time.Sleep(time.Second)
-		return naming(func(context.Context, int64) error { return Permanent(errDeclined) })(ctx, ms)
+		return failingEach(func(context.Context, int64) error { return Permanent(errDeclined) })(ctx, ms)
 	})
 	h.produce(0, 4, 4)
 	return h, letters
@@ -37,7 +37,7 @@ func TestADrainWaitsForAllDeadLettersOfABatch(t *testing.T) {
 		for _, concurrency := range []int{1, 16} {
 			for _, after := range []time.Duration{500 * time.Millisecond, 1500 * time.Millisecond} {
 				inBubble(t, fmt.Sprint(name, " after ", after, ", Concurrency ", concurrency), func(t *testing.T) {
-					h, letters := slowLetters(t, concurrency)
+					h, letters := startSlowDeadLetters(t, concurrency)
 					settle(after)
 					drain(h)
 					assert.EqualValues(t, 4, letters.Load())
@@ -48,28 +48,28 @@ func TestADrainWaitsForAllDeadLettersOfABatch(t *testing.T) {
 	}
 }
 
-func TestTheDeadLettersOfABatchRunSideBySide(t *testing.T) {
+func TestDeadLettersOfABatchAreHandledConcurrently(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h, _ := slowLetters(t, 16)
+		h, _ := startSlowDeadLetters(t, 16)
 		settle(2100 * time.Millisecond)
 		h.requireFinished()
 	})
 }
 
-func TestAWaitingDeadLetterNeedsItsClaimAndTheLease(t *testing.T) {
+func TestQueuedOnDeadLetterCallNeedsItsClaimAndTheLease(t *testing.T) {
 	for name, c := range map[string]struct {
 		interrupt     func(*batchHost)
-		before, after int64 // the lease is renewed
+		before, after int64 // calls of OnDeadLetter before and after the lease is renewed
 	}{
 		"lost partition": {func(h *batchHost) { h.lose(0) }, 1, 1},
 		"skip":           {func(h *batchHost) { h.skip(0, 2) }, 3, 3},
 		"lease":          {func(h *batchHost) { h.expireIn(0) }, 1, 4},
 	} {
 		inBubble(t, name, func(t *testing.T) {
-			h, letters := slowLetters(t, 1)
+			h, letters := startSlowDeadLetters(t, 1)
 			settle(1500 * time.Millisecond)
 			f := h.runner.InFlight(&h.claims[0].Partition)
-			assert.Equal(t, []int{1, 3}, []int{f.Calls, f.InTransit}, "only a call can stall")
+			assert.Equal(t, []int{1, 3}, []int{f.Calls, f.InTransit}, "only the running callback may count as a call, because only a call can stall")
 			c.interrupt(h)
 			settle(time.Minute)
 			assert.Equal(t, c.before, letters.Load())
@@ -82,9 +82,9 @@ func TestAWaitingDeadLetterNeedsItsClaimAndTheLease(t *testing.T) {
 	}
 }
 
-func TestTheRestOfAFailedKeyDoesNotWaitForABatchToFill(t *testing.T) {
+func TestLaterMessagesOfAFailedKeyDoNotWaitForABatchToFill(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := startBatches(t, batchSetup{BatchConfig: limits{Size: 4, Wait: time.Hour}}, naming(func(ctx context.Context, offset int64) error {
+		h := startBatches(t, batchSetup{BatchConfig: limits{Size: 4, Wait: time.Hour}}, failingEach(func(ctx context.Context, offset int64) error {
 			if offset == 0 && Attempt(ctx) == 1 {
 				return errDeclined
 			}
@@ -98,7 +98,7 @@ func TestTheRestOfAFailedKeyDoesNotWaitForABatchToFill(t *testing.T) {
 }
 
 // A shutdown that cannot reach Kafka cancels its calls before the claims end.
-func TestACancelledBatchDoesNotCommitTheRestOfAFailedKey(t *testing.T) {
+func TestCancelledBatchDoesNotCommitLaterMessagesOfAFailedKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startBatches(t, batchSetup{BatchConfig: limits{Size: 3}}, func(ctx context.Context, ms []*message) error {
 			<-ctx.Done()

@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// rejecting fails every batch that has the offset.
+// rejecting returns a handler that fails every batch that contains the offset.
 func rejecting(offset int64, err error) func(context.Context, []*message) error {
 	return func(_ context.Context, ms []*message) error {
 		time.Sleep(10 * time.Millisecond)
@@ -28,8 +28,8 @@ func rejecting(offset int64, err error) func(context.Context, []*message) error 
 	}
 }
 
-// naming fails the messages for which fails returns an error.
-func naming(fails func(ctx context.Context, offset int64) error) func(context.Context, []*message) error {
+// failingEach returns a batch handler that calls fails for each message, and reports the results as BatchErrors does.
+func failingEach(fails func(ctx context.Context, offset int64) error) func(context.Context, []*message) error {
 	return func(ctx context.Context, ms []*message) error {
 		failed := failures{}
 		for _, m := range ms {
@@ -39,7 +39,7 @@ func naming(fails func(ctx context.Context, offset int64) error) func(context.Co
 	}
 }
 
-func TestOneBadRowIsFoundInFewCalls(t *testing.T) {
+func TestOneBadMessageInABatchIsFoundInFewCalls(t *testing.T) {
 	for _, keys := range []int{1, 3, 7, 100, 1000} {
 		for _, bad := range []int64{0, 617, 999} {
 			inBubble(t, fmt.Sprint(keys, " keys, offset ", bad), func(t *testing.T) {
@@ -68,7 +68,7 @@ func TestOneBadRowIsFoundInFewCalls(t *testing.T) {
 	}
 }
 
-func TestPermanentForABatchDeadLettersOnlyTheBadRow(t *testing.T) {
+func TestPermanentForABatchDeadLettersOnlyTheBadMessage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startBatches(t, batchSetup{Config: withOptions(Options{MaxOutage: time.Hour})}, rejecting(5, Permanent(errDeclined)))
 		h.produce(0, 1000, 1)
@@ -78,7 +78,7 @@ func TestPermanentForABatchDeadLettersOnlyTheBadRow(t *testing.T) {
 	})
 }
 
-func TestABadRowThatHoldsEveryKeyIsNoOutage(t *testing.T) {
+func TestBadMessageThatBlocksEveryKeyOfABatchIsNotAnOutage(t *testing.T) {
 	for _, keys := range []int{1, 100} {
 		inBubble(t, fmt.Sprint(keys, " keys"), func(t *testing.T) {
 			h := startBatches(t, batchSetup{Config: withOptions(Options{MaxAttempts: 1, MaxOutage: time.Hour})}, rejecting(617, errDeclined))
@@ -96,7 +96,7 @@ func TestABadRowThatHoldsEveryKeyIsNoOutage(t *testing.T) {
 	}
 }
 
-func TestAnOutageSplitsAndDeadLettersNothing(t *testing.T) {
+func TestOutageSplitsNoBatchAndMakesNoDeadLetter(t *testing.T) {
 	for name, err := range map[string]error{
 		"MaxOutage": errDeclined, "Unavailable": Delay(errDeclined, 2*time.Second, true), "RetryAfter": Delay(errDeclined, 5*time.Second, false),
 	} {
@@ -115,7 +115,7 @@ func TestAnOutageSplitsAndDeadLettersNothing(t *testing.T) {
 			h.produce(0, 400, 400)
 			settle(2*time.Minute - 1)
 			assert.Less(t, len(h.called()), 110)
-			assert.Subset(t, []int{100, 1}, h.sizes(), "whole batches and probes")
+			assert.Subset(t, []int{100, 1}, h.sizes(), "expected only whole batches, and single messages that probe for the end of the outage")
 			troubles := h.runner.Troubles(h.runner.config.Clock.Mono())
 			require.Len(t, troubles, 1)
 			assert.ErrorIs(t, troubles[0].Err(), errDeclined)
@@ -149,7 +149,7 @@ func TestTheBatchesOfALostPartitionDoNotDelayTheEndOfAnOutage(t *testing.T) {
 	})
 }
 
-func TestAnOutageStopsASplitThatIsUnderWay(t *testing.T) {
+func TestOutageStopsTheSplittingOfAFailedBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var calls atomic.Int64
 		h := startBatches(t, batchSetup{Config: withOptions(Options{MaxAttempts: 1, MaxOutage: time.Hour})}, func(context.Context, []*message) error {
@@ -165,9 +165,9 @@ func TestAnOutageStopsASplitThatIsUnderWay(t *testing.T) {
 	})
 }
 
-func TestBatchErrorsRedeliverTheRestOfAFailedKey(t *testing.T) {
+func TestBatchErrorsRedeliverLaterMessagesOfAFailedKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := startBatches(t, batchSetup{Config: withOptions(Options{MaxAttempts: 2})}, naming(func(_ context.Context, offset int64) error {
+		h := startBatches(t, batchSetup{Config: withOptions(Options{MaxAttempts: 2})}, failingEach(func(_ context.Context, offset int64) error {
 			if offset == 2 {
 				return errDeclined
 			}
@@ -183,9 +183,9 @@ func TestBatchErrorsRedeliverTheRestOfAFailedKey(t *testing.T) {
 	})
 }
 
-func TestNamedMessagesAreRetriedTogetherAndUseTheirAttempts(t *testing.T) {
+func TestBatchErrorsRetryTheirMessagesTogetherAndCountAttempts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := startBatches(t, batchSetup{Config: withOptions(Options{MaxAttempts: 3})}, naming(func(context.Context, int64) error { return errDeclined }))
+		h := startBatches(t, batchSetup{Config: withOptions(Options{MaxAttempts: 3})}, failingEach(func(context.Context, int64) error { return errDeclined }))
 		h.produce(0, 12, 12)
 		settle(5 * time.Second)
 		h.requireFinished()
@@ -195,11 +195,11 @@ func TestNamedMessagesAreRetriedTogetherAndUseTheirAttempts(t *testing.T) {
 	})
 }
 
-func TestAMessageBehindAFailureUsesNoAttempt(t *testing.T) {
+func TestBatchErrorsCountNoAttemptBehindAFailedMessageOfTheKey(t *testing.T) {
 	for _, maxOutage := range []time.Duration{0, time.Second} {
 		synctest.Test(t, func(t *testing.T) {
 			config := withOptions(Options{MaxAttempts: 3, MaxOutage: maxOutage})
-			h := startBatches(t, batchSetup{Config: config}, naming(func(context.Context, int64) error { return errDeclined }))
+			h := startBatches(t, batchSetup{Config: config}, failingEach(func(context.Context, int64) error { return errDeclined }))
 			h.produceKeys(0, "a", "a")
 			settle(time.Minute)
 			h.requireFinished()
@@ -212,9 +212,9 @@ func TestAMessageBehindAFailureUsesNoAttempt(t *testing.T) {
 	}
 }
 
-func TestPermanentAppliesBehindAFailure(t *testing.T) {
+func TestBatchErrorsApplyPermanentBehindAFailedMessageOfTheKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := startBatches(t, batchSetup{}, naming(func(ctx context.Context, offset int64) error {
+		h := startBatches(t, batchSetup{}, failingEach(func(ctx context.Context, offset int64) error {
 			if offset == 1 {
 				return Permanent(errDeclined)
 			} else if Attempt(ctx) == 1 {
@@ -230,10 +230,10 @@ func TestPermanentAppliesBehindAFailure(t *testing.T) {
 	})
 }
 
-func TestANamedDelayHoldsAlsoBehindAnotherFailure(t *testing.T) {
+func TestBatchErrorsApplyRetryAfterBehindAFailedMessageOfTheKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
-		h := startBatches(t, batchSetup{Config: withOptions(Options{MaxAttempts: 1}), BatchConfig: limits{Size: 3}}, naming(func(_ context.Context, offset int64) error {
+		h := startBatches(t, batchSetup{Config: withOptions(Options{MaxAttempts: 1}), BatchConfig: limits{Size: 3}}, failingEach(func(_ context.Context, offset int64) error {
 			if offset < 2 && time.Since(began) < time.Second {
 				return Delay(errDeclined, time.Duration(1+9*offset)*time.Second, false)
 			}
@@ -248,10 +248,10 @@ func TestANamedDelayHoldsAlsoBehindAnotherFailure(t *testing.T) {
 	})
 }
 
-func TestAnOutageThatNamesEveryMessageDeadLettersNothing(t *testing.T) {
+func TestOutageReportedThroughBatchErrorsMakesNoDeadLetter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
-		h := startBatches(t, batchSetup{Config: withOptions(Options{MaxAttempts: 2, MaxOutage: time.Hour})}, naming(func(_ context.Context, offset int64) error {
+		h := startBatches(t, batchSetup{Config: withOptions(Options{MaxAttempts: 2, MaxOutage: time.Hour})}, failingEach(func(_ context.Context, offset int64) error {
 			if offset%50 != 0 && time.Since(began) < time.Minute { // a few need no dependency
 				return errDeclined
 			}
@@ -282,7 +282,7 @@ func TestAFewBatchesThatNeedNoDependencyDoNotEndAnOutage(t *testing.T) {
 				case ms[0].Partition == 0 || time.Now().After(back):
 					return nil
 				case result == "BatchErrors":
-					return naming(func(context.Context, int64) error { return errDeclined })(ctx, ms)
+					return failingEach(func(context.Context, int64) error { return errDeclined })(ctx, ms)
 				}
 				return errDeclined
 			})
@@ -294,7 +294,7 @@ func TestAFewBatchesThatNeedNoDependencyDoNotEndAnOutage(t *testing.T) {
 			}
 			settle(time.Minute)
 			h.requireFinished()
-			assert.Zero(t, len(h.dead()), "dead letters")
+			assert.Zero(t, len(h.dead()), "expected no dead letters")
 		})
 	}
 }
@@ -324,8 +324,8 @@ func TestMessagesBehindAFailedOneDoNotProveTheEndOfAnOutage(t *testing.T) {
 	})
 }
 
-// With many contexts to cancel, some handlers return while that is still under way.
-func TestBatchesThatAShutdownCancelsFailNoMessage(t *testing.T) {
+// There are many contexts to cancel, so some handlers return while the shutdown is still cancelling the others.
+func TestBatchesCancelledByAShutdownCountNoFailure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const partitions = 500
 		setup := batchSetup{
@@ -346,7 +346,7 @@ func TestBatchesThatAShutdownCancelsFailNoMessage(t *testing.T) {
 	})
 }
 
-func TestAnInterruptedBatchFailsNoMessage(t *testing.T) {
+func TestInterruptedBatchCountsNoFailure(t *testing.T) {
 	for name, c := range map[string]struct {
 		interrupt func(*batchHost)
 		cause     error
@@ -372,7 +372,7 @@ func TestAnInterruptedBatchFailsNoMessage(t *testing.T) {
 					case "nil":
 						return nil
 					case "BatchErrors":
-						return naming(func(context.Context, int64) error { return ctx.Err() })(ctx, ms)
+						return failingEach(func(context.Context, int64) error { return ctx.Err() })(ctx, ms)
 					}
 					return Permanent(ctx.Err())
 				})
@@ -395,7 +395,7 @@ func TestAnInterruptedBatchFailsNoMessage(t *testing.T) {
 }
 
 // A handler may leave out the later messages of a key that it reports as failed.
-func TestLaterMessagesOfAFailedKeyAreDeliveredAgainIfTheFailedOneIsSkipped(t *testing.T) {
+func TestSkipOfAFailedMessageRedeliversTheRestOfItsKeyInTheBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startBatches(t, batchSetup{Config: withOptions(Options{MaxAttempts: 1})}, func(ctx context.Context, ms []*message) error {
 			if ms[0].Offset != 0 {
@@ -415,7 +415,7 @@ func TestLaterMessagesOfAFailedKeyAreDeliveredAgainIfTheFailedOneIsSkipped(t *te
 	})
 }
 
-func TestABatchThatIgnoresSkipsKeepsItsKeysUntilAllAreSkipped(t *testing.T) {
+func TestHungBatchBlocksItsKeysUntilAllItsMessagesAreSkipped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startBatches(t, batchSetup{Config: withOptions(Options{Concurrency: 1}), BatchConfig: limits{Size: 2}}, func(_ context.Context, ms []*message) error {
 			if ms[0].Offset == 0 {
@@ -454,7 +454,7 @@ func TestTimeoutFailsABatchAndItsContextEndsWithTheCall(t *testing.T) {
 	})
 }
 
-func TestTheLogHidesEveryMessageOfAFailedBatch(t *testing.T) {
+func TestLogRedactsEveryMessageOfAFailedBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startBatches(t, batchSetup{}, func(_ context.Context, ms []*message) error {
 			if len(ms) > 1 {
@@ -474,7 +474,7 @@ type brokenError struct{ cause error }
 func (e *brokenError) Error() string { return e.cause.Error() }
 func (e *brokenError) Unwrap() error { return e.cause }
 
-func TestClassify(t *testing.T) {
+func TestClassifyBatchHandlerResult(t *testing.T) {
 	a, b := new(message), new(message)
 	one := failures{b: errDeclined}
 	wrap := func(err error) error { return fmt.Errorf("insert: %w", err) }
@@ -525,14 +525,14 @@ func TestClassify(t *testing.T) {
 	}
 }
 
-func TestHalveDividesAKeyOnlyIfThereIsNoOther(t *testing.T) {
+func TestBatchSplitDividesAKeyOnlyIfThereIsNoOtherKey(t *testing.T) {
 	for items, want := range map[string]string{"aaaaa": "aa aaa", "abab": "aa bb", "bacada": "aaa bcd", "----": "-- --", "a-": "a -"} {
 		halves := halve([]byte(items), func(key byte) (byte, bool) { return key, key != '-' })
 		assert.Equal(t, want, fmt.Sprintf("%s %s", halves[0], halves[1]))
 	}
 }
 
-func TestABackupRestoresEveryField(t *testing.T) {
+func TestBatchBackupRestoresEveryFieldOfAMessage(t *testing.T) {
 	h := newHost(t, Config[message]{})
 	records := []record{
 		{Key: []byte("k"), Value: []byte{}, Timestamp: time.UnixMilli(5), Headers: []*sarama.RecordHeader{{Key: []byte("h")}, {Key: []byte{}, Value: []byte("v")}}},

@@ -37,17 +37,17 @@ func asFailures(err error) (map[*message]error, bool) {
 var errSkipped = errors.New("skipped")
 
 // batchHost is a Host with several partitions, which can move. It records the handler's calls and the
-// dead letters. The test's goroutine alone changes its partitions.
+// dead letters. Only the test's goroutine changes its partitions.
 type batchHost struct {
 	*fakeHost
 	claims []*fakeClaim
-	logs   [][]string // the keys in each partition
+	logs   [][]string // the keys of each partition's messages, by offset
 	value  []byte
 	stop   context.CancelFunc
 
-	queue   []*fakeClaim // guarded by mu, like the following
-	calls   []batchCall
-	letters []position
+	queue       []*fakeClaim // guarded by mu, as are the following fields
+	calls       []batchCall
+	deadLetters []position
 }
 
 type position struct {
@@ -68,12 +68,13 @@ type fakeClaim struct {
 	*batchHost
 	Partition[message]
 	cancel context.CancelCauseFunc
-	shut   atomic.Bool
+	// set while the partition may not deliver, as during a pause or a drain
+	gateClosed atomic.Bool
 
 	inherited window.Ranges
 }
 
-// batchSetup leaves out what has a default.
+// batchSetup configures startBatches. A field that is left at zero gets a default.
 type batchSetup struct {
 	Config[message]
 	BatchConfig[message]
@@ -97,12 +98,12 @@ func startBatches(t testing.TB, s batchSetup, handler func(context.Context, []*m
 		c.OnDeadLetter = func(_ context.Context, m *message, _ error) error {
 			h.mu.Lock()
 			defer h.mu.Unlock()
-			h.letters = append(h.letters, positionOf(m))
+			h.deadLetters = append(h.deadLetters, positionOf(m))
 			return nil
 		}
 	}
 	c.Batch, c.Clock, c.Closed = &b, clock.New(), h.closed
-	time.Sleep(time.Nanosecond) // the runner takes a reading of 0 for none
+	time.Sleep(time.Nanosecond) // the runner treats a clock reading of 0 as unset
 	c.Fetcher = fetch.New(t.Context(), fetch.Config{Clock: c.Clock, MaxBufferedBytes: cmp.Or(s.maxBuffered, 64<<20)})
 	c.Concurrency, c.Lease, c.DrainTimeout = cmp.Or(c.Concurrency, 16), 10*time.Second, 5*time.Second
 	c.RetryBackoffMin, c.RetryBackoffMax = cmp.Or(c.RetryBackoffMin, 100*time.Millisecond), cmp.Or(c.RetryBackoffMax, 30*time.Second)
@@ -146,7 +147,7 @@ func (h *batchHost) newClaim(id int, offset int64) *fakeClaim {
 	return c
 }
 
-// produce appends n messages to a partition. Their keys cycle through the given number.
+// produce appends n messages to a partition. They cycle through the given number of keys.
 func (h *batchHost) produce(id, n, keys int) {
 	var all []string
 	for i := range n {
@@ -161,7 +162,7 @@ func (h *batchHost) produceKeys(id int, keys ...string) {
 	h.claims[id].fetch()
 }
 
-// fetch queues the rest of the partition.
+// fetch queues the partition's messages that have not been fetched yet.
 func (c *fakeClaim) fetch() {
 	next := c.Buffer.Status().Next
 	for keys := range slices.Chunk(c.logs[c.Key.Partition][next:], 2000) {
@@ -197,7 +198,7 @@ func (c *fakeClaim) preload(raw []byte) {
 // drain closes a partition, and waits for its running calls.
 func (h *batchHost) drain(id int) {
 	c := h.claims[id]
-	c.shut.Store(true)
+	c.gateClosed.Store(true)
 	for {
 		if f := h.runner.InFlight(&c.Partition); f.Calls+f.InTransit == 0 {
 			return
@@ -206,10 +207,11 @@ func (h *batchHost) drain(id int) {
 	}
 }
 
-// lose ends the claim of a partition, and returns what was recorded for the next.
+// lose ends the claim of a partition. It returns the committed offset and the finished ranges, which
+// the next claim inherits.
 func (h *batchHost) lose(id int) (int64, fetch.Finished) {
 	c := h.claims[id]
-	c.shut.Store(true)
+	c.gateClosed.Store(true)
 	c.Buffer.Close(errDeclined, func() { c.cancel(errDeclined) })
 	h.runner.Drop(&c.Partition)
 	return c.Buffer.Progress()
@@ -221,7 +223,7 @@ func (h *batchHost) restart(id int) {
 	inherited := append(h.claims[id].inherited, finished.Ranges...)
 	h.claims[id] = h.newClaim(id, offset)
 	h.claims[id].inherited = inherited
-	for _, r := range inherited { // with fetch.Start.Finished, Preload would suspect a truncation
+	for _, r := range inherited { // with fetch.Start.Finished instead, Preload would suspect a truncation
 		for offset := r.From; offset < r.To; offset++ {
 			h.claims[id].Buffer.Exclude(offset)
 		}
@@ -232,18 +234,18 @@ func (h *batchHost) restart(id int) {
 // skip does what an operator's skip does.
 func (h *batchHost) skip(id int, offset int64) {
 	c := h.claims[id]
-	c.shut.Store(true)
+	c.gateClosed.Store(true)
 	h.runner.Skip(&c.Partition, offset)
 	c.Buffer.Exclude(offset)
 	c.reopen()
 }
 
 func (c *fakeClaim) reopen() {
-	c.shut.Store(false)
+	c.gateClosed.Store(false)
 	c.Ready()
 }
 
-func (c *fakeClaim) Open() bool { return !c.shut.Load() }
+func (c *fakeClaim) Open() bool { return !c.gateClosed.Load() }
 
 func (c *fakeClaim) Ready() {
 	c.mu.Lock()
@@ -269,10 +271,11 @@ func (h *batchHost) called() []batchCall {
 	return slices.Clone(h.calls)
 }
 
+// dead returns the messages that have become dead letters.
 func (h *batchHost) dead() []position {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return slices.Clone(h.letters)
+	return slices.Clone(h.deadLetters)
 }
 
 func (h *batchHost) sizes() (sizes []int) {
@@ -282,7 +285,7 @@ func (h *batchHost) sizes() (sizes []int) {
 	return sizes
 }
 
-// offsets describes the calls, for a host with one partition.
+// offsets returns the offsets of each call as text. It is for a host with one partition.
 func (h *batchHost) offsets() (calls []string) {
 	for _, call := range h.called() {
 		var offsets []int64
@@ -294,7 +297,8 @@ func (h *batchHost) offsets() (calls []string) {
 	return calls
 }
 
-// requireFinished checks that every message is committed, and that the runner keeps nothing of them.
+// requireFinished checks that every message is committed, and that the runner holds no memory or state
+// for any of them.
 func (h *batchHost) requireFinished() {
 	h.t.Helper()
 	for id, c := range h.claims {

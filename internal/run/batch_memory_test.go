@@ -16,7 +16,7 @@ import (
 
 func TestSlowSmallBatchesKeepNoMemoryOfEarlierLargeOnes(t *testing.T) {
 	const budget, size = 8 << 20, 100
-	for _, small := range []int{1, size} { // gathered, and direct
+	for _, small := range []int{1, size} { // a partial batch goes through the key queue, and a full one starts directly
 		inBubble(t, fmt.Sprint(small), func(t *testing.T) {
 			release := make(chan struct{})
 			setup := batchSetup{BatchConfig: BatchConfig[message]{Size: size}, maxBuffered: budget, partitions: 16, quiet: true}
@@ -43,7 +43,7 @@ func TestSlowSmallBatchesKeepNoMemoryOfEarlierLargeOnes(t *testing.T) {
 	}
 }
 
-// bindingClaim runs a function once, in the middle of a partition's turn.
+// bindingClaim runs a function once, while the runner is adding the partition's messages to a batch.
 type bindingClaim struct {
 	*fakeClaim
 	once atomic.Pointer[func()]
@@ -56,8 +56,9 @@ func (c *bindingClaim) Bind(m *message) *record {
 	return c.fakeClaim.Bind(m)
 }
 
-// The limit follows the fetcher, which changes without the runner's lock, as when a partition leaves.
-func TestTheLimitOfABatchMayRiseWhileItIsGathered(t *testing.T) {
+// The limit on a batch's size follows the fetcher's free memory. That changes without the runner's
+// lock, as when a partition is released.
+func TestBatchSizeLimitMayRiseWhileTheBatchIsFilling(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const budget = 4 << 20
 		release := make(chan struct{})
@@ -74,7 +75,7 @@ func TestTheLimitOfABatchMayRiseWhileItIsGathered(t *testing.T) {
 		h.produce(0, 1, 1)
 		entries := h.expect(0)
 		h.claims[2].Buffer.Hold(budget) // batches now have four messages
-		h.produce(1, 1, 1)              // while it runs, no batch is direct
+		h.produce(1, 1, 1)              // while this call runs, later batches must go through the key queue
 		pass(time.Second)
 
 		raise := func() { h.claims[2].Buffer.Hold(-budget) }

@@ -16,24 +16,24 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// ledger is a handler that fails at random, and checks the order of what it gets.
-type ledger struct {
+// orderChecker is a handler that fails at random, and checks the order of the messages that it gets.
+type orderChecker struct {
 	t     *testing.T
 	order Order
 
 	mu       sync.Mutex
 	random   *rand.Rand
-	keys     map[position]string // "" if it is unordered
-	previous map[position]int64  // the offset before it with the same key, or -1
+	keys     map[position]string // "" for an unordered message
+	previous map[position]int64  // the previous offset with the same key, or -1
 	newest   map[string]int64
 	running  map[string]bool
-	finished map[position]int // accepted, dead-lettered or skipped
-	calm     bool             // only bad messages fail
+	finished map[position]int // how often each message was accepted, dead-lettered or skipped
+	calm     bool             // random failures are off, so only bad messages fail
 }
 
 func isBad(p position) bool { return p.offset%97 == 13 }
 
-func (l *ledger) note(p position, key string) {
+func (l *orderChecker) note(p position, key string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.order == OrderByPartition {
@@ -46,8 +46,9 @@ func (l *ledger) note(p position, key string) {
 	l.keys[p], l.previous[p], l.newest[key] = key, l.newest[key]-1, p.offset+1
 }
 
-// begin checks that no key of a call is running, and that nothing overtakes an unfinished message.
-func (l *ledger) begin(ps []position) time.Duration {
+// begin checks that no key of a call is in another running call, and that no message overtakes an
+// unfinished one. It returns how long the call takes.
+func (l *orderChecker) begin(ps []position) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for i, p := range ps {
@@ -64,7 +65,7 @@ func (l *ledger) begin(ps []position) time.Duration {
 	return time.Duration(l.random.IntN(200)) * time.Millisecond
 }
 
-func (l *ledger) handle(ctx context.Context, ms []*message) error {
+func (l *orderChecker) handle(ctx context.Context, ms []*message) error {
 	var ps []position
 	for _, m := range ms {
 		assert.Equal(l.t, "payload", string(m.Value))
@@ -115,7 +116,7 @@ func (l *ledger) handle(ctx context.Context, ms []*message) error {
 	return failed
 }
 
-func (l *ledger) deadLetter(_ context.Context, m *message, _ error) error {
+func (l *orderChecker) deadLetter(_ context.Context, m *message, _ error) error {
 	assert.Equal(l.t, "payload", string(m.Value))
 	p := positionOf(m)
 	time.Sleep(l.begin([]position{p}))
@@ -131,7 +132,7 @@ func TestBatchesUnderRandomFailuresMovesAndSkips(t *testing.T) {
 		inBubble(t, fmt.Sprint("seed ", seed), func(t *testing.T) {
 			random := rand.New(rand.NewPCG(seed, 0))
 			pick := func(values ...int) int { return values[random.IntN(len(values))] }
-			l := &ledger{
+			l := &orderChecker{
 				t: t, order: Order(pick(0, 0, 0, 1, 2)), random: rand.New(rand.NewPCG(seed, 1)), keys: map[position]string{},
 				previous: map[position]int64{}, newest: map[string]int64{}, running: map[string]bool{}, finished: map[position]int{},
 			}
@@ -147,7 +148,7 @@ func TestBatchesUnderRandomFailuresMovesAndSkips(t *testing.T) {
 				setup.Key = func(m *message) []byte { return m.Key }
 			}
 			if seed%3 == 0 {
-				g := suspecting()
+				g := groupWithSuspects()
 				setup.Coordination, setup.MaxCrashes = slowGroup{g}, 2
 				setup.prepare = func(h *batchHost) { h.claims[0].InheritCrashes(g.epoch, &g.state) }
 			}
@@ -160,7 +161,7 @@ func TestBatchesUnderRandomFailuresMovesAndSkips(t *testing.T) {
 					h.drain(id)
 					h.restart(id)
 				case action == 1:
-					h.claims[id].shut.Store(true)
+					h.claims[id].gateClosed.Store(true)
 					time.Sleep(time.Second)
 					h.claims[id].reopen()
 				case action == 2:

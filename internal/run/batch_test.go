@@ -31,20 +31,20 @@ func inBubble(t *testing.T, name string, f func(*testing.T)) {
 	t.Run(name, func(t *testing.T) { synctest.Test(t, f) })
 }
 
-func TestWhenABatchStarts(t *testing.T) {
+func TestBatchStartsWhenItIsFullOrAfterWait(t *testing.T) {
 	byKey := Config[message]{Key: func(m *message) []byte { return m.Key }}
 	for name, c := range map[string]struct {
 		setup         batchSetup
 		messages      int
 		atOnce, later []int
 	}{
-		"Size":         {batchSetup{BatchConfig: limits{Size: 4}}, 10, []int{4, 4}, []int{2}},
-		"Bytes":        {batchSetup{BatchConfig: limits{Bytes: 24}}, 7, []int{3, 3}, []int{1}},
-		"next is over": {batchSetup{BatchConfig: limits{Bytes: 31}}, 7, []int{3, 3}, []int{1}},
-		"oversized":    {batchSetup{BatchConfig: limits{Bytes: 7}}, 2, []int{1, 1}, nil},
-		"MaxInFlight":  {batchSetup{BatchConfig: limits{MaxInFlight: 5}}, 12, []int{5, 5}, []int{2}},
-		"memory":       {batchSetup{maxBuffered: 2 * 4 * taskBytes[message]()}, 9, []int{4, 4}, []int{1}},
-		"key function": {batchSetup{Config: byKey}, 2500, []int{1000, 1000}, []int{500}},
+		"Size":                            {batchSetup{BatchConfig: limits{Size: 4}}, 10, []int{4, 4}, []int{2}},
+		"Bytes":                           {batchSetup{BatchConfig: limits{Bytes: 24}}, 7, []int{3, 3}, []int{1}},
+		"next message would exceed Bytes": {batchSetup{BatchConfig: limits{Bytes: 31}}, 7, []int{3, 3}, []int{1}},
+		"oversized":                       {batchSetup{BatchConfig: limits{Bytes: 7}}, 2, []int{1, 1}, nil},
+		"MaxInFlight":                     {batchSetup{BatchConfig: limits{MaxInFlight: 5}}, 12, []int{5, 5}, []int{2}},
+		"memory":                          {batchSetup{maxBuffered: 2 * 4 * taskBytes[message]()}, 9, []int{4, 4}, []int{1}},
+		"key function":                    {batchSetup{Config: byKey}, 2500, []int{1000, 1000}, []int{500}},
 	} {
 		inBubble(t, name, func(t *testing.T) {
 			c.setup.Concurrency = 1
@@ -59,7 +59,7 @@ func TestWhenABatchStarts(t *testing.T) {
 	}
 }
 
-func TestABacklogFillsBatchesThatAreOverdue(t *testing.T) {
+func TestBacklogFillsBatchesEvenAfterWaitHasPassed(t *testing.T) {
 	for name, key := range map[string]func(*message) []byte{"record's key": nil, "key function": func(m *message) []byte { return m.Key }} {
 		inBubble(t, name, func(t *testing.T) {
 			h := startBatches(t, batchSetup{Config: Config[message]{Key: key, Options: Options{Concurrency: 1}}}, sleeping(2*time.Second))
@@ -70,7 +70,7 @@ func TestABacklogFillsBatchesThatAreOverdue(t *testing.T) {
 	}
 }
 
-func TestATrickleFillsBatchesWithinWait(t *testing.T) {
+func TestSlowTrafficFillsBatchesWithinWait(t *testing.T) {
 	for _, c := range []struct {
 		concurrency int
 		call        time.Duration
@@ -98,7 +98,7 @@ func TestATrickleFillsBatchesWithinWait(t *testing.T) {
 	}
 }
 
-func TestByPartitionKeepsPartitionsApart(t *testing.T) {
+func TestByPartitionBatchesHoldOnePartitionEach(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startBatches(t, batchSetup{partitions: 3, BatchConfig: limits{Size: 10, ByPartition: true}}, succeed)
 		for id := range 3 {
@@ -112,7 +112,7 @@ func TestByPartitionKeepsPartitionsApart(t *testing.T) {
 	})
 }
 
-func TestABusyPartitionDoesNotStarveAQuietOne(t *testing.T) {
+func TestBusyPartitionDoesNotKeepAQuietOneOutOfBatches(t *testing.T) {
 	for _, byPartition := range []bool{false, true} {
 		inBubble(t, fmt.Sprint("ByPartition ", byPartition), func(t *testing.T) {
 			h := startBatches(t, batchSetup{
@@ -128,7 +128,7 @@ func TestABusyPartitionDoesNotStarveAQuietOne(t *testing.T) {
 	}
 }
 
-func TestBatchesOfABacklogRunSideBySide(t *testing.T) {
+func TestBatchesOfABacklogRunConcurrently(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const each = 30_000
 		var handled atomic.Int64
@@ -147,7 +147,7 @@ func TestBatchesOfABacklogRunSideBySide(t *testing.T) {
 		}
 		settle(8 * 20 * time.Millisecond)
 		t.Log("full batches at a time:", handled.Load()/8/1000)
-		assert.GreaterOrEqual(t, handled.Load(), int64(8*12*1000), "three times as much as one writer per partition")
+		assert.GreaterOrEqual(t, handled.Load(), int64(8*12*1000), "expected three times the throughput of one writer per partition")
 		settle(2 * time.Second)
 		h.requireFinished()
 	})
@@ -181,7 +181,7 @@ func TestAHandoverDoesNotWaitForABatchToFill(t *testing.T) {
 	})
 }
 
-func TestAShutdownLeavesWaitingMessagesToTheNextOwner(t *testing.T) {
+func TestShutdownLeavesAPartialBatchToTheNextOwner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startBatches(t, batchSetup{Config: withOptions(Options{KeepPartitions: true}), BatchConfig: limits{Size: 10, Wait: 10 * time.Second}},
 			sleeping(time.Second))
@@ -196,7 +196,7 @@ func TestAShutdownLeavesWaitingMessagesToTheNextOwner(t *testing.T) {
 	})
 }
 
-func TestWaitingForABatchIsNotInFlight(t *testing.T) {
+func TestMessagesThatWaitForABatchAreNotInFlight(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startBatches(t, batchSetup{BatchConfig: limits{Wait: time.Hour}}, succeed)
 		h.produce(0, 20, 1)
@@ -215,7 +215,7 @@ func TestNoBatchHasMessagesOfAPausedPartitionOrStartsWithoutALease(t *testing.T)
 		h.produce(0, 3, 2)
 		h.produce(1, 5, 2)
 		settle(0)
-		h.claims[0].shut.Store(true)
+		h.claims[0].gateClosed.Store(true)
 		settle(time.Minute)
 		assert.Equal(t, []int{5}, h.sizes())
 		h.expireIn(0)
@@ -228,7 +228,7 @@ func TestNoBatchHasMessagesOfAPausedPartitionOrStartsWithoutALease(t *testing.T)
 	})
 }
 
-func TestALoweredRateLimitAppliesToTheBatchThatIsBeingGathered(t *testing.T) {
+func TestLoweredRateLimitAppliesToTheBatchThatIsFilling(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startBatches(t, batchSetup{}, succeed)
 		h.produce(0, 900, 900)
@@ -276,7 +276,7 @@ func TestRateLimitCountsTheMessagesOfBatches(t *testing.T) {
 	}
 }
 
-func TestStatsCountMessagesAndCostIsShared(t *testing.T) {
+func TestBatchStatsCountMessagesAndSplitTheCostAmongPartitions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startBatches(t, batchSetup{partitions: 2, Config: withOptions(Options{BalanceByLoad: true})}, sleeping(time.Second))
 		h.produce(0, 30, 5)

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestEachCallsContextEndsWhenItReturns(t *testing.T) {
+func TestHandlerContextEndsWhenTheCallReturns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var kept []context.Context
 		h := startHost(t, Config[message]{Handler: func(ctx context.Context, m *message) error {
@@ -45,7 +45,7 @@ func TestCallContextFollowsItsParent(t *testing.T) {
 	c := &callContext{parent: parent}
 	assert.Equal(t, 3, Attempt(c))
 	assert.NoError(t, c.Err())
-	assert.Nil(t, c.state.Load(), "neither needs a real context")
+	assert.Nil(t, c.state.Load(), "neither Attempt nor Err may allocate a real context")
 	cancel(errDeclined)
 	assert.Equal(t, context.Canceled, c.Err())
 	assert.Equal(t, errDeclined, context.Cause(c))
@@ -55,7 +55,7 @@ func TestCallContextFollowsItsParent(t *testing.T) {
 	assert.NoError(t, context.Cause(context.WithoutCancel(c)))
 }
 
-func TestCallContextEndsWhileItIsFirstUsed(t *testing.T) {
+func TestCallContextEndMayRaceWithItsFirstUse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for range 1000 {
 			c := &callContext{parent: t.Context()}

@@ -16,7 +16,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
-// crashedGroup is a Group with one partition, whose records take a round trip to be read back.
+// crashedGroup is a Group with one partition. The records that it writes to the coordination topic take
+// a round trip to be read back.
 type crashedGroup struct {
 	mu      sync.Mutex
 	world   *lease.World
@@ -28,7 +29,7 @@ type crashedGroup struct {
 	cutOff  bool
 	changed chan struct{}
 
-	inFlight [][]lease.Directive // in order, which timers that fire together are not
+	inFlight [][]lease.Directive // kept in order, because timers that fire together can run in any order
 }
 
 var crashedKey = lease.Key{Topic: "t"}
@@ -39,7 +40,7 @@ func (g *crashedGroup) write(r lease.Record) {
 	g.state.Apply(g.world, &r, g.world.Apply(&r, nil))
 }
 
-// crashWith has the owner write a report, and then replaces it.
+// crashWith makes the owner write a crash report, and then replaces that owner as if it had crashed.
 func (g *crashedGroup) crashWith(r extension.CrashReport) {
 	r.Epoch = g.epoch
 	g.write(lease.Record{Kind: lease.KindDirective, Directive: extension.CrashDirectives("t", lease.TopicID{}, []extension.CrashReport{r})[0]})
@@ -57,8 +58,8 @@ func (g *crashedGroup) replaceOwner() {
 	g.epoch = g.world.Last()
 }
 
-// suspecting returns a group whose suspects are the offsets 20 to 29.
-func suspecting() *crashedGroup {
+// groupWithSuspects returns a group whose crash suspects are the offsets 20 to 29.
+func groupWithSuspects() *crashedGroup {
 	g := &crashedGroup{world: lease.NewWorld(lease.TopicID{}), changed: make(chan struct{})}
 	g.replaceOwner()
 	g.crashWith(extension.CrashReport{Running: window.Range{From: 20, To: 30}})
@@ -103,9 +104,9 @@ func (g *crashedGroup) start(t *testing.T, config Config[message]) *fakeHost {
 	return h
 }
 
-func TestSuspectsRunAloneAndOthersConcurrently(t *testing.T) {
+func TestCrashSuspectsRunAloneAndOtherMessagesConcurrently(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := suspecting()
+		g := groupWithSuspects()
 		var running, alone, together atomic.Int64
 		h := g.start(t, Config[message]{Options: Options{MaxCrashes: 2}, Handler: func(ctx context.Context, m *message) error {
 			running.Add(1)
@@ -113,7 +114,7 @@ func TestSuspectsRunAloneAndOthersConcurrently(t *testing.T) {
 			first, _ := g.status()
 			time.Sleep(time.Duration(1+m.Offset%5) * time.Millisecond)
 			if last, _ := g.status(); m.Offset < 20 || m.Offset >= 30 || Attempt(ctx) > 1 {
-				assert.False(t, first.Alone || last.Alone, "a crash at offset %d would blame another", m.Offset)
+				assert.False(t, first.Alone || last.Alone, "a crash at offset %d would blame another message", m.Offset)
 				together.Add(min(running.Load()-1, 1))
 				return nil
 			}
@@ -139,13 +140,13 @@ func TestSuspectsRunAloneAndOthersConcurrently(t *testing.T) {
 		time.Sleep(time.Second)
 		_, after := g.status()
 		assert.EqualValues(t, 1000, h.position())
-		assert.Equal(t, before, after, "the watch has ended")
+		assert.Equal(t, before, after, "the crash search must have ended, and write no more records")
 	})
 }
 
-func TestACondemnedMessageGoesToOnDeadLetter(t *testing.T) {
+func TestMessageThatReachesMaxCrashesGoesToOnDeadLetter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := suspecting()
+		g := groupWithSuspects()
 		g.crashWith(extension.CrashReport{Alone: true, Offset: 25})
 		g.crashWith(extension.CrashReport{Alone: true, Offset: 25})
 		h := g.start(t, Config[message]{
@@ -167,9 +168,9 @@ func TestACondemnedMessageGoesToOnDeadLetter(t *testing.T) {
 	})
 }
 
-func TestASuspectCanBeSkippedWhileItWaitsForItsRecord(t *testing.T) {
+func TestCrashSuspectCanBeSkippedWhileItsRecordIsPending(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := suspecting()
+		g := groupWithSuspects()
 		var calls atomic.Int64
 		h := g.start(t, Config[message]{Options: Options{MaxCrashes: 2}, Handler: func(context.Context, *message) error {
 			calls.Add(1)
@@ -193,9 +194,9 @@ func TestASuspectCanBeSkippedWhileItWaitsForItsRecord(t *testing.T) {
 	})
 }
 
-func TestNoRecordIsWrittenWithoutMaxCrashes(t *testing.T) {
+func TestNoCrashReportIsWrittenWithoutMaxCrashes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := suspecting()
+		g := groupWithSuspects()
 		h := g.start(t, Config[message]{Handler: func(context.Context, *message) error { return nil }})
 		h.add(50)
 		time.Sleep(time.Second)

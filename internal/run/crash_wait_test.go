@@ -10,10 +10,10 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestTheWatchOutlastsARetryThatHoldsAMessageBack(t *testing.T) {
+func TestCrashSearchOutlastsARetryThatHoldsAMessageBack(t *testing.T) {
 	for _, firstCall := range []time.Duration{0, 15 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
-			g := suspecting()
+			g := groupWithSuspects()
 			h := g.start(t, Config[message]{
 				Options: Options{MaxCrashes: 2, MaxAttempts: 40},
 				Handler: func(ctx context.Context, m *message) error {
@@ -35,14 +35,14 @@ func TestTheWatchOutlastsARetryThatHoldsAMessageBack(t *testing.T) {
 			time.Sleep(2 * time.Minute)
 			assert.EqualValues(t, 2, h.position())
 			r, _ := g.status()
-			assert.Zero(t, r, "the watch has ended")
+			assert.Zero(t, r, "the crash search must have ended")
 		})
 	}
 }
 
-func TestLaterRetriesDoNotProlongTheWatch(t *testing.T) {
+func TestLaterRetriesDoNotProlongTheCrashSearch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := suspecting()
+		g := groupWithSuspects()
 		h := g.start(t, Config[message]{Options: Options{MaxCrashes: 2}, Handler: func(ctx context.Context, _ *message) error {
 			if Attempt(ctx) < 5 {
 				return errDeclined
@@ -58,10 +58,10 @@ func TestLaterRetriesDoNotProlongTheWatch(t *testing.T) {
 	})
 }
 
-func TestASuspectIsNotRecordedWhileItIsHeldBack(t *testing.T) {
+func TestCrashSuspectIsNotRecordedWhileALimitDelaysItsCall(t *testing.T) {
 	for name, rate := range map[string]float64{"Unavailable": 0, "RateLimit": 0.5} {
 		synctest.Test(t, func(t *testing.T) {
-			g := suspecting()
+			g := groupWithSuspects()
 			var started [30]atomic.Bool
 			h := g.start(t, Config[message]{Options: Options{MaxCrashes: 2, RateLimit: rate}, Handler: func(_ context.Context, m *message) error {
 				if again := started[m.Offset].Swap(true); m.Offset == 19 && !again && rate == 0 {
@@ -84,10 +84,10 @@ func TestASuspectIsNotRecordedWhileItIsHeldBack(t *testing.T) {
 	}
 }
 
-func TestSuspectsOutlastAPause(t *testing.T) {
+func TestCrashSuspectsStillRunAloneAfterAPause(t *testing.T) {
 	for _, pause := range []string{"Unavailable in another partition", "by an operator"} {
 		inBubble(t, pause, func(t *testing.T) {
-			g := suspecting()
+			g := groupWithSuspects()
 			var down atomic.Bool
 			var alone atomic.Int64
 			setup := batchSetup{partitions: 2, Config: Config[message]{Coordination: g, Options: Options{MaxCrashes: 2}}}
@@ -107,7 +107,7 @@ func TestSuspectsOutlastAPause(t *testing.T) {
 			h.produce(0, 30, 1)
 			pass(time.Second)
 			if pause == "by an operator" {
-				h.claims[0].shut.Store(true)
+				h.claims[0].gateClosed.Store(true)
 				pass(30 * time.Second)
 				h.claims[0].reopen()
 			} else {
@@ -116,9 +116,9 @@ func TestSuspectsOutlastAPause(t *testing.T) {
 			}
 			pass(time.Minute)
 			h.requireFinished()
-			assert.EqualValues(t, 10, alone.Load(), "suspects that ran alone")
+			assert.EqualValues(t, 10, alone.Load(), "wrong number of suspects that ran alone")
 			r, _ := g.status()
-			assert.Zero(t, r, "the watch has ended")
+			assert.Zero(t, r, "the crash search must have ended")
 		})
 	}
 }

@@ -41,7 +41,7 @@ func (h *fakeHost) findings() (all []extension.Condition) {
 	return all
 }
 
-// failing returns a handler that fails for so many of every 100 offsets.
+// failing returns a handler that fails for the given percentage of offsets.
 func failing(percent *atomic.Int64) func(context.Context, *message) error {
 	return func(_ context.Context, m *message) error {
 		if m.Offset*37%100 < percent.Load() {
@@ -67,7 +67,7 @@ func TestOnlyNearTotalFailureLooksLikeAnOutage(t *testing.T) {
 	}
 }
 
-func TestTheRateOfDeadLetters(t *testing.T) {
+func TestHighRateOfDeadLettersIsReported(t *testing.T) {
 	for _, share := range []int64{1, 30, 100} {
 		synctest.Test(t, func(t *testing.T) {
 			var percent atomic.Int64
@@ -96,7 +96,7 @@ func TestTheRateOfDeadLetters(t *testing.T) {
 	}
 }
 
-func TestAKeyIsHotOnlyWhileWorkersAreFree(t *testing.T) {
+func TestHotKeyIsReportedOnlyWhileConcurrencyIsUnused(t *testing.T) {
 	for _, c := range []struct {
 		keys        int64
 		concurrency int
@@ -165,7 +165,7 @@ func TestAMessageIsNotBlamedForItsBatch(t *testing.T) {
 	})
 }
 
-func TestALongWaitIsReported(t *testing.T) {
+func TestLongWaitForABatchToFillIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startBatches(t, batchSetup{BatchConfig: limits{Wait: time.Hour}}, succeed)
 		h.produce(0, 20, 1) // not a hot key
@@ -177,7 +177,7 @@ func TestALongWaitIsReported(t *testing.T) {
 	})
 }
 
-func TestASinkThatFinishesNothingIsReported(t *testing.T) {
+func TestOutputsThatStayUnwrittenAreReported(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s emitSetup) {
 		s.transactions = true
 		h := startEmitting(t, s, emitOffset)

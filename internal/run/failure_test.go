@@ -35,7 +35,7 @@ func TestOneFailureDoesNotHideAnotherInTheLog(t *testing.T) {
 	})
 }
 
-func TestWaitingMessagesLetGoOfTheirBatch(t *testing.T) {
+func TestWaitingMessagesReleaseTheMemoryOfTheirRecordBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startHost(t, Config[message]{
 			Options: Options{Order: OrderByPartition},

@@ -13,10 +13,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// cpuModel is one CPU that runs goroutines in turns of 10 ms, under a backlog of messages.
+// cpuModel is one CPU that runs goroutines in time slices of 10 ms, under a backlog of messages. It
+// tests the governor, which limits the running handlers while goroutines wait long for a CPU.
 type cpuModel struct {
 	wait    time.Duration // each handler first waits for I/O
-	turns   int           // and then computes
+	slices  int           // and then computes for this many time slices
 	foreign int           // other goroutines that never stop computing
 }
 
@@ -24,7 +25,7 @@ type cpuModel struct {
 func (m cpuModel) run(concurrency int) (longest time.Duration, handled int) {
 	const turn, forever, probing = 10 * time.Millisecond, 1 << 30, -1
 	g := newGovernor(1, 100*time.Millisecond)
-	var queue []int // the turns that each runnable goroutine needs
+	var queue []int // the time slices that each runnable goroutine still needs
 	for range m.foreign {
 		queue = append(queue, forever)
 	}
@@ -44,14 +45,14 @@ func (m cpuModel) run(concurrency int) (longest time.Duration, handled int) {
 			waiting = append(waiting, now+m.wait)
 		}
 		for ; len(waiting) > 0 && waiting[0] <= now; waiting = waiting[1:] {
-			queue = append(queue, m.turns)
+			queue = append(queue, m.slices)
 		}
 		if !queued && g.probeDue != 0 && g.probeDue <= now {
 			queue, queued = append(queue, probing), true
 		}
 		computing := 0
-		for _, turns := range queue {
-			computing += min(max(turns, 0), 1)
+		for _, slices := range queue {
+			computing += min(max(slices, 0), 1)
 		}
 		longest = max(longest, time.Duration(computing)*turn)
 		if len(queue) > 0 && queue[0] > 0 {
@@ -61,20 +62,20 @@ func (m cpuModel) run(concurrency int) (longest time.Duration, handled int) {
 	return longest, handled
 }
 
-func TestGovernorKeepsTheCPUBusyAndItsQueueShort(t *testing.T) {
-	for _, m := range []cpuModel{{turns: 5}, {turns: 100}, {wait: 10 * time.Millisecond, turns: 5}, {wait: 30 * time.Millisecond, turns: 1}} {
+func TestCPUGovernorKeepsTheCPUBusyAndTheRunQueueShort(t *testing.T) {
+	for _, m := range []cpuModel{{slices: 5}, {slices: 100}, {wait: 10 * time.Millisecond, slices: 5}, {wait: 30 * time.Millisecond, slices: 1}} {
 		longest, handled := m.run(1000)
 		assert.Less(t, longest, 1500*time.Millisecond, "%+v", m)
-		assert.GreaterOrEqual(t, handled, 6000/m.turns*8/10, "%+v", m)
+		assert.GreaterOrEqual(t, handled, 6000/m.slices*8/10, "%+v", m)
 	}
 }
 
-func TestGovernorLetsWaitingHandlersRunBesideABusyApplication(t *testing.T) {
+func TestCPUGovernorLetsIOBoundHandlersRunBesideABusyApplication(t *testing.T) {
 	_, handled := cpuModel{wait: time.Second, foreign: 20}.run(100)
-	assert.Greater(t, handled, 3000, "of about 5,000; the floor alone allows 200")
+	assert.Greater(t, handled, 3000, "about 5,000 are possible, and the governor's minimum alone allows 200")
 }
 
-func TestBlockedHandlersReachConcurrency(t *testing.T) {
+func TestBlockedHandlersReachFullConcurrency(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startHost(t, Config[message]{Options: Options{Concurrency: 5000}, Handler: func(context.Context, *message) error {
 			<-t.Context().Done()
@@ -85,7 +86,7 @@ func TestBlockedHandlersReachConcurrency(t *testing.T) {
 		assert.Equal(t, 5000, h.runner.InFlight(&h.partition).Calls)
 		h.runner.lockAndStopSeries()
 		defer h.runner.unlock()
-		assert.Zero(t, h.runner.throttle.governor.probeDue, "nothing is left to measure")
+		assert.Zero(t, h.runner.throttle.governor.probeDue, "the governor must stop measuring once all handlers have started")
 	})
 }
 

@@ -38,8 +38,8 @@ type fakeHost struct {
 	runner     *Runner[message]
 	partition  Partition[message]
 	deadline   atomic.Int64
-	partitions atomic.Int64 // of the whole group
-	keys       int64        // that add cycles through; 0 for distinct ones
+	partitions atomic.Int64 // the number of partitions in the whole group
+	keys       int64        // how many keys add cycles through; 0 gives each message its own key
 	closed     chan struct{}
 
 	mu      sync.Mutex
@@ -48,7 +48,8 @@ type fakeHost struct {
 	log     []string
 }
 
-// newHost prepares a Runner whose lease does not expire. It fills in what config leaves out.
+// newHost prepares a Runner whose lease does not expire. It fills in defaults for the fields that
+// config leaves at zero.
 func newHost(t testing.TB, config Config[message]) *fakeHost {
 	h := &fakeHost{t: t, closed: make(chan struct{}), changed: make(chan struct{})}
 	h.deadline.Store(int64(clock.Never))
@@ -156,7 +157,7 @@ func (h *fakeHost) Asking(bool)                           {}
 func (h *fakeHost) NotifyIdle()                           {}
 func (h *fakeHost) NotifyDrain()                          {}
 
-// BenchmarkRun measures a message from its record batch on, with a handler that does nothing.
+// BenchmarkRun measures the path of a message from its record batch to its commit, with a handler that does nothing.
 func BenchmarkRun(b *testing.B) {
 	const each = 5000
 	done := make(chan struct{})

@@ -21,7 +21,8 @@ func settle(d time.Duration) {
 }
 
 func TestNoHandlerStartsWithoutALease(t *testing.T) {
-	// The first calls take tasks from the queue. After many quick ones, the lead takes a shortcut.
+	// The first calls take their messages from the queue. After many quick calls, one goroutine runs
+	// the messages in a series that bypasses the queue; see series.go.
 	for _, last := range []int64{3, 2999} {
 		t.Run(fmt.Sprint("after offset ", last), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -68,7 +69,7 @@ func TestNoDeadLetterIsWrittenWithoutALease(t *testing.T) {
 			Options: Options{DeadLetterTopic: "dlq"},
 			Handler: func(context.Context, *message) error { return Permanent(errDeclined) },
 		})
-		r := h.runner // without Run, nothing takes the letters
+		r := h.runner // Run is not called, so nothing takes the dead letters
 		defer r.close()
 		defer close(h.closed)
 		defer r.Stop()
@@ -86,7 +87,7 @@ func TestNoDeadLetterIsWrittenWithoutALease(t *testing.T) {
 	})
 }
 
-func TestLeaseExpiryCancelsCallsOnlyIfAsked(t *testing.T) {
+func TestLeaseExpiryCancelsCallsOnlyWithCancelOnLeaseExpiry(t *testing.T) {
 	for _, cancels := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			var cause atomic.Value

@@ -22,19 +22,19 @@ type trickle struct {
 	every       time.Duration // between messages
 	until       time.Duration // when the last one arrives
 	success     time.Duration // how long a call takes that succeeds
-	failure     time.Duration // and one that fails
+	failure     time.Duration // how long a call takes that fails
 	maxAttempts int
 	backoffMax  time.Duration                              // 0 for the default
-	fails       func(offset int64, now time.Duration) bool // a batch fails whole
+	fails       func(offset int64, now time.Duration) bool // if it is true for one message, the whole batch fails
 }
 
 type trickleResult struct {
-	failedAt  []time.Duration // the start of each call that has failed
-	retriedAt time.Duration   // the start of the last call that has succeeded for a message that had failed
-	lettersAt []time.Duration
+	failedAt      []time.Duration // the start of each call that has failed
+	retriedAt     time.Duration   // the start of the last call that has succeeded for a message that had failed
+	deadLettersAt []time.Duration
 }
 
-// run plays the scene for the given time.
+// run runs the worker for the given time.
 func (s trickle) run(t *testing.T, lasts time.Duration) (o trickleResult) {
 	synctest.Test(t, func(t *testing.T) {
 		var mu sync.Mutex
@@ -68,7 +68,7 @@ func (s trickle) run(t *testing.T, lasts time.Duration) (o trickleResult) {
 		config.OnDeadLetter = func(context.Context, *message, error) error {
 			mu.Lock()
 			defer mu.Unlock()
-			o.lettersAt = append(o.lettersAt, time.Since(began))
+			o.deadLettersAt = append(o.deadLettersAt, time.Since(began))
 			return nil
 		}
 		h, add := s.start(t, config, handle)
@@ -93,8 +93,8 @@ func (s trickle) start(t *testing.T, config Config[message], handle func(context
 	return h, func() { h.add(1) }
 }
 
-// inEachWay runs a test for Run and RunBatch, with calls of 1 ms to 20 s.
-func inEachWay(t *testing.T, test func(t *testing.T, s trickle)) {
+// withEachCallDuration runs a test for Run and RunBatch, with calls of 1 ms to 20 s.
+func withEachCallDuration(t *testing.T, test func(t *testing.T, s trickle)) {
 	for _, batches := range []bool{false, true} {
 		for _, call := range rounds.First(2, []time.Duration{20 * time.Second, 200 * time.Millisecond, time.Millisecond, time.Second, 5 * time.Second}) {
 			for _, failure := range []time.Duration{0, max(call, 2*time.Second)} {
@@ -106,29 +106,30 @@ func inEachWay(t *testing.T, test func(t *testing.T, s trickle)) {
 	}
 }
 
-func only(bad int64) func(int64, time.Duration) bool {
+func failsOnly(bad int64) func(int64, time.Duration) bool {
 	return func(offset int64, _ time.Duration) bool { return offset == bad }
 }
 
 func TestAFailingMessageFollowsItsBackoffAmongSlowCalls(t *testing.T) {
-	// The backoff alone allows up to 28 calls in five minutes. Probes add some before the first proof.
+	// The backoff alone allows up to 28 calls in five minutes. Until a success proves that the handler
+	// works, the retries that probe for the end of an outage add some more.
 	for _, c := range []struct {
-		every, letterWithin time.Duration
-		mostCalls           int
+		every, deadLetterWithin time.Duration
+		mostCalls               int
 	}{
-		{every: time.Second, letterWithin: 7 * time.Minute, mostCalls: 40},
-		{every: 5 * time.Second, letterWithin: 7 * time.Minute, mostCalls: 40},
-		{every: time.Minute, letterWithin: 12 * time.Minute, mostCalls: 70}, // the first minute looks like an outage
+		{every: time.Second, deadLetterWithin: 7 * time.Minute, mostCalls: 40},
+		{every: 5 * time.Second, deadLetterWithin: 7 * time.Minute, mostCalls: 40},
+		{every: time.Minute, deadLetterWithin: 12 * time.Minute, mostCalls: 70}, // the first minute looks like an outage
 	} {
 		t.Run(fmt.Sprint("a message every ", c.every), func(t *testing.T) {
-			inEachWay(t, func(t *testing.T, s trickle) {
-				arrives := s.success.Truncate(c.every) // as the first calls end
-				s.every, s.until, s.fails = c.every, arrives+5*time.Minute, only(int64(arrives/c.every))
+			withEachCallDuration(t, func(t *testing.T, s trickle) {
+				arrives := s.success.Truncate(c.every) // the bad message arrives as the first calls end
+				s.every, s.until, s.fails = c.every, arrives+5*time.Minute, failsOnly(int64(arrives/c.every))
 				assert.LessOrEqual(t, len(s.run(t, s.until).failedAt), c.mostCalls)
 
-				s.maxAttempts, s.until = 5, arrives+c.letterWithin
+				s.maxAttempts, s.until = 5, arrives+c.deadLetterWithin
 				o := s.run(t, s.until)
-				assert.Len(t, o.lettersAt, 1)
+				assert.Len(t, o.deadLettersAt, 1)
 				assert.LessOrEqual(t, len(o.failedAt), c.mostCalls)
 			})
 		})
@@ -139,20 +140,20 @@ func TestAFailingMessageIsGivenUpAmongCallsThatOutlastRetryBackoffMax(t *testing
 	for _, batches := range []bool{false, true} {
 		s := trickle{
 			batches: batches, every: time.Second, until: 2 * time.Minute, success: 20 * time.Second,
-			maxAttempts: 5, backoffMax: time.Second, fails: only(0),
+			maxAttempts: 5, backoffMax: time.Second, fails: failsOnly(0),
 		}
-		assert.Len(t, s.run(t, s.until).lettersAt, 1, "batches %t", batches)
+		assert.Len(t, s.run(t, s.until).deadLettersAt, 1, "batches %t", batches)
 	}
 }
 
 // Calls that began before the outage still succeed during it. No later message shows when it has ended.
-func TestProbesNoticeTheEndOfAnOutageAmongSlowCalls(t *testing.T) {
+func TestEndOfAnOutageIsNoticedAmongSlowCalls(t *testing.T) {
 	const begins, ends = 30 * time.Second, 90 * time.Second
-	inEachWay(t, func(t *testing.T, s trickle) {
+	withEachCallDuration(t, func(t *testing.T, s trickle) {
 		s.every, s.until, s.maxAttempts = time.Second, begins+time.Second, 2
 		s.fails = func(_ int64, now time.Duration) bool { return now >= begins && now < ends }
 		o := s.run(t, 3*time.Minute)
-		assert.Empty(t, o.lettersAt)
+		assert.Empty(t, o.deadLettersAt)
 		assert.GreaterOrEqual(t, o.retriedAt, ends)
 		assert.LessOrEqual(t, o.retriedAt, ends+s.failure+2*time.Second)
 	})

@@ -14,14 +14,14 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// scenario is a worker with a 5 ms handler, 64 workers, MaxAttempts 5 and MaxOutage 300 s, in virtual time.
+// scenario is a worker with a 5 ms handler, Concurrency 64, MaxAttempts 5 and MaxOutage 300 s, in virtual time.
 type scenario struct {
-	keys     int64                                       // 0 for distinct ones
+	keys     int64                                       // the number of keys; 0 gives each message its own
 	backlog  int                                         // messages at the start
-	each     int                                         // and then so many messages
+	each     int                                         // then this many messages arrive
 	every    time.Duration                               // at this interval
 	until    time.Duration                               // up to this time
-	result   func(offset int64, now time.Duration) error // of the handler
+	result   func(offset int64, now time.Duration) error // the handler's result
 	failures time.Duration                               // how long a failing call takes, if not 5 ms
 	forever  bool                                        // there is no MaxAttempts
 	recovery time.Duration                               // when the dependency is back
@@ -29,10 +29,10 @@ type scenario struct {
 
 type outageResult struct {
 	failed, deadLetters int
-	normalAt            time.Duration // since the recovery, when 100 messages were handled, or all that had waited
-	caughtUp            time.Duration // since the recovery, when the last of those that had waited was handled
+	normalAt            time.Duration // from the recovery until 100 of the waiting messages, or all of them, were handled
+	caughtUp            time.Duration // from the recovery until the last waiting message was handled
 	slowestGood         time.Duration // from a message's arrival to its success
-	slowestLetter       time.Duration // from a message's first call to its dead letter
+	slowestDeadLetter   time.Duration // from a message's first call to its dead letter
 }
 
 func (s scenario) run(t *testing.T) (o outageResult) {
@@ -68,7 +68,7 @@ func (s scenario) run(t *testing.T) (o outageResult) {
 			OnDeadLetter: func(_ context.Context, m *message, _ error) error {
 				mu.Lock()
 				defer mu.Unlock()
-				o.deadLetters, o.slowestLetter = o.deadLetters+1, max(o.slowestLetter, time.Since(began)-firstCalls[m.Offset])
+				o.deadLetters, o.slowestDeadLetter = o.deadLetters+1, max(o.slowestDeadLetter, time.Since(began)-firstCalls[m.Offset])
 				return nil
 			},
 		}
@@ -102,7 +102,7 @@ func (s scenario) run(t *testing.T) (o outageResult) {
 	return o
 }
 
-// down returns a result that is err for 60 s.
+// down returns a handler result that is err for 60 s from the given time.
 func down(from time.Duration, err error) func(int64, time.Duration) error {
 	return func(_ int64, now time.Duration) error {
 		if now >= from && now < from+time.Minute {
@@ -142,7 +142,7 @@ func TestAnOutageCostsFewCalls(t *testing.T) {
 	assert.Less(t, o.caughtUp, 6*time.Second)
 }
 
-func TestAnOutageLosesNothing(t *testing.T) {
+func TestOutageMakesNoDeadLetterAndEndsQuickly(t *testing.T) {
 	for name, change := range rounds.Cases(t, map[string]func(*scenario){
 		"distinct keys":      func(s *scenario) { s.keys = 0 },
 		"timeouts":           func(s *scenario) { s.failures = 2 * time.Second },
@@ -168,7 +168,7 @@ func TestAnOutageLosesNothing(t *testing.T) {
 	}
 }
 
-func TestBadMessagesStillBecomeDeadLetters(t *testing.T) {
+func TestBadMessagesStillBecomeDeadLettersWithMaxOutage(t *testing.T) {
 	for name, c := range rounds.Cases(t, map[string]struct {
 		change  func(*scenario)
 		letters int
@@ -189,18 +189,18 @@ func TestBadMessagesStillBecomeDeadLetters(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			o := steady.with(func(s *scenario) { s.until = 20 * time.Second }).with(c.change).run(t)
 			assert.Equal(t, c.letters, o.deadLetters)
-			assert.Less(t, o.slowestLetter, c.within)
+			assert.Less(t, o.slowestDeadLetter, c.within)
 		})
 	}
 }
 
 func TestBadKeysDoNotDelayGoodOnes(t *testing.T) {
 	s := scenario{backlog: 5000, each: 1, every: time.Second, until: 2 * time.Minute, forever: true}
-	s.result = poison(func(o int64) bool { return o <= 5000 }) // with the one that arrives behind the backlog
+	s.result = poison(func(o int64) bool { return o <= 5000 }) // this includes the first message that arrives after the backlog
 	assert.Less(t, s.run(t).slowestGood, 50*time.Millisecond)
 }
 
-func TestUnavailableAdaptsToALimitedService(t *testing.T) {
+func TestUnavailableAdaptsToARateLimitedService(t *testing.T) {
 	service := rate.NewLimiter(200, 200)
 	o := scenario{backlog: 4000, result: func(int64, time.Duration) error {
 		if service.Allow() {
@@ -212,7 +212,7 @@ func TestUnavailableAdaptsToALimitedService(t *testing.T) {
 	assert.Less(t, o.failed, 1500)
 }
 
-func TestASecondOutageGetsItsOwnTime(t *testing.T) {
+func TestSecondOutageGetsAllOfMaxOutageAgain(t *testing.T) {
 	s := scenario{each: 1, every: 400 * time.Second, until: 401 * time.Second}
 	s.result = func(offset int64, now time.Duration) error {
 		if offset == 0 || now < 500*time.Second {

@@ -25,7 +25,7 @@ func TestOutputsThatWaitForAnEarlierMessageDoNotKeepItFromRunning(t *testing.T) 
 			}
 			return h.emit(m, "out", string(make([]byte, each)))
 		})
-		h.produce(0, messages, messages-1) // the last one is behind the first
+		h.produce(0, messages, messages-1) // the last message has the same key as the first
 		buffer := h.claims[0].Buffer
 		for round := 0; buffer.Position() < messages && round < 1000; round++ {
 			recovered.Store(round >= 100)
@@ -42,12 +42,12 @@ func TestOutputsThatWaitForAnEarlierMessageDoNotKeepItFromRunning(t *testing.T) 
 	})
 }
 
-func TestARefusedOutputIsNotRetriedOnceADrainHasGivenUpOnIt(t *testing.T) {
+func TestRefusedOutputIsNotRetriedDuringADrain(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s emitSetup) {
 		h := startEmitting(t, s, emitOffset)
 		h.produceKeys(0, "a")
 		h.settle(output.Refused, kafka.ErrTooLarge, h.expect(0)...)
-		pass(time.Minute) // the retry is due, but the sink has not come for it
+		pass(time.Minute) // the retry is due, but the sink has not taken it
 		h.drain(0)
 		h.expect()
 		h.claims[0].reopen()
@@ -57,7 +57,7 @@ func TestARefusedOutputIsNotRetriedOnceADrainHasGivenUpOnIt(t *testing.T) {
 	})
 }
 
-func TestACancelledCallDoesNotFinishAMessageAfterOneWhoseOutputsAreLost(t *testing.T) {
+func TestCancelledBatchCommitsNoMessageBehindLostOutputs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startEmitting(t, emitSetup{batches: true}, func(h *emitHost, ctx context.Context, m *message) error {
 			if <-ctx.Done(); m.Offset > 0 {
@@ -67,14 +67,14 @@ func TestACancelledCallDoesNotFinishAMessageAfterOneWhoseOutputsAreLost(t *testi
 		})
 		h.produceKeys(0, "a", "a", "b")
 		pass(time.Second)
-		h.runner.cancel(errDeclined) // as after the drain of a shutdown, while the claim lasts
+		h.runner.cancel(errDeclined) // as when a shutdown's drain times out, while the claim still exists
 		synctest.Wait()
 		assert.False(t, h.finished(0))
-		assert.False(t, h.finished(1), "the next owner would end the key on offset 0")
+		assert.False(t, h.finished(1), "the next owner would handle offset 0 after offset 1, which has the same key")
 	})
 }
 
-func TestABatchThatEmitsCountsTowardsTheLoad(t *testing.T) {
+func TestBatchThatEmitsCountsTowardsBalanceByLoad(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := emitSetup{batches: true}
 		s.BalanceByLoad, s.Size = true, 10

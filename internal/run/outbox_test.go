@@ -22,12 +22,14 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// emitHost is a batchHost whose test plays the sink.
+// emitHost is a batchHost whose test acts as the sink, which is the component that writes outputs to
+// Kafka. The test takes entries, each a handled message with its outputs, and decides how their writes
+// end.
 type emitHost struct {
 	*batchHost
-	members      sync.Map // of each *message, its member
-	outbox       atomic.Pointer[output.Outbox]
-	woken, hurry atomic.Bool
+	members       sync.Map // maps each *message to its member, which is its place in a call
+	outbox        atomic.Pointer[output.Outbox]
+	woken, urgent atomic.Bool
 }
 
 type member struct {
@@ -82,9 +84,9 @@ func (h *emitHost) Serve(ctx context.Context, from output.Outbox) {
 	<-ctx.Done()
 }
 
-func (h *emitHost) Wake(urgent bool) {
-	if h.woken.Store(true); urgent {
-		h.hurry.Store(true)
+func (h *emitHost) Wake(isUrgent bool) {
+	if h.woken.Store(true); isUrgent {
+		h.urgent.Store(true)
 	}
 }
 
@@ -97,13 +99,13 @@ func emitOffset(h *emitHost, _ context.Context, m *message) error {
 	return h.emit(m, "out", strconv.FormatInt(m.Offset, 10))
 }
 
-// pass lets the runner do all that it can within d.
+// pass advances virtual time by d, and waits until the runner has done all that it can.
 func pass(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
 }
 
-// take returns the waiting entries by offset. Like a real sink, it looks only when it has been woken.
+// take returns the waiting entries, sorted by offset. Like a real sink, it looks only when it has been woken.
 func (h *emitHost) take() []*output.Entry {
 	if pass(10 * time.Millisecond); !h.woken.Swap(false) {
 		return nil
@@ -113,7 +115,7 @@ func (h *emitHost) take() []*output.Entry {
 	return entries
 }
 
-// expect takes the entries with exactly these offsets.
+// expect takes the waiting entries, and checks that they have exactly these offsets.
 func (h *emitHost) expect(offsets ...int64) []*output.Entry {
 	h.t.Helper()
 	entries := h.take()
@@ -155,7 +157,7 @@ func values(entries []*output.Entry) (all []string) {
 	return all
 }
 
-func TestAMessageIsFinishedAfterItsOutputsAndThoseBeforeItInItsKey(t *testing.T) {
+func TestMessageIsCommittedAfterItsOutputsAndEarlierOnesOfItsKey(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s emitSetup) {
 		h := startEmitting(t, s, func(h *emitHost, ctx context.Context, m *message) error {
 			if m.Offset >= 2 {
@@ -166,7 +168,7 @@ func TestAMessageIsFinishedAfterItsOutputsAndThoseBeforeItInItsKey(t *testing.T)
 		h.produceKeys(0, "a", "a", "a", "b", "")
 		entries := h.expect(0, 1)
 		stats := h.runner.Stats()
-		assert.Equal(t, []int64{5, 0, 2}, []int64{stats.Handled, stats.Emitted, stats.PendingOutputs}, "the key is free")
+		assert.Equal(t, []int64{5, 0, 2}, []int64{stats.Handled, stats.Emitted, stats.PendingOutputs}, "unwritten outputs must not block their key")
 		assert.Equal(t, 3, h.inTransit())
 		assert.Positive(t, h.claims[0].Buffer.Status().Kept)
 
@@ -187,7 +189,7 @@ func TestAFailedAttemptDropsItsOutputs(t *testing.T) {
 				var calls [4]atomic.Int32
 				h := startEmitting(t, s, func(h *emitHost, _ context.Context, m *message) error {
 					call := calls[m.Offset].Add(1)
-					if m.Offset != 3 || call == 1 && calls[1].Load() == 1 { // the failed batch of offset 3 must leave nothing
+					if m.Offset != 3 || call == 1 && calls[1].Load() == 1 { // offset 3 emits only in the batch that fails, and that output must be dropped
 						assert.NoError(t, h.emit(m, "out", fmt.Sprint(m.Offset, "/", call)))
 					}
 					if m.Offset == 1 && call == 1 {
@@ -208,12 +210,12 @@ func TestAFailedAttemptDropsItsOutputs(t *testing.T) {
 	}
 }
 
-func TestEmitThatRacesWithTheReturnEitherFailsOrIsWritten(t *testing.T) {
+func TestEmitThatRacesWithTheHandlersReturnFailsOrIsWritten(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s emitSetup) {
 		var accepted atomic.Int64
 		h := startEmitting(t, s, func(h *emitHost, ctx context.Context, m *message) error {
 			if m.Offset%2 == 0 {
-				ctx.Done() // the context then ends in another way
+				ctx.Done() // calling Done makes the context end by another code path
 			}
 			for range 3 {
 				go func() {
@@ -243,7 +245,7 @@ func TestARefusedOutputHoldsBackOnlyItsKeyUntilItIsAcceptedOrSkipped(t *testing.
 			h.finish(entries[2])
 			h.produceKeys(0, "a", "b")
 			h.finish(h.expect(4)...)
-			assert.Zero(t, h.inTransit(), "a drain does not wait for it")
+			assert.Zero(t, h.inTransit(), "a drain must not wait for a refused output")
 
 			trouble := h.troubles()[0]
 			c, _ := trouble.Condition()
@@ -256,9 +258,9 @@ func TestARefusedOutputHoldsBackOnlyItsKeyUntilItIsAcceptedOrSkipped(t *testing.
 			require.Len(t, h.logged(), 1)
 			assert.Contains(t, h.logged()[0], "t/0: offset 0 is not finished: an output is too large")
 
-			h.claims[0].shut.Store(true)
+			h.claims[0].gateClosed.Store(true)
 			pass(time.Minute)
-			h.expect() // nothing would wait for the result
+			h.expect() // no retry while the partition is closed, because a drain would not wait for its result
 			h.claims[0].reopen()
 			pass(time.Second)
 			if retried := h.expect(0); skip {
@@ -275,7 +277,7 @@ func TestARefusedOutputHoldsBackOnlyItsKeyUntilItIsAcceptedOrSkipped(t *testing.
 	}
 }
 
-func TestAFailedWriteIsAwaitedAndReportedOnceItLasts(t *testing.T) {
+func TestFailedOutputWriteIsRetriedAndReportedIfItLasts(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s emitSetup) {
 		h := startEmitting(t, s, emitOffset)
 		h.produceKeys(0, "a")
@@ -298,7 +300,7 @@ func TestAFailedWriteIsAwaitedAndReportedOnceItLasts(t *testing.T) {
 	})
 }
 
-func TestAnOutputToTheCoordinationTopicNeverReachesTheSink(t *testing.T) {
+func TestOutputToTheCoordinationTopicIsNeverWritten(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s emitSetup) {
 		h := startEmitting(t, s, func(h *emitHost, _ context.Context, m *message) error {
 			return h.emit(m, []string{"out", "__marshal", "out"}[m.Offset], "x")
@@ -333,7 +335,7 @@ func TestTheKeyOfASkippedMessageWaitsForTheOutcomeOfItsWrite(t *testing.T) {
 	})
 }
 
-func TestNoOutputIsTakenWithoutALeaseOrAfterItsClaim(t *testing.T) {
+func TestNoOutputIsWrittenWithoutALeaseOrAfterItsClaimEnds(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s emitSetup) {
 		h := startEmitting(t, s, emitOffset)
 		h.produceKeys(0, "a")
@@ -366,13 +368,13 @@ func TestAShutdownWaitsForOutputsAndTheirRetries(t *testing.T) {
 		pass(time.Second)
 		h.stop()
 		e := h.expect(0)[0]
-		assert.True(t, h.hurry.Load())
+		assert.True(t, h.urgent.Load())
 		e.RetryIn = time.Second
 		h.settle(output.Again, kafka.ErrNotLeader, e)
 		pass(time.Second)
 		require.NoError(t, h.runner.ctx.Err())
 		h.finish(h.expect(0)...)
-		assert.Error(t, h.runner.ctx.Err(), "it ends at once")
+		assert.Error(t, h.runner.ctx.Err(), "the shutdown must end as soon as the outputs are written")
 		h.requireFinished()
 	})
 }
@@ -393,7 +395,7 @@ func TestLargeOutputsStopNewCallsAtMaxBufferedBytes(t *testing.T) {
 			written += len(entries)
 			h.finish(entries...)
 		}
-		assert.True(t, h.hurry.Load())
+		assert.True(t, h.urgent.Load())
 		h.requireFinished()
 	})
 }
@@ -408,17 +410,17 @@ func TestTransactionsFinishEveryMessageAndWriteTheDeadLetters(t *testing.T) {
 			return errors.Join(emitOffset(h, ctx, m), Permanent(errDeclined))
 		})
 		synctest.Wait()
-		h.runner.config.DeadLetterTopic = "dead" // only now, because Run would look it up
+		h.runner.config.DeadLetterTopic = "dead" // set only now, because Run would look the topic up
 		h.produceKeys(0, "a", "a", "a", "a")
 		entries := h.expect(0, 1, 2)
-		assert.True(t, h.hurry.Load(), "the partition is at MaxInFlight")
+		assert.True(t, h.urgent.Load(), "the partition is at MaxInFlight")
 		assert.Equal(t, []string{"payload"}, values(entries))
 		assert.True(t, entries[1].DeadLetter)
 		assert.Equal(t, "dead", entries[1].Records[0].Topic)
 		assert.NotEmpty(t, entries[1].Records[0].Headers)
 		assert.False(t, h.finished(0))
 
-		h.settle(output.Again, nil, entries...) // an abort
+		h.settle(output.Again, nil, entries...) // the transaction aborts
 		h.finish(h.expect(0, 1, 2)...)
 		h.finish(h.expect(3)...)
 		h.requireFinished()
@@ -427,7 +429,7 @@ func TestTransactionsFinishEveryMessageAndWriteTheDeadLetters(t *testing.T) {
 	})
 }
 
-func TestAPartitionThatFilledBeforeItsFirstCallReturnedHurriesTheTransaction(t *testing.T) {
+func TestPartitionFullBeforeItsFirstCallReturnsCommitsUrgently(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s emitSetup) {
 		s.transactions, s.MaxInFlight = true, 3
 		release := make(chan struct{})
@@ -439,17 +441,17 @@ func TestAPartitionThatFilledBeforeItsFirstCallReturnedHurriesTheTransaction(t *
 		pass(10 * time.Millisecond)
 		close(release)
 		entries := h.expect(0, 1, 2)
-		assert.True(t, h.hurry.Swap(false))
+		assert.True(t, h.urgent.Swap(false))
 
 		h.finish(entries...)
 		entries = h.expect(3)
-		assert.False(t, h.hurry.Load(), "the partition has room again")
+		assert.False(t, h.urgent.Load(), "the partition has room again")
 		h.finish(entries...)
 		h.requireFinished()
 	})
 }
 
-func TestAFullPartitionHurriesItsOwnEntriesAlsoIfAnotherHadSomeReady(t *testing.T) {
+func TestFullPartitionCommitsUrgentlyEvenIfAnotherHasOutputsReady(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s emitSetup) {
 		s.transactions, s.MaxInFlight, s.partitions = true, 3, 2
 		release := make(chan struct{})
@@ -462,19 +464,20 @@ func TestAFullPartitionHurriesItsOwnEntriesAlsoIfAnotherHadSomeReady(t *testing.
 		h.produceKeys(1, "x")
 		pass(10 * time.Millisecond)
 		h.produceKeys(0, "a", "a", "a", "a")
-		h.finish(h.expect(0)...) // of partition 1
-		h.hurry.Store(false)
+		h.finish(h.expect(0)...) // the entry of partition 1
+		h.urgent.Store(false)
 
 		close(release)
 		entries := h.expect(0, 1, 2)
-		assert.True(t, h.hurry.Load())
+		assert.True(t, h.urgent.Load())
 		h.finish(entries...)
 		h.finish(h.expect(3)...)
 		h.requireFinished()
 	})
 }
 
-func TestABundleFinishesAllItsMessages(t *testing.T) {
+// A bundle is one entry that holds the outputs of many consecutive messages, which saves CPU time.
+func TestWritingBundledOutputsCommitsAllTheirMessages(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s emitSetup) {
 		s.transactions, s.MaxInFlight = true, 200
 		h := startEmitting(t, s, emitOffset)
@@ -492,8 +495,8 @@ func TestABundleFinishesAllItsMessages(t *testing.T) {
 	})
 }
 
-// Each of many partitions has as small a share as this one.
-func TestABundleDoesNotExceedASmallShareOfMaxBufferedBytes(t *testing.T) {
+// The limit is as small as one partition's share in a worker with many partitions.
+func TestBundledOutputsStayWithinASmallShareOfMaxBufferedBytes(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s emitSetup) {
 		const messages, limit = 10, 16 << 10
 		s.transactions, s.maxBuffered = true, limit
@@ -505,7 +508,7 @@ func TestABundleDoesNotExceedASmallShareOfMaxBufferedBytes(t *testing.T) {
 	})
 }
 
-func TestWhatTheApplicationKeepsIsSeparateFromLaterCalls(t *testing.T) {
+func TestRetainedCallAndEmittedOutputsAreSeparateFromLaterCalls(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s emitSetup) {
 		var first member
 		var kept []output.Output
@@ -565,8 +568,8 @@ func TestAReplayedMessageGetsItsOutcomeAfterItsOutputs(t *testing.T) {
 }
 
 // Handlers and writes fail, and partitions are handed over or lost. Every output must first appear in
-// key order, and only a loss may repeat one.
-func TestOutputsStayInOrderThroughRandomTrouble(t *testing.T) {
+// key order, and may be repeated only after its partition was lost.
+func TestOutputsStayInOrderUnderRandomFailures(t *testing.T) {
 	const partitions, each, keys = 2, 300, 7
 	for seed := range rounds.Count(12, 3) {
 		inBothModes(t, func(t *testing.T, s emitSetup) {
@@ -607,7 +610,7 @@ func TestOutputsStayInOrderThroughRandomTrouble(t *testing.T) {
 				}
 				id := random.IntN(partitions)
 				for c := h.claims[id]; !loses; write() {
-					c.shut.Store(true)
+					c.gateClosed.Store(true)
 					if f := h.runner.InFlight(&c.Partition); f.Calls+f.InTransit == 0 {
 						break
 					}

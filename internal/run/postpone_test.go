@@ -65,7 +65,7 @@ func TestPostponeDelaysOnlyItsKeyAndIsNoFailure(t *testing.T) {
 	}
 }
 
-func TestPostponementsThatAreOutOfRange(t *testing.T) {
+func TestPostponeWithAnOutOfRangeDelay(t *testing.T) {
 	for _, delay := range []time.Duration{0, 1, -time.Hour, math.MinInt64, math.MaxInt64} {
 		inBothModes(t, func(t *testing.T, s emitSetup) {
 			h := startEmitting(t, s, func(*emitHost, context.Context, *message) error { return Postpone(delay) })
@@ -157,7 +157,7 @@ func TestTimeSpentPostponedIsNoPartOfAnOutage(t *testing.T) {
 	})
 }
 
-func TestPostponeDoesNotEndTheCautionAfterUnavailable(t *testing.T) {
+func TestPostponeDoesNotLiftTheCallLimitAfterUnavailable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var running atomic.Int64
 		h := startHost(t, Config[message]{Options: Options{Concurrency: 8}, Handler: func(_ context.Context, m *message) error {
@@ -177,7 +177,7 @@ func TestPostponeDoesNotEndTheCautionAfterUnavailable(t *testing.T) {
 	})
 }
 
-func TestALongDelayIsBoundedAndLeavesTheWorkerIdle(t *testing.T) {
+func TestLongPostponeStopsAtMaxInFlightAndLeavesTheWorkerIdle(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s emitSetup) {
 		s.MaxInFlight, s.Size = 500, 500
 		due := time.Now().Add(time.Hour)
@@ -189,7 +189,7 @@ func TestALongDelayIsBoundedAndLeavesTheWorkerIdle(t *testing.T) {
 		assert.Equal(t, calls, h.runner.Stats().HandlerTime.Count)
 		assert.Equal(t, 500, h.claims[0].Buffer.Status().Taken)
 		h.runner.lockAndStopSeries()
-		assert.Zero(t, h.runner.lanes[h.claims[0].Key].Value.slabs, "record batches that are kept in memory")
+		assert.Zero(t, h.runner.lanes[h.claims[0].Key].Value.slabs, "no record batch may be kept in memory")
 		h.runner.unlock()
 
 		began := time.Now()
@@ -246,7 +246,7 @@ func TestMessagesThatArePostponedSinglyShareBatches(t *testing.T) {
 	}
 }
 
-func TestTheKeyOfAPostponedMessageIsDeliveredAgainAfterIt(t *testing.T) {
+func TestLaterMessagesOfAPostponedKeyAreRedeliveredAfterIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		due := time.Now().Add(time.Minute)
 		h := startBatches(t, batchSetup{}, func(_ context.Context, ms []*message) error {
@@ -320,7 +320,7 @@ func TestOnDeadLetterMayPostpone(t *testing.T) {
 }
 
 // With a fixed delay, only the next message of each key is postponed, and only for a moment.
-func TestASteadyDelayIsReportedWithoutAGap(t *testing.T) {
+func TestSteadyPostponementIsReportedWithoutAGap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
 		h := startHost(t, Config[message]{Options: Options{Concurrency: 4}, Handler: func(_ context.Context, m *message) error {
@@ -337,13 +337,13 @@ func TestASteadyDelayIsReportedWithoutAGap(t *testing.T) {
 		pass(2 * time.Second)
 		for range 200 {
 			pass(130 * time.Millisecond)
-			require.Len(t, h.findings(), 1, "it is no hot key, because the handler keeps up")
+			require.Len(t, h.findings(), 1, "expected no hot key, because the handler keeps up")
 			require.Equal(t, extension.CauseDelayed, h.findings()[0].Cause)
 		}
 	})
 }
 
-func TestOnlyAShortPostponementProlongsTheWatchAfterACrash(t *testing.T) {
+func TestOnlyAShortPostponeProlongsTheCrashSearch(t *testing.T) {
 	for delay, want := range map[time.Duration]bool{30 * time.Second: true, time.Hour: false} {
 		synctest.Test(t, func(t *testing.T) {
 			h := startHost(t, Config[message]{Handler: func(context.Context, *message) error { return Postpone(delay) }})
@@ -356,7 +356,7 @@ func TestOnlyAShortPostponementProlongsTheWatchAfterACrash(t *testing.T) {
 	}
 }
 
-func TestPostponedMessagesAreNotSaidToWaitForTheRateLimit(t *testing.T) {
+func TestPostponedMessagesAreNotReportedAsRateLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startHost(t, Config[message]{Options: Options{RateLimit: 200}, Handler: func(_ context.Context, m *message) error {
 			if m.Offset == 0 {
@@ -371,6 +371,6 @@ func TestPostponedMessagesAreNotSaidToWaitForTheRateLimit(t *testing.T) {
 		}
 		h.add(1000)
 		pass(time.Second)
-		assert.Len(t, h.findings(), 2, "now other messages do wait for it")
+		assert.Len(t, h.findings(), 2, "other messages now do wait for the rate limit")
 	})
 }

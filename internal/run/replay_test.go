@@ -17,8 +17,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// startReplayHost is startHost with a partition of n finished messages on keys keys, which can be read
-// again with values of the given size.
+// startReplayHost is startHost with a partition of n finished messages, which cycle through the given
+// number of keys. A replay can read them again, with values of the given size.
 func startReplayHost(t *testing.T, config Config[message], n int, keys int64, valueBytes int) *fakeHost {
 	handler := config.Handler
 	config.Handler = func(ctx context.Context, m *message) error {
@@ -55,7 +55,7 @@ func replayOf(id uint64, from, n int64) *extension.ReplayRequest {
 	return q
 }
 
-// replay passes the requests on, and returns the outcomes that there are after a wait.
+// replay passes the requests to the runner, waits, and returns the outcomes so far.
 func (h *fakeHost) replay(wait time.Duration, requests ...*extension.ReplayRequest) (outcomes []extension.ReplayOutcome) {
 	h.runner.Replay(&h.partition, requests)
 	time.Sleep(wait)
@@ -101,7 +101,7 @@ func TestReplayTakesTurnsWithNewMessagesOfTheSameKeys(t *testing.T) {
 	}
 }
 
-func TestReplayOutcomes(t *testing.T) {
+func TestReplayReportsTheOutcomeOfEachMessage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var calls atomic.Int64
 		h := startReplayHost(t, Config[message]{
@@ -142,9 +142,9 @@ func TestReplayObeysTheRateLimitAndTheLease(t *testing.T) {
 	})
 }
 
-func TestReplayedSuspectsRunAlone(t *testing.T) {
+func TestReplayedCrashSuspectsRunAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := suspecting()
+		g := groupWithSuspects()
 		h := g.start(t, Config[message]{Options: Options{MaxCrashes: 2}, Handler: func(_ context.Context, m *message) error {
 			report, _ := g.status()
 			assert.Equal(t, 20 <= m.Offset && m.Offset < 30, report.Alone && report.Offset == m.Offset, "offset %d", m.Offset)

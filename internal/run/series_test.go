@@ -18,31 +18,33 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// onCPUs makes the runner believe in so many CPUs. A short sleep stands for computing.
+// onCPUs makes the runner assume the given number of CPUs. The tests use a short sleep in place of computing.
 func (h *batchHost) onCPUs(cpus int) {
 	h.runner.lockAndStopSeries()
 	defer h.runner.unlock()
 	h.runner.pool.cpus = cpus
 }
 
-// warmUp makes the runner believe that many calls have taken this long.
+// warmUp makes the runner assume that many calls have taken this long.
 func (h *batchHost) warmUp(took time.Duration) {
 	h.runner.lockAndStopSeries()
 	defer h.runner.unlock()
 	h.runner.pool.meter.ShortCalls(5000, 5000*took)
 }
 
-// series returns the number of series, without stopping them.
+// series returns the number of running series, without stopping them. A series is Run's fast path for
+// quick handlers: one goroutine calls the handler for a partition's messages in a row, without the
+// runner's lock.
 func (h *batchHost) series() int {
 	h.runner.lockBesideSeries()
 	defer h.runner.unlockWithoutWaking()
 	return h.runner.pool.series
 }
 
-func TestASeriesStartsNoCallAfterAChange(t *testing.T) {
+func TestFastPathStopsOnLeaseExpiryPauseLostClaimOrShutdown(t *testing.T) {
 	for name, change := range map[string]func(*emitHost){
 		"lease":      func(h *emitHost) { h.deadline.Store(0) },
-		"pause":      func(h *emitHost) { h.claims[0].shut.Store(true) },
+		"pause":      func(h *emitHost) { h.claims[0].gateClosed.Store(true) },
 		"lost claim": func(h *emitHost) { h.claims[0].cancel(errDeclined) },
 		"shutdown":   func(h *emitHost) { h.stop() },
 	} {
@@ -69,7 +71,7 @@ func TestASeriesStartsNoCallAfterAChange(t *testing.T) {
 	}
 }
 
-func TestARateLimitAppliesToARunningSeries(t *testing.T) {
+func TestFastPathObeysANewRateLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startEmitting(t, emitSetup{}, func(h *emitHost, _ context.Context, m *message) error {
 			if m.Offset == 50 {
@@ -84,7 +86,7 @@ func TestARateLimitAppliesToARunningSeries(t *testing.T) {
 	})
 }
 
-func TestUnavailableStopsTheSeriesOfOtherWorkers(t *testing.T) {
+func TestUnavailableStopsTheFastPathOfOtherPartitions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var calls atomic.Int64
 		down := make(chan struct{})
@@ -109,7 +111,7 @@ func TestUnavailableStopsTheSeriesOfOtherWorkers(t *testing.T) {
 	})
 }
 
-func TestACallThatBlocksInASeriesHoldsBackOnlyItsKey(t *testing.T) {
+func TestBlockedCallOnTheFastPathHoldsBackOnlyItsKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startEmitting(t, emitSetup{}, func(h *emitHost, ctx context.Context, m *message) error {
 			if m.Offset == 305 {
@@ -132,7 +134,7 @@ func TestACallThatBlocksInASeriesHoldsBackOnlyItsKey(t *testing.T) {
 	})
 }
 
-func TestShortCallsGetAWorkerForEachCPU(t *testing.T) {
+func TestShortCallsGetOneGoroutinePerCPU(t *testing.T) {
 	const took, messages = 20 * time.Microsecond, 2400
 	for name, c := range map[string]struct{ partitions, series int }{
 		"many partitions": {partitions: 4, series: 4},
@@ -176,8 +178,10 @@ func TestShortCallsGetAWorkerForEachCPU(t *testing.T) {
 	assert.LessOrEqual(t, pace.ShortCall, firstBucket)
 }
 
-// A wait that ends before leadTimeout holds back every key of a series, so it must count in full.
-func TestRareWaitsDoNotHoldUpAPartition(t *testing.T) {
+// On the fast path, one goroutine runs all calls of a partition, and is replaced only if a call lasts
+// leadTimeout. A shorter wait holds back every key, so it must count in full towards the average
+// duration.
+func TestRareShortWaitsInAQuickHandlerDoNotHoldUpAPartition(t *testing.T) {
 	const messages = 20_000
 	for _, c := range []struct {
 		wait time.Duration
@@ -215,7 +219,7 @@ func TestTheRunnersOwnTimeDoesNotMakeCallsLookSlow(t *testing.T) {
 	})
 }
 
-func TestSeriesTakeTurns(t *testing.T) {
+func TestPartitionsTakeTurnsOnTheFastPath(t *testing.T) {
 	for _, interrupted := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			var last int32
@@ -245,7 +249,7 @@ func TestSeriesTakeTurns(t *testing.T) {
 	}
 }
 
-func TestOutputsEndASeriesAtTheMemoryLimit(t *testing.T) {
+func TestFastPathStopsWhenOutputsReachTheMemoryLimit(t *testing.T) {
 	for _, size := range []int{100, 100_000} {
 		synctest.Test(t, func(t *testing.T) {
 			const limit = 256 << 10
@@ -261,14 +265,15 @@ func TestOutputsEndASeriesAtTheMemoryLimit(t *testing.T) {
 	}
 }
 
-// Each round draws the sizes of a worker, and disturbs its series with failures, slow calls and observers.
-func TestRandomSeries(t *testing.T) {
+// Each round picks random limits for a worker, and interrupts its fast path with failures, slow calls
+// and calls of Stats.
+func TestFastPathKeepsKeyOrderUnderRandomFailures(t *testing.T) {
 	for seed := range rounds.Count(150, 6) {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) { synctest.Test(t, func(t *testing.T) { playSeries(t, seed) }) })
+		t.Run(fmt.Sprint(seed), func(t *testing.T) { synctest.Test(t, func(t *testing.T) { runRandomSeries(t, seed) }) })
 	}
 }
 
-func playSeries(t *testing.T, seed uint64) {
+func runRandomSeries(t *testing.T, seed uint64) {
 	const messages = 2048
 	random := rand.New(rand.NewPCG(seed, 0))
 	upTo := func(bits int) int { return 1 << random.IntN(bits+1) }

@@ -13,7 +13,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/run/turns"
 )
 
-// fakeSteerer has the limits that the test stores.
+// fakeSteerer returns the limits that the test stores. A Steerer is how "marshal forward" adapts the
+// limits of Run to its HTTP service.
 type fakeSteerer struct{ limits atomic.Pointer[Limits] }
 
 func (s *fakeSteerer) Limits() Limits { return *s.limits.Load() }
@@ -23,7 +24,8 @@ type companyNote turns.Company
 
 func (n companyNote) Company() turns.Company { return turns.Company(n) }
 
-// startSteered is like startHost, with a Steerer that allows 8 calls, of which 2 may be of the kind Few.
+// startSteered is like startHost, with a Steerer that allows 8 calls. At most 2 of them may be retries
+// of the kind turns.Few.
 func startSteered(t *testing.T, handler func(context.Context, *message) error) (*fakeHost, *fakeSteerer) {
 	h, s := newHost(t, Config[message]{Handler: handler}), new(fakeSteerer)
 	s.limits.Store(&Limits{Concurrency: 8})
@@ -34,8 +36,8 @@ func startSteered(t *testing.T, handler func(context.Context, *message) error) (
 	return h, s
 }
 
-// takesASecondWith returns a handler whose calls take a second, except that the first four messages are
-// first postponed with a note.
+// takesASecondWith returns a handler whose calls take a second. It postpones each of the first four
+// messages once, with a note that says which calls may run beside its retry.
 func takesASecondWith(t *testing.T, company turns.Company, noted *atomic.Int64) func(context.Context, *message) error {
 	return func(ctx context.Context, m *message) error {
 		if note := NoteOf(ctx); note != nil {
@@ -52,7 +54,7 @@ func takesASecondWith(t *testing.T, company turns.Company, noted *atomic.Int64) 
 	}
 }
 
-func TestTheLimitsOfASteererApplyToThisWorkerAlone(t *testing.T) {
+func TestSteererLimitsApplyToThisWorkerAndNotTheGroup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, s := startSteered(t, takesASecondWith(t, turns.Any, new(atomic.Int64)))
 		h.partitions.Store(100)
@@ -70,7 +72,8 @@ func TestTheLimitsOfASteererApplyToThisWorkerAlone(t *testing.T) {
 	})
 }
 
-func TestNotedMessagesWaitForTheirTurnWithoutACall(t *testing.T) {
+// With a Steerer, the handler can isolate a retry, so that it runs alone or beside only a few others of its kind.
+func TestIsolatedRetriesWaitWithoutOccupyingACall(t *testing.T) {
 	for company, want := range map[turns.Company][]int{turns.Few: {4, 2, 0}, turns.Alone: {2, 1, 1, 1, 1, 0}} {
 		synctest.Test(t, func(t *testing.T) {
 			h, _ := startSteered(t, takesASecondWith(t, company, new(atomic.Int64)))
@@ -86,7 +89,7 @@ func TestNotedMessagesWaitForTheirTurnWithoutACall(t *testing.T) {
 	}
 }
 
-func TestNoTurnComesWithoutTheLeaseOrForASkippedMessage(t *testing.T) {
+func TestIsolatedRetryDoesNotStartWithoutTheLeaseOrAfterASkip(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var noted atomic.Int64
 		h, _ := startSteered(t, takesASecondWith(t, turns.Alone, &noted))
@@ -104,7 +107,7 @@ func TestNoTurnComesWithoutTheLeaseOrForASkippedMessage(t *testing.T) {
 	})
 }
 
-func TestProbesStartAheadOfOlderMessagesAndOnlyWithTheLease(t *testing.T) {
+func TestSteererProbesOvertakeOlderMessagesAndNeedTheLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		probed := make(chan int64, 1000)
 		h, s := startSteered(t, func(ctx context.Context, m *message) error {

@@ -28,47 +28,48 @@ func message(offset int64, headers ...string) *sarama.ConsumerMessage {
 	return m
 }
 
-// fail returns the headers of a message's dead letter.
-func fail(offset int64, headers []string) (result []string) {
+// deadLetterHeaders returns the headers of a message's dead letter.
+func deadLetterHeaders(offset int64, headers []string) (result []string) {
 	for _, h := range Headers(message(offset, headers...), Failure{"g", 2, fmt.Sprint("error ", offset)}) {
 		result = append(result, fmt.Sprintf("%s=%s", h.Key, h.Value))
 	}
 	return result
 }
 
-// failAsReleased is fail as 291f842 does it.
-func failAsReleased(offset int64, headers []string) []string {
+// releasedHeaders is deadLetterHeaders as the release at commit 291f842 writes them.
+func releasedHeaders(offset int64, headers []string) []string {
 	return append(headers, "marshal-topic=t", "marshal-partition=1", fmt.Sprint("marshal-offset=", offset),
 		fmt.Sprint("marshal-timestamp=", 1000+offset), "marshal-group=g", "marshal-attempts=2", fmt.Sprint("marshal-error=error ", offset))
 }
 
-func TestTheFirstRoundHasTheReleasedHeaders(t *testing.T) {
+func TestFirstDeadLetterOfAMessageHasTheReleasedHeaders(t *testing.T) {
 	own := []string{"trace=1", "trace=2", "marshal-custom=x"}
-	assert.Equal(t, failAsReleased(5, own), fail(5, own))
+	assert.Equal(t, releasedHeaders(5, own), deadLetterHeaders(5, own))
 	_, ok := Parse(message(0, own...).Headers)
 	assert.False(t, ok)
 }
 
-func TestRoundsAreCountedWhicheverReleaseWroteThem(t *testing.T) {
+// A message goes through another round each time that it becomes a dead letter again.
+func TestDeadLetterRoundsAreCountedWhicheverReleaseWroteThem(t *testing.T) {
 	for releases := range 1 << 3 {
 		headers := []string{"trace=1"}
 		for round := range int64(3) {
 			if releases>>round&1 == 1 {
-				headers = failAsReleased(10+round, headers)
+				headers = releasedHeaders(10+round, headers)
 			} else {
-				headers = fail(10+round, headers)
+				headers = deadLetterHeaders(10+round, headers)
 			}
 		}
 		info, ok := Parse(message(0, headers...).Headers)
 		require.True(t, ok)
 		assert.Equal(t, Info{Failure{"g", 2, "error 12"}, Origin{"t", 1, 12, 1012}, Origin{"t", 1, 10, 1010}, 3}, info, headers)
-		assert.Equal(t, append(failAsReleased(13, []string{"trace=1"}), "marshal-round=4", "marshal-first-topic=t",
-			"marshal-first-partition=1", "marshal-first-offset=10", "marshal-first-timestamp=1010"), fail(13, headers))
+		assert.Equal(t, append(releasedHeaders(13, []string{"trace=1"}), "marshal-round=4", "marshal-first-topic=t",
+			"marshal-first-partition=1", "marshal-first-offset=10", "marshal-first-timestamp=1010"), deadLetterHeaders(13, headers))
 	}
 }
 
-func TestTheEighthRoundIsALoop(t *testing.T) {
-	for _, write := range []func(int64, []string) []string{fail, failAsReleased} {
+func TestEighthDeadLetterOfAMessageIsRefusedAsALoop(t *testing.T) {
+	for _, write := range []func(int64, []string) []string{deadLetterHeaders, releasedHeaders} {
 		var headers []string
 		for round := range int64(7) {
 			require.NoError(t, CheckLoop(message(round, headers...)))
@@ -78,9 +79,9 @@ func TestTheEighthRoundIsALoop(t *testing.T) {
 	}
 }
 
-func TestMalformedHeadersDoNotStopTheCount(t *testing.T) {
+func TestMalformedHeadersDoNotStopTheCountOfDeadLetterRounds(t *testing.T) {
 	for _, round := range []string{"", "x", "-5", "0", "99999999999999999999"} {
-		headers := fail(1, []string{"marshal-topic=u", "marshal-offset=x", "marshal-round=" + round})
+		headers := deadLetterHeaders(1, []string{"marshal-topic=u", "marshal-offset=x", "marshal-round=" + round})
 		assert.Subset(t, headers, []string{"marshal-round=2", "marshal-first-topic=u", "marshal-first-offset=-1"})
 	}
 	assert.ErrorIs(t, CheckLoop(message(0, "marshal-topic=u", "marshal-topic=u", "marshal-round=2147483647")), ErrLoop)
@@ -98,7 +99,7 @@ func newTopic(t *testing.T, name string, existing ...string) (*Topic, *kfake.Clu
 	return NewTopic(client, name, []string{"orders"}), k
 }
 
-func TestAMissingTopicIsNamedWithTheNearestOne(t *testing.T) {
+func TestMissingDeadLetterTopicErrorSuggestsASimilarTopic(t *testing.T) {
 	topic, k := newTopic(t, "ordersq", "orders", "orders.dlq", "payments")
 	var listings atomic.Int32
 	k.ControlKey(int16(kmsg.Metadata), func(r kmsg.Request) (kmsg.Response, error, bool) {
@@ -117,7 +118,7 @@ func TestAMissingTopicIsNamedWithTheNearestOne(t *testing.T) {
 	assert.EqualValues(t, 1, listings.Load())
 }
 
-func TestATopicThatRefusesWritesIsNotCalledMissing(t *testing.T) {
+func TestDeadLetterTopicThatRefusesWritesIsNotReportedAsMissing(t *testing.T) {
 	for refusal, want := range map[*kerr.Error]string{
 		kerr.UnknownTopicOrPartition:  "broker error 3",
 		kerr.TopicAuthorizationFailed: "lacks the Write ACL",

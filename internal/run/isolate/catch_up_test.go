@@ -9,14 +9,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// watching returns the owner after one crash.
+// watching returns the owner after one crash, which has begun the search for the message that caused it.
 func watching() *worker {
 	g := newGroup()
 	g.takeOver()
 	return g.takeOver()
 }
 
-// wait lets time pass, and reports whether the partition is still watched.
+// wait advances the clock, and reports whether the crash search is still active.
 func (w *worker) wait(d time.Duration) bool {
 	for end := w.now + d; w.now < end; w.now += time.Second {
 		w.sync()
@@ -24,7 +24,7 @@ func (w *worker) wait(d time.Duration) bool {
 	return w.Active()
 }
 
-func TestTheWatchLastsUntilItHasCaughtUp(t *testing.T) {
+func TestCrashSearchLastsUntilItCatchesUpWithTheCrashedOwner(t *testing.T) {
 	for name, c := range map[string]struct {
 		messages int
 		end      int64
@@ -46,7 +46,7 @@ func TestTheWatchLastsUntilItHasCaughtUp(t *testing.T) {
 	}
 }
 
-func TestTheWatchOfAnIdlePartitionEndsBeforeItHasCaughtUp(t *testing.T) {
+func TestCrashSearchOfAnIdlePartitionEndsWithoutCatchingUp(t *testing.T) {
 	w := watching()
 	w.CatchUp(w.claim, 1000, math.MaxInt64)
 	require.Equal(t, Start, w.start(Call{Offset: 0}))
@@ -54,7 +54,7 @@ func TestTheWatchOfAnIdlePartitionEndsBeforeItHasCaughtUp(t *testing.T) {
 	assert.False(t, w.wait(2*watchFor))
 }
 
-func TestARangeThatOneBatchUsesUpDoubles(t *testing.T) {
+func TestCrashSearchRangeDoublesIfOneBatchUsesMostOfIt(t *testing.T) {
 	for preceding, want := range map[int]int64{minStep / 2: minStep, minStep/2 + 1: 2 * minStep} {
 		w := watching()
 		require.Equal(t, Start, w.start(Call{Offset: 0}))

@@ -12,6 +12,11 @@ import (
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
+// key is the partition of these tests, which cover the search for a message that crashes the process.
+// After a crash, the next owner "watches" the partition: it runs only messages in a short range of
+// offsets, which it first records in a crash report in the coordination topic. After another crash, the
+// messages of that range are "suspects". Each runs alone, after a report that names it. A crash during
+// that call is a "blame" on the message, and MaxCrashes blames "condemn" it to become a dead letter.
 var key = lease.Key{Topic: "t"}
 
 // group is a coordination topic with one partition.
@@ -32,7 +37,7 @@ type worker struct {
 	id      lease.InstanceID
 	seq     uint64
 	claim   Claim
-	next    int64 // the offset that waits or runs
+	next    int64 // the offset of the message that is waiting or running
 	busy    bool
 	ready   bool
 	cutOff  bool
@@ -84,7 +89,8 @@ func (w *worker) sync() {
 	}
 }
 
-// start ends the running call, and asks for another until it need not wait or many round trips have passed.
+// start ends the running call, and asks the policy to admit c. It repeats that until the verdict is not
+// Wait, for at most ten round trips.
 func (w *worker) start(c Call) (v Verdict) {
 	c.Claim, c.Handler = w.claim, true
 	w.next, w.busy = c.Offset, false
@@ -103,8 +109,8 @@ func (g *group) history() extension.Crashes {
 	return c
 }
 
-// suspecting returns the owner after two crashes at offset 7.
-func suspecting(t *testing.T) *worker {
+// afterTwoCrashes returns the owner after two crashes at offset 7.
+func afterTwoCrashes(t *testing.T) *worker {
 	g := newGroup()
 	g.takeOver()
 	require.Equal(t, Start, g.takeOver().start(Call{Offset: 7}))
@@ -112,7 +118,7 @@ func suspecting(t *testing.T) *worker {
 	return g.takeOver()
 }
 
-func TestAMessageFarAheadOfTheCommittedOffsetIsFoundCheaply(t *testing.T) {
+func TestCrashingMessageFarAheadOfTheCommittedOffsetIsFoundCheaply(t *testing.T) {
 	const poison = 50_000
 	g := newGroup()
 	for crashes := range 4 {
@@ -125,8 +131,8 @@ func TestAMessageFarAheadOfTheCommittedOffsetIsFoundCheaply(t *testing.T) {
 	assert.Equal(t, Condemn, g.takeOver().start(Call{Offset: poison}))
 }
 
-func TestNothingStartsUntilItsRecordIsReadBack(t *testing.T) {
-	w := suspecting(t)
+func TestNoCallStartsUntilTheCrashReportIsReadBack(t *testing.T) {
+	w := afterTwoCrashes(t)
 	w.cutOff = true
 	assert.Equal(t, Wait, w.start(Call{Offset: 7}))
 	w.cutOff, w.now = false, w.now+resendAfter
@@ -147,8 +153,8 @@ func TestNothingStartsUntilItsRecordIsReadBack(t *testing.T) {
 	assert.Equal(t, Start, admit())
 }
 
-func TestASuspectIsRecordedOnlyAfterOtherCallsHaveReturned(t *testing.T) {
-	w := suspecting(t)
+func TestCrashSuspectIsRecordedOnlyAfterOtherCallsHaveReturned(t *testing.T) {
+	w := afterTwoCrashes(t)
 	require.Equal(t, Start, w.start(Call{Offset: 3}))
 	for range 5 {
 		v, _ := w.Admit(Call{Claim: w.claim, Offset: 7, Handler: true}, w.now)
@@ -158,8 +164,8 @@ func TestASuspectIsRecordedOnlyAfterOtherCallsHaveReturned(t *testing.T) {
 	}
 }
 
-func TestASuspectThatFailsIsRetriedWithOtherCalls(t *testing.T) {
-	w := suspecting(t)
+func TestCrashSuspectThatReturnsAnErrorIsRetriedWithOtherCalls(t *testing.T) {
+	w := afterTwoCrashes(t)
 	require.Equal(t, Start, w.start(Call{Offset: 7}))
 	require.Equal(t, Start, w.start(Call{Offset: 7, Retry: true}))
 	assert.False(t, w.history().Report.Alone)
@@ -170,8 +176,8 @@ func TestASuspectThatFailsIsRetriedWithOtherCalls(t *testing.T) {
 	assert.True(t, w.history().Report.Alone, "the retry may have caused the third crash")
 }
 
-func TestAWorkerThatReturnsRetractsItsRecord(t *testing.T) {
-	w := suspecting(t)
+func TestEvictedWorkerThatRejoinsRetractsItsCrashBlame(t *testing.T) {
+	w := afterTwoCrashes(t)
 	for range 5 {
 		require.Equal(t, Start, w.start(Call{Offset: 7}))
 		successor := w.takeOver()
@@ -187,8 +193,8 @@ func TestAWorkerThatReturnsRetractsItsRecord(t *testing.T) {
 	}
 }
 
-func TestTheWatchOutlastsItsCallsAndThenEnds(t *testing.T) {
-	w := suspecting(t)
+func TestCrashSearchEndsOnlyAfterItsCallsHaveReturned(t *testing.T) {
+	w := afterTwoCrashes(t)
 	require.Equal(t, Start, w.start(Call{Offset: 100}))
 	w.now += time.Minute
 	w.sync()

@@ -11,7 +11,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// soughtBack returns the owner after a crash and a restoring Seek that has left the given reach.
+// soughtBack returns the owner after a crash, and after OnAssigned has sought back to a stored offset.
+// reach says how far the partition had come before that seek.
 func soughtBack(reach extension.Reach) *worker {
 	w := watching()
 	history := w.history()
@@ -37,10 +38,10 @@ func (w *worker) commit(t *testing.T, next int64) {
 	require.Equal(t, next, progress.Next)
 }
 
-func TestTheWatchBeginsWhereTheCrashedOwnersHadCome(t *testing.T) {
+func TestCrashSearchAfterASeekCountsFromWhereTheCrashedOwnersStopped(t *testing.T) {
 	for name, c := range map[string]struct {
 		reach extension.Reach
-		// The reach is one offset beyond these, in the figure that the case names.
+		// In the respect that the case names, these are one offset short of where the crashed owners stopped.
 		started, committed int64
 		arrive             func(*testing.T, *worker)
 	}{
@@ -61,15 +62,15 @@ func TestTheWatchBeginsWhereTheCrashedOwnersHadCome(t *testing.T) {
 			w := soughtBack(c.reach)
 			w.finish(t, c.started)
 			w.commit(t, c.committed)
-			require.True(t, w.wait(time.Minute), "the partition is one offset short of its reach")
+			require.True(t, w.wait(time.Minute), "the search must last while the partition is one offset short of where the crashed owners stopped")
 			c.arrive(t, w)
-			require.True(t, w.wait(watchFor-time.Second), "the whole watch follows")
+			require.True(t, w.wait(watchFor-time.Second), "the search must last for its whole time from here")
 			assert.False(t, w.wait(3*time.Second))
 		})
 	}
 }
 
-func TestAWatchWithoutAReachNeedsNoCommit(t *testing.T) {
+func TestCrashSearchWithoutASeekEndsWithoutACommit(t *testing.T) {
 	w := soughtBack(extension.Reach{})
 	w.finish(t, 0)
 	require.True(t, w.wait(watchFor))

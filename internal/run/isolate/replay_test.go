@@ -10,9 +10,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// condemning returns the owner after offset 7 has been blamed twice.
-func condemning(t *testing.T) *worker {
-	w := suspecting(t)
+// afterTwoBlames returns the owner after offset 7 has been blamed for two crashes.
+func afterTwoBlames(t *testing.T) *worker {
+	w := afterTwoCrashes(t)
 	for range 2 {
 		require.Equal(t, Start, w.start(Call{Offset: 7}))
 		w = w.takeOver()
@@ -20,16 +20,16 @@ func condemning(t *testing.T) *worker {
 	return w
 }
 
-func TestANewReplayIsNotCondemnedForEarlierCrashes(t *testing.T) {
-	w := condemning(t)
+func TestReplayedMessageIsNotBlamedForEarlierCrashes(t *testing.T) {
+	w := afterTwoBlames(t)
 	w.sync() // the worker has seen the blames, and the message arrives before the next Sync
 	request := extension.ReplayRequest{ID: 1, Key: key, Entries: []extension.ReplayEntry{{Offset: 7}}, Outcomes: make([]extension.ReplayOutcome, 1)}
 	w.write(lease.Record{Kind: lease.KindDirective, Directive: request.Directive()})
 	assert.Equal(t, Start, w.start(Call{Offset: 7, Replay: true}))
 }
 
-func TestTheWatchEndsIfItsOnlyMessageIsCondemned(t *testing.T) {
-	w := condemning(t)
+func TestCrashSearchEndsIfItsOnlyMessageBecomesADeadLetter(t *testing.T) {
+	w := afterTwoBlames(t)
 	require.Equal(t, Condemn, w.start(Call{Offset: 7}))
 	w.sync()
 	w.now += watchFor
@@ -38,7 +38,7 @@ func TestTheWatchEndsIfItsOnlyMessageIsCondemned(t *testing.T) {
 	assert.False(t, w.Active())
 }
 
-func TestOnlyTheStartOfALongReplayRunsAlone(t *testing.T) {
+func TestOnlyTheStartOfALongReplayRunsAloneAfterACrash(t *testing.T) {
 	const live, replayed = 1_000_000, 5000
 	g := newGroup()
 	g.takeOver()

@@ -12,18 +12,18 @@ import (
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
-// outcome is what one Sync has done.
+// outcome is the result of one Sync: whether it wrote a crash report, and whether it woke the waiting calls.
 type outcome struct{ wrote, changed bool }
 
 var (
-	rests      = outcome{}
-	writes     = outcome{wrote: true}
-	wakes      = outcome{changed: true}
-	firstWrite = outcome{wrote: true, changed: true}
+	doesNothing = outcome{}
+	writes      = outcome{wrote: true}
+	wakes       = outcome{changed: true}
+	firstWrite  = outcome{wrote: true, changed: true}
 )
 
-// expect syncs once for each outcome.
-func (s *steered) expect(want ...outcome) {
+// expect calls Sync once for each outcome, and checks that the results match.
+func (s *stubWorker) expect(want ...outcome) {
 	s.t.Helper()
 	var got []outcome
 	for range want {
@@ -38,69 +38,69 @@ func (s *steered) expect(want ...outcome) {
 	require.Equal(s.t, want, got)
 }
 
-func TestSyncWakesAWatchedCallOnlyWhenItMayProceed(t *testing.T) {
+func TestSyncWakesAWaitingCallOnlyWhenItMayProceed(t *testing.T) {
 	w := afterOneCrash(t)
 	require.Equal(t, Wait, w.ask(7))
-	w.expect(firstWrite, wakes, rests)
+	w.expect(firstWrite, wakes, doesNothing)
 	require.Equal(t, w.claim.Epoch, w.history().Report.Epoch)
 
 	require.Equal(t, Wait, w.ask(7))
 	w.expect(writes)
-	assert.Equal(t, Start, w.askElsewhere(), "a range holds back only its partition")
-	w.expect(wakes, rests)
+	assert.Equal(t, Start, w.askElsewhere(), "an unconfirmed range must hold back only its own partition")
+	w.expect(wakes, doesNothing)
 	require.Equal(t, Start, w.ask(7))
 
 	w.now += time.Minute
 	w.expect(writes)
 	w.now += time.Minute
-	w.expect(wakes, rests)
+	w.expect(wakes, doesNothing)
 	assert.False(t, w.Active())
 }
 
-func TestSyncWakesCallsAtBothEndsOfATurn(t *testing.T) {
-	w := steer(t, suspecting(t))
+func TestSyncWakesCallsBeforeAndAfterACrashSuspectRunsAlone(t *testing.T) {
+	w := newStubWorker(t, afterTwoCrashes(t))
 	w.settle()
 	w.next = 7
 	require.Equal(t, Wait, w.ask(7))
 	assert.True(t, w.Isolating())
-	w.expect(writes, wakes, rests)
+	w.expect(writes, wakes, doesNothing)
 	require.Equal(t, Start, w.ask(7))
 	w.busy = true
-	w.expect(rests)
+	w.expect(doesNothing)
 	w.busy = false
 	w.expect(wakes)
 	assert.False(t, w.Isolating())
 
 	require.Equal(t, Wait, w.ask(7))
-	w.expect(wakes) // the record is still there
+	w.expect(wakes) // the suspect's report is still in the coordination topic
 	require.Equal(t, Start, w.ask(7))
-	w.expect(wakes, writes, wakes, rests)
+	w.expect(wakes, writes, wakes, doesNothing)
 }
 
-func TestAnEvictionEndsTheHoldOfARecord(t *testing.T) {
-	w := steer(t, suspecting(t))
+func TestEvictionUnblocksCallsThatASuspectsReportHeldBack(t *testing.T) {
+	w := newStubWorker(t, afterTwoCrashes(t))
 	w.finish(7)
 	w.expect(wakes)
 	require.Equal(t, Wait, w.askElsewhere())
 	w.takeOver()
 	w.cutOff = true
-	w.expect(firstWrite, rests)
+	w.expect(firstWrite, doesNothing)
 	assert.Equal(t, Start, w.askElsewhere())
 }
 
-func TestAReportIsWrittenAgainEachSecondUntilItIsReadBack(t *testing.T) {
+func TestCrashReportIsRewrittenEachSecondUntilItIsReadBack(t *testing.T) {
 	w := afterOneCrash(t)
 	w.cutOff = true
-	w.expect(firstWrite, rests)
+	w.expect(firstWrite, doesNothing)
 	w.now += time.Second - 1
-	w.expect(rests)
+	w.expect(doesNothing)
 	w.now, w.cutOff = w.now+1, false
 	w.expect(writes, wakes)
 	w.now += time.Minute
-	w.expect(rests)
+	w.expect(doesNothing)
 }
 
-func TestARangeGrowsWhileCallsAreQuick(t *testing.T) {
+func TestCrashSearchRangeGrowsWhileCallsAreQuick(t *testing.T) {
 	w := afterOneCrash(t)
 	w.now = time.Minute
 	var next int64
@@ -114,7 +114,7 @@ func TestARangeGrowsWhileCallsAreQuick(t *testing.T) {
 	assert.Equal(t, []int64{8, 16, 8, 16, 32, 64, 128, 256, 256, 128}, lengths)
 }
 
-func TestARangeCoversTheCallsThatStillRun(t *testing.T) {
+func TestCrashSearchRangeCoversTheCallsThatStillRun(t *testing.T) {
 	w := afterOneCrash(t)
 	require.Equal(t, Start, w.start(Call{Offset: 3}))
 	require.Equal(t, Wait, w.ask(100))
@@ -122,7 +122,7 @@ func TestARangeCoversTheCallsThatStillRun(t *testing.T) {
 	assert.Equal(t, window.Range{From: 3, To: 116}, w.history().Report.Running)
 }
 
-func TestEachTopicAndTopicIDGetsOneDirective(t *testing.T) {
+func TestCrashReportsShareOneDirectivePerTopicAndTopicID(t *testing.T) {
 	part := func(topic string, id byte, number int32, epoch int64) *partition {
 		return newPartition(Claim{lease.Key{Topic: topic, Partition: number}, epoch}, lease.TopicID{id}, extension.Crashes{})
 	}

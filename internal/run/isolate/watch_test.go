@@ -11,32 +11,32 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// requireWatchEndsAt lets time pass, and checks the second in which the watch ends.
-func (s *steered) requireWatchEndsAt(end time.Duration) {
+// requireSearchEndsAt advances the clock, and checks the second in which the crash search ends.
+func (s *stubWorker) requireSearchEndsAt(end time.Duration) {
 	s.t.Helper()
-	require.True(s.t, s.runUntil(end-time.Second), "it has ended early")
-	require.False(s.t, s.runUntil(end), "it has not ended")
+	require.True(s.t, s.runUntil(end-time.Second), "the crash search has ended early")
+	require.False(s.t, s.runUntil(end), "the crash search has not ended")
 }
 
-func TestAWatchEndsTenSecondsAfterTheFirstCallStarts(t *testing.T) {
+func TestCrashSearchEndsTenSecondsAfterTheFirstCallStarts(t *testing.T) {
 	w := afterOneCrash(t)
 	require.True(t, w.runUntil(30*time.Second))
 	w.cutOff = true
 	require.Equal(t, Wait, w.start(Call{Offset: 0}))
 	w.cutOff, w.now = false, 35*time.Second
 	w.finish(0)
-	w.requireWatchEndsAt(45 * time.Second)
+	w.requireSearchEndsAt(45 * time.Second)
 }
 
-func TestAWatchEndsTenSecondsAfterTheLastSuspect(t *testing.T) {
-	w := steer(t, suspecting(t))
+func TestCrashSearchEndsTenSecondsAfterTheLastSuspect(t *testing.T) {
+	w := newStubWorker(t, afterTwoCrashes(t))
 	require.Equal(t, Start, w.start(Call{Offset: 7}))
 	w.runUntil(20 * time.Second)
 	w.busy = false
-	w.requireWatchEndsAt(30 * time.Second)
+	w.requireSearchEndsAt(30 * time.Second)
 }
 
-func TestAWatchWaitsOnlyForTheRetriesOfItsOwnMessages(t *testing.T) {
+func TestCrashSearchWaitsOnlyForMessagesOfItsFirstTenSeconds(t *testing.T) {
 	w := afterOneCrash(t)
 	w.finish(5)
 	w.failing = []int64{5, 6}
@@ -45,32 +45,32 @@ func TestAWatchWaitsOnlyForTheRetriesOfItsOwnMessages(t *testing.T) {
 	w.finish(6) // the first ten seconds are over
 	w.runUntil(25 * time.Second)
 	w.failing = []int64{6}
-	w.requireWatchEndsAt(35 * time.Second)
+	w.requireSearchEndsAt(35 * time.Second)
 }
 
-func TestAWatchWaitsForAPauseOnlyIfSuspectsAreLeft(t *testing.T) {
+func TestCrashSearchWaitsForAPauseOnlyIfSuspectsAreLeft(t *testing.T) {
 	const lastSuspect = 7 + minStep - 1
-	w := steer(t, suspecting(t))
+	w := newStubWorker(t, afterTwoCrashes(t))
 	w.finish(lastSuspect - 1)
 	w.paused = true
 	w.runUntil(25 * time.Second)
 	w.paused = false
-	w.requireWatchEndsAt(35 * time.Second)
+	w.requireSearchEndsAt(35 * time.Second)
 
-	w = steer(t, suspecting(t))
+	w = newStubWorker(t, afterTwoCrashes(t))
 	w.finish(lastSuspect)
 	w.paused = true
-	w.requireWatchEndsAt(10 * time.Second)
+	w.requireSearchEndsAt(10 * time.Second)
 }
 
-func TestAWatchDoesNotWaitForACallThatStartedAfterItsTime(t *testing.T) {
+func TestCrashSearchDoesNotWaitForACallThatStartedAfterTenSeconds(t *testing.T) {
 	w := afterOneCrash(t)
 	w.finish(0)
 	w.busy, w.since = true, 10*time.Second
-	w.requireWatchEndsAt(10 * time.Second)
+	w.requireSearchEndsAt(10 * time.Second)
 }
 
-func TestAWatchDoesNotEndWhileAReportIsUnconfirmed(t *testing.T) {
+func TestCrashSearchDoesNotEndWhileAReportIsUnconfirmed(t *testing.T) {
 	w := afterOneCrash(t)
 	w.finish(0)
 	w.cutOff = true
@@ -79,7 +79,7 @@ func TestAWatchDoesNotEndWhileAReportIsUnconfirmed(t *testing.T) {
 	assert.Equal(t, Wait, w.ask(100))
 }
 
-func TestARangeIsVoidAfterAnEviction(t *testing.T) {
+func TestCrashSearchRangeIsInvalidAfterAnEviction(t *testing.T) {
 	w := afterOneCrash(t)
 	w.finish(0)
 	w.takeOver()
@@ -88,7 +88,7 @@ func TestARangeIsVoidAfterAnEviction(t *testing.T) {
 	assert.Equal(t, Wait, w.ask(1))
 }
 
-func TestAPartitionIsNotWatchedIfTheLogHasNoRoomForItsReports(t *testing.T) {
+func TestCrashSearchIsSkippedIfTheWorldStateHasNoRoomForReports(t *testing.T) {
 	claim := func(w *worker, k lease.Key) Claim {
 		w.write(lease.Record{Kind: lease.KindClaim, Claim: lease.Claim{Keys: []lease.Key{k}}})
 		return Claim{k, w.World.Last()}
@@ -104,20 +104,20 @@ func TestAPartitionIsNotWatchedIfTheLogHasNoRoomForItsReports(t *testing.T) {
 		unknown := claim(w, lease.Key{Topic: "unknown"})
 		w.Watch(unknown, lease.TopicID{}, extension.Crashes{Count: 1})
 		w.sync()
-		assert.True(t, w.isOwn(w.claim), "a partition with a history stays watched")
+		assert.True(t, w.isOwn(w.claim), "the search must continue in a partition that has a history of crashes")
 		assert.Equal(t, !full, w.isOwn(unknown))
 	}
 }
 
-func TestTimeSpentOnUnfinishedMessagesDoesNotCountTowardsTheWatch(t *testing.T) {
+func TestCrashSearchDoesNotCountTimeSpentOnUnfinishedMessages(t *testing.T) {
 	for name, c := range map[string]struct {
 		offset int64
 		ready  bool
 		end    time.Duration
 	}{
-		"more messages wait":               {0, true, 35 * time.Second},
-		"no message can start":             {0, false, 10 * time.Second},
-		"past what the crashed owner knew": {99, true, 10 * time.Second},
+		"more messages wait":                  {0, true, 35 * time.Second},
+		"no message can start":                {0, false, 10 * time.Second},
+		"past the crashed owner's end offset": {99, true, 10 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := afterOneCrash(t)
@@ -130,22 +130,22 @@ func TestTimeSpentOnUnfinishedMessagesDoesNotCountTowardsTheWatch(t *testing.T) 
 				require.True(t, w.runUntil(29*time.Second))
 				w.Returned(w.claim, true)
 			}
-			w.requireWatchEndsAt(c.end)
+			w.requireSearchEndsAt(c.end)
 		})
 	}
 }
 
 // Each message of a backlog is postponed once, and holds back the others meanwhile.
-func TestWaitingForEachMessageOfABacklogDoesNotCountTowardsTheWatch(t *testing.T) {
+func TestCrashSearchDoesNotCountTheWaitsOfAPostponedBacklog(t *testing.T) {
 	w := afterOneCrash(t)
 	w.CatchUp(w.claim, 0, 100)
 	for offset := range int64(20) {
 		w.finish(offset)
 		w.Returned(w.claim, false)
 		w.failing = []int64{offset}
-		require.True(t, w.runUntil(time.Duration(offset+1)*3*time.Second), "the watch has ended at offset %d", offset)
+		require.True(t, w.runUntil(time.Duration(offset+1)*3*time.Second), "the crash search has ended at offset %d", offset)
 	}
 	w.failing = nil
 	w.Returned(w.claim, true)
-	w.requireWatchEndsAt(time.Minute + watchFor)
+	w.requireSearchEndsAt(time.Minute + watchFor)
 }

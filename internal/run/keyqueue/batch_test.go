@@ -6,7 +6,8 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// appendKeys appends a held task for each key.
+// appendKeys appends a task for each key. The tasks are held, as while a batch is filling: they occupy
+// their keys, but the queue does not offer them.
 func appendKeys(q *Queue[int, int], p *Partition[int, int], keys ...Key) (tasks []*Task[int]) {
 	for _, key := range keys {
 		tasks = append(tasks, &Task[int]{Key: key})
@@ -19,7 +20,7 @@ func TestAKeyIsFreeOnlyAfterAllOfItsTasksInABatch(t *testing.T) {
 	var q Queue[int, int]
 	var p Partition[int, int]
 	tasks := appendKeys(&q, &p, 1, 1, 1)
-	assert.Nil(t, p.First(), "they are held")
+	assert.Nil(t, p.First(), "the queue must not offer held tasks")
 	q.StartBatch(&p, tasks[:2]...)
 	q.Offer(&p, tasks[2])
 	q.DoneBatch(&p, tasks[:1])
@@ -44,7 +45,7 @@ func TestNewTasksWaitForAWholeBatchAfterReset(t *testing.T) {
 	assert.Same(t, next, p.First())
 }
 
-func TestHoldTakesATaskFromWhereverItWaits(t *testing.T) {
+func TestHoldRemovesATaskFromTheReadyAndRetryQueues(t *testing.T) {
 	var q Queue[int, int]
 	var p Partition[int, int]
 	tasks := appendKeys(&q, &p, 1, 2, 3, 4)
@@ -54,7 +55,7 @@ func TestHoldTakesATaskFromWhereverItWaits(t *testing.T) {
 	}
 	q.Advance(1)
 	assert.Same(t, tasks[1], p.NextRetry())
-	assert.Nil(t, p.NextRetry(), "new work has the next turn")
+	assert.Nil(t, p.NextRetry(), "retries must alternate with new work")
 	for _, i := range []int{2, 3, 1, 0} {
 		p.Hold(tasks[i])
 	}

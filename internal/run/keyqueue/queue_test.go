@@ -46,7 +46,7 @@ func (p *modelPartition) workers() (n int) {
 	return n
 }
 
-// choice returns the task to start, or nil and true if the partition should ask for more.
+// choice returns the task to start, or nil and true if the partition should ask for more tasks.
 func (p *modelPartition) choice() (task *modelTask, ok bool) {
 	var first, retry *modelTask
 	for i, t := range p.tasks {
@@ -82,7 +82,7 @@ func (m *model) start() {
 		require.Equal(m.t, ok, other.real.Ready())
 		if ok {
 			p := &m.partitions[next.Value]
-			require.True(m.t, p.workers() < other.workers() || p.workers() == other.workers() && p.turn <= other.turn, "unfair turn")
+			require.True(m.t, p.workers() < other.workers() || p.workers() == other.workers() && p.turn <= other.turn, "the queue chose a partition unfairly")
 		}
 	}
 	if next == nil {
@@ -190,7 +190,7 @@ func TestQueueMatchesModel(t *testing.T) {
 	}
 }
 
-func TestBackoff(t *testing.T) {
+func TestBackoffDoublesWithJitterUpToItsMaximum(t *testing.T) {
 	for _, c := range []struct {
 		shortest, longest time.Duration
 		failures          int

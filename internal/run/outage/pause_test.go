@@ -6,11 +6,11 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestAPauseEndsWithOneCall(t *testing.T) {
+func TestUnavailablePauseResumesWithOneCallAndRampsUp(t *testing.T) {
 	var p Pause
 	p.Begin(5 * s)
 	p.Begin(2 * s)
-	p.Ended(0, 3) // it started before the pause
+	p.Ended(0, 3) // a call that started before the pause
 	assert.Equal(t, 5*s, p.StartAt())
 
 	first := p.Started(5 * s)
@@ -24,7 +24,7 @@ func TestAPauseEndsWithOneCall(t *testing.T) {
 	assert.False(t, p.Active())
 }
 
-func TestASlowCallLetsAnotherStart(t *testing.T) {
+func TestSlowCallAfterUnavailableLetsAnotherStart(t *testing.T) {
 	var p Pause
 	p.Begin(5 * s)
 	assert.True(t, p.Active())
@@ -36,7 +36,7 @@ func TestASlowCallLetsAnotherStart(t *testing.T) {
 	assert.Equal(t, 11*s+slowCall, p.StartAt())
 }
 
-func TestANewPauseAllowsOneCallAgain(t *testing.T) {
+func TestSecondUnavailableLimitsCallsToOneAgain(t *testing.T) {
 	var p Pause
 	p.Begin(1 * s)
 	p.Ended(p.Started(1*s), 10)

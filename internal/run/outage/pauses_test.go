@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestOnlyItsOwnResultsGiveATargetMoreCalls(t *testing.T) {
+func TestHandlerAndOnDeadLetterRecoverFromUnavailableSeparately(t *testing.T) {
 	const concurrency, since, until = 4, time.Second, 10 * time.Second
 	for down, other := range map[Target]Target{Handler: DeadLetters, DeadLetters: Handler} {
 		var p Pauses
@@ -25,7 +25,7 @@ func TestOnlyItsOwnResultsGiveATargetMoreCalls(t *testing.T) {
 		assert.Equal(t, math.MaxInt, p.Room(other, until))
 
 		first := p.Started(other, until)
-		assert.Equal(t, until+slowCall, p.StartAt(down), "one call in all after the pause")
+		assert.Equal(t, until+slowCall, p.StartAt(down), "only one call of either kind may start after the pause")
 		p.Ended(other, first, concurrency)
 		for range concurrency {
 			p.Ended(other, p.Started(other, until), concurrency)

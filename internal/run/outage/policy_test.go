@@ -8,7 +8,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The scenarios with many messages are in internal/run, which drives this package in virtual time.
+// These tests use the terms of the package comment. "Proof" is a success that shows that the handler
+// works, so that a failure can be blamed on its message. A "probe" is a single retry that tests whether
+// an outage is over. The scenarios with many messages are in internal/run, which drives this package in
+// virtual time.
 
 const ms, s = time.Millisecond, time.Second
 
@@ -33,17 +36,17 @@ func next(t *testing.T, p *Policy[int], now time.Duration) (*Message[int], time.
 	}
 }
 
-func TestOnlyARetryWithProofCanMakeADeadLetter(t *testing.T) {
+func TestRetryMakesADeadLetterOnlyOnceAnotherCallHasSucceeded(t *testing.T) {
 	p, m := New[int](time.Hour, 30*s), new(Message[int])
 	p.Succeeded(1*s, 1*s)
 	assert.Equal(t, Verdict{Counts: true}, p.Failed(m, 2*s))
 
-	p.Succeeded(1500*ms, 3*s) // it started before the failure
+	p.Succeeded(1500*ms, 3*s) // this call started before the failure
 	p.Starting(m)
 	assert.Equal(t, Verdict{}, p.Failed(m, 4*s))
 
 	p.Starting(m)
-	p.Succeeded(5*s, 5*s) // the retry had started
+	p.Succeeded(5*s, 5*s) // the retry had already started
 	assert.Equal(t, Verdict{}, p.Failed(m, 6*s))
 
 	p.Succeeded(7*s, 7*s)
@@ -51,7 +54,7 @@ func TestOnlyARetryWithProofCanMakeADeadLetter(t *testing.T) {
 	assert.Equal(t, Verdict{Counts: true, MayBeBad: true}, p.Failed(m, 8*s))
 }
 
-func TestTenSuccessesProveARecovery(t *testing.T) {
+func TestTenSuccessesEndAnOutage(t *testing.T) {
 	p := New[int](time.Hour, 30*s)
 	for i := range 1000 {
 		fail(p, i, 1*s)
@@ -73,7 +76,7 @@ func TestTenSuccessesProveARecovery(t *testing.T) {
 	assert.Equal(t, Never, again)
 }
 
-func TestProbesSlowDownAndPreferNewMessages(t *testing.T) {
+func TestOutageProbesSlowDownAndPreferNewMessages(t *testing.T) {
 	p := New[int](time.Hour, 30*s)
 	for i := range 7 {
 		fail(p, i, time.Duration(i))
@@ -93,7 +96,7 @@ func TestProbesSlowDownAndPreferNewMessages(t *testing.T) {
 	assert.Equal(t, []time.Duration{200 * ms, 400 * ms, 800 * ms, 1600 * ms, 3200 * ms, 5200 * ms, 7200 * ms, 9200 * ms}, times)
 }
 
-func TestARetryWaitsAtMostMaxWait(t *testing.T) {
+func TestRetryInAnOutageWaitsAtMostMaxWait(t *testing.T) {
 	p := New[int](time.Hour, 30*s)
 	oldest := fail(p, 0, 0)
 	for i := range 100 {
@@ -106,17 +109,17 @@ func TestARetryWaitsAtMostMaxWait(t *testing.T) {
 	assert.Equal(t, Verdict{}, p.Failed(m, at))
 }
 
-func TestTheRulesEndAfterMaxOutage(t *testing.T) {
+func TestFailuresCanMakeDeadLettersAgainAfterMaxOutage(t *testing.T) {
 	p, old := New[int](60*s, 30*s), new(Message[int])
 	p.Failed(old, 1*s)
 	assert.False(t, p.Failed(new(Message[int]), 61*s-1).MayBeBad)
-	assert.True(t, p.Failed(new(Message[int]), 61*s).MayBeBad, "for all messages")
+	assert.True(t, p.Failed(new(Message[int]), 61*s).MayBeBad, "MaxOutage must end the outage for all messages")
 	p.Reset()
 	assert.False(t, p.Failed(new(Message[int]), 62*s).MayBeBad)
-	assert.True(t, p.Failed(old, 62*s).MayBeBad, "for one message")
+	assert.True(t, p.Failed(old, 62*s).MayBeBad, "MaxOutage must also count from a message's own first failure")
 }
 
-func TestAMessageIsInDoubtUntilProofOrMaxOutage(t *testing.T) {
+func TestFailureIsInDoubtUntilALaterSuccessOrMaxOutage(t *testing.T) {
 	p, m := New[int](60*s, 30*s), new(Message[int])
 	assert.False(t, p.Failing())
 	p.Failed(m, 2*s)
@@ -131,7 +134,7 @@ func TestAMessageIsInDoubtUntilProofOrMaxOutage(t *testing.T) {
 	assert.False(t, p.InDoubt(m, 3*s))
 }
 
-func TestProofCoversOnlyTheRetryThatStartedWithIt(t *testing.T) {
+func TestOneSuccessLetsOnlyOneRetryCountAsAnAttempt(t *testing.T) {
 	p, m := New[int](time.Hour, 30*s), new(Message[int])
 	p.Succeeded(1*s, 1*s)
 	p.Starting(m)
@@ -143,7 +146,7 @@ func TestProofCoversOnlyTheRetryThatStartedWithIt(t *testing.T) {
 	assert.Equal(t, Verdict{}, p.Failed(m, 5*s))
 }
 
-func TestABatchsSuccessesOnlyMakeUpForItsFailures(t *testing.T) {
+func TestSuccessesInABatchOnlyOffsetItsOwnFailures(t *testing.T) {
 	for _, c := range []struct{ succeeded, failed, counted int }{
 		{succeeded: 1000, failed: 0, counted: 1},
 		{succeeded: 1000, failed: 4, counted: 2},
@@ -156,14 +159,14 @@ func TestABatchsSuccessesOnlyMakeUpForItsFailures(t *testing.T) {
 		for i := range maxScore {
 			fail(p, i, 0)
 		}
-		p.Next(100 * ms) // they wait for proof now
+		p.Next(100 * ms) // the failed messages now wait for proof that the handler works
 		due := p.SucceededAmong(c.succeeded, c.failed, 1*s, 1*s)
 		assert.Equal(t, maxScore-c.counted*successWeight, p.score, "%+v", c)
 		assert.Equal(t, c.counted > 0, due, "%+v", c)
 	}
 }
 
-func TestASuccessSendsTheNextProbe(t *testing.T) {
+func TestSuccessInAnOutageStartsTheNextProbeAtOnce(t *testing.T) {
 	p := New[int](time.Hour, 30*s)
 	for i := range 20 {
 		fail(p, i, 0)
@@ -172,13 +175,13 @@ func TestASuccessSendsTheNextProbe(t *testing.T) {
 	for range 5 {
 		_, now = next(t, p, now)
 	}
-	p.Succeeded(now, now) // not enough for proof
+	p.Succeeded(now, now) // one success is not enough to prove that the handler works
 	_, first := next(t, p, now)
 	_, second := next(t, p, first)
 	assert.Equal(t, []time.Duration{now, now + minProbeGap}, []time.Duration{first, second})
 }
 
-func TestARetryWithProofStillWaitsForItsBackoff(t *testing.T) {
+func TestRetryStillWaitsForItsBackoffWhenAnOutageEnds(t *testing.T) {
 	p := New[int](time.Hour, 30*s)
 	early, late := fail(p, 0, 1*s), fail(p, 1, 2*s)
 	p.Succeeded(2*s+1, 2*s+1)
@@ -193,7 +196,7 @@ func TestARetryWithProofStillWaitsForItsBackoff(t *testing.T) {
 	assert.Equal(t, again, at)
 }
 
-func TestTheEndOfMaxOutageReleasesARetryAheadOfProbes(t *testing.T) {
+func TestEndOfMaxOutageReleasesARetryAheadOfProbes(t *testing.T) {
 	p, old := New[int](60*s, 30*s), new(Message[int])
 	p.Failed(old, 0)
 	p.Reset()
@@ -216,20 +219,20 @@ func failAgain(t *testing.T, p *Policy[int], m *Message[int], now time.Duration)
 	return at
 }
 
-func TestRestsDoubleWhileTheHandlerWorks(t *testing.T) {
+func TestProbeDelayOfAFailingMessageDoublesWhileTheHandlerWorks(t *testing.T) {
 	p := New[int](time.Hour, 3*s)
 	m, now := fail(p, 0, 1*s), 1200*ms
 	p.Remove(m)
 	for _, rest := range []time.Duration{400 * ms, 800 * ms, 1600 * ms, 3 * s, 3 * s} {
-		p.Succeeded(0, now) // it began before the first failure
+		p.Succeeded(0, now) // this call began before the first failure
 		at := failAgain(t, p, m, now)
 		assert.Equal(t, rest, at-now)
 		now = at
 	}
-	assert.Equal(t, maxProbeGap, failAgain(t, p, m, now)-now, "such successes have ended")
+	assert.Equal(t, maxProbeGap, failAgain(t, p, m, now)-now, "without such successes, the usual gap between probes must apply")
 }
 
-func TestProofEndsARestAndOtherMessagesProbeMeanwhile(t *testing.T) {
+func TestProbeDelayLetsOtherMessagesProbeAndEndsOnALaterSuccess(t *testing.T) {
 	p := New[int](time.Hour, 30*s)
 	m, now := fail(p, 0, 0), 1*s
 	p.Remove(m)

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestAQueueKeepsItsOrderWhenMessagesAreRemoved(t *testing.T) {
+func TestRetryQueueKeepsItsOrderWhenMessagesAreRemoved(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	q := queue[int]{less: func(a, b *Message[int]) bool { return a.Value < b.Value }}
 	messages := make([]Message[int], 100)

@@ -14,8 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// randomOutputs returns the same for the same offset: mostly one small output, but also none, several and
-// large ones, with nil and empty fields.
+// randomOutputs always returns the same outputs for the same offset. That is mostly one small output,
+// but can be none, several or large ones, with nil and empty fields.
 func randomOutputs(offset int64) (outputs []Output) {
 	random := rand.New(rand.NewPCG(uint64(offset), 0))
 	field := func() []byte {
@@ -37,7 +37,7 @@ func randomOutputs(offset int64) (outputs []Output) {
 	return outputs
 }
 
-// emit calls emitFor n times, with a few keys in turn.
+// emit calls emitFor n times, cycling through a few keys.
 func (in *testInput) emit(n int) {
 	for range n {
 		in.emitFor(uint64(in.added%7)<<1 | 1)
@@ -76,13 +76,14 @@ func requireOutputs(t *testing.T, entries []*Entry) {
 	}
 }
 
+// A bundle is one Entry that holds the outputs of many consecutive messages, which saves CPU time.
 func TestOutputsSurviveBundlingUnpackingAndTheReuseOfMemory(t *testing.T) {
 	in := newTestInput(t)
 	for round := range 6 {
 		in.emit(300)
 		taken := in.take()
 		require.Less(t, len(taken), 100)
-		in.emit(100) // these must not join what has been taken
+		in.emit(100) // these must not join the bundles that have been taken
 		require.Len(t, offsets(taken), 300)
 		require.Equal(t, 400, in.Awaited())
 		requireOutputs(t, taken)
@@ -101,7 +102,7 @@ func TestOutputsSurviveBundlingUnpackingAndTheReuseOfMemory(t *testing.T) {
 	}
 }
 
-func TestABundleCountsWithAllItsMemory(t *testing.T) {
+func TestOutputBundleCountsAllItsMemory(t *testing.T) {
 	in := newTestInput(t)
 	for range bundleAfter + 1 {
 		in.add("out", 1)
@@ -117,10 +118,10 @@ func TestABundleCountsWithAllItsMemory(t *testing.T) {
 		in.queue.Add(e, 1, 0)
 	}
 	require.GreaterOrEqual(t, in.Bytes()-before, size*messages)
-	require.Len(t, in.take(), bundleAfter+4, "six fit in a bundle")
+	require.Len(t, in.take(), bundleAfter+4, "six messages fit in a bundle")
 }
 
-func TestReplaysDeadLettersAndLargeEntriesStayOutOfBundles(t *testing.T) {
+func TestReplaysDeadLettersAndLargeOutputsAreNotBundled(t *testing.T) {
 	large := NewEntry()
 	large.Add(&Output{Topic: "out", Value: make([]byte, maxBundledBytes)})
 	scattered := NewEntry()
@@ -138,8 +139,8 @@ func TestReplaysDeadLettersAndLargeEntriesStayOutOfBundles(t *testing.T) {
 	}
 }
 
-// The race detector is part of this test.
-func TestASkipMayUnpackABundleThatASinkIsWriting(t *testing.T) {
+// This test relies on the race detector.
+func TestSkipMayUnpackAnOutputBundleThatIsBeingWritten(t *testing.T) {
 	in := newTestInput(t)
 	in.emit(200)
 	taken := in.take()

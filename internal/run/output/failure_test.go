@@ -6,6 +6,6 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestTheReasonForAHeldOutputPointsToTheEarlierMessages(t *testing.T) {
+func TestFullCheckpointReasonAdvisesFinishingEarlierMessages(t *testing.T) {
 	assert.Contains(t, Failure{Err: ErrNoRoom, Topic: "out"}.Reason(), "finish or skip")
 }

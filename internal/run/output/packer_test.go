@@ -10,7 +10,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 )
 
-// pack is emit through a Packer. It returns the number of bundles that the Packer has made.
+// pack is like emit, but adds the messages through a Packer. It returns the number of bundles that the
+// Packer has made.
 func (in *testInput) pack(p *Packer, n int) (bundles int) {
 	var spare *Entry
 	for range n {
@@ -34,7 +35,7 @@ func (in *testInput) pack(p *Packer, n int) (bundles int) {
 	return bundles
 }
 
-func TestPackedMessagesKeepTheirOutputsOrderAndKeys(t *testing.T) {
+func TestPackerKeepsTheOutputsOrderAndKeysOfMessages(t *testing.T) {
 	in, p := newTestInput(t), new(Packer)
 	for range 3 {
 		in.emit(20)
@@ -56,7 +57,7 @@ func TestPackedMessagesKeepTheirOutputsOrderAndKeys(t *testing.T) {
 	require.Equal(t, []int{0, 0, 0}, []int{in.Bytes(), in.Awaited(), in.queue.Outputs()})
 }
 
-func TestNoBundleOvertakesAKeyWithASequenceOfItsOwn(t *testing.T) {
+func TestPackerMakesNoBundleWhileAKeyHasAFailedOutput(t *testing.T) {
 	in, p := newTestInput(t), new(Packer)
 	in.add("out", 1)
 	in.settle(Refused, errors.New("refused"), in.take()...)

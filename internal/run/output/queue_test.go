@@ -67,7 +67,9 @@ func offsets(entries []*Entry) (all []int64) {
 	return all
 }
 
-func TestKeysShareASequenceExceptWhileTheyHaveTrouble(t *testing.T) {
+// A sequence is a list of entries that are written in order. The keys of a partition share one, and a
+// key gets its own when a write fails.
+func TestOutputKeysShareOneSequenceUntilAWriteFails(t *testing.T) {
 	in := newTestInput(t)
 	in.add("out", 1, 3, 1, 3)
 	taken := in.take()
@@ -77,8 +79,8 @@ func TestKeysShareASequenceExceptWhileTheyHaveTrouble(t *testing.T) {
 	in.add("out", 1, 3)
 	in.settle(Finished, nil, taken[1])
 	in.settle(Refused, kafka.ErrTooLarge, taken[0])
-	require.Equal(t, []int64{1}, in.finished, "it does not wait for another key")
-	require.Empty(t, in.take(), "both keys still have a taken entry")
+	require.Equal(t, []int64{1}, in.finished, "a written message must not wait for another key")
+	require.Empty(t, in.take(), "both keys still have an entry that is being written")
 	in.settle(Again, nil, taken[2])
 	in.settle(Finished, nil, taken[3])
 	require.Zero(t, in.drains)
@@ -94,7 +96,7 @@ func TestKeysShareASequenceExceptWhileTheyHaveTrouble(t *testing.T) {
 	require.Len(t, in.sequences, 1)
 }
 
-func TestAnOutputToTheCoordinationTopicLeavesTheSharedSequenceWithItsKey(t *testing.T) {
+func TestOutputToTheCoordinationTopicHoldsBackOnlyItsKey(t *testing.T) {
 	in := newTestInput(t)
 	in.add("out", 1, 3)
 	in.add("__marshal", 1)
@@ -107,7 +109,7 @@ func TestAnOutputToTheCoordinationTopicLeavesTheSharedSequenceWithItsKey(t *test
 	require.Equal(t, []int64{3}, offsets(in.take()))
 }
 
-func TestSharingKeepsEachKeyInOrderAndTheCountsRight(t *testing.T) {
+func TestOutputQueueKeepsKeyOrderAndCountsUnderRandomFailures(t *testing.T) {
 	const keys = 5
 	bundles := 0
 	for seed := range uint64(24) {
@@ -115,8 +117,8 @@ func TestSharingKeepsEachKeyInOrderAndTheCountsRight(t *testing.T) {
 		var keyOf []uint64
 		var taken []*Entry
 		dropped, written := map[int64]bool{}, map[int64]bool{}
-		unwritten := map[uint64][]int64{} // by key; it may still have some that are dropped or written
-		pending := 0                      // outputs
+		unwritten := map[uint64][]int64{} // offsets by key; some may already be dropped or written
+		pending := 0                      // the number of outputs in the queue
 		for step := 0; step < 300 || in.Bytes() > 0; step++ {
 			require.Less(t, step, 100_000, "seed %d", seed)
 			now := time.Duration(step) * time.Minute
@@ -186,7 +188,7 @@ func TestSharingKeepsEachKeyInOrderAndTheCountsRight(t *testing.T) {
 	require.Greater(t, bundles, 20)
 }
 
-func TestARefusalAtTheHeadOfTheSharedSequenceHoldsBackOnlyItsKey(t *testing.T) {
+func TestRefusedFirstOutputHoldsBackOnlyItsKey(t *testing.T) {
 	in := newTestInput(t)
 	in.add("out", 1)
 	taken := in.take()

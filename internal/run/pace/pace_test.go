@@ -7,18 +7,18 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestThePaceFollowsTheCalls(t *testing.T) {
+func TestMeterClassifiesHandlerCallsByDuration(t *testing.T) {
 	for name, c := range map[string]struct {
 		usual    time.Duration
 		waitEach int // one call in so many takes 10 ms
 		want     Pace
 	}{
-		"nothing":               {50 * time.Nanosecond, 1e6, Quick},
-		"nothing, preempted":    {50 * time.Nanosecond, 1000, Quick},
-		"computing":             {20 * time.Microsecond, 1e6, Short},
-		"computing, preempted":  {3 * time.Microsecond, 1000, Short},
-		"a cache that can miss": {time.Microsecond, 50, Slow},
-		"requests":              {50 * time.Microsecond, 1e6, Slow},
+		"empty handler":            {50 * time.Nanosecond, 1e6, Quick},
+		"empty handler, preempted": {50 * time.Nanosecond, 1000, Quick},
+		"computing":                {20 * time.Microsecond, 1e6, Short},
+		"computing, preempted":     {3 * time.Microsecond, 1000, Short},
+		"a cache that can miss":    {time.Microsecond, 50, Slow},
+		"requests":                 {50 * time.Microsecond, 1e6, Slow},
 	} {
 		for _, before := range []time.Duration{0, ShortCall, time.Hour} {
 			m := NewMeter()
@@ -35,7 +35,7 @@ func TestThePaceFollowsTheCalls(t *testing.T) {
 	}
 }
 
-func TestBatchesAreQuickOrSlow(t *testing.T) {
+func TestMeterClassifiesBatchCallsByDurationPerMessage(t *testing.T) {
 	for messages, want := range map[int]Pace{1: Slow, 1000: Quick} {
 		m := NewMeter()
 		for range 3000 {

@@ -15,13 +15,14 @@ import (
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
-// busyRig is a rig with one input, whose entries wait in a real Queue and so form bundles.
-type busyRig struct {
-	*rig
+// queueFixture is a fixture with one input partition, whose entries wait in a real output.Queue. They
+// therefore form bundles, which are entries that hold the outputs of many consecutive messages.
+type queueFixture struct {
+	*fixture
 	input     claim
 	queue     output.Queue
 	began     time.Time
-	bundles   int    // that were taken
+	bundles   int    // how many bundles were taken
 	afterTake func() // runs once, under mu
 	blamed    []int64
 	outputKey []byte
@@ -29,9 +30,9 @@ type busyRig struct {
 
 const busyKeys = 10
 
-func withBusyRig(t *testing.T, committed progress.Set, test func(r *busyRig)) {
-	withRig(t, func(plain *rig) {
-		r := &busyRig{rig: plain, began: time.Now(), input: plain.claim(0, fetch.Start{}, committed)}
+func withQueueFixture(t *testing.T, committed progress.Set, test func(r *queueFixture)) {
+	withFixture(t, func(plain *fixture) {
+		r := &queueFixture{fixture: plain, began: time.Now(), input: plain.claim(0, fetch.Start{}, committed)}
 		r.queue = output.Queue{TakeAll: true, CoordinationTopic: "__marshal", Backoff: func(int) time.Duration { return time.Second }}
 		r.queue.Share = func() int { return 1 << 20 }
 		r.pass(settled)
@@ -44,14 +45,14 @@ func withBusyRig(t *testing.T, committed progress.Set, test func(r *busyRig)) {
 }
 
 // emit adds the entries of every step-th offset below end.
-func (r *busyRig) emit(from, end, step int64) {
+func (r *queueFixture) emit(from, end, step int64) {
 	r.do(func() { r.enqueue(from, end, step) })
 	r.source.Wake(false)
 	r.pass(settled)
 }
 
-// enqueue is the part of emit that needs mu.
-func (r *busyRig) enqueue(from, end, step int64) {
+// enqueue is the part of emit that needs mu held.
+func (r *queueFixture) enqueue(from, end, step int64) {
 	for offset := from; offset < end; offset += step {
 		e := r.input.entry(offset)
 		e.Records[0].Key = r.outputKey
@@ -59,12 +60,12 @@ func (r *busyRig) enqueue(from, end, step int64) {
 	}
 }
 
-func (r *busyRig) TakeMore(maxBytes int, accept func(*output.Input) bool) (entries []*output.Entry) {
+func (r *queueFixture) TakeMore(maxBytes int, accept func(*output.Input) bool) (entries []*output.Entry) {
 	r.do(func() { entries = r.queue.TakeMore(maxBytes, accept, time.Since(r.began)) })
 	return entries
 }
 
-func (r *busyRig) Take(maxBytes int, accept func(*output.Input) bool) (entries []*output.Entry) {
+func (r *queueFixture) Take(maxBytes int, accept func(*output.Input) bool) (entries []*output.Entry) {
 	r.do(func() {
 		r.queue.Advance(time.Since(r.began))
 		entries = r.queue.Take(maxBytes, accept, time.Since(r.began))
@@ -79,12 +80,12 @@ func (r *busyRig) Take(maxBytes int, accept func(*output.Input) bool) (entries [
 	return entries
 }
 
-func (r *busyRig) Unpack(entries []*output.Entry) []*output.Entry {
+func (r *queueFixture) Unpack(entries []*output.Entry) []*output.Entry {
 	r.do(func() { entries = r.queue.Unpack(entries) })
 	return entries
 }
 
-func (r *busyRig) Settle(entries []*output.Entry) {
+func (r *queueFixture) Settle(entries []*output.Entry) {
 	r.do(func() {
 		for _, e := range entries {
 			r.queue.Settle(e, time.Since(r.began))
@@ -92,13 +93,14 @@ func (r *busyRig) Settle(entries []*output.Entry) {
 	})
 }
 
-func (r *busyRig) Open() bool                  { return true }
-func (r *busyRig) Removed(*output.Entry, bool) {}
-func (r *busyRig) Failed(f output.Failure)     { r.blamed = append(r.blamed, f.Offset) }
-func (r *busyRig) Drained()                    {}
+func (r *queueFixture) Open() bool                  { return true }
+func (r *queueFixture) Removed(*output.Entry, bool) {}
+func (r *queueFixture) Failed(f output.Failure)     { r.blamed = append(r.blamed, f.Offset) }
+func (r *queueFixture) Drained()                    {}
 
-// expect checks that the offsets below end have one output each, in the order of each key, except for some.
-func (r *busyRig) expect(end int64, except ...int64) {
+// expect checks that each offset below end has one output, in the order of its key. The offsets in
+// except must have none.
+func (r *queueFixture) expect(end int64, except ...int64) {
 	r.t.Helper()
 	var want []string
 	for offset := range end {
@@ -110,9 +112,9 @@ func (r *busyRig) expect(end int64, except ...int64) {
 	assert.Equal(r.t, slices.SortedStableFunc(slices.Values(want), byKey), slices.SortedStableFunc(slices.Values(r.outputs), byKey))
 }
 
-func TestABundleCommitsAllItsMessagesOnceAfterEachFailure(t *testing.T) {
+func TestBundledOutputsCommitOnceWhicheverStepFails(t *testing.T) {
 	for _, failing := range []string{"nothing", "write", "offsets", "heartbeat", "end"} {
-		withBusyRig(t, progress.Set{}, func(r *busyRig) {
+		withQueueFixture(t, progress.Set{}, func(r *queueFixture) {
 			r.on(failing, func() error { return errLost })
 			r.emit(0, 200, 1)
 			r.expect(200)
@@ -122,8 +124,8 @@ func TestABundleCommitsAllItsMessagesOnceAfterEachFailure(t *testing.T) {
 	}
 }
 
-func TestARefusedOutputInABundleStopsOnlyItsKey(t *testing.T) {
-	withBusyRig(t, progress.Set{}, func(r *busyRig) {
+func TestRefusedOutputInABundleStopsOnlyItsKey(t *testing.T) {
+	withQueueFixture(t, progress.Set{}, func(r *queueFixture) {
 		r.do(func() { r.refuse["0/175"] = kafka.ErrTooLarge })
 		r.emit(0, 200, 1)
 		r.expect(200, 175, 185, 195)
@@ -134,16 +136,16 @@ func TestARefusedOutputInABundleStopsOnlyItsKey(t *testing.T) {
 	})
 }
 
-func TestTheMessagesOfABundleThatTheCheckpointCoversAreNotWritten(t *testing.T) {
-	withBusyRig(t, progress.Set{Ranges: window.Ranges{{From: 50, To: 52}}}, func(r *busyRig) {
+func TestBundledOutputsThatTheCheckpointCoversAreNotWritten(t *testing.T) {
+	withQueueFixture(t, progress.Set{Ranges: window.Ranges{{From: 50, To: 52}}}, func(r *queueFixture) {
 		r.emit(0, 200, 1)
 		r.expect(200, 50, 51)
 		assert.EqualValues(t, 200, r.checkpoint(0).Next)
 	})
 }
 
-func TestAMessageThatIsSkippedAfterItsBundleWasTakenIsNotWritten(t *testing.T) {
-	withBusyRig(t, progress.Set{}, func(r *busyRig) {
+func TestSkippedMessageOfABundleInFlightIsNotWritten(t *testing.T) {
+	withQueueFixture(t, progress.Set{}, func(r *queueFixture) {
 		r.do(func() {
 			r.afterTake = func() { r.queue.Drop(r.input.Input, func(e *output.Entry) bool { return e.Offset == 50 }) }
 		})
@@ -152,8 +154,8 @@ func TestAMessageThatIsSkippedAfterItsBundleWasTakenIsNotWritten(t *testing.T) {
 	})
 }
 
-func TestOnlyTheMessagesOfABundleThatFitInTheCheckpointAreWritten(t *testing.T) {
-	withBusyRig(t, progress.Set{}, func(r *busyRig) {
+func TestBundledOutputsAreWrittenOnlyIfTheyFitInTheCheckpoint(t *testing.T) {
+	withQueueFixture(t, progress.Set{}, func(r *queueFixture) {
 		const end = 60_000
 		r.emit(1, end, 2)
 		n := len(r.outputs)

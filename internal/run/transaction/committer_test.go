@@ -23,8 +23,8 @@ import (
 // settled is long enough for any retry, and does not end at a moment when the Committer wakes up.
 const settled = 3*time.Second + 12345*time.Nanosecond
 
-func TestOneTransactionTakesTheStepsInOrder(t *testing.T) {
-	withRig(t, func(r *rig) {
+func TestTransactionTakesItsStepsInOrder(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		a, b := r.start(0), r.start(1)
 		r.on("end", func() error {
 			assert.Empty(t, r.finished, "a message is finished only when its outputs are committed")
@@ -43,8 +43,8 @@ func TestOneTransactionTakesTheStepsInOrder(t *testing.T) {
 	})
 }
 
-func TestAHeartbeatThatWasUnderWayDoesNotCount(t *testing.T) {
-	withRig(t, func(r *rig) {
+func TestTransactionNeedsAHeartbeatWrittenAfterItsOffsets(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		a := r.start(0)
 		r.on("offsets", func() error { r.unread = 2; return nil })
 		r.add(a.entry(0))
@@ -53,8 +53,8 @@ func TestAHeartbeatThatWasUnderWayDoesNotCount(t *testing.T) {
 	})
 }
 
-func TestNothingCommitsWhileTheLogIsInDoubtOrTheLeaseHasExpired(t *testing.T) {
-	withRig(t, func(r *rig) {
+func TestNothingCommitsWhileTheLeaseCannotBeConfirmed(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		a := r.start(0)
 		r.on("offsets", func() error { r.log.Doubt(true); r.expired = true; return nil })
 		r.add(a.entry(0))
@@ -68,15 +68,15 @@ func TestNothingCommitsWhileTheLogIsInDoubtOrTheLeaseHasExpired(t *testing.T) {
 	})
 }
 
-func TestAnInputThatHasEndedAbortsTheTransactionAndTheOthersCommitAgain(t *testing.T) {
-	for name, end := range map[string]func(*rig, claim){
-		"restart under the same epoch": func(_ *rig, c claim) { c.end() },
-		"seek": func(r *rig, c claim) {
+func TestEndedClaimAbortsTheTransactionAndOtherPartitionsRetry(t *testing.T) {
+	for name, end := range map[string]func(*fixture, claim){
+		"restart under the same epoch": func(_ *fixture, c claim) { c.end() },
+		"seek": func(r *fixture, c claim) {
 			r.append(r.self, lease.Record{Kind: lease.KindDirective, Directive: lease.Directive{Kind: lease.Seek, Key: c.Key, Epoch: lease.NoEpoch}})
-			r.hooks["reset"] = func() error { c.end(); return nil } // the claim learns of it late
+			r.hooks["reset"] = func() error { c.end(); return nil } // the claim learns of the seek late
 		},
 	} {
-		withRig(t, func(r *rig) {
+		withFixture(t, func(r *fixture) {
 			a, b := r.start(0), r.start(1)
 			r.on("heartbeat", func() error { end(r, a); return nil })
 			r.add(a.entry(0), b.entry(0))
@@ -90,9 +90,9 @@ func TestAnInputThatHasEndedAbortsTheTransactionAndTheOthersCommitAgain(t *testi
 	}
 }
 
-func TestEachFailureEndsWithOneOutput(t *testing.T) {
+func TestOutputsCommitOnceWhicheverTransactionStepFails(t *testing.T) {
 	for _, call := range []string{"write", "offsets", "heartbeat", "end", "end, committed", "end, committed late"} {
-		withRig(t, func(r *rig) {
+		withFixture(t, func(r *fixture) {
 			a := r.start(0)
 			switch call {
 			case "end, committed":
@@ -117,8 +117,8 @@ func TestEachFailureEndsWithOneOutput(t *testing.T) {
 	}
 }
 
-func TestAnUnstableInputWaitsAloneForItsOutcome(t *testing.T) {
-	withRig(t, func(r *rig) {
+func TestUnknownTransactionOutcomeBlocksOnlyTheUnstablePartition(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		a, b := r.start(0), r.start(1)
 		r.on("end", func() error {
 			r.applyCommit()
@@ -139,7 +139,7 @@ func TestAnUnstableInputWaitsAloneForItsOutcome(t *testing.T) {
 // Kafka deletes a topic's offsets with the topic, so a missing checkpoint does not prove an abort then.
 func TestOutputsAreNotWrittenAgainIfTheirCheckpointWasDeletedWithItsTopic(t *testing.T) {
 	for name, topic := range map[string]kafka.Topic{"deleted": {Err: kafka.ErrUnknownTopic}, "re-created": {ID: [16]byte{99}}} {
-		withRig(t, func(r *rig) {
+		withFixture(t, func(r *fixture) {
 			a := r.start(0)
 			r.on("end", func() error {
 				r.applyCommit()
@@ -156,7 +156,7 @@ func TestOutputsAreNotWrittenAgainIfTheirCheckpointWasDeletedWithItsTopic(t *tes
 }
 
 func TestATransactionWaitsUntilThePreviousOneIsVisible(t *testing.T) {
-	withRig(t, func(r *rig) {
+	withFixture(t, func(r *fixture) {
 		a, b := r.start(0), r.start(1)
 		r.on("end", func() error { r.unstableUntil[0] = time.Now().Add(2 * settled); return nil })
 		r.add(a.entry(0))
@@ -170,7 +170,7 @@ func TestATransactionWaitsUntilThePreviousOneIsVisible(t *testing.T) {
 }
 
 func TestARefusedOutputStopsOnlyItsKey(t *testing.T) {
-	withRig(t, func(r *rig) {
+	withFixture(t, func(r *fixture) {
 		a, b := r.start(0), r.start(1)
 		guilty := a.entry(1)
 		r.do(func() { r.refuse["0/1"] = kafka.ErrTooLarge })
@@ -194,7 +194,7 @@ func TestARefusedOutputStopsOnlyItsKey(t *testing.T) {
 }
 
 func TestARefusedCheckpointStopsOnlyItsPartition(t *testing.T) {
-	withRig(t, func(r *rig) {
+	withFixture(t, func(r *fixture) {
 		a, b := r.start(0), r.start(1)
 		r.do(func() { r.refuseCheckpoint[0] = kafka.ErrTopicAuthorization })
 		r.add(a.entry(0), b.entry(0))
@@ -207,10 +207,10 @@ func TestARefusedCheckpointStopsOnlyItsPartition(t *testing.T) {
 	})
 }
 
-func TestRangesThatDoNotFitAreHeldUntilThePositionMoves(t *testing.T) {
-	withRig(t, func(r *rig) {
+func TestOutputsThatDoNotFitInTheCheckpointWaitForEarlierOnes(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		a := r.start(0)
-		r.do(func() { r.maxMetadata = 200 }) // which the Committer has to find out
+		r.do(func() { r.maxMetadata = 200 }) // the Committer has to discover this limit
 		var odd, even []*output.Entry
 		for offset := int64(0); offset < 4000; offset += 2 {
 			even, odd = append(even, a.entry(offset)), append(odd, a.entry(offset+1))
@@ -219,7 +219,7 @@ func TestRangesThatDoNotFitAreHeldUntilThePositionMoves(t *testing.T) {
 		r.pass(settled)
 		n := len(r.outputs)
 		require.True(t, n > 100 && n < len(odd), "%d outputs", n)
-		assert.Equal(t, name(0, int64(2*n-1)), r.outputs[n-1], "they are the lowest")
+		assert.Equal(t, name(0, int64(2*n-1)), r.outputs[n-1], "the lowest offsets must be written first")
 		assert.EqualValues(t, 2*n, r.checkpoint(0).End())
 		assert.ErrorIs(t, odd[n].Err, output.ErrNoRoom)
 
@@ -231,8 +231,8 @@ func TestRangesThatDoNotFitAreHeldUntilThePositionMoves(t *testing.T) {
 	})
 }
 
-func TestInheritedRangesTakeNoRoomBeforeTheyAreReached(t *testing.T) {
-	withRig(t, func(r *rig) {
+func TestInheritedFinishedRangesTakeNoCheckpointRoomUntilReached(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		var inherited window.Ranges
 		for offset := int64(1); offset < 60_000; offset += 2 {
 			inherited = append(inherited, window.Range{From: offset, To: offset + 1})
@@ -247,12 +247,12 @@ func TestInheritedRangesTakeNoRoomBeforeTheyAreReached(t *testing.T) {
 
 func TestOutputsThatTheCheckpointCoversAreDroppedUnlessTruncationIsProved(t *testing.T) {
 	for end, want := range map[int64][]string{100: {"0/0"}, 5: {"0/0", "0/5"}} {
-		withRig(t, func(r *rig) {
+		withFixture(t, func(r *fixture) {
 			r.do(func() { r.epochEnd.Err = kafka.ErrNotLeader })
 			a := r.claim(0, fetch.Start{Reached: 4}, progress.Set{Ranges: window.Ranges{{From: 4, To: 6}}, LeaderEpoch: 2})
 			r.add(a.entry(0), a.entry(4), a.entry(5))
 			r.pass(settled)
-			assert.Empty(t, r.finished, "nothing is decided without an answer")
+			assert.Empty(t, r.finished, "nothing may be decided until the leader responds")
 			r.do(func() { r.epochEnd = kafka.OffsetResult{Offset: end} })
 			r.pass(settled)
 			assert.Equal(t, want, r.outputs)
@@ -262,8 +262,8 @@ func TestOutputsThatTheCheckpointCoversAreDroppedUnlessTruncationIsProved(t *tes
 	}
 }
 
-func TestAnIdleCheckpointIsCommittedAfterTheLoadAndHourly(t *testing.T) {
-	withRig(t, func(r *rig) {
+func TestIdleCheckpointIsCommittedAtTheStartAndThenHourly(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		r.claim(0, fetch.Start{Offset: 42}, progress.Set{})
 		r.pass(settled)
 		assert.EqualValues(t, 42, r.checkpoint(0).Next)
@@ -272,13 +272,13 @@ func TestAnIdleCheckpointIsCommittedAfterTheLoadAndHourly(t *testing.T) {
 	})
 }
 
-func TestTheGroupsSizeSetsThePace(t *testing.T) {
+func TestTransactionRateDependsOnTheGroupSize(t *testing.T) {
 	for _, test := range []struct {
 		members int
 		urgent  bool
 		want    int // commits in 10 s
 	}{{1, false, 100}, {10, true, 500}, {1000, false, 5}, {1000, true, 5}} {
-		withRig(t, func(r *rig) {
+		withFixture(t, func(r *fixture) {
 			r.do(func() {
 				for i := 1; i < test.members; i++ {
 					r.join(lease.InstanceID{2, byte(i), byte(i >> 8)}, lease.ExactlyOnce)
@@ -297,7 +297,7 @@ func TestTheGroupsSizeSetsThePace(t *testing.T) {
 }
 
 func TestATransactionThatRunsOutOfTimeIsFollowedBySmallerOnes(t *testing.T) {
-	withRig(t, func(r *rig) {
+	withFixture(t, func(r *fixture) {
 		a := r.start(0)
 		r.do(func() { r.writeTakesPerByte = 10 * time.Microsecond }) // 1 MB in one timeout
 		var entries []*output.Entry
@@ -311,8 +311,8 @@ func TestATransactionThatRunsOutOfTimeIsFollowedBySmallerOnes(t *testing.T) {
 	})
 }
 
-func TestALastingFailureIsReportedUntilItEnds(t *testing.T) {
-	withRig(t, func(r *rig) {
+func TestLastingCommitFailureIsReportedUntilItEnds(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		var refuse func() error
 		refuse = func() error { r.hooks["reset"] = refuse; return errors.New("grant Write") }
 		r.on("reset", refuse)
@@ -325,8 +325,8 @@ func TestALastingFailureIsReportedUntilItEnds(t *testing.T) {
 	})
 }
 
-func TestANewInstanceHasANewIDAndFencesThoseItEvicts(t *testing.T) {
-	withRig(t, func(r *rig) {
+func TestNewInstanceGetsANewTransactionalIDAndFencesEvictedOnes(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		a, first, second := r.start(0), r.self, lease.InstanceID{2}
 		r.on("offsets", func() error {
 			r.self = second
@@ -346,7 +346,7 @@ func TestANewInstanceHasANewIDAndFencesThoseItEvicts(t *testing.T) {
 }
 
 func TestStoppingAbortsTheOpenTransaction(t *testing.T) {
-	withRig(t, func(r *rig) {
+	withFixture(t, func(r *fixture) {
 		a := r.start(0)
 		r.on("offsets", func() error { r.log.Doubt(true); return nil })
 		r.add(a.entry(0))
@@ -357,8 +357,8 @@ func TestStoppingAbortsTheOpenTransaction(t *testing.T) {
 	})
 }
 
-func TestAMemberWithoutTheOptionIsNamed(t *testing.T) {
-	withRig(t, func(r *rig) {
+func TestMemberWithoutExactlyOnceIsReported(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		plain := lease.InstanceID{7}
 		r.do(func() { r.join(plain, 0) })
 		r.pass(settled)

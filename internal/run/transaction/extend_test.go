@@ -15,11 +15,12 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// plenty is a number of entries that extends a transaction.
+// plenty is enough entries to extend an open transaction, which then takes on the entries that arrive
+// while it writes.
 const plenty = 2500
 
-// onEach is rig.on for all further calls, which it counts from 0.
-func (r *rig) onEach(call string, hook func(n int64) error) {
+// onEach is like fixture.on, but for all further calls. It numbers them from 0.
+func (r *fixture) onEach(call string, hook func(n int64) error) {
 	var n int64
 	var again func() error
 	again = func() error {
@@ -32,7 +33,7 @@ func (r *rig) onEach(call string, hook func(n int64) error) {
 
 // commits returns a pointer to the number of outputs in each further transaction. It checks that each checkpoint
 // covers exactly the messages whose outputs are committed with it or before.
-func (r *busyRig) commits() *[]int {
+func (r *queueFixture) commits() *[]int {
 	var sizes []int
 	r.onEach("end", func(int64) error {
 		sizes = append(sizes, len(r.open))
@@ -55,9 +56,9 @@ func (r *busyRig) commits() *[]int {
 	return &sizes
 }
 
-func TestATransactionTakesOnWhatArrivesOnlyIfThatIsPlenty(t *testing.T) {
+func TestOpenTransactionIsExtendedOnlyIfManyOutputsArrive(t *testing.T) {
 	for more, want := range map[int64][]int{200: {100, 200}, plenty: {100 + plenty}} {
-		withBusyRig(t, progress.Set{}, func(r *busyRig) {
+		withQueueFixture(t, progress.Set{}, func(r *queueFixture) {
 			commits := r.commits()
 			r.on("write", func() error { r.enqueue(100, 100+more, 1); return nil })
 			r.emit(0, 100, 1)
@@ -67,8 +68,8 @@ func TestATransactionTakesOnWhatArrivesOnlyIfThatIsPlenty(t *testing.T) {
 	}
 }
 
-func TestAnExtensionFillsTheLastChunk(t *testing.T) {
-	withBusyRig(t, progress.Set{}, func(r *busyRig) {
+func TestTransactionExtensionFillsTheLastWriteRequest(t *testing.T) {
+	withQueueFixture(t, progress.Set{}, func(r *queueFixture) {
 		r.do(func() { r.afterTake = func() { r.enqueue(100, 100+plenty, 1) } })
 		r.emit(0, 100, 1)
 		assert.Equal(t, 1, r.count("write"))
@@ -77,7 +78,7 @@ func TestAnExtensionFillsTheLastChunk(t *testing.T) {
 }
 
 func TestASteadyStreamDoesNotKeepATransactionOpen(t *testing.T) {
-	withBusyRig(t, progress.Set{}, func(r *busyRig) {
+	withQueueFixture(t, progress.Set{}, func(r *queueFixture) {
 		r.do(func() { r.outputKey, r.writeTakesPerByte = []byte("k"), txn.ExtendFor*2/3/plenty })
 		commits := r.commits()
 		r.onEach("write", func(n int64) error {
@@ -89,8 +90,8 @@ func TestASteadyStreamDoesNotKeepATransactionOpen(t *testing.T) {
 	})
 }
 
-func TestAnExtensionPushesNoWrittenMessageOutOfTheCheckpoint(t *testing.T) {
-	withBusyRig(t, progress.Set{}, func(r *busyRig) {
+func TestTransactionExtensionKeepsWrittenMessagesInTheCheckpoint(t *testing.T) {
+	withQueueFixture(t, progress.Set{}, func(r *queueFixture) {
 		r.source.committer.limitMetadata(4 * txn.MinMetadata)
 		commits := r.commits()
 		r.on("write", func() error { r.enqueue(1, 2*plenty, 2); return nil })
@@ -100,8 +101,8 @@ func TestAnExtensionPushesNoWrittenMessageOutOfTheCheckpoint(t *testing.T) {
 	})
 }
 
-func TestATransactionIsNotExtendedAcrossAnElection(t *testing.T) {
-	withBusyRig(t, progress.Set{}, func(r *busyRig) {
+func TestTransactionIsNotExtendedAcrossALeaderElection(t *testing.T) {
+	withQueueFixture(t, progress.Set{}, func(r *queueFixture) {
 		commits := r.commits()
 		r.on("write", func() error {
 			r.input.Buffer.Init(nil, nil, fetch.Start{Reached: 2})
@@ -114,8 +115,8 @@ func TestATransactionIsNotExtendedAcrossAnElection(t *testing.T) {
 	})
 }
 
-func TestTheRetryAfterARefusalIsNotExtended(t *testing.T) {
-	withBusyRig(t, progress.Set{}, func(r *busyRig) {
+func TestTransactionRetriedAfterARefusedOutputIsNotExtended(t *testing.T) {
+	withQueueFixture(t, progress.Set{}, func(r *queueFixture) {
 		commits := r.commits()
 		r.do(func() { r.refuse["0/0"] = kafka.ErrTooLarge })
 		r.on("reset", func() error { r.enqueue(1, plenty*busyKeys, busyKeys); return nil })
@@ -124,16 +125,16 @@ func TestTheRetryAfterARefusalIsNotExtended(t *testing.T) {
 	})
 }
 
-// Each round draws the sizes of outputs and bursts, the speed of the link, and failures.
-func TestRandomExtensions(t *testing.T) {
+// Each round picks random sizes of outputs and bursts, a random network speed, and random failures.
+func TestExtendedTransactionsCommitOnceUnderRandomFailures(t *testing.T) {
 	for seed := range rounds.Count(40, 4) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			withBusyRig(t, progress.Set{}, func(r *busyRig) { playExtensions(r, rand.New(rand.NewPCG(seed, 0))) })
+			withQueueFixture(t, progress.Set{}, func(r *queueFixture) { runRandomExtensions(r, rand.New(rand.NewPCG(seed, 0))) })
 		})
 	}
 }
 
-func playExtensions(r *busyRig, random *rand.Rand) {
+func runRandomExtensions(r *queueFixture, random *rand.Rand) {
 	upTo := func(bits int) int { return 1 << random.IntN(bits+1) }
 	r.do(func() { r.outputKey, r.writeTakesPerByte = make([]byte, upTo(10)), time.Duration(upTo(12)) })
 	r.commits()

@@ -28,27 +28,27 @@ import (
 
 var errLost = errors.New("no response")
 
-// rig runs a Committer in a synctest bubble. It is its brokers, its group, its runner and its reporter.
-type rig struct {
+// fixture runs a Committer in a synctest bubble. It fakes the Committer's brokers, group, runner and reporter.
+type fixture struct {
 	t      *testing.T
 	source *Source
 	stop   func()
 
 	mu    sync.Mutex
 	calls []string                // the requests and heartbeats, in order
-	hooks map[string]func() error // by call; each runs once in its place, under mu
+	hooks map[string]func() error // by the name of a call; each runs once, under mu, and supplies that call's error
 
 	// the brokers
 	ids               []string
-	timeouts          []time.Duration // of each reset
-	open, outputs     []string        // the values of records
+	timeouts          []time.Duration // the transaction timeout of each producer reset
+	open, outputs     []string        // the values of the records in the open transaction, and in committed ones
 	pending, stored   map[int32]kafka.Committed
 	unstableUntil     map[int32]time.Time
-	refuse            map[string]error // by value
+	refuse            map[string]error // errors by record value
 	refuseCheckpoint  map[int32]error
 	maxMetadata       int
 	epochEnd          kafka.OffsetResult
-	leaderEpoch       int32 // of every input; requests with an earlier one are fenced
+	leaderEpoch       int32 // of every input partition; requests with an earlier epoch are fenced
 	writeTakesPerByte time.Duration
 	lastWriteTook     time.Duration
 	topic             kafka.Topic // the metadata of the input topic
@@ -67,9 +67,9 @@ type rig struct {
 	problems map[string]string
 }
 
-func withRig(t *testing.T, test func(r *rig)) {
+func withFixture(t *testing.T, test func(r *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
-		r := &rig{
+		r := &fixture{
 			t: t, hooks: map[string]func() error{}, pending: map[int32]kafka.Committed{}, stored: map[int32]kafka.Committed{},
 			unstableUntil: map[int32]time.Time{}, refuse: map[string]error{}, refuseCheckpoint: map[int32]error{}, maxMetadata: txn.MaxMetadata,
 			epochEnd: kafka.OffsetResult{Offset: math.MaxInt64}, retryAt: map[*output.Entry]time.Time{}, problems: map[string]string{},
@@ -91,22 +91,22 @@ func withRig(t *testing.T, test func(r *rig)) {
 	})
 }
 
-func (r *rig) do(f func()) {
+func (r *fixture) do(f func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	f()
 }
 
-// pass lets time pass. The test may then read the rig's fields until it acts again.
-func (r *rig) pass(d time.Duration) {
+// pass advances virtual time. The test may then read the fixture's fields until it acts again.
+func (r *fixture) pass(d time.Duration) {
 	r.do(func() {}) // orders those reads before whatever happens next
 	time.Sleep(d)
 	synctest.Wait()
 }
 
-func (r *rig) on(call string, hook func() error) { r.do(func() { r.hooks[call] = hook }) }
+func (r *fixture) on(call string, hook func() error) { r.do(func() { r.hooks[call] = hook }) }
 
-func (r *rig) call(name string) error {
+func (r *fixture) call(name string) error {
 	r.calls = append(r.calls, name)
 	hook := r.hooks[name]
 	if delete(r.hooks, name); hook == nil {
@@ -115,11 +115,11 @@ func (r *rig) call(name string) error {
 	return hook()
 }
 
-func (r *rig) count(call string) int {
+func (r *fixture) count(call string) int {
 	return len(slices.DeleteFunc(slices.Clone(r.calls), func(c string) bool { return c != call }))
 }
 
-func (r *rig) checkpoint(partition int32) progress.Set {
+func (r *fixture) checkpoint(partition int32) progress.Set {
 	c, err := txn.Parse(r.stored[partition].Offset, r.stored[partition].Metadata)
 	require.NoError(r.t, err)
 	return c.Set
@@ -127,14 +127,14 @@ func (r *rig) checkpoint(partition int32) progress.Set {
 
 // The brokers.
 
-func (r *rig) Throttle() time.Duration { return 0 }
+func (r *fixture) Throttle() time.Duration { return 0 }
 
-func (r *rig) LastWrite() (last kafka.WriteSize) {
+func (r *fixture) LastWrite() (last kafka.WriteSize) {
 	r.do(func() { last = kafka.WriteSize{Rounds: 1, Took: r.lastWriteTook, Capacity: 2 << 20} })
 	return last
 }
 
-func (r *rig) Reset(_ context.Context, timeout time.Duration) (err error) {
+func (r *fixture) Reset(_ context.Context, timeout time.Duration) (err error) {
 	r.do(func() {
 		if err = r.call("reset"); err == nil {
 			r.open, r.timeouts = nil, append(r.timeouts, timeout)
@@ -144,12 +144,12 @@ func (r *rig) Reset(_ context.Context, timeout time.Duration) (err error) {
 	return err
 }
 
-func (r *rig) Resume(context.Context) (err error) {
+func (r *fixture) Resume(context.Context) (err error) {
 	r.do(func() { err = r.call("resume") })
 	return err
 }
 
-func (r *rig) Write(ctx context.Context, records []*kafka.Record) (err error) {
+func (r *fixture) Write(ctx context.Context, records []*kafka.Record) (err error) {
 	var takes time.Duration
 	r.do(func() {
 		err = r.call("write")
@@ -168,7 +168,7 @@ func (r *rig) Write(ctx context.Context, records []*kafka.Record) (err error) {
 	return errors.Join(err, ctx.Err())
 }
 
-func (r *rig) CommitOffsets(_ context.Context, group string, cs []kafka.Committed) (err error) {
+func (r *fixture) CommitOffsets(_ context.Context, group string, cs []kafka.Committed) (err error) {
 	r.do(func() {
 		for i, c := range cs {
 			if cs[i].Err = r.refuseCheckpoint[c.Partition]; len(c.Metadata) > r.maxMetadata || group != "g.marshal-txn" {
@@ -183,7 +183,7 @@ func (r *rig) CommitOffsets(_ context.Context, group string, cs []kafka.Committe
 	return err
 }
 
-func (r *rig) Commit(context.Context) (err error) {
+func (r *fixture) Commit(context.Context) (err error) {
 	r.do(func() {
 		if err = r.call("end"); err == nil {
 			r.applyCommit()
@@ -192,13 +192,13 @@ func (r *rig) Commit(context.Context) (err error) {
 	return err
 }
 
-func (r *rig) applyCommit() {
+func (r *fixture) applyCommit() {
 	maps.Copy(r.stored, r.pending)
 	clear(r.pending)
 	r.outputs, r.open = append(r.outputs, r.open...), nil
 }
 
-func (r *rig) FetchStableOffsets(_ context.Context, _ string, cs []kafka.Committed) (err error) {
+func (r *fixture) FetchStableOffsets(_ context.Context, _ string, cs []kafka.Committed) (err error) {
 	r.do(func() {
 		err = r.call("fetch")
 		for i, c := range cs {
@@ -214,7 +214,7 @@ func (r *rig) FetchStableOffsets(_ context.Context, _ string, cs []kafka.Committ
 	return err
 }
 
-func (r *rig) EpochEnds(_ context.Context, parts []kafka.FetchPart) (results []kafka.EpochEnd) {
+func (r *fixture) EpochEnds(_ context.Context, parts []kafka.FetchPart) (results []kafka.EpochEnd) {
 	r.do(func() {
 		results = slices.Repeat([]kafka.EpochEnd{{EpochEnd: progress.EpochEnd{Offset: r.epochEnd.Offset}, Err: r.epochEnd.Err}}, len(parts))
 		for i, p := range parts {
@@ -226,24 +226,24 @@ func (r *rig) EpochEnds(_ context.Context, parts []kafka.FetchPart) (results []k
 	return results
 }
 
-func (r *rig) Topics(context.Context, ...string) (topics map[string]kafka.Topic, err error) {
+func (r *fixture) Topics(context.Context, ...string) (topics map[string]kafka.Topic, err error) {
 	r.do(func() { topics = map[string]kafka.Topic{"in": r.topic} })
 	return topics, nil
 }
 
-func (r *rig) Leader(string, int32) (p kafka.Partition, known bool) {
+func (r *fixture) Leader(string, int32) (p kafka.Partition, known bool) {
 	r.do(func() { p.LeaderEpoch = r.leaderEpoch })
 	return p, true
 }
 
-func (r *rig) Fence(_ context.Context, id string, _ time.Duration) (err error) {
+func (r *fixture) Fence(_ context.Context, id string, _ time.Duration) (err error) {
 	r.do(func() { err = r.call("fence " + id) })
 	return err
 }
 
-// The group. These need mu, or a rig at rest.
+// The group. These methods need mu, unless the Committer is idle.
 
-func (r *rig) append(author lease.InstanceID, rec lease.Record) {
+func (r *fixture) append(author lease.InstanceID, rec lease.Record) {
 	rec.Offset, rec.Instance, rec.Seq = r.log.World().Last()+1, author, 1
 	if in := r.log.World().Instance(author); in != nil {
 		rec.Seq = in.Seq + 1
@@ -254,19 +254,19 @@ func (r *rig) append(author lease.InstanceID, rec lease.Record) {
 	}
 }
 
-func (r *rig) join(id lease.InstanceID, options lease.Options) {
+func (r *fixture) join(id lease.InstanceID, options lease.Options) {
 	r.append(id, lease.Record{Kind: lease.KindJoin, Join: lease.Join{
 		Client: fmt.Sprint("worker", id[0]), MaxVersion: extension.Level,
 		Interests: []lease.Interest{{Topics: []lease.TopicInterest{{Topic: "in", Partitions: 8}}, Options: options}},
 	}})
 }
 
-func (r *rig) evict(by, target lease.InstanceID) {
+func (r *fixture) evict(by, target lease.InstanceID) {
 	r.append(by, lease.Record{Kind: lease.KindEvict, Evict: lease.Evict{Targets: []lease.Target{{Instance: target, Renewed: r.log.World().Instance(target).Renewed}}}})
 }
 
 // Await reads one record back for each millisecond. It writes a heartbeat only when none is unread.
-func (r *rig) Await(ctx context.Context, done func(View) (bool, error)) (err error) {
+func (r *fixture) Await(ctx context.Context, done func(View) (bool, error)) (err error) {
 	for ok := false; ; time.Sleep(time.Millisecond) {
 		r.do(func() {
 			ok, err = done(View{Log: r.log, Instance: r.self, Seq: r.log.World().Instance(r.self).Seq + r.unread})
@@ -289,7 +289,7 @@ func (r *rig) Await(ctx context.Context, done func(View) (bool, error)) (err err
 	}
 }
 
-func (r *rig) LeaseValid() (valid bool) {
+func (r *fixture) LeaseValid() (valid bool) {
 	r.do(func() { valid = !r.expired })
 	return valid
 }
@@ -301,8 +301,8 @@ type claim struct {
 	end context.CancelFunc
 }
 
-// claim starts a partition whose buffer stays as it is at the start.
-func (r *rig) claim(partition int32, at fetch.Start, committed progress.Set) claim {
+// claim starts a partition whose fetch buffer never changes afterwards.
+func (r *fixture) claim(partition int32, at fetch.Start, committed progress.Set) claim {
 	ctx, cancel := context.WithCancel(r.t.Context())
 	in := &output.Input{Key: lease.Key{Topic: "in", Partition: partition}, TopicID: lease.TopicID{1}, Ctx: ctx, Buffer: new(fetch.Partition)}
 	in.Buffer.Init(nil, nil, at)
@@ -315,8 +315,8 @@ func (r *rig) claim(partition int32, at fetch.Start, committed progress.Set) cla
 	return claim{in, cancel}
 }
 
-// start claims a new partition, and waits for the commit after its load.
-func (r *rig) start(partition int32) claim {
+// start claims a new partition, and waits until its initial checkpoint is committed.
+func (r *fixture) start(partition int32) claim {
 	c := r.claim(partition, fetch.Start{}, progress.Set{})
 	r.pass(300 * time.Millisecond)
 	r.do(func() { r.calls = nil })
@@ -333,12 +333,12 @@ func (c claim) entry(offset int64) *output.Entry {
 	}
 }
 
-func (r *rig) add(entries ...*output.Entry) {
+func (r *fixture) add(entries ...*output.Entry) {
 	r.do(func() { r.waiting = append(r.waiting, entries...) })
 	r.source.Wake(false)
 }
 
-func (r *rig) Take(maxBytes int, accept func(*output.Input) bool) (entries []*output.Entry) {
+func (r *fixture) Take(maxBytes int, accept func(*output.Input) bool) (entries []*output.Entry) {
 	r.do(func() {
 		r.waiting = slices.DeleteFunc(r.waiting, func(e *output.Entry) bool {
 			if e.Dropped() || maxBytes <= 0 || !accept(e.Input) || time.Now().Before(r.retryAt[e]) {
@@ -356,13 +356,13 @@ func (r *rig) Take(maxBytes int, accept func(*output.Input) bool) (entries []*ou
 	return entries
 }
 
-func (r *rig) TakeMore(int, func(*output.Input) bool) []*output.Entry { return nil } // see busyRig
+func (r *fixture) TakeMore(int, func(*output.Input) bool) []*output.Entry { return nil } // see queueFixture
 
-func (r *rig) Separate() {}
+func (r *fixture) Separate() {}
 
-func (r *rig) Unpack(entries []*output.Entry) []*output.Entry { return entries }
+func (r *fixture) Unpack(entries []*output.Entry) []*output.Entry { return entries }
 
-func (r *rig) Settle(entries []*output.Entry) {
+func (r *fixture) Settle(entries []*output.Entry) {
 	r.do(func() {
 		r.taken -= len(entries)
 		for _, e := range entries {
@@ -380,8 +380,8 @@ func (r *rig) Settle(entries []*output.Entry) {
 
 // The reporter.
 
-func (r *rig) Emit(logrus.Level, event.Event)                    {}
-func (r *rig) Log(logrus.Level, string)                          {}
-func (r *rig) Report(key string, _ time.Duration, e event.Event) { r.Remind(key, e) }
-func (r *rig) Remind(key string, e event.Event)                  { r.do(func() { r.problems[key] = e.Text }) }
-func (r *rig) Clear(key string)                                  { r.do(func() { delete(r.problems, key) }) }
+func (r *fixture) Emit(logrus.Level, event.Event)                    {}
+func (r *fixture) Log(logrus.Level, string)                          {}
+func (r *fixture) Report(key string, _ time.Duration, e event.Event) { r.Remind(key, e) }
+func (r *fixture) Remind(key string, e event.Event)                  { r.do(func() { r.problems[key] = e.Text }) }
+func (r *fixture) Clear(key string)                                  { r.do(func() { delete(r.problems, key) }) }

@@ -14,9 +14,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
-// A full partition fetches nothing until its entries are committed, so it cannot learn the new epoch first.
-func TestAPartitionThatHasMissedAnElectionStillCommits(t *testing.T) {
-	withRig(t, func(r *rig) {
+// A full partition fetches nothing until its outputs are committed, so it cannot learn the new leader epoch first.
+func TestPartitionThatMissedALeaderElectionStillCommits(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		r.do(func() { r.leaderEpoch = 4 })
 		lastFetch := fetch.Start{Reached: 1 + 3}
 		a := r.claim(0, lastFetch, progress.Set{Ranges: window.Ranges{{From: 4, To: 6}}, LeaderEpoch: 2})
@@ -28,7 +28,7 @@ func TestAPartitionThatHasMissedAnElectionStillCommits(t *testing.T) {
 }
 
 func TestASteadyFlowOfRefusedOutputsDoesNotStopTheOthers(t *testing.T) {
-	withRig(t, func(r *rig) {
+	withFixture(t, func(r *fixture) {
 		a, b := r.start(0), r.start(1)
 		for offset := range int64(100) {
 			r.do(func() { r.refuse[name(0, offset)] = kafka.ErrTooLarge })
@@ -45,23 +45,23 @@ func TestASteadyFlowOfRefusedOutputsDoesNotStopTheOthers(t *testing.T) {
 	})
 }
 
-func TestTheRetryAfterARefusalKeepsTheOrderOfTheKey(t *testing.T) {
-	withRig(t, func(r *rig) {
+func TestTransactionRetriedAfterARefusedOutputKeepsKeyOrder(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		a := r.start(0)
 		before, guilty, after := a.entry(0), a.entry(1), a.entry(2)
 		guilty.Sequence, after.Sequence = before.Sequence, before.Sequence
 		r.do(func() { r.refuse["0/1"] = kafka.ErrTooLarge })
 		r.add(before, guilty, after, a.entry(3))
-		r.pass(50 * time.Millisecond) // less than it takes to take entries again
+		r.pass(50 * time.Millisecond) // too short for the Committer to take entries again
 		assert.Equal(t, []string{"0/0", "0/3"}, r.outputs)
 		assert.Equal(t, progress.Set{Next: 1, Ranges: window.Ranges{{From: 3, To: 4}}, LeaderEpoch: -1}, r.checkpoint(0))
 		assert.Zero(t, r.taken)
 	})
 }
 
-func TestAFenceIsSentAgainUnlessItIsForbidden(t *testing.T) {
+func TestFencingRequestIsRetriedUnlessItIsUnauthorized(t *testing.T) {
 	for failure, want := range map[error]int{&kafka.ConnError{Err: errLost}: 2, kafka.ErrTxnIDAuthorization: 1} {
-		withRig(t, func(r *rig) {
+		withFixture(t, func(r *fixture) {
 			dead := lease.InstanceID{2}
 			fence := "fence " + txn.ID("g", dead)
 			r.on(fence, func() error { return failure })

@@ -11,7 +11,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/run/output"
 )
 
-// backlog returns entries of 100 KB, with offsets below end. The first chunk has room for two, and the second for five.
+// backlog returns entries of 100 KB, with offsets below end. A transaction writes its outputs in
+// chunks. The first chunk has room for two of these entries, and the second for five.
 func (c claim) backlog(from, end int64) (entries []*output.Entry) {
 	key := make([]byte, 100_000)
 	for offset := from; offset < end; offset++ {
@@ -22,8 +23,8 @@ func (c claim) backlog(from, end int64) (entries []*output.Entry) {
 	return entries
 }
 
-func TestInputsTakeTurnsInAChunk(t *testing.T) {
-	withRig(t, func(r *rig) {
+func TestTransactionAlternatesBetweenInputPartitions(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		a, b := r.start(0), r.start(1)
 		r.add(slices.Concat(a.backlog(0, 2), b.backlog(0, 2))...)
 		r.pass(settled)
@@ -31,8 +32,8 @@ func TestInputsTakeTurnsInAChunk(t *testing.T) {
 	})
 }
 
-func TestATransactionThatRunsOutOfTimeCommitsWhatItHasWrittenOfEachInput(t *testing.T) {
-	withRig(t, func(r *rig) {
+func TestTransactionOutOfTimeCommitsWhatItWroteOfEachPartition(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		a, b := r.start(0), r.start(1)
 		r.do(func() { r.writeTakesPerByte = 4 * time.Microsecond })
 		r.add(slices.Concat(a.backlog(0, 20), b.backlog(0, 20))...)
@@ -49,8 +50,8 @@ func TestATransactionThatRunsOutOfTimeCommitsWhatItHasWrittenOfEachInput(t *test
 	})
 }
 
-func TestCheckpointsThatWentBesideAFailedChunkAreNotCommitted(t *testing.T) {
-	withRig(t, func(r *rig) {
+func TestCheckpointsSentBesideAFailedWriteAreNotCommitted(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		a := r.start(0)
 		r.do(func() { r.writeTakesPerByte = 100 * time.Nanosecond })
 		r.onEach("write", func(n int64) error {
@@ -67,8 +68,8 @@ func TestCheckpointsThatWentBesideAFailedChunkAreNotCommitted(t *testing.T) {
 	})
 }
 
-func TestOnlyTheCheckpointsOfABacklogWaitUntilThePreviousTransactionIsVisible(t *testing.T) {
-	withRig(t, func(r *rig) {
+func TestBacklogWritesButDelaysCheckpointsUntilTheLastCommitIsVisible(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		a := r.start(0)
 		r.on("end", func() error {
 			r.applyCommit()
@@ -84,9 +85,11 @@ func TestOnlyTheCheckpointsOfABacklogWaitUntilThePreviousTransactionIsVisible(t 
 	})
 }
 
-func TestABacklogEndsWithAPauseAndNotWithAnEmptyRound(t *testing.T) {
+// After a transaction with a backlog, the Committer overlaps the requests of the next one; see
+// overlap.go. It then calls Resume.
+func TestBacklogModeEndsAfterIdleTimeAndNotAfterOneEmptyRound(t *testing.T) {
 	for pause, resumes := range map[time.Duration]int{idlePoll / 2: 1, settled: 0} {
-		withRig(t, func(r *rig) {
+		withFixture(t, func(r *fixture) {
 			a := r.start(0)
 			r.add(a.backlog(0, 4)...)
 			r.pass(pause)

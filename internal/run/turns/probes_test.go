@@ -6,7 +6,9 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestProbesAlternateWithOrdinaryCallsAndStayWithinTheMost(t *testing.T) {
+// A probe is a call of "marshal forward" for a newer message, which starts ahead of older ones to test
+// whether the service works.
+func TestProbesAlternateWithOrdinaryCallsWithinTheTotalLimit(t *testing.T) {
 	p := Probes{Most: 6, Concurrency: 4, Probes: 5}
 	var kinds []bool
 	for p.IsNext() || p.Admits(false) {

@@ -7,7 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// offer starts those of the messages that are admitted, and returns them. The others join the line.
+// offer starts those of the messages that are admitted, and returns them. The others join the queue of
+// waiting retries.
 func offer(s *Slow[int], concurrency int, messages ...int) (started []int) {
 	for _, m := range messages {
 		if s.Admits(m, concurrency) {
@@ -33,29 +34,29 @@ func TestSlowRetriesShareHalfOfTheConcurrency(t *testing.T) {
 	}
 }
 
-func TestASlowRetryCannotOvertakeTheLine(t *testing.T) {
+func TestSlowRetryCannotOvertakeWaitingOnes(t *testing.T) {
 	s := new(Slow[int])
 	require.Equal(t, []int{1}, offer(s, 2, 1, 2, 3))
 	s.Ended()
-	assert.Empty(t, offer(s, 2, 4), "before the release")
+	assert.Empty(t, offer(s, 2, 4), "a new retry must wait before the first waiting one is released")
 	require.Equal(t, []int{2}, releaseAll(s, 2))
-	assert.Equal(t, []int{2}, offer(s, 2, 5, 2), "after it")
+	assert.Equal(t, []int{2}, offer(s, 2, 5, 2), "only the released retry may start")
 	assert.Equal(t, []int{3, 4, 5}, releaseAll(s, 100))
 }
 
-func TestEachSuccessMakesRoomUntilTheNextSlowFailure(t *testing.T) {
+func TestEachSlowRetrySuccessAllowsOneMoreUntilTheNextSlowFailure(t *testing.T) {
 	s := new(Slow[int])
 	require.Equal(t, []int{1, 2}, offer(s, 4, 1, 2, 3, 4, 5))
 	s.Ended()
 	s.Succeeded()
 	require.Equal(t, []int{3, 4}, releaseAll(s, 4))
 	s.Failed()
-	assert.Equal(t, []int{4}, offer(s, 4, 3, 4), "only one has room now")
+	assert.Equal(t, []int{4}, offer(s, 4, 3, 4), "only one released retry has room now")
 	s.Ended()
-	assert.Equal(t, []int{3}, releaseAll(s, 4), "the other is first in line again")
+	assert.Equal(t, []int{3}, releaseAll(s, 4), "the other released retry must be first in the queue again")
 }
 
-func TestAMessageThatLeavesPassesItsRoomOn(t *testing.T) {
+func TestRemovedSlowRetryPassesItsSlotToTheNext(t *testing.T) {
 	s := new(Slow[int])
 	offer(s, 2, 1, 2, 3, 4)
 	s.Ended()

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// start begins the call of the next message in line, which must be want.
+// start begins the call of the next waiting message, which must be want.
 func start(t *testing.T, l *Lines[string], want string, c Company) {
 	t.Helper()
 	got, _ := l.Next()
@@ -17,50 +17,50 @@ func start(t *testing.T, l *Lines[string], want string, c Company) {
 	l.Started(c)
 }
 
-func assertNoTurn(t *testing.T, l *Lines[string]) {
+func assertNoneMayStart(t *testing.T, l *Lines[string]) {
 	t.Helper()
 	m, ok := l.Next()
-	assert.False(t, ok, "it is the turn of %s", m)
+	assert.False(t, ok, "message %s may start, but must wait", m)
 }
 
-func TestCallsThatRunAloneShareOneWait(t *testing.T) {
+func TestRetriesThatRunAloneWaitOnlyOnceForRunningCalls(t *testing.T) {
 	l := New[string](2)
 	l.Started(Any)
 	l.Started(Few)
 	assert.False(t, l.Admits(Alone))
 	l.Join("a", Alone)
-	assert.True(t, l.Admits(Any), "until the next call ends")
+	assert.True(t, l.Admits(Any), "ordinary calls may start until the next call ends")
 	l.Join("b", Alone)
 
 	l.Ended(Any)
 	assert.False(t, l.Admits(Any))
 	assert.False(t, l.Admits(Few))
-	assertNoTurn(t, l)
+	assertNoneMayStart(t, l)
 	l.Ended(Few)
 	for _, m := range []string{"a", "b"} {
 		assert.False(t, l.Admits(Any))
 		start(t, l, m, Alone)
-		assertNoTurn(t, l)
+		assertNoneMayStart(t, l)
 		assert.False(t, l.Admits(Any))
 		l.Ended(Alone)
 	}
 	assert.True(t, l.Admits(Any))
 }
 
-func TestOrdinaryCallsRunBesideTheSmallGroup(t *testing.T) {
+func TestRetriesLimitedToAFewRunBesideOrdinaryCalls(t *testing.T) {
 	l := New[string](2)
 	for _, m := range []string{"a", "b", "c"} {
 		l.Join(m, Few)
 	}
 	start(t, l, "a", Few)
 	start(t, l, "b", Few)
-	assertNoTurn(t, l)
+	assertNoneMayStart(t, l)
 	assert.True(t, l.Admits(Any))
 	l.Ended(Few)
 	start(t, l, "c", Few)
 }
 
-func TestAMessageThatLeavesHoldsNothingUp(t *testing.T) {
+func TestRemovedRetryNoLongerBlocksOrdinaryCalls(t *testing.T) {
 	l := New[string](2)
 	l.Started(Any)
 	l.Started(Any)
@@ -71,5 +71,5 @@ func TestAMessageThatLeavesHoldsNothingUp(t *testing.T) {
 	l.Leave("a", Alone)
 	assert.True(t, l.Admits(Any))
 	l.Ended(Any)
-	assertNoTurn(t, l)
+	assertNoneMayStart(t, l)
 }

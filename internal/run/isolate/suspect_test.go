@@ -10,17 +10,17 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// awaitingItsTurn returns a worker whose suspect at offset 7 has just asked to start.
-func awaitingItsTurn(t *testing.T) *steered {
-	w := steer(t, suspecting(t))
+// withWaitingSuspect returns a worker whose crash suspect at offset 7 has just asked to start, and must wait.
+func withWaitingSuspect(t *testing.T) *stubWorker {
+	w := newStubWorker(t, afterTwoCrashes(t))
 	w.settle()
 	w.next = 7
 	require.Equal(t, Wait, w.ask(7))
 	return w
 }
 
-func TestASuspectIsNotRecordedWhileItCannotStart(t *testing.T) {
-	w := awaitingItsTurn(t)
+func TestCrashSuspectIsNotRecordedWhileItCannotStart(t *testing.T) {
+	w := withWaitingSuspect(t)
 	for _, paused := range []bool{true, false} {
 		w.paused, w.busy = paused, !paused
 		w.settle()
@@ -29,20 +29,20 @@ func TestASuspectIsNotRecordedWhileItCannotStart(t *testing.T) {
 	}
 }
 
-func TestATurnEndsIfItsSuspectIsGone(t *testing.T) {
-	for name, remove := range map[string]func(*steered){
-		"skipped":   func(w *steered) { w.next++ },
-		"paused":    func(w *steered) { w.stopped = true },
-		"restarted": func(w *steered) { w.Watch(w.claim, lease.TopicID{}, w.history()) },
+func TestIsolationEndsIfTheCrashSuspectIsGone(t *testing.T) {
+	for name, remove := range map[string]func(*stubWorker){
+		"skipped":   func(w *stubWorker) { w.next++ },
+		"paused":    func(w *stubWorker) { w.stopped = true },
+		"restarted": func(w *stubWorker) { w.Watch(w.claim, lease.TopicID{}, w.history()) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := awaitingItsTurn(t)
+			w := withWaitingSuspect(t)
 			w.cutOff = true
 			w.sync()
 			remove(w)
 			w.settle()
 			assert.False(t, w.Isolating())
-			assert.Equal(t, Wait, w.askElsewhere(), "the suspect's record may still arrive")
+			assert.Equal(t, Wait, w.askElsewhere(), "the suspect's report may still reach the coordination topic")
 
 			w.cutOff, w.now = false, w.now+time.Second
 			w.settle()
@@ -51,7 +51,7 @@ func TestATurnEndsIfItsSuspectIsGone(t *testing.T) {
 	}
 }
 
-func TestAnEarlierReportDoesNotConfirmThatOfARestartedClaim(t *testing.T) {
+func TestRestartedClaimWritesACrashReportWithANewSerial(t *testing.T) {
 	w := afterOneCrash(t)
 	w.settle()
 	before := w.history().Report.Serial
@@ -60,21 +60,21 @@ func TestAnEarlierReportDoesNotConfirmThatOfARestartedClaim(t *testing.T) {
 	assert.Greater(t, w.history().Report.Serial, before)
 }
 
-func TestAClaimThatEndsWithdrawsItsRecord(t *testing.T) {
-	w := steer(t, suspecting(t))
+func TestEndedClaimWithdrawsItsCrashReport(t *testing.T) {
+	w := newStubWorker(t, afterTwoCrashes(t))
 	require.Equal(t, Start, w.start(Call{Offset: 7}))
 	w.End(w.claim)
 	w.settle()
-	assert.False(t, w.history().Report.Alone, "although the call still runs")
+	assert.False(t, w.history().Report.Alone, "the report must be withdrawn although the call still runs")
 	w.busy = false
 	w.settle()
 	assert.False(t, w.Active())
 }
 
-func TestAMessageIsCondemnedOnlyOnceForItsBlames(t *testing.T) {
-	w := steer(t, condemning(t))
+func TestCrashBlamesMakeADeadLetterOnlyOnce(t *testing.T) {
+	w := newStubWorker(t, afterTwoBlames(t))
 	w.settle()
-	require.Equal(t, Wait, w.ask(7), "the blames are read again first")
+	require.Equal(t, Wait, w.ask(7), "the blames must be read again before the message is condemned")
 	w.settle()
 	v, blames := w.Admit(Call{Claim: w.claim, Offset: 7, Handler: true}, w.now)
 	require.Equal(t, Condemn, v)
@@ -82,8 +82,8 @@ func TestAMessageIsCondemnedOnlyOnceForItsBlames(t *testing.T) {
 	assert.Equal(t, Start, w.start(Call{Offset: 7, Replay: true}))
 }
 
-func TestAWorkerDoesNotCountTheBlameOfItsOwnEarlierLease(t *testing.T) {
-	w := condemning(t)
+func TestWorkerIgnoresACrashBlameFromItsOwnEarlierLease(t *testing.T) {
+	w := afterTwoBlames(t)
 	earlier := Claim{key, w.history().Blames[0].Epoch}
 	w.Watch(earlier, lease.TopicID{}, w.history())
 	w.End(earlier)

@@ -10,7 +10,8 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestTheGovernorLimitsOnDeadLetterCallsOfABatch(t *testing.T) {
+// The governor is the part of Run that limits the running calls while goroutines wait long for a CPU.
+func TestCPULimitAppliesToTheOnDeadLetterCallsOfABatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var calls atomic.Int64
 		release := make(chan struct{})
@@ -31,9 +32,9 @@ func TestTheGovernorLimitsOnDeadLetterCallsOfABatch(t *testing.T) {
 			})
 		h.produce(0, 200, 200)
 		settle(probeEvery / 2)
-		assert.LessOrEqual(t, calls.Load(), int64(initialPerCPU), "before the first probe")
+		assert.LessOrEqual(t, calls.Load(), int64(initialPerCPU), "too many calls started before the governor first measured the CPU")
 		settle(time.Second)
-		assert.EqualValues(t, 200, calls.Load(), "calls that block need no CPU")
+		assert.EqualValues(t, 200, calls.Load(), "calls that block need no CPU, so all must start")
 		close(release)
 		settle(time.Second)
 		h.requireFinished()

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestSeedsWithSchemes(t *testing.T) {
+func TestBootstrapAddressesWithSchemes(t *testing.T) {
 	s := settings{user: sarama.NewConfig()}
 	s.user.Net.TLS.Enable = true
 	got, err := s.seeds([]string{"SASL_SSL://a:1, SSL://[::1]:2/", "PLAINTEXT://c:3", "kafka://d"})
@@ -21,7 +21,7 @@ func TestSeedsWithSchemes(t *testing.T) {
 	}
 }
 
-func TestSeedsWithoutADialerNeedOneOrdinaryAddress(t *testing.T) {
+func TestBootstrapWithoutCustomDialerNeedsOneHostPortAddress(t *testing.T) {
 	s := settings{user: sarama.NewConfig()}
 	for _, odd := range []string{"tls://gateway", "SSL://host", "deploy@bastion:9092", "unix:@kafka"} {
 		for _, list := range [][]string{{"a:1", odd}, {odd, "a:1"}} {

@@ -15,8 +15,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
-// A search for any broker can leave such a connection behind, open or still opening.
-func TestFetchesLeaveAReservedConnectionThatNothingHasUsed(t *testing.T) {
+// A fetch must not take a pool's reserved connection, even if no request has used it yet. A request
+// that may go to any broker can leave such a connection behind, open or still opening.
+func TestFetchDoesNotTakeAnUnusedReservedConnection(t *testing.T) {
 	for name, before := range map[string]time.Duration{"opening": 0, "open": time.Second} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			addrs := newCluster(t, kfake.NumBrokers(2)).ListenAddrs()
@@ -36,7 +37,7 @@ func TestFetchesLeaveAReservedConnectionThatNothingHasUsed(t *testing.T) {
 	}
 }
 
-func TestFurtherConnectionsOpenOnceASlowDialIsForgotten(t *testing.T) {
+func TestSpareConnectionsOpenOnceASlowDialIsForgotten(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newBusyLeader(t)
 		spares := func() int {
@@ -52,11 +53,11 @@ func TestFurtherConnectionsOpenOnceASlowDialIsForgotten(t *testing.T) {
 		assert.Zero(t, spares())
 		time.Sleep(maxIdle)
 		assert.Equal(t, 2, spares())
-		assert.Equal(t, 2, spares(), "quick dials must not bring it back")
+		assert.Equal(t, 2, spares(), "quick dials must not revive the record of the slow dial")
 	})
 }
 
-func TestSlowDialsCountForAsLongAsTheyRecur(t *testing.T) {
+func TestDialQueueingLastsWhileSlowDialsRecur(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		c := dial(t, nil, newCluster(t).ListenAddrs()...)
 		for _, took := range []time.Duration{5 * time.Second, time.Second, time.Second, time.Millisecond} {
@@ -65,7 +66,7 @@ func TestSlowDialsCountForAsLongAsTheyRecur(t *testing.T) {
 			time.Sleep(maxIdle * 3 / 4)
 		}
 		assert.Zero(t, c.DialQueueing())
-		assert.Equal(t, 5*time.Second, c.SlowestDial(), "time limits keep their allowance until a dial is quick")
+		assert.Equal(t, 5*time.Second, c.SlowestDial(), "timeouts must allow for the slow dial until a dial is quick")
 		c.recordDial(time.Millisecond)
 		assert.Equal(t, time.Millisecond, c.SlowestDial())
 	})
@@ -94,7 +95,7 @@ func TestAnOldDisconnectDoesNotMakeADialSlow(t *testing.T) {
 	})
 }
 
-func TestTheDistanceToANewClusterIsNotTakenForQueueing(t *testing.T) {
+func TestDialQueueingExcludesLatencyToANewCluster(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		c := dial(t, nil, newCluster(t).ListenAddrs()...)
 		require.True(t, c.changeCluster(c.ClusterID(), "distant", "a test"))

@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 )
 
-// slowStartConn delivers one byte at a time at first.
+// slowStartConn delivers one byte at a time until the given time.
 type slowStartConn struct {
 	net.Conn
 	until time.Time
@@ -26,7 +26,7 @@ func (c slowStartConn) Read(b []byte) (int, error) {
 	return c.Conn.Read(b)
 }
 
-// This runs on sockets: sarama holds a mutex during the handshake, which would stop the fake clock.
+// This test uses real sockets, because sarama holds a mutex during the handshake, which would stop the fake clock.
 func TestSlowHandshakeIsNotReportedAsUnreachable(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, kfake.NumBrokers(1))
@@ -42,7 +42,7 @@ func TestSlowHandshakeIsNotReportedAsUnreachable(t *testing.T) {
 	require.NoError(t, client.Close())
 }
 
-func TestALongListOfBrokersDoesNotHideTheSeed(t *testing.T) {
+func TestBootstrapAddressIsTriedEarlyAmongManyBrokers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		seed := newCluster(t, kfake.NumBrokers(1)).ListenAddrs()[0]
 		c := dial(t, nil, seed)

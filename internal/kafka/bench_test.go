@@ -15,7 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 )
 
-// fill gives a topic of 8 partitions n batches each of 1,000 records of size bytes.
+// fill writes n batches to each of a topic's 8 partitions. A batch has 1,000 records of size bytes.
 func fill(b *testing.B, c *Client, topic string, n, size int) {
 	value := make([]byte, size)
 	_, _ = rand.Read(value)
@@ -33,15 +33,16 @@ func fill(b *testing.B, c *Client, topic string, n, size int) {
 	}
 }
 
-// cpu is what this process has used so far.
-func cpu() time.Duration {
+// cpuTime returns the CPU time that this process has used so far.
+func cpuTime() time.Duration {
 	var r syscall.Rusage
 	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &r)
 	return time.Duration(r.Utime.Nano() + r.Stime.Nano())
 }
 
-// readAll fetches the records of all partitions, n batches each, the next fetch on the wire while this answer is looked
-// at, and decodes nothing but the heads of the batches. It gives the bytes of the answers.
+// readAll fetches n batches from each partition, and decodes only the batch headers. It sends the next
+// fetch request before it recycles the current response. It returns the total size of the responses in
+// bytes.
 func readAll(b *testing.B, c *Client, topic Topic, n int, recycle bool) (bytes int64) {
 	f, err := c.OpenFetch(b.Context(), topic.Partitions[0].Leader, FetchSettings{MaxWait: 500 * time.Millisecond, MinBytes: 1, MaxBytes: 8 << 20})
 	require.NoError(b, err)
@@ -79,8 +80,9 @@ func readAll(b *testing.B, c *Client, topic Topic, n int, recycle bool) (bytes i
 	return bytes
 }
 
-// BenchmarkFetch measures the raw fetch path: what a million records cost before anything is decoded. On a real broker
-// (MARSHAL_BROKERS) cpu-s/Mrec is that of the client alone; the embedded broker is in this process and counted too.
+// BenchmarkFetch measures the raw fetch path: what a million records cost before anything is decoded.
+// With a real broker (MARSHAL_BROKERS), cpu-s/Mrec covers only the client. The embedded broker runs in
+// this process, so its CPU time is counted too.
 func BenchmarkFetch(b *testing.B) {
 	brokers := []string{os.Getenv("MARSHAL_BROKERS")}
 	if brokers[0] == "" {
@@ -97,12 +99,12 @@ func BenchmarkFetch(b *testing.B) {
 			b.Run(fmt.Sprintf("size=%d/recycle=%v", size, recycle), func(b *testing.B) {
 				readAll(b, c, topic, n, recycle)
 				b.ReportAllocs()
-				begin, total := cpu(), int64(0)
+				begin, total := cpuTime(), int64(0)
 				for b.Loop() {
 					total += readAll(b, c, topic, n, recycle)
 				}
 				million := float64(n*8) * 1000 * float64(b.N) / 1e6
-				b.ReportMetric((cpu()-begin).Seconds()/million, "cpu-s/Mrec")
+				b.ReportMetric((cpuTime()-begin).Seconds()/million, "cpu-s/Mrec")
 				b.ReportMetric(million/b.Elapsed().Seconds(), "Mrec/s")
 				b.ReportMetric(float64(total)/1e6/b.Elapsed().Seconds(), "MB/s")
 			})
@@ -111,8 +113,9 @@ func BenchmarkFetch(b *testing.B) {
 	}
 }
 
-// BenchmarkPoll asks for 1,000 partitions, idle and with a record each in ten of them, when the broker remembers what it was asked
-// for, and when it does not. One op is one poll; cpu-µs are of the client alone on a real broker (MARSHAL_BROKERS).
+// BenchmarkPoll fetches 1,000 partitions, with and without a fetch session. Either all partitions are
+// idle, or ten of them return one record each. One op is one poll. With a real broker
+// (MARSHAL_BROKERS), cpu-µs/op covers only the client.
 func BenchmarkPoll(b *testing.B) {
 	const n, busy = 1000, 10
 	brokers := []string{os.Getenv("MARSHAL_BROKERS")}
@@ -126,15 +129,15 @@ func BenchmarkPoll(b *testing.B) {
 	defer deleteTopic(b, c, topic.Name)
 	for i := range int32(n) {
 		p := c.NewProducer(topic.Name, i)
-		require.Eventually(b, func() bool { // its leader may have to begin first
+		require.Eventually(b, func() bool { // the partition's leader may not be ready yet
 			_, err := p.Append(b.Context(), []Message{{nil, make([]byte, 100)}})
 			return err == nil
 		}, 20*time.Second, 10*time.Millisecond)
 		require.NoError(b, p.Close())
 	}
 	for _, load := range []int{0, busy} {
-		for _, remembers := range []bool{false, true} {
-			b.Run(fmt.Sprintf("busy=%d/session=%v", load, remembers), func(b *testing.B) {
+		for _, useSession := range []bool{false, true} {
+			b.Run(fmt.Sprintf("busy=%d/session=%v", load, useSession), func(b *testing.B) {
 				f, err := c.OpenFetch(b.Context(), topic.Partitions[0].Leader, FetchSettings{MinBytes: 1, MaxBytes: 8 << 20})
 				require.NoError(b, err)
 				defer f.Close()
@@ -147,8 +150,8 @@ func BenchmarkPoll(b *testing.B) {
 					for i := range load {
 						parts[(turn+i)%n].Offset = 0
 					}
-					if !remembers {
-						f.session.byID = !f.session.byID // so that it is begun anew
+					if !useSession {
+						f.session.byID = !f.session.byID // forces a new fetch session
 					}
 					require.NoError(b, f.Send(parts, 0))
 					a, err := f.Receive()
@@ -162,11 +165,11 @@ func BenchmarkPoll(b *testing.B) {
 				}
 				poll()
 				sent, got = 0, 0
-				begin := cpu()
+				begin := cpuTime()
 				for b.Loop() {
 					poll()
 				}
-				b.ReportMetric(float64((cpu()-begin).Microseconds())/float64(b.N), "cpu-µs/op")
+				b.ReportMetric(float64((cpuTime()-begin).Microseconds())/float64(b.N), "cpu-µs/op")
 				b.ReportMetric(float64(sent)/float64(b.N), "B-sent/op")
 				b.ReportMetric(float64(got)/float64(b.N), "B-got/op")
 			})

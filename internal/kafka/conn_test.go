@@ -19,18 +19,18 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
-// damage is what can happen to an answer on its way.
+// damage lists the ways in which a response can be damaged in transit.
 var damage = map[string]func(c net.Conn, frame []byte){
-	"cut before":      func(c net.Conn, _ []byte) { c.Close() },
-	"cut in the size": func(c net.Conn, f []byte) { c.Write(f[:2]); c.Close() },
-	"cut in the middle": func(c net.Conn, f []byte) {
+	"closed before the response": func(c net.Conn, _ []byte) { c.Close() },
+	"closed within the size":     func(c net.Conn, f []byte) { c.Write(f[:2]); c.Close() },
+	"closed in the middle": func(c net.Conn, f []byte) {
 		c.Write(f[:len(f)/2])
 		c.Close()
 	},
 	"negative size": func(c net.Conn, f []byte) { c.Write(append([]byte{0xff, 0xff, 0xff, 0xff}, f[4:]...)) },
 	"absurd size":   func(c net.Conn, f []byte) { c.Write(append([]byte{0x7f, 0xff, 0xff, 0xff}, f[4:]...)) },
 	"tiny size":     func(c net.Conn, _ []byte) { c.Write([]byte{0, 0, 0, 1, 0}) },
-	"other question": func(c net.Conn, f []byte) {
+	"wrong correlation ID": func(c net.Conn, f []byte) {
 		f = append([]byte(nil), f...)
 		f[7]++
 		c.Write(f)
@@ -47,10 +47,10 @@ var damage = map[string]func(c net.Conn, frame []byte){
 	},
 }
 
-// once damages the first answer to key.
+// once damages the first response to a request with the given API key.
 func (w *wire) once(key kmsg.Key, how func(net.Conn, []byte)) {
 	var done atomic.Bool
-	w.treat(func(c net.Conn, k int16, f []byte) bool {
+	w.intercept(func(c net.Conn, k int16, f []byte) bool {
 		if k != int16(key) || !done.CompareAndSwap(false, true) {
 			return false
 		}
@@ -59,7 +59,7 @@ func (w *wire) once(key kmsg.Key, how func(net.Conn, []byte)) {
 	})
 }
 
-func TestADamagedAnswerEndsTheConnectionAndTheQuestionIsPutAgain(t *testing.T) {
+func TestDamagedResponseIsRetriedOnANewConnection(t *testing.T) {
 	for name, how := range damage {
 		simulateSubtest(t, name, func(t *testing.T) {
 			w := &wire{network: memnet.Of(t)}
@@ -80,7 +80,7 @@ func TestADamagedAnswerEndsTheConnectionAndTheQuestionIsPutAgain(t *testing.T) {
 	}
 }
 
-func TestADamagedAnswerToAnAppendLeavesItUnknown(t *testing.T) {
+func TestDamagedProduceResponseLeavesTheOutcomeUnknown(t *testing.T) {
 	for name, how := range damage {
 		simulateSubtest(t, name, func(t *testing.T) {
 			w := &wire{network: memnet.Of(t)}
@@ -95,12 +95,12 @@ func TestADamagedAnswerToAnAppendLeavesItUnknown(t *testing.T) {
 			assert.True(t, Retriable(err), "%v", err)
 			first, err := p.Append(within(t, 5*time.Second), []Message{{nil, []byte("v")}})
 			require.NoError(t, err)
-			assert.EqualValues(t, 1, first, "it was written all the same, once")
+			assert.EqualValues(t, 1, first, "the first append must have been written exactly once, despite its error")
 		})
 	}
 }
 
-func TestADamagedAnswerToAFetchEndsTheConnection(t *testing.T) {
+func TestDamagedFetchResponseClosesTheConnection(t *testing.T) {
 	for name, how := range damage {
 		simulateSubtest(t, name, func(t *testing.T) {
 			w := &wire{network: memnet.Of(t)}
@@ -119,7 +119,7 @@ func TestADamagedAnswerToAFetchEndsTheConnection(t *testing.T) {
 			assert.True(t, Retriable(err), "%v", err)
 			assert.True(t, StaleMetadata(err))
 			assert.Less(t, time.Since(begin), time.Second)
-			assert.Error(t, f.Send(nil, 0), "it is of no use any more")
+			assert.Error(t, f.Send(nil, 0), "the connection must be unusable afterwards")
 		})
 	}
 }
@@ -143,7 +143,7 @@ func TestRequestsToASilentBrokerFailAfterTheReadTimeout(t *testing.T) {
 		defer half.Close()
 
 		var fetches atomic.Int32
-		w.treat(func(c net.Conn, key int16, f []byte) bool {
+		w.intercept(func(c net.Conn, key int16, f []byte) bool {
 			if kmsg.Key(key) == kmsg.Fetch && fetches.Add(1) == 2 {
 				c.Write(f[:len(f)/2])
 			}
@@ -157,7 +157,7 @@ func TestRequestsToASilentBrokerFailAfterTheReadTimeout(t *testing.T) {
 			wg.Go(func() {
 				begin := time.Now()
 				err := call()
-				took := time.Since(begin).Truncate(time.Millisecond) // an append gets some microseconds for its size
+				took := time.Since(begin).Truncate(time.Millisecond) // the timeout of an append grows by a few microseconds with its size
 				assert.True(t, errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, context.DeadlineExceeded), "%s: %v", name, err)
 				assert.True(t, Retriable(err), name)
 				assert.Equal(t, 2*time.Second, took, name)
@@ -166,7 +166,7 @@ func TestRequestsToASilentBrokerFailAfterTheReadTimeout(t *testing.T) {
 		silent("append", func() error { _, err := p.Append(t.Context(), []Message{{nil, []byte("v")}}); return err })
 		silent("fetch", func() error { _, err := whole.Receive(); return err })
 		silent("half a fetch", func() error { _, err := half.Receive(); return err })
-		silent("question", func() error {
+		silent("metadata", func() error {
 			_, err := c.sendToRole(t.Context(), k.ListenAddrs()[0], kmsg.NewPtrMetadataRequest(), 4, 12, 0)
 			return err
 		})
@@ -174,7 +174,7 @@ func TestRequestsToASilentBrokerFailAfterTheReadTimeout(t *testing.T) {
 	})
 }
 
-func TestAnEndedContextEndsAQuestionAtOnce(t *testing.T) {
+func TestCancelledContextEndsARequestAtOnce(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		w := &wire{network: memnet.Of(t)}
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"), kfake.ListenFn(w.Listen))
@@ -205,19 +205,19 @@ func TestAnEndedContextEndsAQuestionAtOnce(t *testing.T) {
 			func() {
 				ctx, cancel := context.WithCancel(t.Context())
 				defer cancel()
-				w.treat(func(net.Conn, int16, []byte) bool { cancel(); return true })
+				w.intercept(func(net.Conn, int16, []byte) bool { cancel(); return true })
 				begin := time.Now()
 				err := call(ctx)
 				assert.ErrorIs(t, err, context.Canceled, name)
 				assert.Zero(t, time.Since(begin), name)
-				w.treat(nil)
-				require.NoError(t, call(within(t, 5*time.Second)), "the next one works: %s", name)
+				w.intercept(nil)
+				require.NoError(t, call(within(t, 5*time.Second)), "the next call must succeed: %s", name)
 			}()
 		}
 	})
 }
 
-func TestTaggedFieldsInAnAnswersHeaderAreSkipped(t *testing.T) {
+func TestTaggedFieldsInAResponseHeaderAreSkipped(t *testing.T) {
 	b, err := skipTags([]byte{2, 5, 3, 'a', 'b', 'c', 9, 0, 'x'})
 	require.NoError(t, err)
 	assert.Equal(t, []byte{'x'}, b)
@@ -227,7 +227,7 @@ func TestTaggedFieldsInAnAnswersHeaderAreSkipped(t *testing.T) {
 	}
 }
 
-func TestABrokerThatIsTooOldIsSaidToBe(t *testing.T) {
+func TestOldBrokerCausesErrUnsupportedVersion(t *testing.T) {
 	n := &conn{addr: "a:1", versions: map[int16]versions{1: {0, 3}}}
 	err := n.pick(kmsg.NewPtrFetchRequest(), 4, 18)
 	require.ErrorIs(t, err, ErrUnsupportedVersion)

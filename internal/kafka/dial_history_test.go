@@ -13,43 +13,45 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 )
 
-// While a broker is away everything that needs it goes on trying, in each process of a fleet: together they are not to storm it.
-func TestAnAddressWhereNobodyIsIsAskedAFewTimesASecondHoweverManyNeedIt(t *testing.T) {
+// While a broker is down, every caller that needs it keeps retrying, in every process of a fleet.
+// Together they must not flood it with dials.
+func TestDialBackoffAllowsOnlyAFewDialsPerSecond(t *testing.T) {
 	gone := errors.New("connection refused")
 	for _, c := range []struct {
 		err  error
 		most int
 	}{{gone, 50}, {fmt.Errorf("%w: %w", ErrAuthentication, gone), 25}} {
 		synctest.Test(t, func(t *testing.T) {
-			s, asked := new(dialHistory), 0
+			s, dials := new(dialHistory), 0
 			for range 10_000 { // ten seconds
 				if err := s.backoffErr(); err == nil {
-					asked++
+					dials++
 					s.recordFailure(c.err)
-					s.recordFailure(c.err) // one that had begun at the same time is not counted twice
+					s.recordFailure(c.err) // a concurrent dial that also fails is not counted again
 				} else {
-					assert.Equal(t, c.err, err, "it says why")
+					assert.Equal(t, c.err, err, "the backoff must return the error of the failed dial")
 				}
 				<-time.After(time.Millisecond)
 			}
-			assert.Less(t, asked, c.most)
-			assert.Greater(t, asked, c.most/5)
+			assert.Less(t, dials, c.most)
+			assert.Greater(t, dials, c.most/5)
 			s.recordSuccess()
 			assert.NoError(t, s.backoffErr())
 			s.recordFailure(gone)
 			<-time.After(dialBackoffMin)
-			assert.NoError(t, s.backoffErr(), "it begins anew")
+			assert.NoError(t, s.backoffErr(), "a success must reset the backoff")
 		})
 	}
 }
 
-// What is asked once, such as whether a broker leads a topic that an old answer takes away, is asked in spite of it.
-func TestWhoAsksOnceIsLetThroughToAnAddressThatRestsUnlessTheUserWasNotAccepted(t *testing.T) {
+// A one-off request ignores the dial backoff, unless the backoff is for an authentication failure.
+// Serves is such a request: it checks whether a broker still leads a topic that stale metadata omits.
+func TestServesIgnoresDialBackoffUnlessAuthenticationFailed(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
 		for _, c := range []struct {
-			err error
-			let bool
+			err     error
+			allowed bool
 		}{{errors.New("connection refused"), true}, {&ConnError{Op: opConnect, Err: ErrAuthentication}, false}} {
 			client := dial(t, sarama.NewConfig(), b.ListenAddrs()...)
 			ctx := within(t, 5*time.Second)
@@ -61,10 +63,10 @@ func TestWhoAsksOnceIsLetThroughToAnAddressThatRestsUnlessTheUserWasNotAccepted(
 			s.until, s.err = time.Now().Add(time.Minute), c.err
 
 			_, err = client.OpenFetch(ctx, leader, FetchSettings{MaxBytes: 1 << 20})
-			require.ErrorIs(t, err, c.err, "who goes on trying is put off")
+			require.ErrorIs(t, err, c.err, "a caller that retries must get the backoff error")
 			serves, err := client.Serves(ctx, leader, "t", topics["t"].ID, 0)
-			assert.Equal(t, c.let, serves)
-			if !c.let {
+			assert.Equal(t, c.allowed, serves)
+			if !c.allowed {
 				assert.ErrorIs(t, err, ErrAuthentication)
 			}
 		}

@@ -23,10 +23,10 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
-// Addresses that do not serve. badDialer gives the ones that a test must not try on a real network.
+// These addresses do not work. badDialer simulates them, because a test must not try them on a real network.
 const (
-	lost    = "lost.example:9092"    // does not resolve
-	blackin = "blackin.example:9092" // SYNs vanish
+	unresolvedAddr = "lost.example:9092"    // does not resolve
+	blackholeAddr  = "blackin.example:9092" // drops every SYN
 )
 
 type badDialer struct{ network *memnet.Network }
@@ -37,9 +37,9 @@ func (d badDialer) Dial(network, addr string) (net.Conn, error) {
 
 func (d badDialer) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
 	switch addr {
-	case lost:
+	case unresolvedAddr:
 		return nil, &net.DNSError{Err: "no such host", Name: "lost.example", IsNotFound: true}
-	case blackin:
+	case blackholeAddr:
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
@@ -52,7 +52,7 @@ func badConfig(t testing.TB) *sarama.Config {
 	return c
 }
 
-// deadAddr is where nobody listens.
+// deadAddr returns an address on which nothing listens.
 func deadAddr(t testing.TB) string {
 	l, err := memnet.Of(t).Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -60,7 +60,7 @@ func deadAddr(t testing.TB) string {
 	return l.Addr().String()
 }
 
-// serve answers each connection by f.
+// serve starts a server that handles each connection with f, and returns its address.
 func serve(t testing.TB, f func(net.Conn)) string {
 	l, err := memnet.Of(t).Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -91,7 +91,7 @@ func serve(t testing.TB, f func(net.Conn)) string {
 	return l.Addr().String()
 }
 
-// silentAddr accepts and says nothing, like a broker that is stopped.
+// silentAddr returns an address that accepts connections and never responds, like a suspended broker.
 func silentAddr(t testing.TB) string {
 	return serve(t, func(c net.Conn) { _, _ = io.Copy(io.Discard, c) })
 }
@@ -108,10 +108,10 @@ func hangUpAddr(t testing.TB) string {
 	return serve(t, func(c net.Conn) { c.Close() })
 }
 
-func TestOneBadAddressAmongGoodOnesCostsAtMostASecond(t *testing.T) {
+func TestDialWithOneBadAddressTakesUnderASecond(t *testing.T) {
 	for name, badAddr := range map[string]func(testing.TB) string{
 		"dead": deadAddr, "silent": silentAddr, "http": httpAddr, "hangs up": hangUpAddr,
-		"unresolved": func(testing.TB) string { return lost }, "blackhole": func(testing.TB) string { return blackin },
+		"unresolved": func(testing.TB) string { return unresolvedAddr }, "blackhole": func(testing.TB) string { return blackholeAddr },
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			good, bad := newCluster(t, kfake.NumBrokers(1)).ListenAddrs()[0], badAddr(t)
@@ -126,23 +126,23 @@ func TestOneBadAddressAmongGoodOnesCostsAtMostASecond(t *testing.T) {
 	}
 }
 
-func TestAllBadAddressesCostAtMostASecondTogether(t *testing.T) {
+func TestDialWithManyBadAddressesTakesAboutASecondAtMost(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1))
 		begin := time.Now()
 		c, err := Dial(within(t, 5*time.Second), "test",
-			[]string{silentAddr(t), blackin, lost, deadAddr(t), httpAddr(t), silentAddr(t), k.ListenAddrs()[0]}, badConfig(t))
+			[]string{silentAddr(t), blackholeAddr, unresolvedAddr, deadAddr(t), httpAddr(t), silentAddr(t), k.ListenAddrs()[0]}, badConfig(t))
 		require.NoError(t, err)
 		assert.Less(t, time.Since(begin), 1100*time.Millisecond)
 		require.NoError(t, c.Close())
 	})
 }
 
-func TestWithoutAGoodAddressTheErrorNamesEachWithItsReason(t *testing.T) {
+func TestDialErrorNamesEachAddressAndItsFailure(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		dead, silent, http, hangs := deadAddr(t), silentAddr(t), httpAddr(t), hangUpAddr(t)
 		begin := time.Now()
-		_, err := Dial(within(t, 2600*time.Millisecond), "test", []string{dead, silent, http, hangs, lost, blackin}, badConfig(t))
+		_, err := Dial(within(t, 2600*time.Millisecond), "test", []string{dead, silent, http, hangs, unresolvedAddr, blackholeAddr}, badConfig(t))
 		require.Error(t, err)
 		assert.Less(t, time.Since(begin), 3*time.Second)
 		assert.ErrorIs(t, err, context.DeadlineExceeded)
@@ -158,14 +158,14 @@ func TestWithoutAGoodAddressTheErrorNamesEachWithItsReason(t *testing.T) {
 		assert.ErrorIs(t, reason[dead], syscall.ECONNREFUSED)
 		assert.ErrorContains(t, reason[http], "HTTP")
 		assert.ErrorContains(t, reason[hangs], "closed the connection")
-		assert.ErrorContains(t, reason[lost], "no such host")
+		assert.ErrorContains(t, reason[unresolvedAddr], "no such host")
 		assert.Regexp(t, "timeout|no response", reason[silent].Error())
-		assert.ErrorContains(t, reason[blackin], "deadline")
+		assert.ErrorContains(t, reason[blackholeAddr], "deadline")
 		t.Log(err)
 	})
 }
 
-func TestDialWaitsForBrokersThatComeLater(t *testing.T) {
+func TestDialWaitsForBrokersThatStartLater(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		l, err := memnet.Of(t).Listen("tcp", "127.0.0.1:0")
 		require.NoError(t, err)
@@ -178,7 +178,7 @@ func TestDialWaitsForBrokersThatComeLater(t *testing.T) {
 				assert.NoError(t, c.Close())
 			}
 		})
-		<-time.After(300 * time.Millisecond) // it has failed a few times by now
+		<-time.After(300 * time.Millisecond) // Dial has failed a few times by then
 		newCluster(t, kfake.NumBrokers(1), kfake.Ports(port))
 		wg.Wait()
 	})
@@ -222,7 +222,7 @@ func withReadTimeout(d time.Duration) *sarama.Config {
 	return cfg
 }
 
-func TestFailedDialsLeaveNothing(t *testing.T) {
+func TestFailedDialsLeakNoGoroutines(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		dead, hangs := deadAddr(t), hangUpAddr(t)
 		for range 200 { // the simulation fails if a goroutine remains
@@ -239,7 +239,7 @@ func TestDialWithoutAnAddressIsAnErrorAtOnce(t *testing.T) {
 	}
 }
 
-func TestTheUsersSettingsAreCopied(t *testing.T) {
+func TestDialCopiesAndValidatesTheSaramaConfig(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1))
 		user := sarama.NewConfig()
@@ -248,7 +248,7 @@ func TestTheUsersSettingsAreCopied(t *testing.T) {
 		user.Version = sarama.V1_0_0_0
 		s, err := newSettings("name", user)
 		require.NoError(t, err)
-		assert.Equal(t, "name", s.clientID, "sarama's default is no choice of the user")
+		assert.Equal(t, "name", s.clientID, "sarama's default client ID must not count as the user's choice")
 		user.ClientID = "mine"
 		s, err = newSettings("name", user)
 		require.NoError(t, err)
@@ -264,7 +264,7 @@ func TestTheUsersSettingsAreCopied(t *testing.T) {
 			return memnet.Of(t).Dial(network, addr)
 		})
 		c := dial(t, user, k.ListenAddrs()...)
-		user.Net.Proxy.Dialer = nil // no later change counts
+		user.Net.Proxy.Dialer = nil // changes after Dial have no effect
 		_, err = c.Topics(within(t, 5*time.Second))
 		require.NoError(t, err)
 		assert.Positive(t, dialled)
@@ -276,7 +276,7 @@ func TestTheUsersSettingsAreCopied(t *testing.T) {
 	})
 }
 
-func TestCloseEndsCallsUnderWayWithErrClosed(t *testing.T) {
+func TestCloseEndsCallsInFlightWithErrClosed(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		w := &wire{network: memnet.Of(t)}
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"), kfake.ListenFn(w.Listen))
@@ -289,10 +289,10 @@ func TestCloseEndsCallsUnderWayWithErrClosed(t *testing.T) {
 		_, err = p.Append(t.Context(), []Message{{nil, []byte("v")}})
 		require.NoError(t, err)
 		require.NoError(t, f.Send([]FetchPart{{Topic: "t", TopicID: ts["t"].ID, Offset: 1, LeaderEpoch: -1, LastEpoch: -1, MaxBytes: 1 << 20}}, 5*time.Second))
-		asked := make(chan struct{}, 10)
-		w.treat(func(_ net.Conn, key int16, _ []byte) bool { // no more responses
+		requested := make(chan struct{}, 10)
+		w.intercept(func(_ net.Conn, key int16, _ []byte) bool { // no more responses
 			if key == int16(kmsg.Metadata) || key == int16(kmsg.Produce) {
-				asked <- struct{}{}
+				requested <- struct{}{}
 			}
 			return key != int16(kmsg.ApiVersions) // Topics needs a second connection
 		})
@@ -301,11 +301,11 @@ func TestCloseEndsCallsUnderWayWithErrClosed(t *testing.T) {
 		wg.Go(func() {
 			_, err := p.Append(t.Context(), []Message{{nil, []byte("v")}})
 			assert.ErrorIs(t, err, ErrClosed)
-			assert.False(t, Refused(err), "it was sent")
+			assert.False(t, Refused(err), "an append that was sent must not count as refused")
 		})
-		<-asked // the append has the idle connection; a new one would get no metadata
+		<-requested // the append has taken the idle connection; a new connection would get no metadata
 		wg.Go(func() { _, err := c.Topics(t.Context(), "t"); assert.ErrorIs(t, err, ErrClosed) })
-		<-asked
+		<-requested
 		begin := time.Now()
 		require.NoError(t, c.Close())
 		wg.Wait()
@@ -325,7 +325,7 @@ func TestCloseEndsCallsUnderWayWithErrClosed(t *testing.T) {
 
 var fetchSettings = FetchSettings{MaxWait: 500 * time.Millisecond, MinBytes: 1, MaxBytes: 1 << 20}
 
-func TestAnAbandonedOpeningLeavesNothing(t *testing.T) { // or the check for leaked goroutines at the end would find it
+func TestAbandonClosesAConnectionThatIsBeingOpened(t *testing.T) { // otherwise the check for leaked goroutines fails at the end
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1))
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -341,19 +341,19 @@ func TestAnAbandonedOpeningLeavesNothing(t *testing.T) { // or the check for lea
 	})
 }
 
-func TestABrokerThatHasAnsweredBeforeHangsUpWithoutAHint(t *testing.T) {
+func TestDisconnectHintIsOmittedForABrokerThatWorkedBefore(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1))
 		addr := k.ListenAddrs()[0]
 		c := dial(t, nil, addr)
 		hint := func(addr string) string { return new(dialer).hint(io.EOF, c.historyOf(addr)) }
 		for range maxRestartDisconnects - 1 {
-			assert.Empty(t, hint(addr), "it is being restarted")
+			assert.Empty(t, hint(addr), "no hint at first, because the broker may be restarting")
 		}
-		assert.Equal(t, hintDisconnected, hint(addr), "it does not accept us any more")
+		assert.Equal(t, hintDisconnected, hint(addr), "repeated disconnects mean that the broker rejects this client")
 		c.historyOf(addr).recordResponse()
 		assert.Empty(t, hint(addr))
-		assert.Equal(t, hintDisconnected, hint("other:1"), "the settings may be wrong")
+		assert.Equal(t, hintDisconnected, hint("other:1"), "for a broker that never responded, the settings may be wrong")
 		for _, proven := range []bool{true, false} {
 			mine, peer := net.Pipe()
 			require.NoError(t, peer.Close())
@@ -369,12 +369,13 @@ func TestABrokerThatHasAnsweredBeforeHangsUpWithoutAHint(t *testing.T) {
 	})
 }
 
-// sarama makes room for as much as an answer says that it has, up to 4 GiB: whoever listens on the port must not decide that.
-func TestWhoClaimsAnAbsurdAnswerWhileAConnectionIsOpenedCostsNoMemory(t *testing.T) {
+// sarama allocates as much memory as a response's size field says, up to 4 GiB. The program that
+// listens on the port must not be able to cause such an allocation.
+func TestDialDoesNotAllocateForAnAbsurdResponseSize(t *testing.T) {
 	reply := func(size uint32, body int) func(net.Conn) {
 		return func(c net.Conn) {
 			_, _ = c.Read(make([]byte, 4096))
-			first := binary.BigEndian.AppendUint32(nil, 10) // what can be an answer, and is none: sarama asks again
+			first := binary.BigEndian.AppendUint32(nil, 10) // a plausible size with an invalid body, so sarama sends another request
 			_, _ = c.Write(append(first, make([]byte, 10)...))
 			_, _ = c.Read(make([]byte, 4096))
 			_, _ = c.Write(append(binary.BigEndian.AppendUint32(nil, size), make([]byte, body)...))
@@ -382,11 +383,11 @@ func TestWhoClaimsAnAbsurdAnswerWhileAConnectionIsOpenedCostsNoMemory(t *testing
 		}
 	}
 	for name, handle := range map[string]func(net.Conn){
-		"1 GiB, later":              reply(1<<30, 4),
-		"less than nothing":         reply(1<<32-1, 4),
-		"less than a question has":  reply(3, 4),
-		"nothing":                   reply(0, 8),
-		"2 MiB, of which some come": reply(2<<20, 100),
+		"1 GiB in the second response":        reply(1<<30, 4),
+		"negative size":                       reply(1<<32-1, 4),
+		"smaller than a correlation ID":       reply(3, 4),
+		"zero size":                           reply(0, 8),
+		"2 MiB, of which only a part arrives": reply(2<<20, 100),
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			addr := serve(t, handle)

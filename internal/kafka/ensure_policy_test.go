@@ -15,7 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 )
 
-// createPolicy plays a broker's create.topic.policy.class.name. It returns nil to accept.
+// createPolicy simulates a broker's create.topic.policy.class.name. It returns nil to accept the topic.
 type createPolicy func(replicas int16, configs map[string]string) *kerr.Error
 
 func (p createPolicy) install(k *kfake.Cluster) {

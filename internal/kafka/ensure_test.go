@@ -14,16 +14,16 @@ import (
 
 var spec = TopicSpec{Name: "__marshal", Partitions: 32, Retention: 7 * 24 * time.Hour, MayCreate: true}
 
-func mayNotGrow(t *testing.T) func(Topic) error {
-	return func(Topic) error { t.Error("asked whether it may grow"); return nil }
+func failIfAskedToGrow(t *testing.T) func(Topic) error {
+	return func(Topic) error { t.Error("EnsureTopic must not ask to add partitions"); return nil }
 }
 
-func TestAMissingTopicIsMadeWithOurSettings(t *testing.T) {
+func TestEnsureTopicCreatesAMissingTopicWithSafeSettings(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for brokers, want := range map[int]string{1: "1", 2: "1", 3: "2", 5: "2"} {
 			k := newCluster(t, kfake.NumBrokers(brokers), kfake.AllowAutoTopicCreation())
 			c := dial(t, nil, k.ListenAddrs()...)
-			topic, warnings, err := c.EnsureTopic(within(t, 2*time.Second), spec, mayNotGrow(t))
+			topic, warnings, err := c.EnsureTopic(within(t, 2*time.Second), spec, failIfAskedToGrow(t))
 			require.NoError(t, err)
 			require.Len(t, topic.Partitions, 32)
 			assert.NotZero(t, topic.ID)
@@ -47,7 +47,7 @@ func TestAMissingTopicIsMadeWithOurSettings(t *testing.T) {
 	})
 }
 
-func TestMakingItCanBeSwitchedOff(t *testing.T) {
+func TestEnsureTopicWithoutMayCreateChangesNothing(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.AllowAutoTopicCreation())
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -59,13 +59,13 @@ func TestMakingItCanBeSwitchedOff(t *testing.T) {
 		assert.ErrorContains(t, err, "on a 1-broker cluster, use --replication-factor 1 and min.insync.replicas=1")
 		assert.Nil(t, k.TopicInfo("__marshal"))
 		require.NoError(t, k.CreateTopic("__marshal", 8, nil))
-		_, _, err = c.EnsureTopic(within(t, 5*time.Second), s, mayNotGrow(t))
+		_, _, err = c.EnsureTopic(within(t, 5*time.Second), s, failIfAskedToGrow(t))
 		assert.ErrorContains(t, err, "it has 8 partitions and needs 32")
 		assert.Len(t, k.PartitionInfos("__marshal"), 8)
 	})
 }
 
-func TestManyProcessesMakeItAtOnce(t *testing.T) {
+func TestEnsureTopicFromManyClientsAtOnce(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(3))
 		var wg sync.WaitGroup
@@ -81,12 +81,12 @@ func TestManyProcessesMakeItAtOnce(t *testing.T) {
 	})
 }
 
-func TestASmallerTopicGrowsWhenItMay(t *testing.T) {
+func TestEnsureTopicAddsPartitionsOnlyIfAllowed(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(3))
 		require.NoError(t, k.CreateTopic("__marshal", 8, nil))
 		c := dial(t, nil, k.ListenAddrs()...)
-		no := errors.New("the original is at work")
+		no := errors.New("the caller forbids adding partitions")
 		_, _, err := c.EnsureTopic(within(t, 5*time.Second), spec, func(topic Topic) error {
 			assert.Len(t, topic.Partitions, 8)
 			return no
@@ -101,25 +101,25 @@ func TestASmallerTopicGrowsWhenItMay(t *testing.T) {
 	})
 }
 
-func TestALargerTopicIsLeftAsItIs(t *testing.T) {
+func TestEnsureTopicLeavesALargerTopicUnchanged(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(3))
 		require.NoError(t, k.CreateTopic("__marshal", 40, nil))
 		c := dial(t, nil, k.ListenAddrs()...)
-		topic, _, err := c.EnsureTopic(within(t, 5*time.Second), spec, mayNotGrow(t))
+		topic, _, err := c.EnsureTopic(within(t, 5*time.Second), spec, failIfAskedToGrow(t))
 		require.NoError(t, err)
 		assert.Len(t, topic.Partitions, 40)
 	})
 }
 
-func TestSettingsThatBreakTheLogAreRefusedBeforeItGrows(t *testing.T) {
+func TestEnsureTopicRefusesUnsafeSettingsBeforeAddingPartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for name, value := range map[string]string{"cleanup.policy": "compact", "unclean.leader.election.enable": "true"} {
 			k := newCluster(t, kfake.NumBrokers(3))
 			require.NoError(t, k.CreateTopic("__marshal", 8, map[string]string{name: value}))
 			c := dial(t, nil, k.ListenAddrs()...)
 			begin := time.Now()
-			_, _, err := c.EnsureTopic(within(t, 5*time.Second), spec, mayNotGrow(t))
+			_, _, err := c.EnsureTopic(within(t, 5*time.Second), spec, failIfAskedToGrow(t))
 			require.ErrorContains(t, err, name+" is "+value)
 			assert.Less(t, time.Since(begin), time.Second)
 			assert.Len(t, k.PartitionInfos("__marshal"), 8)
@@ -131,7 +131,7 @@ func TestSettingsThatBreakTheLogAreRefusedBeforeItGrows(t *testing.T) {
 	})
 }
 
-func TestWeakerSettingsAreWarnings(t *testing.T) {
+func TestEnsureTopicOnlyWarnsOfWeakSettings(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(3))
 		require.NoError(t, k.CreateTopic("__marshal", 32, map[string]string{"message.timestamp.type": "CreateTime", "min.insync.replicas": "1"}))
@@ -143,7 +143,7 @@ func TestWeakerSettingsAreWarnings(t *testing.T) {
 	})
 }
 
-func TestWhoMayNotDescribeTheSettingsIsWarned(t *testing.T) {
+func TestEnsureTopicWarnsWithoutDescribeConfigsPermission(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(3))
 		require.NoError(t, k.CreateTopic("__marshal", 32, map[string]string{"cleanup.policy": "compact"}))
@@ -162,7 +162,7 @@ func TestWhoMayNotDescribeTheSettingsIsWarned(t *testing.T) {
 	})
 }
 
-func TestWhoMayNotMakeItIsToldWhatToDo(t *testing.T) {
+func TestEnsureTopicExplainsMissingCreatePermission(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(3), kfake.EnableSASL(), kfake.EnableACLs(),
 			kfake.User("SCRAM-SHA-256", "u", "pw", kfake.ACL{Resource: kmsg.ACLResourceTypeTopic, Name: "__marshal",
@@ -174,8 +174,10 @@ func TestWhoMayNotMakeItIsToldWhatToDo(t *testing.T) {
 	})
 }
 
-// headless answers metadata questions about __marshal, one partition of which has no leader for the first n times.
-func headless(k *kfake.Cluster, controller int32, n int) *int {
+// serveLeaderlessMetadata handles Metadata requests for __marshal. One partition has no leader in the
+// first n responses, and the very first of those reports the topic as unknown. It returns a pointer to
+// the number of requests.
+func serveLeaderlessMetadata(k *kfake.Cluster, controller int32, n int) *int {
 	asked := 0
 	control(k, kmsg.Metadata, func(req kmsg.Request) kmsg.Response {
 		if len(req.(*kmsg.MetadataRequest).Topics) == 0 {
@@ -203,11 +205,11 @@ func headless(k *kfake.Cluster, controller int32, n int) *int {
 	return &asked
 }
 
-func TestItWaitsUntilEachPartitionOfANewTopicHasALeader(t *testing.T) {
+func TestEnsureTopicWaitsForTheLeadersOfANewTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(3))
 		c := dial(t, nil, k.ListenAddrs()...)
-		asked := headless(k, c.controller, 4)
+		asked := serveLeaderlessMetadata(k, c.controller, 4)
 		topic, warnings, err := c.EnsureTopic(within(t, 2*time.Second), spec, nil)
 		require.NoError(t, err)
 		assert.Equal(t, 5, *asked)
@@ -216,13 +218,13 @@ func TestItWaitsUntilEachPartitionOfANewTopicHasALeader(t *testing.T) {
 
 		k = newCluster(t, kfake.NumBrokers(3))
 		c = dial(t, nil, k.ListenAddrs()...)
-		headless(k, c.controller, 1000)
+		serveLeaderlessMetadata(k, c.controller, 1000)
 		_, _, err = c.EnsureTopic(within(t, 300*time.Millisecond), spec, nil)
 		assert.ErrorIs(t, err, ErrNotLeader)
 	})
 }
 
-func TestAnOldTopicWithAPartitionWithoutLeaderServesWithAWarning(t *testing.T) {
+func TestEnsureTopicWarnsOfLeaderlessPartitionInExistingTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(3))
 		require.NoError(t, k.CreateTopic("__marshal", 32, nil))
@@ -246,7 +248,7 @@ func TestAnOldTopicWithAPartitionWithoutLeaderServesWithAWarning(t *testing.T) {
 	})
 }
 
-func TestErrorsOfMakingATopic(t *testing.T) {
+func TestEnsureTopicHandlesCreateTopicsErrors(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(3))
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -267,14 +269,14 @@ func TestErrorsOfMakingATopic(t *testing.T) {
 		codes = []int16{17} // invalid topic name
 		_, _, err := c.EnsureTopic(within(t, 5*time.Second), spec, nil)
 		assert.ErrorContains(t, err, "text of the broker")
-		codes = []int16{41, 7, 38, 36, 0} // not the controller, timed out, too few brokers alive, somebody else made it, no answer
+		codes = []int16{41, 7, 38, 36, 0} // not the controller, timed out, too few live brokers, topic already exists, topic missing from the response
 		_, _, err = c.EnsureTopic(within(t, 2*time.Second), spec, nil)
 		require.NoError(t, err)
 		assert.Empty(t, codes)
 	})
 }
 
-func TestErrorsOfAddingPartitions(t *testing.T) {
+func TestEnsureTopicHandlesCreatePartitionsErrors(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(3))
 		require.NoError(t, k.CreateTopic("__marshal", 8, nil))

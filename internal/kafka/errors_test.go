@@ -14,18 +14,18 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 )
 
-func TestEachClassOfBrokerErrors(t *testing.T) {
+func TestBrokerErrorClassification(t *testing.T) {
 	for _, c := range []struct {
 		code               int16
 		is                 error
-		retriable, look    bool
+		retriable, stale   bool
 		refused, forbidden bool
 	}{
 		{code: 1, is: ErrOutOfRange},
 		{code: 2, is: ErrCorrupt, retriable: true, refused: true},
-		{code: 3, is: ErrUnknownTopic, retriable: true, look: true},
-		{code: 5, is: ErrNotLeader, retriable: true, look: true},
-		{code: 6, is: ErrNotLeader, retriable: true, look: true},
+		{code: 3, is: ErrUnknownTopic, retriable: true, stale: true},
+		{code: 5, is: ErrNotLeader, retriable: true, stale: true},
+		{code: 6, is: ErrNotLeader, retriable: true, stale: true},
 		{code: 7, retriable: true},
 		{code: 10, is: ErrTooLarge, refused: true},
 		{code: 12, is: ErrTooLarge},
@@ -41,14 +41,14 @@ func TestEachClassOfBrokerErrors(t *testing.T) {
 		{code: 30, is: ErrGroupAuthorization, forbidden: true},
 		{code: 31, is: ErrClusterAuthorization, refused: true, forbidden: true},
 		{code: 35, is: ErrUnsupportedVersion, refused: true},
-		{code: 56, is: ErrNotLeader, retriable: true, look: true},
+		{code: 56, is: ErrNotLeader, retriable: true, stale: true},
 		{code: 58, is: ErrAuthentication},
-		{code: 74, is: ErrFencedEpoch, retriable: true, look: true},
-		{code: 75, is: ErrUnknownEpoch, retriable: true, look: true},
-		{code: 78, is: ErrNotLeader, retriable: true, look: true},
+		{code: 74, is: ErrFencedEpoch, retriable: true, stale: true},
+		{code: 75, is: ErrUnknownEpoch, retriable: true, stale: true},
+		{code: 78, is: ErrNotLeader, retriable: true, stale: true},
 		{code: 87, refused: true},
-		{code: 100, is: ErrUnknownTopicID, retriable: true, look: true},
-		{code: 103, is: ErrUnknownTopicID, retriable: true, look: true},
+		{code: 100, is: ErrUnknownTopicID, retriable: true, stale: true},
+		{code: 103, is: ErrUnknownTopicID, retriable: true, stale: true},
 		{code: 9999},
 	} {
 		err := fmt.Errorf("somewhere: %w", brokerError(c.code, nil))
@@ -57,25 +57,25 @@ func TestEachClassOfBrokerErrors(t *testing.T) {
 			assert.ErrorIs(t, err, c.is, "%d", c.code)
 		}
 		assert.Equal(t, c.retriable, Retriable(err), "retriable %d", c.code)
-		assert.Equal(t, c.look, StaleMetadata(err), "look again %d", c.code)
+		assert.Equal(t, c.stale, StaleMetadata(err), "stale metadata %d", c.code)
 		assert.Equal(t, c.forbidden, Unauthorized(err), "unauthorized %d", c.code)
 		assert.Equal(t, c.refused, errorClasses[c.code].notWritten, "refused %d", c.code)
 	}
 	assert.NoError(t, brokerError(0, nil))
 }
 
-func TestABrokersTextIsInTheError(t *testing.T) {
+func TestBrokerErrorIncludesTheBrokersMessage(t *testing.T) {
 	text := "the record is 2 MB"
 	assert.EqualError(t, brokerError(10, &text),
 		"too large for the broker: the record is 2 MB: broker error 10 MESSAGE_TOO_LARGE (Message was too large, server rejected it to avoid allocation error)")
 	assert.ErrorContains(t, brokerError(25, nil), "the broker refused a commit from outside the group")
 }
 
-func TestRetriableErrorsOfOurOwn(t *testing.T) {
-	cut := &ConnError{Addr: "a:1", Op: "read", Err: io.EOF}
+func TestClientSideErrorClassification(t *testing.T) {
+	disconnected := &ConnError{Addr: "a:1", Op: "read", Err: io.EOF}
 	for err, want := range map[error][2]bool{
 		nil:                      {false, false},
-		cut:                      {true, true},
+		disconnected:             {true, true},
 		ErrIncomplete:            {true, false},
 		ErrUnknownBroker:         {true, true},
 		ErrNotLeader:             {true, true},
@@ -87,14 +87,14 @@ func TestRetriableErrorsOfOurOwn(t *testing.T) {
 	} {
 		assert.Equal(t, want, [2]bool{Retriable(err), StaleMetadata(err)}, "%v", err)
 	}
-	assert.False(t, Retriable(fmt.Errorf("%w: %w", ErrClosed, cut)))
+	assert.False(t, Retriable(fmt.Errorf("%w: %w", ErrClosed, disconnected)))
 	assert.False(t, Retriable(&ConnError{Addr: "a:1", Op: opConnect, Err: ErrAuthentication}))
-	assert.False(t, Refused(cut))
-	assert.True(t, Refused(fmt.Errorf("append: %w", refused{cut})))
-	assert.True(t, Retriable(refused{cut}))
+	assert.False(t, Refused(disconnected))
+	assert.True(t, Refused(fmt.Errorf("append: %w", refused{disconnected})))
+	assert.True(t, Retriable(refused{disconnected}))
 }
 
-func TestTheErrorOfAddressesSaysWhatEachDidAndNotMore(t *testing.T) {
+func TestUnreachableErrorListsOnlyEachAddressAndItsFailure(t *testing.T) {
 	refused := &UnreachableError{}
 	refused.add("a:1", openError("a:1", "", sarama.ErrSASLAuthenticationFailed))
 	assert.Regexp(t, `^cannot connect to a:1: authentication failed: .*SASL Authentication failed$`, refused.Error())
@@ -105,18 +105,18 @@ func TestTheErrorOfAddressesSaysWhatEachDidAndNotMore(t *testing.T) {
 	assert.ErrorIs(t, refused, ErrAuthentication)
 }
 
-func TestWhatAnAddressSaidIsNotForgottenWhenTimeIsOver(t *testing.T) {
-	for _, over := range []error{
+func TestUnreachableErrorKeepsEarlierCauseAfterATimeout(t *testing.T) {
+	for _, timeout := range []error{
 		noResponse(context.DeadlineExceeded),
 		noResponse(context.Canceled),
 		&ConnError{Addr: "a:1", Op: "write at", Err: &net.OpError{Op: "write", Err: os.ErrDeadlineExceeded}},
 		&ConnError{Addr: "a:1", Op: "read at", Err: &net.OpError{Op: "read", Err: net.ErrClosed}},
 	} {
 		tried := &UnreachableError{}
-		tried.add("a:1", over)
-		assert.True(t, outOfTime(tried), "better than nothing")
+		tried.add("a:1", timeout)
+		assert.True(t, outOfTime(tried), "a timeout must be kept if there is no other cause")
 		tried.add("a:1", openError("a:1", hintDisconnected, io.EOF))
-		tried.add("a:1", over)
+		tried.add("a:1", timeout)
 		assert.ErrorContains(t, tried, hintDisconnected)
 		tried.add("a:1", openError("a:1", "", sarama.ErrSASLAuthenticationFailed))
 		assert.NotContains(t, tried.Error(), hintDisconnected, "the newest reason counts")

@@ -57,18 +57,18 @@ func fetchTwice(ctx context.Context, c *Client) error {
 		if err := f.Send(parts, 0); err != nil {
 			return err
 		}
-		answer, err := f.Receive()
+		response, err := f.Receive()
 		if err != nil {
 			return err
 		}
-		if len(answer.Parts) == 0 || len(answer.Parts[0].Records) == 0 {
+		if len(response.Parts) == 0 || len(response.Parts[0].Records) == 0 {
 			return ErrIncomplete
 		}
 	}
 	return nil
 }
 
-// beforeGivingUp is shorter than the default timeouts, so only failover can end a call within it.
+// beforeGivingUp is shorter than the default timeouts, so only a failover can end a call within it.
 const beforeGivingUp = 15 * time.Second
 
 type faultyCluster struct {
@@ -93,9 +93,9 @@ func forEachRequest(t *testing.T, test func(*testing.T, kmsg.Key)) {
 	}
 }
 
-// delay stalls every response to key for d, after its first bytes.
+// delay pauses every response to the given API key for d, after the given number of bytes.
 func (w *wire) delay(t *testing.T, key kmsg.Key, bytes int, d time.Duration) {
-	w.treat(func(c net.Conn, k int16, frame []byte) bool {
+	w.intercept(func(c net.Conn, k int16, frame []byte) bool {
 		if k == int16(key) {
 			_, _ = c.Write(frame[:bytes])
 			_ = sleep(t.Context(), d)
@@ -134,7 +134,7 @@ func TestRequestOnASilentConnectionIsRepeatedOnAnother(t *testing.T) {
 	}
 }
 
-func TestRequestSurvivesAnOutageThatAlsoSwallowsADial(t *testing.T) {
+func TestRequestSurvivesAnOutageThatAlsoHangsADial(t *testing.T) {
 	forEachRequest(t, func(t *testing.T, key kmsg.Key) {
 		k := newFaultyCluster(t, 1)
 		k.wire.once(key, func(net.Conn, []byte) { k.wire.once(kmsg.ApiVersions, func(net.Conn, []byte) {}) })
@@ -152,7 +152,7 @@ func TestRequestToAFrozenBrokerEndsWhenTheClusterReplacesIt(t *testing.T) {
 			node = k.CoordinatorFor("g")
 		}
 		frozen := k.ListenAddrs()[node]
-		k.wire.treat(func(c net.Conn, _ int16, _ []byte) bool { return c.LocalAddr().String() == frozen })
+		k.wire.intercept(func(c net.Conn, _ int16, _ []byte) bool { return c.LocalAddr().String() == frozen })
 		require.NoError(t, k.RemoveNode(node))
 		if key == kmsg.Produce || key == kmsg.Fetch { // their callers retry
 			require.ErrorIs(t, calls[key](ctx, k.client), errRerouted)
@@ -161,11 +161,11 @@ func TestRequestToAFrozenBrokerEndsWhenTheClusterReplacesIt(t *testing.T) {
 	})
 }
 
-func TestDialOutlivesImpatientCallers(t *testing.T) {
+func TestDialContinuesAfterItsCallersTimeOut(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newFaultyCluster(t, 1)
 		accept := make(chan struct{})
-		k.wire.treat(func(net.Conn, int16, []byte) bool { <-accept; return false })
+		k.wire.intercept(func(net.Conn, int16, []byte) bool { <-accept; return false })
 		for range 5 {
 			_, err := k.client.OpenFetch(within(t, 20*time.Millisecond), 0, fetchSettings)
 			assert.ErrorIs(t, err, context.DeadlineExceeded)
@@ -194,7 +194,7 @@ func TestIdleConnectionClosedByTheBrokerIsReplaced(t *testing.T) {
 		k := newFaultyCluster(t, 1)
 		addr := k.ListenAddrs()[0]
 		k.client.pool(addr).idle[0].aliveAt = time.Now().Add(-time.Minute)
-		k.wire.cut()
+		k.wire.closeConnections()
 		_, err := k.client.sendToRole(within(t, beforeGivingUp), addr, kmsg.NewPtrMetadataRequest(), 4, 12, 0)
 		require.NoError(t, err)
 	})
@@ -205,7 +205,7 @@ func TestThrottlingDoesNotCountTowardsTheReadTimeout(t *testing.T) {
 		k := newFaultyCluster(t, 1)
 		c := dial(t, withReadTimeout(time.Second), k.ListenAddrs()...)
 		control(k.Cluster, kmsg.Produce, func(req kmsg.Request) kmsg.Response {
-			resp := produceAnswer(req, 0).(*kmsg.ProduceResponse)
+			resp := produceResponse(req, 0).(*kmsg.ProduceResponse)
 			resp.ThrottleMillis = 10_000
 			return resp
 		})
@@ -215,7 +215,7 @@ func TestThrottlingDoesNotCountTowardsTheReadTimeout(t *testing.T) {
 	})
 }
 
-func TestOnlyConsistentSlownessDelaysBackups(t *testing.T) {
+func TestBackupRequestsAreDelayedOnlyByConsistentSlowness(t *testing.T) {
 	once := latency{}.with(8 * time.Second)
 	assert.Equal(t, IOLimit, once.patience())
 	twice := once.with(4 * time.Second)
@@ -223,7 +223,7 @@ func TestOnlyConsistentSlownessDelaysBackups(t *testing.T) {
 	assert.Equal(t, IOLimit, twice.with(time.Millisecond).patience())
 }
 
-func TestDialPatience(t *testing.T) {
+func TestDialPatienceGrowsWithTheOutage(t *testing.T) {
 	for _, c := range []struct {
 		failing, connected bool
 		outage, want       time.Duration

@@ -16,7 +16,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
-// fetcher is a client with a fetch connection to the one broker, and what is needed to ask for its topics.
+// fetcher holds a client, its fetch connection to the only broker, and the metadata of the test topics.
 type fetcher struct {
 	testing.TB
 	k  *kfake.Cluster
@@ -59,7 +59,7 @@ func (f *fetcher) fetch(wait time.Duration, parts ...FetchPart) *FetchResponse {
 	return a
 }
 
-func TestAFetchAsksByIDWhereTheBrokerHasItAndElseByName(t *testing.T) {
+func TestFetchUsesTopicIDsIfPossibleAndOtherwiseNames(t *testing.T) {
 	for name, c := range map[string]struct {
 		most int16
 		id   bool
@@ -94,7 +94,7 @@ func TestAFetchAsksByIDWhereTheBrokerHasItAndElseByName(t *testing.T) {
 	}
 }
 
-func TestARecreatedTopicIsToldByItsID(t *testing.T) {
+func TestFetchDetectsARecreatedTopicByItsID(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFetcher(t, fetchSettings)
 		f.append("t", 0, 10, 3)
@@ -114,7 +114,7 @@ func TestARecreatedTopicIsToldByItsID(t *testing.T) {
 	})
 }
 
-func TestEpochsOffsetsAndLeadersThatAreWrong(t *testing.T) {
+func TestFetchReportsWrongOffsetEpochAndLeader(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(2), kfake.SeedTopics(1, "t"))
 		require.NoError(t, k.MoveTopicPartition("t", 0, 0))
@@ -144,8 +144,9 @@ func TestEpochsOffsetsAndLeadersThatAreWrong(t *testing.T) {
 	})
 }
 
-// answer makes a fetch answer with the partitions as f sets them.
-func answer(req kmsg.Request, top int16, set ...func(*kmsg.FetchResponseTopicPartition)) *kmsg.FetchResponse {
+// fetchResponseFor builds a response to req with the top-level error code top. Each function in set
+// fills in one requested partition, and a nil function omits that partition.
+func fetchResponseFor(req kmsg.Request, top int16, set ...func(*kmsg.FetchResponseTopicPartition)) *kmsg.FetchResponse {
 	r := req.(*kmsg.FetchRequest)
 	resp := r.ResponseKind().(*kmsg.FetchResponse)
 	resp.ErrorCode = top
@@ -168,11 +169,11 @@ func answer(req kmsg.Request, top int16, set ...func(*kmsg.FetchResponseTopicPar
 
 type setPart = func(*kmsg.FetchResponseTopicPartition)
 
-func TestWhatAnAnswerTellsOfAPartition(t *testing.T) {
+func TestFetchReturnsEveryPartitionFieldOfTheResponse(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFetcher(t, fetchSettings)
 		control(f.k, kmsg.Fetch, func(req kmsg.Request) kmsg.Response {
-			r := answer(req, 0, func(p *kmsg.FetchResponseTopicPartition) {
+			r := fetchResponseFor(req, 0, func(p *kmsg.FetchResponseTopicPartition) {
 				p.HighWatermark, p.LastStableOffset, p.LogStartOffset, p.PreferredReadReplica = 30, 20, 10, 2
 				p.RecordBatches = []byte("abc")
 				p.AbortedTransactions = []kmsg.FetchResponseTopicPartitionAbortedTransaction{{ProducerID: 4, FirstOffset: 11}, {ProducerID: 5, FirstOffset: 12}}
@@ -196,19 +197,19 @@ func TestWhatAnAnswerTellsOfAPartition(t *testing.T) {
 		assert.ErrorIs(t, a.Parts[2].Err, ErrNotLeader)
 		assert.Equal(t, []int32{9, 99}, []int32{a.Parts[2].Leader, a.Parts[2].LeaderEpoch})
 		p, _ := f.c.Leader("t", 2)
-		assert.Equal(t, []int32{9, 99}, []int32{p.Leader, p.LeaderEpoch}, "the broker's hint is taken (KIP-951)")
+		assert.Equal(t, []int32{9, 99}, []int32{p.Leader, p.LeaderEpoch}, "the broker's leader hint must be applied (KIP-951)")
 		addr, _ := f.c.address(9)
 		assert.Equal(t, "nine:9092", addr)
 	})
 }
 
-func TestARequestSaysWhatTheSettingsSay(t *testing.T) {
+func TestFetchRequestReflectsTheSettings(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFetcher(t, FetchSettings{MaxWait: 321 * time.Millisecond, MinBytes: 5, MaxBytes: 7000, ReadCommitted: true, Rack: "r1"})
 		var got *kmsg.FetchRequest
 		control(f.k, kmsg.Fetch, func(req kmsg.Request) kmsg.Response {
 			got = req.(*kmsg.FetchRequest)
-			return answer(req, 0, func(*kmsg.FetchResponseTopicPartition) {})
+			return fetchResponseFor(req, 0, func(*kmsg.FetchResponseTopicPartition) {})
 		})
 		p := f.part("t", 2, 77)
 		p.LeaderEpoch, p.LastEpoch, p.MaxBytes = 8, 6, 4321
@@ -224,12 +225,12 @@ func TestARequestSaysWhatTheSettingsSay(t *testing.T) {
 	})
 }
 
-func TestAPartitionThatTheAnswerLeavesOutHasAnError(t *testing.T) {
+func TestFetchReportsAPartitionMissingFromTheResponse(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFetcher(t, fetchSettings)
 		control(f.k, kmsg.Fetch, func(req kmsg.Request) kmsg.Response {
 			ok := func(p *kmsg.FetchResponseTopicPartition) {}
-			return answer(req, 0, ok, nil, ok)
+			return fetchResponseFor(req, 0, ok, nil, ok)
 		})
 		a := f.fetch(0, f.part("t", 0, 0), f.part("t", 1, 5), f.part("t", 2, 0))
 		require.Len(t, a.Parts, 3)
@@ -244,7 +245,7 @@ func TestAPartitionThatTheAnswerLeavesOutHasAnError(t *testing.T) {
 	})
 }
 
-func TestAFullAnswerMayLeavePartitionsOut(t *testing.T) {
+func TestFetchResponseAtMaxBytesMayOmitPartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFetcher(t, FetchSettings{MinBytes: 1, MaxBytes: 10_000})
 		f.append("t", 0, 6_000, 1)
@@ -259,7 +260,7 @@ func TestAFullAnswerMayLeavePartitionsOut(t *testing.T) {
 	})
 }
 
-func TestAPartitionThatWasNotAskedForOrComesTwiceIsLeftOut(t *testing.T) {
+func TestFetchIgnoresUnrequestedAndDuplicatePartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFetcher(t, fetchSettings)
 		control(f.k, kmsg.Fetch, func(req kmsg.Request) kmsg.Response {
@@ -267,7 +268,7 @@ func TestAPartitionThatWasNotAskedForOrComesTwiceIsLeftOut(t *testing.T) {
 				return func(p *kmsg.FetchResponseTopicPartition) { p.Partition, p.HighWatermark = n, hwm }
 			}
 			req.(*kmsg.FetchRequest).Topics[0].Partitions = make([]kmsg.FetchRequestTopicPartition, 4)
-			return answer(req, 0, to(3, 1), to(0, 2), to(0, 3), to(1, 4))
+			return fetchResponseFor(req, 0, to(3, 1), to(0, 2), to(0, 3), to(1, 4))
 		})
 		a := f.fetch(0, f.part("t", 1, 0), f.part("t", 0, 0))
 		require.Len(t, a.Parts, 2)
@@ -276,7 +277,7 @@ func TestAPartitionThatWasNotAskedForOrComesTwiceIsLeftOut(t *testing.T) {
 	})
 }
 
-func TestAThrottledEmptyAnswerIsNoError(t *testing.T) {
+func TestThrottledEmptyFetchResponseIsNotAnError(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFetcher(t, fetchSettings)
 		f.append("t", 0, 10, 1)
@@ -285,7 +286,7 @@ func TestAThrottledEmptyAnswerIsNoError(t *testing.T) {
 			if times++; times > 3 {
 				return nil
 			}
-			r := answer(req, 0)
+			r := fetchResponseFor(req, 0)
 			r.ThrottleMillis = 1000
 			return r
 		})
@@ -299,10 +300,10 @@ func TestAThrottledEmptyAnswerIsNoError(t *testing.T) {
 	})
 }
 
-func TestAnErrorOfTheWholeAnswerIsThatOfEachPart(t *testing.T) {
+func TestFetchTopLevelErrorAppliesToEveryPartition(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFetcher(t, fetchSettings)
-		control(f.k, kmsg.Fetch, func(req kmsg.Request) kmsg.Response { return answer(req, 100) })
+		control(f.k, kmsg.Fetch, func(req kmsg.Request) kmsg.Response { return fetchResponseFor(req, 100) })
 		a := f.fetch(0, f.part("t", 0, 0), f.part("t", 1, 0))
 		require.Len(t, a.Parts, 2)
 		for _, p := range a.Parts {
@@ -311,7 +312,7 @@ func TestAnErrorOfTheWholeAnswerIsThatOfEachPart(t *testing.T) {
 	})
 }
 
-func TestABatchLargerThanAskedForIsTaken(t *testing.T) {
+func TestFetchAcceptsABatchLargerThanMaxBytes(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFetcher(t, FetchSettings{MinBytes: 1, MaxBytes: 100})
 		f.append("t", 0, 200_000, 1)
@@ -324,11 +325,11 @@ func TestABatchLargerThanAskedForIsTaken(t *testing.T) {
 	})
 }
 
-func TestAnAbsurdlyLargeAnswerEndsTheConnection(t *testing.T) {
+func TestFetchRejectsAnAbsurdlyLargeResponse(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		w := &wire{network: memnet.Of(t)}
 		f := newFetcher(t, fetchSettings, kfake.ListenFn(w.Listen))
-		w.treat(func(c net.Conn, key int16, frame []byte) bool {
+		w.intercept(func(c net.Conn, key int16, frame []byte) bool {
 			if kmsg.Key(key) != kmsg.Fetch {
 				return false
 			}
@@ -343,7 +344,7 @@ func TestAnAbsurdlyLargeAnswerEndsTheConnection(t *testing.T) {
 	})
 }
 
-func TestALateReceiverStillGetsItsAnswer(t *testing.T) {
+func TestFetchReceiveAfterTheDeadlineStillGetsTheResponse(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFetcher(t, fetchSettings)
 		f.append("t", 0, 10, 1)
@@ -355,7 +356,7 @@ func TestALateReceiverStillGetsItsAnswer(t *testing.T) {
 	})
 }
 
-func TestTheNextRequestGoesOutBeforeTheLastAnswerIsRead(t *testing.T) {
+func TestFetchSendsNextRequestBeforeLastResponseIsProcessed(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFetcher(t, fetchSettings)
 		f.append("t", 0, 10, 2)
@@ -363,18 +364,18 @@ func TestTheNextRequestGoesOutBeforeTheLastAnswerIsRead(t *testing.T) {
 		first, err := f.f.Receive()
 		require.NoError(t, err)
 		require.NoError(t, f.f.Send([]FetchPart{f.part("t", 0, 1)}, 0))
-		assert.Error(t, f.f.Send([]FetchPart{f.part("t", 0, 1)}, 0), "an answer is due")
+		assert.Error(t, f.f.Send([]FetchPart{f.part("t", 0, 1)}, 0), "Send must fail while a response is outstanding")
 		second, err := f.f.Receive()
 		require.NoError(t, err)
 		_, err = f.f.Receive()
-		assert.Error(t, err, "no answer is due")
+		assert.Error(t, err, "Receive must fail when no response is outstanding")
 		ten := string(make([]byte, 10))
 		assert.Equal(t, []string{"1 =" + ten}, recordsOf(t, second.Parts[0].Records))
 		assert.Equal(t, []string{"0 =" + ten, "1 =" + ten}, recordsOf(t, first.Parts[0].Records))
 	})
 }
 
-func TestOnlyARecycledBufferIsUsedAgain(t *testing.T) {
+func TestFetchReusesOnlyRecycledBuffers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFetcher(t, fetchSettings)
 		f.append("t", 0, 10_000, 1)
@@ -388,17 +389,17 @@ func TestOnlyARecycledBufferIsUsedAgain(t *testing.T) {
 		back.Recycle()
 		back.Recycle()
 		again := f.fetch(0, f.part("u", 0, 0))
-		assert.Same(t, array, &again.buf[0], "3 KB fit into 10")
+		assert.Same(t, array, &again.buf[0], "a response of 3 KB must reuse the buffer of 10 KB")
 		require.Len(t, again.Parts, 1)
 		assert.Equal(t, "u", again.Parts[0].Topic)
 		again.Recycle()
 		small := f.fetch(0, f.part("u", 1, 0))
-		assert.NotSame(t, array, &small.buf[0], "300 B would keep 10 KB alive")
+		assert.NotSame(t, array, &small.buf[0], "a response of 300 B must not keep a buffer of 10 KB alive")
 		assert.Equal(t, copied, kept.buf)
 	})
 }
 
-func TestCloseFromElsewhereEndsReceive(t *testing.T) {
+func TestFetchCloseInterruptsReceive(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFetcher(t, fetchSettings)
 		require.NoError(t, f.f.Send([]FetchPart{f.part("t", 0, 0)}, time.Minute))
@@ -412,7 +413,7 @@ func TestCloseFromElsewhereEndsReceive(t *testing.T) {
 	})
 }
 
-func TestAParkedPollHoldsUpNothingElse(t *testing.T) {
+func TestFetchLongPollDoesNotBlockOtherRequests(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFetcher(t, fetchSettings)
 		require.NoError(t, f.f.Send([]FetchPart{f.part("t", 0, 0)}, 5*time.Second))
@@ -435,7 +436,7 @@ func TestAParkedPollHoldsUpNothingElse(t *testing.T) {
 	})
 }
 
-func TestAFetchConnectionToAnUnknownBroker(t *testing.T) {
+func TestOpenFetchFailsForAnUnknownBroker(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1))
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -445,7 +446,7 @@ func TestAFetchConnectionToAnUnknownBroker(t *testing.T) {
 	})
 }
 
-func TestAnswersAboutManyPartitionsInAnyOrder(t *testing.T) {
+func TestFetchMatchesManyPartitionsInAnyOrder(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(200, "a", "b", "c"))
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -458,11 +459,11 @@ func TestAnswersAboutManyPartitionsInAnyOrder(t *testing.T) {
 			f.conn.versions[int16(kmsg.Fetch)] = versions{4, most}
 			for shift := range 3 {
 				var parts []FetchPart
-				for i := range int32(600) { // the topics are mixed
+				for i := range int32(600) { // the topics are interleaved
 					topic := string(rune('a' + (int(i)+shift)%3))
 					parts = append(parts, FetchPart{Topic: topic, TopicID: ts[topic].ID, Partition: i / 3, LeaderEpoch: -1, LastEpoch: -1, MaxBytes: 1})
 				}
-				f.session = session{} // or what is as it was would be left out
+				f.session = session{} // otherwise the fetch session would omit the unchanged partitions
 				require.NoError(t, f.Send(parts, 0))
 				a, err := f.Receive()
 				require.NoError(t, err)

@@ -7,7 +7,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// FuzzFetchAnswer: whatever a broker answers to a fetch, it is an error or it is about what was asked.
+// FuzzFetchAnswer checks that any Fetch response either fails to decode or yields only requested
+// partitions, each at most once.
 func FuzzFetchAnswer(f *testing.F) {
 	id := [16]byte{1}
 	for _, v := range []int16{4, 12, 13, 18} {

@@ -35,22 +35,23 @@ func TestCommittedOffsetsAreReadBack(t *testing.T) {
 	}
 }
 
-func TestAGroupThatNeverCommittedHasNone(t *testing.T) {
+func TestFetchOffsetsReturnsNoOffsetForANewGroup(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t")) // says GROUP_ID_NOT_FOUND
+		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t")) // this broker responds with GROUP_ID_NOT_FOUND
 		c := dial(t, nil, k.ListenAddrs()...)
 		cs := []Committed{{Topic: "t", Offset: 5, Metadata: "old"}}
 		require.NoError(t, c.FetchOffsets(within(t, 5*time.Second), "g", cs))
 		assert.Equal(t, []Committed{{Topic: "t", Offset: -1}}, cs)
-		control(k, kmsg.OffsetFetch, func(req kmsg.Request) kmsg.Response { return offsetFetch(req, 0, -1, 0) }) // a real broker
+		control(k, kmsg.OffsetFetch, func(req kmsg.Request) kmsg.Response { return offsetFetchResponse(req, 0, -1, 0) }) // responds as a real broker does
 		cs = []Committed{{Topic: "t", Offset: 5, Metadata: "old"}}
 		require.NoError(t, c.FetchOffsets(within(t, 5*time.Second), "g", cs))
 		assert.Equal(t, []Committed{{Topic: "t", Offset: -1}}, cs)
 	})
 }
 
-// offsetFetch answers for t/0.
-func offsetFetch(req kmsg.Request, group int16, offset int64, code int16) kmsg.Response {
+// offsetFetchResponse builds an OffsetFetch response for t/0. group is the group's error code, and code
+// is the partition's.
+func offsetFetchResponse(req kmsg.Request, group int16, offset int64, code int16) kmsg.Response {
 	resp := req.ResponseKind().(*kmsg.OffsetFetchResponse)
 	g := kmsg.NewOffsetFetchResponseGroup()
 	g.Group, g.ErrorCode = req.(*kmsg.OffsetFetchRequest).Groups[0].Group, group
@@ -64,7 +65,7 @@ func offsetFetch(req kmsg.Request, group int16, offset int64, code int16) kmsg.R
 	return resp
 }
 
-func TestOnlyAnAnswerThatCanBeTrustedCountsAsNone(t *testing.T) {
+func TestFetchOffsetsRetriesErrorsAndIncompleteResponses(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -74,19 +75,19 @@ func TestOnlyAnAnswerThatCanBeTrustedCountsAsNone(t *testing.T) {
 			step++
 			switch empty := req.ResponseKind(); step {
 			case 1:
-				return offsetFetch(req, 14, -1, 0) // COORDINATOR_LOAD_IN_PROGRESS
+				return offsetFetchResponse(req, 14, -1, 0) // COORDINATOR_LOAD_IN_PROGRESS
 			case 2:
-				return offsetFetch(req, 16, -1, 0) // NOT_COORDINATOR
+				return offsetFetchResponse(req, 16, -1, 0) // NOT_COORDINATOR
 			case 3:
 				return empty
 			case 4:
-				r := offsetFetch(req, 0, -1, 0).(*kmsg.OffsetFetchResponse)
+				r := offsetFetchResponse(req, 0, -1, 0).(*kmsg.OffsetFetchResponse)
 				r.Groups[0].Topics[0].Partitions = nil
 				return r
 			case 5:
-				return offsetFetch(req, 0, -1, 88) // UNSTABLE_OFFSET_COMMIT
+				return offsetFetchResponse(req, 0, -1, 88) // UNSTABLE_OFFSET_COMMIT
 			case 6:
-				return offsetFetch(req, 0, -1, 14)
+				return offsetFetchResponse(req, 0, -1, 14)
 			}
 			return nil
 		})
@@ -97,7 +98,7 @@ func TestOnlyAnAnswerThatCanBeTrustedCountsAsNone(t *testing.T) {
 	})
 }
 
-func TestAnAnswerThatNeverBecomesTrustworthyIsAnErrorWithinTheContext(t *testing.T) {
+func TestFetchOffsetsFailsIfResponsesStayIncomplete(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -106,12 +107,12 @@ func TestAnAnswerThatNeverBecomesTrustworthyIsAnErrorWithinTheContext(t *testing
 		begin := time.Now()
 		err := c.FetchOffsets(within(t, 300*time.Millisecond), "g", cs)
 		require.ErrorIs(t, err, ErrIncomplete)
-		assert.ErrorIs(t, cs[0].Err, ErrIncomplete, "each entry says so too")
+		assert.ErrorIs(t, cs[0].Err, ErrIncomplete, "each entry must have the error too")
 		assert.Less(t, time.Since(begin), time.Second)
 	})
 }
 
-func TestTheErrorOfOnePartitionIsItsOwn(t *testing.T) {
+func TestCommitOffsetsReportsErrorsPerPartition(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -124,8 +125,8 @@ func TestTheErrorOfOnePartitionIsItsOwn(t *testing.T) {
 	})
 }
 
-// commitAnswer gives every entry the same code.
-func commitAnswer(req kmsg.Request, code int16) kmsg.Response {
+// offsetCommitResponse builds a response to req in which every partition has the given error code.
+func offsetCommitResponse(req kmsg.Request, code int16) kmsg.Response {
 	resp := req.ResponseKind().(*kmsg.OffsetCommitResponse)
 	for _, t := range req.(*kmsg.OffsetCommitRequest).Topics {
 		rt := kmsg.NewOffsetCommitResponseTopic()
@@ -140,12 +141,12 @@ func commitAnswer(req kmsg.Request, code int16) kmsg.Response {
 	return resp
 }
 
-func TestErrorsAboutTheGroupAreErrorsOfTheWholeCommit(t *testing.T) {
+func TestCommitOffsetsFailsAsAWholeOnGroupErrors(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
 		c := dial(t, nil, k.ListenAddrs()...)
 		var code int16
-		control(k, kmsg.OffsetCommit, func(req kmsg.Request) kmsg.Response { return commitAnswer(req, code) })
+		control(k, kmsg.OffsetCommit, func(req kmsg.Request) kmsg.Response { return offsetCommitResponse(req, code) })
 		for _, e := range []struct {
 			code int16
 			is   error
@@ -156,7 +157,7 @@ func TestErrorsAboutTheGroupAreErrorsOfTheWholeCommit(t *testing.T) {
 			err := c.CommitOffsets(within(t, 10*time.Second), "g", cs)
 			assert.ErrorIs(t, err, e.is)
 			assert.ErrorIs(t, cs[0].Err, e.is)
-			assert.Less(t, time.Since(begin), 1500*time.Millisecond, "it is not tried again")
+			assert.Less(t, time.Since(begin), 1500*time.Millisecond, "the commit must not be retried")
 		}
 		for _, code = range []int16{14, 15, 16} {
 			assert.ErrorIs(t, c.CommitOffsets(within(t, 200*time.Millisecond), "g", []Committed{{Topic: "t"}}), ErrCoordinator)
@@ -168,7 +169,7 @@ func TestErrorsAboutTheGroupAreErrorsOfTheWholeCommit(t *testing.T) {
 	})
 }
 
-func TestTheCoordinatorIsLookedForAgain(t *testing.T) {
+func TestCommitOffsetsFollowsAMovedCoordinator(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(3), kfake.SeedTopics(1, "t"))
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -185,19 +186,19 @@ func TestTheCoordinatorIsLookedForAgain(t *testing.T) {
 	})
 }
 
-func TestTheCoordinatorIsLookedForAgainWhenItDies(t *testing.T) {
+func TestCommitOffsetsFindsNewCoordinatorAfterBrokerDies(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		w := &wire{network: memnet.Of(t)}
 		k := newCluster(t, kfake.NumBrokers(3), kfake.SeedTopics(1, "t"), kfake.ListenFn(w.Listen))
 		c := dial(t, nil, k.ListenAddrs()...)
 		require.NoError(t, c.CommitOffsets(within(t, 2*time.Second), "g", []Committed{{Topic: "t", Offset: 1}}))
 		require.NoError(t, k.RemoveNode(k.CoordinatorFor("g")))
-		w.cut()
+		w.closeConnections()
 		require.NoError(t, c.CommitOffsets(within(t, 2*time.Second), "g", []Committed{{Topic: "t", Offset: 2}}))
 	})
 }
 
-func TestErrorsOfLookingForTheCoordinator(t *testing.T) {
+func TestCommitOffsetsHandlesFindCoordinatorErrors(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -218,7 +219,7 @@ func TestErrorsOfLookingForTheCoordinator(t *testing.T) {
 	})
 }
 
-func TestAMemberOfAnotherKindBlocksSimpleCommits(t *testing.T) {
+func TestCommitOffsetsFailsWhileAConsumerGroupIsActive(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -234,7 +235,7 @@ func TestAMemberOfAnotherKindBlocksSimpleCommits(t *testing.T) {
 	})
 }
 
-func TestARefusedCommitBlamesOnlyMembersThatWereSeen(t *testing.T) {
+func TestRefusedCommitBlamesAConsumerGroupOnlyIfMembersAreSeen(t *testing.T) {
 	for name, c := range map[string]struct {
 		lacks kmsg.Key
 		says  string
@@ -247,7 +248,7 @@ func TestARefusedCommitBlamesOnlyMembersThatWereSeen(t *testing.T) {
 			supported := kversion.Stable()
 			supported.SetMaxKeyVersion(int16(c.lacks), -1)
 			k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"), kfake.MaxVersions(supported))
-			control(k, kmsg.OffsetCommit, func(req kmsg.Request) kmsg.Response { return commitAnswer(req, 25) })
+			control(k, kmsg.OffsetCommit, func(req kmsg.Request) kmsg.Response { return offsetCommitResponse(req, 25) })
 			cs := []Committed{{Topic: "t"}}
 			require.ErrorIs(t, dial(t, nil, k.ListenAddrs()...).CommitOffsets(within(t, 5*time.Second), "g", cs), ErrUnknownMember)
 			assert.ErrorContains(t, cs[0].Err, c.says)

@@ -13,7 +13,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
-// misdirect closes all connections, and makes the address from lead to the address to for d.
+// misdirect closes all connections, and redirects dials from one address to another for d.
 func misdirect(t *testing.T, from, to string, d time.Duration) {
 	n := memnet.Of(t)
 	n.Redirect(from, to)
@@ -21,7 +21,7 @@ func misdirect(t *testing.T, from, to string, d time.Duration) {
 	time.AfterFunc(d, func() { n.Redirect(from, from) })
 }
 
-// retryFor repeats call for d, as its callers do, and returns the last result.
+// retryFor repeats call for d, as the client's callers do, and returns the last result.
 func retryFor(t *testing.T, d time.Duration, call func(context.Context) error) (err error) {
 	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(250 * time.Millisecond) {
 		err = call(within(t, time.Second))
@@ -80,7 +80,7 @@ func TestAFetchFollowsItsBrokerToANewAddress(t *testing.T) {
 		before := network.Dials()
 
 		k.client.updateAddress(0, "localhost", 1)
-		require.NoError(t, retryFor(t, time.Minute, poll), "an address that does not work costs nothing")
+		require.NoError(t, retryFor(t, time.Minute, poll), "a new address that does not work must not interrupt fetching")
 		assert.LessOrEqual(t, network.Dials(), before+1)
 
 		network.Redirect("localhost:2", old)
@@ -96,7 +96,7 @@ func TestErrorsThatAreNotTheConnectionsFaultCauseFewDials(t *testing.T) {
 		k := newFaultyCluster(t, 2)
 		poll := poller(t, k.client)
 		before := memnet.Of(t).Dials()
-		for range 20 { // errors that end are no reason to reconnect
+		for range 20 { // temporary errors are no reason to reconnect
 			require.NoError(t, k.MoveTopicPartition("t", 0, 1))
 			require.ErrorIs(t, retryFor(t, time.Second, poll), ErrNotLeader)
 			require.NoError(t, k.MoveTopicPartition("t", 0, 0))
@@ -154,7 +154,7 @@ func TestANewClusterIsAcceptedOnlyWhenNoAddressReportsTheOldOne(t *testing.T) {
 	})
 }
 
-func TestTheClientReturnsToItsClusterWhenTheSeedsDo(t *testing.T) {
+func TestClientReturnsToItsClusterWhenBootstrapAddressesDo(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newFaultyCluster(t, 1)
 		other := newCluster(t, kfake.NumBrokers(1), kfake.ClusterID("other"), kfake.SeedTopics(1, "t"))

@@ -19,7 +19,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
-// resetConn fails its nth operation, and all later ones, as a connection that was reset does.
+// resetConn allows left operations and fails all later ones, like a connection that was reset.
 type resetConn struct {
 	net.Conn
 	left *atomic.Int32
@@ -87,11 +87,11 @@ func TestAConnectionThatIsResetAtAnyStepIsRetriedAtOnce(t *testing.T) {
 	}
 }
 
-func TestARequestWhoseDialFailedDoesNotDialAgainWhenTheSharedConnectionFailsToo(t *testing.T) {
+func TestRequestDoesNotRedialAfterDialAndSharedConnectionFail(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newFaultyCluster(t, 1)
 		c, addr := dial(t, withReadTimeout(time.Second), k.ListenAddrs()...), k.ListenAddrs()[0]
-		k.wire.treat(func(net.Conn, int16, []byte) bool { return true })
+		k.wire.intercept(func(net.Conn, int16, []byte) bool { return true })
 		began := time.Now()
 		go func() { _, _ = c.sendToRole(t.Context(), addr, kmsg.NewPtrMetadataRequest(), 4, 12, time.Second/2) }()
 		synctest.Wait()
@@ -101,7 +101,7 @@ func TestARequestWhoseDialFailedDoesNotDialAgainWhenTheSharedConnectionFailsToo(
 	})
 }
 
-func TestACallerThatHasGivenUpStartsNoDial(t *testing.T) {
+func TestExpiredContextStartsNoDial(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		c := newFaultyCluster(t, 1).client
 		before := memnet.Of(t).Dials()

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestALoginLooksUpTheBrokersRealmInAnyCase(t *testing.T) {
+func TestKerberosRealmLookupIgnoresHostNameCase(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "krb5.conf")
 	require.NoError(t, os.WriteFile(path, []byte("[libdefaults]\ndns_lookup_kdc = false\n[domain_realm]\nkafka.corp.test = KAFKA\n"), 0o600))
 	c := sarama.NewConfig()

@@ -21,7 +21,8 @@ import (
 func TestMain(m *testing.M) {
 	metrics.NewMeter().Stop() // starts the goroutine mentioned below, which must not belong to a simulated test
 	goleak.VerifyTestMain(m,
-		// sarama measures each connection; its metrics library ticks on one goroutine for the whole process, for ever.
+		// sarama keeps metrics for each connection. Its metrics library runs one goroutine for the
+		// whole process, which never ends.
 		goleak.IgnoreTopFunction("github.com/rcrowley/go-metrics.(*meterArbiter).tick"))
 }
 
@@ -39,7 +40,7 @@ func newCluster(t testing.TB, opts ...kfake.Opt) *kfake.Cluster {
 	return c
 }
 
-// dial gives a client that is closed at the end, before the cluster.
+// dial returns a client that is closed at the end of the test, before the cluster.
 func dial(t testing.TB, user *sarama.Config, brokers ...string) *Client {
 	t.Helper()
 	c, err := Dial(within(t, 5*time.Second), "test", brokers, memnet.Configure(t, user))
@@ -54,7 +55,7 @@ func within(t testing.TB, d time.Duration) context.Context {
 	return ctx
 }
 
-// recordsOf reads what is in uncompressed batches, each as "offset key=value".
+// recordsOf returns the records of uncompressed batches, each formatted as "offset key=value".
 func recordsOf(t testing.TB, raw []byte) []string {
 	t.Helper()
 	var all []string

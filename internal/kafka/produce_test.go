@@ -15,7 +15,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
-// read gives the records of t/0 from an offset on.
+// read returns the records of the topic's partition 0, starting at the given offset.
 func read(t testing.TB, c *Client, topic string, from int64) []string {
 	t.Helper()
 	ts, err := c.Topics(within(t, 5*time.Second), topic)
@@ -30,7 +30,7 @@ func read(t testing.TB, c *Client, topic string, from int64) []string {
 	return recordsOf(t, a.Parts[0].Records)
 }
 
-func TestABatchIsAppendedAsItIs(t *testing.T) {
+func TestAppendWritesMessagesUnchanged(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -60,7 +60,7 @@ func TestABatchIsAppendedAsItIs(t *testing.T) {
 	})
 }
 
-func produceAnswer(req kmsg.Request, code int16) kmsg.Response {
+func produceResponse(req kmsg.Request, code int16) kmsg.Response {
 	resp := req.ResponseKind().(*kmsg.ProduceResponse)
 	rt := kmsg.NewProduceResponseTopic()
 	rt.Topic = req.(*kmsg.ProduceRequest).Topics[0].Topic
@@ -71,14 +71,14 @@ func produceAnswer(req kmsg.Request, code int16) kmsg.Response {
 	return resp
 }
 
-func TestARefusedAppendSaysSo(t *testing.T) {
+func TestAppendReportsWhichBrokerErrorsAreRefusals(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
 		c := dial(t, nil, k.ListenAddrs()...)
 		p := c.NewProducer("t", 0)
 		defer p.Close()
 		var code int16
-		control(k, kmsg.Produce, func(req kmsg.Request) kmsg.Response { return produceAnswer(req, code) })
+		control(k, kmsg.Produce, func(req kmsg.Request) kmsg.Response { return produceResponse(req, code) })
 		for _, r := range []struct {
 			code    int16
 			refused bool
@@ -93,7 +93,7 @@ func TestARefusedAppendSaysSo(t *testing.T) {
 	})
 }
 
-func TestAnAnswerThatLeavesTheAppendOutIsAnError(t *testing.T) {
+func TestAppendFailsIfTheResponseOmitsItsPartition(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -106,7 +106,7 @@ func TestAnAnswerThatLeavesTheAppendOutIsAnError(t *testing.T) {
 	})
 }
 
-func TestTooLargeIsRefusedByTheBroker(t *testing.T) {
+func TestAppendOfATooLargeBatchIsRefused(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1))
 		require.NoError(t, k.CreateTopic("t", 1, map[string]string{"max.message.bytes": "1000"}))
@@ -118,12 +118,12 @@ func TestTooLargeIsRefusedByTheBroker(t *testing.T) {
 		assert.True(t, Refused(err))
 		assert.False(t, Retriable(err))
 		first, err := p.Append(within(t, 5*time.Second), []Message{{nil, nil}})
-		require.NoError(t, err, "the next, smaller one")
+		require.NoError(t, err, "a smaller append must succeed afterwards")
 		assert.Zero(t, first)
 	})
 }
 
-func TestWhatWasNeverSentIsRefused(t *testing.T) {
+func TestAppendThatWasNeverSentCountsAsRefused(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(2), kfake.SeedTopics(1, "t"))
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -145,9 +145,9 @@ func TestWhatWasNeverSentIsRefused(t *testing.T) {
 		c.mu.Unlock()
 		_, err = p.Append(within(t, 5*time.Second), []Message{{nil, []byte("v")}})
 		assert.Error(t, err)
-		assert.True(t, Refused(err), "nothing was connected to")
+		assert.True(t, Refused(err), "an append that found no connection must count as refused")
 		_, err = p.Append(within(t, 5*time.Second), []Message{{nil, []byte("v")}})
-		require.NoError(t, err, "it looks at the metadata before the next try")
+		require.NoError(t, err, "the producer must refresh the metadata before the next attempt")
 		require.NoError(t, p.Close())
 		_, err = p.Append(within(t, 5*time.Second), []Message{{nil, []byte("v")}})
 		assert.ErrorIs(t, err, ErrClosed)
@@ -188,7 +188,7 @@ func TestClosingAProducerEndsItsAppend(t *testing.T) {
 		_, err := p.Append(within(t, 5*time.Second), []Message{{nil, []byte("v")}})
 		require.NoError(t, err)
 		sent := make(chan struct{}, 1)
-		w.treat(func(net.Conn, int16, []byte) bool { sent <- struct{}{}; return true })
+		w.intercept(func(net.Conn, int16, []byte) bool { sent <- struct{}{}; return true })
 		var wg sync.WaitGroup
 		wg.Go(func() {
 			_, err := p.Append(t.Context(), []Message{{nil, []byte("v")}})

@@ -16,7 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// realBrokers are those of a real cluster, or the test is skipped.
+// realBrokers returns the addresses of a real cluster from MARSHAL_BROKERS, or skips the test.
 func realBrokers(t testing.TB) []string {
 	b := os.Getenv("MARSHAL_BROKERS")
 	if b == "" {
@@ -25,7 +25,7 @@ func realBrokers(t testing.TB) []string {
 	return strings.Split(b, ",")
 }
 
-// scratchTopic makes a topic that goes away at the end.
+// scratchTopic creates a topic that is deleted at the end of the test.
 func scratchTopic(t testing.TB, c *Client, partitions int32) Topic {
 	t.Helper()
 	name := "scratch-" + rand.Text()
@@ -48,7 +48,7 @@ func TestRealKafka(t *testing.T) {
 	c := dial(t, nil, realBrokers(t)...)
 	ctx := within(t, time.Minute)
 
-	t.Run("a topic is made once by many, and grows", func(t *testing.T) {
+	t.Run("many clients create one topic and add partitions", func(t *testing.T) {
 		s := TopicSpec{Name: "scratch-" + rand.Text(), Partitions: 8, Retention: time.Hour, MayCreate: true}
 		defer deleteTopic(t, c, s.Name)
 		var wg sync.WaitGroup
@@ -154,7 +154,7 @@ func TestRealKafka(t *testing.T) {
 		cfg.Version = sarama.V2_8_0_0
 		g, err := sarama.NewConsumerGroup(realBrokers(t), group, cfg)
 		require.NoError(t, err)
-		h := &joiner{joined: make(chan struct{})}
+		h := &idleGroupHandler{joined: make(chan struct{})}
 		gctx, leave := context.WithCancel(ctx)
 		var wg sync.WaitGroup
 		wg.Go(func() { _ = g.Consume(gctx, []string{topic.Name}, h) })
@@ -166,7 +166,7 @@ func TestRealKafka(t *testing.T) {
 		wg.Wait()
 		require.NoError(t, g.Close())
 		cs[0].Offset = 7
-		assert.Eventually(t, func() bool { return c.CommitOffsets(ctx, group, cs[:1]) == nil }, 10*time.Second, 100*time.Millisecond, "once it has left")
+		assert.Eventually(t, func() bool { return c.CommitOffsets(ctx, group, cs[:1]) == nil }, 10*time.Second, 100*time.Millisecond, "the commit must succeed once the consumer has left the group")
 	})
 
 	t.Run("too large", func(t *testing.T) {
@@ -192,12 +192,12 @@ func TestRealKafka(t *testing.T) {
 	})
 }
 
-// joiner is a member of a group and does nothing.
-type joiner struct{ joined chan struct{} }
+// idleGroupHandler is the handler of a sarama consumer group member that joins and consumes nothing.
+type idleGroupHandler struct{ joined chan struct{} }
 
-func (j *joiner) Setup(sarama.ConsumerGroupSession) error   { close(j.joined); return nil }
-func (j *joiner) Cleanup(sarama.ConsumerGroupSession) error { return nil }
-func (j *joiner) ConsumeClaim(s sarama.ConsumerGroupSession, _ sarama.ConsumerGroupClaim) error {
+func (j *idleGroupHandler) Setup(sarama.ConsumerGroupSession) error   { close(j.joined); return nil }
+func (j *idleGroupHandler) Cleanup(sarama.ConsumerGroupSession) error { return nil }
+func (j *idleGroupHandler) ConsumeClaim(s sarama.ConsumerGroupSession, _ sarama.ConsumerGroupClaim) error {
 	<-s.Context().Done()
 	return nil
 }

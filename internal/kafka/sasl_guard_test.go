@@ -24,7 +24,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
-// acceptLogins makes a broker without SASL accept every mechanism. respond answers each token.
+// acceptLogins makes a broker without SASL accept every mechanism. respond fills in the response to each token.
 func acceptLogins(k *kfake.Cluster, respond func(token []byte, resp *kmsg.SASLAuthenticateResponse)) {
 	control(k, kmsg.SASLHandshake, kmsg.Request.ResponseKind)
 	control(k, kmsg.SASLAuthenticate, func(req kmsg.Request) kmsg.Response {
@@ -54,7 +54,7 @@ type panickingDialer struct{}
 
 func (panickingDialer) Dial(string, string) (net.Conn, error) { panic("boom") }
 
-// panickingSCRAM panics in the method that it names.
+// panickingSCRAM is a SCRAM client that panics in the method whose name it holds.
 type panickingSCRAM string
 
 func (p panickingSCRAM) call(method string) error {

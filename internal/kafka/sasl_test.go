@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-func TestSASLSessionFarFromExpirySendsNoRequests(t *testing.T) {
+func TestSASLSessionFarFromExpirySendsNoExtraRequests(t *testing.T) {
 	for _, lifetime := range []string{"0", "3600000"} {
 		simulateSubtest(t, lifetime, func(t *testing.T) {
 			k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"), kfake.EnableSASL(), kfake.Superuser("SCRAM-SHA-256", "u", "pw"),
@@ -27,7 +27,7 @@ func TestSASLSessionFarFromExpirySendsNoRequests(t *testing.T) {
 				_, err := f.Receive()
 				require.NoError(t, err)
 			}
-			assert.Equal(t, logins.Load(), versions.Load(), "opening a connection takes one")
+			assert.Equal(t, logins.Load(), versions.Load(), "each connection must send one ApiVersions request and log in once")
 		})
 	}
 }

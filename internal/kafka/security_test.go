@@ -24,7 +24,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
-// certificate signs itself for 127.0.0.1.
+// certificate returns a self-signed certificate for 127.0.0.1, and a pool that trusts it.
 func certificate(t testing.TB) (tls.Certificate, *x509.CertPool) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
@@ -49,8 +49,9 @@ func scramConfig(password string) *sarama.Config {
 	return c
 }
 
-// everything uses each kind of connection once.
-func everything(t testing.TB, c *Client) {
+// useEachConnectionKind fetches metadata, appends, commits an offset and fetches records, which uses
+// each kind of connection.
+func useEachConnectionKind(t testing.TB, c *Client) {
 	t.Helper()
 	ctx := within(t, 5*time.Second)
 	ts, err := c.Topics(ctx, "t")
@@ -73,18 +74,18 @@ func everything(t testing.TB, c *Client) {
 	require.NoError(t, f.Close())
 }
 
-func TestTLSAndSCRAMServeAllKindsOfConnections(t *testing.T) {
+func TestTLSAndSCRAMWorkOnEachKindOfConnection(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		cert, pool := certificate(t)
 		k := newCluster(t, kfake.NumBrokers(2), kfake.SeedTopics(1, "t"), kfake.TLS(&tls.Config{Certificates: []tls.Certificate{cert}}),
 			kfake.EnableSASL(), kfake.Superuser("SCRAM-SHA-256", "u", "pw"))
 		cfg := scramConfig("pw")
 		cfg.Net.TLS.Enable, cfg.Net.TLS.Config = true, &tls.Config{RootCAs: pool}
-		everything(t, dial(t, cfg, k.ListenAddrs()...))
+		useEachConnectionKind(t, dial(t, cfg, k.ListenAddrs()...))
 	})
 }
 
-func TestTLSGoesInsideTheUsersProxy(t *testing.T) {
+func TestTLSConnectionsUseTheConfiguredProxy(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		cert, pool := certificate(t)
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"), kfake.TLS(&tls.Config{Certificates: []tls.Certificate{cert}}))
@@ -95,7 +96,7 @@ func TestTLSGoesInsideTheUsersProxy(t *testing.T) {
 			through.Add(1)
 			return memnet.Of(t).Dial(network, addr)
 		})
-		everything(t, dial(t, cfg, k.ListenAddrs()...))
+		useEachConnectionKind(t, dial(t, cfg, k.ListenAddrs()...))
 		assert.GreaterOrEqual(t, through.Load(), int32(2), "one connection for fetches, one for the rest")
 	})
 }
@@ -105,11 +106,12 @@ func TestPlainSASL(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"), kfake.EnableSASL(), kfake.Superuser("PLAIN", "u", "pw"))
 		cfg := sarama.NewConfig()
 		cfg.Net.SASL.Enable, cfg.Net.SASL.User, cfg.Net.SASL.Password = true, "u", "pw"
-		everything(t, dial(t, cfg, k.ListenAddrs()...))
+		useEachConnectionKind(t, dial(t, cfg, k.ListenAddrs()...))
 	})
 }
 
-// refuseSASL answers as a real broker does: kfake only hangs up.
+// refuseSASL makes the broker refuse logins with an error response, as a real broker does. kfake only
+// closes the connection.
 func refuseSASL(k *kfake.Cluster) {
 	k.ControlKey(int16(kmsg.SASLAuthenticate), func(req kmsg.Request) (kmsg.Response, error, bool) {
 		k.KeepControl()
@@ -135,7 +137,7 @@ func TestRefusedCredentialsEndDialAtOnce(t *testing.T) {
 	})
 }
 
-func TestWithoutTheCredentialsThatABrokerWantsTheErrorSaysWhatToCheck(t *testing.T) {
+func TestDialWithoutRequiredCredentialsMentionsSASL(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.EnableSASL(), kfake.Superuser("PLAIN", "u", "pw"))
 		_, err := Dial(within(t, 3*time.Second), "test", k.ListenAddrs(), memnet.Configure(t, nil))
@@ -161,8 +163,9 @@ func TestUntrustedCertificateIsAnAuthenticationError(t *testing.T) {
 	})
 }
 
-// TestSASLSessionsAreRenewedOnEachKindOfConnection holds KIP-368: the broker tells how long a session lives; sarama, which
-// keeps the session, authenticates again in time over the connection on which our frames go.
+// TestSASLSessionsAreRenewedOnEachKindOfConnection checks KIP-368. The broker reports the lifetime of a
+// session. Before it ends, sarama, which manages the session, must authenticate again on the connection
+// that carries this package's requests.
 func TestSASLSessionsAreRenewedOnEachKindOfConnection(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"), kfake.EnableSASL(), kfake.Superuser("SCRAM-SHA-256", "u", "pw"),
@@ -191,13 +194,13 @@ func TestSASLSessionsAreRenewedOnEachKindOfConnection(t *testing.T) {
 			require.NoError(t, err)
 			<-time.After(20 * time.Millisecond)
 		}
-		assert.EqualValues(t, first+2, w[kmsg.SASLHandshake].Load(), "the two in use were renewed once")
+		assert.EqualValues(t, first+2, w[kmsg.SASLHandshake].Load(), "each of the two connections in use must be renewed once")
 		require.NoError(t, f.Close())
 		require.NoError(t, p.Close())
 	})
 }
 
-func TestARevokedSessionEndsTheConnection(t *testing.T) {
+func TestRefusedSASLRenewalFailsAppendWithErrAuthentication(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"), kfake.EnableSASL(), kfake.Superuser("SCRAM-SHA-256", "u", "pw"),
 			kfake.BrokerConfigs(map[string]string{"connections.max.reauth.ms": "100"}))

@@ -11,8 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// openSession returns a FetchConn that has a session, its partitions, and the ID of the last session
-// that the broker was asked to end.
+// openSession returns a FetchConn that has a fetch session, and its partitions. The third result
+// receives the ID of the last session that the broker was asked to end.
 func (k faultyCluster) openSession(t *testing.T) (*FetchConn, []FetchPart, *atomic.Int32) {
 	ended := new(atomic.Int32)
 	control(k.Cluster, kmsg.Fetch, func(req kmsg.Request) kmsg.Response {
@@ -61,12 +61,12 @@ func TestAFetchSessionEndsWithItsConnection(t *testing.T) {
 	}
 }
 
-func TestASilentBrokerDelaysCloseByASecondOrUntilTheContextEnds(t *testing.T) {
+func TestCloseWaitsAtMostASecondForASilentBroker(t *testing.T) {
 	for limit, want := range map[time.Duration]time.Duration{time.Minute: time.Second, time.Millisecond: time.Millisecond} {
 		simulate(t, func(t *testing.T) {
 			k := newFaultyCluster(t, 1)
 			f, _, _ := k.openSession(t)
-			k.wire.treat(func(net.Conn, int16, []byte) bool { return true })
+			k.wire.intercept(func(net.Conn, int16, []byte) bool { return true })
 			began := time.Now()
 			require.NoError(t, f.Close())
 			require.NoError(t, k.client.CloseContext(within(t, limit)))

@@ -14,21 +14,21 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka/records"
 )
 
-// talk is what the requests of a connection said.
-type talk struct {
+// sessionRecorder is a fetcher that records the Fetch requests that the broker receives.
+type sessionRecorder struct {
 	*fetcher
-	asked []kmsg.FetchRequest
-	reply func(*kmsg.FetchRequest) kmsg.Response // instead of the broker, where it gives something
+	requests []kmsg.FetchRequest
+	reply    func(*kmsg.FetchRequest) kmsg.Response // if it returns a response, that replaces the broker's
 }
 
-func newTalk(t *testing.T) *talk {
-	k := &talk{fetcher: newFetcher(t, fetchSettings, kfake.SeedTopics(minSessionPartitions+4, "many"))}
+func newSessionRecorder(t *testing.T) *sessionRecorder {
+	k := &sessionRecorder{fetcher: newFetcher(t, fetchSettings, kfake.SeedTopics(minSessionPartitions+4, "many"))}
 	var err error
 	k.ts, err = k.c.Topics(t.Context(), "many", "t")
 	require.NoError(t, err)
 	control(k.k, kmsg.Fetch, func(req kmsg.Request) kmsg.Response {
 		r := req.(*kmsg.FetchRequest)
-		k.asked = append(k.asked, *r)
+		k.requests = append(k.requests, *r)
 		if k.reply != nil {
 			return k.reply(r)
 		}
@@ -37,8 +37,9 @@ func newTalk(t *testing.T) *talk {
 	return k
 }
 
-// parts are those of the topic from first on, each at the offset given for it, or else at 0.
-func (k *talk) parts(first, n int32, offsets ...int64) []FetchPart {
+// parts returns n partitions of the topic "many", starting with first. Each has the matching offset
+// from offsets, or else 0.
+func (k *sessionRecorder) parts(first, n int32, offsets ...int64) []FetchPart {
 	var ps []FetchPart
 	for i := range n {
 		ps = append(ps, k.part("many", first+i, 0))
@@ -49,9 +50,10 @@ func (k *talk) parts(first, n int32, offsets ...int64) []FetchPart {
 	return ps
 }
 
-// last says of the newest request: its session, how many partitions it names, and how many it forgets.
-func (k *talk) last() (id, epoch int32, named, forgotten int) {
-	r := &k.asked[len(k.asked)-1]
+// lastRequest returns the newest request's session ID and epoch, and the numbers of partitions that it
+// names and forgets.
+func (k *sessionRecorder) lastRequest() (id, epoch int32, named, forgotten int) {
+	r := &k.requests[len(k.requests)-1]
 	for _, t := range r.Topics {
 		named += len(t.Partitions)
 	}
@@ -61,34 +63,34 @@ func (k *talk) last() (id, epoch int32, named, forgotten int) {
 	return r.SessionID, r.SessionEpoch, named, forgotten
 }
 
-func (k *talk) said(id, epoch int32, named, forgotten int) {
+func (k *sessionRecorder) assertLastRequest(id, epoch int32, named, forgotten int) {
 	k.Helper()
-	gotID, gotEpoch, gotNamed, gotForgotten := k.last()
+	gotID, gotEpoch, gotNamed, gotForgotten := k.lastRequest()
 	assert.Equal(k, []int32{id, epoch, int32(named), int32(forgotten)}, []int32{gotID, gotEpoch, int32(gotNamed), int32(gotForgotten)},
 		"session, epoch, named, forgotten")
 }
 
-func TestOfManyPartitionsOnlyWhatHasChangedIsSaid(t *testing.T) {
+func TestFetchSessionSendsOnlyChangedPartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const n = minSessionPartitions
-		k := newTalk(t)
+		k := newSessionRecorder(t)
 		k.append("many", 3, 10, 2)
 		a := k.fetch(0, k.parts(0, n)...)
-		k.said(0, 0, n, 0)
-		require.Len(t, a.Parts, n, "the first answer names all")
+		k.assertLastRequest(0, 0, n, 0)
+		require.Len(t, a.Parts, n, "the first response must list every partition")
 		assert.False(t, a.Incremental)
 		id := k.f.session.id
 		require.NotZero(t, id)
 
 		a = k.fetch(0, k.parts(0, n, 0, 0, 0, 2)...)
-		k.said(id, 1, 1, 0)
+		k.assertLastRequest(id, 1, 1, 0)
 		assert.True(t, a.Incremental)
-		assert.Empty(t, a.Parts, "nothing is new")
+		assert.Empty(t, a.Parts, "no partition has new records")
 
 		k.append("many", 3, 10, 1)
 		k.append("many", 5, 10, 1)
 		a = k.fetch(0, k.parts(0, n, 0, 0, 0, 2)...)
-		k.said(id, 2, 0, 0)
+		k.assertLastRequest(id, 2, 0, 0)
 		require.Len(t, a.Parts, 2)
 		for _, p := range a.Parts {
 			require.NoError(t, p.Err)
@@ -96,125 +98,125 @@ func TestOfManyPartitionsOnlyWhatHasChangedIsSaid(t *testing.T) {
 			assert.Len(t, recordsOf(t, p.Records), 1)
 		}
 
-		// Some go, some come, in another order, and the epoch of a leader changes.
+		// Some partitions are removed and others added, the order changes, and one partition's last epoch changes.
 		parts := append(k.parts(8, n-4), k.parts(0, 4, 0, 0, 0, 3)...)
 		parts[0].LastEpoch = 0
 		a = k.fetch(0, parts...)
-		k.said(id, 3, 2+4, 4)
+		k.assertLastRequest(id, 3, 2+4, 4)
 		for _, p := range a.Parts {
 			require.Equal(t, parts[p.At].Partition, p.Partition)
 		}
-		k.append("many", 5, 10, 1) // is forgotten
+		k.append("many", 5, 10, 1) // the session has forgotten this partition
 		k.append("many", n+3, 10, 1)
 		a = k.fetch(0, parts...)
-		k.said(id, 4, 0, 0)
+		k.assertLastRequest(id, 4, 0, 0)
 		require.Len(t, a.Parts, 1)
 		assert.Equal(t, int32(n+3), a.Parts[0].Partition)
 
 		a = k.fetch(0, k.part("many", n+3, 0))
-		k.said(id, 5, 0, n-1)
-		assert.Len(t, a.Parts, 1, "a session goes on when few are left")
+		k.assertLastRequest(id, 5, 0, n-1)
+		assert.Len(t, a.Parts, 1, "the session must continue when only a few partitions are left")
 	})
 }
 
-func TestFewPartitionsAndOldBrokersHaveNoSession(t *testing.T) {
+func TestFetchSessionIsNotUsedForFewPartitionsOrOldBrokers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		k := newTalk(t)
+		k := newSessionRecorder(t)
 		for range 2 {
 			a := k.fetch(0, k.parts(0, minSessionPartitions-1)...)
-			k.said(0, -1, minSessionPartitions-1, 0)
+			k.assertLastRequest(0, -1, minSessionPartitions-1, 0)
 			assert.Len(t, a.Parts, minSessionPartitions-1)
 			assert.False(t, a.Incremental)
 		}
 		k.f.conn.versions[int16(kmsg.Fetch)] = versions{4, firstFetchWithSessions - 1}
 		for range 2 {
 			k.fetch(0, k.parts(0, minSessionPartitions)...)
-			_, _, named, _ := k.last()
+			_, _, named, _ := k.lastRequest()
 			assert.Equal(t, minSessionPartitions, named)
 		}
 	})
 }
 
-func TestABrokerWithoutRoomForASessionIsAskedForEverythingEachTime(t *testing.T) {
+func TestFetchSendsAllPartitionsIfTheBrokerGrantsNoSession(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		k := newTalk(t)
+		k := newSessionRecorder(t)
 		k.reply = func(r *kmsg.FetchRequest) kmsg.Response {
 			set := make([]setPart, minSessionPartitions)
 			for i := range set {
 				set[i] = func(*kmsg.FetchResponseTopicPartition) {}
 			}
-			return answer(r, 0, set...) // session 0
+			return fetchResponseFor(r, 0, set...) // session ID 0 means that no session was created
 		}
 		for range 3 {
 			a := k.fetch(0, k.parts(0, minSessionPartitions)...)
-			k.said(0, 0, minSessionPartitions, 0)
+			k.assertLastRequest(0, 0, minSessionPartitions, 0)
 			assert.Len(t, a.Parts, minSessionPartitions)
 		}
 	})
 }
 
-func TestALostSessionIsBegunAgain(t *testing.T) {
+func TestLostFetchSessionIsRestarted(t *testing.T) {
 	for name, code := range map[string]int16{"evicted": 70, "epoch": 71, "ids": 106, "another id": 103} {
 		simulateSubtest(t, name, func(t *testing.T) {
-			k := newTalk(t)
+			k := newSessionRecorder(t)
 			k.append("many", 2, 10, 1)
 			parts := k.parts(0, minSessionPartitions)
 			k.fetch(0, parts...)
 			k.fetch(0, parts...)
-			k.reply = func(r *kmsg.FetchRequest) kmsg.Response { return answer(r, code) }
+			k.reply = func(r *kmsg.FetchRequest) kmsg.Response { return fetchResponseFor(r, code) }
 			a := k.fetch(0, parts...)
-			assert.Empty(t, a.Parts, "no partition has failed")
-			assert.False(t, a.Incremental, "and nothing is known of them")
+			assert.Empty(t, a.Parts, "a lost session must not fail any partition")
+			assert.False(t, a.Incremental, "the response must not imply that the partitions are unchanged")
 			k.reply = nil
 			a = k.fetch(0, parts...)
-			k.said(0, 0, minSessionPartitions, 0)
+			k.assertLastRequest(0, 0, minSessionPartitions, 0)
 			require.Len(t, a.Parts, minSessionPartitions)
 			assert.Len(t, recordsOf(t, a.Parts[2].Records), 1)
 			k.fetch(0, parts...)
-			_, epoch, _, _ := k.last()
+			_, epoch, _, _ := k.lastRequest()
 			assert.Equal(t, int32(1), epoch)
 
 			k.f.session = session{}
-			k.reply = func(r *kmsg.FetchRequest) kmsg.Response { return answer(r, code) }
+			k.reply = func(r *kmsg.FetchRequest) kmsg.Response { return fetchResponseFor(r, code) }
 			a = k.fetch(0, parts...)
-			require.Len(t, a.Parts, minSessionPartitions, "to who asks for all of them it is an error of each")
+			require.Len(t, a.Parts, minSessionPartitions, "for a full request, the error must apply to each partition")
 			require.Error(t, a.Parts[0].Err)
 		})
 	}
 }
 
-func TestAnotherErrorOfTheWholeAnswerEndsTheSessionToo(t *testing.T) {
+func TestFetchSessionEndsOnAnyOtherTopLevelError(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		k := newTalk(t)
+		k := newSessionRecorder(t)
 		parts := k.parts(0, minSessionPartitions)
 		k.fetch(0, parts...)
-		k.reply = func(r *kmsg.FetchRequest) kmsg.Response { return answer(r, 56) } // KAFKA_STORAGE_ERROR
+		k.reply = func(r *kmsg.FetchRequest) kmsg.Response { return fetchResponseFor(r, 56) } // KAFKA_STORAGE_ERROR
 		a := k.fetch(0, parts...)
 		require.Len(t, a.Parts, minSessionPartitions)
 		require.Error(t, a.Parts[1].Err)
 		k.reply = nil
 		a = k.fetch(0, parts...)
-		k.said(0, 0, minSessionPartitions, 0)
+		k.assertLastRequest(0, 0, minSessionPartitions, 0)
 		require.NoError(t, a.Parts[1].Err)
 	})
 }
 
-func TestASessionEndsWhenTopicsAreNamedInAnotherWay(t *testing.T) {
+func TestFetchSessionRestartsOnSwitchFromTopicIDsToNames(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		k := newTalk(t)
+		k := newSessionRecorder(t)
 		parts := k.parts(0, minSessionPartitions)
 		k.fetch(0, parts...)
 		id := k.f.session.id
 		parts[0].TopicID = [16]byte{}
 		a := k.fetch(0, parts...)
-		k.said(id, 0, minSessionPartitions, 0) // which ends the one that there was
+		k.assertLastRequest(id, 0, minSessionPartitions, 0) // epoch 0 closes the old session
 		assert.Len(t, a.Parts, minSessionPartitions)
 	})
 }
 
-func TestASessionIsOfOneConnection(t *testing.T) {
+func TestFetchSessionIsNotReusedOnANewConnection(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		k := newTalk(t)
+		k := newSessionRecorder(t)
 		parts := k.parts(0, minSessionPartitions)
 		k.fetch(0, parts...)
 		require.NoError(t, k.f.Close())
@@ -223,12 +225,12 @@ func TestASessionIsOfOneConnection(t *testing.T) {
 		k.f, err = k.c.OpenFetch(t.Context(), 0, fetchSettings)
 		require.NoError(t, err)
 		a := k.fetch(0, parts...)
-		k.said(0, 0, minSessionPartitions, 0)
+		k.assertLastRequest(0, 0, minSessionPartitions, 0)
 		assert.Len(t, a.Parts, minSessionPartitions)
 	})
 }
 
-func TestEpochsOfASessionBeginAgainBehindTheLargest(t *testing.T) {
+func TestFetchSessionEpochWrapsAround(t *testing.T) {
 	s := session{id: 7, inUse: true, epoch: math.MaxInt32 - 1}
 	for _, want := range []int32{math.MaxInt32, 1, 2} {
 		require.False(t, s.update(7, nil))
@@ -236,15 +238,15 @@ func TestEpochsOfASessionBeginAgainBehindTheLargest(t *testing.T) {
 	}
 }
 
-// A throttled broker says nothing of any partition: that is no news.
-func TestAThrottledAnswerOfASessionIsNoNews(t *testing.T) {
+// A throttled broker returns no partitions. That does not mean that the partitions are unchanged.
+func TestThrottledFetchSessionResponseIsNotIncremental(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		k := newTalk(t)
+		k := newSessionRecorder(t)
 		parts := k.parts(0, minSessionPartitions)
 		k.fetch(0, parts...)
 		id := k.f.session.id
 		k.reply = func(r *kmsg.FetchRequest) kmsg.Response {
-			resp := answer(r, 0)
+			resp := fetchResponseFor(r, 0)
 			resp.ThrottleMillis, resp.SessionID = 100, id
 			return resp
 		}
@@ -252,21 +254,22 @@ func TestAThrottledAnswerOfASessionIsNoNews(t *testing.T) {
 		assert.False(t, a.Incremental)
 		assert.Empty(t, a.Parts)
 		k.fetch(0, parts...)
-		k.said(id, 2, 0, 0)
+		k.assertLastRequest(id, 2, 0, 0)
 	})
 }
 
-// Whatever is asked for in which order, and however often the session is lost, each partition is read without a gap.
-func TestNothingIsLeftOutInASession(t *testing.T) {
+// Each partition must be read without a gap, whichever partitions are requested in whichever order, and
+// however often the session is lost.
+func TestFetchSessionSkipsNoRecordsUnderRandomRequests(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const n = minSessionPartitions + 4
-		k := newTalk(t)
+		k := newSessionRecorder(t)
 		r := rand.New(rand.NewPCG(1, 1))
 		var next, end [n]int64
 		lost := false
 		k.reply = func(req *kmsg.FetchRequest) kmsg.Response {
 			if lost = req.SessionEpoch > 0 && r.IntN(10) == 0; lost {
-				return answer(req, 70+int16(r.IntN(2)))
+				return fetchResponseFor(req, 70+int16(r.IntN(2)))
 			}
 			return nil
 		}
@@ -300,7 +303,7 @@ func TestNothingIsLeftOutInASession(t *testing.T) {
 			}
 		}
 		ids := map[int32]bool{}
-		for _, req := range k.asked {
+		for _, req := range k.requests {
 			ids[req.SessionID] = true
 		}
 		assert.Greater(t, len(ids), 3)
@@ -309,7 +312,7 @@ func TestNothingIsLeftOutInASession(t *testing.T) {
 
 func TestResendNamesOnlyChangesAndSurvivesALostSession(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		k := newTalk(t)
+		k := newSessionRecorder(t)
 		parts := k.parts(0, minSessionPartitions)
 		k.append("many", 3, 10, 1)
 		k.fetch(0, parts...)
@@ -324,14 +327,14 @@ func TestResendNamesOnlyChangesAndSurvivesALostSession(t *testing.T) {
 			k.append("many", 3, 10, 1)
 			parts[3].Offset++
 			a := resend()
-			k.said(id, epoch+1, 1, 0)
+			k.assertLastRequest(id, epoch+1, 1, 0)
 			require.Len(t, a.Parts, 1)
 			assert.Equal(t, 3, a.Parts[0].At)
 			assert.Len(t, recordsOf(t, a.Parts[0].Records), 1)
-			assert.Equal(t, parts, k.f.requested, "what a backup request would repeat")
+			assert.Equal(t, parts, k.f.requested, "a backup request must have the updated partitions to repeat")
 		}
 		k.fetch(0, parts...)
-		k.said(id, 4, 0, 0)
+		k.assertLastRequest(id, 4, 0, 0)
 
 		k.f.session.epoch += 10
 		assert.Empty(t, resend().Parts)
@@ -339,7 +342,7 @@ func TestResendNamesOnlyChangesAndSurvivesALostSession(t *testing.T) {
 	})
 }
 
-func TestResendOmitsOnlyTheLeadersOwnEpoch(t *testing.T) {
+func TestResendOmitsLastEpochOnlyIfItIsTheLeadersCurrentOne(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for name, test := range map[string]struct {
 			replica           Replica
@@ -350,14 +353,14 @@ func TestResendOmitsOnlyTheLeadersOwnEpoch(t *testing.T) {
 			"unknown epoch": {Leader, -1, 0},
 			"follower":      {Follower, 0, 0},
 		} {
-			k := newTalk(t)
+			k := newSessionRecorder(t)
 			parts := k.parts(0, minSessionPartitions)
 			k.fetch(0, parts...)
 			k.fetch(0, parts...) // the first incremental request
 			parts[3].Replica, parts[3].LeaderEpoch, parts[3].LastEpoch = test.replica, test.leaderEpoch, 0
 			require.NoError(t, k.f.Resend(parts, []int{3}, 0))
 			assert.Equal(t, test.want, k.f.sent.Topics[0].Partitions[0].LastFetchedEpoch, name)
-			assert.Equal(t, parts, k.f.requested, "a backup request uses a new connection, so it has the epoch")
+			assert.Equal(t, parts, k.f.requested, "a backup request uses a new connection, so it must include the last epoch")
 		}
 	})
 }

@@ -66,12 +66,12 @@ func TestSplitterSurvivesDamageToAnyByte(t *testing.T) {
 	}
 }
 
-func TestBatchSizeLimitFollowsTheSettings(t *testing.T) {
+func TestFetchRejectsABatchAboveMaxBatchBytes(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		large := sizedBatch(0, maxBatch+1<<20)
 		f := newFetcher(t, FetchSettings{MinBytes: 1, MaxBytes: 1024, SplitBatches: true})
 		control(f.k, kmsg.Fetch, func(req kmsg.Request) kmsg.Response {
-			return answer(req, 0, func(p *kmsg.FetchResponseTopicPartition) { p.RecordBatches = large }, func(*kmsg.FetchResponseTopicPartition) {})
+			return fetchResponseFor(req, 0, func(p *kmsg.FetchResponseTopicPartition) { p.RecordBatches = large }, func(*kmsg.FetchResponseTopicPartition) {})
 		})
 		a := f.fetch(0, f.part("t", 0, 0), f.part("t", 1, 0))
 		require.ErrorContains(t, a.Parts[0].Err, "raise MaxBatchBytes")

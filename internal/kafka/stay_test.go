@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-func TestNoRequestOfEarlierWorkReachesTheNextCluster(t *testing.T) {
+func TestClusterChangeKeepsOldRequestsFromTheNewCluster(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newFaultyCluster(t, 1)
 		c, other := k.client, otherCluster(t).ListenAddrs()[0]
@@ -22,7 +22,7 @@ func TestNoRequestOfEarlierWorkReachesTheNextCluster(t *testing.T) {
 		require.NoError(t, retryFor(t, time.Second, func(ctx context.Context) error { return calls[kmsg.Metadata](ctx, c) }))
 
 		for name, ctx := range map[string]context.Context{"old": old, "detached": context.WithoutCancel(old), "never bound": t.Context()} {
-			_, err := c.sendTo(ctx, other, &request{msg: kmsg.NewPtrFindCoordinatorRequest(), hi: 3}) // a request with no guard of its own
+			_, err := c.sendTo(ctx, other, &request{msg: kmsg.NewPtrFindCoordinatorRequest(), hi: 3}) // this request has no cluster check of its own
 			assert.ErrorIs(t, err, ErrClusterChanged, name)
 		}
 		current, release := c.Hold(t.Context())
@@ -36,7 +36,7 @@ func TestNoRequestOfEarlierWorkReachesTheNextCluster(t *testing.T) {
 	})
 }
 
-func TestAMoveStopsWorkBeforeItForgetsTheCluster(t *testing.T) {
+func TestClusterChangeStopsWorkBeforeCallingOnMove(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newFaultyCluster(t, 1)
 		c := k.client
@@ -46,7 +46,7 @@ func TestAMoveStopsWorkBeforeItForgetsTheCluster(t *testing.T) {
 		c.OnEachCluster(within(t, time.Minute), func(ctx context.Context) {
 			steps = append(steps, "start on "+c.ClusterID())
 			if _, err := c.Topics(ctx, "t"); err != nil {
-				time.Sleep(time.Second) // it is slow to stop
+				time.Sleep(time.Second) // the work is slow to stop
 				steps = append(steps, "stop")
 			}
 		})

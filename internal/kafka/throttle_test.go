@@ -12,26 +12,26 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// lines collects a client's log.
-type lines struct {
+// logLines collects the lines that a client logs.
+type logLines struct {
 	mu  sync.Mutex
 	all []string
 }
 
-func logOf(c *Client) *lines {
-	l := new(lines)
+func logOf(c *Client) *logLines {
+	l := new(logLines)
 	c.SetLogger(Logger{Info: l.add, Warn: l.add})
 	return l
 }
 
-func (l *lines) add(text string) {
+func (l *logLines) add(text string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.all = append(l.all, text)
 }
 
 // count returns the number of lines that contain part.
-func (l *lines) count(part string) (n int) {
+func (l *logLines) count(part string) (n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, line := range l.all {
@@ -46,12 +46,12 @@ func (l *lines) count(part string) (n int) {
 // at once, and then ignores that connection for d.
 func (k faultyCluster) throttleAppends(t *testing.T, d time.Duration) {
 	control(k.Cluster, kmsg.Produce, func(req kmsg.Request) kmsg.Response {
-		resp := produceAnswer(req, 0).(*kmsg.ProduceResponse)
+		resp := produceResponse(req, 0).(*kmsg.ProduceResponse)
 		resp.ThrottleMillis = int32(d.Milliseconds())
 		return resp
 	})
 	var mutedUntil sync.Map
-	k.wire.treat(func(c net.Conn, key int16, _ []byte) bool {
+	k.wire.intercept(func(c net.Conn, key int16, _ []byte) bool {
 		if until, ok := mutedUntil.Load(c); ok {
 			_ = sleep(t.Context(), time.Until(until.(time.Time)))
 		}
@@ -62,10 +62,10 @@ func (k faultyCluster) throttleAppends(t *testing.T, d time.Duration) {
 	})
 }
 
-func TestARequestOnAThrottledConnectionIsRepeatedAndNamesTheQuota(t *testing.T) {
+func TestThrottledRequestIsRepeatedAndTheLogNamesTheQuota(t *testing.T) {
 	forEachRequest(t, func(t *testing.T, key kmsg.Key) {
 		k := newFaultyCluster(t, 1)
-		log, delays := logOf(k.client), new(lines)
+		log, delays := logOf(k.client), new(logLines)
 		k.throttleAppends(t, 10*time.Second)
 		ctx := OnDelay(t.Context(), func(reason error) { delays.add(reason.Error()) })
 		for range 5 {

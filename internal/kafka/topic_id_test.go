@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-func TestATopicIDNeedsTheWordOfEveryBrokerThatResponds(t *testing.T) {
+func TestCheckTopicIDNeedsEveryRespondingBrokerToAgree(t *testing.T) {
 	const agrees, differs, lacks, silent = 0, 1, 2, 3
 	for name, test := range map[string]struct {
 		brokers []int

@@ -13,8 +13,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
-// control answers the requests of one kind by f, which may change what the broker would say by saying it itself; nil
-// lets the broker answer.
+// control passes every request with the given API key to f. If f returns a response, that replaces the
+// broker's. If f returns nil, the broker handles the request.
 func control(k *kfake.Cluster, key kmsg.Key, f func(req kmsg.Request) kmsg.Response) {
 	k.ControlKey(int16(key), func(req kmsg.Request) (kmsg.Response, error, bool) {
 		k.KeepControl()
@@ -23,7 +23,7 @@ func control(k *kfake.Cluster, key kmsg.Key, f func(req kmsg.Request) kmsg.Respo
 	})
 }
 
-func TestTopicsNeverMakesATopic(t *testing.T) {
+func TestTopicsNeverCreatesATopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.AllowAutoTopicCreation())
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -36,7 +36,7 @@ func TestTopicsNeverMakesATopic(t *testing.T) {
 	})
 }
 
-func TestATopicThatIsMissingInAnAnswerHasAnError(t *testing.T) {
+func TestTopicsReportsATopicMissingFromTheResponse(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -47,11 +47,11 @@ func TestATopicThatIsMissingInAnAnswerHasAnError(t *testing.T) {
 		ts, err := c.Topics(within(t, 5*time.Second), "t")
 		require.NoError(t, err)
 		assert.ErrorIs(t, ts["t"].Err, ErrIncomplete)
-		assert.Equal(t, []int32{0}, c.Brokers(), "an answer without brokers does not make them unknown")
+		assert.Equal(t, []int32{0}, c.Brokers(), "a response without brokers must not erase the known brokers")
 	})
 }
 
-func TestPartitionsAreListedByNumberAndHolesAreAnError(t *testing.T) {
+func TestReadTopicSortsPartitionsAndRejectsGaps(t *testing.T) {
 	topic := func(ps ...int32) *kmsg.MetadataResponseTopic {
 		r := kmsg.NewMetadataResponseTopic()
 		r.Topic = kmsg.StringPtr("t")
@@ -81,7 +81,7 @@ func TestALaggingBrokerDoesNotBringBackAnOldLeader(t *testing.T) {
 	assert.Equal(t, []Partition{{Leader: 2}}, recreated.Partitions)
 }
 
-func TestLeaderTellsWhatIsKnownWithoutAsking(t *testing.T) {
+func TestLeaderReturnsCachedMetadataWithoutARequest(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(2, "t"))
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -89,7 +89,7 @@ func TestLeaderTellsWhatIsKnownWithoutAsking(t *testing.T) {
 		assert.False(t, ok)
 		got, err := c.Topics(within(t, 5*time.Second), "t")
 		require.NoError(t, err)
-		got["t"].Partitions[1].Leader = 77 // the caller's own
+		got["t"].Partitions[1].Leader = 77 // changes only the caller's copy
 		p, ok := c.Leader("t", 1)
 		assert.True(t, ok)
 		assert.EqualValues(t, 0, p.Leader)
@@ -100,7 +100,7 @@ func TestLeaderTellsWhatIsKnownWithoutAsking(t *testing.T) {
 		c.updateLeader("t", 1, 5, p.LeaderEpoch)
 		c.updateLeader("t", 9, 5, 99)
 		q, _ := c.Leader("t", 1)
-		assert.Equal(t, p, q, "a hint that is not newer")
+		assert.Equal(t, p, q, "a leader hint without a newer epoch must be ignored")
 		c.updateLeader("t", 1, 5, p.LeaderEpoch+1)
 		q, _ = c.Leader("t", 1)
 		assert.EqualValues(t, 5, q.Leader)
@@ -112,7 +112,7 @@ func TestLeaderTellsWhatIsKnownWithoutAsking(t *testing.T) {
 	})
 }
 
-func TestTopicNamesLeavesOutKafkasOwn(t *testing.T) {
+func TestTopicNamesOmitsInternalTopics(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "u", "t"))
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -134,14 +134,14 @@ func TestTopicNamesLeavesOutKafkasOwn(t *testing.T) {
 	})
 }
 
-func TestQuestionsGoToAnotherBrokerWhenOneDies(t *testing.T) {
+func TestMetadataRequestsFailOverWhenABrokerDies(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		w := &wire{network: memnet.Of(t)}
 		k := newCluster(t, kfake.NumBrokers(3), kfake.SeedTopics(6, "t"), kfake.ListenFn(w.Listen))
-		c := dial(t, nil, k.ListenAddrs()[0]) // the others are learned
+		c := dial(t, nil, k.ListenAddrs()[0]) // the client learns the other brokers from metadata
 		for node := range int32(2) {
 			require.NoError(t, k.RemoveNode(node))
-			w.cut() // a removed node goes on answering where it is connected
+			w.closeConnections() // a removed node keeps responding on its open connections
 			ts, err := c.Topics(within(t, 5*time.Second), "t")
 			require.NoError(t, err)
 			for _, p := range ts["t"].Partitions {
@@ -151,7 +151,7 @@ func TestQuestionsGoToAnotherBrokerWhenOneDies(t *testing.T) {
 	})
 }
 
-func TestOffsetsGivesEachQuestionItsAnswer(t *testing.T) {
+func TestOffsetsReturnsAResultForEachQuery(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(3), kfake.SeedTopics(8, "t", "u"))
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -204,7 +204,7 @@ func TestOffsetsFollowLeadersThatMoved(t *testing.T) {
 	})
 }
 
-func TestOffsetsOfADeadLeaderDoNotHoldUpTheOthersForLong(t *testing.T) {
+func TestOffsetsIsNotDelayedLongByOneDeadLeader(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(2), kfake.SeedTopics(2, "t"))
 		require.NoError(t, k.MoveTopicPartition("t", 0, 0))
@@ -216,7 +216,7 @@ func TestOffsetsOfADeadLeaderDoNotHoldUpTheOthersForLong(t *testing.T) {
 		c.mu.Lock()
 		c.brokers[1] = dead
 		c.mu.Unlock()
-		control(k, kmsg.Metadata, func(req kmsg.Request) kmsg.Response { // no news
+		control(k, kmsg.Metadata, func(req kmsg.Request) kmsg.Response { // the metadata never names a new leader
 			return req.ResponseKind()
 		})
 		begin := time.Now()
@@ -228,7 +228,7 @@ func TestOffsetsOfADeadLeaderDoNotHoldUpTheOthersForLong(t *testing.T) {
 	})
 }
 
-func TestEachErrorAndHoleInAnAnswerAboutOffsets(t *testing.T) {
+func TestOffsetsReportsErrorsAndOmissionsPerPartition(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(4, "t"))
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -258,7 +258,7 @@ func TestEachErrorAndHoleInAnAnswerAboutOffsets(t *testing.T) {
 			assert.EqualValues(t, -1, a.Offset)
 			assert.ErrorContains(t, a.Err, "offset of t/")
 		}
-		assert.Equal(t, 2, asked, "once more for the leader that moved")
+		assert.Equal(t, 2, asked, "the request must be repeated once, for the leader that moved")
 	})
 }
 
@@ -276,7 +276,7 @@ func TestLowerLeaderEpochIsAcceptedOnceItPersists(t *testing.T) {
 	}
 }
 
-func TestUnusualTopicMetadata(t *testing.T) {
+func TestReadTopicWithNoPartitionsOrAnUnavailableReplica(t *testing.T) {
 	topic := kmsg.MetadataResponseTopic{Topic: kmsg.StringPtr("t")}
 	assert.True(t, Retriable(readTopic(&topic).Err), "a topic without partitions is not ready")
 	topic.ErrorCode = int16(sarama.ErrReplicaNotAvailable)

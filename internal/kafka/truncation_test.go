@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-func TestOldBrokersAreAskedAboutTruncation(t *testing.T) {
+func TestFetchDetectsTruncationOnOldBrokers(t *testing.T) {
 	for name, c := range map[string]struct {
 		replica   Replica
 		end       int64

@@ -77,7 +77,7 @@ func txnRefusal(req kmsg.Request, code int16) kmsg.Response {
 	return resp
 }
 
-func TestOnlyCommittedTransactionsShow(t *testing.T) {
+func TestOnlyCommittedTransactionsAreVisible(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(3), kfake.SeedTopics(1, "t"), kfake.SeedTopics(1, "other"))
 		for key, newest := range map[kmsg.Key]int16{kmsg.Produce: 11, kmsg.EndTxn: 3, kmsg.TxnOffsetCommit: 3, kmsg.AddPartitionsToTxn: 3} {
@@ -230,7 +230,7 @@ func TestTransactorBlamesOnlyTheRefusedRecord(t *testing.T) {
 	}
 }
 
-func TestOnlyTheRecordsOfAPartitionThatStaysUnavailableAreBlamed(t *testing.T) {
+func TestTransactorBlamesOnlyRecordsOfAnUnavailablePartition(t *testing.T) {
 	for _, code := range []*kerr.Error{kerr.NotLeaderForPartition, kerr.NotEnoughReplicas, kerr.NotEnoughReplicasAfterAppend, kerr.UnknownServerError} {
 		simulateSubtest(t, code.Message, func(t *testing.T) {
 			k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t", "healthy"))
@@ -285,7 +285,7 @@ func TestLargeTransactionalCommitIsSplit(t *testing.T) {
 	})
 }
 
-func TestSingleBrokerWithoutTransactionTopicIsExplained(t *testing.T) {
+func TestTransactionErrorExplainsSingleBrokerSettings(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1))
 		control(k, kmsg.FindCoordinator, func(req kmsg.Request) kmsg.Response { return txnRefusal(req, kerr.CoordinatorNotAvailable.Code) })
@@ -326,7 +326,7 @@ func TestCheckTransactions(t *testing.T) {
 	}
 }
 
-func TestTheTimeOfAWriteLeavesOutTheCoordinator(t *testing.T) {
+func TestLastWriteDurationExcludesCoordinatorRequests(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.SeedTopics(1, "t"))
 		for key, takes := range map[kmsg.Key]time.Duration{kmsg.AddPartitionsToTxn: time.Second, kmsg.Produce: 100 * time.Millisecond} {
@@ -344,7 +344,7 @@ func TestTheTimeOfAWriteLeavesOutTheCoordinator(t *testing.T) {
 	})
 }
 
-func TestResumeAddsOnlyThePartitionsThatWereLatelyWrittenTo(t *testing.T) {
+func TestResumeAddsOnlyRecentlyWrittenPartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.SeedTopics(1, "t", "other"))
 		added := make(chan string, 10)

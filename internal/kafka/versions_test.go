@@ -19,7 +19,7 @@ func TestRequestsWorkOnEverySupportedVersion(t *testing.T) {
 			k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"), kfake.MaxVersions(kversion.FromString(version)),
 				kfake.EnableSASL(), kfake.Superuser("SCRAM-SHA-256", "u", "pw"))
 			c := dial(t, scramConfig("pw"), k.ListenAddrs()...)
-			everything(t, c)
+			useEachConnectionKind(t, c)
 			ctx := within(t, beforeGivingUp)
 			require.NoError(t, calls[kmsg.ListOffsets](ctx, c))
 			require.NoError(t, c.FetchOffsets(ctx, "g", []Committed{{Topic: "t"}}))
@@ -43,7 +43,7 @@ func TestDialRejectsOldBrokersWithoutRetrying(t *testing.T) {
 	})
 }
 
-func TestAMissingRequestIsSaidToBeUnsupported(t *testing.T) {
+func TestRequestThatTheBrokerLacksIsReportedAsUnsupported(t *testing.T) {
 	for name, placeholder := range map[string]bool{"left out": false, "listed with version -1": true} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))

@@ -8,22 +8,24 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
-// wire listens for an embedded broker (kfake.ListenFn(w.Listen)) and lets a test treat its answers on the way. The
-// broker writes each answer with one Write, after it has acted on the request.
+// wire wraps the listeners of an embedded broker (kfake.ListenFn(w.Listen)), and lets a test intercept
+// the broker's responses. The broker writes each response with one Write, after it has acted on the
+// request.
 type wire struct {
-	network *memnet.Network // nil: the real one
+	network *memnet.Network // nil means the real network
 
-	mu     sync.Mutex
-	answer func(c net.Conn, key int16, frame []byte) (treated bool)
-	conns  map[net.Conn]struct{}
-	opened int
+	mu          sync.Mutex
+	interceptor func(c net.Conn, key int16, frame []byte) (handled bool)
+	conns       map[net.Conn]struct{}
+	opened      int
 }
 
-// treat sets what happens to answers: true means that f has done what there is to do.
-func (w *wire) treat(f func(c net.Conn, key int16, frame []byte) bool) {
+// intercept passes each response to f. If f returns true, it has handled the response, and the response
+// is not forwarded.
+func (w *wire) intercept(f func(c net.Conn, key int16, frame []byte) bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.answer = f
+	w.interceptor = f
 }
 
 func (w *wire) Listen(network, addr string) (net.Listener, error) {
@@ -31,8 +33,8 @@ func (w *wire) Listen(network, addr string) (net.Listener, error) {
 	return &wireListener{l, w}, err
 }
 
-// cut closes every connection.
-func (w *wire) cut() {
+// closeConnections closes every connection.
+func (w *wire) closeConnections() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for c := range w.conns {
@@ -40,7 +42,7 @@ func (w *wire) cut() {
 	}
 }
 
-// count of connections that were ever opened.
+// count returns the number of connections that have been opened so far.
 func (w *wire) count() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -71,9 +73,9 @@ type wireConn struct {
 	net.Conn
 	w    *wire
 	mu   sync.Mutex
-	head []byte // of the request that is being read
+	head []byte // the start of the request that is being read
 	left int
-	keys map[int32]int16 // of the requests under way
+	keys map[int32]int16 // the API key of each request, by correlation ID
 }
 
 func (c *wireConn) Read(p []byte) (int, error) {
@@ -105,7 +107,7 @@ func (c *wireConn) Write(p []byte) (int, error) {
 	key, ok := c.keys[int32(binary.BigEndian.Uint32(p[4:]))]
 	c.mu.Unlock()
 	c.w.mu.Lock()
-	f := c.w.answer
+	f := c.w.interceptor
 	c.w.mu.Unlock()
 	if ok && f != nil && f(c.Conn, key, p) {
 		return len(p), nil

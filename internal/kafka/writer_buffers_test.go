@@ -16,8 +16,8 @@ func transactionalQueue(s *sender) *produceQueue {
 	return &produceQueue{sender: s, rules: &topicRules{batches: batchLimit{safe: maxBatchBytes}}, sequence: newSequence()}
 }
 
-func TestABatchIsTheSameHoweverMuchOfItWasEncodedEarly(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) { // which stops the clock
+func TestEarlyEncodingDoesNotChangeABatch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) { // synctest stops the clock, so the timestamps are equal
 		s := new(sender)
 		for _, limit := range []int{0, 10_000, maxEarlyBytes, 10_000, 0} {
 			if limit == 10_000 {
@@ -45,7 +45,7 @@ func TestABatchIsTheSameHoweverMuchOfItWasEncodedEarly(t *testing.T) {
 	})
 }
 
-func TestOneBusyPartitionDoesNotMakeTheBuffersOfAllOthersLarge(t *testing.T) {
+func TestOneBusyPartitionDoesNotEnlargeAllWriterBuffers(t *testing.T) {
 	const partitions = 200
 	s, random := new(sender), rand.New(rand.NewPCG(1, 0))
 	small, large := &Record{Value: make([]byte, 100)}, &Record{Value: make([]byte, 400<<10)}

@@ -16,7 +16,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
-func TestALeaderEarnsFurtherRequestsOnlyWhileItIsQuick(t *testing.T) {
+func TestWriterSendsConcurrentRequestsOnlyToAFastLeader(t *testing.T) {
 	var p pace
 	now := time.Now()
 	respond := func(requests int, took, throttle time.Duration) (further int) {
@@ -37,23 +37,24 @@ func TestALeaderEarnsFurtherRequestsOnlyWhileItIsQuick(t *testing.T) {
 	respond(100, quick, 0)
 	assert.Zero(t, respond(1, quick, 10*quick))
 	assert.Zero(t, respond(1, quick, 0))
-	assert.True(t, p.throttledTo.After(now), "a response that was under way does not end the throttle")
+	assert.True(t, p.throttledTo.After(now), "a response that was already in flight must not end the throttle")
 	assert.Zero(t, respond(100, quick, 0), "the quota may only allow a burst")
 	now = now.Add(throttleMemory)
 	assert.Positive(t, respond(10, quick, 0))
 }
 
-// busyLeader is a Writer that has earned all further requests at a broker.
+// busyLeader holds a Writer that has written enough to a broker to be allowed the maximum of concurrent
+// requests to it.
 type busyLeader struct {
 	w        *Writer
 	addr     string
-	inFlight atomic.Int32 // large requests
-	breaks   atomic.Bool  // their connections close
+	inFlight atomic.Int32 // the number of large requests in flight
+	breaks   atomic.Bool  // if set, the connections of large requests fail
 }
 
 const (
 	busyPartitions = 12
-	busyUpload     = 10 * time.Millisecond // of a large request
+	busyUpload     = 10 * time.Millisecond // the time that it takes to send a large request
 )
 
 func newBusyLeader(t *testing.T) *busyLeader {
@@ -97,7 +98,7 @@ func (b *busyLeader) backlog() (records []Record) {
 	return records
 }
 
-func TestFurtherRequestsLeaveAConnectionForHeartbeats(t *testing.T) {
+func TestConcurrentWritesLeaveAConnectionForHeartbeats(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newBusyLeader(t)
 		p := b.w.client.pool(b.addr)
@@ -110,23 +111,23 @@ func TestFurtherRequestsLeaveAConnectionForHeartbeats(t *testing.T) {
 	})
 }
 
-func TestConnectionsThatCloseTogetherLowerNoLimit(t *testing.T) {
+func TestSimultaneousDisconnectsDoNotLowerTheRequestSizeLimit(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newBusyLeader(t)
 		b.breaks.Store(true)
 		time.AfterFunc(busyUpload/2, func() { assert.Greater(t, b.inFlight.Load(), int32(closesToBelieve)) })
 		time.AfterFunc(busyUpload*3/2, func() { b.breaks.Store(false) })
 		records := b.backlog()
-		for i := range records { // a single record would be blamed only after some seconds
+		for i := range records { // two records per request, because a single record would be blamed only after some seconds
 			records[i].Value = records[i].Value[:300_000]
 		}
 		writeAll(t, b.w, slices.Concat(records, records)...)
 		assert.Equal(t, maxRequestBytes, b.w.sender.requests.max(time.Now()))
-		assert.Less(t, b.w.ExtraBytes(), 3*maxRequestBytes, "it must earn further requests again")
+		assert.Less(t, b.w.ExtraBytes(), 3*maxRequestBytes, "the allowance for concurrent requests must start low again")
 	})
 }
 
-func TestAWriterAsksBeforeEachRequestWhetherItMayWrite(t *testing.T) {
+func TestWriterChecksOnlyIfBeforeEachRequest(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
 		requests := countRequests(k, kmsg.Produce)
@@ -139,7 +140,7 @@ func TestAWriterAsksBeforeEachRequestWhetherItMayWrite(t *testing.T) {
 	})
 }
 
-func TestOnlyManyRecordsWithoutAKeyAreSpread(t *testing.T) {
+func TestWriterSpreadsKeylessRecordsOnlyIfTheirTotalIsLarge(t *testing.T) {
 	for size, want := range map[int]int{100: 1, 10_000: 4} {
 		simulate(t, func(t *testing.T) {
 			k := newCluster(t, kfake.SeedTopics(4, "t"))
@@ -149,7 +150,7 @@ func TestOnlyManyRecordsWithoutAKeyAreSpread(t *testing.T) {
 	}
 }
 
-func TestStreamReportsAPartitionBeforeItsLeaderHasWrittenTheOthers(t *testing.T) {
+func TestStreamReportsAPartitionWithoutWaitingForOthers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(2, "t"))
 		control(k, kmsg.Produce, func(kmsg.Request) kmsg.Response {

@@ -7,7 +7,8 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// offer sends full batches to a topic with a size limit, and returns the bytes that it has refused.
+// offer simulates sending full batches to a topic with a size limit, and returns the number of bytes
+// that the topic refused.
 func (l *batchLimit) offer(batches, limit int, now time.Time) (refused int) {
 	for range batches {
 		if size := min(l.allow(maxBatchBytes, now), maxBatchBytes); size > limit {
@@ -20,20 +21,20 @@ func (l *batchLimit) offer(batches, limit int, now time.Time) (refused int) {
 	return refused
 }
 
-func TestTheBatchLimitFollowsTheTopicInBothDirections(t *testing.T) {
+func TestBatchLimitTracksTheTopicsLimitUpAndDown(t *testing.T) {
 	l, now := newBatchLimit(), time.Now()
 	for _, limit := range []int{65_536, 1000, 300_000, 10_000, 1 << 20} {
 		l.offer(2*batchesPerTrial, limit, now)
 		assert.LessOrEqual(t, l.safe, limit)
 		assert.GreaterOrEqual(t, l.safe, min(limit/2, maxBatchBytes))
-		assert.Less(t, l.offer(1000, limit, now), 1000*l.safe/25, "the cost of trials at a limit of %d", limit)
+		assert.Less(t, l.offer(1000, limit, now), 1000*l.safe/25, "too many bytes were refused while probing a limit of %d", limit)
 	}
 	l.offer(10, 10_000, now)
 	l.offer(10, 1<<20, now.Add(trialEvery))
-	assert.Equal(t, maxBatchBytes, l.safe, "a quiet topic gets its trial in time")
+	assert.Equal(t, maxBatchBytes, l.safe, "a topic with little traffic must be probed again after trialEvery")
 }
 
-func TestOnlyRepeatedClosesLowerTheRequestLimit(t *testing.T) {
+func TestOnlyRepeatedDisconnectsLowerTheRequestSizeLimit(t *testing.T) {
 	var l requestLimit
 	now := time.Now()
 	for range 10 {

@@ -13,8 +13,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// inDoubt writes "first", and then a, b and c in a batch that times out. It returns the records of that batch.
-func inDoubt(t *testing.T, appended bool) (*Writer, []Record) {
+// writeTimedOutBatch writes "first", and then a, b and c in a batch that times out. appended says
+// whether the broker stores that batch anyway. It returns the Writer and the records of the batch.
+func writeTimedOutBatch(t *testing.T, appended bool) (*Writer, []Record) {
 	k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
 	w := dial(t, nil, k.ListenAddrs()...).NewWriter()
 	writeAll(t, w, Record{Topic: "t", Value: []byte("first")})
@@ -26,7 +27,7 @@ func inDoubt(t *testing.T, appended bool) (*Writer, []Record) {
 			if sent.Add(1) > 1 {
 				return nil
 			}
-			return produceAnswer(req, kerr.RequestTimedOut.Code)
+			return produceResponse(req, kerr.RequestTimedOut.Code)
 		})
 	}
 	var records []Record
@@ -42,10 +43,10 @@ func inDoubt(t *testing.T, appended bool) (*Writer, []Record) {
 	return w, records
 }
 
-func TestABatchInDoubt(t *testing.T) {
+func TestWriterNeitherDuplicatesNorLosesRecordsAfterATimeout(t *testing.T) {
 	for name, c := range map[string]struct {
 		appended bool
-		dropped  int // of the first records
+		dropped  int // how many of the first records are dropped
 		want     []string
 	}{
 		"appended":                     {true, 0, []string{"1 =a", "2 =b", "3 =c", "4 =x", "5 =y", "6 =z"}},
@@ -56,11 +57,12 @@ func TestABatchInDoubt(t *testing.T) {
 		"not appended, all dropped":    {false, 3, []string{"1 =x", "2 =y", "3 =z"}},
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
-			w, records := inDoubt(t, c.appended)
+			w, records := writeTimedOutBatch(t, c.appended)
 			for _, r := range records[:c.dropped] {
 				r.Origin.(*testOrigin).dropped.Store(true)
 			}
-			// As many other records come first. With the same numbers, they would be taken for duplicates.
+			// The same number of other records is written first. If they reused the batch's sequence
+			// numbers, the broker would take them for duplicates.
 			writeAll(t, w, Record{Topic: "t", Value: []byte("x")}, Record{Topic: "t", Value: []byte("y")}, Record{Topic: "t", Value: []byte("z")})
 			writeAll(t, w, records[c.dropped:]...)
 			assert.Equal(t, c.want, read(t, w.client, "t", 0)[1:])

@@ -22,12 +22,12 @@ func (o *testOrigin) OrderKey() uint64 { return o.key }
 func (o *testOrigin) Keep()            {}
 func (o *testOrigin) Dropped() bool    { return o.dropped.Load() }
 
-// testStream remembers which records are done.
+// testStream is a Stream that remembers which records it has reported as done.
 type testStream struct {
 	*Stream
 	t         *testing.T
 	forbidden atomic.Bool
-	results   sync.Map // by record, the value of retryIn
+	results   sync.Map // maps each finished record to its retryIn
 }
 
 func newTestStream(t *testing.T, c *Client) *testStream {
@@ -35,7 +35,7 @@ func newTestStream(t *testing.T, c *Client) *testStream {
 	s.Stream = c.NewStream(t.Context(), func() bool { return !s.forbidden.Load() }, func(records []*Record, retryIn time.Duration) {
 		for _, r := range records {
 			_, again := s.results.Swap(r, retryIn)
-			assert.False(t, again, "a record is done once")
+			assert.False(t, again, "a record must be reported as done only once")
 		}
 	})
 	t.Cleanup(s.Wait)
@@ -56,7 +56,7 @@ func (s *testStream) isDone(r *Record) bool {
 	return done
 }
 
-// twoLeaders starts two brokers that each lead the partition of topic t with their own number.
+// twoLeaders starts two brokers. Broker n leads partition n of topic t.
 func twoLeaders(t *testing.T) *kfake.Cluster {
 	k := newCluster(t, kfake.NumBrokers(2), kfake.SeedTopics(2, "t"))
 	require.NoError(t, k.MoveTopicPartition("t", 0, 0))
@@ -80,7 +80,7 @@ func slowLeader(t *testing.T) (k *kfake.Cluster, requests *atomic.Int32, release
 	return k, requests, release
 }
 
-func TestStreamBatchesBehindASlowLeaderAndServesTheOthers(t *testing.T) {
+func TestStreamBatchesForASlowLeaderWithoutDelayingOthers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k, requests, release := slowLeader(t)
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -101,7 +101,7 @@ func TestStreamBatchesBehindASlowLeaderAndServesTheOthers(t *testing.T) {
 	})
 }
 
-func TestStreamWithholdsWhatIsDroppedOrNoLongerAllowed(t *testing.T) {
+func TestStreamWithholdsDroppedOrForbiddenRecords(t *testing.T) {
 	for _, forbid := range []bool{false, true} {
 		simulate(t, func(t *testing.T) {
 			k, _, release := slowLeader(t)
@@ -126,7 +126,7 @@ func TestStreamWithholdsWhatIsDroppedOrNoLongerAllowed(t *testing.T) {
 	}
 }
 
-func TestStreamRedirectsWhatWaitedForAFormerLeader(t *testing.T) {
+func TestStreamSendsQueuedRecordsToTheNewLeader(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := twoLeaders(t)
 		k.ControlKey(int16(kmsg.Produce), func(kmsg.Request) (kmsg.Response, error, bool) {
@@ -143,7 +143,7 @@ func TestStreamRedirectsWhatWaitedForAFormerLeader(t *testing.T) {
 	})
 }
 
-func TestStreamLetsNoRecordOvertakeARejectedOneOfItsKey(t *testing.T) {
+func TestStreamWithholdsLaterRecordsOfAKeyAfterARejection(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1))
 		require.NoError(t, k.CreateTopic("t", 1, map[string]string{"max.message.bytes": "1000"}))

@@ -186,7 +186,7 @@ func TestWriterCompressesARecordThatIsTooLarge(t *testing.T) {
 				b := firstBatch(req)
 				assert.Less(t, len(b.Records), maxUncompressedBytes)
 				if c.refuseZstd && b.Attributes == zstdCodec {
-					return produceAnswer(req, kerr.UnsupportedCompressionType.Code)
+					return produceResponse(req, kerr.UnsupportedCompressionType.Code)
 				}
 				return nil
 			})
@@ -203,7 +203,7 @@ func TestWriterRejectsOnlyTheRecordsThatACompactedTopicRefuses(t *testing.T) {
 		for _, named := range []bool{true, false} {
 			k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
 			control(k, kmsg.Produce, func(req kmsg.Request) kmsg.Response {
-				resp := produceAnswer(req, kerr.InvalidRecord.Code).(*kmsg.ProduceResponse)
+				resp := produceResponse(req, kerr.InvalidRecord.Code).(*kmsg.ProduceResponse)
 				p := &resp.Topics[0].Partitions[0]
 				for i, r := range recordsOf(t, req.(*kmsg.ProduceRequest).Topics[0].Partitions[0].Records) {
 					if r == fmt.Sprint(i, " =") {
@@ -229,7 +229,7 @@ func TestWriterRejectsOnlyTheRecordsThatACompactedTopicRefuses(t *testing.T) {
 	})
 }
 
-func TestWriterKeepsItsConnectionAndBacksOffWhileATopicRefusesWrites(t *testing.T) {
+func TestWriterBacksOffWithoutReconnectingWhileWritesAreRefused(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		wire := &wire{network: memnet.Of(t)}
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(8, "t"), kfake.ListenFn(wire.Listen))
@@ -253,7 +253,7 @@ func TestWriterKeepsItsConnectionAndBacksOffWhileATopicRefusesWrites(t *testing.
 	})
 }
 
-func TestAPartitionWithoutALeaderHoldsUpOnlyItsOwnKeys(t *testing.T) {
+func TestWriterFailsOnlyTheKeysOfALeaderlessPartition(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(2, "t"))
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -278,7 +278,7 @@ func TestAPartitionWithoutALeaderHoldsUpOnlyItsOwnKeys(t *testing.T) {
 			w.Write(t.Context(), records)
 			assert.ErrorIs(t, records[0].Err, ErrNotLeader)
 			assert.NoError(t, records[1].Err)
-			assert.NoError(t, records[2].Err, "a record without a key avoids it")
+			assert.NoError(t, records[2].Err, "a record without a key must avoid the leaderless partition")
 		}
 		elected.Store(true)
 		w.retryAt = time.Now()
@@ -286,7 +286,7 @@ func TestAPartitionWithoutALeaderHoldsUpOnlyItsOwnKeys(t *testing.T) {
 	})
 }
 
-func TestOneWriteFollowsAMovedLeaderOrAClosedConnection(t *testing.T) {
+func TestWriteSurvivesAMovedLeaderOrAClosedConnection(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newFaultyCluster(t, 3)
 		w := k.client.NewWriter()
@@ -294,19 +294,19 @@ func TestOneWriteFollowsAMovedLeaderOrAClosedConnection(t *testing.T) {
 			require.NoError(t, k.MoveTopicPartition("t", 0, i%3))
 			writeAll(t, w, recordFor(0, minSessionPartitions))
 		}
-		k.wire.cut()
+		k.wire.closeConnections()
 		writeAll(t, w, recordFor(0, minSessionPartitions))
 	})
 }
 
-func TestOneWriteFollowsASilentLeaderThatIsReplaced(t *testing.T) {
+func TestWriteMovesFromASilentLeaderToItsReplacement(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newFaultyCluster(t, 2)
 		// The timeouts cannot end the request to the silent broker.
 		w := dial(t, withReadTimeout(time.Hour), k.ListenAddrs()[0]).NewWriter()
 		writeAll(t, w, recordFor(0, minSessionPartitions))
 		silent := k.ListenAddrs()[0]
-		k.wire.treat(func(c net.Conn, _ int16, _ []byte) bool { return c.LocalAddr().String() == silent })
+		k.wire.intercept(func(c net.Conn, _ int16, _ []byte) bool { return c.LocalAddr().String() == silent })
 		require.NoError(t, k.MoveTopicPartition("t", 0, 1))
 		records := []Record{recordFor(0, minSessionPartitions)}
 		w.Write(within(t, time.Minute), records)
@@ -322,13 +322,14 @@ func TestWriterRepeatsAnOverdueRequestOnlyOnce(t *testing.T) {
 		answered := make(chan struct{})
 		answer := sync.OnceFunc(func() { close(answered) })
 		defer answer()
-		k.wire.treat(func(_ net.Conn, key int16, _ []byte) bool {
+		k.wire.intercept(func(_ net.Conn, key int16, _ []byte) bool {
 			if key == int16(kmsg.Produce) {
 				<-answered
 			}
 			return false
 		})
-		// Delays are reported every IOLimit, and so would further repetitions be sent.
+		// A delay is reported every IOLimit. Any further repetition of the request would be sent at the
+		// same interval.
 		var reports atomic.Int32
 		ctx := OnDelay(within(t, time.Minute), func(error) {
 			if reports.Add(1) >= 3 && produces.Load() >= 2 {
@@ -348,7 +349,7 @@ func TestWriterWaitsOutAThrottle(t *testing.T) {
 		var sentAt []time.Time
 		control(k, kmsg.Produce, func(req kmsg.Request) kmsg.Response {
 			sentAt = append(sentAt, time.Now())
-			resp := produceAnswer(req, 0).(*kmsg.ProduceResponse)
+			resp := produceResponse(req, 0).(*kmsg.ProduceResponse)
 			resp.ThrottleMillis = 90_000
 			return resp
 		})
@@ -361,7 +362,7 @@ func TestWriterWaitsOutAThrottle(t *testing.T) {
 	})
 }
 
-func TestWriterFollowsATopicThatAppearsAndChangesItsPartitionCount(t *testing.T) {
+func TestWriterAdaptsToACreatedGrownOrRecreatedTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.AllowAutoTopicCreation())
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -387,7 +388,7 @@ func TestWriterFollowsATopicThatAppearsAndChangesItsPartitionCount(t *testing.T)
 	})
 }
 
-func TestAResponseThatLeavesAPartitionOutIsNoAcknowledgement(t *testing.T) {
+func TestWriterFailsARecordThatTheResponseOmits(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
 		control(k, kmsg.Produce, kmsg.Request.ResponseKind)

@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestHostsGetTheRealmThatMITKerberosGives(t *testing.T) {
+func TestDomainRealmMappingMatchesMITKerberos(t *testing.T) {
 	path := writeFile(t, `[domain_realm]
 kafka.corp.test = KAFKA
 kafka.corp.test = SECOND
@@ -27,7 +27,7 @@ rooted.example. = IGNORED
 		"both.corp.test": "HOST", "a.both.corp.test": "BELOW",
 		"notkafka.corp.test": "CORP", "a.caps.corp.test": "CORP",
 		"corp.test": "", "rooted.example.": "", "a.rooted.example": "", "10.0.0.1": "",
-		// MIT Kerberos finds no realm for these two, but earlier releases did.
+		// MIT Kerberos finds no realm for these two. Marshal does, for compatibility with its earlier releases.
 		"a.legacy.example": "LEGACY", "10.0.0.2": "ADDRESS",
 	} {
 		c := asSaramaSees(t, path)

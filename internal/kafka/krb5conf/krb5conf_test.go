@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// writeFiles creates files in a new directory, for which DIR stands in their text.
+// writeFiles creates files in a new directory. It replaces DIR in their text with that directory's path.
 func writeFiles(t *testing.T, files map[string]string) string {
 	dir := t.TempDir()
 	for name, text := range files {
@@ -127,7 +127,7 @@ func TestValuesThatGokrb5RefusesOrMisreads(t *testing.T) {
 	assert.Equal(t, []int32{23, 16}, l.DefaultTGSEnctypeIDs)
 }
 
-func TestRealms(t *testing.T) {
+func TestRealmsSectionSyntax(t *testing.T) {
 	const text = `[realms]
 A =
 {
@@ -153,7 +153,7 @@ A = {
 	}
 }
 
-func TestListOfFiles(t *testing.T) {
+func TestLoadMergesAListOfFiles(t *testing.T) {
 	paths := []string{filepath.Join(t.TempDir(), "missing"), writeFile(t, "[libdefaults]\ndefault_realm = A"), writeFile(t, "[libdefaults]\ndefault_realm = B\nforwardable = yes")}
 	l := asSaramaSees(t, strings.Join(paths, string(filepath.ListSeparator))).LibDefaults
 	assert.Equal(t, "A", l.DefaultRealm)
@@ -162,7 +162,7 @@ func TestListOfFiles(t *testing.T) {
 	assert.ErrorIs(t, err, os.ErrNotExist)
 }
 
-func TestTranslationIsSharedAndFollowsTheOriginal(t *testing.T) {
+func TestTranslatedFileIsReusedAndTracksTheOriginal(t *testing.T) {
 	const plain = "[realms]\nA = {\nkdc = a\n}\n[libdefaults]\ndefault_realm = A\n"
 	path := writeFile(t, plain)
 	load := func(from string) string {
@@ -179,7 +179,7 @@ func TestTranslationIsSharedAndFollowsTheOriginal(t *testing.T) {
 	assert.True(t, asSaramaSees(t, translation).LibDefaults.Proxiable)
 }
 
-func TestTemporaryFile(t *testing.T) {
+func TestTemporaryFileHoldsItsText(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	path, err := temporaryFile("text")
 	require.NoError(t, err)

@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// jsonRecords are what applications write: values of about 100 bytes that are like each other.
+// jsonRecords returns records like those that applications write: similar JSON values of about 100 bytes.
 func jsonRecords(n int, headers bool) []kmsg.Record {
 	r := rand.New(rand.NewPCG(1, 1))
 	out := make([]kmsg.Record, n)
@@ -24,17 +24,19 @@ func jsonRecords(n int, headers bool) []kmsg.Record {
 	return out
 }
 
-// BenchmarkReader reads batches of 5,000 records with values of 100 bytes into a slab of messages, as a consumer does.
-// The slab is reused: what it costs to make one is not in the figures. One op is one record.
+// BenchmarkReader reads batches of 5,000 records with values of 100 bytes into a slice of messages, as
+// a consumer does. The slice is reused, so the figures exclude its allocation. One op is one record.
 func BenchmarkReader(b *testing.B) {
 	for _, name := range []string{"none", "gzip", "snappy", "snappyXerial", "lz4", "zstd", "zstdStream"} {
-		b.Run(name, func(b *testing.B) { benchmarkReader(b, plan{records: jsonRecords(5000, false), packer: packers[name]}) })
+		b.Run(name, func(b *testing.B) {
+			benchmarkReader(b, batchSpec{records: jsonRecords(5000, false), packer: packers[name]})
+		})
 	}
-	b.Run("headers", func(b *testing.B) { benchmarkReader(b, plan{records: jsonRecords(5000, true)}) })
-	b.Run("small batches", func(b *testing.B) { benchmarkReader(b, plan{records: jsonRecords(10, false)}) })
+	b.Run("headers", func(b *testing.B) { benchmarkReader(b, batchSpec{records: jsonRecords(5000, true)}) })
+	b.Run("small batches", func(b *testing.B) { benchmarkReader(b, batchSpec{records: jsonRecords(10, false)}) })
 }
 
-func benchmarkReader(b *testing.B, p plan) {
+func benchmarkReader(b *testing.B, p batchSpec) {
 	p.FirstTimestamp = 1_700_000_000_000
 	raw := p.build()
 	slab := make([]sarama.ConsumerMessage, len(p.records))

@@ -16,13 +16,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// packer compresses as one kind of client does.
+// A packer compresses data in the way that one kind of client does.
 type packer struct {
 	codec codec
 	pack  func([]byte) []byte
 }
 
-// packers are the ways in which a batch can come.
+// packers lists the ways in which a batch can be compressed.
 var packers = map[string]packer{
 	"none":         {uncompressed, func(b []byte) []byte { return b }},
 	"gzip":         {gzipCodec, packGzip},
@@ -69,7 +69,7 @@ func packZstd(b []byte) []byte {
 	return w.EncodeAll(b, nil)
 }
 
-// packZstdStream writes a frame that does not tell its size, as Java does.
+// packZstdStream writes a frame that does not declare its size, as Java does.
 func packZstdStream(b []byte) []byte {
 	var out bytes.Buffer
 	w, err := zstd.NewWriter(&out, zstd.WithEncoderConcurrency(1))
@@ -104,16 +104,17 @@ func write(w interface {
 	}
 }
 
-// plan is a batch to be built. Zero values make an ordinary one.
-type plan struct {
+// batchSpec describes a batch to build. Fields that are left zero produce an ordinary batch.
+type batchSpec struct {
 	kmsg.RecordBatch
 	records []kmsg.Record
 	packer  packer
-	trail   []byte // behind the last record, before compression
+	trail   []byte // bytes to add after the last record, before compression
 }
 
-// build encodes a batch by franz-go's protocol package. LastOffsetDelta is that of the last record unless it is set.
-func (p plan) build() []byte {
+// build encodes the batch with franz-go's protocol package. LastOffsetDelta defaults to the last
+// record's offset delta.
+func (p batchSpec) build() []byte {
 	var recs []byte
 	for _, r := range p.records {
 		recs = append(recs, encodeRecord(r)...)
@@ -135,11 +136,11 @@ func (p plan) build() []byte {
 	}
 	b.Records = recs
 	b.Length = int32(headerSize - lengthEnd + len(recs))
-	return seal(b.AppendTo(nil))
+	return setChecksum(b.AppendTo(nil))
 }
 
-// seal puts the checksum in that belongs to the bytes.
-func seal(b []byte) []byte {
+// setChecksum computes the batch's checksum and stores it in the header. It returns b.
+func setChecksum(b []byte) []byte {
 	binary.BigEndian.PutUint32(b[atChecksum:], crc32.Checksum(b[atAttrs:], castagnoli))
 	return b
 }
@@ -149,7 +150,7 @@ func encodeRecord(r kmsg.Record) []byte {
 	return r.AppendTo(nil)
 }
 
-// numbered makes n records with offset deltas from 0, each with a value of its own.
+// numbered returns n records with offset deltas from 0, each with a distinct value.
 func numbered(n int) []kmsg.Record {
 	out := make([]kmsg.Record, n)
 	for i := range out {
@@ -158,7 +159,8 @@ func numbered(n int) []kmsg.Record {
 	return out
 }
 
-// randomRecords have every shape: null and empty keys and values, headers, holes between offsets, times that go back.
+// randomRecords returns n records of every shape: null and empty keys and values, headers, gaps between
+// offsets, and timestamps that go backwards.
 func randomRecords(r *rand.Rand, n int) []kmsg.Record {
 	blob := func(most int) []byte {
 		switch r.IntN(5) {
@@ -190,7 +192,7 @@ func randomRecords(r *rand.Rand, n int) []kmsg.Record {
 	return out
 }
 
-// readAllMessages reads everything, and checks what must hold on any bytes.
+// readAllMessages reads every message in raw, and checks the invariants that must hold for any input.
 func readAllMessages(t testing.TB, r *Reader, raw []byte, o Options) []*sarama.ConsumerMessage {
 	t.Helper()
 	r.Reset(raw, o)
@@ -213,8 +215,8 @@ func readAllMessages(t testing.TB, r *Reader, raw []byte, o Options) []*sarama.C
 				require.Equal(t, sarama.ConsumerMessage{}.Offset, m.Offset)
 				break
 			}
-			require.Less(t, got, n, "more records than announced")
-			require.GreaterOrEqual(t, m.Offset, next, "offsets rise")
+			require.Less(t, got, n, "got more records than NextBatch reported")
+			require.GreaterOrEqual(t, m.Offset, next, "offsets must increase")
 			require.Greater(t, r.Next(), m.Offset)
 			next = r.Next()
 			out = append(out, m)

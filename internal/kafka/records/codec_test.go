@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// allocated runs f and gives how many bytes were allocated meanwhile.
+// allocated runs f and returns the number of bytes allocated meanwhile.
 func allocated(f func()) int {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
@@ -32,7 +32,7 @@ func sample(r *rand.Rand, n int) []byte {
 	return b
 }
 
-func TestEveryCodecGivesBackWhatWasPacked(t *testing.T) {
+func TestDecompressRoundTripsEveryCodec(t *testing.T) {
 	for name, p := range packers {
 		if p.codec == uncompressed {
 			continue
@@ -58,11 +58,12 @@ func TestEveryCodecGivesBackWhatWasPacked(t *testing.T) {
 	}
 }
 
-// A few KiB can hold a GiB. What is allocated is bounded by the limit, whatever they hold.
-func TestABombCostsNoMoreThanTheLimit(t *testing.T) {
+// A few KiB of compressed data can expand to a GiB. The limit must bound the allocation, whatever the
+// data expands to.
+func TestDecompressionBombAllocationIsBoundedByTheLimit(t *testing.T) {
 	const limit = 1 << 20
-	const beside = 4 << 20    // the largest block of lz4, which is decoded to see whether it could be
-	const scratch = 256 << 10 // tables of zstd, from pools that may have let them go
+	const lz4Block = 4 << 20  // the largest lz4 block, which is decoded to check whether it is valid
+	const scratch = 256 << 10 // zstd's tables, which its pools may have released
 	content := make([]byte, 64<<20)
 	for name, p := range packers {
 		if p.codec == uncompressed {
@@ -70,11 +71,11 @@ func TestABombCostsNoMoreThanTheLimit(t *testing.T) {
 		}
 		bomb := p.pack(content)
 		var d decompressor
-		_, err := d.decompress(p.codec, p.pack(make([]byte, 1000)), limit) // what the codec keeps for itself is there
+		_, err := d.decompress(p.codec, p.pack(make([]byte, 1000)), limit) // makes the codec allocate its own state before the measurement
 		require.NoError(t, err)
 		n := allocated(func() { _, err = d.decompress(p.codec, bomb, limit) })
 		require.ErrorIs(t, err, ErrTooLarge, name)
-		assert.LessOrEqual(t, n, 4*limit+beside, name)
+		assert.LessOrEqual(t, n, 4*limit+lz4Block, name)
 
 		innocent := p.pack(sample(rand.New(rand.NewPCG(1, 1)), 10_000))
 		n = allocated(func() { _, err = d.decompress(p.codec, innocent, 64<<20) })
@@ -83,12 +84,12 @@ func TestABombCostsNoMoreThanTheLimit(t *testing.T) {
 	}
 }
 
-func TestABombInABatchIsAnError(t *testing.T) {
+func TestDecompressionBombInABatchIsErrTooLarge(t *testing.T) {
 	for name, p := range packers {
 		if p.codec == uncompressed {
 			continue
 		}
-		b := plan{records: numbered(1), packer: p}
+		b := batchSpec{records: numbered(1), packer: p}
 		b.records[0].Value = make([]byte, 3<<20)
 		o := opts
 		o.MaxBatchBytes = 1 << 20
@@ -101,8 +102,8 @@ func TestABombInABatchIsAnError(t *testing.T) {
 	}
 }
 
-// A size that is claimed and not there must cost nothing.
-func TestClaimedSizesAreNotAllocated(t *testing.T) {
+// A size that the input declares but does not contain must not be allocated.
+func TestDeclaredSizesAreNotAllocated(t *testing.T) {
 	snappyClaim := binary.AppendUvarint(nil, 1<<30)
 	xerial := append(append([]byte(nil), xerialMagic...), 0, 0, 0, 1, 0, 0, 0, 1)
 	for name, c := range map[string]struct {
@@ -123,10 +124,10 @@ func TestClaimedSizesAreNotAllocated(t *testing.T) {
 		assert.LessOrEqual(t, n, 200<<10, name)
 	}
 
-	b := plan{records: numbered(3)}
+	b := batchSpec{records: numbered(3)}
 	b.NumRecords = math.MaxInt32
 	raw := b.build()
-	headers := plan{records: numbered(1)}
+	headers := batchSpec{records: numbered(1)}
 	rec := encodeRecord(headers.records[0])
 	many := binary.AppendVarint(rec[1:len(rec)-1], math.MaxInt32) // headers
 	headers.records, headers.NumRecords = nil, 1
@@ -155,17 +156,17 @@ func TestBrokenCompressionIsAnError(t *testing.T) {
 		want := sample(r, 5000)
 		packed := p.pack(want)
 		for range 200 {
-			cut := packed[:r.IntN(len(packed))]
-			got, err := d.decompress(p.codec, cut, 1<<20)
-			require.False(t, err == nil && bytes.Equal(got, want), "%s: %d of %d bytes gave all", name, len(cut), len(packed))
+			truncated := packed[:r.IntN(len(packed))]
+			got, err := d.decompress(p.codec, truncated, 1<<20)
+			require.False(t, err == nil && bytes.Equal(got, want), "%s: %d of %d bytes decompressed to the whole content", name, len(truncated), len(packed))
 			got, err = d.decompress(p.codec, packed, 1<<20)
-			require.NoError(t, err, "%s: an error must leave nothing behind", name)
+			require.NoError(t, err, "%s: an error must not affect the next call", name)
 			require.Equal(t, want, got)
 		}
 	}
 }
 
-func TestXerialIsToldFromRawSnappy(t *testing.T) {
+func TestSnappyAcceptsXerialAndRawFormats(t *testing.T) {
 	want := bytes.Repeat([]byte("abc"), 40_000)
 	for _, src := range [][]byte{s2.EncodeSnappy(nil, want), packXerial(want), s2.EncodeSnappyBest(nil, want)} {
 		got, err := unsnappy(src, len(want))
@@ -175,7 +176,7 @@ func TestXerialIsToldFromRawSnappy(t *testing.T) {
 	}
 }
 
-func TestAWrongGuessDoesNotOutliveTheBatch(t *testing.T) {
+func TestDecompressDoesNotReturnAnOverestimatedBuffer(t *testing.T) {
 	for _, name := range []string{"lz4", "zstdStream"} {
 		p := packers[name]
 		var d decompressor
@@ -187,8 +188,9 @@ func TestAWrongGuessDoesNotOutliveTheBatch(t *testing.T) {
 	}
 }
 
-// The buffer that is given back is the first one that was made: none was too small.
-func TestBuffersAreSizedFromTheLastBatch(t *testing.T) {
+// The buffer that decompress returns must be the first one that it allocated, which shows that the
+// estimate was large enough.
+func TestDecompressEstimatesBufferSizeFromTheLastBatch(t *testing.T) {
 	for name, exact := range map[string]bool{"lz4": false, "lz4Large": false, "zstdStream": false, "gzip": true, "zstd": true, "snappy": true, "snappyXerial": true} {
 		p := packers[name]
 		var content []byte

@@ -9,17 +9,17 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// rest reads what a cursor still has.
-func rest(c *Cursor) (out []int64) {
+// remainingOffsets reads a cursor to its end and returns the offsets of the records.
+func remainingOffsets(c *Cursor) (out []int64) {
 	for m := (sarama.ConsumerMessage{}); c.Record(&m); m = (sarama.ConsumerMessage{}) {
 		out = append(out, m.Offset)
 	}
 	return out
 }
 
-func TestADetachedBatchIsReadLaterAndTheReaderGoesOnBehindIt(t *testing.T) {
+func TestDetachedBatchStaysReadableWhileTheReaderContinues(t *testing.T) {
 	for name, pack := range packers {
-		first, second := plan{records: numbered(5), packer: pack}, plan{records: numbered(3), packer: pack}
+		first, second := batchSpec{records: numbered(5), packer: pack}, batchSpec{records: numbered(3), packer: pack}
 		first.LastOffsetDelta = 9
 		second.FirstOffset = 10
 		var r Reader
@@ -28,12 +28,12 @@ func TestADetachedBatchIsReadLaterAndTheReaderGoesOnBehindIt(t *testing.T) {
 		r.Reset(append(first.build(), second.build()...), o)
 		n, ok := r.NextBatch()
 		require.True(t, ok, name)
-		require.Equal(t, 5, n, "offsets may have holes, so that how many are below From is not known")
+		require.Equal(t, 5, n, "offsets may have gaps, so the number of records below From is unknown")
 		c := r.Detach()
 		assert.Equal(t, int64(10), r.Next())
 		assert.Zero(t, r.Size())
 		var m sarama.ConsumerMessage
-		assert.False(t, r.Record(&m), "it has gone")
+		assert.False(t, r.Record(&m), "the Reader must not return records of a detached batch")
 		_, ok = r.NextBatch()
 		require.True(t, ok)
 		d := r.Detach()
@@ -47,16 +47,16 @@ func TestADetachedBatchIsReadLaterAndTheReaderGoesOnBehindIt(t *testing.T) {
 		assert.Equal(t, int64(2), m.Offset)
 		assert.Equal(t, []byte{0, 2}, m.Value, name)
 		assert.Equal(t, 2, c.Left())
-		assert.Equal(t, span(3, 5), rest(&c))
-		assert.Equal(t, int64(10), c.Next(), "holes at the end count as read")
+		assert.Equal(t, span(3, 5), remainingOffsets(&c))
+		assert.Equal(t, int64(10), c.Next(), "a gap at the end of the batch must count as read")
 		assert.Zero(t, c.Left())
 		require.NoError(t, c.Err())
-		assert.Equal(t, span(10, 13), rest(&d))
+		assert.Equal(t, span(10, 13), remainingOffsets(&d))
 	}
 }
 
-func TestACursorPassesWhatIsBelow(t *testing.T) {
-	b := plan{records: numbered(10)}
+func TestCursorSkipToSkipsLowerOffsets(t *testing.T) {
+	b := batchSpec{records: numbered(10)}
 	b.FirstOffset, b.LastOffsetDelta = 20, 14
 	var r Reader
 	r.Reset(b.build(), opts)
@@ -70,16 +70,16 @@ func TestACursorPassesWhatIsBelow(t *testing.T) {
 		c := begin
 		c.SkipTo(next)
 		assert.Equal(t, max(next, 0), c.Next())
-		assert.Equal(t, want.left, c.Left(), "%d: at most", next)
-		assert.Equal(t, want.offsets, rest(&c), next)
+		assert.Equal(t, want.left, c.Left(), "upper bound on the records left after SkipTo(%d)", next)
+		assert.Equal(t, want.offsets, remainingOffsets(&c), next)
 		assert.Equal(t, max(next, 35), c.Next())
 		c.SkipTo(0)
-		assert.Equal(t, max(next, 35), c.Next(), "it never moves back")
+		assert.Equal(t, max(next, 35), c.Next(), "SkipTo must never move backwards")
 	}
 }
 
-func TestCheckFindsARecordThatCannotBeReadWithoutReading(t *testing.T) {
-	good, bad := plan{records: numbered(4)}, plan{records: numbered(4)}
+func TestCheckFindsAMalformedRecordWithoutConsumingAny(t *testing.T) {
+	good, bad := batchSpec{records: numbered(4)}, batchSpec{records: numbered(4)}
 	bad.FirstOffset = 4
 	bad.records[2].OffsetDelta = 1
 	var r Reader
@@ -88,7 +88,7 @@ func TestCheckFindsARecordThatCannotBeReadWithoutReading(t *testing.T) {
 	require.True(t, ok)
 	require.True(t, r.Check())
 	c := r.Detach()
-	assert.Equal(t, span(0, 4), rest(&c), "nothing was read")
+	assert.Equal(t, span(0, 4), remainingOffsets(&c), "Check must not consume records")
 
 	_, ok = r.NextBatch()
 	require.True(t, ok)
@@ -96,7 +96,7 @@ func TestCheckFindsARecordThatCannotBeReadWithoutReading(t *testing.T) {
 	require.False(t, r.Check())
 	assert.ErrorIs(t, r.Err(), ErrMalformed)
 	assert.Equal(t, int64(4), r.Next())
-	assert.Equal(t, span(4, 6), rest(&unchecked), "who does not check reads as far as it goes")
+	assert.Equal(t, span(4, 6), remainingOffsets(&unchecked), "without Check, a cursor must read up to the malformed record")
 	assert.Equal(t, int64(6), unchecked.Next())
 	assert.Equal(t, r.Err(), unchecked.Err())
 	r.Skip()
@@ -104,9 +104,9 @@ func TestCheckFindsARecordThatCannotBeReadWithoutReading(t *testing.T) {
 	assert.Equal(t, int64(8), r.Next())
 }
 
-func TestATrimmedCursorContinuesWithoutTheRecordsThatItHasRead(t *testing.T) {
+func TestCursorTrimKeepsOnlyUnreadRecords(t *testing.T) {
 	var r Reader
-	raw := plan{records: numbered(5)}.build()
+	raw := batchSpec{records: numbered(5)}.build()
 	r.Reset(raw, opts)
 	_, ok := r.NextBatch()
 	require.True(t, ok)
@@ -116,12 +116,12 @@ func TestATrimmedCursorContinuesWithoutTheRecordsThatItHasRead(t *testing.T) {
 	consumed := c.Consumed()
 	assert.Equal(t, len(raw)-headerSize-consumed, c.Trim())
 	clear(raw)
-	assert.Equal(t, span(1, 5), rest(&c))
+	assert.Equal(t, span(1, 5), remainingOffsets(&c))
 	assert.NoError(t, c.Err())
 }
 
-func TestSizesTellsTheSizeOfABatchThatIsCutShort(t *testing.T) {
-	small, large := plan{records: numbered(1)}.build(), plan{records: numbered(9)}.build()
+func TestSizesReportsTheFullSizeOfATruncatedBatch(t *testing.T) {
+	small, large := batchSpec{records: numbered(1)}.build(), batchSpec{records: numbered(9)}.build()
 	for kept, want := range map[int]int{0: 0, magicEnd - 1: 0, magicEnd: len(large), len(large) - 1: len(large)} {
 		smallest, largest, cut := Sizes(slices.Concat(large, small, large[:kept]))
 		assert.Equal(t, []int{len(small), len(large), want}, []int{smallest, largest, cut})

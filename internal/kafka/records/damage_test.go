@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// lostOffsets reads raw from offset 40, and returns the offsets that its error calls lost.
+// lostOffsets reads raw from offset 40, and returns the range of offsets that the error reports as lost.
 func lostOffsets(t *testing.T, raw []byte, maxBatchBytes int) (from, to int64) {
 	var r Reader
 	readAllMessages(t, &r, raw, Options{From: 40, MaxBatchBytes: maxBatchBytes})
@@ -21,8 +21,8 @@ func lostOffsets(t *testing.T, raw []byte, maxBatchBytes int) (from, to int64) {
 	return 0, 0
 }
 
-func batchAt(base int64, records []kmsg.Record) plan {
-	return plan{RecordBatch: kmsg.RecordBatch{FirstOffset: base}, records: records}
+func batchAt(base int64, records []kmsg.Record) batchSpec {
+	return batchSpec{RecordBatch: kmsg.RecordBatch{FirstOffset: base}, records: records}
 }
 
 // The damaged batch has the offsets 40 to 79. The good one after it has a size that is a power of two, so that one
@@ -63,7 +63,7 @@ func TestLostOffsetsNeverIncludeAGoodMessageAfterAnyBitFlips(t *testing.T) {
 	}
 }
 
-func TestLostOffsetsAreUnknownIfTheBatchIsInDoubt(t *testing.T) {
+func TestLostOffsetsAreUnknownUnlessTheirRangeIsCertain(t *testing.T) {
 	next := batchAt(80, numbered(40)).build()
 
 	garbled := batchAt(40, numbered(40)).build()
@@ -85,7 +85,8 @@ func TestLostOffsetsAreUnknownIfTheBatchIsInDoubt(t *testing.T) {
 	}
 }
 
-// A compressed batch in an older format starts with its last offset, which says nothing of the batch before it.
+// The header of a compressed batch in an older format holds the batch's last offset, which does not
+// show where the previous batch ends.
 func TestLostOffsetsNeverIncludeAGoodMessageInAnOlderFormat(t *testing.T) {
 	wrapper := func(magic int8, first int64) []byte {
 		var inner []byte

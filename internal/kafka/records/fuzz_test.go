@@ -11,16 +11,17 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// FuzzReader reads any bytes, with the checksum mended where there is a header, so that what lies behind it is reached.
+// FuzzReader reads arbitrary bytes. It reads them again with corrected batch checksums, to reach the
+// code after the checksum test.
 func FuzzReader(f *testing.F) {
-	seeds(f)
+	addSeeds(f)
 	f.Fuzz(func(t *testing.T, raw []byte, from int64, committed bool, producer int64) {
 		o := Options{Topic: "topic", From: max(from, 0), ReadCommitted: committed, Aborted: []Aborted{{producer, 0}}, MaxBatchBytes: fuzzLimit}
-		for _, in := range [][]byte{raw, mended(raw)} {
+		for _, in := range [][]byte{raw, withValidChecksums(raw)} {
 			var r Reader
 			readAllMessages(t, &r, in, o)
 			for tries := 0; r.Err() != nil; tries++ {
-				require.LessOrEqual(t, tries, len(in), "Skip gets on")
+				require.LessOrEqual(t, tries, len(in), "Skip must make progress")
 				before := r.Next()
 				r.Skip()
 				require.GreaterOrEqual(t, r.Next(), before)
@@ -42,18 +43,19 @@ func FuzzReader(f *testing.F) {
 	})
 }
 
-// FuzzReaderBesideOthers: of any batch franz-go and sarama read what we read, unless they find a fault. Where we find one, franz-go, which
-// ends the batch there in silence, has read the same up to it.
+// FuzzReaderBesideOthers checks that franz-go and sarama read the same messages from a batch as this
+// package, unless they report an error. Where this package finds a fault, franz-go silently ends the
+// batch, and must have read the same messages up to that point.
 func FuzzReaderBesideOthers(f *testing.F) {
-	seeds(f)
+	addSeeds(f)
 	f.Fuzz(func(t *testing.T, raw []byte, _ int64, committed bool, producer int64) {
-		in, _, _ := cutBatch(mended(raw))
+		in, _, _ := cutBatch(withValidChecksums(raw))
 		o := Options{Topic: "topic", Partition: 1, ReadCommitted: committed, MaxBatchBytes: fuzzLimit}
 		if committed {
 			o.Aborted = []Aborted{{producer, 0}}
 		}
 		var r Reader
-		ours := plain(readAllMessages(t, &r, in, o))
+		ours := normalize(readAllMessages(t, &r, in, o))
 		if len(ours) == 0 || r.Err() != nil && r.attrs&attrCodec != 0 {
 			return // they would decompress whatever it is, without a limit
 		}
@@ -63,16 +65,17 @@ func FuzzReaderBesideOthers(f *testing.F) {
 				require.GreaterOrEqual(t, len(franz), len(ours), "before %v", r.Err())
 				franz = franz[:len(ours)]
 			}
-			sameMessages(t, plain(franz), ours)
+			sameMessages(t, normalize(franz), ours)
 		}
 		if theirs, err := saramaReads(t, in, 0); err == nil && r.Err() == nil {
-			sameMessages(t, plain(theirs), ours)
+			sameMessages(t, normalize(theirs), ours)
 		}
 	})
 }
 
-// plain leaves out of messages what each client makes something else of where it is absurd: times, and header keys that are null.
-func plain(ms []*sarama.ConsumerMessage) []*sarama.ConsumerMessage {
+// normalize clears the fields that each client interprets differently when they are invalid:
+// timestamps, and null header keys.
+func normalize(ms []*sarama.ConsumerMessage) []*sarama.ConsumerMessage {
 	for _, m := range ms {
 		m.Timestamp = time.Time{}
 		for _, h := range m.Headers {
@@ -82,34 +85,34 @@ func plain(ms []*sarama.ConsumerMessage) []*sarama.ConsumerMessage {
 	return ms
 }
 
-// fuzzLimit is the largest batch, decompressed, that is read.
+// fuzzLimit is the largest decompressed size of a batch that the fuzz tests read.
 const fuzzLimit = 1 << 20
 
-func seeds(f *testing.F) {
+func addSeeds(f *testing.F) {
 	for _, p := range packers {
-		raw := plan{records: numbered(5), packer: p}.build()
+		raw := batchSpec{records: numbered(5), packer: p}.build()
 		f.Add(raw, int64(0), false, int64(7))
 		f.Add(slices.Concat(raw, raw), int64(3), true, int64(7))
 	}
 	f.Add(slices.Concat(transactional(0, 7, 2), marker(2, 7, 0), transactional(3, 7, 2)), int64(0), true, int64(7))
-	f.Add(plan{records: []kmsg.Record{{Headers: []kmsg.Header{{Key: "a", Value: []byte("b")}, {Key: ""}}}}}.build(), int64(0), false, int64(1))
+	f.Add(batchSpec{records: []kmsg.Record{{Headers: []kmsg.Header{{Key: "a", Value: []byte("b")}, {Key: ""}}}}}.build(), int64(0), false, int64(1))
 }
 
-// mended gives raw with the right checksum for each batch.
-func mended(raw []byte) []byte {
+// withValidChecksums returns a copy of raw in which each batch has the correct checksum.
+func withValidChecksums(raw []byte) []byte {
 	out := slices.Clone(raw)
 	for rest := out; len(rest) >= headerSize; {
 		b, after, err := cutBatch(rest)
 		if err != nil || len(b) < headerSize {
 			break
 		}
-		seal(b)
+		setChecksum(b)
 		rest = after
 	}
 	return out
 }
 
-// franzReads decodes a partition's record batches by franz-go.
+// franzReads decodes a partition's record batches with franz-go.
 func franzReads(raw []byte, o Options) ([]*sarama.ConsumerMessage, error) {
 	part := kmsg.NewFetchResponseTopicPartition()
 	part.Partition, part.RecordBatches = o.Partition, raw

@@ -61,7 +61,7 @@ func TestInvalidLegacyMessagesAreErrors(t *testing.T) {
 		want  error
 	}{
 		"empty":           {nil, ErrMalformed},
-		"cut short":       {good[:20], ErrMalformed},
+		"truncated":       {good[:20], ErrMalformed},
 		"checksum":        {slices.Concat(good[:len(good)-1], []byte("b")), ErrChecksum},
 		"repeated offset": {slices.Concat(good, good), ErrMalformed},
 		"negative base":   {slices.Concat(good, encodeLegacy(1, 0, 8, nil)), ErrMalformed},

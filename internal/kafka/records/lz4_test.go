@@ -13,10 +13,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// byLZ4 is what the stream decoder makes of it.
-func byLZ4(src []byte) ([]byte, error) { return io.ReadAll(lz4.NewReader(bytes.NewReader(src))) }
+// referenceLZ4 decompresses src with the lz4 library's stream decoder.
+func referenceLZ4(src []byte) ([]byte, error) { return io.ReadAll(lz4.NewReader(bytes.NewReader(src))) }
 
-func TestReadsEveryFrameThatLZ4Writes(t *testing.T) {
+func TestLZ4DecodesEveryFrameOption(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 1))
 	var d decompressor
 	for _, size := range []lz4.BlockSize{lz4.Block64Kb, lz4.Block256Kb, lz4.Block1Mb, lz4.Block4Mb} {
@@ -31,14 +31,15 @@ func TestReadsEveryFrameThatLZ4Writes(t *testing.T) {
 				require.NoError(t, err, "%v, flags %b, %d bytes", size, flags, n)
 				require.True(t, bytes.Equal(want, got), "%v, flags %b, %d bytes", size, flags, n)
 				if flags&4 != 0 && n > 0 {
-					require.Equal(t, n, cap(got), "the frame tells its size")
+					require.Equal(t, n, cap(got), "the buffer must have the size that the frame declares")
 				}
 			}
 		}
 	}
 }
 
-// frameOf puts blocks into a frame. Their sizes may be marked as stored.
+// frameOf builds an lz4 frame from blocks. The first byte of each block is a marker that is not
+// written: 's' means that the block is stored uncompressed.
 func frameOf(flags byte, blocks ...[]byte) []byte {
 	out := binary.LittleEndian.AppendUint32(nil, lz4Magic)
 	out = append(out, 1<<6|flags, 4<<4, 0)
@@ -52,15 +53,15 @@ func frameOf(flags byte, blocks ...[]byte) []byte {
 	return append(out, 0, 0, 0, 0)
 }
 
-func TestABlockMayPointIntoTheOneBefore(t *testing.T) {
+func TestLZ4BlockMayReferToThePreviousBlock(t *testing.T) {
 	stored := []byte("sabcdefgh")
-	back := []byte{'c', 0x04, 8, 0, 0x10, 'x'} // eight bytes from eight back, and a literal
+	back := []byte{'c', 0x04, 8, 0, 0x10, 'x'} // copies eight bytes from eight bytes back, and adds one literal
 	frame := frameOf(0, stored, back, back)
-	frame[6] = 0x2e // its checksum, which the other decoder wants
-	want, err := byLZ4(frame)
+	frame[6] = 0x2e // the header checksum, which the reference decoder verifies
+	want, err := referenceLZ4(frame)
 	for sum := 0; err != nil && sum < 256; sum++ {
 		frame[6] = byte(sum)
-		want, err = byLZ4(frame)
+		want, err = referenceLZ4(frame)
 	}
 	require.NoError(t, err)
 	require.Len(t, want, 8+9+9)
@@ -70,12 +71,12 @@ func TestABlockMayPointIntoTheOneBefore(t *testing.T) {
 	assert.Equal(t, string(want), string(got))
 
 	_, err = d.decompress(lz4Codec, frameOf(lz4Independent, stored, back), 100)
-	require.ErrorIs(t, err, ErrMalformed, "a block that says it is independent may not")
+	require.ErrorIs(t, err, ErrMalformed, "an independent block must not refer to the previous block")
 	_, err = d.decompress(lz4Codec, append(frameOf(0, stored), frameOf(0, back)...), 100)
-	require.ErrorIs(t, err, ErrMalformed, "nor one of another frame")
+	require.ErrorIs(t, err, ErrMalformed, "a block must not refer to a block of another frame")
 }
 
-func TestFramesFollowEachOther(t *testing.T) {
+func TestLZ4DecodesConcatenatedAndSkippableFrames(t *testing.T) {
 	skipped := []byte{0x5a, 0x2a, 0x4d, 0x18, 3, 0, 0, 0, 1, 2, 3}
 	one, two := packLZ4([]byte("one")), packLZ4(bytes.Repeat([]byte("two"), 100_000))
 	var d decompressor
@@ -83,7 +84,7 @@ func TestFramesFollowEachOther(t *testing.T) {
 		"two": append(slices.Clone(one), two...), "skipped before": slices.Concat(skipped, one), "between": slices.Concat(one, skipped, two),
 		"only": skipped,
 	} {
-		want, err := byLZ4(src)
+		want, err := referenceLZ4(src)
 		require.NoError(t, err)
 		got, err := d.decompress(lz4Codec, src, 1<<20)
 		require.NoError(t, err, name)
@@ -91,24 +92,24 @@ func TestFramesFollowEachOther(t *testing.T) {
 	}
 }
 
-func TestABrokenFrameIsAnError(t *testing.T) {
+func TestLZ4BrokenFrameIsAnError(t *testing.T) {
 	long := bytes.Repeat([]byte("0123456789"), 1000)
 	for name, c := range map[string]struct {
 		src  []byte
 		want error
 	}{
-		"nothing":                {nil, ErrMalformed},
-		"skip beyond the end":    {[]byte{0x50, 0x2a, 0x4d, 0x18, 3, 0, 0, 0, 1, 2}, ErrMalformed},
-		"magic":                  {[]byte{1, 2, 3, 4, 0x60, 0x40, 0, 0, 0, 0, 0}, ErrMalformed},
-		"version":                {append([]byte{4, 0x22, 0x4d, 0x18, 0x20}, packLZ4(long)[5:]...), ErrMalformed},
-		"size of blocks":         {append([]byte{4, 0x22, 0x4d, 0x18, 0x60, 0x30}, packLZ4(long)[6:]...), ErrMalformed},
-		"dictionary":             {append([]byte{4, 0x22, 0x4d, 0x18, 0x61, 0x40}, packLZ4(long)[6:]...), ErrMalformed},
-		"a size that cannot be":  {append([]byte{4, 0x22, 0x4d, 0x18, 0x68, 0x40, 0, 0, 0, 0, 1, 0, 0, 0}, packLZ4(long)[6:]...), ErrMalformed},
-		"a negative size":        {append([]byte{4, 0x22, 0x4d, 0x18, 0x68, 0x40, 0, 0, 0, 0, 0, 0, 0, 0x80}, packLZ4(long)[6:]...), ErrMalformed},
-		"a size above the limit": {packLZ4(make([]byte, 11_000), lz4.SizeOption(11_000)), ErrTooLarge},
-		"a block of nonsense":    {frameOf(lz4Independent, []byte{'c', 0xf0, 0xff, 0xff}), ErrMalformed},
-		"nonsense at the limit":  {frameOf(lz4Independent, append([]byte("s"), long...), []byte{'c', 0xf0, 0xff, 0xff}), ErrMalformed},
-		"a block that is more than the frame's blocks are": {frameOf(lz4Independent, append([]byte("s"), make([]byte, 64<<10+1)...)), ErrMalformed},
+		"empty input":                   {nil, ErrMalformed},
+		"skip beyond the end":           {[]byte{0x50, 0x2a, 0x4d, 0x18, 3, 0, 0, 0, 1, 2}, ErrMalformed},
+		"magic":                         {[]byte{1, 2, 3, 4, 0x60, 0x40, 0, 0, 0, 0, 0}, ErrMalformed},
+		"version":                       {append([]byte{4, 0x22, 0x4d, 0x18, 0x20}, packLZ4(long)[5:]...), ErrMalformed},
+		"size of blocks":                {append([]byte{4, 0x22, 0x4d, 0x18, 0x60, 0x30}, packLZ4(long)[6:]...), ErrMalformed},
+		"dictionary":                    {append([]byte{4, 0x22, 0x4d, 0x18, 0x61, 0x40}, packLZ4(long)[6:]...), ErrMalformed},
+		"an impossible size":            {append([]byte{4, 0x22, 0x4d, 0x18, 0x68, 0x40, 0, 0, 0, 0, 1, 0, 0, 0}, packLZ4(long)[6:]...), ErrMalformed},
+		"a negative size":               {append([]byte{4, 0x22, 0x4d, 0x18, 0x68, 0x40, 0, 0, 0, 0, 0, 0, 0, 0x80}, packLZ4(long)[6:]...), ErrMalformed},
+		"a size above the limit":        {packLZ4(make([]byte, 11_000), lz4.SizeOption(11_000)), ErrTooLarge},
+		"an invalid block":              {frameOf(lz4Independent, []byte{'c', 0xf0, 0xff, 0xff}), ErrMalformed},
+		"an invalid block at the limit": {frameOf(lz4Independent, append([]byte("s"), long...), []byte{'c', 0xf0, 0xff, 0xff}), ErrMalformed},
+		"a block above the frame's maximum block size": {frameOf(lz4Independent, append([]byte("s"), make([]byte, 64<<10+1)...)), ErrMalformed},
 	} {
 		var d decompressor
 		var err error
@@ -118,7 +119,7 @@ func TestABrokenFrameIsAnError(t *testing.T) {
 	}
 }
 
-func TestAFrameThatIsCutOffAnywhereIsMalformed(t *testing.T) {
+func TestLZ4TruncatedFrameIsMalformed(t *testing.T) {
 	content := bytes.Repeat([]byte("abc"), 20)
 	frame := packLZ4(content, lz4.BlockSizeOption(lz4.Block64Kb), lz4.SizeOption(uint64(len(content))))
 	var d decompressor

@@ -32,7 +32,7 @@ func span(from, to int64) (out []int64) {
 
 var opts = Options{Topic: "topic", Partition: 1}
 
-// Whatever a batch holds and however it is compressed, this package and sarama read the same.
+// This package and sarama must read the same messages, whatever a batch holds and however it is compressed.
 func TestReadsWhatSaramaReads(t *testing.T) {
 	for name, p := range packers {
 		t.Run(name, func(t *testing.T) {
@@ -43,7 +43,7 @@ func TestReadsWhatSaramaReads(t *testing.T) {
 				base := r.Int64N(1 << 40)
 				end := base
 				for range 1 + r.IntN(4) {
-					b := plan{records: randomRecords(r, 1+r.IntN(300)), packer: p}
+					b := batchSpec{records: randomRecords(r, 1+r.IntN(300)), packer: p}
 					b.FirstOffset, b.FirstTimestamp, b.MaxTimestamp = end, 1_700_000_000_000+r.Int64N(1000), 1_700_000_200_000
 					b.LastOffsetDelta = b.records[len(b.records)-1].OffsetDelta + r.Int32N(3)
 					if r.IntN(3) == 0 {
@@ -85,14 +85,14 @@ func TestReadsWhatSaramaWrites(t *testing.T) {
 					Headers: sr.Headers, Timestamp: first.Add(sr.TimestampDelta)})
 			}
 			var reader Reader
-			sameMessages(t, want, readAllMessages(t, &reader, bySarama(t, b), opts))
+			sameMessages(t, want, readAllMessages(t, &reader, encodeWithSarama(t, b), opts))
 			require.NoError(t, reader.Err())
 		})
 	}
 }
 
-func TestNullAndEmptyAreToldApart(t *testing.T) {
-	raw := plan{records: []kmsg.Record{
+func TestReaderDistinguishesNullFromEmpty(t *testing.T) {
+	raw := batchSpec{records: []kmsg.Record{
 		{OffsetDelta: 0},
 		{OffsetDelta: 1, Key: []byte{}, Value: []byte{}},
 		{OffsetDelta: 2, Key: []byte("k"), Headers: []kmsg.Header{{Key: "a"}, {Key: "", Value: []byte{}}}},
@@ -110,8 +110,8 @@ func TestNullAndEmptyAreToldApart(t *testing.T) {
 	assert.Equal(t, []*sarama.RecordHeader{{Key: []byte("a")}, {Key: []byte{}, Value: []byte{}}}, ms[2].Headers)
 }
 
-func TestLogAppendTimeIsTheTimeOfEachRecord(t *testing.T) {
-	b := plan{records: numbered(3)}
+func TestLogAppendTimeOverridesRecordTimestamps(t *testing.T) {
+	b := batchSpec{records: numbered(3)}
 	b.FirstTimestamp, b.MaxTimestamp = 1000, 5000
 	var r Reader
 	for i, m := range readAllMessages(t, &r, b.build(), opts) {
@@ -125,12 +125,12 @@ func TestLogAppendTimeIsTheTimeOfEachRecord(t *testing.T) {
 	assert.True(t, r.LogAppendTime())
 	b.Attributes, b.FirstTimestamp = 0, -10
 	for _, m := range readAllMessages(t, &r, b.build(), opts) {
-		assert.Zero(t, m.Timestamp, "no time")
+		assert.Zero(t, m.Timestamp, "a negative timestamp must become the zero time")
 	}
 }
 
-func TestRecordsBelowFromAreLeftOut(t *testing.T) {
-	first, second := plan{records: numbered(10)}, plan{records: numbered(10)}
+func TestReaderSkipsRecordsBelowFrom(t *testing.T) {
+	first, second := batchSpec{records: numbered(10)}, batchSpec{records: numbered(10)}
 	first.FirstOffset, second.FirstOffset = 100, 110
 	raw := append(first.build(), second.build()...)
 	var r Reader
@@ -146,14 +146,14 @@ func TestRecordsBelowFromAreLeftOut(t *testing.T) {
 	r.Reset(raw, o)
 	n, ok := r.NextBatch()
 	require.True(t, ok)
-	assert.Equal(t, 3, n, "what is below From is not announced")
+	assert.Equal(t, 3, n, "NextBatch must not count the records below From")
 }
 
-// Compaction leaves batches whose last offset is beyond their last record, and empty ones.
-func TestHolesCountAsRead(t *testing.T) {
-	b := plan{records: numbered(3)}
+// Compaction leaves empty batches, and batches whose last offset is beyond their last record.
+func TestReaderAdvancesPastCompactedOffsets(t *testing.T) {
+	b := batchSpec{records: numbered(3)}
 	b.FirstOffset, b.LastOffsetDelta, b.PartitionLeaderEpoch = 10, 9, 4
-	empty := plan{}
+	empty := batchSpec{}
 	empty.FirstOffset, empty.LastOffsetDelta, empty.PartitionLeaderEpoch = 20, 4, 5
 	var r Reader
 	assert.Equal(t, span(10, 13), offsets(readAllMessages(t, &r, append(b.build(), empty.build()...), opts)))
@@ -171,11 +171,11 @@ func TestHolesCountAsRead(t *testing.T) {
 		assert.Equal(t, 11+want, r.Next())
 	}
 	require.True(t, r.Record(&m))
-	assert.Equal(t, int64(20), r.Next(), "after the last record nothing more is to come of the batch")
+	assert.Equal(t, int64(20), r.Next(), "after the last record, Next must be the end of the batch")
 }
 
-func TestNextBatchPassesOverTheRestOfABatch(t *testing.T) {
-	first, second := plan{records: numbered(10)}, plan{records: numbered(10)}
+func TestNextBatchSkipsTheRestOfTheCurrentBatch(t *testing.T) {
+	first, second := batchSpec{records: numbered(10)}, batchSpec{records: numbered(10)}
 	second.FirstOffset = 10
 	var r Reader
 	r.Reset(append(first.build(), second.build()...), opts)
@@ -192,13 +192,13 @@ func TestNextBatchPassesOverTheRestOfABatch(t *testing.T) {
 }
 
 func TestATrailingPartialBatchIsIgnored(t *testing.T) {
-	whole := plan{records: numbered(5)}.build()
-	second := plan{records: numbered(5)}
+	whole := batchSpec{records: numbered(5)}.build()
+	second := batchSpec{records: numbered(5)}
 	second.FirstOffset = 5
-	cut := second.build()
+	partial := second.build()
 	var r Reader
-	for n := range cut {
-		require.Equal(t, span(0, 5), offsets(readAllMessages(t, &r, append(slices.Clone(whole), cut[:n]...), opts)))
+	for n := range partial {
+		require.Equal(t, span(0, 5), offsets(readAllMessages(t, &r, append(slices.Clone(whole), partial[:n]...), opts)))
 		require.NoError(t, r.Err())
 		require.Equal(t, int64(5), r.Next())
 	}
@@ -207,20 +207,20 @@ func TestATrailingPartialBatchIsIgnored(t *testing.T) {
 	assert.Equal(t, int32(-1), r.LastEpoch())
 }
 
-// marker is the control batch that ends a transaction.
+// marker returns a control batch that ends a transaction. kind is 0 for an abort and 1 for a commit.
 func marker(offset, producer int64, kind byte) []byte {
-	b := plan{records: []kmsg.Record{{Key: []byte{0, 0, 0, kind}, Value: []byte{0, 0, 0, 0, 0, 0}}}}
+	b := batchSpec{records: []kmsg.Record{{Key: []byte{0, 0, 0, kind}, Value: []byte{0, 0, 0, 0, 0, 0}}}}
 	b.FirstOffset, b.ProducerID, b.Attributes = offset, producer, attrTransactional|attrControl
 	return b.build()
 }
 
 func transactional(offset, producer int64, n int) []byte {
-	b := plan{records: numbered(n), packer: packers["lz4"]}
+	b := batchSpec{records: numbered(n), packer: packers["lz4"]}
 	b.FirstOffset, b.ProducerID, b.Attributes = offset, producer, attrTransactional
 	return b.build()
 }
 
-func TestControlBatchesAreNeverHandedOut(t *testing.T) {
+func TestControlRecordsAreNeverReturned(t *testing.T) {
 	raw := slices.Concat(transactional(0, 7, 2), marker(2, 7, 1), transactional(3, 7, 2), marker(5, 7, 0))
 	var r Reader
 	assert.Equal(t, []int64{0, 1, 3, 4}, offsets(readAllMessages(t, &r, raw, opts)))
@@ -233,14 +233,14 @@ func TestReadCommittedLeavesOutAbortedTransactions(t *testing.T) {
 		transactional(2, 8, 2),  // committed
 		transactional(4, 7, 2),  // aborted, same transaction
 		marker(6, 7, 0),         //
-		transactional(7, 7, 2),  // the producer's next one, committed
+		transactional(7, 7, 2),  // the producer's next transaction, committed
 		marker(9, 7, 1),         //
 		marker(10, 8, 1),        //
 		transactional(11, 9, 1), // aborted
 		transactional(12, 7, 1), // aborted
 		marker(13, 7, 0),        //
 		transactional(14, 9, 1), // aborted
-		plan{RecordBatch: kmsg.RecordBatch{FirstOffset: 15, ProducerID: 9}, records: numbered(1)}.build(), // not transactional
+		batchSpec{RecordBatch: kmsg.RecordBatch{FirstOffset: 15, ProducerID: 9}, records: numbered(1)}.build(), // not transactional
 		marker(16, 9, 0), //
 	)
 	o := opts
@@ -252,36 +252,36 @@ func TestReadCommittedLeavesOutAbortedTransactions(t *testing.T) {
 	assert.Equal(t, want, offsets(readAllMessages(t, &r, raw, o)))
 	require.NoError(t, r.Err())
 	assert.Equal(t, int64(17), r.Next())
-	assert.Equal(t, given, o.Aborted, "the list is the caller's")
-	assert.Equal(t, want, offsets(readAllMessages(t, &r, raw, o)), "nothing is left of the first reading")
+	assert.Equal(t, given, o.Aborted, "the Reader must not modify the caller's list")
+	assert.Equal(t, want, offsets(readAllMessages(t, &r, raw, o)), "no state may remain from the first read")
 
 	o.Aborted = nil
-	assert.Len(t, readAllMessages(t, &r, raw, o), 12, "nothing is aborted that the answer does not name")
+	assert.Len(t, readAllMessages(t, &r, raw, o), 12, "only transactions that the response lists are aborted")
 	o.Aborted, o.ReadCommitted = given, false
 	assert.Len(t, readAllMessages(t, &r, raw, o), 12)
 }
 
 func TestABadBatchIsAnErrorAndCanBeSkipped(t *testing.T) {
-	good := plan{records: numbered(3)}.build()
-	after := plan{records: numbered(3)}
+	good := batchSpec{records: numbered(3)}.build()
+	after := batchSpec{records: numbered(3)}
 	after.FirstOffset = 20
-	bad := func(change func(*plan)) []byte {
-		p := plan{records: numbered(3)}
+	bad := func(change func(*batchSpec)) []byte {
+		p := batchSpec{records: numbered(3)}
 		p.FirstOffset, p.LastOffsetDelta, p.PartitionLeaderEpoch = 10, 4, 3
 		change(&p)
 		return p.build()
 	}
 	edit := func(change func([]byte)) []byte {
-		b := bad(func(*plan) {})
+		b := bad(func(*batchSpec) {})
 		change(b)
 		return b
 	}
-	sealed := func(change func([]byte)) []byte { return seal(edit(change)) }
+	sealed := func(change func([]byte)) []byte { return setChecksum(edit(change)) }
 	lastByte := func(b []byte) { b[len(b)-1] ^= 1 }
 	for name, c := range map[string]struct {
 		raw    []byte
 		reason error
-		read   []int64 // of the bad batch
+		read   []int64 // the offsets that are read from the bad batch
 		next   int64
 	}{
 		"checksum":              {edit(lastByte), ErrChecksum, nil, 20},
@@ -298,12 +298,12 @@ func TestABadBatchIsAnErrorAndCanBeSkipped(t *testing.T) {
 		"negative count":        {sealed(func(b []byte) { b[atCount] = 0xff }), ErrMalformed, nil, 20},
 		"absurd count":          {sealed(func(b []byte) { b[atCount] = 0x7f }), ErrMalformed, nil, 15},
 		"negative last delta":   {sealed(func(b []byte) { b[atLastDelta] = 0xff }), ErrMalformed, nil, 20},
-		"count too low":         {bad(func(p *plan) { p.NumRecords = 2 }), ErrMalformed, []int64{10}, 15},
-		"count too high":        {bad(func(p *plan) { p.NumRecords = 4; p.trail = []byte{0, 0, 0, 0, 0, 0, 0} }), ErrMalformed, []int64{10, 11, 12}, 15},
-		"offsets that repeat":   {bad(func(p *plan) { p.records[1].OffsetDelta = 0 }), ErrMalformed, []int64{10}, 15},
-		"offset beyond last":    {bad(func(p *plan) { p.records[2].OffsetDelta = 5 }), ErrMalformed, []int64{10, 11}, 15},
-		"negative offset delta": {bad(func(p *plan) { p.records[0].OffsetDelta = -1 }), ErrMalformed, nil, 15},
-		"trailing bytes":        {bad(func(p *plan) { p.trail = []byte{0} }), ErrMalformed, []int64{10, 11}, 15},
+		"count too low":         {bad(func(p *batchSpec) { p.NumRecords = 2 }), ErrMalformed, []int64{10}, 15},
+		"count too high":        {bad(func(p *batchSpec) { p.NumRecords = 4; p.trail = []byte{0, 0, 0, 0, 0, 0, 0} }), ErrMalformed, []int64{10, 11, 12}, 15},
+		"offsets that repeat":   {bad(func(p *batchSpec) { p.records[1].OffsetDelta = 0 }), ErrMalformed, []int64{10}, 15},
+		"offset beyond last":    {bad(func(p *batchSpec) { p.records[2].OffsetDelta = 5 }), ErrMalformed, []int64{10, 11}, 15},
+		"negative offset delta": {bad(func(p *batchSpec) { p.records[0].OffsetDelta = -1 }), ErrMalformed, nil, 15},
+		"trailing bytes":        {bad(func(p *batchSpec) { p.trail = []byte{0} }), ErrMalformed, []int64{10, 11}, 15},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var r Reader
@@ -318,13 +318,13 @@ func TestABadBatchIsAnErrorAndCanBeSkipped(t *testing.T) {
 			assert.LessOrEqual(t, r.Next(), e.Next)
 
 			_, ok := r.NextBatch()
-			require.False(t, ok, "it stands until Skip")
+			require.False(t, ok, "the Reader must not advance until Skip is called")
 			require.False(t, r.Record(new(sarama.ConsumerMessage)))
 			r.Skip()
 			require.NoError(t, r.Err())
 			assert.Equal(t, c.next, r.Next())
 			if c.reason != ErrMagic {
-				assert.Equal(t, int32(3), r.LastEpoch(), "a position behind a batch goes with its epoch")
+				assert.Equal(t, int32(3), r.LastEpoch(), "LastEpoch must be the epoch of the skipped batch")
 			}
 			n, ok := r.NextBatch()
 			require.True(t, ok)
@@ -335,14 +335,14 @@ func TestABadBatchIsAnErrorAndCanBeSkipped(t *testing.T) {
 
 			o := opts
 			o.From = e.Next
-			assert.Equal(t, span(20, 23), offsets(readAllMessages(t, &r, after.build(), o)), "an answer from Next on")
+			assert.Equal(t, span(20, 23), offsets(readAllMessages(t, &r, after.build(), o)), "a new fetch from the error's Next must return the following batch")
 			require.NoError(t, r.Err())
 		})
 	}
 }
 
-// Who asks again from an Error's Next must get on, even where nothing of the batch's header is true.
-func TestABadBatchAtTheEndIsPassedByAtLeastOneOffset(t *testing.T) {
+// A caller that fetches again from an Error's Next must make progress, even if the batch's whole header is wrong.
+func TestSkippingABadLastBatchAdvancesAtLeastOneOffset(t *testing.T) {
 	for name, change := range map[string]func([]byte){
 		"length too small": func(b []byte) { b[atLength+3] = 2 },
 		"negative length":  func(b []byte) { b[atLength] = 0xff },
@@ -351,7 +351,7 @@ func TestABadBatchAtTheEndIsPassedByAtLeastOneOffset(t *testing.T) {
 		"negative base":    func(b []byte) { b[0] = 0xff },
 		"largest base":     func(b []byte) { copy(b, []byte{0x7f, 255, 255, 255, 255, 255, 255, 255}) },
 	} {
-		p := plan{records: numbered(10)}
+		p := batchSpec{records: numbered(10)}
 		p.FirstOffset = 100
 		raw := p.build()
 		change(raw)
@@ -373,8 +373,8 @@ func TestABadBatchAtTheEndIsPassedByAtLeastOneOffset(t *testing.T) {
 	}
 }
 
-func TestTheLastOffsets(t *testing.T) {
-	p := plan{records: numbered(2)}
+func TestReaderHandlesOffsetsNearMaxInt64(t *testing.T) {
+	p := batchSpec{records: numbered(2)}
 	p.FirstOffset = math.MaxInt64 - 2
 	var r Reader
 	assert.Equal(t, []int64{math.MaxInt64 - 2, math.MaxInt64 - 1}, offsets(readAllMessages(t, &r, p.build(), opts)))
@@ -383,7 +383,7 @@ func TestTheLastOffsets(t *testing.T) {
 
 	p.FirstOffset = math.MaxInt64 - 1
 	assert.Empty(t, readAllMessages(t, &r, p.build(), opts))
-	require.ErrorIs(t, r.Err(), ErrMalformed, "no offset lies behind it")
+	require.ErrorIs(t, r.Err(), ErrMalformed, "the offset after the batch would overflow")
 }
 
 func TestMessagesOfACompressedBatchDoNotShareMemoryWithTheNext(t *testing.T) {
@@ -392,19 +392,19 @@ func TestMessagesOfACompressedBatchDoNotShareMemoryWithTheNext(t *testing.T) {
 			continue
 		}
 		var r Reader
-		first := readAllMessages(t, &r, plan{records: numbered(100), packer: p}.build(), opts)
+		first := readAllMessages(t, &r, batchSpec{records: numbered(100), packer: p}.build(), opts)
 		other := numbered(100)
 		for i := range other {
 			other[i].Value = []byte{0xee, 0xee}
 		}
-		readAllMessages(t, &r, plan{records: other, packer: p}.build(), opts)
+		readAllMessages(t, &r, batchSpec{records: other, packer: p}.build(), opts)
 		for i, m := range first {
 			require.Equal(t, []byte{byte(i >> 8), byte(i)}, m.Value, name)
 		}
 	}
 }
 
-func TestErrorsAreNilWhenThereAreNone(t *testing.T) {
+func TestReaderErrIsAnUntypedNilWithoutAnError(t *testing.T) {
 	var r Reader
 	r.Reset(nil, opts)
 	assert.True(t, r.Err() == nil)
@@ -418,7 +418,7 @@ func TestCopiedBatchesOverlapNeitherTheInputNorEachOther(t *testing.T) {
 	var values [][]byte
 	for i := range int64(200) {
 		values = append(values, slices.Repeat([]byte{byte(i + 1)}, 1+rng.IntN(1<<(i%12))))
-		raw = append(raw, plan{RecordBatch: kmsg.RecordBatch{FirstOffset: i}, records: []kmsg.Record{{Value: values[i]}}}.build()...)
+		raw = append(raw, batchSpec{RecordBatch: kmsg.RecordBatch{FirstOffset: i}, records: []kmsg.Record{{Value: values[i]}}}.build()...)
 	}
 	messages := readAllMessages(t, new(Reader), raw, Options{Copy: true})
 	clear(raw)

@@ -7,13 +7,14 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// The numbers of a record's head are read at once where each has one or two bytes, and one by one else.
-func TestNumbersOfEachLengthAreReadInTheHeadOfARecord(t *testing.T) {
+// recordHead reads a record's length, timestamp delta and offset delta in one step if each varint has
+// one or two bytes. Otherwise it reads them one by one.
+func TestRecordHeadReadsVarintsOfEveryLength(t *testing.T) {
 	numbers := []int64{0, -1, 1, 63, 64, -64, -65, 8191, 8192, -8192, -8193, 1 << 20, 1 << 40, -1 << 62}
 	for _, time := range numbers {
 		for _, offset := range numbers {
 			for _, size := range []int{0, 40, 8191, 9000} {
-				for _, behind := range []int{0, 1, 7, 100} {
+				for _, trailing := range []int{0, 1, 7, 100} {
 					body := binary.AppendVarint([]byte{0}, time)
 					body = binary.AppendVarint(body, offset)
 					key := len(body)
@@ -21,19 +22,19 @@ func TestNumbersOfEachLengthAreReadInTheHeadOfARecord(t *testing.T) {
 					rec := binary.AppendVarint([]byte("before"), int64(len(body)))
 					key += len(rec)
 					rec = append(rec, body...)
-					gotTime, gotOffset, at, end, ok := recordHead(append(rec, make([]byte, behind)...), len("before"))
+					gotTime, gotOffset, at, end, ok := recordHead(append(rec, make([]byte, trailing)...), len("before"))
 					if !assert.True(t, ok) || !assert.Equal(t, []int64{time, offset}, []int64{gotTime, gotOffset}) || !assert.Equal(t, []int{key, len(rec)}, []int{at, end}) {
-						t.Fatalf("time %d, offset %d, %d and %d bytes more", time, offset, size, behind)
+						t.Fatalf("timestamp delta %d, offset delta %d, %d bytes of body, %d trailing bytes", time, offset, size, trailing)
 					}
 					_, _, _, _, ok = recordHead(rec[:len(rec)-1], len("before"))
-					assert.False(t, ok, "it is cut off")
+					assert.False(t, ok, "a truncated record must be rejected")
 				}
 			}
 		}
 	}
 }
 
-func TestARecordThatIsTooShortForItsHeadIsNone(t *testing.T) {
+func TestRecordHeadRejectsATooShortRecord(t *testing.T) {
 	for _, rec := range [][]byte{{}, {0}, {10, 0, 0, 0, 0, 0, 0, 0, 0, 0}, {0x80}, {1}, {12, 0, 0x80, 0x80, 0x80, 0x80, 0x80}, {12, 0, 0, 0x80, 0x80, 0x80, 0x80, 1, 1, 1}} {
 		_, _, _, _, ok := recordHead(rec, 0)
 		assert.False(t, ok, "%v", rec)
@@ -42,7 +43,7 @@ func TestARecordThatIsTooShortForItsHeadIsNone(t *testing.T) {
 
 func TestHeadersMustEndWithTheirRecord(t *testing.T) {
 	for name, c := range map[string]struct {
-		encoded []byte // a varint is twice its value
+		encoded []byte // a varint encodes a positive number as twice its value
 		valid   bool
 	}{
 		"no header":               {[]byte{0}, true},

@@ -14,13 +14,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// pipe is a broker that gives one answer to one request, so that sarama's encoder and decoder can be asked.
+// pipe is a dialer for a fake broker that handles a single request. Tests use it to run sarama's encoder and decoder.
 type pipe struct{ conn net.Conn }
 
 func (p pipe) Dial(string, string) (net.Conn, error) { return p.conn, nil }
 
-// ask lets call talk to a broker that answers with answer (behind a correlation id), and gives the request's body.
-func ask(t testing.TB, answer []byte, call func(*sarama.Broker) error) []byte {
+// saramaRoundTrip runs call against a fake broker, which replies with the request's correlation ID and
+// then response. It returns the body of the request.
+func saramaRoundTrip(t testing.TB, response []byte, call func(*sarama.Broker) error) []byte {
 	t.Helper()
 	ours, theirs := net.Pipe()
 	c := sarama.NewConfig()
@@ -43,29 +44,29 @@ func ask(t testing.TB, answer []byte, call func(*sarama.Broker) error) []byte {
 			t.Errorf("reading the request: %v", err)
 			return
 		}
-		frame := binary.BigEndian.AppendUint32(nil, uint32(4+len(answer)))
+		frame := binary.BigEndian.AppendUint32(nil, uint32(4+len(response)))
 		frame = append(frame, request[4:8]...)
-		if _, err := theirs.Write(append(frame, answer...)); err != nil {
-			t.Errorf("writing the answer: %v", err)
+		if _, err := theirs.Write(append(frame, response...)); err != nil {
+			t.Errorf("writing the response: %v", err)
 		}
 	})
 	err := call(b)
 	wg.Wait()
 	require.NoError(t, err)
-	if err := b.Close(); !errors.Is(err, sarama.ErrNotConnected) { // it closes by itself over an answer that it cannot read
+	if err := b.Close(); !errors.Is(err, sarama.ErrNotConnected) { // sarama closes the connection itself after a response that it cannot decode
 		require.NoError(t, err)
 	}
 	clientID := int(binary.BigEndian.Uint16(request[8:]))
 	return request[10+clientID:]
 }
 
-// bySarama has a batch encoded by sarama.
-func bySarama(t testing.TB, batch *sarama.RecordBatch) []byte {
+// encodeWithSarama returns the batch as sarama encodes it.
+func encodeWithSarama(t testing.TB, batch *sarama.RecordBatch) []byte {
 	request := &sarama.ProduceRequest{Version: 3, RequiredAcks: sarama.WaitForAll, Timeout: 1000}
 	request.AddBatch("topic", 1, batch)
-	answer := kmsg.NewPtrProduceResponse()
-	answer.Version = 3
-	body := ask(t, answer.AppendTo(nil), func(b *sarama.Broker) error {
+	response := kmsg.NewPtrProduceResponse()
+	response.Version = 3
+	body := saramaRoundTrip(t, response.AppendTo(nil), func(b *sarama.Broker) error {
 		_, err := b.Produce(request)
 		return err
 	})
@@ -75,20 +76,20 @@ func bySarama(t testing.TB, batch *sarama.RecordBatch) []byte {
 	return sent.Topics[0].Partitions[0].Records
 }
 
-// saramaReads decodes a partition's record batches by sarama, without control batches and what is below from.
+// saramaReads decodes a partition's record batches with sarama. It omits control batches and offsets below from.
 func saramaReads(t testing.TB, raw []byte, from int64) ([]*sarama.ConsumerMessage, error) {
-	answer := kmsg.NewPtrFetchResponse()
-	answer.Version = 4
+	response := kmsg.NewPtrFetchResponse()
+	response.Version = 4
 	topic := kmsg.NewFetchResponseTopic()
 	topic.Topic = "topic"
 	part := kmsg.NewFetchResponseTopicPartition()
 	part.Partition, part.RecordBatches = 1, raw
 	topic.Partitions = append(topic.Partitions, part)
-	answer.Topics = append(answer.Topics, topic)
+	response.Topics = append(response.Topics, topic)
 
 	var got *sarama.FetchResponse
 	var err error
-	ask(t, answer.AppendTo(nil), func(b *sarama.Broker) error {
+	saramaRoundTrip(t, response.AppendTo(nil), func(b *sarama.Broker) error {
 		request := &sarama.FetchRequest{Version: 4, MaxBytes: 1 << 20}
 		request.AddBlock("topic", 1, from, 1<<20, -1)
 		got, err = b.Fetch(request)
@@ -100,7 +101,7 @@ func saramaReads(t testing.TB, raw []byte, from int64) ([]*sarama.ConsumerMessag
 	var out []*sarama.ConsumerMessage
 	for _, set := range got.GetBlock("topic", 1).RecordsSet {
 		batch := set.RecordBatch
-		if batch == nil || batch.Control { // nil: the answer broke off
+		if batch == nil || batch.Control { // nil means that the response was truncated
 			continue
 		}
 		for _, r := range batch.Records {
@@ -117,7 +118,8 @@ func saramaReads(t testing.TB, raw []byte, from int64) ([]*sarama.ConsumerMessag
 	return out, nil
 }
 
-// sameMessages compares record by record; a header or time that is absent may be so in two ways.
+// sameMessages compares the messages one by one. It ignores differences in how an empty header list or
+// a timestamp is represented.
 func sameMessages(t testing.TB, want, got []*sarama.ConsumerMessage) {
 	t.Helper()
 	require.Len(t, got, len(want))

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestANameIsEscapedAndThePasswordIsAskedAtEachLogIn(t *testing.T) {
+func TestSCRAMEscapesTheUserAndGetsThePasswordAtEachLogin(t *testing.T) {
 	asked := 0
 	c := Generator(sarama.SASLTypeSCRAMSHA512, func() string { asked++; return "p" })()
 	for n := range 2 {
@@ -22,7 +22,7 @@ func TestANameIsEscapedAndThePasswordIsAskedAtEachLogIn(t *testing.T) {
 	}
 }
 
-func TestABrokerThatDoesNotKnowThePasswordIsNotTrusted(t *testing.T) {
+func TestSCRAMRejectsABrokerThatDoesNotKnowThePassword(t *testing.T) {
 	begin := func(t *testing.T) (c sarama.SCRAMClient, nonce string) {
 		c = Generator(sarama.SASLTypeSCRAMSHA256, nil)()
 		require.NoError(t, c.Begin("u", "p", ""))
@@ -33,15 +33,15 @@ func TestABrokerThatDoesNotKnowThePasswordIsNotTrusted(t *testing.T) {
 	}
 	c, _ := begin(t)
 	_, err := c.Step("r=another,s=c2FsdA==,i=4096")
-	require.Error(t, err, "a nonce that is not ours")
+	require.Error(t, err, "a nonce that does not extend the client's must be rejected")
 	c, nonce := begin(t)
 	_, err = c.Step("r=" + nonce + "x,s=c2FsdA==,i=1")
-	require.Error(t, err, "a hash that is no work to guess")
+	require.Error(t, err, "an iteration count that is too low must be rejected")
 	c, nonce = begin(t)
 	answer, err := c.Step("r=" + nonce + "x,s=c2FsdA==,i=4096")
 	require.NoError(t, err)
 	assert.Contains(t, answer, ",p=")
 	_, err = c.Step("v=c2FsdA==")
-	require.Error(t, err, "it cannot prove that it knows the password")
+	require.Error(t, err, "a wrong server signature must be rejected")
 	assert.False(t, c.Done())
 }

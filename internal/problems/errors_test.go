@@ -12,7 +12,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 )
 
-func TestEachCauseIsNamedOnceWithThePartitionsItConcerns(t *testing.T) {
+func TestPartitionErrorsGroupsPartitionsByCause(t *testing.T) {
 	var cs PartitionErrors
 	require.NoError(t, cs.Err())
 	require.NoError(t, cs.Wrap("lag of"))
@@ -34,7 +34,7 @@ func TestEachCauseIsNamedOnceWithThePartitionsItConcerns(t *testing.T) {
 	assert.EqualValues(t, 6, b.Code)
 }
 
-func TestErrorsOfManyPartitionsStayShort(t *testing.T) {
+func TestPartitionErrorsStaysShortForManyPartitions(t *testing.T) {
 	texts := map[string]bool{}
 	for range 5 {
 		var cs PartitionErrors
@@ -47,11 +47,11 @@ func TestErrorsOfManyPartitionsStayShort(t *testing.T) {
 		}
 		cs.Add("z", 0, last)
 		err := cs.Err()
-		require.ErrorIs(t, err, last, "that is not named is found")
+		require.ErrorIs(t, err, last, "errors.Is must find a cause that the text omits")
 		assert.Contains(t, err.Error(), "and 9950 more]: one")
 		assert.True(t, strings.HasSuffix(err.Error(), "u/18: cause 8; and 22 other causes"), err.Error())
 		assert.Less(t, len(err.Error()), 1000)
 		texts[err.Error()] = true
 	}
-	assert.Len(t, texts, 1, "always the same")
+	assert.Len(t, texts, 1, "the text must be the same every time")
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 )
 
-func TestManyCausesDoNotHideOneMore(t *testing.T) {
+func TestRemindReportsEveryNewCauseAmongMany(t *testing.T) {
 	var ps Problems
 	now := time.Now()
 	for i := range 100 {

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// slowLog is an application's log, to which each write takes a while.
+// slowLog is an application's log in which each write takes delay.
 type slowLog struct {
 	delay time.Duration
 	text  strings.Builder
@@ -27,7 +27,7 @@ func (w *slowLog) logger() *AsyncLogger {
 	return NewAsyncLogger(FromSlog(slog.New(slog.NewTextHandler(w, &slog.HandlerOptions{Level: slog.LevelDebug}))))
 }
 
-func TestALineKeepsItsLevelAndFieldsInSlog(t *testing.T) {
+func TestAsyncLoggerPassesLevelAndFieldsToSlog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log slowLog
 		l := log.logger()
@@ -86,7 +86,7 @@ func TestLogNowWaitsForRoomInTheQueue(t *testing.T) {
 	})
 }
 
-func TestLogNowCountsTheLinesForWhichItFindsNoRoom(t *testing.T) {
+func TestLogNowCountsLinesDroppedFromAFullQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := slowLog{delay: 2 * FlushTimeout}
 		l := log.logger()

@@ -12,25 +12,25 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 )
 
-func TestAProblemIsToldWhenItLasts(t *testing.T) {
+func TestReportLogsAProblemOnlyIfItLasts(t *testing.T) {
 	var ps Problems
-	at, told := time.Now(), 0
-	for range 300 { // a minute of a problem that comes five times a second
+	at, logged := time.Now(), 0
+	for range 300 { // a problem that recurs five times a second for a minute
 		if ps.Report("x", errors.New("bad"), 0, at, at) {
-			told++
+			logged++
 		}
 		at = at.Add(200 * time.Millisecond)
 	}
-	assert.Equal(t, 6, told)
+	assert.Equal(t, 6, logged)
 	assert.Len(t, ps.Lasting(at), 1)
-	assert.Empty(t, ps.Lasting(at.Add(ExpiresAfter+time.Second)), "it did not come again")
-	assert.False(t, ps.Report("y", errors.New("bad"), 0, at, at), "one that comes once is over sooner than it is told")
+	assert.Empty(t, ps.Lasting(at.Add(ExpiresAfter+time.Second)), "a problem that does not recur must expire")
+	assert.False(t, ps.Report("y", errors.New("bad"), 0, at, at), "the first occurrence of a problem must not be logged")
 	assert.Len(t, ps.Lasting(at), 1)
 	ps.Clear("x")
 	assert.Empty(t, ps.Lasting(at))
 }
 
-func TestAProblemThatIsTriedForSeldomLastsToo(t *testing.T) {
+func TestReportTreatsARarelyRetriedProblemAsLasting(t *testing.T) {
 	var ps Problems
 	at := time.Now()
 	assert.False(t, ps.Report("x", errors.New("bad"), time.Minute, at, at))
@@ -39,8 +39,8 @@ func TestAProblemThatIsTriedForSeldomLastsToo(t *testing.T) {
 	assert.Len(t, ps.Lasting(at.Add(time.Minute)), 1)
 	assert.Empty(t, ps.Lasting(at.Add(time.Minute+ExpiresAfter+time.Second)))
 	at = at.Add(time.Hour)
-	assert.False(t, ps.Report("x", errors.New("bad"), time.Minute, at, at), "it begins anew")
-	assert.True(t, ps.Report("y", errors.New("bad"), time.Minute, at.Add(-LastsAfter), at), "a try that took long has lasted")
+	assert.False(t, ps.Report("x", errors.New("bad"), time.Minute, at, at), "after a long gap, the problem must count as new")
+	assert.True(t, ps.Report("y", errors.New("bad"), time.Minute, at.Add(-LastsAfter), at), "one long attempt must count as a lasting problem")
 }
 
 func TestRateLimitDoesNotHideADifferentCause(t *testing.T) {
@@ -56,22 +56,22 @@ func TestRateLimitDoesNotHideADifferentCause(t *testing.T) {
 	assert.False(t, logs(errors.New("stalled for 1.5s")))
 }
 
-func TestAReminderComesAtOnceAndEachMinute(t *testing.T) {
+func TestRemindLogsAtOnceAndThenEveryMinute(t *testing.T) {
 	var ps Problems
-	at, told := time.Now(), 0
+	at, logged := time.Now(), 0
 	for range 300 { // five minutes
 		if ps.Remind("x", errors.New("bad"), at) {
-			told++
+			logged++
 		}
 		assert.Len(t, ps.Lasting(at.Add(time.Hour)), 1)
 		at = at.Add(time.Second)
 	}
-	assert.Equal(t, 5, told)
+	assert.Equal(t, 5, logged)
 	ps.Clear("x")
 	assert.Empty(t, ps.Lasting(at))
 }
 
-func TestProblemsThatAreOverTakeNoRoom(t *testing.T) {
+func TestExpiredProblemsAreRemoved(t *testing.T) {
 	var ps Problems
 	at := time.Now()
 	for i := range 10_000 {

@@ -17,7 +17,7 @@ func takeSeqs(o *Outbox) (seqs []uint64, generation int) {
 	return seqs, generation
 }
 
-// writer adds records to an Outbox as a member does, with seqs from 1.
+// writer adds records to an Outbox as a member does, with sequence numbers that start at 1.
 type writer struct {
 	*Outbox
 	seq uint64
@@ -29,7 +29,8 @@ func (w *writer) add(a member.Append) {
 	w.Add(&a, nil)
 }
 
-// heartbeat adds a heartbeat of so many records. The last may announce a snapshot.
+// heartbeat adds a heartbeat that consists of the given number of records. If announces is set, the
+// last record announces a snapshot.
 func (w *writer) heartbeat(parts int, announces bool) {
 	for i := range parts {
 		r := lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{Announces: announces && i == parts-1}}
@@ -82,7 +83,7 @@ func TestOutboxSendsAllPartsToASlowBroker(t *testing.T) {
 	assert.Equal(t, []uint64{1, 2, 3, 10, 11, 12}, sent)
 }
 
-func TestOutboxReplacesNothingWithTheSubstituteForARejectedPart(t *testing.T) {
+func TestOutboxSubstituteForRejectedHeartbeatPartReplacesNothing(t *testing.T) {
 	w := writer{Outbox: NewOutbox()}
 	substitute := member.Append{Record: lease.Record{Kind: lease.KindHeartbeat}}
 	w.heartbeat(2, false)

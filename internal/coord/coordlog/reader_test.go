@@ -22,7 +22,7 @@ func TestMain(m *testing.M) { testutil.VerifyNoLeaks(m) }
 
 const testTopic = "log"
 
-// newTestReader returns a reader of a shard that holds ten records.
+// newTestReader returns a reader of a coordination topic partition that holds ten records.
 func newTestReader(t *testing.T) (*Reader, *testutil.Cluster) {
 	t.Helper()
 	broker := testutil.NewCluster(t, testutil.WithTopic(testTopic, 1))
@@ -51,7 +51,7 @@ func TestReadToStopsAndResumesInsideABatch(t *testing.T) {
 	})
 }
 
-func TestResponsesThatProveALogChange(t *testing.T) {
+func TestWhichFetchResponsesCauseErrLogChanged(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		r, broker := newTestReader(t)
 		handle := func(at int64, p kafka.FetchedPart) error {
@@ -77,7 +77,7 @@ func TestResponsesThatProveALogChange(t *testing.T) {
 	})
 }
 
-func TestEndsBelow(t *testing.T) {
+func TestEndsBelowComparesLastOffsetOfBatch(t *testing.T) {
 	raw := make([]byte, 61)
 	binary.BigEndian.PutUint64(raw, 100)
 	binary.BigEndian.PutUint32(raw[23:], 9) // offsets 100 to 109
@@ -87,7 +87,7 @@ func TestEndsBelow(t *testing.T) {
 	assert.False(t, endsBelow(raw[:20], 200), "incomplete header")
 }
 
-func TestShardChangeNeedsRepeatedAndLastingSigns(t *testing.T) {
+func TestLogChangeIsConfirmedOnlyByRepeatedSignsOverTime(t *testing.T) {
 	for name, c := range map[string]struct {
 		signs     int
 		apart     time.Duration
@@ -109,7 +109,7 @@ func TestShardChangeNeedsRepeatedAndLastingSigns(t *testing.T) {
 
 // While the leader is down, metadata comes from the other brokers in turn. One that has just
 // started may not know the topic yet.
-func TestOneStaleBrokerDoesNotProveDeletion(t *testing.T) {
+func TestOneStaleBrokerDoesNotProveTopicDeletion(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		r, broker := newTestReader(t)
 		broker.OnFetch(testTopic, 0, func(p *kmsg.FetchResponseTopicPartition) {

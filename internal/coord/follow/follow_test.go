@@ -95,7 +95,7 @@ func newEnv(t *testing.T) *env {
 	return &env{Broker: b, t: t, follower: f}
 }
 
-// addOwner writes the two records by which "owner" joins and claims t/0.
+// addOwner writes the two records with which the client "owner" joins the group and claims t/0.
 func (e *env) addOwner() *testenv.FakeMember {
 	owner := e.NewFakeMember(9)
 	owner.Join("owner")
@@ -103,7 +103,7 @@ func (e *env) addOwner() *testenv.FakeMember {
 	return owner
 }
 
-// live returns the test group after its replay.
+// live returns the test group once the replay of its history has finished.
 func (e *env) live() (*Group, *fakeListener) {
 	g := e.follower.Acquire(testenv.Group)
 	require.NoError(e.t, g.EnsureLive(testenv.Within(e.t, testenv.Patience)))
@@ -131,7 +131,7 @@ func ownerOf(g *Group) string {
 	return ""
 }
 
-func TestTheListenerHearsOnlyTheRecordsAfterTheReplay(t *testing.T) {
+func TestListenerReceivesOnlyRecordsAfterTheReplay(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		e := newEnv(t)
 		owner := e.addOwner()
@@ -148,7 +148,7 @@ func TestTheListenerHearsOnlyTheRecordsAfterTheReplay(t *testing.T) {
 	})
 }
 
-func TestAGroupIsSharedUntilItsLastRelease(t *testing.T) {
+func TestAcquireSharesAGroupUntilItsLastRelease(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		f := newEnv(t).follower
 		g := f.Acquire("g")
@@ -161,7 +161,7 @@ func TestAGroupIsSharedUntilItsLastRelease(t *testing.T) {
 	})
 }
 
-func TestReplayOfSeveralWindows(t *testing.T) {
+func TestReplaySpansSeveralSearchWindows(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		e := newEnv(t)
 		e.addOwner()
@@ -223,7 +223,7 @@ func TestWrongSnapshotsAreAllCountedAndReportedOnce(t *testing.T) {
 	})
 }
 
-func TestARecheckThatFindsTheSameHistoryLosesNothing(t *testing.T) {
+func TestRecheckOfUnchangedHistoryDoesNotResetTheGroup(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		e := newEnv(t)
 		owner := e.addOwner()
@@ -237,9 +237,9 @@ func TestARecheckThatFindsTheSameHistoryLosesNothing(t *testing.T) {
 	})
 }
 
-// A process that joins a group whose history is truncated waits for a long time. A writer must not
-// be able to fill its memory meanwhile.
-func TestRecordsThatArriveDuringAReplayAreNotAllKept(t *testing.T) {
+// A process that joins a group whose history is truncated waits for a long time. A producer that writes
+// to the coordination topic must not be able to fill the process's memory meanwhile.
+func TestReplayBoundsMemoryForRecordsThatArriveMeanwhile(t *testing.T) {
 	e := newEnv(t)
 	config := e.Config("writer") // compressed, so that the embedded broker holds little
 	config.Version, config.Producer.MaxMessageBytes = sarama.V2_8_0_0, 64<<20
@@ -263,7 +263,7 @@ func TestRecordsThatArriveDuringAReplayAreNotAllKept(t *testing.T) {
 	defer replaying.Wait()
 	defer cancel()
 	replaying.Go(func() { assert.ErrorIs(t, g.EnsureLive(ctx), context.Canceled) })
-	e.await(g, "the wait for a base", func() bool { return g.listener.(*fakeListener).count("history may have been deleted") > 0 })
+	e.await(g, "the replay to wait for a starting point", func() bool { return g.listener.(*fakeListener).count("history may have been deleted") > 0 })
 	before := testenv.LiveHeap()
 	const n = 100
 	for range n {
@@ -289,7 +289,7 @@ func TestAReplayReadsFurtherIfItsBacklogOverflowed(t *testing.T) {
 	assert.True(t, live)
 }
 
-func TestRecordsThatArriveDuringASearchArePassedOnOnce(t *testing.T) {
+func TestHistorySearchDeliversNewlyArrivedRecordsOnce(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		e, ctx := newEnv(t), testenv.Within(t, testenv.Patience)
 		g := e.follower.Acquire(testenv.Group)

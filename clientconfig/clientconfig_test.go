@@ -95,7 +95,7 @@ func TestPasswordsInEveryEncoding(t *testing.T) {
 }
 
 // The first release of the marshal command accepted these values, which Java cannot use.
-func TestJAASThatJavaCannotUse(t *testing.T) {
+func TestParseAcceptsJAASValuesThatJavaCannotUse(t *testing.T) {
 	for line, want := range map[string]string{
 		module + `username="CORP\user" password="a\z";`:                     `CORP\user a\z`,
 		module + `username="u" password="a\"b\z\\";`:                        `u a"b\z\`,
@@ -112,7 +112,7 @@ func TestJAASThatJavaCannotUse(t *testing.T) {
 	assertRefused(t, plain+module+`password="a"; B required password="hunter2";`, "one login module")
 }
 
-func TestNeverPlaintextByMistake(t *testing.T) {
+func TestParseNeverFallsBackToPlaintextByMistake(t *testing.T) {
 	for text, cause := range map[string]string{
 		"client.id=x\\\n" + ssl:                           "line 1 ends in a backslash",
 		"client.id=x " + ssl:                              "plain text",
@@ -136,7 +136,7 @@ func TestNeverPlaintextByMistake(t *testing.T) {
 	}
 }
 
-func TestErrorsNameTheCauseAndNoSecret(t *testing.T) {
+func TestParseErrorsNameTheCauseAndHideSecrets(t *testing.T) {
 	for text, cause := range map[string]string{
 		plain + "sasl.passwordhunter2==":                            "line 4: unknown sasl.* property",
 		plain + module + "\npassword=\"hunter2\";":                  "no password",
@@ -162,7 +162,7 @@ func TestErrorsNameTheCauseAndNoSecret(t *testing.T) {
 	assert.NotContains(t, fmt.Sprintf("%v %+[1]v %#[1]v %[1]s %[2]q %#[2]v", c, *c), secret)
 }
 
-func TestBrokersAndIdentity(t *testing.T) {
+func TestParseBrokersClientIDAndRack(t *testing.T) {
 	c := mustParse(t, ssl+"metadata.broker.list=a, ssl://b\\:1,\\\n [::1],\nclient.id=id\nclient.rack=r1\nacks=all\nsasl.oauthbearer.allow.unverified.issuer=true")
 	assert.Equal(t, []string{"a:9092", "b:1", "[::1]:9092"}, c.Brokers)
 	assert.Equal(t, "id r1", c.Sarama.ClientID+" "+c.Sarama.RackID)

@@ -27,7 +27,7 @@ func keytabProperties(t *testing.T) string {
 	return gssapi + "\nsasl.kerberos.principal=hunter2/host\nsasl.kerberos.keytab=" + tempFile(t, string(keytabData(t)))
 }
 
-func TestAnySaramaClientCanUseADistributionsKrb5Conf(t *testing.T) {
+func TestDistributionKrb5ConfWorksWithAnySaramaClient(t *testing.T) {
 	t.Setenv("KRB5_CONFIG", distributionKrb5Conf(t, "127.0.0.1"))
 	c := mustParse(t, keytabProperties(t)).Sarama.Net.SASL.GSSAPI
 	assert.Equal(t, "TEST", c.Realm)
@@ -36,7 +36,7 @@ func TestAnySaramaClientCanUseADistributionsKrb5Conf(t *testing.T) {
 	assert.Equal(t, []string{"127.0.0.1:88"}, loaded.Realms[0].KDC)
 }
 
-func TestLoginConfiguredInCodeReachesTheIncludedKDC(t *testing.T) {
+func TestKerberosConfiguredInCodeFindsKDCInIncludedFile(t *testing.T) {
 	kdc, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	contacted := make(chan bool, 1)

@@ -26,7 +26,7 @@ func fetchToken(t *testing.T, text string) (*sarama.AccessToken, error) {
 	return got, err
 }
 
-func TestClientCredentials(t *testing.T) {
+func TestOAuthClientCredentials(t *testing.T) {
 	server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
 		switch id, password, _ := r.BasicAuth(); {

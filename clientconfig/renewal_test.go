@@ -21,7 +21,8 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// An issuer is an authority with a server that trusts only the clients that it has certified.
+// An issuer is a certificate authority, with a server that trusts only the client certificates that the
+// authority has signed.
 type issuer struct {
 	server     *tls.Config
 	ca, client string // in PEM; client has the key and then the certificate
@@ -98,7 +99,7 @@ func TestRunningReaderUsesRenewedCertificates(t *testing.T) {
 	readsAfterReconnecting()
 }
 
-// connect makes a handshake as a new connection of Marshal does.
+// connect performs a TLS handshake in the way that a new connection of Marshal does.
 func connect(t *testing.T, c *Config, server *tls.Config, host string) error {
 	t.Helper()
 	client, _ := kafka.FileSettingsOf(c.Sarama).RenewTLS(c.Sarama.Net.TLS.Config)
@@ -174,7 +175,7 @@ func TestEverySourceOfCertificatesIsRenewed(t *testing.T) {
 	}
 }
 
-func TestStoreIsRenewedWithItsPassword(t *testing.T) {
+func TestKeystoreIsRenewedWithItsPassword(t *testing.T) {
 	keys := tempFile(t, fixture(t, "key.jks"))
 	text := ssl + "ssl.keystore.location=" + keys + "\nssl.keystore.password=store-hunter2\nssl.key.password="
 	path := tempFile(t, text+"key-hunter2")
@@ -197,7 +198,7 @@ func TestStoreIsRenewedWithItsPassword(t *testing.T) {
 	assert.NoError(t, renew())
 }
 
-func TestRenewalKeepsWhatTheApplicationChanged(t *testing.T) {
+func TestTLSRenewalKeepsChangesMadeByTheApplication(t *testing.T) {
 	fromFile, fromCode := newIssuer(t), newIssuer(t)
 	c := mustParse(t, ssl+"ssl.ca.location="+tempFile(t, fromFile.ca)+"\nssl.keystore.location="+tempFile(t, fromFile.client))
 	c.Sarama.Net.TLS.Config.RootCAs.AppendCertsFromPEM([]byte(fromCode.ca))

@@ -22,7 +22,7 @@ func typosOf(t *testing.T, c *Config) string {
 	return text
 }
 
-func TestBrokersAsPeopleTypeThem(t *testing.T) {
+func TestBootstrapServersToleratesCommonTypos(t *testing.T) {
 	const comment = "line 2: bootstrap.servers: ignoring the comment"
 	for list, warning := range map[string]string{
 		"a:1;b:2": "", "a:1 ; b:2;": "", "kafka://a:1/,kafka://b:2": "", `"a:1,b:2"`: "", `'a:1', 'b:2'`: "", "“a:1,b:2”": "",
@@ -52,7 +52,7 @@ func TestBrokersAsPeopleTypeThem(t *testing.T) {
 	assert.Contains(t, typosOf(t, c), "line 3: bootstrap.servers: ignoring the comment")
 }
 
-func TestAListenerMayHaveAnyName(t *testing.T) {
+func TestListenerNamesInBootstrapServers(t *testing.T) {
 	const fine, warned, refused = "", "line 1: bootstrap.servers: a listener's name suggests TLS", "asks for TLS"
 	protocols := []string{"", "security.protocol=plaintext", "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.username=u\nsasl.password=p"}
 	for names, results := range map[string][3]string{
@@ -117,7 +117,7 @@ func TestCommentsAndQuotesDoNotChangeASetting(t *testing.T) {
 	}
 }
 
-func TestANumberSignThatIsNoComment(t *testing.T) {
+func TestNumberSignInAValueIsNotAlwaysAComment(t *testing.T) {
 	ca, err := os.ReadFile("testdata/ca.pem")
 	require.NoError(t, err)
 	path := filepath.Join(t.TempDir(), "ca # new.pem")
@@ -167,7 +167,7 @@ func TestOrdinaryCredentialsGetNoWarning(t *testing.T) {
 	}
 }
 
-func TestALineWithoutEffectIsNamed(t *testing.T) {
+func TestWarningNamesALineThatHasNoEffect(t *testing.T) {
 	for _, line := range []string{`"client.rack=hunter2"`, `"client.rack": "hunter2",`, "KAFKA_CLIENT_RACK=hunter2", "export CLIENT_RACK=hunter2", "client-rack: hunter2"} {
 		assert.Contains(t, typosOf(t, mustParse(t, ssl+line)), "line 2 has no effect; write it as client.rack=VALUE", line)
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestTheListOutlastsALongSearchAndThenReadsOnlyNewRecords(t *testing.T) {
+func TestGroupListSurvivesALongSearchThenReadsOnlyNewRecords(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		const shard, groups = 0, 20
 		b := testenv.NewBroker(t)
@@ -39,7 +39,7 @@ func TestTheListOutlastsALongSearchAndThenReadsOnlyNewRecords(t *testing.T) {
 		for _, g := range summaries()[1:] {
 			assert.Equal(t, "running", g.Status, g.Name)
 		}
-		assert.Less(t, link.Downloaded()-before, 2*(b.ShardBytes(shard)-size), "the records once, and each group's metadata")
+		assert.Less(t, link.Downloaded()-before, 2*(b.ShardBytes(shard)-size), "a refresh must download only the new records, once, and each group's metadata")
 	})
 }
 

@@ -23,9 +23,9 @@ const htmlClient = `<img src=x onerror="alert(1)"></script>`
 func TestBrowser(t *testing.T) {
 	browser := startChromium(t)
 	for name, test := range map[string]func(*testing.T, *tab){
-		"mounts": testMounts, "chooser": testChooser, "worker": testWorker, "healthy": testHealthy, "broken": testBroken,
-		"empty": testEmpty, "keyboard": testKeyboard, "stale": testStale, "large": testLarge, "letters": testLetters,
-		"listed letters": testListedLetters,
+		"mounts": testMounts, "group list": testGroupList, "worker": testWorker, "healthy": testHealthy, "broken": testBroken,
+		"empty": testEmpty, "keyboard": testKeyboard, "stale": testStale, "large": testLarge, "dead letters": testDeadLetters,
+		"dead letters in the group list": testDeadLettersInGroupList,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, browser.newTab(t)) })
 	}
@@ -60,7 +60,7 @@ func testMounts(t *testing.T, p *tab) {
 	}
 }
 
-func testChooser(t *testing.T, p *tab) {
+func testGroupList(t *testing.T, p *tab) {
 	server := serve(t, newHandler(newFakeSource(1, 1, 1)))
 	p.open(server.URL)
 	p.await("#groups tbody tr:last-child", "1 of 1")
@@ -94,8 +94,8 @@ func testWorker(t *testing.T, p *tab) {
 	p.await("#freshness", "Live")
 }
 
-// testLetters follows a real group from a bad deploy, through a replay and a discard.
-func testLetters(t *testing.T, p *tab) {
+// testDeadLetters follows the page of a real group through a bad deploy, a replay and a discard.
+func testDeadLetters(t *testing.T, p *tab) {
 	broker := testutil.NewCluster(t, testutil.WithTopic("pay", 1), testutil.WithTopic("pay.dlq", 2))
 	_, err := broker.Fill("pay", 0, 500, 10)
 	require.NoError(t, err)
@@ -132,9 +132,9 @@ func testLetters(t *testing.T, p *tab) {
 	p.screenshot("no-letters")
 }
 
-func testListedLetters(t *testing.T, p *tab) {
+func testDeadLettersInGroupList(t *testing.T, p *tab) {
 	src := newManyGroups(4)
-	src.letters["g1"], src.letters["g2"], src.letters["g3"] = letterCount{waiting: 500}, letterCount{}, letterCount{err: errors.New("not authorized")}
+	src.letters["g1"], src.letters["g2"], src.letters["g3"] = fakeDeadLetters{waiting: 500}, fakeDeadLetters{}, fakeDeadLetters{err: errors.New("not authorized")}
 	p.open(serve(t, newHandler(src)).URL)
 	p.await("#groups tbody tr:nth-child(2) .warning", "500 waiting")
 	p.expect("$$('#groups td:nth-child(4)').map((c) => c.textContent).join()", "No topic,▲ 500 waiting,0,Not counted")

@@ -16,21 +16,22 @@ import (
 	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
 )
 
-// manyGroups has healthy groups named g0, g1 and so on. Those that are not in letters have no dead-letter topic.
+// manyGroups is a source with healthy groups named g0, g1 and so on. A group that is not in letters has
+// no dead-letter topic.
 type manyGroups struct {
 	*fakeSource
 	names   []string
-	letters map[string]letterCount
-	counts  map[string]int // the calls of DeadLetters
+	letters map[string]fakeDeadLetters
+	counts  map[string]int // the number of DeadLetters calls for each group
 }
 
-type letterCount struct {
+type fakeDeadLetters struct {
 	waiting int
-	err     error // follows the letters; context.DeadlineExceeded is a hang
+	err     error // returned after the dead letters; context.DeadlineExceeded makes the call hang
 }
 
 func newManyGroups(n int) *manyGroups {
-	m := &manyGroups{fakeSource: newFakeSource(1, 1, 1), letters: map[string]letterCount{}, counts: map[string]int{}}
+	m := &manyGroups{fakeSource: newFakeSource(1, 1, 1), letters: map[string]fakeDeadLetters{}, counts: map[string]int{}}
 	for i := range n {
 		m.names = append(m.names, fmt.Sprint("g", i))
 	}
@@ -52,52 +53,52 @@ func (m *manyGroups) DeadLetters(ctx context.Context, group string, filter marsh
 		if c, ok := m.letters[group]; ok {
 			one.lettersErr = c.err
 			for offset := range int64(c.waiting) {
-				one.letters = append(one.letters, letterOf(offset, time.Now()))
+				one.letters = append(one.letters, newDeadLetter(offset, time.Now()))
 			}
 		}
 	})
 	return one.DeadLetters(ctx, group, filter)
 }
 
-// listed returns the counts in the list of groups.
-func listed(t *testing.T, h *handler) (counts []*lettersView) {
+// listedDeadLetters returns each group's dead-letter count, as the list of groups shows it.
+func listedDeadLetters(t *testing.T, h *handler) (counts []*lettersView) {
 	for _, g := range getView[summariesView](t, h, "/?data=summaries").Groups {
 		counts = append(counts, g.Letters)
 	}
 	return counts
 }
 
-func TestTheListCountsDeadLetters(t *testing.T) {
+func TestGroupListCountsDeadLetters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		src := newManyGroups(3)
-		src.letters["g1"], src.letters["g2"] = letterCount{waiting: 500}, letterCount{err: errors.New("not authorized")}
+		src.letters["g1"], src.letters["g2"] = fakeDeadLetters{waiting: 500}, fakeDeadLetters{err: errors.New("not authorized")}
 		h := newHandler(src)
-		counts := listed(t, h)
+		counts := listedDeadLetters(t, h)
 		require.NotContains(t, counts, (*lettersView)(nil))
 		assert.False(t, counts[0].HasTopic)
 		assert.Equal(t, 500, counts[1].Count)
 		assert.False(t, counts[1].AtLeast)
-		assert.True(t, counts[2].AtLeast, "unknown is not zero")
+		assert.True(t, counts[2].AtLeast, "a failed count must not be shown as exactly zero")
 		assert.Equal(t, "not authorized", counts[2].Failure)
 
-		src.edit(func() { src.letters["g1"] = letterCount{waiting: 120} })
+		src.edit(func() { src.letters["g1"] = fakeDeadLetters{waiting: 120} })
 		time.Sleep(summariesInterval)
-		assert.Equal(t, 120, listed(t, h)[1].Count)
+		assert.Equal(t, 120, listedDeadLetters(t, h)[1].Count)
 		assert.Equal(t, map[string]int{"g0": 1, "g1": 2, "g2": 1}, src.counts)
 	})
 }
 
-func TestSlowCountsOfDeadLettersTakeTurns(t *testing.T) {
+func TestGroupListSpreadsSlowDeadLetterCountsOverUpdates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const updates = 6 // more than pass before the first counts are due again
+		const updates = 6 // enough updates that the first counts become due again before the last
 		src := newManyGroups(updates * parallelSummaries)
 		for _, name := range src.names {
-			src.letters[name] = letterCount{waiting: 1, err: context.DeadlineExceeded}
+			src.letters[name] = fakeDeadLetters{waiting: 1, err: context.DeadlineExceeded}
 		}
 		h := newHandler(src)
 		for update := 1; update <= updates; update++ {
 			start := time.Now()
-			for i, c := range listed(t, h) {
+			for i, c := range listedDeadLetters(t, h) {
 				assert.Equal(t, i < update*parallelSummaries, c != nil, "group %d in update %d", i, update)
 			}
 			assert.Equal(t, deadletters.TallyLimit, time.Since(start))

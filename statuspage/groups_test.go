@@ -10,7 +10,7 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-func TestTheListSummarizesEachGroup(t *testing.T) {
+func TestGroupListSummarizesEachGroup(t *testing.T) {
 	src := newFakeSource(2, 1, 2)
 	src.state.Keys[0].Unfinished, src.state.Keys[0].LagTime = 43, time.Minute
 	src.state.Keys[1].Unfinished, src.state.Keys[1].LagTime = -1, -1
@@ -22,7 +22,7 @@ func TestTheListSummarizesEachGroup(t *testing.T) {
 	assert.Len(t, getView[summariesView](t, newHandler(src, "billing"), "/?data=summaries").Groups, 1)
 }
 
-func TestAStoppedGroupIsOneProblem(t *testing.T) {
+func TestStoppedGroupIsShownAsOneProblem(t *testing.T) {
 	src := newFakeSource(1, 1, 3)
 	for i, code := range []string{"no_workers", "owner_dead", "owner_dead"} {
 		src.state.Problems = append(src.state.Problems, marshal.Problem{Code: code, Severity: "error", Topic: "topic-0", Partition: int32(i)})
@@ -31,7 +31,7 @@ func TestAStoppedGroupIsOneProblem(t *testing.T) {
 
 	src.state.Instances[0].Overdue = true
 	src.state.Instances = append(src.state.Instances, marshal.InstanceState{Client: "marshal-replay-YUTC2JWV", Status: "alive", LastHeartbeat: time.Now().Add(time.Second)})
-	assert.Equal(t, "stopped", getView[summariesView](t, newHandler(src, "billing"), "/?data=summaries").Groups[0].Status, "a command is no worker")
+	assert.Equal(t, "stopped", getView[summariesView](t, newHandler(src, "billing"), "/?data=summaries").Groups[0].Status, "a marshal command must not count as a worker")
 	problems := getView[stateView](t, newHandler(src), stateURL).Problems
 	require.Len(t, problems, 1)
 	assert.Equal(t, "group_stopped", problems[0].Code)

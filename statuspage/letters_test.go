@@ -16,17 +16,17 @@ import (
 
 const lettersURL = "/?data=letters&group=billing"
 
-func letterOf(offset int64, written time.Time) *marshal.DeadLetter {
+func newDeadLetter(offset int64, written time.Time) *marshal.DeadLetter {
 	return &marshal.DeadLetter{Record: sarama.ConsumerMessage{Timestamp: written}, Topic: "pay", Partition: 1, Offset: offset, Error: "card 4242"}
 }
 
-func TestTheCountOfDeadLettersIsBoundedAndRests(t *testing.T) {
+func TestDeadLetterCountIsTimeLimitedAndBacksOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		src, start := newFakeSource(1, 1, 1), time.Now()
 		h := newHandler(src, "billing")
 		assert.Zero(t, getView[lettersView](t, h, lettersURL), "there is no dead-letter topic")
 
-		src.letters = []*marshal.DeadLetter{letterOf(9, start), letterOf(3, start.Add(-time.Hour))}
+		src.letters = []*marshal.DeadLetter{newDeadLetter(9, start), newDeadLetter(3, start.Add(-time.Hour))}
 		src.lettersErr = context.DeadlineExceeded
 		time.Sleep(lettersInterval)
 		want := lettersView{

@@ -18,7 +18,7 @@ type fakeSource struct {
 	state      marshal.GroupState
 	changes    []marshal.OwnershipChange
 	letters    []*marshal.DeadLetter
-	lettersErr error // follows the letters
+	lettersErr error // returned after the dead letters
 	err        error
 	hang       bool
 	reads      int

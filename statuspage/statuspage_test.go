@@ -55,7 +55,7 @@ func TestOnlyReadsOfAllowedGroupsAreServed(t *testing.T) {
 	assert.NotEqual(t, policy, get(h, "/").Header().Get("Content-Security-Policy"), "the nonce must change")
 }
 
-// In these tests, synctest also fails if a goroutine is left.
+// In these tests, synctest also fails the test if a goroutine leaks.
 func TestViewersShareASampleAndAnIdleHandlerDoesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		src := newFakeSource(1, 1, 1)
@@ -99,7 +99,7 @@ func TestTheLastSampleIsMarkedStaleWithoutKafka(t *testing.T) {
 	})
 }
 
-func TestUnknownGroupsDoNotDisplaceARealOne(t *testing.T) {
+func TestUnknownGroupsDoNotEvictARealOneFromTheCache(t *testing.T) {
 	h := newHandler(newFakeSource(1, 1, 1))
 	get(h, stateURL)
 	for i := range 3 * maxWatched {

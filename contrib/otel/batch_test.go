@@ -15,7 +15,7 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-func TestABatchLinksToItsProducers(t *testing.T) {
+func TestTraceBatchLinksToProducerSpans(t *testing.T) {
 	recorder, provider := newRecorder()
 	var seen trace.SpanContext
 	handler := TraceBatch(nil, func(ctx context.Context, ms []*marshal.Message) error {
@@ -45,7 +45,7 @@ func TestABatchLinksToItsProducers(t *testing.T) {
 	assert.Nil(t, TraceBatch(nil, nil))
 }
 
-func TestABatchFailsOnlyIfRunBatchTakesItForAFailure(t *testing.T) {
+func TestTraceBatchFailsSpanOnlyIfRunBatchSeesAFailure(t *testing.T) {
 	m := tombstone("")
 	for _, c := range []struct {
 		err  error

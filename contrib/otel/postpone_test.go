@@ -15,23 +15,23 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-func TestAPostponedCallIsNoError(t *testing.T) {
+func TestPostponedCallIsNotASpanError(t *testing.T) {
 	m, other := tombstone(""), tombstone("")
 	later, bad := marshal.Postpone(time.Hour), errors.New("bad row")
 	for name, c := range map[string]struct {
 		err       error
 		postponed bool
 	}{
-		"plain":                   {later, true},
-		"wrapped":                 {fmt.Errorf("not yet: %w", later), true},
-		"joined":                  {errors.Join(bad, later), true},
-		"in Permanent":            {marshal.Permanent(later), false},
-		"in RetryAfter":           {marshal.RetryAfter(later, 0), false},
-		"joined with Unavailable": {errors.Join(later, marshal.Unavailable(bad, 0)), false},
-		"named":                   {marshal.BatchErrors{m: later, other: nil}, true},
-		"named and wrapped":       {errors.Join(fmt.Errorf("insert: %w", marshal.BatchErrors{m: later})), true},
-		"named beside a failure":  {marshal.BatchErrors{m: later, other: bad}, false},
-		"named and joined":        {errors.Join(marshal.BatchErrors{m: later}, bad), false},
+		"plain":                                {later, true},
+		"wrapped":                              {fmt.Errorf("not yet: %w", later), true},
+		"joined":                               {errors.Join(bad, later), true},
+		"in Permanent":                         {marshal.Permanent(later), false},
+		"in RetryAfter":                        {marshal.RetryAfter(later, 0), false},
+		"joined with Unavailable":              {errors.Join(later, marshal.Unavailable(bad, 0)), false},
+		"in BatchErrors":                       {marshal.BatchErrors{m: later, other: nil}, true},
+		"in wrapped BatchErrors":               {errors.Join(fmt.Errorf("insert: %w", marshal.BatchErrors{m: later})), true},
+		"in BatchErrors beside a failure":      {marshal.BatchErrors{m: later, other: bad}, false},
+		"in BatchErrors joined with a failure": {errors.Join(marshal.BatchErrors{m: later}, bad), false},
 	} {
 		recorder, provider := newRecorder()
 		err := TraceBatch(nil, func(context.Context, []*marshal.Message) error { return c.err }, provider)(t.Context(), []*marshal.Message{m, other})

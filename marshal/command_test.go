@@ -17,16 +17,16 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestStateShowsMembersHoldersOffsetsAndLag(t *testing.T) {
+func TestStateShowsMembersOwnersOffsetsAndLag(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		m1, c1 := f.member("w1")
 		_, _ = f.member("w2")
-		f.shared(m1, 2)
-		require.NoError(t, c1.Flush(within(t)))
-		_, err := f.Fill("orders", 0, 5, 10) // read at once
+		f.waitUntilCaughtUp(m1, 2)
+		require.NoError(t, c1.Flush(timeoutContext(t)))
+		_, err := f.Fill("orders", 0, 5, 10) // the owner consumes these at once
 		require.NoError(t, err)
-		f.shared(m1, 2)
+		f.waitUntilCaughtUp(m1, 2)
 
 		code, out, errs := f.command("state")
 		require.Zero(t, code, errs)
@@ -38,7 +38,7 @@ func TestStateShowsMembersHoldersOffsetsAndLag(t *testing.T) {
 		assert.Regexp(t, `(?m)^TOPIC   PARTITION  OWNER  INSTANCE  EPOCH  NEXT  END  LAG  UNFINISHED  LAG TIME  WHY$`, out)
 		assert.Regexp(t, `(?m)^orders  0          w[12]     [0-9a-f]{8}  \d+ +25    25   0    0           0s$`, out)
 		assert.Regexp(t, `(?m)^orders  5          w[12]     [0-9a-f]{8}  \d+ +20    20   0    0           0s$`, out)
-		assert.NotRegexp(t, `(?m) $`, out, "no spaces at an end")
+		assert.NotRegexp(t, `(?m) $`, out, "no line should end in a space")
 
 		code, out, _ = f.command("state", "-group", "orders", "-o", "json")
 		require.Zero(t, code)
@@ -67,7 +67,7 @@ func TestStateShowsMembersHoldersOffsetsAndLag(t *testing.T) {
 		assert.EqualValues(t, 25, groups[0].Keys[0].End)
 
 		m1.Terminate()
-		f.waits("w2 has all", func() bool {
+		f.waitFor("w2 owns all partitions", func() bool {
 			_, out, _ := f.command("state")
 			return strings.Count(out, " w2 ") == 6 && !strings.Contains(out, "w1")
 		})
@@ -77,11 +77,11 @@ func TestStateShowsMembersHoldersOffsetsAndLag(t *testing.T) {
 	})
 }
 
-func TestStateOfAGroupThatEverybodyHasLeft(t *testing.T) {
+func TestStateAfterAllMembersHaveLeft(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		m, _ := f.member("w1")
-		f.shared(m, 1)
+		f.waitUntilCaughtUp(m, 1)
 		m.Terminate()
 		_, err := f.Fill("orders", 1, 7, 10)
 		require.NoError(t, err)
@@ -91,7 +91,7 @@ func TestStateOfAGroupThatEverybodyHasLeft(t *testing.T) {
 	})
 }
 
-func TestTheTableOfAGroup(t *testing.T) {
+func TestStateTableFormat(t *testing.T) {
 	now := time.Unix(1_700_000_000, 0)
 	member := func(client string, heard time.Duration, status string, overdue bool) marshal.InstanceState {
 		return marshal.InstanceState{Status: status, Instance: "0a0b0c0d", Client: client, Host: "h", TTL: 10 * time.Second, LastHeartbeat: now.Add(-heard), Parked: status == "parked" || status == "replaced", Overdue: overdue, Claims: 2}
@@ -127,11 +127,11 @@ topic  11         -      -         -      3                  5    2    1        
 	assert.Equal(t, "GROUP g: state unknown: no snapshot is left\n", out.String())
 }
 
-func TestStateOfAGroupThatCannotBeRead(t *testing.T) {
+func TestStateReportsTruncatedHistory(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		m, _ := f.member("w1")
-		f.shared(m, 1)
+		f.waitUntilCaughtUp(m, 1)
 		shard := f.shard()
 		require.NoError(t, f.DeleteRecords(marshal.MarshalTopic, shard, m.State().Offset))
 		code, out, errs := f.command("state")
@@ -146,11 +146,11 @@ func TestStateOfAGroupThatCannotBeRead(t *testing.T) {
 	})
 }
 
-func TestLogShowsWhatMembersWroteAndWhatCameOfIt(t *testing.T) {
+func TestLogShowsRecordsAndTheirEffects(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		m, _ := f.member("w1")
-		f.shared(m, 1)
+		f.waitUntilCaughtUp(m, 1)
 		m.Terminate()
 		f.refuseWrites()
 		code, out, errs := f.command("log", "-group", "orders")
@@ -202,7 +202,7 @@ func TestVerifySaysWhatCannotBeReplayed(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		m, _ := f.member("w1")
-		f.shared(m, 1)
+		f.waitUntilCaughtUp(m, 1)
 		m.Terminate()
 		f.refuseWrites()
 		shard := f.shard()
@@ -224,25 +224,25 @@ func TestSeekMovesARunningGroup(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		m, c := f.member("w1")
-		f.shared(m, 1)
+		f.waitUntilCaughtUp(m, 1)
 		code, out, errs := f.command("seek", "-group", "orders", "-topic", "orders", "-earliest", "-n")
 		require.Zero(t, code, errs)
 		require.Equal(t, 6, strings.Count(out, "  20    0   not set: dry run\n"), out)
 		require.Contains(t, out, "TOPIC   PARTITION  FROM  TO\n")
 		f.command("seek", "-group", "oders", "-topic", "orders", "-earliest")
-		require.NotContains(t, clients(t, f), "marshal-seek", "neither a dry run nor one that is refused writes")
+		require.NotContains(t, shardText(t, f), "marshal-seek", "a dry run or a refused seek should write nothing")
 
 		messages := c.read.Load()
 		code, out, errs = f.command("seek", "-group", "orders", "-topic", "orders", "-partition", "2", "-offset", "15", "-o", "json")
 		require.Zero(t, code, errs)
 		require.JSONEq(t, `{"group": "orders", "topic": "orders", "dry_run": false, "partitions": [{"partition": 2, "from": 20, "to": 15}]}`, out)
-		f.waits("five messages again", func() bool { return c.read.Load() == messages+5 })
-		f.shared(m, 1)
-		code, out, errs = f.command("seek", "-group", "orders", "-topic", "orders", "-back", "1h") // all that is there is younger
+		f.waitFor("five messages are redelivered", func() bool { return c.read.Load() == messages+5 })
+		f.waitUntilCaughtUp(m, 1)
+		code, out, errs = f.command("seek", "-group", "orders", "-topic", "orders", "-back", "1h") // every message is less than an hour old
 		require.Zero(t, code, errs)
 		require.Regexp(t, `(?m)^orders  5          20    0$`, out)
-		f.waits("all messages again", func() bool { return c.read.Load() == messages+5+120 })
-		f.shared(m, 1)
+		f.waitFor("all messages are redelivered", func() bool { return c.read.Load() == messages+5+120 })
+		f.waitUntilCaughtUp(m, 1)
 		code, out, errs = f.command("verify")
 		assert.Zero(t, code, out+errs)
 	})
@@ -252,27 +252,27 @@ func TestSeekMovesAGroupThatIsNotRunning(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		m, _ := f.member("w1")
-		f.shared(m, 1)
+		f.waitUntilCaughtUp(m, 1)
 		m.Terminate()
 		code, out, errs := f.command("seek", "-group", "orders", "-topic", "orders", "-time", time.Now().Add(time.Hour).UTC().Format(time.RFC3339))
 		require.Zero(t, code, errs)
-		require.Regexp(t, `(?m)^orders  0          20    20$`, out, "the end, where nothing is so young")
+		require.Regexp(t, `(?m)^orders  0          20    20$`, out, "a time after the newest message should seek to the end")
 		code, _, errs = f.command("seek", "-group", "orders", "-topic", "orders", "-earliest", "-partition", "4")
 		require.Zero(t, code, errs)
 		at, _, err := f.Committed("orders", "orders", 4)
 		require.NoError(t, err)
-		assert.Zero(t, at, "Kafka's own offset follows")
+		assert.Zero(t, at, "the offset committed in Kafka should move too")
 		m, c := f.member("w1")
-		f.shared(m, 1)
-		assert.EqualValues(t, 20, c.read.Load(), "those of one partition")
+		f.waitUntilCaughtUp(m, 1)
+		assert.EqualValues(t, 20, c.read.Load(), "only one partition's messages should be redelivered")
 	})
 }
 
-func TestSeekRefusesWhatMakesNoSense(t *testing.T) {
+func TestSeekRefusesUnknownTargets(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		m, _ := f.member("w1")
-		f.shared(m, 1)
+		f.waitUntilCaughtUp(m, 1)
 		for _, c := range []struct {
 			args, says string
 			code       int
@@ -292,7 +292,7 @@ func TestSeekRefusesWhatMakesNoSense(t *testing.T) {
 	})
 }
 
-func TestCallsThatMakeNoSense(t *testing.T) {
+func TestInvalidCommandLinesAreUsageErrors(t *testing.T) {
 	t.Setenv("MARSHAL_BROKERS", "")
 	for _, c := range []struct{ args, says string }{
 		{"", "usage: marshal <command>"},
@@ -342,14 +342,14 @@ func TestCallsThatMakeNoSense(t *testing.T) {
 	}
 }
 
-func TestEveryCommandExplainsItself(t *testing.T) {
+func TestEveryCommandHasHelp(t *testing.T) {
 	for name := range commands {
 		var out, errs bytes.Buffer
 		assert.Zero(t, run(context.Background(), []string{name, "-h"}, &out, &errs), name)
 		assert.Empty(t, errs.String(), name)
 		assert.Regexp(t, `^usage: marshal `+name+` \[flags\]\n\n[A-Z]`, out.String())
-		assert.Contains(t, usage, "\n  "+name+" ", "the list has it")
-		assert.LessOrEqual(t, longest(out.String()), 120, name)
+		assert.Contains(t, usage, "\n  "+name+" ", "the usage text should list every command")
+		assert.LessOrEqual(t, longestLine(out.String()), 120, name)
 	}
 	var out, errs bytes.Buffer
 	assert.Zero(t, run(context.Background(), []string{"help"}, &out, &errs))
@@ -359,15 +359,16 @@ func TestEveryCommandExplainsItself(t *testing.T) {
 	assert.Regexp(t, `^marshal \S+ go1\.`, out.String())
 }
 
-func longest(text string) (n int) {
+func longestLine(text string) (n int) {
 	for line := range strings.Lines(text) {
 		n = max(n, len(line))
 	}
 	return n
 }
 
-// TestTheExamplesOfTheHelpMakeSense runs the flags of every example as far as the brokers.
-func TestTheExamplesOfTheHelpMakeSense(t *testing.T) {
+// TestHelpExamplesAreValid runs each example in the help of state, log, verify and seek. Each must get
+// past the parsing of its flags, and fail only when it connects to the brokers.
+func TestHelpExamplesAreValid(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		n := 0
 		for _, about := range []string{aboutState, aboutLog, aboutVerify, aboutSeek} {
@@ -382,7 +383,7 @@ func TestTheExamplesOfTheHelpMakeSense(t *testing.T) {
 	})
 }
 
-func TestBrokersThatCannotBeReached(t *testing.T) {
+func TestCommandsFailWhenBrokersAreUnreachable(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for _, args := range []string{"state", "log -group g", "verify", "seek -group g -topic t -earliest"} {
 			var out, errs bytes.Buffer
@@ -396,7 +397,7 @@ func TestBrokersThatCannotBeReached(t *testing.T) {
 	})
 }
 
-func TestACoordinationTopicThatIsNotThereIsNotMade(t *testing.T) {
+func TestCommandsDoNotCreateTheCoordinationTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := &fleet{t, testutil.NewCluster(t, testutil.WithTopic("t", 1))}
 		for _, args := range []string{"state", "log -group g", "verify", "seek -group g -topic t -earliest"} {
@@ -405,20 +406,22 @@ func TestACoordinationTopicThatIsNotThereIsNotMade(t *testing.T) {
 			assert.NotEmpty(t, errs, args)
 		}
 		_, _, err := f.Offsets(marshal.MarshalTopic, 0)
-		assert.Error(t, err, "there is none")
+		assert.Error(t, err, "the coordination topic should not exist")
 	})
 }
 
-func within(t *testing.T) context.Context {
+// timeoutContext returns a [commandContext] that expires, so that a call that hangs fails the test.
+func timeoutContext(t *testing.T) context.Context {
 	ctx, cancel := context.WithTimeout(commandContext(t), patience)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// clients is the text of all records of the group's shard: names are readable in it.
-func clients(t *testing.T, f *fleet) (all string) {
+// shardText returns the concatenated values of all records in the group's shard. Client IDs appear in
+// it as plain text.
+func shardText(t *testing.T, f *fleet) (all string) {
 	t.Helper()
-	for _, m := range f.written(f.shard()) {
+	for _, m := range f.readShard(f.shard()) {
 		all += string(m.Value)
 	}
 	return all

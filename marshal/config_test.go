@@ -15,15 +15,16 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// file writes a properties file.
-func file(t *testing.T, lines ...string) string {
+// tempFile writes the lines to a temporary file named client.properties, and returns its path.
+func tempFile(t *testing.T, lines ...string) string {
 	t.Helper()
 	name := filepath.Join(t.TempDir(), "client.properties")
 	require.NoError(t, os.WriteFile(name, []byte(strings.Join(lines, "\n")), 0o600))
 	return name
 }
 
-// TestTheConfigFileSecuresEveryConnection runs a command that writes and one that reads against brokers that demand TLS and a password.
+// TestTheConfigFileSecuresEveryConnection runs commands that read and one that writes, against brokers
+// that require TLS and a password.
 func TestTheConfigFileSecuresEveryConnection(t *testing.T) {
 	t.Parallel()
 	for _, mechanism := range []string{sarama.SASLTypePlaintext, sarama.SASLTypeSCRAMSHA256, sarama.SASLTypeSCRAMSHA512} {
@@ -34,25 +35,25 @@ func TestTheConfigFileSecuresEveryConnection(t *testing.T) {
 			require.NoError(t, f.Authority().Save(ca))
 			pem := filepath.Join(ca, "ca.pem")
 			config := func(password string) string {
-				return file(t, "# a comment", "security.protocol=SASL_SSL", "sasl.mechanism = "+mechanism, "ssl.ca.location="+pem, `sasl.jaas.config=org.apache.kafka.common.security.Module required \`,
+				return tempFile(t, "# a comment", "security.protocol=SASL_SSL", "sasl.mechanism = "+mechanism, "ssl.ca.location="+pem, `sasl.jaas.config=org.apache.kafka.common.security.Module required \`,
 					`   username="user" password="`+password+`";`, "request.timeout.ms=1000", "bootstrap.servers="+strings.Join(f.Addrs(), ", "))
 			}
-			code, out, errs := runs(t, "state", "-config", config(`pass\"word`))
+			code, out, errs := runCommand(t, "state", "-config", config(`pass\"word`))
 			assert.Zero(t, code, errs)
 			assert.Contains(t, out, "no groups found in __marshal")
-			code, out, errs = runs(t, "seek", "-config", config(`pass\"word`), "-group", "g", "-topic", "orders", "-latest", "-force")
+			code, out, errs = runCommand(t, "seek", "-config", config(`pass\"word`), "-group", "g", "-topic", "orders", "-latest", "-force")
 			assert.Zero(t, code, errs)
 			assert.Contains(t, out, "orders  1          unknown  0")
-			code, _, errs = runs(t, "verify", "-config", config("wrong"), "-timeout", "2s")
+			code, _, errs = runCommand(t, "verify", "-config", config("wrong"), "-timeout", "2s")
 			assert.Equal(t, 3, code)
-			assert.Contains(t, strings.ToLower(errs), "sasl", "the reason")
-			assert.Contains(t, errs, "cannot connect to "+f.Addrs()[0], "it was reached")
+			assert.Contains(t, strings.ToLower(errs), "sasl", "the error should give the reason")
+			assert.Contains(t, errs, "cannot connect to "+f.Addrs()[0], "the error should name the broker")
 			assert.NotRegexp(t, "reached|answered|cannot reach|still trying", errs)
 		})
 	}
 }
 
-func TestMutualTLSByAFile(t *testing.T) {
+func TestConfigFileSetsUpMutualTLS(t *testing.T) {
 	t.Parallel()
 	f := &fleet{t, testutil.NewCluster(t, testutil.WithTopic("__marshal", 32), testutil.WithTLS(func(server *tls.Config, a *testutil.Authority) {
 		server.ClientAuth, server.ClientCAs = tls.RequireAndVerifyClientCert, a.Pool()
@@ -65,15 +66,15 @@ func TestMutualTLSByAFile(t *testing.T) {
 	require.NoError(t, testutil.SaveCertificate(cert, own))
 	brokers := strings.Join(f.Addrs(), ",")
 	trust := "ssl.truststore.location=" + filepath.Join(dir, "ca.pem")
-	code, _, errs := runs(t, "state", "-brokers", brokers, "-config", file(t, "security.protocol=ssl", "ssl.truststore.type=PEM", trust, "ssl.keystore.type=PEM", "ssl.keystore.location="+cert))
+	code, _, errs := runCommand(t, "state", "-brokers", brokers, "-config", tempFile(t, "security.protocol=ssl", "ssl.truststore.type=PEM", trust, "ssl.keystore.type=PEM", "ssl.keystore.location="+cert))
 	assert.Zero(t, code, errs)
-	code, _, errs = runs(t, "state", "-brokers", brokers, "-timeout", "2s", "-config", file(t, "security.protocol=SSL", "ssl.truststore.type=PEM", trust))
+	code, _, errs = runCommand(t, "state", "-brokers", brokers, "-timeout", "2s", "-config", tempFile(t, "security.protocol=SSL", "ssl.truststore.type=PEM", trust))
 	assert.Equal(t, 3, code)
 	assert.NotEmpty(t, errs)
 }
 
-func TestPropertiesThatCannotBeHeededAreRefused(t *testing.T) {
-	empty := file(t)
+func TestConfigFileWithInvalidPropertiesIsRefused(t *testing.T) {
+	empty := tempFile(t)
 	for _, c := range []struct{ lines, says string }{
 		{"nonsense", "line 1: expected name=value"},
 		{"security.protocol=HTTPS", "security.protocol=HTTPS: use PLAINTEXT"},
@@ -90,17 +91,17 @@ func TestPropertiesThatCannotBeHeededAreRefused(t *testing.T) {
 		{"security.protocol=SSL\nssl.cipher.suites=x", "names no cipher suite"},
 		{"sasl.oauthbearer.token.endpoint.url=x", "sasl.oauthbearer.token.endpoint.url is set but security.protocol is not"},
 	} {
-		code, _, errs := runs(t, "state", "-brokers", "127.0.0.1:1", "-config", file(t, c.lines))
+		code, _, errs := runCommand(t, "state", "-brokers", "127.0.0.1:1", "-config", tempFile(t, c.lines))
 		assert.Equal(t, 2, code, c.lines)
 		assert.Contains(t, errs, c.says, c.lines)
 	}
 }
 
-func TestBrokersWithAProtocolPrefix(t *testing.T) {
+func TestBrokersFlagWithProtocolPrefix(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		addr := testutil.NewCluster(t, testutil.WithTopic("__marshal", 32)).Addrs()[0]
 		for prefix, want := range map[string]int{"PLAINTEXT://": 0, "SASL_SSL://": 2, "user:hunter2@": 2} {
-			code, _, errs := runs(t, "state", "--bootstrap-server", prefix+addr)
+			code, _, errs := runCommand(t, "state", "--bootstrap-server", prefix+addr)
 			assert.Equal(t, want, code, errs)
 			assert.NotContains(t, errs, "hunter2")
 		}

@@ -12,7 +12,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// succeeds runs a command on the group "orders" and returns its output.
+// succeeds runs a command on the group "orders", requires exit code 0, and returns its output.
 func (f *fleet) succeeds(line string) string {
 	f.t.Helper()
 	code, out, errs := f.command(strings.Fields(line + " -group orders")...)
@@ -21,9 +21,9 @@ func (f *fleet) succeeds(line string) string {
 	return out
 }
 
-// records returns the number of records in the coordination topic, counting all those of one member as
-// one. A write that a worker has abandoned can still arrive after it has stopped.
-func (f *fleet) records() int {
+// countRecords returns the number of records in the coordination topic. All records of one member count
+// as one, because a write that a worker has abandoned can still arrive after the worker has stopped.
+func (f *fleet) countRecords() int {
 	cluster, err := marshal.Dial("counter", f.Addrs(), f.network(), marshal.WithLogger(testutil.Logger(f.t)), marshal.WithoutTopicCreation())
 	require.NoError(f.t, err)
 	defer cluster.Terminate()
@@ -42,10 +42,10 @@ func TestMistakesQueriesAndDryRunsWriteNothing(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		m, c := f.member("worker-1")
-		f.shared(m, 1)
+		f.waitUntilCaughtUp(m, 1)
 		c.Terminate(false)
 		m.Terminate()
-		before := f.records()
+		before := f.countRecords()
 		const orders = " -group orders -topic orders"
 		for _, c := range []struct {
 			line string
@@ -80,15 +80,15 @@ func TestMistakesQueriesAndDryRunsWriteNothing(t *testing.T) {
 			assert.Equal(t, c.code, code, c.line)
 			assert.Contains(t, out+errs, c.want, c.line)
 		}
-		assert.Equal(t, before, f.records())
+		assert.Equal(t, before, f.countRecords())
 	})
 }
 
-func TestControlsOfAStoppedGroupApplyWhenItStarts(t *testing.T) {
+func TestPauseAndSkipOnStoppedGroupApplyWhenItStarts(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		m, _ := f.member("w1")
-		f.shared(m, 1)
+		f.waitUntilCaughtUp(m, 1)
 		m.Terminate()
 		for p := range int32(2) {
 			_, err := f.Fill("orders", p, 5, 10)
@@ -102,33 +102,33 @@ func TestControlsOfAStoppedGroupApplyWhenItStarts(t *testing.T) {
 		assert.Contains(t, f.succeeds("log -topic orders -partition 1 -no-heartbeats"), "ops pauses orders (whole) (failover�)")
 
 		m, c := f.member("w2")
-		f.waits("partition 0 is committed", func() bool { return m.State().Keys[0].Next == 25 })
+		f.waitFor("partition 0 is committed", func() bool { return m.State().Keys[0].Next == 25 })
 		assert.EqualValues(t, 4, c.read.Load())
 		assert.Contains(t, f.succeeds("why"), "INFO paused: orders/1, orders/2,")
 		assert.Contains(t, f.succeeds("state"), "PAUSED orders except partitions [0] by ops")
 		f.succeeds("resume -topic orders")
-		f.shared(m, 1)
+		f.waitUntilCaughtUp(m, 1)
 		assert.EqualValues(t, 9, c.read.Load())
 	})
 }
 
-func TestDrainListsWhatMovedAndWhatCannot(t *testing.T) {
+func TestDrainListsMovedAndUnmovablePartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		m, _ := f.member("w1")
-		f.shared(m, 1)
+		f.waitUntilCaughtUp(m, 1)
 		assert.Regexp(t, `(?s)keeps 6 of its 6 claims.*no other member`, f.succeeds("drain -client w1 -n"))
 		f.member("w2")
-		f.shared(m, 2)
+		f.waitUntilCaughtUp(m, 2)
 		require.NoError(t, f.CreateTopic("manual", 1, nil))
 		require.True(t, m.ClaimPartition("manual", 0))
 		assert.Regexp(t, `(?s)keeps 1 of its 4 claims.*claimed manually.*manual/0\n  moved to w2: orders/\d, orders/\d, orders/\d\n`,
 			f.succeeds("drain -client w1 -by ops -reason disk"))
 		assert.Contains(t, f.succeeds("drain -client w1 -o json"), `"changed":false,"in_effect":true`)
-		h, err := m.Admin().History(within(t), "orders", marshal.HistoryQuery{Limit: 1})
+		h, err := m.Admin().History(timeoutContext(t), "orders", marshal.HistoryQuery{Limit: 1})
 		require.NoError(t, err)
 		assert.Contains(t, f.succeeds(fmt.Sprint("why -topic orders -partition ", h.Changes[0].Partition)), "from w1 to w2: ops drained the owner (disk)")
 		f.succeeds("undrain -client w1")
-		f.waits("w1 gets partitions back", func() bool { return m.State().Instances[0].Claims > 1 })
+		f.waitFor("w1 gets partitions back", func() bool { return m.State().Instances[0].Claims > 1 })
 	})
 }

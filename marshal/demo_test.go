@@ -31,7 +31,7 @@ import (
 // The demo starts this test binary as its workers.
 func init() { workers.Serve() }
 
-// demoOutput collects the demo's output, and calls then once when it has a certain text.
+// demoOutput collects the demo's output. It calls the function then once, when the text await is first written.
 type demoOutput struct {
 	mu    sync.Mutex
 	text  bytes.Buffer
@@ -51,20 +51,21 @@ func (o *demoOutput) Write(b []byte) (int, error) {
 
 // demoOn runs the demo on a cluster without security.
 func demoOn(t *testing.T, c *testutil.Cluster) (code int, stdout, stderr string) {
-	return runs(t, "demo", "-plant=", "-brokers", strings.Join(c.Addrs(), ","))
+	return runCommand(t, "demo", "-plant=", "-brokers", strings.Join(c.Addrs(), ","))
 }
 
 func topicsOf(t *testing.T, c *testutil.Cluster) []string {
 	t.Helper()
-	client, err := kafka.Dial(within(t), "test", c.Addrs(), c.Config("test"))
+	client, err := kafka.Dial(timeoutContext(t), "test", c.Addrs(), c.Config("test"))
 	require.NoError(t, err)
 	defer client.Close()
-	names, err := client.TopicNames(within(t))
+	names, err := client.TopicNames(timeoutContext(t))
 	require.NoError(t, err)
 	return names
 }
 
-// refuse makes the broker answer requests of one kind with err. If topic is not empty, it applies only to that.
+// refuse makes the broker fail all requests of one kind with err. If topic is not empty, only requests
+// for that topic fail.
 func refuse(c *testutil.Cluster, key kmsg.Key, topic string, err *kerr.Error) {
 	c.Kfake().Fault(kfake.Fault{Keys: []kmsg.Key{key}, Topic: topic, Err: err, Count: -1})
 }
@@ -72,7 +73,8 @@ func refuse(c *testutil.Cluster, key kmsg.Key, topic string, err *kerr.Error) {
 func TestDemoThroughTLSAndSASLWithALongRoundTrip(t *testing.T) {
 	t.Parallel()
 	const password = "a-demo-password"
-	// The demo takes about 18 s and 300 round trips. Either round trip lengthens its leases.
+	// The demo takes about 18 s plus 300 round trips. Both round-trip times are long enough to make it
+	// lengthen its leases.
 	roundTrip := 100 * time.Millisecond
 	if !rounds.Full() {
 		roundTrip = 20 * time.Millisecond
@@ -82,11 +84,12 @@ func TestDemoThroughTLSAndSASLWithALongRoundTrip(t *testing.T) {
 		testutil.WithUser(sarama.SASLTypeSCRAMSHA512, "user", password), testutil.WithUser(sarama.SASLTypePlaintext, "test", "test"))
 	ca, logs := t.TempDir(), t.TempDir()
 	require.NoError(t, c.Authority().Save(ca))
-	config := file(t, "security.protocol=SASL_SSL", "ssl.ca.location="+filepath.Join(ca, "ca.pem"), "sasl.mechanism=SCRAM-SHA-512",
+	config := tempFile(t, "security.protocol=SASL_SSL", "ssl.ca.location="+filepath.Join(ca, "ca.pem"), "sasl.mechanism=SCRAM-SHA-512",
 		"sasl.username=user", "sasl.password="+password, "bootstrap.servers="+c.Addrs()[0])
 	c.Faults().Add(testutil.Fault{Do: testutil.DelayAnswers, Delay: roundTrip})
 
-	// The file is read once, as a pipe must be.
+	// The demo must read the file only once, because it could be a pipe. So the test deletes it once
+	// the demo has started.
 	stdout := &demoOutput{await: "will create", then: func() { assert.NoError(t, os.Remove(config)) }}
 	var stderr bytes.Buffer
 	code := run(t.Context(), []string{"demo", "-plant=", "-brokers=", "-config", config, "-log-topic", "leases", "-dir", logs}, stdout, &stderr)
@@ -156,7 +159,7 @@ func TestDemoNamesAMissingPermission(t *testing.T) {
 	}
 }
 
-// The demo stops at the coordination topic here, so that the test does not wait for the workers.
+// The demo fails on its write to the coordination topic here, so that the test need not wait for the workers.
 func TestDemoSaysWhatAClusterLacks(t *testing.T) {
 	t.Parallel()
 	versions := kversion.V2_7_0()
@@ -175,7 +178,7 @@ func TestDemoSaysWhatAClusterLacks(t *testing.T) {
 	assert.Regexp(t, `grant Delete on topic (demo-\S+); delete it with: kafka-topics.sh .* --delete --topic demo-`, out)
 }
 
-func TestDemoLeavesAnUnfitCoordinationTopicAlone(t *testing.T) {
+func TestDemoLeavesMisconfiguredCoordinationTopicAlone(t *testing.T) {
 	t.Parallel()
 	for says, c := range map[string]struct {
 		partitions int32
@@ -198,7 +201,7 @@ func TestDemoLeavesAnUnfitCoordinationTopicAlone(t *testing.T) {
 func TestDemoCreatesNoCoordinationTopicThatWorkersWouldRefuse(t *testing.T) {
 	t.Parallel()
 	c := testutil.NewCluster(t)
-	c.OnResponse(func(resp kmsg.Response) { // the cluster overrules the setting
+	c.OnResponse(func(resp kmsg.Response) { // the cluster overrides the setting that the demo requests
 		if described, ok := resp.(*kmsg.DescribeConfigsResponse); ok {
 			for i, setting := range described.Resources[0].Configs {
 				if setting.Name == "unclean.leader.election.enable" {
@@ -215,8 +218,8 @@ func TestDemoCreatesNoCoordinationTopicThatWorkersWouldRefuse(t *testing.T) {
 
 func TestDemoReportsAWrongPassword(t *testing.T) {
 	b := secure.Embedded(t, secure.SASL)
-	config := file(t, "security.protocol=SASL_PLAINTEXT", "sasl.mechanism=PLAIN", "sasl.username="+secure.Worker, "sasl.password=hunter2")
-	code, out, errs := runs(t, "demo", "-brokers", b.Addrs[0], "-config", config, "-timeout", "1h")
+	config := tempFile(t, "security.protocol=SASL_PLAINTEXT", "sasl.mechanism=PLAIN", "sasl.username="+secure.Worker, "sasl.password=hunter2")
+	code, out, errs := runCommand(t, "demo", "-brokers", b.Addrs[0], "-config", config, "-timeout", "1h")
 	assert.Equal(t, 1, code)
 	assert.Regexp(t, `Invalid username or password.*; check -config`, errs)
 	assert.NotContains(t, errs, "hunter2")
@@ -229,7 +232,7 @@ func TestDemoSaysWhatToDoWithoutATemporaryDirectory(t *testing.T) {
 	assert.ErrorContains(t, new(stage).openDir(), "make "+missing+" writable, or name another directory with -dir")
 }
 
-func TestTheDemosGroupAvoidsThePartitionsOfOtherGroups(t *testing.T) {
+func TestDemoGroupAvoidsBusyCoordinationPartitions(t *testing.T) {
 	sizes := slices.Repeat([]int64{1000}, lease.Shards)
 	sizes[7] = 3
 	first, second := quietGroup(sizes), quietGroup(sizes)
@@ -237,7 +240,7 @@ func TestTheDemosGroupAvoidsThePartitionsOfOtherGroups(t *testing.T) {
 	assert.NotEqual(t, first, second)
 }
 
-func TestTheDemosLeaseGrowsWithTheRoundTrip(t *testing.T) {
+func TestDemoLeaseGrowsWithRoundTripTime(t *testing.T) {
 	for roundTrip, want := range map[time.Duration]time.Duration{
 		time.Millisecond: 2 * time.Second, 100 * time.Millisecond: 4 * time.Second, time.Minute: lease.MaxTTL,
 	} {

@@ -34,13 +34,13 @@ func startDev(t *testing.T, args ...string) (addr, topics string) {
 	return addr, lines.Text()
 }
 
-func TestDevFeedsEveryPartitionUntilStopped(t *testing.T) {
+func TestDevProducesToEveryPartitionUntilStopped(t *testing.T) {
 	t.Parallel()
 	addr, _ := startDev(t)
-	code, _, errs := runs(t, "dev", "-addr", addr)
+	code, _, errs := runCommand(t, "dev", "-addr", addr)
 	assert.Equal(t, 1, code)
 	assert.Contains(t, errs, addr+" is already in use")
-	code, _, errs = runs(t, "state", "-brokers", addr)
+	code, _, errs = runCommand(t, "state", "-brokers", addr)
 	assert.Zero(t, code, errs)
 
 	m, err := marshal.NewMarshaler("w1", "billing", []string{addr}, marshal.WithLogger(testutil.Logger(t)))
@@ -48,7 +48,7 @@ func TestDevFeedsEveryPartitionUntilStopped(t *testing.T) {
 	defer m.Terminate()
 	c, err := m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{})
 	require.NoError(t, err)
-	limit := within(t)
+	limit := timeoutContext(t)
 	for seen := map[int32]bool{}; len(seen) < devPartitions; {
 		msg, err := c.FetchMessage(limit)
 		require.NoError(t, err)
@@ -58,7 +58,7 @@ func TestDevFeedsEveryPartitionUntilStopped(t *testing.T) {
 	}
 }
 
-func TestDevCreatesTheTopicsOfItsFlag(t *testing.T) {
+func TestDevCreatesTopicsNamedByTopicFlag(t *testing.T) {
 	t.Parallel()
 	addr, line := startDev(t, "-topic", "clicks,clicks.dlq:1,orders:2")
 	assert.Equal(t, "Topics, as name:partitions: clicks:6, clicks.dlq:1, invoices:6, orders:2, orders.dlq:1", line)
@@ -76,7 +76,7 @@ func TestDevCreatesTheTopicsOfItsFlag(t *testing.T) {
 	}, patience, 20*time.Millisecond, "the third sample message goes to partition 0 again")
 }
 
-func TestDevReadsItsTopics(t *testing.T) {
+func TestDevParsesTopicFlag(t *testing.T) {
 	const builtin = "invoices:6, orders:6, orders.dlq:1"
 	for list, want := range map[string]string{
 		"a":                 "a:6, " + builtin,
@@ -101,7 +101,7 @@ func TestDevRefusesBadTopics(t *testing.T) {
 		",":                      "names no topic",
 		":3":                     badName,
 		"..":                     badName,
-		"a/3":                    badName, // a partition, for other commands
+		"a/3":                    badName, // other commands read this as a partition
 		"a=3":                    badName,
 		strings.Repeat("a", 250): badName,
 		"a:":                     badCount,
@@ -118,7 +118,7 @@ func TestDevRefusesBadTopics(t *testing.T) {
 		"__marshal:1":            "the coordination topic is always created",
 		"__consumer_offsets":     "Kafka's internal topics",
 	} {
-		code, _, errs := runs(t, "dev", "-addr", "127.0.0.1:0", "-topic", list)
+		code, _, errs := runCommand(t, "dev", "-addr", "127.0.0.1:0", "-topic", list)
 		assert.Equal(t, 2, code, list)
 		assert.Contains(t, errs, want, list)
 	}

@@ -19,19 +19,21 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// follow runs the command that an output recommends, without its dry run. The command begins with prefix.
-func (s *shop) follow(output, prefix string, more ...string) string {
+// runSuggested finds the command that output suggests and that begins with prefix. It runs that command
+// without -n (dry run), and returns its output.
+func (s *deadLetterGroup) runSuggested(output, prefix string, more ...string) string {
 	s.t.Helper()
 	line := regexp.MustCompile(`(?m)marshal (` + prefix + ` .*)$`).FindStringSubmatch(output)
 	require.NotNil(s.t, line, "no %q in:\n%s", prefix, output)
 	var out, errs strings.Builder
-	code := run(within(s.t), append(strings.Fields(strings.Replace(line[1], " -n ", " ", 1)), more...), &out, &errs)
+	code := run(timeoutContext(s.t), append(strings.Fields(strings.Replace(line[1], " -n ", " ", 1)), more...), &out, &errs)
 	s.t.Logf("$ marshal %s %s\n%s%s", line[1], more, &out, &errs)
 	require.Zero(s.t, code)
 	return out.String()
 }
 
-func (s *shop) waitingLetters(flags string) *waitingLetters {
+// waitingLetters returns the summary of waiting dead letters that marshal why prints as JSON.
+func (s *deadLetterGroup) waitingLetters(flags string) *waitingLetters {
 	s.t.Helper()
 	var report struct {
 		Problems    []marshal.Problem
@@ -39,15 +41,16 @@ func (s *shop) waitingLetters(flags string) *waitingLetters {
 	}
 	require.NoError(s.t, json.Unmarshal([]byte(s.succeeds("why -o json "+flags)), &report))
 	for _, p := range report.Problems {
-		// The worker reports a burst of dead letters from 2 s after it began, until 100 messages succeed.
+		// One problem is allowed: the worker reports a burst of dead letters from 2 s after the burst
+		// began until 100 messages have succeeded.
 		assert.Equal(s.t, "dead_lettering", p.Code)
 	}
 	return report.DeadLetters
 }
 
-func TestWhyLeadsToAReplayAndADiscard(t *testing.T) {
+func TestWhySuggestsCommandsThatReplayAndDiscard(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
+		s := newDeadLetterGroup(t, marshal.RunOptions{DeadLetterTopic: "dead"})
 		var messages []testutil.Message
 		for i := range 500 {
 			m := testutil.Message{Key: fmt.Append(nil, "user-", i), Value: []byte("bug")}
@@ -58,7 +61,7 @@ func TestWhyLeadsToAReplayAndADiscard(t *testing.T) {
 		}
 		_, err := s.Produce("orders", 0, messages...)
 		require.NoError(t, err)
-		s.finishes(500)
+		s.waitForCommit(500)
 		s.fixed.Store(true)
 
 		why := s.succeeds("why")
@@ -70,10 +73,10 @@ func TestWhyLeadsToAReplayAndADiscard(t *testing.T) {
 			assert.Equal(t, "orders", letters.Oldest.Topic)
 			assert.Contains(t, letters.Command, "marshal deadletters -group orders "+flags)
 		}
-		replayed := s.follow(s.follow(why, "deadletters"), "replay")
+		replayed := s.runSuggested(s.runSuggested(why, "deadletters"), "replay")
 		assert.Regexp(t, `480 handled\n +20 failed again`, replayed)
 		assert.Contains(t, s.succeeds("why"), "Dead letters: 20 waiting")
-		assert.Contains(t, s.follow(replayed, "discard", "-by", "ops", "-reason", "junk"), "Discarded 20 of 20 dead letters")
+		assert.Contains(t, s.runSuggested(replayed, "discard", "-by", "ops", "-reason", "junk"), "Discarded 20 of 20 dead letters")
 
 		assert.Contains(t, s.succeeds("why"), "Dead letters: none waiting.")
 		assert.Equal(t, &waitingLetters{}, s.waitingLetters(""))
@@ -87,18 +90,18 @@ func TestWhyLeadsToAReplayAndADiscard(t *testing.T) {
 
 func TestDiscardWithoutAWorker(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
+		s := newDeadLetterGroup(t, marshal.RunOptions{DeadLetterTopic: "dead"})
 		s.produce("a=bug b=bug c=bug p=poison")
-		s.finishes(4)
+		s.waitForCommit(4)
 		s.stop()
-		before := s.records()
+		before := s.countRecords()
 		for _, flags := range []string{"", "-n", "-dead-letter-topic dead", "-partition -1", "-error *", "-error **", "-all=false"} {
 			assert.Contains(t, s.fails(2, "discard "+flags), "add a filter such as -error, or -all")
 		}
 		assert.Contains(t, s.fails(2, "discard -offset 1"), "-topic is required with -offset")
 		assert.Contains(t, s.fails(1, "discard -topic oders"), `did you mean "orders"?`)
 		assert.Contains(t, s.succeeds("discard -n -all -error found"), "would discard 3 of 4 ")
-		assert.Equal(t, before, s.records())
+		assert.Equal(t, before, s.countRecords())
 
 		var report discardReport
 		require.NoError(t, json.Unmarshal([]byte(s.succeeds("discard -json -by ops -error invalid")), &report))
@@ -109,7 +112,7 @@ func TestDiscardWithoutAWorker(t *testing.T) {
 		_, beforeLast, err := s.Offsets(marshal.MarshalTopic, s.shard())
 		require.NoError(t, err)
 		assert.Contains(t, s.succeeds("discard orders/0 offset 1"), "Discarded 1 of 3 ")
-		require.NoError(t, s.DeleteRecords(marshal.MarshalTopic, s.shard(), beforeLast), "the command has left a snapshot")
+		require.NoError(t, s.DeleteRecords(marshal.MarshalTopic, s.shard(), beforeLast), "discard should have written a snapshot")
 
 		var offsets []int64
 		for _, l := range s.export("") {
@@ -125,13 +128,13 @@ func TestDiscardWithoutAWorker(t *testing.T) {
 	})
 }
 
-func TestDiscardLeavesOutAnUnfinishedReplay(t *testing.T) {
+func TestDiscardSkipsDeadLettersOfUnfinishedReplay(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
+		s := newDeadLetterGroup(t, marshal.RunOptions{DeadLetterTopic: "dead"})
 		s.produce("a=bug b=bug")
-		s.finishes(2)
+		s.waitForCommit(2)
 		s.stop()
-		ctx, cancel := context.WithCancel(within(t))
+		ctx, cancel := context.WithCancel(timeoutContext(t))
 		defer cancel()
 		run(ctx, strings.Fields("replay -key a -group orders -brokers "+s.Addrs()[0]), io.Discard, &watchingWriter{text: "wait for an owner", found: cancel})
 		assert.Regexp(t, `(?s)1 dead letter to discard:\n.*\n1 [^\n]*order 1 not found\n$`, s.succeeds("discard -all -n"))
@@ -140,16 +143,17 @@ func TestDiscardLeavesOutAnUnfinishedReplay(t *testing.T) {
 	})
 }
 
-func TestLettersThatAreDiscardedWhileAReplayReadsTheSourceAreSkipped(t *testing.T) {
+// The dead letters are discarded while the replay is reading the source topic.
+func TestReplaySkipsDeadLettersDiscardedMeanwhile(t *testing.T) {
 	for flags, want := range map[string]string{
 		"":      `^Replayed 0 of 3 .*\n  3 skipped or discarded by an operator\n$`,
 		"-n":    `^Dry run: would replay 0 of 3 .*\n  3 skipped or discarded by an operator\n\nThe errors `,
 		"-json": `(?s)"handled": ?0,.*"skipped": ?3,`,
 	} {
 		simulateSubtest(t, flags, func(t *testing.T) {
-			s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
+			s := newDeadLetterGroup(t, marshal.RunOptions{DeadLetterTopic: "dead"})
 			s.produce("a=bug b=bug c=bug")
-			s.finishes(3)
+			s.waitForCommit(3)
 			s.stop()
 			source := s.Kfake().TopicInfo("orders").TopicID
 			var discarded atomic.Bool
@@ -169,26 +173,26 @@ func TestLettersThatAreDiscardedWhileAReplayReadsTheSourceAreSkipped(t *testing.
 func TestDiscardAfterTheTopicWasRecreatedOnABrokerWithoutTopicIDs(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		cluster := testutil.NewCluster(t, testutil.WithKafkaVersion("2.6.0"), testutil.WithTopic("orders", 1), testutil.WithTopic("dead", 1))
-		s := &shop{fleet: &fleet{t, cluster}, options: marshal.RunOptions{DeadLetterTopic: "dead"}}
+		s := &deadLetterGroup{fleet: &fleet{t, cluster}, options: marshal.RunOptions{DeadLetterTopic: "dead"}}
 		s.start()
 		s.produce("a=bug a=bug")
-		s.finishes(2)
+		s.waitForCommit(2)
 		s.succeeds("discard -all")
 		s.stop()
 		require.NoError(t, s.RecreateTopic("dead", 1, nil))
 		s.start()
 		s.produce("a=bug a=bug a=poison")
-		s.finishes(5)
+		s.waitForCommit(5)
 		s.succeeds("discard -error invalid")
 		assert.Len(t, s.export(""), 2)
 	})
 }
 
-func TestFiltersThatMatchNothingGetAHint(t *testing.T) {
+func TestDeadLetterFilterThatMatchesNothingGetsAHint(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
+		s := newDeadLetterGroup(t, marshal.RunOptions{DeadLetterTopic: "dead"})
 		s.produce("user-21=bug user-3=bug p=poison")
-		s.finishes(3)
+		s.waitForCommit(3)
 		for given, want := range map[string]string{
 			"-error FOUND": "-error found", "-key user-2*": "-key user-21", "-topic dead": "-topic orders", "-partition 9": "-partition 0",
 		} {
@@ -217,9 +221,9 @@ func TestWhyWorksIfDeadLettersCannotBeCounted(t *testing.T) {
 		"counting stopped after 2s":           sarama.ErrNotLeaderForPartition,
 	} {
 		simulateSubtest(t, want, func(t *testing.T) {
-			s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
+			s := newDeadLetterGroup(t, marshal.RunOptions{DeadLetterTopic: "dead"})
 			s.produce("a=bug b=bug c=bug d=bug")
-			s.finishes(4)
+			s.waitForCommit(4)
 			s.OnFetch("dead", 0, func(p *kmsg.FetchResponseTopicPartition) { p.ErrorCode = int16(code) })
 			assert.Regexp(t, `(?s)No problem found.*`+want, s.succeeds("why"))
 			assert.True(t, s.waitingLetters("").AtLeast)
@@ -229,9 +233,9 @@ func TestWhyWorksIfDeadLettersCannotBeCounted(t *testing.T) {
 
 func TestWhyIsSilentAboutDeadLettersWithoutATopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		s := newShop(t, marshal.RunOptions{})
+		s := newDeadLetterGroup(t, marshal.RunOptions{})
 		s.produce("a=ok")
-		s.finishes(1)
+		s.waitForCommit(1)
 		assert.NotContains(t, s.succeeds("why"), "letters")
 		assert.Nil(t, s.waitingLetters(""))
 	})

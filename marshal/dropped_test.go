@@ -20,14 +20,15 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// movedGroup is a group that has read the topics "old" and "new" and has stopped. Their lags are 10 and 3.
-type movedGroup struct {
+// twoTopicGroup is a group that has consumed the topics "old" and "new" and has stopped. Its lag is 10
+// on "old" and 3 on "new". The tests then drop "old": the group no longer subscribes to it.
+type twoTopicGroup struct {
 	*fleet
 	name string
 }
 
-func newMovedGroup(t *testing.T, name string, o marshal.ConsumerOptions) *movedGroup {
-	g := &movedGroup{&fleet{t, testutil.NewCluster(t, testutil.WithTopic("old", 2), testutil.WithTopic("new", 1))}, name}
+func newTwoTopicGroup(t *testing.T, name string, o marshal.ConsumerOptions) *twoTopicGroup {
+	g := &twoTopicGroup{&fleet{t, testutil.NewCluster(t, testutil.WithTopic("old", 2), testutil.WithTopic("new", 1))}, name}
 	m := g.start(o, "old", "new")
 	g.waitUntilCommitted("old", 0)
 	g.waitUntilCommitted("old", 1)
@@ -40,14 +41,14 @@ func newMovedGroup(t *testing.T, name string, o marshal.ConsumerOptions) *movedG
 	return g
 }
 
-func (g *movedGroup) waitUntilCommitted(topic string, partition int32) {
-	g.waits("Kafka has an offset", func() bool {
+func (g *twoTopicGroup) waitUntilCommitted(topic string, partition int32) {
+	g.waitFor("Kafka has an offset", func() bool {
 		offset, _, err := g.Committed(g.name, topic, partition)
 		return err == nil && offset >= 0
 	})
 }
 
-func (g *movedGroup) join() *marshal.Marshaler {
+func (g *twoTopicGroup) join() *marshal.Marshaler {
 	m, err := marshal.NewMarshaler("w1", g.name, g.Addrs(), g.network(), marshal.WithLogger(testutil.Logger(g.t)))
 	require.NoError(g.t, err)
 	g.t.Cleanup(m.Terminate)
@@ -55,7 +56,7 @@ func (g *movedGroup) join() *marshal.Marshaler {
 }
 
 // start starts a worker that claims the topics and commits no message.
-func (g *movedGroup) start(o marshal.ConsumerOptions, topics ...string) *marshal.Marshaler {
+func (g *twoTopicGroup) start(o marshal.ConsumerOptions, topics ...string) *marshal.Marshaler {
 	m := g.join()
 	_, err := m.NewConsumer(topics, o)
 	require.NoError(g.t, err)
@@ -64,7 +65,7 @@ func (g *movedGroup) start(o marshal.ConsumerOptions, topics ...string) *marshal
 }
 
 // deleteOffsets does what kafka-consumer-groups.sh --delete-offsets does.
-func (g *movedGroup) deleteOffsets(topic string, partitions ...int32) {
+func (g *twoTopicGroup) deleteOffsets(topic string, partitions ...int32) {
 	client, err := kgo.NewClient(kgo.SeedBrokers(g.Addrs()...), kgo.Dialer(g.DialContext))
 	require.NoError(g.t, err)
 	defer client.Close()
@@ -72,20 +73,21 @@ func (g *movedGroup) deleteOffsets(topic string, partitions ...int32) {
 	for _, p := range partitions {
 		request.Topics[0].Partitions = append(request.Topics[0].Partitions, kmsg.OffsetDeleteRequestTopicPartition{Partition: p})
 	}
-	response, err := request.RequestWith(within(g.t), client)
+	response, err := request.RequestWith(timeoutContext(g.t), client)
 	require.NoError(g.t, err)
 	require.Zero(g.t, response.ErrorCode)
 }
 
-func (g *movedGroup) output(args ...string) string {
+func (g *twoTopicGroup) output(args ...string) string {
 	g.t.Helper()
 	code, out, errs := g.command(args...)
 	require.Zero(g.t, code, errs)
 	return out
 }
 
-// shows checks the totals of groups, why and the status page, and whether they count the topic "old".
-func (g *movedGroup) shows(lag int64, old bool) {
+// assertTotals checks the totals that marshal groups, marshal why and the status page show. old says
+// whether they should include the topic "old".
+func (g *twoTopicGroup) assertTotals(lag int64, old bool) {
 	g.t.Helper()
 	partitions, topics := 1, []string{"new"}
 	if old {
@@ -111,7 +113,7 @@ func (g *movedGroup) shows(lag int64, old bool) {
 	assert.Equal(g.t, partitions, page.Groups[0].Partitions)
 }
 
-func (g *movedGroup) page(query string) string {
+func (g *twoTopicGroup) page(query string) string {
 	g.t.Helper()
 	c, err := marshal.Dial("page", g.Addrs(), g.network(), marshal.WithLogger(testutil.Logger(g.t)))
 	require.NoError(g.t, err)
@@ -122,83 +124,83 @@ func (g *movedGroup) page(query string) string {
 	return w.Body.String()
 }
 
-func TestADroppedTopicCountsUntilItsOffsetsAreDeleted(t *testing.T) {
+func TestUnsubscribedTopicCountsInLagUntilOffsetsAreDeleted(t *testing.T) {
 	for name, c := range map[string]struct {
 		before marshal.ConsumerOptions
-		start  func(*movedGroup) *marshal.Marshaler
+		start  func(*twoTopicGroup) *marshal.Marshaler
 	}{
-		"partitions": {start: func(g *movedGroup) *marshal.Marshaler { return g.start(marshal.ConsumerOptions{}, "new") }},
-		"whole topics": {marshal.ConsumerOptions{ClaimEntireTopic: true}, func(g *movedGroup) *marshal.Marshaler {
+		"partitions": {start: func(g *twoTopicGroup) *marshal.Marshaler { return g.start(marshal.ConsumerOptions{}, "new") }},
+		"whole topics": {marshal.ConsumerOptions{ClaimEntireTopic: true}, func(g *twoTopicGroup) *marshal.Marshaler {
 			return g.start(marshal.ConsumerOptions{ClaimEntireTopic: true}, "new")
 		}},
-		"pattern": {start: func(g *movedGroup) *marshal.Marshaler {
+		"pattern": {start: func(g *twoTopicGroup) *marshal.Marshaler {
 			return g.start(marshal.ConsumerOptions{TopicPattern: regexp.MustCompile("^new$")})
 		}},
-		"manual claim": {start: func(g *movedGroup) *marshal.Marshaler {
+		"manual claim": {start: func(g *twoTopicGroup) *marshal.Marshaler {
 			m := g.join()
 			require.True(g.t, m.ClaimPartition("new", 0))
 			return m
 		}},
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
-			g := newMovedGroup(t, "g", c.before)
+			g := newTwoTopicGroup(t, "g", c.before)
 			m := c.start(g)
 			g.output("pause", "-group", "g", "-topic", "old")
-			g.shows(13, true)
+			g.assertTotals(13, true)
 			command := "kafka-consumer-groups.sh --delete-offsets --group g --topic old"
 			assert.Contains(t, g.output("why", "-group", "g"), "    "+command+" --bootstrap-server "+g.Addrs()[0]+"\n")
 			assert.Contains(t, g.page("data=state&group=g"), command)
 			before := time.Now()
 
 			g.deleteOffsets("old", 0)
-			g.shows(13, true)
+			g.assertTotals(13, true)
 			g.deleteOffsets("old", 1)
-			g.shows(3, false)
+			g.assertTotals(3, false)
 			assert.NotContains(t, g.page("data=state&group=g"), `"old`)
 			assert.NotContains(t, g.output("groups"), "pause")
 			assert.Regexp(t, `(?s)old is not counted.*No problem found`, g.output("why", "-group", "g", "-topic", "old"))
 			assert.Regexp(t, `"dropped":true.*"problems":\[\]`, g.output("why", "-group", "g", "old/0", "-o", "json"))
-			assert.Regexp(t, `(?s)PAUSED old.*\nold +0 .* 0 +10 +10 [^\n]*dropped`, g.output("state", "-group", "g"), "it would resume there")
+			assert.Regexp(t, `(?s)PAUSED old.*\nold +0 .* 0 +10 +10 [^\n]*dropped`, g.output("state", "-group", "g"), "state should still show where the group would resume")
 			assert.NotContains(t, g.output("state", "-group", "g", "-at", before.Format(time.RFC3339Nano)), "dropped")
 
 			m.Terminate()
-			g.shows(3, false)
+			g.assertTotals(3, false)
 			g.start(c.before, "old", "new")
-			g.shows(13, true)
+			g.assertTotals(13, true)
 		})
 	}
 }
 
-func TestADeletedTopicIsDroppedUnlessAMemberSubscribes(t *testing.T) {
+func TestDeletedTopicIsLeftOutOfLagUnlessSubscribed(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		g := newMovedGroup(t, "g", marshal.ConsumerOptions{})
+		g := newTwoTopicGroup(t, "g", marshal.ConsumerOptions{})
 		m := g.start(marshal.ConsumerOptions{}, "old", "new")
 		require.NoError(t, g.DeleteTopic("old"))
 		time.Sleep(time.Minute)
 		assert.Contains(t, g.output("why", "-group", "g"), "topic_missing: old")
 		m.Terminate()
-		g.shows(3, false)
+		g.assertTotals(3, false)
 		g.start(marshal.ConsumerOptions{}, "new")
-		g.shows(3, false)
+		g.assertTotals(3, false)
 	})
 }
 
 func TestAGroupWithoutWorkersKeepsItsLagWhenItsOffsetsExpire(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		g := newMovedGroup(t, "g", marshal.ConsumerOptions{})
-		g.shows(13, true)
+		g := newTwoTopicGroup(t, "g", marshal.ConsumerOptions{})
+		g.assertTotals(13, true)
 		g.deleteOffsets("old", 0, 1)
 		g.deleteOffsets("new", 0)
-		g.shows(13, true)
+		g.assertTotals(13, true)
 		assert.NotContains(t, g.output("why", "-group", "g"), "--delete-offsets")
-		g.join() // a worker that starts, and has not subscribed yet
-		g.shows(13, true)
+		g.join() // a worker that has started, but has not subscribed yet
+		g.assertTotals(13, true)
 	})
 }
 
-func TestADroppedTopicStaysOutDuringARestart(t *testing.T) {
+func TestDroppedTopicStaysOutOfLagDuringRestart(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		g := newMovedGroup(t, "g", marshal.ConsumerOptions{})
+		g := newTwoTopicGroup(t, "g", marshal.ConsumerOptions{})
 		g.deleteOffsets("old", 0, 1)
 		m := g.join()
 		c, err := m.NewConsumer([]string{"new"}, marshal.ConsumerOptions{})
@@ -207,29 +209,29 @@ func TestADroppedTopicStaysOutDuringARestart(t *testing.T) {
 		c.Terminate(false)
 		m.Terminate()
 		assert.Contains(t, g.output("why", "-group", "g"), "owner_parked: new/0")
-		g.shows(3, false)
+		g.assertTotals(3, false)
 	})
 }
 
-func TestATopicStillCountsIfItsOffsetsAreUnknown(t *testing.T) {
+func TestUnsubscribedTopicCountsInLagIfOffsetFetchFails(t *testing.T) {
 	for _, refusal := range []*kerr.Error{kerr.GroupAuthorizationFailed, kerr.CoordinatorLoadInProgress} {
 		simulateSubtest(t, refusal.Message, func(t *testing.T) {
-			g := newMovedGroup(t, "g", marshal.ConsumerOptions{})
+			g := newTwoTopicGroup(t, "g", marshal.ConsumerOptions{})
 			g.start(marshal.ConsumerOptions{}, "new")
 			g.deleteOffsets("old", 0, 1)
 			defer g.Kfake().Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.OffsetFetch}, Err: refusal, Count: -1}).Remove()
-			g.shows(13, true)
+			g.assertTotals(13, true)
 			assert.Contains(t, g.output("why", "-group", "g"), "it is unknown whether Kafka still has the group's offsets for it: fetch offsets")
 		})
 	}
 }
 
-func TestKafkasCommandCanBePasted(t *testing.T) {
+func TestWhyShellQuotesTheDeleteOffsetsCommand(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		g := newMovedGroup(t, "-a b;$c", marshal.ConsumerOptions{})
+		g := newTwoTopicGroup(t, "-a b;$c", marshal.ConsumerOptions{})
 		g.start(marshal.ConsumerOptions{}, "new")
-		config := file(t, "bootstrap.servers=INTERNAL://"+g.Addrs()[0])
-		code, out, errs := runs(t, "why", "-group="+g.name, "old/1", "-config", config)
+		config := tempFile(t, "bootstrap.servers=INTERNAL://"+g.Addrs()[0])
+		code, out, errs := runCommand(t, "why", "-group="+g.name, "old/1", "-config", config)
 		require.Zero(t, code, errs)
 		assert.Contains(t, out, "    kafka-consumer-groups.sh --delete-offsets --group='-a b;$c' --topic old --bootstrap-server "+g.Addrs()[0]+" --command-config ")
 	})

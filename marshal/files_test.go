@@ -16,10 +16,10 @@ import (
 func TestTyposInTheConfigFileAreShownOnceWhenTheConnectionFails(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		t.Setenv("MARSHAL_BROKERS", "")
-		config := file(t, "bootstrap.servers="+testenv.RefusingAddr(t)+" # staging cluster", "security.protocol=SASL_PLAINTEXT",
+		config := tempFile(t, "bootstrap.servers="+testenv.RefusingAddr(t)+" # staging cluster", "security.protocol=SASL_PLAINTEXT",
 			"sasl.mechanism=PLAIN", "sasl.username=u", `sasl.password="hunter2"`, "auto.offset.reset=latest")
 		for _, command := range []string{"groups", "groups -v", "state", "verify", "forward -o json -group g -topic t -url http://127.0.0.1:1"} {
-			code, _, errs := runs(t, append(strings.Fields(command), "-config", config, "-timeout", "20ms")...)
+			code, _, errs := runCommand(t, append(strings.Fields(command), "-config", config, "-timeout", "20ms")...)
 			assert.Equal(t, 3, code, errs)
 			assert.Equal(t, 1, strings.Count(errs, "line 1: bootstrap.servers: ignoring the comment"), errs)
 			assert.Equal(t, 1, strings.Count(errs, "line 5: sasl.password: the value is in quotes"), errs)
@@ -36,13 +36,13 @@ func TestTyposInTheConfigFileAreShownOnceWhenTheConnectionFails(t *testing.T) {
 	})
 }
 
-func TestForwardWarnsOfTheHeaderFileAtTheStartAndAfterAChange(t *testing.T) {
+func TestForwardWarnsAboutHeaderFileAtStartAndOnChange(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		f, path := newFleet(t), file(t, "Authorization: Bearer ${HUNTER2}")
+		f, path := newFleet(t), tempFile(t, "Authorization: Bearer ${HUNTER2}")
 		w := f.forward(func(http.ResponseWriter, *http.Request) {}, "-header-file", path)
-		f.waits("the first warning", func() bool { return strings.Contains(w.log(), "-header-file: line 1: the value has a variable") })
+		f.waitFor("the first warning", func() bool { return strings.Contains(w.log(), "-header-file: line 1: the value has a variable") })
 		require.NoError(t, os.WriteFile(path, []byte("# rotated\nAuthorization: 'Bearer hunter2'"), 0o600))
-		f.waits("the second warning", func() bool { return strings.Contains(w.log(), "-header-file: line 2: the value is in quotes") })
+		f.waitFor("the second warning", func() bool { return strings.Contains(w.log(), "-header-file: line 2: the value is in quotes") })
 		assert.NotContains(t, strings.ToLower(w.log()), "hunter2")
 	})
 }

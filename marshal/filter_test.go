@@ -19,13 +19,13 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestWhichRecordsTheLogShows(t *testing.T) {
+func TestLogFilterSelectsRecords(t *testing.T) {
 	of := func(kind, topic string, partition int32) []marshal.LogChange {
 		return []marshal.LogChange{{Kind: kind, Topic: topic, Partition: partition, Offset: -1}}
 	}
 	records := map[string]marshal.LogRecord{
 		"empty":     {Kind: "heartbeat", Replayed: true},
-		"unknown":   {Kind: "heartbeat"}, // what it changed cannot be known
+		"unknown":   {Kind: "heartbeat"}, // not replayed, so its effects are unknown
 		"progress":  {Kind: "heartbeat", Replayed: true, Effects: []string{"x"}, Changes: of("progress", "t", 3)},
 		"wrong":     {Kind: "heartbeat", Replayed: true, Findings: []string{"x"}},
 		"claim":     {Kind: "claim", Replayed: true, Effects: []string{"x"}, Changes: append(of("granted", "t", 2), of("granted", "t", 9)...)},
@@ -49,7 +49,7 @@ func TestWhichRecordsTheLogShows(t *testing.T) {
 	}
 }
 
-func TestWhatHappenedToAKeyInWords(t *testing.T) {
+func TestLogDescribesPartitionChanges(t *testing.T) {
 	for want, c := range map[string]marshal.LogChange{
 		"t/3: granted, a (x), epoch 5":                           {Kind: "granted", Topic: "t", Partition: 3, Client: "a", Instance: "x", Epoch: 5, Offset: -1},
 		"t/3: handed over, a (x), from y, epoch 5":               {Kind: "handed_over", Topic: "t", Partition: 3, Client: "a", Instance: "x", By: "y", Epoch: 5, Offset: -1},
@@ -62,8 +62,8 @@ func TestWhatHappenedToAKeyInWords(t *testing.T) {
 	}
 }
 
-// TestTheLogOfOnePartition asks what an operator asks: how did a partition of many come to its owner?
-func TestTheLogOfOnePartition(t *testing.T) {
+// TestLogFiltersByPartition covers an operator who wants to know how one partition of many got its owner.
+func TestLogFiltersByPartition(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := &fleet{t, testutil.NewCluster(t, testutil.WithTopic("orders", 12))}
 		for p := range int32(12) {
@@ -71,7 +71,7 @@ func TestTheLogOfOnePartition(t *testing.T) {
 			require.NoError(t, err)
 		}
 		m, _ := f.member("w1")
-		f.waits("all is read", func() bool {
+		f.waitFor("all messages are committed", func() bool {
 			read := 0
 			for _, k := range m.State().Keys {
 				if k.Next == 20 {
@@ -83,7 +83,7 @@ func TestTheLogOfOnePartition(t *testing.T) {
 		m.Terminate()
 		f.refuseWrites()
 		_, out, _ := f.command("log", "-group", "orders")
-		require.Contains(t, out, "): orders/0-11\n", "a table names all of a claim")
+		require.Contains(t, out, "): orders/0-11\n", "the table should list every partition of a claim")
 
 		code, out, errs := f.command("log", "-group", "orders", "-topic", "orders", "-partition", "11")
 		require.Zero(t, code, errs)
@@ -122,22 +122,22 @@ func TestTheLogOfOnePartition(t *testing.T) {
 	})
 }
 
-func TestVerifyCountsRecordsFindingsAndWhatSinceLeavesOut(t *testing.T) {
+func TestVerifyCountsRecordsAndFindingsAndHonoursSince(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		m, _ := f.member("w1")
-		f.shared(m, 1)
+		f.waitUntilCaughtUp(m, 1)
 		m.Terminate()
 		shard, foreign := f.shard(), "other"
 		require.NotEqual(t, shard, lease.ShardOf(foreign))
 		_, err := f.Produce(marshal.MarshalTopic, shard, testutil.Message{Key: []byte("orders"), Value: []byte("???")}, testutil.Message{Key: []byte(foreign), Value: []byte("x")})
 		require.NoError(t, err)
 		f.refuseWrites()
-		honest := len(f.written(shard)) - 2
+		valid := len(f.readShard(shard)) - 2
 		code, out, errs := f.command("verify")
 		assert.Equal(t, 1, code)
 		assert.Contains(t, errs, "verification failed: 3 findings in 2 records")
-		assert.Contains(t, out, "\n1 group, "+strconv.Itoa(honest+2)+" records, "+strconv.Itoa(honest)+" of them replayed: 3 findings in 2 records\n", "what cannot be read is not replayed, and makes no group")
+		assert.Contains(t, out, "\n1 group, "+strconv.Itoa(valid+2)+" records, "+strconv.Itoa(valid)+" of them replayed: 3 findings in 2 records\n", "an unreadable record should not count as replayed, or as a group")
 		assert.NotContains(t, out, "not replayed, no snapshot")
 		assert.Contains(t, out, `its key is "other", whose records belong to shard `+strconv.Itoa(int(lease.ShardOf(foreign))))
 
@@ -146,14 +146,14 @@ func TestVerifyCountsRecordsFindingsAndWhatSinceLeavesOut(t *testing.T) {
 		assert.Contains(t, errs, "there is no record of group other in partition "+strconv.Itoa(int(lease.ShardOf(foreign)))+" of __marshal")
 
 		code, _, _ = f.command("verify", "-since", "1h")
-		assert.Equal(t, 1, code, "they are younger")
+		assert.Equal(t, 1, code, "findings of the last hour should count")
 		var r report
-		f.waits("time passes", func() bool {
+		f.waitFor("the findings are older than -since", func() bool {
 			code, out, errs = f.command("verify", "-since", "1ms", "-o", "json")
 			return code == 0
 		})
 		require.NoError(t, json.Unmarshal([]byte(out), &r))
-		assert.EqualValues(t, honest+2, r.Records, "all of it is replayed")
+		assert.EqualValues(t, valid+2, r.Records, "records older than -since should still be read")
 		assert.EqualValues(t, 3, r.Older)
 		assert.Zero(t, r.Findings+r.Wrong)
 		assert.Empty(t, r.Found)
@@ -162,8 +162,8 @@ func TestVerifyCountsRecordsFindingsAndWhatSinceLeavesOut(t *testing.T) {
 	})
 }
 
-// TestTheHelpNamesEachFieldOfTheJSON and every exit code.
-func TestTheHelpNamesEachFieldOfTheJSON(t *testing.T) {
+// TestHelpNamesEveryJSONFieldAndExitCode checks the help of the commands that print JSON.
+func TestHelpNamesEveryJSONFieldAndExitCode(t *testing.T) {
 	for name, v := range map[string]any{"state": marshal.GroupState{}, "pause": controlReport{}, "groups": groupSummary{}, "why": struct {
 		marshal.OwnershipChange
 		waitingLetters
@@ -171,8 +171,8 @@ func TestTheHelpNamesEachFieldOfTheJSON(t *testing.T) {
 		var out, errs bytes.Buffer
 		require.Zero(t, run(context.Background(), []string{name, "-h"}, &out, &errs))
 		fields := map[string]bool{}
-		tags(reflect.TypeOf(v), fields)
-		if name == "verify" { // it refers to log's
+		collectJSONNames(reflect.TypeOf(v), fields)
+		if name == "verify" { // its help refers to that of marshal log for the nested fields
 			fields = map[string]bool{}
 			for i := range reflect.TypeFor[report]().NumField() {
 				fields[reflect.TypeFor[report]().Field(i).Tag.Get("json")] = true
@@ -192,19 +192,19 @@ func TestTheHelpNamesEachFieldOfTheJSON(t *testing.T) {
 	}
 }
 
-// tags lists the names that a type has in JSON, those within it too.
-func tags(t reflect.Type, into map[string]bool) {
+// collectJSONNames adds the JSON names of a type's fields to into, including those of nested types.
+func collectJSONNames(t reflect.Type, into map[string]bool) {
 	switch {
 	case t == reflect.TypeFor[time.Time]():
 	case t.Kind() == reflect.Slice:
-		tags(t.Elem(), into)
+		collectJSONNames(t.Elem(), into)
 	case t.Kind() == reflect.Struct:
 		for i := range t.NumField() {
 			name, _, _ := strings.Cut(t.Field(i).Tag.Get("json"), ",")
 			if name != "" {
 				into[name] = true
 			}
-			tags(t.Field(i).Type, into)
+			collectJSONNames(t.Field(i).Type, into)
 		}
 	}
 }

@@ -9,11 +9,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-func TestSeekDoesWhatWasTyped(t *testing.T) {
+func TestSeekParsesUnusualFlagValues(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		m, _ := f.member("w1")
-		f.shared(m, 1)
+		f.waitUntilCaughtUp(m, 1)
 		for args, want := range map[string]string{
 			"-partition 1 -offset 010":              `[{"partition":1,"from":20,"to":10}]`,
 			"-partition 1 -partition 01 -offset 9":  `[{"partition":1,"from":20,"to":9}]`,
@@ -50,7 +50,7 @@ func TestAmbiguousFlagsAreUsageErrors(t *testing.T) {
 			"verify -since 1h -since 2h":                 "-since was given twice",
 			"state -timeout 1s -brokers 127.0.0.1:99999": "port must be",
 		} {
-			code, out, errs := runs(t, strings.Fields(args)...)
+			code, out, errs := runCommand(t, strings.Fields(args)...)
 			assert.Equal(t, 2, code, args)
 			assert.Contains(t, errs, want, args)
 			assert.Empty(t, out, args)
@@ -62,11 +62,11 @@ func TestSeekReadCommittedStopsBeforeAnOpenTransaction(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		m, _ := f.member("w1")
-		f.shared(m, 1)
+		f.waitUntilCaughtUp(m, 1)
 		producer := f.transactor()
 		defer producer.Close()
 		require.NoError(t, producer.BeginTransaction())
-		require.NoError(t, producer.ProduceSync(within(t), &kgo.Record{Topic: "orders"}).FirstErr())
+		require.NoError(t, producer.ProduceSync(timeoutContext(t), &kgo.Record{Topic: "orders"}).FirstErr())
 		for flag, want := range map[string]string{"": `"to":21`, "-read-committed": `"to":20`} {
 			code, out, errs := f.command(strings.Fields("seek -group orders -topic orders -partition 0 -latest -n -o json " + flag)...)
 			require.Zero(t, code, errs)

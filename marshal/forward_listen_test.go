@@ -38,7 +38,7 @@ func TestForwardServesMetricsAlsoDuringTheDrain(t *testing.T) {
 			}
 		}, "-listen", "127.0.0.1:0", "-concurrency", "1")
 		defer close(answer)
-		f.waits("the last request", func() bool { return requests.Load() == 120 })
+		f.waitFor("the last request", func() bool { return requests.Load() == 120 })
 
 		w.signal()
 		status, metrics := get(t, regexp.MustCompile(`address="([^"]+)"`).FindStringSubmatch(w.log())[1], "/metrics")

@@ -20,7 +20,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestForwardStartSpellings(t *testing.T) {
+func TestForwardParsesStartFlag(t *testing.T) {
 	for value, want := range map[string]marshal.StartOffset{"EARLIEST": marshal.StartEarliest, "Latest": marshal.StartLatest} {
 		s, _, err := parseForwardWith(forwardFlags + "-start " + value)
 		require.NoError(t, err)
@@ -37,18 +37,18 @@ func TestForwardStartSpellings(t *testing.T) {
 func TestForwardRefusesStartZeroUntilEveryPartitionHasAnOffset(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
-		client, err := kafka.Dial(within(t), "test", f.Addrs(), f.Config("test"))
+		client, err := kafka.Dial(timeoutContext(t), "test", f.Addrs(), f.Config("test"))
 		require.NoError(t, err)
 		defer client.Close()
 		for p := range int32(6) {
 			code, _, errs := f.command("forward", "-group", "orders", "-topic", "orders", "-url", "http://localhost:1", "-start", "0")
 			require.Equal(t, 2, code, errs)
 			assert.Contains(t, errs, "write earliest to read the backlog, or 0s to skip it. Group orders has no committed offset for "+keyName("orders", p))
-			require.NoError(t, client.CommitOffsets(within(t), "orders", []kafka.Committed{{Topic: "orders", Partition: p, Offset: 15}}))
+			require.NoError(t, client.CommitOffsets(timeoutContext(t), "orders", []kafka.Committed{{Topic: "orders", Partition: p, Offset: 15}}))
 		}
 		var posted atomic.Int32
 		w := f.forward(func(http.ResponseWriter, *http.Request) { posted.Add(1) }, "-start", "0")
-		f.waits("the messages after the committed offsets", func() bool { return posted.Load() == 30 })
+		f.waitFor("the messages after the committed offsets", func() bool { return posted.Load() == 30 })
 		assert.Zero(t, w.stop())
 		assert.Contains(t, w.log(), `level=warning msg="-start 0 is ambiguous`)
 	})
@@ -57,13 +57,13 @@ func TestForwardRefusesStartZeroUntilEveryPartitionHasAnOffset(t *testing.T) {
 func TestForwardKeepsAGroupThatHasWhiteSpaceInItsName(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
-		client, err := kafka.Dial(within(t), "test", f.Addrs(), f.Config("test"))
+		client, err := kafka.Dial(timeoutContext(t), "test", f.Addrs(), f.Config("test"))
 		require.NoError(t, err)
 		defer client.Close()
-		require.NoError(t, client.CommitOffsets(within(t), "old ", []kafka.Committed{{Topic: "orders", Offset: 15}}))
+		require.NoError(t, client.CommitOffsets(timeoutContext(t), "old ", []kafka.Committed{{Topic: "orders", Offset: 15}}))
 		for typed, joined := range map[string]string{"old ": `group="old "`, "new\n": "group=new "} {
 			w := startForwarder(t, "-brokers", f.Addrs()[0], "-group", typed, "-topic", "orders", "-url", "http://"+testenv.RefusingAddr(t))
-			f.waits("it joins with "+joined, func() bool { return strings.Contains(w.log(), "event=MemberJoined "+joined) })
+			f.waitFor("the forwarder joins with "+joined, func() bool { return strings.Contains(w.log(), "event=MemberJoined "+joined) })
 		}
 	})
 }
@@ -73,10 +73,10 @@ func TestForwardLogsItsSettingsAndWarnings(t *testing.T) {
 		t.Setenv("MARSHAL_DEAD_LETTER_TOPICS", "secret")
 		t.Setenv("MARSHAL_ID", `"pod-1"`)
 		f := newFleet(t, testutil.WithTopic("invoices", 1))
-		headers := file(t, "Authorization: Bearer secret\n")
+		headers := tempFile(t, "Authorization: Bearer secret\n")
 		w := f.forward(func(http.ResponseWriter, *http.Request) {},
 			"-o", "json", "-lease", "20s", "-rate", "60000/min", "-output-topic", "invoice", "-exactly-once", "-header-file", headers)
-		f.waits("the warning", func() bool {
+		f.waitFor("the warning", func() bool {
 			return strings.Contains(w.log(), `output topic invoice is not available, so replies will block their keys: `+
 				`it is missing: create it or correct -output-topic; did you mean \"invoices\"?`)
 		})
@@ -95,7 +95,7 @@ func TestForwardLogsItsSettingsAndWarnings(t *testing.T) {
 			}
 		}
 		for _, name := range flagsOf(t, "forward").flagNames() {
-			if !slices.Contains([]string{"id", "topic", "o", "v", "config", "dead-letter-topic", "listen"}, name) { // renamed, only about the log, or not set
+			if !slices.Contains([]string{"id", "topic", "o", "v", "config", "dead-letter-topic", "listen"}, name) { // these flags are logged under another name, only affect the log, or are not set
 				assert.Contains(t, settings, strings.ReplaceAll(name, "-", "_"))
 			}
 		}
@@ -110,7 +110,7 @@ func TestForwardLogsItsSettingsAndWarnings(t *testing.T) {
 
 func TestForwardChoosesTheIsolationLevel(t *testing.T) {
 	const once = "-exactly-once -output-topic out "
-	config := "-config " + file(t, "isolation.level=read_committed\n") + " "
+	config := "-config " + tempFile(t, "isolation.level=read_committed\n") + " "
 	for args, committed := range map[string]bool{
 		"": false, "-read-committed": true, once: true, config: true, config + "-read-committed=false": false,
 	} {
@@ -133,8 +133,8 @@ func TestForwardWithReadCommittedPostsNoAbortedRecord(t *testing.T) {
 		defer producer.Close()
 		for _, end := range []kgo.TransactionEndTry{kgo.TryAbort, kgo.TryCommit} {
 			require.NoError(t, producer.BeginTransaction())
-			require.NoError(t, producer.ProduceSync(within(t), &kgo.Record{Topic: "orders", Key: []byte("transaction")}).FirstErr())
-			require.NoError(t, producer.EndTransaction(within(t), end))
+			require.NoError(t, producer.ProduceSync(timeoutContext(t), &kgo.Record{Topic: "orders", Key: []byte("transaction")}).FirstErr())
+			require.NoError(t, producer.EndTransaction(timeoutContext(t), end))
 		}
 		offsets := make(chan string, 2)
 		f.forward(func(_ http.ResponseWriter, r *http.Request) {
@@ -144,7 +144,7 @@ func TestForwardWithReadCommittedPostsNoAbortedRecord(t *testing.T) {
 		}, "-read-committed")
 		select {
 		case first := <-offsets:
-			assert.Equal(t, "22", first, "20 was aborted, and 21 is its marker")
+			assert.Equal(t, "22", first, "offset 20 was aborted, and 21 is its transaction marker")
 		case <-time.After(patience):
 			t.Fatal("the committed record was not posted")
 		}

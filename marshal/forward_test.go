@@ -28,7 +28,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// parseForwardWith parses a command line, with variables such as "MARSHAL_ID=a".
+// parseForwardWith parses the flags of marshal forward, with environment variables such as "MARSHAL_ID=a".
 func parseForwardWith(args string, variables ...string) (*forwardSettings, *tool, error) {
 	t := newTool("forward", aboutForward, io.Discard, io.Discard)
 	s, err := parseForward(t, strings.Fields(args), func(name string) string {
@@ -44,7 +44,7 @@ func parseForwardWith(args string, variables ...string) (*forwardSettings, *tool
 
 const forwardFlags = "-brokers localhost:9092 -group billing -topic orders -url http://localhost:8080/orders "
 
-func TestForwardDefaultsToTheLimitsOfTheReadme(t *testing.T) {
+func TestForwardDefaultsMatchReadmeWorker(t *testing.T) {
 	s, _, err := parseForwardWith(forwardFlags)
 	require.NoError(t, err)
 	readme, err := os.ReadFile("../README.md")
@@ -56,7 +56,7 @@ func TestForwardDefaultsToTheLimitsOfTheReadme(t *testing.T) {
 	} {
 		assert.Regexp(t, option, string(readme))
 	}
-	assert.Equal(t, 5, s.runOptions.MaxAttempts, "unlike the README's worker, as released")
+	assert.Equal(t, 5, s.runOptions.MaxAttempts, "the default should stay as released, although the README's worker differs")
 	assert.Equal(t, time.Hour, s.runOptions.MaxOutage)
 	assert.Empty(t, s.runOptions.DeadLetterTopic)
 	assert.Empty(t, s.listen)
@@ -69,7 +69,7 @@ func TestForwardDefaultsToTheLimitsOfTheReadme(t *testing.T) {
 	assert.NotEqual(t, s.id, other.id)
 }
 
-func TestForwardReadsVariablesAndFlagsWin(t *testing.T) {
+func TestForwardFlagsOverrideEnvironmentVariables(t *testing.T) {
 	s, tool, err := parseForwardWith("-concurrency 3 -exactly-once=false",
 		"MARSHAL_BROKERS=localhost:1", "MARSHAL_GROUP=billing", "MARSHAL_TOPIC=b, a,b", "MARSHAL_URL=https://localhost/in\n", "MARSHAL_ID=pod-1",
 		"MARSHAL_CONCURRENCY=not read", "MARSHAL_EXACTLY_ONCE=true", "MARSHAL_DEAD_LETTER_TOPIC=dlq", "MARSHAL_LOG_TOPIC=coordination",
@@ -96,10 +96,10 @@ func TestForwardReadsVariablesAndFlagsWin(t *testing.T) {
 	assert.ErrorContains(t, err, "MARSHAL_MAX_OUTAGE: -max-outage")
 }
 
-func TestOnlyForwardReadsTheNewVariables(t *testing.T) {
+func TestOnlyForwardReadsGroupFromEnvironment(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		t.Setenv("MARSHAL_GROUP", "billing")
-		code, _, errs := runs(t, "why", "-brokers", testenv.RefusingAddr(t))
+		code, _, errs := runCommand(t, "why", "-brokers", testenv.RefusingAddr(t))
 		assert.Equal(t, 2, code)
 		assert.Contains(t, errs, "-group is required")
 	})
@@ -141,8 +141,8 @@ func TestForwardRefusesBadFlags(t *testing.T) {
 // forwarder is a forward command that runs in this process.
 type forwarder struct {
 	stderr *sharedWriter
-	signal func()            // like SIGTERM
-	stop   func() (code int) // signals, and waits for the end
+	signal func()            // has the effect of SIGTERM
+	stop   func() (code int) // calls signal, and waits for the command to exit
 }
 
 func startForwarder(t *testing.T, args ...string) *forwarder {
@@ -164,7 +164,7 @@ func (w *forwarder) log() string {
 	return w.stderr.w.(*bytes.Buffer).String()
 }
 
-// forward starts a service, and a forwarder of the fleet's 120 messages to it.
+// forward starts an HTTP service, and a forwarder that posts the fleet's 120 messages to it.
 func (f *fleet) forward(service http.HandlerFunc, args ...string) *forwarder {
 	listener, err := memnet.Of(f.t).Listen("tcp", "127.0.0.1:0")
 	require.NoError(f.t, err)
@@ -174,8 +174,8 @@ func (f *fleet) forward(service http.HandlerFunc, args ...string) *forwarder {
 	return startForwarder(f.t, append(args, "-brokers", f.Addrs()[0], "-group", "orders", "-topic", "orders", "-url", server.URL+"/in?key=secret")...)
 }
 
-// whySays waits until the output of why has a text, and returns it.
-func (f *fleet) whySays(text string) (out string) {
+// waitForWhy waits until the output of marshal why contains text, and returns that output.
+func (f *fleet) waitForWhy(text string) (out string) {
 	f.t.Helper()
 	require.EventuallyWithT(f.t, func(t *assert.CollectT) {
 		_, out, _ = f.command("why", "-group", "orders")
@@ -184,7 +184,7 @@ func (f *fleet) whySays(text string) (out string) {
 	return out
 }
 
-func (f *fleet) size(topic string) int64 {
+func (f *fleet) endOffset(topic string) int64 {
 	_, end, err := f.Offsets(topic, 0)
 	assert.NoError(f.t, err)
 	return end
@@ -203,7 +203,7 @@ func TestForwardWritesRepliesAndDeadLettersAndReplays(t *testing.T) {
 				fmt.Fprint(w, "invoice ", place)
 			}
 		}, "-output-topic", "invoices", "-dead-letter-topic", "dlq", "-listen", "127.0.0.1:0", "-o", "json")
-		f.waits("the replies and the dead letter", func() bool { return f.size("invoices") == 19 && f.size("dlq") == 1 })
+		f.waitFor("the replies and the dead letter", func() bool { return f.endOffset("invoices") == 19 && f.endOffset("dlq") == 1 })
 
 		probes := regexp.MustCompile(`"address":"([^"]+)"`).FindStringSubmatch(w.log())
 		require.NotNil(t, probes)
@@ -212,12 +212,12 @@ func TestForwardWritesRepliesAndDeadLettersAndReplays(t *testing.T) {
 			assert.Equal(t, http.StatusOK, status, path)
 		}
 
-		f.whySays("Dead letters: 1 waiting")
+		f.waitForWhy("Dead letters: 1 waiting")
 		_, out, _ := f.command("deadletters", "-group", "orders")
 		assert.Contains(t, out, `422 Unprocessable Entity: "no such customer"`)
 		code, _, errs := f.command("replay", "-group", "orders")
 		require.Zero(t, code, errs)
-		assert.EqualValues(t, 20, f.size("invoices"))
+		assert.EqualValues(t, 20, f.endOffset("invoices"))
 
 		require.Zero(t, w.stop())
 		assert.NotContains(t, w.log(), "secret")
@@ -250,19 +250,19 @@ func TestForwardWaitsForTheRightCredential(t *testing.T) {
 			accepted.Add(1)
 		}, "-header-file", path, "-dead-letter-topic", "dlq", "-max-attempts", "1", "-max-outage", "0s", "-v")
 
-		why := f.whySays("401 Unauthorized: messages have waited")
+		why := f.waitForWhy("401 Unauthorized: messages have waited")
 		assert.Contains(t, why, "ERROR postponed: group")
 		assert.Empty(t, forwardingtest.LibraryWords(why))
 		assert.Contains(t, w.log(), "probably a wrong URL or credential")
 
 		require.NoError(t, os.WriteFile(path, []byte("Authorization: Bearer new-secret\n"), 0o600))
 		require.Eventually(t, func() bool { return accepted.Load() == 120 }, 3*patience, 5*time.Millisecond)
-		assert.Zero(t, f.size("dlq"))
+		assert.Zero(t, f.endOffset("dlq"))
 		assert.NotContains(t, w.log(), "secret")
 	})
 }
 
-func TestForwardWithoutADeadLetterTopicSaysSoFirst(t *testing.T) {
+func TestForwardWarnsAtStartWithoutDeadLetterTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		w := f.forward(func(w http.ResponseWriter, r *http.Request) {
@@ -270,17 +270,17 @@ func TestForwardWithoutADeadLetterTopicSaysSoFirst(t *testing.T) {
 				w.WriteHeader(http.StatusBadRequest)
 			}
 		}, "-rate", "1000")
-		f.whySays("ERROR blocked: orders/2")
+		f.waitForWhy("ERROR blocked: orders/2")
 		first, _, _ := strings.Cut(w.log(), "\n")
 		assert.Contains(t, first, "no dead-letter topic, so a bad message blocks its key")
-		f.waits("a line of progress", func() bool { return strings.Contains(w.log(), "msg=progress") })
+		f.waitFor("a line of progress", func() bool { return strings.Contains(w.log(), "msg=progress") })
 		assert.Regexp(t, `msg=progress concurrency_limit=[1-9]\d* .* rate_limit=1000 `, w.log())
 		assert.Zero(t, w.stop())
 		assert.Regexp(t, `msg="stopped forwarding" .*handled=119 `, w.log())
 	})
 }
 
-func TestForwardNamesItsFlagsForIgnoredProperties(t *testing.T) {
+func TestForwardSuggestsFlagsForIgnoredProperties(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		var properties strings.Builder
 		for name := range strings.FieldsSeq(`auto.offset.reset enable.auto.commit auto.commit.interval.ms group.id group.instance.id session.timeout.ms
@@ -290,7 +290,7 @@ func TestForwardNamesItsFlagsForIgnoredProperties(t *testing.T) {
 		}
 		path := filepath.Join(t.TempDir(), "client.properties")
 		require.NoError(t, os.WriteFile(path, []byte(properties.String()), 0o600))
-		_, _, log := runs(t, "forward", "-brokers", testenv.RefusingAddr(t), "-config", path, "-timeout", "50ms",
+		_, _, log := runCommand(t, "forward", "-brokers", testenv.RefusingAddr(t), "-config", path, "-timeout", "50ms",
 			"-group", "g", "-topic", "orders", "-url", "http://"+testenv.RefusingAddr(t))
 		assert.Contains(t, log, "group.id (use -group)")
 		assert.Contains(t, log, "transactional.id (use -exactly-once")
@@ -311,12 +311,12 @@ func TestForwardDrainsWhileTheServiceStops(t *testing.T) {
 		}, "-order", "partition", "-dead-letter-topic", "dlq", "-max-attempts", "1", "-max-outage", "0s")
 		release := sync.OnceFunc(func() { close(stopping) })
 		defer release()
-		f.waits("a request for each partition", func() bool { return requests.Load() == 6 })
+		f.waitFor("a request for each partition", func() bool { return requests.Load() == 6 })
 
 		w.signal()
 		release()
 		assert.Zero(t, w.stop())
-		assert.Zero(t, f.size("dlq"))
+		assert.Zero(t, f.endOffset("dlq"))
 		for partition := range int32(6) {
 			committed, _, err := f.Committed("orders", "orders", partition)
 			require.NoError(t, err)
@@ -325,11 +325,11 @@ func TestForwardDrainsWhileTheServiceStops(t *testing.T) {
 	})
 }
 
-func TestForwardWithoutKafka(t *testing.T) {
+func TestForwardExitCodesWhenKafkaIsUnreachable(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		args := []string{"-brokers", testenv.RefusingAddr(t), "-group", "g", "-topic", "orders", "-url", "http://" + testenv.RefusingAddr(t)}
-		assert.Zero(t, startForwarder(t, args...).stop(), "a signal while it connects")
-		code, _, errs := runs(t, append([]string{"forward", "-timeout", "100ms"}, args...)...)
+		assert.Zero(t, startForwarder(t, args...).stop(), "a signal while the forwarder connects should give exit code 0")
+		code, _, errs := runCommand(t, append([]string{"forward", "-timeout", "100ms"}, args...)...)
 		assert.Equal(t, 3, code)
 		assert.Contains(t, errs, "cannot connect to")
 	})

@@ -19,9 +19,9 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// stoppedGroups returns a cluster with n stopped groups of the topics, each with a lag of 5. Every fourth
-// has a dead letter if letters is set.
-func stoppedGroups(t *testing.T, n int, letters bool, topics ...string) *fleet {
+// stoppedGroups returns a cluster with n stopped groups that have consumed the topics, each with a lag
+// of 5. If withDeadLetters is set, every fourth group has a dead letter.
+func stoppedGroups(t *testing.T, n int, withDeadLetters bool, topics ...string) *fleet {
 	f := &fleet{t, testutil.NewCluster(t, testutil.WithTopic("orders", 1), testutil.WithTopic("other", 1), testutil.WithTopic("dead", 2))}
 	_, err := f.Fill("orders", 0, 1, 10)
 	require.NoError(t, err)
@@ -36,7 +36,7 @@ func stoppedGroups(t *testing.T, n int, letters bool, topics ...string) *fleet {
 		require.NoError(t, err)
 		var options marshal.RunOptions
 		var result error
-		if letters && i%4 == 0 {
+		if withDeadLetters && i%4 == 0 {
 			options.DeadLetterTopic, result = "dead", marshal.Permanent(errors.New("invalid"))
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
@@ -52,8 +52,9 @@ func stoppedGroups(t *testing.T, n int, letters bool, topics ...string) *fleet {
 	return f
 }
 
-// listFrom runs marshal groups at a distance, and returns its result and how long it took.
-func (f *fleet) listFrom(roundTrip time.Duration) (listed []groupSummary, took time.Duration) {
+// listWithLatency runs marshal groups with the given round-trip time to the brokers. It returns the
+// result and how long the command took.
+func (f *fleet) listWithLatency(roundTrip time.Duration) (listed []groupSummary, took time.Duration) {
 	for _, effect := range []testutil.Effect{testutil.DelayRequests, testutil.DelayAnswers} {
 		defer f.Faults().Add(testutil.Fault{Do: effect, Delay: roundTrip / 2}).Remove()
 	}
@@ -64,9 +65,9 @@ func (f *fleet) listFrom(roundTrip time.Duration) (listed []groupSummary, took t
 	return listed, time.Since(start)
 }
 
-func TestManyDistantGroupsAreListedInTime(t *testing.T) {
+func TestGroupsListsManyGroupsQuicklyOverSlowNetwork(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		listed, took := stoppedGroups(t, 160, true, "orders").listFrom(100 * time.Millisecond)
+		listed, took := stoppedGroups(t, 160, true, "orders").listWithLatency(100 * time.Millisecond)
 		assert.Less(t, took, 10*time.Second)
 		require.Len(t, listed, 160)
 		for i, g := range listed {
@@ -80,7 +81,7 @@ func TestManyDistantGroupsAreListedInTime(t *testing.T) {
 	})
 }
 
-func TestAGroupsHistoryIsReadOnce(t *testing.T) {
+func TestWhyAndGroupsReadHistoryOnlyOnce(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := stoppedGroups(t, 1, false, "orders")
 		fetches := func(args ...string) int {
@@ -90,16 +91,16 @@ func TestAGroupsHistoryIsReadOnce(t *testing.T) {
 			require.Zero(t, code, errs)
 			return seen.Hits()
 		}
-		assert.Equal(t, 3, fetches("why", "-group", "g000"), "the shard's end, its records, and the oldest unfinished message")
+		assert.Equal(t, 3, fetches("why", "-group", "g000"), "expected one fetch each for the shard's end, its records, and the oldest unfinished message")
 		assert.Equal(t, fetches("state"), fetches("groups"))
 	})
 }
 
-func TestAnUnavailableCoordinatorDoesNotHoldUpTheList(t *testing.T) {
+func TestGroupsDoesNotWaitForUnavailableCoordinator(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := stoppedGroups(t, 40, false, "orders", "other")
 		f.Kfake().Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.OffsetFetch}, Err: kerr.CoordinatorLoadInProgress, Count: -1})
-		listed, took := f.listFrom(2 * time.Millisecond)
+		listed, took := f.listWithLatency(2 * time.Millisecond)
 		assert.Less(t, took, 3*time.Second)
 		require.Len(t, listed, 40)
 		assert.Equal(t, []string{"orders", "other"}, listed[39].Topics)

@@ -13,14 +13,14 @@ import (
 
 func TestMain(m *testing.M) {
 	os.Unsetenv("MARSHAL_BROKERS") // a parallel test cannot do that itself
-	// forward calls signal.Reset. The first call makes channels for the whole process, which must not
-	// belong to a simulation.
+	// marshal forward calls signal.Reset. The first such call creates channels for the whole process,
+	// so it must not happen inside a simulated test.
 	signal.Reset(os.Interrupt)
 	testutil.VerifyNoLeaks(m)
 }
 
-// simulationStart replaces the fake clock's year 2000, whose Unix times are too short for the command
-// to recognise.
+// simulationStart is the time at which simulated tests start. The fake clock starts in the year 2000,
+// whose Unix times have too few digits for the command to recognise them.
 var simulationStart = time.Date(2026, 1, 31, 8, 0, 0, 0, time.UTC)
 
 // simulate runs a test on a fake clock and an in-memory network. Commands reach that network

@@ -17,14 +17,14 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// transact writes a message to partition 0 of a topic in a transaction, and commits or aborts that.
+// transact writes a message to partition 0 of a topic in a transaction, and then commits or aborts the transaction.
 func (f *fleet) transact(topic string, commit bool, headers ...kgo.RecordHeader) {
 	f.t.Helper()
 	producer := f.transactor()
 	defer producer.Close()
 	require.NoError(f.t, producer.BeginTransaction())
-	require.NoError(f.t, producer.ProduceSync(within(f.t), &kgo.Record{Topic: topic, Value: []byte("transactional"), Headers: headers}).FirstErr())
-	require.NoError(f.t, producer.EndTransaction(within(f.t), kgo.TransactionEndTry(commit)))
+	require.NoError(f.t, producer.ProduceSync(timeoutContext(f.t), &kgo.Record{Topic: topic, Value: []byte("transactional"), Headers: headers}).FirstErr())
+	require.NoError(f.t, producer.EndTransaction(timeoutContext(f.t), kgo.TransactionEndTry(commit)))
 }
 
 // transactor returns a transactional producer, which the caller must close.

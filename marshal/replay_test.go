@@ -22,9 +22,9 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// shop is a group "orders" that runs a handler on partition 0 of the topic "orders". The handler
-// always rejects the value "poison", and rejects "bug" until fixed is set.
-type shop struct {
+// deadLetterGroup is the group "orders" with one worker, which runs a handler on partition 0 of the
+// topic "orders". The handler always rejects the value "poison", and rejects "bug" until fixed is set.
+type deadLetterGroup struct {
 	*fleet
 	options marshal.RunOptions
 	fixed   atomic.Bool
@@ -35,14 +35,14 @@ type shop struct {
 	replayed []int64 // the offsets that were handled as replays
 }
 
-func newShop(t *testing.T, options marshal.RunOptions) *shop {
+func newDeadLetterGroup(t *testing.T, options marshal.RunOptions) *deadLetterGroup {
 	cluster := testutil.NewCluster(t, testutil.WithTopic("orders", 1), testutil.WithTopic("dead", 2))
-	s := &shop{fleet: &fleet{t, cluster}, options: options}
+	s := &deadLetterGroup{fleet: &fleet{t, cluster}, options: options}
 	s.start()
 	return s
 }
 
-func (s *shop) start() {
+func (s *deadLetterGroup) start() {
 	m, err := marshal.NewMarshaler("w1", "orders", s.Addrs(), s.network(), marshal.WithLogger(testutil.Logger(s.t)), marshal.WithLease(2*fleetTTL, 0))
 	require.NoError(s.t, err)
 	c, err := m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond})
@@ -54,7 +54,7 @@ func (s *shop) start() {
 	s.t.Cleanup(s.stop)
 }
 
-func (s *shop) handle(ctx context.Context, m *marshal.Message) error {
+func (s *deadLetterGroup) handle(ctx context.Context, m *marshal.Message) error {
 	if value := string(m.Value); value == "poison" {
 		return marshal.Permanent(errors.New("invalid\x1b[2J order"))
 	} else if value == "bug" && !s.fixed.Load() {
@@ -69,7 +69,7 @@ func (s *shop) handle(ctx context.Context, m *marshal.Message) error {
 }
 
 // takeReplayed returns the offsets that were replayed since the last call, sorted.
-func (s *shop) takeReplayed() (offsets []int64) {
+func (s *deadLetterGroup) takeReplayed() (offsets []int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	offsets, s.replayed = s.replayed, nil
@@ -78,7 +78,7 @@ func (s *shop) takeReplayed() (offsets []int64) {
 }
 
 // produce writes messages given as key=value.
-func (s *shop) produce(messages string) {
+func (s *deadLetterGroup) produce(messages string) {
 	for m := range strings.FieldsSeq(messages) {
 		key, value, _ := strings.Cut(m, "=")
 		_, err := s.Produce("orders", 0, testutil.Message{Key: []byte(key), Value: []byte(value)})
@@ -86,16 +86,16 @@ func (s *shop) produce(messages string) {
 	}
 }
 
-func (s *shop) finishes(next int64) {
+func (s *deadLetterGroup) waitForCommit(next int64) {
 	s.t.Helper()
-	s.waits(fmt.Sprint("the group has committed offset ", next), func() bool {
+	s.waitFor(fmt.Sprint("the group has committed offset ", next), func() bool {
 		keys := s.member.State().Keys
 		return len(keys) == 1 && keys[0].Next == next
 	})
 }
 
-// fails runs a command on the group "orders" and returns all that it printed.
-func (s *shop) fails(code int, line string) string {
+// fails runs a command on the group "orders", requires the given exit code, and returns its stdout and stderr.
+func (s *deadLetterGroup) fails(code int, line string) string {
 	s.t.Helper()
 	got, out, errs := s.command(strings.Fields(line + " -group orders")...)
 	s.t.Logf("$ marshal %s\n%s%s", line, out, errs)
@@ -103,7 +103,8 @@ func (s *shop) fails(code int, line string) string {
 	return out + errs
 }
 
-func (s *shop) export(flags string) (letters []letterJSON) {
+// export returns the dead letters that marshal deadletters -json prints.
+func (s *deadLetterGroup) export(flags string) (letters []letterJSON) {
 	s.t.Helper()
 	for line := range strings.Lines(s.succeeds("deadletters -json " + flags)) {
 		var l letterJSON
@@ -113,11 +114,11 @@ func (s *shop) export(flags string) (letters []letterJSON) {
 	return letters
 }
 
-func TestDeadLettersComeBackOnceAfterAFix(t *testing.T) {
+func TestReplayRedeliversDeadLettersOnceAfterAFix(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
+		s := newDeadLetterGroup(t, marshal.RunOptions{DeadLetterTopic: "dead"})
 		s.produce("a=bug b=bug c=bug d=bug e=bug e=bug p=poison a=ok")
-		s.finishes(8)
+		s.waitForCommit(8)
 		out := s.succeeds("deadletters")
 		assert.Regexp(t, `^Group orders has 7 waiting dead letters.\n\nCOUNT +OLDEST +NEWEST +EXAMPLE +ERROR
 6 +\S+ ago +\S+ ago +orders/0 offset \d +order \* not found
@@ -126,17 +127,17 @@ func TestDeadLettersComeBackOnceAfterAFix(t *testing.T) {
 
 		s.stop()
 		s.fixed.Store(true)
-		before := s.records()
+		before := s.countRecords()
 		assert.Regexp(t, `would replay 7 of 7 dead letters.*\n  1 superseded: `, s.succeeds("replay -n"))
 		assert.Contains(t, s.succeeds(`replay -n -error order*found -no-superseded`), "would replay 5 of 7 ")
-		assert.Equal(t, before, s.records(), "a dry run writes nothing")
+		assert.Equal(t, before, s.countRecords(), "a dry run should write nothing")
 		s.start()
 
 		assert.Contains(t, s.succeeds("replay -key b"), "Replayed 1 of 7 dead letters")
 		assert.Equal(t, []int64{1}, s.takeReplayed())
 		out = s.succeeds("replay -no-superseded")
 		assert.Regexp(t, `Replayed 5 of 6 .*\n  4 handled\n  1 failed again.*\n  1 superseded.*left out\n`, out)
-		assert.NotContains(t, out, "discard", "it would take both the superseded message and the one that failed again")
+		assert.NotContains(t, out, "discard", "a discard should not be suggested: it would match the superseded message as well as the one that failed again")
 		assert.Equal(t, []int64{2, 3, 4, 5}, s.takeReplayed())
 		assert.Contains(t, s.succeeds("deadletters"), "has 2 waiting dead letters")
 
@@ -156,15 +157,15 @@ func TestDeadLettersComeBackOnceAfterAFix(t *testing.T) {
 		assert.EqualValues(t, 6, letters[0].Source.Offset)
 		_, end, err := s.Offsets("orders", 0)
 		require.NoError(t, err)
-		assert.EqualValues(t, 8, end, "nothing was written to the source topic")
+		assert.EqualValues(t, 8, end, "a replay should write nothing to the source topic")
 	})
 }
 
 func TestReplayReportsMessagesOfATruncatedOrRecreatedTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
+		s := newDeadLetterGroup(t, marshal.RunOptions{DeadLetterTopic: "dead"})
 		s.produce("a=bug b=bug c=bug")
-		s.finishes(3)
+		s.waitForCommit(3)
 		s.fixed.Store(true)
 		require.NoError(t, s.DeleteRecords("orders", 0, 1))
 		assert.Regexp(t, `would replay 2 of 3 .*\n  1 gone`, s.succeeds("replay -n"))
@@ -176,7 +177,7 @@ func TestReplayReportsMessagesOfATruncatedOrRecreatedTopic(t *testing.T) {
 		require.NoError(t, s.RecreateTopic("orders", 1, nil))
 		s.produce("a=new b=new c=new d=new")
 		s.start()
-		s.finishes(4)
+		s.waitForCommit(4)
 		assert.Regexp(t, `would replay 0 of 2 .*\n  2 differ`, s.succeeds("replay -n"))
 		assert.Regexp(t, `(?s)Replayed 0 of 2 .*orders/0 offset 1 \((differs|gone)\)`, s.fails(1, "replay"))
 		s.fails(1, "replay -topic orders -partition 0 -offset 1")
@@ -189,11 +190,11 @@ func TestReplayReportsMessagesOfATruncatedOrRecreatedTopic(t *testing.T) {
 
 func TestReplayUndoesASkip(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		s := newShop(t, marshal.RunOptions{})
+		s := newDeadLetterGroup(t, marshal.RunOptions{})
 		s.produce("a=ok b=bug c=ok")
-		s.finishes(1)
+		s.waitForCommit(1)
 		s.succeeds("skip -topic orders -partition 0 -offset 1")
-		s.finishes(3)
+		s.waitForCommit(3)
 		s.fixed.Store(true)
 		assert.Contains(t, s.succeeds("replay -topic orders -partition 0 -offset 1 -n"), "would replay 1 of 1 message")
 		assert.Contains(t, s.succeeds("replay -topic orders -partition 0 -offset 1"), "1 handled")
@@ -205,13 +206,13 @@ func TestReplayUndoesASkip(t *testing.T) {
 
 func TestAnInterruptedReplayContinuesAndIsNotRepeated(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
+		s := newDeadLetterGroup(t, marshal.RunOptions{DeadLetterTopic: "dead"})
 		s.produce("a=bug b=bug")
-		s.finishes(2)
+		s.waitForCommit(2)
 		s.stop()
 		s.fixed.Store(true)
 
-		ctx, cancel := context.WithCancel(within(t))
+		ctx, cancel := context.WithCancel(timeoutContext(t))
 		defer cancel()
 		var out strings.Builder
 		stderr := &watchingWriter{text: "wait for an owner", found: cancel}
@@ -228,7 +229,7 @@ func TestAnInterruptedReplayContinuesAndIsNotRepeated(t *testing.T) {
 	})
 }
 
-// watchingWriter calls found once it has been given text.
+// watchingWriter calls found on each write, once its output contains text.
 type watchingWriter struct {
 	all   strings.Builder
 	text  string
@@ -242,7 +243,8 @@ func (w *watchingWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// oldHeaders returns the seven headers that the second release appends in each round.
+// oldHeaders returns the seven headers that a worker of Marshal's second release appends each time that
+// it writes a message as a dead letter.
 func oldHeaders(group, topic, offset, cause string) (headers []kmsg.Header) {
 	values := []string{topic, "0", offset, "1700000000000", group, "3", cause}
 	for i, name := range []string{"topic", "partition", "offset", "timestamp", "group", "attempts", "error"} {
@@ -253,10 +255,10 @@ func oldHeaders(group, topic, offset, cause string) (headers []kmsg.Header) {
 
 func TestDeadLettersOfOlderWorkersInASharedTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		s := newShop(t, marshal.RunOptions{})
+		s := newDeadLetterGroup(t, marshal.RunOptions{})
 		_, err := s.Produce("orders", 0, testutil.Message{Key: []byte("\x00k"), Value: []byte("v"), Time: time.UnixMilli(1_700_000_000_000)})
 		require.NoError(t, err)
-		s.finishes(1)
+		s.waitForCommit(1)
 		ours, theirs := oldHeaders("orders", "orders", "0", "timeout"), oldHeaders("audit", "orders", "7", "theirs")
 		_, err = s.Produce("dead", 0,
 			testutil.Text("not a dead letter"),
@@ -292,11 +294,11 @@ func TestDeadLettersOfOlderWorkersInASharedTopic(t *testing.T) {
 
 func TestMistakesInDeadLetterCommandsWriteNothing(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
+		s := newDeadLetterGroup(t, marshal.RunOptions{DeadLetterTopic: "dead"})
 		s.produce("a=bug")
-		s.finishes(1)
+		s.waitForCommit(1)
 		s.stop()
-		before := s.records()
+		before := s.countRecords()
 		for _, c := range []struct {
 			line string
 			code int
@@ -323,15 +325,15 @@ func TestMistakesInDeadLetterCommandsWriteNothing(t *testing.T) {
 			assert.Equal(t, c.code, code, c.line)
 			assert.Contains(t, out+errs, c.want, c.line)
 		}
-		assert.Equal(t, before, s.records())
+		assert.Equal(t, before, s.countRecords())
 	})
 }
 
-func TestDeadLettersGivesUpWithoutProgress(t *testing.T) {
+func TestDeadLettersTimesOutWithoutProgress(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
+		s := newDeadLetterGroup(t, marshal.RunOptions{DeadLetterTopic: "dead"})
 		s.produce("a=bug")
-		s.finishes(1)
+		s.waitForCommit(1)
 		for partition := range int32(2) {
 			s.OnFetch("dead", partition, func(p *kmsg.FetchResponseTopicPartition) { p.ErrorCode = int16(sarama.ErrNotLeaderForPartition) })
 		}

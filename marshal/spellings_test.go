@@ -42,11 +42,11 @@ func TestParseTimestamp(t *testing.T) {
 	}
 }
 
-func TestSeekAcceptsKafkaSpellings(t *testing.T) {
+func TestSeekAcceptsFlagsOfKafkaConsumerGroupsTool(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		m, _ := f.member("w1")
-		f.shared(m, 1)
+		f.waitUntilCaughtUp(m, 1)
 		m.Terminate()
 		for _, step := range []struct {
 			args           string
@@ -63,7 +63,7 @@ func TestSeekAcceptsKafkaSpellings(t *testing.T) {
 			{"orders --to-latest --dry-run --execute", 2, "", "cannot be combined"},
 			{"--dry-run --to-latest", 2, "", "needs a value"},
 		} {
-			code, out, errs := runs(t, strings.Fields("seek --bootstrap-server "+f.Addrs()[0]+" --timeout 30000 -o json --group orders --topic "+step.args)...)
+			code, out, errs := runCommand(t, strings.Fields("seek --bootstrap-server "+f.Addrs()[0]+" --timeout 30000 -o json --group orders --topic "+step.args)...)
 			assert.Equal(t, step.code, code, "%s: %s", step.args, errs)
 			assert.Contains(t, out, step.stdout, step.args)
 			assert.Contains(t, errs, step.stderr, step.args)
@@ -71,11 +71,11 @@ func TestSeekAcceptsKafkaSpellings(t *testing.T) {
 	})
 }
 
-func TestSeekSuggestsNames(t *testing.T) {
+func TestSeekSuggestsNamesForMisspelledGroupOrTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		m, _ := f.member("w1")
-		f.shared(m, 1)
+		f.waitUntilCaughtUp(m, 1)
 		for _, args := range []string{"-group ordres -topic orders", "-group orders -topic ordres"} {
 			code, _, errs := f.command(strings.Fields("seek -latest " + args)...)
 			assert.Equal(t, 1, code, args)
@@ -86,7 +86,7 @@ func TestSeekSuggestsNames(t *testing.T) {
 
 func TestVersionFlag(t *testing.T) {
 	for _, args := range []string{"--version", "-version", "state --version"} {
-		code, out, _ := runs(t, strings.Fields(args)...)
+		code, out, _ := runCommand(t, strings.Fields(args)...)
 		assert.Zero(t, code, args)
 		assert.Regexp(t, `^marshal \S+ go1\.`, out)
 	}

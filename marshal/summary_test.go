@@ -12,11 +12,11 @@ import (
 	"github.com/kafka-marshal/marshal/internal/problems"
 )
 
-func TestSeekWithoutReadOnTheGroupSaysThatItTookEffect(t *testing.T) {
+func TestSeekWithoutGroupReadACLReportsPartialSuccess(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		m, _ := f.member("w1")
-		f.shared(m, 1)
+		f.waitUntilCaughtUp(m, 1)
 		m.Terminate()
 		f.OnResponse(func(r kmsg.Response) {
 			if commit, ok := r.(*kmsg.OffsetCommitResponse); ok {
@@ -32,7 +32,7 @@ func TestSeekWithoutReadOnTheGroupSaysThatItTookEffect(t *testing.T) {
 		assert.NotContains(t, out+errs, "not set")
 		assert.Regexp(t, `^marshal seek: 6 of 6 offsets were set and the group resumes there, but 6 could not be copied .*Read.*\n$`, errs)
 		_, out, _ = f.command("seek", "-group", "orders", "-topic", "orders:5", "-latest", "-o", "json")
-		assert.Contains(t, out, `"from":0,`, "the first seek took effect")
+		assert.Contains(t, out, `"from":0,`, "the first seek should have taken effect")
 		assert.Contains(t, out, `"outcome":"not_copied"`)
 	})
 }
@@ -48,7 +48,7 @@ func TestSeekSummaryCountsEachOutcome(t *testing.T) {
 		"2 of 4 offsets were set and the group resumes there, but 1 could not be copied to Kafka's group offsets, which other tools show: denied")
 }
 
-func TestVerifyPrintsNoVerdictOnAGroupThatItDidNotCheck(t *testing.T) {
+func TestVerifyPrintsNoResultForUnknownGroup(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		f.member("w1")

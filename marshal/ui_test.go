@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestUIShowsTheSampleFleetToLocalhostOnly(t *testing.T) {
+func TestUIServesDemoToLocalhostOnly(t *testing.T) {
 	t.Parallel()
 	ctx, stop := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
@@ -46,7 +46,7 @@ func TestUIShowsTheSampleFleetToLocalhostOnly(t *testing.T) {
 	}
 	page, err := url.Parse(started.URL)
 	require.NoError(t, err)
-	code, _, errs := runs(t, "ui", "-demo", "-listen", page.Host)
+	code, _, errs := runCommand(t, "ui", "-demo", "-listen", page.Host)
 	assert.Equal(t, 1, code)
 	assert.Contains(t, errs, "already in use")
 
@@ -65,7 +65,7 @@ func TestUIRejectsBadFlags(t *testing.T) {
 		"use host:port": {"ui", "-demo", "-listen", "8080"},
 		"omit -group":   {"ui", "-demo", "-group", "g"},
 	} {
-		code, _, errs := runs(t, args...)
+		code, _, errs := runCommand(t, args...)
 		assert.Equal(t, 2, code)
 		assert.Contains(t, errs, want)
 	}

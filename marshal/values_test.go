@@ -15,7 +15,7 @@ import (
 
 var valuesNow = time.Date(2026, 1, 31, 12, 0, 0, 0, time.UTC)
 
-func TestMomentSpellings(t *testing.T) {
+func TestTimeFlagsAcceptManyFormats(t *testing.T) {
 	for age, texts := range map[time.Duration][]string{
 		0:                      {"now", "0s ago", "0 s ago", "0"},
 		250 * time.Millisecond: {"250ms ago", "250 MS", "250000 µs", "1769860799.75", "1769860799750"},
@@ -39,7 +39,7 @@ func TestMomentSpellings(t *testing.T) {
 	}
 }
 
-func TestAmbiguousMomentsSayWhy(t *testing.T) {
+func TestTimeFlagsExplainAmbiguousValues(t *testing.T) {
 	for text, why := range map[string]string{
 		"30": "no unit", "20260131": "no unit", "5000000000": "no unit", "30 ago": "no unit",
 		"1M": "minutes or months", "1M ago": "minutes or months", "P1M": "vary in length", "2 months ago": "vary in length", "1y": "vary in length",
@@ -55,8 +55,9 @@ func TestAmbiguousMomentsSayWhy(t *testing.T) {
 	}
 }
 
-// parsed returns the flags of a command that has -offset, or its error.
-func parsed(args ...string) string {
+// parseResult parses args for a sample command that has -offset. It returns the values as
+// "topic|partition|offset|since|timeout", or the text of the error.
+func parseResult(args ...string) string {
 	f := newFlags("test", "", io.Discard, io.Discard)
 	topic, partition, offset := f.String("topic", "", ""), f.Int("partition", -1, ""), f.Int64("offset", -1, "")
 	since, timeout := f.String("since", "", ""), f.Duration("timeout", 0, "")
@@ -67,20 +68,20 @@ func parsed(args ...string) string {
 	return fmt.Sprintf("%s|%d|%d|%s|%v", *topic, *partition, *offset, *since, *timeout)
 }
 
-func TestPlacesAreAcceptedQuotedOrNot(t *testing.T) {
+func TestPartitionAndOffsetArgumentsParseQuotedOrNot(t *testing.T) {
 	for text, want := range map[string]string{
 		"pay/1 offset 3": "pay|1|3", "offset 3 of pay/1": "pay|1|3", "pay/1 at offset 3": "pay|1|3", "pay/1: offset 3": "pay|1|3",
 		"pay/1@3": "pay|1|3", "pay partition 1 offset 3": "pay|1|3", "a.b-c_d/10 offset 1,234,567.": "a.b-c_d|10|1234567",
 		"pay/1": "pay|1|-1", "pay/1,": "pay|1|-1", "pay [1]": "pay|1|-1", "pay/*": "pay|-1|-1", "pay (whole)": "pay|-1|-1", "offset/2": "offset|2|-1",
 	} {
 		for _, before := range []string{"", "-n", "-topic", "-partition", "-offset"} {
-			assert.Equal(t, want+"||0s", parsed(append(strings.Fields(before), text)...), "%s %q", before, text)
-			assert.Equal(t, want+"||0s", parsed(strings.Fields(before+" "+text+" -n")...), "%s %s", before, text)
+			assert.Equal(t, want+"||0s", parseResult(append(strings.Fields(before), text)...), "%s %q", before, text)
+			assert.Equal(t, want+"||0s", parseResult(strings.Fields(before+" "+text+" -n")...), "%s %s", before, text)
 		}
 	}
 }
 
-func TestWordsGoToTheRightFlag(t *testing.T) {
+func TestUnquotedMultiWordValuesSetTheRightFlags(t *testing.T) {
 	for args, want := range map[string]string{
 		"-since 5 min ago pay/1 offset 3 -timeout 2 min": "pay|1|3|5 min ago|2m0s",
 		"-since=2026-01-31 08:00:00 -0500 -topic pay/1":  "pay|1|-1|2026-01-31 08:00:00 -0500|0s",
@@ -100,22 +101,22 @@ func TestWordsGoToTheRightFlag(t *testing.T) {
 		"-timeout 5 M":                                   "minutes or months",
 		"-timeout 5m ago":                                "use a duration",
 	} {
-		assert.Contains(t, parsed(strings.Fields(args)...), want, args)
+		assert.Contains(t, parseResult(strings.Fields(args)...), want, args)
 	}
 }
 
-func TestAnOffsetIsNeverDroppedSilently(t *testing.T) {
+func TestOffsetArgumentIsNeverIgnoredSilently(t *testing.T) {
 	f := newFlags("purge", "", io.Discard, io.Discard)
 	f.String("topic", "", "")
 	f.Int("partition", -1, "")
 	assert.ErrorContains(t, parse(f, []string{"pay/1 offset 3"}), "names one message")
 }
 
-func TestCommandsAcceptWhatTheyPrint(t *testing.T) {
+func TestCommandsAcceptValuesPastedFromTheirOutput(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		m, _ := f.member("w1")
-		f.shared(m, 1)
+		f.waitUntilCaughtUp(m, 1)
 		code, out, errs := f.command("peek", "orders/1", "offset", "3")
 		require.Zero(t, code, errs)
 		lines := strings.Split(out, "\n")

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestUnknownVariablesNameTheNearest(t *testing.T) {
+func TestUnknownEnvironmentVariableSuggestsNearestName(t *testing.T) {
 	flags := flagsOf(t, "forward").flagNames()
 	warnings := func(entry string) []string {
 		return unknownVariables([]string{"PATH=/bin", entry}, func(name string) string {
@@ -35,19 +35,19 @@ func TestUnknownVariablesNameTheNearest(t *testing.T) {
 	}
 }
 
-func TestOtherCommandsWarnOfVariablesWithoutEffect(t *testing.T) {
+func TestCommandsWarnAboutIgnoredEnvironmentVariables(t *testing.T) {
 	t.Setenv("MARSHAL_BROKERS", "")
 	t.Setenv("MARSHAL_BROKER", "localhost:1")
 	t.Setenv("MARSHAL_LOG_TOPIC", "coordination")
 	t.Setenv("MARSHAL_URL", "http://localhost")
-	code, _, errs := runs(t, "groups")
+	code, _, errs := runCommand(t, "groups")
 	assert.Equal(t, 2, code)
 	assert.Contains(t, errs, "MARSHAL_BROKER sets no flag; did you mean MARSHAL_BROKERS?")
 	assert.Contains(t, errs, "only marshal forward reads MARSHAL_LOG_TOPIC; pass -log-topic")
 	assert.NotContains(t, errs, "MARSHAL_URL")
 }
 
-func TestWarningsAboutVariables(t *testing.T) {
+func TestSuspiciousEnvironmentValuesGetWarnings(t *testing.T) {
 	for _, c := range []struct{ name, text, value, says string }{
 		{"output-topic", " # invoices", "", "MARSHAL_OUTPUT_TOPIC holds only a comment"},
 		{"output-topic", `""`, "", ""},
@@ -59,7 +59,7 @@ func TestWarningsAboutVariables(t *testing.T) {
 		{"group", "$Default", "$Default", ""},
 	} {
 		value, warnings, err := readFlag(t, "forward", c.name, func(f *flagSet) error {
-			return f.setFromVariable(c.name, variableOf(c.name), instead(c.text))
+			return f.setFromVariable(c.name, variableOf(c.name), replaceWith(c.text))
 		})
 		assert.NoError(t, err, c.text)
 		assert.Equal(t, c.value, value)

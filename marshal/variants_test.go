@@ -16,53 +16,54 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// An effect is what a variant may do to a value. None of them misreads it silently.
+// An effect is the expected way in which a flag reads a variant of its value. No effect allows a value
+// to be misread silently.
 type effect int
 
 const (
-	same       effect = iota // as if it were clean, with no warning
-	sameWarned               // as if it were clean, with a warning
-	kept                     // exactly as typed
-	keptWarned               // as typed, with a warning
-	refused                  // a usage error, here or when the command checks the value
-	namedCause               // a warning, whether or not an error follows
+	same       effect = iota // read as the clean value, with no warning
+	sameWarned               // read as the clean value, with a warning
+	kept                     // kept exactly as typed, with no warning
+	keptWarned               // kept as typed, with a warning
+	refused                  // a usage error, either in parsing or when the command checks the value
+	namedCause               // a warning that names the cause, whether or not an error follows
 )
 
-// variants lists how a value arrives from shells, env files, editors and documents.
+// variants lists the ways in which shells, env files, editors and documents alter a clean value.
 var variants = []struct {
 	name   string
 	spell  func(clean string) string
 	effect effect
 	except map[kind]effect
-	says   string // in the warning or the error
+	says   string // expected in the warning or the error
 }{
-	{name: "trailing space", spell: around("", " ")},
-	{name: "leading tab", spell: around("\t", "")},
-	{name: "line end", spell: around("", "\n")},
-	{name: "Windows line end", spell: around("", "\r\n")},
-	{name: "byte order mark", spell: around("\ufeff", "")},
-	{name: "no-break space", spell: around("", "\u00a0")},
-	{name: "zero-width space", spell: around("", "\u200b")},
-	{name: "double quotes", spell: around(`"`, `"`), except: quotesCount, says: "quotes"},
-	{name: "single quotes", spell: around("'", "'"), except: quotesCount, says: "quotes"},
-	{name: "curly quotes", spell: around("“", "”"), except: quotesCount, says: "quotes"},
-	{name: "comment", spell: around("", " # staging"), effect: sameWarned, says: "comment",
+	{name: "trailing space", spell: surroundWith("", " ")},
+	{name: "leading tab", spell: surroundWith("\t", "")},
+	{name: "line end", spell: surroundWith("", "\n")},
+	{name: "Windows line end", spell: surroundWith("", "\r\n")},
+	{name: "byte order mark", spell: surroundWith("\ufeff", "")},
+	{name: "no-break space", spell: surroundWith("", "\u00a0")},
+	{name: "zero-width space", spell: surroundWith("", "\u200b")},
+	{name: "double quotes", spell: surroundWith(`"`, `"`), except: quoteExceptions, says: "quotes"},
+	{name: "single quotes", spell: surroundWith("'", "'"), except: quoteExceptions, says: "quotes"},
+	{name: "curly quotes", spell: surroundWith("“", "”"), except: quoteExceptions, says: "quotes"},
+	{name: "comment", spell: surroundWith("", " # staging"), effect: sameWarned, says: "comment",
 		except: map[kind]effect{nameKind: keptWarned, urlKind: refused}},
 	{name: "capitals", spell: strings.ToUpper, effect: kept,
 		except: map[kind]effect{switchKind: same, integerKind: same, rateKind: same, durationKind: same, choiceKind: same}},
-	{name: "blank", spell: instead(" "), effect: refused, says: "not set"},
-	{name: "Kubernetes variable", spell: instead("$(VALUE)"), effect: namedCause, says: "not expanded"},
-	{name: "shell variable", spell: instead("${VALUE}"), effect: namedCause, says: "not expanded"},
-	{name: "cmd.exe variable", spell: instead("%VALUE%"), effect: namedCause, says: "not expanded"},
+	{name: "blank", spell: replaceWith(" "), effect: refused, says: "not set"},
+	{name: "Kubernetes variable", spell: replaceWith("$(VALUE)"), effect: namedCause, says: "not expanded"},
+	{name: "shell variable", spell: replaceWith("${VALUE}"), effect: namedCause, says: "not expanded"},
+	{name: "cmd.exe variable", spell: replaceWith("%VALUE%"), effect: namedCause, says: "not expanded"},
 }
 
-var quotesCount = map[kind]effect{nameKind: keptWarned, urlKind: refused}
+var quoteExceptions = map[kind]effect{nameKind: keptWarned, urlKind: refused}
 
-func around(before, after string) func(string) string {
+func surroundWith(before, after string) func(string) string {
 	return func(clean string) string { return before + clean + after }
 }
 
-func instead(text string) func(string) string { return func(string) string { return text } }
+func replaceWith(text string) func(string) string { return func(string) string { return text } }
 
 // flagsOf returns the flags of a command, before any is set.
 func flagsOf(t *testing.T, command string) *flagSet {
@@ -71,7 +72,7 @@ func flagsOf(t *testing.T, command string) *flagSet {
 	return help.flags
 }
 
-// readFlag sets one flag of a command in some way, and returns its value and all warnings.
+// readFlag sets one flag of a command by calling set, and returns the flag's value and all warnings.
 func readFlag(t *testing.T, command, name string, set func(*flagSet) error) (value, warnings string, err error) {
 	f := flagsOf(t, command)
 	f.note = func(text string) { warnings += text + "\n" }
@@ -84,7 +85,7 @@ func readFlag(t *testing.T, command, name string, set func(*flagSet) error) (val
 	return value, warnings, err
 }
 
-func TestEveryFlagAgainstEveryVariant(t *testing.T) {
+func TestEveryFlagHandlesStrayWhitespaceQuotesAndVariables(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "a file")
 	require.NoError(t, os.WriteFile(file, nil, 0o600))
 	samples := map[kind]string{
@@ -110,8 +111,8 @@ func TestEveryFlagAgainstEveryVariant(t *testing.T) {
 				if k != switchKind {
 					ways["-name value"] = func(f *flagSet) error { return parse(f, []string{"-" + name, text}) }
 				}
-				if command == "forward" && v.name != "blank" { // a blank variable is not set
-					ways["variable"] = func(f *flagSet) error { return f.setFromVariable(name, variableOf(name), instead(text)) }
+				if command == "forward" && v.name != "blank" { // a blank variable counts as not set
+					ways["variable"] = func(f *flagSet) error { return f.setFromVariable(name, variableOf(name), replaceWith(text)) }
 				}
 				for way, set := range ways {
 					value, warnings, err := readFlag(t, command, name, set)
@@ -139,7 +140,7 @@ func TestEveryFlagAgainstEveryVariant(t *testing.T) {
 	}
 }
 
-func TestSpellingsOfOneKind(t *testing.T) {
+func TestEquivalentFlagSpellingsGiveTheSameValue(t *testing.T) {
 	for _, c := range []struct {
 		command, name, want string
 		spellings           []string
@@ -165,7 +166,7 @@ func TestSpellingsOfOneKind(t *testing.T) {
 	}
 }
 
-func TestRefusalsNameTheCause(t *testing.T) {
+func TestUsageErrorsNameTheCauseAndHideSecrets(t *testing.T) {
 	t.Setenv("MARSHAL_BROKERS", "localhost:1")
 	const forward = "forward|-group|g|-topic|t|"
 	const complete, discard = forward + "-url|http://localhost|", "discard|-group|g|"
@@ -212,22 +213,22 @@ func TestRefusalsNameTheCause(t *testing.T) {
 		"state|-brokers|a:1:2":                               "as in localhost:9092\n",
 		"state|-brokers|bootstrap.servers=a:1":               "use host:port",
 	} {
-		code, _, errs := runs(t, strings.Split(args, "|")...)
+		code, _, errs := runCommand(t, strings.Split(args, "|")...)
 		assert.Equal(t, 2, code, args)
 		assert.Contains(t, errs, says, args)
 		assert.NotContains(t, errs, "secret", args)
 	}
 }
 
-func TestCommandsConnectWithOrdinarySpellings(t *testing.T) {
+func TestCommandsAcceptCommonBrokerAddressFormats(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		addr := f.Addrs()[0]
 		m, _ := f.member("w1")
-		f.shared(m, 1)
+		f.waitUntilCaughtUp(m, 1)
 		for _, brokers := range []string{addr + " \r\n", "kafka://" + addr + "/", addr + ";" + addr, `"PLAINTEXT://` + addr + `"`} {
 			t.Setenv("MARSHAL_BROKERS", brokers)
-			code, out, errs := runs(t, "drain\r", "-n", "-group", "orders\n", "-client", "w1 ", "-o", "JSON")
+			code, out, errs := runCommand(t, "drain\r", "-n", "-group", "orders\n", "-client", "w1 ", "-o", "JSON")
 			assert.Zero(t, code, "%q: %s", brokers, errs)
 			assert.Contains(t, out, `"group":"orders"`)
 			assert.Empty(t, errs)
@@ -235,11 +236,11 @@ func TestCommandsConnectWithOrdinarySpellings(t *testing.T) {
 	})
 }
 
-func TestBrokersMayNameAnyListener(t *testing.T) {
+func TestBrokersFlagAcceptsAnyListenerName(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t, testutil.WithTopic("__marshal", 32))
-		plain := file(t, "security.protocol=PLAINTEXT")
-		login := file(t, "security.protocol=SASL_PLAINTEXT", "sasl.mechanism=PLAIN", "sasl.username=u", "sasl.password=p")
+		plain := tempFile(t, "security.protocol=PLAINTEXT")
+		login := tempFile(t, "security.protocol=SASL_PLAINTEXT", "sasl.mechanism=PLAIN", "sasl.username=u", "sasl.password=p")
 		for _, c := range []struct {
 			listener, config string
 			code             int
@@ -255,7 +256,7 @@ func TestBrokersMayNameAnyListener(t *testing.T) {
 			}
 			for variable, args := range map[string][]string{brokers: args, "": append(args, "-brokers", brokers)} {
 				t.Setenv("MARSHAL_BROKERS", variable)
-				code, _, errs := runs(t, args...)
+				code, _, errs := runCommand(t, args...)
 				assert.Equal(t, c.code, code, "%s %v", variable, args)
 				assert.Regexp(t, c.says, errs, "%s %v", variable, args)
 			}
@@ -263,7 +264,7 @@ func TestBrokersMayNameAnyListener(t *testing.T) {
 	})
 }
 
-func TestNamesWithWhiteSpaceCanStillBeUsed(t *testing.T) {
+func TestGroupAndClientNamesWithWhiteSpaceStillWork(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		f.member("w1")

@@ -29,7 +29,7 @@ import (
 
 const (
 	fleetTTL = 1500 * time.Millisecond
-	patience = 20 * time.Second // for what takes milliseconds
+	patience = 20 * time.Second // a generous timeout for things that take milliseconds
 )
 
 // fleet is an embedded broker with members of the group "orders" that share the topic "orders".
@@ -60,7 +60,7 @@ type committingReader struct {
 	read atomic.Int64
 }
 
-// member joins and reads.
+// member starts a worker with the given client ID, which consumes "orders" and commits every message.
 func (f *fleet) member(client string) (*marshal.Marshaler, *committingReader) {
 	f.t.Helper()
 	m, err := marshal.NewMarshaler(client, "orders", f.Addrs(), f.network(), marshal.WithLease(fleetTTL, 0), marshal.WithLogger(testutil.Logger(f.t)))
@@ -75,7 +75,7 @@ func (f *fleet) member(client string) (*marshal.Marshaler, *committingReader) {
 		for msg, err := range c.Messages(ctx) {
 			if err == nil {
 				r.read.Add(1)
-				_ = msg.Commit() // a claim that was lost is another's now
+				_ = msg.Commit() // this fails if the partition has moved to another member
 			}
 		}
 	})
@@ -83,22 +83,23 @@ func (f *fleet) member(client string) (*marshal.Marshaler, *committingReader) {
 	return m, r
 }
 
-// refuseWrites keeps all topics as they are, for a test that counts records. A member sends heartbeats
-// until it has read its Leave back, so one can reach the broker after Terminate has returned.
+// refuseWrites makes the broker reject all writes, for a test that counts records. A member sends
+// heartbeats until it has read its Leave record back, so a heartbeat can reach the broker after
+// Terminate has returned.
 func (f *fleet) refuseWrites() {
 	f.Kfake().Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.NotLeaderForPartition, Count: -1})
 }
 
-// waits until a condition holds; the text says which.
-func (f *fleet) waits(what string, ok func() bool) {
+// waitFor waits until ok returns true. what describes the condition for the failure message.
+func (f *fleet) waitFor(what string, ok func() bool) {
 	f.t.Helper()
 	require.Eventually(f.t, ok, patience, 5*time.Millisecond, what)
 }
 
-// shared waits until members hold all partitions among them, evenly, and have read everything that is there.
-func (f *fleet) shared(m *marshal.Marshaler, members int) {
+// waitUntilCaughtUp waits until that many members share all partitions evenly, and have committed every message.
+func (f *fleet) waitUntilCaughtUp(m *marshal.Marshaler, members int) {
 	f.t.Helper()
-	f.waits(fmt.Sprintf("%d members share everything", members), func() bool {
+	f.waitFor(fmt.Sprintf("%d members share all partitions and have committed every message", members), func() bool {
 		held := map[string]int{}
 		s := m.State()
 		if slices.ContainsFunc(s.Instances, func(i marshal.InstanceState) bool { return i.Parked && i.Claims > 0 }) {
@@ -120,13 +121,13 @@ func (f *fleet) shared(m *marshal.Marshaler, members int) {
 	})
 }
 
-// command runs the command with the brokers of the fleet.
+// command runs marshal with the given arguments and the fleet's brokers.
 func (f *fleet) command(args ...string) (code int, stdout, stderr string) {
 	f.t.Helper()
-	return runs(f.t, append(args, "-brokers", strings.Join(f.Addrs(), ","))...)
+	return runCommand(f.t, append(args, "-brokers", strings.Join(f.Addrs(), ","))...)
 }
 
-func runs(t *testing.T, args ...string) (code int, stdout, stderr string) {
+func runCommand(t *testing.T, args ...string) (code int, stdout, stderr string) {
 	var out, errs bytes.Buffer
 	ctx, cancel := context.WithTimeout(commandContext(t), time.Minute)
 	defer cancel()
@@ -134,7 +135,7 @@ func runs(t *testing.T, args ...string) (code int, stdout, stderr string) {
 	return code, out.String(), errs.String()
 }
 
-// shard is the one of the group "orders".
+// shard returns the partition of the coordination topic that holds the records of the group "orders".
 func (f *fleet) shard() int32 {
 	f.t.Helper()
 	for s := range int32(32) {
@@ -142,12 +143,12 @@ func (f *fleet) shard() int32 {
 			return s
 		}
 	}
-	require.Fail(f.t, "no shard is written")
+	require.Fail(f.t, "the coordination topic has no records")
 	return -1
 }
 
-// written reads what stands in a shard.
-func (f *fleet) written(shard int32) (all []testutil.Message) {
+// readShard returns all records in one partition of the coordination topic.
+func (f *fleet) readShard(shard int32) (all []testutil.Message) {
 	f.t.Helper()
 	first, next, err := f.Offsets(marshal.MarshalTopic, shard)
 	require.NoError(f.t, err)
@@ -157,10 +158,10 @@ func (f *fleet) written(shard int32) (all []testutil.Message) {
 	require.NoError(f.t, err)
 	defer c.Close()
 	for int64(len(all)) < next {
-		fetches := c.PollRecords(within(f.t), int(next)-len(all))
+		fetches := c.PollRecords(timeoutContext(f.t), int(next)-len(all))
 		require.NoError(f.t, fetches.Err())
 		for _, r := range fetches.Records() {
-			require.EqualValues(f.t, len(all), r.Offset, "no hole: a copy has the same offsets")
+			require.EqualValues(f.t, len(all), r.Offset, "offsets should have no gaps, so that a copy gets the same offsets")
 			all = append(all, testutil.Message{Key: r.Key, Value: r.Value, Time: r.Timestamp})
 		}
 	}
@@ -175,8 +176,8 @@ func (f *fleet) copyTo(topic string, shard int32, ms []testutil.Message) {
 	require.NoError(f.t, err)
 }
 
-// heartbeat is a heartbeat with one position, as record.proto has it.
-func heartbeat(instance []byte, seq uint64, topic string, partition int32, epoch, next int64) []byte {
+// encodeHeartbeat encodes a heartbeat with one committed offset, in the format of record.proto.
+func encodeHeartbeat(instance []byte, seq uint64, topic string, partition int32, epoch, next int64) []byte {
 	field := func(b []byte, n protowire.Number, v []byte) []byte {
 		return protowire.AppendBytes(protowire.AppendTag(b, n, protowire.BytesType), v)
 	}
@@ -190,8 +191,9 @@ func heartbeat(instance []byte, seq uint64, topic string, partition int32, epoch
 	return field(b, 4, field(nil, 1, progress))
 }
 
-// authors finds the newest seq of each instance, by the short form of its id.
-func authors(ms []testutil.Message) (ids map[string][]byte, seqs map[string]uint64) {
+// instancesOf returns the full ID and the highest sequence number of each instance that wrote the
+// records. Both maps are keyed by the short form of the ID.
+func instancesOf(ms []testutil.Message) (ids map[string][]byte, seqs map[string]uint64) {
 	ids, seqs = map[string][]byte{}, map[string]uint64{}
 	for _, m := range ms {
 		b := m.Value[2:]
@@ -211,39 +213,40 @@ func authors(ms []testutil.Message) (ids map[string][]byte, seqs map[string]uint
 	return ids, seqs
 }
 
-// eventfulLog returns the records of a group whose members join, restart, leave and are evicted,
-// and the state in which they end. It checks that verify finds nothing in them, or in a copy.
+// eventfulLog returns the coordination records of a group whose members join, restart, leave and are
+// evicted, and the group's final state. It checks that marshal verify finds no violation in the
+// records, or in a copy of them.
 func eventfulLog(t *testing.T) (shard int32, log []testutil.Message, state marshal.State) {
 	f := newFleet(t)
 	m1, _ := f.member("w1")
-	f.shared(m1, 1)
+	f.waitUntilCaughtUp(m1, 1)
 	m2, _ := f.member("w2")
-	f.shared(m1, 2)
-	m3, c3 := f.member("w3") // joins, parks its keys, comes back for them, and leaves
-	f.shared(m1, 3)
+	f.waitUntilCaughtUp(m1, 2)
+	m3, c3 := f.member("w3") // w3 joins, parks its partitions for a restart, reclaims them, and leaves
+	f.waitUntilCaughtUp(m1, 3)
 	require.True(t, c3.Terminate(false))
 	m3.Terminate()
-	f.waits("w1 sees that w3 has parked", func() bool { // until then, it sees three members that share everything
+	f.waitFor("w1 sees that w3 has parked", func() bool { // until then, w1 still sees three members that share all partitions
 		return slices.ContainsFunc(m1.State().Instances, func(i marshal.InstanceState) bool { return i.Parked })
 	})
 	m3, _ = f.member("w3")
-	f.shared(m1, 3)
+	f.waitUntilCaughtUp(m1, 3)
 	m3.Terminate()
-	f.shared(m1, 2)
-	cut := f.Faults().Add(testutil.Fault{Client: "w2", Do: testutil.Cut}) // is declared dead, and joins again
-	f.waits("w2 is evicted", func() bool {
+	f.waitUntilCaughtUp(m1, 2)
+	cut := f.Faults().Add(testutil.Fault{Client: "w2", Do: testutil.Cut}) // w2 is evicted, and joins again
+	f.waitFor("w2 is evicted", func() bool {
 		return !slices.ContainsFunc(m1.State().Keys, func(k marshal.KeyState) bool { return k.Client == "w2" })
 	})
 	cut.Remove()
-	f.shared(m1, 2)
+	f.waitUntilCaughtUp(m1, 2)
 
 	code, out, errs := f.command("verify")
 	require.Zero(t, code, out+errs)
 	require.Regexp(t, `^1 group, \d+ records, \d+ of them replayed: 0 findings\n$`, out)
 
 	shard = f.shard()
-	state = m2.State() // before the copy: nothing is handed over any more
-	log = f.written(shard)
+	state = m2.State() // this can precede the copy, because no partition moves any more
+	log = f.readShard(shard)
 	f.copyTo("clean", shard, log)
 	code, out, errs = f.command("verify", "-log-topic", "clean", "-group", "orders", "-o", "json")
 	require.Zero(t, code, out+errs)
@@ -254,27 +257,27 @@ func eventfulLog(t *testing.T) (shard int32, log []testutil.Message, state marsh
 	return shard, log, state
 }
 
-func TestVerifyFindsWhatIsPlantedInACopyOfALog(t *testing.T) {
+func TestVerifyFindsViolationsPlantedInCoordinationTopic(t *testing.T) {
 	var shard int32
 	var log []testutil.Message
 	var state marshal.State
 	simulate(t, func(t *testing.T) { shard, log, state = eventfulLog(t) })
 
-	ids, seqs := authors(log)
+	ids, seqs := instancesOf(log)
 	held := state.Keys[slices.IndexFunc(state.Keys, func(k marshal.KeyState) bool { return k.Client == "w1" })]
 	other := state.Keys[slices.IndexFunc(state.Keys, func(k marshal.KeyState) bool { return k.Client == "w2" })]
-	nobody := bytes.Repeat([]byte{0xee}, 16)
-	at := binary.BigEndian.Uint32(nobody)
+	unknownID := bytes.Repeat([]byte{0xee}, 16)
+	at := binary.BigEndian.Uint32(unknownID)
 	for _, planted := range []struct {
 		name, finding string
 		value         []byte
 	}{
 		{"a double owner", "two owners: w2 (" + other.Instance + ") acts as the owner of " + fmt.Sprintf("%s/%d under epoch %d, which it was never granted; w1 (%s) owns", held.Topic, held.Partition, held.Epoch, held.Instance),
-			heartbeat(ids[other.Instance], seqs[other.Instance]+1, held.Topic, held.Partition, held.Epoch, held.Next+1)},
+			encodeHeartbeat(ids[other.Instance], seqs[other.Instance]+1, held.Topic, held.Partition, held.Epoch, held.Next+1)},
 		{"a regression", fmt.Sprintf("regression: %s/%d goes back to %d under epoch %d, but the committed offset is %d", held.Topic, held.Partition, held.Next-1, held.Epoch, held.Next),
-			heartbeat(ids[held.Instance], seqs[held.Instance]+1, held.Topic, held.Partition, held.Epoch, held.Next-1)},
-		{"a foreign writer", fmt.Sprintf("foreign: %08x has never joined", at), heartbeat(nobody, 5, held.Topic, held.Partition, held.Epoch, held.Next+1)},
-		{"an impossible seq", fmt.Sprintf("foreign: seq jumps from %d to", seqs[held.Instance]), heartbeat(ids[held.Instance], seqs[held.Instance]+1<<33, held.Topic, held.Partition, held.Epoch, held.Next)},
+			encodeHeartbeat(ids[held.Instance], seqs[held.Instance]+1, held.Topic, held.Partition, held.Epoch, held.Next-1)},
+		{"a foreign writer", fmt.Sprintf("foreign: %08x has never joined", at), encodeHeartbeat(unknownID, 5, held.Topic, held.Partition, held.Epoch, held.Next+1)},
+		{"an impossible seq", fmt.Sprintf("foreign: seq jumps from %d to", seqs[held.Instance]), encodeHeartbeat(ids[held.Instance], seqs[held.Instance]+1<<33, held.Topic, held.Partition, held.Epoch, held.Next)},
 		{"the original marshal", "foreign: a text record of the original marshal", []byte("Heartbeat/1/2/3")},
 		{"garbage", "foreign: a message of 3 bytes that cannot be read", []byte("???")},
 	} {
@@ -286,8 +289,8 @@ func TestVerifyFindsWhatIsPlantedInACopyOfALog(t *testing.T) {
 			code, out, errs := f.command("verify", "-log-topic", topic)
 			assert.Equal(t, 1, code, errs)
 			assert.Contains(t, out, fmt.Sprintf("  %s", planted.finding))
-			assert.Contains(t, out, fmt.Sprintf("%d  ", len(log)), "its offset")
-			assert.Contains(t, out, ": 1 finding in 1 record\n", "and nothing else")
+			assert.Contains(t, out, fmt.Sprintf("%d  ", len(log)), "the output should give the record's offset")
+			assert.Contains(t, out, ": 1 finding in 1 record\n", "there should be no other finding")
 			assert.Contains(t, errs, "verification failed: 1 finding in 1 record")
 			code, out, _ = f.command("log", "-log-topic", topic, "-group", "orders", "-from", fmt.Sprint(len(log)))
 			assert.Zero(t, code)

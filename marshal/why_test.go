@@ -11,7 +11,7 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-func TestWhyShowsEveryCodeDespiteItsLimit(t *testing.T) {
+func TestWhyShowsEveryProblemCodeWhenOutputIsTruncated(t *testing.T) {
 	var problems []marshal.Problem
 	for p := range int32(200) {
 		problems = append(problems, marshal.Problem{Code: "behind", Severity: "warning", Topic: "new", Partition: p, Text: fmt.Sprint("lag is ", p)})
@@ -30,5 +30,5 @@ func TestWhyShowsEveryCodeDespiteItsLimit(t *testing.T) {
 
 	out.Reset()
 	require.NoError(t, printProblems(&out, problems[180:201]))
-	assert.NotContains(t, out.String(), " more; ", "nothing is left out")
+	assert.NotContains(t, out.String(), " more; ", "no problem should be left out")
 }

@@ -14,31 +14,33 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// refuses returns the answers of a quick service that has a status for some requests.
-func refuses(status int, which func(v visit) bool) func(visit) answer {
-	return func(v visit) answer {
+// refuses returns the behavior of a fast service that responds with status to the selected requests,
+// and accepts the others.
+func refuses(status int, which func(v seenRequest) bool) func(seenRequest) behavior {
+	return func(v seenRequest) behavior {
 		if which(v) {
-			return answer{status: status}
+			return behavior{status: status}
 		}
-		return answer{after: 5 * time.Millisecond}
+		return behavior{after: 5 * time.Millisecond}
 	}
 }
 
-// until selects the requests that arrive before recovered is set. A test that asks why during an outage must
-// end the outage itself: asking takes time, during which a service with a fixed time of recovery could recover.
-func until(recovered *atomic.Bool) func(visit) bool {
-	return func(visit) bool { return !recovered.Load() }
+// until selects the requests that arrive before recovered is set. A test that calls harness.why during
+// an outage must end the outage itself. That call takes time, during which a service with a fixed
+// recovery time could recover.
+func until(recovered *atomic.Bool) func(seenRequest) bool {
+	return func(seenRequest) bool { return !recovered.Load() }
 }
 
 func TestAServiceThatRejectsEverythingMakesFewDeadLetters(t *testing.T) {
 	for name, c := range rounds.Cases(t, map[string]struct {
 		status int
-		lasts  time.Duration // why describes recent dead letters in the first minute, and then the messages that wait
+		lasts  time.Duration // marshal why describes the recent dead letters in the first minute, and the waiting messages after that
 	}{"http to a TLS port": {http.StatusBadRequest, 10 * time.Second}, "a wrong content type": {http.StatusUnprocessableEntity, 70 * time.Second}}, "http to a TLS port") {
 		t.Run(name, func(t *testing.T) {
-			play(t, 2000, manyKeys, func(t *testing.T, s *scene) {
+			simulate(t, 2000, manyKeys, func(t *testing.T, s *harness) {
 				var recovered atomic.Bool
-				s.forward("first", s.serve(&service{answer: refuses(c.status, until(&recovered))}))
+				s.forward("first", s.serve(&service{behavior: refuses(c.status, until(&recovered))}))
 				time.Sleep(c.lasts)
 				assert.Regexp(t, `\A(error .*-url \(http or https\), -content-type.*\n)+\z`, s.why())
 				assert.Contains(t, s.logged(), "accepts hardly any message, so check -url (http or https) and -content-type")
@@ -50,23 +52,24 @@ func TestAServiceThatRejectsEverythingMakesFewDeadLetters(t *testing.T) {
 	}
 }
 
-func TestWithoutADeadLetterTopicWhyStillNamesTheFlags(t *testing.T) {
-	play(t, 100, manyKeys, func(t *testing.T, s *scene) {
-		s.forward("first", s.serve(&service{answer: refuses(http.StatusBadRequest, all)}), func(f *flags) { f.OnDeadLetter = nil })
+func TestWhyNamesFlagsToCheckWithoutDeadLetterTopic(t *testing.T) {
+	simulate(t, 100, manyKeys, func(t *testing.T, s *harness) {
+		s.forward("first", s.serve(&service{behavior: refuses(http.StatusBadRequest, all)}), func(f *flags) { f.OnDeadLetter = nil })
 		time.Sleep(15 * time.Second)
 		assert.Regexp(t, `error .*-url \(http or https\), -content-type`, s.why())
 	})
 }
 
-// A proxy answers while a bad release starts, so the rejections are not the messages' first trouble.
+// A proxy responds while a bad release of the service starts, so the messages have already failed in
+// another way before they are rejected.
 func TestRejectionsAfterAnOutageMakeFewDeadLetters(t *testing.T) {
 	for _, first := range rounds.First(1, []int{http.StatusBadGateway, http.StatusNotFound, http.StatusServiceUnavailable}) {
-		play(t, 200, manyKeys, func(t *testing.T, s *scene) {
-			s.forward("first", s.serve(&service{answer: func(v visit) answer {
+		simulate(t, 200, manyKeys, func(t *testing.T, s *harness) {
+			s.forward("first", s.serve(&service{behavior: func(v seenRequest) behavior {
 				if v.arrived < 5*time.Second {
-					return answer{status: first}
+					return behavior{status: first}
 				}
-				return answer{status: http.StatusUnprocessableEntity}
+				return behavior{status: http.StatusUnprocessableEntity}
 			}}))
 			time.Sleep(time.Minute)
 			assert.GreaterOrEqual(t, len(s.requests(answered(http.StatusUnprocessableEntity))), 200)
@@ -76,29 +79,29 @@ func TestRejectionsAfterAnOutageMakeFewDeadLetters(t *testing.T) {
 }
 
 func TestALoneInvalidMessageIsADeadLetterAtOnce(t *testing.T) {
-	play(t, 1, 1, func(t *testing.T, s *scene) {
-		s.forward("first", s.serve(&service{answer: refuses(http.StatusUnprocessableEntity, all)}))
+	simulate(t, 1, 1, func(t *testing.T, s *harness) {
+		s.forward("first", s.serve(&service{behavior: refuses(http.StatusUnprocessableEntity, all)}))
 		s.finish(5 * time.Second)
 		assert.Equal(t, map[int]string{0: "the service returned 422 Unprocessable Entity"}, s.deadLetters())
 		assert.Len(t, s.requests(all), 1)
 	})
 }
 
-func TestARunOfInvalidMessagesFollowsOnceOthersSucceed(t *testing.T) {
-	play(t, 1100, manyKeys, func(t *testing.T, s *scene) {
-		s.forward("first", s.serve(&service{answer: refuses(http.StatusUnprocessableEntity, func(v visit) bool { return v.message < 1000 })}))
+func TestManyInvalidMessagesBecomeDeadLettersOnceOthersSucceed(t *testing.T) {
+	simulate(t, 1100, manyKeys, func(t *testing.T, s *harness) {
+		s.forward("first", s.serve(&service{behavior: refuses(http.StatusUnprocessableEntity, func(v seenRequest) bool { return v.message < 1000 })}))
 		s.finish(5 * time.Second)
 		assert.Len(t, s.deadLetters(), 1000)
 	})
 }
 
-func TestARunOfInvalidMessagesWithNoOthersWaitsForMaxOutage(t *testing.T) {
+func TestManyInvalidMessagesWaitForMaxOutageIfNoneSucceeds(t *testing.T) {
 	for _, c := range []struct {
 		outage   time.Duration
 		attempts int
 	}{{2 * time.Minute, 5}, {2 * time.Minute, 0}, {0, 5}} {
-		play(t, 300, manyKeys, func(t *testing.T, s *scene) {
-			s.forward("first", s.serve(&service{answer: refuses(http.StatusUnprocessableEntity, func(v visit) bool { return v.message < 200 })}),
+		simulate(t, 300, manyKeys, func(t *testing.T, s *harness) {
+			s.forward("first", s.serve(&service{behavior: refuses(http.StatusUnprocessableEntity, func(v seenRequest) bool { return v.message < 200 })}),
 				func(f *flags) { f.Order, f.MaxOutage, f.MaxAttempts = marshal.OrderByPartition, c.outage, c.attempts })
 			assert.Greater(t, s.finish(c.outage+5*time.Second), c.outage)
 			assert.Len(t, s.deadLetters(), 200)
@@ -107,30 +110,31 @@ func TestARunOfInvalidMessagesWithNoOthersWaitsForMaxOutage(t *testing.T) {
 }
 
 func TestReplayedMessagesThatAreStillInvalidDoNotWait(t *testing.T) {
-	play(t, 200, manyKeys, func(t *testing.T, s *scene) {
-		s.forward("first", s.serve(&service{answer: refuses(http.StatusUnprocessableEntity, func(v visit) bool { return v.message%16 < 4 })}),
+	simulate(t, 200, manyKeys, func(t *testing.T, s *harness) {
+		s.forward("first", s.serve(&service{behavior: refuses(http.StatusUnprocessableEntity, func(v seenRequest) bool { return v.message%16 < 4 })}),
 			func(f *flags) { f.OnDeadLetter, f.DeadLetterTopic = nil, "dlq" })
-		hasLetters := func(n int64) func() bool {
+		hasDeadLetters := func(n int64) func() bool {
 			return func() bool {
 				_, end, err := s.broker.Offsets("dlq", 0)
 				return err == nil && end == n
 			}
 		}
-		s.await("the dead letters", 10*time.Second, hasLetters(52))
-		time.Sleep(marshal.LeaseTTL) // for the offsets to be recorded
+		s.await("the dead letters", 10*time.Second, hasDeadLetters(52))
+		time.Sleep(marshal.LeaseTTL) // so that the committed offsets are recorded
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		_, err := s.admin().Replay(ctx, "billing", marshal.DeadLetterFilter{}, marshal.ReplayOptions{})
 		require.NoError(t, err)
-		s.await("the replay", 10*time.Second, hasLetters(2*52))
+		s.await("the replay", 10*time.Second, hasDeadLetters(2*52))
 	})
 }
 
 func TestADeadInstanceBehindAProxyMakesNoDeadLetters(t *testing.T) {
-	play(t, 1500, manyKeys, func(t *testing.T, s *scene) {
-		// Each message reaches the dead instance up to 11 times in a row, which is as unlucky as one in 2,048 is.
+	simulate(t, 1500, manyKeys, func(t *testing.T, s *harness) {
+		// Half of the requests reach the dead instance. The unluckiest message reaches it 10 times in a
+		// row, as one message in 1,024 would by chance.
 		tries := make([]int, s.produced)
-		s.forward("first", s.serve(&service{answer: refuses(http.StatusBadGateway, func(v visit) bool {
+		s.forward("first", s.serve(&service{behavior: refuses(http.StatusBadGateway, func(v seenRequest) bool {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			tries[v.message]++
@@ -147,9 +151,9 @@ func TestAMessageThatAlwaysFailsBecomesADeadLetter(t *testing.T) {
 		requests int
 		after    time.Duration
 	}{http.StatusInternalServerError: {5, 3 * time.Second}, http.StatusBadGateway: {25, 5 * time.Minute}, http.StatusGatewayTimeout: {25, 5 * time.Minute}} {
-		play(t, 1, manyKeys, func(t *testing.T, s *scene) {
-			isBad := func(v visit) bool { return v.message == 0 }
-			s.forward("first", s.serve(&service{answer: refuses(status, isBad)}))
+		simulate(t, 1, manyKeys, func(t *testing.T, s *harness) {
+			isBad := func(v seenRequest) bool { return v.message == 0 }
+			s.forward("first", s.serve(&service{behavior: refuses(status, isBad)}))
 			for len(s.deadLetters()) == 0 && s.now() < 2*c.after+5*time.Second {
 				s.produce(1)
 				time.Sleep(min(c.after/100, s.now()/50+10*time.Millisecond))
@@ -157,34 +161,34 @@ func TestAMessageThatAlwaysFailsBecomesADeadLetter(t *testing.T) {
 			tries := s.requests(isBad)
 			require.Len(t, tries, c.requests, "status %d", status)
 			assert.InEpsilon(t, c.after, tries[len(tries)-1].ended-tries[0].arrived, 0.5, "status %d", status)
-			assert.Equal(t, []int{0}, s.deadNumbers())
+			assert.Equal(t, []int{0}, s.deadLetterNumbers())
 		})
 	}
 }
 
-func TestTheMessageThatCrashesTheServiceIsFound(t *testing.T) {
+func TestMessageThatCrashesServiceBecomesDeadLetter(t *testing.T) {
 	const poison = 700
-	play(t, 3000, manyKeys, func(t *testing.T, s *scene) {
-		to := s.serve(&service{restart: time.Second, answer: func(v visit) answer {
+	simulate(t, 3000, manyKeys, func(t *testing.T, s *harness) {
+		to := s.serve(&service{restart: time.Second, behavior: func(v seenRequest) behavior {
 			if v.message == poison {
-				return answer{after: 500 * time.Millisecond, crash: true}
+				return behavior{after: 500 * time.Millisecond, crash: true}
 			}
-			return answer{after: time.Second}
+			return behavior{after: time.Second}
 		}})
 		s.forward("first", to)
 		s.finish(150 * time.Second)
 		assert.Equal(t, map[int]string{poison: "this message probably crashes the service: the connection broke 5 times while it was sent alone"}, s.deadLetters())
 		assert.Equal(t, 7, to.crashCount())
 
-		for _, alone := range s.requests(func(v visit) bool { return v.message == poison })[2:] {
-			assert.Len(t, s.requests(func(v visit) bool { return v.arrived < alone.ended && v.ended > alone.arrived }), 1)
+		for _, alone := range s.requests(func(v seenRequest) bool { return v.message == poison })[2:] {
+			assert.Len(t, s.requests(func(v seenRequest) bool { return v.arrived < alone.ended && v.ended > alone.arrived }), 1)
 		}
 	})
 }
 
 func TestAServiceThatCrashesOnEverythingMakesNoDeadLetters(t *testing.T) {
-	play(t, 2000, manyKeys, func(t *testing.T, s *scene) {
-		s.forward("first", s.serve(&service{answer: func(v visit) answer { return answer{hangUp: v.arrived < 5*time.Minute} }}))
+	simulate(t, 2000, manyKeys, func(t *testing.T, s *harness) {
+		s.forward("first", s.serve(&service{behavior: func(v seenRequest) behavior { return behavior{hangUp: v.arrived < 5*time.Minute} }}))
 		time.Sleep(5 * time.Minute)
 		assert.Less(t, len(s.requests(all)), 1500)
 		s.finish(time.Minute)
@@ -192,14 +196,14 @@ func TestAServiceThatCrashesOnEverythingMakesNoDeadLetters(t *testing.T) {
 	})
 }
 
-func TestASuspectThatIsOnlyRefusedIsNoLongerSentAlone(t *testing.T) {
-	play(t, 3000, manyKeys, func(t *testing.T, s *scene) {
-		isRefused := func(v visit) bool { return v.message == 0 }
-		s.forward("first", s.serve(&service{answer: func(v visit) answer {
+func TestCrashSuspectIsNoLongerSentAloneAfter429(t *testing.T) {
+	simulate(t, 3000, manyKeys, func(t *testing.T, s *harness) {
+		isRefused := func(v seenRequest) bool { return v.message == 0 }
+		s.forward("first", s.serve(&service{behavior: func(v seenRequest) behavior {
 			if !isRefused(v) {
-				return answer{after: time.Second}
+				return behavior{after: time.Second}
 			}
-			return answer{hangUp: len(s.requests(isRefused)) <= 2, status: http.StatusTooManyRequests, retryAfter: "1"}
+			return behavior{hangUp: len(s.requests(isRefused)) <= 2, status: http.StatusTooManyRequests, retryAfter: "1"}
 		}}), func(f *flags) { f.Concurrency = 64 })
 		time.Sleep(15 * time.Second)
 		assert.Greater(t, s.rate(10*time.Second), 62.0)
@@ -207,9 +211,9 @@ func TestASuspectThatIsOnlyRefusedIsNoLongerSentAlone(t *testing.T) {
 }
 
 func TestAConnectionThatWasClosedWhileIdleIsNoFailure(t *testing.T) {
-	play(t, 3, 1, func(t *testing.T, s *scene) {
-		// To the forwarder, this is a close that has crossed its request.
-		s.forward("first", s.serve(&service{answer: func(visit) answer { return answer{hangUp: len(s.requests(all)) == 2} }}))
+	simulate(t, 3, 1, func(t *testing.T, s *harness) {
+		// To the forwarder, this looks as if the service closed an idle connection just as the request was sent.
+		s.forward("first", s.serve(&service{behavior: func(seenRequest) behavior { return behavior{hangUp: len(s.requests(all)) == 2} }}))
 		s.finish(5 * time.Second)
 		assert.Len(t, s.requests(all), 4)
 		assert.NotContains(t, s.logged(), "failed")

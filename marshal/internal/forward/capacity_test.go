@@ -13,26 +13,27 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// These tests check how much is sent, from the broker to the service. Package flow tries many more services on a model.
+// These tests check how much a real forwarder sends, end to end from the broker to the service. Package
+// flow tests many more services against a model.
 
-const manyKeys = 1 << 30 // each message has its own
+const manyKeys = 1 << 30 // so many that each message has its own key
 
 func TestAFewSynchronousWorkersAreKeptBusyWithoutRepeats(t *testing.T) {
-	play(t, 400, manyKeys, func(t *testing.T, s *scene) {
-		s.forward("first", s.serve(&service{answer: takes(time.Second), workers: 4}))
+	simulate(t, 400, manyKeys, func(t *testing.T, s *harness) {
+		s.forward("first", s.serve(&service{behavior: takes(time.Second), workers: 4}))
 		time.Sleep(40 * time.Second)
 		why := s.why()
 		assert.Regexp(t, `\A(warning behind: .*the service is at its capacity.*\n){4}\z`, why)
 
 		s.finish(400*time.Second/4*10/9 - s.now())
 		assert.Len(t, s.requests(all), 400)
-		assert.Empty(t, s.requests(func(v visit) bool { return v.ended-v.arrived > 15*time.Second }), "requests that used half of the timeout")
+		assert.Empty(t, s.requests(func(v seenRequest) bool { return v.ended-v.arrived > 15*time.Second }), "no request should take more than half of the timeout")
 	})
 }
 
-func TestThreeForwardersShareAFewWorkers(t *testing.T) {
-	play(t, 2000, manyKeys, func(t *testing.T, s *scene) {
-		to := s.serve(&service{answer: takes(time.Second), workers: 4})
+func TestThreeForwardersKeepASmallSharedServiceBusy(t *testing.T) {
+	simulate(t, 2000, manyKeys, func(t *testing.T, s *harness) {
+		to := s.serve(&service{behavior: takes(time.Second), workers: 4})
 		for _, name := range []string{"first", "second", "third"} {
 			s.forward(name, to)
 			time.Sleep(20 * time.Second)
@@ -42,10 +43,10 @@ func TestThreeForwardersShareAFewWorkers(t *testing.T) {
 	})
 }
 
-func TestAChosenConcurrencyAppliesFromTheStart(t *testing.T) {
+func TestExplicitConcurrencyAppliesFromTheStart(t *testing.T) {
 	for chosen, want := range map[bool]int{false: 8, true: 100} {
-		play(t, 200, manyKeys, func(t *testing.T, s *scene) {
-			s.forward("first", s.serve(&service{answer: takes(5 * time.Second)}), func(f *flags) { f.Concurrency, f.StartFull = 100, chosen })
+		simulate(t, 200, manyKeys, func(t *testing.T, s *harness) {
+			s.forward("first", s.serve(&service{behavior: takes(5 * time.Second)}), func(f *flags) { f.Concurrency, f.StartFull = 100, chosen })
 			s.await("a request", time.Minute, func() bool { return len(s.requests(all)) > 0 })
 			time.Sleep(4 * time.Second)
 			assert.Len(t, s.requests(all), want)
@@ -54,11 +55,11 @@ func TestAChosenConcurrencyAppliesFromTheStart(t *testing.T) {
 	}
 }
 
-func TestTheFullRateReturnsAfterARestart(t *testing.T) {
+func TestFullThroughputReturnsAfterServiceRestart(t *testing.T) {
 	for name, keys := range map[string]int{"few keys": 256, "many keys": manyKeys} {
 		t.Run(name, func(t *testing.T) {
-			play(t, 8000, keys, func(t *testing.T, s *scene) {
-				to := s.serve(&service{answer: takes(time.Second), restart: time.Second})
+			simulate(t, 8000, keys, func(t *testing.T, s *harness) {
+				to := s.serve(&service{behavior: takes(time.Second), restart: time.Second})
 				s.forward("first", to)
 				s.await("the full concurrency", time.Minute, func() bool { return len(s.requests(inFlight)) == 256 })
 				to.crash()
@@ -71,13 +72,13 @@ func TestTheFullRateReturnsAfterARestart(t *testing.T) {
 	}
 }
 
-func TestAMessageThatAlwaysGets503HoldsOnlyItsKey(t *testing.T) {
-	play(t, 5000, 1000, func(t *testing.T, s *scene) {
-		s.forward("first", s.serve(&service{answer: func(v visit) answer {
+func TestAMessageThatAlwaysGets503BlocksOnlyItsKey(t *testing.T) {
+	simulate(t, 5000, 1000, func(t *testing.T, s *harness) {
+		s.forward("first", s.serve(&service{behavior: func(v seenRequest) behavior {
 			if v.message == 10 {
-				return answer{status: http.StatusServiceUnavailable}
+				return behavior{status: http.StatusServiceUnavailable}
 			}
-			return answer{after: time.Second}
+			return behavior{after: time.Second}
 		}}))
 		time.Sleep(10 * time.Second)
 		assert.Greater(t, s.rate(4*time.Second), 250.0)
@@ -88,9 +89,9 @@ func TestAMessageThatAlwaysGets503HoldsOnlyItsKey(t *testing.T) {
 
 func TestAServiceThatAnswersOnly503IsProbedAndRecovers(t *testing.T) {
 	for _, backlog := range []int{10, 1000} {
-		play(t, backlog, manyKeys, func(t *testing.T, s *scene) {
+		simulate(t, backlog, manyKeys, func(t *testing.T, s *harness) {
 			var recovered atomic.Bool
-			s.forward("first", s.serve(&service{answer: refuses(http.StatusServiceUnavailable, until(&recovered))}))
+			s.forward("first", s.serve(&service{behavior: refuses(http.StatusServiceUnavailable, until(&recovered))}))
 			for range 4 {
 				time.Sleep(15 * time.Second)
 				assert.Regexp(t, `\Aerror dependency_down: .*\n\z`, s.why())
@@ -103,9 +104,9 @@ func TestAServiceThatAnswersOnly503IsProbedAndRecovers(t *testing.T) {
 	}
 }
 
-func TestAServiceThatHasDiedIsOneProblem(t *testing.T) {
-	play(t, 1000, manyKeys, func(t *testing.T, s *scene) {
-		to := s.serve(&service{answer: takes(time.Second), restart: time.Hour})
+func TestWhyReportsDeadServiceAsOneProblem(t *testing.T) {
+	simulate(t, 1000, manyKeys, func(t *testing.T, s *harness) {
+		to := s.serve(&service{behavior: takes(time.Second), restart: time.Hour})
 		s.forward("first", to, func(f *flags) { f.StartFull = true })
 		s.await("requests", time.Minute, func() bool { return len(s.requests(inFlight)) == 256 })
 		to.crash()
@@ -114,27 +115,27 @@ func TestAServiceThatHasDiedIsOneProblem(t *testing.T) {
 	})
 }
 
-func TestTheRateFollowsTheLimitOfTheService(t *testing.T) {
+func TestRateAdaptsToServiceRateLimit(t *testing.T) {
 	for name, c := range rounds.Cases(t, map[string]struct {
 		burst   int
-		refusal answer
+		refusal behavior
 	}{
-		"503":                  {20, answer{status: http.StatusServiceUnavailable}},
-		"429":                  {100, answer{status: http.StatusTooManyRequests}},
-		"429 with Retry-After": {100, answer{status: http.StatusTooManyRequests, retryAfter: "1"}},
+		"503":                  {20, behavior{status: http.StatusServiceUnavailable}},
+		"429":                  {100, behavior{status: http.StatusTooManyRequests}},
+		"429 with Retry-After": {100, behavior{status: http.StatusTooManyRequests, retryAfter: "1"}},
 	}, "429") {
 		t.Run(name, func(t *testing.T) {
-			play(t, 1500, manyKeys, func(t *testing.T, s *scene) {
+			simulate(t, 1500, manyKeys, func(t *testing.T, s *harness) {
 				limit := rate.NewLimiter(100, c.burst)
-				w := s.forward("first", s.serve(&service{answer: func(visit) answer {
+				w := s.forward("first", s.serve(&service{behavior: func(seenRequest) behavior {
 					if limit.Allow() {
-						return answer{after: 5 * time.Millisecond}
+						return behavior{after: 5 * time.Millisecond}
 					}
 					return c.refusal
 				}}))
 				s.await("a request", time.Minute, func() bool { return len(s.requests(all)) > 0 })
 				began := s.now()
-				var limits []float64 // a single reading could fall into a burst
+				var limits []float64 // take the median, because a single reading could fall within a burst of requests
 				for range 8 {
 					time.Sleep(time.Second)
 					limits = append(limits, w.RateLimit())
@@ -153,9 +154,9 @@ func TestTheRateFollowsTheLimitOfTheService(t *testing.T) {
 	}
 }
 
-func TestTheFlagForTheRateIsAnUpperBound(t *testing.T) {
-	play(t, 1000, manyKeys, func(t *testing.T, s *scene) {
-		s.forward("first", s.serve(&service{answer: takes(0)}), func(f *flags) { f.RateLimit = 10 })
+func TestRateFlagIsAnUpperBound(t *testing.T) {
+	simulate(t, 1000, manyKeys, func(t *testing.T, s *harness) {
+		s.forward("first", s.serve(&service{behavior: takes(0)}), func(f *flags) { f.RateLimit = 10 })
 		time.Sleep(10 * time.Second)
 		assert.InDelta(t, 10, s.rate(10*time.Second), 0.2)
 		why := s.why()
@@ -166,12 +167,12 @@ func TestTheFlagForTheRateIsAnUpperBound(t *testing.T) {
 func TestKeysThatAlwaysGet429DoNotSlowTheOthers(t *testing.T) {
 	for name, keys := range rounds.Cases(t, map[string]int{"1,000 keys": 1000, "many keys": manyKeys}, "1,000 keys") {
 		t.Run(name, func(t *testing.T) {
-			play(t, 6000, keys, func(t *testing.T, s *scene) {
-				s.forward("first", s.serve(&service{answer: func(v visit) answer {
+			simulate(t, 6000, keys, func(t *testing.T, s *harness) {
+				s.forward("first", s.serve(&service{behavior: func(v seenRequest) behavior {
 					if v.message%10 < 3 {
-						return answer{status: http.StatusTooManyRequests, retryAfter: "3"}
+						return behavior{status: http.StatusTooManyRequests, retryAfter: "3"}
 					}
-					return answer{after: time.Second}
+					return behavior{after: time.Second}
 				}}))
 				time.Sleep(10 * time.Second)
 				assert.Greater(t, s.rate(5*time.Second), 250.0)
@@ -181,12 +182,12 @@ func TestKeysThatAlwaysGet429DoNotSlowTheOthers(t *testing.T) {
 }
 
 func TestMixedLatenciesGetTheFullConcurrency(t *testing.T) {
-	play(t, 9000, manyKeys, func(t *testing.T, s *scene) {
-		s.forward("first", s.serve(&service{answer: func(v visit) answer {
+	simulate(t, 9000, manyKeys, func(t *testing.T, s *harness) {
+		s.forward("first", s.serve(&service{behavior: func(v seenRequest) behavior {
 			if v.message%10 == 0 {
-				return answer{after: 3 * time.Second}
+				return behavior{after: 3 * time.Second}
 			}
-			return answer{after: 10 * time.Millisecond}
+			return behavior{after: 10 * time.Millisecond}
 		}}))
 		s.await("a request", time.Minute, func() bool { return len(s.requests(all)) > 0 })
 		assert.Greater(t, s.rate(6*time.Second), 0.95*256/0.309)
@@ -194,12 +195,12 @@ func TestMixedLatenciesGetTheFullConcurrency(t *testing.T) {
 }
 
 func TestMessagesThatHangAfterAQuietTimeDoNotStopTheOthers(t *testing.T) {
-	play(t, 0, manyKeys, func(t *testing.T, s *scene) {
-		s.forward("first", s.serve(&service{answer: func(v visit) answer {
+	simulate(t, 0, manyKeys, func(t *testing.T, s *harness) {
+		s.forward("first", s.serve(&service{behavior: func(v seenRequest) behavior {
 			if 5 <= v.message && v.message < 205 {
-				return answer{after: time.Hour}
+				return behavior{after: time.Hour}
 			}
-			return answer{after: time.Second}
+			return behavior{after: time.Second}
 		}}))
 		for range 5 {
 			s.produce(1)
@@ -220,12 +221,12 @@ func TestKeysThatHangDoNotStopTheOthers(t *testing.T) {
 		"the first fifth":                 {func(key int) bool { return key < 200 }, 60 * time.Second},
 	}, "every fifth") {
 		t.Run(name, func(t *testing.T) {
-			play(t, 2000, 1000, func(t *testing.T, s *scene) {
-				s.forward("first", s.serve(&service{answer: func(v visit) answer {
+			simulate(t, 2000, 1000, func(t *testing.T, s *harness) {
+				s.forward("first", s.serve(&service{behavior: func(v seenRequest) behavior {
 					if c.hangs(v.message % s.keys) {
-						return answer{after: time.Hour}
+						return behavior{after: time.Hour}
 					}
-					return answer{after: 50 * time.Millisecond}
+					return behavior{after: 50 * time.Millisecond}
 				}}))
 				s.await("the healthy keys", c.within, func() bool { return len(s.requests(answered(http.StatusOK))) >= 1600 })
 			})

@@ -19,18 +19,19 @@ import (
 	"github.com/kafka-marshal/marshal/marshal/internal/forward/flow"
 )
 
-// These tests are about what ends an outage.
+// These tests cover what ends an outage of the service. During an outage, the forwarder sends checks,
+// which are requests without a message, such as OPTIONS *.
 
 // dropTime is long enough for a new connection to get a request before it is closed.
 const dropTime = 2 * watchTime
 
 func TestDeadServicesWhosePortsOpenAtDifferentTimesGetNoPartitions(t *testing.T) {
-	playFleet(t, 0, func(t *testing.T, f *fleet) {
-		f.add(f.working())
-		f.add(f.missing())
-		f.add(f.missing())
+	simulateFleet(t, 0, func(t *testing.T, f *fleet) {
+		f.add(f.workingService())
+		f.add(f.stoppedService())
+		f.add(f.stoppedService())
 		time.Sleep(5 * time.Second)
-		moves := f.moves()
+		epochSum := f.epochSum()
 		f.services[1].openPort(dropTime)
 		time.Sleep(55 * time.Second)
 		f.services[2].openPort(dropTime)
@@ -39,30 +40,30 @@ func TestDeadServicesWhosePortsOpenAtDifferentTimesGetNoPartitions(t *testing.T)
 			f.produce(fleetPartitions)
 			f.finish(3 * time.Second)
 		}
-		assert.Equal(t, moves, f.moves())
+		assert.Equal(t, epochSum, f.epochSum())
 	})
 }
 
-func TestAMessageWaitsWhileAllServicesDropEveryRequest(t *testing.T) {
-	playFleet(t, 0, func(t *testing.T, f *fleet) {
+func TestNoDeadLetterWhileAllServicesDropEveryRequest(t *testing.T) {
+	simulateFleet(t, 0, func(t *testing.T, f *fleet) {
 		for range 2 {
-			f.add(f.working())
+			f.add(f.workingService())
 		}
-		f.awaitShares(10*time.Second, 3, 3)
-		f.produce(fleetKeys) // only a service that has answered others can have a message blamed
+		f.awaitPartitionCounts(10*time.Second, 3, 3)
+		f.produce(fleetKeys) // a message can be blamed for crashes only by a forwarder whose service has answered other messages
 		f.finish(20 * time.Second)
 		for _, to := range f.services {
 			to.stop()
 		}
 		f.produce(1)
 		time.Sleep(30 * time.Second)
-		moves := f.moves()
+		epochSum := f.epochSum()
 		for _, to := range f.services {
 			to.openPort(dropTime)
 		}
 		time.Sleep(time.Duration(rounds.Count(70, 2)) * time.Minute)
 		assert.Empty(t, f.deadLetters())
-		assert.Equal(t, moves, f.moves(), "a move would make the message a suspect")
+		assert.Equal(t, epochSum, f.epochSum(), "no partition should move, because a move would make the message a crash suspect")
 
 		for _, to := range f.services {
 			to.resume()
@@ -72,49 +73,50 @@ func TestAMessageWaitsWhileAllServicesDropEveryRequest(t *testing.T) {
 	})
 }
 
-func TestAServiceThatHangsInItsBootGetsNoPartitions(t *testing.T) {
-	playFleet(t, 0, func(t *testing.T, f *fleet) {
-		f.add(f.working())
-		f.add(f.missing())
+func TestServiceThatHangsAtStartupGetsNoPartitions(t *testing.T) {
+	simulateFleet(t, 0, func(t *testing.T, f *fleet) {
+		f.add(f.workingService())
+		f.add(f.stoppedService())
 		time.Sleep(5 * time.Second)
-		moves := f.moves()
+		epochSum := f.epochSum()
 		f.services[1].openPort(0)
 		for range rounds.Count(40, 3) {
 			time.Sleep(30 * time.Second)
 			f.produce(fleetPartitions)
 			f.finish(3 * time.Second)
 		}
-		assert.Equal(t, moves, f.moves())
+		assert.Equal(t, epochSum, f.epochSum())
 	})
 }
 
-// addLate adds a forwarder whose service starts after it, and drops the requests with some methods.
+// addLate adds a forwarder whose service starts 5 s later. The service closes the connection on
+// requests with the given HTTP methods.
 func (f *fleet) addLate(drops ...string) {
-	to := f.serve(&service{answer: takes(time.Second), drops: drops})
+	to := f.serve(&service{behavior: takes(time.Second), drops: drops})
 	to.stop()
 	f.add(to)
 	time.AfterFunc(5*time.Second, to.resume)
 }
 
-func TestAServiceThatDropsOnlyOptionsGetsItsShare(t *testing.T) {
-	playFleet(t, 0, func(t *testing.T, f *fleet) {
-		f.add(f.working())
+func TestServiceThatDropsOnlyOPTIONSGetsPartitions(t *testing.T) {
+	simulateFleet(t, 0, func(t *testing.T, f *fleet) {
+		f.add(f.workingService())
 		f.addLate(http.MethodOptions)
-		f.awaitShares(9*time.Second, 3, 3)
-		assert.Empty(t, f.requests(all), "a check has reached the handler")
+		f.awaitPartitionCounts(9*time.Second, 3, 3)
+		assert.Empty(t, f.requests(all), "a check should not reach the service's handler")
 	})
 }
 
-func TestAServiceThatAnswersOnlyPostWorksWhileNoOtherIsUp(t *testing.T) {
-	playFleet(t, 0, func(t *testing.T, f *fleet) {
-		f.add(f.working())
+func TestPOSTOnlyServiceGetsPartitionsOnlyIfNoOtherIsUp(t *testing.T) {
+	simulateFleet(t, 0, func(t *testing.T, f *fleet) {
+		f.add(f.workingService())
 		f.addLate(http.MethodOptions, http.MethodTrace)
 		time.Sleep(70 * time.Second)
-		assert.Equal(t, []int{6, 0}, f.shares())
-		const cure = "answers only POST, make it answer other methods with any status"
-		assert.Contains(t, f.logged(), cure)
-		assert.Contains(t, f.why(), cure)
-		assert.ErrorContains(t, f.workers[1].consumer.Healthy(), cure)
+		assert.Equal(t, []int{6, 0}, f.partitionCounts())
+		const advice = "answers only POST, make it answer other methods with any status"
+		assert.Contains(t, f.logged(), advice)
+		assert.Contains(t, f.why(), advice)
+		assert.ErrorContains(t, f.workers[1].consumer.Healthy(), advice)
 
 		f.workers[0].stop()
 		f.produce(fleetPartitions)
@@ -122,9 +124,9 @@ func TestAServiceThatAnswersOnlyPostWorksWhileNoOtherIsUp(t *testing.T) {
 	})
 }
 
-func TestTwoLateServicesThatAnswerOnlyPostHandleEveryMessage(t *testing.T) {
+func TestTwoLatePOSTOnlyServicesHandleEveryMessage(t *testing.T) {
 	for _, backlog := range rounds.First(1, []int{fleetKeys, 1, 0}) {
-		playFleet(t, backlog, func(t *testing.T, f *fleet) {
+		simulateFleet(t, backlog, func(t *testing.T, f *fleet) {
 			for range 2 {
 				f.addLate(http.MethodOptions, http.MethodTrace)
 			}
@@ -136,8 +138,8 @@ func TestTwoLateServicesThatAnswerOnlyPostHandleEveryMessage(t *testing.T) {
 	}
 }
 
-// The manual describes these requests.
-func TestACheckAsksAboutTheServerAndCarriesNoSecret(t *testing.T) {
+// docs/forward.md describes these requests, under "When the service is down".
+func TestOutageCheckSendsOPTIONSThenTRACEWithoutSecrets(t *testing.T) {
 	const dropped, refused = "", "HTTP/1.1 417 Expectation Failed\r\nContent-Length: 0\r\n\r\n"
 	requests := []string{"OPTIONS *", "TRACE /marshal-check"}
 	for name, c := range map[string]struct {

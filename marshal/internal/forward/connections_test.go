@@ -12,8 +12,10 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// The transport hands a connection to a waiting request before the one that ends it has its response.
-func TestEndingAConnectionBreaksNoRequest(t *testing.T) {
+// The HTTP transport gives a connection to a waiting request before the previous request on it has its
+// response. Closing the connection because of its age at that moment must not break the waiting
+// request.
+func TestClosingOldConnectionBreaksNoRequest(t *testing.T) {
 	const senders, each = 8, 4
 	for name, start := range map[string]func(*httptest.Server){"http": (*httptest.Server).Start, "https": (*httptest.Server).StartTLS} {
 		t.Run(name, func(t *testing.T) {
@@ -27,8 +29,8 @@ func TestEndingAConnectionBreaksNoRequest(t *testing.T) {
 			defer server.Close()
 			f := forwarderTo(t, server.URL)
 			f.client.pooled.TLSClientConfig = server.Client().Transport.(*http.Transport).TLSClientConfig
-			f.client.pooled.MaxConnsPerHost = 2        // so that others are always waiting
-			f.client.connections.lifetimes.Timeout = 0 // each ends after one request
+			f.client.pooled.MaxConnsPerHost = 2        // so that other requests are always waiting for a connection
+			f.client.connections.lifetimes.Timeout = 0 // each connection is closed after one request
 
 			var wg sync.WaitGroup
 			for range senders {

@@ -10,56 +10,56 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The pages of PHP 8.2 for an uncaught exception, with html_errors on and off.
+// These are the pages that PHP 8.2 prints for an uncaught exception, with html_errors on and off.
 const (
 	phpHTML = "<br />\n<b>Fatal error</b>:  Uncaught Exception: db down in /srv/a.php:1\nStack trace:\n#0 {main}\n" +
 		"  thrown in <b>/srv/a.php</b> on line <b>1</b><br />\n"
 	phpText = "\nFatal error: Uncaught Exception: db down in /srv/a.php:1\nStack trace:\n#0 {main}\n  thrown in /srv/a.php on line 1\n"
 )
 
-func TestTheLogAndWhyKnowTheDefaultsOfFrameworks(t *testing.T) {
+func TestWhyAndLogExplainWebFrameworkDefaults(t *testing.T) {
 	const aboutTheMessages = `The service accepts most messages, and gives that answer for these\. It should answer 422`
-	few := func(a answer) func(visit) answer {
-		return func(v visit) answer {
+	few := func(a behavior) func(seenRequest) behavior {
+		return func(v seenRequest) behavior {
 			if v.message%10 == 3 {
 				return a
 			}
-			return answer{after: 200 * time.Millisecond}
+			return behavior{after: 200 * time.Millisecond}
 		}
 	}
-	always := func(a answer) func(visit) answer { return func(visit) answer { return a } }
+	always := func(a behavior) func(seenRequest) behavior { return func(seenRequest) behavior { return a } }
 	const back = "https://user:secret;secret@shop.example/orders/new;jsessionid=secret?token=secret#secret"
 	for name, c := range map[string]struct {
-		answer   func(visit) answer
+		behavior func(seenRequest) behavior
 		why, log string // regular expressions
-		never    string // in either
+		never    string // a regular expression that must match neither
 	}{
 		"Rails finds no record": {
-			answer: few(answer{status: http.StatusNotFound}), never: "(?i)wrong URL|-url",
+			behavior: few(behavior{status: http.StatusNotFound}), never: "(?i)wrong URL|-url",
 			why: `error postponed: the service answered 404 .*` + aboutTheMessages, log: `it should answer 422 .*: the service returned 404`,
 		},
 		"Laravel redirects invalid messages": {
-			answer: few(answer{status: http.StatusFound, location: back, body: "Redirecting to " + back}), never: "(?i)wrong URL|-url|secret",
+			behavior: few(behavior{status: http.StatusFound, location: back, body: "Redirecting to " + back}), never: "(?i)wrong URL|-url|secret",
 			why: aboutTheMessages + `.*-header-file has "Accept: application/json"`,
 			log: `Accept: application/json with -header-file: the service returned 302 Found \(Location "https://shop.example/orders/new"\)`,
 		},
 		"everything is redirected": {
-			answer: always(answer{status: http.StatusPermanentRedirect, location: "/orders/?key=secret"}), never: "secret|accepts most",
+			behavior: always(behavior{status: http.StatusPermanentRedirect, location: "/orders/?key=secret"}), never: "secret|accepts most",
 			why: `set -url to the final address`, log: `wrong URL .*Accept.* 308 Permanent Redirect \(Location "/orders/"\)`,
 		},
-		"Spring Security": {answer: always(answer{status: http.StatusUnauthorized}), why: "may have expired.*CSRF", log: "CSRF token: .* 401"},
-		"Django":          {answer: always(answer{status: http.StatusForbidden}), why: "CSRF", log: "CSRF token: .* 403"},
-		"Rails' CSRF":     {answer: always(answer{status: http.StatusUnprocessableEntity}), why: "CSRF", log: "CSRF token: .* 422"},
-		"Laravel's CSRF":  {answer: always(answer{status: 419}), why: "CSRF", log: "CSRF token.* 419"},
-		"a panic in Go":   {answer: always(answer{hangUp: true}), why: "after a panic, as Go's net/http does, make it answer 500", log: "after a panic.*answer 500"},
+		"Spring Security": {behavior: always(behavior{status: http.StatusUnauthorized}), why: "may have expired.*CSRF", log: "CSRF token: .* 401"},
+		"Django":          {behavior: always(behavior{status: http.StatusForbidden}), why: "CSRF", log: "CSRF token: .* 403"},
+		"Rails' CSRF":     {behavior: always(behavior{status: http.StatusUnprocessableEntity}), why: "CSRF", log: "CSRF token: .* 422"},
+		"Laravel's CSRF":  {behavior: always(behavior{status: 419}), why: "CSRF", log: "CSRF token.* 419"},
+		"a panic in Go":   {behavior: always(behavior{hangUp: true}), why: "after a panic, as Go's net/http does, make it answer 500", log: "after a panic.*answer 500"},
 		"PHP shows errors": {
-			answer: few(answer{body: phpHTML}), why: `\Ano problem\z`, never: "(?s)display_errors.*display_errors",
+			behavior: few(behavior{body: phpHTML}), why: `\Ano problem\z`, never: "(?s)display_errors.*display_errors",
 			log: `orders/3: offset 0 is committed because .*turn display_errors off.*"Fatal error</b>:  Uncaught Exception: db down in`,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, 60, manyKeys, func(t *testing.T, s *scene) {
-				s.forward("first", s.serve(&service{answer: c.answer}))
+			simulate(t, 60, manyKeys, func(t *testing.T, s *harness) {
+				s.forward("first", s.serve(&service{behavior: c.behavior}))
 				time.Sleep(15 * time.Second)
 				why, log := s.why(), s.logged()
 				assert.Regexp(t, c.why, why)
@@ -72,9 +72,9 @@ func TestTheLogAndWhyKnowTheDefaultsOfFrameworks(t *testing.T) {
 	}
 }
 
-func TestARouteThatDisappearsIsBlamedOnTheURL(t *testing.T) {
-	play(t, 300, manyKeys, func(t *testing.T, s *scene) {
-		s.forward("first", s.serve(&service{answer: refuses(http.StatusNotFound, func(v visit) bool { return v.message >= 300 })}))
+func TestWhyBlamesURLWhenRouteDisappears(t *testing.T) {
+	simulate(t, 300, manyKeys, func(t *testing.T, s *harness) {
+		s.forward("first", s.serve(&service{behavior: refuses(http.StatusNotFound, func(v seenRequest) bool { return v.message >= 300 })}))
 		s.finish(5 * time.Second)
 		s.produce(20)
 		time.Sleep(time.Minute)
@@ -84,18 +84,18 @@ func TestARouteThatDisappearsIsBlamedOnTheURL(t *testing.T) {
 	})
 }
 
-func TestPHPsErrorIsFoundAnywhereInALongPage(t *testing.T) {
-	play(t, 1, 1, func(t *testing.T, s *scene) {
+func TestPHPErrorIsFoundAtEndOfLongPage(t *testing.T) {
+	simulate(t, 1, 1, func(t *testing.T, s *harness) {
 		page := strings.Repeat("x", 100_000) + phpText
-		s.forward("first", s.serve(&service{answer: func(visit) answer { return answer{body: page} }}))
+		s.forward("first", s.serve(&service{behavior: func(seenRequest) behavior { return behavior{body: page} }}))
 		s.finish(5 * time.Second)
 		time.Sleep(time.Second)
 		assert.Contains(t, s.logged(), `"Fatal error: Uncaught Exception: db down`)
-		assert.Len(t, s.requests(all), 1, "the commit stays")
+		assert.Len(t, s.requests(all), 1, "the message should stay committed, and not be retried")
 	})
 }
 
-func TestAcceptComesOnlyFromTheHeaderFile(t *testing.T) {
+func TestAcceptHeaderComesOnlyFromHeaderFile(t *testing.T) {
 	laravel := func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Accept") == "application/json" {
 			w.WriteHeader(http.StatusUnprocessableEntity)

@@ -17,7 +17,7 @@ func writeFile(t *testing.T, text string) string {
 	return path
 }
 
-func TestAHeaderFileAsEditorsSaveIt(t *testing.T) {
+func TestHeaderFileAcceptsAnyEncodingAndLineEnding(t *testing.T) {
 	const windows = "Authorization: Bearer a:b\r\nX-Team: 1\r\nX-Team: 2\r\n"
 	for _, text := range []string{
 		"Authorization: Bearer a:b\nX-Team: 1\nX-Team: 2",
@@ -105,7 +105,7 @@ func TestOrdinaryHeadersGetNoWarning(t *testing.T) {
 	}
 }
 
-func TestABadHeaderFileIsNotQuoted(t *testing.T) {
+func TestHeaderFileErrorsDoNotRevealItsContents(t *testing.T) {
 	for text, says := range map[string]string{
 		"":                                    "no headers",
 		"secret":                              "line 1 is not of the form",
@@ -127,7 +127,7 @@ func TestABadHeaderFileIsNotQuoted(t *testing.T) {
 	}
 }
 
-func TestReloadKeepsTheLastGoodHeaders(t *testing.T) {
+func TestHeaderFileReloadKeepsLastGoodHeaders(t *testing.T) {
 	path := writeFile(t, "A: 1")
 	f, err := LoadHeaderFile(path)
 	require.NoError(t, err)

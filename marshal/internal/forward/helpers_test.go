@@ -27,7 +27,7 @@ const patience = time.Minute
 
 var quietLog = log.New(io.Discard, "", 0)
 
-// message returns a message of orders/3 with token 7. headers holds names and values in turn.
+// message returns a message of orders/3 with fencing token 7. headers alternates between names and values.
 func message(offset int64, value string, headers ...string) *marshal.Message {
 	m := sarama.ConsumerMessage{Topic: "orders", Partition: 3, Offset: offset, Value: []byte(value), Timestamp: time.UnixMilli(1_700_000_000_123)}
 	for i := 0; i < len(headers); i += 2 {
@@ -36,7 +36,8 @@ func message(offset int64, value string, headers ...string) *marshal.Message {
 	return marshal.NewTestMessage(m, 7)
 }
 
-// forwarderTo returns a Forwarder that emits to "invoices". The test calls its handler itself.
+// forwarderTo returns a Forwarder that posts to address and emits replies to "invoices". It is not
+// running: the test calls its handle method directly.
 func forwarderTo(t *testing.T, address string, change ...func(*Config)) *Forwarder {
 	target, err := url.Parse(address)
 	require.NoError(t, err)

@@ -30,19 +30,20 @@ const alertRules = "../../../contrib/prometheus/alerts.yml"
 // scrape is a response of /metrics.
 type scrape string
 
-// scraper returns a function that scrapes a forwarder, which must take no time.
-func (s *scene) scraper(w *worker) func() scrape {
+// scraper returns a function that scrapes a forwarder's metrics. The function fails the test if the scrape blocks.
+func (s *harness) scraper(w *worker) func() scrape {
 	handler := w.MetricsHandler(w.consumer)
 	return func() scrape {
 		began, response := s.now(), httptest.NewRecorder()
 		handler.ServeHTTP(response, httptest.NewRequest(http.MethodGet, "/metrics", nil))
 		require.Equal(s.t, http.StatusOK, response.Code, response.Body)
-		assert.Equal(s.t, began, s.now(), "the scrape has waited")
+		assert.Equal(s.t, began, s.now(), "the scrape should not block")
 		return scrape(response.Body.String())
 	}
 }
 
-// value returns the value of one of forwarder a's series, given without "marshal_" and the labels that all have.
+// value returns the value of one series of the forwarder named "a". The caller omits the prefix
+// "marshal_" and the labels that all series have.
 func (s scrape) value(t *testing.T, name string, label ...string) float64 {
 	t.Helper()
 	labels := strings.Join(append([]string{`client="a",consumer="orders",group="billing"`}, label...), ",")
@@ -64,29 +65,29 @@ const (
 	scrapeInterval = 30 * time.Second
 )
 
-// .ci/promtool has promtool check these scrapes, and evaluate the alert rules on them.
+// .ci/promtool saves this test's scrapes, checks them with promtool, and evaluates the alert rules on them.
 func TestMetricsDuringAnOutage(t *testing.T) {
 	for name, outage := range rounds.Cases(t, map[string]struct {
-		answer        answer
+		behavior      behavior
 		status, alert string
 		length        time.Duration
 	}{
-		"refused":   {answer{crash: true}, "no_connection", "MarshalForwardServiceDown", 5 * time.Minute},
-		"503":       {answer{status: 503}, "503", "MarshalForwardServiceDown", 5 * time.Minute},
-		"500":       {answer{status: 500}, "500", "MarshalForwardServiceDown", 5 * time.Minute},
-		"hanging":   {answer{after: time.Hour}, "timeout", "MarshalForwardServiceDown", 5 * time.Minute},
-		"broken":    {answer{hangUp: true}, "broken", "MarshalForwardServiceDown", 5 * time.Minute},
-		"401":       {answer{status: 401}, "401", "MarshalForwardRejected", 5 * time.Minute},
-		"long-wait": {answer{status: 503, retryAfter: "3600"}, "503", "MarshalForwardNoProgress", 8 * time.Minute},
+		"refused":   {behavior{crash: true}, "no_connection", "MarshalForwardServiceDown", 5 * time.Minute},
+		"503":       {behavior{status: 503}, "503", "MarshalForwardServiceDown", 5 * time.Minute},
+		"500":       {behavior{status: 500}, "500", "MarshalForwardServiceDown", 5 * time.Minute},
+		"hanging":   {behavior{after: time.Hour}, "timeout", "MarshalForwardServiceDown", 5 * time.Minute},
+		"broken":    {behavior{hangUp: true}, "broken", "MarshalForwardServiceDown", 5 * time.Minute},
+		"401":       {behavior{status: 401}, "401", "MarshalForwardRejected", 5 * time.Minute},
+		"long-wait": {behavior{status: 503, retryAfter: "3600"}, "503", "MarshalForwardNoProgress", 8 * time.Minute},
 	}, "refused", "401") {
 		t.Run(name, func(t *testing.T) {
-			play(t, 400, 8, func(t *testing.T, s *scene) {
+			simulate(t, 400, 8, func(t *testing.T, s *harness) {
 				var down atomic.Bool
-				get := s.scraper(s.forward("a", s.serve(&service{restart: time.Hour, answer: func(visit) answer {
+				get := s.scraper(s.forward("a", s.serve(&service{restart: time.Hour, behavior: func(seenRequest) behavior {
 					if down.Load() {
-						return outage.answer
+						return outage.behavior
 					}
-					return answer{after: 2 * time.Second}
+					return behavior{after: 2 * time.Second}
 				}}), func(f *flags) { f.URL.RawQuery = "key=secret" }))
 				var scrapes []scrape
 				scrapeFor := func(d time.Duration) scrape {
@@ -121,8 +122,9 @@ func TestMetricsDuringAnOutage(t *testing.T) {
 	}
 }
 
-// ruleTest returns a test for promtool: no alert fires before the outage, and at its end only the given one of
-// the forwarder's own does.
+// ruleTest returns a unit test of the alert rules for promtool. It expects that no alert fires before
+// the outage. At the end of the outage, the given alert must be the only one of the forwarder's alerts
+// that fires.
 func ruleTest(t *testing.T, scrapes []scrape, alert string) []byte {
 	values := map[string][]string{}
 	for i, s := range scrapes {
@@ -149,11 +151,11 @@ func ruleTest(t *testing.T, scrapes []scrape, alert string) []byte {
    "exp_samples": [{"labels": "{alertname='%s'}", "value": 1}]}]}]}`, rules, scrapeInterval, input, beforeOutage, time.Duration(len(scrapes)-1)*scrapeInterval, alert)
 }
 
-func TestTheSeriesOfTheAlertsExistFromTheStart(t *testing.T) {
+func TestMetricsUsedByAlertsExistFromTheStart(t *testing.T) {
 	rules, err := os.ReadFile(alertRules)
 	require.NoError(t, err)
-	play(t, 0, 1, func(t *testing.T, s *scene) {
-		first := s.scraper(s.forward("a", s.serve(&service{answer: takes(0)})))()
+	simulate(t, 0, 1, func(t *testing.T, s *harness) {
+		first := s.scraper(s.forward("a", s.serve(&service{behavior: takes(0)})))()
 		for _, name := range regexp.MustCompile(`marshal_\w+`).FindAllString(string(rules), -1) {
 			assert.Contains(t, first, "\n"+name+"{")
 		}
@@ -167,8 +169,8 @@ func TestTheSeriesOfTheAlertsExistFromTheStart(t *testing.T) {
 }
 
 func TestMetricsShowRequestsInFlightTheirDurationsAndTheLimits(t *testing.T) {
-	play(t, 20, 20, func(t *testing.T, s *scene) {
-		w := s.forward("a", s.serve(&service{answer: takes(3 * time.Second)}), func(f *flags) { f.RateLimit = 1000 })
+	simulate(t, 20, 20, func(t *testing.T, s *harness) {
+		w := s.forward("a", s.serve(&service{behavior: takes(3 * time.Second)}), func(f *flags) { f.RateLimit = 1000 })
 		get := s.scraper(w)
 		s.await("the first requests", time.Minute, func() bool { return len(s.requests(inFlight)) == 8 })
 		busy := get()
@@ -186,9 +188,9 @@ func TestMetricsShowRequestsInFlightTheirDurationsAndTheLimits(t *testing.T) {
 	})
 }
 
-func TestMetricsShowTheRateThatRefusalsHaveSet(t *testing.T) {
-	play(t, 20, 20, func(t *testing.T, s *scene) {
-		get := s.scraper(s.forward("a", s.serve(&service{answer: func(visit) answer { return answer{status: 503} }})))
+func TestMetricsShowRateLimitLoweredByRefusals(t *testing.T) {
+	simulate(t, 20, 20, func(t *testing.T, s *harness) {
+		get := s.scraper(s.forward("a", s.serve(&service{behavior: func(seenRequest) behavior { return behavior{status: 503} }})))
 		assert.Zero(t, get().value(t, "forward_rate_limit"))
 		time.Sleep(20 * time.Second)
 		assert.EqualValues(t, 1, get().value(t, "forward_rate_limit"))
@@ -196,11 +198,11 @@ func TestMetricsShowTheRateThatRefusalsHaveSet(t *testing.T) {
 }
 
 func TestARateLimitIsShownOnlyWhileItHoldsRequestsBack(t *testing.T) {
-	play(t, 0, manyKeys, func(t *testing.T, s *scene) {
-		refusedOnce := func(v visit) bool {
-			return v.message%5 == 0 && len(s.requests(func(o visit) bool { return o.message == v.message })) == 1
+	simulate(t, 0, manyKeys, func(t *testing.T, s *harness) {
+		refusedOnce := func(v seenRequest) bool {
+			return v.message%5 == 0 && len(s.requests(func(o seenRequest) bool { return o.message == v.message })) == 1
 		}
-		w := s.forward("first", s.serve(&service{answer: refuses(http.StatusTooManyRequests, refusedOnce)}))
+		w := s.forward("first", s.serve(&service{behavior: refuses(http.StatusTooManyRequests, refusedOnce)}))
 		for range 100 {
 			s.produce(1)
 			time.Sleep(100 * time.Millisecond)
@@ -209,18 +211,18 @@ func TestARateLimitIsShownOnlyWhileItHoldsRequestsBack(t *testing.T) {
 	})
 }
 
-func TestMetricsWhileKafkaIsDown(t *testing.T) {
-	play(t, 100, 4, func(t *testing.T, s *scene) {
-		w := s.forward("a", s.serve(&service{answer: takes(time.Second)}))
+func TestMetricsReportSuspensionWhileKafkaIsDown(t *testing.T) {
+	simulate(t, 100, 4, func(t *testing.T, s *harness) {
+		w := s.forward("a", s.serve(&service{behavior: takes(time.Second)}))
 		get := s.scraper(w)
 		s.await("a request", time.Minute, func() bool { return len(s.requests(all)) > 0 })
-		defer s.cutOff(w)()
+		defer s.disconnectFromKafka(w)()
 		time.Sleep(2 * marshal.LeaseTTL)
 		assert.EqualValues(t, 1, get().value(t, "problem", `kind="suspended"`))
 	})
 }
 
-func TestAnyStatusCodeHasOneOfFewLabels(t *testing.T) {
+func TestStatusLabelHasBoundedCardinality(t *testing.T) {
 	labels := map[string]bool{}
 	for code := range 1000 { // net/http accepts any three digits
 		labels[statusOf(code).String()] = true
@@ -238,7 +240,7 @@ func TestDurationBucketsEndAboveTheTimeout(t *testing.T) {
 	}
 }
 
-func TestRecordingARequestDoesNotAllocate(t *testing.T) {
+func TestRequestMetricsDoNotAllocate(t *testing.T) {
 	m := newRequestMetrics(time.Second)
 	assert.Zero(t, testing.AllocsPerRun(1000, func() {
 		m.start()

@@ -11,15 +11,16 @@ import (
 	. "github.com/kafka-marshal/marshal/marshal/internal/forward/flow/flowtest"
 )
 
-// TestKnownServices plays services that are common and hard. Most are measured much sooner than the properties ask.
-func TestKnownServices(t *testing.T) {
+// TestLimitsSuitCommonServices checks the four promises of docs/forward-limits.md against services that
+// are common and hard to adapt to. Most cases are measured much sooner than the promised recovery time.
+func TestLimitsSuitCommonServices(t *testing.T) {
 	const quick, second, minute = 20 * time.Millisecond, time.Second, time.Minute
 	backlog, live := Load{Forwarders: 1}, Load{Forwarders: 1, PerSecond: 50}
 	tooMany := Response{Status: http.StatusTooManyRequests}
-	noTimeouts := func(t *testing.T, m *modelled) { assert.Zero(t, m.tally(0, m.now()).TimedOut) } // so no key is stale
+	noTimeouts := func(t *testing.T, m *modelService) { assert.Zero(t, m.tally(0, m.now()).TimedOut) } // so no late request can overwrite a key's newer data
 	for name, c := range rounds.Cases(t, map[string]struct {
 		Plan
-		check func(*testing.T, *modelled)
+		check func(*testing.T, *modelService)
 	}{
 		"a database hangs": {Plan: Plan{
 			Load: Load{Forwarders: 1, PerSecond: 2}, Instances: []int{4}, Takes: second,
@@ -49,58 +50,58 @@ func TestKnownServices(t *testing.T) {
 		"all get 429 for a minute": {Plan{
 			Load: backlog, Instances: []int{10}, Takes: second,
 			Event: RefusesAll, Lasts: minute, Outage: Response{Status: http.StatusTooManyRequests, RetryAfter: minute}, From: 70 * second, To: 90 * second,
-		}, func(t *testing.T, m *modelled) {
+		}, func(t *testing.T, m *modelService) {
 			assert.Less(t, m.tally(0, 10*second).Requests, 250)
 			assert.LessOrEqual(t, m.tally(10*second, minute).Requests, 50)
 		}},
 		"a few keys hang": {Plan{
 			Load: live, Instances: []int{10}, Takes: quick, Trouble: HangingKeys, Share: 0.02, From: 30 * second, To: 70 * second,
-		}, func(t *testing.T, m *modelled) {
+		}, func(t *testing.T, m *modelService) {
 			all := m.tally(0, m.now())
 			assert.Greater(t, all.Requests, 10*all.Connections)
 		}},
 	}, "a database hangs", "all get 429 for a minute") {
-		t.Run(name, func(t *testing.T) { playPlan(t, c.Plan, c.check) })
+		t.Run(name, func(t *testing.T) { runPlan(t, c.Plan, c.check) })
 	}
 }
 
 func TestAMessageThatAlwaysHangsBecomesADeadLetterAfterTwentyMinutes(t *testing.T) {
-	play(t, 1, manyKeys, func(t *testing.T, s *scene) {
-		s.forward("first", s.serve(&service{answer: func(v visit) answer {
+	simulate(t, 1, manyKeys, func(t *testing.T, s *harness) {
+		s.forward("first", s.serve(&service{behavior: func(v seenRequest) behavior {
 			if v.message == 0 {
-				return answer{after: time.Hour}
+				return behavior{after: time.Hour}
 			}
-			return answer{}
+			return behavior{}
 		}}))
 		for len(s.deadLetters()) == 0 && s.now() < 25*time.Minute {
 			s.produce(1)
 			time.Sleep(10 * time.Second)
 		}
-		assert.Equal(t, []int{0}, s.deadNumbers())
+		assert.Equal(t, []int{0}, s.deadLetterNumbers())
 		assert.InDelta(t, 20, s.now().Minutes(), 3)
 	})
 }
 
 func TestProbesFindHealthyKeysAmongBadOnes(t *testing.T) {
-	hangs, refused := answer{after: time.Hour}, answer{status: http.StatusTooManyRequests, retryAfter: "600"}
+	hangs, refused := behavior{after: time.Hour}, behavior{status: http.StatusTooManyRequests, retryAfter: "600"}
 	for name, c := range rounds.Cases(t, map[string]struct {
-		bad    answer
-		from   int // 600 of the 3,000 messages are healthy
+		bad    behavior
+		from   int // the first of the 600 healthy messages, out of 3,000
 		within time.Duration
 	}{
 		"behind hanging ones":  {hangs, 2400, 10 * time.Second},
 		"between hanging ones": {hangs, 1500, 20 * time.Second},
 		"behind refused ones":  {refused, 2400, 5 * time.Second},
 		"between refused ones": {refused, 600, 10 * time.Second},
-		"behind failing ones":  {answer{status: http.StatusInternalServerError}, 2400, 5 * time.Second},
+		"behind failing ones":  {behavior{status: http.StatusInternalServerError}, 2400, 5 * time.Second},
 	}, "between hanging ones") {
 		t.Run(name, func(t *testing.T) {
-			play(t, 3000, manyKeys, func(t *testing.T, s *scene) {
-				s.forward("first", s.serve(&service{answer: func(v visit) answer {
+			simulate(t, 3000, manyKeys, func(t *testing.T, s *harness) {
+				s.forward("first", s.serve(&service{behavior: func(v seenRequest) behavior {
 					if v.message < c.from || v.message >= c.from+600 {
 						return c.bad
 					}
-					return answer{after: 50 * time.Millisecond}
+					return behavior{after: 50 * time.Millisecond}
 				}}))
 				s.await("healthy messages", c.within, func() bool { return len(s.requests(answered(http.StatusOK))) >= 200 })
 			})
@@ -109,12 +110,12 @@ func TestProbesFindHealthyKeysAmongBadOnes(t *testing.T) {
 }
 
 func TestANewMessageDoesNotWaitForTheRetriesOfHangingOnes(t *testing.T) {
-	play(t, 6, manyKeys, func(t *testing.T, s *scene) {
-		s.forward("first", s.serve(&service{answer: func(v visit) answer {
+	simulate(t, 6, manyKeys, func(t *testing.T, s *harness) {
+		s.forward("first", s.serve(&service{behavior: func(v seenRequest) behavior {
 			if v.message < 6 {
-				return answer{after: time.Hour}
+				return behavior{after: time.Hour}
 			}
-			return answer{}
+			return behavior{}
 		}}))
 		for sent := 1; sent <= 3; sent++ {
 			time.Sleep(time.Duration(sent) * 50 * time.Second)
@@ -124,9 +125,9 @@ func TestANewMessageDoesNotWaitForTheRetriesOfHangingOnes(t *testing.T) {
 	})
 }
 
-func TestWithoutItsOwnRateLimitARefusalHoldsOnlyItsKey(t *testing.T) {
-	play(t, 600, manyKeys, func(t *testing.T, s *scene) {
-		to := s.serve(&service{answer: func(visit) answer { return answer{status: http.StatusTooManyRequests, retryAfter: "60"} }})
+func TestWithAdaptRateOffA429BlocksOnlyItsKey(t *testing.T) {
+	simulate(t, 600, manyKeys, func(t *testing.T, s *harness) {
+		to := s.serve(&service{behavior: func(seenRequest) behavior { return behavior{status: http.StatusTooManyRequests, retryAfter: "60"} }})
 		w := s.forward("first", to, func(f *flags) { f.FixedRate = true })
 		time.Sleep(3 * time.Second)
 		assert.Len(t, s.requests(all), 600)
@@ -134,14 +135,14 @@ func TestWithoutItsOwnRateLimitARefusalHoldsOnlyItsKey(t *testing.T) {
 	})
 }
 
-// The hanging keys come in runs that last several timeouts, which looks like a stall.
+// The hanging keys arrive in runs that last for several timeouts, which looks like a stalled service.
 func TestAFixedConcurrencyServesTheHealthyKeysWhileMostHang(t *testing.T) {
-	play(t, 0, manyKeys, func(t *testing.T, s *scene) {
-		w := s.forward("first", s.serve(&service{answer: func(v visit) answer {
+	simulate(t, 0, manyKeys, func(t *testing.T, s *harness) {
+		w := s.forward("first", s.serve(&service{behavior: func(v seenRequest) behavior {
 			if v.message%20 < 19 {
-				return answer{after: time.Hour}
+				return behavior{after: time.Hour}
 			}
-			return answer{}
+			return behavior{}
 		}}), func(f *flags) { f.StartFull, f.FixedRate, f.Config.Timeout = true, true, 5*time.Second })
 		for range 60 {
 			s.produce(1)

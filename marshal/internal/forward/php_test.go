@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestWhichPagesHavePHPsError(t *testing.T) {
+func TestPHPFatalErrorDetection(t *testing.T) {
 	for page, want := range map[string]bool{
 		phpHTML: true, phpText: true, `{"total":` + phpText: true,
 		"PHP Fatal error:  Allowed memory size exhausted":                   true,
@@ -24,7 +24,7 @@ func TestWhichPagesHavePHPsError(t *testing.T) {
 	}
 }
 
-func TestAnErrorIsWholeWhereverTheBufferEnds(t *testing.T) {
+func TestPHPErrorIsFoundAcrossBufferBoundaries(t *testing.T) {
 	for before := 7*phpExcerpt - 20; before < 9*phpExcerpt; before += 7 {
 		found, err := discardPage(strings.NewReader(strings.Repeat("x", before) + phpText + strings.Repeat("y", 9*phpExcerpt)))
 		require.NoError(t, err)

@@ -19,7 +19,7 @@ import (
 
 const validParent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 
-// headersOf returns the headers of a request, but for those that every message has.
+// headersOf returns the HTTP headers of the request for m, except for those that start with "Marshal-".
 func headersOf(t *testing.T, m *marshal.Message, defaultType string) map[string]string {
 	found := map[string]string{}
 	for name, values := range requestHeader(m, 1, false, defaultType) {
@@ -32,7 +32,7 @@ func headersOf(t *testing.T, m *marshal.Message, defaultType string) map[string]
 	return found
 }
 
-func TestTheHeadersOfARequest(t *testing.T) {
+func TestRequestHeadersDescribeTheMessage(t *testing.T) {
 	m := message(1042, "value", "b", "1 +1", "a", "", "b", "x&y=z")
 	m.Key = []byte("a b+/é\x00")
 	assert.Equal(t, http.Header{
@@ -43,7 +43,7 @@ func TestTheHeadersOfARequest(t *testing.T) {
 	}, requestHeader(m, 2, true, "text/plain"))
 }
 
-func TestTheLongestRecordHeadersAreLeftOut(t *testing.T) {
+func TestMaxHeaderBytesOmitsLongestRecordHeaders(t *testing.T) {
 	const query = "a=1&long=12345&b=22&a=3"
 	for limit, want := range map[int]http.Header{
 		0:              {"Marshal-Headers": {query}},
@@ -58,7 +58,7 @@ func TestTheLongestRecordHeadersAreLeftOut(t *testing.T) {
 	}
 }
 
-func TestNullIsNotEmpty(t *testing.T) {
+func TestRequestDistinguishesNullFromEmptyKeyAndValue(t *testing.T) {
 	m := message(0, "")
 	m.Key = []byte{}
 	h := requestHeader(m, 1, false, DefaultContentType)
@@ -73,7 +73,7 @@ func TestNullIsNotEmpty(t *testing.T) {
 	assert.Equal(t, "true", h.Get("Marshal-Tombstone"))
 }
 
-func TestTheEventIDDependsOnlyOnTheRecord(t *testing.T) {
+func TestCloudEventIDDependsOnlyOnTheRecord(t *testing.T) {
 	m := message(5, "value")
 	redelivered := marshal.NewTestMessage(m.ConsumerMessage, 99)
 	assert.Equal(t, requestHeader(m, 1, false, "a/b")["Ce-Id"], requestHeader(redelivered, 4, true, "a/b")["Ce-Id"])
@@ -84,7 +84,7 @@ func TestTheEventIDDependsOnlyOnTheRecord(t *testing.T) {
 	assert.Equal(t, "orders/3/5/0", eventID(m))
 }
 
-func TestARecordKeepsItsAttributes(t *testing.T) {
+func TestValidCloudEventAttributesOfRecordAreForwarded(t *testing.T) {
 	event := func(more ...string) map[string]string {
 		required := []string{"ce_specversion", "1.0", "ce_id", "42", "ce_source", "urn:shop", "ce_type", "order.placed"}
 		return headersOf(t, message(0, "{}", append(required, more...)...), "text/plain")
@@ -111,16 +111,16 @@ func TestARecordKeepsItsAttributes(t *testing.T) {
 		{"ce_subject", ""}, {"ce_dataschema", "relative"}, {"ce_data", "x"}, {"ce_", "x"}, {"ce_Tenant", "x"}, {"ce_a\r\nb", "x"},
 		{"ce_tenant", "\xff"}, {"ce_tenant", "a\r\nHost: b"}, {"ce_tenant", "\ufffe"},
 	} {
-		assert.Equal(t, plain, event(invalid...), "%q is left out", invalid)
+		assert.Equal(t, plain, event(invalid...), "%q should be left out", invalid)
 	}
 
 	generated := headersOf(t, message(0, "{}"), "text/plain")
 	for _, invalid := range [][]string{{"ce_specversion", "0.3"}, {"ce_id", ""}, {"ce_source", "%zz"}, {"ce_type", "a\n"}} {
-		assert.Equal(t, generated, event(append(invalid, "ce_subject", "s")...), "%q replaces all attributes", invalid)
+		assert.Equal(t, generated, event(append(invalid, "ce_subject", "s")...), "%q should cause all attributes to be replaced by generated ones", invalid)
 	}
 }
 
-func TestAStructuredEventGetsNoAttributes(t *testing.T) {
+func TestStructuredCloudEventGetsNoAttributeHeaders(t *testing.T) {
 	const structured = "Application/CloudEvents+json; charset=UTF-8"
 	want := map[string]string{"content-type": structured}
 	m := message(0, "{}", "content-type", structured, "ce_specversion", "1.0", "ce_id", "1", "ce_source", "/", "ce_type", "t")
@@ -129,10 +129,10 @@ func TestAStructuredEventGetsNoAttributes(t *testing.T) {
 
 	tombstone := message(0, "")
 	tombstone.Value = nil
-	assert.Equal(t, headersOf(t, tombstone, DefaultContentType), headersOf(t, tombstone, structured), "it holds no event")
+	assert.Equal(t, headersOf(t, tombstone, DefaultContentType), headersOf(t, tombstone, structured), "a tombstone holds no structured event, so it should get the generated attributes")
 }
 
-func TestOnlyValidHeadersAreCopied(t *testing.T) {
+func TestOnlyValidContentTypeAndTraceHeadersAreCopied(t *testing.T) {
 	for _, c := range []struct {
 		name, value string
 		valid       bool
@@ -160,7 +160,8 @@ func TestOnlyValidHeadersAreCopied(t *testing.T) {
 	assert.NotContains(t, headersOf(t, message(0, "value", "tracestate", "a=1"), "a/b"), "tracestate")
 }
 
-// TestForwardedRecordsSuitThePythonSDK in examples sends the same records to the CloudEvents SDK.
+// The same records are also sent to the CloudEvents SDK, by TestForwardedRecordsSuitThePythonSDK in the
+// directory examples.
 func TestArbitraryRecordsArriveIntact(t *testing.T) {
 	type request struct {
 		*http.Request

@@ -24,7 +24,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv"
 )
 
-func TestTheStatusDecides(t *testing.T) {
+func TestStatusCodeDecidesCommitRetryOrDeadLetter(t *testing.T) {
 	var requests atomic.Int64
 	f := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		requests.Add(1)
@@ -42,7 +42,7 @@ func TestTheStatusDecides(t *testing.T) {
 			before, m := requests.Load(), message(status, "value")
 			err := f.handle(t.Context(), m)
 			assert.Equal(t, want, effect(err), "status %d", status)
-			assert.Equal(t, before+1, requests.Load(), "status %d is not followed or repeated", status)
+			assert.Equal(t, before+1, requests.Load(), "status %d should cause exactly one request, with no redirect or retry", status)
 			assert.Empty(t, m.Emitted())
 			if err != nil {
 				assert.ErrorContains(t, err, fmt.Sprint("the service returned ", status))
@@ -66,37 +66,37 @@ func TestRetryAfter(t *testing.T) {
 		w.Header().Set("Retry-After", r.Header.Get("Marshal-Key"))
 		w.WriteHeader(status)
 	})
-	answer := func(status int64, retryAfter string) error {
+	respondWith := func(status int64, retryAfter string) error {
 		m := message(status, "")
 		m.Key = []byte(retryAfter)
 		return f.handle(t.Context(), m)
 	}
-	d, _ := marshal.IsRetryAfter(answer(429, "7"))
+	d, _ := marshal.IsRetryAfter(respondWith(429, "7"))
 	assert.Equal(t, 7*time.Second, d)
-	d, _ = marshal.IsUnavailable(answer(503, "7"))
+	d, _ = marshal.IsUnavailable(respondWith(503, "7"))
 	assert.Equal(t, 7*time.Second, d)
-	d, _ = marshal.IsRetryAfter(answer(413, "7"))
+	d, _ = marshal.IsRetryAfter(respondWith(413, "7"))
 	assert.Equal(t, 7*time.Second, d)
-	assert.Equal(t, "key waits", effect(answer(413, "0")))
+	assert.Equal(t, "key waits", effect(respondWith(413, "0")))
 }
 
 func TestOnlyACompleteReplyIsEmitted(t *testing.T) {
 	const ok, chunked = "HTTP/1.1 200 OK\r\nConnection: close\r\n", "Transfer-Encoding: chunked\r\n\r\n"
 	largest := strings.Repeat("x", MaxReply)
 	for name, c := range map[string]struct{ raw, reply, effect, withoutTopic string }{
-		"with a length":      {ok + "Content-Length: 5\r\n\r\nhello", "hello", "commit", "commit"},
-		"in chunks":          {ok + chunked + "5\r\nhello\r\n0\r\n\r\n", "hello", "commit", "commit"},
-		"empty":              {ok + chunked + "0\r\n\r\n", "", "commit", "commit"},
-		"at the limit":       {ok + fmt.Sprintf("Content-Length: %d\r\n\r\n", MaxReply) + largest, largest, "commit", "commit"},
-		"cut off":            {ok + "Content-Length: 9\r\n\r\nhello", "", "key waits", "key waits"},
-		"cut off in chunks":  {ok + chunked + "5\r\nhello\r\n", "", "key waits", "key waits"},
-		"cut off in headers": {ok, "", "key waits", "key waits"},
-		"ended by the close": {"HTTP/1.0 200 OK\r\n\r\nhello", "", "key waits", "commit"},
-		"compressed":         {ok + "Content-Encoding: identity, GZip\r\nContent-Length: 5\r\n\r\nhello", "", "key waits", "commit"},
-		"compressed, empty":  {ok + "Content-Encoding: gzip\r\n" + chunked + "0\r\n\r\n", "", "commit", "commit"},
-		"not compressed":     {ok + "Content-Encoding: Identity\r\nContent-Length: 5\r\n\r\nhello", "hello", "commit", "commit"},
-		"said to be large":   {ok + fmt.Sprintf("Content-Length: %d\r\n\r\n", MaxReply+1) + largest + "x", "", "dead letter", "commit"},
-		"large in chunks":    {ok + chunked + fmt.Sprintf("%x\r\n%sx\r\n0\r\n\r\n", MaxReply+1, largest), "", "dead letter", "commit"},
+		"with a length":                   {ok + "Content-Length: 5\r\n\r\nhello", "hello", "commit", "commit"},
+		"in chunks":                       {ok + chunked + "5\r\nhello\r\n0\r\n\r\n", "hello", "commit", "commit"},
+		"empty":                           {ok + chunked + "0\r\n\r\n", "", "commit", "commit"},
+		"at the limit":                    {ok + fmt.Sprintf("Content-Length: %d\r\n\r\n", MaxReply) + largest, largest, "commit", "commit"},
+		"cut off":                         {ok + "Content-Length: 9\r\n\r\nhello", "", "key waits", "key waits"},
+		"cut off in chunks":               {ok + chunked + "5\r\nhello\r\n", "", "key waits", "key waits"},
+		"cut off in headers":              {ok, "", "key waits", "key waits"},
+		"ended by closing the connection": {"HTTP/1.0 200 OK\r\n\r\nhello", "", "key waits", "commit"},
+		"compressed":                      {ok + "Content-Encoding: identity, GZip\r\nContent-Length: 5\r\n\r\nhello", "", "key waits", "commit"},
+		"compressed, empty":               {ok + "Content-Encoding: gzip\r\n" + chunked + "0\r\n\r\n", "", "commit", "commit"},
+		"not compressed":                  {ok + "Content-Encoding: Identity\r\nContent-Length: 5\r\n\r\nhello", "hello", "commit", "commit"},
+		"Content-Length too large":        {ok + fmt.Sprintf("Content-Length: %d\r\n\r\n", MaxReply+1) + largest + "x", "", "dead letter", "commit"},
+		"large in chunks":                 {ok + chunked + fmt.Sprintf("%x\r\n%sx\r\n0\r\n\r\n", MaxReply+1, largest), "", "dead letter", "commit"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			handler := func(w http.ResponseWriter, r *http.Request) { hangUp(w, r, c.raw) }
@@ -116,7 +116,7 @@ func TestOnlyACompleteReplyIsEmitted(t *testing.T) {
 	}
 }
 
-func TestAnUncompressedReplyIsAskedFor(t *testing.T) {
+func TestRequestAsksForUncompressedReply(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := serveInMemory(t, func(w http.ResponseWriter, r *http.Request) {
 			assert.Equal(t, "identity", r.Header.Get("Accept-Encoding"))
@@ -143,7 +143,7 @@ func (c failsEarly) Write([]byte) (int, error) {
 	return 0, syscall.EPIPE
 }
 
-func TestAResponseBeforeTheEndOfTheBodyCounts(t *testing.T) {
+func TestResponseBeforeRequestBodyIsSentCounts(t *testing.T) {
 	const response = "HTTP/1.1 429 Too Many Requests\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
 	large := message(0, strings.Repeat("x", 900<<10))
 	synctest.Test(t, func(t *testing.T) {
@@ -172,7 +172,7 @@ func TestAResponseBeforeTheEndOfTheBodyCounts(t *testing.T) {
 	}
 }
 
-func TestLargeRecordHeadersAreNamedAndCanBeLeftOut(t *testing.T) {
+func TestLargeRecordHeadersAreReportedAndCanBeOmitted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var got http.Header
 		allows8KB := func(w http.ResponseWriter, r *http.Request) {
@@ -191,7 +191,7 @@ func TestLargeRecordHeadersAreNamedAndCanBeLeftOut(t *testing.T) {
 	})
 }
 
-func TestAnEndlessBodyIsNotRead(t *testing.T) {
+func TestEndlessResponseBodyIsNotReadToTheEnd(t *testing.T) {
 	for _, c := range []struct {
 		status        int
 		topic, effect string
@@ -214,7 +214,7 @@ func TestAnEndlessBodyIsNotRead(t *testing.T) {
 	}
 }
 
-func TestAnErrorQuotesOnlyTheStartOfABody(t *testing.T) {
+func TestErrorQuotesOnlyStartOfResponseBody(t *testing.T) {
 	f := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		hangUp(w, r, "HTTP/1.0 500 \x1b[2J\r\n\r\nno\x1b[2J\n\xff"+strings.Repeat("x", 10_000))
 	})
@@ -222,8 +222,8 @@ func TestAnErrorQuotesOnlyTheStartOfABody(t *testing.T) {
 		`the service returned 500 Internal Server Error: "no\x1b[2J\n\xff`+strings.Repeat("x", maxQuote-8)+`"...`)
 }
 
-func TestAnErrorHasNoCredentials(t *testing.T) {
-	token := strings.Repeat("secret", 100) // longer than the quote
+func TestErrorRedactsCredentials(t *testing.T) {
+	token := strings.Repeat("secret", 100) // longer than the part of the body that an error quotes
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		user, password, _ := r.BasicAuth()
 		echo := fmt.Sprintln(user, password, r.Header.Get("Authorization"), r.URL.Query().Get("key"), strings.TrimPrefix(r.Header.Get("X-Token"), "Bearer "))
@@ -238,20 +238,20 @@ func TestAnErrorHasNoCredentials(t *testing.T) {
 	require.NoError(t, err)
 	f := forwarderTo(t, "http://billing:secret1@"+server.Listener.Addr().String()+"/?key=secret2", func(c *Config) { c.Headers = headers })
 	for offset := range int64(2) {
-		f.client.closeIdleConnections() // the first break of a reused connection is not reported
+		f.client.closeIdleConnections() // the first break of a reused connection is not reported, so use a new one
 		err := f.handle(t.Context(), message(offset, ""))
 		assert.ErrorContains(t, err, "billing [redacted] Basic [redacted] [redacted] [redacted]")
 		assert.NotContains(t, err.Error(), "secret")
 	}
 }
 
-func TestWithoutAConnectionTheWorkerWaits(t *testing.T) {
+func TestConnectionFailurePausesWholeForwarder(t *testing.T) {
 	untrusted := httptest.NewUnstartedServer(nil)
 	untrusted.Config.ErrorLog = quietLog
 	untrusted.StartTLS()
 	defer untrusted.Close()
 
-	forwarded, err := net.Listen("tcp", "127.0.0.1:0") // as a forwarded port whose service is down
+	forwarded, err := net.Listen("tcp", "127.0.0.1:0") // behaves like a forwarded port whose service is down
 	require.NoError(t, err)
 	defer forwarded.Close()
 	go func() {
@@ -265,7 +265,7 @@ func TestWithoutAConnectionTheWorkerWaits(t *testing.T) {
 	}
 }
 
-func TestHTTPS(t *testing.T) {
+func TestHTTPSUsesHTTP1EvenIfServerOffersHTTP2(t *testing.T) {
 	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.Proto) }))
 	server.EnableHTTP2 = true
 	server.TLS = &tls.Config{NextProtos: []string{"h2", "http/1.1"}}
@@ -280,7 +280,7 @@ func TestHTTPS(t *testing.T) {
 	assert.Equal(t, []marshal.Output{{Topic: "invoices", Value: []byte("HTTP/1.1")}}, m.Emitted())
 }
 
-func TestATimeoutIsAnAttemptOnlyOnceConnected(t *testing.T) {
+func TestTimeoutCountsAsAttemptOnlyOnceConnected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := serveInMemory(t, func(w http.ResponseWriter, r *http.Request) {
 			if r.Header.Get("Marshal-Offset") == "1" {
@@ -294,7 +294,7 @@ func TestATimeoutIsAnAttemptOnlyOnceConnected(t *testing.T) {
 			err := f.handle(t.Context(), m)
 			assert.Equal(t, "attempt", effect(err))
 			assert.ErrorIs(t, err, context.DeadlineExceeded)
-			assert.Equal(t, watchTime+patience, time.Since(began), "the service gets the whole timeout")
+			assert.Equal(t, watchTime+patience, time.Since(began), "the service should get the whole timeout")
 			assert.Empty(t, m.Emitted())
 		}
 

@@ -16,56 +16,56 @@ import (
 	"github.com/kafka-marshal/marshal/internal/clock"
 )
 
-// visit is a request as a service sees it.
-type visit struct {
+// seenRequest is a request as a service sees it.
+type seenRequest struct {
 	message   int
 	forwarder string
 	partition int32
 	token     int64
-	arrived   time.Duration // since the scene began
+	arrived   time.Duration // since the harness started
 
-	ended  time.Duration // 0 while it is in flight
-	status int           // 0 if it got no response, or the forwarder was no longer waiting for it
+	ended  time.Duration // 0 while the request is in flight
+	status int           // 0 if there was no response, or the forwarder was no longer waiting for one
 }
 
-func visitOf(r *http.Request, body []byte) visit {
+func newSeenRequest(r *http.Request, body []byte) seenRequest {
 	number := func(text string) int64 {
 		n, _ := strconv.ParseInt(text, 10, 64)
 		return n
 	}
-	return visit{
+	return seenRequest{
 		message: int(number(string(body))), forwarder: strings.TrimPrefix(r.URL.Path, "/"),
 		partition: int32(number(r.Header.Get("Marshal-Partition"))), token: number(r.Header.Get("Marshal-Token")),
 	}
 }
 
-// answer is what a service does with a request.
-type answer struct {
-	after          time.Duration // for which it occupies a worker
-	status         int           // 0 for 200
+// behavior is what a service does with a request.
+type behavior struct {
+	after          time.Duration // how long the request occupies one of the service's workers
+	status         int           // 0 means 200
 	retryAfter     string
 	location, body string
-	crash          bool // the process dies instead
-	thenCrash      bool // it dies just after the answer
-	hangUp         bool // only this connection breaks
+	crash          bool // the process dies instead of responding
+	thenCrash      bool // the process dies just after it responds
+	hangUp         bool // the service closes this connection without a response, but keeps running
 }
 
-// service is an HTTP server in memory that can crash and restart. Like a synchronous server, it also works on
-// requests that the forwarder has given up on.
+// service is an in-memory HTTP server that can crash and restart. Like a synchronous server, it keeps
+// working on requests that the forwarder has given up on.
 type service struct {
-	answer        func(v visit) answer
-	workers       int           // 0 for any number
-	restart       time.Duration // from a crash until it listens again
+	behavior      func(v seenRequest) behavior
+	workers       int           // 0 means unlimited
+	restart       time.Duration // the time from a crash until the service listens again
 	idleTimeout   time.Duration
 	connectTime   time.Duration
-	portForwarded bool     // while it is down, connections are accepted and closed
-	drops         []string // the methods on which it closes the connection without a response
+	portForwarded bool     // while the service is down, connections are accepted and then closed
+	drops         []string // the HTTP methods for which the service closes the connection without a response
 
-	scene *scene
+	harness *harness
 
 	mu       sync.Mutex
-	process  *process // nil while it is down
-	booting  *boot    // while it is down, but has its port open
+	process  *process // nil while the service is down
+	booting  *boot    // set while the service is down but has its port open
 	stopped  bool
 	crashes  int
 	dials    int
@@ -88,7 +88,7 @@ func (s *service) start() {
 		return
 	}
 	p := &process{service: s, listener: newPipeListener(), busy: make(chan struct{}, s.workers), died: make(chan struct{})}
-	p.server = &http.Server{Handler: p, IdleTimeout: s.idleTimeout, ErrorLog: quietLog, DisableGeneralOptionsHandler: true} // as Node.js
+	p.server = &http.Server{Handler: p, IdleTimeout: s.idleTimeout, ErrorLog: quietLog, DisableGeneralOptionsHandler: true} // like Node.js, it passes OPTIONS * to the handler
 	s.process = p
 	go p.server.Serve(p.listener)
 }
@@ -107,7 +107,7 @@ func (s *service) crash() {
 	}
 }
 
-// stop ends the service until resume is called.
+// stop takes the service down until resume is called.
 func (s *service) stop() {
 	s.mu.Lock()
 	s.stopped = true
@@ -122,10 +122,10 @@ func (s *service) resume() {
 	s.start()
 }
 
-// boot is a time in which a service has its port open, but answers nothing.
+// boot is a period in which a service has its port open, but responds to nothing.
 type boot struct {
 	context.Context               // ends when the port closes
-	holds           time.Duration // how long a connection stays open; 0 for as long as the port
+	holds           time.Duration // how long a connection stays open; 0 means until the port closes
 }
 
 func (b *boot) accept() net.Conn {
@@ -144,7 +144,7 @@ func (b *boot) accept() net.Conn {
 
 // crashLoop describes a service that fails to boot again and again.
 type crashLoop struct {
-	open, closed time.Duration // its port, in that order
+	open, closed time.Duration // how long the port is open, and then how long it is closed
 	holds        time.Duration // see boot
 }
 
@@ -155,7 +155,7 @@ func (s *service) loop(l crashLoop) {
 		defer s.mu.Unlock()
 		s.booting = b
 	}
-	ctx := s.scene.t.Context()
+	ctx := s.harness.t.Context()
 	begin := func() context.CancelFunc {
 		open, closePort := context.WithCancel(ctx)
 		set(&boot{open, l.holds})
@@ -173,7 +173,7 @@ func (s *service) loop(l crashLoop) {
 	}()
 }
 
-// openPort makes the service accept connections and answer nothing, until resume is called. For holds, see boot.
+// openPort makes the service accept connections but respond to nothing, until resume is called. For holds, see boot.
 func (s *service) openPort(holds time.Duration) {
 	s.loop(crashLoop{open: 24 * time.Hour, holds: holds})
 }
@@ -193,7 +193,7 @@ func (s *service) dialCount() int {
 func (s *service) dial(ctx context.Context, network, addr string) (net.Conn, error) {
 	select {
 	case <-time.After(s.connectTime):
-	case <-s.scene.t.Context().Done():
+	case <-s.harness.t.Context().Done():
 	}
 	s.mu.Lock()
 	p, b := s.process, s.booting
@@ -218,7 +218,7 @@ func (s *service) dial(ctx context.Context, network, addr string) (net.Conn, err
 		request, _ := io.ReadAll(server)
 		_, body, _ := strings.Cut(string(request), "\r\n\r\n")
 		if message, err := strconv.Atoi(body); err == nil {
-			s.scene.drop(message)
+			s.harness.drop(message)
 		}
 	}()
 	return client, nil
@@ -242,9 +242,9 @@ func (p *process) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		panic(http.ErrAbortHandler)
 	}
-	v := p.scene.arrive(visitOf(r, body))
+	v := p.harness.requestArrived(newSeenRequest(r, body))
 	status := 0
-	defer func() { p.scene.leave(v, status) }()
+	defer func() { p.harness.requestEnded(v, status) }()
 
 	a, alive := p.work(*v)
 	if alive && a.crash {
@@ -266,8 +266,9 @@ func (p *process) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// work waits for a worker, and occupies it. It returns false if the process dies meanwhile.
-func (p *process) work(v visit) (a answer, alive bool) {
+// work waits until one of the service's workers is free, and occupies it for the request's duration.
+// alive is false if the process dies meanwhile.
+func (p *process) work(v seenRequest) (a behavior, alive bool) {
 	if p.workers > 0 {
 		select {
 		case p.busy <- struct{}{}:
@@ -276,8 +277,8 @@ func (p *process) work(v visit) (a answer, alive bool) {
 			return a, false
 		}
 	}
-	a = p.answer(v)
-	// No two requests take exactly the same time, and none takes no time.
+	a = p.behavior(v)
+	// Add a little jitter, so that requests do not take exactly the same time, and none takes zero time.
 	select {
 	case <-time.After(a.after + time.Duration(1+v.message*7919%997)*time.Microsecond):
 		return a, true
@@ -286,5 +287,7 @@ func (p *process) work(v visit) (a answer, alive bool) {
 	}
 }
 
-// takes returns the answers of a service that accepts everything.
-func takes(d time.Duration) func(visit) answer { return func(visit) answer { return answer{after: d} } }
+// takes returns the behavior of a service that accepts every message after d.
+func takes(d time.Duration) func(seenRequest) behavior {
+	return func(seenRequest) behavior { return behavior{after: d} }
+}

@@ -21,21 +21,22 @@ import (
 )
 
 var (
-	seeds     = flag.Uint64("seeds", 0, "number of seeds that TestSimulation and TestDrawnServices play (default a few)")
+	seeds     = flag.Uint64("seeds", 0, "number of seeds that TestSimulation and TestRandomServices run (default a few)")
 	firstSeed = flag.Uint64("first", 0, "the first of those seeds")
 )
 
 // TestSimulation runs forwarders on the fake clock. A seed chooses their flags, their services, the bad
 // messages, and events such as crashes, deploys, lost leases and operators' commands.
 //
-// The scene checks that no request starts out of order, or for a partition that may not deliver. In the end,
-// each bad message must be a dead letter, and each good one accepted unless a rule of the manual excuses that.
+// The harness checks that no request starts out of order, or for a partition that must not be
+// delivered. At the end, each bad message must be a dead letter. Each good message must have been
+// accepted, unless a rule in the manual allows it to become a dead letter.
 func TestSimulation(t *testing.T) {
 	for i := range cmp.Or(*seeds, rounds.Count(12, 2)) {
 		seed := *firstSeed + i
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
-			play(t, simBacklog, simKeys, func(_ *testing.T, s *scene) {
-				(&simulation{scene: s, random: rand.New(rand.NewPCG(seed, 0))}).run()
+			simulate(t, simBacklog, simKeys, func(_ *testing.T, s *harness) {
+				(&simulation{harness: s, random: rand.New(rand.NewPCG(seed, 0))}).run()
 			})
 		})
 	}
@@ -43,9 +44,9 @@ func TestSimulation(t *testing.T) {
 
 const simBacklog, simKeys = 200, 40
 
-// simulation is the scene of one seed. Only the test's goroutine changes it.
+// simulation is the state of the run for one seed. Only the test's goroutine changes it.
 type simulation struct {
-	*scene
+	*harness
 	random          *rand.Rand
 	flags           func(*flags)
 	maxAttempts     int
@@ -53,17 +54,17 @@ type simulation struct {
 	pods            []*pod
 	sharesService   bool
 	slowestRestart  time.Duration
-	calmAt          time.Duration // when the last refusal or outage of the events ends
-	mayReject       int           // good messages that may have become dead letters while a service rejected everything
+	faultsEndAt     time.Duration // when the last injected refusal or outage ends
+	mayReject       int           // how many good messages may have become dead letters while a service rejected everything
 }
 
-// pod is a forwarder with its service, which it may share.
+// pod is a forwarder and its service. Other pods may use the same service.
 type pod struct {
 	*worker
 	to *simService
 }
 
-// simService is a service that can answer everything with one status for a time.
+// simService is a service that can be made to answer every request with one status for a while.
 type simService struct {
 	*service
 	mu     sync.Mutex
@@ -75,8 +76,8 @@ func (s *simulation) between(least, most time.Duration) time.Duration {
 	return least + time.Duration(s.random.Int64N(int64(most-least)))
 }
 
-// magnitude is like between, but each order of magnitude is equally likely.
-func (s *simulation) magnitude(least, most time.Duration) time.Duration {
+// logUniform is like between, but each order of magnitude is equally likely.
+func (s *simulation) logUniform(least, most time.Duration) time.Duration {
 	return time.Duration(float64(least) * math.Pow(float64(most)/float64(least), s.random.Float64()))
 }
 
@@ -101,18 +102,18 @@ func (s *simulation) run() {
 		s.pods = append(s.pods, &pod{s.forward(fmt.Sprint("pod-", i), to.service, s.flags), to})
 	}
 
-	s.await("a first request", time.Minute, func() bool { return len(s.requests(all)) > 0 }) // commands need a known topic
+	s.await("a first request", time.Minute, func() bool { return len(s.requests(all)) > 0 }) // the admin commands need the group to know the topic
 	for range 6 {
 		time.Sleep(s.between(time.Millisecond, 3*time.Second))
 		s.produce(simKeys)
 		p := pick(s, s.pods...)
-		if s.random.IntN(2) == 0 { // so that requests are waiting for their turn
+		if s.random.IntN(2) == 0 { // so that some messages are waiting to be sent again
 			s.crashRepeatedly(p)
 		}
 		pick(s, s.deploy, s.refuse, s.refuse, s.loseLease, s.loseLease, s.drain, s.pause, s.skip, s.loseService)(p)
 	}
 
-	// A crashing message is counted only while others are answered, so the traffic goes on.
+	// A crash counts against a message only while other messages are answered, so keep producing.
 	for before, began := s.produced, s.now(); !s.finishedUpTo(before); time.Sleep(5 * time.Second) {
 		require.Less(s.t, s.now()-began, 30*time.Minute+50*s.slowestRestart, "messages are still unfinished")
 		s.produce(2)
@@ -120,14 +121,15 @@ func (s *simulation) run() {
 	if s.random.IntN(3) == 0 {
 		s.loseSeveralServices()
 	}
-	s.checkLetters()
+	s.checkDeadLetters()
 }
 
-// loseSeveralServices adds forwarders without a service, and stops some or all of the other services. Their ports
-// then open at different times, but they answer nothing. The bad messages are finished by now, so no message is to
-// blame. If any service still works, no partition has a reason to move.
+// loseSeveralServices adds forwarders whose services are down, and may stop some or all of the other
+// services. The ports of the stopped services then open at different times, but the services respond to
+// nothing. The bad messages are finished by this point, so no message is to blame. If any service still
+// works, no partition should move.
 func (s *simulation) loseSeveralServices() {
-	time.Sleep(max(s.calmAt-s.now(), 0) + s.slowestRestart + 30*time.Second)
+	time.Sleep(max(s.faultsEndAt-s.now(), 0) + s.slowestRestart + 30*time.Second)
 	s.finish(5 * time.Minute)
 	var dead []*simService
 	for _, p := range s.pods {
@@ -142,16 +144,16 @@ func (s *simulation) loseSeveralServices() {
 		dead = append(dead, to)
 		s.pods = append(s.pods, &pod{s.forward(fmt.Sprint("pod-", len(s.pods)), to.service, s.flags), to})
 	}
-	time.Sleep(90 * time.Second) // the new forwarders make the others check their services, and hand over
+	time.Sleep(90 * time.Second) // the new forwarders make the others check their services, and hand over their partitions if those are down
 
-	moves := s.moves()
+	epochSum := s.epochSum()
 	anyWorks := slices.ContainsFunc(s.pods, func(p *pod) bool { return !slices.Contains(dead, p.to) })
 	for _, to := range dead {
-		to.openPort(pick(s, 0, s.magnitude(dropTime, time.Minute)))
+		to.openPort(pick(s, 0, s.logUniform(dropTime, time.Minute)))
 		for range 2 {
-			time.Sleep(s.magnitude(time.Second, 4*time.Minute))
-			if s.produce(1 + s.random.IntN(scenePartitions)); anyWorks {
-				require.Equal(s.t, moves, s.moves(), "partitions have moved, although no dead service has answered")
+			time.Sleep(s.logUniform(time.Second, 4*time.Minute))
+			if s.produce(1 + s.random.IntN(defaultPartitions)); anyWorks {
+				require.Equal(s.t, epochSum, s.epochSum(), "partitions have moved, although no dead service has answered")
 				s.finish(time.Minute)
 			}
 		}
@@ -169,8 +171,8 @@ func (s *simulation) newService() *simService {
 		workers: pick(s, 0, 0, 2, 4, 16), restart: s.between(10*time.Millisecond, pick(s, time.Second, time.Second, 20*time.Second, 20*time.Second, 3*time.Minute)),
 		idleTimeout: s.between(time.Millisecond, 2*time.Second), connectTime: pick(s, 0, 0, 0, time.Second), portForwarded: s.random.IntN(2) == 0,
 		drops: pick(s, nil, nil, []string{http.MethodOptions}),
-		answer: func(v visit) answer {
-			a := answer{after: latency * time.Duration(1+v.message%7) / 7}
+		behavior: func(v seenRequest) behavior {
+			a := behavior{after: latency * time.Duration(1+v.message%7) / 7}
 			to.mu.Lock()
 			defer to.mu.Unlock()
 			switch {
@@ -199,7 +201,7 @@ func (s *simulation) crashRepeatedly(p *pod) {
 func (s *simulation) loseService(p *pod) {
 	p.to.stop()
 	lasts := s.between(10*time.Second, 2*time.Minute)
-	s.calmAt = max(s.calmAt, s.now()+lasts)
+	s.faultsEndAt = max(s.faultsEndAt, s.now()+lasts)
 	resumes := time.AfterFunc(lasts, p.to.resume)
 	s.t.Cleanup(func() { resumes.Stop() })
 }
@@ -208,33 +210,34 @@ func (s *simulation) deploy(p *pod) {
 	p.stop()
 	p.worker = s.forward(p.name, p.to.service, s.flags)
 	if s.mayReject > 0 {
-		s.mayReject += 10 // the new forwarder's first trust
+		s.mayReject += 10 // a new forwarder treats its first 10 rejections as final
 	}
 }
 
 func (s *simulation) refuse(p *pod) {
 	status := pick(s, 302, 401, 404, 422, 429, 500, 502, 503)
-	if status == http.StatusUnprocessableEntity { // each success that is still in flight restores some trust
+	if status == http.StatusUnprocessableEntity { // each success that is still in flight makes up to 4 more rejections final
 		s.mayReject += 20*len(s.pods) + 4*len(s.requests(inFlight))
 	}
 	p.to.mu.Lock()
 	defer p.to.mu.Unlock()
 	p.to.status, p.to.until = status, s.now()+s.between(time.Second, time.Minute)
-	s.calmAt = max(s.calmAt, p.to.until)
+	s.faultsEndAt = max(s.faultsEndAt, p.to.until)
 }
 
 func (s *simulation) loseLease(p *pod) {
-	reconnect := s.cutOff(p.worker)
+	reconnect := s.disconnectFromKafka(p.worker)
 	time.Sleep(s.between(time.Second, 4*marshal.LeaseTTL))
 	reconnect()
-	time.Sleep(marshal.LeaseTTL) // so that it learns of the next command at once
+	time.Sleep(marshal.LeaseTTL) // so that the forwarder has caught up, and sees the next admin command at once
 }
 
-// commandDelay is how long a forwarder may take to read a command.
+// commandDelay is how long a forwarder may take to read an admin command, such as a pause.
 const commandDelay = 100 * time.Millisecond
 
-// during forbids some requests between a command and the one that undoes it.
-func (s *simulation) during(reason string, applies func(*visit) bool, do, undo func() (marshal.ControlResult, error)) {
+// during runs the admin command do, waits, and runs undo. In between, it forbids the requests for which
+// applies returns true.
+func (s *simulation) during(reason string, applies func(*seenRequest) bool, do, undo func() (marshal.ControlResult, error)) {
 	lift := s.forbid(commandDelay, reason, applies)
 	_, err := do()
 	require.NoError(s.t, err)
@@ -246,7 +249,7 @@ func (s *simulation) during(reason string, applies func(*visit) bool, do, undo f
 
 func (s *simulation) drain(p *pod) {
 	hasSubscribed := func(other *pod) bool { return other != p && other.consumer.GetCurrentLoad() > 0 }
-	if !slices.ContainsFunc(s.pods, hasSubscribed) { // it would keep its partitions, which have no successor
+	if !slices.ContainsFunc(s.pods, hasSubscribed) { // the forwarder would keep its partitions, because no other could take them
 		return
 	}
 	s.during("its forwarder is drained", p.sends,
@@ -259,8 +262,8 @@ func (s *simulation) drain(p *pod) {
 }
 
 func (s *simulation) pause(*pod) {
-	partition := s.random.Int32N(scenePartitions)
-	s.during("it is paused", func(v *visit) bool { return v.partition == partition },
+	partition := s.random.Int32N(defaultPartitions)
+	s.during("its partition is paused", func(v *seenRequest) bool { return v.partition == partition },
 		func() (marshal.ControlResult, error) {
 			return s.admin().Pause(s.t.Context(), "billing", "orders", partition, marshal.ControlOptions{})
 		},
@@ -269,9 +272,9 @@ func (s *simulation) pause(*pod) {
 		})
 }
 
-// skip skips a message whose connection has broken, and which may therefore be waiting for its turn.
+// skip skips a message whose connection has broken, and which may therefore be waiting to be sent again.
 func (s *simulation) skip(*pod) {
-	broken := s.requests(func(v visit) bool { return v.ended > 0 && v.status == 0 && !s.isFinished(v.message) })
+	broken := s.requests(func(v seenRequest) bool { return v.ended > 0 && v.status == 0 && !s.isFinished(v.message) })
 	if len(broken) == 0 {
 		return
 	}
@@ -279,20 +282,20 @@ func (s *simulation) skip(*pod) {
 	s.mu.Lock()
 	s.skipped[v.message] = true
 	s.mu.Unlock()
-	offset := int64(v.message / scenePartitions)
+	offset := int64(v.message / defaultPartitions)
 	_, err := s.admin().Skip(s.t.Context(), "billing", "orders", v.partition, offset, marshal.ControlOptions{})
 	require.NoError(s.t, err)
-	s.forbid(commandDelay, "it is skipped", func(other *visit) bool { return other.message == v.message })
+	s.forbid(commandDelay, "the message was skipped", func(other *seenRequest) bool { return other.message == v.message })
 }
 
-func (s *simulation) checkLetters() {
-	letters := s.deadLetters()
+func (s *simulation) checkDeadLetters() {
+	deadLetterErrors := s.deadLetters()
 	for _, bad := range []map[int]bool{s.poison, s.invalid} {
 		for message := range bad {
-			assert.True(s.t, letters[message] != "" || s.skipped[message], "message %d is bad, but no dead letter", message)
+			assert.True(s.t, deadLetterErrors[message] != "" || s.skipped[message], "message %d is bad, but did not become a dead letter", message)
 		}
 	}
-	for message, cause := range letters {
+	for message, cause := range deadLetterErrors {
 		switch {
 		case s.poison[message], s.invalid[message]:
 		case strings.Contains(cause, "crashes the service") && s.unanswered(message) >= 2+s.maxAttempts && s.sharesService:

@@ -10,7 +10,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/run/turns"
 )
 
-// send plays one request that takes no time, and updates the message's history.
+// send simulates one request that takes no time, and updates the message's history.
 func send(c *Controller, h *History, o Outcome, now time.Duration) Verdict {
 	v := c.End(c.Start(*h, 1, now), Result{Outcome: o}, now)
 	*h = v.History
@@ -18,21 +18,21 @@ func send(c *Controller, h *History, o Outcome, now time.Duration) Verdict {
 }
 
 // deadLetters rejects n new messages, and returns how many become dead letters.
-func deadLetters(c *Controller, n int, now time.Duration) (letters int) {
+func deadLetters(c *Controller, n int, now time.Duration) (count int) {
 	for range n {
 		if send(c, new(History), Rejected, now).Action == DeadLetter {
-			letters++
+			count++
 		}
 	}
-	return letters
+	return count
 }
 
-func TestOnlyAServiceThatAcceptsMessagesIsBelieved(t *testing.T) {
+func TestRejectionsAreFinalOnlyWhileServiceAcceptsOthers(t *testing.T) {
 	c := New(defaults)
 	assert.Equal(t, 10, deadLetters(c, 1000, 0))
 	for range 100 {
 		send(c, new(History), Accepted, 0)
-		assert.Zero(t, deadLetters(c, 10, 0), "one success in eleven is too few")
+		assert.Zero(t, deadLetters(c, 10, 0), "one success in eleven requests should be too few to make a rejection final")
 	}
 	for range 100 {
 		send(c, new(History), Accepted, 0)
@@ -40,10 +40,11 @@ func TestOnlyAServiceThatAcceptsMessagesIsBelieved(t *testing.T) {
 	assert.Equal(t, 20, deadLetters(c, 1000, 0))
 }
 
-func TestADoubtEndsAfterMaxOutage(t *testing.T) {
+func TestRejectionsBecomeFinalAfterMaxOutage(t *testing.T) {
 	c := New(defaults)
 	deadLetters(c, 100, 0)
-	// Those are skipped. The doubt of the next day gets its own hour.
+	// Suppose that an operator skips those messages. The rejections of the next day then wait for a
+	// full MaxOutage of their own.
 	const day = 24 * time.Hour
 	for now := day; now < day+time.Hour; now += 30 * time.Second {
 		require.Zero(t, deadLetters(c, 1, now))
@@ -53,10 +54,10 @@ func TestADoubtEndsAfterMaxOutage(t *testing.T) {
 	for range 6 {
 		send(c, new(History), Accepted, day+time.Hour)
 	}
-	assert.Equal(t, 4, deadLetters(c, 100, day+time.Hour), "successes begin a new one")
+	assert.Equal(t, 4, deadLetters(c, 100, day+time.Hour), "successes should restart the wait for MaxOutage")
 }
 
-func TestTheLastAttemptOutlastsAnOutageBehindAProxy(t *testing.T) {
+func TestLastAttemptIsRepeatedThroughoutProxyOutage(t *testing.T) {
 	c := New(Config{Concurrency: 1, Timeout: timeout, MaxAttempts: 1, MaxOutage: time.Hour})
 	var h History
 	for now := time.Duration(0); now < time.Hour; now += 30 * time.Second {
@@ -68,10 +69,12 @@ func TestTheLastAttemptOutlastsAnOutageBehindAProxy(t *testing.T) {
 	assert.Equal(t, Attempt, send(c, &h, BadGateway, time.Hour).Action)
 }
 
-func TestBreaksCountOnlyWhenAloneAndAfterAnotherAnswer(t *testing.T) {
+// A broken connection counts against a message only if the message was sent alone, and the service has
+// accepted or rejected another message since the first break.
+func TestConnectionBreakCountsOnlyIfSentAloneAndServiceWorks(t *testing.T) {
 	c := New(Config{Concurrency: 1, Timeout: timeout, MaxAttempts: 2})
 	var poison History
-	send(c, new(History), Accepted, 0) // too early to prove anything
+	send(c, new(History), Accepted, 0) // this precedes the first break, so it does not show that the service still works
 	for _, company := range []turns.Company{turns.Any, turns.Few} {
 		require.Equal(t, company, poison.Company())
 		send(c, &poison, Broken, 0)
@@ -90,7 +93,9 @@ func TestBreaksCountOnlyWhenAloneAndAfterAnotherAnswer(t *testing.T) {
 	assert.Equal(t, DeadLetter, send(c, &poison, Broken, 0).Action)
 }
 
-func TestAnAnswerToAnEarlierRequestProvesNothingWhileOthersBreakToo(t *testing.T) {
+// A service that has begun to drop every new request may still respond to one that it took earlier.
+// That response shows that the service works only if no other message's connection has broken.
+func TestEarlierRequestDoesNotProveServiceWorksIfOthersBreak(t *testing.T) {
 	for others, want := range []Action{DeadLetter, KeyWaits} {
 		c := New(Config{Concurrency: 8, Timeout: timeout, MaxAttempts: 1})
 		earlier, h := c.Start(History{}, 1, 0), new(History)
@@ -106,7 +111,7 @@ func TestAnAnswerToAnEarlierRequestProvesNothingWhileOthersBreakToo(t *testing.T
 	}
 }
 
-func TestWithoutALimitASuspectBacksOff(t *testing.T) {
+func TestCrashSuspectBacksOffWithUnlimitedAttempts(t *testing.T) {
 	c := New(Config{Concurrency: 1, Timeout: timeout})
 	var poison History
 	var delays []time.Duration
@@ -121,7 +126,7 @@ func TestWithoutALimitASuspectBacksOff(t *testing.T) {
 	assert.Equal(t, 30*time.Second, delays[99])
 }
 
-func TestASuspectThatTheServiceSurvivesIsCleared(t *testing.T) {
+func TestCrashSuspectIsClearedWhenServiceSurvivesIt(t *testing.T) {
 	for _, o := range []Outcome{Failed, TimedOut, BadGateway, Deferred, Throttled, Unavailable} {
 		c, h := New(defaults), History{suspicion: suspicion{breaks: 3}}
 		send(c, new(History), Accepted, 0)

@@ -14,8 +14,8 @@ const (
 
 var defaults = Config{Concurrency: 256, Timeout: timeout, MaxAttempts: 5, MaxOutage: time.Hour}
 
-func TestOnlyAQueueMeansThatTheServiceIsAtItsCapacity(t *testing.T) {
-	for perRequest, want := range map[time.Duration]bool{0: false, 3 * time.Second: true} { // that each waits for those before it
+func TestServiceIsAtCapacityOnlyIfRequestsQueue(t *testing.T) {
+	for perRequest, want := range map[time.Duration]bool{0: false, 3 * time.Second: true} { // perRequest is how long a request waits for each one before it
 		c := New(defaults)
 		var requests []Request
 		for range firstLimit {
@@ -28,7 +28,7 @@ func TestOnlyAQueueMeansThatTheServiceIsAtItsCapacity(t *testing.T) {
 	}
 }
 
-func TestRefusalsThatWereInFlightTogetherOnlyHalveTheRate(t *testing.T) {
+func TestConcurrentRefusalsAtMostHalveTheRate(t *testing.T) {
 	r := rate{perSecond: 1000}
 	for range 256 {
 		r.refused(Request{rate: 1000}, 0)
@@ -36,20 +36,20 @@ func TestRefusalsThatWereInFlightTogetherOnlyHalveTheRate(t *testing.T) {
 	assert.EqualValues(t, 500, r.perSecond)
 }
 
-func TestABurstDoesNotShowInTheReportedRate(t *testing.T) {
+func TestReportedRateExcludesBursts(t *testing.T) {
 	c := New(defaults)
 	c.rate = rate{perSecond: 20, started: meter{value: 20}, burst: burst{left: burstRequests, takes: shortestBurst}}
 	assert.EqualValues(t, 9600, c.Limits().PerSecond)
 	assert.EqualValues(t, 20, c.Rate(0))
 }
 
-func TestAProxysTimeoutIsLearnedAndForgotten(t *testing.T) {
+func TestProxyTimeoutIsLearnedAndForgotten(t *testing.T) {
 	const second = time.Second
 	learned := func() *deadline {
 		d := newDeadline(timeout)
 		d.met(10*second, false, 0)
 		for range enoughSigns {
-			assert.False(t, d.missed(5*second, second, 0, 0), "a success has taken much longer")
+			assert.False(t, d.missed(5*second, second, 0, 0), "an error should not count as a proxy timeout if a success has taken much longer")
 		}
 		for range enoughSigns {
 			assert.Equal(t, timeout, d.timeout)
@@ -74,8 +74,9 @@ func TestAProxysTimeoutIsLearnedAndForgotten(t *testing.T) {
 	}
 }
 
-// If few keys are healthy, most bursts have at most one success.
-func TestAtTheLowestRateTwoBurstsWithASuccessLiftTheLimit(t *testing.T) {
+// A burst is a few requests in quick succession, which test whether the service really has a rate
+// limit. If few keys are healthy, most bursts have at most one success.
+func TestTwoBurstsWithASuccessLiftRateLimitAtMinimumRate(t *testing.T) {
 	for limit, want := range map[float64]bool{minRate: true, lowRate: false} {
 		b := burst{paced: firstBurstGap}
 		b.beginIfDue(limit, 0)

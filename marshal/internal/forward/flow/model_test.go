@@ -18,12 +18,14 @@ import (
 const ms = time.Millisecond
 
 var (
-	seeds     = flag.Uint64("seeds", 0, "number of seeds that TestDrawnServices plays (default 4, or 100 with MARSHAL_LONG_TESTS=1)")
+	seeds     = flag.Uint64("seeds", 0, "number of seeds that TestRandomServices runs (default 4, or 100 with MARSHAL_LONG_TESTS=1)")
 	firstSeed = flag.Uint64("first", 0, "the first of those seeds")
 )
 
-// TestDrawnServices checks the four properties in the model. With -v, it sums up the shares.
-func TestDrawnServices(t *testing.T) {
+// TestRandomServices checks the four promises of docs/forward-limits.md against models of randomly
+// generated services. With -v, it summarizes the throughput, as a share of what the best fixed
+// concurrency gets.
+func TestRandomServices(t *testing.T) {
 	var mu sync.Mutex
 	shares := map[string][]float64{}
 	t.Cleanup(func() {
@@ -46,8 +48,9 @@ func TestDrawnServices(t *testing.T) {
 	}
 }
 
-// A forwarder that finds the queue full takes that wait for usual, although it is nearly the proxy's timeout.
-func TestAProxysTimeoutIsRecognizedBehindTheQueueOfOthers(t *testing.T) {
+// A forwarder that starts while other forwarders have filled the service's queue mistakes that wait for
+// the usual latency, although it is nearly as long as the proxy's timeout.
+func TestProxyTimeoutIsDetectedWhenOtherForwardersFillQueue(t *testing.T) {
 	const workers, until = 5, 15 * time.Minute
 	service := Service{Instances: []int{workers}, Takes: Always(time.Second), ProxyTimeout: 15 * time.Second, ProxyStatus: 504}
 	for _, load := range []Load{{Forwarders: 2, Apart: 18336 * ms}, {Forwarders: 4, Apart: 11433 * ms}} {
@@ -58,13 +61,13 @@ func TestAProxysTimeoutIsRecognizedBehindTheQueueOfOthers(t *testing.T) {
 
 // model is a service with one instance, and forwarders with endless backlogs of distinct keys.
 type model struct {
-	workers    int // 0 for any number
-	forwarders int // 0 for one; they start 40 s apart
+	workers    int // 0 means unlimited
+	forwarders int // 0 means one; they start 40 s apart
 	takes      Latency
 	hangs      func(key int) bool
 	refuses    Refusals
 	retryAfter time.Duration
-	fixed      int // see Load
+	fixed      int // a fixed concurrency that replaces the adaptive limits; see Load.Fixed
 }
 
 func (m model) run(until time.Duration) *Server {
@@ -72,10 +75,10 @@ func (m model) run(until time.Duration) *Server {
 	return Play(service, Load{Forwarders: m.forwarders, Apart: 40 * time.Second, Fixed: m.fixed, Partitions: 5}, until)
 }
 
-// play returns the tally of the time from one moment to another.
-func (m model) play(from, to time.Duration) Tally { return m.run(to).Tally(from, to) }
+// measure runs the model, and returns the counts of the requests between from and to.
+func (m model) measure(from, to time.Duration) Tally { return m.run(to).Tally(from, to) }
 
-// changes has one latency during the first minute, and another from then on.
+// changes returns a latency that is before during the first minute, and after from then on.
 func changes(before, after time.Duration) Latency {
 	return Changes(Always(before), time.Minute, Always(after))
 }

@@ -10,12 +10,12 @@ import (
 	. "github.com/kafka-marshal/marshal/marshal/internal/forward/flow/flowtest"
 )
 
-func TestTheRateSettlesNearTheLimitOfTheService(t *testing.T) {
+func TestRateSettlesNearServiceRateLimit(t *testing.T) {
 	for name, c := range map[string]struct {
 		limit       func() Refusals
-		least       float64       // successes in a second
-		mostRefused float64       // for each success
-		from        time.Duration // finding any limit costs some hundred refusals, which would dominate a low one
+		minAccepted float64       // successes per second
+		maxRefused  float64       // refusals per success
+		from        time.Duration // when measuring starts; finding any limit costs a few hundred refusals, which would dominate the result for a low limit
 	}{
 		"100, burst 20":      {func() Refusals { return Bucket(100, 20) }, 80, 1.5, 0},
 		"100, burst 100":     {func() Refusals { return Bucket(100, 100) }, 80, 1.5, 0},
@@ -26,9 +26,9 @@ func TestTheRateSettlesNearTheLimitOfTheService(t *testing.T) {
 	} {
 		for _, takes := range []time.Duration{ms, time.Second} {
 			for _, retryAfter := range []time.Duration{0, time.Second, 2 * time.Second} {
-				got := model{takes: Always(takes), refuses: c.limit(), retryAfter: retryAfter}.play(c.from, c.from+30*time.Second)
-				assert.Greater(t, float64(got.Accepted)/30, c.least, "%s, %v, Retry-After %v", name, takes, retryAfter)
-				assert.Less(t, float64(got.Refused)/float64(got.Accepted), c.mostRefused, "%s, %v, Retry-After %v", name, takes, retryAfter)
+				got := model{takes: Always(takes), refuses: c.limit(), retryAfter: retryAfter}.measure(c.from, c.from+30*time.Second)
+				assert.Greater(t, float64(got.Accepted)/30, c.minAccepted, "%s, %v, Retry-After %v", name, takes, retryAfter)
+				assert.Less(t, float64(got.Refused)/float64(got.Accepted), c.maxRefused, "%s, %v, Retry-After %v", name, takes, retryAfter)
 			}
 		}
 	}
@@ -37,31 +37,31 @@ func TestTheRateSettlesNearTheLimitOfTheService(t *testing.T) {
 func TestKeysThatAreAlwaysRefusedDoNotLowerTheRate(t *testing.T) {
 	for share, by := range map[float64]time.Duration{0.3: 4 * time.Second, 0.5: 10 * time.Second, 0.7: 30 * time.Second} {
 		for _, retryAfter := range rounds.First(1, []time.Duration{time.Minute, 0, time.Second, 2 * time.Second, 3 * time.Second}) {
-			got := model{takes: Always(500 * ms), refuses: Keys(Among(share)), retryAfter: retryAfter}.play(by, by+2*time.Second)
+			got := model{takes: Always(500 * ms), refuses: Keys(Among(share)), retryAfter: retryAfter}.measure(by, by+2*time.Second)
 			assert.Greater(t, got.Accepted, 2*2*256*9/10, "%v of the keys, Retry-After %v", share, retryAfter)
 		}
 	}
 }
 
-func TestALongRunOfRefusedMessagesIsPassed(t *testing.T) {
+func TestForwardingGetsPastLongRunOfRefusedMessages(t *testing.T) {
 	m := model{takes: Always(time.Second), refuses: func(message int, _ time.Duration) bool { return message < 3000 }, retryAfter: time.Second}
-	assert.Greater(t, m.play(12*time.Second, 14*time.Second).Accepted, 500)
+	assert.Greater(t, m.measure(12*time.Second, 14*time.Second).Accepted, 500)
 }
 
-// Hundreds of requests in a row are refused in every second, which is no outage.
-func TestADistantServiceWithALimitForEachSecondIsKeptBusy(t *testing.T) {
+// Hundreds of consecutive requests are refused in every second, which must not be mistaken for an outage.
+func TestDistantServiceWithPerSecondLimitIsKeptBusy(t *testing.T) {
 	service := Service{Takes: Always(100 * ms), Refuses: Window(300, time.Second), Refusal: Response{Status: 429}, RefusalTakes: 100 * ms}
 	assert.Greater(t, Play(service, Load{}, 30*time.Second).Tally(10*time.Second, 30*time.Second).Accepted, 20*300*9/10)
 }
 
-// Each would get more by raising its rate, at the cost of the others.
-func TestForwardersThatShareARateLimitKeepTheirOwn(t *testing.T) {
-	got := model{forwarders: 3, takes: Always(ms), refuses: Bucket(100, 20)}.play(2*time.Minute, 5*time.Minute)
+// Each forwarder could get more requests accepted by raising its own rate, at the cost of the others.
+func TestForwardersSharingServiceRateLimitStayThrottled(t *testing.T) {
+	got := model{forwarders: 3, takes: Always(ms), refuses: Bucket(100, 20)}.measure(2*time.Minute, 5*time.Minute)
 	assert.Greater(t, got.Accepted, 180*95)
 	assert.Less(t, got.Refused, got.Accepted)
 }
 
-func TestARealLimitIsNotTakenForAnotherCause(t *testing.T) {
+func TestRealRateLimitIsNotMistakenForOtherRefusals(t *testing.T) {
 	for name, p := range map[string]Plan{
 		"eight forwarders share it": {
 			Load: Load{Forwarders: 8, PerSecond: 100}, Instances: []int{70}, Takes: 2 * ms, Trouble: WindowLimit, Limit: 20,
@@ -83,8 +83,9 @@ func TestARealLimitIsNotTakenForAnotherCause(t *testing.T) {
 	}
 }
 
-// A burst waits there for so long that even the lowest limit would explain its successes.
-func TestRefusalsByChanceAreRecognizedInASlowQueue(t *testing.T) {
+// A burst of requests waits in this service's queue for so long that even the lowest rate limit would
+// explain its successes. The forwarder must still recognize that the refusals are random.
+func TestRandomRefusalsAreRecognizedBehindSlowQueue(t *testing.T) {
 	p := Plan{
 		Load: Load{Forwarders: 1}, Instances: []int{2}, Queue: Apache, Takes: 2200 * ms,
 		Trouble: ByChance, Share: 0.84, Stage: InWorker, Refusal: Response{Status: 429}, From: 10 * time.Minute, To: 30 * time.Minute,

@@ -7,7 +7,9 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// travel plays one request of a message that has the given history.
+// travel passes one request through t, for a message with the given history, and returns the new
+// history. Travels finds the suspects: messages that may have crashed the service of an earlier owner
+// as well as this one. A partition is inherited if it came from a forwarder whose service was down.
 func travel(t *Travels, o Origin, h History, outcome Outcome, now time.Duration) History {
 	v := Verdict{Action: KeyWaits, History: h}
 	if outcome == Accepted {
@@ -20,7 +22,7 @@ func travel(t *Travels, o Origin, h History, outcome Outcome, now time.Duration)
 	return t.End(o, t.Start(o, now), Result{Outcome: outcome}, v, reach, now).History
 }
 
-func TestOnlyTheFirstMessagesOfAnInheritedPartitionAreSuspects(t *testing.T) {
+func TestOnlyFirstMessagesOfInheritedPartitionAreCrashSuspects(t *testing.T) {
 	travels, offset := NewTravels(256), int64(0)
 	breaks := func(inherited bool, token int64, now time.Duration) bool {
 		offset++
@@ -28,7 +30,7 @@ func TestOnlyTheFirstMessagesOfAnInheritedPartitionAreSuspects(t *testing.T) {
 	}
 	assert.False(t, breaks(false, 1, 0))
 	assert.True(t, breaks(true, 2, 0))
-	assert.True(t, breaks(true, 2, time.Hour), "the service has outlived no request")
+	assert.True(t, breaks(true, 2, time.Hour), "the message should be a suspect until the service has survived a request")
 
 	assert.True(t, breaks(true, 3, 2*time.Hour))
 	travel(travels, Origin{Token: 3, Inherited: true}, History{}, Accepted, 2*time.Hour)
@@ -36,8 +38,9 @@ func TestOnlyTheFirstMessagesOfAnInheritedPartitionAreSuspects(t *testing.T) {
 	assert.False(t, breaks(true, 3, 2*time.Hour+firstPeriod))
 }
 
-// A forwarder of an earlier release does not say that its service is down, so its partitions are never inherited.
-func TestAMessageThatComesBackAndBreaksAgainIsASuspect(t *testing.T) {
+// A forwarder of an earlier release does not report that its service is down, so partitions that come
+// from it are never marked as inherited.
+func TestMessageThatBreaksConnectionsUnderTwoClaimsIsSuspect(t *testing.T) {
 	travels := NewTravels(2)
 	breaks := func(offset, token int64) bool {
 		return travel(travels, Origin{Offset: offset, Token: token}, History{}, Broken, 0).IsSuspect()
@@ -50,7 +53,7 @@ func TestAMessageThatComesBackAndBreaksAgainIsASuspect(t *testing.T) {
 	assert.LessOrEqual(t, len(travels.recent)+len(travels.earlier), 16)
 }
 
-func TestASuspicionEndsWhenTheServiceSurvivesTheMessage(t *testing.T) {
+func TestCrashSuspicionEndsWhenServiceSurvivesTheMessage(t *testing.T) {
 	travels, o := NewTravels(2), Origin{Inherited: true}
 	h := travel(travels, o, History{}, Failed, 0)
 	assert.False(t, h.IsSuspect())
@@ -59,7 +62,7 @@ func TestASuspicionEndsWhenTheServiceSurvivesTheMessage(t *testing.T) {
 	assert.False(t, travel(travels, o, h, Rejected, 0).IsSuspect())
 }
 
-func TestAFailureExplainsOnlyACrashThatFollowsSoon(t *testing.T) {
+func TestFailedMessageIsSuspectOnlyIfCrashFollowsSoon(t *testing.T) {
 	const second = time.Second
 	for _, c := range []struct {
 		outcome           Outcome
@@ -74,21 +77,23 @@ func TestAFailureExplainsOnlyACrashThatFollowsSoon(t *testing.T) {
 	}
 }
 
-func TestASuspectThatKeepsFailingWithoutACrashIsCleared(t *testing.T) {
+func TestCrashSuspectThatKeepsFailingWithoutCrashIsCleared(t *testing.T) {
 	travels, h := NewTravels(2), History{journey: journey{travelled: true}}
 	fails := func(upSince, now time.Duration) bool {
 		h = travels.End(Origin{}, false, Result{Outcome: Failed}, Verdict{History: h}, Reach{Since: upSince}, now).History
 		return h.IsSuspect()
 	}
 	assert.True(t, fails(time.Minute, 2*time.Minute))
-	assert.True(t, fails(3*time.Minute, 4*time.Minute), "the service has restarted")
+	assert.True(t, fails(3*time.Minute, 4*time.Minute), "the message should stay a suspect, because the service has restarted")
 	assert.True(t, fails(3*time.Minute, 4*time.Minute+aftermath))
 	assert.False(t, fails(3*time.Minute, 5*time.Minute))
 }
 
-func TestEarlierAnswersMakeOnlyOneDeadLetter(t *testing.T) {
+// A message is blamed for crashes only if the service has worked for others. If no other messages are
+// left, responses from before the first crash suffice, but only for one dead letter.
+func TestResponsesBeforeCrashesJustifyOnlyOneDeadLetter(t *testing.T) {
 	c := New(defaults)
-	crashes := func() (letter bool) {
+	crashes := func() (deadLetter bool) {
 		h := History{journey: journey{travelled: true}}
 		for range 50 {
 			if send(c, &h, Broken, 0).Action == DeadLetter {
@@ -97,12 +102,12 @@ func TestEarlierAnswersMakeOnlyOneDeadLetter(t *testing.T) {
 		}
 		return false
 	}
-	assert.False(t, crashes(), "the service has never worked")
+	assert.False(t, crashes(), "no message should be blamed if the service has never worked")
 	send(c, new(History), Accepted, 0)
 	suspect := History{journey: journey{travelled: true}}
 	for range 50 {
 		send(c, new(History), Broken, 0)
-		assert.Equal(t, KeyWaits, send(c, &suspect, Broken, 0).Action, "other messages break connections too")
+		assert.Equal(t, KeyWaits, send(c, &suspect, Broken, 0).Action, "the suspect should not be blamed while other messages break connections too")
 	}
 	assert.True(t, crashes())
 	assert.False(t, crashes())

@@ -19,26 +19,28 @@ import (
 	"github.com/kafka-marshal/marshal/marshal/internal/forward/flow/flowtest"
 )
 
-const cheapSeed = 5 // it has few messages
+const cheapSeed = 5 // a seed whose service gets few messages, so it runs quickly
 
-// TestDrawnServices checks the four properties from the broker to the service. Package flow plays the same kinds of
-// service in its model, which can afford more messages.
-func TestDrawnServices(t *testing.T) {
+// TestRandomServices checks the four promises of docs/forward-limits.md against randomly generated
+// services, end to end from the broker to the service. Package flow tests the same kinds of service
+// against a model, which is fast enough for more messages.
+func TestRandomServices(t *testing.T) {
 	first := *firstSeed
 	if *seeds == 0 {
 		first = cmp.Or(first, cheapSeed)
 	}
 	for i := range cmp.Or(*seeds, rounds.Count(6, 1)) {
 		t.Run(fmt.Sprint("seed ", first+i), func(t *testing.T) {
-			playPlan(t, flowtest.Draw(first+i, 5), nil)
+			runPlan(t, flowtest.Draw(first+i, 5), nil)
 		})
 	}
 }
 
-// playPlan plays a plan with real forwarders, checks the properties, and then calls check if it is set.
-func playPlan(t *testing.T, plan flowtest.Plan, check func(t *testing.T, m *modelled)) {
-	playOn(t, max(plan.Forwarders, scenePartitions), 0, cmp.Or(plan.Keys, manyKeys), func(t *testing.T, s *scene) {
-		m := &modelled{scene: s}
+// runPlan runs the scenario that plan describes with real forwarders, and checks the four promises. It
+// then calls check, unless that is nil.
+func runPlan(t *testing.T, plan flowtest.Plan, check func(t *testing.T, m *modelService)) {
+	simulateWithPartitions(t, max(plan.Forwarders, defaultPartitions), 0, cmp.Or(plan.Keys, manyKeys), func(t *testing.T, s *harness) {
+		m := &modelService{harness: s}
 		m.do(func() { m.server = plan.Start(m) })
 		t.Cleanup(func() { m.do(func() { m.stopped = true }) })
 		for started := 0; s.now() < plan.To; time.Sleep(time.Second) {
@@ -48,12 +50,12 @@ func playPlan(t *testing.T, plan flowtest.Plan, check func(t *testing.T, m *mode
 			}
 		}
 		var deadKeys []int
-		for _, message := range s.deadNumbers() {
+		for _, message := range s.deadLetterNumbers() {
 			deadKeys = append(deadKeys, message%s.keys)
 		}
 		m.do(func() {
 			report := plan.Check(m.server, deadKeys)
-			t.Logf("share %.2f of a promised %.2f %s", report.Share, report.Promised, report.LeftOut)
+			t.Logf("throughput was %.2f of the best possible; promised %.2f %s", report.Share, report.Promised, report.LeftOut)
 			assert.Empty(t, report.Faults, "%+v", plan)
 		})
 		if check != nil {
@@ -62,16 +64,16 @@ func playPlan(t *testing.T, plan flowtest.Plan, check func(t *testing.T, m *mode
 	})
 }
 
-// modelled puts a flowtest.Server behind HTTP, and is its clock.
-type modelled struct {
-	*scene
+// modelService serves a flowtest.Server over HTTP, and acts as its clock.
+type modelService struct {
+	*harness
 
 	serving sync.Mutex
 	server  *flowtest.Server
 	stopped bool
 }
 
-func (m *modelled) do(f func()) {
+func (m *modelService) do(f func()) {
 	m.serving.Lock()
 	defer m.serving.Unlock()
 	if !m.stopped {
@@ -79,29 +81,29 @@ func (m *modelled) do(f func()) {
 	}
 }
 
-func (m *modelled) Now() time.Duration { return m.now() }
+func (m *modelService) Now() time.Duration { return m.now() }
 
-func (m *modelled) After(d time.Duration, f func()) { time.AfterFunc(d, func() { m.do(f) }) }
+func (m *modelService) After(d time.Duration, f func()) { time.AfterFunc(d, func() { m.do(f) }) }
 
-func (m *modelled) tally(from, to time.Duration) (t flowtest.Tally) {
+func (m *modelService) tally(from, to time.Duration) (t flowtest.Tally) {
 	m.do(func() { t = m.server.Tally(from, to) })
 	return t
 }
 
 // supply produces the messages that are due, or keeps a backlog in each partition.
-func (m *modelled) supply(plan flowtest.Plan) {
+func (m *modelService) supply(plan flowtest.Plan) {
 	if plan.PerSecond > 0 {
 		m.produce(int(plan.PerSecond*m.now().Seconds()) - m.produced)
 		return
 	}
-	// One forwarder may get nearly all that the service can do, and most keys may be refused.
+	// One forwarder may get nearly all of the service's capacity, and most keys may be refused.
 	const backlog = 5000
 	if used := float64(m.tally(0, m.now()).Accepted*plan.Forwarders) / (1 - plan.Share); m.produced < int(used)+backlog/2 {
 		m.produce(backlog)
 	}
 }
 
-func (m *modelled) dial(context.Context, string, string) (net.Conn, error) {
+func (m *modelService) dial(context.Context, string, string) (net.Conn, error) {
 	var conn *flowtest.Connection
 	if m.do(func() { conn = m.server.Connect() }); conn == nil {
 		return nil, errors.New("connection refused")
@@ -111,7 +113,7 @@ func (m *modelled) dial(context.Context, string, string) (net.Conn, error) {
 	return client, nil
 }
 
-func (m *modelled) serveConn(pipe net.Conn, conn *flowtest.Connection) {
+func (m *modelService) serveConn(pipe net.Conn, conn *flowtest.Connection) {
 	defer m.do(conn.Close)
 	defer pipe.Close()
 	for reader := bufio.NewReaderSize(pipe, 512); ; {
@@ -123,14 +125,14 @@ func (m *modelled) serveConn(pipe net.Conn, conn *flowtest.Connection) {
 		if err != nil {
 			return
 		}
-		if request.Method == http.MethodOptions { // a check
+		if request.Method == http.MethodOptions { // the forwarder is checking whether the service is up
 			respond(pipe, flowtest.Response{Status: http.StatusOK, Closes: true})
 			return
 		}
-		v := m.arrive(visitOf(request, body))
+		v := m.requestArrived(newSeenRequest(request, body))
 		m.do(func() {
 			conn.Send(v.message, v.message%m.keys, func(r flowtest.Response) {
-				m.leave(v, r.Status)
+				m.requestEnded(v, r.Status)
 				go respond(pipe, r)
 			})
 		})

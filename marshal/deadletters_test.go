@@ -20,8 +20,8 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// listed returns the group's line in marshal groups -o json, and all that marshal groups prints.
-func (s *shop) listed() (groupSummary, string) {
+// listGroups returns the group's entry in marshal groups -o json, and the whole output of marshal groups as a table.
+func (s *deadLetterGroup) listGroups() (groupSummary, string) {
 	s.t.Helper()
 	code, out, errs := s.command("groups", "-o", "json")
 	require.Zero(s.t, code, errs)
@@ -33,10 +33,10 @@ func (s *shop) listed() (groupSummary, string) {
 	return groups[0], out + errs
 }
 
-// counts checks that every command counts n waiting dead letters.
-func (s *shop) counts(n int) {
+// assertWaiting checks that marshal groups, why and deadletters all report n waiting dead letters.
+func (s *deadLetterGroup) assertWaiting(n int) {
 	s.t.Helper()
-	group, table := s.listed()
+	group, table := s.listGroups()
 	assert.Equal(s.t, s.waitingLetters(""), group.DeadLetters)
 	assert.Equal(s.t, n, group.DeadLetters.Count)
 	assert.False(s.t, group.DeadLetters.AtLeast)
@@ -45,9 +45,9 @@ func (s *shop) counts(n int) {
 	assert.Len(s.t, s.export(""), n)
 }
 
-func TestOneKindOfDeadLettersIsReplayedAndTheOtherDiscarded(t *testing.T) {
+func TestReplayAndDiscardSelectDeadLettersByError(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
+		s := newDeadLetterGroup(t, marshal.RunOptions{DeadLetterTopic: "dead"})
 		var messages []testutil.Message
 		for i := range 500 {
 			m := testutil.Message{Key: fmt.Append(nil, "user-", i), Value: []byte("bug")}
@@ -58,10 +58,10 @@ func TestOneKindOfDeadLettersIsReplayedAndTheOtherDiscarded(t *testing.T) {
 		}
 		_, err := s.Produce("orders", 0, messages...)
 		require.NoError(t, err)
-		s.produce("user-0=ok user-6=ok user-7=ok") // after one poison and two bugs
-		s.finishes(503)
+		s.produce("user-0=ok user-6=ok user-7=ok") // these supersede one "poison" and two "bug" messages with the same keys
+		s.waitForCommit(503)
 		s.fixed.Store(true)
-		s.counts(500)
+		s.assertWaiting(500)
 		assert.Regexp(t, `(?s)has 500 waiting.*\n380 [^\n]*not found\n120 [^\n]*invalid.*same key: 3 of 500\.`, s.succeeds("deadletters"))
 
 		assert.Regexp(t, `^Dry run: would discard 120 of 500 .*\n  380 not matched .*\n.*\n\n.* 120 dead letters to discard:\nCOUNT.*\n120 .*invalid.*\n$`,
@@ -74,98 +74,99 @@ func TestOneKindOfDeadLettersIsReplayedAndTheOtherDiscarded(t *testing.T) {
 		out := s.succeeds("replay -error found -no-superseded")
 		assert.Regexp(t, `Replayed 378 of 500 .*\n  378 handled\n +2 superseded.*\n  120 not matched `, out)
 		assert.Regexp(t, `(?s)Replay events.*Leave out replaced states.*If they are events.*Only if all of them are replaced states`, out)
-		s.counts(122)
+		s.assertWaiting(122)
 		assert.Regexp(t, `has 2 superseded of 2 waiting .*\n\nMESSAGE.*\norders/0 offset 6 +offset 501 +user-6 .*\norders/0 offset 7 +offset 502 +user-7 .*\n\n`,
-			s.follow(out, "deadletters"))
-		assert.Contains(t, s.follow(out, "replay"), "Replayed 2 of 122 ")
+			s.runSuggested(out, "deadletters"))
+		assert.Contains(t, s.runSuggested(out, "replay"), "Replayed 2 of 122 ")
 		assert.Len(t, s.takeReplayed(), 380)
 
 		assert.Contains(t, s.succeeds("discard -error invalid"), "Discarded 120 of 120 ")
-		s.counts(0)
+		s.assertWaiting(0)
 	})
 }
 
-// verdicts returns the field "superseded" of each exported dead letter, by the offset of its message.
-func (s *shop) verdicts(flags string) map[int64]*bool {
+// supersededByOffset returns the field "superseded" of each exported dead letter, by the offset of its
+// source message.
+func (s *deadLetterGroup) supersededByOffset(flags string) map[int64]*bool {
 	code, out, errs := s.command(strings.Fields("deadletters -json -group orders " + flags)...)
 	require.Zero(s.t, code, errs)
-	verdicts := map[int64]*bool{}
+	supersededByOffset := map[int64]*bool{}
 	for line := range strings.Lines(out) {
 		var l letterJSON
 		require.NoError(s.t, json.Unmarshal([]byte(line), &l))
-		verdicts[l.Source.Offset] = l.Superseded
+		supersededByOffset[l.Source.Offset] = l.Superseded
 	}
-	return verdicts
+	return supersededByOffset
 }
 
-func TestDeadLettersSaysWhichAreSupersededOrThatItCannotTell(t *testing.T) {
+func TestDeadLettersReportsSupersededOrUnknown(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
+		s := newDeadLetterGroup(t, marshal.RunOptions{DeadLetterTopic: "dead"})
 		s.produce("a=bug b=bug b=poison a=ok")
-		s.finishes(4)
+		s.waitForCommit(4)
 		s.stop()
-		before := s.records()
-		assert.Equal(t, map[int64]*bool{0: new(true), 1: new(false), 2: new(false)}, s.verdicts(""))
-		assert.Equal(t, map[int64]*bool{0: new(true)}, s.verdicts("-superseded -error found"), "offset 2 waits too, although the filter hides it")
+		before := s.countRecords()
+		assert.Equal(t, map[int64]*bool{0: new(true), 1: new(false), 2: new(false)}, s.supersededByOffset(""))
+		assert.Equal(t, map[int64]*bool{0: new(true)}, s.supersededByOffset("-superseded -error found"), "offset 1 is not superseded: offset 2 is a waiting dead letter too, although the filter hides it")
 		assert.Equal(t, "Group orders has 0 superseded of 2 waiting dead letters matching the filters.\n", s.succeeds("deadletters -superseded -key b"))
-		assert.Equal(t, before, s.records())
+		assert.Equal(t, before, s.countRecords())
 
 		s.OnFetch("orders", 0, func(p *kmsg.FetchResponseTopicPartition) { p.ErrorCode = int16(sarama.ErrTopicAuthorizationFailed) })
-		assert.Equal(t, map[int64]*bool{0: nil, 1: nil, 2: nil}, s.verdicts(""))
+		assert.Equal(t, map[int64]*bool{0: nil, 1: nil, 2: nil}, s.supersededByOffset(""))
 		assert.Regexp(t, `(?s)has 3 waiting.*3 dead letters could not be checked for superseded messages: .*orders/0`, s.succeeds("deadletters"))
 		assert.Contains(t, s.fails(3, "deadletters -superseded"), "orders/0")
 	})
 }
 
-func TestGroupsTellsUnknownDeadLettersFromNone(t *testing.T) {
+func TestGroupsDistinguishesUnknownDeadLetterCountFromNone(t *testing.T) {
 	simulateSubtest(t, "no topic", func(t *testing.T) {
-		s := newShop(t, marshal.RunOptions{})
+		s := newDeadLetterGroup(t, marshal.RunOptions{})
 		s.produce("a=ok")
-		s.finishes(1)
-		group, table := s.listed()
+		s.waitForCommit(1)
+		group, table := s.listGroups()
 		assert.Nil(t, group.DeadLetters)
 		assert.Regexp(t, ` - +orders\n$`, table)
 	})
 	simulateSubtest(t, "no permission", func(t *testing.T) {
-		s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
+		s := newDeadLetterGroup(t, marshal.RunOptions{DeadLetterTopic: "dead"})
 		s.produce("a=bug")
-		s.finishes(1)
+		s.waitForCommit(1)
 		for partition := range int32(2) {
 			s.OnFetch("dead", partition, func(p *kmsg.FetchResponseTopicPartition) { p.ErrorCode = int16(sarama.ErrTopicAuthorizationFailed) })
 		}
-		group, table := s.listed()
+		group, table := s.listGroups()
 		assert.True(t, group.DeadLetters.AtLeast)
 		assert.Regexp(t, ` unknown +orders\n.*not counted in full; for orders, .*dead/`, table)
 	})
 	assert.Equal(t, "500+", (&waitingLetters{Count: 500, AtLeast: true}).cell())
 }
 
-func TestSlowCountsShareTheirBudget(t *testing.T) {
+func TestSlowDeadLetterCountsShareOneTimeBudget(t *testing.T) {
 	const total, groups = 6 * time.Second, 50
 	b, spent := newCountBudget(total, groups), time.Duration(0)
 	assert.Equal(t, deadletters.TallyLimit, b.limit())
 	for range groups {
 		limit := b.limit()
-		assert.GreaterOrEqual(t, limit, total/groups/2, "no count is starved")
+		assert.GreaterOrEqual(t, limit, total/groups/2, "every group should get time for its count")
 		b.spend(limit)
 		spent += limit
 	}
 	assert.LessOrEqual(t, spent, total)
 }
 
-func TestAReplayThatWaitsForAWorkerDoesNotCountAsOne(t *testing.T) {
+func TestWaitingReplayCommandIsNotCountedAsMember(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		s := newShop(t, marshal.RunOptions{DeadLetterTopic: "dead"})
+		s := newDeadLetterGroup(t, marshal.RunOptions{DeadLetterTopic: "dead"})
 		s.produce("a=bug")
-		s.finishes(1)
+		s.waitForCommit(1)
 		s.stop()
-		ctx, cancel := context.WithCancel(within(t))
+		ctx, cancel := context.WithCancel(timeoutContext(t))
 		defer cancel()
 		var group groupSummary
 		var why string
 		run(ctx, strings.Fields("replay -group orders -brokers "+s.Addrs()[0]), io.Discard, &watchingWriter{text: "wait for an owner", found: func() {
 			if ctx.Err() == nil {
-				group, _ = s.listed()
+				group, _ = s.listGroups()
 				why = s.succeeds("why")
 			}
 			cancel()
@@ -184,14 +185,14 @@ func TestGroupsMarksSilentMembers(t *testing.T) {
 	assert.Regexp(t, `\ng +running, 1 silent +2 `, out.String())
 }
 
-func TestAdviceRepeatsAnErrorFilterAsItWasTyped(t *testing.T) {
+func TestSuggestedCommandRepeatsErrorFilterAsTyped(t *testing.T) {
 	const typed = `C:\\new`
 	tool := newLetterTool("deadletters", aboutDeadLetters, io.Discard, io.Discard)
 	require.NoError(t, tool.parse([]string{"-brokers", "localhost:1", "-group", "g", "-error", typed}))
 	assert.Contains(t, tool.selection(), diagnose.Flag("error", typed))
 }
 
-func TestADiscardIsOfferedOnlyIfItTakesNothingElse(t *testing.T) {
+func TestReplaySuggestsDiscardOnlyIfItMatchesNothingElse(t *testing.T) {
 	for _, c := range []struct {
 		flags   string
 		result  marshal.ReplayResult

@@ -26,14 +26,14 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-const scenePartitions = 4
+const defaultPartitions = 4
 
-// scene is a broker, forwarders and their services, on the fake clock. A message's value is its number, and its
-// key is that modulo keys.
+// harness runs a broker, forwarders and their services on the fake clock. Messages are numbered from 0.
+// A message's value is its number, and its key is that number modulo keys.
 //
-// The scene checks each request as it arrives: it must be the next of its key, and its partition must be one
-// that its forwarder may deliver.
-type scene struct {
+// The harness checks each request as it arrives. The message must be the next one of its key, and the
+// forwarder must be allowed to deliver its partition.
+type harness struct {
 	t        *testing.T
 	broker   *testutil.Cluster
 	began    time.Time
@@ -43,34 +43,34 @@ type scene struct {
 	log      *logtest.Hook
 	admin    func() *marshal.Admin
 
-	mu       sync.Mutex
-	visits   []*visit
-	accepted map[int]int    // how often
-	dropped  map[int]int    // how often a port forwarder took it while the service was down
-	letters  map[int]string // with their errors
-	skipped  map[int]bool
-	tokens   []int64 // the highest so far, for each partition
-	bans     []*ban
+	mu               sync.Mutex
+	seen             []*seenRequest
+	accepted         map[int]int    // by message number: how often a service answered 200
+	dropped          map[int]int    // by message number: how often a forwarded port accepted the request while the service was down
+	deadLetterErrors map[int]string // by message number: the error of its dead letter
+	skipped          map[int]bool
+	tokens           []int64 // the highest fencing token so far, for each partition
+	bans             []*ban
 }
 
 // ban is a period in which some requests must not start.
 type ban struct {
 	reason  string
 	from    time.Duration
-	applies func(v *visit) bool
+	applies func(v *seenRequest) bool
 	lifted  bool
 }
 
-// play runs a test in a scene whose topic has a backlog.
-func play(t *testing.T, messages, keys int, test func(t *testing.T, s *scene)) {
-	playOn(t, scenePartitions, messages, keys, test)
+// simulate runs a test with a harness whose topic has a backlog of the given number of messages and keys.
+func simulate(t *testing.T, messages, keys int, test func(t *testing.T, s *harness)) {
+	simulateWithPartitions(t, defaultPartitions, messages, keys, test)
 }
 
-func playOn(t *testing.T, partitions, messages, keys int, test func(t *testing.T, s *scene)) {
+func simulateWithPartitions(t *testing.T, partitions, messages, keys int, test func(t *testing.T, s *harness)) {
 	memnet.Simulate(t, func(t *testing.T) {
-		s := &scene{
+		s := &harness{
 			t: t, began: time.Now(), keys: keys, tokens: make([]int64, partitions),
-			accepted: map[int]int{}, dropped: map[int]int{}, letters: map[int]string{}, skipped: map[int]bool{},
+			accepted: map[int]int{}, dropped: map[int]int{}, deadLetterErrors: map[int]string{}, skipped: map[int]bool{},
 		}
 		s.broker = testutil.NewCluster(t, testutil.WithTopic("orders", int32(partitions)), testutil.WithTopic("dlq", 1))
 		s.logger = logrus.New()
@@ -87,16 +87,16 @@ func playOn(t *testing.T, partitions, messages, keys int, test func(t *testing.T
 		})
 		s.produce(messages)
 		test(t, s)
-		log := strings.ReplaceAll(s.logged(), "sending it to OnDeadLetter", "") // only a scene has that callback
-		assert.Empty(t, forwardingtest.LibraryWords(log), "in the log")
+		log := strings.ReplaceAll(s.logged(), "sending it to OnDeadLetter", "") // the command never sets that callback; only the harness does
+		assert.Empty(t, forwardingtest.LibraryWords(log), "the log should not use terms of the Go API")
 	})
 }
 
-func (s *scene) now() time.Duration { return time.Since(s.began) }
+func (s *harness) now() time.Duration { return time.Since(s.began) }
 
-func (s *scene) partitionOf(message int) int32 { return int32(message % s.keys % len(s.tokens)) }
+func (s *harness) partitionOf(message int) int32 { return int32(message % s.keys % len(s.tokens)) }
 
-func (s *scene) produce(n int) {
+func (s *harness) produce(n int) {
 	batches := make([][]testutil.Message, len(s.tokens))
 	for end := s.produced + n; s.produced < end; s.produced++ {
 		batch := &batches[s.partitionOf(s.produced)]
@@ -111,14 +111,14 @@ func (s *scene) produce(n int) {
 }
 
 // serve starts a service, which runs until the test ends.
-func (s *scene) serve(service *service) *service {
-	service.scene = s
+func (s *harness) serve(service *service) *service {
+	service.harness = s
 	service.start()
 	s.t.Cleanup(service.stop)
 	return service
 }
 
-// flags holds what the command takes from its flags.
+// flags holds the settings that marshal forward takes from its flags.
 type flags struct {
 	Config
 	marshal.RunOptions
@@ -129,11 +129,11 @@ type worker struct {
 	*Forwarder
 	name     string
 	consumer *marshal.Consumer
-	stop     func() // like SIGTERM; it waits for the end
+	stop     func() // has the effect of SIGTERM, and waits until the forwarder has stopped
 }
 
 // forward starts a forwarder with the command's defaults, which runs until the test ends.
-func (s *scene) forward(name string, to *service, change ...func(*flags)) *worker {
+func (s *harness) forward(name string, to *service, change ...func(*flags)) *worker {
 	f := flags{
 		Config{URL: &url.URL{Scheme: "http", Host: "service", Path: "/" + name}, ContentType: DefaultContentType, Timeout: 30 * time.Second, Dial: to.dial},
 		marshal.RunOptions{Concurrency: 256, MaxAttempts: 5, MaxOutage: time.Hour, OnDeadLetter: s.deadLetter},
@@ -162,10 +162,10 @@ func (s *scene) forward(name string, to *service, change ...func(*flags)) *worke
 	return w
 }
 
-func (w *worker) sends(v *visit) bool { return v.forwarder == w.name }
+func (w *worker) sends(v *seenRequest) bool { return v.forwarder == w.name }
 
-// cutOff makes a forwarder lose Kafka, until the result is called.
-func (s *scene) cutOff(w *worker) (reconnect func()) {
+// disconnectFromKafka cuts a forwarder's connections to Kafka until reconnect is called.
+func (s *harness) disconnectFromKafka(w *worker) (reconnect func()) {
 	fault := s.broker.Faults().Add(testutil.Fault{Client: w.name, Do: testutil.Cut})
 	lift := s.forbid(marshal.LeaseTTL, "its lease has expired", w.sends)
 	return sync.OnceFunc(func() {
@@ -174,8 +174,9 @@ func (s *scene) cutOff(w *worker) (reconnect func()) {
 	})
 }
 
-// forbid fails the test for each request that it applies to, from after a delay until the result is called.
-func (s *scene) forbid(after time.Duration, reason string, applies func(v *visit) bool) (lift func()) {
+// forbid fails the test for each request for which applies returns true. The ban begins after the given
+// delay, and lasts until lift is called.
+func (s *harness) forbid(after time.Duration, reason string, applies func(v *seenRequest) bool) (lift func()) {
 	b := &ban{reason: reason, from: s.now() + after, applies: applies}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -187,7 +188,7 @@ func (s *scene) forbid(after time.Duration, reason string, applies func(v *visit
 	}
 }
 
-func (s *scene) arrive(v visit) *visit {
+func (s *harness) requestArrived(v seenRequest) *seenRequest {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	v.arrived = s.now()
@@ -200,17 +201,17 @@ func (s *scene) arrive(v visit) *visit {
 		}
 	}
 	if v.token < s.tokens[v.partition] {
-		refuse("a later owner has started")
+		refuse("a later owner of the partition has already sent a request")
 	}
 	if previous := v.message - s.keys; previous >= 0 && !s.isFinished(previous) {
 		refuse("an earlier message of its key is unfinished")
 	}
 	s.tokens[v.partition] = max(s.tokens[v.partition], v.token)
-	s.visits = append(s.visits, &v)
+	s.seen = append(s.seen, &v)
 	return &v
 }
 
-func (s *scene) leave(v *visit, status int) {
+func (s *harness) requestEnded(v *seenRequest, status int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if v.ended, v.status = s.now(), status; status == http.StatusOK {
@@ -218,34 +219,34 @@ func (s *scene) leave(v *visit, status int) {
 	}
 }
 
-func (s *scene) drop(message int) {
+func (s *harness) drop(message int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.dropped[message]++
 }
 
 // unanswered returns how many requests for a message got no response, whether or not they reached the service.
-func (s *scene) unanswered(message int) int {
-	arrived := len(s.requests(func(v visit) bool { return v.message == message && v.status == 0 }))
+func (s *harness) unanswered(message int) int {
+	arrived := len(s.requests(func(v seenRequest) bool { return v.message == message && v.status == 0 }))
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return arrived + s.dropped[message]
 }
 
-func (s *scene) deadLetter(_ context.Context, m *marshal.Message, cause error) error {
+func (s *harness) deadLetter(_ context.Context, m *marshal.Message, cause error) error {
 	n, _ := strconv.Atoi(string(m.Value))
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.letters[n] = cause.Error()
+	s.deadLetterErrors[n] = cause.Error()
 	return nil
 }
 
-func (s *scene) isFinished(message int) bool {
-	return s.accepted[message] > 0 || s.letters[message] != "" || s.skipped[message]
+func (s *harness) isFinished(message int) bool {
+	return s.accepted[message] > 0 || s.deadLetterErrors[message] != "" || s.skipped[message]
 }
 
 // finishedUpTo reports whether the first n messages are finished.
-func (s *scene) finishedUpTo(n int) bool {
+func (s *harness) finishedUpTo(n int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for message := range n {
@@ -256,8 +257,8 @@ func (s *scene) finishedUpTo(n int) bool {
 	return true
 }
 
-// await waits for a condition, for at most a time, and returns how long that took.
-func (s *scene) await(what string, limit time.Duration, done func() bool) time.Duration {
+// await waits until done returns true, and returns how long that took. It fails the test after limit.
+func (s *harness) await(what string, limit time.Duration, done func() bool) time.Duration {
 	s.t.Helper()
 	began := s.now()
 	for ; !done(); time.Sleep(100 * time.Millisecond) {
@@ -266,17 +267,17 @@ func (s *scene) await(what string, limit time.Duration, done func() bool) time.D
 	return s.now() - began
 }
 
-// finish waits until all messages are finished.
-func (s *scene) finish(limit time.Duration) time.Duration {
+// finish waits until every message has been accepted, skipped or made a dead letter, and returns how long that took.
+func (s *harness) finish(limit time.Duration) time.Duration {
 	s.t.Helper()
 	return s.await("all messages", limit, func() bool { return s.finishedUpTo(s.produced) })
 }
 
 // requests returns the requests so far that match, in the order of their arrival.
-func (s *scene) requests(match func(v visit) bool) (found []visit) {
+func (s *harness) requests(match func(v seenRequest) bool) (found []seenRequest) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, v := range s.visits {
+	for _, v := range s.seen {
 		if match(*v) {
 			found = append(found, *v)
 		}
@@ -284,29 +285,32 @@ func (s *scene) requests(match func(v visit) bool) (found []visit) {
 	return found
 }
 
-func all(visit) bool { return true }
+func all(seenRequest) bool { return true }
 
-func inFlight(v visit) bool { return v.ended == 0 }
+func inFlight(v seenRequest) bool { return v.ended == 0 }
 
-func answered(status int) func(visit) bool { return func(v visit) bool { return v.status == status } }
+func answered(status int) func(seenRequest) bool {
+	return func(v seenRequest) bool { return v.status == status }
+}
 
-// rate lets some time pass, and returns how many messages were accepted in each second of it.
-func (s *scene) rate(during time.Duration) float64 {
+// rate sleeps for the given time, and returns how many messages per second were accepted meanwhile.
+func (s *harness) rate(during time.Duration) float64 {
 	before := len(s.requests(answered(http.StatusOK)))
 	time.Sleep(during)
 	return float64(len(s.requests(answered(http.StatusOK)))-before) / during.Seconds()
 }
 
-func (s *scene) deadLetters() map[int]string {
+func (s *harness) deadLetters() map[int]string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return maps.Clone(s.letters)
+	return maps.Clone(s.deadLetterErrors)
 }
 
-func (s *scene) deadNumbers() []int { return slices.Sorted(maps.Keys(s.deadLetters())) }
+func (s *harness) deadLetterNumbers() []int { return slices.Sorted(maps.Keys(s.deadLetters())) }
 
-// moves returns the sum of the partitions' epochs, which any change of owner raises.
-func (s *scene) moves() (sum int64) {
+// epochSum returns the sum of the partitions' epochs. Any change of owner raises it, so tests use it to
+// check that no partition has moved.
+func (s *harness) epochSum() (sum int64) {
 	state, err := s.admin().State(s.t.Context(), "billing")
 	require.NoError(s.t, err)
 	for _, k := range state.Keys {
@@ -316,14 +320,14 @@ func (s *scene) moves() (sum int64) {
 }
 
 // why returns the problems of the group as "marshal why" explains them, one on each line.
-func (s *scene) why() string {
+func (s *harness) why() string {
 	state, err := s.admin().State(s.t.Context(), "billing")
 	require.NoError(s.t, err)
 	var text strings.Builder
 	for _, p := range state.Problems {
 		fmt.Fprintf(&text, "%s %s: %s. %s\n", p.Severity, p.Code, p.Text, p.Advice)
 	}
-	for _, k := range state.Keys { // the status page and marshal state show these
+	for _, k := range state.Keys { // the status page and marshal state show these conditions
 		assert.Empty(s.t, forwardingtest.LibraryWords(fmt.Sprint(k.Conditions)))
 	}
 	assert.Empty(s.t, forwardingtest.LibraryWords(text.String()))
@@ -331,7 +335,7 @@ func (s *scene) why() string {
 }
 
 // logged returns the log of all forwarders.
-func (s *scene) logged() string {
+func (s *harness) logged() string {
 	var text strings.Builder
 	for _, e := range s.log.AllEntries() {
 		fmt.Fprintln(&text, e.Message)

@@ -20,9 +20,11 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-var fullSize = flag.Int("neighbours", 0, "the number of neighbours for TestCommandsAtFullSize, which takes minutes and gigabytes")
+var fullSize = flag.Int("neighbours", 0, "the number of workers in other groups for TestCommandsOnGigabyteShard, which takes minutes and gigabytes")
 
-// agedFleet is a fleet whose group shares its shard with generated neighbours.
+// agedFleet is a fleet whose group shares its shard (a partition of the coordination topic) with
+// neighbours. Those are workers of other groups, whose records are generated to give the shard a long
+// history.
 type agedFleet struct {
 	*fleet
 	broker    *testenv.Broker
@@ -39,23 +41,23 @@ func newAgedFleet(t *testing.T) *agedFleet {
 // runJob lets the group "orders" consume its topic and stop.
 func (f *agedFleet) runJob() {
 	m, _ := f.member("job")
-	f.shared(m, 1)
+	f.waitUntilCaughtUp(m, 1)
 	m.Terminate()
 }
 
-// linkNetwork is the network of a command that dials through a link.
+// linkNetwork makes a command connect through a link, which limits the bandwidth and counts the bytes downloaded.
 type linkNetwork struct{ *testenv.Link }
 
 func (linkNetwork) Listen(string, string) (net.Listener, error) { return nil, errors.ErrUnsupported }
 
-// metered is the result of a command, and its cost.
+// metered holds the output of a command, the bytes that it downloaded and the time that it took.
 type metered struct {
 	out, errs string
 	bytes     int64
 	took      time.Duration
 }
 
-// meter runs a command that must end with an exit code.
+// meter runs a command, checks its exit code, and measures its cost.
 func (f *agedFleet) meter(code int, command string) metered {
 	f.t.Helper()
 	link, began := f.broker.NewLink(f.bandwidth, 2*time.Millisecond), time.Now()
@@ -68,8 +70,9 @@ func (f *agedFleet) meter(code int, command string) metered {
 	return m
 }
 
-// query runs the queries for a stopped, a running and a misspelled group, and for all groups.
-func (f *agedFleet) query(running string, maxBytes int64, maxTime time.Duration) {
+// checkQueries runs read-only commands for a stopped, a running and a misspelled group, and for all
+// groups. It checks their output, and that none exceeds maxBytes or maxTime.
+func (f *agedFleet) checkQueries(running string, maxBytes int64, maxTime time.Duration) {
 	f.t.Logf("the shard has %d MB", f.broker.ShardBytes(f.shard)/1e6)
 	typo := testenv.GroupsInShard(f.shard, "orders", 1)[0]
 	for _, q := range []struct {
@@ -91,7 +94,7 @@ func (f *agedFleet) query(running string, maxBytes int64, maxTime time.Duration)
 	}
 }
 
-func TestCommandsReadAnOldShardOnceAndSkipWhatIsIndexed(t *testing.T) {
+func TestCommandsReadLongHistoryOnceAndUseItsIndex(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newAgedFleet(t)
 		names := testenv.GroupsInShard(f.shard, "busy", 2)
@@ -99,14 +102,14 @@ func TestCommandsReadAnOldShardOnceAndSkipWhatIsIndexed(t *testing.T) {
 		f.runJob()
 		neighbours.Age(3*time.Hour, 22_000)
 		size := f.broker.ShardBytes(f.shard)
-		f.query(names[0], size*12/10, 5*time.Second)
+		f.checkQueries(names[0], size*12/10, 5*time.Second)
 		neighbours.Upgrade()
-		f.query(names[0], size/3, 5*time.Second)
+		f.checkQueries(names[0], size/3, 5*time.Second)
 		assert.Greater(t, f.meter(0, "groups -all").bytes, size)
 	})
 }
 
-func TestOnlyATimeoutThatWasSetEndsASearch(t *testing.T) {
+func TestHistorySearchTimesOutOnlyWithExplicitTimeout(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newAgedFleet(t)
 		f.runJob()
@@ -118,19 +121,19 @@ func TestOnlyATimeoutThatWasSetEndsASearch(t *testing.T) {
 		} {
 			assert.Regexp(t, "time ran out while searching.*WithTopic.*-timeout", f.meter(3, command+" -timeout 30s").errs)
 			m := f.meter(0, command)
-			assert.Less(t, m.bytes, size*3/2, "only the last minutes are read again, to join")
+			assert.Less(t, m.bytes, size*3/2, "only the last few minutes of the shard should be read twice, to join the group")
 			assert.Greater(t, m.took, 30*time.Second)
 			assert.Contains(t, m.errs, "searching the coordination topic")
 		}
 	})
 }
 
-func TestCommandsThatReadEverythingShowTheirProgress(t *testing.T) {
+func TestVerifyAndLogShowProgressOnLargeShard(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newAgedFleet(t)
 		f.broker.SkipAudit = "the shard is padded with junk"
 		require.NoError(t, f.CreateTopic(testenv.Topic, lease.Shards, nil))
-		_, err := f.broker.Fill(testenv.Topic, f.shard, 100, 50_000) // more than one response holds
+		_, err := f.broker.Fill(testenv.Topic, f.shard, 100, 50_000) // more than one fetch response can hold
 		require.NoError(t, err)
 		f.runJob()
 		f.bandwidth = f.broker.ShardBytes(f.shard) / 40
@@ -140,7 +143,7 @@ func TestCommandsThatReadEverythingShowTheirProgress(t *testing.T) {
 	})
 }
 
-func TestManyGroupsAreReadInOnePass(t *testing.T) {
+func TestGroupsAndStateReadManyGroupsInOnePass(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newAgedFleet(t)
 		f.broker.NewNeighbours(31, testenv.GroupsInShard(f.shard, "service", 31)...).Age(time.Minute, 6000)
@@ -152,8 +155,10 @@ func TestManyGroupsAreReadInOnePass(t *testing.T) {
 	})
 }
 
-// TestCommandsAtFullSize has neighbours that each write once a second, until the shard has 1 GB.
-func TestCommandsAtFullSize(t *testing.T) {
+// TestCommandsOnGigabyteShard measures what the commands cost on a very large coordination topic. In
+// the first subtest, workers of other groups each write once a second until the shard holds 1 GB. In
+// the second, the topic has 992 groups.
+func TestCommandsOnGigabyteShard(t *testing.T) {
 	workers := *fullSize
 	if workers == 0 {
 		t.Skip("set -neighbours")
@@ -168,13 +173,13 @@ func TestCommandsAtFullSize(t *testing.T) {
 		f.runJob()
 		age(records * 6 / 7)
 		stop := neighbours.Run(workers)
-		f.query(names[0], f.broker.ShardBytes(f.shard)*12/10, time.Minute)
+		f.checkQueries(names[0], f.broker.ShardBytes(f.shard)*12/10, time.Minute)
 		stop()
 		neighbours.Upgrade()
 		neighbours.Age(11*time.Minute, workers) // all groups write a snapshot
-		age(570 * workers)                      // the index is then as old as it gets
+		age(570 * workers)                      // the shard's index is then as old as it can get
 		neighbours.Run(workers)
-		f.query(names[0], 50e6, 5*time.Second)
+		f.checkQueries(names[0], 50e6, 5*time.Second)
 		for _, command := range []string{"state -group orders -at 1m", "pause -group orders -topic orders", "seek -group orders -topic orders -earliest"} {
 			assert.Less(t, f.meter(0, command).bytes, int64(50e6))
 		}

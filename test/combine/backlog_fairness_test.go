@@ -21,26 +21,27 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// heavy is a backlog whose first batches take nearly all of the default MaxBufferedBytes.
-var heavy = backlog{Partitions: 60, Batches: 3, Sizes: []int{mB}, Message: kB}
+// heavyBacklog is a backlog whose first batches take nearly all of the default MaxBufferedBytes.
+var heavyBacklog = backlog{Partitions: 60, Batches: 3, Sizes: []int{mB}, Message: kB}
 
-// hangs is the duration of a call that never returns.
-const hangs = 24 * time.Hour
+// forever is the duration of a call that never returns.
+const forever = 24 * time.Hour
 
-func (b backlog) beside(others ...backlog) backlog {
+func (b backlog) withTopics(others ...backlog) backlog {
 	b.Others = others
 	return b
 }
 
-// takesByTopic gives the calls of each topic a duration, and Run enough calls for all partitions.
-func (c *catchUp) takesByTopic(calls ...time.Duration) {
+// setCallTimes sets how long a handler call takes for each topic. It also raises Concurrency, so that
+// all partitions can have calls at once.
+func (c *backlogFixture) setCallTimes(calls ...time.Duration) {
 	c.ro.Concurrency, c.co.DrainTimeout = 10_000, time.Second
 	c.work = func(ctx context.Context, p int32) { _ = sleep(ctx, calls[c.topicOf(p)]) }
 }
 
 // readChannelInParallel reads ConsumeChannel with a goroutine for each partition, as the manual describes.
-func (c *catchUp) readChannelInParallel() {
-	c.way, c.co.MaxInFlight = readOwnWay, 10
+func (c *backlogFixture) readChannelInParallel() {
+	c.way, c.co.MaxInFlight = readCustom, 10
 	c.reader = func(ctx context.Context, consumer *marshal.Consumer) error {
 		var wg sync.WaitGroup
 		defer wg.Wait()
@@ -67,19 +68,19 @@ func (c *catchUp) readChannelInParallel() {
 	}
 }
 
-// forEachWay runs f for the ways of reading that handle partitions side by side. make test plays only the first.
-func forEachWay(t *testing.T, b backlog, f func(*testing.T, *catchUp)) {
-	for _, way := range rounds.First(1, []reading{runByPartition, readClaims, readChannel}) {
+// forEachReadMode runs f for each way of reading that handles partitions concurrently. make test runs only the first.
+func forEachReadMode(t *testing.T, b backlog, f func(*testing.T, *backlogFixture)) {
+	for _, way := range rounds.First(1, []readMode{runByPartition, readClaims, readChannel}) {
 		t.Run(string(way), func(t *testing.T) {
-			playBacklog(t, b, func(t *testing.T, c *catchUp) {
+			withBacklog(t, b, func(t *testing.T, c *backlogFixture) {
 				if c.way = way; way == readChannel {
 					c.readChannelInParallel()
 				}
 				f(t, c)
 				downloaded, _ := c.gateway.downloaded()
-				assert.Less(t, float64(downloaded), 1.2*float64(c.stored)+c.allowance(time.Since(c.began)))
+				assert.Less(t, float64(downloaded), 1.2*float64(c.stored)+c.refetchAllowance(time.Since(c.began)))
 				c.checkMemoryAndHealth()
-				assert.Empty(t, c.starved)
+				assert.Empty(t, c.memoryError)
 			})
 		})
 	}
@@ -89,7 +90,7 @@ func TestABacklogDoesNotDelayAnotherTopic(t *testing.T) {
 	type work struct {
 		backlog
 		batches int
-		call    time.Duration // so that each partition has 10 s of work
+		call    time.Duration // chosen so that each partition has 10 s of work
 		after   time.Duration
 	}
 	one, twenty := backlog{Partitions: 1, Sizes: []int{mB}, Message: 50 * kB}, backlog{Partitions: 20, Sizes: []int{mB}, Message: 50 * kB}
@@ -101,8 +102,8 @@ func TestABacklogDoesNotDelayAnotherTopic(t *testing.T) {
 	}
 	for name, w := range rounds.Cases(t, cases, "twenty partitions, later") {
 		t.Run(name, func(t *testing.T) {
-			forEachWay(t, heavy.beside(w.backlog), func(t *testing.T, c *catchUp) {
-				c.takesByTopic(time.Second, w.call)
+			forEachReadMode(t, heavyBacklog.withTopics(w.backlog), func(t *testing.T, c *backlogFixture) {
+				c.setCallTimes(time.Second, w.call)
 				if w.after == 0 {
 					c.fill(c.topics[1], w.batches)
 				}
@@ -121,8 +122,8 @@ func TestABacklogDoesNotDelayAnotherTopic(t *testing.T) {
 
 func TestABacklogDoesNotDelayTheMessagesThatALiveTopicHasAtTheStart(t *testing.T) {
 	live := backlog{Partitions: 1, Batches: 500, Sizes: []int{2 * kB}, Message: 2 * kB}
-	forEachWay(t, heavy.beside(live), func(t *testing.T, c *catchUp) {
-		c.takesByTopic(time.Second, 4*ms)
+	forEachReadMode(t, heavyBacklog.withTopics(live), func(t *testing.T, c *backlogFixture) {
+		c.setCallTimes(time.Second, 4*ms)
 		c.join("a")
 		took := c.slowest(1, time.Minute)
 		t.Logf("2 s of work took %v", took)
@@ -134,8 +135,8 @@ func TestABacklogDoesNotDelayLargeLiveMessages(t *testing.T) {
 	live := backlog{Partitions: 4, Sizes: []int{50 * kB, 75 * kB, 100 * kB}, Message: 100 * kB}
 	for _, partitions := range rounds.First(1, []int{100, 60}) {
 		t.Run(strconv.Itoa(partitions), func(t *testing.T) {
-			forEachWay(t, heavy.with(func(b *backlog) { b.Partitions = partitions }).beside(live), func(t *testing.T, c *catchUp) {
-				c.takesByTopic(time.Second, time.Second)
+			forEachReadMode(t, heavyBacklog.with(func(b *backlog) { b.Partitions = partitions }).withTopics(live), func(t *testing.T, c *backlogFixture) {
+				c.setCallTimes(time.Second, time.Second)
 				c.join("a")
 				for range 20 {
 					c.fill(c.topics[1], 1)
@@ -152,8 +153,8 @@ func TestABacklogDoesNotDelayLargeLiveMessages(t *testing.T) {
 func TestAHangingBacklogDoesNotDelayOtherTopics(t *testing.T) {
 	second := backlog{Partitions: 20, Sizes: []int{mB}, Message: 50 * kB}
 	live := backlog{Partitions: 1, Sizes: []int{200}, Message: 200}
-	forEachWay(t, heavy.beside(second, live), func(t *testing.T, c *catchUp) {
-		c.takesByTopic(hangs, 250*ms, 2*time.Second)
+	forEachReadMode(t, heavyBacklog.withTopics(second, live), func(t *testing.T, c *backlogFixture) {
+		c.setCallTimes(forever, 250*ms, 2*time.Second)
 		c.join("a")
 		for i := range 8 {
 			if c.fill(c.topics[2], 1); i == 2 {
@@ -168,12 +169,13 @@ func TestAHangingBacklogDoesNotDelayOtherTopics(t *testing.T) {
 	})
 }
 
-// Each of the 20 keys of the other topic has ten calls of a second, so it must hold more than its partitions' shares.
+// Each of the 20 keys of the second topic needs ten calls of a second. To run the keys concurrently,
+// that topic must hold more memory than its partitions' shares.
 func TestAHangingBacklogDoesNotLimitTheKeysOfAnotherTopic(t *testing.T) {
 	keyed := backlog{Partitions: 2, Sizes: []int{100 * kB}, Message: 5 * kB}
-	playBacklog(t, keyed.with(func(b *backlog) { b.Partitions, b.Batches = 100, 2 }).beside(keyed), func(t *testing.T, c *catchUp) {
-		c.co = crowdLimit
-		c.takesByTopic(hangs, time.Second)
+	withBacklog(t, keyed.with(func(b *backlog) { b.Partitions, b.Batches = 100, 2 }).withTopics(keyed), func(t *testing.T, c *backlogFixture) {
+		c.co = smallMemory
+		c.setCallTimes(forever, time.Second)
 		c.join("a")
 		time.Sleep(3 * time.Second)
 		c.fill(c.topics[1], 10)
@@ -181,12 +183,12 @@ func TestAHangingBacklogDoesNotLimitTheKeysOfAnotherTopic(t *testing.T) {
 	})
 }
 
-// The blocked messages make t the topic that has most, however long its other partitions wait.
-func TestATopicWithBlockedPartitionsStillGetsTurns(t *testing.T) {
+// The blocked messages keep t the topic that uses the most memory, however long its healthy partition waits.
+func TestATopicWithBlockedPartitionsIsStillFetched(t *testing.T) {
 	endless := backlog{Partitions: 40, Batches: 30, Sizes: []int{90 * kB}, Message: 45 * kB}
-	playBacklog(t, backlog{Partitions: 40, Spare: 1, Batches: 1, Sizes: []int{90 * kB}, Message: 90 * kB}.beside(endless), func(t *testing.T, c *catchUp) {
+	withBacklog(t, backlog{Partitions: 40, Spare: 1, Batches: 1, Sizes: []int{90 * kB}, Message: 90 * kB}.withTopics(endless), func(t *testing.T, c *backlogFixture) {
 		healthy := int32(c.Partitions)
-		c.way, c.co, c.ro.Concurrency = runByPartition, crowdLimit, 200
+		c.way, c.co, c.ro.Concurrency = runByPartition, smallMemory, 200
 		c.work = func(ctx context.Context, p int32) {
 			if p < healthy {
 				<-ctx.Done()
@@ -200,17 +202,18 @@ func TestATopicWithBlockedPartitionsStillGetsTurns(t *testing.T) {
 		}
 		took := c.awaitPartition(healthy, 3, 10*time.Minute)
 		t.Logf("three batches took %v", took)
-		assert.Less(t, took, 4*time.Minute, "each may wait for a minute, and its call takes 10 s")
+		assert.Less(t, took, 4*time.Minute, "each batch may wait for a minute, and its call takes 10 s")
 	})
 }
 
-// The link limits the backlog, so its topic never uses much memory, and its partitions fill every request. The
-// other topic has far more memory, which its blocked partitions keep.
+// The network link limits the backlog, so the backlog's topic never uses much memory, and its
+// partitions fill every request. The other topic uses far more memory, which its blocked partitions
+// hold.
 func TestABacklogDoesNotDelayATopicWithBlockedPartitionsOnAFullLink(t *testing.T) {
 	type setup struct {
-		way               reading
+		way               readMode
 		postpone          bool
-		blocked           int // partitions, which share 30 MB
+		blocked           int // the number of blocked partitions, which have 30 MB in total
 		backlogs, brokers int
 	}
 	cases := map[string]setup{
@@ -221,7 +224,7 @@ func TestABacklogDoesNotDelayATopicWithBlockedPartitionsOnAFullLink(t *testing.T
 		"Claims":             {readClaims, false, 30, 1, 1},
 		"ConsumeChannel":     {readChannel, false, 30, 1, 1},
 	}
-	scale := int(rounds.Count(1, 8)) // divides the sizes and the bandwidth, and leaves the times as they are
+	scale := int(rounds.Count(1, 8)) // divides the sizes and the bandwidth, so the times stay the same
 	for name, s := range rounds.Cases(t, cases, "postponed messages") {
 		t.Run(name, func(t *testing.T) {
 			b := backlog{
@@ -229,12 +232,12 @@ func TestABacklogDoesNotDelayATopicWithBlockedPartitionsOnAFullLink(t *testing.T
 				Brokers: s.brokers, Distance: distance{roundTrip: ms, bandwidth: 10 * mB / scale, gradual: true},
 			}
 			quick := backlog{Partitions: 48 / s.backlogs, Sizes: []int{mB / scale}, Message: 250 * kB / scale}
-			playBacklog(t, b.beside(slices.Repeat([]backlog{quick}, s.backlogs)...), func(t *testing.T, c *catchUp) {
+			withBacklog(t, b.withTopics(slices.Repeat([]backlog{quick}, s.backlogs)...), func(t *testing.T, c *backlogFixture) {
 				c.co.MaxBufferedBytes, c.co.MaxBytes = 64<<20/scale, 8<<20/scale
 				if c.way = s.way; s.way == readChannel {
 					c.readChannelInParallel()
 				}
-				c.takesByTopic(ms, ms, ms)
+				c.setCallTimes(ms, ms, ms)
 				c.block(c.topics[0].lagging(), s.postpone)
 				c.join("a")
 				time.Sleep(10 * time.Second)
@@ -244,7 +247,7 @@ func TestABacklogDoesNotDelayATopicWithBlockedPartitionsOnAFullLink(t *testing.T
 				for range 5 {
 					time.Sleep(4 * time.Second)
 					for _, p := range c.topics[0].spare() {
-						c.append(p, 100*kB) // more than a partition's first request is for
+						c.append(p, 100*kB) // more than a partition's first request asks for
 					}
 				}
 				live, backlog := c.slowestOf(c.topics[0].spare(), time.Minute), time.Duration(0)
@@ -253,15 +256,15 @@ func TestABacklogDoesNotDelayATopicWithBlockedPartitionsOnAFullLink(t *testing.T
 				}
 				t.Logf("a live message took at most %v, and the backlog %v; downloaded %.2f times", live, backlog, c.downloads())
 				assert.Less(t, live, 12*time.Second)
-				assert.Less(t, backlog, 52*time.Second, "the link needs 43 s for it")
+				assert.Less(t, backlog, 52*time.Second, "the link needs 43 s for the backlog")
 				assert.Less(t, c.downloads(), 1.1)
 			})
 		})
 	}
 }
 
-// block makes the calls for some partitions hang, or postpone their messages. Call it after setting c.work.
-func (c *catchUp) block(partitions []int32, postpone bool) {
+// block makes the handler hang for some partitions, or postpone their messages. Call it after setting c.work.
+func (c *backlogFixture) block(partitions []int32, postpone bool) {
 	if postpone {
 		c.postponed = append(c.postponed, partitions...)
 	}
@@ -274,13 +277,13 @@ func (c *catchUp) block(partitions []int32, postpone bool) {
 	}
 }
 
-// The first topic fills the memory while its calls hang, and its queues are discarded for the backlog. When the calls
-// return, no partition waits for memory any more.
+// The first topic fills the memory while its calls hang, and its fetched batches are discarded to make
+// room for the backlog. By the time the calls return, no partition is waiting for memory.
 func TestABacklogDoesNotDelayPartitionsThatWereBlockedOnAFullLink(t *testing.T) {
 	b := backlog{Partitions: 30, Batches: 2, Sizes: []int{125 * kB}, Message: 5 * kB, Distance: distance{roundTrip: ms, bandwidth: mB}}
-	forEachWay(t, b.beside(backlog{Partitions: 48, Sizes: []int{60 * kB}, Message: 60 * kB}), func(t *testing.T, c *catchUp) {
+	forEachReadMode(t, b.withTopics(backlog{Partitions: 48, Sizes: []int{60 * kB}, Message: 60 * kB}), func(t *testing.T, c *backlogFixture) {
 		c.co.MaxBufferedBytes, c.co.MaxBytes = 4<<20, 128<<10
-		c.takesByTopic(ms, ms)
+		c.setCallTimes(ms, ms)
 		until := time.Now().Add(30 * time.Second)
 		c.work = func(ctx context.Context, p int32) {
 			if c.topicOf(p) == 0 {
@@ -292,13 +295,13 @@ func TestABacklogDoesNotDelayPartitionsThatWereBlockedOnAFullLink(t *testing.T) 
 		c.fill(c.topics[1], 25)
 		took := c.slowest(0, 2*time.Minute) - 30*time.Second
 		t.Logf("the topic took %v after its calls returned", took)
-		assert.Less(t, took, 20*time.Second, "half of the link needs 15 s for it")
+		assert.Less(t, took, 20*time.Second, "with half of the link, the topic needs 15 s")
 	})
 }
 
-// The first topic has had whole requests to itself, which must not count against it once it has caught up.
+// The first topic has filled whole fetch requests on its own. That must not lower its priority once it has caught up.
 func TestABacklogDoesNotDelayATopicThatHasCaughtUpOnAFullLink(t *testing.T) {
-	scale := int(rounds.Count(1, 8)) // divides the sizes and the bandwidth, and leaves the times as they are
+	scale := int(rounds.Count(1, 8)) // divides the sizes and the bandwidth, so the times stay the same
 	for name, holdsMessages := range rounds.Cases(t, map[string]bool{"it is idle": false, "some calls hang": true}, "some calls hang") {
 		t.Run(name, func(t *testing.T) {
 			batch := 400 * kB / scale
@@ -307,9 +310,9 @@ func TestABacklogDoesNotDelayATopicThatHasCaughtUpOnAFullLink(t *testing.T) {
 				Distance: distance{roundTrip: ms, bandwidth: 10 * mB / scale, gradual: true},
 			}
 			other := backlog{Partitions: 6, Sizes: []int{mB / scale}, Message: 250 * kB / scale}
-			playBacklog(t, b.beside(slices.Repeat([]backlog{other}, 8)...), func(t *testing.T, c *catchUp) {
+			withBacklog(t, b.withTopics(slices.Repeat([]backlog{other}, 8)...), func(t *testing.T, c *backlogFixture) {
 				c.co.MaxBufferedBytes, c.co.MaxBytes, c.co.DrainTimeout = 64<<20/scale, 8<<20/scale, time.Second
-				c.way = readOwnWay
+				c.way = readCustom
 				c.reader = func(ctx context.Context, consumer *marshal.Consumer) error {
 					return consumer.Run(ctx, func(call context.Context, m *marshal.Message) error {
 						err := c.handle(call, m)
@@ -319,7 +322,8 @@ func TestABacklogDoesNotDelayATopicThatHasCaughtUpOnAFullLink(t *testing.T) {
 						return err
 					}, marshal.RunOptions{Concurrency: 1000, Order: marshal.OrderNone})
 				}
-				// The messages that hang are small. If they made the memory short, their topic would go last for that reason.
+				// The messages that hang are small. If they caused a memory shortage, that alone would
+				// give their topic the lowest priority.
 				for _, p := range c.topics[0].partitions() {
 					c.append(p, 10)
 				}
@@ -346,9 +350,10 @@ func TestABacklogDoesNotDelayATopicThatHasCaughtUpOnAFullLink(t *testing.T) {
 	}
 }
 
-// merge makes the application take the next message of each claim in turn.
-func (c *catchUp) merge() {
-	c.way = readOwnWay
+// readRoundRobin makes the application take the next message of each claim in turn, as a merge of the
+// partitions does.
+func (c *backlogFixture) readRoundRobin() {
+	c.way = readCustom
 	c.reader = func(ctx context.Context, consumer *marshal.Consumer) error {
 		var claims []func() (*marshal.Message, error, bool)
 		for claim, err := range consumer.Claims(ctx) {
@@ -375,8 +380,8 @@ func (c *catchUp) merge() {
 }
 
 // commitInRounds makes the application read ConsumeChannel, and commit once every partition is at MaxInFlight.
-func (c *catchUp) commitInRounds() {
-	c.way, c.co.MaxInFlight = readOwnWay, 100
+func (c *backlogFixture) commitInRounds() {
+	c.way, c.co.MaxInFlight = readCustom, 100
 	c.reader = func(ctx context.Context, consumer *marshal.Consumer) error {
 		var round []*marshal.Message
 		for channel := consumer.ConsumeChannel(); ; {
@@ -396,13 +401,13 @@ func (c *catchUp) commitInRounds() {
 	}
 }
 
-// lockstep lists applications that need a batch of every partition at once.
-var lockstep = map[string]func(*catchUp){"a merge": (*catchUp).merge, "commits in rounds": (*catchUp).commitInRounds}
+// lockstepApps lists applications that need a batch of every partition at once.
+var lockstepApps = map[string]func(*backlogFixture){"a merge": (*backlogFixture).readRoundRobin, "commits in rounds": (*backlogFixture).commitInRounds}
 
 func TestAnApplicationGetsABatchOfEveryPartitionIfTheyFit(t *testing.T) {
-	for name, read := range rounds.Cases(t, lockstep, "a merge") {
+	for name, read := range rounds.Cases(t, lockstepApps, "a merge") {
 		t.Run(name, func(t *testing.T) {
-			playBacklog(t, heavy.with(func(b *backlog) { b.Batches = 2 }), func(t *testing.T, c *catchUp) {
+			withBacklog(t, heavyBacklog.with(func(b *backlog) { b.Batches = 2 }), func(t *testing.T, c *backlogFixture) {
 				read(c)
 				c.join("a")
 				t.Logf("it took %v", c.await(600*ms))
@@ -413,13 +418,14 @@ func TestAnApplicationGetsABatchOfEveryPartitionIfTheyFit(t *testing.T) {
 	}
 }
 
-// Round trips limit each partition, so the first ones ask for the memory that the others will need.
-func TestBatchesThatWereFetchedAheadMakeWayForAMerge(t *testing.T) {
+// Round trips limit each partition's speed, so the first partitions prefetch into the memory that the
+// others will need.
+func TestPrefetchedBatchesMakeRoomForPartitionsThatAMergeNeeds(t *testing.T) {
 	far := backlog{Partitions: 55, Batches: 6, Sizes: []int{100 * kB}, Message: kB, Distance: distance{roundTrip: 30 * ms}}
-	for name, read := range rounds.Cases(t, lockstep, "a merge") {
+	for name, read := range rounds.Cases(t, lockstepApps, "a merge") {
 		t.Run(name, func(t *testing.T) {
-			playBacklog(t, far, func(t *testing.T, c *catchUp) {
-				c.co = crowdLimit
+			withBacklog(t, far, func(t *testing.T, c *backlogFixture) {
+				c.co = smallMemory
 				read(c)
 				c.join("a")
 				t.Logf("it took %v, and downloaded %.2f times", c.await(3*time.Second), c.downloads())
@@ -429,19 +435,19 @@ func TestBatchesThatWereFetchedAheadMakeWayForAMerge(t *testing.T) {
 	}
 }
 
-func TestHealthyNamesTheMemoryThatAnApplicationNeeds(t *testing.T) {
+func TestHealthySuggestsASufficientMaxBufferedBytes(t *testing.T) {
 	b := backlog{Partitions: 100, Batches: 2, Sizes: []int{100 * kB}, Message: 100}
-	for name, read := range rounds.Cases(t, lockstep, "a merge") {
+	for name, read := range rounds.Cases(t, lockstepApps, "a merge") {
 		t.Run(name, func(t *testing.T) {
 			var enough int
-			playBacklog(t, b, func(t *testing.T, c *catchUp) {
-				c.co = crowdLimit
+			withBacklog(t, b, func(t *testing.T, c *backlogFixture) {
+				c.co = smallMemory
 				read(c)
 				w := c.join("a")
 				time.Sleep(55 * time.Second)
 				require.NotContains(t, healthOf(w), "wait for memory")
 				require.True(t, within(2*time.Minute, func() bool { return strings.Contains(healthOf(w), "wait for memory") }))
-				t.Logf("Healthy has named the problem after %v", time.Since(c.began))
+				t.Logf("Healthy reported the problem after %v", time.Since(c.began))
 				for range 6 {
 					time.Sleep(20 * time.Second)
 					require.Contains(t, healthOf(w), "wait for memory")
@@ -459,7 +465,7 @@ func TestHealthyNamesTheMemoryThatAnApplicationNeeds(t *testing.T) {
 				assert.NotContains(t, healthOf(w), "wait for memory", "no partition waits any more")
 			})
 			assert.Less(t, enough<<20, 3*b.Partitions*b.Sizes[0])
-			playBacklog(t, b, func(_ *testing.T, c *catchUp) {
+			withBacklog(t, b, func(_ *testing.T, c *backlogFixture) {
 				c.co.MaxBufferedBytes = enough << 20
 				read(c)
 				c.join("a")
@@ -471,23 +477,23 @@ func TestHealthyNamesTheMemoryThatAnApplicationNeeds(t *testing.T) {
 
 func healthOf(w *process) string { return fmt.Sprint(w.c.Healthy()) }
 
-func TestDiscardsBecomeRareOnceEveryPartitionHasHadATurn(t *testing.T) {
-	endless := crowd.with(func(b *backlog) { b.Spare, b.Message = 0, 100 })
+func TestFetchedBatchesAreRarelyDiscardedOnceAllPartitionsStart(t *testing.T) {
+	endless := manyPartitions.with(func(b *backlog) { b.Spare, b.Message = 0, 100 })
 	for _, call := range rounds.First(1, []time.Duration{20 * time.Second, time.Second}) {
 		t.Run(call.String(), func(t *testing.T) {
-			forEachWay(t, endless, func(t *testing.T, c *catchUp) {
-				c.co.MaxBufferedBytes = crowdLimit.MaxBufferedBytes
-				c.takesByTopic(call)
+			forEachReadMode(t, endless, func(t *testing.T, c *backlogFixture) {
+				c.co.MaxBufferedBytes = smallMemory.MaxBufferedBytes
+				c.setCallTimes(call)
 				c.join("a")
 				time.Sleep(150 * time.Second)
-				c.tally.Lock()
-				assert.NotContains(t, c.lastSeen, time.Time{}, "a partition has had no turn")
-				c.tally.Unlock()
+				c.statsMu.Lock()
+				assert.NotContains(t, c.lastSeen, time.Time{}, "a partition has had no handler call")
+				c.statsMu.Unlock()
 				before, _ := c.gateway.downloaded()
 				time.Sleep(10 * time.Minute)
 				after, _ := c.gateway.downloaded()
-				t.Logf("%.2f of the allowance; a partition waited for %v", float64(after-before)/c.allowance(10*time.Minute), c.longestWait())
-				assert.Less(t, float64(after-before), c.allowance(10*time.Minute)/5)
+				t.Logf("downloaded %.2f of the allowance for refetches; a partition waited for %v", float64(after-before)/c.refetchAllowance(10*time.Minute), c.longestWait())
+				assert.Less(t, float64(after-before), c.refetchAllowance(10*time.Minute)/5)
 			})
 		})
 	}

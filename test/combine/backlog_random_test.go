@@ -19,7 +19,7 @@ import (
 // backlogPlan is what a seed of TestRandomBacklogs draws.
 type backlogPlan struct {
 	backlog
-	Way      reading
+	Way      readMode
 	Call     time.Duration
 	Memory   int // MaxBufferedBytes
 	Handover bool
@@ -28,12 +28,12 @@ type backlogPlan struct {
 	Election bool
 }
 
-// magnitude draws a number between two others, with every order of magnitude equally likely.
-func magnitude[N int | time.Duration](r *rand.Rand, least, most N) N {
+// logUniform draws a number between least and most, with every order of magnitude equally likely.
+func logUniform[N int | time.Duration](r *rand.Rand, least, most N) N {
 	return N(math.Round(float64(least) * math.Pow(float64(max(most, least))/float64(least), r.Float64())))
 }
 
-// The limits of a plan keep a seed cheap to play.
+// These limits keep a seed cheap to run.
 const (
 	mostBacklogBytes    = 60 * mB
 	mostBacklogMessages = 6000
@@ -46,40 +46,40 @@ func newBacklogPlan(seed uint64) backlogPlan {
 		Way:      pick(r, runByKey, runByPartition, runByPartition, runBatches, readMessages, readBatches, readChannel, readClaims, readReader),
 		Handover: oneIn(r, 4), Pause: oneIn(r, 4), Seek: oneIn(r, 4), Election: oneIn(r, 4),
 	}
-	p.Spare, p.Brokers, p.Growth, p.WholeBatches = 1, magnitude(r, 1, 8), pick(r, 0, 0, magnitude(r, 2, 100)), oneIn(r, 5)
+	p.Spare, p.Brokers, p.Growth, p.WholeBatches = 1, logUniform(r, 1, 8), pick(r, 0, 0, logUniform(r, 2, 100)), oneIn(r, 5)
 	var size int
 	for p.Partitions == 0 || 2*p.Partitions*size > mostBacklogBytes {
-		p.Partitions, size = magnitude(r, 1, 1000), magnitude(r, 100, 5*mB)
+		p.Partitions, size = logUniform(r, 1, 1000), logUniform(r, 100, 5*mB)
 	}
 	if p.Way == readReader {
 		p.Partitions = 1
 	}
 	p.Sizes = []int{size}
 	for range pick(r, 0, 0, 1, 4) {
-		p.Sizes = append(p.Sizes, magnitude(r, 100, size))
+		p.Sizes = append(p.Sizes, logUniform(r, 100, size))
 	}
-	p.Batches = magnitude(r, 2, min(mostBacklogBytes/size, mostBacklogMessages/2)/p.Partitions)
+	p.Batches = logUniform(r, 2, min(mostBacklogBytes/size, mostBacklogMessages/2)/p.Partitions)
 	batches := p.Partitions * p.Batches
-	p.Message = size / magnitude(r, 1, min(mostBacklogMessages/batches, size/20))
-	// Mostly a part of the backlog, because a limit that holds all of it decides nothing.
-	p.Memory = max(pick(r, magnitude(r, 16<<10, 256<<20), batches*size/magnitude(r, 1, 30), batches*size/magnitude(r, 1, 30)), 1<<10)
+	p.Message = size / logUniform(r, 1, min(mostBacklogMessages/batches, size/20))
+	// The memory usually holds only part of the backlog, because a limit that holds all of it has no effect.
+	p.Memory = max(pick(r, logUniform(r, 16<<10, 256<<20), batches*size/logUniform(r, 1, 30), batches*size/logUniform(r, 1, 30)), 1<<10)
 
 	// Slow calls and long round trips must leave time for the whole backlog.
-	p.Call = min(magnitude(r, time.Microsecond, 20*time.Second), longestBacklog/time.Duration(p.serialCalls()))
+	p.Call = min(logUniform(r, time.Microsecond, 20*time.Second), longestBacklog/time.Duration(p.serialCalls()))
 	if !oneIn(r, 3) {
-		roundTrip := min(magnitude(r, 100*time.Microsecond, 300*ms), longestBacklog/time.Duration(p.serialFetches()))
-		p.Distance = distance{roundTrip: roundTrip, bandwidth: magnitude(r, 10*mB, 1000*mB)}
+		roundTrip := min(logUniform(r, 100*time.Microsecond, 300*ms), longestBacklog/time.Duration(p.serialFetches()))
+		p.Distance = distance{roundTrip: roundTrip, bandwidth: logUniform(r, 10*mB, 1000*mB)}
 	}
-	if oneIn(r, 3) { // further partitions that stay idle
-		p.Spare = magnitude(r, 1, 1001-p.Partitions)
+	if oneIn(r, 3) { // add partitions that stay idle
+		p.Spare = logUniform(r, 1, 1001-p.Partitions)
 	}
 	return p
 }
 
-// inMemory returns how many of the largest batches a worker can count on having at a time.
+// inMemory returns how many of the largest batches are certain to fit in a worker's memory at once.
 func (p backlogPlan) inMemory() int { return max(p.Memory/2/(p.Sizes[0]*5/4+500), 1) }
 
-// serialCalls returns how many calls may have to follow each other.
+// serialCalls returns how many handler calls may have to run one after another.
 func (p backlogPlan) serialCalls() int {
 	perPartition, side := p.Batches*max(p.Sizes[0]/p.Message, 1), 1
 	switch p.Way {
@@ -89,18 +89,19 @@ func (p backlogPlan) serialCalls() int {
 	return perPartition * ((p.Partitions + side - 1) / side)
 }
 
-// serialFetches returns how many fetches may have to follow each other.
+// serialFetches returns how many fetches may have to run one after another.
 func (p backlogPlan) serialFetches() int {
 	each := max(min(p.inMemory()/2, 4*mB/p.Sizes[0]), 1)
 	return p.Partitions*p.Batches/min(each, p.Partitions*max(min(each/p.Partitions, mB/p.Sizes[0]), 1)) + 1
 }
 
-// TestRandomBacklogs draws one to four topics, a network, an application and MaxBufferedBytes, each over its
-// orders of magnitude. It checks the bytes downloaded, the memory, the time, and that no partition starves.
-// A single topic also meets events. Several topics are a mixture (backlog_mixture_test.go). Every third
-// seed is a mixture whose limit is the link.
+// TestRandomBacklogs draws one to four topics, a network, an application and MaxBufferedBytes, each
+// over several orders of magnitude. It checks the bytes downloaded, the memory, the time, and that no
+// partition starves. With a single topic, it also draws an election, a pause, a seek and a handover. A
+// plan with several topics is a mixture (backlog_mixture_test.go). Every third seed is a mixture whose
+// bottleneck is the network link.
 func TestRandomBacklogs(t *testing.T) {
-	for i := range seedsToPlay() {
+	for i := range seedsToRun() {
 		seed := *firstSeed + i
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Parallel()
@@ -119,15 +120,15 @@ func TestRandomBacklogs(t *testing.T) {
 				}
 			}()
 			if p.Way == readReader {
-				playBacklog(t, p.backlog, p.playReader)
+				withBacklog(t, p.backlog, p.runReader)
 			} else {
-				playBacklog(t, p.backlog, p.play)
+				withBacklog(t, p.backlog, p.run)
 			}
 		})
 	}
 }
 
-// durations returns how long the backlog should take, and the part of that which the bandwidth causes.
+// durations returns how long the backlog should take, and how much of that time is due to the bandwidth.
 func (p backlogPlan) durations(stored int) (usual, transfer time.Duration) {
 	if p.Distance.bandwidth > 0 {
 		transfer = time.Duration(stored) * time.Second / time.Duration(p.Distance.bandwidth)
@@ -135,9 +136,9 @@ func (p backlogPlan) durations(stored int) (usual, transfer time.Duration) {
 	return time.Duration(p.serialCalls())*p.Call + time.Duration(p.serialFetches())*p.Distance.roundTrip + transfer, transfer
 }
 
-// turn returns the part of the backlog's duration for which a partition may have to wait: that of the
-// batches in memory, and of one more request for every partition.
-func (p backlogPlan) turn(whole time.Duration) time.Duration {
+// maxWait returns how long a partition may have to wait, given the duration of the whole backlog. That
+// is the time to handle the batches in memory, and one more request for every partition.
+func (p backlogPlan) maxWait(whole time.Duration) time.Duration {
 	average := 0.0
 	for _, size := range p.Sizes {
 		average += float64(size) / float64(len(p.Sizes))
@@ -146,9 +147,9 @@ func (p backlogPlan) turn(whole time.Duration) time.Duration {
 	return time.Duration(min(part, 1) * float64(whole))
 }
 
-// playReader reads the one partition with a Reader, which has no group and cannot be paused.
-func (p backlogPlan) playReader(t *testing.T, c *catchUp) {
-	c.takes(p.Call)
+// runReader reads the only partition with a Reader, which has no group and cannot be paused.
+func (p backlogPlan) runReader(t *testing.T, c *backlogFixture) {
+	c.setCallTime(p.Call)
 	usual, _ := p.durations(c.stored)
 	config := c.k.Config("reader")
 	config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, &link{k: c.k, via: c.gateway}
@@ -175,14 +176,14 @@ func (p backlogPlan) playReader(t *testing.T, c *catchUp) {
 	}
 	if p.Seek {
 		must(t, reader.SetOffset(0))
-		c.forget(0)
+		c.expectRedelivery(0)
 		repeats++
 	}
 	c.await(2*usual + 100*p.Distance.roundTrip + 10*p.Call + 10*time.Second)
 	p.checkDownloads(t, c, repeats)
 }
 
-func (p backlogPlan) play(t *testing.T, c *catchUp) {
+func (p backlogPlan) run(t *testing.T, c *backlogFixture) {
 	live := int32(p.Partitions)
 	c.way, c.co = p.Way, marshal.ConsumerOptions{MaxBufferedBytes: p.Memory, DrainTimeout: 2*p.Call + time.Second}
 	c.work = func(ctx context.Context, partition int32) {
@@ -196,7 +197,7 @@ func (p backlogPlan) play(t *testing.T, c *catchUp) {
 	a := c.join("a")
 	within(time.Minute, func() bool { return len(a.c.Stats().Partitions) == p.Partitions+p.Spare })
 
-	// A message of a partition that keeps up does not wait for the backlog, but only for the calls before it.
+	// A message of a caught-up partition waits only for the calls ahead of it, and not for the backlog.
 	time.Sleep(usual / 20)
 	c.append(live, 100)
 	wait := 2*time.Second + 20*roundTrip + transfer/2
@@ -209,7 +210,7 @@ func (p backlogPlan) play(t *testing.T, c *catchUp) {
 		assert.Less(t, took, wait, "a live message")
 	}
 
-	// What a worker has in memory is fetched again after an event.
+	// After each event, the worker fetches again what it had in memory.
 	repeats, partition := 0, int32(c.random.IntN(p.Partitions))
 	var pauses time.Duration
 	if p.Election {
@@ -217,7 +218,7 @@ func (p backlogPlan) play(t *testing.T, c *catchUp) {
 		repeats++
 	}
 	if p.Pause {
-		pauses = magnitude(c.random, 10*ms, 10*time.Second)
+		pauses = logUniform(c.random, 10*ms, 10*time.Second)
 		for i := range live {
 			if i%2 == partition%2 {
 				a.c.Pause("t", i)
@@ -231,7 +232,7 @@ func (p backlogPlan) play(t *testing.T, c *catchUp) {
 	}
 	if p.Seek {
 		must(t, a.c.Seek(bg, "t", partition, 0))
-		c.forget(partition)
+		c.expectRedelivery(partition)
 		usual, repeats = 2*usual, repeats+1
 	}
 	if p.Handover {
@@ -243,7 +244,7 @@ func (p backlogPlan) play(t *testing.T, c *catchUp) {
 	delays := pauses + 100*roundTrip + 10*p.Call + 10*time.Second
 	c.await(2*usual + delays - time.Since(began))
 	t.Logf("the slowest messages took [%v]", time.Since(began))
-	assert.Less(t, c.longestWait(), p.turn(2*usual)+delays, "the longest wait of a partition")
+	assert.Less(t, c.longestWait(), p.maxWait(2*usual)+delays, "the longest wait of a partition")
 	p.checkDownloads(t, c, repeats)
 	c.checkMemoryAndHealth()
 }
@@ -254,22 +255,23 @@ func (p backlogPlan) isSlow() bool {
 	return p.Call > time.Second || oneReader && time.Duration(p.Partitions)*p.Call > time.Second
 }
 
-// checkDownloads checks the bytes downloaded, given how often the whole memory may have been fetched again.
-func (p backlogPlan) checkDownloads(t *testing.T, c *catchUp, repeats int) {
+// checkDownloads checks the bytes downloaded. repeats is how often the worker may have refetched
+// everything in its memory.
+func (p backlogPlan) checkDownloads(t *testing.T, c *backlogFixture, repeats int) {
 	t.Helper()
-	// Before it knows their sizes, a worker may have to drop its first responses.
+	// A worker may have to drop its first responses, because it does not know their decompressed sizes yet.
 	growth := float64(max(p.Growth, 1))
 	firstResponses := 0
 	if p.Growth > 10 {
 		firstResponses = p.Memory / 10
 	}
 	again := float64(repeats)*float64(min(p.Memory, p.Partitions*p.Batches*p.Sizes[0]))/growth + float64((repeats+1)*(2*p.Brokers*c.largestOnWire+firstResponses))
-	again += float64(20 * p.Partitions * p.Batches) // a request may end with the size of a further batch
+	again += float64(20 * p.Partitions * p.Batches) // a response may end with the first bytes of the next batch
 	if p.isSlow() {
-		again += c.allowance(time.Since(c.began))
+		again += c.refetchAllowance(time.Since(c.began))
 	}
 	times := 1.2
-	if len(p.Sizes) > 1 && !p.WholeBatches { // until the next size is known, a request may end within a large batch
+	if len(p.Sizes) > 1 && !p.WholeBatches { // until the next batch's size is known, a response may end inside a large batch
 		times = 1.35
 	}
 	downloaded, _ := c.gateway.downloaded()

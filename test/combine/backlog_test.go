@@ -18,7 +18,7 @@ import (
 // largeBatches is a backlog whose first batches need nearly twice the default MaxBufferedBytes.
 var largeBatches = backlog{Partitions: 120, Batches: 2, Sizes: []int{900 * kB}, Message: 50 * kB}
 
-const takingTurns = "raise MaxBufferedBytes"
+const memoryAdvice = "raise MaxBufferedBytes"
 
 func (b backlog) with(change func(*backlog)) backlog {
 	change(&b)
@@ -28,7 +28,7 @@ func (b backlog) with(change func(*backlog)) backlog {
 func TestALaggingWorkerDownloadsItsBacklogOnce(t *testing.T) {
 	type lag struct {
 		backlog
-		way  reading
+		way  readMode
 		call time.Duration
 	}
 	small := backlog{Partitions: 100, Batches: 16, Sizes: []int{100 * kB}, Message: 10 * kB}
@@ -49,14 +49,14 @@ func TestALaggingWorkerDownloadsItsBacklogOnce(t *testing.T) {
 		"one message in each batch":  {compressed.with(func(b *backlog) { b.Message = 900 * kB }), runByPartition, 10 * time.Second},
 		"calls of 5 s":               {compressed, runByPartition, 5 * time.Second},
 		"calls of 20 s":              {compressed, runByPartition, 20 * time.Second},
-		"no batch is cut short":      {compressed.with(func(b *backlog) { b.WholeBatches, b.Brokers = true, 3 }), runByPartition, time.Second},
+		"no batch is truncated":      {compressed.with(func(b *backlog) { b.WholeBatches, b.Brokers = true, 3 }), runByPartition, time.Second},
 		"uneven batches":             {backlog{Partitions: 32, Batches: 10, Sizes: []int{50 * kB, 200 * kB, 450 * kB, 850 * kB}, Message: 50 * kB}, runByPartition, 200 * ms},
 	}
 	for name, lag := range rounds.Cases(t, cases, "zstd by partition") {
 		t.Run(name, func(t *testing.T) {
-			playBacklog(t, lag.backlog, func(t *testing.T, c *catchUp) {
+			withBacklog(t, lag.backlog, func(t *testing.T, c *backlogFixture) {
 				c.way = lag.way
-				c.takes(lag.call)
+				c.setCallTime(lag.call)
 				ideal := time.Duration(c.left) * lag.call / 64 // with the default Concurrency
 				if c.way == runByPartition {
 					ideal = max(ideal, time.Duration(slices.Max(c.ends))*lag.call)
@@ -64,8 +64,8 @@ func TestALaggingWorkerDownloadsItsBacklogOnce(t *testing.T) {
 				c.join("a")
 				took := c.await(10 * ideal)
 				t.Logf("downloaded %.2f times in %v (ideally %v); at most %d MiB; a partition waited for %v", c.downloads(), took, ideal, c.peak>>20, c.longestWait())
-				if lag.call > time.Second { // only first turns cost discards, which is far less than the allowance
-					assert.LessOrEqual(t, c.downloads(), 1.2+c.allowance(min(took, 2*time.Minute))/float64(c.Batches*c.Partitions*c.Sizes[0]))
+				if lag.call > time.Second { // batches are discarded only until each partition has started, which costs far less than the allowance
+					assert.LessOrEqual(t, c.downloads(), 1.2+c.refetchAllowance(min(took, 2*time.Minute))/float64(c.Batches*c.Partitions*c.Sizes[0]))
 				} else {
 					assert.LessOrEqual(t, c.downloads(), 1.2)
 				}
@@ -73,18 +73,18 @@ func TestALaggingWorkerDownloadsItsBacklogOnce(t *testing.T) {
 				assert.Less(t, c.longestWait(), ideal/2+2*lag.call, "the longest wait of a partition")
 				c.checkMemoryAndHealth()
 				if c.Sizes[0] == 900*kB && c.way == runByPartition {
-					assert.Equal(t, 1, strings.Count(c.logText(), takingTurns))
+					assert.Equal(t, 1, strings.Count(c.logText(), memoryAdvice))
 				} else if c.way == runByPartition {
-					assert.False(t, c.logged(takingTurns))
+					assert.False(t, c.logged(memoryAdvice))
 				}
 			})
 		})
 	}
 }
 
-// No request can then tell the size of the next batch, so each must allow for a large one.
-func TestSmallBatchesAmongThoseAboveMaxBytesCostNoFurtherDownloads(t *testing.T) {
-	playBacklog(t, backlog{Partitions: 1, Batches: 100, Sizes: []int{25 * kB, 300}, Message: 5 * kB}, func(t *testing.T, c *catchUp) {
+// With such batches, no response reveals the size of the next one, so each request must allow for a large one.
+func TestSmallBatchesAmongOnesAboveMaxBytesCauseNoRefetches(t *testing.T) {
+	withBacklog(t, backlog{Partitions: 1, Batches: 100, Sizes: []int{25 * kB, 300}, Message: 5 * kB}, func(t *testing.T, c *backlogFixture) {
 		c.co.MaxBytes = 20 * kB
 		c.join("a")
 		c.await(time.Second)
@@ -92,9 +92,10 @@ func TestSmallBatchesAmongThoseAboveMaxBytesCostNoFurtherDownloads(t *testing.T)
 	})
 }
 
-// franzGoTimes returns how long a franz-go group needs for a backlog from its start, and from its first data.
+// franzGoTimes returns how long a franz-go consumer group needs for a backlog, measured from its start
+// and from the arrival of its first records.
 func franzGoTimes(t *testing.T, b backlog, options ...kgo.Opt) (fromStart, fromData time.Duration) {
-	playBacklog(t, b, func(t *testing.T, c *catchUp) {
+	withBacklog(t, b, func(t *testing.T, c *backlogFixture) {
 		began := time.Now()
 		client, err := kgo.NewClient(append(options, kgo.SeedBrokers(c.k.Addrs()...), kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"),
 			kgo.DisableClientMetrics(), kgo.WithDecompressor(newDecompressor()),
@@ -122,7 +123,7 @@ func TestADistantWorkerKeepsUpWithFranzGo(t *testing.T) {
 	for name, b := range rounds.Cases(t, cases, "100 partitions with 950 KB") {
 		t.Run(name, func(t *testing.T) {
 			theirStart, theirData := franzGoTimes(t, b)
-			playBacklog(t, b, func(t *testing.T, c *catchUp) {
+			withBacklog(t, b, func(t *testing.T, c *backlogFixture) {
 				began := time.Now()
 				c.join("a")
 				c.await(time.Minute)
@@ -132,17 +133,17 @@ func TestADistantWorkerKeepsUpWithFranzGo(t *testing.T) {
 				assert.GreaterOrEqual(t, theirData.Seconds()/ourData.Seconds(), 0.9)
 				assert.GreaterOrEqual(t, theirStart.Seconds()/ourStart.Seconds(), 0.7)
 				assert.LessOrEqual(t, c.downloads(), 1.2)
-				assert.False(t, c.logged(takingTurns))
+				assert.False(t, c.logged(memoryAdvice))
 			})
 		})
 	}
 }
 
-func TestAWorkerAsksForMoreWhenFetchesAreTheLimit(t *testing.T) {
+func TestFetchesGrowWhenTheyLimitThroughput(t *testing.T) {
 	type race struct {
 		backlog
 		maxBytes int32
-		least    float64 // of franz-go's rate
+		least    float64 // the minimum fraction of franz-go's rate
 	}
 	oneFarBehind := backlog{Partitions: 1, Batches: 1500, Sizes: []int{100 * kB}, Message: 50 * kB, Distance: distance{roundTrip: 100 * ms, bandwidth: 125 * mB}}
 	tiered := backlog{Partitions: 48, Batches: 40, Sizes: []int{500 * kB}, Message: 100 * kB, Growth: 8, ReadTime: 100 * ms}
@@ -154,7 +155,7 @@ func TestAWorkerAsksForMoreWhenFetchesAreTheLimit(t *testing.T) {
 	for name, race := range rounds.Cases(t, cases, "one partition") {
 		t.Run(name, func(t *testing.T) {
 			theirStart, theirData := franzGoTimes(t, race.backlog, kgo.FetchMaxPartitionBytes(max(race.maxBytes, 1<<20)))
-			playBacklog(t, race.backlog, func(t *testing.T, c *catchUp) {
+			withBacklog(t, race.backlog, func(t *testing.T, c *backlogFixture) {
 				c.co.MaxBytes = int(race.maxBytes)
 				began := time.Now()
 				c.join("a")
@@ -173,8 +174,8 @@ func TestAWorkerAsksForMoreWhenFetchesAreTheLimit(t *testing.T) {
 	}
 }
 
-// A tenth of 10 MB/s, of the default limits, and of batches of 950 and 500 KB.
-func TestAFullLinkIsNotTakenForSilence(t *testing.T) {
+// The sizes are scaled to a tenth, from a link of 10 MB/s, the default limits, and batches of 950 and 500 KB.
+func TestASaturatedLinkDoesNotMakePartitionsLookStuck(t *testing.T) {
 	narrow := distance{roundTrip: 30 * ms, bandwidth: mB}
 	cases := map[string]backlog{
 		"100 partitions":        {Partitions: 100, Batches: 4, Sizes: []int{95 * kB}, Distance: narrow},
@@ -184,10 +185,10 @@ func TestAFullLinkIsNotTakenForSilence(t *testing.T) {
 	for name, b := range rounds.Cases(t, cases, "400 partitions") {
 		t.Run(name, func(t *testing.T) {
 			b.Message = 50 * kB
-			playBacklog(t, b, func(t *testing.T, c *catchUp) {
-				c.co = marshal.ConsumerOptions{MaxBufferedBytes: crowdLimit.MaxBufferedBytes, MaxBytes: 800 << 10, LagInterval: time.Second}
+			withBacklog(t, b, func(t *testing.T, c *backlogFixture) {
+				c.co = marshal.ConsumerOptions{MaxBufferedBytes: smallMemory.MaxBufferedBytes, MaxBytes: 800 << 10, LagInterval: time.Second}
 				w := c.join("a")
-				for range 60 { // the end offsets are newer than those in the responses that are on their way
+				for range 60 { // the end offsets become newer than those in the responses in flight
 					for p := range int32(b.Partitions) {
 						c.append(p, 100)
 					}
@@ -202,13 +203,14 @@ func TestAFullLinkIsNotTakenForSilence(t *testing.T) {
 	}
 }
 
-// A live partition is in the long poll whose response takes 20 s, while the other connection gets many small ones.
-func TestASlowResponseBesideQuickOnesIsNotTakenForSilence(t *testing.T) {
+// A live partition shares the long poll whose response takes 20 s. Meanwhile, the other connection gets
+// many small responses.
+func TestASlowFetchResponseAmongQuickOnesDoesNotLookStuck(t *testing.T) {
 	large := backlog{Partitions: 1, Spare: 1, Sizes: []int{2 * mB}, Message: mB, Distance: distance{roundTrip: ms, bandwidth: 100 * kB, gradual: true}}
 	small := backlog{Partitions: 1, Batches: 60, Sizes: []int{5 * kB}, Message: 5 * kB}
-	playBacklog(t, large.beside(small), func(t *testing.T, c *catchUp) {
+	withBacklog(t, large.withTopics(small), func(t *testing.T, c *backlogFixture) {
 		c.way, c.co = runByPartition, marshal.ConsumerOptions{MaxBufferedBytes: 32 << 10, LagInterval: time.Second}
-		c.takesByTopic(ms, 500*ms)
+		c.setCallTimes(ms, 500*ms)
 		c.join("a")
 		time.Sleep(3 * time.Second)
 		c.fill(c.topics[0], 1)
@@ -223,25 +225,25 @@ func TestIdlePartitionsDoNotSlowADistantBacklog(t *testing.T) {
 	b := backlog{Partitions: 2, Batches: 100, Sizes: []int{100 * kB}, Message: 50 * kB, Distance: distance{roundTrip: 100 * ms}}
 	var took []time.Duration
 	for _, b.Spare = range []int{0, 200} {
-		playBacklog(t, b, func(t *testing.T, c *catchUp) {
+		withBacklog(t, b, func(t *testing.T, c *backlogFixture) {
 			c.join("a")
 			took = append(took, c.await(time.Minute))
 			assert.LessOrEqual(t, c.downloads(), 1.2)
 		})
 	}
 	t.Logf("%v alone and %v among idle partitions", took[0], took[1])
-	// An equal share of the memory is one batch, so that would take ninety more round trips.
+	// An equal share of the memory holds one batch. A partition limited to that would need ninety more round trips.
 	assert.Less(t, took[1], took[0]+15*b.Distance.roundTrip)
 }
 
-// Its first requests are for its small share, or for one batch of uneven size.
-func TestAPartitionThatFallsBehindLaterSoonAsksForMore(t *testing.T) {
+// The partition's first requests ask only for its small share of the memory, or for one batch if the sizes vary.
+func TestFetchesGrowQuicklyForAPartitionThatStartsToLag(t *testing.T) {
 	for name, sizes := range rounds.Cases(t, map[string][]int{"even": {5 * kB}, "uneven": {500, 9 * kB}}, "uneven") {
 		t.Run(name, func(t *testing.T) {
 			b := backlog{Partitions: 1, Spare: 100, Sizes: sizes, Message: 5 * kB, Distance: distance{roundTrip: 100 * ms}}
-			playBacklog(t, b, func(t *testing.T, c *catchUp) {
-				c.co = crowdLimit
-				c.takes(100 * time.Microsecond)
+			withBacklog(t, b, func(t *testing.T, c *backlogFixture) {
+				c.co = smallMemory
+				c.setCallTime(100 * time.Microsecond)
 				c.join("a")
 				time.Sleep(5 * time.Second)
 				c.fill(c.topics[0], 600)
@@ -256,32 +258,33 @@ func TestALargeMinBytesDoesNotSlowABacklog(t *testing.T) {
 	b := backlog{Partitions: 8, Spare: 2, Batches: 30, Sizes: []int{100 * kB}, Message: 50 * kB, Distance: distance{roundTrip: 10 * ms}}
 	var took []time.Duration
 	for _, minBytes := range []int{1, 10 * mB} {
-		playBacklog(t, b, func(_ *testing.T, c *catchUp) {
+		withBacklog(t, b, func(_ *testing.T, c *backlogFixture) {
 			c.co = marshal.ConsumerOptions{MinBytes: minBytes, MaxBytes: 10 * mB}
 			c.join("a")
 			took = append(took, c.await(time.Minute))
 		})
 	}
 	t.Logf("%v without MinBytes and %v with it", took[0], took[1])
-	// Either time varies by two round trips with the order of the first requests. One wait for MaxWait is fifty.
+	// Either time varies by two round trips, depending on the order of the first requests. A single
+	// wait for MaxWait would cost fifty.
 	assert.Less(t, took[1], took[0]+3*b.Distance.roundTrip)
 }
 
-// A tenth of largeBatches and of the default limit, which costs less to play.
+// These are a tenth of largeBatches and of the default MaxBufferedBytes, which makes tests cheaper to run.
 var (
-	crowd      = backlog{Partitions: 100, Spare: 2, Batches: 3, Sizes: []int{90 * kB}, Message: 5 * kB}
-	crowdLimit = marshal.ConsumerOptions{MaxBufferedBytes: 6400 << 10, DrainTimeout: time.Second}
+	manyPartitions = backlog{Partitions: 100, Spare: 2, Batches: 3, Sizes: []int{90 * kB}, Message: 5 * kB}
+	smallMemory    = marshal.ConsumerOptions{MaxBufferedBytes: 6400 << 10, DrainTimeout: time.Second}
 )
 
-func TestOneSlowReaderDownloadsLittleTwice(t *testing.T) {
-	for _, way := range rounds.First(1, []reading{readMessages, readBatches, readChannel}) {
+func TestASingleSlowReaderCausesFewRefetches(t *testing.T) {
+	for _, way := range rounds.First(1, []readMode{readMessages, readBatches, readChannel}) {
 		t.Run(string(way), func(t *testing.T) {
-			playBacklog(t, crowd.with(func(b *backlog) { b.Batches, b.Message = 1, 30*kB }), func(t *testing.T, c *catchUp) {
-				c.way, c.co = way, crowdLimit
-				c.takes(400 * ms)
+			withBacklog(t, manyPartitions.with(func(b *backlog) { b.Batches, b.Message = 1, 30*kB }), func(t *testing.T, c *backlogFixture) {
+				c.way, c.co = way, smallMemory
+				c.setCallTime(400 * ms)
 				c.join("a")
 				c.await(3 * time.Minute)
-				assert.LessOrEqual(t, c.downloads(), 1.2+c.allowance(time.Minute)/float64(c.stored), "only first turns cost discards")
+				assert.LessOrEqual(t, c.downloads(), 1.2+c.refetchAllowance(time.Minute)/float64(c.stored), "batches should be discarded only until each partition has started")
 				c.checkMemoryAndHealth()
 			})
 		})
@@ -289,12 +292,12 @@ func TestOneSlowReaderDownloadsLittleTwice(t *testing.T) {
 }
 
 func TestPartitionsThatFillTheMemoryDoNotStarveOthers(t *testing.T) {
-	for _, way := range []reading{runByPartition, readClaims} {
+	for _, way := range []readMode{runByPartition, readClaims} {
 		for _, state := range rounds.First(1, []string{"slow", "blocked", "paused"}) {
 			t.Run(string(way)+", "+state, func(t *testing.T) {
-				playBacklog(t, crowd.with(func(b *backlog) { b.WholeBatches = way == readClaims }), func(t *testing.T, c *catchUp) {
+				withBacklog(t, manyPartitions.with(func(b *backlog) { b.WholeBatches = way == readClaims }), func(t *testing.T, c *backlogFixture) {
 					quick, live := int32(c.Partitions), int32(c.Partitions+1)
-					c.way, c.co, c.ro.Concurrency = way, crowdLimit, 200
+					c.way, c.co, c.ro.Concurrency = way, smallMemory, 200
 					c.work = func(ctx context.Context, p int32) {
 						if p < quick && state == "blocked" {
 							<-ctx.Done()
@@ -325,19 +328,21 @@ func TestPartitionsThatFillTheMemoryDoNotStarveOthers(t *testing.T) {
 	}
 }
 
-// A slow partition cannot use the express lane, so it depends on the discards of the others.
-func TestStalledPartitionsMakeWayForSlowOnes(t *testing.T) {
-	for _, way := range rounds.First(1, []reading{readClaims, runByPartition}) {
+// A slow partition cannot use the memory that is reserved for quick ones (the express lane of package
+// budget). It gets memory only when the batches of other partitions are discarded.
+func TestStalledPartitionsYieldMemoryToSlowOnes(t *testing.T) {
+	for _, way := range rounds.First(1, []readMode{readClaims, runByPartition}) {
 		t.Run(string(way), func(t *testing.T) {
-			playBacklog(t, crowd, func(t *testing.T, c *catchUp) {
-				c.way, c.co, c.ro.Concurrency = way, crowdLimit, 200
+			withBacklog(t, manyPartitions, func(t *testing.T, c *backlogFixture) {
+				c.way, c.co, c.ro.Concurrency = way, smallMemory, 200
 				c.work = func(ctx context.Context, p int32) {
 					if p%10 != 9 {
 						<-ctx.Done()
 					}
 					_ = sleep(ctx, 200*ms)
 				}
-				// All partitions start before the first response, so none gets the larger share of a worker that has few.
+				// All partitions start before the first response. Otherwise the first few would get
+				// larger shares of the memory.
 				c.gateway.downloads.slowBroker, c.gateway.downloads.slowBy = c.k.Addrs()[0], 20*ms
 				c.join("a")
 				began := time.Now()
@@ -346,7 +351,7 @@ func TestStalledPartitionsMakeWayForSlowOnes(t *testing.T) {
 				}
 				alone := time.Duration(c.ends[0]) * 200 * ms
 				t.Logf("the others needed %v, and would need %v alone", time.Since(began), alone)
-				// About 45 partitions wait for a first turn, and at least five get one every two seconds.
+				// About 45 partitions wait for their first batch, and at least five get it every two seconds.
 				limit := alone + 18*time.Second
 				if way == runByPartition { // blocked messages may leave room for only four batches, which ten partitions share
 					limit += alone * (10 - 4) / 4
@@ -355,17 +360,17 @@ func TestStalledPartitionsMakeWayForSlowOnes(t *testing.T) {
 				time.Sleep(2 * time.Minute)
 				before := c.downloads()
 				time.Sleep(time.Minute)
-				assert.Equal(t, before, c.downloads(), "blocked partitions are not fetched again and again")
+				assert.Equal(t, before, c.downloads(), "blocked partitions must not be refetched repeatedly")
 			})
 		})
 	}
 }
 
-func TestAFullWorkerStartsThePartitionsThatItIsHanded(t *testing.T) {
+func TestAWorkerWithFullMemoryStartsNewlyAssignedPartitions(t *testing.T) {
 	const partitions = 200
-	playBacklog(t, crowd.with(func(b *backlog) { b.Partitions, b.Spare = partitions, 0 }), func(t *testing.T, c *catchUp) {
-		c.way, c.co, c.ro.Concurrency = runByPartition, crowdLimit, 300
-		c.takes(10 * time.Second)
+	withBacklog(t, manyPartitions.with(func(b *backlog) { b.Partitions, b.Spare = partitions, 0 }), func(t *testing.T, c *backlogFixture) {
+		c.way, c.co, c.ro.Concurrency = runByPartition, smallMemory, 300
+		c.setCallTime(10 * time.Second)
 		a, b := c.join("a"), c.join("b")
 		within(time.Minute, func() bool { return len(b.c.Stats().Partitions) == partitions/2 })
 		time.Sleep(15 * time.Second)
@@ -375,8 +380,8 @@ func TestAFullWorkerStartsThePartitionsThatItIsHanded(t *testing.T) {
 		within(time.Minute, func() bool { return len(a.c.Stats().Partitions) == partitions })
 		began := time.Now()
 		within(time.Minute, func() bool {
-			c.tally.Lock()
-			defer c.tally.Unlock()
+			c.statsMu.Lock()
+			defer c.statsMu.Unlock()
 			for _, p := range handed {
 				if c.lastSeen[p.Partition].Before(stoppedAt) {
 					return false
@@ -391,9 +396,9 @@ func TestAFullWorkerStartsThePartitionsThatItIsHanded(t *testing.T) {
 }
 
 func TestASlowBrokerDoesNotStarveTheOthers(t *testing.T) {
-	playBacklog(t, crowd.with(func(b *backlog) { b.Partitions, b.Spare, b.Brokers = 180, 0, 3 }), func(t *testing.T, c *catchUp) {
-		c.co = crowdLimit
-		c.takes(10 * ms)
+	withBacklog(t, manyPartitions.with(func(b *backlog) { b.Partitions, b.Spare, b.Brokers = 180, 0, 3 }), func(t *testing.T, c *backlogFixture) {
+		c.co = smallMemory
+		c.setCallTime(10 * ms)
 		c.gateway.slowDown(0, 3*time.Second)
 		c.join("a")
 		began := time.Now()
@@ -403,7 +408,7 @@ func TestASlowBrokerDoesNotStarveTheOthers(t *testing.T) {
 			}
 		}
 		assert.Less(t, time.Since(began), 3*time.Second)
-		// Two requests for eight batches each need 34 s for the slow broker's 180.
+		// With two requests of eight batches each at a time, the slow broker's 180 batches need 34 s.
 		t.Logf("the slow broker's partitions took %v", c.await(time.Minute))
 		assert.LessOrEqual(t, c.downloads(), 1.2)
 	})

@@ -15,13 +15,14 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// busyWhen gives the messages for which busy returns true the key k0, and each other one its own.
+// busyWhen returns a key function. Messages for which busy returns true get the key k0, and every other
+// message gets its own key.
 func busyWhen(busy func(i int) bool) func(int) string {
 	return func(i int) string {
 		if busy(i) {
-			return distinct(0)
+			return distinctKey(0)
 		}
-		return distinct(i)
+		return distinctKey(i)
 	}
 }
 
@@ -43,23 +44,24 @@ func (c *counter) hooks() *marshal.ClaimHooks {
 	}
 }
 
-// A key lags behind the others, so its messages are holes among the finished ones. Nothing fails. Worker a
-// hands over to b, which inherits those holes and hands over to c, which has no delay.
-func TestHandoverWithABusyKey(t *testing.T) {
+// One key lags behind the others, so its messages leave gaps between the finished ranges. No call
+// fails. Worker a hands over to b, which inherits those gaps. Worker b hands over to c, whose handler
+// has no delay.
+func TestHandoverWithABusyKeyIsQuickAndKeepsStateExact(t *testing.T) {
 	scattered := busyWhen(func(i int) bool { return crc32.ChecksumIEEE(fmt.Append(nil, i))%4 == 0 })
 	for name, test := range rounds.Cases(t, map[string]struct {
 		key                  func(int) string
 		messages, partitions int
-		set                  func(*scene)
+		set                  func(*fixture)
 	}{
-		"every tenth":     {everyNth(10), 45_000, 1, func(*scene) {}},
-		"scattered":       {scattered, 36_000, 1, func(s *scene) { s.ro.Concurrency = 1000 }},
-		"two partitions":  {everyNth(5), 25_000, 2, func(s *scene) { s.co.MaxInFlight = 50_000 }},
-		"RunBatch":        {everyNth(5), 45_000, 1, func(s *scene) { s.bo = &marshal.BatchOptions{Size: 5} }},
-		"without outputs": {everyNth(3), 230_000, 1, func(s *scene) { s.co = withoutTransactions(s.co); s.ro.Concurrency = 2000 }},
+		"every tenth":     {everyNth(10), 45_000, 1, func(*fixture) {}},
+		"scattered":       {scattered, 36_000, 1, func(s *fixture) { s.ro.Concurrency = 1000 }},
+		"two partitions":  {everyNth(5), 25_000, 2, func(s *fixture) { s.co.MaxInFlight = 50_000 }},
+		"RunBatch":        {everyNth(5), 45_000, 1, func(s *fixture) { s.bo = &marshal.BatchOptions{Size: 5} }},
+		"without outputs": {everyNth(3), 230_000, 1, func(s *fixture) { s.co = withoutTransactions(s.co); s.ro.Concurrency = 2000 }},
 	}, "scattered") {
 		t.Run(name, func(t *testing.T) {
-			play(t, int32(test.partitions), func(t *testing.T, s *scene) {
+			withFixture(t, int32(test.partitions), func(t *testing.T, s *fixture) {
 				var state counter
 				s.co = marshal.ConsumerOptions{ExactlyOnce: true, Hooks: state.hooks()}
 				s.ro.Concurrency = 256
@@ -100,19 +102,20 @@ func TestHandoverWithABusyKey(t *testing.T) {
 	}
 }
 
-// withoutTransactions returns options under which the ranges of a Release are the limit.
+// withoutTransactions turns ExactlyOnce off and raises the limits, so that only the room for finished
+// ranges in a Release record holds the worker back.
 func withoutTransactions(o marshal.ConsumerOptions) marshal.ConsumerOptions {
 	o.ExactlyOnce, o.MaxInFlight, o.MaxBufferedBytes = false, 1_000_000, 1<<30
 	return o
 }
 
-// The checkpoint has room for 3,025 holes with nine finished messages after each.
+// The checkpoint has room for 3,025 unfinished messages with nine finished messages after each.
 func TestABlockedKeyStopsTheOthersOnlyWhenTheCheckpointIsFull(t *testing.T) {
-	bothWays(t, 1, func(t *testing.T, s *scene) {
+	withRunAndRunBatch(t, 1, func(t *testing.T, s *fixture) {
 		const messages = 35_000
 		s.co.ExactlyOnce = true
 		if s.bo != nil {
-			s.bo.Wait = time.Minute // a partition that can take no more does not wait
+			s.bo.Wait = time.Minute // a partition that can accept no more messages does not wait
 			s.bo.Size = 1000
 		}
 		s.put(0, messages, everyNth(10))
@@ -137,7 +140,7 @@ func TestABlockedKeyStopsTheOthersOnlyWhenTheCheckpointIsFull(t *testing.T) {
 		a := s.start("a", handler)
 		time.Sleep(20 * time.Second)
 		assert.Greater(t, calls.Load(), int64(9*3025*98/100))
-		assert.Equal(t, calls.Load(), a.c.Stats().Emitted, "every call is recorded")
+		assert.Equal(t, calls.Load(), a.c.Stats().Emitted, "the output of every call should be committed")
 		assert.ErrorContains(t, a.c.Healthy(), "cannot record more finished messages")
 		a.stop()
 
@@ -151,11 +154,11 @@ func TestABlockedKeyStopsTheOthersOnlyWhenTheCheckpointIsFull(t *testing.T) {
 
 // The messages of one key finish in order, so a long run of them takes little room in the checkpoint.
 func TestALongRunOfABlockedKeyDoesNotStopTheOthers(t *testing.T) {
-	bothWays(t, 1, func(t *testing.T, s *scene) {
+	withRunAndRunBatch(t, 1, func(t *testing.T, s *fixture) {
 		const run, others = 40_000, 1000
 		s.co = marshal.ConsumerOptions{ExactlyOnce: true, MaxInFlight: 50_000, MaxBufferedBytes: 256 << 20}
 		s.put(0, run, everyNth(1))
-		s.put(0, others, func(i int) string { return distinct(i + 1) })
+		s.put(0, others, func(i int) string { return distinctKey(i + 1) })
 		a := s.start("a", func(_ context.Context, _ *process, batch []*marshal.Message) error {
 			failed := marshal.BatchErrors{}
 			for _, m := range batch {

@@ -33,20 +33,22 @@ const (
 )
 
 var (
-	bg      = context.Background()
-	errDown = errors.New("the dependency is down")
-	none    marshal.ControlOptions
+	bg        = context.Background()
+	errDown   = errors.New("the dependency is down")
+	noOptions marshal.ControlOptions
 )
 
 func TestMain(m *testing.M) {
-	metrics.UseNilMetrics = true // sarama's would start a goroutine that never ends
-	// The simulation's heap is small and short-lived, so by default it would be collected all the time.
+	metrics.UseNilMetrics = true // sarama's metrics would start a goroutine that never ends
+	// The simulation's heap is small and short-lived, so with the default settings the garbage
+	// collector would run all the time.
 	debug.SetGCPercent(800)
 	debug.SetMemoryLimit(768 << 20)
 	m.Run()
 }
 
-// bubble runs f on the fake clock and a network in memory. It panics if f leaves a goroutine behind.
+// bubble runs f in a testing/synctest bubble, with the fake clock and an in-memory network. It panics
+// if f leaks a goroutine.
 func bubble(t *testing.T, f func(*testing.T)) {
 	memnet.Simulate(t, func(t *testing.T) {
 		t.Cleanup(func() { time.Sleep(time.Minute) }) // timers may still end goroutines
@@ -86,19 +88,19 @@ func within(d time.Duration, ok func() bool) bool {
 	return true
 }
 
-// link is a worker's network, which can be unplugged.
+// link is a worker's connection to the network. A test can disconnect it.
 type link struct {
 	k    *testutil.Cluster
 	via  *gateway // nil for direct connections
 	down atomic.Bool
-	gone atomic.Bool // it stays down, because its process was killed
+	gone atomic.Bool // the process was killed, so the link stays down
 
 	configure func(*sarama.Config) // if set, edits the worker's settings
 }
 
 func (l *link) Dial(network, addr string) (net.Conn, error) {
 	if l.gone.Load() {
-		time.Sleep(5 * time.Second) // nobody sees these attempts, so they need not be many
+		time.Sleep(5 * time.Second) // a killed process need not redial often
 	}
 	if l.down.Load() {
 		return nil, errors.New("the network is unplugged")
@@ -109,8 +111,8 @@ func (l *link) Dial(network, addr string) (net.Conn, error) {
 	return l.k.DialContext(bg, network, addr)
 }
 
-// quiet returns a logger that writes nothing.
-func quiet() *logrus.Logger {
+// quietLogger returns a logger that writes nothing.
+func quietLogger() *logrus.Logger {
 	logger := logrus.New()
 	logger.SetOutput(io.Discard)
 	return logger
@@ -122,8 +124,8 @@ func refuse(k *testutil.Cluster, topic string) (allow func()) {
 	return k.Kfake().Fault(denial).Remove
 }
 
-// member joins group g with the client ID id. Network faults know its connections by the name client.
-func member(l *link, client, id string, log io.Writer, options ...marshal.Option) (*marshal.Marshaler, error) {
+// joinGroup joins group g with the client ID id. Network faults select its connections by the name client.
+func joinGroup(l *link, client, id string, log io.Writer, options ...marshal.Option) (*marshal.Marshaler, error) {
 	logger := logrus.New()
 	logger.SetFormatter(&logrus.TextFormatter{DisableTimestamp: true})
 	logger.SetOutput(log)
@@ -137,8 +139,8 @@ func member(l *link, client, id string, log io.Writer, options ...marshal.Option
 	return marshal.NewMarshaler(id, "g", l.k.Addrs(), options...)
 }
 
-// decompressor is franz-go's, except for zstd. Its own zstd decoder has a finalizer, which would close a
-// channel of a bubble from outside and so end the process.
+// decompressor uses franz-go's decompressor, except for zstd. franz-go's zstd decoder has a finalizer,
+// which would close a channel from outside its synctest bubble and so crash the process.
 type decompressor struct {
 	others kgo.Decompressor
 	zstd   func() (*zstd.Decoder, error)
@@ -161,7 +163,8 @@ func (d decompressor) Decompress(src []byte, codec kgo.CompressionCodecType) ([]
 	return decoder.DecodeAll(src, nil)
 }
 
-// readCommitted returns a topic as a franz-go reader sees it, up to a marker that it appends.
+// readCommitted returns the records of a topic as a read_committed franz-go consumer sees them. It
+// appends a marker to each partition, and reads up to that marker.
 func readCommitted(k *testutil.Cluster, topic string, partitions int32) ([]*kgo.Record, error) {
 	const markerPrefix = "end "
 	marker := fmt.Sprint(markerPrefix, time.Now().UnixNano())

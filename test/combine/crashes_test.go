@@ -15,14 +15,15 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// crashUntilDeadLetter starts one process after another, whose calls take the given time and kill it if
-// they have the offset poison. It returns the committed offset at each crash.
-func (s *scene) crashUntilDeadLetter(poison int64, call time.Duration) (crashedAt []int64) {
-	return s.crashBehind(poison, func(ctx context.Context) error { return sleep(ctx, call) })
+// crashUntilDeadLetter starts one process after another, until there is a dead letter. Each call takes
+// the given time, and a call with the offset poison kills its process. It returns the committed offset
+// at each crash.
+func (s *fixture) crashUntilDeadLetter(poison int64, call time.Duration) (crashedAt []int64) {
+	return s.crashUntilDeadLetterWith(poison, func(ctx context.Context) error { return sleep(ctx, call) })
 }
 
-// crashBehind is like crashUntilDeadLetter, with a function that makes the calls.
-func (s *scene) crashBehind(poison int64, call func(context.Context) error) (crashedAt []int64) {
+// crashUntilDeadLetterWith is like crashUntilDeadLetter, but the function call does the handler's work.
+func (s *fixture) crashUntilDeadLetterWith(poison int64, call func(context.Context) error) (crashedAt []int64) {
 	handler := func(ctx context.Context, p *process, batch []*marshal.Message) error {
 		err := call(ctx)
 		if slices.ContainsFunc(batch, func(m *marshal.Message) bool { return m.Offset == poison }) {
@@ -37,7 +38,7 @@ func (s *scene) crashBehind(poison int64, call func(context.Context) error) (cra
 		p := s.start(fmt.Sprint("w", len(crashedAt)), handler)
 		within(time.Hour, func() bool {
 			time.Sleep(time.Second)
-			return p.down.Load() || s.letters() > 0
+			return p.down.Load() || s.deadLetters() > 0
 		})
 		if !p.down.Load() {
 			break
@@ -48,38 +49,39 @@ func (s *scene) crashBehind(poison int64, call func(context.Context) error) (cra
 }
 
 // The first message of a re-created topic kills each owner before it has reported the new topic ID.
-func TestCrashesAtTheStartOfARecreatedTopic(t *testing.T) {
-	bothWays(t, 1, func(t *testing.T, s *scene) {
+func TestMaxCrashesAtTheStartOfARecreatedTopic(t *testing.T) {
+	withRunAndRunBatch(t, 1, func(t *testing.T, s *fixture) {
 		s.ro = marshal.RunOptions{MaxCrashes: 3, DeadLetterTopic: "dlq"}
-		s.put(0, 5, distinct)
+		s.put(0, 5, distinctKey)
 		first := s.start("first", func(context.Context, *process, []*marshal.Message) error { return nil })
 		require.True(t, within(time.Minute, func() bool { return s.committed(0) == 5 }))
 		first.stop()
 		require.NoError(t, s.k.RecreateTopic("t", 1, nil))
-		s.put(0, 3, distinct)
+		s.put(0, 3, distinctKey)
 		assert.Len(t, s.crashUntilDeadLetter(0, 0), 5)
-		assert.EqualValues(t, 1, s.letters())
+		assert.EqualValues(t, 1, s.deadLetters())
 	})
 }
 
-// Each owner starts up to a heartbeat interval before the message that kills it.
-func TestCrashesWithALongCommitInterval(t *testing.T) {
+// Each owner resumes up to one heartbeat interval's worth of messages before the message that kills it.
+func TestMaxCrashesWithALongCommitInterval(t *testing.T) {
 	for _, poison := range []int64{15, 175} {
 		t.Run(fmt.Sprint(poison), func(t *testing.T) {
-			play(t, 1, func(t *testing.T, s *scene) {
+			withFixture(t, 1, func(t *testing.T, s *fixture) {
 				s.co.CommitInterval = time.Minute
 				s.ro = marshal.RunOptions{Order: marshal.OrderByPartition, MaxCrashes: 3, DeadLetterTopic: "dlq"}
-				s.put(0, 200, distinct)
+				s.put(0, 200, distinctKey)
 				assert.Len(t, s.crashUntilDeadLetter(poison, 100*ms), 5)
-				assert.EqualValues(t, 1, s.letters())
+				assert.EqualValues(t, 1, s.deadLetters())
 			})
 		})
 	}
 }
 
 // A call takes the same time whatever its size, as a bulk load does, and one message kills the process.
-// Finding it takes MaxCrashes + 2 crashes, although the watch after a crash makes the batches small.
-func TestCrashesWithSlowBatches(t *testing.T) {
+// Finding that message must take MaxCrashes + 2 crashes, although batches are small while the next
+// owner watches the partition after a crash (see package isolate).
+func TestMaxCrashesWithSlowBatches(t *testing.T) {
 	for name, c := range rounds.Cases(t, map[string]struct {
 		order      marshal.Order
 		keys, size int
@@ -94,20 +96,21 @@ func TestCrashesWithSlowBatches(t *testing.T) {
 		"large batches":     {marshal.OrderByPartition, 10, 5000, time.Second, 4600},
 	}, "quick calls", "outlast the watch") {
 		t.Run(name, func(t *testing.T) {
-			play(t, 1, func(t *testing.T, s *scene) {
+			withFixture(t, 1, func(t *testing.T, s *fixture) {
 				s.bo = &marshal.BatchOptions{Size: c.size}
 				s.ro = marshal.RunOptions{Order: c.order, MaxCrashes: 3, DeadLetterTopic: "dlq"}
-				s.put(0, c.size, func(i int) string { return distinct(i % c.keys) })
+				s.put(0, c.size, func(i int) string { return distinctKey(i % c.keys) })
 				crashedAt := s.crashUntilDeadLetter(c.poison, c.call)
 				assert.Len(t, crashedAt, 5, "the committed offset at each crash")
-				assert.EqualValues(t, 1, s.letters())
+				assert.EqualValues(t, 1, s.deadLetters())
 			})
 		})
 	}
 }
 
-// Each owner calls the handler again for the messages that stay unfinished, which takes longer than a watch.
-func TestCrashesBehindUnfinishedMessages(t *testing.T) {
+// Each owner calls the handler again for the messages that stay unfinished. That takes longer than an
+// owner normally watches a partition after a crash (see package isolate).
+func TestMaxCrashesBehindUnfinishedMessages(t *testing.T) {
 	postponed, refused := marshal.Postpone(time.Hour), marshal.RetryAfter(errShardDown, time.Hour)
 	for name, c := range rounds.Cases(t, map[string]struct {
 		ahead  int64
@@ -123,12 +126,12 @@ func TestCrashesBehindUnfinishedMessages(t *testing.T) {
 		"refused under a rate limit":   {300, refused, 0, marshal.RunOptions{RateLimit: 20}, nil},
 	}, "postponed by slow calls", "refused under a rate limit") {
 		t.Run(name, func(t *testing.T) {
-			play(t, 1, func(t *testing.T, s *scene) {
+			withFixture(t, 1, func(t *testing.T, s *fixture) {
 				s.ro, s.bo = c.ro, c.bo
 				s.ro.MaxCrashes, s.ro.DeadLetterTopic = 3, "dlq"
-				s.put(0, int(c.ahead)+1, distinct)
-				assert.Len(t, s.crashBehind(c.ahead, func(ctx context.Context) error { return cmp.Or(sleep(ctx, c.call), c.result) }), 5)
-				assert.EqualValues(t, 1, s.letters())
+				s.put(0, int(c.ahead)+1, distinctKey)
+				assert.Len(t, s.crashUntilDeadLetterWith(c.ahead, func(ctx context.Context) error { return cmp.Or(sleep(ctx, c.call), c.result) }), 5)
+				assert.EqualValues(t, 1, s.deadLetters())
 			})
 		})
 	}

@@ -11,15 +11,15 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-func TestTheCauseOfATimedOutDrainNamesTheOption(t *testing.T) {
-	shutDown := func(_ *scene, p *process) { p.cancel() }
-	shutDownWithoutKafka := func(_ *scene, p *process) { p.kill() }
-	handOver := func(s *scene, _ *process) {
+func TestDrainTimeoutIsNamedInTheContextCause(t *testing.T) {
+	shutDown := func(_ *fixture, p *process) { p.cancel() }
+	shutDownWithoutKafka := func(_ *fixture, p *process) { p.kill() }
+	handOver := func(s *fixture, _ *process) {
 		s.start("b", func(context.Context, *process, []*marshal.Message) error { return nil })
 	}
 	hooks := &marshal.ClaimHooks{OnRevoked: func(context.Context, *marshal.Claim) error { return nil }}
 	for name, c := range map[string]struct {
-		drain       func(*scene, *process)
+		drain       func(*fixture, *process)
 		keep        bool
 		hooks       *marshal.ClaimHooks
 		exactlyOnce bool
@@ -39,7 +39,7 @@ func TestTheCauseOfATimedOutDrainNamesTheOption(t *testing.T) {
 		"restart without Kafka":             {drain: shutDownWithoutKafka, keep: true, want: marshal.ErrClaimLost},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bothWays(t, 2, func(t *testing.T, s *scene) {
+			withRunAndRunBatch(t, 2, func(t *testing.T, s *fixture) {
 				s.ro.KeepPartitions = c.keep
 				s.co = marshal.ConsumerOptions{Hooks: c.hooks, ExactlyOnce: c.exactlyOnce}
 				p, causes := startEndlessCalls(s)
@@ -47,16 +47,16 @@ func TestTheCauseOfATimedOutDrainNamesTheOption(t *testing.T) {
 				cause := <-causes
 				assert.ErrorContains(t, cause, "DrainTimeout")
 				assert.ErrorIs(t, cause, c.want)
-				assert.False(t, s.logged("Terminate(false)"), "the application did not call it")
+				assert.False(t, s.logged("Terminate(false)"), "the log must not mention a call that the application did not make")
 			})
 		})
 	}
 }
 
 func TestTerminateWithoutADrainDoesNotNameDrainTimeout(t *testing.T) {
-	play(t, 2, func(t *testing.T, s *scene) {
-		s.put(0, 1, distinct)
-		m, err := member(&link{k: s.k}, "a", "a", s)
+	withFixture(t, 2, func(t *testing.T, s *fixture) {
+		s.put(0, 1, distinctKey)
+		m, err := joinGroup(&link{k: s.k}, "a", "a", s)
 		require.NoError(t, err)
 		defer m.Terminate()
 		c, err := m.NewConsumer([]string{"t"}, s.co)
@@ -71,11 +71,11 @@ func TestTerminateWithoutADrainDoesNotNameDrainTimeout(t *testing.T) {
 	})
 }
 
-// startEndlessCalls starts a process and waits until it is handling a message of both partitions. Each
-// call sends the cause of its context when that ends.
-func startEndlessCalls(s *scene) (*process, <-chan error) {
-	s.put(0, 1, distinct)
-	s.put(1, 1, distinct)
+// startEndlessCalls starts a process and waits until it is handling a message of both partitions. When
+// a call's context ends, the call sends the context's cause on the returned channel.
+func startEndlessCalls(s *fixture) (*process, <-chan error) {
+	s.put(0, 1, distinctKey)
+	s.put(1, 1, distinctKey)
 	started, causes := make(chan struct{}, 2), make(chan error, 2)
 	p := s.start("a", func(ctx context.Context, _ *process, batch []*marshal.Message) error {
 		if len(causes) > 0 {

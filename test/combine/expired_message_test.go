@@ -11,12 +11,12 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// Of 20 messages, those at offsets 0 and 10 stay unfinished. During a restart, retention moves the start of the
-// partition, and 100 more arrive.
+// Of 20 messages, those at offsets 0 and 10 stay unfinished. While the worker is stopped, retention
+// advances the partition's start offset, and 100 more messages arrive.
 func TestOnOutOfRangeAppliesOnlyIfAnUnreadMessageIsGone(t *testing.T) {
 	for name, c := range rounds.Cases(t, map[string]struct {
 		policy                    marshal.OutOfRange
-		checkpoint                bool // the ranges are only in a transaction's checkpoint
+		checkpoint                bool // the finished ranges are only in a transaction's checkpoint
 		start, handled, committed int64
 	}{
 		"inside a range":           {marshal.ResetToLatest, false, 5, 100, 10},
@@ -28,9 +28,9 @@ func TestOnOutOfRangeAppliesOnlyIfAnUnreadMessageIsGone(t *testing.T) {
 		"FailOutOfRange beyond":    {marshal.FailOutOfRange, false, 21, 0, 0},
 	}, "at the end of the ranges", "beyond them") {
 		t.Run(name, func(t *testing.T) {
-			playShortJob(t, 1, func(t *testing.T, j *shortJob) {
+			withShortJob(t, 1, func(t *testing.T, j *shortJob) {
 				j.co = marshal.ConsumerOptions{OnOutOfRange: c.policy, ExactlyOnce: c.checkpoint}
-				j.put(0, 20, func(i int) string { return distinct(i % 10) })
+				j.put(0, 20, func(i int) string { return distinctKey(i % 10) })
 				j.run(time.Second, (*process).stop, "a")
 				if c.checkpoint {
 					j.trim()

@@ -13,8 +13,9 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-// each returns a handler that gives every message the result of f, under Run and under RunBatch.
-func (s *scene) each(f func(*marshal.Message) error) func(context.Context, *process, []*marshal.Message) error {
+// perMessage returns a handler that calls f for each message and reports its result. It works with Run
+// and with RunBatch.
+func (s *fixture) perMessage(f func(*marshal.Message) error) func(context.Context, *process, []*marshal.Message) error {
 	return func(_ context.Context, _ *process, batch []*marshal.Message) error {
 		if s.bo == nil {
 			return f(batch[0])
@@ -27,16 +28,16 @@ func (s *scene) each(f func(*marshal.Message) error) func(context.Context, *proc
 	}
 }
 
-// A bulk API throttles the creation of a document for a while, and so reports that the update after it has
-// no document. The update waits for the creation, and succeeds.
-func TestFailureBehindAFailure(t *testing.T) {
+// A bulk API throttles the creation of a document for a while, so it answers the following update with
+// "not found". The update must wait for the creation and then succeed, without becoming a dead letter.
+func TestNoDeadLetterForAFailureBehindAnEarlierFailureOfItsKey(t *testing.T) {
 	for _, attempts := range []int{1, 3} {
 		t.Run(fmt.Sprint(attempts, " attempts"), func(t *testing.T) {
-			bothWays(t, 1, func(t *testing.T, s *scene) {
+			withRunAndRunBatch(t, 1, func(t *testing.T, s *fixture) {
 				s.ro = marshal.RunOptions{MaxAttempts: attempts, DeadLetterTopic: "dlq"}
 				s.put(0, 2, func(int) string { return "doc" })
 				var created, updated atomic.Bool
-				s.start("a", s.each(func(m *marshal.Message) error {
+				s.start("a", s.perMessage(func(m *marshal.Message) error {
 					switch {
 					case m.Offset == 0 && time.Since(s.began) < 10*time.Second:
 						return marshal.RetryAfter(errors.New("429"), time.Second)
@@ -51,18 +52,18 @@ func TestFailureBehindAFailure(t *testing.T) {
 				}))
 				assert.True(t, within(time.Minute, func() bool { return s.committed(0) == 2 }))
 				assert.True(t, updated.Load())
-				assert.Zero(t, s.letters())
+				assert.Zero(t, s.deadLetters())
 			})
 		})
 	}
 }
 
-// The store of OnDeadLetter is down. It gets one request after each pause, also while the handler succeeds
-// for other messages, and all dead letters soon after it is back.
-func TestUnavailableFromOnDeadLetter(t *testing.T) {
+// The store that OnDeadLetter writes to is down. It must get one request after each pause, even while
+// the handler succeeds for other messages. It must get all dead letters soon after it recovers.
+func TestUnavailableFromOnDeadLetterPausesItsCalls(t *testing.T) {
 	for _, every := range []int64{1, 3} {
 		t.Run(fmt.Sprint("one bad message in ", every), func(t *testing.T) {
-			bothWays(t, 1, func(t *testing.T, s *scene) {
+			withRunAndRunBatch(t, 1, func(t *testing.T, s *fixture) {
 				const messages = 300
 				var calls atomic.Int64
 				var repaired atomic.Bool
@@ -75,8 +76,8 @@ func TestUnavailableFromOnDeadLetter(t *testing.T) {
 					}
 					return marshal.Unavailable(errDown, 10*time.Second)
 				}
-				s.put(0, messages, distinct)
-				s.start("a", s.each(func(m *marshal.Message) error {
+				s.put(0, messages, distinctKey)
+				s.start("a", s.perMessage(func(m *marshal.Message) error {
 					if m.Offset%every == 0 {
 						return marshal.Permanent(errDown)
 					}
@@ -95,10 +96,10 @@ func TestUnavailableFromOnDeadLetter(t *testing.T) {
 
 // Dead letters that wait for the end of a pause are left to the next owner, like other retries.
 func TestAShutdownDoesNotWaitForAPausedOnDeadLetter(t *testing.T) {
-	bothWays(t, 1, func(t *testing.T, s *scene) {
+	withRunAndRunBatch(t, 1, func(t *testing.T, s *fixture) {
 		s.ro.OnDeadLetter = func(context.Context, *marshal.Message, error) error { return marshal.Unavailable(errDown, time.Hour) }
-		s.put(0, 200, distinct)
-		p := s.start("a", s.each(func(*marshal.Message) error { return marshal.Permanent(errDown) }))
+		s.put(0, 200, distinctKey)
+		p := s.start("a", s.perMessage(func(*marshal.Message) error { return marshal.Permanent(errDown) }))
 		time.Sleep(5 * time.Second)
 		began := time.Now()
 		p.stop()
@@ -107,10 +108,10 @@ func TestAShutdownDoesNotWaitForAPausedOnDeadLetter(t *testing.T) {
 }
 
 // Middleware wraps an empty BatchErrors, which makes it an error.
-func TestTheErrorForAWrappedEmptyBatchErrorsNamesErr(t *testing.T) {
-	play(t, 1, func(t *testing.T, s *scene) {
+func TestAWrappedEmptyBatchErrorsIsReportedWithAHintToUseErr(t *testing.T) {
+	withFixture(t, 1, func(t *testing.T, s *fixture) {
 		s.bo = new(marshal.BatchOptions)
-		s.put(0, 4, distinct)
+		s.put(0, 4, distinctKey)
 		p := s.start("a", func(context.Context, *process, []*marshal.Message) error {
 			return fmt.Errorf("bulk: %w", marshal.BatchErrors{})
 		})

@@ -6,12 +6,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// earlyDeletion is the re-creation of a topic that only the coordinator of the checkpoints has learned of. It
-// has dropped the topic's checkpoints and describes a new topic. Other brokers still describe the old one, and
-// serve its messages.
+// earlyDeletion is the re-creation of a topic that only one broker knows of so far: the coordinator of
+// the group that holds the checkpoints. That broker has dropped the topic's checkpoints, and reports a
+// new topic ID. The other brokers still describe the old topic, and serve its messages.
 type earlyDeletion struct {
 	topic    string
-	informed map[string]bool // the addresses of the brokers that have coordinated the checkpoints since
+	informed map[string]bool // the addresses of the brokers that have acted as that coordinator since the deletion
 }
 
 const checkpointGroup = "g.marshal-txn"
@@ -51,7 +51,8 @@ func (r *relay) describe(frame []byte) []byte {
 	})
 }
 
-// editDuringDeletion relays a request. If there is an earlyDeletion, it calls edit with the gateway's lock.
+// editDuringDeletion relays a request. During an earlyDeletion, it calls edit on the response while
+// holding the gateway's lock.
 func (r *relay) editDuringDeletion(frame []byte, request kmsg.Request, edit func(*earlyDeletion, kmsg.Response)) []byte {
 	encoded := r.exchange(frame)
 	r.mu.Lock()

@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// downloads is what the gateway knows of the topics whose fetches it follows.
+// downloads is the gateway's state for the topics whose fetches it tracks.
 type downloads struct {
 	topics map[[16]byte]string
 	// likeKafka makes a response fill its limits with the start of a further batch, and list every partition.
@@ -19,13 +19,13 @@ type downloads struct {
 	likeKafka bool
 	logs      map[topicPartition][]storedBatch
 	scratch   []byte    // the records of one response
-	bytes     int       // of records, in all responses
-	firstAt   time.Time // when the first of them began to arrive
+	bytes     int       // bytes of records in all responses
+	firstAt   time.Time // when the first records began to arrive
 
-	slowBroker string // its address
+	slowBroker string // the address of the broker whose responses are delayed by slowBy
 	slowBy     time.Duration
-	readTime   time.Duration // that a broker needs for each partition with records in a response
-	oneRead    bool          // it reads only one partition for each request, as tiered storage does before Kafka 4.2
+	readTime   time.Duration // the time that a broker needs for each partition with records in a response
+	oneRead    bool          // a broker reads only one partition per request, as tiered storage does before Kafka 4.2
 }
 
 type topicPartition struct {
@@ -38,8 +38,9 @@ type storedBatch struct {
 	bytes  []byte // with a base offset of 0
 }
 
-// follow starts counting the downloads of some topics, which must get their records from store.
-func (g *gateway) follow(topics []string, likeKafka bool) {
+// trackFetches starts counting the bytes that are fetched from some topics. If likeKafka is set, their
+// records must be appended with store.
+func (g *gateway) trackFetches(topics []string, likeKafka bool) {
 	d := &downloads{topics: map[[16]byte]string{}, likeKafka: likeKafka, logs: map[topicPartition][]storedBatch{}}
 	for _, topic := range topics {
 		d.topics[g.k.Kfake().TopicInfo(topic).TopicID] = topic
@@ -54,8 +55,9 @@ func (g *gateway) downloaded() (bytes int, firstAt time.Time) {
 	return g.downloads.bytes, g.downloads.firstAt
 }
 
-// store appends an encoded batch to a partition of a followed topic, at the given offset. If the gateway
-// serves the records itself, the broker gets only standIn, which has as many records but is far smaller.
+// store appends an encoded batch to a partition of a tracked topic, at the given offset. If the gateway
+// serves the records itself, the broker gets only standIn, which has as many records but is far
+// smaller.
 func (g *gateway) store(topic string, partition int32, offset int64, batch, standIn []byte) {
 	g.locked(func() {
 		at := topicPartition{topic, partition}
@@ -68,7 +70,7 @@ func (g *gateway) store(topic string, partition int32, offset int64, batch, stan
 	request.Version, request.Acks, request.TimeoutMillis = 9, -1, 10_000
 	request.Topics = []kmsg.ProduceRequestTopic{{Topic: topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: partition, Records: batch}}}}
 	response := request.ResponseKind().(*kmsg.ProduceResponse)
-	g.decodeResponse(g.exchangeApart(g.k.Addrs()[g.k.Kfake().LeaderFor(topic, partition)], header{client: "store"}.encodeRequest(request)), response)
+	g.decodeResponse(g.exchangeOnNewConn(g.k.Addrs()[g.k.Kfake().LeaderFor(topic, partition)], header{client: "store"}.encodeRequest(request)), response)
 	must(g.t, kerr.ErrorForCode(response.Topics[0].Partitions[0].ErrorCode))
 }
 
@@ -112,8 +114,8 @@ func (r *relay) fetch(frame []byte) []byte {
 	return frame
 }
 
-// fill counts the records of a response, and serves them if the gateway does that. It returns the frame to
-// send, and how many partitions have records in it.
+// fill counts the bytes of records in a response. With likeKafka, it first replaces them with the
+// gateway's own records. It returns the frame to send, and how many partitions have records in it.
 func (r *relay) fill(d *downloads, h header, frame []byte, response *kmsg.FetchResponse, room int) (filled []byte, reads int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -143,8 +145,9 @@ func (r *relay) fill(d *downloads, h header, frame []byte, response *kmsg.FetchR
 	return frame, reads
 }
 
-// read returns the records that Kafka would send for p. They end at limit, in the middle of a batch if need
-// be. If the first batch does not fit, there are none, unless they are the first of the response.
+// read returns the records that Kafka would send for p. They end at limit, in the middle of a batch if
+// necessary. If the first batch exceeds limit, it is sent only if it is the first of the whole
+// response.
 func (d *downloads) read(log []storedBatch, p *kmsg.FetchResponseTopicPartition, offset int64, limit int, first bool) []byte {
 	at, found := slices.BinarySearchFunc(log, offset, func(b storedBatch, offset int64) int { return cmp.Compare(b.offset, offset) })
 	if !found {
@@ -169,7 +172,7 @@ func (d *downloads) read(log []storedBatch, p *kmsg.FetchResponseTopicPartition,
 	return records
 }
 
-// slowDown delays a broker's responses to the fetches of the followed topics. Call it before a worker starts.
+// slowDown delays a broker's responses to fetches of the tracked topics. Call it before a worker starts.
 func (g *gateway) slowDown(broker int, by time.Duration) {
 	g.locked(func() { g.downloads.slowBroker, g.downloads.slowBy = g.k.Addrs()[broker], by })
 }

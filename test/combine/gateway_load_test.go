@@ -7,24 +7,24 @@ import (
 
 const maxHeartbeatBytes = 64 * kB
 
-// load describes how many requests the gateway's clients have had under way. It leaves out Produce requests that are
-// small enough to be heartbeats.
+// load describes how many requests the gateway's clients have had in flight at once. It ignores Produce
+// requests that are small enough to be heartbeats.
 type load struct {
-	connections int  // that have been opened
-	atOnce      int  // the most Produce requests of one client to one broker
-	disturbed   bool // one of several such requests had a mishap, or was refused
-	overlapped  bool // a client's AddOffsetsToTxn was under way beside a Produce request
+	connections int  // the number of connections opened
+	atOnce      int  // the most concurrent Produce requests from one client to one broker
+	disturbed   bool // one of several concurrent requests had a fault, or was refused
+	overlapped  bool // a client had AddOffsetsToTxn and Produce requests in flight together
 }
 
-// passage is a request that has been served.
-type passage struct {
+// servedRequest describes a request that the gateway has served.
+type servedRequest struct {
 	account
 	produce, disturbed bool
 	servedAt           time.Time
 }
 
-// overlaps reports whether p was served while a later request of the client was under way.
-func (p passage) overlaps(client string, later inTransit) bool {
+// overlaps reports whether p was served while a later request of the client was in flight.
+func (p servedRequest) overlaps(client string, later inTransit) bool {
 	return p.client == client && p.servedAt.After(later.departure)
 }
 
@@ -35,17 +35,18 @@ func (g *gateway) load() load {
 	return g.traffic.load
 }
 
-// crowded reports whether another Produce request of the account was served while this one was under way.
-func (g *gateway) crowded(request inTransit, a account) bool {
+// concurrent reports whether another Produce request from the same client to the same broker was served
+// while this one was in flight.
+func (g *gateway) concurrent(request inTransit, a account) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return len(request.frame) > maxHeartbeatBytes && slices.ContainsFunc(g.traffic.passages, func(other passage) bool {
+	return len(request.frame) > maxHeartbeatBytes && slices.ContainsFunc(g.traffic.served, func(other servedRequest) bool {
 		return other.produce && other.addr == a.addr && other.overlaps(a.client, request)
 	})
 }
 
 // noteServed records that a Produce or AddOffsetsToTxn request has been served.
-func (g *gateway) noteServed(request inTransit, p passage) {
+func (g *gateway) noteServed(request inTransit, p servedRequest) {
 	const kept = 64
 	if p.produce && len(request.frame) <= maxHeartbeatBytes {
 		return
@@ -54,7 +55,7 @@ func (g *gateway) noteServed(request inTransit, p passage) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	t, atOnce := &g.traffic, 1
-	for _, other := range t.passages {
+	for _, other := range t.served {
 		switch {
 		case !other.overlaps(p.client, request):
 		case other.produce != p.produce:
@@ -64,5 +65,5 @@ func (g *gateway) noteServed(request inTransit, p passage) {
 			t.atOnce, t.disturbed = max(t.atOnce, atOnce), t.disturbed || p.disturbed || other.disturbed
 		}
 	}
-	t.passages = append(slices.Delete(t.passages, 0, max(len(t.passages)-kept, 0)), p)
+	t.served = append(slices.Delete(t.served, 0, max(len(t.served)-kept, 0)), p)
 }

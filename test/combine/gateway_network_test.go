@@ -9,28 +9,28 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// distance is what separates the gateway's clients from the brokers. The zero value adds no delay.
+// distance describes the network between the gateway's clients and the brokers. The zero value adds no delay.
 type distance struct {
 	roundTrip time.Duration
-	bandwidth int           // bytes per second, which the responses on all connections share, or 0
+	bandwidth int           // bytes per second, shared by the responses on all connections; 0 for no limit
 	uplink    int           // the same for requests; see also gateway.setUplink
-	ack       time.Duration // that a broker needs to replicate a write
-	gradual   bool          // a response arrives piece by piece, so one that takes many seconds is not taken for silence
+	ack       time.Duration // the time that a broker needs to replicate a write
+	gradual   bool          // a response arrives in pieces, so a slow one does not look like a dead connection
 }
 
 // direction is one direction of the network.
 type direction struct {
 	freeAt time.Time
-	rate   int // replaces that of the distance, unless it is 0
+	rate   int // overrides the rate in distance, unless it is 0
 }
 
-// inTransit is a frame that has left its sender.
+// inTransit is a request or response that has been sent and has not arrived yet.
 type inTransit struct {
 	frame              []byte
 	departure, arrival time.Time
 }
 
-// setUplink changes the rate of requests, also of those that are being sent.
+// setUplink changes the bandwidth for requests, including those that are being sent.
 func (g *gateway) setUplink(rate int) { g.locked(func() { g.up.rate = rate }) }
 
 // transmit sends a frame in one direction, and then puts it in a channel. It reports false if the test ends first.
@@ -60,7 +60,7 @@ func (r *relay) transmit(ctx context.Context, frame []byte, w *direction, rate i
 	}
 }
 
-// upload sends the client's requests on their way, until the connection or the context ends.
+// upload transmits the client's requests, until the connection or the context ends.
 func (r *relay) upload(ctx context.Context) {
 	for {
 		frame := readFrame(r.client, r.accepts)
@@ -70,7 +70,7 @@ func (r *relay) upload(ctx context.Context) {
 	}
 }
 
-// download sends a response on its way. It reports false if the test ends first.
+// download transmits a response. It reports false if the test ends first.
 func (r *relay) download(frame []byte) bool {
 	size := len(frame)
 	if r.distance.gradual {
@@ -84,7 +84,7 @@ func (r *relay) download(frame []byte) bool {
 	return true
 }
 
-// deliver gives the client its responses as they arrive.
+// deliver writes each response to the client at its arrival time.
 func (r *relay) deliver() {
 	for response := range r.returning {
 		if sleep(r.ctx, max(time.Until(response.arrival), 0)) == nil {
@@ -96,8 +96,8 @@ func (r *relay) deliver() {
 // replicate waits for as long as the brokers need to replicate what a request writes. It reports false if the
 // test ends first.
 //
-// After it has responded to EndTxn, a coordinator writes the markers and then the transaction's end. The next
-// transaction of the ID waits for both.
+// After it has responded to EndTxn, a coordinator writes the transaction markers and then the record
+// that completes the transaction. The next transaction with the same ID waits for both.
 func (r *relay) replicate(frame []byte) bool {
 	ack := r.distance.ack
 	if ack == 0 {

@@ -12,67 +12,67 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-// accident is what happens to a Produce request on its way.
-type accident string
+// faultKind is what goes wrong with a Produce request.
+type faultKind string
 
 const (
-	arrivesLate       accident = "late"             // the client may give up and close the connection first
-	arrivesAfterReset accident = "late after reset" // the client's connection breaks at once
-	arrivesTwice      accident = "repeated"         // on time, and again late
-	responseLost      accident = "response lost"    // the connection stays open
-	responseCut       accident = "response cut"     // the connection breaks after the append
-	failsBeforeAppend accident = "refused"
-	failsAfterAppend  accident = "refused after the append"
+	arrivesLate       faultKind = "late"             // the client may give up and close the connection first
+	arrivesAfterReset faultKind = "late after reset" // the client's connection breaks at once
+	arrivesTwice      faultKind = "repeated"         // the request arrives on time, and a copy arrives late
+	responseLost      faultKind = "response lost"    // the connection stays open
+	responseCut       faultKind = "response cut"     // the connection breaks after the append
+	failsBeforeAppend faultKind = "refused"
+	failsAfterAppend  faultKind = "refused after the append"
 )
 
 // afterAppend holds the errors with which Kafka can respond although it has appended the batch.
 var afterAppend = []*kerr.Error{kerr.NotLeaderForPartition, kerr.RequestTimedOut, kerr.NotEnoughReplicasAfterAppend}
 
-// errOfTheFuture has a code that no release of Kafka uses yet.
-var errOfTheFuture = &kerr.Error{Message: "an unknown code", Code: 999}
+// errUnknownCode has a code that no release of Kafka uses yet.
+var errUnknownCode = &kerr.Error{Message: "an unknown code", Code: 999}
 
-// mishap applies an accident to the next Produce requests. It spares the coordination topic.
-type mishap struct {
-	accident accident
-	delay    time.Duration // of a late request or copy
-	err      *kerr.Error   // of a refusal
-	partly   bool          // a refusal concerns only the first batch of a request
-	client   string        // "" for all
-	count    int           // of the requests that it still applies to
-	spares   int           // so many requests pass before those
-	crowded  bool          // it applies only to a request that has been under way beside another
+// produceFault is a fault for the next Produce requests. It never applies to the coordination topic.
+type produceFault struct {
+	faultKind  faultKind
+	delay      time.Duration // the delay of a late request or copy
+	err        *kerr.Error   // the error of a refusal
+	partly     bool          // only the first batch of a request is refused
+	client     string        // the affected client, or "" for all
+	count      int           // how many more requests it applies to
+	skipFirst  int           // how many requests pass unharmed first
+	concurrent bool          // it applies only to a request that is in flight together with another
 }
 
-func (m mishap) String() string {
+func (m produceFault) String() string {
 	switch {
 	case m.err != nil:
-		return string(m.accident) + " " + m.err.Message
+		return string(m.faultKind) + " " + m.err.Message
 	case m.delay > 0:
-		return string(m.accident) + " " + m.delay.String()
+		return string(m.faultKind) + " " + m.delay.String()
 	}
-	return string(m.accident)
+	return string(m.faultKind)
 }
 
-// arrange adds a mishap. end removes it, and reports whether it has happened as often as planned.
-func (g *gateway) arrange(m mishap) (end func() bool) {
-	g.locked(func() { g.mishaps = append(g.mishaps, &m) })
+// addFault adds a fault. The function end removes it, and reports whether it has happened m.count times.
+func (g *gateway) addFault(m produceFault) (end func() bool) {
+	g.locked(func() { g.produceFaults = append(g.produceFaults, &m) })
 	return func() bool {
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		g.mishaps = slices.DeleteFunc(g.mishaps, func(other *mishap) bool { return other == &m })
+		g.produceFaults = slices.DeleteFunc(g.produceFaults, func(other *produceFault) bool { return other == &m })
 		return m.count == 0
 	}
 }
 
-// rule refuses each batch that it matches, before the append. The rules at the time of sending apply
-// to a request, however late it arrives.
+// rule refuses each batch that it matches, before the append. A request is subject to the rules at the
+// time when it was sent, however late it arrives.
 type rule struct {
 	err     *kerr.Error
 	matches func(batch) bool
 }
 
-// forbid adds a rule.
-func (g *gateway) forbid(err *kerr.Error, matches func(batch) bool) (allow func()) {
+// refuseBatches adds a rule that refuses the matching batches with err. The function allow removes it.
+func (g *gateway) refuseBatches(err *kerr.Error, matches func(batch) bool) (allow func()) {
 	added := &rule{err, matches}
 	g.locked(func() { g.rules = append(g.rules, added) })
 	return func() {
@@ -80,7 +80,7 @@ func (g *gateway) forbid(err *kerr.Error, matches func(batch) bool) (allow func(
 	}
 }
 
-// batch is what a Produce request has for one partition.
+// batch is the record batch of one partition in a Produce request.
 type batch struct {
 	place
 	kmsg.RecordBatch
@@ -107,25 +107,25 @@ type refusedRequest struct {
 	batches []batch
 }
 
-// deliverRefused gives the brokers each request that a rule has refused since the last call, now with all its batches.
-// It returns the batches that had been refused.
+// deliverRefused sends the brokers each request that a rule has refused since the last call, this time
+// with all its batches. It returns the batches that had been refused.
 func (g *gateway) deliverRefused() (batches []batch) {
 	var requests []refusedRequest
 	g.locked(func() { requests, g.refused = g.refused, nil })
 	for _, r := range requests {
-		g.exchangeApart(r.addr, r.frame)
+		g.exchangeOnNewConn(r.addr, r.frame)
 		batches = append(batches, r.batches...)
 	}
 	return batches
 }
 
-// traffic is what workers have sent, whatever has become of it.
+// traffic records what workers have sent, whether or not the brokers accepted it.
 type traffic struct {
 	largestRequest int // of any type
 	batches        []batchSummary
 
 	load
-	passages []passage // the latest
+	served []servedRequest // the most recent requests
 }
 
 type batchSummary struct {
@@ -159,18 +159,18 @@ func (r *relay) produce(arrived inTransit) []byte {
 	frame, request := arrived.frame, kmsg.NewPtrProduceRequest()
 	h := r.decodeRequest(frame, request)
 	batches := r.batchesOf(request)
-	m, refused := r.judge(h.client, batches, r.crowded(arrived, account{h.client, r.addr}))
-	defer r.noteServed(arrived, passage{account: account{h.client, r.addr}, produce: true, disturbed: m.accident != "" || len(refused) > 0})
+	m, refused := r.chooseFaults(h.client, batches, r.concurrent(arrived, account{h.client, r.addr}))
+	defer r.noteServed(arrived, servedRequest{account: account{h.client, r.addr}, produce: true, disturbed: m.faultKind != "" || len(refused) > 0})
 	if len(refused) > 0 && m.err == nil {
 		batches = slices.DeleteFunc(batches, func(b batch) bool { return refused[b.place] == nil })
 		r.locked(func() { r.refused = append(r.refused, refusedRequest{r.addr, frame, batches}) })
 	}
 	wait, throttle := r.charge(account{h.client, r.addr}, len(frame))
-	if len(refused) > 0 && m.accident != failsAfterAppend {
-		frame = h.encodeRequest(without(request, refused))
+	if len(refused) > 0 && m.faultKind != failsAfterAppend {
+		frame = h.encodeRequest(withoutRefused(request, refused))
 	}
 
-	switch m.accident {
+	switch m.faultKind {
 	case arrivesLate:
 		wait += m.delay
 	case arrivesAfterReset:
@@ -184,9 +184,9 @@ func (r *relay) produce(arrived inTransit) []byte {
 	}
 	encoded := r.exchange(frame)
 	switch {
-	case encoded == nil, m.accident == responseCut:
+	case encoded == nil, m.faultKind == responseCut:
 		return nil
-	case m.accident == responseLost:
+	case m.faultKind == responseLost:
 		<-r.clientGone
 		return nil
 	case len(refused) == 0 && throttle == 0:
@@ -202,7 +202,7 @@ func (r *relay) produce(arrived inTransit) []byte {
 
 func (g *gateway) batchesOf(request *kmsg.ProduceRequest) (batches []batch) {
 	for _, topic := range request.Topics {
-		if topic.Topic == "" { // only franz-go uses a version without names
+		if topic.Topic == "" { // only franz-go uses a version without topic names
 			topic.Topic = fmt.Sprintf("%x", topic.TopicID)
 		}
 		for _, p := range topic.Partitions {
@@ -214,8 +214,9 @@ func (g *gateway) batchesOf(request *kmsg.ProduceRequest) (batches []batch) {
 	return batches
 }
 
-// judge records a request. It returns its mishap, if any, and the errors for the batches that are refused.
-func (g *gateway) judge(client string, batches []batch, crowded bool) (mishap, map[place]*kerr.Error) {
+// chooseFaults records a request. It returns the request's fault, if any, and the errors for the
+// batches that are refused.
+func (g *gateway) chooseFaults(client string, batches []batch, concurrent bool) (produceFault, map[place]*kerr.Error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	refused := map[place]*kerr.Error{}
@@ -225,17 +226,17 @@ func (g *gateway) judge(client string, batches []batch, crowded bool) (mishap, m
 			refused[b.place] = g.rules[i].err
 		}
 	}
-	i := slices.IndexFunc(g.mishaps, func(m *mishap) bool {
-		breaksRule := m.accident == failsAfterAppend && len(refused) > 0
-		return m.count > 0 && (m.client == "" || m.client == client) && (crowded || !m.crowded) && !breaksRule
+	i := slices.IndexFunc(g.produceFaults, func(m *produceFault) bool {
+		breaksRule := m.faultKind == failsAfterAppend && len(refused) > 0
+		return m.count > 0 && (m.client == "" || m.client == client) && (concurrent || !m.concurrent) && !breaksRule
 	})
 	if i < 0 || slices.ContainsFunc(batches, func(b batch) bool { return b.Topic == marshal.MarshalTopic }) {
-		return mishap{}, refused
+		return produceFault{}, refused
 	}
-	m := g.mishaps[i]
-	if m.spares > 0 {
-		m.spares--
-		return mishap{}, refused
+	m := g.produceFaults[i]
+	if m.skipFirst > 0 {
+		m.skipFirst--
+		return produceFault{}, refused
 	}
 	m.count--
 	for j, b := range batches {
@@ -249,13 +250,13 @@ func (g *gateway) judge(client string, batches []batch, crowded bool) (mishap, m
 func (r *relay) deliverLater(frame []byte, delay time.Duration) {
 	r.background(func() {
 		if sleep(r.ctx, delay) == nil {
-			r.exchangeApart(r.addr, frame)
+			r.exchangeOnNewConn(r.addr, frame)
 		}
 	})
 }
 
-// without removes the refused batches from a request.
-func without(request *kmsg.ProduceRequest, refused map[place]*kerr.Error) *kmsg.ProduceRequest {
+// withoutRefused removes the refused batches from a request.
+func withoutRefused(request *kmsg.ProduceRequest, refused map[place]*kerr.Error) *kmsg.ProduceRequest {
 	for i, topic := range request.Topics {
 		request.Topics[i].Partitions = slices.DeleteFunc(topic.Partitions, func(p kmsg.ProduceRequestTopicPartition) bool {
 			return refused[place{Topic: topic.Topic, Partition: p.Partition}] != nil
@@ -264,7 +265,8 @@ func without(request *kmsg.ProduceRequest, refused map[place]*kerr.Error) *kmsg.
 	return request
 }
 
-// addRefusals puts errors in a response. An error of the broker's own stays.
+// addRefusals adds the errors of refused batches to a response. It keeps any error that the broker
+// itself has returned.
 func addRefusals(response *kmsg.ProduceResponse, refused map[place]*kerr.Error) {
 	for at, err := range refused {
 		i := slices.IndexFunc(response.Topics, func(t kmsg.ProduceResponseTopic) bool { return t.Topic == at.Topic })

@@ -28,7 +28,7 @@ func (q quota) timeFor(bytes int) time.Duration {
 	return time.Duration(bytes) * time.Second / time.Duration(q.rate)
 }
 
-// account is what a quota applies to: all connections of a client ID to one broker.
+// account identifies what a quota applies to: all connections of one client ID to one broker.
 type account struct{ client, addr string }
 
 // meter measures the bytes of an account.
@@ -37,7 +37,7 @@ type meter interface {
 	charge(q quota, bytes int, now time.Time) (wait, throttle time.Duration)
 }
 
-// setQuota replaces the quota, and forgets what has been measured.
+// setQuota replaces the quota, and resets the meters.
 func (g *gateway) setQuota(q quota) {
 	g.locked(func() { g.quota, g.meters = q, map[account]meter{} })
 }
@@ -94,7 +94,7 @@ func (m *windowMeter) charge(q quota, bytes int, now time.Time) (wait, throttle 
 	return 0, max(q.timeFor(total)-elapsed, 0)
 }
 
-func TestWindowMeter(t *testing.T) {
+func TestGatewayQuotaThrottlesLikeKafka(t *testing.T) {
 	var m windowMeter
 	began := time.Now()
 	throttle := func(at time.Duration, bytes int) time.Duration {

@@ -17,13 +17,13 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// gateway stands between workers and the brokers. Like Kafka, it serves the requests of a connection one at a
-// time. It adds what kfake and testutil's faults lack:
+// gateway is a proxy between workers and the brokers. Like Kafka, it serves the requests of a
+// connection one at a time. It adds what kfake and testutil's faults lack:
 //
-//   - a distant network, and slow replication (gateway_network_test.go)
+//   - network latency and bandwidth, and slow replication (gateway_network_test.go)
 //   - Produce requests that are late, repeated, refused or too large (gateway_produce_test.go)
-//   - batches that are cut short (gateway_fetch_test.go)
-//   - counts of the requests that are under way together (gateway_load_test.go)
+//   - fetch responses that end in a truncated batch (gateway_fetch_test.go)
+//   - counts of concurrent requests (gateway_load_test.go)
 //   - byte-rate quotas (gateway_quota_test.go)
 //   - transaction timeouts that change (gateway_timeouts_test.go)
 //   - a topic whose deletion only a coordinator knows of (gateway_deletion_test.go)
@@ -35,21 +35,21 @@ type gateway struct {
 
 	distance distance // set before the first dial
 
-	mu         sync.Mutex
-	mishaps    []*mishap
-	rules      []*rule
-	limit      requestLimit
-	quota      quota
-	meters     map[account]meter
-	traffic    traffic
-	maxTimeout time.Duration // must equal the brokers' transaction.max.timeout.ms
-	timeouts   map[string]*timeout
-	inits      []producerInit
-	refused    []refusedRequest
-	deletion   *earlyDeletion
-	downloads  *downloads
-	up, down   direction
-	endedAt    map[string]time.Time // see replicate
+	mu            sync.Mutex
+	produceFaults []*produceFault
+	rules         []*rule
+	limit         requestLimit
+	quota         quota
+	meters        map[account]meter
+	traffic       traffic
+	maxTimeout    time.Duration // must equal the brokers' transaction.max.timeout.ms
+	timeouts      map[string]*timeout
+	inits         []producerInit
+	refused       []refusedRequest
+	deletion      *earlyDeletion
+	downloads     *downloads
+	up, down      direction
+	endedAt       map[string]time.Time // see replicate
 }
 
 // newGateway returns a gateway that stops before the cluster does.
@@ -69,7 +69,7 @@ func (g *gateway) locked(f func()) {
 	f()
 }
 
-// background runs f in a goroutine that the end of the test waits for, unless the test has ended.
+// background runs f in a goroutine, and the test's cleanup waits for it. It does nothing if the test has ended.
 func (g *gateway) background(f func()) {
 	g.locked(func() {
 		if g.ctx.Err() == nil {
@@ -78,10 +78,10 @@ func (g *gateway) background(f func()) {
 	})
 }
 
-// requestLimit makes the brokers close a connection on a request above a size, which 0 leaves open.
+// requestLimit makes the brokers close a connection on a request above a size. A size of 0 means no limit.
 type requestLimit struct {
 	bytes int
-	early bool // while the client is still writing, instead of when it waits for the response
+	early bool // close while the client is still writing, instead of when it waits for the response
 }
 
 func (g *gateway) limitRequests(limit requestLimit) { g.locked(func() { g.limit = limit }) }
@@ -97,7 +97,7 @@ type relay struct {
 	clientGone     chan struct{}
 	mutedUntil     time.Time
 	response       []byte                                             // reused by fetch
-	fetching       map[topicPartition]kmsg.FetchRequestTopicPartition // as last requested; a fetch session does not repeat them
+	fetching       map[topicPartition]kmsg.FetchRequestTopicPartition // the partitions as last requested, because a fetch session does not repeat them
 }
 
 // dial connects to a broker through the gateway.
@@ -144,7 +144,7 @@ func (r *relay) run() {
 			if !r.serve(request) {
 				return
 			}
-		case <-r.responses: // with no request, only because the broker has closed the connection
+		case <-r.responses: // without a request, this means that the broker has closed the connection
 			return
 		case <-r.clientGone:
 			return
@@ -154,7 +154,7 @@ func (r *relay) run() {
 	}
 }
 
-// accepts reports whether the broker reads on after the size of a request.
+// accepts reports whether the broker reads the rest of a request after seeing its size.
 func (r *relay) accepts(size int) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -183,7 +183,7 @@ func (r *relay) serve(request inTransit) bool {
 		response = r.exchange(r.noteInit(frame))
 	case kmsg.AddOffsetsToTxn:
 		h := r.decodeRequest(frame, kmsg.NewPtrAddOffsetsToTxnRequest())
-		r.noteServed(request, passage{account: account{h.client, r.addr}})
+		r.noteServed(request, servedRequest{account: account{h.client, r.addr}})
 		fallthrough
 	case kmsg.AddPartitionsToTxn:
 		r.noteTransaction(frame)
@@ -198,8 +198,8 @@ func (r *relay) serve(request inTransit) bool {
 	return response != nil && r.download(response)
 }
 
-// exchange gives the broker a request, even if the client is gone. It returns the response, or nil if
-// either side closes the connection first.
+// exchange sends a request to the broker, even if the client has disconnected. It returns the response,
+// or nil if either side closes the connection first.
 func (r *relay) exchange(frame []byte) []byte {
 	if _, err := r.broker.Write(frame); err != nil {
 		return nil
@@ -212,8 +212,8 @@ func (r *relay) exchange(frame []byte) []byte {
 	}
 }
 
-// exchangeApart sends a request on a connection of its own. It returns the response, or nil.
-func (g *gateway) exchangeApart(addr string, frame []byte) []byte {
+// exchangeOnNewConn sends a request on a new connection. It returns the response, or nil.
+func (g *gateway) exchangeOnNewConn(addr string, frame []byte) []byte {
 	ctx, cancel := context.WithTimeout(g.ctx, time.Minute)
 	defer cancel()
 	conn, err := g.k.DialContext(ctx, "tcp", addr)
@@ -227,7 +227,7 @@ func (g *gateway) exchangeApart(addr string, frame []byte) []byte {
 	return readFrame(conn, nil)
 }
 
-// sizeBytes is the length of the size that starts a frame, which is a request or a response.
+// sizeBytes is the length of the size prefix of a frame. A frame is an encoded request or response.
 const sizeBytes = 4
 
 // pump reads frames until the connection or the context ends.
@@ -241,7 +241,7 @@ func pump(ctx context.Context, from net.Conn, to chan<- []byte) {
 	}
 }
 
-// readFrame returns nil if the connection ends, or if accepts is set and rejects the size.
+// readFrame reads one frame. It returns nil if the connection ends, or if accepts is set and rejects the size.
 func readFrame(conn net.Conn, accepts func(size int) bool) []byte {
 	frame := make([]byte, sizeBytes, 128)
 	if _, err := io.ReadFull(conn, frame); err != nil {
@@ -304,7 +304,7 @@ func (h header) appendResponse(buffer []byte, response kmsg.Response) []byte {
 	return frame
 }
 
-// check fails the test from any goroutine.
+// check fails the test if err is not nil. It may be called from any goroutine.
 func (g *gateway) check(err error) {
 	if err != nil {
 		g.t.Error(fmt.Errorf("the gateway cannot decode a message: %w", err))

@@ -16,20 +16,20 @@ type producerInit struct {
 	timeout time.Duration
 }
 
-// timeout is that of a transactional ID, from one InitProducerId request to the next.
+// timeout is the transaction timeout of a transactional ID, from one InitProducerId request to the next.
 type timeout struct {
 	length  time.Duration
 	watched bool
 }
 
-// producerInits returns the requests so far, including those that the brokers have refused.
+// producerInits returns the InitProducerId requests so far, including those that the brokers have refused.
 func (g *gateway) producerInits() []producerInit {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return slices.Clone(g.inits)
 }
 
-// noteInit records an InitProducerId request, and returns the one that kfake gets.
+// noteInit records an InitProducerId request, and returns the request to forward to kfake.
 func (g *gateway) noteInit(frame []byte) []byte {
 	request := kmsg.NewPtrInitProducerIDRequest()
 	h := g.decodeRequest(frame, request)
@@ -110,5 +110,5 @@ func (g *gateway) transactionAge(id string) time.Duration {
 
 func (g *gateway) askCoordinator(id string, request kmsg.Request) []byte {
 	addr := g.k.Addrs()[g.k.Kfake().CoordinatorFor(id)]
-	return g.exchangeApart(addr, header{client: "gateway"}.encodeRequest(request))
+	return g.exchangeOnNewConn(addr, header{client: "gateway"}.encodeRequest(request))
 }

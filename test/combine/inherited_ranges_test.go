@@ -18,14 +18,15 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// doubt is a reason for a worker to doubt the ranges that it has inherited. It lasts until heal is called.
+// doubt is a condition that makes a worker doubt the finished ranges that it has inherited, because the
+// partition may have been truncated. raise starts the condition, which lasts until heal is called.
 type doubt struct {
-	raise     func(s *scene) (heal func())
+	raise     func(s *fixture) (heal func())
 	confirmed bool // the leader can confirm the ranges
 }
 
-// elect gives t/0 a new leader, which has all records. edit may change what it says about the old epoch.
-func (s *scene) elect(edit func(*kmsg.OffsetForLeaderEpochResponseTopicPartition)) (heal func()) {
+// elect gives t/0 a new leader, which has all records. edit may change the leader's OffsetForLeaderEpoch responses.
+func (s *fixture) elect(edit func(*kmsg.OffsetForLeaderEpochResponseTopicPartition)) (heal func()) {
 	heal = s.k.OnResponse(func(r kmsg.Response) {
 		if r, ok := r.(*kmsg.OffsetForLeaderEpochResponse); ok {
 			edit(&r.Topics[0].Partitions[0])
@@ -37,10 +38,10 @@ func (s *scene) elect(edit func(*kmsg.OffsetForLeaderEpochResponseTopicPartition
 }
 
 var doubts = map[string]doubt{
-	"an election": {confirmed: true, raise: func(s *scene) func() {
+	"an election": {confirmed: true, raise: func(s *fixture) func() {
 		return s.elect(func(*kmsg.OffsetForLeaderEpochResponseTopicPartition) {})
 	}},
-	"requests fail for a while": {confirmed: true, raise: func(s *scene) func() {
+	"requests fail for a while": {confirmed: true, raise: func(s *fixture) func() {
 		until := time.Now().Add(8 * time.Second)
 		return s.elect(func(p *kmsg.OffsetForLeaderEpochResponseTopicPartition) {
 			if time.Now().Before(until) {
@@ -48,28 +49,29 @@ var doubts = map[string]doubt{
 			}
 		})
 	}},
-	"requests keep failing": {raise: func(s *scene) func() {
+	"requests keep failing": {raise: func(s *fixture) func() {
 		return s.elect(func(p *kmsg.OffsetForLeaderEpochResponseTopicPartition) { p.ErrorCode = kerr.UnknownServerError.Code })
 	}},
-	"the leader cannot tell": {raise: func(s *scene) func() {
+	"the leader cannot tell": {raise: func(s *fixture) func() {
 		return s.elect(func(p *kmsg.OffsetForLeaderEpochResponseTopicPartition) { p.LeaderEpoch, p.EndOffset = -1, -1 })
 	}},
-	"the high watermark lags": {raise: func(s *scene) func() {
+	"the high watermark lags": {raise: func(s *fixture) func() {
 		s.put(0, 1, func(int) string { return "new" })
 		return s.k.OnFetch("t", 0, func(p *kmsg.FetchResponseTopicPartition) { p.HighWatermark, p.LastStableOffset = 2, 2 })
 	}},
 }
 
-// Worker a finishes offsets 1 and 2 of key k while offset 0 waits. Worker b gets a reason to doubt that, and
-// stops if it repeats offset 1. Worker c finishes the partition.
-func TestAKeyEndsOnItsNewestMessage(t *testing.T) {
+// Worker a finishes offsets 1 and 2 of key k while offset 0 waits. Worker b gets a reason to doubt
+// those finished offsets, and stops if it redelivers offset 1. Worker c finishes the partition. The
+// last call for key k must be for offset 2.
+func TestInheritedRangesInDoubtStillEndAKeyOnItsNewestMessage(t *testing.T) {
 	for name, doubt := range rounds.Cases(t, doubts, "the high watermark lags") {
 		for _, once := range []bool{false, true} {
 			for _, when := range []string{"before the start", "during OnAssigned"} {
 				t.Run(fmt.Sprintf("%s/ExactlyOnce=%v/%s", name, once, when), func(t *testing.T) {
-					bothWays(t, 1, func(t *testing.T, s *scene) {
+					withRunAndRunBatch(t, 1, func(t *testing.T, s *fixture) {
 						s.co.ExactlyOnce = once
-						playKeyAcrossThreeOwners(t, s, doubt, when == "during OnAssigned")
+						checkKeyAcrossThreeOwners(t, s, doubt, when == "during OnAssigned")
 					})
 				})
 			}
@@ -77,7 +79,7 @@ func TestAKeyEndsOnItsNewestMessage(t *testing.T) {
 	}
 }
 
-func playKeyAcrossThreeOwners(t *testing.T, s *scene, doubt doubt, inHook bool) {
+func checkKeyAcrossThreeOwners(t *testing.T, s *fixture, doubt doubt, inHook bool) {
 	if s.bo != nil {
 		s.bo.Size = 1
 	}
@@ -136,9 +138,10 @@ func playKeyAcrossThreeOwners(t *testing.T, s *scene, doubt doubt, inHook bool) 
 	assert.Len(t, outputs, len(want))
 }
 
-// Progress in OnAssigned drops inherited ranges, but the checkpoint would bring them back.
-func TestProgressKeepsWhatTheCheckpointCovers(t *testing.T) {
-	play(t, 1, func(t *testing.T, s *scene) {
+// Claim.Progress in OnAssigned normally drops inherited ranges. Those that the transaction's checkpoint
+// covers must stay finished, because the checkpoint would restore them.
+func TestProgressKeepsTheFinishedRangesOfTheCheckpoint(t *testing.T) {
+	withFixture(t, 1, func(t *testing.T, s *fixture) {
 		s.co.ExactlyOnce = true
 		s.put(0, 4, func(i int) string { return []string{"x", "x", "k", "k"}[i] })
 		var calls atomic.Int64

@@ -18,9 +18,9 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// lateSeek is a scene in which a Seek takes effect after its topic has been re-created.
-type lateSeek struct {
-	*scene
+// lateSeekFixture is a fixture with a late Seek: one that takes effect after its topic has been re-created.
+type lateSeekFixture struct {
+	*fixture
 	partitions int32
 	tool       *marshal.Marshaler
 	fails      string      // part of the error that the late Seek returns, if any
@@ -35,21 +35,21 @@ const (
 	staleOffset = 40 // beyond what the tests produce to the new topic at first
 )
 
-func playLateSeek(t *testing.T, partitions int32, f func(*testing.T, *lateSeek)) {
-	play(t, partitions, func(t *testing.T, s *scene) {
-		l := &lateSeek{scene: s, partitions: partitions}
+func withLateSeek(t *testing.T, partitions int32, f func(*testing.T, *lateSeekFixture)) {
+	withFixture(t, partitions, func(t *testing.T, s *fixture) {
+		l := &lateSeekFixture{fixture: s, partitions: partitions}
 		var err error
-		l.tool, err = member(&link{k: s.k}, "tool", "tool", s)
+		l.tool, err = joinGroup(&link{k: s.k}, "tool", "tool", s)
 		must(t, err)
 		t.Cleanup(func() { l.tool.Terminate() })
 		f(t, l)
 	})
 }
 
-// seekAndRecreate sends a Seek of partition 0 on its way, and re-creates the topic. The channel is closed when
-// the Seek has returned.
-func (l *lateSeek) seekAndRecreate() <-chan struct{} {
-	l.put(0, staleOffset, distinct)
+// seekAndRecreate starts a delayed Seek of partition 0, and re-creates the topic. The channel is closed
+// when the Seek has returned.
+func (l *lateSeekFixture) seekAndRecreate() <-chan struct{} {
+	l.put(0, staleOffset, distinctKey)
 	delay := l.k.Faults().Add(testutil.Fault{Client: "tool", Do: testutil.DelayRequests, Delay: seekDelay, Keys: testutil.Writes})
 	returned := make(chan struct{})
 	go func() {
@@ -66,10 +66,10 @@ func (l *lateSeek) seekAndRecreate() <-chan struct{} {
 	return returned
 }
 
-func (l *lateSeek) recreate() { must(l.t, l.k.RecreateTopic("t", l.partitions, nil)) }
+func (l *lateSeekFixture) recreate() { must(l.t, l.k.RecreateTopic("t", l.partitions, nil)) }
 
-// work starts a worker that notes each message. Under ExactlyOnce it also emits an output.
-func (l *lateSeek) work(id string) *process {
+// startWorker starts a worker that records each message that it handles. With ExactlyOnce it also emits an output.
+func (l *lateSeekFixture) startWorker(id string) *process {
 	return l.start(id, func(_ context.Context, _ *process, batch []*marshal.Message) error {
 		if batch[0].Offset == 0 && l.stuck.Load() {
 			return errors.New("stuck")
@@ -85,14 +85,14 @@ func (l *lateSeek) work(id string) *process {
 	})
 }
 
-func (l *lateSeek) putEverywhere(n int) {
+func (l *lateSeekFixture) putEverywhere(n int) {
 	for p := range l.partitions {
-		l.put(p, n, distinct)
+		l.put(p, n, distinctKey)
 	}
 }
 
 // results returns the committed outputs under ExactlyOnce, and otherwise the handled messages.
-func (l *lateSeek) results() (names []string) {
+func (l *lateSeekFixture) results() (names []string) {
 	if !l.co.ExactlyOnce {
 		l.mu.Lock()
 		defer l.mu.Unlock()
@@ -106,8 +106,8 @@ func (l *lateSeek) results() (names []string) {
 	return names
 }
 
-// messages names the offsets of every partition from first up to end.
-func (l *lateSeek) messages(first, end int) (names []string) {
+// messages returns "partition@offset" for every partition and each offset from first up to end.
+func (l *lateSeekFixture) messages(first, end int) (names []string) {
 	for p := range l.partitions {
 		for offset := first; offset < end; offset++ {
 			names = append(names, fmt.Sprint(p, "@", offset))
@@ -116,8 +116,9 @@ func (l *lateSeek) messages(first, end int) (names []string) {
 	return names
 }
 
-// assertRecorded checks that Flush succeeds, and that the coordination topic then has next for every partition.
-func (l *lateSeek) assertRecorded(p *process, next int64) {
+// assertRecorded checks that Flush succeeds, and that every partition's committed offset in the
+// coordination topic is then next.
+func (l *lateSeekFixture) assertRecorded(p *process, next int64) {
 	l.t.Helper()
 	ctx, cancel := context.WithTimeout(bg, time.Second)
 	defer cancel()
@@ -127,18 +128,18 @@ func (l *lateSeek) assertRecorded(p *process, next int64) {
 	}
 }
 
-// ways holds the options with which the tests are repeated.
-var ways = map[string]marshal.ConsumerOptions{
+// lateSeekModes holds the options with which the tests are repeated.
+var lateSeekModes = map[string]marshal.ConsumerOptions{
 	"partitions":               {},
 	"whole topic":              {ClaimEntireTopic: true},
 	"ExactlyOnce":              {ExactlyOnce: true},
 	"ExactlyOnce, whole topic": {ExactlyOnce: true, ClaimEntireTopic: true},
 }
 
-func playLateSeekEachWay(t *testing.T, f func(*testing.T, *lateSeek)) {
-	for name, options := range ways {
+func withLateSeekInEachMode(t *testing.T, f func(*testing.T, *lateSeekFixture)) {
+	for name, options := range lateSeekModes {
 		t.Run(name, func(t *testing.T) {
-			playLateSeek(t, 2, func(t *testing.T, l *lateSeek) {
+			withLateSeek(t, 2, func(t *testing.T, l *lateSeekFixture) {
 				l.co = options
 				f(t, l)
 			})
@@ -147,10 +148,10 @@ func playLateSeekEachWay(t *testing.T, f func(*testing.T, *lateSeek)) {
 }
 
 func TestTheOwnerCorrectsALateSeekForADeletedTopic(t *testing.T) {
-	playLateSeekEachWay(t, func(t *testing.T, l *lateSeek) {
+	withLateSeekInEachMode(t, func(t *testing.T, l *lateSeekFixture) {
 		returned := l.seekAndRecreate()
 		l.putEverywhere(10)
-		a := l.work("a")
+		a := l.startWorker("a")
 		time.Sleep(seekDelay - 250*ms)
 		for range 40 { // messages are in flight when the Seek arrives
 			l.putEverywhere(1)
@@ -162,7 +163,7 @@ func TestTheOwnerCorrectsALateSeekForADeletedTopic(t *testing.T) {
 
 		a.stop()
 		l.putEverywhere(5)
-		b := l.work("b")
+		b := l.startWorker("b")
 		time.Sleep(2 * time.Second)
 		l.assertRecorded(b, 55)
 		if l.co.ExactlyOnce {
@@ -175,14 +176,14 @@ func TestTheOwnerCorrectsALateSeekForADeletedTopic(t *testing.T) {
 }
 
 func TestALateSeekIsCorrectedAfterTwoRecreations(t *testing.T) {
-	playLateSeekEachWay(t, func(t *testing.T, l *lateSeek) {
-		first := l.work("a")
+	withLateSeekInEachMode(t, func(t *testing.T, l *lateSeekFixture) {
+		first := l.startWorker("a")
 		time.Sleep(time.Second)
 		first.stop()
 		l.recreate()
 		returned := l.seekAndRecreate()
 		l.putEverywhere(10)
-		b := l.work("b")
+		b := l.startWorker("b")
 		<-returned
 		l.putEverywhere(40)
 		time.Sleep(2 * time.Second)
@@ -194,13 +195,13 @@ func TestALateSeekIsCorrectedAfterTwoRecreations(t *testing.T) {
 func TestTheNextOwnerCorrectsALateSeek(t *testing.T) {
 	for name, end := range map[string]func(*process){"stopped": (*process).stop, "killed": (*process).kill} {
 		t.Run(name, func(t *testing.T) {
-			playLateSeekEachWay(t, func(t *testing.T, l *lateSeek) {
+			withLateSeekInEachMode(t, func(t *testing.T, l *lateSeekFixture) {
 				returned := l.seekAndRecreate()
 				l.putEverywhere(10)
-				a := l.work("a")
-				a.ends = context.DeadlineExceeded
+				a := l.startWorker("a")
+				a.allowedErr = context.DeadlineExceeded
 				time.Sleep(2500 * ms)
-				if l.co.ExactlyOnce { // only the checkpoint has these
+				if l.co.ExactlyOnce { // only the checkpoint records these messages
 					cut := l.k.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Cut, Keys: []kmsg.Key{kmsg.OffsetCommit}})
 					l.putEverywhere(5)
 					time.Sleep(250 * ms)
@@ -211,7 +212,7 @@ func TestTheNextOwnerCorrectsALateSeek(t *testing.T) {
 				_, next, err := l.k.Offsets("t", 0)
 				must(t, err)
 				l.putEverywhere(50 - int(next))
-				b := l.work("b")
+				b := l.startWorker("b")
 				time.Sleep(15 * time.Second)
 				l.assertRecorded(b, 50)
 				assert.ElementsMatch(t, l.messages(0, 50), l.results())
@@ -227,13 +228,13 @@ func TestALateSeekSkipsNothingWhateverTheStartOffset(t *testing.T) {
 		"StartAt":     func() marshal.StartOffset { return marshal.StartAt(time.Now().Add(time.Hour)) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			playLateSeek(t, 1, func(t *testing.T, l *lateSeek) {
+			withLateSeek(t, 1, func(t *testing.T, l *lateSeekFixture) {
 				l.co.StartOffset = offset()
 				returned := l.seekAndRecreate()
 				l.putEverywhere(10)
 				l.k.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Cut, Keys: []kmsg.Key{kmsg.OffsetCommit}})
-				a := l.work("a")
-				l.work("b")
+				a := l.startWorker("a")
+				l.startWorker("b")
 				time.Sleep(time.Second)
 				a.kill()
 				l.putEverywhere(40)
@@ -245,14 +246,14 @@ func TestALateSeekSkipsNothingWhateverTheStartOffset(t *testing.T) {
 	}
 }
 
-func TestALateSeekDoesNotHideAValidOne(t *testing.T) {
-	playLateSeekEachWay(t, func(t *testing.T, l *lateSeek) {
+func TestALateSeekDoesNotHideAValidSeek(t *testing.T) {
+	withLateSeekInEachMode(t, func(t *testing.T, l *lateSeekFixture) {
 		returned := l.seekAndRecreate()
 		l.putEverywhere(10)
-		a := l.work("a")
+		a := l.startWorker("a")
 		time.Sleep(2500 * ms)
 		slow := l.k.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Freeze, Keys: []kmsg.Key{kmsg.OffsetFetch}})
-		other, err := member(&link{k: l.k}, "other", "other", l.scene)
+		other, err := joinGroup(&link{k: l.k}, "other", "other", l.fixture)
 		must(t, err)
 		defer other.Terminate()
 		must(t, other.Seek(bg, "t", 0, 7))
@@ -265,29 +266,30 @@ func TestALateSeekDoesNotHideAValidOne(t *testing.T) {
 	})
 }
 
-func TestASeekOfAStoppedGroupCorrectsALateOne(t *testing.T) {
-	playLateSeek(t, 1, func(t *testing.T, l *lateSeek) {
+func TestSeekOfAStoppedGroupCorrectsALateSeek(t *testing.T) {
+	withLateSeek(t, 1, func(t *testing.T, l *lateSeekFixture) {
 		returned := l.seekAndRecreate()
 		l.putEverywhere(10)
-		a := l.work("a")
+		a := l.startWorker("a")
 		time.Sleep(time.Second)
 		a.stop()
 		<-returned
-		assert.EqualValues(t, 10, l.committed(0), "the late Seek leaves Kafka's offset alone")
+		assert.EqualValues(t, 10, l.committed(0), "the late Seek must not change Kafka's offset")
 
 		require.NoError(t, l.tool.Seek(bg, "t", 0, 7))
-		b := l.work("b")
+		b := l.startWorker("b")
 		time.Sleep(2 * time.Second)
 		l.assertRecorded(b, 10)
 		assert.ElementsMatch(t, slices.Concat(l.messages(0, 10), l.messages(7, 10)), l.results())
 	})
 }
 
-// topicID returns the present ID of t.
-func (l *lateSeek) topicID() [16]byte { return l.k.Kfake().TopicInfo("t").TopicID }
+// topicID returns the current topic ID of t.
+func (l *lateSeekFixture) topicID() [16]byte { return l.k.Kfake().TopicInfo("t").TopicID }
 
-// misreport gives t another ID in those Metadata responses that stale selects. It counts them from 1.
-func (l *lateSeek) misreport(id [16]byte, stale func(n int32) bool) (remove func()) {
+// misreportTopicID makes Metadata responses report id as the topic ID of t. It changes the n-th
+// response, counting from 1, if stale(n) is true.
+func (l *lateSeekFixture) misreportTopicID(id [16]byte, stale func(n int32) bool) (remove func()) {
 	var responses atomic.Int32
 	return l.k.OnResponse(func(r kmsg.Response) {
 		if metadata, ok := r.(*kmsg.MetadataResponse); ok {
@@ -301,61 +303,62 @@ func (l *lateSeek) misreport(id [16]byte, stale func(n int32) bool) (remove func
 }
 
 // workBriefly lets a worker finish ten messages of each partition before the late Seek arrives.
-func (l *lateSeek) workBriefly() *process {
+func (l *lateSeekFixture) workBriefly() *process {
 	l.putEverywhere(10)
-	a := l.work("a")
+	a := l.startWorker("a")
 	time.Sleep(time.Second)
 	return a
 }
 
 func TestALateSeekWithStaleMetadataLeavesKafkasOffsetAlone(t *testing.T) {
-	playLateSeek(t, 1, func(t *testing.T, l *lateSeek) {
+	withLateSeek(t, 1, func(t *testing.T, l *lateSeekFixture) {
 		l.co.ExactlyOnce, l.fails = true, "topic ID"
 		deleted := l.topicID()
 		returned := l.seekAndRecreate()
 		l.workBriefly().stop()
-		remove := l.misreport(deleted, func(n int32) bool { return n == 1 })
+		remove := l.misreportTopicID(deleted, func(n int32) bool { return n == 1 })
 		<-returned
 		remove()
 		assert.EqualValues(t, 10, l.committed(0))
 
-		b := l.work("b")
+		b := l.startWorker("b")
 		time.Sleep(2 * time.Second)
 		l.assertRecorded(b, 10)
 		assert.ElementsMatch(t, l.messages(0, 10), l.results())
 	})
 }
 
-// The late Seek overwrites Kafka's offset, as that of an older release does. No trace of the valid Seek is
-// left, so the checkpoint must not be used.
+// The late Seek overwrites Kafka's offset, as a Seek by an older release does. No trace of the valid
+// Seek is left, so the checkpoint must not be used.
 func TestALateSeekThatOverwritesKafkasOffsetSkipsNothing(t *testing.T) {
-	playLateSeek(t, 1, func(t *testing.T, l *lateSeek) {
+	withLateSeek(t, 1, func(t *testing.T, l *lateSeekFixture) {
 		l.co.ExactlyOnce = true
 		deleted := l.topicID()
 		returned := l.seekAndRecreate()
 		l.workBriefly().stop()
-		other, err := member(&link{k: l.k}, "other", "other", l.scene)
+		other, err := joinGroup(&link{k: l.k}, "other", "other", l.fixture)
 		must(t, err)
 		must(t, other.Seek(bg, "t", 0, 7))
 		other.Terminate()
-		remove := l.misreport(deleted, func(int32) bool { return true })
+		remove := l.misreportTopicID(deleted, func(int32) bool { return true })
 		<-returned
 		remove()
 		require.EqualValues(t, staleOffset, l.committed(0))
 
-		b := l.work("b")
+		b := l.startWorker("b")
 		time.Sleep(2 * time.Second)
 		l.assertRecorded(b, 10)
 		assert.Subset(t, l.results()[10:], l.messages(7, 10))
 	})
 }
 
-// playBriefOwner begins with a late Seek on its way, and a worker whose checkpoint covers offsets 1 to 9. Kafka's
-// offset is 0. After f, another worker finishes the partition, and those offsets must have that many outputs each.
-func playBriefOwner(t *testing.T, outputs int, f func(l *lateSeek, a *process, returned <-chan struct{})) {
+// withBriefOwner calls f while a late Seek is in flight, with a worker whose checkpoint covers offsets
+// 1 to 9. Kafka's committed offset is 0. After f, another worker finishes the partition. Each of those
+// offsets must then have the given number of outputs.
+func withBriefOwner(t *testing.T, outputs int, f func(l *lateSeekFixture, a *process, returned <-chan struct{})) {
 	for name, whole := range map[string]bool{"partitions": false, "whole topic": true} {
 		t.Run(name, func(t *testing.T) {
-			playLateSeek(t, 1, func(t *testing.T, l *lateSeek) {
+			withLateSeek(t, 1, func(t *testing.T, l *lateSeekFixture) {
 				l.co = marshal.ConsumerOptions{ExactlyOnce: true, ClaimEntireTopic: whole, CommitInterval: 100 * ms}
 				l.ro = marshal.RunOptions{Concurrency: 4, Order: marshal.OrderByKey}
 				l.stuck.Store(true)
@@ -365,7 +368,7 @@ func playBriefOwner(t *testing.T, outputs int, f func(l *lateSeek, a *process, r
 				f(l, a, returned)
 
 				l.stuck.Store(false)
-				last := l.work("last")
+				last := l.startWorker("last")
 				time.Sleep(20 * time.Second)
 				l.assertRecorded(last, 10)
 				assert.ElementsMatch(t, append(slices.Repeat(l.messages(1, 10), outputs), "0@0"), l.results())
@@ -374,17 +377,18 @@ func playBriefOwner(t *testing.T, outputs int, f func(l *lateSeek, a *process, r
 	}
 }
 
-// slowStart delays each request with which a process looks up a start.
-func (l *lateSeek) slowStart(id string) {
+// slowStart delays the responses to a process's OffsetFetch requests, with which it looks up where to start.
+func (l *lateSeekFixture) slowStart(id string) {
 	l.k.Faults().Add(testutil.Fault{Client: id, Do: testutil.DelayAnswers, Delay: 300 * ms, Keys: []kmsg.Key{kmsg.OffsetFetch}})
 }
 
-// killAfterCommit lets a process with a slow start correct the topic ID and commit to Kafka. Neither its position nor
-// a checkpoint gets through.
-func (l *lateSeek) killAfterCommit(p *process) {
+// killAfterCommit waits until a process with a slow start has corrected the topic ID and committed to
+// Kafka, and then kills it. The process gets to write neither its offset to the coordination topic, nor
+// a checkpoint.
+func (l *lateSeekFixture) killAfterCommit(p *process) {
 	recorded := func() int64 { return p.m.GetLastPartitionClaim("t", 0).LastOffset }
 	require.EqualValues(l.t, staleOffset, recorded())
-	require.Eventually(l.t, func() bool { return recorded() == 0 }, 5*time.Second, ms, "the first placeholder")
+	require.Eventually(l.t, func() bool { return recorded() == 0 }, 5*time.Second, ms, "no placeholder topic ID was reported")
 	time.Sleep(200 * ms)
 	l.k.Faults().Add(testutil.Fault{Client: p.id, Do: testutil.Cut, Keys: []kmsg.Key{kmsg.Produce}})
 	var committed atomic.Bool
@@ -393,22 +397,22 @@ func (l *lateSeek) killAfterCommit(p *process) {
 			committed.Store(true)
 		}
 	})()
-	require.Eventually(l.t, committed.Load, 5*time.Second, ms, "the commit to Kafka")
-	p.ends = context.DeadlineExceeded
+	require.Eventually(l.t, committed.Load, 5*time.Second, ms, "no offset was committed to Kafka")
+	p.allowedErr = context.DeadlineExceeded
 	p.kill()
 }
 
 func TestABriefOwnerAfterALateSeekRepeatsNoOutput(t *testing.T) {
-	playBriefOwner(t, 1, func(l *lateSeek, a *process, returned <-chan struct{}) {
+	withBriefOwner(t, 1, func(l *lateSeekFixture, a *process, returned <-chan struct{}) {
 		a.stop()
 		<-returned
 		l.slowStart("b")
-		l.killAfterCommit(l.work("b"))
+		l.killAfterCommit(l.startWorker("b"))
 	})
 }
 
 func TestAnOwnerThatDiesSoonAfterALateSeekRepeatsNoOutput(t *testing.T) {
-	playBriefOwner(t, 1, func(l *lateSeek, a *process, returned <-chan struct{}) {
+	withBriefOwner(t, 1, func(l *lateSeekFixture, a *process, returned <-chan struct{}) {
 		l.slowStart("a")
 		<-returned
 		l.killAfterCommit(a)
@@ -416,10 +420,10 @@ func TestAnOwnerThatDiesSoonAfterALateSeekRepeatsNoOutput(t *testing.T) {
 }
 
 func TestABriefOwnerBeforeALateSeekRepeatsNoOutput(t *testing.T) {
-	playBriefOwner(t, 1, func(l *lateSeek, a *process, returned <-chan struct{}) {
+	withBriefOwner(t, 1, func(l *lateSeekFixture, a *process, returned <-chan struct{}) {
 		a.stop()
 		l.k.Faults().Add(testutil.Fault{Client: "b", Do: testutil.Cut, Keys: []kmsg.Key{kmsg.AddOffsetsToTxn}})
-		b := l.work("b")
+		b := l.startWorker("b")
 		time.Sleep(500 * ms)
 		b.stop()
 		<-returned
@@ -427,9 +431,9 @@ func TestABriefOwnerBeforeALateSeekRepeatsNoOutput(t *testing.T) {
 }
 
 // The owner knows of a valid Seek, so its commit must keep the next owner from using the checkpoint.
-func TestABriefOwnerPassesOnASeekThatALateOneHides(t *testing.T) {
-	playBriefOwner(t, 2, func(l *lateSeek, a *process, returned <-chan struct{}) {
-		other, err := member(&link{k: l.k}, "other", "other", l.scene)
+func TestABriefOwnerPreservesAValidSeekHiddenByALateSeek(t *testing.T) {
+	withBriefOwner(t, 2, func(l *lateSeekFixture, a *process, returned <-chan struct{}) {
+		other, err := joinGroup(&link{k: l.k}, "other", "other", l.fixture)
 		must(l.t, err)
 		defer other.Terminate()
 		time.Sleep(1500 * ms)
@@ -442,23 +446,23 @@ func TestABriefOwnerPassesOnASeekThatALateOneHides(t *testing.T) {
 	})
 }
 
-func TestASeekCorrectsNoTopicIDThatABrokerContradicts(t *testing.T) {
-	playLateSeek(t, 1, func(t *testing.T, l *lateSeek) {
+func TestSeekFailsWhileBrokersDisagreeOnTheTopicID(t *testing.T) {
+	withLateSeek(t, 1, func(t *testing.T, l *lateSeekFixture) {
 		returned := l.seekAndRecreate()
 		l.workBriefly().stop()
 		<-returned
-		remove := l.misreport([16]byte{9}, func(n int32) bool { return n > 1 })
+		remove := l.misreportTopicID([16]byte{9}, func(n int32) bool { return n > 1 })
 		assert.ErrorContains(t, l.tool.Seek(bg, "t", 0, 7), "try again")
 		remove()
 		assert.NoError(t, l.tool.Seek(bg, "t", 0, 7))
 	})
 }
 
-func TestARefusedSeekNamesTheOwnerThatCorrectsNothing(t *testing.T) {
-	playLateSeek(t, 1, func(t *testing.T, l *lateSeek) {
+func TestSeekErrorNamesTheOwnerThatHasNotCorrectedTheTopicID(t *testing.T) {
+	withLateSeek(t, 1, func(t *testing.T, l *lateSeekFixture) {
 		returned := l.seekAndRecreate()
 		a := l.workBriefly()
-		a.ends = context.DeadlineExceeded
+		a.allowedErr = context.DeadlineExceeded
 		time.Sleep(1500 * ms)
 		a.kill()
 		<-returned
@@ -466,7 +470,7 @@ func TestARefusedSeekNamesTheOwnerThatCorrectsNothing(t *testing.T) {
 		assert.ErrorContains(t, err, "owner a (")
 		assert.ErrorContains(t, err, "replace it with an up-to-date worker")
 
-		l.work("b")
+		l.startWorker("b")
 		time.Sleep(15 * time.Second)
 		assert.NoError(t, l.tool.Seek(bg, "t", 0, 7))
 	})

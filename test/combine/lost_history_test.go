@@ -12,7 +12,8 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// outputsAfterLostHistory empties the group's shard, runs a worker, and counts all committed outputs.
+// outputsAfterLostHistory empties the group's shard of the coordination topic, runs a worker, and
+// counts all committed outputs.
 func (j *shortJob) outputsAfterLostHistory() int {
 	j.trim()
 	j.trim()
@@ -22,16 +23,17 @@ func (j *shortJob) outputsAfterLostHistory() int {
 	return len(outputs)
 }
 
-// A worker that gets a partition just before it stops commits a new token to Kafka, but no checkpoint.
-func TestCheckpointsOutliveTheHistoryAfterStaggeredStops(t *testing.T) {
+// A worker that gets a partition just before it stops commits a new fencing token to Kafka, but no
+// checkpoint. The next worker must still use the earlier checkpoint, and repeat no output.
+func TestCheckpointsSurviveHistoryLossAfterStaggeredStops(t *testing.T) {
 	for _, apart := range rounds.First(1, []time.Duration{20 * ms, 5 * ms, 10 * ms, 50 * ms}) {
 		t.Run(fmt.Sprint(apart), func(t *testing.T) {
-			playShortJob(t, 3, func(t *testing.T, j *shortJob) {
+			withShortJob(t, 3, func(t *testing.T, j *shortJob) {
 				j.co.ExactlyOnce = true
 				workers := []*process{j.start("a", j.handle), j.start("b", j.handle), j.start("c", j.handle)}
 				time.Sleep(3 * time.Second)
 				for p := range int32(3) {
-					j.put(p, 11, distinct)
+					j.put(p, 11, distinctKey)
 				}
 				time.Sleep(time.Second)
 				j.k.Faults().Add(testutil.Fault{Do: testutil.DelayRequests, Delay: 60 * ms, Keys: []kmsg.Key{kmsg.TxnOffsetCommit}})
@@ -48,10 +50,10 @@ func TestCheckpointsOutliveTheHistoryAfterStaggeredStops(t *testing.T) {
 	}
 }
 
-func TestASeekAfterTheLastCheckpointOutlivesTheHistory(t *testing.T) {
-	playShortJob(t, 1, func(t *testing.T, j *shortJob) {
+func TestASeekAfterTheLastCheckpointSurvivesHistoryLoss(t *testing.T) {
+	withShortJob(t, 1, func(t *testing.T, j *shortJob) {
 		j.co.ExactlyOnce = true
-		j.put(0, 11, distinct)
+		j.put(0, 11, distinctKey)
 		p := j.start("a", j.handle)
 		time.Sleep(time.Second)
 		j.k.Faults().Add(testutil.Fault{Client: "a", Do: testutil.DelayRequests, Keys: []kmsg.Key{kmsg.TxnOffsetCommit}})

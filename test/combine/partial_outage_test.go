@@ -18,9 +18,9 @@ import (
 
 var errShardDown = errors.New("the shard is down")
 
-// feed appends a burst of messages to partition 0 at regular intervals, and returns how many it has appended.
-// key gets their offsets.
-func (s *scene) feed(lasts, interval time.Duration, burst int, key func(offset int) string) (n int) {
+// feed appends a burst of messages to partition 0 at regular intervals, and returns how many it has
+// appended. It calls key with each message's offset.
+func (s *fixture) feed(lasts, interval time.Duration, burst int, key func(offset int) string) (n int) {
 	for end := time.Now().Add(lasts); time.Now().Before(end); n += burst {
 		s.put(0, burst, func(i int) string { return key(n + i) })
 		time.Sleep(interval)
@@ -28,13 +28,13 @@ func (s *scene) feed(lasts, interval time.Duration, burst int, key func(offset i
 	return n
 }
 
-// longest keeps the highest of some durations.
-type longest struct {
+// maxDuration tracks the maximum of some durations.
+type maxDuration struct {
 	mu sync.Mutex
 	d  time.Duration
 }
 
-func (l *longest) add(d time.Duration) time.Duration {
+func (l *maxDuration) add(d time.Duration) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.d = max(l.d, d)
@@ -53,8 +53,8 @@ func TestRecommendedOptionsWaitOutAPartialOutage(t *testing.T) {
 		"every second call":                  {time.Minute, func(_, call int64) bool { return call%2 == 0 }},
 	}, "a fifth of the keys for 60 s", "every second call") {
 		t.Run(name, func(t *testing.T) {
-			play(t, 1, func(t *testing.T, s *scene) {
-				s.recommend()
+			withFixture(t, 1, func(t *testing.T, s *fixture) {
+				s.useRecommendedOptions()
 				var calls, handled atomic.Int64
 				var down atomic.Bool
 				down.Store(true)
@@ -65,11 +65,11 @@ func TestRecommendedOptionsWaitOutAPartialOutage(t *testing.T) {
 					handled.Add(1)
 					return nil
 				})
-				n := int64(s.feed(c.lasts, c.lasts/100, 20, func(offset int) string { return distinct(offset % 100) }))
+				n := int64(s.feed(c.lasts, c.lasts/100, 20, func(offset int) string { return distinctKey(offset % 100) }))
 				down.Store(false)
 				require.True(t, within(40*time.Second, func() bool { return s.committed(0) == n }))
 				assert.Equal(t, n, handled.Load())
-				assert.Zero(t, s.letters())
+				assert.Zero(t, s.deadLetters())
 			})
 		})
 	}
@@ -79,7 +79,7 @@ func TestAnExplicitMaxAttemptsStillGivesUpInAPartialOutage(t *testing.T) {
 	for _, maxOutage := range []time.Duration{0, time.Hour} {
 		for _, call := range []time.Duration{0, 2 * time.Second} {
 			t.Run(fmt.Sprint("MaxOutage ", maxOutage, ", calls of ", call), func(t *testing.T) {
-				play(t, 1, func(t *testing.T, s *scene) {
+				withFixture(t, 1, func(t *testing.T, s *fixture) {
 					s.ro = marshal.RunOptions{Concurrency: 8, MaxAttempts: 5, MaxOutage: maxOutage, DeadLetterTopic: "dlq"}
 					const bad = 6 // more than half of Concurrency
 					var attempts [bad]atomic.Int64
@@ -92,8 +92,8 @@ func TestAnExplicitMaxAttemptsStillGivesUpInAPartialOutage(t *testing.T) {
 						attempts[offset/10].Store(int64(marshal.Attempt(ctx)))
 						return errShardDown
 					})
-					s.feed(3*time.Minute, 500*ms, 10, distinct)
-					assert.EqualValues(t, bad, s.letters())
+					s.feed(3*time.Minute, 500*ms, 10, distinctKey)
+					assert.EqualValues(t, bad, s.deadLetters())
 					for i := range attempts {
 						assert.EqualValues(t, 5, attempts[i].Load())
 					}
@@ -104,10 +104,10 @@ func TestAnExplicitMaxAttemptsStillGivesUpInAPartialOutage(t *testing.T) {
 }
 
 func TestHangingKeysDoNotDelayHealthyOnes(t *testing.T) {
-	play(t, 1, func(t *testing.T, s *scene) {
-		s.recommend()
+	withFixture(t, 1, func(t *testing.T, s *fixture) {
+		s.useRecommendedOptions()
 		var down atomic.Bool
-		var wait longest
+		var wait maxDuration
 		down.Store(true)
 		s.start("a", func(ctx context.Context, _ *process, batch []*marshal.Message) error {
 			if m := batch[0]; m.Offset%50 != 0 {
@@ -117,25 +117,26 @@ func TestHangingKeysDoNotDelayHealthyOnes(t *testing.T) {
 			}
 			return nil
 		})
-		n := int64(s.feed(10*time.Minute, time.Second, 50, distinct))
+		n := int64(s.feed(10*time.Minute, time.Second, 50, distinctKey))
 		down.Store(false)
 		require.True(t, within(2*time.Minute, func() bool { return s.committed(0) == n }))
 		assert.Less(t, wait.add(0), 5*time.Second)
-		assert.Zero(t, s.letters())
+		assert.Zero(t, s.deadLetters())
 	})
 }
 
-// The retries are all slow ones at first. With a fixed half of Concurrency they would take twice as long.
+// At first, all calls are retries of slow calls. If those were always limited to half of Concurrency,
+// catching up would take twice as long.
 func TestAWorkerCatchesUpAtFullSpeedAfterAnOutageOfSlowCalls(t *testing.T) {
 	for _, maxOutage := range []time.Duration{0, time.Hour} {
 		t.Run(fmt.Sprint("MaxOutage ", maxOutage), func(t *testing.T) {
-			play(t, 1, func(t *testing.T, s *scene) {
+			withFixture(t, 1, func(t *testing.T, s *fixture) {
 				const backlog, concurrency, call = 960, 16, 2 * time.Second
 				s.ro = marshal.RunOptions{Concurrency: concurrency, MaxOutage: maxOutage}
 				var down atomic.Bool
 				var handled atomic.Int64
 				down.Store(true)
-				s.put(0, backlog, distinct)
+				s.put(0, backlog, distinctKey)
 				s.start("a", func(ctx context.Context, _ *process, _ []*marshal.Message) error {
 					fails := down.Load()
 					if err := sleep(ctx, call); err != nil || fails {
@@ -154,11 +155,11 @@ func TestAWorkerCatchesUpAtFullSpeedAfterAnOutageOfSlowCalls(t *testing.T) {
 	}
 }
 
-func TestSlowRetriesOfAPausedPartitionKeepNoRoom(t *testing.T) {
-	play(t, 2, func(t *testing.T, s *scene) {
+func TestSlowRetriesOfAPausedPartitionReserveNoConcurrency(t *testing.T) {
+	withFixture(t, 2, func(t *testing.T, s *fixture) {
 		s.ro = marshal.RunOptions{Concurrency: 4, Timeout: 2 * time.Second, RetryBackoffMax: time.Second}
-		s.put(0, 20, distinct)
-		s.put(1, 20, distinct)
+		s.put(0, 20, distinctKey)
+		s.put(1, 20, distinctKey)
 		var down atomic.Bool
 		down.Store(true)
 		s.start("a", func(ctx context.Context, _ *process, _ []*marshal.Message) error {
@@ -169,12 +170,12 @@ func TestSlowRetriesOfAPausedPartitionKeepNoRoom(t *testing.T) {
 		})
 		time.Sleep(time.Minute)
 		admin := s.admin()
-		_, err := admin.Pause(bg, "g", "t", 0, none)
+		_, err := admin.Pause(bg, "g", "t", 0, noOptions)
 		require.NoError(t, err)
 		time.Sleep(5 * time.Second)
 		down.Store(false)
 		require.True(t, within(5*time.Second, func() bool { return s.committed(1) == 20 }))
-		_, err = admin.Resume(bg, "g", "t", 0, none)
+		_, err = admin.Resume(bg, "g", "t", 0, noOptions)
 		require.NoError(t, err)
 		assert.True(t, within(5*time.Second, func() bool { return s.committed(0) == 20 }))
 	})

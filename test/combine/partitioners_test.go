@@ -14,7 +14,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// sampleKeys begins with the empty key.
+// sampleKeys returns record keys for testing partitioners. The first is the empty key.
 func sampleKeys() [][]byte {
 	keys := [][]byte{{}}
 	for i := range 40 {
@@ -28,7 +28,7 @@ func sampleKeys() [][]byte {
 
 // The vectors are what the rd_kafka_msg_partitioner functions of librdkafka 2.16.0 return for sampleKeys and 997
 // partitions. Their _random variants return the same, except consistent_random for the empty key.
-func TestTheAdvisedPartitionersMatchLibrdkafka(t *testing.T) {
+func TestRecommendedPartitionersMatchLibrdkafka(t *testing.T) {
 	for name, c := range map[string]struct {
 		advised sarama.PartitionerConstructor
 		want    []int32
@@ -53,7 +53,7 @@ func TestTheAdvisedPartitionersMatchLibrdkafka(t *testing.T) {
 	}
 }
 
-func TestEmitPutsKeysWhereTheAdvisedPartitionersDo(t *testing.T) {
+func TestEmitPartitionsKeysLikeTheRecommendedPartitioners(t *testing.T) {
 	const count = 13
 	for name, c := range map[string]struct{ set, like sarama.PartitionerConstructor }{
 		"none":      {nil, sarama.NewMurmur2Partitioner},
@@ -64,10 +64,10 @@ func TestEmitPutsKeysWhereTheAdvisedPartitionersDo(t *testing.T) {
 		for _, exactlyOnce := range []bool{false, true} {
 			t.Run(fmt.Sprint(name, ", ExactlyOnce=", exactlyOnce), func(t *testing.T) {
 				bubble(t, func(t *testing.T) {
-					s := &scene{t: t, k: testutil.NewCluster(t, testutil.WithTopic("t", 1), testutil.WithTopic("out", count)), began: time.Now()}
+					s := &fixture{t: t, k: testutil.NewCluster(t, testutil.WithTopic("t", 1), testutil.WithTopic("out", count)), began: time.Now()}
 					s.ro.Partitioner, s.co.ExactlyOnce = c.set, exactlyOnce
 					keys := sampleKeys()
-					s.put(0, len(keys), distinct)
+					s.put(0, len(keys), distinctKey)
 					s.start("a", func(_ context.Context, _ *process, batch []*marshal.Message) error {
 						i := batch[0].Offset
 						return batch[0].Emit(marshal.Output{Topic: "out", Key: keys[i], Value: []byte{byte(i)}})

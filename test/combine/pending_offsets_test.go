@@ -20,30 +20,33 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// successor is a scene in which Marshal replaces a transactional consumer group.
-type successor struct {
-	*scene
+// migrationFixture is a fixture in which Marshal replaces a transactional consumer group.
+type migrationFixture struct {
+	*fixture
 	seenMu sync.Mutex
 	seen   map[int32][]int64 // the offsets that were delivered, by partition
 }
 
-func newSuccessor(s *scene) *successor { return &successor{scene: s, seen: map[int32][]int64{}} }
+func newMigrationFixture(s *fixture) *migrationFixture {
+	return &migrationFixture{fixture: s, seen: map[int32][]int64{}}
+}
 
-func (s *successor) handle(_ context.Context, _ *process, batch []*marshal.Message) error {
+func (s *migrationFixture) handle(_ context.Context, _ *process, batch []*marshal.Message) error {
 	s.seenMu.Lock()
 	defer s.seenMu.Unlock()
 	s.seen[batch[0].Partition] = append(s.seen[batch[0].Partition], batch[0].Offset)
 	return nil
 }
 
-func (s *successor) delivered(partition int32) []int64 {
+func (s *migrationFixture) delivered(partition int32) []int64 {
 	s.seenMu.Lock()
 	defer s.seenMu.Unlock()
 	return slices.Sorted(slices.Values(s.seen[partition]))
 }
 
-// leavePending commits offset next of t/0 for group g in a transaction, and returns what ends that.
-func (s *successor) leavePending(next int64) (end func(commit bool)) {
+// leavePending commits offset next of t/0 for group g in a transaction that stays open. It returns a
+// function that commits or aborts the transaction.
+func (s *migrationFixture) leavePending(next int64) (end func(commit bool)) {
 	const id = "predecessor"
 	client, err := kgo.NewClient(kgo.SeedBrokers(s.k.Addrs()...), kgo.Dialer(s.k.DialContext), kgo.DisableClientMetrics(),
 		kgo.TransactionalID(id), kgo.TransactionTimeout(10*time.Minute))
@@ -85,9 +88,9 @@ func offsetsFrom(first, end int64) (all []int64) {
 	return all
 }
 
-// operator connects an operator to the scene's cluster.
-func (s *scene) operator() *marshal.Admin {
-	cluster, err := marshal.Dial("operator", s.k.Addrs(), marshal.WithSaramaConfig(s.k.Config("operator")), marshal.WithLogger(quiet()))
+// operator returns an Admin that is connected to the fixture's cluster.
+func (s *fixture) operator() *marshal.Admin {
+	cluster, err := marshal.Dial("operator", s.k.Addrs(), marshal.WithSaramaConfig(s.k.Config("operator")), marshal.WithLogger(quietLogger()))
 	must(s.t, err)
 	s.t.Cleanup(cluster.Terminate)
 	return cluster.Admin()
@@ -100,16 +103,16 @@ func TestAPartitionWaitsForThePendingOffsetOfItsPredecessor(t *testing.T) {
 		{true, false, true}, {false, false, true}, {true, true, true},
 	} {
 		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
-			play(t, 1, func(t *testing.T, scene *scene) {
-				s := newSuccessor(scene)
+			withFixture(t, 1, func(t *testing.T, fixture *fixture) {
+				s := newMigrationFixture(fixture)
 				s.co.ExactlyOnce = c.exactlyOnce
-				s.put(0, 2, distinct)
-				if c.ranBefore { // and was rolled back
+				s.put(0, 2, distinctKey)
+				if c.ranBefore { // Marshal ran earlier, and the deployment was rolled back
 					first := s.start("first", func(context.Context, *process, []*marshal.Message) error { return nil })
 					require.True(t, within(time.Minute, func() bool { return s.committed(0) == 2 }))
 					first.stop()
 				}
-				s.put(0, 9, distinct)
+				s.put(0, 9, distinctKey)
 				s.leavePending(4)(true)
 				end := s.leavePending(10)
 
@@ -141,14 +144,15 @@ func TestAPartitionWaitsForThePendingOffsetOfItsPredecessor(t *testing.T) {
 	}
 }
 
-// The embedded broker would report every partition of the group as unstable; Kafka does not.
-func TestAPartitionWithAPendingOffsetWaitsAlone(t *testing.T) {
+// The test injects the error for one partition, because the embedded broker would report every
+// partition of the group as unstable. Kafka does not.
+func TestAPendingOffsetDelaysOnlyItsOwnPartition(t *testing.T) {
 	for _, whole := range []bool{false, true} {
-		play(t, 2, func(t *testing.T, scene *scene) {
-			s := newSuccessor(scene)
+		withFixture(t, 2, func(t *testing.T, fixture *fixture) {
+			s := newMigrationFixture(fixture)
 			s.co.ClaimEntireTopic = whole
-			s.put(0, 5, distinct)
-			s.put(1, 5, distinct)
+			s.put(0, 5, distinctKey)
+			s.put(1, 5, distinctKey)
 			s.leavePending(3)(true)
 			pending := s.k.Kfake().Fault(kfake.Fault{
 				Keys: []kmsg.Key{kmsg.OffsetFetch}, Topic: "t", Partitions: []int32{0}, Err: kerr.UnstableOffsetCommit, Count: -1,
@@ -165,10 +169,10 @@ func TestAPartitionWithAPendingOffsetWaitsAlone(t *testing.T) {
 	}
 }
 
-func TestAWorkerThatStandsByIsNotTroubledByPendingOffsets(t *testing.T) {
-	play(t, 1, func(t *testing.T, scene *scene) {
-		s := newSuccessor(scene)
-		s.put(0, 11, distinct)
+func TestPendingOffsetsDoNotMakeAStandbyWorkerUnhealthy(t *testing.T) {
+	withFixture(t, 1, func(t *testing.T, fixture *fixture) {
+		s := newMigrationFixture(fixture)
+		s.put(0, 11, distinctKey)
 		end := s.leavePending(10)
 		old, err := kgo.NewClient(kgo.SeedBrokers(s.k.Addrs()...), kgo.Dialer(s.k.DialContext), kgo.DisableClientMetrics(),
 			kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"), kgo.DisableAutoCommit())
@@ -190,24 +194,24 @@ func TestAWorkerThatStandsByIsNotTroubledByPendingOffsets(t *testing.T) {
 
 func TestAPendingOffsetThatWouldBeIgnoredDelaysNothing(t *testing.T) {
 	t.Run("takeover", func(t *testing.T) {
-		play(t, 1, func(t *testing.T, scene *scene) {
-			s := newSuccessor(scene)
-			s.put(0, 2, distinct)
+		withFixture(t, 1, func(t *testing.T, fixture *fixture) {
+			s := newMigrationFixture(fixture)
+			s.put(0, 2, distinctKey)
 			a := s.start("a", s.handle)
 			time.Sleep(5 * time.Second)
 			s.start("b", s.handle)
 			time.Sleep(5 * time.Second)
 			s.leavePending(3)
 			crash(a)
-			s.put(0, 2, distinct)
+			s.put(0, 2, distinctKey)
 			time.Sleep(20 * time.Second)
 			assert.Equal(t, offsetsFrom(0, 4), s.delivered(0))
 		})
 	})
 	t.Run("seek", func(t *testing.T) {
-		play(t, 1, func(t *testing.T, scene *scene) {
-			s := newSuccessor(scene)
-			s.put(0, 11, distinct)
+		withFixture(t, 1, func(t *testing.T, fixture *fixture) {
+			s := newMigrationFixture(fixture)
+			s.put(0, 11, distinctKey)
 			s.leavePending(4)(true)
 			s.leavePending(10)
 			a := s.start("a", s.handle)
@@ -219,12 +223,12 @@ func TestAPendingOffsetThatWouldBeIgnoredDelaysNothing(t *testing.T) {
 	})
 }
 
-func TestAGroupResumesOnABrokerWithoutStableFetches(t *testing.T) {
+func TestAGroupResumesOnABrokerWithoutStableOffsetFetches(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		k := testutil.NewCluster(t, testutil.WithTopic("t", 1), testutil.WithKafkaVersion("2.4"))
-		s := newSuccessor(&scene{t: t, k: k, began: time.Now()})
+		s := newMigrationFixture(&fixture{t: t, k: k, began: time.Now()})
 		for _, id := range []string{"a", "b"} {
-			s.put(0, 2, distinct)
+			s.put(0, 2, distinctKey)
 			p := s.start(id, s.handle)
 			time.Sleep(5 * time.Second)
 			p.stop()

@@ -16,17 +16,19 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// The outputs of a busy partition travel in bundles, which must come apart when anything goes wrong.
+// A worker collects the outputs of many messages of a busy partition in a bundle (see
+// internal/run/output). When anything goes wrong, it must split the bundle and treat each message
+// separately.
 
 const busyMessages, busyKeys = 3000, 500
 
-func TestABusyPartitionSurvivesEachMishap(t *testing.T) {
-	for _, m := range rounds.First(3, mishapsOfOneRequest()) {
-		bothModes(t, m.String(), 1, func(t *testing.T, s *scene) {
+func TestOutputsOfABusyPartitionSurviveEachProduceFault(t *testing.T) {
+	for _, m := range rounds.First(3, ambiguousFaults()) {
+		withAndWithoutExactlyOnce(t, m.String(), 1, func(t *testing.T, s *fixture) {
 			must(t, s.k.CreateTopic("wide", 6, nil))
 			s.put(0, busyMessages, cycle(busyKeys))
 			m.count, m.partly = 3, true
-			end := s.gateway.arrange(m)
+			end := s.gateway.addFault(m)
 			s.startCopying("wide", 0)
 			s.awaitCommit(busyMessages, 10*time.Minute)
 			end()
@@ -36,15 +38,15 @@ func TestABusyPartitionSurvivesEachMishap(t *testing.T) {
 	}
 }
 
-func TestARefusedOutputOfABusyPartitionHoldsOnlyItsKey(t *testing.T) {
+func TestARefusedOutputOfABusyPartitionBlocksOnlyItsKey(t *testing.T) {
 	const bad = 1700
-	bothModes(t, "skipped", 1, func(t *testing.T, s *scene) {
-		s.gateway.forbid(kerr.InvalidRecord, func(b batch) bool {
+	withAndWithoutExactlyOnce(t, "skipped", 1, func(t *testing.T, s *fixture) {
+		s.gateway.refuseBatches(kerr.InvalidRecord, func(b batch) bool {
 			return b.contains(func(r *kgo.Record) bool { return bytes.HasPrefix(r.Value, []byte("1700 ")) })
 		})
 		s.put(0, busyMessages, cycle(busyKeys))
-		p := s.start("a", s.each(func(m *marshal.Message) error {
-			if m.Offset%7 == 0 { // it must still wait for its key
+		p := s.start("a", s.perMessage(func(m *marshal.Message) error {
+			if m.Offset%7 == 0 { // a message without outputs must still wait for earlier messages of its key
 				return nil
 			}
 			return m.Emit(outputOf(m, "out", 0))
@@ -54,17 +56,17 @@ func TestARefusedOutputOfABusyPartitionHoldsOnlyItsKey(t *testing.T) {
 			due = due.without(offset)
 		}
 		time.Sleep(10 * time.Second)
-		assert.Equal(t, due.heldAt(bad), s.outputs("out"))
+		assert.Equal(t, due.blockedAt(bad), s.outputs("out"))
 		assert.EqualValues(t, bad, s.committed(0))
-		s.assertNamed(p, bad)
+		s.assertReported(p, bad)
 		s.skip(bad)
 		s.awaitCommit(busyMessages, time.Minute)
 		assert.Equal(t, due.without(bad), s.outputs("out"))
 	})
 }
 
-func TestASilentLeaderDelaysOnlyItsOwnKeysOfABusyPartition(t *testing.T) {
-	playWrites(t, 1, false, func(t *testing.T, s *scene) {
+func TestAnUnresponsiveLeaderDelaysOnlyItsKeysOfABusyPartition(t *testing.T) {
+	withGateway(t, 1, false, func(t *testing.T, s *fixture) {
 		k := s.k.Kfake()
 		s.admin() // creates the coordination topic
 		must(t, s.k.CreateTopic("silent", 1, nil))
@@ -78,7 +80,7 @@ func TestASilentLeaderDelaysOnlyItsOwnKeysOfABusyPartition(t *testing.T) {
 			k.KeepControl()
 			return nil, nil, k.CurrentNode() == 1 // no response
 		})
-		p := s.start("a", s.each(func(m *marshal.Message) error {
+		p := s.start("a", s.perMessage(func(m *marshal.Message) error {
 			if m.Offset%busyKeys%10 == 0 {
 				return m.Emit(outputOf(m, "silent", 0))
 			}

@@ -19,7 +19,7 @@ import (
 
 // copyText copies 200 kB of text from t, half of it to out and half as dead letters. It checks what
 // arrives, and returns the size of the outputs before compression.
-func (s *scene) copyText(codec sarama.CompressionCodec, level int) (bytes int) {
+func (s *fixture) copyText(codec sarama.CompressionCodec, level int) (bytes int) {
 	const n = 200
 	r := rand.New(rand.NewPCG(1, 1))
 	messages := make([]testutil.Message, n)
@@ -41,7 +41,7 @@ func (s *scene) copyText(codec sarama.CompressionCodec, level int) (bytes int) {
 
 	s.ro.DeadLetterTopic = "dlq"
 	s.configure = func(c *sarama.Config) { c.Producer.Compression, c.Producer.CompressionLevel = codec, level }
-	p := s.start("a", s.each(func(m *marshal.Message) error {
+	p := s.start("a", s.perMessage(func(m *marshal.Message) error {
 		if m.Offset%2 == 1 {
 			return marshal.Permanent(errDown)
 		}
@@ -60,7 +60,7 @@ func (s *scene) copyText(codec sarama.CompressionCodec, level int) (bytes int) {
 }
 
 // codecsOf returns the codecs of the batches that have been sent to a topic.
-func (s *scene) codecsOf(topic string) map[sarama.CompressionCodec]bool {
+func (s *fixture) codecsOf(topic string) map[sarama.CompressionCodec]bool {
 	codecs := map[sarama.CompressionCodec]bool{}
 	for _, b := range s.gateway.sent(topic) {
 		codecs[sarama.CompressionCodec(b.codec)] = true
@@ -68,7 +68,7 @@ func (s *scene) codecsOf(topic string) map[sarama.CompressionCodec]bool {
 	return codecs
 }
 
-func (s *scene) assertOneWarningAboutCompression() {
+func (s *fixture) assertOneWarningAboutCompression() {
 	s.t.Helper()
 	var matching []string
 	for _, line := range s.warnings() {
@@ -84,11 +84,11 @@ var (
 	uncompressed     = map[sarama.CompressionCodec]bool{sarama.CompressionNone: true}
 )
 
-func TestCompression(t *testing.T) {
+func TestCompressionAppliesToOutputsAndDeadLettersOnly(t *testing.T) {
 	for _, codec := range []sarama.CompressionCodec{
 		sarama.CompressionGZIP, sarama.CompressionSnappy, sarama.CompressionLZ4, sarama.CompressionZSTD,
 	} {
-		bothModes(t, codec.String(), 1, func(t *testing.T, s *scene) {
+		withAndWithoutExactlyOnce(t, codec.String(), 1, func(t *testing.T, s *fixture) {
 			bytes := s.copyText(codec, sarama.CompressionLevelDefault)
 			t.Logf("%d bytes for %d", s.gateway.bytesSent("out"), bytes)
 			assert.Less(t, s.gateway.bytesSent("out"), bytes/2)
@@ -100,11 +100,11 @@ func TestCompression(t *testing.T) {
 	}
 }
 
-func TestCompressionLevel(t *testing.T) {
+func TestHigherCompressionLevelSendsFewerBytes(t *testing.T) {
 	for _, codec := range []sarama.CompressionCodec{sarama.CompressionGZIP, sarama.CompressionZSTD} {
 		t.Run(codec.String(), func(t *testing.T) {
 			bytesAt := func(level int) (bytes int) {
-				playWrites(t, 1, true, func(t *testing.T, s *scene) {
+				withGateway(t, 1, true, func(t *testing.T, s *fixture) {
 					s.copyText(codec, level)
 					bytes = s.gateway.bytesSent("out")
 				})
@@ -115,8 +115,8 @@ func TestCompressionLevel(t *testing.T) {
 	}
 }
 
-func TestUnknownCodec(t *testing.T) {
-	bothModes(t, "7", 1, func(t *testing.T, s *scene) {
+func TestUnknownCodecFallsBackToNoCompression(t *testing.T) {
+	withAndWithoutExactlyOnce(t, "7", 1, func(t *testing.T, s *fixture) {
 		s.copyText(7, sarama.CompressionLevelDefault)
 		assert.Equal(t, uncompressed, s.codecsOf("out"))
 		assert.Equal(t, uncompressed, s.codecsOf("dlq"))
@@ -124,10 +124,10 @@ func TestUnknownCodec(t *testing.T) {
 	})
 }
 
-func TestRefusedCodec(t *testing.T) {
+func TestRefusedCodecFallsBackToNoCompression(t *testing.T) {
 	for _, err := range []*kerr.Error{kerr.UnsupportedCompressionType, kerr.UnsupportedForMessageFormat} {
-		bothModes(t, err.Message, 1, func(t *testing.T, s *scene) {
-			s.gateway.forbid(err, func(b batch) bool { return b.codec() != kgo.CodecNone })
+		withAndWithoutExactlyOnce(t, err.Message, 1, func(t *testing.T, s *fixture) {
+			s.gateway.refuseBatches(err, func(b batch) bool { return b.codec() != kgo.CodecNone })
 			s.copyText(sarama.CompressionSnappy, sarama.CompressionLevelDefault)
 			s.assertOneWarningAboutCompression()
 			for _, r := range s.read("out") {
@@ -138,9 +138,9 @@ func TestRefusedCodec(t *testing.T) {
 }
 
 // A record that is too large only before compression is written, as Kafka limits the compressed batch.
-func TestRecordThatFitsOnceCompressed(t *testing.T) {
+func TestARecordThatFitsOnlyWhenCompressedIsWritten(t *testing.T) {
 	const n = 3
-	bothModes(t, "zstd", 1, func(t *testing.T, s *scene) {
+	withAndWithoutExactlyOnce(t, "zstd", 1, func(t *testing.T, s *fixture) {
 		s.configure = func(c *sarama.Config) { c.Producer.Compression = sarama.CompressionZSTD }
 		s.limitBatches("out", 65_536)
 		s.put(0, n, cycle(5))

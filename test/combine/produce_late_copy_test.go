@@ -14,36 +14,36 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// These tests have a batch refused for its content. The topic's settings then change, and a proxy delivers the
-// request again.
+// In these tests, a broker refuses a batch because of its content. The topic's settings then change,
+// and a proxy delivers a late copy of the request.
 
 // refuseKey makes the brokers refuse each batch that has a record with the key.
-func (s *scene) refuseKey(err *kerr.Error, key string) (allow func()) {
-	return s.gateway.forbid(err, func(b batch) bool {
+func (s *fixture) refuseKey(err *kerr.Error, key string) (allow func()) {
+	return s.gateway.refuseBatches(err, func(b batch) bool {
 		return b.Topic != marshal.MarshalTopic && b.contains(func(r *kgo.Record) bool { return string(r.Key) == key })
 	})
 }
 
-func (s *scene) putKeys(keys ...string) { s.put(0, len(keys), func(i int) string { return keys[i] }) }
+func (s *fixture) putKeys(keys ...string) { s.put(0, len(keys), func(i int) string { return keys[i] }) }
 
-func (s *scene) keysIn(topic string) (keys []string) {
+func (s *fixture) keysIn(topic string) (keys []string) {
 	for _, r := range s.read(topic) {
 		keys = append(keys, string(r.Key))
 	}
 	return keys
 }
 
-func TestOutputAfterALateCopyOfARefusedBatch(t *testing.T) {
+func TestLateCopyOfARefusedBatchDoesNotLoseTheNextOutput(t *testing.T) {
 	handlers := map[string]func(*marshal.Message) error{
 		"out": copyTo("out"),
 		"dlq": func(*marshal.Message) error { return marshal.Permanent(errDown) },
 	}
 	for topic, handle := range handlers {
 		for _, err := range []*kerr.Error{kerr.MessageTooLarge, kerr.InvalidRecord, kerr.InvalidTimestamp} {
-			bothModes(t, topic+"/"+err.Message, 1, func(t *testing.T, s *scene) {
+			withAndWithoutExactlyOnce(t, topic+"/"+err.Message, 1, func(t *testing.T, s *fixture) {
 				s.ro.DeadLetterTopic = "dlq"
 				allow := s.refuseKey(err, "bad")
-				s.start("a", s.each(handle))
+				s.start("a", s.perMessage(handle))
 				s.putKeys("first", "bad")
 				time.Sleep(10 * time.Second)
 				s.skip(1)
@@ -53,7 +53,7 @@ func TestOutputAfterALateCopyOfARefusedBatch(t *testing.T) {
 				require.NotZero(t, s.gateway.deliverRefused())
 				s.putKeys("next")
 				s.awaitCommit(3, time.Minute)
-				due := []string{"first", "bad", "next"} // the copy was under way when the message was skipped
+				due := []string{"first", "bad", "next"} // the copy was in flight when the message was skipped
 				if s.co.ExactlyOnce {
 					due = []string{"first", "next"}
 				}
@@ -63,14 +63,15 @@ func TestOutputAfterALateCopyOfARefusedBatch(t *testing.T) {
 	}
 }
 
-// Once the partition has gone on, no copy is appended, wherever the bad record was in its batch.
+// Once later records have been written to the partition, the late copy must not be appended, wherever
+// the bad record was in its batch.
 func TestLateCopyOfARefusedBatchRepeatsNothing(t *testing.T) {
 	const n = 8
 	for bad := range n {
-		bothModes(t, fmt.Sprint("record ", bad), 1, func(t *testing.T, s *scene) {
-			allow := s.refuseKey(kerr.InvalidTimestamp, distinct(bad))
+		withAndWithoutExactlyOnce(t, fmt.Sprint("record ", bad), 1, func(t *testing.T, s *fixture) {
+			allow := s.refuseKey(kerr.InvalidTimestamp, distinctKey(bad))
 			s.bo = &marshal.BatchOptions{Size: n}
-			s.put(0, n, distinct)
+			s.put(0, n, distinctKey)
 			s.startCopying("out", 0)
 			time.Sleep(10 * time.Second)
 			s.skip(int64(bad))
@@ -79,18 +80,19 @@ func TestLateCopyOfARefusedBatchRepeatsNothing(t *testing.T) {
 
 			allow()
 			require.NotZero(t, s.gateway.deliverRefused())
-			due := onceEach(n, distinct).without(bad)
+			due := onceEach(n, distinctKey).without(bad)
 			due["last"] = []int{n}
 			assert.Equal(t, due, s.outputs("out"))
 		})
 	}
 }
 
-// A refused record that is next to be written keeps its number, so the leader recognizes it.
-func TestRetryAfterALateCopyOfARefusedBatch(t *testing.T) {
-	bothModes(t, "retry", 1, func(t *testing.T, s *scene) {
+// A refused record that is next to be written keeps its sequence number, so the leader recognizes the
+// retry as a duplicate of the late copy.
+func TestRetryAfterALateCopyOfARefusedBatchIsDeduplicated(t *testing.T) {
+	withAndWithoutExactlyOnce(t, "retry", 1, func(t *testing.T, s *fixture) {
 		allow := s.refuseKey(kerr.InvalidTimestamp, "bad")
-		s.start("a", s.each(copyTo("out")))
+		s.start("a", s.perMessage(copyTo("out")))
 		s.putKeys("bad")
 		time.Sleep(10 * time.Second)
 		require.NotZero(t, s.gateway.deliverRefused())
@@ -100,10 +102,10 @@ func TestRetryAfterALateCopyOfARefusedBatch(t *testing.T) {
 	})
 }
 
-func TestLateCopyOfABatchThatWasSplit(t *testing.T) {
+func TestLateCopyOfASplitBatchRepeatsNothing(t *testing.T) {
 	const n = 200
-	bothModes(t, "split", 1, func(t *testing.T, s *scene) {
-		allow := s.gateway.forbid(kerr.MessageTooLarge, func(b batch) bool { return b.Topic == "wide" && len(b.encoded) > 4*kB })
+	withAndWithoutExactlyOnce(t, "split", 1, func(t *testing.T, s *fixture) {
+		allow := s.gateway.refuseBatches(kerr.MessageTooLarge, func(b batch) bool { return b.Topic == "wide" && len(b.encoded) > 4*kB })
 		s.put(0, n, cycle(50))
 		s.startCopying("wide", kB)
 		s.awaitCommit(n, time.Minute)
@@ -116,17 +118,17 @@ func TestLateCopyOfABatchThatWasSplit(t *testing.T) {
 	}, testutil.WithTopic("wide", 2))
 }
 
-// Brokers remember each producer ID for a day, so bad records must not cost one each.
-func TestRefusedRecordsKeepTheirNumbers(t *testing.T) {
+// Brokers remember each producer ID for a day, so the producer must not get a new one for each bad record.
+func TestRefusedRecordsKeepTheirSequenceNumbers(t *testing.T) {
 	const n, partitions = 200, 3
-	playWrites(t, 1, false, func(t *testing.T, s *scene) {
+	withGateway(t, 1, false, func(t *testing.T, s *fixture) {
 		type slot struct {
 			partition, number int32
 			id                int64
 			epoch             int16
 		}
 		holders, ids := map[slot]int{}, map[int64]bool{}
-		s.gateway.forbid(kerr.InvalidRecord, func(b batch) (refused bool) {
+		s.gateway.refuseBatches(kerr.InvalidRecord, func(b batch) (refused bool) {
 			if b.Topic != "wide" {
 				return false
 			}
@@ -142,11 +144,11 @@ func TestRefusedRecordsKeepTheirNumbers(t *testing.T) {
 			}
 			return refused
 		})
-		s.put(0, n, distinct)
+		s.put(0, n, distinctKey)
 		s.startCopying("wide", 0)
 		time.Sleep(30 * time.Second)
 
-		due := onceEach(n, distinct)
+		due := onceEach(n, distinctKey)
 		for bad := 0; bad < n; bad += 10 {
 			due = due.without(bad)
 		}

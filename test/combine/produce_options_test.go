@@ -39,18 +39,19 @@ func javaPartition(key []byte, partitions int) int32 {
 	return int32(kgo.StickyKeyPartitioner(nil).ForTopic("").Partition(&kgo.Record{Key: key}, partitions))
 }
 
-// Outputs go where sarama's producer would put them, or Java's by default. Dead letters always follow Java.
-func TestPartitioner(t *testing.T) {
+// Outputs go to the partition that RunOptions.Partitioner chooses, or by default to the one that Java's
+// producer would choose. Dead letters are always partitioned as Java's producer does it.
+func TestPartitionerAppliesToOutputsButNotDeadLetters(t *testing.T) {
 	const n, partitions = 200, 12
 	for name, constructor := range map[string]sarama.PartitionerConstructor{
 		"default": nil,
 		"FNV-1a":  sarama.NewHashPartitioner,
 		"CRC-32":  sarama.NewConsistentCRCHashPartitioner,
 	} {
-		bothModes(t, name, 1, func(t *testing.T, s *scene) {
+		withAndWithoutExactlyOnce(t, name, 1, func(t *testing.T, s *fixture) {
 			s.ro = marshal.RunOptions{Partitioner: constructor, DeadLetterTopic: "letters"}
-			s.put(0, 2*n, distinct)
-			s.start("a", s.each(func(m *marshal.Message) error {
+			s.put(0, 2*n, distinctKey)
+			s.start("a", s.perMessage(func(m *marshal.Message) error {
 				if m.Offset%2 == 1 {
 					return marshal.Permanent(errDown)
 				}
@@ -58,8 +59,8 @@ func TestPartitioner(t *testing.T) {
 			}))
 			s.awaitCommit(2*n, time.Minute)
 
-			outputs, letters := s.read("wide"), s.read("letters")
-			require.Equal(t, []int{n, n}, []int{len(outputs), len(letters)})
+			outputs, deadLetters := s.read("wide"), s.read("letters")
+			require.Equal(t, []int{n, n}, []int{len(outputs), len(deadLetters)})
 			for _, r := range outputs {
 				want := javaPartition(r.Key, partitions)
 				if constructor != nil {
@@ -69,7 +70,7 @@ func TestPartitioner(t *testing.T) {
 				}
 				require.Equal(t, want, r.Partition, "the output of %s", r.Key)
 			}
-			for _, r := range letters {
+			for _, r := range deadLetters {
 				require.Equal(t, javaPartition(r.Key, partitions), r.Partition, "the dead letter of %s", r.Key)
 			}
 		}, testutil.WithTopic("wide", partitions), testutil.WithTopic("letters", partitions))
@@ -77,7 +78,7 @@ func TestPartitioner(t *testing.T) {
 }
 
 // The partitioner fails for one output. Only its key waits, and the key's later outputs do not overtake it.
-func TestFailingPartitioner(t *testing.T) {
+func TestAFailingPartitionerBlocksOnlyOneKey(t *testing.T) {
 	const n, bad = 100, 23
 	for name, fail := range map[string]func(partitions int32) (int32, error){
 		"panic":    func(int32) (int32, error) { panic("no partition") },
@@ -85,18 +86,18 @@ func TestFailingPartitioner(t *testing.T) {
 		"negative": func(int32) (int32, error) { return -1, nil },
 		"too high": func(partitions int32) (int32, error) { return partitions, nil },
 	} {
-		bothModes(t, name, 1, func(t *testing.T, s *scene) {
+		withAndWithoutExactlyOnce(t, name, 1, func(t *testing.T, s *fixture) {
 			var fixed atomic.Bool
 			s.ro.Partitioner = partitionerFunc(func(key []byte, partitions int32) (int32, error) {
-				if string(key) == distinct(bad) && !fixed.Load() {
+				if string(key) == distinctKey(bad) && !fixed.Load() {
 					return fail(partitions)
 				}
 				return 1, nil
 			}).construct
 			s.put(0, n, cycle(10))
-			p := s.start("a", s.each(func(m *marshal.Message) error {
+			p := s.start("a", s.perMessage(func(m *marshal.Message) error {
 				output := outputOf(m, "wide", 0)
-				output.Key = []byte(distinct(int(m.Offset)))
+				output.Key = []byte(distinctKey(int(m.Offset)))
 				return m.Emit(output)
 			}))
 			byInputKey := func() offsetsByKey {
@@ -109,8 +110,8 @@ func TestFailingPartitioner(t *testing.T) {
 			}
 			time.Sleep(30 * time.Second)
 			due := onceEach(n, cycle(10))
-			assert.Equal(t, due.heldAt(bad), byInputKey())
-			s.assertNamed(p, bad)
+			assert.Equal(t, due.blockedAt(bad), byInputKey())
+			s.assertReported(p, bad)
 
 			fixed.Store(true)
 			s.awaitCommit(n, 2*time.Minute)
@@ -120,14 +121,14 @@ func TestFailingPartitioner(t *testing.T) {
 	}
 }
 
-// A constructor that fails for one topic holds only the keys that write to it.
-func TestFailingPartitionerConstructor(t *testing.T) {
+// A partitioner constructor that fails for one topic blocks only the keys that write to that topic.
+func TestAFailingPartitionerConstructorBlocksOnlyAffectedKeys(t *testing.T) {
 	const n, bad = 100, 93
 	for name, fail := range map[string]func() sarama.Partitioner{
 		"panic": func() sarama.Partitioner { panic("no partitioner") },
 		"nil":   func() sarama.Partitioner { return nil },
 	} {
-		bothModes(t, name, 1, func(t *testing.T, s *scene) {
+		withAndWithoutExactlyOnce(t, name, 1, func(t *testing.T, s *fixture) {
 			s.ro.Partitioner = func(topic string) sarama.Partitioner {
 				if topic == "other" {
 					return fail()
@@ -135,33 +136,34 @@ func TestFailingPartitionerConstructor(t *testing.T) {
 				return sarama.NewHashPartitioner(topic)
 			}
 			s.put(0, n, cycle(10))
-			p := s.start("a", s.each(func(m *marshal.Message) error {
+			p := s.start("a", s.perMessage(func(m *marshal.Message) error {
 				if m.Offset == bad {
 					return m.Emit(outputOf(m, "other", 0))
 				}
 				return m.Emit(outputOf(m, "out", 0))
 			}))
 			time.Sleep(30 * time.Second)
-			assert.Equal(t, onceEach(n, cycle(10)).heldAt(bad), s.outputs("out"))
-			s.assertNamed(p, bad)
+			assert.Equal(t, onceEach(n, cycle(10)).blockedAt(bad), s.outputs("out"))
+			s.assertReported(p, bad)
 			s.skip(bad)
 			s.awaitCommit(n, time.Minute)
 		}, testutil.WithTopic("other", 1))
 	}
 }
 
-// Timestamps in any order share a batch, compressed or not. The zero value is the time of sending.
-func TestOutputTimestamp(t *testing.T) {
+// Outputs with timestamps in any order can share a batch, compressed or not. A zero Timestamp means the
+// time of sending.
+func TestOutputTimestampsArePreserved(t *testing.T) {
 	for _, codec := range []sarama.CompressionCodec{sarama.CompressionNone, sarama.CompressionLZ4} {
-		bothModes(t, codec.String(), 1, func(t *testing.T, s *scene) {
+		withAndWithoutExactlyOnce(t, codec.String(), 1, func(t *testing.T, s *fixture) {
 			s.configure = func(c *sarama.Config) { c.Producer.Compression = codec }
 			times := []time.Time{
 				s.began.Add(-time.Hour), {}, time.UnixMilli(0), s.began.Add(30 * time.Minute), {},
 				s.began.AddDate(-20, 0, 0).Add(1234567 * time.Microsecond).In(time.FixedZone("", 3600)),
 			}
-			s.put(0, 1, distinct)
+			s.put(0, 1, distinctKey)
 			var emitted atomic.Int64
-			s.start("a", s.each(func(m *marshal.Message) (err error) {
+			s.start("a", s.perMessage(func(m *marshal.Message) (err error) {
 				for _, at := range times {
 					output := outputOf(m, "out", 100)
 					output.Timestamp = at
@@ -186,10 +188,10 @@ func TestOutputTimestamp(t *testing.T) {
 }
 
 // An output that waits for the end of a throttle gets its timestamp afterwards.
-func TestTimestampAfterAThrottle(t *testing.T) {
-	playWrites(t, 1, false, func(t *testing.T, s *scene) {
+func TestAThrottledOutputIsTimestampedWhenItIsSent(t *testing.T) {
+	withGateway(t, 1, false, func(t *testing.T, s *fixture) {
 		s.gateway.setQuota(quota{rate: 50 * kB})
-		s.put(0, 3, distinct)
+		s.put(0, 3, distinctKey)
 		s.startCopying("out", 900*kB)
 		require.True(t, within(2*time.Minute, func() bool { return len(s.gateway.sent("out")) == 3 }))
 		sent := time.Now()
@@ -200,11 +202,11 @@ func TestTimestampAfterAThrottle(t *testing.T) {
 }
 
 // The broker refuses a timestamp that is more than an hour ahead, wherever it is in the batch.
-func TestTimestampTooFarAhead(t *testing.T) {
+func TestATimestampTooFarAheadBlocksOnlyItsKey(t *testing.T) {
 	const n, bad = 100, 23
-	bothModes(t, "a day", 1, func(t *testing.T, s *scene) {
+	withAndWithoutExactlyOnce(t, "a day", 1, func(t *testing.T, s *fixture) {
 		s.put(0, n, cycle(10))
-		p := s.start("a", s.each(func(m *marshal.Message) error {
+		p := s.start("a", s.perMessage(func(m *marshal.Message) error {
 			output := outputOf(m, "out", 0)
 			if m.Offset == bad {
 				output.Timestamp = s.began.Add(24 * time.Hour)
@@ -212,8 +214,8 @@ func TestTimestampTooFarAhead(t *testing.T) {
 			return m.Emit(output)
 		}))
 		time.Sleep(30 * time.Second)
-		assert.Equal(t, onceEach(n, cycle(10)).heldAt(bad), s.outputs("out"))
+		assert.Equal(t, onceEach(n, cycle(10)).blockedAt(bad), s.outputs("out"))
 		assert.Regexp(t, "(?i)timestamp", fmt.Sprint(p.c.Healthy()))
-		s.assertNamed(p, bad)
+		s.assertReported(p, bad)
 	})
 }

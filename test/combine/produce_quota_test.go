@@ -17,12 +17,13 @@ import (
 )
 
 const (
-	usualTimeout   = 10 * time.Second // of a transaction
+	usualTimeout   = 10 * time.Second // the default transaction timeout
 	longestTimeout = 2 * time.Minute
 )
 
-// largeMessage is a scene in which one message of t/0 emits a lot to the topic large, under a quota.
-// Each message of t/0 and t/1 also emits a small output, to out and to other.
+// largeMessage is a test case in which one message of t/0 emits many megabytes to the topic "large",
+// under a quota. Each message of t/0 also emits a small output to the topic "out", and each message of
+// t/1 to the topic "other".
 type largeMessage struct {
 	bytes      int
 	quota      quota
@@ -35,15 +36,15 @@ const (
 	smallMessages = 30       // in each partition
 )
 
-func (l largeMessage) play(t *testing.T, f func(*testing.T, *scene, *process)) {
+func (l largeMessage) run(t *testing.T, f func(*testing.T, *fixture, *process)) {
 	brokers := kfake.BrokerConfigs(map[string]string{"transaction.max.timeout.ms": fmt.Sprint(l.maxTimeout.Milliseconds())})
 	t.Run(fmt.Sprintf("%d MB, %v, at most %v", l.bytes/mB, l.quota, l.maxTimeout), func(t *testing.T) {
-		playWrites(t, 2, true, func(t *testing.T, s *scene) {
+		withGateway(t, 2, true, func(t *testing.T, s *fixture) {
 			s.gateway.maxTimeout = l.maxTimeout
 			s.gateway.setQuota(l.quota)
 			s.put(0, smallMessages, cycle(5))
 			s.put(1, smallMessages, cycle(5))
-			f(t, s, s.start("a", s.each(l.handle)))
+			f(t, s, s.start("a", s.perMessage(l.handle)))
 		}, testutil.WithKfake(brokers), testutil.WithTopic("large", 1), testutil.WithTopic("other", 1))
 	})
 }
@@ -59,8 +60,9 @@ func (l largeMessage) handle(m *marshal.Message) error {
 	return m.Emit(outputs...)
 }
 
-// A message whose outputs take longer than the usual timeout gets a longer one, under the same ID.
-func TestMessageThatNeedsALongTransaction(t *testing.T) {
+// A message whose outputs take longer than the usual transaction timeout gets a longer one, under the
+// same transactional ID.
+func TestTransactionTimeoutGrowsForAMessageWithLargeOutputs(t *testing.T) {
 	for _, l := range rounds.First(2, []largeMessage{
 		{12 * mB, quota{rate: 500 * kB}, 15 * time.Minute},
 		{12 * mB, quota{rate: 500 * kB, plain: true}, 15 * time.Minute},
@@ -68,7 +70,7 @@ func TestMessageThatNeedsALongTransaction(t *testing.T) {
 		{16 * mB, quota{rate: 200 * kB}, 15 * time.Minute},
 		{4 * mB, quota{rate: 100 * kB}, 15 * time.Minute},
 	}) {
-		l.play(t, func(t *testing.T, s *scene, p *process) {
+		l.run(t, func(t *testing.T, s *fixture, p *process) {
 			s.awaitCommit(smallMessages, l.quota.timeFor(l.bytes)+time.Minute)
 			t.Logf("took %v, and sent %.1f MB", time.Since(s.began), float64(s.gateway.bytesSent("large"))/mB)
 			s.put(0, 5, cycle(5))
@@ -92,15 +94,15 @@ func TestMessageThatNeedsALongTransaction(t *testing.T) {
 	}
 }
 
-// A message that does not fit in the longest transaction holds only its key, until it is skipped.
-func TestMessageThatNoTransactionFits(t *testing.T) {
+// A message whose outputs do not fit in the longest transaction blocks only its key, until it is skipped.
+func TestAMessageTooLargeForAnyTransactionBlocksOnlyItsKey(t *testing.T) {
 	for _, l := range []largeMessage{
 		{32 * mB, quota{rate: 200 * kB}, 15 * time.Minute},
 		{20 * mB, quota{rate: 250 * kB, plain: true}, time.Minute},
 	} {
-		l.play(t, func(t *testing.T, s *scene, p *process) {
+		l.run(t, func(t *testing.T, s *fixture, p *process) {
 			time.Sleep(min(l.maxTimeout, longestTimeout) + time.Minute)
-			s.assertNamed(p, largeOffset)
+			s.assertReported(p, largeOffset)
 			assert.EqualValues(t, smallMessages, s.committed(1))
 
 			// Further attempts at the large message must leave time for the others.
@@ -108,7 +110,7 @@ func TestMessageThatNoTransactionFits(t *testing.T) {
 			s.put(1, 5, cycle(5))
 			require.True(t, within(longestTimeout+time.Minute, func() bool { return s.committed(1) == smallMessages+5 }))
 			due := onceEach(smallMessages+5, cycle(5))
-			assert.Equal(t, due.heldAt(largeOffset), s.outputs("out"))
+			assert.Equal(t, due.blockedAt(largeOffset), s.outputs("out"))
 
 			s.skip(largeOffset)
 			s.awaitCommit(smallMessages+5, longestTimeout+time.Minute)
@@ -120,14 +122,15 @@ func TestMessageThatNoTransactionFits(t *testing.T) {
 	}
 }
 
-// A leader that does not respond makes every message run out of time. That is not held against the messages.
-func TestSilentLeaderIsNotTakenForLargeMessages(t *testing.T) {
+// If a leader does not respond, the transaction of every message times out. The worker must not
+// conclude that the messages are too large.
+func TestAnUnresponsiveLeaderIsNotBlamedOnLargeMessages(t *testing.T) {
 	const n = 20
-	playWrites(t, 1, true, func(t *testing.T, s *scene) {
-		end := s.gateway.arrange(mishap{accident: responseLost, count: math.MaxInt})
+	withGateway(t, 1, true, func(t *testing.T, s *fixture) {
+		end := s.gateway.addFault(produceFault{faultKind: responseLost, count: math.MaxInt})
 		p := s.startCopying("out", 20*kB)
 		for i := range n {
-			s.put(0, 1, func(int) string { return distinct(i) })
+			s.put(0, 1, func(int) string { return distinctKey(i) })
 			time.Sleep(30 * time.Second)
 			require.NotContains(t, fmt.Sprint(p.c.Healthy()), "take too long")
 		}
@@ -140,7 +143,7 @@ func TestSilentLeaderIsNotTakenForLargeMessages(t *testing.T) {
 }
 
 // Under a quota, transactions cost at most a fifth more time and bytes than plain writes.
-func TestBacklogUnderAQuota(t *testing.T) {
+func TestExactlyOnceAddsLittleCostUnderAQuota(t *testing.T) {
 	const partitions, size = 4, 10 * kB
 	tests := []struct {
 		bytes int
@@ -158,7 +161,7 @@ func TestBacklogUnderAQuota(t *testing.T) {
 	for _, test := range rounds.First(2, tests) {
 		t.Run(fmt.Sprintf("%d MB, %v after %d MB", test.bytes/mB, test.quota, test.after/mB), func(t *testing.T) {
 			measure := func(exactlyOnce bool) (seconds, bytes float64) {
-				playWrites(t, partitions, exactlyOnce, func(t *testing.T, s *scene) {
+				withGateway(t, partitions, exactlyOnce, func(t *testing.T, s *fixture) {
 					n := test.bytes / size / partitions
 					for partition := range int32(partitions) {
 						s.put(partition, n, cycle(50))
@@ -184,13 +187,13 @@ func TestBacklogUnderAQuota(t *testing.T) {
 	}
 }
 
-// A leader that takes long for any request, as with a slow follower, must still get full requests.
-func TestBacklogBehindASlowLeader(t *testing.T) {
+// A leader that is slow to respond to any request, as with a slow follower, must still get full-sized requests.
+func TestASlowLeaderStillGetsFullProduceRequests(t *testing.T) {
 	const n, size = 1000, 10 * kB
 	for _, delay := range []time.Duration{700 * ms, 1500 * ms, 3 * time.Second} {
-		bothModes(t, delay.String(), 1, func(t *testing.T, s *scene) {
+		withAndWithoutExactlyOnce(t, delay.String(), 1, func(t *testing.T, s *fixture) {
 			must(t, s.k.CreateTopic("wide", 4, nil))
-			s.gateway.arrange(mishap{accident: arrivesLate, delay: delay, count: 1 << 30})
+			s.gateway.addFault(produceFault{faultKind: arrivesLate, delay: delay, count: 1 << 30})
 			s.put(0, n, cycle(50))
 			s.startCopying("wide", size)
 			s.awaitCommit(n, 10*time.Minute)

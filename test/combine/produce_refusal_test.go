@@ -17,24 +17,24 @@ import (
 )
 
 // One of 500 messages also writes to a topic that refuses everything. Only its key waits.
-func TestTopicThatRefusesEveryWrite(t *testing.T) {
+func TestATopicThatRefusesEveryWriteBlocksOnlyOneKey(t *testing.T) {
 	const n, bad = 500, 123
 	for _, err := range rounds.First(2, []*kerr.Error{
-		kerr.InvalidTimestamp, kerr.PolicyViolation, errOfTheFuture, kerr.UnknownServerError,
+		kerr.InvalidTimestamp, kerr.PolicyViolation, errUnknownCode, kerr.UnknownServerError,
 		kerr.NotEnoughReplicas, kerr.KafkaStorageError, kerr.TopicAuthorizationFailed,
 	}) {
-		bothModes(t, err.Message, 1, func(t *testing.T, s *scene) {
-			allow := s.gateway.forbid(err, func(b batch) bool { return b.Topic == "strict" })
+		withAndWithoutExactlyOnce(t, err.Message, 1, func(t *testing.T, s *fixture) {
+			allow := s.gateway.refuseBatches(err, func(b batch) bool { return b.Topic == "strict" })
 			s.put(0, n, cycle(50))
-			p := s.start("a", s.each(func(m *marshal.Message) error {
+			p := s.start("a", s.perMessage(func(m *marshal.Message) error {
 				if m.Offset == bad {
 					return m.Emit(outputOf(m, "strict", 0))
 				}
 				return m.Emit(outputOf(m, "out", 0))
 			}))
 			assertOthersWritten := func(n int) {
-				due, written := onceEach(n, cycle(50)).heldAt(bad), s.outputs("out")
-				if !s.co.ExactlyOnce { // a key's outputs to another topic may have been under way
+				due, written := onceEach(n, cycle(50)).blockedAt(bad), s.outputs("out")
+				if !s.co.ExactlyOnce { // the key's later outputs, which go to another topic, may already have been in flight
 					delete(due, cycle(50)(bad))
 					delete(written, cycle(50)(bad))
 				}
@@ -42,7 +42,7 @@ func TestTopicThatRefusesEveryWrite(t *testing.T) {
 			}
 			time.Sleep(time.Minute)
 			assertOthersWritten(n)
-			s.assertNamed(p, bad)
+			s.assertReported(p, bad)
 
 			// The retries of that message do not delay new ones much.
 			s.put(0, 10, cycle(50))
@@ -59,21 +59,21 @@ func TestTopicThatRefusesEveryWrite(t *testing.T) {
 }
 
 // A broker refuses a whole batch for one record. The other keys in that partition are written.
-func TestBadRecordAmongGoodOnes(t *testing.T) {
+func TestARefusedRecordDoesNotBlockTheRestOfItsBatch(t *testing.T) {
 	const n, bad = 500, 123
 	for i, err := range []*kerr.Error{
-		kerr.InvalidTimestamp, kerr.InvalidRecord, kerr.CorruptMessage, kerr.PolicyViolation, errOfTheFuture,
+		kerr.InvalidTimestamp, kerr.InvalidRecord, kerr.CorruptMessage, kerr.PolicyViolation, errUnknownCode,
 	} {
-		bothModes(t, err.Message, 1, func(t *testing.T, s *scene) {
-			allow := s.gateway.forbid(err, func(b batch) bool {
+		withAndWithoutExactlyOnce(t, err.Message, 1, func(t *testing.T, s *fixture) {
+			allow := s.gateway.refuseBatches(err, func(b batch) bool {
 				return b.Topic == "out" && b.contains(func(r *kgo.Record) bool { return numberIn(r) == bad })
 			})
 			s.put(0, n, cycle(50))
 			p := s.startCopying("out", 0)
 			time.Sleep(time.Minute)
 			due := onceEach(n, cycle(50))
-			assert.Equal(t, due.heldAt(bad), s.outputs("out"))
-			s.assertNamed(p, bad)
+			assert.Equal(t, due.blockedAt(bad), s.outputs("out"))
+			s.assertReported(p, bad)
 
 			if i%2 == 0 {
 				s.skip(bad)
@@ -89,10 +89,10 @@ func TestBadRecordAmongGoodOnes(t *testing.T) {
 }
 
 // The transaction coordinator cannot finish the previous transaction, because a broker is frozen.
-func TestBusyTransactionCoordinator(t *testing.T) {
+func TestABusyTransactionCoordinatorIsReportedAndWaitedOut(t *testing.T) {
 	for _, key := range []kmsg.Key{kmsg.AddPartitionsToTxn, kmsg.AddOffsetsToTxn, kmsg.EndTxn} {
 		t.Run(key.Name(), func(t *testing.T) {
-			playWrites(t, 1, true, func(t *testing.T, s *scene) {
+			withGateway(t, 1, true, func(t *testing.T, s *fixture) {
 				p := s.startCopying("out", 0)
 				s.put(0, 10, cycle(2))
 				s.awaitCommit(10, time.Minute)

@@ -20,7 +20,7 @@ import (
 
 // A record compresses to half its size, which is below the limit. But its topic has compression.type=uncompressed,
 // so the broker checks the full size.
-func TestAdviceOnARecordThatTheBrokerDecompresses(t *testing.T) {
+func TestSizeAdviceFitsARecordThatTheBrokerDecompresses(t *testing.T) {
 	noise := make([]byte, 70*kB)
 	rand.Read(noise)
 	value := hex.AppendEncode(nil, noise)
@@ -35,15 +35,15 @@ func TestAdviceOnARecordThatTheBrokerDecompresses(t *testing.T) {
 	}) {
 		topic, setting := test.topic, test.setting
 		t.Run(topic+"/"+setting, func(t *testing.T) {
-			playWrites(t, 1, test.exactlyOnce, func(t *testing.T, s *scene) {
+			withGateway(t, 1, test.exactlyOnce, func(t *testing.T, s *fixture) {
 				handle := copyTo("out")
 				if topic == "dlq" {
 					handle = func(*marshal.Message) error { return marshal.Permanent(errDown) }
 				}
 				limit := 100 * kB
-				s.gateway.forbid(test.err, func(b batch) bool { return b.Topic == topic && uncompressedSize(b) > limit })
+				s.gateway.refuseBatches(test.err, func(b batch) bool { return b.Topic == topic && uncompressedSize(b) > limit })
 				s.ro.DeadLetterTopic = "dlq"
-				s.start("a", s.each(handle))
+				s.start("a", s.perMessage(handle))
 				_, err := s.k.Produce("t", 0, testutil.Message{Key: []byte("key"), Value: value})
 				must(t, err)
 				time.Sleep(4 * time.Second)

@@ -19,7 +19,7 @@ import (
 )
 
 // limitBatches sets max.message.bytes of a topic.
-func (s *scene) limitBatches(topic string, bytes int) {
+func (s *fixture) limitBatches(topic string, bytes int) {
 	client, err := kgo.NewClient(kgo.SeedBrokers(s.k.Addrs()...), kgo.Dialer(s.k.DialContext), kgo.DisableClientMetrics())
 	must(s.t, err)
 	defer client.Close()
@@ -38,10 +38,10 @@ func largestOf(batches []batchSummary) int {
 }
 
 // The producer learns a topic's max.message.bytes, and notices within a hundred batches that it was raised.
-func TestTopicWithASmallBatchLimit(t *testing.T) {
+func TestBatchSizeAdaptsToMaxMessageBytes(t *testing.T) {
 	const n, size = 5000, 2 * kB
 	for _, limit := range rounds.First(1, []int{16_384, 65_536, 200_000}) {
-		bothModes(t, strconv.Itoa(limit), 1, func(t *testing.T, s *scene) {
+		withAndWithoutExactlyOnce(t, strconv.Itoa(limit), 1, func(t *testing.T, s *fixture) {
 			s.limitBatches("out", limit)
 			s.put(0, n, cycle(50))
 			s.startCopying("out", size)
@@ -63,9 +63,9 @@ func TestTopicWithASmallBatchLimit(t *testing.T) {
 // One topic's limit does not make the batches of another small.
 func TestBatchLimitIsPerTopic(t *testing.T) {
 	const n, size, limit = 1000, kB, 16_384
-	bothModes(t, "two topics", 1, func(t *testing.T, s *scene) {
+	withAndWithoutExactlyOnce(t, "two topics", 1, func(t *testing.T, s *fixture) {
 		s.limitBatches("out", limit)
-		s.start("a", s.each(func(m *marshal.Message) error { return m.Emit(outputOf(m, "out", size), outputOf(m, "other", size)) }))
+		s.start("a", s.perMessage(func(m *marshal.Message) error { return m.Emit(outputOf(m, "out", size), outputOf(m, "other", size)) }))
 		s.put(0, n, cycle(50))
 		s.awaitCommit(n, time.Minute)
 		before := len(s.gateway.sent("other"))
@@ -80,21 +80,21 @@ func TestBatchLimitIsPerTopic(t *testing.T) {
 const eventHubsLimit = 1_046_528
 
 // Requests stay below 1,000,000 bytes, however their records are spread over partitions.
-func TestRequestsStaySmall(t *testing.T) {
+func TestProduceRequestsStayBelowOneMegabyte(t *testing.T) {
 	for _, test := range []struct{ n, size, partitions int }{
 		{1000, 1033, 8},
 		{3000, 1033, 200},
 		{30, 333_300, 3},
 	} {
-		bothModes(t, fmt.Sprintf("%+v", test), 1, func(t *testing.T, s *scene) {
+		withAndWithoutExactlyOnce(t, fmt.Sprintf("%+v", test), 1, func(t *testing.T, s *fixture) {
 			must(t, s.k.CreateTopic("wide", int32(test.partitions), nil))
 			s.gateway.limitRequests(requestLimit{bytes: eventHubsLimit})
-			s.put(0, 1, distinct)
-			s.start("a", s.each(func(m *marshal.Message) error {
+			s.put(0, 1, distinctKey)
+			s.start("a", s.perMessage(func(m *marshal.Message) error {
 				outputs := make([]marshal.Output, test.n)
 				for i := range outputs {
 					outputs[i] = outputOf(m, "wide", test.size)
-					outputs[i].Key = []byte(distinct(i))
+					outputs[i].Key = []byte(distinctKey(i))
 				}
 				return m.Emit(outputs...)
 			}))
@@ -105,11 +105,11 @@ func TestRequestsStaySmall(t *testing.T) {
 	}
 }
 
-// A broker with a much lower limit still gets every record once.
-func TestBrokerWithASmallRequestLimit(t *testing.T) {
+// A broker whose limit on requests is far below 1,000,000 bytes still gets every record once.
+func TestProduceRequestsAdaptToASmallRequestLimit(t *testing.T) {
 	const n = 2000
 	for _, limit := range []requestLimit{{bytes: 100 * kB}, {bytes: 300 * kB, early: true}} {
-		bothModes(t, fmt.Sprintf("%+v", limit), 1, func(t *testing.T, s *scene) {
+		withAndWithoutExactlyOnce(t, fmt.Sprintf("%+v", limit), 1, func(t *testing.T, s *fixture) {
 			s.gateway.limitRequests(limit)
 			s.put(0, n, cycle(50))
 			p := s.startCopying("wide", kB)
@@ -120,16 +120,17 @@ func TestBrokerWithASmallRequestLimit(t *testing.T) {
 	}
 }
 
-// Connections that break for another reason neither condemn nor repeat the large record that they carry.
-func TestBrokenConnectionsOnALargeRecord(t *testing.T) {
+// Connections that carry a large record break for a reason other than its size. The record must be
+// neither rejected as too large nor repeated.
+func TestBrokenConnectionsDoNotFailALargeRecord(t *testing.T) {
 	const n, large = 50, 17
-	for _, m := range []mishap{{accident: responseCut}, {accident: arrivesAfterReset, delay: 20 * time.Second}} {
-		bothModes(t, m.String(), 1, func(t *testing.T, s *scene) {
-			p := s.start("a", s.each(emitOneLarge(large, 600*kB)))
+	for _, m := range []produceFault{{faultKind: responseCut}, {faultKind: arrivesAfterReset, delay: 20 * time.Second}} {
+		withAndWithoutExactlyOnce(t, m.String(), 1, func(t *testing.T, s *fixture) {
+			p := s.start("a", s.perMessage(emitOneLarge(large, 600*kB)))
 			s.put(0, large, cycle(5))
 			s.awaitCommit(large, time.Minute)
 			m.count = 5
-			s.gateway.arrange(m)
+			s.gateway.addFault(m)
 			s.put(0, 1, func(int) string { return cycle(5)(large) })
 			time.Sleep(10 * time.Second)
 			s.put(0, n-large-1, func(i int) string { return cycle(5)(large + 1 + i) })
@@ -141,15 +142,15 @@ func TestBrokenConnectionsOnALargeRecord(t *testing.T) {
 	}
 }
 
-// A record above 1,000,000 bytes is sent if the broker takes it.
-func TestRecordThatNeedsALargeRequest(t *testing.T) {
+// A record above 1,000,000 bytes is written if the broker accepts it.
+func TestARecordAboveOneMegabyteIsWrittenIfAllowed(t *testing.T) {
 	const n, large = 50, 17
 	for _, size := range []int{1_020_000, 3 * mB} {
-		bothModes(t, strconv.Itoa(size), 1, func(t *testing.T, s *scene) {
+		withAndWithoutExactlyOnce(t, strconv.Itoa(size), 1, func(t *testing.T, s *fixture) {
 			s.limitBatches("out", size+kB)
 			s.gateway.limitRequests(requestLimit{bytes: size + kB})
 			s.put(0, n, cycle(5))
-			s.start("a", s.each(emitOneLarge(large, size)))
+			s.start("a", s.perMessage(emitOneLarge(large, size)))
 			s.awaitCommit(n, time.Minute)
 			assert.Equal(t, onceEach(n, cycle(5)), s.outputs("out"))
 		})
@@ -169,8 +170,8 @@ func emitOneLarge(offset int64, size int) func(*marshal.Message) error {
 	}
 }
 
-// A record that can never be sent holds only its key, and is called too large.
-func TestRecordThatCanNeverBeSent(t *testing.T) {
+// A record that can never be sent blocks only its key, and is reported as too large.
+func TestAnOversizedRecordBlocksOnlyItsKey(t *testing.T) {
 	const n, large = 50, 17
 	tests := map[string]struct {
 		size, batchLimit int
@@ -181,16 +182,16 @@ func TestRecordThatCanNeverBeSent(t *testing.T) {
 		"above max.message.bytes":     {size: 70 * kB, batchLimit: 65_536},
 	}
 	for name, test := range rounds.Cases(t, tests, "above the request limit", "above max.message.bytes") {
-		bothModes(t, name, 1, func(t *testing.T, s *scene) {
+		withAndWithoutExactlyOnce(t, name, 1, func(t *testing.T, s *fixture) {
 			s.limitBatches("out", test.batchLimit)
 			s.gateway.limitRequests(test.requestLimit)
 			s.put(0, n, cycle(5))
-			p := s.start("a", s.each(emitOneLarge(large, test.size)))
+			p := s.start("a", s.perMessage(emitOneLarge(large, test.size)))
 			time.Sleep(time.Minute)
 			due := onceEach(n, cycle(5))
-			assert.Equal(t, due.heldAt(large), s.outputs("out"))
+			assert.Equal(t, due.blockedAt(large), s.outputs("out"))
 			assert.ErrorContains(t, p.c.Healthy(), "too large")
-			s.assertNamed(p, large)
+			s.assertReported(p, large)
 
 			s.skip(large)
 			s.awaitCommit(n, time.Minute)

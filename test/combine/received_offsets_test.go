@@ -14,12 +14,12 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// finishWithoutKafka starts worker a, which finishes ten messages of each of two partitions, and whose
-// commits never reach Kafka.
-func (s *scene) finishWithoutKafka(options marshal.ConsumerOptions) *reader {
+// finishWithoutKafkaCommits starts worker a, which finishes ten messages of each of two partitions. Its
+// OffsetCommit requests never reach Kafka, so only the coordination topic has its offsets.
+func (s *fixture) finishWithoutKafkaCommits(options marshal.ConsumerOptions) *reader {
 	s.k.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.OffsetCommit}, Do: testutil.Cut})
-	s.put(0, 10, distinct)
-	s.put(1, 10, distinct)
+	s.put(0, 10, distinctKey)
+	s.put(1, 10, distinctKey)
 	a := s.join("a", options)
 	for range 20 {
 		m, err := a.c.FetchMessage(bg)
@@ -30,7 +30,7 @@ func (s *scene) finishWithoutKafka(options marshal.ConsumerOptions) *reader {
 }
 
 // joinUnableToStart starts a worker that gets partitions, but cannot load their checkpoints.
-func (s *scene) joinUnableToStart(id string, options marshal.ConsumerOptions) *reader {
+func (s *fixture) joinUnableToStart(id string, options marshal.ConsumerOptions) *reader {
 	s.k.OnResponse(func(r kmsg.Response) {
 		if r, ok := r.(*kmsg.OffsetFetchResponse); ok && r.Groups[0].Group == "g.marshal-txn" {
 			r.Groups[0].ErrorCode = kerr.GroupAuthorizationFailed.Code
@@ -42,7 +42,7 @@ func (s *scene) joinUnableToStart(id string, options marshal.ConsumerOptions) *r
 	return b
 }
 
-func TestASuccessorThatNeverStartsCommitsWhatItReceived(t *testing.T) {
+func TestANewOwnerThatNeverStartsCommitsTheInheritedOffset(t *testing.T) {
 	for name, then := range map[string]func(b *reader){
 		"it stops":          func(b *reader) { b.m.Terminate() },
 		"its consumer ends": func(b *reader) { b.c.Terminate(true) },
@@ -50,8 +50,8 @@ func TestASuccessorThatNeverStartsCommitsWhatItReceived(t *testing.T) {
 		"it keeps trying":   func(*reader) { time.Sleep(2 * time.Second) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, 2, func(t *testing.T, s *scene) {
-				s.finishWithoutKafka(s.co)
+			withFixture(t, 2, func(t *testing.T, s *fixture) {
+				s.finishWithoutKafkaCommits(s.co)
 				then(s.joinUnableToStart("b", s.co))
 				assert.EqualValues(t, 10, s.committed(1))
 			})
@@ -59,9 +59,9 @@ func TestASuccessorThatNeverStartsCommitsWhatItReceived(t *testing.T) {
 	}
 }
 
-func TestAnOwnerThatNeverStartsAfterASeekCommitsItsOffset(t *testing.T) {
-	play(t, 2, func(t *testing.T, s *scene) {
-		s.finishWithoutKafka(s.co)
+func TestAnOwnerThatNeverStartsAfterASeekCommitsTheSeeksOffset(t *testing.T) {
+	withFixture(t, 2, func(t *testing.T, s *fixture) {
+		s.finishWithoutKafkaCommits(s.co)
 		b := s.joinUnableToStart("b", s.co)
 		time.Sleep(2 * time.Second)
 		must(t, b.c.Seek(bg, "t", 1, 4))
@@ -70,11 +70,11 @@ func TestAnOwnerThatNeverStartsAfterASeekCommitsItsOffset(t *testing.T) {
 	})
 }
 
-// The successor's shutdown has begun when the Release is written, but the group does not know yet.
-func TestASuccessorThatIsLeavingCommitsWhatItReceived(t *testing.T) {
+// The new owner's shutdown has begun when the old owner writes its Release, but the group does not know that yet.
+func TestANewOwnerThatIsShuttingDownCommitsTheInheritedOffset(t *testing.T) {
 	for name, whole := range map[string]bool{"partition": false, "whole topic": true} {
 		t.Run(name, func(t *testing.T) {
-			play(t, 2, func(t *testing.T, s *scene) {
+			withFixture(t, 2, func(t *testing.T, s *fixture) {
 				s.co.ClaimEntireTopic = whole
 				successor, stopped := make(chan *reader, 1), make(chan struct{})
 				options := s.co
@@ -91,7 +91,7 @@ func TestASuccessorThatIsLeavingCommitsWhatItReceived(t *testing.T) {
 					}
 					return nil
 				}}
-				a := s.finishWithoutKafka(options)
+				a := s.finishWithoutKafkaCommits(options)
 				successor <- s.join("b", s.co)
 				if whole {
 					time.Sleep(time.Second)

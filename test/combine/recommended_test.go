@@ -13,8 +13,8 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-// recommend sets the options of the README's worker.
-func (s *scene) recommend() {
+// useRecommendedOptions sets the options of the README's worker.
+func (s *fixture) useRecommendedOptions() {
 	s.co.DrainTimeout = 35 * time.Second
 	s.ro = marshal.RunOptions{Concurrency: 256, Timeout: 30 * time.Second, MaxOutage: time.Hour, MaxCrashes: 3, DeadLetterTopic: "dlq"}
 }
@@ -23,11 +23,11 @@ func TestRecommendedOptionsLetSlowHandlersFinish(t *testing.T) {
 	for _, how := range []string{"shutdown", "restart", "handover"} {
 		for _, work := range []time.Duration{12 * time.Second, 29 * time.Second} {
 			t.Run(fmt.Sprint(how, " ", work), func(t *testing.T) {
-				bothWays(t, 2, func(t *testing.T, s *scene) {
-					s.recommend()
+				withRunAndRunBatch(t, 2, func(t *testing.T, s *fixture) {
+					s.useRecommendedOptions()
 					s.ro.KeepPartitions = how == "restart"
-					s.put(0, 1, distinct)
-					s.put(1, 1, distinct)
+					s.put(0, 1, distinctKey)
+					s.put(1, 1, distinctKey)
 					var started atomic.Int64
 					handler := func(ctx context.Context, _ *process, batch []*marshal.Message) error {
 						started.Add(int64(len(batch)))
@@ -53,10 +53,10 @@ func TestRecommendedOptionsLetSlowHandlersFinish(t *testing.T) {
 func TestAShutdownWithoutKafkaEnds21SecondsAfterItsDrain(t *testing.T) {
 	for _, keep := range []bool{false, true} {
 		t.Run(fmt.Sprint("keep=", keep), func(t *testing.T) {
-			bothWays(t, 1, func(t *testing.T, s *scene) {
-				s.recommend()
+			withRunAndRunBatch(t, 1, func(t *testing.T, s *fixture) {
+				s.useRecommendedOptions()
 				s.ro.KeepPartitions = keep
-				s.put(0, 1, distinct)
+				s.put(0, 1, distinctKey)
 				started, hung := make(chan struct{}), make(chan struct{})
 				defer close(hung)
 				p := s.start("a", func(context.Context, *process, []*marshal.Message) error {

@@ -13,17 +13,17 @@ import (
 
 // A transaction commits, and its EndTxn response is lost. Its checkpoint is then deleted with the input topic,
 // which brokers other than the coordinator still describe and serve.
-func TestCheckpointDeletedWithItsTopic(t *testing.T) {
-	for name, meanwhile := range map[string]func(*scene, *process){
-		"the owner asks for the outcome": func(*scene, *process) {},
-		"the next owner loads it": func(s *scene, owner *process) {
+func TestACheckpointDeletedWithItsTopicRepeatsNoOutput(t *testing.T) {
+	for name, meanwhile := range map[string]func(*fixture, *process){
+		"the owner asks for the outcome": func(*fixture, *process) {},
+		"the next owner loads it": func(s *fixture, owner *process) {
 			owner.kill()
-			s.start("b", s.each(copyTo("out")))
+			s.start("b", s.perMessage(copyTo("out")))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			playWrites(t, 1, true, func(t *testing.T, s *scene) {
-				owner := s.start("a", s.each(copyTo("out")))
+			withGateway(t, 1, true, func(t *testing.T, s *fixture) {
+				owner := s.start("a", s.perMessage(copyTo("out")))
 				s.putKeys("first")
 				s.awaitCommit(1, time.Minute)
 

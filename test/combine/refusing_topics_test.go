@@ -19,10 +19,10 @@ import (
 
 // problemsOfOutputs runs two workers on six partitions of five messages, with and without ExactlyOnce. It passes
 // the group's problems to check. outputsOf returns what a message emits.
-func problemsOfOutputs(t *testing.T, prepare func(*scene), outputsOf func(*marshal.Message) []marshal.Output, check func(*testing.T, *marshal.Admin, []marshal.Problem)) {
+func problemsOfOutputs(t *testing.T, prepare func(*fixture), outputsOf func(*marshal.Message) []marshal.Output, check func(*testing.T, *marshal.Admin, []marshal.Problem)) {
 	for _, exactlyOnce := range []bool{false, true} {
 		t.Run(fmt.Sprint("ExactlyOnce=", exactlyOnce), func(t *testing.T) {
-			play(t, 6, func(t *testing.T, s *scene) {
+			withFixture(t, 6, func(t *testing.T, s *fixture) {
 				s.co.ExactlyOnce = exactlyOnce
 				prepare(s)
 				for _, id := range []string{"a", "b"} {
@@ -32,7 +32,7 @@ func problemsOfOutputs(t *testing.T, prepare func(*scene), outputsOf func(*marsh
 				}
 				time.Sleep(10 * time.Second)
 				for partition := range int32(6) {
-					s.put(partition, 5, distinct)
+					s.put(partition, 5, distinctKey)
 				}
 				time.Sleep(time.Minute)
 				admin := s.operator()
@@ -44,7 +44,7 @@ func problemsOfOutputs(t *testing.T, prepare func(*scene), outputsOf func(*marsh
 	}
 }
 
-func TestATopicThatRefusesEveryWriteIsOneProblem(t *testing.T) {
+func TestWhyReportsATopicThatRefusesEveryWriteAsOneProblem(t *testing.T) {
 	for name, c := range rounds.Cases(t, map[string]struct {
 		topic string
 		err   *kerr.Error
@@ -56,7 +56,7 @@ func TestATopicThatRefusesEveryWriteIsOneProblem(t *testing.T) {
 		"too large": {"out", kerr.MessageTooLarge},
 	}, "missing", "ACL") {
 		t.Run(name, func(t *testing.T) {
-			problemsOfOutputs(t, func(s *scene) {
+			problemsOfOutputs(t, func(s *fixture) {
 				if c.err != nil {
 					s.k.Kfake().Fault(kfake.Fault{Keys: testutil.Writes, Topic: c.topic, Err: c.err, Count: -1})
 				}
@@ -79,8 +79,8 @@ func TestATopicThatRefusesEveryWriteIsOneProblem(t *testing.T) {
 	}
 }
 
-func TestTwoRefusingTopicsAndARefusedMessageAreThreeProblems(t *testing.T) {
-	problemsOfOutputs(t, func(s *scene) {
+func TestWhySeparatesTwoRefusingTopicsAndARefusedMessage(t *testing.T) {
+	problemsOfOutputs(t, func(s *fixture) {
 		refuse(s.k, "out")
 		s.k.Kfake().Fault(kfake.Fault{Keys: testutil.Writes, Topic: "dlq", Err: kerr.MessageTooLarge, Count: -1})
 	}, func(msg *marshal.Message) []marshal.Output {
@@ -102,10 +102,10 @@ func TestTwoRefusingTopicsAndARefusedMessageAreThreeProblems(t *testing.T) {
 	})
 }
 
-func TestAnyLastingBrokerErrorIsOneProblem(t *testing.T) {
+func TestWhyReportsAnyPersistentProduceErrorAsOneProblem(t *testing.T) {
 	for _, err := range rounds.First(1, []*kerr.Error{kerr.InvalidTimestamp, kerr.PolicyViolation, kerr.NotEnoughReplicas, {Code: 999}}) {
 		t.Run(fmt.Sprint("code ", err.Code), func(t *testing.T) {
-			problemsOfOutputs(t, func(s *scene) {
+			problemsOfOutputs(t, func(s *fixture) {
 				s.k.Kfake().Fault(kfake.Fault{Keys: testutil.Writes, Topic: "out", Err: err, Count: -1})
 			}, func(msg *marshal.Message) []marshal.Output {
 				return []marshal.Output{{Topic: "out", Key: msg.Key}}

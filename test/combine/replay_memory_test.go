@@ -14,16 +14,17 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// fullWorker starts a worker whose memory is used up by postponed messages. Before that, the first message of
-// each of the first partitions has become a dead letter. They have the given sizes.
-func (s *scene) fullWorker(partitions int32, letterSizes []int, replay marshal.Handler) {
+// startFullWorker starts a worker whose memory is used up by postponed messages. Before that, it
+// creates one dead letter for each of deadLetterSizes: the first message of partition 0, of partition
+// 1, and so on.
+func (s *fixture) startFullWorker(partitions int32, deadLetterSizes []int, replay marshal.Handler) {
 	const budget, size = 4 << 20, 100_000
 	s.co.MaxBufferedBytes, s.ro.DeadLetterTopic = budget, "dlq"
 	put := func(partition int32, key string, size int) {
 		_, err := s.k.Produce("t", partition, testutil.Message{Key: []byte(key), Value: make([]byte, size)})
 		must(s.t, err)
 	}
-	for partition, size := range letterSizes {
+	for partition, size := range deadLetterSizes {
 		put(int32(partition), "bad", size)
 		put(int32(partition), "good", 1)
 	}
@@ -38,10 +39,10 @@ func (s *scene) fullWorker(partitions int32, letterSizes []int, replay marshal.H
 		}
 		return marshal.Postpone(time.Hour)
 	})
-	require.True(s.t, within(time.Minute, func() bool { return p.c.Stats().DeadLettered == int64(len(letterSizes)) }))
+	require.True(s.t, within(time.Minute, func() bool { return p.c.Stats().DeadLettered == int64(len(deadLetterSizes)) }))
 	for partition := range partitions {
 		for i := range 2*budget/size/int(partitions) + 1 {
-			put(partition, distinct(i), size)
+			put(partition, distinctKey(i), size)
 		}
 		time.Sleep(200 * ms) // the first partitions borrow what the later ones do not use yet
 	}
@@ -53,8 +54,8 @@ func (s *scene) fullWorker(partitions int32, letterSizes []int, replay marshal.H
 	require.GreaterOrEqual(s.t, held, int64(budget))
 }
 
-// replayFirst replays the first message of a partition, and gives that five seconds.
-func (s *scene) replayFirst(partition int32) (marshal.ReplayResult, error) {
+// replayFirst replays the first message of a partition, with a timeout of five seconds.
+func (s *fixture) replayFirst(partition int32) (marshal.ReplayResult, error) {
 	ctx, cancel := context.WithTimeout(bg, 5*time.Second)
 	defer cancel()
 	return s.admin().ReplayMessage(ctx, "g", "t", partition, 0, marshal.ReplayOptions{})
@@ -64,9 +65,9 @@ func TestAReplayRunsWhilePostponedMessagesFillTheWorker(t *testing.T) {
 	for _, size := range []int{1, 500_000} {
 		for _, once := range []bool{false, true} {
 			t.Run(fmt.Sprint(size, " bytes, ExactlyOnce ", once), func(t *testing.T) {
-				play(t, 32, func(t *testing.T, s *scene) {
+				withFixture(t, 32, func(t *testing.T, s *fixture) {
 					s.co.ExactlyOnce = once
-					s.fullWorker(32, []int{size}, func(_ context.Context, m *marshal.Message) error {
+					s.startFullWorker(32, []int{size}, func(_ context.Context, m *marshal.Message) error {
 						return m.Emit(marshal.Output{Topic: "out", Value: m.Value})
 					})
 					result, err := s.replayFirst(0)
@@ -78,10 +79,10 @@ func TestAReplayRunsWhilePostponedMessagesFillTheWorker(t *testing.T) {
 	}
 }
 
-func TestOnlyALargeReplayWaitsForOtherReplaysAndSaysSo(t *testing.T) {
-	play(t, 32, func(t *testing.T, s *scene) {
-		const large = 600_000 // two exceed the quarter of the budget that replays can count on
-		s.fullWorker(32, []int{large, large, large, 1}, func(_ context.Context, m *marshal.Message) error {
+func TestOnlyALargeReplayWaitsForMemoryAndLogsIt(t *testing.T) {
+	withFixture(t, 32, func(t *testing.T, s *fixture) {
+		const large = 600_000 // two of these exceed the quarter of the memory that is guaranteed to replays
+		s.startFullWorker(32, []int{large, large, large, 1}, func(_ context.Context, m *marshal.Message) error {
 			if len(m.Value) == large {
 				return marshal.Postpone(time.Hour)
 			}
@@ -98,7 +99,7 @@ func TestOnlyALargeReplayWaitsForOtherReplaysAndSaysSo(t *testing.T) {
 		assert.EqualValues(t, 1, result.Handled)
 
 		t.Log("a small message of the same partition can be replayed once the large one is skipped")
-		_, err = s.admin().Skip(bg, "g", "t", 2, 0, none)
+		_, err = s.admin().Skip(bg, "g", "t", 2, 0, noOptions)
 		require.NoError(t, err)
 		ctx, cancel := context.WithTimeout(bg, 5*time.Second)
 		defer cancel()

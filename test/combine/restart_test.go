@@ -12,15 +12,15 @@ import (
 )
 
 // A worker is killed at offset 130. Its successor may repeat calls, but no output.
-func TestExactlyOnceAcrossAKill(t *testing.T) {
-	bothWays(t, 1, func(t *testing.T, s *scene) {
+func TestExactlyOnceRepeatsNoOutputAfterAKill(t *testing.T) {
+	withRunAndRunBatch(t, 1, func(t *testing.T, s *fixture) {
 		const messages = 200
 		s.co.ExactlyOnce = true
 		s.ro.Order = marshal.OrderByPartition
 		if s.bo != nil {
 			s.bo.Size = 10
 		}
-		s.put(0, messages, distinct)
+		s.put(0, messages, distinctKey)
 		handler := func(ctx context.Context, p *process, batch []*marshal.Message) error {
 			for _, msg := range batch {
 				time.Sleep(5 * ms)
@@ -43,8 +43,8 @@ func TestExactlyOnceAcrossAKill(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, outputs, messages)
 		for i, output := range outputs {
-			assert.Equal(t, distinct(i), string(output.Key))
+			assert.Equal(t, distinctKey(i), string(output.Key))
 		}
-		assert.Zero(t, s.letters())
+		assert.Zero(t, s.deadLetters())
 	})
 }

@@ -24,10 +24,10 @@ type reader struct {
 }
 
 // join starts a member that has a consumer of topic t and does not read it yet.
-func (s *scene) join(id string, options marshal.ConsumerOptions) *reader {
+func (s *fixture) join(id string, options marshal.ConsumerOptions) *reader {
 	r := &reader{link: link{k: s.k}}
 	var err error
-	r.m, err = member(&r.link, id, id, s)
+	r.m, err = joinGroup(&r.link, id, id, s)
 	must(s.t, err)
 	s.t.Cleanup(r.m.Terminate)
 	r.c, err = r.m.NewConsumer([]string{"t"}, options)
@@ -41,7 +41,7 @@ func (r *reader) add(m *marshal.Message) {
 	r.buffered = append(r.buffered, m)
 }
 
-// of returns the buffered messages of a partition, or of all for -1.
+// of returns the buffered messages of a partition, or of all partitions if partition is -1.
 func (r *reader) of(partition int32) (messages []*marshal.Message) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -106,9 +106,9 @@ var waysToCommit = map[string]func(context.Context, *marshal.Consumer, []*marsha
 const bufferedEach = 30
 
 // buffer starts worker a, and waits until it has buffered the messages of both partitions.
-func (s *scene) buffer(read func(*reader), onRevoked func(context.Context, *reader, *marshal.Claim) error) *reader {
-	s.put(0, bufferedEach, distinct)
-	s.put(1, bufferedEach, distinct)
+func (s *fixture) buffer(read func(*reader), onRevoked func(context.Context, *reader, *marshal.Claim) error) *reader {
+	s.put(0, bufferedEach, distinctKey)
+	s.put(1, bufferedEach, distinctKey)
 	var a *reader
 	joined, options := make(chan struct{}), s.co
 	if onRevoked != nil {
@@ -125,7 +125,7 @@ func (s *scene) buffer(read func(*reader), onRevoked func(context.Context, *read
 }
 
 // redelivered returns how many messages a new worker gets.
-func (s *scene) redelivered() int {
+func (s *fixture) redelivered() int {
 	b := s.join("b", s.co)
 	go waysToRead["iterator"](b)
 	time.Sleep(time.Minute)
@@ -133,7 +133,7 @@ func (s *scene) redelivered() int {
 }
 
 // Users of other clients flush their buffers and commit when a partition is revoked.
-func TestCommitsInOnRevokedCount(t *testing.T) {
+func TestCommitsInOnRevokedTakeEffect(t *testing.T) {
 	for name, test := range map[string]struct {
 		read, commit string
 		whole        bool
@@ -147,15 +147,15 @@ func TestCommitsInOnRevokedCount(t *testing.T) {
 		"Terminate(false)": {"channel", "Batch and Flush", false, func(a *reader) { a.c.Terminate(false) }},
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, 2, func(t *testing.T, s *scene) {
+			withFixture(t, 2, func(t *testing.T, s *fixture) {
 				s.co.ClaimEntireTopic = test.whole
 				revoked := make(chan *marshal.Message, 2)
 				a := s.buffer(waysToRead[test.read], func(ctx context.Context, a *reader, c *marshal.Claim) error {
 					messages := a.of(c.Partition)
-					if messages[0].Token() != c.Token() { // the partition has come back, with nothing to read
+					if messages[0].Token() != c.Token() { // the partition was reassigned to this worker, with nothing to read
 						return nil
 					}
-					assert.Error(t, messages[0].Context().Err(), "contexts end at the timeout")
+					assert.Error(t, messages[0].Context().Err(), "message contexts should end at the drain timeout")
 					time.Sleep(time.Second)
 					assert.NoError(t, waysToCommit[test.commit](ctx, a.c, messages))
 					revoked <- messages[0]
@@ -166,15 +166,15 @@ func TestCommitsInOnRevokedCount(t *testing.T) {
 				require.NotEmpty(t, revoked)
 				m := <-revoked
 				assert.EqualValues(t, bufferedEach, s.committed(m.Partition))
-				assert.Error(t, m.Commit(), "OnRevoked has returned")
+				assert.Error(t, m.Commit(), "Commit should fail after OnRevoked has returned")
 				assert.Equal(t, name != "Terminate(false)", s.logged("Claim.Draining"))
 			})
 		})
 	}
 }
 
-func TestCommitsEndWithTheDrainWithoutOnRevoked(t *testing.T) {
-	play(t, 2, func(t *testing.T, s *scene) {
+func TestCommitFailsAfterTheDrainWithoutOnRevoked(t *testing.T) {
+	withFixture(t, 2, func(t *testing.T, s *fixture) {
 		a := s.buffer(waysToRead["channel"], nil)
 		go a.m.Terminate()
 		m := a.of(0)[0]
@@ -184,11 +184,11 @@ func TestCommitsEndWithTheDrainWithoutOnRevoked(t *testing.T) {
 	})
 }
 
-func TestCommitsEndWhenOnRevokedTimesOut(t *testing.T) {
-	play(t, 2, func(t *testing.T, s *scene) {
+func TestCommitFailsAfterOnRevokedTimesOut(t *testing.T) {
+	withFixture(t, 2, func(t *testing.T, s *fixture) {
 		result := make(chan error, 3)
 		s.buffer(waysToRead["channel"], func(_ context.Context, a *reader, c *marshal.Claim) error {
-			<-c.Context().Done() // the handover has gone on without the hook
+			<-c.Context().Done() // the handover has continued without waiting for the hook
 			result <- a.of(c.Partition)[0].Commit()
 			return nil
 		})
@@ -197,8 +197,8 @@ func TestCommitsEndWhenOnRevokedTimesOut(t *testing.T) {
 	})
 }
 
-func TestCommitsInOnRevokedEndWithTheLease(t *testing.T) {
-	play(t, 2, func(t *testing.T, s *scene) {
+func TestCommitInOnRevokedFailsAfterTheLeaseExpires(t *testing.T) {
+	withFixture(t, 2, func(t *testing.T, s *fixture) {
 		s.co.DrainTimeout = time.Minute
 		result := make(chan error, 2)
 		var unplug sync.Once

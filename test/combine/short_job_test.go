@@ -26,14 +26,14 @@ import (
 
 // shortJob is a group that runs briefly every half hour. Its handler never finishes key k0.
 type shortJob struct {
-	*scene
+	*fixture
 	shard    int32
 	handled  atomic.Int64
-	runStart int64 // the end of the shard before the latest run
+	runStart int64 // the end offset of the group's shard before the latest run
 }
 
-func playShortJob(t *testing.T, partitions int32, f func(*testing.T, *shortJob)) {
-	play(t, partitions, func(t *testing.T, s *scene) { f(t, &shortJob{scene: s, shard: lease.ShardOf("g")}) })
+func withShortJob(t *testing.T, partitions int32, f func(*testing.T, *shortJob)) {
+	withFixture(t, partitions, func(t *testing.T, s *fixture) { f(t, &shortJob{fixture: s, shard: lease.ShardOf("g")}) })
 }
 
 func (j *shortJob) handle(_ context.Context, _ *process, batch []*marshal.Message) error {
@@ -57,13 +57,14 @@ func (j *shortJob) run(d time.Duration, end func(*process), ids ...string) {
 	wg.Wait()
 }
 
-// rest waits for the next run. Retention leaves only the records of the latest one.
-func (j *shortJob) rest() {
+// waitForNextRun waits for half an hour. It then deletes all coordination records but those of the
+// latest run, as retention would.
+func (j *shortJob) waitForNextRun() {
 	time.Sleep(30 * time.Minute)
 	j.trim()
 }
 
-// trim removes the records that were there at its previous call.
+// trim deletes the records that were in the group's shard at the previous call of trim.
 func (j *shortJob) trim() {
 	must(j.t, j.k.DeleteRecords(marshal.MarshalTopic, j.shard, j.runStart))
 	var err error
@@ -71,7 +72,7 @@ func (j *shortJob) trim() {
 	must(j.t, err)
 }
 
-// records returns what retention has left. The group must be alone there.
+// records returns the coordination records that retention has left. The group must be alone in its shard.
 func (j *shortJob) records() (records []lease.Record) {
 	first, _, err := j.k.Offsets(marshal.MarshalTopic, j.shard)
 	must(j.t, err)
@@ -82,7 +83,7 @@ func (j *shortJob) records() (records []lease.Record) {
 	return records
 }
 
-// base returns the state from which a new reader starts.
+// base returns the state from which a new reader of the coordination topic starts.
 func (j *shortJob) base() *history.Log {
 	records := j.records()
 	scan := history.NewScan(lease.TopicID{}, records[0].Offset)
@@ -90,12 +91,12 @@ func (j *shortJob) base() *history.Log {
 		scan.Add(&records[i], nil)
 	}
 	base, found := scan.Base()
-	require.True(j.t, found, "retention has left no base")
+	require.True(j.t, found, "retention has left no snapshot or other base to start from")
 	return history.NewLog(base)
 }
 
-// fillSnapshots records ranges for a topic that no worker reads. Six partitions take all the room that
-// earlier releases have for ranges, so that those of t do not fit.
+// fillSnapshots records finished ranges for a topic that no worker reads. Six partitions take all the
+// room that the snapshots of earlier releases have for ranges, so that the ranges of t do not fit.
 func (j *shortJob) fillSnapshots(partitions int32) {
 	var seq uint64
 	write := func(rec lease.Record) int64 {
@@ -118,15 +119,15 @@ func (j *shortJob) fillSnapshots(partitions int32) {
 
 // join adds a member that reads nothing.
 func (j *shortJob) join() *marshal.Marshaler {
-	m, err := member(&link{k: j.k}, "idle", "idle", j.scene)
+	m, err := joinGroup(&link{k: j.k}, "idle", "idle", j.fixture)
 	must(j.t, err)
 	return m
 }
 
-func TestAShortJobKeepsItsState(t *testing.T) {
+func TestAShortJobKeepsItsFinishedRangesDespiteRetention(t *testing.T) {
 	stop := (*process).stop
 	park := func(p *process) {
-		p.ends = marshal.ErrTerminated
+		p.allowedErr = marshal.ErrTerminated
 		p.c.Terminate(false)
 		p.stop()
 	}
@@ -148,18 +149,18 @@ func TestAShortJobKeepsItsState(t *testing.T) {
 		"without LogAppendTime": {length: time.Second, end: stop, workers: 1, createTime: true},
 	}, "closed at once", "crashes") {
 		t.Run(name, func(t *testing.T) {
-			playShortJob(t, 3, func(t *testing.T, j *shortJob) {
+			withShortJob(t, 3, func(t *testing.T, j *shortJob) {
 				if c.createTime {
 					must(t, j.k.CreateTopic(marshal.MarshalTopic, 32, map[string]string{"cleanup.policy": "delete"}))
 				}
 				j.co = c.options
 				for p := range int32(3) {
-					j.put(p, 11, distinct)
+					j.put(p, 11, distinctKey)
 				}
 				j.run(time.Second, stop, "w0")
 				j.fillSnapshots(c.filled)
 				for run := range 3 {
-					j.rest()
+					j.waitForNextRun()
 					ids := make([]string, c.workers)
 					for i := range ids {
 						if ids[i] = fmt.Sprint("w", i); c.freshIDs {
@@ -168,13 +169,13 @@ func TestAShortJobKeepsItsState(t *testing.T) {
 					}
 					j.run(c.length, c.end, ids...)
 				}
-				j.rest()
+				j.waitForNextRun()
 				state := j.base().Extension()
 				for p := range c.filled {
 					assert.NotEmpty(t, state.RecordedRanges(lease.Key{Topic: "a", Partition: p}), "a/%d", p)
 				}
 				for p := range int32(3) {
-					j.put(p, 2, distinct)
+					j.put(p, 2, distinctKey)
 				}
 				j.run(15*time.Second, stop, "w0")
 				assert.EqualValues(t, 33, j.handled.Load())
@@ -183,15 +184,15 @@ func TestAShortJobKeepsItsState(t *testing.T) {
 	}
 }
 
-func TestAShortJobKeepsItsCrashHistory(t *testing.T) {
-	playShortJob(t, 1, func(t *testing.T, j *shortJob) {
-		j.put(0, 2, distinct)
+func TestAShortJobKeepsItsCrashHistoryDespiteRetention(t *testing.T) {
+	withShortJob(t, 1, func(t *testing.T, j *shortJob) {
+		j.put(0, 2, distinctKey)
 		j.run(2*time.Second, crash, "a")
 		evictor := j.join()
 		time.Sleep(11 * time.Second)
 		evictor.Terminate()
 		for range 3 {
-			j.rest()
+			j.waitForNextRun()
 			j.join().Terminate()
 		}
 		crashes, _ := j.base().Extension().Crashes(lease.Key{Topic: "t"})
@@ -199,9 +200,10 @@ func TestAShortJobKeepsItsCrashHistory(t *testing.T) {
 	})
 }
 
-// The first base of a group is the start of its shard, which may be about to expire.
-func TestANewJobOutlivesTheOlderRecordsOfItsShard(t *testing.T) {
-	playShortJob(t, 1, func(t *testing.T, j *shortJob) {
+// Until a group has a snapshot, readers start from the beginning of its shard. Those records may be
+// about to expire, so a new group needs a starting point of its own.
+func TestANewGroupSurvivesTheExpiryOfOlderRecordsInItsShard(t *testing.T) {
+	withShortJob(t, 1, func(t *testing.T, j *shortJob) {
 		must(t, j.k.CreateTopic(marshal.MarshalTopic, 32, map[string]string{"cleanup.policy": "delete"}))
 		_, err := j.k.Produce(marshal.MarshalTopic, j.shard, testutil.Message{Key: []byte("other"), Value: testenv.ForeignHeartbeat()})
 		must(t, err)
@@ -212,16 +214,16 @@ func TestANewJobOutlivesTheOlderRecordsOfItsShard(t *testing.T) {
 	})
 }
 
-func TestAFleetThatStartsAtOnceWritesOneSnapshot(t *testing.T) {
-	playShortJob(t, 1, func(t *testing.T, j *shortJob) {
+func TestWorkersThatStartTogetherWriteOneSnapshot(t *testing.T) {
+	withShortJob(t, 1, func(t *testing.T, j *shortJob) {
 		j.join().Terminate()
-		j.rest()
+		j.waitForNextRun()
 		j.run(100*ms, (*process).stop, strings.Split("abcdefgh", "")...)
 		assert.Len(t, slices.DeleteFunc(j.records(), func(r lease.Record) bool { return r.Kind != lease.KindSnapshot }), 1)
 	})
 }
 
-// dropChunks leaves the requests with a snapshot's chunks unanswered, until restore is called.
+// dropChunks leaves the Produce requests that carry a snapshot's chunks unanswered, until restore is called.
 func (j *shortJob) dropChunks() (restore func()) {
 	var restored atomic.Bool
 	j.k.Kfake().ControlKey(int16(kmsg.Produce), func(r kmsg.Request) (kmsg.Response, error, bool) {
@@ -234,12 +236,12 @@ func (j *shortJob) dropChunks() (restore func()) {
 	return func() { restored.Store(true) }
 }
 
-func TestTheNextMemberWritesTheSnapshotOfOneThatCrashed(t *testing.T) {
+func TestSnapshotOfACrashedMemberIsWrittenByTheNextMember(t *testing.T) {
 	for _, pause := range []time.Duration{0, time.Minute} {
-		playShortJob(t, 1, func(t *testing.T, j *shortJob) {
+		withShortJob(t, 1, func(t *testing.T, j *shortJob) {
 			j.join().Terminate()
 			j.fillSnapshots(7)
-			j.rest()
+			j.waitForNextRun()
 			restore := j.dropChunks()
 			j.run(100*ms, (*process).kill, "a")
 			time.Sleep(pause)
@@ -253,9 +255,9 @@ func TestTheNextMemberWritesTheSnapshotOfOneThatCrashed(t *testing.T) {
 
 func TestCloseGivesUpOnASnapshotWithoutAnError(t *testing.T) {
 	for timeout, want := range map[time.Duration]time.Duration{time.Second: 900 * ms, time.Hour: 5 * time.Second} {
-		playShortJob(t, 1, func(t *testing.T, j *shortJob) {
+		withShortJob(t, 1, func(t *testing.T, j *shortJob) {
 			j.join().Terminate()
-			j.rest()
+			j.waitForNextRun()
 			j.dropChunks()
 			m := j.join()
 			began := time.Now()

@@ -7,21 +7,21 @@ import (
 	"time"
 )
 
-// This file adds distant brokers, and enough outputs for a leader to get several requests at once.
+// This file adds network latency to the simulation, and enough outputs for a leader to get several requests at once.
 
 const themeBusyOutputs = "busy outputs"
 
-// emitPlenty writes tens of megabytes to many partitions, most of them while events happen.
+// emitPlenty makes the plan write tens of megabytes to many partitions, most of them while events happen.
 func (p *plan) emitPlenty(r *rand.Rand) {
 	p.Theme = themeBusyOutputs
 	p.liftLimits()
 	p.Emit, p.Consumer.ExactlyOnce = true, oneIn(r, 2)
 	p.Consumer.StrictOrdering = false
-	p.OutputPartitions, p.OutputPadding = magnitude(r, 4, 32), magnitude(r, 100*kB, 400*kB)
+	p.OutputPartitions, p.OutputPadding = logUniform(r, 4, 32), logUniform(r, 100*kB, 400*kB)
 	p.Partitions, p.Keys = 4, 100
 	p.Backlog, p.Burst = 4*mB/p.OutputPadding, 12*mB/p.OutputPadding
 	p.Run.Concurrency, p.MaxWork = 64, pick(r, 0, 5*ms)
-	p.Trouble, p.Killers = 100, 0
+	p.TroubleOneIn, p.Killers = 100, 0
 	p.Steps = 10
 }
 
@@ -29,15 +29,15 @@ func (p *plan) emitPlenty(r *rand.Rand) {
 // depend on timing.
 func (p *plan) chooseDistance(r *rand.Rand) {
 	if p.Theme == themeBusyOutputs || p.Theme == themeMixed && p.Emit && oneIn(r, 3) {
-		p.Distance = distance{roundTrip: magnitude(r, 100*time.Microsecond, 100*ms), ack: magnitude(r, 100*time.Microsecond, 400*ms)}
+		p.Distance = distance{roundTrip: logUniform(r, 100*time.Microsecond, 100*ms), ack: logUniform(r, 100*time.Microsecond, 400*ms)}
 	}
 }
 
-// forHandover returns how much longer two transactions and a handover take at this distance.
+// forHandover returns how much longer two transactions and a handover take with this latency.
 func (d distance) forHandover() time.Duration { return 30 * (d.roundTrip + d.ack) }
 
-// forOutputs returns how long so many bytes of outputs may take. They may all be for one partition, which has one
-// batch in flight, and large records can leave half of that batch empty.
+// forOutputs returns how long that many bytes of outputs may take. They may all be for one partition,
+// which has one batch in flight, and large records can leave half of that batch empty.
 func (d distance) forOutputs(bytes int) time.Duration {
 	return time.Duration(bytes/(250*kB)) * (d.roundTrip + d.ack)
 }
@@ -53,7 +53,7 @@ func (p *plan) forBufferedOutputs() time.Duration {
 // drain describes the start of a claim's drain.
 type drain struct {
 	began   time.Time
-	written int // the result of busyOutputBytes
+	written int // the result of busyOutputBytes at that time
 }
 
 // busyOutputBytes returns how many bytes of outputs the workers have sent, or 0 in other themes.
@@ -64,7 +64,7 @@ func (s *simulation) busyOutputBytes() int {
 	return s.gateway.bytesSent("out")
 }
 
-// checkBusyDrain checks that a drain has used the time for buffered outputs only as far as outputs were being written.
+// checkBusyDrain checks that a drain took no more extra time than the outputs that were written during it needed.
 func (s *simulation) checkBusyDrain(w *worker, claim place, d *drain) {
 	if s.Theme != themeBusyOutputs || s.Consumer.DrainTimeout > 0 || !s.kafkaReliable() {
 		return
@@ -75,10 +75,10 @@ func (s *simulation) checkBusyDrain(w *worker, claim place, d *drain) {
 	}
 }
 
-// reach counts the seeds that have got as far as the paths for a backlog of outputs.
-type reach struct{ seeds, distant, atOnce, disturbed, overlapped atomic.Int64 }
+// coverage counts the seeds that have reached the code paths for a backlog of outputs.
+type coverage struct{ seeds, distant, atOnce, disturbed, overlapped atomic.Int64 }
 
-func (r *reach) add(s *simulation) {
+func (r *coverage) add(s *simulation) {
 	r.seeds.Add(1)
 	if s.gateway == nil {
 		return
@@ -93,8 +93,8 @@ func (r *reach) add(s *simulation) {
 	}
 }
 
-func (r *reach) String() string {
+func (r *coverage) String() string {
 	return fmt.Sprintf("of %d seeds, %d had distant brokers; %d gave a leader several requests at once, of which %d lost, "+
-		"delayed or refused such a request; %d wrote checkpoints beside outputs",
+		"delayed or refused such a request; %d wrote checkpoints concurrently with outputs",
 		r.seeds.Load(), r.distant.Load(), r.atOnce.Load(), r.disturbed.Load(), r.overlapped.Load())
 }

@@ -10,15 +10,15 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-// This file draws how long calls take, from 1 ms to 20 s. Time on the fake clock costs heartbeats and fetches, so
-// a plan with long calls gets few messages.
+// This file draws how long handler calls take, from 1 ms to 20 s. Simulated time costs CPU time for
+// heartbeats and fetches, so a plan with long calls gets few messages.
 
-// callTimePlan is the part of a plan that follows from long calls.
+// callTimePlan holds the settings of a plan that depend on the duration of calls.
 type callTimePlan struct {
-	Stretch time.Duration // is added to each limit that a call must not reach
+	TimeoutMargin time.Duration // is added to each timeout that a call must not reach
 
 	// These are for themeFailingMessage.
-	Pace        time.Duration // each step produces one message, and takes so long
+	Pace        time.Duration // each step produces one message, and takes this long
 	FailsAtOnce bool          // the failing message's calls take no time
 }
 
@@ -27,40 +27,41 @@ const (
 	failingOffset       = 8
 )
 
-// drawCallTime gives each order of magnitude the same chance.
+// drawCallTime draws a duration from 1 ms to 20 s. Each order of magnitude is equally likely.
 func drawCallTime(r *rand.Rand) time.Duration {
 	return time.Duration(float64(ms) * math.Pow(20_000, r.Float64()))
 }
 
-// chooseCallTime changes half of the plans that have no theme.
+// chooseCallTime draws the duration of calls for half of the plans that have no theme.
 func (p *plan) chooseCallTime(r *rand.Rand) {
 	if p.Theme != themeMixed || oneIn(r, 2) {
 		return
 	}
 	p.allowCallsOf(drawCallTime(r))
-	messages := int(2 * time.Minute / p.MaxWork) // they take a minute, one after the other
+	messages := int(2 * time.Minute / p.MaxWork) // they take about a minute if they run one after the other
 	p.Steps = min(p.Steps, messages)
 	p.Burst = min(p.Burst, messages/p.Steps)
 	p.Backlog = min(p.Backlog, p.Burst)
 }
 
 func (p *plan) allowCallsOf(longest time.Duration) {
-	p.MaxWork, p.Stretch = longest, longest
+	p.MaxWork, p.TimeoutMargin = longest, longest
 	if p.Run.Timeout > 0 {
-		p.Run.Timeout += p.Stretch
+		p.Run.Timeout += p.TimeoutMargin
 	}
 	if p.Consumer.StallTimeout > 0 {
-		p.Consumer.StallTimeout += p.Stretch
+		p.Consumer.StallTimeout += p.TimeoutMargin
 	}
 }
 
 // drainTimeout returns the workers' DrainTimeout. Unless the plan sets one, it is long enough for any call,
 // and for the outputs and transactions that follow it.
 func (p *plan) drainTimeout() time.Duration {
-	return cmp.Or(p.Consumer.DrainTimeout, 5*time.Second+p.Stretch+p.Distance.forHandover()+p.forBufferedOutputs())
+	return cmp.Or(p.Consumer.DrainTimeout, 5*time.Second+p.TimeoutMargin+p.Distance.forHandover()+p.forBufferedOutputs())
 }
 
-// failOneMessage has one message that keeps failing, while one worker handles a steady stream of others.
+// failOneMessage sets up a plan in which one message keeps failing, while one worker handles a steady
+// stream of others.
 func (p *plan) failOneMessage(r *rand.Rand) {
 	p.Theme = themeFailingMessage
 	p.liftLimits()
@@ -69,7 +70,7 @@ func (p *plan) failOneMessage(r *rand.Rand) {
 	p.MinWork = pick(r, p.MaxWork/2, p.MaxWork)
 	p.FailsAtOnce = !oneIn(r, 3)
 	p.Partitions, p.Backlog, p.Keys = 1, 1, 1000
-	p.Trouble, p.Killers = 0, 0
+	p.TroubleOneIn, p.Killers = 0, 0
 	p.Run.Concurrency = 256
 	p.Run.MaxOutage = 3 * time.Minute
 	p.Steps, p.Events = 60, []event{eventNothing}
@@ -81,15 +82,16 @@ func (p *plan) isFailingMessage(in *input) bool {
 	return p.Theme == themeFailingMessage && in.offset == failingOffset
 }
 
-// checkBackoff checks that the failing message gets few more calls than its backoff allows, while others succeed.
-// The caller holds the lock.
+// checkBackoff checks that the failing message gets only a few more calls than its backoff allows,
+// while other messages succeed. The caller holds the lock.
 func (s *simulation) checkBackoff(c *call, in *input) {
 	if !s.isFailingMessage(in) || s.phase != phaseEvents {
 		return
 	}
-	// The rests between probes double eight times at most, and a few probes come before them.
+	// MaxOutage adds retries that probe for an outage (see package outage). The wait between them
+	// doubles at most eight times, and a few probes come before the first wait.
 	allowed := 12
-	if s.Batches { // a failed batch rests too, and is then halved
+	if s.Batches { // a failed batch waits too, and is then split in half
 		allowed *= 2
 	}
 	failingFor, longest := c.began.Sub(in.firstCall), cmp.Or(s.Run.RetryBackoffMax, 30*time.Second)

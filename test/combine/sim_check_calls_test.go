@@ -55,7 +55,7 @@ func (s *simulation) checkAttempt(ctx context.Context, c *call) {
 	for _, in := range c.inputs {
 		most = max(most, 1+in.calls-in.postponed)
 	}
-	if attempt := marshal.Attempt(ctx); attempt > most && !c.letter { // a crash adds to the attempts of a dead letter
+	if attempt := marshal.Attempt(ctx); attempt > most && !c.deadLetter { // a crash adds to the attempts of a dead letter
 		s.violate("Postpone counts no attempt", fmt.Sprintf("%v is attempt %d, and may be %d", c, attempt, most))
 	}
 }
@@ -63,11 +63,11 @@ func (s *simulation) checkAttempt(ctx context.Context, c *call) {
 func (s *simulation) checkWorkerLimits(c *call) {
 	w := c.worker
 	if len(w.running) >= w.concurrency {
-		s.violate("Concurrency", fmt.Sprintf("%v starts beside %d others", c, len(w.running)))
+		s.violate("Concurrency", fmt.Sprintf("%v starts while %d other calls are running", c, len(w.running)))
 	}
 	now := time.Now()
 	switch {
-	case !now.After(w.pause.began): // the worker had decided on the call already
+	case !now.After(w.pause.began): // the worker had already decided to start the call
 	case now.Before(w.pause.ends):
 		s.violate("pause after Unavailable", fmt.Sprintf("%v starts %v early", c, w.pause.ends.Sub(now)))
 	case !w.pause.admit():
@@ -75,8 +75,9 @@ func (s *simulation) checkWorkerLimits(c *call) {
 	}
 }
 
-// pause follows what the godoc of Unavailable promises: no call for a time, then one, and one more at a
-// time with each other result. Calls that hang allow one more after patienceAfterPause.
+// pause models what the godoc of Unavailable promises. No call starts for a time. Then one call may
+// start, and each result other than Unavailable or Postpone allows one more concurrent call. If calls
+// hang, one more may start after patienceAfterPause.
 type pause struct {
 	began, ends time.Time
 	allowed     int // calls that may still start
@@ -94,7 +95,7 @@ func (p *pause) begin(d time.Duration) {
 // noteResult allows a call in place of the one that has returned, and one more.
 func (p *pause) noteResult() { p.allowed += 2 }
 
-// noteWithdrawal allows only a call in place of one that has returned Postpone.
+// noteWithdrawal allows one call in place of a call that has returned Postpone, but no additional one.
 func (p *pause) noteWithdrawal() { p.allowed++ }
 
 // lift allows any number of calls after the pause. A worker that is back at its old concurrency has
@@ -110,10 +111,10 @@ func (p *pause) admit() bool {
 	return p.began.IsZero() || p.allowed >= 0
 }
 
-// exclusive reports whether two calls must not overlap. A call can outlive its claim if its worker was cut
-// off, or if its drain timed out or was ended by a Seek.
+// exclusive reports whether two calls must not overlap. A call can outlive its claim if its worker was
+// disconnected, or if its drain timed out or was ended by a Seek.
 func (s *simulation) exclusive(a, b *call) bool {
-	return a.worker == b.worker || !a.worker.cutOff && !b.worker.cutOff && !a.abandoned && !b.abandoned && s.drainsComplete()
+	return a.worker == b.worker || !a.worker.disconnected && !b.worker.disconnected && !a.abandoned && !b.abandoned && s.drainsComplete()
 }
 
 // sharesOwner reports whether c has a message of a claim that must have the same owner as p.
@@ -129,19 +130,19 @@ func (s *simulation) checkOwner(c *call, part part) {
 		}
 		for other := range w.running {
 			if s.exclusive(c, other) && s.sharesOwner(other, part.place) {
-				s.violate("one owner", fmt.Sprintf("%v has %v beside %v", c, part.place, other))
+				s.violate("one owner", fmt.Sprintf("%v handles %v concurrently with %v", c, part.place, other))
 			}
 		}
 	}
 	pausedAt, paused := s.pausedAt[part.place]
-	if paused && c.began.After(pausedAt) && !c.worker.cutOff && !c.letter {
-		s.violate("group pause", fmt.Sprintf("%v has the paused %v", c, part.place))
+	if paused && c.began.After(pausedAt) && !c.worker.disconnected && !c.deadLetter {
+		s.violate("group pause", fmt.Sprintf("%v handles %v, which is paused", c, part.place))
 	}
 }
 
 func (s *simulation) checkStateIsLoaded(c *call, part part) {
 	needed := s.setOf(part.place)
-	if c.letter {
+	if c.deadLetter {
 		needed = []place{s.claimOf(part.place)}
 	}
 	for _, p := range needed {
@@ -161,21 +162,21 @@ func (s *simulation) checkOrder(c *call, in *input, earlier map[*input]bool) {
 		s.violate("key order", fmt.Sprintf("%v has %v twice", c, in))
 	}
 	for before := in.previous; before != nil; before = before.previous {
-		if earlier[before] || len(before.successes)+len(before.letters) > 0 {
+		if earlier[before] || len(before.successes)+len(before.deadLetters) > 0 {
 			return
 		}
 		// The simulation does not see when a message goes to DeadLetterTopic.
-		mayBeLetter := !s.Callback && (before.bad() && before.hasFailed() || s.mayBlameInnocents())
-		if !before.skipAsked && !mayBeLetter {
+		mayBeDeadLetter := !s.Callback && (before.bad() && before.hasFailed() || s.mayBlameGoodMessages())
+		if !before.skipAsked && !mayBeDeadLetter {
 			s.violate("key order", fmt.Sprintf("%v: %v overtakes %v", c, in, before))
 		}
 	}
 }
 
-// checkInFlight checks that a partition has paused at MaxInFlight unfinished messages. It would take too
-// long for a large backlog.
+// checkInFlight checks that a partition has paused at MaxInFlight unfinished messages. It skips plans
+// with a large backlog, for which the check would take too long.
 func (s *simulation) checkInFlight(c *call, in *input) {
-	if s.Consumer.MaxInFlight == 0 || s.BusyKey || in.deleted || s.mayBlameInnocents() {
+	if s.Consumer.MaxInFlight == 0 || s.BusyKey || in.deleted || s.mayBlameGoodMessages() {
 		return
 	}
 	unfinished := 0
@@ -189,17 +190,17 @@ func (s *simulation) checkInFlight(c *call, in *input) {
 	}
 }
 
-// mayBlameInnocents reports whether so many workers have vanished that a good message can have been
-// blamed for MaxCrashes crashes.
-func (s *simulation) mayBlameInnocents() bool {
-	return s.Run.MaxCrashes > 0 && s.count(eventCrash, eventCut, eventLose, eventQuota) >= s.Run.MaxCrashes
+// mayBlameGoodMessages reports whether so many workers have crashed or been disconnected that a good
+// message may have been blamed for MaxCrashes crashes.
+func (s *simulation) mayBlameGoodMessages() bool {
+	return s.Run.MaxCrashes > 0 && s.count(eventCrash, eventDisconnect, eventLose, eventQuota) >= s.Run.MaxCrashes
 }
 
 func (s *simulation) checkKeyIsFree(c *call, in *input) {
-	if in.lane == nil {
+	if in.keySequence == nil {
 		return
 	}
-	for _, other := range in.lane.running {
+	for _, other := range in.keySequence.running {
 		if s.exclusive(c, other) && (other.worker == c.worker || !in.deleted) {
 			s.violate("one call for a key", fmt.Sprintf("%v has %v, whose key is running in %v", c, in, other))
 		}
@@ -209,8 +210,8 @@ func (s *simulation) checkKeyIsFree(c *call, in *input) {
 // checkIsDue checks that a message is neither skipped nor waiting for a delay that it has asked for.
 func (s *simulation) checkIsDue(c *call, in *input) {
 	skipped := !in.skippedAt.IsZero() && c.began.After(in.skippedAt)
-	if skipped && !c.replay && !c.worker.cutOff && s.count(eventSeek, eventSeekInHook) == 0 {
-		s.violate("skip", fmt.Sprintf("%v has the skipped %v", c, in))
+	if skipped && !c.replay && !c.worker.disconnected && s.count(eventSeek, eventSeekInHook) == 0 {
+		s.violate("skip", fmt.Sprintf("%v handles %v, which was skipped", c, in))
 	}
 	last := in.delayedBy
 	if last == nil || !c.began.Before(in.notBefore) || in.skipAsked || !s.drainsComplete() {
@@ -238,7 +239,7 @@ func (s *simulation) checkHook(w *worker, name string, c *marshal.Claim) {
 		for _, q := range running.parts {
 			waitsForSet := name == onRevoked && slices.Contains(s.setOf(q.place), p)
 			if s.claimOf(q.place) == p || waitsForSet {
-				s.violate("hooks wait for calls", fmt.Sprintf("%s starts beside a call of %v", hook, q.place))
+				s.violate("hooks wait for calls", fmt.Sprintf("%s starts during a call for %v", hook, q.place))
 			}
 		}
 	}
@@ -255,14 +256,15 @@ func (s *simulation) checkHook(w *worker, name string, c *marshal.Claim) {
 	}
 }
 
-// checkCrashLoop ends a crash loop, with a violation. Anything that interrupts the search for a killer
-// can cost further crashes; checkCrashes has the exact bound for a search that is left alone.
+// checkCrashLoop reports a violation if a message has killed too many workers, and then makes it
+// harmless to end the loop. Anything that interrupts the search for such a message can cost further
+// crashes. checkCrashes has the exact bound for an uninterrupted search.
 func (s *simulation) checkCrashLoop(in *input) {
 	searches := 2 + s.count(eventReplay, eventSeek)
 	if s.Hooks == hooksWithOffset { // each new claim may seek back to before the dead letter
-		searches += s.count(eventJoin, eventDrain, eventStop, eventStopAll, eventCrash, eventCut)
+		searches += s.count(eventJoin, eventDrain, eventStop, eventStopAll, eventCrash, eventDisconnect)
 	}
-	interruptions := s.count(eventStop, eventStopAll, eventCrash, eventCut)
+	interruptions := s.count(eventStop, eventStopAll, eventCrash, eventDisconnect)
 	if len(in.kills) > searches*(s.Run.MaxCrashes+2)+2*interruptions {
 		s.violate("no crash loop", fmt.Sprintf("%v has killed %d workers", in, len(in.kills)))
 		in.fate = fatePermanent

@@ -8,7 +8,8 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// This file passes the run to the checkers that the other tests of the protocol use.
+// This file passes the simulation's calls and coordination records to the checkers that the protocol's
+// other tests use.
 
 // checkOwnership checks that each partition had one owner at a time, and that its tokens only grew.
 // The first and the last call of each claim are enough to show an overlap.
@@ -39,7 +40,7 @@ func (s *simulation) checkOwnership() {
 	for key, handout := range lastCall {
 		logs[key.worker.number].Handouts = append(logs[key.worker.number].Handouts, handout)
 	}
-	// Recreated lets offsets repeat under one token, as they do with retries.
+	// Recreated allows an offset to be delivered twice under one token, as it is with retries.
 	if err := testutil.Linearize(testutil.Evidence{Logs: logs, Recreated: true}).Err(); err != nil {
 		s.violate("one owner", err.Error())
 	}

@@ -12,38 +12,39 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// This file checks, after the last worker has stopped, what has become of each message.
+// This file checks the outcome of each message, after the last worker has stopped.
 
 // written is what a read_committed reader finds in Kafka.
 type written struct {
-	outputs map[origin]int
-	letters map[*input][]letter
+	outputs     map[origin]int
+	deadLetters map[*input][]deadLetter
 }
 
-// origin is the call that has emitted some outputs of a message.
+// origin identifies the message and the call that have emitted an output.
 type origin struct {
 	input *input
 	call  *call
 }
 
-// letter is a record of the dead-letter topic.
-type letter struct {
-	call *call // whose error it has; nil after a timeout, a Goexit or crashes
+// deadLetter is a record of the dead-letter topic.
+type deadLetter struct {
+	call *call // the call whose error it records; nil after a timeout, a Goexit or crashes
 	at   time.Time
 }
 
-// checkResults is told whether the workers have caught up. If not, it does not look for lost messages.
+// checkResults checks all outputs and dead letters. complete says whether the workers have caught up.
+// If they have not, it does not look for lost messages.
 func (s *simulation) checkResults(complete bool) {
 	outputs, outputsErr := readCommitted(s.broker.Cluster, "out", s.outputPartitions())
-	letters, lettersErr := readCommitted(s.broker.Cluster, "dlq", 1)
+	deadLetters, deadLettersErr := readCommitted(s.broker.Cluster, "dlq", 1)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := errors.Join(outputsErr, lettersErr); err != nil {
+	if err := errors.Join(outputsErr, deadLettersErr); err != nil {
 		s.violate("outputs are readable", err.Error())
 		return
 	}
-	w := written{outputs: s.checkOutputs(outputs), letters: s.checkLetters(letters)}
-	s.checkWrittenOnce(outputs, w.letters)
+	w := written{outputs: s.checkOutputs(outputs), deadLetters: s.checkDeadLetters(deadLetters)}
+	s.checkWrittenOnce(outputs, w.deadLetters)
 	for _, in := range s.inputs {
 		s.checkRepeats(in, w)
 		s.checkCrashes(in, w)
@@ -71,32 +72,33 @@ func (s *simulation) checkOutputs(records []*kgo.Record) map[origin]int {
 	type position struct{ input, index int }
 	counts := map[origin]int{}
 	seen := map[position]bool{}
-	newest := map[*lane]position{}
+	newest := map[*keySequence]position{}
 	for _, record := range records {
 		from, index := s.originOf(record)
 		in, c, at := from.input, from.call, position{from.input.id, index}
 		counts[from]++
 		s.checkOutputOptions(record, in, c)
-		if !slices.Contains(in.successes, c) && !slices.Contains(in.letters, c) {
+		if !slices.Contains(in.successes, c) && !slices.Contains(in.deadLetters, c) {
 			s.violate("failed calls have no outputs", fmt.Sprintf("%v has an output of %v", in, c))
 		}
 		// After a seek, a bad message can have outputs that it did not have the first time.
-		if c.replay || seen[at] || in.lane == nil || in.skipAsked || in.bad() && s.count(eventSeek) > 0 {
+		if c.replay || seen[at] || in.keySequence == nil || in.skipAsked || in.bad() && s.count(eventSeek) > 0 {
 			continue
 		}
-		last := newest[in.lane]
+		last := newest[in.keySequence]
 		if cmp.Or(cmp.Compare(at.input, last.input), cmp.Compare(at.index, last.index)) < 0 {
 			s.violate("output order", fmt.Sprintf("output %d of %v follows output %d of %v", at.index, in, last.index, s.inputs[last.input]))
 		}
 		seen[at] = true
-		newest[in.lane] = at
+		newest[in.keySequence] = at
 	}
 	return counts
 }
 
-// checkLetters checks that each dead letter is a bad message, intact and with an error of its own.
-func (s *simulation) checkLetters(records []*kgo.Record) map[*input][]letter {
-	letters := map[*input][]letter{}
+// checkDeadLetters checks that each dead letter is an intact copy of a bad message, and records that
+// message's own error.
+func (s *simulation) checkDeadLetters(records []*kgo.Record) map[*input][]deadLetter {
+	deadLetters := map[*input][]deadLetter{}
 	for _, record := range records {
 		in := s.inputOf(record.Value)
 		if in == nil || !bytes.Equal(record.Key, in.key) {
@@ -109,15 +111,15 @@ func (s *simulation) checkLetters(records []*kgo.Record) map[*input][]letter {
 				cause = string(header.Value)
 			}
 		}
-		letters[in] = append(letters[in], letter{call: s.checkLetterCause(in, cause), at: record.Timestamp})
+		deadLetters[in] = append(deadLetters[in], deadLetter{call: s.checkDeadLetterCause(in, cause), at: record.Timestamp})
 	}
-	return letters
+	return deadLetters
 }
 
-// checkLetterCause checks that a message deserves its dead letter. It returns the call that the cause
-// names, if any.
-func (s *simulation) checkLetterCause(in *input, cause string) *call {
-	if !in.bad() && !(strings.Contains(cause, "crashed") && s.mayBlameInnocents()) {
+// checkDeadLetterCause checks that a message was allowed to become a dead letter. It returns the call
+// that the cause names, if any.
+func (s *simulation) checkDeadLetterCause(in *input, cause string) *call {
+	if !in.bad() && !(strings.Contains(cause, "crashed") && s.mayBlameGoodMessages()) {
 		s.violate("only bad messages are dead letters", fmt.Sprintf("%v: %.200s", in, cause))
 	}
 	prefix, _, _ := strings.Cut(failureFormat, "%")
@@ -134,21 +136,21 @@ func (s *simulation) checkLetterCause(in *input, cause string) *call {
 	return s.calls[callID]
 }
 
-// originals leaves out the calls of replays.
+// originals returns the calls that are not replays.
 func originals(calls []*call) []*call {
 	return slices.DeleteFunc(slices.Clone(calls), func(c *call) bool { return c.replay })
 }
 
 // visible returns the successful calls of a message whose outputs, if it has any, are in Kafka.
 func (w written) visible(in *input) []*call {
-	return slices.DeleteFunc(slices.Concat(in.successes, in.letters), func(c *call) bool {
+	return slices.DeleteFunc(slices.Concat(in.successes, in.deadLetters), func(c *call) bool {
 		return in.outputs > 0 && w.outputs[origin{in, c}] == 0
 	})
 }
 
-// originalLetters counts the dead letters of a message that cannot be from a replay.
-func (s *simulation) originalLetters(in *input, w written) (n int) {
-	for _, l := range w.letters[in] {
+// originalDeadLetters counts the dead letters of a message that cannot be from a replay.
+func (s *simulation) originalDeadLetters(in *input, w written) (n int) {
+	for _, l := range w.deadLetters[in] {
 		if l.call != nil && !l.call.replay || l.call == nil && s.count(eventReplay) == 0 {
 			n++
 		}
@@ -156,7 +158,7 @@ func (s *simulation) originalLetters(in *input, w written) (n int) {
 	return n
 }
 
-// seeksOver returns how many seeks may have repeated a message, and when the last certain one began.
+// seeksOver returns how many seeks may have redelivered a message, and when the last successful one began.
 func (s *simulation) seeksOver(in *input) (n int, last time.Time) {
 	for _, seek := range s.seeks {
 		if seek.place != in.place || seek.offset > in.offset {
@@ -174,19 +176,19 @@ func (s *simulation) checkNotLost(in *input, w written) {
 	_, since := s.seeksOver(in)
 	visible := w.visible(in)
 	handled := slices.ContainsFunc(visible, func(c *call) bool { return !c.replay && !c.began.Before(since) })
-	lettered := slices.ContainsFunc(w.letters[in], func(l letter) bool { return !l.at.Before(since.Truncate(ms)) })
-	if !handled && !lettered {
+	deadLettered := slices.ContainsFunc(w.deadLetters[in], func(l deadLetter) bool { return !l.at.Before(since.Truncate(ms)) })
+	if !handled && !deadLettered {
 		s.violate("at least once", fmt.Sprintf("%v has no result after %d calls and %d successes", in, in.calls, len(in.successes)))
 	}
 	replayed := slices.ContainsFunc(visible, func(c *call) bool { return c.replay })
-	if in.bad() && len(w.letters[in]) > 0 && !replayed && !s.mayBeDiscarded(in) {
+	if in.bad() && len(w.deadLetters[in]) > 0 && !replayed && !s.mayBeDiscarded(in) {
 		s.violate("replay", fmt.Sprintf("the dead letter of %v was not replayed", in))
 	}
 }
 
 func (s *simulation) checkRepeats(in *input, w written) {
-	finished := slices.Concat(in.successes, in.letters)
-	letters := s.originalLetters(in, w)
+	finished := slices.Concat(in.successes, in.deadLetters)
+	deadLetters := s.originalDeadLetters(in, w)
 	for _, c := range finished {
 		n := w.outputs[origin{in, c}]
 		if s.Consumer.ExactlyOnce && n != 0 && (n%in.outputs != 0 || n > in.outputs*c.copiesOf(in)) {
@@ -194,7 +196,7 @@ func (s *simulation) checkRepeats(in *input, w written) {
 		}
 	}
 	if s.Consumer.ExactlyOnce {
-		results := letters
+		results := deadLetters
 		if in.outputs > 0 {
 			results += len(originals(w.visible(in)))
 		}
@@ -205,17 +207,17 @@ func (s *simulation) checkRepeats(in *input, w written) {
 	if n := len(originals(finished)); n > 1 && s.repeatsRuledOut() {
 		s.violate("no repeats", fmt.Sprintf("%v was finished %d times", in, n))
 	}
-	if letters > 1 && s.repeatsRuledOut() {
-		s.violate("no repeats", fmt.Sprintf("%v has %d dead letters", in, letters))
+	if deadLetters > 1 && s.repeatsRuledOut() {
+		s.violate("no repeats", fmt.Sprintf("%v has %d dead letters", in, deadLetters))
 	}
 	if n := len(in.successes) - len(originals(in.successes)); n > 1 && s.repeatsRuledOut() && !s.Callback {
 		s.violate("no repeats", fmt.Sprintf("%v was replayed %d times", in, n))
 	}
 }
 
-// checkEndsOnNewest checks that a message was repeated if the one before it in its key was.
+// checkEndsOnNewest checks that a message was redelivered if the previous message of its key was.
 func (s *simulation) checkEndsOnNewest(in *input, w written) {
-	if in.previous == nil || in.bad() || len(w.letters[in])+len(in.letters) > 0 {
+	if in.previous == nil || in.bad() || len(w.deadLetters[in])+len(in.deadLetters) > 0 {
 		return
 	}
 	// A store that checks tokens rejects the writes of an earlier claim, even if they come later.
@@ -227,22 +229,23 @@ func (s *simulation) checkEndsOnNewest(in *input, w written) {
 		return
 	}
 	lastOlder, lastNewer := slices.MaxFunc(older, byClaim), slices.MaxFunc(newer, byClaim)
-	if byClaim(lastOlder, lastNewer) > 0 && !lastOlder.worker.cutOff {
+	if byClaim(lastOlder, lastNewer) > 0 && !lastOlder.worker.disconnected {
 		s.violate("a key ends on its newest message", fmt.Sprintf("%v ran in %v, after %v ran in %v", in.previous, lastOlder, in, lastNewer))
 	}
 }
 
-// checkCrashes checks the number of crashes that it takes to find a killer, if nothing else has happened.
+// checkCrashes checks how many crashes it took to find the message that kills the process. It applies
+// only to plans in which nothing else disturbs the search.
 func (s *simulation) checkCrashes(in *input, w written) {
 	if s.KillerAt == 0 || in.fate != fateKiller {
 		return
 	}
 	// A seek to a stored offset can bring the message back after its dead letter.
 	found := time.Now()
-	if len(in.letters) > 0 {
-		found = in.letters[0].began
-	} else if len(w.letters[in]) > 0 {
-		found = w.letters[in][0].at
+	if len(in.deadLetters) > 0 {
+		found = in.deadLetters[0].began
+	} else if len(w.deadLetters[in]) > 0 {
+		found = w.deadLetters[in][0].at
 	}
 	crashes := 0
 	for _, c := range in.kills {
@@ -270,22 +273,22 @@ func (s *simulation) checkSavedState(w written) {
 		}
 	}
 	for _, in := range s.inputs {
-		due := !in.mayBeDropped() && !in.bad() && len(w.letters[in])+len(in.letters) == 0
+		due := !in.mayBeDropped() && !in.bad() && len(w.deadLetters[in])+len(in.deadLetters) == 0
 		if n := counts[in]; n > 1 || n == 0 && due {
 			s.violate("exact state", fmt.Sprintf("the saved state has %v %d times", in, n))
 		}
 	}
 }
 
-// checkRate checks RateLimit over every period of 5 s. It allows for what workers have saved up, and
-// for their shares to overlap while partitions move.
+// checkRate checks RateLimit over every period of 5 s. It allows for bursts after idle time, and for
+// the workers' shares of the limit to overlap while partitions move.
 func (s *simulation) checkRate() {
-	if s.Run.RateLimit == 0 || s.count(eventRate, eventCut, eventCrash, eventKill, eventQuota) > 0 {
+	if s.Run.RateLimit == 0 || s.count(eventRate, eventDisconnect, eventCrash, eventKill, eventQuota) > 0 {
 		return
 	}
 	const period = 5 * time.Second
 	limit := int(1.25*period.Seconds()*s.Run.RateLimit) + 2*maxWorkers
-	calls := slices.DeleteFunc(slices.Clone(s.calls), func(c *call) bool { return c.letter })
+	calls := slices.DeleteFunc(slices.Clone(s.calls), func(c *call) bool { return c.deadLetter })
 	messages, first := 0, 0
 	for _, c := range calls {
 		messages += len(c.inputs)

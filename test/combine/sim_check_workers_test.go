@@ -12,7 +12,7 @@ import (
 
 // This file checks what the workers report, and how they shut down.
 
-// checkEvent is called with the lock.
+// checkEvent checks an event that a worker has reported. The caller holds the lock.
 func (s *simulation) checkEvent(w *worker, e marshal.Event) {
 	s.checkReport(w, fmt.Sprint(e.Text, e.Err))
 	switch claim := (place{Topic: e.Topic, Partition: e.Partition}); e.Kind {
@@ -32,7 +32,7 @@ func (s *simulation) checkEvent(w *worker, e marshal.Event) {
 			}
 		}
 	case marshal.DrainCut:
-		s.happened[eventDrainCut]++
+		s.happened[eventDrainTimeout]++
 		if s.Consumer.DrainTimeout == 0 && s.kafkaReliable() {
 			s.violate("drains end in time", fmt.Sprintf("%v: %s", w, e.Text))
 		}
@@ -77,18 +77,19 @@ func (s *simulation) checkShutdown(w *worker, err error) {
 	}
 	// A drain waits only for calls, hooks and Kafka, and not for DrainTimeout or BatchOptions.Wait.
 	idle := min(time.Since(w.stoppedAt), time.Since(w.busyUntil))
-	if idle > s.promptly() && s.kafkaReliable() && s.count(eventStopAll) == 0 {
+	if idle > s.promptExit() && s.kafkaReliable() && s.count(eventStopAll) == 0 {
 		s.violate("drains end in time", fmt.Sprintf("%v has nothing to wait for, but takes %v more", w, idle))
 	}
 	hasState := len(w.claims)+len(w.inHook) > 0
-	if len(w.running) > 0 || hasState && !w.cutOff && s.Consumer.DrainTimeout == 0 {
+	if len(w.running) > 0 || hasState && !w.disconnected && s.Consumer.DrainTimeout == 0 {
 		s.violate("Run waits for calls and hooks", fmt.Sprintf("%v has %d calls, %d claims and the hooks %v",
 			w, len(w.running), len(w.claims), w.inHook))
 	}
 }
 
-// promptly allows for a hundred round trips at the highest Latency, beside what the Distance costs.
-func (p *plan) promptly() time.Duration { return 2*time.Second + p.Distance.forHandover() }
+// promptExit returns how long a worker with nothing to wait for may take to exit: a hundred round trips
+// at the highest Latency, plus the delay that Distance adds.
+func (p *plan) promptExit() time.Duration { return 2*time.Second + p.Distance.forHandover() }
 
 // checkKafkaOffsets checks that the workers, which have all stopped, have copied their offsets to Kafka.
 func (s *simulation) checkKafkaOffsets() {
@@ -136,13 +137,14 @@ func (s *simulation) checkLimits() {
 	}
 }
 
-// checkMemory allows what the manual does beyond MaxBufferedBytes. Partitions can use their shares, half
-// of the limit, while others have borrowed them. Each can take one large batch, and so can each fetch.
+// checkMemory checks MaxBufferedBytes, with the excess that the manual allows. Partitions can use their
+// shares, which total half of the limit, even while others have borrowed them. Each partition can take
+// one large batch, and so can each fetch.
 func (s *simulation) checkMemory(w *worker, stats marshal.Stats) {
 	if s.Emit || s.Consumer.MaxBufferedBytes == 0 { // the outputs of running calls have no limit
 		return
 	}
-	const overhead = 500 // of a message
+	const overhead = 500 // bytes per message
 	largestBatch := max(s.Backlog, s.Burst) * (s.Padding + overhead)
 	limit := s.Consumer.MaxBufferedBytes*3/2 + (len(stats.Partitions)+2*s.Brokers)*largestBatch
 	buffered := 0
@@ -154,7 +156,7 @@ func (s *simulation) checkMemory(w *worker, stats marshal.Stats) {
 	}
 }
 
-// checkReplay checks the result of a replay after the calm. The caller holds the lock.
+// checkReplay checks the result of a replay after the events have ended. The caller holds the lock.
 func (s *simulation) checkReplay(result marshal.ReplayResult, err error) {
 	sourceMissing := result.Differs+result.Gone > 0
 	if s.count(eventRecreate) == 0 && (err != nil || result.Refused > 0 || sourceMissing) {
@@ -164,7 +166,7 @@ func (s *simulation) checkReplay(result marshal.ReplayResult, err error) {
 
 // checkNothingIsLeft checks that workers with no more work become healthy, and hold no message or output.
 func (s *simulation) checkNothingIsLeft() {
-	if s.Callback && slices.Contains(s.Events, eventReplay) { // nothing has waited for those replays
+	if s.Callback && slices.Contains(s.Events, eventReplay) { // the script has not waited for those replays to finish
 		return
 	}
 	isIdle := func(w *worker) bool {

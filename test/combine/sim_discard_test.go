@@ -8,10 +8,10 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-// discards is what the checks know of the calls of Admin.Discard.
+// discards records the calls of Admin.Discard for the checks.
 type discards struct {
-	asked   map[place][]int64 // the offsets of the messages that a filter has selected
-	letters []int64           // offsets of the dead-letter topic that must never wait again
+	asked       map[place][]int64 // the offsets of the messages that a filter has selected
+	deadLetters []int64           // offsets in the dead-letter topic that must never be waiting again
 }
 
 // discard gives up on the dead letters of about a third of a partition's messages. The others must still be
@@ -19,11 +19,11 @@ type discards struct {
 func (s *simulation) discard(t target) {
 	filter := marshal.DeadLetterFilter{DeadLetterTopic: "dlq", Topic: t.place.Topic, Partitions: []int32{t.place.Partition}}
 	for _, in := range s.logs[t.place] {
-		if in.bad() && oneIn(t.dice, 3) {
+		if in.bad() && oneIn(t.rng, 3) {
 			filter.Offsets = append(filter.Offsets, in.offset)
 		}
 	}
-	if s.Callback || len(filter.Offsets) == 0 || s.underWay["discard"] {
+	if s.Callback || len(filter.Offsets) == 0 || s.inProgress["discard"] {
 		return
 	}
 	if s.discards.asked == nil {
@@ -31,22 +31,22 @@ func (s *simulation) discard(t target) {
 	}
 	s.discards.asked[t.place] = append(s.discards.asked[t.place], filter.Offsets...)
 	s.command("discard", func(ctx context.Context) error {
-		before, err := s.waitingLetters(ctx, filter)
+		before, err := s.waitingDeadLetters(ctx, filter)
 		if err != nil {
 			return err
 		}
-		result, err := s.admin.Discard(ctx, "g", filter, none)
+		result, err := s.admin.Discard(ctx, "g", filter, noOptions)
 		s.history.Printf("discard of %v %v with the dead letters %v: %+v", t.place, filter.Offsets, before, result)
 		if err != nil || result.Replaying > 0 {
 			return err
 		}
-		s.locked(func() { s.discards.letters = append(s.discards.letters, before...) })
+		s.locked(func() { s.discards.deadLetters = append(s.discards.deadLetters, before...) })
 		return s.checkDiscardsHold(ctx)
 	})
 }
 
-// waitingLetters returns offsets of the dead-letter topic.
-func (s *simulation) waitingLetters(ctx context.Context, filter marshal.DeadLetterFilter) (offsets []int64, _ error) {
+// waitingDeadLetters returns the offsets, in the dead-letter topic, of the waiting dead letters that match filter.
+func (s *simulation) waitingDeadLetters(ctx context.Context, filter marshal.DeadLetterFilter) (offsets []int64, _ error) {
 	for l, err := range s.admin.DeadLetters(ctx, "g", filter) {
 		if err != nil {
 			return nil, err
@@ -59,10 +59,10 @@ func (s *simulation) waitingLetters(ctx context.Context, filter marshal.DeadLett
 // checkDiscardsHold checks that no discarded dead letter is waiting.
 func (s *simulation) checkDiscardsHold(ctx context.Context) error {
 	var discarded []int64
-	if s.locked(func() { discarded = slices.Clone(s.discards.letters) }); len(discarded) == 0 {
+	if s.locked(func() { discarded = slices.Clone(s.discards.deadLetters) }); len(discarded) == 0 {
 		return nil
 	}
-	waiting, err := s.waitingLetters(ctx, marshal.DeadLetterFilter{DeadLetterTopic: "dlq"})
+	waiting, err := s.waitingDeadLetters(ctx, marshal.DeadLetterFilter{DeadLetterTopic: "dlq"})
 	for _, offset := range waiting {
 		if slices.Contains(discarded, offset) {
 			s.locked(func() { s.violate("discard", fmt.Sprintf("the dead letter at offset %d is waiting again", offset)) })

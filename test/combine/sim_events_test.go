@@ -32,21 +32,21 @@ const (
 	eventConcurrency event = "SetConcurrency"
 	eventRate        event = "SetRateLimit"
 
-	eventOutage       event = "outage"        // of the handler's dependency
-	eventLetterOutage event = "letter outage" // of the store of OnDeadLetter
+	eventOutage           event = "outage"             // the handler's dependency is down
+	eventDeadLetterOutage event = "dead-letter outage" // the store of OnDeadLetter is down
 
-	eventCrash    event = "crash"
-	eventCut      event = "cut"    // a worker loses its network, sometimes for longer than its lease
-	eventLose     event = "lose"   // a few responses to writes are lost
-	eventReset    event = "reset"  // a worker's connections are closed
-	eventRefuse   event = "refuse" // the brokers deny writes to a topic
-	eventElect    event = "elect"  // all leaders and coordinators move
-	eventRecreate event = "recreate"
+	eventCrash      event = "crash"
+	eventDisconnect event = "disconnect" // a worker loses its network, sometimes for longer than its lease
+	eventLose       event = "lose"       // a few responses to writes are lost
+	eventReset      event = "reset"      // a worker's connections are closed
+	eventRefuse     event = "refuse"     // the brokers deny writes to a topic
+	eventElect      event = "elect"      // all leaders and coordinators move
+	eventRecreate   event = "recreate"
 
-	// No plan has these, which follow from the others.
-	eventKill       event = "kill" // by a message
-	eventDrainCut   event = "drain cut"
-	eventSeekInHook event = "seek in OnAssigned"
+	// No plan draws these. They are consequences of other events.
+	eventKill         event = "kill" // a message kills the process
+	eventDrainTimeout event = "drain timeout"
+	eventSeekInHook   event = "seek in OnAssigned"
 )
 
 const maxWorkers = 4
@@ -56,7 +56,7 @@ type target struct {
 	worker *worker
 	place  place
 	lasts  time.Duration
-	dice   *rand.Rand
+	rng    *rand.Rand
 }
 
 // seek is a call of Consumer.Seek.
@@ -67,13 +67,13 @@ type seek struct {
 	done   bool
 }
 
-// cause makes an event happen. Most events go on in the background.
+// cause makes an event happen. Most events continue in the background.
 func (s *simulation) cause(e event, r *rand.Rand) {
 	live := s.liveWorkers()
 	if len(live) == 0 {
 		return
 	}
-	t := target{worker: pick(r, live...), place: pick(r, s.places...), lasts: pick(r, 30*ms, 300*ms, time.Second, 3*time.Second), dice: r}
+	t := target{worker: pick(r, live...), place: pick(r, s.places...), lasts: pick(r, 30*ms, 300*ms, time.Second, 3*time.Second), rng: r}
 	s.history.Printf("event: %s (%v, %v, %v)", e, t.worker, t.place, t.lasts)
 	s.locked(func() { s.happened[e]++ })
 	switch e {
@@ -113,8 +113,8 @@ func (s *simulation) launch(e event, t target) {
 		s.crash(t.worker)
 	case eventReset:
 		s.broker.Faults().Kill(t.worker.name)
-	case eventCut:
-		s.cut(t)
+	case eventDisconnect:
+		s.disconnect(t)
 	case eventLose:
 		s.loseResponses(t)
 	case eventRefuse:
@@ -131,15 +131,15 @@ func (s *simulation) launch(e event, t target) {
 		if s.happened[e] == 1 { // each outage may cost a message one attempt
 			s.takeDown(e, &s.down, 4*t.lasts)
 		}
-	case eventLetterOutage:
+	case eventDeadLetterOutage:
 		s.takeDown(e, &s.storeDown, 2*t.lasts)
 	case eventConcurrency:
-		n := pick(t.dice, 1, 2, 5, 100)
+		n := pick(t.rng, 1, 2, 5, 100)
 		t.worker.concurrency = max(t.worker.concurrency, n)
 		t.worker.pause.lift()
 		s.command(string(e), func(context.Context) error { return t.worker.c.SetConcurrency(n) })
 	case eventRate:
-		limit := pick(t.dice, 0, 10., 100., 1000.)
+		limit := pick(t.rng, 0, 10., 100., 1000.)
 		s.command(string(e), func(context.Context) error { return t.worker.c.SetRateLimit(limit) })
 	case eventPause:
 		s.pauseGroup(t)
@@ -158,19 +158,19 @@ func (s *simulation) launch(e event, t target) {
 	}
 }
 
-// command runs f in the background, unless one of that name is under way. An error only goes into the
-// history, because a command may fail when its worker stops. The caller holds the lock.
+// command runs f in the background, unless a command of that name is in progress. An error only goes
+// into the history, because a command may fail when its worker stops. The caller holds the lock.
 func (s *simulation) command(name string, f func(context.Context) error) {
-	if s.underWay[name] {
+	if s.inProgress[name] {
 		return
 	}
-	s.underWay[name] = true
+	s.inProgress[name] = true
 	s.commands.Go(func() {
 		ctx, cancel := context.WithTimeout(bg, 2*time.Minute)
 		defer cancel()
 		err := f(ctx)
 		s.history.Printf("%s returns %v", name, err)
-		s.locked(func() { delete(s.underWay, name) })
+		s.locked(func() { delete(s.inProgress, name) })
 	})
 }
 
@@ -182,13 +182,13 @@ func (s *simulation) abortRollout(t target) {
 		s.inject(testutil.Fault{Client: next, Do: testutil.DelayAnswers, Delay: 3 * time.Second, Keys: []kmsg.Key{kmsg.OffsetFetch}}, 3*time.Second)
 	})
 	s.join()
-	time.Sleep(pick(t.dice, 0, 30*ms, 300*ms, 1500*ms))
+	time.Sleep(pick(t.rng, 0, 30*ms, 300*ms, 1500*ms))
 	s.locked(func() {
 		for _, w := range old {
 			s.stop(w)
 		}
 	})
-	time.Sleep(pick(t.dice, 0, 30*ms, 300*ms))
+	time.Sleep(pick(t.rng, 0, 30*ms, 300*ms))
 	s.stopAll()
 }
 
@@ -217,8 +217,8 @@ func (s *simulation) addLatency() {
 	}})
 }
 
-// inject adds a network fault for a time. Only the first fault that matches applies, so the latency
-// moves behind it. The caller holds the lock.
+// inject adds a network fault for a time. Only the first fault that matches applies, so inject adds the
+// latency fault again after the new one. The caller holds the lock.
 func (s *simulation) inject(f testutil.Fault, d time.Duration) {
 	s.history.Printf("fault for %v: %+v", d, f)
 	active := s.broker.Faults().Add(f)
@@ -231,24 +231,24 @@ func (s *simulation) inject(f testutil.Fault, d time.Duration) {
 	})
 }
 
-func (s *simulation) cut(t target) {
-	t.worker.cutOff = true
-	effect := pick(t.dice, testutil.Cut, testutil.Freeze, testutil.Drop)
-	s.inject(testutil.Fault{Client: t.worker.name, Do: effect}, pick(t.dice, t.lasts, 9*time.Second, 14*time.Second))
+func (s *simulation) disconnect(t target) {
+	t.worker.disconnected = true
+	effect := pick(t.rng, testutil.Cut, testutil.Freeze, testutil.Drop)
+	s.inject(testutil.Fault{Client: t.worker.name, Do: effect}, pick(t.rng, t.lasts, 9*time.Second, 14*time.Second))
 }
 
 func (s *simulation) loseResponses(t target) {
-	t.worker.cutOff = true
+	t.worker.disconnected = true
 	s.inject(testutil.Fault{
 		Client: t.worker.name,
-		Do:     pick(t.dice, testutil.CutAnswers, testutil.LoseAnswers),
-		Keys:   []kmsg.Key{pick(t.dice, kmsg.Produce, kmsg.EndTxn, kmsg.TxnOffsetCommit, kmsg.AddPartitionsToTxn)},
-		Count:  1 + t.dice.IntN(3),
+		Do:     pick(t.rng, testutil.CutAnswers, testutil.LoseAnswers),
+		Keys:   []kmsg.Key{pick(t.rng, kmsg.Produce, kmsg.EndTxn, kmsg.TxnOffsetCommit, kmsg.AddPartitionsToTxn)},
+		Count:  1 + t.rng.IntN(3),
 	}, 3*time.Second)
 }
 
 func (s *simulation) refuseWrites(t target) {
-	topic := pick(t.dice, "out", "dlq")
+	topic := pick(t.rng, "out", "dlq")
 	s.command("refusal of "+topic, func(ctx context.Context) error {
 		allow := refuse(s.broker.Cluster, topic)
 		defer allow()
@@ -268,12 +268,12 @@ func (s *simulation) takeDown(e event, down *bool, d time.Duration) {
 func (s *simulation) pauseGroup(t target) {
 	p := t.place
 	s.command("pause", func(ctx context.Context) error {
-		_, err := s.admin.Pause(ctx, "g", p.Topic, p.Partition, none)
+		_, err := s.admin.Pause(ctx, "g", p.Topic, p.Partition, noOptions)
 		s.requireSuccess("pause", err)
 		s.locked(func() { s.pausedAt[p] = time.Now() })
 		time.Sleep(t.lasts)
 		s.locked(func() { delete(s.pausedAt, p) })
-		_, err = s.admin.Resume(ctx, "g", p.Topic, p.Partition, none)
+		_, err = s.admin.Resume(ctx, "g", p.Topic, p.Partition, noOptions)
 		s.requireSuccess("resume", err)
 		return err
 	})
@@ -293,14 +293,14 @@ func (s *simulation) pauseWorker(t target) {
 	})
 }
 
-// drain orders a worker to hand over its partitions, and often calls that off before it is complete.
+// drain tells a worker to hand over its partitions, and often cancels that before it is complete.
 func (s *simulation) drain(t target) {
 	s.command("drain", func(ctx context.Context) error {
 		short, cancel := context.WithTimeout(ctx, t.lasts+300*ms)
 		defer cancel()
-		_, err := s.admin.Drain(short, "g", t.worker.clientID, none)
+		_, err := s.admin.Drain(short, "g", t.worker.clientID, noOptions)
 		s.history.Printf("drain of %v: %v", t.worker, err)
-		_, err = s.admin.Undrain(ctx, "g", t.worker.clientID, none)
+		_, err = s.admin.Undrain(ctx, "g", t.worker.clientID, noOptions)
 		return err
 	})
 }
@@ -312,7 +312,7 @@ func (s *simulation) skip(t target) {
 		candidates = append(candidates, c.inputs...)
 	}
 	slices.SortFunc(candidates, func(a, b *input) int { return a.id - b.id })
-	if len(candidates) == 0 || oneIn(t.dice, 2) {
+	if len(candidates) == 0 || oneIn(t.rng, 2) {
 		committed := s.committed(t.place)
 		candidates = slices.DeleteFunc(slices.Clone(s.logs[t.place]), func(in *input) bool {
 			return len(in.successes) > 0 || in.offset < committed
@@ -321,10 +321,10 @@ func (s *simulation) skip(t target) {
 	if len(candidates) == 0 {
 		return
 	}
-	in := pick(t.dice, candidates[:min(len(candidates), 6)]...)
+	in := pick(t.rng, candidates[:min(len(candidates), 6)]...)
 	in.skipAsked = true
 	s.command(fmt.Sprint("skip of ", in), func(ctx context.Context) error {
-		_, err := s.admin.Skip(ctx, "g", in.Topic, in.Partition, in.offset, none)
+		_, err := s.admin.Skip(ctx, "g", in.Topic, in.Partition, in.offset, noOptions)
 		if err == nil {
 			s.locked(func() { in.skippedAt = time.Now() })
 		}
@@ -332,9 +332,9 @@ func (s *simulation) skip(t target) {
 	})
 }
 
-// seekBack never moves a partition forwards, so every message is still due.
+// seekBack seeks a partition to an earlier offset. It never seeks forwards, so every message must still be delivered.
 func (s *simulation) seekBack(t target) {
-	next := &seek{place: t.place, offset: max(s.committed(t.place)-t.dice.Int64N(20), 0), began: time.Now()}
+	next := &seek{place: t.place, offset: max(s.committed(t.place)-t.rng.Int64N(20), 0), began: time.Now()}
 	for _, earlier := range s.seeks {
 		if earlier.place != t.place {
 			continue
@@ -354,24 +354,24 @@ func (s *simulation) seekBack(t target) {
 
 // replay replays the dead-letter topic, or one message that OnDeadLetter has accepted.
 func (s *simulation) replay(t target) {
-	letters := slices.DeleteFunc(slices.Clone(s.logs[t.place]), func(in *input) bool { return len(in.letters) == 0 })
-	if s.Callback && len(letters) == 0 {
+	deadLetters := slices.DeleteFunc(slices.Clone(s.logs[t.place]), func(in *input) bool { return len(in.deadLetters) == 0 })
+	if s.Callback && len(deadLetters) == 0 {
 		return
 	}
 	s.command("replay", func(ctx context.Context) error {
-		ctx, cancel := context.WithTimeout(ctx, 8*time.Second) // what is recorded by then goes on
+		ctx, cancel := context.WithTimeout(ctx, 8*time.Second) // replays that have been recorded by then continue
 		defer cancel()
 		if s.Callback {
-			in := pick(t.dice, letters...)
+			in := pick(t.rng, deadLetters...)
 			_, err := s.admin.ReplayMessage(ctx, "g", in.Topic, in.Partition, in.offset, marshal.ReplayOptions{})
 			return err
 		}
-		_, err := s.replayLetters(ctx)
+		_, err := s.replayDeadLetters(ctx)
 		return err
 	})
 }
 
-func (s *simulation) replayLetters(ctx context.Context) (marshal.ReplayResult, error) {
+func (s *simulation) replayDeadLetters(ctx context.Context) (marshal.ReplayResult, error) {
 	result, err := s.admin.Replay(ctx, "g", marshal.DeadLetterFilter{DeadLetterTopic: "dlq"}, marshal.ReplayOptions{})
 	s.history.Printf("replay: %+v, %v", result, err)
 	return result, err

@@ -13,7 +13,8 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-// No call takes as long as Timeout, StallTimeout or a DrainTimeout that the plan leaves out, unless that is its fate.
+// No call takes as long as Timeout, StallTimeout or the default DrainTimeout, unless its message's fate
+// is to time out.
 const (
 	slowCall         = 1500 * ms
 	busyKeyCall      = 20 * ms
@@ -28,14 +29,14 @@ const notDue = "is not due"
 
 // call is one call of the handler or of OnDeadLetter.
 type call struct {
-	id     int
-	worker *worker
-	began  time.Time
-	letter bool // of OnDeadLetter
-	replay bool
-	inputs []*input
-	parts  []part
-	dice   *rand.Rand
+	id         int
+	worker     *worker
+	began      time.Time
+	deadLetter bool // it is a call of OnDeadLetter
+	replay     bool
+	inputs     []*input
+	parts      []part
+	rng        *rand.Rand
 
 	unavailable bool // it has returned Unavailable
 	postponed   bool // it has returned Postpone for all its messages
@@ -70,20 +71,20 @@ func (c *call) partOf(p place) part {
 }
 
 // begin checks and records the start of a call. It returns nil if the call must have no effect.
-func (s *simulation) begin(ctx context.Context, w *worker, msgs []*marshal.Message, letter bool) *call {
+func (s *simulation) begin(ctx context.Context, w *worker, msgs []*marshal.Message, deadLetter bool) *call {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if w.dead {
 		return nil
 	}
-	c := &call{id: len(s.calls), worker: w, began: time.Now(), letter: letter, replay: marshal.IsReplay(ctx)}
+	c := &call{id: len(s.calls), worker: w, began: time.Now(), deadLetter: deadLetter, replay: marshal.IsReplay(ctx)}
 	if !s.identify(c, msgs) {
 		return nil
 	}
-	c.dice = s.dice(decideCall, c.inputs[0].id, c.inputs[0].calls)
+	c.rng = s.rng(decideCall, c.inputs[0].id, c.inputs[0].calls)
 	if s.isNoteworthy(c) {
-		s.history.Printf("%v: attempt %d, replay %t, letter %t, %d messages %v",
-			c, marshal.Attempt(ctx), c.replay, letter, len(msgs), c.inputs[:min(len(msgs), 20)])
+		s.history.Printf("%v: attempt %d, replay %t, dead letter %t, %d messages %v",
+			c, marshal.Attempt(ctx), c.replay, deadLetter, len(msgs), c.inputs[:min(len(msgs), 20)])
 	}
 	for _, in := range c.inputs {
 		in.firstCall = cmp.Or(in.firstCall, c.began)
@@ -94,8 +95,8 @@ func (s *simulation) begin(ctx context.Context, w *worker, msgs []*marshal.Messa
 	w.running[c] = true
 	for _, in := range c.inputs {
 		in.calls++
-		if in.lane != nil && !slices.Contains(in.lane.running, c) {
-			in.lane.running = append(in.lane.running, c)
+		if in.keySequence != nil && !slices.Contains(in.keySequence.running, c) {
+			in.keySequence.running = append(in.keySequence.running, c)
 		}
 	}
 	return c
@@ -122,7 +123,8 @@ func (s *simulation) identify(c *call, msgs []*marshal.Message) bool {
 	return true
 }
 
-// isNoteworthy reports whether a call belongs in the history. A large backlog would drown the rest.
+// isNoteworthy reports whether a call belongs in the history. The calls of a large backlog would bury
+// everything else.
 func (s *simulation) isNoteworthy(c *call) bool {
 	return !s.BusyKey || len(c.inputs) > 1 || c.inputs[0].fate != fateGood || c.id%500 == 0
 }
@@ -141,14 +143,14 @@ func (s *simulation) end(c *call) {
 		w.pause.noteResult()
 	}
 	for _, in := range c.inputs {
-		if in.lane != nil {
-			in.lane.running = slices.DeleteFunc(in.lane.running, func(other *call) bool { return other == c })
+		if in.keySequence != nil {
+			in.keySequence.running = slices.DeleteFunc(in.keySequence.running, func(other *call) bool { return other == c })
 		}
 	}
-	c.dice = nil
+	c.rng = nil
 }
 
-// hang is the rest of a call that never finishes its work.
+// hang blocks until ctx ends, like a call that never finishes its work.
 func hang(ctx context.Context) error {
 	<-ctx.Done()
 	return ctx.Err()
@@ -182,8 +184,8 @@ func (s *simulation) handle(ctx context.Context, w *worker, given []*marshal.Mes
 func (s *simulation) emit(c *call, msg *marshal.Message, in *input) {
 	for i := range in.outputs {
 		output := marshal.Output{Topic: "out", Value: fmt.Appendf(nil, "%d %d %d ", in.id, c.id, i), Timestamp: s.timestampOf(in)}
-		if in.lane != nil {
-			output.Key = []byte(in.lane.name)
+		if in.keySequence != nil {
+			output.Key = []byte(in.keySequence.name)
 		}
 		if in.id%2 == 1 {
 			output.Value = append(output.Value, make([]byte, s.OutputPadding)...)
@@ -194,18 +196,18 @@ func (s *simulation) emit(c *call, msg *marshal.Message, in *input) {
 	}
 }
 
-// work takes the time of a call. It returns an error if the call gives way to its context.
+// work sleeps for the duration of a call. It returns an error if the call ends early because its context has ended.
 func (s *simulation) work(ctx context.Context, c *call) error {
-	d := s.MinWork + time.Duration(c.dice.Int64N(int64(s.MaxWork-s.MinWork)+1))
-	stubborn := s.Stubborn && oneIn(c.dice, 2) && d < time.Second // Run waits a second for such calls
+	d := s.MinWork + time.Duration(c.rng.Int64N(int64(s.MaxWork-s.MinWork)+1))
+	ignoresContext := s.IgnoresContext && oneIn(c.rng, 2) && d < time.Second // Run waits a second for such calls
 	hangs := false
 	s.locked(func() {
 		for _, in := range c.inputs {
 			switch {
 			case s.FailsAtOnce && s.isFailingMessage(in):
-				d = oddMoment(c.dice)
+				d = uniqueDelay(c.rng)
 			case in.fate == fateSlow:
-				d, stubborn = slowCall, false
+				d, ignoresContext = slowCall, false
 			case in.fate == fateTimeout && in.failuresLeft > 0:
 				in.failuresLeft--
 				s.noteFailure(in)
@@ -213,25 +215,26 @@ func (s *simulation) work(ctx context.Context, c *call) error {
 			case string(in.key) == busyKey && s.phase == phaseEvents:
 				d = max(d, busyKeyCall)
 			case d == 0 && (s.down || in.fate != fateGood || in.postponesLeft > 0):
-				d = oddMoment(c.dice)
+				d = uniqueDelay(c.rng)
 			}
 		}
 	})
 	switch {
 	case hangs:
 		return hang(ctx)
-	case stubborn:
+	case ignoresContext:
 		time.Sleep(d)
 		return nil
 	}
 	return sleep(ctx, d)
 }
 
-// oddMoment returns a short time after which nothing else happens at the same instant. A call that fails
-// then knows whether its context has ended first, in which case its error does not count.
-func oddMoment(r *rand.Rand) time.Duration { return time.Duration(1 + r.Int64N(int64(ms))) }
+// uniqueDelay returns a short random delay, so that nothing else happens at the instant when it ends. A
+// call that fails then knows whether its context has ended first, in which case its error does not
+// count.
+func uniqueDelay(r *rand.Rand) time.Duration { return time.Duration(1 + r.Int64N(int64(ms))) }
 
-// survives lets a killer in the call kill the process, and reports whether the process is still alive.
+// survives kills the process if a message in the call has fateKiller. It reports whether the process is still alive.
 func (s *simulation) survives(c *call) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -251,7 +254,7 @@ func (s *simulation) survives(c *call) bool {
 	return !c.worker.dead
 }
 
-// isFixed reports whether the handler accepts a bad message by now. It does only in a replay.
+// isFixed reports whether the handler accepts a bad message by now. It accepts one only in a replay.
 func (s *simulation) isFixed(c *call, in *input) bool {
 	return c.replay && (s.phase >= phaseFixed || in.fate != fateKiller && in.id%2 == 0)
 }
@@ -263,17 +266,18 @@ func (s *simulation) noteFailure(in *input) {
 	in.failedAt = time.Now()
 }
 
-// finish returns the result of a call, and applies the messages that succeed. Half of the batches
-// name their failures, and the others fail whole at the first one.
+// finish returns the result of a call, and applies the messages that succeed to the application's
+// state. Half of the batches report their failures with BatchErrors. The others fail as a whole at
+// their first failure.
 func (s *simulation) finish(ctx context.Context, c *call, msgs []*marshal.Message) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	namesFailures := s.Batches && oneIn(c.dice, 2)
+	namesFailures := s.Batches && oneIn(c.rng, 2)
 	failed := marshal.BatchErrors{}
-	failedLanes := map[*lane]bool{}
+	failedSequences := map[*keySequence]bool{}
 	var succeeded []*input
 	for i, in := range c.inputs {
-		if failedLanes[in.lane] {
+		if failedSequences[in.keySequence] {
 			failed[msgs[i]] = s.resultBehindFailure(c, in)
 			continue
 		}
@@ -289,21 +293,21 @@ func (s *simulation) finish(ctx context.Context, c *call, msgs []*marshal.Messag
 			return err
 		}
 		failed[msgs[i]] = err
-		failedLanes[in.lane] = in.lane != nil
+		failedSequences[in.keySequence] = in.keySequence != nil
 	}
 	for i, in := range c.inputs {
 		s.noteDelay(ctx, c, in, failed[msgs[i]])
 	}
 	s.succeed(c, succeeded)
-	if err := failed.Err(); err != nil && oneIn(c.dice, 2) {
+	if err := failed.Err(); err != nil && oneIn(c.rng, 2) {
 		return fmt.Errorf("middleware: %w", err)
 	}
 	return failed.Err()
 }
 
-// resultOf carries out the fate of one message.
+// resultOf returns the handler's result for one message, according to its fate. It may also panic or call Goexit.
 func (s *simulation) resultOf(c *call, in *input) error {
-	if err := cmp.Or(s.distantPostponement(in), postponement(c, in)); err != nil {
+	if err := cmp.Or(s.longPostponement(in), postponement(c, in)); err != nil {
 		s.lastProgress = time.Now()
 		return err
 	}
@@ -330,16 +334,16 @@ func (s *simulation) resultOf(c *call, in *input) error {
 	return cause
 }
 
-// postponement returns the result of Postpone if the call puts a message off, and otherwise nil.
+// postponement returns the result of Postpone if the call postpones a message, and otherwise nil.
 func postponement(c *call, in *input) error {
-	if in.postponesLeft == 0 || oneIn(c.dice, 2) {
+	if in.postponesLeft == 0 || oneIn(c.rng, 2) {
 		return nil
 	}
 	in.postponesLeft--
-	return fmt.Errorf("%v %s: %w", in, notDue, marshal.Postpone(pick(c.dice, -time.Second, 0, 40*ms, 300*ms, 2500*ms)))
+	return fmt.Errorf("%v %s: %w", in, notDue, marshal.Postpone(pick(c.rng, -time.Second, 0, 40*ms, 300*ms, 2500*ms)))
 }
 
-// noteWholePostponement passes the postponement of one message on to the others, if it is the call's error.
+// noteWholePostponement records a postponement for the call's other messages too, if err postpones the whole call.
 func (s *simulation) noteWholePostponement(ctx context.Context, c *call, noted *input, err error) {
 	if _, ok := marshal.IsPostponed(err); !ok {
 		return
@@ -358,7 +362,7 @@ func (s *simulation) currentFate(c *call, in *input) fate {
 	case s.down && (s.Run.MaxOutage > 0 || s.Run.MaxAttempts == 0):
 		return fateError
 	case s.down: // plain errors would make dead letters
-		return pick(c.dice, fateRetryAfter, fateUnavailable)
+		return pick(c.rng, fateRetryAfter, fateUnavailable)
 	case in.bad() && !s.isFixed(c, in), (in.fate == fateThrottled || in.fate == fateFailing) && s.phase == phaseEvents:
 		return in.fate
 	case in.failuresLeft > 0:
@@ -371,7 +375,7 @@ func (s *simulation) currentFate(c *call, in *input) fate {
 // resultBehindFailure returns what a bulk API reports for a message after a failed one of its key.
 func (s *simulation) resultBehindFailure(c *call, in *input) error {
 	switch {
-	case in.fate == fatePermanent && !s.isFixed(c, in) && oneIn(c.dice, 2):
+	case in.fate == fatePermanent && !s.isFixed(c, in) && oneIn(c.rng, 2):
 		s.history.Printf("%v: %v fails behind a failure", c, in)
 		s.noteFailure(in)
 		return marshal.Permanent(failureOf(c, in))
@@ -425,7 +429,7 @@ func (s *simulation) onDeadLetter(ctx context.Context, w *worker, msg *marshal.M
 	defer s.end(c)
 	in := c.inputs[0]
 	s.emit(c, msg, in)
-	if err := sleep(ctx, s.MaxWork/2+oddMoment(c.dice)); err != nil {
+	if err := sleep(ctx, s.MaxWork/2+uniqueDelay(c.rng)); err != nil {
 		return err
 	}
 
@@ -433,13 +437,13 @@ func (s *simulation) onDeadLetter(ctx context.Context, w *worker, msg *marshal.M
 	defer s.mu.Unlock()
 	var err error
 	switch {
-	case s.storeDown, oneIn(c.dice, 8):
+	case s.storeDown, oneIn(c.rng, 8):
 		err = marshal.Unavailable(errDown, unavailableDelay)
-	case w.dead, oneIn(c.dice, 6):
+	case w.dead, oneIn(c.rng, 6):
 		err = errDown
 	default:
-		s.checkLetterCause(in, cause.Error())
-		in.letters = append(in.letters, c)
+		s.checkDeadLetterCause(in, cause.Error())
+		in.deadLetters = append(in.deadLetters, c)
 		s.lastProgress = time.Now()
 	}
 	s.history.Printf("%v returns %v (store down: %t)", c, err, s.storeDown)

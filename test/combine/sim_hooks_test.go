@@ -82,9 +82,9 @@ func (s *simulation) hooksOf(w *worker) *marshal.ClaimHooks {
 type hookCall struct {
 	worker *worker
 	place  place
-	state  *claimState // that the claim had until now
+	state  *claimState // the claim's state before the hook
 	takes  time.Duration
-	fails  bool // applies to OnAssigned
+	fails  bool // only OnAssigned fails
 }
 
 func (s *simulation) enterHook(w *worker, name string, c *marshal.Claim) hookCall {
@@ -94,7 +94,7 @@ func (s *simulation) enterHook(w *worker, name string, c *marshal.Claim) hookCal
 	s.history.Printf("%v: %s of %v, token %d, start %d", w, name, p, c.Token(), c.Start)
 	s.checkHook(w, name, c)
 	w.hookCalls++
-	r := s.dice(decideHook, w.number, w.hookCalls)
+	r := s.rng(decideHook, w.number, w.hookCalls)
 	h := hookCall{worker: w, place: p, state: w.claims[p], takes: time.Duration(r.Int64N(int64(s.HookTime) + 1)), fails: oneIn(r, 6)}
 	w.inHook[p] = name
 	delete(w.claims, p)

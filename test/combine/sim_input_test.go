@@ -28,10 +28,11 @@ const (
 	fateRetryAfter  fate = "RetryAfter"
 	fateUnavailable fate = "Unavailable"
 
-	fateThrottled fate = "throttled" // RetryAfter until the calm
-	fateFailing   fate = "failing"   // an error until the calm
+	fateThrottled fate = "throttled" // returns RetryAfter until the events end
+	fateFailing   fate = "failing"   // returns an error until the events end
 
-	// These are bad messages, which must become dead letters.
+	// These are bad messages, which must become dead letters. The handler keeps returning an error for
+	// fatePoison, returns Permanent for fatePermanent, and kills the process for fateKiller.
 	fatePoison    fate = "poison"
 	fatePermanent fate = "Permanent"
 	fateKiller    fate = "killer"
@@ -42,41 +43,41 @@ const busyKey = "busy"
 // input is a produced message, its fate, and what has happened to it.
 type input struct {
 	place
-	id         int
-	offset     int64
-	key, value []byte
-	lane       *lane  // nil if it is unordered
-	previous   *input // in its lane
-	outputs    int    // that a call emits for it
+	id          int
+	offset      int64
+	key, value  []byte
+	keySequence *keySequence // nil if it is unordered
+	previous    *input       // the previous message of its keySequence
+	outputs     int          // how many outputs a call emits for it
 
 	fate          fate
 	failuresLeft  int
-	postponesLeft int // each call uses one with a probability of a half, so some come after a failure or in a replay
+	postponesLeft int // each call uses one with probability 1/2, so some come after a failure or in a replay
 
-	deleted   bool      // with its topic
+	deleted   bool      // its topic was deleted
 	skipAsked bool      // an operator may have skipped it
 	skippedAt time.Time // when the skip was known to be in effect
 
-	copies    int // of its records, in refused batches that were delivered again
-	calls     int
-	postponed int // of those calls
-	firstCall time.Time
-	failedAt  time.Time // last
-	successes []*call
-	letters   []*call // successful calls of OnDeadLetter
-	kills     []*call
-	delayedBy *call // the last call that returned Postpone, RetryAfter or Unavailable for it
-	notBefore time.Time
+	copies      int // how many of its records were in refused batches that were delivered again
+	calls       int
+	postponed   int // how many of those calls postponed it
+	firstCall   time.Time
+	failedAt    time.Time // the time of its latest failure
+	successes   []*call
+	deadLetters []*call // successful calls of OnDeadLetter
+	kills       []*call
+	delayedBy   *call // the last call that returned Postpone, RetryAfter or Unavailable for it
+	notBefore   time.Time
 }
 
-// lane is a sequence of messages that must be handled in order.
-type lane struct {
+// keySequence is a sequence of messages that must be handled in order.
+type keySequence struct {
 	name    string
 	newest  *input
 	running []*call
 }
 
-type laneID struct {
+type keySequenceID struct {
 	place
 	key string
 }
@@ -94,7 +95,7 @@ func (in *input) hasFailed() bool { return !in.failedAt.IsZero() }
 // mayBeDropped reports whether the message needs no result.
 func (in *input) mayBeDropped() bool { return in.skipAsked || in.deleted }
 
-// inputOf returns the input that has a value, or nil.
+// inputOf returns the input with the given value, or nil.
 func (s *simulation) inputOf(value []byte) *input {
 	number, _, _ := bytes.Cut(value, []byte(" "))
 	id, err := strconv.Atoi(string(number))
@@ -121,7 +122,7 @@ func (s *simulation) produce(p place, n int) {
 
 func (s *simulation) addInput(p place) *input {
 	in := &input{place: p, id: len(s.inputs), offset: int64(len(s.logs[p]))}
-	r := s.dice(decideInput, in.id, 0)
+	r := s.rng(decideInput, in.id, 0)
 	in.value = append(fmt.Appendf(nil, "%d ", in.id), make([]byte, r.IntN(s.Padding+1))...)
 	in.key = s.chooseKey(r, in.offset)
 	in.outputs = s.chooseOutputs(r)
@@ -132,13 +133,13 @@ func (s *simulation) addInput(p place) *input {
 	case fateRetryAfter, fateUnavailable: // these use no attempts
 		in.failuresLeft = 1 + r.IntN(5)
 	}
-	if s.Early > 0 && oneIn(r, s.Early) {
+	if s.PostponeOneIn > 0 && oneIn(r, s.PostponeOneIn) {
 		in.postponesLeft = 1 + r.IntN(6)
 	}
-	in.lane = s.laneOf(in)
-	if in.lane != nil {
-		in.previous = in.lane.newest
-		in.lane.newest = in
+	in.keySequence = s.keySequenceOf(in)
+	if in.keySequence != nil {
+		in.previous = in.keySequence.newest
+		in.keySequence.newest = in
 	}
 	s.inputs = append(s.inputs, in)
 	s.logs[p] = append(s.logs[p], in)
@@ -147,9 +148,9 @@ func (s *simulation) addInput(p place) *input {
 
 func (s *simulation) chooseKey(r *rand.Rand, offset int64) []byte {
 	switch {
-	case s.BusyKey && offset%4 < 2: // ranges of two take the most bits for each message
+	case s.BusyKey && offset%4 < 2: // finished ranges of two messages take the most bits per message
 		return []byte(busyKey)
-	case s.Distant > 0 && offset <= int64(s.Distant):
+	case s.LongPostponed > 0 && offset <= int64(s.LongPostponed):
 		return nil
 	case s.Blocker && offset == 0, oneIn(r, 12):
 		return nil
@@ -181,7 +182,7 @@ func (s *simulation) chooseFate(r *rand.Rand, in *input) fate {
 	case s.killers < s.Killers && oneIn(r, 60):
 		s.killers++
 		return fateKiller
-	case s.Trouble == 0 || !oneIn(r, s.Trouble):
+	case s.TroubleOneIn == 0 || !oneIn(r, s.TroubleOneIn):
 		return fateGood
 	}
 	f := pick(r, fateSlow, fateError, fateError, fatePanic, fateGoexit, fateTimeout, fateRetryAfter, fateUnavailable,
@@ -192,8 +193,8 @@ func (s *simulation) chooseFate(r *rand.Rand, in *input) fate {
 	return f
 }
 
-func (s *simulation) laneOf(in *input) *lane {
-	id := laneID{place: in.place}
+func (s *simulation) keySequenceOf(in *input) *keySequence {
+	id := keySequenceID{place: in.place}
 	switch {
 	case s.Run.Order == marshal.OrderByPartition:
 	case s.Run.Order == marshal.OrderNone || in.key == nil:
@@ -203,13 +204,13 @@ func (s *simulation) laneOf(in *input) *lane {
 	default:
 		id.key = string(in.key)
 	}
-	if s.lanes[id] == nil {
-		s.lanes[id] = &lane{name: fmt.Sprint(id.place, " ", id.key)}
+	if s.keySequences[id] == nil {
+		s.keySequences[id] = &keySequence{name: fmt.Sprint(id.place, " ", id.key)}
 	}
-	return s.lanes[id]
+	return s.keySequences[id]
 }
 
-// mergedKey is the result of RunOptions.Key. It maps the record keys to four.
+// mergedKey is the result of RunOptions.Key. It maps all record keys to one of four keys.
 func mergedKey(key []byte) []byte {
 	if key == nil {
 		return nil
@@ -228,9 +229,9 @@ func (s *simulation) forgetTopic(topic string) {
 		}
 		delete(s.logs, p)
 	}
-	for id := range s.lanes {
+	for id := range s.keySequences {
 		if id.Topic == topic {
-			delete(s.lanes, id)
+			delete(s.keySequences, id)
 		}
 	}
 }

@@ -11,17 +11,17 @@ import (
 // eventLateSeek is a Seek by a tool that takes effect only after its topic has been re-created.
 const eventLateSeek event = "late seek"
 
-// seekLate seeks to the end of a partition, and re-creates the topic while the record is on its way. The
-// offset must not apply to the new topic.
+// seekLate seeks to the end of a partition, and re-creates the topic while the Seek record is in
+// flight. The offset must not apply to the new topic.
 func (s *simulation) seekLate(t target) {
 	var busy bool
-	if s.locked(func() { busy = s.underWay[string(eventLateSeek)] }); busy {
+	if s.locked(func() { busy = s.inProgress[string(eventLateSeek)] }); busy {
 		return
 	}
-	tool, err := member(&link{k: s.broker.Cluster}, "tool", "tool", workerLog{s.history, "tool"})
+	tool, err := joinGroup(&link{k: s.broker.Cluster}, "tool", "tool", workerLog{s.history, "tool"})
 	must(s.t, err)
 	s.locked(func() { s.happened[eventRecreate]++ })
-	if !oneIn(t.dice, 4) { // the workers are unlikely to notice this topic before it is gone
+	if !oneIn(t.rng, 4) { // the workers are unlikely to notice this topic before it is gone
 		s.recreate(t.place.Topic)
 		s.produce(t.place, s.Burst)
 	}
@@ -34,7 +34,7 @@ func (s *simulation) seekLate(t target) {
 			return tool.Seek(ctx, t.place.Topic, t.place.Partition, end)
 		})
 	})
-	time.Sleep(3*s.Latency + 5*ms) // the Seek has the topic's ID and offsets
+	time.Sleep(3*s.Latency + 5*ms) // by now the Seek has read the topic's ID and offsets
 	s.recreate(t.place.Topic)
 }
 

@@ -13,19 +13,19 @@ type plan struct {
 	Theme string
 
 	Brokers, Topics, Partitions int
-	Latency                     time.Duration // of each response
+	Latency                     time.Duration // the delay of each response
 
-	Backlog  int  // messages in each partition at the start
-	Burst    int  // the most messages that are produced at once after that
-	Keys     int  // distinct record keys
-	Padding  int  // the most bytes that are added to a value
-	Trouble  int  // one in this many messages has a fate other than good
-	BusyKey  bool // half of the backlog has one key, which lags until the calm
-	Blocker  bool // the first message of each partition is throttled until the calm
-	KillerAt int  // if not 0, the message at this offset of the first partition kills the process
-	Killers  int  // how many other messages may do that
-	Early    int  // one in this many messages is postponed a few times, whatever its fate; 0 for none
-	Distant  int  // so many messages of each partition, after the first, are not due until distantDue
+	Backlog       int  // messages in each partition at the start
+	Burst         int  // the most messages that are produced at once after that
+	Keys          int  // distinct record keys
+	Padding       int  // the most bytes that are added to a value
+	TroubleOneIn  int  // one in this many messages has a fate other than good
+	BusyKey       bool // half of the backlog has one key, which lags until the events end
+	Blocker       bool // the first message of each partition is throttled until the events end
+	KillerAt      int  // if not 0, the message at this offset of the first partition kills the process
+	Killers       int  // how many other messages may do that
+	PostponeOneIn int  // one in this many messages is postponed a few times, whatever its fate; 0 for none
+	LongPostponed int  // this many messages of each partition, after the first, are postponed until longPostponedDue
 
 	Consumer marshal.ConsumerOptions
 	Run      marshal.RunOptions
@@ -34,13 +34,13 @@ type plan struct {
 	KeyFunc  bool // RunOptions.Key merges some record keys
 	Callback bool // OnDeadLetter instead of DeadLetterTopic
 
-	MinWork, MaxWork time.Duration // of a call
-	Stubborn         bool          // some calls ignore their context
+	MinWork, MaxWork time.Duration // the range of a call's duration
+	IgnoresContext   bool          // some calls ignore their context
 	Emit             bool
 	OutputPadding    int
 
 	Hooks     hookStyle
-	HookTime  time.Duration // the longest
+	HookTime  time.Duration // the longest duration of a hook
 	SaveEvery int           // with hooksWithOffset, the handler saves the state after this many messages
 
 	Steps  int
@@ -98,18 +98,18 @@ func newPlan(seed uint64) plan {
 		p.recreateTopics()
 	}
 	p.chooseCallTime(rand.New(rand.NewPCG(seed, 8)))
-	p.chooseDistant(rand.New(rand.NewPCG(seed, 7)))
+	p.chooseLongPostponed(rand.New(rand.NewPCG(seed, 7)))
 	p.chooseWrites(rand.New(rand.NewPCG(seed, 1)))
 	p.chooseDistance(rand.New(rand.NewPCG(seed, 9)))
 	p.choosePostponements(rand.New(rand.NewPCG(seed, 2)))
-	p.chooseLateNews(rand.New(rand.NewPCG(seed, 7)))
+	p.choosePropagationEvents(rand.New(rand.NewPCG(seed, 7)))
 	return p
 }
 
 func (p *plan) choosePostponements(r *rand.Rand) {
-	p.Early = pick(r, 0, 4, 12, 40)
-	if p.BusyKey { // each can hold up a large backlog
-		p.Early *= 500
+	p.PostponeOneIn = pick(r, 0, 4, 12, 40)
+	if p.BusyKey { // each postponed message can delay a large backlog
+		p.PostponeOneIn *= 500
 	}
 }
 
@@ -122,7 +122,7 @@ func (p *plan) chooseTraffic(r *rand.Rand) {
 	p.Backlog = 1 + r.IntN(2*p.Burst)
 	p.Keys = pick(r, 2, 8, 100)
 	p.Padding = pick(r, 0, 0, 200, 3000)
-	p.Trouble = pick(r, 8, 30, 100)
+	p.TroubleOneIn = pick(r, 8, 30, 100)
 }
 
 func (p *plan) chooseOptions(r *rand.Rand) {
@@ -166,7 +166,7 @@ func (p *plan) chooseApplication(r *rand.Rand) {
 	p.KeyFunc = p.Run.Order == marshal.OrderByKey && oneIn(r, 3)
 	p.Callback = oneIn(r, 3)
 	p.MaxWork = pick(r, 0, 5*ms, 60*ms, 300*ms)
-	p.Stubborn = oneIn(r, 3)
+	p.IgnoresContext = oneIn(r, 3)
 	p.Emit = !oneIn(r, 3)
 	p.Consumer.ExactlyOnce = p.Emit && oneIn(r, 2)
 	p.OutputPadding = pick(r, 0, 0, 5000)
@@ -181,14 +181,14 @@ func (p *plan) chooseEvents(r *rand.Rand) {
 	p.Steps = 40
 	p.Events = []event{eventJoin, eventStop}
 	p.Events = append(p.Events, someOf(r, eventPause, eventLocalPause, eventDrain, eventSkip, eventReplay,
-		eventOutage, eventLetterOutage, eventConcurrency, eventRate, eventStopAll, eventDiscard)...)
+		eventOutage, eventDeadLetterOutage, eventConcurrency, eventRate, eventStopAll, eventDiscard)...)
 	if oneIn(r, 2) { // otherwise no message may be repeated
 		p.Events = append(p.Events, someOf(r, faults...)...)
 	}
 }
 
 // faults holds the events that can cause a message to be repeated.
-var faults = []event{eventCut, eventCrash, eventSeek, eventReset, eventLose, eventRefuse, eventElect}
+var faults = []event{eventDisconnect, eventCrash, eventSeek, eventReset, eventLose, eventRefuse, eventElect}
 
 func (p *plan) hasFaults() bool {
 	return slices.ContainsFunc(p.Events, func(e event) bool { return slices.Contains(faults, e) })
@@ -218,7 +218,7 @@ func (p *plan) orderBy(order marshal.Order) {
 	p.Consumer.StrictOrdering = false
 }
 
-// fillCheckpoint finishes more separate ranges than the checkpoint of a transaction holds.
+// fillCheckpoint makes workers finish more separate ranges than the checkpoint of a transaction holds.
 func (p *plan) fillCheckpoint(r *rand.Rand) {
 	p.Theme = "full checkpoint"
 	p.liftLimits()
@@ -227,7 +227,7 @@ func (p *plan) fillCheckpoint(r *rand.Rand) {
 	p.Backlog = 18_000
 	p.BusyKey = true
 	p.Keys = 1000
-	p.Trouble = 3000
+	p.TroubleOneIn = 3000
 	p.Killers = 0
 	p.Run.Concurrency = 256
 	p.Run.MaxOutage = 0
@@ -239,12 +239,12 @@ func (p *plan) fillCheckpoint(r *rand.Rand) {
 	p.Events = append([]event{eventJoin, eventStop, eventStop}, someOf(r, eventCrash, eventElect, eventPause)...)
 }
 
-// fillHeartbeat finishes more separate ranges than a heartbeat holds.
+// fillHeartbeat makes workers finish more separate ranges than a heartbeat holds.
 func (p *plan) fillHeartbeat(r *rand.Rand) {
 	p.fillCheckpoint(r)
 	p.Theme = themeFullHeartbeat
 	p.Backlog = 180_000
-	p.Trouble = 30_000
+	p.TroubleOneIn = 30_000
 	p.Consumer.MaxInFlight = 100_000
 	p.Emit = false
 	p.Consumer.ExactlyOnce = false
@@ -257,7 +257,7 @@ const (
 	themeFullMemory    = "full memory"
 )
 
-// fillMemory passes the 4 MiB from which large messages and outputs are rationed.
+// fillMemory makes messages and outputs exceed 4 MiB, above which workers limit the memory for large ones.
 func (p *plan) fillMemory(r *rand.Rand) {
 	p.Theme = themeFullMemory
 	p.Backlog = 4
@@ -268,7 +268,7 @@ func (p *plan) fillMemory(r *rand.Rand) {
 	p.Consumer.MaxBufferedBytes = pick(r, 256<<10, 4<<20)
 }
 
-// crashRepeatedly has one message that kills the process, and little else that could delay the search.
+// crashRepeatedly sets up one message that kills the process, and little else that could delay the search for it.
 func (p *plan) crashRepeatedly(r *rand.Rand) {
 	p.Theme = "crashes"
 	p.liftLimits()
@@ -276,7 +276,7 @@ func (p *plan) crashRepeatedly(r *rand.Rand) {
 	p.Backlog = 200
 	p.KillerAt = pick(r, 1, 100, 100) + r.IntN(100)
 	p.Killers = 0
-	p.Trouble = 0
+	p.TroubleOneIn = 0
 	p.Run.MaxCrashes = pick(r, 2, 3)
 	if p.Batches && !oneIn(r, 3) { // one bulk load at a time, which takes a second whatever its size
 		p.orderBy(pick(r, marshal.OrderByKey, marshal.OrderByPartition))
@@ -293,7 +293,7 @@ func (p *plan) crashRepeatedly(r *rand.Rand) {
 	p.Events = []event{eventNothing, pick(r, eventNothing, eventJoin)}
 }
 
-// dropRanges holds elections while partitions with finished ranges move.
+// dropRanges causes leader elections while partitions with finished ranges change owners.
 func (p *plan) dropRanges(r *rand.Rand) {
 	p.Theme = "dropped ranges"
 	p.liftLimits()
@@ -311,11 +311,11 @@ func (p *plan) dropRanges(r *rand.Rand) {
 	p.Events = append([]event{eventJoin, eventStop, eventElect, eventElect}, someOf(r, eventCrash, eventStopAll)...)
 }
 
-// storeOffsets crashes workers whose state must stay exact.
+// storeOffsets crashes workers that store their offset with their state. That state must stay exact.
 func (p *plan) storeOffsets(r *rand.Rand) {
 	p.Theme = "stored offsets"
 	p.resumeAtStoredOffsets(r)
-	p.Killers = min(p.Killers, 1) // the crashes of a second one could rewind past the first, again and again
+	p.Killers = min(p.Killers, 1) // a second such message could rewind past the first, again and again
 	p.Events = append(p.Events, eventCrash)
 	p.without(eventSeek) // OnAssigned would undo it
 }
@@ -329,7 +329,7 @@ func (p *plan) resumeAtStoredOffsets(r *rand.Rand) {
 	p.Consumer.ExactlyOnce = false
 }
 
-// recreateTopics deletes and creates the input topics under the workers.
+// recreateTopics deletes and re-creates the input topics while workers are reading them.
 func (p *plan) recreateTopics() {
 	p.Theme = "re-created topics"
 	p.Events = append(p.Events, eventRecreate, eventLateSeek)

@@ -15,7 +15,8 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-// The checks must notice when workers are set up so that a promise of the plan cannot hold.
+// Each case misconfigures the workers or the brokers, so that a guarantee that the plan expects cannot
+// hold. The simulation's checks must report that.
 func TestSimulationNoticesBrokenPromises(t *testing.T) {
 	type (
 		consumer = marshal.ConsumerOptions
@@ -76,7 +77,7 @@ func TestSimulationNoticesBrokenPromises(t *testing.T) {
 			want:     []string{"Partitioner"},
 		},
 		"one attempt": {
-			plan:     func(p *plan) { p.Trouble = 2 },
+			plan:     func(p *plan) { p.TroubleOneIn = 2 },
 			sabotage: func(_ *consumer, r *run) { r.MaxAttempts = 1 },
 			want:     []string{"only bad messages are dead letters"},
 		},
@@ -89,7 +90,7 @@ func TestSimulationNoticesBrokenPromises(t *testing.T) {
 			want:     []string{"backoff"},
 		},
 		"no dead letters": {
-			plan:     func(p *plan) { p.Trouble = 2 },
+			plan:     func(p *plan) { p.TroubleOneIn = 2 },
 			sabotage: func(_ *consumer, r *run) { r.DeadLetterTopic = "" },
 			want:     []string{"progress"},
 		},
@@ -130,7 +131,7 @@ func TestSimulationNoticesBrokenPromises(t *testing.T) {
 			}
 			s := newSimulation(1, p)
 			s.sabotage, s.sabotageBrokers = test.sabotage, test.brokers
-			s.playInBubble(t)
+			s.runInBubble(t)
 			for _, rule := range test.want {
 				assert.True(t, s.violated(rule), "no violation of %q, only %v", rule, s.violations)
 			}
@@ -138,7 +139,7 @@ func TestSimulationNoticesBrokenPromises(t *testing.T) {
 	}
 }
 
-func TestSimulationAllowsOneResultForEachCopyInAReplay(t *testing.T) {
+func TestSimulationAllowsOneResultPerReplayedDeadLetter(t *testing.T) {
 	tests := map[string]struct {
 		replay          bool
 		copies, results int
@@ -153,14 +154,14 @@ func TestSimulationAllowsOneResultForEachCopyInAReplay(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			in := &input{}
 			c := &call{replay: test.replay, inputs: slices.Repeat([]*input{in}, test.copies)}
-			repeated := func(outputs []*kgo.Record, letters []letter) bool {
+			repeated := func(outputs []*kgo.Record, deadLetters []deadLetter) bool {
 				s := newSimulation(1, plan{})
 				s.t, s.inputs, s.calls = t, []*input{in}, []*call{c}
-				s.checkWrittenOnce(outputs, map[*input][]letter{in: letters})
+				s.checkWrittenOnce(outputs, map[*input][]deadLetter{in: deadLetters})
 				return s.violated("a resend repeats nothing")
 			}
 			assert.Equal(t, test.repeated, repeated(slices.Repeat([]*kgo.Record{{Value: []byte("0 0 0 ")}}, test.results), nil), "outputs")
-			assert.Equal(t, test.repeated, repeated(nil, slices.Repeat([]letter{{call: c}}, test.results)), "dead letters")
+			assert.Equal(t, test.repeated, repeated(nil, slices.Repeat([]deadLetter{{call: c}}, test.results)), "dead letters")
 		})
 	}
 }

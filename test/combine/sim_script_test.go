@@ -15,13 +15,13 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// play runs the simulation from start to end, on the fake clock.
-func (s *simulation) play(t *testing.T) {
+// runScript runs the simulation from start to end, on the fake clock.
+func (s *simulation) runScript(t *testing.T) {
 	s.t = t
 	s.startBrokers()
 	s.join()
 	operator, err := marshal.Dial("operator", s.broker.Addrs(),
-		marshal.WithSaramaConfig(s.broker.Config("operator")), marshal.WithLogger(quiet()))
+		marshal.WithSaramaConfig(s.broker.Config("operator")), marshal.WithLogger(quietLogger()))
 	must(t, err)
 	defer operator.Terminate()
 	s.admin = operator.Admin()
@@ -30,8 +30,8 @@ func (s *simulation) play(t *testing.T) {
 	for step := range s.Steps {
 		s.step(step)
 	}
-	s.calmDown()
-	s.awaitDistant()
+	s.endEvents()
+	s.awaitLongPostponed()
 	complete := s.await("the workers do not catch up", s.caughtUp) && s.replayEverything()
 	if complete {
 		s.checkProgressIsRecorded()
@@ -66,8 +66,9 @@ func (s *simulation) startBrokers() {
 	}
 }
 
-// reportEpochEnds corrects kfake, which unlike Kafka knows no end of a leader epoch until the next has
-// a record. No election of the simulation loses records.
+// reportEpochEnds corrects kfake's OffsetForLeaderEpoch responses. Unlike Kafka, kfake does not know
+// the end of a leader epoch until the next epoch has a record. No election in the simulation loses
+// records.
 func reportEpochEnds(response kmsg.Response) {
 	ends, ok := response.(*kmsg.OffsetForLeaderEpochResponse)
 	if !ok {
@@ -83,7 +84,8 @@ func reportEpochEnds(response kmsg.Response) {
 	}
 }
 
-// step produces some messages and causes one event. It may also disturb the writes. A steady stream has no events.
+// step produces some messages and causes one event. It may also cause a fault of writes. If the plan
+// has a Pace, step only produces one message.
 func (s *simulation) step(number int) {
 	if s.Pace > 0 {
 		s.produce(s.places[0], 1)
@@ -92,7 +94,7 @@ func (s *simulation) step(number int) {
 		return
 	}
 	s.disturbWrites(number)
-	r := s.dice(decideStep, number, 0)
+	r := s.rng(decideStep, number, 0)
 	for range r.IntN(3) {
 		s.produce(pick(r, s.places...), 1+r.IntN(s.Burst))
 	}
@@ -118,13 +120,13 @@ func (s *simulation) enter(next phase) {
 	s.locked(func() { s.phase = next })
 }
 
-// calmDown waits for the events to end, and leaves a worker that can take partitions.
-func (s *simulation) calmDown() {
+// endEvents waits for the events to end, and makes sure that a worker can take partitions.
+func (s *simulation) endEvents() {
 	s.commands.Wait()
 	state, err := s.admin.State(bg, "g")
 	s.requireSuccess("state", err)
 	for _, drain := range state.Drains {
-		_, err := s.admin.Undrain(bg, "g", drain.Client, none)
+		_, err := s.admin.Undrain(bg, "g", drain.Client, noOptions)
 		s.requireSuccess("undrain", err)
 	}
 	if len(s.liveWorkers()) == 0 && !s.restartIsDue() {
@@ -135,7 +137,7 @@ func (s *simulation) calmDown() {
 	if empty { // the topics were re-created, perhaps before any message was delivered
 		s.produce(s.places[0], s.Burst)
 	}
-	s.enter(phaseCalm)
+	s.enter(phaseCatchUp)
 }
 
 // caughtUp reports whether the live workers have finished every partition, and Kafka's offsets say so.
@@ -160,7 +162,7 @@ func (s *simulation) caughtUp() bool {
 	return !slices.ContainsFunc(s.places, func(p place) bool { return !finished[p] })
 }
 
-// replayEverything fixes the handler and replays the dead-letter topic. It reports whether that ends.
+// replayEverything fixes the handler and replays the dead-letter topic. It reports whether the replay finishes.
 func (s *simulation) replayEverything() bool {
 	s.enter(phaseFixed)
 	if s.Callback {
@@ -175,7 +177,7 @@ func (s *simulation) replayEverything() bool {
 			s.locked(func() { s.violate("discard", err.Error()) })
 		}
 		for range 3 { // a replay that began before the fix may still fail, and write a new dead letter
-			result, err := s.replayLetters(ctx)
+			result, err := s.replayDeadLetters(ctx)
 			if ctx.Err() != nil {
 				return
 			}
@@ -218,7 +220,7 @@ func (s *simulation) emitted() (n int64) {
 func (s *simulation) isStalled() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	patience := time.Minute + 4*s.Stretch // for a few calls that fail
+	patience := time.Minute + 4*s.TimeoutMargin // for a few calls that fail
 	idle := time.Since(s.lastProgress)
 	if idle <= patience {
 		return false

@@ -29,10 +29,10 @@ type simulation struct {
 	record  timedText
 	history *log.Logger // writes to record
 
-	commands sync.WaitGroup // events that are still under way
+	commands sync.WaitGroup // events that are still in progress
 	runs     sync.WaitGroup // goroutines of workers
 
-	// sabotage changes a worker's options behind the back of the checks.
+	// sabotage changes a worker's options without the checks knowing.
 	sabotage func(*marshal.ConsumerOptions, *marshal.RunOptions)
 	// sabotageBrokers does the same to the brokers.
 	sabotageBrokers func(*kfake.Cluster)
@@ -41,24 +41,24 @@ type simulation struct {
 	violations []violation
 	latency    *testutil.ActiveFault
 
-	inputs  []*input           // by ID
-	logs    map[place][]*input // by offset
-	lanes   map[laneID]*lane
-	killers int // that have been produced
-	calls   []*call
-	store   map[place]*storedState // the application's database
+	inputs       []*input           // by ID
+	logs         map[place][]*input // by offset
+	keySequences map[keySequenceID]*keySequence
+	killers      int // how many messages with fateKiller have been produced
+	calls        []*call
+	store        map[place]*storedState // the application's database
 
-	workers   []*worker
-	live      []*worker // those that have been neither stopped nor killed
-	restarts  int       // of killed workers, that are due
-	freeIDs   []string  // client IDs for which partitions are kept
-	happened  map[event]int
-	underWay  map[string]bool // names of commands
-	seeks     []*seek
-	discards  discards
-	pausedAt  map[place]time.Time
-	down      bool // the handler's dependency
-	storeDown bool // that of OnDeadLetter
+	workers    []*worker
+	live       []*worker // those that have been neither stopped nor killed
+	restarts   int       // how many killed workers have yet to be replaced
+	freeIDs    []string  // client IDs for which partitions are kept
+	happened   map[event]int
+	inProgress map[string]bool // names of commands
+	seeks      []*seek
+	discards   discards
+	pausedAt   map[place]time.Time
+	down       bool // the handler's dependency is down
+	storeDown  bool // the store of OnDeadLetter is down
 
 	phase        phase
 	lastProgress time.Time
@@ -70,35 +70,35 @@ type place = testutil.Place
 type phase int
 
 const (
-	phaseEvents phase = iota
-	phaseCalm         // no more events; the workers catch up
-	phaseFixed        // the handler accepts bad messages when they are replayed
-	phaseOver         // the workers stop
+	phaseEvents  phase = iota
+	phaseCatchUp       // no more events; the workers catch up
+	phaseFixed         // the handler accepts bad messages when they are replayed
+	phaseOver          // the workers stop
 )
 
-// violation is the first breach of a rule.
+// violation records the first time that a rule was broken.
 type violation struct {
 	rule, text string
 }
 
 func newSimulation(seed uint64, p plan) *simulation {
 	s := &simulation{
-		plan:     p,
-		seed:     seed,
-		logs:     map[place][]*input{},
-		lanes:    map[laneID]*lane{},
-		store:    map[place]*storedState{},
-		happened: map[event]int{},
-		underWay: map[string]bool{},
-		pausedAt: map[place]time.Time{},
+		plan:         p,
+		seed:         seed,
+		logs:         map[place][]*input{},
+		keySequences: map[keySequenceID]*keySequence{},
+		store:        map[place]*storedState{},
+		happened:     map[event]int{},
+		inProgress:   map[string]bool{},
+		pausedAt:     map[place]time.Time{},
 	}
 	s.history = log.New(&s.record, "", 0)
 	return s
 }
 
-// dice returns the random numbers for one decision. They depend only on the seed and the decision, so
-// another schedule of the goroutines changes as few of them as possible.
-func (s *simulation) dice(kind decision, subject, round int) *rand.Rand {
+// rng returns the random numbers for one decision. They depend only on the seed and the decision, so a
+// different scheduling of the goroutines changes as few of them as possible.
+func (s *simulation) rng(kind decision, subject, round int) *rand.Rand {
 	return rand.New(rand.NewPCG(s.seed, uint64(kind)<<56|uint64(subject)<<24|uint64(round)))
 }
 
@@ -118,7 +118,7 @@ func (s *simulation) locked(f func()) {
 	f()
 }
 
-// violate records the breach of a rule. The caller holds the lock.
+// violate records that a rule was broken. The caller holds the lock.
 func (s *simulation) violate(rule, text string) {
 	if !s.violated(rule) {
 		s.violations = append(s.violations, violation{rule, text})
@@ -140,18 +140,18 @@ func (s *simulation) count(events ...event) (n int) {
 
 // kafkaReliable reports whether every request of every worker has had a normal response so far.
 func (s *simulation) kafkaReliable() bool {
-	return s.count(eventCut, eventCrash, eventKill, eventLose, eventRefuse, eventReset, eventElect, eventRecreate)+s.countWriteFaults() == 0
+	return s.count(eventDisconnect, eventCrash, eventKill, eventLose, eventRefuse, eventReset, eventElect, eventRecreate)+s.countWriteFaults() == 0
 }
 
 // drainsComplete reports whether every drain so far has waited for its calls.
 func (s *simulation) drainsComplete() bool {
-	return s.Consumer.DrainTimeout == 0 && s.count(eventDrainCut) == 0
+	return s.Consumer.DrainTimeout == 0 && s.count(eventDrainTimeout) == 0
 }
 
 // handoversClean reports whether every claim so far has ended with a complete handover.
 func (s *simulation) handoversClean() bool {
 	return s.drainsComplete() && s.countWriteFaults() == 0 &&
-		s.count(eventCut, eventCrash, eventKill, eventLose, eventRefuse, eventSeek, eventSeekInHook, eventRecreate) == 0
+		s.count(eventDisconnect, eventCrash, eventKill, eventLose, eventRefuse, eventSeek, eventSeekInHook, eventRecreate) == 0
 }
 
 // repeatsRuledOut reports whether the manual promises that no finished message has been redelivered.

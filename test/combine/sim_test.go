@@ -15,46 +15,46 @@ import (
 )
 
 var (
-	seedCount  = flag.Uint64("seeds", 0, "how many seeds TestSimulation plays (default 2, or 10 with MARSHAL_LONG_TESTS=1)")
+	seedCount  = flag.Uint64("seeds", 0, "how many seeds each randomized test runs (default 2, or 10 with MARSHAL_LONG_TESTS=1)")
 	firstSeed  = flag.Uint64("first", 0, "the first of those seeds")
 	historyDir = flag.String("logs", "", "a directory for the histories of failed seeds, which are otherwise printed")
 )
 
-// seedsToPlay returns the value of -seeds, or its default.
-func seedsToPlay() uint64 {
+// seedsToRun returns the value of -seeds, or its default.
+func seedsToRun() uint64 {
 	return cmp.Or(*seedCount, rounds.Count(10, 2))
 }
 
-// TestSimulation plays random options, handler results and faults, and checks what the manual promises.
+// TestSimulation runs workers with random options, handler results and faults, and checks what the manual promises.
 //
 // A seed becomes a plan (sim_plan_test.go). The script (sim_script_test.go) produces messages and causes
 // events while workers run the application (sim_handler_test.go and sim_hooks_test.go). The checks are in
 // the files sim_check_*_test.go. sim_writes_test.go adds the options and the faults of the producer.
 func TestSimulation(t *testing.T) {
-	var reached reach
+	var reached coverage
 	t.Cleanup(func() { t.Log(&reached) })
-	for i := range seedsToPlay() {
+	for i := range seedsToRun() {
 		seed := *firstSeed + i
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Parallel()
 			s := newSimulation(seed, newPlan(seed))
 			defer s.report(t)
 			defer reached.add(s)
-			s.playInBubble(t)
+			s.runInBubble(t)
 		})
 	}
 }
 
-// playInBubble plays the simulation on the fake clock. Its goroutines have the seed as a label, so the
-// traceback of a panic or a timeout names it.
-func (s *simulation) playInBubble(t *testing.T) {
+// runInBubble runs the simulation on the fake clock. Its goroutines have the seed as a label, so the
+// traceback of a panic or a timeout names the seed.
+func (s *simulation) runInBubble(t *testing.T) {
 	defer func() {
 		if problem := recover(); problem != nil { // synctest panics if goroutines stay blocked
 			s.locked(func() { s.violate("no goroutine is left", fmt.Sprint(problem)) })
 		}
 	}()
 	pprof.Do(bg, pprof.Labels("seed", strconv.FormatUint(s.seed, 10)), func(context.Context) {
-		bubble(t, s.play)
+		bubble(t, s.runScript)
 	})
 }
 

@@ -22,13 +22,13 @@ type worker struct {
 	cancel   func()        // ends Run's context
 	done     chan struct{} // closed when the worker has terminated
 
-	cutOff bool // at some time, so its calls may have outlived their claims
-	dead   bool
+	disconnected bool // it was disconnected at some time, so its calls may have outlived their claims
+	dead         bool
 
 	draining map[place]*drain // by claim
 
 	running     map[*call]bool
-	concurrency int // the highest that it has had
+	concurrency int // the highest Concurrency that it has had
 	pause       pause
 	claims      map[place]*claimState // from OnAssigned to OnRevoked or OnLost
 	inHook      map[place]string
@@ -65,16 +65,16 @@ func (s *simulation) addWorker() *worker {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	w := &worker{
-		link:        link{k: s.broker.Cluster, via: s.gateway, configure: s.configureProducer},
-		number:      len(s.workers),
-		name:        fmt.Sprint("w", len(s.workers)),
-		done:        make(chan struct{}),
-		running:     map[*call]bool{},
-		concurrency: s.Run.Concurrency,
-		claims:      map[place]*claimState{},
-		inHook:      map[place]string{},
-		draining:    map[place]*drain{},
-		cutOff:      s.underWay[string(eventQuota)],
+		link:         link{k: s.broker.Cluster, via: s.gateway, configure: s.configureProducer},
+		number:       len(s.workers),
+		name:         fmt.Sprint("w", len(s.workers)),
+		done:         make(chan struct{}),
+		running:      map[*call]bool{},
+		concurrency:  s.Run.Concurrency,
+		claims:       map[place]*claimState{},
+		inHook:       map[place]string{},
+		draining:     map[place]*drain{},
+		disconnected: s.inProgress[string(eventQuota)],
 	}
 	w.clientID = w.name
 	if len(s.freeIDs) > 0 {
@@ -89,7 +89,7 @@ func (s *simulation) addWorker() *worker {
 // optionsOf returns the options of the plan, with the worker's functions.
 func (s *simulation) optionsOf(w *worker) (marshal.ConsumerOptions, marshal.RunOptions) {
 	consumer, run := s.Consumer, s.Run
-	if s.Stretch+s.forBufferedOutputs() > 0 {
+	if s.TimeoutMargin+s.forBufferedOutputs() > 0 {
 		consumer.DrainTimeout = s.drainTimeout()
 	}
 	if s.Hooks != noHooks {
@@ -120,7 +120,7 @@ func (s *simulation) optionsOf(w *worker) (marshal.ConsumerOptions, marshal.RunO
 }
 
 func (s *simulation) connect(w *worker, options marshal.ConsumerOptions) error {
-	m, err := member(&w.link, w.name, w.clientID, workerLog{s.history, w.name})
+	m, err := joinGroup(&w.link, w.name, w.clientID, workerLog{s.history, w.name})
 	if err != nil {
 		return err
 	}
@@ -147,7 +147,7 @@ func (s *simulation) run(ctx context.Context, w *worker, options marshal.RunOpti
 		batch = &s.Batch
 	}
 	handler := func(ctx context.Context, msgs []*marshal.Message) error { return s.handle(ctx, w, msgs) }
-	err := runEitherWay(ctx, w.c, handler, batch, options)
+	err := runOrRunBatch(ctx, w.c, handler, batch, options)
 	s.history.Printf("%v: Run returns %v", w, err)
 	s.locked(func() { s.checkShutdown(w, err) })
 	w.m.Terminate()
@@ -169,10 +169,10 @@ func (s *simulation) stop(w *worker) {
 	w.cancel()
 }
 
-// crash unplugs a worker for good, so the group sees what it would after kill -9. Its calls and hooks
-// have no effect from now on. The caller holds the lock.
+// crash disconnects a worker permanently, so the group sees what it would after kill -9. Its calls and
+// hooks have no effect from now on. The caller holds the lock.
 func (s *simulation) crash(w *worker) {
-	w.cutOff = true
+	w.disconnected = true
 	w.dead = true
 	w.down.Store(true)
 	s.broker.Faults().Add(testutil.Fault{Client: w.name, Do: testutil.Cut})

@@ -14,14 +14,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// This file has the options and the faults of the producer. They have random numbers of their own, so
-// the rest of a seed does not depend on them.
+// This file has the options and the faults of the producer. They use separate random numbers, so the
+// rest of a seed's plan does not depend on them.
 
 // writePlan is the part of a plan that concerns outputs and dead letters.
 type writePlan struct {
 	Compression sarama.CompressionCodec
 	Partitioner bool // RunOptions.Partitioner is partitionByLastByte
-	Timestamps  bool // most outputs have one
+	Timestamps  bool // most outputs have a Timestamp
 
 	OutputPartitions int // 0 for the usual two
 	Distance         distance
@@ -29,7 +29,7 @@ type writePlan struct {
 	BatchLimit   int // max.message.bytes of out and dlq; 0 for the default
 	RequestLimit bool
 
-	WriteEvents []event // a step may pick one, beside its other event
+	WriteEvents []event // a step may pick one, in addition to its other event
 }
 
 const (
@@ -54,13 +54,13 @@ func (p *plan) chooseWrites(r *rand.Rand) {
 		p.BatchLimit = max(p.Padding, p.OutputPadding) + pick(r, 4*kB, 64*kB)
 	}
 	if p.Theme == themeBusyOutputs {
-		p.Compression = sarama.CompressionNone // it would leave nothing of the padding
+		p.Compression = sarama.CompressionNone // compression would remove the padding
 	}
-	if !p.Emit && p.Callback || p.KillerAt > 0 || p.BusyKey || p.Pace > 0 { // nothing is written, or the theme needs calm
+	if !p.Emit && p.Callback || p.KillerAt > 0 || p.BusyKey || p.Pace > 0 { // nothing is written, or the theme must not be disturbed
 		return
 	}
 	p.RequestLimit = p.Theme == themeFullMemory
-	// Most seeds without other faults stay so, because more is promised for them.
+	// Most seeds without other faults get no faults of writes either, because the checks are stricter without faults.
 	if p.hasFaults() != oneIn(r, 4) || p.Theme == themeBusyOutputs {
 		p.WriteEvents = append(someOf(r, eventFailedWrite, eventInvalidWrite, eventQuota), eventLateWrite)
 	}
@@ -120,51 +120,52 @@ func (s *simulation) checkOutputOptions(record *kgo.Record, in *input, c *call) 
 		s.violate("Timestamp", fmt.Sprintf("an output of %v has the timestamp %v", in, record.Timestamp))
 	}
 	codec := sarama.CompressionCodec(record.Attrs.CompressionType())
-	// A record that is refused as too large is compressed harder.
+	// After a record is refused as too large, the producer tries a stronger codec.
 	shrunk := s.count(eventRefusedCopy) > 0 && (codec == sarama.CompressionZSTD || codec == sarama.CompressionGZIP)
 	if codec != s.Compression && codec != sarama.CompressionNone && !shrunk {
 		s.violate("compression", fmt.Sprintf("an output of %v has the codec %v", in, codec))
 	}
 }
 
-// disturbWrites causes an event at one step in four, or more often with busy outputs. It comes before the step's messages.
+// disturbWrites causes a fault of writes at one step in four, or more often with themeBusyOutputs. The
+// fault comes before the step's messages.
 func (s *simulation) disturbWrites(step int) {
-	r := s.dice(decideWrites, step, 0)
+	r := s.rng(decideWrites, step, 0)
 	if len(s.WriteEvents) > 0 && (oneIn(r, 4) || s.Theme == themeBusyOutputs && oneIn(r, 2)) {
 		s.cause(pick(r, s.WriteEvents...), r)
 	}
 }
 
 func (s *simulation) delayWrites(t target) {
-	s.arrange(t, mishap{
-		accident: pick(t.dice, arrivesLate, arrivesAfterReset, arrivesTwice, responseLost, responseCut),
-		delay:    pick(t.dice, 3*ms, 200*ms, 4*time.Second, 12*time.Second),
+	s.addFault(t, produceFault{
+		faultKind: pick(t.rng, arrivesLate, arrivesAfterReset, arrivesTwice, responseLost, responseCut),
+		delay:     pick(t.rng, 3*ms, 200*ms, 4*time.Second, 12*time.Second),
 	})
 }
 
-// failWrites uses the errors that say nothing about the content of a batch.
+// failWrites makes a few Produce requests fail, with errors that say nothing about the content of a batch.
 func (s *simulation) failWrites(t target) {
-	m := mishap{accident: failsAfterAppend, err: pick(t.dice, afterAppend...), partly: oneIn(t.dice, 2)}
-	if oneIn(t.dice, 2) {
-		m.accident = failsBeforeAppend
-		m.err = pick(t.dice, kerr.NotLeaderForPartition, kerr.RequestTimedOut, kerr.NotEnoughReplicas,
+	m := produceFault{faultKind: failsAfterAppend, err: pick(t.rng, afterAppend...), partly: oneIn(t.rng, 2)}
+	if oneIn(t.rng, 2) {
+		m.faultKind = failsBeforeAppend
+		m.err = pick(t.rng, kerr.NotLeaderForPartition, kerr.RequestTimedOut, kerr.NotEnoughReplicas,
 			kerr.KafkaStorageError, kerr.UnknownTopicOrPartition, kerr.TopicAuthorizationFailed, kerr.NetworkException,
 			kerr.ConcurrentTransactions, kerr.NotCoordinator)
 	}
-	s.arrange(t, m)
+	s.addFault(t, m)
 }
 
-// arrange lets a mishap happen to a few requests of the next seconds. The caller holds the lock.
-func (s *simulation) arrange(t target, m mishap) {
-	m.count = 1 + t.dice.IntN(3)
-	if s.Theme == themeBusyOutputs { // a leader earns further requests with the first ones
-		m.spares = t.dice.IntN(16)
+// addFault applies a fault to a few Produce requests in the next seconds. The caller holds the lock.
+func (s *simulation) addFault(t target, m produceFault) {
+	m.count = 1 + t.rng.IntN(3)
+	if s.Theme == themeBusyOutputs { // a leader gets concurrent requests only after its first few
+		m.skipFirst = t.rng.IntN(16)
 	}
-	if oneIn(t.dice, 2) {
+	if oneIn(t.rng, 2) {
 		m.client = t.worker.name
 	}
-	s.history.Printf("mishap for %d requests of %q: %v", m.count, m.client, m)
-	end := s.gateway.arrange(m)
+	s.history.Printf("Produce fault for %d requests of %q: %v", m.count, m.client, m)
+	end := s.gateway.addFault(m)
 	s.commands.Go(func() {
 		time.Sleep(3 * time.Second)
 		end()
@@ -173,17 +174,17 @@ func (s *simulation) arrange(t target, m mishap) {
 }
 
 // invalidateWrites makes the brokers refuse the outputs and dead letters of every seventh message for a
-// time. A broker validates a batch before it looks for a duplicate, so the verdict on a batch must not
-// change from good to bad. The rule therefore covers only messages that have yet to be produced.
+// time. A broker validates a batch before it looks for a duplicate, so a batch that was valid must not
+// become invalid. The rule therefore covers only messages that have yet to be produced.
 func (s *simulation) invalidateWrites(t target) {
 	first := len(s.inputs)
 	invalid := func(r *kgo.Record) bool {
 		id := numberIn(r)
 		return id >= first && id%7 == 0
 	}
-	err := pick(t.dice, kerr.InvalidRecord, kerr.InvalidTimestamp, kerr.PolicyViolation, errOfTheFuture)
+	err := pick(t.rng, kerr.InvalidRecord, kerr.InvalidTimestamp, kerr.PolicyViolation, errUnknownCode)
 	s.history.Printf("every seventh message from %d is refused with %s", first, err.Message)
-	allow := s.gateway.forbid(err, func(b batch) bool { return (b.Topic == "out" || b.Topic == "dlq") && b.contains(invalid) })
+	allow := s.gateway.refuseBatches(err, func(b batch) bool { return (b.Topic == "out" || b.Topic == "dlq") && b.contains(invalid) })
 	s.commands.Go(func() {
 		time.Sleep(2 * t.lasts)
 		allow()
@@ -193,7 +194,7 @@ func (s *simulation) invalidateWrites(t target) {
 // throttleWrites sets a quota near the rate of the plan's outputs. It also slows down heartbeats, so
 // any worker may lose its lease.
 func (s *simulation) throttleWrites(t target) {
-	q := quota{rate: pick(t.dice, 1, 4) * max(kB, max(s.Padding, s.OutputPadding)*s.Burst/8), plain: oneIn(t.dice, 2)}
+	q := quota{rate: pick(t.rng, 1, 4) * max(kB, max(s.Padding, s.OutputPadding)*s.Burst/8), plain: oneIn(t.rng, 2)}
 	s.command(string(eventQuota), func(ctx context.Context) error {
 		s.history.Printf("quota: %v", q)
 		s.gateway.setQuota(q)
@@ -201,13 +202,14 @@ func (s *simulation) throttleWrites(t target) {
 		return sleep(ctx, 5*t.lasts)
 	})
 	for _, w := range s.workers {
-		w.cutOff = true
+		w.disconnected = true
 	}
 }
 
-// checkWrittenOnce checks that no request has repeated a record. Each output names its call, and so do
-// most dead letters. A message that is redelivered has another call.
-func (s *simulation) checkWrittenOnce(outputs []*kgo.Record, letters map[*input][]letter) {
+// checkWrittenOnce checks that no resent request has repeated a record. Each output names its call, and
+// so do most dead letters. A redelivered message has a different call, so its records do not count as
+// repeats.
+func (s *simulation) checkWrittenOnce(outputs []*kgo.Record, deadLetters map[*input][]deadLetter) {
 	const rule = "a resend repeats nothing"
 	type output struct {
 		origin
@@ -221,7 +223,7 @@ func (s *simulation) checkWrittenOnce(outputs []*kgo.Record, letters map[*input]
 			s.violate(rule, fmt.Sprintf("out/%d@%d repeats output %d of %v in %v", record.Partition, record.Offset, o.index, o.input, o.call))
 		}
 	}
-	for in, its := range letters {
+	for in, its := range deadLetters {
 		written := map[*call]int{}
 		for _, l := range its {
 			if written[l.call]++; l.call != nil && written[l.call] > l.call.copiesOf(in)+in.copies {

@@ -13,15 +13,15 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// crashLoop is a scene whose workers save their offset of t/0 now and then, and seek back to it in
+// crashLoop is a fixture whose workers save their offset of t/0 now and then, and seek back to it in
 // OnAssigned. A supervisor restarts the worker whenever a message kills it.
 type crashLoop struct {
-	*scene
+	*fixture
 	end     int64
 	poison  []int64
-	every   int64         // the offset is saved after each so many messages
-	call    time.Duration // what a call takes
-	loading time.Duration // what OnAssigned takes before it seeks
+	every   int64         // the number of messages between two saves of the offset
+	call    time.Duration // the duration of a call
+	loading time.Duration // how long OnAssigned takes before it seeks
 	seek    func(ctx context.Context, p *process, to int64) error
 
 	stored  atomic.Int64
@@ -31,9 +31,9 @@ type crashLoop struct {
 
 const maxCrashes = 3
 
-func newCrashLoop(s *scene) *crashLoop {
+func newCrashLoop(s *fixture) *crashLoop {
 	s.ro = marshal.RunOptions{Order: marshal.OrderByPartition, MaxCrashes: maxCrashes, DeadLetterTopic: "dlq"}
-	return &crashLoop{scene: s, end: 195, poison: []int64{190}, every: 100, call: 30 * ms, seek: consumerSeek}
+	return &crashLoop{fixture: s, end: 195, poison: []int64{190}, every: 100, call: 30 * ms, seek: consumerSeek}
 }
 
 func consumerSeek(ctx context.Context, p *process, to int64) error { return p.c.Seek(ctx, "t", 0, to) }
@@ -56,7 +56,7 @@ func (l *crashLoop) handle(ctx context.Context, p *process, batch []*marshal.Mes
 // restart starts a worker, and reports whether it crashes before it has finished the partition.
 func (l *crashLoop) restart() (crashed bool) {
 	if l.started == 0 {
-		l.put(0, int(l.end), distinct)
+		l.put(0, int(l.end), distinctKey)
 	}
 	var p *process
 	var assigned atomic.Bool
@@ -89,7 +89,7 @@ func (l *crashLoop) restart() (crashed bool) {
 	return p.down.Load()
 }
 
-// expectCrashes restarts the worker until it has finished the partition.
+// expectCrashes restarts the worker until it has finished the partition, and checks the number of crashes.
 func (l *crashLoop) expectCrashes(want int) {
 	l.t.Helper()
 	crashes := 0
@@ -101,20 +101,20 @@ func (l *crashLoop) expectCrashes(want int) {
 	}
 }
 
-// operate calls f with the Marshaler of a tool.
-func (s *scene) operate(f func(*marshal.Marshaler) error) {
-	m, err := member(&link{k: s.k}, "operator", "operator", s)
+// operate calls f with a Marshaler that reads nothing, as an operator's tool would use.
+func (s *fixture) operate(f func(*marshal.Marshaler) error) {
+	m, err := joinGroup(&link{k: s.k}, "operator", "operator", s)
 	must(s.t, err)
 	defer m.Terminate()
 	must(s.t, f(m))
 }
 
-func (s *scene) skip(offset int64) {
-	_, err := s.admin().Skip(bg, "g", "t", 0, offset, none)
+func (s *fixture) skip(offset int64) {
+	_, err := s.admin().Skip(bg, "g", "t", 0, offset, noOptions)
 	must(s.t, err)
 }
 
-func TestCrashesWithAStoredOffset(t *testing.T) {
+func TestMaxCrashesWithAStoredOffset(t *testing.T) {
 	for name, change := range rounds.Cases(t, map[string]func(*crashLoop){
 		"saved every 100": func(*crashLoop) {},
 		"saved always":    func(l *crashLoop) { l.every = 1 },
@@ -140,25 +140,27 @@ func TestCrashesWithAStoredOffset(t *testing.T) {
 		},
 	}, "saved every 100", "batches", "exactly once") {
 		t.Run(name, func(t *testing.T) {
-			play(t, 1, func(t *testing.T, s *scene) {
+			withFixture(t, 1, func(t *testing.T, s *fixture) {
 				l := newCrashLoop(s)
 				change(l)
 				l.expectCrashes(maxCrashes + 2)
-				letters, err := readCommitted(s.k, "dlq", 1)
+				deadLetters, err := readCommitted(s.k, "dlq", 1)
 				must(t, err)
-				if len(letters) != 1 {
-					t.Errorf("%d dead letters, want 1", len(letters))
+				if len(deadLetters) != 1 {
+					t.Errorf("%d dead letters, want 1", len(deadLetters))
 				}
 			})
 		})
 	}
 }
 
-// The stored offset is still 100 when the message has become a dead letter, or has been skipped.
-func TestAStoredOffsetBehindAFinishedBadMessage(t *testing.T) {
+// The stored offset is still 100 when the bad message at offset 190 has become a dead letter, or has
+// been skipped. OnAssigned's seek back to 100 must not redeliver that message, but an operator's seek
+// must.
+func TestSeekToAStoredOffsetDoesNotRedeliverAFinishedBadMessage(t *testing.T) {
 	for _, skipped := range []bool{false, true} {
 		t.Run(fmt.Sprint("skipped=", skipped), func(t *testing.T) {
-			play(t, 1, func(t *testing.T, s *scene) {
+			withFixture(t, 1, func(t *testing.T, s *fixture) {
 				l := newCrashLoop(s)
 				if skipped {
 					s.ro.MaxCrashes = 0
@@ -183,8 +185,8 @@ func TestAStoredOffsetBehindAFinishedBadMessage(t *testing.T) {
 	}
 }
 
-func TestTwoBadMessagesAfterAStoredOffset(t *testing.T) {
-	play(t, 1, func(t *testing.T, s *scene) {
+func TestMaxCrashesFindsTwoBadMessagesAfterAStoredOffset(t *testing.T) {
+	withFixture(t, 1, func(t *testing.T, s *fixture) {
 		l := newCrashLoop(s)
 		l.poison = []int64{110, 190}
 		crashes, limit := 0, 2*(maxCrashes+2)
@@ -197,10 +199,10 @@ func TestTwoBadMessagesAfterAStoredOffset(t *testing.T) {
 	})
 }
 
-func TestOnlyThePartitionsOwnOnAssignedKeepsASkip(t *testing.T) {
+func TestSeekKeepsASkipOnlyFromThePartitionsOwnOnAssigned(t *testing.T) {
 	for _, from := range []string{"its OnAssigned", "another partition's OnAssigned", "its OnRevoked", "outside"} {
 		t.Run(from, func(t *testing.T) {
-			play(t, 2, func(t *testing.T, s *scene) {
+			withFixture(t, 2, func(t *testing.T, s *fixture) {
 				var p *process
 				var once sync.Once
 				var delivered atomic.Bool
@@ -211,9 +213,9 @@ func TestOnlyThePartitionsOwnOnAssignedKeepsASkip(t *testing.T) {
 						once.Do(func() { must(t, consumerSeek(ctx, p, 0)) })
 					}
 				}
-				s.put(0, 1, distinct)
+				s.put(0, 1, distinctKey)
 				s.operate(func(m *marshal.Marshaler) error { return m.Seek(bg, "t", 0, 0) })
-				s.put(0, 4, distinct)
+				s.put(0, 4, distinctKey)
 				s.skip(3)
 				var revoked atomic.Pointer[marshal.Claim]
 				s.co.Hooks = &marshal.ClaimHooks{
@@ -221,7 +223,7 @@ func TestOnlyThePartitionsOwnOnAssignedKeepsASkip(t *testing.T) {
 						seek(ctx, []string{"its OnAssigned", "another partition's OnAssigned"}[c.Partition])
 						if c.Partition == 0 {
 							revoked.Store(c)
-							return sleep(ctx, time.Second) // it is running during the other partition's seek
+							return sleep(ctx, time.Second) // this hook is still running during the other partition's seek
 						}
 						return nil
 					},

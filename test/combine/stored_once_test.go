@@ -10,9 +10,11 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-// storedOnce is a scene with ExactlyOnce whose handler saves its offset with each message, and emits.
-type storedOnce struct {
-	*scene
+// storedOffsetFixture is a fixture with ExactlyOnce. For each message, its handler stores the offset
+// and emits an output. If an owner is interrupted, the stored offset can be ahead of the committed
+// outputs, so skipping ahead to it would lose outputs.
+type storedOffsetFixture struct {
+	*fixture
 	stored  atomic.Int64
 	stuck   chan struct{} // closed when worker a has saved offset stuckAt
 	refusal atomic.Value  // the text of the last error of skipAhead
@@ -20,16 +22,16 @@ type storedOnce struct {
 
 const stuckAt, storedEnd = 130, 200
 
-func newStoredOnce(s *scene) *storedOnce {
+func newStoredOffsetFixture(s *fixture) *storedOffsetFixture {
 	s.co = marshal.ConsumerOptions{ExactlyOnce: true, Hooks: &marshal.ClaimHooks{}}
 	s.ro.Order = marshal.OrderByPartition
-	s.put(0, storedEnd, distinct)
-	o := &storedOnce{scene: s, stuck: make(chan struct{})}
+	s.put(0, storedEnd, distinctKey)
+	o := &storedOffsetFixture{fixture: s, stuck: make(chan struct{})}
 	o.refusal.Store("")
 	return o
 }
 
-func (o *storedOnce) handle(_ context.Context, _ *process, batch []*marshal.Message) error {
+func (o *storedOffsetFixture) handle(_ context.Context, _ *process, batch []*marshal.Message) error {
 	time.Sleep(2 * ms)
 	o.stored.Store(max(o.stored.Load(), batch[0].Offset+1))
 	return batch[0].Emit(marshal.Output{Topic: "out", Key: batch[0].Key})
@@ -37,7 +39,7 @@ func (o *storedOnce) handle(_ context.Context, _ *process, batch []*marshal.Mess
 
 // startStuck starts worker a, and waits until its call for stuckAt has saved the offset. That call lasts
 // until it is cancelled.
-func (o *storedOnce) startStuck() *process {
+func (o *storedOffsetFixture) startStuck() *process {
 	a := o.start("a", func(ctx context.Context, p *process, batch []*marshal.Message) error {
 		err := o.handle(ctx, p, batch)
 		if batch[0].Offset != stuckAt {
@@ -58,7 +60,7 @@ func byProgress(ctx context.Context, _ *process, c *marshal.Claim, to int64) err
 }
 
 // startResuming starts a worker whose OnAssigned skips ahead to the stored offset.
-func (o *storedOnce) startResuming(id string, skip skipAhead) *process {
+func (o *storedOffsetFixture) startResuming(id string, skip skipAhead) *process {
 	var p *process
 	known := make(chan struct{})
 	o.co.Hooks = &marshal.ClaimHooks{OnAssigned: func(ctx context.Context, c *marshal.Claim) error {
@@ -78,18 +80,19 @@ func (o *storedOnce) startResuming(id string, skip skipAhead) *process {
 	return p
 }
 
-func (o *storedOnce) refused() bool {
+func (o *storedOffsetFixture) refused() bool {
 	return strings.Contains(o.refusal.Load().(string), "ExactlyOnce")
 }
 
-// expectRefusal checks that a worker cannot skip ahead, and that one that does not try loses no output.
-func (o *storedOnce) expectRefusal(id string, skip skipAhead) {
+// expectRefusal checks that a worker cannot skip ahead to the stored offset. It then checks that a
+// worker that does not try to skip loses no output.
+func (o *storedOffsetFixture) expectRefusal(id string, skip skipAhead) {
 	o.t.Helper()
 	p := o.startResuming(id, skip)
 	within(2*time.Minute, func() bool { return o.refused() || o.committed(0) == storedEnd })
 	time.Sleep(5 * time.Second)
 	if !o.refused() || p.c.Healthy() == nil {
-		o.t.Errorf("it was not refused; Healthy returns %v", p.c.Healthy())
+		o.t.Errorf("skipping ahead was not refused; Healthy returns %v", p.c.Healthy())
 	}
 	p.stop()
 	o.co.Hooks = nil
@@ -104,9 +107,9 @@ func (o *storedOnce) expectRefusal(id string, skip skipAhead) {
 }
 
 // expectSkip checks that a worker can skip ten new messages.
-func (o *storedOnce) expectSkip() {
+func (o *storedOffsetFixture) expectSkip() {
 	o.t.Helper()
-	o.put(0, 10, distinct)
+	o.put(0, 10, distinctKey)
 	o.stored.Store(storedEnd + 10)
 	o.refusal.Store("")
 	o.startResuming("skipper", byProgress)
@@ -120,43 +123,43 @@ func crash(p *process) {
 	<-p.done
 }
 
-func TestExactlyOnceWithAStoredOffset(t *testing.T) {
-	for name, interrupt := range map[string]func(*storedOnce){
-		"crash":         func(o *storedOnce) { crash(o.startStuck()) },
-		"drain timeout": func(o *storedOnce) { o.startStuck().stop() },
-		"drain timeout with KeepPartitions": func(o *storedOnce) {
+func TestExactlyOnceRefusesAStoredOffsetAfterAnInterruptedOwner(t *testing.T) {
+	for name, interrupt := range map[string]func(*storedOffsetFixture){
+		"crash":         func(o *storedOffsetFixture) { crash(o.startStuck()) },
+		"drain timeout": func(o *storedOffsetFixture) { o.startStuck().stop() },
+		"drain timeout with KeepPartitions": func(o *storedOffsetFixture) {
 			o.ro.KeepPartitions = true
 			o.startStuck().stop()
 			o.ro.KeepPartitions = false
 		},
-		"Terminate(false)": func(o *storedOnce) {
+		"Terminate(false)": func(o *storedOffsetFixture) {
 			a := o.startStuck()
-			a.ends = marshal.ErrTerminated
+			a.allowedErr = marshal.ErrTerminated
 			a.c.Terminate(false)
 			a.stop()
 		},
-		"Close without time": func(o *storedOnce) {
+		"Close without time": func(o *storedOffsetFixture) {
 			a := o.startStuck()
 			ctx, cancel := context.WithCancel(bg)
 			cancel()
-			a.ends = marshal.ErrTerminated
-			_ = a.c.Close(ctx) // nothing is confirmed
+			a.allowedErr = marshal.ErrTerminated
+			_ = a.c.Close(ctx) // the context is cancelled, so Close cannot confirm anything
 			a.stop()
 		},
-		"crash during a drain": func(o *storedOnce) {
+		"crash during a drain": func(o *storedOffsetFixture) {
 			a := o.startStuck()
 			a.cancel()
 			time.Sleep(time.Second)
 			crash(a)
 		},
-		"crash without ExactlyOnce": func(o *storedOnce) {
+		"crash without ExactlyOnce": func(o *storedOffsetFixture) {
 			o.co.ExactlyOnce = false
 			a := o.startStuck()
 			time.Sleep(5 * time.Second) // so that no output is repeated
 			crash(a)
 			o.co.ExactlyOnce = true
 		},
-		"crash, and an owner that never starts": func(o *storedOnce) {
+		"crash, and an owner that never starts": func(o *storedOffsetFixture) {
 			crash(o.startStuck())
 			o.co.Hooks = &marshal.ClaimHooks{OnAssigned: func(ctx context.Context, _ *marshal.Claim) error { return sleep(ctx, time.Hour) }}
 			b := o.start("b", o.handle)
@@ -165,8 +168,8 @@ func TestExactlyOnceWithAStoredOffset(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, 1, func(t *testing.T, s *scene) {
-				o := newStoredOnce(s)
+			withFixture(t, 1, func(t *testing.T, s *fixture) {
+				o := newStoredOffsetFixture(s)
 				interrupt(o)
 				o.expectRefusal("c", byProgress)
 				o.expectSkip()
@@ -190,8 +193,8 @@ func TestExactlyOnceRefusesEveryWayToSkipAhead(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, 1, func(t *testing.T, s *scene) {
-				o := newStoredOnce(s)
+			withFixture(t, 1, func(t *testing.T, s *fixture) {
+				o := newStoredOffsetFixture(s)
 				s.co.ClaimEntireTopic = strings.HasSuffix(name, "whole topic")
 				crash(o.startStuck())
 				o.expectRefusal("a", skip) // it reclaims the partition
@@ -200,28 +203,28 @@ func TestExactlyOnceRefusesEveryWayToSkipAhead(t *testing.T) {
 	}
 }
 
-func TestAStoredOffsetIsAcceptedOtherwise(t *testing.T) {
-	for name, before := range map[string]func(*storedOnce){
-		"first start": func(*storedOnce) {},
-		"clean stop": func(o *storedOnce) {
+func TestExactlyOnceAcceptsAStoredOffsetWhenNoOutputIsAtRisk(t *testing.T) {
+	for name, before := range map[string]func(*storedOffsetFixture){
+		"first start": func(*storedOffsetFixture) {},
+		"clean stop": func(o *storedOffsetFixture) {
 			a := o.start("a", o.handle)
 			within(time.Minute, func() bool { return o.stored.Load() > 50 })
 			a.stop()
 		},
-		"clean stop with KeepPartitions": func(o *storedOnce) {
+		"clean stop with KeepPartitions": func(o *storedOffsetFixture) {
 			o.ro.KeepPartitions = true
 			a := o.start("a", o.handle)
 			within(time.Minute, func() bool { return o.stored.Load() > 50 })
 			a.stop()
 		},
-		"crash without ExactlyOnce": func(o *storedOnce) {
+		"crash without ExactlyOnce": func(o *storedOffsetFixture) {
 			o.co.ExactlyOnce = false
 			crash(o.startStuck())
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, 1, func(t *testing.T, s *scene) {
-				o := newStoredOnce(s)
+			withFixture(t, 1, func(t *testing.T, s *fixture) {
+				o := newStoredOffsetFixture(s)
 				before(o)
 				o.expectSkip()
 			})
@@ -230,8 +233,8 @@ func TestAStoredOffsetIsAcceptedOtherwise(t *testing.T) {
 }
 
 func TestProgressOutsideOnAssignedIsAcceptedAfterACrash(t *testing.T) {
-	play(t, 1, func(t *testing.T, s *scene) {
-		o := newStoredOnce(s)
+	withFixture(t, 1, func(t *testing.T, s *fixture) {
+		o := newStoredOffsetFixture(s)
 		crash(o.startStuck())
 		claims := make(chan *marshal.Claim, 1)
 		s.co.Hooks = &marshal.ClaimHooks{OnAssigned: func(_ context.Context, c *marshal.Claim) error {
@@ -246,7 +249,7 @@ func TestProgressOutsideOnAssignedIsAcceptedAfterACrash(t *testing.T) {
 }
 
 // startRefused starts worker a, and waits until it has saved every offset while Kafka refuses its outputs.
-func (o *storedOnce) startRefused() (a *process, allow func()) {
+func (o *storedOffsetFixture) startRefused() (a *process, allow func()) {
 	o.t.Helper()
 	allow = refuse(o.k, "out")
 	a = o.start("a", o.handle)
@@ -257,7 +260,7 @@ func (o *storedOnce) startRefused() (a *process, allow func()) {
 	return a, allow
 }
 
-func TestRefusedOutputsAreAnInterruption(t *testing.T) {
+func TestExactlyOnceRefusesAStoredOffsetAfterRefusedOutputs(t *testing.T) {
 	for name, handOver := range map[string]func(*testing.T, *process, *marshal.Claim){
 		"clean stop":                     func(_ *testing.T, a *process, _ *marshal.Claim) { a.stop() },
 		"clean stop with KeepPartitions": func(_ *testing.T, a *process, _ *marshal.Claim) { a.stop() },
@@ -266,14 +269,14 @@ func TestRefusedOutputsAreAnInterruption(t *testing.T) {
 			a.stop()
 		},
 		"Terminate": func(_ *testing.T, a *process, _ *marshal.Claim) {
-			a.ends = marshal.ErrTerminated
+			a.allowedErr = marshal.ErrTerminated
 			a.c.Terminate(true)
 			a.stop()
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, 1, func(t *testing.T, s *scene) {
-				o := newStoredOnce(s)
+			withFixture(t, 1, func(t *testing.T, s *fixture) {
+				o := newStoredOffsetFixture(s)
 				s.co.DrainTimeout = time.Minute
 				s.ro.KeepPartitions = strings.HasSuffix(name, "KeepPartitions")
 				var claim atomic.Pointer[marshal.Claim]
@@ -297,15 +300,15 @@ func TestRefusedOutputsAreAnInterruption(t *testing.T) {
 	}
 }
 
-func TestASeekThatDropsMessagesInFlightIsAnInterruption(t *testing.T) {
-	play(t, 1, func(t *testing.T, s *scene) {
-		o := newStoredOnce(s)
+func TestExactlyOnceRefusesAStoredOffsetAfterASeekDropsMessages(t *testing.T) {
+	withFixture(t, 1, func(t *testing.T, s *fixture) {
+		o := newStoredOffsetFixture(s)
 		var assigned atomic.Int32
 		s.co.Hooks = &marshal.ClaimHooks{OnAssigned: func(ctx context.Context, _ *marshal.Claim) error {
 			if assigned.Add(1) == 1 {
 				return nil
 			}
-			return sleep(ctx, time.Hour) // a delivery after the seek would end the interruption
+			return sleep(ctx, time.Hour) // a delivery after the seek would clear the partition's interrupted state
 		}}
 		a := o.startStuck()
 		time.Sleep(5 * time.Second) // so that no output is repeated

@@ -16,7 +16,7 @@ import (
 )
 
 // why returns one line for each problem of the group: "severity code: text | advice | command".
-func (s *scene) why() string { return describeProblems(s.problems()) }
+func (s *fixture) why() string { return describeProblems(s.problems()) }
 
 func describeProblems(problems []marshal.Problem) string {
 	var text strings.Builder
@@ -30,7 +30,7 @@ func describeProblems(problems []marshal.Problem) string {
 func exactly(lines ...string) string { return `\A` + strings.Join(lines, `.*\n`) + `.*\n\z` }
 
 // startEach starts a process that calls h for each message.
-func (s *scene) startEach(id string, h func(context.Context, *marshal.Message) error) *process {
+func (s *fixture) startEach(id string, h func(context.Context, *marshal.Message) error) *process {
 	return s.start(id, func(ctx context.Context, _ *process, batch []*marshal.Message) error {
 		for _, m := range batch {
 			if err := h(ctx, m); err != nil {
@@ -41,8 +41,8 @@ func (s *scene) startEach(id string, h func(context.Context, *marshal.Message) e
 	})
 }
 
-// flow gives each of the partitions five messages with new keys every second, for the given time.
-func (s *scene) flow(partitions int32, d time.Duration) {
+// flow appends five messages with new keys to each partition every second, for the given time.
+func (s *fixture) flow(partitions int32, d time.Duration) {
 	for range d / time.Second {
 		for p := range partitions {
 			s.put(p, 5, func(i int) string { return fmt.Sprint(time.Since(s.began), i) })
@@ -59,15 +59,15 @@ func TestWhyReportsAPartialOutageAsOneProblem(t *testing.T) {
 		shard   func(context.Context) error
 		code    string
 	}{
-		"failures":                  {marshal.RunOptions{}, fail, "retrying"},
-		"failures under MaxOutage":  {readme, fail, "retrying"},
-		"failures without a letter": {marshal.RunOptions{MaxAttempts: 2}, fail, "blocked"},
-		"timeouts":                  {readme, hang, "(stalled|retrying)"},
-		"hangs that fill the slots": {marshal.RunOptions{Concurrency: 8}, hang, "stalled"},
-		"RetryAfter":                {readme, func(context.Context) error { return marshal.RetryAfter(errShardDown, 5*time.Second) }, "postponed"},
+		"failures":                         {marshal.RunOptions{}, fail, "retrying"},
+		"failures under MaxOutage":         {readme, fail, "retrying"},
+		"failures without DeadLetterTopic": {marshal.RunOptions{MaxAttempts: 2}, fail, "blocked"},
+		"timeouts":                         {readme, hang, "(stalled|retrying)"},
+		"hangs that use up Concurrency":    {marshal.RunOptions{Concurrency: 8}, hang, "stalled"},
+		"RetryAfter":                       {readme, func(context.Context) error { return marshal.RetryAfter(errShardDown, 5*time.Second) }, "postponed"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, 4, func(t *testing.T, s *scene) {
+			withFixture(t, 4, func(t *testing.T, s *fixture) {
 				s.ro = c.options
 				s.startEach("a", func(ctx context.Context, m *marshal.Message) error {
 					if m.Offset%5 == int64(m.Partition) {
@@ -88,8 +88,8 @@ func TestWhyReportsAPartialOutageAsOneProblem(t *testing.T) {
 	}
 }
 
-func TestWhyTellsATotalOutageFromItsEnd(t *testing.T) {
-	play(t, 4, func(t *testing.T, s *scene) {
+func TestWhyDistinguishesATotalOutageFromItsRecovery(t *testing.T) {
+	withFixture(t, 4, func(t *testing.T, s *fixture) {
 		s.ro = marshal.RunOptions{RetryBackoffMin: 5 * time.Minute, RetryBackoffMax: 5 * time.Minute}
 		var down atomic.Bool
 		s.startEach("a", func(context.Context, *marshal.Message) error {
@@ -114,9 +114,9 @@ func TestWhyAdvisesATimeoutOnlyIfThereIsNone(t *testing.T) {
 		time.Hour:   "reaches its Timeout is cancelled",
 		time.Second: "ignores its context",
 	} {
-		bothWays(t, 1, func(t *testing.T, s *scene) {
+		withRunAndRunBatch(t, 1, func(t *testing.T, s *fixture) {
 			s.ro.Timeout, s.co.StallTimeout = timeout, 5*time.Second
-			s.put(0, 2, distinct)
+			s.put(0, 2, distinctKey)
 			release := make(chan struct{})
 			defer close(release)
 			s.startEach("a", func(context.Context, *marshal.Message) error { <-release; return nil })
@@ -128,9 +128,9 @@ func TestWhyAdvisesATimeoutOnlyIfThereIsNone(t *testing.T) {
 	}
 }
 
-func TestWhyNamesWhatMakesTheDeadLetters(t *testing.T) {
+func TestWhyNamesTheCauseOfDeadLetters(t *testing.T) {
 	for want, result := range map[string]error{"remove MaxAttempts and return Permanent": errShardDown, "has returned Permanent": marshal.Permanent(errShardDown)} {
-		play(t, 1, func(t *testing.T, s *scene) {
+		withFixture(t, 1, func(t *testing.T, s *fixture) {
 			s.ro = marshal.RunOptions{MaxAttempts: 1, MaxOutage: time.Hour, DeadLetterTopic: "dlq"}
 			s.startEach("a", func(_ context.Context, m *marshal.Message) error {
 				if m.Offset%5 == 0 {
@@ -147,17 +147,17 @@ func TestWhyNamesWhatMakesTheDeadLetters(t *testing.T) {
 	}
 }
 
-// badOfABacklog has several ways to choose 5 of a partition's 250 offsets.
-var badOfABacklog = map[string]func(offset int64) bool{
+// badOffsetPatterns has several ways to choose 5 bad messages among a partition's 250 offsets.
+var badOffsetPatterns = map[string]func(offset int64) bool{
 	"first":  func(o int64) bool { return o < 5 },
 	"spread": func(o int64) bool { return o%50 == 49 },
 	"last":   func(o int64) bool { return o >= 245 },
 }
 
 // handleBacklog handles 1,000 messages in four partitions, and returns result for the bad ones.
-func (s *scene) handleBacklog(bad func(int64) bool, result error) {
+func (s *fixture) handleBacklog(bad func(int64) bool, result error) {
 	for p := range int32(4) {
-		s.put(p, 250, distinct)
+		s.put(p, 250, distinctKey)
 	}
 	s.startEach("a", func(_ context.Context, m *marshal.Message) error {
 		if time.Sleep(5 * ms); bad(m.Offset) {
@@ -169,10 +169,10 @@ func (s *scene) handleBacklog(bad func(int64) bool, result error) {
 }
 
 func TestWhyCountsTheFewFailuresOfABacklog(t *testing.T) {
-	for name, bad := range badOfABacklog {
+	for name, bad := range badOffsetPatterns {
 		for _, maxOutage := range []time.Duration{0, time.Hour} {
 			t.Run(fmt.Sprint(name, " ", maxOutage), func(t *testing.T) {
-				play(t, 4, func(t *testing.T, s *scene) {
+				withFixture(t, 4, func(t *testing.T, s *fixture) {
 					s.ro.MaxOutage = maxOutage
 					s.handleBacklog(bad, errShardDown)
 					why := s.why()
@@ -186,10 +186,10 @@ func TestWhyCountsTheFewFailuresOfABacklog(t *testing.T) {
 	}
 }
 
-func TestWhyDoesNotTakeTimeoutsThatComeTogetherForATotalOutage(t *testing.T) {
-	play(t, 1, func(t *testing.T, s *scene) {
+func TestWhyDoesNotMistakeSimultaneousTimeoutsForATotalOutage(t *testing.T) {
+	withFixture(t, 1, func(t *testing.T, s *fixture) {
 		s.ro = marshal.RunOptions{Concurrency: 256, Timeout: 10 * time.Second, MaxOutage: time.Hour}
-		s.put(0, 500, distinct)
+		s.put(0, 500, distinctKey)
 		s.startEach("a", func(ctx context.Context, m *marshal.Message) error {
 			if m.Offset%5 == 0 {
 				return hang(ctx)
@@ -202,10 +202,10 @@ func TestWhyDoesNotTakeTimeoutsThatComeTogetherForATotalOutage(t *testing.T) {
 	})
 }
 
-func TestWhyGivesTheTrueShareOfABacklogsDeadLetters(t *testing.T) {
-	play(t, 4, func(t *testing.T, s *scene) {
+func TestWhyReportsTheTruePercentageOfDeadLettersInABacklog(t *testing.T) {
+	withFixture(t, 4, func(t *testing.T, s *fixture) {
 		s.ro.DeadLetterTopic = "dlq"
-		s.handleBacklog(badOfABacklog["last"], marshal.Permanent(errShardDown))
+		s.handleBacklog(badOffsetPatterns["last"], marshal.Permanent(errShardDown))
 		why := s.why()
 		assert.Regexp(t, exactly(`warning dead_lettering: 2% of the recent messages have become dead letters, 20 per minute`), why)
 		assert.NotContains(t, why, "pause")
@@ -220,9 +220,9 @@ func TestWhyShowsAStuckMessageBesideOthersOfItsPartition(t *testing.T) {
 	} {
 		for code, stuck := range map[string]func(context.Context) error{"retrying": func(context.Context) error { return errShardDown }, "stalled": hang} {
 			t.Run(otherCode+" and "+code, func(t *testing.T) {
-				play(t, 1, func(t *testing.T, s *scene) {
+				withFixture(t, 1, func(t *testing.T, s *fixture) {
 					s.ro.DeadLetterTopic, s.co.StallTimeout = "dlq", 5*time.Second
-					s.put(0, 40, distinct)
+					s.put(0, 40, distinctKey)
 					p := s.startEach("a", func(ctx context.Context, m *marshal.Message) error {
 						switch {
 						case m.Offset < 20:
@@ -255,13 +255,13 @@ func TestWhyShowsABacklogBesidePostponedMessagesAndDeadLetters(t *testing.T) {
 	for otherCode, other := range map[string]error{"delayed": marshal.Postpone(time.Hour), "dead_lettering": marshal.Permanent(errShardDown)} {
 		for code, options := range map[string]marshal.RunOptions{"behind": {Concurrency: 1}, "rate_limited": {RateLimit: 10}, "hot_key": {}} {
 			t.Run(otherCode+" and "+code, func(t *testing.T) {
-				play(t, 1, func(t *testing.T, s *scene) {
+				withFixture(t, 1, func(t *testing.T, s *fixture) {
 					s.ro, s.ro.DeadLetterTopic = options, "dlq"
 					s.put(0, 600, func(i int) string {
 						if code == "hot_key" {
 							return "hot"
 						}
-						return distinct(i)
+						return distinctKey(i)
 					})
 					s.startEach("a", func(_ context.Context, m *marshal.Message) error {
 						if string(m.Key) != "hot" && (code == "hot_key" || m.Offset%5 == 0) {
@@ -282,7 +282,7 @@ func TestWhyShowsABacklogBesidePostponedMessagesAndDeadLetters(t *testing.T) {
 
 func TestWhySaysThatANewWorkerWaitsForTheLeaseOfAKilledOne(t *testing.T) {
 	for _, partitions := range []int32{1, 4} {
-		play(t, partitions, func(t *testing.T, s *scene) {
+		withFixture(t, partitions, func(t *testing.T, s *fixture) {
 			succeed := func(context.Context, *marshal.Message) error { return nil }
 			a := s.startEach("a", succeed)
 			time.Sleep(5 * time.Second)
@@ -304,7 +304,7 @@ func TestWhySaysThatANewWorkerWaitsForTheLeaseOfAKilledOne(t *testing.T) {
 }
 
 func TestWhyDoesNotLetOneRejectedMessageHideAPartialOutage(t *testing.T) {
-	play(t, 1, func(t *testing.T, s *scene) {
+	withFixture(t, 1, func(t *testing.T, s *fixture) {
 		s.startEach("a", func(_ context.Context, m *marshal.Message) error {
 			switch {
 			case m.Offset == 0:
@@ -320,7 +320,7 @@ func TestWhyDoesNotLetOneRejectedMessageHideAPartialOutage(t *testing.T) {
 }
 
 func TestWhySaysThatCallsSucceedAgainAfterUnavailable(t *testing.T) {
-	play(t, 1, func(t *testing.T, s *scene) {
+	withFixture(t, 1, func(t *testing.T, s *fixture) {
 		s.ro = marshal.RunOptions{RetryBackoffMin: 5 * time.Minute, RetryBackoffMax: 5 * time.Minute}
 		var down atomic.Bool
 		down.Store(true)

@@ -13,7 +13,7 @@ import (
 
 const heldKey = "held"
 
-// site is a cluster, with the model of the group on it. The two models share nothing.
+// site is one of the two clusters, with the model of the group on it. The two models share nothing.
 type site struct {
 	*testenv.Broker
 	name    string
@@ -24,9 +24,9 @@ type site struct {
 
 	lastRun   time.Time
 	forgotten bool // the coordination topic may have no history of the group
-	crashed   bool // a worker has, and the group has not caught up since
+	crashed   bool // a worker has crashed, and the group has not caught up since
 	crashes   []time.Time
-	waiting   map[int64]bool // by offset, whether a dead letter must be waiting or must not
+	waiting   map[int64]bool // for each known dead letter's offset, whether it must be waiting
 }
 
 func (s *site) offsetOf(n int) int64 { return int64(s.base + n) }
@@ -43,23 +43,23 @@ func (s *site) commit(group string, partition int32) (commit kfake.GroupCommit, 
 
 func milliseconds(d time.Duration) string { return fmt.Sprint(d.Milliseconds()) }
 
-func (l *life) startClusters() {
+func (l *lifetime) startClusters() {
 	l.mirror = testenv.NewMirrorOf(l.t, l.Brokers[0], l.Brokers[1], testutil.WithKfake(kfake.BrokerConfigs(map[string]string{
 		"offset.retention.ms":                 milliseconds(l.OffsetRetention),
 		"offsets.retention.check.interval.ms": milliseconds(l.OffsetRetention / 50),
 		"log.cleaner.backoff.ms":              milliseconds(l.HistoryRetention / 50), // kfake applies retention.ms this often
 	})))
-	l.here, l.there = l.newSite(l.mirror.A, "A", max(-l.Shift, 0)), l.newSite(l.mirror.B, "B", max(l.Shift, 0))
-	l.moveNames(l.here, l.there)
+	l.active, l.standby = l.newSite(l.mirror.A, "A", max(-l.Shift, 0)), l.newSite(l.mirror.B, "B", max(l.Shift, 0))
+	l.moveNames(l.active, l.standby)
 }
 
-func (l *life) newSite(b *testenv.Broker, name string, base int) *site {
+func (l *lifetime) newSite(b *testenv.Broker, name string, base int) *site {
 	s := &site{Broker: b, name: name, base: base, waiting: map[int64]bool{}}
 	b.Faults().Add(testutil.Fault{Do: testutil.DelayRequests, Delay: l.Latency})
 	for topic, partitions := range map[string]int32{"t": l.Partitions, "out": 1, "dlq": 1} {
 		must(l.t, b.CreateTopic(topic, partitions, map[string]string{"retention.ms": "-1"}))
 	}
-	if l.HistoryRetention != week || l.Neighbours > 0 { // otherwise the workers create it
+	if l.HistoryRetention != week || l.Neighbours > 0 { // otherwise the workers create the coordination topic
 		must(l.t, b.CreateTopic(marshal.MarshalTopic, 32, map[string]string{
 			"retention.ms": milliseconds(l.HistoryRetention), "message.timestamp.type": "LogAppendTime",
 		}))
@@ -74,12 +74,12 @@ func (l *life) newSite(b *testenv.Broker, name string, base int) *site {
 	return s
 }
 
-func (l *life) sites() []*site { return []*site{l.here, l.there} }
+func (l *lifetime) sites() []*site { return []*site{l.active, l.standby} }
 
 // produce adds the same messages to each partition of both clusters.
-func (l *life) produce() {
-	first, count := len(l.produced), magnitude(l.random, 1, l.Burst)
-	l.history.Printf("offsets %d to %d arrive on %s", l.here.offsetOf(first), l.here.offsetOf(first+count-1), l.here.name)
+func (l *lifetime) produce() {
+	first, count := len(l.produced), logUniform(l.random, 1, l.Burst)
+	l.history.Printf("offsets %d to %d arrive on %s", l.active.offsetOf(first), l.active.offsetOf(first+count-1), l.active.name)
 	for range count {
 		l.produced = append(l.produced, time.Now())
 	}
@@ -87,17 +87,17 @@ func (l *life) produce() {
 		for _, g := range s.ledgers {
 			var batch []testutil.Message
 			for n := first; n < first+count; n++ {
-				l.locked(func() { g.entries = append(g.entries, entry{duty: dutyOwed}) })
+				l.locked(func() { g.entries = append(g.entries, entry{status: statusRequired}) })
 				batch = append(batch, testutil.Message{Key: []byte(l.keyOf(n)), Value: g.valueOf(n)})
 			}
 			_, err := s.Produce("t", g.partition, batch...)
 			must(l.t, err)
 		}
 	}
-	l.age()
+	l.applyRetention()
 }
 
-func (l *life) keyOf(n int) string {
+func (l *lifetime) keyOf(n int) string {
 	switch {
 	case l.hasHeldKey(n):
 		return heldKey
@@ -112,14 +112,14 @@ func (g *ledger) valueOf(n int) []byte {
 }
 
 // identify is the inverse of valueOf. The caller holds the lock.
-func (l *life) identify(value []byte) (g *ledger, n int) {
+func (l *lifetime) identify(value []byte) (g *ledger, n int) {
 	var name string
 	var partition int
 	if _, err := fmt.Sscan(string(value), &name, &partition, &n); err != nil {
 		panic(fmt.Sprintf("the value %q was never produced", value))
 	}
-	if name == l.here.name {
-		return l.here.ledgers[partition], n
+	if name == l.active.name {
+		return l.active.ledgers[partition], n
 	}
-	return l.there.ledgers[partition], n
+	return l.standby.ledgers[partition], n
 }

@@ -21,8 +21,8 @@ const (
 	eventEarlyDeletion event = "early deletion"
 )
 
-// chooseLateNews adds these events to the plans that they suit.
-func (p *plan) chooseLateNews(r *rand.Rand) {
+// choosePropagationEvents adds these events to the plans that they suit.
+func (p *plan) choosePropagationEvents(r *rand.Rand) {
 	if len(p.WriteEvents) > 0 && oneIn(r, 2) {
 		p.WriteEvents = append(p.WriteEvents, eventRefusedCopy)
 	}
@@ -31,13 +31,14 @@ func (p *plan) chooseLateNews(r *rand.Rand) {
 	}
 }
 
-// copyRefusedWrites has the records of a new message refused, and then delivers the refused requests. Other
-// messages follow at once, so that their records would get the same numbers.
+// copyRefusedWrites makes the brokers refuse the records of a new message, and then delivers the
+// refused requests again. Other messages follow at once, so a producer that reused sequence numbers
+// would give their records the same ones.
 func (s *simulation) copyRefusedWrites(t target) {
 	var id int
 	s.locked(func() { id = len(s.inputs) })
-	err := pick(t.dice, kerr.InvalidRecord, kerr.InvalidTimestamp, kerr.MessageTooLarge)
-	allow := s.gateway.forbid(err, func(b batch) bool {
+	err := pick(t.rng, kerr.InvalidRecord, kerr.InvalidTimestamp, kerr.MessageTooLarge)
+	allow := s.gateway.refuseBatches(err, func(b batch) bool {
 		return (b.Topic == "out" || b.Topic == "dlq") && b.contains(func(r *kgo.Record) bool { return numberIn(r) == id })
 	})
 	s.produce(t.place, 1)
@@ -48,7 +49,7 @@ func (s *simulation) copyRefusedWrites(t target) {
 			s.locked(func() { s.inputs[numberIn(r)].copies++ })
 		}
 	}
-	s.produce(t.place, 1+t.dice.IntN(3))
+	s.produce(t.place, 1+t.rng.IntN(3))
 }
 
 // deleteEarly loses the responses to EndTxn while the coordinator alone knows that a topic is re-created.
@@ -56,9 +57,9 @@ func (s *simulation) deleteEarly(t target) {
 	s.locked(func() {
 		s.happened[eventRecreate]++
 		for _, w := range s.workers {
-			w.cutOff = true
+			w.disconnected = true
 		}
-		s.inject(testutil.Fault{Do: testutil.CutAnswers, Keys: []kmsg.Key{kmsg.EndTxn}, Count: 1 + t.dice.IntN(3)}, 3*time.Second)
+		s.inject(testutil.Fault{Do: testutil.CutAnswers, Keys: []kmsg.Key{kmsg.EndTxn}, Count: 1 + t.rng.IntN(3)}, 3*time.Second)
 	})
 	end := s.gateway.deleteEarly(t.place.Topic)
 	s.produce(t.place, s.Burst)

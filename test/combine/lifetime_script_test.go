@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// play alternates runs and stops. In the last run nothing holds the group back.
-func (l *life) play(t *testing.T) {
+// runScript alternates runs and stops of the group. In the last run, no key is held and no partition is paused.
+func (l *lifetime) runScript(t *testing.T) {
 	l.t = t
-	l.history.Printf("the plan: %+v %+v %+v", l.lifePlan, l.neighbourPlan, l.layout)
+	l.history.Printf("the plan: %+v %+v %+v", l.lifetimePlan, l.neighbourPlan, l.layout)
 	l.startClusters()
 	defer func() {
 		for _, w := range l.workers {
@@ -18,25 +18,25 @@ func (l *life) play(t *testing.T) {
 	}()
 
 	if l.Neighbours > 0 { // the shard is older than the group
-		l.pass(l.HistoryRetention * 3 / 4)
+		l.advance(l.HistoryRetention * 3 / 4)
 	}
 	r := l.random
 	l.produce()
 	l.hold(true)
 	long := r.IntN(l.Runs)
 	for i := range l.Runs {
-		length := magnitude(r, max(time.Second, l.UsualRun/30), l.UsualRun)
+		length := logUniform(r, max(time.Second, l.UsualRun/30), l.UsualRun)
 		if i == long {
 			length = max(length, l.LongRun)
 		}
-		l.playRun(length)
-		l.playStop(l.drawStop(r))
+		l.runWorkers(length)
+		l.stayStopped(l.drawStop(r))
 	}
 
 	l.hold(false)
 	l.indexShard()
 	l.startWorker()
-	for _, g := range l.here.ledgers {
+	for _, g := range l.active.ledgers {
 		l.resume(g)
 	}
 	l.catchUp()
@@ -48,40 +48,40 @@ func (l *life) play(t *testing.T) {
 	}
 }
 
-// pass lets time pass. It ends a life that has broken a rule.
-func (l *life) pass(d time.Duration) {
+// advance lets time pass. It ends the test if a rule has been broken.
+func (l *lifetime) advance(d time.Duration) {
 	if l.t.Failed() {
 		l.t.FailNow()
 	}
 	l.sleep(d)
-	l.age()
+	l.applyRetention()
 	l.checkOffsets()
 }
 
-func (l *life) hold(on bool) {
+func (l *lifetime) hold(on bool) {
 	l.history.Printf("the application holds its key: %v", on)
 	l.locked(func() { l.holding = on })
 }
 
-// playRun runs workers for that long, plus the time that its events take.
-func (l *life) playRun(length time.Duration) {
+// runWorkers runs workers for the given time, plus the time that the run's events take.
+func (l *lifetime) runWorkers(length time.Duration) {
 	r := l.random
-	l.history.Printf("RUN of %v on %s", length, l.here.name)
+	l.history.Printf("RUN of %v on %s", length, l.active.name)
 	l.indexShard()
 	for range pick(r, l.Workers, 1+r.IntN(l.Workers)) {
 		l.startWorker()
-		l.pass(magnitude(r, ms, 300*ms))
+		l.advance(logUniform(r, ms, 300*ms))
 	}
 	steps := 1 + r.IntN(3)
 	for range steps {
-		// The next event, or the end of the run, often finds messages in flight.
+		// This timing often leaves messages in flight at the next event, or at the end of the run.
 		step := length / time.Duration(steps)
-		rest := magnitude(r, ms, step)
-		l.pass(step - rest)
+		rest := logUniform(r, ms, step)
+		l.advance(step - rest)
 		if !oneIn(r, 4) {
 			l.produce()
 		}
-		l.pass(rest)
+		l.advance(rest)
 		switch n := r.IntN(16); {
 		case n == 0 && l.Moves:
 			l.move()
@@ -97,7 +97,7 @@ func (l *life) playRun(length time.Duration) {
 	}
 	for crash := r.IntN(100) < l.CrashPercent; len(l.workers) > 0; {
 		l.endWorker(crash)
-		l.pass(magnitude(r, ms, 300*ms))
+		l.advance(logUniform(r, ms, 300*ms))
 	}
 	l.ending.Wait()
 	l.arrival = time.Time{}
@@ -106,10 +106,10 @@ func (l *life) playRun(length time.Duration) {
 	}
 }
 
-func (l *life) playStop(length time.Duration) {
+func (l *lifetime) stayStopped(length time.Duration) {
 	r := l.random
 	l.history.Printf("STOP of %v", length)
-	l.pass(length / 2)
+	l.advance(length / 2)
 	if !oneIn(r, 4) {
 		l.produce()
 	}
@@ -121,7 +121,7 @@ func (l *life) playStop(length time.Duration) {
 	case n == 3:
 		l.hold(!l.holding)
 	}
-	l.pass(length / 2)
+	l.advance(length / 2)
 	if oneIn(r, 3) {
 		l.checkState()
 	}

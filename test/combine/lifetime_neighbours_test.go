@@ -16,14 +16,15 @@ import (
 )
 
 const (
-	// recordsPerNeighbour is what a neighbour writes during HistoryRetention. A real one writes 600 times as
-	// much in a week.
+	// recordsPerNeighbour is how many records a neighbour, a worker of another group in the same shard,
+	// writes during HistoryRetention. A real worker writes 600 times as many in a week.
 	recordsPerNeighbour = 1000
-	// startAllowance covers a search's smallest windows.
+	// startAllowance is how many bytes any starting worker may download. It covers the smallest reads
+	// of its search through the shard.
 	startAllowance = 3_000_000
 )
 
-var lifeShard = lease.ShardOf("g")
+var lifetimeShard = lease.ShardOf("g")
 
 // neighbourPlan describes the busy workers of other groups in the group's shard.
 type neighbourPlan struct {
@@ -32,66 +33,66 @@ type neighbourPlan struct {
 }
 
 func newNeighbourPlan(r *rand.Rand) neighbourPlan {
-	return neighbourPlan{Neighbours: pick(r, 0, magnitude(r, 1, 100), magnitude(r, 30, 100)), Upgraded: oneIn(r, 2)}
+	return neighbourPlan{Neighbours: pick(r, 0, logUniform(r, 1, 100), logUniform(r, 30, 100)), Upgraded: oneIn(r, 2)}
 }
 
-func (l *life) addNeighbours(s *site) {
+func (l *lifetime) addNeighbours(s *site) {
 	if l.Neighbours > 0 {
-		s.neighbours = s.NewNeighbours(l.Neighbours, testenv.GroupsInShard(lifeShard, "neighbour", 1)...)
-		s.MarkAppendTime(lifeShard)
+		s.neighbours = s.NewNeighbours(l.Neighbours, testenv.GroupsInShard(lifetimeShard, "neighbour", 1)...)
+		s.MarkAppendTime(lifetimeShard)
 	}
 }
 
 // written returns how many retained records the neighbours write in a span of time.
-func (l *life) written(d time.Duration) float64 {
+func (l *lifetime) written(d time.Duration) float64 {
 	return min(d.Seconds()/l.HistoryRetention.Seconds(), 1) * float64(l.Neighbours*recordsPerNeighbour)
 }
 
-// sleep lets time pass while the neighbours write. It leaves out what retention would remove meanwhile.
-func (l *life) sleep(d time.Duration) {
+// sleep lets time pass while the neighbours write. It omits the records that retention would remove meanwhile.
+func (l *lifetime) sleep(d time.Duration) {
 	records := int(l.written(d))
 	if records == 0 {
 		time.Sleep(d)
 		return
 	}
 	time.Sleep(d - l.HistoryRetention)
-	l.here.neighbours.Age(min(d, l.HistoryRetention), records)
+	l.active.neighbours.Age(min(d, l.HistoryRetention), records)
 }
 
-// indexShard stands in for upgraded neighbours, which cost too much to run for weeks. A real worker catches
-// up with their records, and leaves the index that they would have written.
-func (l *life) indexShard() {
+// indexShard simulates neighbours that write indexes, which would cost too much to run for weeks. A
+// real worker reads their records, and writes the index that they would have written.
+func (l *lifetime) indexShard() {
 	if l.Neighbours == 0 || !l.Upgraded {
 		return
 	}
 	logger := logrus.New()
 	logger.SetOutput(io.Discard)
-	m, err := marshal.NewMarshaler("neighbour", testenv.GroupsInShard(lifeShard, "upgraded", 1)[0], l.bootstrap(),
+	m, err := marshal.NewMarshaler("neighbour", testenv.GroupsInShard(lifetimeShard, "upgraded", 1)[0], l.bootstrap(),
 		marshal.WithSaramaConfig(l.mirror.Config("neighbour")), marshal.WithLogger(logger))
 	l.succeed("a neighbour's NewMarshaler", err)
 	m.Terminate()
-	l.age()
+	l.applyRetention()
 }
 
 // startLimit returns how many bytes a worker may download before it has joined.
-func (l *life) startLimit() int64 {
+func (l *lifetime) startLimit() int64 {
 	const baseAge, indexAge = 20 * time.Minute, 10 * time.Minute
-	s := l.here
+	s := l.active
 	if l.Neighbours == 0 {
 		return startAllowance
 	}
-	start, end, err := s.Offsets(marshal.MarshalTopic, lifeShard)
+	start, end, err := s.Offsets(marshal.MarshalTopic, lifetimeShard)
 	must(l.t, err)
 	indexed := l.Upgraded && float64(end-start) > search.MinIndexed+l.written(indexAge)
 	_, committed := s.commit("g", 0)
 	records := float64(end - start)
 	switch {
-	case indexed && !l.moved && !(s.forgotten && committed): // offsets without records put the index in doubt
+	case indexed && !l.moved && !(s.forgotten && committed): // a worker distrusts the index if Kafka has offsets for a group without records
 		records = min(records, l.written(baseAge+indexAge))
 	case !s.forgotten:
 		records = min(records, l.written(baseAge+time.Since(s.lastRun)))
 	}
-	return startAllowance + int64(1.2*records)*s.ShardBytes(lifeShard)/max(end-start, 1)
+	return startAllowance + int64(1.2*records)*s.ShardBytes(lifetimeShard)/max(end-start, 1)
 }
 
 // meteredConn counts the bytes that are read from it.

@@ -16,25 +16,25 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// This file has what the tests of the producer, in produce_*_test.go, add to a scene.
+// This file extends the fixture for the tests of the producer, in produce_*_test.go.
 
-// playWrites plays a scene whose processes connect through a gateway.
-func playWrites(t *testing.T, partitions int32, exactlyOnce bool, f func(*testing.T, *scene), options ...testutil.Option) {
-	play(t, partitions, func(t *testing.T, s *scene) {
+// withGateway runs f with a fixture whose processes connect through a gateway.
+func withGateway(t *testing.T, partitions int32, exactlyOnce bool, f func(*testing.T, *fixture), options ...testutil.Option) {
+	withFixture(t, partitions, func(t *testing.T, s *fixture) {
 		s.gateway = newGateway(t, s.k)
 		s.co.ExactlyOnce = exactlyOnce
 		f(t, s)
 	}, options...)
 }
 
-// bothModes plays such a scene without ExactlyOnce, and again with it.
-func bothModes(t *testing.T, name string, partitions int32, f func(*testing.T, *scene), options ...testutil.Option) {
-	t.Run(name+"/plain", func(t *testing.T) { playWrites(t, partitions, false, f, options...) })
-	t.Run(name+"/ExactlyOnce", func(t *testing.T) { playWrites(t, partitions, true, f, options...) })
+// withAndWithoutExactlyOnce calls withGateway in two subtests, one without ExactlyOnce and one with it.
+func withAndWithoutExactlyOnce(t *testing.T, name string, partitions int32, f func(*testing.T, *fixture), options ...testutil.Option) {
+	t.Run(name+"/plain", func(t *testing.T) { withGateway(t, partitions, false, f, options...) })
+	t.Run(name+"/ExactlyOnce", func(t *testing.T) { withGateway(t, partitions, true, f, options...) })
 }
 
-// cycle gives n keys to the messages in turn.
-func cycle(n int) func(int) string { return func(i int) string { return distinct(i % n) } }
+// cycle returns a key function that cycles through n keys.
+func cycle(n int) func(int) string { return func(i int) string { return distinctKey(i % n) } }
 
 // outputOf returns an output with the key of a message. Its value is the message's offset and a space,
 // padded to size bytes.
@@ -56,12 +56,12 @@ func numberIn(r *kgo.Record) int {
 }
 
 // startCopying starts a process that emits one output of the given size for each message.
-func (s *scene) startCopying(topic string, size int) *process {
-	return s.start("a", s.each(func(m *marshal.Message) error { return m.Emit(outputOf(m, topic, size)) }))
+func (s *fixture) startCopying(topic string, size int) *process {
+	return s.start("a", s.perMessage(func(m *marshal.Message) error { return m.Emit(outputOf(m, topic, size)) }))
 }
 
 // read returns the committed records of a topic.
-func (s *scene) read(topic string) []*kgo.Record {
+func (s *fixture) read(topic string) []*kgo.Record {
 	records, err := readCommitted(s.k, topic, int32(len(s.k.Kfake().PartitionInfos(topic))))
 	must(s.t, err)
 	return records
@@ -70,7 +70,7 @@ func (s *scene) read(topic string) []*kgo.Record {
 // offsetsByKey lists the offsets of messages for each key, in the order of their outputs.
 type offsetsByKey map[string][]int
 
-func (s *scene) outputs(topic string) offsetsByKey {
+func (s *fixture) outputs(topic string) offsetsByKey {
 	found := offsetsByKey{}
 	for _, r := range s.read(topic) {
 		found[string(r.Key)] = append(found[string(r.Key)], numberIn(r))
@@ -78,7 +78,7 @@ func (s *scene) outputs(topic string) offsetsByKey {
 	return found
 }
 
-// onceEach returns the outputs that are due for the n messages of put.
+// onceEach returns the expected outputs for n messages that were appended with put: one for each message.
 func onceEach(n int, key func(int) string) offsetsByKey {
 	due := offsetsByKey{}
 	for i := range n {
@@ -87,13 +87,13 @@ func onceEach(n int, key func(int) string) offsetsByKey {
 	return due
 }
 
-// without leaves out one message.
+// without returns o without one message.
 func (o offsetsByKey) without(offset int) offsetsByKey {
 	return o.cut(offset, func(offsets []int, i int) []int { return slices.Concat(offsets[:i], offsets[i+1:]) })
 }
 
-// heldAt leaves out a message, and the later ones of its key.
-func (o offsetsByKey) heldAt(offset int) offsetsByKey {
+// blockedAt returns o without a message, and without the later messages of its key.
+func (o offsetsByKey) blockedAt(offset int) offsetsByKey {
 	return o.cut(offset, func(offsets []int, i int) []int { return offsets[:i] })
 }
 
@@ -111,7 +111,7 @@ func (o offsetsByKey) cut(offset int, rest func(offsets []int, i int) []int) off
 }
 
 // awaitCommit waits until the group's offset in Kafka is n for each partition of t.
-func (s *scene) awaitCommit(n int, limit time.Duration) {
+func (s *fixture) awaitCommit(n int, limit time.Duration) {
 	s.t.Helper()
 	deadline := time.Now().Add(limit)
 	for partition := range int32(len(s.k.Kfake().PartitionInfos("t"))) {
@@ -125,15 +125,15 @@ func (s *scene) awaitCommit(n int, limit time.Duration) {
 }
 
 // admin returns the Admin of an operator who connects directly.
-func (s *scene) admin() *marshal.Admin {
-	operator, err := marshal.Dial("operator", s.k.Addrs(), marshal.WithSaramaConfig(s.k.Config("operator")), marshal.WithLogger(quiet()))
+func (s *fixture) admin() *marshal.Admin {
+	operator, err := marshal.Dial("operator", s.k.Addrs(), marshal.WithSaramaConfig(s.k.Config("operator")), marshal.WithLogger(quietLogger()))
 	must(s.t, err)
 	s.t.Cleanup(func() { operator.Terminate() })
 	return operator.Admin()
 }
 
-// assertNamed checks that Healthy and Why name the message at an offset of t/0.
-func (s *scene) assertNamed(p *process, offset int) {
+// assertReported checks that Healthy and Why report the message at an offset of t/0.
+func (s *fixture) assertReported(p *process, offset int) {
 	s.t.Helper()
 	assert.Regexp(s.t, fmt.Sprintf(`t/0\b.*\b%d\b`, offset), fmt.Sprint(p.c.Healthy()), "Healthy")
 	diagnosis, err := s.admin().Why(bg, "g", "t", 0)
@@ -147,8 +147,9 @@ func (p *process) assertRecovers(t *testing.T) {
 	assert.True(t, within(30*time.Second, func() bool { return p.c.Healthy() == nil }), "Healthy: %v", p.c.Healthy())
 }
 
-// warnings returns the warnings and errors in the log, except for the one about having a single broker.
-func (s *scene) warnings() []string {
+// warnings returns the warnings and errors that the processes have logged, except for the one about
+// having a single broker.
+func (s *fixture) warnings() []string {
 	return slices.DeleteFunc(strings.Split(s.logText(), "\n"), func(line string) bool {
 		severe := strings.Contains(line, "level=warning") || strings.Contains(line, "level=error")
 		return !severe || strings.Contains(line, "replication factor 1")

@@ -2,30 +2,31 @@ package combine
 
 import "time"
 
-// age removes old messages, and tells the ledgers what the three retentions now allow. The script calls it
-// after each change, before workers can act on that.
-func (l *life) age() {
+// applyRetention removes old messages. It also updates the ledgers with what the retention of the data,
+// of Kafka's offsets and of the coordination topic allows by now. The script calls it after each
+// change, before workers can react.
+func (l *lifetime) applyRetention() {
 	l.expireMessages()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.workers) > 0 && !l.moving() {
-		l.here.lastRun, l.here.forgotten = time.Now(), false
+		l.active.lastRun, l.active.forgotten = time.Now(), false
 	}
 	for _, s := range l.sites() {
 		if time.Since(s.lastRun) > l.HistoryRetention/2 {
-			l.forget(s)
+			l.allowHistoryLoss(s)
 		}
 		for _, g := range s.ledgers {
 			l.expireOffset(g)
-			g.waive(l.expired)
+			g.makeOptional(l.expired)
 			if l.ResetToLatest && g.reached() < l.expired {
-				g.waive(len(g.entries))
+				g.makeOptional(len(g.entries))
 			}
 		}
 	}
 }
 
-func (l *life) expireMessages() {
+func (l *lifetime) expireMessages() {
 	before := l.expired
 	for l.expired < len(l.produced) && time.Since(l.produced[l.expired]) > l.DataRetention {
 		l.expired++
@@ -33,7 +34,7 @@ func (l *life) expireMessages() {
 	if l.expired == before {
 		return
 	}
-	l.history.Printf("retention removes the offsets below %d on %s", l.here.offsetOf(l.expired), l.here.name)
+	l.history.Printf("retention removes the offsets below %d on %s", l.active.offsetOf(l.expired), l.active.name)
 	for _, s := range l.sites() {
 		for p := range l.Partitions {
 			must(l.t, s.DeleteRecords("t", p, s.offsetOf(l.expired)))
@@ -41,8 +42,8 @@ func (l *life) expireMessages() {
 	}
 }
 
-// forget lets the group lose what only the coordination topic knows.
-func (l *life) forget(s *site) {
+// allowHistoryLoss allows the group to lose the state that only the coordination topic holds.
+func (l *lifetime) allowHistoryLoss(s *site) {
 	if !s.forgotten {
 		l.history.Printf("%s may have no history of the group", s.name)
 	}
@@ -59,7 +60,7 @@ func (l *life) forget(s *site) {
 }
 
 // expireOffset applies the rules for a partition that may have no offset in Kafka by the time it starts.
-func (l *life) expireOffset(g *ledger) {
+func (l *lifetime) expireOffset(g *ledger) {
 	if commit, ok := g.site.commit("g", g.partition); ok && time.Since(commit.At) < l.OffsetRetention-2*time.Minute {
 		return
 	}
@@ -69,7 +70,7 @@ func (l *life) expireOffset(g *ledger) {
 	if !g.recorded {
 		g.allowRepeats(0)
 		if l.StartLatest || g.external {
-			g.waive(len(g.entries))
+			g.makeOptional(len(g.entries))
 		}
 	}
 }

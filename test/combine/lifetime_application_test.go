@@ -11,7 +11,7 @@ import (
 )
 
 // read runs the application until ctx ends.
-func (w *lifeWorker) read(ctx context.Context) error {
+func (w *lifetimeWorker) read(ctx context.Context) error {
 	c, options := w.consumer, marshal.RunOptions{DeadLetterTopic: "dlq"}
 	each := func(m *marshal.Message, err error) bool {
 		if err == nil {
@@ -19,7 +19,7 @@ func (w *lifeWorker) read(ctx context.Context) error {
 		}
 		return ctx.Err() == nil && !errors.Is(err, marshal.ErrTerminated)
 	}
-	switch w.life.Way {
+	switch w.lifetime.Way {
 	case runByKey:
 		return c.Run(ctx, func(call context.Context, m *marshal.Message) error { return w.handle(call, m)[m] }, options)
 	case runBatches:
@@ -63,22 +63,22 @@ func (w *lifeWorker) read(ctx context.Context) error {
 	return nil
 }
 
-func (w *lifeWorker) handleAndCommit(batch ...*marshal.Message) {
+func (w *lifetimeWorker) handleAndCommit(batch ...*marshal.Message) {
 	failures := w.handle(bg, batch...)
 	for _, m := range batch {
 		if failures[m] == nil {
-			_ = m.Commit() // if it fails without a cause, the ledger objects to the repeat
+			_ = m.Commit() // if Commit fails without a cause, the ledger check reports the redelivery
 		}
 	}
 }
 
-// handle is one call of the application. It ignores a lost claim, so only Marshal keeps its results from
-// reaching the wrong cluster.
-func (w *lifeWorker) handle(ctx context.Context, batch ...*marshal.Message) marshal.BatchErrors {
-	l, replay := w.life, marshal.IsReplay(ctx)
+// handle is one call of the application. It ignores the loss of its claim, so only Marshal keeps its
+// results from reaching the wrong cluster.
+func (w *lifetimeWorker) handle(ctx context.Context, batch ...*marshal.Message) marshal.BatchErrors {
+	l, replay := w.lifetime, marshal.IsReplay(ctx)
 	var began *site
 	l.locked(func() {
-		began = l.here
+		began = l.active
 		for _, m := range batch {
 			l.checkDelivery(w, m, replay)
 		}
@@ -88,7 +88,7 @@ func (w *lifeWorker) handle(ctx context.Context, batch ...*marshal.Message) mars
 	for _, m := range batch {
 		var output []byte
 		l.locked(func() {
-			moved = l.here != began
+			moved = l.active != began
 			output, failures[m] = w.finish(m, replay)
 		})
 		if output != nil && l.Emit {
@@ -101,9 +101,9 @@ func (w *lifeWorker) handle(ctx context.Context, batch ...*marshal.Message) mars
 	return failures
 }
 
-// finish returns the result of a message, and enters it in the ledger. The caller holds the lock.
-func (w *lifeWorker) finish(m *marshal.Message, replay bool) (output []byte, err error) {
-	l := w.life
+// finish returns the result of a message, and records it in the ledger. The caller holds the lock.
+func (w *lifetimeWorker) finish(m *marshal.Message, replay bool) (output []byte, err error) {
+	l := w.lifetime
 	g, n := l.identify(m.Value)
 	switch {
 	case w.alive.Err() != nil, l.holds(n) && !l.Postpone:
@@ -115,9 +115,9 @@ func (w *lifeWorker) finish(m *marshal.Message, replay bool) (output []byte, err
 	}
 	l.history.Printf("%s finishes %s", w.name, g.describe(n))
 	e := &g.entries[n]
-	e.duty, e.by, e.at, l.lastFinish = dutyFinished, w, time.Now(), time.Now()
-	if g.site != l.here {
-		e.duty = dutyUnsure
+	e.status, e.by, e.at, l.lastFinish = statusFinished, w, time.Now(), time.Now()
+	if g.site != l.active {
+		e.status = statusMayRepeat
 	}
 	result := fmt.Sprintf("%s in round %d", m.Value, e.round)
 	if l.isBad(n) {
@@ -126,5 +126,5 @@ func (w *lifeWorker) finish(m *marshal.Message, replay bool) (output []byte, err
 	return []byte(result), nil
 }
 
-// holds reports whether the application cannot finish a message at present.
-func (l *life) holds(n int) bool { return l.holding && l.hasHeldKey(n) }
+// holds reports whether the application is currently unable to finish message n.
+func (l *lifetime) holds(n int) bool { return l.holding && l.hasHeldKey(n) }

@@ -14,25 +14,25 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-// lifeWorker is one process of a life.
-type lifeWorker struct {
-	life     *life
+// lifetimeWorker is one worker process in a lifetime simulation.
+type lifetimeWorker struct {
+	lifetime *lifetime
 	name     string
 	consumer *marshal.Consumer
 	stop     func()
 	done     chan struct{}
-	alive    context.Context // until kill, which closes its connections
+	alive    context.Context // ends when kill is called, which closes the worker's connections
 	kill     func()
-	mayFail  atomic.Bool  // its shutdown
+	mayFail  atomic.Bool  // the worker's shutdown may return an error
 	received atomic.Int64 // bytes
 }
 
-func (w *lifeWorker) Dial(network, addr string) (net.Conn, error) {
+func (w *lifetimeWorker) Dial(network, addr string) (net.Conn, error) {
 	if w.alive.Err() != nil {
-		time.Sleep(5 * time.Second) // nobody sees these attempts, so they need not be many
+		time.Sleep(5 * time.Second) // a killed process need not redial often
 		return nil, errors.New("the process was killed")
 	}
-	conn, err := w.life.mirror.Dial(network, addr)
+	conn, err := w.lifetime.mirror.Dial(network, addr)
 	if err != nil {
 		return nil, err
 	}
@@ -40,10 +40,10 @@ func (w *lifeWorker) Dial(network, addr string) (net.Conn, error) {
 	return meteredConn{conn, &w.received}, nil
 }
 
-func (l *life) startWorker() {
+func (l *lifetime) startWorker() {
 	l.started++
 	l.clientIDs++
-	w := &lifeWorker{life: l, name: fmt.Sprint("w", l.started), done: make(chan struct{})}
+	w := &lifetimeWorker{lifetime: l, name: fmt.Sprint("w", l.started), done: make(chan struct{})}
 	w.alive, w.kill = context.WithCancel(bg)
 	l.history.Printf("%s starts as c%d", w.name, l.clientIDs)
 	m := l.join(w)
@@ -77,7 +77,7 @@ func (l *life) startWorker() {
 	})
 }
 
-func (l *life) join(w *lifeWorker) *marshal.Marshaler {
+func (l *lifetime) join(w *lifetimeWorker) *marshal.Marshaler {
 	logger := logrus.New()
 	logger.SetFormatter(&logrus.TextFormatter{DisableTimestamp: true})
 	logger.SetOutput(workerLog{l.history, w.name})
@@ -88,28 +88,28 @@ func (l *life) join(w *lifeWorker) *marshal.Marshaler {
 	m, err := marshal.NewMarshaler(fmt.Sprint("c", l.clientIDs), "g", l.bootstrap(),
 		marshal.WithSaramaConfig(config), marshal.WithLogger(logger), marshal.WithLease(l.Lease, l.Lease/5))
 	l.succeed("NewMarshaler", err)
-	if took := time.Since(began); took > 3*time.Second && !l.here.forgotten {
-		l.violate("no wait at a start", "%s took %v to join", w.name, took)
+	if took := time.Since(began); took > 3*time.Second && !l.active.forgotten {
+		l.violate("joining is quick", "%s took %v to join", w.name, took)
 	}
 	if received := w.received.Load(); received > limit {
-		l.violate("a start reads little", "%s downloaded %d bytes to join, and the limit is %d", w.name, received, limit)
+		l.violate("joining downloads little", "%s downloaded %d bytes to join, and the limit is %d", w.name, received, limit)
 	}
 	return m
 }
 
 // endWorker kills one of the workers, or begins its shutdown.
-func (l *life) endWorker(crash bool) {
+func (l *lifetime) endWorker(crash bool) {
 	i := l.random.IntN(len(l.workers))
 	w := l.workers[i]
 	l.history.Printf("%s ends, killed: %v", w.name, crash)
 	w.mayFail.Store(crash || l.moving())
 	if crash {
 		w.kill()
-		l.locked(func() { l.here.interrupt(w) })
+		l.locked(func() { l.active.interrupt(w) })
 	} else {
 		w.stop()
 		l.ending.Go(func() { <-w.done })
 	}
-	l.age()
+	l.applyRetention()
 	l.workers = slices.Delete(l.workers, i, i+1)
 }

@@ -17,25 +17,26 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// letterScene is a scene in which every message becomes a dead letter, and operators replay and discard
-// them. A dead letter is known by the offset of its message, which has a key of its own.
-type letterScene struct {
-	*scene
+// deadLetterFixture is a fixture in which every message becomes a dead letter, and operators replay and
+// discard them. A dead letter is identified by the offset of its source message. Each message has its
+// own key.
+type deadLetterFixture struct {
+	*fixture
 	worker     *process
 	ops, other *marshal.Admin // two operators
 	produced   int64
 	hidesIDs   atomic.Bool
 
-	// scene.mu guards these.
+	// fixture.mu guards these.
 	failing  map[int64]bool          // messages whose next replay fails again
 	held     map[int64]chan struct{} // messages whose replay lasts until the channel is closed
-	replayed map[int64]int           // calls of the handler
+	replayed map[int64]int           // the number of replay calls for each message
 }
 
-// playLetters starts with brokers that report no topic IDs.
-func playLetters(t *testing.T, f func(*testing.T, *letterScene), options ...testutil.Option) {
-	play(t, 1, func(t *testing.T, base *scene) {
-		s := &letterScene{scene: base, failing: map[int64]bool{}, held: map[int64]chan struct{}{}, replayed: map[int64]int{}}
+// withDeadLetters runs f with a deadLetterFixture. At first the brokers report no topic IDs.
+func withDeadLetters(t *testing.T, f func(*testing.T, *deadLetterFixture), options ...testutil.Option) {
+	withFixture(t, 1, func(t *testing.T, base *fixture) {
+		s := &deadLetterFixture{fixture: base, failing: map[int64]bool{}, held: map[int64]chan struct{}{}, replayed: map[int64]int{}}
 		s.hidesIDs.Store(true)
 		s.k.OnResponse(func(response kmsg.Response) {
 			if metadata, ok := response.(*kmsg.MetadataResponse); ok && s.hidesIDs.Load() {
@@ -51,14 +52,14 @@ func playLetters(t *testing.T, f func(*testing.T, *letterScene), options ...test
 	}, options...)
 }
 
-func (s *letterScene) newAdmin(client string) *marshal.Admin {
-	cluster, err := marshal.Dial(client, s.k.Addrs(), marshal.WithSaramaConfig(s.k.Config(client)), marshal.WithLogger(quiet()))
+func (s *deadLetterFixture) newAdmin(client string) *marshal.Admin {
+	cluster, err := marshal.Dial(client, s.k.Addrs(), marshal.WithSaramaConfig(s.k.Config(client)), marshal.WithLogger(quietLogger()))
 	must(s.t, err)
 	s.t.Cleanup(cluster.Terminate)
 	return cluster.Admin()
 }
 
-func (s *letterScene) handle(ctx context.Context, _ *process, batch []*marshal.Message) error {
+func (s *deadLetterFixture) handle(ctx context.Context, _ *process, batch []*marshal.Message) error {
 	offset, fails := batch[0].Offset, true
 	if marshal.IsReplay(ctx) {
 		s.mu.Lock()
@@ -77,10 +78,10 @@ func (s *letterScene) handle(ctx context.Context, _ *process, batch []*marshal.M
 	return nil
 }
 
-// fail makes n dead letters, one after the other, and returns them.
-func (s *letterScene) fail(n int) (offsets []int64) {
+// fail creates n dead letters, one after the other, and returns their source offsets.
+func (s *deadLetterFixture) fail(n int) (offsets []int64) {
 	for range n {
-		s.put(0, 1, func(int) string { return distinct(int(s.produced)) })
+		s.put(0, 1, func(int) string { return distinctKey(int(s.produced)) })
 		offsets, s.produced = append(offsets, s.produced), s.produced+1
 		time.Sleep(50 * ms)
 	}
@@ -88,14 +89,14 @@ func (s *letterScene) fail(n int) (offsets []int64) {
 	return offsets
 }
 
-func (s *letterScene) recreate(partitions int32) {
+func (s *deadLetterFixture) recreate(partitions int32) {
 	must(s.t, s.k.RecreateTopic("dlq", partitions, nil))
 }
 
-func (s *letterScene) upgrade() { s.hidesIDs.Store(false) }
+func (s *deadLetterFixture) upgrade() { s.hidesIDs.Store(false) }
 
 // waiting returns the waiting dead letters, and those of them that are being replayed. Both are sorted.
-func (s *letterScene) waiting() (all, replaying []int64) {
+func (s *deadLetterFixture) waiting() (all, replaying []int64) {
 	for l, err := range s.ops.DeadLetters(bg, "g", marshal.DeadLetterFilter{}) {
 		must(s.t, err)
 		if all = append(all, l.Offset); l.Replaying {
@@ -107,51 +108,51 @@ func (s *letterScene) waiting() (all, replaying []int64) {
 	return all, replaying
 }
 
-func (s *letterScene) requireWaiting(want ...int64) {
+func (s *deadLetterFixture) requireWaiting(want ...int64) {
 	s.t.Helper()
 	all, _ := s.waiting()
 	require.Equal(s.t, want, all, "the waiting dead letters")
 }
 
-// counts is the part of a ReplayResult that these tests expect not to be zero.
-type counts struct{ handled, failedAgain, skipped int }
+// replayCounts is the part of a ReplayResult that these tests expect not to be zero.
+type replayCounts struct{ handled, failedAgain, skipped int }
 
-func (s *letterScene) replay(ctx context.Context, admin *marshal.Admin, o marshal.ReplayOptions, offsets ...int64) counts {
+func (s *deadLetterFixture) replay(ctx context.Context, admin *marshal.Admin, o marshal.ReplayOptions, offsets ...int64) replayCounts {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	r, err := admin.Replay(ctx, "g", marshal.DeadLetterFilter{Offsets: offsets}, o)
 	must(s.t, err)
 	require.Equal(s.t, r.Selected, r.Handled+r.FailedAgain+r.Skipped, "%+v", r)
-	return counts{r.Handled, r.FailedAgain, r.Skipped}
+	return replayCounts{r.Handled, r.FailedAgain, r.Skipped}
 }
 
-// mend replays dead letters, which the handler accepts.
-func (s *letterScene) mend(offsets ...int64) {
+// replaySuccessfully replays dead letters, and the handler accepts them.
+func (s *deadLetterFixture) replaySuccessfully(offsets ...int64) {
 	s.t.Helper()
-	require.Equal(s.t, counts{handled: len(offsets)}, s.replay(bg, s.other, marshal.ReplayOptions{}, offsets...))
+	require.Equal(s.t, replayCounts{handled: len(offsets)}, s.replay(bg, s.other, marshal.ReplayOptions{}, offsets...))
 }
 
-// failAgain replays dead letters, which become new ones.
-func (s *letterScene) failAgain(offsets ...int64) {
+// failAgain replays dead letters. The handler rejects them, so they become new dead letters.
+func (s *deadLetterFixture) failAgain(offsets ...int64) {
 	s.t.Helper()
 	s.mu.Lock()
 	for _, offset := range offsets {
 		s.failing[offset] = true
 	}
 	s.mu.Unlock()
-	require.Equal(s.t, counts{failedAgain: len(offsets)}, s.replay(bg, s.other, marshal.ReplayOptions{}, offsets...))
+	require.Equal(s.t, replayCounts{failedAgain: len(offsets)}, s.replay(bg, s.other, marshal.ReplayOptions{}, offsets...))
 }
 
-func (s *letterScene) discard(offsets ...int64) marshal.ControlResult {
+func (s *deadLetterFixture) discard(offsets ...int64) marshal.ControlResult {
 	s.t.Helper()
-	r, err := s.other.Discard(bg, "g", marshal.DeadLetterFilter{Offsets: offsets}, none)
+	r, err := s.other.Discard(bg, "g", marshal.DeadLetterFilter{Offsets: offsets}, noOptions)
 	must(s.t, err)
 	return r
 }
 
-// hold leaves a replay unfinished until release.
-func (s *letterScene) hold(offsets ...int64) {
+// hold starts a replay whose handler calls block until release is called.
+func (s *deadLetterFixture) hold(offsets ...int64) {
 	s.t.Helper()
 	s.mu.Lock()
 	for _, offset := range offsets {
@@ -166,7 +167,7 @@ func (s *letterScene) hold(offsets ...int64) {
 }
 
 // release lets the held replays succeed, and gives the worker the time to report that.
-func (s *letterScene) release() {
+func (s *deadLetterFixture) release() {
 	s.mu.Lock()
 	for _, released := range s.held {
 		close(released)
@@ -176,43 +177,44 @@ func (s *letterScene) release() {
 	time.Sleep(time.Second)
 }
 
-// continueHeld runs the command for held dead letters again, and releases all while it waits.
-func (s *letterScene) continueHeld(offsets ...int64) {
+// continueHeld calls Replay again for held dead letters, and releases all held replays while Replay waits.
+func (s *deadLetterFixture) continueHeld(offsets ...int64) {
 	s.t.Helper()
 	released := make(chan struct{})
 	time.AfterFunc(time.Second, func() { s.release(); close(released) })
 	got := s.replay(bg, s.ops, marshal.ReplayOptions{}, offsets...)
 	<-released
-	require.Equal(s.t, counts{handled: len(offsets)}, got)
+	require.Equal(s.t, replayCounts{handled: len(offsets)}, got)
 }
 
-func (s *letterScene) replayCalls() map[int64]int {
+func (s *deadLetterFixture) replayCalls() map[int64]int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return maps.Clone(s.replayed)
 }
 
-// replayInterrupted replays with OmitSuperseded, and calls meddle after the command's nth fetch of dead letters or
-// source messages. It makes at least two.
-func (s *letterScene) replayInterrupted(n int, meddle func(), offsets ...int64) counts {
+// replayInterrupted replays with OmitSuperseded, and calls interfere after the command's nth fetch of
+// dead letters or source messages. The command makes at least two fetches.
+func (s *deadLetterFixture) replayInterrupted(n int, interfere func(), offsets ...int64) replayCounts {
 	s.t.Helper()
 	ctx := topicreader.OnProgress(bg, func() {
 		if n--; n == 0 {
-			meddle()
+			interfere()
 		}
 	})
 	return s.replay(ctx, s.ops, marshal.ReplayOptions{OmitSuperseded: true}, offsets...)
 }
 
-// replayJoiningLate replays, and calls meddle after the command has checked its plan and before it has joined.
-func (s *letterScene) replayJoiningLate(meddle func(), offsets ...int64) counts {
+// replayJoiningLate replays, and calls interfere after the command has selected its dead letters and
+// before it has joined the group.
+func (s *deadLetterFixture) replayJoiningLate(interfere func(), offsets ...int64) replayCounts {
 	s.t.Helper()
 	join := s.k.Faults().Add(testutil.Fault{Client: "ops", Keys: []kmsg.Key{kmsg.Produce}, Do: testutil.DelayRequests})
 	done := make(chan struct{})
 	time.AfterFunc(time.Second, func() {
 		defer close(done)
 		defer join.Remove()
-		meddle()
+		interfere()
 	})
 	defer func() { <-done }()
 	return s.replay(bg, s.ops, marshal.ReplayOptions{}, offsets...)

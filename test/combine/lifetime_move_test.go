@@ -5,19 +5,19 @@ import (
 	"time"
 )
 
-// moving reports whether running workers may still be on their way to the other cluster.
-func (l *life) moving() bool { return time.Now().Before(l.arrival) }
+// moving reports whether running workers may still be switching to the other cluster.
+func (l *lifetime) moving() bool { return time.Now().Before(l.arrival) }
 
-// move takes the group to the other cluster. To the ledgers, running workers are killed on one cluster, and
-// new ones start on the other.
-func (l *life) move() {
+// move switches the group to the other cluster. The ledgers treat that as if the running workers were
+// killed on one cluster, and new ones started on the other.
+func (l *lifetime) move() {
 	if l.moving() {
 		l.catchUp()
 	}
 	l.ending.Wait()
 	l.moved = true
-	from, to, running := l.here, l.there, len(l.workers) > 0
-	planned, gap := oneIn(l.random, 3), magnitude(l.random, ms, time.Minute)
+	from, to, running := l.active, l.standby, len(l.workers) > 0
+	planned, gap := oneIn(l.random, 3), logUniform(l.random, ms, time.Minute)
 	l.history.Printf("MOVE to %s with %d workers, planned: %v, gap: %v", to.name, len(l.workers), planned, gap)
 	l.checkOffsets()
 	l.mirrorOffsets(from, to)
@@ -25,7 +25,7 @@ func (l *life) move() {
 		for _, w := range l.workers {
 			from.interrupt(w)
 		}
-		l.here, l.there = to, from
+		l.active, l.standby = to, from
 	})
 	if running {
 		const notice, findBase = 20 * time.Second, 30 * time.Second
@@ -34,7 +34,7 @@ func (l *life) move() {
 			l.arrival = l.arrival.Add(findBase)
 		}
 	}
-	l.age()
+	l.applyRetention()
 
 	l.mirror.Restore(to.Broker)
 	if planned {
@@ -43,23 +43,24 @@ func (l *life) move() {
 		l.mirror.Lose(from.Broker)
 	}
 	l.produce()
-	l.pass(gap)
+	l.advance(gap)
 	if !planned {
 		l.moveNames(to, from)
 	}
-	if running { // they stay on a cluster for as long as it responds
+	if running { // workers stay on a cluster for as long as it responds
 		l.mirror.Lose(from.Broker)
 	}
 }
 
-// mirrorOffsets does what MirrorMaker 2 does: a translated offset can trail, and replaces only a lower one.
-func (l *life) mirrorOffsets(from, to *site) {
+// mirrorOffsets copies committed offsets as MirrorMaker 2 does: a translated offset can lag behind the
+// original, and replaces only a lower one.
+func (l *lifetime) mirrorOffsets(from, to *site) {
 	groups := []string{"g"}
 	if l.MirrorCheckpoints {
 		groups = append(groups, "g.marshal-txn")
 	}
 	for _, g := range to.ledgers {
-		trail := pick(l.random, 0, magnitude(l.random, 1, 100))
+		trail := pick(l.random, 0, logUniform(l.random, 1, 100))
 		for _, group := range groups {
 			commit, ok := from.commit(group, g.partition)
 			n := max(from.numberOf(commit.Offset)-trail, 0)
@@ -70,10 +71,10 @@ func (l *life) mirrorOffsets(from, to *site) {
 			to.CommitOffset(group, "t", g.partition, to.offsetOf(n), commit.Metadata)
 			l.locked(func() {
 				switch {
-				case group != "g": // ExactlyOnce assumes that nobody else changes this group
+				case group != "g": // ExactlyOnce assumes that only Marshal changes this group's offsets
 					g.allowNewResults()
 				case strings.Contains(commit.Metadata, " cluster="+to.name):
-					g.takeBack(n)
+					g.applyMirroredBack(n)
 				default:
 					g.resetTo(n)
 				}
@@ -82,14 +83,14 @@ func (l *life) mirrorOffsets(from, to *site) {
 	}
 }
 
-// takeBack accounts for an offset that was mirrored to the other cluster and back. It counts as the group's
+// applyMirroredBack accounts for an offset that was mirrored to the other cluster and back. It counts as the group's
 // own commit, so it applies only if the coordination topic has none.
-func (g *ledger) takeBack(next int) {
+func (g *ledger) applyMirroredBack(next int) {
 	g.allowNewResults()
 	g.allowRepeats(next)
-	g.waive(next)
-	if g.external { // it replaces a reset, which the ledger has already applied
+	g.makeOptional(next)
+	if g.external { // the offset replaces a reset, which the ledger has already applied
 		g.allowRepeats(0)
-		g.waive(len(g.entries))
+		g.makeOptional(len(g.entries))
 	}
 }

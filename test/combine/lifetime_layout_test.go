@@ -5,18 +5,18 @@ import (
 	"math/rand/v2"
 )
 
-// layout says how many brokers a life's clusters have, and by which names the clients know them.
+// layout says how many brokers the two clusters have, and by which addresses the clients know them.
 type layout struct {
-	Brokers [2]int // of A and of B
-	Names   int    // in the bootstrap list; 0 if it has the brokers of A
+	Brokers [2]int // the number of brokers in cluster A, and in cluster B
+	Names   int    // the number of aliases in the bootstrap list; 0 if it lists A's brokers
 
 	// TakeOver says that a move also points the brokers' own names to the other cluster.
 	TakeOver bool
 
-	places *rand.Rand // draws the leaders, and where each name leads
+	places *rand.Rand // draws the leaders, and the broker that each name points to
 }
 
-// newLayout draws several brokers only for a life with moves, because they cost more CPU time.
+// newLayout draws several brokers only for a plan with moves, because they cost more CPU time.
 func newLayout(r *rand.Rand, moves bool) layout {
 	if !moves {
 		return layout{Brokers: [2]int{1, 1}, Names: 1, places: r}
@@ -26,7 +26,7 @@ func newLayout(r *rand.Rand, moves bool) layout {
 	return l
 }
 
-func (l *life) bootstrap() (names []string) {
+func (l *lifetime) bootstrap() (names []string) {
 	if l.Names == 0 {
 		return l.mirror.A.Addrs()
 	}
@@ -36,14 +36,15 @@ func (l *life) bootstrap() (names []string) {
 	return names
 }
 
-func (l *life) placeLeaders(s *site) {
+func (l *lifetime) placeLeaders(s *site) {
 	for p := range l.Partitions {
 		must(l.t, s.Kfake().MoveTopicPartition("t", p, l.places.Int32N(int32(len(s.Addrs())))))
 	}
 }
 
-// moveNames makes each name lead to any broker of a cluster. That cluster's own names lead to their brokers.
-func (l *life) moveNames(to, from *site) {
+// moveNames points each name to a random broker of the cluster to. That cluster's own names point to
+// their own brokers.
+func (l *lifetime) moveNames(to, from *site) {
 	names := l.bootstrap()
 	if l.TakeOver {
 		names = append(names, from.Addrs()...)
@@ -55,7 +56,7 @@ func (l *life) moveNames(to, from *site) {
 	for _, addr := range to.Addrs() {
 		routes[addr] = addr
 	}
-	l.history.Printf("the names lead to %s: %v", to.name, routes)
+	l.history.Printf("the names point to %s: %v", to.name, routes)
 	for name, addr := range routes {
 		l.mirror.Route(name, addr)
 	}

@@ -1,9 +1,15 @@
-// Command mutants breaks one rule after the other and runs each net that must catch it: `make mutants-list`, BREAK=rule for one,
-// NET=fuzz,script for some of the nets.
+// Command mutants breaks one protocol rule at a time, and runs each checker that must catch the
+// resulting bug. The checkers are the explorer, the simulator, the fuzz test and the scripted tests.
+// The flags, the output and package mutants call a checker a "net".
 //
-// It prints a table "mutant net caught-by after seconds" and a last line "mutants: rules=… nets=… caught=… missed=…", and
-// exits 1 if a net misses a mutant that it is named for. It is run from dev/: it builds each net once, with the tag
-// that lets a rule be broken, and runs it.
+// Run it with `make mutants-list`. Add BREAK=rule to break only one rule, or NET=fuzz,script to run
+// only some checkers.
+//
+// It prints a table with the columns "mutant", "net", "caught by", "after" and "seconds". The last line
+// is "mutants: rules=… nets=… caught=… missed=…". It exits with 1 if a checker misses a mutant
+// that it is listed for.
+//
+// The working directory must be dev/. Each checker is built once, with the build tag that allows a rule to be broken.
 package main
 
 import (
@@ -28,10 +34,10 @@ func main() { os.Exit(run(os.Args[1:], os.Stdout)) }
 func run(args []string, out io.Writer) int {
 	flags := flag.NewFlagSet("list", flag.ContinueOnError)
 	flags.SetOutput(out)
-	only := flags.String("break", "", "only this rule")
-	nets := flags.String("net", "", "only these nets, with commas between: explorer, simulator, fuzz, script")
-	seeds := flags.Int("seeds", 3000, "at how many seeds the simulator gives up")
-	states := flags.Int("states", 300_000, "at how many states the explorer gives up")
+	only := flags.String("break", "", "break only this rule")
+	nets := flags.String("net", "", "run only these checkers, separated by commas: explorer, simulator, fuzz, script")
+	seeds := flags.Int("seeds", 3000, "number of seeds after which the simulator gives up")
+	states := flags.Int("states", 300_000, "number of states after which the explorer gives up")
 	if err := flags.Parse(args); err != nil {
 		return 2
 	}
@@ -45,13 +51,13 @@ func run(args []string, out io.Writer) int {
 		return 2
 	}
 	defer os.RemoveAll(dir)
-	l := lister{nets: builder{dir: dir, seeds: strconv.Itoa(*seeds), states: strconv.Itoa(*states)}, out: out}
+	l := runner{builder: builder{dir: dir, seeds: strconv.Itoa(*seeds), states: strconv.Itoa(*states)}, out: out}
 	l.row("mutant", "net", "caught by", "after", "seconds")
 	for _, m := range mutants.List() {
 		if *only != "" && m.Rule.String() != *only {
 			continue
 		}
-		if err := l.judge(m, *nets); err != nil {
+		if err := l.runCheckers(m, *nets); err != nil {
 			fmt.Fprintln(out, "mutants:", err)
 			return 2
 		}
@@ -67,32 +73,33 @@ func run(args []string, out io.Writer) int {
 	return 0
 }
 
-// lister runs nets and keeps what came of it.
-type lister struct {
-	nets   builder
-	out    io.Writer
-	rules  int
-	caught int
-	missed []string
-	took   time.Duration
+// runner runs the checkers and counts their results.
+type runner struct {
+	builder builder
+	out     io.Writer
+	rules   int
+	caught  int
+	missed  []string
+	took    time.Duration
 }
 
-// judge runs the nets of one mutant.
-func (l *lister) judge(m mutants.Mutant, only string) error {
+// runCheckers runs the checkers that must catch m, and prints a row for each. If only is not empty, it
+// is a comma-separated list of the checkers to run.
+func (l *runner) runCheckers(m mutants.Mutant, only string) error {
 	l.rules++
 	for _, n := range m.Nets {
 		if only != "" && !slices.Contains(strings.Split(only, ","), n.String()) {
 			continue
 		}
-		command, err := l.nets.command(m, n)
+		command, err := l.builder.command(m, n)
 		if err != nil {
 			return err
 		}
 		began := time.Now()
-		text, _ := command.CombinedOutput() // what it says counts, not how it exits
+		text, _ := command.CombinedOutput() // the output decides, not the exit code
 		took := time.Since(began)
 		l.took += took
-		found := verdict.FindSubmatch(text)
+		found := caughtBy.FindSubmatch(text)
 		by, after := "missed", ""
 		if found != nil {
 			l.caught++
@@ -106,20 +113,21 @@ func (l *lister) judge(m mutants.Mutant, only string) error {
 }
 
 // row prints one row of the table.
-func (l *lister) row(mutant, net any, by, after, seconds string) {
+func (l *runner) row(mutant, net any, by, after, seconds string) {
 	fmt.Fprintf(l.out, "%-15v %-10v %-22s %-24s %7s\n", mutant, net, by, after, seconds)
 }
 
-// verdict is how every net says by which check it caught a mutant, and after how much.
-var verdict = regexp.MustCompile(`(?m)caught by (.+?) (?:after|at) (.+)$`)
+// caughtBy matches the line that a checker prints when it catches a mutant. The groups are the check
+// that failed, and how many seeds, states or logs that took.
+var caughtBy = regexp.MustCompile(`(?m)caught by (.+?) (?:after|at) (.+)$`)
 
-// tail is the end of what a net said.
+// tail returns the last 20 lines of a checker's output.
 func tail(text []byte) string {
 	lines := strings.Split(strings.TrimSpace(string(text)), "\n")
 	return strings.Join(lines[max(0, len(lines)-20):], "\n")
 }
 
-// builder builds what runs a net, once.
+// builder builds the binary of each checker once.
 type builder struct {
 	dir    string
 	seeds  string
@@ -127,7 +135,7 @@ type builder struct {
 	built  []string
 }
 
-// command is what runs a net on a mutant.
+// command returns the command that runs checker n on mutant m.
 func (b *builder) command(m mutants.Mutant, n mutants.Net) (*exec.Cmd, error) {
 	name := m.Rule.String()
 	switch n {

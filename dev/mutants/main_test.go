@@ -9,7 +9,7 @@ import (
 
 func inDevModule(t *testing.T) { t.Chdir("..") }
 
-func TestACaughtMutantIsARowAndExitsWith0(t *testing.T) {
+func TestCaughtMutantPrintsARowAndExitsWith0(t *testing.T) {
 	inDevModule(t)
 	var out strings.Builder
 	assert.Equal(t, 0, run([]string{"-break", "opengap", "-net", "script"}, &out), out.String())
@@ -17,7 +17,7 @@ func TestACaughtMutantIsARowAndExitsWith0(t *testing.T) {
 	assert.Contains(t, out.String(), "\nmutants: rules=1 nets=1 caught=1 missed=0 took=")
 }
 
-func TestAMissedMutantIsToldAndExitsWith1(t *testing.T) {
+func TestMissedMutantIsReportedAndExitsWith1(t *testing.T) {
 	inDevModule(t)
 	var out strings.Builder
 	assert.Equal(t, 1, run([]string{"-break", "attempt", "-seeds", "1"}, &out), out.String())

@@ -16,7 +16,7 @@ const (
 	runtimePath = "github.com/kafka-marshal/marshal/dev/mutate/point"
 )
 
-// build makes one test binary of a package that contains all its mutants.
+// build compiles one test binary that contains all the mutants of a package.
 func build(ctx context.Context, p *pkg, texts map[string][]byte, dir string) (binary string, err error) {
 	overlay := struct{ Replace map[string]string }{map[string]string{}}
 	for path, text := range texts {
@@ -42,18 +42,19 @@ func build(ctx context.Context, p *pkg, texts map[string][]byte, dir string) (bi
 	return binary, nil
 }
 
-// limits are those of a process: seconds of CPU, and KiB of memory that it may write to.
+// limits are the resource limits of a test process: seconds of CPU time, and KiB of writable memory.
 type limits struct {
 	seconds int
 	kib     int
 }
 
-// command runs a test binary in the folder of its package, within limits.
+// command returns a command that runs a test binary in its package's directory with the given limits,
+// and the buffer that receives its output.
 func command(ctx context.Context, p *pkg, binary string, l limits, args ...string) (*exec.Cmd, *bytes.Buffer) {
-	const within = `ulimit -t "$0" -d "$1" -c 0; shift; exec "$@"`
-	cmd := exec.CommandContext(ctx, "bash", append([]string{"-c", within, strconv.Itoa(l.seconds), strconv.Itoa(l.kib), binary}, args...)...)
+	const withLimits = `ulimit -t "$0" -d "$1" -c 0; shift; exec "$@"`
+	cmd := exec.CommandContext(ctx, "bash", append([]string{"-c", withLimits, strconv.Itoa(l.seconds), strconv.Itoa(l.kib), binary}, args...)...)
 	cmd.Dir = p.dir
-	cmd.Env = append(cmd.Environ(), "MARSHAL_LONG_TESTS=1") // play every random round
+	cmd.Env = append(cmd.Environ(), "MARSHAL_LONG_TESTS=1") // run every round of the randomized tests
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
 	return cmd, &out

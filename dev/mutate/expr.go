@@ -6,14 +6,14 @@ import (
 	"go/types"
 )
 
-// exprs looks for mutants in expressions that are no conditions.
+// exprs finds the mutants in expressions that are not conditions.
 func (f *finder) exprs(list ...ast.Expr) {
 	for _, e := range list {
 		f.expr(e)
 	}
 }
 
-// condition looks for mutants in what decides something.
+// condition finds the mutants in the condition of an if, for or case, or in an operand of && or ||.
 func (f *finder) condition(e ast.Expr) {
 	switch x := ast.Unparen(e).(type) {
 	case nil:
@@ -61,8 +61,9 @@ func (f *finder) expr(e ast.Expr) {
 	}
 }
 
-// constant takes an expression that the compiler evaluates. If it names one of our settings, that is changed as a whole: half
-// and twice, at all its uses at once. So is a duration that is written out.
+// constant reports whether e is a constant expression or a type. If a constant expression uses a
+// setting (see settings), the setting gets two mutants, which halve and double it at all its uses at
+// once. A literal duration gets the same two mutants.
 func (f *finder) constant(e ast.Expr) bool {
 	t := f.info.Types[e]
 	if t.Value == nil {
@@ -87,25 +88,25 @@ func (f *finder) binary(e *ast.BinaryExpr) {
 		return
 	case op == token.LAND || op == token.LOR:
 		if !isBroken(e.X) && !isBroken(e.Y) {
-			id := f.point(e, logic, from, with(opposite[op]))
-			swapped := "(" + f.text(e.X) + ") " + opposite[op].String() + " (" + f.text(e.Y) + ")"
+			id := f.point(e, logic, from, with(replacement[op]))
+			swapped := "(" + f.text(e.X) + ") " + replacement[op].String() + " (" + f.text(e.Y) + ")"
 			f.edits.wrap(f.pkg, e, "("+on(id)+" && ("+swapped+") || "+off(id)+" && (", "))")
 		}
 		f.condition(e.X)
 		f.condition(e.Y)
 		return
-	case contrary[op] != 0:
-		f.negate(e, with(contrary[op]))
-		if opposite[op] != 0 {
-			f.operator(e, boundary, from, with(opposite[op]))
+	case negated[op] != 0:
+		f.negate(e, with(negated[op]))
+		if replacement[op] != 0 {
+			f.operator(e, boundary, from, with(replacement[op]))
 		}
 	case isNumber(f.info.Types[e].Type):
-		f.operator(e, arithmetic, from, with(opposite[op]))
+		f.operator(e, arithmetic, from, with(replacement[op]))
 	}
 	f.exprs(e.X, e.Y)
 }
 
-// operator makes a call of a binary operator.
+// operator adds a mutant of a binary operator, and rewrites the expression as a call to package point.
 func (f *finder) operator(e *ast.BinaryExpr, kind, from, to string) {
 	id := f.point(e, kind, from, to)
 	of := ""
@@ -116,7 +117,7 @@ func (f *finder) operator(e *ast.BinaryExpr, kind, from, to string) {
 		}
 		of = "[" + name + "]"
 	}
-	f.edits.wrap(f.pkg, e, call(helper[e.Op]+of, id), ")")
+	f.edits.wrap(f.pkg, e, call(pointFunc[e.Op]+of, id), ")")
 	at := f.offset(e.OpPos)
 	f.edits.replace(at, at+len(e.Op.String()), ",")
 }
@@ -125,7 +126,7 @@ func (f *finder) unary(e *ast.UnaryExpr) {
 	switch e.Op {
 	case token.NOT:
 		x := ast.Unparen(e.X)
-		if b, ok := x.(*ast.BinaryExpr); ok { // its own mutants are the same
+		if b, ok := x.(*ast.BinaryExpr); ok { // the binary expression's own mutants already cover the negation
 			f.expr(b)
 			return
 		}
@@ -144,10 +145,10 @@ func (f *finder) unary(e *ast.UnaryExpr) {
 func (f *finder) call(e *ast.CallExpr) {
 	args := e.Args
 	switch name := f.callee(e); {
-	case isText(name) || isBroken(e):
+	case isTextFunc(name) || isBroken(e):
 		return
 	case name == "make" && f.isMap(args[0]):
-		args = nil // a hint
+		args = nil // the size of a map is only a hint
 	case name == "make":
 		args = args[1:min(len(args), 2)] // the length, not the capacity
 	case name == "slices.Grow":

@@ -10,34 +10,34 @@ import (
 	"strings"
 )
 
-// The operators.
+// The mutation operators, which are the kinds of change that a mutant can make.
 const (
-	boundary   = "boundary"   // < and <=, > and >=
-	negation   = "negation"   // of a comparison, or of what else is a condition: == and !=, < and >=, a dropped !
-	logic      = "logic"      // && and ||
-	arithmetic = "arithmetic" // + and -, * and /, % to *, and the operators on bits
-	increment  = "increment"  // ++ and --, += and -= and their like
-	removal    = "removal"    // of a call, an assignment, a break, a continue
-	result     = "result"     // what is returned: another bool, 1 for 0, the zero value for any other
-	constantly = "constant"   // half of it, or twice
+	boundary       = "boundary"   // swaps < and <=, or > and >=
+	negation       = "negation"   // negates a condition: swaps == and !=, or < and >=, or adds or drops a !
+	logic          = "logic"      // swaps && and ||
+	arithmetic     = "arithmetic" // swaps + and -, or * and /, changes % to *, or changes a bitwise operator
+	increment      = "increment"  // swaps ++ and --, += and -=, and so on
+	removal        = "removal"    // removes a call, an assignment, a break or a continue
+	result         = "result"     // changes a return value: flips a bool, turns 0 into 1, or returns the zero value
+	constantChange = "constant"   // halves or doubles a constant
 )
 
-// mutant is one small change of a package.
+// mutant is one small change to a package.
 type mutant struct {
 	id       int
 	pkg      string
 	file     string
 	line     int
-	in       string // the function, or what is declared
+	in       string // the enclosing function, or the constant that is changed
 	operator string
 	from, to string
-	nth      int // among its equals in the function, from 1
+	nth      int // numbers identical changes in the same function, from 1
 
-	fate   fate
-	killer string // the test that noticed it first, where the binary says so
+	outcome  outcome
+	killedBy string // the first test that detected the mutant, if the output names it
 }
 
-// key tells a mutant from all others for as long as the code of its function stays as it is.
+// key identifies a mutant. It stays the same as long as the code of the mutant's function does.
 func (m *mutant) key() string {
 	k := fmt.Sprintf("%s: %s: %s: %s => %s", m.pkg, m.in, m.operator, m.from, m.to)
 	if m.nth > 1 {
@@ -46,22 +46,22 @@ func (m *mutant) key() string {
 	return k
 }
 
-// finder finds the mutants of one file after the other, and how the file is to be rewritten to contain them.
+// finder finds the mutants of a package file by file, and collects the edits that compile them into each file.
 type finder struct {
 	*pkg
 	file      *file
 	edits     edits
 	in        string
-	results   *types.Tuple // of the function or function literal
+	results   *types.Tuple // of the function or function literal being visited
 	mutants   []*mutant
-	equals    map[string]int
+	keyCounts map[string]int
 	constants map[types.Object][2]int // the two mutants of a constant, which change all its uses at once
-	settings  map[types.Object]string // constants of this package that may be changed, and where they are declared
+	settings  map[types.Object]string // the package's constants that may be mutated, with the source text of their values
 }
 
-// find gives the mutants of a package, numbered, and the rewritten text of each of its files by path.
+// find returns the numbered mutants of a package, and the rewritten source of its files by path.
 func find(p *pkg) ([]*mutant, map[string][]byte) {
-	f := &finder{pkg: p, equals: map[string]int{}, constants: map[types.Object][2]int{}, settings: settings(p)}
+	f := &finder{pkg: p, keyCounts: map[string]int{}, constants: map[types.Object][2]int{}, settings: settings(p)}
 	texts := map[string][]byte{}
 	for _, f.file = range p.files {
 		if filepath.Base(f.file.path) == brokenFile {
@@ -69,7 +69,7 @@ func find(p *pkg) ([]*mutant, map[string][]byte) {
 		}
 		f.edits = edits{}
 		for _, d := range f.file.syntax.Decls {
-			if fn, ok := d.(*ast.FuncDecl); ok && fn.Body != nil && !noBehaviour(fn) {
+			if fn, ok := d.(*ast.FuncDecl); ok && fn.Body != nil && !isFormatMethod(fn) {
 				f.in = functionName(fn)
 				f.results = p.info.Defs[fn.Name].Type().(*types.Signature).Results()
 				f.block(fn.Body)
@@ -102,20 +102,20 @@ func functionName(fn *ast.FuncDecl) string {
 	return t.(*ast.Ident).Name + "." + fn.Name.Name
 }
 
-// point notes a mutant and gives its id.
+// point records a mutant at n and returns its ID.
 func (f *finder) point(n ast.Node, operator, from, to string) int {
-	m := &mutant{id: len(f.mutants), pkg: f.name, in: f.in, operator: operator, from: short(from), to: short(to)}
+	m := &mutant{id: len(f.mutants), pkg: f.name, in: f.in, operator: operator, from: shorten(from), to: shorten(to)}
 	at := f.fset.Position(n.Pos())
 	m.file, m.line = at.Filename, at.Line
 	k := m.key()
-	f.equals[k]++
-	m.nth = f.equals[k]
+	f.keyCounts[k]++
+	m.nth = f.keyCounts[k]
 	f.mutants = append(f.mutants, m)
 	return m.id
 }
 
-// short puts a text on one line that is not too long.
-func short(s string) string {
+// shorten puts s on one line, and truncates it if it is long.
+func shorten(s string) string {
 	const most = 90
 	s = strings.Join(strings.Fields(s), " ")
 	if r := []rune(s); len(r) > most {
@@ -126,7 +126,7 @@ func short(s string) string {
 
 func (f *finder) text(n ast.Node) string { return f.source(f.file, n) }
 
-// call is the beginning of a call of the package point: what follows is the next argument.
+// call returns the source text of a call to package point, up to the argument that follows the IDs.
 func call(name string, ids ...int) string {
 	s := runtimeName + "." + name + "("
 	for _, id := range ids {
@@ -139,21 +139,21 @@ func on(id int) string { return fmt.Sprintf("%s.On(%d)", runtimeName, id) }
 
 func off(id int) string { return fmt.Sprintf("%s.Off(%d)", runtimeName, id) }
 
-// negate makes a condition its contrary.
+// negate adds a mutant that negates a condition.
 func (f *finder) negate(e ast.Expr, to string) {
 	id := f.point(e, negation, f.text(e), to)
 	f.edits.wrap(f.pkg, e, "(", " != "+on(id)+")")
 }
 
-// plainBool tells whether an expression is of type bool, or an untyped one, and not a constant.
+// plainBool reports whether e is a non-constant expression of type bool or untyped bool.
 func (f *finder) plainBool(e ast.Expr) bool {
 	t := f.info.Types[e]
 	b, ok := t.Type.(*types.Basic)
 	return ok && b.Info()&types.IsBoolean != 0 && t.Value == nil
 }
 
-// opposite are the tokens that the operators put in each other's place.
-var opposite = map[token.Token]token.Token{
+// replacement maps each Go operator to the one that its mutant uses instead.
+var replacement = map[token.Token]token.Token{
 	token.LSS: token.LEQ, token.LEQ: token.LSS, token.GTR: token.GEQ, token.GEQ: token.GTR,
 	token.LAND: token.LOR, token.LOR: token.LAND,
 	token.ADD: token.SUB, token.SUB: token.ADD, token.MUL: token.QUO, token.QUO: token.MUL, token.REM: token.MUL,
@@ -166,14 +166,14 @@ var opposite = map[token.Token]token.Token{
 	token.AND_NOT_ASSIGN: token.AND_ASSIGN, token.SHL_ASSIGN: token.SHR_ASSIGN, token.SHR_ASSIGN: token.SHL_ASSIGN,
 }
 
-// contrary are the comparisons that are true where the other is false.
-var contrary = map[token.Token]token.Token{
+// negated maps each comparison to its negation.
+var negated = map[token.Token]token.Token{
 	token.EQL: token.NEQ, token.NEQ: token.EQL,
 	token.LSS: token.GEQ, token.GEQ: token.LSS, token.GTR: token.LEQ, token.LEQ: token.GTR,
 }
 
-// helper names the function of the package point that is an operator.
-var helper = map[token.Token]string{
+// pointFunc maps each Go operator to the function of package point that implements it.
+var pointFunc = map[token.Token]string{
 	token.LSS: "Less", token.LEQ: "LessEqual", token.GTR: "Greater", token.GEQ: "GreaterEqual",
 	token.ADD: "Add", token.SUB: "Sub", token.MUL: "Mul", token.QUO: "Quo", token.REM: "Rem",
 	token.AND: "And", token.OR: "Or", token.XOR: "Xor", token.AND_NOT: "AndNot", token.SHL: "Shl", token.SHR: "Shr",

@@ -17,9 +17,9 @@ import (
 	"strings"
 )
 
-// pkg is a package to be mutated: its files without tests, and what their names and expressions are.
+// pkg is a package to mutate: its non-test files and their type information.
 type pkg struct {
-	name  string // as it is called here: the last element of its path
+	name  string // the last element of the import path
 	path  string
 	dir   string
 	fset  *token.FileSet
@@ -34,14 +34,14 @@ type file struct {
 	syntax *ast.File
 }
 
-// listed is what `go list` says of a package.
-type listed struct {
+// listedPackage is the output of `go list` for one package.
+type listedPackage struct {
 	Dir, ImportPath, Export string
 	GoFiles                 []string
 	DepOnly                 bool
 }
 
-// load reads and checks the types of the packages that the patterns name, in the order of go list.
+// load parses and type-checks the packages that match the patterns, in the order of go list.
 func load(patterns []string) ([]*pkg, error) {
 	cmd := exec.Command("go", append([]string{"list", "-deps", "-export", "-json=Dir,ImportPath,Export,GoFiles,DepOnly", "--"}, patterns...)...)
 	var stderr bytes.Buffer
@@ -51,9 +51,9 @@ func load(patterns []string) ([]*pkg, error) {
 		return nil, fmt.Errorf("go list: %w\n%s", err, &stderr)
 	}
 	exports := map[string]string{}
-	var named []listed
+	var named []listedPackage
 	for d := json.NewDecoder(bytes.NewReader(out)); ; {
-		var l listed
+		var l listedPackage
 		err := d.Decode(&l)
 		if errors.Is(err, io.EOF) {
 			break
@@ -70,7 +70,7 @@ func load(patterns []string) ([]*pkg, error) {
 	imports := importer.ForCompiler(fset, "gc", func(path string) (io.ReadCloser, error) { return os.Open(exports[path]) })
 	var pkgs []*pkg
 	for _, l := range named {
-		p, err := check(fset, l, imports)
+		p, err := typeCheck(fset, l, imports)
 		if err != nil {
 			return nil, err
 		}
@@ -79,7 +79,7 @@ func load(patterns []string) ([]*pkg, error) {
 	return pkgs, nil
 }
 
-func check(fset *token.FileSet, l listed, imports types.Importer) (*pkg, error) {
+func typeCheck(fset *token.FileSet, l listedPackage, imports types.Importer) (*pkg, error) {
 	p := &pkg{name: l.ImportPath[strings.LastIndexByte(l.ImportPath, '/')+1:], path: l.ImportPath, dir: l.Dir, fset: fset}
 	var syntax []*ast.File
 	for _, name := range l.GoFiles {
@@ -102,10 +102,10 @@ func check(fset *token.FileSet, l listed, imports types.Importer) (*pkg, error) 
 	return p, err
 }
 
-// offset is the place of a position in its file.
+// offset returns the byte offset of pos in its file.
 func (p *pkg) offset(pos token.Pos) int { return p.fset.Position(pos).Offset }
 
-// source is the text of a node.
+// source returns the source text of a node.
 func (p *pkg) source(f *file, n ast.Node) string {
 	return string(f.text[p.offset(n.Pos()):p.offset(n.End())])
 }

@@ -1,17 +1,25 @@
-// Command mutate changes the pure packages in small ways, one at a time, and looks whether their tests notice: `make mutation`, or
-// `make mutation PACKAGE=window` for one package.
+// Command mutate runs mutation tests on the pure packages. It makes small changes to their code, one at
+// a time, and checks that their tests fail. Run it with `make mutation`, or with `make mutation
+// PACKAGE=window` for one package.
 //
-// Each change is a mutant. find.go names the kinds, skip.go what is left alone because it is no behaviour. All mutants of a
-// package are compiled into one test binary, and an environment variable chooses the one that lives, so what a mutant costs is
-// a run of those tests that pass its point in a state in which it makes a difference, the cheapest first, until one fails.
-// Which these are is known from a run of each test without a mutant. Running out of CPU, memory or time counts as noticed.
+// Each change is a mutant. find.go lists the kinds of change. skip.go lists the code that is not
+// mutated because it has no behaviour worth testing.
 //
-// A mutant that no test notices survives. survivors.txt lists those of which it is known why that does not matter; any other
-// is printed in the form of that file. A survivor that the file explains and that is noticed now is printed too: its line can go.
+// All mutants of a package are compiled into one test binary, and an environment variable selects the
+// active one. Each test first runs without a mutant, to find out which mutants would have changed a
+// value in it. Only those tests then run against the mutant, cheapest first, until one fails. A mutant
+// also counts as detected if a test runs out of CPU, memory or time.
 //
-// The last line is "mutation: mutants=… killed=… survived=… explained=… percent=…". It exits 1 where less than 90 % of the
-// mutants of a package are noticed. -every 20 takes every twentieth mutant, for a look in passing. -keep DIR leaves the rewritten
-// files and the binaries there: MUTANT=n DIR/window.test runs the tests of window against its n-th mutant.
+// A mutant that no test detects is a survivor. survivors.txt lists the survivors that are known to be
+// harmless, with the reasons. Any other survivor is printed in the format of that file. A listed mutant
+// that a test detects is printed too, so that its line can be removed.
+//
+// The last line is "mutation: mutants=… killed=… survived=… explained=… percent=…". The
+// command exits with 1 if the tests detect fewer than 90% of a package's mutants.
+//
+// For a quick check, -every 20 tests only every twentieth mutant. -keep DIR leaves the rewritten files
+// and the binaries in DIR. Then MUTANT=n DIR/window.test runs the tests of package window against
+// mutant number n.
 package main
 
 import (
@@ -28,10 +36,11 @@ import (
 	"time"
 )
 
-// enough is how many percent of a package's mutants its tests must notice.
-const enough = 90
+// minDetectedPercent is the percentage of a package's mutants that its tests must detect.
+const minDetectedPercent = 90
 
-// purePackages are the packages that decide, as paths below internal/.
+// purePackages are the packages that are mutated by default, as paths below internal/. They hold
+// decision logic and do no I/O.
 var purePackages = []string{
 	"window", "protocol/history", "protocol/lease", "protocol/policy", "protocol/member", "run/keyqueue",
 	"protocol/extension", "consume/offsetrules", "run/outage", "run/isolate", "protocol/txn",
@@ -48,8 +57,8 @@ type options struct {
 	survivors      string
 	keep           string
 	in             *regexp.Regexp
-	only           map[string]bool // keys; nil: all
-	dearest        time.Duration
+	only           map[string]bool // the keys of the mutants to test; nil means all
+	maxTestCost    time.Duration
 	all            bool
 }
 
@@ -58,14 +67,14 @@ func mutate(ctx context.Context, args []string, out, progress io.Writer) int {
 	flags.SetOutput(progress)
 	var o options
 	var in, only string
-	flags.IntVar(&o.workers, "workers", 1, "tests and mutants at a time")
-	flags.IntVar(&o.every, "every", 1, "take only every n-th mutant")
-	flags.StringVar(&o.survivors, "survivors", filepath.Join("mutate", "survivors.txt"), "the survivors that are explained")
+	flags.IntVar(&o.workers, "workers", 1, "number of tests or mutants to run in parallel")
+	flags.IntVar(&o.every, "every", 1, "test only every nth mutant")
+	flags.StringVar(&o.survivors, "survivors", filepath.Join("mutate", "survivors.txt"), "file that lists the known survivors and why they are harmless")
 	flags.StringVar(&o.keep, "keep", "", "leave the rewritten files and the test binaries in this folder")
-	flags.StringVar(&in, "in", "", "take only mutants whose line in the survivors' file matches this")
-	flags.StringVar(&only, "only", "", "take only mutants that this file lists, as a run before printed them")
-	flags.DurationVar(&o.dearest, "dearest", time.Hour, "leave out tests that take more CPU than this, which lets some survive that would not")
-	flags.BoolVar(&o.all, "all", false, "print every mutant and what noticed it")
+	flags.StringVar(&in, "in", "", "test only the mutants whose line, in the format of survivors.txt, matches this regular expression")
+	flags.StringVar(&only, "only", "", "test only the mutants listed in this file, as an earlier run printed them")
+	flags.DurationVar(&o.maxTestCost, "dearest", time.Hour, "skip tests that take more CPU time than this; some mutants may survive as a result")
+	flags.BoolVar(&o.all, "all", false, "print every mutant and the test that detected it")
 	if err := flags.Parse(args); err != nil {
 		return 2
 	}
@@ -102,11 +111,11 @@ func mutate(ctx context.Context, args []string, out, progress io.Writer) int {
 	var sum tally
 	good := true
 	for _, p := range pkgs {
-		t, err := o.one(ctx, p, dir, reasons, out, progress)
+		t, err := o.mutatePackage(ctx, p, dir, reasons, out, progress)
 		if err != nil {
 			return fail(err)
 		}
-		good = good && t.percent() >= enough
+		good = good && t.percent() >= minDetectedPercent
 		sum.add(t)
 	}
 	fmt.Fprintln(out, "mutation:", sum)
@@ -116,7 +125,8 @@ func mutate(ctx context.Context, args []string, out, progress io.Writer) int {
 	return 0
 }
 
-// patterns are the packages for go list: a bare name is one of the pure packages.
+// patterns converts the arguments to patterns for go list. A name without a slash is looked up in
+// purePackages, and otherwise taken as a directory of internal/.
 func patterns(names []string) []string {
 	var list []string
 	if len(names) == 0 {
@@ -137,8 +147,8 @@ func patterns(names []string) []string {
 	return list
 }
 
-// one mutates a package.
-func (o *options) one(ctx context.Context, p *pkg, dir string, reasons map[string]string, out, progress io.Writer) (tally, error) {
+// mutatePackage tests the mutants of one package and prints the results.
+func (o *options) mutatePackage(ctx context.Context, p *pkg, dir string, reasons map[string]string, out, progress io.Writer) (tally, error) {
 	began := time.Now()
 	mutants, texts := find(p)
 	for _, key := range outdated(p.name, mutants, reasons) {
@@ -153,15 +163,15 @@ func (o *options) one(ctx context.Context, p *pkg, dir string, reasons map[strin
 		return tally{}, err
 	}
 	if len(failing) > 0 {
-		fmt.Fprintf(out, "%s: these tests fail in the rewritten package and kill nothing: %s\n", p.name, strings.Join(failing, " "))
+		fmt.Fprintf(out, "%s: these tests fail in the rewritten package without a mutant, and are skipped: %s\n", p.name, strings.Join(failing, " "))
 	}
-	mutants = o.chosen(mutants)
-	tests = slices.DeleteFunc(tests, func(t *test) bool { return t.cost > o.dearest })
+	mutants = o.selected(mutants)
+	tests = slices.DeleteFunc(tests, func(t *test) bool { return t.cost > o.maxTestCost })
 	fmt.Fprintf(progress, "%s: %d mutants, %d tests, after %s\n", p.name, len(mutants), len(tests), time.Since(began).Round(time.Second))
 	done := 0
-	err = hunt(ctx, p, binary, tests, mutants, o.workers, func(m *mutant) {
-		if _, known := reasons[m.key()]; !known && !m.fate.dead() {
-			fmt.Fprintf(progress, "%s\n\t%s\n", m.fate, m.key())
+	err = testMutants(ctx, p, binary, tests, mutants, o.workers, func(m *mutant) {
+		if _, known := reasons[m.key()]; !known && !m.outcome.detected() {
+			fmt.Fprintf(progress, "%s\n\t%s\n", m.outcome, m.key())
 		}
 		if done++; done%200 == 0 {
 			fmt.Fprintf(progress, "%s: %d of %d after %s\n", p.name, done, len(mutants), time.Since(began).Round(time.Second))
@@ -175,7 +185,7 @@ func (o *options) one(ctx context.Context, p *pkg, dir string, reasons map[strin
 	return t, nil
 }
 
-func (o *options) chosen(mutants []*mutant) []*mutant {
+func (o *options) selected(mutants []*mutant) []*mutant {
 	var some []*mutant
 	for i, m := range mutants {
 		if k := m.key(); i%o.every == 0 && o.in.MatchString(k) && (o.only == nil || o.only[k]) {

@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// toyFates are the mutants of the toy and what becomes of each. What is not listed must not be mutated.
-const toyFates = `
+// toyOutcomes lists every mutant of testdata/toy with its outcome. No other code may be mutated.
+const toyOutcomes = `
 killed: Well: logic: a < b && b != 100 => a < b || b != 100
 killed: Well: negation: a < b => a >= b
 killed: Well: boundary: a < b => a <= b
@@ -65,7 +65,7 @@ killed: Breakable: boundary: n > 3 => n >= 3
 killed: Breakable: result: fmt.Errorf("%d is %d too many", n, n-3) => nil
 `
 
-// mutateToy runs the command on the toy.
+// mutateToy runs the command on testdata/toy, with the given text as its survivors file.
 func mutateToy(t *testing.T, survivors string, args ...string) (code int, out string) {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "survivors.txt")
@@ -76,44 +76,44 @@ func mutateToy(t *testing.T, survivors string, args ...string) (code int, out st
 	return code, stdout.String()
 }
 
-func last(out string) string {
+func lastLine(out string) string {
 	lines := strings.Split(strings.TrimSpace(out), "\n")
 	return lines[len(lines)-1]
 }
 
-func TestTheMutantsOfAToyAreKnownAndSoIsTheirFate(t *testing.T) {
+func TestMutateReportsEveryMutantAndItsOutcome(t *testing.T) {
 	code, out := mutateToy(t, "", "-all")
-	assert.Equal(t, 1, code, "less than 90 %")
-	told := regexp.MustCompile(`(?m)^# toy\.go:\d+ #\d+: (killed|endless|unnoticed|not reached).*\n\ttoy: (.*)$`)
+	assert.Equal(t, 1, code, "expected exit code 1, because the share of detected mutants is less than 90 %")
+	reported := regexp.MustCompile(`(?m)^# toy\.go:\d+ #\d+: (killed|endless|unnoticed|not reached).*\n\ttoy: (.*)$`)
 	var got []string
-	for _, m := range told.FindAllStringSubmatch(out, -1) {
+	for _, m := range reported.FindAllStringSubmatch(out, -1) {
 		got = append(got, m[1]+": "+m[2])
 	}
-	assert.Equal(t, strings.Split(strings.TrimSpace(toyFates), "\n"), got)
-	assert.Equal(t, "mutation: mutants=48 killed=43 endless=1 survived=5 unreached=3 explained=0 percent=89.6", last(out))
+	assert.Equal(t, strings.Split(strings.TrimSpace(toyOutcomes), "\n"), got)
+	assert.Equal(t, "mutation: mutants=48 killed=43 endless=1 survived=5 unreached=3 explained=0 percent=89.6", lastLine(out))
 }
 
-func TestASurvivorIsExplainedUnknownOrNoLongerOne(t *testing.T) {
+func TestReportPrintsOnlyNewSurvivorsAndObsoleteEntries(t *testing.T) {
 	const boundaryOfBadly = "toy: Badly: boundary: n > 0 => n >= 0"
-	const ofWell = "toy: Well: boundary: a < b => a <= b"
-	code, out := mutateToy(t, "# why\nnobody asks with 0\n\n\t"+boundaryOfBadly+"\n\t"+ofWell+"\n", "-in", "Badly|Well|Never")
+	const boundaryOfWell = "toy: Well: boundary: a < b => a <= b"
+	code, out := mutateToy(t, "# why\nnobody asks with 0\n\n\t"+boundaryOfBadly+"\n\t"+boundaryOfWell+"\n", "-in", "Badly|Well|Never")
 	assert.Equal(t, 1, code)
 	assert.NotContains(t, out, boundaryOfBadly)
-	assert.Regexp(t, `needs no reason any longer\n\t`+regexp.QuoteMeta(ofWell), out)
+	assert.Regexp(t, `needs no reason any longer\n\t`+regexp.QuoteMeta(boundaryOfWell), out)
 	assert.Contains(t, out, ": not reached\n\ttoy: Never: negation: !on => on\n")
-	assert.Equal(t, "mutation: mutants=11 killed=9 endless=0 survived=2 unreached=2 explained=1 percent=81.8", last(out))
+	assert.Equal(t, "mutation: mutants=11 killed=9 endless=0 survived=2 unreached=2 explained=1 percent=81.8", lastLine(out))
 }
 
-func TestNinetyPercentAreEnough(t *testing.T) {
+func TestMutateSucceedsWhenNinetyPercentAreDetected(t *testing.T) {
 	code, out := mutateToy(t, "", "-in", "Well|Badly: boundary|Named")
 	assert.Zero(t, code)
-	assert.Equal(t, "mutation: mutants=10 killed=9 endless=0 survived=1 unreached=1 explained=0 percent=90.0", last(out))
+	assert.Equal(t, "mutation: mutants=10 killed=9 endless=0 survived=1 unreached=1 explained=0 percent=90.0", lastLine(out))
 }
 
-func TestAFileOfSurvivorsThatIsWrongIsRefused(t *testing.T) {
+func TestMalformedSurvivorsFileIsRejected(t *testing.T) {
 	for _, c := range []struct{ name, text string }{
 		{"no reason", "\ta: b\n"},
-		{"twice", "x\n\ta: b\ny\n\ta: b\n"},
+		{"listed twice", "x\n\ta: b\ny\n\ta: b\n"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			code, _ := mutateToy(t, c.text)
@@ -122,12 +122,13 @@ func TestAFileOfSurvivorsThatIsWrongIsRefused(t *testing.T) {
 	}
 }
 
-func TestTheSurvivorsFileIsRight(t *testing.T) {
+func TestCheckedInSurvivorsFileParses(t *testing.T) {
 	_, err := readSurvivors("survivors.txt")
 	assert.NoError(t, err)
 }
 
-// Text put before and after nodes nests, whether they begin or end together or touch.
+// Text that is inserted around nodes nests correctly, even if the nodes start or end at the same
+// offset, or are adjacent.
 func TestEditsNest(t *testing.T) {
 	var e edits
 	wrap := func(at, until int, before, after string) {
@@ -144,8 +145,8 @@ func TestEditsNest(t *testing.T) {
 }
 
 func TestTheCheapestTestsRunFirst(t *testing.T) {
-	reached, not := []byte{1}, []byte{0}
-	tests := []*test{{"A", 1, reached}, {"B", 2, not}, {"C", 3, reached}, {"D", 60e6, reached}, {"E", 80e6, reached}, {"F", 9e9, reached}}
+	reached, notReached := []byte{1}, []byte{0}
+	tests := []*test{{"A", 1, reached}, {"B", 2, notReached}, {"C", 3, reached}, {"D", 60e6, reached}, {"E", 80e6, reached}, {"F", 9e9, reached}}
 	var patterns []string
 	for _, b := range batches(tests, 0) {
 		patterns = append(patterns, b.pattern)

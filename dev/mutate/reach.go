@@ -13,20 +13,21 @@ import (
 	"time"
 )
 
-// test is a test of a package, and what it can notice.
+// test is one test of a package, with the mutants that it can detect.
 type test struct {
 	name    string
-	cost    time.Duration // of CPU, without a mutant
-	reached []byte        // per mutant: 1 where its point was passed in a state in which it makes a difference
+	cost    time.Duration // CPU time without a mutant
+	reached []byte        // by mutant ID: 1 if the test reaches the mutant with values for which it differs
 }
 
-// plenty are the limits of what runs without a mutant.
-var plenty = limits{seconds: 120, kib: 8 << 20}
+// baselineLimits are the limits for a run without a mutant.
+var baselineLimits = limits{seconds: 120, kib: 8 << 20}
 
-// measure runs each test by itself without a mutant, a few at a time, and gives them from the cheapest on. A test that fails in
-// the rewritten package, as one may that counts allocations, can kill nothing and is named.
+// measure runs each test in its own process without a mutant, up to workers in parallel, and returns
+// the tests cheapest first. Some tests fail in the rewritten package, for example because they count
+// allocations. Those cannot detect a mutant, so measure returns their names separately.
 func measure(ctx context.Context, p *pkg, binary, dir string, mutants, workers int) (tests []*test, failing []string, err error) {
-	cmd, out := command(ctx, p, binary, plenty, "-test.list", ".")
+	cmd, out := command(ctx, p, binary, baselineLimits, "-test.list", ".")
 	if err := cmd.Run(); err != nil {
 		return nil, nil, fmt.Errorf("list the tests of %s: %w\n%s", p.path, err, out)
 	}
@@ -40,11 +41,11 @@ func measure(ctx context.Context, p *pkg, binary, dir string, mutants, workers i
 	for range workers {
 		wg.Go(func() {
 			for t := range work {
-				passed, wrong := t.measure(ctx, p, binary, dir, mutants)
+				passed, runErr := t.measure(ctx, p, binary, dir, mutants)
 				mu.Lock()
 				switch {
-				case wrong != nil:
-					err = wrong
+				case runErr != nil:
+					err = runErr
 				case passed:
 					tests = append(tests, t)
 				default:
@@ -64,13 +65,13 @@ func measure(ctx context.Context, p *pkg, binary, dir string, mutants, workers i
 	return tests, failing, err
 }
 
-// measure runs one test, and tells whether it passed.
+// measure runs one test, records its cost and the mutants that it reaches, and reports whether it passed.
 func (t *test) measure(ctx context.Context, p *pkg, binary, dir string, mutants int) (passed bool, err error) {
 	file := filepath.Join(dir, p.name+"."+t.name+".reached")
 	if err := os.WriteFile(file, make([]byte, max(mutants, 1)), 0o600); err != nil {
 		return false, err
 	}
-	cmd, _ := command(ctx, p, binary, plenty, "-test.run", "^"+t.name+"$")
+	cmd, _ := command(ctx, p, binary, baselineLimits, "-test.run", "^"+t.name+"$")
 	cmd.Env = append(cmd.Env, "MUTANT_REACHED="+file, "GOMAXPROCS=1")
 	if err := cmd.Run(); err != nil {
 		return false, ctx.Err()
@@ -80,30 +81,30 @@ func (t *test) measure(ctx context.Context, p *pkg, binary, dir string, mutants 
 	return err == nil, err
 }
 
-// batch are tests that one process runs.
+// batch is a set of tests that run in one process.
 type batch struct {
 	pattern string
 	cost    time.Duration
 }
 
-// batches are the tests that a mutant can be noticed by, the cheapest first: most die of one of these, and what is dear
-// need not run.
+// batches groups the tests that can detect a mutant, cheapest first. A cheap test detects most mutants,
+// and then the expensive ones need not run.
 func batches(tests []*test, id int) []batch {
 	var all []batch
 	var names []string
 	var cost time.Duration
-	enough := 50 * time.Millisecond
+	maxCost := 50 * time.Millisecond
 	end := func() {
 		if len(names) > 0 {
 			all = append(all, batch{"^(" + strings.Join(names, "|") + ")$", cost})
-			names, cost, enough = nil, 0, 6*enough
+			names, cost, maxCost = nil, 0, 6*maxCost
 		}
 	}
 	for _, t := range tests {
 		if t.reached[id] == 0 {
 			continue
 		}
-		if cost+t.cost > enough {
+		if cost+t.cost > maxCost {
 			end()
 		}
 		names, cost = append(names, t.name), cost+t.cost

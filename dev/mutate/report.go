@@ -20,7 +20,7 @@ func (t *tally) add(o tally) {
 	t.explained += o.explained
 }
 
-// percent is how many of a hundred mutants were noticed. Where there is none, nothing went unnoticed.
+// percent returns the percentage of mutants that were detected, or 100 if there are no mutants.
 func (t tally) percent() float64 {
 	if t.mutants == 0 {
 		return 100
@@ -33,19 +33,20 @@ func (t tally) String() string {
 		t.mutants, t.killed, t.endless, t.survived, t.unreached, t.explained, t.percent())
 }
 
-// report counts the mutants, and prints the survivors that nobody has explained and the explained that survive no longer.
+// report counts the mutants by outcome. It prints the survivors that the survivors file does not list,
+// and the listed mutants that a test detects.
 func (o *options) report(out io.Writer, mutants []*mutant, reasons map[string]string) tally {
 	t := tally{mutants: len(mutants)}
 	for _, m := range mutants {
 		why, known := reasons[m.key()]
 		place := fmt.Sprintf("%s:%d #%d", filepath.Base(m.file), m.line, m.id)
 		switch {
-		case m.fate.dead():
+		case m.outcome.detected():
 			t.killed++
 		case known:
 			t.explained++
 		}
-		switch m.fate {
+		switch m.outcome {
 		case endless:
 			t.endless++
 		case survived:
@@ -54,15 +55,15 @@ func (o *options) report(out io.Writer, mutants []*mutant, reasons map[string]st
 			t.survived++
 			t.unreached++
 		}
-		if m.fate.dead() != known && !o.all {
+		if m.outcome.detected() != known && !o.all {
 			continue
 		}
-		fmt.Fprintf(out, "# %s: %s", place, m.fate)
-		if m.fate.dead() {
-			fmt.Fprintf(out, " by %s", m.killer)
+		fmt.Fprintf(out, "# %s: %s", place, m.outcome)
+		if m.outcome.detected() {
+			fmt.Fprintf(out, " by %s", m.killedBy)
 		}
 		switch {
-		case m.fate.dead() && known:
+		case m.outcome.detected() && known:
 			fmt.Fprint(out, ", so it needs no reason any longer")
 		case known:
 			fmt.Fprintf(out, ": %s", why)

@@ -7,31 +7,31 @@ import (
 	"slices"
 )
 
-// edits are the changes of one file: text put in at an offset, text replaced.
+// edits collects the insertions and replacements for one file.
 type edits struct {
 	list []edit
 }
 
 type edit struct {
-	at, until int // until > at: what is between is replaced
+	at, until int // the byte range to replace; equal for an insertion
 	text      string
-	closes    bool // it follows a node, so it stands before what is put in front of the next
-	turn      int
+	closes    bool // the text follows a node, so it goes before any text that precedes the next node
+	order     int
 }
 
 func (e *edits) add(x edit) {
-	x.turn = len(e.list)
+	x.order = len(e.list)
 	e.list = append(e.list, x)
 }
 
-// wrap puts text before and after a node. Where several wrap one node, the first is the outermost.
+// wrap inserts text before and after a node. If a node is wrapped several times, the first call is the outermost.
 func (e *edits) wrap(p *pkg, n ast.Node, before, after string) {
 	at, until := p.offset(n.Pos()), p.offset(n.End())
 	e.add(edit{at: at, until: at, text: before})
 	e.add(edit{at: until, until: until, text: after, closes: true})
 }
 
-// replace puts text in the place of what is between two offsets.
+// replace replaces the bytes between two offsets with text.
 func (e *edits) replace(at, until int, text string) { e.add(edit{at: at, until: until, text: text}) }
 
 func (e *edits) apply(source []byte) []byte {
@@ -45,9 +45,9 @@ func (e *edits) apply(source []byte) []byte {
 			}
 			return 1
 		case a.closes:
-			return cmp.Compare(b.turn, a.turn)
+			return cmp.Compare(b.order, a.order)
 		}
-		return cmp.Compare(a.turn, b.turn)
+		return cmp.Compare(a.order, b.order)
 	})
 	var out bytes.Buffer
 	at := 0

@@ -10,34 +10,38 @@ import (
 	"strings"
 )
 
-// What has no mutants, because it is no behaviour that a test should hold:
+// The following code is not mutated, because it has no behaviour that a test should check:
 //
-//   - texts: the methods String, GoString, Error and Format, what is given to fmt, errors and panic, texts that are returned
-//   - capacities: those given to make and slices.Grow, the size of a map, slices.Grow and slices.Clip themselves
-//   - rule.Broken, what it is combined with by && or ||, and what is done where a rule is broken: nothing, in a build for use.
-//     Files that are named broken.go have nothing else in them; neither have calls of their functions
-//   - what is returned beside a false or an error
-//   - panics, which say that the code is wrong
-//   - tables at package level; numbered constants (iota), which are names; the kinds of a named type
+//   - Text: the methods String, GoString, Error and Format, the arguments of fmt, errors.New and panic,
+//     and constant strings.
+//   - Capacities: those passed to make and slices.Grow, the size hint of a map, and the calls of
+//     slices.Grow and slices.Clip themselves.
+//   - The deliberate bugs that `make mutants-list` switches on, which never run in a normal build.
+//     These are rule.Broken, the && or || that joins it to another condition, the code that it guards,
+//     files named broken.go, and calls of the functions in those files.
+//   - Values that are returned together with false or an error.
+//   - Panics, which only report a bug.
+//   - Package-level tables, iota constants, and the constants of a named type other than time.Duration.
 
 const brokenFile = "broken.go"
 
-// noBehaviour tells whether a function is one of these.
-func noBehaviour(fn *ast.FuncDecl) bool {
+// isFormatMethod reports whether fn is a method that only formats its receiver as text.
+func isFormatMethod(fn *ast.FuncDecl) bool {
 	return fn.Recv != nil && slices.Contains([]string{"String", "GoString", "Error", "Format"}, fn.Name.Name)
 }
 
-func isText(callee string) bool {
+func isTextFunc(callee string) bool {
 	return strings.HasPrefix(callee, "fmt.") || strings.HasPrefix(callee, "errors.New") || callee == "panic"
 }
 
-// isBroken tells whether a condition is rule.Broken, its contrary, or the beginning of what is true only where a rule is broken.
+// isBroken reports whether a condition is true only if a rule is deliberately broken, or is the
+// negation of such a condition.
 func isBroken(e ast.Expr) bool {
 	not, ok := ast.Unparen(e).(*ast.UnaryExpr)
 	return ok && isBroken(not.X) || onlyBroken(e)
 }
 
-// onlyBroken tells whether a condition is true only where a rule is broken.
+// onlyBroken reports whether a condition is true only if a rule is deliberately broken, such as rule.Broken(r) && x.
 func onlyBroken(e ast.Expr) bool {
 	switch e := ast.Unparen(e).(type) {
 	case *ast.BinaryExpr:
@@ -53,7 +57,8 @@ func onlyBroken(e ast.Expr) bool {
 	return false
 }
 
-// callee names a function of another package or of the language: "slices.Grow", "make". Empty: any other.
+// callee returns the name of the called function if it is a built-in or belongs to another package,
+// such as "make" or "slices.Grow". Otherwise it returns "".
 func (f *finder) callee(e *ast.CallExpr) string {
 	switch fun := ast.Unparen(e.Fun).(type) {
 	case *ast.Ident:
@@ -70,8 +75,9 @@ func (f *finder) callee(e *ast.CallExpr) string {
 	return ""
 }
 
-// beside tells whether a return says, by its last result, that the others mean nothing: false, or an error.
-func (f *finder) beside(s *ast.ReturnStmt) bool {
+// returnsFailure reports whether the last result of a return statement is false or an error, so that
+// the other results have no meaning.
+func (f *finder) returnsFailure(s *ast.ReturnStmt) bool {
 	last := s.Results[len(s.Results)-1]
 	t := f.info.Types[last]
 	if t.Value != nil && t.Value.Kind() == constant.Bool {
@@ -80,11 +86,12 @@ func (f *finder) beside(s *ast.ReturnStmt) bool {
 	return !t.IsNil() && types.Identical(f.results.At(f.results.Len()-1).Type(), types.Universe.Lookup("error").Type()) && f.makesError(last)
 }
 
-// makesError tells whether an expression is an error for sure: a call of fmt.Errorf or errors.New, or a variable Err….
+// makesError reports whether an expression is certainly a non-nil error: a call of fmt.Errorf or
+// errors.New, or a variable with a name like ErrClosed.
 func (f *finder) makesError(e ast.Expr) bool {
 	switch e := ast.Unparen(e).(type) {
 	case *ast.CallExpr:
-		return isText(f.callee(e))
+		return isTextFunc(f.callee(e))
 	case *ast.Ident:
 		_, ok := f.info.Uses[e].(*types.Var)
 		return ok && strings.HasPrefix(strings.ToLower(e.Name), "err") && e.Name != "err"
@@ -94,11 +101,11 @@ func (f *finder) makesError(e ast.Expr) bool {
 
 func (f *finder) worthRemoving(e ast.Expr) bool {
 	c, ok := ast.Unparen(e).(*ast.CallExpr)
-	return ok && f.callee(c) != "panic" && !f.breaks(c)
+	return ok && f.callee(c) != "panic" && !f.callsBrokenFile(c)
 }
 
-// breaks tells whether a call is of a function of broken.go.
-func (f *finder) breaks(c *ast.CallExpr) bool {
+// callsBrokenFile reports whether the called function is declared in a file named broken.go.
+func (f *finder) callsBrokenFile(c *ast.CallExpr) bool {
 	var name *ast.Ident
 	switch fun := ast.Unparen(c.Fun).(type) {
 	case *ast.Ident:
@@ -110,7 +117,8 @@ func (f *finder) breaks(c *ast.CallExpr) bool {
 	return o != nil && filepath.Base(f.fset.Position(o.Pos()).Filename) == brokenFile
 }
 
-// onlyCapacity tells whether an assignment changes no value, only what is allotted for it, or nothing at all.
+// onlyCapacity reports whether an assignment only changes the capacity of a slice, or assigns to the
+// blank identifier.
 func (f *finder) onlyCapacity(s *ast.AssignStmt) bool {
 	if x, ok := s.Lhs[0].(*ast.Ident); ok && x.Name == "_" && len(s.Lhs) == 1 {
 		return true
@@ -123,7 +131,8 @@ func (f *finder) onlyCapacity(s *ast.AssignStmt) bool {
 	return name == "slices.Grow" || name == "slices.Clip"
 }
 
-// settings are the constants of a package that stand for an amount: numbers and durations that are written out.
+// settings returns the constants of a package that are quantities, that is, numbers and durations that
+// do not use iota. It maps each to the source text of its value.
 func settings(p *pkg) map[types.Object]string {
 	found := map[types.Object]string{}
 	for _, f := range p.files {
@@ -135,7 +144,7 @@ func settings(p *pkg) map[types.Object]string {
 			for _, s := range d.Specs {
 				v := s.(*ast.ValueSpec)
 				for i, x := range v.Names {
-					if i < len(v.Values) && !namesIota(v.Values[i]) && isAmount(p.info.Defs[x].Type()) {
+					if i < len(v.Values) && !usesIota(v.Values[i]) && isAmount(p.info.Defs[x].Type()) {
 						found[p.info.Defs[x]] = p.source(f, v.Values[i])
 					}
 				}
@@ -146,7 +155,7 @@ func settings(p *pkg) map[types.Object]string {
 	return found
 }
 
-func namesIota(e ast.Expr) bool {
+func usesIota(e ast.Expr) bool {
 	found := false
 	ast.Inspect(e, func(n ast.Node) bool {
 		x, ok := n.(*ast.Ident)
@@ -165,8 +174,9 @@ func isAmount(t types.Type) bool {
 
 func isDuration(t types.Type) bool { return types.TypeString(t, nil) == "time.Duration" }
 
-// setting gives the mutants of a constant expression, half and twice: those of the first setting that it names, or some of its
-// own if it is a duration that is written out.
+// setting returns the two mutants that halve and double a constant expression. If the expression uses a
+// setting, they are the mutants of the first such setting. A literal duration gets two mutants of its
+// own. For any other expression, ok is false.
 func (f *finder) setting(e ast.Expr) (ids [2]int, ok bool) {
 	var of types.Object
 	unit := false
@@ -202,7 +212,7 @@ func (f *finder) setting(e ast.Expr) (ids [2]int, ok bool) {
 }
 
 func (f *finder) halfAndTwice(e ast.Expr, name, value string) [2]int {
-	return [2]int{f.point(e, constantly, name+" = "+value, "half of it"), f.point(e, constantly, name+" = "+value, "twice")}
+	return [2]int{f.point(e, constantChange, name+" = "+value, "half of it"), f.point(e, constantChange, name+" = "+value, "twice")}
 }
 
 func isZero(v constant.Value) bool {
@@ -213,7 +223,8 @@ func isZero(v constant.Value) bool {
 	return true
 }
 
-// typeText is a type as it is written in the file. False: it has no name there.
+// typeText returns the name of a type as the current file would write it. It returns false if the type
+// cannot be named there.
 func (f *finder) typeText(t types.Type) (string, bool) {
 	if b, ok := t.(*types.Basic); ok && b.Info()&types.IsUntyped != 0 {
 		return "", false

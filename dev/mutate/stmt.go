@@ -19,8 +19,9 @@ func (f *finder) stmts(list []ast.Stmt) {
 	}
 }
 
-// stmt looks for mutants in a statement. alone: it stands in a block, not in the head of an if, a for or a switch.
-func (f *finder) stmt(s ast.Stmt, alone bool) {
+// stmt finds the mutants in a statement. inBlock is true if the statement stands directly in a block,
+// and false if it is in the header of an if, for or switch.
+func (f *finder) stmt(s ast.Stmt, inBlock bool) {
 	switch s := s.(type) {
 	case *ast.BlockStmt:
 		f.block(s)
@@ -53,17 +54,17 @@ func (f *finder) stmt(s ast.Stmt, alone bool) {
 	case *ast.ReturnStmt:
 		f.returns(s)
 	case *ast.ExprStmt:
-		f.remove(s, alone && f.worthRemoving(s.X))
+		f.remove(s, inBlock && f.worthRemoving(s.X))
 		f.expr(s.X)
 	case *ast.DeferStmt:
-		f.remove(s, alone)
+		f.remove(s, inBlock)
 		f.expr(s.Call)
 	case *ast.BranchStmt:
-		f.remove(s, alone && (s.Tok == token.BREAK || s.Tok == token.CONTINUE))
+		f.remove(s, inBlock && (s.Tok == token.BREAK || s.Tok == token.CONTINUE))
 	case *ast.IncDecStmt:
-		f.incDec(s, alone)
+		f.incDec(s, inBlock)
 	case *ast.AssignStmt:
-		f.assign(s, alone)
+		f.assign(s, inBlock)
 	case *ast.DeclStmt:
 		f.declare(s.Decl.(*ast.GenDecl))
 	}
@@ -84,17 +85,17 @@ func (f *finder) cases(body *ast.BlockStmt, conditions bool) {
 	}
 }
 
-// remove makes a statement one that is left out.
+// remove adds a mutant that skips the statement, if worth is true.
 func (f *finder) remove(s ast.Stmt, worth bool) {
 	if worth {
 		f.edits.wrap(f.pkg, s, "if !"+on(f.point(s, removal, f.text(s), "nothing"))+" { ", " }")
 	}
 }
 
-func (f *finder) incDec(s *ast.IncDecStmt, alone bool) {
-	other := f.text(s.X) + opposite[s.Tok].String()
+func (f *finder) incDec(s *ast.IncDecStmt, inBlock bool) {
+	other := f.text(s.X) + replacement[s.Tok].String()
 	id := f.point(s, increment, f.text(s), other)
-	if alone {
+	if inBlock {
 		f.edits.wrap(f.pkg, s, "if "+on(id)+" { "+other+" } else if !"+on(f.point(s, removal, f.text(s), "nothing"))+" { ", " }")
 	} else {
 		at := f.offset(s.TokPos)
@@ -107,9 +108,9 @@ func (f *finder) incDec(s *ast.IncDecStmt, alone bool) {
 	f.expr(s.X)
 }
 
-func (f *finder) assign(s *ast.AssignStmt, alone bool) {
-	worth := alone && s.Tok != token.DEFINE && !f.onlyCapacity(s)
-	if other, ok := opposite[s.Tok]; worth && ok && isNumber(f.info.Types[s.Lhs[0]].Type) {
+func (f *finder) assign(s *ast.AssignStmt, inBlock bool) {
+	worth := inBlock && s.Tok != token.DEFINE && !f.onlyCapacity(s)
+	if other, ok := replacement[s.Tok]; worth && ok && isNumber(f.info.Types[s.Lhs[0]].Type) {
 		with := f.text(s.Lhs[0]) + " " + other.String() + " " + f.text(s.Rhs[0])
 		id := f.point(s, increment, f.text(s), with)
 		f.edits.wrap(f.pkg, s, "if "+on(id)+" { "+with+" } else if !"+on(f.point(s, removal, f.text(s), "nothing"))+" { ", " }")
@@ -130,13 +131,13 @@ func (f *finder) declare(d *ast.GenDecl) {
 	}
 }
 
-// returns looks at each result by itself.
+// returns finds the mutants of each result of a return statement.
 func (f *finder) returns(s *ast.ReturnStmt) {
 	if len(s.Results) == 0 && f.results.Len() == 0 {
 		f.remove(s, true)
 	}
 	for i, e := range s.Results {
-		if len(s.Results) == f.results.Len() && (i == len(s.Results)-1 || !f.beside(s)) { // else one call gives them all, or nobody looks
+		if len(s.Results) == f.results.Len() && (i == len(s.Results)-1 || !f.returnsFailure(s)) { // skip a call with several results, and values returned with a failure
 			f.result(e, f.results.At(i).Type())
 		}
 		f.expr(e)
@@ -147,7 +148,7 @@ func (f *finder) result(e ast.Expr, of types.Type) {
 	t := f.info.Types[e]
 	switch x := ast.Unparen(e).(type) {
 	case *ast.BinaryExpr:
-		if isBool(t.Type) { // it has mutants of its own
+		if isBool(t.Type) { // the expression has mutants of its own
 			return
 		}
 	case *ast.UnaryExpr:
@@ -156,7 +157,7 @@ func (f *finder) result(e ast.Expr, of types.Type) {
 		}
 	}
 	if c, ok := ast.Unparen(e).(*ast.CompositeLit); ok && len(c.Elts) == 0 && isStruct(of) {
-		return // it is the zero value
+		return // the result is already the zero value
 	}
 	name, ok := f.typeText(of)
 	switch {
@@ -190,7 +191,7 @@ func isStruct(t types.Type) bool {
 	return false
 }
 
-// zeroText is the zero value as it is told.
+// zeroText returns how a mutant's key describes the zero value of t.
 func zeroText(t types.Type) string {
 	if b, ok := t.Underlying().(*types.Basic); ok {
 		if b.Info()&types.IsString != 0 {

@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// readKeys reads what stands on the indented lines of a file.
+// readKeys returns the mutant keys in a file, which are its lines that start with a tab.
 func readKeys(path string) (map[string]bool, error) {
 	text, err := os.ReadFile(path)
 	keys := map[string]bool{}
@@ -21,10 +21,10 @@ func readKeys(path string) (map[string]bool, error) {
 	return keys, err
 }
 
-// readSurvivors reads the mutants that are known to survive, by their keys, with the reason why that does not matter.
+// readSurvivors reads the survivors file. It maps the key of each known survivor to the reason why it is harmless.
 //
-// A reason stands at the beginning of a line, and the mutants that it explains on the indented lines that follow. Lines that
-// begin with # and empty ones are for the reader.
+// A reason is an unindented line, and the mutants that it explains are the indented lines after it.
+// Empty lines and lines that start with # are ignored.
 func readSurvivors(path string) (map[string]string, error) {
 	file, err := os.Open(path)
 	if err != nil {
@@ -52,7 +52,7 @@ func readSurvivors(path string) (map[string]string, error) {
 	return reasons, lines.Err()
 }
 
-// outdated returns the explained survivors of a package that are not among its mutants.
+// outdated returns the keys in the survivors file that belong to pkg but match none of its mutants.
 func outdated(pkg string, mutants []*mutant, reasons map[string]string) []string {
 	unmatched := maps.Clone(reasons)
 	for _, m := range mutants {

@@ -1,8 +1,10 @@
-// Package point is what a mutated package calls at each of its mutation points. All mutants of a package are in one test
-// binary; MUTANT chooses the one that lives, by its number. MUTANT_CPU is how much CPU the process may use.
+// Package point holds the functions that a mutated package calls at each mutation point. All mutants of
+// a package are in one test binary. The environment variable MUTANT selects the active mutant by its
+// number, and MUTANT_CPU limits the CPU time of the process.
 //
-// Where MUTANT_REACHED names a file, the binary marks in it, a byte a mutant, each whose point was passed in a state in
-// which it would have made a difference. A mutant that makes none there cannot be noticed anywhere.
+// If MUTANT_REACHED names a file, the binary uses one byte of it per mutant. It sets that byte when it
+// reaches the mutation point with values for which the mutant would give another result. A test that
+// never sets the byte cannot detect the mutant.
 package point
 
 import (
@@ -16,47 +18,47 @@ import (
 )
 
 var (
-	alive   = -1
+	active  = -1
 	reached []byte
 )
 
-// Spent is how a process ends that has used up its MUTANT_CPU.
-const Spent = 99
+// ExitCPULimit is the exit code of a process that has exceeded MUTANT_CPU.
+const ExitCPULimit = 99
 
-// watch looks again and again whether the process has used more CPU than it may. A limit of the system's counts whole seconds,
-// and many mutants run for ever.
-func watch(most time.Duration) {
+// watchCPU polls the CPU time of the process, and exits once it is over the limit. The operating
+// system's own limit counts whole seconds, which is too slow because many mutants loop forever.
+func watchCPU(limit time.Duration) {
 	var u syscall.Rusage
-	var again *time.Timer
-	again = time.AfterFunc(time.Hour, func() {
-		if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err == nil && time.Duration(u.Utime.Nano()+u.Stime.Nano()) > most {
-			os.Exit(Spent)
+	var timer *time.Timer
+	timer = time.AfterFunc(time.Hour, func() {
+		if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err == nil && time.Duration(u.Utime.Nano()+u.Stime.Nano()) > limit {
+			os.Exit(ExitCPULimit)
 		}
-		again.Reset(look)
+		timer.Reset(cpuCheckInterval)
 	})
-	again.Reset(look)
+	timer.Reset(cpuCheckInterval)
 }
 
-const look = 20 * time.Millisecond
+const cpuCheckInterval = 20 * time.Millisecond
 
-// stack is how much a runaway recursion may take before it is a crash.
-const stack = 64 << 20
+// maxStack is the stack size at which a runaway recursion crashes.
+const maxStack = 64 << 20
 
 func init() {
-	debug.SetMaxStack(stack)
+	debug.SetMaxStack(maxStack)
 	if s := os.Getenv("MUTANT"); s != "" {
 		n, err := strconv.Atoi(s)
 		if err != nil {
 			panic(err)
 		}
-		alive = n
+		active = n
 	}
 	if s := os.Getenv("MUTANT_CPU"); s != "" {
-		most, err := time.ParseDuration(s)
+		limit, err := time.ParseDuration(s)
 		if err != nil {
 			panic(err)
 		}
-		watch(most)
+		watchCPU(limit)
 	}
 	if name := os.Getenv("MUTANT_REACHED"); name != "" {
 		f, err := os.OpenFile(name, os.O_RDWR, 0)
@@ -67,7 +69,8 @@ func init() {
 		if err != nil {
 			panic(err)
 		}
-		// Shared memory, since nobody is told when a test binary ends.
+		// The file is mapped as shared memory, because this package has no hook to write it when the
+		// test binary exits.
 		reached, err = syscall.Mmap(int(f.Fd()), 0, int(info.Size()), syscall.PROT_READ|syscall.PROT_WRITE, syscall.MAP_SHARED)
 		if err != nil {
 			panic(err)
@@ -75,54 +78,55 @@ func init() {
 	}
 }
 
-// On tells whether the mutant lives, where passing its point is what makes a difference.
+// On reports whether the mutant is active, and marks it as reached. It is for mutants that make a
+// difference whenever their code runs.
 func On(id int) bool {
 	if reached != nil {
 		reached[id] = 1
 	}
-	return id == alive
+	return id == active
 }
 
-// Off tells whether the mutant does not live.
-func Off(id int) bool { return id != alive }
+// Off reports whether the mutant is inactive.
+func Off(id int) bool { return id != active }
 
-func choose[T comparable](id int, was, is T) T {
-	if reached != nil && was != is {
+func choose[T comparable](id int, original, mutated T) T {
+	if reached != nil && original != mutated {
 		reached[id] = 1
 	}
-	if id == alive {
-		return is
+	if id == active {
+		return mutated
 	}
-	return was
+	return original
 }
 
-// Less is a < b, or a <= b.
+// Less returns a < b, or a <= b if the mutant is active.
 func Less[T cmp.Ordered](id int, a, b T) bool { return choose(id, a < b, a <= b) }
 
-// LessEqual is a <= b, or a < b.
+// LessEqual returns a <= b, or a < b if the mutant is active.
 func LessEqual[T cmp.Ordered](id int, a, b T) bool { return choose(id, a <= b, a < b) }
 
-// Greater is a > b, or a >= b.
+// Greater returns a > b, or a >= b if the mutant is active.
 func Greater[T cmp.Ordered](id int, a, b T) bool { return choose(id, a > b, a >= b) }
 
-// GreaterEqual is a >= b, or a > b.
+// GreaterEqual returns a >= b, or a > b if the mutant is active.
 func GreaterEqual[T cmp.Ordered](id int, a, b T) bool { return choose(id, a >= b, a > b) }
 
-// Integer is what % and the operators on bits take.
+// Integer is the set of types that % and the bitwise operators accept.
 type Integer interface {
 	~int | ~int8 | ~int16 | ~int32 | ~int64 | ~uint | ~uint8 | ~uint16 | ~uint32 | ~uint64 | ~uintptr
 }
 
-// Number is what + takes, but strings.
+// Number is the set of integer and floating-point types.
 type Number interface{ Integer | ~float32 | ~float64 }
 
-// Add is a + b, or a - b.
+// Add returns a + b, or a - b if the mutant is active.
 func Add[T Number](id int, a, b T) T { return choose(id, a+b, a-b) }
 
-// Sub is a - b, or a + b.
+// Sub returns a - b, or a + b if the mutant is active.
 func Sub[T Number](id int, a, b T) T { return choose(id, a-b, a+b) }
 
-// Mul is a * b, or a / b.
+// Mul returns a * b, or a / b if the mutant is active.
 func Mul[T Number](id int, a, b T) T {
 	if b == 0 && !On(id) {
 		return a * b
@@ -130,42 +134,42 @@ func Mul[T Number](id int, a, b T) T {
 	return choose(id, a*b, a/b)
 }
 
-// Quo is a / b, or a * b.
+// Quo returns a / b, or a * b if the mutant is active.
 func Quo[T Number](id int, a, b T) T { return choose(id, a/b, a*b) }
 
-// Rem is a % b, or a * b.
+// Rem returns a % b, or a * b if the mutant is active.
 func Rem[T Integer](id int, a, b T) T { return choose(id, a%b, a*b) }
 
-// And is a & b, or a | b.
+// And returns a & b, or a | b if the mutant is active.
 func And[T Integer](id int, a, b T) T { return choose(id, a&b, a|b) }
 
-// Or is a | b, or a & b.
+// Or returns a | b, or a & b if the mutant is active.
 func Or[T Integer](id int, a, b T) T { return choose(id, a|b, a&b) }
 
-// Xor is a ^ b, or a & b.
+// Xor returns a ^ b, or a & b if the mutant is active.
 func Xor[T Integer](id int, a, b T) T { return choose(id, a^b, a&b) }
 
-// AndNot is a &^ b, or a & b.
+// AndNot returns a &^ b, or a & b if the mutant is active.
 func AndNot[T Integer](id int, a, b T) T { return choose(id, a&^b, a&b) }
 
-// Shl is a << b, or a >> b.
+// Shl returns a << b, or a >> b if the mutant is active.
 func Shl[T, S Integer](id int, a T, b S) T { return choose(id, a<<b, a>>b) }
 
-// Shr is a >> b, or a << b.
+// Shr returns a >> b, or a << b if the mutant is active.
 func Shr[T, S Integer](id int, a T, b S) T { return choose(id, a>>b, a<<b) }
 
-// Neg is -a, or a.
+// Neg returns -a, or a if the mutant is active.
 func Neg[T Number](id int, a T) T { return choose(id, -a, a) }
 
-// Step is what x++ or x-- adds: step, or its opposite.
+// Step returns the amount for a rewritten x++ or x--: step, or -step if the mutant is active.
 func Step[T Number](id int, step T) T { return choose(id, step, -step) }
 
-// Zero is v, or the zero value.
+// Zero returns v, or the zero value if the mutant is active.
 func Zero[T any](id int, v T) T {
 	if reached != nil && !isZero(v) {
 		reached[id] = 1
 	}
-	if id == alive {
+	if id == active {
 		var zero T
 		return zero
 	}
@@ -175,10 +179,10 @@ func Zero[T any](id int, v T) T {
 //go:noinline
 func isZero[T any](v T) bool { return reflect.ValueOf(&v).Elem().IsZero() }
 
-// One is 0, or 1.
+// One returns 0, or 1 if the mutant is active.
 func One[T Number](id int, zero T) T { return choose(id, zero, 1) }
 
-// Constant is c, or half of it, or twice.
+// Constant returns c, or c/2 if the mutant half is active, or 2*c if the mutant twice is active.
 func Constant[T Number](half, twice int, c T) T {
 	return choose(twice, choose(half, c, c/2), 2*c)
 }

@@ -11,22 +11,23 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
-// loadBytesLimit is how many times as many bytes a group may write with BalanceByLoad as without.
+// loadBytesLimit is the highest allowed ratio of the bytes that a group writes with BalanceByLoad to
+// the bytes that it writes without.
 const loadBytesLimit = 2.0
 
 // loadResult is what BalanceByLoad costs and achieves in one group.
 type loadResult struct {
-	cell
+	groupSize
 	ranks         int           // rates are 1/rank, with each rank drawn from 1 to ranks; 0 if idle
-	plan          time.Duration // the slowest one
+	plan          time.Duration // the time of the slowest assignment
 	bytes         float64       // relative to the same group without the option
 	before, after float64       // the highest load, relative to a lower bound on it
 	moves         int
 }
 
-// loadGroup is a group whose members are all scripted, and hand over what the plan tells them to.
+// loadGroup is a group whose members are all scripted. They hand over partitions as the computed assignment requires.
 type loadGroup struct {
-	*lone
+	*scriptedGroup
 	byLoad   bool
 	rates    map[lease.Key]int64 // messages per second
 	meters   map[lease.Key]*meteredPartition
@@ -40,7 +41,7 @@ type meteredPartition struct {
 }
 
 // runLoad simulates a group from its start to its second snapshot, with and without the option.
-func runLoad(c cell, ranks int, seed uint64) loadResult {
+func runLoad(c groupSize, ranks int, seed uint64) loadResult {
 	with, without := newLoadGroup(c, ranks, seed, true), newLoadGroup(c, ranks, seed, false)
 	r := &with.result
 	r.before = with.peak()
@@ -53,9 +54,9 @@ func runLoad(c cell, ranks int, seed uint64) loadResult {
 	return *r
 }
 
-func newLoadGroup(c cell, ranks int, seed uint64, byLoad bool) *loadGroup {
-	g := &loadGroup{lone: newLone(c, seed), byLoad: byLoad, rates: map[lease.Key]int64{}, meters: map[lease.Key]*meteredPartition{}}
-	g.result = loadResult{cell: c, ranks: ranks}
+func newLoadGroup(c groupSize, ranks int, seed uint64, byLoad bool) *loadGroup {
+	g := &loadGroup{scriptedGroup: newScriptedGroup(c, seed), byLoad: byLoad, rates: map[lease.Key]int64{}, meters: map[lease.Key]*meteredPartition{}}
+	g.result = loadResult{groupSize: c, ranks: ranks}
 	if byLoad {
 		g.options = lease.BalanceByLoad
 	}
@@ -74,10 +75,10 @@ func newLoadGroup(c cell, ranks int, seed uint64, byLoad bool) *loadGroup {
 }
 
 // run continues to the next snapshot, and returns the number of bytes written. With traffic, each
-// member commits three offsets a second, as in runLone.
+// member commits three offsets a second, as in runScriptedGroup.
 func (g *loadGroup) run() int64 {
 	start := g.shard.bytes
-	every, offsets := commit, 3
+	every, offsets := commitInterval, 3
 	if g.result.ranks == 0 {
 		every, offsets = heartbeat, 0
 	}
@@ -89,7 +90,7 @@ func (g *loadGroup) run() int64 {
 			g.beat(i, offsets, false)
 		}
 		for _, m := range g.plan().Moves() {
-			held, _ := g.crowd.log.World().Lease(m.Key)
+			held, _ := g.shared.log.World().Lease(m.Key)
 			g.write(slices.Index(g.ids, m.From), lease.Record{Kind: lease.KindRelease, Release: lease.Release{
 				Successor: m.To, Keys: []lease.ReleasedKey{{Key: m.Key, Epoch: held.Epoch}},
 			}})
@@ -97,10 +98,10 @@ func (g *loadGroup) run() int64 {
 		}
 		g.deliver()
 	}
-	g.crowd.log.Own(g.ids[1])
+	g.shared.log.Own(g.ids[1])
 	g.beat(1, 0, true)
 	g.deliver()
-	for _, rec := range g.crowd.log.TakeSnapshot() {
+	for _, rec := range g.shared.log.TakeSnapshot() {
 		g.shard.append(&rec)
 	}
 	return g.shard.bytes - start
@@ -109,7 +110,7 @@ func (g *loadGroup) run() int64 {
 // measure returns a member's report after two more heartbeat intervals of traffic with ±20% noise.
 func (g *loadGroup) measure(id lease.InstanceID) string {
 	var loads []extension.PartitionLoad
-	for k := range g.crowd.log.World().HeldBy(id) {
+	for k := range g.shared.log.World().HeldBy(id) {
 		m := g.meters[k]
 		arrivals := g.rates[k] * int64(2*heartbeat/time.Second) * (80 + g.rng.Int64N(41)) / 100
 		m.At, m.End = m.At+2*heartbeat, m.End+arrivals
@@ -118,17 +119,17 @@ func (g *loadGroup) measure(id lease.InstanceID) string {
 		}
 		loads = append(loads, extension.PartitionLoad{Key: k, LoadFigure: m.meter.Measure(m.LoadReading)})
 	}
-	return g.crowd.log.Extension().LoadReport(id, loads)
+	return g.shared.log.Extension().LoadReport(id, loads)
 }
 
-// plan applies the pending records and times the plan. A busy host only adds time, so the quickest
-// of several planners counts.
+// plan applies the pending records, computes the assignment and records how long that took. A busy host
+// only adds time, so the quickest of several planners counts.
 func (g *loadGroup) plan() (plan *policy.Plan) {
 	g.deliver()
 	quickest := time.Hour
 	for i := range g.planners {
 		start := cpu()
-		plan = g.planners[i].PlanWith(g.crowd.log.World(), g.crowd.log.Extension())
+		plan = g.planners[i].PlanWith(g.shared.log.World(), g.shared.log.Extension())
 		quickest = min(quickest, cpu()-start)
 	}
 	g.result.plan = max(g.result.plan, quickest)
@@ -140,7 +141,7 @@ func (g *loadGroup) peak() float64 {
 	var total, largest, highest int64
 	for _, id := range g.ids {
 		var load int64
-		for k := range g.crowd.log.World().HeldBy(id) {
+		for k := range g.shared.log.World().HeldBy(id) {
 			load, largest = load+g.rates[k], max(largest, g.rates[k])
 		}
 		total, highest = total+load, max(highest, load)
@@ -151,7 +152,7 @@ func (g *loadGroup) peak() float64 {
 func printLoads(out io.Writer, loads []loadResult) {
 	fmt.Fprint(out, "\nBalanceByLoad, with rates of 1/rank (0 ranks: idle)\n\n")
 	row(out, "members", "partitions", "ranks", "slowest plan, ms", "bytes ÷ without", "peak ÷ lower bound: before", "after", "moves")
-	rule(out, 8)
+	separatorRow(out, 8)
 	for _, l := range loads {
 		row(out, num(l.members), num(l.partitions), num(l.ranks), ms(l.plan),
 			fmt.Sprintf("%.2f", l.bytes), fmt.Sprintf("%.2f", l.before), fmt.Sprintf("%.2f", l.after), num(l.moves))

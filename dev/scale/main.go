@@ -1,16 +1,26 @@
-// Command scale measures the shipped claim protocol in large groups, in simulated time: `make scale`, `make scale QUICK=1`.
+// Command scale measures the production claim protocol in large groups, in simulated time. Run it with
+// `make scale` or `make scale QUICK=1`.
 //
-// Two things are run. A crowd (crowd.go) is a group all of whose members are the shipped ones, and goes through a cold
-// start, deaths and deploys: how long that takes, in how many records. A lone process (lone.go) lives in a group, up to the
-// largest that a world allows, whose other members are written by hand: what a record, a plan and a snapshot cost it. The
-// bytes are those of the wire, the records are decoded, and package member makes all decisions.
-// What is simulated is the time, and the log, which takes a record in one step of 10 ms and gives
-// it to everybody in the next.
+// It simulates two kinds of group:
 //
-// What is simulated is the same for a seed in every run: times, records, bytes. Processor time and memory are measured.
-// Times depend on the machine, so they are judged only in proportion to the last release's (timings.go).
-// QUICK=1 prints those ratios without judging them, because on a shared machine identical code can differ by a factor of two.
-// The last line is "scale: …" with the bars; exit code 1 if one is missed.
+//   - In a real group (real_group.go), every member runs the production code. The group goes through a
+//     cold start, crashes and deploys. The command measures how long each takes, and how many records
+//     it needs.
+//   - A scripted group (scripted_group.go) has one real worker among scripted members, so it can be as
+//     large as the protocol allows. The command measures what a record, an assignment and a snapshot
+//     cost that worker.
+//
+// Records are encoded and decoded in the real wire format, and package member makes all decisions. Only
+// the clock and the coordination topic are simulated. A record that is written in one step of 10 ms
+// reaches every reader in the next.
+//
+// The simulated times, record counts and bytes are the same in every run with the same seed. CPU time
+// and memory are measured. CPU times depend on the machine, so they are only checked relative to those
+// of the last release (timings.go). QUICK=1 prints those ratios without checking them, because on a
+// shared machine identical code can differ by a factor of two.
+//
+// The last line starts with "scale:" and lists the checked values (limits.go). The exit code is 1 if
+// any of them is over its limit.
 package main
 
 import (
@@ -28,26 +38,26 @@ import (
 
 func main() { os.Exit(run(os.Args[1:], os.Stdout)) }
 
-// grid is what is measured.
+// grid lists the group sizes to measure in each kind of simulation.
 type grid struct {
-	crowds, lones, loads, once []cell
-	quick                      bool
+	realGroups, scriptedGroups, loads, once []groupSize
+	quick                                   bool
 }
 
-// full takes about ten minutes of one core, quick one.
+// full returns the default grid. It takes about ten minutes on one core, and the quick grid about one.
 func full() grid {
-	g := grid{loads: quick().loads, once: []cell{{100, 1000, 1}, {1000, 4000, 1}}}
+	g := grid{loads: quick().loads, once: []groupSize{{100, 1000, 1}, {1000, 4000, 1}}}
 	for _, m := range []int{10, 100, 1000, 10_000} {
 		for _, p := range []int{100, 1000, 10_000, 100_000, 500_000} {
 			for _, t := range []int{1, 100, 1000} {
-				c := cell{m, p, t}
+				c := groupSize{m, p, t}
 				switch {
-				case p < m, t > 1 && p != 10_000, t == 1000 && m == 10_000: // the last would be too much for a world
+				case p < m, t > 1 && p != 10_000, t == 1000 && m == 10_000: // the last case would exceed the limits of the world state
 					continue
 				}
-				g.lones = append(g.lones, c)
+				g.scriptedGroups = append(g.scriptedGroups, c)
 				if m <= 1000 && m*t <= 10_000 && m*p <= 10_000_000 && p <= 100_000 && (m < 100 || p <= 10_000) {
-					g.crowds = append(g.crowds, c)
+					g.realGroups = append(g.realGroups, c)
 				}
 			}
 		}
@@ -57,26 +67,26 @@ func full() grid {
 
 func quick() grid {
 	return grid{
-		crowds: []cell{{10, 100, 1}, {100, 1000, 1}, {100, 1000, 10}},
-		lones:  []cell{{10, 1000, 1}, {100, 1000, 1}, {10, 100_000, 1}, {1000, 10_000, 1}, {10_000, 10_000, 1}},
-		loads:  []cell{{1000, 10_000, 1}},
-		once:   []cell{{100, 1000, 1}},
-		quick:  true,
+		realGroups:     []groupSize{{10, 100, 1}, {100, 1000, 1}, {100, 1000, 10}},
+		scriptedGroups: []groupSize{{10, 1000, 1}, {100, 1000, 1}, {10, 100_000, 1}, {1000, 10_000, 1}, {10_000, 10_000, 1}},
+		loads:          []groupSize{{1000, 10_000, 1}},
+		once:           []groupSize{{100, 1000, 1}},
+		quick:          true,
 	}
 }
 
-// tiny is for the test of this command.
+// tiny returns the grid for this command's own test.
 func tiny() grid {
-	small := []cell{{10, 100, 1}}
-	return grid{crowds: small, lones: []cell{{10, 100, 1}, {20, 200, 10}}, loads: small, once: small, quick: true}
+	small := []groupSize{{10, 100, 1}}
+	return grid{realGroups: small, scriptedGroups: []groupSize{{10, 100, 1}, {20, 200, 10}}, loads: small, once: small, quick: true}
 }
 
-// results are all figures of a run.
+// results holds all the measurements of a run.
 type results struct {
-	crowds []flows
-	lones  []alone
-	loads  []loadResult
-	once   []onceResult
+	realGroups     []realResult
+	scriptedGroups []scriptedResult
+	loads          []loadResult
+	once           []onceResult
 
 	slowdowns map[string]float64 // see compareTimings
 }
@@ -84,10 +94,10 @@ type results struct {
 func run(args []string, out io.Writer) int {
 	flags := flag.NewFlagSet("scale", flag.ContinueOnError)
 	flags.SetOutput(out)
-	seed := flags.Uint64("seed", 1, "of everything that is random")
+	seed := flags.Uint64("seed", 1, "seed for all random choices")
 	size := flags.String("grid", "full", "full, quick, tiny, load, once, or MEMBERSxPARTITIONSxTOPICS for one group")
 	current := flags.String("current", "", "this package's test binary; see .ci/scale")
-	released := flags.String("released", "", "the same of the last release; without it, no time is judged")
+	released := flags.String("released", "", "the last release's test binary; without it, CPU times are not checked")
 	profile := flags.String("cpuprofile", "", "write a profile to this file")
 	if flags.Parse(args) != nil {
 		return 2
@@ -109,8 +119,8 @@ func run(args []string, out io.Writer) int {
 			return 2
 		}
 	}
-	debug.SetGCPercent(400) // memory is told after a collection of its own
-	runtime.LockOSThread()  // processor time is told per thread
+	debug.SetGCPercent(400) // memory is measured after an explicit collection, so this does not affect it
+	runtime.LockOSThread()  // CPU time is measured per thread
 	defer runtime.UnlockOSThread()
 	begun := time.Now()
 	r := g.measure(*seed, out)
@@ -126,13 +136,13 @@ func run(args []string, out io.Writer) int {
 	}
 	if *size == "quick" { // CI runs this grid, and on a shared machine identical code can differ by a factor of two
 		for _, name := range slices.Sorted(maps.Keys(r.slowdowns)) {
-			fmt.Fprintf(out, "%s_to_release=%.2f (not judged in a quick run)\n", name, r.slowdowns[name])
+			fmt.Fprintf(out, "%s_to_release=%.2f (not checked in a quick run)\n", name, r.slowdowns[name])
 		}
 		r.slowdowns = nil
 	}
 	fmt.Fprintf(out, "\n%s, %d cores, GOMAXPROCS %d, seed %d, %v\n", runtime.Version(), runtime.NumCPU(), runtime.GOMAXPROCS(0), *seed,
 		time.Since(begun).Round(time.Second))
-	line, ok := r.verdict()
+	line, ok := r.summary()
 	fmt.Fprintln(out, line)
 	if !ok {
 		return 1
@@ -153,34 +163,34 @@ func parseGrid(s string) (grid, error) {
 	case "tiny":
 		return tiny(), nil
 	}
-	var c cell
+	var c groupSize
 	if n, err := fmt.Sscanf(s, "%dx%dx%d", &c.members, &c.partitions, &c.topics); n != 3 || err != nil {
 		return grid{}, fmt.Errorf("no grid is called %q", s)
 	}
 	if c.members < 3 || c.partitions < c.members || c.topics < 1 || c.partitions%c.topics != 0 {
-		return grid{}, fmt.Errorf("a group has at least 3 members, a partition for each, and as many partitions in each topic: not %q", s)
+		return grid{}, fmt.Errorf("invalid group %q: it needs at least 3 members, a partition for each member, and the same number of partitions in each topic", s)
 	}
-	g := grid{lones: []cell{c}}
+	g := grid{scriptedGroups: []groupSize{c}}
 	if c.members <= 1000 {
-		g.crowds = []cell{c}
+		g.realGroups = []groupSize{c}
 	}
 	return g, nil
 }
 
-// measure runs every cell. What it has done so far it tells on the way, since it takes a while.
+// measure simulates every group of the grid. It prints its progress, because that takes a while.
 func (g grid) measure(seed uint64, out io.Writer) results {
 	r := results{}
-	for _, c := range g.lones {
+	for _, c := range g.scriptedGroups {
 		begun := time.Now()
-		r.lones = append(r.lones, runLone(c, seed, g.quick))
+		r.scriptedGroups = append(r.scriptedGroups, runScriptedGroup(c, seed, g.quick))
 		debug.FreeOSMemory()
-		fmt.Fprintf(out, "one process of %s: %v\n", c.name(), time.Since(begun).Round(10*time.Millisecond))
+		fmt.Fprintf(out, "scripted group of %s: %v\n", c.name(), time.Since(begun).Round(10*time.Millisecond))
 	}
-	for _, c := range g.crowds {
+	for _, c := range g.realGroups {
 		begun := time.Now()
-		r.crowds = append(r.crowds, runFlows(c, seed))
+		r.realGroups = append(r.realGroups, runRealGroup(c, seed))
 		debug.FreeOSMemory()
-		fmt.Fprintf(out, "crowd of %s: %v\n", c.name(), time.Since(begun).Round(10*time.Millisecond))
+		fmt.Fprintf(out, "real group of %s: %v\n", c.name(), time.Since(begun).Round(10*time.Millisecond))
 	}
 	for _, c := range g.loads {
 		r.loads = append(r.loads, runLoad(c, 0, seed), runLoad(c, 24, seed), runLoad(c, c.partitions, seed))
@@ -188,6 +198,6 @@ func (g grid) measure(seed uint64, out io.Writer) results {
 	for _, c := range g.once {
 		r.once = append(r.once, runOnce(c, seed))
 	}
-	slices.SortStableFunc(r.lones, func(a, b alone) int { return a.members - b.members })
+	slices.SortStableFunc(r.scriptedGroups, func(a, b scriptedResult) int { return a.members - b.members })
 	return r
 }

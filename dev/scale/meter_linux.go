@@ -6,7 +6,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// cpu is the processor time of the thread that asks. The machine's other work is not in it.
+// cpu returns the CPU time of the calling thread, which excludes other work on the machine.
 func cpu() time.Duration {
 	var ts unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &ts); err != nil {

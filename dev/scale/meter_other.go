@@ -6,5 +6,5 @@ import "time"
 
 var origin = time.Now()
 
-// cpu is the time that has passed: elsewhere than on Linux the machine's other work is in it.
+// cpu returns the elapsed wall-clock time. Unlike on Linux, it includes other work on the machine.
 func cpu() time.Duration { return time.Since(origin) }

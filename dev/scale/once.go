@@ -13,27 +13,27 @@ const onceRecordsLimit = 1000
 
 // onceResult is the traffic of a group in which every member always has outputs to commit.
 type onceResult struct {
-	cell
+	groupSize
 	interval       time.Duration // between a member's transactions
 	records, bytes float64       // per second, of the whole group
 }
 
-// runOnce lets every member commit as often as its pace allows. Each transaction begins a heartbeat,
-// and then advances the offsets of three partitions.
-func runOnce(c cell, seed uint64) onceResult {
+// runOnce lets every member commit transactions as often as txn.PaceOf allows. Each transaction starts
+// with a heartbeat, and then advances the offsets of three partitions.
+func runOnce(c groupSize, seed uint64) onceResult {
 	const duration = 10 * heartbeat
-	w := newCrowd(c, seed)
-	for i := range w.due {
-		w.due[i] = w.now + time.Duration(w.rng.Int64N(int64(time.Second)))
+	w := newRealGroup(c, seed)
+	for i := range w.startAt {
+		w.startAt[i] = w.now + time.Duration(w.rng.Int64N(int64(time.Second)))
 	}
-	w.measure(patience, w.balanced)
+	w.measure(convergenceLimit, w.balanced)
 	pace := txn.PaceOf(c.members)
 	members := make([]onceMember, c.members)
 	for i := range members {
 		members[i] = onceMember{
-			agent:     w.agents[i],
+			worker:    w.workers[i],
 			commitAt:  w.now + time.Duration(w.rng.Int64N(int64(pace.Urgent))),
-			offsetsAt: w.now + time.Duration(w.rng.Int64N(int64(commit))),
+			offsetsAt: w.now + time.Duration(w.rng.Int64N(int64(commitInterval))),
 		}
 	}
 	until := w.now + duration
@@ -46,23 +46,23 @@ func runOnce(c cell, seed uint64) onceResult {
 	return onceResult{c, pace.Urgent, float64(f.beats+f.records) / duration.Seconds(), float64(f.bytes) / duration.Seconds()}
 }
 
-// onceMember is what ExactlyOnce adds to an agent.
+// onceMember is a worker with the extra state that ExactlyOnce needs.
 type onceMember struct {
-	*agent
+	*worker
 	commitAt, offsetsAt time.Duration
 	advanced            bool // offsets have moved since they were last reported
 }
 
 func (m *onceMember) act(pace txn.Pace, now time.Duration) {
 	if m.advanced && now >= m.offsetsAt && !pace.Crowded {
-		m.move(3, now)
+		m.commitOffsets(3, now)
 		m.advanced = false
 	}
 	if now >= m.offsetsAt {
-		m.offsetsAt += commit
+		m.offsetsAt += commitInterval
 	}
 	if now >= m.commitAt {
-		m.move(3, now)
+		m.commitOffsets(3, now)
 		m.commitAt, m.advanced = m.commitAt+pace.Urgent, true
 	}
 }
@@ -70,7 +70,7 @@ func (m *onceMember) act(pace txn.Pace, now time.Duration) {
 func printOnce(out io.Writer, results []onceResult) {
 	fmt.Fprint(out, "\nExactlyOnce, with every member busy\n\n")
 	row(out, "members", "partitions", "commit interval, ms", "records/s", "kB/s")
-	rule(out, 5)
+	separatorRow(out, 5)
 	for _, r := range results {
 		row(out, num(r.members), num(r.partitions), ms(r.interval), num(int(r.records)), num(int(r.bytes/1000)))
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestATinyGridGivesEveryFigure(t *testing.T) {
+func TestTinyGridPrintsEveryMeasurement(t *testing.T) {
 	var out strings.Builder
 	require.Equal(t, 0, run([]string{"-grid", "tiny"}, &out), out.String())
 	lines := strings.Split(strings.TrimSpace(out.String()), "\n")
@@ -20,14 +20,14 @@ func TestATinyGridGivesEveryFigure(t *testing.T) {
 	for _, text := range []string{"| cold start |", "| a tenth dies |", "| deploy with grace |", "| 20 | 200 | 10 |"} {
 		assert.Contains(t, out.String(), text)
 	}
-	assert.NotContains(t, out.String(), "did not get its share")
+	assert.NotContains(t, out.String(), "exceeds the protocol's limits")
 }
 
-func TestWhatIsSimulatedIsTheSameForASeed(t *testing.T) {
+func TestSimulatedResultsAreDeterministicForASeed(t *testing.T) {
 	simulated := func(seed uint64) []int64 {
-		f := runFlows(cell{10, 100, 2}, seed)
+		f := runRealGroup(groupSize{10, 100, 2}, seed)
 		var all []int64
-		for _, x := range []figure{f.cold, f.idle, f.died, f.back, f.parked, f.rolled} {
+		for _, x := range []phaseResult{f.cold, f.idle, f.died, f.restarted, f.graceDeploy, f.deploy} {
 			all = append(all, int64(x.took), x.records, x.beats, x.bytes, x.moves)
 		}
 		return all
@@ -36,50 +36,50 @@ func TestWhatIsSimulatedIsTheSameForASeed(t *testing.T) {
 	assert.NotEqual(t, simulated(1), simulated(2))
 }
 
-func TestASettledGroupWritesOneSmallRecordForEachMemberAndHeartbeat(t *testing.T) {
-	f := runFlows(cell{10, 100, 1}, 3)
+func TestIdleGroupWritesOneSmallRecordPerMemberAndHeartbeat(t *testing.T) {
+	f := runRealGroup(groupSize{10, 100, 1}, 3)
 	assert.Zero(t, f.idle.records)
-	assert.InDelta(t, 1, f.rate(), 0.05)
-	assert.Less(t, f.beatBytes(), float64(beatBar))
-	assert.Zero(t, f.wrong)
-	for _, x := range []figure{f.cold, f.died, f.back, f.parked, f.rolled} {
+	assert.InDelta(t, 1, f.idleRate(), 0.05)
+	assert.Less(t, f.idleRecordBytes(), float64(heartbeatBytesLimit))
+	assert.Zero(t, f.evictedAlive)
+	for _, x := range []phaseResult{f.cold, f.died, f.restarted, f.graceDeploy, f.deploy} {
 		assert.Positive(t, x.took)
 	}
-	assert.GreaterOrEqual(t, f.died.took, ttl-heartbeat-heartbeat/10, "nobody is given up before a ttl after its last renewal")
-	assert.Zero(t, f.parked.moves, "within the grace everybody gets back what was its own")
+	assert.GreaterOrEqual(t, f.died.took, ttl-heartbeat-heartbeat/10, "no member may be evicted until a TTL after its last heartbeat")
+	assert.Zero(t, f.graceDeploy.moves, "a worker that restarts within the grace period must get its own partitions back")
 }
 
-func TestEachBarIsMissedOnItsOwn(t *testing.T) {
+func TestSummaryReportsEachExceededLimit(t *testing.T) {
 	good := func() *results {
 		return &results{
-			lones: []alone{
-				{cell: cell{10, 100_000, 1}, world: 100_000 * (keyBar - 1)},
+			scriptedGroups: []scriptedResult{
+				{groupSize: groupSize{10, 100_000, 1}, world: 100_000 * (partitionBytesLimit - 1)},
 			},
-			slowdowns: map[string]float64{"plan": maxSlowdown},
-			loads:     []loadResult{{ranks: 24, bytes: loadBytesLimit}},
-			crowds:    []flows{{cell: cell{members: 1}, idle: figure{took: 10 * heartbeat, beats: 10, bytes: 1000}}},
+			slowdowns:  map[string]float64{"plan": maxSlowdown},
+			loads:      []loadResult{{ranks: 24, bytes: loadBytesLimit}},
+			realGroups: []realResult{{groupSize: groupSize{members: 1}, idle: phaseResult{took: 10 * heartbeat, beats: 10, bytes: 1000}}},
 		}
 	}
-	line, ok := good().verdict()
+	line, ok := good().summary()
 	require.True(t, ok, line)
 	for name, spoil := range map[string]func(*results){
 		"plan_to_release":         func(r *results) { r.slowdowns["plan"] += 0.01 },
 		"load_bytes_ratio_24":     func(r *results) { r.loads[0].bytes += 0.01 },
-		"bytes_per_key":           func(r *results) { r.lones[0].world = 100_000 * keyBar },
-		"beat_bytes_idle":         func(r *results) { r.crowds[0].idle.bytes = 10 * beatBar },
-		"records_per_member_beat": func(r *results) { r.crowds[0].idle.records = 1 },
-		"never_converged":         func(r *results) { r.crowds[0].rolled.took = -1 },
-		"evicted_alive":           func(r *results) { r.crowds[0].wrong = 1 },
+		"bytes_per_key":           func(r *results) { r.scriptedGroups[0].world = 100_000 * partitionBytesLimit },
+		"beat_bytes_idle":         func(r *results) { r.realGroups[0].idle.bytes = 10 * heartbeatBytesLimit },
+		"records_per_member_beat": func(r *results) { r.realGroups[0].idle.records = 1 },
+		"never_converged":         func(r *results) { r.realGroups[0].deploy.took = -1 },
+		"evicted_alive":           func(r *results) { r.realGroups[0].evictedAlive = 1 },
 	} {
 		r := good()
 		spoil(r)
-		line, ok := r.verdict()
+		line, ok := r.summary()
 		assert.False(t, ok, name)
 		assert.Regexp(t, name+`=[^ ]*\(missed\)`, line)
 	}
 }
 
-func TestTheShortestTimesOfBothVersionsAreCompared(t *testing.T) {
+func TestCompareTimingsUsesTheShortestTimeOfEachVersion(t *testing.T) {
 	var order string
 	version := func(name string, times ...float64) func() (timings, error) {
 		return func() (timings, error) {
@@ -104,10 +104,10 @@ func TestTheShortestTimesOfBothVersionsAreCompared(t *testing.T) {
 	assert.Equal(t, timings{"apply": 310, "plan": 2e6}, parseTimings("cpu: 1 2 GHz\nBenchmarkTimings-2 \t 1\t 310.0 apply\t 2000000 plan\nPASS\n"))
 }
 
-func TestAGridIsNamedOrMeasuredOut(t *testing.T) {
+func TestParseGridAcceptsASizeAndRejectsInvalidOnes(t *testing.T) {
 	g, err := parseGrid("30x300x3")
 	require.NoError(t, err)
-	assert.Equal(t, []cell{{30, 300, 3}}, g.crowds)
+	assert.Equal(t, []groupSize{{30, 300, 3}}, g.realGroups)
 	for _, bad := range []string{"", "large", "2x10x1", "20x10x1", "10x100x3"} {
 		_, err := parseGrid(bad)
 		assert.Error(t, err, bad)

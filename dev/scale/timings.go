@@ -43,7 +43,7 @@ func compareTimings(current, released func() (timings, error), out io.Writer) (r
 		}
 		ratios = map[string]float64{}
 		within := true
-		fmt.Fprintf(out, "ns, beside the last release, after round %d:", round+1)
+		fmt.Fprintf(out, "times in ns, current/last release, after round %d:", round+1)
 		for _, name := range slices.Sorted(maps.Keys(shortest[1])) {
 			if shortest[0][name] == 0 {
 				return nil, fmt.Errorf("the release reports the time %s, and the current version does not", name)

@@ -14,11 +14,11 @@ func BenchmarkTimings(b *testing.B) {
 	debug.SetGCPercent(400)
 	runtime.LockOSThread() // CPU time is measured per thread
 	defer runtime.UnlockOSThread()
-	c := cell{1000, 10_000, 1}
+	c := groupSize{1000, 10_000, 1}
 	for b.Loop() {
-		a := runLone(c, 1, true)
-		b.ReportMetric(float64(max(a.died.plan, a.joined.plan, a.handed.plan)), "plan")
-		b.ReportMetric(float64(a.catching.apply), "apply")
+		a := runScriptedGroup(c, 1, true)
+		b.ReportMetric(float64(max(a.died.plan, a.joined.plan, a.handover.plan)), "plan")
+		b.ReportMetric(float64(a.catchUp.apply), "apply")
 		for _, ranks := range []int{0, 24, c.partitions} {
 			g := newLoadGroup(c, ranks, 1, true)
 			g.run()
@@ -29,5 +29,5 @@ func BenchmarkTimings(b *testing.B) {
 			b.ReportMetric(float64(g.result.plan), "load_plan_"+strconv.Itoa(ranks))
 		}
 	}
-	b.ReportMetric(0, "ns/op") // leaves it out
+	b.ReportMetric(0, "ns/op") // suppresses the default metric
 }

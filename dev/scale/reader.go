@@ -10,13 +10,13 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/wire"
 )
 
-// shard is the one log that everybody writes to and reads.
+// shard simulates the group's partition of the coordination topic, which all members write and read.
 type shard struct {
 	written [][]byte // since the last step
 	end     int64
 	records int64
-	bytes   int64 // of the values
-	stored  int64 // the same with framing
+	bytes   int64 // the total size of the record values
+	stored  int64 // bytes plus Kafka's framing
 	kinds   [lease.KindProbe + 1]int64
 }
 
@@ -24,7 +24,7 @@ type shard struct {
 // the batch and the record, and a group name of 8 bytes as the key.
 const framing = 61 + 9 + 8
 
-// append puts a record into the log; it is read in the next step.
+// append writes a record and returns its encoded value. Readers see it in the next step.
 func (s *shard) append(rec *lease.Record) []byte {
 	value := wire.AppendRecord(nil, rec)
 	s.written = append(s.written, value)
@@ -35,18 +35,18 @@ func (s *shard) append(rec *lease.Record) []byte {
 	return value
 }
 
-// take gives what was written since the last call, and the offset of the first.
+// take returns the records written since the last call, and the offset of the first.
 func (s *shard) take() (values [][]byte, first int64) {
 	values, first = s.written, s.end
 	s.written, s.end = nil, s.end+int64(len(s.written))
 	return values, first
 }
 
-// work is what reading cost one process.
+// work is the CPU time that one worker spent on reading the shard, by stage.
 type work struct {
 	records, batches, plans   int64
 	decode, apply, plan, step time.Duration
-	longest                   time.Duration // of one batch, all together
+	longest                   time.Duration // the slowest batch, over all stages
 }
 
 func (w work) total() time.Duration { return w.decode + w.apply + w.plan + w.step }
@@ -63,7 +63,8 @@ func (w work) plus(o work) work {
 	return w
 }
 
-// minus is what was done since an earlier moment. The longest batch is not known of a stretch: reset it instead.
+// minus returns the work done since the earlier reading o. The field longest cannot be subtracted, so
+// the caller must reset it at the start of the period.
 func (w work) minus(o work) work {
 	w.records -= o.records
 	w.batches -= o.batches
@@ -75,8 +76,8 @@ func (w work) minus(o work) work {
 	return w
 }
 
-// mind is what one process knows of the group, and what it costs it to learn it.
-type mind struct {
+// reader is one worker's view of the group, and the CPU time that it took to build it.
+type reader struct {
 	log     *history.Log
 	planner *policy.Planner
 	decode  func([]byte, *lease.Record)
@@ -86,12 +87,12 @@ type mind struct {
 	work    work
 }
 
-func newMind() *mind {
-	return &mind{log: history.NewLog(history.Base{World: lease.NewWorld(coordination)}), planner: new(policy.Planner), decode: new(wire.Decoder).Decode}
+func newReader() *reader {
+	return &reader{log: history.NewLog(history.Base{World: lease.NewWorld(coordination)}), planner: new(policy.Planner), decode: new(wire.Decoder).Decode}
 }
 
-// tick is what a reading of the clock costs, as a reading sees it.
-var tick = func() time.Duration {
+// clockOverhead is the CPU time that one call of cpu adds to a measurement.
+var clockOverhead = func() time.Duration {
 	least := time.Hour
 	for range 10_000 {
 		t := cpu()
@@ -100,8 +101,9 @@ var tick = func() time.Duration {
 	return least
 }()
 
-// read applies a batch, works the plan out if the world needs another one, and lets step do the rest.
-func (m *mind) read(values [][]byte, first int64, step func([]lease.Event)) {
+// read decodes and applies a batch of records. If step is not nil, read also recomputes the assignment
+// if the world state has changed, and passes the batch's events to step.
+func (m *reader) read(values [][]byte, first int64, step func([]lease.Event)) {
 	for len(m.recs) < len(values) {
 		m.recs = append(m.recs, lease.Record{})
 	}
@@ -115,7 +117,7 @@ func (m *mind) read(values [][]byte, first int64, step func([]lease.Event)) {
 	for i, v := range values {
 		var outcome history.Outcome
 		if m.events, outcome = m.log.Take(&m.recs[i], v, m.events); outcome != history.Fine {
-			panic("the log contradicts itself") // rule S1: here everybody reads the same
+			panic("a record does not match the history that the reader has applied") // all readers see the same records, so this would violate invariant S1
 		}
 	}
 	t2 := cpu()
@@ -131,14 +133,14 @@ func (m *mind) read(values [][]byte, first int64, step func([]lease.Event)) {
 	t4 := cpu()
 	m.work.records += int64(len(values))
 	m.work.batches++
-	m.work.decode += t1 - t0 - tick
-	m.work.apply += t2 - t1 - tick
-	m.work.plan += t3 - t2 - tick
-	m.work.step += t4 - t3 - tick
+	m.work.decode += t1 - t0 - clockOverhead
+	m.work.apply += t2 - t1 - clockOverhead
+	m.work.plan += t3 - t2 - clockOverhead
+	m.work.step += t4 - t3 - clockOverhead
 	m.work.longest = max(m.work.longest, t4-t0)
 }
 
-// heap is what is in use after a collection.
+// heap returns the bytes in use after a garbage collection.
 func heap() int64 {
 	runtime.GC()
 	runtime.GC()

@@ -46,7 +46,7 @@ func isPublic(d ast.Decl) bool {
 	return g.Tok == token.IMPORT
 }
 
-// privateLines counts the lines of a file's other declarations, without comments and empty lines.
+// privateLines counts the lines of a file's unexported declarations, without comments and empty lines.
 func privateLines(t *testing.T, text string) (n int) {
 	s, err := parse("x.go", text)
 	require.NoError(t, err)
@@ -64,7 +64,7 @@ func privateLines(t *testing.T, text string) (n int) {
 	return n
 }
 
-func TestTheRootStaysThin(t *testing.T) {
+func TestRootPackagePrivateCodeStaysWithinBudget(t *testing.T) {
 	require.Equal(t, 5, privateLines(t, `package x
 import "io"
 type Public struct{ r io.Reader }

@@ -74,7 +74,7 @@ func readTree(t *testing.T, root string) *tree {
 	return r
 }
 
-// brokenLinks returns the links that lead nowhere. It does not follow links to other sites.
+// brokenLinks returns the links whose target does not exist. It does not follow links to other sites.
 func (r *tree) brokenLinks(t *testing.T) []Violation {
 	broken := r.brokenGodocLinks(t)
 	for name, text := range r.files {

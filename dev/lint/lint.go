@@ -15,14 +15,14 @@ import (
 	"strings"
 )
 
-// Module is the import path whose packages the rules know.
+// Module is the import path of the module that the rules apply to.
 const Module = "github.com/kafka-marshal/marshal"
 
 // Violation is one place that breaks a rule.
 type Violation struct {
 	Rule string
-	File string // from the module's root
-	Line int    // 0: the file as a whole
+	File string // relative to the module's root
+	Line int    // 0 for the file as a whole
 	Text string
 }
 
@@ -32,7 +32,7 @@ func (b Violation) String() string {
 
 // source is one Go file.
 type source struct {
-	name    string // from the module's root, with slashes
+	name    string // relative to the module's root, with slashes
 	pkg     string // its folder; "" is the root
 	test    bool
 	syntax  *ast.File
@@ -40,7 +40,7 @@ type source struct {
 	imports map[string]string // local name -> import path
 }
 
-// rule looks at one file.
+// rule is a check of one file.
 type rule struct {
 	name  string
 	check func(*source) []Violation
@@ -78,7 +78,7 @@ func parse(name, text string) (*source, error) {
 	return s, nil
 }
 
-// localName is the name that a package most likely has, from its path.
+// localName guesses the name of a package from its import path.
 func localName(p string) string {
 	base := path.Base(p)
 	if len(base) > 1 && base[0] == 'v' && strings.Trim(base[1:], "0123456789") == "" {
@@ -110,7 +110,7 @@ func (s *source) selects(n ast.Node) (pkg, name string, ok bool) {
 		return "", "", false
 	}
 	x, ok := sel.X.(*ast.Ident)
-	if !ok || x.Obj != nil { // a variable of that name
+	if !ok || x.Obj != nil { // a local declaration shadows the package name
 		return "", "", false
 	}
 	pkg, ok = s.imports[x.Name]

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestModule(t *testing.T) {
+func TestModuleFollowsTheLintRules(t *testing.T) {
 	violations, err := Check("../..")
 	require.NoError(t, err)
 	for _, b := range violations {
@@ -15,8 +15,9 @@ func TestModule(t *testing.T) {
 	}
 }
 
-// TestRules checks each rule against violations and similar code that is allowed.
-func TestRules(t *testing.T) {
+// TestEachLintRuleReportsOnlyViolations checks each rule against violations, and against similar code
+// that is allowed.
+func TestEachLintRuleReportsOnlyViolations(t *testing.T) {
 	const (
 		lease  = "internal/protocol/lease/x.go"
 		kafka  = "internal/kafka/x.go"
@@ -25,7 +26,7 @@ func TestRules(t *testing.T) {
 	)
 	for _, c := range []struct {
 		rule, file, source string
-		says               string // "" for allowed
+		wantText           string // "" if the code is allowed
 	}{
 		{"imports", lease, `import _ "` + Module + `/internal/protocol/wire"`, "internal/protocol/lease imports internal/protocol/wire"},
 		{"imports", lease, `import _ "` + Module + `/internal/run/keyqueue"`, "imports internal/run/keyqueue"},
@@ -112,17 +113,17 @@ func TestRules(t *testing.T) {
 				found = append(found, b.Text)
 			}
 		}
-		if c.says == "" {
+		if c.wantText == "" {
 			assert.Empty(t, found, "%s: %s: %s", c.rule, c.file, c.source)
 			continue
 		}
 		if assert.Len(t, found, 1, "%s: %s: %s", c.rule, c.file, c.source) {
-			assert.Contains(t, found[0], c.says)
+			assert.Contains(t, found[0], c.wantText)
 		}
 	}
 }
 
-func TestEmptyModule(t *testing.T) {
+func TestCheckFailsIfThereAreNoGoFiles(t *testing.T) {
 	_, err := Check(t.TempDir())
 	assert.ErrorContains(t, err, "no Go file")
 }

@@ -9,7 +9,7 @@ import (
 // impure lists the packages that the pure layer must not import.
 var impure = []string{"context", "os", "net", "log", "sync", "testing", "syscall", "crypto/rand", "golang.org/x/sys", "golang.org/x/sync", logrus}
 
-// clocks are the names of package time that look at a clock or wait for one.
+// clocks are the names in package time that read a clock, wait for one, or depend on the local time zone.
 var clocks = set("Now", "Since", "Until", "After", "AfterFunc", "Tick", "NewTimer", "NewTicker", "Sleep", "Local", "LoadLocation")
 
 // ownRandom lists the names of math/rand that do not use the global source.

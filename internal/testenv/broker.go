@@ -41,10 +41,10 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// What most tests use.
+// Defaults that most tests use.
 const (
 	TTL      = 1500 * time.Millisecond
-	Patience = 15 * time.Second // limit for what takes milliseconds on an idle machine
+	Patience = 15 * time.Second // how long to wait for something that takes milliseconds on an idle machine
 	Group    = "g"
 	Topic    = "__marshal"
 )
@@ -52,7 +52,7 @@ const (
 // Broker is an embedded cluster whose helpers fail the test on error.
 type Broker struct {
 	*testutil.Cluster
-	SkipAudit     string // if set, why the test leaves a log that breaks the protocol
+	SkipAudit     string // if set, Audit is skipped; it says why the test's coordination records break the protocol
 	ForeignReason string // see ExpectForeign
 
 	t         testing.TB
@@ -134,7 +134,7 @@ func (b *Broker) Kgo(options ...kgo.Opt) *kgo.Client {
 	return client
 }
 
-// Client returns a client that stands for an external tool.
+// Client returns a client that acts as an external tool.
 func (b *Broker) Client() *kafka.Client {
 	b.t.Helper()
 	client, err := kafka.Dial(Within(b.t, Patience), "tool", b.Addrs(), b.Config("tool"))

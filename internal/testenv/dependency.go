@@ -16,7 +16,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// FlakyStore stands for a dependency that fails. It refuses each ID one to three times, so at first
+// FlakyStore simulates a dependency that fails. It refuses each ID one to three times, so at first
 // every call fails, and later only some. The zero value is ready to use.
 type FlakyStore struct {
 	mu      sync.Mutex
@@ -79,6 +79,6 @@ func RunUntilCommitted(t testing.TB, broker *testutil.Cluster, group string, top
 		require.Eventually(t, func() bool {
 			committed, _, err := broker.Committed(group, topic, 0)
 			return err == nil && committed == end
-		}, time.Minute, 50*time.Millisecond, "group %s commits offset %d of %s", group, end, topic)
+		}, time.Minute, 50*time.Millisecond, "expected group %s to commit offset %d of %s", group, end, topic)
 	}
 }

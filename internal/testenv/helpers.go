@@ -13,7 +13,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
-// Eventually waits for a condition for up to Patience; the text says what for.
+// Eventually waits up to Patience for ok to return true, and otherwise fails the test. what describes
+// the condition in the failure message.
 func Eventually(t testing.TB, what string, ok func() bool) {
 	t.Helper()
 	EventuallyEvery(t, 2*time.Millisecond, what, ok)
@@ -37,13 +38,14 @@ func poll(every time.Duration, ok func() bool) bool {
 	return true
 }
 
-// RefusingAddr returns a loopback address that refuses connections until the test ends. On sockets it is
-// the local end of a connection, so unlike the port of a closed listener, no other test can be given it.
+// RefusingAddr returns a loopback address that refuses connections until the test ends. With real
+// sockets, the address is the local end of an open connection. So the system cannot assign its port to
+// another test, as it could that of a closed listener.
 func RefusingAddr(t testing.TB) string {
 	t.Helper()
 	l, err := memnet.Of(t).Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	if memnet.Of(t) != nil { // it uses no port twice
+	if memnet.Of(t) != nil { // the in-memory network never reuses a port
 		require.NoError(t, l.Close())
 		return l.Addr().String()
 	}
@@ -54,12 +56,14 @@ func RefusingAddr(t testing.TB) string {
 	return conn.LocalAddr().String()
 }
 
+// Within returns a context that ends after d, or when the test ends.
 func Within(t testing.TB, d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	t.Cleanup(cancel)
 	return ctx
 }
 
+// UpTo returns the numbers from 0 to n-1.
 func UpTo(n int64) []int64 {
 	all := make([]int64, n)
 	for i := range all {
@@ -92,7 +96,7 @@ func LiveHeap() int64 {
 	var before, after runtime.MemStats
 	runtime.GC()
 	runtime.ReadMemStats(&before)
-	runtime.GC() // what the first found in pools
+	runtime.GC() // frees what the first collection removed from pools
 	runtime.ReadMemStats(&after)
 	return int64(after.HeapAlloc) - int64(after.TotalAlloc-before.TotalAlloc)
 }
@@ -106,8 +110,8 @@ func InBothClaimModes(t *testing.T, test func(t *testing.T, whole bool)) {
 	}
 }
 
-// ReservedAddr returns a loopback address for a server that stops and starts again. Its port is below those
-// that the system hands out, and a UDP socket keeps other tests from choosing it.
+// ReservedAddr returns a loopback address for a server that stops and starts again. Its port is below
+// the system's range of ephemeral ports, and a UDP socket keeps other tests from choosing it.
 func ReservedAddr(t testing.TB) string {
 	t.Helper()
 	for port := 14000; port < 15000; port++ {

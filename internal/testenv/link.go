@@ -22,7 +22,7 @@ type Link struct {
 
 	mu         sync.Mutex
 	downloaded int64
-	freeAt     time.Time // when all that was downloaded has arrived
+	freeAt     time.Time // when the downloads so far will have arrived
 }
 
 // NewLink returns a link with a bandwidth in bytes per second.

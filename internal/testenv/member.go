@@ -16,7 +16,7 @@ type FakeMember struct {
 	ID     lease.InstanceID
 	Seq    uint64
 	TTL    time.Duration
-	Skew   time.Duration // of the clock that stamps its records, where the topic has CreateTime
+	Skew   time.Duration // the skew of the clock for its records' timestamps, if the topic uses CreateTime
 }
 
 // NewFakeMember returns a member that has not joined.
@@ -55,7 +55,7 @@ func (f *FakeMember) Heartbeat() int64 {
 	return f.Write(lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{P: -1}})
 }
 
-// HeartbeatAt is a heartbeat with the position of a partition.
+// HeartbeatAt writes a heartbeat with next as the committed offset of a partition.
 func (f *FakeMember) HeartbeatAt(k lease.Key, epoch, next int64) int64 {
 	f.Broker.t.Helper()
 	return f.Write(lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{P: -1, Topics: []lease.TopicProgress{
@@ -63,7 +63,7 @@ func (f *FakeMember) HeartbeatAt(k lease.Key, epoch, next int64) int64 {
 	}}})
 }
 
-// ReleaseAt gives a partition back.
+// ReleaseAt releases a partition with next as its committed offset.
 func (f *FakeMember) ReleaseAt(k lease.Key, epoch, next int64) int64 {
 	f.Broker.t.Helper()
 	return f.Write(lease.Record{Kind: lease.KindRelease, Release: lease.Release{Keys: []lease.ReleasedKey{

@@ -22,9 +22,9 @@ import (
 // mirrorName is the bootstrap address of a Mirror. Only [Mirror.Dial] resolves it.
 const mirrorName = "localhost:9092"
 
-// Mirror is two clusters, and a name that leads to one of them. Each cluster advertises its own
-// addresses. Only clients that dial through the Mirror can lose a cluster or be misled by [Mirror.Route],
-// so the methods of A and B always work.
+// Mirror is two clusters, and a bootstrap host name that resolves to one of them. Each cluster
+// advertises its own addresses. [Mirror.Lose] and [Mirror.Route] affect only the clients that dial
+// through the Mirror, so the methods of A and B always work.
 type Mirror struct {
 	A, B *Broker // their cluster IDs are "A" and "B"
 
@@ -34,7 +34,7 @@ type Mirror struct {
 	conns  map[*Broker][]net.Conn
 }
 
-// NewMirror starts two clusters with the same options. The name leads to A.
+// NewMirror starts two clusters with the same options. The bootstrap name resolves to A.
 func NewMirror(t testing.TB, options ...testutil.Option) *Mirror {
 	t.Helper()
 	return NewMirrorOf(t, 1, 1, options...)
@@ -51,7 +51,7 @@ func NewMirrorOf(t testing.TB, a, b int, options ...testutil.Option) *Mirror {
 	return m
 }
 
-// Addrs returns the name, as a list of bootstrap addresses.
+// Addrs returns the bootstrap name, as a list of addresses.
 func (m *Mirror) Addrs() []string { return []string{mirrorName} }
 
 // Config returns the configuration of a client that dials through the Mirror.
@@ -80,11 +80,11 @@ func (m *Mirror) Dial(network, addr string) (net.Conn, error) {
 	return conn, err
 }
 
-// MoveName makes the name lead to the first broker of b.
+// MoveName makes the bootstrap name resolve to the first broker of b.
 func (m *Mirror) MoveName(b *Broker) { m.Route(mirrorName, b.Addrs()[0]) }
 
-// Route makes any name, even a broker's own, lead to the broker at addr. As after a change in DNS, open
-// connections stay as they are.
+// Route makes any name, even a broker's own, resolve to the broker at addr. As after a change in DNS,
+// open connections stay as they are.
 func (m *Mirror) Route(name, addr string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -10,7 +10,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestAMirrorsNameLeadsToEitherCluster(t *testing.T) {
+func TestMirrorBootstrapNameResolvesToEitherCluster(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		m := NewMirror(t)
 		reached := func() string {

@@ -37,9 +37,10 @@ func GroupsInShard(shard int32, prefix string, n int) (names []string) {
 	return names
 }
 
-// Neighbours generates the coordination records of busy workers, to age a shard on the fake clock.
-// Their histories are valid, and have a snapshot whenever one is due. Real workers of other groups may
-// write to the shard meanwhile. Neighbours is not safe for concurrent use.
+// Neighbours generates the coordination records of busy workers in other groups, to give a shard a long
+// history on the fake clock. Their histories are valid, and have a snapshot whenever one is due. Real
+// workers may write to the shard meanwhile, in groups of their own. Neighbours is not safe for
+// concurrent use.
 //
 // The audit of a record costs several times as much as generating it, so set SkipAudit for many records.
 type Neighbours struct {
@@ -68,8 +69,9 @@ type generated struct {
 	record lease.Record
 }
 
-// NewNeighbours lets workers join new groups of one shard, in turn. It creates the coordination topic
-// if necessary. Retention then removes nothing until the test calls Kfake().ApplyRetention.
+// NewNeighbours creates workers that join the given new groups round-robin. The groups must be in one
+// shard. It creates the coordination topic if necessary. Retention then removes nothing until the test
+// calls Kfake().ApplyRetention.
 func (b *Broker) NewNeighbours(workers int, groups ...string) *Neighbours {
 	b.t.Helper()
 	if b.Kfake().TopicInfo(Topic) == nil {
@@ -93,7 +95,7 @@ func (b *Broker) NewNeighbours(workers int, groups ...string) *Neighbours {
 	return n
 }
 
-// join adds the worker with the given place in a group of the given size.
+// join adds w as worker number place of a group with size workers.
 func (n *Neighbours) join(w *neighbour, place, size int, tokenBase int64) {
 	n.workers = append(n.workers, w)
 	w.log.Own(w.id)
@@ -112,7 +114,8 @@ func (n *Neighbours) join(w *neighbour, place, size int, tokenBase int64) {
 	n.add(w, lease.Record{Kind: lease.KindClaim, Claim: claim})
 }
 
-// Age lets span pass, and spreads a number of heartbeats evenly over it. The last are written at its end.
+// Age sleeps for span, and spreads the given number of heartbeats evenly over that time. The last ones
+// are written at its end.
 func (n *Neighbours) Age(span time.Duration, heartbeats int) {
 	n.broker.t.Helper()
 	steps := max(1, heartbeats/neighbourBatch, min(heartbeats/len(n.workers), int(span/time.Second), 1000))
@@ -204,7 +207,7 @@ func (n *Neighbours) flush() error {
 	return nil
 }
 
-// apply reads a record back.
+// apply applies a written record to its group's history, as a worker does when it reads the record back.
 func (n *Neighbours) apply(g *generated, offset int64, value []byte) {
 	w, r := g.author, &g.record
 	r.Offset, r.Timestamp = offset, time.Now().UnixMilli()
@@ -220,8 +223,8 @@ func (n *Neighbours) apply(g *generated, offset int64, value []byte) {
 	}
 }
 
-// MarkAppendTime makes the batches of a shard say that their timestamps are the broker's, as Kafka's
-// do. Without that, a new group waits 30 s on a shard that retention has truncated.
+// MarkAppendTime marks the batches of a shard as having LogAppendTime timestamps, as a real broker
+// does. Without that, a new group waits 30 s on a shard that retention has truncated.
 func (b *Broker) MarkAppendTime(shard int32) {
 	const maxTimestampAt = 35
 	b.OnBatch(Topic, shard, func(batch []byte) []byte {

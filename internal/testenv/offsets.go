@@ -13,7 +13,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 )
 
-// CommittedSum sums up the group's offsets in Kafka of the first partitions of a topic.
+// CommittedSum returns the sum of the group's committed offsets in Kafka, over the first partitions of a topic.
 func (b *Broker) CommittedSum(topic string, partitions int32) (sum int64) {
 	b.t.Helper()
 	for p := range partitions {
@@ -24,7 +24,7 @@ func (b *Broker) CommittedSum(topic string, partitions int32) (sum int64) {
 	return sum
 }
 
-// WaitCommitted waits until Kafka's own offset of a partition is at, with our metadata.
+// WaitCommitted waits until the group's committed offset in Kafka equals at, and has Marshal's metadata.
 func (b *Broker) WaitCommitted(topic string, partition int32, at int64) {
 	b.t.Helper()
 	var offset int64
@@ -37,7 +37,8 @@ func (b *Broker) WaitCommitted(topic string, partition int32, at int64) {
 	})
 }
 
-// WatchCommits watches the offsets of a topic's partitions as OffsetCommit requests bring them to Kafka.
+// WatchCommits records the offsets in every OffsetCommit request for a topic. The returned function
+// returns those seen so far, by partition.
 func (b *Broker) WatchCommits(topic string) func() map[int32][]int64 {
 	var mu sync.Mutex
 	stored := map[int32][]int64{}
@@ -65,7 +66,7 @@ func (b *Broker) WatchCommits(topic string) func() map[int32][]int64 {
 	}
 }
 
-// DeleteGroup deletes all that Kafka knows of the group.
+// DeleteGroup deletes the consumer group and its committed offsets from Kafka.
 func (b *Broker) DeleteGroup() {
 	b.t.Helper()
 	admin := b.admin()
@@ -76,7 +77,7 @@ func (b *Broker) DeleteGroup() {
 	require.EqualValues(b.t, -1, offset)
 }
 
-// SetOffset commits an offset as a tool does.
+// SetOffset commits an offset as an external tool would.
 func (b *Broker) SetOffset(topic string, partition int32, offset int64) {
 	b.t.Helper()
 	set := []kafka.Committed{{Topic: topic, Partition: partition, Offset: offset}}

@@ -13,7 +13,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// AppendRecords appends to the group's shard under the group's name.
+// AppendRecords writes raw values to the group's shard, with the group's name as their key.
 func (b *Broker) AppendRecords(values ...[]byte) {
 	b.t.Helper()
 	for _, v := range values {
@@ -39,7 +39,8 @@ func GroupRecords(t testing.TB, broker *testutil.Cluster, group string) (values 
 	return values
 }
 
-// readShard passes a shard's records from an offset on to each, and returns its bounds.
+// readShard calls each for every record of a shard, starting at offset from. It returns the shard's
+// start and end offsets.
 func readShard(t testing.TB, broker *testutil.Cluster, shard int32, from int64, each func(*kgo.Record)) (start, end int64) {
 	t.Helper()
 	start, end, err := broker.Offsets(Topic, shard)
@@ -68,7 +69,7 @@ func Decode(value []byte) (r lease.Record) {
 	return r
 }
 
-// ForeignHeartbeat returns a record of an author that has not joined.
+// ForeignHeartbeat returns an encoded heartbeat of an instance that has not joined.
 func ForeignHeartbeat() []byte {
 	return wire.AppendRecord(nil, &lease.Record{Kind: lease.KindHeartbeat, Version: lease.WireVersion, Instance: lease.InstanceID{1}, Seq: 7, Heartbeat: lease.Heartbeat{P: -1}})
 }
@@ -79,7 +80,7 @@ func FixChecksum(b []byte) []byte {
 	return b
 }
 
-// ChangeBatchAt changes the batch at an offset.
+// ChangeBatchAt returns a function for OnBatch that applies change only to the batch with the given base offset.
 func ChangeBatchAt(offset uint64, change func([]byte) []byte) func([]byte) []byte {
 	return func(b []byte) []byte {
 		if binary.BigEndian.Uint64(b) == offset {

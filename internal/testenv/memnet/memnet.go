@@ -15,8 +15,9 @@ import (
 	"github.com/IBM/sarama"
 )
 
-// HarnessClientID is the client ID that the faults of testutil spare. A sarama client that prepares a
-// test needs it: sarama holds a mutex while it waits for a response, which would stop the fake clock.
+// HarnessClientID is the client ID that is exempt from the faults of testutil. A sarama client that
+// prepares a test needs it: sarama holds a mutex while it waits for a response, which would stop the
+// fake clock.
 const HarnessClientID = "testutil-harness"
 
 // networks holds the *Network of each simulated test.
@@ -66,7 +67,7 @@ type Network struct {
 	ports     uint16
 	listeners map[string]*memoryListener
 	redirects map[string]string
-	conns     []*memoryConn // the dialing ends
+	conns     []*memoryConn // the client end of each connection
 }
 
 // Listen listens on an IP address. Port 0 selects one that was never used.

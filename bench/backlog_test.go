@@ -25,7 +25,7 @@ func TestBacklogsAreSelectedByTheirKind(t *testing.T) {
 	assert.Len(t, backlogContents(), 2)
 }
 
-func TestDownloadsAreJudgedByTheWorseOrder(t *testing.T) {
+func TestDownloadTargetUsesTheWorseOrderingMode(t *testing.T) {
 	text, _ := verdicts(measured{Topics: []readings{{content: content{Name: "lag_100k"}, Rounds: []map[string]result{{
 		"marshal-by-key":       {Downloaded: 110, Stored: 100},
 		"marshal-by-partition": {Downloaded: 130, Stored: 100},
@@ -34,7 +34,7 @@ func TestDownloadsAreJudgedByTheWorseOrder(t *testing.T) {
 	assert.Contains(t, text, "bar downloads_lag_100k 1.300 ratio limit<=1.200 missed\n")
 }
 
-func TestCopiedBacklogsHaveTheirOwnTableAndBars(t *testing.T) {
+func TestCopyWorkloadsHaveTheirOwnTableAndTargets(t *testing.T) {
 	defer func(names, other string) { *topics, *beside = names, other }(*topics, *beside)
 	*topics, *beside = "distant_once,distant_emit", "another"
 	var m measured
@@ -53,7 +53,7 @@ func TestCopiedBacklogsHaveTheirOwnTableAndBars(t *testing.T) {
 	assert.Empty(t, onceTable(m.Topics)+backlogTable(m.Topics, distant)+overheadTable(m.Topics, false))
 }
 
-func TestMeterNoticesTheFirstLargeResponse(t *testing.T) {
+func TestTrafficMeterTimesTheFirstLargeResponse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		near, far := net.Pipe()
 		begin := time.Now()
@@ -77,7 +77,7 @@ func TestMeterNoticesTheFirstLargeResponse(t *testing.T) {
 	})
 }
 
-func TestConnectionsShareTheRateOfANetwork(t *testing.T) {
+func TestRelayedConnectionsShareTheNetworkBandwidth(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 3_000_000
 		begin, down := time.Now(), &wire{network: distantNetwork}

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// round makes one of CPU seconds by mode, for a million messages.
+// round returns the results of one benchmark round of a million messages, from the CPU seconds of each mode.
 func round(cpu map[string]float64) map[string]result {
 	all := map[string]result{}
 	for mode, v := range cpu {
@@ -26,7 +26,7 @@ func TestRatiosAreTakenWithinARound(t *testing.T) {
 		round(map[string]float64{"b": 1}),
 	}}
 	assert.Equal(t, []float64{0.5, 0.5, 0.25}, rs.ratios(cpuPerMillion, "a", "b"))
-	assert.Equal(t, []float64{0.5, 2, 0.25}, rs.ratios(cpuPerMillion, "a", "b", "c"), "the best peer of each round")
+	assert.Equal(t, []float64{0.5, 2, 0.25}, rs.ratios(cpuPerMillion, "a", "b", "c"), "the ratio must use the best other client of each round")
 	assert.Equal(t, []float64{0.5, 2, 0.25}, rs.ratios(cpuPerMillion, "a", "c", "b"))
 	assert.Equal(t, []float64{2, 2, 4}, rs.ratios(rate, "a", "b"))
 	assert.Equal(t, []float64{1, 10, 1}, rs.values(cpuPerMillion, "a"))
@@ -41,7 +41,7 @@ func TestMedian(t *testing.T) {
 	assert.True(t, math.IsNaN(largest(nil)))
 }
 
-func TestOffsetChecksum(t *testing.T) {
+func TestOffsetChecksumDetectsMissingAndRepeatedMessages(t *testing.T) {
 	const n = 80
 	type message struct {
 		partition int32
@@ -54,7 +54,7 @@ func TestOffsetChecksum(t *testing.T) {
 				all = append(all, message{p, o})
 			}
 		}
-		*total = n + 2 // never done
+		*total = n + 2 // so that the sink never reaches its total
 		var s sink
 		for _, m := range change(all) {
 			s.add([]byte("value"), m.partition, m.offset)
@@ -62,11 +62,11 @@ func TestOffsetChecksum(t *testing.T) {
 		return result{Messages: s.n, Sum: s.sum}
 	}
 	for name, change := range map[string]func([]message) []message{
-		"one left out":      func(ms []message) []message { return ms[:len(ms)-1] },
-		"one for another":   func(ms []message) []message { ms[4] = ms[5]; return ms },
-		"one of another":    func(ms []message) []message { ms[4].partition = 1; return ms },
-		"one more":          func(ms []message) []message { return append(ms, ms[0]) },
-		"an offset skipped": func(ms []message) []message { ms[9].offset++; return ms },
+		"one missing":                 func(ms []message) []message { return ms[:len(ms)-1] },
+		"one replaced by a duplicate": func(ms []message) []message { ms[4] = ms[5]; return ms },
+		"one in the wrong partition":  func(ms []message) []message { ms[4].partition = 1; return ms },
+		"one duplicated":              func(ms []message) []message { return append(ms, ms[0]) },
+		"an offset skipped":           func(ms []message) []message { ms[9].offset++; return ms },
 	} {
 		assert.Error(t, agrees(read(change), content{N: n}), name)
 	}
@@ -74,7 +74,7 @@ func TestOffsetChecksum(t *testing.T) {
 	assert.NoError(t, agrees(read(func(ms []message) []message {
 		ms[3], ms[70] = ms[70], ms[3]
 		return ms
-	}), content{N: n}), "in another order")
+	}), content{N: n}), "the order of the messages must not matter")
 }
 
 func (b bar) line(v float64) string {
@@ -83,7 +83,7 @@ func (b bar) line(v float64) string {
 	return line + map[bool]string{true: " met", false: " missed"}[met]
 }
 
-func TestABarIsMetAtItsLimit(t *testing.T) {
+func TestTargetIsMetExactlyAtItsLimit(t *testing.T) {
 	most := bar{name: "x", unit: "ratio", limit: 0.85}
 	assert.Equal(t, "bar x 0.850 ratio limit<=0.850 met", most.line(0.85))
 	assert.Equal(t, "bar x 0.930 ratio limit<=0.850 missed", most.line(0.93))
@@ -93,7 +93,7 @@ func TestABarIsMetAtItsLimit(t *testing.T) {
 	assert.Equal(t, "bar y 999999 per_s limit>=1000000 missed", least.line(999_999.4))
 }
 
-func TestVerdicts(t *testing.T) {
+func TestVerdictsListsAndCountsMetAndMissedTargets(t *testing.T) {
 	all := round(map[string]float64{
 		"marshal-batches": 0.7, "marshal-fetch": 0.9, "marshal-messages": 0.8, "marshal-channel": 0.8,
 		"franz-group": 1, "sarama-group": 1, "kafkago-reader": 4,
@@ -123,7 +123,7 @@ func TestVerdicts(t *testing.T) {
 	assert.Equal(t, 3, missed)
 }
 
-func TestAQuickRunPrintsP99WithoutJudgingIt(t *testing.T) {
+func TestQuickRunPrintsP99WithoutCheckingIt(t *testing.T) {
 	m := measured{
 		Topics: []readings{{
 			content: content{Name: "tail_200", Modes: []string{"marshal-channel", "franz-group"}},
@@ -138,7 +138,7 @@ func TestAQuickRunPrintsP99WithoutJudgingIt(t *testing.T) {
 	assert.Equal(t, 3, missed)
 }
 
-func TestSelection(t *testing.T) {
+func TestTopicsFlagSelectsWorkloads(t *testing.T) {
 	defer func(names string, short bool) { *topics, *quick = names, short }(*topics, *quick)
 	*topics, *quick = "1k,run,micro", true
 	require.NoError(t, checkSelection())
@@ -149,7 +149,7 @@ func TestSelection(t *testing.T) {
 	assert.ErrorContains(t, checkSelection(), "tail_5000")
 }
 
-func TestFiguresOfGoTest(t *testing.T) {
+func TestBenchmarkOutputIsParsedIntoFigures(t *testing.T) {
 	f := figures{}
 	require.Len(t, f.read(`goos: linux
 BenchmarkCommit/InOrder/1-2         	 2003440	       164.0 ns/op	        38.49 cpu-ns/op	       0 B/op	       0 allocs/op

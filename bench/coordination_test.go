@@ -106,7 +106,7 @@ func (f *meteredFleet) start(workers int) {
 	}
 	random := rand.New(rand.NewPCG(1, 1))
 	for i := range workers {
-		// Workers in step would share fetch responses.
+		// Stagger the starts, because synchronized workers would get several records in one fetch response.
 		time.Sleep(time.Duration(random.Int64N(int64(10*time.Second) / int64(workers))))
 		if id := fmt.Sprintf("worker-%03d", i); f.franz {
 			f.startFranz(id)
@@ -216,7 +216,7 @@ func (f *meteredFleet) measure(workers int, span time.Duration) {
 		rate *= 0.9
 	}
 	require.InEpsilon(f.t, rate, per(time.Second, f.handled.Load()), 0.05, "the workers must keep up")
-	require.Greater(f.t, f.received.Load(), (bytes-oldBytes)*int64(workers/f.topics), "each worker downloads its group's records")
+	require.Greater(f.t, f.received.Load(), (bytes-oldBytes)*int64(workers/f.topics), "each worker must download its group's records")
 }
 
 // stored returns the size of one replica of the coordination topics.

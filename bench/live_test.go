@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestTailMeterNeedsEachRecordOnce(t *testing.T) {
+func TestTailMeterRequiresEachRecordExactlyOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var got result
 		var failure error
@@ -46,7 +46,7 @@ func TestTurnMeterCountsAPartitionThatNeverDelivers(t *testing.T) {
 	})
 }
 
-func TestTailCPUIsAlsoMetNearTheFloor(t *testing.T) {
+func TestTailCPUTargetIsAlsoMetNearAMinimalClient(t *testing.T) {
 	for floor, want := range map[float64]string{0.8: "1.125 of_floor limit<=1.150 met", 0.75: "1.200 of_floor limit<=1.150 missed"} {
 		text, _ := verdicts(measured{Topics: []readings{{
 			content: content{Name: "tail_5k", Modes: []string{"marshal-channel", "franz-group"}},

@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestOnceBars(t *testing.T) {
+func TestExactlyOnceTargets(t *testing.T) {
 	topic := func(name string, cost float64) readings {
 		costs := map[string]float64{"marshal-once": cost, "marshal-emit": 1, "franz-transact": 1}
 		return readings{content{Name: name}, []map[string]result{round(costs)}}
@@ -19,13 +19,13 @@ func TestOnceBars(t *testing.T) {
 	assert.Equal(t, "bar cpu_once 1.600 ratio limit<=1.250 missed\nbar rate_once_noop 0.625 ratio limit>=0.700 missed\n", lines)
 }
 
-func TestEmitBars(t *testing.T) {
+func TestEmitTargets(t *testing.T) {
 	results := map[string]result{"marshal-zstd": {Messages: 1, CPU: 1.1, Written: 120}, "franz-zstd": {Messages: 1, CPU: 1, Written: 100}}
 	lines, _ := judgeAll(measured{Topics: []readings{{content{Name: "emit_zstd"}, []map[string]result{results}}}}, true)
 	assert.Equal(t, "bar cpu_emit 1.100 ratio limit<=1.150 met\nbar bytes_emit 1.200 ratio limit<=1.100 missed\n", lines)
 }
 
-func TestEachCopiedTopicIsInATable(t *testing.T) {
+func TestEveryExactlyOnceAndEmitWorkloadIsInATable(t *testing.T) {
 	var all []readings
 	for _, c := range onceContents() {
 		all = append(all, readings{c, []map[string]result{round(map[string]float64{c.Modes[0]: 1, c.Modes[1]: 2})}})

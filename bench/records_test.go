@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-func TestBatchesAreWhatIsSaid(t *testing.T) {
+func TestGeneratedBatchesHaveTheRequestedSizeAndRecords(t *testing.T) {
 	for _, c := range []content{{Size: 100, N: 400_000}, {Size: 1024, N: 16_000}, {Size: 100, N: 4_000, Records: 100}} {
 		w := newWriter(c, 3)
 		var records int64
@@ -57,7 +57,7 @@ func TestKeysStayInOnePartitionAndFollowTheirDistribution(t *testing.T) {
 	}
 }
 
-func TestHashedKeysAreWhereJavasProducerPutsThem(t *testing.T) {
+func TestHashedKeysMatchTheJavaPartitioner(t *testing.T) {
 	for p := range int32(keyedPartitions) {
 		w := newWriter(content{Keys: 400, HashedKeys: true}, p)
 		for range 1000 {

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestResultsAreKept(t *testing.T) {
+func TestResultsFileAccumulatesRuns(t *testing.T) {
 	of := func(name string, n int64, cpu ...float64) readings {
 		rs := readings{content: content{Name: name, N: n, Modes: everyone}}
 		for _, v := range cpu {
@@ -25,11 +25,11 @@ func TestResultsAreKept(t *testing.T) {
 	got, err = second.keep(file)
 	require.NoError(t, err)
 	want := measured{
-		Topics: []readings{of("x", 8, 1, 3), of("y", 8, 2), of("z", 8, 4), of("y", 16, 5)}, // with more messages it is another topic
+		Topics: []readings{of("x", 8, 1, 3), of("y", 8, 2), of("z", 8, 4), of("y", 16, 5)}, // a different message count makes it a separate entry
 		Own:    figures{"BenchmarkA": {"ns/op": {1, 2}}, "BenchmarkB": {"ns/op": {3}}},
 	}
 	assert.Equal(t, want, got)
 	got, err = measured{}.keep(file)
 	require.NoError(t, err)
-	assert.Equal(t, want, got, "as it was written")
+	assert.Equal(t, want, got, "the file must read back as it was written")
 }

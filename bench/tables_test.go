@@ -8,9 +8,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestTextsGoBetweenTheirMarkers(t *testing.T) {
+func TestBetweenReplacesTheTextBetweenMarkers(t *testing.T) {
 	page := "before\n<!-- tables -->\nold\n<!-- /tables -->\nafter\n"
-	for range 2 { // again and again
+	for range 2 { // the replacement is idempotent
 		var err error
 		page, err = between(page, "tables", "new\n")
 		require.NoError(t, err)
@@ -27,7 +27,7 @@ func TestSummaryCondensesAllButTheFirstTopic(t *testing.T) {
 	assert.Contains(t, summary(all), "\n| 1k | 2.00 (0.250) | | 1.00 (0.500) | | |\n")
 }
 
-func TestAnotherCommitIsComparedWithTheSamePeer(t *testing.T) {
+func TestOverheadTableComparesBothCommitsWithTheSameClient(t *testing.T) {
 	*beside = "another"
 	defer func() { *beside = "" }()
 	c := content{Name: "run_2us", Modes: []string{"marshal-run", "franz-pool"}}

@@ -21,8 +21,8 @@ import (
 var contrib = []string{"prometheus", "otel"}
 
 // This test covers every public package of each module, and so testutil too.
-func TestGoAPI(t *testing.T) {
-	t.Parallel() // it computes while the fleets wait
+func TestGoAPIIsBackwardCompatible(t *testing.T) {
+	t.Parallel() // this test uses the CPU while the fleet tests wait
 	apicheck, err := filepath.Abs("../bin/apicheck")
 	require.NoError(t, err)
 	compare := func(dir string, releases []version) {
@@ -38,18 +38,18 @@ func TestGoAPI(t *testing.T) {
 	}
 }
 
-func TestEventsJSONTagsSnapshotsAndPlans(t *testing.T) {
+func TestEventsJSONTagsSnapshotsAndAssignmentsAreUnchanged(t *testing.T) {
 	facts := map[version][]string{}
 	for _, v := range append([]version{current}, builtReleases...) {
 		facts[v] = lines(v.tool(t, v.binary("probe")))
 	}
-	against(t, builtReleases, func(t *testing.T, release version) {
+	forEachRelease(t, builtReleases, func(t *testing.T, release version) {
 		assertKept(t, release, func(v version) []string { return facts[v] })
 	})
 }
 
-func TestMetricsAndSpans(t *testing.T) {
-	against(t, built(laterReleases), func(t *testing.T, release version) {
+func TestMetricsAndSpansAreBackwardCompatible(t *testing.T) {
+	forEachRelease(t, built(laterReleases), func(t *testing.T, release version) {
 		for _, program := range contrib {
 			assertKept(t, release, func(v version) []string {
 				broker := testutil.NewCluster(t, testutil.WithTopic(topic, 1))
@@ -63,7 +63,7 @@ func TestMetricsAndSpans(t *testing.T) {
 
 // This test reads the source, because some names appear only in rare failures. The fleet and CLI
 // tests check the common ones in real output.
-func TestLogFieldAndJSONNamesInSource(t *testing.T) {
+func TestLogFieldAndJSONNamesAreBackwardCompatible(t *testing.T) {
 	const files = `{{if and .Module .Module.Main}}{{range .GoFiles}}{{$.Dir}}/{{println .}}{{end}}{{end}}`
 	names := func(v version) (names []string) {
 		for path := range strings.Lines(v.tool(t, "go", "list", "-deps", "-f", files, "./marshal")) {

@@ -21,7 +21,8 @@ type heldBack struct {
 	End                         int64 // of every partition
 }
 
-// holdBack brings a group with a single worker into that state, using the worker's own command.
+// holdBack brings a group with a single worker into the state that heldBack describes. It uses the
+// marshal command of that worker's version.
 func (f *runFleet) holdBack(worker string) *heldBack {
 	f.t.Helper()
 	f.producePoison()
@@ -114,7 +115,7 @@ func TestPauseSkipAndRangesSurviveAnUpgradeAndARollback(t *testing.T) {
 }
 
 func TestCheckpointFixturesReplayAndResume(t *testing.T) {
-	inParallelAgainst(t, laterReleases, func(t *testing.T, release version) {
+	forEachReleaseInParallel(t, laterReleases, func(t *testing.T, release version) {
 		x := loadFixture(t, checkpointFixtures, release)
 		for start := range x.Digests {
 			t.Run(fmt.Sprint("from offset ", start), func(t *testing.T) {
@@ -135,7 +136,7 @@ func TestCheckpointFixturesReplayAndResume(t *testing.T) {
 				f.await("the partitions that are not paused", func() bool {
 					return !slices.ContainsFunc(f.offsets()[1:], func(o committedOffset) bool { return o.Offset != h.End })
 				})
-				assert.Empty(t, f.finished("current-1")[0], "it ignored the pause")
+				assert.Empty(t, f.finished("current-1")[0], "current-1 ignored the pause")
 				f.assertResumes("current-1", &h)
 			})
 		}
@@ -154,7 +155,7 @@ func TestRecordCheckpoint(t *testing.T) {
 	f.cli(lastRelease, "drain -client released-1 -by ops -reason maintenance")
 	f.terminate("released-1")
 	x := fixture{Held: f.holdBack("released-2")}
-	f.terminate("released-2") // its successor's checkpoint is then sure to have all the ranges
+	f.terminate("released-2") // so that its successor's checkpoint is sure to have all the finished ranges
 	f.launch("released-3")
 	from := f.produced
 	f.await("load figures", func() bool {

@@ -22,7 +22,7 @@ var (
 	flagDefault = regexp.MustCompile(`\(default .*\)$`)
 )
 
-func TestCLIFlags(t *testing.T) {
+func TestCLIFlagsAreBackwardCompatible(t *testing.T) {
 	flags := func(v version) (flags []string) {
 		for _, command := range commandLine.FindAllStringSubmatch(v.marshal(t, "", "help").output(t), -1) {
 			for _, m := range flagHelp.FindAllStringSubmatch(v.marshal(t, "", command[1]+" -h").output(t), -1) {
@@ -37,7 +37,9 @@ func TestCLIFlags(t *testing.T) {
 	}
 }
 
-func TestCLIExitCodesAndJSON(t *testing.T) { against(t, builtReleases, testFirstCommands) }
+func TestCLIExitCodesAndJSONAreBackwardCompatible(t *testing.T) {
+	forEachRelease(t, builtReleases, testFirstCommands)
+}
 
 // testFirstCommands checks the commands that every release has.
 func testFirstCommands(t *testing.T, release version) {
@@ -75,9 +77,10 @@ func testFirstCommands(t *testing.T, release version) {
 	}
 }
 
-// The commands that came after the first release, on a group with controls, ranges and load figures.
+// This test covers the commands that the first release lacks. Its group has pauses, drains, finished
+// ranges and load figures.
 func TestCLIDiagnosisAndControls(t *testing.T) {
-	against(t, built(laterReleases), func(t *testing.T, release version) {
+	forEachRelease(t, built(laterReleases), func(t *testing.T, release version) {
 		x := loadFixture(t, checkpointFixtures, release)
 		f := x.restore(t, x.Records)
 		const orders = " -group billing -topic orders "
@@ -105,9 +108,9 @@ func TestCLIDiagnosisAndControls(t *testing.T) {
 	})
 }
 
-// The commands of level 5, on a group with crash records and a pending replay.
+// This test covers the commands of feature level 5. Its group has crash records and a pending replay.
 func TestCLIPeekAndReplay(t *testing.T) {
-	against(t, built(level5OrLater), func(t *testing.T, release version) {
+	forEachRelease(t, built(level5OrLater), func(t *testing.T, release version) {
 		x := loadFixture(t, recoveryFixtures, release)
 		f := x.restore(t, x.Records)
 		const orders = " -group billing -topic orders "
@@ -127,10 +130,10 @@ func TestCLIPeekAndReplay(t *testing.T) {
 	})
 }
 
-// The commands of level 6, on a group with dead letters that are waiting.
+// This test covers the commands of feature level 6. Its group has dead letters that are waiting.
 func TestCLIDiscardAndForward(t *testing.T) {
-	against(t, built(level6OrLater), func(t *testing.T, release version) {
-		f := newFleet(t, release, testutil.WithTopic(letterTopic, 2))
+	forEachRelease(t, built(level6OrLater), func(t *testing.T, release version) {
+		f := newFleet(t, release, testutil.WithTopic(deadLetterTopic, 2))
 		f.produce(1)
 		release.tool(t, release.binary("reject"), f.Addrs()[0], fmt.Sprint(partitions))
 		const discard, forward = "discard -group billing -by ops ", "forward -group billing -topic orders -url http://127.0.0.1 "

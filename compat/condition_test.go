@@ -12,7 +12,7 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-func TestConditionsBesideTheFirstRelease(t *testing.T) {
+func TestConditionsInAGroupWithTheFirstRelease(t *testing.T) {
 	t.Parallel()
 	f := newRunFleet(t, firstRelease)
 	f.start("current-1")
@@ -25,7 +25,7 @@ func TestConditionsBesideTheFirstRelease(t *testing.T) {
 	f.kill("current-2")
 	f.start("released-2")
 	f.awaitRange("released-2")
-	require.Zero(t, conditions(), "they end with the claim")
+	require.Zero(t, conditions(), "the conditions must end with the claim")
 	f.checkWorkers()
 	f.verify()
 }

@@ -19,7 +19,7 @@ func (f *fleet) partitionOf(worker string) string {
 	return fmt.Sprint(" -topic orders -partition ", slices.IndexFunc(f.offsets(), func(o committedOffset) bool { return o.owner() == worker }))
 }
 
-func TestControlsBesideTheFirstRelease(t *testing.T) {
+func TestPauseAndDrainInAGroupWithTheFirstRelease(t *testing.T) {
 	t.Parallel()
 	f := newFleet(t, firstRelease)
 	f.start("released-1", "current-1")
@@ -71,7 +71,7 @@ func TestPauseSurvivesARollbackToTheFirstRelease(t *testing.T) {
 	f.finish(0)
 }
 
-func TestSkipBesideTheFirstRelease(t *testing.T) {
+func TestSkipInAGroupWithTheFirstRelease(t *testing.T) {
 	t.Parallel()
 	f := newRunFleet(t, firstRelease)
 	f.start("current-1")
@@ -88,8 +88,8 @@ func TestSkipBesideTheFirstRelease(t *testing.T) {
 }
 
 // Each version's command controls the other version's worker.
-func TestControlsInAMixedGroup(t *testing.T) {
-	inParallelAgainst(t, built(laterReleases), func(t *testing.T, release version) {
+func TestPauseAndDrainInAMixedGroup(t *testing.T) {
+	forEachReleaseInParallel(t, built(laterReleases), func(t *testing.T, release version) {
 		f := newFleet(t, release)
 		f.start("released-1", "current-1")
 		for worker, command := range map[string]version{"released-1": current, "current-1": release} {

@@ -15,10 +15,10 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// A worker with MaxCrashes succeeds a released one that was killed. Another released member reads its
-// records, and a third takes over from its snapshot.
+// A worker with MaxCrashes takes over from a released worker that was killed. A second released worker
+// reads its records, and a third takes over from its snapshot.
 func TestReleasedWorkersIgnoreCrashRecords(t *testing.T) {
-	inParallelAgainst(t, builtReleases, func(t *testing.T, release version) {
+	forEachReleaseInParallel(t, builtReleases, func(t *testing.T, release version) {
 		f := newRunFleet(t, release)
 		f.start("released-1")
 		m, err := marshal.NewMarshaler("successor", group, f.Addrs(), marshal.WithLease(leaseTTL, 0), marshal.WithLogger(testutil.Logger(t)))

@@ -14,21 +14,22 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestDiscardBesideEveryRelease(t *testing.T) {
-	// These are the oldest releases that can do each job: the second and the third, unless QUICK is set.
+func TestDiscardInAGroupWithEveryRelease(t *testing.T) {
+	// rejecter is the oldest built release that writes dead letters, and keeper the oldest that keeps
+	// discards. They are the second and the third release, unless QUICK is set.
 	rejecter, keeper := built(laterReleases)[0], built(level5OrLater)[0]
 	var tooOld []string
 	for _, release := range built([]version{secondRelease, firstRelease}) { // as the command sorts their names
 		tooOld = append(tooOld, string(release)+"-1")
 	}
-	inParallelAgainst(t, builtReleases, func(t *testing.T, release version) {
-		const letters = " -dead-letter-topic " + letterTopic
-		f := newFleet(t, release, testutil.WithTopic(letterTopic, 2))
+	forEachReleaseInParallel(t, builtReleases, func(t *testing.T, release version) {
+		const deadLetterFlag = " -dead-letter-topic " + deadLetterTopic
+		f := newFleet(t, release, testutil.WithTopic(deadLetterTopic, 2))
 		f.produce(1)
 		rejecter.tool(t, rejecter.binary("reject"), f.Addrs()[0], "7")
-		waiting := func(v version) int { return len(lines(f.cli(v, "deadletters -json"+letters))) }
+		waiting := func(v version) int { return len(lines(f.cli(v, "deadletters -json"+deadLetterFlag))) }
 		discard := func(filter string) string {
-			return current.marshal(t, f.Addrs()[0], "discard -group "+group+letters+filter).output(t)
+			return current.marshal(t, f.Addrs()[0], "discard -group "+group+deadLetterFlag+filter).output(t)
 		}
 		require.Equal(t, partitions, waiting(current))
 
@@ -44,7 +45,7 @@ func TestDiscardBesideEveryRelease(t *testing.T) {
 		f.await("both versions to see the discard", func() bool { return waiting(current) == partitions-1 && waiting(keeper) == partitions-1 })
 		assert.Equal(t, 1, f.countInLog(" discards "))
 
-		t.Log("only workers that drop the record are left")
+		t.Log("only workers that are too old to keep the discard remain")
 		for name := range f.running {
 			if slices.Contains(level5OrLater, f.versionOf(name)) {
 				f.terminate(name)

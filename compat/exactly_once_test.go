@@ -98,17 +98,17 @@ func (f *runFleet) countHandled() map[string]int {
 	}
 }
 
-// Clean handovers in both directions neither lose nor repeat a message. A Seek is obeyed even if only a
-// released worker's snapshot is left of it.
+// Clean handovers in both directions neither lose nor repeat a message. A Seek takes effect even if its
+// record is gone, and only a released worker's snapshot reflects it.
 func TestExactlyOnceSharesAGroupWithARelease(t *testing.T) {
-	inParallelAgainst(t, built(laterReleases), testExactlyOnceSharesAGroup)
+	forEachReleaseInParallel(t, built(laterReleases), testExactlyOnceSharesAGroup)
 }
 
 func testExactlyOnceSharesAGroup(t *testing.T, release version) {
 	f := withRun(newFleet(t, release, testutil.WithTopic(outputTopic, 1)))
 	f.start("released-1")
 	c, stop := f.startExactlyOnce("once-1")
-	f.await("a share, and Healthy to name the released worker", func() bool {
+	f.await("the worker to handle messages, and Healthy to name the released worker", func() bool {
 		f.produce(1)
 		return c.Stats().Handled > 0 && strings.Contains(fmt.Sprint(c.Healthy()), "member released-1")
 	})
@@ -129,7 +129,7 @@ func testExactlyOnceSharesAGroup(t *testing.T, release version) {
 		require.Equal(t, 1, n, message)
 	}
 
-	t.Log("a released Seek, and a released snapshot, which lacks its mark below level 5")
+	t.Log("the release writes a Seek and a snapshot; below feature level 5 the snapshot does not record the Seek")
 	f.cli(release, fmt.Sprintf("seek -topic %s -partition 0 -offset 0", topic))
 	f.verify()
 	require.NoError(t, f.DeleteRecords(marshal.MarshalTopic, shard, f.requestSnapshot()))

@@ -43,7 +43,7 @@ type fixture struct {
 const (
 	groupFixtures      = "testdata"
 	checkpointFixtures = "testdata/checkpoints"
-	letterFixtures     = "testdata/letters"
+	deadLetterFixtures = "testdata/letters"
 	recoveryFixtures   = "testdata/recovery"
 	restoreFixtures    = "testdata/restore"
 )
@@ -74,8 +74,8 @@ func loadFixture(t *testing.T, kind string, release version) fixture {
 	return x
 }
 
-// restore returns a fleet without workers whose broker has the fixture's topics and these records.
-// The records are older than a lease, so what the command says of them does not change in a test.
+// restore returns a fleet without workers whose broker has the fixture's topics and these records. The
+// records are older than a lease, so the output of the marshal command does not change during a test.
 func (x fixture) restore(t *testing.T, records [][]byte) *fleet {
 	f := newFleet(t, x.release, testutil.WithDataDir(x.dataDir(t)))
 	for name, id := range x.TopicIDs {
@@ -136,7 +136,8 @@ func (f *fleet) digest(v version) string {
 	return fmt.Sprintf("%x", h.Sum(nil))
 }
 
-// replay restores the records from offset start on, and checks what the current version makes of them.
+// replay restores the records from offset start on, and checks that the current version computes the
+// recorded digest from them.
 func (x fixture) replay(t *testing.T, start int64) *fleet {
 	f := x.restore(t, x.Records)
 	require.NoError(t, f.DeleteRecords(marshal.MarshalTopic, shard, start))
@@ -146,7 +147,7 @@ func (x fixture) replay(t *testing.T, start int64) *fleet {
 }
 
 func TestFixturesReplayAndResume(t *testing.T) {
-	inParallelAgainst(t, releases, func(t *testing.T, release version) {
+	forEachReleaseInParallel(t, releases, func(t *testing.T, release version) {
 		x := loadFixture(t, groupFixtures, release)
 		for start := range x.Digests {
 			t.Run(fmt.Sprint("from offset ", start), func(t *testing.T) {

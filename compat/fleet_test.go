@@ -57,7 +57,7 @@ type fleet struct {
 	produced int64 // messages per partition
 
 	partitions  int32                              // of the topic
-	otherTopics map[testutil.Place][]testutil.Span // what a test has produced itself
+	otherTopics map[testutil.Place][]testutil.Span // the messages that a test has produced to other topics
 }
 
 func newFleet(t *testing.T, release version, options ...testutil.Option) *fleet {
@@ -177,8 +177,8 @@ func (f *fleet) checkWorkers() {
 	}
 }
 
-// awaitBalance produces messages until the running workers commit even shares of the partitions,
-// then waits for them to catch up.
+// awaitBalance produces messages until the commits show that the partitions are spread evenly over the
+// running workers. It then waits for the workers to catch up.
 func (f *fleet) awaitBalance() {
 	f.t.Helper()
 	readers := 0
@@ -303,8 +303,8 @@ func (f *fleet) joinFromSnapshot(name string, offset int64) {
 	require.Zero(f.t, f.count("base", offset), "%s reset the group's history", name)
 }
 
-// requestSnapshot waits for a running worker to write a snapshot, and returns an offset below it
-// that is above every earlier one.
+// requestSnapshot asks the running workers for a snapshot and waits for it. It returns an offset that
+// is before that snapshot and after every earlier one.
 func (f *fleet) requestSnapshot() int64 {
 	f.t.Helper()
 	before := f.logEnd()

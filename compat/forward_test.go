@@ -31,7 +31,7 @@ type forwardFleet struct {
 }
 
 func newForwardFleet(t *testing.T, release version) *forwardFleet {
-	f := &forwardFleet{fleet: newFleet(t, release, testutil.WithTopic(letterTopic, 1)), requests: map[string]int{}}
+	f := &forwardFleet{fleet: newFleet(t, release, testutil.WithTopic(deadLetterTopic, 1)), requests: map[string]int{}}
 	service := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		f.mu.Lock()
 		defer f.mu.Unlock()
@@ -58,7 +58,7 @@ func (f *forwardFleet) startForwarder(name string) (stop func()) {
 func (f *forwardFleet) launchForwarder(name, url string) (stop func()) {
 	f.t.Helper()
 	forwarder := exec.CommandContext(f.t.Context(), f.versionOf(name).binary("marshal"), "forward", "-brokers", f.Addrs()[0],
-		"-group", group, "-topic", topic, "-id", name, "-url", url, "-dead-letter-topic", letterTopic)
+		"-group", group, "-topic", topic, "-id", name, "-url", url, "-dead-letter-topic", deadLetterTopic)
 	forwarder.Stderr = f.createLog(name)
 	require.NoError(f.t, forwarder.Start())
 	return func() {
@@ -94,7 +94,7 @@ func (f *forwardFleet) assertDeliveredOnce() {
 
 // A forwarder takes partitions from a released worker and hands them back.
 func TestAForwarderSharesAGroupWithAReleasedWorker(t *testing.T) {
-	inParallelAgainst(t, builtReleases, func(t *testing.T, release version) {
+	forEachReleaseInParallel(t, builtReleases, func(t *testing.T, release version) {
 		f := newForwardFleet(t, release)
 		f.start("released-1")
 		stop := f.startForwarder("current-1")
@@ -105,16 +105,17 @@ func TestAForwarderSharesAGroupWithAReleasedWorker(t *testing.T) {
 	})
 }
 
-// The assignment of every release takes the partitions from a forwarder that says that it has no service.
+// A forwarder that cannot reach its service announces that. The assignment code of every release must
+// then move the partitions away from it.
 func TestAForwarderWithoutAServiceLeavesThePartitionsToAReleasedWorker(t *testing.T) {
-	inParallelAgainst(t, builtReleases, func(t *testing.T, release version) {
+	forEachReleaseInParallel(t, builtReleases, func(t *testing.T, release version) {
 		f := newForwardFleet(t, release)
 		closing := httptest.NewUnstartedServer(nil)
 		closing.Config.ConnState = func(conn net.Conn, _ http.ConnState) { conn.Close() }
 		closing.Start()
 		defer closing.Close()
 		stop := f.launchForwarder("current-1", closing.URL)
-		f.await("it to claim the partitions while it is alone", func() bool { return f.offsets()[0].owner() == "current-1" })
+		f.await("the forwarder to claim the partitions while it is alone", func() bool { return f.offsets()[0].owner() == "current-1" })
 		f.launch("released-1")
 		f.produce(afterPoison)
 		f.awaitCommits()
@@ -126,7 +127,7 @@ func TestAForwarderWithoutAServiceLeavesThePartitionsToAReleasedWorker(t *testin
 
 // Forwarders hand partitions to each other in an upgrade and a rollback.
 func TestAForwarderSharesAGroupWithAReleasedForwarder(t *testing.T) {
-	inParallelAgainst(t, built(level6OrLater), func(t *testing.T, release version) {
+	forEachReleaseInParallel(t, built(level6OrLater), func(t *testing.T, release version) {
 		f := newForwardFleet(t, release)
 		stop := f.startForwarder("released-1")
 		for _, name := range []string{"current-1", "released-2"} {

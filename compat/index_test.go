@@ -16,8 +16,8 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestIndexesAndGapsDoNotDisturbARelease(t *testing.T) {
-	inParallelAgainst(t, builtReleases, func(t *testing.T, release version) {
+func TestReleasedWorkersIgnoreIndexAndGapRecords(t *testing.T) {
+	forEachReleaseInParallel(t, builtReleases, func(t *testing.T, release version) {
 		f := newFleet(t, release)
 		f.start("released-1")
 		f.terminate("released-1")
@@ -43,7 +43,8 @@ func TestIndexesAndGapsDoNotDisturbARelease(t *testing.T) {
 	})
 }
 
-// fillShard adds enough harmless records of another group for a gap and an index.
+// fillShard writes so many harmless records of another group that a current worker then writes a gap
+// record and an index of the shard.
 func (f *fleet) fillShard() {
 	probe := testutil.Message{
 		Key: []byte(testenv.GroupsInShard(shard, "neighbour", 1)[0]), Value: wire.AppendRecord(nil, &lease.Record{Kind: lease.KindProbe}),

@@ -73,17 +73,18 @@ func built(releases []version) []version {
 	return slices.DeleteFunc(slices.Clone(releases), func(v version) bool { return !v.isBuilt() })
 }
 
-// against runs a subtest for each of the given releases.
-func against(t *testing.T, releases []version, test func(t *testing.T, release version)) {
+// forEachRelease runs a subtest for each of the given releases.
+func forEachRelease(t *testing.T, releases []version, test func(t *testing.T, release version)) {
 	for _, release := range releases {
 		t.Run(string(release), func(t *testing.T) { test(t, release) })
 	}
 }
 
-// inParallelAgainst is like against, for tests that mostly wait.
-func inParallelAgainst(t *testing.T, releases []version, test func(t *testing.T, release version)) {
+// forEachReleaseInParallel is like forEachRelease, but runs the subtests in parallel. It is for tests
+// that mostly wait.
+func forEachReleaseInParallel(t *testing.T, releases []version, test func(t *testing.T, release version)) {
 	t.Parallel()
-	against(t, releases, func(t *testing.T, release version) {
+	forEachRelease(t, releases, func(t *testing.T, release version) {
 		t.Parallel()
 		test(t, release)
 	})
@@ -117,7 +118,7 @@ func (v version) marshal(t *testing.T, broker, args string) result {
 // tool runs a program in this version's source directory and returns its output.
 func (v version) tool(t *testing.T, program string, args ...string) string {
 	t.Helper()
-	source, err := filepath.EvalSymlinks(v.source()) // the build cache knows it by its real path
+	source, err := filepath.EvalSymlinks(v.source()) // the build cache is keyed by the real path
 	require.NoError(t, err)
 	cmd := exec.CommandContext(t.Context(), program, args...)
 	cmd.Dir = source

@@ -18,7 +18,7 @@ import (
 // A job with an unfinished message in each partition runs every night, and retention keeps seven nights.
 // Release 600d388 writes no snapshot in such short runs, so after the rollback it needs the current version's.
 func TestANightlyJobKeepsItsStateThroughAnUpgradeAndARollback(t *testing.T) {
-	inParallelAgainst(t, built([]version{sixthRelease, lastRelease}), testNightlyJob)
+	forEachReleaseInParallel(t, built([]version{sixthRelease, lastRelease}), testNightlyJob)
 }
 
 func testNightlyJob(t *testing.T, release version) {
@@ -26,7 +26,7 @@ func testNightlyJob(t *testing.T, release version) {
 	nights := slices.Concat(slices.Repeat([]string{"released"}, 6), []string{"current", "current", "current", "released", "released", "current"})
 	f := newRunFleet(t, release)
 	f.producePoison()
-	starts := []int64{0} // of each night's coordination records
+	starts := []int64{0} // the first coordination offset of each night
 	for night, worker := range nights {
 		if night >= retention {
 			require.NoError(t, f.DeleteRecords(marshal.MarshalTopic, shard, starts[night-retention+1]))

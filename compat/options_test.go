@@ -19,10 +19,10 @@ import (
 	"github.com/kafka-marshal/marshal/testutil/workers"
 )
 
-// CoPartition and BalanceByLoad fall back to the default assignment beside the first release, and
-// stay in effect beside a later one.
+// CoPartition and BalanceByLoad fall back to the default assignment in a group with the first release,
+// and stay in effect in a group with a later one.
 func TestAssignmentOptionsInAMixedGroup(t *testing.T) {
-	inParallelAgainst(t, builtReleases, testAssignmentOptions)
+	forEachReleaseInParallel(t, builtReleases, testAssignmentOptions)
 }
 
 func testAssignmentOptions(t *testing.T, release version) {
@@ -72,7 +72,7 @@ func testAssignmentOptions(t *testing.T, release version) {
 	}
 
 	f.launch("current-1", "current-2")
-	f.await("the busy worker to own at most two of the seven sets", bySetsAndLoad)
+	f.await("the busy worker to own at most two of the seven sets of co-partitioned partitions", bySetsAndLoad)
 
 	since := f.logEnd()
 	f.launch("released-1")

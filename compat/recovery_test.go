@@ -28,7 +28,7 @@ import (
 const (
 	invoiceCount = 6
 
-	soughtPartition, soughtOffset = 0, 2 // sought back to after the last transaction
+	soughtPartition, soughtOffset = 0, 2 // a Seek moved this partition back here after the last transaction
 	stuckPartition, stuckOffset   = 1, 2 // paused, and this message is unfinished
 	crashPartition, crashOffset   = 3, 6 // one more message, which has killed two workers while it ran alone
 
@@ -63,7 +63,7 @@ func (f *fleet) produceInvoice(partition int32, offset int64) {
 // produceInvoices creates the workers' output topics, and produces every message but the one that crashes.
 func (f *fleet) produceInvoices() {
 	require.NoError(f.t, f.CreateTopic(outputTopic, 1, nil))
-	require.NoError(f.t, f.CreateTopic(letterTopic, 1, nil))
+	require.NoError(f.t, f.CreateTopic(deadLetterTopic, 1, nil))
 	for p := range int32(partitions) {
 		for offset := range int64(invoiceCount) {
 			f.produceInvoice(p, offset)
@@ -99,7 +99,7 @@ func (x fixture) extensionStates(t *testing.T) map[string]*extension.State {
 }
 
 func TestRecoveryFixturesHaveTheRecordedValues(t *testing.T) {
-	against(t, level5OrLater, func(t *testing.T, release version) {
+	forEachRelease(t, level5OrLater, func(t *testing.T, release version) {
 		x := loadFixture(t, recoveryFixtures, release)
 		for source, state := range x.extensionStates(t) {
 			t.Run(source, func(t *testing.T) {
@@ -124,11 +124,11 @@ func (x fixture) assertCrashes(t *testing.T, state *extension.State) {
 	assert.Equal(t, []extension.Blame{{Offset: crashOffset, Epoch: epochs[2]}, {Offset: crashOffset, Epoch: epochs[3]}}, crashes.Blames)
 
 	_, ok = state.Crashes(orderKey(soughtPartition))
-	assert.False(t, ok, "an ordinary Seek removes the history")
+	assert.False(t, ok, "an ordinary Seek must clear the crash history")
 }
 
 func (x fixture) assertReplays(t *testing.T, replays *extension.Replays) {
-	assert.Equal(t, []string{letterTopic}, replays.LetterTopics())
+	assert.Equal(t, []string{deadLetterTopic}, replays.LetterTopics())
 	requests := replays.Requests()
 	require.Len(t, requests, 2)
 	for i, want := range []struct {
@@ -137,13 +137,13 @@ func (x fixture) assertReplays(t *testing.T, replays *extension.Replays) {
 	}{{replayedOffset, extension.ReplayHandled}, {pendingOffset, extension.ReplayPending}} {
 		q := requests[i]
 		assert.Equal(t, orderKey(replayPartition), q.Key)
-		assert.Equal(t, []string{"ops", "fixed", letterTopic}, []string{q.By, q.Reason, q.LetterTopic})
+		assert.Equal(t, []string{"ops", "fixed", deadLetterTopic}, []string{q.By, q.Reason, q.LetterTopic})
 		assert.Equal(t, lease.TopicID(x.Recovery.LetterTopicID), q.LetterTopicID)
 		assert.Equal(t, []extension.ReplayOutcome{want.outcome}, q.Outcomes)
 		require.Len(t, q.Entries, 1)
 		assert.Equal(t, want.offset, q.Entries[0].Offset)
 		assert.Equal(t, extension.Fingerprint(1_700_000_000_000, []byte(invoiceKey(replayPartition, want.offset)), []byte("reject")), q.Entries[0].Fingerprint)
-		letter := extension.Letter{Topic: letterTopic, TopicID: q.LetterTopicID, Offset: q.Entries[0].LetterOffset}
+		letter := extension.Letter{Topic: deadLetterTopic, TopicID: q.LetterTopicID, Offset: q.Entries[0].LetterOffset}
 		assert.Equal(t, want.outcome == extension.ReplayHandled, replays.Done(letter), "the dead letter of offset %d", want.offset)
 	}
 }
@@ -167,13 +167,14 @@ func (x fixture) assertCheckpoints(t *testing.T) {
 }
 
 func TestRecoveryFixturesResume(t *testing.T) {
-	inParallelAgainst(t, level5OrLater, func(t *testing.T, release version) {
+	forEachReleaseInParallel(t, level5OrLater, func(t *testing.T, release version) {
 		x := loadFixture(t, recoveryFixtures, release)
 		for start := range x.Digests {
 			x.replay(t, start)
 		}
 
-		// The last snapshot is left out. It dates the pending replay, which would expire after a week.
+		// The last snapshot is left out, because it gives the pending replay a date. The replay would
+		// then expire a week after the fixture was recorded.
 		t.Run("from the records", func(t *testing.T) {
 			f := withRun(x.restore(t, x.Records[:x.Running]))
 			c, stop := x.resume(f)
@@ -205,7 +206,7 @@ func (x fixture) resume(f *runFleet) (c *marshal.Consumer, stop func()) {
 	for _, o := range x.Recovery.Checkpoints {
 		f.commitAs(txn.Group(group), o)
 	}
-	return f.startExactlyOnceWith("current-1", nil, marshal.RunOptions{MaxCrashes: 2, DeadLetterTopic: letterTopic})
+	return f.startExactlyOnceWith("current-1", nil, marshal.RunOptions{MaxCrashes: 2, DeadLetterTopic: deadLetterTopic})
 }
 
 func (f *fleet) awaitInvoices() {
@@ -231,7 +232,7 @@ func buildInvoice(t *testing.T) string {
 // awaitUnstuckInvoices waits until everything is committed that the stuck message does not hold back.
 func (f *fleet) awaitUnstuckInvoices() {
 	f.t.Helper()
-	f.await("all that can be finished", func() bool {
+	f.await("all messages that can be finished to be committed", func() bool {
 		return !slices.ContainsFunc(f.offsets(), func(o committedOffset) bool {
 			return o.Offset != invoiceCount && (o.Partition != stuckPartition || o.Offset != stuckOffset)
 		})
@@ -254,7 +255,7 @@ func TestRecordRecovery(t *testing.T) {
 	f := newRunFleet(t, lastRelease)
 	f.produceInvoices()
 	f.startBystander("released-1") // evicts the last worker, and writes the snapshot
-	x := fixture{Recovery: &recovery{LetterTopicID: f.Kfake().TopicInfo(letterTopic).TopicID[:]}}
+	x := fixture{Recovery: &recovery{LetterTopicID: f.Kfake().TopicInfo(deadLetterTopic).TopicID[:]}}
 	replay := func(offset int64) string {
 		return "replay -by ops -reason fixed -key " + invoiceKey(replayPartition, offset)
 	}

@@ -18,7 +18,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// countInLog counts the coordination records that this version describes with a text.
+// countInLog counts the coordination records whose description, as the current version prints it, contains text.
 func (f *fleet) countInLog(text string) (n int) {
 	for _, r := range decodeAll[marshal.LogRecord](f.t, f.cli(current, "log")) {
 		if strings.Contains(r.Text, text) {
@@ -42,9 +42,9 @@ func (f *fleet) deliveriesOf(name string, offset int64) (n int) {
 	return n
 }
 
-// snapshotByRelease has a released member that reads another topic write a snapshot. The other workers
-// cannot read meanwhile. Otherwise their instance IDs and the times of their heartbeats would decide who
-// writes it, and some never let a new member have its turn.
+// snapshotByRelease makes a released worker, which consumes another topic, write a snapshot. The reads
+// of the other workers are frozen meanwhile. Otherwise their instance IDs and heartbeat times would
+// decide which worker writes the snapshot, and in some cases the new one would never be chosen.
 func (f *fleet) snapshotByRelease() {
 	const name = "released-2"
 	require.NoError(f.t, f.CreateTopic("other", 1, nil))
@@ -60,7 +60,7 @@ func (f *fleet) snapshotByRelease() {
 		}
 	}
 	f.await("a snapshot by "+name, func() bool {
-		from := f.requestSnapshot() // one that another worker had already announced may answer it
+		from := f.requestSnapshot() // the result may be a snapshot that another worker had already announced
 		return slices.ContainsFunc(decodeAll[marshal.LogRecord](f.t, f.cli(current, "log")), func(r marshal.LogRecord) bool {
 			return r.Kind == "snapshot" && r.Offset >= from && r.Client == name
 		})
@@ -90,8 +90,8 @@ func TestReplayIsCarriedOutByTheOtherVersion(t *testing.T) {
 	})
 }
 
-func TestReplayBesideAReleaseWithoutIt(t *testing.T) {
-	inParallelAgainst(t, built([]version{firstRelease, secondRelease}), func(t *testing.T, release version) {
+func TestReplayInAGroupWithAReleaseThatLacksIt(t *testing.T) {
+	forEachReleaseInParallel(t, built([]version{firstRelease, secondRelease}), func(t *testing.T, release version) {
 		const first = " -topic orders -partition 0"
 		const replay = "replay" + first + " -offset 0"
 		f := newRunFleet(t, release)

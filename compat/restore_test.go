@@ -21,23 +21,26 @@ import (
 
 // A restore fixture holds what feature level 6 added. Its messages are those of a recovery fixture.
 //
-//  1. An operator skipped the stuck message, and discarded the dead letter of discardedOffset.
-//  2. The message at crashOffset killed four workers, and the fifth made it a dead letter.
-//  3. The fifth worker wrote a snapshot, which has the passed skip and blames, and was killed.
-//  4. The sixth sought both partitions back to offset 0 in OnAssigned, and did not deliver from them.
-//  5. It wrote a snapshot, which has the kept skip and blames, and the marks of interrupted partitions.
+//   - An operator skipped the stuck message, and discarded the dead letter of discardedOffset.
+//   - Then the message at crashOffset killed four workers, and the fifth made it a dead letter.
+//   - The fifth worker wrote a snapshot and was killed. The snapshot has the skip and the offsets
+//     blamed for the crashes, although the committed offsets have passed them.
+//   - The sixth worker called Seek in OnAssigned to move both partitions back to offset 0, and did not
+//     deliver from them.
+//   - Finally it wrote a snapshot, which still has the skip and the blamed offsets, and marks both
+//     partitions as interrupted.
 const discardedOffset = 1 // in replayPartition
 
 var restoredPartitions = []int32{stuckPartition, crashPartition}
 
 func TestRestoreFixturesHaveTheRecordedValues(t *testing.T) {
-	against(t, level6OrLater, func(t *testing.T, release version) {
+	forEachRelease(t, level6OrLater, func(t *testing.T, release version) {
 		x := loadFixture(t, restoreFixtures, release)
 		discard := x.assertDiscard(t)
 		for source, state := range x.extensionStates(t) {
 			t.Run(source, func(t *testing.T) {
 				x.assertRestored(t, state)
-				letter := extension.Letter{Topic: letterTopic, TopicID: discard.TopicID, Offset: discard.Ranges[0].From}
+				letter := extension.Letter{Topic: deadLetterTopic, TopicID: discard.TopicID, Offset: discard.Ranges[0].From}
 				assert.Equal(t, discard.Ranges[0].To, state.Replays().NextWaiting(letter), "exactly one dead letter is done")
 			})
 		}
@@ -59,7 +62,7 @@ func (x fixture) assertDiscard(t *testing.T) extension.Discard {
 	assert.EqualValues(t, 1, d.Ranges[0].To-d.Ranges[0].From)
 	assert.Positive(t, d.Newest)
 	assert.Equal(t, extension.Discard{
-		Key: lease.Key{Topic: letterTopic}, TopicID: lease.TopicID(x.Recovery.LetterTopicID),
+		Key: lease.Key{Topic: deadLetterTopic}, TopicID: lease.TopicID(x.Recovery.LetterTopicID),
 		Ranges: d.Ranges, Newest: d.Newest, Count: 1, By: "ops", Reason: "unwanted",
 	}, d)
 	return d
@@ -85,7 +88,7 @@ func (x fixture) assertRestored(t *testing.T, state *extension.State) {
 
 // A current worker delivers both partitions again, except for the skipped message and the one that crashes.
 func TestRestoreFixturesResume(t *testing.T) {
-	inParallelAgainst(t, level6OrLater, func(t *testing.T, release version) {
+	forEachReleaseInParallel(t, level6OrLater, func(t *testing.T, release version) {
 		x := loadFixture(t, restoreFixtures, release)
 		for start := range x.Digests {
 			t.Run(fmt.Sprint("from offset ", start), func(t *testing.T) {
@@ -114,7 +117,7 @@ func TestRecordRestore(t *testing.T) {
 	invoice := buildInvoice(t)
 	f := newFleet(t, lastRelease)
 	f.produceInvoices()
-	x := fixture{Recovery: &recovery{LetterTopicID: f.Kfake().TopicInfo(letterTopic).TopicID[:]}}
+	x := fixture{Recovery: &recovery{LetterTopicID: f.Kfake().TopicInfo(deadLetterTopic).TopicID[:]}}
 	ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
 	defer cancel()
 	start := func(name string, restored ...string) *exec.Cmd {

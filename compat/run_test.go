@@ -61,7 +61,8 @@ func TestRunUpgradeFromAndRollBackToTheFirstRelease(t *testing.T) {
 }
 
 // A Seek to the committed offset changes nothing that the first release knows of, but must clear the
-// finished ranges. The next worker sees the Seek in the log, or only a released worker's snapshot.
+// finished ranges. The next worker sees either the Seek in the coordination topic, or only a released
+// worker's snapshot.
 func TestRunAfterASeekByTheFirstRelease(t *testing.T) {
 	t.Parallel()
 	for _, when := range []string{"running", "stopped", "snapshot"} {
@@ -113,7 +114,8 @@ func (f *runFleet) producePoison() {
 }
 
 // publishRanges has the only owner finish messages after a poison message in every partition, and
-// replaces it. The successor must skip those messages, which shows that the ranges are in the log.
+// replaces it. The successor must skip those messages, which shows that the finished ranges are in the
+// coordination topic.
 func (f *runFleet) publishRanges(owner, successor string) {
 	f.t.Helper()
 	f.producePoison()

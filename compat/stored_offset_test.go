@@ -18,10 +18,11 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// Level 6 adds the restoring Seek, a directive about interrupted partitions, and checkpoint sections.
-// A worker of level 5 reads the records as they are written, and another one starts from the snapshot.
-func TestStoredOffsetsBesideTheThirdRelease(t *testing.T) {
-	inParallelAgainst(t, built([]version{thirdRelease}), testStoredOffsetsBesideLevel5)
+// Feature level 6 adds the restoring Seek, a directive about interrupted partitions, and checkpoint
+// sections. One worker of level 5 reads these records as they are written, and another one starts from
+// the snapshot.
+func TestSeekToStoredOffsetInAGroupWithTheThirdRelease(t *testing.T) {
+	forEachReleaseInParallel(t, built([]version{thirdRelease}), testStoredOffsetsBesideLevel5)
 }
 
 func testStoredOffsetsBesideLevel5(t *testing.T, release version) {
@@ -42,7 +43,7 @@ func testStoredOffsetsBesideLevel5(t *testing.T, release version) {
 			return nil
 		}
 		if sought.Swap(true) {
-			select { // progress would end the crash history, and with it the notice
+			select { // a commit would clear the crash history, and with it the notice
 			case <-noticed:
 			case <-ctx.Done():
 			}

@@ -17,7 +17,7 @@ import (
 // A current owner corrects a Seek for a deleted topic. Every release then has the live topic's offset, and a
 // released worker continues from it.
 func TestReleasesApplyTheCorrectionOfATopicID(t *testing.T) {
-	inParallelAgainst(t, builtReleases, func(t *testing.T, release version) {
+	forEachReleaseInParallel(t, builtReleases, func(t *testing.T, release version) {
 		f := newFleet(t, release)
 		f.start("current-1")
 		f.seekInDeletedTopic()

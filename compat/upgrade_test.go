@@ -17,7 +17,7 @@ import (
 )
 
 func TestUpgradeRollBackAndUpgradeAgain(t *testing.T) {
-	inParallelAgainst(t, builtReleases, testUpgradeAndRollBack)
+	forEachReleaseInParallel(t, builtReleases, testUpgradeAndRollBack)
 }
 
 func testUpgradeAndRollBack(t *testing.T, release version) {
@@ -90,7 +90,7 @@ func (f *fleet) logFields(v version, pattern *regexp.Regexp) (fields []string) {
 
 // inBothDirections runs a test in which a worker reads what one of the other version wrote.
 func inBothDirections(t *testing.T, releases []version, test func(f *fleet, writer, reader string)) {
-	inParallelAgainst(t, releases, func(t *testing.T, release version) {
+	forEachReleaseInParallel(t, releases, func(t *testing.T, release version) {
 		for writer, reader := range map[string]string{"released-1": "current-1", "current-1": "released-1"} {
 			t.Run("written by "+writer, func(t *testing.T) {
 				t.Parallel()
@@ -134,7 +134,9 @@ func TestLaggingKafkaOffsetIsNotAReset(t *testing.T) {
 }
 
 // A current owner records a stray consumer in directives that the first release does not know.
-func TestStrayCommitInAMixedGroup(t *testing.T) { inParallelAgainst(t, builtReleases, testStrayCommit) }
+func TestStrayCommitInAMixedGroup(t *testing.T) {
+	forEachReleaseInParallel(t, builtReleases, testStrayCommit)
+}
 
 func testStrayCommit(t *testing.T, release version) {
 	f := newFleet(t, release)

@@ -18,11 +18,11 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-const letterTopic = "orders.dlq" // as in ./reject
+const deadLetterTopic = "orders.dlq" // as in ./reject
 
-// letter is a record of the dead-letter topic.
-type letter struct {
-	Partition  int32 // -1 without a key, because it can then go to any
+// deadLetter is a record of the dead-letter topic.
+type deadLetter struct {
+	Partition  int32 // -1 if there is no key, because the record can then go to any partition
 	Key, Value []byte
 	Headers    []header
 }
@@ -30,7 +30,7 @@ type letter struct {
 type header struct{ Key, Value string }
 
 // last returns the value of the last header with the given key, which is the one that counts.
-func (l letter) last(key string) string {
+func (l deadLetter) last(key string) string {
 	for _, h := range slices.Backward(l.Headers) {
 		if h.Key == key {
 			return h.Value
@@ -39,7 +39,7 @@ func (l letter) last(key string) string {
 	return ""
 }
 
-// orders returns the messages that the letter fixtures were made from.
+// orders returns the messages that the dead-letter fixtures were made from.
 func orders() []testutil.Message {
 	messages := []testutil.Message{
 		{Value: []byte("no key")},
@@ -59,23 +59,23 @@ func orders() []testutil.Message {
 }
 
 // deadLetters has v reject the messages in one partition, and returns their dead letters in order.
-func (v version) deadLetters(t *testing.T, partition int32, messages []testutil.Message) []letter {
-	broker := testutil.NewCluster(t, testutil.WithTopic(topic, partitions), testutil.WithTopic(letterTopic, partitions))
+func (v version) deadLetters(t *testing.T, partition int32, messages []testutil.Message) []deadLetter {
+	broker := testutil.NewCluster(t, testutil.WithTopic(topic, partitions), testutil.WithTopic(deadLetterTopic, partitions))
 	_, err := broker.Produce(topic, partition, messages...)
 	require.NoError(t, err)
 	v.tool(t, v.binary("reject"), broker.Addrs()[0], fmt.Sprint(len(messages)))
 
-	client, err := kgo.NewClient(kgo.SeedBrokers(broker.Addrs()...), kgo.ConsumeTopics(letterTopic))
+	client, err := kgo.NewClient(kgo.SeedBrokers(broker.Addrs()...), kgo.ConsumeTopics(deadLetterTopic))
 	require.NoError(t, err)
 	defer client.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	var letters []letter
+	var letters []deadLetter
 	for len(letters) < len(messages) {
 		fetches := client.PollFetches(ctx)
 		require.NoError(t, fetches.Err())
 		for _, r := range fetches.Records() {
-			l := letter{Partition: r.Partition, Key: r.Key, Value: r.Value}
+			l := deadLetter{Partition: r.Partition, Key: r.Key, Value: r.Value}
 			if r.Key == nil {
 				l.Partition = -1
 			}
@@ -85,12 +85,12 @@ func (v version) deadLetters(t *testing.T, partition int32, messages []testutil.
 			letters = append(letters, l)
 		}
 	}
-	slices.SortFunc(letters, func(a, b letter) int { return strings.Compare(a.last("marshal-offset"), b.last("marshal-offset")) })
+	slices.SortFunc(letters, func(a, b deadLetter) int { return strings.Compare(a.last("marshal-offset"), b.last("marshal-offset")) })
 	return letters
 }
 
-// assertSameLetters checks that got has the records of want. It may have additional headers.
-func assertSameLetters(t *testing.T, want, got []letter) {
+// assertSameDeadLetters checks that got has the records of want. It may have additional headers.
+func assertSameDeadLetters(t *testing.T, want, got []deadLetter) {
 	t.Helper()
 	require.Len(t, got, len(want))
 	for i, l := range got {
@@ -100,19 +100,19 @@ func assertSameLetters(t *testing.T, want, got []letter) {
 }
 
 func TestDeadLettersKeepTheirPartitionAndHeaders(t *testing.T) {
-	inParallelAgainst(t, laterReleases, func(t *testing.T, release version) {
-		var want []letter
-		readFixture(t, letterFixtures, release, &want)
-		assertSameLetters(t, want, current.deadLetters(t, 1, orders()))
+	forEachReleaseInParallel(t, laterReleases, func(t *testing.T, release version) {
+		var want []deadLetter
+		readFixture(t, deadLetterFixtures, release, &want)
+		assertSameDeadLetters(t, want, current.deadLetters(t, 1, orders()))
 	})
 }
 
 // An operator copies one version's dead letters back, and they fail again under the other version.
 func TestDeadLettersCopiedBackDescribeTheNewFailure(t *testing.T) {
-	inParallelAgainst(t, laterReleases, func(t *testing.T, release version) {
-		var released []letter
-		readFixture(t, letterFixtures, release, &released)
-		lettersFor := map[version][]letter{current: released}
+	forEachReleaseInParallel(t, laterReleases, func(t *testing.T, release version) {
+		var released []deadLetter
+		readFixture(t, deadLetterFixtures, release, &released)
+		lettersFor := map[version][]deadLetter{current: released}
 		if release.isBuilt() {
 			lettersFor[release] = current.deadLetters(t, 1, orders())
 		}
@@ -127,7 +127,7 @@ func TestDeadLettersCopiedBackDescribeTheNewFailure(t *testing.T) {
 			}
 			for i, again := range reader.deadLetters(t, 2, copies) {
 				first := letters[i]
-				assert.Equal(t, letter{first.Partition, first.Key, first.Value, again.Headers}, again, reader)
+				assert.Equal(t, deadLetter{first.Partition, first.Key, first.Value, again.Headers}, again, reader)
 				assert.Equal(t, "2", again.last("marshal-partition"), reader)
 				for _, key := range []string{"traceparent", "tag", "marshal-topic", "marshal-offset", "marshal-group", "marshal-attempts", "marshal-error"} {
 					assert.Equal(t, first.last(key), again.last(key), "%s: %s", reader, key)
@@ -139,5 +139,5 @@ func TestDeadLettersCopiedBackDescribeTheNewFailure(t *testing.T) {
 
 func TestRecordLetters(t *testing.T) {
 	skipUnlessRecording(t)
-	writeFixture(t, letterFixtures, lastRelease.deadLetters(t, 1, orders()))
+	writeFixture(t, deadLetterFixtures, lastRelease.deadLetters(t, 1, orders()))
 }

@@ -19,14 +19,15 @@ import (
 	"github.com/kafka-marshal/marshal/testutil/workers"
 )
 
-// shard is where the group's log is: a constant of the protocol.
-func (s *stage) shard() int32 {
+// shard returns the partition of the coordination topic that holds the group's records. The protocol
+// fixes this formula.
+func (s *fixture) shard() int32 {
 	sum := sha256.Sum256([]byte(s.group))
 	return int32(binary.BigEndian.Uint64(sum[:8]) % 32)
 }
 
-// leader asks which broker leads a partition.
-func (s *stage) leader(topic string, partition int32) int32 {
+// leader waits until a partition has a leader, and returns that broker's ID.
+func (s *fixture) leader(topic string, partition int32) int32 {
 	s.t.Helper()
 	var id int32
 	s.wait("a leader of "+topic, func() bool {
@@ -40,42 +41,43 @@ func (s *stage) leader(topic string, partition int32) int32 {
 	return id
 }
 
-// outage has three processes read a topic with replicas while something happens to a broker, and looks at what it cost. There are
-// always messages to read: that nobody can write any is not what is looked at.
-func outage(t *testing.T, choose func(s *stage, topic string) int32, act func(s *stage, broker string)) {
-	on(t, threeBrokers)
-	s := open(t)
+// testBrokerOutage has three workers read a replicated topic while act disrupts the broker that choose
+// returns. No partition may move and no worker may be evicted. The test measures how long delivery
+// pauses. The topic has a backlog, so that a pause in producing does not affect the result.
+func testBrokerOutage(t *testing.T, choose func(s *fixture, topic string) int32, act func(s *fixture, broker string)) {
+	requireBrokers(t, threeBrokers)
+	s := newFixture(t)
 	const partitions = 6
 	topic := s.topic("t", partitions, nil)
-	s.fillBy(topic, partitions, 5_000, 40)
+	s.fillInBatches(topic, partitions, 5_000, 40)
 	for i := range 3 {
 		s.start(s.worker(fmt.Sprint("w", i), []string{topic}, func(w *workers.Worker) {
-			w.Readers, w.Pace, w.Options.StrictOrdering, w.Options.MaxBufferedBytes = 4, steady, true, 64<<10
+			w.Readers, w.Pace, w.Options.StrictOrdering, w.Options.MaxBufferedBytes = 4, loadInterval, true, 64<<10
 		}))
 	}
-	s.balanced(3, partitions)
-	s.rest(3 * time.Second)
-	before, begun := s.look(), testutil.Now()
+	s.awaitBalanced(3, partitions)
+	s.sleep(3 * time.Second)
+	before, begun := s.groupView(), testutil.Now()
 	broker := choose(s, topic)
 	led := map[int32]bool{}
 	for p := range int32(partitions) {
 		led[p] = s.leader(topic, p) == broker
 	}
 	act(s, fmt.Sprint(broker))
-	s.wait("messages again", func() bool { return s.flowing(topic, partitions) })
-	s.rest(3 * time.Second)
-	s.balanced(3, partitions)
-	assert.Zero(t, moved(before, s.look()), "everybody has what it had")
+	s.wait("delivery to resume", func() bool { return s.flowing(topic, partitions) })
+	s.sleep(3 * time.Second)
+	s.awaitBalanced(3, partitions)
+	assert.Zero(t, moved(before, s.groupView()), "no partition should move")
 	s.finish()
-	s.judge()
-	evicted := s.said(declaredDead) + s.said(died)
-	figure(t, "hand-out paused, longest of each partition: of those that the broker led %s, of the others %s; evictions of anyone alive: %d",
-		spread(s.pauses(topic, begun, func(p int32) bool { return led[p] })), spread(s.pauses(topic, begun, func(p int32) bool { return !led[p] })), evicted)
+	s.checkDeliveries()
+	evicted := s.countLogged(evictedText) + s.countLogged(rejoinedText)
+	figure(t, "longest delivery pause of each partition: of those that the broker led %s, of the others %s; evictions of live workers: %d",
+		summarize(s.pauses(topic, begun, func(p int32) bool { return led[p] })), summarize(s.pauses(topic, begun, func(p int32) bool { return !led[p] })), evicted)
 	assert.Zero(t, evicted)
 }
 
-// flowing tells whether every partition had a message in the last second.
-func (s *stage) flowing(topic string, partitions int) bool {
+// flowing reports whether every partition delivered a message in the last second.
+func (s *fixture) flowing(topic string, partitions int) bool {
 	s.t.Helper()
 	logs, err := testutil.ReadHandoutLogs(s.dir)
 	require.NoError(s.t, err)
@@ -90,8 +92,9 @@ func (s *stage) flowing(topic string, partitions int) bool {
 	return len(fresh) == partitions
 }
 
-// pauses gives for each partition the longest time between two messages, of those that ended after a moment.
-func (s *stage) pauses(topic string, since int64, of func(partition int32) bool) []time.Duration {
+// pauses returns the longest gap between two deliveries for each partition that of selects. It counts
+// only the gaps that ended after since.
+func (s *fixture) pauses(topic string, since int64, of func(partition int32) bool) []time.Duration {
 	s.t.Helper()
 	logs, err := testutil.ReadHandoutLogs(s.dir)
 	require.NoError(s.t, err)
@@ -117,47 +120,50 @@ func (s *stage) pauses(topic string, since int64, of func(partition int32) bool)
 	return took
 }
 
-func shardLeader(s *stage, _ string) int32 { return s.leader(marshal.MarshalTopic, s.shard()) }
+func shardLeader(s *fixture, _ string) int32 { return s.leader(marshal.MarshalTopic, s.shard()) }
 
-// dataLeader leads data, and not the shard.
-func dataLeader(s *stage, topic string) int32 {
+// dataLeader returns a broker that leads a partition of the topic, but not the group's partition of the
+// coordination topic.
+func dataLeader(s *fixture, topic string) int32 {
 	shard := shardLeader(s, topic)
 	for p := range int32(6) {
 		if id := s.leader(topic, p); id != shard {
 			return id
 		}
 	}
-	s.t.Fatal("one broker leads everything")
+	s.t.Fatal("one broker leads all partitions")
 	return 0
 }
 
-func kill(s *stage, broker string) {
+func killBroker(s *fixture, broker string) {
 	begun := time.Now()
 	kafkaScript(s.t, "kill", broker)
 	s.wait("an election", func() bool { return fmt.Sprint(s.leader(marshal.MarshalTopic, s.shard())) != broker })
-	figure(s.t, "Kafka had a leader of the shard %v after the kill", time.Since(begun).Round(time.Millisecond))
-	s.wait("messages again", func() bool { return s.flowing(s.topics()[0], 6) })
+	figure(s.t, "the group's coordination partition had a new leader %v after the kill", time.Since(begun).Round(time.Millisecond))
+	s.wait("delivery to resume", func() bool { return s.flowing(s.topics()[0], 6) })
 	kafkaScript(s.t, "up", broker)
 }
 
-func TestShardLeaderKilled(t *testing.T) { outage(t, shardLeader, kill) }
+func TestCoordinationLeaderCrashMovesNoPartition(t *testing.T) {
+	testBrokerOutage(t, shardLeader, killBroker)
+}
 
-func TestDataLeaderKilled(t *testing.T) { outage(t, dataLeader, kill) }
+func TestDataLeaderCrashMovesNoPartition(t *testing.T) { testBrokerOutage(t, dataLeader, killBroker) }
 
-func TestShardLeaderFrozen(t *testing.T) {
-	outage(t, shardLeader, func(s *stage, broker string) {
+func TestCoordinationLeaderFreezeMovesNoPartition(t *testing.T) {
+	testBrokerOutage(t, shardLeader, func(s *fixture, broker string) {
 		kafkaScript(s.t, "freeze", broker)
-		s.rest(15 * time.Second)
+		s.sleep(15 * time.Second)
 		kafkaScript(s.t, "thaw", broker)
 	})
 }
 
-func TestRollingBrokerRestart(t *testing.T) {
-	outage(t, shardLeader, func(s *stage, _ string) {
+func TestRollingBrokerRestartMovesNoPartition(t *testing.T) {
+	testBrokerOutage(t, shardLeader, func(s *fixture, _ string) {
 		for i := range 3 {
 			kafkaScript(s.t, "restart", fmt.Sprint(i+1))
-			s.wait("messages again", func() bool { return s.flowing(s.topics()[0], 6) })
-			s.rest(2 * time.Second)
+			s.wait("delivery to resume", func() bool { return s.flowing(s.topics()[0], 6) })
+			s.sleep(2 * time.Second)
 		}
 	})
 }

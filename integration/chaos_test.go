@@ -27,51 +27,52 @@ import (
 	"github.com/kafka-marshal/marshal/testutil/workers"
 )
 
-// TestChaos disturbs 19 worker processes and three real brokers, one fault after another, now and then two at once, and has
-// the judge look at what the workers wrote down. MARSHAL_CHAOS_SECONDS is for how long, MARSHAL_CHAOS_SEED what is chosen,
-// MARSHAL_CHAOS_FAULTS an expression for the names of those that may come.
+// TestChaos injects faults into 19 worker processes and three real brokers, usually one at a time and
+// sometimes two at once. It then checks the workers' delivery logs. MARSHAL_CHAOS_SECONDS sets the
+// duration, and MARSHAL_CHAOS_SEED seeds the random choices. MARSHAL_CHAOS_FAULTS is a regular
+// expression that selects faults by name.
 func TestChaos(t *testing.T) {
-	on(t, threeBrokers)
-	s := open(t)
+	requireBrokers(t, threeBrokers)
+	s := newFixture(t)
 	s.recreated = true
 	seed, err := strconv.ParseUint(os.Getenv("MARSHAL_CHAOS_SEED"), 10, 64)
 	require.NoError(t, err)
-	c := &chaos{fleet: newFleet(s, seed), former: map[testutil.Place][]testutil.Span{}}
-	c.open()
+	c := &chaos{fleet: newFleet(s, seed), archived: map[testutil.Place][]testutil.Span{}}
+	c.setUp()
 	base := c.vitals(5*time.Second, c.slots)
 	begun, duration := time.Now(), s.seconds("MARSHAL_CHAOS_SECONDS", 900)
 	for time.Since(begun) < duration {
-		c.one()
-		c.rest(c.between(500*time.Millisecond, 3*time.Second))
+		c.injectRandomFault()
+		c.sleep(c.between(500*time.Millisecond, 3*time.Second))
 	}
-	c.rest(10 * time.Second)
-	c.compare(base, c.vitals(5*time.Second, c.slots))
+	c.sleep(10 * time.Second)
+	c.compareVitals(base, c.vitals(5*time.Second, c.slots))
 	c.once.end(c.losses)
 	c.end()
 }
 
 type chaos struct {
 	*fleet
-	parts, cut, txn, life string
-	wholes, joined        []string
-	transactions          *transactions
-	grown                 int32
-	lives                 []int64                            // when each life of the topic began that is made anew
-	former                map[testutil.Place][]testutil.Span // what was written in those that are over, by NameOfLife
-	cuts                  []truncation
-	once                  *onceChaos
+	parts, truncated, txn, recreatedTopic string
+	wholes, joined                        []string
+	transactions                          *transactions
+	grown                                 int32
+	createdAt                             []int64                            // when each incarnation of recreatedTopic was created
+	archived                              map[testutil.Place][]testutil.Span // the messages of its deleted incarnations, by NameOfLife
+	truncations                           []truncation
+	once                                  *onceChaos
 }
 
-// truncation is the start of a log that was cut off.
+// truncation records that a partition's messages below an offset were deleted.
 type truncation struct {
 	place testutil.Place
 	below int64
 	at    int64
 }
 
-const lifePartitions, cutPartitions, txnPartitions, wholePartitions = 4, 4, 4, 3
+const recreatedPartitions, truncatedPartitions, txnPartitions, wholePartitions = 4, 4, 4, 3
 
-const joinedPartitions = 5 // does not divide among their four workers
+const joinedPartitions = 5 // four workers cannot split these evenly
 
 // The ways to read with RunBatch, which testutil/workers does not export.
 const (
@@ -82,15 +83,15 @@ const (
 // withHooks lists the workers that use claim hooks. They cover every way to read and to claim.
 var withHooks = []string{"channel", "slow", "stuck", "whole", "run-pattern", "run-stuck", "batch-stuck", "join-batch", "join-pattern"}
 
-func (c *chaos) open() {
+func (c *chaos) setUp() {
 	c.grown = 8
-	c.parts, c.cut = c.topic("parts", c.grown, nil), c.topic("cut", cutPartitions, nil)
-	c.txn, c.life = c.topic("txn", txnPartitions, nil), c.topic("life", lifePartitions, nil)
+	c.parts, c.truncated = c.topic("parts", c.grown, nil), c.topic("cut", truncatedPartitions, nil)
+	c.txn, c.recreatedTopic = c.topic("txn", txnPartitions, nil), c.topic("life", recreatedPartitions, nil)
 	for i := range 4 {
 		c.wholes = append(c.wholes, c.topic(fmt.Sprint("whole", i), wholePartitions, nil))
 	}
 	c.joined = []string{c.topic("left", joinedPartitions, nil), c.topic("right", joinedPartitions, nil)}
-	topics, letters := []string{c.parts, c.cut, c.txn, c.life}, c.topic("letters", 1, nil)
+	topics, deadLetters := []string{c.parts, c.truncated, c.txn, c.recreatedTopic}, c.topic("letters", 1, nil)
 	add := func(client string, topics []string, change func(*workers.Worker)) {
 		s := &slot{client: client, topics: topics, change: func(w *workers.Worker) {
 			w.Options.IsolationLevel, w.Options.StallTimeout = sarama.ReadCommitted, 3*time.Second
@@ -98,12 +99,12 @@ func (c *chaos) open() {
 			if slices.Contains(withHooks, client) {
 				w.Options.Hooks = &marshal.ClaimHooks{} // the worker fills them in
 			}
-			w.DeadLetterTopic = letters                           // a message that ends there counts as lost
-			w.Options.BalanceByLoad = !w.Options.ClaimEntireTopic // the others keep the default plan under test
+			w.DeadLetterTopic = deadLetters                       // a dead-lettered message counts as lost
+			w.Options.BalanceByLoad = !w.Options.ClaimEntireTopic // the others keep the default assignment under test
 			w.Options.CoPartition = slices.Equal(topics, c.joined)
 		}}
 		c.slots = append(c.slots, s)
-		c.man(s)
+		c.startNext(s)
 	}
 	add("fetch", topics, func(w *workers.Worker) { w.Readers = 4 })
 	add("channel", topics, func(w *workers.Worker) { w.Read = workers.Channel })
@@ -122,20 +123,20 @@ func (c *chaos) open() {
 	add("join-pattern", c.joined, byPattern)
 	add("join-stuck", c.joined, func(w *workers.Worker) { w.Readers, w.Hang, w.HangEach = 2, 8*time.Second, 40*time.Second })
 	for _, t := range c.joined {
-		c.flow(t, 0, joinedPartitions)
+		c.startProducing(t, 0, joinedPartitions)
 	}
-	c.lives = []int64{testutil.Now()}
-	c.flow(c.parts, 0, c.grown)
-	c.flow(c.cut, 0, cutPartitions)
-	c.flow(c.life, 0, lifePartitions)
+	c.createdAt = []int64{testutil.Now()}
+	c.startProducing(c.parts, 0, c.grown)
+	c.startProducing(c.truncated, 0, truncatedPartitions)
+	c.startProducing(c.recreatedTopic, 0, recreatedPartitions)
 	for _, t := range c.wholes {
-		c.flow(t, 0, wholePartitions)
+		c.startProducing(t, 0, wholePartitions)
 	}
 	c.transactions = c.transact()
 	c.once = c.openOnce()
 	begun := testutil.Now()
-	c.wait("everything to flow", func() bool { return c.readSince(begun) })
-	c.rest(10 * time.Second)
+	c.wait("every partition to deliver", func() bool { return c.readSince(begun) })
+	c.sleep(10 * time.Second)
 }
 
 // byPattern replaces a worker's topics by a pattern that matches them.
@@ -143,7 +144,7 @@ func byPattern(w *workers.Worker) {
 	w.Options.TopicPattern, w.Topics = regexp.MustCompile("^("+strings.Join(w.Topics, "|")+")$"), nil
 }
 
-// fault is one that may come, as often as its weight says.
+// fault is a disruption that the test can inject. Its weight determines how often it is chosen.
 type fault struct {
 	name   string
 	weight int
@@ -156,31 +157,31 @@ func (c *chaos) faults() []fault {
 		{"a worker is killed", 4, func() { c.replace(c.kill) }},
 		{"a worker is killed during a replay", 3, c.replay},
 		{"a worker ends by SIGTERM", 3, func() { c.replace(c.term) }},
-		{"a worker is frozen", 3, func() { s := c.anyone(); c.freeze(s, s.stop, s.cont, c.between(time.Second, 2*c.ttl)) }},
-		{"a worker's network is cut", 3, func() { s := c.anyone(); c.freeze(s, s.p.Cut, s.p.Cut, c.between(time.Second, 2*c.ttl)) }},
+		{"a worker is frozen", 3, func() { s := c.randomSlot(); c.freeze(s, s.stop, s.cont, c.between(time.Second, 2*c.ttl)) }},
+		{"a worker's network is cut", 3, func() { s := c.randomSlot(); c.freeze(s, s.p.Cut, s.p.Cut, c.between(time.Second, 2*c.ttl)) }},
 		{"a broker is killed", 2, func() {
 			b := broker()
 			kafkaScript(c.t, "kill", b)
-			c.rest(c.between(0, 5*time.Second))
+			c.sleep(c.between(0, 5*time.Second))
 			kafkaScript(c.t, "up", b)
 		}},
 		{"a broker is frozen", 2, func() {
 			b := broker()
 			kafkaScript(c.t, "freeze", b)
-			c.rest(c.between(time.Second, 15*time.Second))
+			c.sleep(c.between(time.Second, 15*time.Second))
 			kafkaScript(c.t, "thaw", b)
 		}},
 		{"a broker is restarted", 2, func() { kafkaScript(c.t, "restart", broker()) }},
 		{"leaders are moved", 2, c.moveLeaders},
 		{"partitions are added", 1, c.grow},
-		{"a topic is deleted and made anew", 2, c.anew},
-		{"the start of a log is cut", 2, c.truncate},
-		{"the brokers lose records of the coordination topic", 1, c.forget},
+		{"a topic is deleted and re-created", 2, c.recreateTopic},
+		{"a partition's oldest records are deleted", 2, c.truncate},
+		{"the brokers lose records of the coordination topic", 1, c.loseCoordinationRecords},
 		{"a broker and a worker are killed", 2, func() {
 			b := broker()
 			kafkaScript(c.t, "kill", b)
 			c.replace(c.kill)
-			c.rest(c.between(0, 5*time.Second))
+			c.sleep(c.between(0, 5*time.Second))
 			kafkaScript(c.t, "up", b)
 		}},
 	}
@@ -190,7 +191,7 @@ func (c *chaos) faults() []fault {
 	return slices.DeleteFunc(all, func(f fault) bool { return !only.MatchString(f.name) })
 }
 
-func (c *chaos) one() {
+func (c *chaos) injectRandomFault() {
 	faults := c.faults()
 	sum := 0
 	for _, f := range faults {
@@ -199,7 +200,7 @@ func (c *chaos) one() {
 	at := c.rng.IntN(sum)
 	for _, f := range faults {
 		if at -= f.weight; at < 0 {
-			c.strike(f.name, f.do)
+			c.inject(f.name, f.do)
 			c.once.awaitFlow(f.name)
 			if n := len(c.losses); n > 0 && c.losses[n-1].To == 0 {
 				c.losses[n-1].To = testutil.Now() + c.ttl.Nanoseconds()
@@ -209,8 +210,8 @@ func (c *chaos) one() {
 	}
 }
 
-// replay has the first messages of each partition of one topic delivered again, and kills a worker
-// meanwhile. An owner that does not use Run refuses.
+// replay replays the first three messages of each partition of one topic, and kills a worker meanwhile.
+// An owner that does not use Run refuses the replay.
 func (c *chaos) replay() {
 	log, _ := testenv.CaptureLogs(c.t)
 	cluster, err := marshal.DialContext(c.within(patience), "operator", c.addrs, marshal.WithTopic(cmp.Or(c.coordination, marshal.MarshalTopic)), marshal.WithLogger(log))
@@ -232,17 +233,17 @@ func (c *chaos) replay() {
 	c.t.Logf("%d messages were replayed", handled.Load())
 }
 
-// replace ends a worker, and starts its successor after a while.
+// replace stops a random worker with end, and starts its successor after a while.
 func (c *chaos) replace(end func(*workers.Process)) {
-	s := c.anyone()
+	s := c.randomSlot()
 	end(s.p)
-	c.rest(c.between(0, 3*time.Second))
-	c.man(s)
+	c.sleep(c.between(0, 3*time.Second))
+	c.startNext(s)
 }
 
-// moveLeaders has the leaders of a topic be other ones.
+// moveLeaders shuffles the replicas of a random topic, and elects the preferred leaders.
 func (c *chaos) moveLeaders() {
-	topic := []string{c.parts, c.cut, c.txn, c.wholes[0]}[c.rng.IntN(4)]
+	topic := []string{c.parts, c.truncated, c.txn, c.wholes[0]}[c.rng.IntN(4)]
 	n := c.partitions(topic)
 	assignment := make([][]int32, n)
 	for p := range assignment {
@@ -250,10 +251,10 @@ func (c *chaos) moveLeaders() {
 			assignment[p] = append(assignment[p], int32(r+1))
 		}
 	}
-	c.manage("reassigning "+topic, func(_ sarama.Client, admin sarama.ClusterAdmin) error {
+	c.retryAdmin("the reassignment of "+topic, func(_ sarama.Client, admin sarama.ClusterAdmin) error {
 		return admin.AlterPartitionReassignments(topic, assignment)
 	})
-	c.manage("electing leaders of "+topic, func(_ sarama.Client, admin sarama.ClusterAdmin) error {
+	c.retryAdmin("the election of leaders for "+topic, func(_ sarama.Client, admin sarama.ClusterAdmin) error {
 		return elect(admin, sarama.PreferredElection, topic, n)
 	})
 }
@@ -265,70 +266,70 @@ func (c *chaos) grow() {
 	}
 	from := c.grown
 	c.grown += 2
-	c.manage("adding partitions", func(_ sarama.Client, admin sarama.ClusterAdmin) error {
+	c.retryAdmin("the new partitions", func(_ sarama.Client, admin sarama.ClusterAdmin) error {
 		err := admin.CreatePartitions(c.parts, c.grown, nil, false)
-		if c.partitions(c.parts) == int(c.grown) { // an answer may have been lost
+		if c.partitions(c.parts) == int(c.grown) { // an earlier attempt may have succeeded without a response
 			return nil
 		}
 		return err
 	})
-	c.wait("leaders", func() bool { return c.partitions(c.parts) == int(c.grown) })
-	c.flow(c.parts, from, c.grown)
+	c.wait("leaders for the new partitions", func() bool { return c.partitions(c.parts) == int(c.grown) })
+	c.startProducing(c.parts, from, c.grown)
 }
 
-// anew deletes a topic and makes another one of its name.
-func (c *chaos) anew() {
-	c.ebb(c.life)
-	c.bury()
-	c.manage("deleting "+c.life, func(_ sarama.Client, admin sarama.ClusterAdmin) error {
-		err := admin.DeleteTopic(c.life)
-		if errors.Is(err, sarama.ErrUnknownTopicOrPartition) { // an answer may have been lost
+// recreateTopic deletes a topic and creates another with the same name.
+func (c *chaos) recreateTopic() {
+	c.stopProducing(c.recreatedTopic)
+	c.archiveProduced()
+	c.retryAdmin("the deletion of "+c.recreatedTopic, func(_ sarama.Client, admin sarama.ClusterAdmin) error {
+		err := admin.DeleteTopic(c.recreatedTopic)
+		if errors.Is(err, sarama.ErrUnknownTopicOrPartition) { // an earlier attempt may have succeeded without a response
 			return nil
 		}
 		return err
 	})
-	c.wait("it is gone", func() bool { return c.partitions(c.life) == 0 })
-	c.create(c.life, lifePartitions, nil)
-	c.lives = append(c.lives, testutil.Now())
-	c.flow(c.life, 0, lifePartitions)
+	c.wait("the topic to disappear", func() bool { return c.partitions(c.recreatedTopic) == 0 })
+	c.create(c.recreatedTopic, recreatedPartitions, nil)
+	c.createdAt = append(c.createdAt, testutil.Now())
+	c.startProducing(c.recreatedTopic, 0, recreatedPartitions)
 }
 
-// bury puts what was written in the present life aside.
-func (c *chaos) bury() {
+// archiveProduced moves the offsets produced to the current incarnation of recreatedTopic into c.archived.
+func (c *chaos) archiveProduced() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for p := range int32(lifePartitions) {
-		place := testutil.Place{Topic: c.life, Partition: p}
-		c.former[testutil.Place{Topic: testutil.NameOfLife(c.life, len(c.lives)-1), Partition: p}] = c.produced[place]
+	for p := range int32(recreatedPartitions) {
+		place := testutil.Place{Topic: c.recreatedTopic, Partition: p}
+		c.archived[testutil.Place{Topic: testutil.NameOfLife(c.recreatedTopic, len(c.createdAt)-1), Partition: p}] = c.produced[place]
 		delete(c.produced, place)
 	}
 }
 
-// truncate cuts the start of a log off, up to somewhere near its end, and so perhaps beyond what was read.
+// truncate deletes a partition's records up to an offset near its end, which may be beyond what the group has read.
 func (c *chaos) truncate() {
-	p := int32(c.rng.IntN(cutPartitions))
-	place := testutil.Place{Topic: c.cut, Partition: p}
+	p := int32(c.rng.IntN(truncatedPartitions))
+	place := testutil.Place{Topic: c.truncated, Partition: p}
 	var below int64
-	c.manage("cutting a log", func(client sarama.Client, admin sarama.ClusterAdmin) error {
-		if below == 0 { // after an answer that was lost the same again
-			end, err := client.GetOffset(c.cut, p, sarama.OffsetNewest)
+	c.retryAdmin("the deletion of records", func(client sarama.Client, admin sarama.ClusterAdmin) error {
+		if below == 0 { // a retry must delete up to the same offset
+			end, err := client.GetOffset(c.truncated, p, sarama.OffsetNewest)
 			if err != nil {
 				return err
 			}
 			below = max(end-int64(c.rng.IntN(40)), 1)
 		}
-		return admin.DeleteRecords(c.cut, map[int32]int64{p: below})
+		return admin.DeleteRecords(c.truncated, map[int32]int64{p: below})
 	})
-	c.cuts = append(c.cuts, truncation{place, below, testutil.Now()})
+	c.truncations = append(c.truncations, truncation{place, below, testutil.Now()})
 }
 
-// compare looks whether the processes need more than at the beginning.
-func (c *chaos) compare(base, now map[string]workers.Vitals) {
+// compareVitals checks that no worker uses many more goroutines, files or memory than at the start.
+func (c *chaos) compareVitals(base, now map[string]workers.Vitals) {
 	const more = 64 << 20
 	for _, client := range slices.Sorted(maps.Keys(base)) {
 		b, n := base[client], now[client]
 		c.t.Logf("%s: goroutines %d -> %d, files %d -> %d, RSS %d -> %d MiB", client, b.Goroutines, n.Goroutines, b.Files, n.Files, b.RSS>>20, n.RSS>>20)
-		// Holding other and more partitions needs nothing but buffers; each broker has two connections and their goroutines.
+		// More or different partitions need only buffers. Each broker adds two connections and their goroutines.
 		assert.LessOrEqual(c.t, n.Goroutines, b.Goroutines+20, client)
 		assert.LessOrEqual(c.t, n.Files, b.Files+10, client)
 		assert.LessOrEqual(c.t, n.RSS, b.RSS+more, client)

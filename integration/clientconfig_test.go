@@ -25,10 +25,10 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestPropertiesFiles(t *testing.T) {
-	on(t, oneBroker)
-	apart(t)
-	secured(t)
+func TestPropertiesFileConnectsWithTLSAndSASL(t *testing.T) {
+	requireBrokers(t, oneBroker)
+	runInParallel(t)
+	requireSecureListeners(t)
 	dir := filepath.Join(os.Getenv("KAFKA_LAB"), "tls")
 	trust := "ssl.ca.location=" + dir + "/ca.pem\n"
 	sasl := trust + "security.protocol=SASL_SSL\nbootstrap.servers=" + kafkaScript(t, "addrs", "sasltls")
@@ -63,7 +63,7 @@ func TestKerberos(t *testing.T) {
 		t.Skip("run testutil/realkafka/kerberos.sh")
 	}
 	sasl := "security.protocol=SASL_PLAINTEXT\nsasl.kerberos.service.name=kafka\nbootstrap.servers=" + kafkaScript(t, "addrs", "sasl")
-	t.Run("keytab", func(t *testing.T) { // for two sessions
+	t.Run("keytab", func(t *testing.T) { // runs for two SASL sessions
 		consumeWithProperties(t, sasl+`sasl.jaas.config=Krb5LoginModule required useKeyTab=true principal="worker" keyTab="`+keytab+`";`, 8*time.Second)
 	})
 	t.Run("ticket cache", func(t *testing.T) {
@@ -83,7 +83,7 @@ func unsignedToken(lifetime time.Duration) string {
 func consumeWithProperties(t *testing.T, text string, period time.Duration) {
 	name, plain := "properties-"+rand.Text(), sarama.NewConfig()
 	plain.Version, plain.Producer.Return.Successes, plain.Producer.Retry.Max = sarama.V3_6_0_0, true, 100
-	admin, err := sarama.NewClusterAdmin(real(), plain)
+	admin, err := sarama.NewClusterAdmin(realBrokers(), plain)
 	require.NoError(t, err)
 	defer admin.Close()
 	require.NoError(t, admin.CreateTopic(name, &sarama.TopicDetail{NumPartitions: 1, ReplicationFactor: 1}, false))
@@ -100,7 +100,7 @@ func consumeWithProperties(t *testing.T, text string, period time.Duration) {
 	consumer, err := m.NewConsumer([]string{name}, marshal.NewConsumerOptions())
 	require.NoError(t, err)
 	plain.Metadata.Retry.Max = 100
-	producer, err := sarama.NewSyncProducer(real(), plain)
+	producer, err := sarama.NewSyncProducer(realBrokers(), plain)
 	require.NoError(t, err)
 	defer producer.Close()
 

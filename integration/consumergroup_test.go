@@ -19,7 +19,7 @@ import (
 
 // eachGroupProtocol runs a test for both values of Kafka's group.protocol; "consumer" is KIP-848.
 func eachGroupProtocol(t *testing.T, test func(t *testing.T, protocol string)) {
-	on(t, oneBroker)
+	requireBrokers(t, oneBroker)
 	t.Parallel()
 	for _, protocol := range []string{"classic", "consumer"} {
 		t.Run(protocol, func(t *testing.T) { test(t, protocol) })
@@ -27,7 +27,7 @@ func eachGroupProtocol(t *testing.T, test func(t *testing.T, protocol string)) {
 }
 
 // kafkaOffset returns the group's committed offset in Kafka, or -1 if it cannot be read.
-func (s *stage) kafkaOffset(topic string, partition int32) int64 {
+func (s *fixture) kafkaOffset(topic string, partition int32) int64 {
 	cs := []kafka.Committed{{Topic: topic, Partition: partition}}
 	if err := s.client.FetchOffsets(s.within(patience), s.group, cs); err != nil {
 		s.t.Logf("reading the committed offset of %s/%d: %v", topic, partition, err)
@@ -39,7 +39,7 @@ func (s *stage) kafkaOffset(topic string, partition int32) int64 {
 func TestConsoleConsumerInTheGroupSkipsNothing(t *testing.T) {
 	eachGroupProtocol(t, func(t *testing.T, protocol string) {
 		const total, processed = 5000, 539
-		s := open(t)
+		s := newFixture(t)
 		topic := s.topic("t", 1, nil)
 		s.fill(topic, 1, total)
 		m := s.marshaler("a")
@@ -60,25 +60,25 @@ func TestConsoleConsumerInTheGroupSkipsNothing(t *testing.T) {
 		wait := startKafkaScript(t, "tool", "kafka-console-consumer", "--topic", topic, "--group", s.group,
 			"--command-property", "group.protocol="+protocol,
 			"--max-messages", fmt.Sprint(unprocessed), "--timeout-ms", fmt.Sprint(patience.Milliseconds()))
-		s.wait("the owner to warn about the other consumer", func() bool { return s.said("give it another group id") > 0 })
+		s.wait("the owner to warn about the other consumer", func() bool { return s.countLogged("give it another group id") > 0 })
 		s.fill(topic, 1, 1)
 		require.Contains(t, wait(), fmt.Sprintf("a total of %d messages", unprocessed))
 		m.Terminate()
 
-		s.start(s.worker("a2", []string{topic}, as("a")))
-		s.settle()
+		s.start(s.worker("a2", []string{topic}, withClientID("a")))
+		s.awaitCommitted()
 		s.finish()
-		got, _ := s.handed(testutil.Place{Topic: topic}, 0)
+		got, _ := s.delivered(testutil.Place{Topic: topic}, 0)
 		require.Equal(t, unprocessed, len(got), "messages delivered after the restart")
 		assert.EqualValues(t, processed, got[0])
 	})
 }
 
 func TestOffsetResetOnARunningGroupIsOverwritten(t *testing.T) {
-	on(t, oneBroker)
+	requireBrokers(t, oneBroker)
 	t.Parallel()
 	const total = 200
-	s := open(t)
+	s := newFixture(t)
 	topic := s.topic("t", 1, nil)
 	s.fill(topic, 1, total)
 	a := s.start(s.worker("a", []string{topic}))
@@ -87,7 +87,7 @@ func TestOffsetResetOnARunningGroupIsOverwritten(t *testing.T) {
 	kafkaScript(t, "reset-offsets", s.group, "--topic", topic, "--to-offset", "50")
 	reset := time.Now()
 	s.poll(200*time.Millisecond, "a warning and the restored offset", func() bool {
-		return s.said("marshal seek") > 0 && s.kafkaOffset(topic, 0) == total
+		return s.countLogged("marshal seek") > 0 && s.kafkaOffset(topic, 0) == total
 	})
 	figure(t, "the reset was overwritten after %v", time.Since(reset).Round(time.Millisecond))
 	assert.Less(t, time.Since(reset), 30*time.Second)
@@ -95,17 +95,17 @@ func TestOffsetResetOnARunningGroupIsOverwritten(t *testing.T) {
 	s.kill(a)
 	s.fill(topic, 1, 10)
 	s.start(s.worker("b", []string{topic}))
-	s.settle()
+	s.awaitCommitted()
 	s.finish()
-	assert.Zero(t, s.judge().Duplicates, "a later crash does not apply the reset")
+	assert.Zero(t, s.checkDeliveries().Duplicates, "a later crash does not apply the reset")
 }
 
 func TestRollingDeployFromAConsumerGroup(t *testing.T) {
 	eachGroupProtocol(t, func(t *testing.T, protocol string) {
 		const partitions = 4
-		s := open(t)
+		s := newFixture(t)
 		topic := s.topic("t", partitions, nil)
-		s.load(topic, partitions, steady)
+		s.load(topic, partitions, loadInterval)
 		var options []kgo.Opt
 		if protocol == "consumer" {
 			options = append(options, kgo.ServerSideBalancer())
@@ -121,7 +121,7 @@ func TestRollingDeployFromAConsumerGroup(t *testing.T) {
 		since := testutil.Now()
 		s.wait("the consumer group to rebalance", func() bool { return old.reads("b", since) == partitions })
 		b := s.join(s.worker("b", []string{topic}))
-		s.rest(2 * marshal.HeartbeatInterval) // long enough to claim, were the workers to try
+		s.sleep(2 * marshal.HeartbeatInterval) // long enough for the workers to claim, if they were going to
 		require.Zero(t, a.Handed()+b.Handed(), "messages delivered beside the consumer group")
 		assert.NoError(t, a.Marshaler.Healthy(), "a worker on standby must not block the deploy")
 
@@ -135,6 +135,6 @@ func TestRollingDeployFromAConsumerGroup(t *testing.T) {
 		for p := range s.produced {
 			s.produced[p] = []testutil.Span{{From: old.offset(p.Partition), To: s.end(p)}}
 		}
-		assert.Zero(t, s.judge().Duplicates)
+		assert.Zero(t, s.checkDeliveries().Duplicates)
 	})
 }

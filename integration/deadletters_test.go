@@ -19,7 +19,7 @@ import (
 )
 
 // rejectAll produces records with franz-go, and makes each a dead letter until the test ends.
-func (s *stage) rejectAll(deadLetterTopic string, records []*kgo.Record) *marshal.Consumer {
+func (s *fixture) rejectAll(deadLetterTopic string, records []*kgo.Record) *marshal.Consumer {
 	t, source := s.t, s.topic("source", 1, nil)
 	producer, err := kgo.NewClient(kgo.SeedBrokers(s.addrs...), kgo.DefaultProduceTopic(source),
 		kgo.ProducerBatchMaxBytes(2<<20), kgo.ProducerBatchCompression(kgo.GzipCompression()))
@@ -41,9 +41,9 @@ func (s *stage) rejectAll(deadLetterTopic string, records []*kgo.Record) *marsha
 }
 
 // Both topics have the default size limit, which the last message meets only when compressed.
-func TestDeadLettersAsFranzGoReadsThem(t *testing.T) {
-	apart(t)
-	s := open(t)
+func TestDeadLettersAreReadableByFranzGo(t *testing.T) {
+	runInParallel(t)
+	s := newFixture(t)
 	const partitions = 7
 	dead := s.topic("dead", partitions, nil)
 	own := []kgo.RecordHeader{{Key: "trace", Value: []byte("7")}, {Key: "null"}}
@@ -88,10 +88,10 @@ func TestDeadLettersAsFranzGoReadsThem(t *testing.T) {
 	}
 }
 
-func TestACompactedDeadLetterTopicBlocksOnlyMessagesWithoutAKey(t *testing.T) {
-	on(t, oneBroker) // the embedded broker accepts them
+func TestCompactedDeadLetterTopicBlocksOnlyNullKeys(t *testing.T) {
+	requireBrokers(t, oneBroker) // the embedded broker accepts null keys in a compacted topic
 	t.Parallel()
-	s := open(t)
+	s := newFixture(t)
 	records := make([]*kgo.Record, 50)
 	for i := range records {
 		if records[i] = kgo.StringRecord("v"); i%10 != 3 {

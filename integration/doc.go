@@ -1,11 +1,13 @@
-// Package integration holds the tests of whole flows: worker processes that join, end, crash, freeze and restart, and what
-// happens to topics and brokers meanwhile. They run on a real Apache Kafka, started for them:
+// Package integration holds the end-to-end tests. Worker processes join, exit, crash, freeze and
+// restart, while topics change and brokers fail. These commands start a real Apache Kafka and run the
+// tests on it:
 //
-//	make integration                              one broker, then three
-//	make integration BROKERS=1 FLOWS=Handover     a part; FLOWS is a regular expression for names of tests
+//	make integration                              all tests, on one broker and then on three
+//	make integration BROKERS=1 FLOWS=Handover     only the tests whose names match the regular expression FLOWS
 //	make environments ONLY=racks                  beside a franz-go group, on other broker versions and settings
 //
-// A test prints its figures in lines that contain "figure: ". Those that make sense there run on the embedded broker too:
+// Tests print their measurements in lines that contain "figure: ". Those that do not need a real Kafka
+// also run on the embedded broker:
 //
 //	go test -tags integration -v ./integration
 //
@@ -18,10 +20,10 @@
 // partitions, re-creates topics, deletes records, replays messages, and forces an election that loses
 // coordination records.
 //
-// After each fault every partition must flow again, with no loss, overlap or regression. No key may
-// end on an older message: if one is repeated, so are the later ones that Run had finished. Overlaps
-// within one lease of lost coordination records are counted separately, as the protocol allows. The
-// run prints recovery times for each kind of fault.
+// After each fault, every partition must resume delivery, with no loss, overlap or regression. The last
+// message processed for a key must be its newest: if one is repeated, so are the later ones that Run
+// had finished. Overlaps within one lease of lost coordination records are counted separately, as the
+// protocol allows. The run prints recovery times for each kind of fault.
 //
 // Hooks must not overlap. Messages may come only between a successful OnAssigned and the one OnRevoked
 // or OnLost that follows it, and the next owner must wait for a timely OnRevoked.

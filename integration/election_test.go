@@ -16,7 +16,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// elect has the partitions of a topic elect their leaders anew.
+// elect starts a leader election for the first n partitions of a topic.
 func elect(admin sarama.ClusterAdmin, how sarama.ElectionType, topic string, n int) error {
 	partitions := make([]int32, n)
 	for p := range partitions {
@@ -35,7 +35,8 @@ func elect(admin sarama.ClusterAdmin, how sarama.ElectionType, topic string, n i
 
 var errNotYet = errors.New("not yet")
 
-// inSync is nil once exactly these brokers have all that was written to a topic; where they are several, no other is to have it.
+// inSync returns nil if exactly these brokers are the in-sync replicas of every partition of a topic.
+// If several brokers are given, they must also be the only replicas.
 func inSync(admin sarama.ClusterAdmin, topic string, brokers ...int32) error {
 	topics, err := admin.DescribeTopics([]string{topic})
 	if err != nil {
@@ -55,9 +56,9 @@ func inSync(admin sarama.ClusterAdmin, topic string, brokers ...int32) error {
 	return nil
 }
 
-// manage does what an administrator does, until it works: brokers may have been disturbed a moment ago. Each try has a new client,
-// which knows how things are now.
-func (s *stage) manage(what string, try func(sarama.Client, sarama.ClusterAdmin) error) {
+// retryAdmin retries an admin operation until it succeeds, because the brokers may still be recovering
+// from a fault. Each attempt uses a new client, so that its metadata is current.
+func (s *fixture) retryAdmin(what string, try func(sarama.Client, sarama.ClusterAdmin) error) {
 	s.t.Helper()
 	once := func() error {
 		client, err := sarama.NewClient(s.addrs, sarama.NewConfig())
@@ -81,10 +82,10 @@ func (s *stage) manage(what string, try func(sarama.Client, sarama.ClusterAdmin)
 }
 
 // rotateLeaders gives every partition of the topics another leader. It keeps their replicas.
-func (s *stage) rotateLeaders(topics ...string) {
+func (s *fixture) rotateLeaders(topics ...string) {
 	for _, topic := range topics {
 		var assignment [][]int32
-		s.manage("reassigning "+topic, func(_ sarama.Client, admin sarama.ClusterAdmin) error {
+		s.retryAdmin("the reassignment of "+topic, func(_ sarama.Client, admin sarama.ClusterAdmin) error {
 			described, err := admin.DescribeTopics([]string{topic})
 			if err != nil || len(described[0].Partitions) == 0 {
 				return cmp.Or(err, errNotYet)
@@ -96,16 +97,16 @@ func (s *stage) rotateLeaders(topics ...string) {
 			}
 			return admin.AlterPartitionReassignments(topic, assignment)
 		})
-		s.manage("electing leaders of "+topic, func(_ sarama.Client, admin sarama.ClusterAdmin) error {
+		s.retryAdmin("the election of leaders for "+topic, func(_ sarama.Client, admin sarama.ClusterAdmin) error {
 			return elect(admin, sarama.PreferredElection, topic, len(assignment))
 		})
 	}
 }
 
-// electUnclean has a broker lead a topic of n partitions though others were in sync. As long as Kafka has not missed those, it says
-// that no election is needed.
-func (s *stage) electUnclean(topic string, n int, broker int32) {
-	s.manage("electing without those in sync", func(_ sarama.Client, admin sarama.ClusterAdmin) error {
+// electUnclean makes an out-of-sync broker the leader of a topic's n partitions. It retries, because
+// Kafka responds that no election is needed until it notices that the in-sync replicas are down.
+func (s *fixture) electUnclean(topic string, n int, broker int32) {
+	s.retryAdmin("the unclean election", func(_ sarama.Client, admin sarama.ClusterAdmin) error {
 		if err := elect(admin, sarama.UncleanElection, topic, n); err != nil {
 			return err
 		}
@@ -122,11 +123,11 @@ func (s *stage) electUnclean(topic string, n int, broker int32) {
 	})
 }
 
-// An administrator has a broker lead that lacks records which a group has read, while the group is away (KIP-320). What is written in
-// their place has their offsets.
-func TestLogCutByAnElectionWhileNobodyReadsIt(t *testing.T) {
-	on(t, threeBrokers)
-	s := open(t, ttl(2*time.Second))
+// While the group is stopped, an unclean election truncates records that the group has read (KIP-320).
+// New records reuse their offsets, so the next worker must resume at the truncation point.
+func TestUncleanElectionRewindsAStoppedGroup(t *testing.T) {
+	requireBrokers(t, threeBrokers)
+	s := newFixture(t, ttl(2*time.Second))
 	const kept, lost, others = 100, 50, 80
 	topic := "t-" + s.run
 	one := "1"
@@ -136,17 +137,17 @@ func TestLogCutByAnElectionWhileNobodyReadsIt(t *testing.T) {
 		}, false)
 		return err == nil || s.partitions(topic) == 1
 	})
-	s.manage("both replicas", func(_ sarama.Client, admin sarama.ClusterAdmin) error { return inSync(admin, topic, 1, 2) })
+	s.retryAdmin("both replicas to be in sync", func(_ sarama.Client, admin sarama.ClusterAdmin) error { return inSync(admin, topic, 1, 2) })
 	s.fill(topic, 1, kept)
 	kafkaScript(t, "kill", "2")
-	s.manage("one that goes on alone", func(_ sarama.Client, admin sarama.ClusterAdmin) error { return inSync(admin, topic, 1) })
+	s.retryAdmin("broker 1 to be the only in-sync replica", func(_ sarama.Client, admin sarama.ClusterAdmin) error { return inSync(admin, topic, 1) })
 	s.fill(topic, 1, lost)
 	s.start(s.worker("a", []string{topic}))
-	s.balanced(1, 1)
+	s.awaitBalanced(1, 1)
 	s.finish()
 	place := testutil.Place{Topic: topic}
-	got, token := s.handed(place, 0)
-	require.Equal(t, from(0, kept+lost), got)
+	got, token := s.delivered(place, 0)
+	require.Equal(t, offsetRange(0, kept+lost), got)
 
 	kafkaScript(t, "kill", "1")
 	kafkaScript(t, "up", "2")
@@ -156,7 +157,7 @@ func TestLogCutByAnElectionWhileNobodyReadsIt(t *testing.T) {
 	kafkaScript(t, "up", "1")
 
 	s.start(s.worker("b", []string{topic}))
-	s.wait("those in their place", func() bool { got, _ = s.handed(place, token); return len(got) >= others })
-	assert.Equal(t, from(kept, kept+others), got)
+	s.wait("the records that replaced the lost ones", func() bool { got, _ = s.delivered(place, token); return len(got) >= others })
+	assert.Equal(t, offsetRange(kept, kept+others), got)
 	s.finish()
 }

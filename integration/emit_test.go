@@ -22,8 +22,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 )
 
-// source makes a topic with one partition and n messages, which have ten keys in turn.
-func (s *stage) source(name string, n int) string {
+// source creates a topic with one partition and n messages, which cycle through ten keys.
+func (s *fixture) source(name string, n int) string {
 	topic := s.topic(name, 1, nil)
 	producer, err := kgo.NewClient(kgo.SeedBrokers(s.addrs...), kgo.DefaultProduceTopic(topic))
 	require.NoError(s.t, err)
@@ -37,7 +37,7 @@ func (s *stage) source(name string, n int) string {
 }
 
 // runOn runs a handler on a topic until the test ends. The topic's name is also the worker's client ID.
-func (s *stage) runOn(topic string, config *sarama.Config, options marshal.ConsumerOptions, handle func(*marshal.Message) error) *marshal.Consumer {
+func (s *fixture) runOn(topic string, config *sarama.Config, options marshal.ConsumerOptions, handle func(*marshal.Message) error) *marshal.Consumer {
 	m := s.marshaler(topic, marshal.WithSaramaConfig(config))
 	s.t.Cleanup(m.Terminate)
 	c, err := m.NewConsumer([]string{topic}, options)
@@ -52,7 +52,7 @@ func (s *stage) runOn(topic string, config *sarama.Config, options marshal.Consu
 }
 
 // committed waits for n committed records of a topic.
-func (s *stage) committed(topic string, n int) (records []*kgo.Record) {
+func (s *fixture) committed(topic string, n int) (records []*kgo.Record) {
 	reader, err := kgo.NewClient(kgo.SeedBrokers(s.addrs...), kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
 	require.NoError(s.t, err)
 	defer reader.Close()
@@ -67,7 +67,7 @@ func (s *stage) committed(topic string, n int) (records []*kgo.Record) {
 
 // copyWithEachCodec checks what plain Emit writes. The broker decompresses and validates each batch, and the
 // topic's size limit makes it refuse some.
-func (s *stage) copyWithEachCodec() {
+func (s *fixture) copyWithEachCodec() {
 	const n = 5000
 	began := time.Now().Truncate(time.Millisecond)
 	eventTime := func(offset int) time.Time { return began.Add(-time.Duration(offset) * time.Second) }
@@ -99,17 +99,17 @@ func (s *stage) copyWithEachCodec() {
 	}
 }
 
-func TestOutputsAsFranzGoReadsThem(t *testing.T) {
-	apart(t)
-	open(t).copyWithEachCodec()
+func TestEmitOutputsAreReadableByFranzGo(t *testing.T) {
+	runInParallel(t)
+	newFixture(t).copyWithEachCodec()
 }
 
 // By default, Kafka refuses a timestamp that is more than an hour ahead.
-func TestAnInvalidTimestampHoldsOnlyItsKey(t *testing.T) {
+func TestEmitInvalidTimestampBlocksOnlyItsKey(t *testing.T) {
 	for _, exactlyOnce := range []bool{false, true} {
 		t.Run(fmt.Sprint(exactlyOnce), func(t *testing.T) {
-			apart(t)
-			s := open(t)
+			runInParallel(t)
+			s := newFixture(t)
 			out := s.topic("out", 1, nil)
 			c := s.runOn(s.source("in", 500), nil, marshal.ConsumerOptions{ExactlyOnce: exactlyOnce}, func(m *marshal.Message) error {
 				o := marshal.Output{Topic: out, Key: m.Key}
@@ -125,16 +125,17 @@ func TestAnInvalidTimestampHoldsOnlyItsKey(t *testing.T) {
 	}
 }
 
-// An output compresses to less than the limit, but the broker converts it to the topic's compression.type.
-// Outputs of other keys follow it under a new epoch.
-func TestAdviceOnAnOutputThatTheBrokerRecompresses(t *testing.T) {
-	on(t, oneBroker)
+// An output compresses to less than the size limit, but the broker converts it to the topic's
+// compression.type, which exceeds the limit. Outputs of other keys follow it under a new producer
+// epoch. The limit that Healthy advises must be enough for the output.
+func TestEmitAdvisesASizeLimitForRecompressedOutput(t *testing.T) {
+	requireBrokers(t, oneBroker)
 	t.Parallel()
 	noise := make([]byte, 700_000)
 	_, _ = rand.Read(noise)
 	for _, compression := range []string{"uncompressed", "snappy", "lz4"} {
 		t.Run(compression, func(t *testing.T) {
-			s := open(t)
+			s := newFixture(t)
 			out := s.topic("out", 1, map[string]string{"compression.type": compression})
 			c := s.runOn(s.source("in", 20), nil, marshal.ConsumerOptions{}, func(m *marshal.Message) error {
 				o := marshal.Output{Topic: out, Key: m.Key}
@@ -155,10 +156,10 @@ func TestAdviceOnAnOutputThatTheBrokerRecompresses(t *testing.T) {
 }
 
 // The last transaction of a consumer group is still open when Marshal replaces that group.
-func TestAPendingOffsetOfTheReplacedGroupIsAwaited(t *testing.T) {
-	on(t, oneBroker) // the embedded broker makes all of a group's offsets unstable
+func TestStartWaitsForAPendingTransactionalOffset(t *testing.T) {
+	requireBrokers(t, oneBroker) // the embedded broker makes all of a group's offsets unstable
 	t.Parallel()
-	s := open(t)
+	s := newFixture(t)
 	pending, other := s.source("pending", 11), s.source("other", 5)
 	tx, ctx := s.transactor(), s.within(patience)
 	require.NoError(t, tx.CommitOffsets(ctx, s.group, []kafka.Committed{{Topic: pending, Offset: 10}}))
@@ -176,7 +177,7 @@ func TestAPendingOffsetOfTheReplacedGroupIsAwaited(t *testing.T) {
 	for range 5 {
 		require.Equal(t, other, fetch().Topic)
 	}
-	s.wait("the wait to show", func() bool { return c.Healthy() != nil })
+	s.wait("Healthy to report the pending offset", func() bool { return c.Healthy() != nil })
 	require.NoError(t, tx.Commit(ctx))
 	assert.EqualValues(t, 10, fetch().Offset)
 }

@@ -16,7 +16,7 @@ import (
 )
 
 // allow grants the limited user an operation on some resources.
-func (s *stage) allow(op sarama.AclOperation, kind sarama.AclResourceType, names ...string) {
+func (s *fixture) allow(op sarama.AclOperation, kind sarama.AclResourceType, names ...string) {
 	s.t.Helper()
 	acl := &sarama.Acl{Principal: "User:" + secure.Limited, Host: "*", Operation: op, PermissionType: sarama.AclPermissionAllow}
 	for _, name := range names {
@@ -25,8 +25,8 @@ func (s *stage) allow(op sarama.AclOperation, kind sarama.AclResourceType, names
 	}
 }
 
-// requestor returns a client for raw requests. Unlike the stage's admin, it avoids stopped brokers.
-func (s *stage) requestor() kmsg.Requestor {
+// requestor returns a client for raw requests. Unlike the fixture's admin client, it avoids stopped brokers.
+func (s *fixture) requestor() kmsg.Requestor {
 	s.t.Helper()
 	client, err := kgo.NewClient(kgo.SeedBrokers(s.addrs...))
 	require.NoError(s.t, err)
@@ -35,7 +35,7 @@ func (s *stage) requestor() kmsg.Requestor {
 }
 
 // coordinationConfig returns a setting of the coordination topic.
-func (s *stage) coordinationConfig(name string) string {
+func (s *fixture) coordinationConfig(name string) string {
 	s.t.Helper()
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	req.Resources = []kmsg.DescribeConfigsRequestResource{
@@ -48,7 +48,7 @@ func (s *stage) coordinationConfig(name string) string {
 }
 
 // assertReplication checks the replication factor and minimum ISR of the coordination topic.
-func (s *stage) assertReplication(replicas, minISR int) {
+func (s *fixture) assertReplication(replicas, minISR int) {
 	s.t.Helper()
 	topics, err := s.client.Topics(s.within(patience), s.coordination)
 	require.NoError(s.t, err)
@@ -58,7 +58,7 @@ func (s *stage) assertReplication(replicas, minISR int) {
 }
 
 // awaitOffload waits until the records that a partition has now exist only in the remote tier.
-func (s *stage) awaitOffload(topic string, partition int32) {
+func (s *fixture) awaitOffload(topic string, partition int32) {
 	s.t.Helper()
 	const earliestLocal = -4 // a ListOffsets timestamp
 	client := s.requestor()

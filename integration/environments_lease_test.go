@@ -46,7 +46,7 @@ func (g *gapMeter) received(partition int32) {
 func (g *gapMeter) OnFetchRecordUnbuffered(r *kgo.Record, _ bool) { g.received(r.Partition) }
 
 // take returns the longest gap since the last call, once a message has arrived after since.
-func (g *gapMeter) take(s *stage, since time.Time) (longest time.Duration) {
+func (g *gapMeter) take(s *fixture, since time.Time) (longest time.Duration) {
 	s.wait("a message", func() bool {
 		g.mu.Lock()
 		defer g.mu.Unlock()
@@ -59,7 +59,7 @@ func (g *gapMeter) take(s *stage, since time.Time) (longest time.Duration) {
 	return longest
 }
 
-// A leaseCase is a group's lease, and what the dying broker is to its coordination partition.
+// A leaseCase is a group's lease duration, and whether the broker that dies leads the group's coordination partition.
 type leaseCase struct {
 	ttl    time.Duration
 	leader bool
@@ -106,9 +106,9 @@ func brokerDies(r *trial) {
 		meter, franz := &gapMeter{partition: broker - 1}, r.franzGroup(fmt.Sprint(r.franz.id, broker), r.data)
 		meters[meter] = consumerGroup
 		franz.start("member", r.brokers, workers.Connection{}, kgo.WithHooks(meter))
-		r.rest(3 * time.Second) // a new member heartbeats more often
+		r.sleep(3 * time.Second) // a new member heartbeats more often
 		for meter := range meters {
-			meter.take(r.stage, time.Time{})
+			meter.take(r.fixture, time.Time{})
 		}
 
 		killed := time.Now()
@@ -117,10 +117,10 @@ func brokerDies(r *trial) {
 			return !slices.ContainsFunc(r.shards(), func(p *sarama.PartitionMetadata) bool { return slices.Contains(p.Isr, broker) })
 		})
 		figure(r.t, "Kafka dropped broker %d from the in-sync replicas after %.1f s", broker, time.Since(killed).Seconds())
-		r.rest(2 * marshal.HeartbeatInterval) // a lease may still expire before its next heartbeat is read back
+		r.sleep(2 * marshal.HeartbeatInterval) // a lease may still expire before its next heartbeat is read back
 		recovered := time.Now()
 		for meter, name := range meters {
-			gaps[name] = append(gaps[name], meter.take(r.stage, recovered).Round(100*time.Millisecond))
+			gaps[name] = append(gaps[name], meter.take(r.fixture, recovered).Round(100*time.Millisecond))
 		}
 		var leaving sync.WaitGroup
 		for _, m := range members {
@@ -161,7 +161,8 @@ func (r *trial) shards() (partitions []*sarama.PartitionMetadata) {
 	return partitions
 }
 
-// groupFor returns the name of a new group whose coordination partition is as the case asks.
+// groupFor returns the name of a new group. The broker leads that group's coordination partition if and
+// only if c.leader is set.
 func (r *trial) groupFor(c leaseCase, broker int32, index int) string {
 	leaders := map[int32]int32{}
 	for _, p := range r.shards() {

@@ -43,7 +43,7 @@ var clusters = []cluster{
 	{
 		name: "shared", brokers: 1, script: map[string]string{"KAFKA_SECURITY": "1", "KAFKA_PLUGINS": "1"},
 		environments: []environment{
-			{name: "kafka-4.4", run: (*trial).play, quick: true},
+			{name: "kafka-4.4", run: (*trial).runSteps, quick: true},
 			{name: "tiered-storage", run: tieredStorage, quick: true},
 			{name: "create-topic-policy", run: createTopicPolicy, quick: true},
 			{name: "few-acls", run: fewACLs, quick: true},
@@ -110,17 +110,17 @@ var clusters = []cluster{
 	{
 		name: "2.4", brokers: 1, script: release("2.4.1"),
 		environments: []environment{
-			{name: "kafka-2.4", run: (*trial).play, quick: true},
+			{name: "kafka-2.4", run: (*trial).runSteps, quick: true},
 			{name: "emit-on-2.4", run: plainEmit, quick: true},
 		},
 	},
 	{
 		name: "2.8", brokers: 1, script: release("2.8.2"),
-		environments: []environment{{name: "kafka-2.8", run: (*trial).play}},
+		environments: []environment{{name: "kafka-2.8", run: (*trial).runSteps}},
 	},
 	{
 		name: "3.9", brokers: 1, script: release("3.9.1"),
-		environments: []environment{{name: "kafka-3.9", run: (*trial).play}},
+		environments: []environment{{name: "kafka-3.9", run: (*trial).runSteps}},
 	},
 }
 
@@ -202,7 +202,7 @@ func tieredStorage(r *trial) {
 		r.awaitOffload(r.coordination, r.shard())
 		r.awaitOffload(r.data, 0)
 	}
-	r.play()
+	r.runSteps()
 }
 
 func createTopicPolicy(r *trial) {
@@ -210,7 +210,7 @@ func createTopicPolicy(r *trial) {
 	week := "604800000"
 	forbidden := &sarama.TopicDetail{NumPartitions: 1, ReplicationFactor: 1, ConfigEntries: map[string]*string{"retention.ms": &week}}
 	require.ErrorIs(r.t, r.admin.CreateTopic(r.coordination, forbidden, true), sarama.ErrPolicyViolation)
-	r.play()
+	r.runSteps()
 	assert.Equal(r.t, "LogAppendTime", r.coordinationConfig("message.timestamp.type"), "a permitted setting is kept")
 }
 
@@ -222,18 +222,18 @@ func fewACLs(r *trial) {
 	r.allow(sarama.AclOperationRead, sarama.AclResourceTopic, r.data, r.coordination)
 	r.allow(sarama.AclOperationWrite, sarama.AclResourceTopic, r.coordination)
 	r.allow(sarama.AclOperationRead, sarama.AclResourceGroup, r.group, r.franz.id)
-	r.play()
+	r.runSteps()
 }
 
 func highLatency(r *trial) {
 	r.logIn(secure.Worker)
 	r.connection.RoundTrip = 300 * time.Millisecond
-	r.play()
+	r.runSteps()
 }
 
 func slowDials(r *trial) {
 	r.connection.DialDelay = 1200 * time.Millisecond
-	r.play()
+	r.runSteps()
 }
 
 // byteRateQuota starts each group on a backlog of 20 seconds' worth of its quota. Marshal's reads of
@@ -261,18 +261,18 @@ func byteRateQuota(r *trial) {
 			}
 		}
 	}
-	r.play()
+	r.runSteps()
 }
 
 func mskDefaults(r *trial) {
-	r.play()
+	r.runSteps()
 	assert.Equal(r.t, "false", r.coordinationConfig("unclean.leader.election.enable"))
 	r.assertReplication(3, 2)
 }
 
 func racks(r *trial) {
 	r.racks = []string{"rack1", "rack2", "rack3"}
-	r.play()
+	r.runSteps()
 }
 
 // connectionRateLimit starts 20 workers of each group at once.
@@ -280,7 +280,7 @@ func connectionRateLimit(r *trial) {
 	r.brokers, r.franzBrokers = listener(r.t, secure.TLS), listener(r.t, secure.MutualTLS)
 	r.connection.Authority = authority()
 	r.initial, r.width, r.interval = 20, 21, 500*time.Millisecond
-	r.play()
+	r.runSteps()
 	assert.LessOrEqual(r.t, r.firstStart.marshal, 2*r.firstStart.franz, "time until all workers read")
 }
 
@@ -292,15 +292,15 @@ func idleConnections(r *trial) {
 		_, err := r.loads[0].Stop() // the next load accounts for the partitions from offset 0
 		require.NoError(r.t, err)
 		r.loads = nil
-		r.rest(3 * maxIdle)
+		r.sleep(3 * maxIdle)
 		r.load(r.data, r.width, r.interval)
 	}
-	r.play()
+	r.runSteps()
 }
 
 func compactByDefault(r *trial) {
 	r.topicConfig = map[string]string{"cleanup.policy": "delete"}
-	r.play()
+	r.runSteps()
 	assert.Equal(r.t, "delete", r.coordinationConfig("cleanup.policy"))
 }
 
@@ -308,14 +308,14 @@ func compactByDefault(r *trial) {
 // replicas on it.
 func brokerDown(r *trial) {
 	r.beforeStart = func() { kafkaScript(r.t, "stop", "1") }
-	r.play()
+	r.runSteps()
 	r.assertReplication(3, 2)
 }
 
 // brokerDownWithZooKeeper does the same on a cluster that refuses more replicas than live brokers.
 func brokerDownWithZooKeeper(r *trial) {
 	r.beforeStart = func() { kafkaScript(r.t, "stop", "1") }
-	r.play()
+	r.runSteps()
 	r.assertReplication(2, 1)
-	assert.NotZero(r.t, r.said("kafka-reassign-partitions"), "a warning names the repair command")
+	assert.NotZero(r.t, r.countLogged("kafka-reassign-partitions"), "a warning names the repair command")
 }

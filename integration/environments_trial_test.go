@@ -26,10 +26,10 @@ const (
 	franzSuffix = "-franz" // keeps franz-go's group id and client id apart from Marshal's
 )
 
-// A trial takes a Marshal group and a franz-go group, both with their defaults, through the same
-// steps on the same topic. An environment changes its settings and then calls play.
+// A trial takes a Marshal group and a franz-go group, both with their defaults, through the same steps
+// on the same topic. An environment changes its settings and then calls runSteps.
 type trial struct {
-	*stage
+	*fixture
 
 	data                  string // the topic that both groups read
 	width                 int32  // its partition count
@@ -55,18 +55,18 @@ type durations struct{ marshal, franz time.Duration }
 
 func newTrial(t *testing.T) *trial {
 	// Without a watcher, the workers create the coordination topic and detect a crash themselves.
-	s := open(t, apartLog, func(s *stage) { s.unwatched = true })
+	s := newFixture(t, ownCoordinationTopic, func(s *fixture) { s.unwatched = true })
 	data := "data-" + s.run
 	return &trial{
-		stage: s, data: data, width: 4, interval: 200 * time.Millisecond, initial: 1,
+		fixture: s, data: data, width: 4, interval: 200 * time.Millisecond, initial: 1,
 		brokers: s.addrs, franzBrokers: s.addrs, racks: []string{""},
 		beforeStart: func() {}, whileRunning: func() {}, whileStopped: func() {},
 		franz: s.franzGroup(s.group+franzSuffix, data), byName: map[string]*workers.Process{},
 	}
 }
 
-// play runs a first start, a join, a handover, a restart and a crash, then checks the guarantees.
-func (r *trial) play() {
+// runSteps runs a first start, a join, a handover, a restart and a crash, then checks the guarantees.
+func (r *trial) runSteps() {
 	r.create(r.data, r.width, r.topicConfig)
 	r.wait("the group coordinator", func() bool { // a new cluster creates __consumer_offsets on demand
 		return r.client.FetchOffsets(r.within(patience), r.group, []kafka.Committed{{Topic: r.data}}) == nil
@@ -89,7 +89,7 @@ func (r *trial) play() {
 	r.stopBoth("joiner")
 	r.whileStopped()
 	r.startBoth("restart", all, "restarted")
-	assert.Zero(r.t, r.said(declaredDead), "evictions before the crash")
+	assert.Zero(r.t, r.countLogged(evictedText), "evictions before the crash")
 
 	// Only Marshal crashes: the consumer group would wait out a session timeout of 45 seconds.
 	r.kill(r.byName["restarted"])
@@ -98,10 +98,10 @@ func (r *trial) play() {
 
 	r.drain()
 	r.term(r.byName["successor"])
-	for _, d := range r.judge().Repeats {
+	for _, d := range r.checkDeliveries().Repeats {
 		assert.Equal(r.t, testutil.AfterKill, d.Cause, "redelivery of %v offsets %v", d.Place, d.Offsets)
 	}
-	assert.Zero(r.t, r.said("level=error"), "errors logged")
+	assert.Zero(r.t, r.countLogged("level=error"), "errors logged")
 	r.logWarnings(initial[0], "joiner", "restarted")
 }
 
@@ -178,7 +178,7 @@ func (r *trial) awaitReads(step string, since int64, partitions int, names ...st
 // drain stops the load and waits until both groups have consumed all of it.
 func (r *trial) drain() {
 	r.t.Helper()
-	require.NoError(r.t, r.book(r.loads[0]))
+	require.NoError(r.t, r.stopLoad(r.loads[0]))
 	for p := range r.produced {
 		r.poll(trialPoll, fmt.Sprint("Marshal to commit the end of ", p), func() bool {
 			return r.kafkaOffset(p.Topic, p.Partition) == r.end(p)

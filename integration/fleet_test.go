@@ -23,19 +23,20 @@ import (
 	"github.com/kafka-marshal/marshal/testutil/workers"
 )
 
-// fleet is a stage with workers that are disturbed for a long time, and everything that the judge has to be told of it.
+// fleet is a fixture for the long tests, which inject faults into many workers. It records the faults
+// for the checkers.
 type fleet struct {
-	*stage
-	rng    *rand.Rand
-	slots  []*slot
-	loads  map[string][]*workers.Load // by topic
-	placed map[string]int32           // partitions of each topic under load
-	seen   *seen
-	kinds  map[string][]time.Duration // how long it took from each kind of fault until every partition was read again
-	down   string                     // what is disturbed at present
+	*fixture
+	rng              *rand.Rand
+	slots            []*slot
+	loads            map[string][]*workers.Load // by topic
+	loadedPartitions map[string]int32           // the number of partitions under load, by topic
+	deliveryTail     *deliveryTail
+	recoveryTimes    map[string][]time.Duration // by kind of fault, the time until every partition delivered again
+	currentFault     string                     // the name of the fault in progress
 }
 
-// slot is a place in the fleet: one process after another.
+// slot is one client ID in the fleet. When its process ends, a new process takes the slot.
 type slot struct {
 	client string
 	topics []string
@@ -45,49 +46,49 @@ type slot struct {
 }
 
 // seconds reads a duration from the environment.
-func (s *stage) seconds(name string, otherwise int) time.Duration {
+func (s *fixture) seconds(name string, otherwise int) time.Duration {
 	n, err := strconv.Atoi(cmp.Or(os.Getenv(name), strconv.Itoa(otherwise)))
 	require.NoError(s.t, err)
 	return time.Duration(n) * time.Second
 }
 
-func newFleet(s *stage, seed uint64) *fleet {
+func newFleet(s *fixture, seed uint64) *fleet {
 	return &fleet{
-		stage: s, rng: rand.New(rand.NewPCG(seed, seed)), loads: map[string][]*workers.Load{}, placed: map[string]int32{},
-		seen: &seen{dir: s.dir, read: map[string]int64{}, last: map[testutil.Place]int64{}}, kinds: map[string][]time.Duration{},
+		fixture: s, rng: rand.New(rand.NewPCG(seed, seed)), loads: map[string][]*workers.Load{}, loadedPartitions: map[string]int32{},
+		deliveryTail: &deliveryTail{dir: s.dir, read: map[string]int64{}, last: map[testutil.Place]int64{}}, recoveryTimes: map[string][]time.Duration{},
 	}
 }
 
 // pace is the time between two messages of a partition.
 const pace = 50 * time.Millisecond
 
-// flow writes to the partitions of a topic from now on.
-func (f *fleet) flow(topic string, from, to int32) {
+// startProducing starts a load on the partitions in [from, to) of a topic.
+func (f *fleet) startProducing(topic string, from, to int32) {
 	f.loads[topic] = append(f.loads[topic], workers.StartLoad(f.t.Context(), f.client, topic, from, to, pace))
-	f.placed[topic] = to
+	f.loadedPartitions[topic] = to
 }
 
-// ebb ends that, and has it in the books.
-func (f *fleet) ebb(topic string) {
+// stopProducing stops the loads of a topic, and records the offsets that they produced.
+func (f *fleet) stopProducing(topic string) {
 	f.t.Helper()
 	for _, l := range f.loads[topic] {
-		require.NoError(f.t, f.book(l))
+		require.NoError(f.t, f.stopLoad(l))
 	}
 	delete(f.loads, topic)
-	delete(f.placed, topic)
+	delete(f.loadedPartitions, topic)
 }
 
-// man starts the next process of a slot.
-func (f *fleet) man(s *slot) {
+// startNext starts the next process of a slot.
+func (f *fleet) startNext(s *slot) {
 	f.t.Helper()
 	name := fmt.Sprintf("%s-%d", s.client, s.runs)
 	s.runs++
-	s.p = f.start(f.worker(name, s.topics, as(s.client), func(w *workers.Worker) { w.Cuttable, w.Watched, w.Insists = true, true, true }, s.change))
+	s.p = f.start(f.worker(name, s.topics, withClientID(s.client), func(w *workers.Worker) { w.Cuttable, w.Watched, w.Insists = true, true, true }, s.change))
 }
 
-func (f *fleet) anyone() *slot { return f.slots[f.rng.IntN(len(f.slots))] }
+func (f *fleet) randomSlot() *slot { return f.slots[f.rng.IntN(len(f.slots))] }
 
-// between gives a duration.
+// between returns a random duration in [least, most).
 func (f *fleet) between(least, most time.Duration) time.Duration {
 	return least + time.Duration(f.rng.Int64N(int64(most-least)))
 }
@@ -95,36 +96,36 @@ func (f *fleet) between(least, most time.Duration) time.Duration {
 // freeze stops a process for a while, or cuts its network.
 func (f *fleet) freeze(s *slot, how, back func() error, d time.Duration) {
 	f.t.Helper()
-	f.notes.NoteOf(s.p.Process, testutil.Frozen)
+	f.eventLog.NoteOf(s.p.Process, testutil.Frozen)
 	require.NoError(f.t, how())
-	f.rest(d)
+	f.sleep(d)
 	require.NoError(f.t, back())
-	f.notes.NoteOf(s.p.Process, testutil.Woken)
+	f.eventLog.NoteOf(s.p.Process, testutil.Woken)
 }
 
 func (s *slot) stop() error { return s.p.Signal(syscall.SIGSTOP) }
 func (s *slot) cont() error { return s.p.Signal(syscall.SIGCONT) }
 
-// strike does one fault, and waits until every partition under load is read again.
-func (f *fleet) strike(name string, do func()) {
+// inject runs one fault, and waits until every partition under load delivers again.
+func (f *fleet) inject(name string, do func()) {
 	f.t.Helper()
-	f.down = name
+	f.currentFault = name
 	do()
 	healed := testutil.Now()
 	f.poll(50*time.Millisecond, "every partition to be read after: "+name, func() bool { return f.readSince(healed) })
 	took := time.Duration(testutil.Now() - healed)
-	f.kinds[name] = append(f.kinds[name], took)
+	f.recoveryTimes[name] = append(f.recoveryTimes[name], took)
 	f.t.Logf("%s: read again after %v", name, took.Round(10*time.Millisecond))
-	f.down = ""
+	f.currentFault = ""
 }
 
-// readSince tells whether each partition under load has had a message since.
+// readSince reports whether every partition under load has delivered a message since the given time.
 func (f *fleet) readSince(at int64) bool {
 	f.t.Helper()
-	require.NoError(f.t, f.seen.look())
-	for topic, n := range f.placed {
+	require.NoError(f.t, f.deliveryTail.update())
+	for topic, n := range f.loadedPartitions {
 		for p := range n {
-			if f.seen.last[testutil.Place{Topic: topic, Partition: p}] < at {
+			if f.deliveryTail.last[testutil.Place{Topic: topic, Partition: p}] < at {
 				return false
 			}
 		}
@@ -134,12 +135,13 @@ func (f *fleet) readSince(at int64) bool {
 
 // report prints the recovery times.
 func (f *fleet) report() {
-	for _, name := range slices.Sorted(maps.Keys(f.kinds)) {
-		figure(f.t, "%s: every partition read again: %s", name, spread(f.kinds[name]))
+	for _, name := range slices.Sorted(maps.Keys(f.recoveryTimes)) {
+		figure(f.t, "%s: every partition read again: %s", name, summarize(f.recoveryTimes[name]))
 	}
 }
 
-// vitals gives what the processes of some slots needed in the last seconds, the most of each. They must have run for so long.
+// vitals returns the peak resource use of each slot's process in the given last period, by client ID.
+// The processes must have run for that long.
 func (f *fleet) vitals(last time.Duration, of []*slot) map[string]workers.Vitals {
 	f.t.Helper()
 	all := map[string]workers.Vitals{}
@@ -158,14 +160,14 @@ func (f *fleet) vitals(last time.Duration, of []*slot) map[string]workers.Vitals
 	return all
 }
 
-// seen follows the hand-out logs of a folder as they grow.
-type seen struct {
+// deliveryTail follows the delivery logs of a directory as they grow.
+type deliveryTail struct {
 	dir  string
-	read map[string]int64 // bytes of each
+	read map[string]int64 // the bytes read so far, by file
 	last map[testutil.Place]int64
 }
 
-func (s *seen) look() error {
+func (s *deliveryTail) update() error {
 	names, err := filepath.Glob(filepath.Join(s.dir, "*.handouts"))
 	if err != nil {
 		return err
@@ -178,7 +180,7 @@ func (s *seen) look() error {
 	return nil
 }
 
-func (s *seen) follow(name string) error {
+func (s *deliveryTail) follow(name string) error {
 	file, err := os.Open(name)
 	if err != nil {
 		return err
@@ -191,7 +193,7 @@ func (s *seen) follow(name string) error {
 	for {
 		line, err := in.ReadBytes('\n')
 		if err != nil {
-			return nil // the rest later
+			return nil // the next call reads the rest
 		}
 		s.read[name] += int64(len(line))
 		fields := bytes.Fields(line) // h <before> <after> <topic> <partition> ...

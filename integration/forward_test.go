@@ -21,8 +21,9 @@ import (
 
 const serviceVariable = "MARSHAL_TEST_SERVICE"
 
-// serveForwarder makes this process a service for marshal forward, if serviceVariable holds its address.
-// It replies with the position of each message, in two parts, so that a kill can cut a reply off.
+// serveForwarder makes this process a service for marshal forward, if serviceVariable holds its
+// address. It replies with the partition and the offset of each message, in two parts, so that a kill
+// can interrupt a reply.
 func serveForwarder() {
 	addr := os.Getenv(serviceVariable)
 	if addr == "" {
@@ -38,7 +39,7 @@ func serveForwarder() {
 
 // program is a process that a test can kill and start again.
 type program struct {
-	s    *stage
+	s    *fixture
 	name string
 	args []string
 	env  []string
@@ -58,12 +59,12 @@ func (p *program) start() {
 
 func (p *program) kill() {
 	require.NoError(p.s.t, p.cmd.Process.Kill())
-	require.ErrorContains(p.s.t, p.cmd.Wait(), "killed", "%s had ended by itself", p.name)
+	require.ErrorContains(p.s.t, p.cmd.Wait(), "killed", "%s exited before it was killed", p.name)
 }
 
-func TestForwardersAndServicesAreKilledInTurn(t *testing.T) {
+func TestForwardStaysExactlyOnceThroughKills(t *testing.T) {
 	p := openPipeline(t)
-	letters := p.topic("letters", 1, nil)
+	deadLetters := p.topic("letters", 1, nil)
 	command := buildCommand(t)
 	self, err := os.Executable()
 	require.NoError(t, err)
@@ -71,10 +72,10 @@ func TestForwardersAndServicesAreKilledInTurn(t *testing.T) {
 	var forwarders, services []*program
 	for i := range 3 {
 		addr := testenv.ReservedAddr(t)
-		services = append(services, &program{s: p.stage, name: fmt.Sprint("service-", i), args: []string{self}, env: []string{serviceVariable + "=" + addr}})
-		forwarders = append(forwarders, &program{s: p.stage, name: fmt.Sprint("forwarder-", i), args: []string{
+		services = append(services, &program{s: p.fixture, name: fmt.Sprint("service-", i), args: []string{self}, env: []string{serviceVariable + "=" + addr}})
+		forwarders = append(forwarders, &program{s: p.fixture, name: fmt.Sprint("forwarder-", i), args: []string{
 			command, "forward", "-brokers", strings.Join(p.addrs, ","), "-group", p.group, "-topic", p.in, "-url", "http://" + addr,
-			"-output-topic", p.out, "-exactly-once", "-dead-letter-topic", letters, "-concurrency", "32",
+			"-output-topic", p.out, "-exactly-once", "-dead-letter-topic", deadLetters, "-concurrency", "32",
 		}})
 		forwarders[i].start()
 		services[i].start()
@@ -83,7 +84,7 @@ func TestForwardersAndServicesAreKilledInTurn(t *testing.T) {
 	// Each kill comes in the middle of new messages. A killed forwarder's partitions move after its lease.
 	for i := range 3 {
 		for _, victim := range []*program{services[i], forwarders[i]} {
-			p.balanced(3, inputPartitions)
+			p.awaitBalanced(3, inputPartitions)
 			before := p.fed
 			p.feed(2000)
 			p.wait("some outputs", func() bool { return p.count() > before })
@@ -99,5 +100,5 @@ func TestForwardersAndServicesAreKilledInTurn(t *testing.T) {
 		require.NoError(t, f.cmd.Wait())
 	}
 	p.check()
-	require.Positive(t, p.said("the connection broke")+p.said("cannot connect to the service"))
+	require.Positive(t, p.countLogged("the connection broke")+p.countLogged("cannot connect to the service"))
 }

@@ -18,7 +18,7 @@ import (
 
 // franzGroup is an ordinary consumer group of franz-go clients that reads one topic.
 type franzGroup struct {
-	stage     *stage
+	fixture   *fixture
 	id, topic string
 	stops     map[string]func() // by member
 
@@ -27,16 +27,16 @@ type franzGroup struct {
 	next     map[int32]int64            // the first offset that no member has received
 }
 
-func (s *stage) franzGroup(id, topic string) *franzGroup {
+func (s *fixture) franzGroup(id, topic string) *franzGroup {
 	return &franzGroup{
-		stage: s, id: id, topic: topic, stops: map[string]func(){},
+		fixture: s, id: id, topic: topic, stops: map[string]func(){},
 		lastRead: map[string]map[int32]int64{}, next: map[int32]int64{},
 	}
 }
 
 // start adds a member, which has franz-go's defaults except for the connection and the options.
 func (g *franzGroup) start(member string, brokers []string, c workers.Connection, options ...kgo.Opt) {
-	t := g.stage.t
+	t := g.fixture.t
 	t.Helper()
 	secure, err := c.TLS()
 	require.NoError(t, err)

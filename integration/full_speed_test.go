@@ -14,7 +14,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil/workers"
 )
 
-// cutter is a tap that closes connections while a leader has several requests with outputs at once.
+// cutter is a tap that closes connections while a leader has several Produce requests with outputs in flight.
 type cutter struct {
 	tap
 	topic     string
@@ -23,7 +23,7 @@ type cutter struct {
 
 func newCutter(topic string) *cutter {
 	c := &cutter{topic: topic}
-	c.decide = func(r *tapped) fate {
+	c.decide = func(r *tapped) tapAction {
 		beside := slices.IndexFunc(c.pending, func(o *tapped) bool { return o.addr == r.addr && c.hasOutputs(o) })
 		if c.cuts == c.due || !c.hasOutputs(r) || beside < 0 {
 			return pass
@@ -41,21 +41,22 @@ func (c *cutter) hasOutputs(r *tapped) bool {
 	return ok && produce.Topics[0].Topic == c.topic
 }
 
-// cutSoon makes one cut at the next opportunity.
+// cutSoon makes the cutter close a connection at the next opportunity.
 func (c *cutter) cutSoon() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.due = c.cuts + 1
 }
 
-// Only a backlog gives a leader several requests at once, and overlaps those of a transaction. No worker is killed
-// without ExactlyOnce, because outputs may then repeat.
-func TestCopyingAtFullSpeedThroughFaults(t *testing.T) {
-	on(t, threeBrokers)
-	const partitions, messages, size, strikes = 16, 75_000, 8000, 12
+// The workers copy a backlog, because only then does a leader get several requests at once, and do the
+// requests of a transaction overlap. No worker is killed without ExactlyOnce, because outputs may then
+// repeat.
+func TestEmitCopiesABacklogThroughFaults(t *testing.T) {
+	requireBrokers(t, threeBrokers)
+	const partitions, messages, size, maxFaults = 16, 75_000, 8000, 12
 	for _, once := range []bool{true, false} {
 		t.Run(fmt.Sprint("once-", once), func(t *testing.T) {
-			p := newPipelineTo(open(t), partitions, partitions, nil)
+			p := newPipelineTo(newFixture(t), partitions, partitions, nil)
 			p.feedValue(messages, strings.Repeat("x", size))
 			wire := newCutter(p.out)
 			p.join(p.copier("cut", through(&wire.tap), func(w *workers.Worker) { w.Options.ExactlyOnce = once }))
@@ -65,19 +66,19 @@ func TestCopyingAtFullSpeedThroughFaults(t *testing.T) {
 				victim := p.start(p.copier("victim", slowLink))
 				faults = append(faults, func() { p.rotateLeaders("__transaction_state", "__consumer_offsets") }, func() {
 					p.kill(victim)
-					victim = p.start(p.copier(victim.Process+"-again", as("victim"), slowLink))
+					victim = p.start(p.copier(victim.Process+"-again", withClientID("victim"), slowLink))
 				})
 			}
-			struck := 0
-			for ; struck < strikes && p.count() < messages; struck++ {
-				p.awaitOutputs(messages * (struck + 1) / (strikes + 2))
+			injected := 0
+			for ; injected < maxFaults && p.count() < messages; injected++ {
+				p.awaitOutputs(messages * (injected + 1) / (maxFaults + 2))
 				wire.cutSoon()
-				faults[struck%len(faults)]()
+				faults[injected%len(faults)]()
 			}
 			p.awaitOutputs(messages)
 			result := p.finishAndCheck()
-			figure(t, "copying with ExactlyOnce=%t through %d elections or kills and %d cuts: %v", once, struck, wire.cuts, result)
-			assert.GreaterOrEqual(t, struck, len(faults), "the copy ended before each fault had struck")
+			figure(t, "copying with ExactlyOnce=%t through %d elections or kills and %d cuts: %v", once, injected, wire.cuts, result)
+			assert.GreaterOrEqual(t, injected, len(faults), "the copy ended before each kind of fault was injected")
 			assert.Positive(t, wire.cuts, "no leader got several requests at once")
 		})
 	}

@@ -108,8 +108,8 @@ func (c *hookChecker) tenures(process string, entries []hooklog.Entry) map[testu
 	return all
 }
 
-// begunBy returns the tenures of a token that had begun by a time, oldest first. There are several if
-// a handover is called off or the topic is re-created.
+// begunBy returns the tenures of a token that had begun by a time, oldest first. There are several if a
+// handover is cancelled or the topic is re-created.
 func begunBy(tenures map[testutil.Place][]*tenure, p testutil.Place, token, at int64) []*tenure {
 	p.Topic, _, _ = strings.Cut(p.Topic, "#") // see testutil.NameLives
 	all := slices.Concat(tenures[p], tenures[testutil.Place{Topic: p.Topic, Partition: -1}])
@@ -118,7 +118,7 @@ func begunBy(tenures map[testutil.Place][]*tenure, p testutil.Place, token, at i
 
 // checkDeliveries finds the deliveries outside all tenures of their token.
 func (c *hookChecker) checkDeliveries(log testutil.ProcessLog, tenures map[testutil.Place][]*tenure) {
-	// Run's deliveries begin when the message is queued, so only their end tells when the handler ran.
+	// Run's deliveries begin when the message is queued, so only their end shows when the handler ran.
 	underRun := slices.ContainsFunc(log.Happenings, func(h testutil.Happening) bool { return h.What == testutil.Concurrent })
 	for _, h := range log.Handouts {
 		begun := begunBy(tenures, h.Place, h.Token, h.After)
@@ -150,7 +150,7 @@ func (c *hookChecker) checkSuccessors(process string, t *tenure) {
 }
 
 // separateRestarts gives each tenure its own token, in the order of the real ones. A handover that is
-// called off after OnRevoked restarts the claim at its committed offsets under the same token, and
+// cancelled after OnRevoked restarts the claim at its committed offsets under the same token, and
 // testutil.Judge expects the offsets of a token to rise. It ignores the tokens of finished messages.
 func separateRestarts(hooks map[string][]hooklog.Entry, logs []testutil.ProcessLog) []testutil.ProcessLog {
 	const mostRestarts = 100
@@ -189,7 +189,7 @@ func separateRestarts(hooks map[string][]hooklog.Entry, logs []testutil.ProcessL
 	return separated
 }
 
-func TestARestartedClaimMayRepeatOnlyUnfinishedMessages(t *testing.T) {
+func TestCheckerLetsARestartedClaimRepeatOnlyUnfinished(t *testing.T) {
 	const token = 1 << 61
 	place := testutil.Place{Topic: "t"}
 	hooks := map[string][]hooklog.Entry{}
@@ -198,18 +198,18 @@ func TestARestartedClaimMayRepeatOnlyUnfinishedMessages(t *testing.T) {
 		hooks["a"] = append(hooks["a"], hooklog.Entry{At: at, Hook: hooklog.Assigned, Topic: "t", Token: token, Returned: true, OK: true})
 		log.Handouts = append(log.Handouts, testutil.Handout{Place: place, Before: at + 1, After: at + 2, Token: token})
 	}
-	judge := func() error {
+	checkDeliveries := func() error {
 		logs := separateRestarts(hooks, []testutil.ProcessLog{log})
 		return testutil.Judge(testutil.Evidence{Logs: logs, Produced: map[testutil.Place][]testutil.Span{place: {{To: 1}}}}).Err()
 	}
-	assert.NoError(t, judge())
+	assert.NoError(t, checkDeliveries())
 	log.Finishes[0].At = 20
-	assert.ErrorContains(t, judge(), "which a had finished")
+	assert.ErrorContains(t, checkDeliveries(), "which a had finished")
 	log.Refusals = []testutil.Finish{{Place: place, At: 35, Token: token}}
-	assert.NoError(t, judge())
+	assert.NoError(t, checkDeliveries())
 }
 
-func TestTheCheckerFindsHooksOutOfOrder(t *testing.T) {
+func TestHookCheckerFindsHooksOutOfOrder(t *testing.T) {
 	place := testutil.Place{Topic: "t"}
 	type calls = []hooklog.Entry
 	call := func(hook hooklog.Hook, token, from, to int64, ok bool) calls {
@@ -231,26 +231,26 @@ func TestTheCheckerFindsHooksOutOfOrder(t *testing.T) {
 		losses    []testutil.Loss
 		want      string
 	}{
-		"a handover":              {calls: clean, delivered: [2]int64{5, 21}, successor: 61},
-		"a whole topic":           {calls: whole, delivered: [2]int64{5, 21}},
-		"a retried OnAssigned":    {calls: slices.Concat(call(hooklog.Assigned, 1, 1, 2, false), clean)},
-		"a drain is called off":   {calls: slices.Concat(clean, again), delivered: [2]int64{55, 65}, event: testutil.Concurrent},
-		"a kill":                  {calls: assigned, event: testutil.Killed},
-		"a late OnRevoked":        {calls: slices.Concat(assigned, call(hooklog.Revoked, 1, 50, 60, false)), successor: 55},
-		"two owners after a loss": {calls: clean, successor: 30, losses: []testutil.Loss{{From: 25, To: 52}}},
-		"a handler after OnLost":  {calls: slices.Concat(assigned, lost), delivered: [2]int64{30, 71}, event: testutil.Concurrent},
-		"an early delivery":       {calls: clean, delivered: [2]int64{5, 19}, want: "offset 0 was delivered before OnAssigned had returned"},
-		"no hook at all":          {delivered: [2]int64{5, 19}, want: "offset 0 was delivered before OnAssigned had returned"},
-		"a late delivery":         {calls: clean, delivered: [2]int64{51, 52}, want: "offset 0 was delivered after OnRevoked had started"},
-		"a late handler":          {calls: clean, delivered: [2]int64{30, 52}, event: testutil.Concurrent, want: "offset 0 was delivered after OnRevoked had started"},
-		"between two tenures":     {calls: slices.Concat(clean, again), delivered: [2]int64{61, 63}, want: "offset 0 was delivered after OnRevoked had started"},
-		"overlapping hooks":       {calls: slices.Concat(assigned, revoked[:1], again), want: "OnAssigned started while OnRevoked was running"},
-		"no end":                  {calls: assigned, want: "neither OnRevoked nor OnLost followed OnAssigned"},
-		"two ends":                {calls: slices.Concat(clean, lost), want: "OnLost has no successful OnAssigned of its own"},
-		"an end after a failure":  {calls: slices.Concat(call(hooklog.Assigned, 1, 1, 2, false), lost), want: "OnLost has no successful OnAssigned of its own"},
-		"two starts":              {calls: slices.Concat(assigned, again), event: testutil.Killed, want: "OnAssigned started before the OnRevoked or OnLost of token 1"},
-		"an early successor":      {calls: clean, successor: 55, want: "b started with token 2 before OnRevoked had returned"},
-		"one after an older loss": {calls: clean, successor: 45, losses: []testutil.Loss{{From: 1, To: 5}}, want: "b started with token 2 before OnRevoked had returned"},
+		"a handover":                       {calls: clean, delivered: [2]int64{5, 21}, successor: 61},
+		"a whole topic":                    {calls: whole, delivered: [2]int64{5, 21}},
+		"a retried OnAssigned":             {calls: slices.Concat(call(hooklog.Assigned, 1, 1, 2, false), clean)},
+		"a cancelled drain":                {calls: slices.Concat(clean, again), delivered: [2]int64{55, 65}, event: testutil.Concurrent},
+		"a kill":                           {calls: assigned, event: testutil.Killed},
+		"a late OnRevoked":                 {calls: slices.Concat(assigned, call(hooklog.Revoked, 1, 50, 60, false)), successor: 55},
+		"two owners after a loss":          {calls: clean, successor: 30, losses: []testutil.Loss{{From: 25, To: 52}}},
+		"a handler after OnLost":           {calls: slices.Concat(assigned, lost), delivered: [2]int64{30, 71}, event: testutil.Concurrent},
+		"an early delivery":                {calls: clean, delivered: [2]int64{5, 19}, want: "offset 0 was delivered before OnAssigned had returned"},
+		"no hook at all":                   {delivered: [2]int64{5, 19}, want: "offset 0 was delivered before OnAssigned had returned"},
+		"a late delivery":                  {calls: clean, delivered: [2]int64{51, 52}, want: "offset 0 was delivered after OnRevoked had started"},
+		"a late handler":                   {calls: clean, delivered: [2]int64{30, 52}, event: testutil.Concurrent, want: "offset 0 was delivered after OnRevoked had started"},
+		"between two tenures":              {calls: slices.Concat(clean, again), delivered: [2]int64{61, 63}, want: "offset 0 was delivered after OnRevoked had started"},
+		"overlapping hooks":                {calls: slices.Concat(assigned, revoked[:1], again), want: "OnAssigned started while OnRevoked was running"},
+		"no OnRevoked or OnLost":           {calls: assigned, want: "neither OnRevoked nor OnLost followed OnAssigned"},
+		"both OnRevoked and OnLost":        {calls: slices.Concat(clean, lost), want: "OnLost has no successful OnAssigned of its own"},
+		"OnLost after a failed OnAssigned": {calls: slices.Concat(call(hooklog.Assigned, 1, 1, 2, false), lost), want: "OnLost has no successful OnAssigned of its own"},
+		"OnAssigned twice":                 {calls: slices.Concat(assigned, again), event: testutil.Killed, want: "OnAssigned started before the OnRevoked or OnLost of token 1"},
+		"an early successor":               {calls: clean, successor: 55, want: "b started with token 2 before OnRevoked had returned"},
+		"an early successor after a loss":  {calls: clean, successor: 45, losses: []testutil.Loss{{From: 1, To: 5}}, want: "b started with token 2 before OnRevoked had returned"},
 	} {
 		logs := []testutil.ProcessLog{{Process: "a", Happenings: []testutil.Happening{{What: test.event, Process: "a"}}}, {Process: "b"}}
 		if d := test.delivered; d[1] > 0 {

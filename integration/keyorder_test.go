@@ -27,13 +27,13 @@ func (h handling) after(other handling) bool {
 	return cmp.Or(cmp.Compare(h.token, other.token), cmp.Compare(h.at, other.at)) > 0
 }
 
-// checkKeysEndOnTheirNewest fails if a message was processed after a later one of its key that Run had
+// checkNewestMessageIsLast fails if a message was processed after a later one of its key that Run had
 // finished, and the later one was not repeated too. The workers' keys keep getting messages, which
 // would hide that, so every message is checked as if it were the last of its key.
 //
 // Messages up to the Last of an entry in deleted may be gone before they could be repeated. A loss
 // of the coordination topic excuses the pairs that it falls between.
-func checkKeysEndOnTheirNewest(logs []testutil.ProcessLog, deleted []testutil.Finish, losses []testutil.Loss) error {
+func checkNewestMessageIsLast(logs []testutil.ProcessLog, deleted []testutil.Finish, losses []testutil.Loss) error {
 	var errs []error
 	for place, last := range lastHandlings(logs) {
 		latest := map[int64]handling{} // by key, among the lower offsets
@@ -76,7 +76,7 @@ func lastHandlings(logs []testutil.ProcessLog) map[testutil.Place]map[int64]hand
 	return last
 }
 
-func TestTheCheckerFindsAKeyThatEndsOnAnOlderMessage(t *testing.T) {
+func TestKeyOrderCheckerFindsAnOlderMessageHandledLast(t *testing.T) {
 	place := testutil.Place{Topic: "t"}
 	// run returns the log of a Run worker that finishes offsets in the given order, from time at.
 	run := func(token, at int64, offsets ...int64) testutil.ProcessLog {
@@ -108,7 +108,7 @@ func TestTheCheckerFindsAKeyThatEndsOnAnOlderMessage(t *testing.T) {
 		"both are deleted":                   {logs: planted, deleted: []testutil.Finish{{Place: place, Last: 1}}},
 		"the coordination topic lost them":   {logs: planted, losses: []testutil.Loss{{From: 150, To: 160}}},
 	} {
-		if err := checkKeysEndOnTheirNewest(test.logs, test.deleted, test.losses); test.want == "" {
+		if err := checkNewestMessageIsLast(test.logs, test.deleted, test.losses); test.want == "" {
 			assert.NoError(t, err, name)
 		} else {
 			assert.EqualError(t, err, test.want, name)

@@ -17,45 +17,47 @@ import (
 	"github.com/kafka-marshal/marshal/testutil/workers"
 )
 
-// TestMain: this program is its own worker processes too.
+// TestMain lets the test binary also run as a worker process, or as the service for marshal forward.
 func TestMain(m *testing.M) {
 	workers.Serve()
 	serveForwarder()
 	testutil.VerifyNoLeaks(m)
 }
 
-// real lists the brokers of the real Kafka that the tests are to run on; none: each takes an embedded broker.
-func real() []string {
+// realBrokers returns the addresses of the real Kafka to test against. If there are none, each test
+// starts an embedded broker.
+func realBrokers() []string {
 	if b := os.Getenv("MARSHAL_BROKERS"); b != "" {
 		return strings.Split(b, ",")
 	}
 	return nil
 }
 
-// The brokers that a test wants.
+// These are the kinds of cluster that a test can run on.
 const (
-	oneBroker    = 1 << iota // a real one
-	threeBrokers             // real ones, which it may stop
+	oneBroker    = 1 << iota // one real broker
+	threeBrokers             // three real brokers, which the test may stop
 	embedded
 )
 
-// on skips a test that is not for the brokers that there are.
-func on(t *testing.T, wanted int) {
+// requireBrokers skips the test unless the available cluster is of one of the wanted kinds.
+func requireBrokers(t *testing.T, wanted int) {
 	t.Helper()
-	have := map[int]int{0: embedded, 1: oneBroker, 3: threeBrokers}[len(real())]
+	have := map[int]int{0: embedded, 1: oneBroker, 3: threeBrokers}[len(realBrokers())]
 	if wanted&have == 0 {
-		t.Skipf("not for %d real brokers", len(real()))
+		t.Skipf("this test does not run with %d real brokers", len(realBrokers()))
 	}
 }
 
-// apart lets a test run beside others of its kind: those that mostly wait, and whose figures bear it. They need one broker.
-func apart(t *testing.T) {
+// runInParallel marks a test as parallel, and skips it on three brokers. It is for tests that mostly
+// wait, and whose measurements tolerate other load.
+func runInParallel(t *testing.T) {
 	t.Helper()
-	on(t, oneBroker|embedded)
+	requireBrokers(t, oneBroker|embedded)
 	t.Parallel()
 }
 
-// kafkaScript does something to the real brokers.
+// kafkaScript runs kafka.sh, which controls the real brokers, and returns its output.
 func kafkaScript(t *testing.T, args ...string) string {
 	t.Helper()
 	return startKafkaScript(t, args...)()
@@ -76,18 +78,18 @@ func startKafkaScript(t *testing.T, args ...string) (wait func() string) {
 	}
 }
 
-// figure prints what was measured.
+// figure logs a measurement, in a line that "make integration" collects.
 func figure(t *testing.T, format string, args ...any) {
 	t.Helper()
 	where := "embedded"
-	if n := len(real()); n > 0 {
+	if n := len(realBrokers()); n > 0 {
 		where = fmt.Sprintf("%d real", n)
 	}
 	t.Logf("figure: [%s] %s: %s", where, strings.TrimPrefix(t.Name(), "Test"), fmt.Sprintf(format, args...))
 }
 
-// spread describes durations.
-func spread(took []time.Duration) string {
+// summarize returns the count, median, 99th percentile and maximum of some durations.
+func summarize(took []time.Duration) string {
 	if len(took) == 0 {
 		return "n=0"
 	}

@@ -18,8 +18,9 @@ import (
 	"github.com/kafka-marshal/marshal/testutil/workers"
 )
 
-// handed gives what was handed out of a place by claims whose token is larger than one, as a list in the order of time.
-func (s *stage) handed(p testutil.Place, after int64) (offsets []int64, token int64) {
+// delivered returns the offsets of a partition that were delivered under a fencing token greater than
+// after, in the order of the delivery logs. It also returns the greatest of those tokens.
+func (s *fixture) delivered(p testutil.Place, after int64) (offsets []int64, token int64) {
 	s.t.Helper()
 	logs, err := testutil.ReadHandoutLogs(s.dir)
 	require.NoError(s.t, err)
@@ -37,8 +38,8 @@ func (s *stage) handed(p testutil.Place, after int64) (offsets []int64, token in
 	return offsets, token
 }
 
-// firstAt is when the first message came out of a place under a token larger than one.
-func (s *stage) firstAt(p testutil.Place, after int64) time.Duration {
+// firstDeliveryAt returns when a partition first delivered a message under a fencing token greater than after.
+func (s *fixture) firstDeliveryAt(p testutil.Place, after int64) time.Duration {
 	s.t.Helper()
 	logs, err := testutil.ReadHandoutLogs(s.dir)
 	require.NoError(s.t, err)
@@ -53,7 +54,7 @@ func (s *stage) firstAt(p testutil.Place, after int64) time.Duration {
 	return time.Duration(first)
 }
 
-func from(first, end int64) []int64 {
+func offsetRange(first, end int64) []int64 {
 	var all []int64
 	for o := first; o < end; o++ {
 		all = append(all, o)
@@ -61,78 +62,78 @@ func from(first, end int64) []int64 {
 	return all
 }
 
-// Seek and SeekTime while processes read, by one of them that does not hold the partitions.
+// One of three workers calls Seek and SeekTime on every partition, including those that other processes own.
 func TestSeekOnARunningGroup(t *testing.T) {
-	on(t, oneBroker|embedded)
-	s := open(t, ttl(3*time.Second))
+	requireBrokers(t, oneBroker|embedded)
+	s := newFixture(t, ttl(3*time.Second))
 	const partitions, n = 4, 300
 	topic := s.topic("t", partitions, nil)
 	s.fill(topic, partitions, n)
 	s.start(s.worker("a", []string{topic}))
 	s.start(s.worker("b", []string{topic}))
 	operator := s.join(s.worker("operator", []string{topic}, func(w *workers.Worker) { w.Options.Weight = 1 }))
-	s.balanced(3, partitions)
-	s.settle()
+	s.awaitBalanced(3, partitions)
+	s.awaitCommitted()
 	tokens := map[testutil.Place]int64{}
 	var took []time.Duration
 	for p := range int32(partitions) {
 		place := testutil.Place{Topic: topic, Partition: p}
-		_, tokens[place] = s.handed(place, 0)
+		_, tokens[place] = s.delivered(place, 0)
 		begun := testutil.Now()
 		require.NoError(t, operator.Consumer.Seek(s.within(patience), topic, p, int64(100+p)))
-		s.wait("the first message after a seek", func() bool { got, _ := s.handed(place, tokens[place]); return len(got) > 0 })
-		took = append(took, s.firstAt(place, tokens[place])-time.Duration(begun))
+		s.wait("the first message after a seek", func() bool { got, _ := s.delivered(place, tokens[place]); return len(got) > 0 })
+		took = append(took, s.firstDeliveryAt(place, tokens[place])-time.Duration(begun))
 	}
 	for p := range int32(partitions) {
 		place := testutil.Place{Topic: topic, Partition: p}
-		s.wait("everything from there", func() bool { got, _ := s.handed(place, tokens[place]); return len(got) >= n-100-int(p) })
-		got, _ := s.handed(place, tokens[place])
-		require.Equal(t, from(int64(100+p), n), got, "%v", place)
-		_, tokens[place] = s.handed(place, 0)
+		s.wait("all messages from the Seek offset", func() bool { got, _ := s.delivered(place, tokens[place]); return len(got) >= n-100-int(p) })
+		got, _ := s.delivered(place, tokens[place])
+		require.Equal(t, offsetRange(int64(100+p), n), got, "%v", place)
+		_, tokens[place] = s.delivered(place, 0)
 	}
-	figure(t, "Seek to the first message at the holder, in this process or another: %s", spread(took))
+	figure(t, "Seek to the first message at the owner, in this process or another: %s", summarize(took))
 
-	s.rest(50 * time.Millisecond) // the clock of the broker goes on
+	s.sleep(50 * time.Millisecond) // separates the timestamps of the old and the new messages
 	since := time.Now()
-	s.rest(50 * time.Millisecond)
+	s.sleep(50 * time.Millisecond)
 	s.fill(topic, partitions, 10)
-	s.settle()
+	s.awaitCommitted()
 	for p := range int32(partitions) {
 		place := testutil.Place{Topic: topic, Partition: p}
-		s.wait("what was new", func() bool {
-			_, now := s.handed(place, 0)
-			got, _ := s.handed(place, tokens[place]-1)
+		s.wait("the new messages", func() bool {
+			_, now := s.delivered(place, 0)
+			got, _ := s.delivered(place, tokens[place]-1)
 			return now >= tokens[place] && len(got) >= 10
 		})
-		_, tokens[place] = s.handed(place, 0)
+		_, tokens[place] = s.delivered(place, 0)
 	}
 	require.NoError(t, operator.Consumer.SeekTime(s.within(patience), topic, since))
 	for p := range int32(partitions) {
 		place := testutil.Place{Topic: topic, Partition: p}
-		s.wait("all since then again", func() bool { got, _ := s.handed(place, tokens[place]); return len(got) >= 10 })
-		got, _ := s.handed(place, tokens[place])
-		require.Equal(t, from(n, n+10), got, "%v", place)
+		s.wait("the new messages to be redelivered", func() bool { got, _ := s.delivered(place, tokens[place]); return len(got) >= 10 })
+		got, _ := s.delivered(place, tokens[place])
+		require.Equal(t, offsetRange(n, n+10), got, "%v", place)
 	}
 	s.finish()
 }
 
-// A stopped group is set back with Kafka's own tool.
-func TestOffsetsSetFromOutside(t *testing.T) {
-	apart(t)
-	s := open(t, ttl(3*time.Second))
+// Kafka's own tool rewinds the offsets of a stopped group, and the group resumes there.
+func TestOffsetResetOnAStoppedGroupIsApplied(t *testing.T) {
+	runInParallel(t)
+	s := newFixture(t, ttl(3*time.Second))
 	const partitions, n, back = 4, 200, 50
 	topic := s.topic("t", partitions, nil)
 	s.fill(topic, partitions, n)
 	s.start(s.worker("a", []string{topic}))
 	s.start(s.worker("b", []string{topic}))
-	s.balanced(2, partitions)
+	s.awaitBalanced(2, partitions)
 	s.finish()
 	tokens := map[testutil.Place]int64{}
 	for p := range int32(partitions) {
 		place := testutil.Place{Topic: topic, Partition: p}
-		_, tokens[place] = s.handed(place, 0)
+		_, tokens[place] = s.delivered(place, 0)
 	}
-	if s.own == nil {
+	if s.embeddedCluster == nil {
 		kafkaScript(t, "reset-offsets", s.group, "--topic", topic, "--to-offset", fmt.Sprint(back))
 	} else {
 		var cs []kafka.Committed
@@ -141,37 +142,37 @@ func TestOffsetsSetFromOutside(t *testing.T) {
 		}
 		require.NoError(t, s.client.CommitOffsets(s.within(patience), s.group, cs))
 	}
-	s.start(s.worker("a2", []string{topic}, as("a")))
+	s.start(s.worker("a2", []string{topic}, withClientID("a")))
 	s.start(s.worker("c", []string{topic}))
 	for p := range int32(partitions) {
 		place := testutil.Place{Topic: topic, Partition: p}
-		s.wait("everything from there", func() bool { got, _ := s.handed(place, tokens[place]); return len(got) >= n-back })
-		got, _ := s.handed(place, tokens[place])
-		require.Equal(t, from(back, n), got, "%v", place)
+		s.wait("all messages from the reset offset", func() bool { got, _ := s.delivered(place, tokens[place]); return len(got) >= n-back })
+		got, _ := s.delivered(place, tokens[place])
+		require.Equal(t, offsetRange(back, n), got, "%v", place)
 	}
-	s.balanced(2, partitions)
+	s.awaitBalanced(2, partitions)
 	s.finish()
-	figure(t, "set back to %d of %d by Kafka's tool while stopped: each partition went on there, told %d times", back, n, s.said("set from outside"))
-	assert.GreaterOrEqual(t, s.said("set from outside"), partitions)
+	figure(t, "reset to %d of %d by Kafka's tool while stopped: each partition resumed there, logged %d times", back, n, s.countLogged("set from outside"))
+	assert.GreaterOrEqual(t, s.countLogged("set from outside"), partitions)
 }
 
-// Flush makes positions durable in both places.
-func TestFlush(t *testing.T) {
-	on(t, oneBroker|embedded)
-	s := open(t)
+// Flush writes the committed offsets both to Kafka and to the coordination topic.
+func TestFlushSavesOffsetsInKafkaAndTheWorldState(t *testing.T) {
+	requireBrokers(t, oneBroker|embedded)
+	s := newFixture(t)
 	const partitions, n = 4, 500
 	topic := s.topic("t", partitions, nil)
 	m := s.join(s.worker("a", []string{topic}, func(w *workers.Worker) { w.Options.CommitInterval = time.Minute }))
 	s.start(s.worker("b", []string{topic}, func(w *workers.Worker) { w.Options.MaximumClaims = 1 }))
-	s.until("three here", func(v view) bool { return v.holds["a"] == 3 })
+	s.awaitView("worker a to own three partitions", func(v view) bool { return v.holds["a"] == 3 })
 	var took []time.Duration
 	for round := range 10 {
 		s.fill(topic, partitions, n/10)
-		s.wait("all finished", func() bool {
-			v := s.look()
+		s.wait("worker a to finish its messages", func() bool {
+			v := s.groupView()
 			for p := range int32(partitions) {
 				place := testutil.Place{Topic: topic, Partition: p}
-				if got, _ := s.handed(place, 0); v.owner[place] == "a" && len(got) < (round+1)*n/10 {
+				if got, _ := s.delivered(place, 0); v.owner[place] == "a" && len(got) < (round+1)*n/10 {
 					return false
 				}
 			}
@@ -180,7 +181,7 @@ func TestFlush(t *testing.T) {
 		begun := time.Now()
 		require.NoError(t, m.Consumer.Flush(s.within(patience)))
 		took = append(took, time.Since(begun))
-		v := s.look()
+		v := s.groupView()
 		for p := range int32(partitions) {
 			place := testutil.Place{Topic: topic, Partition: p}
 			if v.owner[place] != "a" {
@@ -189,71 +190,71 @@ func TestFlush(t *testing.T) {
 			cs := []kafka.Committed{{Topic: topic, Partition: p}}
 			require.NoError(t, s.client.FetchOffsets(s.within(patience), s.group, cs))
 			assert.EqualValues(t, (round+1)*n/10, cs[0].Offset, "%v in Kafka", place)
-			s.until("the watcher to have read it", func(v view) bool { return v.next[place] == int64((round+1)*n/10) })
+			s.awaitView("the watcher to see the flushed offset", func(v view) bool { return v.next[place] == int64((round+1)*n/10) })
 		}
 	}
-	figure(t, "Flush of three partitions: %s", spread(took))
+	figure(t, "Flush of three partitions: %s", summarize(took))
 	s.finish()
-	s.judge()
+	s.checkDeliveries()
 }
 
-// The start of the log goes away below the position of a stopped group.
-func TestLogStartCut(t *testing.T) {
-	apart(t)
+// While the group is stopped, the log start offset of each partition moves past the committed offset.
+func TestOnOutOfRangeAppliesAfterDeleteRecords(t *testing.T) {
+	runInParallel(t)
 	const partitions, n, more, cut = 2, 100, 400, 300
 	for name, c := range map[string]struct {
 		policy marshal.OutOfRange
 		begins int64
 	}{"earliest": {marshal.ResetToEarliest, cut}, "latest": {marshal.ResetToLatest, n + more}, "fail": {marshal.FailOutOfRange, -1}} {
 		t.Run(name, func(t *testing.T) {
-			apart(t)
-			s := open(t, ttl(2*time.Second))
+			runInParallel(t)
+			s := newFixture(t, ttl(2*time.Second))
 			topic := s.topic("t", partitions, nil)
 			s.fill(topic, partitions, n)
 			s.start(s.worker("a", []string{topic}))
-			s.balanced(1, partitions)
+			s.awaitBalanced(1, partitions)
 			s.finish()
 			s.fill(topic, partitions, more)
 			require.NoError(t, s.admin.DeleteRecords(topic, map[int32]int64{0: cut, 1: cut}))
 			tokens := map[int32]int64{}
 			for p := range int32(partitions) {
-				_, tokens[p] = s.handed(testutil.Place{Topic: topic, Partition: p}, 0)
+				_, tokens[p] = s.delivered(testutil.Place{Topic: topic, Partition: p}, 0)
 			}
 			s.start(s.worker("b", []string{topic}, func(w *workers.Worker) { w.Options.OnOutOfRange = c.policy }))
-			s.balanced(1, partitions)
+			s.awaitBalanced(1, partitions)
 			if c.begins < 0 {
-				s.wait("both to fail", func() bool { return s.said("partition failed") >= 2 })
+				s.wait("both partitions to fail", func() bool { return s.countLogged("partition failed") >= 2 })
 				for p := range int32(partitions) {
-					got, _ := s.handed(testutil.Place{Topic: topic, Partition: p}, tokens[p])
+					got, _ := s.delivered(testutil.Place{Topic: topic, Partition: p}, tokens[p])
 					assert.Empty(t, got)
 				}
 				return
 			}
 			if c.policy == marshal.ResetToLatest {
-				s.wait("both to go on at the end", func() bool { return s.said("no longer in the log") >= partitions })
+				s.wait("both partitions to resume at the end", func() bool { return s.countLogged("no longer in the log") >= partitions })
 			}
 			s.fill(topic, partitions, 10)
 			for p := range int32(partitions) {
 				place := testutil.Place{Topic: topic, Partition: p}
-				s.wait("everything from there", func() bool { got, _ := s.handed(place, tokens[p]); return len(got) >= int(n+more+10-c.begins) })
-				got, _ := s.handed(place, tokens[p])
-				assert.Equal(t, from(c.begins, n+more+10), got, "%v", place)
+				s.wait("all messages from the reset offset", func() bool { got, _ := s.delivered(place, tokens[p]); return len(got) >= int(n+more+10-c.begins) })
+				got, _ := s.delivered(place, tokens[p])
+				assert.Equal(t, offsetRange(c.begins, n+more+10), got, "%v", place)
 			}
 			s.finish()
 		})
 	}
 }
 
-// Transactions, committed and aborted, of a producer that ends them one after the other.
-func TestTransactions(t *testing.T) {
-	apart(t)
-	s := open(t, ttl(3*time.Second))
+// One producer commits and aborts transactions, one after the other.
+func TestReadCommittedSkipsAbortedTransactions(t *testing.T) {
+	runInParallel(t)
+	s := newFixture(t, ttl(3*time.Second))
 	const partitions, transactions = 2, 20
 	topic := s.topic("t", partitions, nil)
 	committed := func(w *workers.Worker) { w.Options.IsolationLevel = sarama.ReadCommitted }
 	s.start(s.worker("a", []string{topic}, committed))
 	s.start(s.worker("b", []string{topic}, committed, func(w *workers.Worker) { w.Read = workers.Batches }))
-	s.balanced(2, partitions)
+	s.awaitBalanced(2, partitions)
 	cfg := sarama.NewConfig()
 	cfg.Version = sarama.V2_8_0_0
 	cfg.Producer.Idempotent, cfg.Producer.RequiredAcks, cfg.Net.MaxOpenRequests = true, sarama.WaitForAll, 1
@@ -284,7 +285,7 @@ func TestTransactions(t *testing.T) {
 		}
 	}
 	s.finish()
-	v := s.judge() // it finds what was handed out and is not in the books
+	v := s.checkDeliveries() // reports any aborted message, because it is not recorded as produced
 	assert.Zero(t, v.Duplicates)
-	figure(t, "%d transactions, %d aborted: %d messages handed out, none of an aborted one", transactions, aborted, v.Delivered)
+	figure(t, "%d transactions, %d aborted: %d messages delivered, none of an aborted one", transactions, aborted, v.Delivered)
 }

@@ -23,9 +23,9 @@ import (
 	"github.com/kafka-marshal/marshal/testutil/workers"
 )
 
-// operator watches and controls a stage through the marshal binary alone.
+// operator watches and controls a fixture's group through the marshal binary alone.
 type operator struct {
-	*stage
+	*fixture
 	binary    string
 	durations map[string][]time.Duration
 }
@@ -40,7 +40,7 @@ func buildCommand(t *testing.T) string {
 
 func newOperator(t *testing.T) *operator {
 	o := &operator{binary: buildCommand(t), durations: map[string][]time.Duration{}}
-	o.stage = open(t, ttl(4*time.Second), func(s *stage) { s.unwatched = true })
+	o.fixture = newFixture(t, ttl(4*time.Second), func(s *fixture) { s.unwatched = true })
 	return o
 }
 
@@ -62,7 +62,7 @@ func (o *operator) command(line string) string {
 	return out
 }
 
-// await polls marshal state until it is as wanted.
+// await polls "marshal state" until the group's state satisfies ok, and returns that state.
 func (o *operator) await(what string, ok func(marshal.GroupState) bool) marshal.GroupState {
 	o.t.Helper()
 	var states []marshal.GroupState
@@ -91,8 +91,8 @@ func (o *operator) finishes() map[int32]map[int64]int {
 }
 
 // The test is not parallel, because it times the commands.
-func TestOperateWithTheCommandAlone(t *testing.T) {
-	on(t, oneBroker|embedded)
+func TestCommandLineDiagnosesAndRepairsARunningGroup(t *testing.T) {
+	requireBrokers(t, oneBroker|embedded)
 	o := newOperator(t)
 	const partitions, batch, poisonAt = 4, 20, 20
 	topic := o.topic("orders", partitions, nil)
@@ -125,7 +125,7 @@ func TestOperateWithTheCommandAlone(t *testing.T) {
 	_, err = producer.Append(o.within(patience), []kafka.Message{{Value: []byte("poison")}})
 	require.NoError(t, err)
 	o.fill(topic, partitions, batch)
-	o.await("the owner's report", func(s marshal.GroupState) bool {
+	o.await("the owner to report the failing message", func(s marshal.GroupState) bool {
 		return slices.ContainsFunc(s.Keys[0].Conditions, func(c marshal.Condition) bool { return c.Failing > 0 })
 	})
 	first := " -topic " + topic + " -partition 0"
@@ -148,9 +148,9 @@ func TestOperateWithTheCommandAlone(t *testing.T) {
 	o.fill(topic, partitions, batch)
 	start("c", "d")
 	o.await("the restart", caughtUp(2*batch))
-	require.Equal(t, before, o.finishes()[0], "the pause holds")
+	require.Equal(t, before, o.finishes()[0], "the paused partition should deliver nothing")
 	o.command("resume" + first)
-	o.await("the backlog", shared)
+	o.await("the backlog to be read", shared)
 
 	o.fill(topic, partitions, batch)
 	assert.Contains(t, o.command("drain -client c"), "moved to d")
@@ -170,7 +170,7 @@ func TestOperateWithTheCommandAlone(t *testing.T) {
 	delete(want[0], poisonAt)
 	assert.Equal(t, want, o.finishes(), "every other message is finished exactly once")
 	for _, name := range slices.Sorted(maps.Keys(o.durations)) {
-		figure(t, "marshal %s: %s", name, spread(o.durations[name]))
+		figure(t, "marshal %s: %s", name, summarize(o.durations[name]))
 		assert.Less(t, slices.Max(o.durations[name]), 2*time.Second, name)
 	}
 }

@@ -35,18 +35,18 @@ const (
 
 const outputPartitions = 3
 
-// pipeline is a stage whose workers copy one topic to another, exactly once. A franz-go client reads
+// pipeline is a fixture whose workers copy one topic to another, exactly once. A franz-go client reads
 // the committed outputs.
 type pipeline struct {
-	*stage
+	*fixture
 	in, out string
-	inputs  int32 // partitions
+	inputs  int32 // the number of input partitions
 	reader  *kgo.Client
 	fed     int
 
 	outputsMu sync.Mutex
 	outputs   []output
-	readTo    []int64         // for each output partition
+	readTo    []int64         // the next offset of each output partition
 	newest    map[int32]int64 // when the latest output of each input partition was written
 }
 
@@ -62,12 +62,12 @@ type output struct {
 	written int64 // as testutil.Now
 }
 
-func newPipeline(s *stage, inputs int32, outputConfigs map[string]string) *pipeline {
+func newPipeline(s *fixture, inputs int32, outputConfigs map[string]string) *pipeline {
 	return newPipelineTo(s, inputs, outputPartitions, outputConfigs)
 }
 
-func newPipelineTo(s *stage, inputs, outputs int32, outputConfigs map[string]string) *pipeline {
-	p := &pipeline{stage: s, in: s.topic("in", inputs, nil), inputs: inputs, newest: map[int32]int64{}}
+func newPipelineTo(s *fixture, inputs, outputs int32, outputConfigs map[string]string) *pipeline {
+	p := &pipeline{fixture: s, in: s.topic("in", inputs, nil), inputs: inputs, newest: map[int32]int64{}}
 	p.out, p.readTo = p.in+"-out", make([]int64, outputs)
 	s.create(p.out, outputs, outputConfigs)
 	var err error
@@ -109,9 +109,9 @@ func (p *pipeline) copier(process string, change ...func(*workers.Worker)) worke
 }
 
 // checkpointGroup is the Kafka group whose offsets the transactions commit.
-func (s *stage) checkpointGroup() string { return s.group + ".marshal-txn" }
+func (s *fixture) checkpointGroup() string { return s.group + ".marshal-txn" }
 
-// feed writes n messages with the keys "0" to "999" in turn, and returns where each key's messages are.
+// feed writes n messages that cycle through the keys "0" to "999", and returns where each key's messages are.
 func (p *pipeline) feed(n int) map[string][]input { return p.feedValue(n, "message") }
 
 func (p *pipeline) feedValue(n int, value string) map[string][]input {
@@ -279,7 +279,7 @@ func tallyOutputs(want []input, outputs []output, losses []testutil.Loss) tally 
 	return t
 }
 
-func TestTallyOfOutputs(t *testing.T) {
+func TestTallyOutputsCountsEachKindOfViolation(t *testing.T) {
 	out := func(offset, written int64) output { return output{input{0, offset}, "key", written} }
 	want := []input{{0, 0}, {0, 1}, {0, 2}, {0, 3}}
 	outputs := []output{out(1, 1), out(0, 2), out(0, 3), out(2, 10), out(2, 30), out(1, 20), out(9, 40)}
@@ -294,7 +294,7 @@ func (p *pipeline) stopInTransaction(w *workers.Process, limit time.Duration) bo
 	p.t.Helper()
 	for begun := time.Now(); ; {
 		require.NoError(p.t, w.Signal(syscall.SIGSTOP))
-		p.rest(15 * time.Millisecond) // for a request that is under way
+		p.sleep(15 * time.Millisecond) // lets a request in flight reach the broker
 		if p.hasOpenOutputs(cmp.Or(w.Client, w.Process)) {
 			return true
 		}
@@ -302,7 +302,7 @@ func (p *pipeline) stopInTransaction(w *workers.Process, limit time.Duration) bo
 			return false
 		}
 		require.NoError(p.t, w.Signal(syscall.SIGCONT))
-		p.rest(7 * time.Millisecond)
+		p.sleep(7 * time.Millisecond)
 	}
 }
 
@@ -318,7 +318,7 @@ func (p *pipeline) hasOpenOutputs(client string) bool {
 	req := kmsg.NewPtrDescribeTransactionsRequest()
 	for _, i := range p.watcher.State().Instances {
 		for _, t := range ongoing.TransactionStates {
-			if i.Client == client && strings.HasPrefix(t.TransactionalID, p.checkpointGroup()+"/"+i.Instance) { // State abbreviates
+			if i.Client == client && strings.HasPrefix(t.TransactionalID, p.checkpointGroup()+"/"+i.Instance) { // State shortens instance IDs
 				req.TransactionalIDs = append(req.TransactionalIDs, t.TransactionalID)
 			}
 		}
@@ -333,7 +333,7 @@ func (p *pipeline) hasOpenOutputs(client string) bool {
 }
 
 // awaitAdvice waits until a consumer's health names one of the texts, and returns that text.
-func (s *stage) awaitAdvice(c *marshal.Consumer, texts ...string) (found string) {
+func (s *fixture) awaitAdvice(c *marshal.Consumer, texts ...string) (found string) {
 	s.t.Helper()
 	defer func() { s.t.Log("health:", c.Healthy()) }()
 	s.wait(fmt.Sprintf("one of %q", texts), func() bool {

@@ -13,8 +13,8 @@ import (
 // The next owner must ask the new leader whether the finished messages were truncated. After a
 // clean election they were not.
 func TestFinishedRangesSurviveALeaderChange(t *testing.T) {
-	on(t, threeBrokers)
-	s := open(t)
+	requireBrokers(t, threeBrokers)
+	s := newFixture(t)
 	const messages = 100
 	topic := s.topic("t", 1, nil)
 	// read returns the offsets of a new owner's first n messages, and commits all but offset 0.
@@ -40,10 +40,10 @@ func TestFinishedRangesSurviveALeaderChange(t *testing.T) {
 
 	old := s.leader(topic, 0)
 	replicas := []int32{old%3 + 1, (old+1)%3 + 1, old}
-	s.manage("reassigning", func(_ sarama.Client, admin sarama.ClusterAdmin) error {
+	s.retryAdmin("the reassignment", func(_ sarama.Client, admin sarama.ClusterAdmin) error {
 		return admin.AlterPartitionReassignments(topic, [][]int32{replicas})
 	})
-	s.manage("electing", func(_ sarama.Client, admin sarama.ClusterAdmin) error {
+	s.retryAdmin("the election", func(_ sarama.Client, admin sarama.ClusterAdmin) error {
 		return elect(admin, sarama.PreferredElection, topic, 1)
 	})
 	s.wait("the new leader", func() bool { return s.leader(topic, 0) == replicas[0] })

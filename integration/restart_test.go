@@ -15,92 +15,94 @@ import (
 	"github.com/kafka-marshal/marshal/testutil/workers"
 )
 
-// kill -9 and a restart at once under the same client id, with FastReclaim.
-func TestFastReclaim(t *testing.T) {
-	on(t, oneBroker|embedded)
-	s := open(t)
+// A worker is killed with SIGKILL and restarts at once under the same client ID. With FastReclaim, it
+// gets its partitions back without waiting for the lease to expire.
+func TestFastReclaimResumesBeforeTheLeaseExpires(t *testing.T) {
+	requireBrokers(t, oneBroker|embedded)
+	s := newFixture(t)
 	const partitions, rounds = 8, 5
 	topic := s.topic("t", partitions, nil)
-	s.load(topic, partitions, steady)
+	s.load(topic, partitions, loadInterval)
 	fast := func(w *workers.Worker) { w.Options.FastReclaim = true }
 	s.start(s.worker("other", []string{topic}, fast))
-	p := s.start(s.worker("a0", []string{topic}, fast, as("a")))
-	s.balanced(2, partitions)
-	s.rest(2 * time.Second)
-	before := s.look()
+	p := s.start(s.worker("a0", []string{topic}, fast, withClientID("a")))
+	s.awaitBalanced(2, partitions)
+	s.sleep(2 * time.Second)
+	before := s.groupView()
 	for i := range rounds {
-		s.rest(time.Duration(500+300*i) * time.Millisecond)
-		was := s.look()
+		s.sleep(time.Duration(500+300*i) * time.Millisecond)
+		was := s.groupView()
 		s.kill(p)
-		p = s.start(s.worker(fmt.Sprint("a", i+1), []string{topic}, fast, as("a")))
-		s.until("its keys are with its new run", func(v view) bool { return v.even(2, partitions) && v.renewed(was, "a") })
+		p = s.start(s.worker(fmt.Sprint("a", i+1), []string{topic}, fast, withClientID("a")))
+		s.awaitView("the new process to own the same partitions", func(v view) bool { return v.even(2, partitions) && v.restarted(was, "a") })
 	}
-	assert.Zero(t, moved(before, s.look()), "each kept its own")
+	assert.Zero(t, moved(before, s.groupView()), "no partition should move to another client ID")
 	s.finish()
-	v := s.judge()
+	v := s.checkDeliveries()
 	var took []time.Duration
 	for _, f := range v.Failovers {
 		assert.True(t, f.Restart, "%v went to %s", f.Place, f.To)
 		took = append(took, f.Took)
 	}
 	require.NotEmpty(t, took)
-	figure(t, "kill -9 to the next run's first message, with the start of its process: %s", spread(took))
-	assert.Less(t, slices.Max(took), s.ttl, "without waiting for the lease")
+	figure(t, "kill -9 to the restarted worker's first message, including its process start: %s", summarize(took))
+	assert.Less(t, slices.Max(took), s.ttl, "the restarted worker should not wait for the lease")
 }
 
-// Terminate(false), and a restart within the grace: nothing moves.
-func TestPark(t *testing.T) {
-	on(t, oneBroker|embedded)
-	s := open(t, ttl(3*time.Second))
+// A worker stops with Terminate(false) and restarts within RestartGrace, so no partition moves.
+func TestRestartGraceKeepsPartitionsForARestart(t *testing.T) {
+	requireBrokers(t, oneBroker|embedded)
+	s := newFixture(t, ttl(3*time.Second))
 	const partitions = 6
 	topic := s.topic("t", partitions, nil)
-	s.load(topic, partitions, steady)
+	s.load(topic, partitions, loadInterval)
 	keep := func(w *workers.Worker) { w.Keep, w.Options.RestartGrace = true, 10*time.Second }
 	s.start(s.worker("b", []string{topic}))
-	p := s.start(s.worker("a0", []string{topic}, keep, as("a")))
-	s.balanced(2, partitions)
-	s.rest(time.Second)
-	before := s.look()
+	p := s.start(s.worker("a0", []string{topic}, keep, withClientID("a")))
+	s.awaitBalanced(2, partitions)
+	s.sleep(time.Second)
+	before := s.groupView()
 	for i := range 3 {
-		was := s.look()
+		was := s.groupView()
 		s.term(p)
-		s.until("a parked member", func(v view) bool { return v.parked > 0 && v.members == 1 })
-		s.rest(500 * time.Millisecond)
-		p = s.start(s.worker(fmt.Sprint("a", i+1), []string{topic}, keep, as("a")))
-		s.until("its keys again", func(v view) bool { return v.even(2, partitions) && v.renewed(was, "a") })
-		s.rest(500 * time.Millisecond)
+		s.awaitView("a parked member", func(v view) bool { return v.parked > 0 && v.members == 1 })
+		s.sleep(500 * time.Millisecond)
+		p = s.start(s.worker(fmt.Sprint("a", i+1), []string{topic}, keep, withClientID("a")))
+		s.awaitView("the new process to own the same partitions", func(v view) bool { return v.even(2, partitions) && v.restarted(was, "a") })
+		s.sleep(500 * time.Millisecond)
 	}
-	assert.Zero(t, moved(before, s.look()))
+	assert.Zero(t, moved(before, s.groupView()))
 	s.finish()
-	v := s.judge()
-	assert.LessOrEqual(t, v.Duplicates, int64(4), "one may be in hand at each end, and its commit refused")
-	figure(t, "parked, and back 0.5 s after its end, with the start of its process: stood still %s; 0 moved", spread(s.standstills(0)))
+	v := s.checkDeliveries()
+	assert.LessOrEqual(t, v.Duplicates, int64(4), "a message may be in flight at each shutdown, and its commit refused")
+	figure(t, "parked, and restarted 0.5 s after its exit, including its process start: paused %s; 0 moved", summarize(s.pausesBetweenClaims(0)))
 }
 
-// Nobody comes back: the others have the keys after the grace, and not before.
-func TestParkThatRunsOut(t *testing.T) {
-	apart(t)
-	s := open(t, ttl(2*time.Second))
+// The worker does not restart. The other worker gets its partitions after RestartGrace, and not before.
+func TestRestartGraceExpiryReassignsPartitions(t *testing.T) {
+	runInParallel(t)
+	s := newFixture(t, ttl(2*time.Second))
 	const partitions, grace = 6, 4 * time.Second
 	topic := s.topic("t", partitions, nil)
-	s.load(topic, partitions, steady)
+	s.load(topic, partitions, loadInterval)
 	s.start(s.worker("b", []string{topic}))
 	p := s.start(s.worker("a", []string{topic}, func(w *workers.Worker) { w.Keep, w.Options.RestartGrace = true, grace }))
-	s.balanced(2, partitions)
-	s.rest(time.Second)
+	s.awaitBalanced(2, partitions)
+	s.sleep(time.Second)
 	begun := time.Now()
 	s.term(p)
-	s.balanced(1, partitions)
+	s.awaitBalanced(1, partitions)
 	took := time.Since(begun)
 	s.finish()
-	s.judge()
-	figure(t, "keys of a parked member are with others after %v, with a grace of %v", took.Round(time.Millisecond), grace)
+	s.checkDeliveries()
+	figure(t, "partitions of a parked member are reassigned after %v, with a grace of %v", took.Round(time.Millisecond), grace)
 	assert.Greater(t, took, grace-100*time.Millisecond)
 	assert.Less(t, took, grace+2*s.ttl)
 }
 
-// standstills are how long partitions stood still between two claims, whoever had them, of which the second began after a moment.
-func (s *stage) standstills(since int64) []time.Duration {
+// pausesBetweenClaims returns the gaps in delivery between consecutive claims of each partition,
+// whichever workers held them. It counts only the gaps that ended after since.
+func (s *fixture) pausesBetweenClaims(since int64) []time.Duration {
 	s.t.Helper()
 	logs, err := testutil.ReadHandoutLogs(s.dir)
 	require.NoError(s.t, err)
@@ -137,57 +139,58 @@ func (s *stage) standstills(since int64) []time.Duration {
 	return took
 }
 
-// Six processes are replaced one after the other.
-func TestRollingRestartWithRelease(t *testing.T) { rolling(t, false) }
+// Six workers are restarted one after the other.
+func TestRollingRestartWithReleaseRepeatsNothing(t *testing.T) { testRollingRestart(t, false) }
 
-func TestRollingRestartWithGrace(t *testing.T) { rolling(t, true) }
+func TestRollingRestartWithGraceMovesNoPartition(t *testing.T) { testRollingRestart(t, true) }
 
-func rolling(t *testing.T, keep bool) {
-	on(t, oneBroker|embedded)
+func testRollingRestart(t *testing.T, keep bool) {
+	requireBrokers(t, oneBroker|embedded)
 	const fleetSize, partitions = 6, 24
-	s := open(t)
+	s := newFixture(t)
 	topic := s.topic("t", partitions, nil)
-	s.load(topic, partitions, 2*steady)
-	as := func(i, run int) workers.Worker {
-		return s.worker(fmt.Sprintf("w%d-%d", i, run), []string{topic}, as(fmt.Sprint("w", i)), func(w *workers.Worker) { w.Keep = keep })
+	s.load(topic, partitions, 2*loadInterval)
+	newWorker := func(i, run int) workers.Worker {
+		return s.worker(fmt.Sprintf("w%d-%d", i, run), []string{topic}, withClientID(fmt.Sprint("w", i)), func(w *workers.Worker) { w.Keep = keep })
 	}
 	var old []*workers.Process
 	for i := range fleetSize {
-		old = append(old, s.start(as(i, 0)))
+		old = append(old, s.start(newWorker(i, 0)))
 	}
-	s.balanced(fleetSize, partitions)
-	s.rest(2 * time.Second)
+	s.awaitBalanced(fleetSize, partitions)
+	s.sleep(2 * time.Second)
 	begun, since := time.Now(), testutil.Now()
 	for i, p := range old {
-		was := s.look()
+		was := s.groupView()
 		s.term(p)
-		s.start(as(i, 1))
-		s.until("its next run at work", func(v view) bool { return v.even(fleetSize, partitions) && (!keep || v.renewed(was, p.Client)) })
+		s.start(newWorker(i, 1))
+		s.awaitView("the restarted worker to own its partitions", func(v view) bool { return v.even(fleetSize, partitions) && (!keep || v.restarted(was, p.Client)) })
 	}
 	took := time.Since(begun)
 	s.finish()
-	v := s.judge()
-	// By release what a process holds has to go to others, and as much to its successor. What is kept need not move at all.
+	v := s.checkDeliveries()
+	// If a worker releases its partitions, they move to other workers, and as many move to its
+	// successor. If it keeps them for its restart, none needs to move.
 	logs, err := testutil.ReadHandoutLogs(s.dir)
 	require.NoError(t, err)
-	moves, least := changes(logs, since), 0
+	moves, least := countOwnerChanges(logs, since), 0
 	if !keep {
 		least = 2 * partitions
 	}
-	figure(t, "%d processes in %v; partitions stood still %s; %d moves from one client id to another, %d of them need not have been",
-		fleetSize, took.Round(10*time.Millisecond), spread(s.standstills(since)), moves, max(moves-least, 0))
+	figure(t, "%d processes in %v; partitions paused %s; %d moves from one client id to another, %d of them unnecessary",
+		fleetSize, took.Round(10*time.Millisecond), summarize(s.pausesBetweenClaims(since)), moves, max(moves-least, 0))
 	if keep {
-		assert.Zero(t, moves, "everybody gets his own again")
+		assert.Zero(t, moves, "every worker should get its own partitions back")
 	}
 	if keep {
-		assert.LessOrEqual(t, v.Duplicates, int64(2*fleetSize), "one may be in hand at each end, and its commit refused")
+		assert.LessOrEqual(t, v.Duplicates, int64(2*fleetSize), "a message may be in flight at each shutdown, and its commit refused")
 	} else {
 		assert.Zero(t, v.Duplicates)
 	}
 }
 
-// changes counts how often a partition went from one client id to another after a moment.
-func changes(logs []testutil.ProcessLog, since int64) int {
+// countOwnerChanges counts how often a partition moved from one client ID to another after since.
+func countOwnerChanges(logs []testutil.ProcessLog, since int64) int {
 	type turn struct {
 		token  int64
 		client string

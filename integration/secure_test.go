@@ -18,23 +18,23 @@ import (
 	"github.com/kafka-marshal/marshal/testutil/secure"
 )
 
-// TestSecurity runs on a real broker what the tests of the library run on the embedded one. kafka.sh gives it the listeners.
+// TestSecurity runs the suite of package secure on a real broker. kafka.sh sets up the listeners that it needs.
 func TestSecurity(t *testing.T) {
-	on(t, oneBroker)
-	secured(t)
+	requireBrokers(t, oneBroker)
+	requireSecureListeners(t)
 	secure.Run(t, openSecure)
 }
 
-// TestSessionsAreRenewed takes longer than a session does.
-func TestSessionsAreRenewed(t *testing.T) {
-	on(t, oneBroker)
-	apart(t)
-	secured(t)
+// TestSASLSessionsAreRenewed runs for longer than a SASL session lasts.
+func TestSASLSessionsAreRenewed(t *testing.T) {
+	requireBrokers(t, oneBroker)
+	runInParallel(t)
+	requireSecureListeners(t)
 	secure.Renewals(t, openSecure)
 }
 
-// secured skips a test where the broker has no listeners for it.
-func secured(t *testing.T) {
+// requireSecureListeners skips the test if the broker has no TLS and SASL listeners.
+func requireSecureListeners(t *testing.T) {
 	t.Helper()
 	if _, err := os.Stat(filepath.Join(os.Getenv("KAFKA_LAB"), "tls")); err != nil {
 		t.Skip("the broker was started without KAFKA_SECURITY=1")
@@ -47,12 +47,12 @@ func openSecure(t *testing.T, kind secure.Kind) *secure.Brokers {
 	require.NoError(t, err)
 	b := &secure.Brokers{
 		Addrs:      strings.Split(strings.TrimSpace(kafkaScript(t, "addrs", string(kind))), ","),
-		AdminAddrs: real(), Admin: sarama.NewConfig(), Authority: a, Session: 3 * time.Second, Renewable: 30 * time.Second, TTL: 3 * time.Second, Tokens: true,
+		AdminAddrs: realBrokers(), Admin: sarama.NewConfig(), Authority: a, Session: 3 * time.Second, Renewable: 30 * time.Second, TTL: 3 * time.Second, Tokens: true,
 	}
 	b.Admin.Version = sarama.V3_6_0_0
 	serve := func(c tls.Certificate) { serveCertificate(t, b, dir, kind, c) }
 	b.Serve = func(c tls.Certificate) {
-		t.Cleanup(func() { // for the tests that follow
+		t.Cleanup(func() { // restores a valid certificate for later tests
 			usual, err := a.Issue("broker", time.Now().Add(time.Hour))
 			require.NoError(t, err)
 			serve(usual)
@@ -62,7 +62,7 @@ func openSecure(t *testing.T, kind secure.Kind) *secure.Brokers {
 	return b
 }
 
-// serveCertificate has one listener take another certificate while it runs.
+// serveCertificate replaces the certificate of one listener of the running broker.
 func serveCertificate(t *testing.T, b *secure.Brokers, dir string, kind secure.Kind, c tls.Certificate) {
 	t.Helper()
 	f, err := os.CreateTemp(dir, string(kind)+"-*.pem")
@@ -92,5 +92,5 @@ func serveCertificate(t *testing.T, b *secure.Brokers, dir string, kind secure.K
 			}
 		}
 		return true
-	}, patience, 50*time.Millisecond, "the broker shows the certificate")
+	}, patience, 50*time.Millisecond, "the broker should serve the new certificate")
 }

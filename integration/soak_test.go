@@ -23,11 +23,12 @@ import (
 	"github.com/kafka-marshal/marshal/testutil/workers"
 )
 
-// TestSoak runs eight workers on 64 partitions for a long time, with a fault every 20 s, and looks whether anything grows: what the
-// four of them need that are never replaced, and what the group writes. MARSHAL_SOAK_SECONDS is for how long.
+// TestSoak runs eight workers on 64 partitions for a long time, with a fault every 20 s. It checks that
+// the resource use of the four workers that are never replaced does not grow, and neither does the
+// group's coordination traffic. MARSHAL_SOAK_SECONDS sets the duration.
 func TestSoak(t *testing.T) {
-	on(t, threeBrokers)
-	s := &soak{fleet: newFleet(open(t), 1)}
+	requireBrokers(t, threeBrokers)
+	s := &soak{fleet: newFleet(newFixture(t), 1)}
 	const partitions = 64
 	topic := s.topic("soak", partitions, nil)
 	for i := range 8 {
@@ -35,12 +36,12 @@ func TestSoak(t *testing.T) {
 		reads := []workers.Reading{workers.Fetch, workers.Channel, workers.Messages, workers.Batches}[i%4]
 		w := &slot{client: client, topics: []string{topic}, change: func(w *workers.Worker) { w.Read = reads }}
 		s.slots = append(s.slots, w)
-		s.man(w)
+		s.startNext(w)
 	}
-	s.flow(topic, 0, partitions)
-	s.wait("everything to flow", func() bool { return s.readSince(0) })
+	s.startProducing(topic, 0, partitions)
+	s.wait("every partition to deliver", func() bool { return s.readSince(0) })
 	begun, duration := time.Now(), s.seconds("MARSHAL_SOAK_SECONDS", 1800)
-	warm := min(5*time.Minute, duration/3) // what grows at first has its size then
+	warm := min(5*time.Minute, duration/3) // the warm-up, during which growth is expected
 	each := time.NewTicker(20 * time.Second)
 	defer each.Stop()
 	minute := time.NewTicker(time.Minute)
@@ -48,26 +49,26 @@ func TestSoak(t *testing.T) {
 	for time.Since(begun) < duration {
 		select {
 		case <-each.C:
-			s.one(topic)
+			s.injectRandomFault(topic)
 		case <-minute.C:
 			s.measure(time.Since(begun), warm)
 		}
 	}
-	s.rest(15 * time.Second)
-	s.flat()
-	s.ebb(topic)
+	s.sleep(15 * time.Second)
+	s.assertNoGrowth()
+	s.stopProducing(topic)
 	s.finish()
 	logs, err := testutil.ReadHandoutLogs(s.dir)
 	require.NoError(t, err)
 	v := testutil.Judge(testutil.Evidence{Logs: logs, Produced: s.produced, CommitWithin: 30 * time.Second})
 	s.report()
 	assert.NoError(t, v.Err())
-	strange := s.strange()
-	for _, line := range strange {
-		t.Errorf("an error line without a fault: %s", line)
+	unexplainedErrors := s.unexplainedErrors()
+	for _, line := range unexplainedErrors {
+		t.Errorf("an error was logged that no fault explains: %s", line)
 	}
-	fmt.Printf("soak: %v lost=%d overlaps=%d regressions=%d duplicates=%d delivered=%d faults=%d strange error lines=%d\n",
-		duration, v.Lost, v.Overlaps, v.Regressions, v.Duplicates, v.Delivered, len(s.faults), len(strange))
+	fmt.Printf("soak: %v lost=%d overlaps=%d regressions=%d duplicates=%d delivered=%d faults=%d unexplained error lines=%d\n",
+		duration, v.Lost, v.Overlaps, v.Regressions, v.Duplicates, v.Delivered, len(s.faults), len(unexplainedErrors))
 }
 
 type soak struct {
@@ -76,31 +77,33 @@ type soak struct {
 	samples []sample
 }
 
-// span is when something was disturbed.
+// span is the period from the start of a fault to the recovery.
 type span struct{ from, to time.Time }
 
-// sample is what the lasting processes need together, and the size of the group's log.
+// sample holds the total resource use of the permanent slots, and the size of the group's coordination partition.
 type sample struct {
 	at     time.Duration
 	vitals workers.Vitals
 	log    int64
 }
 
-// lasting are the slots whose processes are never replaced.
-func (s *soak) lasting() []*slot { return s.slots[:4] }
+// permanentSlots returns the slots whose processes are never replaced.
+func (s *soak) permanentSlots() []*slot { return s.slots[:4] }
 
-func (s *soak) one(topic string) {
+func (s *soak) injectRandomFault(topic string) {
 	replaced := s.slots[4+s.rng.IntN(4)]
-	anyone := s.anyone()
+	randomSlot := s.randomSlot()
 	faults := []struct {
 		name string
 		do   func()
 	}{
-		{"a worker is killed", func() { s.kill(replaced.p); s.man(replaced) }},
-		{"a worker ends by SIGTERM", func() { s.term(replaced.p); s.man(replaced) }},
-		{"a worker is frozen", func() { s.freeze(anyone, anyone.stop, anyone.cont, s.between(time.Second, 5*time.Second)) }},
-		{"a worker is frozen beyond its lease", func() { s.freeze(anyone, anyone.stop, anyone.cont, s.ttl+2*time.Second) }},
-		{"a worker's network is cut", func() { s.freeze(anyone, anyone.p.Cut, anyone.p.Cut, s.between(time.Second, 5*time.Second)) }},
+		{"a worker is killed", func() { s.kill(replaced.p); s.startNext(replaced) }},
+		{"a worker ends by SIGTERM", func() { s.term(replaced.p); s.startNext(replaced) }},
+		{"a worker is frozen", func() { s.freeze(randomSlot, randomSlot.stop, randomSlot.cont, s.between(time.Second, 5*time.Second)) }},
+		{"a worker is frozen beyond its lease", func() { s.freeze(randomSlot, randomSlot.stop, randomSlot.cont, s.ttl+2*time.Second) }},
+		{"a worker's network is cut", func() {
+			s.freeze(randomSlot, randomSlot.p.Cut, randomSlot.p.Cut, s.between(time.Second, 5*time.Second))
+		}},
 		{"a broker is restarted", func() { kafkaScript(s.t, "restart", fmt.Sprint(1+s.rng.IntN(3))) }},
 		{"leaders are elected", func() {
 			all := make([]int32, 64)
@@ -113,15 +116,15 @@ func (s *soak) one(topic string) {
 	}
 	f := faults[s.rng.IntN(len(faults))]
 	from := time.Now()
-	s.strike(f.name, f.do)
+	s.inject(f.name, f.do)
 	s.faults = append(s.faults, span{from, time.Now()})
 }
 
 // measure takes a sample.
 func (s *soak) measure(at, warm time.Duration) {
 	sum := workers.Vitals{}
-	all := s.vitals(30*time.Second, s.lasting())
-	for _, l := range s.lasting() {
+	all := s.vitals(30*time.Second, s.permanentSlots())
+	for _, l := range s.permanentSlots() {
 		v := all[l.client]
 		sum = workers.Vitals{Goroutines: sum.Goroutines + v.Goroutines, Files: sum.Files + v.Files, RSS: sum.RSS + v.RSS}
 	}
@@ -132,11 +135,11 @@ func (s *soak) measure(at, warm time.Duration) {
 	}
 }
 
-// logSize is how many bytes the group's part of the coordination topic has.
+// logSize returns the size in bytes of the group's partition of the coordination topic.
 func (s *soak) logSize() int64 {
 	s.t.Helper()
 	var size int64
-	s.wait("the size of the log", func() bool {
+	s.wait("the size of the coordination partition", func() bool {
 		size = 0
 		brokers, _, err := s.admin.DescribeCluster()
 		if err != nil {
@@ -162,18 +165,18 @@ func (s *soak) logSize() int64 {
 	return size
 }
 
-// flat compares the first samples with the last ones: a third of them each.
-func (s *soak) flat() {
+// assertNoGrowth compares the first third of the samples with the last third.
+func (s *soak) assertNoGrowth() {
 	third := len(s.samples) / 3
 	require.Positive(s.t, third, "too few samples")
 	first, last := s.samples[:third], s.samples[len(s.samples)-third:]
 	most := func(of []sample, what func(sample) int64) int64 {
 		return what(slices.MaxFunc(of, func(a, b sample) int { return cmp.Compare(what(a), what(b)) }))
 	}
-	n := int64(len(s.lasting()))
+	n := int64(len(s.permanentSlots()))
 	for name, m := range map[string]struct {
 		what func(sample) int64
-		more int64 // of each process
+		more int64 // the growth allowed for each process
 	}{
 		"goroutines": {func(s sample) int64 { return int64(s.vitals.Goroutines) }, 10},
 		"files":      {func(s sample) int64 { return int64(s.vitals.Files) }, 6},
@@ -189,14 +192,15 @@ func (s *soak) flat() {
 	}
 	if third > 1 {
 		figure(s.t, "the group writes %.0f B/s in the first third, %.0f in the last", rate(first), rate(last))
-		assert.LessOrEqual(s.t, rate(last), 1.5*rate(first), "what the group writes")
+		assert.LessOrEqual(s.t, rate(last), 1.5*rate(first), "the group's coordination traffic should not grow")
 	}
 }
 
 var errorLine = regexp.MustCompile(`^time="?([^" ]+)"? level=(error|fatal|panic)`)
 
-// clockOf reads the time of a line: workers write the time of the day alone, the stage's own watcher all of it.
-func clockOf(t time.Time, text string) (time.Time, error) {
+// parseLogTime parses the timestamp of a log line. The fixture's watcher logs a full timestamp. Workers
+// log only the time of day, so the date is taken from t.
+func parseLogTime(t time.Time, text string) (time.Time, error) {
 	if at, err := time.Parse(time.RFC3339, text); err == nil {
 		return at, nil
 	}
@@ -204,9 +208,9 @@ func clockOf(t time.Time, text string) (time.Time, error) {
 	return time.Date(t.Year(), t.Month(), t.Day(), at.Hour(), at.Minute(), at.Second(), at.Nanosecond(), t.Location()), err
 }
 
-// strange lists the error lines of the workers that came while nothing was disturbed.
-func (s *soak) strange() (lines []string) {
-	const after = 5 * time.Second // what a fault leaves behind
+// unexplainedErrors returns the error lines that the workers logged while no fault was in progress.
+func (s *soak) unexplainedErrors() (lines []string) {
+	const after = 5 * time.Second // how long after the recovery a fault may still cause errors
 	names, err := filepath.Glob(filepath.Join(s.dir, "*.log"))
 	require.NoError(s.t, err)
 	seen := map[string]bool{}
@@ -219,7 +223,7 @@ func (s *soak) strange() (lines []string) {
 				continue
 			}
 			excused := slices.ContainsFunc(s.faults, func(f span) bool {
-				at, err := clockOf(f.from, string(m[1]))
+				at, err := parseLogTime(f.from, string(m[1]))
 				require.NoError(s.t, err, "%s", line)
 				return !at.Before(f.from.Add(-time.Second)) && at.Before(f.to.Add(after))
 			})

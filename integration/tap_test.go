@@ -18,22 +18,23 @@ import (
 	"github.com/kafka-marshal/marshal/testutil/workers"
 )
 
-// tap sees the requests of a worker in this process, one at a time, and decides what becomes of them.
+// tap intercepts the requests of a worker in this process, one at a time, and decides whether each one
+// or its response is lost.
 type tap struct {
 	mu      sync.Mutex
-	decide  func(*tapped) fate
-	pending []*tapped // those that have passed, and have no response yet
+	decide  func(*tapped) tapAction
+	pending []*tapped // requests that were sent and have no response yet
 }
 
-type fate int
+type tapAction int
 
 const (
-	pass         fate = iota
-	loseRequest       // the connection closes before the request is sent
-	loseResponse      // it closes when the response arrives
+	pass         tapAction = iota
+	loseRequest            // the connection closes before the request is sent
+	loseResponse           // the connection closes when the response arrives
 )
 
-// tapped is a request that can be sent again later.
+// tapped is an intercepted request, which can be sent again later.
 type tapped struct {
 	kmsg.Request
 	conn  *tappedConn
@@ -178,7 +179,7 @@ func (r *tapped) deliver() (code int16, err error) {
 	return code, nil
 }
 
-func (s *stage) mustDeliver(r *tapped) {
+func (s *fixture) mustDeliver(r *tapped) {
 	s.t.Helper()
 	code, err := r.deliver()
 	require.NoError(s.t, err)

@@ -17,14 +17,14 @@ import (
 
 // These tests check what exactly-once processing assumes about a broker, where the embedded one differs.
 
-func (s *stage) transactor() *kafka.Transactor {
+func (s *fixture) transactor() *kafka.Transactor {
 	tx := s.client.NewTransactor(s.checkpointGroup() + "/test")
 	require.NoError(s.t, tx.Reset(s.within(patience), patience))
 	return tx
 }
 
 // stableOffsets fills in the offsets of a group, once no transaction is pending.
-func (s *stage) stableOffsets(group string, cs []kafka.Committed) []kafka.Committed {
+func (s *fixture) stableOffsets(group string, cs []kafka.Committed) []kafka.Committed {
 	s.t.Helper()
 	s.poll(time.Millisecond, "stable offsets", func() bool {
 		err := s.client.FetchStableOffsets(s.t.Context(), group, cs)
@@ -37,10 +37,10 @@ func (s *stage) stableOffsets(group string, cs []kafka.Committed) []kafka.Commit
 }
 
 // An open transaction must never look committed (KAFKA-17507), not even a partition's first.
-func TestOnceAPendingOffsetIsUnstable(t *testing.T) {
-	on(t, oneBroker)
+func TestTransactionPendingOffsetIsUnstable(t *testing.T) {
+	requireBrokers(t, oneBroker)
 	t.Parallel()
-	s := open(t)
+	s := newFixture(t)
 	topic, tx, ctx := s.topic("t", 2, nil), s.transactor(), s.within(patience)
 	warning, err := s.client.CheckTransactions(ctx)
 	require.NoError(t, errors.Join(warning, err))
@@ -49,7 +49,7 @@ func TestOnceAPendingOffsetIsUnstable(t *testing.T) {
 		pending := []kafka.Committed{{Topic: topic}, {Topic: topic, Partition: 1}}
 		require.NoError(t, s.client.FetchStableOffsets(ctx, s.checkpointGroup(), pending))
 		require.ErrorIs(t, pending[0].Err, kafka.ErrUnstable, "offset %d", offset)
-		require.NoError(t, pending[1].Err, "an unstable partition waits alone")
+		require.NoError(t, pending[1].Err, "the other partition's offset should stay stable")
 		want := offset
 		if offset%10 == 9 {
 			want, err = offset-1, tx.Reset(ctx, patience)
@@ -61,11 +61,11 @@ func TestOnceAPendingOffsetIsUnstable(t *testing.T) {
 	}
 }
 
-// A broker commits the rest of a transaction of which it has refused a part.
-func TestOnceARefusedCheckpointCommitsNothing(t *testing.T) {
-	on(t, oneBroker)
+// If a broker refuses part of a transaction, it would still commit the rest. The Transactor must prevent that.
+func TestTransactionWithARefusedOffsetCommitsNothing(t *testing.T) {
+	requireBrokers(t, oneBroker)
 	t.Parallel()
-	p := newPipeline(open(t), 2, nil)
+	p := newPipeline(newFixture(t), 2, nil)
 	tx, ctx := p.transactor(), p.within(patience)
 	for metadata, advice := range map[string]string{strings.Repeat("x", 4097): "offset.metadata.max.bytes", "\xff": "UTF-8"} {
 		require.NoError(t, tx.Write(ctx, []*kafka.Record{{Topic: p.out, Value: []byte("0 0")}}))
@@ -82,11 +82,11 @@ func TestOnceARefusedCheckpointCommitsNothing(t *testing.T) {
 
 // The coordinator stores the group's name with each offset. With a long name, a few partitions exceed
 // its limit of 1 MiB, as 300 otherwise do; creating so many would stall the broker for other tests.
-func TestOnceCheckpointsLargerThanOneRequest(t *testing.T) {
-	on(t, oneBroker)
+func TestTransactionCommitsOffsetsLargerThanOneRequest(t *testing.T) {
+	requireBrokers(t, oneBroker)
 	t.Parallel()
 	const partitions = 32
-	s, group := open(t), strings.Repeat("g", 30_000)
+	s, group := newFixture(t), strings.Repeat("g", 30_000)
 	topic, tx, ctx := s.topic("t", partitions, nil), s.transactor(), s.within(patience)
 	var want, got []kafka.Committed
 	for p := range int32(partitions) {

@@ -21,8 +21,8 @@ import (
 	"github.com/kafka-marshal/marshal/testutil/replay"
 )
 
-// verify replays what the group has written to the coordination topic by the rules of `marshal verify`.
-func (s *stage) verify() {
+// verify checks the group's records in the coordination topic, as `marshal verify` does.
+func (s *fixture) verify() {
 	log := logrus.New()
 	log.SetOutput(io.Discard)
 	options := []marshal.Option{marshal.WithLogger(log), marshal.WithoutTopicCreation()}
@@ -30,7 +30,7 @@ func (s *stage) verify() {
 		options = append(options, marshal.WithTopic(s.coordination))
 	}
 	c, err := marshal.DialContext(s.within(patience), "verify", s.addrs, options...)
-	if !assert.NoError(s.t, err, "verifying the log") {
+	if !assert.NoError(s.t, err, "connecting to verify the coordination topic") {
 		return
 	}
 	defer c.Terminate()
@@ -42,60 +42,62 @@ func (s *stage) verify() {
 	s.t.Logf("verify: %d records, %d replayed, %d findings, of these %d excused by a loss", r.Records, r.Replayed, found, found-len(r.Findings))
 }
 
-// excused reports whether a finding is about a member that had not yet seen that the brokers had lost
-// records: its Join, its Claim, or those that the hash in its heartbeat covers. The hash differs only if
-// the heartbeats queued during the outage have already filled the offsets that were lost.
-func (s *stage) excused(f replay.Finding) bool {
+// excused reports whether a loss of coordination records explains a finding. A member that has not yet
+// noticed the loss can rely on a lost record: its Join, its Claim, or one that the hash in its
+// heartbeat covers. The hash differs only if the heartbeats queued during the outage have already
+// filled the offsets that were lost.
+func (s *fixture) excused(f replay.Finding) bool {
 	at := testutil.Now() - time.Since(f.Time).Nanoseconds()
 	within := slices.ContainsFunc(s.losses, func(l testutil.Loss) bool { return at >= l.Elected && at <= l.To })
 	return within && (strings.HasSuffix(f.Text, "has never joined") || strings.Contains(f.Text, "which it was never granted") ||
 		strings.Contains(f.Text, "has read a different history"))
 }
 
-// linearize has porcupine look for an order in which there was one owner at a time.
-func (s *stage) linearize() {
+// linearize checks with porcupine that each partition had one owner at a time.
+func (s *fixture) linearize() {
 	logs, err := testutil.ReadHandoutLogs(s.dir)
 	if !assert.NoError(s.t, err) {
 		return
 	}
 	l := testutil.Linearize(testutil.Evidence{Logs: logs, FastReclaim: s.fastReclaim, Recreated: s.recreated, Losses: s.losses})
 	s.t.Logf("porcupine: %d operations, %s, %d left out", l.Operations, l.Line(), l.LeftOut)
-	if l.Keys > 0 { // a flow may hand out nothing
+	if l.Keys > 0 { // some tests deliver no messages
 		assert.NoError(s.t, l.Err())
 	}
 }
 
-// spoiling says what TestASpoiledFlow is to spoil.
-const spoiling = "MARSHAL_SPOIL"
+// corruptVariable names the environment variable that tells TestFixtureCorruptionHelper what to corrupt.
+const corruptVariable = "MARSHAL_SPOIL"
 
-// Whatever a flow looks at itself, its stage looks at its log and its histories: one is run with each spoiled.
-func TestEveryFlowEndsWithTheRules(t *testing.T) {
-	apart(t)
+// The fixture checks the coordination topic and the delivery logs at the end of every test, whatever
+// the test itself asserts. This test corrupts each of them in a child process, which must then fail.
+func TestFixtureCleanupDetectsCorruption(t *testing.T) {
+	runInParallel(t)
 	self, err := os.Executable()
 	require.NoError(t, err)
-	for spoil, says := range map[string]string{
+	for corruption, says := range map[string]string{
 		"nothing": "porcupine: ",
 		"log":     "foreign: a message of 8 bytes that cannot be read",
 		"history": "not linearizable",
 	} {
-		run := exec.CommandContext(t.Context(), self, "-test.run", "^TestASpoiledFlow$", "-test.v")
-		run.Env = append(os.Environ(), spoiling+"="+spoil)
+		run := exec.CommandContext(t.Context(), self, "-test.run", "^TestFixtureCorruptionHelper$", "-test.v")
+		run.Env = append(os.Environ(), corruptVariable+"="+corruption)
 		out, err := run.CombinedOutput()
-		assert.Equal(t, spoil == "nothing", err == nil, "%s: %s", spoil, out)
+		assert.Equal(t, corruption == "nothing", err == nil, "%s: %s", corruption, out)
 		assert.Contains(t, string(out), says)
 	}
 }
 
-func TestASpoiledFlow(t *testing.T) {
-	what := os.Getenv(spoiling)
+func TestFixtureCorruptionHelper(t *testing.T) {
+	what := os.Getenv(corruptVariable)
 	if what == "" {
-		t.Skip("for TestEveryFlowEndsWithTheRules")
+		t.Skip("runs only as a child process of TestFixtureCleanupDetectsCorruption")
 	}
-	s := open(t, apartLog)
+	s := newFixture(t, ownCoordinationTopic)
 	topic := s.topic("t", 1, nil)
 	s.fill(topic, 1, 10)
 	s.start(s.worker("a", []string{topic}))
-	s.balanced(1, 1)
+	s.awaitBalanced(1, 1)
 	s.finish()
 	switch what {
 	case "log":
@@ -105,8 +107,8 @@ func TestASpoiledFlow(t *testing.T) {
 		require.NoError(t, err)
 	case "history":
 		place := testutil.Place{Topic: topic}
-		_, token := s.handed(place, 0)
+		_, token := s.delivered(place, 0)
 		now := testutil.Now()
-		s.notes.Handout(now, now+1, topic, 0, token, 10)
+		s.eventLog.Handout(now, now+1, topic, 0, token, 10)
 	}
 }

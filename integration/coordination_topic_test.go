@@ -13,14 +13,14 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 )
 
-// cutLog deletes every record of the stage's own coordination topic.
-func (s *stage) cutLog() {
+// deleteCoordinationRecords deletes every record of the fixture's own coordination topic.
+func (s *fixture) deleteCoordinationRecords() {
 	s.t.Helper()
 	require.NoError(s.t, s.admin.DeleteRecords(s.coordination, s.logEnds()))
 }
 
 // logEnds returns the end offsets of the coordination topic's partitions that have been written to.
-func (s *stage) logEnds() map[int32]int64 {
+func (s *fixture) logEnds() map[int32]int64 {
 	s.t.Helper()
 	topics, err := s.client.Topics(s.within(patience), s.coordination)
 	require.NoError(s.t, err)
@@ -39,57 +39,59 @@ func (s *stage) logEnds() map[int32]int64 {
 	return ends
 }
 
-// The start of the coordination log goes away while members live: they go on, and who comes later begins at their snapshot.
-func TestCoordinationLogCutBeforeLivingMembers(t *testing.T) {
-	apart(t)
-	s := open(t, ttl(3*time.Second), apartLog)
+// The oldest records of the coordination topic are deleted while members are running. The members keep
+// their partitions, and a new worker joins from their snapshot.
+func TestCoordinationRetentionKeepsARunningGroup(t *testing.T) {
+	runInParallel(t)
+	s := newFixture(t, ttl(3*time.Second), ownCoordinationTopic)
 	const partitions = 6
 	topic := s.topic("t", partitions, nil)
-	s.load(topic, partitions, steady)
+	s.load(topic, partitions, loadInterval)
 	s.start(s.worker("a", []string{topic}))
 	s.start(s.worker("b", []string{topic}))
-	s.balanced(2, partitions)
+	s.awaitBalanced(2, partitions)
 	for _, name := range []string{"c", "d"} {
 		// Like retention, spare the newest records. A member that has yet to read them would rightly give up its claims.
 		ends := s.logEnds()
-		s.rest(time.Second)
-		before := s.look()
+		s.sleep(time.Second)
+		before := s.groupView()
 		require.NoError(t, s.admin.DeleteRecords(s.coordination, ends))
-		s.rest(time.Second)
-		assert.Zero(t, moved(before, s.look()), "nobody noticed")
+		s.sleep(time.Second)
+		assert.Zero(t, moved(before, s.groupView()), "no partition should move")
 		begun := time.Now()
 		s.start(s.worker(name, []string{topic}))
-		s.balanced(len(before.holds)+1, partitions)
-		figure(t, "a newcomer to a log without its beginning has its share %v after its start", time.Since(begun).Round(time.Millisecond))
+		s.awaitBalanced(len(before.holds)+1, partitions)
+		figure(t, "after the oldest coordination records were deleted, a new worker has its partitions %v after its start", time.Since(begun).Round(time.Millisecond))
 	}
 	s.finish()
-	v := s.judge()
+	v := s.checkDeliveries()
 	assert.Zero(t, v.Duplicates)
-	assert.Zero(t, s.said(declaredDead))
+	assert.Zero(t, s.countLogged(evictedText))
 }
 
-// The whole coordination log goes away while nobody lives: the group goes on at its offsets in Kafka.
-func TestCoordinationLogCutWhileNobodyLives(t *testing.T) {
-	apart(t)
-	s := open(t, ttl(2*time.Second), apartLog)
+// All records of the coordination topic are deleted while the group is stopped. The group resumes at
+// its committed offsets in Kafka.
+func TestEmptyCoordinationTopicResumesAtKafkaOffsets(t *testing.T) {
+	runInParallel(t)
+	s := newFixture(t, ttl(2*time.Second), ownCoordinationTopic)
 	const partitions = 4
 	topic := s.topic("t", partitions, nil)
-	s.load(topic, partitions, steady)
+	s.load(topic, partitions, loadInterval)
 	a := s.start(s.worker("a", []string{topic}))
 	b := s.start(s.worker("b", []string{topic}))
-	s.balanced(2, partitions)
-	s.rest(time.Second)
+	s.awaitBalanced(2, partitions)
+	s.sleep(time.Second)
 	s.term(a)
 	s.term(b)
 	s.watcher.Terminate()
-	s.cutLog()
+	s.deleteCoordinationRecords()
 	begun := time.Now()
 	s.watcher = s.marshaler("watcher")
-	figure(t, "a group whose log is gone begins afresh after %v (it waits for the largest lease once)", time.Since(begun).Round(time.Millisecond))
-	s.start(s.worker("a2", []string{topic}, as("a")))
+	figure(t, "a group whose coordination records are gone starts again after %v (it waits for the largest lease once)", time.Since(begun).Round(time.Millisecond))
+	s.start(s.worker("a2", []string{topic}, withClientID("a")))
 	s.start(s.worker("c", []string{topic}))
-	s.balanced(2, partitions)
+	s.awaitBalanced(2, partitions)
 	s.finish()
-	v := s.judge()
+	v := s.checkDeliveries()
 	assert.Zero(t, v.Duplicates)
 }

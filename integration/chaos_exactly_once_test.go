@@ -12,22 +12,22 @@ import (
 )
 
 // onceChaos is a second group in the chaos test, whose workers use ExactlyOnce. It shares the brokers
-// and the coordination topic with the first, so their faults strike it too.
+// and the coordination topic with the first, so their faults affect it too.
 type onceChaos struct {
 	*pipeline
-	fleet   *fleet
-	strikes int // at a worker
-	caught  int // those that found it inside a transaction
+	fleet    *fleet
+	attempts int // how often catch has stopped a worker
+	caught   int // how often that worker was inside a transaction
 }
 
 func (c *chaos) openOnce() *onceChaos {
 	const partitions = 6
-	s := open(c.t)
+	s := newFixture(c.t)
 	o := &onceChaos{pipeline: newPipeline(s, partitions, nil), fleet: newFleet(s, c.rng.Uint64())}
 	add := func(client string, change func(*workers.Worker)) {
 		place := &slot{client: client, topics: []string{o.in}, change: func(w *workers.Worker) { exactlyOnce(w); change(w) }}
 		o.fleet.slots = append(o.fleet.slots, place)
-		o.fleet.man(place)
+		o.fleet.startNext(place)
 	}
 	add("once", func(*workers.Worker) {})
 	add("once-stuck", func(w *workers.Worker) {
@@ -53,11 +53,11 @@ func (o *onceChaos) faults() []fault {
 		{"an exactly-once worker is killed", 3, func() {
 			s := o.catch()
 			o.kill(s.p)
-			o.rest(f.between(0, 3*time.Second))
+			o.sleep(f.between(0, 3*time.Second))
 			o.restart(s)
 		}},
 		{"an exactly-once worker ends by SIGTERM", 1, func() {
-			s := f.anyone()
+			s := f.randomSlot()
 			o.term(s.p)
 			o.restart(s)
 		}},
@@ -73,7 +73,7 @@ func (o *onceChaos) faults() []fault {
 
 // restart starts a slot's next process, and waits until it handles the signal that cuts its network.
 func (o *onceChaos) restart(s *slot) {
-	o.fleet.man(s)
+	o.fleet.startNext(s)
 	o.wait(s.p.Process+" to run", func() bool {
 		vitals, _ := workers.ReadVitals(o.dir, s.p.Process) // the file may not exist yet
 		return len(vitals) > 0
@@ -82,17 +82,17 @@ func (o *onceChaos) restart(s *slot) {
 
 // catch stops a worker, if possible inside a transaction.
 func (o *onceChaos) catch() *slot {
-	s := o.fleet.anyone()
-	if o.strikes++; o.stopInTransaction(s.p, 3*time.Second) {
+	s := o.fleet.randomSlot()
+	if o.attempts++; o.stopInTransaction(s.p, 3*time.Second) {
 		o.caught++
 	}
 	return s
 }
 
-// end checks the outputs. losses are those of the coordination topic.
+// end checks the outputs. losses lists the periods in which the coordination topic lost records.
 func (o *onceChaos) end(losses []testutil.Loss) {
 	o.losses = losses
 	result := o.finishAndCheck()
 	fmt.Printf("chaos, exactly once: %v in %d losses of the coordination topic; %d of %d kills, freezes and cuts were inside a transaction\n",
-		result, len(losses), o.caught, o.strikes)
+		result, len(losses), o.caught, o.attempts)
 }

@@ -28,60 +28,60 @@ import (
 	"github.com/kafka-marshal/marshal/testutil/workers"
 )
 
-// patience is how long anything may take that is waited for, on a machine that is busy.
+// patience is the timeout of every wait. It is generous enough for a busy machine.
 const patience = time.Minute
 
-// stage is what one flow needs for itself: a group, topics, processes and what they write down.
-type stage struct {
-	t            *testing.T
-	addrs        []string
-	own          *testutil.Cluster // the embedded broker; nil: a real Kafka
-	run          string            // in all names
-	group        string
-	coordination string
-	ttl          time.Duration
-	dir          string
-	client       *kafka.Client
-	admin        sarama.ClusterAdmin
-	watcher      *marshal.Marshaler
-	unwatched    bool // no watcher joins the group
-	notes        *testutil.HandoutLog
-	files        []*os.File
+// fixture holds the resources of one test: its group, its topics, its workers and their logs.
+type fixture struct {
+	t               *testing.T
+	addrs           []string
+	embeddedCluster *testutil.Cluster // nil on a real Kafka
+	run             string            // a random suffix for group and topic names
+	group           string
+	coordination    string
+	ttl             time.Duration
+	dir             string
+	client          *kafka.Client
+	admin           sarama.ClusterAdmin
+	watcher         *marshal.Marshaler
+	unwatched       bool // no watcher joins the group
+	eventLog        *testutil.HandoutLog
+	files           []*os.File
 
-	fastReclaim, recreated bool            // what Evidence wants to know
-	losses                 []testutil.Loss // of what the coordination topic had
+	fastReclaim, recreated bool            // passed on to testutil.Evidence
+	losses                 []testutil.Loss // periods in which the coordination topic lost records
 
 	mu        sync.Mutex
 	processes []*workers.Process
 	members   []*workers.Member
 	loads     []*workers.Load
 	produced  map[testutil.Place][]testutil.Span
-	appends   []time.Duration // how long each of fill took
+	appends   []time.Duration // how long each append of fill took
 }
 
-// setting changes a stage before it is opened.
-type setting func(*stage)
+// setting changes a fixture before it connects to the brokers.
+type setting func(*fixture)
 
-// ttl says how long the leases of the stage are; the usual ones without.
-func ttl(d time.Duration) setting { return func(s *stage) { s.ttl = d } }
+// ttl sets the lease duration of the fixture's workers. The default is marshal.LeaseTTL.
+func ttl(d time.Duration) setting { return func(s *fixture) { s.ttl = d } }
 
-// apartLog gives the stage a coordination topic of its own, which it may cut and spoil.
-func apartLog(s *stage) { s.coordination = "marshal-" + s.run }
+// ownCoordinationTopic gives the fixture its own coordination topic, which the test may truncate or corrupt.
+func ownCoordinationTopic(s *fixture) { s.coordination = "marshal-" + s.run }
 
-func open(t *testing.T, settings ...setting) *stage {
+func newFixture(t *testing.T, settings ...setting) *fixture {
 	t.Helper()
-	s := &stage{t: t, addrs: real(), run: strings.ToLower(rand.Text()[:8]), dir: t.TempDir(), ttl: marshal.LeaseTTL, produced: map[testutil.Place][]testutil.Span{}}
+	s := &fixture{t: t, addrs: realBrokers(), run: strings.ToLower(rand.Text()[:8]), dir: t.TempDir(), ttl: marshal.LeaseTTL, produced: map[testutil.Place][]testutil.Span{}}
 	s.group = strings.ReplaceAll(strings.TrimPrefix(t.Name(), "Test"), "/", "-") + "-" + s.run
 	for _, set := range settings {
 		set(s)
 	}
 	if s.addrs == nil {
-		s.own = testutil.NewCluster(t)
-		s.addrs = s.own.Addrs()
+		s.embeddedCluster = testutil.NewCluster(t)
+		s.addrs = s.embeddedCluster.Addrs()
 	}
 	t.Cleanup(s.close)
 	var err error
-	s.notes, err = testutil.OpenHandoutLog(s.dir, "stage", "stage")
+	s.eventLog, err = testutil.OpenHandoutLog(s.dir, "stage", "stage")
 	require.NoError(t, err)
 	s.client, err = kafka.Dial(s.within(patience), "stage", s.addrs, nil)
 	require.NoError(t, err)
@@ -97,7 +97,7 @@ func open(t *testing.T, settings ...setting) *stage {
 }
 
 // marshaler joins the group in this process, without a consumer.
-func (s *stage) marshaler(client string, options ...marshal.Option) *marshal.Marshaler {
+func (s *fixture) marshaler(client string, options ...marshal.Option) *marshal.Marshaler {
 	s.t.Helper()
 	log := logrus.New()
 	f, err := os.OpenFile(workers.LogFile(s.dir, client), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
@@ -113,24 +113,25 @@ func (s *stage) marshaler(client string, options ...marshal.Option) *marshal.Mar
 	return m
 }
 
-func (s *stage) within(d time.Duration) context.Context {
+func (s *fixture) within(d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	s.t.Cleanup(cancel)
 	return ctx
 }
 
-// close ends everything that is left of the stage. Only here, and for every flow, its log and its histories are judged by the
-// rules that hold whatever a flow is about.
-func (s *stage) close() {
+// close stops all workers and releases the fixture's resources. It also runs the checks that apply to
+// every test: it verifies the group's records in the coordination topic, and checks that each partition
+// had one owner at a time.
+func (s *fixture) close() {
 	failed := s.t.Failed()
 	if failed {
-		s.logs()
+		s.printLogs()
 	}
 	for _, l := range s.loads {
-		_, _ = l.Stop() // where it matters it was stopped before
+		_, _ = l.Stop() // a test that needs the result has stopped the load already
 	}
 	for _, p := range s.processes {
-		_ = p.Signal(syscall.SIGCONT) // it may have ended
+		_ = p.Signal(syscall.SIGCONT) // the process may have exited
 		p.Kill()
 	}
 	for _, m := range s.members {
@@ -144,7 +145,7 @@ func (s *stage) close() {
 		s.linearize()
 	}
 	if s.t.Failed() && !failed {
-		s.logs()
+		s.printLogs()
 	}
 	for _, f := range s.files {
 		_ = f.Close()
@@ -155,13 +156,13 @@ func (s *stage) close() {
 	if s.client != nil {
 		_ = s.client.Close()
 	}
-	if s.notes != nil {
-		_ = s.notes.Close()
+	if s.eventLog != nil {
+		_ = s.eventLog.Close()
 	}
 }
 
-// logs shows the ends of what the processes logged.
-func (s *stage) logs() {
+// printLogs prints the last 30 lines of each application log, and the group's state.
+func (s *fixture) printLogs() {
 	names, _ := filepath.Glob(filepath.Join(s.dir, "*.log"))
 	for _, name := range names {
 		text, _ := os.ReadFile(name)
@@ -173,32 +174,32 @@ func (s *stage) logs() {
 	}
 }
 
-// topic makes a topic with a name of its own.
-func (s *stage) topic(name string, partitions int32, configs map[string]string) string {
+// topic creates a topic, and returns its name, which has the fixture's random suffix.
+func (s *fixture) topic(name string, partitions int32, configs map[string]string) string {
 	s.t.Helper()
 	name += "-" + s.run
 	s.create(name, partitions, configs)
 	return name
 }
 
-func (s *stage) create(name string, partitions int32, configs map[string]string) {
+func (s *fixture) create(name string, partitions int32, configs map[string]string) {
 	s.t.Helper()
 	detail := &sarama.TopicDetail{NumPartitions: partitions, ReplicationFactor: 1, ConfigEntries: map[string]*string{}}
-	if len(real()) == 3 {
+	if len(realBrokers()) == 3 {
 		detail.ReplicationFactor = 3
 	}
 	for k, v := range configs {
 		detail.ConfigEntries[k] = &v
 	}
-	s.wait("the topic "+name, func() bool { // after a deletion it may be there for a while
+	s.wait("the topic "+name, func() bool { // a deleted topic of that name may linger for a while
 		err := s.admin.CreateTopic(name, detail, false)
 		return err == nil || s.partitions(name) == int(partitions)
 	})
 	s.wait("leaders of "+name, func() bool { return s.partitions(name) == int(partitions) })
 }
 
-// partitions counts those of a topic that have a leader.
-func (s *stage) partitions(name string) int {
+// partitions counts the partitions of a topic that have a leader.
+func (s *fixture) partitions(name string) int {
 	topics, err := s.client.Topics(s.within(patience), name)
 	if err != nil || topics[name].Err != nil {
 		return 0
@@ -213,14 +214,14 @@ func (s *stage) partitions(name string) int {
 }
 
 // fill appends n messages to each of the first partitions of a topic.
-func (s *stage) fill(topic string, partitions int32, n int) {
+func (s *fixture) fill(topic string, partitions int32, n int) {
 	s.t.Helper()
-	s.fillBy(topic, partitions, n, 1000)
+	s.fillInBatches(topic, partitions, n, 1000)
 }
 
-// fillBy does so in batches. An append whose answer was lost may have been written: where the next one lands tells, because nobody
-// else writes.
-func (s *stage) fillBy(topic string, partitions int32, n, batch int) {
+// fillInBatches is fill with a given batch size. An append whose response was lost may have been
+// written. The offset of the next append reveals that, because there is no other producer.
+func (s *fixture) fillInBatches(topic string, partitions int32, n, batch int) {
 	s.t.Helper()
 	var filling sync.WaitGroup
 	for p := range partitions {
@@ -236,10 +237,10 @@ func (s *stage) fillBy(topic string, partitions int32, n, batch int) {
 				begun := time.Now()
 				first, err := producer.Append(s.within(patience), ms)
 				if err == nil {
-					s.took(time.Since(begun))
+					s.recordAppendTime(time.Since(begun))
 				}
-				for tries := 0; err != nil && tries < 100; tries++ { // its leader may not be ready
-					s.rest(50 * time.Millisecond)
+				for tries := 0; err != nil && tries < 100; tries++ { // the partition's leader may not be ready
+					s.sleep(50 * time.Millisecond)
 					first, err = producer.Append(s.within(patience), ms)
 				}
 				if !assert.NoError(s.t, err, "an append to %s/%d", topic, p) {
@@ -253,15 +254,15 @@ func (s *stage) fillBy(topic string, partitions int32, n, batch int) {
 	filling.Wait()
 }
 
-// wrote puts offsets into the books.
-func (s *stage) wrote(p testutil.Place, from, to int64) {
+// wrote records that the offsets in [from, to) have been produced.
+func (s *fixture) wrote(p testutil.Place, from, to int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.produced[p] = append(s.produced[p], testutil.Span{From: from, To: to})
 }
 
-// end is the end of what the books have of a partition.
-func (s *stage) end(p testutil.Place) int64 {
+// end returns the offset after the last message that is recorded as produced to a partition.
+func (s *fixture) end(p testutil.Place) int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if n := len(s.produced[p]); n > 0 {
@@ -270,20 +271,20 @@ func (s *stage) end(p testutil.Place) int64 {
 	return 0
 }
 
-// took notes how long an append took.
-func (s *stage) took(d time.Duration) {
+// recordAppendTime records how long an append took.
+func (s *fixture) recordAppendTime(d time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.appends = append(s.appends, d)
 }
 
-// load writes to all partitions of a topic until finish.
-func (s *stage) load(topic string, partitions int32, every time.Duration) {
+// load produces to all partitions of a topic until finish or awaitCommitted is called.
+func (s *fixture) load(topic string, partitions int32, every time.Duration) {
 	s.loads = append(s.loads, workers.StartLoad(context.Background(), s.client, topic, 0, partitions, every))
 }
 
-// worker is a worker of this stage.
-func (s *stage) worker(process string, topics []string, change ...func(*workers.Worker)) workers.Worker {
+// worker returns the configuration of a worker in the fixture's group.
+func (s *fixture) worker(process string, topics []string, change ...func(*workers.Worker)) workers.Worker {
 	w := workers.Worker{
 		Brokers: s.addrs, Process: process, Client: process, Group: s.group, Topics: topics, Dir: s.dir, Coordination: s.coordination, TTL: s.ttl,
 	}
@@ -295,11 +296,13 @@ func (s *stage) worker(process string, topics []string, change ...func(*workers.
 	return w
 }
 
-// as names the client id of a worker, where it is not that of the run.
-func as(client string) func(*workers.Worker) { return func(w *workers.Worker) { w.Client = client } }
+// withClientID sets a worker's client ID, which defaults to its process name.
+func withClientID(client string) func(*workers.Worker) {
+	return func(w *workers.Worker) { w.Client = client }
+}
 
 // start starts a worker process.
-func (s *stage) start(w workers.Worker) *workers.Process {
+func (s *fixture) start(w workers.Worker) *workers.Process {
 	s.t.Helper()
 	p, err := workers.Start(w)
 	require.NoError(s.t, err)
@@ -309,8 +312,8 @@ func (s *stage) start(w workers.Worker) *workers.Process {
 	return p
 }
 
-// join is a worker in this process.
-func (s *stage) join(w workers.Worker) *workers.Member {
+// join starts a worker in this process.
+func (s *fixture) join(w workers.Worker) *workers.Member {
 	s.t.Helper()
 	m, err := workers.Open(w)
 	require.NoError(s.t, err)
@@ -321,8 +324,8 @@ func (s *stage) join(w workers.Worker) *workers.Member {
 	return m
 }
 
-// leave ends a member.
-func (s *stage) leave(m *workers.Member) {
+// leave stops a worker that join started.
+func (s *fixture) leave(m *workers.Member) {
 	s.t.Helper()
 	require.NoError(s.t, m.End())
 	s.mu.Lock()
@@ -330,32 +333,32 @@ func (s *stage) leave(m *workers.Member) {
 	s.members = slices.DeleteFunc(s.members, func(o *workers.Member) bool { return o == m })
 }
 
-// kill is kill -9, with a note for the judge.
-func (s *stage) kill(p *workers.Process) {
-	s.notes.NoteOf(p.Process, testutil.Killed)
+// kill records the kill for the checkers, and then kills the process with SIGKILL.
+func (s *fixture) kill(p *workers.Process) {
+	s.eventLog.NoteOf(p.Process, testutil.Killed)
 	p.Kill()
 }
 
 // term ends a process by SIGTERM and waits for it.
-func (s *stage) term(p *workers.Process) {
+func (s *fixture) term(p *workers.Process) {
 	s.t.Helper()
 	require.NoError(s.t, p.Signal(syscall.SIGTERM))
 	require.NoError(s.t, p.Wait(s.within(patience)))
 }
 
-// view is a state in brief.
+// view is a summary of the group's state.
 type view struct {
-	members int                       // with keys or without, but for the watcher
-	parked  int                       // whose keys are kept
-	holds   map[string]int            // keys by client
-	owner   map[testutil.Place]string // client; empty: nobody
-	run     map[testutil.Place]string // instance
+	members int                       // including idle members, but not the watcher
+	parked  int                       // members that left with their partitions reserved for a restart
+	holds   map[string]int            // the number of claims, by client ID
+	owner   map[testutil.Place]string // the owner's client ID, or empty if there is no owner
+	run     map[testutil.Place]string // the owner's instance ID
 
-	next  map[testutil.Place]int64   // offset
-	parts map[testutil.Place][]int64 // the same of a whole topic
+	next  map[testutil.Place]int64   // the committed offset
+	parts map[testutil.Place][]int64 // the committed offsets of a topic that is claimed as a whole
 }
 
-func (s *stage) look() view {
+func (s *fixture) groupView() view {
 	v := view{
 		holds: map[string]int{}, owner: map[testutil.Place]string{}, run: map[testutil.Place]string{},
 		next: map[testutil.Place]int64{}, parts: map[testutil.Place][]int64{},
@@ -382,7 +385,7 @@ func (s *stage) look() view {
 	return v
 }
 
-// free counts the keys that nobody holds.
+// free counts the partitions and whole topics that have no owner.
 func (v view) free() int {
 	n := 0
 	for _, client := range v.owner {
@@ -393,17 +396,18 @@ func (v view) free() int {
 	return n
 }
 
-// even tells whether so many members share so many keys evenly.
-func (v view) even(members, keys int) bool {
-	if v.members != members || len(v.holds) != members || len(v.owner) != keys || v.free() > 0 {
+// even reports whether the group has exactly these numbers of members and partitions, and the
+// partitions are spread evenly. A topic that is claimed as a whole counts as one partition.
+func (v view) even(members, partitions int) bool {
+	if v.members != members || len(v.holds) != members || len(v.owner) != partitions || v.free() > 0 {
 		return false
 	}
 	counts := slices.Collect(maps.Values(v.holds))
 	return slices.Max(counts)-slices.Min(counts) <= 1
 }
 
-// renewed tells whether everything that a client had is with another run of it.
-func (v view) renewed(was view, client string) bool {
+// restarted reports whether a new instance of the client owns every partition that the client owned in was.
+func (v view) restarted(was view, client string) bool {
 	for k, owner := range was.owner {
 		if owner == client && (v.owner[k] != client || v.run[k] == was.run[k]) {
 			return false
@@ -413,12 +417,12 @@ func (v view) renewed(was view, client string) bool {
 }
 
 // wait waits for a condition.
-func (s *stage) wait(what string, ok func() bool) {
+func (s *fixture) wait(what string, ok func() bool) {
 	s.t.Helper()
 	s.poll(20*time.Millisecond, what, ok)
 }
 
-func (s *stage) poll(every time.Duration, what string, ok func() bool) {
+func (s *fixture) poll(every time.Duration, what string, ok func() bool) {
 	s.t.Helper()
 	limit, again := time.NewTimer(patience), time.NewTicker(every)
 	defer limit.Stop()
@@ -430,36 +434,36 @@ func (s *stage) poll(every time.Duration, what string, ok func() bool) {
 		select {
 		case <-again.C:
 		case <-limit.C:
-			require.FailNow(s.t, "waited in vain for "+what)
+			require.FailNow(s.t, "timed out waiting for "+what)
 		}
 	}
 }
 
-func (s *stage) running() []*workers.Process {
+func (s *fixture) running() []*workers.Process {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Clone(s.processes)
 }
 
-// until waits for something to be seen in the group's state.
-func (s *stage) until(what string, ok func(view) bool) {
+// awaitView waits until the group's state satisfies ok.
+func (s *fixture) awaitView(what string, ok func(view) bool) {
 	s.t.Helper()
-	s.poll(5*time.Millisecond, what, func() bool { return ok(s.look()) })
+	s.poll(5*time.Millisecond, what, func() bool { return ok(s.groupView()) })
 }
 
-// balanced waits until so many members share so many keys evenly.
-func (s *stage) balanced(members, keys int) {
+// awaitBalanced waits until the partitions are spread evenly over the members; see view.even.
+func (s *fixture) awaitBalanced(members, partitions int) {
 	s.t.Helper()
-	s.until("an even share", func(v view) bool { return v.even(members, keys) })
+	s.awaitView("a balanced assignment", func(v view) bool { return v.even(members, partitions) })
 }
 
-// rest lets everything run for a while.
-func (s *stage) rest(d time.Duration) {
+// sleep lets the workers run for a while.
+func (s *fixture) sleep(d time.Duration) {
 	<-time.After(d)
 }
 
-// finish ends the load, lets the workers read all of it, and ends them.
-func (s *stage) finish() {
+// finish stops the load, waits until the workers have committed all of it, and stops them.
+func (s *fixture) finish() {
 	s.t.Helper()
 	for _, m := range s.members {
 		m.Hurry()
@@ -469,7 +473,7 @@ func (s *stage) finish() {
 			require.NoError(s.t, p.Hurry())
 		}
 	}
-	s.settle()
+	s.awaitCommitted()
 	for _, m := range slices.Clone(s.members) {
 		s.leave(m)
 	}
@@ -485,8 +489,8 @@ func (s *stage) finish() {
 	}
 }
 
-// book ends a load, and has what it wrote in the books.
-func (s *stage) book(l *workers.Load) error {
+// stopLoad stops a load and records the offsets that it produced.
+func (s *fixture) stopLoad(l *workers.Load) error {
 	produced, err := l.Stop()
 	for p, spans := range produced {
 		for _, span := range spans {
@@ -496,16 +500,16 @@ func (s *stage) book(l *workers.Load) error {
 	return err
 }
 
-// settle ends the load and waits until everything is finished and known.
-func (s *stage) settle() {
+// awaitCommitted stops the load, and waits until the group's state shows all of it as committed.
+func (s *fixture) awaitCommitted() {
 	s.t.Helper()
 	var errs []error
 	for _, l := range s.loads {
-		errs = append(errs, s.book(l))
+		errs = append(errs, s.stopLoad(l))
 	}
 	s.loads = nil
 	require.NoError(s.t, errors.Join(errs...))
-	s.until("nothing left to read", func(v view) bool {
+	s.awaitView("all messages to be committed", func(v view) bool {
 		for p, spans := range s.produced {
 			end := spans[len(spans)-1].To
 			whole := v.parts[testutil.Place{Topic: p.Topic, Partition: -1}]
@@ -517,25 +521,26 @@ func (s *stage) settle() {
 	})
 }
 
-// judge reads what the processes wrote down.
-func (s *stage) judge() *testutil.Verdict {
+// checkDeliveries runs testutil.Judge on the workers' delivery logs, and fails the test on a violation.
+func (s *fixture) checkDeliveries() *testutil.Verdict {
 	s.t.Helper()
 	logs, err := testutil.ReadHandoutLogs(s.dir)
 	require.NoError(s.t, err)
 	v := testutil.Judge(testutil.Evidence{Logs: logs, Produced: s.produced, CommitWithin: 4 * time.Second})
-	s.t.Logf("judge: %s", v.Line())
+	s.t.Logf("delivery check: %s", v.Line())
 	require.NoError(s.t, v.Err())
 	return v
 }
 
-// What the library logs where a member is evicted.
+// These are parts of the lines that Marshal logs when a member is evicted.
 const (
-	declaredDead = "was evicted by" // logged by the other members
-	died         = "joining again as a new instance"
+	evictedText  = "was evicted by" // logged by the other members
+	rejoinedText = "joining again as a new instance"
 )
 
-// said counts the lines of all logs of the stage, in this process and in the workers', that contain a text.
-func (s *stage) said(text string) int {
+// countLogged counts the occurrences of a text in the fixture's application logs, from this process and
+// from the worker processes.
+func (s *fixture) countLogged(text string) int {
 	names, err := filepath.Glob(filepath.Join(s.dir, "*.log"))
 	require.NoError(s.t, err)
 	n := 0
@@ -547,5 +552,5 @@ func (s *stage) said(text string) int {
 	return n
 }
 
-// topics lists the topics that processes of the stage read.
-func (s *stage) topics() []string { return s.running()[0].Topics }
+// topics returns the topics that the first worker process reads.
+func (s *fixture) topics() []string { return s.running()[0].Topics }

@@ -22,12 +22,12 @@ import (
 	"github.com/kafka-marshal/marshal/testutil/workers"
 )
 
-// transactions writes to a topic in transactions, of which some are given up.
+// transactions is a background producer that writes in transactions, and aborts some of them.
 type transactions struct {
-	stop   context.CancelFunc
-	wg     sync.WaitGroup
-	ended  int // those that came to an end, either way
-	broken int // those whose end nobody knows: the broker or the next one has decided
+	stop    context.CancelFunc
+	wg      sync.WaitGroup
+	ended   int // transactions that it committed or aborted
+	unknown int // transactions with an unknown outcome, which the broker or the next producer decides
 }
 
 func (c *chaos) transact() *transactions {
@@ -38,7 +38,7 @@ func (c *chaos) transact() *transactions {
 	t.wg.Go(func() {
 		for ctx.Err() == nil {
 			if err := c.transactAs(ctx, t, &seed); err != nil {
-				t.broken++
+				t.unknown++
 				wait := time.NewTimer(200 * time.Millisecond)
 				select {
 				case <-wait.C:
@@ -59,7 +59,7 @@ func (c *chaos) transactAs(ctx context.Context, t *transactions, seed *uint64) e
 	cfg.Producer.Transaction.ID, cfg.Producer.Transaction.Timeout = "chaos-"+c.run, 10*time.Second
 	cfg.Producer.Return.Successes, cfg.Producer.Partitioner = true, sarama.NewManualPartitioner
 	cfg.Net.DialTimeout, cfg.Net.ReadTimeout, cfg.Net.WriteTimeout = 5*time.Second, 5*time.Second, 5*time.Second
-	client, err := sarama.NewClient(c.addrs, cfg) // one that the producer makes itself is never closed where its first request fails
+	client, err := sarama.NewClient(c.addrs, cfg) // a producer leaks its own client if its first request fails
 	if err != nil {
 		return err
 	}
@@ -98,7 +98,7 @@ func (c *chaos) transactAs(ctx context.Context, t *transactions, seed *uint64) e
 	}
 }
 
-// committed asks another client what of the transactions there is to read.
+// committed reads the transactional topic with franz-go, and returns the offsets of its committed messages.
 func (c *chaos) committed() map[testutil.Place][]testutil.Span {
 	c.t.Helper()
 	ends := map[int32]int64{}
@@ -125,7 +125,7 @@ func (c *chaos) committed() map[testutil.Place][]testutil.Span {
 				place := testutil.Place{Topic: c.txn, Partition: r.Partition}
 				produced[place] = append(produced[place], testutil.Span{From: r.Offset, To: r.Offset + 1})
 			}
-			if r.Offset+1 >= ends[r.Partition] { // the last is the mark of a transaction's end
+			if r.Offset+1 >= ends[r.Partition] { // the last record is a transaction marker
 				delete(ends, r.Partition)
 			}
 		})
@@ -133,46 +133,46 @@ func (c *chaos) committed() map[testutil.Place][]testutil.Span {
 	return produced
 }
 
-// end has everything read, and judges.
+// end stops the producers, waits until the workers have read everything, and runs the checkers.
 func (c *chaos) end() {
 	c.transactions.stop()
 	c.transactions.wg.Wait()
-	c.t.Logf("transactions: %d ended, %d broken", c.transactions.ended, c.transactions.broken)
-	for _, topic := range slices.Concat([]string{c.parts, c.cut, c.life}, c.wholes, c.joined) {
-		c.ebb(topic)
+	c.t.Logf("transactions: %d committed or aborted, %d with an unknown outcome", c.transactions.ended, c.transactions.unknown)
+	for _, topic := range slices.Concat([]string{c.parts, c.truncated, c.recreatedTopic}, c.wholes, c.joined) {
+		c.stopProducing(topic)
 	}
-	c.rest(12 * time.Second) // what a producer left open is given up
+	c.sleep(12 * time.Second) // lets the broker abort any transaction that a producer left open
 	for place, spans := range c.committed() {
 		for _, s := range spans {
 			c.wrote(place, s.From, s.To)
 		}
 	}
 	c.finish()
-	c.bury()
-	maps.Copy(c.produced, c.former)
+	c.archiveProduced()
+	maps.Copy(c.produced, c.archived)
 	logs, err := testutil.ReadHandoutLogs(c.dir)
 	require.NoError(c.t, err)
 	hooks, err := hooklog.Read(c.dir)
 	require.NoError(c.t, err)
 	c.checkHooks(hooks, logs)
-	testutil.NameLives(logs, c.life, c.lives, pace)
-	removed := c.remove(&logs)
-	assert.NoError(c.t, checkKeysEndOnTheirNewest(logs[:len(logs)-1], logs[len(logs)-1].Finishes, c.losses))
+	testutil.NameLives(logs, c.recreatedTopic, c.createdAt, pace)
+	removed := c.excludeDeleted(&logs)
+	assert.NoError(c.t, checkNewestMessageIsLast(logs[:len(logs)-1], logs[len(logs)-1].Finishes, c.losses))
 	v := testutil.Judge(testutil.Evidence{Logs: separateRestarts(hooks, logs), Produced: c.produced, CommitWithin: 30 * time.Second, Losses: c.losses})
 	causes := map[testutil.Cause]int64{}
 	for _, d := range v.Repeats {
 		causes[d.Cause] += d.Offsets.To - d.Offsets.From
 	}
 	c.report()
-	c.t.Logf("judge: %s", v.Line())
+	c.t.Logf("delivery check: %s", v.Line())
 	for _, f := range v.Failovers {
 		if f.Took > c.ttl+5*time.Second {
-			c.t.Logf("%v stood still for %v after %s was killed, until %s had a message", f.Place, f.Took.Round(time.Millisecond), f.From, f.To)
+			c.t.Logf("%v stalled for %v after %s was killed, until %s received a message", f.Place, f.Took.Round(time.Millisecond), f.From, f.To)
 		}
 	}
 	for _, h := range v.Handovers {
 		if h.Took > 5*time.Second {
-			c.t.Logf("%v stood still for %v from %s to %s", h.Place, h.Took.Round(time.Millisecond), h.From, h.To)
+			c.t.Logf("%v stalled for %v in the handover from %s to %s", h.Place, h.Took.Round(time.Millisecond), h.From, h.To)
 		}
 	}
 	assert.NoError(c.t, v.Err())
@@ -183,7 +183,8 @@ func (c *chaos) end() {
 		v.Delivered, removed, v.Excused, len(c.losses))
 }
 
-// checkHooks needs the logs before the re-created topic is renamed in them.
+// checkHooks checks the order of the hooks. It must run before testutil.NameLives renames the
+// re-created topic in the logs.
 func (c *chaos) checkHooks(hooks map[string][]hooklog.Entry, logs []testutil.ProcessLog) {
 	calls, ok := map[hooklog.Hook]int{}, map[hooklog.Hook]int{}
 	for _, e := range slices.Concat(slices.Collect(maps.Values(hooks))...) {
@@ -196,20 +197,21 @@ func (c *chaos) checkHooks(hooks map[string][]hooklog.Entry, logs []testutil.Pro
 	c.t.Logf("hooks: %d OnAssigned (%d successful), %d OnRevoked (%d timely), %d OnLost",
 		calls[hooklog.Assigned], ok[hooklog.Assigned], calls[hooklog.Revoked], ok[hooklog.Revoked], calls[hooklog.Lost])
 	assert.Positive(c.t, ok[hooklog.Revoked], "timely calls of OnRevoked")
-	assert.NoError(c.t, checkHooks(hooks, logs, c.losses, c.life))
+	assert.NoError(c.t, checkHooks(hooks, logs, c.losses, c.recreatedTopic))
 }
 
-// remove takes what a deletion or a cut has removed before it was handed out from what there was to read, and counts it; and what was
-// in hand then counts as finished, in a log that it appends.
-func (c *chaos) remove(logs *[]testutil.ProcessLog) (n int64) {
-	handed := map[testutil.Place]map[int64]bool{}
+// excludeDeleted stops the checkers from expecting messages that were deleted, with their topic or by
+// DeleteRecords, before they were delivered. It returns their number. It also appends a log that marks
+// the deleted offsets as finished, to cover the messages that were in flight.
+func (c *chaos) excludeDeleted(logs *[]testutil.ProcessLog) (n int64) {
+	delivered := map[testutil.Place]map[int64]bool{}
 	for i := range *logs {
 		for _, h := range (*logs)[i].Handouts {
-			if handed[h.Place] == nil {
-				handed[h.Place] = map[int64]bool{}
+			if delivered[h.Place] == nil {
+				delivered[h.Place] = map[int64]bool{}
 			}
 			for o := h.First; o <= h.Last; o++ {
-				handed[h.Place][o] = true
+				delivered[h.Place][o] = true
 			}
 		}
 	}
@@ -218,7 +220,7 @@ func (c *chaos) remove(logs *[]testutil.ProcessLog) (n int64) {
 		var kept []testutil.Span
 		for _, s := range c.produced[p] {
 			for o := s.From; o < s.To; o++ {
-				if o < below && !handed[p][o] {
+				if o < below && !delivered[p][o] {
 					n++
 				} else if k := len(kept); k > 0 && kept[k-1].To == o {
 					kept[k-1].To++
@@ -230,12 +232,12 @@ func (c *chaos) remove(logs *[]testutil.ProcessLog) (n int64) {
 		c.produced[p] = kept
 		excuse.Finishes = append(excuse.Finishes, testutil.Finish{Place: p, At: at, Last: below - 1})
 	}
-	for _, t := range c.cuts {
+	for _, t := range c.truncations {
 		drop(t.place, t.below, t.at)
 	}
-	for i, at := range c.lives[1:] {
-		for p := range int32(lifePartitions) {
-			drop(testutil.Place{Topic: testutil.NameOfLife(c.life, i), Partition: p}, math.MaxInt32, at)
+	for i, at := range c.createdAt[1:] {
+		for p := range int32(recreatedPartitions) {
+			drop(testutil.Place{Topic: testutil.NameOfLife(c.recreatedTopic, i), Partition: p}, math.MaxInt32, at)
 		}
 	}
 	*logs = append(*logs, excuse)

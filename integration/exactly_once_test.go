@@ -30,17 +30,17 @@ const inputPartitions = 4
 // openPipeline opens a pipeline on one real broker, for a test that runs beside others.
 func openPipeline(t *testing.T, settings ...setting) *pipeline {
 	t.Helper()
-	on(t, oneBroker)
+	requireBrokers(t, oneBroker)
 	t.Parallel()
-	return newPipeline(open(t, settings...), inputPartitions, nil)
+	return newPipeline(newFixture(t, settings...), inputPartitions, nil)
 }
 
 // Older brokers can apply the end of one transaction to the offsets of the next (KAFKA-17507).
-func TestOnceATransactionWaitsUntilThePreviousOneIsStable(t *testing.T) {
+func TestExactlyOnceWaitsForStableOffsetsBetweenCommits(t *testing.T) {
 	p := openPipeline(t)
 	var ended, hasty int
 	var unchecked bool
-	wire := &tap{decide: func(r *tapped) fate {
+	wire := &tap{decide: func(r *tapped) tapAction {
 		switch req := r.Request.(type) {
 		case *kmsg.EndTxnRequest:
 			ended, unchecked = ended+1, true
@@ -53,24 +53,24 @@ func TestOnceATransactionWaitsUntilThePreviousOneIsStable(t *testing.T) {
 		}
 		return pass
 	}}
-	p.load(p.in, inputPartitions, steady)
+	p.load(p.in, inputPartitions, loadInterval)
 	p.join(p.copier("a", through(wire)))
 	p.wait("20 transactions", wire.holds(func() bool { return ended >= 20 }))
 	p.finishAndCheck()
-	assert.Zero(t, hasty, "of %d transactions", ended)
+	assert.Zero(t, hasty, "transactions, out of %d, that did not wait for stable offsets", ended)
 }
 
 // A request gets no response, and reaches the broker when the next transaction has written its outputs.
 // That transaction then fails too, so anything that the late request commits would be repeated.
-func TestOnceALateRequestChangesNothing(t *testing.T) {
-	on(t, oneBroker)
+func TestExactlyOnceLateRequestChangesNothing(t *testing.T) {
+	requireBrokers(t, oneBroker)
 	t.Parallel()
 	for _, key := range []kmsg.Key{kmsg.Produce, kmsg.TxnOffsetCommit, kmsg.EndTxn} {
 		t.Run(key.Name(), func(t *testing.T) {
 			p := openPipeline(t)
 			var late *tapped
 			var wrote, delivered bool
-			wire := &tap{decide: func(r *tapped) fate {
+			wire := &tap{decide: func(r *tapped) tapAction {
 				wrote = wrote || r.writesOutputs()
 				switch {
 				case delivered || !wrote:
@@ -86,7 +86,7 @@ func TestOnceALateRequestChangesNothing(t *testing.T) {
 				}
 				return pass
 			}}
-			p.load(p.in, inputPartitions, steady)
+			p.load(p.in, inputPartitions, loadInterval)
 			p.join(p.copier("a", through(wire)))
 			p.wait("the late request", wire.holds(func() bool { return delivered }))
 			p.finishAndCheck()
@@ -94,31 +94,31 @@ func TestOnceALateRequestChangesNothing(t *testing.T) {
 	}
 }
 
-func TestOnceACommitWhoseResponseIsLostIsNotRepeated(t *testing.T) {
+func TestExactlyOnceLostCommitResponseRepeatsNothing(t *testing.T) {
 	p := openPipeline(t)
 	var lost int
 	var wrote bool
-	wire := &tap{decide: func(r *tapped) fate {
+	wire := &tap{decide: func(r *tapped) tapAction {
 		if wrote = wrote || r.writesOutputs(); wrote && r.is(kmsg.EndTxn) && lost < 3 {
 			lost, wrote = lost+1, false
 			return loseResponse
 		}
 		return pass
 	}}
-	p.load(p.in, inputPartitions, steady)
+	p.load(p.in, inputPartitions, loadInterval)
 	p.join(p.copier("a", through(wire)))
 	p.wait("three lost responses", wire.holds(func() bool { return lost == 3 }))
 	p.finishAndCheck()
 }
 
-// The owner is cut off with its first outputs pending, and the fence does not get through. The next
-// owner must wait for the outcome.
-func TestOnceTheNextOwnerWaitsForAPendingCommit(t *testing.T) {
+// The owner is disconnected while the commit of its first outputs is pending, and the request that
+// would fence it is lost. The next owner must wait for the outcome of that commit.
+func TestExactlyOnceNextOwnerWaitsForAPendingCommit(t *testing.T) {
 	p := openPipeline(t, ttl(2*time.Second))
 	p.feed(1000)
 	var pending *tapped
 	var wrote, healed bool
-	first := &tap{decide: func(r *tapped) fate {
+	first := &tap{decide: func(r *tapped) tapAction {
 		if wrote = wrote || r.writesOutputs(); wrote && r.is(kmsg.EndTxn) && pending == nil {
 			pending = r
 		}
@@ -131,7 +131,7 @@ func TestOnceTheNextOwnerWaitsForAPendingCommit(t *testing.T) {
 	p.wait("a pending commit", first.holds(func() bool { return pending != nil }))
 
 	var loads int
-	second := &tap{decide: func(r *tapped) fate {
+	second := &tap{decide: func(r *tapped) tapAction {
 		switch req := r.Request.(type) {
 		case *kmsg.InitProducerIDRequest:
 			if *req.TransactionalID == pending.Request.(*kmsg.EndTxnRequest).TransactionalID {
@@ -145,18 +145,18 @@ func TestOnceTheNextOwnerWaitsForAPendingCommit(t *testing.T) {
 		return pass
 	}}
 	p.join(p.copier("b", through(second)))
-	p.until("the takeover", func(v view) bool { return v.holds["b"] == inputPartitions })
-	p.wait("repeated loads", second.holds(func() bool { return loads >= 2*inputPartitions }))
+	p.awaitView("the takeover", func(v view) bool { return v.holds["b"] == inputPartitions })
+	p.wait("repeated fetches of the checkpoints", second.holds(func() bool { return loads >= 2*inputPartitions }))
 	p.mustDeliver(pending)
 	p.awaitOutputs(1000)
 	first.holds(func() bool { healed = true; return true })()
 	p.finishAndCheck()
 }
 
-func TestOnceAnOversizedOutputHoldsOnlyItsKey(t *testing.T) {
-	on(t, oneBroker)
+func TestExactlyOnceOversizedOutputBlocksOnlyItsKey(t *testing.T) {
+	requireBrokers(t, oneBroker)
 	t.Parallel()
-	p := newPipeline(open(t), inputPartitions, map[string]string{"max.message.bytes": "5000"})
+	p := newPipeline(newFixture(t), inputPartitions, map[string]string{"max.message.bytes": "5000"})
 	large := make([]byte, 10_000)
 	_, _ = rand.Read(large)
 	p.feed(500)
@@ -176,7 +176,7 @@ func TestOnceAnOversizedOutputHoldsOnlyItsKey(t *testing.T) {
 }
 
 // Kafka forgets idle offsets and transactional IDs after days, so this test simulates both.
-func TestOnceAfterTheCheckpointAndTheIDHaveExpired(t *testing.T) {
+func TestExactlyOnceSurvivesExpiredCheckpointAndID(t *testing.T) {
 	p := openPipeline(t)
 	p.feed(1000)
 	p.join(p.copier("a"))
@@ -189,7 +189,7 @@ func TestOnceAfterTheCheckpointAndTheIDHaveExpired(t *testing.T) {
 	require.NoError(t, err)
 
 	var expired bool
-	wire := &tap{decide: func(r *tapped) fate {
+	wire := &tap{decide: func(r *tapped) tapAction {
 		expired = expired && !r.is(kmsg.InitProducerID)
 		if at := bytes.Index(r.frame, []byte(p.checkpointGroup()+"/")); expired && at >= 0 {
 			r.frame[at] = '_' // an ID that the broker does not know
@@ -207,13 +207,13 @@ func TestOnceAfterTheCheckpointAndTheIDHaveExpired(t *testing.T) {
 	require.NoError(t, err)
 	p.feed(1000)
 	p.finishAndCheck()
-	assert.False(t, expired, "the worker has registered its ID again")
+	assert.False(t, expired, "the worker should register its transactional ID again")
 }
 
-// Each missing ACL is named, and the worker continues when it has exactly those that were named.
-func TestOnceNamesEachMissingACL(t *testing.T) {
-	secured(t)
-	p := openPipeline(t, apartLog)
+// Healthy names each missing ACL, and the worker resumes when it has exactly those that were named.
+func TestExactlyOnceNamesEachMissingACL(t *testing.T) {
+	requireSecureListeners(t)
+	p := openPipeline(t, ownCoordinationTopic)
 	type acl struct {
 		sarama.Resource
 		operation sarama.AclOperation
@@ -250,14 +250,15 @@ func TestOnceNamesEachMissingACL(t *testing.T) {
 	p.finishAndCheck()
 }
 
-// The lease is shorter than the transaction timeout, so only the fence can meet the bound.
-func TestOnceKillInsideATransaction(t *testing.T) {
-	on(t, oneBroker)
-	p := newPipeline(open(t, ttl(4*time.Second)), inputPartitions, nil)
-	p.load(p.in, inputPartitions, steady)
+// The lease is shorter than the transaction timeout, so readers resume in time only if the next owner
+// fences the killed worker's transaction.
+func TestExactlyOnceRecoversFromAKillInATransaction(t *testing.T) {
+	requireBrokers(t, oneBroker)
+	p := newPipeline(newFixture(t, ttl(4*time.Second)), inputPartitions, nil)
+	p.load(p.in, inputPartitions, loadInterval)
 	victim := p.start(p.copier("a", slowLink))
 	p.start(p.copier("b"))
-	p.balanced(2, inputPartitions)
+	p.awaitBalanced(2, inputPartitions)
 	begun := testutil.Now()
 	p.wait("outputs", func() bool { return p.flowsSince(begun) })
 	require.True(t, p.stopInTransaction(victim, patience))
@@ -270,12 +271,12 @@ func TestOnceKillInsideATransaction(t *testing.T) {
 	p.finishAndCheck()
 }
 
-// slowLink keeps a worker's transactions open for long enough to be caught in one.
+// slowLink adds latency, which keeps a worker's transactions open for long enough to stop it inside one.
 func slowLink(w *workers.Worker) { w.Connection.RoundTrip = 5 * time.Millisecond }
 
-func TestOnceAKeyThatAlwaysFailsHoldsNoOther(t *testing.T) {
-	on(t, oneBroker)
-	p := newPipeline(open(t, ttl(3*time.Second)), inputPartitions, nil)
+func TestExactlyOnceFailingKeyBlocksNoOtherKey(t *testing.T) {
+	requireBrokers(t, oneBroker)
+	p := newPipeline(newFixture(t, ttl(3*time.Second)), inputPartitions, nil)
 	const quarter, poison = 25_000, "7"
 	var held []input
 	feed := func() { held = append(held, p.feed(quarter)[poison]...) }
@@ -285,10 +286,10 @@ func TestOnceAKeyThatAlwaysFailsHoldsNoOther(t *testing.T) {
 	a := p.start(p.copier("a", poisoned))
 	p.awaitOutputs(quarter / 2)
 	b := p.start(p.copier("b", poisoned, slowLink))
-	p.balanced(2, inputPartitions)
+	p.awaitBalanced(2, inputPartitions)
 	feed()
-	p.term(a) // now b has the failing key, whoever had it before
-	p.balanced(1, inputPartitions)
+	p.term(a) // b then owns the failing key, whichever worker had it before
+	p.awaitBalanced(1, inputPartitions)
 	feed()
 	feed()
 	p.awaitOutputs(2 * quarter)

@@ -94,8 +94,9 @@ func SaveCertificate(file string, c tls.Certificate) error {
 	return writePEM(file, key, &pem.Block{Type: "CERTIFICATE", Bytes: c.Certificate[0]})
 }
 
-// sign makes a key and a certificate, signed by who, or by itself.
-func sign(c *x509.Certificate, who *tls.Certificate) (tls.Certificate, error) {
+// sign creates a private key and a certificate for it. The certificate is signed by issuer, or is
+// self-signed if issuer is nil.
+func sign(c *x509.Certificate, issuer *tls.Certificate) (tls.Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return tls.Certificate{}, err
@@ -104,8 +105,8 @@ func sign(c *x509.Certificate, who *tls.Certificate) (tls.Certificate, error) {
 		return tls.Certificate{}, err
 	}
 	parent, signer := c, any(key)
-	if who != nil {
-		parent, signer = who.Leaf, who.PrivateKey
+	if issuer != nil {
+		parent, signer = issuer.Leaf, issuer.PrivateKey
 	}
 	der, err := x509.CreateCertificate(rand.Reader, c, parent, &key.PublicKey, signer)
 	if err != nil {

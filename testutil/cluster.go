@@ -31,17 +31,17 @@ type Cluster struct {
 	k         *kfake.Cluster
 	faults    *Faults
 	set       settings
-	tls       *tls.Config        // of a client; nil: plain
-	versions  *kversion.Versions // nil: not limited
+	tls       *tls.Config        // the client's configuration; nil without TLS
+	versions  *kversion.Versions // nil if the request versions are not limited
 	authority *Authority
-	own       user // with which the helpers of this package log in
+	own       user // the user that this package's own requests log in as
 	closed    atomic.Bool
-	asking    atomic.Int32 // requests of this package that are in flight
-	mend      mender
+	inFlight  atomic.Int32 // this package's own requests that await a response
+	fixer     kfakeFixer
 
 	mu    sync.Mutex
-	addrs []string           // by node; a stopped broker keeps its own
-	idle  map[string][]*wire // connections of the helpers, by address
+	addrs []string                 // by node ID; a stopped broker keeps its address
+	idle  map[string][]*brokerConn // this package's own idle connections, by address
 }
 
 // NewCluster starts an embedded cluster and closes it when the test ends. The cluster has one
@@ -64,7 +64,7 @@ func NewCluster(t testing.TB, opts ...Option) *Cluster {
 
 // Start starts an embedded cluster outside a test. The caller must call [Cluster.Close].
 func Start(opts ...Option) (*Cluster, error) {
-	c := &Cluster{set: settings{brokers: 1}, idle: make(map[string][]*wire)}
+	c := &Cluster{set: settings{brokers: 1}, idle: make(map[string][]*brokerConn)}
 	for _, o := range opts {
 		o(&c.set)
 	}
@@ -83,7 +83,7 @@ func Start(opts ...Option) (*Cluster, error) {
 	var server *tls.Config
 	if c.set.tls {
 		var err error
-		if server, err = c.secure(); err != nil {
+		if server, err = c.setUpTLS(); err != nil {
 			return nil, err
 		}
 	}
@@ -103,7 +103,7 @@ func Start(opts ...Option) (*Cluster, error) {
 		ko = append(ko, kfake.DataDir(c.set.dataDir))
 	}
 	if len(c.set.users) > 0 {
-		c.own = user{sarama.SASLTypePlaintext, harness, rand.Text()}
+		c.own = user{sarama.SASLTypePlaintext, ownClientID, rand.Text()}
 		ko = append(ko, kfake.EnableSASL())
 		for _, u := range append(c.set.users, c.own) {
 			ko = append(ko, kfake.Superuser(u.mechanism, u.name, u.password))
@@ -118,12 +118,12 @@ func Start(opts ...Option) (*Cluster, error) {
 	}
 	c.k = k
 	c.addrs = k.ListenAddrs()
-	c.mend.install(k)
+	c.fixer.install(k)
 	return c, nil
 }
 
-// secure makes the TLS settings of both sides.
-func (c *Cluster) secure() (server *tls.Config, err error) {
+// setUpTLS creates the TLS configurations of the clients and the brokers, and returns the latter.
+func (c *Cluster) setUpTLS() (server *tls.Config, err error) {
 	if c.authority, err = NewAuthority(); err != nil {
 		return nil, err
 	}
@@ -216,7 +216,7 @@ func (c *Cluster) DialContext(ctx context.Context, network, addr string) (net.Co
 	return d.DialContext(ctx, network, addr)
 }
 
-// dialer lets sarama dial on the network in memory.
+// dialer lets sarama dial on the in-memory network.
 type dialer struct{ c *Cluster }
 
 func (d dialer) Dial(network, addr string) (net.Conn, error) {
@@ -275,7 +275,7 @@ func (c *Cluster) StartBroker(node int32) error {
 	if err != nil {
 		return fmt.Errorf("start broker %d: %w", node, err)
 	}
-	c.faults.expect(node)
+	c.faults.setNextNode(node)
 	if _, _, err = c.k.AddNode(node, port); err != nil {
 		return fmt.Errorf("start broker %d: %w", node, err)
 	}

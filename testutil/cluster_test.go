@@ -20,7 +20,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
-// client is a sarama client of the cluster.
+// client returns a sarama client of the cluster.
 func client(t *testing.T, c *Cluster, change ...func(*sarama.Config)) sarama.Client {
 	t.Helper()
 	cfg := c.Config("client")
@@ -35,7 +35,7 @@ func client(t *testing.T, c *Cluster, change ...func(*sarama.Config)) sarama.Cli
 	return cl
 }
 
-// read gives n messages of a partition from the start.
+// read returns the first n messages of a partition.
 func read(t *testing.T, cl sarama.Client, topic string, partition int32, n int) []*sarama.ConsumerMessage {
 	t.Helper()
 	if memnet.Of(t) != nil {
@@ -60,7 +60,7 @@ func read(t *testing.T, cl sarama.Client, topic string, partition int32, n int) 
 	return got
 }
 
-func TestProducedMessagesArriveAsTheyAre(t *testing.T) {
+func TestProduceKeepsKeysValuesHeadersAndTimestamps(t *testing.T) {
 	t.Parallel()
 	c := NewCluster(t, WithBrokers(2), WithTopic("t", 3))
 	at := time.UnixMilli(time.Now().Add(-48 * time.Hour).UnixMilli())
@@ -105,9 +105,10 @@ func TestFillWritesNumberedMessages(t *testing.T) {
 	})
 }
 
-// TestLogAppendTime covers each codec, each with one record in a batch and with several: the time is the broker's.
-// It runs on sockets, because sarama keeps the channels of its SyncProducer and of zstd for the whole process.
-func TestLogAppendTime(t *testing.T) {
+// TestLogAppendTimeUsesTheBrokersClock covers each codec, with batches of one record and of several. It
+// runs on sockets, because sarama keeps the channels of its SyncProducer and of zstd for the whole
+// process.
+func TestLogAppendTimeUsesTheBrokersClock(t *testing.T) {
 	t.Parallel()
 	c := NewCluster(t)
 	require.NoError(t, c.CreateTopic("log", 1, map[string]string{"message.timestamp.type": "LogAppendTime"}))
@@ -159,7 +160,7 @@ func TestLogAppendTime(t *testing.T) {
 	}
 }
 
-func TestRestampLeavesNonsenseToTheBroker(t *testing.T) {
+func TestRestampReturnsInvalidBatchesUnchanged(t *testing.T) {
 	good := encode([]Message{Text("a"), Text("b")})
 	for name, b := range map[string][]byte{"empty": {}, "short": good[:50], "cut": good[:len(good)-1]} {
 		assert.Equal(t, b, restamp(b, 1), name)
@@ -171,7 +172,7 @@ func TestRestampLeavesNonsenseToTheBroker(t *testing.T) {
 	assert.Equal(t, bad, restamp(bad, 1))
 }
 
-func TestOffsetsOfAGroupThatNeverCommitted(t *testing.T) {
+func TestOffsetFetchReturnsNoOffsetForANewGroup(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		c := NewCluster(t, WithBrokers(3), WithTopic("t", 2))
 		cl := client(t, c)
@@ -209,12 +210,12 @@ func TestOffsetsOfAGroupThatNeverCommitted(t *testing.T) {
 			r.Version = 6
 			resp, err := b.FetchOffset(r)
 			require.NoError(t, err)
-			assert.Equal(t, sarama.ErrNotCoordinatorForConsumer, resp.Err, "another broker still refuses")
+			assert.Equal(t, sarama.ErrNotCoordinatorForConsumer, resp.Err, "a broker that is not the coordinator should still refuse")
 		}
 	})
 }
 
-func TestOneRequestForAKnownAndAnUnknownGroup(t *testing.T) {
+func TestOffsetFetchMixesKnownAndUnknownGroups(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		c := NewCluster(t, WithTopic("t", 2))
 		commit(t, c, "known", 1, "here")
@@ -222,10 +223,10 @@ func TestOneRequestForAKnownAndAnUnknownGroup(t *testing.T) {
 		r.Version = 8
 		for _, g := range []string{"known", "unknown"} {
 			rg := kmsg.NewOffsetFetchRequestGroup()
-			rg.Group = g // no topics: all
+			rg.Group = g // a request without topics asks for all of them
 			r.Groups = append(r.Groups, rg)
 		}
-		resp, err := c.ask(c.Addrs()[0], &r)
+		resp, err := c.roundTrip(c.Addrs()[0], &r)
 		require.NoError(t, err)
 		groups := resp.(*kmsg.OffsetFetchResponse).Groups
 		require.Len(t, groups, 2)
@@ -246,7 +247,8 @@ func TestOneRequestForAKnownAndAnUnknownGroup(t *testing.T) {
 	})
 }
 
-// commit commits offset 42 and gives the error of each partition.
+// commit commits offset 42 to consecutive partitions, one for each metadata string. It returns the
+// error of each partition.
 func commit(t *testing.T, c *Cluster, group string, partition int32, metadata ...string) []error {
 	t.Helper()
 	r := kmsg.NewOffsetCommitRequest()
@@ -259,7 +261,7 @@ func commit(t *testing.T, c *Cluster, group string, partition int32, metadata ..
 		rt.Partitions = append(rt.Partitions, p)
 	}
 	r.Topics = append(r.Topics, rt)
-	resp, err := c.ask(c.Addrs()[0], &r)
+	resp, err := c.roundTrip(c.Addrs()[0], &r)
 	require.NoError(t, err)
 	var errs []error
 	for _, p := range resp.(*kmsg.OffsetCommitResponse).Topics[0].Partitions {
@@ -268,27 +270,27 @@ func commit(t *testing.T, c *Cluster, group string, partition int32, metadata ..
 	return errs
 }
 
-func TestCommitMetadataIsLimitedPartitionByPartition(t *testing.T) {
+func TestOffsetCommitLimitsMetadataPerPartition(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		c := NewCluster(t, WithTopic("t", 2))
 		errs := commit(t, c, "g", 0, strings.Repeat("x", 4096), strings.Repeat("x", 4097))
 		assert.Equal(t, []error{nil, kerr.OffsetMetadataTooLarge}, errs)
-		// What was refused once is not refused for ever.
+		// The refusal applies to that one request only.
 		assert.Equal(t, []error{nil, nil}, commit(t, c, "g", 0, "", ""))
 	})
 }
 
-func TestTopicSettingsAreChecked(t *testing.T) {
+func TestInvalidTopicSettingsAreRejected(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		c := NewCluster(t)
 		admin, err := sarama.NewClusterAdminFromClient(client(t, c))
 		require.NoError(t, err)
 		for name, cfg := range map[string][2]string{
 			"unknown name":   {"no.such", "1"},
-			"unknown word":   {"cleanup.policy", "shred"},
-			"no number":      {"retention.ms", "week"},
+			"unknown value":  {"cleanup.policy", "shred"},
+			"not a number":   {"retention.ms", "week"},
 			"number too low": {"segment.bytes", "1000"},
-			"no ratio":       {"min.cleanable.dirty.ratio", "1.5"},
+			"ratio above 1":  {"min.cleanable.dirty.ratio", "1.5"},
 		} {
 			err := admin.CreateTopic("t", &sarama.TopicDetail{NumPartitions: 1, ReplicationFactor: 1,
 				ConfigEntries: map[string]*string{cfg[0]: &cfg[1]}}, false)
@@ -307,7 +309,7 @@ func TestTopicSettingsAreChecked(t *testing.T) {
 	})
 }
 
-func TestPartitionsOnlyGrow(t *testing.T) {
+func TestCreatePartitionsRequiresAHigherCount(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		c := NewCluster(t, WithTopic("t", 4))
 		admin, err := sarama.NewClusterAdminFromClient(client(t, c))
@@ -319,7 +321,7 @@ func TestPartitionsOnlyGrow(t *testing.T) {
 	})
 }
 
-func TestTimestampsTooFarAheadAreRefused(t *testing.T) {
+func TestProduceRejectsTimestampsTooFarAhead(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		c := NewCluster(t, WithTopic("t", 1))
 		require.NoError(t, c.CreateTopic("far", 1, map[string]string{"message.timestamp.after.max.ms": "9999999999"}))
@@ -334,7 +336,7 @@ func TestTimestampsTooFarAheadAreRefused(t *testing.T) {
 	})
 }
 
-func TestARecreatedTopicHasAnotherID(t *testing.T) {
+func TestRecreateTopicChangesTheTopicID(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		c := NewCluster(t, WithTopic("t", 1))
 		_, err := c.Produce("t", 0, Text("a"), Text("b"))
@@ -364,38 +366,38 @@ func TestDeleteRecordsMovesTheLogStart(t *testing.T) {
 	})
 }
 
-func TestAStoppedBrokerIsGoneAndComesBackOnItsPort(t *testing.T) {
+func TestStopBrokerAndStartBrokerOnTheSamePort(t *testing.T) {
 	t.Parallel()
 	c := NewCluster(t, WithBrokers(2), WithTopic("t", 4))
 	w, err := c.connect(c.Addrs()[1], "w")
 	require.NoError(t, err)
 	defer w.conn.Close()
-	_, err = w.ask(kmsg.NewPtrMetadataRequest())
+	_, err = w.roundTrip(kmsg.NewPtrMetadataRequest())
 	require.NoError(t, err)
 
 	require.NoError(t, c.StopBroker(1))
-	_, err = w.ask(kmsg.NewPtrMetadataRequest())
-	assert.Error(t, err, "its connections end")
+	_, err = w.roundTrip(kmsg.NewPtrMetadataRequest())
+	assert.Error(t, err, "the stopped broker's connections should be closed")
 	_, err = net.Dial("tcp", c.Addrs()[1])
-	assert.Error(t, err, "its port refuses")
+	assert.Error(t, err, "the stopped broker's port should refuse connections")
 	for p := range int32(4) {
 		_, err = c.Produce("t", p, Text("x"))
-		assert.NoError(t, err, "its partitions have moved")
+		assert.NoError(t, err, "the stopped broker's partitions should have moved")
 	}
-	assert.Error(t, c.StopBroker(0), "the last one stays")
+	assert.Error(t, c.StopBroker(0), "the last running broker cannot be stopped")
 
 	require.NoError(t, c.StartBroker(1))
 	f := c.Faults().Add(Fault{Nodes: []int32{1}, Do: Cut})
 	w, err = c.connect(c.Addrs()[1], "w")
 	require.NoError(t, err)
 	defer w.conn.Close()
-	_, err = w.ask(kmsg.NewPtrMetadataRequest())
-	assert.Error(t, err, "a broker that came back is still node 1 to the faults")
+	_, err = w.roundTrip(kmsg.NewPtrMetadataRequest())
+	assert.Error(t, err, "a fault for node 1 should apply to the restarted broker")
 	f.Remove()
 	assert.Error(t, c.StartBroker(7))
 }
 
-func TestDataDirKeepsTheLog(t *testing.T) {
+func TestWithDataDirKeepsRecordsAcrossRestarts(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		dir := t.TempDir()
 		c := NewCluster(t, WithDataDir(dir), WithTopic("t", 1))
@@ -407,7 +409,7 @@ func TestDataDirKeepsTheLog(t *testing.T) {
 	})
 }
 
-func TestTLSAndSASL(t *testing.T) {
+func TestClusterWorksWithTLSAndSASL(t *testing.T) {
 	t.Parallel()
 	c := NewCluster(t, WithTLS(), WithUser(sarama.SASLTypePlaintext, "user", "secret"), WithTopic("t", 1))
 	_, err := c.Produce("t", 0, Text("a"))
@@ -419,7 +421,7 @@ func TestTLSAndSASL(t *testing.T) {
 	b, err := cl.Leader("t", 0)
 	require.NoError(t, err)
 	_, err = b.Fetch(&sarama.FetchRequest{Version: 4, MaxBytes: 1 << 20})
-	assert.Error(t, err, "faults see through TLS")
+	assert.Error(t, err, "faults should apply to TLS connections")
 	assert.Equal(t, 1, f.Hits())
 
 	cfg := c.Config("client")
@@ -428,8 +430,8 @@ func TestTLSAndSASL(t *testing.T) {
 	assert.Error(t, err)
 }
 
-// TestNetworkInMemory lets a fake hour pass over a parked fetch.
-func TestNetworkInMemory(t *testing.T) {
+// On an in-memory network, a delayed response takes exactly its delay on the fake clock.
+func TestWithNetworkRunsOnAFakeClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var v kfake.VirtualNetwork
 		c, err := Start(WithNetwork(&v), WithTopic("t", 1))
@@ -444,15 +446,15 @@ func TestNetworkInMemory(t *testing.T) {
 		require.NoError(t, err)
 		defer w.conn.Close()
 		start := time.Now()
-		_, err = w.ask(kmsg.NewPtrMetadataRequest())
+		_, err = w.roundTrip(kmsg.NewPtrMetadataRequest())
 		require.NoError(t, err)
-		assert.Equal(t, 20*time.Second, time.Since(start), "to the nanosecond: the clock is fake")
+		assert.Equal(t, 20*time.Second, time.Since(start), "the delay should be exact, because the clock is fake")
 		f.Remove()
 		assert.NotNil(t, c.Config("x").Net.Proxy.Dialer)
 	})
 }
 
-func TestAClosedClusterSaysSo(t *testing.T) {
+func TestClosedClusterReturnsErrClosed(t *testing.T) {
 	t.Parallel()
 	c, err := Start(WithTopic("t", 1))
 	require.NoError(t, err)
@@ -472,7 +474,7 @@ func TestAClosedClusterSaysSo(t *testing.T) {
 	assert.Len(t, c.Addrs(), 1)
 }
 
-func TestStartRefusesPortsThatDoNotMatch(t *testing.T) {
+func TestStartRejectsTheWrongNumberOfPorts(t *testing.T) {
 	_, err := Start(WithBrokers(2), WithPorts(1234))
 	assert.ErrorContains(t, err, "1 ports for 2 brokers")
 }

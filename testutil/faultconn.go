@@ -9,10 +9,10 @@ import (
 	"time"
 )
 
-// maxFrame is the largest request taken from a client (a broker's socket.request.max.bytes).
+// maxFrame is the largest request that a client may send, like a broker's socket.request.max.bytes.
 const maxFrame = 100 << 20
 
-// request is what the header of a request tells.
+// request holds the fields of a request's header.
 type request struct {
 	key     int16
 	version int16
@@ -20,8 +20,9 @@ type request struct {
 	client  string
 }
 
-// faultConn is the broker's side of a connection. It reads whole requests and writes whole answers (kfake writes each
-// answer with one Write), so a fault never tears one. The broker answers in order, one at a time.
+// faultConn is the broker's side of a connection. It reads whole requests and writes whole responses
+// (kfake writes each response with one Write), so a fault never splits one. The broker responds in
+// order, one request at a time.
 type faultConn struct {
 	net.Conn
 	f      *Faults
@@ -29,14 +30,14 @@ type faultConn struct {
 	once   sync.Once
 	closed chan struct{}
 
-	frame []byte // the request being handed to the broker; only Read touches these
-	rest  []byte
-	deaf  bool // a request was lost: so are all after it
-	mute  bool // an answer was lost: so are all after it; only Write touches it
+	frame        []byte // the request that the broker is reading; only Read uses frame, rest and lostRequest
+	rest         []byte
+	lostRequest  bool // a request was dropped, so all later ones are too
+	lostResponse bool // a response was dropped, so all later ones are too; only Write uses it
 
 	mu      sync.Mutex
 	client  string
-	pending []request // handed to the broker, not answered
+	pending []request // requests that the broker has received and not yet responded to
 }
 
 // Read returns the next bytes of a request that no fault withholds from the broker.
@@ -87,8 +88,9 @@ func (c *faultConn) readFrame() (request, error) {
 	return r, nil
 }
 
-// parseRequest reads the header that all requests share: key, version, correlation id, client id. What is too short
-// for it is nobody's request; the broker will see that for itself.
+// parseRequest reads the header that all requests share: key, version, correlation ID and client ID.
+// Input that is too short for a header gets key -1 and no client ID, and is left for the broker to
+// reject.
 func parseRequest(b []byte) request {
 	if len(b) < 8 {
 		return request{key: -1}
@@ -103,13 +105,13 @@ func parseRequest(b []byte) request {
 	return r
 }
 
-// admit tells whether the broker gets the request. It may take its time.
+// admit reports whether the broker should receive the request. It blocks while a fault delays the request.
 func (c *faultConn) admit(r request) (bool, error) {
-	if c.deaf {
+	if c.lostRequest {
 		return false, nil
 	}
 	for {
-		a := c.f.strike(c.node, r, false)
+		a := c.f.hitFault(c.node, r, false)
 		if a == nil {
 			return true, nil
 		}
@@ -118,7 +120,7 @@ func (c *faultConn) admit(r request) (bool, error) {
 			c.Close()
 			return false, errCut
 		case Drop:
-			c.deaf = true
+			c.lostRequest = true
 			return false, nil
 		case DelayRequests:
 			return true, c.hold(a, a.fault.Delay)
@@ -133,15 +135,15 @@ func (c *faultConn) admit(r request) (bool, error) {
 // Write sends a response to the client, unless a fault withholds it. Write reports success to the
 // broker even if a fault discards the response.
 func (c *faultConn) Write(p []byte) (int, error) {
-	r := c.answered(p)
-	for !c.mute {
-		a := c.f.strike(c.node, r, true)
+	r := c.takeRequest(p)
+	for !c.lostResponse {
+		a := c.f.hitFault(c.node, r, true)
 		if a == nil {
 			return c.send(r, p)
 		}
 		switch a.fault.Do {
 		case LoseAnswers:
-			c.mute = true
+			c.lostResponse = true
 		case CutAnswers:
 			c.Close()
 			return 0, errCut
@@ -159,7 +161,8 @@ func (c *faultConn) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// send writes an answer, or what OnFetch makes of it. The broker is told that its own was written.
+// send writes a response, with the changes registered by OnResponse. It returns the length of the
+// original, which the broker expects.
 func (c *faultConn) send(r request, p []byte) (int, error) {
 	if _, err := c.Conn.Write(c.f.changed(r, p)); err != nil {
 		return 0, err
@@ -167,8 +170,9 @@ func (c *faultConn) send(r request, p []byte) (int, error) {
 	return len(p), nil
 }
 
-// answered finds the request that p answers, and forgets it and those before it (which want no answer: acks=0).
-func (c *faultConn) answered(p []byte) request {
+// takeRequest returns the request to which p is the response, and removes it from the pending ones. It
+// also removes earlier requests, which need no response (acks=0).
+func (c *faultConn) takeRequest(p []byte) request {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(p) >= 8 {
@@ -183,7 +187,8 @@ func (c *faultConn) answered(p []byte) request {
 	return request{key: -1, client: c.client}
 }
 
-// hold waits for d, or until the fault is removed; d 0 waits for that alone. It ends early with the connection.
+// hold waits for d, or until the fault is removed. If d is 0, it waits only for the removal. It returns
+// an error if the connection closes first.
 func (c *faultConn) hold(a *ActiveFault, d time.Duration) error {
 	var late <-chan time.Time
 	if d > 0 {
@@ -219,12 +224,12 @@ func (c *faultConn) clientID() string {
 	return c.client
 }
 
-// awaits tells whether a request that f matches has been handed to the broker and not been answered.
-func (c *faultConn) awaits(f *Fault) bool {
+// hasPending reports whether a request that f matches has reached the broker and has no response yet.
+func (c *faultConn) hasPending(f *Fault) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, r := range c.pending {
-		if r.client != harness && f.matches(c.node, r) {
+		if r.client != ownClientID && f.matches(c.node, r) {
 			return true
 		}
 	}

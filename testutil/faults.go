@@ -89,7 +89,7 @@ type Faults struct {
 	active  []*ActiveFault
 	onFetch []*onFetch
 	conns   map[*faultConn]struct{}
-	next    int32 // the node whose listener is opened next; -1: not known
+	next    int32 // the node whose listener is opened next, or -1 if unknown
 	opened  int32
 }
 
@@ -99,8 +99,8 @@ type ActiveFault struct {
 	fault   Fault
 	removed chan struct{}
 
-	hits    int           // under f.mu, as are:
-	changed chan struct{} // closed and renewed with each hit
+	hits    int           // guarded by f.mu, as are the fields below
+	changed chan struct{} // closed and replaced at each hit
 	gone    bool
 }
 
@@ -117,7 +117,7 @@ func (f *Faults) Add(fault Fault) *ActiveFault {
 	f.active = append(f.active, a)
 	if fault.Do == Cut && fault.Count == 0 {
 		for c := range f.conns {
-			if c.awaits(&a.fault) {
+			if c.hasPending(&a.fault) {
 				cut = append(cut, c)
 			}
 		}
@@ -147,7 +147,7 @@ func (f *Faults) Clear() {
 func (f *Faults) Kill(client string) int {
 	return f.closeIf(func(c *faultConn) bool {
 		id := c.clientID()
-		return id != harness && matchClient(client, id)
+		return id != ownClientID && matchClient(client, id)
 	})
 }
 
@@ -210,15 +210,16 @@ func (a *ActiveFault) Wait(ctx context.Context, n int) error {
 	}
 }
 
-// strike finds the fault that decides on a request (or on its answer), and counts the hit.
-func (f *Faults) strike(node int32, r request, answer bool) *ActiveFault {
-	if r.client == harness {
+// hitFault returns the first active fault that applies to a request or to its response, and counts the
+// hit. It returns nil if there is none.
+func (f *Faults) hitFault(node int32, r request, isResponse bool) *ActiveFault {
+	if r.client == ownClientID {
 		return nil
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, a := range f.active {
-		if !a.fault.Do.acts(answer) || !a.fault.matches(node, r) {
+		if !a.fault.Do.appliesTo(isResponse) || !a.fault.matches(node, r) {
 			continue
 		}
 		if a.fault.Count > 0 && a.hits >= a.fault.Count {
@@ -232,13 +233,13 @@ func (f *Faults) strike(node int32, r request, answer bool) *ActiveFault {
 	return nil
 }
 
-// acts tells whether the effect touches requests, or answers.
-func (e Effect) acts(answer bool) bool {
+// appliesTo reports whether the effect applies to responses, if isResponse is set, or else to requests.
+func (e Effect) appliesTo(isResponse bool) bool {
 	switch e {
 	case Cut, Drop, DelayRequests:
-		return !answer
+		return !isResponse
 	case LoseAnswers, CutAnswers, DelayAnswers:
-		return answer
+		return isResponse
 	default:
 		return e == Freeze
 	}
@@ -257,7 +258,7 @@ func matchClient(pattern, client string) bool {
 	return pattern == "" || pattern == client
 }
 
-// listen is what kfake opens its ports with. It opens them in the order of its nodes.
+// listen opens a broker's port for kfake, which opens them in the order of the node IDs.
 func (f *Faults) listen(network, addr string) (net.Listener, error) {
 	l, err := f.base(network, addr)
 	if err != nil {
@@ -277,8 +278,8 @@ func (f *Faults) listen(network, addr string) (net.Listener, error) {
 	return &faultListener{Listener: l, f: f, node: node}, nil
 }
 
-// expect says whose port is opened next.
-func (f *Faults) expect(node int32) {
+// setNextNode records which broker the next call of listen is for.
+func (f *Faults) setNextNode(node int32) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.next = node
@@ -302,5 +303,5 @@ func (l *faultListener) Accept() (net.Conn, error) {
 	return c, nil
 }
 
-// errCut is what the broker gets for a connection that a fault closed.
+// errCut is the error that the broker gets from a connection that a fault closed.
 var errCut = errors.New("connection cut by a fault")

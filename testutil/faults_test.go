@@ -15,7 +15,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
-// inBubble runs a test on a network in memory and a fake clock, where "no answer comes" can be said for certain.
+// inBubble runs a test in a synctest bubble, on an in-memory network. With the fake clock, a test can
+// be certain that no response will arrive.
 func inBubble(t *testing.T, test func(t *testing.T, c *Cluster)) {
 	synctest.Test(t, func(t *testing.T) {
 		var v kfake.VirtualNetwork
@@ -26,8 +27,8 @@ func inBubble(t *testing.T, test func(t *testing.T, c *Cluster)) {
 	})
 }
 
-// dial connects as a client; a request without an answer fails after patience.
-func dial(t *testing.T, c *Cluster, clientID string) *wire {
+// dial connects as the given client. A request that gets no response fails after patience.
+func dial(t *testing.T, c *Cluster, clientID string) *brokerConn {
 	t.Helper()
 	w, err := c.connect(c.Addrs()[0], clientID)
 	require.NoError(t, err)
@@ -35,7 +36,7 @@ func dial(t *testing.T, c *Cluster, clientID string) *wire {
 	return w
 }
 
-func write(w *wire) error {
+func write(w *brokerConn) error {
 	r := kmsg.NewProduceRequest()
 	r.Version, r.Acks, r.TimeoutMillis = 9, -1, 1000
 	p := kmsg.NewProduceRequestTopicPartition()
@@ -43,12 +44,12 @@ func write(w *wire) error {
 	rt := kmsg.NewProduceRequestTopic()
 	rt.Topic, rt.Partitions = "t", append(rt.Partitions, p)
 	r.Topics = append(r.Topics, rt)
-	_, err := w.ask(&r)
+	_, err := w.roundTrip(&r)
 	return err
 }
 
-// fetch waits up to wait for what comes after offset 1000, which never comes.
-func fetch(w *wire, wait time.Duration) error {
+// fetch fetches from offset 0 of t/0. If the partition is empty, the broker holds the request for up to wait.
+func fetch(w *brokerConn, wait time.Duration) error {
 	r := kmsg.NewFetchRequest()
 	r.Version, r.MaxWaitMillis, r.MinBytes, r.MaxBytes = 11, int32(wait.Milliseconds()), 1, 1<<20
 	p := kmsg.NewFetchRequestTopicPartition()
@@ -56,7 +57,7 @@ func fetch(w *wire, wait time.Duration) error {
 	rt := kmsg.NewFetchRequestTopic()
 	rt.Topic, rt.Partitions = "t", append(rt.Partitions, p)
 	r.Topics = append(r.Topics, rt)
-	_, err := w.ask(&r)
+	_, err := w.roundTrip(&r)
 	return err
 }
 
@@ -67,12 +68,12 @@ func written(t *testing.T, c *Cluster) int64 {
 	return next
 }
 
-func TestWhatEachEffectDoesToAWrite(t *testing.T) {
+func TestFaultEffectsOnAProduceRequest(t *testing.T) {
 	for _, e := range []struct {
-		do      Effect
-		lands   bool // the broker acted
-		answers bool
-		takes   time.Duration // until the client knows
+		do       Effect
+		lands    bool // the broker appended the record
+		responds bool
+		takes    time.Duration // until the client gets a response or an error
 	}{
 		{Cut, false, false, 0},
 		{Drop, false, false, patience},
@@ -88,23 +89,23 @@ func TestWhatEachEffectDoesToAWrite(t *testing.T) {
 				victim, neighbour := dial(t, c, "victim"), dial(t, c, "neighbour")
 				start := time.Now()
 				err := write(victim)
-				assert.Equal(t, e.answers, err == nil, "%v", err)
+				assert.Equal(t, e.responds, err == nil, "%v", err)
 				assert.Equal(t, e.takes, time.Since(start))
 				assert.Equal(t, e.lands, written(t, c) == 1)
 				assert.Equal(t, 1, f.Hits())
 
-				assert.NoError(t, write(neighbour), "another client is not touched")
+				assert.NoError(t, write(neighbour), "the fault should not affect another client")
 				_, err = c.Produce("t", 0, Text("x"))
-				assert.NoError(t, err, "nor are the helpers")
-				assert.NoError(t, fetch(dial(t, c, "victim"), 0), "nor other requests")
+				assert.NoError(t, err, "the fault should not affect the methods of Cluster")
+				assert.NoError(t, fetch(dial(t, c, "victim"), 0), "the fault should not affect other request types")
 				before := written(t, c)
 				f.Remove()
 				f.Remove()
-				assert.NoError(t, write(dial(t, c, "victim")), "it is over once it is removed")
+				assert.NoError(t, write(dial(t, c, "victim")), "a removed fault should have no effect")
 				synctest.Wait()
 				late := int64(0)
 				if e.do == Freeze {
-					late = 1 // the frozen write lands when the broker goes on, though its client has given up
+					late = 1 // the broker appends the frozen write after the fault is removed, although its client has timed out
 				}
 				assert.Equal(t, before+1+late, written(t, c))
 			})
@@ -112,25 +113,25 @@ func TestWhatEachEffectDoesToAWrite(t *testing.T) {
 	}
 }
 
-func TestALostMessageTakesItsConnectionAlong(t *testing.T) {
+func TestFaultThatLosesDataAlsoLosesLaterRequests(t *testing.T) {
 	inBubble(t, func(t *testing.T, c *Cluster) {
 		for _, do := range []Effect{Drop, LoseAnswers} {
 			f := c.Faults().Add(Fault{Client: "victim", Keys: Writes, Do: do, Count: 1})
 			w := dial(t, c, "victim")
 			require.NoError(t, fetch(w, 0))
 			require.Error(t, write(w))
-			assert.Error(t, fetch(w, 0), "%v: TCP does not skip", do)
-			assert.NoError(t, write(dial(t, c, "victim")), "%v: it struck once, as it should", do)
+			assert.Error(t, fetch(w, 0), "%v: later requests on the same connection should fail too", do)
+			assert.NoError(t, write(dial(t, c, "victim")), "%v: a fault with Count 1 should apply only once", do)
 			f.Remove()
 		}
 	})
 }
 
-func TestOneWayCuts(t *testing.T) {
+func TestDropCanAffectOnlyReadsOrOnlyWrites(t *testing.T) {
 	inBubble(t, func(t *testing.T, c *Cluster) {
 		f := c.Faults().Add(Fault{Client: "victim", Keys: Reads, Do: Drop})
-		assert.NoError(t, write(dial(t, c, "victim")), "writes land")
-		assert.Error(t, fetch(dial(t, c, "victim"), 0), "reads do not")
+		assert.NoError(t, write(dial(t, c, "victim")), "writes should succeed")
+		assert.Error(t, fetch(dial(t, c, "victim"), 0), "reads should fail")
 		f.Remove()
 		c.Faults().Add(Fault{Client: "victim", Keys: Writes, Do: Drop})
 		assert.Error(t, write(dial(t, c, "victim")))
@@ -140,7 +141,7 @@ func TestOneWayCuts(t *testing.T) {
 	})
 }
 
-func TestAFreezeGoesOnWhereItStood(t *testing.T) {
+func TestFreezeDeliversTheRequestWhenRemoved(t *testing.T) {
 	inBubble(t, func(t *testing.T, c *Cluster) {
 		w := dial(t, c, "victim")
 		f := c.Faults().Add(Fault{Client: "victim", Do: Freeze})
@@ -155,7 +156,7 @@ func TestAFreezeGoesOnWhereItStood(t *testing.T) {
 	})
 }
 
-func TestAFreezeHoldsTheAnswerOfAParkedFetch(t *testing.T) {
+func TestFreezeHoldsTheResponseToAPendingFetch(t *testing.T) {
 	inBubble(t, func(t *testing.T, c *Cluster) {
 		w := dial(t, c, "victim")
 		start := time.Now()
@@ -164,16 +165,16 @@ func TestAFreezeHoldsTheAnswerOfAParkedFetch(t *testing.T) {
 			assert.NoError(t, fetch(w, 10*time.Second))
 			assert.Equal(t, 20*time.Second, time.Since(start))
 		})
-		synctest.Wait() // parked
+		synctest.Wait() // the fetch is waiting at the broker
 		f := c.Faults().Add(Fault{Client: "victim", Do: Freeze})
 		<-time.After(20 * time.Second)
-		assert.Equal(t, 1, f.Hits(), "the answer")
+		assert.Equal(t, 1, f.Hits(), "the fault should hold the response")
 		f.Remove()
 		wg.Wait()
 	})
 }
 
-func TestACutClosesParkedFetches(t *testing.T) {
+func TestCutClosesConnectionsWithAPendingFetch(t *testing.T) {
 	inBubble(t, func(t *testing.T, c *Cluster) {
 		start := time.Now()
 		w, idle := dial(t, c, "victim"), dial(t, c, "victim")
@@ -183,20 +184,20 @@ func TestACutClosesParkedFetches(t *testing.T) {
 			assert.Error(t, fetch(w, 10*time.Second))
 			assert.Zero(t, time.Since(start))
 		})
-		synctest.Wait() // parked
+		synctest.Wait() // the fetch is waiting at the broker
 		c.Faults().Add(Fault{Client: "victim", Keys: Reads, Do: Cut})
 		wg.Wait()
-		assert.NoError(t, write(idle), "a connection that waits for nothing stays")
+		assert.NoError(t, write(idle), "an idle connection should stay open")
 	})
 }
 
 func TestKillClosesTheConnectionsOfOneClient(t *testing.T) {
 	inBubble(t, func(t *testing.T, c *Cluster) {
 		a1, a2, b := dial(t, c, "a-1"), dial(t, c, "a-2"), dial(t, c, "b")
-		for _, w := range []*wire{a1, a2, b} {
+		for _, w := range []*brokerConn{a1, a2, b} {
 			require.NoError(t, write(w))
 		}
-		_, err := c.Produce("t", 0, Text("x")) // and leaves a connection idle
+		_, err := c.Produce("t", 0, Text("x")) // leaves an idle connection of the Cluster's own
 		require.NoError(t, err)
 		assert.Zero(t, c.Faults().Kill("a"))
 		assert.Equal(t, 1, c.Faults().Kill("a-1"))
@@ -205,13 +206,13 @@ func TestKillClosesTheConnectionsOfOneClient(t *testing.T) {
 		assert.Equal(t, 1, c.Faults().Kill("a-*"))
 		assert.Error(t, write(a2))
 		assert.NoError(t, write(b))
-		assert.Equal(t, 1, c.Faults().Kill("*"), "the helpers stay")
+		assert.Equal(t, 1, c.Faults().Kill("*"), "Kill should spare the Cluster's own connections")
 		_, err = c.Produce("t", 0, Text("x"))
 		assert.NoError(t, err)
 	})
 }
 
-func TestWaitEndsWithItsContext(t *testing.T) {
+func TestActiveFaultWaitEndsWithItsContext(t *testing.T) {
 	inBubble(t, func(t *testing.T, c *Cluster) {
 		f := c.Faults().Add(Fault{Do: Cut})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -220,7 +221,7 @@ func TestWaitEndsWithItsContext(t *testing.T) {
 	})
 }
 
-func TestClosingTheClusterFreesWhatIsFrozen(t *testing.T) {
+func TestCloseReleasesFrozenRequests(t *testing.T) {
 	inBubble(t, func(t *testing.T, c *Cluster) {
 		f := c.Faults().Add(Fault{Client: "victim", Do: Freeze})
 		w := dial(t, c, "victim")
@@ -228,11 +229,11 @@ func TestClosingTheClusterFreesWhatIsFrozen(t *testing.T) {
 		wg.Go(func() { assert.Error(t, write(w)) })
 		require.NoError(t, f.Wait(t.Context(), 1))
 		c.Close()
-		wg.Wait() // and the bubble ends with no goroutine left
+		wg.Wait() // synctest then checks that no goroutine is left
 	})
 }
 
-func TestRequestsWithoutAnAnswerDoNotConfuseTheOthers(t *testing.T) {
+func TestFaultsMatchResponsesAfterAnAcksZeroRequest(t *testing.T) {
 	inBubble(t, func(t *testing.T, c *Cluster) {
 		f := c.Faults().Add(Fault{Client: "victim", Keys: Writes, Do: DelayAnswers, Delay: time.Hour})
 		w := dial(t, c, "victim")
@@ -241,12 +242,12 @@ func TestRequestsWithoutAnAnswerDoNotConfuseTheOthers(t *testing.T) {
 		w.corr++
 		_, err := w.conn.Write(kmsg.NewRequestFormatter(kmsg.FormatterClientID("victim")).AppendRequest(nil, &r, w.corr))
 		require.NoError(t, err)
-		assert.NoError(t, fetch(w, 0), "this answer is to the fetch")
+		assert.NoError(t, fetch(w, 0), "the response belongs to the fetch, so the fault should not delay it")
 		assert.Zero(t, f.Hits())
 	})
 }
 
-func TestParseRequestTakesAnyBytes(t *testing.T) {
+func TestParseRequestAcceptsTruncatedHeaders(t *testing.T) {
 	assert.Equal(t, request{key: -1}, parseRequest(nil))
 	assert.Equal(t, request{key: 1, corr: 7}, parseRequest([]byte{0, 1, 0, 0, 0, 0, 0, 7}))
 	assert.Equal(t, request{key: 1, corr: 7}, parseRequest([]byte{0, 1, 0, 0, 0, 0, 0, 7, 0, 5, 'a'}))
@@ -254,14 +255,14 @@ func TestParseRequestTakesAnyBytes(t *testing.T) {
 	assert.Equal(t, request{key: 1, corr: 7, client: "a"}, parseRequest([]byte{0, 1, 0, 0, 0, 0, 0, 7, 0, 1, 'a', 9}))
 }
 
-func TestAFaultOfOneBrokerSparesTheOthersAndTheHelpers(t *testing.T) {
+func TestFaultOnOneBrokerSparesOthersAndClusterMethods(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		c := NewCluster(t, WithBrokers(2), WithTopic("t", 8))
-		c.Faults().Add(Fault{Nodes: []int32{1}, Do: Cut}) // of every client
+		c.Faults().Add(Fault{Nodes: []int32{1}, Do: Cut}) // applies to every client
 		for node, works := range []bool{true, false} {
 			w, err := c.connect(c.Addrs()[node], "w")
 			require.NoError(t, err)
-			_, err = w.ask(kmsg.NewPtrMetadataRequest())
+			_, err = w.roundTrip(kmsg.NewPtrMetadataRequest())
 			assert.Equal(t, works, err == nil, "broker %d: %v", node, err)
 			w.conn.Close()
 		}

@@ -9,21 +9,21 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// step is what an operation on a key does.
+// step is the kind of an operation on a partition.
 type step uint8
 
 const (
-	claims   step = iota // owner has the key from here on
-	hands                // owner is handed messages first to last
-	releases             // owner has it no longer
+	claims   step = iota // the process becomes the owner
+	receives             // the process receives the messages from first to last
+	releases             // the process stops being the owner
 )
 
-// op is an operation on a key: porcupine's input. There is no output, what was seen is all in here.
+// op is an operation on a partition, and porcupine's input. It holds all that was observed, so there is no output.
 type op struct {
 	step        step
-	by          *ProcessLog // whose it is
+	by          *ProcessLog // the process that performed it
 	token       int64
-	first, last int64 // offsets, of hands
+	first, last int64 // the offsets, if step is receives
 }
 
 func (o op) String() string {
@@ -36,57 +36,59 @@ func (o op) String() string {
 	return fmt.Sprintf("%s receives %v, token %d", o.by.Process, Span{o.first, o.last + 1}, o.token)
 }
 
-// histories gives the operations on each partition that anybody was handed a message of, by when they were called.
+// histories returns the operations on each partition that delivered a message, ordered by their call times.
 //
-// An operation has taken place somewhere between its call and its return:
-//   - a hand-out between Before and After, for it is the reader that looks whether it may;
-//   - a claim between the moment when its process was told of it and the moment when it had written that down, but before the
-//     first hand-out has returned; where it could not write it down any more, within that first hand-out;
-//   - an end of it between the same two moments of that message.
+// Each operation takes effect at some point between its call and its return:
+//   - A delivery lies between Before and After, because the call that reads the message also checks the lease.
+//   - A claim lies between when its process learned of it and when the process logged it, but no later
+//     than the return of its first delivery. If the process did not get to log it, it lies within that
+//     first delivery.
+//   - The end of a claim lies between when its process learned of the end and when the process logged it.
 //
-// What one call gave is one hand-out, and a claim of a whole topic is one of each of its partitions.
+// All messages that one call returned count as one delivery. A claim of a whole topic counts as a claim
+// of each of its partitions.
 func histories(logs []ProcessLog) map[Place][]porcupine.Operation {
-	type under struct {
+	type claimKey struct {
 		by    *ProcessLog
 		token int64
 	}
-	handed := map[Place]map[under][]Handout{}
+	delivered := map[Place]map[claimKey][]Handout{}
 	for i := range logs {
 		l := &logs[i]
 		for _, h := range l.Handouts {
-			if handed[h.Place] == nil {
-				handed[h.Place] = map[under][]Handout{}
+			if delivered[h.Place] == nil {
+				delivered[h.Place] = map[claimKey][]Handout{}
 			}
-			u := under{l, h.Token}
-			all := handed[h.Place][u]
+			u := claimKey{l, h.Token}
+			all := delivered[h.Place][u]
 			if n := len(all); n > 0 && all[n-1].Before == h.Before {
 				all[n-1].First, all[n-1].Last = min(all[n-1].First, h.First), max(all[n-1].Last, h.Last)
 				all[n-1].After = max(all[n-1].After, h.After)
 			} else {
-				handed[h.Place][u] = append(all, h)
+				delivered[h.Place][u] = append(all, h)
 			}
 		}
 	}
 	all := map[Place][]porcupine.Operation{}
-	for place, by := range handed {
+	for place, by := range delivered {
 		var ops []porcupine.Operation
 		add := func(o op, call, end int64) {
 			ops = append(ops, porcupine.Operation{Input: o, Call: call, Return: end})
 		}
-		known := map[under]bool{}
+		known := map[claimKey]bool{}
 		for i := range logs {
 			l := &logs[i]
 			for _, k := range l.Holdings {
 				if k.Place != place && k.Place != (Place{place.Topic, wholeTopic}) {
 					continue
 				}
-				u, end := under{l, k.Token}, k.Noted
+				u, end := claimKey{l, k.Token}, k.Noted
 				o := op{step: claims, by: l, token: k.Token}
 				switch {
 				case k.Over:
 					o.step = releases
 				case !known[u]:
-					end = min(end, firstOut(by[u]))
+					end = min(end, firstDeliveryTime(by[u]))
 				}
 				known[u] = known[u] || !k.Over
 				add(o, min(k.Since, end), end)
@@ -98,7 +100,7 @@ func histories(logs []ProcessLog) map[Place][]porcupine.Operation {
 				add(op{step: claims, by: u.by, token: u.token}, at.Before, at.After)
 			}
 			for _, h := range hs {
-				add(op{hands, u.by, u.token, h.First, h.Last}, h.Before, h.After)
+				add(op{receives, u.by, u.token, h.First, h.Last}, h.Before, h.After)
 			}
 		}
 		slices.SortFunc(ops, func(a, b porcupine.Operation) int {
@@ -111,11 +113,11 @@ func histories(logs []ProcessLog) map[Place][]porcupine.Operation {
 	return all
 }
 
-// wholeTopic is the partition of a Holding that is of a whole topic.
+// wholeTopic is the partition number in a Holding for a whole topic.
 const wholeTopic = -1
 
-// firstOut is when the first message of a claim was out.
-func firstOut(hs []Handout) int64 {
+// firstDeliveryTime returns when the earliest of a claim's deliveries returned.
+func firstDeliveryTime(hs []Handout) int64 {
 	first := int64(math.MaxInt64)
 	for _, h := range hs {
 		first = min(first, h.After)
@@ -123,20 +125,22 @@ func firstOut(hs []Handout) int64 {
 	return first
 }
 
-// cut divides a history into pieces of at least so many operations, where nothing is under way: whoever takes the first place of
-// all orders takes it before all that comes after. Where several readers wait at once that may never be: then, at twice as
-// many, the hand-outs that are under way are left out. Without them nothing is illegal that was legal with them.
-func cut(ops []porcupine.Operation, size int) (pieces [][]porcupine.Operation, left int) {
+// splitHistory divides a history into pieces of at least size operations. It splits where no operation
+// is in progress, so that in every valid order one piece precedes the next. If several readers wait at
+// once, there may be no such point. It then splits at twice that size, and leaves out the deliveries
+// that are in progress. Leaving them out cannot make a valid history invalid. left is how many were
+// left out.
+func splitHistory(ops []porcupine.Operation, size int) (pieces [][]porcupine.Operation, left int) {
 	begin, open := 0, int64(math.MinInt64)
 	for i, o := range ops {
 		if n := i - begin; n >= size && open < o.Call {
 			pieces = append(pieces, ops[begin:i])
 			begin = i
 		} else if n >= 2*size {
-			underWay := func(h porcupine.Operation) bool { return h.Return >= o.Call }
+			inProgress := func(h porcupine.Operation) bool { return h.Return >= o.Call }
 			whole := ops[begin:i]
-			if !slices.ContainsFunc(whole, func(h porcupine.Operation) bool { return underWay(h) && h.Input.(op).step != hands }) {
-				piece := slices.DeleteFunc(slices.Clone(whole), underWay)
+			if !slices.ContainsFunc(whole, func(h porcupine.Operation) bool { return inProgress(h) && h.Input.(op).step != receives }) {
+				piece := slices.DeleteFunc(slices.Clone(whole), inProgress)
 				pieces, left = append(pieces, piece), left+len(whole)-len(piece)
 				begin, open = i, math.MinInt64
 			}

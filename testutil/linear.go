@@ -70,9 +70,9 @@ func (l *Linearity) Line() string {
 }
 
 const (
-	pieceSize  = 5_000            // porcupine's memory grows with the square of it
-	pieceTime  = 20 * time.Second // a piece takes milliseconds
-	mostExcuse = 100              // operations of one piece
+	pieceSize     = 5_000            // porcupine's memory grows with the square of this
+	pieceTime     = 20 * time.Second // a timeout; a piece normally takes milliseconds
+	maxExceptions = 100              // the most operations of one piece that exceptions may allow
 )
 
 // Linearize checks that each partition had one owner at a time. It uses the linearizability checker
@@ -88,22 +88,22 @@ const (
 // allows, and searches again.
 func Linearize(e Evidence) *Linearity {
 	l := &Linearity{Exceptions: map[Exception]int{}}
-	e.Logs = inEras(e.Logs, e.Losses)
+	e.Logs = renumberTokens(e.Logs, e.Losses)
 	all := histories(e.Logs)
 	for _, p := range slices.SortedFunc(maps.Keys(all), func(a, b Place) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	}) {
 		l.Keys++
 		l.Operations += len(all[p])
-		l.place(p, all[p], e)
+		l.checkPartition(p, all[p], e)
 	}
 	return l
 }
 
-// place judges one history, piece by piece.
-func (l *Linearity) place(p Place, ops []porcupine.Operation, e Evidence) {
+// checkPartition checks the history of one partition, piece by piece.
+func (l *Linearity) checkPartition(p Place, ops []porcupine.Operation, e Evidence) {
 	at := ownership{next: -1}
-	pieces, left := cut(ops, pieceSize)
+	pieces, left := splitHistory(ops, pieceSize)
 	l.LeftOut += left
 	for _, piece := range pieces {
 		for tries := 0; ; tries++ {
@@ -116,13 +116,13 @@ func (l *Linearity) place(p Place, ops []porcupine.Operation, e Evidence) {
 				break
 			}
 			stuck, before := at.stuck(piece, e)
-			excuse := e.excuse(at, piece, stuck)
-			if excuse == "" || tries == mostExcuse {
+			exception := e.exception(at, piece, stuck)
+			if exception == "" || tries == maxExceptions {
 				l.Findings = append(l.Findings, Finding{p, "not linearizable",
 					fmt.Sprintf("%v (from %d to %d) fits no valid order; previous operation: %s", piece[stuck].Input, piece[stuck].Call, piece[stuck].Return, before)})
 				return
 			}
-			l.Exceptions[excuse]++
+			l.Exceptions[exception]++
 			piece = slices.Delete(slices.Clone(piece), stuck, stuck+1)
 		}
 		at = at.after(piece)
@@ -130,19 +130,20 @@ func (l *Linearity) place(p Place, ops []porcupine.Operation, e Evidence) {
 	l.Linearizable++
 }
 
-// ownership is the state of the model: who owns a key.
+// ownership is the state of the model: which process owns a partition, under which token.
 type ownership struct {
 	token int64
 	owner *ProcessLog
 	held  bool
-	next  int64 // the lowest offset that may be handed out; under a new token any
+	next  int64 // the lowest offset that may be delivered next; -1 allows any
 }
 
-// do takes a step, and tells whether it may be taken. again: offsets may begin anew under one token.
-func (s ownership) do(o op, again bool) (ownership, bool) {
+// do applies an operation, and reports whether it is allowed. If recreated is set, offsets may restart
+// under one token.
+func (s ownership) do(o op, recreated bool) (ownership, bool) {
 	switch {
 	case o.token < s.token:
-		return s, o.step != hands // it is too late to matter
+		return s, o.step != receives // an outdated claim or release has no effect
 	case o.token > s.token:
 		return ownership{o.token, o.by, true, -1}, o.step == claims
 	case o.by != s.owner:
@@ -155,12 +156,12 @@ func (s ownership) do(o op, again bool) (ownership, bool) {
 		s.held = false
 		return s, true
 	}
-	ok := s.held && (again || o.first >= s.next)
+	ok := s.held && (recreated || o.first >= s.next)
 	s.next = o.last + 1
 	return s, ok
 }
 
-// model is the one-owner model, from this state on.
+// model returns the single-owner model, with s as its initial state.
 func (s ownership) model(e Evidence) porcupine.Model {
 	return porcupine.Model{
 		Init: func() any { return s },
@@ -171,8 +172,9 @@ func (s ownership) model(e Evidence) porcupine.Model {
 	}
 }
 
-// after is the state behind a piece that has an order: the same behind all of them. Only where a claim was ended and taken up
-// again under its token it is not known how far it was handed out since.
+// after returns the state at the end of a piece that has a valid order. Every valid order ends in the
+// same state, with one exception: if a claim ended and restarted under the same token, its next offset
+// is unknown.
 func (s ownership) after(piece []porcupine.Operation) ownership {
 	for _, o := range piece {
 		if o := o.Input.(op); o.step == claims && o.token > s.token {
@@ -186,13 +188,13 @@ func (s ownership) after(piece []porcupine.Operation) ownership {
 	for _, at := range piece {
 		switch o := at.Input.(op); {
 		case o.token != s.token:
-		case o.step == hands:
+		case o.step == receives:
 			s.next = max(s.next, o.last+1)
 		default:
 			if o.step == claims {
 				begun++
 			}
-			if at.Return >= noted { // one process writes them down in their order
+			if at.Return >= noted { // one process logs its claims and releases in order
 				s.held, noted = o.step == claims, at.Return
 			}
 		}
@@ -203,7 +205,8 @@ func (s ownership) after(piece []porcupine.Operation) ownership {
 	return s
 }
 
-// stuck finds the operation of a piece without an order that has no place, and says what the last one is that has one.
+// stuck takes a piece that has no valid order, and returns the index of the first operation that does
+// not fit. It also describes the last operation that does.
 func (s ownership) stuck(piece []porcupine.Operation, e Evidence) (int, string) {
 	numbered := slices.Clone(piece)
 	for i := range numbered {
@@ -231,13 +234,14 @@ func (s ownership) stuck(piece []porcupine.Operation, e Evidence) (int, string) 
 	return stuck, before
 }
 
-// excuse says which exception allows an operation of a piece that has no place; empty: none.
-func (e Evidence) excuse(from ownership, piece []porcupine.Operation, stuck int) Exception {
+// exception returns the Exception that allows piece[stuck], an operation that fits no valid order. It
+// returns "" if none does.
+func (e Evidence) exception(from ownership, piece []porcupine.Operation, stuck int) Exception {
 	at, o := piece[stuck], piece[stuck].Input.(op)
-	if o.step != hands {
+	if o.step != receives {
 		return ""
 	}
-	if permitted(e.Losses, at.Return, at.Call) {
+	if lossPermitsOverlap(e.Losses, at.Return, at.Call) {
 		return RecordsLost
 	}
 	successor := func(by *ProcessLog, token int64) bool {
@@ -249,10 +253,10 @@ func (e Evidence) excuse(from ownership, piece []porcupine.Operation, stuck int)
 	})) {
 		return Reclaimed
 	}
-	if o.by.offers() {
+	if o.by.usesConsumeChannel() {
 		for i := range e.Logs {
 			for _, h := range e.Logs[i].Happenings {
-				if h.What == Woken && h.Process == o.by.Process && h.At <= at.Return && o.by.firstSince(h.At) == at.Return {
+				if h.What == Woken && h.Process == o.by.Process && h.At <= at.Return && o.by.firstDeliverySince(h.At) == at.Return {
 					return BeforeAFreeze
 				}
 			}
@@ -261,13 +265,13 @@ func (e Evidence) excuse(from ownership, piece []porcupine.Operation, stuck int)
 	return ""
 }
 
-// offers tells whether the process reads ConsumeChannel.
-func (l *ProcessLog) offers() bool {
+// usesConsumeChannel reports whether the process reads from ConsumeChannel.
+func (l *ProcessLog) usesConsumeChannel() bool {
 	return slices.ContainsFunc(l.Happenings, func(h Happening) bool { return h.What == Offered && h.Process == l.Process })
 }
 
-// firstSince is when the first message came out after a moment.
-func (l *ProcessLog) firstSince(at int64) int64 {
+// firstDeliverySince returns when the process's first delivery at or after the given time returned.
+func (l *ProcessLog) firstDeliverySince(at int64) int64 {
 	first := int64(math.MaxInt64)
 	for _, h := range l.Handouts {
 		if h.After >= at {

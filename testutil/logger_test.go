@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// recorder is a test whose log can be read, and which panics on a log line after its end as a real one does.
+// recorder is a testing.TB that keeps its log lines. Like a real test, it panics if Log is called after it has ended.
 type recorder struct {
 	testing.TB
 	lines   []string

@@ -118,32 +118,32 @@ func SetAppendTime(batch []byte, at time.Time) []byte {
 
 // changed applies the registered changes to an encoded response. A response that cannot be decoded
 // is returned as it is, and so is ApiVersions, whose version can differ from the request's.
-func (f *Faults) changed(r request, answer []byte) []byte {
+func (f *Faults) changed(r request, encoded []byte) []byte {
 	const head = 8 // the size and the correlation ID
-	if kmsg.Key(r.key) == kmsg.ApiVersions || r.client == harness || len(answer) < head {
-		return answer
+	if kmsg.Key(r.key) == kmsg.ApiVersions || r.client == ownClientID || len(encoded) < head {
+		return encoded
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.onFetch) == 0 {
-		return answer
+		return encoded
 	}
 	resp := kmsg.ResponseForKey(r.key)
 	if resp == nil {
-		return answer
+		return encoded
 	}
 	resp.SetVersion(r.version)
-	in := kbin.Reader{Src: answer[head:]}
+	in := kbin.Reader{Src: encoded[head:]}
 	if resp.IsFlexible() {
 		kmsg.SkipTags(&in)
 	}
 	if !in.Ok() || resp.ReadFrom(in.Src) != nil {
-		return answer
+		return encoded
 	}
 	for _, o := range f.onFetch {
 		o.change(r, resp)
 	}
-	out := append(make([]byte, 0, len(answer)+64), answer[:head]...)
+	out := append(make([]byte, 0, len(encoded)+64), encoded[:head]...)
 	if resp.IsFlexible() {
 		out = append(out, 0)
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
-func TestWhatClientsAreToldOfALogCanBeChanged(t *testing.T) {
+func TestOnFetchAndOnBatchChangeFetchResponses(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		c := NewCluster(t, WithTopic("t", 2))
 		for p := range int32(2) {
@@ -27,19 +27,19 @@ func TestWhatClientsAreToldOfALogCanBeChanged(t *testing.T) {
 			return all
 		}
 		removeBatch := c.OnBatch("t", 1, func(b []byte) []byte { return Compact(b, func(offset int64) bool { return offset%2 == 0 }) })
-		told := make(chan int64, 100)
-		remove := c.OnFetch("t", 1, func(p *kmsg.FetchResponseTopicPartition) { told <- p.HighWatermark })
-		assert.Equal(t, []int64{0, 1, 2, 3, 4}, offsets(read(t, client(t, c), "t", 0, 5)), "another partition")
-		assert.Empty(t, told)
+		watermarks := make(chan int64, 100)
+		remove := c.OnFetch("t", 1, func(p *kmsg.FetchResponseTopicPartition) { watermarks <- p.HighWatermark })
+		assert.Equal(t, []int64{0, 1, 2, 3, 4}, offsets(read(t, client(t, c), "t", 0, 5)), "another partition should be unchanged")
+		assert.Empty(t, watermarks)
 		assert.Equal(t, []int64{0, 2, 4}, offsets(read(t, client(t, c), "t", 1, 3)))
-		assert.EqualValues(t, 5, <-told)
+		assert.EqualValues(t, 5, <-watermarks)
 		removeBatch()
 		remove()
 		assert.Equal(t, []int64{0, 1, 2, 3, 4}, offsets(read(t, client(t, c), "t", 1, 5)))
 	})
 }
 
-func TestCompactLeavesAloneWhatItCannotRead(t *testing.T) {
+func TestCompactReturnsUnreadableBatchesUnchanged(t *testing.T) {
 	none := func(int64) bool { return false }
 	for _, b := range [][]byte{nil, {1, 2, 3}, make([]byte, batchHeader)} {
 		assert.Equal(t, b, Compact(b, none))
@@ -49,7 +49,7 @@ func TestCompactLeavesAloneWhatItCannotRead(t *testing.T) {
 	assert.Equal(t, compressed, Compact(compressed, none))
 }
 
-func TestAFullAnswerNamesTheAbortedTransactions(t *testing.T) {
+func TestFetchAtItsSizeLimitListsAbortedTransactions(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		c := NewCluster(t, WithTopic("t", 1))
 		txn := client(t, c, func(cfg *sarama.Config) {
@@ -79,7 +79,7 @@ func TestAFullAnswerNamesTheAbortedTransactions(t *testing.T) {
 		ft := kmsg.NewFetchRequestTopic()
 		ft.Topic, ft.Partitions = "t", append(ft.Partitions, fp)
 		r.Topics = append(r.Topics, ft)
-		resp, err := c.ask(c.Addrs()[0], &r)
+		resp, err := c.roundTrip(c.Addrs()[0], &r)
 		require.NoError(t, err)
 		got := resp.(*kmsg.FetchResponse).Topics[0].Partitions[0]
 		assert.Len(t, got.AbortedTransactions, 1)

@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 )
 
-// settings is what the options decide.
+// settings holds the values that the options set.
 type settings struct {
 	brokers   int
 	version   string
@@ -17,7 +17,7 @@ type settings struct {
 	tls       bool
 	changeTLS []func(*tls.Config, *Authority)
 	users     []user
-	network   memoryNetwork // nil: TCP
+	network   memoryNetwork // nil means TCP
 	topics    []seed
 	kfake     []kfake.Opt
 }

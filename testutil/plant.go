@@ -29,7 +29,7 @@ func Plant(e *Evidence, what string) error {
 	return fmt.Errorf("plant %q: unknown violation; use overlap, loss, regression, stale or released", what)
 }
 
-// plantOverlap adds a process that is handed a message between two of another's claim.
+// plantOverlap adds a process that receives a message between two deliveries of another process's claim.
 func plantOverlap(e *Evidence) error {
 	for i := range e.Logs {
 		for k, x := range e.Logs[i].Handouts {
@@ -46,7 +46,7 @@ func plantOverlap(e *Evidence) error {
 	return fmt.Errorf("plant overlap: no claim received two messages")
 }
 
-// plantLoss wipes out every trace of the messages of one call.
+// plantLoss removes the messages of one delivery from all logs.
 func plantLoss(e *Evidence) error {
 	for i := range e.Logs {
 		if len(e.Logs[i].Handouts) == 0 {
@@ -68,7 +68,7 @@ func plantLoss(e *Evidence) error {
 	return fmt.Errorf("plant loss: no messages were delivered")
 }
 
-// plantRegression hands a claim its first message again, right after its last.
+// plantRegression redelivers a claim's first message right after its last.
 func plantRegression(e *Evidence) error {
 	for i := range e.Logs {
 		l := &e.Logs[i]
@@ -87,7 +87,8 @@ func plantRegression(e *Evidence) error {
 	return fmt.Errorf("plant regression: no messages were delivered")
 }
 
-// plantLate hands an owner one more message under the token of a claim that is over, right after somebody has written down something.
+// plantLate adds a delivery under the token of a claim that has ended. It places the delivery just
+// after the logging of a start or end of a claim, which after selects.
 func plantLate(e *Evidence, what string, after func(over, by Holding) bool) error {
 	for i := range e.Logs {
 		l := &e.Logs[i]

@@ -20,7 +20,7 @@ type Message struct {
 // Text returns a message with the given value and no key.
 func Text(value string) Message { return Message{Value: []byte(value)} }
 
-// batchBytes is about how large a batch of Produce and Fill gets. A broker takes 1 MiB.
+// batchBytes is the approximate size limit of the batches that Produce and Fill write. A broker accepts 1 MiB.
 const batchBytes = 512 << 10
 
 // Produce appends messages to a partition and returns the offset of the first, or -1 if there are
@@ -90,7 +90,7 @@ func (c *Cluster) append(topic string, partition int32, batch []byte) (int64, er
 	t := kmsg.NewProduceRequestTopic()
 	t.Topic, t.Partitions = topic, append(t.Partitions, p)
 	r.Topics = append(r.Topics, t)
-	resp, err := c.ask(addrs[node], &r)
+	resp, err := c.roundTrip(addrs[node], &r)
 	if err != nil {
 		return -1, fmt.Errorf("produce to %s/%d: %w", topic, partition, err)
 	}
@@ -101,7 +101,7 @@ func (c *Cluster) append(topic string, partition int32, batch []byte) (int64, er
 	return a.BaseOffset, nil
 }
 
-// encode makes one batch of messages.
+// encode encodes messages as one record batch.
 func encode(ms []Message) []byte {
 	now := time.Now()
 	at := func(m Message) int64 {

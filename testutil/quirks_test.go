@@ -9,8 +9,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Workers rarely send these requests, so a few seeds of testutil/unusual do not reach their quirks.
-// A quirk must show in every version, although the versions keep their results in different fields.
+// Workers rarely send these requests, so a few seeds of testutil/unusual do not reach their quirks. A
+// quirk must change the response in every version, although the versions keep their results in
+// different fields.
 func TestQuirksOfRareRequestsChangeEveryVersionOfTheResponse(t *testing.T) {
 	for _, sample := range []kmsg.Response{
 		&kmsg.FindCoordinatorResponse{Host: "h", Coordinators: []kmsg.FindCoordinatorResponseCoordinator{{Key: "g", Host: "h"}}},

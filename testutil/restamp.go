@@ -8,22 +8,23 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Places in the header of a record batch (magic 2).
+// These are byte offsets in the header of a record batch (magic 2).
 const (
 	lengthAt       = 8
 	magicAt        = 16
 	crcAt          = 17
-	attributesAt   = 21 // from here on the CRC counts
+	attributesAt   = 21 // the CRC covers the bytes from here on
 	maxTimestampAt = 35
 	batchHeader    = 61
 )
 
-const codecBits = 7 // of the attributes
+const codecBits = 7 // the mask of the codec in the attributes
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// restamp gives every record of a batch the time now (Unix ms). The batch still says CreateTime: kfake would break the
-// checksum of one that says LogAppendTime. What is no batch comes back as it is, for the broker to refuse.
+// restamp sets the timestamp of every record of a batch to now, in Unix ms. The batch stays marked as
+// CreateTime, because kfake would break the checksum of one marked as LogAppendTime. Invalid input is
+// returned unchanged, for the broker to reject.
 func restamp(raw []byte, now int64) []byte {
 	var b kmsg.RecordBatch
 	if len(raw) < batchHeader || raw[magicAt] != 2 || b.ReadFrom(raw) != nil {
@@ -41,8 +42,8 @@ func restamp(raw []byte, now int64) []byte {
 	return seal(b.AppendTo(nil))
 }
 
-// withoutDeltas is the records of a batch, uncompressed and all of one time. A single record has no delta, so nobody
-// needs to look into it.
+// withoutDeltas returns the records of a batch, uncompressed and with their timestamp deltas set to 0.
+// A batch of one record has no delta, so it does not need this.
 func withoutDeltas(b kmsg.RecordBatch) ([]byte, bool) {
 	in := b.Records
 	if codec := kgo.CompressionCodecType(b.Attributes & codecBits); codec != kgo.CodecNone {
@@ -69,7 +70,7 @@ func withoutDeltas(b kmsg.RecordBatch) ([]byte, bool) {
 	return out, true
 }
 
-// appendRecord writes a record with its true length.
+// appendRecord appends an encoded record to dst, with its Length field filled in.
 func appendRecord(dst []byte, r kmsg.Record) []byte {
 	r.Length = 0
 	at := len(dst)

@@ -18,10 +18,10 @@ func (s Span) String() string {
 	return fmt.Sprintf("%d-%d", s.From, s.To-1)
 }
 
-// spans is a set of offsets: in order, not empty, not touching.
+// spans is a set of offsets. Its spans are sorted, not empty and not adjacent.
 type spans []Span
 
-// setOf makes a set of spans in any order.
+// setOf returns the union of spans, which may be given in any order.
 func setOf(in ...Span) spans {
 	all := slices.DeleteFunc(slices.Clone(in), func(s Span) bool { return s.To <= s.From })
 	slices.SortFunc(all, func(a, b Span) int { return cmp.Compare(a.From, b.From) })

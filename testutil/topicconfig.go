@@ -10,7 +10,7 @@ import (
 	"strings"
 )
 
-// topicConfigs says which settings a topic has in Apache Kafka 4, and which values each takes.
+// topicConfigs maps each topic setting of Apache Kafka 4 to a function that validates its value.
 var topicConfigs = map[string]func(string) bool{
 	"cleanup.policy":                          list("compact", "delete"),
 	"compression.type":                        list("producer", "uncompressed", "none", "gzip", "snappy", "lz4", "zstd"),
@@ -47,7 +47,7 @@ var topicConfigs = map[string]func(string) bool{
 	"unclean.leader.election.enable":          list("true", "false"),
 }
 
-// checkConfig says what a broker has against a setting of a topic.
+// checkConfig returns an error if a broker would reject a topic setting.
 func checkConfig(name, value string) error {
 	ok, known := topicConfigs[name]
 	if !known {
@@ -61,7 +61,7 @@ func checkConfig(name, value string) error {
 
 func anything(string) bool { return true }
 
-// list takes some of the words, separated by commas.
+// list accepts a comma-separated list of the given words.
 func list(words ...string) func(string) bool {
 	return func(v string) bool {
 		for w := range strings.SplitSeq(v, ",") {

@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	unusualOneIn = 8 // the share of responses that start a burst of one quirk
+	unusualOneIn = 8 // one in this many responses starts a burst of one quirk
 	longestBurst = 3
 )
 
@@ -54,7 +54,7 @@ func (c *Cluster) RespondUnusually(seed uint64) *Unusual {
 		for _, err := range errs {
 			name := key.Name() + ": refused with " + err.Message
 			fault := c.k.Fault(kfake.Fault{Keys: []kmsg.Key{key}, Err: err, Count: -1, When: func(kmsg.Request) bool {
-				return c.asking.Load() == 0 && u.refuses(name)
+				return c.inFlight.Load() == 0 && u.refuses(name)
 			}})
 			u.stops = append(u.stops, func() { fault.Remove() })
 		}

@@ -15,7 +15,7 @@ func TestKafkaVersionLimitsRequestVersions(t *testing.T) {
 		_, err := c.Produce("t", 0, Text("a"))
 		require.NoError(t, err)
 
-		resp, err := c.ask(c.Addrs()[0], kmsg.NewPtrApiVersionsRequest())
+		resp, err := c.roundTrip(c.Addrs()[0], kmsg.NewPtrApiVersionsRequest())
 		require.NoError(t, err)
 		newest := map[kmsg.Key]int16{}
 		for _, k := range resp.(*kmsg.ApiVersionsResponse).ApiKeys {

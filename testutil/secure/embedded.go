@@ -46,7 +46,7 @@ func Embedded(t *testing.T, kind Kind) *Brokers {
 	}
 	c := testutil.NewCluster(t, options...)
 	if kind.sasl() {
-		sayWhy(c.Kfake())
+		reportWrongPasswords(c.Kfake())
 	}
 	b.Addrs, b.AdminAddrs, b.Authority = c.Addrs(), c.Addrs(), c.Authority()
 	b.Admin = c.Config("admin")
@@ -54,8 +54,9 @@ func Embedded(t *testing.T, kind Kind) *Brokers {
 	return b
 }
 
-// sayWhy has kfake answer wrong passwords of PLAIN as Apache Kafka does. By itself it hangs up, as it still does with SCRAM.
-func sayWhy(k *kfake.Cluster) {
+// reportWrongPasswords makes kfake return an error for a wrong PLAIN password, as Apache Kafka does. By
+// default kfake closes the connection, as it still does with SCRAM.
+func reportWrongPasswords(k *kfake.Cluster) {
 	known := map[string]string{Worker: Secret(Worker), Limited: Secret(Limited)}
 	k.ControlKey(int16(kmsg.SASLAuthenticate), func(kr kmsg.Request) (kmsg.Response, error, bool) {
 		k.KeepControl()

@@ -14,10 +14,10 @@ func TestMain(m *testing.M) {
 	testutil.VerifyNoLeaks(m)
 }
 
-// TestSecurityOfTheConnection runs on the embedded broker what the integration tests run on a real one. It mostly
-// waits, and can do that beside other packages' tests.
-func TestSecurityOfTheConnection(t *testing.T) {
-	// Its cases hash passwords side by side, and would starve each other on one thread.
+// TestSecurityOnTheEmbeddedBroker runs the suite that the integration tests run on a real broker. It
+// mostly waits, so it can run beside other packages' tests.
+func TestSecurityOnTheEmbeddedBroker(t *testing.T) {
+	// The subtests hash passwords in parallel, and would starve each other on one thread.
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(runtime.NumCPU()))
 	secure.Run(t, secure.Embedded)
 }

@@ -32,8 +32,8 @@ const (
 	drainLimit = 2 * time.Minute
 )
 
-// delayed lists the requests that have latency. ApiVersions must not: sarama holds a mutex during
-// it, and the fake clock stands still while a goroutine waits for a mutex.
+// delayed lists the requests that have latency. ApiVersions must not have any: sarama holds a mutex
+// during it, and the fake clock does not advance while a goroutine waits for a mutex.
 var delayed = []kmsg.Key{
 	kmsg.Produce, kmsg.Fetch, kmsg.ListOffsets, kmsg.Metadata, kmsg.OffsetCommit, kmsg.OffsetFetch,
 	kmsg.FindCoordinator, kmsg.DescribeGroups, kmsg.OffsetForLeaderEpoch,
@@ -47,7 +47,7 @@ var readings = []workers.Reading{
 // result is the outcome of one seed.
 type result struct {
 	testutil.Verdict
-	unusual int     // responses
+	unusual int     // the number of unusual responses
 	errs    []error // everything that went wrong, including the verdict's findings
 }
 
@@ -84,7 +84,7 @@ func (w *worker) Dial(network, addr string) (net.Conn, error) {
 
 func pick[T any](r *rand.Rand, choices ...T) T { return choices[r.IntN(len(choices))] }
 
-// runSeed plays one scenario and writes the workers' logs to dir.
+// runSeed runs one scenario and writes the workers' logs to dir.
 func runSeed(t *testing.T, seed uint64, dir string) result {
 	s := &scenario{dir: dir, random: rand.New(rand.NewPCG(seed, 0))}
 	synctest.Test(t, func(t *testing.T) {

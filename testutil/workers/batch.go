@@ -21,8 +21,8 @@ const (
 	batchSize = 32
 	batchWait = 200 * time.Millisecond
 
-	// The first delivery of a message fails the whole batch, or is named in BatchErrors. Later ones
-	// succeed, so no message becomes a dead letter.
+	// At its first delivery, a message may fail the whole batch, or be named in BatchErrors. Later
+	// deliveries succeed, so no message becomes a dead letter.
 	failsBatchOneIn = 64
 	namedOneIn      = 32
 )
@@ -132,7 +132,7 @@ func (h *handler) startBatch(ms []*marshal.Message, replayed bool) (runs []keyRu
 		}
 		h.withClaim(msg, func(c *claimState) {
 			if queuedAt, first := c.queuedAt[msg.Offset]; first && !replayed {
-				h.handed.Add(1)
+				h.delivered.Add(1)
 				h.record.Handout(queuedAt, now, msg.Topic, msg.Partition, msg.Token(), msg.Offset)
 				fresh = append(fresh, msg)
 			}

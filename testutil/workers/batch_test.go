@@ -13,7 +13,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestBatchKeyOrderCheck(t *testing.T) {
+func TestBatchKeyDetectsKeyOrderViolations(t *testing.T) {
 	for name, c := range map[string]struct { // after a batch of 0, 1 and 8, in which 1 failed
 		offsets         []int64
 		running, replay bool
@@ -37,7 +37,7 @@ func TestBatchKeyOrderCheck(t *testing.T) {
 	}
 }
 
-func TestABatchWorkerWithHooksFinishesEachMessageOnce(t *testing.T) {
+func TestRunBatchWorkerWithHooksFinishesEachMessageOnce(t *testing.T) {
 	t.Parallel()
 	const n = 100
 	for _, read := range []Reading{runBatch, runBatchByPartition} {

@@ -21,7 +21,7 @@ const (
 
 const (
 	emitConcurrency = 64
-	emitFailsOneIn  = 64 // first attempts, after they have emitted
+	emitFailsOneIn  = 64 // one in this many first attempts fails after it has emitted
 )
 
 func (m *Member) runEmitters() error {
@@ -36,7 +36,7 @@ func (m *Member) runEmitters() error {
 				return errInjected
 			}
 		}
-		m.handed.Add(int64(len(msgs)))
+		m.delivered.Add(int64(len(msgs)))
 		m.work()
 		if marshal.Attempt(ctx) == 1 && rand.N(emitFailsOneIn) == 0 {
 			return errInjected

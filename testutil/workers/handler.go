@@ -15,7 +15,7 @@ import (
 const (
 	handlerConcurrency = 8
 	handlerJitter      = 5 * time.Millisecond
-	failOneIn          = 16 // first attempts
+	failOneIn          = 16 // one in this many first attempts fails
 	keysPerPartition   = 4
 )
 
@@ -158,7 +158,7 @@ func (h *handler) checkReplay(msg *marshal.Message) {
 
 func (h *handler) recordDelivery(msg *marshal.Message, replayed bool) {
 	now := testutil.Now()
-	h.handed.Add(1)
+	h.delivered.Add(1)
 	h.withClaim(msg, func(c *claimState) {
 		h.record.Handout(c.queuedAt[msg.Offset], now, msg.Topic, msg.Partition, msg.Token(), msg.Offset)
 		delete(c.queuedAt, msg.Offset)

@@ -12,9 +12,9 @@ import (
 )
 
 const (
-	hookTime       = 200 * time.Millisecond // at most, unless it overruns
+	hookTime       = 200 * time.Millisecond // the longest that a hook works, unless it overruns
 	hookFailsOneIn = 8
-	overrunsOneIn  = 32 // calls of OnRevoked
+	overrunsOneIn  = 32 // one in this many calls of OnRevoked overruns its deadline
 )
 
 // wantsRecordedHooks reports whether Options.Hooks is set but empty.

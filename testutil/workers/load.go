@@ -12,8 +12,9 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// outage is how long a stopped load still tries to append its last message: an election may take a while.
-const outage = time.Minute
+// lastAppendTimeout is how long a stopped load still tries to append its last message. A leader
+// election may take a while.
+const lastAppendTimeout = time.Minute
 
 // Load produces messages to a topic at a steady rate and records their offsets.
 type Load struct {
@@ -37,8 +38,8 @@ func StartLoad(ctx context.Context, client *kafka.Client, topic string, from, to
 	return l
 }
 
-// write appends until ctx ends. A message whose append failed may have been written or not: where the next one lands tells,
-// because nobody else writes.
+// write appends messages until ctx ends. A message whose append failed may or may not have been
+// written. The offset of the next append reveals which, because there is no other producer.
 func (l *Load) write(ctx context.Context, client *kafka.Client, partition int32, every time.Duration) {
 	p := client.NewProducer(l.topic, partition)
 	defer p.Close()
@@ -63,12 +64,13 @@ func (l *Load) write(ctx context.Context, client *kafka.Client, partition int32,
 	}
 }
 
-// append outlasts any outage while the load runs and its client is open. It keeps trying for a while after the load stops.
-// Otherwise a message could be in the log without being recorded as produced.
+// append retries through any outage while the load runs and its client is open. It keeps trying for a
+// while after the load stops. Otherwise a message could be in the partition without being recorded as
+// produced.
 func (l *Load) append(running context.Context, p *kafka.Producer, value []byte) (at int64, err error) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(running))
 	defer cancel()
-	defer context.AfterFunc(running, func() { time.AfterFunc(outage, cancel) })()
+	defer context.AfterFunc(running, func() { time.AfterFunc(lastAppendTimeout, cancel) })()
 	for {
 		if at, err = p.Append(ctx, []kafka.Message{{Value: value}}); err == nil || ctx.Err() != nil || errors.Is(err, kafka.ErrClosed) {
 			return at, err

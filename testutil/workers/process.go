@@ -18,10 +18,10 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 )
 
-// variable is where a program that is started as a worker finds what it is.
-const variable = "MARSHAL_WORKER"
+// workerVariable names the environment variable that holds the configuration of a worker process.
+const workerVariable = "MARSHAL_WORKER"
 
-// launch is the value of that variable. JSON cannot hold Options.Hooks.
+// launch is the value of workerVariable, as JSON. JSON cannot hold Options.Hooks, so RecordedHooks stands in for it.
 type launch struct {
 	Worker
 	RecordedHooks bool
@@ -36,8 +36,8 @@ type launch struct {
 // In a worker process, Serve does not return. It consumes messages until the process receives
 // SIGTERM or SIGINT, or until the parent process exits. It then exits the process.
 func Serve() {
-	text, asked := os.LookupEnv(variable)
-	if !asked {
+	text, isWorker := os.LookupEnv(workerVariable)
+	if !isWorker {
 		return
 	}
 	if err := serve(text); err != nil {
@@ -58,9 +58,9 @@ func serve(text string) error {
 	if _, err := io.ReadFull(os.Stdin, properties); err != nil {
 		return fmt.Errorf("reading the properties file from the parent: %w", err)
 	}
-	var parent sync.WaitGroup // nobody waits: it ends with the process
+	var parent sync.WaitGroup // never waited for; the goroutine ends with the process
 	parent.Go(func() {
-		_, _ = io.Copy(io.Discard, os.Stdin) // it ends when the other end of the pipe is closed
+		_, _ = io.Copy(io.Discard, os.Stdin) // returns when the parent's end of the pipe closes
 		os.Exit(1)
 	})
 	if len(properties) > 0 {
@@ -77,10 +77,10 @@ func serve(text string) error {
 	if err != nil {
 		return err
 	}
-	told := make(chan os.Signal, 4)
-	signal.Notify(told, hurrySignal, cutSignal)
+	signals := make(chan os.Signal, 4)
+	signal.Notify(signals, hurrySignal, cutSignal)
 	m.wg.Go(func() {
-		for sig := range told {
+		for sig := range signals {
 			if sig == hurrySignal {
 				m.Hurry()
 			} else if m.network != nil {
@@ -89,8 +89,8 @@ func serve(text string) error {
 		}
 	})
 	err = m.Run(ctx)
-	signal.Stop(told)
-	close(told)
+	signal.Stop(signals)
+	close(signals)
 	m.wg.Wait()
 	return err
 }
@@ -100,13 +100,13 @@ type Process struct {
 	Worker
 	cmd    *exec.Cmd
 	output bytes.Buffer
-	parent io.WriteCloser // closed when who started it is gone
+	parent io.WriteCloser // the child's standard input; the child exits when it closes
 	wg     sync.WaitGroup
-	done   chan struct{} // closed when it has ended
-	err    error         // why, once done is closed
+	done   chan struct{} // closed when the process has exited
+	err    error         // the result of cmd.Wait, once done is closed
 
 	mu     sync.Mutex
-	ending bool // it is to end
+	ending bool // an exit is expected
 }
 
 // Start runs a worker in a child process, by running the current program again; see [Serve]. The
@@ -136,9 +136,9 @@ func Start(w Worker) (*Process, error) {
 		return nil, err
 	}
 	p := &Process{Worker: w, done: make(chan struct{}), cmd: exec.Command(self)} //nolint:gosec // ourselves
-	p.cmd.Env = append(os.Environ(), variable+"="+string(text))
+	p.cmd.Env = append(os.Environ(), workerVariable+"="+string(text))
 	p.cmd.Stdout, p.cmd.Stderr = &p.output, &p.output
-	if p.parent, err = p.cmd.StdinPipe(); err != nil { // its other end is closed when we are gone, however that comes
+	if p.parent, err = p.cmd.StdinPipe(); err != nil { // the pipe closes when this process exits, for whatever reason
 		return nil, err
 	}
 	if err := p.cmd.Start(); err != nil {
@@ -201,7 +201,7 @@ func (p *Process) Cut() error { return p.Signal(cutSignal) }
 func (p *Process) Kill() {
 	p.mustBeReal()
 	p.expectEnd()
-	_ = p.cmd.Process.Kill() // it may have ended
+	_ = p.cmd.Process.Kill() // the process may have exited already
 	p.wg.Wait()
 }
 

@@ -23,11 +23,11 @@ type Vitals struct {
 
 const vitalsSuffix = ".vitals"
 
-// watch writes the vitals of this process down, each second.
+// watch records the resource use of this process every second.
 func (m *Member) watch(ctx context.Context) {
 	f, err := os.Create(filepath.Join(m.Dir, m.Process+vitalsSuffix))
 	if err != nil {
-		return // who looks for them will miss them
+		return // ReadVitals reports the missing file
 	}
 	defer f.Close()
 	each := time.NewTicker(time.Second)
@@ -61,7 +61,7 @@ func ReadVitals(dir, process string) ([]Vitals, error) {
 	for line := range bytes.Lines(text) {
 		var v Vitals
 		if _, err := fmt.Sscan(string(line), &v.At, &v.Goroutines, &v.Files, &v.RSS); err != nil {
-			break // the last one, while it is written
+			break // the last line may still be incomplete
 		}
 		all = append(all, v)
 	}

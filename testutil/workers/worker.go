@@ -100,12 +100,12 @@ type Member struct {
 	hooks     *hooklog.Writer // nil without recorded hooks
 	log       *os.File
 	hurry     atomic.Bool
-	handed    atomic.Int64
+	delivered atomic.Int64
 	wg        sync.WaitGroup
 	listening sync.WaitGroup
 	err       error
-	network   *network     // where it is Cuttable
-	hung      atomic.Int64 // when it last did, as testutil.Now
+	network   *network     // nil unless Cuttable is set
+	hung      atomic.Int64 // when the last slow message started, from testutil.Now
 }
 
 // Open starts a worker in the calling process. The worker joins the group and starts claiming
@@ -169,7 +169,7 @@ func Open(w Worker) (_ *Member, err error) {
 	return m, nil
 }
 
-// listen notes what it is told of its claims, until the marshaler is over.
+// listen records the starts and ends of claims in the delivery log, until the Marshaler terminates.
 func (m *Member) listen(events iter.Seq[marshal.Event]) {
 	for e := range events {
 		since := testutil.Now() - time.Since(e.Time).Nanoseconds()
@@ -241,7 +241,7 @@ func (m *Member) End() error {
 	return m.err
 }
 
-// fetch reads message by message.
+// fetch reads with FetchMessage until the consumer is terminated.
 func (m *Member) fetch() error {
 	for {
 		before := testutil.Now()
@@ -255,7 +255,8 @@ func (m *Member) fetch() error {
 	}
 }
 
-// read notes and commits, message by message or batch by batch. before is when the call that gave it began.
+// read reads with the API that m.Read selects, and records and commits each message or batch. The
+// variable before holds the time at which the current read call started.
 func (m *Member) read() error {
 	ctx := context.Background()
 	before := testutil.Now()
@@ -299,8 +300,9 @@ func (m *Member) read() error {
 	return nil
 }
 
-// problem tells a partition that fails, which is noted and not the end, from everything else.
-func (m *Member) problem(err error) error {
+// handleReadError logs the failure of one partition and returns nil, so that reading continues. It
+// returns any other error.
+func (m *Member) handleReadError(err error) error {
 	var p *marshal.PartitionError
 	if errors.As(err, &p) {
 		_, err = fmt.Fprintln(m.log, "level=error partition failed:", p)
@@ -312,13 +314,13 @@ func (m *Member) problem(err error) error {
 func (m *Member) message(before int64, msg *marshal.Message, err error) error {
 	after := testutil.Now()
 	if err != nil {
-		return m.problem(err)
+		return m.handleReadError(err)
 	}
-	m.handed.Add(1)
+	m.delivered.Add(1)
 	m.record.Handout(before, after, msg.Topic, msg.Partition, msg.Token(), msg.Offset)
 	m.work()
 	m.record.Finished(msg.Topic, msg.Partition, msg.Token(), msg.Offset, msg.Offset)
-	lost, err := over(msg.Commit())
+	lost, err := claimEnded(msg.Commit())
 	if lost {
 		m.record.Refused(msg.Topic, msg.Partition, msg.Token(), msg.Offset, msg.Offset)
 	}
@@ -328,18 +330,18 @@ func (m *Member) message(before int64, msg *marshal.Message, err error) error {
 func (m *Member) batch(before int64, b *marshal.Batch, err error) error {
 	after := testutil.Now()
 	if err != nil {
-		return m.problem(err)
+		return m.handleReadError(err)
 	}
-	m.handed.Add(int64(len(b.Messages)))
+	m.delivered.Add(int64(len(b.Messages)))
 	runs := runsOf(b.Messages)
 	for _, r := range runs {
 		m.record.Handouts(before, after, b.Topic(), b.Partition(), b.Token(), r.From, r.To-1)
 	}
 	m.work()
 	for _, r := range runs {
-		m.record.Finished(b.Topic(), b.Partition(), b.Token(), r.From, r.To-1) // before: what is committed is always noted
+		m.record.Finished(b.Topic(), b.Partition(), b.Token(), r.From, r.To-1) // before Commit, so that every committed message is logged
 	}
-	lost, err := over(b.Commit())
+	lost, err := claimEnded(b.Commit())
 	for _, r := range runs {
 		if lost {
 			m.record.Refused(b.Topic(), b.Partition(), b.Token(), r.From, r.To-1)
@@ -348,7 +350,7 @@ func (m *Member) batch(before int64, b *marshal.Batch, err error) error {
 	return err
 }
 
-// runsOf gives the offsets of a batch without its holes.
+// runsOf returns the offsets of a batch as runs of consecutive offsets.
 func runsOf(ms []marshal.Message) []testutil.Span {
 	var runs []testutil.Span
 	for i := range ms {
@@ -362,7 +364,7 @@ func runsOf(ms []marshal.Message) []testutil.Span {
 }
 
 // Handed returns the number of messages delivered so far.
-func (m *Member) Handed() int64 { return m.handed.Load() }
+func (m *Member) Handed() int64 { return m.delivered.Load() }
 
 // Hurry removes the processing delays of Pace and Hang for later messages.
 func (m *Member) Hurry() { m.hurry.Store(true) }
@@ -379,8 +381,9 @@ func (m *Member) work() {
 	}
 }
 
-// over tells whether a commit was refused because the claim was over, which is no error: somebody else gets the message again.
-func over(err error) (bool, error) {
+// claimEnded reports whether a commit failed because the claim had ended. That is not an error, because
+// the message is redelivered to the next owner.
+func claimEnded(err error) (bool, error) {
 	if errors.Is(err, marshal.ErrClaimLost) || errors.Is(err, marshal.ErrTerminated) {
 		return true, nil
 	}

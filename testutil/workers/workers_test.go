@@ -41,7 +41,7 @@ func finished(t *testing.T, dir string) int {
 	return n
 }
 
-func TestAWorkerProcessReadsInEachWayNotesItAndEndsBySIGTERM(t *testing.T) {
+func TestStartReadsWithEachAPIAndExitsOnSIGTERM(t *testing.T) {
 	t.Parallel()
 	c := testutil.NewCluster(t)
 	require.NoError(t, c.CreateTopic("t", 2, nil))
@@ -62,7 +62,7 @@ func TestAWorkerProcessReadsInEachWayNotesItAndEndsBySIGTERM(t *testing.T) {
 			assert.True(t, p.Alive())
 			require.NoError(t, p.Signal(syscall.SIGTERM))
 			require.NoError(t, p.Wait(within(t)))
-			assert.NoError(t, p.Failed(), "it was asked to end")
+			assert.NoError(t, p.Failed(), "an exit after SIGTERM should not count as a failure")
 			at, _, err := c.Committed("group-"+string(read), "t", 0)
 			require.NoError(t, err)
 			assert.EqualValues(t, 100, at)
@@ -83,7 +83,7 @@ func TestAWorkerProcessReadsInEachWayNotesItAndEndsBySIGTERM(t *testing.T) {
 				assert.LessOrEqual(t, h.Since, h.Noted)
 				assert.Less(t, h.Noted-h.Since, patience.Nanoseconds())
 			}
-			assert.Equal(t, map[testutil.Place][2]int{{Topic: "t", Partition: 0}: {1, 1}, {Topic: "t", Partition: 1}: {1, 1}}, had, "it has written down what it was told")
+			assert.Equal(t, map[testutil.Place][2]int{{Topic: "t", Partition: 0}: {1, 1}, {Topic: "t", Partition: 1}: {1, 1}}, had, "the log should record the start and the end of each claim")
 			text, err := os.ReadFile(LogFile(dir, "w"))
 			require.NoError(t, err)
 			assert.Contains(t, string(text), "joined the group as w")
@@ -91,7 +91,7 @@ func TestAWorkerProcessReadsInEachWayNotesItAndEndsBySIGTERM(t *testing.T) {
 	}
 }
 
-func TestAWorkerThatEndsByItselfHasFailedOneThatWasKilledHasNot(t *testing.T) {
+func TestProcessFailedReportsAnExitButNotAKill(t *testing.T) {
 	t.Parallel()
 	c := testutil.NewCluster(t)
 	bad, err := Start(Worker{Brokers: c.Addrs(), Process: "bad", Group: "g", Dir: t.TempDir()}) // no topic
@@ -109,7 +109,7 @@ func TestAWorkerThatEndsByItselfHasFailedOneThatWasKilledHasNot(t *testing.T) {
 	assert.NoError(t, good.Wait(within(t)))
 }
 
-func TestAWorkerProcessEndsWithWhoStartedIt(t *testing.T) {
+func TestProcessExitsWithItsParent(t *testing.T) {
 	t.Parallel()
 	c := testutil.NewCluster(t)
 	p, err := Start(Worker{Brokers: c.Addrs(), Process: "w", Group: "g", Topics: []string{"t"}, Dir: t.TempDir()})
@@ -120,7 +120,7 @@ func TestAWorkerProcessEndsWithWhoStartedIt(t *testing.T) {
 	assert.Error(t, p.Failed())
 }
 
-func TestAMemberThatKeepsItsKeysParks(t *testing.T) {
+func TestKeepParksTheMemberOnEnd(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		c := testutil.NewCluster(t)
 		require.NoError(t, c.CreateTopic("t", 2, nil))
@@ -134,7 +134,7 @@ func TestAMemberThatKeepsItsKeysParks(t *testing.T) {
 		require.Eventually(t, func() bool { return m.Handed() == 10 }, patience, time.Millisecond)
 		require.NoError(t, m.End())
 		_, err = Open(w)
-		require.Error(t, err, "a run has a name of its own")
+		require.Error(t, err, "Open should reject a process name that was used before")
 		w.Process, w.Client, w.Keep = "b", "b", false
 		next, err := Open(w)
 		require.NoError(t, err)
@@ -148,7 +148,7 @@ func TestAMemberThatKeepsItsKeysParks(t *testing.T) {
 	})
 }
 
-func TestTheLoadKnowsWhatItWrote(t *testing.T) {
+func TestLoadStopReturnsTheProducedOffsets(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		c := testutil.NewCluster(t)
 		require.NoError(t, c.CreateTopic("t", 2, nil))

@@ -1,6 +1,6 @@
 package workers
 
-// These types have no useful zero value, so their methods say where a real one comes from.
+// These types have no useful zero value, so their methods panic with a message that says how to get a valid one.
 
 func (l *Load) mustBeReal() {
 	if l == nil || l.cancel == nil {

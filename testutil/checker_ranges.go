@@ -12,9 +12,9 @@ func (l *ProcessLog) concurrent() bool {
 
 // uncovered returns the offsets that x may have failed to record although it had finished those in
 // done, because they lie above an unfinished one. later holds the claims after x.
-func (j *judge) uncovered(x *claim, later []*claim, done spans) spans {
+func (j *checker) uncovered(x *claim, later []*claim, done spans) spans {
 	open := x.offsets.without(done)
-	if x.by.concurrent() { // what it queued but never started shows only in later claims
+	if x.by.concurrent() { // messages that x queued but never started appear only in later claims
 		for _, y := range later {
 			open = open.or(y.offsets.without(x.offsets))
 		}

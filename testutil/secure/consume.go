@@ -13,14 +13,14 @@ import (
 // credentials that change while a worker runs, and missing ACLs. Each test calls open to get
 // brokers with the kind of listener that it needs. Run does not include [Renewals].
 func Run(t *testing.T, open func(*testing.T, Kind) *Brokers) {
-	t.Run("flow", func(t *testing.T) { flows(t, open) })
-	t.Run("refused", func(t *testing.T) { refusals(t, open) })
-	t.Run("midlife", func(t *testing.T) { midlife(t, open) })
-	t.Run("rights", func(t *testing.T) { rights(t, open) })
+	t.Run("flow", func(t *testing.T) { testConsumption(t, open) })
+	t.Run("refused", func(t *testing.T) { testRejections(t, open) })
+	t.Run("midlife", func(t *testing.T) { testCredentialChanges(t, open) })
+	t.Run("rights", func(t *testing.T) { testACLs(t, open) })
 }
 
-// flows: over each kind of connection a group consumes, commits, and hands over.
-func flows(t *testing.T, open func(*testing.T, Kind) *Brokers) {
+// testConsumption checks that a group consumes, commits and hands partitions over on each kind of connection.
+func testConsumption(t *testing.T, open func(*testing.T, Kind) *Brokers) {
 	for _, c := range []struct {
 		kind      Kind
 		mechanism sarama.SASLMechanism
@@ -29,30 +29,30 @@ func flows(t *testing.T, open func(*testing.T, Kind) *Brokers) {
 		{SASLTLS, sarama.SASLTypePlaintext}, {SASLTLS, sarama.SASLTypeSCRAMSHA256}, {SASLTLS, sarama.SASLTypeSCRAMSHA512},
 	} {
 		t.Run(string(c.kind)+" "+string(c.mechanism), func(t *testing.T) {
-			l := newLab(t, open, c.kind)
-			who := login{}
+			l := newFixture(t, open, c.kind)
+			credentials := login{}
 			if c.mechanism != "" {
-				who = as(c.mechanism, Worker)
+				credentials = loginAs(c.mechanism, Worker)
 			}
-			topic, group := l.names(4)
+			topic, group := l.newTopicAndGroup(4)
 			l.produce(topic, 4, 5)
-			a := l.mustJoin("a", group, who).consume(topic)
-			eventually(t, "a reads all", func() bool { return a.count() == 20 })
-			b := l.mustJoin("b", group, who).consume(topic)
-			eventually(t, "each has a half", func() bool { return a.holds() == 2 && b.holds() == 2 })
+			a := l.mustJoin("a", group, credentials).consume(topic)
+			eventually(t, "a should read all messages", func() bool { return a.count() == 20 })
+			b := l.mustJoin("b", group, credentials).consume(topic)
+			eventually(t, "each worker should own two partitions", func() bool { return a.owned() == 2 && b.owned() == 2 })
 			a.end()
-			eventually(t, "b has all", func() bool { return b.holds() == 4 })
+			eventually(t, "b should own all partitions", func() bool { return b.owned() == 4 })
 			l.produce(topic, 4, 5)
-			eventually(t, "b reads the rest", func() bool { return b.count() >= 20 })
+			eventually(t, "b should read the new messages", func() bool { return b.count() >= 20 })
 			b.end()
-			assert.Equal(t, 40, a.count()+b.count(), "nothing came twice")
+			assert.Equal(t, 40, a.count()+b.count(), "no message should be delivered twice")
 			l.committed(group, topic, 4, 10)
 		})
 	}
 }
 
-// holds is how many partitions a process has.
-func (p *process) holds() int {
+// owned returns the number of partitions that the process owns.
+func (p *process) owned() int {
 	n := 0
 	for _, k := range p.m.State().Keys {
 		if k.Instance != "" && k.Client == p.m.ClientID() {
@@ -62,8 +62,8 @@ func (p *process) holds() int {
 	return n
 }
 
-// committed waits until a group's offset of each partition is next.
-func (l *lab) committed(group, topic string, partitions int32, next int64) {
+// committed waits until the group's committed offset of each partition equals next.
+func (l *fixture) committed(group, topic string, partitions int32, next int64) {
 	l.t.Helper()
 	all := make([]int32, partitions)
 	for i := range all {

@@ -11,29 +11,30 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// maxMetadata is offset.metadata.max.bytes of a broker, by default.
+// maxMetadata is the default of a broker's offset.metadata.max.bytes.
 const maxMetadata = 4096
 
-// mender makes kfake answer as Apache Kafka does where the two are known to differ. Its methods are kfake controls: the
-// broker runs one at a time, before it acts on the request, and they may ask it things.
-type mender struct {
+// kfakeFixer makes kfake respond as Apache Kafka does, where the two are known to differ. Its methods
+// are kfake control functions. The broker runs them one at a time, before it handles the request, and
+// they may query its state.
+type kfakeFixer struct {
 	k    *kfake.Cluster
-	last int64 // the newest append time given out, Unix ms
+	last int64 // the newest append time assigned, in Unix ms
 
-	// refused are faults that answer for one request. kfake drops one that strikes; another fault may have answered in
-	// its place, so what is left over goes with the next request.
+	// refused holds kfake faults that each apply to one request. kfake drops such a fault once it has
+	// applied. Another fault may have applied first, so the next request removes those that are left.
 	refused []*kfake.FaultHandle
 }
 
-func (m *mender) install(k *kfake.Cluster) {
+func (m *kfakeFixer) install(k *kfake.Cluster) {
 	m.k = k
-	watch := func(key kmsg.Key, look func(kmsg.Request)) {
+	watch := func(key kmsg.Key, inspect func(kmsg.Request)) {
 		k.ControlKey(int16(key), func(r kmsg.Request) (kmsg.Response, error, bool) {
 			for _, h := range m.refused {
 				h.Remove()
 			}
 			m.refused = m.refused[:0]
-			look(r)
+			inspect(r)
 			return nil, nil, false
 		})
 	}
@@ -47,23 +48,25 @@ func (m *mender) install(k *kfake.Cluster) {
 	k.ControlKey(int16(kmsg.OffsetFetch), m.offsetFetch)
 }
 
-// refuse makes the broker answer e for what f selects of request r, and of no other.
-func (m *mender) refuse(r kmsg.Request, f kfake.Fault, e *kerr.Error) {
+// refuse makes the broker return the error e for the parts of request r that f selects. Other requests
+// are not affected.
+func (m *kfakeFixer) refuse(r kmsg.Request, f kfake.Fault, e *kerr.Error) {
 	f.Keys, f.Err, f.Count = []kmsg.Key{kmsg.Key(r.Key())}, e, 1
 	f.When = func(o kmsg.Request) bool { return o == r }
 	m.refused = append(m.refused, m.k.Fault(f))
 }
 
-// topic finds a topic by name, or by id where the request has no name.
-func (m *mender) topic(name string, id [16]byte) *kfake.TopicInfo {
+// topic finds a topic by name, or by ID if the request has no name.
+func (m *kfakeFixer) topic(name string, id [16]byte) *kfake.TopicInfo {
 	if name == "" {
 		return m.k.TopicIDInfo(id)
 	}
 	return m.k.TopicInfo(name)
 }
 
-// produce restamps what goes to a LogAppendTime topic, and refuses timestamps too far ahead elsewhere.
-func (m *mender) produce(kr kmsg.Request) {
+// produce sets the broker's timestamp on records for a LogAppendTime topic. For other topics, it
+// rejects timestamps that are too far in the future.
+func (m *kfakeFixer) produce(kr kmsg.Request) {
 	r := kr.(*kmsg.ProduceRequest)
 	now := time.Now().UnixMilli()
 	for i := range r.Topics {
@@ -97,9 +100,9 @@ func (m *mender) produce(kr kmsg.Request) {
 	}
 }
 
-// fetch has an answer at read committed end at what may be had of a partition, not of all together: kfake leaves the aborted
-// transactions out where an answer ends at its largest size.
-func (m *mender) fetch(kr kmsg.Request) {
+// fetch moves the size limit of a read_committed Fetch from the whole response to each partition. kfake
+// omits the aborted transactions from a response that reaches its overall limit.
+func (m *kfakeFixer) fetch(kr kmsg.Request) {
 	r := kr.(*kmsg.FetchRequest)
 	if r.IsolationLevel == 0 {
 		return
@@ -114,7 +117,7 @@ func (m *mender) fetch(kr kmsg.Request) {
 }
 
 // offsetCommit refuses metadata that is too large, partition by partition.
-func (m *mender) offsetCommit(kr kmsg.Request) {
+func (m *kfakeFixer) offsetCommit(kr kmsg.Request) {
 	r := kr.(*kmsg.OffsetCommitRequest)
 	for _, t := range r.Topics {
 		var large []int32
@@ -129,8 +132,8 @@ func (m *mender) offsetCommit(kr kmsg.Request) {
 	}
 }
 
-// createTopics refuses settings that no broker would take.
-func (m *mender) createTopics(kr kmsg.Request) {
+// createTopics rejects topic settings that Kafka would reject.
+func (m *kfakeFixer) createTopics(kr kmsg.Request) {
 	r := kr.(*kmsg.CreateTopicsRequest)
 	for _, t := range r.Topics {
 		for _, c := range t.Configs {
@@ -142,8 +145,8 @@ func (m *mender) createTopics(kr kmsg.Request) {
 	}
 }
 
-// createPartitions refuses the count that the topic has already.
-func (m *mender) createPartitions(kr kmsg.Request) {
+// createPartitions rejects a partition count that the topic already has.
+func (m *kfakeFixer) createPartitions(kr kmsg.Request) {
 	r := kr.(*kmsg.CreatePartitionsRequest)
 	for _, t := range r.Topics {
 		if int(t.Count) == len(m.k.PartitionInfos(t.Topic)) {
@@ -152,7 +155,7 @@ func (m *mender) createPartitions(kr kmsg.Request) {
 	}
 }
 
-func (m *mender) alterConfigs(kr kmsg.Request) {
+func (m *kfakeFixer) alterConfigs(kr kmsg.Request) {
 	r := kr.(*kmsg.AlterConfigsRequest)
 	for _, e := range r.Resources {
 		for _, c := range e.Configs {
@@ -164,7 +167,7 @@ func (m *mender) alterConfigs(kr kmsg.Request) {
 	}
 }
 
-func (m *mender) incrementalAlterConfigs(kr kmsg.Request) {
+func (m *kfakeFixer) incrementalAlterConfigs(kr kmsg.Request) {
 	r := kr.(*kmsg.IncrementalAlterConfigsRequest)
 	for _, e := range r.Resources {
 		for _, c := range e.Configs {
@@ -177,9 +180,9 @@ func (m *mender) incrementalAlterConfigs(kr kmsg.Request) {
 	}
 }
 
-// offsetFetch answers for groups that never committed: offset -1 without an error. It answers for the whole request
-// where one of its groups is unknown, so faults do not see such a request.
-func (m *mender) offsetFetch(kr kmsg.Request) (kmsg.Response, error, bool) {
+// offsetFetch returns offset -1 without an error for groups that have never committed. If any group in
+// a request is unknown, it builds the whole response itself, so kfake's faults do not see that request.
+func (m *kfakeFixer) offsetFetch(kr kmsg.Request) (kmsg.Response, error, bool) {
 	r := kr.(*kmsg.OffsetFetchRequest)
 	single := r.Version < 8
 	groups := r.Groups
@@ -197,7 +200,7 @@ func (m *mender) offsetFetch(kr kmsg.Request) (kmsg.Response, error, bool) {
 	commits := make([]map[string]map[int32]kfake.GroupCommit, len(groups))
 	for i, g := range groups {
 		if m.k.CoordinatorFor(g.Group) != m.k.CurrentNode() {
-			return nil, nil, false // the broker refuses
+			return nil, nil, false // kfake responds that it is not the coordinator
 		}
 		if info := m.k.GroupInfo(g.Group); info == nil {
 			unknown = true
@@ -228,8 +231,9 @@ func (m *mender) offsetFetch(kr kmsg.Request) (kmsg.Response, error, bool) {
 	return resp, nil, true
 }
 
-// offsets is one group's part of an answer. A request without topics asks for all that is committed.
-func (m *mender) offsets(g kmsg.OffsetFetchRequestGroup, commits map[string]map[int32]kfake.GroupCommit) kmsg.OffsetFetchResponseGroup {
+// offsets returns one group's part of an OffsetFetch response. A request without topics asks for all
+// committed offsets.
+func (m *kfakeFixer) offsets(g kmsg.OffsetFetchRequestGroup, commits map[string]map[int32]kfake.GroupCommit) kmsg.OffsetFetchResponseGroup {
 	rg := kmsg.NewOffsetFetchResponseGroup()
 	rg.Group = g.Group
 	if g.Topics == nil {

@@ -274,7 +274,7 @@ func ReadHandoutLog(r io.Reader) (ProcessLog, error) {
 
 var errLine = errors.New("invalid delivery log line")
 
-// add takes one line. topics keeps one string for each topic.
+// add parses one line, given as its fields, into l. topics interns the topic names.
 func (l *ProcessLog) add(f [][]byte, topics map[string]string) error {
 	if len(f) == 0 {
 		return errLine

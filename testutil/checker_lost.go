@@ -5,26 +5,27 @@ import (
 	"time"
 )
 
-// losses looks for messages of a partition that nobody got, or that nobody will.
-func (j *judge) losses(p Place, claims []*claim) {
+// checkLost finds the messages of a partition that were never delivered, or that were left unfinished
+// and will not be redelivered. It also finds delivered offsets that were never produced.
+func (j *checker) checkLost(p Place, claims []*claim) {
 	produced := setOf(j.Produced[p]...)
-	var handed spans
+	var delivered spans
 	for _, c := range claims {
-		handed = handed.or(c.offsets)
+		delivered = delivered.or(c.offsets)
 	}
-	j.v.Delivered += handed.and(produced).count()
-	for _, s := range handed.without(produced) {
+	j.v.Delivered += delivered.and(produced).count()
+	for _, s := range delivered.without(produced) {
 		j.v.Unknown += s.To - s.From
-		j.find("unknown", p, "%v was delivered but never produced", s)
+		j.report("unknown", p, "%v was delivered but never produced", s)
 	}
 
-	lost := produced.without(handed)
+	lost := produced.without(delivered)
 	for _, s := range lost {
-		j.find("lost", p, "%v was never delivered", s)
+		j.report("lost", p, "%v was never delivered", s)
 	}
 	lose := func(more spans, format string, args ...any) {
 		for _, s := range more.without(lost) {
-			j.find("lost", p, format, append([]any{s}, args...)...)
+			j.report("lost", p, format, append([]any{s}, args...)...)
 		}
 		lost = lost.or(more)
 	}
@@ -43,15 +44,15 @@ func (j *judge) losses(p Place, claims []*claim) {
 	j.v.Lost += lost.count()
 }
 
-// moves measures how long a partition stood still between its owners.
-func (j *judge) moves(p Place, claims []*claim) {
+// measureMoves records how long delivery of a partition paused at each handover and failover.
+func (j *checker) measureMoves(p Place, claims []*claim) {
 	for i := 1; i < len(claims); i++ {
 		x, y := claims[i-1], claims[i]
 		if x.by == y.by {
 			continue
 		}
 		restart := x.by.Client != "" && x.by.Client == y.by.Client
-		switch kill, freeze := j.happened(x, y); {
+		switch kill, freeze := j.disruptions(x, y); {
 		case kill != nil:
 			j.v.Failovers = append(j.v.Failovers,
 				Failover{p, x.by.Process, y.by.Process, restart, y.first, time.Duration(y.first - kill.At)})

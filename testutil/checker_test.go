@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// logs reads logs that are written down as processes write them; each begins with its p line.
+// logs parses several delivery logs from one text. Each log begins with its p line.
 func logs(t *testing.T, text string) []ProcessLog {
 	t.Helper()
 	var all []ProcessLog
@@ -34,7 +34,7 @@ var place = Place{"t", 0}
 
 func produced(from, to int64) map[Place][]Span { return map[Place][]Span{place: {{from, to}}} }
 
-// clean is a run without a fault: a hands t/0 over to b after offset 2.
+// clean is a run without a violation: a hands t/0 over to b after offset 2.
 const clean = `
 	p a ca
 	h 10 12 t 0 100 0 0
@@ -48,7 +48,7 @@ const clean = `
 	c 1000053 t 0 200 4 5
 `
 
-func TestJudgeAcquitsACleanRunAndMeasuresItsHandover(t *testing.T) {
+func TestJudgeAcceptsACleanRunAndMeasuresItsHandover(t *testing.T) {
 	v := Judge(Evidence{Logs: logs(t, clean), Produced: produced(0, 6)})
 	require.NoError(t, v.Err())
 	assert.Equal(t, "produced=6 delivered=6 lost=0 overlaps=0 regressions=0 duplicates=0 handovers=1"+
@@ -56,7 +56,7 @@ func TestJudgeAcquitsACleanRunAndMeasuresItsHandover(t *testing.T) {
 	assert.Equal(t, []Handover{{place, "a", "b", 1000040, 1000018}}, v.Handovers)
 }
 
-func TestJudgeCondemnsAnEmptyLog(t *testing.T) {
+func TestJudgeRejectsAnEmptyLog(t *testing.T) {
 	v := Judge(Evidence{Produced: produced(0, 6)})
 	require.Error(t, v.Err())
 	assert.ErrorContains(t, v.Err(), "nothing was delivered")
@@ -64,22 +64,22 @@ func TestJudgeCondemnsAnEmptyLog(t *testing.T) {
 	assert.ErrorContains(t, Judge(Evidence{}).Err(), "nothing was produced")
 }
 
-func TestJudgeFinds(t *testing.T) {
+func TestJudgeClassifiesViolationsAndRedeliveries(t *testing.T) {
 	for name, c := range map[string]struct {
 		logs                                       string
-		to                                         int64 // produced: 0 up to here
+		to                                         int64 // the offsets below this were produced
 		lost, unknown, duplicates                  int64
 		overlaps, regressions, handovers, failover int
-		says                                       []string // "" for a run without a fault
+		wantErrors                                 []string // empty for a run without a violation
 		cause                                      Cause
 	}{
-		"a message that nobody was handed": {
+		"a message that was never delivered": {
 			logs: clean, to: 8, lost: 2, handovers: 1,
-			says: []string{"lost t/0: 6-7 was never delivered"},
+			wantErrors: []string{"lost t/0: 6-7 was never delivered"},
 		},
-		"a hole in the middle": {
+		"a gap in the middle": {
 			logs: "p a ca\nh 1 2 t 0 9 0 1\nc 3 t 0 9 0 1\nh 4 5 t 0 9 3 3\nc 6 t 0 9 3 3", to: 4, lost: 1,
-			says: []string{"lost t/0: 2 was never delivered"},
+			wantErrors: []string{"lost t/0: 2 was never delivered"},
 		},
 		"a claim that begins beyond what was finished": {
 			logs: `p a ca
@@ -88,20 +88,20 @@ func TestJudgeFinds(t *testing.T) {
 				p b cb
 				h 20 22 t 0 200 2 3
 				c 23 t 0 200 2 3`, to: 4, lost: 1, handovers: 1,
-			says: []string{"lost t/0: 1 was not finished when b (token 200) began at 2"},
+			wantErrors: []string{"lost t/0: 1 was not finished when b (token 200) began at 2"},
 		},
-		"work that was never finished and not handed to the last claim": {
+		"an unfinished message that the last claim did not receive": {
 			logs: `p a ca
 				h 10 12 t 0 100 0 1
 				c 13 t 0 100 0 0
 				p b cb
 				h 20 22 t 0 200 0 0
 				c 23 t 0 200 0 0`, to: 2, lost: 1, handovers: 1, duplicates: 1, regressions: 1,
-			says: []string{"1 was never finished, and the last claim (b) did not receive it"}, cause: NoCause,
+			wantErrors: []string{"1 was never finished, and the last claim (b) did not receive it"}, cause: NoCause,
 		},
-		"an offset that nobody wrote": {
+		"an offset that was never produced": {
 			logs: clean, to: 5, unknown: 1, handovers: 1,
-			says: []string{"unknown t/0: 5 was delivered but never produced"},
+			wantErrors: []string{"unknown t/0: 5 was delivered but never produced"},
 		},
 		"an overlap: x, y, x": {
 			logs: `p a ca
@@ -109,7 +109,7 @@ func TestJudgeFinds(t *testing.T) {
 				h 30 32 t 0 100 2 2
 				p b cb
 				h 20 22 t 0 200 1 1`, to: 3, overlaps: 1, handovers: 1,
-			says: []string{"overlap t/0: a (token 100) and b (token 200)"},
+			wantErrors: []string{"overlap t/0: a (token 100) and b (token 200)"},
 		},
 		"an overlap: y, x, y": {
 			logs: `p a ca
@@ -117,9 +117,9 @@ func TestJudgeFinds(t *testing.T) {
 				p b cb
 				h 10 12 t 0 200 0 0
 				h 30 32 t 0 200 2 2`, to: 3, overlaps: 1, handovers: 1,
-			says: []string{"overlap"},
+			wantErrors: []string{"overlap"},
 		},
-		"no overlap where the old owner's call began before": { // it was frozen in its call
+		"no overlap if the old owner's call began first": { // the old owner was frozen during its call
 			logs: `p a ca
 				h 10 12 t 0 100 0 0
 				h 15 99 t 0 100 1 1
@@ -135,34 +135,34 @@ func TestJudgeFinds(t *testing.T) {
 				p b cb
 				h 12 22 t 0 200 1 1`, to: 3, handovers: 1,
 		},
-		"an old owner that asks again after the new one's first": {
+		"an old owner reads after the new owner's first message": {
 			logs: `p a ca
 				h 30 32 t 0 100 1 1
 				p b cb
 				h 10 12 t 0 200 0 0`, to: 2, regressions: 1, handovers: 1,
-			says: []string{"a requested and received a message under token 100 after b had one under token 200"},
+			wantErrors: []string{"a requested and received a message under token 100 after b had one under token 200"},
 		},
 		"an offset that goes back in one claim": {
 			logs: "p a ca\nh 10 12 t 0 100 0 1\nh 20 22 t 0 100 1 2", to: 3, regressions: 1, duplicates: 1,
-			says: []string{"a, token 100: offset 1 after offset 1"},
+			wantErrors: []string{"a, token 100: offset 1 after offset 1"},
 		},
-		"offsets of calls at the same time may come in any order": {
+		"concurrent calls may return offsets in any order": {
 			logs: "p a ca\nh 10 20 t 0 100 1 1\nh 15 25 t 0 100 0 0", to: 2,
 		},
 		"one token in two processes": {
 			logs: "p a ca\nh 10 12 t 0 100 0 0\np b cb\nh 20 22 t 0 100 1 1", to: 2, regressions: 1,
-			says: []string{"token 100 is used by a and by b"},
+			wantErrors: []string{"token 100 is used by a and by b"},
 		},
-		"finished work that comes again without a reason": {
+		"finished messages are redelivered without cause": {
 			logs: `p a ca
 				h 10 12 t 0 100 0 2
 				c 13 t 0 100 0 1
 				p b cb
 				h 20 22 t 0 200 0 2
 				c 23 t 0 200 0 2`, to: 3, regressions: 1, duplicates: 3, handovers: 1, cause: NoCause,
-			says: []string{"regression t/0: b received 0-1 again, which a had finished"},
+			wantErrors: []string{"regression t/0: b received 0-1 again, which a had finished"},
 		},
-		"unfinished work that comes again": {
+		"an unfinished message is redelivered": {
 			logs: `p a ca
 				h 10 12 t 0 100 0 1
 				c 13 t 0 100 0 0
@@ -170,7 +170,7 @@ func TestJudgeFinds(t *testing.T) {
 				h 20 22 t 0 200 1 1
 				c 23 t 0 200 1 1`, to: 2, duplicates: 1, handovers: 1, cause: NotFinished,
 		},
-		"finished work above what was not finished comes again": {
+		"finished messages above an unfinished one are redelivered": {
 			logs: `p a ca
 				h 10 12 t 0 100 0 3
 				c 13 t 0 100 0 0
@@ -179,7 +179,7 @@ func TestJudgeFinds(t *testing.T) {
 				h 20 22 t 0 200 1 3
 				c 23 t 0 200 1 3`, to: 4, duplicates: 3, handovers: 1, cause: AboveOne,
 		},
-		"though that was finished when it was another's": {
+		"a message finished after the handover counts as unfinished": {
 			logs: `p a ca
 				h 10 12 t 0 100 0 3
 				c 13 t 0 100 0 0
@@ -191,7 +191,7 @@ func TestJudgeFinds(t *testing.T) {
 				h 30 32 t 0 300 1 3
 				c 33 t 0 300 1 3`, to: 4, duplicates: 4, handovers: 2,
 		},
-		"finished work below what was not finished has no reason to come again": {
+		"a finished message below an unfinished one must not be redelivered": {
 			logs: `p a ca
 				h 10 12 t 0 100 0 3
 				c 13 t 0 100 0 1
@@ -199,9 +199,9 @@ func TestJudgeFinds(t *testing.T) {
 				p b cb
 				h 20 22 t 0 200 1 3
 				c 23 t 0 200 1 3`, to: 4, duplicates: 3, regressions: 1, handovers: 1,
-			says: []string{"regression t/0: b received 1 again, which a had finished"},
+			wantErrors: []string{"regression t/0: b received 1 again, which a had finished"},
 		},
-		"what a killed process had not made known comes again": {
+		"a killed process's unsaved commits are redelivered": {
 			logs: `p a ca
 				h 10 12 t 0 100 0 1
 				c 13 t 0 100 0 1
@@ -211,7 +211,7 @@ func TestJudgeFinds(t *testing.T) {
 				p boss
 				e 14 killed a`, to: 2, duplicates: 1, failover: 1, cause: AfterKill,
 		},
-		"what came twice is counted against the last who had it": {
+		"a redelivery is attributed to the last claim that had the message": {
 			logs: `p z cz
 				h 10 12 t 0 50 0 0
 				c 13 t 0 50 0 0
@@ -223,10 +223,10 @@ func TestJudgeFinds(t *testing.T) {
 				p boss
 				e 14 killed z`, to: 1, duplicates: 2, handovers: 1, failover: 1, cause: AfterKill,
 		},
-		"a restart under the same client id is no hand-over": {
+		"a restart under the same client ID is not a handover": {
 			logs: "p a1 ca\nh 10 12 t 0 100 0 0\nc 13 t 0 100 0 0\np a2 ca\nh 20 22 t 0 200 1 1\nc 23 t 0 200 1 1", to: 2,
 		},
-		"nor is a move from a frozen process": {
+		"a move from a frozen process is not a handover": {
 			logs: `p a ca
 				h 10 12 t 0 100 0 0
 				c 13 t 0 100 0 0
@@ -236,7 +236,7 @@ func TestJudgeFinds(t *testing.T) {
 				p boss
 				e 14 frozen a`, to: 2,
 		},
-		"a kill before the claim is no excuse": {
+		"a kill before the claim does not excuse a redelivery": {
 			logs: `p a ca
 				h 10 12 t 0 100 0 1
 				c 13 t 0 100 0 1
@@ -246,7 +246,7 @@ func TestJudgeFinds(t *testing.T) {
 				p boss
 				e 5 killed a
 				e 14 killed b`, to: 2, duplicates: 1, regressions: 1, handovers: 1, cause: NoCause,
-			says: []string{"b received 1 again"},
+			wantErrors: []string{"b received 1 again"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -262,17 +262,17 @@ func TestJudgeFinds(t *testing.T) {
 				require.NotEmpty(t, v.Repeats)
 				assert.Equal(t, c.cause, v.Repeats[0].Cause)
 			}
-			if len(c.says) == 0 {
+			if len(c.wantErrors) == 0 {
 				assert.NoError(t, v.Err())
 			}
-			for _, s := range c.says {
+			for _, s := range c.wantErrors {
 				assert.ErrorContains(t, v.Err(), s)
 			}
 		})
 	}
 }
 
-func TestJudgeHoldsAKilledProcessToItsCommitInterval(t *testing.T) {
+func TestJudgeEnforcesCommitWithinAfterAKill(t *testing.T) {
 	const run = `
 		p a ca
 		h 10 12 t 0 100 0 1
@@ -284,14 +284,14 @@ func TestJudgeHoldsAKilledProcessToItsCommitInterval(t *testing.T) {
 		p boss
 		e 5000 killed a`
 	e := Evidence{Logs: logs(t, run), Produced: produced(0, 2)}
-	assert.NoError(t, Judge(e).Err(), "not checked by default")
+	assert.NoError(t, Judge(e).Err(), "the check should be off by default")
 	e.CommitWithin = 2000 * time.Nanosecond
 	v := Judge(e)
 	assert.Equal(t, 1, v.Regressions)
 	assert.ErrorContains(t, v.Err(), "b received 0 again")
 }
 
-func TestACommitThatWasRefusedHasFinishedNothing(t *testing.T) {
+func TestJudgeCountsARefusedCommitAsUnfinished(t *testing.T) {
 	const run = `
 		p a ca
 		h 10 12 t 0 100 0 2
@@ -304,14 +304,14 @@ func TestACommitThatWasRefusedHasFinishedNothing(t *testing.T) {
 	assert.ErrorContains(t, v.Err(), "b received 0-2 again, which a had finished")
 
 	v = Judge(Evidence{Logs: logs(t, fmt.Sprintf(run, "r 31 t 0 100 0 0\n")), Produced: produced(0, 3)})
-	require.NoError(t, v.Err(), "the position could not pass the first, so the others come again too")
+	require.NoError(t, v.Err(), "the committed offset could not pass offset 0, so the later messages may be redelivered too")
 	assert.Equal(t, []Duplicate{{place, Span{1, 3}, "a", "b", AboveOne}, {place, Span{0, 1}, "a", "b", NotFinished}}, v.Repeats)
 
 	v = Judge(Evidence{Logs: logs(t, fmt.Sprintf(run, "r 31 t 0 99 0 0\n")), Produced: produced(0, 3)})
-	assert.Error(t, v.Err(), "under another token")
+	assert.Error(t, v.Err(), "a refused commit under another token should excuse nothing")
 }
 
-func TestWhatALossOfRecordsByTheBrokersPermitsIsCountedApart(t *testing.T) {
+func TestLossExcusesOverlapsAndRedeliveriesInItsPeriod(t *testing.T) {
 	const run = `
 		p a ca
 		h 1000 1002 t 0 100 0 0
@@ -326,13 +326,13 @@ func TestWhatALossOfRecordsByTheBrokersPermitsIsCountedApart(t *testing.T) {
 		h 3500 3502 t 0 101 2 3
 		c 3503 t 0 101 2 3`
 	e := Evidence{Logs: logs(t, run), Produced: produced(0, 4), CommitWithin: 100 * time.Nanosecond}
-	judge := func(losses ...Loss) *Verdict { e.Losses = losses; return Judge(e) }
+	check := func(losses ...Loss) *Verdict { e.Losses = losses; return Judge(e) }
 
-	v := judge()
+	v := check()
 	assert.ErrorContains(t, v.Err(), "token 101 is used by a and by b")
 	assert.Error(t, Linearize(e).Err())
 
-	v = judge(Loss{1400, 1900, 3100})
+	v = check(Loss{1400, 1900, 3100})
 	require.NoError(t, v.Err())
 	assert.Equal(t, 1, v.Excused)
 	assert.EqualValues(t, 2, v.Duplicates)
@@ -343,19 +343,19 @@ func TestWhatALossOfRecordsByTheBrokersPermitsIsCountedApart(t *testing.T) {
 	require.NoError(t, l.Err())
 	assert.Equal(t, map[Exception]int{RecordsLost: 1}, l.Exceptions)
 
-	v = judge(Loss{1400, 1900, 2900})
-	assert.ErrorContains(t, v.Err(), "received messages alternately", "a went on for too long")
+	v = check(Loss{1400, 1900, 2900})
+	assert.ErrorContains(t, v.Err(), "received messages alternately", "a kept reading after the loss period")
 	assert.Error(t, Linearize(e).Err())
-	v = judge(Loss{1400, 2500, 3100})
-	assert.ErrorContains(t, v.Err(), "token 101 is used by a and by b", "b began before")
+	v = check(Loss{1400, 2500, 3100})
+	assert.ErrorContains(t, v.Err(), "token 101 is used by a and by b", "b's claim began before the election")
 	assert.Error(t, Linearize(e).Err())
-	v = judge(Loss{1650, 1900, 3100})
-	assert.ErrorContains(t, v.Err(), "b received 1 again", "a's work was made known before anything was lost")
+	v = check(Loss{1650, 1900, 3100})
+	assert.ErrorContains(t, v.Err(), "b received 1 again", "a had committed the message before the loss")
 	e.Produced = produced(0, 5)
-	assert.EqualValues(t, 1, judge(Loss{1400, 1900, 3100}).Lost, "a message is lost whatever the brokers forget of claims")
+	assert.EqualValues(t, 1, check(Loss{1400, 1900, 3100}).Lost, "a loss of coordination records should never excuse a lost message")
 }
 
-func TestTokensRiseOverALossOfRecords(t *testing.T) {
+func TestRenumberTokensRaisesTokensAfterALoss(t *testing.T) {
 	all := logs(t, `
 		p a ca
 		k 10 11 t 0 101
@@ -372,7 +372,7 @@ func TestTokensRiseOverALossOfRecords(t *testing.T) {
 		p c cc
 		k 80 81 t -1 102
 		h 82 83 t 1 102 0 0`)
-	got := inEras(all, []Loss{{30, 50, 90}})
+	got := renumberTokens(all, []Loss{{30, 50, 90}})
 	token := func(l *ProcessLog) []int64 {
 		var ts []int64
 		for _, h := range l.Handouts {
@@ -380,16 +380,16 @@ func TestTokensRiseOverALossOfRecords(t *testing.T) {
 		}
 		return ts
 	}
-	assert.Equal(t, []int64{101, 104}, token(&got[0]), "one number, two claims")
+	assert.Equal(t, []int64{101, 104}, token(&got[0]), "two claims with one token should get different tokens")
 	assert.Equal(t, []int64{101, 101, 104}, []int64{got[0].Holdings[0].Token, got[0].Holdings[1].Token, got[0].Holdings[2].Token})
 	assert.EqualValues(t, 104, got[0].Finishes[1].Token)
 	assert.EqualValues(t, 104, got[0].Refusals[0].Token)
 	assert.Equal(t, []int64{103}, token(&got[1]))
 	assert.Equal(t, []int64{105}, token(&got[2]), "a claim of a whole topic")
-	assert.Equal(t, []int64{101, 101}, token(&all[0]), "the logs stay as they are")
+	assert.Equal(t, []int64{101, 101}, token(&all[0]), "the original logs should be unchanged")
 }
 
-func TestFailoverToARestartIsToldApart(t *testing.T) {
+func TestJudgeSeparatesRestartsFromOtherFailovers(t *testing.T) {
 	const run = `
 		p a1 ca
 		h 10 12 t 0 100 0 0
@@ -407,13 +407,13 @@ func TestFailoverToARestartIsToldApart(t *testing.T) {
 	v := Judge(Evidence{Logs: logs(t, run), Produced: map[Place][]Span{{"t", 0}: {{0, 2}}, {"t", 1}: {{0, 2}}}})
 	require.NoError(t, v.Err())
 	require.Len(t, v.Failovers, 2)
-	assert.False(t, v.Failovers[0].Restart, "they come in the order of time, not of partitions")
+	assert.False(t, v.Failovers[0].Restart, "failovers should be ordered by time, not by partition")
 	assert.True(t, v.Failovers[1].Restart)
 	assert.Equal(t, 5*time.Millisecond, v.LongestFailover())
-	assert.Empty(t, v.Handovers, "a failover is no planned hand-over")
+	assert.Empty(t, v.Handovers, "a failover should not count as a handover")
 }
 
-func TestJudgeSeesEachPlant(t *testing.T) {
+func TestJudgeDetectsEachPlantedViolation(t *testing.T) {
 	for _, what := range []string{"overlap", "loss", "regression"} {
 		e := Evidence{Logs: logs(t, clean), Produced: produced(0, 6)}
 		require.NoError(t, Plant(&e, what))
@@ -427,7 +427,7 @@ func TestJudgeSeesEachPlant(t *testing.T) {
 	}
 	e := Evidence{Logs: logs(t, "p a ca\nh 10 12 t 0 100 0 0\nh 20 22 t 0 300 1 1\nh 30 32 t 0 300 2 2"), Produced: produced(0, 3)}
 	require.NoError(t, Plant(&e, "overlap"))
-	assert.Equal(t, 1, Judge(e).Overlaps, "it needs two messages of one claim")
+	assert.Equal(t, 1, Judge(e).Overlaps, "two deliveries under one token should be enough to plant an overlap")
 	assert.Error(t, Plant(&e, "nonsense"))
 	for _, what := range []string{"overlap", "loss", "regression"} {
 		assert.Error(t, Plant(&Evidence{}, what), what)

@@ -16,44 +16,44 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
-// harness is the client.id of this package's own requests: no fault touches them.
-const harness = memnet.HarnessClientID
+// ownClientID is the client.id of this package's own requests. Faults do not affect them.
+const ownClientID = memnet.HarnessClientID
 
-// patience is how long one of our own requests may take.
+// patience is the timeout of this package's own requests.
 const patience = 30 * time.Second
 
-// wire is one connection to a broker, for one request at a time.
-type wire struct {
+// brokerConn is a connection to a broker, for one request at a time.
+type brokerConn struct {
 	conn   net.Conn
 	client string
 	corr   int32
 	buf    []byte
 }
 
-// ask sends a request to a broker and reads the answer.
-func (c *Cluster) ask(addr string, r kmsg.Request) (kmsg.Response, error) {
-	c.asking.Add(1)
-	defer c.asking.Add(-1)
+// roundTrip sends a request to a broker and returns the response.
+func (c *Cluster) roundTrip(addr string, r kmsg.Request) (kmsg.Response, error) {
+	c.inFlight.Add(1)
+	defer c.inFlight.Add(-1)
 	if c.versions != nil {
 		if newest, ok := c.versions.LookupMaxKeyVersion(r.Key()); ok {
 			r.SetVersion(min(r.GetVersion(), newest))
 		}
 	}
-	w, err := c.take(addr)
+	w, err := c.acquireConn(addr)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", addr, err)
 	}
-	resp, err := w.ask(r)
+	resp, err := w.roundTrip(r)
 	if err != nil {
 		w.conn.Close()
 		return nil, fmt.Errorf("%s at %s: %w", kmsg.Key(r.Key()).Name(), addr, err)
 	}
-	c.giveBack(addr, w)
+	c.releaseConn(addr, w)
 	return resp, nil
 }
 
-// take finds an idle connection or opens one.
-func (c *Cluster) take(addr string) (*wire, error) {
+// acquireConn returns an idle connection, or opens a new one.
+func (c *Cluster) acquireConn(addr string) (*brokerConn, error) {
 	if c.closed.Load() {
 		return nil, ErrClosed
 	}
@@ -66,11 +66,11 @@ func (c *Cluster) take(addr string) (*wire, error) {
 	}
 	c.mu.Unlock()
 
-	return c.connect(addr, harness)
+	return c.connect(addr, ownClientID)
 }
 
-// connect opens a connection and logs in where that is wanted.
-func (c *Cluster) connect(addr, client string) (*wire, error) {
+// connect opens a connection, and logs in if the cluster requires SASL.
+func (c *Cluster) connect(addr, client string) (*brokerConn, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	conn, err := c.DialContext(ctx, "tcp", addr)
@@ -80,7 +80,7 @@ func (c *Cluster) connect(addr, client string) (*wire, error) {
 	if c.tls != nil {
 		conn = tls.Client(conn, c.ClientTLS())
 	}
-	w := &wire{conn: conn, client: client}
+	w := &brokerConn{conn: conn, client: client}
 	if c.own.name != "" {
 		if err := w.login(c.own); err != nil {
 			conn.Close()
@@ -90,7 +90,7 @@ func (c *Cluster) connect(addr, client string) (*wire, error) {
 	return w, nil
 }
 
-func (c *Cluster) giveBack(addr string, w *wire) {
+func (c *Cluster) releaseConn(addr string, w *brokerConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed.Load() {
@@ -100,23 +100,23 @@ func (c *Cluster) giveBack(addr string, w *wire) {
 	c.idle[addr] = append(c.idle[addr], w)
 }
 
-func (w *wire) login(u user) error {
+func (w *brokerConn) login(u user) error {
 	h := kmsg.NewSASLHandshakeRequest()
 	h.Version, h.Mechanism = 1, u.mechanism
-	if _, err := w.ask(&h); err != nil {
+	if _, err := w.roundTrip(&h); err != nil {
 		return err
 	}
 	a := kmsg.NewSASLAuthenticateRequest()
 	a.Version = 1
 	a.SASLAuthBytes = []byte("\x00" + u.name + "\x00" + u.password)
-	resp, err := w.ask(&a)
+	resp, err := w.roundTrip(&a)
 	if err != nil {
 		return err
 	}
 	return kerr.ErrorForCode(resp.(*kmsg.SASLAuthenticateResponse).ErrorCode)
 }
 
-func (w *wire) ask(r kmsg.Request) (kmsg.Response, error) {
+func (w *brokerConn) roundTrip(r kmsg.Request) (kmsg.Response, error) {
 	if err := w.conn.SetDeadline(time.Now().Add(patience)); err != nil {
 		return nil, err
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestHandoutLogComesBackAsItWasWritten(t *testing.T) {
+func TestHandoutLogRoundTrip(t *testing.T) {
 	dir := t.TempDir()
 	l, err := OpenHandoutLog(dir, "w1.1", "w1")
 	require.NoError(t, err)
@@ -24,7 +24,7 @@ func TestHandoutLogComesBackAsItWasWritten(t *testing.T) {
 	l.Finished("orders", 7, 1<<60, 42, 42)
 	l.Refused("orders", 7, 1<<60, 42, 42)
 	l.NoteOf("w2.1", Killed)
-	// What is written is in the file at once: the process may die now.
+	// Each line is in the file before Close, because the process may be killed at any time.
 	logs, err := ReadHandoutLogs(dir)
 	require.NoError(t, err)
 	require.NoError(t, l.Close())
@@ -46,21 +46,21 @@ func TestHandoutLogComesBackAsItWasWritten(t *testing.T) {
 	assert.False(t, got.Torn)
 }
 
-func TestATornLastLineIsLeftOut(t *testing.T) {
+func TestReadHandoutLogSkipsAnIncompleteLastLine(t *testing.T) {
 	l, err := ReadHandoutLog(strings.NewReader("p a ca\nh 1 2 t 0 3 4 5\nh 6 7 t 0 3 6 1"))
 	require.NoError(t, err)
 	assert.True(t, l.Torn)
 	assert.Len(t, l.Handouts, 1)
 }
 
-func TestALineInTheMiddleThatMakesNoSenseIsAnError(t *testing.T) {
+func TestReadHandoutLogRejectsAnInvalidLine(t *testing.T) {
 	for _, line := range []string{"", "x 1", "h 1 2 t 0 3 4", "h 1 2 t 0 3 x 5", "h 1 2 t 0 3 5 4", "c 1 t 0 3 4", "e 1 killed"} {
 		_, err := ReadHandoutLog(strings.NewReader("p a ca\n" + line + "\nh 1 2 t 0 3 4 5\n"))
 		assert.ErrorContains(t, err, "line 2", "%q", line)
 	}
 }
 
-func TestARunNeverWritesOverAnothersLog(t *testing.T) {
+func TestOpenHandoutLogRejectsReusedAndInvalidNames(t *testing.T) {
 	dir := t.TempDir()
 	l, err := OpenHandoutLog(dir, "a", "")
 	require.NoError(t, err)
@@ -76,7 +76,7 @@ func TestARunNeverWritesOverAnothersLog(t *testing.T) {
 	assert.Len(t, names, 1)
 }
 
-func TestWritingToAClosedLogIsReported(t *testing.T) {
+func TestHandoutLogReportsAWriteAfterClose(t *testing.T) {
 	l, err := OpenHandoutLog(t.TempDir(), "a", "ca")
 	require.NoError(t, err)
 	require.NoError(t, l.Close())
@@ -115,7 +115,7 @@ func TestSpansAgreeWithSets(t *testing.T) {
 		}
 		require.Equal(t, n, got.count())
 		for i := 1; i < len(got); i++ {
-			require.Less(t, got[i-1].To, got[i].From, "spans that touch: %v", got)
+			require.Less(t, got[i-1].To, got[i].From, "adjacent spans should be merged: %v", got)
 		}
 	}
 	for range 2000 {

@@ -13,14 +13,15 @@ type Loss struct {
 	To      int64 // one lease duration after all workers saw the loss; owners may overlap until then
 }
 
-// permitted tells whether somebody may have been an owner beside the true one, who began at a time, until another.
-func permitted(losses []Loss, began, until int64) bool {
+// lossPermitsOverlap reports whether one of the losses covers a period in which a partition had two owners.
+func lossPermitsOverlap(losses []Loss, began, until int64) bool {
 	return slices.ContainsFunc(losses, func(l Loss) bool { return began >= l.From && until <= l.To })
 }
 
-// inEras makes the tokens of claims that began after a loss larger than all before it. A claim that was lost may have had the
-// number that a later one has: the log that goes on does not know of it.
-func inEras(logs []ProcessLog, losses []Loss) []ProcessLog {
+// renumberTokens returns the logs with higher tokens for the claims that began after a loss, so that
+// they exceed all tokens from before it. Otherwise a lost claim and a later one could share a token,
+// because the truncated coordination topic reuses the offsets from which tokens are derived.
+func renumberTokens(logs []ProcessLog, losses []Loss) []ProcessLog {
 	if len(losses) == 0 {
 		return logs
 	}
@@ -35,7 +36,7 @@ func inEras(logs []ProcessLog, losses []Loss) []ProcessLog {
 	}
 	later := make([]ProcessLog, len(logs))
 	for i, l := range logs {
-		e := eras{losses: losses, step: most - least + 1, began: map[tenure][]int64{}}
+		e := tokenRenumberer{losses: losses, step: most - least + 1, began: map[claimID][]int64{}}
 		for _, h := range l.Holdings {
 			if !h.Over {
 				e.begin(h.Place, h.Token, h.Since)
@@ -60,29 +61,30 @@ func inEras(logs []ProcessLog, losses []Loss) []ProcessLog {
 	return later
 }
 
-// tenure is what one process has under one number.
-type tenure struct {
+// claimID identifies a claim within the log of one process.
+type claimID struct {
 	Place
 	token int64
 }
 
-// eras tells what of one process belongs to which time between losses.
-type eras struct {
+// tokenRenumberer renumbers the tokens of one process, by how many losses preceded each claim.
+type tokenRenumberer struct {
 	losses []Loss
 	step   int64
-	began  map[tenure][]int64 // in order
+	began  map[claimID][]int64 // when each claim began, oldest first
 }
 
-func (e *eras) begin(p Place, token, at int64) {
-	e.began[tenure{p, token}] = append(e.began[tenure{p, token}], at)
+func (e *tokenRenumberer) begin(p Place, token, at int64) {
+	e.began[claimID{p, token}] = append(e.began[claimID{p, token}], at)
 }
 
-// token gives the token of a claim as it was at a time. One that nobody noted the beginning of began when it is first asked for.
-func (e *eras) token(p Place, token, at int64) int64 {
+// token returns the renumbered token of the claim that was current at the given time. If the log has no
+// start of that claim, the time of the first call counts as its start.
+func (e *tokenRenumberer) token(p Place, token, at int64) int64 {
 	began := at
-	all := e.began[tenure{p, token}]
+	all := e.began[claimID{p, token}]
 	if len(all) == 0 {
-		all = e.began[tenure{Place{p.Topic, wholeTopic}, token}]
+		all = e.began[claimID{Place{p.Topic, wholeTopic}, token}]
 	}
 	if len(all) == 0 {
 		e.begin(p, token, at)

@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestWhatWasHandedOutIsOfTheLifeThatCanHaveHadIt(t *testing.T) {
+func TestNameLivesAssignsMessagesToTopicIncarnations(t *testing.T) {
 	all := logs(t, `
 		p a ca
 		h 110 111 life 0 7 50 51
@@ -24,10 +24,10 @@ func TestWhatWasHandedOutIsOfTheLifeThatCanHaveHadIt(t *testing.T) {
 	for _, h := range all[0].Handouts {
 		topics = append(topics, h.Topic)
 	}
-	assert.Equal(t, []string{"life#0", "life#0", "life#0", "life#1", "other", "life#1"}, topics, "901 was read ahead; one token has both lives")
+	assert.Equal(t, []string{"life#0", "life#0", "life#0", "life#1", "other", "life#1"}, topics, "offset 901 was prefetched from the old topic, and token 7 spans both incarnations")
 	topics = nil
 	for _, f := range append(all[0].Finishes, all[0].Refusals...) {
 		topics = append(topics, f.Topic)
 	}
-	assert.Equal(t, []string{"life#0", "life#0", "life#1", "life#1"}, topics, "as it was handed out, however late it is finished")
+	assert.Equal(t, []string{"life#0", "life#0", "life#1", "life#1"}, topics, "a finished message should belong to the incarnation that delivered it, however late it finishes")
 }

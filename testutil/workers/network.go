@@ -8,39 +8,40 @@ import (
 	"time"
 )
 
-// network is a process's way to the brokers. While it is cut nothing gets through and nothing is refused, as where packets are dropped.
+// network simulates the link between a process and the brokers. While it is cut, no data gets through
+// and no connection is refused, as if packets were dropped.
 type network struct {
-	mu    sync.Mutex
-	whole chan struct{} // closed while it is
+	mu        sync.Mutex
+	connected chan struct{} // closed while the network is connected
 }
 
 func newNetwork() *network {
-	n := &network{whole: make(chan struct{})}
-	close(n.whole)
+	n := &network{connected: make(chan struct{})}
+	close(n.connected)
 	return n
 }
 
-// toggle cuts it, or makes it whole.
+// toggle cuts the network, or reconnects it.
 func (n *network) toggle() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	select {
-	case <-n.whole:
-		n.whole = make(chan struct{})
+	case <-n.connected:
+		n.connected = make(chan struct{})
 	default:
-		close(n.whole)
+		close(n.connected)
 	}
 }
 
 func (n *network) state() chan struct{} {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.whole
+	return n.connected
 }
 
 const (
-	dialTimeout = 10 * time.Second
-	lookAgain   = 20 * time.Millisecond // whether a deadline has come
+	dialTimeout  = 10 * time.Second
+	deadlinePoll = 20 * time.Millisecond // how often await checks its deadline
 )
 
 // Dial implements sarama's Net.Proxy.Dialer.
@@ -56,11 +57,11 @@ func (n *network) Dial(kind, addr string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &wire{Conn: c, n: n, closed: make(chan struct{})}, nil
+	return &networkConn{Conn: c, n: n, closed: make(chan struct{})}, nil
 }
 
-// wire is one connection over it.
-type wire struct {
+// networkConn is one connection over a network.
+type networkConn struct {
 	net.Conn
 	n      *network
 	once   sync.Once
@@ -71,7 +72,7 @@ type wire struct {
 }
 
 // Read reads from the connection. While the network is cut, it withholds the data that arrives.
-func (w *wire) Read(p []byte) (int, error) {
+func (w *networkConn) Read(p []byte) (int, error) {
 	n, err := w.Conn.Read(p)
 	if late := w.await(&w.readBy); late != nil {
 		return 0, late
@@ -79,21 +80,21 @@ func (w *wire) Read(p []byte) (int, error) {
 	return n, err
 }
 
-func (w *wire) Write(p []byte) (int, error) {
+func (w *networkConn) Write(p []byte) (int, error) {
 	if err := w.await(&w.writeBy); err != nil {
 		return 0, err
 	}
 	return w.Conn.Write(p)
 }
 
-// await waits until the network is whole, the connection is closed, or a deadline has come.
-func (w *wire) await(by *time.Time) error {
+// await waits until the network is connected, the connection is closed, or the deadline has passed.
+func (w *networkConn) await(by *time.Time) error {
 	select {
 	case <-w.n.state():
 		return nil
 	default:
 	}
-	again := time.NewTicker(lookAgain)
+	again := time.NewTicker(deadlinePoll)
 	defer again.Stop()
 	for {
 		select {
@@ -112,25 +113,25 @@ func (w *wire) await(by *time.Time) error {
 	}
 }
 
-func (w *wire) SetDeadline(t time.Time) error {
+func (w *networkConn) SetDeadline(t time.Time) error {
 	return errors.Join(w.SetReadDeadline(t), w.SetWriteDeadline(t))
 }
 
-func (w *wire) SetReadDeadline(t time.Time) error {
+func (w *networkConn) SetReadDeadline(t time.Time) error {
 	w.mu.Lock()
 	w.readBy = t
 	w.mu.Unlock()
 	return w.Conn.SetReadDeadline(t)
 }
 
-func (w *wire) SetWriteDeadline(t time.Time) error {
+func (w *networkConn) SetWriteDeadline(t time.Time) error {
 	w.mu.Lock()
 	w.writeBy = t
 	w.mu.Unlock()
 	return w.Conn.SetWriteDeadline(t)
 }
 
-func (w *wire) Close() error {
+func (w *networkConn) Close() error {
 	w.once.Do(func() { close(w.closed) })
 	return w.Conn.Close()
 }

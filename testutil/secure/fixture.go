@@ -76,8 +76,8 @@ type Brokers struct {
 	TTL time.Duration
 }
 
-// lab is brokers and what a test does with them.
-type lab struct {
+// fixture holds the brokers of one test, and the clients with which the test manages them.
+type fixture struct {
 	*Brokers
 	t        *testing.T
 	kind     Kind
@@ -86,9 +86,9 @@ type lab struct {
 	logs     map[string]string // coordination topics, by group
 }
 
-func newLab(t *testing.T, open func(*testing.T, Kind) *Brokers, kind Kind) *lab {
+func newFixture(t *testing.T, open func(*testing.T, Kind) *Brokers, kind Kind) *fixture {
 	t.Helper()
-	l := &lab{Brokers: open(t, kind), t: t, kind: kind, logs: map[string]string{}}
+	l := &fixture{Brokers: open(t, kind), t: t, kind: kind, logs: map[string]string{}}
 	problems.WarnOfTinyDurations("Brokers", *l.Brokers, func(text string) { t.Log(text) })
 	l.Admin.Version = sarama.V3_6_0_0
 	var err error
@@ -104,8 +104,9 @@ func newLab(t *testing.T, open func(*testing.T, Kind) *Brokers, kind Kind) *lab 
 	return l
 }
 
-// verify replays at the end of a test what its groups have left in the log. Who was refused has left nothing.
-func (l *lab) verify() {
+// verify checks the coordination records of the test's groups when the test ends. A group whose workers
+// were rejected has no records.
+func (l *fixture) verify() {
 	for group, topic := range l.logs {
 		if ts, err := l.admin.DescribeTopics([]string{topic}); err == nil && len(ts) == 1 && ts[0].Err == sarama.ErrUnknownTopicOrPartition {
 			continue
@@ -114,7 +115,7 @@ func (l *lab) verify() {
 		defer cancel()
 		c, err := marshal.DialContext(ctx, "verify", l.AdminAddrs, marshal.WithSaramaConfig(l.Admin), marshal.WithTopic(topic),
 			marshal.WithoutTopicCreation(), marshal.WithLogger(testutil.Logger(l.t)))
-		if !assert.NoError(l.t, err, "verifying the log") {
+		if !assert.NoError(l.t, err, "connecting to verify the coordination topic") {
 			return
 		}
 		defer c.Terminate()
@@ -127,8 +128,8 @@ func (l *lab) verify() {
 	}
 }
 
-// names that no other test uses: a topic's, which exists, and a group's.
-func (l *lab) names(partitions int32) (topic, group string) {
+// newTopicAndGroup creates a topic, and returns its name and a group name. No other test uses either.
+func (l *fixture) newTopicAndGroup(partitions int32) (topic, group string) {
 	l.t.Helper()
 	name := strings.Map(func(r rune) rune {
 		if strings.ContainsRune("/ ,*#", r) {
@@ -137,7 +138,7 @@ func (l *lab) names(partitions int32) (topic, group string) {
 		return r
 	}, l.t.Name()) + "-" + unique()
 	require.NoError(l.t, l.admin.CreateTopic(name, &sarama.TopicDetail{NumPartitions: partitions, ReplicationFactor: 1}, false))
-	eventually(l.t, "the topic has leaders", func() bool {
+	eventually(l.t, "the topic should get leaders", func() bool {
 		ts, err := l.admin.DescribeTopics([]string{name})
 		return err == nil && len(ts) == 1 && ts[0].Err == sarama.ErrNoError && !slices.ContainsFunc(ts[0].Partitions, func(p *sarama.PartitionMetadata) bool { return p.Leader < 0 })
 	})
@@ -146,7 +147,7 @@ func (l *lab) names(partitions int32) (topic, group string) {
 }
 
 // produce writes n messages to each partition.
-func (l *lab) produce(topic string, partitions int32, n int) {
+func (l *fixture) produce(topic string, partitions int32, n int) {
 	l.t.Helper()
 	for id := range partitions {
 		for range n {
@@ -156,22 +157,23 @@ func (l *lab) produce(topic string, partitions int32, n int) {
 	}
 }
 
-// login is how a process proves who it is.
+// login holds the credentials of a process.
 type login struct {
-	mechanism sarama.SASLMechanism // "": not by SASL
+	mechanism sarama.SASLMechanism // empty without SASL
 	user      string
-	password  func() string              // asked at each log-in of SCRAM
-	tokens    sarama.AccessTokenProvider // of OAUTHBEARER
+	password  func() string              // called at each SCRAM login
+	tokens    sarama.AccessTokenProvider // for OAUTHBEARER
 }
 
-func as(mechanism sarama.SASLMechanism, user string) login {
+func loginAs(mechanism sarama.SASLMechanism, user string) login {
 	return login{mechanism: mechanism, user: user, password: func() string { return Secret(user) }}
 }
 
-// config is a user's configuration, through a wire that the test can cut.
-func (l *lab) config(who login) (*sarama.Config, *wire) {
+// config returns a sarama configuration with the given credentials, and its dialer, with which the test
+// can close the connections.
+func (l *fixture) config(credentials login) (*sarama.Config, *trackingDialer) {
 	l.t.Helper()
-	cfg, w := sarama.NewConfig(), &wire{}
+	cfg, w := sarama.NewConfig(), &trackingDialer{}
 	cfg.Net.Proxy.Enable, cfg.Net.Proxy.Dialer = true, w
 	if l.kind.tls() {
 		cfg.Net.TLS.Enable, cfg.Net.TLS.Config = true, &tls.Config{RootCAs: l.Authority.Pool()}
@@ -181,25 +183,25 @@ func (l *lab) config(who login) (*sarama.Config, *wire) {
 		require.NoError(l.t, err)
 		cfg.Net.TLS.Config.Certificates = []tls.Certificate{c}
 	}
-	if who.mechanism != "" {
-		cfg.Net.SASL.Enable, cfg.Net.SASL.Mechanism = true, who.mechanism
-		if cfg.Net.SASL.TokenProvider = who.tokens; who.tokens == nil {
-			cfg.Net.SASL.User, cfg.Net.SASL.Password = who.user, who.password()
+	if credentials.mechanism != "" {
+		cfg.Net.SASL.Enable, cfg.Net.SASL.Mechanism = true, credentials.mechanism
+		if cfg.Net.SASL.TokenProvider = credentials.tokens; credentials.tokens == nil {
+			cfg.Net.SASL.User, cfg.Net.SASL.Password = credentials.user, credentials.password()
 		}
-		cfg.Net.SASL.SCRAMClientGeneratorFunc = scram.Generator(who.mechanism, who.password)
+		cfg.Net.SASL.SCRAMClientGeneratorFunc = scram.Generator(credentials.mechanism, credentials.password)
 	}
 	return cfg, w
 }
 
-// wire is the way of a process to the brokers.
-type wire struct {
+// trackingDialer dials the brokers for one process, and keeps track of the connections.
+type trackingDialer struct {
 	mu    sync.Mutex
 	conns []net.Conn
 	dials atomic.Int32
 }
 
 // Dial implements sarama's Net.Proxy.Dialer.
-func (w *wire) Dial(network, addr string) (net.Conn, error) {
+func (w *trackingDialer) Dial(network, addr string) (net.Conn, error) {
 	w.dials.Add(1)
 	nc, err := net.DialTimeout(network, addr, time.Second)
 	if err == nil {
@@ -211,70 +213,70 @@ func (w *wire) Dial(network, addr string) (net.Conn, error) {
 }
 
 // closed counts the connections that the client has closed.
-func (w *wire) closed() (n int) {
+func (w *trackingDialer) closed() (n int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, c := range w.conns {
-		if errors.Is(c.(*net.TCPConn).SetNoDelay(true), net.ErrClosed) { // changes nothing on an open one
+		if errors.Is(c.(*net.TCPConn).SetNoDelay(true), net.ErrClosed) { // has no effect on an open connection
 			n++
 		}
 	}
 	return n
 }
 
-// cut ends all connections. New ones may be made.
-func (w *wire) cut() {
+// closeAll closes all connections. The client can reconnect.
+func (w *trackingDialer) closeAll() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, c := range w.conns {
-		_ = c.Close() // it may be closed
+		_ = c.Close() // the client may have closed it already
 	}
 	w.conns = nil
 }
 
-// process is a member of a group with a consumer that is read and committed in the background.
+// process is a member of a group, with a consumer whose messages are read and committed in the background.
 type process struct {
-	l       *lab
+	l       *fixture
 	m       *marshal.Marshaler
 	c       *marshal.Consumer
-	w       *wire
-	told    *lines
-	dialled int32 // connections, when all were open
-	closed  int   // connections that ended while it was busy
+	w       *trackingDialer
+	logged  *logRecorder
+	dialled int32 // the connections opened before consumeSteadily's load began
+	closed  int   // the connections closed by the end of that load
 	cancel  context.CancelFunc
 	wg      sync.WaitGroup
 
 	mu       sync.Mutex
 	total    int
 	problems []error
-	newest   time.Time     // when the newest message was handed out
-	gap      time.Duration // the longest time between two
+	newest   time.Time     // when the newest message was delivered
+	gap      time.Duration // the longest time between two deliveries
 }
 
-// join makes a member. options come after those of the lab.
-func (l *lab) join(client, group string, who login, options ...marshal.Option) (*process, error) {
+// join starts a member of a group. options are applied after the fixture's own.
+func (l *fixture) join(client, group string, credentials login, options ...marshal.Option) (*process, error) {
 	l.t.Helper()
-	cfg, w := l.config(who)
-	log, told := testutil.Logger(l.t), &lines{}
-	log.AddHook(told)
+	cfg, w := l.config(credentials)
+	log, logged := testutil.Logger(l.t), &logRecorder{}
+	log.AddHook(logged)
 	options = append([]marshal.Option{marshal.WithSaramaConfig(cfg), marshal.WithLease(l.TTL, 0), marshal.WithLogger(log)}, options...)
 	m, err := marshal.NewMarshaler(client, group, l.Addrs, options...)
 	if err != nil {
 		return nil, err
 	}
-	p := &process{l: l, m: m, w: w, told: told}
+	p := &process{l: l, m: m, w: w, logged: logged}
 	l.t.Cleanup(p.end)
 	return p, nil
 }
 
-func (l *lab) mustJoin(client, group string, who login, options ...marshal.Option) *process {
+func (l *fixture) mustJoin(client, group string, credentials login, options ...marshal.Option) *process {
 	l.t.Helper()
-	p, err := l.join(client, group, who, options...)
+	p, err := l.join(client, group, credentials, options...)
 	require.NoError(l.t, err)
 	return p
 }
 
-// consume begins to read a topic.
+// consume starts reading a topic in the background.
 func (p *process) consume(topic string) *process {
 	p.l.t.Helper()
 	var err error
@@ -284,16 +286,16 @@ func (p *process) consume(topic string) *process {
 	ctx, p.cancel = context.WithCancel(context.Background())
 	p.wg.Go(func() {
 		for m, err := range p.c.Messages(ctx) {
-			p.took(err)
+			p.record(err)
 			if err == nil {
-				_ = m.Commit() // where the claim is lost it comes again
+				_ = m.Commit() // if the claim is lost, the message is redelivered
 			}
 		}
 	})
 	return p
 }
 
-func (p *process) took(err error) {
+func (p *process) record(err error) {
 	now := time.Now()
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -314,7 +316,7 @@ func (p *process) count() int {
 	return p.total
 }
 
-// problem finds an error that reading gave.
+// problem returns the first read error for which is returns true, or nil.
 func (p *process) problem(is func(error) bool) (found error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -326,7 +328,7 @@ func (p *process) problem(is func(error) bool) (found error) {
 	return nil
 }
 
-// end terminates it.
+// end terminates the member and waits for its reader.
 func (p *process) end() {
 	p.m.Terminate()
 	if p.cancel != nil {
@@ -335,24 +337,24 @@ func (p *process) end() {
 	p.wg.Wait()
 }
 
-// lines remembers what was logged.
-type lines struct {
+// logRecorder is a logrus hook that keeps the logged lines.
+type logRecorder struct {
 	mu    sync.Mutex
 	texts []string
 }
 
 // Levels returns all log levels.
-func (l *lines) Levels() []logrus.Level { return logrus.AllLevels }
+func (l *logRecorder) Levels() []logrus.Level { return logrus.AllLevels }
 
 // Fire records a log entry.
-func (l *lines) Fire(e *logrus.Entry) error {
+func (l *logRecorder) Fire(e *logrus.Entry) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.texts = append(l.texts, e.Level.String()+": "+e.Message)
 	return nil
 }
 
-func (l *lines) has(parts ...string) bool {
+func (l *logRecorder) has(parts ...string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, text := range l.texts {
@@ -367,7 +369,7 @@ func (l *lines) has(parts ...string) bool {
 	return false
 }
 
-// patience is for what takes milliseconds on a quiet machine.
+// patience is the timeout of every wait. On a quiet machine, the waits take milliseconds.
 const patience = 40 * time.Second
 
 func eventually(t *testing.T, what string, ok func() bool) {

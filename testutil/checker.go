@@ -56,8 +56,8 @@ type Evidence struct {
 // its messages.
 func Judge(e Evidence) *Verdict {
 	problems.WarnOfTinyDurations("Evidence", e, warn)
-	e.Logs = inEras(e.Logs, e.Losses)
-	j := &judge{Evidence: e, v: &Verdict{}, finished: make(map[Place][]finish)}
+	e.Logs = renumberTokens(e.Logs, e.Losses)
+	j := &checker{Evidence: e, v: &Verdict{}, finished: make(map[Place][]finish)}
 	for p, in := range e.Produced {
 		j.places = append(j.places, p)
 		j.v.Produced += setOf(in...).count()
@@ -82,19 +82,19 @@ func Judge(e Evidence) *Verdict {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	})
 	for _, p := range j.places {
-		j.place(p, byPlace[p])
+		j.checkPartition(p, byPlace[p])
 	}
 	slices.SortStableFunc(j.v.Handovers, func(a, b Handover) int { return cmp.Compare(a.At, b.At) })
 	slices.SortStableFunc(j.v.Failovers, func(a, b Failover) int { return cmp.Compare(a.At, b.At) })
 	return j.v
 }
 
-type judge struct {
+type checker struct {
 	Evidence
 	v        *Verdict
 	places   []Place
 	finished map[Place][]finish
-	commits  bool // some log notes finished work
+	commits  bool // at least one log records finished messages
 }
 
 type handout struct {
@@ -107,42 +107,42 @@ type finish struct {
 	by *ProcessLog
 }
 
-// claim is all that was handed out of one partition under one token.
+// claim holds all deliveries of one partition under one fencing token.
 type claim struct {
 	token    int64
 	by       *ProcessLog
-	handouts []Handout // by Before
+	handouts []Handout // ordered by Before
 	offsets  spans
-	begins   int64 // earliest Before
-	first    int64 // earliest After: when its first message was out
-	lastCall int64 // latest Before
-	last     int64 // latest After: when its last message was out
+	begins   int64 // the earliest Before
+	first    int64 // the earliest After: when the first delivery returned
+	lastCall int64 // the latest Before
+	last     int64 // the latest After: when the last delivery returned
 }
 
-func (j *judge) find(kind string, p Place, format string, args ...any) {
+func (j *checker) report(kind string, p Place, format string, args ...any) {
 	j.v.Findings = append(j.v.Findings, Finding{p, kind, fmt.Sprintf(format, args...)})
 }
 
-func (j *judge) regression(p Place, format string, args ...any) {
+func (j *checker) regression(p Place, format string, args ...any) {
 	j.v.Regressions++
-	j.find("regression", p, format, args...)
+	j.report("regression", p, format, args...)
 }
 
-func (j *judge) place(p Place, hs []handout) {
+func (j *checker) checkPartition(p Place, hs []handout) {
 	claims := j.claims(p, hs)
 	for i := range claims {
-		j.rising(p, claims[i])
+		j.checkOffsetOrder(p, claims[i])
 		for k := range i {
-			j.pair(p, claims[k], claims[i])
+			j.checkClaimPair(p, claims[k], claims[i])
 		}
-		j.repeats(p, claims, i)
+		j.checkRedeliveries(p, claims, i)
 	}
-	j.losses(p, claims)
-	j.moves(p, claims)
+	j.checkLost(p, claims)
+	j.measureMoves(p, claims)
 }
 
-// claims sorts the hand-outs of a partition by token.
-func (j *judge) claims(p Place, hs []handout) []*claim {
+// claims groups the deliveries of a partition by fencing token, and returns the claims in token order.
+func (j *checker) claims(p Place, hs []handout) []*claim {
 	byToken := make(map[int64]*claim)
 	for _, h := range hs {
 		c := byToken[h.Token]
@@ -173,8 +173,9 @@ func (j *judge) claims(p Place, hs []handout) []*claim {
 	return claims
 }
 
-// rising checks that the offsets of one claim rise, wherever one call surely came after another.
-func (j *judge) rising(p Place, c *claim) {
+// checkOffsetOrder checks that the offsets of one claim increase. It compares two calls only if one
+// started after the other returned.
+func (j *checker) checkOffsetOrder(p Place, c *claim) {
 	ended := slices.Clone(c.handouts)
 	slices.SortFunc(ended, func(a, b Handout) int { return cmp.Compare(a.After, b.After) })
 	seen, next := int64(-1), 0
@@ -188,15 +189,15 @@ func (j *judge) rising(p Place, c *claim) {
 	}
 }
 
-// pair checks two claims against each other; x has the smaller token.
-func (j *judge) pair(p Place, x, y *claim) {
-	inTurns := inTurn(x, y) || inTurn(y, x)
+// checkClaimPair checks two claims of a partition for overlaps and for token order. x has the smaller token.
+func (j *checker) checkClaimPair(p Place, x, y *claim) {
+	alternate := interleaved(x, y) || interleaved(y, x)
 	switch {
-	case (inTurns || x.lastCall > y.first) && permitted(j.Losses, y.first, x.lastCall):
+	case (alternate || x.lastCall > y.first) && lossPermitsOverlap(j.Losses, y.first, x.lastCall):
 		j.v.Excused++
-	case inTurns:
+	case alternate:
 		j.v.Overlaps++
-		j.find("overlap", p, "%s (token %d) and %s (token %d) received messages alternately",
+		j.report("overlap", p, "%s (token %d) and %s (token %d) received messages alternately",
 			x.by.Process, x.token, y.by.Process, y.token)
 	case x.lastCall > y.first:
 		j.regression(p, "%s requested and received a message under token %d after %s had one under token %d",
@@ -204,19 +205,20 @@ func (j *judge) pair(p Place, x, y *claim) {
 	}
 }
 
-// inTurn tells whether a hand-out of y surely lies between two of x.
-func inTurn(x, y *claim) bool {
+// interleaved reports whether a delivery of y certainly lies between two deliveries of x.
+func interleaved(x, y *claim) bool {
 	return slices.ContainsFunc(y.handouts, func(h Handout) bool { return h.Before > x.first && h.After < x.lastCall })
 }
 
-// repeats finds what the nth claim was handed again, and from whom: the newest claim that had it.
-func (j *judge) repeats(p Place, claims []*claim, n int) {
+// checkRedeliveries finds the messages that were redelivered to claims[n], and their causes. It
+// attributes each to the newest earlier claim that had received it.
+func (j *checker) checkRedeliveries(p Place, claims []*claim, n int) {
 	before, y := claims[:n], claims[n]
-	var handed int64
+	var delivered int64
 	for _, h := range y.handouts {
-		handed += h.Last + 1 - h.First
+		delivered += h.Last + 1 - h.First
 	}
-	j.v.Duplicates += handed - y.offsets.count() // in one claim: rising says more
+	j.v.Duplicates += delivered - y.offsets.count() // repeats within y; checkOffsetOrder reports them
 	rest := y.offsets
 	for i := len(before) - 1; i >= 0 && len(rest) > 0; i-- {
 		x := before[i]
@@ -230,39 +232,40 @@ func (j *judge) repeats(p Place, claims []*claim, n int) {
 			if cause == "" { // a loss may have rewound x's successor, which left these offsets to y
 				cause, at = j.cause(x, before[i+1])
 			}
-			at = min(at, before[i+1].first) // what it finished after that was not its own any more
+			at = min(at, before[i+1].first) // x's commits no longer counted once its successor had started
 		}
 		done := j.finishedBy(p, x.by, at).without(refused(p, x))
 		known := again.and(done)
 		if cause == "" || x.by.concurrent() {
 			cause = cmp.Or(cause, NotFinished)
 			above := known.and(j.uncovered(x, claims[i+1:], done))
-			j.repeatAll(p, above, x, y, AboveOne)
+			j.addDuplicates(p, above, x, y, AboveOne)
 			again, known = again.without(above), known.without(above)
 		}
 		for _, s := range known {
-			j.repeat(Duplicate{p, s, x.by.Process, y.by.Process, NoCause})
+			j.addDuplicate(Duplicate{p, s, x.by.Process, y.by.Process, NoCause})
 			j.regression(p, "%s received %v again, which %s had finished", y.by.Process, s, x.by.Process)
 		}
-		j.repeatAll(p, again.without(known), x, y, cause)
+		j.addDuplicates(p, again.without(known), x, y, cause)
 	}
 }
 
-func (j *judge) repeatAll(p Place, again spans, x, y *claim, cause Cause) {
+func (j *checker) addDuplicates(p Place, again spans, x, y *claim, cause Cause) {
 	for _, s := range again {
-		j.repeat(Duplicate{p, s, x.by.Process, y.by.Process, cause})
+		j.addDuplicate(Duplicate{p, s, x.by.Process, y.by.Process, cause})
 	}
 }
 
-func (j *judge) repeat(d Duplicate) {
+func (j *checker) addDuplicate(d Duplicate) {
 	j.v.Duplicates += d.Offsets.To - d.Offsets.From
 	j.v.Repeats = append(j.v.Repeats, d)
 }
 
-// cause looks for what happened to x's process (or to the brokers) between its first message and y's, and says when its positions must
-// have been known to all: what was finished by then has no excuse.
-func (j *judge) cause(x, y *claim) (Cause, int64) {
-	kill, freeze := j.happened(x, y)
+// cause returns the kill, freeze or loss of records that can explain redeliveries from x to y, or "" if
+// there is none. It also returns a cutoff time. Messages that x finished by then must have been
+// committed, so the cause does not excuse their redelivery.
+func (j *checker) cause(x, y *claim) (Cause, int64) {
+	kill, freeze := j.disruptions(x, y)
 	cause, at := Cause(""), y.first
 	switch {
 	case kill != nil:
@@ -282,8 +285,9 @@ func (j *judge) cause(x, y *claim) (Cause, int64) {
 	return cause, at - j.CommitWithin.Nanoseconds()
 }
 
-// happened finds the kill, and the first freeze, of x's process while it had x and before y had its first message.
-func (j *judge) happened(x, y *claim) (kill, freeze *Happening) {
+// disruptions returns the kill and the first freeze of x's process between the start of x and the first
+// delivery of y. Each is nil if there was none.
+func (j *checker) disruptions(x, y *claim) (kill, freeze *Happening) {
 	for i := range j.Logs {
 		for k := range j.Logs[i].Happenings {
 			h := &j.Logs[i].Happenings[k]
@@ -301,7 +305,7 @@ func (j *judge) happened(x, y *claim) (kill, freeze *Happening) {
 	return kill, freeze
 }
 
-// refused is what of a claim was finished when it was over: its owner has seen that.
+// refused returns the offsets of a claim whose Commit failed because the claim had ended.
 func refused(p Place, x *claim) spans {
 	var all []Span
 	for _, f := range x.by.Refusals {
@@ -312,8 +316,9 @@ func refused(p Place, x *claim) spans {
 	return setOf(all...)
 }
 
-// finishedBy is what a process had finished of a partition at a time; nil for everybody's.
-func (j *judge) finishedBy(p Place, by *ProcessLog, at int64) spans {
+// finishedBy returns the offsets of a partition that a process had finished by the given time. If by is
+// nil, it covers all processes.
+func (j *checker) finishedBy(p Place, by *ProcessLog, at int64) spans {
 	var done []Span
 	if !j.commits {
 		for i := range j.Logs {

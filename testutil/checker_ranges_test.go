@@ -23,7 +23,7 @@ func TestJudgeChecksFinishedRanges(t *testing.T) {
 		"range required":              {a + b + repeats, true, "b received 1 again"},
 		"range required after a kill": {a + killed + b + repeats, true, "b received 1 again"},
 		"range too long":              {a + "h 14 15 t 0 100 2 2\n" + b + "h 70 71 t 0 200 3 3", false, "2 was never finished"},
-		"repeat below the position":   {a + "h 9 14 t 0 100 0 0\nc 15 t 0 100 0 0\n" + b + skips, false, "b received 0 again"},
+		"repeat below the commit":     {a + "h 9 14 t 0 100 0 0\nc 15 t 0 100 0 0\n" + b + skips, false, "b received 0 again"},
 	} {
 		err := Judge(Evidence{Logs: logs(t, test.logs), Produced: produced(0, 4), CommitWithin: 5, FinishedRanges: test.exact}).Err()
 		if test.finding == "" {
@@ -34,8 +34,8 @@ func TestJudgeChecksFinishedRanges(t *testing.T) {
 	}
 }
 
-// A loss of coordination records sets the partition back to offset 0. Process b takes over, and
-// hands it to c after the loss without having started offset 1.
+// A loss of coordination records rewinds the partition to offset 0. Process b takes over, and hands the
+// partition over to c after the loss without having started offset 1.
 func TestJudgeFollowsARewindThroughSeveralOwners(t *testing.T) {
 	const run = `
 		p a ca
@@ -50,10 +50,10 @@ func TestJudgeFollowsARewindThroughSeveralOwners(t *testing.T) {
 		p c cc
 		h 900 901 t 0 300 1 1
 		c 902 t 0 300 1 1`
-	judge := func(loss Loss) error {
+	check := func(loss Loss) error {
 		return Judge(Evidence{Logs: logs(t, run), Produced: produced(0, 3), CommitWithin: 20, Losses: []Loss{loss}}).Err()
 	}
-	assert.NoError(t, judge(Loss{110, 150, 300}))
-	assert.ErrorContains(t, judge(Loss{140, 150, 300}), "c received 1 again", "a had committed it before the loss")
-	assert.ErrorContains(t, judge(Loss{110, 150, 190}), "c received 1 again", "b took over after the loss")
+	assert.NoError(t, check(Loss{110, 150, 300}))
+	assert.ErrorContains(t, check(Loss{140, 150, 300}), "c received 1 again", "a had committed it before the loss")
+	assert.ErrorContains(t, check(Loss{110, 150, 190}), "c received 1 again", "b took over after the loss")
 }

@@ -23,22 +23,22 @@ func NameLives(logs []ProcessLog, topic string, begins []int64, between time.Dur
 			token     int64
 			offset    int64
 		}
-		type hand struct {
-			at   int64
-			life int
+		type delivery struct {
+			at          int64
+			incarnation int
 		}
-		handed := map[message][]hand{}
+		delivered := map[message][]delivery{}
 		for k := range l.Handouts {
 			h := &l.Handouts[k]
 			if h.Topic != topic {
 				continue
 			}
-			life := lifeAt(begins, h.After, h.First, between)
+			incarnation := incarnationAt(begins, h.After, h.First, between)
 			for o := h.First; o <= h.Last; o++ {
 				m := message{h.Partition, h.Token, o}
-				handed[m] = append(handed[m], hand{h.After, life})
+				delivered[m] = append(delivered[m], delivery{h.After, incarnation})
 			}
-			h.Topic = NameOfLife(topic, life)
+			h.Topic = NameOfLife(topic, incarnation)
 		}
 		rename := func(fs []Finish) {
 			for k := range fs {
@@ -46,13 +46,13 @@ func NameLives(logs []ProcessLog, topic string, begins []int64, between time.Dur
 				if f.Topic != topic {
 					continue
 				}
-				life := lifeAt(begins, f.At, f.First, between)
-				for _, h := range handed[message{f.Partition, f.Token, f.First}] {
+				incarnation := incarnationAt(begins, f.At, f.First, between)
+				for _, h := range delivered[message{f.Partition, f.Token, f.First}] {
 					if h.at <= f.At {
-						life = h.life
+						incarnation = h.incarnation
 					}
 				}
-				f.Topic = NameOfLife(topic, life)
+				f.Topic = NameOfLife(topic, incarnation)
 			}
 		}
 		l.Finishes, l.Refusals = slices.Clone(l.Finishes), slices.Clone(l.Refusals)
@@ -65,13 +65,13 @@ func NameLives(logs []ProcessLog, topic string, begins []int64, between time.Dur
 // "orders#1". Incarnations are numbered from 0.
 func NameOfLife(topic string, life int) string { return fmt.Sprintf("%s#%d", topic, life) }
 
-// lifeAt is the newest life in which an offset can have been handed out by a time.
-func lifeAt(begins []int64, at, offset int64, between time.Duration) int {
-	life := 0
+// incarnationAt returns the newest incarnation of a topic that can have reached offset by the given time.
+func incarnationAt(begins []int64, at, offset int64, between time.Duration) int {
+	incarnation := 0
 	for n, begun := range begins {
 		if n == 0 || at >= begun && offset <= 20+2*(at-begun)/between.Nanoseconds() {
-			life = n
+			incarnation = n
 		}
 	}
-	return life
+	return incarnation
 }

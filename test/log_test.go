@@ -16,7 +16,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestLogTellsEachRecordAndWhatItDid(t *testing.T) {
+func TestLogReturnsEachRecordAndItsEffects(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.member("a", testGroup, "t")
@@ -32,9 +32,9 @@ func TestLogTellsEachRecordAndWhatItDid(t *testing.T) {
 		shard := int32(-1)
 		next := map[int32]int64{}
 		for _, r := range all {
-			require.GreaterOrEqual(t, r.Shard, shard, "shard after shard")
+			require.GreaterOrEqual(t, r.Shard, shard, "shards must be listed in order")
 			shard = r.Shard
-			require.Equal(t, next[r.Shard], r.Offset, "every record, in order")
+			require.Equal(t, next[r.Shard], r.Offset, "expected every record, in order")
 			next[r.Shard]++
 			require.WithinDuration(t, time.Now(), r.Time, patience)
 		}
@@ -69,7 +69,7 @@ func TestLogTellsEachRecordAndWhatItDid(t *testing.T) {
 	})
 }
 
-func TestLogEndsWhereTheTopicEndedWhenItBegan(t *testing.T) {
+func TestLogStopsAtItsInitialEndOffset(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.member("a", testGroup, "t")
@@ -88,7 +88,7 @@ func TestLogEndsWhereTheTopicEndedWhenItBegan(t *testing.T) {
 			seen = r.Offset
 		}
 		for range c.Log(within(t, patience), testGroup) {
-			break // whoever stops listening is not called again
+			break // the iterator must not yield again after a break
 		}
 		ctx, cancel := context.WithCancel(context.Background())
 		cancel()
@@ -107,7 +107,7 @@ func TestLogEndsWhereTheTopicEndedWhenItBegan(t *testing.T) {
 	})
 }
 
-func TestLogGivesUpInBoundedTimeWhereTheTopicCannotBeRead(t *testing.T) {
+func TestLogTimesOutIfTheTopicCannotBeRead(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.member("a", testGroup, "t")
@@ -123,7 +123,7 @@ func TestLogGivesUpInBoundedTimeWhereTheTopicCannotBeRead(t *testing.T) {
 	})
 }
 
-func TestLogOfATopicWhoseStartWasCut(t *testing.T) {
+func TestLogOfATruncatedTopicReplaysFromASnapshot(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.member("a", testGroup, "t")
@@ -151,7 +151,7 @@ func TestLogOfATopicWhoseStartWasCut(t *testing.T) {
 	})
 }
 
-func TestLogOfATopicThatWasMadeAgain(t *testing.T) {
+func TestLogReadsARecreatedCoordinationTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.member("a", testGroup, "t")
@@ -159,16 +159,16 @@ func TestLogOfATopicThatWasMadeAgain(t *testing.T) {
 		c := b.looker()
 		before := b.log(c, testGroup)
 		require.NoError(t, b.RecreateTopic(marshal.MarshalTopic, 32, nil))
-		eventually(t, "the new log", func() bool {
+		eventually(t, "the records of the re-created topic", func() bool {
 			all := b.log(c, testGroup)
 			joined := slices.ContainsFunc(all, func(r marshal.LogRecord) bool { return r.Kind == "join" && r.Instance != before[0].Instance })
 			old := slices.ContainsFunc(all, func(r marshal.LogRecord) bool { return r.Kind == "join" && r.Instance == before[0].Instance })
-			return holds(m) == 4 && joined && !old // a late heartbeat of before may stand in front
+			return holds(m) == 4 && joined && !old // a late heartbeat of the old instance may precede the join
 		})
 	})
 }
 
-func TestAMarshalerWithoutConsumersSeeksForItsGroup(t *testing.T) {
+func TestSeekWorksFromAMarshalerWithoutConsumers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -177,9 +177,9 @@ func TestAMarshalerWithoutConsumersSeeksForItsGroup(t *testing.T) {
 		eventually(t, "all messages", func() bool { return k.count() == 40 })
 		tool := b.marshaler("tool")
 		require.NoError(t, tool.Seek(within(t, patience), "t", 2, 4))
-		eventually(t, "those from 4 on again", func() bool { return len(k.offsets("t", 2)) == 16 })
+		eventually(t, "redelivery from offset 4", func() bool { return len(k.offsets("t", 2)) == 16 })
 		assert.Equal(t, append(upTo(10), 4, 5, 6, 7, 8, 9), k.offsets("t", 2))
-		assert.Zero(t, holds(tool), "it takes no share")
+		assert.Zero(t, holds(tool), "a Marshaler without consumers must claim nothing")
 		require.ErrorContains(t, tool.Seek(within(t, patience), "t", 9, 0), "the topic has 4 partitions")
 		require.Error(t, tool.Seek(within(t, patience), "nothing", 0, 0))
 		tool.Terminate()

@@ -17,7 +17,8 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// Nothing of this is a failure: members that come and go, a claim that another won, a quota, a topic that grows, and one where nothing happens.
+// None of these is a failure: members that join and leave, a claim that another member wins, quota
+// throttling, a topic that grows, and an idle topic.
 func TestNormalOperationLogsNoErrorOrWarning(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t", "idle", "byhand")
@@ -26,10 +27,10 @@ func TestNormalOperationLogsNoErrorOrWarning(t *testing.T) {
 		b.ProduceNumbered("t", 4, 0, 10)
 		m1 := b.marshaler("a", option, unhurried)
 		k1 := collect(t, b.consumer(m1, marshal.ConsumerOptions{MaxWait: 20 * time.Millisecond}, "t", "idle"))
-		eventually(t, "all", func() bool { return k1.count() == 40 })
+		eventually(t, "all messages", func() bool { return k1.count() == 40 })
 		m2 := b.marshaler("b", option, unhurried)
 		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{MaximumClaims: 2}, "t", "idle"))
-		eventually(t, "a share", func() bool { return holds(m2) == 2 })
+		eventually(t, "b to claim two partitions", func() bool { return holds(m2) == 2 })
 
 		claim, err := m1.Claim(within(t, patience), "byhand", 0)
 		require.NoError(t, err)
@@ -45,41 +46,41 @@ func TestNormalOperationLogsNoErrorOrWarning(t *testing.T) {
 
 		left := b.throttled(kmsg.Fetch, 5, 100, b.fetchesOf("t"))
 		b.ProduceNumbered("t", 4, 10, 10)
-		eventually(t, "all", func() bool { return left.Load() == 0 && k1.count()+k2.count() >= 80 })
+		eventually(t, "all messages, despite throttling", func() bool { return left.Load() == 0 && k1.count()+k2.count() >= 80 })
 		b.AddPartitions("t", 6)
 		b.ProduceNumbered("t", 6, 20, 1)
-		eventually(t, "the new ones too", func() bool { return k1.count()+k2.count() >= 86 })
+		eventually(t, "the messages produced after the topic grew", func() bool { return k1.count()+k2.count() >= 86 })
 		m2.Terminate()
-		eventually(t, "all at one", func() bool { return holds(m1) >= 10 })
+		eventually(t, "a to own all partitions", func() bool { return holds(m1) >= 10 })
 		m1.Terminate()
 		for _, text := range seen.Messages() {
 			if seen.Has("warning: "+text, "") && !strings.Contains(text, "replication factor 1") || seen.Has("error: "+text, "") {
-				assert.Fail(t, "not normal", text)
+				assert.Fail(t, "unexpected warning or error in the application log", text)
 			}
 		}
 		assert.Zero(t, seen.Count("error", ""))
 	})
 }
 
-func TestTheLogTellsWhoComesAndGoesAndWhatIsHeld(t *testing.T) {
+func TestLoggerReportsMembershipAndOwnedPartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		log, seen := testenv.CaptureLogs(t)
 		m := b.marshaler("a", marshal.WithLogger(log))
 		b.consumer(m, marshal.ConsumerOptions{}, "t")
-		eventually(t, "holdings", func() bool { return seen.Has("info", "holds t [0 1 2 3]") })
+		eventually(t, "a log line that lists the owned partitions", func() bool { return seen.Has("info", "holds t [0 1 2 3]") })
 		assert.True(t, seen.WaitFor("info", "joined the group as a ("))
 		m2 := b.marshaler("b")
 		b.consumer(m2, marshal.ConsumerOptions{}, "t")
-		eventually(t, "less", func() bool { return seen.Has("info", "member b (") && seen.Has("info", "holds t [") && holds(m) == 2 })
+		eventually(t, "log lines for the new member and the rebalance", func() bool { return seen.Has("info", "member b (") && seen.Has("info", "holds t [") && holds(m) == 2 })
 		b.crash(m2)
-		eventually(t, "its end", func() bool { return seen.Has("warning", "was evicted by a (") })
+		eventually(t, "a warning about b's eviction", func() bool { return seen.Has("warning", "was evicted by a (") })
 		m.PrintState()
-		eventually(t, "the state, a line per key", func() bool { return seen.Has("info", "  t/3 next ") && seen.Has("info", "  member a (") })
+		eventually(t, "the state, with a line for each partition", func() bool { return seen.Has("info", "  t/3 next ") && seen.Has("info", "  member a (") })
 	})
 }
 
-func TestSuspendedHandOutIsToldAndShown(t *testing.T) {
+func TestSuspendedDeliveryIsLoggedAndShownInState(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		log, seen := testenv.CaptureLogs(t)
@@ -91,50 +92,50 @@ func TestSuspendedHandOutIsToldAndShown(t *testing.T) {
 			s := m.State()
 			return s.Instances[0].Suspended && strings.Contains(s.String(), "delivery suspended")
 		})
-		eventually(t, "a line", func() bool { return seen.Has("warning", "delivery is suspended") })
+		eventually(t, "a warning that delivery is suspended", func() bool { return seen.Has("warning", "delivery is suspended") })
 		f.Remove()
-		eventually(t, "another", func() bool { return seen.Has("info", "delivery resumed") })
+		eventually(t, "a log line that delivery has resumed", func() bool { return seen.Has("info", "delivery resumed") })
 	})
 }
 
-func TestAMissingTopicIsToldAndListed(t *testing.T) {
+func TestMissingTopicIsLoggedAndShownInState(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		log, seen := testenv.CaptureLogs(t)
 		m := b.marshaler("a", marshal.WithLogger(log))
 		k := collect(t, b.consumer(m, marshal.ConsumerOptions{}, "late"))
 		eventually(t, "a warning", func() bool { return seen.Has("warning", "topic late does not exist") })
-		eventually(t, "a reason", func() bool { s := m.State(); return len(s.Keys) == 1 && s.Keys[0].Why != "" })
+		eventually(t, "State to say why the topic is unclaimed", func() bool { s := m.State(); return len(s.Keys) == 1 && s.Keys[0].Why != "" })
 		require.NoError(t, b.CreateTopic("late", 2, nil))
 		b.ProduceNumbered("late", 2, 0, 5)
-		eventually(t, "its messages", func() bool { return k.count() == 10 })
+		eventually(t, "the new topic's messages", func() bool { return k.count() == 10 })
 		assert.True(t, seen.WaitFor("info", "topic late now exists, with 2 partitions"))
 	})
 }
 
-func TestAMixedGroupIsWarned(t *testing.T) {
+func TestMixedClaimModesAreLoggedAndFailHealthy(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		log, seen := testenv.CaptureLogs(t)
 		m := b.marshaler("a", marshal.WithLogger(log), unhurried)
 		b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t")
-		eventually(t, "the topic", func() bool { return holds(m) == 1 })
+		eventually(t, "a to claim the whole topic", func() bool { return holds(m) == 1 })
 		require.Len(t, m.State().Keys[0].Parts, 4)
 		require.NoError(t, m.Healthy())
 		m2 := b.marshaler("b", unhurried)
 		c2 := b.consumer(m2, marshal.ConsumerOptions{}, "t")
 		const mixed = "claimed as a whole by some members and per partition by others"
 		eventually(t, "a warning", func() bool { return seen.Has("warning", mixed) })
-		for name, healthy := range map[string]func() error{"the owner": m.Healthy, "who gets nothing": m2.Healthy, "its consumer": c2.Healthy} {
+		for name, healthy := range map[string]func() error{"the owner": m.Healthy, "the member without claims": m2.Healthy, "its consumer": c2.Healthy} {
 			eventually(t, name, func() bool { return healthy() != nil })
 			assert.ErrorContains(t, healthy(), "topic t is "+mixed, name)
 		}
 		c2.Terminate(true)
-		eventually(t, "over with its cause", func() bool { return m.Healthy() == nil })
+		eventually(t, "Healthy to recover once the second consumer is gone", func() bool { return m.Healthy() == nil })
 	})
 }
 
-func TestAForgottenCommitIsToldWhenItPausesThePartition(t *testing.T) {
+func TestUncommittedMessageAtMaxInFlightIsLogged(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 1, 0, 100)
@@ -147,7 +148,7 @@ func TestAForgottenCommitIsToldWhenItPausesThePartition(t *testing.T) {
 	})
 }
 
-func TestADrainThatIsCutOffIsTold(t *testing.T) {
+func TestDrainTimeoutIsLoggedAndFailsLaterCommits(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 1, 0, 10)
@@ -159,15 +160,16 @@ func TestADrainThatIsCutOffIsTold(t *testing.T) {
 		heard, ctx := listen(t, c), within(t, 3*time.Second)
 		require.NoError(t, m.Close(ctx))
 		deadline, _ := ctx.Deadline()
-		assert.True(t, heard.wait(t, marshal.DrainCut).Time.Before(deadline), "the drain leaves time for the release")
+		assert.True(t, heard.wait(t, marshal.DrainCut).Time.Before(deadline), "the drain must leave time for the release")
 		eventually(t, "a warning", func() bool { return seen.Has("warning", "handing t/0 over with 1 messages uncommitted") })
 		assert.ErrorIs(t, msg.Commit(), marshal.ErrClaimLost)
 		assert.ErrorContains(t, msg.Commit(), "DrainTimeout")
 	})
 }
 
-// TestACommitAfterACutDrainIsRefusedThoughTheReleaseIsNotWrittenYet: nil would mean that the message does not come again.
-func TestACommitAfterACutDrainIsRefusedThoughTheReleaseIsNotWrittenYet(t *testing.T) {
+// Commit fails after a drain timeout even if the release is not written yet. A nil error would promise
+// that the message is not redelivered.
+func TestCommitFailsBetweenDrainTimeoutAndRelease(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 1, 0, 10)
@@ -184,7 +186,7 @@ func TestACommitAfterACutDrainIsRefusedThoughTheReleaseIsNotWrittenYet(t *testin
 				break
 			}
 		}
-		eventually(t, "the cut", func() bool { return msg.Commit() != nil })
+		eventually(t, "the drain to time out", func() bool { return msg.Commit() != nil })
 		assert.ErrorIs(t, msg.Commit(), marshal.ErrClaimLost)
 		assert.ErrorIs(t, context.Cause(msg.Context()), marshal.ErrClaimLost)
 		held.Remove()
@@ -196,7 +198,7 @@ func TestACommitAfterACutDrainIsRefusedThoughTheReleaseIsNotWrittenYet(t *testin
 	})
 }
 
-func TestATopicWithOtherRecordsIsNotGrown(t *testing.T) {
+func TestDialDoesNotGrowAnotherApplicationsTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "orders")
 		old := testutil.Text("an order")
@@ -205,6 +207,6 @@ func TestATopicWithOtherRecordsIsNotGrown(t *testing.T) {
 		require.NoError(t, err)
 		_, err = marshal.Dial("a", b.Addrs(), b.network(), marshal.WithTopic("orders"), marshal.WithLogger(testutil.Logger(t)))
 		require.ErrorContains(t, err, "records of another application")
-		assert.Nil(t, b.Kfake().PartitionInfo("orders", 4), "it has the partitions that it had")
+		assert.Nil(t, b.Kfake().PartitionInfo("orders", 4), "the topic must not gain partitions")
 	})
 }

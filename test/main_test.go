@@ -1,5 +1,5 @@
-// Package test checks Marshal through its public API, on the embedded broker. Package testenv
-// says how to write these tests.
+// Package test checks Marshal through its public API, on the embedded broker. Package testenv explains
+// how to write these tests.
 package test
 
 import (
@@ -37,7 +37,7 @@ func TestMain(m *testing.M) {
 	testutil.VerifyNoLeaks(m)
 }
 
-// Short names for what nearly every test uses.
+// Short names for the constants and functions that nearly every test uses.
 const (
 	testTTL           = testenv.TTL
 	testGroup         = testenv.Group
@@ -71,6 +71,7 @@ func newEnvWith(t testing.TB, options ...testutil.Option) *testEnv {
 	return b
 }
 
+// newEnv starts a broker and creates the given topics, with four partitions each.
 func newEnv(t testing.TB, topics ...string) *testEnv {
 	t.Helper()
 	b := newEnvWith(t)
@@ -85,7 +86,7 @@ func (b *testEnv) network() marshal.Option {
 	return marshal.WithSaramaConfig(memnet.Configure(b.t, nil))
 }
 
-// marshaler joins the group under a client id, which is the client.id of its connections too.
+// marshaler joins the test group with the given client ID, which is also the client.id of its connections.
 func (b *testEnv) marshaler(client string, options ...marshal.Option) *marshal.Marshaler {
 	b.t.Helper()
 	options = append([]marshal.Option{b.network(), marshal.WithLease(testTTL, 0), marshal.WithLogger(testutil.Logger(b.t))}, options...)
@@ -95,27 +96,28 @@ func (b *testEnv) marshaler(client string, options ...marshal.Option) *marshal.M
 	return m
 }
 
-// expireHistory deletes the coordination records that m has read. Deleting up to the log's end could take one
-// that it has not, which would end its claims.
+// expireHistory deletes the coordination records that m has read. Deleting up to the end of the
+// coordination topic could remove a record that m has not read, which would end m's claims.
 func (b *testEnv) expireHistory(m *marshal.Marshaler) {
 	b.t.Helper()
 	require.NoError(b.t, b.DeleteRecords(marshal.MarshalTopic, lease.ShardOf(testGroup), m.State().Offset+1))
 }
 
+// consumer starts a consumer of topics on m. WatchInterval and DrainTimeout have short defaults.
 func (b *testEnv) consumer(m *marshal.Marshaler, o marshal.ConsumerOptions, topics ...string) *marshal.Consumer {
 	b.t.Helper()
 	if o.WatchInterval == 0 {
 		o.WatchInterval = testWatchInterval
 	}
 	if o.DrainTimeout == 0 {
-		o.DrainTimeout = 2 * time.Second // what a test leaves in hand must not hold up its end for long
+		o.DrainTimeout = 2 * time.Second // messages left in flight must not delay the end of the test for long
 	}
 	c, err := m.NewConsumer(topics, o)
 	require.NoError(b.t, err)
 	return c
 }
 
-// holds is how many keys the consumers' process has, as its world says.
+// claimCount returns how many partitions or whole topics m's client ID owns, according to m's own state.
 func holds(m *marshal.Marshaler) int {
 	n := 0
 	for _, k := range m.State().Keys {
@@ -126,31 +128,34 @@ func holds(m *marshal.Marshaler) int {
 	return n
 }
 
-// collector reads a consumer in the background, commits what it reads, and remembers it.
+// collector reads from a consumer in the background, commits the messages, and records their offsets
+// and fencing tokens.
 type collector struct {
-	mu     sync.Mutex
-	seen   map[string][]int64 // offsets by topic/partition, in the order of arrival
-	tokens map[string][]int64
-	total  int
-	hold   func(*marshal.Message) bool // not to be committed
-	cancel context.CancelFunc
-	wg     sync.WaitGroup
+	mu         sync.Mutex
+	seen       map[string][]int64 // offsets by topic/partition, in the order of arrival
+	tokens     map[string][]int64
+	total      int
+	skipCommit func(*marshal.Message) bool // reports whether to leave a message uncommitted
+	cancel     context.CancelFunc
+	wg         sync.WaitGroup
 }
 
+// collect starts a collector that commits every message.
 func collect(t testing.TB, c *marshal.Consumer) *collector {
 	return collectBut(t, c, func(*marshal.Message) bool { return false })
 }
 
-func collectBut(t testing.TB, c *marshal.Consumer, hold func(*marshal.Message) bool) *collector {
+// collectBut starts a collector that commits every message except those for which skipCommit returns true.
+func collectBut(t testing.TB, c *marshal.Consumer, skipCommit func(*marshal.Message) bool) *collector {
 	ctx, cancel := context.WithCancel(context.Background())
-	k := &collector{seen: map[string][]int64{}, tokens: map[string][]int64{}, hold: hold, cancel: cancel}
+	k := &collector{seen: map[string][]int64{}, tokens: map[string][]int64{}, skipCommit: skipCommit, cancel: cancel}
 	k.wg.Go(func() {
 		for m, err := range c.Messages(ctx) {
 			if err != nil {
 				t.Logf("reading: %v", err)
 				continue
 			}
-			k.take(m, !k.hold(m))
+			k.take(m, !k.skipCommit(m))
 		}
 	})
 	t.Cleanup(k.stop)
@@ -166,7 +171,7 @@ func (k *collector) take(m *marshal.Message, commit bool) {
 	k.tokens[name] = append(k.tokens[name], m.Token())
 	k.total++
 	if commit {
-		_ = m.Commit() // a claim that was lost is another test's matter
+		_ = m.Commit() // other tests cover commits on a lost claim
 	}
 }
 
@@ -184,7 +189,7 @@ func (k *collector) offsets(topic string, partition int32) []int64 {
 	return append([]int64(nil), k.seen[fmt.Sprintf("%s/%d", topic, partition)]...)
 }
 
-// token is that of the first message of a partition.
+// token returns the fencing token of the first message received from a partition.
 func (k *collector) token(topic string, partition int32) int64 {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -200,7 +205,7 @@ func instanceOf(m *marshal.Marshaler) string {
 	return own[0].Instance
 }
 
-// ownKeys returns the partitions that c reads.
+// ownedPartitions returns the partitions that c reads.
 func ownKeys(c *marshal.Consumer) (keys []lease.Key) {
 	for _, p := range c.Stats().Partitions {
 		keys = append(keys, lease.Key{Topic: p.Topic, Partition: p.Partition})
@@ -208,20 +213,20 @@ func ownKeys(c *marshal.Consumer) (keys []lease.Key) {
 	return keys
 }
 
-// crash cuts a process off for good, as kill -9 does.
+// crash disconnects m from the broker permanently. To the group, that looks like kill -9.
 func (b *testEnv) crash(m *marshal.Marshaler) {
 	b.Faults().Add(testutil.Fault{Client: m.ClientID(), Do: testutil.Cut})
 	b.t.Cleanup(func() { _ = m.Close(within(b.t, 10*time.Millisecond)) }) // Terminate would wait 10 s for the brokers
 }
 
-// alive is how many members a process knows of.
+// memberCount returns how many members m knows of.
 func alive(m *marshal.Marshaler) int { return len(m.State().Instances) }
 
-// share waits until the processes hold all n keys among them, evenly, and know of each other and nobody else.
-// Each has then also read the others' claims.
+// waitForBalance waits until n partitions or whole topics are spread evenly over the members, and each
+// member sees exactly these members in the group. Each member has then also read the others' claims.
 func share(t testing.TB, n int, ms ...*marshal.Marshaler) {
 	t.Helper()
-	eventually(t, "a share for each", func() bool {
+	eventually(t, "a balanced assignment", func() bool {
 		sum := 0
 		for _, m := range ms {
 			h := holds(m)
@@ -235,7 +240,7 @@ func share(t testing.TB, n int, ms ...*marshal.Marshaler) {
 	})
 }
 
-// transact writes one transaction.
+// transact writes values in one transaction, and then commits or aborts it.
 func (b *testEnv) transact(topic string, partition int32, commit bool, values ...string) {
 	b.t.Helper()
 	producer := b.Kgo(kgo.ClientID("transactor"), kgo.TransactionalID("transaction"), kgo.RecordPartitioner(kgo.ManualPartitioner()),
@@ -249,14 +254,15 @@ func (b *testEnv) transact(topic string, partition int32, commit bool, values ..
 	require.NoError(b.t, producer.EndTransaction(ctx, kgo.TransactionEndTry(commit)))
 }
 
-// ear remembers the events of a Marshaler or a Consumer.
+// eventRecorder records the events of a Marshaler or a Consumer.
 type ear struct {
 	mu   sync.Mutex
 	all  []marshal.Event
 	wg   sync.WaitGroup
-	done chan struct{} // closed when the sequence has ended
+	done chan struct{} // closed when the event sequence has ended
 }
 
+// listen records the events of a Marshaler or a Consumer until the test ends.
 func listen(t *testing.T, of interface {
 	Events(context.Context) iter.Seq[marshal.Event]
 }) *ear {
@@ -275,8 +281,8 @@ func listen(t *testing.T, of interface {
 	return h
 }
 
-// listenedConsumer returns a consumer and all its events. The member's writes are held back until
-// the listener is attached, so no claim can start before that.
+// listenedConsumer returns a consumer and a recorder of all its events. The member's writes are held
+// back until the recorder is attached, so no claim can start before that.
 func (b *testEnv) listenedConsumer(t *testing.T, m *marshal.Marshaler, o marshal.ConsumerOptions, topics ...string) (*marshal.Consumer, *ear) {
 	t.Helper()
 	defer b.Faults().Add(testutil.Fault{Client: m.ClientID(), Keys: testutil.Writes, Do: testutil.Freeze}).Remove()
@@ -284,6 +290,7 @@ func (b *testEnv) listenedConsumer(t *testing.T, m *marshal.Marshaler, o marshal
 	return c, listen(t, c)
 }
 
+// of returns the recorded events of the given kinds, or all events if no kind is given.
 func (h *ear) of(kinds ...marshal.EventKind) []marshal.Event {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -296,19 +303,20 @@ func (h *ear) of(kinds ...marshal.EventKind) []marshal.Event {
 	return es
 }
 
-// wait waits for an event of a kind and gives the first.
+// wait waits for an event of the given kind and returns the first one.
 func (h *ear) wait(t *testing.T, kind marshal.EventKind) marshal.Event {
 	t.Helper()
 	eventually(t, kind.String(), func() bool { return len(h.of(kind)) > 0 })
 	return h.of(kind)[0]
 }
 
+// healthy waits until h.Healthy returns nil.
 func healthy(t *testing.T, h interface{ Healthy() error }) {
 	t.Helper()
 	require.EventuallyWithT(t, func(t *assert.CollectT) { assert.NoError(t, h.Healthy()) }, patience, 5*time.Millisecond)
 }
 
-// hold fetches messages and does not commit them.
+// fetchUncommitted fetches n messages and does not commit them.
 func hold(t *testing.T, c *marshal.Consumer, n int) []*marshal.Message {
 	t.Helper()
 	held := make([]*marshal.Message, n)
@@ -320,7 +328,7 @@ func hold(t *testing.T, c *marshal.Consumer, n int) []*marshal.Message {
 	return held
 }
 
-// looker dials a cluster that never writes.
+// readOnlyCluster dials the cluster with the client ID "looker". The test fails if that client writes anything.
 func (b *testEnv) looker() *marshal.KafkaCluster {
 	b.t.Helper()
 	writes := b.Faults().Add(testutil.Fault{Client: "looker", Keys: testutil.Writes, Do: testutil.Cut})
@@ -328,12 +336,12 @@ func (b *testEnv) looker() *marshal.KafkaCluster {
 	require.NoError(b.t, err)
 	b.t.Cleanup(func() {
 		c.Terminate()
-		assert.Zero(b.t, writes.Hits(), "reading the log writes nothing")
+		assert.Zero(b.t, writes.Hits(), "reading the coordination topic must not write anything")
 	})
 	return c
 }
 
-// log reads all records of a group.
+// log returns all coordination records of a group, or of every group if group is empty.
 func (b *testEnv) log(c *marshal.KafkaCluster, group string) (all []marshal.LogRecord) {
 	b.t.Helper()
 	for r, err := range c.Log(within(b.t, patience), group) {
@@ -343,7 +351,7 @@ func (b *testEnv) log(c *marshal.KafkaCluster, group string) (all []marshal.LogR
 	return all
 }
 
-// member joins a group under a client id, with a consumer of topics.
+// member joins a group with the given client ID and starts a consumer of topics.
 func (b *testEnv) member(client, group string, topics ...string) *marshal.Marshaler {
 	b.t.Helper()
 	c, err := marshal.Dial(client, b.Addrs(), b.network(), marshal.WithLease(testTTL, 0), marshal.WithLogger(testutil.Logger(b.t)))
@@ -355,7 +363,7 @@ func (b *testEnv) member(client, group string, topics ...string) *marshal.Marsha
 	return m
 }
 
-// holderOf finds who holds a partition.
+// ownerOf returns the client ID of a partition's owner according to m, or "" if it has none.
 func holderOf(m *marshal.Marshaler, topic string, partition int32) (client string) {
 	for _, k := range m.State().Keys {
 		if k.Topic == topic && k.Partition == partition {
@@ -367,7 +375,7 @@ func holderOf(m *marshal.Marshaler, topic string, partition int32) (client strin
 
 var stallOptions = marshal.ConsumerOptions{StallTimeout: 150 * time.Millisecond, CommitInterval: 20 * time.Millisecond, DrainTimeout: 50 * time.Millisecond}
 
-// keyOf is what m knows of a key.
+// partitionState returns m's view of a partition, or of the whole topic if partition is -1.
 func keyOf(m *marshal.Marshaler, topic string, partition int32) marshal.KeyState {
 	for _, k := range m.State().Keys {
 		if k.Topic == topic && k.Partition == partition {
@@ -377,10 +385,10 @@ func keyOf(m *marshal.Marshaler, topic string, partition int32) marshal.KeyState
 	return marshal.KeyState{}
 }
 
-// bound is how much time a call may take beyond its limit.
+// timeSlack is how much time a call may take beyond its time limit.
 const bound = 4 * time.Second
 
-// problemLog reads a consumer in the background, commits what it reads, and remembers the problems of partitions too.
+// problemLog records the partition errors that a consumer returns to readAll.
 type problemLog struct {
 	mu   sync.Mutex
 	errs []*marshal.PartitionError
@@ -411,13 +419,15 @@ func (s *problemLog) first() *marshal.PartitionError {
 	return s.errs[0]
 }
 
-// assertOneASecond checks the rate of one partition's problems. began is a time before the first.
+// assertOneASecond checks that a partition reported at most one error a second. began is a time before
+// the first error.
 func (s *problemLog) assertOneASecond(t *testing.T, began time.Time) {
 	t.Helper()
-	assert.LessOrEqual(t, s.count(), 1+int(time.Since(began)/(900*time.Millisecond)), "at most one problem a second")
+	assert.LessOrEqual(t, s.count(), 1+int(time.Since(began)/(900*time.Millisecond)), "expected at most one partition error a second")
 }
 
-// readAll reads and commits until the test ends, and gives what it read and what went wrong.
+// readAll reads and commits in the background until the test ends. It returns the recorders of the
+// messages and of the errors.
 func readAll(t testing.TB, c *marshal.Consumer) (*collector, *problemLog) {
 	k, s := &collector{seen: map[string][]int64{}, tokens: map[string][]int64{}}, &problemLog{}
 	ctx := within(t, time.Hour)
@@ -434,7 +444,8 @@ func readAll(t testing.TB, c *marshal.Consumer) (*collector, *problemLog) {
 	return k, s
 }
 
-// epochs are the epochs of all keys: as long as they stay the same nobody has released, lost or claimed anything.
+// epochs returns the claim epoch of each partition. As long as the epochs stay the same, no member has
+// released, lost or claimed a partition.
 func epochs(m *marshal.Marshaler) map[string]int64 {
 	all := map[string]int64{}
 	for _, k := range m.State().Keys {
@@ -443,8 +454,8 @@ func epochs(m *marshal.Marshaler) map[string]int64 {
 	return all
 }
 
-// process makes a member that logs nothing, of a group of its own choice. What is measured is said by the caller; a
-// lease of 0 is the default one.
+// process joins the given group with a member that logs nothing, and terminates it when the test ends.
+// A ttl of 0 selects the default lease.
 func (b *testEnv) process(client, group string, ttl time.Duration) *marshal.Marshaler {
 	b.t.Helper()
 	m, err := b.dial(client, group, ttl)
@@ -453,6 +464,7 @@ func (b *testEnv) process(client, group string, ttl time.Duration) *marshal.Mars
 	return m
 }
 
+// dial is like process, but returns any error and leaves it to the caller to terminate the member.
 func (b *testEnv) dial(client, group string, ttl time.Duration) (*marshal.Marshaler, error) {
 	quiet := logrus.New()
 	quiet.SetOutput(io.Discard)
@@ -461,7 +473,7 @@ func (b *testEnv) dial(client, group string, ttl time.Duration) (*marshal.Marsha
 
 var quickCommits = marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}
 
-// reset sets offsets as Kafka's own tools do.
+// resetOffsets sets the test group's committed offsets for topic t, as Kafka's own tools do.
 func (b *testEnv) reset(offsets map[int32]int64) {
 	b.t.Helper()
 	var set []kafka.Committed
@@ -474,12 +486,12 @@ func (b *testEnv) reset(offsets map[int32]int64) {
 	}
 }
 
-// asked counts the requests of a kind about a topic.
+// asked starts counting the requests of one API key for a topic. It returns a function that reads the count.
 func (b *testEnv) asked(key kmsg.Key, topic string) func() int {
 	return b.Fault(kfake.Fault{Keys: []kmsg.Key{key}, Topic: topic, Observe: true, Count: -1}).Hits
 }
 
-// positionOf is the position of a partition, in both modes.
+// committedOffsetOf returns a partition's committed offset, whether k describes that partition or its whole topic.
 func positionOf(k marshal.KeyState, partition int) int64 {
 	if k.Parts != nil {
 		return k.Parts[partition]
@@ -487,7 +499,7 @@ func positionOf(k marshal.KeyState, partition int) int64 {
 	return k.Next
 }
 
-// problemLog replays the coordination topics as `marshal verify` does and returns the violations.
+// problems replays the coordination topics as `marshal verify` does and returns the violations.
 func (b *testEnv) problems() []string {
 	return b.Audit(func(topic string, report func(where, finding string)) error {
 		c, err := marshal.DialContext(within(b.t, patience), "verify", b.Addrs(), marshal.WithTopic(topic),

@@ -26,10 +26,11 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv"
 )
 
-// What producers and brokers may send that is out to harm, and what is told of secrets.
+// These tests cover malformed record batches, and invalid or stale metadata.
 
-// holding gives a change of a batch: the codec's number, and what it holds in place of its records.
-func holding(codec byte, payload []byte) func([]byte) []byte {
+// withPayload returns a function that rewrites a record batch: it sets the compression codec and
+// replaces the records with payload.
+func withPayload(codec byte, payload []byte) func([]byte) []byte {
 	return func(b []byte) []byte {
 		b = append(b[:61:61], payload...)
 		b[22] = b[22]&^7 | codec
@@ -38,8 +39,8 @@ func holding(codec byte, payload []byte) func([]byte) []byte {
 	}
 }
 
-// squeeze compresses n zeros by what is written to.
-func squeeze(t *testing.T, n int, open func(io.Writer) io.WriteCloser) []byte {
+// compressZeros compresses n zero bytes with the writer that open returns.
+func compressZeros(t *testing.T, n int, open func(io.Writer) io.WriteCloser) []byte {
 	t.Helper()
 	var b bytes.Buffer
 	w := open(&b)
@@ -52,30 +53,32 @@ func squeeze(t *testing.T, n int, open func(io.Writer) io.WriteCloser) []byte {
 	return b.Bytes()
 }
 
-func TestHostileBatchesStopTheirPartitionAloneAndCostNoMemoryBeyondTheLimit(t *testing.T) {
+func TestHostileBatchesStopOnlyTheirPartitionAndBoundMemory(t *testing.T) {
 	const size, limit = 64 << 20, 1 << 20
 	for name, c := range map[string]struct {
 		change func(t *testing.T) func([]byte) []byte
 		is     error
 	}{
-		"a bomb of gzip": {func(t *testing.T) func([]byte) []byte {
-			return holding(1, squeeze(t, size, func(w io.Writer) io.WriteCloser { z, _ := gzip.NewWriterLevel(w, gzip.BestSpeed); return z }))
+		"gzip bomb": {func(t *testing.T) func([]byte) []byte {
+			return withPayload(1, compressZeros(t, size, func(w io.Writer) io.WriteCloser { z, _ := gzip.NewWriterLevel(w, gzip.BestSpeed); return z }))
 		}, records.ErrTooLarge},
-		"a bomb of snappy": {func(*testing.T) func([]byte) []byte { return holding(2, s2.EncodeSnappy(nil, make([]byte, 60<<20))) }, records.ErrTooLarge},
-		"a bomb of lz4": {func(t *testing.T) func([]byte) []byte {
-			return holding(3, squeeze(t, size, func(w io.Writer) io.WriteCloser { return lz4.NewWriter(w) }))
+		"snappy bomb": {func(*testing.T) func([]byte) []byte {
+			return withPayload(2, s2.EncodeSnappy(nil, make([]byte, 60<<20)))
 		}, records.ErrTooLarge},
-		"a bomb of zstd": {func(t *testing.T) func([]byte) []byte {
-			return holding(4, squeeze(t, size, func(w io.Writer) io.WriteCloser { z, _ := zstd.NewWriter(w); return z }))
+		"lz4 bomb": {func(t *testing.T) func([]byte) []byte {
+			return withPayload(3, compressZeros(t, size, func(w io.Writer) io.WriteCloser { return lz4.NewWriter(w) }))
+		}, records.ErrTooLarge},
+		"zstd bomb": {func(t *testing.T) func([]byte) []byte {
+			return withPayload(4, compressZeros(t, size, func(w io.Writer) io.WriteCloser { z, _ := zstd.NewWriter(w); return z }))
 		}, records.ErrTooLarge},
 		"snappy that claims a GiB": {func(*testing.T) func([]byte) []byte {
-			return holding(2, append(binary.AppendUvarint(nil, 1<<30), "no such thing"...))
+			return withPayload(2, append(binary.AppendUvarint(nil, 1<<30), "no such thing"...))
 		}, records.ErrMalformed},
 		"lz4 that claims 2^62 bytes": {func(*testing.T) func([]byte) []byte {
-			return holding(3, []byte{4, 0x22, 0x4d, 0x18, 0x68, 0x40, 0, 0, 0, 0, 0, 0, 0, 0x40, 0, 0, 0, 0, 0})
+			return withPayload(3, []byte{4, 0x22, 0x4d, 0x18, 0x68, 0x40, 0, 0, 0, 0, 0, 0, 0, 0x40, 0, 0, 0, 0, 0})
 		}, records.ErrMalformed},
 		"zstd that claims 2^62 bytes": {func(*testing.T) func([]byte) []byte {
-			return holding(4, []byte{0x28, 0xb5, 0x2f, 0xfd, 0xe0, 0, 0, 0, 0, 0, 0, 0, 0x40, 1, 0, 0})
+			return withPayload(4, []byte{0x28, 0xb5, 0x2f, 0xfd, 0xe0, 0, 0, 0, 0, 0, 0, 0, 0x40, 1, 0, 0})
 		}, records.ErrMalformed},
 		"2^31-1 records in few bytes": {func(*testing.T) func([]byte) []byte {
 			return func(b []byte) []byte {
@@ -89,18 +92,18 @@ func TestHostileBatchesStopTheirPartitionAloneAndCostNoMemoryBeyondTheLimit(t *t
 				return testenv.FixChecksum(b)
 			}
 		}, records.ErrMalformed},
-		"2^31-1 headers of a record": {func(*testing.T) func([]byte) []byte {
+		"2^31-1 headers in a record": {func(*testing.T) func([]byte) []byte {
 			record := binary.AppendVarint([]byte{0, 0, 0, 1, 1}, math.MaxInt32) // attributes, time, offset, no key, no value
 			payload := append(binary.AppendVarint(nil, int64(len(record))), record...)
 			return func(b []byte) []byte {
 				binary.BigEndian.PutUint32(b[57:], 1)
-				return holding(0, payload)(b)
+				return withPayload(0, payload)(b)
 			}
 		}, records.ErrMalformed},
 		"a record of -1 bytes": {func(*testing.T) func([]byte) []byte {
 			return func(b []byte) []byte {
 				binary.BigEndian.PutUint32(b[57:], 1)
-				return holding(0, append(binary.AppendVarint(nil, -1), make([]byte, 20)...))(b)
+				return withPayload(0, append(binary.AppendVarint(nil, -1), make([]byte, 20)...))(b)
 			}
 		}, records.ErrMalformed},
 	} {
@@ -114,24 +117,25 @@ func TestHostileBatchesStopTheirPartitionAloneAndCostNoMemoryBeyondTheLimit(t *t
 			before := testenv.LiveHeap()
 			consumer := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MaxBatchBytes: limit, RetryBackoffMax: 100 * time.Millisecond}, "t")
 			k, p := readAll(t, consumer)
-			eventually(t, "the problem, more than once", func() bool { return p.count() >= 2 })
+			eventually(t, "the partition error to be reported twice", func() bool { return p.count() >= 2 })
 			e := p.first()
 			assert.Equal(t, marshal.PartitionError{Topic: "t", Partition: 1, Offset: 10, Err: e.Err}, *e)
 			assert.ErrorIs(t, e, c.is)
-			eventually(t, "the other, and what is before it", func() bool { return k.count() == 40 })
+			eventually(t, "the other partition and the messages before the bad batch", func() bool { return k.count() == 40 })
 			assert.Less(t, testenv.LiveHeap()-before, int64(limit+24<<20))
 			require.NoError(t, consumer.Seek(within(t, patience), "t", 1, 20))
-			eventually(t, "what is behind it", func() bool { return k.count() == 50 })
+			eventually(t, "the messages after the bad batch", func() bool { return k.count() == 50 })
 			assert.Equal(t, append(upTo(10), 20, 21, 22, 23, 24, 25, 26, 27, 28, 29), k.offsets("t", 1))
 			assert.Equal(t, upTo(30), k.offsets("t", 0))
 		})
 	}
 }
 
-// liar answers questions about the cluster as lie has it, after the truth was put in.
-func (b *testEnv) liar(lie func(*kmsg.MetadataResponse)) (told *atomic.Int64, stop func()) {
+// falsifyMetadata makes the broker build a correct Metadata response, pass it to falsify, and send the
+// result. served counts those responses, and stop restores normal behaviour.
+func (b *testEnv) falsifyMetadata(falsify func(*kmsg.MetadataResponse)) (served *atomic.Int64, stop func()) {
 	b.t.Helper()
-	told = new(atomic.Int64)
+	served = new(atomic.Int64)
 	topics := map[string]kmsg.MetadataResponseTopic{}
 	for _, name := range []string{marshal.MarshalTopic, "t"} {
 		info := b.Kfake().TopicInfo(name)
@@ -165,20 +169,21 @@ func (b *testEnv) liar(lie func(*kmsg.MetadataResponse)) (told *atomic.Int64, st
 			topic.Partitions = append([]kmsg.MetadataResponseTopicPartition(nil), topic.Partitions...)
 			resp.Topics = append(resp.Topics, topic)
 		}
-		lie(resp)
-		told.Add(1)
+		falsify(resp)
+		served.Add(1)
 		return resp, nil, true
 	})
-	return told, func() { over.Store(true) }
+	return served, func() { over.Store(true) }
 }
 
-// A broker that tells nonsense of topic t is believed where that can be, for as long as it tells it. Nothing ends, and nothing is lost.
-func TestHostileMetadataHarmsNobodyForLongerThanItIsTold(t *testing.T) {
-	ofT := func(lie func(*kmsg.MetadataResponseTopic)) func(*kmsg.MetadataResponse) {
+// Invalid metadata for topic t may disturb a member only while the broker keeps sending it. Afterwards
+// the consumer resumes, and no message is lost.
+func TestConsumerRecoversFromInvalidMetadata(t *testing.T) {
+	ofT := func(falsify func(*kmsg.MetadataResponseTopic)) func(*kmsg.MetadataResponse) {
 		return func(r *kmsg.MetadataResponse) {
 			for i := range r.Topics {
 				if *r.Topics[i].Topic == "t" {
-					lie(&r.Topics[i])
+					falsify(&r.Topics[i])
 				}
 			}
 		}
@@ -190,14 +195,14 @@ func TestHostileMetadataHarmsNobodyForLongerThanItIsTold(t *testing.T) {
 			}
 		})
 	}
-	for name, lie := range map[string]func(*kmsg.MetadataResponse){
-		"leader -1":                    leader(-1),
-		"leader -2147483648":           leader(math.MinInt32),
-		"leaders that have no address": leader(4711),
-		"no partitions":                ofT(func(t *kmsg.MetadataResponseTopic) { t.Partitions = nil }),
-		"numbers with a hole":          ofT(func(t *kmsg.MetadataResponseTopic) { t.Partitions[3].Partition = 2_000_000_000 }),
-		"numbers below zero":           ofT(func(t *kmsg.MetadataResponseTopic) { t.Partitions[0].Partition = -1 }),
-		"a number twice":               ofT(func(t *kmsg.MetadataResponseTopic) { t.Partitions[0].Partition = 1 }),
+	for name, falsify := range map[string]func(*kmsg.MetadataResponse){
+		"leader -1":                      leader(-1),
+		"leader -2147483648":             leader(math.MinInt32),
+		"leaders that have no address":   leader(4711),
+		"no partitions":                  ofT(func(t *kmsg.MetadataResponseTopic) { t.Partitions = nil }),
+		"a gap in the partition numbers": ofT(func(t *kmsg.MetadataResponseTopic) { t.Partitions[3].Partition = 2_000_000_000 }),
+		"a negative partition number":    ofT(func(t *kmsg.MetadataResponseTopic) { t.Partitions[0].Partition = -1 }),
+		"a duplicate partition number":   ofT(func(t *kmsg.MetadataResponseTopic) { t.Partitions[0].Partition = 1 }),
 		"3,000 partitions": ofT(func(t *kmsg.MetadataResponseTopic) {
 			for id := int32(len(t.Partitions)); id < 3000; id++ {
 				p := t.Partitions[0]
@@ -224,13 +229,13 @@ func TestHostileMetadataHarmsNobodyForLongerThanItIsTold(t *testing.T) {
 			b.ProduceNumbered("t", 4, 0, 10)
 			m := b.marshaler("a", marshal.WithSaramaConfig(b.Config("a")))
 			k, _ := readAll(t, b.consumer(m, marshal.ConsumerOptions{}, "t"))
-			eventually(t, "all", func() bool { return k.count() == 40 })
-			told, stop := b.liar(lie)
-			eventually(t, "it is told a few times", func() bool { return told.Load() >= 4 })
+			eventually(t, "all messages", func() bool { return k.count() == 40 })
+			served, stop := b.falsifyMetadata(falsify)
+			eventually(t, "four invalid metadata responses", func() bool { return served.Load() >= 4 })
 			stop()
 			b.Faults().Kill("a")
 			b.ProduceNumbered("t", 4, 10, 10)
-			eventually(t, "all is read", func() bool { return k.count() >= 80 })
+			eventually(t, "all messages after the metadata has recovered", func() bool { return k.count() >= 80 })
 			for p := range int32(4) {
 				assert.Equal(t, upTo(20), k.offsets("t", p))
 			}
@@ -238,8 +243,9 @@ func TestHostileMetadataHarmsNobodyForLongerThanItIsTold(t *testing.T) {
 	}
 }
 
-// A broker that has lost touch with the others says what was so once. The leaders know better, and are asked.
-func TestOldAnswersAboutATopicCostNothing(t *testing.T) {
+// A broker that has lost contact with the cluster returns stale metadata. The member checks with the
+// partition leaders, which have current information.
+func TestStaleMetadataDoesNotEndClaimsOrRepeatMessages(t *testing.T) {
 	ofT := func(change func(*kmsg.MetadataResponseTopic)) func(*kmsg.MetadataResponse) {
 		return func(r *kmsg.MetadataResponse) {
 			for i := range r.Topics {
@@ -250,13 +256,13 @@ func TestOldAnswersAboutATopicCostNothing(t *testing.T) {
 		}
 	}
 	var old [16]byte
-	for name, lie := range map[string]func(*kmsg.MetadataResponseTopic){
-		"it is not there": func(r *kmsg.MetadataResponseTopic) {
+	for name, falsify := range map[string]func(*kmsg.MetadataResponseTopic){
+		"unknown topic": func(r *kmsg.MetadataResponseTopic) {
 			r.ErrorCode, r.Partitions = kerr.UnknownTopicOrPartition.Code, nil
 		},
-		"it has fewer partitions":      func(r *kmsg.MetadataResponseTopic) { r.Partitions = r.Partitions[:2] },
-		"it is the one of before":      func(r *kmsg.MetadataResponseTopic) { r.TopicID = old },
-		"it is one that never existed": func(r *kmsg.MetadataResponseTopic) { r.TopicID = [16]byte{47, 11} },
+		"fewer partitions":            func(r *kmsg.MetadataResponseTopic) { r.Partitions = r.Partitions[:2] },
+		"previous topic ID":           func(r *kmsg.MetadataResponseTopic) { r.TopicID = old },
+		"topic ID that never existed": func(r *kmsg.MetadataResponseTopic) { r.TopicID = [16]byte{47, 11} },
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t")
@@ -266,23 +272,23 @@ func TestOldAnswersAboutATopicCostNothing(t *testing.T) {
 			m := b.marshaler("a", unhurried, marshal.WithSaramaConfig(b.Config("a")))
 			c := b.consumer(m, marshal.ConsumerOptions{}, "t")
 			k := collect(t, c)
-			eventually(t, "all", func() bool { return k.count() == 40 })
+			eventually(t, "all messages", func() bool { return k.count() == 40 })
 			before := epochs(m)
-			told, stop := b.liar(ofT(lie))
-			eventually(t, "it is told a few times", func() bool { return told.Load() >= 3 })
+			served, stop := b.falsifyMetadata(ofT(falsify))
+			eventually(t, "three stale metadata responses", func() bool { return served.Load() >= 3 })
 			b.ProduceNumbered("t", 4, 10, 1)
-			eventually(t, "it goes on meanwhile", func() bool { return k.count() == 44 })
-			late := b.marshaler("b", unhurried, marshal.WithSaramaConfig(b.Config("b"))) // it has nothing to compare the answer with but the group's positions
-			assert.Equal(t, before, epochs(m), "no claim ended")                         // checked first, because a partition moves once late subscribes
+			eventually(t, "delivery to continue despite the stale metadata", func() bool { return k.count() == 44 })
+			late := b.marshaler("b", unhurried, marshal.WithSaramaConfig(b.Config("b"))) // can compare the stale response only with the group's committed offsets
+			assert.Equal(t, before, epochs(m), "no claim may end")                       // checked first, because a partition moves once late subscribes
 			k2 := collect(t, b.consumer(late, marshal.ConsumerOptions{MaximumClaims: 1}, "t"))
 			stop()
 			b.ProduceNumbered("t", 4, 11, 9)
-			eventually(t, "all", func() bool { return k.count()+k2.count() >= 80 })
+			eventually(t, "all messages", func() bool { return k.count()+k2.count() >= 80 })
 			require.NoError(t, c.Flush(within(t, patience)))
-			assert.Equal(t, 80, k.count()+k2.count(), "once")
+			assert.Equal(t, 80, k.count()+k2.count(), "each message must be delivered once")
 			assert.Zero(t, c.Stats().Losses)
 			m.Terminate()
-			eventually(t, "the other goes on", func() bool { return holds(late) == 1 })
+			eventually(t, "the remaining member to own a partition", func() bool { return holds(late) == 1 })
 		})
 	}
 }

@@ -15,17 +15,17 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestAPartitionClaimedByHandIsHeldUntilItIsReleased(t *testing.T) {
+func TestManualClaimIsHeldUntilReleased(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m1, m2 := b.marshaler("a"), b.marshaler("b")
 		assert.False(t, m1.IsClaimed("t", 1))
 		require.True(t, m1.ClaimPartition("t", 1))
 		assert.True(t, m1.IsClaimed("t", 1))
-		assert.True(t, m1.ClaimPartition("t", 1), "it is claimed already")
+		assert.True(t, m1.ClaimPartition("t", 1), "claiming a partition that is already ours must succeed")
 		require.NoError(t, m1.Heartbeat("t", 1, 40))
 		assert.EqualValues(t, 40, m1.GetPartitionClaim("t", 1).LastOffset)
-		eventually(t, "the other sees it", func() bool { return m2.GetPartitionClaim("t", 1).LastOffset == 40 })
+		eventually(t, "b to see the committed offset", func() bool { return m2.GetPartitionClaim("t", 1).LastOffset == 40 })
 		held := m2.GetPartitionClaim("t", 1)
 		assert.Equal(t, "a", held.ClientID)
 
@@ -37,7 +37,7 @@ func TestAPartitionClaimedByHandIsHeldUntilItIsReleased(t *testing.T) {
 		assert.False(t, m1.IsClaimed("t", 1))
 		assert.ErrorIs(t, m1.Heartbeat("t", 1, 60), marshal.ErrNotClaimed)
 		assert.ErrorIs(t, m1.ReleasePartition("t", 1, 60), marshal.ErrNotClaimed)
-		eventually(t, "the other sees that too", func() bool { return !m2.IsClaimed("t", 1) })
+		eventually(t, "b to see the release", func() bool { return !m2.IsClaimed("t", 1) })
 		c, err := m2.Claim(within(t, patience), "t", 1)
 		require.NoError(t, err)
 		assert.EqualValues(t, 55, c.Start)
@@ -45,8 +45,8 @@ func TestAPartitionClaimedByHandIsHeldUntilItIsReleased(t *testing.T) {
 	})
 }
 
-// A program passes this offset to its own client, which would take -1 for the end.
-func TestANewManualClaimReportsItsStartAtOnce(t *testing.T) {
+// A program passes the start offset to its own Kafka client, which would interpret -1 as the end of the partition.
+func TestManualClaimReportsItsStartOffsetImmediately(t *testing.T) {
 	for name, c := range map[string]struct {
 		prepare func(b *testEnv, m *marshal.Marshaler)
 		start   int64
@@ -81,7 +81,7 @@ func TestANewManualClaimReportsItsStartAtOnce(t *testing.T) {
 			claim, err := m.Claim(within(t, 100*time.Millisecond), "t", 0)
 			require.NoError(t, err)
 			require.Error(t, claim.Progress(within(t, 100*time.Millisecond), 90))
-			reports(c.start) // a crash would lose that progress
+			reports(c.start) // a crash would lose the unconfirmed offset 90
 
 			outage.Remove()
 			require.NoError(t, m.Heartbeat("t", 0, 90))
@@ -90,19 +90,19 @@ func TestANewManualClaimReportsItsStartAtOnce(t *testing.T) {
 	}
 }
 
-func TestAHeartbeatByHandIsDurableAndNeverGoesBack(t *testing.T) {
+func TestManualHeartbeatIsDurableAndNeverMovesBack(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
 		require.True(t, m.ClaimPartition("t", 0))
 		require.NoError(t, m.Heartbeat("t", 0, 7))
-		require.NoError(t, m.Heartbeat("t", 0, 7), "again")
+		require.NoError(t, m.Heartbeat("t", 0, 7), "repeating an offset must succeed")
 		assert.ErrorContains(t, m.Heartbeat("t", 0, 6), "cannot go back")
-		eventually(t, "Kafka's own offset", func() bool { at, _, _ := b.Committed(testGroup, "t", 0); return at == 7 })
+		eventually(t, "the offset to be committed to Kafka", func() bool { at, _, _ := b.Committed(testGroup, "t", 0); return at == 7 })
 		b.crash(m)
 		assert.Error(t, m.Close(within(t, 100*time.Millisecond)))
 		m2 := b.marshaler("b")
-		eventually(t, "its lease is over", func() bool { return !m2.IsClaimed("t", 0) })
+		eventually(t, "a's lease to expire", func() bool { return !m2.IsClaimed("t", 0) })
 		assert.EqualValues(t, 7, m2.GetLastPartitionClaim("t", 0).LastOffset)
 		c, err := m2.Claim(within(t, patience), "t", 0)
 		require.NoError(t, err)
@@ -110,7 +110,7 @@ func TestAHeartbeatByHandIsDurableAndNeverGoesBack(t *testing.T) {
 	})
 }
 
-func TestAManualClaimOutlivesErrorsUntilItIsReleased(t *testing.T) {
+func TestManualClaimSurvivesErrorsUntilReleased(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)
@@ -133,12 +133,12 @@ func TestAManualClaimOutlivesErrorsUntilItIsReleased(t *testing.T) {
 	})
 }
 
-func TestClaimByHandOfWhatAnotherHoldsTellsWhoAtOnce(t *testing.T) {
+func TestManualClaimOfAnOwnedPartitionReturnsClaimedError(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m1, m2 := b.marshaler("a"), b.marshaler("b")
 		b.consumer(m1, marshal.ConsumerOptions{}, "t")
-		eventually(t, "all at the first", func() bool { return m2.IsClaimed("t", 3) })
+		eventually(t, "a to own partition 3", func() bool { return m2.IsClaimed("t", 3) })
 		held := m2.GetPartitionClaim("t", 3)
 		var taken *marshal.ClaimedError
 		for _, partition := range []int32{3, -1} {
@@ -158,18 +158,18 @@ func TestClaimByHandOfWhatAnotherHoldsTellsWhoAtOnce(t *testing.T) {
 		whole, err = m2.Claim(within(t, patience), "u", -1)
 		require.NoError(t, err)
 		assert.EqualValues(t, -1, whole.Start)
-		eventually(t, "the topic as a whole", func() bool { return m1.IsClaimed("u", 1) })
+		eventually(t, "a to see the whole-topic claim", func() bool { return m1.IsClaimed("u", 1) })
 		_, err = m1.Claim(within(t, patience), "u", 1)
 		require.ErrorAs(t, err, &taken)
 		assert.EqualValues(t, -1, taken.Partition)
 		assert.ErrorContains(t, taken, "u (whole) is claimed by b")
 		_, err = m2.Claim(within(t, patience), "u", 1)
-		require.ErrorAs(t, err, &taken, "by ourselves")
+		require.ErrorAs(t, err, &taken, "the caller's own whole-topic claim must conflict too")
 		assert.Equal(t, "b", taken.HolderClient)
 	})
 }
 
-func TestWhatAConsumerHoldsIsNotForTheHand(t *testing.T) {
+func TestManualCallsRejectAPartitionOwnedByAConsumer(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
@@ -183,12 +183,12 @@ func TestWhatAConsumerHoldsIsNotForTheHand(t *testing.T) {
 		assert.ErrorIs(t, m.Heartbeat("t", 2, 1), marshal.ErrOwnedByConsumer)
 		assert.ErrorIs(t, m.ReleasePartition("t", 2, 1), marshal.ErrOwnedByConsumer)
 		at, held := c.Position("t", 2)
-		assert.True(t, held, "nothing came of it")
+		assert.True(t, held, "the consumer must keep the partition")
 		assert.Zero(t, at)
 	})
 }
 
-func TestAKeyClaimedByHandIsNotBalancedAndInNobodysShare(t *testing.T) {
+func TestManualClaimsAreExcludedFromBalancing(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -200,27 +200,27 @@ func TestAKeyClaimedByHandIsNotBalancedAndInNobodysShare(t *testing.T) {
 		k1 := collect(t, b.consumer(m1, marshal.ConsumerOptions{}, "t"))
 		m2 := b.marshaler("b")
 		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "t"))
-		eventually(t, "a share of the rest for each", func() bool { return holds(m1) == 3 && holds(m2) == 1 && k1.count()+k2.count() == 20 })
+		eventually(t, "each consumer to own one of the other partitions", func() bool { return holds(m1) == 3 && holds(m2) == 1 && k1.count()+k2.count() == 20 })
 		assert.Empty(t, k1.offsets("t", 0))
 		assert.Empty(t, k1.offsets("t", 1))
 
-		require.NoError(t, m1.ReleasePartition("t", 0, -1)) // a consumer of this very process may have it now
-		eventually(t, "it is read where it was", func() bool { return len(k1.offsets("t", 0))+len(k2.offsets("t", 0)) == 6 })
+		require.NoError(t, m1.ReleasePartition("t", 0, -1)) // a consumer of the same process may now claim it
+		eventually(t, "the released partition to resume at its committed offset", func() bool { return len(k1.offsets("t", 0))+len(k2.offsets("t", 0)) == 6 })
 		assert.EqualValues(t, 4, append(k1.offsets("t", 0), k2.offsets("t", 0)...)[0])
 		assert.Error(t, m1.Heartbeat("t", 0, 5))
 	})
 }
 
-func TestAKeyClaimedByHandIsLostWithItsInstanceAndDoesNotComeBack(t *testing.T) {
+func TestManualClaimIsLostOnEvictionAndNotReclaimed(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m1, m2 := b.marshaler("a"), b.marshaler("b")
 		c, err := m1.Claim(within(t, patience), "t", 0)
 		require.NoError(t, err)
 		instance := m1.GetPartitionClaim("t", 0).InstanceID
-		eventually(t, "the other sees it", func() bool { return m2.IsClaimed("t", 0) })
+		eventually(t, "b to see the claim", func() bool { return m2.IsClaimed("t", 0) })
 		f := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.Produce}, Do: testutil.Drop})
-		eventually(t, "it is declared dead", func() bool { return !m2.IsClaimed("t", 0) })
+		eventually(t, "a to be evicted", func() bool { return !m2.IsClaimed("t", 0) })
 		f.Remove()
 		eventually(t, "a new instance", func() bool {
 			s := m2.State()
@@ -231,11 +231,11 @@ func TestAKeyClaimedByHandIsLostWithItsInstanceAndDoesNotComeBack(t *testing.T) 
 		assert.ErrorIs(t, m1.Heartbeat("t", 0, 3), marshal.ErrNotClaimed)
 		assert.ErrorIs(t, c.Progress(within(t, patience), 3), marshal.ErrClaimLost)
 		assert.ErrorIs(t, c.Release(within(t, patience), 3), marshal.ErrClaimLost)
-		require.True(t, m2.ClaimPartition("t", 0), "nobody has taken it again")
+		require.True(t, m2.ClaimPartition("t", 0), "the partition must still be free")
 		require.NoError(t, m2.ReleasePartition("t", 0, -1))
 
-		released := m2.State().Offset // m1 also takes the partition for free before it has read the other's claim
-		eventually(t, "it is free", func() bool { return m1.State().Offset >= released && !m1.IsClaimed("t", 0) })
+		released := m2.State().Offset // m1 also sees the partition as free before it has read m2's claim
+		eventually(t, "a to see the release", func() bool { return m1.State().Offset >= released && !m1.IsClaimed("t", 0) })
 		again, err := m1.Claim(within(t, patience), "t", 0)
 		require.NoError(t, err)
 		assert.NotSame(t, c, again)
@@ -243,7 +243,7 @@ func TestAKeyClaimedByHandIsLostWithItsInstanceAndDoesNotComeBack(t *testing.T) 
 	})
 }
 
-func TestASeekEndsAClaimByHand(t *testing.T) {
+func TestSeekEndsAManualClaim(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -256,12 +256,12 @@ func TestASeekEndsAClaimByHand(t *testing.T) {
 		<-c.Context().Done()
 		assert.ErrorIs(t, context.Cause(c.Context()), marshal.ErrClaimLost)
 		assert.ErrorIs(t, m1.Heartbeat("t", 0, 9), marshal.ErrNotClaimed)
-		eventually(t, "it is let go", func() bool { return m1.GetPartitionClaim("t", 0).ClientID != "a" })
+		eventually(t, "a to release the partition", func() bool { return m1.GetPartitionClaim("t", 0).ClientID != "a" })
 		assert.EqualValues(t, 3, m1.GetLastPartitionClaim("t", 0).LastOffset)
 	})
 }
 
-func TestClaimByHandEndsWithItsContext(t *testing.T) {
+func TestManualClaimAttemptEndsWithItsContext(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
@@ -270,20 +270,20 @@ func TestClaimByHandEndsWithItsContext(t *testing.T) {
 		assert.ErrorIs(t, err, context.DeadlineExceeded)
 		f.Remove()
 		m2 := b.marshaler("b")
-		eventually(t, "what was given up is not kept", func() bool { return m2.ClaimPartition("t", 0) })
+		eventually(t, "the abandoned partition to be claimable", func() bool { return m2.ClaimPartition("t", 0) })
 	})
 }
 
-func TestClaimByHandTakesWhatIsKeptForTheNextRun(t *testing.T) {
+func TestManualClaimTakesAPartitionReservedByRestartGrace(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{RestartGrace: time.Minute}, "t")
 		k := collect(t, c)
-		eventually(t, "all", func() bool { return k.count() == 40 })
+		eventually(t, "all messages", func() bool { return k.count() == 40 })
 		assert.True(t, c.Terminate(false))
-		assert.ErrorIs(t, m.Heartbeat("t", 0, 11), marshal.ErrNotClaimed, "it is only kept")
+		assert.ErrorIs(t, m.Heartbeat("t", 0, 11), marshal.ErrNotClaimed, "the partition is reserved, not claimed")
 		mine, err := m.Claim(within(t, patience), "t", 0)
 		require.NoError(t, err)
 		assert.EqualValues(t, 10, mine.Start)
@@ -292,14 +292,14 @@ func TestClaimByHandTakesWhatIsKeptForTheNextRun(t *testing.T) {
 		m.Terminate()
 
 		m = b.marshaler("a")
-		assert.True(t, m.IsClaimed("t", 1), "parked for this client")
+		assert.True(t, m.IsClaimed("t", 1), "the partition must be reserved for this client ID")
 		mine, err = m.Claim(within(t, patience), "t", 1)
 		require.NoError(t, err)
 		assert.EqualValues(t, 10, mine.Start)
 	})
 }
 
-func TestCommitOffsetsWritesKafkasOffsetAndResetsNothing(t *testing.T) {
+func TestCommitOffsetsChangesOnlyKafkasOffset(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -307,12 +307,12 @@ func TestCommitOffsetsWritesKafkasOffsetAndResetsNothing(t *testing.T) {
 		began := time.Now()
 		c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: 10 * time.Millisecond}, "t")
 		k := collect(t, c)
-		eventually(t, "all", func() bool { return k.count() == 40 && b.CommittedSum("t", 4) == 40 })
+		eventually(t, "all messages to be committed", func() bool { return k.count() == 40 && b.CommittedSum("t", 4) == 40 })
 		for range 3 { // a new owner repeats its first commit twice
 			require.NoError(t, c.Flush(within(t, patience)))
 		}
 		commits := b.WatchCommits("t")
-		require.NoError(t, m.CommitOffsets("t", 0, 2), "whoever holds it")
+		require.NoError(t, m.CommitOffsets("t", 0, 2), "CommitOffsets must work whoever owns the partition")
 		assert.Contains(t, commits()[0], int64(2))
 		offsets, err := m.GetPartitionOffsets("t", 0)
 		require.NoError(t, err)
@@ -326,8 +326,8 @@ func TestCommitOffsetsWritesKafkasOffsetAndResetsNothing(t *testing.T) {
 
 		m2 := b.marshaler("b")
 		c2 := b.consumer(m2, marshal.ConsumerOptions{CommitInterval: 10 * time.Millisecond}, "t")
-		eventually(t, "the next owner goes on where the first was", func() bool { at, held := c2.Position("t", 0); return held && at == 10 })
-		eventually(t, "and Kafka's offset follows", func() bool { at, _, _ := b.Committed(testGroup, "t", 0); return at == 10 })
+		eventually(t, "the next owner to resume where the first stopped", func() bool { at, held := c2.Position("t", 0); return held && at == 10 })
+		eventually(t, "Kafka's offset to catch up", func() bool { at, _, _ := b.Committed(testGroup, "t", 0); return at == 10 })
 		assert.Error(t, m2.CommitOffsets("t", 9, 2))
 		assert.Error(t, m2.CommitOffsets("t", -1, 2))
 		assert.Error(t, m2.CommitOffsets("t", 0, -1))
@@ -335,7 +335,7 @@ func TestCommitOffsetsWritesKafkasOffsetAndResetsNothing(t *testing.T) {
 	})
 }
 
-func TestAWholeTopicClaimedByHand(t *testing.T) {
+func TestManualClaimOfAWholeTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -354,8 +354,8 @@ func TestAWholeTopicClaimedByHand(t *testing.T) {
 				break
 			}
 		}
-		require.NoError(t, m.Heartbeat("t", 2, 6), "a partition of it")
-		assert.ErrorIs(t, m.ReleasePartition("t", 2, 6), marshal.ErrNotClaimed, "only with the topic")
+		require.NoError(t, m.Heartbeat("t", 2, 6), "Heartbeat must accept a partition of the claimed topic")
+		assert.ErrorIs(t, m.ReleasePartition("t", 2, 6), marshal.ErrNotClaimed, "a partition can be released only with its whole topic")
 		require.NoError(t, m.ReleasePartition("t", -1, -1))
 		for partition, want := range []int64{10, 10, 6, 10} {
 			assert.Equal(t, want, m.GetLastPartitionClaim("t", partition).LastOffset)
@@ -363,7 +363,7 @@ func TestAWholeTopicClaimedByHand(t *testing.T) {
 	})
 }
 
-func TestARecreatedTopicEndsAClaimByHand(t *testing.T) {
+func TestTopicRecreationEndsAManualClaim(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
@@ -372,7 +372,7 @@ func TestARecreatedTopicEndsAClaimByHand(t *testing.T) {
 		require.NoError(t, c.Progress(within(t, patience), 5))
 		require.NoError(t, b.DeleteTopic("t"))
 		require.NoError(t, b.CreateTopic("t", 4, nil))
-		eventually(t, "a claim of its new life", func() bool {
+		eventually(t, "a claim of the re-created topic", func() bool {
 			again, err := m.Claim(within(t, patience), "t", 0)
 			return err == nil && again != c && again.Start == 0
 		})
@@ -380,7 +380,7 @@ func TestARecreatedTopicEndsAClaimByHand(t *testing.T) {
 	})
 }
 
-func TestClaimsByHandEndWithTheMarshaler(t *testing.T) {
+func TestTerminateReleasesManualClaims(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -403,7 +403,7 @@ func TestClaimsByHandEndWithTheMarshaler(t *testing.T) {
 	})
 }
 
-func TestBadArgumentsOfClaimsByHand(t *testing.T) {
+func TestManualCallsRejectBadArguments(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")

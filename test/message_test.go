@@ -15,9 +15,9 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// What an application is given: messages and batches of them.
+// These tests cover the messages and batches that an application receives.
 
-func TestACloneSharesNoMemoryAndCommitsForTheOriginal(t *testing.T) {
+func TestMessageCloneSharesNoMemoryAndCommitsTheOriginal(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -45,7 +45,7 @@ func TestACloneSharesNoMemoryAndCommitsForTheOriginal(t *testing.T) {
 	})
 }
 
-func TestABatchSaysOfItselfWhatItsMessagesSay(t *testing.T) {
+func TestBatchAccessorsMatchItsMessages(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t", "u")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -61,11 +61,11 @@ func TestABatchSaysOfItselfWhatItsMessagesSay(t *testing.T) {
 				assert.Equal(t, m.Token(), batch.Token())
 				assert.Equal(t, m.Context(), batch.Context())
 			}
-			require.NoError(t, batch.Messages[3].Commit(), "one of them before")
+			require.NoError(t, batch.Messages[3].Commit(), "one message can be committed before its batch")
 			require.NoError(t, batch.Commit())
 			at, _ := c.Position(batch.Topic(), batch.Partition())
 			assert.EqualValues(t, 10, at)
-			if seen[nameOf(&batch.Messages[0])] = true; len(seen) == 8 {
+			if seen[partitionName(&batch.Messages[0])] = true; len(seen) == 8 {
 				break
 			}
 		}
@@ -77,9 +77,9 @@ func TestABatchSaysOfItselfWhatItsMessagesSay(t *testing.T) {
 	})
 }
 
-func nameOf(m *marshal.Message) string { return m.Topic + "/" + string(rune('0'+m.Partition)) }
+func partitionName(m *marshal.Message) string { return m.Topic + "/" + string(rune('0'+m.Partition)) }
 
-func TestReadMessageIsDurableBeforeTheCallerHasIt(t *testing.T) {
+func TestReadMessageCommitsDurablyBeforeReturning(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)
@@ -89,17 +89,17 @@ func TestReadMessageIsDurableBeforeTheCallerHasIt(t *testing.T) {
 			msg, err := c.ReadMessage(within(t, patience))
 			require.NoError(t, err)
 			require.Equal(t, want, msg.Offset)
-			require.Equal(t, want+1, m.GetPartitionClaim("t", 0).LastOffset, "read back from the log")
+			require.Equal(t, want+1, m.GetPartitionClaim("t", 0).LastOffset, "the commit must have been read back from the coordination topic")
 		}
 		b.crash(m)
 		assert.Error(t, m.Close(within(t, 100*time.Millisecond)))
 		msg, err := b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t").FetchMessage(within(t, patience))
 		require.NoError(t, err)
-		assert.EqualValues(t, 3, msg.Offset, "at most once")
+		assert.EqualValues(t, 3, msg.Offset, "delivery must be at most once")
 	})
 }
 
-func TestReadMessageThatIsNotConfirmedGivesTheMessageAlong(t *testing.T) {
+func TestReadMessageReturnsTheMessageWithACommitError(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)
@@ -107,7 +107,7 @@ func TestReadMessageThatIsNotConfirmedGivesTheMessageAlong(t *testing.T) {
 		first, err := c.FetchMessage(within(t, patience))
 		require.NoError(t, err)
 		second, err := c.ReadMessage(within(t, patience))
-		require.ErrorIs(t, err, marshal.ErrCommitPending, "the first is not finished")
+		require.ErrorIs(t, err, marshal.ErrCommitPending, "the first message is still uncommitted")
 		assert.EqualValues(t, 1, second.Offset)
 		require.NoError(t, first.Commit())
 		require.NoError(t, c.Flush(within(t, patience)))
@@ -116,13 +116,13 @@ func TestReadMessageThatIsNotConfirmedGivesTheMessageAlong(t *testing.T) {
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		assert.EqualValues(t, 2, third.Offset)
 		f.Remove()
-		require.NoError(t, c.Flush(within(t, patience)), "it is remembered")
+		require.NoError(t, c.Flush(within(t, patience)), "the unconfirmed commit must be retried")
 		at, _ := c.Position("t", 0)
 		assert.EqualValues(t, 3, at)
 	})
 }
 
-func TestAMessageAfterTerminateWithoutReleaseSaysTerminated(t *testing.T) {
+func TestCommitAfterTerminateWithoutReleaseReturnsErrTerminated(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)
@@ -178,7 +178,7 @@ func TestMessagesArriveUnchangedAndControlRecordsAreHidden(t *testing.T) {
 			assert.Empty(t, got[2].Value)
 			assert.NotNil(t, got[3].Key)
 			assert.Equal(t, []*sarama.RecordHeader{{Key: []byte("h"), Value: []byte("x")}, {Key: []byte("nil")}}, got[3].Headers)
-			eventually(t, "no lag behind the last", func() bool { return c.Lag() == 0 })
+			eventually(t, "zero lag after the last message", func() bool { return c.Lag() == 0 })
 			m.Terminate()
 		}
 	})

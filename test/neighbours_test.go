@@ -11,8 +11,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv"
 )
 
-// The audit at the end of the test checks the generated records.
-func TestGeneratedNeighboursHaveValidHistories(t *testing.T) {
+// Neighbours are synthetic groups that share the test group's partition of the coordination topic. The
+// audit at the end of the test checks their generated records.
+func TestGeneratedNeighbourGroupsHaveValidHistories(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b, shard := newEnv(t), lease.ShardOf(testGroup)
 		groups := testenv.GroupsInShard(shard, "neighbour", 2)

@@ -16,7 +16,8 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// observer dials one, and sees to it that nobody who has this name ever writes.
+// observer dials the cluster with WithAllGroups and the client ID "observer". The test fails if that
+// client writes anything.
 func (b *testEnv) observer(options ...marshal.Option) *marshal.KafkaCluster {
 	b.t.Helper()
 	writes := b.Faults().Add(testutil.Fault{Client: "observer", Keys: testutil.Writes, Do: testutil.Cut})
@@ -24,12 +25,12 @@ func (b *testEnv) observer(options ...marshal.Option) *marshal.KafkaCluster {
 	require.NoError(b.t, err)
 	b.t.Cleanup(func() {
 		c.Terminate()
-		assert.Zero(b.t, writes.Hits(), "an observer writes nothing")
+		assert.Zero(b.t, writes.Hits(), "an observer must not write anything")
 	})
 	return c
 }
 
-// sees is what a cluster knows of a group; the zero State where it knows none of that name.
+// groupState returns c's state of a group, or the zero State if c does not know the group.
 func sees(c *marshal.KafkaCluster, group string) marshal.State {
 	for _, s := range c.State() {
 		if s.Group == group {
@@ -39,13 +40,14 @@ func sees(c *marshal.KafkaCluster, group string) marshal.State {
 	return marshal.State{}
 }
 
-// agrees tells whether an observer knows of a member's group what the member knows.
-func agrees(c *marshal.KafkaCluster, m *marshal.Marshaler) bool {
+// statesMatch reports whether the observer c and the member m see the same partitions and number of
+// members in m's group.
+func statesMatch(c *marshal.KafkaCluster, m *marshal.Marshaler) bool {
 	seen, known := sees(c, m.GroupID()), m.State()
 	return len(seen.Instances) == len(known.Instances) && len(known.Keys) > 0 && reflect.DeepEqual(seen.Keys, known.Keys)
 }
 
-func TestAnObserverFollowsAllGroupsAndWritesNothing(t *testing.T) {
+func TestObserverFollowsAllGroupsAndWritesNothing(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t", "u")
 		first, second := b.member("a", "one", "t"), b.member("b", "two", "u")
@@ -55,20 +57,22 @@ func TestAnObserverFollowsAllGroupsAndWritesNothing(t *testing.T) {
 		eventually(t, "claims", func() bool { return begun(first) && begun(second) })
 		known := []marshal.State{first.State(), second.State()}
 		c := b.observer()
-		for i, s := range c.State() { // what was there when Dial was called is there when it returns
+		for i, s := range c.State() { // when Dial returns, the state includes everything written before the call
 			assert.Equal(t, known[i].Group, s.Group)
 			assert.Equal(t, known[i].Keys, s.Keys)
 			require.Len(t, s.Instances, 1)
 			assert.GreaterOrEqual(t, s.Offset, known[i].Offset)
 			assert.Empty(t, s.Unreadable)
-			assert.EqualValues(t, -1, s.Instances[0].Silent, "it measures no silence")
+			assert.EqualValues(t, -1, s.Instances[0].Silent, "an observer does not measure how long a member is silent")
 			assert.WithinDuration(t, time.Now(), s.Instances[0].LastHeartbeat, patience)
 		}
 		require.Len(t, c.State(), 2)
 
-		third := b.member("c", "three", "t") // appears afterwards
+		third := b.member("c", "three", "t") // this group starts after the observer
 		fourth := b.member("d", "one", "t")
-		eventually(t, "what came later", func() bool { return holds(third) == 4 && agrees(c, third) && holds(fourth) == 2 && agrees(c, first) })
+		eventually(t, "the observer to see the new group and the new member", func() bool {
+			return holds(third) == 4 && statesMatch(c, third) && holds(fourth) == 2 && statesMatch(c, first)
+		})
 		names := []string{}
 		for _, s := range c.State() {
 			names = append(names, s.Group)
@@ -76,7 +80,7 @@ func TestAnObserverFollowsAllGroupsAndWritesNothing(t *testing.T) {
 		assert.Equal(t, []string{"one", "three", "two"}, names)
 
 		third.Terminate()
-		eventually(t, "a group that everybody has left", func() bool { return len(sees(c, "three").Instances) == 0 })
+		eventually(t, "the observer to see that the group is empty", func() bool { return len(sees(c, "three").Instances) == 0 })
 		for _, k := range sees(c, "three").Keys {
 			assert.Equal(t, "free, no member subscribes to it", k.Why)
 		}
@@ -87,7 +91,7 @@ func TestAnObserverFollowsAllGroupsAndWritesNothing(t *testing.T) {
 	})
 }
 
-func TestAnObserverShowsALeaseThatLooksExpired(t *testing.T) {
+func TestObserverShowsALeaseThatLooksExpired(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.member("a", "one", "t")
@@ -97,21 +101,21 @@ func TestAnObserverShowsALeaseThatLooksExpired(t *testing.T) {
 		defer b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Cut}).Remove()
 		eventually(t, "an expired lease", func() bool { return sees(c, "one").Instances[0].Overdue })
 		assert.Contains(t, sees(c, "one").String(), "its lease looks expired")
-		assert.Len(t, sees(c, "one").Keys, 4, "its keys are its own until somebody declares it dead")
+		assert.Len(t, sees(c, "one").Keys, 4, "a member keeps its partitions until another member evicts it")
 	})
 }
 
-func TestAnObserverMakesNoTopic(t *testing.T) {
+func TestObserverDoesNotCreateTheCoordinationTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		_, err := marshal.DialContext(within(t, patience), "observer", b.Addrs(), b.network(), marshal.WithAllGroups(), marshal.WithLogger(testutil.Logger(t)))
 		require.ErrorContains(t, err, marshal.MarshalTopic)
 		_, _, err = b.Offsets(marshal.MarshalTopic, 0)
-		assert.Error(t, err, "there is none")
+		assert.Error(t, err, "the coordination topic must not exist")
 	})
 }
 
-func TestAnObserverReportsAGroupWhoseHistoryWasCutUntilASnapshotComes(t *testing.T) {
+func TestObserverReportsTruncatedHistoryUntilASnapshot(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.member("a", testGroup, "t")
@@ -125,16 +129,16 @@ func TestAnObserverReportsAGroupWhoseHistoryWasCutUntilASnapshotComes(t *testing
 		assert.EqualValues(t, -1, s.Offset)
 		assert.Empty(t, s.Keys)
 		assert.Contains(t, s.String(), "state unavailable")
-		eventually(t, "the other group", func() bool { return agrees(c, other) })
+		eventually(t, "the other group", func() bool { return statesMatch(c, other) })
 
 		ask := lease.Record{Kind: lease.KindProbe, Probe: lease.Probe{Nonce: 1, WantsBase: true}}
 		b.AppendRecords(wire.AppendRecord(nil, &ask))
-		eventually(t, "a snapshot", func() bool { return agrees(c, m) })
+		eventually(t, "a snapshot", func() bool { return statesMatch(c, m) })
 		assert.Empty(t, sees(c, testGroup).Unreadable)
 	})
 }
 
-func TestAnObserverGoesOnAfterTheTopicWasMadeAgain(t *testing.T) {
+func TestObserverResumesAfterCoordinationTopicRecreation(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.member("a", testGroup, "t")
@@ -142,11 +146,11 @@ func TestAnObserverGoesOnAfterTheTopicWasMadeAgain(t *testing.T) {
 		c := b.observer()
 		require.NoError(t, b.RecreateTopic(marshal.MarshalTopic, 32, nil))
 		later := b.member("b", "later", "t")
-		eventually(t, "both groups in the new log", func() bool { return holds(m) == 4 && agrees(c, m) && agrees(c, later) })
+		eventually(t, "both groups in the re-created topic", func() bool { return holds(m) == 4 && statesMatch(c, m) && statesMatch(c, later) })
 	})
 }
 
-func TestDialingAnObserverEndsWithItsContext(t *testing.T) {
+func TestObserverDialEndsWithItsContext(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.member("a", testGroup, "t")
@@ -160,7 +164,7 @@ func TestDialingAnObserverEndsWithItsContext(t *testing.T) {
 	})
 }
 
-func TestAClusterTellsTheStateOfItsOwnGroups(t *testing.T) {
+func TestClusterStateListsOnlyItsOwnGroups(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.member("a", "others", "t")
@@ -179,6 +183,6 @@ func TestAClusterTellsTheStateOfItsOwnGroups(t *testing.T) {
 		assert.Equal(t, "one", states[0].Group)
 		assert.Equal(t, "two", states[1].Group)
 		assert.Len(t, states[0].Keys, 4)
-		assert.Zero(t, states[0].Instances[0].Silent, "our own")
+		assert.Zero(t, states[0].Instances[0].Silent, "the cluster's own member is never silent")
 	})
 }

@@ -12,22 +12,22 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// Where a partition begins that the group has no position for.
+// These tests cover where a partition starts when the group has no committed offset for it.
 
-func TestAStartAtATime(t *testing.T) {
+func TestStartAtBeginsAtTheFirstRecordAtOrAfterTheTime(t *testing.T) {
 	base := time.Date(1999, 12, 31, 23, 0, 0, 0, time.UTC) // an hour before the fake clock starts
 	for name, at := range map[string]struct {
 		time  time.Time
 		first int64
 	}{
-		"before all":       {base.Add(-time.Hour), 0},
-		"before 1970":      {time.UnixMilli(-5), 0},
-		"at a record":      {base.Add(5 * time.Second), 5},
-		"between two":      {base.Add(5*time.Second + 1), 5}, // Kafka knows milliseconds
-		"a ms behind one":  {base.Add(5*time.Second + time.Millisecond), 6},
-		"at the last":      {base.Add(9 * time.Second), 9},
-		"behind the last":  {base.Add(time.Minute), 10},
-		"far in the times": {base.Add(1000 * time.Hour), 10},
+		"before all records":        {base.Add(-time.Hour), 0},
+		"before 1970":               {time.UnixMilli(-5), 0},
+		"at a record":               {base.Add(5 * time.Second), 5},
+		"under 1 ms after a record": {base.Add(5*time.Second + 1), 5}, // Kafka's timestamps have millisecond precision
+		"1 ms after a record":       {base.Add(5*time.Second + time.Millisecond), 6},
+		"at the last record":        {base.Add(9 * time.Second), 9},
+		"after the last record":     {base.Add(time.Minute), 10},
+		"far in the future":         {base.Add(1000 * time.Hour), 10},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
@@ -42,12 +42,12 @@ func TestAStartAtATime(t *testing.T) {
 				m := b.marshaler("a")
 				c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: whole, StartOffset: marshal.StartAt(at.time)}, "t")
 				k, _ := readAll(t, c)
-				eventually(t, "the start, in the log", func() bool {
+				eventually(t, "the start offset in the coordination topic", func() bool {
 					s := m.State().Keys
 					return len(s) > 0 && positionOf(s[0], 0) >= at.first && positionOf(s[len(s)-1], 1) >= at.first
 				})
 				b.ProduceNumbered("t", 2, 10, 1)
-				eventually(t, "from the time on", func() bool { return k.count() == 2*int(11-at.first) })
+				eventually(t, "the messages from the start time on", func() bool { return k.count() == 2*int(11-at.first) })
 				assert.Equal(t, upTo(11)[at.first:], k.offsets("t", 0))
 				assert.Equal(t, upTo(11)[at.first:], k.offsets("t", 1))
 			})
@@ -55,7 +55,7 @@ func TestAStartAtATime(t *testing.T) {
 	}
 }
 
-func TestTimestampsArriveAsTheyAre(t *testing.T) {
+func TestMessageTimestampsArriveUnchanged(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("created", 1, nil))
@@ -79,18 +79,18 @@ func TestTimestampsArriveAsTheyAre(t *testing.T) {
 		}
 		assert.Equal(t, []time.Time{at, at.Add(-time.Second), at.Add(time.Hour)}, read("created"))
 		for _, when := range read("appended") {
-			assert.False(t, when.Before(begin) || when.After(time.Now()), "the broker's time")
+			assert.False(t, when.Before(begin) || when.After(time.Now()), "expected the broker's append time")
 		}
 	})
 }
 
-// standsAt tells whether a partition of t has begun, and stands at an offset.
-func standsAt(c *marshal.Consumer, at int64, partition int32) bool {
+// isAtOffset reports whether c has started a partition of topic t and its Position equals at.
+func isAtOffset(c *marshal.Consumer, at int64, partition int32) bool {
 	next, ok := c.Position("t", partition)
 	return ok && next == at
 }
 
-func TestWhereAStartWasDecidedItStaysForWhoeverComesNext(t *testing.T) {
+func TestStartLatestOffsetIsKeptForTheNextOwner(t *testing.T) {
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -98,40 +98,41 @@ func TestWhereAStartWasDecidedItStaysForWhoeverComesNext(t *testing.T) {
 		o := marshal.ConsumerOptions{ClaimEntireTopic: whole, StartOffset: marshal.StartLatest}
 		m := b.marshaler("a")
 		b.consumer(m, o, "t")
-		eventually(t, "the start, in the log", func() bool {
+		eventually(t, "the start offset in the coordination topic", func() bool {
 			s := m.State().Keys
 			return len(s) == 1 && s[0].Instance != "" && positionOf(s[0], 0) == 10
 		})
 		b.crash(m) // without a commit
 		b.ProduceNumbered("t", 1, 10, 5)
 		k, _ := readAll(t, b.consumer(b.marshaler("b"), o, "t"))
-		eventually(t, "what came in between", func() bool { return k.count() == 5 })
+		eventually(t, "the messages produced between the two owners", func() bool { return k.count() == 5 })
 		assert.Equal(t, upTo(15)[10:], k.offsets("t", 0))
 	})
 }
 
-// The same where the first run dies before a heartbeat of its own has told where it began.
-func TestWhatWasInHandAtAFirstStartBehindTheNewestComesAgain(t *testing.T) {
+// The start offset also survives if the first owner crashes before any of its heartbeats has recorded that offset.
+func TestStartLatestRedeliversTheFirstMessageAfterACrash(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)
 		o := marshal.ConsumerOptions{StartOffset: marshal.StartLatest}
 		m := b.marshaler("a")
 		c := b.consumer(m, o, "t")
-		eventually(t, "a start", func() bool { return standsAt(c, 10, 0) })
+		eventually(t, "the partition to start", func() bool { return isAtOffset(c, 10, 0) })
 		b.ProduceNumbered("t", 1, 10, 1)
 		msg, err := c.FetchMessage(within(t, patience))
 		require.NoError(t, err)
 		require.EqualValues(t, 10, msg.Offset)
 		b.crash(m)
 		k, _ := readAll(t, b.consumer(b.marshaler("b"), o, "t"))
-		eventually(t, "it", func() bool { return k.count() == 1 })
+		eventually(t, "the message to be redelivered", func() bool { return k.count() == 1 })
 		assert.Equal(t, []int64{10}, k.offsets("t", 0))
 	})
 }
 
-// Who joins after a topic has grown cannot see what there was at first: its members tell it.
-func TestPartitionsThatAppearedBeforeAMemberCameBeginAtTheirFirstRecord(t *testing.T) {
+// A member that joins after a topic has grown cannot see which partitions the topic had at first. It
+// learns that from the other members.
+func TestStartLatestLateJoinerReadsAddedPartitionsFromTheStart(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 2, nil))
@@ -139,13 +140,13 @@ func TestPartitionsThatAppearedBeforeAMemberCameBeginAtTheirFirstRecord(t *testi
 		o := marshal.ConsumerOptions{StartOffset: marshal.StartLatest, MaximumClaims: 3}
 		m := b.marshaler("a")
 		c := b.consumer(m, o, "t")
-		eventually(t, "a start of both", func() bool { return standsAt(c, 10, 0) && standsAt(c, 10, 1) })
+		eventually(t, "both partitions to start", func() bool { return isAtOffset(c, 10, 0) && isAtOffset(c, 10, 1) })
 		b.AddPartitions("t", 6)
 		b.ProduceNumbered("t", 6, 10, 5)
-		eventually(t, "three", func() bool { return holds(m) == 3 && len(m.State().Keys) == 6 })
+		eventually(t, "a to own three of the six partitions", func() bool { return holds(m) == 3 && len(m.State().Keys) == 6 })
 		other := b.marshaler("b")
 		k, _ := readAll(t, b.consumer(other, o, "t"))
-		eventually(t, "all of the other three", func() bool { return k.count() == 15 })
+		eventually(t, "all messages of the other three partitions", func() bool { return k.count() == 15 })
 		for p := range int32(6) {
 			if holderOf(other, "t", p) == "b" {
 				assert.Equal(t, upTo(5), k.offsets("t", p), "partition %d", p)
@@ -154,7 +155,7 @@ func TestPartitionsThatAppearedBeforeAMemberCameBeginAtTheirFirstRecord(t *testi
 	})
 }
 
-func TestPartitionsThatAppearWhileNobodyRunsBeginAtTheirFirstRecord(t *testing.T) {
+func TestStartLatestReadsPartitionsAddedWhileStoppedFromTheStart(t *testing.T) {
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 2, nil))
@@ -162,13 +163,13 @@ func TestPartitionsThatAppearWhileNobodyRunsBeginAtTheirFirstRecord(t *testing.T
 		o := marshal.ConsumerOptions{ClaimEntireTopic: whole, StartOffset: marshal.StartLatest}
 		m := b.marshaler("a")
 		c := b.consumer(m, o, "t")
-		eventually(t, "a start of both", func() bool { return standsAt(c, 10, 0) && standsAt(c, 10, 1) })
+		eventually(t, "both partitions to start", func() bool { return isAtOffset(c, 10, 0) && isAtOffset(c, 10, 1) })
 		require.NoError(t, c.Flush(within(t, patience)))
 		m.Terminate()
 		b.AddPartitions("t", 4)
 		b.ProduceNumbered("t", 4, 10, 5)
 		k, _ := readAll(t, b.consumer(b.marshaler("b"), o, "t"))
-		eventually(t, "all that the group has not seen", func() bool { return k.count() == 20 })
+		eventually(t, "all messages that the group has not seen", func() bool { return k.count() == 20 })
 		assert.Equal(t, upTo(15)[10:], k.offsets("t", 0))
 		assert.Equal(t, upTo(5), k.offsets("t", 3))
 	})

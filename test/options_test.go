@@ -28,7 +28,7 @@ import (
 func TestValidateNamesEachBadField(t *testing.T) {
 	huge := math.MaxInt
 	if strconv.IntSize == 32 {
-		huge = -1 // no int is too large there
+		huge = -1 // no 32-bit int is too large, so use another invalid value
 	}
 	for name, bad := range map[string][]marshal.ConsumerOptions{
 		"MaximumClaims":    {{MaximumClaims: -1}, {MaximumClaims: huge}},
@@ -54,18 +54,18 @@ func TestValidateNamesEachBadField(t *testing.T) {
 			err := o.Validate()
 			if assert.Error(t, err, "%s %+v", name, o) {
 				assert.Contains(t, err.Error(), "marshal: "+name+" is ", "%+v", o)
-				assert.NotContains(t, err.Error(), "\n", "nothing else is wrong: %+v", o)
+				assert.NotContains(t, err.Error(), "\n", "expected only one error: %+v", o)
 			}
 		}
 	}
 	err := marshal.ConsumerOptions{Weight: -1, MaxWait: -1, StartOffset: -9}.Validate()
 	for _, name := range []string{"Weight", "MaxWait", "StartOffset"} {
-		assert.ErrorContains(t, err, name, "all of them at once")
+		assert.ErrorContains(t, err, name, "Validate must report all bad fields at once")
 	}
 	assert.NoError(t, marshal.ConsumerOptions{}.Validate())
 }
 
-func TestTheZeroOptionsAreTheDefaults(t *testing.T) {
+func TestZeroConsumerOptionsSelectTheDefaults(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
@@ -73,7 +73,7 @@ func TestTheZeroOptionsAreTheDefaults(t *testing.T) {
 		require.NoError(t, err)
 		assert.Equal(t, marshal.NewConsumerOptions(), c.Options())
 		v := reflect.ValueOf(marshal.NewConsumerOptions())
-		for i := range v.NumField() { // a number that is 0 by default means something of its own
+		for i := range v.NumField() { // every field has a non-zero default, unless zero is a meaningful value for it
 			name, f := v.Type().Field(i).Name, v.Field(i)
 			if f.Kind() != reflect.Bool && !strings.Contains("MaximumClaims StartOffset OnOutOfRange IsolationLevel StallTimeout TopicPattern ExcludePattern Hooks", name) {
 				assert.NotZero(t, f.Interface(), name)
@@ -82,7 +82,7 @@ func TestTheZeroOptionsAreTheDefaults(t *testing.T) {
 	})
 }
 
-func TestWeightsAreTheProportionOfTheShares(t *testing.T) {
+func TestWeightSetsTheProportionOfClaims(t *testing.T) {
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		topics, partitions := 1, int32(12)
@@ -98,19 +98,19 @@ func TestWeightsAreTheProportionOfTheShares(t *testing.T) {
 		b.consumer(m1, marshal.ConsumerOptions{ClaimEntireTopic: whole, Weight: 3}, names...)
 		b.consumer(m2, marshal.ConsumerOptions{ClaimEntireTopic: whole, Weight: 2}, names...)
 		b.consumer(m3, marshal.ConsumerOptions{ClaimEntireTopic: whole}, names...)
-		eventually(t, "six, four, two", func() bool { return holds(m1) == 6 && holds(m2) == 4 && holds(m3) == 2 })
+		eventually(t, "six, four and two claims", func() bool { return holds(m1) == 6 && holds(m2) == 4 && holds(m3) == 2 })
 	})
 }
 
-func TestMaximumClaimsCountsTopicsThatAreClaimedAsAWhole(t *testing.T) {
+func TestMaximumClaimsCountsWholeTopics(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t", "u", "v")
 		m1, m2 := b.marshaler("a"), b.marshaler("b")
 		o := marshal.ConsumerOptions{ClaimEntireTopic: true, MaximumClaims: 1}
 		b.consumer(m1, o, "t", "u", "v")
 		b.consumer(m2, o, "t", "u", "v")
-		eventually(t, "one each", func() bool { return holds(m1) == 1 && holds(m2) == 1 })
-		eventually(t, "one that nobody may have", func() bool {
+		eventually(t, "one topic for each member", func() bool { return holds(m1) == 1 && holds(m2) == 1 })
+		eventually(t, "a topic that MaximumClaims leaves unclaimed", func() bool {
 			free := 0
 			for _, k := range m1.State().Keys {
 				if k.Instance == "" && strings.Contains(k.Why, "maximum") {
@@ -120,12 +120,12 @@ func TestMaximumClaimsCountsTopicsThatAreClaimedAsAWhole(t *testing.T) {
 			return free > 0
 		})
 		m1.Terminate()
-		eventually(t, "the other has its one", func() bool { return holds(m2) == 1 })
+		eventually(t, "b to own one topic", func() bool { return holds(m2) == 1 })
 		assert.Equal(t, 1, holds(m2))
 	})
 }
 
-func TestGreedyClaimsTakeAllThatIsFreeAndKeepIt(t *testing.T) {
+func TestGreedyClaimsTakesAndKeepsAllFreePartitions(t *testing.T) {
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t, "t", "u")
 		all := 8
@@ -134,24 +134,24 @@ func TestGreedyClaimsTakeAllThatIsFreeAndKeepIt(t *testing.T) {
 		}
 		m1, m2 := b.marshaler("a"), b.marshaler("b")
 		b.consumer(m1, marshal.ConsumerOptions{ClaimEntireTopic: whole, GreedyClaims: true}, "t", "u")
-		eventually(t, "all", func() bool { return holds(m1) == all })
+		eventually(t, "a to own everything", func() bool { return holds(m1) == all })
 		c2 := b.consumer(m2, marshal.ConsumerOptions{ClaimEntireTopic: whole}, "t", "u")
-		eventually(t, "the other, with heartbeats", func() bool {
+		eventually(t, "a to see b's heartbeats", func() bool {
 			s := m1.State()
 			return len(s.Instances) == 2 && s.Instances[1].LastHeartbeat.After(time.Now().Add(-testTTL))
 		})
 		require.NoError(t, b.CreateTopic("v", 2, nil))
 		m3 := b.marshaler("c")
 		b.consumer(m3, marshal.ConsumerOptions{ClaimEntireTopic: whole}, "v")
-		eventually(t, "the group has gone on", func() bool { return holds(m3) > 0 })
-		assert.Equal(t, all, holds(m1), "nothing is balanced away")
+		eventually(t, "the third member to claim its topic", func() bool { return holds(m3) > 0 })
+		assert.Equal(t, all, holds(m1), "balancing must not take anything from a greedy member")
 		m1.Terminate()
-		eventually(t, "all at the other", func() bool { return holds(m2) == all })
+		eventually(t, "b to own everything", func() bool { return holds(m2) == all })
 		assert.True(t, c2.Terminate(true))
 	})
 }
 
-func TestLimitsInFlightArePerPartitionInWholeTopicsToo(t *testing.T) {
+func TestMaxInFlightIsPerPartitionInWholeTopicClaims(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for _, strict := range []bool{false, true} {
 			b := newEnv(t, "t")
@@ -184,7 +184,7 @@ func TestLimitsInFlightArePerPartitionInWholeTopicsToo(t *testing.T) {
 	})
 }
 
-func TestWhatAFetchAsksForIsWhatTheOptionsSay(t *testing.T) {
+func TestFetchRequestsUseTheConsumerOptions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		asked := make(chan kmsg.FetchRequest, 1000)
@@ -196,7 +196,7 @@ func TestWhatAFetchAsksForIsWhatTheOptionsSay(t *testing.T) {
 			return true
 		}})
 		b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MaxWait: 234 * time.Millisecond, MinBytes: 12, MaxBytes: 34567}, "t")
-		for { // the first ones of a partition that begins do not wait
+		for { // the first fetches of a newly started partition do not wait for MaxWait
 			select {
 			case r := <-asked:
 				assert.EqualValues(t, 12, r.MinBytes)
@@ -207,13 +207,13 @@ func TestWhatAFetchAsksForIsWhatTheOptionsSay(t *testing.T) {
 				}
 				assert.Less(t, r.MaxWaitMillis, int32(234))
 			case <-time.After(patience):
-				require.Fail(t, "no long poll")
+				require.Fail(t, "no Fetch request used MaxWait")
 			}
 		}
 	})
 }
 
-func TestMinBytesAreWaitedForUpToMaxWait(t *testing.T) {
+func TestFetchWaitsForMinBytesUpToMaxWait(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -222,26 +222,26 @@ func TestMinBytesAreWaitedForUpToMaxWait(t *testing.T) {
 		asked := b.asked(kmsg.Fetch, "t")
 		eventually(t, "a long poll", func() bool { return asked() > 2 })
 		b.ProduceNumbered("t", 1, 0, 1)
-		eventually(t, "one that is alone, when the time is over", func() bool { return k.count() == 1 })
+		eventually(t, "a single small message, after MaxWait", func() bool { return k.count() == 1 })
 		_, err := b.Fill("t", 0, 20, 1000)
 		require.NoError(t, err)
-		eventually(t, "enough", func() bool { return k.count() == 21 })
+		eventually(t, "the messages that exceed MinBytes", func() bool { return k.count() == 21 })
 	})
 }
 
-func TestCommitIntervalIsHowSoonAPositionIsInBothPlaces(t *testing.T) {
+func TestCommitIntervalAppliesToKafkaAndTheCoordinationTopic(t *testing.T) {
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
 		b.ProduceNumbered("t", 1, 0, 10)
-		m := b.marshaler("a", marshal.WithLease(30*time.Second, 6*time.Second)) // heartbeats of their own are no help
+		m := b.marshaler("a", marshal.WithLease(30*time.Second, 6*time.Second)) // regular heartbeats are too rare to save the offset in time
 		c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: whole, CommitInterval: 50 * time.Millisecond}, "t")
 		for want := range int64(3) {
 			msg, err := c.FetchMessage(within(t, patience))
 			require.NoError(t, err)
 			require.NoError(t, msg.Commit())
 			began := time.Now()
-			eventually(t, "both", func() bool {
+			eventually(t, "the offset in both Kafka and the coordination topic", func() bool {
 				at, _, _ := b.Committed(testGroup, "t", 0)
 				return at == want+1 && positionOf(m.State().Keys[0], 0) == want+1
 			})
@@ -250,7 +250,7 @@ func TestCommitIntervalIsHowSoonAPositionIsInBothPlaces(t *testing.T) {
 	})
 }
 
-func TestALongCommitIntervalIsKept(t *testing.T) {
+func TestLongCommitIntervalDefersKafkaCommitsUntilFlush(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -272,7 +272,7 @@ func TestALongCommitIntervalIsKept(t *testing.T) {
 	})
 }
 
-func TestWatchIntervalIsHowOftenTopicsAreAskedFor(t *testing.T) {
+func TestWatchIntervalSetsHowOftenMetadataIsRequested(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t", "u")
 		m := b.marshaler("a")
@@ -284,8 +284,8 @@ func TestWatchIntervalIsHowOftenTopicsAreAskedFor(t *testing.T) {
 		eventually(t, "messages", func() bool { return k.count() == 4 })
 		at := often()
 		before := never()
-		eventually(t, "many looks", func() bool { return often() >= at+20 })
-		assert.Equal(t, before, never(), "nothing is missing, so nobody looks")
+		eventually(t, "20 more metadata requests", func() bool { return often() >= at+20 })
+		assert.Equal(t, before, never(), "topic u is not missing, so its metadata must not be requested again")
 	})
 }
 
@@ -300,17 +300,17 @@ func TestSeveralTopicsInOneConsumer(t *testing.T) {
 		o := marshal.ConsumerOptions{ClaimEntireTopic: whole, IsolationLevel: sarama.ReadCommitted}
 		k1, _ := readAll(t, b.consumer(m1, o, "one", "two", "three"))
 		k2, _ := readAll(t, b.consumer(m2, o, "three", "one", "two"))
-		eventually(t, "all", func() bool { return k1.count()+k2.count() >= 60 })
+		eventually(t, "all messages", func() bool { return k1.count()+k2.count() >= 60 })
 		keys := 6
 		if whole {
 			keys = 3
 		}
-		eventually(t, "shared out", func() bool { return holds(m1)+holds(m2) == keys && holds(m1) >= keys/2 && holds(m2) >= keys/2 })
+		eventually(t, "a balanced assignment", func() bool { return holds(m1)+holds(m2) == keys && holds(m1) >= keys/2 && holds(m2) >= keys/2 })
 	})
 }
 
-// FuzzOptions: what Validate refuses NewConsumer refuses with the same words, and with everything else a topic can be read, committed
-// and left.
+// FuzzOptions checks that NewConsumer rejects whatever Validate rejects, with the same error text. With
+// any other options, a consumer can read a topic, commit and terminate.
 func FuzzOptions(f *testing.F) {
 	const messages = 20
 	b := newEnv(f)
@@ -340,7 +340,7 @@ func FuzzOptions(f *testing.F) {
 		}
 		invalid := o.Validate()
 		if invalid == nil {
-			o.MaxWait = min(o.MaxWait, 20*time.Millisecond) // what the broker waits for by order tells nothing
+			o.MaxWait = min(o.MaxWait, 20*time.Millisecond) // a longer wait at the broker would only slow the test down
 		}
 		m, err := cluster.NewMarshaler("a", fmt.Sprint("g", runs.Add(1)))
 		require.NoError(t, err)
@@ -351,7 +351,7 @@ func FuzzOptions(f *testing.F) {
 			return
 		}
 		require.NoError(t, err)
-		require.NoError(t, c.Options().Validate(), "what was made of them")
+		require.NoError(t, c.Options().Validate(), "the effective options must be valid too")
 		if o.StartOffset == marshal.StartEarliest {
 			ctx := within(t, patience)
 			for i := range int64(messages) {
@@ -366,7 +366,7 @@ func FuzzOptions(f *testing.F) {
 	})
 }
 
-func TestALeaseIsAsLongAsTheOptionSaysAndRenewedEachHeartbeat(t *testing.T) {
+func TestWithLeaseSetsTheTTLAndHeartbeatInterval(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		m := b.marshaler("a", marshal.WithLease(10*time.Second, 30*time.Millisecond))
@@ -377,11 +377,11 @@ func TestALeaseIsAsLongAsTheOptionSaysAndRenewedEachHeartbeat(t *testing.T) {
 			eventually(t, "a heartbeat", func() bool { return m.State().Instances[0].LastHeartbeat.After(last) })
 			last = m.State().Instances[0].LastHeartbeat
 		}
-		assert.Less(t, time.Since(began), marshal.HeartbeatInterval+time.Second, "ten of them")
+		assert.Less(t, time.Since(began), marshal.HeartbeatInterval+time.Second, "ten heartbeats took too long")
 	})
 }
 
-func TestAnotherCoordinationTopicIsAnotherWorld(t *testing.T) {
+func TestWithTopicSeparatesGroupsOfTheSameName(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m1 := b.marshaler("a")
@@ -389,14 +389,14 @@ func TestAnotherCoordinationTopicIsAnotherWorld(t *testing.T) {
 		b.AuditTopic("other")
 		b.consumer(m1, marshal.ConsumerOptions{}, "t")
 		b.consumer(m2, marshal.ConsumerOptions{}, "t")
-		eventually(t, "all partitions in both", func() bool { return holds(m1) == 4 && holds(m2) == 4 })
+		eventually(t, "each member to own all partitions", func() bool { return holds(m1) == 4 && holds(m2) == 4 })
 		assert.Len(t, m1.State().Instances, 1)
-		assert.ElementsMatch(t, []string{marshal.MarshalTopic, "t"}, m2.Topics(), "its own coordination topic is none of them")
+		assert.ElementsMatch(t, []string{marshal.MarshalTopic, "t"}, m2.Topics(), "Topics must omit the member's own coordination topic")
 		assert.Len(t, b.Kfake().PartitionInfos("other"), 32)
 	})
 }
 
-func TestWithoutTopicCreationNothingIsMadeOrGrown(t *testing.T) {
+func TestWithoutTopicCreationNeitherCreatesNorGrowsTheTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		_, err := marshal.DialContext(within(t, patience), "a", b.Addrs(), b.network(), marshal.WithoutTopicCreation(), marshal.WithLogger(testutil.Logger(t)))
@@ -414,7 +414,7 @@ func TestWithoutTopicCreationNothingIsMadeOrGrown(t *testing.T) {
 	})
 }
 
-func TestTheConfigurationIsTakenFromAndNotChanged(t *testing.T) {
+func TestWithSaramaConfigIsUsedButNotModified(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		own := memnet.Configure(t, nil)
@@ -423,18 +423,18 @@ func TestTheConfigurationIsTakenFromAndNotChanged(t *testing.T) {
 		name := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Cut})
 		m := b.marshaler("a", marshal.WithSaramaConfig(own))
 		assert.Equal(t, 4, m.Partitions("t"))
-		assert.Zero(t, name.Hits(), "its ClientID is that of the connections")
+		assert.Zero(t, name.Hits(), "the connections must use the config's ClientID")
 		assert.Equal(t, before.ClientID, own.ClientID)
 		assert.Equal(t, before.Version, own.Version)
 		assert.Equal(t, before.Net.DialTimeout, own.Net.DialTimeout)
-		assert.Equal(t, "a", m.ClientID(), "that of the group is another thing")
+		assert.Equal(t, "a", m.ClientID(), "the client ID in the group is independent of the config")
 	})
 }
 
-func TestTerminatingAClusterHandsOverWhatItsMarshalersHold(t *testing.T) {
+func TestClusterTerminateHandsOverAllPartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t", "u")
-		long := marshal.WithLease(30*time.Second, 0) // which nobody waits for
+		long := marshal.WithLease(30*time.Second, 0) // the handover must not wait for this lease to expire
 		c, err := marshal.Dial("a", b.Addrs(), b.network(), long, marshal.WithLogger(testutil.Logger(t)))
 		require.NoError(t, err)
 		others := map[string]*marshal.Marshaler{}
@@ -448,7 +448,7 @@ func TestTerminatingAClusterHandsOverWhatItsMarshalersHold(t *testing.T) {
 		c.Terminate()
 		assert.True(t, c.Terminated())
 		for _, m := range others {
-			eventually(t, "all at the other", func() bool { return holds(m) == 4 })
+			eventually(t, "the other member to own all partitions", func() bool { return holds(m) == 4 })
 		}
 	})
 }

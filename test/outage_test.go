@@ -15,7 +15,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestAnOutageForEverybodyEvictsNobodyHoweverLong(t *testing.T) {
+func TestGroupWideOutageEvictsNoMember(t *testing.T) {
 	for name, outage := range map[string]func(b *testEnv) (hits func() int, end func()){
 		"the network": func(b *testEnv) (func() int, func()) {
 			f := b.Faults().Add(testutil.Fault{Client: "*", Do: testutil.Cut})
@@ -47,7 +47,7 @@ func TestAnOutageForEverybodyEvictsNobodyHoweverLong(t *testing.T) {
 			})
 			hits, end := outage(r.testEnv)
 			writes.Remove()
-			eventually(t, "trust that ends", func() bool { return !leaseValid(m1) && !leaseValid(m2) })
+			eventually(t, "both leases to expire", func() bool { return !leaseValid(m1) && !leaseValid(m2) })
 			testenv.WaitTicks(t, 2, testTTL) // the outage lasts about three leases
 			eventually(t, "refused requests", func() bool { return hits() > 0 })
 			r.produce("t", 4, 100)

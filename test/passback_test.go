@@ -11,7 +11,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv"
 )
 
-func TestAPartitionThatIsPassedBackIsReportedInTheLogAndByWhy(t *testing.T) {
+func TestPassedBackPartitionIsLoggedAndReportedAsAProblem(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		log, seen := testenv.CaptureLogs(t)
@@ -25,7 +25,7 @@ func TestAPartitionThatIsPassedBackIsReportedInTheLogAndByWhy(t *testing.T) {
 		for deadline := time.Now().Add(patience); !reported && time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
 			old.Heartbeat()
 			for _, k := range m.State().Keys {
-				if k.Client == "old" && k.Epoch > released[k.Partition] { // it frees the partition, and so a claims it again
+				if k.Client == "old" && k.Epoch > released[k.Partition] { // the fake member releases the partition, so member a claims it again
 					old.ReleaseAt(lease.Key{Topic: k.Topic, Partition: k.Partition}, k.Epoch, 0)
 					released[k.Partition] = k.Epoch
 				}

@@ -84,7 +84,7 @@ func TestPatternNoticesRecreationDuringTheDrain(t *testing.T) {
 	})
 }
 
-func TestPatternExclusions(t *testing.T) {
+func TestPatternSkipsInternalAndAlreadyConsumedTopics(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "a", "b", "taken", "__remote_log_metadata")
 		m := b.marshaler("a", marshal.WithTopic("coordination"))

@@ -12,7 +12,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv"
 )
 
-func TestWhatIsInFlightWhenAPartitionIsPausedGoesOn(t *testing.T) {
+func TestPauseLetsMessagesInFlightFinish(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -40,7 +40,7 @@ func TestWhatIsInFlightWhenAPartitionIsPausedGoesOn(t *testing.T) {
 	})
 }
 
-func TestAPauseSurvivesAReclaim(t *testing.T) {
+func TestPauseSurvivesAReclaim(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m1 := b.marshaler("a")
@@ -50,7 +50,7 @@ func TestAPauseSurvivesAReclaim(t *testing.T) {
 		c1.Pause("t")
 		m2 := b.marshaler("b")
 		b.consumer(m2, marshal.ConsumerOptions{}, "t")
-		eventually(t, "two each", func() bool { return holds(m1) == 2 && holds(m2) == 2 })
+		eventually(t, "two partitions for each member", func() bool { return holds(m1) == 2 && holds(m2) == 2 })
 		m2.Terminate()
 		b.ProduceNumbered("t", 4, 0, 10)
 		eventually(t, "every partition again", func() bool {
@@ -62,14 +62,14 @@ func TestAPauseSurvivesAReclaim(t *testing.T) {
 			return true
 		})
 		c1.Resume("t", 3)
-		eventually(t, "the one that was resumed", func() bool { return k1.count() == 10 })
+		eventually(t, "the messages of the resumed partition", func() bool { return k1.count() == 10 })
 		assert.Equal(t, upTo(10), k1.offsets("t", 3))
 		c1.Resume("t")
-		eventually(t, "all", func() bool { return k1.count() == 40 })
+		eventually(t, "all messages", func() bool { return k1.count() == 40 })
 	})
 }
 
-func TestPositionIsWhereTheFinishedPrefixEnds(t *testing.T) {
+func TestPositionIsTheFirstUncommittedOffset(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -85,7 +85,7 @@ func TestPositionIsWhereTheFinishedPrefixEnds(t *testing.T) {
 		require.NoError(t, got[1].Commit())
 		at, held := c.Position("t", 0)
 		assert.True(t, held)
-		assert.Zero(t, at, "the first is not finished")
+		assert.Zero(t, at, "the first message is still uncommitted")
 		require.NoError(t, got[0].Commit())
 		at, _ = c.Position("t", 0)
 		assert.EqualValues(t, 2, at)
@@ -106,12 +106,12 @@ func TestPositionIsWhereTheFinishedPrefixEnds(t *testing.T) {
 	})
 }
 
-func TestPausesAreHeardAndShown(t *testing.T) {
+func TestPauseAndResumeAppearInEventsStatsAndLogs(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		log, seen := testenv.CaptureLogs(t)
 		c := b.consumer(b.marshaler("a", marshal.WithLogger(log)), marshal.ConsumerOptions{}, "t")
-		eventually(t, "begun", func() bool { return len(c.Stats().Partitions) == 4 })
+		eventually(t, "all partitions to start", func() bool { return len(c.Stats().Partitions) == 4 })
 		heard := listen(t, c)
 		paused := func() (is []bool) {
 			for _, p := range c.Stats().Partitions {
@@ -119,45 +119,45 @@ func TestPausesAreHeardAndShown(t *testing.T) {
 			}
 			return is
 		}
-		type told struct {
-			kind marshal.EventKind
-			of   int32
+		type pauseEvent struct {
+			kind      marshal.EventKind
+			partition int32
 		}
-		var want []told
-		tells := func(ts ...told) {
+		var want []pauseEvent
+		expectEvents := func(ts ...pauseEvent) {
 			t.Helper()
 			want = append(want, ts...)
-			eventually(t, "told", func() bool { return len(heard.of(marshal.PartitionPaused, marshal.PartitionResumed)) == len(want) })
+			eventually(t, "the pause and resume events", func() bool { return len(heard.of(marshal.PartitionPaused, marshal.PartitionResumed)) == len(want) })
 			for i, e := range heard.of(marshal.PartitionPaused, marshal.PartitionResumed) {
-				require.Equal(t, want[i], told{e.Kind, e.Partition})
+				require.Equal(t, want[i], pauseEvent{e.Kind, e.Partition})
 				require.Equal(t, "t", e.Topic)
 			}
 		}
 		c.Pause("t", 1, 2)
-		tells(told{marshal.PartitionPaused, 1}, told{marshal.PartitionPaused, 2})
+		expectEvents(pauseEvent{marshal.PartitionPaused, 1}, pauseEvent{marshal.PartitionPaused, 2})
 		assert.Equal(t, []bool{false, true, true, false}, paused())
-		eventually(t, "a line", func() bool { return seen.Has("info", "t/2 is paused by the application") })
+		eventually(t, "a log line for the pause", func() bool { return seen.Has("info", "t/2 is paused by the application") })
 		c.Pause("t", 1, 3)
-		tells(told{marshal.PartitionPaused, 3})
+		expectEvents(pauseEvent{marshal.PartitionPaused, 3})
 		c.Resume("t", 0, 1)
-		tells(told{marshal.PartitionResumed, 1})
+		expectEvents(pauseEvent{marshal.PartitionResumed, 1})
 		assert.Equal(t, []bool{false, false, true, true}, paused())
 		c.Pause("t")
 		c.Pause("t")
-		tells(told{marshal.PartitionPaused, -1})
+		expectEvents(pauseEvent{marshal.PartitionPaused, -1})
 		assert.Equal(t, []bool{true, true, true, true}, paused())
 		c.Resume("t", 0)
 		c.Resume("t")
 		c.Resume("t")
-		tells(told{marshal.PartitionResumed, 0}, told{marshal.PartitionResumed, -1})
+		expectEvents(pauseEvent{marshal.PartitionResumed, 0}, pauseEvent{marshal.PartitionResumed, -1})
 		assert.Equal(t, []bool{false, false, false, false}, paused())
-		eventually(t, "a line", func() bool { return seen.Has("info", "t (whole) is resumed by the application") })
+		eventually(t, "a log line for the resume", func() bool { return seen.Has("info", "t (whole) is resumed by the application") })
 		c.Pause("other")
 		c.Terminate(true)
 		c.Pause("t")
 		<-heard.done
-		tells()
-		eventually(t, "a line for each", func() bool { return seen.Count("info", "by the application") >= len(want) })
+		expectEvents()
+		eventually(t, "a log line for each event", func() bool { return seen.Count("info", "by the application") >= len(want) })
 		assert.Equal(t, len(want), seen.Count("info", "by the application"))
 	})
 }

@@ -106,12 +106,12 @@ func TestPoisonMessageHangsTwoWorkersAtMost(t *testing.T) {
 
 			workers[first].Terminate()
 			start(first)
-			eventually(t, "the restarted worker has a share", func() bool { return holds(workers[first]) >= 2 })
+			eventually(t, "the restarted worker to own partitions", func() bool { return holds(workers[first]) >= 2 })
 			assert.Equal(t, second.Epoch, keyOf(workers[first], "t", 0).Epoch)
 
 			cure()
 			b.WaitCommitted("t", 0, 20)
-			eventually(t, "the recovered worker has its share", balanced)
+			eventually(t, "the recovered worker to own two partitions", balanced)
 			assert.EqualValues(t, 2, visits.Load())
 		})
 	}

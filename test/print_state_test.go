@@ -45,11 +45,11 @@ func loggingMember(t *testing.T, hook logHook) (*marshal.Marshaler, *marshal.Con
 
 func slowly(*logrus.Entry) { time.Sleep(10 * time.Millisecond) }
 
-// badTopic makes ClaimPartition log a line with that name.
+// badTopic is an invalid topic name. ClaimPartition logs a line that contains it.
 const badTopic = "not a topic"
 
 // The process may exit as soon as PrintState has returned, as with log.Fatal.
-func TestPrintStateWritesItsLinesAfterTheEarlierOnesBeforeItReturns(t *testing.T) {
+func TestPrintStateFlushesItsLinesInOrderBeforeReturning(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		m, c, seen := loggingMember(t, slowly)
 		for _, printState := range []func(){m.PrintState, c.PrintState} {
@@ -69,7 +69,7 @@ func TestPrintStateWritesItsLinesAfterTheEarlierOnesBeforeItReturns(t *testing.T
 	})
 }
 
-func TestABlockedLoggerCostsPrintStateOneSecondInAll(t *testing.T) {
+func TestPrintStateWaitsOneSecondInTotalForABlockedLogger(t *testing.T) {
 	for _, terminated := range []bool{false, true} {
 		simulateSubtest(t, fmt.Sprint("terminated=", terminated), func(t *testing.T) {
 			var blocked atomic.Bool
@@ -93,12 +93,12 @@ func TestABlockedLoggerCostsPrintStateOneSecondInAll(t *testing.T) {
 			synctest.Wait()
 			before := seen.Count("info", "group "+testGroup+" at offset")
 			m.PrintState()
-			assert.Equal(t, before+1, seen.Count("info", "group "+testGroup+" at offset"), "it waits again")
+			assert.Equal(t, before+1, seen.Count("info", "group "+testGroup+" at offset"), "PrintState must wait for the logger again once it is unblocked")
 		})
 	}
 }
 
-func TestALogHookMayCallPrintState(t *testing.T) {
+func TestPrintStateCanBeCalledFromALogHook(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		var member atomic.Pointer[marshal.Marshaler]
 		m, _, seen := loggingMember(t, func(e *logrus.Entry) {
@@ -111,13 +111,13 @@ func TestALogHookMayCallPrintState(t *testing.T) {
 		for range 10 {
 			require.False(t, m.ClaimPartition(badTopic, 0))
 		}
-		eventually(t, "ten states", func() bool { return seen.Count("info", "t/3 next") == 10 })
+		eventually(t, "the state to be printed ten times", func() bool { return seen.Count("info", "t/3 next") == 10 })
 		assert.Less(t, time.Since(began), 2*time.Second)
 	})
 }
 
-// This is how main waits for a Terminate that another goroutine has called.
-func TestASecondTerminateWaitsForTheHandoverAndTheLog(t *testing.T) {
+// A program's main function calls Terminate to wait for a Terminate that another goroutine has called.
+func TestSecondTerminateWaitsForTheHandoverAndTheLogger(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		m, c, seen := loggingMember(t, slowly)
 		messages := c.ConsumeChannel()

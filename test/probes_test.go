@@ -24,18 +24,18 @@ func probeStatus(h http.Handler) int {
 	return response.Code
 }
 
-func TestASlowHandlerAtMaxInFlightIsLive(t *testing.T) {
+func TestLivenessProbePassesForASlowHandlerAtMaxInFlight(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := runEnv(t, "a", "b", "c")
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{MaxInFlight: 2, CommitInterval: 20 * time.Millisecond}, "t")
 		hold(t, c, 2)
-		eventually(t, "a full partition", func() bool { return errors.Is(c.Healthy(), marshal.ErrStalled) })
+		eventually(t, "the partition to reach MaxInFlight", func() bool { return errors.Is(c.Healthy(), marshal.ErrStalled) })
 		assert.Equal(t, http.StatusOK, probeStatus(m.LivenessHandler()))
 	})
 }
 
-func TestAHandlersErrorDoesNotFailAProbe(t *testing.T) {
+func TestLivenessProbeIgnoresHandlerErrors(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		w := runEnv(t, "a").runWorker("a", quickCommits, marshal.RunOptions{}, failFirst(marshal.Permanent(marshal.ErrTerminated)))
 		w.awaitProblem("blocked")
@@ -43,7 +43,7 @@ func TestAHandlersErrorDoesNotFailAProbe(t *testing.T) {
 	})
 }
 
-func TestProbeHandlers(t *testing.T) {
+func TestLivenessAndReadinessProbeStatuses(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 1)

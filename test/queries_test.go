@@ -11,7 +11,7 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-func TestPartitionsAndTopicsAreTheClustersOwn(t *testing.T) {
+func TestPartitionsAndTopicsReturnCurrentMetadata(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t", "a")
 		m := b.marshaler("m")
@@ -19,7 +19,7 @@ func TestPartitionsAndTopicsAreTheClustersOwn(t *testing.T) {
 		assert.Zero(t, m.Partitions("none"))
 		assert.Equal(t, []string{"a", "t"}, m.Topics())
 		b.AddPartitions("t", 6)
-		assert.Equal(t, 6, m.Partitions("t"), "as they are now")
+		assert.Equal(t, 6, m.Partitions("t"), "expected the current partition count")
 		require.NoError(t, b.CreateTopic("new", 2, nil))
 		assert.Contains(t, m.Topics(), "new")
 		m.Terminate()
@@ -28,21 +28,21 @@ func TestPartitionsAndTopicsAreTheClustersOwn(t *testing.T) {
 	})
 }
 
-func TestWhoHoldsAPartitionAndWhoHeldItLast(t *testing.T) {
+func TestGetPartitionClaimReportsCurrentAndLastOwner(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
 		m1, m2 := b.marshaler("a"), b.marshaler("b")
 		assert.False(t, m2.IsClaimed("t", 0))
 		assert.Zero(t, m2.GetPartitionClaim("t", 0))
-		assert.Zero(t, m2.GetLastPartitionClaim("t", 0), "nobody ever had it")
+		assert.Zero(t, m2.GetLastPartitionClaim("t", 0), "the partition has never had an owner")
 
 		before := time.Now().Unix()
 		c := b.consumer(m1, marshal.ConsumerOptions{CommitInterval: 10 * time.Millisecond}, "t")
 		k := collect(t, c)
-		eventually(t, "all", func() bool { return k.count() == 40 })
+		eventually(t, "all messages", func() bool { return k.count() == 40 })
 		require.NoError(t, c.Flush(within(t, patience)))
-		eventually(t, "the other knows", func() bool { return m2.GetPartitionClaim("t", 0).LastOffset == 10 })
+		eventually(t, "b to see the committed offset", func() bool { return m2.GetPartitionClaim("t", 0).LastOffset == 10 })
 		got := m2.GetPartitionClaim("t", 0)
 		var state marshal.KeyState
 		for _, k := range m2.State().Keys {
@@ -54,32 +54,32 @@ func TestWhoHoldsAPartitionAndWhoHeldItLast(t *testing.T) {
 		assert.Equal(t, testGroup, got.GroupID)
 		assert.Equal(t, state.Instance, got.InstanceID)
 		assert.Equal(t, state.Epoch, got.Epoch)
-		assert.InDelta(t, before, got.LastHeartbeat, 60, "seconds, by the broker's clock")
+		assert.InDelta(t, before, got.LastHeartbeat, 60, "LastHeartbeat must be in seconds, by the broker's clock")
 		assert.True(t, m2.IsClaimed("t", 0))
 		assert.False(t, m2.IsClaimed("t", 4))
 		assert.False(t, m2.IsClaimed("t", -2))
 		assert.Equal(t, got.Epoch, m2.GetLastPartitionClaim("t", 0).Epoch)
 
 		m1.Terminate()
-		eventually(t, "nobody holds it", func() bool { return !m2.IsClaimed("t", 0) })
+		eventually(t, "the partition to be free", func() bool { return !m2.IsClaimed("t", 0) })
 		assert.Zero(t, m2.GetPartitionClaim("t", 0))
 		assert.Equal(t, marshal.PartitionClaim{LastOffset: 10, ClientID: "a", GroupID: testGroup, Epoch: got.Epoch}, m2.GetLastPartitionClaim("t", 0))
 
 		m2.Terminate()
-		assert.Zero(t, m2.GetLastPartitionClaim("t", 0), "who is terminated reads nothing any more")
+		assert.Zero(t, m2.GetLastPartitionClaim("t", 0), "a terminated Marshaler must report nothing")
 		assert.Zero(t, m2.GetPartitionClaim("t", 0))
 		assert.False(t, m2.IsClaimed("t", 0))
 	})
 }
 
-func TestAPartitionIsClaimedWithItsWholeTopic(t *testing.T) {
+func TestIsClaimedCoversThePartitionsOfAWholeTopicClaim(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t")
 		k := collect(t, c)
-		eventually(t, "all", func() bool { return k.count() == 40 })
+		eventually(t, "all messages", func() bool { return k.count() == 40 })
 		require.NoError(t, c.Flush(within(t, patience)))
 		for id := range 4 {
 			assert.True(t, m.IsClaimed("t", id))
@@ -91,7 +91,7 @@ func TestAPartitionIsClaimedWithItsWholeTopic(t *testing.T) {
 	})
 }
 
-func TestTheOffsetsOfAPartition(t *testing.T) {
+func TestGetPartitionOffsets(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -102,7 +102,7 @@ func TestTheOffsetsOfAPartition(t *testing.T) {
 
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
 		k := collectBut(t, c, func(msg *marshal.Message) bool { return msg.Partition == 1 && msg.Offset >= 6 })
-		eventually(t, "all", func() bool { return k.count() == 40 })
+		eventually(t, "all messages", func() bool { return k.count() == 40 })
 		require.NoError(t, c.Flush(within(t, patience)))
 		require.NoError(t, b.DeleteRecords("t", 1, 3))
 		got, err = m.GetPartitionOffsets("t", 1)
@@ -121,7 +121,7 @@ func TestTheOffsetsOfAPartition(t *testing.T) {
 	})
 }
 
-func TestTheProgressOfARecreatedTopicIsNotThatOfItsNamesake(t *testing.T) {
+func TestGetPartitionOffsetsForgetsTheOffsetOfARecreatedTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")

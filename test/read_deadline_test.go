@@ -25,7 +25,8 @@ func readUntilError(ctx context.Context, c *marshal.Consumer) (offsets []int64, 
 	}
 }
 
-// distantConsumer returns a consumer of the topic t, which has started its partition.
+// distantConsumer returns a member and its consumer of topic t, on a link with the given round-trip
+// time. It waits until the consumer has started partition 0.
 func (b *testEnv) distantConsumer(t *testing.T, roundTrip time.Duration) (*marshal.Marshaler, *marshal.Consumer) {
 	config := b.NewLink(testenv.Gigabit, roundTrip).Config("a")
 	m := b.marshaler("a", marshal.WithSaramaConfig(config), marshal.WithLease(0, 0))
@@ -114,7 +115,7 @@ func TestReadMessageOutlastsItsDeadlineByASecondInAnOutage(t *testing.T) {
 			began := time.Now()
 			msg, err := c.ReadMessage(ctx)
 			assert.Equal(t, deadline+time.Second, time.Since(began))
-			assert.ErrorIs(t, err, context.Canceled, "the caller's own error")
+			assert.ErrorIs(t, err, context.Canceled, "expected the error of the caller's context")
 			assert.NotErrorIs(t, err, context.DeadlineExceeded)
 			require.NotNil(t, msg)
 			assert.EqualValues(t, 1, msg.Offset)
@@ -127,7 +128,7 @@ func TestReadMessageTakesNothingIfItsContextHasEnded(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)
 		_, c := b.distantConsumer(t, 2*time.Millisecond)
-		_, err := c.ReadMessage(within(t, patience)) // the others are now buffered
+		_, err := c.ReadMessage(within(t, patience)) // the other messages are now buffered
 		require.NoError(t, err)
 
 		began := time.Now()

@@ -30,14 +30,14 @@ func TestReadMessageFromManyGoroutines(t *testing.T) {
 					if !assert.NoError(t, err) {
 						return
 					}
-					assert.Greater(t, m.GetPartitionClaim("t", 0).LastOffset, msg.Offset, "durable before it is returned")
+					assert.Greater(t, m.GetPartitionClaim("t", 0).LastOffset, msg.Offset, "the commit must be durable before the message is returned")
 					got[reader*each+i] = msg.Offset
 				}
 			})
 		}
 		wg.Wait()
 		slices.Sort(got)
-		assert.True(t, slices.Equal(upTo(readers*each), got), "each offset once")
+		assert.True(t, slices.Equal(upTo(readers*each), got), "each offset must be read once")
 	})
 }
 
@@ -59,7 +59,7 @@ func TestBatchesCombineSmallRecordBatches(t *testing.T) {
 			}
 			total := int64(tt.batches * tt.records)
 			c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MaxInFlight: tt.maxInFlight}, "t")
-			eventually(t, "all are buffered", func() bool { return c.Stats().Messages == total })
+			eventually(t, "all messages to be buffered", func() bool { return c.Stats().Messages == total })
 			var sizes []int
 			var next int64
 			for batch, err := range c.Batches(within(t, patience)) {

@@ -38,7 +38,7 @@ func newReaderEnv(t *testing.T, n int, options ...testutil.Option) *testEnv {
 	return b
 }
 
-// expectOffsets reads the offsets from from up to, but not including, to.
+// expectOffsets reads from r and checks that it returns the offsets in the range [from, to).
 func expectOffsets(t *testing.T, r *marshal.Reader, from, to int64) {
 	t.Helper()
 	ctx := within(t, patience)

@@ -13,8 +13,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv"
 )
 
-// The broker refuses every commit, and reports offset 0 for a partition that has none.
-func TestABrokerThatRefusesEveryCommitIsNotTakenForAnotherClient(t *testing.T) {
+// The broker refuses every commit, and reports offset 0 for a partition that has no committed offset.
+func TestRefusedCommitsAreNotBlamedOnAnotherClient(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)

@@ -49,7 +49,8 @@ func (b *testEnv) changeShardFetches(n int, change func(*fetchedPartition)) {
 	}))
 }
 
-// capShardOffsets lowers to end the next n higher offsets that ListOffsets reports of a shard.
+// capShardOffsets makes ListOffsets report end for the coordination topic, the next n times that it
+// would report a higher offset.
 func (b *testEnv) capShardOffsets(n int, end int64) {
 	b.t.Cleanup(b.OnResponse(func(resp kmsg.Response) {
 		r, ok := resp.(*kmsg.ListOffsetsResponse)
@@ -65,7 +66,7 @@ func (b *testEnv) capShardOffsets(n int, end int64) {
 	}))
 }
 
-// until returns a context that is cancelled once done returns true, or at the end of our patience.
+// until returns a context that is cancelled once done returns true, or when the test timeout (patience) has passed.
 func until(t *testing.T, done func() bool) context.Context {
 	ctx, cancel := context.WithCancel(within(t, patience))
 	var wg sync.WaitGroup
@@ -260,7 +261,7 @@ func TestShardIsReadDespiteReplicaSelector(t *testing.T) {
 	}
 }
 
-func TestShardErrorsThatPassKeepClaims(t *testing.T) {
+func TestTransientShardErrorsAreNotMistakenForLostHistory(t *testing.T) {
 	for _, version := range []string{"2.4", "3.9"} {
 		for _, code := range []*kerr.Error{kerr.UnknownTopicOrPartition, kerr.OffsetOutOfRange} {
 			simulateSubtest(t, version+"/"+code.Message, func(t *testing.T) {
@@ -349,13 +350,14 @@ func TestReplaySharesItsConnectionAndFetchesOnce(t *testing.T) {
 		cfg.Net.Proxy.Dialer = counter
 		b.marshaler("a", unhurried, marshal.WithSaramaConfig(cfg))
 		assert.EqualValues(t, 1, replays.Load())
-		// One for Fetch, one for the rest, and the bootstrap address may differ from the advertised one.
+		// Fetch uses one connection and all other requests share another. A third is needed if the
+		// bootstrap address differs from the advertised one.
 		assert.LessOrEqual(t, counter.dials.Load(), int32(3))
 		t.Logf("%d connections", counter.dials.Load())
 	})
 }
 
-func TestReplayByLogCorrectsStaleStart(t *testing.T) {
+func TestLogCorrectsAStaleStartOffset(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWithOwner(t)
 		require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, lease.ShardOf(testGroup), 1))

@@ -18,16 +18,17 @@ import (
 	"github.com/kafka-marshal/marshal/testutil/workers"
 )
 
-// inHand is how many messages the application has not finished.
-func inHand(c *marshal.Consumer) (n int) {
+// messagesInFlight returns how many delivered messages the application has not committed.
+func messagesInFlight(c *marshal.Consumer) (n int) {
 	for _, p := range c.Stats().Partitions {
 		n += p.InFlight
 	}
 	return n
 }
 
-// TestARestartByTheRecipeCutsNothingAndRepeatsNothing: the recipe of docs/deployment.md, with handlers at work, again and again.
-func TestARestartByTheRecipeCutsNothingAndRepeatsNothing(t *testing.T) {
+// The test restarts a member several times while its handlers are busy. Each time it finishes the
+// messages in flight and then calls Terminate(false), as docs/deployment.md recommends.
+func TestGracefulRestartLosesNoClaimAndRepeatsNoMessage(t *testing.T) {
 	const n, rounds, handlers = 5000, 5, 4
 	for name, read := range map[string]func(ctx context.Context, c *marshal.Consumer, handle func(*marshal.Message) error){
 		"ConsumeChannel": func(_ context.Context, c *marshal.Consumer, handle func(*marshal.Message) error) {
@@ -82,10 +83,10 @@ func TestARestartByTheRecipeCutsNothingAndRepeatsNothing(t *testing.T) {
 						})
 					})
 				}
-				eventually(t, "handlers at work", func() bool { return count() >= before+n/2 && inHand(c) > 0 || count() == 4*n })
+				eventually(t, "the handlers to be busy", func() bool { return count() >= before+n/2 && messagesInFlight(c) > 0 || count() == 4*n })
 
 				c.Pause("t")
-				eventually(t, "nothing in hand", func() bool { return inHand(c) == 0 })
+				eventually(t, "no messages in flight", func() bool { return messagesInFlight(c) == 0 })
 				require.True(t, c.Terminate(false))
 				m.Terminate()
 
@@ -95,18 +96,19 @@ func TestARestartByTheRecipeCutsNothingAndRepeatsNothing(t *testing.T) {
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			assert.Greater(t, len(times), rounds*n/2-1, "each round got on")
-			for at, handed := range times {
-				assert.Equal(t, 1, handed, at)
+			assert.Greater(t, len(times), rounds*n/2-1, "each round must make progress")
+			for at, deliveries := range times {
+				assert.Equal(t, 1, deliveries, at)
 			}
 		})
 	}
 }
 
-// Two runs of one client id, and claims that come in another way than by a Claim.
+// The tests below cover two processes with one client ID, and the different ways to acquire and lose a claim.
 
-// Instances are told apart by an id that each run makes, so two live processes with one client id are two members, with FastReclaim too: the
-// older answers the newer's Join, nobody takes anything from it, and both share as any two would. Each says so, once.
+// Each process generates its own instance ID, so two live processes with one client ID are two members,
+// even with FastReclaim. The older one responds to the newer one's Join, so it is not evicted, and they
+// split the partitions as any two members would. Each logs one warning about the shared client ID.
 func TestTwoLiveProcessesWithOneClientIDAreTwoMembers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		r := newTrial(t, newEnv(t, "t"))
@@ -126,7 +128,7 @@ func TestTwoLiveProcessesWithOneClientIDAreTwoMembers(t *testing.T) {
 		}
 		wp := r.watch("p", cp, 500*time.Microsecond)
 		wp.log.Note(testutil.Started)
-		for _, msg := range held { // it was handed these before the witness came
+		for _, msg := range held { // these messages were delivered before r.watch began recording
 			r.noteCommit(wp, msg)
 			wp.log.Handout(testutil.Now(), testutil.Now(), "t", msg.Partition, msg.Token(), 0)
 			wp.log.Finished("t", msg.Partition, msg.Token(), 0, 0)
@@ -147,7 +149,7 @@ func TestTwoLiveProcessesWithOneClientIDAreTwoMembers(t *testing.T) {
 			<-tick.C
 			r.produce("t", 4, 2)
 		}
-		eventually(t, "a share for each", func() bool {
+		eventually(t, "two partitions for each process", func() bool {
 			n := instances()
 			return len(n) == 2 && n[""] == 0 && n[keyOf(p, "t", 0).Instance] == 2 // the partitions can move one at a time
 		})
@@ -161,21 +163,22 @@ func TestTwoLiveProcessesWithOneClientIDAreTwoMembers(t *testing.T) {
 		assert.Equal(t, 2, moved)
 		r.judge()
 		const says = "uses this client ID"
-		eventually(t, "each says it", func() bool { return saidP.Count("warning", says) == 1 && saidQ.Count("warning", says) == 1 })
+		eventually(t, "one warning from each process", func() bool { return saidP.Count("warning", says) == 1 && saidQ.Count("warning", says) == 1 })
 		heardP.wait(t, marshal.ClientIDInUse)
 		assert.Len(t, heardP.of(marshal.ClientIDInUse), 1)
-		assert.LessOrEqual(t, len(heardQ.of(marshal.ClientIDInUse)), 1, "it may have been said before somebody listened")
+		assert.LessOrEqual(t, len(heardQ.of(marshal.ClientIDInUse)), 1, "q may have emitted the event before the recorder was attached")
 		assert.Empty(t, append(heardP.of(marshal.MemberEvicted, marshal.ClaimLost), heardQ.of(marshal.MemberEvicted, marshal.ClaimLost)...))
 	})
 }
 
-// A heartbeat renews its author, so whatever that holds, however it came to it. Claims that were taken over by FastReclaim, handed over by
-// another, kept for this run, or made by hand live as long as any.
+// A heartbeat renews its author's lease, and with it all of the author's claims. A claim lasts equally
+// long whether it was taken over by FastReclaim, handed over by another member, reserved across a
+// restart, or made manually.
 func TestClaimsAreRenewedHoweverTheyWereAcquired(t *testing.T) {
 	t.Parallel()
 	const ttl, heartbeat = 3 * time.Second, 200 * time.Millisecond
 	withTTL := marshal.WithLease(ttl, heartbeat)
-	for name, come := range map[string]func(b *testEnv) *marshal.Marshaler{
+	for name, acquire := range map[string]func(b *testEnv) *marshal.Marshaler{
 		"by fast reclaim": func(b *testEnv) *marshal.Marshaler {
 			first := b.child(workers.Worker{TTL: 10 * time.Second})
 			eventually(b.t, "all messages", func() bool { return len(first.recorded().Handouts) == 40 })
@@ -184,26 +187,26 @@ func TestClaimsAreRenewedHoweverTheyWereAcquired(t *testing.T) {
 			b.consumer(p, marshal.ConsumerOptions{FastReclaim: true, GreedyClaims: true}, "t")
 			return p
 		},
-		"from who left": func(b *testEnv) *marshal.Marshaler {
+		"from a member that left": func(b *testEnv) *marshal.Marshaler {
 			first := b.marshaler("first")
 			b.consumer(first, marshal.ConsumerOptions{}, "t")
-			eventually(b.t, "all", func() bool { return holds(first) == 4 })
+			eventually(b.t, "the first member to own all partitions", func() bool { return holds(first) == 4 })
 			p := b.marshaler("p", withTTL)
 			b.consumer(p, marshal.ConsumerOptions{GreedyClaims: true}, "t")
 			first.Terminate()
 			return p
 		},
-		"from the run before": func(b *testEnv) *marshal.Marshaler {
+		"reserved across a restart": func(b *testEnv) *marshal.Marshaler {
 			first := b.marshaler("p")
 			c := b.consumer(first, marshal.ConsumerOptions{RestartGrace: time.Minute}, "t")
-			eventually(b.t, "all", func() bool { return holds(first) == 4 })
+			eventually(b.t, "the first member to own all partitions", func() bool { return holds(first) == 4 })
 			require.True(b.t, c.Terminate(false))
 			first.Terminate()
 			p := b.marshaler("p", withTTL)
 			b.consumer(p, marshal.ConsumerOptions{GreedyClaims: true}, "t")
 			return p
 		},
-		"by hand": func(b *testEnv) *marshal.Marshaler {
+		"manually": func(b *testEnv) *marshal.Marshaler {
 			p := b.marshaler("p", withTTL)
 			for id := range 4 {
 				require.True(b.t, p.ClaimPartition("t", id))
@@ -218,7 +221,7 @@ func TestClaimsAreRenewedHoweverTheyWereAcquired(t *testing.T) {
 		run(t, name, func(t *testing.T) {
 			b := newEnv(t, "t")
 			b.ProduceNumbered("t", 4, 0, 10)
-			p := come(b)
+			p := acquire(b)
 			heard := listen(t, p)
 			held := func() bool {
 				for id := range int32(4) {
@@ -228,7 +231,7 @@ func TestClaimsAreRenewedHoweverTheyWereAcquired(t *testing.T) {
 				}
 				return true
 			}
-			eventually(t, "all", held)
+			eventually(t, "p to own all partitions", held)
 			q := b.marshaler("q", unhurried)
 			kq := collect(t, b.consumer(q, marshal.ConsumerOptions{GreedyClaims: true}, "t"))
 			before := p.State().Keys
@@ -246,14 +249,14 @@ func TestClaimsAreRenewedHoweverTheyWereAcquired(t *testing.T) {
 			for r, err := range b.looker().Log(within(t, patience), testGroup) {
 				require.NoError(t, err)
 				for _, c := range r.Changes {
-					assert.NotEqual(t, "held", c.Kind, "it claims what it holds: %s", r.Text)
+					assert.NotEqual(t, "held", c.Kind, "a member claimed a partition that it already owned: %s", r.Text)
 				}
 			}
 		})
 	}
 }
 
-// A topic that is claimed as a whole is one key with one lease, so none of its partitions can be lost, or claimed, without the others.
+// A whole-topic claim is one lease, so none of the topic's partitions can be lost or claimed without the others.
 func TestWholeTopicClaimIsLostAsAWhole(t *testing.T) {
 	t.Parallel()
 	start := func(t *testing.T) (b *testEnv) {
@@ -263,8 +266,9 @@ func TestWholeTopicClaimIsLostAsAWhole(t *testing.T) {
 		return b
 	}
 	whole := marshal.ConsumerOptions{ClaimEntireTopic: true, CommitInterval: 20 * time.Millisecond}
-	// one checks that what was read was read under one token by one process at a time.
-	one := func(t *testing.T, ks ...*collector) {
+	// checkOneOwnerPerToken checks that no two collectors saw the same fencing token, and that there
+	// are no more tokens than collectors.
+	checkOneOwnerPerToken := func(t *testing.T, ks ...*collector) {
 		owner := map[int64]int{}
 		for i, k := range ks {
 			k.mu.Lock()
@@ -278,9 +282,9 @@ func TestWholeTopicClaimIsLostAsAWhole(t *testing.T) {
 			}
 			k.mu.Unlock()
 		}
-		assert.LessOrEqual(t, len(owner), len(ks), "a token for each who had the topic")
+		assert.LessOrEqual(t, len(owner), len(ks), "expected at most one token for each owner of the topic")
 	}
-	simulateSubtest(t, "a claim of one partition by somebody else", func(t *testing.T) {
+	simulateSubtest(t, "another member claims single partitions", func(t *testing.T) {
 		b := start(t)
 		p := b.marshaler("p")
 		c := b.consumer(p, whole, "t")
@@ -293,15 +297,15 @@ func TestWholeTopicClaimIsLostAsAWhole(t *testing.T) {
 			x.Claim(lease.Key{Topic: "t", Partition: id})
 		}
 		b.ProduceNumbered("t", 6, 10, 10)
-		eventually(t, "all of what is new", func() bool { return k.count() == 120 })
+		eventually(t, "the new messages", func() bool { return k.count() == 120 })
 		assert.Equal(t, held.Epoch, keyOf(p, "t", -1).Epoch)
 		assert.Equal(t, 1, holds(p))
 		for _, i := range p.State().Instances {
 			assert.Equal(t, map[string]int{"p": 1, "x": 0}[i.Client], i.Claims, i.Client)
 		}
-		one(t, k)
+		checkOneOwnerPerToken(t, k)
 	})
-	simulateSubtest(t, "its lease is lost", func(t *testing.T) {
+	simulateSubtest(t, "the owner loses its lease", func(t *testing.T) {
 		b := start(t)
 		p, q := b.marshaler("p"), b.marshaler("q")
 		c := b.consumer(p, whole, "t")
@@ -314,12 +318,12 @@ func TestWholeTopicClaimIsLostAsAWhole(t *testing.T) {
 		require.NoError(t, c.Flush(within(t, patience)))
 		b.Faults().Add(testutil.Fault{Client: "p", Keys: testutil.Writes, Do: testutil.Drop})
 		b.ProduceNumbered("t", 6, 10, 10)
-		eventually(t, "the topic at the other", func() bool { return keyOf(q, "t", -1).Client == "q" })
-		eventually(t, "the rest", func() bool { return kp.count()+kq.count() >= 120 && len(heard.of(marshal.ClaimLost)) > 0 })
-		require.Equal(t, map[string]bool{}, <-told, "one map tells it")
+		eventually(t, "q to own the topic", func() bool { return keyOf(q, "t", -1).Client == "q" })
+		eventually(t, "the remaining messages and a ClaimLost event", func() bool { return kp.count()+kq.count() >= 120 && len(heard.of(marshal.ClaimLost)) > 0 })
+		require.Equal(t, map[string]bool{}, <-told, "TopicClaims must report the loss in one update")
 		b.Faults().Clear()
 		b.ProduceNumbered("t", 6, 20, 10)
-		eventually(t, "what is new", func() bool {
+		eventually(t, "q to read the newest messages", func() bool {
 			for id := range int32(6) {
 				if at := kq.offsets("t", id); len(at) == 0 || at[len(at)-1] != 29 {
 					return false
@@ -328,15 +332,15 @@ func TestWholeTopicClaimIsLostAsAWhole(t *testing.T) {
 			return true
 		})
 		lost := heard.of(marshal.ClaimLost)
-		require.Len(t, lost, 1, "one event tells it")
+		require.Len(t, lost, 1, "expected one ClaimLost event for the whole topic")
 		assert.Equal(t, []any{"t", int32(-1)}, []any{lost[0].Topic, lost[0].Partition})
-		one(t, kp, kq)
+		checkOneOwnerPerToken(t, kp, kq)
 	})
-	t.Run("an earlier run had a part of it", func(t *testing.T) { // on sockets, for its child process
+	t.Run("an earlier process owned some of the partitions", func(t *testing.T) { // not simulated, because the child process needs sockets
 		b := start(t)
 		first := b.child(workers.Worker{TTL: 10 * time.Second, Options: marshal.ConsumerOptions{MaximumClaims: 5, CommitInterval: 20 * time.Millisecond}})
 		watcher := b.marshaler("watcher")
-		eventually(t, "all of five are committed", func() bool {
+		eventually(t, "five partitions to be fully committed", func() bool {
 			return len(slices.DeleteFunc(watcher.State().Keys, func(k marshal.KeyState) bool { return k.Next != 10 })) == 5
 		})
 		first.Kill()
@@ -344,10 +348,10 @@ func TestWholeTopicClaimIsLostAsAWhole(t *testing.T) {
 		o := whole
 		o.FastReclaim = true
 		k := collect(t, b.consumer(p, o, "t"))
-		eventually(t, "the sixth", func() bool { return k.count() >= 10 })
+		eventually(t, "the sixth partition's messages", func() bool { return k.count() >= 10 })
 		b.ProduceNumbered("t", 6, 10, 10)
-		eventually(t, "all of it", func() bool { return k.count() == 70 && holds(p) == 1 })
-		one(t, k)
+		eventually(t, "all messages, under one claim", func() bool { return k.count() == 70 && holds(p) == 1 })
+		checkOneOwnerPerToken(t, k)
 		assert.Equal(t, "p", keyOf(p, "t", -1).Client)
 	})
 }

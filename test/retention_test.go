@@ -18,16 +18,18 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// Offsets: the log is not what the positions are about. It was cut, is another, has holes, or offsets that nobody sees.
+// These tests cover partitions whose contents do not match the committed offsets. The partition was
+// truncated or re-created, or has gaps, or has offsets that are never delivered.
 
-// The log is cut beyond a consumer that stands still. It goes on at what is left, keeps its claim, and says once what is lost; the other
-// way, ResetToLatest, and FailOutOfRange, are in TestAPositionOutOfRange.
+// Retention deletes messages that a stalled consumer has not read. The consumer resumes at the earliest
+// remaining offset, keeps its claim, and reports the loss once. The policies ResetToLatest and
+// FailOutOfRange are covered by TestOnOutOfRangePolicies.
 func TestFallingBehindRetentionIsReportedOnceAndConsumingResumes(t *testing.T) {
 	for _, way := range []string{"channel", "fetch"} {
 		simulateSubtest(t, way, func(t *testing.T) {
 			b := newEnv(t)
 			require.NoError(t, b.CreateTopic("t", 1, nil))
-			for range 100 { // batches of ten, of which few fit into what is fetched ahead
+			for range 100 { // batches of ten, of which only a few fit into the prefetch buffer
 				_, err := b.Fill("t", 0, 10, 100)
 				require.NoError(t, err)
 			}
@@ -54,7 +56,7 @@ func TestFallingBehindRetentionIsReportedOnceAndConsumingResumes(t *testing.T) {
 				return msg
 			}
 			var held []*marshal.Message
-			for range 10 { // and there it is stuck
+			for range 10 { // the consumer stalls at MaxInFlight
 				held = append(held, read())
 			}
 			epoch := keyOf(p, "t", 0).Epoch
@@ -78,12 +80,12 @@ func TestFallingBehindRetentionIsReportedOnceAndConsumingResumes(t *testing.T) {
 			assert.EqualValues(t, 500, gaps[0][1])
 			heard.wait(t, marshal.OffsetChanged)
 			changed := heard.of(marshal.OffsetChanged)
-			require.Len(t, changed, 1, "told once")
+			require.Len(t, changed, 1, "expected one OffsetChanged event")
 			assert.EqualValues(t, 500, changed[0].Offset)
 			text := fmt.Sprintf("offset %d of t/0 is no longer in the log; skipping to 500", gaps[0][0])
-			assert.Contains(t, changed[0].Text, text, "with both ends")
-			eventually(t, "a line", func() bool { return seen.Count("warning", text) == 1 })
-			assert.Equal(t, epoch, keyOf(p, "t", 0).Epoch, "it keeps its claim")
+			assert.Contains(t, changed[0].Text, text, "the event must name both ends of the gap")
+			eventually(t, "one warning", func() bool { return seen.Count("warning", text) == 1 })
+			assert.Equal(t, epoch, keyOf(p, "t", 0).Epoch, "the consumer must keep its claim")
 			assert.Empty(t, heard.of(marshal.ClaimLost, marshal.ClaimReleased, marshal.PartitionFailed))
 			assert.Zero(t, idle.count())
 			b.WaitCommitted("t", 0, 1000)
@@ -92,10 +94,10 @@ func TestFallingBehindRetentionIsReportedOnceAndConsumingResumes(t *testing.T) {
 	}
 }
 
-// A topic that was made again has another id, and with that the positions of the old one say nothing, whatever its offsets are: not when the
-// new one is short, and not when it has grown longer than the old one was.
+// A re-created topic has a new topic ID, so the old topic's committed offsets do not apply to it. That
+// holds whether the new topic is shorter or longer than the old one.
 func TestRecreatedTopicIsReadFromItsBeginning(t *testing.T) {
-	for name, down := range map[string]bool{"while it is read": false, "while nobody reads it": true} {
+	for name, down := range map[string]bool{"while consuming": false, "while stopped": true} {
 		for _, first := range []int{10, 2010} {
 			t.Run(fmt.Sprintf("%s, %d records", name, first), func(t *testing.T) {
 				testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
@@ -105,12 +107,12 @@ func TestRecreatedTopicIsReadFromItsBeginning(t *testing.T) {
 					m := b.marshaler("a")
 					c := b.consumer(m, o, "t")
 					k := collect(t, c)
-					eventually(t, "the first life", func() bool { return k.count() == 1000 })
+					eventually(t, "the original topic's messages", func() bool { return k.count() == 1000 })
 					b.WaitCommitted("t", 0, 1000)
 					negative := false
 					watch := func(c *marshal.Consumer) {
 						for _, p := range c.Stats().Partitions {
-							negative = negative || p.Lag < -1 // that is: not known
+							negative = negative || p.Lag < -1 // -1 means that the lag is unknown
 						}
 						negative = negative || c.Lag() < 0 || c.GetCurrentLag() < 0
 					}
@@ -127,19 +129,19 @@ func TestRecreatedTopicIsReadFromItsBeginning(t *testing.T) {
 						c = b.consumer(m, o, "t")
 						k = collect(t, c)
 					}
-					eventually(t, "the second life", func() bool { watch(c); return k.count() >= was+first })
-					eventually(t, "its position", func() bool {
+					eventually(t, "the re-created topic's messages", func() bool { watch(c); return k.count() >= was+first })
+					eventually(t, "Position to reach the end of the re-created topic", func() bool {
 						watch(c)
 						at, held := c.Position("t", 0)
 						return held && at == int64(first)
 					})
 					b.ProduceNumbered("t", 1, first, 2000)
-					eventually(t, "what comes later", func() bool { watch(c); return k.count() >= was+first+2000 })
-					assert.Equal(t, upTo(int64(first)+2000), k.offsets("t", 0)[was:], "each once")
+					eventually(t, "the later messages", func() bool { watch(c); return k.count() >= was+first+2000 })
+					assert.Equal(t, upTo(int64(first)+2000), k.offsets("t", 0)[was:], "each message must be delivered once")
 					b.WaitCommitted("t", 0, int64(first)+2000)
-					assert.False(t, negative, "lag")
+					assert.False(t, negative, "the lag must never be negative")
 					if !down {
-						eventually(t, "told", func() bool {
+						eventually(t, "an event that reports the re-creation", func() bool {
 							return slices.ContainsFunc(heard.of(marshal.TopicChanged), func(e marshal.Event) bool { return strings.Contains(e.Text, "was re-created") })
 						})
 					}
@@ -149,8 +151,9 @@ func TestRecreatedTopicIsReadFromItsBeginning(t *testing.T) {
 	}
 }
 
-// hollow makes the log of t/0 one batch of 0 to 199,999 of which 0 to 4 are left, and what comes behind it. asked counts the fetches.
-func (b *testEnv) hollow() (asked func() int) {
+// createCompactedTopic creates topic t, whose first batch spans offsets 0 to 199,999 but holds only
+// offsets 0 to 4. Later batches are served unchanged. The returned function counts the Fetch requests.
+func (b *testEnv) createCompactedTopic() (fetches func() int) {
 	b.t.Helper()
 	require.NoError(b.t, b.CreateTopic("t", 1, nil))
 	for range 200 {
@@ -171,12 +174,12 @@ func (b *testEnv) hollow() (asked func() int) {
 	return b.asked(kmsg.Fetch, "t")
 }
 
-// What the log cleaner has left of a batch still says where it ended, so a hole is crossed in one step, however wide it is.
+// A compacted batch still records its last offset, so the consumer crosses a gap of any size in one step.
 func TestOffsetGapAtEndOfBatchIsSkippedInOneStep(t *testing.T) {
-	for name, behind := range map[string]bool{"a batch behind it": true, "nothing behind it": false} {
+	for name, behind := range map[string]bool{"a batch after the gap": true, "nothing after the gap": false} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t)
-			asked := b.hollow()
+			fetches := b.createCompactedTopic()
 			if behind {
 				b.ProduceNumbered("t", 1, 200_000, 1)
 			}
@@ -205,16 +208,17 @@ func TestOffsetGapAtEndOfBatchIsSkippedInOneStep(t *testing.T) {
 			b.WaitCommitted("t", 0, end)
 			eventually(t, "no lag", func() bool { return c.Lag() == 0 })
 			assert.NoError(t, c.Healthy())
-			at, before := time.Now(), asked()
-			assert.Less(t, before, 30, "fetches to cross it")
-			eventually(t, "polls at the end", func() bool { return asked() >= before+3 })
-			assert.Greater(t, time.Since(at), poll, "no fetch storm")
+			at, before := time.Now(), fetches()
+			assert.Less(t, before, 30, "too many fetches to cross the gap")
+			eventually(t, "three more fetches at the end of the partition", func() bool { return fetches() >= before+3 })
+			assert.Greater(t, time.Since(at), poll, "fetches at the end of the partition must wait for MaxWait")
 			assert.Empty(t, heard.of(marshal.ClaimLost, marshal.ClaimReleased, marshal.ClaimGivenUp, marshal.ClaimStalled))
 		})
 	}
 }
 
-// Lag is counted in offsets, and the position passes the offsets that nobody is handed, so behind a transaction's marker it is 0.
+// Lag is counted in offsets, and the committed offset advances past offsets that are never delivered.
+// The lag after a transaction marker is therefore 0.
 func TestLagIsZeroAfterATransactionMarker(t *testing.T) {
 	for name, level := range map[string]sarama.IsolationLevel{"committed": sarama.ReadCommitted, "uncommitted": sarama.ReadUncommitted} {
 		for ending, aborted := range map[string]bool{"": false, ", then an aborted one": true} {
@@ -235,7 +239,7 @@ func TestLagIsZeroAfterATransactionMarker(t *testing.T) {
 						n++
 					}
 				}
-				o := isolated(level, false)
+				o := isolationOptions(level, false)
 				o.StallTimeout = 100 * time.Millisecond
 				m := b.marshaler("a", marshal.WithLease(marshal.LeaseTTL, 120*time.Millisecond))
 				c := b.consumer(m, o, "t")
@@ -244,24 +248,24 @@ func TestLagIsZeroAfterATransactionMarker(t *testing.T) {
 				healthy(t, c) // reading may have taken longer than StallTimeout
 				heard := listen(t, c)
 				beats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Microsecond})
-				require.NoError(t, beats.Wait(within(t, patience), 8), "many times StallTimeout")
+				require.NoError(t, beats.Wait(within(t, patience), 8), "expected heartbeats for several times StallTimeout")
 				assert.Zero(t, c.Lag())
 				assert.NoError(t, c.Healthy())
 				assert.Empty(t, heard.of(marshal.ClaimLost, marshal.ClaimReleased, marshal.ClaimStalled, marshal.ClaimGivenUp))
 				m.Terminate()
 				c = b.consumer(b.marshaler("b"), o, "t")
-				eventually(t, "it stands there", func() bool { _, held := c.Position("t", 0); return held })
+				eventually(t, "the next owner to start the partition", func() bool { _, held := c.Position("t", 0); return held })
 				b.end(c, testGroup, "t")
 				_, err := b.Produce("t", 0, testutil.Text("next"))
 				require.NoError(t, err)
-				assert.Equal(t, []string{"next"}, values(t, c, 1), "nothing twice")
+				assert.Equal(t, []string{"next"}, values(t, c, 1), "no message may be delivered twice")
 				b.end(c, testGroup, "t")
 			})
 		}
 	}
 }
 
-func TestWhatIsReservedOfATopicThatIsRecreatedIsNotHandedOutInItsNewLife(t *testing.T) {
+func TestRecreatedTopicDiscardsBufferedMessages(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -272,7 +276,7 @@ func TestWhatIsReservedOfATopicThatIsRecreatedIsNotHandedOutInItsNewLife(t *test
 		require.NoError(t, err)
 		require.NoError(t, b.RecreateTopic("t", 1, nil))
 		b.ProduceNumbered("t", 1, 1000, 10)
-		eventually(t, "the end of the first life", func() bool { return first.Context().Err() != nil })
+		eventually(t, "the claim of the old topic to end", func() bool { return first.Context().Err() != nil })
 		require.ErrorIs(t, first.Commit(), marshal.ErrClaimLost)
 		for want := 1000; want < 1010; want++ {
 			msg, err := c.FetchMessage(ctx)

@@ -79,9 +79,9 @@ func (c crasher) run() error {
 	}, marshal.RunOptions{MaxCrashes: c.MaxCrashes, DeadLetterTopic: c.DeadLetters})
 }
 
-// crashLoop is what the supervised processes have done.
+// crashLoop records what the supervised processes have done.
 type crashLoop struct {
-	committed func() int64 // the sum of Kafka's offsets
+	committed func() int64 // returns the sum of the offsets committed to Kafka
 	crashes   atomic.Int64
 	stop      func()
 
@@ -101,7 +101,7 @@ func (w lockedWriter) Write(b []byte) (int, error) {
 	return w.to.Write(b)
 }
 
-// supervise keeps n processes running. Unless c has a client ID, each start has a new one.
+// supervise keeps n crasher processes running. Unless c has a client ID, each restart uses a new one.
 func (b *testEnv) supervise(n int, c crasher) *crashLoop {
 	self, err := os.Executable()
 	require.NoError(b.t, err)
@@ -140,7 +140,8 @@ func (b *testEnv) supervise(n int, c crasher) *crashLoop {
 	return l
 }
 
-// await waits for done, for as long as the workers keep crashing or committing, but for at most limit crashes.
+// await waits until done returns true, for as long as the workers keep crashing or committing. It fails
+// the test after more than limit crashes.
 func (l *crashLoop) await(t *testing.T, what string, limit int, done func() bool) {
 	t.Helper()
 	for finished := false; !finished; {
@@ -150,7 +151,7 @@ func (l *crashLoop) await(t *testing.T, what string, limit int, done func() bool
 			// Kafka's offsets move back if the crashed owner had committed beyond its last heartbeat.
 			return finished || l.crashes.Load() > crashes || l.committed() != committed
 		})
-		require.LessOrEqual(t, l.crashes.Load(), int64(limit), "crashes")
+		require.LessOrEqual(t, l.crashes.Load(), int64(limit), "too many crashes")
 	}
 }
 
@@ -195,8 +196,8 @@ func TestRunDeadLettersOnlyTheMessageThatKillsTheProcess(t *testing.T) {
 			require.NoError(t, err)
 			client := b.Kgo(kgo.ConsumeTopics("orders.dlq"))
 			defer client.Close()
-			var letters []string
-			for int64(len(letters)) < count {
+			var deadLetters []string
+			for int64(len(deadLetters)) < count {
 				fetches := client.PollFetches(within(t, patience))
 				require.NoError(t, fetches.Err())
 				for _, r := range fetches.Records() {
@@ -204,20 +205,20 @@ func TestRunDeadLettersOnlyTheMessageThatKillsTheProcess(t *testing.T) {
 					for _, h := range r.Headers {
 						headers[h.Key] = string(h.Value)
 					}
-					letters = append(letters, headers["marshal-partition"]+"/"+headers["marshal-offset"])
+					deadLetters = append(deadLetters, headers["marshal-partition"]+"/"+headers["marshal-offset"])
 					assert.Contains(t, headers["marshal-error"], fmt.Sprintf("the process crashed %d times while this message ran alone", c.MaxCrashes))
 				}
 			}
-			if slices.Sort(letters); len(c.Poison) > 1 { // the second can crash before the first is committed
-				letters = slices.Compact(letters)
+			if slices.Sort(deadLetters); len(c.Poison) > 1 { // the second message can crash the process before the first one's dead letter is committed
+				deadLetters = slices.Compact(deadLetters)
 			}
-			assert.Equal(t, c.Poison, letters)
+			assert.Equal(t, c.Poison, deadLetters)
 		})
 	}
 }
 
-// explains returns a condition that holds once why has a problem with that code and text for orders/1.
-func (b *testEnv) explains(code, text string) func() bool {
+// whyReports returns a condition that is true once Admin.Why reports a problem with that code and text for orders/1.
+func (b *testEnv) whyReports(code, text string) func() bool {
 	admin := b.admin()
 	return func() bool {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -233,14 +234,14 @@ func TestWhyReportsACrashLoopAndNamesMaxCrashes(t *testing.T) {
 	t.Parallel()
 	b := newCrashEnv(t)
 	loop := b.supervise(1, crasher{Poison: []string{"1/0"}, DeadLetters: "orders.dlq"})
-	loop.await(t, "a crash loop", 20, b.explains("crash_loop", "RunOptions.MaxCrashes"))
+	loop.await(t, "a crash loop", 20, b.whyReports("crash_loop", "RunOptions.MaxCrashes"))
 }
 
-func TestRunBlocksAMessageThatKillsTheProcessIfItHasNowhereToGo(t *testing.T) {
+func TestRunBlocksACrashingMessageWithoutADeadLetterTopic(t *testing.T) {
 	t.Parallel()
 	b := newCrashEnv(t)
 	loop := b.supervise(1, crasher{Poison: []string{"1/10"}, MaxCrashes: 2})
-	loop.await(t, "a blocked key", 5, b.explains("blocked", "repeated crashes of the process (MaxCrashes); neither DeadLetterTopic"))
+	loop.await(t, "a blocked key", 5, b.whyReports("blocked", "repeated crashes of the process (MaxCrashes); neither DeadLetterTopic"))
 	_, err := b.admin().Skip(within(t, patience), testGroup, "orders", 1, 10, marshal.ControlOptions{})
 	require.NoError(t, err)
 	loop.await(t, "the partition to be finished", 5, func() bool {
@@ -249,8 +250,9 @@ func TestRunBlocksAMessageThatKillsTheProcessIfItHasNowhereToGo(t *testing.T) {
 	})
 }
 
-// Workers are cut off, one after another, while their handlers have the same message.
-func TestRunDoesNotBlameAMessageForAWorkerThatReturns(t *testing.T) {
+// Workers are disconnected one after another while they handle the same message. A worker that
+// reconnects has not crashed, so the crash that was counted against the message is withdrawn.
+func TestRunDoesNotCountACrashIfTheWorkerReconnects(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "orders")
 		_, err := b.Produce("orders", 1, testutil.Text("slow"))
@@ -278,9 +280,9 @@ func TestRunDoesNotBlameAMessageForAWorkerThatReturns(t *testing.T) {
 			m := start(client)
 			cut := b.Faults().Add(testutil.Fault{Client: client, Do: testutil.Cut})
 			successor := start("after-" + client)
-			testenv.EventuallyEvery(t, explainInterval, "a blame", b.explains("crash_loop", "offset 0 ran alone"))
+			testenv.EventuallyEvery(t, explainInterval, "a crash to be counted against the message", b.whyReports("crash_loop", "offset 0 ran alone"))
 			cut.Remove()
-			testenv.EventuallyEvery(t, explainInterval, "a retraction", b.explains("crash_loop", "run one at a time"))
+			testenv.EventuallyEvery(t, explainInterval, "the crash to be withdrawn", b.whyReports("crash_loop", "run one at a time"))
 			m.Terminate()
 			successor.Terminate() // a deploy while the message runs alone
 		}

@@ -35,7 +35,7 @@ func runUntilCleanup(t *testing.T, c *marshal.Consumer, options marshal.RunOptio
 	t.Cleanup(running.Wait)
 }
 
-func TestADeadLetterFollowsASilentLeaderThatIsReplaced(t *testing.T) {
+func TestDeadLetterWriteFailsOverFromAnUnresponsiveLeader(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWith(t, testutil.WithBrokers(2), testutil.WithTopic("t", 1), testutil.WithTopic("dead", 1))
 		config := b.Config("a")
@@ -96,8 +96,8 @@ func TestADeadLetterThatOnlyFitsCompressedIsWritten(t *testing.T) {
 		require.NoError(t, producer.ProduceSync(within(t, patience), &kgo.Record{Topic: "t", Value: value}).FirstErr())
 		w := b.runWorker("a", quickCommits, toDeadTopic, rejectAll)
 		w.awaitPosition(1)
-		letter := hold(t, b.consumer(w.m, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "dead"), 1)[0]
-		assert.True(t, bytes.Equal(value, letter.Value))
+		deadLetter := hold(t, b.consumer(w.m, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "dead"), 1)[0]
+		assert.True(t, bytes.Equal(value, deadLetter.Value))
 	})
 }
 
@@ -105,7 +105,8 @@ func TestAMisspelledDeadLetterTopicIsReportedWithTheNearestName(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := runEnv(t, "k")
 		require.NoError(t, b.CreateTopic("t.dead", 1, nil))
-		// The consumed topic is as near as the right one, but cannot be meant.
+		// The consumed topic's name is as close to the misspelling as the right one, but it cannot be
+		// the dead-letter topic.
 		w := b.runWorker("a", quickCommits, marshal.RunOptions{DeadLetterTopic: "t.d"}, rejectAll)
 		assert.Equal(t, `dead-letter topic t.d is missing; did you mean "t.dead"?; the handler failed with an error`,
 			awaitCondition(t, w.m.State, 0, marshal.ConditionBlocked).Reason)
@@ -126,24 +127,24 @@ func TestAMisspelledDeadLetterTopicIsReportedUnderExactlyOnce(t *testing.T) {
 	})
 }
 
-func TestADeadLetterThatIsCopiedBackHasOneOfEachHeader(t *testing.T) {
+func TestDeadLetterCopiedBackHasNoDuplicateHeaders(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := runEnv(t, "k")
 		require.NoError(t, b.CreateTopic("dead", 1, nil))
 		w := b.runWorker("a", quickCommits, toDeadTopic, rejectAll)
-		letters := b.consumer(w.m, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "dead")
-		letter := hold(t, letters, 1)[0]
+		deadLetters := b.consumer(w.m, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "dead")
+		deadLetter := hold(t, deadLetters, 1)[0]
 		for range 3 {
-			copied := testutil.Message{Key: letter.Key, Value: letter.Value}
-			for _, h := range letter.Headers {
+			copied := testutil.Message{Key: deadLetter.Key, Value: deadLetter.Value}
+			for _, h := range deadLetter.Headers {
 				copied.Headers = append(copied.Headers, kmsg.Header{Key: string(h.Key), Value: h.Value})
 			}
 			_, err := b.Produce("t", 0, copied)
 			require.NoError(t, err)
-			letter = hold(t, letters, 1)[0]
+			deadLetter = hold(t, deadLetters, 1)[0]
 		}
 		var got []string
-		for _, h := range letter.Headers {
+		for _, h := range deadLetter.Headers {
 			if !strings.HasSuffix(string(h.Key), "-timestamp") {
 				got = append(got, fmt.Sprintf("%s=%s", h.Key, h.Value))
 			}

@@ -49,16 +49,16 @@ func TestRunWritesDeadLettersOverTLSAndSASL(t *testing.T) {
 	s := w.Stats()
 	assert.Equal(t, []int64{0, 1, 2}, []int64{s.Handled, s.Retried, s.DeadLettered})
 
-	letters := hold(t, b.consumer(w.m, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "dead"), 2)
-	got := []string{string(letters[0].Key), string(letters[0].Value)}
-	for _, h := range letters[0].Headers {
+	deadLetters := hold(t, b.consumer(w.m, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "dead"), 2)
+	got := []string{string(deadLetters[0].Key), string(deadLetters[0].Value)}
+	for _, h := range deadLetters[0].Headers {
 		got = append(got, fmt.Sprintf("%s=%s", h.Key, h.Value))
 	}
 	assert.Equal(t, []string{
 		"k", "v", "trace=7", "marshal-topic=t", "marshal-partition=0", "marshal-offset=0",
 		"marshal-timestamp=1000000000000", "marshal-group=g", "marshal-attempts=2", "marshal-error=declined",
 	}, got)
-	assert.Nil(t, letters[1].Value)
+	assert.Nil(t, deadLetters[1].Value)
 }
 
 func TestRunBlocksTheKeyUntilTheDeadLetterIsWritten(t *testing.T) {
@@ -77,7 +77,7 @@ func TestRunBlocksTheKeyUntilTheDeadLetterIsWritten(t *testing.T) {
 		forbidden.Remove()
 		w.awaitPosition(3)
 		healthy(t, w)
-		assert.EqualValues(t, 1, w.Stats().Retried, "only the write is repeated")
+		assert.EqualValues(t, 1, w.Stats().Retried, "only the dead-letter write may be repeated, not the handler")
 	})
 }
 
@@ -91,7 +91,7 @@ func TestRunBlocksOnlyTheDeadLetterThatIsTooLarge(t *testing.T) {
 		require.NoError(t, err)
 		b.produceKeys(0, cycleKeys(20, 20)...)
 		w := b.runWorker("a", quickCommits, toDeadTopic, func(context.Context, *marshal.Message) error { return errDeclined })
-		eventually(t, "the small ones", func() bool { return w.Stats().DeadLettered == 40 })
+		eventually(t, "the small dead letters", func() bool { return w.Stats().DeadLettered == 40 })
 		assert.ErrorContains(t, w.awaitProblem("too large"), "offset 20")
 		w.awaitPosition(20)
 	})

@@ -92,7 +92,7 @@ func TestRunEndsWhenTheMarshalerTerminates(t *testing.T) {
 	})
 }
 
-func TestRunResumesInOrderWhenADrainIsCalledOff(t *testing.T) {
+func TestRunResumesInOrderWhenADrainIsCancelled(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWith(t, testutil.WithTopic("t", 2))
 		for p := range int32(2) {
@@ -120,7 +120,7 @@ func TestRunResumesInOrderWhenADrainIsCalledOff(t *testing.T) {
 	})
 }
 
-func TestRunStallTimeoutJudgesTheRunningHandler(t *testing.T) {
+func TestRunStallTimeoutAppliesOnlyToRunningHandlers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := runEnv(t, "retrying", "hangs")
 		w := b.runWorker("a", stallOptions, marshal.RunOptions{RetryBackoffMin: time.Hour}, nil)
@@ -131,11 +131,11 @@ func TestRunStallTimeoutJudgesTheRunningHandler(t *testing.T) {
 		b.runWorker("b", quickCommits, marshal.RunOptions{}, failFirst(nil)).awaitPosition(2)
 		assert.EqualValues(t, 1, events.wait(t, marshal.ClaimGivenUp).Offset)
 		assert.Error(t, calls[1].ctx.Err())
-		healthy(t, w) // it still has free workers
+		healthy(t, w) // the hung handler does not use up Concurrency
 	})
 }
 
-func TestRunReleasesEverythingWhenAllWorkersHang(t *testing.T) {
+func TestRunReleasesEverythingWhenAllHandlersHang(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.produceKeys(0, "a")

@@ -29,7 +29,7 @@ func TestRunCrashRepeatsOnlyWorkSinceTheLastHeartbeat(t *testing.T) {
 		b := runEnv(t, cycleKeys(6, 6)...)
 		w := b.runWorker("a", quickCommits, marshal.RunOptions{}, nil)
 		calls := w.expect(0, 1, 2, 3, 4, 5)
-		for i, offset := range []int{2, 3, 5, 0} { // the heartbeat that reports offset 0 also has the others
+		for i, offset := range []int{2, 3, 5, 0} { // the heartbeat that reports offset 0 as finished also reports the others
 			calls[offset].result <- nil
 			w.awaitHandled(int64(i + 1))
 		}

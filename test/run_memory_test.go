@@ -48,7 +48,7 @@ const (
 	otherHeap    = 8 << 20 // responses, connections and the world state
 )
 
-func TestRunKeepsNoBatchesForTheFailingKeyThatItInherits(t *testing.T) {
+func TestRunKeepsNoBatchesForAFailingKeyAfterAHandover(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const batches, perBatch = 400, 100
 		b, options := runEnv(t), marshal.ConsumerOptions{MaxBufferedBytes: memoryBudget}
@@ -155,7 +155,7 @@ func TestRunHandlesSmallMessagesWhileLargeOnesFillItsMemory(t *testing.T) {
 	})
 }
 
-func TestRunContinuesWithinItsShareWhileLargeMessagesFillItsMemory(t *testing.T) {
+func TestRunGivesEachPartitionMemoryWhileLargeMessagesFillTheBuffer(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const partitions, size = 18, 256 << 10
 		b := newEnvWith(t, testutil.WithTopic("t", partitions+1))
@@ -169,7 +169,7 @@ func TestRunContinuesWithinItsShareWhileLargeMessagesFillItsMemory(t *testing.T)
 			return failKey("bad")(ctx, m)
 		})
 		eventually(t, "a full budget", func() bool { return w.bufferedBytes() > memoryBudget && w.Stats().Retried > 10*partitions })
-		b.produceSized(partitions, 40<<10, cycleKeys(9, 9)...) // two fit in its share
+		b.produceSized(partitions, 40<<10, cycleKeys(9, 9)...) // two fit in this partition's part of MaxBufferedBytes
 		w.awaitHandled(9)
 	})
 }

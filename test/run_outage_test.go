@@ -23,9 +23,9 @@ func TestRunDeadLettersOnlyTheBadMessageAfterAnOutageAndAHandover(t *testing.T) 
 		const partitions, each = 4, 250
 		b := newEnvWith(t, testutil.WithTopic("t", partitions))
 		var up atomic.Bool
-		var letters sync.Map
+		var deadLetters sync.Map
 		options := marshal.RunOptions{MaxAttempts: 2, MaxOutage: time.Hour, OnDeadLetter: func(_ context.Context, m *marshal.Message, _ error) error {
-			letters.Store(string(m.Key), true)
+			deadLetters.Store(string(m.Key), true)
 			return nil
 		}}
 		handler := func(_ context.Context, m *marshal.Message) error {
@@ -50,13 +50,13 @@ func TestRunDeadLettersOnlyTheBadMessageAfterAnOutageAndAHandover(t *testing.T) 
 			}
 			return first.Stats().DeadLettered+second.Stats().DeadLettered >= partitions
 		})
-		for key := range letters.Range {
+		for key := range deadLetters.Range {
 			assert.Equal(t, "bad", key)
 		}
 	})
 }
 
-func TestRunWaitsWithoutStallingOrMoving(t *testing.T) {
+func TestRunDelayedRetryNeitherStallsNorMovesThePartition(t *testing.T) {
 	for name, delay := range map[string]func(error, time.Duration) error{"RetryAfter": marshal.RetryAfter, "Unavailable": marshal.Unavailable} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			b, options := runEnv(t, "a", "a"), marshal.ConsumerOptions{StallTimeout: time.Second, CommitInterval: 20 * time.Millisecond}
@@ -71,7 +71,7 @@ func TestRunWaitsWithoutStallingOrMoving(t *testing.T) {
 	}
 }
 
-func TestDelaysCanBeInspected(t *testing.T) {
+func TestIsRetryAfterAndIsUnavailableReturnTheDelay(t *testing.T) {
 	err := fmt.Errorf("calling: %w", marshal.RetryAfter(errDeclined, time.Minute))
 	d, ok := marshal.IsRetryAfter(err)
 	assert.True(t, ok && d == time.Minute)
@@ -117,7 +117,7 @@ func TestRateLimitHoldsWhileWorkersJoinAndLeave(t *testing.T) {
 				return !slices.ContainsFunc(workers, func(w *runWorker) bool { return len(w.Stats().Partitions) != partitions/size })
 			})
 			before := count()
-			eventually(t, "two seconds' worth", func() bool { return count() >= before+2*limit })
+			eventually(t, "two seconds of calls at the rate limit", func() bool { return count() >= before+2*limit })
 		}
 		mu.Lock()
 		defer mu.Unlock()
@@ -128,7 +128,7 @@ func TestRateLimitHoldsWhileWorkersJoinAndLeave(t *testing.T) {
 	})
 }
 
-func TestLimitsCanBeSetBeforeAndDuringRun(t *testing.T) {
+func TestSetConcurrencyAndSetRateLimitWorkBeforeAndDuringRun(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := runEnv(t, "a", "b", "c", "d")
 		c := b.consumer(b.marshaler("a"), quickCommits, "t")

@@ -63,8 +63,8 @@ type runWorker struct {
 	calls  chan *handlerCall
 }
 
-// handlerCall is a call of the scripted handler. It returns what the test sends, and ignores its
-// context.
+// handlerCall is one call of the scripted handler. The call returns the error that the test sends on
+// result, and ignores its context.
 type handlerCall struct {
 	*marshal.Message
 	ctx    context.Context
@@ -114,7 +114,7 @@ func awaitValue[T any](t testing.TB, from <-chan T, what string) (v T) {
 	return v
 }
 
-// expect waits for calls with exactly these ascending offsets.
+// expect waits for handler calls with exactly these offsets, which must be in ascending order.
 func (w *runWorker) expect(offsets ...int64) (calls []*handlerCall) {
 	w.t.Helper()
 	for range offsets {
@@ -154,7 +154,7 @@ func (w *runWorker) awaitPosition(want int64) {
 	eventually(w.t, fmt.Sprint("position ", want), func() bool { at, ok := w.Position("t", 0); return ok && at == want })
 }
 
-// awaitHandled waits for exactly n handled messages. Its time limit applies to each 10,000.
+// awaitHandled waits until exactly n messages are handled. Its time limit starts again after every 10,000 messages.
 func (w *runWorker) awaitHandled(n int64) {
 	w.t.Helper()
 	for step := int64(10_000); step < n; step += 10_000 {
@@ -212,7 +212,7 @@ func TestRunOrder(t *testing.T) {
 	}
 }
 
-// Quick handlers run on a single worker, which must not change what happens when one is slow or fails.
+// Run calls quick handlers on a single goroutine. That must not change what happens when one call is slow or fails.
 func TestRunIsolatesSlowKeysAmongQuickHandlers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const n, keys, failing, slow = 40_000, 50, 15_007, 35_001
@@ -261,17 +261,17 @@ func TestRunStopsBetweenQuickHandlers(t *testing.T) {
 	}
 }
 
-func TestRunSharesWorkersAmongPartitions(t *testing.T) {
+func TestRunSharesConcurrencyAmongPartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.produceKeys(0, make([]string, 100)...)
 		w := b.runWorker("a", quickCommits, marshal.RunOptions{Concurrency: 4}, nil)
 		slow := w.expect(0, 1, 2, 3)
 		b.produceKeys(1, make([]string, 20)...)
-		eventually(t, "both fetched", func() bool { return w.Stats().Messages == 120 })
+		eventually(t, "both partitions to be fetched", func() bool { return w.Stats().Messages == 120 })
 		w.expectNone()
 		slow[0].result <- nil
-		for offset := range int64(20) { // the slow partition does not win the worker back
+		for offset := range int64(20) { // the slow partition does not get the free concurrency slot back
 			call := w.expect(offset)[0]
 			require.EqualValues(t, 1, call.Partition)
 			call.result <- nil
@@ -361,11 +361,11 @@ func TestRunRetriesEveryKindOfFailure(t *testing.T) {
 		s := w.Stats()
 		assert.Equal(t, []int64{2, 5, 0, 7}, []int64{s.Handled, s.Retried, s.DeadLettered, s.HandlerTime.Count})
 		assert.GreaterOrEqual(t, s.HandlerTime.Max, options.Timeout)
-		assert.True(t, w.logs.WaitFor("warning", "run_test.go"), "the panic's stack")
+		assert.True(t, w.logs.WaitFor("warning", "run_test.go"), "the warning must include the panic's stack")
 	})
 }
 
-func TestRunRetriesVisiblyWithoutStalling(t *testing.T) {
+func TestRunReportsRetriesWithoutStallingOrLoggingPayloads(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := runEnv(t, "customer", "customer", "other")
 		options := marshal.ConsumerOptions{StallTimeout: time.Second, CommitInterval: 20 * time.Millisecond}
@@ -375,14 +375,14 @@ func TestRunRetriesVisiblyWithoutStalling(t *testing.T) {
 		assert.ErrorIs(t, err, marshal.ErrHandlerFailed)
 		assert.ErrorIs(t, err, errDeclined)
 		assert.NotErrorIs(t, err, marshal.ErrStalled)
-		assert.EqualValues(t, 1, w.Stats().Handled, "only the other key")
+		assert.EqualValues(t, 1, w.Stats().Handled, "only the other key may be handled")
 		assert.True(t, w.logs.WaitFor("warning", "declined"))
 		assert.LessOrEqual(t, w.logs.Count("warning", "declined"), 1+int(time.Since(began)/(10*time.Second)))
 		assert.NotRegexp(t, "payload|customer|uncommitted", strings.Join(w.logs.Lines(), "\n"))
 	})
 }
 
-func TestRunKeepsTheKeyAndWorkerAfterATimeout(t *testing.T) {
+func TestRunTimedOutHandlerKeepsItsKeyAndConcurrencySlot(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		w := runEnv(t, "a", "b").runWorker("a", quickCommits, marshal.RunOptions{Concurrency: 1, Timeout: time.Millisecond}, nil)
 		call := w.expect(0)[0]
@@ -393,7 +393,7 @@ func TestRunKeepsTheKeyAndWorkerAfterATimeout(t *testing.T) {
 	})
 }
 
-func TestRunKeepsTheKeyAcrossASeek(t *testing.T) {
+func TestRunBlocksAKeyAfterASeekUntilItsOldHandlerReturns(t *testing.T) {
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		w := runEnv(t, "a", "b").runWorker("a", marshal.ConsumerOptions{ClaimEntireTopic: whole}, marshal.RunOptions{MaxAttempts: 1}, nil)
 		old := w.expect(0, 1)
@@ -422,7 +422,7 @@ func TestRunIgnoresCommitAndChangesByTheHandler(t *testing.T) {
 		w.awaitPosition(0)
 		retry.result <- nil
 		w.expect(1)
-		assert.Equal(t, "changed", string(call.Value), "a kept message is not reused")
+		assert.Equal(t, "changed", string(call.Value), "a message that the handler keeps must not be reused")
 	})
 }
 
@@ -455,7 +455,7 @@ func TestRunStartsNothingWithoutALease(t *testing.T) {
 	})
 }
 
-func TestRunIsTheOnlyReader(t *testing.T) {
+func TestRunConflictsWithOtherWaysToRead(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := runEnv(t, "a", "a")
 		w, ctx := b.runWorker("a", quickCommits, marshal.RunOptions{}, nil), within(t, patience)
@@ -514,7 +514,7 @@ func TestRunChecksItsArguments(t *testing.T) {
 	})
 }
 
-func TestRunTestMessage(t *testing.T) {
+func TestNewTestMessageHasATokenButCannotBeCommitted(t *testing.T) {
 	m := marshal.NewTestMessage(sarama.ConsumerMessage{Offset: 3}, 42)
 	assert.EqualValues(t, 42, m.Clone().Token())
 	assert.NoError(t, m.Context().Err())

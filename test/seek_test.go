@@ -18,7 +18,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestSeekOfAPartitionThatThisProcessHolds(t *testing.T) {
+func TestSeekOfAPartitionThatThisMemberOwns(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for _, whole := range []bool{false, true} {
 			b := newEnv(t)
@@ -28,23 +28,23 @@ func TestSeekOfAPartitionThatThisProcessHolds(t *testing.T) {
 			m := b.marshaler("a")
 			c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: whole, CommitInterval: 20 * time.Millisecond}, "t")
 			held := map[int32]*marshal.Message{}
-			for len(held) < 2 || held[0].Offset < 5 || held[1].Offset < 5 { // in flight all
+			for len(held) < 2 || held[0].Offset < 5 || held[1].Offset < 5 { // all of them stay in flight
 				msg, err := c.FetchMessage(ctx)
 				require.NoError(t, err)
 				held[msg.Partition] = msg
 			}
 			require.NoError(t, c.Seek(ctx, "t", 0, 3))
-			require.ErrorIs(t, held[0].Commit(), marshal.ErrClaimLost, "what was in flight is void")
+			require.ErrorIs(t, held[0].Commit(), marshal.ErrClaimLost, "a seek must invalidate the messages in flight")
 			require.Error(t, held[0].Context().Err())
 			k := collect(t, c)
-			eventually(t, "from there on", func() bool { return len(k.offsets("t", 0)) == 7 })
+			eventually(t, "delivery from the new offset", func() bool { return len(k.offsets("t", 0)) == 7 })
 			assert.Equal(t, upTo(10)[3:], k.offsets("t", 0))
-			assert.Greater(t, k.token("t", 0), held[0].Token(), "under a larger token")
+			assert.Greater(t, k.token("t", 0), held[0].Token(), "the fencing token must increase")
 			if whole {
-				require.ErrorIs(t, held[1].Commit(), marshal.ErrClaimLost, "one lease of all")
-				eventually(t, "the other where it was", func() bool { return len(k.offsets("t", 1)) == 10 })
+				require.ErrorIs(t, held[1].Commit(), marshal.ErrClaimLost, "all partitions of a whole-topic claim share one lease")
+				eventually(t, "the other partition to resume at its committed offset", func() bool { return len(k.offsets("t", 1)) == 10 })
 			} else {
-				require.NoError(t, held[1].Commit(), "the others are left alone")
+				require.NoError(t, held[1].Commit(), "a seek must not affect other partitions")
 			}
 			require.NoError(t, c.Seek(ctx, "t", 0, 10), "the end is in range")
 			b.WaitCommitted("t", 0, 10)
@@ -53,7 +53,7 @@ func TestSeekOfAPartitionThatThisProcessHolds(t *testing.T) {
 	})
 }
 
-func TestSeekOfAPartitionThatAnotherProcessHolds(t *testing.T) {
+func TestSeekOfAPartitionThatAnotherMemberOwns(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 100)
@@ -65,19 +65,19 @@ func TestSeekOfAPartitionThatAnotherProcessHolds(t *testing.T) {
 		eventually(t, "balance", func() bool { return holds(m1) == 2 && holds(m2) == 2 })
 		collect(t, c1)
 		k2 := collect(t, c2)
-		eventually(t, "all read", func() bool { return c1.Lag() == 0 && c2.Lag() == 0 && k2.count() >= 200 })
+		eventually(t, "all messages to be read", func() bool { return c1.Lag() == 0 && c2.Lag() == 0 && k2.count() >= 200 })
 		var p int32
-		eventually(t, "one that the other holds, as this one knows", func() bool {
+		eventually(t, "a to see a partition that b owns", func() bool {
 			p = (p + 1) % 4
 			return holderOf(m1, "t", p) == "b"
 		})
 		n := len(k2.offsets("t", p))
 		require.NoError(t, c1.Seek(ctx, "t", p, 60))
-		eventually(t, "the other goes on there", func() bool { return len(k2.offsets("t", p)) == n+40 })
+		eventually(t, "b to resume at the new offset", func() bool { return len(k2.offsets("t", p)) == n+40 })
 		assert.Equal(t, upTo(100)[60:], k2.offsets("t", p)[n:])
-		assert.Equal(t, "b", holderOf(m1, "t", p), "it keeps it")
-		assert.False(t, seen.Has("warning", "claim lost"), "a Seek is no loss")
-		eventually(t, "told", func() bool { return seen.Has("info", "was set to 60 by a") })
+		assert.Equal(t, "b", holderOf(m1, "t", p), "b must keep the partition")
+		assert.False(t, seen.Has("warning", "claim lost"), "a seek must not be logged as a lost claim")
+		eventually(t, "b to log the seek", func() bool { return seen.Has("info", "was set to 60 by a") })
 		b.WaitCommitted("t", p, 100)
 	})
 }
@@ -90,7 +90,7 @@ func TestSeekOfAFreePartition(t *testing.T) {
 		ctx := within(t, patience)
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{MaximumClaims: 1}, "t")
-		eventually(t, "one", func() bool { return holds(m) == 1 })
+		eventually(t, "one claim", func() bool { return holds(m) == 1 })
 		free := int32(0)
 		if holderOf(m, "t", 0) == "a" {
 			free = 1
@@ -98,15 +98,15 @@ func TestSeekOfAFreePartition(t *testing.T) {
 		require.NoError(t, c.Seek(ctx, "t", free, 4))
 		offset, metadata, err := b.Committed(testGroup, "t", free)
 		require.NoError(t, err)
-		assert.EqualValues(t, 4, offset, "lag tools see it")
+		assert.EqualValues(t, 4, offset, "the offset must be committed to Kafka, where lag tools see it")
 		assert.Contains(t, metadata, "client=a")
 		k := collect(t, b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t"))
-		eventually(t, "its next holder begins there", func() bool { return len(k.offsets("t", free)) == 6 })
+		eventually(t, "the next owner to start at the new offset", func() bool { return len(k.offsets("t", free)) == 6 })
 		assert.Equal(t, upTo(10)[4:], k.offsets("t", free))
 	})
 }
 
-func TestSeekToTheOldestAndTheNewest(t *testing.T) {
+func TestSeekToOffsetOldestAndOffsetNewest(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -116,7 +116,7 @@ func TestSeekToTheOldestAndTheNewest(t *testing.T) {
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
 		position := func() int64 { return m.State().Keys[0].Next }
-		eventually(t, "held", func() bool { return holds(m) == 1 })
+		eventually(t, "the claim", func() bool { return holds(m) == 1 })
 		require.NoError(t, c.Seek(ctx, "t", 0, sarama.OffsetNewest))
 		assert.EqualValues(t, 20, position())
 		require.NoError(t, c.Seek(ctx, "t", 0, sarama.OffsetOldest))
@@ -124,7 +124,7 @@ func TestSeekToTheOldestAndTheNewest(t *testing.T) {
 	})
 }
 
-func TestSeekRefusesWhatIsOutOfRange(t *testing.T) {
+func TestSeekRejectsOutOfRangeArguments(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -133,7 +133,7 @@ func TestSeekRefusesWhatIsOutOfRange(t *testing.T) {
 		ctx := within(t, patience)
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
-		eventually(t, "held", func() bool { return holds(m) == 1 })
+		eventually(t, "the claim", func() bool { return holds(m) == 1 })
 		before := m.State().Keys[0].Epoch
 		for _, offset := range []int64{4, 21, -3} {
 			err := c.Seek(ctx, "t", 0, offset)
@@ -144,14 +144,14 @@ func TestSeekRefusesWhatIsOutOfRange(t *testing.T) {
 		require.ErrorContains(t, c.Seek(ctx, "t", -1, 0), "1 partitions")
 		require.ErrorContains(t, c.Seek(ctx, "other", 0, 0), "this consumer subscribes only to")
 		require.ErrorContains(t, c.SeekTime(ctx, "other", time.Now()), "this consumer subscribes only to")
-		assert.Equal(t, before, m.State().Keys[0].Epoch, "nothing was written")
+		assert.Equal(t, before, m.State().Keys[0].Epoch, "a rejected seek must write nothing")
 		m.Terminate()
 		require.ErrorIs(t, c.Seek(ctx, "t", 0, 7), marshal.ErrTerminated)
 		require.ErrorIs(t, c.SeekTime(ctx, "t", time.Now()), marshal.ErrTerminated)
 	})
 }
 
-func TestSeekIsNotUndoneByAnOffsetThatWasSetFromOutsideBefore(t *testing.T) {
+func TestSeekOverridesAnEarlierExternalOffsetCommit(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -160,18 +160,18 @@ func TestSeekIsNotUndoneByAnOffsetThatWasSetFromOutsideBefore(t *testing.T) {
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t")
 		k := collect(t, c)
-		eventually(t, "all", func() bool { return k.count() == 10 && c.Lag() == 0 })
+		eventually(t, "all messages", func() bool { return k.count() == 10 && c.Lag() == 0 })
 		require.NoError(t, c.Flush(ctx))
 		set := []kafka.Committed{{Topic: "t", Offset: 2, Metadata: "by hand, while the group runs"}}
 		require.NoError(t, b.Client().CommitOffsets(ctx, testGroup, set))
 		require.NoError(t, c.Seek(ctx, "t", 0, 8))
-		eventually(t, "two again", func() bool { return k.count() >= 12 })
+		eventually(t, "offsets 8 and 9 to be redelivered", func() bool { return k.count() >= 12 })
 		assert.Equal(t, append(upTo(10), 8, 9), k.offsets("t", 0))
 		b.WaitCommitted("t", 0, 10)
 	})
 }
 
-func TestSeekWaitsForItsContextAndComesToPassWhenTheLogIsBack(t *testing.T) {
+func TestSeekThatTimesOutTakesEffectAfterTheOutage(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -179,7 +179,7 @@ func TestSeekWaitsForItsContextAndComesToPassWhenTheLogIsBack(t *testing.T) {
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
 		k := collect(t, c)
-		eventually(t, "all", func() bool { return k.count() == 10 && c.Lag() == 0 })
+		eventually(t, "all messages", func() bool { return k.count() == 10 && c.Lag() == 0 })
 		require.NoError(t, c.Flush(within(t, patience)))
 		was := m.State().Keys[0].Epoch
 		fault := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.Produce}, Do: testutil.Freeze})
@@ -190,7 +190,7 @@ func TestSeekWaitsForItsContextAndComesToPassWhenTheLogIsBack(t *testing.T) {
 		require.ErrorContains(t, err, "t/0")
 		assert.Less(t, time.Since(began), 5*time.Second)
 		fault.Remove()
-		eventually(t, "it comes to pass", func() bool { return m.State().Keys[0].Epoch > was && k.count() == 13 })
+		eventually(t, "the seek to take effect", func() bool { return m.State().Keys[0].Epoch > was && k.count() == 13 })
 	})
 }
 
@@ -200,7 +200,7 @@ func TestSeekTime(t *testing.T) {
 			b := newEnv(t)
 			require.NoError(t, b.CreateTopic("t", 3, nil))
 			at := time.Now().Add(-time.Hour).Truncate(time.Millisecond)
-			for p, n := range []int{10, 5, 0} { // a minute apart
+			for p, n := range []int{10, 5, 0} { // the messages of each partition are a minute apart
 				for i := range n {
 					msg := testutil.Text("x")
 					msg.Time = at.Add(time.Duration(i) * time.Minute)
@@ -210,10 +210,10 @@ func TestSeekTime(t *testing.T) {
 			}
 			m := b.marshaler("a")
 			c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: whole}, "t")
-			o := newInOrder(t)
+			o := newOrderChecker(t)
 			o.read(c, 15)
 			require.NoError(t, c.SeekTime(o.ctx, "t", at.Add(6*time.Minute+time.Second)))
-			o.next[0] = 7 // of the others none is later: their end
+			o.next[0] = 7 // the other partitions have no later message, so they move to their end
 			o.read(c, 3)
 			assert.Equal(t, map[int32]int64{0: 10, 1: 5}, o.next)
 			require.NoError(t, c.SeekTime(o.ctx, "t", time.Unix(-5, 0)))
@@ -225,7 +225,7 @@ func TestSeekTime(t *testing.T) {
 	})
 }
 
-func TestSeekTimeSetsNothingWhereOnePartitionCannotBeAsked(t *testing.T) {
+func TestSeekTimeChangesNothingIfListOffsetsFailsForOnePartition(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 2, nil))
@@ -233,19 +233,19 @@ func TestSeekTimeSetsNothingWhereOnePartitionCannotBeAsked(t *testing.T) {
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
 		k := collect(t, c)
-		eventually(t, "all", func() bool { return k.count() == 20 })
+		eventually(t, "all messages", func() bool { return k.count() == 20 })
 		before := m.State()
 		b.refuseListOffsets("t", 1)
 		err := c.SeekTime(within(t, patience), "t", time.Unix(0, 0))
 		require.ErrorContains(t, err, "t/1")
 		require.NotContains(t, err.Error(), "t/0")
 		for i, key := range m.State().Keys {
-			assert.Equal(t, before.Keys[i].Epoch, key.Epoch, "nothing was set")
+			assert.Equal(t, before.Keys[i].Epoch, key.Epoch, "no offset may have changed")
 		}
 	})
 }
 
-// refuseListOffsets lets the broker answer for a partition that the client may not read it.
+// refuseListOffsets makes the broker answer ListOffsets for one partition with an authorization error.
 func (b *testEnv) refuseListOffsets(topic string, partition int32) {
 	b.Kfake().ControlKey(int16(kmsg.ListOffsets), func(req kmsg.Request) (kmsg.Response, error, bool) {
 		b.Kfake().KeepControl()
@@ -268,30 +268,32 @@ func (b *testEnv) refuseListOffsets(topic string, partition int32) {
 	})
 }
 
-// What was committed a moment ago is known to this process alone. These tests have a claim begin anew in it then.
+// A recent commit is known only to the process that made it. The tests below restart a claim in that
+// process before the commit has reached the coordination topic.
 
-// late is a consumer's options with which the log hears of no position by itself before a test is over.
-var late = marshal.ConsumerOptions{CommitInterval: time.Minute}
+// rareCommits has a CommitInterval that does not expire during a test.
+var rareCommits = marshal.ConsumerOptions{CommitInterval: time.Minute}
 
-// inOrder reads and commits messages, and wants those of each partition to come without a gap or a repetition.
-type inOrder struct {
+// orderChecker reads and commits messages, and checks that each partition's messages arrive without
+// gaps or duplicates.
+type orderChecker struct {
 	t    *testing.T
 	ctx  context.Context
 	next map[int32]int64
 }
 
-func newInOrder(t *testing.T) *inOrder {
-	return &inOrder{t, within(t, patience), map[int32]int64{}}
+func newOrderChecker(t *testing.T) *orderChecker {
+	return &orderChecker{t, within(t, patience), map[int32]int64{}}
 }
 
-func (o *inOrder) fetch(c *marshal.Consumer) *marshal.Message {
+func (o *orderChecker) fetch(c *marshal.Consumer) *marshal.Message {
 	msg, err := c.FetchMessage(o.ctx)
 	require.NoError(o.t, err)
 	assert.Equal(o.t, o.next[msg.Partition], msg.Offset, "t/%d", msg.Partition)
 	return msg
 }
 
-func (o *inOrder) read(c *marshal.Consumer, n int) {
+func (o *orderChecker) read(c *marshal.Consumer, n int) {
 	for range n {
 		msg := o.fetch(c)
 		require.NoError(o.t, msg.Commit())
@@ -299,12 +301,12 @@ func (o *inOrder) read(c *marshal.Consumer, n int) {
 	}
 }
 
-func TestASeekUnderAWholeTopicsClaimLeavesTheOtherPartitionsWhereTheyStood(t *testing.T) {
+func TestSeekInAWholeTopicClaimKeepsOtherPartitionsOffsets(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 3, nil))
 		b.ProduceNumbered("t", 3, 0, 100)
-		o, options := newInOrder(t), late
+		o, options := newOrderChecker(t), rareCommits
 		options.ClaimEntireTopic = true
 		c := b.consumer(b.marshaler("a"), options, "t")
 		for range 20 {
@@ -315,28 +317,30 @@ func TestASeekUnderAWholeTopicsClaimLeavesTheOtherPartitionsWhereTheyStood(t *te
 	})
 }
 
-// beginUnwritten has a process hold a topic as a whole and begin at its end, 10. The log hears of that when the fault is removed.
-func (b *testEnv) beginUnwritten(m *marshal.Marshaler, partitions int32) (*marshal.Consumer, *testutil.ActiveFault) {
+// startWithFrozenWrites makes m claim topic t as a whole and start at its end, offset 10. That start
+// offset reaches the coordination topic only when the returned fault is removed.
+func (b *testEnv) startWithFrozenWrites(m *marshal.Marshaler, partitions int32) (*marshal.Consumer, *testutil.ActiveFault) {
 	b.t.Helper()
 	require.NoError(b.t, b.CreateTopic("t", partitions, nil))
 	b.ProduceNumbered("t", partitions, 0, 10)
-	options := late
+	options := rareCommits
 	options.ClaimEntireTopic, options.StartOffset = true, marshal.StartLatest
 	asking := b.Faults().Add(testutil.Fault{Client: m.ClientID(), Keys: []kmsg.Key{kmsg.ListOffsets}, Do: testutil.Freeze})
 	c := b.consumer(m, options, "t")
-	eventually(b.t, "the key is held, and asks where to begin", func() bool { return asking.Hits() > 0 })
+	eventually(b.t, "the owner to request its start offsets", func() bool { return asking.Hits() > 0 })
 	unwritten := b.Faults().Add(testutil.Fault{Client: m.ClientID(), Keys: []kmsg.Key{kmsg.Produce}, Do: testutil.Freeze})
 	asking.Remove()
-	eventually(b.t, "all have begun", func() bool { return len(c.Stats().Partitions) == int(partitions) })
+	eventually(b.t, "all partitions to start", func() bool { return len(c.Stats().Partitions) == int(partitions) })
 	return c, unwritten
 }
 
-// Where the group has no position yet, the start policy would decide anew, and skip what was produced since.
-func TestASeekUnderAWholeTopicsClaimLosesNothingOfAPartitionThatHasJustBegunAtItsEnd(t *testing.T) {
+// The group has no committed offset yet. If the seek made the owner apply StartLatest again, it would
+// skip the messages produced since its first start.
+func TestSeekInAWholeTopicClaimKeepsUnsavedStartOffsets(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
-		o, tool := newInOrder(t), b.marshaler("tool")
-		c, unwritten := b.beginUnwritten(b.marshaler("a", unhurried), 2)
+		o, tool := newOrderChecker(t), b.marshaler("tool")
+		c, unwritten := b.startWithFrozenWrites(b.marshaler("a", unhurried), 2)
 		b.ProduceNumbered("t", 2, 10, 5)
 		require.NoError(t, tool.Seek(o.ctx, "t", 0, 10))
 		unwritten.Remove()
@@ -345,28 +349,28 @@ func TestASeekUnderAWholeTopicsClaimLosesNothingOfAPartitionThatHasJustBegunAtIt
 	})
 }
 
-func TestWhoGoesOnWithAnotherReadersKeysBeginsWhereThatOneStood(t *testing.T) {
+func TestNextConsumerOfAMemberResumesAtTheExactOffsets(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 2, nil))
 		b.ProduceNumbered("t", 2, 0, 100)
-		o := newInOrder(t)
+		o := newOrderChecker(t)
 		m := b.marshaler("a")
 		for range 5 {
-			c := b.consumer(m, late, "t")
+			c := b.consumer(m, rareCommits, "t")
 			o.read(c, 7)
 			c.Terminate(false)
 		}
 	})
 }
 
-func TestOffsetsThatWereSetFromOutsideBetweenTwoReadersOfAProcessAreAllTaken(t *testing.T) {
+func TestExternalOffsetCommitsBetweenTwoConsumersAllApply(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for _, whole := range []bool{false, true} {
 			b := newEnv(t)
 			require.NoError(t, b.CreateTopic("t", 2, nil))
 			b.ProduceNumbered("t", 2, 0, 20)
-			o := newInOrder(t)
+			o := newOrderChecker(t)
 			m := b.marshaler("a")
 			options := marshal.ConsumerOptions{ClaimEntireTopic: whole, RestartGrace: time.Minute}
 			c := b.consumer(m, options, "t")
@@ -381,20 +385,20 @@ func TestOffsetsThatWereSetFromOutsideBetweenTwoReadersOfAProcessAreAllTaken(t *
 	})
 }
 
-func TestRandomSeeksAndReadersGoOnAtTheExactOffsets(t *testing.T) {
+func TestRandomSeeksAndConsumerRestartsResumeAtExactOffsets(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 3, nil))
 		b.ProduceNumbered("t", 3, 0, 1000)
-		o, options := newInOrder(t), late
+		o, options := newOrderChecker(t), rareCommits
 		options.ClaimEntireTopic, options.RestartGrace = true, time.Minute
 		m, tool := b.marshaler("a", unhurried), b.marshaler("tool", unhurried)
 		c := b.consumer(m, options, "t")
 		for range 60 {
-			o.ctx = within(t, patience) // for each round, not for all of them
+			o.ctx = within(t, patience) // each round has its own timeout
 			o.read(c, rand.IntN(9))
 			switch rand.IntN(4) {
-			case 0, 1: // several at once
+			case 0, 1: // several concurrent seeks
 				var wg sync.WaitGroup
 				for p := range int32(3) {
 					if rand.IntN(2) == 0 {
@@ -406,7 +410,7 @@ func TestRandomSeeksAndReadersGoOnAtTheExactOffsets(t *testing.T) {
 					wg.Go(func() { assert.NoError(t, by.Seek(o.ctx, "t", p, to)) })
 				}
 				wg.Wait()
-				eventually(t, "what was sought is read here", func() bool { return m.State().Offset >= tool.State().Offset })
+				eventually(t, "the owner to read the tool's seeks", func() bool { return m.State().Offset >= tool.State().Offset })
 			case 2:
 				require.True(t, c.Terminate(false))
 				if rand.IntN(2) == 0 {
@@ -425,19 +429,20 @@ func TestRandomSeeksAndReadersGoOnAtTheExactOffsets(t *testing.T) {
 	})
 }
 
-// A Seek counts, though its partition is held by one who is dead, or kept for one who has left, and cannot tell Kafka of it.
-func TestASeekIsNewerThanWhatWasSetInKafkaBeforeWhoeverHoldsThePartition(t *testing.T) {
+// A seek overrides an earlier offset commit in Kafka even if no owner can commit the new offset there.
+// Here the owner has crashed, or has left with the partition reserved.
+func TestSeekOverridesAnExternalCommitWithoutALiveOwner(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for next, end := range map[string]func(b *testEnv, m *marshal.Marshaler, c *marshal.Consumer){
 			"b": func(b *testEnv, m *marshal.Marshaler, _ *marshal.Consumer) { b.crash(m) },
-			"a": func(_ *testEnv, m *marshal.Marshaler, c *marshal.Consumer) { c.Terminate(false); m.Terminate() }, // for the next run of it
+			"a": func(_ *testEnv, m *marshal.Marshaler, c *marshal.Consumer) { c.Terminate(false); m.Terminate() }, // reserves the partition for the next process with this client ID
 		} {
 			b := newEnv(t)
 			b.CreateFilled("t", 10)
 			m := b.marshaler("a")
 			c := b.consumer(m, quickCommits, "t")
 			k := collect(t, c)
-			eventually(t, "all", func() bool { return k.count() == 10 })
+			eventually(t, "all messages", func() bool { return k.count() == 10 })
 			require.NoError(t, c.Flush(within(t, patience)))
 			end(b, m, c)
 			tool := b.marshaler("tool")
@@ -445,8 +450,8 @@ func TestASeekIsNewerThanWhatWasSetInKafkaBeforeWhoeverHoldsThePartition(t *test
 			require.NoError(t, tool.Seek(within(t, patience), "t", 0, 7))
 			tool.Terminate()
 			k = collect(t, b.consumer(b.marshaler(next), quickCommits, "t"))
-			eventually(t, "three", func() bool { return k.count() >= 3 })
-			assert.Equal(t, []int64{7, 8, 9}, k.offsets("t", 0), "the next is %s", next)
+			eventually(t, "three messages", func() bool { return k.count() >= 3 })
+			assert.Equal(t, []int64{7, 8, 9}, k.offsets("t", 0), "the next owner is %s", next)
 		}
 	})
 }

@@ -28,9 +28,10 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// What must end, ends, whatever stands still: in time, once, and with nothing left behind.
+// These tests check that shutdown finishes in time, happens once and leaks nothing, even if Kafka or
+// the application hangs.
 
-// kindsIn lists what a Produce request writes to a coordination topic.
+// kindsIn returns the kinds of the coordination records in a Produce request.
 func kindsIn(kr kmsg.Request) (kinds []lease.Kind) {
 	for _, t := range kr.(*kmsg.ProduceRequest).Topics {
 		for _, p := range t.Partitions {
@@ -53,13 +54,12 @@ func kindsIn(kr kmsg.Request) (kinds []lease.Kind) {
 	return kinds
 }
 
-// In the original the pump of a claim was waited for that had never been started, since its first heartbeat had failed. Here a claim
-// has no pump of its own; whatever of its beginning fails, its end waits for nothing of that.
+// Whichever step of starting a claim fails, Terminate does not wait for that step and leaks no goroutine.
 func TestClaimThatFailedToStartEndsImmediately(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
-		var claimed bool // touched by the broker alone
+		var claimed bool // accessed only by the broker
 		afterTheClaim := func(kr kmsg.Request) bool {
 			strike := claimed
 			claimed = !claimed && slices.Contains(kindsIn(kr), lease.KindClaim)
@@ -78,12 +78,12 @@ func TestClaimThatFailedToStartEndsImmediately(t *testing.T) {
 			begin func() (end func())
 		}{
 			{"the record after the claim is refused", with(produce, kerr.NotLeaderForPartition)},
-			{"the record after the claim fails for good", with(produce, kerr.InvalidRecord)},
-			{"the record after the claim fails, and is there", with(produce, kerr.RequestTimedOut)},
-			{"nobody says where its log begins", with(kfake.Fault{Keys: []kmsg.Key{kmsg.ListOffsets}, Topic: "t", Count: -1}, kerr.UnknownServerError)},
-			{"nothing can be fetched", with(kfake.Fault{Keys: []kmsg.Key{kmsg.Fetch}, Topic: "t", Count: -1}, kerr.UnknownServerError)},
-			{"its offset is never told", without(testutil.Drop, kmsg.OffsetFetch)},
-			{"no connection asks for its offset", without(testutil.Cut, kmsg.OffsetFetch, kmsg.ListOffsets)},
+			{"the record after the claim fails permanently", with(produce, kerr.InvalidRecord)},
+			{"the record after the claim is written but times out", with(produce, kerr.RequestTimedOut)},
+			{"ListOffsets fails", with(kfake.Fault{Keys: []kmsg.Key{kmsg.ListOffsets}, Topic: "t", Count: -1}, kerr.UnknownServerError)},
+			{"Fetch fails", with(kfake.Fault{Keys: []kmsg.Key{kmsg.Fetch}, Topic: "t", Count: -1}, kerr.UnknownServerError)},
+			{"OffsetFetch gets no response", without(testutil.Drop, kmsg.OffsetFetch)},
+			{"OffsetFetch and ListOffsets lose their connection", without(testutil.Cut, kmsg.OffsetFetch, kmsg.ListOffsets)},
 		}
 		base := 0
 		for round := range int(rounds.Count(50, 2*uint64(len(ways)))) {
@@ -100,7 +100,7 @@ func TestClaimThatFailedToStartEndsImmediately(t *testing.T) {
 			next := b.marshaler("b")
 			k, err := next.NewConsumer([]string{"t"}, marshal.ConsumerOptions{})
 			require.NoError(t, err)
-			eventually(t, "all at another", func() bool { return holds(next) == 4 })
+			eventually(t, "the next member to own all partitions", func() bool { return holds(next) == 4 })
 			end()
 			assert.True(t, k.Terminate(true), way.name)
 			next.Terminate()
@@ -113,25 +113,25 @@ func TestClaimThatFailedToStartEndsImmediately(t *testing.T) {
 	})
 }
 
-// The network goes away under a process with the settings that everybody has, and each end returns within its documented 10 s.
-func TestShutdownWithoutNetworkReturnsInTimeAndReportsWhatIsUnconfirmed(t *testing.T) {
+// The network fails under a process with default settings. Each Terminate call returns within its documented 10 s.
+func TestShutdownWithoutNetworkReturnsInTimeAndWarns(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		type ends struct {
+		type targets struct {
 			c       *marshal.Consumer
 			m       *marshal.Marshaler
 			cluster *marshal.KafkaCluster
 		}
-		consumer := func(e *ends) (confirmed bool) { return e.c.Terminate(true) }
-		keeping := func(e *ends) bool { return e.c.Terminate(false) }
-		marshaler := func(e *ends) bool { e.m.Terminate(); return false }
-		cluster := func(e *ends) bool { e.cluster.Terminate(); return false }
-		var wg sync.WaitGroup                                                                    // all at once: they wait, and do nothing else
-		for _, effect := range []testutil.Effect{testutil.Drop, testutil.Cut, testutil.Freeze} { // vanishes, refuses, stands still
-			for name, order := range map[string][]func(*ends) bool{
-				"one after the other":         {consumer, marshaler, cluster},
-				"the marshaler at once":       {marshaler},
-				"the cluster at once":         {cluster},
-				"the consumer, to be resumed": {keeping},
+		consumer := func(e *targets) (confirmed bool) { return e.c.Terminate(true) }
+		keeping := func(e *targets) bool { return e.c.Terminate(false) }
+		marshaler := func(e *targets) bool { e.m.Terminate(); return false }
+		cluster := func(e *targets) bool { e.cluster.Terminate(); return false }
+		var wg sync.WaitGroup                                                                    // the cases run concurrently, because they only wait
+		for _, effect := range []testutil.Effect{testutil.Drop, testutil.Cut, testutil.Freeze} { // the network drops, refuses or freezes requests
+			for name, order := range map[string][]func(*targets) bool{
+				"consumer, marshaler, then cluster": {consumer, marshaler, cluster},
+				"only the marshaler":                {marshaler},
+				"only the cluster":                  {cluster},
+				"the consumer, without release":     {keeping},
 			} {
 				name = effect.String() + ", " + name
 				b := newEnv(t)
@@ -152,16 +152,16 @@ func TestShutdownWithoutNetworkReturnsInTimeAndReportsWhatIsUnconfirmed(t *testi
 				fault := b.Faults().Add(testutil.Fault{Client: "a", Do: effect})
 				t.Cleanup(fault.Remove)
 				wg.Go(func() {
-					for range ch { // until it is closed, once
+					for range ch { // until the channel is closed
 					}
 				})
 				wg.Go(func() {
-					e := &ends{c, m, cl}
+					e := &targets{c, m, cl}
 					for i, end := range order {
 						began := time.Now()
-						assert.False(t, end(e), "%s: nobody has confirmed it", name)
+						assert.False(t, end(e), "%s: the release cannot have been confirmed", name)
 						assert.Less(t, time.Since(began), callLimit+bound, "%s, %d", name, i)
-						t.Logf("%s: end %d took %v", name, i, time.Since(began).Round(10*time.Millisecond))
+						t.Logf("%s: Terminate call %d took %v", name, i, time.Since(began).Round(10*time.Millisecond))
 					}
 					_, open := <-c.ConsumeChannel()
 					assert.False(t, open, name)
@@ -175,7 +175,7 @@ func TestShutdownWithoutNetworkReturnsInTimeAndReportsWhatIsUnconfirmed(t *testi
 	})
 }
 
-// What has ended leaves nothing that goes on trying, though the network stays away.
+// After Close, no goroutine keeps retrying, even though the network is still down.
 func TestShutdownWithoutNetworkLeavesNothingRunning(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for _, effect := range []testutil.Effect{testutil.Drop, testutil.Cut, testutil.Freeze} {
@@ -189,17 +189,17 @@ func TestShutdownWithoutNetworkLeavesNothingRunning(t *testing.T) {
 			require.NoError(t, err)
 			_, err = c.FetchMessage(within(t, patience))
 			require.NoError(t, err)
-			require.NotEmpty(t, working())
+			require.NotEmpty(t, libraryGoroutines())
 			fault := b.Faults().Add(testutil.Fault{Client: "a", Do: effect})
-			require.Error(t, cl.Close(within(t, time.Second)), "nobody has confirmed it")
-			testenv.EventuallyEvery(t, 100*time.Millisecond, "nothing that works on", func() bool { return len(working()) == 0 })
+			require.Error(t, cl.Close(within(t, time.Second)), "the release cannot have been confirmed")
+			testenv.EventuallyEvery(t, 100*time.Millisecond, "the library's goroutines to exit", func() bool { return len(libraryGoroutines()) == 0 })
 			fault.Remove()
 		}
 	})
 }
 
-// working lists the goroutines of the library itself, not those of the test and its broker.
-func working() (mine []string) {
+// libraryGoroutines returns the stacks of the library's own goroutines, not those of the test and its broker.
+func libraryGoroutines() (mine []string) {
 	all := make([]byte, 4<<20)
 	all = all[:runtime.Stack(all, true)]
 	for _, one := range strings.Split(string(all), "\n\n") {
@@ -212,8 +212,9 @@ func working() (mine []string) {
 	return mine
 }
 
-// used is what a process has: goroutines, open files and connections (0 where the system does not tell), and live bytes.
-func used() (goroutines, files int, heap uint64) {
+// resourceUsage returns this process's number of goroutines, its number of open files and connections
+// (0 on systems without /proc), and its live heap bytes.
+func resourceUsage() (goroutines, files int, heap uint64) {
 	runtime.GC()
 	var mem runtime.MemStats
 	runtime.ReadMemStats(&mem)
@@ -221,15 +222,16 @@ func used() (goroutines, files int, heap uint64) {
 	return runtime.NumGoroutine(), len(all), mem.HeapAlloc
 }
 
-// It uses sockets, to count open files, and is not parallel, because it measures the whole process.
+// This test uses real sockets, so that it can count open files. It is not parallel, because it measures
+// the whole process.
 func TestRepeatedStartsAndStopsLeakNothing(t *testing.T) {
 	const base = 20
 	const cycles = 200
-	quiet := logrus.New() // or the lines that a test keeps are what grows
+	quiet := logrus.New() // otherwise the log lines that the test retains would look like a leak
 	quiet.SetOutput(io.Discard)
 	settle := func(t *testing.T, goroutines, files int) {
 		eventually(t, "as many goroutines and files as at the beginning", func() bool {
-			g, f, _ := used()
+			g, f, _ := resourceUsage()
 			return g <= goroutines+2 && f <= files+2
 		})
 	}
@@ -255,30 +257,30 @@ func TestRepeatedStartsAndStopsLeakNothing(t *testing.T) {
 			m.Terminate()
 			cluster.Terminate()
 			if cycle == base {
-				goroutines, files, heap = used()
+				goroutines, files, heap = resourceUsage()
 			}
 		}
 		settle(t, goroutines, files)
-		g, f, h := used()
+		g, f, h := resourceUsage()
 		t.Logf("cycle %d: %d goroutines, %d files, %d KiB; cycle %d: %d, %d, %d KiB", base, goroutines, files, heap>>10, cycles, g, f, h>>10)
-		assert.Less(t, int(h)-int(heap), 4<<20, "what the broker keeps of the coordination topic is in it too")
-		assert.Equal(t, int64(cycles*10), b.CommittedSum("t", 4), "each went on where the one before stopped")
+		assert.Less(t, int(h)-int(heap), 4<<20, "the heap grew too much (it includes the broker's copy of the coordination topic)")
+		assert.Equal(t, int64(cycles*10), b.CommittedSum("t", 4), "each cycle must resume where the previous one stopped")
 	})
-	t.Run("without", func(t *testing.T) {
-		nobody := testenv.RefusingAddr(t)
+	t.Run("without a broker", func(t *testing.T) {
+		refusing := testenv.RefusingAddr(t)
 		var goroutines, files int
 		for cycle := range cycles {
-			_, err := marshal.DialContext(within(t, 5*time.Millisecond), "x", []string{nobody}, marshal.WithLogger(quiet))
+			_, err := marshal.DialContext(within(t, 5*time.Millisecond), "x", []string{refusing}, marshal.WithLogger(quiet))
 			require.Error(t, err)
 			if cycle == base {
-				goroutines, files, _ = used()
+				goroutines, files, _ = resourceUsage()
 			}
 		}
 		settle(t, goroutines, files)
 	})
 }
 
-func TestAConsumerThatDidNotWaitForItsDrainGivesItsKeysBackAllTheSame(t *testing.T) {
+func TestCloseWithAnEndedContextStillReleasesPartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -286,17 +288,17 @@ func TestAConsumerThatDidNotWaitForItsDrainGivesItsKeysBackAllTheSame(t *testing
 		c := b.consumer(m1, marshal.ConsumerOptions{}, "t")
 		_, err := c.FetchMessage(within(t, patience))
 		require.NoError(t, err)
-		eventually(t, "all", func() bool { return holds(m1) == 4 })
+		eventually(t, "a to own all partitions", func() bool { return holds(m1) == 4 })
 		ended, cancel := context.WithCancel(t.Context())
 		cancel() // a deadline would cut the drain short, and the release could then be confirmed in time
 		require.ErrorIs(t, c.Close(ended), context.Canceled, "a message is in flight")
 		m2 := b.marshaler("b")
 		b.consumer(m2, marshal.ConsumerOptions{}, "t")
-		eventually(t, "all at the other", func() bool { return holds(m2) == 4 })
+		eventually(t, "b to own all partitions", func() bool { return holds(m2) == 4 })
 	})
 }
 
-func TestConsumersAndMarshalersMadeWhileTheirParentEnds(t *testing.T) {
+func TestNewConsumerAndNewMarshalerRaceWithTerminate(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		for round := range 20 {
@@ -319,7 +321,7 @@ func TestConsumersAndMarshalersMadeWhileTheirParentEnds(t *testing.T) {
 					assert.ErrorIs(t, err, marshal.ErrTerminated)
 				}
 			})
-			for range 5 * round { // on one thread too, the end comes at another point in each round
+			for range 5 * round { // varies the point at which Terminate runs in each round, even on one thread
 				runtime.Gosched()
 			}
 			began := time.Now()
@@ -338,7 +340,7 @@ func TestConsumersAndMarshalersMadeWhileTheirParentEnds(t *testing.T) {
 	})
 }
 
-func TestWhoIsDeclaredDeadWhileItLeavesHasLeft(t *testing.T) {
+func TestCloseReturnsWhenTheMemberIsEvictedWhileLeaving(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m1, m2 := b.marshaler("a"), b.marshaler("b")
@@ -347,9 +349,9 @@ func TestWhoIsDeclaredDeadWhileItLeavesHasLeft(t *testing.T) {
 		share(t, 4, m1, m2)
 		b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Drop})
 		began := time.Now()
-		_ = m1.Close(within(t, time.Minute)) // its consumer was not released, it was evicted
+		_ = m1.Close(within(t, time.Minute)) // a's release is never written; b evicts it instead
 		assert.Less(t, time.Since(began), patience)
-		eventually(t, "only one", func() bool { return alive(m2) == 1 })
+		eventually(t, "b to be the only member", func() bool { return alive(m2) == 1 })
 	})
 }
 
@@ -362,7 +364,7 @@ func TestRepeatedShutdownDuringActivityIsClean(t *testing.T) {
 			m := b.marshaler("a")
 			for _, k := range m.State().Keys {
 				at := slices.IndexFunc(m.State().Instances, func(i marshal.InstanceState) bool { return i.Instance == k.Instance })
-				assert.True(t, at < 0 || m.State().Instances[at].Parked, "what was won during the end before is released, or kept for this run")
+				assert.True(t, at < 0 || m.State().Instances[at].Parked, "a partition claimed during the previous shutdown must be released or reserved")
 			}
 			c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: 10 * time.Millisecond, DrainTimeout: 20 * time.Millisecond}, "t")
 			ctx := within(t, patience)
@@ -372,7 +374,7 @@ func TestRepeatedShutdownDuringActivityIsClean(t *testing.T) {
 				for msg := range c.ConsumeChannel() {
 					assert.NotNil(t, msg)
 					read.Add(1)
-					time.Sleep(time.Millisecond) // or the fake clock would stand still until all are read
+					time.Sleep(time.Millisecond) // otherwise the fake clock would not advance until all messages are read
 					_ = msg.Commit()             // refused once the claim has ended
 				}
 			}
@@ -386,7 +388,7 @@ func TestRepeatedShutdownDuringActivityIsClean(t *testing.T) {
 					}
 				}
 			})
-			if round%2 == 0 { // the end comes while claims are won, or while everything flows, or while nobody reads
+			if round%2 == 0 { // even rounds shut down while messages flow; odd rounds while partitions are still being claimed
 				eventually(t, "some messages", func() bool { return read.Load() > int64(round) })
 			}
 			began := time.Now()
@@ -410,18 +412,19 @@ func TestRepeatedShutdownDuringActivityIsClean(t *testing.T) {
 	})
 }
 
-// A Consumer whose Close was not waited for, and another of the same topic right after it: the keys are still held, and go on with it.
-func TestTheNextConsumerOfAProcessReadsWhatTheLastOneHadNoTimeToGiveBack(t *testing.T) {
+// A Consumer's Close times out, and the same member immediately starts another Consumer of the topic.
+// The member still owns the partitions, and the new Consumer resumes them.
+func TestNextConsumerResumesPartitionsAfterCloseTimesOut(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		for name, limit := range map[string]time.Duration{"an ended context": 0, "a message in hand": 30 * time.Millisecond} {
+		for name, limit := range map[string]time.Duration{"an ended context": 0, "a message in flight": 30 * time.Millisecond} {
 			b := newEnv(t, "t")
 			b.ProduceNumbered("t", 4, 0, 10)
 			m := b.marshaler("a")
 			c := b.consumer(m, quickCommits, "t")
 			_, err := c.FetchMessage(within(t, patience))
 			require.NoError(t, err)
-			slow := testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayRequests, Delay: 20 * time.Millisecond} // as on three brokers
-			frozen := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Freeze})                    // or the release could be confirmed in time
+			slow := testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayRequests, Delay: 20 * time.Millisecond} // the latency of a three-broker cluster
+			frozen := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Freeze})                    // otherwise the release could be confirmed in time
 			b.Faults().Add(slow)
 			ctx, cancel := context.WithTimeout(context.Background(), limit)
 			assert.ErrorIs(t, c.Close(ctx), context.DeadlineExceeded, name)
@@ -433,30 +436,30 @@ func TestTheNextConsumerOfAProcessReadsWhatTheLastOneHadNoTimeToGiveBack(t *test
 	})
 }
 
-func TestEachRestartGraceIsThatOfItsConsumer(t *testing.T) {
+func TestRestartGraceIsPerConsumer(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t", "u")
 		b.ProduceNumbered("t", 4, 0, 10)
 		m := b.marshaler("a")
 		short := b.consumer(m, marshal.ConsumerOptions{RestartGrace: 500 * time.Millisecond}, "t")
 		long := b.consumer(m, marshal.ConsumerOptions{RestartGrace: time.Hour}, "u")
-		eventually(t, "all", func() bool { return holds(m) == 8 })
+		eventually(t, "all partitions", func() bool { return holds(m) == 8 })
 		require.True(t, short.Terminate(false))
 		require.True(t, long.Terminate(false))
 		k := collect(t, b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t", "u"))
-		eventually(t, "what was kept for the shorter time", func() bool { return k.count() == 40 })
+		eventually(t, "the messages of the topic with the shorter RestartGrace", func() bool { return k.count() == 40 })
 		eventually(t, "the first owner has read its release", func() bool { return holds(m) <= 4 })
-		assert.Equal(t, 4, holds(m), "the others are kept")
+		assert.Equal(t, 4, holds(m), "the other topic must still be reserved")
 	})
 }
 
-// Close takes the Consumer away in which claims by hand live, while one of them is granted.
-func TestCloseWhileAClaimByHandBegins(t *testing.T) {
+// Manual claims belong to an internal Consumer. Close removes that Consumer just as one of the claims is granted.
+func TestCloseWhileAManualClaimStarts(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t", "h")
 		m := b.marshaler("a")
 		b.consumer(m, marshal.ConsumerOptions{MaximumClaims: 1}, "t")
-		eventually(t, "one", func() bool { return holds(m) == 1 })
+		eventually(t, "one claim", func() bool { return holds(m) == 1 })
 		other := int32(0)
 		if m.IsClaimed("t", 0) {
 			other = 1
@@ -471,7 +474,7 @@ func TestCloseWhileAClaimByHandBegins(t *testing.T) {
 			_, err := m.Claim(within(t, patience), "t", other)
 			assert.ErrorIs(t, err, marshal.ErrTerminated)
 		})
-		eventually(t, "granted", func() bool { return m.IsClaimed("t", int(other)) })
+		eventually(t, "the manual claim to be granted", func() bool { return m.IsClaimed("t", int(other)) })
 		assert.ErrorIs(t, m.Close(within(t, 3*time.Second)), context.DeadlineExceeded, "offsets cannot be committed")
 		claiming.Wait()
 	})
@@ -488,7 +491,7 @@ func TestCallsAfterTerminateStillLog(t *testing.T) {
 		m.Terminate()
 		m.PrintState()
 		c.PrintState()
-		require.Equal(t, 2, seen.Count("info", "t/0 next 1"), "written before PrintState returns")
+		require.Equal(t, 2, seen.Count("info", "t/0 next 1"), "the state must be logged before PrintState returns")
 		assert.False(t, m.ClaimPartition("t", 0))
 		eventually(t, "the reason is logged", func() bool { return seen.Has("info", "marshal: terminated") })
 	})

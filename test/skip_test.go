@@ -96,7 +96,7 @@ func TestSkipCancelsOnlyItsHandlerAndWaitsForIt(t *testing.T) {
 		assert.ErrorIs(t, context.Cause(calls[0].ctx), marshal.ErrSkipped)
 		assert.NoError(t, calls[1].ctx.Err())
 		w.awaitPosition(1)
-		w.expectNone() // the cancelled handler still has the key
+		w.expectNone() // the cancelled handler still blocks its key
 
 		calls[0].result <- errDeclined
 		next := w.expect(2)[0]
@@ -121,7 +121,7 @@ func TestSkipReplacesAHungHandler(t *testing.T) {
 		assert.True(t, w.logs.WaitFor("warning", "t/0: the handler of skipped offset 0 has not returned"))
 
 		hung.result <- errDeclined
-		w.expectNone() // Concurrency holds again
+		w.expectNone() // the Concurrency limit applies again
 		next.result <- nil
 		w.expect(2)[0].result <- nil
 		w.expect(3)[0].result <- nil
@@ -148,7 +148,7 @@ func TestSkipReachesAMessageInTheKeyFunction(t *testing.T) {
 	})
 }
 
-func TestSkipOutlivesItsOwnerButNotARewind(t *testing.T) {
+func TestSkipSurvivesAnOwnerChangeButNotASeek(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := runEnv(t, cycleKeys(6, 1)...)
 		first := b.marshaler("a")
@@ -158,7 +158,7 @@ func TestSkipOutlivesItsOwnerButNotARewind(t *testing.T) {
 		heal := b.cutOff(first)
 		watcher := b.marshaler("b")
 		eventually(t, "the eviction", func() bool { return alive(watcher) == 1 })
-		op.skip(3) // without an owner
+		op.skip(3) // the partition has no owner at this point
 
 		c := b.consumer(watcher, marshal.ConsumerOptions{}, "t")
 		offsets := func(n int) (got []int64) {
@@ -190,7 +190,7 @@ func TestSkipMovesTheOffsetOfAPausedPartition(t *testing.T) {
 	})
 }
 
-func TestSkipsAndAResumeThatArriveTogetherApplyTogether(t *testing.T) {
+func TestSkipsAndResumeInOneBatchApplyTogether(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := runEnv(t, cycleKeys(5, 1)...)
 		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
@@ -218,7 +218,7 @@ func TestSkipsAndAResumeThatArriveTogetherApplyTogether(t *testing.T) {
 	})
 }
 
-func TestSkipPassesWhatCannotBeDecoded(t *testing.T) {
+func TestSkipMovesPastUndecodableRecords(t *testing.T) {
 	for name, test := range map[string]struct {
 		damage    func([]byte) []byte
 		bad, want []int64

@@ -25,10 +25,10 @@ import (
 // slowNetwork is a proxy dialer that adds delays and limits the connection rate.
 type slowNetwork struct {
 	dial func(ctx context.Context, network, addr string) (net.Conn, error)
-	// acceptEvery limits the connection rate as Kafka does: connections wait in the accept queue,
-	// and use up their turn even if the client has closed them.
+	// acceptEvery limits the connection rate as Kafka does: connections wait in the accept queue, and
+	// count against the rate even if the client has closed them.
 	acceptEvery time.Duration
-	// rejects makes it close the excess connections instead, like a per-IP limit.
+	// rejects closes the excess connections instead of delaying them, like a per-IP limit.
 	rejects bool
 
 	mu         sync.Mutex

@@ -19,10 +19,11 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// Partitions and messages that stand still, with neighbours that do not.
+// These tests check that a slow or stalled partition or message does not affect the others.
 
-// leaveOut takes a partition out of all fetches, until end is called: its data stay, and nobody hears of them.
-func (b *testEnv) leaveOut(topic string, partition int32) (end func()) {
+// omitFromFetches removes a partition from all Fetch requests until end is called. Its records stay on
+// the broker, but no response mentions them.
+func (b *testEnv) omitFromFetches(topic string, partition int32) (end func()) {
 	var over atomic.Bool
 	id := b.Kfake().TopicInfo(topic).TopicID
 	b.Kfake().ControlKey(int16(kmsg.Fetch), func(kr kmsg.Request) (kmsg.Response, error, bool) {
@@ -38,8 +39,9 @@ func (b *testEnv) leaveOut(topic string, partition int32) (end func()) {
 	return func() { over.Store(true) }
 }
 
-// unsession has the broker forget, again and again, that a partition belongs to a fetch session: only the first request of one brings it.
-func (b *testEnv) unsession(topic string, partition int32) *atomic.Bool {
+// dropFromFetchSession makes the broker remove a partition from every fetch session, so that only the
+// first request of a session returns it. The result reports whether that has happened.
+func (b *testEnv) dropFromFetchSession(topic string, partition int32) *atomic.Bool {
 	forgotten := new(atomic.Bool)
 	id := b.Kfake().TopicInfo(topic).TopicID
 	b.Kfake().ControlKey(int16(kmsg.Fetch), func(kr kmsg.Request) (kmsg.Response, error, bool) {
@@ -57,7 +59,7 @@ func (b *testEnv) unsession(topic string, partition int32) *atomic.Bool {
 	return forgotten
 }
 
-// lagOf is how far a partition is behind, as its consumer knows.
+// lagOf returns a partition's lag according to c, or -1 if c does not read the partition.
 func lagOf(c *marshal.Consumer, partition int32) int64 {
 	for _, p := range c.Stats().Partitions {
 		if p.Partition == partition {
@@ -67,31 +69,33 @@ func lagOf(c *marshal.Consumer, partition int32) int64 {
 	return -1
 }
 
-// The neighbours of a partition that falls silent run on, its name and the distance are told, and it recovers: by itself where a broker
-// had forgotten that it is asked for, else when the fault ends. Its claim stays: what hinders this process here hinders no lease.
+// When fetches return nothing for one partition, the other partitions continue, and the consumer
+// reports the partition and its lag. It recovers by itself if the broker dropped the partition from a
+// fetch session, and otherwise when the fault ends. The claim is kept, because a fetch problem does not
+// affect the lease.
 func TestSilentPartitionIsReportedAndRecovers(t *testing.T) {
 	for name, c := range map[string]struct {
 		partitions int32
-		says       string
+		warning    string
 		fault      func(b *testEnv) (end func())
-		itself     bool // it recovers though the fault lasts
+		selfHeals  bool // the partition recovers while the fault lasts
 	}{
-		"answers leave it out": {4, "t/3 cannot be read at offset 10: fetch t/3 at 10: incomplete response from the broker", func(b *testEnv) func() {
-			return b.leaveOut("t", 3)
+		"responses omit the partition": {4, "t/3 cannot be read at offset 10: fetch t/3 at 10: incomplete response from the broker", func(b *testEnv) func() {
+			return b.omitFromFetches("t", 3)
 		}, false},
-		"answers say that nothing is new": {4, "t/3 is stuck at offset 10", func(b *testEnv) func() {
+		"responses report no new records": {4, "t/3 is stuck at offset 10", func(b *testEnv) func() {
 			return b.OnFetch("t", 3, func(p *kmsg.FetchResponseTopicPartition) {
 				p.RecordBatches, p.HighWatermark, p.LastStableOffset = nil, 10, 10
 			})
 		}, false},
-		"a session has forgotten it": {20, "", func(b *testEnv) func() {
-			forgotten := b.unsession("t", 3)
-			return func() { assert.True(t, forgotten.Load(), "it was forgotten") }
+		"the fetch session drops the partition": {20, "", func(b *testEnv) func() {
+			forgotten := b.dropFromFetchSession("t", 3)
+			return func() { assert.True(t, forgotten.Load(), "the fault must have taken effect") }
 		}, true},
-		"fetches from its broker stand still": {4, "t/3 is stuck at offset 10", func(b *testEnv) func() {
+		"fetches from its broker hang": {4, "t/3 is stuck at offset 10", func(b *testEnv) func() {
 			return b.Faults().Add(testutil.Fault{Client: "a", Nodes: []int32{2}, Keys: testutil.Reads, Do: testutil.Freeze}).Remove
 		}, false},
-		"its broker stands still": {4, "cannot fetch from broker 2: t/3: ", func(b *testEnv) func() {
+		"its broker hangs": {4, "cannot fetch from broker 2: t/3: ", func(b *testEnv) func() {
 			return b.Faults().Add(testutil.Fault{Client: "a", Nodes: []int32{2}, Do: testutil.Freeze}).Remove
 		}, false},
 	} {
@@ -105,13 +109,13 @@ func TestSilentPartitionIsReportedAndRecovers(t *testing.T) {
 			}
 			require.NoError(t, b.Kfake().MoveTopicPartition(marshal.MarshalTopic, lease.ShardOf(testGroup), 0))
 			node := int32(2)
-			if c.itself {
+			if c.selfHeals {
 				node = 1
 			}
 			require.NoError(t, b.Kfake().MoveTopicPartition("t", 3, node))
-			if c.itself {
+			if c.selfHeals {
 				for p := range c.partitions {
-					require.NoError(t, b.Kfake().MoveTopicPartition("t", p, node)) // enough for a session
+					require.NoError(t, b.Kfake().MoveTopicPartition("t", p, node)) // enough partitions on one broker for a fetch session
 				}
 			}
 			cons := b.consumer(m, marshal.ConsumerOptions{LagInterval: 100 * time.Millisecond, MaxWait: 50 * time.Millisecond}, "t")
@@ -127,30 +131,31 @@ func TestSilentPartitionIsReportedAndRecovers(t *testing.T) {
 				written += 10
 			}
 			more()
-			eventually(t, "the neighbours run on", func() bool { return k.count() >= 20*(n-1)+10 })
-			if !c.itself {
+			eventually(t, "the other partitions to continue", func() bool { return k.count() >= 20*(n-1)+10 })
+			if !c.selfHeals {
 				assert.Equal(t, upTo(10), k.offsets("t", 3))
-				eventually(t, "a warning", func() bool { return seen.Has("warning", c.says) })
+				eventually(t, "a warning", func() bool { return seen.Has("warning", c.warning) })
 				assert.ErrorContains(t, cons.Healthy(), "t/3")
-				if c.says[0] == 't' { // else only its broker could tell
+				if c.warning[0] == 't' { // otherwise the whole broker hangs, so the lag cannot be measured
 					was := lagOf(cons, 3)
 					more()
-					eventually(t, "the distance grows", func() bool { return lagOf(cons, 3) >= max(was, 10)+10 })
+					eventually(t, "the lag to grow", func() bool { return lagOf(cons, 3) >= max(was, 10)+10 })
 				}
 				end()
 			}
-			eventually(t, "all", func() bool { return k.count() == written*n })
-			if c.itself {
+			eventually(t, "all messages", func() bool { return k.count() == written*n })
+			if c.selfHeals {
 				end()
 			}
-			assert.Equal(t, upTo(int64(written)), k.offsets("t", 3), "once, and in order")
-			assert.Equal(t, epoch, keyOf(m, "t", 3).Epoch, "its claim stays")
+			assert.Equal(t, upTo(int64(written)), k.offsets("t", 3), "each message must be delivered once, in order")
+			assert.Equal(t, epoch, keyOf(m, "t", 3).Epoch, "the claim must be kept")
 		})
 	}
 }
 
-// Answers that are late say nothing of the partition: an error would have its reader look for a fault that is not there.
-func TestAPartitionWhoseFetchesAreSlowIsNotCalledSilent(t *testing.T) {
+// Late responses do not mean that the partition is stuck. A warning would send the operator looking for
+// a fault that does not exist.
+func TestDelayedFetchesAreNotReportedAsStuck(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		seen := &testenv.Logs{}
@@ -171,7 +176,7 @@ func TestAPartitionWhoseFetchesAreSlowIsNotCalledSilent(t *testing.T) {
 	})
 }
 
-func TestAResponseThatArrivesSlowlyIsNotTakenForSilence(t *testing.T) {
+func TestSlowFetchDownloadIsNotReportedAsStuck(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		log, seen := testenv.CaptureLogs(t)
@@ -187,23 +192,23 @@ func TestAResponseThatArrivesSlowlyIsNotTakenForSilence(t *testing.T) {
 	})
 }
 
-// The original released by velocities, which are wrong where there is one sample, or nothing to do. Here a partition is given up when one
-// message in hand is not finished for StallTimeout: being behind, idle, slow or new is no reason.
+// A partition is released when one message in flight stays uncommitted for StallTimeout. A partition
+// that is merely lagging, idle, slow or new is kept.
 func TestOnlyAStalledMessageReleasesAPartition(t *testing.T) {
 	const timeout = time.Second
 	for name, c := range map[string]struct {
 		backlog int
-		more    time.Duration // between two new messages; 0: none
-		work    time.Duration // on each; -1: it is never finished
+		more    time.Duration // interval between new messages; 0 means none
+		work    time.Duration // time to process each message; -1 means never committed
 		read    bool
 		givenUp bool
 	}{
-		"slower than what is produced":             {0, 10 * time.Millisecond, 100 * time.Millisecond, true, false},
+		"slower than the producer":                 {0, 10 * time.Millisecond, 100 * time.Millisecond, true, false},
 		"a backlog and nothing new":                {10_000, 0, 2 * time.Millisecond, true, false},
 		"a backlog, and the application is stuck":  {100, 0, -1, true, true},
 		"the first message after a long idle time": {0, 3 * timeout / 2, time.Microsecond, true, false},
-		"nothing ever":                             {0, 0, time.Microsecond, true, false},
-		"nobody asks for messages":                 {100, 0, time.Microsecond, false, false},
+		"no messages at all":                       {0, 0, time.Microsecond, true, false},
+		"the application does not read":            {100, 0, time.Microsecond, false, false},
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t)
@@ -215,7 +220,7 @@ func TestOnlyAStalledMessageReleasesAPartition(t *testing.T) {
 			eventually(t, "the claim", func() bool { return len(cons.Stats().Partitions) == 1 })
 			heard := listen(t, m)
 			other := b.marshaler("b", unhurried, marshal.WithLogger(log))
-			collect(t, b.consumer(other, o, "t")) // it would take it
+			collect(t, b.consumer(other, o, "t")) // would take the partition if a released it
 			epoch := keyOf(m, "t", 0).Epoch
 			began := time.Now()
 			if c.backlog > 0 { // not earlier, or it would wait unread while the other member starts
@@ -247,7 +252,7 @@ func TestOnlyAStalledMessageReleasesAPartition(t *testing.T) {
 			if c.givenUp {
 				given := heard.wait(t, marshal.ClaimGivenUp)
 				assert.Greater(t, given.Time.Sub(began), timeout)
-				assert.Less(t, time.Since(began), timeout+900*time.Millisecond, "StallTimeout, and a CommitInterval")
+				assert.Less(t, time.Since(began), timeout+900*time.Millisecond, "expected the release within StallTimeout plus a CommitInterval")
 			}
 			if !c.read {
 				heard.wait(t, marshal.ClaimStalled)
@@ -257,26 +262,27 @@ func TestOnlyAStalledMessageReleasesAPartition(t *testing.T) {
 			assert.False(t, seen.Has("", "NaN") || seen.Has("", "Inf"))
 			if !c.givenUp {
 				assert.Empty(t, heard.of(marshal.ClaimGivenUp, marshal.ClaimLost, marshal.ClaimReleased))
-				assert.Len(t, heard.of(marshal.ClaimStalled), map[bool]int{true: 0, false: 1}[c.read], "that nobody asks is told")
+				assert.Len(t, heard.of(marshal.ClaimStalled), map[bool]int{true: 0, false: 1}[c.read], "ClaimStalled must be emitted only if the application does not read")
 				assert.Equal(t, epoch, keyOf(m, "t", 0).Epoch)
 				return
 			}
 			assert.Len(t, heard.of(marshal.ClaimGivenUp), 1)
-			eventually(t, "it is at the other", func() bool { return holderOf(m, "t", 0) == "b" })
+			eventually(t, "b to own the partition", func() bool { return holderOf(m, "t", 0) == "b" })
 		})
 	}
 }
 
-// The slowest partition of a broker costs the others nothing, one message of it at a time, or as many as its workers take.
+// With StrictOrdering, a partition that waits for a slow message does not slow down the other
+// partitions of its broker.
 func TestSlowPartitionDoesNotDelayOthers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
-		// A step must be far shorter than the system's time slice, or a busy machine can interrupt every second one.
+		// A step must be far shorter than the system's time slice, or a busy machine can interrupt every other step.
 		const n, step = 5000, 10
 		m := b.marshaler("a", marshal.WithLease(testTTL, testTTL/25))
 		ctx := within(t, 4*patience)
-		// open has a consumer of a topic of its own begin, with n messages in each of three partitions; slow: and a message of a fourth in hand, which
-		// is not finished.
+		// open starts a consumer of a new topic, with n messages in each of three partitions. If slow
+		// is set, a message of the fourth partition stays in flight.
 		open := func(topic string, slow bool) (c *marshal.Consumer, stuck *marshal.Message) {
 			require.NoError(t, b.CreateTopic(topic, 4, nil))
 			c = b.consumer(m, marshal.ConsumerOptions{StrictOrdering: true}, topic)
@@ -286,7 +292,7 @@ func TestSlowPartitionDoesNotDelayOthers(t *testing.T) {
 				stuck, err = c.FetchMessage(ctx)
 				require.NoError(t, err)
 			}
-			eventually(t, "all", func() bool { return len(c.Stats().Partitions) == 4 })
+			eventually(t, "all partitions to start", func() bool { return len(c.Stats().Partitions) == 4 })
 			for p := int32(1); p < 4; p++ {
 				_, err := b.Fill(topic, p, n, 20)
 				require.NoError(t, err)
@@ -300,7 +306,7 @@ func TestSlowPartitionDoesNotDelayOthers(t *testing.T) {
 			for range step {
 				msg, err := c.FetchMessage(ctx)
 				require.NoError(t, err)
-				require.NotZero(t, msg.Partition, "one of it is outstanding")
+				require.NotZero(t, msg.Partition, "partition 0 must deliver nothing while its message is in flight")
 				require.NoError(t, msg.Commit())
 			}
 			if time.Since(begin) > 0 {
@@ -310,7 +316,7 @@ func TestSlowPartitionDoesNotDelayOthers(t *testing.T) {
 		}
 		alone, _ := open("alone", false)
 		beside, stuck := open("beside", true)
-		var ratios []float64 // of short alternating reads: a pause of the machine spoils few of them
+		var ratios []float64 // the reads are short and alternate, so a pause of the machine affects few ratios
 		for range 3 * n / step {
 			ratios = append(ratios, float64(read(beside))/float64(read(alone)))
 		}
@@ -318,14 +324,15 @@ func TestSlowPartitionDoesNotDelayOthers(t *testing.T) {
 		assert.Less(t, ratios[len(ratios)/2], 1/0.8, "the median time beside a slow partition, relative to that without")
 		assert.Less(t, waits[beside], 3*n/200, "waits beside a slow partition; %d without", waits[alone])
 		beats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Microsecond})
-		require.NoError(t, beats.Wait(ctx, 50), "the heartbeats of two leases")
+		require.NoError(t, beats.Wait(ctx, 50), "expected heartbeats for two leases")
 		assert.Equal(t, "a", holderOf(m, stuck.Topic, 0))
-		assert.NoError(t, stuck.Commit(), "its claim stays")
+		assert.NoError(t, stuck.Commit(), "the slow partition's claim must be kept")
 	})
 }
 
-// Workers with queues of their own behind the channel: where a queue has room for MaxInFlight, whoever fills it waits for nobody.
-func TestBoundedQueuesBehindTheChannelBlockNoOtherPartition(t *testing.T) {
+// The application dispatches from ConsumeChannel to one queue per partition. If each queue has room for
+// MaxInFlight messages, a slow partition never blocks the dispatcher.
+func TestPerPartitionQueuesOfMaxInFlightNeverBlockTheChannel(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		for p := range int32(4) {
@@ -345,7 +352,7 @@ func TestBoundedQueuesBehindTheChannelBlockNoOtherPartition(t *testing.T) {
 					if p == 0 {
 						<-free
 					}
-					_ = msg.Commit() // the slow one's come late
+					_ = msg.Commit() // the slow partition's commits may come too late
 					done[p].Add(1)
 				}
 			})
@@ -359,17 +366,17 @@ func TestBoundedQueuesBehindTheChannelBlockNoOtherPartition(t *testing.T) {
 			}
 		})
 		for p := 1; p < 4; p++ {
-			eventually(t, "its neighbours", func() bool { return done[p].Load() == 500 })
+			eventually(t, "the other partitions to finish", func() bool { return done[p].Load() == 500 })
 		}
 		assert.Zero(t, done[0].Load())
 		close(free)
-		eventually(t, "itself", func() bool { return done[0].Load() == 500 })
+		eventually(t, "the slow partition to finish", func() bool { return done[0].Load() == 500 })
 		c.Terminate(true)
 		wg.Wait()
 	})
 }
 
-// Heartbeats are the process's own, whatever its application takes its time for, and go on until the last key is handed over.
+// Heartbeats do not depend on how long the application takes, and continue until the last partition is handed over.
 func TestSlowProcessingOfAMessageKeepsTheClaim(t *testing.T) {
 	for _, strict := range []bool{true, false} {
 		simulateSubtest(t, fmt.Sprint("strict ", strict), func(t *testing.T) {
@@ -385,27 +392,27 @@ func TestSlowProcessingOfAMessageKeepsTheClaim(t *testing.T) {
 			k := collect(t, b.consumer(q, marshal.ConsumerOptions{}, "t"))
 			epoch := keyOf(m, "t", 0).Epoch
 			beats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Microsecond})
-			require.NoError(t, beats.Wait(within(t, 2*patience), beatsPerLease+5), "the work takes longer than a lease")
-			assert.Zero(t, k.count(), "the other receives nothing")
+			require.NoError(t, beats.Wait(within(t, 2*patience), beatsPerLease+5), "heartbeats must continue while processing outlasts a lease")
+			assert.Zero(t, k.count(), "the other member must receive nothing")
 			assert.Equal(t, epoch, keyOf(q, "t", 0).Epoch, "the claim remains")
 			require.NoError(t, msg.Context().Err())
 
 			var wg sync.WaitGroup
 			wg.Go(func() { assert.True(t, c.Terminate(true)) })
-			eventually(t, "the end", c.Terminated)
+			eventually(t, "the consumer to start terminating", c.Terminated)
 			was := beats.Hits()
-			require.NoError(t, beats.Wait(within(t, 2*patience), was+beatsPerLease+5), "so does the drain")
+			require.NoError(t, beats.Wait(within(t, 2*patience), was+beatsPerLease+5), "heartbeats must continue while the drain outlasts a lease")
 			assert.Equal(t, epoch, keyOf(q, "t", 0).Epoch)
-			require.NoError(t, msg.Commit(), "accepted while it drains")
+			require.NoError(t, msg.Commit(), "Commit must succeed during the drain")
 			wg.Wait()
 			assert.ErrorIs(t, msg.Commit(), marshal.ErrClaimLost)
-			eventually(t, "the rest at the other", func() bool { return k.count() == 9 })
-			assert.Equal(t, upTo(10)[1:], k.offsets("t", 0), "what was finished does not come again")
+			eventually(t, "b to read the remaining messages", func() bool { return k.count() == 9 })
+			assert.Equal(t, upTo(10)[1:], k.offsets("t", 0), "the committed message must not be redelivered")
 		})
 	}
 }
 
-func TestASlowPartitionTakesNoRoomOfTheOthers(t *testing.T) {
+func TestSlowPartitionDoesNotUseUpTheOthersBuffer(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		for p := range int32(4) {
@@ -414,7 +421,7 @@ func TestASlowPartitionTakesNoRoomOfTheOthers(t *testing.T) {
 		}
 		k := collectBut(t, b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MaxInFlight: 5, MaxBufferedBytes: 64 << 10, DrainTimeout: 50 * time.Millisecond}, "t"),
 			func(m *marshal.Message) bool { return m.Partition == 0 })
-		eventually(t, "the others", func() bool { return k.count() == 6005 })
+		eventually(t, "all messages of the other partitions", func() bool { return k.count() == 6005 })
 		assert.Equal(t, upTo(5), k.offsets("t", 0))
 	})
 }

@@ -16,14 +16,14 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv"
 )
 
-// An application that has stopped asking has nothing in hand, and looks idle.
-func TestAnApplicationThatAsksForNothingWhileMessagesWaitIsNotHealthy(t *testing.T) {
+// An application that has stopped reading has no messages in flight, so it could be mistaken for an idle one.
+func TestHealthyReportsAStallIfTheApplicationStopsReading(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)
 		m := b.marshaler("a", unhurried)
 		heard := listen(t, m)
-		// A shorter StallTimeout is not reported any sooner, and could expire for a message in hand.
+		// A shorter StallTimeout is not reported any sooner, and could expire for a message in flight.
 		c := b.consumer(m, marshal.ConsumerOptions{StallTimeout: problems.LastsAfter, CommitInterval: 20 * time.Millisecond}, "t")
 		read := func() {
 			msg, err := c.FetchMessage(within(t, patience))
@@ -32,25 +32,25 @@ func TestAnApplicationThatAsksForNothingWhileMessagesWaitIsNotHealthy(t *testing
 		}
 		read()
 		assert.NoError(t, m.Healthy())
-		eventually(t, "it is not healthy", func() bool { return errors.Is(c.Healthy(), marshal.ErrStalled) })
+		eventually(t, "Healthy to report the stall", func() bool { return errors.Is(c.Healthy(), marshal.ErrStalled) })
 		assert.ErrorContains(t, c.Healthy(), "the application is not reading: messages of t/0 have been ready for")
 		heard.wait(t, marshal.ClaimStalled)
 		assert.Len(t, heard.of(marshal.ClaimStalled), 1)
-		assert.Equal(t, 1, holds(m), "it may rest")
+		assert.Equal(t, 1, holds(m), "a consumer that stops reading must keep its partition")
 		read()
-		eventually(t, "it is healthy again", func() bool { return c.Healthy() == nil })
+		eventually(t, "Healthy to recover", func() bool { return c.Healthy() == nil })
 		for range 8 {
 			read()
 		}
 		ctx := within(t, 3*time.Second)
 		_, err := c.FetchMessage(ctx)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
-		assert.NoError(t, c.Healthy(), "nothing waits, or somebody does")
+		assert.NoError(t, c.Healthy(), "a consumer with no waiting messages must be healthy")
 	})
 }
 
-// A message that no worker can handle moves once. Its second owner keeps the partition and says so.
-func TestAMessageThatIsStuckEverywhereMovesOnceAndIsKept(t *testing.T) {
+// A message that no worker can handle moves once. Its second owner keeps the partition and logs a warning.
+func TestStallTimeoutMovesAPoisonMessageOnlyOnce(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for _, whole := range []bool{false, true} {
 			for n := 2; n <= 3; n++ {
@@ -75,7 +75,7 @@ func TestAMessageThatIsStuckEverywhereMovesOnceAndIsKept(t *testing.T) {
 					key = -1
 				}
 				var at marshal.KeyState
-				eventually(t, "the last one says that it keeps it", func() bool {
+				eventually(t, "the second owner to log that it keeps the partition", func() bool {
 					for _, m := range ms {
 						if logs[m.ClientID()].Has("warning", "another member already stalled") {
 							at = keyOf(m, "t", key)
@@ -107,7 +107,7 @@ func TestAMessageThatIsStuckEverywhereMovesOnceAndIsKept(t *testing.T) {
 					return len(got) == 20
 				})
 				testenv.WaitTicks(t, 20, stallOptions.StallTimeout/5)
-				assert.Equal(t, at.Epoch, keyOf(ms[0], "t", key).Epoch, "nobody wanders")
+				assert.Equal(t, at.Epoch, keyOf(ms[0], "t", key).Epoch, "the partition must not move again")
 				for _, k := range ks {
 					k.stop()
 				}
@@ -119,8 +119,8 @@ func TestAMessageThatIsStuckEverywhereMovesOnceAndIsKept(t *testing.T) {
 	})
 }
 
-// One process is sick: it gives everything away, once, and the other handles it.
-func TestAProcessThatIsSickGivesItsPartitionToAFitterOne(t *testing.T) {
+// One member never commits. It releases each of its partitions once, and the other member handles them.
+func TestStallTimeoutMovesPartitionsToAHealthyMember(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for _, whole := range []bool{false, true} {
 			b := newEnv(t)
@@ -134,22 +134,22 @@ func TestAProcessThatIsSickGivesItsPartitionToAFitterOne(t *testing.T) {
 			sick, well := b.marshaler("sick", unhurried, marshal.WithLogger(log)), b.marshaler("well", unhurried, marshal.WithLogger(log))
 			var hung atomic.Int32
 			collectBut(t, b.consumer(sick, o, "t", "u"), func(*marshal.Message) bool { hung.Add(1); return true })
-			eventually(t, "it is sick", func() bool { return hung.Load() > 0 })
+			eventually(t, "the sick member to receive a message", func() bool { return hung.Load() > 0 })
 			o.StallTimeout, o.DrainTimeout = patience, patience // a late commit must not stall or be repeated
 			k := collect(t, b.consumer(well, o, "t", "u"))
-			eventually(t, "the other handles all", func() bool { return k.count() >= 80 })
+			eventually(t, "the healthy member to handle all messages", func() bool { return k.count() >= 80 })
 			end := 10
-			for ; holds(well) < keysOf(whole); end++ { // what balance moved back, while there was nothing to handle in it
+			for ; holds(well) < claimsOfTwoTopics(whole); end++ { // balancing may have moved idle partitions back, so make those stall too
 				require.Less(t, end, 20)
 				b.ProduceNumbered("t", 4, end, 1)
 				b.ProduceNumbered("u", 4, end, 1)
-				eventually(t, "the other handles these too", func() bool { return k.count() >= 8*(end+1) })
+				eventually(t, "the healthy member to handle the new messages", func() bool { return k.count() >= 8*(end+1) })
 			}
 			assert.True(t, seen.WaitFor("warning", "releasing the partition to well"))
-			assert.LessOrEqual(t, seen.Count("warning", "releasing the partition to well"), keysOf(whole), "each once")
+			assert.LessOrEqual(t, seen.Count("warning", "releasing the partition to well"), claimsOfTwoTopics(whole), "each partition may be released only once")
 			assert.False(t, seen.Has("warning", "releasing the partition to sick"))
 			for p := range int32(4) {
-				assert.Equal(t, upTo(int64(end)), k.offsets("t", p), "from the first unfinished one on")
+				assert.Equal(t, upTo(int64(end)), k.offsets("t", p), "delivery must resume at the first uncommitted message")
 				b.WaitCommitted("t", p, int64(end))
 			}
 			sick.Terminate()
@@ -158,15 +158,16 @@ func TestAProcessThatIsSickGivesItsPartitionToAFitterOne(t *testing.T) {
 	})
 }
 
-func keysOf(whole bool) int {
+// claimsOfTwoTopics returns how many claims cover two topics of four partitions each.
+func claimsOfTwoTopics(whole bool) int {
 	if whole {
 		return 2
 	}
 	return 8
 }
 
-// Slow is not stalled: each message gets its time.
-func TestAPartitionThatMovesIsNotStalled(t *testing.T) {
+// A slow partition is not stalled, because StallTimeout applies to each message separately.
+func TestStallTimeoutIgnoresASlowPartitionThatMakesProgress(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))

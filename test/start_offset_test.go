@@ -24,11 +24,12 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// strayChecksSince returns how often a consumer that started after began can have checked Kafka's
-// offsets. Each check commits what is due or differs, whatever the CommitInterval.
+// strayChecksSince returns how many times a consumer that started after began can have checked Kafka's
+// offsets for commits by other clients. Each check commits the offsets that are due or that differ,
+// regardless of CommitInterval.
 func strayChecksSince(began time.Time) int { return int(time.Since(began) / (5 * time.Second)) }
 
-// groupConsumer joins Kafka's consumer group under the test's group id, and commits up to an offset.
+// groupConsumer joins Kafka's own consumer group with the test's group ID, and commits up to an offset.
 func (b *testEnv) groupConsumer(topic string, upTo int64) *kgo.Client {
 	b.t.Helper()
 	client := b.Kgo(kgo.ClientID("console"), kgo.ConsumerGroup(testGroup),
@@ -38,6 +39,7 @@ func (b *testEnv) groupConsumer(topic string, upTo int64) *kgo.Client {
 	return client
 }
 
+// groupReads makes a client of Kafka's own consumer group read and commit up to an offset.
 func (b *testEnv) groupReads(client *kgo.Client, upTo int64) {
 	b.t.Helper()
 	for ctx := within(b.t, patience); ; {
@@ -77,8 +79,9 @@ func (b *testEnv) workerAt(offset int64, options ...marshal.Option) (*marshal.Ma
 	return m, c
 }
 
-// startsAt requires a new worker to start t/0 at an offset and to log a warning that has the text.
-func (b *testEnv) startsAt(offset int64, warning string) {
+// requireStartAt starts a new worker, and requires it to start t/0 at offset. Unless warning is empty,
+// the worker must also log a warning that contains it.
+func (b *testEnv) requireStartAt(offset int64, warning string) {
 	b.t.Helper()
 	log, seen := testenv.CaptureLogs(b.t)
 	msg, err := b.consumer(b.marshaler("next", marshal.WithLogger(log)), marshal.ConsumerOptions{}, "t").FetchMessage(within(b.t, patience))
@@ -88,7 +91,7 @@ func (b *testEnv) startsAt(offset int64, warning string) {
 	eventually(b.t, warning, func() bool { return warning == "" || seen.Has("warning", warning) })
 }
 
-// awaitRecord waits until the coordination topic has a record whose description has the text.
+// awaitRecord waits until the coordination topic has a record whose description contains text.
 func (b *testEnv) awaitRecord(text string) {
 	b.t.Helper()
 	cluster, err := marshal.Dial("log", b.Addrs(), b.network(), marshal.WithLogger(testutil.Logger(b.t)))
@@ -104,52 +107,53 @@ func (b *testEnv) awaitRecord(text string) {
 	}, patience, 100*time.Millisecond, text)
 }
 
-func TestStrayConsumerDoesNotMoveTheGroup(t *testing.T) {
+// A stray consumer is a client of Kafka's own consumer group that uses the same group ID as the workers.
+func TestStrayConsumerDoesNotChangeTheStartOffset(t *testing.T) {
 	const ignoring = "ignoring offset"
 	for name, run := range map[string]func(*testEnv, *marshal.Marshaler, *marshal.Consumer, *kgo.Client){
-		"it left before the worker": func(b *testEnv, m *marshal.Marshaler, _ *marshal.Consumer, stray *kgo.Client) {
+		"the stray left before the worker": func(b *testEnv, m *marshal.Marshaler, _ *marshal.Consumer, stray *kgo.Client) {
 			stray.Close()
 			m.Terminate()
-			b.startsAt(39, "")
+			b.requireStartAt(39, "")
 		},
-		"it is still there": func(b *testEnv, m *marshal.Marshaler, _ *marshal.Consumer, _ *kgo.Client) {
+		"the stray is still running": func(b *testEnv, m *marshal.Marshaler, _ *marshal.Consumer, _ *kgo.Client) {
 			m.Terminate()
-			b.startsAt(39, ignoring)
+			b.requireStartAt(39, ignoring)
 		},
-		"it committed again while the worker was down": func(b *testEnv, m *marshal.Marshaler, _ *marshal.Consumer, stray *kgo.Client) {
+		"the stray committed again while the worker was down": func(b *testEnv, m *marshal.Marshaler, _ *marshal.Consumer, stray *kgo.Client) {
 			m.Terminate()
 			b.groupReads(stray, 99)
 			stray.Close()
-			b.startsAt(39, ignoring)
+			b.requireStartAt(39, ignoring)
 		},
 		"the worker kept its claims": func(b *testEnv, m *marshal.Marshaler, c *marshal.Consumer, stray *kgo.Client) {
 			c.Terminate(false)
 			m.Terminate()
 			stray.Close()
-			b.startsAt(39, ignoring)
+			b.requireStartAt(39, ignoring)
 		},
 		"the worker crashed before it noticed": func(b *testEnv, m *marshal.Marshaler, _ *marshal.Consumer, _ *kgo.Client) {
 			b.crash(m)
-			b.startsAt(39, ignoring)
+			b.requireStartAt(39, ignoring)
 		},
 		"the worker crashed after it noticed": func(b *testEnv, m *marshal.Marshaler, _ *marshal.Consumer, stray *kgo.Client) {
 			b.awaitRecord("sees another client")
 			b.crash(m)
 			stray.Close()
-			b.startsAt(39, ignoring)
+			b.requireStartAt(39, ignoring)
 		},
 		"the next worker joins from a snapshot": func(b *testEnv, m *marshal.Marshaler, c *marshal.Consumer, stray *kgo.Client) {
 			c.Terminate(true)
 			stray.Close()
 			b.AppendRecords(wire.AppendRecord(nil, &lease.Record{Kind: lease.KindProbe, Probe: lease.Probe{Nonce: 1, WantsBase: true}}))
 			b.awaitRecord("snapshot by")
-			b.startsAt(39, ignoring)
+			b.requireStartAt(39, ignoring)
 		},
 		"a later reset still works": func(b *testEnv, m *marshal.Marshaler, _ *marshal.Consumer, stray *kgo.Client) {
 			m.Terminate()
 			stray.Close()
 			b.commitOffset(kafka.Committed{Topic: "t", Offset: 50})
-			b.startsAt(50, "11 messages are skipped")
+			b.requireStartAt(50, "11 messages are skipped")
 		},
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
@@ -162,19 +166,19 @@ func TestStrayConsumerDoesNotMoveTheGroup(t *testing.T) {
 	}
 }
 
-func TestResetAfterACrashIsAdoptedWithAWarning(t *testing.T) {
+func TestOffsetResetAfterACrashIsAdoptedWithAWarning(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 100)
 		m, _ := b.workerAt(39)
 		b.crash(m)
 		b.commitOffset(kafka.Committed{Topic: "t", Offset: 9})
-		b.startsAt(9, "30 messages are repeated")
+		b.requireStartAt(9, "30 messages are repeated")
 		b.Faults().Clear()
 	})
 }
 
-func TestResetOfARunningGroupIsOverwritten(t *testing.T) {
+func TestOffsetResetOfARunningGroupIsOverwritten(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)
@@ -192,7 +196,7 @@ func TestExpiredOffsetsAreRestored(t *testing.T) {
 		b.CreateFilled("t", 10)
 		b.workerAt(10)
 		commits := b.Faults().Add(testutil.Fault{Client: "first", Keys: []kmsg.Key{kmsg.OffsetCommit}, Do: testutil.Freeze})
-		b.DeleteGroup() // which checks that the offset is gone
+		b.DeleteGroup() // DeleteGroup checks that the offset is gone
 		commits.Remove()
 		b.WaitCommitted("t", 0, 10)
 	})
@@ -216,18 +220,19 @@ func TestWorkersStandByUntilTheConsumerGroupHasLeft(t *testing.T) {
 				return m, read
 			}
 			m, _ := standBy("a")
-			b.crash(m) // a worker that only stood by does not make Marshal the incumbent
+			b.crash(m) // a worker that only stood by does not count as Marshal having taken over the group
 			_, read := standBy("b")
 			b.groupReads(old, 70)
 			old.Close()
-			eventually(t, "the rest", func() bool { return read.count() >= 30 })
+			eventually(t, "the remaining messages", func() bool { return read.count() >= 30 })
 			assert.Equal(t, upTo(100)[70:], read.offsets("t", 0))
 			b.Faults().Clear()
 		})
 	}
 }
 
-// Kafka refuses every commit of ours here, so the old group's last offset stays in place.
+// Kafka refuses all of Marshal's commits here, because its own consumer group is active. The old
+// group's last offset therefore stays in place.
 func TestConsumerGroupOnAnotherTopicNeitherStopsNorRewindsWorkers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
@@ -240,12 +245,12 @@ func TestConsumerGroupOnAnotherTopicNeitherStopsNorRewindsWorkers(t *testing.T) 
 		require.NoError(t, err)
 		require.EqualValues(t, 40, msg.Offset)
 		b.crash(m)
-		b.startsAt(41, "")
+		b.requireStartAt(41, "")
 		b.Faults().Clear()
 	})
 }
 
-func TestOffsetCommittedForAnotherTopicID(t *testing.T) {
+func TestOffsetForAnotherTopicIDAppliesOnlyOnAMirrorCluster(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		source := newEnvWith(t, testutil.WithKfake(kfake.ClusterID("east")))
 		source.CreateFilled("t", 100)
@@ -258,18 +263,18 @@ func TestOffsetCommittedForAnotherTopicID(t *testing.T) {
 			b.commitOffset(kafka.Committed{Topic: "t", Offset: offset, Metadata: metadata})
 			return b
 		}
-		copyTo("west").startsAt(90, "mirrored")
-		copyTo("east").startsAt(0, "re-created")
+		copyTo("west").requireStartAt(90, "mirrored")
+		copyTo("east").requireStartAt(0, "re-created")
 	})
 }
 
-func TestLeaderEpochOfAnotherClientIsNotTakenForTruncation(t *testing.T) {
+func TestAnotherClientsLeaderEpochIsNotMistakenForTruncation(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 100)
 		b.commitOffset(kafka.Committed{Topic: "t", Offset: 90, Reached: 1})
 		b.lostFrom(0)
-		b.startsAt(90, "")
+		b.requireStartAt(90, "")
 	})
 }
 
@@ -300,8 +305,8 @@ func TestReadCommittedStartsAndSeeksAtTheLastStableOffset(t *testing.T) {
 			if test.seek != nil {
 				require.NoError(t, test.seek(t.Context(), c))
 			}
-			eventually(t, "a start", func() bool { _, started := c.Position("t", 0); return started })
-			require.True(t, standsAt(c, 3, 0))
+			eventually(t, "the partition to start", func() bool { _, started := c.Position("t", 0); return started })
+			require.True(t, isAtOffset(c, 3, 0))
 			produce()
 			require.NoError(t, producer.EndTransaction(t.Context(), kgo.TryCommit))
 			read := collect(t, c)
@@ -330,10 +335,10 @@ func TestStartLatestAppliesToPartitionsWithoutAnOffset(t *testing.T) {
 	})
 }
 
-func TestATopicThatWasRecreatedAfterACrashIsReadFromItsStart(t *testing.T) {
+func TestTopicRecreatedAfterACrashIsReadFromItsStart(t *testing.T) {
 	for name, c := range map[string]struct {
 		start     func() marshal.StartOffset
-		maxClaims int // of the worker that crashes
+		maxClaims int // MaximumClaims of the worker that crashes
 	}{
 		"StartLatest": {start: func() marshal.StartOffset { return marshal.StartLatest }},
 		"StartAt":     {start: func() marshal.StartOffset { return marshal.StartAt(time.Now()) }},
@@ -343,7 +348,7 @@ func TestATopicThatWasRecreatedAfterACrashIsReadFromItsStart(t *testing.T) {
 			b := newEnv(t, "t")
 			crashed := b.marshaler("a")
 			first := b.consumer(crashed, marshal.ConsumerOptions{StartOffset: c.start(), MaximumClaims: c.maxClaims}, "t")
-			eventually(t, "a start", func() bool { return len(first.Stats().Partitions) == cmp.Or(c.maxClaims, 4) })
+			eventually(t, "the partitions to start", func() bool { return len(first.Stats().Partitions) == cmp.Or(c.maxClaims, 4) })
 			time.Sleep(time.Second)
 			b.crash(crashed)
 			require.NoError(t, b.RecreateTopic("t", 4, nil))
@@ -356,7 +361,7 @@ func TestATopicThatWasRecreatedAfterACrashIsReadFromItsStart(t *testing.T) {
 	}
 }
 
-func TestTheLogSaysWhyARecreatedTopicIsReadFromItsStart(t *testing.T) {
+func TestLoggerExplainsWhyARecreatedTopicIsReadFromItsStart(t *testing.T) {
 	written := time.Date(1999, 12, 31, 23, 0, 0, 0, time.UTC) // an hour before the fake clock starts
 	later := marshal.StartAt(written.Add(time.Minute))
 	for name, c := range map[string]struct {
@@ -402,7 +407,7 @@ func TestTheLogSaysWhyARecreatedTopicIsReadFromItsStart(t *testing.T) {
 	}
 }
 
-func TestTheLogSaysWhyStartLatestReadsANewPartitionFromItsStart(t *testing.T) {
+func TestLoggerExplainsWhyANewPartitionIgnoresStartLatest(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)
@@ -425,26 +430,28 @@ func TestWorkerStartsIfTheBrokerRefusesToDescribeGroups(t *testing.T) {
 			resp.Groups = []kmsg.DescribeGroupsResponseGroup{{Group: testGroup, ErrorCode: int16(sarama.ErrInvalidRequest)}}
 			return resp, nil, true
 		})
-		b.startsAt(0, "cannot check")
+		b.requireStartAt(0, "cannot check")
 	})
 }
 
-// readTo lets a group of one process finish the first n messages of each of three partitions, and end.
+// commitUpToAndStop creates topic t with three partitions, has a single member commit the first n
+// messages of each, and terminates that member.
 func (b *testEnv) readTo(n int64, o marshal.ConsumerOptions) {
 	b.t.Helper()
 	require.NoError(b.t, b.CreateTopic("t", 3, nil))
 	b.ProduceNumbered("t", 3, 0, 10)
 	m := b.marshaler("a")
 	o.DrainTimeout = 20 * time.Millisecond
-	o.CommitInterval = time.Minute // the end commits, and waits for it: nothing is under way that Kafka could do later
+	o.CommitInterval = time.Minute // only Terminate commits, and it waits for the response, so no commit can reach Kafka later
 	k := collectBut(b.t, b.consumer(m, o, "t"), func(m *marshal.Message) bool { return m.Offset >= n })
 	eventually(b.t, "all messages", func() bool { return k.count() == 30 })
 	m.Terminate()
 	k.stop()
 }
 
-// goesOn starts a consumer and requires that it begins exactly there; one more message comes behind what is there.
-func (b *testEnv) goesOn(m *marshal.Marshaler, o marshal.ConsumerOptions, from ...int64) {
+// requireResumeAt adds one message to each partition, starts a consumer, and requires that each
+// partition resumes exactly at its offset in from.
+func (b *testEnv) requireResumeAt(m *marshal.Marshaler, o marshal.ConsumerOptions, from ...int64) {
 	b.t.Helper()
 	b.ProduceNumbered("t", 3, 0, 1)
 	_, end, err := b.Offsets("t", 0)
@@ -460,17 +467,17 @@ func (b *testEnv) goesOn(m *marshal.Marshaler, o marshal.ConsumerOptions, from .
 	}
 }
 
-func TestOffsetsThatWereResetOnAStoppedGroup(t *testing.T) {
+func TestOffsetResetOfAStoppedGroupIsAdopted(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for _, c := range []struct {
 			name  string
 			reset map[int32]int64
 			from  []int64
 		}{
-			{"to earlier", map[int32]int64{0: 1, 1: 2, 2: 0}, []int64{1, 2, 0}},
-			{"to later", map[int32]int64{0: 7, 1: 8, 2: 10}, []int64{7, 8, 10}},
+			{"to earlier offsets", map[int32]int64{0: 1, 1: 2, 2: 0}, []int64{1, 2, 0}},
+			{"to later offsets", map[int32]int64{0: 7, 1: 8, 2: 10}, []int64{7, 8, 10}},
 			{"of some partitions only", map[int32]int64{1: 2}, []int64{5, 2, 5}},
-			{"to where it stands", map[int32]int64{0: 5}, []int64{5, 5, 5}},
+			{"to the current offset", map[int32]int64{0: 5}, []int64{5, 5, 5}},
 		} {
 			for _, whole := range []bool{false, true} {
 				b := newEnv(t)
@@ -479,24 +486,24 @@ func TestOffsetsThatWereResetOnAStoppedGroup(t *testing.T) {
 				log, seen := testenv.CaptureLogs(t)
 				m := b.marshaler("b", marshal.WithLogger(log))
 				b.reset(c.reset)
-				b.goesOn(m, o, c.from...)
+				b.requireResumeAt(m, o, c.from...)
 				for p, at := range c.reset {
-					told := fmt.Sprintf("t/%d was set from outside to %d", p, at)
+					warning := fmt.Sprintf("t/%d was set from outside to %d", p, at)
 					if c.from[p] != 5 {
-						eventually(t, c.name+": "+told, func() bool { return seen.Has("warning", told) })
+						eventually(t, c.name+": "+warning, func() bool { return seen.Has("warning", warning) })
 					}
 					b.WaitCommitted("t", p, 11)
-					assert.Equal(t, c.from[p] != 5, seen.Has("warning", told), "%s: %s", c.name, told)
+					assert.Equal(t, c.from[p] != 5, seen.Has("warning", warning), "%s: %s", c.name, warning)
 				}
 				m.Terminate()
-				b.goesOn(b.marshaler("c"), o, 11, 11, 11) // it is not news again
+				b.requireResumeAt(b.marshaler("c"), o, 11, 11, 11) // the next member must not apply the reset again
 			}
 		}
 	})
 }
 
-// A group whose coordination log is gone, or was trimmed, has no positions but Kafka's.
-func TestOffsetsThatWereResetOnAGroupWhoseCoordinationLogIsGone(t *testing.T) {
+// If a group's history in the coordination topic is gone, its only committed offsets are those in Kafka.
+func TestOffsetResetIsAdoptedAfterCoordinationTopicRecreation(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for _, whole := range []bool{false, true} {
 			b := newEnv(t)
@@ -504,9 +511,9 @@ func TestOffsetsThatWereResetOnAGroupWhoseCoordinationLogIsGone(t *testing.T) {
 			b.readTo(5, o)
 			require.NoError(t, b.RecreateTopic(marshal.MarshalTopic, 32, nil))
 			m := b.marshaler("b")
-			require.Empty(t, m.State().Keys, "nothing of before")
+			require.Empty(t, m.State().Keys, "the earlier state must be gone")
 			b.reset(map[int32]int64{0: 2, 2: 9})
-			b.goesOn(m, o, 2, 5, 9)
+			b.requireResumeAt(m, o, 2, 5, 9)
 			for p := range int32(3) {
 				b.WaitCommitted("t", p, 11)
 			}
@@ -526,7 +533,7 @@ func TestMigrationKeepsItsOffsetIfTheFirstCommitFails(t *testing.T) {
 			}}
 			return resp, nil, true
 		})
-		b.startsAt(40, "")
+		b.requireStartAt(40, "")
 	})
 }
 
@@ -547,7 +554,7 @@ func TestRunningGroupIgnoresCommitsOnThePartitionsOfACrashedMember(t *testing.T)
 	})
 }
 
-func TestResetThatKeepsOurMetadataIsOverwrittenToo(t *testing.T) {
+func TestOffsetResetThatKeepsMarshalsMetadataIsOverwritten(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)

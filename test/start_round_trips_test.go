@@ -32,7 +32,8 @@ type tracedLink struct {
 	lines []string
 }
 
-// newTracedLink also delays the requests and responses of a client ID, by half a round trip each.
+// newTracedLink returns a tracedLink. It also delays the requests and responses of a client ID, by half
+// a round trip each.
 func newTracedLink(b *testEnv, client string, roundTrip time.Duration) *tracedLink {
 	b.Faults().Add(testutil.Fault{Client: client, Do: testutil.DelayRequests, Delay: roundTrip / 2})
 	b.Faults().Add(testutil.Fault{Client: client, Do: testutil.DelayAnswers, Delay: roundTrip / 2})
@@ -80,7 +81,7 @@ type tracedConn struct {
 	name string
 }
 
-// Write expects one whole request.
+// Write records a request. It expects b to hold exactly one whole request.
 func (c *tracedConn) Write(b []byte) (int, error) {
 	c.link.note(c.name + ": " + kmsg.NameForKey(int16(binary.BigEndian.Uint16(b[4:]))))
 	return c.Conn.Write(b)

@@ -20,21 +20,21 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestStateTellsWhyAClaimHasNotBegun(t *testing.T) {
+func TestStateExplainsWhyAClaimHasNotStarted(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
 		f := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.OffsetFetch}, Do: testutil.Freeze})
 		m := b.marshaler("a")
 		b.consumer(m, marshal.ConsumerOptions{}, "t")
-		eventually(t, "pending", func() bool { return keyOf(m, "t", 0).Pending != "" })
+		eventually(t, "the claim to be pending", func() bool { return keyOf(m, "t", 0).Pending != "" })
 		assert.Contains(t, keyOf(m, "t", 0).String(), "not started: ")
 		f.Remove()
-		eventually(t, "begun", func() bool { return keyOf(m, "t", 0).Instance != "" && keyOf(m, "t", 0).Pending == "" })
+		eventually(t, "the claim to start", func() bool { return keyOf(m, "t", 0).Instance != "" && keyOf(m, "t", 0).Pending == "" })
 	})
 }
 
-func TestStateTellsWhatNobodyReadsAndWhy(t *testing.T) {
+func TestStateExplainsWhyAPartitionIsNotRead(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t", "gone")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -42,7 +42,7 @@ func TestStateTellsWhatNobodyReadsAndWhy(t *testing.T) {
 		watch := b.marshaler("watch")
 		m1 := b.marshaler("a")
 		c1 := b.consumer(m1, marshal.ConsumerOptions{MaximumClaims: 3, RestartGrace: time.Minute}, "t", "missing")
-		eventually(t, "three", func() bool { return holds(m1) == 3 })
+		eventually(t, "three claims", func() bool { return holds(m1) == 3 })
 		why := func(topic string, part string) bool {
 			for _, k := range watch.State().Keys {
 				if k.Topic == topic && strings.Contains(k.Why, part) {
@@ -51,19 +51,19 @@ func TestStateTellsWhatNobodyReadsAndWhy(t *testing.T) {
 			}
 			return false
 		}
-		eventually(t, "cap", func() bool { return why("t", "at the maximum") })
-		eventually(t, "missing", func() bool { return why("missing", "no such topic, or the members are not authorized to describe it") })
+		eventually(t, "a partition that MaximumClaims leaves unclaimed", func() bool { return why("t", "at the maximum") })
+		eventually(t, "the missing topic to be explained", func() bool { return why("missing", "no such topic, or the members are not authorized to describe it") })
 
 		m2 := b.marshaler("b")
 		k := collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "gone"))
-		eventually(t, "read", func() bool { return k.count() == 4 })
+		eventually(t, "b to read its messages", func() bool { return k.count() == 4 })
 		m2.Terminate()
-		eventually(t, "no interest", func() bool { return strings.Contains(keyOf(watch, "gone", 0).Why, "no member subscribes to it") })
+		eventually(t, "a partition without subscribers", func() bool { return strings.Contains(keyOf(watch, "gone", 0).Why, "no member subscribes to it") })
 		assert.EqualValues(t, 1, keyOf(watch, "gone", 0).Next)
 
 		require.True(t, c1.Terminate(false))
 		m1.Terminate()
-		eventually(t, "parked", func() bool { return why("t", "parked, reserved for a restart of a, for up to") })
+		eventually(t, "a reserved partition", func() bool { return why("t", "parked, reserved for a restart of a, for up to") })
 		for _, k := range watch.State().Keys {
 			if k.Instance != "" {
 				assert.Regexp(t, `for up to (1m0|[345]\d)s more`, k.Why)
@@ -72,8 +72,8 @@ func TestStateTellsWhatNobodyReadsAndWhy(t *testing.T) {
 	})
 }
 
-// Programs read these names.
-func TestTheNamesOfAKeyInJSON(t *testing.T) {
+// Programs parse these field names, so they must not change.
+func TestKeyStateJSONFieldNames(t *testing.T) {
 	k := marshal.KeyState{
 		Topic: "t", Instance: "i", Client: "c", Epoch: 1, Token: 2, Next: 3, Parts: []int64{4}, Why: "w", Pending: "p", Paused: true,
 		Draining: true, Stalled: 5, Failed: "f",
@@ -84,9 +84,10 @@ func TestTheNamesOfAKeyInJSON(t *testing.T) {
 		"pending":"p","paused":true,"draining":true,"stalled_ns":5,"failed":"f"}`, string(text))
 }
 
-// Four goroutines print the states all the time, to a logger that needs 100 ms for a line and asks the library meanwhile. Claims come and go, topics
-// are looked up all the time, and in the end everything terminates.
-func TestPrintingTheStateBlocksNothing(t *testing.T) {
+// Four goroutines call PrintState continuously. The logger takes 100 ms for each line and calls back
+// into the library. Meanwhile claims are made and released, and metadata is refreshed constantly.
+// Delivery must continue, and Terminate must return in time.
+func TestPrintStateWithASlowLoggerBlocksNothing(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t", "u")
 		ctx, cancel := context.WithCancel(context.Background())
@@ -95,7 +96,7 @@ func TestPrintingTheStateBlocksNothing(t *testing.T) {
 		var c1 *marshal.Consumer
 		made := make(chan struct{})
 		log := logrus.New()
-		log.SetOutput(sluggish{ctx, make(chan struct{}, 1)})
+		log.SetOutput(slowWriter{ctx, make(chan struct{}, 1)})
 		log.SetNoLock() // the fake clock stops while a goroutine waits for a mutex
 		log.AddHook(logHook(func(*logrus.Entry) {
 			select {
@@ -127,7 +128,7 @@ func TestPrintingTheStateBlocksNothing(t *testing.T) {
 		}
 		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "t"))
 		share(t, 4, m1, m2) // first, because it needs a moment in which no claim changes
-		wg.Go(func() {      // claims that come and go
+		wg.Go(func() {      // keeps claiming and releasing a partition
 			for clock.Sleep(ctx, time.Millisecond); ctx.Err() == nil; clock.Sleep(ctx, time.Millisecond) {
 				if claim, err := m1.Claim(ctx, "u", 1); err == nil {
 					_ = claim.Release(ctx, -1)
@@ -145,7 +146,7 @@ func TestPrintingTheStateBlocksNothing(t *testing.T) {
 		}
 		assert.Less(t, longest, 2*time.Second)
 		t.Logf("the longest pause: %v", longest)
-		assert.Equal(t, 800, k1.count()+k2.count(), "no lease was lost")
+		assert.Equal(t, 800, k1.count()+k2.count(), "each message must be delivered once, so no lease may be lost")
 		for key, epoch := range epochs(m1) {
 			if strings.HasPrefix(key, "t/") {
 				assert.Equal(t, before[key], epoch)
@@ -159,20 +160,20 @@ func TestPrintingTheStateBlocksNothing(t *testing.T) {
 	})
 }
 
-// sluggish writes one line at a time, and takes its time for each.
-type sluggish struct {
+// slowWriter writes one line at a time, and takes 100 ms for each.
+type slowWriter struct {
 	ctx  context.Context
 	busy chan struct{}
 }
 
-func (s sluggish) Write(p []byte) (int, error) {
+func (s slowWriter) Write(p []byte) (int, error) {
 	s.busy <- struct{}{}
 	defer func() { <-s.busy }()
 	clock.Sleep(s.ctx, 100*time.Millisecond)
 	return len(p), nil
 }
 
-func TestStateTellsWhoHoldsWhatAndHowFarItIs(t *testing.T) {
+func TestStateReportsOwnersOffsetsAndLag(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)
@@ -191,7 +192,7 @@ func TestStateTellsWhoHoldsWhatAndHowFarItIs(t *testing.T) {
 		host, err := os.Hostname()
 		require.NoError(t, err)
 		var s marshal.State
-		eventually(t, "its load", func() bool {
+		eventually(t, "the member's lag and messages in flight", func() bool {
 			s = m.State()
 			return s.Instances[0].Lag == 7 && s.Instances[0].InFlight == 2 && s.Keys[0].LagTime > 0
 		})
@@ -214,19 +215,19 @@ func TestStateTellsWhoHoldsWhatAndHowFarItIs(t *testing.T) {
 		require.NoError(t, err)
 		var back marshal.State
 		require.NoError(t, json.Unmarshal(text, &back))
-		back.Instances[0].LastHeartbeat = i.LastHeartbeat // but for its time zone
+		back.Instances[0].LastHeartbeat = i.LastHeartbeat // JSON does not preserve the time zone
 		assert.Equal(t, s, back)
 	})
 }
 
-func TestStateOfAWholeTopicHasThePositionOfEachPartition(t *testing.T) {
+func TestStateOfAWholeTopicHasEachPartitionsOffset(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 3)
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t")
 		k := collectBut(t, c, func(msg *marshal.Message) bool { return msg.Partition == 2 })
-		eventually(t, "all", func() bool { return k.count() == 12 })
+		eventually(t, "all messages", func() bool { return k.count() == 12 })
 		require.NoError(t, c.Flush(within(t, patience)))
 		s := m.State()
 		require.Len(t, s.Keys, 1)
@@ -237,7 +238,7 @@ func TestStateOfAWholeTopicHasThePositionOfEachPartition(t *testing.T) {
 	})
 }
 
-func TestStateAfterTerminateIsWhatWasKnownLast(t *testing.T) {
+func TestStateAfterTerminateIsTheLastKnownState(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
@@ -250,7 +251,7 @@ func TestStateAfterTerminateIsWhatWasKnownLast(t *testing.T) {
 	})
 }
 
-func TestStateTellsHowLongAnotherMemberIsSilent(t *testing.T) {
+func TestStateReportsHowLongAnotherMemberIsSilent(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		m1, m2 := b.marshaler("a", marshal.WithLease(10*time.Second, 0)), b.marshaler("b", marshal.WithLease(10*time.Second, 0))
@@ -262,17 +263,17 @@ func TestStateTellsHowLongAnotherMemberIsSilent(t *testing.T) {
 			}
 			return marshal.InstanceState{}
 		}
-		eventually(t, "both", func() bool { return of("b").Client == "b" })
+		eventually(t, "a to see b", func() bool { return of("b").Client == "b" })
 		f := b.Faults().Add(testutil.Fault{Client: "b", Keys: testutil.Writes, Do: testutil.Drop})
-		eventually(t, "a silence that grows", func() bool { return of("b").Silent > 3*time.Second })
-		assert.Zero(t, of("a").Silent, "our own")
+		eventually(t, "b to be silent for over 3 s", func() bool { return of("b").Silent > 3*time.Second })
+		assert.Zero(t, of("a").Silent, "a member never reports itself as silent")
 		f.Remove()
-		eventually(t, "a sign of life", func() bool { return of("b").Silent < 2*time.Second })
+		eventually(t, "a heartbeat from b", func() bool { return of("b").Silent < 2*time.Second })
 		assert.False(t, m2.Terminated())
 	})
 }
 
-func TestAHolderThatIsSilentThenDeadThenReplacedIsTold(t *testing.T) {
+func TestStateShowsSilentOverdueParkedAndReplacedOwners(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a", marshal.WithLease(3*testTTL, 0)) // "silent" is shown for part of a lease only
@@ -287,10 +288,10 @@ func TestAHolderThatIsSilentThenDeadThenReplacedIsTold(t *testing.T) {
 			}
 		}
 		cut := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Cut})
-		eventually(t, "silent", shown("silent", "its owner is missing heartbeats"))
-		eventually(t, "dead, and nobody there", shown("overdue", "no member is running: start a process"))
+		eventually(t, "the owner to be shown as silent", shown("silent", "its owner is missing heartbeats"))
+		eventually(t, "the owner to be shown as overdue, with no member running", shown("overdue", "no member is running: start a process"))
 		cut.Remove()
-		eventually(t, "alive", shown("alive", ""))
+		eventually(t, "the owner to be shown as alive", shown("alive", ""))
 
 		b = newEnv(t, "t")
 		watch := b.marshaler("watch")
@@ -299,12 +300,12 @@ func TestAHolderThatIsSilentThenDeadThenReplacedIsTold(t *testing.T) {
 		eventually(t, "claims", func() bool { return holds(old) == 4 })
 		first.Terminate(false)
 		old.Terminate()
-		eventually(t, "parked", func() bool {
+		eventually(t, "the owner to be shown as parked", func() bool {
 			return slices.ContainsFunc(watch.State().Instances, func(i marshal.InstanceState) bool { return i.Status == "parked" })
 		})
 		next := b.marshaler("a")
 		b.consumer(next, marshal.ConsumerOptions{}, "t")
-		eventually(t, "replaced", func() bool { return strings.Contains(watch.State().String(), ", replaced after a restart") })
-		eventually(t, "all at the next", func() bool { return holds(next) == 4 })
+		eventually(t, "the owner to be shown as replaced", func() bool { return strings.Contains(watch.State().String(), ", replaced after a restart") })
+		eventually(t, "the new process to own all partitions", func() bool { return holds(next) == 4 })
 	})
 }

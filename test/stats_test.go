@@ -12,15 +12,15 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// It uses sockets, because dialing and reading take no time on the fake clock.
+// This test uses real sockets, because dialing and reading take no time on the fake clock.
 func TestStatsCountWhatWasFetched(t *testing.T) {
 	t.Parallel()
 	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 4, 0, 2500) // single digits to four
+	b.ProduceNumbered("t", 4, 0, 2500) // the values have one to four digits
 	begin := time.Now()
 	c := b.consumer(b.marshaler("a", unhurried), marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t")
 	k := collect(t, c)
-	eventually(t, "all", func() bool { return k.count() == 10_000 })
+	eventually(t, "all messages", func() bool { return k.count() == 10_000 })
 	var s marshal.Stats
 	eventually(t, "everything committed", func() bool {
 		s = c.Stats()
@@ -29,14 +29,14 @@ func TestStatsCountWhatWasFetched(t *testing.T) {
 	})
 	took := time.Since(begin)
 	assert.EqualValues(t, 10_000, s.Messages)
-	assert.Greater(t, s.Bytes, int64(4*(10+2*90+3*900+4*1500)), "the values alone")
+	assert.Greater(t, s.Bytes, int64(4*(10+2*90+3*900+4*1500)), "Bytes must exceed the total size of the values")
 	assert.Less(t, s.Bytes, int64(10_000*40))
 	assert.GreaterOrEqual(t, s.FetchBytes.Sum, s.Bytes)
 	assert.Equal(t, s.Fetches, s.FetchBytes.Count)
 	assert.Equal(t, s.Fetches, s.WaitTime.Count)
 	assert.Equal(t, s.Fetches, s.ReadTime.Count)
 	assert.GreaterOrEqual(t, s.FetchMessages.Max, int64(2500))
-	assert.Contains(t, []int64{1, 2}, s.Dials, "two to the one broker, but a slow dial puts off the second")
+	assert.Contains(t, []int64{1, 2}, s.Dials, "expected two connections to the broker, or one if a slow dial delays the second")
 	assert.Equal(t, s.Dials, s.DialTime.Count)
 	assert.EqualValues(t, 4, s.Claims)
 	assert.Zero(t, s.Errors+s.Timeouts+s.Releases+s.Losses)
@@ -57,7 +57,7 @@ func TestStatsCountWhatWasFetched(t *testing.T) {
 	assert.Empty(t, after.Partitions)
 }
 
-func TestStatsOfAPartitionThatIsBehind(t *testing.T) {
+func TestStatsOfALaggingPartition(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 1, 0, 100)
@@ -67,26 +67,26 @@ func TestStatsOfAPartitionThatIsBehind(t *testing.T) {
 		second := held[1]
 		require.NoError(t, held[0].Commit())
 		part := func() marshal.PartitionStats { return c.Stats().Partitions[0] }
-		eventually(t, "some age", func() bool { return part().OldestAge > 200*time.Millisecond })
+		eventually(t, "OldestAge to exceed 200 ms", func() bool { return part().OldestAge > 200*time.Millisecond })
 		p := part()
 		assert.Less(t, p.OldestAge, time.Since(begin)+time.Second)
 		assert.EqualValues(t, 1, p.Position)
 		assert.EqualValues(t, 100, p.End)
 		assert.EqualValues(t, 99, p.Lag)
-		assert.Equal(t, 2, p.InFlight, "not those that are only reserved")
-		eventually(t, "the position in Kafka", func() bool { return part().Committed == 1 })
+		assert.Equal(t, 2, p.InFlight, "InFlight must not count messages that are only buffered")
+		eventually(t, "the offset to be committed to Kafka", func() bool { return part().Committed == 1 })
 		require.NoError(t, second.Commit())
 		require.NoError(t, held[2].Commit())
 		assert.Zero(t, part().OldestAge)
 		assert.Zero(t, part().InFlight)
 		asked := time.Now()
 		fresh := hold(t, c, 1)
-		assert.Less(t, part().OldestAge, time.Since(asked)+200*time.Millisecond, "it is not as old as its neighbours that were reserved with it")
+		assert.Less(t, part().OldestAge, time.Since(asked)+200*time.Millisecond, "OldestAge must count from this message's delivery, not from that of earlier messages")
 		require.NoError(t, fresh[0].Commit())
 	})
 }
 
-func TestBufferedBytesAreThoseThatAreNotHandedOut(t *testing.T) {
+func TestStatsBufferedBytesCountsOnlyUndeliveredMessages(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 1, 0, 100)
@@ -109,7 +109,7 @@ func TestStatsCountErrorsTimeoutsAndLosses(t *testing.T) {
 		m := b.marshaler("a", marshal.WithLease(time.Second, 0))
 		c := b.consumer(m, marshal.ConsumerOptions{MaxWait: 10 * time.Millisecond}, "t")
 		k := collect(t, c)
-		eventually(t, "all", func() bool { return k.count() == 40 })
+		eventually(t, "all messages", func() bool { return k.count() == 40 })
 		evictor := b.marshaler("b", unhurried)
 		f := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Freeze})
 		eventually(t, "timeouts", func() bool { s := c.Stats(); return s.Timeouts > 0 && s.Errors >= s.Timeouts })

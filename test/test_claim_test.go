@@ -37,7 +37,7 @@ func exercise(ctx context.Context, c *marshal.Claim) (results []string) {
 	return results
 }
 
-func TestATestClaimBehavesLikeARealOne(t *testing.T) {
+func TestNewTestClaimBehavesLikeARealClaim(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
@@ -51,7 +51,7 @@ func TestATestClaimBehavesLikeARealOne(t *testing.T) {
 	})
 }
 
-func TestATestClaimSaysThatItHasNoMessages(t *testing.T) {
+func TestNewTestClaimMessagesReturnsAnError(t *testing.T) {
 	var errs []error
 	for m, err := range marshal.NewTestClaim("t", 0, 0, 1).Messages(t.Context()) {
 		assert.Nil(t, m)
@@ -61,7 +61,7 @@ func TestATestClaimSaysThatItHasNoMessages(t *testing.T) {
 	assert.ErrorContains(t, errs[0], "NewTestMessage")
 }
 
-func TestATestClaimCanBeReleasedWithItsOwnContext(t *testing.T) {
+func TestNewTestClaimCanBeReleasedWithItsOwnContext(t *testing.T) {
 	c := marshal.NewTestClaim("t", 0, 0, 1)
 	assert.NoError(t, c.Release(c.Context(), 3))
 	assert.ErrorIs(t, context.Cause(c.Context()), marshal.ErrClaimLost)

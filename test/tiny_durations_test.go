@@ -25,7 +25,8 @@ import (
 
 const unitAdvice = "30 * time.Second"
 
-// eachDuration simulates try once for each duration in a struct, with that field set to 30.
+// eachDuration calls try in a simulated subtest for each time.Duration field of options, with that
+// field set to 30 (nanoseconds).
 func eachDuration[T any](t *testing.T, options T, try func(t *testing.T, field string, options T)) {
 	var visit func(v reflect.Value)
 	visit = func(v reflect.Value) {
@@ -45,7 +46,7 @@ func eachDuration[T any](t *testing.T, options T, try func(t *testing.T, field s
 	visit(reflect.ValueOf(&options).Elem())
 }
 
-func TestADurationWithoutAUnitIsPointedOut(t *testing.T) {
+func TestDurationWithoutAUnitIsWarnedAboutOrRejected(t *testing.T) {
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	consumer := func(t *testing.T) (*marshal.Consumer, *testenv.Logs) {
@@ -97,7 +98,7 @@ func TestADurationWithoutAUnitIsPointedOut(t *testing.T) {
 		}
 	})
 
-	// These have a minimum, and every release has refused such values.
+	// These options have a minimum, so such values are rejected.
 	simulateSubtest(t, "lease", func(t *testing.T) {
 		_, err := dial(t, marshal.WithLease(30, 0))
 		refused(t, err, "a lease of 30ns")
@@ -106,7 +107,7 @@ func TestADurationWithoutAUnitIsPointedOut(t *testing.T) {
 	eachDuration(t, marshal.ReaderConfig{}, func(t *testing.T, field string, c marshal.ReaderConfig) { refused(t, c.Validate(), field) })
 }
 
-func TestTheTestToolsPointOutADurationWithoutAUnit(t *testing.T) {
+func TestTestutilWarnsAboutADurationWithoutAUnit(t *testing.T) {
 	var seen strings.Builder
 	defer log.SetOutput(log.Writer())
 	log.SetOutput(&seen)
@@ -121,14 +122,14 @@ func TestTheTestToolsPointOutADurationWithoutAUnit(t *testing.T) {
 	eachDuration(t, workers.Worker{Process: "w"}, func(t *testing.T, field string, w workers.Worker) {
 		w.Dir = t.TempDir()
 		_, err := workers.Open(w)
-		require.Error(t, err, "it has no brokers")
+		require.Error(t, err, "Open must fail, because the worker has no brokers")
 		log, err := os.ReadFile(workers.LogFile(w.Dir, w.Process))
 		require.NoError(t, err)
 		assert.Contains(t, string(log), field)
 	})
 }
 
-func TestEveryDurationOptionIsTriedWithoutAUnit(t *testing.T) {
+func TestEveryDurationOptionIsTestedWithoutAUnit(t *testing.T) {
 	tried := []string{"marshal.BatchOptions", "marshal.ConsumerOptions", "marshal.ReaderConfig", "marshal.RunOptions", "marshal.WithLease"}
 	options := regexp.MustCompile(`^[A-Z]\w*(Options|Filter|Query)$|^([A-Z]\w*)?Config$`)
 	var found []string

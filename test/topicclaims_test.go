@@ -9,17 +9,17 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-func TestTopicClaimsOutsideOfTopicMode(t *testing.T) {
+func TestTopicClaimsIsEmptyWithoutClaimEntireTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
-		eventually(t, "held", func() bool { return holds(m) == 4 })
+		eventually(t, "all partitions", func() bool { return holds(m) == 4 })
 		_, err := c.GetCurrentTopicClaims()
 		require.ErrorContains(t, err, "ClaimEntireTopic")
 		select {
 		case <-c.TopicClaims():
-			assert.Fail(t, "it stays empty until it is closed")
+			assert.Fail(t, "TopicClaims must stay empty until it is closed")
 		default:
 		}
 		m.Terminate()

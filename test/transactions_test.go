@@ -15,15 +15,16 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// What readers of both isolation levels see of transactions, and that positions pass what they do not see.
+// These tests check what consumers see of transactions at both isolation levels, and that the committed
+// offset advances past the records that they do not see.
 
-// transaction is one that is open.
+// transaction is an open Kafka transaction.
 type transaction struct {
 	t testing.TB
 	p *kgo.Client
 }
 
-// begin opens a transaction of a producer of its own.
+// begin opens a transaction with a new producer.
 func (b *testEnv) begin(id string) *transaction {
 	b.t.Helper()
 	p := b.Kgo(kgo.ClientID("transactor-"+id), kgo.TransactionalID(id), kgo.RecordPartitioner(kgo.ManualPartitioner()),
@@ -32,7 +33,7 @@ func (b *testEnv) begin(id string) *transaction {
 	return &transaction{b.t, p}
 }
 
-// write writes each value as a batch of its own.
+// write writes each value as a separate batch.
 func (x *transaction) write(topic string, partition int32, values ...string) {
 	x.t.Helper()
 	for _, v := range values {
@@ -50,7 +51,7 @@ func (x *transaction) end(how kgo.TransactionEndTry) {
 	require.NoError(x.t, x.p.EndTransaction(within(x.t, patience), how))
 }
 
-// values reads n messages of a consumer, commits them, and gives their values.
+// values reads and commits n messages, and returns their values.
 func values(t testing.TB, c *marshal.Consumer, n int) (vs []string) {
 	t.Helper()
 	ctx := within(t, patience)
@@ -63,18 +64,19 @@ func values(t testing.TB, c *marshal.Consumer, n int) (vs []string) {
 	return vs
 }
 
-func isolated(level sarama.IsolationLevel, whole bool) marshal.ConsumerOptions {
+func isolationOptions(level sarama.IsolationLevel, whole bool) marshal.ConsumerOptions {
 	return marshal.ConsumerOptions{IsolationLevel: level, ClaimEntireTopic: whole, CommitInterval: 20 * time.Millisecond, MaxWait: 50 * time.Millisecond}
 }
 
-// end waits until a consumer stands at the end of a log, in its own eyes and in Kafka.
+// end waits until a consumer has reached the end of partition 0, according to both its Position and the
+// offset committed to Kafka.
 func (b *testEnv) end(c *marshal.Consumer, group, topic string) {
 	b.t.Helper()
 	_, end, err := b.Offsets(topic, 0)
 	require.NoError(b.t, err)
-	eventually(b.t, "the position behind the last marker", func() bool { at, _ := c.Position(topic, 0); return at == end })
+	eventually(b.t, "Position to pass the last transaction marker", func() bool { at, _ := c.Position(topic, 0); return at == end })
 	eventually(b.t, "no lag", func() bool { return c.Lag() == 0 })
-	eventually(b.t, "the same in Kafka", func() bool { at, _, _ := b.Committed(group, topic, 0); return at == end })
+	eventually(b.t, "the end offset to be committed to Kafka", func() bool { at, _, _ := b.Committed(group, topic, 0); return at == end })
 }
 
 func TestInterleavedTransactionsAtBothIsolationLevels(t *testing.T) {
@@ -94,19 +96,19 @@ func TestInterleavedTransactionsAtBothIsolationLevels(t *testing.T) {
 		_, err = b.Produce("t", 0, testutil.Text("plain b"))
 		require.NoError(t, err)
 
-		committed := b.consumer(b.marshaler("a"), isolated(sarama.ReadCommitted, whole), "t")
+		committed := b.consumer(b.marshaler("a"), isolationOptions(sarama.ReadCommitted, whole), "t")
 		assert.Equal(t, []string{"one a", "plain a", "one b"}, values(t, committed, 3))
 		m, err := marshal.NewMarshaler("b", "other", b.Addrs(), b.network(), marshal.WithLease(testTTL, 0), marshal.WithLogger(testutil.Logger(t)))
 		require.NoError(t, err)
 		t.Cleanup(m.Terminate)
-		all := b.consumer(m, isolated(sarama.ReadUncommitted, whole), "t")
+		all := b.consumer(m, isolationOptions(sarama.ReadUncommitted, whole), "t")
 		assert.Equal(t, []string{"one a", "two a", "plain a", "one b", "two b", "three a", "plain b"}, values(t, all, 7))
 		b.end(all, "other", "t")
 
-		eventually(t, "the position behind the markers", func() bool { at, _ := committed.Position("t", 0); return at == 7 })
+		eventually(t, "Position to pass the transaction markers", func() bool { at, _ := committed.Position("t", 0); return at == 7 })
 		_, err = committed.FetchMessage(within(t, 150*time.Millisecond))
-		require.Error(t, err, "the last stable offset is in front of the open transaction")
-		assert.Zero(t, committed.Lag(), "nothing that could be read")
+		require.Error(t, err, "nothing after the last stable offset may be delivered while the transaction is open")
+		assert.Zero(t, committed.Lag(), "lag must not count records after the last stable offset")
 		three.abort()
 		assert.Equal(t, []string{"plain b"}, values(t, committed, 1))
 		b.end(committed, testGroup, "t")
@@ -114,7 +116,7 @@ func TestInterleavedTransactionsAtBothIsolationLevels(t *testing.T) {
 	})
 }
 
-func TestALogOfNothingButAbortedTransactionsIsPassed(t *testing.T) {
+func TestReadCommittedReachesTheEndOfAllAbortedTransactions(t *testing.T) {
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -123,7 +125,7 @@ func TestALogOfNothingButAbortedTransactionsIsPassed(t *testing.T) {
 			x.write("t", 0, "never", "seen")
 			x.abort()
 		}
-		c := b.consumer(b.marshaler("a"), isolated(sarama.ReadCommitted, whole), "t")
+		c := b.consumer(b.marshaler("a"), isolationOptions(sarama.ReadCommitted, whole), "t")
 		b.end(c, testGroup, "t")
 		x := b.begin("last")
 		x.write("t", 0, "seen")
@@ -133,12 +135,12 @@ func TestALogOfNothingButAbortedTransactionsIsPassed(t *testing.T) {
 	})
 }
 
-func TestManyTransactionsOverManyFetches(t *testing.T) {
+func TestReadCommittedTracksTransactionsAcrossFetches(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
 		var want []string
-		for round := range 6 { // three at a time, their batches mixed, of which the fetches cut out what they can hold
+		for round := range 6 { // three transactions at a time interleave their batches, and each small fetch returns only some of them
 			var xs []*transaction
 			for i := range 3 {
 				xs = append(xs, b.begin(fmt.Sprint(i)))
@@ -158,7 +160,7 @@ func TestManyTransactionsOverManyFetches(t *testing.T) {
 				}
 			}
 		}
-		o := isolated(sarama.ReadCommitted, false)
+		o := isolationOptions(sarama.ReadCommitted, false)
 		o.MaxBytes, o.MaxBufferedBytes = 1<<10, 1<<10
 		c := b.consumer(b.marshaler("a"), o, "t")
 		assert.Equal(t, want, values(t, c, len(want)))
@@ -166,7 +168,7 @@ func TestManyTransactionsOverManyFetches(t *testing.T) {
 	})
 }
 
-func TestAPositionInTheMiddleOfAnAbortedTransaction(t *testing.T) {
+func TestReadCommittedStartsInsideAnAbortedTransaction(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -179,7 +181,7 @@ func TestAPositionInTheMiddleOfAnAbortedTransaction(t *testing.T) {
 		y.commit()
 		m := b.marshaler("a")
 		b.SetOffset("t", 0, 1)
-		c := b.consumer(m, isolated(sarama.ReadCommitted, false), "t")
+		c := b.consumer(m, isolationOptions(sarama.ReadCommitted, false), "t")
 		assert.Equal(t, []string{"y 2", "y 5"}, values(t, c, 2))
 		b.end(c, testGroup, "t")
 	})

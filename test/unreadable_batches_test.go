@@ -23,7 +23,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestHolesOfACompactedLogArePassedAndLagReachesZero(t *testing.T) {
+func TestCompactionGapsAreSkippedAndLagReachesZero(t *testing.T) {
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 2, nil))
@@ -31,11 +31,11 @@ func TestHolesOfACompactedLogArePassedAndLagReachesZero(t *testing.T) {
 			b.ProduceNumbered("t", 2, 4*i, 4)
 		}
 		left := map[int64]bool{
-			2: true, 3: true, // the first lacks its beginning
-			4: true, 7: true, // the second its middle
-			8: true, 9: true, // the third its end
-			16: true, 17: true, 18: true, 19: true, // the fourth is hollow, the fifth as it was
-		} // and the last is hollow too
+			2: true, 3: true, // the first batch lacks its beginning
+			4: true, 7: true, // the second lacks its middle
+			8: true, 9: true, // the third lacks its end
+			16: true, 17: true, 18: true, 19: true, // the fourth is empty, and the fifth is complete
+		} // the last batch is empty too
 		for p := range int32(2) {
 			b.OnBatch("t", p, func(batch []byte) []byte {
 				return testutil.Compact(batch, func(offset int64) bool { return left[offset] })
@@ -43,12 +43,12 @@ func TestHolesOfACompactedLogArePassedAndLagReachesZero(t *testing.T) {
 		}
 		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{ClaimEntireTopic: whole, CommitInterval: 20 * time.Millisecond}, "t")
 		k, _ := readAll(t, c)
-		eventually(t, "what is left", func() bool { return k.count() == 20 })
+		eventually(t, "the remaining messages", func() bool { return k.count() == 20 })
 		for p := range int32(2) {
 			assert.Equal(t, []int64{2, 3, 4, 7, 8, 9, 16, 17, 18, 19}, k.offsets("t", p))
 		}
 		eventually(t, "no lag", func() bool { return c.Lag() == 0 })
-		eventually(t, "the position behind the hollow end, in Kafka", func() bool {
+		eventually(t, "the offset after the empty last batch to be committed to Kafka", func() bool {
 			at0, _, _ := b.Committed(testGroup, "t", 0)
 			at1, _, _ := b.Committed(testGroup, "t", 1)
 			return at0 == 24 && at1 == 24
@@ -56,7 +56,7 @@ func TestHolesOfACompactedLogArePassedAndLagReachesZero(t *testing.T) {
 	})
 }
 
-func TestAHoleIsNotPassedBeforeWhatLiesInFrontIsFinished(t *testing.T) {
+func TestCompactionGapIsCommittedOnlyAfterEarlierMessages(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -68,7 +68,7 @@ func TestAHoleIsNotPassedBeforeWhatLiesInFrontIsFinished(t *testing.T) {
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
 		eventually(t, "the partition", func() bool { return len(c.Stats().Partitions) == 1 })
-		require.NoError(t, c.Flush(within(t, patience))) // reports offset 0, before the hole there is known
+		require.NoError(t, c.Flush(within(t, patience))) // reports offset 0, before the consumer knows of the gap there
 		msg, err := c.FetchMessage(within(t, patience))
 		require.NoError(t, err)
 		require.EqualValues(t, 1, msg.Offset)
@@ -76,21 +76,21 @@ func TestAHoleIsNotPassedBeforeWhatLiesInFrontIsFinished(t *testing.T) {
 		assert.LessOrEqual(t, m.State().Keys[0].Next, int64(1))
 		require.NoError(t, msg.Commit())
 		require.NoError(t, c.Flush(within(t, patience)))
-		eventually(t, "the end", func() bool { return m.State().Keys[0].Next == 8 })
+		eventually(t, "the committed offset to reach the end", func() bool { return m.State().Keys[0].Next == 8 })
 	})
 }
 
-func TestABatchThatCannotBeReadStopsItsPartitionAloneUntilTheCauseIsGone(t *testing.T) {
+func TestUnreadableBatchStopsOnlyItsPartitionUntilFixed(t *testing.T) {
 	for name, what := range map[string]struct {
 		change func([]byte) []byte
 		is     error
 	}{
-		"checksum":        {func(b []byte) []byte { b[len(b)-1] ^= 1; return b }, records.ErrChecksum},
-		"unknown codec":   {func(b []byte) []byte { b[22] |= 7; return testenv.FixChecksum(b) }, records.ErrCodec},
-		"older format":    {func(b []byte) []byte { b[16] = 1; return b }, records.ErrMagic},
-		"makes no sense":  {func(b []byte) []byte { b[57] = 0xff; return testenv.FixChecksum(b) }, records.ErrMalformed},
-		"broken snappy":   {func(b []byte) []byte { b[22] |= 2; return testenv.FixChecksum(b) }, records.ErrMalformed},
-		"negative length": {func(b []byte) []byte { copy(b[8:], []byte{0xff, 0xff, 0xff, 0xf0}); return b }, records.ErrMalformed},
+		"checksum":             {func(b []byte) []byte { b[len(b)-1] ^= 1; return b }, records.ErrChecksum},
+		"unknown codec":        {func(b []byte) []byte { b[22] |= 7; return testenv.FixChecksum(b) }, records.ErrCodec},
+		"older format":         {func(b []byte) []byte { b[16] = 1; return b }, records.ErrMagic},
+		"invalid record count": {func(b []byte) []byte { b[57] = 0xff; return testenv.FixChecksum(b) }, records.ErrMalformed},
+		"broken snappy":        {func(b []byte) []byte { b[22] |= 2; return testenv.FixChecksum(b) }, records.ErrMalformed},
+		"negative length":      {func(b []byte) []byte { copy(b[8:], []byte{0xff, 0xff, 0xff, 0xf0}); return b }, records.ErrMalformed},
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t")
@@ -102,24 +102,25 @@ func TestABatchThatCannotBeReadStopsItsPartitionAloneUntilTheCauseIsGone(t *test
 			began := time.Now()
 			c := b.consumer(b.marshaler("a", marshal.WithLogger(log)), marshal.ConsumerOptions{RetryBackoffMax: 200 * time.Millisecond}, "t")
 			k, p := readAll(t, c)
-			eventually(t, "the others, and what is before it", func() bool { return k.count() == 100 })
-			eventually(t, "the problem, more than once", func() bool { return p.count() >= 2 })
+			eventually(t, "the other partitions and the messages before the bad batch", func() bool { return k.count() == 100 })
+			eventually(t, "the partition error to be reported twice", func() bool { return p.count() >= 2 })
 			e := p.first()
 			assert.Equal(t, marshal.PartitionError{Topic: "t", Partition: 1, Offset: 10, Err: e.Err}, *e)
 			assert.ErrorIs(t, e, what.is)
 			assert.Contains(t, e.Error(), "t/1 at offset 10")
 			p.assertOneASecond(t, began)
 			assert.EqualValues(t, 20, c.Lag())
-			eventually(t, "a line in the log", func() bool { return seen.Has("warning", "t/1 cannot be read at offset 10") })
+			eventually(t, "a warning", func() bool { return seen.Has("warning", "t/1 cannot be read at offset 10") })
 			remove()
-			eventually(t, "the rest", func() bool { return k.count() == 120 })
+			eventually(t, "the remaining messages", func() bool { return k.count() == 120 })
 			assert.Equal(t, upTo(30), k.offsets("t", 1))
 		})
 	}
 }
 
-// A batch whose checksum is right may hold a record that makes no sense. It shows only when it is to be handed out.
-func TestARecordThatCannotBeReadStopsItsPartitionThereUntilTheCauseIsGone(t *testing.T) {
+// A batch with a valid checksum may hold a malformed record. The consumer notices only when that record
+// is due for delivery.
+func TestUnreadableRecordStopsItsPartitionThereUntilFixed(t *testing.T) {
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -130,26 +131,26 @@ func TestARecordThatCannotBeReadStopsItsPartitionThereUntilTheCauseIsGone(t *tes
 			for range 2 {
 				third += 1 + int(b[third]>>1)
 			}
-			b[third+3] = 0 // its offset is that of the first
+			b[third+3] = 0 // gives the third record the offset of the first
 			return testenv.FixChecksum(b)
 		}))
 		began := time.Now()
 		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{ClaimEntireTopic: whole, RetryBackoffMax: 200 * time.Millisecond}, "t")
 		k, p := readAll(t, c)
-		eventually(t, "the others, and what is before it", func() bool { return k.count() == 102 })
-		eventually(t, "the problem, more than once", func() bool { return p.count() >= 2 })
+		eventually(t, "the other partitions and the messages before the bad record", func() bool { return k.count() == 102 })
+		eventually(t, "the partition error to be reported twice", func() bool { return p.count() >= 2 })
 		e := p.first()
 		assert.Equal(t, marshal.PartitionError{Topic: "t", Partition: 1, Offset: 12, Err: e.Err}, *e)
 		assert.ErrorIs(t, e, records.ErrMalformed)
 		p.assertOneASecond(t, began)
 		assert.EqualValues(t, 18, c.Lag())
 		remove()
-		eventually(t, "the rest", func() bool { return k.count() == 120 })
+		eventually(t, "the remaining messages", func() bool { return k.count() == 120 })
 		assert.Equal(t, upTo(30), k.offsets("t", 1))
 	})
 }
 
-func TestABatchThatCannotBeReadIsAskedForLessAndLess(t *testing.T) {
+func TestUnreadableBatchIsRefetchedWithBackoff(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -159,32 +160,32 @@ func TestABatchThatCannotBeReadIsAskedForLessAndLess(t *testing.T) {
 		b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Fetch}, Topic: "t", Observe: true, Count: -1, When: func(kmsg.Request) bool { asked.Add(1); return true }})
 		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{RetryBackoffMin: 10 * time.Millisecond, RetryBackoffMax: time.Second}, "t")
 		_, p := readAll(t, c)
-		eventually(t, "the problem, three times", func() bool { return p.count() >= 3 })
-		assert.Less(t, asked.Load(), int64(30), "10, 20, 40 … 1,000 ms")
+		eventually(t, "the partition error to be reported three times", func() bool { return p.count() >= 3 })
+		assert.Less(t, asked.Load(), int64(30), "fetches must back off: 10, 20, 40 … 1,000 ms")
 	})
 }
 
-func TestABatchThatIsTooLargeDecompressedIsLeftBehindOnceTheLogStartsBehindIt(t *testing.T) {
+func TestBatchOverMaxBatchBytesBlocksUntilRetentionDeletesIt(t *testing.T) {
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 2, nil))
 		b.ProduceNumbered("t", 2, 0, 5)
-		b.compressed("t", 0, kgo.GzipCompression(), bytes.Repeat([]byte("a"), 500_000))
+		b.produceCompressed("t", 0, kgo.GzipCompression(), bytes.Repeat([]byte("a"), 500_000))
 		b.ProduceNumbered("t", 2, 5, 5)
 		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{ClaimEntireTopic: whole, MaxBatchBytes: 100_000, RetryBackoffMax: 100 * time.Millisecond}, "t")
 		k, p := readAll(t, c)
-		eventually(t, "the problem", func() bool { return p.count() >= 1 })
+		eventually(t, "the partition error", func() bool { return p.count() >= 1 })
 		assert.ErrorIs(t, p.first(), records.ErrTooLarge)
 		assert.EqualValues(t, 5, p.first().Offset)
-		eventually(t, "the other, and what is before it", func() bool { return k.count() == 15 })
+		eventually(t, "the other partition and the messages before the large batch", func() bool { return k.count() == 15 })
 		require.NoError(t, b.DeleteRecords("t", 0, 6))
-		eventually(t, "what is behind it", func() bool { return k.count() == 20 })
+		eventually(t, "the messages after the large batch", func() bool { return k.count() == 20 })
 		assert.Equal(t, []int64{0, 1, 2, 3, 4, 6, 7, 8, 9, 10}, k.offsets("t", 0))
 		eventually(t, "no lag", func() bool { return c.Lag() == 0 })
 	})
 }
 
-func TestBatchesAndTheChannelGoOnBesideABrokenPartition(t *testing.T) {
+func TestBatchesAndConsumeChannelContinueBesideABrokenPartition(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -219,9 +220,9 @@ func TestBatchesAndTheChannelGoOnBesideABrokenPartition(t *testing.T) {
 	})
 }
 
-// compressed writes values as one batch each, which the broker serves compressed. A producer would leave
-// a short value uncompressed.
-func (b *testEnv) compressed(topic string, partition int32, codec kgo.CompressionCodec, values ...[]byte) {
+// produceCompressed writes each value as a separate batch, which the broker serves compressed. A real
+// producer would leave a short value uncompressed.
+func (b *testEnv) produceCompressed(topic string, partition int32, codec kgo.CompressionCodec, values ...[]byte) {
 	b.t.Helper()
 	compressor, err := kgo.DefaultCompressor(codec)
 	require.NoError(b.t, err)
@@ -233,20 +234,20 @@ func (b *testEnv) compressed(topic string, partition int32, codec kgo.Compressio
 		}
 		b.OnBatch(topic, partition, testenv.ChangeBatchAt(uint64(offset), func(batch []byte) []byte {
 			payload, used := compressor.Compress(new(bytes.Buffer), batch[61:])
-			assert.Positive(b.t, used, "the codec")
-			return holding(byte(used), payload)(batch)
+			assert.Positive(b.t, used, "the batch must have been compressed")
+			return withPayload(byte(used), payload)(batch)
 		}))
 	}
 }
 
-func TestEveryCodecIsRead(t *testing.T) {
+func TestEveryCompressionCodecIsRead(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
 		var want []string
 		for i, codec := range []kgo.CompressionCodec{kgo.NoCompression(), kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(), kgo.ZstdCompression()} {
 			v := strconv.Itoa(i) + string(bytes.Repeat([]byte(" again"), 1000))
-			b.compressed("t", 0, codec, []byte(v), []byte("short"))
+			b.produceCompressed("t", 0, codec, []byte(v), []byte("short"))
 			want = append(want, v, "short")
 		}
 		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
@@ -258,11 +259,11 @@ func TestEveryCodecIsRead(t *testing.T) {
 	})
 }
 
-func TestARecordLargerThanEveryLimitButOnePassesAlone(t *testing.T) {
+func TestRecordLargerThanFetchAndBufferLimitsIsDelivered(t *testing.T) {
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 4, map[string]string{"max.message.bytes": "8388608"}))
-		large := bytes.Repeat([]byte("x"), 3<<20) // more than MaxBytes, MaxBufferedBytes, and what is asked for of one partition
+		large := bytes.Repeat([]byte("x"), 3<<20) // more than MaxBytes, MaxBufferedBytes and the fetch limit per partition
 		b.ProduceNumbered("t", 4, 0, 5)
 		for p := range int32(2) {
 			_, err := b.Produce("t", p, testutil.Message{Value: large})
@@ -270,7 +271,7 @@ func TestARecordLargerThanEveryLimitButOnePassesAlone(t *testing.T) {
 		}
 		b.ProduceNumbered("t", 4, 5, 5)
 		k, p := readAll(t, b.consumer(b.marshaler("a"), marshal.ConsumerOptions{ClaimEntireTopic: whole, MaxBytes: 1 << 10, MaxBufferedBytes: 1 << 10, MaxWait: 50 * time.Millisecond}, "t"))
-		eventually(t, "all", func() bool { return k.count() == 42 })
+		eventually(t, "all messages", func() bool { return k.count() == 42 })
 		for p := range int32(4) {
 			n := int64(10)
 			if p < 2 {
@@ -282,7 +283,7 @@ func TestARecordLargerThanEveryLimitButOnePassesAlone(t *testing.T) {
 	})
 }
 
-func TestAMissingRightToReadAPartitionIsTypedAndNotTheEnd(t *testing.T) {
+func TestFetchAuthorizationErrorIsReportedAndRetried(t *testing.T) {
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -290,18 +291,18 @@ func TestAMissingRightToReadAPartitionIsTypedAndNotTheEnd(t *testing.T) {
 		began := time.Now()
 		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{ClaimEntireTopic: whole, RetryBackoffMax: 100 * time.Millisecond}, "t")
 		k, p := readAll(t, c)
-		eventually(t, "the others", func() bool { return k.count() == 30 })
-		eventually(t, "the problem", func() bool { return p.count() >= 2 })
+		eventually(t, "the other partitions", func() bool { return k.count() == 30 })
+		eventually(t, "the partition error to be reported twice", func() bool { return p.count() >= 2 })
 		assert.ErrorIs(t, p.first(), sarama.ErrTopicAuthorizationFailed)
 		assert.EqualValues(t, 2, p.first().Partition)
 		assert.Contains(t, p.first().Error(), "not authorized for the topic")
 		p.assertOneASecond(t, began)
 		h.Remove()
-		eventually(t, "all", func() bool { return k.count() == 40 })
+		eventually(t, "all messages", func() bool { return k.count() == 40 })
 	})
 }
 
-func TestAMissingRightForATopicFromTheBeginningOnIsToldAndNotTheEnd(t *testing.T) {
+func TestTopicAuthorizationErrorAtStartIsLoggedAndRetried(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t", "u")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -313,38 +314,38 @@ func TestAMissingRightForATopicFromTheBeginningOnIsToldAndNotTheEnd(t *testing.T
 		m := b.marshaler("a", marshal.WithLogger(log))
 		k, _ := readAll(t, b.consumer(m, marshal.ConsumerOptions{}, "t", "u"))
 		eventually(t, "the other topic", func() bool { return k.count() == 40 })
-		eventually(t, "a reason", func() bool { return seen.Has("warning", "not authorized for the topic") })
+		eventually(t, "a warning about the missing permission", func() bool { return seen.Has("warning", "not authorized for the topic") })
 		assert.False(t, seen.Has("warning", "topic t does not exist"))
 		h.Remove()
-		eventually(t, "all", func() bool { return k.count() == 80 })
+		eventually(t, "all messages", func() bool { return k.count() == 80 })
 	})
 }
 
-func TestAMissingRightToAskWhereAPartitionBeginsIsTypedAndNotTheEnd(t *testing.T) {
+func TestStartOffsetAuthorizationErrorIsReportedAndRetried(t *testing.T) {
 	for name, f := range map[string]kfake.Fault{
-		"log":   {Topic: "t", Partitions: []int32{1}, Keys: []kmsg.Key{kmsg.ListOffsets}, Err: kerr.TopicAuthorizationFailed, Count: -1},
-		"group": {Group: testGroup, Topic: "t", Partitions: []int32{1}, Keys: []kmsg.Key{kmsg.OffsetFetch}, Err: kerr.TopicAuthorizationFailed, Count: -1},
+		"ListOffsets": {Topic: "t", Partitions: []int32{1}, Keys: []kmsg.Key{kmsg.ListOffsets}, Err: kerr.TopicAuthorizationFailed, Count: -1},
+		"OffsetFetch": {Group: testGroup, Topic: "t", Partitions: []int32{1}, Keys: []kmsg.Key{kmsg.OffsetFetch}, Err: kerr.TopicAuthorizationFailed, Count: -1},
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t")
 			b.ProduceNumbered("t", 4, 0, 10)
-			set := []kafka.Committed{{Topic: "t", Offset: 0, Metadata: "by hand"}} // no fault is seen by who asks for a group that is not there
+			set := []kafka.Committed{{Topic: "t", Offset: 0, Metadata: "by hand"}} // the broker applies the OffsetFetch fault only if the group exists
 			require.NoError(t, b.Client().CommitOffsets(within(t, patience), testGroup, set))
 			h := b.Fault(f)
 			began := time.Now()
 			k, p := readAll(t, b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t"))
-			eventually(t, "the others", func() bool { return k.count() == 30 })
-			eventually(t, "the problem", func() bool { return p.count() >= 2 })
+			eventually(t, "the other partitions", func() bool { return k.count() == 30 })
+			eventually(t, "the partition error to be reported twice", func() bool { return p.count() >= 2 })
 			assert.ErrorIs(t, p.first(), sarama.ErrTopicAuthorizationFailed)
 			assert.EqualValues(t, 1, p.first().Partition)
 			p.assertOneASecond(t, began)
 			h.Remove()
-			eventually(t, "all", func() bool { return k.count() == 40 })
+			eventually(t, "all messages", func() bool { return k.count() == 40 })
 		})
 	}
 }
 
-func TestWhyGivesTheOffsetAfterACorruptBatch(t *testing.T) {
+func TestWhyReportsTheOffsetAfterACorruptBatch(t *testing.T) {
 	const atMagic, atLastOffsetDelta, atCount = 16, 23, 57
 	for name, at := range map[string]int{"record": 200, "magic": atMagic, "last offset delta": atLastOffsetDelta + 2, "count": atCount + 2} {
 		simulateSubtest(t, name, func(t *testing.T) {

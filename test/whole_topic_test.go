@@ -14,7 +14,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv"
 )
 
-func TestATopicThatAppearsLaterIsReadFromItsBeginning(t *testing.T) {
+func TestTopicCreatedLaterIsReadFromItsBeginning(t *testing.T) {
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		m1, m2 := b.marshaler("a", unhurried), b.marshaler("b", unhurried)
@@ -23,19 +23,19 @@ func TestATopicThatAppearsLaterIsReadFromItsBeginning(t *testing.T) {
 		k2, _ := readAll(t, b.consumer(m2, o, "late", "later"))
 		require.NoError(t, b.CreateTopic("late", 3, nil))
 		b.ProduceNumbered("late", 3, 0, 10)
-		eventually(t, "all of the first", func() bool { return k1.count()+k2.count() == 30 })
+		eventually(t, "all messages of the first topic", func() bool { return k1.count()+k2.count() == 30 })
 		require.NoError(t, b.CreateTopic("later", 3, nil))
 		b.ProduceNumbered("later", 3, 0, 10)
-		eventually(t, "all of the second", func() bool { return k1.count()+k2.count() == 60 })
+		eventually(t, "all messages of the second topic", func() bool { return k1.count()+k2.count() == 60 })
 		keys := 3
 		if whole {
 			keys = 1
 		}
-		eventually(t, "a share each", func() bool { return holds(m1) == keys && holds(m2) == keys })
+		eventually(t, "a balanced assignment", func() bool { return holds(m1) == keys && holds(m2) == keys })
 	})
 }
 
-func TestATopicThatIsDeletedEndsQuietlyAndIsReadAgainWhenItComesBack(t *testing.T) {
+func TestDeletedTopicIsReleasedQuietlyAndReadAgainIfRecreated(t *testing.T) {
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t, "t", "u")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -44,22 +44,22 @@ func TestATopicThatIsDeletedEndsQuietlyAndIsReadAgainWhenItComesBack(t *testing.
 		m := b.marshaler("a", marshal.WithLogger(log))
 		c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: whole, CommitInterval: 50 * time.Millisecond, RetryBackoffMax: 500 * time.Millisecond}, "t", "u")
 		k, p := readAll(t, c)
-		eventually(t, "all", func() bool { return k.count() == 80 })
+		eventually(t, "all messages", func() bool { return k.count() == 80 })
 		asked := b.asked(kmsg.Metadata, "u")
 		fetched := b.asked(kmsg.Fetch, "u")
 		require.NoError(t, b.DeleteTopic("t"))
 		eventually(t, "a warning", func() bool { return seen.Has("warning", "topic t does not exist") })
-		eventually(t, "the keys given back", func() bool { return holds(m) == 4 || whole && holds(m) == 1 })
+		eventually(t, "the deleted topic's partitions to be released", func() bool { return holds(m) == 4 || whole && holds(m) == 1 })
 		since, before, lines := time.Now(), asked(), seen.Len()
 		b.ProduceNumbered("u", 4, 10, 10)
 		eventually(t, "the other topic", func() bool { return k.count() == 120 })
 		begun := fetched()
-		eventually(t, "some polls", func() bool { return fetched() >= begun+3 }) // of 500 ms each
+		eventually(t, "some polls", func() bool { return fetched() >= begun+3 }) // each fetch waits 500 ms
 		assert.LessOrEqual(t, asked()-before, 10+2*int(time.Since(since)/testWatchInterval), "about one request per WatchInterval")
 		assert.LessOrEqual(t, seen.Len()-lines, 10)
 		require.NoError(t, b.CreateTopic("t", 5, nil))
 		b.ProduceNumbered("t", 5, 0, 7)
-		eventually(t, "all of its new life", func() bool { return k.count() == 155 })
+		eventually(t, "all messages of the re-created topic", func() bool { return k.count() == 155 })
 		assert.Equal(t, append(upTo(10), upTo(7)...), k.offsets("t", 0))
 		assert.Equal(t, upTo(7), k.offsets("t", 4))
 		assert.Zero(t, p.count())
@@ -70,7 +70,7 @@ func TestATopicThatIsDeletedEndsQuietlyAndIsReadAgainWhenItComesBack(t *testing.
 	})
 }
 
-func TestWhatIsInHandOfATopicThatIsDeletedIsLost(t *testing.T) {
+func TestCommitFailsAfterItsTopicIsDeleted(t *testing.T) {
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -80,10 +80,10 @@ func TestWhatIsInHandOfATopicThatIsDeletedIsLost(t *testing.T) {
 		msg, err := c.FetchMessage(within(t, patience))
 		require.NoError(t, err)
 		require.NoError(t, b.DeleteTopic("t"))
-		eventually(t, "nothing held", func() bool { return holds(m) == 0 })
+		eventually(t, "the claim to end", func() bool { return holds(m) == 0 })
 		require.NoError(t, b.CreateTopic("t", 1, nil))
 		b.ProduceNumbered("t", 1, 100, 10)
-		for { // what was fetched before the end may still come
+		for { // messages fetched before the deletion may still be delivered
 			next, err := c.FetchMessage(within(t, patience))
 			require.NoError(t, err)
 			if next.Token() != msg.Token() {
@@ -97,7 +97,7 @@ func TestWhatIsInHandOfATopicThatIsDeletedIsLost(t *testing.T) {
 	})
 }
 
-func TestATopicRecreatedWithFewerPartitionsIsSharedOutAnew(t *testing.T) {
+func TestTopicRecreatedWithFewerPartitionsIsRebalanced(t *testing.T) {
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 6, nil))
@@ -106,22 +106,22 @@ func TestATopicRecreatedWithFewerPartitionsIsSharedOutAnew(t *testing.T) {
 		o := marshal.ConsumerOptions{ClaimEntireTopic: whole, CommitInterval: 50 * time.Millisecond}
 		k1, _ := readAll(t, b.consumer(m1, o, "t"))
 		k2, _ := readAll(t, b.consumer(m2, o, "t"))
-		eventually(t, "all", func() bool { return k1.count()+k2.count() == 60 })
-		eventually(t, "a share each", func() bool { return holds(m1)+holds(m2) == 6 && holds(m1) == 3 || whole && holds(m1)+holds(m2) == 1 })
+		eventually(t, "all messages", func() bool { return k1.count()+k2.count() == 60 })
+		eventually(t, "a balanced assignment", func() bool { return holds(m1)+holds(m2) == 6 && holds(m1) == 3 || whole && holds(m1)+holds(m2) == 1 })
 		require.NoError(t, b.RecreateTopic("t", 2, nil))
 		b.ProduceNumbered("t", 2, 0, 25)
-		eventually(t, "all of the new life", func() bool { return k1.count()+k2.count() >= 110 })
+		eventually(t, "all messages of the re-created topic", func() bool { return k1.count()+k2.count() >= 110 })
 		for p := range int32(2) {
 			got := append(k1.offsets("t", p), k2.offsets("t", p)...)
 			for i := range int64(25) {
 				assert.Contains(t, got, i)
 			}
 		}
-		eventually(t, "nobody holds keys that are not there any more", func() bool {
+		eventually(t, "the partitions that no longer exist to be released", func() bool {
 			n := 0
 			for _, k := range m1.State().Keys {
 				switch {
-				case k.Instance == "": // that it was there is told
+				case k.Instance == "": // State may list a deleted partition, but without an owner
 				case k.Partition >= 2:
 					return false
 				default:
@@ -133,14 +133,14 @@ func TestATopicRecreatedWithFewerPartitionsIsSharedOutAnew(t *testing.T) {
 	})
 }
 
-func TestATopicRecreatedWhileNobodyRunsBeginsANewLife(t *testing.T) {
+func TestTopicRecreatedWhileStoppedIgnoresOldOffsets(t *testing.T) {
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 2, nil))
 		b.ProduceNumbered("t", 2, 0, 20)
 		m := b.marshaler("a")
 		k, _ := readAll(t, b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: whole}, "t"))
-		eventually(t, "all", func() bool { return k.count() == 40 })
+		eventually(t, "all messages", func() bool { return k.count() == 40 })
 		m.Terminate()
 		_, metadata, err := b.Committed(testGroup, "t", 0)
 		require.NoError(t, err)
@@ -148,24 +148,24 @@ func TestATopicRecreatedWhileNobodyRunsBeginsANewLife(t *testing.T) {
 		b.ProduceNumbered("t", 2, 0, 30)
 
 		m2 := b.marshaler("b")
-		late := []kafka.Committed{{Topic: "t", Offset: 20, Metadata: metadata}} // that was under way when the topic was deleted
+		late := []kafka.Committed{{Topic: "t", Offset: 20, Metadata: metadata}} // a commit that was in flight when the topic was deleted
 		require.NoError(t, b.Client().CommitOffsets(within(t, patience), testGroup, late))
 		require.NoError(t, late[0].Err)
 		k2, _ := readAll(t, b.consumer(m2, marshal.ConsumerOptions{ClaimEntireTopic: whole}, "t"))
-		eventually(t, "all of the new life", func() bool { return k2.count() == 60 })
+		eventually(t, "all messages of the re-created topic", func() bool { return k2.count() == 60 })
 		assert.Equal(t, upTo(30), k2.offsets("t", 0))
 		assert.Equal(t, upTo(30), k2.offsets("t", 1))
 	})
 }
 
-func TestAnOffsetOfTheNewLifeThatSomebodyCommittedIsTaken(t *testing.T) {
+func TestExternalCommitForARecreatedTopicIsAdopted(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
 		b.ProduceNumbered("t", 1, 0, 20)
 		m := b.marshaler("a")
 		k, _ := readAll(t, b.consumer(m, marshal.ConsumerOptions{}, "t"))
-		eventually(t, "all", func() bool { return k.count() == 20 })
+		eventually(t, "all messages", func() bool { return k.count() == 20 })
 		m.Terminate()
 		require.NoError(t, b.RecreateTopic("t", 1, nil))
 		b.ProduceNumbered("t", 1, 0, 30)
@@ -177,7 +177,7 @@ func TestAnOffsetOfTheNewLifeThatSomebodyCommittedIsTaken(t *testing.T) {
 	})
 }
 
-func TestALogThatIsCutWhileItIsReadGoesOnBehindTheCut(t *testing.T) {
+func TestDeleteRecordsWhileReadingResumesAtTheNewLogStart(t *testing.T) {
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 2, nil))
@@ -205,19 +205,20 @@ func TestALogThatIsCutWhileItIsReadGoesOnBehindTheCut(t *testing.T) {
 			require.NoError(t, msg.Commit())
 		}
 		k, p := readAll(t, c)
-		eventually(t, "what is behind the cut", func() bool { n := len(k.offsets("t", 0)); return n > 0 && k.offsets("t", 0)[n-1] == 109 })
+		eventually(t, "the messages after the new log start offset", func() bool { n := len(k.offsets("t", 0)); return n > 0 && k.offsets("t", 0)[n-1] == 109 })
 		got := k.offsets("t", 0)
 		assert.Contains(t, got, int64(90))
-		assert.NotContains(t, got, int64(89), "it was cut off before it was fetched")
+		assert.NotContains(t, got, int64(89), "offset 89 was deleted before it was fetched")
 		assert.Zero(t, p.count())
 		eventually(t, "no lag", func() bool { return c.Lag() == 0 })
 		eventually(t, "a warning", func() bool { return seen.Has("warning", "of t/0 is no longer in the log") })
-		eventually(t, "the position in Kafka", func() bool { at, _, _ := b.Committed(testGroup, "t", 0); return at == 110 })
+		eventually(t, "the offset to be committed to Kafka", func() bool { at, _, _ := b.Committed(testGroup, "t", 0); return at == 110 })
 	})
 }
 
-// outOfRange is a group that stands at an offset of partition 0 that the log, with 50 to 100, does not have.
-func outOfRange(t *testing.T, at int64, whole bool, o marshal.ConsumerOptions) (*testEnv, *marshal.Marshaler, *marshal.Consumer, *testenv.Logs) {
+// startOutOfRange starts a consumer whose committed offset for t/0 is at. The partition holds only
+// offsets 50 to 99, so at must lie outside that range.
+func startOutOfRange(t *testing.T, at int64, whole bool, o marshal.ConsumerOptions) (*testEnv, *marshal.Marshaler, *marshal.Consumer, *testenv.Logs) {
 	b := newEnv(t)
 	require.NoError(t, b.CreateTopic("t", 2, nil))
 	b.ProduceNumbered("t", 2, 0, 100)
@@ -229,53 +230,53 @@ func outOfRange(t *testing.T, at int64, whole bool, o marshal.ConsumerOptions) (
 	return b, m, b.consumer(m, o, "t"), seen
 }
 
-func TestAPositionOutOfRange(t *testing.T) {
+func TestOnOutOfRangePolicies(t *testing.T) {
 	for _, where := range []int64{10, 1000} {
 		t.Run(fmt.Sprint(where), func(t *testing.T) {
 			inBothModes := func(name string, test func(*testing.T, bool)) {
 				t.Run(name, func(t *testing.T) { testenv.InBothClaimModes(t, test) })
 			}
 			inBothModes("earliest", func(t *testing.T, whole bool) {
-				b, _, c, seen := outOfRange(t, where, whole, marshal.ConsumerOptions{})
+				b, _, c, seen := startOutOfRange(t, where, whole, marshal.ConsumerOptions{})
 				k, p := readAll(t, c)
-				eventually(t, "all that is there", func() bool { return len(k.offsets("t", 0)) == 50 && len(k.offsets("t", 1)) >= 100 })
+				eventually(t, "all available messages", func() bool { return len(k.offsets("t", 0)) == 50 && len(k.offsets("t", 1)) >= 100 })
 				assert.Equal(t, upTo(100)[50:], k.offsets("t", 0))
 				assert.Zero(t, p.count())
 				eventually(t, "a warning", func() bool { return seen.Has("warning", fmt.Sprintf("offset %d of t/0 is", where)) })
 				eventually(t, "no lag", func() bool { return c.Lag() == 0 })
-				eventually(t, "the position in Kafka", func() bool { at, _, _ := b.Committed(testGroup, "t", 0); return at == 100 })
+				eventually(t, "the offset to be committed to Kafka", func() bool { at, _, _ := b.Committed(testGroup, "t", 0); return at == 100 })
 			})
 			inBothModes("latest", func(t *testing.T, whole bool) {
-				b, _, c, seen := outOfRange(t, where, whole, marshal.ConsumerOptions{OnOutOfRange: marshal.ResetToLatest})
+				b, _, c, seen := startOutOfRange(t, where, whole, marshal.ConsumerOptions{OnOutOfRange: marshal.ResetToLatest})
 				k, p := readAll(t, c)
 				eventually(t, "a warning", func() bool { return seen.Has("warning", fmt.Sprintf("offset %d of t/0 is", where)) })
-				eventually(t, "the position in Kafka", func() bool { at, _, _ := b.Committed(testGroup, "t", 0); return at == 100 })
+				eventually(t, "the offset to be committed to Kafka", func() bool { at, _, _ := b.Committed(testGroup, "t", 0); return at == 100 })
 				b.ProduceNumbered("t", 1, 100, 5)
-				eventually(t, "what is new", func() bool { return len(k.offsets("t", 0)) == 5 })
+				eventually(t, "the new messages", func() bool { return len(k.offsets("t", 0)) == 5 })
 				assert.Equal(t, upTo(105)[100:], k.offsets("t", 0))
 				assert.Zero(t, p.count())
 			})
 			inBothModes("fail", func(t *testing.T, whole bool) {
 				began := time.Now()
-				b, m, c, seen := outOfRange(t, where, whole, marshal.ConsumerOptions{OnOutOfRange: marshal.FailOutOfRange})
+				b, m, c, seen := startOutOfRange(t, where, whole, marshal.ConsumerOptions{OnOutOfRange: marshal.FailOutOfRange})
 				k, p := readAll(t, c)
-				eventually(t, "the other", func() bool { return k.count() == 100 })
-				eventually(t, "the problem, more than once", func() bool { return p.count() >= 2 })
+				eventually(t, "the other partition", func() bool { return k.count() == 100 })
+				eventually(t, "the partition error to be reported twice", func() bool { return p.count() >= 2 })
 				assert.ErrorIs(t, p.first(), kafka.ErrOutOfRange)
 				assert.Equal(t, marshal.PartitionError{Topic: "t", Offset: where, Err: p.first().Err}, *p.first())
 				assert.Contains(t, p.first().Error(), "the log starts at 50 and ends at 100")
 				p.assertOneASecond(t, began)
-				assert.Positive(t, c.Lag(), "what cannot be read is not read")
-				eventually(t, "a line in the log", func() bool { return seen.Has("warning", "t/0 cannot be read") })
+				assert.Positive(t, c.Lag(), "a partition that cannot be read must still count as lag")
+				eventually(t, "a warning", func() bool { return seen.Has("warning", "t/0 cannot be read") })
 				assert.Empty(t, k.offsets("t", 0))
-				eventually(t, "a position in the log", func() bool { return positionOf(m.State().Keys[0], 0) >= 0 })
-				assert.Equal(t, where, positionOf(m.State().Keys[0], 0), "it stays where it is")
+				eventually(t, "a committed offset in the coordination topic", func() bool { return positionOf(m.State().Keys[0], 0) >= 0 })
+				assert.Equal(t, where, positionOf(m.State().Keys[0], 0), "the committed offset must not change")
 				m.Terminate()
 
-				m2 := b.marshaler("b") // the way out: everybody ends, the offset is set, they start again
+				m2 := b.marshaler("b") // to recover, stop all members, reset the offset and start again
 				b.SetOffset("t", 0, 60)
 				k2, p2 := readAll(t, b.consumer(m2, marshal.ConsumerOptions{ClaimEntireTopic: whole, OnOutOfRange: marshal.FailOutOfRange}, "t"))
-				eventually(t, "the rest", func() bool { return k2.count() == 40 })
+				eventually(t, "the remaining messages", func() bool { return k2.count() == 40 })
 				assert.Equal(t, upTo(100)[60:], k2.offsets("t", 0))
 				assert.Zero(t, p2.count())
 			})
@@ -283,20 +284,20 @@ func TestAPositionOutOfRange(t *testing.T) {
 	}
 }
 
-func TestALogThatIsCutBelowThePositionGoesOnWhereItsNewEndIs(t *testing.T) {
+func TestLogTruncationBelowTheOffsetResumesAtTheNewEnd(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
 		b.ProduceNumbered("t", 1, 0, 10)
 		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MaxWait: 50 * time.Millisecond}, "t")
 		k, p := readAll(t, c)
-		eventually(t, "all", func() bool { return k.count() == 10 })
-		b.lostFrom(8)                    // an election lost 8 and 9, after which others got these offsets
+		eventually(t, "all messages", func() bool { return k.count() == 10 })
+		b.lostFrom(8)                    // a leader election loses offsets 8 and 9, and other records take their place
 		b.ProduceNumbered("t", 1, 10, 1) // an incremental response leaves out a partition that has not changed
-		eventually(t, "those that came in their place", func() bool { return k.count() == 13 })
+		eventually(t, "the records that replaced the lost ones", func() bool { return k.count() == 13 })
 		assert.Equal(t, append(upTo(10), 8, 9, 10), k.offsets("t", 0))
 		b.ProduceNumbered("t", 1, 11, 4)
-		eventually(t, "what is new", func() bool { return k.count() == 17 })
+		eventually(t, "the new messages", func() bool { return k.count() == 17 })
 		assert.Zero(t, p.count())
 	})
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// misleadingDialer connects to another address than it was asked to, as a wrong DNS record does.
+// misleadingDialer connects to a different address than the requested one, as a wrong DNS record does.
 type misleadingDialer struct {
 	network *memnet.Network
 
@@ -37,7 +37,7 @@ func (d *misleadingDialer) Dial(network, addr string) (net.Conn, error) {
 	return c, err
 }
 
-// mislead closes all connections, and sends new ones for from to another address until restore.
+// mislead closes all connections, and redirects new connections from one address to another until restore is called.
 func (d *misleadingDialer) mislead(from, to string) (restore func()) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -52,7 +52,7 @@ func (d *misleadingDialer) mislead(from, to string) (restore func()) {
 	}
 }
 
-func TestAWorkerRecoversAfterABrokersNameLedElsewhere(t *testing.T) {
+func TestWorkerRecoversAfterABrokerAddressLeadsToTheWrongHost(t *testing.T) {
 	for name, otherCluster := range map[string]bool{"another broker": false, "another cluster": true} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnvWith(t, testutil.WithBrokers(2), testutil.WithTopic("t", 1))

@@ -20,8 +20,9 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// hideGroup lets the neighbours write for a while, and adds an index that gives last as the test group's last
-// offset. If last is negative, the index leaves the group out.
+// hideGroup makes the other groups of the shard write records for span. It then adds a wrong index,
+// which says that the test group's last record is at offset last. If last is negative, the index omits
+// the group.
 func (s *oldShard) hideGroup(span time.Duration, last int64) {
 	s.neighbours.Age(span, 15_000)
 	_, end, err := s.Offsets(testenv.Topic, s.shard)
@@ -36,7 +37,10 @@ func (s *oldShard) hideGroup(span time.Duration, last int64) {
 	require.NoError(s.t, err)
 }
 
-func TestKafkasOffsetsExposeAWrongIndex(t *testing.T) {
+// An index says where each group's records are in a shard of the coordination topic. If it omits
+// records of a group, the group's offsets in Kafka reveal that, and the worker still finds the group's
+// state.
+func TestWrongShardIndexIsExposedByKafkasOffsets(t *testing.T) {
 	for _, hidden := range rounds.First(1, []string{"the group", "its last run", "the group, and the offsets cannot be read"}) {
 		simulateSubtest(t, hidden, func(t *testing.T) {
 			s, last := newOldShard(t), int64(-1)
@@ -54,12 +58,12 @@ func TestKafkasOffsetsExposeAWrongIndex(t *testing.T) {
 	}
 }
 
-func TestStartsThatRelyOnAnIndex(t *testing.T) {
+func TestStartupIsSafeWhenRelyingOnAShardIndex(t *testing.T) {
 	for name, test := range rounds.Cases(t, map[string]func(*testing.T){
 		"missing offsets": missingOffsetsDoNotMakeAGroupNew,
-		"a valid lease":   aWrongIndexCannotHideAValidLease,
-		"a hidden owner":  aHiddenOwnerThatComesBackJoinsTheNewHistory,
-		"no ACL to write": aSearchThatCannotBeUsedDoesNotPutOffTheLimit,
+		"a valid lease":   wrongIndexCannotHideAValidLease,
+		"a hidden owner":  hiddenOwnerRejoinsWithoutItsClaim,
+		"no ACL to write": startupWithoutWriteACLTimesOut,
 	}, "a valid lease") {
 		simulateSubtest(t, name, test)
 	}
@@ -74,7 +78,7 @@ func missingOffsetsDoNotMakeAGroupNew(t *testing.T) {
 	assert.Len(t, s.start(s.fastLink(), testGroup).State().Pauses, 1)
 }
 
-func aWrongIndexCannotHideAValidLease(t *testing.T) {
+func wrongIndexCannotHideAValidLease(t *testing.T) {
 	s := newOldShard(t)
 	s.neighbours.Age(time.Hour, 2000)
 	s.silentOwner(lease.WireVersion, lease.MaxTTL)
@@ -82,7 +86,7 @@ func aWrongIndexCannotHideAValidLease(t *testing.T) {
 	assert.Equal(t, "a", holderOf(s.start(s.fastLink(), testGroup).Marshaler, "t", 0))
 }
 
-func aHiddenOwnerThatComesBackJoinsTheNewHistory(t *testing.T) {
+func hiddenOwnerRejoinsWithoutItsClaim(t *testing.T) {
 	s := newOldShard(t)
 	s.neighbours.Age(time.Hour, 2000)
 	sleeper := s.marshaler("sleeper")
@@ -99,7 +103,7 @@ func aHiddenOwnerThatComesBackJoinsTheNewHistory(t *testing.T) {
 	})
 }
 
-func aSearchThatCannotBeUsedDoesNotPutOffTheLimit(t *testing.T) {
+func startupWithoutWriteACLTimesOut(t *testing.T) {
 	s := newOldShard(t)
 	s.hideGroup(time.Hour, -1)
 	s.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.TopicAuthorizationFailed, Count: -1})

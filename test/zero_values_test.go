@@ -24,8 +24,8 @@ import (
 	"github.com/kafka-marshal/marshal/testutil/workers"
 )
 
-// constructors has every exported type with methods. Its value names what returns a real one, or is
-// empty if no method may panic on the zero value.
+// constructors lists every exported type that has methods. The map's value names the function that
+// returns a usable instance. It is empty if no method may panic on the zero value.
 var constructors = map[reflect.Type]string{
 	reflect.TypeFor[marshal.Admin]():           "KafkaCluster.Admin",
 	reflect.TypeFor[marshal.Batch]():           "",
@@ -136,7 +136,7 @@ func typeGivenMethods(node ast.Node) string {
 	return ""
 }
 
-func TestEveryTypeWithMethodsIsTriedAsAZeroValue(t *testing.T) {
+func TestEveryTypeWithMethodsIsTestedAsAZeroValue(t *testing.T) {
 	var listed []string
 	for typ := range constructors {
 		listed = append(listed, typ.String())
@@ -144,8 +144,8 @@ func TestEveryTypeWithMethodsIsTriedAsAZeroValue(t *testing.T) {
 	assert.ElementsMatch(t, listed, typesWithMethods(t), "update constructors; a type in contrib needs such a test in its own module")
 }
 
-// plausible returns an argument that gets past a method's validation.
-func plausible(ctx context.Context, typ reflect.Type) reflect.Value {
+// plausibleArgument returns an argument that gets past a method's validation.
+func plausibleArgument(ctx context.Context, typ reflect.Type) reflect.Value {
 	v := reflect.New(typ).Elem()
 	switch {
 	case typ == reflect.TypeFor[context.Context]():
@@ -157,7 +157,7 @@ func plausible(ctx context.Context, typ reflect.Type) reflect.Value {
 	case typ.Kind() == reflect.Pointer:
 		v.Set(reflect.New(typ.Elem()))
 	case typ.Kind() == reflect.Slice:
-		v.Set(reflect.Append(v, plausible(ctx, typ.Elem())))
+		v.Set(reflect.Append(v, plausibleArgument(ctx, typ.Elem())))
 	case typ.Kind() == reflect.Func:
 		v.Set(reflect.MakeFunc(typ, func([]reflect.Value) (results []reflect.Value) {
 			for out := range typ.Outs() {
@@ -193,7 +193,7 @@ func panicOf(f reflect.Value, argument func(reflect.Type) reflect.Value) (text s
 	return text
 }
 
-func TestZeroValuesSayHowToGetARealOne(t *testing.T) {
+func TestZeroValuePanicsNameTheConstructor(t *testing.T) {
 	t.Chdir(t.TempDir()) // some methods write to the path that they are given
 	for typ, constructor := range constructors {
 		pointer := reflect.PointerTo(typ)
@@ -204,7 +204,7 @@ func TestZeroValuesSayHowToGetARealOne(t *testing.T) {
 			}
 			for kind, receiver := range receivers {
 				ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
-				text := panicOf(receiver.Method(method.Index), func(in reflect.Type) reflect.Value { return plausible(ctx, in) })
+				text := panicOf(receiver.Method(method.Index), func(in reflect.Type) reflect.Value { return plausibleArgument(ctx, in) })
 				cancel()
 				if text != "" && (constructor == "" || !strings.Contains(text, constructor) || strings.Contains(text, "runtime error")) {
 					t.Errorf("%s %v.%s panics without saying how to get a real one: %s", kind, typ, method.Name, text)

@@ -33,7 +33,7 @@ func TestWhyReportsAMissingTopicOrPartition(t *testing.T) {
 		b := newEnv(t, "orders")
 		m := b.marshaler("a")
 		b.consumer(m, ConsumerOptions{}, "orders")
-		eventually(t, "the claims", func() bool { return holds(m) == 4 })
+		eventually(t, "the claims", func() bool { return claimCount(m) == 4 })
 
 		var missing *NotFoundError
 		_, err := m.Admin().Why(within(t, patience), testGroup, "order", 0)

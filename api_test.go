@@ -48,7 +48,7 @@ type fixture struct {
 func newFixture(t *testing.T, b *testEnv, name string) *fixture {
 	t.Helper()
 	s := newReadingFixture(t, b, name)
-	claimed(t, s.c)
+	nextClaim(t, s.c)
 	return s
 }
 
@@ -297,21 +297,21 @@ func TestMethodTableListsEveryPublicMethod(t *testing.T) {
 // limitLabels describes each time limit for the table that a test logs.
 var limitLabels = map[time.Duration]string{0: "does not block", callLimit: "10s"}
 
-// bound is how long a call may take beyond its limit.
-const bound = 10 * time.Millisecond
+// timeSlack is how long a call may take beyond its limit.
+const timeSlack = 10 * time.Millisecond
 
-// callWithin returns the result of call. It fails the test if call takes longer than limit plus bound.
+// callWithin returns the result of call. It fails the test if call takes longer than limit plus timeSlack.
 func callWithin(t *testing.T, name string, limit time.Duration, call func() any) (got any, ok bool) {
 	t.Helper()
 	results := make(chan any, 1)
 	var wg sync.WaitGroup
 	wg.Go(func() { results <- call() })
-	late := within(t, limit+bound)
+	late := within(t, limit+timeSlack)
 	select {
 	case got = <-results:
 		return got, true
 	case <-late.Done():
-		return nil, assert.Fail(t, "the call did not return", "%s within %v", name, limit+bound)
+		return nil, assert.Fail(t, "the call did not return", "%s within %v", name, limit+timeSlack)
 	}
 }
 
@@ -441,7 +441,7 @@ func TestCallsWithANilContextHaveNoEffect(t *testing.T) {
 			}
 		}
 		for _, events := range []func(context.Context) iter.Seq[Event]{s.m.Events, s.c.Events} {
-			all := events(nil) //nolint:staticcheck // that is what is tested
+			all := events(nil) //nolint:staticcheck // the nil context is under test
 			s.m.publish(Event{Kind: Trouble})
 			for e := range all {
 				assert.Equal(t, Trouble, e.Kind)
@@ -579,7 +579,7 @@ func TestInvalidArgumentsAreRejectedWithoutSideEffects(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t", "u")
 		m := b.marshaler("a")
-		eventually(t, "a member", func() bool { return alive(m) == 1 })
+		eventually(t, "a member", func() bool { return memberCount(m) == 1 })
 		written := func() (n int) { // counts all records except heartbeats
 			for _, v := range b.Records() {
 				var r coordlog.Decoder
@@ -633,9 +633,9 @@ func TestInvalidArgumentsAreRejectedWithoutSideEffects(t *testing.T) {
 		require.NoError(t, (ConsumerOptions{}).Validate())
 		assert.Empty(t, m.State().Keys)
 		assert.Equal(t, before, written(), "rejected calls must write nothing")
-		assert.Equal(t, 1, alive(m))
+		assert.Equal(t, 1, memberCount(m))
 		b.consumer(m, ConsumerOptions{}, "t", "u")
-		eventually(t, "the partitions of both topics", func() bool { return holds(m) == 8 })
+		eventually(t, "the partitions of both topics", func() bool { return claimCount(m) == 8 })
 	})
 }
 
@@ -650,14 +650,14 @@ func TestUnreadTopicClaimsChannelBlocksNothingAndHoldsLatestMap(t *testing.T) {
 		c1 := b.consumer(m1, whole, topics...)
 		k := collect(t, c1)
 		heard := listen(t, c1)
-		eventually(t, "member a to own all topics", func() bool { return holds(m1) == 5 })
+		eventually(t, "member a to own all topics", func() bool { return claimCount(m1) == 5 })
 		for round := 0; len(heard.of(ClaimStarted, ClaimReleased)) < 50; round++ {
 			m2, err := NewMarshaler("b", testGroup, b.Addrs(), b.network(), longLease, WithLogger(testutil.Logger(t)))
 			require.NoError(t, err)
 			b.consumer(m2, whole, topics...)
-			eventually(t, "member b to own some topics", func() bool { return holds(m2) >= 2 })
+			eventually(t, "member b to own some topics", func() bool { return claimCount(m2) >= 2 })
 			m2.Terminate()
-			eventually(t, "member a to own all topics again", func() bool { return holds(m1) == 5 })
+			eventually(t, "member a to own all topics again", func() bool { return claimCount(m1) == 5 })
 			b.ProduceNumbered("t", 4, round, 1)
 			eventually(t, "the new message", func() bool { return len(k.offsets("t", 0)) == round+1 })
 		}
@@ -666,7 +666,7 @@ func TestUnreadTopicClaimsChannelBlocksNothingAndHoldsLatestMap(t *testing.T) {
 		var held map[string]bool
 		eventually(t, "member a to hand some topics over", func() bool {
 			held, _ = c1.GetCurrentTopicClaims()
-			return len(held) == 3 && holds(m2) == 2 || len(held) == 2 && holds(m2) == 3
+			return len(held) == 3 && claimCount(m2) == 2 || len(held) == 2 && claimCount(m2) == 3
 		})
 		assert.Equal(t, held, <-c1.TopicClaims(), "a late reader must get the latest complete map")
 		select {
@@ -847,7 +847,7 @@ func (s *chaosRun) within(limit time.Duration, what string, call func()) {
 	begin := time.Now()
 	call()
 	s.calls.Add(1)
-	if took := time.Since(begin); took > limit+bound {
+	if took := time.Since(begin); took > limit+timeSlack {
 		s.t.Errorf("%s took %v, its limit is %v", what, took, limit)
 	}
 }
@@ -1589,11 +1589,11 @@ func (s *chaosRun) verify() {
 			assert.Fail(t, "the checker found a violation", "%v", f)
 		}
 	}
-	looker, err := Dial("looker", s.Addrs(), s.network(), WithLogger(testutil.Logger(t)))
+	reader, err := Dial("looker", s.Addrs(), s.network(), WithLogger(testutil.Logger(t)))
 	require.NoError(t, err)
-	defer looker.Terminate()
+	defer reader.Terminate()
 	records := 0
-	for r, err := range looker.Log(within(t, patience), testGroup) {
+	for r, err := range reader.Log(within(t, patience), testGroup) {
 		require.NoError(t, err)
 		assert.Empty(t, r.Findings, "%d: %s", r.Offset, r.Text)
 		records++

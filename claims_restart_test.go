@@ -12,28 +12,28 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// late has a CommitInterval so long that no periodic commit reaches the coordination topic during a test.
-var late = ConsumerOptions{CommitInterval: time.Minute}
+// rareCommits has a CommitInterval so long that no periodic commit reaches the coordination topic during a test.
+var rareCommits = ConsumerOptions{CommitInterval: time.Minute}
 
-// inOrder reads and commits messages, and checks that each partition's offsets have no gaps or duplicates.
-type inOrder struct {
+// orderChecker reads and commits messages, and checks that each partition's offsets have no gaps or duplicates.
+type orderChecker struct {
 	t    *testing.T
 	ctx  context.Context
 	next map[int32]int64
 }
 
-func newInOrder(t *testing.T) *inOrder {
-	return &inOrder{t, within(t, patience), map[int32]int64{}}
+func newOrderChecker(t *testing.T) *orderChecker {
+	return &orderChecker{t, within(t, patience), map[int32]int64{}}
 }
 
-func (o *inOrder) fetch(c *Consumer) *Message {
+func (o *orderChecker) fetch(c *Consumer) *Message {
 	msg, err := c.FetchMessage(o.ctx)
 	require.NoError(o.t, err)
 	assert.Equal(o.t, o.next[msg.Partition], msg.Offset, "t/%d", msg.Partition)
 	return msg
 }
 
-func (o *inOrder) read(c *Consumer, n int) {
+func (o *orderChecker) read(c *Consumer, n int) {
 	for range n {
 		msg := o.fetch(c)
 		require.NoError(o.t, msg.Commit())
@@ -41,13 +41,13 @@ func (o *inOrder) read(c *Consumer, n int) {
 	}
 }
 
-// beginUnwritten starts a consumer that claims a whole topic and starts at its end, offset 10. That
+// startWithFrozenWrites starts a consumer that claims a whole topic and starts at its end, offset 10. That
 // start offset reaches the coordination topic only when the returned fault is removed.
-func (b *testEnv) beginUnwritten(m *Marshaler, partitions int32) (*Consumer, *testutil.ActiveFault) {
+func (b *testEnv) startWithFrozenWrites(m *Marshaler, partitions int32) (*Consumer, *testutil.ActiveFault) {
 	b.t.Helper()
 	require.NoError(b.t, b.CreateTopic("t", partitions, nil))
 	b.ProduceNumbered("t", partitions, 0, 10)
-	options := late
+	options := rareCommits
 	options.ClaimEntireTopic, options.StartOffset = true, StartLatest
 	asking := b.Faults().Add(testutil.Fault{Client: m.ClientID(), Keys: []kmsg.Key{kmsg.ListOffsets}, Do: testutil.Freeze})
 	c := b.consumer(m, options, "t")
@@ -65,8 +65,8 @@ func TestCancelledDrainRedeliversOnlyMessagesInFlight(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
 		b.ProduceNumbered("t", 1, 0, 100)
-		o := newInOrder(t)
-		c := b.consumer(b.marshaler("a"), late, "t")
+		o := newOrderChecker(t)
+		c := b.consumer(b.marshaler("a"), rareCommits, "t")
 		for range 5 {
 			o.read(c, 7)
 			inFlight := o.fetch(c)
@@ -117,7 +117,7 @@ func TestRestartedPartitionKeepsItsLeaderEpoch(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 2, nil))
 		b.ProduceNumbered("t", 2, 0, 10)
-		o, options := newInOrder(t), late
+		o, options := newOrderChecker(t), rareCommits
 		options.ClaimEntireTopic = true
 		c := b.consumer(b.marshaler("a"), options, "t")
 		o.read(c, 20)
@@ -143,8 +143,8 @@ func TestRestartedPartitionKeepsItsLeaderEpoch(t *testing.T) {
 func TestSeekThatVoidsAReleaseLosesNoMessagesOfOtherPartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
-		o, m, tool := newInOrder(t), b.marshaler("a"), b.marshaler("tool")
-		c, unwritten := b.beginUnwritten(m, 3)
+		o, m, tool := newOrderChecker(t), b.marshaler("a"), b.marshaler("tool")
+		c, unwritten := b.startWithFrozenWrites(m, 3)
 		cl := c.running()[0]
 		m.group.mu.Lock()
 		m.handle(m.member.ReleaseUnfit(cl.key, cl.epoch, m.cluster.clock.Now()))

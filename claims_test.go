@@ -25,7 +25,7 @@ func TestClaimResumesAfterMessagesAlreadyDelivered(t *testing.T) {
 		require.NoError(t, err)
 		messages := c.ConsumeChannel()
 		eventually(t, "a message in the channel", func() bool { return c.dispatcher.offering() == 2 })
-		claim := claimed(t, c)
+		claim := nextClaim(t, c)
 		assert.EqualValues(t, 1, claim.Start, "offset 1 is still uncommitted")
 		ms := take(t, claim, 298)
 		for i, m := range ms {
@@ -55,7 +55,7 @@ func TestClaimDeliversMessagesFetchedBeforeItWasYielded(t *testing.T) {
 			}
 			return parts[0].buffer.Status().Next == 10
 		})
-		claim := claimed(t, c)
+		claim := nextClaim(t, c)
 		for i, m := range take(t, claim, 10) {
 			assert.EqualValues(t, i, m.Offset)
 			require.NoError(t, m.Commit())
@@ -71,7 +71,7 @@ func TestReleaseWhileDrainingHandsOverAtOnce(t *testing.T) {
 		c1 := b.consumer(m1, ConsumerOptions{DrainTimeout: time.Minute}, "t")
 		claims := map[int32]*Claim{}
 		for range 4 {
-			claim := claimed(t, c1)
+			claim := nextClaim(t, c1)
 			claims[claim.Partition] = claim
 			take(t, claim, 8)
 		}
@@ -105,7 +105,7 @@ func TestTerminateWithReleaseDrainsYieldedClaims(t *testing.T) {
 		b.CreateFilled("t", 10)
 		m := b.marshaler("a")
 		c := b.consumer(m, ConsumerOptions{}, "t")
-		claim := claimed(t, c)
+		claim := nextClaim(t, c)
 		ms := take(t, claim, 4)
 		done := make(chan bool, 1)
 		m.wg.Go(func() { done <- c.Terminate(true) })
@@ -129,7 +129,7 @@ func TestSuspendedClaimResumesWhenItsLeaseIsConfirmed(t *testing.T) {
 		b.CreateFilled("t", 10)
 		m := b.marshaler("a", shortLease)
 		c := b.consumer(m, ConsumerOptions{}, "t")
-		claim := claimed(t, c)
+		claim := nextClaim(t, c)
 		require.NoError(t, take(t, claim, 1)[0].Commit())
 		f := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Drop})
 		eventually(t, "the lease to become invalid", func() bool { return !m.leaseValid() })
@@ -198,7 +198,7 @@ func TestProgressPastBufferedMessagesFreesTheBuffer(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 5000)
 		c := b.consumer(b.marshaler("a"), ConsumerOptions{}, "t")
-		claim := claimed(t, c)
+		claim := nextClaim(t, c)
 		p := claim.claim.partitions()[0]
 		eventually(t, "all messages to be buffered", func() bool {
 			return p.buffer.Status().Next == 5000

@@ -112,7 +112,7 @@ func TestUnreadChannelBlocksNothingAndCommitsAreDurable(t *testing.T) {
 			m.Terminate()
 			after := b.marshaler("b")
 			for p, at := range next {
-				assert.Equal(t, at, keyOf(after, "t", p).Next, "partition %d", p)
+				assert.Equal(t, at, partitionState(after, "t", p).Next, "partition %d", p)
 			}
 		})
 	}
@@ -123,7 +123,7 @@ func TestTerminateKeepsPartitionsWhileAnotherConsumerSubscribes(t *testing.T) {
 		b := newEnv(t, "t", "u")
 		m := b.marshaler("a", WithLease(10*time.Second, 0))
 		c := b.consumer(m, ConsumerOptions{RestartGrace: time.Minute, CommitInterval: 20 * time.Millisecond}, "t")
-		eventually(t, "all partitions to be claimed", func() bool { return holds(m) == 4 && len(c.running()) == 4 })
+		eventually(t, "all partitions to be claimed", func() bool { return claimCount(m) == 4 && len(c.running()) == 4 })
 		before := m.State().Keys
 		b.ProduceNumbered("t", 4, 0, 1)
 		msg, err := c.FetchMessage(within(t, patience))
@@ -148,7 +148,7 @@ func TestTerminateKeepsPartitionsWhileAnotherConsumerSubscribes(t *testing.T) {
 		})
 		f.Remove()
 		wg.Wait()
-		eventually(t, "the partitions of both topics", func() bool { return holds(m) == 8 })
+		eventually(t, "the partitions of both topics", func() bool { return claimCount(m) == 8 })
 		for i, k := range m.State().Keys[:4] {
 			assert.Equal(t, before[i].Epoch, k.Epoch, "%s/%d", k.Topic, k.Partition)
 		}

@@ -277,10 +277,10 @@ func TestAnApplicationThatReceivesNothingKeepsItsPartitions(t *testing.T) {
 		require.NoError(t, first.Commit())
 		require.NoError(t, second.Commit())
 		b.consumer(b.marshaler("b"), o, "t").ConsumeChannel()
-		eventually(t, "two partitions and a message in the channel", func() bool { return holds(m) == 2 && offer(c.dispatcher) != nil })
+		eventually(t, "two partitions and a message in the channel", func() bool { return claimCount(m) == 2 && offer(c.dispatcher) != nil })
 		eventually(t, "Healthy to report the stall", func() bool { return errors.Is(c.Healthy(), ErrStalled) }) // takes several times StallTimeout
 		assert.ErrorContains(t, c.Healthy(), "the application is not reading")
-		assert.Equal(t, 2, holds(m))
+		assert.Equal(t, 2, claimCount(m))
 		assert.Empty(t, heard.of(ClaimGivenUp))
 		for _, p := range c.Stats().Partitions {
 			assert.Zero(t, p.InFlight)

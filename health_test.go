@@ -37,7 +37,7 @@ func hungConsumer(t *testing.T, take func(*testing.T, *Consumer) *Message) (*Con
 	return c, msg
 }
 
-func fetchOne(t *testing.T, c *Consumer) *Message { return hold(t, c, 1)[0] }
+func fetchOne(t *testing.T, c *Consumer) *Message { return fetchUncommitted(t, c, 1)[0] }
 
 func fromChannel(_ *testing.T, c *Consumer) *Message { return <-c.ConsumeChannel() }
 
@@ -142,15 +142,15 @@ func TestStalledPartitionStaysWithTheOnlyMember(t *testing.T) {
 		eventually(t, "the messages after the stuck one", func() bool { return k.count() == 10 })
 		p := c.startedPartitions()[0]
 		assert.GreaterOrEqual(t, p.stalledFor(), stallOptions.StallTimeout)
-		epoch := keyOf(m, "t", 0).Epoch
-		assert.GreaterOrEqual(t, keyOf(m, "t", 0).Stalled, stallOptions.StallTimeout)
+		epoch := partitionState(m, "t", 0).Epoch
+		assert.GreaterOrEqual(t, partitionState(m, "t", 0).Stalled, stallOptions.StallTimeout)
 		require.ErrorIs(t, c.Healthy(), ErrStalled)
 		mu.Lock()
 		require.NoError(t, stuck.Commit())
 		mu.Unlock()
 		eventually(t, "the stall to end", func() bool { return p.stalledFor() == 0 })
-		assert.Equal(t, epoch, keyOf(m, "t", 0).Epoch)
-		assert.Zero(t, keyOf(m, "t", 0).Stalled)
+		assert.Equal(t, epoch, partitionState(m, "t", 0).Epoch)
+		assert.Zero(t, partitionState(m, "t", 0).Stalled)
 		require.NoError(t, c.Healthy())
 		assert.Equal(t, 1, seen.Count("warning", "is still uncommitted"), "the stall must be logged once")
 	})

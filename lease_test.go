@@ -42,7 +42,7 @@ func TestWallClockStepMovesNoPartition(t *testing.T) {
 		p, q := b.marshaler("p"), b.marshaler("q", WithLease(ttl, 0))
 		cp := b.consumer(p, ConsumerOptions{CommitInterval: 50 * time.Millisecond}, "t")
 		kp, kq := collect(t, cp), collect(t, b.consumer(q, ConsumerOptions{CommitInterval: 50 * time.Millisecond}, "t"))
-		share(t, 4, p, q)
+		waitForBalance(t, 4, p, q)
 		before := p.State().Keys
 		heard, other := listen(t, p), listen(t, q)
 		beats := b.Faults().Add(testutil.Fault{Client: "p", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Microsecond})
@@ -64,7 +64,7 @@ func TestWallClockStepMovesNoPartition(t *testing.T) {
 		assert.Empty(t, append(heard.of(MemberEvicted, ClaimLost), other.of(MemberEvicted, ClaimLost)...))
 		b.crash(q)
 		began := time.Now()
-		eventually(t, "member p to own all partitions", func() bool { return holds(p) == 4 })
+		eventually(t, "member p to own all partitions", func() bool { return claimCount(p) == 4 })
 		assert.Less(t, time.Since(began), ttl+2*time.Second)
 		b.Faults().Clear() // speeds up the cleanup
 	})

@@ -39,7 +39,7 @@ func TestLostClaimIsLoggedOnceWithDetails(t *testing.T) {
 		f := b.Faults().Add(testutil.Fault{Client: "p", Do: testutil.Freeze})
 		m2 := b.marshaler("q")
 		c2 := b.consumer(m2, ConsumerOptions{}, "t")
-		eventually(t, "member q to own all partitions", func() bool { return holds(m2) == 4 && len(c2.Stats().Partitions) == 4 })
+		eventually(t, "member q to own all partitions", func() bool { return claimCount(m2) == 4 && len(c2.Stats().Partitions) == 4 })
 		f.Remove()
 		eventually(t, "member p to lose its claims", func() bool { return len(heard.of(ClaimLost)) == 4 })
 		for p := range int32(4) {
@@ -74,10 +74,10 @@ func TestLostClaimIsLoggedOnceWithDetails(t *testing.T) {
 	})
 }
 
-// stuck is a log output that blocks until the test ends.
-type stuck struct{ free <-chan struct{} }
+// blockedWriter is a log output that blocks until the test ends.
+type blockedWriter struct{ free <-chan struct{} }
 
-func (s stuck) Write(p []byte) (int, error) {
+func (s blockedWriter) Write(p []byte) (int, error) {
 	<-s.free
 	return len(p), nil
 }
@@ -87,7 +87,7 @@ func TestBlockedLoggerDelaysCloseOnlyBriefly(t *testing.T) {
 		b := newEnv(t, "t")
 		log, free := logrus.New(), make(chan struct{})
 		defer close(free)
-		log.SetOutput(stuck{free})
+		log.SetOutput(blockedWriter{free})
 		log.SetNoLock() // the fake clock stops while a goroutine waits for a lock
 		m, err := NewMarshaler("a", testGroup, b.Addrs(), b.network(), longLease, WithLogger(log))
 		require.NoError(t, err)
@@ -166,7 +166,7 @@ func TestSecretsAppearInNoLogErrorOrState(t *testing.T) {
 			require.Error(t, unreached)
 
 			m := b.marshaler("a", login("a", secret), WithLogger(log))
-			ear := listen(t, m)
+			events := listen(t, m)
 			c := b.consumer(m, ConsumerOptions{}, "t")
 			k := collect(t, c)
 			eventually(t, "all messages", func() bool { return k.count() == 40 })
@@ -199,7 +199,7 @@ func TestSecretsAppearInNoLogErrorOrState(t *testing.T) {
 				for _, of := range []any{cluster, member, &Consumer{m: member}, option, &PartitionError{Err: refused}} {
 					texts = append(texts, fmt.Sprintf(format, of))
 				}
-				texts = append(texts, fmt.Sprintf(format, refused), fmt.Sprintf(format, unreached), fmt.Sprintf(format, ear.of()))
+				texts = append(texts, fmt.Sprintf(format, refused), fmt.Sprintf(format, unreached), fmt.Sprintf(format, events.of()))
 			}
 			logged.mu.Lock()
 			texts = append(texts, logged.b.String())

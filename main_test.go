@@ -98,8 +98,8 @@ func (b *testEnv) consumer(m *Marshaler, o ConsumerOptions, topics ...string) *C
 	return c
 }
 
-// holds returns how many partitions and whole topics m's client ID owns, according to m's world state.
-func holds(m *Marshaler) int {
+// claimCount returns how many partitions and whole topics m's client ID owns, according to m's world state.
+func claimCount(m *Marshaler) int {
 	n := 0
 	for _, k := range m.State().Keys {
 		if k.Instance != "" && k.Client == m.ClientID() {
@@ -111,21 +111,21 @@ func holds(m *Marshaler) int {
 
 // collector reads from a consumer in the background, and records and commits each message.
 type collector struct {
-	mu     sync.Mutex
-	seen   map[string][]int64 // offsets by topic/partition, in the order of arrival
-	total  int
-	hold   func(*Message) bool // reports whether to leave a message uncommitted
-	cancel context.CancelFunc
-	wg     sync.WaitGroup
+	mu         sync.Mutex
+	seen       map[string][]int64 // offsets by topic/partition, in the order of arrival
+	total      int
+	skipCommit func(*Message) bool // reports whether to leave a message uncommitted
+	cancel     context.CancelFunc
+	wg         sync.WaitGroup
 }
 
 func collect(t testing.TB, c *Consumer) *collector {
 	return collectBut(t, c, func(*Message) bool { return false })
 }
 
-func collectBut(t testing.TB, c *Consumer, hold func(*Message) bool) *collector {
+func collectBut(t testing.TB, c *Consumer, skipCommit func(*Message) bool) *collector {
 	ctx, cancel := context.WithCancel(context.Background())
-	k := &collector{seen: map[string][]int64{}, hold: hold, cancel: cancel}
+	k := &collector{seen: map[string][]int64{}, skipCommit: skipCommit, cancel: cancel}
 	k.wg.Go(func() {
 		for m, err := range c.Messages(ctx) {
 			if err != nil {
@@ -138,7 +138,7 @@ func collectBut(t testing.TB, c *Consumer, hold func(*Message) bool) *collector 
 			k.seen[name] = append(k.seen[name], m.Offset)
 			k.total++
 			k.mu.Unlock()
-			if !k.hold(m) {
+			if !k.skipCommit(m) {
 				_ = m.Commit() // other tests cover lost claims
 			}
 		}
@@ -161,8 +161,8 @@ func (k *collector) offsets(topic string, partition int32) []int64 {
 	return append([]int64(nil), k.seen[fmt.Sprintf("%s/%d", topic, partition)]...)
 }
 
-// claimed waits for the next claim of a consumer.
-func claimed(t testing.TB, c *Consumer) *Claim {
+// nextClaim waits for the next claim of a consumer.
+func nextClaim(t testing.TB, c *Consumer) *Claim {
 	t.Helper()
 	for claim, err := range c.Claims(within(t, patience)) {
 		require.NoError(t, err)
@@ -191,8 +191,8 @@ func (b *testEnv) crash(m *Marshaler) {
 	b.t.Cleanup(func() { _ = m.Close(within(b.t, 10*time.Millisecond)) }) // Terminate would wait 10 s for the brokers
 }
 
-// ear records the events of a Marshaler or a Consumer.
-type ear struct {
+// eventRecorder records the events of a Marshaler or a Consumer.
+type eventRecorder struct {
 	mu   sync.Mutex
 	all  []Event
 	wg   sync.WaitGroup
@@ -201,9 +201,9 @@ type ear struct {
 
 func listen(t *testing.T, of interface {
 	Events(context.Context) iter.Seq[Event]
-}) *ear {
+}) *eventRecorder {
 	ctx, cancel := context.WithCancel(context.Background())
-	h := &ear{done: make(chan struct{})}
+	h := &eventRecorder{done: make(chan struct{})}
 	events := of.Events(ctx)
 	h.wg.Go(func() {
 		defer close(h.done)
@@ -219,14 +219,14 @@ func listen(t *testing.T, of interface {
 
 // listenedConsumer returns a consumer and all its events. The member's writes are held back until
 // the listener is attached, so no claim can start before that.
-func (b *testEnv) listenedConsumer(t *testing.T, m *Marshaler, o ConsumerOptions, topics ...string) (*Consumer, *ear) {
+func (b *testEnv) listenedConsumer(t *testing.T, m *Marshaler, o ConsumerOptions, topics ...string) (*Consumer, *eventRecorder) {
 	t.Helper()
 	defer b.Faults().Add(testutil.Fault{Client: m.ClientID(), Keys: testutil.Writes, Do: testutil.Freeze}).Remove()
 	c := b.consumer(m, o, topics...)
 	return c, listen(t, c)
 }
 
-func (h *ear) of(kinds ...EventKind) []Event {
+func (h *eventRecorder) of(kinds ...EventKind) []Event {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	var es []Event
@@ -239,7 +239,7 @@ func (h *ear) of(kinds ...EventKind) []Event {
 }
 
 // wait waits for an event of the given kind and returns the first.
-func (h *ear) wait(t *testing.T, kind EventKind) Event {
+func (h *eventRecorder) wait(t *testing.T, kind EventKind) Event {
 	t.Helper()
 	eventually(t, kind.String(), func() bool { return len(h.of(kind)) > 0 })
 	return h.of(kind)[0]
@@ -266,8 +266,8 @@ func (b *testEnv) problems() []string {
 	})
 }
 
-// alive returns the number of members in m's world state.
-func alive(m *Marshaler) int { return len(m.State().Instances) }
+// memberCount returns the number of members in m's world state.
+func memberCount(m *Marshaler) int { return len(m.State().Instances) }
 
 // offer returns the message that waits in the ConsumeChannel, or nil.
 func offer(r *dispatcher) *Message {
@@ -287,8 +287,8 @@ func (r *dispatcher) offering() int64 {
 	return -1
 }
 
-// hold fetches messages and does not commit them.
-func hold(t *testing.T, c *Consumer, n int) []*Message {
+// skipCommit fetches messages and does not commit them.
+func fetchUncommitted(t *testing.T, c *Consumer, n int) []*Message {
 	t.Helper()
 	held := make([]*Message, n)
 	for i := range held {
@@ -299,8 +299,8 @@ func hold(t *testing.T, c *Consumer, n int) []*Message {
 	return held
 }
 
-// keyOf returns the state of a partition in m's world state.
-func keyOf(m *Marshaler, topic string, partition int32) KeyState {
+// partitionState returns the state of a partition in m's world state.
+func partitionState(m *Marshaler, topic string, partition int32) KeyState {
 	for _, k := range m.State().Keys {
 		if k.Topic == topic && k.Partition == partition {
 			return k

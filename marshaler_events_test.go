@@ -18,7 +18,7 @@ import (
 )
 
 // waitText waits for an event of the given kind whose text contains part.
-func (h *ear) waitText(t *testing.T, kind EventKind, part string) {
+func (h *eventRecorder) waitText(t *testing.T, kind EventKind, part string) {
 	t.Helper()
 	eventually(t, part, func() bool {
 		return slices.ContainsFunc(h.of(kind), func(e Event) bool { return strings.Contains(e.Text, part) })
@@ -95,7 +95,7 @@ func TestARefusedJoinIsReportedAndMakesTheMemberUnhealthy(t *testing.T) {
 		heard.waitText(t, Trouble, "raise max.message.bytes")
 		heard.waitText(t, Trouble, "use fewer topics")
 		assert.ErrorContains(t, m.Healthy(), "use fewer topics")
-		assert.Zero(t, holds(m))
+		assert.Zero(t, claimCount(m))
 	})
 }
 
@@ -105,7 +105,7 @@ func TestAWorkerWhoseRecordsAreAllRefusedWritesSlowlyAndRecovers(t *testing.T) {
 		const ttl, interval = 10 * time.Second, time.Second
 		m := b.marshaler("a", WithLease(ttl, interval))
 		b.consumer(m, ConsumerOptions{}, "t")
-		require.Eventually(t, func() bool { return holds(m) > 0 }, time.Minute, 10*time.Millisecond)
+		require.Eventually(t, func() bool { return claimCount(m) > 0 }, time.Minute, 10*time.Millisecond)
 
 		// The limited count ends a retry loop that never pauses, in which the fake clock would never advance.
 		refusals := b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: MarshalTopic, Err: kerr.MessageTooLarge, Count: 1000})
@@ -113,6 +113,6 @@ func TestAWorkerWhoseRecordsAreAllRefusedWritesSlowlyAndRecovers(t *testing.T) {
 		assert.Less(t, refusals.Hits(), 3*int(ttl/interval), "expected two writes in each interval, and a few extra heartbeats")
 
 		refusals.Remove()
-		assert.Eventually(t, func() bool { return m.Healthy() == nil && holds(m) > 0 }, time.Minute, 10*time.Millisecond)
+		assert.Eventually(t, func() bool { return m.Healthy() == nil && claimCount(m) > 0 }, time.Minute, 10*time.Millisecond)
 	})
 }

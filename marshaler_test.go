@@ -61,7 +61,7 @@ func TestFirstOfConcurrentClaimsWins(t *testing.T) {
 						})
 					}
 					close(begin)
-					eventually(t, "the first message", func() bool { return keyOf(ms[0], topic, 0).Next == 1 })
+					eventually(t, "the first message", func() bool { return partitionState(ms[0], topic, 0).Next == 1 })
 					b.ProduceNumbered(topic, 1, 1, 1)
 					wg.Wait()
 					cancel()
@@ -69,7 +69,7 @@ func TestFirstOfConcurrentClaimsWins(t *testing.T) {
 					for i, n := range got {
 						if n > 0 {
 							winners++
-							assert.Equal(t, ms[i].ClientID(), keyOf(ms[0], topic, 0).Client)
+							assert.Equal(t, ms[i].ClientID(), partitionState(ms[0], topic, 0).Client)
 						}
 					}
 					require.Equal(t, 1, winners, "%v", got)
@@ -124,7 +124,7 @@ func TestLossOfOnePartitionIsReportedAndTheOtherContinues(t *testing.T) {
 		other.Join("q")
 		k := lease.Key{Topic: "t", Partition: 1}
 		release := lease.Record{Kind: lease.KindRelease, Release: lease.Release{Successor: other.ID, Keys: []lease.ReleasedKey{
-			{Key: k, Epoch: keyOf(m, "t", 1).Epoch, Partitions: []int32{1}, Next: []int64{7}},
+			{Key: k, Epoch: partitionState(m, "t", 1).Epoch, Partitions: []int32{1}, Next: []int64{7}},
 		}}}
 		b.forgeNext(m, func(x *testenv.FakeMember) { x.Write(release) })
 		e := heard.wait(t, ClaimLost)
@@ -144,13 +144,13 @@ func TestLossOfOnePartitionIsReportedAndTheOtherContinues(t *testing.T) {
 		assert.False(t, held)
 		assert.Equal(t, 1, c.GetCurrentLoad())
 		assert.EqualValues(t, 1, c.Stats().Losses)
-		assert.Equal(t, "q", keyOf(m, "t", 1).Client)
+		assert.Equal(t, "q", partitionState(m, "t", 1).Client)
 
 		require.NoError(t, mine[1].Commit(), "the other partition must continue")
 		take(t, claims[0], 7)
 		require.NoError(t, claims[0].Context().Err())
 		assert.Len(t, heard.of(ClaimLost), 1)
-		assert.Equal(t, claims[0].Token(), keyOf(m, "t", 0).Token)
+		assert.Equal(t, claims[0].Token(), partitionState(m, "t", 0).Token)
 	})
 }
 
@@ -160,7 +160,7 @@ func TestFastReclaimAfterACrash(t *testing.T) {
 		b.ProduceNumbered("t", 4, 0, 10)
 		m1 := b.marshaler("a", WithLease(10*time.Second, 0))
 		b.consumer(m1, ConsumerOptions{}, "t")
-		eventually(t, "all partitions to be claimed", func() bool { return holds(m1) == 4 })
+		eventually(t, "all partitions to be claimed", func() bool { return claimCount(m1) == 4 })
 		f := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Cut})
 		m1.cancel()                                  // as if the process were gone
 		_ = m1.Close(within(t, 10*time.Millisecond)) // cleans up what is left of it

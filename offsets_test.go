@@ -23,16 +23,16 @@ func TestCommitOfDeliveryFromEarlierClaimIsRejected(t *testing.T) {
 		"evicted": func(t *testing.T, b *testEnv, m *Marshaler, _ *Consumer) {
 			defer b.marshaler("watcher").Terminate() // stops the watcher, which could otherwise evict the next instance too
 			f := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Drop})
-			eventually(t, "the eviction", func() bool { return !m.leaseValid() && keyOf(m, "t", 0).Instance == "" })
+			eventually(t, "the eviction", func() bool { return !m.leaseValid() && partitionState(m, "t", 0).Instance == "" })
 			f.Remove()
 		},
 		"rewound by a Seek": func(t *testing.T, _ *testEnv, _ *Marshaler, c *Consumer) {
 			require.NoError(t, c.Seek(within(t, patience), "t", 0, 10))
 		},
 		"released": func(t *testing.T, b *testEnv, m *Marshaler, _ *Consumer) { // by a forged record
-			epoch := keyOf(m, "t", 0).Epoch
+			epoch := partitionState(m, "t", 0).Epoch
 			b.forgeNext(m, func(x *testenv.FakeMember) { x.ReleaseAt(lease.Key{Topic: "t"}, epoch, 10) })
-			eventually(t, "the release", func() bool { return keyOf(m, "t", 0).Epoch != epoch })
+			eventually(t, "the release", func() bool { return partitionState(m, "t", 0).Epoch != epoch })
 		},
 	} {
 		for ordering, strict := range map[string]bool{"": false, " strict": true} {
@@ -81,7 +81,7 @@ func TestCommitOfDeliveryFromEarlierClaimIsRejected(t *testing.T) {
 					require.NoError(t, msg.Commit())
 				}
 				require.NoError(t, c.Flush(ctx))
-				require.EqualValues(t, 20, keyOf(m, "t", 0).Next)
+				require.EqualValues(t, 20, partitionState(m, "t", 0).Next)
 			})
 		}
 	}
@@ -110,7 +110,7 @@ func TestCommitsJustBeforeShutdownAreKept(t *testing.T) {
 				require.NoError(t, err)
 				c := b.consumer(m, ConsumerOptions{CommitInterval: 10 * time.Second, MaxInFlight: 1}, "t")
 				if end == nil {
-					claim := claimed(t, c)
+					claim := nextClaim(t, c)
 					for _, msg := range take(t, claim, 1) {
 						require.NoError(t, msg.Commit())
 					}
@@ -139,7 +139,7 @@ func TestCommitsJustBeforeShutdownAreKept(t *testing.T) {
 				m.Terminate()
 				require.EqualValues(t, 100, b.CommittedSum("t", 1), "the committed offset in Kafka")
 				next := b.marshaler("p")
-				require.EqualValues(t, 100, keyOf(next, "t", 0).Next, "the committed offset in the coordination topic")
+				require.EqualValues(t, 100, partitionState(next, "t", 0).Next, "the committed offset in the coordination topic")
 				msg, err := b.consumer(next, ConsumerOptions{}, "t").FetchMessage(within(t, patience))
 				require.NoError(t, err)
 				assert.EqualValues(t, 100, msg.Offset)
@@ -149,14 +149,14 @@ func TestCommitsJustBeforeShutdownAreKept(t *testing.T) {
 	}
 }
 
-// twoInFlight returns a consumer that has delivered offsets 0 to 9 of t/0 and t/1, and those
+// twoPartitionsInFlight returns a consumer that has delivered offsets 0 to 9 of t/0 and t/1, and those
 // messages by partition.
-func twoInFlight(t *testing.T) (*testEnv, *Consumer, [2][]*Message) {
+func twoPartitionsInFlight(t *testing.T) (*testEnv, *Consumer, [2][]*Message) {
 	b := newEnv(t, "t")
 	b.ProduceNumbered("t", 2, 0, 10)
 	c := b.consumer(b.marshaler("a", WithLease(LeaseTTL, 0)), ConsumerOptions{DrainTimeout: time.Millisecond}, "t")
 	var ms [2][]*Message
-	for _, m := range hold(t, c, 20) {
+	for _, m := range fetchUncommitted(t, c, 20) {
 		ms[m.Partition] = append(ms[m.Partition], m)
 	}
 	return b, c, ms
@@ -164,7 +164,7 @@ func twoInFlight(t *testing.T) (*testEnv, *Consumer, [2][]*Message) {
 
 func TestCommitMessagesThroughAnotherMarshaler(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		b, c, ms := twoInFlight(t)
+		b, c, ms := twoPartitionsInFlight(t)
 		other := b.consumer(b.marshaler("b"), ConsumerOptions{}, "u")
 		require.NoError(t, other.CommitMessages(within(t, patience), ms[0][0]))
 		assert.EqualValues(t, 1, c.m.GetPartitionClaim("t", 0).LastOffset)
@@ -299,7 +299,7 @@ func TestCommittedOffsetsMayBeCollectedConcurrently(t *testing.T) {
 		b.ProduceNumbered("t", 4, 0, 10)
 		c := b.consumer(b.marshaler("a"), quickCommits, "t")
 		eventually(t, "all partitions to start", func() bool { return len(c.Stats().Partitions) == 4 })
-		hold(t, c, 12)
+		fetchUncommitted(t, c, 12)
 		var both sync.WaitGroup
 		for range 2 {
 			both.Go(func() {

@@ -59,7 +59,7 @@ func TestPausedPartitionDeliversNothingAndKeepsItsClaim(t *testing.T) {
 		at, held := c.Position("t", 1)
 		assert.True(t, held, "the paused partition must keep its claim")
 		assert.Zero(t, at)
-		assert.Equal(t, 4, holds(m))
+		assert.Equal(t, 4, claimCount(m))
 		epochs := m.State().Keys
 
 		c.Resume("t", 1)

@@ -44,7 +44,7 @@ func TestCompactedCoordinationTopicIsRejected(t *testing.T) {
 				_, err := Dial("a", b.Addrs(), b.network(), o, WithLogger(testutil.Logger(t)))
 				require.ErrorContains(t, err, "cleanup.policy is "+policy)
 				require.ErrorContains(t, err, "set it to delete")
-				assert.Less(t, time.Since(began), bound)
+				assert.Less(t, time.Since(began), timeSlack)
 			}
 			_, end, err := b.Offsets(MarshalTopic, lease.ShardOf(testGroup))
 			require.NoError(t, err)
@@ -53,14 +53,14 @@ func TestCompactedCoordinationTopicIsRejected(t *testing.T) {
 	})
 }
 
-// share waits until the members have divided all n partitions evenly, and each sees exactly these members.
-func share(t testing.TB, n int, ms ...*Marshaler) {
+// waitForBalance waits until the members have divided all n partitions evenly, and each sees exactly these members.
+func waitForBalance(t testing.TB, n int, ms ...*Marshaler) {
 	t.Helper()
 	eventually(t, "a balanced assignment", func() bool {
 		sum := 0
 		for _, m := range ms {
-			h := holds(m)
-			if h < n/len(ms) || h > (n+len(ms)-1)/len(ms) || alive(m) != len(ms) {
+			h := claimCount(m)
+			if h < n/len(ms) || h > (n+len(ms)-1)/len(ms) || memberCount(m) != len(ms) {
 				return false
 			}
 			sum += h
@@ -98,7 +98,7 @@ func TestGroupsAreIsolatedFromEachOther(t *testing.T) {
 		}
 		count := func(i int) int { return ks[i][0].count() + ks[i][1].count() }
 		for i := range groups {
-			share(t, 4, ms[i][:]...)
+			waitForBalance(t, 4, ms[i][:]...)
 			eventually(t, "each group to read all messages", func() bool { return count(i) >= 100 })
 		}
 		epochs := func() (all [][]int64) {
@@ -118,15 +118,15 @@ func TestGroupsAreIsolatedFromEachOther(t *testing.T) {
 		cs[0][0].Pause("t") // The first group pauses,
 		cs[0][1].Pause("t")
 		require.True(t, cs[0][1].Terminate(true)) // hands its partitions over,
-		eventually(t, "the remaining consumer to own all partitions", func() bool { return holds(ms[0][0]) == 4 })
+		eventually(t, "the remaining consumer to own all partitions", func() bool { return claimCount(ms[0][0]) == 4 })
 		ms[0][0].cancel() // and crashes.
-		eventually(t, "the crashed member to be evicted", func() bool { return alive(ms[0][1]) == 1 })
+		eventually(t, "the crashed member to be evicted", func() bool { return memberCount(ms[0][1]) == 1 })
 		_ = ms[0][0].Close(within(t, 10*time.Millisecond)) // cleans up what is left of it
 		b.ProduceNumbered("t", 4, 25, 5)
 		for i := 1; i < len(groups); i++ {
 			eventually(t, "the other groups to read the new messages", func() bool { return count(i) >= seen[i]+20 })
 			assert.Equal(t, seen[i]+20, count(i), "each message must be delivered once")
-			assert.Equal(t, 2, alive(ms[i][0]))
+			assert.Equal(t, 2, memberCount(ms[i][0]))
 			s := ms[i][0].State()
 			assert.Equal(t, groups[i], s.Group)
 			assert.Contains(t, s.String(), "group "+groups[i])
@@ -219,22 +219,22 @@ func (b *testEnv) forgeNext(m *Marshaler, write func(*testenv.FakeMember)) {
 }
 
 // forge writes member a's next record.
-func (x *target) forge(write func(*testenv.FakeMember)) { x.forgeNext(x.m, write) }
+func (x *hostileEnv) forge(write func(*testenv.FakeMember)) { x.forgeNext(x.m, write) }
 
 // forgeAhead forges a record with a sequence number that member a cannot reach before it reads the
 // record, which is how the member detects the forgery. Its own records are then ignored, so forgeAhead
 // waits for its eviction.
-func (x *target) forgeAhead(write func(*testenv.FakeMember)) {
+func (x *hostileEnv) forgeAhead(write func(*testenv.FakeMember)) {
 	x.t.Helper()
 	x.forge(func(f *testenv.FakeMember) {
 		f.Seq += 1000
 		write(f)
 	})
-	eventually(x.t, "the eviction", func() bool { return len(x.ear.of(MemberEvicted)) > 0 })
+	eventually(x.t, "the eviction", func() bool { return len(x.events.of(MemberEvicted)) > 0 })
 }
 
 // partitionOfA returns a partition that member a owns.
-func (x *target) partitionOfA() KeyState {
+func (x *hostileEnv) partitionOfA() KeyState {
 	x.t.Helper()
 	keys := x.m.State().Keys
 	i := slices.IndexFunc(keys, func(k KeyState) bool { return k.Client == "a" && k.Instance != "" })
@@ -246,7 +246,7 @@ func (k KeyState) key() lease.Key { return lease.Key{Topic: k.Topic, Partition: 
 
 // hostileRecords returns records with absurd values that a member can write in its own name. None of
 // them may affect what other members own.
-func hostileRecords(x *target, by *testenv.FakeMember) []lease.Record {
+func hostileRecords(x *hostileEnv, by *testenv.FakeMember) []lease.Record {
 	const most = math.MaxInt64 / 2
 	held := x.partitionOfA()
 	many := make([]lease.Key, 10_000)
@@ -283,7 +283,7 @@ func hostileRecords(x *target, by *testenv.FakeMember) []lease.Record {
 
 func TestHostileValuesFromAMemberDoNotAffectOthers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		x := newTarget(t)
+		x := newHostileEnv(t)
 		x.SkipAudit = "the test checks the findings itself"
 		eve := x.NewFakeMember(9)
 		eve.TTL = time.Hour
@@ -310,7 +310,7 @@ func TestHostileValuesFromAMemberDoNotAffectOthers(t *testing.T) {
 		for p := range int32(4) {
 			assert.Equal(t, upTo(int64(x.filled)), slices.Concat(x.a.offsets("t", p), x.b.offsets("t", p)))
 		}
-		for _, e := range x.ear.of(ClaimLost, HandOutSuspended, MemberEvicted) {
+		for _, e := range x.events.of(ClaimLost, HandOutSuspended, MemberEvicted) {
 			assert.True(t, e.Kind == MemberEvicted && e.Client == "eve", "only eve, who does not renew, may be evicted: %v", e)
 		}
 		found := strings.Join(x.findings(), "\n")
@@ -323,7 +323,7 @@ func TestHostileValuesFromAMemberDoNotAffectOthers(t *testing.T) {
 // group's records into this group.
 func TestHostileCopiesOfRecordsChangeNothing(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		x := newTarget(t)
+		x := newHostileEnv(t)
 		records := x.Records()
 		x.AppendRecords(records...)
 		slices.Reverse(records)
@@ -354,13 +354,13 @@ func TestHostileCopiesOfRecordsChangeNothing(t *testing.T) {
 		for p := range int32(4) {
 			assert.Equal(t, upTo(int64(x.filled)), slices.Concat(x.a.offsets("t", p), x.b.offsets("t", p)))
 		}
-		assert.Empty(t, x.ear.of(ClaimLost, HandOutSuspended, MemberEvicted))
-		assert.LessOrEqual(t, len(x.ear.of(HistoryDiffers)), 2, "a hash of another history must cause at most one reread in ten seconds")
+		assert.Empty(t, x.events.of(ClaimLost, HandOutSuspended, MemberEvicted))
+		assert.LessOrEqual(t, len(x.events.of(HistoryDiffers)), 2, "a hash of another history must cause at most one reread in ten seconds")
 	})
 }
 
 // evict makes a fake member join the group and evict member a.
-func (x *target) evict() {
+func (x *hostileEnv) evict() {
 	eve := x.NewFakeMember(9)
 	eve.Join("eve")
 	id := x.m.instance
@@ -380,51 +380,51 @@ func (x *target) evict() {
 // report the effect, recover, and deliver every message, though some may be delivered twice.
 func TestHostileRecordsForgedForAMemberAreReportedAndLoseNothing(t *testing.T) {
 	for name, c := range map[string]struct {
-		do   func(x *target)
+		do   func(x *hostileEnv)
 		kind EventKind
 		says string
 		bad  string // what marshal verify finds, if anything
 	}{
-		"a heartbeat": {func(x *target) { x.forgeAhead(func(f *testenv.FakeMember) { f.Heartbeat() }) }, ForeignRecord,
+		"a heartbeat": {func(x *hostileEnv) { x.forgeAhead(func(f *testenv.FakeMember) { f.Heartbeat() }) }, ForeignRecord,
 			"names this process (a) as its author but was written elsewhere", ""},
-		"a claim": {func(x *target) {
+		"a claim": {func(x *hostileEnv) {
 			x.forgeAhead(func(f *testenv.FakeMember) { f.Claim(lease.Key{Topic: "t", Partition: 9}) })
 		}, ForeignRecord, "names this process", ""},
-		"a sequence number far ahead": {func(x *target) {
+		"a sequence number far ahead": {func(x *hostileEnv) {
 			x.forge(func(f *testenv.FakeMember) {
 				f.Seq += 1<<32 - 5
 				f.Heartbeat()
 			})
 		}, MemberEvicted, "evicted by b", "foreign: seq jumps"},
-		"a release": {func(x *target) {
+		"a release": {func(x *hostileEnv) {
 			k := x.partitionOfA()
 			x.forge(func(f *testenv.FakeMember) { f.ReleaseAt(k.key(), k.Epoch, k.Next) })
 		}, ClaimLost, "its committed offset was 10", ""},
-		"a leave": {func(x *target) {
+		"a leave": {func(x *hostileEnv) {
 			x.forge(func(f *testenv.FakeMember) { f.Write(lease.Record{Kind: lease.KindLeave}) })
 		}, MemberEvicted, "ended by a record in this member's name that it did not write", ""},
-		"a leave that keeps its partitions": {func(x *target) {
+		"a leave that keeps its partitions": {func(x *hostileEnv) {
 			x.forge(func(f *testenv.FakeMember) {
 				f.Write(lease.Record{Kind: lease.KindLeave, Leave: lease.Leave{Keep: true, Grace: time.Hour}})
 			})
 		}, MemberEvicted, "ended by a record in this member's name that it did not write", ""},
-		"an eviction": {(*target).evict, MemberEvicted, "evicted by eve", ""},
-		"a history reset": {func(x *target) {
-			for begin := time.Now(); time.Since(begin) < patience && len(x.ear.of(HistoryDiffers)) == 0; clock.Sleep(context.Background(), 20*time.Millisecond) {
+		"an eviction": {(*hostileEnv).evict, MemberEvicted, "evicted by eve", ""},
+		"a history reset": {func(x *hostileEnv) {
+			for begin := time.Now(); time.Since(begin) < patience && len(x.events.of(HistoryDiffers)) == 0; clock.Sleep(context.Background(), 20*time.Millisecond) {
 				_, end, err := x.Offsets(MarshalTopic, lease.ShardOf(testGroup)) // the Base counts only if it is the very next record
 				require.NoError(x.t, err)
 				x.AppendRecords(wire.AppendRecord(nil, &lease.Record{Kind: lease.KindBase, Base: lease.Base{Seen: end - 1, TokenBase: 1}}))
 			}
 		}, HistoryDiffers, "the group's history was reset", "regression: fencing tokens continue at"},
-		"partitions that do not exist": {func(x *target) {
+		"partitions that do not exist": {func(x *hostileEnv) {
 			x.NewFakeMember(9).Join("eve", lease.Interest{Topics: []lease.TopicInterest{{Topic: "t", Partitions: 2000}}})
 		}, MemberJoined, "member eve", ""},
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
-			x := newTarget(t, shortLease)
+			x := newHostileEnv(t, shortLease)
 			c.do(x)
 			eventually(t, c.says, func() bool {
-				return slices.ContainsFunc(x.ear.of(c.kind), func(e Event) bool { return strings.Contains(e.Text, c.says) })
+				return slices.ContainsFunc(x.events.of(c.kind), func(e Event) bool { return strings.Contains(e.Text, c.says) })
 			})
 			eventually(t, "a and b to own two partitions each, and eve to be gone", func() bool { return x.ownedBy("a") == 2 && x.ownedBy("b") == 2 && x.ownedBy("eve") < 0 })
 			x.work()
@@ -451,11 +451,11 @@ func TestHostileRecordsForgedForAMemberAreReportedAndLoseNothing(t *testing.T) {
 // its lease expires. Its fencing token is the older one.
 func TestHostileEvictionOfAnIsolatedOwnerOverlapsUntilLeaseExpiry(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		x := newTarget(t, WithLease(5*time.Second, 0))
+		x := newHostileEnv(t, WithLease(5*time.Second, 0))
 		k := x.partitionOfA()
 		x.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Reads, Do: testutil.Cut})
 		x.evict()
-		eventually(t, "member b to own all partitions", func() bool { return holds(x.other) == 4 })
+		eventually(t, "member b to own all partitions", func() bool { return claimCount(x.other) == 4 })
 		assert.True(t, x.m.leaseValid(), "member a cannot have read the eviction yet")
 		s := x.other.State()
 		i := slices.IndexFunc(s.Keys, func(o KeyState) bool { return o.key() == k.key() })
@@ -469,28 +469,28 @@ func TestHostileEvictionOfAnIsolatedOwnerOverlapsUntilLeaseExpiry(t *testing.T) 
 // Snapshots that differ from the world state are reported once a minute, however many there are.
 func TestHostileSnapshotsAreReportedOnceAndChangeNothing(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		x := newTarget(t)
+		x := newHostileEnv(t)
 		x.SkipAudit = "the test writes wrong snapshots"
 		eve := x.NewFakeMember(9)
 		eve.Join("eve")
 		for range 20 {
 			at := eve.Write(lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{P: -1, Announces: true}})
-			x.AppendRecords(wire.AppendRecord(nil, &lease.Record{Kind: lease.KindSnapshot, Snapshot: lease.Snapshot{Upto: at, Author: eve.ID, Count: 1, Chunk: random(1000)}}))
+			x.AppendRecords(wire.AppendRecord(nil, &lease.Record{Kind: lease.KindSnapshot, Snapshot: lease.Snapshot{Upto: at, Author: eve.ID, Count: 1, Chunk: randomBytes(1000)}}))
 		}
 		x.work()
 		eventually(t, "the error to be logged", func() bool { return x.log.Has("error", "differs from this process's world state") })
 		assert.Equal(t, 1, x.log.Count("error", "differs from this process's world state"))
-		x.ear.wait(t, HistoryDiffers)
-		assert.Len(t, x.ear.of(HistoryDiffers), 1)
+		x.events.wait(t, HistoryDiffers)
+		assert.Len(t, x.events.of(HistoryDiffers), 1)
 		found := x.findings()
 		assert.GreaterOrEqual(t, len(found), 20)
 		assert.Contains(t, found[0], "disagreement")
-		assert.Empty(t, x.ear.of(ClaimLost, HandOutSuspended))
+		assert.Empty(t, x.events.of(ClaimLost, HandOutSuspended))
 	})
 }
 
 // findings returns what marshal verify finds.
-func (x *target) findings() []string {
+func (x *hostileEnv) findings() []string {
 	x.SkipAudit = ""
 	defer func() { x.SkipAudit = "the test has checked the findings" }()
 	return x.problems()
@@ -498,7 +498,7 @@ func (x *target) findings() []string {
 
 // ownedBy returns how many partitions the member with that client ID owns. It returns -1 if there is no
 // such member, or only a parked one.
-func (x *target) ownedBy(client string) int {
+func (x *hostileEnv) ownedBy(client string) int {
 	x.m.group.mu.Lock() // State is too slow to poll in a large group
 	defer x.m.group.mu.Unlock()
 	if x.m.group.Log() == nil {
@@ -518,27 +518,27 @@ func (x *target) ownedBy(client string) int {
 // the offset at which the next owner starts, and is reported too.
 func TestHostileOffsetsSkipMessagesAndAreReported(t *testing.T) {
 	simulateSubtest(t, "a seek", func(t *testing.T) {
-		x := newTarget(t)
+		x := newHostileEnv(t)
 		k := x.partitionOfA()
 		x.ca.Pause("t", k.Partition)
 		x.ProduceNumbered("t", 4, x.filled, 10)
 		eve := x.NewFakeMember(9)
 		eve.Join("eve")
 		eve.Write(lease.Record{Kind: lease.KindDirective, Directive: lease.Directive{Kind: lease.Seek, Key: k.key(), Next: k.Next + 8, Epoch: lease.NoEpoch}})
-		e := x.ear.wait(t, OffsetChanged)
+		e := x.events.wait(t, OffsetChanged)
 		assert.Equal(t, fmt.Sprintf("the offset of t/%d was set to 18 by eve (09090900)", k.Partition), e.Text)
 		x.ca.Resume("t", k.Partition)
 		eventually(t, "the messages after the new offset", func() bool { return len(x.a.offsets("t", k.Partition)) == 12 })
 		assert.Equal(t, append(upTo(10), 18, 19), x.a.offsets("t", k.Partition))
 	})
 	simulateSubtest(t, "a heartbeat in the owner's name", func(t *testing.T) {
-		x := newTarget(t, shortLease)
+		x := newHostileEnv(t, shortLease)
 		x.ExpectForeign("a heartbeat is forged, though the owner could have written it")
 		k := x.partitionOfA()
 		x.ca.Pause("t", k.Partition)
 		x.ProduceNumbered("t", 4, x.filled, 10)
 		x.forgeAhead(func(f *testenv.FakeMember) { f.HeartbeatAt(k.key(), k.Epoch, k.Next+8) })
-		e := x.ear.wait(t, ForeignRecord)
+		e := x.events.wait(t, ForeignRecord)
 		assert.Contains(t, e.Text, "names this process (a) as its author but was written elsewhere; applied anyway")
 		x.m.Terminate()
 		eventually(t, "the next owner to read from the new offset", func() bool { return len(x.b.offsets("t", k.Partition)) == 2 })
@@ -550,13 +550,13 @@ func TestHostileOffsetsSkipMessagesAndAreReported(t *testing.T) {
 // One record of an unknown version stops a whole group, until an operator deletes it from the coordination topic.
 func TestHostileVersionStopsAGroupUntilTheRecordIsDeleted(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		x := newTarget(t)
+		x := newHostileEnv(t)
 		eve := x.NewFakeMember(9)
 		eve.Join("eve")
 		value := wire.AppendRecord(nil, &lease.Record{Kind: lease.KindHeartbeat, Instance: eve.ID, Seq: 2, Heartbeat: lease.Heartbeat{P: -1}})
 		value[1] = lease.WireVersion + 1
 		x.AppendRecords(value)
-		x.ear.wait(t, UpgradeNeeded)
+		x.events.wait(t, UpgradeNeeded)
 		eventually(t, "both members to be unhealthy", func() bool { return x.m.Healthy() != nil && x.other.Healthy() != nil })
 		assert.ErrorIs(t, x.m.Healthy(), ErrUpgradeNeeded)
 		_, err := x.m.cluster.NewMarshaler("newcomer", testGroup)
@@ -572,36 +572,36 @@ func TestHostileVersionStopsAGroupUntilTheRecordIsDeleted(t *testing.T) {
 	})
 }
 
-// target is a running group of two members, a and b, to which a test writes hostile records. Each
+// hostileEnv is a running group of two members, a and b, to which a test writes hostile records. Each
 // partition starts with 10 messages, which the group has already read.
-type target struct {
+type hostileEnv struct {
 	*testEnv
 	m, other *Marshaler
-	ear      *ear
+	events   *eventRecorder
 	log      *testenv.Logs
 	ca       *Consumer // the consumer of m
 	a, b     *collector
 	filled   int
 }
 
-// newTarget applies the options to member a alone.
-func newTarget(t *testing.T, options ...Option) *target {
+// newHostileEnv applies the options to member a alone.
+func newHostileEnv(t *testing.T, options ...Option) *hostileEnv {
 	t.Helper()
 	b := newEnv(t, "t")
 	log, seen := testenv.CaptureLogs(t)
-	x := &target{testEnv: b, m: b.marshaler("a", append(options, WithLogger(log))...), other: b.marshaler("b"), log: seen}
+	x := &hostileEnv{testEnv: b, m: b.marshaler("a", append(options, WithLogger(log))...), other: b.marshaler("b"), log: seen}
 	o := ConsumerOptions{CommitInterval: 50 * time.Millisecond}
 	x.ca = b.consumer(x.m, o, "t")
 	x.a, x.b = collect(t, x.ca), collect(t, b.consumer(x.other, o, "t"))
-	share(t, 4, x.m, x.other)
+	waitForBalance(t, 4, x.m, x.other)
 	x.work()
-	x.ear = listen(t, x.m)
+	x.events = listen(t, x.m)
 	return x
 }
 
 // work produces 10 more messages to each partition, and waits until their offsets are committed in the
 // coordination topic.
-func (x *target) work() {
+func (x *hostileEnv) work() {
 	x.t.Helper()
 	x.ProduceNumbered("t", 4, x.filled, 10)
 	x.filled += 10
@@ -620,14 +620,14 @@ func (b *testEnv) appendOversizedBatch() {
 	require.NoError(b.t, producer.ProduceSync(within(b.t, patience), record).FirstErr())
 }
 
-func random(n int) []byte {
+func randomBytes(n int) []byte {
 	b := make([]byte, n)
 	_, _ = rand.Read(b) // never fails
 	return b
 }
 
-// looker dials a cluster that never writes.
-func (b *testEnv) looker() *KafkaCluster {
+// readOnlyCluster dials a cluster that never writes.
+func (b *testEnv) readOnlyCluster() *KafkaCluster {
 	b.t.Helper()
 	writes := b.Faults().Add(testutil.Fault{Client: "looker", Keys: testutil.Writes, Do: testutil.Cut})
 	c, err := Dial("looker", b.Addrs(), b.network(), WithLogger(testutil.Logger(b.t)))
@@ -833,7 +833,7 @@ func TestLogReportsASkippedBatch(t *testing.T) {
 		b := newEnvWithOwner(t)
 		b.ExpectForeign("the batch is too large to be a member's")
 		b.appendOversizedBatch()
-		records := b.log(b.looker(), testGroup)
+		records := b.log(b.readOnlyCluster(), testGroup)
 		require.Len(t, records, 3)
 		require.Len(t, records[2].Findings, 1)
 		assert.Contains(t, records[2].Findings[0], "record batch at offset 2")
@@ -873,7 +873,7 @@ func TestHeartbeatsOfALargeGroupAreFetchedInBatches(t *testing.T) {
 		})
 		waitFor(t, "both processes to fetch in batches", func() bool { return batched.Load() > 20 })
 		before := immediate.Load()
-		for _, m := range hold(t, c, 3) {
+		for _, m := range fetchUncommitted(t, c, 3) {
 			require.NoError(t, c.CommitMessages(within(t, patience), m))
 		}
 		require.Greater(t, immediate.Load(), before, "a commit that waits for a heartbeat must fetch immediately")

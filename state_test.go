@@ -26,23 +26,23 @@ func TestStateShowsPausedFailedAndDrainingClaims(t *testing.T) {
 		ctx := within(t, patience)
 		eventually(t, "all partitions to start", func() bool { return c.Lag() == 40 })
 		for p := range int32(4) {
-			k := keyOf(m, "t", p)
+			k := partitionState(m, "t", p)
 			assert.Empty(t, k.Pending)
 			assert.False(t, k.Paused || k.Draining || k.Failed != "" || k.Stalled > 0 || k.Why != "", "%v", k)
 		}
 		c.Pause("t", 1)
-		assert.True(t, keyOf(m, "t", 1).Paused)
-		assert.False(t, keyOf(m, "t", 2).Paused)
+		assert.True(t, partitionState(m, "t", 1).Paused)
+		assert.False(t, partitionState(m, "t", 2).Paused)
 		c.Resume("t", 1)
-		assert.False(t, keyOf(m, "t", 1).Paused)
+		assert.False(t, partitionState(m, "t", 1).Paused)
 
 		m.withMember(func(now member.Now) member.Output {
 			return m.member.Seek(lease.Key{Topic: "t", Partition: 2}, lease.TopicID{}, 500, lease.NoEpoch, now)
 		})
-		eventually(t, "the partition to fail", func() bool { return keyOf(m, "t", 2).Failed != "" })
-		assert.Contains(t, keyOf(m, "t", 2).Failed, "out of range")
-		assert.Contains(t, keyOf(m, "t", 2).String(), "out of range")
-		assert.Empty(t, keyOf(m, "t", 1).Failed)
+		eventually(t, "the partition to fail", func() bool { return partitionState(m, "t", 2).Failed != "" })
+		assert.Contains(t, partitionState(m, "t", 2).Failed, "out of range")
+		assert.Contains(t, partitionState(m, "t", 2).String(), "out of range")
+		assert.Empty(t, partitionState(m, "t", 1).Failed)
 
 		msg, err := c.FetchMessage(ctx)
 		for err != nil { // skips the errors of the failed partition
@@ -52,7 +52,7 @@ func TestStateShowsPausedFailedAndDrainingClaims(t *testing.T) {
 		done := make(chan bool, 1)
 		var wg sync.WaitGroup
 		wg.Go(func() { done <- c.Terminate(true) })
-		eventually(t, "the partition to drain", func() bool { return keyOf(m, "t", msg.Partition).Draining })
+		eventually(t, "the partition to drain", func() bool { return partitionState(m, "t", msg.Partition).Draining })
 		require.NoError(t, msg.Commit())
 		require.True(t, <-done)
 	})
@@ -117,7 +117,7 @@ func TestStateExplainsMemberStatusAndIdlePartitions(t *testing.T) {
 // largeGroup returns a member that owns 9,000 of 10,000 partitions. Nothing runs in the background.
 func largeGroup(t testing.TB) *Marshaler {
 	b := newEnv(t)
-	cluster := b.looker()
+	cluster := b.readOnlyCluster()
 	defer cluster.Terminate()
 	owner := b.NewFakeMember(1)
 	m := &Marshaler{instance: owner.ID, claims: map[lease.Key]*claim{}}

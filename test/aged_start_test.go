@@ -193,7 +193,7 @@ func TestStartsInAnIndexedShardAreCheap(t *testing.T) {
 					assert.Less(t, time.Since(began), time.Second)
 					assert.Less(t, link.Downloaded(), int64(maxIndexedStartBytes))
 					assert.Equal(t, group == testGroup, len(m.State().Pauses) == 1)
-					eventually(t, "the other members", func() bool { return alive(m) == 6 })
+					eventually(t, "the other members", func() bool { return memberCount(m) == 6 })
 				}
 			})
 		}
@@ -225,7 +225,7 @@ func aJoinReadsLargeCheckpointsAtMostTwice(t *testing.T) {
 	}
 	w := s.start(s.fastLink(), testGroup)
 	assert.Less(t, w.bytes, 1.7*float64(s.ShardBytes(s.shard)), "16 MiB stay in memory")
-	assert.EqualValues(t, 99, keyOf(w.Marshaler, "t", 0).Next)
+	assert.EqualValues(t, 99, partitionState(w.Marshaler, "t", 0).Next)
 }
 
 func TestAnObserverReadsAnOldShardOnce(t *testing.T) {

@@ -64,7 +64,7 @@ func TestAllPartitionsIsRefusedWhereOnePartitionIsNeeded(t *testing.T) {
 		b.ProduceNumbered("t", 4, 0, 1)
 		m, admin, ctx := b.marshaler("a"), b.admin(), within(t, patience)
 		c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t")
-		hold(t, c, 4)
+		fetchUncommitted(t, c, 4)
 		_, ok := c.Position("t", all)
 		assert.False(t, ok)
 		assert.Error(t, c.Seek(ctx, "t", all, 0))

@@ -16,7 +16,7 @@ func TestAuditReportsForeignRecordsUnlessExpected(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
 		b.consumer(m, marshal.ConsumerOptions{}, "t")
-		eventually(t, "claims", func() bool { return holds(m) == 4 })
+		eventually(t, "claims", func() bool { return claimCount(m) == 4 })
 		require.Empty(t, b.problems())
 		b.AppendRecords([]byte("nonsense"))
 		wrong := b.problems()

@@ -41,12 +41,14 @@ func TestBalancedMembersTakeOverPartitionsOfDeadMember(t *testing.T) {
 				ms = append(ms, m)
 				ks = append(ks, collect(t, b.consumer(m, marshal.ConsumerOptions{MaximumClaims: c.maximum}, "t")))
 			}
-			share(t, 6, ms...)
+			waitForBalance(t, 6, ms...)
 			began := time.Now()
 			b.crash(ms[2])
 			b.ProduceNumbered("t", 6, 0, 10)
-			eventually(t, "the survivors to claim as many partitions as they may", func() bool { return alive(ms[0]) == 2 && alive(ms[1]) == 2 && holds(ms[0])+holds(ms[1]) == 6-c.left })
-			assert.Less(t, time.Since(began), testTTL+bound)
+			eventually(t, "the survivors to claim as many partitions as they may", func() bool {
+				return memberCount(ms[0]) == 2 && memberCount(ms[1]) == 2 && claimCount(ms[0])+claimCount(ms[1]) == 6-c.left
+			})
+			assert.Less(t, time.Since(began), testTTL+timeSlack)
 			eventually(t, "the messages of the claimed partitions", func() bool { return ks[0].count()+ks[1].count() >= 10*(6-c.left) })
 			if c.left > 0 {
 				n := 0
@@ -73,7 +75,7 @@ func TestBalancedMembersTakeOverPartitionsOfDeadMember(t *testing.T) {
 			ms = append(ms, m)
 			ks = append(ks, collect(t, b.consumer(m, marshal.ConsumerOptions{}, "t")))
 		}
-		share(t, 6, ms...)
+		waitForBalance(t, 6, ms...)
 		out := b.Faults().Add(testutil.Fault{Client: "*", Do: testutil.Cut})
 		for _, m := range ms {
 			eventually(t, "the lease to expire", func() bool { return !leaseValid(m) })
@@ -83,8 +85,8 @@ func TestBalancedMembersTakeOverPartitionsOfDeadMember(t *testing.T) {
 		began := time.Now()
 		out.Remove()
 		eventually(t, "all messages", func() bool { return ks[0].count()+ks[1].count()+ks[2].count() >= 60 })
-		assert.Less(t, time.Since(began), 3*testTTL/2+bound)
-		share(t, 6, ms...)
+		assert.Less(t, time.Since(began), 3*testTTL/2+timeSlack)
+		waitForBalance(t, 6, ms...)
 	})
 }
 
@@ -118,20 +120,20 @@ func TestAssignmentIsEvenInAnyStartOrder(t *testing.T) {
 		before := ms[0].State().Keys
 		late := b.process("late", "greedy", testTTL)
 		b.consumer(late, marshal.ConsumerOptions{GreedyClaims: true}, "t")
-		eventually(t, "the late member to join", func() bool { return alive(ms[0]) == 5 && leaseValid(late) })
+		eventually(t, "the late member to join", func() bool { return memberCount(ms[0]) == 5 && leaseValid(late) })
 		testenv.WaitTicks(t, 1, testTTL/5*2)
-		assert.Zero(t, holds(late))
+		assert.Zero(t, claimCount(late))
 		for i, k := range late.State().Keys {
 			assert.Equal(t, before[i].Epoch, k.Epoch)
 		}
 		ms[1].Terminate()
-		eventually(t, "all partitions to be owned again", func() bool { return totalClaims(ms[:1])+totalClaims(ms[2:])+holds(late) == 20 })
+		eventually(t, "all partitions to be owned again", func() bool { return totalClaims(ms[:1])+totalClaims(ms[2:])+claimCount(late) == 20 })
 	})
 }
 
 func totalClaims(ms []*marshal.Marshaler) (n int) {
 	for _, m := range ms {
-		n += holds(m)
+		n += claimCount(m)
 	}
 	return n
 }
@@ -149,7 +151,7 @@ func (b *testEnv) checkEvenAssignment(t *testing.T, group string) {
 	}
 	evenly := func(ms []*marshal.Marshaler) bool {
 		for _, m := range ms {
-			if holds(m) != 20/len(ms) {
+			if claimCount(m) != 20/len(ms) {
 				return false
 			}
 		}
@@ -196,7 +198,7 @@ func TestMembersThatStartTogetherConvergeAndStayStable(t *testing.T) {
 			t.Cleanup(c.Terminate)
 			clusters = append(clusters, c)
 		}
-		looker := b.looker()
+		reader := b.readOnlyCluster()
 		var slowest time.Duration
 		most := 0
 		for round := range total {
@@ -220,21 +222,21 @@ func TestMembersThatStartTogetherConvergeAndStayStable(t *testing.T) {
 			shared := func() bool { // There are fewer partitions than members, so no member may own two.
 				n, top := 0, 0
 				for _, m := range ms {
-					h := holds(m)
+					h := claimCount(m)
 					n, top = n+h, max(top, h)
 				}
 				return n == partitions && top == 1
 			}
 			eventually(t, "an even assignment", shared)
 			slowest = max(slowest, time.Since(began))
-			eventually(t, "the first member to read the last Join", func() bool { return alive(ms[0]) >= members })
+			eventually(t, "the first member to read the last Join", func() bool { return memberCount(ms[0]) >= members })
 			instances := map[string]bool{}
 			for _, i := range ms[0].State().Instances {
 				instances[i.Instance] = true
 			}
 			assert.Len(t, instances, members, "no member may have rejoined as a new instance")
 			claims := map[int32]int{} // by partition
-			for _, r := range b.log(looker, group) {
+			for _, r := range b.log(reader, group) {
 				for _, c := range r.Changes {
 					if c.Kind == "granted" || c.Kind == "handed_over" {
 						claims[c.Partition]++
@@ -258,7 +260,7 @@ func TestMembersThatStartTogetherConvergeAndStayStable(t *testing.T) {
 		}
 		t.Logf("%d rounds: the slowest took %v, at most %d claims and handovers of one partition", total, slowest, most)
 		assert.LessOrEqual(t, most, 10)
-		assert.Less(t, slowest, 3*testTTL/2+bound)
+		assert.Less(t, slowest, 3*testTTL/2+timeSlack)
 	})
 }
 
@@ -340,9 +342,9 @@ func TestMissingCoordinatorDoesNotStopGroupWithCommittedOffsets(t *testing.T) {
 
 			began := time.Now()
 			late := b.marshaler("b", quickBeats)
-			assert.Less(t, time.Since(began), bound, "joining needs no coordinator")
+			assert.Less(t, time.Since(began), timeSlack, "joining needs no coordinator")
 			collect(t, b.consumer(late, marshal.ConsumerOptions{}, "t"))
-			share(t, 4, m, late)
+			waitForBalance(t, 4, m, late)
 			fresh, err := marshal.NewMarshaler("c", "fresh", b.Addrs(), b.network(), quickBeats, marshal.WithLogger(log))
 			require.NoError(t, err)
 			t.Cleanup(fresh.Terminate)
@@ -356,14 +358,14 @@ func TestMissingCoordinatorDoesNotStopGroupWithCommittedOffsets(t *testing.T) {
 				called := time.Now()
 				_, err := newest.NewConsumer([]string{"t"}, marshal.ConsumerOptions{StartOffset: marshal.StartLatest})
 				assert.ErrorContains(t, err, "find coordinator")
-				assert.Less(t, time.Since(called), callLimit+bound)
+				assert.Less(t, time.Since(called), callLimit+timeSlack)
 			})
-			eventually(t, "claims without a coordinator", func() bool { return holds(fresh) == 4 })
+			eventually(t, "claims without a coordinator", func() bool { return claimCount(fresh) == 4 })
 
 			beats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Microsecond})
 			require.NoError(t, beats.Wait(within(t, 2*patience), 50), "member a must keep writing heartbeats")
 			b.ProduceNumbered("t", 4, 10, 5)
-			eventually(t, "the group to keep consuming", func() bool { return keyOf(m, "t", 0).Next == 15 && keyOf(m, "t", 3).Next == 15 }) // Next is the offset in the coordination topic.
+			eventually(t, "the group to keep consuming", func() bool { return partitionState(m, "t", 0).Next == 15 && partitionState(m, "t", 3).Next == 15 }) // Next is the offset in the coordination topic.
 			eventually(t, "a warning about offsets", func() bool { return seen.Has("warning", "offsets") })
 			perMember := int(time.Since(began)/(10*time.Second) + 1)
 			commits, starts := seen.Count("warning", "cannot commit"), seen.Count("warning", "cannot start")
@@ -376,7 +378,7 @@ func TestMissingCoordinatorDoesNotStopGroupWithCommittedOffsets(t *testing.T) {
 			}
 			wg.Wait()
 			eventually(t, "the group without offsets to log what it waits for", func() bool { return seen.Has("warning", "cannot start all partitions yet: committed offsets") })
-			assert.NotEmpty(t, keyOf(fresh, "t", 0).Pending)
+			assert.NotEmpty(t, partitionState(fresh, "t", 0).Pending)
 			assert.Zero(t, f.count())
 			h.Remove()
 			eventually(t, "commits to Kafka to resume", func() bool { return b.CommittedSum("t", 4) == 60 })

@@ -133,7 +133,7 @@ func TestRunBatchHandoversRepeatNothingAndDoNotWait(t *testing.T) {
 					if c.loaded {
 						produce()
 					}
-					return len(ownKeys(to.Consumer)) == partitions
+					return len(ownedPartitions(to.Consumer)) == partitions
 				})
 				longest = max(longest, time.Since(began))
 			}
@@ -211,7 +211,7 @@ func TestRunBatchCollectsATrickleAcrossPartitions(t *testing.T) {
 			}
 			return nil
 		})
-		eventually(t, "all partitions", func() bool { return len(ownKeys(w.Consumer)) == partitions })
+		eventually(t, "all partitions", func() bool { return len(ownedPartitions(w.Consumer)) == partitions })
 		began := time.Now()
 		for i := range n {
 			time.Sleep(time.Until(began.Add(time.Duration(i) * time.Second / 200)))

@@ -53,13 +53,13 @@ func TestLeaderChangesLoseNoClaimOrMessage(t *testing.T) {
 		},
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
-			r := newTrial(t, newEnvWith(t, testutil.WithBrokers(3)))
+			r := newCheckedRun(t, newEnvWith(t, testutil.WithBrokers(3)))
 			require.NoError(t, r.CreateTopic("t", 4, nil))
 			o := marshal.ConsumerOptions{WatchInterval: time.Minute, RetryBackoffMax: 100 * time.Millisecond}
 			m1, m2 := r.marshaler("a", marshal.WithLease(10*time.Second, 0)), r.marshaler("b", marshal.WithLease(10*time.Second, 0))
 			r.watch("a", r.consumer(m1, o, "t"), time.Microsecond)
 			r.watch("b", r.consumer(m2, o, "t"), time.Microsecond)
-			share(t, 4, m1, m2)
+			waitForBalance(t, 4, m1, m2)
 			eventually(t, "the first member to see all claims", func() bool {
 				seen := epochs(m1)
 				return len(seen) == 4 && !slices.Contains(slices.Collect(maps.Values(seen)), 0)
@@ -77,7 +77,7 @@ func TestLeaderChangesLoseNoClaimOrMessage(t *testing.T) {
 			t.Logf("the longest pause: %v", longest)
 			assert.LessOrEqual(t, longest, 2*time.Second)
 			assert.Equal(t, before, epochs(m1), "no claim was released because of a move")
-			r.judge()
+			r.verify()
 		})
 	}
 }
@@ -125,9 +125,11 @@ func TestRunningMembersReadNewPartitionsFromTheFirstRecord(t *testing.T) {
 			if s.o.ClaimEntireTopic {
 				keys = 1
 			}
-			eventually(t, "claims on the existing partitions", func() bool { return holds(m1)+holds(m2) == keys && alive(m1) == 2 && alive(m2) == 2 })
+			eventually(t, "claims on the existing partitions", func() bool {
+				return claimCount(m1)+claimCount(m2) == keys && memberCount(m1) == 2 && memberCount(m2) == 2
+			})
 			if s.o.ClaimEntireTopic {
-				eventually(t, "the first member to see the claim", func() bool { return keyOf(m1, "t", -1).Instance != "" })
+				eventually(t, "the first member to see the claim", func() bool { return partitionState(m1, "t", -1).Instance != "" })
 			}
 			before := epochs(m1)
 			if s.before != nil {
@@ -258,11 +260,11 @@ func TestCoordinatorChangesLoseNoOffset(t *testing.T) {
 		},
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
-			r := newTrial(t, newEnvWith(t, testutil.WithBrokers(3)))
+			r := newCheckedRun(t, newEnvWith(t, testutil.WithBrokers(3)))
 			require.NoError(t, r.CreateTopic("t", 4, nil))
 			m := r.marshaler("a")
 			r.watch("a", r.consumer(m, marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t"), time.Microsecond)
-			eventually(t, "all claims", func() bool { return holds(m) == 4 })
+			eventually(t, "all claims", func() bool { return claimCount(m) == 4 })
 			before := epochs(m)
 			tick := time.NewTicker(100 * time.Millisecond)
 			defer tick.Stop()
@@ -274,7 +276,7 @@ func TestCoordinatorChangesLoseNoOffset(t *testing.T) {
 			r.read() // no commit error stops delivery
 			eventually(t, "offsets in kafka", func() bool { return r.CommittedSum("t", 4) == 200 })
 			assert.Equal(t, before, epochs(m))
-			r.judge()
+			r.verify()
 		})
 	}
 }
@@ -285,7 +287,7 @@ func TestStoppedBrokerDoesNotCauseEndlessMetadataRequests(t *testing.T) {
 		require.NoError(t, b.CreateTopic("t", 6, nil))
 		m := b.marshaler("a")
 		k := collect(t, b.consumer(m, marshal.ConsumerOptions{WatchInterval: time.Minute}, "t"))
-		eventually(t, "all claims", func() bool { return holds(m) == 6 })
+		eventually(t, "all claims", func() bool { return claimCount(m) == 6 })
 		b.ProduceNumbered("t", 6, 0, 10)
 		eventually(t, "the messages of every partition", func() bool { return k.count() == 60 })
 		require.NoError(t, b.StopBroker(2))
@@ -342,7 +344,7 @@ func TestAWorkerRecordsAllPartitionsAfterAnUpgradeAddsTopicIDs(t *testing.T) {
 		c := old.consumer(stays, options, "t")
 		collect(t, c)
 		collect(t, old.consumer(leaves, options, "t"))
-		share(t, partitions, stays, leaves)
+		waitForBalance(t, partitions, stays, leaves)
 		old.ProduceNumbered("t", partitions, 0, 1)
 		time.Sleep(3 * time.Second)
 		addr := old.Addrs()[0]
@@ -353,7 +355,7 @@ func TestAWorkerRecordsAllPartitionsAfterAnUpgradeAddsTopicIDs(t *testing.T) {
 		memnet.Of(t).Redirect(addr, upgraded.Addrs()[0])
 		time.Sleep(2 * options.WatchInterval)
 		leaves.Terminate()
-		share(t, partitions, stays)
+		waitForBalance(t, partitions, stays)
 		produced, lasts := 1, time.Duration(rounds.Count(300, 10))*time.Second
 		for end := time.Now().Add(lasts); time.Now().Before(end); produced++ {
 			upgraded.ProduceNumbered("t", partitions, produced, 1)
@@ -364,7 +366,7 @@ func TestAWorkerRecordsAllPartitionsAfterAnUpgradeAddsTopicIDs(t *testing.T) {
 
 		next := upgraded.marshaler("c", defaultLease)
 		got := collect(t, upgraded.consumer(next, options, "t"))
-		share(t, partitions, next)
+		waitForBalance(t, partitions, next)
 		upgraded.ProduceNumbered("t", partitions, produced, 1)
 		time.Sleep(pace)
 		for p := range int32(partitions) {

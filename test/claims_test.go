@@ -207,7 +207,7 @@ func TestReleaseOfAConsumersClaimGoesToAnotherMember(t *testing.T) {
 		m1, m2 := b.marshaler("a"), b.marshaler("b")
 		c1 := b.consumer(m1, marshal.ConsumerOptions{DrainTimeout: time.Minute}, "t")
 		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "t"))
-		eventually(t, "each member to own two partitions", func() bool { return holds(m1) == 2 && holds(m2) == 2 })
+		eventually(t, "each member to own two partitions", func() bool { return claimCount(m1) == 2 && claimCount(m2) == 2 })
 		b.ProduceNumbered("t", 4, 0, 10) // Not earlier: the first member briefly owns every partition, and would read these.
 		claim := nextClaim(t, c1)
 		ms := take(t, claim, 8) // all in flight
@@ -219,7 +219,7 @@ func TestReleaseOfAConsumersClaimGoesToAnotherMember(t *testing.T) {
 		assert.ErrorIs(t, claim.Release(within(t, patience), 6), marshal.ErrClaimLost, "the claim has already ended")
 		assert.ErrorIs(t, claim.Progress(within(t, patience), 6), marshal.ErrClaimLost)
 		assert.True(t, testenv.IsClosed(claim.Draining()))
-		if holds(m1) != 1 {
+		if claimCount(m1) != 1 {
 			assert.GreaterOrEqual(t, time.Since(released), 900*time.Millisecond, "the partition must not return within a second")
 		}
 	})

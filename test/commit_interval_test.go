@@ -33,7 +33,7 @@ func newPacedWorker(t *testing.T, o marshal.ConsumerOptions) pacedWorker {
 func (pacedWorker) settle() { time.Sleep(2 * time.Second) }
 
 // recorded returns the partition's committed offset in the coordination topic.
-func (w pacedWorker) recorded() int64 { return positionOf(keyOf(w.m, "t", 0), 0) }
+func (w pacedWorker) recorded() int64 { return committedOffsetOf(partitionState(w.m, "t", 0), 0) }
 
 // heartbeats produces two messages a second for d, and returns how many heartbeats were written meanwhile.
 func (w pacedWorker) heartbeats(d time.Duration) (n int) {
@@ -42,7 +42,7 @@ func (w pacedWorker) heartbeats(d time.Duration) (n int) {
 		w.ProduceNumbered("t", 1, 0, 1)
 		time.Sleep(time.Second / 2)
 	}
-	for _, r := range w.log(w.looker(), testGroup) {
+	for _, r := range w.log(w.readOnlyCluster(), testGroup) {
 		if r.Offset > before && r.Kind == "heartbeat" {
 			n++
 		}
@@ -134,7 +134,7 @@ func TestALongCommitIntervalDelaysNoExplicitWrite(t *testing.T) {
 		"handover": func(ctx context.Context, w pacedWorker, _ *marshal.Message) error {
 			w.consumer(w.marshaler("b"), marshal.ConsumerOptions{}, "t")
 			_, err := w.admin().Drain(ctx, testGroup, "a", marshal.ControlOptions{})
-			eventually(w.t, "the handover", func() bool { return holderOf(w.m, "t", 0) == "b" })
+			eventually(w.t, "the handover", func() bool { return ownerOf(w.m, "t", 0) == "b" })
 			return err
 		},
 	} {
@@ -142,7 +142,7 @@ func TestALongCommitIntervalDelaysNoExplicitWrite(t *testing.T) {
 			w := newPacedWorker(t, marshal.ConsumerOptions{CommitInterval: time.Minute})
 			w.settle()
 			w.ProduceNumbered("t", 1, 1, 1)
-			held := hold(t, w.c, 2)
+			held := fetchUncommitted(t, w.c, 2)
 			require.NoError(t, w.c.CommitMessages(within(t, patience), held[0])) // restarts the heartbeat interval
 			require.NoError(t, held[1].Commit())
 			time.Sleep(2 * time.Second)
@@ -160,9 +160,9 @@ func TestALongCommitIntervalDelaysNoStallCheck(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		w := newPacedWorker(t, marshal.ConsumerOptions{CommitInterval: time.Minute, StallTimeout: time.Second})
 		w.settle()
-		hold(t, w.c, 1)
+		fetchUncommitted(t, w.c, 1)
 		time.Sleep(2100 * time.Millisecond)
-		assert.Positive(t, keyOf(w.m, "t", 0).Stalled)
+		assert.Positive(t, partitionState(w.m, "t", 0).Stalled)
 	})
 }
 

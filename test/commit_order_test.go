@@ -55,10 +55,10 @@ func TestUnusedClaimKeepsTheCommittedOffset(t *testing.T) {
 				x.Join("b")
 				end(x, k, x.Claim(k))
 				evictions.Remove()
-				eventually(t, "a free partition", func() bool { key := keyOf(watcher, "t", 0); return key.Instance == "" && key.Client == "b" })
+				eventually(t, "a free partition", func() bool { key := partitionState(watcher, "t", 0); return key.Instance == "" && key.Client == "b" })
 				p := b.marshaler("p") // This member replays the coordination topic.
 				for _, m := range []*marshal.Marshaler{watcher, p} {
-					assert.EqualValues(t, 500, keyOf(m, "t", 0).Next)
+					assert.EqualValues(t, 500, partitionState(m, "t", 0).Next)
 				}
 				c := b.consumer(p, marshal.ConsumerOptions{}, "t")
 				for want := int64(500); want < 510; want++ {
@@ -109,18 +109,18 @@ func TestRepeatedHandoversNeverLowerTheCommittedOffset(t *testing.T) {
 		o := marshal.ConsumerOptions{CommitInterval: 10 * time.Millisecond}
 		p := b.marshaler("p")
 		kp := collect(t, b.consumer(p, o, "t"))
-		eventually(t, "the first member to own both partitions", func() bool { return holds(p) == 2 })
+		eventually(t, "the first member to own both partitions", func() bool { return claimCount(p) == 2 })
 		written, others := 0, 0
 		for range 10 {
 			q := b.marshaler("q")
 			kq := collect(t, b.consumer(q, o, "t"))
-			eventually(t, "each member to own one partition", func() bool { return holds(p) == 1 && holds(q) == 1 })
+			eventually(t, "each member to own one partition", func() bool { return claimCount(p) == 1 && claimCount(q) == 1 })
 			b.ProduceNumbered("t", 2, written, 100)
 			written += 100
 			eventually(t, "all messages", func() bool { return kp.count()+others+kq.count() == 2*written })
 			q.Terminate()
 			others += kq.count()
-			eventually(t, "both partitions to return to the first member", func() bool { return holds(p) == 2 })
+			eventually(t, "both partitions to return to the first member", func() bool { return claimCount(p) == 2 })
 			b.ProduceNumbered("t", 2, written, 100)
 			written += 100
 			eventually(t, "all messages", func() bool { return kp.count()+others == 2*written })
@@ -165,7 +165,7 @@ func TestRegainedPartitionResumesWhereTheOtherOwnerStopped(t *testing.T) {
 			b.ProduceNumbered("t", 1, 100, 100)
 			eventually(t, "the second member to read the new messages", func() bool { return kq.count() == 100 })
 			b.Faults().Clear()
-			eventually(t, "the first member to rejoin", func() bool { return alive(q) == 2 })
+			eventually(t, "the first member to rejoin", func() bool { return memberCount(q) == 2 })
 			q.Terminate()
 			b.ProduceNumbered("t", 1, 200, 100)
 			eventually(t, "the first member to read the new messages", func() bool { return kp.count() == 200 })
@@ -255,7 +255,7 @@ func TestConcurrentCommitsAndFlushesNeverLowerTheOffset(t *testing.T) {
 		}
 
 		// The rest is committed while a heartbeat and a commit to Kafka get no response.
-		rest := hold(t, c, 200)
+		rest := fetchUncommitted(t, c, 200)
 		heartbeats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Freeze})
 		commits := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.OffsetCommit}, Do: testutil.Freeze})
 		began := time.Now()
@@ -266,7 +266,7 @@ func TestConcurrentCommitsAndFlushesNeverLowerTheOffset(t *testing.T) {
 		}
 		close(work)
 		wg.Wait()
-		assert.Less(t, time.Since(began), bound, "no Commit waits for a request to time out")
+		assert.Less(t, time.Since(began), timeSlack, "no Commit waits for a request to time out")
 		heartbeats.Remove()
 		commits.Remove()
 		stop()

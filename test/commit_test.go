@@ -45,7 +45,7 @@ func TestFlushSucceedsOnlyOnceTheOffsetIsDurable(t *testing.T) {
 			}
 			require.NoError(t, active.Wait(within(t, patience), 1), "a background commit must have hit the fault")
 			if slices.Equal(f.Keys, []kmsg.Key{kmsg.OffsetCommit}) {
-				eventually(t, "the offset in the coordination topic", func() bool { return keyOf(m, "t", 0).Next == 10 })
+				eventually(t, "the offset in the coordination topic", func() bool { return partitionState(m, "t", 0).Next == 10 })
 			}
 			err := c.Flush(within(t, 300*time.Millisecond))
 			require.ErrorIs(t, err, context.DeadlineExceeded)
@@ -59,11 +59,11 @@ func TestFlushSucceedsOnlyOnceTheOffsetIsDurable(t *testing.T) {
 			require.ErrorContains(t, err, want)
 			active.Remove()
 			require.NoError(t, c.Flush(within(t, patience)), "the write must be retried")
-			require.EqualValues(t, 10, keyOf(m, "t", 0).Next)
+			require.EqualValues(t, 10, partitionState(m, "t", 0).Next)
 			require.EqualValues(t, 10, b.CommittedSum("t", 1))
 			b.crash(m)
 			reader := b.marshaler("b")
-			assert.EqualValues(t, 10, keyOf(reader, "t", 0).Next, "the next member must see the flushed offset")
+			assert.EqualValues(t, 10, partitionState(reader, "t", 0).Next, "the next member must see the flushed offset")
 			b.Faults().Clear()
 		})
 	}
@@ -104,7 +104,7 @@ func twoPartitionsInFlight(t *testing.T) (*testEnv, *marshal.Consumer, [2][]*mar
 	b.ProduceNumbered("t", 2, 0, 10)
 	c := b.consumer(b.marshaler("a", marshal.WithLease(marshal.LeaseTTL, 0)), marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "t")
 	var ms [2][]*marshal.Message
-	for _, m := range hold(t, c, 20) {
+	for _, m := range fetchUncommitted(t, c, 20) {
 		ms[m.Partition] = append(ms[m.Partition], m)
 	}
 	return b, c, ms
@@ -157,7 +157,7 @@ func TestCommitWithALostClaimAmongLiveOnes(t *testing.T) {
 		ctx := within(t, patience)
 		require.NoError(t, c.Seek(ctx, "t", 1, 0))
 		<-ms[1][0].Context().Done()
-		hold(t, c, 10)
+		fetchUncommitted(t, c, 10)
 		assert.ErrorIs(t, commitAsBatch(ms[0][0], ms[1][0]), marshal.ErrClaimLost)
 		assert.Equal(t, [2]int64{0, 0}, committedOffsetsOfBoth(c), "a Batch is refused as a whole")
 		assert.ErrorIs(t, c.CommitMessages(ctx, ms[1][0], ms[0][0]), marshal.ErrClaimLost)

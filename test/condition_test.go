@@ -60,7 +60,7 @@ func TestConditionsOfAChannelConsumerReachALateObserver(t *testing.T) {
 		b.expireHistory(m)
 		b.AppendRecords(wire.AppendRecord(nil, &lease.Record{Kind: lease.KindProbe, Probe: lease.Probe{Nonce: 1, WantsBase: true}}))
 		observer := b.observer()
-		observed := func() marshal.State { return sees(observer, testGroup) }
+		observed := func() marshal.State { return groupState(observer, testGroup) }
 		assert.Equal(t, stalled, awaitCondition(t, observed, 0, marshal.ConditionStalled))
 		require.NoError(t, stuck.Commit())
 		collect(t, c)

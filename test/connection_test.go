@@ -250,7 +250,7 @@ func TestThrottledHeartbeatArrivesInTime(t *testing.T) {
 			const ttl = 3 * testTTL
 			m := b.marshaler("a", marshal.WithLogger(log), marshal.WithLease(ttl, 0))
 			k := collect(t, b.consumer(m, marshal.ConsumerOptions{CommitInterval: 50 * time.Millisecond}, "t"))
-			eventually(t, "all claims", func() bool { return holds(m) == 4 })
+			eventually(t, "all claims", func() bool { return claimCount(m) == 4 })
 			before := epochs(m)
 			f := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: effect, Delay: ttl / 4})
 			leaseStayedValid := true

@@ -48,7 +48,7 @@ func TestGroupRecoversFromRecreatedCoordinationTopic(t *testing.T) {
 				ms = append(ms, m)
 				ks = append(ks, collect(t, b.consumer(m, marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t")))
 			}
-			share(t, 9, ms...)
+			waitForBalance(t, 9, ms...)
 			eventually(t, "all messages", func() bool { return count() >= 450 })
 			eventually(t, "offsets in kafka", func() bool { return b.CommittedSum("t", 9) == 450 })
 			before := count()
@@ -59,13 +59,13 @@ func TestGroupRecoversFromRecreatedCoordinationTopic(t *testing.T) {
 			}
 			require.NoError(t, b.CreateTopic(marshal.MarshalTopic, 32, nil))
 			eventually(t, "the claims to end", func() bool { return ms[0].State().Offset < 0 || len(ms[0].State().Instances) < 3 })
-			share(t, 9, ms...)
+			waitForBalance(t, 9, ms...)
 			b.ProduceNumbered("t", 9, 50, 10)
 			eventually(t, "the new messages", func() bool { return count() >= before+90 })
 			assert.Equal(t, before+90, count(), "the committed offsets must survive")
 			last := b.marshaler("d") // This member has never seen the old topic.
 			b.consumer(last, marshal.ConsumerOptions{}, "t")
-			share(t, 9, append(ms, last)...)
+			waitForBalance(t, 9, append(ms, last)...)
 			eventually(t, "all members to have the same world state", func() bool {
 				for _, m := range ms {
 					if !reflect.DeepEqual(m.State().Keys, last.State().Keys) {
@@ -115,7 +115,7 @@ func TestGarbageInTheCoordinationTopicChangesNothing(t *testing.T) {
 		m1, m2 := b.marshaler("a", marshal.WithLogger(log)), b.marshaler("b")
 		b.consumer(m1, marshal.ConsumerOptions{}, "t")
 		b.consumer(m2, marshal.ConsumerOptions{}, "t")
-		share(t, 4, m1, m2)
+		waitForBalance(t, 4, m1, m2)
 		for _, v := range b.Records()[len(garbage())+8:] {
 			b.AppendRecords(v, v[:len(v)/2], v[:len(v)-1], append(bytes.Clone(v), 0xff)) // each valid record again: unchanged, truncated and extended
 		}
@@ -125,9 +125,9 @@ func TestGarbageInTheCoordinationTopicChangesNothing(t *testing.T) {
 		everywhere()
 		began := time.Now()
 		m3 := b.marshaler("c")
-		assert.Less(t, time.Since(began), bound, "garbage at the end of the shard must not delay a join")
+		assert.Less(t, time.Since(began), timeSlack, "garbage at the end of the shard must not delay a join")
 		b.consumer(m3, marshal.ConsumerOptions{}, "t")
-		share(t, 4, m1, m2, m3)
+		waitForBalance(t, 4, m1, m2, m3)
 		eventually(t, "all members to have the same world state", func() bool {
 			s := m3.State()
 			return reflect.DeepEqual(m1.State().Keys, s.Keys) && reflect.DeepEqual(m2.State().Keys, s.Keys)
@@ -141,21 +141,21 @@ func TestGarbageInTheCoordinationTopicChangesNothing(t *testing.T) {
 // uses it.
 func TestExtraCoordinationTopicPartitionsChangeNothing(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		r := newTrial(t, newEnv(t))
+		r := newCheckedRun(t, newEnv(t))
 		require.NoError(t, r.CreateTopic("t", 12, nil))
 		require.NoError(t, r.CreateTopic(marshal.MarshalTopic, 4, map[string]string{"message.timestamp.type": "LogAppendTime"}))
 		m1, m2 := r.marshaler("a"), r.marshaler("b")
 		assert.Len(t, r.Kfake().PartitionInfos(marshal.MarshalTopic), 32)
 		r.watch("a", r.consumer(m1, marshal.ConsumerOptions{}, "t"), time.Microsecond)
 		r.watch("b", r.consumer(m2, marshal.ConsumerOptions{}, "t"), time.Microsecond)
-		share(t, 12, m1, m2)
+		waitForBalance(t, 12, m1, m2)
 		r.produce("t", 12, 50)
 		r.read()
 		before := m1.State().Keys
 		r.AddPartitions(marshal.MarshalTopic, 48)
 		m3 := r.marshaler("c")
 		r.watch("c", r.consumer(m3, marshal.ConsumerOptions{}, "t"), time.Microsecond)
-		share(t, 12, m1, m2, m3)
+		waitForBalance(t, 12, m1, m2, m3)
 		moved := 0
 		for i, k := range m3.State().Keys {
 			if k.Epoch != before[i].Epoch {
@@ -164,7 +164,7 @@ func TestExtraCoordinationTopicPartitionsChangeNothing(t *testing.T) {
 		}
 		assert.Equal(t, 4, moved, "only the new member's partitions may move")
 		r.produce("t", 12, 50)
-		r.judge()
+		r.verify()
 	})
 }
 
@@ -221,7 +221,7 @@ func TestInvisibleTailOfShardDoesNotBlockJoining(t *testing.T) {
 				b := newEnv(t, "t")
 				m := b.marshaler("a")
 				b.consumer(m, marshal.ConsumerOptions{}, "t")
-				eventually(t, "all claims", func() bool { return holds(m) == 4 })
+				eventually(t, "all claims", func() bool { return claimCount(m) == 4 })
 				if alone {
 					m.Terminate()
 				}
@@ -230,9 +230,9 @@ func TestInvisibleTailOfShardDoesNotBlockJoining(t *testing.T) {
 				m2 := b.marshaler("b")
 				b.consumer(m2, marshal.ConsumerOptions{}, "t")
 				if alone {
-					share(t, 4, m2)
+					waitForBalance(t, 4, m2)
 				} else {
-					share(t, 4, m, m2)
+					waitForBalance(t, 4, m, m2)
 				}
 				assert.Less(t, time.Since(began), 5*time.Second)
 			})
@@ -249,7 +249,7 @@ func TestShardTruncatedDuringReplayDoesNotBlockJoining(t *testing.T) {
 			b := newEnv(t, "t")
 			m := b.marshaler("a")
 			b.consumer(m, marshal.ConsumerOptions{}, "t")
-			eventually(t, "all claims", func() bool { return holds(m) == 4 })
+			eventually(t, "all claims", func() bool { return claimCount(m) == 4 })
 			m.Terminate()
 			var ended atomic.Bool
 			b.Kfake().ControlKey(int16(kmsg.ListOffsets), func(kr kmsg.Request) (kmsg.Response, error, bool) {
@@ -272,7 +272,7 @@ func TestShardTruncatedDuringReplayDoesNotBlockJoining(t *testing.T) {
 			assert.Less(t, time.Since(began), 5*time.Second)
 			require.True(t, ended.Load(), "the member must have received the fake end offset")
 			b.consumer(next, marshal.ConsumerOptions{}, "t")
-			eventually(t, "all claims", func() bool { return holds(next) == 4 })
+			eventually(t, "all claims", func() bool { return claimCount(next) == 4 })
 		})
 	}
 }
@@ -284,12 +284,12 @@ func TestMemberBehindShardStartDiscardsWorldStateAndRejoins(t *testing.T) {
 		m1, m2 := b.marshaler("a"), b.marshaler("b")
 		c1 := b.consumer(m1, marshal.ConsumerOptions{}, "t")
 		k1, k2 := collect(t, c1), collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "t"))
-		share(t, 4, m1, m2)
+		waitForBalance(t, 4, m1, m2)
 		at := slices.IndexFunc(m1.State().Instances, func(i marshal.InstanceState) bool { return i.Client == "a" })
 		before := m1.State().Instances[at].Instance
 		eventually(t, "all messages", func() bool { return k1.count()+k2.count() >= 200 })
 		f := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Reads, Do: testutil.Cut})
-		eventually(t, "the second member to own all partitions", func() bool { return holds(m2) == 4 })
+		eventually(t, "the second member to own all partitions", func() bool { return claimCount(m2) == 4 })
 		_, end, err := b.Offsets(marshal.MarshalTopic, lease.ShardOf(testGroup))
 		require.NoError(t, err)
 		require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, lease.ShardOf(testGroup), end))
@@ -299,12 +299,12 @@ func TestMemberBehindShardStartDiscardsWorldStateAndRejoins(t *testing.T) {
 			return !slices.ContainsFunc([]int32{0, 1, 2, 3}, func(p int32) bool { return !slices.Contains(k2.offsets("t", p), 59) })
 		})
 		f.Remove()
-		eventually(t, "the first member to rejoin", func() bool { return alive(m1) == 2 && alive(m2) == 2 })
+		eventually(t, "the first member to rejoin", func() bool { return memberCount(m1) == 2 && memberCount(m2) == 2 })
 		assert.Equal(t, was, k1.count(), "nothing may be delivered under the discarded world state")
-		for _, r := range b.log(b.looker(), testGroup) {
+		for _, r := range b.log(b.readOnlyCluster(), testGroup) {
 			assert.NotEqual(t, before, r.Instance, "the old instance must write nothing more: %s", r.Text)
 		}
-		share(t, 4, m1, m2)
+		waitForBalance(t, 4, m1, m2)
 		b.ProduceNumbered("t", 4, 60, 10)
 		eventually(t, "the first member to receive messages again", func() bool { return k1.count() > was && k1.count()+k2.count() >= 280 })
 	})
@@ -315,14 +315,14 @@ func TestJoinAfterRetentionStartsFromALiveMembersSnapshot(t *testing.T) {
 		b := newEnv(t, "t")
 		m1 := b.marshaler("a")
 		b.consumer(m1, marshal.ConsumerOptions{}, "t")
-		eventually(t, "all claims", func() bool { return holds(m1) == 4 })
+		eventually(t, "all claims", func() bool { return claimCount(m1) == 4 })
 		b.expireHistory(m1)
 		m2 := b.marshaler("b")
 		b.consumer(m2, marshal.ConsumerOptions{}, "t")
-		share(t, 4, m1, m2)
+		waitForBalance(t, 4, m1, m2)
 		m3 := b.marshaler("c")
 		b.consumer(m3, marshal.ConsumerOptions{}, "t")
-		share(t, 4, m1, m2, m3)
+		waitForBalance(t, 4, m1, m2, m3)
 	})
 }
 
@@ -352,7 +352,7 @@ func TestNewerVersionRecordsFromNonMembersAreIgnored(t *testing.T) {
 		b := newEnv(t, "t")
 		m1 := b.marshaler("a")
 		b.consumer(m1, marshal.ConsumerOptions{}, "t")
-		eventually(t, "all claims", func() bool { return holds(m1) == 4 })
+		eventually(t, "all claims", func() bool { return claimCount(m1) == 4 })
 		before := m1.State().Keys
 		b.ExpectForeign("non-members write in a newer version")
 		for _, v := range b.Records() {
@@ -366,7 +366,7 @@ func TestNewerVersionRecordsFromNonMembersAreIgnored(t *testing.T) {
 		}
 		m2 := b.marshaler("b")
 		b.consumer(m2, marshal.ConsumerOptions{MaximumClaims: 1}, "t")
-		eventually(t, "the members to own three partitions and one", func() bool { return holds(m1) == 3 && holds(m2) == 1 })
+		eventually(t, "the members to own three partitions and one", func() bool { return claimCount(m1) == 3 && claimCount(m2) == 1 })
 		kept := 0
 		for i, k := range m2.State().Keys {
 			if k.Epoch == before[i].Epoch {
@@ -383,14 +383,14 @@ func TestMemberThatCanWriteButNotReadLosesItsPartitions(t *testing.T) {
 		b.ProduceNumbered("t", 4, 0, 10)
 		m1, m2 := b.marshaler("a"), b.marshaler("b")
 		k1, k2 := collect(t, b.consumer(m1, marshal.ConsumerOptions{}, "t")), collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "t"))
-		share(t, 4, m1, m2)
+		waitForBalance(t, 4, m1, m2)
 		f := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Reads, Do: testutil.Drop})
 		eventually(t, "the lease to expire", func() bool { return !leaseValid(m1) })
-		eventually(t, "the second member to own all partitions", func() bool { return holds(m2) == 4 })
+		eventually(t, "the second member to own all partitions", func() bool { return claimCount(m2) == 4 })
 		b.ProduceNumbered("t", 4, 10, 10)
 		eventually(t, "all messages", func() bool { return k1.count()+k2.count() >= 80 })
 		f.Remove()
-		eventually(t, "the first member to rejoin", func() bool { return alive(m1) == 2 && alive(m2) == 2 && leaseValid(m1) })
+		eventually(t, "the first member to rejoin", func() bool { return memberCount(m1) == 2 && memberCount(m2) == 2 && leaseValid(m1) })
 	})
 }
 

@@ -35,7 +35,7 @@ func TestMissingTopicIsCreatedExplicitlyOrNotAtAll(t *testing.T) {
 				_, err := marshal.Dial("a", b.Addrs(), b.network(), marshal.WithoutTopicCreation(), marshal.WithLogger(testutil.Logger(t)))
 				require.ErrorContains(t, err, marshal.MarshalTopic)
 				require.ErrorContains(t, err, "--partitions 32 --replication-factor 3 --config cleanup.policy=delete", "the error must say how to create the topic")
-				assert.Less(t, time.Since(began), bound)
+				assert.Less(t, time.Since(began), timeSlack)
 				assert.Empty(t, b.Kfake().PartitionInfos(marshal.MarshalTopic), "the topic must not have been created")
 			}
 			_, err := marshal.Dial("observer", b.Addrs(), b.network(), marshal.WithAllGroups(), marshal.WithLogger(testutil.Logger(t)))
@@ -59,7 +59,7 @@ func TestMissingTopicIsCreatedExplicitlyOrNotAtAll(t *testing.T) {
 			cons := b.consumer(m, marshal.ConsumerOptions{WatchInterval: 20 * time.Millisecond}, "data")
 			k := collect(t, cons)
 			eventually(t, "the state to explain why the topic is unclaimed", func() bool {
-				return keyOf(m, "data", -1).Why != "" || len(m.State().Keys) == 1 && m.State().Keys[0].Why != ""
+				return partitionState(m, "data", -1).Why != "" || len(m.State().Keys) == 1 && m.State().Keys[0].Why != ""
 			})
 			_, err = m.GetPartitionOffsets("data", 0)
 			require.Error(t, err)
@@ -177,7 +177,7 @@ func TestMissingPermissionIsNamedAndRetriedSlowly(t *testing.T) {
 			}
 			require.ErrorIs(t, err, marshal.ErrAuthorization)
 			assert.ErrorContains(t, err, c.says)
-			assert.Less(t, time.Since(begin), 2*time.Second+bound)
+			assert.Less(t, time.Since(begin), 2*time.Second+timeSlack)
 			assert.LessOrEqual(t, seen.Len(), 6)
 			a.grant(c.lacks)
 			m := a.marshaler("a", a.limited(), marshal.WithLogger(log))
@@ -218,7 +218,7 @@ func TestMissingPermissionIsNamedAndRetriedSlowly(t *testing.T) {
 			a.grant(c.lacks)
 			a.ProduceNumbered("t", 4, 10, 5)
 			eventually(t, "all messages to be committed", func() bool {
-				return keyOf(m, "t", 3).Next == wantEndOffset(c.stops) && a.CommittedSum("t", 4) == 4*wantEndOffset(c.stops)
+				return partitionState(m, "t", 3).Next == wantEndOffset(c.stops) && a.CommittedSum("t", 4) == 4*wantEndOffset(c.stops)
 			})
 		})
 	}
@@ -253,10 +253,10 @@ func TestRecordsWithUnknownFieldsKeepTheirAuthorsClaims(t *testing.T) {
 		late := b.marshaler("b")
 		b.consumer(late, marshal.ConsumerOptions{GreedyClaims: true}, "t")
 		for _, of := range []*marshal.Marshaler{m, late} {
-			eventually(t, "the other partitions to be claimed", func() bool { return holderOf(of, "t", 2) != "" && holderOf(of, "t", 3) != "" })
+			eventually(t, "the other partitions to be claimed", func() bool { return ownerOf(of, "t", 2) != "" && ownerOf(of, "t", 3) != "" })
 			testenv.WaitTicks(t, 1, testTTL/5)
-			assert.Equal(t, "later", holderOf(of, "t", 0))
-			assert.Equal(t, "later", holderOf(of, "t", 1))
+			assert.Equal(t, "later", ownerOf(of, "t", 0))
+			assert.Equal(t, "later", ownerOf(of, "t", 1))
 		}
 	})
 }
@@ -273,7 +273,7 @@ func TestGroupDetectsCompactedCoordinationTopicAndConverges(t *testing.T) {
 		m1, m2 := b.marshaler("a"), b.marshaler("b")
 		o := marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}
 		k1, k2 := collect(t, b.consumer(m1, o, "t")), collect(t, b.consumer(m2, o, "t"))
-		share(t, 4, m1, m2)
+		waitForBalance(t, 4, m1, m2)
 		eventually(t, "all messages", func() bool { return k1.count()+k2.count() >= 40 && b.CommittedSum("t", 4) == 40 })
 		_, end, err := b.Offsets(marshal.MarshalTopic, lease.ShardOf(testGroup))
 		require.NoError(t, err)
@@ -284,8 +284,8 @@ func TestGroupDetectsCompactedCoordinationTopicAndConverges(t *testing.T) {
 		m3 := b.marshaler("c")
 		k3 := collect(t, b.consumer(m3, o, "t"))
 		events.wait(t, marshal.HistoryDiffers)
-		eventually(t, "all members to see each other again", func() bool { return alive(m1) == 3 && alive(m2) == 3 && alive(m3) == 3 })
-		share(t, 4, m1, m2, m3)
+		eventually(t, "all members to see each other again", func() bool { return memberCount(m1) == 3 && memberCount(m2) == 3 && memberCount(m3) == 3 })
+		waitForBalance(t, 4, m1, m2, m3)
 		b.ProduceNumbered("t", 4, 10, 10)
 		eventually(t, "the new messages", func() bool {
 			n := map[string]bool{}

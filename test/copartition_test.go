@@ -137,7 +137,7 @@ func TestCoPartitionDrainsASetOfWhichOnePartitionIsPaused(t *testing.T) {
 		awaitSets(t, 3, 6, second)
 		b.ProduceNumbered("u", 1, 1, 1)
 		b.WaitCommitted("u", 0, 2)
-		assert.Less(t, keyOf(second, "t", 0).Next, int64(1), "the partition must stay paused")
+		assert.Less(t, partitionState(second, "t", 0).Next, int64(1), "the partition must stay paused")
 		operator.resume(0)
 		b.WaitCommitted("t", 0, 1)
 	})
@@ -156,12 +156,12 @@ func TestCoPartitionRejectsUnequalTopicsAndConflictingOptions(t *testing.T) {
 			assert.ErrorContains(t, err, text)
 		}
 		b.consumer(m, coPartition, "left", "missing", "right")
-		eventually(t, "the existing topics are claimed", func() bool { return holds(m) == 4 })
+		eventually(t, "the existing topics are claimed", func() bool { return claimCount(m) == 4 })
 	})
 }
 
 // awaitSetProblem waits until Healthy, State and an event all have the text.
-func awaitSetProblem(t *testing.T, m *marshal.Marshaler, events *ear, text string) {
+func awaitSetProblem(t *testing.T, m *marshal.Marshaler, events *eventRecorder, text string) {
 	t.Helper()
 	eventually(t, text, func() bool {
 		return strings.Contains(fmt.Sprint(m.Healthy()), text) && strings.Contains(fmt.Sprint(m.State().Notices), text) &&
@@ -178,7 +178,7 @@ func TestCoPartitionReportsConflictsAndRecovers(t *testing.T) {
 		plain := b.consumer(other, marshal.ConsumerOptions{}, "left", "right")
 		awaitSetProblem(t, m, events, "subscribes to left without CoPartition")
 		assert.Equal(t, "b", events.wait(t, marshal.BalancingChanged).Client)
-		share(t, 6, m, other)
+		waitForBalance(t, 6, m, other)
 
 		plain.Terminate(true)
 		b.consumer(other, coPartition, "left", "right")
@@ -215,7 +215,7 @@ func TestCoPartitionFollowsGrowthAndATopicPattern(t *testing.T) {
 		requireRead("right", 1)
 
 		require.NoError(t, b.DeleteTopic("extra"))
-		eventually(t, "the topic is dropped", func() bool { return holds(m)+holds(other) == 6 && m.Healthy() == nil })
+		eventually(t, "the topic is dropped", func() bool { return claimCount(m)+claimCount(other) == 6 && m.Healthy() == nil })
 		requireRead("left", 0)
 	})
 }
@@ -236,14 +236,14 @@ func TestCoPartitionMovesAPoisonedSetOnce(t *testing.T) {
 			})
 		}
 		awaitSets(t, 3, 6, members...)
-		first := holderOf(members[0], "left", 0)
+		first := ownerOf(members[0], "left", 0)
 		b.ProduceNumbered("right", 1, 0, 1)
 		eventually(t, "the message stalls a second member", func() bool { return seen.Has("warning", "another member already stalled") })
 		b.ProduceNumbered("left", 1, 0, 1)
 		b.WaitCommitted("left", 0, 1)
 		eventually(t, "the whole set has moved", func() bool {
-			second := holderOf(members[0], "left", 0)
-			return second != first && second == holderOf(members[0], "right", 0)
+			second := ownerOf(members[0], "left", 0)
+			return second != first && second == ownerOf(members[0], "right", 0)
 		})
 		assert.EqualValues(t, 2, visits.Load())
 	})

@@ -104,7 +104,7 @@ func TestEmitFailsOutsideAHandler(t *testing.T) {
 		require.NoError(t, err)
 		m := b.marshaler("other")
 		c := b.consumer(m, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "t")
-		fetched := hold(t, c, 1)[0]
+		fetched := fetchUncommitted(t, c, 1)[0]
 		m.Terminate()
 		for _, m := range []*marshal.Message{nil, read, fetched} {
 			assert.ErrorContains(t, m.Emit(marshal.Output{Topic: "out"}), "only in a handler")
@@ -149,7 +149,7 @@ func TestHandoverWaitsForEmittedOutputsAndRepeatsNone(t *testing.T) {
 		old := b.runWorker("a", endlessDrain, marshal.RunOptions{}, forward)
 		old.awaitHandled(100)
 		next := b.runWorker("b", quickCommits, marshal.RunOptions{}, forward)
-		eventually(t, "both members", func() bool { return alive(old.m) == 2 })
+		eventually(t, "both members", func() bool { return memberCount(old.m) == 2 })
 		writes := failing.Hits()
 		old.cancel()
 		eventually(t, "retries during the drain", func() bool { return failing.Hits() >= writes+3*outPartitions })

@@ -105,14 +105,14 @@ func handOverDuringEndTxn(t *testing.T, b *testEnv) {
 	old := b.runWorker("a", marshal.ConsumerOptions{ExactlyOnce: true, DrainTimeout: 10 * time.Millisecond}, marshal.RunOptions{}, emitOffset)
 	b.awaitCheckpoint(0)
 	successor := b.runWorker("b", once, marshal.RunOptions{}, emitOffset)
-	if share(t, 1, old.m, successor.m); holds(old.m) == 0 {
+	if waitForBalance(t, 1, old.m, successor.m); claimCount(old.m) == 0 {
 		old, successor = successor, old
 	}
 	held := b.Faults().Add(testutil.Fault{Client: old.m.ClientID(), Keys: endTxn, Do: testutil.Freeze})
 	b.produceKeys(0, "a")
 	require.NoError(t, held.Wait(within(t, patience), 1))
 	old.cancel()
-	eventually(t, "the handover", func() bool { return holds(successor.m) == 1 })
+	eventually(t, "the handover", func() bool { return claimCount(successor.m) == 1 })
 	waitBrieflyFor(func() bool { return successor.Stats().Handled > 0 })
 	held.Remove()
 	successor.awaitPosition(1)

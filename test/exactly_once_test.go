@@ -198,7 +198,7 @@ func TestExactlyOnceWithAFailingKeyAHandoverAndAKill(t *testing.T) {
 		eventually(t, "the first commit", func() bool { return first.Stats().Handled > 0 })
 		produce()
 		second := b.runWorker("b", once, marshal.RunOptions{}, handler)
-		share(t, partitions, first.m, second.m)
+		waitForBalance(t, partitions, first.m, second.m)
 
 		unanswered := b.Faults().Add(testutil.Fault{Client: "a", Keys: endTxn, Do: testutil.LoseAnswers})
 		produce()
@@ -266,7 +266,7 @@ func TestExactlyOnceAfterEachKindOfSeek(t *testing.T) {
 	forget := func(b *testEnv) { require.NoError(b.t, b.RecreateTopic(marshal.MarshalTopic, lease.Shards, nil)) }
 	evict := func(b *testEnv) {
 		m := b.marshaler("bystander")
-		eventually(b.t, "the eviction", func() bool { return alive(m) == 1 })
+		eventually(b.t, "the eviction", func() bool { return memberCount(m) == 1 })
 		m.Terminate()
 	}
 	for name, test := range map[string]struct {

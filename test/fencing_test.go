@@ -24,7 +24,7 @@ func TestCommitMessagesFailsForAnOwnerEvictedWhileFrozen(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 1)
 		c := b.consumer(b.marshaler("p"), marshal.ConsumerOptions{}, "t")
-		msg := hold(t, c, 1)[0]
+		msg := fetchUncommitted(t, c, 1)[0]
 		frozen := b.Faults().Add(testutil.Fault{Client: "p", Do: testutil.Freeze})
 		k := collect(t, b.consumer(b.marshaler("q", unhurried), marshal.ConsumerOptions{}, "t"))
 		eventually(t, "the new owner to get the message", func() bool { return k.count() == 1 })
@@ -82,7 +82,9 @@ func TestLateRecordsOfAFormerOwnerChangeNothing(t *testing.T) {
 			byP.Remove()
 			byQ.Remove()
 			if how == "the owner was evicted" {
-				eventually(t, "the eviction", func() bool { return keyOf(p, "t", 0).Next == 100 && alive(p) == 2 && alive(q) == 2 })
+				eventually(t, "the eviction", func() bool {
+					return partitionState(p, "t", 0).Next == 100 && memberCount(p) == 2 && memberCount(q) == 2
+				})
 			} else {
 				l.a.ReleaseAt(k, l.epochA, 110)
 			}
@@ -94,7 +96,7 @@ func TestLateRecordsOfAFormerOwnerChangeNothing(t *testing.T) {
 				for _, i := range m.State().Instances {
 					if i.Client == "b" {
 						i.Silent = 0 // Silent grows with time.
-						return keyOf(m, "t", 0), i
+						return partitionState(m, "t", 0), i
 					}
 				}
 				require.Fail(t, "member b is not in the state")
@@ -150,7 +152,7 @@ func TestSkewedRecordTimestampsDoNotAffectLeases(t *testing.T) {
 				<-tick.C
 				renewed = time.Now()
 				a.Heartbeat()
-				require.Equal(t, epoch, keyOf(q, "t", 0).Epoch)
+				require.Equal(t, epoch, partitionState(q, "t", 0).Epoch)
 			}
 			eventually(t, "the new owner to read the messages", func() bool { return k.count() == 10 })
 			assert.GreaterOrEqual(t, time.Since(renewed), a.TTL, "the eviction must wait for a full lease on the evicting member's clock")
@@ -172,12 +174,12 @@ func TestWorkerDeliversNothingOnceItsLeaseHasExpired(t *testing.T) {
 		"writes get no response":         {Do: testutil.LoseAnswers, Keys: testutil.Writes},
 	}, "frozen", "reads are dropped", "writes get no response") {
 		simulateSubtest(t, name, func(t *testing.T) {
-			r := newTrial(t, newEnv(t, "t"))
+			r := newCheckedRun(t, newEnv(t, "t"))
 			m1, m2 := r.marshaler("a"), r.marshaler("b")
 			o := marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}
 			w1 := r.watch("a", r.consumer(m1, o, "t"), 2*time.Millisecond) // This pace always leaves messages to deliver.
 			r.watch("b", r.consumer(m2, o, "t"), 500*time.Microsecond)
-			share(t, 4, m1, m2)
+			waitForBalance(t, 4, m1, m2)
 			r.produce("t", 4, 1000)
 			eventually(t, "messages from both of the first member's partitions", func() bool {
 				w1.mu.Lock()
@@ -190,15 +192,15 @@ func TestWorkerDeliversNothingOnceItsLeaseHasExpired(t *testing.T) {
 			if name == "writes get no response" { // Its heartbeats arrive, so it keeps its lease.
 				require.NoError(t, active.Wait(within(t, patience), 1))
 			} else {
-				eventually(t, "the second member to own all partitions", func() bool { return holds(m2) == 4 })
+				eventually(t, "the second member to own all partitions", func() bool { return claimCount(m2) == 4 })
 			}
 			r.produce("t", 4, 200)
 			r.read()
 			active.Remove()
 			w1.log.Note(testutil.Woken)
-			eventually(t, "both members to have valid leases again", func() bool { return alive(m1) == 2 && alive(m2) == 2 && leaseValid(m1) && leaseValid(m2) })
+			eventually(t, "both members to have valid leases again", func() bool { return memberCount(m1) == 2 && memberCount(m2) == 2 && leaseValid(m1) && leaseValid(m2) })
 			r.produce("t", 4, 50)
-			r.judge()
+			r.verify()
 		})
 	}
 }

@@ -40,7 +40,7 @@ func TestSuspendedOwnerDeliversNothingAfterResuming(t *testing.T) {
 			b.ProduceNumbered("t", 1, 499, 1)
 			lowest := int64(-1) // the child may have been stopped before it recorded an offset
 			assertOffsetNotLower := func() {
-				next := keyOf(q, "t", 0).Next
+				next := partitionState(q, "t", 0).Next
 				assert.GreaterOrEqual(t, next, lowest, "the committed offset must not decrease")
 				lowest = next
 			}
@@ -48,7 +48,7 @@ func TestSuspendedOwnerDeliversNothingAfterResuming(t *testing.T) {
 
 			resumed := testutil.Now()
 			x.signal(syscall.SIGCONT)
-			eventually(t, "the child process to rejoin", func() bool { assertOffsetNotLower(); return alive(q) == 2 })
+			eventually(t, "the child process to rejoin", func() bool { assertOffsetNotLower(); return memberCount(q) == 2 })
 			require.NoError(t, x.Hurry())
 			q.Terminate()
 			b.ProduceNumbered("t", 1, 500, 50)
@@ -81,8 +81,8 @@ func TestReleaseByFormerOwnerFreesNothing(t *testing.T) {
 			eventually(t, "the new owner to read all messages", func() bool { n := len(kq.offsets("t", 0)); return n > 0 && kq.offsets("t", 0)[n-1] == 99 })
 			r := b.marshaler("r", unhurried)
 			kr := collect(t, b.consumer(r, marshal.ConsumerOptions{GreedyClaims: true}, "t")) // This member would claim a free partition at once.
-			eventually(t, "the third member to join", func() bool { return alive(r) == 2 })
-			held := keyOf(q, "t", 0)
+			eventually(t, "the third member to join", func() bool { return memberCount(r) == 2 })
+			held := partitionState(q, "t", 0)
 			require.NotEmpty(t, held.Instance)
 			x.signal(syscall.SIGTERM) // The signal is delivered when the process resumes.
 			x.signal(syscall.SIGCONT)
@@ -93,7 +93,7 @@ func TestReleaseByFormerOwnerFreesNothing(t *testing.T) {
 			assert.Len(t, ends, 1, "the lost claim must not also be released")
 			b.ProduceNumbered("t", 1, 100, 20)
 			eventually(t, "the new owner to read the new messages", func() bool { n := len(kq.offsets("t", 0)); return kq.offsets("t", 0)[n-1] == 119 })
-			now := keyOf(q, "t", 0)
+			now := partitionState(q, "t", 0)
 			assert.Equal(t, []any{held.Instance, held.Epoch}, []any{now.Instance, now.Epoch}, "the new owner must keep its claim")
 			assert.Zero(t, kr.count(), "the third member must get no messages")
 		})

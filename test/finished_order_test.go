@@ -108,7 +108,7 @@ func TestDroppedFinishedRangesDoNotReturnAfterACrash(t *testing.T) {
 			heal := doubt(a.testEnv)
 			m, options := a.marshaler("b"), withRanges(false)
 			options.CommitInterval = time.Minute
-			repeated := hold(t, a.consumer(m, options, "t"), 2)
+			repeated := fetchUncommitted(t, a.consumer(m, options, "t"), 2)
 			require.EqualValues(t, 3, repeated[1].Offset)
 			a.crash(m)
 			heal()

@@ -108,7 +108,7 @@ func TestFinishedRangesReachTheNextOwner(t *testing.T) {
 	for name, move := range map[string]func(t *testing.T, a rangesOwner, whole bool) *marshal.Consumer{
 		"handover": func(t *testing.T, a rangesOwner, whole bool) *marshal.Consumer {
 			next := a.nextOwner("b", whole)
-			eventually(t, "both members", func() bool { return alive(a.m) == 2 })
+			eventually(t, "both members", func() bool { return memberCount(a.m) == 2 })
 			a.m.Terminate()
 			return next
 		},
@@ -129,7 +129,7 @@ func TestFinishedRangesReachTheNextOwner(t *testing.T) {
 		"through an owner without the option": func(t *testing.T, a rangesOwner, whole bool) *marshal.Consumer {
 			a.m.Terminate()
 			between := a.nextOwner("b", whole)
-			hold(t, between, 1)
+			fetchUncommitted(t, between, 1)
 			require.True(t, between.Terminate(true))
 			return a.nextOwner("c", whole)
 		},

@@ -27,12 +27,12 @@ func TestLateRecordsOfMembersAreNotForeign(t *testing.T) {
 		m := b.marshaler("a", marshal.WithLogger(log))
 		left := b.marshaler("b")
 		b.consumer(left, marshal.ConsumerOptions{}, "t")
-		eventually(t, "claims", func() bool { return holds(left) == 4 })
+		eventually(t, "claims", func() bool { return claimCount(left) == 4 })
 		of := b.Records()
 		left.Terminate()
 		parked := b.marshaler("c")
 		c := b.consumer(parked, marshal.ConsumerOptions{RestartGrace: time.Minute}, "t")
-		eventually(t, "claims", func() bool { return holds(parked) == 4 })
+		eventually(t, "claims", func() bool { return claimCount(parked) == 4 })
 		require.True(t, c.Terminate(false))
 		parked.Terminate()
 		of = append(of, b.Records()...)
@@ -60,7 +60,7 @@ func TestAMembersOwnRecordsAfterItsLeaveAreNotForeign(t *testing.T) {
 		}
 		for i := range 10 {
 			first, second := start("a"), start("b")
-			share(t, 4, first, second)
+			waitForBalance(t, 4, first, second)
 			time.Sleep(2 * time.Second)
 			go first.Terminate()
 			time.Sleep(time.Duration(i) * 200 * time.Millisecond)
@@ -71,12 +71,12 @@ func TestAMembersOwnRecordsAfterItsLeaveAreNotForeign(t *testing.T) {
 	})
 }
 
-// target is a running group of two members, to whose coordination topic a test writes hostile records.
+// hostileEnv is a running group of two members, to whose coordination topic a test writes hostile records.
 // Each partition starts with 10 messages, which the group has read.
-type target struct {
+type hostileEnv struct {
 	*testEnv
 	m, other *marshal.Marshaler
-	ear      *ear
+	events   *eventRecorder
 	log      *testenv.Logs
 	ca       *marshal.Consumer // m's consumer
 	a, b     *collector
@@ -87,22 +87,22 @@ type target struct {
 // pauses of a busy machine.
 var unhurried = marshal.WithLease(10*time.Second, 300*time.Millisecond)
 
-func newTarget(t *testing.T, options ...marshal.Option) *target {
+func newHostileEnv(t *testing.T, options ...marshal.Option) *hostileEnv {
 	t.Helper()
 	b := newEnv(t, "t")
 	log, seen := testenv.CaptureLogs(t)
-	x := &target{testEnv: b, m: b.marshaler("a", append(options, marshal.WithLogger(log))...), other: b.marshaler("b", options...), log: seen}
+	x := &hostileEnv{testEnv: b, m: b.marshaler("a", append(options, marshal.WithLogger(log))...), other: b.marshaler("b", options...), log: seen}
 	o := marshal.ConsumerOptions{CommitInterval: 50 * time.Millisecond}
 	x.ca = b.consumer(x.m, o, "t")
 	x.a, x.b = collect(t, x.ca), collect(t, b.consumer(x.other, o, "t"))
-	share(t, 4, x.m, x.other)
+	waitForBalance(t, 4, x.m, x.other)
 	x.work()
-	x.ear = listen(t, x.m)
+	x.events = listen(t, x.m)
 	return x
 }
 
 // work produces 10 more messages to each partition, and waits until the coordination topic shows them committed.
-func (x *target) work() {
+func (x *hostileEnv) work() {
 	x.t.Helper()
 	x.ProduceNumbered("t", 4, x.filled, 10)
 	x.filled += 10
@@ -114,13 +114,13 @@ func (x *target) work() {
 
 // assertUnharmed checks that no message was lost or redelivered, that no claim moved, and that a new
 // member sees the same world state.
-func (x *target) assertUnharmed() {
+func (x *hostileEnv) assertUnharmed() {
 	x.t.Helper()
 	x.work()
 	for p := range int32(4) {
 		assert.Equal(x.t, upTo(int64(x.filled)), slices.Concat(x.a.offsets("t", p), x.b.offsets("t", p)))
 	}
-	assert.Empty(x.t, x.ear.of(marshal.ClaimLost, marshal.ClaimReleased, marshal.HandOutSuspended, marshal.MemberEvicted, marshal.MemberLeft, marshal.HistoryDiffers))
+	assert.Empty(x.t, x.events.of(marshal.ClaimLost, marshal.ClaimReleased, marshal.HandOutSuspended, marshal.MemberEvicted, marshal.MemberLeft, marshal.HistoryDiffers))
 	late := x.marshaler("late")
 	eventually(x.t, "the new member to have the same world state", func() bool {
 		s, u := x.m.State(), late.State()
@@ -129,10 +129,10 @@ func (x *target) assertUnharmed() {
 }
 
 // awaitForeign waits until both members have counted n foreign records, and checks how they were reported.
-func (x *target) awaitForeign(n int64) {
+func (x *hostileEnv) awaitForeign(n int64) {
 	x.t.Helper()
 	eventually(x.t, "both members to count all foreign records", func() bool { return x.m.State().Foreign == n && x.other.State().Foreign == n })
-	eventually(x.t, "a ForeignRecord event", func() bool { return len(x.ear.of(marshal.ForeignRecord)) > 0 })
+	eventually(x.t, "a ForeignRecord event", func() bool { return len(x.events.of(marshal.ForeignRecord)) > 0 })
 	assertForeignRecordsLoggedOnce(x.t, x.log)
 }
 
@@ -151,7 +151,7 @@ func assertForeignRecordsLoggedOnce(t testing.TB, log *testenv.Logs) {
 
 // writeCompressed writes values to a group's shard with the group's name as the key. Each is a
 // compressed batch of one record, which takes little room on the broker.
-func (x *target) writeCompressed(group string, values ...[]byte) {
+func (x *hostileEnv) writeCompressed(group string, values ...[]byte) {
 	x.t.Helper()
 	p := x.Kgo(kgo.ClientID("compressor"), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.DisableIdempotentWrite(),
 		kgo.ProducerBatchCompression(kgo.ZstdCompression()), kgo.ProducerBatchMaxBytes(64<<20), kgo.ProducerLinger(0))
@@ -162,7 +162,7 @@ func (x *target) writeCompressed(group string, values ...[]byte) {
 	}
 }
 
-func random(n int) []byte {
+func randomBytes(n int) []byte {
 	b := make([]byte, n)
 	_, _ = rand.Read(b) // never fails
 	return b
@@ -181,7 +181,7 @@ func nested(n int) []byte {
 
 // maxValueSize returns the size of the largest value that the broker accepts. It finds it by writing to
 // another shard.
-func (x *target) maxValueSize() int {
+func (x *hostileEnv) maxValueSize() int {
 	x.t.Helper()
 	fits, not := 900_000, 2<<20
 	for fits+1 < not {
@@ -198,17 +198,17 @@ func (x *target) maxValueSize() int {
 
 func TestHostileRecordsOfAnySizeAndShapeAreSkipped(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		x := newTarget(t, unhurried)
+		x := newHostileEnv(t, unhurried)
 		x.ExpectForeign("the test writes hostile records")
 		most := x.maxValueSize()
 		require.Greater(t, most, 1_000_000)
 		before := x.m.State()
 		junk := [][]byte{
-			random(1_000_000), make([]byte, 1_000_000), random(most), make([]byte, most), append([]byte{wire.HeaderMark, wire.FirstVersion}, random(most-2)...),
+			randomBytes(1_000_000), make([]byte, 1_000_000), randomBytes(most), make([]byte, most), append([]byte{wire.HeaderMark, wire.FirstVersion}, randomBytes(most-2)...),
 			nested(1000), nested(900_000), bytes.Repeat([]byte{wire.HeaderMark, wire.FirstVersion}, 400_000),
 		}
 		for range 1000 {
-			junk = append(junk, append([]byte{wire.HeaderMark, wire.FirstVersion, byte(protowire.EncodeTag(1, protowire.BytesType)), 16}, random(200)...)) // its author is a random id
+			junk = append(junk, append([]byte{wire.HeaderMark, wire.FirstVersion, byte(protowire.EncodeTag(1, protowire.BytesType)), 16}, randomBytes(200)...)) // its author is a random id
 		}
 		x.AppendRecords(junk...)
 		x.writeCompressed(testGroup, make([]byte, 60<<20), append([]byte{wire.HeaderMark, wire.FirstVersion}, make([]byte, 12<<20)...)) // Only the first is too large to decompress.
@@ -223,7 +223,7 @@ func TestHostileRecordsOfAnySizeAndShapeAreSkipped(t *testing.T) {
 // bytes in the coordination topic but some MiB when decoded, and each in a different buffer.
 func TestHostileRecordsLeaveNoMemoryBehind(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		x := newTarget(t, unhurried)
+		x := newHostileEnv(t, unhurried)
 		x.ExpectForeign("the test writes hostile records")
 		name := []byte("t")
 		topic := protowire.AppendBytes(protowire.AppendTag(nil, 1, protowire.BytesType), protowire.AppendBytes(protowire.AppendTag(nil, 1, protowire.BytesType), name))

@@ -89,7 +89,7 @@ func TestGroupPauseCoversAddedPartitionsAndIsIndependentOfLocalPause(t *testing.
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: whole}, "t")
-		eventually(t, "the partitions", func() bool { return len(ownKeys(c)) == 4 })
+		eventually(t, "the partitions", func() bool { return len(ownedPartitions(c)) == 4 })
 		events, op := listen(t, c), b.onCall()
 		op.pause(marshal.AllPartitions)
 		assert.Regexp(t, `by on-call at 2\S+Z \(.?bad\\ndeploy`, events.wait(t, marshal.GroupPaused).Text)
@@ -125,7 +125,7 @@ func TestGroupPauseSurvivesHandoverCrashAndRestartOnATruncatedTopic(t *testing.T
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 3)
 		first := b.member("a", testGroup, "t")
-		share(t, 4, first)
+		waitForBalance(t, 4, first)
 		b.onCall().pause(marshal.AllPartitions)
 
 		second := b.marshaler("b")
@@ -139,7 +139,7 @@ func TestGroupPauseSurvivesHandoverCrashAndRestartOnATruncatedTopic(t *testing.T
 		// Retention removes the command and every snapshot, so the running member must write another.
 		shard := lease.ShardOf(testGroup)
 		require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, shard, second.State().Offset))
-		admin := b.looker().Admin()
+		admin := b.readOnlyCluster().Admin()
 		eventually(t, "a snapshot that a new reader can start from", func() bool {
 			s, err := admin.State(t.Context(), testGroup)
 			return err == nil && len(s.Pauses) == 1
@@ -174,7 +174,7 @@ func TestGroupPauseWithdrawsTheBufferedMessageAndSuspendsStallTimeout(t *testing
 		eventually(t, "the end of the stall", func() bool { return c.Healthy() == nil })
 
 		other := b.member("b", testGroup, "t")
-		assert.Never(t, func() bool { return holds(other) > 0 }, 1500*time.Millisecond, 50*time.Millisecond)
+		assert.Never(t, func() bool { return claimCount(other) > 0 }, 1500*time.Millisecond, 50*time.Millisecond)
 		other.Terminate()
 		require.NoError(t, held.Commit())
 		op.resume(0)
@@ -236,9 +236,9 @@ func TestAdminDrainMovesAllPartitionsAndSurvivesARestart(t *testing.T) {
 		b, o := newEnv(t, "t"), marshal.ConsumerOptions{ClaimEntireTopic: whole}
 		a := b.marshaler("a")
 		c := b.consumer(a, o, "t")
-		eventually(t, "the partitions", func() bool { return len(ownKeys(c)) == 4 })
+		eventually(t, "the partitions", func() bool { return len(ownedPartitions(c)) == 4 })
 		got, events, op := collect(t, c), listen(t, c), b.onCall()
-		assert.Len(t, op.drain("a"), holds(a), "the last member keeps its partitions")
+		assert.Len(t, op.drain("a"), claimCount(a), "the last member keeps its partitions")
 		assert.Equal(t, "a", events.wait(t, marshal.MemberDrained).Client)
 		b.ProduceNumbered("t", 4, 0, 1)
 		eventually(t, "the drained member to keep consuming", func() bool { return got.count() == 4 })
@@ -254,7 +254,7 @@ func TestAdminDrainMovesAllPartitionsAndSurvivesARestart(t *testing.T) {
 		op.resume(marshal.AllPartitions)
 		a = b.marshaler("a")
 		got = collect(t, b.consumer(a, o, "t"))
-		assert.Never(t, func() bool { return holds(a) > 0 }, 300*time.Millisecond, 20*time.Millisecond)
+		assert.Never(t, func() bool { return claimCount(a) > 0 }, 300*time.Millisecond, 20*time.Millisecond)
 		assert.True(t, a.State().Instances[0].Drained)
 		op.done(op.admin.Undrain(within(t, patience), testGroup, "a", incident))
 		eventually(t, "the remaining messages", func() bool { return got.count() == 4 })
@@ -266,7 +266,7 @@ func TestPausedPartitionIsNeverHandedToAnOldMember(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		a := b.member("a", testGroup, "t")
-		share(t, 4, a)
+		waitForBalance(t, 4, a)
 		op := b.onCall()
 		op.pause(marshal.AllPartitions)
 		old := b.NewFakeMember(1)
@@ -275,16 +275,16 @@ func TestPausedPartitionIsNeverHandedToAnOldMember(t *testing.T) {
 		for range 5 {
 			old.Heartbeat()
 			testenv.WaitTicks(t, 1, testTTL/10)
-			require.Equal(t, 4, holds(a))
+			require.Equal(t, 4, claimCount(a))
 		}
 
 		op.resume(3)
 		stays := op.drain("a")
 		assert.Len(t, stays, 3)
 		assert.Contains(t, stays[0], "too old")
-		eventually(t, "the unpaused partition to move to the old member", func() bool { return holderOf(a, "t", 3) == "old" })
+		eventually(t, "the unpaused partition to move to the old member", func() bool { return ownerOf(a, "t", 3) == "old" })
 		successor := b.member("b", testGroup, "t")
-		eventually(t, "the paused partitions to move to the new member", func() bool { return holds(successor) == 3 })
+		eventually(t, "the paused partitions to move to the new member", func() bool { return claimCount(successor) == 3 })
 
 		events := listen(t, a)
 		successor.Terminate()
@@ -308,7 +308,7 @@ func TestDrainMovesPausedPartitionsUnderEveryAssignment(t *testing.T) {
 			first, second, op := b.marshaler("a"), b.marshaler("b"), b.onCall()
 			b.consumer(first, o)
 			c := b.consumer(second, o)
-			share(t, 8, first, second)
+			waitForBalance(t, 8, first, second)
 			op.pause(marshal.AllPartitions)
 			assert.Empty(t, op.drain("a"))
 			assert.Len(t, op.drain("b"), 4, "the last member keeps every partition number")
@@ -323,7 +323,7 @@ func TestDrainMovesPausedPartitionsUnderEveryAssignment(t *testing.T) {
 			op.resume(marshal.AllPartitions)
 			eventually(t, "both topics", func() bool { return got.count() == 8 })
 			op.done(op.admin.Undrain(within(t, patience), testGroup, "a", incident))
-			eventually(t, "the handover", func() bool { return holds(first) == 8 })
+			eventually(t, "the handover", func() bool { return claimCount(first) == 8 })
 		})
 	}
 }
@@ -391,7 +391,7 @@ func TestJoinerFindsAPauseInABusyShard(t *testing.T) {
 				b.AppendRecords(wire.AppendRecord(nil, &snapshot))
 			}
 
-			state, err := b.looker().Admin().State(within(t, patience), testGroup)
+			state, err := b.readOnlyCluster().Admin().State(within(t, patience), testGroup)
 			require.NoError(t, err)
 			assert.Len(t, state.Pauses, test.pauses)
 			m := b.marshaler("a")

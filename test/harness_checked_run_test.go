@@ -66,7 +66,7 @@ func (c *clocks) before(t time.Time) int64 {
 	return c.real[max(reached-1, 0)]
 }
 
-func newTrial(t *testing.T, b *testEnv) *checkedRun {
+func newCheckedRun(t *testing.T, b *testEnv) *checkedRun {
 	r := &checkedRun{testEnv: b, dir: t.TempDir(), next: map[testutil.Place]int64{}, committed: map[message]bool{}}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	t.Cleanup(func() { r.cancel(); r.wg.Wait() })
@@ -174,7 +174,7 @@ func (r *checkedRun) progress() (commits, distinct int) {
 
 // verify waits until all messages are committed, and stops the readers. It then runs testutil's
 // delivery and linearizability checks on their logs.
-func (r *checkedRun) judge() {
+func (r *checkedRun) verify() {
 	r.read()
 	r.cancel()
 	r.wg.Wait()

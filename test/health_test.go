@@ -62,7 +62,7 @@ func TestHealthyReportsOnlyTheConsumersOwnProblems(t *testing.T) {
 		missing := b.consumer(m, marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t", "late")
 		stuck := b.consumer(m, marshal.ConsumerOptions{MaxInFlight: 20, CommitInterval: 20 * time.Millisecond}, "u")
 		assert.ErrorContains(t, missing.Healthy(), "topic late does not exist", "a missing topic must be reported at once")
-		held := hold(t, stuck, 20)
+		held := fetchUncommitted(t, stuck, 20)
 		wait := within(t, 50*time.Millisecond)
 		_, err := stuck.FetchMessage(wait)
 		require.ErrorIs(t, err, wait.Err(), "MaxInFlight allows no further message")
@@ -136,7 +136,7 @@ func TestRestartAfterTwoDeadInstancesLogsWhatItWaitsFor(t *testing.T) {
 		b.consumer(m, marshal.ConsumerOptions{FastReclaim: true}, "t")
 		assert.True(t, seen.WaitFor("info", "holds nothing yet"))
 		assert.Equal(t, 1, seen.Count("info", "holds nothing yet: an earlier instance with this client ID ("))
-		eventually(t, "all claims", func() bool { return holds(m) == 4 })
+		eventually(t, "all claims", func() bool { return claimCount(m) == 4 })
 		assert.Empty(t, events.of(marshal.ClientIDInUse))
 		healthy(t, m)
 	})
@@ -164,7 +164,7 @@ func TestHealthyReportsAStallUntilTheMessageIsCommitted(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 1, 0, 1) // a second, unread message would be another stall
 		c, own := b.listenedConsumer(t, b.marshaler("a"), marshal.ConsumerOptions{StallTimeout: 100 * time.Millisecond, CommitInterval: 20 * time.Millisecond}, "t")
-		msg := hold(t, c, 1)[0]
+		msg := fetchUncommitted(t, c, 1)[0]
 		eventually(t, "a stall", func() bool { // a slow first read is a stall too
 			err := c.Healthy()
 			return errors.Is(err, marshal.ErrStalled) && strings.Contains(err.Error(), "t/0 has been at offset 0 for ")

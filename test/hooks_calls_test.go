@@ -116,7 +116,7 @@ func TestHooksDoNotOverlapThoseOfATerminatedMarshaler(t *testing.T) {
 		first.Terminate()
 
 		next := b.consumer(joinCluster(t, cluster, "b"), o, "t")
-		eventually(t, "the next claim", func() bool { return len(ownKeys(next)) == 1 })
+		eventually(t, "the next claim", func() bool { return len(ownedPartitions(next)) == 1 })
 		script.expectNone()
 		save.result <- nil
 		script.pass("OnAssigned")

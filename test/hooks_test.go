@@ -201,7 +201,7 @@ func TestHooksSurroundEveryWayOfReading(t *testing.T) {
 				assert.NoError(t, c.Flush(save.ctx))
 				script.expectNone()
 				assert.NoError(t, save.Context().Err())
-				assert.Equal(t, 1, holds(c.Marshaler()))
+				assert.Equal(t, 1, claimCount(c.Marshaler()))
 				save.result <- nil
 				assert.True(t, awaitValue(t, confirmed, "Terminate"))
 				assert.Error(t, save.Context().Err())
@@ -232,7 +232,7 @@ func TestHooksRunWhenPartitionsAreKept(t *testing.T) {
 		c := b.consumer(w.m, o, "t")
 		again := script.pass("OnAssigned")
 		assert.Equal(t, []int64{1, save.Token()}, []int64{again.Start, again.Token()})
-		held := hold(t, c, 1)[0]
+		held := fetchUncommitted(t, c, 1)[0]
 		confirmed := terminating(c, false)
 		save = script.expect("OnRevoked")
 		assert.ErrorIs(t, context.Cause(held.Context()), marshal.ErrTerminated)
@@ -256,7 +256,7 @@ func TestOnLostRunsWhenAClaimEndsWithoutADrain(t *testing.T) {
 		"eviction": func(t *testing.T, b *testEnv, _ *marshal.Consumer) {
 			other := b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t")
 			defer b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Cut}).Remove()
-			eventually(t, "the takeover", func() bool { return holds(other.Marshaler()) == 1 })
+			eventually(t, "the takeover", func() bool { return claimCount(other.Marshaler()) == 1 })
 			other.Marshaler().Terminate()
 		},
 	} {
@@ -270,12 +270,12 @@ func TestOnLostRunsWhenAClaimEndsWithoutADrain(t *testing.T) {
 			lost := script.expect("OnLost")
 			assert.Same(t, first.Claim, lost.Claim)
 			assert.ErrorIs(t, context.Cause(lost.Context()), marshal.ErrClaimLost)
-			eventually(t, "the next claim", func() bool { return len(ownKeys(c)) == 1 })
+			eventually(t, "the next claim", func() bool { return len(ownedPartitions(c)) == 1 })
 			requireNoMessage(t, c)
 			assert.Empty(t, script.calls)
 			lost.result <- nil
 			next := script.pass("OnAssigned")
-			m := hold(t, c, 1)[0]
+			m := fetchUncommitted(t, c, 1)[0]
 			assert.Equal(t, next.Token(), m.Token())
 			assert.NoError(t, m.Commit())
 		})
@@ -286,7 +286,7 @@ func TestOnRevokedRunsAfterAStallOrTopicDeletion(t *testing.T) {
 	for name, drain := range map[string]func(*testing.T, *testEnv, *marshal.Consumer){
 		"stall": func(t *testing.T, b *testEnv, c *marshal.Consumer) {
 			b.produceKeys(0, "a")
-			hold(t, c, 1)
+			fetchUncommitted(t, c, 1)
 			b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t")
 		},
 		"deletion": func(t *testing.T, b *testEnv, _ *marshal.Consumer) { require.NoError(t, b.DeleteTopic("t")) },
@@ -297,10 +297,10 @@ func TestOnRevokedRunsAfterAStallOrTopicDeletion(t *testing.T) {
 			m := b.marshaler("a")
 			c := b.consumer(m, o, "t")
 			script.pass("OnAssigned")
-			eventually(t, "the partition to start", func() bool { return keyOf(m, "t", 0).Pending == "" })
+			eventually(t, "the partition to start", func() bool { return partitionState(m, "t", 0).Pending == "" })
 			drain(t, b, c)
 			script.pass("OnRevoked")
-			eventually(t, "the release", func() bool { return holds(m) == 0 })
+			eventually(t, "the release", func() bool { return claimCount(m) == 0 })
 			script.expectNone()
 		})
 	}
@@ -316,7 +316,7 @@ func TestNoHookRunsWhenAnExpiredLeaseIsRenewed(t *testing.T) {
 		outage := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Freeze})
 		eventually(t, "the lease to expire", func() bool { return !leaseValid(m) })
 		outage.Remove()
-		msg := hold(t, c, 1)[0]
+		msg := fetchUncommitted(t, c, 1)[0]
 		assert.Equal(t, load.Token(), msg.Token())
 		assert.NoError(t, msg.Commit())
 		assert.Empty(t, script.calls)
@@ -332,7 +332,7 @@ func TestHandoverCancelledDuringOnRevokedRunsOnAssignedAgain(t *testing.T) {
 		events := listen(t, c)
 		script.pass("OnAssigned")
 		script.pass("OnAssigned")
-		held := hold(t, c, 2)
+		held := fetchUncommitted(t, c, 2)
 		cancelHandover := func(times int, meanwhile func()) {
 			other := b.consumer(b.marshaler(fmt.Sprint("other", times)), marshal.ConsumerOptions{}, "t")
 			eventually(t, "the drain", func() bool { return len(events.of(marshal.ClaimDraining)) == times })
@@ -355,7 +355,7 @@ func TestHandoverCancelledDuringOnRevokedRunsOnAssignedAgain(t *testing.T) {
 		assert.Error(t, save.Context().Err())
 		requireNoMessage(t, c)
 		load.result <- nil
-		m := hold(t, c, 1)[0]
+		m := fetchUncommitted(t, c, 1)[0]
 		assert.EqualValues(t, 1, m.Offset)
 		assert.NoError(t, m.Commit())
 	})
@@ -412,7 +412,7 @@ func TestSlowAndFailingOnAssignedAreVisibleButNotStalls(t *testing.T) {
 		read := collect(t, c)
 		for p, reason := range []string{"OnAssigned has not returned", "OnAssigned keeps failing"} {
 			eventually(t, reason, func() bool {
-				k := keyOf(m, "t", int32(p))
+				k := partitionState(m, "t", int32(p))
 				return len(k.Conditions) == 1 && k.Conditions[0].Reason == reason && k.Pending == reason && !k.Draining
 			})
 		}
@@ -425,7 +425,7 @@ func TestSlowAndFailingOnAssignedAreVisibleButNotStalls(t *testing.T) {
 		assert.Equal(t, http.StatusOK, probe.Code)
 		eventually(t, "the third partition", func() bool { return read.count() == 1 })
 
-		why, err := b.looker().Admin().Why(within(t, patience), testGroup, "t", 1)
+		why, err := b.readOnlyCluster().Admin().Why(within(t, patience), testGroup, "t", 1)
 		require.NoError(t, err)
 		assert.Contains(t, fmt.Sprint(why), "OnAssigned keeps failing")
 		assert.NotContains(t, fmt.Sprint(why), "secret")
@@ -451,7 +451,7 @@ func TestHooksOfACoPartitionedSetWaitForEachOther(t *testing.T) {
 		loads["t"].result <- nil
 		requireNoMessage(t, c)
 		loads["empty"].result <- nil
-		m := hold(t, c, 1)[0]
+		m := fetchUncommitted(t, c, 1)[0]
 		confirmed := terminating(c, true)
 		script.expectNone()
 		require.NoError(t, m.Commit())
@@ -473,14 +473,14 @@ func TestCoPartitionedSetWaitsWhileOnePartitionRerunsOnAssigned(t *testing.T) {
 			c := b.consumer(b.marshaler("a", marshal.WithLease(patience, 100*time.Millisecond)), o, "t", "table")
 			script.pass("OnAssigned")
 			script.pass("OnAssigned")
-			require.NoError(t, hold(t, c, 1)[0].Commit())
+			require.NoError(t, fetchUncommitted(t, c, 1)[0].Commit())
 
 			require.NoError(t, restart(b, c))
 			script.pass("OnLost")
 			load := script.expect("OnAssigned")
 			requireNoMessage(t, c)
 			load.result <- nil
-			m := hold(t, c, 1)[0]
+			m := fetchUncommitted(t, c, 1)[0]
 			assert.EqualValues(t, 1, m.Offset)
 			require.NoError(t, m.Commit())
 		})
@@ -510,7 +510,7 @@ func TestHooksMayCallTheLibrary(t *testing.T) {
 		load.result <- nil
 		requireNoMessage(t, c)
 		c.Resume("t")
-		assert.EqualValues(t, 2, hold(t, c, 1)[0].Offset)
+		assert.EqualValues(t, 2, fetchUncommitted(t, c, 1)[0].Offset)
 
 		released := make(chan error, 1)
 		go func() { released <- load.Release(t.Context(), -1) }()

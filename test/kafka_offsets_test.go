@@ -102,13 +102,13 @@ func TestVeryLargeOffsetsAreDeliveredAndCommitted(t *testing.T) {
 				require.Equal(t, base+i+1, at)
 			}
 			b.WaitCommitted("t", 0, base+3)
-			assert.Equal(t, base+3, keyOf(m, "t", 0).Next)
+			assert.Equal(t, base+3, partitionState(m, "t", 0).Next)
 			assert.Zero(t, c.Lag())
 			_, err := c.FetchMessage(within(t, 50*time.Millisecond))
 			require.Error(t, err, "no message may be delivered twice")
 			m.Terminate()
 			next := b.marshaler("b")
-			assert.Equal(t, base+3, keyOf(next, "t", 0).Next)
+			assert.Equal(t, base+3, partitionState(next, "t", 0).Next)
 		})
 	}
 }
@@ -133,7 +133,7 @@ func TestImpossibleCommittedOffsetsAreSkipped(t *testing.T) {
 		read(a.HeartbeatAt(k, epoch, 5))
 		for _, next := range []int64{-1, -2, math.MinInt64, math.MinInt64 + 1} {
 			read(a.HeartbeatAt(k, epoch, next))
-			require.EqualValues(t, 5, keyOf(p, "t", 0).Next, "%d", next)
+			require.EqualValues(t, 5, partitionState(p, "t", 0).Next, "%d", next)
 		}
 		whole := wire.AppendRecord(nil, &lease.Record{Kind: lease.KindHeartbeat, Version: lease.WireVersion, Instance: a.ID, Seq: a.Seq + 1, Heartbeat: lease.Heartbeat{
 			P: -1, Topics: []lease.TopicProgress{{Topic: "t", Partitions: []int32{0}, Epochs: []int64{epoch}, Next: []int64{math.MaxInt64}}},
@@ -143,10 +143,10 @@ func TestImpossibleCommittedOffsetsAreSkipped(t *testing.T) {
 		long := slices.Insert(bytes.Clone(whole), at, 0xff, 0xff) // more digits than 64 bits have
 		b.AppendRecords(long)
 		eventually(t, "a warning about the foreign record", func() bool { return seen.Has("warning", "another program writes") })
-		require.EqualValues(t, 5, keyOf(p, "t", 0).Next)
+		require.EqualValues(t, 5, partitionState(p, "t", 0).Next)
 
 		read(a.HeartbeatAt(k, epoch, math.MaxInt64))
-		require.EqualValues(t, int64(math.MaxInt64), keyOf(p, "t", 0).Next)
+		require.EqualValues(t, int64(math.MaxInt64), partitionState(p, "t", 0).Next)
 		a.Write(lease.Record{Kind: lease.KindLeave})
 		c, events := b.listenedConsumer(t, p, marshal.ConsumerOptions{}, "t")
 		got := collect(t, c)
@@ -222,10 +222,10 @@ func TestOffsetFetchThatOmitsAPartitionDoesNotMeanNoOffset(t *testing.T) {
 				return
 			}
 			eventually(t, "each faulty response, and the last one again", func() bool { return int(step.Load()) > len(steps)+1 })
-			held := keyOf(m, "t", 0)
+			held := partitionState(m, "t", 0)
 			eventually(t, "more than one lease to pass", func() bool { return leaseValid(m) && m.State().Offset > held.Epoch+8 })
-			assert.Equal(t, held.Epoch, keyOf(m, "t", 0).Epoch, "the member must keep its claim meanwhile")
-			assert.Equal(t, instanceOf(m), keyOf(m, "t", 0).Instance)
+			assert.Equal(t, held.Epoch, partitionState(m, "t", 0).Epoch, "the member must keep its claim meanwhile")
+			assert.Equal(t, instanceOf(m), partitionState(m, "t", 0).Instance)
 			assert.Zero(t, k.count(), "nothing may be delivered meanwhile")
 			last.Store(true)
 			eventually(t, "the messages", func() bool { return k.count() == 100 })
@@ -244,15 +244,15 @@ func TestOffsetResetAppliesToPartitionsHandedOverBeforeStarting(t *testing.T) {
 		eventually(t, "all messages", func() bool { return k.count() == 40 })
 		m.Terminate()
 		tool := b.marshaler("tool")
-		b.reset(map[int32]int64{0: 2, 1: 2, 2: 2, 3: 2})
+		b.resetOffsets(map[int32]int64{0: 2, 1: 2, 2: 2, 3: 2})
 		tool.Terminate()
 
 		f := b.Faults().Add(testutil.Fault{Client: "x", Keys: []kmsg.Key{kmsg.OffsetFetch}, Do: testutil.Freeze})
 		x, y := b.marshaler("x"), b.marshaler("y")
 		kx := collect(t, b.consumer(x, quickCommits, "t"))
-		eventually(t, "the first worker to own all partitions", func() bool { return holds(x) == 4 })
+		eventually(t, "the first worker to own all partitions", func() bool { return claimCount(x) == 4 })
 		ky := collect(t, b.consumer(y, quickCommits, "t"))
-		eventually(t, "each worker to own two partitions", func() bool { return holds(x) == 2 && holds(y) == 2 })
+		eventually(t, "each worker to own two partitions", func() bool { return claimCount(x) == 2 && claimCount(y) == 2 })
 		eventually(t, "the second worker to read from offset 2", func() bool { return ky.count() == 16 })
 		f.Remove()
 		eventually(t, "the first worker to read from offset 2", func() bool { return kx.count() == 16 })
@@ -279,7 +279,7 @@ func TestHandoverDoesNotWaitForAMissingCoordinator(t *testing.T) {
 		defer away.Remove()
 		other := b.marshaler("b")
 		k2 := collect(t, b.consumer(other, marshal.ConsumerOptions{}, "u", "t"))
-		eventually(t, "an even assignment", func() bool { return holds(m) == 2 && holds(other) == 6 })
+		eventually(t, "an even assignment", func() bool { return claimCount(m) == 2 && claimCount(other) == 6 })
 		b.ProduceNumbered("t", 4, 10, 1)
 		began := time.Now()
 		eventually(t, "messages from the partitions that were handed over", func() bool { return k2.count() == 2 })

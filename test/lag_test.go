@@ -133,7 +133,7 @@ func TestLagNeverBlocksOnTheNetwork(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t")
-		eventually(t, "the claim", func() bool { return holds(m) == 1 })
+		eventually(t, "the claim", func() bool { return claimCount(m) == 1 })
 		f := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Freeze})
 		began := time.Now()
 		for range 1000 {

@@ -65,7 +65,7 @@ func TestPartitionTruncatedWhileUnownedIsReadFromTheTruncation(t *testing.T) {
 		b := newEnv(t)
 		o := earlierMember
 		o.ClaimEntireTopic = whole
-		b.readTo(10, o)
+		b.commitUpToAndStop(10, o)
 
 		m := b.marshaler("idle") // An owner that reads nothing must keep the stored leader epoch.
 		c := b.consumer(m, o, "t")
@@ -89,7 +89,7 @@ func TestPartitionTruncatedWhileUnownedIsReadFromTheTruncation(t *testing.T) {
 func TestLeaderEpochIsSentOnlyWithItsCommittedOffset(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
-		b.readTo(10, earlierMember)
+		b.commitUpToAndStop(10, earlierMember)
 		ctx := within(t, patience)
 		m := b.marshaler("b")
 		own := []kafka.Committed{{Topic: "t"}}

@@ -88,7 +88,7 @@ func TestTerminateWithoutReleaseReservesPartitionsForARestart(t *testing.T) {
 		eventually(t, "all messages", func() bool { return k1.count() == 400 })
 		m2 := b.marshaler("b")
 		b.consumer(m2, marshal.ConsumerOptions{MaximumClaims: 1}, "t")
-		eventually(t, "the second member to own one partition", func() bool { return holds(m2) == 1 })
+		eventually(t, "the second member to own one partition", func() bool { return claimCount(m2) == 1 })
 		require.True(t, c1.Terminate(false))
 		m1.Terminate()
 		eventually(t, "a parked member", func() bool {
@@ -102,7 +102,7 @@ func TestTerminateWithoutReleaseReservesPartitionsForARestart(t *testing.T) {
 
 		m3 := b.marshaler("a")
 		k3 := collect(t, b.consumer(m3, marshal.ConsumerOptions{}, "t"))
-		eventually(t, "the restarted member to get its partitions back", func() bool { return holds(m3) == 3 })
+		eventually(t, "the restarted member to get its partitions back", func() bool { return claimCount(m3) == 3 })
 		b.ProduceNumbered("t", 4, 100, 1)
 		eventually(t, "only the new messages", func() bool { return k3.count() >= 3 })
 		assert.Equal(t, 3, k3.count())
@@ -119,7 +119,7 @@ func TestCommitDuringTerminateWithoutReleaseIsDurableOrRefused(t *testing.T) {
 			b.ProduceNumbered(topic, 1, 0, n)
 			m := b.marshaler("a")
 			c := b.consumer(m, marshal.ConsumerOptions{}, topic)
-			ms := hold(t, c, n)
+			ms := fetchUncommitted(t, c, n)
 			begun := make(chan struct{})
 			next := int64(0) // the offset after the last message whose commit was accepted
 			var wg sync.WaitGroup
@@ -152,12 +152,12 @@ func TestReservedPartitionsAreFreedAfterRestartGrace(t *testing.T) {
 		b := newEnv(t, "t")
 		m1 := b.marshaler("a")
 		c1 := b.consumer(m1, marshal.ConsumerOptions{RestartGrace: 500 * time.Millisecond}, "t")
-		eventually(t, "all claims", func() bool { return holds(m1) == 4 })
+		eventually(t, "all claims", func() bool { return claimCount(m1) == 4 })
 		require.True(t, c1.Terminate(false))
 		m1.Terminate()
 		m2 := b.marshaler("b")
 		b.consumer(m2, marshal.ConsumerOptions{}, "t")
-		eventually(t, "the second member to own all partitions", func() bool { return holds(m2) == 4 })
+		eventually(t, "the second member to own all partitions", func() bool { return claimCount(m2) == 4 })
 	})
 }
 
@@ -204,7 +204,7 @@ func TestStateExplainsWhyPartitionsAreUnowned(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
 		b.consumer(m, marshal.ConsumerOptions{MaximumClaims: 1}, "t")
-		eventually(t, "one claim", func() bool { return holds(m) == 1 })
+		eventually(t, "one claim", func() bool { return claimCount(m) == 1 })
 		s := m.State()
 		require.Len(t, s.Keys, 4)
 		free := 0
@@ -226,7 +226,7 @@ func TestTerminateWithoutReleaseReportsMessagesInFlight(t *testing.T) {
 		log, seen := testenv.CaptureLogs(t)
 		c := b.consumer(b.marshaler("a", marshal.WithLogger(log)), marshal.ConsumerOptions{}, "t")
 		events := listen(t, c)
-		held := hold(t, c, 12)
+		held := fetchUncommitted(t, c, 12)
 		require.NoError(t, held[0].Commit())
 		busy := map[int32]int{}
 		for _, m := range held[1:] {

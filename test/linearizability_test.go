@@ -34,12 +34,12 @@ func TestABrokenMarginIsNotLinearizable(t *testing.T) {
 // linearizeWithCutOffOwner cuts one of two members off from Kafka while it has enough buffered messages
 // to outlast its lease. It returns the result of the linearizability check.
 func linearizeWithCutOffOwner(t *testing.T) *testutil.Linearity {
-	r := newTrial(t, newEnv(t, "t"))
+	r := newCheckedRun(t, newEnv(t, "t"))
 	m1, m2 := r.marshaler("a"), r.marshaler("b")
 	o := marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}
 	w1 := r.watch("a", r.consumer(m1, o, "t"), time.Millisecond)
 	r.watch("b", r.consumer(m2, o, "t"), 100*time.Microsecond)
-	share(t, 4, m1, m2)
+	waitForBalance(t, 4, m1, m2)
 	r.produce("t", 4, 2000)
 	eventually(t, "messages from both of the first member's partitions", func() bool {
 		w1.mu.Lock()
@@ -47,7 +47,7 @@ func linearizeWithCutOffOwner(t *testing.T) *testutil.Linearity {
 		return len(w1.seen) == 2
 	})
 	f := r.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Freeze})
-	eventually(t, "the second member to own all partitions", func() bool { return holds(m2) == 4 })
+	eventually(t, "the second member to own all partitions", func() bool { return claimCount(m2) == 4 })
 	eventually(t, "the first member's lease to expire", func() bool { return !leaseValid(m1) })
 	f.Remove()
 	r.cancel()

@@ -101,7 +101,7 @@ func TestBalanceByLoadMeasuresDemandOnASaturatedMember(t *testing.T) {
 			return nil
 		})
 		eventually(t, "the measured arrival rate, and demand for about 400 handlers", func() bool {
-			k := keyOf(w.m, "t", 0)
+			k := partitionState(w.m, "t", 0)
 			return k.Rate > 800 && k.Rate < 1200 && k.Busy > 320
 		})
 	})
@@ -113,10 +113,10 @@ func TestBalanceByLoadSwapsWithinMaximumClaims(t *testing.T) {
 		options := marshal.ConsumerOptions{BalanceByLoad: true, MaximumClaims: 2}
 		first := b.marshaler("a", noEviction)
 		collect(t, b.consumer(first, options, "t"))
-		eventually(t, "both busy partitions on a", func() bool { return holderOf(first, "t", 0)+holderOf(first, "t", 1) == "aa" })
+		eventually(t, "both busy partitions on a", func() bool { return ownerOf(first, "t", 0)+ownerOf(first, "t", 1) == "aa" })
 		collect(t, b.consumer(b.marshaler("b", noEviction), options, "t"))
 		eventually(t, "one busy partition each", func() bool {
-			assert.LessOrEqual(t, holds(first), 2)
+			assert.LessOrEqual(t, claimCount(first), 2)
 			return busiest(first, []float64{500, 500, 1, 1}) == 501
 		})
 	})
@@ -136,7 +136,7 @@ func TestBalanceByLoadFallsBackBesideAnOlderReleaseAndRecovers(t *testing.T) {
 		old := b.NewFakeMember(1)
 		old.TTL = lease.MaxTTL
 		old.Join("veteran", lease.Interest{Topics: []lease.TopicInterest{{Topic: "t", Partitions: 6}}, Greedy: true})
-		eventually(t, "balance by count", func() bool { return holds(first) == 3 && holds(second) == 3 })
+		eventually(t, "balance by count", func() bool { return claimCount(first) == 3 && claimCount(second) == 3 })
 		const notice = `BalanceByLoad is off for t: member "veteran"`
 		assert.Contains(t, strings.Join(first.State().Notices, "\n"), notice)
 		eventually(t, "the event", func() bool {

@@ -35,6 +35,6 @@ func TestBalanceByLoadExplainsASlowWorkerAndTriesItAgain(t *testing.T) {
 			})
 		}, time.Minute, 100*time.Millisecond, "a problem must state the reason")
 		recovered.Store(true)
-		require.Eventually(t, func() bool { return holds(slow.m) >= 2 }, time.Minute, 100*time.Millisecond, "the recovered worker must get its partitions back")
+		require.Eventually(t, func() bool { return claimCount(slow.m) >= 2 }, time.Minute, 100*time.Millisecond, "the recovered worker must get its partitions back")
 	})
 }

@@ -21,13 +21,13 @@ func TestLogReturnsEachRecordAndItsEffects(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.member("a", testGroup, "t")
 		other := b.member("b", "other", "t")
-		eventually(t, "claims", func() bool { return holds(m) == 4 && holds(other) == 4 })
+		eventually(t, "claims", func() bool { return claimCount(m) == 4 && claimCount(other) == 4 })
 		m.Terminate()
 		other.Terminate()
 		b.ExpectForeign("a record that cannot be read, in another shard than its key's")
 		_, err := b.Produce(marshal.MarshalTopic, lease.ShardOf(testGroup), testutil.Message{Key: []byte("other"), Value: []byte("x")})
 		require.NoError(t, err)
-		c := b.looker()
+		c := b.readOnlyCluster()
 		all := b.log(c, "")
 		shard := int32(-1)
 		next := map[int32]int64{}
@@ -73,7 +73,7 @@ func TestLogStopsAtItsInitialEndOffset(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.member("a", testGroup, "t")
-		c := b.looker()
+		c := b.readOnlyCluster()
 		seen := int64(-1)
 		for r, err := range c.Log(within(t, patience), testGroup) {
 			require.NoError(t, err)
@@ -111,7 +111,7 @@ func TestLogTimesOutIfTheTopicCannotBeRead(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.member("a", testGroup, "t")
-		c := b.looker()
+		c := b.readOnlyCluster()
 		defer b.Faults().Add(testutil.Fault{Client: "looker", Keys: testutil.Reads, Do: testutil.Cut}).Remove()
 		began := time.Now()
 		var last error
@@ -127,10 +127,10 @@ func TestLogOfATruncatedTopicReplaysFromASnapshot(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.member("a", testGroup, "t")
-		eventually(t, "claims", func() bool { return holds(m) == 4 })
+		eventually(t, "claims", func() bool { return claimCount(m) == 4 })
 		shard := lease.ShardOf(testGroup)
 		require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, shard, m.State().Offset))
-		c := b.looker()
+		c := b.readOnlyCluster()
 		for _, r := range b.log(c, testGroup) {
 			require.False(t, r.Replayed, "no snapshot is left")
 			require.Empty(t, r.Findings, r.Text)
@@ -155,15 +155,15 @@ func TestLogReadsARecreatedCoordinationTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.member("a", testGroup, "t")
-		eventually(t, "claims", func() bool { return holds(m) == 4 })
-		c := b.looker()
+		eventually(t, "claims", func() bool { return claimCount(m) == 4 })
+		c := b.readOnlyCluster()
 		before := b.log(c, testGroup)
 		require.NoError(t, b.RecreateTopic(marshal.MarshalTopic, 32, nil))
 		eventually(t, "the records of the re-created topic", func() bool {
 			all := b.log(c, testGroup)
 			joined := slices.ContainsFunc(all, func(r marshal.LogRecord) bool { return r.Kind == "join" && r.Instance != before[0].Instance })
 			old := slices.ContainsFunc(all, func(r marshal.LogRecord) bool { return r.Kind == "join" && r.Instance == before[0].Instance })
-			return holds(m) == 4 && joined && !old // a late heartbeat of the old instance may precede the join
+			return claimCount(m) == 4 && joined && !old // a late heartbeat of the old instance may precede the join
 		})
 	})
 }
@@ -179,7 +179,7 @@ func TestSeekWorksFromAMarshalerWithoutConsumers(t *testing.T) {
 		require.NoError(t, tool.Seek(within(t, patience), "t", 2, 4))
 		eventually(t, "redelivery from offset 4", func() bool { return len(k.offsets("t", 2)) == 16 })
 		assert.Equal(t, append(upTo(10), 4, 5, 6, 7, 8, 9), k.offsets("t", 2))
-		assert.Zero(t, holds(tool), "a Marshaler without consumers must claim nothing")
+		assert.Zero(t, claimCount(tool), "a Marshaler without consumers must claim nothing")
 		require.ErrorContains(t, tool.Seek(within(t, patience), "t", 9, 0), "the topic has 4 partitions")
 		require.Error(t, tool.Seek(within(t, patience), "nothing", 0, 0))
 		tool.Terminate()

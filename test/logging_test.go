@@ -30,7 +30,7 @@ func TestNormalOperationLogsNoErrorOrWarning(t *testing.T) {
 		eventually(t, "all messages", func() bool { return k1.count() == 40 })
 		m2 := b.marshaler("b", option, unhurried)
 		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{MaximumClaims: 2}, "t", "idle"))
-		eventually(t, "b to claim two partitions", func() bool { return holds(m2) == 2 })
+		eventually(t, "b to claim two partitions", func() bool { return claimCount(m2) == 2 })
 
 		claim, err := m1.Claim(within(t, patience), "byhand", 0)
 		require.NoError(t, err)
@@ -51,7 +51,7 @@ func TestNormalOperationLogsNoErrorOrWarning(t *testing.T) {
 		b.ProduceNumbered("t", 6, 20, 1)
 		eventually(t, "the messages produced after the topic grew", func() bool { return k1.count()+k2.count() >= 86 })
 		m2.Terminate()
-		eventually(t, "a to own all partitions", func() bool { return holds(m1) >= 10 })
+		eventually(t, "a to own all partitions", func() bool { return claimCount(m1) >= 10 })
 		m1.Terminate()
 		for _, text := range seen.Messages() {
 			if seen.Has("warning: "+text, "") && !strings.Contains(text, "replication factor 1") || seen.Has("error: "+text, "") {
@@ -72,7 +72,9 @@ func TestLoggerReportsMembershipAndOwnedPartitions(t *testing.T) {
 		assert.True(t, seen.WaitFor("info", "joined the group as a ("))
 		m2 := b.marshaler("b")
 		b.consumer(m2, marshal.ConsumerOptions{}, "t")
-		eventually(t, "log lines for the new member and the rebalance", func() bool { return seen.Has("info", "member b (") && seen.Has("info", "holds t [") && holds(m) == 2 })
+		eventually(t, "log lines for the new member and the rebalance", func() bool {
+			return seen.Has("info", "member b (") && seen.Has("info", "holds t [") && claimCount(m) == 2
+		})
 		b.crash(m2)
 		eventually(t, "a warning about b's eviction", func() bool { return seen.Has("warning", "was evicted by a (") })
 		m.PrintState()
@@ -86,7 +88,7 @@ func TestSuspendedDeliveryIsLoggedAndShownInState(t *testing.T) {
 		log, seen := testenv.CaptureLogs(t)
 		m := b.marshaler("a", marshal.WithLogger(log), marshal.WithLease(time.Second, 0))
 		b.consumer(m, marshal.ConsumerOptions{}, "t")
-		eventually(t, "claims", func() bool { return holds(m) == 4 })
+		eventually(t, "claims", func() bool { return claimCount(m) == 4 })
 		f := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Freeze})
 		eventually(t, "the suspension in State", func() bool {
 			s := m.State()
@@ -119,7 +121,7 @@ func TestMixedClaimModesAreLoggedAndFailHealthy(t *testing.T) {
 		log, seen := testenv.CaptureLogs(t)
 		m := b.marshaler("a", marshal.WithLogger(log), unhurried)
 		b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t")
-		eventually(t, "a to claim the whole topic", func() bool { return holds(m) == 1 })
+		eventually(t, "a to claim the whole topic", func() bool { return claimCount(m) == 1 })
 		require.Len(t, m.State().Keys[0].Parts, 4)
 		require.NoError(t, m.Healthy())
 		m2 := b.marshaler("b", unhurried)

@@ -118,7 +118,7 @@ func (b *testEnv) consumer(m *marshal.Marshaler, o marshal.ConsumerOptions, topi
 }
 
 // claimCount returns how many partitions or whole topics m's client ID owns, according to m's own state.
-func holds(m *marshal.Marshaler) int {
+func claimCount(m *marshal.Marshaler) int {
 	n := 0
 	for _, k := range m.State().Keys {
 		if k.Instance != "" && k.Client == m.ClientID() {
@@ -206,7 +206,7 @@ func instanceOf(m *marshal.Marshaler) string {
 }
 
 // ownedPartitions returns the partitions that c reads.
-func ownKeys(c *marshal.Consumer) (keys []lease.Key) {
+func ownedPartitions(c *marshal.Consumer) (keys []lease.Key) {
 	for _, p := range c.Stats().Partitions {
 		keys = append(keys, lease.Key{Topic: p.Topic, Partition: p.Partition})
 	}
@@ -220,17 +220,17 @@ func (b *testEnv) crash(m *marshal.Marshaler) {
 }
 
 // memberCount returns how many members m knows of.
-func alive(m *marshal.Marshaler) int { return len(m.State().Instances) }
+func memberCount(m *marshal.Marshaler) int { return len(m.State().Instances) }
 
 // waitForBalance waits until n partitions or whole topics are spread evenly over the members, and each
 // member sees exactly these members in the group. Each member has then also read the others' claims.
-func share(t testing.TB, n int, ms ...*marshal.Marshaler) {
+func waitForBalance(t testing.TB, n int, ms ...*marshal.Marshaler) {
 	t.Helper()
 	eventually(t, "a balanced assignment", func() bool {
 		sum := 0
 		for _, m := range ms {
-			h := holds(m)
-			if h < n/len(ms) || h > (n+len(ms)-1)/len(ms) || alive(m) != len(ms) {
+			h := claimCount(m)
+			if h < n/len(ms) || h > (n+len(ms)-1)/len(ms) || memberCount(m) != len(ms) {
 				return false
 			}
 			sum += h
@@ -255,7 +255,7 @@ func (b *testEnv) transact(topic string, partition int32, commit bool, values ..
 }
 
 // eventRecorder records the events of a Marshaler or a Consumer.
-type ear struct {
+type eventRecorder struct {
 	mu   sync.Mutex
 	all  []marshal.Event
 	wg   sync.WaitGroup
@@ -265,9 +265,9 @@ type ear struct {
 // listen records the events of a Marshaler or a Consumer until the test ends.
 func listen(t *testing.T, of interface {
 	Events(context.Context) iter.Seq[marshal.Event]
-}) *ear {
+}) *eventRecorder {
 	ctx, cancel := context.WithCancel(context.Background())
-	h := &ear{done: make(chan struct{})}
+	h := &eventRecorder{done: make(chan struct{})}
 	events := of.Events(ctx)
 	h.wg.Go(func() {
 		defer close(h.done)
@@ -283,7 +283,7 @@ func listen(t *testing.T, of interface {
 
 // listenedConsumer returns a consumer and a recorder of all its events. The member's writes are held
 // back until the recorder is attached, so no claim can start before that.
-func (b *testEnv) listenedConsumer(t *testing.T, m *marshal.Marshaler, o marshal.ConsumerOptions, topics ...string) (*marshal.Consumer, *ear) {
+func (b *testEnv) listenedConsumer(t *testing.T, m *marshal.Marshaler, o marshal.ConsumerOptions, topics ...string) (*marshal.Consumer, *eventRecorder) {
 	t.Helper()
 	defer b.Faults().Add(testutil.Fault{Client: m.ClientID(), Keys: testutil.Writes, Do: testutil.Freeze}).Remove()
 	c := b.consumer(m, o, topics...)
@@ -291,7 +291,7 @@ func (b *testEnv) listenedConsumer(t *testing.T, m *marshal.Marshaler, o marshal
 }
 
 // of returns the recorded events of the given kinds, or all events if no kind is given.
-func (h *ear) of(kinds ...marshal.EventKind) []marshal.Event {
+func (h *eventRecorder) of(kinds ...marshal.EventKind) []marshal.Event {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	var es []marshal.Event
@@ -304,7 +304,7 @@ func (h *ear) of(kinds ...marshal.EventKind) []marshal.Event {
 }
 
 // wait waits for an event of the given kind and returns the first one.
-func (h *ear) wait(t *testing.T, kind marshal.EventKind) marshal.Event {
+func (h *eventRecorder) wait(t *testing.T, kind marshal.EventKind) marshal.Event {
 	t.Helper()
 	eventually(t, kind.String(), func() bool { return len(h.of(kind)) > 0 })
 	return h.of(kind)[0]
@@ -317,7 +317,7 @@ func healthy(t *testing.T, h interface{ Healthy() error }) {
 }
 
 // fetchUncommitted fetches n messages and does not commit them.
-func hold(t *testing.T, c *marshal.Consumer, n int) []*marshal.Message {
+func fetchUncommitted(t *testing.T, c *marshal.Consumer, n int) []*marshal.Message {
 	t.Helper()
 	held := make([]*marshal.Message, n)
 	for i := range held {
@@ -329,7 +329,7 @@ func hold(t *testing.T, c *marshal.Consumer, n int) []*marshal.Message {
 }
 
 // readOnlyCluster dials the cluster with the client ID "looker". The test fails if that client writes anything.
-func (b *testEnv) looker() *marshal.KafkaCluster {
+func (b *testEnv) readOnlyCluster() *marshal.KafkaCluster {
 	b.t.Helper()
 	writes := b.Faults().Add(testutil.Fault{Client: "looker", Keys: testutil.Writes, Do: testutil.Cut})
 	c, err := marshal.Dial("looker", b.Addrs(), b.network(), marshal.WithLogger(testutil.Logger(b.t)))
@@ -364,7 +364,7 @@ func (b *testEnv) member(client, group string, topics ...string) *marshal.Marsha
 }
 
 // ownerOf returns the client ID of a partition's owner according to m, or "" if it has none.
-func holderOf(m *marshal.Marshaler, topic string, partition int32) (client string) {
+func ownerOf(m *marshal.Marshaler, topic string, partition int32) (client string) {
 	for _, k := range m.State().Keys {
 		if k.Topic == topic && k.Partition == partition {
 			return k.Client
@@ -376,7 +376,7 @@ func holderOf(m *marshal.Marshaler, topic string, partition int32) (client strin
 var stallOptions = marshal.ConsumerOptions{StallTimeout: 150 * time.Millisecond, CommitInterval: 20 * time.Millisecond, DrainTimeout: 50 * time.Millisecond}
 
 // partitionState returns m's view of a partition, or of the whole topic if partition is -1.
-func keyOf(m *marshal.Marshaler, topic string, partition int32) marshal.KeyState {
+func partitionState(m *marshal.Marshaler, topic string, partition int32) marshal.KeyState {
 	for _, k := range m.State().Keys {
 		if k.Topic == topic && k.Partition == partition {
 			return k
@@ -386,7 +386,7 @@ func keyOf(m *marshal.Marshaler, topic string, partition int32) marshal.KeyState
 }
 
 // timeSlack is how much time a call may take beyond its time limit.
-const bound = 4 * time.Second
+const timeSlack = 4 * time.Second
 
 // problemLog records the partition errors that a consumer returns to readAll.
 type problemLog struct {
@@ -474,7 +474,7 @@ func (b *testEnv) dial(client, group string, ttl time.Duration) (*marshal.Marsha
 var quickCommits = marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}
 
 // resetOffsets sets the test group's committed offsets for topic t, as Kafka's own tools do.
-func (b *testEnv) reset(offsets map[int32]int64) {
+func (b *testEnv) resetOffsets(offsets map[int32]int64) {
 	b.t.Helper()
 	var set []kafka.Committed
 	for p, offset := range offsets {
@@ -492,7 +492,7 @@ func (b *testEnv) asked(key kmsg.Key, topic string) func() int {
 }
 
 // committedOffsetOf returns a partition's committed offset, whether k describes that partition or its whole topic.
-func positionOf(k marshal.KeyState, partition int) int64 {
+func committedOffsetOf(k marshal.KeyState, partition int) int64 {
 	if k.Parts != nil {
 		return k.Parts[partition]
 	}

@@ -288,7 +288,7 @@ func TestStaleMetadataDoesNotEndClaimsOrRepeatMessages(t *testing.T) {
 			assert.Equal(t, 80, k.count()+k2.count(), "each message must be delivered once")
 			assert.Zero(t, c.Stats().Losses)
 			m.Terminate()
-			eventually(t, "the remaining member to own a partition", func() bool { return holds(late) == 1 })
+			eventually(t, "the remaining member to own a partition", func() bool { return claimCount(late) == 1 })
 		})
 	}
 }

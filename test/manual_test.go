@@ -200,7 +200,7 @@ func TestManualClaimsAreExcludedFromBalancing(t *testing.T) {
 		k1 := collect(t, b.consumer(m1, marshal.ConsumerOptions{}, "t"))
 		m2 := b.marshaler("b")
 		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "t"))
-		eventually(t, "each consumer to own one of the other partitions", func() bool { return holds(m1) == 3 && holds(m2) == 1 && k1.count()+k2.count() == 20 })
+		eventually(t, "each consumer to own one of the other partitions", func() bool { return claimCount(m1) == 3 && claimCount(m2) == 1 && k1.count()+k2.count() == 20 })
 		assert.Empty(t, k1.offsets("t", 0))
 		assert.Empty(t, k1.offsets("t", 1))
 

@@ -31,7 +31,7 @@ func (b *testEnv) observer(options ...marshal.Option) *marshal.KafkaCluster {
 }
 
 // groupState returns c's state of a group, or the zero State if c does not know the group.
-func sees(c *marshal.KafkaCluster, group string) marshal.State {
+func groupState(c *marshal.KafkaCluster, group string) marshal.State {
 	for _, s := range c.State() {
 		if s.Group == group {
 			return s
@@ -43,7 +43,7 @@ func sees(c *marshal.KafkaCluster, group string) marshal.State {
 // statesMatch reports whether the observer c and the member m see the same partitions and number of
 // members in m's group.
 func statesMatch(c *marshal.KafkaCluster, m *marshal.Marshaler) bool {
-	seen, known := sees(c, m.GroupID()), m.State()
+	seen, known := groupState(c, m.GroupID()), m.State()
 	return len(seen.Instances) == len(known.Instances) && len(known.Keys) > 0 && reflect.DeepEqual(seen.Keys, known.Keys)
 }
 
@@ -52,7 +52,7 @@ func TestObserverFollowsAllGroupsAndWritesNothing(t *testing.T) {
 		b := newEnv(t, "t", "u")
 		first, second := b.member("a", "one", "t"), b.member("b", "two", "u")
 		begun := func(m *marshal.Marshaler) bool {
-			return holds(m) == 4 && !slices.ContainsFunc(m.State().Keys, func(k marshal.KeyState) bool { return k.Next < 0 })
+			return claimCount(m) == 4 && !slices.ContainsFunc(m.State().Keys, func(k marshal.KeyState) bool { return k.Next < 0 })
 		}
 		eventually(t, "claims", func() bool { return begun(first) && begun(second) })
 		known := []marshal.State{first.State(), second.State()}
@@ -71,7 +71,7 @@ func TestObserverFollowsAllGroupsAndWritesNothing(t *testing.T) {
 		third := b.member("c", "three", "t") // this group starts after the observer
 		fourth := b.member("d", "one", "t")
 		eventually(t, "the observer to see the new group and the new member", func() bool {
-			return holds(third) == 4 && statesMatch(c, third) && holds(fourth) == 2 && statesMatch(c, first)
+			return claimCount(third) == 4 && statesMatch(c, third) && claimCount(fourth) == 2 && statesMatch(c, first)
 		})
 		names := []string{}
 		for _, s := range c.State() {
@@ -80,8 +80,8 @@ func TestObserverFollowsAllGroupsAndWritesNothing(t *testing.T) {
 		assert.Equal(t, []string{"one", "three", "two"}, names)
 
 		third.Terminate()
-		eventually(t, "the observer to see that the group is empty", func() bool { return len(sees(c, "three").Instances) == 0 })
-		for _, k := range sees(c, "three").Keys {
+		eventually(t, "the observer to see that the group is empty", func() bool { return len(groupState(c, "three").Instances) == 0 })
+		for _, k := range groupState(c, "three").Keys {
 			assert.Equal(t, "free, no member subscribes to it", k.Why)
 		}
 		_, err := c.NewMarshaler("x", "one")
@@ -95,13 +95,13 @@ func TestObserverShowsALeaseThatLooksExpired(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.member("a", "one", "t")
-		eventually(t, "claims", func() bool { return holds(m) == 4 })
+		eventually(t, "claims", func() bool { return claimCount(m) == 4 })
 		c := b.observer()
-		eventually(t, "a lease that looks valid", func() bool { return !sees(c, "one").Instances[0].Overdue })
+		eventually(t, "a lease that looks valid", func() bool { return !groupState(c, "one").Instances[0].Overdue })
 		defer b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Cut}).Remove()
-		eventually(t, "an expired lease", func() bool { return sees(c, "one").Instances[0].Overdue })
-		assert.Contains(t, sees(c, "one").String(), "its lease looks expired")
-		assert.Len(t, sees(c, "one").Keys, 4, "a member keeps its partitions until another member evicts it")
+		eventually(t, "an expired lease", func() bool { return groupState(c, "one").Instances[0].Overdue })
+		assert.Contains(t, groupState(c, "one").String(), "its lease looks expired")
+		assert.Len(t, groupState(c, "one").Keys, 4, "a member keeps its partitions until another member evicts it")
 	})
 }
 
@@ -119,12 +119,12 @@ func TestObserverReportsTruncatedHistoryUntilASnapshot(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.member("a", testGroup, "t")
-		eventually(t, "claims", func() bool { return holds(m) == 4 })
+		eventually(t, "claims", func() bool { return claimCount(m) == 4 })
 		other := b.member("b", "other", "t")
 		require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, lease.ShardOf(testGroup), m.State().Offset))
 		c := b.observer()
 		var s marshal.State
-		eventually(t, "a group that cannot be read", func() bool { s = sees(c, testGroup); return s.Unreadable != "" })
+		eventually(t, "a group that cannot be read", func() bool { s = groupState(c, testGroup); return s.Unreadable != "" })
 		assert.Contains(t, s.Unreadable, "no snapshot is left")
 		assert.EqualValues(t, -1, s.Offset)
 		assert.Empty(t, s.Keys)
@@ -134,7 +134,7 @@ func TestObserverReportsTruncatedHistoryUntilASnapshot(t *testing.T) {
 		ask := lease.Record{Kind: lease.KindProbe, Probe: lease.Probe{Nonce: 1, WantsBase: true}}
 		b.AppendRecords(wire.AppendRecord(nil, &ask))
 		eventually(t, "a snapshot", func() bool { return statesMatch(c, m) })
-		assert.Empty(t, sees(c, testGroup).Unreadable)
+		assert.Empty(t, groupState(c, testGroup).Unreadable)
 	})
 }
 
@@ -142,11 +142,11 @@ func TestObserverResumesAfterCoordinationTopicRecreation(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.member("a", testGroup, "t")
-		eventually(t, "claims", func() bool { return holds(m) == 4 })
+		eventually(t, "claims", func() bool { return claimCount(m) == 4 })
 		c := b.observer()
 		require.NoError(t, b.RecreateTopic(marshal.MarshalTopic, 32, nil))
 		later := b.member("b", "later", "t")
-		eventually(t, "both groups in the re-created topic", func() bool { return holds(m) == 4 && statesMatch(c, m) && statesMatch(c, later) })
+		eventually(t, "both groups in the re-created topic", func() bool { return claimCount(m) == 4 && statesMatch(c, m) && statesMatch(c, later) })
 	})
 }
 
@@ -176,7 +176,7 @@ func TestClusterStateListsOnlyItsOwnGroups(t *testing.T) {
 			m, err := c.NewMarshaler("mine", group)
 			require.NoError(t, err)
 			b.consumer(m, marshal.ConsumerOptions{}, "t")
-			eventually(t, "claims", func() bool { return holds(m) == 4 })
+			eventually(t, "claims", func() bool { return claimCount(m) == 4 })
 		}
 		states := c.State()
 		require.Len(t, states, 2)

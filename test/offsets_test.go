@@ -44,7 +44,7 @@ func TestStartAtBeginsAtTheFirstRecordAtOrAfterTheTime(t *testing.T) {
 				k, _ := readAll(t, c)
 				eventually(t, "the start offset in the coordination topic", func() bool {
 					s := m.State().Keys
-					return len(s) > 0 && positionOf(s[0], 0) >= at.first && positionOf(s[len(s)-1], 1) >= at.first
+					return len(s) > 0 && committedOffsetOf(s[0], 0) >= at.first && committedOffsetOf(s[len(s)-1], 1) >= at.first
 				})
 				b.ProduceNumbered("t", 2, 10, 1)
 				eventually(t, "the messages from the start time on", func() bool { return k.count() == 2*int(11-at.first) })
@@ -100,7 +100,7 @@ func TestStartLatestOffsetIsKeptForTheNextOwner(t *testing.T) {
 		b.consumer(m, o, "t")
 		eventually(t, "the start offset in the coordination topic", func() bool {
 			s := m.State().Keys
-			return len(s) == 1 && s[0].Instance != "" && positionOf(s[0], 0) == 10
+			return len(s) == 1 && s[0].Instance != "" && committedOffsetOf(s[0], 0) == 10
 		})
 		b.crash(m) // without a commit
 		b.ProduceNumbered("t", 1, 10, 5)
@@ -143,12 +143,12 @@ func TestStartLatestLateJoinerReadsAddedPartitionsFromTheStart(t *testing.T) {
 		eventually(t, "both partitions to start", func() bool { return isAtOffset(c, 10, 0) && isAtOffset(c, 10, 1) })
 		b.AddPartitions("t", 6)
 		b.ProduceNumbered("t", 6, 10, 5)
-		eventually(t, "a to own three of the six partitions", func() bool { return holds(m) == 3 && len(m.State().Keys) == 6 })
+		eventually(t, "a to own three of the six partitions", func() bool { return claimCount(m) == 3 && len(m.State().Keys) == 6 })
 		other := b.marshaler("b")
 		k, _ := readAll(t, b.consumer(other, o, "t"))
 		eventually(t, "all messages of the other three partitions", func() bool { return k.count() == 15 })
 		for p := range int32(6) {
-			if holderOf(other, "t", p) == "b" {
+			if ownerOf(other, "t", p) == "b" {
 				assert.Equal(t, upTo(5), k.offsets("t", p), "partition %d", p)
 			}
 		}

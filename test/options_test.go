@@ -98,7 +98,7 @@ func TestWeightSetsTheProportionOfClaims(t *testing.T) {
 		b.consumer(m1, marshal.ConsumerOptions{ClaimEntireTopic: whole, Weight: 3}, names...)
 		b.consumer(m2, marshal.ConsumerOptions{ClaimEntireTopic: whole, Weight: 2}, names...)
 		b.consumer(m3, marshal.ConsumerOptions{ClaimEntireTopic: whole}, names...)
-		eventually(t, "six, four and two claims", func() bool { return holds(m1) == 6 && holds(m2) == 4 && holds(m3) == 2 })
+		eventually(t, "six, four and two claims", func() bool { return claimCount(m1) == 6 && claimCount(m2) == 4 && claimCount(m3) == 2 })
 	})
 }
 
@@ -109,7 +109,7 @@ func TestMaximumClaimsCountsWholeTopics(t *testing.T) {
 		o := marshal.ConsumerOptions{ClaimEntireTopic: true, MaximumClaims: 1}
 		b.consumer(m1, o, "t", "u", "v")
 		b.consumer(m2, o, "t", "u", "v")
-		eventually(t, "one topic for each member", func() bool { return holds(m1) == 1 && holds(m2) == 1 })
+		eventually(t, "one topic for each member", func() bool { return claimCount(m1) == 1 && claimCount(m2) == 1 })
 		eventually(t, "a topic that MaximumClaims leaves unclaimed", func() bool {
 			free := 0
 			for _, k := range m1.State().Keys {
@@ -120,8 +120,8 @@ func TestMaximumClaimsCountsWholeTopics(t *testing.T) {
 			return free > 0
 		})
 		m1.Terminate()
-		eventually(t, "b to own one topic", func() bool { return holds(m2) == 1 })
-		assert.Equal(t, 1, holds(m2))
+		eventually(t, "b to own one topic", func() bool { return claimCount(m2) == 1 })
+		assert.Equal(t, 1, claimCount(m2))
 	})
 }
 
@@ -134,7 +134,7 @@ func TestGreedyClaimsTakesAndKeepsAllFreePartitions(t *testing.T) {
 		}
 		m1, m2 := b.marshaler("a"), b.marshaler("b")
 		b.consumer(m1, marshal.ConsumerOptions{ClaimEntireTopic: whole, GreedyClaims: true}, "t", "u")
-		eventually(t, "a to own everything", func() bool { return holds(m1) == all })
+		eventually(t, "a to own everything", func() bool { return claimCount(m1) == all })
 		c2 := b.consumer(m2, marshal.ConsumerOptions{ClaimEntireTopic: whole}, "t", "u")
 		eventually(t, "a to see b's heartbeats", func() bool {
 			s := m1.State()
@@ -143,10 +143,10 @@ func TestGreedyClaimsTakesAndKeepsAllFreePartitions(t *testing.T) {
 		require.NoError(t, b.CreateTopic("v", 2, nil))
 		m3 := b.marshaler("c")
 		b.consumer(m3, marshal.ConsumerOptions{ClaimEntireTopic: whole}, "v")
-		eventually(t, "the third member to claim its topic", func() bool { return holds(m3) > 0 })
-		assert.Equal(t, all, holds(m1), "balancing must not take anything from a greedy member")
+		eventually(t, "the third member to claim its topic", func() bool { return claimCount(m3) > 0 })
+		assert.Equal(t, all, claimCount(m1), "balancing must not take anything from a greedy member")
 		m1.Terminate()
-		eventually(t, "b to own everything", func() bool { return holds(m2) == all })
+		eventually(t, "b to own everything", func() bool { return claimCount(m2) == all })
 		assert.True(t, c2.Terminate(true))
 	})
 }
@@ -243,7 +243,7 @@ func TestCommitIntervalAppliesToKafkaAndTheCoordinationTopic(t *testing.T) {
 			began := time.Now()
 			eventually(t, "the offset in both Kafka and the coordination topic", func() bool {
 				at, _, _ := b.Committed(testGroup, "t", 0)
-				return at == want+1 && positionOf(m.State().Keys[0], 0) == want+1
+				return at == want+1 && committedOffsetOf(m.State().Keys[0], 0) == want+1
 			})
 			assert.Less(t, time.Since(began), 3*time.Second)
 		}
@@ -279,7 +279,7 @@ func TestWatchIntervalSetsHowOftenMetadataIsRequested(t *testing.T) {
 		often, never := b.asked(kmsg.Metadata, "t"), b.asked(kmsg.Metadata, "u")
 		b.consumer(m, marshal.ConsumerOptions{WatchInterval: 20 * time.Millisecond}, "t")
 		k, _ := readAll(t, b.consumer(m, marshal.ConsumerOptions{WatchInterval: time.Hour}, "u"))
-		eventually(t, "claims", func() bool { return holds(m) == 8 })
+		eventually(t, "claims", func() bool { return claimCount(m) == 8 })
 		b.ProduceNumbered("u", 4, 0, 1)
 		eventually(t, "messages", func() bool { return k.count() == 4 })
 		at := often()
@@ -305,7 +305,9 @@ func TestSeveralTopicsInOneConsumer(t *testing.T) {
 		if whole {
 			keys = 3
 		}
-		eventually(t, "a balanced assignment", func() bool { return holds(m1)+holds(m2) == keys && holds(m1) >= keys/2 && holds(m2) >= keys/2 })
+		eventually(t, "a balanced assignment", func() bool {
+			return claimCount(m1)+claimCount(m2) == keys && claimCount(m1) >= keys/2 && claimCount(m2) >= keys/2
+		})
 	})
 }
 
@@ -389,7 +391,7 @@ func TestWithTopicSeparatesGroupsOfTheSameName(t *testing.T) {
 		b.AuditTopic("other")
 		b.consumer(m1, marshal.ConsumerOptions{}, "t")
 		b.consumer(m2, marshal.ConsumerOptions{}, "t")
-		eventually(t, "each member to own all partitions", func() bool { return holds(m1) == 4 && holds(m2) == 4 })
+		eventually(t, "each member to own all partitions", func() bool { return claimCount(m1) == 4 && claimCount(m2) == 4 })
 		assert.Len(t, m1.State().Instances, 1)
 		assert.ElementsMatch(t, []string{marshal.MarshalTopic, "t"}, m2.Topics(), "Topics must omit the member's own coordination topic")
 		assert.Len(t, b.Kfake().PartitionInfos("other"), 32)
@@ -442,13 +444,13 @@ func TestClusterTerminateHandsOverAllPartitions(t *testing.T) {
 			m, err := c.NewMarshaler("a", group)
 			require.NoError(t, err)
 			b.consumer(m, marshal.ConsumerOptions{}, topic)
-			eventually(t, "claims", func() bool { return holds(m) == 4 })
+			eventually(t, "claims", func() bool { return claimCount(m) == 4 })
 			others[group] = b.member("b", group, topic)
 		}
 		c.Terminate()
 		assert.True(t, c.Terminated())
 		for _, m := range others {
-			eventually(t, "the other member to own all partitions", func() bool { return holds(m) == 4 })
+			eventually(t, "the other member to own all partitions", func() bool { return claimCount(m) == 4 })
 		}
 	})
 }

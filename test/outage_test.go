@@ -31,11 +31,11 @@ func TestGroupWideOutageEvictsNoMember(t *testing.T) {
 		},
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
-			r := newTrial(t, newEnv(t, "t"))
+			r := newCheckedRun(t, newEnv(t, "t"))
 			m1, m2 := r.marshaler("a"), r.marshaler("b")
 			r.watch("a", r.consumer(m1, marshal.ConsumerOptions{}, "t"), time.Microsecond)
 			r.watch("b", r.consumer(m2, marshal.ConsumerOptions{}, "t"), time.Microsecond)
-			share(t, 4, m1, m2)
+			waitForBalance(t, 4, m1, m2)
 			r.produce("t", 4, 100)
 			r.read()
 			before := m1.State().Keys
@@ -56,7 +56,7 @@ func TestGroupWideOutageEvictsNoMember(t *testing.T) {
 			for i, k := range m1.State().Keys {
 				assert.Equal(t, before[i].Epoch, k.Epoch, "%s/%d", k.Topic, k.Partition)
 			}
-			r.judge()
+			r.verify()
 		})
 	}
 }

@@ -58,7 +58,7 @@ func TestPatternFollowsCreationAndDeletion(t *testing.T) {
 
 			require.NoError(t, b.DeleteTopic("in.a"))
 			awaitTopics(t, c)
-			eventually(t, "the release", func() bool { return holds(m) == 0 })
+			eventually(t, "the release", func() bool { return claimCount(m) == 0 })
 			healthy(t, c)
 
 			b.CreateFilled("in.a", 4)
@@ -75,7 +75,7 @@ func TestPatternNoticesRecreationDuringTheDrain(t *testing.T) {
 		options.DrainTimeout = time.Minute
 		b.CreateFilled("in", 2)
 		c := b.consumer(b.marshaler("a"), options)
-		hold(t, c, 2)
+		fetchUncommitted(t, c, 2)
 		require.NoError(t, b.DeleteTopic("in"))
 		awaitTopics(t, c)
 		b.CreateFilled("in", 3)
@@ -97,7 +97,7 @@ func TestPatternSkipsInternalAndAlreadyConsumedTopics(t *testing.T) {
 
 		other.Terminate(false)
 		awaitTopics(t, c, "b", "missing", "a", "taken")
-		eventually(t, "every partition to be read", func() bool { return len(ownKeys(c)) == 12 })
+		eventually(t, "every partition to be read", func() bool { return len(ownedPartitions(c)) == 12 })
 	})
 }
 
@@ -121,7 +121,7 @@ func TestPatternSkipsTheDeadLetterTopic(t *testing.T) {
 		}()
 		b.CreateFilled("in.later", 1)
 		awaitTopics(t, c, "in", "in.later")
-		eventually(t, "four dead letters", func() bool { return c.Stats().DeadLettered == 4 && holds(m) == 2 })
+		eventually(t, "four dead letters", func() bool { return c.Stats().DeadLettered == 4 && claimCount(m) == 2 })
 		cancel()
 		require.NoError(t, <-done)
 	})
@@ -166,7 +166,7 @@ func TestPatternMatchSpreadsThroughTheGroup(t *testing.T) {
 		options.WatchInterval = time.Hour
 		b.consumer(slow, options)
 		require.NoError(t, b.CreateTopic("in", 4, nil))
-		share(t, 4, quick, slow)
+		waitForBalance(t, 4, quick, slow)
 	})
 }
 

@@ -46,11 +46,11 @@ func TestPauseSurvivesAReclaim(t *testing.T) {
 		m1 := b.marshaler("a")
 		c1 := b.consumer(m1, marshal.ConsumerOptions{}, "t")
 		k1 := collect(t, c1)
-		eventually(t, "every partition", func() bool { return holds(m1) == 4 })
+		eventually(t, "every partition", func() bool { return claimCount(m1) == 4 })
 		c1.Pause("t")
 		m2 := b.marshaler("b")
 		b.consumer(m2, marshal.ConsumerOptions{}, "t")
-		eventually(t, "two partitions for each member", func() bool { return holds(m1) == 2 && holds(m2) == 2 })
+		eventually(t, "two partitions for each member", func() bool { return claimCount(m1) == 2 && claimCount(m2) == 2 })
 		m2.Terminate()
 		b.ProduceNumbered("t", 4, 0, 10)
 		eventually(t, "every partition again", func() bool {

@@ -23,11 +23,11 @@ func TestHungHandlerIsReportedWithDefaultOptions(t *testing.T) {
 		log, seen := testenv.CaptureLogs(t)
 		m := b.marshaler("a", marshal.WithLogger(log), marshal.WithLease(marshal.LeaseTTL, 0))
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
-		require.NoError(t, c.CommitMessages(within(t, patience), hold(t, c, 3)...))
+		require.NoError(t, c.CommitMessages(within(t, patience), fetchUncommitted(t, c, 3)...))
 		_, err := b.consumer(m, marshal.ConsumerOptions{}, "u").ReadMessage(within(t, patience))
 		require.NoError(t, err)
 		b.ProduceNumbered("t", 1, 3, 10)
-		stuck := hold(t, c, 1)[0]
+		stuck := fetchUncommitted(t, c, 1)[0]
 		assert.Eventually(t, func() bool {
 			return seen.Has("warning", "t/0: offset 3 is still uncommitted") && seen.Has("warning", "u/0: offset 1 has been ready")
 		}, 30*time.Second, 100*time.Millisecond)
@@ -74,7 +74,7 @@ func TestPoisonMessageHangsTwoWorkersAtMost(t *testing.T) {
 			}
 			balanced := func() bool {
 				for _, m := range workers {
-					if holds(m) != 2 {
+					if claimCount(m) != 2 {
 						return false
 					}
 				}
@@ -88,7 +88,7 @@ func TestPoisonMessageHangsTwoWorkersAtMost(t *testing.T) {
 				seen := epochs(workers["a"])
 				return maps.Equal(seen, epochs(workers["b"])) && maps.Equal(seen, epochs(workers["c"]))
 			})
-			first := keyOf(workers["a"], "t", 0).Client
+			first := partitionState(workers["a"], "t", 0).Client
 			b.ProduceNumbered("t", 6, 0, 10)
 			eventually(t, "the message has moved", func() bool { return visits.Load() >= 2 })
 			b.ProduceNumbered("t", 6, 10, 10)
@@ -97,17 +97,17 @@ func TestPoisonMessageHangsTwoWorkersAtMost(t *testing.T) {
 			}
 			var second marshal.KeyState
 			eventually(t, "the first owner has read its release", func() bool {
-				second = keyOf(workers[first], "t", 0)
+				second = partitionState(workers[first], "t", 0)
 				return second.Client != "" && second.Client != first
 			})
-			eventually(t, "hung workers hold nothing else", func() bool { return holds(workers[first]) == 0 && holds(workers[second.Client]) == 1 })
+			eventually(t, "hung workers hold nothing else", func() bool { return claimCount(workers[first]) == 0 && claimCount(workers[second.Client]) == 1 })
 			assert.ErrorIs(t, workers[first].Healthy(), marshal.ErrStalled)
 			assert.ErrorIs(t, workers[second.Client].Healthy(), marshal.ErrStalled)
 
 			workers[first].Terminate()
 			start(first)
-			eventually(t, "the restarted worker to own partitions", func() bool { return holds(workers[first]) >= 2 })
-			assert.Equal(t, second.Epoch, keyOf(workers[first], "t", 0).Epoch)
+			eventually(t, "the restarted worker to own partitions", func() bool { return claimCount(workers[first]) >= 2 })
+			assert.Equal(t, second.Epoch, partitionState(workers[first], "t", 0).Epoch)
 
 			cure()
 			b.WaitCommitted("t", 0, 20)

@@ -113,7 +113,7 @@ func (p startScenario) run(t *testing.T) {
 	starts.Wait()
 	for _, m := range workers {
 		require.NotNil(t, m)
-		eventually(t, "the other members", func() bool { return alive(m) == p.Workers })
+		eventually(t, "the other members", func() bool { return memberCount(m) == p.Workers })
 	}
 	assert.Zero(t, logs.Count("warning", "different group history"))
 }

@@ -50,7 +50,7 @@ func TestRefusedCommitsAreNotBlamedOnAnotherClient(t *testing.T) {
 			require.True(t, seen.WaitFor("warning", reason))
 			said = append(said, seen.Lines()...)
 		}
-		for _, record := range b.log(b.looker(), testGroup) {
+		for _, record := range b.log(b.readOnlyCluster(), testGroup) {
 			said = append(said, record.Text)
 		}
 		for _, text := range said {

@@ -95,9 +95,9 @@ func TestReplayIsCompleteDespiteUnusualResponses(t *testing.T) {
 		"zero end offset":    func(b *testEnv) { b.capShardOffsets(1, 0) },
 	}
 	readers := map[string]func(*testing.T, *testEnv){
-		"member":       func(t *testing.T, b *testEnv) { assert.Equal(t, "owner", holderOf(b.marshaler("a"), "t", 0)) },
-		"log of group": func(t *testing.T, b *testEnv) { assert.Len(t, b.log(b.looker(), testGroup), 2) },
-		"log of all":   func(t *testing.T, b *testEnv) { assert.Len(t, b.log(b.looker(), ""), 2) },
+		"member":       func(t *testing.T, b *testEnv) { assert.Equal(t, "owner", ownerOf(b.marshaler("a"), "t", 0)) },
+		"log of group": func(t *testing.T, b *testEnv) { assert.Len(t, b.log(b.readOnlyCluster(), testGroup), 2) },
+		"log of all":   func(t *testing.T, b *testEnv) { assert.Len(t, b.log(b.readOnlyCluster(), ""), 2) },
 		"observer": func(t *testing.T, b *testEnv) {
 			c, err := marshal.Dial("observer", b.Addrs(), b.network(), marshal.WithAllGroups(), marshal.WithLogger(testutil.Logger(t)))
 			require.NoError(t, err)
@@ -256,7 +256,7 @@ func TestShardIsReadDespiteReplicaSelector(t *testing.T) {
 			})
 			cfg := b.Config("a")
 			cfg.RackID = "east"
-			assert.Equal(t, "owner", holderOf(b.marshaler("a", marshal.WithSaramaConfig(cfg)), "t", 0))
+			assert.Equal(t, "owner", ownerOf(b.marshaler("a", marshal.WithSaramaConfig(cfg)), "t", 0))
 		})
 	}
 }
@@ -314,7 +314,7 @@ func TestShardRecreationIsDetectedWithoutTopicIDs(t *testing.T) {
 			cut.Remove()
 			events.wait(t, marshal.HistoryDiffers)
 			other := b.marshaler("b")
-			eventually(t, "one group", func() bool { return alive(m) == 2 && alive(other) == 2 })
+			eventually(t, "one group", func() bool { return memberCount(m) == 2 && memberCount(other) == 2 })
 		})
 	}
 }
@@ -332,7 +332,7 @@ func TestShardKeepsItsHistoryWhenTopicIDsAppear(t *testing.T) {
 		upgraded := newEnvWith(t, dir)
 		memnet.Of(t).Redirect(addr, upgraded.Addrs()[0])
 		other := upgraded.marshaler("b", unhurried)
-		eventually(t, "one group", func() bool { return alive(m) == 2 && alive(other) == 2 })
+		eventually(t, "one group", func() bool { return memberCount(m) == 2 && memberCount(other) == 2 })
 		assert.Empty(t, events.of(marshal.HistoryDiffers))
 	})
 }
@@ -362,6 +362,6 @@ func TestLogCorrectsAStaleStartOffset(t *testing.T) {
 		b := newEnvWithOwner(t)
 		require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, lease.ShardOf(testGroup), 1))
 		b.capShardOffsets(4, 0)
-		assert.Len(t, b.log(b.looker(), testGroup), 1)
+		assert.Len(t, b.log(b.readOnlyCluster(), testGroup), 1)
 	})
 }

@@ -111,7 +111,7 @@ func TestGracefulRestartLosesNoClaimAndRepeatsNoMessage(t *testing.T) {
 // split the partitions as any two members would. Each logs one warning about the shared client ID.
 func TestTwoLiveProcessesWithOneClientIDAreTwoMembers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		r := newTrial(t, newEnv(t, "t"))
+		r := newCheckedRun(t, newEnv(t, "t"))
 		logP, saidP := testenv.CaptureLogs(t)
 		logQ, saidQ := testenv.CaptureLogs(t)
 		o := marshal.ConsumerOptions{FastReclaim: true, CommitInterval: 50 * time.Millisecond}
@@ -151,17 +151,17 @@ func TestTwoLiveProcessesWithOneClientIDAreTwoMembers(t *testing.T) {
 		}
 		eventually(t, "two partitions for each process", func() bool {
 			n := instances()
-			return len(n) == 2 && n[""] == 0 && n[keyOf(p, "t", 0).Instance] == 2 // the partitions can move one at a time
+			return len(n) == 2 && n[""] == 0 && n[partitionState(p, "t", 0).Instance] == 2 // the partitions can move one at a time
 		})
 		moved := 0
 		for _, msg := range held {
-			if keyOf(p, "t", msg.Partition).Token != msg.Token() {
+			if partitionState(p, "t", msg.Partition).Token != msg.Token() {
 				require.ErrorIs(t, msg.Commit(), marshal.ErrClaimLost)
 				moved++
 			}
 		}
 		assert.Equal(t, 2, moved)
-		r.judge()
+		r.verify()
 		const says = "uses this client ID"
 		eventually(t, "one warning from each process", func() bool { return saidP.Count("warning", says) == 1 && saidQ.Count("warning", says) == 1 })
 		heardP.wait(t, marshal.ClientIDInUse)
@@ -190,7 +190,7 @@ func TestClaimsAreRenewedHoweverTheyWereAcquired(t *testing.T) {
 		"from a member that left": func(b *testEnv) *marshal.Marshaler {
 			first := b.marshaler("first")
 			b.consumer(first, marshal.ConsumerOptions{}, "t")
-			eventually(b.t, "the first member to own all partitions", func() bool { return holds(first) == 4 })
+			eventually(b.t, "the first member to own all partitions", func() bool { return claimCount(first) == 4 })
 			p := b.marshaler("p", withTTL)
 			b.consumer(p, marshal.ConsumerOptions{GreedyClaims: true}, "t")
 			first.Terminate()
@@ -199,7 +199,7 @@ func TestClaimsAreRenewedHoweverTheyWereAcquired(t *testing.T) {
 		"reserved across a restart": func(b *testEnv) *marshal.Marshaler {
 			first := b.marshaler("p")
 			c := b.consumer(first, marshal.ConsumerOptions{RestartGrace: time.Minute}, "t")
-			eventually(b.t, "the first member to own all partitions", func() bool { return holds(first) == 4 })
+			eventually(b.t, "the first member to own all partitions", func() bool { return claimCount(first) == 4 })
 			require.True(b.t, c.Terminate(false))
 			first.Terminate()
 			p := b.marshaler("p", withTTL)
@@ -225,7 +225,7 @@ func TestClaimsAreRenewedHoweverTheyWereAcquired(t *testing.T) {
 			heard := listen(t, p)
 			held := func() bool {
 				for id := range int32(4) {
-					if keyOf(p, "t", id).Instance != instanceOf(p) {
+					if partitionState(p, "t", id).Instance != instanceOf(p) {
 						return false
 					}
 				}
@@ -246,7 +246,7 @@ func TestClaimsAreRenewedHoweverTheyWereAcquired(t *testing.T) {
 			}
 			assert.Zero(t, kq.count())
 			assert.Empty(t, heard.of(marshal.HandOutSuspended, marshal.ClaimLost))
-			for r, err := range b.looker().Log(within(t, patience), testGroup) {
+			for r, err := range b.readOnlyCluster().Log(within(t, patience), testGroup) {
 				require.NoError(t, err)
 				for _, c := range r.Changes {
 					assert.NotEqual(t, "held", c.Kind, "a member claimed a partition that it already owned: %s", r.Text)
@@ -290,7 +290,7 @@ func TestWholeTopicClaimIsLostAsAWhole(t *testing.T) {
 		c := b.consumer(p, whole, "t")
 		k := collect(t, c)
 		eventually(t, "all messages", func() bool { return k.count() == 60 })
-		held := keyOf(p, "t", -1)
+		held := partitionState(p, "t", -1)
 		x := b.NewFakeMember(3)
 		x.Join("x")
 		for id := range int32(6) {
@@ -298,8 +298,8 @@ func TestWholeTopicClaimIsLostAsAWhole(t *testing.T) {
 		}
 		b.ProduceNumbered("t", 6, 10, 10)
 		eventually(t, "the new messages", func() bool { return k.count() == 120 })
-		assert.Equal(t, held.Epoch, keyOf(p, "t", -1).Epoch)
-		assert.Equal(t, 1, holds(p))
+		assert.Equal(t, held.Epoch, partitionState(p, "t", -1).Epoch)
+		assert.Equal(t, 1, claimCount(p))
 		for _, i := range p.State().Instances {
 			assert.Equal(t, map[string]int{"p": 1, "x": 0}[i.Client], i.Claims, i.Client)
 		}
@@ -318,7 +318,7 @@ func TestWholeTopicClaimIsLostAsAWhole(t *testing.T) {
 		require.NoError(t, c.Flush(within(t, patience)))
 		b.Faults().Add(testutil.Fault{Client: "p", Keys: testutil.Writes, Do: testutil.Drop})
 		b.ProduceNumbered("t", 6, 10, 10)
-		eventually(t, "q to own the topic", func() bool { return keyOf(q, "t", -1).Client == "q" })
+		eventually(t, "q to own the topic", func() bool { return partitionState(q, "t", -1).Client == "q" })
 		eventually(t, "the remaining messages and a ClaimLost event", func() bool { return kp.count()+kq.count() >= 120 && len(heard.of(marshal.ClaimLost)) > 0 })
 		require.Equal(t, map[string]bool{}, <-told, "TopicClaims must report the loss in one update")
 		b.Faults().Clear()
@@ -350,8 +350,8 @@ func TestWholeTopicClaimIsLostAsAWhole(t *testing.T) {
 		k := collect(t, b.consumer(p, o, "t"))
 		eventually(t, "the sixth partition's messages", func() bool { return k.count() >= 10 })
 		b.ProduceNumbered("t", 6, 10, 10)
-		eventually(t, "all messages, under one claim", func() bool { return k.count() == 70 && holds(p) == 1 })
+		eventually(t, "all messages, under one claim", func() bool { return k.count() == 70 && claimCount(p) == 1 })
 		checkOneOwnerPerToken(t, k)
-		assert.Equal(t, "p", keyOf(p, "t", -1).Client)
+		assert.Equal(t, "p", partitionState(p, "t", -1).Client)
 	})
 }

@@ -38,7 +38,7 @@ func TestFallingBehindRetentionIsReportedOnceAndConsumingResumes(t *testing.T) {
 			o := marshal.ConsumerOptions{MaxBytes: 1 << 10, MaxBufferedBytes: 2 << 10, MaxInFlight: 10, CommitInterval: 20 * time.Millisecond}
 			c := b.consumer(p, o, "t")
 			heard := listen(t, c)
-			eventually(t, "the partition", func() bool { return holds(p) == 1 })
+			eventually(t, "the partition", func() bool { return claimCount(p) == 1 })
 			idle := collect(t, b.consumer(q, o, "t"))
 			ch := make(<-chan *marshal.Message)
 			if way == "channel" {
@@ -59,7 +59,7 @@ func TestFallingBehindRetentionIsReportedOnceAndConsumingResumes(t *testing.T) {
 			for range 10 { // the consumer stalls at MaxInFlight
 				held = append(held, read())
 			}
-			epoch := keyOf(p, "t", 0).Epoch
+			epoch := partitionState(p, "t", 0).Epoch
 			require.NoError(t, b.DeleteRecords("t", 0, 500))
 			for _, msg := range held {
 				require.NoError(t, msg.Commit())
@@ -85,7 +85,7 @@ func TestFallingBehindRetentionIsReportedOnceAndConsumingResumes(t *testing.T) {
 			text := fmt.Sprintf("offset %d of t/0 is no longer in the log; skipping to 500", gaps[0][0])
 			assert.Contains(t, changed[0].Text, text, "the event must name both ends of the gap")
 			eventually(t, "one warning", func() bool { return seen.Count("warning", text) == 1 })
-			assert.Equal(t, epoch, keyOf(p, "t", 0).Epoch, "the consumer must keep its claim")
+			assert.Equal(t, epoch, partitionState(p, "t", 0).Epoch, "the consumer must keep its claim")
 			assert.Empty(t, heard.of(marshal.ClaimLost, marshal.ClaimReleased, marshal.PartitionFailed))
 			assert.Zero(t, idle.count())
 			b.WaitCommitted("t", 0, 1000)

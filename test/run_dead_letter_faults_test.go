@@ -96,7 +96,7 @@ func TestADeadLetterThatOnlyFitsCompressedIsWritten(t *testing.T) {
 		require.NoError(t, producer.ProduceSync(within(t, patience), &kgo.Record{Topic: "t", Value: value}).FirstErr())
 		w := b.runWorker("a", quickCommits, toDeadTopic, rejectAll)
 		w.awaitPosition(1)
-		deadLetter := hold(t, b.consumer(w.m, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "dead"), 1)[0]
+		deadLetter := fetchUncommitted(t, b.consumer(w.m, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "dead"), 1)[0]
 		assert.True(t, bytes.Equal(value, deadLetter.Value))
 	})
 }
@@ -133,7 +133,7 @@ func TestDeadLetterCopiedBackHasNoDuplicateHeaders(t *testing.T) {
 		require.NoError(t, b.CreateTopic("dead", 1, nil))
 		w := b.runWorker("a", quickCommits, toDeadTopic, rejectAll)
 		deadLetters := b.consumer(w.m, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "dead")
-		deadLetter := hold(t, deadLetters, 1)[0]
+		deadLetter := fetchUncommitted(t, deadLetters, 1)[0]
 		for range 3 {
 			copied := testutil.Message{Key: deadLetter.Key, Value: deadLetter.Value}
 			for _, h := range deadLetter.Headers {
@@ -141,7 +141,7 @@ func TestDeadLetterCopiedBackHasNoDuplicateHeaders(t *testing.T) {
 			}
 			_, err := b.Produce("t", 0, copied)
 			require.NoError(t, err)
-			deadLetter = hold(t, deadLetters, 1)[0]
+			deadLetter = fetchUncommitted(t, deadLetters, 1)[0]
 		}
 		var got []string
 		for _, h := range deadLetter.Headers {

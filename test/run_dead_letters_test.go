@@ -49,7 +49,7 @@ func TestRunWritesDeadLettersOverTLSAndSASL(t *testing.T) {
 	s := w.Stats()
 	assert.Equal(t, []int64{0, 1, 2}, []int64{s.Handled, s.Retried, s.DeadLettered})
 
-	deadLetters := hold(t, b.consumer(w.m, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "dead"), 2)
+	deadLetters := fetchUncommitted(t, b.consumer(w.m, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "dead"), 2)
 	got := []string{string(deadLetters[0].Key), string(deadLetters[0].Value)}
 	for _, h := range deadLetters[0].Headers {
 		got = append(got, fmt.Sprintf("%s=%s", h.Key, h.Value))

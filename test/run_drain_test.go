@@ -110,7 +110,7 @@ func TestRunResumesInOrderWhenADrainIsCancelled(t *testing.T) {
 		}
 		w.expectNone()
 		other.stop()
-		eventually(t, "the owner sees the other member leave", func() bool { return alive(w.m) == 1 })
+		eventually(t, "the owner sees the other member leave", func() bool { return memberCount(w.m) == 1 })
 		calls[0].result <- nil
 		calls[1].result <- nil
 		resumed := w.expect(2)[0]
@@ -142,10 +142,10 @@ func TestRunReleasesEverythingWhenAllHandlersHang(t *testing.T) {
 		w := b.runWorker("a", stallOptions, marshal.RunOptions{Concurrency: 1}, nil)
 		call := w.expect(0)[0]
 		other := b.runWorker("b", quickCommits, marshal.RunOptions{}, failFirst(nil))
-		eventually(t, "all partitions move", func() bool { return holds(other.m) == 4 })
+		eventually(t, "all partitions move", func() bool { return claimCount(other.m) == 4 })
 		assert.ErrorIs(t, w.Healthy(), marshal.ErrStalled)
 		call.result <- nil
-		share(t, 4, w.m, other.m)
+		waitForBalance(t, 4, w.m, other.m)
 	})
 }
 

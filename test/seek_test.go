@@ -62,20 +62,20 @@ func TestSeekOfAPartitionThatAnotherMemberOwns(t *testing.T) {
 		m1, m2 := b.marshaler("a", unhurried), b.marshaler("b", unhurried, marshal.WithLogger(log))
 		o := marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}
 		c1, c2 := b.consumer(m1, o, "t"), b.consumer(m2, o, "t")
-		eventually(t, "balance", func() bool { return holds(m1) == 2 && holds(m2) == 2 })
+		eventually(t, "balance", func() bool { return claimCount(m1) == 2 && claimCount(m2) == 2 })
 		collect(t, c1)
 		k2 := collect(t, c2)
 		eventually(t, "all messages to be read", func() bool { return c1.Lag() == 0 && c2.Lag() == 0 && k2.count() >= 200 })
 		var p int32
 		eventually(t, "a to see a partition that b owns", func() bool {
 			p = (p + 1) % 4
-			return holderOf(m1, "t", p) == "b"
+			return ownerOf(m1, "t", p) == "b"
 		})
 		n := len(k2.offsets("t", p))
 		require.NoError(t, c1.Seek(ctx, "t", p, 60))
 		eventually(t, "b to resume at the new offset", func() bool { return len(k2.offsets("t", p)) == n+40 })
 		assert.Equal(t, upTo(100)[60:], k2.offsets("t", p)[n:])
-		assert.Equal(t, "b", holderOf(m1, "t", p), "b must keep the partition")
+		assert.Equal(t, "b", ownerOf(m1, "t", p), "b must keep the partition")
 		assert.False(t, seen.Has("warning", "claim lost"), "a seek must not be logged as a lost claim")
 		eventually(t, "b to log the seek", func() bool { return seen.Has("info", "was set to 60 by a") })
 		b.WaitCommitted("t", p, 100)
@@ -90,9 +90,9 @@ func TestSeekOfAFreePartition(t *testing.T) {
 		ctx := within(t, patience)
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{MaximumClaims: 1}, "t")
-		eventually(t, "one claim", func() bool { return holds(m) == 1 })
+		eventually(t, "one claim", func() bool { return claimCount(m) == 1 })
 		free := int32(0)
-		if holderOf(m, "t", 0) == "a" {
+		if ownerOf(m, "t", 0) == "a" {
 			free = 1
 		}
 		require.NoError(t, c.Seek(ctx, "t", free, 4))
@@ -116,7 +116,7 @@ func TestSeekToOffsetOldestAndOffsetNewest(t *testing.T) {
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
 		position := func() int64 { return m.State().Keys[0].Next }
-		eventually(t, "the claim", func() bool { return holds(m) == 1 })
+		eventually(t, "the claim", func() bool { return claimCount(m) == 1 })
 		require.NoError(t, c.Seek(ctx, "t", 0, sarama.OffsetNewest))
 		assert.EqualValues(t, 20, position())
 		require.NoError(t, c.Seek(ctx, "t", 0, sarama.OffsetOldest))
@@ -133,7 +133,7 @@ func TestSeekRejectsOutOfRangeArguments(t *testing.T) {
 		ctx := within(t, patience)
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
-		eventually(t, "the claim", func() bool { return holds(m) == 1 })
+		eventually(t, "the claim", func() bool { return claimCount(m) == 1 })
 		before := m.State().Keys[0].Epoch
 		for _, offset := range []int64{4, 21, -3} {
 			err := c.Seek(ctx, "t", 0, offset)
@@ -446,7 +446,7 @@ func TestSeekOverridesAnExternalCommitWithoutALiveOwner(t *testing.T) {
 			require.NoError(t, c.Flush(within(t, patience)))
 			end(b, m, c)
 			tool := b.marshaler("tool")
-			b.reset(map[int32]int64{0: 2})
+			b.resetOffsets(map[int32]int64{0: 2})
 			require.NoError(t, tool.Seek(within(t, patience), "t", 0, 7))
 			tool.Terminate()
 			k = collect(t, b.consumer(b.marshaler(next), quickCommits, "t"))

@@ -93,14 +93,14 @@ func TestClaimThatFailedToStartEndsImmediately(t *testing.T) {
 			end := way.begin()
 			c, err := m.NewConsumer([]string{"t"}, marshal.ConsumerOptions{})
 			require.NoError(t, err)
-			eventually(t, "the claim", func() bool { return holds(m) == 4 })
+			eventually(t, "the claim", func() bool { return claimCount(m) == 4 })
 			began := time.Now()
 			assert.True(t, c.Terminate(true), way.name)
 			assert.Less(t, time.Since(began), 2*time.Second, way.name)
 			next := b.marshaler("b")
 			k, err := next.NewConsumer([]string{"t"}, marshal.ConsumerOptions{})
 			require.NoError(t, err)
-			eventually(t, "the next member to own all partitions", func() bool { return holds(next) == 4 })
+			eventually(t, "the next member to own all partitions", func() bool { return claimCount(next) == 4 })
 			end()
 			assert.True(t, k.Terminate(true), way.name)
 			next.Terminate()
@@ -160,7 +160,7 @@ func TestShutdownWithoutNetworkReturnsInTimeAndWarns(t *testing.T) {
 					for i, end := range order {
 						began := time.Now()
 						assert.False(t, end(e), "%s: the release cannot have been confirmed", name)
-						assert.Less(t, time.Since(began), callLimit+bound, "%s, %d", name, i)
+						assert.Less(t, time.Since(began), callLimit+timeSlack, "%s, %d", name, i)
 						t.Logf("%s: Terminate call %d took %v", name, i, time.Since(began).Round(10*time.Millisecond))
 					}
 					_, open := <-c.ConsumeChannel()
@@ -288,13 +288,13 @@ func TestCloseWithAnEndedContextStillReleasesPartitions(t *testing.T) {
 		c := b.consumer(m1, marshal.ConsumerOptions{}, "t")
 		_, err := c.FetchMessage(within(t, patience))
 		require.NoError(t, err)
-		eventually(t, "a to own all partitions", func() bool { return holds(m1) == 4 })
+		eventually(t, "a to own all partitions", func() bool { return claimCount(m1) == 4 })
 		ended, cancel := context.WithCancel(t.Context())
 		cancel() // a deadline would cut the drain short, and the release could then be confirmed in time
 		require.ErrorIs(t, c.Close(ended), context.Canceled, "a message is in flight")
 		m2 := b.marshaler("b")
 		b.consumer(m2, marshal.ConsumerOptions{}, "t")
-		eventually(t, "b to own all partitions", func() bool { return holds(m2) == 4 })
+		eventually(t, "b to own all partitions", func() bool { return claimCount(m2) == 4 })
 	})
 }
 
@@ -346,12 +346,12 @@ func TestCloseReturnsWhenTheMemberIsEvictedWhileLeaving(t *testing.T) {
 		m1, m2 := b.marshaler("a"), b.marshaler("b")
 		b.consumer(m1, marshal.ConsumerOptions{}, "t")
 		b.consumer(m2, marshal.ConsumerOptions{}, "t")
-		share(t, 4, m1, m2)
+		waitForBalance(t, 4, m1, m2)
 		b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Drop})
 		began := time.Now()
 		_ = m1.Close(within(t, time.Minute)) // a's release is never written; b evicts it instead
 		assert.Less(t, time.Since(began), patience)
-		eventually(t, "b to be the only member", func() bool { return alive(m2) == 1 })
+		eventually(t, "b to be the only member", func() bool { return memberCount(m2) == 1 })
 	})
 }
 
@@ -443,13 +443,13 @@ func TestRestartGraceIsPerConsumer(t *testing.T) {
 		m := b.marshaler("a")
 		short := b.consumer(m, marshal.ConsumerOptions{RestartGrace: 500 * time.Millisecond}, "t")
 		long := b.consumer(m, marshal.ConsumerOptions{RestartGrace: time.Hour}, "u")
-		eventually(t, "all partitions", func() bool { return holds(m) == 8 })
+		eventually(t, "all partitions", func() bool { return claimCount(m) == 8 })
 		require.True(t, short.Terminate(false))
 		require.True(t, long.Terminate(false))
 		k := collect(t, b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t", "u"))
 		eventually(t, "the messages of the topic with the shorter RestartGrace", func() bool { return k.count() == 40 })
-		eventually(t, "the first owner has read its release", func() bool { return holds(m) <= 4 })
-		assert.Equal(t, 4, holds(m), "the other topic must still be reserved")
+		eventually(t, "the first owner has read its release", func() bool { return claimCount(m) <= 4 })
+		assert.Equal(t, 4, claimCount(m), "the other topic must still be reserved")
 	})
 }
 
@@ -459,7 +459,7 @@ func TestCloseWhileAManualClaimStarts(t *testing.T) {
 		b := newEnv(t, "t", "h")
 		m := b.marshaler("a")
 		b.consumer(m, marshal.ConsumerOptions{MaximumClaims: 1}, "t")
-		eventually(t, "one claim", func() bool { return holds(m) == 1 })
+		eventually(t, "one claim", func() bool { return claimCount(m) == 1 })
 		other := int32(0)
 		if m.IsClaimed("t", 0) {
 			other = 1
@@ -487,7 +487,7 @@ func TestCallsAfterTerminateStillLog(t *testing.T) {
 		log, seen := testenv.CaptureLogs(t)
 		m := b.marshaler("a", marshal.WithLogger(log))
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
-		require.NoError(t, hold(t, c, 1)[0].Commit())
+		require.NoError(t, fetchUncommitted(t, c, 1)[0].Commit())
 		m.Terminate()
 		m.PrintState()
 		c.PrintState()

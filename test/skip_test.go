@@ -23,7 +23,7 @@ func TestSkipFinishesExactlyItsMessage(t *testing.T) {
 			simulateSubtest(t, fmt.Sprint(reader, " strict=", strict), func(t *testing.T) {
 				b := runEnv(t, cycleKeys(6, 1)...)
 				c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{StrictOrdering: strict, ClaimEntireTopic: reader == "fetch"}, "t")
-				poison, events := hold(t, c, 1)[0], listen(t, c)
+				poison, events := fetchUncommitted(t, c, 1)[0], listen(t, c)
 				if reader == "channel" && !strict {
 					eventually(t, "offset 1 in the channel", func() bool { return len(c.ConsumeChannel()) == 1 })
 				}
@@ -37,7 +37,7 @@ func TestSkipFinishesExactlyItsMessage(t *testing.T) {
 					case "channel":
 						batch.Messages = []marshal.Message{*awaitValue(t, c.ConsumeChannel(), "a message")}
 					case "fetch":
-						batch.Messages = []marshal.Message{*hold(t, c, 1)[0]}
+						batch.Messages = []marshal.Message{*fetchUncommitted(t, c, 1)[0]}
 					default:
 						batch = *firstOf(t, c.Batches(within(t, patience)))
 					}
@@ -152,17 +152,17 @@ func TestSkipSurvivesAnOwnerChangeButNotASeek(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := runEnv(t, cycleKeys(6, 1)...)
 		first := b.marshaler("a")
-		hold(t, b.consumer(first, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "t"), 2)
+		fetchUncommitted(t, b.consumer(first, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "t"), 2)
 		op := b.onCall()
 		op.skip(1)
 		heal := b.cutOff(first)
 		watcher := b.marshaler("b")
-		eventually(t, "the eviction", func() bool { return alive(watcher) == 1 })
+		eventually(t, "the eviction", func() bool { return memberCount(watcher) == 1 })
 		op.skip(3) // the partition has no owner at this point
 
 		c := b.consumer(watcher, marshal.ConsumerOptions{}, "t")
 		offsets := func(n int) (got []int64) {
-			for _, m := range hold(t, c, n) {
+			for _, m := range fetchUncommitted(t, c, n) {
 				got = append(got, m.Offset)
 			}
 			return got

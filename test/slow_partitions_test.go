@@ -123,7 +123,7 @@ func TestSilentPartitionIsReportedAndRecovers(t *testing.T) {
 			b.ProduceNumbered("t", c.partitions, 0, 10)
 			n := int(c.partitions)
 			eventually(t, "all messages", func() bool { return k.count() == 10*n })
-			epoch := keyOf(m, "t", 3).Epoch
+			epoch := partitionState(m, "t", 3).Epoch
 			end := c.fault(b)
 			written := 10
 			more := func() {
@@ -148,7 +148,7 @@ func TestSilentPartitionIsReportedAndRecovers(t *testing.T) {
 				end()
 			}
 			assert.Equal(t, upTo(int64(written)), k.offsets("t", 3), "each message must be delivered once, in order")
-			assert.Equal(t, epoch, keyOf(m, "t", 3).Epoch, "the claim must be kept")
+			assert.Equal(t, epoch, partitionState(m, "t", 3).Epoch, "the claim must be kept")
 		})
 	}
 }
@@ -221,7 +221,7 @@ func TestOnlyAStalledMessageReleasesAPartition(t *testing.T) {
 			heard := listen(t, m)
 			other := b.marshaler("b", unhurried, marshal.WithLogger(log))
 			collect(t, b.consumer(other, o, "t")) // would take the partition if a released it
-			epoch := keyOf(m, "t", 0).Epoch
+			epoch := partitionState(m, "t", 0).Epoch
 			began := time.Now()
 			if c.backlog > 0 { // not earlier, or it would wait unread while the other member starts
 				_, err := b.Fill("t", 0, c.backlog, 20)
@@ -263,11 +263,11 @@ func TestOnlyAStalledMessageReleasesAPartition(t *testing.T) {
 			if !c.givenUp {
 				assert.Empty(t, heard.of(marshal.ClaimGivenUp, marshal.ClaimLost, marshal.ClaimReleased))
 				assert.Len(t, heard.of(marshal.ClaimStalled), map[bool]int{true: 0, false: 1}[c.read], "ClaimStalled must be emitted only if the application does not read")
-				assert.Equal(t, epoch, keyOf(m, "t", 0).Epoch)
+				assert.Equal(t, epoch, partitionState(m, "t", 0).Epoch)
 				return
 			}
 			assert.Len(t, heard.of(marshal.ClaimGivenUp), 1)
-			eventually(t, "b to own the partition", func() bool { return holderOf(m, "t", 0) == "b" })
+			eventually(t, "b to own the partition", func() bool { return ownerOf(m, "t", 0) == "b" })
 		})
 	}
 }
@@ -325,7 +325,7 @@ func TestSlowPartitionDoesNotDelayOthers(t *testing.T) {
 		assert.Less(t, waits[beside], 3*n/200, "waits beside a slow partition; %d without", waits[alone])
 		beats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Microsecond})
 		require.NoError(t, beats.Wait(ctx, 50), "expected heartbeats for two leases")
-		assert.Equal(t, "a", holderOf(m, stuck.Topic, 0))
+		assert.Equal(t, "a", ownerOf(m, stuck.Topic, 0))
 		assert.NoError(t, stuck.Commit(), "the slow partition's claim must be kept")
 	})
 }
@@ -390,11 +390,11 @@ func TestSlowProcessingOfAMessageKeepsTheClaim(t *testing.T) {
 			require.NoError(t, err)
 			q := b.marshaler("b", unhurried)
 			k := collect(t, b.consumer(q, marshal.ConsumerOptions{}, "t"))
-			epoch := keyOf(m, "t", 0).Epoch
+			epoch := partitionState(m, "t", 0).Epoch
 			beats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Microsecond})
 			require.NoError(t, beats.Wait(within(t, 2*patience), beatsPerLease+5), "heartbeats must continue while processing outlasts a lease")
 			assert.Zero(t, k.count(), "the other member must receive nothing")
-			assert.Equal(t, epoch, keyOf(q, "t", 0).Epoch, "the claim remains")
+			assert.Equal(t, epoch, partitionState(q, "t", 0).Epoch, "the claim remains")
 			require.NoError(t, msg.Context().Err())
 
 			var wg sync.WaitGroup
@@ -402,7 +402,7 @@ func TestSlowProcessingOfAMessageKeepsTheClaim(t *testing.T) {
 			eventually(t, "the consumer to start terminating", c.Terminated)
 			was := beats.Hits()
 			require.NoError(t, beats.Wait(within(t, 2*patience), was+beatsPerLease+5), "heartbeats must continue while the drain outlasts a lease")
-			assert.Equal(t, epoch, keyOf(q, "t", 0).Epoch)
+			assert.Equal(t, epoch, partitionState(q, "t", 0).Epoch)
 			require.NoError(t, msg.Commit(), "Commit must succeed during the drain")
 			wg.Wait()
 			assert.ErrorIs(t, msg.Commit(), marshal.ErrClaimLost)

@@ -36,7 +36,7 @@ func TestHealthyReportsAStallIfTheApplicationStopsReading(t *testing.T) {
 		assert.ErrorContains(t, c.Healthy(), "the application is not reading: messages of t/0 have been ready for")
 		heard.wait(t, marshal.ClaimStalled)
 		assert.Len(t, heard.of(marshal.ClaimStalled), 1)
-		assert.Equal(t, 1, holds(m), "a consumer that stops reading must keep its partition")
+		assert.Equal(t, 1, claimCount(m), "a consumer that stops reading must keep its partition")
 		read()
 		eventually(t, "Healthy to recover", func() bool { return c.Healthy() == nil })
 		for range 8 {
@@ -78,8 +78,8 @@ func TestStallTimeoutMovesAPoisonMessageOnlyOnce(t *testing.T) {
 				eventually(t, "the second owner to log that it keeps the partition", func() bool {
 					for _, m := range ms {
 						if logs[m.ClientID()].Has("warning", "another member already stalled") {
-							at = keyOf(m, "t", key)
-							return at.Client == m.ClientID() && keyOf(ms[0], "t", key).Epoch == at.Epoch
+							at = partitionState(m, "t", key)
+							return at.Client == m.ClientID() && partitionState(ms[0], "t", key).Epoch == at.Epoch
 						}
 					}
 					return false
@@ -107,7 +107,7 @@ func TestStallTimeoutMovesAPoisonMessageOnlyOnce(t *testing.T) {
 					return len(got) == 20
 				})
 				testenv.WaitTicks(t, 20, stallOptions.StallTimeout/5)
-				assert.Equal(t, at.Epoch, keyOf(ms[0], "t", key).Epoch, "the partition must not move again")
+				assert.Equal(t, at.Epoch, partitionState(ms[0], "t", key).Epoch, "the partition must not move again")
 				for _, k := range ks {
 					k.stop()
 				}
@@ -139,7 +139,7 @@ func TestStallTimeoutMovesPartitionsToAHealthyMember(t *testing.T) {
 			k := collect(t, b.consumer(well, o, "t", "u"))
 			eventually(t, "the healthy member to handle all messages", func() bool { return k.count() >= 80 })
 			end := 10
-			for ; holds(well) < claimsOfTwoTopics(whole); end++ { // balancing may have moved idle partitions back, so make those stall too
+			for ; claimCount(well) < claimsOfTwoTopics(whole); end++ { // balancing may have moved idle partitions back, so make those stall too
 				require.Less(t, end, 20)
 				b.ProduceNumbered("t", 4, end, 1)
 				b.ProduceNumbered("u", 4, end, 1)

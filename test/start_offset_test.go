@@ -215,7 +215,7 @@ func TestWorkersStandByUntilTheConsumerGroupHasLeft(t *testing.T) {
 			standBy := func(client string) (*marshal.Marshaler, *collector) {
 				m := b.marshaler(client)
 				read := collect(t, b.consumer(m, marshal.ConsumerOptions{}, "t"))
-				eventually(t, "standby", func() bool { return strings.Contains(keyOf(m, "t", 0).Pending, "standing by") })
+				eventually(t, "standby", func() bool { return strings.Contains(partitionState(m, "t", 0).Pending, "standing by") })
 				healthy(t, m)
 				return m, read
 			}
@@ -436,7 +436,7 @@ func TestWorkerStartsIfTheBrokerRefusesToDescribeGroups(t *testing.T) {
 
 // commitUpToAndStop creates topic t with three partitions, has a single member commit the first n
 // messages of each, and terminates that member.
-func (b *testEnv) readTo(n int64, o marshal.ConsumerOptions) {
+func (b *testEnv) commitUpToAndStop(n int64, o marshal.ConsumerOptions) {
 	b.t.Helper()
 	require.NoError(b.t, b.CreateTopic("t", 3, nil))
 	b.ProduceNumbered("t", 3, 0, 10)
@@ -482,10 +482,10 @@ func TestOffsetResetOfAStoppedGroupIsAdopted(t *testing.T) {
 			for _, whole := range []bool{false, true} {
 				b := newEnv(t)
 				o := marshal.ConsumerOptions{ClaimEntireTopic: whole, CommitInterval: 20 * time.Millisecond}
-				b.readTo(5, o)
+				b.commitUpToAndStop(5, o)
 				log, seen := testenv.CaptureLogs(t)
 				m := b.marshaler("b", marshal.WithLogger(log))
-				b.reset(c.reset)
+				b.resetOffsets(c.reset)
 				b.requireResumeAt(m, o, c.from...)
 				for p, at := range c.reset {
 					warning := fmt.Sprintf("t/%d was set from outside to %d", p, at)
@@ -508,11 +508,11 @@ func TestOffsetResetIsAdoptedAfterCoordinationTopicRecreation(t *testing.T) {
 		for _, whole := range []bool{false, true} {
 			b := newEnv(t)
 			o := marshal.ConsumerOptions{ClaimEntireTopic: whole, CommitInterval: 20 * time.Millisecond}
-			b.readTo(5, o)
+			b.commitUpToAndStop(5, o)
 			require.NoError(t, b.RecreateTopic(marshal.MarshalTopic, 32, nil))
 			m := b.marshaler("b")
 			require.Empty(t, m.State().Keys, "the earlier state must be gone")
-			b.reset(map[int32]int64{0: 2, 2: 9})
+			b.resetOffsets(map[int32]int64{0: 2, 2: 9})
 			b.requireResumeAt(m, o, 2, 5, 9)
 			for p := range int32(3) {
 				b.WaitCommitted("t", p, 11)

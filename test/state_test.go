@@ -27,10 +27,12 @@ func TestStateExplainsWhyAClaimHasNotStarted(t *testing.T) {
 		f := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.OffsetFetch}, Do: testutil.Freeze})
 		m := b.marshaler("a")
 		b.consumer(m, marshal.ConsumerOptions{}, "t")
-		eventually(t, "the claim to be pending", func() bool { return keyOf(m, "t", 0).Pending != "" })
-		assert.Contains(t, keyOf(m, "t", 0).String(), "not started: ")
+		eventually(t, "the claim to be pending", func() bool { return partitionState(m, "t", 0).Pending != "" })
+		assert.Contains(t, partitionState(m, "t", 0).String(), "not started: ")
 		f.Remove()
-		eventually(t, "the claim to start", func() bool { return keyOf(m, "t", 0).Instance != "" && keyOf(m, "t", 0).Pending == "" })
+		eventually(t, "the claim to start", func() bool {
+			return partitionState(m, "t", 0).Instance != "" && partitionState(m, "t", 0).Pending == ""
+		})
 	})
 }
 
@@ -42,7 +44,7 @@ func TestStateExplainsWhyAPartitionIsNotRead(t *testing.T) {
 		watch := b.marshaler("watch")
 		m1 := b.marshaler("a")
 		c1 := b.consumer(m1, marshal.ConsumerOptions{MaximumClaims: 3, RestartGrace: time.Minute}, "t", "missing")
-		eventually(t, "three claims", func() bool { return holds(m1) == 3 })
+		eventually(t, "three claims", func() bool { return claimCount(m1) == 3 })
 		why := func(topic string, part string) bool {
 			for _, k := range watch.State().Keys {
 				if k.Topic == topic && strings.Contains(k.Why, part) {
@@ -58,8 +60,10 @@ func TestStateExplainsWhyAPartitionIsNotRead(t *testing.T) {
 		k := collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "gone"))
 		eventually(t, "b to read its messages", func() bool { return k.count() == 4 })
 		m2.Terminate()
-		eventually(t, "a partition without subscribers", func() bool { return strings.Contains(keyOf(watch, "gone", 0).Why, "no member subscribes to it") })
-		assert.EqualValues(t, 1, keyOf(watch, "gone", 0).Next)
+		eventually(t, "a partition without subscribers", func() bool {
+			return strings.Contains(partitionState(watch, "gone", 0).Why, "no member subscribes to it")
+		})
+		assert.EqualValues(t, 1, partitionState(watch, "gone", 0).Next)
 
 		require.True(t, c1.Terminate(false))
 		m1.Terminate()
@@ -127,8 +131,8 @@ func TestPrintStateWithASlowLoggerBlocksNothing(t *testing.T) {
 			})
 		}
 		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "t"))
-		share(t, 4, m1, m2) // first, because it needs a moment in which no claim changes
-		wg.Go(func() {      // keeps claiming and releasing a partition
+		waitForBalance(t, 4, m1, m2) // first, because it needs a moment in which no claim changes
+		wg.Go(func() {               // keeps claiming and releasing a partition
 			for clock.Sleep(ctx, time.Millisecond); ctx.Err() == nil; clock.Sleep(ctx, time.Millisecond) {
 				if claim, err := m1.Claim(ctx, "u", 1); err == nil {
 					_ = claim.Release(ctx, -1)
@@ -243,7 +247,7 @@ func TestStateAfterTerminateIsTheLastKnownState(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
 		b.consumer(m, marshal.ConsumerOptions{}, "t")
-		eventually(t, "claims", func() bool { return holds(m) == 4 })
+		eventually(t, "claims", func() bool { return claimCount(m) == 4 })
 		m.Terminate()
 		s := m.State()
 		assert.Empty(t, s.Instances)
@@ -278,11 +282,11 @@ func TestStateShowsSilentOverdueParkedAndReplacedOwners(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a", marshal.WithLease(3*testTTL, 0)) // "silent" is shown for part of a lease only
 		b.consumer(m, marshal.ConsumerOptions{}, "t")
-		eventually(t, "claims", func() bool { return holds(m) == 4 })
+		eventually(t, "claims", func() bool { return claimCount(m) == 4 })
 		c := b.observer()
 		shown := func(status, why string) func() bool {
 			return func() bool {
-				s := sees(c, testGroup)
+				s := groupState(c, testGroup)
 				return slices.ContainsFunc(s.Instances, func(i marshal.InstanceState) bool { return i.Status == status }) &&
 					slices.ContainsFunc(s.Keys, func(k marshal.KeyState) bool { return k.Instance != "" && strings.Contains(k.Why, why) })
 			}
@@ -297,7 +301,7 @@ func TestStateShowsSilentOverdueParkedAndReplacedOwners(t *testing.T) {
 		watch := b.marshaler("watch")
 		old := b.marshaler("a")
 		first := b.consumer(old, marshal.ConsumerOptions{RestartGrace: time.Minute}, "t")
-		eventually(t, "claims", func() bool { return holds(old) == 4 })
+		eventually(t, "claims", func() bool { return claimCount(old) == 4 })
 		first.Terminate(false)
 		old.Terminate()
 		eventually(t, "the owner to be shown as parked", func() bool {
@@ -306,6 +310,6 @@ func TestStateShowsSilentOverdueParkedAndReplacedOwners(t *testing.T) {
 		next := b.marshaler("a")
 		b.consumer(next, marshal.ConsumerOptions{}, "t")
 		eventually(t, "the owner to be shown as replaced", func() bool { return strings.Contains(watch.State().String(), ", replaced after a restart") })
-		eventually(t, "the new process to own all partitions", func() bool { return holds(next) == 4 })
+		eventually(t, "the new process to own all partitions", func() bool { return claimCount(next) == 4 })
 	})
 }

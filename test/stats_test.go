@@ -63,7 +63,7 @@ func TestStatsOfALaggingPartition(t *testing.T) {
 		b.ProduceNumbered("t", 1, 0, 100)
 		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t")
 		begin := time.Now()
-		held := hold(t, c, 3)
+		held := fetchUncommitted(t, c, 3)
 		second := held[1]
 		require.NoError(t, held[0].Commit())
 		part := func() marshal.PartitionStats { return c.Stats().Partitions[0] }
@@ -80,7 +80,7 @@ func TestStatsOfALaggingPartition(t *testing.T) {
 		assert.Zero(t, part().OldestAge)
 		assert.Zero(t, part().InFlight)
 		asked := time.Now()
-		fresh := hold(t, c, 1)
+		fresh := fetchUncommitted(t, c, 1)
 		assert.Less(t, part().OldestAge, time.Since(asked)+200*time.Millisecond, "OldestAge must count from this message's delivery, not from that of earlier messages")
 		require.NoError(t, fresh[0].Commit())
 	})
@@ -95,7 +95,7 @@ func TestStatsBufferedBytesCountsOnlyUndeliveredMessages(t *testing.T) {
 			s := c.Stats()
 			return len(s.Partitions) > 0 && s.Partitions[0].BufferedBytes > 100*len("0")
 		})
-		for _, m := range hold(t, c, 100) {
+		for _, m := range fetchUncommitted(t, c, 100) {
 			require.NoError(t, m.Commit())
 		}
 		assert.Zero(t, c.Stats().Partitions[0].BufferedBytes)
@@ -113,7 +113,7 @@ func TestStatsCountErrorsTimeoutsAndLosses(t *testing.T) {
 		evictor := b.marshaler("b", unhurried)
 		f := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Freeze})
 		eventually(t, "timeouts", func() bool { s := c.Stats(); return s.Timeouts > 0 && s.Errors >= s.Timeouts })
-		eventually(t, "the eviction", func() bool { return alive(evictor) == 1 })
+		eventually(t, "the eviction", func() bool { return memberCount(evictor) == 1 })
 		f.Remove()
 		eventually(t, "losses, and new claims", func() bool { s := c.Stats(); return s.Losses == 4 && s.Claims == 8 })
 		assert.Greater(t, c.Stats().Dials, c.Stats().DialTime.Count-1)

@@ -14,7 +14,7 @@ func TestTopicClaimsIsEmptyWithoutClaimEntireTopic(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
-		eventually(t, "all partitions", func() bool { return holds(m) == 4 })
+		eventually(t, "all partitions", func() bool { return claimCount(m) == 4 })
 		_, err := c.GetCurrentTopicClaims()
 		require.ErrorContains(t, err, "ClaimEntireTopic")
 		select {

@@ -31,7 +31,7 @@ func TestTopicCreatedLaterIsReadFromItsBeginning(t *testing.T) {
 		if whole {
 			keys = 1
 		}
-		eventually(t, "a balanced assignment", func() bool { return holds(m1) == keys && holds(m2) == keys })
+		eventually(t, "a balanced assignment", func() bool { return claimCount(m1) == keys && claimCount(m2) == keys })
 	})
 }
 
@@ -49,7 +49,7 @@ func TestDeletedTopicIsReleasedQuietlyAndReadAgainIfRecreated(t *testing.T) {
 		fetched := b.asked(kmsg.Fetch, "u")
 		require.NoError(t, b.DeleteTopic("t"))
 		eventually(t, "a warning", func() bool { return seen.Has("warning", "topic t does not exist") })
-		eventually(t, "the deleted topic's partitions to be released", func() bool { return holds(m) == 4 || whole && holds(m) == 1 })
+		eventually(t, "the deleted topic's partitions to be released", func() bool { return claimCount(m) == 4 || whole && claimCount(m) == 1 })
 		since, before, lines := time.Now(), asked(), seen.Len()
 		b.ProduceNumbered("u", 4, 10, 10)
 		eventually(t, "the other topic", func() bool { return k.count() == 120 })
@@ -80,7 +80,7 @@ func TestCommitFailsAfterItsTopicIsDeleted(t *testing.T) {
 		msg, err := c.FetchMessage(within(t, patience))
 		require.NoError(t, err)
 		require.NoError(t, b.DeleteTopic("t"))
-		eventually(t, "the claim to end", func() bool { return holds(m) == 0 })
+		eventually(t, "the claim to end", func() bool { return claimCount(m) == 0 })
 		require.NoError(t, b.CreateTopic("t", 1, nil))
 		b.ProduceNumbered("t", 1, 100, 10)
 		for { // messages fetched before the deletion may still be delivered
@@ -107,7 +107,9 @@ func TestTopicRecreatedWithFewerPartitionsIsRebalanced(t *testing.T) {
 		k1, _ := readAll(t, b.consumer(m1, o, "t"))
 		k2, _ := readAll(t, b.consumer(m2, o, "t"))
 		eventually(t, "all messages", func() bool { return k1.count()+k2.count() == 60 })
-		eventually(t, "a balanced assignment", func() bool { return holds(m1)+holds(m2) == 6 && holds(m1) == 3 || whole && holds(m1)+holds(m2) == 1 })
+		eventually(t, "a balanced assignment", func() bool {
+			return claimCount(m1)+claimCount(m2) == 6 && claimCount(m1) == 3 || whole && claimCount(m1)+claimCount(m2) == 1
+		})
 		require.NoError(t, b.RecreateTopic("t", 2, nil))
 		b.ProduceNumbered("t", 2, 0, 25)
 		eventually(t, "all messages of the re-created topic", func() bool { return k1.count()+k2.count() >= 110 })
@@ -269,8 +271,8 @@ func TestOnOutOfRangePolicies(t *testing.T) {
 				assert.Positive(t, c.Lag(), "a partition that cannot be read must still count as lag")
 				eventually(t, "a warning", func() bool { return seen.Has("warning", "t/0 cannot be read") })
 				assert.Empty(t, k.offsets("t", 0))
-				eventually(t, "a committed offset in the coordination topic", func() bool { return positionOf(m.State().Keys[0], 0) >= 0 })
-				assert.Equal(t, where, positionOf(m.State().Keys[0], 0), "the committed offset must not change")
+				eventually(t, "a committed offset in the coordination topic", func() bool { return committedOffsetOf(m.State().Keys[0], 0) >= 0 })
+				assert.Equal(t, where, committedOffsetOf(m.State().Keys[0], 0), "the committed offset must not change")
 				m.Terminate()
 
 				m2 := b.marshaler("b") // to recover, stop all members, reset the offset and start again

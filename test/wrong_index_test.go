@@ -83,7 +83,7 @@ func wrongIndexCannotHideAValidLease(t *testing.T) {
 	s.neighbours.Age(time.Hour, 2000)
 	s.silentOwner(lease.WireVersion, lease.MaxTTL)
 	s.hideGroup(lease.MaxTTL-time.Second, -1)
-	assert.Equal(t, "a", holderOf(s.start(s.fastLink(), testGroup).Marshaler, "t", 0))
+	assert.Equal(t, "a", ownerOf(s.start(s.fastLink(), testGroup).Marshaler, "t", 0))
 }
 
 func hiddenOwnerRejoinsWithoutItsClaim(t *testing.T) {
@@ -98,8 +98,8 @@ func hiddenOwnerRejoinsWithoutItsClaim(t *testing.T) {
 	require.True(t, w.ClaimPartition("t", 0))
 	mute.Remove()
 	eventually(t, "the sleeper's new instance", func() bool {
-		assert.False(t, holds(sleeper) > 0 && leaseValid(sleeper))
-		return alive(w.Marshaler) == 2 && holderOf(sleeper, "t", 0) == "worker"
+		assert.False(t, claimCount(sleeper) > 0 && leaseValid(sleeper))
+		return memberCount(w.Marshaler) == 2 && ownerOf(sleeper, "t", 0) == "worker"
 	})
 }
 

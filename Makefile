@@ -67,19 +67,23 @@ SEQUENTIAL = /internal/(.*/)?(audit|budget|diagnose|extension|flow|history|keyqu
 
 # These tests mostly copy, compress, hash or retry, which takes up to thirty times as long with the race detector. So
 # they run without it, and .ci/nightly runs all but the first with it.
-BULK_TESTS = HandoverWithABusyKey BacklogUnderAQuota AdviceOnARecordThatTheBrokerDecompresses RecordThatCanNeverBeSent \
-	TopicWithASmallBatchLimit HostileRecords.* HostileBatches.* HostileValues.* RunKeepsNoBatches.* RunBoundsLarge.* \
-	SecurityOfTheConnection BadMessagesStillBecomeDeadLetters AnOutageLosesNothing ALongHistoryIsJudgedInPieces \
-	AnyLastingBrokerErrorIsOneProblem ATopicThatRefusesEveryWriteIsOneProblem TopicThatRefusesEveryWrite \
-	BacklogBehindASlowLeader MessageThatNeedsALongTransaction MessageThatNoTransactionFits ABusyPartitionSurvivesEachMishap \
-	HangingKeysDoNotDelayHealthyOnes RecommendedOptionsWaitOutAPartialOutage AReplayRunsWhilePostponedMessagesFillTheWorker \
-	AKeyEndsOnItsNewestMessage RunDoesNotKeepTheBatchesOfFailedMessages WarningAboutVeryLargeBatches \
-	ALaggingWorkerDownloadsItsBacklogOnce ADistantWorkerKeepsUpWithFranzGo RandomBacklogs Lives \
-	LongSearches StartsThatRelyOnAnIndex KafkasOffsetsExposeAWrongIndex CommandsReadAnOldShardOnceAndSkipWhatIsIndexed \
-	AStartCatchesUpAfterALongSearch DrawnStarts ABacklogDoesNotDelay.* AHangingBacklogDoesNot.* ATopicWithBlockedPartitionsStillGetsTurns \
-	AnApplicationGetsABatchOfEveryPartitionIfTheyFit HealthyNamesTheMemoryThatAnApplicationNeeds \
-	DiscardsBecomeRareOnceEveryPartitionHasHadATurn AWorkerAsksForMoreWhenFetchesAreTheLimit AFullLinkIsNotTakenForSilence \
-	ABacklogKeepsEveryLeaderBusy TransactionsKeepUpWithSlowAcknowledgements ASuddenLimitCostsOnlyItsTime CopyingBesideFranzGo
+BULK_TESTS = HandoverWithABusyKeyIsQuickAndKeepsStateExact ExactlyOnceAddsLittleCostUnderAQuota \
+	SizeAdviceFitsARecordThatTheBrokerDecompresses AnOversizedRecordBlocksOnlyItsKey BatchSizeAdaptsToMaxMessageBytes HostileRecords.* \
+	HostileBatches.* HostileValues.* RunKeepsNoBatches.* RunBoundsLarge.* SecurityOnTheEmbeddedBroker \
+	BadMessagesStillBecomeDeadLettersWithMaxOutage OutageMakesNoDeadLetterAndEndsQuickly LinearizeChecksALongHistoryInPieces \
+	WhyReportsAnyPersistentProduceErrorAsOneProblem WhyReportsATopicThatRefusesEveryWriteAsOneProblem \
+	ATopicThatRefusesEveryWriteBlocksOnlyOneKey ASlowLeaderStillGetsFullProduceRequests \
+	TransactionTimeoutGrowsForAMessageWithLargeOutputs AMessageTooLargeForAnyTransactionBlocksOnlyItsKey \
+	OutputsOfABusyPartitionSurviveEachProduceFault HangingKeysDoNotDelayHealthyOnes RecommendedOptionsWaitOutAPartialOutage \
+	AReplayRunsWhilePostponedMessagesFillTheWorker InheritedRangesInDoubtStillEndAKeyOnItsNewestMessage \
+	RunDoesNotKeepTheBatchesOfFailedMessages RunBatchWarnsWhenALimitShrinksVeryLargeBatches ALaggingWorkerDownloadsItsBacklogOnce \
+	ADistantWorkerKeepsUpWithFranzGo RandomBacklogs GroupKeepsItsGuaranteesOverWeeksOfRestarts StartupSearchOfALongShard \
+	StartupIsSafeWhenRelyingOnAShardIndex WrongShardIndexIsExposedByKafkasOffsets CommandsReadLongHistoryOnceAndUseItsIndex \
+	AStartCatchesUpAfterALongSearch RandomStarts ABacklogDoesNotDelay.* AHangingBacklogDoesNot.* \
+	ATopicWithBlockedPartitionsIsStillFetched AnApplicationGetsABatchOfEveryPartitionIfTheyFit \
+	HealthySuggestsASufficientMaxBufferedBytes FetchedBatchesAreRarelyDiscardedOnceAllPartitionsStart \
+	FetchesGrowWhenTheyLimitThroughput ASaturatedLinkDoesNotMakePartitionsLookStuck ABacklogKeepsEveryLeaderBusy \
+	TransactionsKeepUpWithSlowAcknowledgements ASuddenBandwidthLimitOnlySlowsWritesDown CopyThroughputComparedWithFranzGo
 BULK = Test($(shell tr ' ' '|' <<<'$(BULK_TESTS)'))
 BULK_PACKAGES = $(sort $(addprefix ./,$(dir $(shell git grep --untracked -lwE '^func $(BULK)' -- '*_test.go'))))
 

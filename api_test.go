@@ -396,36 +396,6 @@ func TestCallsWithACancelledContextReturnImmediately(t *testing.T) {
 	})
 }
 
-func TestConstructorsRejectANilContext(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		b := newEnv(t, "t")
-		var none context.Context
-		_, err := DialContext(none, "a", b.Addrs(), b.network())
-		assert.ErrorIs(t, err, ErrNilContext)
-		_, err = NewReaderContext(none, ReaderConfig{Brokers: b.Addrs(), Topic: "t"}, b.network())
-		assert.ErrorIs(t, err, ErrNilContext)
-	})
-}
-
-func TestAReaderRejectsANilContextAndKeepsItsOffset(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		b := newEnv(t, "t")
-		b.ProduceNumbered("t", 1, 0, 1)
-		r, err := NewReader(ReaderConfig{Brokers: b.Addrs(), Topic: "t"}, b.network(), WithLogger(testutil.Logger(t)))
-		require.NoError(t, err)
-		defer r.Close()
-		var none context.Context
-		_, err = r.ReadMessage(none)
-		assert.ErrorIs(t, err, ErrNilContext)
-		_, err = r.ReadLag(none)
-		assert.ErrorIs(t, err, ErrNilContext)
-		assert.ErrorIs(t, r.SetOffsetAt(none, time.Now().Add(time.Hour)), ErrNilContext)
-		m, err := r.ReadMessage(within(t, patience))
-		require.NoError(t, err)
-		assert.Zero(t, m.Offset)
-	})
-}
-
 func TestCallsWithANilContextHaveNoEffect(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		_, open := newFixtures(t)

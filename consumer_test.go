@@ -5,7 +5,6 @@ import (
 	"errors"
 	"regexp"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -177,28 +176,4 @@ func TestRunHandlesNothingUntilThePatternExcludesItsDeadLetters(t *testing.T) {
 	eventually(t, "the runner", func() bool { return c.runner.Load() != nil })
 	p.Ready()
 	assert.Never(t, func() bool { return len(handled) > 0 }, 200*time.Millisecond, 10*time.Millisecond)
-}
-
-var poisonOptions = ConsumerOptions{StallTimeout: 500 * time.Millisecond, CommitInterval: 20 * time.Millisecond, DrainTimeout: 50 * time.Millisecond}
-
-// The workers keep polling, so only the partition with the uncommitted message moves.
-func TestPoisonMessageAtALaterOffsetMovesAgain(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		b := newEnv(t)
-		require.NoError(t, b.CreateTopic("t", 1, nil))
-		log, seen := testenv.CaptureLogs(t)
-		var visits [2]atomic.Int32
-		for _, client := range []string{"a", "b"} {
-			c := b.consumer(b.marshaler(client, WithLogger(log)), poisonOptions, "t")
-			collectBut(t, c, func(m *Message) bool { return visits[m.Offset].Add(1) == 1 })
-			eventually(t, "an owner", func() bool { return c.m.IsClaimed("t", 0) })
-		}
-		b.ProduceNumbered("t", 1, 0, 1)
-		b.WaitCommitted("t", 0, 1)
-		collect(t, b.consumer(b.marshaler("c"), poisonOptions, "t"))
-		b.ProduceNumbered("t", 1, 1, 1)
-		b.WaitCommitted("t", 0, 2)
-		assert.Equal(t, 2, seen.Count("warning", "releasing the partition to"))
-		assert.False(t, seen.Has("warning", "releasing its partitions"))
-	})
 }

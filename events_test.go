@@ -3,6 +3,7 @@ package marshal
 import (
 	"context"
 	"testing"
+	"time"
 
 	"github.com/sirupsen/logrus"
 	"github.com/stretchr/testify/assert"
@@ -12,6 +13,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/event"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/member"
+	"github.com/kafka-marshal/marshal/internal/testenv"
 )
 
 func TestEventKindNamesAreUniqueAndRoundTrip(t *testing.T) {
@@ -122,5 +124,24 @@ func TestHistoryDiffersAndUpgradeNeededReachConsumerEvents(t *testing.T) {
 		e := own.wait(t, UpgradeNeeded)
 		assert.ErrorIs(t, e.Err, ErrUpgradeNeeded)
 		assert.ErrorIs(t, m.Healthy(), ErrUpgradeNeeded)
+	})
+}
+
+func TestEachKindOfForeignRecordIsReported(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.SkipAudit = "the test writes foreign records"
+		m := b.marshaler("a")
+		heard := listen(t, m)
+		b.AppendRecords([]byte("nonsense"), []byte("more nonsense"), testenv.ForeignHeartbeat(), testenv.ForeignHeartbeat())
+		b.forgeNext(m, func(f *testenv.FakeMember) {
+			f.Seq += 1000
+			f.Heartbeat()
+		})
+		heard.waitText(t, ForeignRecord, "names this process")
+		heard.waitText(t, ForeignRecord, "has never joined")
+		heard.waitText(t, ForeignRecord, "cannot be read")
+		assert.Len(t, heard.of(ForeignRecord), 3, "repeats of one kind must still be suppressed")
+		_ = m.Close(within(t, time.Millisecond)) // its Leave would be ignored, as older than the forged record
 	})
 }

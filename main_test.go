@@ -245,6 +245,14 @@ func (h *eventRecorder) wait(t *testing.T, kind EventKind) Event {
 	return h.of(kind)[0]
 }
 
+// waitText waits for an event of the given kind whose text contains part.
+func (h *eventRecorder) waitText(t *testing.T, kind EventKind, part string) {
+	t.Helper()
+	eventually(t, part, func() bool {
+		return slices.ContainsFunc(h.of(kind), func(e Event) bool { return strings.Contains(e.Text, part) })
+	})
+}
+
 // problems replays the coordination topics as `marshal verify` does and returns the violations.
 func (b *testEnv) problems() []string {
 	return b.Audit(func(topic string, report func(where, finding string)) error {

@@ -2,8 +2,6 @@ package marshal
 
 import (
 	"context"
-	"fmt"
-	"sync"
 	"testing"
 	"time"
 
@@ -12,92 +10,8 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/testenv"
-	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/testutil"
 )
-
-// Eight members subscribe to one partition at the same moment, either from separate processes or from
-// one. The first Claim record in the coordination topic wins, and the other members stay idle.
-func TestFirstOfConcurrentClaimsWins(t *testing.T) {
-	const members = 8
-	races := int(rounds.Count(10, 3))
-	for name, greedy := range map[string]bool{"greedy": true, "assigned": false} {
-		for where, together := range map[string]bool{"in separate processes": false, "in one process": true} {
-			simulateSubtest(t, name+" "+where, func(t *testing.T) {
-				b := newEnv(t)
-				var ms []*Marshaler
-				shared, err := Dial("all", b.Addrs(), b.network(), WithLease(10*time.Second, 0), WithLogger(testutil.Logger(t)))
-				require.NoError(t, err)
-				t.Cleanup(shared.Terminate)
-				for i := range members {
-					if together {
-						m, err := shared.NewMarshaler(fmt.Sprint(i), testGroup)
-						require.NoError(t, err)
-						ms = append(ms, m)
-					} else {
-						ms = append(ms, b.marshaler(fmt.Sprint(i), WithLease(10*time.Second, 0)))
-					}
-				}
-				for round := range races {
-					topic := fmt.Sprint("t", round)
-					b.CreateFilled(topic, 1)
-					ctx, cancel := context.WithCancel(within(t, patience))
-					begin := make(chan struct{})
-					cs := make([]*Consumer, members)
-					got := make([]int, members)
-					var wg sync.WaitGroup
-					for i, m := range ms {
-						wg.Go(func() {
-							<-begin
-							cs[i] = b.consumer(m, ConsumerOptions{GreedyClaims: greedy}, topic)
-							for msg, err := range cs[i].Messages(ctx) {
-								if !assert.NoError(t, err) || !assert.NoError(t, cs[i].CommitMessages(ctx, msg)) {
-									return
-								}
-								if got[i]++; msg.Offset == 1 {
-									cancel() // this is the last message
-								}
-							}
-						})
-					}
-					close(begin)
-					eventually(t, "the first message", func() bool { return partitionState(ms[0], topic, 0).Next == 1 })
-					b.ProduceNumbered(topic, 1, 1, 1)
-					wg.Wait()
-					cancel()
-					winners := 0
-					for i, n := range got {
-						if n > 0 {
-							winners++
-							assert.Equal(t, ms[i].ClientID(), partitionState(ms[0], topic, 0).Client)
-						}
-					}
-					require.Equal(t, 1, winners, "%v", got)
-					for _, c := range cs {
-						c.m.wg.Go(func() { c.Terminate(true) })
-					}
-					for _, c := range cs {
-						<-c.closed
-					}
-				}
-				first := map[string]bool{}
-				for r, err := range shared.Log(within(t, patience), testGroup) {
-					require.NoError(t, err)
-					if r.Kind != "claim" {
-						continue
-					}
-					for _, c := range r.Changes { // all changes of one record concern the same partition
-						if !first[c.Topic] {
-							assert.Equal(t, "granted", c.Kind, "the first claim of %s: %s", c.Topic, r.Text)
-						}
-						first[c.Topic] = true
-					}
-				}
-				assert.Len(t, first, races)
-			})
-		}
-	}
-}
 
 // A lease is renewed for all partitions at once, so a process loses only one of its two partitions only
 // if a record gives it to another member. Here that is a forged Release in the owner's name. Every API
@@ -170,21 +84,5 @@ func TestFastReclaimAfterACrash(t *testing.T) {
 		k2 := collect(t, b.consumer(m2, ConsumerOptions{FastReclaim: true}, "t"))
 		eventually(t, "all messages", func() bool { return k2.count() >= 40 })
 		assert.Less(t, time.Since(began), 8*time.Second, "FastReclaim must not wait for the old lease")
-	})
-}
-
-func TestPartitionsReturnsInTimeWhileNoBrokerResponds(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		b := newEnv(t, "t")
-		m := b.marshaler("m")
-		b.Faults().Add(testutil.Fault{Client: "m", Do: testutil.Cut})
-		began := time.Now()
-		done := make(chan int, 1)
-		m.wg.Go(func() { done <- m.Partitions("t") })
-		assert.Zero(t, <-done)
-		assert.Less(t, time.Since(began), callLimit+patience)
-		began = time.Now()
-		_ = m.Close(within(t, 100*time.Millisecond)) // fails, unless the member is between two instances and has nothing to leave
-		assert.Less(t, time.Since(began), patience)
 	})
 }

@@ -149,28 +149,6 @@ func TestCommitsJustBeforeShutdownAreKept(t *testing.T) {
 	}
 }
 
-// twoPartitionsInFlight returns a consumer that has delivered offsets 0 to 9 of t/0 and t/1, and those
-// messages by partition.
-func twoPartitionsInFlight(t *testing.T) (*testEnv, *Consumer, [2][]*Message) {
-	b := newEnv(t, "t")
-	b.ProduceNumbered("t", 2, 0, 10)
-	c := b.consumer(b.marshaler("a", WithLease(LeaseTTL, 0)), ConsumerOptions{DrainTimeout: time.Millisecond}, "t")
-	var ms [2][]*Message
-	for _, m := range fetchUncommitted(t, c, 20) {
-		ms[m.Partition] = append(ms[m.Partition], m)
-	}
-	return b, c, ms
-}
-
-func TestCommitMessagesThroughAnotherMarshaler(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		b, c, ms := twoPartitionsInFlight(t)
-		other := b.consumer(b.marshaler("b"), ConsumerOptions{}, "u")
-		require.NoError(t, other.CommitMessages(within(t, patience), ms[0][0]))
-		assert.EqualValues(t, 1, c.m.GetPartitionClaim("t", 0).LastOffset)
-	})
-}
-
 func TestSeekSurvivesTheEndOfItsInstance(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)

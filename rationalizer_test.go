@@ -2,7 +2,6 @@ package marshal
 
 import (
 	"bytes"
-	"compress/gzip"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -18,7 +17,6 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
@@ -611,15 +609,6 @@ func (x *hostileEnv) work() {
 	})
 }
 
-// appendOversizedBatch writes a batch to the group's shard that decompresses to more than a reader accepts.
-func (b *testEnv) appendOversizedBatch() {
-	b.t.Helper()
-	producer := b.Kgo(kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchMaxBytes(2*coordlog.MaxBatchBytes),
-		kgo.ProducerBatchCompression(kgo.GzipCompression().WithLevel(gzip.BestSpeed)))
-	record := &kgo.Record{Topic: MarshalTopic, Partition: lease.ShardOf(testGroup), Key: []byte(testGroup), Value: make([]byte, coordlog.MaxBatchBytes+1)}
-	require.NoError(b.t, producer.ProduceSync(within(b.t, patience), record).FirstErr())
-}
-
 func randomBytes(n int) []byte {
 	b := make([]byte, n)
 	_, _ = rand.Read(b) // never fails
@@ -637,16 +626,6 @@ func (b *testEnv) readOnlyCluster() *KafkaCluster {
 		assert.Zero(b.t, writes.Hits(), "reading the coordination topic must write nothing")
 	})
 	return c
-}
-
-// log reads all records of a group.
-func (b *testEnv) log(c *KafkaCluster, group string) (all []LogRecord) {
-	b.t.Helper()
-	for r, err := range c.Log(within(b.t, patience), group) {
-		require.NoError(b.t, err)
-		all = append(all, r)
-	}
-	return all
 }
 
 // As section 3 of docs/contributing/protocol.md requires, a process reads only the shards of its own
@@ -811,32 +790,6 @@ func TestAMemberWhoseWorldStateIsLostRejoinsAsANewInstance(t *testing.T) {
 		defer m.group.mu.Unlock()
 		assert.NotEqual(t, was, m.instance)
 		assert.Greater(t, m.group.Log().World().Instance(m.instance).FirstJoin, before)
-	})
-}
-
-// newEnvWithOwner returns a broker whose coordination topic says that "owner" holds t/0. No
-// process runs, so all Fetch requests come from the code under test.
-func newEnvWithOwner(t *testing.T, options ...testutil.Option) *testEnv {
-	b := newEnvWith(t, append(options, testutil.WithTopic("t", 4))...)
-	require.NoError(t, b.CreateTopic(MarshalTopic, lease.Shards, nil))
-	id, keys := lease.InstanceID{9}, []lease.Key{{Topic: "t"}}
-	b.AppendRecords(
-		wire.AppendRecord(nil, &lease.Record{Kind: lease.KindJoin, Version: 2, Instance: id, Seq: 1,
-			Join: lease.Join{Client: "owner", TTL: lease.MaxTTL, MaxVersion: 2, Pinned: keys}}),
-		wire.AppendRecord(nil, &lease.Record{Kind: lease.KindClaim, Version: 2, Instance: id, Seq: 2,
-			Claim: lease.Claim{Keys: keys}}))
-	return b
-}
-
-func TestLogReportsASkippedBatch(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		b := newEnvWithOwner(t)
-		b.ExpectForeign("the batch is too large to be a member's")
-		b.appendOversizedBatch()
-		records := b.log(b.readOnlyCluster(), testGroup)
-		require.Len(t, records, 3)
-		require.Len(t, records[2].Findings, 1)
-		assert.Contains(t, records[2].Findings[0], "record batch at offset 2")
 	})
 }
 

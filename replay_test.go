@@ -464,8 +464,3 @@ func TestReplayNamesAnOwnerThatCannotReplay(t *testing.T) {
 		assert.ErrorContains(t, err, "a replay: old; nothing was changed")
 	})
 }
-
-func TestWithReplay(t *testing.T) {
-	assert.False(t, IsReplay(t.Context()))
-	assert.True(t, IsReplay(WithAttempt(WithReplay(t.Context()), 2)))
-}

@@ -1,6 +1,7 @@
 package test
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -280,5 +281,44 @@ func TestAdminUndrainOfAStoppedMemberCanBeRepeated(t *testing.T) {
 		for _, changed := range []bool{true, false} {
 			assert.Equal(t, changed, op.done(op.admin.Undrain(within(t, patience), testGroup, "a", incident)).Changed)
 		}
+	})
+}
+
+func TestAdminRejectsInvalidQueries(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		admin, ctx := newEnv(t).marshaler("a", longLease).Admin(), within(t, patience)
+		var none context.Context
+		_, err := admin.State(none, testGroup)
+		assert.ErrorIs(t, err, marshal.ErrNilContext)
+		_, err = admin.State(ctx, "")
+		assert.ErrorContains(t, err, "group id")
+		_, err = admin.StateAt(ctx, testGroup, time.Now().Add(time.Minute))
+		assert.ErrorContains(t, err, "is in the future")
+		for _, q := range []marshal.HistoryQuery{{From: -1}, {Limit: -1}} {
+			_, err = admin.History(ctx, testGroup, q)
+			assert.ErrorContains(t, err, "must not be negative", "%+v", q)
+		}
+		_, err = admin.Why(ctx, testGroup, "t", -1)
+		assert.ErrorContains(t, err, "partition -1 is negative")
+	})
+}
+
+func TestWhyReportsAMissingTopicOrPartition(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "orders")
+		m := b.marshaler("a", longLease)
+		b.consumer(m, marshal.ConsumerOptions{}, "orders")
+		eventually(t, "the claims", func() bool { return claimCount(m) == 4 })
+
+		var missing *marshal.NotFoundError
+		_, err := m.Admin().Why(within(t, patience), testGroup, "order", 0)
+		require.ErrorAs(t, err, &missing)
+		assert.Equal(t, "topic", missing.Kind)
+		assert.Equal(t, []string{"orders"}, missing.Nearest)
+
+		_, err = m.Admin().Why(within(t, patience), testGroup, "orders", 4)
+		require.ErrorAs(t, err, &missing)
+		assert.Equal(t, "partition", missing.Kind)
+		assert.ErrorContains(t, err, "partitions 0 to 3")
 	})
 }

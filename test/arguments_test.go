@@ -188,3 +188,33 @@ func TestTerminateEndsEveryLoopOverEvents(t *testing.T) {
 		}
 	})
 }
+
+func TestConstructorsRejectANilContext(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		var none context.Context
+		_, err := marshal.DialContext(none, "a", b.Addrs(), b.network())
+		assert.ErrorIs(t, err, marshal.ErrNilContext)
+		_, err = marshal.NewReaderContext(none, marshal.ReaderConfig{Brokers: b.Addrs(), Topic: "t"}, b.network())
+		assert.ErrorIs(t, err, marshal.ErrNilContext)
+	})
+}
+
+func TestAReaderRejectsANilContextAndKeepsItsOffset(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 1, 0, 1)
+		r, err := marshal.NewReader(marshal.ReaderConfig{Brokers: b.Addrs(), Topic: "t"}, b.network(), marshal.WithLogger(testutil.Logger(t)))
+		require.NoError(t, err)
+		defer r.Close()
+		var none context.Context
+		_, err = r.ReadMessage(none)
+		assert.ErrorIs(t, err, marshal.ErrNilContext)
+		_, err = r.ReadLag(none)
+		assert.ErrorIs(t, err, marshal.ErrNilContext)
+		assert.ErrorIs(t, r.SetOffsetAt(none, time.Now().Add(time.Hour)), marshal.ErrNilContext)
+		m, err := r.ReadMessage(within(t, patience))
+		require.NoError(t, err)
+		assert.Zero(t, m.Offset)
+	})
+}

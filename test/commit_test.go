@@ -180,3 +180,12 @@ func TestConcurrentBatchCommitsInOppositeOrdersDoNotDeadlock(t *testing.T) {
 		assert.Equal(t, [2]int64{10, 10}, committedOffsetsOfBoth(c))
 	})
 }
+
+func TestCommitMessagesThroughAnotherMarshaler(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b, c, ms := twoPartitionsInFlight(t)
+		other := b.consumer(b.marshaler("b", longLease), marshal.ConsumerOptions{}, "u")
+		require.NoError(t, other.CommitMessages(within(t, patience), ms[0][0]))
+		assert.EqualValues(t, 1, c.Marshaler().GetPartitionClaim("t", 0).LastOffset)
+	})
+}

@@ -22,6 +22,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/wire"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -409,4 +410,85 @@ func TestDeletedCoordinationTopicIsRecreated(t *testing.T) {
 		eventually(t, "the new messages", func() bool { return k.count() >= 60 })
 		eventually(t, "the topic to be re-created", func() bool { return b.Kfake().TopicInfo(marshal.MarshalTopic) != nil }) // The old lease may stay valid until then.
 	})
+}
+
+// Eight members subscribe to one partition at the same moment, either from separate processes or from
+// one. The first Claim record in the coordination topic wins, and the other members stay idle.
+func TestFirstOfConcurrentClaimsWins(t *testing.T) {
+	const members = 8
+	races := int(rounds.Count(10, 3))
+	for name, greedy := range map[string]bool{"greedy": true, "assigned": false} {
+		for where, together := range map[string]bool{"in separate processes": false, "in one process": true} {
+			simulateSubtest(t, name+" "+where, func(t *testing.T) {
+				b := newEnv(t)
+				var ms []*marshal.Marshaler
+				shared, err := marshal.Dial("all", b.Addrs(), b.network(), marshal.WithLease(10*time.Second, 0), marshal.WithLogger(testutil.Logger(t)))
+				require.NoError(t, err)
+				t.Cleanup(shared.Terminate)
+				for i := range members {
+					if together {
+						m, err := shared.NewMarshaler(fmt.Sprint(i), testGroup)
+						require.NoError(t, err)
+						ms = append(ms, m)
+					} else {
+						ms = append(ms, b.marshaler(fmt.Sprint(i), marshal.WithLease(10*time.Second, 0)))
+					}
+				}
+				for round := range races {
+					topic := fmt.Sprint("t", round)
+					b.CreateFilled(topic, 1)
+					ctx, cancel := context.WithCancel(within(t, patience))
+					begin := make(chan struct{})
+					cs := make([]*marshal.Consumer, members)
+					got := make([]int, members)
+					var wg sync.WaitGroup
+					for i, m := range ms {
+						wg.Go(func() {
+							<-begin
+							cs[i] = b.consumer(m, marshal.ConsumerOptions{GreedyClaims: greedy}, topic)
+							for msg, err := range cs[i].Messages(ctx) {
+								if !assert.NoError(t, err) || !assert.NoError(t, cs[i].CommitMessages(ctx, msg)) {
+									return
+								}
+								if got[i]++; msg.Offset == 1 {
+									cancel() // this is the last message
+								}
+							}
+						})
+					}
+					close(begin)
+					eventually(t, "the first message", func() bool { return partitionState(ms[0], topic, 0).Next == 1 })
+					b.ProduceNumbered(topic, 1, 1, 1)
+					wg.Wait()
+					cancel()
+					winners := 0
+					for i, n := range got {
+						if n > 0 {
+							winners++
+							assert.Equal(t, ms[i].ClientID(), partitionState(ms[0], topic, 0).Client)
+						}
+					}
+					require.Equal(t, 1, winners, "%v", got)
+					for _, c := range cs {
+						wg.Go(func() { c.Terminate(true) })
+					}
+					wg.Wait()
+				}
+				first := map[string]bool{}
+				for r, err := range shared.Log(within(t, patience), testGroup) {
+					require.NoError(t, err)
+					if r.Kind != "claim" {
+						continue
+					}
+					for _, c := range r.Changes { // all changes of one record concern the same partition
+						if !first[c.Topic] {
+							assert.Equal(t, "granted", c.Kind, "the first claim of %s: %s", c.Topic, r.Text)
+						}
+						first[c.Topic] = true
+					}
+				}
+				assert.Len(t, first, races)
+			})
+		}
+	}
 }

@@ -3,11 +3,13 @@ package test
 import (
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"google.golang.org/protobuf/encoding/protowire"
@@ -406,5 +408,39 @@ func TestJoinFailsWithErrUpgradeNeededAfterANewerVersionRecord(t *testing.T) {
 			b.ExpectForeign("a non-member writes in a newer version")
 			m.Terminate()
 		}
+	})
+}
+
+func TestARefusedJoinIsReportedAndMakesTheMemberUnhealthy(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("a", longLease)
+		heard := listen(t, m)
+		synctest.Wait() // waits until the first heartbeat is written, which could otherwise use up the refusals
+		// After a batch is refused, its first record is sent alone, so two refusals reach the Join.
+		b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: marshal.MarshalTopic, Err: kerr.MessageTooLarge, Count: 2})
+		b.consumer(m, marshal.ConsumerOptions{}, "t")
+		heard.waitText(t, marshal.Trouble, "raise max.message.bytes")
+		heard.waitText(t, marshal.Trouble, "use fewer topics")
+		assert.ErrorContains(t, m.Healthy(), "use fewer topics")
+		assert.Zero(t, claimCount(m))
+	})
+}
+
+func TestAWorkerWhoseRecordsAreAllRefusedWritesSlowlyAndRecovers(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		const ttl, interval = 10 * time.Second, time.Second
+		m := b.marshaler("a", marshal.WithLease(ttl, interval))
+		b.consumer(m, marshal.ConsumerOptions{}, "t")
+		require.Eventually(t, func() bool { return claimCount(m) > 0 }, time.Minute, 10*time.Millisecond)
+
+		// The limited count ends a retry loop that never pauses, in which the fake clock would never advance.
+		refusals := b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: marshal.MarshalTopic, Err: kerr.MessageTooLarge, Count: 1000})
+		require.Eventually(t, func() bool { return m.Healthy() != nil }, time.Minute, 10*time.Millisecond)
+		assert.Less(t, refusals.Hits(), 3*int(ttl/interval), "expected two writes in each interval, and a few extra heartbeats")
+
+		refusals.Remove()
+		assert.Eventually(t, func() bool { return m.Healthy() == nil && claimCount(m) > 0 }, time.Minute, 10*time.Millisecond)
 	})
 }

@@ -347,3 +347,31 @@ func TestUpgradeNeededEventEndsAllClaims(t *testing.T) {
 		assert.ErrorIs(t, c.Healthy(), marshal.ErrUpgradeNeeded)
 	})
 }
+
+func TestEachProcessWithThisClientIDIsReported(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		heard := listen(t, b.marshaler("a", longLease))
+		for id := range byte(3) {
+			other := b.NewFakeMember(id + 1)
+			other.TTL = lease.MaxTTL
+			other.Join("a")
+			heard.waitText(t, marshal.ClientIDInUse, other.ID.String())
+		}
+		assert.Len(t, heard.of(marshal.ClientIDInUse), 3)
+	})
+}
+
+func TestEachMemberThatDisagreesOnClaimEntireTopicIsReported(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("a", longLease)
+		b.consumer(m, marshal.ConsumerOptions{}, "t")
+		heard := listen(t, m)
+		for _, client := range []string{"second", "third"} {
+			b.consumer(b.marshaler(client, longLease), marshal.ConsumerOptions{ClaimEntireTopic: true}, "t")
+			heard.waitText(t, marshal.MixedClaims, client)
+		}
+		assert.Len(t, heard.of(marshal.MixedClaims), 2)
+	})
+}

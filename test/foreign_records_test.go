@@ -2,6 +2,7 @@ package test
 
 import (
 	"bytes"
+	"compress/gzip"
 	"crypto/rand"
 	"slices"
 	"strings"
@@ -14,6 +15,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/wire"
 	"github.com/kafka-marshal/marshal/internal/testenv"
@@ -262,5 +264,37 @@ func TestHostileRecordsLeaveNoMemoryBehind(t *testing.T) {
 		t.Logf("%d KiB more after %d records of %d bytes", grown>>10, len(records)-5, size)
 		assert.Less(t, grown, int64(64<<20))
 		x.assertUnharmed()
+	})
+}
+
+// appendOversizedBatch writes a batch to the group's shard that decompresses to more than a reader accepts.
+func (b *testEnv) appendOversizedBatch() {
+	b.t.Helper()
+	producer := b.Kgo(kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchMaxBytes(2*coordlog.MaxBatchBytes),
+		kgo.ProducerBatchCompression(kgo.GzipCompression().WithLevel(gzip.BestSpeed)))
+	record := &kgo.Record{Topic: marshal.MarshalTopic, Partition: lease.ShardOf(testGroup), Key: []byte(testGroup), Value: make([]byte, coordlog.MaxBatchBytes+1)}
+	require.NoError(b.t, producer.ProduceSync(within(b.t, patience), record).FirstErr())
+}
+
+func TestLogReportsASkippedBatch(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnvWithOwner(t)
+		b.ExpectForeign("the batch is too large to be a member's")
+		b.appendOversizedBatch()
+		records := b.log(b.readOnlyCluster(), testGroup)
+		require.Len(t, records, 3)
+		require.Len(t, records[2].Findings, 1)
+		assert.Contains(t, records[2].Findings[0], "record batch at offset 2")
+	})
+}
+
+func TestASingleSkippedBatchIsLogged(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.SkipAudit = "the batch is too large to be a member's"
+		log, seen := testenv.CaptureLogs(t)
+		b.marshaler("a", longLease, marshal.WithLogger(log))
+		b.appendOversizedBatch()
+		eventually(t, "the warning", func() bool { return seen.Has("warning", "skipping a batch that cannot be read") })
 	})
 }

@@ -53,6 +53,9 @@ var (
 	upTo            = testenv.UpTo
 )
 
+// longLease outlasts a test's faults. Members have a lease of testTTL unless they ask for this one.
+var longLease = marshal.WithLease(10*time.Second, testTTL/5)
+
 // testEnv is an embedded broker with helpers that start members on it.
 type testEnv struct {
 	t testing.TB
@@ -152,6 +155,7 @@ func collectBut(t testing.TB, c *marshal.Consumer, skipCommit func(*marshal.Mess
 	k.wg.Go(func() {
 		for m, err := range c.Messages(ctx) {
 			if err != nil {
+				assert.ErrorAs(t, err, new(*marshal.PartitionError))
 				t.Logf("reading: %v", err)
 				continue
 			}
@@ -308,6 +312,14 @@ func (h *eventRecorder) wait(t *testing.T, kind marshal.EventKind) marshal.Event
 	t.Helper()
 	eventually(t, kind.String(), func() bool { return len(h.of(kind)) > 0 })
 	return h.of(kind)[0]
+}
+
+// waitText waits for an event of the given kind whose text contains part.
+func (h *eventRecorder) waitText(t *testing.T, kind marshal.EventKind, part string) {
+	t.Helper()
+	eventually(t, part, func() bool {
+		return slices.ContainsFunc(h.of(kind), func(e marshal.Event) bool { return strings.Contains(e.Text, part) })
+	})
 }
 
 // healthy waits until h.Healthy returns nil.

@@ -183,3 +183,8 @@ func TestMessagesArriveUnchangedAndControlRecordsAreHidden(t *testing.T) {
 		}
 	})
 }
+
+func TestWithReplay(t *testing.T) {
+	assert.False(t, marshal.IsReplay(t.Context()))
+	assert.True(t, marshal.IsReplay(marshal.WithAttempt(marshal.WithReplay(t.Context()), 2)))
+}

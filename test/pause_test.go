@@ -161,3 +161,51 @@ func TestPauseAndResumeAppearInEventsStatsAndLogs(t *testing.T) {
 		assert.Equal(t, len(want), seen.Count("info", "by the application"))
 	})
 }
+
+func TestPausedPartitionDeliversNothingAndKeepsItsClaim(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 100)
+		m := b.marshaler("a", longLease)
+		c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t")
+		c.Pause("t", 1) // before it is claimed
+		k := collect(t, c)
+		eventually(t, "the messages of the other partitions", func() bool { return k.count() == 300 && len(c.Stats().Partitions) == 4 })
+		assert.True(t, c.Stats().Partitions[1].Paused)
+		assert.False(t, c.Stats().Partitions[0].Paused)
+		b.ProduceNumbered("t", 4, 100, 100)
+		eventually(t, "the later messages of the other partitions", func() bool { return k.count() == 600 })
+		assert.Empty(t, k.offsets("t", 1))
+		at, held := c.Position("t", 1)
+		assert.True(t, held, "the paused partition must keep its claim")
+		assert.Zero(t, at)
+		assert.Equal(t, 4, claimCount(m))
+		epochs := m.State().Keys
+
+		c.Resume("t", 1)
+		eventually(t, "all messages", func() bool { return k.count() == 800 })
+		assert.Equal(t, upTo(200), k.offsets("t", 1))
+		for i, now := range m.State().Keys {
+			assert.Equal(t, epochs[i].Epoch, now.Epoch, "no partition must have been claimed again")
+		}
+	})
+}
+
+func TestPauseOfATopicAppliesToPartitionsAddedLater(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		c := b.consumer(b.marshaler("a", longLease), marshal.ConsumerOptions{}, "t")
+		k := collect(t, c)
+		c.Pause("t")
+		c.Resume("t", 5)
+		b.AddPartitions("t", 6)
+		b.ProduceNumbered("t", 6, 0, 10)
+		eventually(t, "the new partitions", func() bool { return len(c.Stats().Partitions) == 6 })
+		eventually(t, "the messages of the resumed partition", func() bool { return k.count() == 10 })
+		_, held := c.Position("t", 4)
+		assert.True(t, held)
+		assert.Equal(t, upTo(10), k.offsets("t", 5))
+		c.Resume("t")
+		eventually(t, "all messages", func() bool { return k.count() == 60 })
+	})
+}

@@ -116,3 +116,25 @@ func TestPoisonMessageHangsTwoWorkersAtMost(t *testing.T) {
 		})
 	}
 }
+
+// The workers keep polling, so only the partition with the uncommitted message moves.
+func TestPoisonMessageAtALaterOffsetMovesAgain(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		require.NoError(t, b.CreateTopic("t", 1, nil))
+		log, seen := testenv.CaptureLogs(t)
+		var visits [2]atomic.Int32
+		for _, client := range []string{"a", "b"} {
+			c := b.consumer(b.marshaler(client, longLease, marshal.WithLogger(log)), poisonOptions, "t")
+			collectBut(t, c, func(m *marshal.Message) bool { return visits[m.Offset].Add(1) == 1 })
+			eventually(t, "an owner", func() bool { return c.Marshaler().IsClaimed("t", 0) })
+		}
+		b.ProduceNumbered("t", 1, 0, 1)
+		b.WaitCommitted("t", 0, 1)
+		collect(t, b.consumer(b.marshaler("c", longLease), poisonOptions, "t"))
+		b.ProduceNumbered("t", 1, 1, 1)
+		b.WaitCommitted("t", 0, 2)
+		assert.Equal(t, 2, seen.Count("warning", "releasing the partition to"))
+		assert.False(t, seen.Has("warning", "releasing its partitions"))
+	})
+}

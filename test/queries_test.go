@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/testutil"
 )
 
 func TestPartitionsAndTopicsReturnCurrentMetadata(t *testing.T) {
@@ -133,5 +134,21 @@ func TestGetPartitionOffsetsForgetsTheOffsetOfARecreatedTopic(t *testing.T) {
 		got, err := m.GetPartitionOffsets("t", 0)
 		require.NoError(t, err)
 		assert.EqualValues(t, -1, got.Current)
+	})
+}
+
+func TestPartitionsReturnsInTimeWhileNoBrokerResponds(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("m", longLease)
+		b.Faults().Add(testutil.Fault{Client: "m", Do: testutil.Cut})
+		began := time.Now()
+		done := make(chan int, 1)
+		go func() { done <- m.Partitions("t") }()
+		assert.Zero(t, <-done)
+		assert.Less(t, time.Since(began), callLimit+patience)
+		began = time.Now()
+		_ = m.Close(within(t, 100*time.Millisecond)) // fails, unless the member is between two instances and has nothing to leave
+		assert.Less(t, time.Since(began), patience)
 	})
 }

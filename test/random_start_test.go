@@ -22,8 +22,8 @@ import (
 )
 
 var (
-	startSeeds = flag.Uint64("start-seeds", 0, "the number of seeds for TestDrawnStarts")
-	firstStart = flag.Uint64("start-first", 1, "the first seed for TestDrawnStarts")
+	startSeeds = flag.Uint64("start-seeds", 0, "the number of seeds for TestRandomStarts")
+	firstStart = flag.Uint64("start-first", 1, "the first seed for TestRandomStarts")
 )
 
 // startScenario describes workers that start at the same time, while other groups keep writing to their shard.
@@ -60,8 +60,8 @@ func TestAStartCatchesUpAfterALongSearch(t *testing.T) {
 	}
 }
 
-// TestDrawnStarts starts workers on a long shard, in scenarios that are drawn at random from seeds.
-func TestDrawnStarts(t *testing.T) {
+// TestRandomStarts starts workers on a long shard, in scenarios that are drawn at random from seeds.
+func TestRandomStarts(t *testing.T) {
 	for i := range cmp.Or(*startSeeds, rounds.Count(20, 1)) {
 		simulateSubtest(t, fmt.Sprint(*firstStart+i), randomStartScenario(*firstStart+i).run)
 	}

@@ -10,7 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// remove deletes a topic, also after the run was told to end, so that there is never more than one to keep in memory.
+// remove deletes a topic, even after the run was cancelled, so that the broker never has more than one
+// to keep in memory.
 func remove(c content) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
@@ -25,14 +26,14 @@ func remove(c content) error {
 	t := kmsg.NewDeleteTopicsRequestTopic()
 	t.Topic = kmsg.StringPtr(c.topic())
 	request.Topics = append(request.Topics, t)
-	answer, err := request.RequestWith(ctx, cl)
+	response, err := request.RequestWith(ctx, cl)
 	if err != nil {
 		return err
 	}
-	return kerr.ErrorForCode(answer.Topics[0].ErrorCode)
+	return kerr.ErrorForCode(response.Topics[0].ErrorCode)
 }
 
-// committedBy is how many messages of a topic a group has committed in Kafka.
+// committedBy returns how many messages of a topic a group has committed in Kafka.
 func committedBy(ctx context.Context, group string, c content) (n int64, err error) {
 	cl, err := kgo.NewClient(kgo.SeedBrokers(addresses()...))
 	if err != nil {
@@ -47,14 +48,14 @@ func committedBy(ctx context.Context, group string, c content) (n int64, err err
 		t.Partitions = append(t.Partitions, p)
 	}
 	request.Topics = append(request.Topics, t)
-	answer, err := request.RequestWith(ctx, cl)
+	response, err := request.RequestWith(ctx, cl)
 	if err != nil {
 		return 0, err
 	}
-	if err := kerr.ErrorForCode(answer.ErrorCode); err != nil {
+	if err := kerr.ErrorForCode(response.ErrorCode); err != nil {
 		return 0, fmt.Errorf("offsets of %s: %w", group, err)
 	}
-	for _, t := range answer.Topics {
+	for _, t := range response.Topics {
 		for _, p := range t.Partitions {
 			n += max(p.Offset, 0)
 		}

@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// values are those of one mode, in the order of the rounds.
+// values returns one figure of one mode, in the order of the rounds.
 func (rs readings) values(of func(result) float64, mode string) (vs []float64) {
 	for _, round := range rs.Rounds {
 		if r, ok := round[mode]; ok {
@@ -15,8 +15,9 @@ func (rs readings) values(of func(result) float64, mode string) (vs []float64) {
 	return vs
 }
 
-// ratios are those of a mode to its peer within each round, so that what slows a whole round down cancels out; of several peers to
-// the one with the smallest value in that round.
+// ratios returns the ratio of a mode to its peer within each round, so that anything that slows a whole
+// round down cancels out. If there are several peers, it uses the one with the smallest value in that
+// round.
 func (rs readings) ratios(of func(result) float64, mode string, peers ...string) (qs []float64) {
 	for _, round := range rs.Rounds {
 		mine, ok := round[mode]
@@ -33,7 +34,7 @@ func (rs readings) ratios(of func(result) float64, mode string, peers ...string)
 	return qs
 }
 
-// median of an even number is the mean of the two in the middle; NaN of nothing.
+// median returns the middle value, or the mean of the two middle values. It returns NaN if vs is empty.
 func median(vs []float64) float64 {
 	if len(vs) == 0 {
 		return math.NaN()
@@ -46,7 +47,7 @@ func median(vs []float64) float64 {
 	return (sorted[half-1] + sorted[half]) / 2
 }
 
-// largest is NaN of nothing.
+// largest returns the largest value, or NaN if vs is empty.
 func largest(vs []float64) float64 {
 	l := math.NaN()
 	for _, v := range vs {
@@ -55,7 +56,7 @@ func largest(vs []float64) float64 {
 	return l
 }
 
-// larger does not mind one that is NaN.
+// larger returns the larger of two values, and ignores one that is NaN.
 func larger(a, b float64) float64 {
 	if b > a || math.IsNaN(a) {
 		return b

@@ -135,7 +135,7 @@ func backlogBars() (bars []bar) {
 		}
 		switch {
 		case c.Name == minBytesTopic:
-			bars = append(bars, atLeast("rate", rateWithStart, 0.95)) // no slower, but for the noise of one round
+			bars = append(bars, atLeast("rate", rateWithStart, 0.95)) // no slower, apart from the noise of one round
 		case c.emits():
 			bars = append(bars, atLeast("rate", dataRate, minCopyRates[c.Name]))
 		case c.Backlog == distant:

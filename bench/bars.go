@@ -7,17 +7,18 @@ import (
 	"strings"
 )
 
-// bar is a figure with what it must be.
+// bar is a threshold: a figure, and the limit that it must meet.
 type bar struct {
 	name, unit string
 	limit      float64
-	least      bool // the limit is the smallest that is good; otherwise the largest
-	noisy      bool // a quick run has too few samples to judge it
+	least      bool // the limit is a minimum; otherwise it is a maximum
+	noisy      bool // a quick run has too few samples for a verdict
 	value      func(m measured) float64
 	toFloor    func(m measured) float64 // if set, the bar is also met when this ratio is within floorMargin
 }
 
-// judge returns the bar's line without the verdict. The line is empty if it was not measured.
+// evaluate returns the bar's line without the verdict, and reports whether the bar is met. The line is
+// empty if the figure was not measured.
 func (b bar) judge(m measured) (line string, met bool) {
 	v := b.value(m)
 	if math.IsNaN(v) {
@@ -39,7 +40,7 @@ func (b bar) judge(m measured) (line string, met bool) {
 // maxSlowdown limits a time that depends on the machine, in proportion to the last release's.
 const maxSlowdown = 1.15
 
-// digits writes a figure so that one just beyond its limit does not look like it.
+// digits formats a figure with enough digits that one just beyond its limit does not look equal to the limit.
 func digits(v float64) string {
 	switch {
 	case v == math.Trunc(v):
@@ -59,7 +60,7 @@ func verdicts(m measured, quick bool) (text string, missed int) {
 		count["met"], count["missed"], count["not judged"], count["not measured"]), count["missed"]
 }
 
-// judgeAll returns a line for each bar that was measured, and the number of bars with each verdict.
+// evaluateAll returns a line for each bar that was measured, and the number of bars with each verdict.
 func judgeAll(m measured, quick bool) (lines string, count map[string]int) {
 	var out strings.Builder
 	count = map[string]int{}
@@ -94,7 +95,7 @@ var (
 	ours  = []string{"marshal-batches", "marshal-fetch", "marshal-messages", "marshal-channel"}
 )
 
-// maxBuffered is MaxBufferedBytes of the consumers here, in MiB: the default.
+// maxBuffered is the MaxBufferedBytes of the measured consumers, in MiB. They use the default.
 const maxBuffered = 64
 
 func bars() []bar {
@@ -182,7 +183,7 @@ func batchBars() []bar {
 	}
 }
 
-// worst is the largest of our modes.
+// worst returns the largest value among Marshal's modes.
 func worst(rs readings, of func(rs readings, mode string) float64) float64 {
 	w := math.NaN()
 	for _, mode := range ours {
@@ -191,7 +192,7 @@ func worst(rs readings, of func(rs readings, mode string) float64) float64 {
 	return w
 }
 
-// topic gives what was read of one; nothing where it was not measured.
+// topic returns the readings of a topic, which are empty if it was not measured.
 func (m measured) topic(name string) readings {
 	i := slices.IndexFunc(m.Topics, func(rs readings) bool { return rs.Name == name })
 	if i < 0 {

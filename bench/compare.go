@@ -11,13 +11,14 @@ import (
 	"strings"
 )
 
-// readings are the results on one topic: of each round, by mode.
+// readings are the results on one topic, by round and mode.
 type readings struct {
 	content
 	Rounds []map[string]result
 }
 
-// compare writes one topic after the other, has it read by its modes in turn, round after round, and removes it.
+// compare measures one topic at a time. It writes the topic, lets its modes read it in turn for several
+// rounds, and deletes it.
 func compare(ctx context.Context) (all []readings, err error) {
 	warm := content{Name: "warm", Size: 100, Codec: "none", N: 1_000_000, Modes: everyone}
 	if len(contents()) == 0 {
@@ -52,9 +53,10 @@ func compare(ctx context.Context) (all []readings, err error) {
 // without a delay vary more, so they get all rounds.
 const keyedRounds = 3
 
-// warmRounds is how often the broker is read from before anything counts. It makes its own topics when the first group comes, and its
-// compiler is at work for the first 40 million messages, with up to ten times what they cost later: the faster a client, the more it misses
-// of the two processors.
+// warmRounds returns the number of rounds that warm up the broker before anything is measured. The
+// broker creates its internal topics when the first group joins. Its JIT compiler is busy for the first
+// 40 million messages, which cost up to ten times as much as later ones. The faster a client is, the
+// more it suffers from that on two processors.
 func warmRounds() int {
 	if *embedded {
 		return 1
@@ -104,10 +106,11 @@ func readChecked(ctx context.Context, java *jvm, mode string, c content) (result
 	if err != nil {
 		return r, err
 	}
-	return r, errors.Join(agrees(r, c), finished(ctx, r, c))
+	return r, errors.Join(agrees(r, c), checkCommitted(ctx, r, c))
 }
 
-// agrees tells whether a run has read what is in the topic. All are held to the same, so they agree with each other, too.
+// checkAllRead returns an error unless a run has read exactly the topic's messages. Every mode is
+// checked against the same values, so the modes also agree with each other.
 func agrees(r result, c content) error {
 	if want := sumOf(c); r.Messages != c.N || r.Sum != want {
 		return fmt.Errorf("read %d messages with offset checksum %d; the topic has %d with %d", r.Messages, r.Sum, c.N, want)
@@ -115,9 +118,10 @@ func agrees(r result, c content) error {
 	return nil
 }
 
-// finished tells whether everything was committed in Kafka when the process has ended, which ours promise. What a peer has read last may not
-// be: franz-go's group commits what was polled before.
-func finished(ctx context.Context, r result, c content) error {
+// checkCommitted returns an error if a mode that must commit every message in Kafka has not done so
+// when its process ends. Marshal's group modes must. Most peers may leave their last messages
+// uncommitted: franz-go's group commits only the earlier polls.
+func checkCommitted(ctx context.Context, r result, c content) error {
 	commitsAll := slices.Contains(ours, r.Mode) || slices.Contains([]string{"marshal-run", "marshal-run-batch", "franz-pool"}, r.Mode) ||
 		c.emits() || c.Backlog != "" && strings.HasPrefix(r.Mode, "marshal-")
 	if !commitsAll {

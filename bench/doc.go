@@ -1,5 +1,6 @@
-// Command bench holds Marshal's read paths against what a user would pick instead: the consumer groups of franz-go, sarama and
-// kafka-go. `make bench` runs it; docs/contributing/benchmarks.md tells what is measured, how, and what came out.
+// Command bench compares Marshal's read paths with the consumer groups of franz-go, sarama and
+// kafka-go. `make bench` runs it. docs/contributing/benchmarks.md describes the method and has the
+// results.
 //
 //	bench -brokers 127.0.0.1:9092            write the topics, read them with every client, print the tables and the bars
 //	bench -brokers … -profile DIR            a CPU profile of each path, and its ten largest costs
@@ -32,10 +33,11 @@
 //
 // # Thresholds
 //
-// bars.go, live_report.go and backlog.go set the thresholds. Most are ratios to another program in the same run: a
-// peer, the floor, or Marshal's last release, which is built for the run. So they do not depend
-// on the speed of the machine.
+// bars.go, live_report.go and backlog.go set the thresholds, which the code and the output call bars.
+// Most are ratios to another program in the same run: a peer (another client library), the floor (the
+// work that no client can avoid), or Marshal's last release, which is built for the run. So they do not
+// depend on the speed of the machine.
 //
-// A quick run has too few samples for a p99, so it prints those figures without judging them. The
+// A quick run has too few samples for a p99, so it prints those figures without a verdict. The
 // handover, crash and startup times still have absolute limits, which a slow machine can miss.
 package main

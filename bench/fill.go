@@ -18,13 +18,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 )
 
-// fill makes a topic and writes it: batches are made here and not by a producer, so that they are what is said, each time.
+// fill creates a topic and writes its messages. It builds the record batches itself instead of using a
+// producer, so that they are exactly as c specifies in every run.
 func fill(ctx context.Context, c content) error { return fillCounting(ctx, c, new(atomic.Int64)) }
 
 // fillCounting is fill, and adds the size of the record batches to stored.
 func fillCounting(ctx context.Context, c content, stored *atomic.Int64) error {
 	versions := kversion.Stable()
-	versions.SetMaxKeyVersion(kmsg.NewPtrProduceRequest().Key(), 9) // later ones name topics by their ids
+	versions.SetMaxKeyVersion(kmsg.NewPtrProduceRequest().Key(), 9) // later versions identify topics by ID
 	cl, err := kgo.NewClient(kgo.SeedBrokers(addresses()...), kgo.MaxVersions(versions))
 	if err != nil {
 		return err
@@ -35,14 +36,14 @@ func fillCounting(ctx context.Context, c content, stored *atomic.Int64) error {
 	t := kmsg.NewCreateTopicsRequestTopic()
 	t.Topic, t.NumPartitions, t.ReplicationFactor = c.topic(), c.partitions(), 1
 	forever := kmsg.NewCreateTopicsRequestTopicConfig()
-	forever.Name, forever.Value = "retention.ms", kmsg.StringPtr("-1") // the times of the records are always the same
+	forever.Name, forever.Value = "retention.ms", kmsg.StringPtr("-1") // the records have a fixed, old timestamp
 	t.Configs = append(t.Configs, forever)
 	create.Topics = append(create.Topics, t)
-	answer, err := create.RequestWith(ctx, cl)
+	response, err := create.RequestWith(ctx, cl)
 	if err != nil {
 		return err
 	}
-	if err := kerr.ErrorForCode(answer.Topics[0].ErrorCode); err != nil {
+	if err := kerr.ErrorForCode(response.Topics[0].ErrorCode); err != nil {
 		return fmt.Errorf("create topic %s: %w", c.topic(), err)
 	}
 	if err := fillPartitions(ctx, cl, c, stored); err != nil {
@@ -119,11 +120,11 @@ type partitionLeader struct {
 func (l *partitionLeader) find(ctx context.Context) error {
 	r := kmsg.NewPtrMetadataRequest()
 	r.Topics = []kmsg.MetadataRequestTopic{{Topic: &l.topic}}
-	answer, err := r.RequestWith(ctx, l.client)
+	response, err := r.RequestWith(ctx, l.client)
 	if err != nil {
 		return err
 	}
-	for _, p := range answer.Topics[0].Partitions {
+	for _, p := range response.Topics[0].Partitions {
 		if p.Partition == l.partition && p.Leader >= 0 {
 			l.broker = l.client.Broker(int(p.Leader))
 			return nil
@@ -138,14 +139,14 @@ func (l *partitionLeader) produce(ctx context.Context, r *kmsg.ProduceRequest) e
 			return err
 		}
 	}
-	answer, err := r.RequestWith(ctx, l.broker)
+	response, err := r.RequestWith(ctx, l.broker)
 	if err != nil {
 		return err
 	}
-	return kerr.ErrorForCode(answer.Topics[0].Partitions[0].ErrorCode)
+	return kerr.ErrorForCode(response.Topics[0].Partitions[0].ErrorCode)
 }
 
-// send writes a batch; again while a new topic's leader does not know yet that it is.
+// send writes a batch. It retries while the leader of a new topic is not ready.
 func (l *partitionLeader) send(ctx context.Context, batch []byte) error {
 	p := kmsg.NewProduceRequestTopicPartition()
 	p.Partition, p.Records = l.partition, batch

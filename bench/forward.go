@@ -123,7 +123,7 @@ func forwardOnce(ctx context.Context, mode string, c content) (result, error) {
 	return r, agrees(r, c)
 }
 
-// noopService reads each request, and answers 200.
+// noopService reads each request, and responds with 200.
 type noopService struct {
 	total      int64
 	started    sync.Once

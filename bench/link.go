@@ -15,7 +15,7 @@ import (
 // A user of testutil/realkafka/kafka.sh.
 const saslUser, saslPassword = "worker", "worker-secret"
 
-// network describes the way between a client and the brokers.
+// network describes the link between a client and the brokers.
 type network struct {
 	roundTrip time.Duration
 	rate      float64 // bytes a second in each direction, for all connections together; 0 for no limit
@@ -98,7 +98,7 @@ type wire struct {
 // short so that a large response does not hold up the other connections.
 const maxQueueing = 10 * time.Millisecond
 
-// send returns when a packet has left.
+// send returns the time at which a packet of this size will have been sent.
 func (w *wire) send(size int) time.Time {
 	now := time.Now()
 	if w.rate == 0 {

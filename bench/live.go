@@ -12,7 +12,7 @@ import (
 )
 
 // liveContents returns the workloads that resemble a running service: a consumer at the end of the
-// log, a pool of slow handlers, a distant broker. The first two modes are Marshal and its peer.
+// topic, a pool of slow handlers, a distant broker. The first two modes are Marshal and its peer.
 func liveContents() []content {
 	window, scale := 5*time.Second, int64(3)
 	if *quick {
@@ -72,7 +72,7 @@ func compareLive(ctx context.Context) (all []readings, err error) {
 	return all, nil
 }
 
-// readLive has the modes of c read in turn. Those that no threshold depends on read only once.
+// readLive runs the modes of c in turn. Those that no threshold depends on run only once.
 func readLive(ctx context.Context, c content, rounds int) (readings, error) {
 	rs := readings{content: c}
 	err := withTopic(ctx, c, func(ctx context.Context) error {

@@ -12,12 +12,13 @@ import (
 	"strings"
 )
 
-// figures are what benchmarks of the library print: by benchmark, then by unit, a value for each time it ran.
+// figures holds the output of the library's benchmarks, by benchmark and then by unit. There is one
+// value for each run.
 type figures map[string]map[string][]float64
 
 // These benchmarks of the library need no broker, or bring their own.
 var (
-	comparedBenchmarks = [][]string{ // with the last release
+	comparedBenchmarks = [][]string{ // compared with the last release
 		{"-test.bench", "^BenchmarkCommit$/^InOrder$", "-test.benchtime", "300ms"},
 		{"-test.bench", "^BenchmarkReplay$", "-test.benchtime", "500ms"},
 	}
@@ -70,7 +71,8 @@ func (m measured) toRelease(benchmark string) float64 {
 	return median(ratios)
 }
 
-// benchmark: a name, with how many threads Go had unless it was one, how often it ran, then values with their units.
+// benchmark matches a result line of go test: the name, GOMAXPROCS unless it is 1, the iteration count,
+// and then values with their units.
 var benchmark = regexp.MustCompile(`^(Benchmark\S*?)(?:-\d+)?\s+\d+\s+(.*)$`)
 
 // read adds the figures in the output of go test, and returns the lines that held them.

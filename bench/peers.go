@@ -15,7 +15,8 @@ import (
 func franzGroup(ctx context.Context, s *sink) error     { return franz(ctx, s, false) }
 func franzGroupMark(ctx context.Context, s *sink) error { return franz(ctx, s, true) }
 
-// franz reads in a group with autocommit; mark: each record is marked, as a program with its own workers does.
+// franz reads in a group with autocommit. If mark is set, it marks each record, as a program with its
+// own workers does.
 func franz(ctx context.Context, s *sink, mark bool) error {
 	o := []kgo.Opt{
 		kgo.SeedBrokers(addresses()...), kgo.ConsumeTopics(*topic), kgo.ConsumerGroup(group), kgo.AutoCommitInterval(time.Second),
@@ -44,7 +45,7 @@ func franz(ctx context.Context, s *sink, mark bool) error {
 	return nil
 }
 
-// saramaGroup reads in a group with autocommit, each message marked, by one goroutine per partition as sarama does it.
+// saramaGroup reads in a group with autocommit, and marks each message. sarama uses one goroutine per partition.
 func saramaGroup(ctx context.Context, s *sink) error {
 	c := sarama.NewConfig()
 	c.Version = sarama.MaxVersion
@@ -75,7 +76,8 @@ type handler struct {
 func (h *handler) Setup(sarama.ConsumerGroupSession) error   { return nil }
 func (h *handler) Cleanup(sarama.ConsumerGroupSession) error { return nil }
 
-// ConsumeClaim counts in runs of 64, so that counting across goroutines costs nothing.
+// ConsumeClaim updates the shared counters once per 64 messages, so that counting across goroutines
+// costs almost nothing.
 func (h *handler) ConsumeClaim(session sarama.ConsumerGroupSession, claim sarama.ConsumerGroupClaim) error {
 	var n, bytes, sum int64
 	for m := range claim.Messages() {
@@ -104,7 +106,7 @@ func kafkagoGroup(start int64) *kafka.Reader {
 	})
 }
 
-// kafkagoReader reads in a group; ReadMessage commits each message, which goes out once a second.
+// kafkagoReader reads in a group. ReadMessage commits each message, and the commits are sent once a second.
 func kafkagoReader(ctx context.Context, s *sink) error {
 	r := kafkagoGroup(kafka.FirstOffset)
 	for s.n < *total {

@@ -14,12 +14,13 @@ import (
 )
 
 const (
-	costs    = 10 // how many of the largest of a path are shown
-	profiled = 3  // runs of a mode, whose samples count together
+	costs    = 10 // how many of a mode's most expensive functions are shown
+	profiled = 3  // the number of runs of a mode, whose samples are merged
 	nearest  = "franz-group"
 )
 
-// profileAll has our modes and the nearest peer read each of their topics some more times, with a profile, and prints the largest costs.
+// profileAll runs Marshal's modes and the nearest peer on each of their topics with a CPU profile, and
+// prints the largest costs.
 func profileAll(ctx context.Context) error {
 	if err := os.MkdirAll(*profiles, 0o755); err != nil {
 		return err
@@ -37,7 +38,7 @@ func profileAll(ctx context.Context) error {
 	return nil
 }
 
-// profileTopic makes a table of the costs, a column for each mode.
+// profileTopic returns a table of the costs, with a column for each mode.
 func profileTopic(ctx context.Context, c content) (string, error) {
 	head, line, rows := "|", "|", make([]string, costs)
 	for _, mode := range c.Modes {
@@ -72,10 +73,10 @@ func profileTopic(ctx context.Context, c content) (string, error) {
 	return fmt.Sprintf("%s; CPU per million and where it goes:\n\n%s\n%s\n|%s\n", c, head, line, strings.Join(rows, "\n|")), nil
 }
 
-// cost is a line of pprof's list: time of its own, its part of all, the parts so far, time with what it calls, its part, the name.
+// cost matches a line of pprof -top, whose columns are flat, flat%, sum%, cum, cum% and the function's name.
 var cost = regexp.MustCompile(`^\s*\S+\s+([\d.]+%)\s+[\d.]+%\s+\S+\s+[\d.]+%\s+(.*)$`)
 
-// topCosts are the functions with the most time of their own, with their part of all.
+// topCosts returns the functions with the most flat time, each with its percentage of the total.
 func topCosts(list string) (top []string) {
 	lines := bufio.NewScanner(strings.NewReader(list))
 	for lines.Scan() {

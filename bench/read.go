@@ -36,15 +36,16 @@ var modes = map[string]reader{
 	"marshal-minbytes": marshalBacklog(marshal.OrderByKey, largeFetches(10e6)), "marshal-no-minbytes": marshalBacklog(marshal.OrderByKey, largeFetches(1)),
 }
 
-// sink counts what was read. The sum is of all offsets, each times its partition plus one: it does not depend on the order, and
-// shows a message that was left out, came twice or as another's.
+// sink counts the messages that were read. sum adds up each offset times its partition plus one. It
+// does not depend on the order, and reveals a message that was skipped, repeated or attributed to the
+// wrong partition.
 type sink struct {
 	n, bytes, sum int64
 	first         time.Time
 	done          func()
 }
 
-// add takes one message; it gives false when it was the last.
+// add counts one message, and reports whether more are expected.
 func (s *sink) add(value []byte, partition int32, offset int64) bool {
 	if s.n == 0 {
 		s.first = time.Now()
@@ -61,7 +62,7 @@ func (s *sink) add(value []byte, partition int32, offset int64) bool {
 
 func weigh(partition int32, offset int64) int64 { return int64(partition+1) * offset }
 
-// sumOf is what a sink comes to that has read all messages of a topic.
+// sumOf returns the sum of a sink that has read all messages of a topic.
 func sumOf(c content) (sum int64) {
 	each := c.N / int64(c.partitions())
 	for p := range c.partitions() {
@@ -70,7 +71,7 @@ func sumOf(c content) (sum int64) {
 	return sum
 }
 
-// result is what one run came to, from before it connects to when it has the last message.
+// result holds the measurements of one run, from before it connects until it has the last message.
 type result struct {
 	Mode, Group          string
 	Messages, Bytes, Sum int64
@@ -107,7 +108,7 @@ func p99(r result) float64           { return r.P99 }
 func wait(r result) float64          { return r.Wait }
 func switches(r result) float64      { return float64(r.Switches) / float64(r.Messages) }
 
-// group is the one that this process reads in.
+// group is the consumer group of this process.
 var group = fmt.Sprintf("bench-%d", time.Now().UnixNano())
 
 func readOnce(ctx context.Context) error {
@@ -156,14 +157,15 @@ func readOnce(ctx context.Context) error {
 	}
 }
 
-// cpu is what this process has used, in seconds.
+// cpu returns the CPU time that this process has used, in seconds.
 func cpu() float64 {
 	var u syscall.Rusage
-	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u) // cannot fail on ourselves
+	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u) // cannot fail for this process
 	return float64(u.Utime.Nano()+u.Stime.Nano()) / 1e9
 }
 
-// peakRSS is the largest resident size of a process, which is a PID or "self", in MiB; getrusage would count what started it, too.
+// peakRSS returns the peak resident size of a process, in MiB. process is a PID or "self". It reads
+// /proc, because getrusage would also count the memory of the parent process.
 func peakRSS(process string) float64 {
 	status, err := os.ReadFile("/proc/" + process + "/status")
 	if err != nil {
@@ -171,6 +173,6 @@ func peakRSS(process string) float64 {
 	}
 	_, rest, _ := strings.Cut(string(status), "VmHWM:")
 	var kib float64
-	_, _ = fmt.Sscan(rest, &kib) // 0 where the kernel does not say
+	_, _ = fmt.Sscan(rest, &kib) // stays 0 if the kernel does not report it
 	return kib / 1024
 }

@@ -10,18 +10,18 @@ import (
 )
 
 const (
-	batchBytes = 1_000_000         // of the records of a batch, before they are compressed
+	batchBytes = 1_000_000         // the most bytes of records in a batch, before compression
 	writtenAt  = 1_700_000_000_000 // the time of each record, in ms
 	keyBytes   = 8
 )
 
-// writer makes the records of a partition: values are JSON of random words and numbers, which compress as such do. The same
-// content and partition give the same records.
+// writer generates the records of a partition. Values are JSON of random words and numbers, so they
+// compress like such data. The same content and partition always produce the same records.
 type writer struct {
 	content
 	random *rand.Rand
-	left   int64 // records
-	next   int64 // number of the next
+	left   int64 // the number of records still to write
+	next   int64 // the number of the next record
 	value  []byte
 
 	partition int32
@@ -61,7 +61,7 @@ func (w *writer) drawKey() []byte {
 
 var words = []string{"alpha", "bravo", "charlie", "delta", "echo", "foxtrot", "golf", "hotel", "india", "juliet"}
 
-// batch appends the records of the next batch and tells how many they are.
+// batch appends the records of the next batch, and also returns their number.
 func (w *writer) batch(dst []byte) ([]byte, int32) {
 	var n int32
 	for w.left > 0 && (w.content.Records == 0 || int(n) < w.content.Records) && len(dst)+w.Size+keyBytes+32 <= batchBytes {
@@ -88,7 +88,7 @@ func (w *writer) record(dst []byte, delta int32) []byte {
 	w.value, v = v, v[:w.Size]
 
 	var head [2 * binary.MaxVarintLen64]byte
-	h := append(head[:0], 0, 0) // no attributes, written when the first was
+	h := append(head[:0], 0, 0) // no attributes, and a timestamp delta of 0
 	h = binary.AppendVarint(h, int64(delta))
 	h = binary.AppendVarint(h, keyBytes)
 	var valueLength [binary.MaxVarintLen64]byte

@@ -8,15 +8,15 @@ import (
 	"slices"
 )
 
-// measured is everything that bars are made of.
+// measured holds all the results from which the bars are computed.
 type measured struct {
 	Topics   []readings
-	Own      figures // of the library's benchmarks
-	Released figures // the same of the last release, in the same order
+	Own      figures // the library's benchmarks
+	Released figures // the last release's benchmarks, in the same order
 }
 
-// keep adds what was measured to a file and gives all that the file has then, so that it can be measured in parts. To begin anew, remove
-// the file.
+// keep adds m to a results file and returns all that the file then holds, so that a run can be made in
+// parts. To start over, remove the file.
 func (m measured) keep(file string) (all measured, err error) {
 	text, err := os.ReadFile(file)
 	if err == nil {
@@ -32,7 +32,7 @@ func (m measured) keep(file string) (all measured, err error) {
 	return all, os.WriteFile(file, text, 0o644)
 }
 
-// and adds rounds to those of the same topic, and runs to those of the same benchmark.
+// and merges more into m. It appends rounds to those of the same topic, and runs to those of the same benchmark.
 func (m measured) and(more measured) measured {
 	for _, rs := range more.Topics {
 		i := slices.IndexFunc(m.Topics, func(x readings) bool { return x.String() == rs.String() })

@@ -8,8 +8,8 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// serve is an embedded broker in a process of its own, so that what the readers use is theirs alone. It prints its address and
-// ends with the context.
+// serve runs an embedded broker. It has its own process, so that its CPU and memory do not count
+// against the clients. It prints its address, and returns when ctx ends.
 func serve(ctx context.Context) error {
 	c, err := testutil.Start()
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 	"strings"
 )
 
-// tables shows the medians of each topic, and how far the ratios of the rounds lie apart.
+// tables shows the medians of each topic, and the range of the ratios over the rounds.
 func tables(all []readings) string {
 	var out strings.Builder
 	for i, rs := range all {
@@ -117,7 +117,7 @@ func spread(qs []float64) string {
 	return fmt.Sprintf("%.2f (%.2f to %.2f)", median(qs), least, most)
 }
 
-// machine says where and with what it was measured.
+// machine describes the hardware, the broker and the library versions of this run.
 func machine() string {
 	var out strings.Builder
 	fmt.Fprintf(&out, "%s/%s, %d processors, %s", runtime.GOOS, runtime.GOARCH, runtime.NumCPU(), runtime.Version())
@@ -161,7 +161,7 @@ func insert(file string, texts map[string]string) error {
 	return os.WriteFile(file, []byte(s), 0o644)
 }
 
-// between replaces what stands between <!-- name --> and <!-- /name -->.
+// between replaces the text between <!-- name --> and <!-- /name -->.
 func between(page, name, text string) (string, error) {
 	before, rest, ok := strings.Cut(page, "<!-- "+name+" -->\n")
 	_, after, ok2 := strings.Cut(rest, "<!-- /"+name+" -->")

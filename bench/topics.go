@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// content says what a topic holds and who reads it.
+// content describes a workload: what its topic holds, and which modes read it.
 type content struct {
 	Name    string
 	Size    int    // bytes of a value
@@ -97,12 +97,12 @@ func keyedContents() []content {
 
 var (
 	everyone = []string{"marshal-batches", "franz-group", "marshal-fetch", "sarama-group", "marshal-messages", "kafkago-reader", "marshal-channel", "franz-group-mark", "marshal-reader", "kafkago-partition"}
-	withBest = []string{"marshal-batches", "franz-group", "marshal-fetch", "sarama-group", "kafkago-reader"} // where the best peer counts
+	withBest = []string{"marshal-batches", "franz-group", "marshal-fetch", "sarama-group", "kafkago-reader"} // for topics whose bar compares with the best peer
 	few      = []string{"marshal-batches", "franz-group", "marshal-fetch", "sarama-group"}
 )
 
-// contents are what is measured: everyone on the plain case; on the others the modes that a bar needs, and enough beside them
-// to see where each stands.
+// contents returns the topics on which the read paths are compared. Every mode reads the plain topic.
+// The others are read by the modes that a bar needs, and by a few more for comparison.
 func contents() (cs []content) {
 	add := func(size int, codec string, records int, n int64, modes []string) {
 		name := map[int]string{100: "100b", 1024: "1k"}[size]
@@ -141,7 +141,8 @@ func contents() (cs []content) {
 	return cs
 }
 
-// topic is what its topic is called: nobody meets the topics of a run that was cut off.
+// topic returns the topic's name. It includes the process ID, so that topics left by an interrupted run
+// are never reused.
 func (c content) topic() string { return fmt.Sprintf("bench-%d-%s", os.Getpid(), c.Name) }
 
 // section returns the name that selects the topic together with others of its kind, if there is one.

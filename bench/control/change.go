@@ -5,39 +5,41 @@ import (
 	"time"
 )
 
-// A change is looked at for as long as the quiet time before it at least, until everything has flowed evenly for a while.
+// After a change of the group, the measurement lasts at least as long as the quiet time before it. It
+// continues until every partition has delivered steadily for steadyTime.
 const (
 	quietTime   = 10 * time.Second
 	steadyTime  = 3 * time.Second
 	changeLimit = 2 * time.Minute
-	stop        = 500 * time.Millisecond // who is silent for so long does not flow
-	members     = 3                      // before one joins
+	stallTime   = 500 * time.Millisecond // a partition that delivers nothing for this long has stalled
+	members     = 3                      // the size of the group before another member joins
 )
 
-// periods says how often each partition gets a message: such that two processors are half idle with every client.
+// periods is the interval between a partition's messages, by partition count. It leaves two processors
+// half idle with every client.
 var periods = map[int]time.Duration{100: 50 * time.Millisecond, 900: 250 * time.Millisecond}
 
-// shift is what one change of the group did.
-type shift struct {
-	took       time.Duration // until every partition flows again, at its last owner; negative: it never did
-	gap        time.Duration // the longest, of the partitions that did not move
+// changeResult describes the effect of one change of the group.
+type changeResult struct {
+	took       time.Duration // until every partition delivers again, at its final owner; negative if that never happened
+	gap        time.Duration // the longest gap between messages among the partitions that did not move
 	moved      int
 	balanced   bool
-	bystanders float64 // gap ÷ that of the quiet time
+	bystanders float64 // gap, divided by the longest gap of the quiet time
 }
 
-// run is one client with one number of partitions.
+// run is the result for one client with one partition count.
 type run struct {
-	client     string
-	partitions int
-	quiet      time.Duration // the longest gap of the quiet time
-	busy       float64       // of the machine, in it: 0 to 1
-	shifts     map[string]shift
+	client        string
+	partitions    int
+	quiet         time.Duration // the longest gap of the quiet time
+	busy          float64       // the machine's CPU use during the quiet time, from 0 to 1
+	changeResults map[string]changeResult
 }
 
-// measure takes a group through a member's coming, going, and crash.
+// measure measures a group while a member joins, that member leaves, and another crashes.
 func (p *program) measure(client string, partitions int) (r run, err error) {
-	r = run{client: client, partitions: partitions, shifts: map[string]shift{}}
+	r = run{client: client, partitions: partitions, changeResults: map[string]changeResult{}}
 	s, err := p.newRun(client, partitions)
 	if err != nil {
 		return r, err
@@ -50,10 +52,10 @@ func (p *program) measure(client string, partitions int) (r run, err error) {
 		}
 	}
 	living := []bool{true, true, true}
-	rested := func() bool { return s.rested(period, living) }
-	if ok, err := s.until(changeLimit, rested); err != nil || !ok {
+	isSteady := func() bool { return s.isSteady(period, living) }
+	if ok, err := s.until(changeLimit, isSteady); err != nil || !ok {
 		return r, fmt.Errorf("%s with %d partitions: %w at the beginning: the newest messages are at %v", client, partitions, orNever(err),
-			s.lines.owners(len(s.cast), time.Now()))
+			s.lines.owners(len(s.processes), time.Now()))
 	}
 	from, busy := time.Now(), readBusy()
 	if err := s.pass(quietTime); err != nil {
@@ -68,10 +70,10 @@ func (p *program) measure(client string, partitions int) (r run, err error) {
 	}
 
 	change := func(name string, at time.Time) error {
-		_, err := s.until(changeLimit, func() bool { return time.Since(at) >= quietTime && rested() })
+		_, err := s.until(changeLimit, func() bool { return time.Since(at) >= quietTime && isSteady() })
 		s.lines.sort()
-		r.shifts[name] = s.judge(span{at, time.Now()}, r.quiet, living)
-		p.say("%-9s %3d partitions, %-5s %s", client, partitions, name, r.shifts[name])
+		r.changeResults[name] = s.evaluate(span{at, time.Now()}, r.quiet, living)
+		p.say("%-9s %3d partitions, %-5s %s", client, partitions, name, r.changeResults[name])
 		if *details {
 			p.say("the others: %s", s.detail(span{at, time.Now()}, func(p int) bool { return s.lines.stayed(p, span{at, time.Now()}) }))
 		}
@@ -103,25 +105,26 @@ func orNever(err error) error {
 	return err
 }
 
-// rested tells whether everything has flowed evenly for a while.
-func (s *stage) rested(period time.Duration, living []bool) bool {
+// isSteady reports whether every partition has kept its owner for steadyTime and is delivering, and the
+// assignment is even.
+func (s *testbed) isSteady(period time.Duration, living []bool) bool {
 	now := time.Now()
 	steady := span{now.Add(-steadyTime), now}
 	for p, all := range s.lines {
-		if len(all) == 0 || now.Sub(all[len(all)-1].at) > 4*period+stop || !s.lines.stayed(p, steady) {
+		if len(all) == 0 || now.Sub(all[len(all)-1].at) > 4*period+stallTime || !s.lines.stayed(p, steady) {
 			return false
 		}
 	}
-	return even(s.lines.owners(len(s.cast), now), living)
+	return even(s.lines.owners(len(s.processes), now), living)
 }
 
-// judge tells what a change did.
-func (s *stage) judge(change span, quiet time.Duration, living []bool) (j shift) {
+// evaluate returns the effect of the change that took place in a span.
+func (s *testbed) evaluate(change span, quiet time.Duration, living []bool) (j changeResult) {
 	j.took = -1
-	if at := s.lines.settled(change, max(quiet*3/2, stop)); !at.IsZero() {
+	if at := s.lines.settled(change, max(quiet*3/2, stallTime)); !at.IsZero() {
 		j.took = at.Sub(change.from)
 	}
-	j.balanced = even(s.lines.owners(len(s.cast), change.to), living)
+	j.balanced = even(s.lines.owners(len(s.processes), change.to), living)
 	stayed := func(p int) bool { return s.lines.stayed(p, change) }
 	for p := range s.lines {
 		if !stayed(p) {
@@ -133,7 +136,7 @@ func (s *stage) judge(change span, quiet time.Duration, living []bool) (j shift)
 	return j
 }
 
-func (j shift) String() string {
+func (j changeResult) String() string {
 	balance := ""
 	if !j.balanced {
 		balance = ", NOT balanced"
@@ -142,8 +145,8 @@ func (j shift) String() string {
 		j.took.Seconds(), j.moved, float64(j.gap.Microseconds())/1e3, j.bystanders, balance)
 }
 
-// detail tells of the longest gap, and how many partitions had one half as long.
-func (s *stage) detail(look span, which func(int) bool) string {
+// detail describes the longest gap, and says how many partitions had a gap over half as long.
+func (s *testbed) detail(look span, which func(int) bool) string {
 	worst, gap := s.lines.worst(look, which)
 	long := 0
 	for p := range s.lines {
@@ -153,6 +156,6 @@ func (s *stage) detail(look span, which func(int) bool) string {
 	}
 	before, _ := s.lines.newest(worst, gap.from)
 	after, _ := s.lines.newest(worst, gap.to)
-	return fmt.Sprintf("partition %d at %s: offset %d at %s, %d at %s; %d partitions had a gap half as long", worst, s.cast[before.who].name,
+	return fmt.Sprintf("partition %d at %s: offset %d at %s, %d at %s; %d partitions had a gap half as long", worst, s.processes[before.who].name,
 		before.offset, before.at.Format("05.000"), after.offset, after.at.Format("05.000"), long)
 }

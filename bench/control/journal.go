@@ -10,30 +10,31 @@ import (
 	"unsafe"
 )
 
-// A process writes down what it is handed in a file that is mapped into memory: that costs it some 50 ns, the program that measures
-// reads it as it grows, and what a killed process has written stays.
+// Each process records the messages that it receives in a journal, which is a memory-mapped file. An
+// entry costs about 50 ns. The measuring program reads the file as it grows, and the entries of a
+// killed process survive.
 
-// event is one line of a journal.
+// event is one entry of a journal.
 type event struct {
-	at        int64 // Unix ns; written last: 0 says that the rest is not there yet
+	at        int64 // Unix ns; written last, so 0 means that the entry is incomplete
 	offset    int64
 	partition int32 // or a mark
 	_         int32
 }
 
-// Marks of what a process does, in place of a partition.
+// Marks record what a process does. They take the place of a partition in an event.
 const (
-	begun   = -1 - iota // is about to make its client
-	leaving             // is about to close it
-	left                // has closed it
+	begun   = -1 - iota // the process is about to create its client
+	leaving             // it is about to close the client
+	left                // it has closed the client
 )
 
 const (
 	eventSize   = int64(unsafe.Sizeof(event{}))
-	journalSize = 6 << 20 // events; the file has holes where none is written
+	journalSize = 6 << 20 // in events; the file is sparse
 )
 
-// journal is the file, as its process writes it.
+// journal is the writing side of the file.
 type journal struct {
 	events []event
 	next   atomic.Int64
@@ -60,7 +61,7 @@ func mapEvents(path string, protection int) ([]event, error) {
 	return unsafe.Slice((*event)(unsafe.Pointer(unsafe.SliceData(b))), journalSize), nil
 }
 
-// note writes one line. Safe for concurrent use; what does not fit is left out.
+// note appends one event, or drops it if the journal is full. It is safe for concurrent use.
 func (j *journal) note(partition int32, offset int64) {
 	n := j.next.Add(1) - 1
 	if n >= journalSize {
@@ -83,7 +84,7 @@ func newReader(dir, name string) (*reader, string, error) {
 	return &reader{events: events}, path, err
 }
 
-// read passes on what is new.
+// read calls each for every new event.
 func (r *reader) read(each func(at time.Time, partition int32, offset int64)) {
 	for r.next < journalSize {
 		e := &r.events[r.next]
@@ -98,5 +99,5 @@ func (r *reader) read(each func(at time.Time, partition int32, offset int64)) {
 
 func (r *reader) close() {
 	b := unsafe.Slice((*byte)(unsafe.Pointer(unsafe.SliceData(r.events))), journalSize*eventSize)
-	_ = syscall.Munmap(b) // it was mapped
+	_ = syscall.Munmap(b) // cannot fail, because b is mapped
 }

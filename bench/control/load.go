@@ -19,7 +19,8 @@ const (
 	loadTick  = 10 * time.Millisecond
 )
 
-// load is what a process writes that keeps every partition of a topic flowing: one message to each in every period, spread evenly.
+// load describes the traffic that a producer process writes: one message to each partition in every
+// period, spread evenly.
 type load struct {
 	Brokers    []string
 	Topic      string
@@ -67,13 +68,14 @@ func produce(text string) error {
 	}
 }
 
-// fill writes n messages to each of some partitions, and returns when they are there.
+// fill writes n messages to each of the partitions, and waits until they are acknowledged.
 func fill(ctx context.Context, cl *kgo.Client, topic string, partitions []int32, n int) error {
 	return fillWith(ctx, cl, topic, partitions, n, valueSize)
 }
 
-// warm writes so much to each partition that its leader knows that it is one, and has begun the indexes of its log. A broker begins them after 4
-// KiB (index.interval.bytes); where all partitions come to it at the same time, it stands still for up to twenty seconds.
+// warm writes enough to each partition that its leader is ready and has started the indexes of the
+// partition's log. A broker starts them after 4 KiB (index.interval.bytes). If all partitions reach
+// that size at once, the broker stalls for up to twenty seconds.
 func warm(ctx context.Context, cl *kgo.Client, topic string, partitions []int32) error {
 	for range 3 {
 		if err := fillWith(ctx, cl, topic, partitions, 1, 5<<10); err != nil {
@@ -112,31 +114,31 @@ func createTopic(ctx context.Context, cl *kgo.Client, topic string, partitions i
 	t := kmsg.NewCreateTopicsRequestTopic()
 	t.Topic, t.NumPartitions, t.ReplicationFactor = topic, int32(partitions), 1
 	create.Topics = append(create.Topics, t)
-	answer, err := create.RequestWith(ctx, cl)
+	response, err := create.RequestWith(ctx, cl)
 	if err != nil {
 		return err
 	}
-	if err := kerr.ErrorForCode(answer.Topics[0].ErrorCode); err != nil {
+	if err := kerr.ErrorForCode(response.Topics[0].ErrorCode); err != nil {
 		return fmt.Errorf("creating topic %s: %w", topic, err)
 	}
-	return allLed(ctx, cl, topic, partitions)
+	return awaitLeaders(ctx, cl, topic, partitions)
 }
 
-// allLed waits until every partition has a leader: that is not what is measured.
-func allLed(ctx context.Context, cl *kgo.Client, topic string, partitions int) error {
+// awaitLeaders waits until every partition has a leader, so that leader elections are not measured.
+func awaitLeaders(ctx context.Context, cl *kgo.Client, topic string, partitions int) error {
 	again := time.NewTicker(50 * time.Millisecond)
 	defer again.Stop()
 	for {
-		ask := kmsg.NewPtrMetadataRequest()
+		request := kmsg.NewPtrMetadataRequest()
 		t := kmsg.NewMetadataRequestTopic()
 		t.Topic = &topic
-		ask.Topics = append(ask.Topics, t)
-		answer, err := ask.RequestWith(ctx, cl)
+		request.Topics = append(request.Topics, t)
+		response, err := request.RequestWith(ctx, cl)
 		if err != nil {
 			return err
 		}
 		led := 0
-		for _, t := range answer.Topics {
+		for _, t := range response.Topics {
 			for _, p := range t.Partitions {
 				if p.ErrorCode == 0 && p.Leader >= 0 {
 					led++
@@ -163,5 +165,5 @@ func deleteTopic(cl *kgo.Client, topic string) {
 	t := kmsg.NewDeleteTopicsRequestTopic()
 	t.Topic = &topic
 	remove.Topics = append(remove.Topics, t)
-	_, _ = remove.RequestWith(ctx, cl) // what stays is in nobody's way: no run uses a name twice
+	_, _ = remove.RequestWith(ctx, cl) // a leftover topic does no harm, because no run uses a name twice
 }

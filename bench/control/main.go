@@ -1,12 +1,16 @@
-// Command control measures the control path of Marshal beside those of what a user would pick instead, on one real broker and in
-// the same run: sarama's ConsumerGroup, kafka-go's Reader, franz-go's group (cooperative-sticky) and its next-generation group (KIP-848).
+// Command control compares Marshal's rebalancing with that of other clients, on one real broker and in
+// the same run. The others are sarama's ConsumerGroup, kafka-go's Reader, franz-go's group
+// (cooperative-sticky) and its next-generation group (KIP-848).
 //
 //	go run ./control -brokers 127.0.0.1:9092
 //
-// Every member is a process of its own: this program, started again. Under a steady load three of them share 100 or 900 partitions; a
-// fourth joins, leaves gracefully, and one of the others is killed. Then come figures of ours alone: hand-overs, crashes, a cold start, and
-// what an idle member costs. Each bar is printed as "bar NAME VALUE UNIT limit<=X met|missed", each other figure as
-// "peer NAME CLIENT VALUE UNIT".
+// Every member is a separate process that runs this program. Three members share 100 or 900 partitions
+// under a steady load. A fourth joins and leaves gracefully, and then one of the others is killed. The
+// remaining figures are for Marshal only: handovers, crashes, a cold start, and the CPU time of an idle
+// member.
+//
+// A figure that has a threshold is printed as "bar NAME VALUE UNIT limit<=X met|missed", and any other
+// as "peer NAME CLIENT VALUE UNIT".
 package main
 
 import (
@@ -44,16 +48,16 @@ var (
 	roleProfile = flag.String("cpuprofile", "", "write CPU profiles of the members, to files that begin so")
 )
 
-// order is the order of clients.
+// order lists the clients in the order in which they are measured and shown.
 var order = []string{"ours", "sarama", "kafka-go", "franz-go", "kip-848"}
 
-// program is one run of it.
+// program is the state of one run of this command.
 type program struct {
-	ctx    context.Context
-	admin  *kgo.Client
-	dir    string
-	fields map[int]*field // by their partitions
-	report report
+	ctx          context.Context
+	admin        *kgo.Client
+	dir          string
+	loadedTopics map[int]*loadedTopic // by partition count
+	report       report
 }
 
 func main() {
@@ -91,7 +95,7 @@ func profiled(f func() error) error {
 func measureAll() (err error) {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	p := &program{ctx: ctx, fields: map[int]*field{}}
+	p := &program{ctx: ctx, loadedTopics: map[int]*loadedTopic{}}
 	if p.dir, err = os.MkdirTemp("", "control"); err != nil {
 		return err
 	}
@@ -138,7 +142,7 @@ func (p *program) everything() error {
 	return nil
 }
 
-// changes has every client go through the changes, in turn, round after round.
+// changes measures a join, a leave and a kill with each client in turn, for several rounds.
 func (p *program) changes() error {
 	var runs []run
 	n := *rounds
@@ -178,7 +182,7 @@ func (p *program) handoverBars() error {
 	p.say("%d hand-overs: joining p50 %.1f p99 %.1f ms, leaving p50 %.1f p99 %.1f ms, longest %.1f ms", len(all),
 		quantile(joins, 0.5), quantile(joins, 0.99), quantile(leaves, 0.5), quantile(leaves, 0.99), quantile(all, 1))
 	p.report.bar("handover_p50_ms", quantile(all, 0.5), "ms", 15)
-	if *quick { // too few samples to judge
+	if *quick { // too few samples for a verdict
 		p.report.peer("handover_p99_ms", "ours", quantile(all, 0.99), "ms")
 	} else {
 		p.report.bar("handover_p99_ms", quantile(all, 0.99), "ms", 60)
@@ -186,7 +190,7 @@ func (p *program) handoverBars() error {
 	return nil
 }
 
-// crashBars use a lease of one second, so that many kills take minutes only.
+// crashBars measures crashes with a lease of one second, so that many kills take only minutes.
 func (p *program) crashBars() error {
 	beyond, err := p.crashes(samples(24, 6), time.Second)
 	if err != nil {
@@ -241,7 +245,7 @@ func (p *program) idleBar() error {
 	return nil
 }
 
-// samples is how many there are, and how many with -quick.
+// samples returns the number of samples to take: n, or few with -quick.
 func samples(n, few int) int {
 	if *quick {
 		return few

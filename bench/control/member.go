@@ -12,12 +12,13 @@ import (
 	"time"
 )
 
-// A member is a process of its own: this program, started again. It takes its orders from its standard input, a line each, and
-// answers each with a line when it has begun to carry it out; it ends with that input.
+// A member is a separate process that runs this program. It reads orders from its standard input, one
+// per line, and prints a line in response once it has started to carry out each. It exits when the
+// input ends.
 const (
-	orderJoin  = "join"  // make a client, and read
-	orderLeave = "leave" // leave gracefully; answered when that is done
-	orderCPU   = "cpu"   // say how many CPU seconds were used
+	orderJoin  = "join"  // create a client, and consume
+	orderLeave = "leave" // leave gracefully, and respond when that is done
+	orderCPU   = "cpu"   // print the CPU seconds used
 )
 
 // task says what a member does.
@@ -29,11 +30,11 @@ type task struct {
 	Topic   string
 	Journal string
 
-	// Of ours alone; zero: the defaults.
+	// The remaining fields apply only to Marshal. Zero values select the defaults.
 	TTL      time.Duration
 	Earliest bool
-	Slow     bool // at most one message of a partition in flight, and four workers that rest a millisecond after each
-	Members  int  // so many in this process
+	Slow     bool // at most one message of a partition in flight, and four workers that sleep for a millisecond after each
+	Members  int  // the number of members in this process
 	LogTo    string
 }
 
@@ -68,7 +69,7 @@ func serve(text string) error {
 			working.Go(func() {
 				if err := client(ctx, &t, j.note); err != nil && ctx.Err() == nil {
 					fmt.Fprintf(os.Stderr, "%s %s: %v\n", t.Client, t.Name, err)
-					os.Exit(1) // the program that started us sees it
+					os.Exit(1) // the parent process notices the exit
 				}
 			})
 			fmt.Println("joining")
@@ -88,7 +89,7 @@ func serve(text string) error {
 
 func cpuSeconds() float64 {
 	var u syscall.Rusage
-	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u) // cannot fail on ourselves
+	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u) // cannot fail for this process
 	return float64(u.Utime.Nano()+u.Stime.Nano()) / 1e9
 }
 

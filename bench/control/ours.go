@@ -15,13 +15,13 @@ import (
 )
 
 const (
-	workers   = 4
-	rest      = time.Millisecond
-	goodbye   = 10 * time.Second
-	clientIDs = "%s-%d"
+	workers      = 4
+	rest         = time.Millisecond
+	closeTimeout = 10 * time.Second
+	clientIDs    = "%s-%d"
 )
 
-// ours reads as a program does that hands each message to its own code and commits it.
+// ours consumes with Marshal like a typical program, which processes and commits each message.
 func ours(ctx context.Context, t *task, note func(int32, int64)) error {
 	log := logrus.New()
 	log.Out = io.Discard
@@ -51,7 +51,7 @@ func ours(ctx context.Context, t *task, note func(int32, int64)) error {
 		})
 	}
 	members.Wait()
-	soon, cancel := context.WithTimeout(context.Background(), goodbye)
+	soon, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
 	return errors.Join(failed, c.Close(soon))
 }
@@ -72,7 +72,7 @@ func ourMember(ctx context.Context, c *marshal.KafkaCluster, t *task, name strin
 	if err != nil {
 		return errors.Join(err, ctx.Err())
 	}
-	toTheEnd, stop := context.WithCancel(context.Background()) // it is handed messages until it has left
+	toTheEnd, stop := context.WithCancel(context.Background()) // the member receives messages until it has left
 	var reading sync.WaitGroup
 	if t.Slow {
 		for range workers {
@@ -82,7 +82,7 @@ func ourMember(ctx context.Context, c *marshal.KafkaCluster, t *task, name strin
 		reading.Go(func() { read(toTheEnd, consumer, note) })
 	}
 	<-ctx.Done()
-	soon, cancel := context.WithTimeout(context.Background(), goodbye)
+	soon, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
 	err = m.Close(soon)
 	stop()
@@ -93,14 +93,14 @@ func ourMember(ctx context.Context, c *marshal.KafkaCluster, t *task, name strin
 func read(ctx context.Context, c *marshal.Consumer, note func(int32, int64)) {
 	for m, err := range c.Messages(ctx) {
 		if err != nil {
-			continue // what lasts is in the log; the partition goes on when it is over
+			continue // Marshal logs a lasting error, and the partition resumes when it is over
 		}
 		note(m.Partition, m.Offset)
-		_ = m.Commit() // refused where the claim was lost
+		_ = m.Commit() // fails if the claim was lost
 	}
 }
 
-// readSlowly takes one message after another, and rests after each.
+// readSlowly fetches one message at a time, and sleeps after each.
 func readSlowly(ctx context.Context, c *marshal.Consumer, note func(int32, int64)) {
 	resting := time.NewTimer(rest)
 	defer resting.Stop()
@@ -113,7 +113,7 @@ func readSlowly(ctx context.Context, c *marshal.Consumer, note func(int32, int64
 			continue
 		}
 		note(m.Partition, m.Offset)
-		_ = m.Commit() // refused where the claim was lost: who has it now begins there again
+		_ = m.Commit() // fails if the claim was lost; the new owner then redelivers the message
 		resting.Reset(rest)
 		select {
 		case <-resting.C:

@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// The peers read with their defaults, from the end of the topic on, and commit by the second in the background.
+// The peers use their defaults, start at the end of the topic, and commit once a second in the background.
 const commitEvery = time.Second
 
 func saramaGroup(ctx context.Context, t *task, note func(int32, int64)) error {
@@ -43,7 +43,7 @@ func (h saramaHandler) ConsumeClaim(s sarama.ConsumerGroupSession, c sarama.Cons
 			}
 			h(m.Partition, m.Offset)
 			s.MarkMessage(m, "")
-		case <-s.Context().Done(): // as its example does, so that a rebalance is not held up
+		case <-s.Context().Done(): // as in sarama's example, so that a rebalance is not delayed
 			return nil
 		}
 	}
@@ -71,7 +71,7 @@ func franzGroup(ctx context.Context, t *task, note func(int32, int64)) error {
 	return franz(ctx, t, note)
 }
 
-// franzNextGen is KIP-848: the broker assigns.
+// franzNextGen is the group of KIP-848, in which the broker assigns the partitions.
 func franzNextGen(ctx context.Context, t *task, note func(int32, int64)) error {
 	return franz(ctx, t, note, kgo.ServerSideBalancer(), kgo.Balancers(kgo.StickyBalancer()))
 }

@@ -27,7 +27,7 @@ func (r *report) record(name, client string, value float64) {
 	r.cells[cell{name, client}] = figure(value)
 }
 
-// never is the value of what did not come.
+// never is the time of something that did not happen.
 var never = math.Inf(1)
 
 // bar prints a figure that has a limit.
@@ -41,7 +41,7 @@ func (r *report) bar(name string, value float64, unit string, limit float64) {
 	r.record(name, "ours", value)
 }
 
-// peer prints a peer's figure beside a bar, or one of ours that has none.
+// peer prints a figure that has no limit, which may be a peer's or Marshal's.
 func (r *report) peer(name, client string, value float64, unit string) {
 	fmt.Printf("peer %s %s %s %s\n", name, client, figure(value), unit)
 	r.record(name, client, value)
@@ -54,18 +54,18 @@ func figure(v float64) string {
 	return fmt.Sprintf("%.3g", v)
 }
 
-// matrix prints what the changes of all clients did: the median of their runs.
+// matrix prints the effect of each change for every client, as the median of its runs.
 func (r *report) matrix(runs []run) {
 	for _, partitions := range []int{100, 900} {
 		for _, change := range []string{"join", "leave", "kill"} {
 			for _, client := range order {
 				took := pick(runs, client, partitions, func(x run) float64 {
-					if s := x.shifts[change]; s.took >= 0 && (s.balanced || change != "join") {
+					if s := x.changeResults[change]; s.took >= 0 && (s.balanced || change != "join") {
 						return s.took.Seconds()
 					}
 					return never
 				})
-				gap := pick(runs, client, partitions, func(x run) float64 { return x.shifts[change].bystanders })
+				gap := pick(runs, client, partitions, func(x run) float64 { return x.changeResults[change].bystanders })
 				if len(took) == 0 {
 					continue
 				}
@@ -92,15 +92,15 @@ func (r *report) matrix(runs []run) {
 	}
 }
 
-// worstBystanders is the worst of all changes.
+// worstBystanders returns the largest relative gap of the partitions that did not move, over all changes of a run.
 func worstBystanders(x run) (worst float64) {
-	for _, s := range x.shifts {
+	for _, s := range x.changeResults {
 		worst = max(worst, s.bystanders)
 	}
 	return worst
 }
 
-// pick gives a figure of all runs of a client; partitions 0: of any number.
+// pick returns a figure from each run of a client with the given partition count, or with any count if that is 0.
 func pick(runs []run, client string, partitions int, f func(run) float64) (values []float64) {
 	for _, x := range runs {
 		if x.client == client && (partitions == 0 || x.partitions == partitions) {

@@ -5,32 +5,32 @@ import (
 	"time"
 )
 
-// handed is one message, as it was handed out.
+// delivery is one message that a process received.
 type handed struct {
 	at     time.Time
 	offset int64
-	who    int // the process
+	who    int // the index of the process
 }
 
-// timeline is what all processes of a group were handed, by partition.
+// timeline holds the deliveries of all processes of a group, by partition.
 type timeline [][]handed
 
-// sort brings each partition into the order of time: each process is read by itself.
+// sort orders each partition's deliveries by time. They can be out of order because the journals are read one by one.
 func (t timeline) sort() {
 	for _, all := range t {
 		slices.SortStableFunc(all, func(a, b handed) int { return a.at.Compare(b.at) })
 	}
 }
 
-// unsorted is how far what was not sorted yet may be out of the order of time.
+// unsorted is how far out of order deliveries can be before sort is called.
 const unsorted = time.Second
 
-// span is a time that is looked at.
+// span is a period of time.
 type span struct{ from, to time.Time }
 
 func (s span) has(t time.Time) bool { return t.After(s.from) && !t.After(s.to) }
 
-// newest is the last message of a partition up to a moment.
+// newest returns the last delivery of a partition up to the given time.
 func (t timeline) newest(partition int, at time.Time) (handed, bool) {
 	for _, h := range slices.Backward(t[partition]) {
 		if !h.at.After(at) {
@@ -40,8 +40,8 @@ func (t timeline) newest(partition int, at time.Time) (handed, bool) {
 	return handed{}, false
 }
 
-// longest is the longest time in s between two messages of one partition, or from the last to the end; which is such that others may be
-// left out.
+// longest returns the longest gap in s between two messages of one partition, or between its last
+// message and the end of s. If which is not nil, it selects the partitions.
 func (t timeline) longest(s span, which func(partition int) bool) (gap time.Duration) {
 	for p := range t {
 		if which == nil || which(p) {
@@ -53,7 +53,7 @@ func (t timeline) longest(s span, which func(partition int) bool) (gap time.Dura
 	return gap
 }
 
-// worst is where the longest such gap is.
+// worst is like longest, but returns the partition and the span of that gap.
 func (t timeline) worst(s span, which func(partition int) bool) (partition int, gap span) {
 	for p := range t {
 		if which == nil || which(p) {
@@ -67,7 +67,7 @@ func (t timeline) worst(s span, which func(partition int) bool) (partition int, 
 	return partition, gap
 }
 
-// gaps lists the times without a message of a partition that end in s, or that s ends.
+// gaps returns a partition's periods without a message that end in s, and the one that lasts until the end of s.
 func (t timeline) gaps(partition int, s span) (gaps []span) {
 	last := s.from
 	if h, ok := t.newest(partition, s.from); ok && s.from.Sub(h.at) < time.Minute {
@@ -82,7 +82,7 @@ func (t timeline) gaps(partition int, s span) (gaps []span) {
 	return append(gaps, span{last, s.to})
 }
 
-// stayed tells whether a partition had one owner all the time.
+// stayed reports whether a partition had the same owner throughout s.
 func (t timeline) stayed(partition int, s span) bool {
 	before, ok := t.newest(partition, s.from)
 	if !ok {
@@ -99,8 +99,8 @@ func (t timeline) stayed(partition int, s span) bool {
 	return true
 }
 
-// settled is when the last partition began to flow again, in s: from then on each stays at its owner, and is quiet for no longer than
-// pause. Zero: some partition does not.
+// settled returns the time in s from which every partition keeps its owner and has no gap longer than
+// pause. It returns the zero time if some partition has not resumed by the end of s.
 func (t timeline) settled(s span, pause time.Duration) (at time.Time) {
 	at = s.from
 	for p, all := range t {
@@ -133,7 +133,7 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
-// owners tells how many partitions each of so many processes was handed the newest message of.
+// owners returns, for each process, the number of partitions whose newest message it received.
 func (t timeline) owners(processes int, at time.Time) []int {
 	n := make([]int, processes)
 	for p := range t {
@@ -144,7 +144,8 @@ func (t timeline) owners(processes int, at time.Time) []int {
 	return n
 }
 
-// even tells whether shares of living processes differ by one at most, and nobody else has any.
+// even reports whether the partition counts of the live processes differ by at most one, and no other
+// process has a partition.
 func even(owners []int, living []bool) bool {
 	least, most := 1<<30, 0
 	for i, n := range owners {
@@ -163,7 +164,7 @@ type handover struct {
 	to      int
 	at      time.Time // of the first message at the new owner
 	took    time.Duration
-	skipped int64 // messages that nobody was handed; negative: handed again
+	skipped int64 // messages that no process received; negative if some were redelivered
 }
 
 // handovers lists the moves of a partition.
@@ -177,7 +178,8 @@ func (t timeline) handovers(partition int) (moves []handover) {
 	return moves
 }
 
-// between lists the times between two messages of a partition at one owner, in ms: what a machine costs without any hand-over.
+// between returns the times between two messages of a partition at the same owner, in ms. They show the
+// machine's delays without any handover.
 func (t timeline) between(partition int) (gaps []float64) {
 	all := t[partition]
 	for i := 1; i < len(all); i++ {
@@ -188,7 +190,7 @@ func (t timeline) between(partition int) (gaps []float64) {
 	return gaps
 }
 
-// quantile of values, q from 0 to 1: the smallest that so large a part of all is not above.
+// quantile returns the smallest value that a fraction q of the values does not exceed. q is from 0 to 1.
 func quantile(values []float64, q float64) float64 {
 	sorted := slices.Sorted(slices.Values(values))
 	i := int(q*float64(len(sorted))+0.999999) - 1

@@ -6,16 +6,17 @@ import (
 	"time"
 )
 
-// Figures of ours alone. The hand-over of one of two partitions is measured as the benchmark of the library does it: messages lie ready
-// for its reader, who has one in flight and rests a millisecond after it; the other partition is empty.
+// This file has the figures that are measured only for Marshal. A handover of one of two partitions is
+// measured as in the library's benchmark. That partition has a backlog, and its reader has one message
+// in flight and sleeps for a millisecond after each. The other partition is empty.
 const (
-	moved = 1  // of two, the partition that the newcomer gets
-	some  = 50 // messages that an owner is handed at least before the next change
-	ahead = 5_000
+	moved        = 1  // the partition that the new member gets, of the two
+	minDelivered = 50 // the fewest messages that an owner receives before the next change
+	ahead        = 5_000
 )
 
-// ready keeps some messages before the readers of the moved partition.
-func (s *stage) ready(written *int64, least int64) error {
+// topUp produces to the moved partition until its backlog has at least the given number of messages.
+func (s *testbed) topUp(written *int64, least int64) error {
 	for s.last().offset+least > *written {
 		if err := fill(s.ctx, s.admin, s.topic, []int32{moved}, int(least)); err != nil {
 			return err
@@ -25,9 +26,9 @@ func (s *stage) ready(written *int64, least int64) error {
 	return nil
 }
 
-// last is the newest message of the moved partition.
-func (s *stage) last() (newest handed) {
-	for i := len(s.lines[moved]) - 1; i >= max(0, len(s.lines[moved])-1000); i-- { // each process is read by itself
+// last returns the newest delivery of the moved partition.
+func (s *testbed) last() (newest handed) {
+	for i := len(s.lines[moved]) - 1; i >= max(0, len(s.lines[moved])-1000); i-- { // the journals are read one by one, so deliveries may be out of order
 		if h := s.lines[moved][i]; h.at.After(newest.at) {
 			newest = h
 		}
@@ -35,8 +36,9 @@ func (s *stage) last() (newest handed) {
 	return newest
 }
 
-// at waits until the moved partition is at a process, and its reader in the middle of its work.
-func (s *stage) at(who int, after time.Time, least int) error {
+// at waits until the moved partition is at the process who: that process has received its newest
+// message, and at least the given number of its messages since after.
+func (s *testbed) at(who int, after time.Time, least int) error {
 	ok, err := s.until(time.Minute, func() bool {
 		n := 0
 		for i := len(s.lines[moved]) - 1; i >= 0 && n < least; i-- {
@@ -47,51 +49,51 @@ func (s *stage) at(who int, after time.Time, least int) error {
 		return n >= least && s.last().who == who
 	})
 	if err == nil && !ok {
-		err = fmt.Errorf("waited in vain for the moved partition at %s", s.cast[who].name)
+		err = fmt.Errorf("waited in vain for the moved partition at %s", s.processes[who].name)
 	}
 	return err
 }
 
-// handovers has a process join and leave, again and again, and gives the times from the last message at one owner to the first at
-// the next, in ms.
+// handovers makes a process join and leave repeatedly. It returns the times from the last message at
+// one owner to the first at the next, in ms.
 func (p *program) handovers(n int) (joins, leaves []float64, err error) {
-	s, err := newStage(p.ctx, p.admin, p.dir, "handover", 2)
+	s, err := newTestbed(p.ctx, p.admin, p.dir, "handover", 2)
 	if err != nil {
 		return nil, nil, err
 	}
 	defer s.close()
-	const ttl = 3 * time.Second // the newcomer waits less for membership to be still; the rest is as with 10 s
+	const ttl = 3 * time.Second // the new member waits less for the membership to settle; nothing else differs from a 10 s lease
 	var written int64
-	if err := s.ready(&written, ahead); err != nil {
+	if err := s.topUp(&written, ahead); err != nil {
 		return nil, nil, err
 	}
 	a, at, err := s.join(task{Client: "ours", TTL: ttl, Earliest: true, Slow: true})
 	if err != nil {
 		return nil, nil, err
 	}
-	b, err := s.enter(task{Client: "ours", TTL: ttl, Earliest: true, Slow: true})
+	b, err := s.startMember(task{Client: "ours", TTL: ttl, Earliest: true, Slow: true})
 	if err != nil {
 		return nil, nil, err
 	}
-	if err := s.at(a, at, some); err != nil {
+	if err := s.at(a, at, minDelivered); err != nil {
 		return nil, nil, err
 	}
 	for range (n + 1) / 2 {
-		if err := s.ready(&written, ahead); err != nil {
+		if err := s.topUp(&written, ahead); err != nil {
 			return nil, nil, err
 		}
 		now := time.Now()
 		if _, err := s.order(b, orderJoin); err != nil {
 			return nil, nil, err
 		}
-		if err := s.at(b, now, some); err != nil {
+		if err := s.at(b, now, minDelivered); err != nil {
 			return nil, nil, err
 		}
 		now = time.Now()
 		if _, err := s.order(b, orderLeave); err != nil {
 			return nil, nil, err
 		}
-		if err := s.at(a, now, some); err != nil {
+		if err := s.at(a, now, minDelivered); err != nil {
 			return nil, nil, err
 		}
 	}
@@ -111,16 +113,16 @@ func (p *program) handovers(n int) (joins, leaves []float64, err error) {
 	return joins, leaves, nil
 }
 
-// crashes has a process join and kills it, again and again, and gives how much later than a ttl after that its partition is at the
-// survivor, in ms.
+// crashes repeatedly makes a process join, and kills it. It returns the times from each kill to the
+// survivor's first message of the partition, minus ttl, in ms.
 func (p *program) crashes(n int, ttl time.Duration) (beyond []float64, err error) {
-	s, err := newStage(p.ctx, p.admin, p.dir, "kill9", 2)
+	s, err := newTestbed(p.ctx, p.admin, p.dir, "kill9", 2)
 	if err != nil {
 		return nil, err
 	}
 	defer s.close()
 	var written int64
-	if err := s.ready(&written, ahead); err != nil {
+	if err := s.topUp(&written, ahead); err != nil {
 		return nil, err
 	}
 	mine := task{Client: "ours", TTL: ttl, Earliest: true, Slow: true}
@@ -128,22 +130,22 @@ func (p *program) crashes(n int, ttl time.Duration) (beyond []float64, err error
 	if err != nil {
 		return nil, err
 	}
-	if err := s.at(survivor, at, some); err != nil {
+	if err := s.at(survivor, at, minDelivered); err != nil {
 		return nil, err
 	}
 	for i := range n {
-		if err := s.ready(&written, ahead+int64(ttl/time.Millisecond)*2); err != nil {
+		if err := s.topUp(&written, ahead+int64(ttl/time.Millisecond)*2); err != nil {
 			return nil, err
 		}
 		victim, at, err := s.join(mine)
 		if err != nil {
 			return nil, err
 		}
-		if err := s.at(victim, at, some*(1+i)); err != nil { // so that it is killed anywhere between two heartbeats
+		if err := s.at(victim, at, minDelivered*(1+i)); err != nil { // varies the moment of the kill between two heartbeats
 			return nil, err
 		}
 		killed := s.kill(victim)
-		if err := s.at(survivor, killed, some); err != nil {
+		if err := s.at(survivor, killed, minDelivered); err != nil {
 			return nil, err
 		}
 		s.lines.sort()
@@ -157,9 +159,10 @@ func (p *program) crashes(n int, ttl time.Duration) (beyond []float64, err error
 	return beyond, nil
 }
 
-// cold starts so many processes together, and gives how long it takes until every partition flows that nobody had before, in s.
+// cold starts the processes of a new group together. It returns the time until every partition has
+// delivered a message, in seconds.
 func (p *program) cold(processes, partitions int) (float64, error) {
-	s, err := newStage(p.ctx, p.admin, p.dir, "cold", partitions)
+	s, err := newTestbed(p.ctx, p.admin, p.dir, "cold", partitions)
 	if err != nil {
 		return 0, err
 	}
@@ -168,7 +171,7 @@ func (p *program) cold(processes, partitions int) (float64, error) {
 		return 0, err
 	}
 	for range processes {
-		if _, err := s.enter(task{Client: "ours", Earliest: true}); err != nil {
+		if _, err := s.startMember(task{Client: "ours", Earliest: true}); err != nil {
 			return 0, err
 		}
 	}
@@ -189,8 +192,8 @@ func (p *program) cold(processes, partitions int) (float64, error) {
 		return 0, orNever(err)
 	}
 	s.lines.sort()
-	first, last := s.cast[0].marks[begun], time.Time{}
-	for _, p := range s.cast {
+	first, last := s.processes[0].marks[begun], time.Time{}
+	for _, p := range s.processes {
 		if at := p.marks[begun]; at.Before(first) {
 			first = at
 		}
@@ -209,7 +212,7 @@ const idleProcesses = 7
 // processor. The members that are not measured share a process. binary is the program that they all
 // run, if it is not this one.
 func (p *program) idle(name, binary string, members, partitions int, d time.Duration) (float64, error) {
-	s, err := newStage(p.ctx, p.admin, p.dir, name, partitions)
+	s, err := newTestbed(p.ctx, p.admin, p.dir, name, partitions)
 	if err != nil {
 		return 0, err
 	}
@@ -224,10 +227,10 @@ func (p *program) idle(name, binary string, members, partitions int, d time.Dura
 			return 0, err
 		}
 	}
-	if err := s.pass(quietTime * 2); err != nil { // nothing can be seen of it from here
+	if err := s.pass(quietTime * 2); err != nil { // the group settles; without messages, that cannot be observed
 		return 0, err
 	}
-	if err := s.share(measured[0], partitions/members); err != nil {
+	if err := s.checkAssigned(measured[0], partitions/members); err != nil {
 		return 0, err
 	}
 	if err := s.pass(quietTime); err != nil { // so that what was read is committed
@@ -252,7 +255,7 @@ func (p *program) idle(name, binary string, members, partitions int, d time.Dura
 }
 
 // cpuSeconds returns the CPU time that each of the processes has used.
-func (s *stage) cpuSeconds(processes []int) ([]float64, error) {
+func (s *testbed) cpuSeconds(processes []int) ([]float64, error) {
 	seconds := make([]float64, len(processes))
 	for i, who := range processes {
 		text, err := s.order(who, orderCPU)
@@ -266,8 +269,8 @@ func (s *stage) cpuSeconds(processes []int) ([]float64, error) {
 	return seconds, nil
 }
 
-// share writes a message to each partition, and requires that a process is handed so many of them.
-func (s *stage) share(who, want int) error {
+// checkAssigned writes a message to each partition, and returns an error unless the process receives want of them.
+func (s *testbed) checkAssigned(who, want int) error {
 	if err := fill(s.ctx, s.admin, s.topic, s.all(), 1); err != nil {
 		return err
 	}
@@ -279,8 +282,8 @@ func (s *stage) share(who, want int) error {
 		}
 		return true
 	})
-	if n := s.lines.owners(len(s.cast), time.Now())[who]; err == nil && (!ok || n != want) {
-		err = fmt.Errorf("%s has %d of %d partitions, not %d", s.cast[who].name, n, s.partitions, want)
+	if n := s.lines.owners(len(s.processes), time.Now())[who]; err == nil && (!ok || n != want) {
+		err = fmt.Errorf("%s has %d of %d partitions, not %d", s.processes[who].name, n, s.partitions, want)
 	}
 	return err
 }

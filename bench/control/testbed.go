@@ -17,8 +17,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// stage is where one measurement takes place: a topic, a group, the processes, and what they were handed.
-type stage struct {
+// testbed holds what one measurement needs: a topic, a group, the processes, and the messages that they received.
+type testbed struct {
 	ctx        context.Context
 	admin      *kgo.Client
 	dir        string
@@ -28,12 +28,12 @@ type stage struct {
 	group      string
 	binary     string // the program of its processes, if it is not this one
 
-	field *field // whose topic it is; nil: its own
-	cast  []*process
-	lines timeline
+	loadedTopic *loadedTopic // the shared topic that it uses, or nil if it has its own
+	processes   []*process
+	lines       timeline
 }
 
-// process is one that this program started.
+// process is a child process of this program.
 type process struct {
 	name    string
 	cmd     *exec.Cmd
@@ -42,24 +42,24 @@ type process struct {
 	journal *reader
 	path    string
 	gone    bool
-	marks   map[int32]time.Time // newest of each
+	marks   map[int32]time.Time // the latest time of each mark
 }
 
-func emptyStage(ctx context.Context, admin *kgo.Client, dir, name string, partitions int) *stage {
-	s := &stage{ctx: ctx, admin: admin, dir: dir, brokers: splitAddresses(*brokers), partitions: partitions, lines: make(timeline, partitions)}
+func emptyTestbed(ctx context.Context, admin *kgo.Client, dir, name string, partitions int) *testbed {
+	s := &testbed{ctx: ctx, admin: admin, dir: dir, brokers: splitAddresses(*brokers), partitions: partitions, lines: make(timeline, partitions)}
 	s.group = fmt.Sprintf("control-%s-%d", name, time.Now().UnixNano())
 	return s
 }
 
-// newStage makes one with a topic of its own.
-func newStage(ctx context.Context, admin *kgo.Client, dir, name string, partitions int) (*stage, error) {
-	s := emptyStage(ctx, admin, dir, name, partitions)
+// newTestbed returns a testbed with a topic of its own.
+func newTestbed(ctx context.Context, admin *kgo.Client, dir, name string, partitions int) (*testbed, error) {
+	s := emptyTestbed(ctx, admin, dir, name, partitions)
 	s.topic = s.group
 	return s, createTopic(ctx, admin, s.topic, partitions)
 }
 
 // all lists the topic's partitions.
-func (s *stage) all() []int32 {
+func (s *testbed) all() []int32 {
 	all := make([]int32, s.partitions)
 	for i := range all {
 		all[i] = int32(i)
@@ -68,7 +68,7 @@ func (s *stage) all() []int32 {
 }
 
 // start starts this program again, in another role.
-func (s *stage) start(name, role, argument string) (*process, error) {
+func (s *testbed) start(name, role, argument string) (*process, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
@@ -89,23 +89,24 @@ func (s *stage) start(name, role, argument string) (*process, error) {
 	return p, p.cmd.Start()
 }
 
-// field is a topic under steady load, for many stages: to make hundreds of partitions, and to remove them, keeps a broker busy for long.
-type field struct {
+// loadedTopic is a topic under steady load. Many testbeds share it, because creating and deleting
+// hundreds of partitions keeps a broker busy for a long time.
+type loadedTopic struct {
 	topic string
-	feed  *process // that writes the load
+	feed  *process // the process that writes the load
 }
 
-// field makes one, once.
-func (p *program) field(partitions int) (*field, error) {
-	if f := p.fields[partitions]; f != nil {
+// loadedTopic returns the topic with this partition count, and creates it on first use.
+func (p *program) loadedTopic(partitions int) (*loadedTopic, error) {
+	if f := p.loadedTopics[partitions]; f != nil {
 		return f, nil
 	}
-	s, err := newStage(p.ctx, p.admin, p.dir, fmt.Sprint(partitions), partitions)
+	s, err := newTestbed(p.ctx, p.admin, p.dir, fmt.Sprint(partitions), partitions)
 	if err != nil {
 		return nil, err
 	}
-	f := &field{topic: s.topic}
-	p.fields[partitions] = f
+	f := &loadedTopic{topic: s.topic}
+	p.loadedTopics[partitions] = f
 	if err := warm(p.ctx, p.admin, s.topic, s.all()); err != nil {
 		return nil, err
 	}
@@ -119,7 +120,7 @@ func (p *program) field(partitions int) (*field, error) {
 
 // close ends the load, and removes the topics.
 func (p *program) close() {
-	for _, f := range p.fields {
+	for _, f := range p.loadedTopics {
 		if f.feed != nil {
 			f.feed.end()
 		}
@@ -127,22 +128,22 @@ func (p *program) close() {
 	}
 }
 
-// newRun makes a stage on a field.
-func (p *program) newRun(client string, partitions int) (*stage, error) {
-	f, err := p.field(partitions)
+// newRun returns a testbed that uses a loadedTopic.
+func (p *program) newRun(client string, partitions int) (*testbed, error) {
+	f, err := p.loadedTopic(partitions)
 	if err != nil {
 		return nil, err
 	}
-	s := emptyStage(p.ctx, p.admin, p.dir, fmt.Sprintf("%s-%d", client, partitions), partitions)
-	s.field, s.topic = f, f.topic
+	s := emptyTestbed(p.ctx, p.admin, p.dir, fmt.Sprintf("%s-%d", client, partitions), partitions)
+	s.loadedTopic, s.topic = f, f.topic
 	return s, nil
 }
 
-// enter starts a process that may become a member.
-func (s *stage) enter(t task) (int, error) {
+// startMember starts a member process, which does not join yet, and returns its index.
+func (s *testbed) startMember(t task) (int, error) {
 	t.Brokers, t.Group, t.Topic = s.brokers, s.group, s.topic
 	if t.Name == "" {
-		t.Name = fmt.Sprint("member", len(s.cast))
+		t.Name = fmt.Sprint("member", len(s.processes))
 	}
 	if *logs != "" && t.Client == "ours" {
 		t.LogTo = fmt.Sprintf("%s/%s-%s.log", *logs, s.group, t.Name)
@@ -161,13 +162,13 @@ func (s *stage) enter(t task) (int, error) {
 		return 0, err
 	}
 	p.journal, p.path = journal, path
-	s.cast = append(s.cast, p)
-	return len(s.cast) - 1, nil
+	s.processes = append(s.processes, p)
+	return len(s.processes) - 1, nil
 }
 
-// order has a process do something, and gives its answer.
-func (s *stage) order(who int, order string) (string, error) {
-	p := s.cast[who]
+// order sends an order to a process, and returns its response.
+func (s *testbed) order(who int, order string) (string, error) {
+	p := s.processes[who]
 	if _, err := fmt.Fprintln(p.orders, order); err != nil {
 		return "", fmt.Errorf("%s: %w", p.name, err)
 	}
@@ -178,29 +179,29 @@ func (s *stage) order(who int, order string) (string, error) {
 	return strings.TrimSpace(answer), nil
 }
 
-// join starts a process and has it join, and gives when it began to.
-func (s *stage) join(t task) (who int, at time.Time, err error) {
-	if who, err = s.enter(t); err != nil {
+// join starts a process and makes it join. It returns the process's index and the time when it began to join.
+func (s *testbed) join(t task) (who int, at time.Time, err error) {
+	if who, err = s.startMember(t); err != nil {
 		return 0, at, err
 	}
 	if _, err = s.order(who, orderJoin); err != nil {
 		return 0, at, err
 	}
-	s.look()
-	return who, s.cast[who].marks[begun], nil
+	s.readJournals()
+	return who, s.processes[who].marks[begun], nil
 }
 
-// leave has a process leave, and gives when it began to.
-func (s *stage) leave(who int) (time.Time, error) {
+// leave makes a process leave, and returns the time when it began to leave.
+func (s *testbed) leave(who int) (time.Time, error) {
 	_, err := s.order(who, orderLeave)
-	s.look()
-	return s.cast[who].marks[leaving], err
+	s.readJournals()
+	return s.processes[who].marks[leaving], err
 }
 
 // kill ends a process as kill -9 does.
-func (s *stage) kill(who int) time.Time {
+func (s *testbed) kill(who int) time.Time {
 	at := time.Now()
-	s.cast[who].kill()
+	s.processes[who].kill()
 	return at
 }
 
@@ -209,25 +210,25 @@ func (p *process) kill() {
 		return
 	}
 	p.gone = true
-	_ = p.cmd.Process.Signal(syscall.SIGKILL) // it may have ended by itself
-	_ = p.cmd.Wait()                          // tells that it was killed
+	_ = p.cmd.Process.Signal(syscall.SIGKILL) // it may have exited already
+	_ = p.cmd.Wait()                          // only reports that it was killed
 }
 
-// end lets a process go by itself, and helps it after a while.
+// end asks a process to exit, and kills it if it has not done so after ten seconds.
 func (p *process) end() {
 	if p.gone {
 		return
 	}
-	_ = p.orders.Close() // it ends with its input
-	help := time.AfterFunc(10*time.Second, func() { _ = p.cmd.Process.Kill() })
-	_ = p.cmd.Wait() // how it ended does not matter any more
-	help.Stop()
+	_ = p.orders.Close() // it exits when its input ends
+	killer := time.AfterFunc(10*time.Second, func() { _ = p.cmd.Process.Kill() })
+	_ = p.cmd.Wait() // the exit status does not matter
+	killer.Stop()
 	p.gone = true
 }
 
-// look reads what is new in the journals.
-func (s *stage) look() {
-	for who, p := range s.cast {
+// readJournals reads the new events of every journal.
+func (s *testbed) readJournals() {
+	for who, p := range s.processes {
 		p.journal.read(func(at time.Time, partition int32, offset int64) {
 			if partition < 0 {
 				p.marks[partition] = at
@@ -238,13 +239,13 @@ func (s *stage) look() {
 	}
 }
 
-// until looks again and again until a condition holds. It gives false when that takes too long.
-func (s *stage) until(limit time.Duration, ok func() bool) (bool, error) {
-	again := time.NewTicker(lookEvery)
+// until polls the journals until ok returns true. It returns false if that takes longer than limit.
+func (s *testbed) until(limit time.Duration, ok func() bool) (bool, error) {
+	again := time.NewTicker(pollInterval)
 	defer again.Stop()
 	deadline := time.Now().Add(limit)
 	for {
-		s.look()
+		s.readJournals()
 		switch {
 		case ok():
 			return true, nil
@@ -259,24 +260,24 @@ func (s *stage) until(limit time.Duration, ok func() bool) (bool, error) {
 	}
 }
 
-// pass lets time pass.
-func (s *stage) pass(d time.Duration) error {
+// pass waits for d, and reads the journals meanwhile.
+func (s *testbed) pass(d time.Duration) error {
 	_, err := s.until(d, func() bool { return false })
 	return err
 }
 
 // close ends everything that was started.
-func (s *stage) close() {
-	for _, p := range s.cast {
+func (s *testbed) close() {
+	for _, p := range s.processes {
 		p.end()
 		p.journal.close()
 		_ = os.Remove(p.path) // so that the folder does not grow; it is removed at the end anyway
 	}
-	if s.field == nil {
+	if s.loadedTopic == nil {
 		deleteTopic(s.admin, s.topic)
 	}
 }
 
-const lookEvery = 50 * time.Millisecond
+const pollInterval = 50 * time.Millisecond
 
 var errNever = errors.New("it never came to rest")

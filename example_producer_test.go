@@ -32,7 +32,7 @@ func newProducer(brokers []string, shared *sarama.Config) (sarama.SyncProducer, 
 	return sarama.NewSyncProducer(brokers, &config)
 }
 
-func TestAnOwnProducerPutsKeysWhereEmitDoes(t *testing.T) {
+func TestSaramaProducerPartitionsKeysLikeEmit(t *testing.T) {
 	const keys = 200
 	broker := testutil.NewCluster(t, testutil.WithTopic("own", 7), testutil.WithTopic("emitted", 7))
 	shared := broker.Config("app")

@@ -222,7 +222,7 @@ func TestForwardedRequestThatFinishesLateOverwritesNothing(t *testing.T) {
 	})
 }
 
-func TestForwardExamplesAnswerAndStoreAsDocumented(t *testing.T) {
+func TestForwardExamplesRespondAndStoreAsDocumented(t *testing.T) {
 	t.Parallel()
 	withEachServer(t, func(t *testing.T, service *webService) {
 		for _, value := range []string{"", "{", "\xff", "[]", "{}", `{"id":1,"quantity":1e999}`, strings.Repeat("[", 100_000)} {

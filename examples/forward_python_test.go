@@ -44,7 +44,7 @@ func readmeCommands(t *testing.T) (commands [][]string) {
 	return commands
 }
 
-func TestForwardInThreeTerminals(t *testing.T) {
+func TestForwardCommandsInTheReadmeWork(t *testing.T) {
 	t.Parallel()
 	binary, commands := build(t, "../marshal"), readmeCommands(t)
 	require.Len(t, commands, 3)
@@ -143,9 +143,9 @@ func TestForwardFindsTheMessageThatKillsTheService(t *testing.T) {
 		handled[match[1]] = true
 	}
 	assert.Len(t, handled, messages-1)
-	_, letters, err := broker.Offsets("orders.dlq", 0)
+	_, deadLetters, err := broker.Offsets("orders.dlq", 0)
 	require.NoError(t, err)
-	assert.EqualValues(t, 1, letters)
+	assert.EqualValues(t, 1, deadLetters)
 	assert.Regexp(t, fmt.Sprintf("orders/0: offset %d failed, sending it to dead-letter topic.*crashes the service", poison/2), forwarder.output())
 	t.Logf("the service started %d times", strings.Count(service.output(), "listening on"))
 }

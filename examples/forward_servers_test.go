@@ -28,12 +28,12 @@ import (
 // These tests need the servers that .ci/servers installs. make servers runs them.
 
 const (
-	leastShare = 0.8 // of the capacity
+	leastShare = 0.8 // the smallest acceptable throughput, as a fraction of the capacity
 
 	// A case without a hang is measured once, after the forwarders have found their limits.
 	warmUp, measurement = 2 * time.Minute, 4 * time.Minute
 
-	// After a hang, a window with the least share must begin within the time for recovery.
+	// After a hang, a recoveryWindow that reaches leastShare must begin within the recovery time.
 	recovery, recoveryWindow = 10 * time.Minute, time.Minute
 
 	sampling                        = 5 * time.Second
@@ -47,8 +47,8 @@ type serverCase struct {
 	work       time.Duration // for each request
 	forwarders int           // 0 means 1
 	live       int           // messages per second; 0 means a backlog that outlasts the test
-	hang       time.Duration // of the database, which only Gunicorn's handler has
-	limit      int           // on the requests in each second, which only Puma's handler has
+	hang       time.Duration // how long the database hangs; only Gunicorn's handler supports this
+	limit      int           // the most requests per second; only Puma's handler supports this
 }
 
 // capacity returns the most messages per second that can be accepted during the measurement.
@@ -76,7 +76,7 @@ func TestRealServers(t *testing.T) {
 		envoyDead    = func(s *site) netip.AddrPort { return s.envoy(s.fpm(), s.unusedAddr()) }
 		haproxyQueue = func(s *site) netip.AddrPort { return s.haproxy("default-server maxconn 10", s.fpm()) }
 
-		// By default, HAProxy tries a dead instance for 3 s before it answers 503.
+		// By default, HAProxy tries a dead instance for 3 s before it responds with 503.
 		haproxyDead     = func(s *site) netip.AddrPort { return s.haproxy("retries 0", s.fpm(), s.unusedAddr()) }
 		haproxyRetrying = func(s *site) netip.AddrPort { return s.haproxy("", s.fpm(), s.unusedAddr()) }
 	)
@@ -121,7 +121,7 @@ func testLateNginx(t *testing.T, binary string) {
 	late.fpmAt(addr, "error_page 400 =444 /dropped; location = /dropped { return 444; }")
 	began := time.Now()
 	_, err = sendOptions(addr)
-	require.Error(t, err, "nginx has answered")
+	require.Error(t, err, "nginx should have dropped the request")
 	require.EventuallyWithT(t, func(c *assert.CollectT) {
 		state, err := cluster.Admin().State(t.Context(), "billing")
 		require.NoError(c, err)
@@ -131,8 +131,8 @@ func testLateNginx(t *testing.T, binary string) {
 		}
 		assert.Equal(c, []int{orderPartitions / 2, orderPartitions / 2}, slices.Collect(maps.Values(shares)))
 	}, 30*time.Second, tick)
-	t.Logf("the forwarder had its share after %v", time.Since(began))
-	require.Zero(t, late.logSize(), "the handler has taken a check for a message")
+	t.Logf("the forwarder had half of the partitions after %v", time.Since(began))
+	require.Zero(t, late.logSize(), "the handler mistook a health check for a message")
 
 	produceBacklog(t, broker, messages)
 	require.Eventually(t, func() bool { return early.finished().messages+late.finished().messages == messages }, timeout, tick)
@@ -143,7 +143,7 @@ func (c serverCase) run(t *testing.T, binary string) {
 	s := newSite(t, c.workers, c.work, c.limit)
 	broker := testutil.NewCluster(t, testutil.WithTopic("orders", orderPartitions), testutil.WithTopic("orders.dlq", 1))
 	addr := c.serve(s)
-	s.requireAnswerToCheck(addr)
+	s.requireResponseToCheck(addr)
 	if c.live > 0 {
 		produceLive(t, broker, c.live)
 	} else {
@@ -166,12 +166,12 @@ func (c serverCase) run(t *testing.T, binary string) {
 	s.awaitIdle()
 
 	finished := s.finished()
-	_, letters, err := broker.Offsets("orders.dlq", 0)
+	_, deadLetters, err := broker.Offsets("orders.dlq", 0)
 	require.NoError(t, err)
 	t.Logf("%s: %.0f%% of %g a second, %d repeats, %d dead letters, %d stale keys\nrequests by status: %v\naccepted per second, every 30 s: %.1f",
-		t.Name(), 100*share, c.capacity(), finished.repeats, letters, finished.staleKeys, requests, f.rates(30*time.Second))
+		t.Name(), 100*share, c.capacity(), finished.repeats, deadLetters, finished.staleKeys, requests, f.rates(30*time.Second))
 	assert.GreaterOrEqual(t, share, leastShare, "share of the capacity")
-	assert.Zero(t, letters, "dead letters")
+	assert.Zero(t, deadLetters, "dead letters")
 	assert.Less(t, requests["429"], requests["200"]*3/2, "refusals")
 	if c.live == 0 {
 		assert.Zero(t, finished.staleKeys, "stale keys")
@@ -191,15 +191,16 @@ func sendOptions(addr netip.AddrPort) (status string, err error) {
 	return response.Status, response.Body.Close()
 }
 
-func (s *site) requireAnswerToCheck(addr netip.AddrPort) {
+func (s *site) requireResponseToCheck(addr netip.AddrPort) {
 	status, err := sendOptions(addr)
 	require.NoError(s.t, err)
 	s.t.Logf("OPTIONS * gets %s", status)
-	require.Zero(s.t, s.logSize(), "the handler has taken the check for a message")
+	require.Zero(s.t, s.logSize(), "the handler mistook the health check for a message")
 }
 
-// shareAfterHang lets the database hang, and returns the share of the capacity as soon as it is
-// high enough. Live traffic alone is too little for that, so the share is reached on the backlog.
+// shareAfterHang makes the database hang, and returns the throughput as a fraction of the capacity as
+// soon as it is high enough. Live traffic alone is too little for that, so the fraction is reached
+// while the backlog is processed.
 func (c serverCase) shareAfterHang(f *fleet) float64 {
 	t, marker := f.site.t, f.site.path("database-hangs")
 	f.watch(time.Minute)
@@ -344,7 +345,7 @@ func (f *fleet) rates(interval time.Duration) (rates []float64) {
 // finishedWork sums up the handlers' log.
 type finishedWork struct {
 	messages, repeats int
-	staleKeys         int // whose last finished request was not for their newest finished message
+	staleKeys         int // keys whose last finished request was not for their newest finished message
 }
 
 func (s *site) finished() (work finishedWork) {

@@ -218,7 +218,7 @@ func TestTheServiceIsASidecarThatIsProbedOnLocalhost(t *testing.T) {
 	assert.NoError(t, started())
 }
 
-func TestComposeRunsTheKafkaOfTheTests(t *testing.T) {
+func TestComposeUsesTheKafkaVersionOfTheTests(t *testing.T) {
 	files := readAll(t, "docker/docker-compose.yml", "testutil/realkafka/pom.xml")
 	version := regexp.MustCompile(`kafka_2\.13</artifactId>\s*<version>(.+)</version>`).FindStringSubmatch(files["testutil/realkafka/pom.xml"])
 	require.NotNil(t, version)

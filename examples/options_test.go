@@ -15,8 +15,8 @@ import (
 
 const (
 	defaultDrain = 5 * time.Second
-	// afterDrain is how long a shutdown can go on after its drain if Kafka is down: 11 s in Run and 10 s in
-	// Marshaler.Terminate.
+	// afterDrain is how long a shutdown can continue after its drain if Kafka is down: 11 s in Run and
+	// 10 s in Marshaler.Terminate.
 	afterDrain = 21 * time.Second
 )
 
@@ -35,7 +35,7 @@ func option(t *testing.T, code, field string) time.Duration {
 	return time.Duration(n) * units[value[2]]
 }
 
-func TestRecommendedOptionsAgree(t *testing.T) {
+func TestRunOptionsInExamplesAndManualAreConsistent(t *testing.T) {
 	advice := programs(t)
 	for page, blocks := range snippets(t) {
 		for i, block := range blocks {

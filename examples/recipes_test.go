@@ -148,7 +148,8 @@ func undefined(t *testing.T, code string) (names []string, packages map[string]b
 // excerpt matches the first line of a snippet that shows a part of a program, and names the file.
 var excerpt = regexp.MustCompile(`^// An excerpt of (\S+)\.\n`)
 
-// A snippet takes what it does not declare from wherever it is pasted, and a nil err there commits a message.
+// A name that a snippet does not declare binds to whatever is in scope where it is pasted. If that is a
+// nil err, a failed message is committed.
 func TestSnippetsDeclareWhatTheyUse(t *testing.T) {
 	known := map[string]string{}
 	for _, code := range programs(t) {

@@ -17,7 +17,7 @@ import (
 
 func TestMain(m *testing.M) { testutil.VerifyNoLeaks(m) }
 
-func TestHandler(t *testing.T) {
+func TestHandlerSavesRejectsOrRetriesAnOrder(t *testing.T) {
 	var saved []order
 	var storeErr error
 	handler := newHandler(func(_ context.Context, o order) error {

@@ -20,7 +20,7 @@ import (
 //go:embed schema.sql
 var schema string
 
-func TestGuard(t *testing.T) {
+func TestCreditOnceSkipsDuplicatesAndFencesFormerOwners(t *testing.T) {
 	t.Parallel()
 	db, _ := pgtest.StartServer(t, schema)
 	ctx, cancel := context.WithTimeout(t.Context(), pgtest.Timeout)

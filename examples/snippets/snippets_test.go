@@ -139,7 +139,7 @@ func TestAShardThatHangsTakesOnlyItsOwnSlots(t *testing.T) {
 	})
 }
 
-func TestALoopThatFailsResumesAtTheFailedMessage(t *testing.T) {
+func TestReadOrdersResumesAtTheFailedMessage(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		broker := newBroker(t)
 		m := join(t, broker)
@@ -163,7 +163,7 @@ func TestALoopThatFailsResumesAtTheFailedMessage(t *testing.T) {
 	})
 }
 
-func TestAPoolStopsAtAFailureAndLosesNothing(t *testing.T) {
+func TestReadInPoolStopsAtAFailureAndLosesNothing(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		broker := newBroker(t)
 		m := join(t, broker)
@@ -181,7 +181,7 @@ func TestAPoolStopsAtAFailureAndLosesNothing(t *testing.T) {
 	})
 }
 
-func TestAPoolReadsConcurrentlyUntilTerminate(t *testing.T) {
+func TestReadInPoolIsConcurrentAndEndsAtTerminate(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		m := join(t, newBroker(t))
 		var started atomic.Int32
@@ -244,7 +244,7 @@ func TestALargeGroupHasTheLongestLease(t *testing.T) {
 	assert.Equal(t, 30*time.Second, m.State().Instances[0].TTL)
 }
 
-func TestSubscriptionsStartWhereTheySay(t *testing.T) {
+func TestSubscribeSnippetsStartAtTheExpectedOffset(t *testing.T) {
 	for name, c := range map[string]struct {
 		subscribe func(*marshal.Marshaler) (*marshal.Consumer, error)
 		topic     string

@@ -23,7 +23,7 @@ import (
 
 func TestMain(m *testing.M) { testutil.VerifyNoLeaks(m) }
 
-func TestResult(t *testing.T) {
+func TestResultMapsHTTPStatusesToHandlerErrors(t *testing.T) {
 	response := func(status int, retryAfter string) *http.Response {
 		return &http.Response{StatusCode: status, Header: http.Header{"Retry-After": {retryAfter}}}
 	}
@@ -49,7 +49,7 @@ func TestResult(t *testing.T) {
 }
 
 // This test uses sockets, because run takes no dialer.
-func TestPostsAgainUntilTheServiceAccepts(t *testing.T) {
+func TestWebhookRetriesUntilTheServiceAccepts(t *testing.T) {
 	t.Parallel()
 	statuses := []int{429, 503, 302, 200}
 	var mu sync.Mutex
@@ -80,7 +80,7 @@ func TestPostsAgainUntilTheServiceAccepts(t *testing.T) {
 }
 
 // The service fails most first requests, each kind of failure in turn.
-func TestLosesNoMessageWhileTheServiceFails(t *testing.T) {
+func TestWebhookLosesNoMessageWhileTheServiceFails(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		const messages, hangUp = 42, 0
 		statuses := []int{200, 429, 500, 302, 404, 503, hangUp}

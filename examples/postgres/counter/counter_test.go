@@ -108,7 +108,7 @@ func TestLateWritesChangeNothing(t *testing.T) {
 	late = s.get(ones(newToken, 4)[0])
 	late.counted, late.total = offsets{0, 5}, 5
 	require.NoError(t, s.load(ctx, claimID{topic, 0, newToken}))
-	assert.ErrorIs(t, s.save(ctx, late), errFenced, "a save from before a handover that was called off")
+	assert.ErrorIs(t, s.save(ctx, late), errFenced, "a save from before a handover that was cancelled")
 
 	require.NoError(t, s.add(ctx, ones(newToken, 9)))
 	require.NoError(t, s.add(ctx, ones(newToken, 6, 4, 6)))

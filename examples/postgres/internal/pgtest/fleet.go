@@ -117,7 +117,7 @@ func (f *Fleet) AwaitCommits() {
 }
 
 // AwaitLateResult waits until a worker that was frozen before a statement (see StatementFault) has
-// resumed, and the server has answered it with this command tag.
+// resumed, and the server has responded with this command tag.
 func (f *Fleet) AwaitLateResult(tag string) {
 	f.t.Helper()
 	require.Eventually(f.t, func() bool {

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestTheCodesOfUnixAndWinsock(t *testing.T) {
+func TestClassifiesUnixAndWinsockErrorCodes(t *testing.T) {
 	type kinds struct{ inUse, refused, reset bool }
 	for code, want := range map[syscall.Errno]kinds{
 		syscall.EADDRINUSE:   {inUse: true},
@@ -29,7 +29,7 @@ func TestTheCodesOfUnixAndWinsock(t *testing.T) {
 	}
 }
 
-func TestTheErrorsOfThisSystem(t *testing.T) {
+func TestClassifiesErrorsOfRealSockets(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer listener.Close()

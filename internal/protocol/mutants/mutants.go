@@ -1,11 +1,15 @@
-// Package mutants says which net must catch the breaking of which rule. A net that misses a mutant that it is named for proves
-// less than it claims.
+// Package mutants lists, for each protocol rule, the checkers that must detect it when the rule is
+// broken on purpose. A checker that misses a mutant that it is listed for proves less than it claims.
 //
-// The nets: the explorer (dev/sim/explore) and the simulator (dev/sim) run the shipped members with
-// the rule broken until an invariant of docs/contributing/protocol.md §9 fails; the fuzz
-// (internal/protocol/lease) applies random logs and holds each world against a model that shares
-// nothing with it, and against the invariants; a script is a test of one package that plays the
-// case. Command list runs them all.
+// The code calls a checker a "net". There are four:
+//   - The explorer (dev/sim/explore) runs the production members with the rule broken, until an
+//     invariant of docs/contributing/protocol.md §9 fails.
+//   - The simulator (dev/sim) does the same.
+//   - The fuzz test (internal/protocol/lease) applies random sequences of coordination records. It
+//     checks each world state against an independent model, and against the invariants.
+//   - A script is a test in one package that runs a specific scenario.
+//
+// The command dev/mutants runs them all.
 package mutants
 
 import (
@@ -14,10 +18,10 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
-// Net is one way of finding out that a rule does not hold.
+// Net is a checker: one way of detecting that a rule is broken.
 type Net uint8
 
-// The nets.
+// The checkers.
 const (
 	Explorer Net = iota + 1
 	Simulator
@@ -29,29 +33,29 @@ var names = [...]string{Explorer: "explorer", Simulator: "simulator", Fuzz: "fuz
 
 func (n Net) String() string { return names[n] }
 
-// Mutant is a broken rule and the nets that must catch it.
+// Mutant is a broken rule and the checkers that must catch it.
 type Mutant struct {
 	Rule   rule.Rule
 	Nets   []Net
-	Config string // the explorer's configuration in which it is caught, where Explorer is among the nets
-	Script string // the folder of the test TestBrokenRules that plays it, where Script is among the nets
+	Config string // the explorer's configuration that catches it, if Nets includes Explorer
+	Script string // the folder whose TestBrokenRules catches it, if Nets includes Script
 }
 
 func by(r rule.Rule, nets ...Net) Mutant { return Mutant{Rule: r, Nets: nets} }
 
-// explored adds the explorer to the nets.
+// explored adds the explorer to the checkers.
 func (m Mutant) explored(config string) Mutant {
 	m.Nets, m.Config = append([]Net{Explorer}, m.Nets...), config
 	return m
 }
 
-// inScript adds the script of a package to the nets.
+// inScript adds a package's scripted test to the checkers.
 func (m Mutant) inScript(folder string) Mutant {
 	m.Nets, m.Script = append(m.Nets, Script), folder
 	return m
 }
 
-// List gives every mutant.
+// List returns every mutant.
 func List() []Mutant {
 	return []Mutant{
 		by(rule.Timestamps, Simulator),
@@ -86,7 +90,7 @@ func List() []Mutant {
 		by(rule.TokenOnce, Fuzz).inScript("internal/protocol/lease"),
 		by(rule.TakeoverOrder, Simulator, Fuzz).inScript("internal/protocol/member"),
 		by(rule.OpenGap, Simulator).inScript("internal/protocol/member"),
-		// Not of the first list, and as dear:
+		// The following rules are as important as those above.
 		by(rule.ParkedClient, Simulator, Fuzz),
 		by(rule.Gate, Simulator),
 		by(rule.Margin, Simulator).explored("crash"),
@@ -106,7 +110,7 @@ func List() []Mutant {
 	}
 }
 
-// For gives the rules whose breaking a net must catch.
+// For returns the rules that a checker must catch when they are broken.
 func For(n Net) []rule.Rule {
 	var rules []rule.Rule
 	for _, m := range List() {

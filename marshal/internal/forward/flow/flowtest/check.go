@@ -6,12 +6,12 @@ import (
 	"time"
 )
 
-// Report is the result of a plan.
+// Report is the result of running a Plan.
 type Report struct {
-	Share    float64  // of what the best fixed concurrency gets, or of an upper bound on that
-	Promised float64  // the least share
+	Share    float64  // the throughput, as a fraction of the best fixed concurrency's or of an upper bound on that
+	Promised float64  // the smallest Share that the manual promises
 	Faults   []string // the properties that do not hold
-	LeftOut  string   // the kind of service, if no share is promised for it
+	LeftOut  string   // the kind of service, if the manual promises no Share for it
 }
 
 func (p Plan) isSlow() bool { return p.Takes > min(5*time.Second, p.timeout()/3) }
@@ -31,7 +31,8 @@ func (p Plan) offered() float64 {
 	return p.Capacity()
 }
 
-// upperBound returns how many messages of untroubled keys can be accepted in a second, in the long run.
+// upperBound returns how many messages per second can be accepted in the long run, of the keys that the
+// trouble does not affect.
 func (p Plan) upperBound() float64 {
 	bound := p.offered()
 	if p.has(RefusedKeys, BusyTenant, HangingKeys) && p.PerSecond > 0 {
@@ -48,13 +49,14 @@ func (p Plan) upperBound() float64 {
 	return bound
 }
 
-// bestFixed returns the most that a fixed concurrency gets in the measured period. It is spared the event.
+// bestFixed returns the most messages that any fixed concurrency gets accepted in the measured period.
+// Those runs leave out the event.
 func (p Plan) bestFixed(bound float64) (best float64) {
 	p.Event = ""
-	if p.has(BucketLimit, WindowLimit) { // it is in the bound
+	if p.has(BucketLimit, WindowLimit) { // bound already includes the rate limit
 		p.Trouble = ""
 	}
-	if early := p.From - 3*time.Minute; early > 0 && !p.hangs() { // only those change with time
+	if early := p.From - 3*time.Minute; early > 0 && !p.hangs() { // only hangs change with time, so other runs can be shorter
 		p.From, p.To, p.TroubleAt = p.From-early, p.To-early, max(p.TroubleAt-early, 0)
 	}
 	for p.Fixed = Defaults().Concurrency; p.Fixed > 0 && best < 0.95*bound; p.Fixed = p.Fixed * 2 / 3 {
@@ -65,15 +67,15 @@ func (p Plan) bestFixed(bound float64) (best float64) {
 		s := p.Start(m)
 		m.Play(s, p.Load, p.To)
 		got := float64(s.Tally(p.From, p.To).Others)
-		if best = max(best, got); got < 0.8*best && s.Tally(0, p.To).TimedOut == 0 { // less can only be worse
+		if best = max(best, got); got < 0.8*best && s.Tally(0, p.To).TimedOut == 0 { // a lower concurrency can only be worse
 			break
 		}
 	}
 	return min(best, bound)
 }
 
-// Check checks the four properties of docs/forward-limits.md, once the plan has been played until To. deadLetters
-// holds keys.
+// Check checks the four properties of docs/forward-limits.md, once the plan has run until To.
+// deadLetters holds the keys of the dead letters.
 func (p Plan) Check(s *Server, deadLetters []int) Report {
 	r := Report{Promised: 0.8, LeftOut: p.leftOut()}
 	fault := func(format string, args ...any) { r.Faults = append(r.Faults, fmt.Sprintf(format, args...)) }
@@ -91,7 +93,7 @@ func (p Plan) Check(s *Server, deadLetters []int) Report {
 	if r.Share < r.Promised && r.LeftOut == "" {
 		fault("share: %d messages were accepted, where a fixed concurrency gets %.0f", got.Others, possible)
 	}
-	// Other rate limits get their share too, but may have to refuse more.
+	// The promised throughput also holds for other rate limits, but those may have to refuse more requests.
 	singleThreads := p.Queue == Puma && p.Instances[0] == 1
 	plain := p.Forwarders == 1 && p.Limit >= 5 && p.Refusal.RetryAfter <= 2*time.Second && !singleThreads
 	if p.has(BucketLimit, WindowLimit) && plain && got.Refused > got.Accepted*3/2 {
@@ -127,10 +129,10 @@ func (p Plan) timeout() time.Duration {
 	return Timeout
 }
 
-// leftOut names the kind of service if docs/forward-limits.md promises it no share.
+// leftOut names the kind of service if docs/forward-limits.md promises no throughput for it.
 func (p Plan) leftOut() string {
 	most := float64(p.Forwarders * Defaults().Concurrency)
-	capacity := p.Capacity() * p.timeout().Seconds() // what it can do within one timeout
+	capacity := p.Capacity() * p.timeout().Seconds() // the requests that the service can finish within one timeout
 	smallest := capacity * float64(p.Instances[0]) / float64(p.workers())
 	abandoned := min(scale(time.Second, most/p.Capacity()), time.Duration(p.Factor*min(p.Forwarders, 3))*Timeout/4)
 	uneven := p.Spread == TenthSlow || p.Spread == HalfSlow || p.Queue.bindsWorkers()
@@ -138,7 +140,7 @@ func (p Plan) leftOut() string {
 	switch {
 	case p.Stage == AfterWork && p.Share > 0.5, p.has(BusyTenant) && (p.Share > 0.9 || p.Limit < 0.1):
 		return "hardly any request succeeds"
-	case p.PerSecond > 0 && p.PerSecond < p.Capacity()/2: // the others need a heavy load
+	case p.PerSecond > 0 && p.PerSecond < p.Capacity()/2: // the remaining cases need a heavy load
 		return ""
 	case (p.Event == SlowsDown || p.Event == Shrinks) && !p.Drops && abandoned > p.recoveryTime()/2:
 		return "a long queue of abandoned requests"

@@ -22,7 +22,7 @@ type pooled struct {
 	*Connection
 	age     flow.Connection
 	done    func(flow.Result) // nil while it is idle
-	expires time.Duration     // its request, or its idle time
+	expires time.Duration     // when its request times out, or its idle time ends
 }
 
 func (c *client) now() time.Duration { return c.model.now - c.began }

@@ -22,8 +22,8 @@ func (d dice) duration(least, most time.Duration) time.Duration {
 
 func pick[T any](d dice, choices ...T) T { return choices[d.IntN(len(choices))] }
 
-// Draw returns the plan of a seed. A service that can take more than mostPerSecond gets that many messages instead
-// of a backlog, which bounds the cost of playing it.
+// Draw returns the random plan for a seed. A service that can take more than mostPerSecond gets that
+// many messages instead of a backlog, which bounds the cost of running the plan.
 func Draw(seed uint64, mostPerSecond float64) Plan {
 	d := dice{rand.New(rand.NewPCG(seed, 61))}
 	var p Plan
@@ -91,7 +91,7 @@ func (p *Plan) drawTrouble(d dice, mostPerSecond float64) {
 	switch p.Trouble {
 	case BucketLimit, WindowLimit:
 		p.Limit = math.Ceil(p.offered() / d.size(1.2, 30))
-		if p.Refusal.RetryAfter > time.Second { // few keys would all be waiting
+		if p.Refusal.RetryAfter > time.Second { // with few keys, all of them would be waiting
 			p.Keys = 0
 		}
 	case ByChance:
@@ -117,7 +117,7 @@ func (p *Plan) drawTrouble(d dice, mostPerSecond float64) {
 		p.TroubleAt = p.From
 		p.From += time.Minute
 	}
-	if p.has(RefusedKeys, BusyTenant, ByChance) && p.offered()/(1-p.Share) > mostPerSecond { // for the cost of the retries
+	if p.has(RefusedKeys, BusyTenant, ByChance) && p.offered()/(1-p.Share) > mostPerSecond { // limits the cost of simulating the retries
 		p.PerSecond = min(p.offered(), mostPerSecond/3)
 	}
 	if p.Trouble == BusyTenant {

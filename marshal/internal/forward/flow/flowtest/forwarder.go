@@ -27,7 +27,8 @@ type message struct {
 
 type task = keyqueue.Task[message]
 
-// forwarder stands in for Run, and is made of the same pure parts. It never sends a message alone.
+// forwarder stands in for Run, and is made of the same pure parts. Unlike Run, it never isolates a
+// suspect message by sending it alone.
 type forwarder struct {
 	*client
 	load   Load

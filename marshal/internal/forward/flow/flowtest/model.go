@@ -23,10 +23,10 @@ type Load struct {
 	PerSecond  float64       // messages that arrive; 0 for an endless backlog
 	Keys       int           // 0 if each message has its own
 	Partitions int           // of each forwarder, for MaxInFlight; 0 for one
-	Fixed      int           // if set, each forwarder ignores package flow's limits, and has so many requests in flight
+	Fixed      int           // if set, each forwarder ignores package flow's limits, and has this many requests in flight
 }
 
-// Model plays forwarders in virtual time. It is a Clock.
+// Model runs forwarders in virtual time. It is a Clock.
 type Model struct {
 	DeadLetters []int // their keys
 
@@ -71,7 +71,7 @@ func (m *Model) Play(s *Server, load Load, until time.Duration) {
 	}
 }
 
-// Play plays a service in a Model.
+// Play runs forwarders against a service in a new Model.
 func Play(service Service, load Load, until time.Duration) *Server {
 	m := new(Model)
 	s := NewServer(service, m)

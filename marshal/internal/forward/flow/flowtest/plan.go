@@ -9,24 +9,24 @@ import (
 // Plan describes a service, its forwarders, one event that it must recover from, and one lasting trouble.
 type Plan struct {
 	Load
-	Instances    []int // after the event
+	Instances    []int // the workers of each instance, after the event
 	Queue        Queue
 	Drops        bool
 	ProxyTimeout time.Duration
 	ProxyStatus  int
-	Takes        time.Duration // at most, after the event
+	Takes        time.Duration // the longest latency, after the event
 	Spread       Spread
 
 	Event     Event
 	At, Lasts time.Duration
-	Factor    int      // of a change in speed or size
-	Outage    Response // of RefusesAll
+	Factor    int      // the factor of a change in speed or size
+	Outage    Response // the response during RefusesAll
 
 	Trouble      Trouble
 	TroubleAt    time.Duration
-	Share        float64 // of the requests or keys
-	Limit        float64 // per second
-	Run          int     // keys
+	Share        float64 // the fraction of the requests or keys that the trouble affects
+	Limit        float64 // the rate limit, per second
+	Run          int     // the number of keys in a RefusedRun or HangingRun
 	Refusal      Response
 	RefusalTakes time.Duration
 	Stage        Stage
@@ -54,7 +54,7 @@ const (
 	SlowsDown  Event = "slows down"
 	SpeedsUp   Event = "speeds up"
 	Restarts   Event = "restarts"
-	Grows      Event = "grows" // from its first instance
+	Grows      Event = "grows" // the service starts with only its first instance
 	Shrinks    Event = "shrinks"
 	RefusesAll Event = "refuses all"
 )
@@ -67,7 +67,7 @@ const (
 	BucketLimit   Trouble = "token bucket"
 	WindowLimit   Trouble = "limit for each second"
 	ByChance      Trouble = "refused by chance"
-	DeadInstance  Trouble = "dead instance" // beside Instances
+	DeadInstance  Trouble = "dead instance" // in addition to Instances
 	RefusedKeys   Trouble = "refused keys"
 	BusyTenant    Trouble = "busy tenant" // it has Share of the keys, and ten others have the same Limit
 	RefusedRun    Trouble = "run of refused keys"
@@ -107,7 +107,7 @@ func (p Plan) Capacity() float64 {
 	return float64(min(p.workers(), p.Forwarders*Defaults().Concurrency)) / mean.Seconds()
 }
 
-// isTroubled reports whether the trouble follows a key.
+// isTroubled reports whether the trouble affects a key.
 func (p Plan) isTroubled(key int) bool {
 	return key < p.Run || p.has(RefusedKeys, BusyTenant, HangingKeys) && Among(p.Share)(key)
 }
@@ -189,7 +189,7 @@ func (p Plan) beginTrouble(s *Server) {
 	}
 }
 
-// Play plays the plan in a Model, and checks the result.
+// Play runs the plan in a Model, and checks the result.
 func (p Plan) Play() Report {
 	m := new(Model)
 	s := p.Start(m)

@@ -16,7 +16,7 @@ type Clock interface {
 type Tally struct {
 	Connections, Requests, Refused int
 	Accepted                       int // while the client was waiting
-	Others, ByAdded                int // those of them with the keys of Service.Other, and those of added instances
+	Others, ByAdded                int // of Accepted: those with the keys of Service.Other, and those that added instances handled
 	TimedOut                       int // apart from keys that hang
 }
 
@@ -32,7 +32,7 @@ type Server struct {
 	open         []*Connection
 	stalledUntil time.Duration
 	downUntil    time.Duration
-	outage       Response // for all requests, unless it is zero
+	outage       Response // the response to all requests, unless it is zero
 }
 
 type instance struct {
@@ -45,12 +45,12 @@ type instance struct {
 type Connection struct {
 	server   *Server
 	instance *instance
-	request  *request // that is unanswered
-	place    int      // in Server.open
+	request  *request // the request that has no response yet, if any
+	place    int      // its index in Server.open
 	closed   bool
 
 	holds  bool // a worker waits for its next request
-	served int  // by that worker
+	served int  // the requests that this worker has served on it
 	uses   int
 }
 
@@ -145,11 +145,11 @@ func (c *Connection) Send(message, key int, reply func(Response)) {
 	}
 	switch {
 	case c.closed:
-		s.answerSoon(q, Response{})
+		s.respondSoon(q, Response{})
 	case s.outage.Status != 0:
-		s.answerSoon(q, s.outage)
+		s.respondSoon(q, s.outage)
 	case in.dead, s.Stage == AtOnce && s.refuses(q):
-		s.answerSoon(q, s.Refusal)
+		s.respondSoon(q, s.Refusal)
 	default:
 		s.admit(in, q)
 	}
@@ -160,12 +160,12 @@ func (s *Server) refuses(q *request) bool { return s.Refuses != nil && s.Refuses
 // jitter keeps requests from taking exactly the same time.
 func (s *Server) jitter(d time.Duration) time.Duration { return scale(d, 1-s.random.Float64()/100) }
 
-func (s *Server) answerSoon(q *request, r Response) {
+func (s *Server) respondSoon(q *request, r Response) {
 	s.tally().Refused++
-	s.clock.After(s.jitter(max(s.RefusalTakes, time.Millisecond)), func() { q.answer(r) })
+	s.clock.After(s.jitter(max(s.RefusalTakes, time.Millisecond)), func() { q.respond(r) })
 }
 
-func (q *request) answer(r Response) {
+func (q *request) respond(r Response) {
 	if !q.abandoned() {
 		q.conn.request = nil
 		q.reply(r)
@@ -178,7 +178,7 @@ func (s *Server) admit(in *instance, q *request) {
 			if !q.abandoned() && !q.hangs {
 				s.tally().TimedOut++
 			}
-			q.answer(Response{Status: s.ProxyStatus})
+			q.respond(Response{Status: s.ProxyStatus})
 		})
 	}
 	switch c := q.conn; {
@@ -245,7 +245,7 @@ func (s *Server) work(in *instance, q *request) {
 			r.Closes = s.Queue.bindsWorkers()
 			s.free(in)
 		}
-		q.answer(r)
+		q.respond(r)
 	})
 }
 

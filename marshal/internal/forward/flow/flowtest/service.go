@@ -1,6 +1,7 @@
-// Package flowtest models the services of "marshal forward", draws them at random, and checks what forwarders get
-// from them. It has no clock, lock or goroutine, so two kinds of test share it: Model plays package flow in virtual
-// time, and the forwarder's tests put a Server behind HTTP on the fake clock.
+// Package flowtest models the HTTP services that "marshal forward" posts to, generates random ones, and
+// checks the forwarders' throughput against them. It has no clock, lock or goroutine, so two kinds of
+// test share it. Model runs package flow in virtual time, and the forwarder's tests put a Server behind
+// HTTP on the fake clock.
 package flowtest
 
 import (
@@ -10,7 +11,7 @@ import (
 
 // Service describes an HTTP service.
 type Service struct {
-	Instances []int // the workers of each; 0 for any number
+	Instances []int // the number of workers of each instance; 0 for no limit
 	Queue     Queue
 	Drops     bool // a queued request whose client has gone is not worked on
 
@@ -21,9 +22,9 @@ type Service struct {
 	Takes        Latency
 	Refuses      Refusals           // may be nil
 	Hangs        func(key int) bool // for ever, without occupying a worker; may be nil
-	Refusal      Response           // of Refuses
-	RefusalTakes time.Duration      // with AtOnce; at least a millisecond
-	Stage        Stage              // of a refusal
+	Refusal      Response           // the response when Refuses returns true
+	RefusalTakes time.Duration      // how long a refusal takes with AtOnce; at least a millisecond
+	Stage        Stage              // when a request is refused
 	Other        func(key int) bool // the keys that count in Tally.Others; nil for all
 }
 
@@ -51,20 +52,20 @@ const (
 	AfterWork Stage = "after the work"
 )
 
-// Response is an answer, or a broken connection if its Status is 0.
+// Response is an HTTP response, or a broken connection if its Status is 0.
 type Response struct {
 	Status     int
 	RetryAfter time.Duration
-	Closes     bool // the connection
+	Closes     bool // whether the server closes the connection
 }
 
 // Latency returns for how long a message occupies a worker.
 type Latency func(message int, now time.Duration) time.Duration
 
-// Always is an even latency.
+// Always returns a constant latency.
 func Always(d time.Duration) Latency { return Mostly(d, 0, 0) }
 
-// Mostly has another latency for a share of the messages.
+// Mostly returns the usual latency, except for a fraction of the messages that have the other one.
 func Mostly(usual time.Duration, share float64, other time.Duration) Latency {
 	return func(message int, _ time.Duration) time.Duration {
 		if lot(message, 1) < share {
@@ -104,7 +105,7 @@ func Bucket(perSecond, burst float64) Refusals {
 	}
 }
 
-// Window admits so many requests in each period.
+// Window admits the given number of requests in each period.
 func Window(requests int, period time.Duration) Refusals {
 	used := map[time.Duration]int{}
 	return func(_ int, now time.Duration) bool {
@@ -113,7 +114,7 @@ func Window(requests int, period time.Duration) Refusals {
 	}
 }
 
-// Among selects a share of the keys.
+// Among selects a fraction of the keys.
 func Among(share float64) func(key int) bool {
 	return func(key int) bool { return lot(key, 2) < share }
 }

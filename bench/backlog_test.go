@@ -45,7 +45,7 @@ func TestCopyWorkloadsHaveTheirOwnTableAndTargets(t *testing.T) {
 		}
 		m.Topics = append(m.Topics, readings{c, []map[string]result{results}})
 	}
-	lines, _ := judgeAll(m, false)
+	lines, _ := evaluateAll(m, false)
 	assert.Contains(t, lines, "bar rate_distant_once 0.420 ratio limit>=")
 	assert.Contains(t, lines, "bar rate_distant_emit 0.420 ratio limit>=")
 	assert.Contains(t, copiedTable(m.Topics), "| distant_emit | marshal-emit | 42.0 | 28.0 | 3.00 | 90 |\n")

@@ -19,7 +19,7 @@ type bar struct {
 
 // evaluate returns the bar's line without the verdict, and reports whether the bar is met. The line is
 // empty if the figure was not measured.
-func (b bar) judge(m measured) (line string, met bool) {
+func (b bar) evaluate(m measured) (line string, met bool) {
 	v := b.value(m)
 	if math.IsNaN(v) {
 		return "", false
@@ -55,17 +55,17 @@ func digits(v float64) string {
 
 // verdicts returns a line for each bar that was measured, then a line that counts them.
 func verdicts(m measured, quick bool) (text string, missed int) {
-	lines, count := judgeAll(m, quick)
+	lines, count := evaluateAll(m, quick)
 	return lines + fmt.Sprintf("bars: %d met, %d missed, %d not judged, %d not measured\n",
 		count["met"], count["missed"], count["not judged"], count["not measured"]), count["missed"]
 }
 
 // evaluateAll returns a line for each bar that was measured, and the number of bars with each verdict.
-func judgeAll(m measured, quick bool) (lines string, count map[string]int) {
+func evaluateAll(m measured, quick bool) (lines string, count map[string]int) {
 	var out strings.Builder
 	count = map[string]int{}
 	for _, b := range bars() {
-		line, met := b.judge(m)
+		line, met := b.evaluate(m)
 		verdict := "missed"
 		switch {
 		case line == "":
@@ -84,7 +84,7 @@ func judgeAll(m measured, quick bool) (lines string, count map[string]int) {
 
 // printVerdicts prints the bars of one workload, as soon as it has been measured.
 func (rs readings) printVerdicts() {
-	lines, _ := judgeAll(measured{Topics: []readings{rs}}, *quick)
+	lines, _ := evaluateAll(measured{Topics: []readings{rs}}, *quick)
 	for line := range strings.Lines(lines) {
 		fmt.Print(rs.Name, ": ", line)
 	}

@@ -68,10 +68,10 @@ func TestOffsetChecksumDetectsMissingAndRepeatedMessages(t *testing.T) {
 		"one duplicated":              func(ms []message) []message { return append(ms, ms[0]) },
 		"an offset skipped":           func(ms []message) []message { ms[9].offset++; return ms },
 	} {
-		assert.Error(t, agrees(read(change), content{N: n}), name)
+		assert.Error(t, checkAllRead(read(change), content{N: n}), name)
 	}
-	assert.NoError(t, agrees(read(func(ms []message) []message { return ms }), content{N: n}))
-	assert.NoError(t, agrees(read(func(ms []message) []message {
+	assert.NoError(t, checkAllRead(read(func(ms []message) []message { return ms }), content{N: n}))
+	assert.NoError(t, checkAllRead(read(func(ms []message) []message {
 		ms[3], ms[70] = ms[70], ms[3]
 		return ms
 	}), content{N: n}), "the order of the messages must not matter")
@@ -79,7 +79,7 @@ func TestOffsetChecksumDetectsMissingAndRepeatedMessages(t *testing.T) {
 
 func (b bar) line(v float64) string {
 	b.value = func(measured) float64 { return v }
-	line, met := b.judge(measured{})
+	line, met := b.evaluate(measured{})
 	return line + map[bool]string{true: " met", false: " missed"}[met]
 }
 

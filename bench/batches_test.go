@@ -25,6 +25,6 @@ func TestInBatchesFillsBatchesAcrossPolls(t *testing.T) {
 func TestRunBatchTargets(t *testing.T) {
 	rounds := []map[string]result{round(map[string]float64{"marshal-run-batch": 1.2, "franz-group": 1, "franz-writers": 3})}
 	m := measured{Topics: []readings{{content{Name: "batch_noop"}, rounds}, {content{Name: "batch_20ms"}, rounds}}}
-	lines, _ := judgeAll(m, true)
+	lines, _ := evaluateAll(m, true)
 	assert.Equal(t, "bar cpu_run_batch 1.200 ratio limit<=1.100 missed\nbar rate_run_batch 2.500 ratio limit>=2 met\n", lines)
 }

@@ -106,12 +106,12 @@ func readChecked(ctx context.Context, java *jvm, mode string, c content) (result
 	if err != nil {
 		return r, err
 	}
-	return r, errors.Join(agrees(r, c), checkCommitted(ctx, r, c))
+	return r, errors.Join(checkAllRead(r, c), checkCommitted(ctx, r, c))
 }
 
 // checkAllRead returns an error unless a run has read exactly the topic's messages. Every mode is
 // checked against the same values, so the modes also agree with each other.
-func agrees(r result, c content) error {
+func checkAllRead(r result, c content) error {
 	if want := sumOf(c); r.Messages != c.N || r.Sum != want {
 		return fmt.Errorf("read %d messages with offset checksum %d; the topic has %d with %d", r.Messages, r.Sum, c.N, want)
 	}

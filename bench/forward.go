@@ -120,7 +120,7 @@ func forwardOnce(ctx context.Context, mode string, c content) (result, error) {
 	if err != nil {
 		return r, err
 	}
-	return r, agrees(r, c)
+	return r, checkAllRead(r, c)
 }
 
 // noopService reads each request, and responds with 200.

@@ -130,7 +130,7 @@ func (m *meter) backlog() handleFunc {
 		if m.count() == m.N {
 			r := m.result()
 			r.Sum = sum.Load()
-			m.done(r, agrees(r, m.content))
+			m.done(r, checkAllRead(r, m.content))
 		}
 	}
 }

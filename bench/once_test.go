@@ -12,16 +12,16 @@ func TestExactlyOnceTargets(t *testing.T) {
 		return readings{content{Name: name}, []map[string]result{round(costs)}}
 	}
 	m := measured{Topics: []readings{topic("once_10ms", 2), topic("once_noop", 1.2)}}
-	lines, _ := judgeAll(m, true)
+	lines, _ := evaluateAll(m, true)
 	assert.Equal(t, "bar rate_once 0.500 ratio limit>=0.800 missed\n", lines, "cpu_once needs both of its topics")
 	m.Topics = append(m.Topics[1:], topic("once_noop_128", 1.6))
-	lines, _ = judgeAll(m, true)
+	lines, _ = evaluateAll(m, true)
 	assert.Equal(t, "bar cpu_once 1.600 ratio limit<=1.250 missed\nbar rate_once_noop 0.625 ratio limit>=0.700 missed\n", lines)
 }
 
 func TestEmitTargets(t *testing.T) {
 	results := map[string]result{"marshal-zstd": {Messages: 1, CPU: 1.1, Written: 120}, "franz-zstd": {Messages: 1, CPU: 1, Written: 100}}
-	lines, _ := judgeAll(measured{Topics: []readings{{content{Name: "emit_zstd"}, []map[string]result{results}}}}, true)
+	lines, _ := evaluateAll(measured{Topics: []readings{{content{Name: "emit_zstd"}, []map[string]result{results}}}}, true)
 	assert.Equal(t, "bar cpu_emit 1.100 ratio limit<=1.150 met\nbar bytes_emit 1.200 ratio limit<=1.100 missed\n", lines)
 }
 

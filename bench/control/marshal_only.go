@@ -27,7 +27,7 @@ func (s *testbed) topUp(written *int64, least int64) error {
 }
 
 // last returns the newest delivery of the moved partition.
-func (s *testbed) last() (newest handed) {
+func (s *testbed) last() (newest delivery) {
 	for i := len(s.lines[moved]) - 1; i >= max(0, len(s.lines[moved])-1000); i-- { // the journals are read one by one, so deliveries may be out of order
 		if h := s.lines[moved][i]; h.at.After(newest.at) {
 			newest = h

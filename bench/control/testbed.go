@@ -234,7 +234,7 @@ func (s *testbed) readJournals() {
 				p.marks[partition] = at
 				return
 			}
-			s.lines[partition] = append(s.lines[partition], handed{at, offset, who})
+			s.lines[partition] = append(s.lines[partition], delivery{at, offset, who})
 		})
 	}
 }

@@ -6,19 +6,19 @@ import (
 )
 
 // delivery is one message that a process received.
-type handed struct {
+type delivery struct {
 	at     time.Time
 	offset int64
 	who    int // the index of the process
 }
 
 // timeline holds the deliveries of all processes of a group, by partition.
-type timeline [][]handed
+type timeline [][]delivery
 
 // sort orders each partition's deliveries by time. They can be out of order because the journals are read one by one.
 func (t timeline) sort() {
 	for _, all := range t {
-		slices.SortStableFunc(all, func(a, b handed) int { return a.at.Compare(b.at) })
+		slices.SortStableFunc(all, func(a, b delivery) int { return a.at.Compare(b.at) })
 	}
 }
 
@@ -31,13 +31,13 @@ type span struct{ from, to time.Time }
 func (s span) has(t time.Time) bool { return t.After(s.from) && !t.After(s.to) }
 
 // newest returns the last delivery of a partition up to the given time.
-func (t timeline) newest(partition int, at time.Time) (handed, bool) {
+func (t timeline) newest(partition int, at time.Time) (delivery, bool) {
 	for _, h := range slices.Backward(t[partition]) {
 		if !h.at.After(at) {
 			return h, true
 		}
 	}
-	return handed{}, false
+	return delivery{}, false
 }
 
 // longest returns the longest gap in s between two messages of one partition, or between its last

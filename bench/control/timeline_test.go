@@ -11,9 +11,9 @@ var origin = time.Unix(1_000_000, 0)
 func ms(n int) time.Time { return origin.Add(time.Duration(n) * time.Millisecond) }
 
 // flow returns the deliveries of one partition by process who, one every 50 ms between two times.
-func flow(who, from, to int) (all []handed) {
+func flow(who, from, to int) (all []delivery) {
 	for t := from; t <= to; t += 50 {
-		all = append(all, handed{at: ms(t), offset: int64(t / 50), who: who})
+		all = append(all, delivery{at: ms(t), offset: int64(t / 50), who: who})
 	}
 	return all
 }

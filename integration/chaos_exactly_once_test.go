@@ -16,8 +16,8 @@ import (
 type onceChaos struct {
 	*pipeline
 	fleet    *fleet
-	attempts int // how often catch has stopped a worker
-	caught   int // how often that worker was inside a transaction
+	attempts int // how many workers the catch method has stopped
+	caught   int // how many of those workers were inside a transaction
 }
 
 func (c *chaos) openOnce() *onceChaos {

@@ -58,7 +58,7 @@ type chaos struct {
 	transactions                          *transactions
 	grown                                 int32
 	createdAt                             []int64                            // when each incarnation of recreatedTopic was created
-	archived                              map[testutil.Place][]testutil.Span // the messages of its deleted incarnations, by NameOfLife
+	archived                              map[testutil.Place][]testutil.Span // the messages of recreatedTopic's deleted incarnations, by testutil.NameOfLife
 	truncations                           []truncation
 	once                                  *onceChaos
 }
@@ -74,7 +74,7 @@ const recreatedPartitions, truncatedPartitions, txnPartitions, wholePartitions =
 
 const joinedPartitions = 5 // four workers cannot split these evenly
 
-// The ways to read with RunBatch, which testutil/workers does not export.
+// These values of workers.Reading make a worker use RunBatch. Package workers does not export them.
 const (
 	runBatch            workers.Reading = "run-batch"
 	runBatchByPartition workers.Reading = "run-batch-by-partition"
@@ -97,10 +97,10 @@ func (c *chaos) setUp() {
 			w.Options.IsolationLevel, w.Options.StallTimeout = sarama.ReadCommitted, 3*time.Second
 			change(w)
 			if slices.Contains(withHooks, client) {
-				w.Options.Hooks = &marshal.ClaimHooks{} // the worker fills them in
+				w.Options.Hooks = &marshal.ClaimHooks{} // an empty value makes the worker install hooks that record their calls
 			}
 			w.DeadLetterTopic = deadLetters                       // a dead-lettered message counts as lost
-			w.Options.BalanceByLoad = !w.Options.ClaimEntireTopic // the others keep the default assignment under test
+			w.Options.BalanceByLoad = !w.Options.ClaimEntireTopic // whole-topic workers do without it, so that the default assignment is tested too
 			w.Options.CoPartition = slices.Equal(topics, c.joined)
 		}}
 		c.slots = append(c.slots, s)
@@ -233,7 +233,7 @@ func (c *chaos) replay() {
 	c.t.Logf("%d messages were replayed", handled.Load())
 }
 
-// replace stops a random worker with end, and starts its successor after a while.
+// replace stops a random worker by calling end. After a while, it starts a new process with the same client ID.
 func (c *chaos) replace(end func(*workers.Process)) {
 	s := c.randomSlot()
 	end(s.p)
@@ -259,7 +259,7 @@ func (c *chaos) moveLeaders() {
 	})
 }
 
-// grow adds two partitions, up to 20.
+// grow adds two partitions to the topic c.parts, up to a total of 20.
 func (c *chaos) grow() {
 	if c.grown >= 20 {
 		return
@@ -329,7 +329,8 @@ func (c *chaos) compareVitals(base, now map[string]workers.Vitals) {
 	for _, client := range slices.Sorted(maps.Keys(base)) {
 		b, n := base[client], now[client]
 		c.t.Logf("%s: goroutines %d -> %d, files %d -> %d, RSS %d -> %d MiB", client, b.Goroutines, n.Goroutines, b.Files, n.Files, b.RSS>>20, n.RSS>>20)
-		// More or different partitions need only buffers. Each broker adds two connections and their goroutines.
+		// Owning more or different partitions costs only buffers. Each further broker that a worker
+		// uses adds two connections and their goroutines.
 		assert.LessOrEqual(c.t, n.Goroutines, b.Goroutines+20, client)
 		assert.LessOrEqual(c.t, n.Files, b.Files+10, client)
 		assert.LessOrEqual(c.t, n.RSS, b.RSS+more, client)

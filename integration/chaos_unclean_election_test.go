@@ -28,8 +28,8 @@ func (c *chaos) loseCoordinationRecords() {
 	from := testutil.Now()
 	kafkaScript(c.t, "kill", fmt.Sprint(second))
 	c.inSync(first)
-	kept := c.written() // the second broker has at most these; workers write again right after its election
-	c.replace(c.kill)   // the records that move its partitions will be lost
+	kept := c.written() // the second broker has at most this many records; count now, because workers write again right after its election
+	c.replace(c.kill)   // the coordination records that reassign the killed worker's partitions will be lost
 	c.sleep(c.between(time.Second, 4*time.Second))
 	lost := c.written() - kept
 	kafkaScript(c.t, "kill", fmt.Sprint(first))

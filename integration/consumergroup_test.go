@@ -36,7 +36,7 @@ func (s *fixture) kafkaOffset(topic string, partition int32) int64 {
 	return cs[0].Offset
 }
 
-func TestConsoleConsumerInTheGroupSkipsNothing(t *testing.T) {
+func TestConsoleConsumerInTheGroupCausesNoMessageLoss(t *testing.T) {
 	eachGroupProtocol(t, func(t *testing.T, protocol string) {
 		const total, processed = 5000, 539
 		s := newFixture(t)
@@ -54,8 +54,9 @@ func TestConsoleConsumerInTheGroupSkipsNothing(t *testing.T) {
 		}
 		require.NoError(t, c.Flush(ctx))
 
-		// A consumer that leaves between two of the owner's checks can go unnoticed. This one waits for a
-		// last message, which is written only after the owner has warned about it.
+		// The partition's owner checks periodically for other consumers in the group, and can miss one
+		// that leaves quickly. So the console consumer waits for one more message, which is written
+		// only after the owner has logged its warning.
 		const unprocessed = total - processed + 1
 		wait := startKafkaScript(t, "tool", "kafka-console-consumer", "--topic", topic, "--group", s.group,
 			"--command-property", "group.protocol="+protocol,
@@ -100,7 +101,7 @@ func TestOffsetResetOnARunningGroupIsOverwritten(t *testing.T) {
 	assert.Zero(t, s.checkDeliveries().Duplicates, "a later crash does not apply the reset")
 }
 
-func TestRollingDeployFromAConsumerGroup(t *testing.T) {
+func TestMigrationFromAConsumerGroupLosesAndRepeatsNothing(t *testing.T) {
 	eachGroupProtocol(t, func(t *testing.T, protocol string) {
 		const partitions = 4
 		s := newFixture(t)

@@ -40,7 +40,8 @@ func (s *fixture) rejectAll(deadLetterTopic string, records []*kgo.Record) *mars
 	return c
 }
 
-// Both topics have the default size limit, which the last message meets only when compressed.
+// The source topic and the dead-letter topic have the default size limit. The last message is within
+// that limit only when compressed.
 func TestDeadLettersAreReadableByFranzGo(t *testing.T) {
 	runInParallel(t)
 	s := newFixture(t)

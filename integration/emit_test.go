@@ -65,8 +65,9 @@ func (s *fixture) committed(topic string, n int) (records []*kgo.Record) {
 	return records
 }
 
-// copyWithEachCodec checks what plain Emit writes. The broker decompresses and validates each batch, and the
-// topic's size limit makes it refuse some.
+// copyWithEachCodec checks the outputs that Emit writes without ExactlyOnce, with each compression
+// codec. The broker decompresses and validates each batch, and refuses some because of the topic's size
+// limit.
 func (s *fixture) copyWithEachCodec() {
 	const n = 5000
 	began := time.Now().Truncate(time.Millisecond)
@@ -128,7 +129,7 @@ func TestEmitInvalidTimestampBlocksOnlyItsKey(t *testing.T) {
 // An output compresses to less than the size limit, but the broker converts it to the topic's
 // compression.type, which exceeds the limit. Outputs of other keys follow it under a new producer
 // epoch. The limit that Healthy advises must be enough for the output.
-func TestEmitAdvisesASizeLimitForRecompressedOutput(t *testing.T) {
+func TestHealthyAdvisesASizeLimitIfBrokerRecompressesOutput(t *testing.T) {
 	requireBrokers(t, oneBroker)
 	t.Parallel()
 	noise := make([]byte, 700_000)
@@ -156,7 +157,7 @@ func TestEmitAdvisesASizeLimitForRecompressedOutput(t *testing.T) {
 }
 
 // The last transaction of a consumer group is still open when Marshal replaces that group.
-func TestStartWaitsForAPendingTransactionalOffset(t *testing.T) {
+func TestNewConsumerWaitsForAPendingTransactionalOffset(t *testing.T) {
 	requireBrokers(t, oneBroker) // the embedded broker makes all of a group's offsets unstable
 	t.Parallel()
 	s := newFixture(t)

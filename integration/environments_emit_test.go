@@ -24,7 +24,8 @@ func (r *trial) throttledProducer(id string, bytesPerSecond float64) *sarama.Con
 	return config
 }
 
-// longTransaction has one message whose outputs take longer than an ordinary transaction, and small ones after it.
+// longTransaction checks a message whose outputs take longer to write than an ordinary transaction may
+// last. Messages with small outputs follow it.
 func longTransaction(r *trial) {
 	const large, small = 120, 60
 	config, out := r.throttledProducer("long", 500_000), r.topic("out", 4, nil)

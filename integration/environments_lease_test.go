@@ -42,7 +42,7 @@ func (g *gapMeter) received(partition int32) {
 	g.last = now
 }
 
-// OnFetchRecordUnbuffered makes it a hook of franz-go.
+// OnFetchRecordUnbuffered lets a gapMeter serve as a franz-go hook.
 func (g *gapMeter) OnFetchRecordUnbuffered(r *kgo.Record, _ bool) { g.received(r.Partition) }
 
 // take returns the longest gap since the last call, once a message has arrived after since.
@@ -150,7 +150,7 @@ func (r *trial) shards() (partitions []*sarama.PartitionMetadata) {
 			broker := sarama.NewBroker(addr)
 			require.NoError(r.t, broker.Open(config))
 			response, err := broker.GetMetadata(&sarama.MetadataRequest{Version: 1, Topics: []string{r.coordination}})
-			_ = broker.Close() // it fails if the broker is dead
+			_ = broker.Close() // Close fails if the broker is dead
 			if err == nil && len(response.Topics) == 1 && len(response.Topics[0].Partitions) == lease.Shards {
 				partitions = response.Topics[0].Partitions
 				return true
@@ -194,7 +194,7 @@ func (r *trial) readWithLease(group string, ttl time.Duration, meter *gapMeter) 
 		for msg, err := range c.Messages(context.Background()) {
 			if err == nil { // the other partitions lose their leader for a while
 				meter.received(msg.Partition)
-				_ = msg.Commit() // it fails once the worker has terminated
+				_ = msg.Commit() // Commit fails once the worker has terminated
 			}
 		}
 	})

@@ -35,7 +35,7 @@ type cluster struct {
 
 type environment struct {
 	name  string
-	quick bool // part of QUICK=1
+	quick bool // whether `make environments QUICK=1` runs this environment
 	run   func(*trial)
 }
 
@@ -67,7 +67,8 @@ var clusters = []cluster{
 		},
 	},
 	{
-		// Two identical listeners give each group a limit of its own.
+		// The Marshal group and the franz-go group use two identical listeners, so that each has its
+		// own connection rate limit.
 		name: "rate-limited", brokers: 1, script: map[string]string{"KAFKA_SECURITY": "1"},
 		properties: []string{
 			"listener.name.mtls.ssl.client.auth=none",
@@ -126,7 +127,8 @@ var clusters = []cluster{
 
 func release(version string) map[string]string { return map[string]string{"KAFKA_VERSION": version} }
 
-// TestEnvironments is `make environments`, which counts the "result:" lines.
+// TestEnvironments runs Marshal on various broker versions and settings. `make environments` runs it,
+// and counts the "result:" lines that it prints.
 func TestEnvironments(t *testing.T) {
 	only, err := regexp.Compile(os.Getenv("ONLY"))
 	require.NoError(t, err, "ONLY")
@@ -289,7 +291,7 @@ const maxIdle = 3 * time.Second
 // idleConnections stops the traffic for long enough that the broker closes unused connections.
 func idleConnections(r *trial) {
 	r.whileRunning = func() {
-		_, err := r.loads[0].Stop() // the next load accounts for the partitions from offset 0
+		_, err := r.loads[0].Stop() // the offsets are not needed, because the next load reports them from offset 0
 		require.NoError(r.t, err)
 		r.loads = nil
 		r.sleep(3 * maxIdle)
@@ -312,7 +314,8 @@ func brokerDown(r *trial) {
 	r.assertReplication(3, 2)
 }
 
-// brokerDownWithZooKeeper does the same on a cluster that refuses more replicas than live brokers.
+// brokerDownWithZooKeeper is like brokerDown, on a ZooKeeper cluster. Such a cluster refuses to create
+// a topic with more replicas than there are live brokers.
 func brokerDownWithZooKeeper(r *trial) {
 	r.beforeStart = func() { kafkaScript(r.t, "stop", "1") }
 	r.runSteps()

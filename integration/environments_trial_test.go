@@ -40,9 +40,9 @@ type trial struct {
 	connection            workers.Connection
 	racks                 []string // given to the workers in turn
 
-	beforeStart  func() // the data topic exists and is empty
-	whileRunning func() // the initial workers are reading
-	whileStopped func() // all workers have left
+	beforeStart  func() // called when the data topic exists and is still empty
+	whileRunning func() // called while the initial workers are reading
+	whileStopped func() // called when all workers have left
 
 	franz      *franzGroup
 	byName     map[string]*workers.Process

@@ -62,7 +62,7 @@ func TestExactlyOnceWaitsForStableOffsetsBetweenCommits(t *testing.T) {
 
 // A request gets no response, and reaches the broker when the next transaction has written its outputs.
 // That transaction then fails too, so anything that the late request commits would be repeated.
-func TestExactlyOnceLateRequestChangesNothing(t *testing.T) {
+func TestExactlyOnceDelayedRequestCausesNoDuplicate(t *testing.T) {
 	requireBrokers(t, oneBroker)
 	t.Parallel()
 	for _, key := range []kmsg.Key{kmsg.Produce, kmsg.TxnOffsetCommit, kmsg.EndTxn} {
@@ -176,7 +176,7 @@ func TestExactlyOnceOversizedOutputBlocksOnlyItsKey(t *testing.T) {
 }
 
 // Kafka forgets idle offsets and transactional IDs after days, so this test simulates both.
-func TestExactlyOnceSurvivesExpiredCheckpointAndID(t *testing.T) {
+func TestExactlyOnceSurvivesExpiredOffsetsAndTransactionalID(t *testing.T) {
 	p := openPipeline(t)
 	p.feed(1000)
 	p.join(p.copier("a"))
@@ -211,7 +211,7 @@ func TestExactlyOnceSurvivesExpiredCheckpointAndID(t *testing.T) {
 }
 
 // Healthy names each missing ACL, and the worker resumes when it has exactly those that were named.
-func TestExactlyOnceNamesEachMissingACL(t *testing.T) {
+func TestExactlyOnceReportsEachMissingACL(t *testing.T) {
 	requireSecureListeners(t)
 	p := openPipeline(t, ownCoordinationTopic)
 	type acl struct {
@@ -288,7 +288,7 @@ func TestExactlyOnceFailingKeyBlocksNoOtherKey(t *testing.T) {
 	b := p.start(p.copier("b", poisoned, slowLink))
 	p.awaitBalanced(2, inputPartitions)
 	feed()
-	p.term(a) // b then owns the failing key, whichever worker had it before
+	p.term(a) // worker b then owns the failing key's partition, whichever worker had it before
 	p.awaitBalanced(1, inputPartitions)
 	feed()
 	feed()

@@ -88,6 +88,8 @@ func TestFixtureCleanupDetectsCorruption(t *testing.T) {
 	}
 }
 
+// TestFixtureCorruptionHelper is not a test of its own. It is the child process in which
+// TestFixtureCleanupDetectsCorruption corrupts a log.
 func TestFixtureCorruptionHelper(t *testing.T) {
 	what := os.Getenv(corruptVariable)
 	if what == "" {

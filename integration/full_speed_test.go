@@ -48,10 +48,10 @@ func (c *cutter) cutSoon() {
 	c.due = c.cuts + 1
 }
 
-// The workers copy a backlog, because only then does a leader get several requests at once, and do the
-// requests of a transaction overlap. No worker is killed without ExactlyOnce, because outputs may then
-// repeat.
-func TestEmitCopiesABacklogThroughFaults(t *testing.T) {
+// The workers copy a backlog, because only a backlog makes them send several requests to a leader at
+// once, and overlap the requests of a transaction. Workers are killed only with ExactlyOnce, because
+// otherwise a kill may repeat outputs.
+func TestEmitLosesAndRepeatsNoOutputDuringFaults(t *testing.T) {
 	requireBrokers(t, threeBrokers)
 	const partitions, messages, size, maxFaults = 16, 75_000, 8000, 12
 	for _, once := range []bool{true, false} {

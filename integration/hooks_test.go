@@ -20,7 +20,7 @@ type tenure struct {
 	testutil.Place // partition -1: the whole topic
 	token          int64
 	assigned       int64        // when OnAssigned returned
-	endedBy        hooklog.Hook // empty while it lasts
+	endedBy        hooklog.Hook // the hook that ended the tenure, or empty if it has not ended
 	ended          int64        // when that hook started
 	saved          int64        // when a timely OnRevoked returned, or 0
 }
@@ -108,17 +108,18 @@ func (c *hookChecker) tenures(process string, entries []hooklog.Entry) map[testu
 	return all
 }
 
-// begunBy returns the tenures of a token that had begun by a time, oldest first. There are several if a
-// handover is cancelled or the topic is re-created.
+// begunBy returns the tenures under a fencing token that had begun by the given time, oldest first. A
+// token has several tenures if a handover is cancelled or the topic is re-created.
 func begunBy(tenures map[testutil.Place][]*tenure, p testutil.Place, token, at int64) []*tenure {
 	p.Topic, _, _ = strings.Cut(p.Topic, "#") // see testutil.NameLives
 	all := slices.Concat(tenures[p], tenures[testutil.Place{Topic: p.Topic, Partition: -1}])
 	return slices.DeleteFunc(all, func(t *tenure) bool { return t.token != token || t.assigned > at })
 }
 
-// checkDeliveries finds the deliveries outside all tenures of their token.
+// checkDeliveries reports each message that was not delivered between an OnAssigned and the OnRevoked
+// or OnLost that follows it, under the message's fencing token.
 func (c *hookChecker) checkDeliveries(log testutil.ProcessLog, tenures map[testutil.Place][]*tenure) {
-	// Run's deliveries begin when the message is queued, so only their end shows when the handler ran.
+	// With Run, a logged delivery begins when the message is queued, so only its end time shows when the handler ran.
 	underRun := slices.ContainsFunc(log.Happenings, func(h testutil.Happening) bool { return h.What == testutil.Concurrent })
 	for _, h := range log.Handouts {
 		begun := begunBy(tenures, h.Place, h.Token, h.After)
@@ -133,14 +134,16 @@ func (c *hookChecker) checkDeliveries(log testutil.ProcessLog, tenures map[testu
 	}
 }
 
-// checkSuccessors finds the claims that started before the OnRevoked of t had returned in time.
+// checkSuccessors reports each later claim that started before the OnRevoked of t returned. It applies
+// only to an OnRevoked that returned in time.
 func (c *hookChecker) checkSuccessors(process string, t *tenure) {
 	if slices.ContainsFunc(c.losses, func(l testutil.Loss) bool { return l.From <= t.saved && t.ended <= l.To }) {
 		return
 	}
 	for _, log := range c.logs {
 		for _, h := range log.Holdings {
-			// Tokens can start lower after a loss, so an earlier claim may have a higher one.
+			// Fencing tokens can restart lower after a loss of coordination records, so an earlier
+			// claim may have a higher token.
 			lost := slices.ContainsFunc(c.losses, func(l testutil.Loss) bool { return l.From <= h.Noted && h.Noted <= l.To })
 			if !h.Over && !lost && h.Place == t.Place && h.Token > t.token && h.Noted < t.saved {
 				c.fail(process, t.Place, t.token, "%s started with token %d before OnRevoked had returned", log.Process, h.Token)
@@ -149,9 +152,10 @@ func (c *hookChecker) checkSuccessors(process string, t *tenure) {
 	}
 }
 
-// separateRestarts gives each tenure its own token, in the order of the real ones. A handover that is
-// cancelled after OnRevoked restarts the claim at its committed offsets under the same token, and
-// testutil.Judge expects the offsets of a token to rise. It ignores the tokens of finished messages.
+// separateRestarts returns the logs with a separate fencing token for each tenure, in the order of the
+// real tokens. This is needed because testutil.Judge expects offsets to rise under each token. However,
+// a handover that is cancelled after OnRevoked restarts the claim at its committed offsets, under the
+// same token. The tokens of finished messages stay unchanged, because Judge ignores them.
 func separateRestarts(hooks map[string][]hooklog.Entry, logs []testutil.ProcessLog) []testutil.ProcessLog {
 	const mostRestarts = 100
 	least := int64(math.MaxInt64) // real tokens are too large to multiply
@@ -189,7 +193,7 @@ func separateRestarts(hooks map[string][]hooklog.Entry, logs []testutil.ProcessL
 	return separated
 }
 
-func TestCheckerLetsARestartedClaimRepeatOnlyUnfinished(t *testing.T) {
+func TestCheckerAllowsRepeatsOnClaimRestartOnlyIfUnfinished(t *testing.T) {
 	const token = 1 << 61
 	place := testutil.Place{Topic: "t"}
 	hooks := map[string][]hooklog.Entry{}
@@ -225,9 +229,9 @@ func TestHookCheckerFindsHooksOutOfOrder(t *testing.T) {
 
 	for name, test := range map[string]struct {
 		calls     calls
-		delivered [2]int64 // before and after
+		delivered [2]int64 // when the delivering call started and when it returned
 		event     testutil.Event
-		successor int64 // when it starts
+		successor int64 // when the next owner's claim starts
 		losses    []testutil.Loss
 		want      string
 	}{

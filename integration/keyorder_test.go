@@ -27,12 +27,14 @@ func (h handling) after(other handling) bool {
 	return cmp.Or(cmp.Compare(h.token, other.token), cmp.Compare(h.at, other.at)) > 0
 }
 
-// checkNewestMessageIsLast fails if a message was processed after a later one of its key that Run had
-// finished, and the later one was not repeated too. The workers' keys keep getting messages, which
-// would hide that, so every message is checked as if it were the last of its key.
+// checkNewestMessageIsLast checks that the last message processed for each key is its newest. It fails
+// if an older message is processed after Run has finished a newer one of the same key, unless the newer
+// one is then repeated too. Further messages of the key would hide such a violation, so every message
+// is checked as if it were the last of its key.
 //
-// Messages up to the Last of an entry in deleted may be gone before they could be repeated. A loss
-// of the coordination topic excuses the pairs that it falls between.
+// Two cases are excused. The newer message may have been deleted before it could be repeated: each
+// entry of deleted covers the offsets up to its Last. Or the coordination topic may have lost records
+// between the processing of the two messages.
 func checkNewestMessageIsLast(logs []testutil.ProcessLog, deleted []testutil.Finish, losses []testutil.Loss) error {
 	var errs []error
 	for place, last := range lastHandlings(logs) {

@@ -63,7 +63,7 @@ func offsetRange(first, end int64) []int64 {
 }
 
 // One of three workers calls Seek and SeekTime on every partition, including those that other processes own.
-func TestSeekOnARunningGroup(t *testing.T) {
+func TestSeekMovesEveryPartitionOfARunningGroup(t *testing.T) {
 	requireBrokers(t, oneBroker|embedded)
 	s := newFixture(t, ttl(3*time.Second))
 	const partitions, n = 4, 300

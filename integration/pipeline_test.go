@@ -27,7 +27,8 @@ import (
 	"github.com/kafka-marshal/marshal/testutil/workers"
 )
 
-// The ways to read that emit an output for each message, which testutil/workers does not export.
+// These values of workers.Reading make a worker emit an output for each message. Package workers does
+// not export them.
 const (
 	runEmit      workers.Reading = "run-emit"
 	runBatchEmit workers.Reading = "run-batch-emit"
@@ -184,7 +185,8 @@ func (p *pipeline) committedOutputs() []output {
 	return slices.Clone(p.outputs)
 }
 
-// check requires one output, in key order, for each input but those in without.
+// check requires exactly one output for each input, in the order of each key. It expects none for the
+// inputs listed in without.
 func (p *pipeline) check(without ...input) tally {
 	p.t.Helper()
 	var want []input
@@ -279,7 +281,7 @@ func tallyOutputs(want []input, outputs []output, losses []testutil.Loss) tally 
 	return t
 }
 
-func TestTallyOutputsCountsEachKindOfViolation(t *testing.T) {
+func TestOutputCheckerCountsEachKindOfViolation(t *testing.T) {
 	out := func(offset, written int64) output { return output{input{0, offset}, "key", written} }
 	want := []input{{0, 0}, {0, 1}, {0, 2}, {0, 3}}
 	outputs := []output{out(1, 1), out(0, 2), out(0, 3), out(2, 10), out(2, 30), out(1, 20), out(9, 40)}

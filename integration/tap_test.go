@@ -50,7 +50,7 @@ func through(t *tap) func(*workers.Worker) {
 	}
 }
 
-// holds returns a function that evaluates a condition while no request is being decided.
+// holds wraps a condition so that it runs under the tap's lock, and thus never concurrently with the decide function.
 func (t *tap) holds(condition func() bool) func() bool {
 	return func() bool {
 		t.mu.Lock()
@@ -100,7 +100,7 @@ func (c *tappedConn) Read(b []byte) (int, error) {
 	return c.Conn.Read(b)
 }
 
-// Close must not be called while a request is being decided.
+// Close must not be called from the tap's decide function, which holds the tap's lock.
 func (c *tappedConn) Close() error {
 	defer c.forget()
 	return c.Conn.Close()

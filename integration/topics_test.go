@@ -77,7 +77,7 @@ func TestRecreatedTopicIsConsumedFromOffsetZero(t *testing.T) {
 }
 
 // The coordination topic always uses the broker's timestamps. StartAt works on a data topic that uses them too.
-func TestLogAppendTimeOnCoordinationAndDataTopics(t *testing.T) {
+func TestCoordinationTopicAndStartAtWorkWithLogAppendTime(t *testing.T) {
 	runInParallel(t)
 	s := newFixture(t)
 	results, err := s.admin.DescribeConfigs([]*sarama.ConfigResource{{Type: sarama.TopicResource, Name: marshal.MarshalTopic}}, sarama.DescribeConfigsOptions{})

@@ -15,7 +15,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 )
 
-// These tests check what exactly-once processing assumes about a broker, where the embedded one differs.
+// These tests check what exactly-once processing assumes about a real broker, in cases where the
+// embedded broker behaves differently.
 
 func (s *fixture) transactor() *kafka.Transactor {
 	tx := s.client.NewTransactor(s.checkpointGroup() + "/test")
@@ -36,8 +37,9 @@ func (s *fixture) stableOffsets(group string, cs []kafka.Committed) []kafka.Comm
 	return cs
 }
 
-// An open transaction must never look committed (KAFKA-17507), not even a partition's first.
-func TestTransactionPendingOffsetIsUnstable(t *testing.T) {
+// The offset in an open transaction must never look committed (KAFKA-17507), even if the partition has
+// no committed offset yet.
+func TestOffsetInAnOpenTransactionIsReportedAsUnstable(t *testing.T) {
 	requireBrokers(t, oneBroker)
 	t.Parallel()
 	s := newFixture(t)
@@ -80,9 +82,10 @@ func TestTransactionWithARefusedOffsetCommitsNothing(t *testing.T) {
 	assert.EqualValues(t, -1, p.stableOffsets(p.checkpointGroup(), p.everyInput())[0].Offset)
 }
 
-// The coordinator stores the group's name with each offset. With a long name, a few partitions exceed
-// its limit of 1 MiB, as 300 otherwise do; creating so many would stall the broker for other tests.
-func TestTransactionCommitsOffsetsLargerThanOneRequest(t *testing.T) {
+// The group coordinator stores the group's name with each offset, and accepts 1 MiB at a time. It
+// normally takes 300 partitions to exceed that, but creating so many would stall the broker for other
+// tests. So this test uses a few partitions and a long group name.
+func TestTransactionCommitsMoreOffsetsThanFitInOneRequest(t *testing.T) {
 	requireBrokers(t, oneBroker)
 	t.Parallel()
 	const partitions = 32

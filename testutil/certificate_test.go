@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestAuthoritySurvivesSaveAndLoad(t *testing.T) {
+func TestCertificateAuthoritySurvivesSaveAndLoad(t *testing.T) {
 	dir := t.TempDir()
 	_, err := LoadAuthority(dir)
 	require.ErrorIs(t, err, os.ErrNotExist)

@@ -229,7 +229,7 @@ func (j *checker) checkRedeliveries(p Place, claims []*claim, n int) {
 		rest = rest.without(again)
 		cause, at := j.cause(x, y)
 		if i+1 < len(before) {
-			if cause == "" { // a loss may have rewound x's successor, which left these offsets to y
+			if cause == "" { // a loss of coordination records may have rewound the claim after x, which then left these offsets to y
 				cause, at = j.cause(x, before[i+1])
 			}
 			at = min(at, before[i+1].first) // x's commits no longer counted once its successor had started

@@ -30,7 +30,7 @@ func (j *checker) checkLost(p Place, claims []*claim) {
 		lost = lost.or(more)
 	}
 	for _, c := range claims {
-		if c.by.concurrent() { // its lowest messages may never have left the queue
+		if c.by.concurrent() { // with Run or RunBatch, the claim's lowest offsets may have been queued but never started
 			continue
 		}
 		start := c.offsets[0].From

@@ -10,8 +10,9 @@ func (l *ProcessLog) concurrent() bool {
 	return slices.ContainsFunc(l.Happenings, func(h Happening) bool { return h.What == Concurrent && h.Process == l.Process })
 }
 
-// uncovered returns the offsets that x may have failed to record although it had finished those in
-// done, because they lie above an unfinished one. later holds the claims after x.
+// uncovered returns the offsets that the commits of claim x may not cover, because they lie at or above
+// its first unfinished message. done holds the offsets that x finished, and later holds the claims
+// after x.
 func (j *checker) uncovered(x *claim, later []*claim, done spans) spans {
 	open := x.offsets.without(done)
 	if x.by.concurrent() { // messages that x queued but never started appear only in later claims

@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestJudgeChecksFinishedRanges(t *testing.T) {
+func TestJudgeRejectsRedeliveryOfRecordedFinishedRanges(t *testing.T) {
 	// Process a finishes offset 1 and never starts 0 or 2.
 	const a = "p a ca\ne 1 concurrent a\nh 10 12 t 0 100 1 1\nc 13 t 0 100 1 1\n"
 	const killed = "e 50 killed a\n"
@@ -36,7 +36,7 @@ func TestJudgeChecksFinishedRanges(t *testing.T) {
 
 // A loss of coordination records rewinds the partition to offset 0. Process b takes over, and hands the
 // partition over to c after the loss without having started offset 1.
-func TestJudgeFollowsARewindThroughSeveralOwners(t *testing.T) {
+func TestJudgeExcusesRedeliveryTwoOwnersAfterCoordinationRecordsAreLost(t *testing.T) {
 	const run = `
 		p a ca
 		h 100 102 t 0 100 0 2

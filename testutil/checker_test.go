@@ -272,7 +272,7 @@ func TestJudgeClassifiesViolationsAndRedeliveries(t *testing.T) {
 	}
 }
 
-func TestJudgeEnforcesCommitWithinAfterAKill(t *testing.T) {
+func TestJudgeRejectsRedeliveryOfAMessageFinishedLongBeforeAKill(t *testing.T) {
 	const run = `
 		p a ca
 		h 10 12 t 0 100 0 1
@@ -291,7 +291,7 @@ func TestJudgeEnforcesCommitWithinAfterAKill(t *testing.T) {
 	assert.ErrorContains(t, v.Err(), "b received 0 again")
 }
 
-func TestJudgeCountsARefusedCommitAsUnfinished(t *testing.T) {
+func TestJudgeAllowsRedeliveryAfterAFailedCommit(t *testing.T) {
 	const run = `
 		p a ca
 		h 10 12 t 0 100 0 2
@@ -311,7 +311,7 @@ func TestJudgeCountsARefusedCommitAsUnfinished(t *testing.T) {
 	assert.Error(t, v.Err(), "a refused commit under another token should excuse nothing")
 }
 
-func TestLossExcusesOverlapsAndRedeliveriesInItsPeriod(t *testing.T) {
+func TestCheckersExcuseOverlapsOnlyWhileCoordinationRecordsAreLost(t *testing.T) {
 	const run = `
 		p a ca
 		h 1000 1002 t 0 100 0 0
@@ -355,7 +355,7 @@ func TestLossExcusesOverlapsAndRedeliveriesInItsPeriod(t *testing.T) {
 	assert.EqualValues(t, 1, check(Loss{1400, 1900, 3100}).Lost, "a loss of coordination records should never excuse a lost message")
 }
 
-func TestRenumberTokensRaisesTokensAfterALoss(t *testing.T) {
+func TestCheckersRenumberFencingTokensAfterCoordinationRecordsAreLost(t *testing.T) {
 	all := logs(t, `
 		p a ca
 		k 10 11 t 0 101
@@ -413,7 +413,7 @@ func TestJudgeSeparatesRestartsFromOtherFailovers(t *testing.T) {
 	assert.Empty(t, v.Handovers, "a failover should not count as a handover")
 }
 
-func TestJudgeDetectsEachPlantedViolation(t *testing.T) {
+func TestJudgeDetectsInjectedOverlapLossAndRegression(t *testing.T) {
 	for _, what := range []string{"overlap", "loss", "regression"} {
 		e := Evidence{Logs: logs(t, clean), Produced: produced(0, 6)}
 		require.NoError(t, Plant(&e, what))

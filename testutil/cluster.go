@@ -165,10 +165,10 @@ func (c *Cluster) Close() {
 	c.faults.closeAll()
 }
 
-// refuseWrites keeps kfake from appending to its files after its Close has returned. kfake can shut down
-// while a request is in a control function, and then still carries that request out. A cluster that has
-// opened the directory meanwhile would look for its own batches at the wrong positions. kfake checks
-// faults after the control functions, so these stop such a request.
+// refuseWrites keeps kfake from appending to its files after its Close has returned. kfake can shut
+// down while a request is in a control function, and then still carries that request out. That would
+// corrupt the batch positions of a new cluster that has opened the same directory. kfake checks faults
+// after the control functions, so refuseWrites adds faults that stop such a request.
 func (c *Cluster) refuseWrites() {
 	c.k.Fault(
 		kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.NotLeaderForPartition, Count: -1},

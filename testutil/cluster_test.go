@@ -87,7 +87,7 @@ func TestProduceKeepsKeysValuesHeadersAndTimestamps(t *testing.T) {
 	assert.Equal(t, "more", string(got[3].Value))
 }
 
-func TestFillWritesNumberedMessages(t *testing.T) {
+func TestClusterFillWritesNumberedMessages(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		c := NewCluster(t, WithTopic("t", 1))
 		const n = 20_000 // more than one batch
@@ -160,7 +160,7 @@ func TestLogAppendTimeUsesTheBrokersClock(t *testing.T) {
 	}
 }
 
-func TestRestampReturnsInvalidBatchesUnchanged(t *testing.T) {
+func TestEmbeddedBrokerDoesNotSetTimestampsOnInvalidBatches(t *testing.T) {
 	good := encode([]Message{Text("a"), Text("b")})
 	for name, b := range map[string][]byte{"empty": {}, "short": good[:50], "cut": good[:len(good)-1]} {
 		assert.Equal(t, b, restamp(b, 1), name)
@@ -215,7 +215,7 @@ func TestOffsetFetchReturnsNoOffsetForANewGroup(t *testing.T) {
 	})
 }
 
-func TestOffsetFetchMixesKnownAndUnknownGroups(t *testing.T) {
+func TestOffsetFetchHandlesKnownAndUnknownGroupsInOneRequest(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		c := NewCluster(t, WithTopic("t", 2))
 		commit(t, c, "known", 1, "here")
@@ -270,7 +270,7 @@ func commit(t *testing.T, c *Cluster, group string, partition int32, metadata ..
 	return errs
 }
 
-func TestOffsetCommitLimitsMetadataPerPartition(t *testing.T) {
+func TestOffsetCommitRejectsOversizedMetadataPerPartition(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		c := NewCluster(t, WithTopic("t", 2))
 		errs := commit(t, c, "g", 0, strings.Repeat("x", 4096), strings.Repeat("x", 4097))
@@ -366,7 +366,7 @@ func TestDeleteRecordsMovesTheLogStart(t *testing.T) {
 	})
 }
 
-func TestStopBrokerAndStartBrokerOnTheSamePort(t *testing.T) {
+func TestStoppedBrokerRestartsOnTheSamePort(t *testing.T) {
 	t.Parallel()
 	c := NewCluster(t, WithBrokers(2), WithTopic("t", 4))
 	w, err := c.connect(c.Addrs()[1], "w")
@@ -474,7 +474,7 @@ func TestClosedClusterReturnsErrClosed(t *testing.T) {
 	assert.Len(t, c.Addrs(), 1)
 }
 
-func TestStartRejectsTheWrongNumberOfPorts(t *testing.T) {
+func TestClusterStartRequiresOnePortPerBroker(t *testing.T) {
 	_, err := Start(WithBrokers(2), WithPorts(1234))
 	assert.ErrorContains(t, err, "1 ports for 2 brokers")
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestHandoutLogRoundTrip(t *testing.T) {
+func TestDeliveryLogReadsBackWhatWasWritten(t *testing.T) {
 	dir := t.TempDir()
 	l, err := OpenHandoutLog(dir, "w1.1", "w1")
 	require.NoError(t, err)
@@ -46,21 +46,21 @@ func TestHandoutLogRoundTrip(t *testing.T) {
 	assert.False(t, got.Torn)
 }
 
-func TestReadHandoutLogSkipsAnIncompleteLastLine(t *testing.T) {
+func TestDeliveryLogReaderSkipsAnIncompleteLastLine(t *testing.T) {
 	l, err := ReadHandoutLog(strings.NewReader("p a ca\nh 1 2 t 0 3 4 5\nh 6 7 t 0 3 6 1"))
 	require.NoError(t, err)
 	assert.True(t, l.Torn)
 	assert.Len(t, l.Handouts, 1)
 }
 
-func TestReadHandoutLogRejectsAnInvalidLine(t *testing.T) {
+func TestDeliveryLogReaderRejectsAnInvalidLine(t *testing.T) {
 	for _, line := range []string{"", "x 1", "h 1 2 t 0 3 4", "h 1 2 t 0 3 x 5", "h 1 2 t 0 3 5 4", "c 1 t 0 3 4", "e 1 killed"} {
 		_, err := ReadHandoutLog(strings.NewReader("p a ca\n" + line + "\nh 1 2 t 0 3 4 5\n"))
 		assert.ErrorContains(t, err, "line 2", "%q", line)
 	}
 }
 
-func TestOpenHandoutLogRejectsReusedAndInvalidNames(t *testing.T) {
+func TestDeliveryLogRejectsReusedAndInvalidProcessNames(t *testing.T) {
 	dir := t.TempDir()
 	l, err := OpenHandoutLog(dir, "a", "")
 	require.NoError(t, err)
@@ -76,7 +76,7 @@ func TestOpenHandoutLogRejectsReusedAndInvalidNames(t *testing.T) {
 	assert.Len(t, names, 1)
 }
 
-func TestHandoutLogReportsAWriteAfterClose(t *testing.T) {
+func TestDeliveryLogReportsAWriteAfterClose(t *testing.T) {
 	l, err := OpenHandoutLog(t.TempDir(), "a", "ca")
 	require.NoError(t, err)
 	require.NoError(t, l.Close())
@@ -84,8 +84,9 @@ func TestHandoutLogReportsAWriteAfterClose(t *testing.T) {
 	assert.ErrorIs(t, l.Err(), os.ErrClosed)
 }
 
-// TestSpansAgreeWithSets compares the arithmetic of spans with that of plain sets of numbers.
-func TestSpansAgreeWithSets(t *testing.T) {
+// A spans value is a set of offsets, stored as ranges. Its operations must return the same results as
+// those on a plain set of numbers.
+func TestOffsetRangeSetOperationsMatchPlainSetsOfNumbers(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(1, 2))
 	random := func() (spans, map[int64]bool) {
 		var in []Span

@@ -68,7 +68,7 @@ func written(t *testing.T, c *Cluster) int64 {
 	return next
 }
 
-func TestFaultEffectsOnAProduceRequest(t *testing.T) {
+func TestEachFaultEffectAppliesOnlyToMatchingProduceRequests(t *testing.T) {
 	for _, e := range []struct {
 		do       Effect
 		lands    bool // the broker appended the record
@@ -113,7 +113,7 @@ func TestFaultEffectsOnAProduceRequest(t *testing.T) {
 	}
 }
 
-func TestFaultThatLosesDataAlsoLosesLaterRequests(t *testing.T) {
+func TestDroppedRequestOrResponseFailsLaterRequestsOnItsConnection(t *testing.T) {
 	inBubble(t, func(t *testing.T, c *Cluster) {
 		for _, do := range []Effect{Drop, LoseAnswers} {
 			f := c.Faults().Add(Fault{Client: "victim", Keys: Writes, Do: do, Count: 1})
@@ -127,7 +127,7 @@ func TestFaultThatLosesDataAlsoLosesLaterRequests(t *testing.T) {
 	})
 }
 
-func TestDropCanAffectOnlyReadsOrOnlyWrites(t *testing.T) {
+func TestDropFaultCanAffectOnlyReadsOrOnlyWrites(t *testing.T) {
 	inBubble(t, func(t *testing.T, c *Cluster) {
 		f := c.Faults().Add(Fault{Client: "victim", Keys: Reads, Do: Drop})
 		assert.NoError(t, write(dial(t, c, "victim")), "writes should succeed")
@@ -141,7 +141,7 @@ func TestDropCanAffectOnlyReadsOrOnlyWrites(t *testing.T) {
 	})
 }
 
-func TestFreezeDeliversTheRequestWhenRemoved(t *testing.T) {
+func TestFreezeFaultDeliversTheRequestWhenRemoved(t *testing.T) {
 	inBubble(t, func(t *testing.T, c *Cluster) {
 		w := dial(t, c, "victim")
 		f := c.Faults().Add(Fault{Client: "victim", Do: Freeze})
@@ -156,7 +156,7 @@ func TestFreezeDeliversTheRequestWhenRemoved(t *testing.T) {
 	})
 }
 
-func TestFreezeHoldsTheResponseToAPendingFetch(t *testing.T) {
+func TestFreezeFaultHoldsTheResponseToAPendingFetch(t *testing.T) {
 	inBubble(t, func(t *testing.T, c *Cluster) {
 		w := dial(t, c, "victim")
 		start := time.Now()
@@ -174,7 +174,7 @@ func TestFreezeHoldsTheResponseToAPendingFetch(t *testing.T) {
 	})
 }
 
-func TestCutClosesConnectionsWithAPendingFetch(t *testing.T) {
+func TestCutFaultClosesConnectionsWithAPendingFetch(t *testing.T) {
 	inBubble(t, func(t *testing.T, c *Cluster) {
 		start := time.Now()
 		w, idle := dial(t, c, "victim"), dial(t, c, "victim")
@@ -191,7 +191,7 @@ func TestCutClosesConnectionsWithAPendingFetch(t *testing.T) {
 	})
 }
 
-func TestKillClosesTheConnectionsOfOneClient(t *testing.T) {
+func TestFaultsKillClosesTheConnectionsOfOneClient(t *testing.T) {
 	inBubble(t, func(t *testing.T, c *Cluster) {
 		a1, a2, b := dial(t, c, "a-1"), dial(t, c, "a-2"), dial(t, c, "b")
 		for _, w := range []*brokerConn{a1, a2, b} {
@@ -212,7 +212,7 @@ func TestKillClosesTheConnectionsOfOneClient(t *testing.T) {
 	})
 }
 
-func TestActiveFaultWaitEndsWithItsContext(t *testing.T) {
+func TestWaitingForAFaultEndsWhenTheContextIsDone(t *testing.T) {
 	inBubble(t, func(t *testing.T, c *Cluster) {
 		f := c.Faults().Add(Fault{Do: Cut})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -221,7 +221,7 @@ func TestActiveFaultWaitEndsWithItsContext(t *testing.T) {
 	})
 }
 
-func TestCloseReleasesFrozenRequests(t *testing.T) {
+func TestClusterCloseReleasesFrozenRequests(t *testing.T) {
 	inBubble(t, func(t *testing.T, c *Cluster) {
 		f := c.Faults().Add(Fault{Client: "victim", Do: Freeze})
 		w := dial(t, c, "victim")
@@ -233,7 +233,7 @@ func TestCloseReleasesFrozenRequests(t *testing.T) {
 	})
 }
 
-func TestFaultsMatchResponsesAfterAnAcksZeroRequest(t *testing.T) {
+func TestFaultOnAnAcksZeroProduceDoesNotDelayTheNextResponse(t *testing.T) {
 	inBubble(t, func(t *testing.T, c *Cluster) {
 		f := c.Faults().Add(Fault{Client: "victim", Keys: Writes, Do: DelayAnswers, Delay: time.Hour})
 		w := dial(t, c, "victim")
@@ -255,7 +255,7 @@ func TestParseRequestAcceptsTruncatedHeaders(t *testing.T) {
 	assert.Equal(t, request{key: 1, corr: 7, client: "a"}, parseRequest([]byte{0, 1, 0, 0, 0, 0, 0, 7, 0, 1, 'a', 9}))
 }
 
-func TestFaultOnOneBrokerSparesOthersAndClusterMethods(t *testing.T) {
+func TestFaultOnOneBrokerSparesOtherBrokersAndClusterProduce(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		c := NewCluster(t, WithBrokers(2), WithTopic("t", 8))
 		c.Faults().Add(Fault{Nodes: []int32{1}, Do: Cut}) // applies to every client

@@ -12,7 +12,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// withClaims is like clean, but also records the starts and ends of claims: a hands t/0 over to b.
+// withClaims is a run without a violation, in which a hands t/0 over to b. Unlike the constant clean,
+// it also records the starts and ends of claims.
 const withClaims = `
 	p a ca
 	k 8 9 t 0 100
@@ -104,7 +105,7 @@ func TestLinearizeRejectsOwnershipViolations(t *testing.T) {
 }
 
 // Linearize counts the deliveries that an exception allows, and accepts no others.
-func TestLinearizeCountsExceptionsSeparately(t *testing.T) {
+func TestLinearizeCountsPermittedOverlapsSeparatelyFromViolations(t *testing.T) {
 	late := strings.Replace(withClaims, "x 30 31 t 0 100", "h 45 46 t 0 100 3 3\n h 47 48 t 0 100 4 4", 1)
 	reclaimed := Evidence{Logs: logs(t, strings.Replace(late, "p b cb", "p b ca", 1))}
 	require.Error(t, Linearize(reclaimed).Err(), "without FastReclaim, the late deliveries should be violations")
@@ -130,8 +131,8 @@ func TestLinearizeLetsOffsetsRestartInARecreatedTopic(t *testing.T) {
 	require.NoError(t, Linearize(again).Err())
 }
 
-// longHistory returns n deliveries of t/0. Processes a and b alternate as the owner, and each claim
-// gets each messages. readers is the number of concurrent calls.
+// longHistory returns n deliveries of t/0. Processes a and b alternate as the owner. The argument each
+// is the number of messages per claim, and readers is the number of concurrent calls.
 func longHistory(n, each, readers int64) Evidence {
 	by := [2]ProcessLog{{Process: "a", Client: "a"}, {Process: "b", Client: "b"}}
 	for o := range n {
@@ -177,7 +178,7 @@ func TestLinearizeChecksALongHistoryInPieces(t *testing.T) {
 
 // Linearize detects two of the violations that Plant adds for Judge, and the two that are for Linearize
 // alone. It does not look for lost messages.
-func TestPlantedViolationIsNotLinearizable(t *testing.T) {
+func TestHistoryWithAnInjectedViolationIsNotLinearizable(t *testing.T) {
 	for what, seen := range map[string]bool{"overlap": true, "regression": true, "stale": true, "released": true, "loss": false} {
 		e := Evidence{Logs: logs(t, withClaims), Produced: produced(0, 6)}
 		require.NoError(t, Plant(&e, what), what)

@@ -9,10 +9,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Workers rarely send these requests, so a few seeds of testutil/unusual do not reach their quirks. A
-// quirk must change the response in every version, although the versions keep their results in
-// different fields.
-func TestQuirksOfRareRequestsChangeEveryVersionOfTheResponse(t *testing.T) {
+// A quirk is one way in which RespondUnusually changes a response. Workers rarely send these requests,
+// so a short run of testutil/unusual does not exercise their quirks. A quirk must change every version
+// of the response, although the versions keep their results in different fields.
+func TestUnusualResponsesToRareRequestsWorkInEveryProtocolVersion(t *testing.T) {
 	for _, sample := range []kmsg.Response{
 		&kmsg.FindCoordinatorResponse{Host: "h", Coordinators: []kmsg.FindCoordinatorResponseCoordinator{{Key: "g", Host: "h"}}},
 		&kmsg.OffsetFetchResponse{

@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestNameLivesAssignsMessagesToTopicIncarnations(t *testing.T) {
+func TestDeliveriesBeforeAndAfterTopicRecreationGetSeparateTopicNames(t *testing.T) {
 	all := logs(t, `
 		p a ca
 		h 110 111 life 0 7 50 51

@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	unusualOneIn = 8 // one in this many responses starts a burst of one quirk
+	unusualOneIn = 8 // one in this many responses starts a series of unusual responses of one kind
 	longestBurst = 3
 )
 
@@ -49,7 +49,7 @@ func (c *Cluster) RespondUnusually(seed uint64) *Unusual {
 	u := &Unusual{seed: seed, streams: map[streamID]*stream{}, counts: map[string]int{}}
 	u.stops = append(u.stops, c.faults.onResponse(u.change))
 
-	// Quirks change a response after the broker has acted. These errors prevent the write instead.
+	// The other unusual responses are edited after the broker has acted. These errors prevent the write instead.
 	refuse := func(key kmsg.Key, errs ...*kerr.Error) {
 		for _, err := range errs {
 			name := key.Name() + ": refused with " + err.Message

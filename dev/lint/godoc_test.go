@@ -13,9 +13,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// If any struct of a package embeds error, go doc takes error for one of the package's own types.
-// It then lists no function that returns (*T, error) under T.
-func TestConstructorsAreListedUnderTheirTypes(t *testing.T) {
+// If any struct of a package embeds error, go doc mistakes error for one of the package's own types. go
+// doc then stops listing the functions that return (*T, error) under the type T.
+func TestGodocListsConstructorsUnderTheirTypes(t *testing.T) {
 	names, err := filepath.Glob("../../*.go")
 	require.NoError(t, err)
 	fset := token.NewFileSet()

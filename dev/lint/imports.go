@@ -57,7 +57,7 @@ var layout = map[string]placement{
 	"internal/protocol/rule":    {layer: baseLayer},
 	"internal/protocol/wire":    {layer: edgeLayer},
 
-	// Any group may import a shared package, so each names what it imports itself.
+	// Any group may import the shared packages below, so their own imports are restricted one by one.
 	"internal/instant":    {layer: baseLayer},
 	"internal/neterr":     {layer: baseLayer},
 	"internal/suggest":    {layer: baseLayer},
@@ -74,7 +74,8 @@ var layout = map[string]placement{
 
 	"": {layer: rootLayer},
 
-	// It imports the root and Prometheus' client, so only the command and contrib/prometheus may import it.
+	// This package imports the root package and Prometheus' client, so only the marshal command and
+	// contrib/prometheus may import it.
 	"internal/collector": {layer: userLayer},
 
 	"clientconfig":     {layer: userLayer},

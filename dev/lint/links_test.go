@@ -24,7 +24,7 @@ func TestDocsLinksResolve(t *testing.T) {
 	}
 }
 
-func TestEachKindOfBrokenLinkIsFound(t *testing.T) {
+func TestLinkCheckerFindsEachKindOfBrokenLink(t *testing.T) {
 	planted := readTree(t, plantedLinks)
 	var want, got []string
 	for name, text := range planted.files {
@@ -127,15 +127,16 @@ const (
 
 // mentions are the links that any file can have, as in a comment, a message, an alert rule or a script.
 var mentions = []linkKind{
-	// A page, by its path from the root. The first group keeps the paths of other sites out.
+	// A page of the manual, named by its path from the repository's root. The pattern's first part
+	// excludes paths within other sites' URLs.
 	{regexp.MustCompile(`(?:^|[^\w/.-])(?:\.\.?/)*(docs/[\w/-]+\.md|README\.md|CHANGELOG\.md)` + anchorPattern),
 		func(r *tree, _ string, match []string) error { return r.find(match[1], match[2]) }},
-	// A heading in quotes, before the page or after the number of its section.
+	// A quoted heading, either before the page's path or after its section number.
 	{regexp.MustCompile(`"([^"\n]+)" in ` + pagePattern),
 		func(r *tree, _ string, match []string) error { return r.find(match[2], anchorOf(match[1])) }},
 	{regexp.MustCompile(pagePattern + ` §\d+,? "([^"\n]+)"`),
 		func(r *tree, _ string, match []string) error { return r.find(match[1], anchorOf(match[2])) }},
-	// Numbered sections, in the rest of the line.
+	// A page's path, followed on the same line by section numbers such as §5.
 	{regexp.MustCompile(pagePattern + `( §.*)`), (*tree).numberedSections},
 	// Our own files on GitHub, and our own godoc.
 	{regexp.MustCompile(regexp.QuoteMeta(Module) + `/blob/main/([\w/.-]*\w)` + anchorPattern),

@@ -123,7 +123,7 @@ func TestEachLintRuleReportsOnlyViolations(t *testing.T) {
 	}
 }
 
-func TestCheckFailsIfThereAreNoGoFiles(t *testing.T) {
+func TestLintFailsIfThereAreNoGoFiles(t *testing.T) {
 	_, err := Check(t.TempDir())
 	assert.ErrorContains(t, err, "no Go file")
 }

@@ -14,13 +14,15 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// fakeGo prints one package's name. It fails if its arguments contain $FAIL.
+// fakeGo is a script that stands in for the go command. It prints one package's name, and fails if its
+// arguments contain $FAIL.
 const fakeGo = `#!/bin/sh
 echo example.com/internal/window
 case " $* " in *" $FAIL "*) exit 1 ;; esac
 `
 
-// The variable on the command line overrides the Makefile's .SHELLFLAGS, which macOS's make 3.81 ignores.
+// The test overrides the Makefile's .SHELLFLAGS on the command line to imitate macOS's make 3.81, which
+// ignores that variable.
 func TestMakeTestFailsIfAnyOfItsCommandsFails(t *testing.T) {
 	bin := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(bin, "go"), []byte(fakeGo), 0o755))
@@ -51,7 +53,7 @@ var (
 		`^\.(SHELLFLAGS|ONESHELL)|\$\(file `)
 )
 
-func TestScriptsAvoidWhatMacOSLacks(t *testing.T) {
+func TestShellScriptsAvoidFeaturesThatMacOSLacks(t *testing.T) {
 	files := readFiles(t, ".sh")
 	names, err := fs.Glob(repository, ".ci/*")
 	require.NoError(t, err)

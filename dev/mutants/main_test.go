@@ -9,7 +9,7 @@ import (
 
 func inDevModule(t *testing.T) { t.Chdir("..") }
 
-func TestCaughtMutantPrintsARowAndExitsWith0(t *testing.T) {
+func TestMutantsCommandPrintsACaughtMutantAndExitsWith0(t *testing.T) {
 	inDevModule(t)
 	var out strings.Builder
 	assert.Equal(t, 0, run([]string{"-break", "opengap", "-net", "script"}, &out), out.String())
@@ -17,7 +17,7 @@ func TestCaughtMutantPrintsARowAndExitsWith0(t *testing.T) {
 	assert.Contains(t, out.String(), "\nmutants: rules=1 nets=1 caught=1 missed=0 took=")
 }
 
-func TestMissedMutantIsReportedAndExitsWith1(t *testing.T) {
+func TestMutantsCommandReportsAMissedMutantAndExitsWith1(t *testing.T) {
 	inDevModule(t)
 	var out strings.Builder
 	assert.Equal(t, 1, run([]string{"-break", "attempt", "-seeds", "1"}, &out), out.String())
@@ -26,7 +26,7 @@ func TestMissedMutantIsReportedAndExitsWith1(t *testing.T) {
 	assert.Contains(t, out.String(), "\nmutants: rules=1 nets=1 caught=0 missed=1 took=")
 }
 
-func TestAnUnknownRuleExitsWith2(t *testing.T) {
+func TestMutantsCommandExitsWith2ForAnUnknownRuleName(t *testing.T) {
 	var out strings.Builder
 	assert.Equal(t, 2, run([]string{"-break", "gravity"}, &out))
 	assert.Contains(t, out.String(), `no rule is called "gravity"`)

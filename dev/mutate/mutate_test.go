@@ -93,7 +93,7 @@ func TestMutateReportsEveryMutantAndItsOutcome(t *testing.T) {
 	assert.Equal(t, "mutation: mutants=48 killed=43 endless=1 survived=5 unreached=3 explained=0 percent=89.6", lastLine(out))
 }
 
-func TestReportPrintsOnlyNewSurvivorsAndObsoleteEntries(t *testing.T) {
+func TestMutateReportsOnlyUnlistedSurvivorsAndListedMutantsThatAreKilled(t *testing.T) {
 	const boundaryOfBadly = "toy: Badly: boundary: n > 0 => n >= 0"
 	const boundaryOfWell = "toy: Well: boundary: a < b => a <= b"
 	code, out := mutateToy(t, "# why\nnobody asks with 0\n\n\t"+boundaryOfBadly+"\n\t"+boundaryOfWell+"\n", "-in", "Badly|Well|Never")
@@ -104,13 +104,13 @@ func TestReportPrintsOnlyNewSurvivorsAndObsoleteEntries(t *testing.T) {
 	assert.Equal(t, "mutation: mutants=11 killed=9 endless=0 survived=2 unreached=2 explained=1 percent=81.8", lastLine(out))
 }
 
-func TestMutateSucceedsWhenNinetyPercentAreDetected(t *testing.T) {
+func TestMutateSucceedsWhenNinetyPercentOfMutantsAreDetected(t *testing.T) {
 	code, out := mutateToy(t, "", "-in", "Well|Badly: boundary|Named")
 	assert.Zero(t, code)
 	assert.Equal(t, "mutation: mutants=10 killed=9 endless=0 survived=1 unreached=1 explained=0 percent=90.0", lastLine(out))
 }
 
-func TestMalformedSurvivorsFileIsRejected(t *testing.T) {
+func TestMutateRejectsAMalformedListOfSurvivingMutants(t *testing.T) {
 	for _, c := range []struct{ name, text string }{
 		{"no reason", "\ta: b\n"},
 		{"listed twice", "x\n\ta: b\ny\n\ta: b\n"},
@@ -122,14 +122,14 @@ func TestMalformedSurvivorsFileIsRejected(t *testing.T) {
 	}
 }
 
-func TestCheckedInSurvivorsFileParses(t *testing.T) {
+func TestCheckedInListOfSurvivingMutantsParses(t *testing.T) {
 	_, err := readSurvivors("survivors.txt")
 	assert.NoError(t, err)
 }
 
 // Text that is inserted around nodes nests correctly, even if the nodes start or end at the same
 // offset, or are adjacent.
-func TestEditsNest(t *testing.T) {
+func TestSourceEditsAroundSyntaxNodesNestCorrectly(t *testing.T) {
 	var e edits
 	wrap := func(at, until int, before, after string) {
 		e.add(edit{at: at, until: at, text: before})
@@ -144,7 +144,7 @@ func TestEditsNest(t *testing.T) {
 	assert.Equal(t, "<[(a),{b}]>|c|", string(e.apply([]byte("a+bc"))))
 }
 
-func TestTheCheapestTestsRunFirst(t *testing.T) {
+func TestMutateRunsTheCheapestTestsFirst(t *testing.T) {
 	reached, notReached := []byte{1}, []byte{0}
 	tests := []*test{{"A", 1, reached}, {"B", 2, notReached}, {"C", 3, reached}, {"D", 60e6, reached}, {"E", 80e6, reached}, {"F", 9e9, reached}}
 	var patterns []string

@@ -18,10 +18,10 @@ const loadBytesLimit = 2.0
 // loadResult is what BalanceByLoad costs and achieves in one group.
 type loadResult struct {
 	groupSize
-	ranks         int           // rates are 1/rank, with each rank drawn from 1 to ranks; 0 if idle
+	ranks         int           // each partition's message rate is proportional to 1/n, for a random n from 1 to ranks; 0 for an idle group
 	plan          time.Duration // the time of the slowest assignment
-	bytes         float64       // relative to the same group without the option
-	before, after float64       // the highest load, relative to a lower bound on it
+	bytes         float64       // the bytes written, relative to the same group without BalanceByLoad
+	before, after float64       // the result of loadGroup.peak before and after balancing
 	moves         int
 }
 
@@ -40,7 +40,7 @@ type meteredPartition struct {
 	meter extension.LoadMeter
 }
 
-// runLoad simulates a group from its start to its second snapshot, with and without the option.
+// runLoad simulates a group from its start to its second snapshot, with and without BalanceByLoad.
 func runLoad(c groupSize, ranks int, seed uint64) loadResult {
 	with, without := newLoadGroup(c, ranks, seed, true), newLoadGroup(c, ranks, seed, false)
 	r := &with.result
@@ -136,7 +136,8 @@ func (g *loadGroup) plan() (plan *policy.Plan) {
 	return plan
 }
 
-// peak divides the highest load by the mean, or by the largest partition if that is more.
+// peak returns the busiest member's load divided by a lower bound on it. That bound is the members'
+// mean load, or the load of the busiest partition if that is higher.
 func (g *loadGroup) peak() float64 {
 	var total, largest, highest int64
 	for _, id := range g.ids {

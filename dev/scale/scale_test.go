@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestTinyGridPrintsEveryMeasurement(t *testing.T) {
+func TestScaleCommandPrintsEveryMeasurementForTinyGroups(t *testing.T) {
 	var out strings.Builder
 	require.Equal(t, 0, run([]string{"-grid", "tiny"}, &out), out.String())
 	lines := strings.Split(strings.TrimSpace(out.String()), "\n")
@@ -23,7 +23,7 @@ func TestTinyGridPrintsEveryMeasurement(t *testing.T) {
 	assert.NotContains(t, out.String(), "exceeds the protocol's limits")
 }
 
-func TestSimulatedResultsAreDeterministicForASeed(t *testing.T) {
+func TestScaleResultsAreTheSameForTheSameSeed(t *testing.T) {
 	simulated := func(seed uint64) []int64 {
 		f := runRealGroup(groupSize{10, 100, 2}, seed)
 		var all []int64
@@ -36,7 +36,7 @@ func TestSimulatedResultsAreDeterministicForASeed(t *testing.T) {
 	assert.NotEqual(t, simulated(1), simulated(2))
 }
 
-func TestIdleGroupWritesOneSmallRecordPerMemberAndHeartbeat(t *testing.T) {
+func TestIdleMemberWritesOneSmallRecordPerHeartbeatInterval(t *testing.T) {
 	f := runRealGroup(groupSize{10, 100, 1}, 3)
 	assert.Zero(t, f.idle.records)
 	assert.InDelta(t, 1, f.idleRate(), 0.05)
@@ -49,7 +49,7 @@ func TestIdleGroupWritesOneSmallRecordPerMemberAndHeartbeat(t *testing.T) {
 	assert.Zero(t, f.graceDeploy.moves, "a worker that restarts within the grace period must get its own partitions back")
 }
 
-func TestSummaryReportsEachExceededLimit(t *testing.T) {
+func TestScaleSummaryReportsEachExceededLimit(t *testing.T) {
 	good := func() *results {
 		return &results{
 			scriptedGroups: []scriptedResult{
@@ -79,7 +79,7 @@ func TestSummaryReportsEachExceededLimit(t *testing.T) {
 	}
 }
 
-func TestCompareTimingsUsesTheShortestTimeOfEachVersion(t *testing.T) {
+func TestTimingComparisonUsesTheShortestTimeOfEachVersion(t *testing.T) {
 	var order string
 	version := func(name string, times ...float64) func() (timings, error) {
 		return func() (timings, error) {
@@ -104,7 +104,7 @@ func TestCompareTimingsUsesTheShortestTimeOfEachVersion(t *testing.T) {
 	assert.Equal(t, timings{"apply": 310, "plan": 2e6}, parseTimings("cpu: 1 2 GHz\nBenchmarkTimings-2 \t 1\t 310.0 apply\t 2000000 plan\nPASS\n"))
 }
 
-func TestParseGridAcceptsASizeAndRejectsInvalidOnes(t *testing.T) {
+func TestGridFlagAcceptsAGroupSizeAndRejectsInvalidOnes(t *testing.T) {
 	g, err := parseGrid("30x300x3")
 	require.NoError(t, err)
 	assert.Equal(t, []groupSize{{30, 300, 3}}, g.realGroups)

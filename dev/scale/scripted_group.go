@@ -224,7 +224,7 @@ func runScriptedGroup(c groupSize, seed uint64, quick bool) scriptedResult {
 		m.read(l.backlog[from:min(from+64, len(l.backlog))], int64(from), nil)
 	}
 	a.fullReplay = m.work.decode + m.work.apply
-	m.recs, m.events = nil, nil // a real process reads into one record
+	m.recs, m.events = nil, nil // free these buffers before measuring memory, because a real process reuses a single record
 	world := heap()
 	m.planner.Plan(m.log.World())
 	plan := heap()

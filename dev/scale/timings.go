@@ -20,7 +20,7 @@ const (
 // timings holds times in nanoseconds by name.
 type timings map[string]float64
 
-// keepShortest merges another measurement into t.
+// keepShortest merges another measurement into t, keeping the shorter time for each name.
 func (t timings) keepShortest(other timings) {
 	for name, ns := range other {
 		t[name] = min(cmp.Or(t[name], ns), ns)

@@ -44,7 +44,7 @@ type agent struct {
 	outdated     bool // the group uses a newer wire version, so the agent must not rejoin
 	leaseExpired bool // its lease deadline passed while it had claims, and has not been extended since
 
-	missedBoot      bool // the machine was suspended after its latest tick
+	missedBoot      bool // the machine was suspended after the agent's latest tick, so the agent has yet to read the boot clock
 	reclaimedParked bool // it has claimed partitions that were parked for its client ID
 
 	wrote       map[lease.Key]int64 // the epoch in its last Release of each partition, to detect repeated Releases
@@ -101,8 +101,8 @@ func (a *agent) step(events []lease.Event, now member.Now) {
 	}
 	for i := range events {
 		e := &events[i]
-		// Members can share records that the coordination topic has lost. They may then apply a
-		// takeover that the reference rejects.
+		// Several members may have read records that the coordination topic later lost. Those members
+		// may then apply a takeover that the reference world state rejects.
 		if a.sim.historyLost && e.Kind == lease.TakenOver {
 			a.sim.ref.takenOver[e.By] = true
 		}

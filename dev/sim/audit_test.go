@@ -100,7 +100,7 @@ func auditSeeds() uint64 {
 	return 120
 }
 
-func TestAuditFindsNothingInMembersRecords(t *testing.T) {
+func TestAuditReportsNoViolationIfOnlyMembersWriteRecords(t *testing.T) {
 	var records, judgedRecords atomic.Int64
 	eachSeed(500_000, auditSeeds(), func(seed uint64) {
 		s, es := groupRecordsOfRun(t, seed, true)
@@ -120,7 +120,7 @@ func TestAuditFindsNothingInMembersRecords(t *testing.T) {
 
 // With injected records in the coordination topic, every finding must be about an injected record,
 // never about a member's.
-func TestAuditReportsOnlyInjectedRecords(t *testing.T) {
+func TestAuditReportsOnlyRecordsInjectedByNonMembers(t *testing.T) {
 	var mu sync.Mutex
 	kinds := map[string]int{}
 	eachSeed(600_000, max(auditSeeds(), 80), func(seed uint64) { // fewer seeds do not produce every kind of foreign record

@@ -9,9 +9,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
-// TestEveryBrokenRuleIsCaught switches off one protocol rule at a time, and expects a violation. That
+// TestEveryBrokenRuleIsCaughtByTheSimulator switches off one protocol rule at a time, and expects a violation. That
 // shows that the simulator's checks can fail.
-func TestEveryBrokenRuleIsCaught(t *testing.T) {
+func TestEveryBrokenRuleIsCaughtByTheSimulator(t *testing.T) {
 	for _, r := range mutants.For(mutants.Simulator) {
 		t.Run(r.String(), func(t *testing.T) {
 			t.Cleanup(func() { rule.Break(rule.None) })

@@ -296,7 +296,7 @@ func (s *simulation) checkOffsetChange(e *entry, was, is *progressRow) {
 		s.fail("S6", "@%d: %s does not hold %s, but changed its committed offset", e.offset, s.authorOf(e), keyString(is.key))
 	}
 	t := s.data[is.key.Topic]
-	if t == nil || e.origin.by == nil || s.historyLost && e.origin.historyDiffers { // in the last case, the author knows other offsets than the reference
+	if t == nil || e.origin.by == nil || s.historyLost && e.origin.historyDiffers { // in the last case, the author has read lost records, so its committed offsets may differ from the reference's
 		return
 	}
 	part := t.parts[is.key.Partition]

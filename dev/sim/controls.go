@@ -68,7 +68,7 @@ func (s *simulation) trackControls(e *entry) {
 	in, d := w.Instance(e.rec.Instance), &e.rec.Directive
 	if d.Kind == extension.Acknowledge && o.last(d.Next, ofClient(in.Client)).Kind == extension.Drain {
 		s.table.branch(drainedBranch)
-		if len(in.Interests) > 0 && !s.ref.resurrected[in.ID] { // a resurrected instance is the exception of S7
+		if len(in.Interests) > 0 && !s.ref.resurrected[in.ID] { // S7 exempts an ended instance that a late duplicate of its Join has created again
 			s.fail("S8", "@%d: %s acknowledges its drain, but still has subscriptions", e.offset, s.authorOf(e))
 		}
 	}

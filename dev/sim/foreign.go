@@ -180,8 +180,9 @@ func (s *simulation) lateCopy() bool {
 	return true
 }
 
-// injectWrongHash has a tool write a heartbeat with a wrong rolling hash. Each process that reads it
-// rereads the coordination topic, and finds that its own hash is correct.
+// injectWrongHash appends a heartbeat with a wrong rolling hash, in the name of a new instance. Each
+// process that reads the heartbeat rereads the coordination topic, and finds that its own hash is
+// correct.
 func (s *simulation) injectWrongHash() bool {
 	if s.ref.world.Last() < 0 {
 		return false
@@ -192,8 +193,8 @@ func (s *simulation) injectWrongHash() bool {
 	return true
 }
 
-// newTool joins an instance that has no process and no subscriptions. It never renews on its own, so it
-// is eventually evicted.
+// newTool writes the Join of a "tool": an instance that has no process and no subscriptions. A tool
+// never renews on its own, so it is eventually evicted.
 func (s *simulation) newTool(client string) lease.InstanceID {
 	id := lease.InstanceID(s.randomID())
 	s.tools++
@@ -205,8 +206,9 @@ func (s *simulation) newTool(client string) lease.InstanceID {
 	return id
 }
 
-// useTool joins a tool that writes what an outdated or misbehaving member might write. Most of those
-// records must be rejected. Claims of free partitions, for example, are valid.
+// useTool adds an instance without a process (see newTool), which writes what an outdated or
+// misbehaving member might write. Most of those records must be rejected, but some are valid, such as
+// Claims of free partitions.
 func (s *simulation) useTool() bool {
 	w := s.ref.world
 	t := pick(s, s.topics)

@@ -51,7 +51,7 @@ func (s *simulation) setUpNeighbour() (afterFaults func()) {
 	}
 	n.cursor, n.window, n.loss = s.log.start, 50<<s.rng.IntN(5), pick(s, []float64{0, 0.5, 0.95})
 	n.indexer = search.NewIndexer(topicID, &s.log, n.cursor)
-	s.weights[retentionFault] /= 10 // a gap needs a base before it, which retention would remove
+	s.weights[retentionFault] /= 10 // make retention rare: a search can skip offsets only if there is a base before them, which retention would remove
 	s.neighbourWrites()
 	s.every(3*time.Second, s.neighbourWrites)
 	return func() { s.fallSilent(1 + s.rng.IntN(3)) }
@@ -130,8 +130,8 @@ func (s *simulation) fallSilent(times int) {
 }
 
 // jumpBrokerClock advances the broker's clock by hours. It declines if that could make a valid lease
-// look expired, either to a process that waits for a base (rule a) or to a search that meets a wrong
-// index. The protocol assumes that neither happens.
+// look expired, either to a process that waits for a base (rule a in docs/contributing/protocol.md §7)
+// or to a search that meets a wrong index. The protocol assumes that neither happens.
 func (s *simulation) jumpBrokerClock() bool {
 	if e := s.log.before(s.log.end()); e != nil && s.now-e.real-s.outageTimeSince(e.real) < lease.MaxTTL {
 		for _, p := range s.procs {

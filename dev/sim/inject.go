@@ -72,7 +72,7 @@ func (s *simulation) injectFreeze(k faultKind) bool {
 		p.markFaultyUntil(s.now + s.ttl)
 	case wallBackFault:
 		if p.suspensionUnread() {
-			return false // the same exception, with the suspension before the clock step
+			return false // a backward step of the wall clock would hide the recent suspension (exception 3 of S3)
 		}
 		p.clock.wall -= s.between(0, 10*time.Minute)
 		p.wallSetBackAt = s.now

@@ -25,14 +25,14 @@ type moveCount struct {
 	plan      *policy.Plan
 	targets   map[lease.Key]lease.InstanceID
 	changes   []change
-	unblocked int64 // the moves that the latest Release added to the assignment just by renewing its author
+	unblocked int64 // the moves that the latest Release added to the assignment just by showing that its author is alive
 }
 
 // change is a record that changed the assignment, other than by completing its own moves.
 type change struct {
 	offset int64
 	known  lease.InstanceID // the member that could foresee the change: the author, if the record is a Release that only moves partitions
-	readTo int64            // how far that member had read; its other decisions at this offset could not foresee the change
+	readTo int64            // how far that member had read; other records that it wrote from the same offset could not allow for the change
 }
 
 // changedSince reports whether the assignment has changed after an offset in a way that member id could not foresee.
@@ -119,8 +119,9 @@ func madeRoomFor(a *agent, newMoves []policy.Move) (moves int64) {
 	return moves
 }
 
-// waitingAt counts the new moves from a member that has just reached its maximum. An assignment omits a
-// move whose target has no room, until the holder is full too and has to free the partition.
+// waitingAt counts the new moves away from a member that has just reached its maximum. An assignment
+// omits a move while its target has no room. The move appears once the current holder is full too, and
+// so has to free the partition.
 func waitingAt(receiver lease.InstanceID, newMoves []policy.Move) (moves int64) {
 	for _, mv := range newMoves {
 		if mv.From == receiver && mv.Indirect && !mv.Forced {
@@ -150,7 +151,7 @@ func (s *simulation) noteMoves(e *entry) {
 			continue // the owner had to give this partition up, so it does not count as a move
 		}
 		if c.targets[ev.Key] != ev.Instance && slices.Contains(c.plan.Overflow(e.rec.Instance), ev.Key) {
-			continue // nor does a partition above the owner's maximum, which the assignment would have moved later
+			continue // a partition above the owner's maximum does not count either, because the assignment would have moved it later
 		}
 		moved, receiver = true, ev.Instance
 		pinned = pinned || slices.Contains(s.ref.world.Instance(ev.Instance).Pinned, ev.Key) || s.addsFixedLoad(ev.Key)
@@ -179,8 +180,9 @@ func (s *simulation) noteMoves(e *entry) {
 	}
 	switch {
 	case !moved && freed:
-		// Partitions that are freed for a swap leave the assignment's moves without being counted, and
-		// make room as a handover does.
+		// The record freed partitions so that members can swap them. Their moves leave the assignment
+		// without counting as handovers. Like a handover, though, they give the author room for new
+		// moves.
 		s.live.MovesBound += max(c.pending-before, madeRoomFor(e.origin.by, newMoves))
 	case !moved:
 		s.live.MovesBound += max(0, c.pending-before)
@@ -394,8 +396,8 @@ func (s *simulation) hasDuplicateClients(w *lease.World) bool {
 	return false
 }
 
-// holdsUnsubscribedReclaim reports whether a member that has claimed its parked partitions holds one
-// that it does not subscribe to.
+// holdsUnsubscribedReclaim reports whether any member that has reclaimed parked partitions holds a
+// partition that it does not subscribe to.
 func (s *simulation) holdsUnsubscribedReclaim(w *lease.World) bool {
 	for k, l := range w.Leases() {
 		if a := s.byID[l.Instance]; a != nil && a.reclaimedParked && !a.subscribesToKey(k) {

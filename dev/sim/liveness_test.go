@@ -28,7 +28,7 @@ func runWithoutFaults(seed uint64, after func(s *simulation)) *simulation {
 
 // The test freezes a process after the faults have ended. Its partitions pass to the others, but the
 // process itself never recovers. L1 must fail as soon as the time bound has passed.
-func TestLivenessCheckFailsAtBoundForFrozenProcess(t *testing.T) {
+func TestLivenessCheckFailsOnTimeIfAProcessStaysFrozen(t *testing.T) {
 	s := runWithoutFaults(1, func(s *simulation) {
 		p := s.alive()[0]
 		p.freeze(time.Hour, false)
@@ -43,7 +43,7 @@ func TestLivenessCheckFailsAtBoundForFrozenProcess(t *testing.T) {
 
 // The test makes a member of a settled group hand over a partition, as if it had computed a different
 // assignment from the others.
-func TestLivenessCheckDetectsUnneededMove(t *testing.T) {
+func TestLivenessCheckDetectsAnUnneededHandover(t *testing.T) {
 	s := runWithoutFaults(1, func(s *simulation) {
 		s.after(s.ttl, func() {
 			for k, l := range s.ref.world.Leases() {
@@ -69,7 +69,7 @@ func TestLivenessCheckDetectsUnneededMove(t *testing.T) {
 
 // Each of these must raise the time bounds: a longer TTL, a longer drain timeout, a pending change of
 // subscriptions, and a process without a world state.
-func TestLivenessBoundsGrowWithScenario(t *testing.T) {
+func TestLivenessTimeLimitsGrowWithTTLDrainTimeoutAndPendingWork(t *testing.T) {
 	bounds := func(change func(s *simulation)) (time.Duration, time.Duration) {
 		s := newSimulation(Config{Schedule: Schedule{Seed: 3}.with(members, 3).with(numFaults, 0).with(ttlMillis, 2000)})
 		s.setUp()

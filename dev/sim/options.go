@@ -94,8 +94,9 @@ func (p *process) currentPlan() *policy.Plan {
 	return p.planner.PlanWith(p.log.World(), p.log.Extension())
 }
 
-// checkSets fails if two members deliver the same partition number of co-partitioned topics, or
-// one delivers from part of a set (S9). It does not ask the planner which topics those are.
+// checkSets fails if two members deliver the same partition number of co-partitioned topics, or if a
+// member delivers from a co-partitioned set that it holds only in part (S9). The check does not rely on
+// policy.Planner to say which topics are co-partitioned.
 func (s *simulation) checkSets(a *agent) {
 	if s.options&lease.CoPartition == 0 || len(a.deliverable) == 0 || !a.seesAllCoPartitioned() {
 		return

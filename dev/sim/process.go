@@ -34,7 +34,7 @@ type process struct {
 	configs []agentConfig // the agents to create at each start
 
 	phase         phase
-	run           int // counts its starts; events of an earlier run are dropped
+	run           int // counts the process's starts; events scheduled before the latest start are dropped
 	frozen        bool
 	suspended     bool // frozen, with its monotonic clock stopped too
 	frozeAt       time.Duration

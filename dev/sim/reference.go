@@ -182,7 +182,8 @@ func eventStrings(events []lease.Event, names map[lease.InstanceID]string) strin
 	return b.String()
 }
 
-// noteClaim counts what kind of Claim this is: by the first member in turn, by a later one, or by a greedy one.
+// noteClaim counts a Claim in the coverage table by its kind: whether its author was first in line for
+// the partition, later in line, or a greedy member.
 func (s *simulation) noteClaim(plan *policy.Plan, rec *lease.Record) {
 	if len(rec.Claim.Keys) > 1 {
 		s.table.branch(claimManyBranch)
@@ -385,7 +386,7 @@ func (s *simulation) compareBase(p *process, from int64) {
 // compareWorlds checks that a process's world state after a record equals the reference's after the
 // same records (S1).
 func (s *simulation) compareWorlds(p *process, e *entry) {
-	if e.void && e.rec.Kind == lease.KindProbe { // a gap's author reads this Probe with the new history, and other processes with the old one
+	if e.void && e.rec.Kind == lease.KindProbe { // a gap has removed this Probe: the gap's author applies it to the new history, but other processes to the old one
 		return
 	}
 	if p.chain != e.chain {

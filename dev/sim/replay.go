@@ -25,8 +25,9 @@ type replayModel struct {
 	retryBy   time.Duration // the time by which the last of those reports must have been written again
 }
 
-// maxOvertaken is how many overtaken reports delay the check of L4. The network reorders records even without faults, and
-// a heartbeat that is written together with a report overtakes it at most half of the time.
+// maxOvertaken limits how often the check of L4 is postponed because a later record overtook a report
+// of replay outcomes. The network reorders records even without faults. A heartbeat that is written
+// together with a report overtakes it at most half of the time.
 const maxOvertaken = 64
 
 func (s *simulation) setUpReplays() {

@@ -95,7 +95,7 @@ func (s *simulation) skipOffsets() bool {
 		return false
 	}
 	if p := s.victim(); p != nil && s.chance(0.3) {
-		p.freeze(s.between(s.ttl, 3*s.ttl), false) // it wakes up after those records
+		p.freeze(s.between(s.ttl, 3*s.ttl), false) // the process wakes up after the other groups' records were written
 		s.after(s.between(s.ttl, 2*s.ttl), s.skip)
 		return true
 	}

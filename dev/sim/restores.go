@@ -47,9 +47,9 @@ func (a *agent) followRestores(now member.Now) {
 	}
 }
 
-// skippedAt returns the offset in the coordination topic as of which a skipped message counts as
-// finished. Unless an ordinary Seek has followed the skip, it stays valid after Seeks that restore a
-// stored offset.
+// skippedAt returns the offset in the coordination topic from which a skipped message counts as
+// finished. A skip stays valid across Seeks that only restore a stored offset, but not once an ordinary
+// Seek has followed it.
 func (p *partition) skippedAt(skip extension.Control) int64 {
 	if skip.At < p.lastOrdinarySeek {
 		return skip.At

@@ -6,8 +6,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
-// reversals counts, for each partition, the consecutive handovers that the assignment required and then
-// required to be undone.
+// reversals counts, for each partition, how many times in a row the assignment has required a handover
+// and then required the partition to move straight back.
 type reversals map[lease.Key]int
 
 // checkReversals fails if, for the second time in a row, the assignment after a Release moves the

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestScheduleRoundTrip(t *testing.T) {
+func TestSimulatorScheduleRoundTripsThroughText(t *testing.T) {
 	for _, text := range []string{"0", "7331", "7331,members=30", "1,keys=400,often=freeze,often2=terminate-true,fork=3,forkto=9"} {
 		sc, err := ParseSchedule(text)
 		require.NoError(t, err)
@@ -31,7 +31,7 @@ func TestScheduleRoundTrip(t *testing.T) {
 	}
 }
 
-func TestFaultLabelsAreUnique(t *testing.T) {
+func TestSimulatedFaultsHaveUniqueLabels(t *testing.T) {
 	seen := map[string]bool{}
 	for k := range timedFaults {
 		assert.False(t, seen[faultLabel(k)], faultLabel(k))
@@ -41,7 +41,7 @@ func TestFaultLabelsAreUnique(t *testing.T) {
 }
 
 // With one parameter overridden, the same seed must draw the same values for all the others.
-func TestScheduleSettingChangesOnlyItsParameter(t *testing.T) {
+func TestOverridingOneSimulatorParameterLeavesTheOthersUnchanged(t *testing.T) {
 	for seed := range uint64(50) {
 		plain := newSimulation(Config{Schedule: Schedule{Seed: seed}})
 		plain.choose()
@@ -55,7 +55,7 @@ func TestScheduleSettingChangesOnlyItsParameter(t *testing.T) {
 
 // The "fork" setting switches to another random stream at a given fault. The run must start as before,
 // and then differ.
-func TestScheduleForkKeepsStartOfRun(t *testing.T) {
+func TestSwitchingTheRandomStreamMidRunChangesOnlyLaterEvents(t *testing.T) {
 	traced := func(sc Schedule) (lines []string) {
 		Run(Config{Schedule: sc, Trace: func(line string) { lines = append(lines, line) }})
 		return lines
@@ -70,7 +70,7 @@ func TestScheduleForkKeepsStartOfRun(t *testing.T) {
 	assert.NotEqual(t, plain, forked)
 }
 
-func TestMutatedScheduleAlwaysHasSettings(t *testing.T) {
+func TestMutatingASimulatorScheduleAlwaysOverridesAParameter(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for seed := range uint64(200) {
 		assert.NotEmpty(t, Schedule{Seed: seed}.Mutate(rng, Schedule{Seed: seed + 1}).Set, "seed %d", seed)

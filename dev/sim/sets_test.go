@@ -7,11 +7,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Each seed must pass at the current feature level, and must break L2 with the assignment of level 5,
-// which remains in use beside older members. That failure shows that the seed still reaches its
-// scenario. If a change to the simulator ends that, find another seed that fails in the same way with
-// "go -C dev run ./sim/run -level 5 -all".
-func TestCoPartitionedSetsSettleUnlikeAtLevel5(t *testing.T) {
+// Each seed must pass at the current feature level. With the assignment rules of feature level 5, which
+// groups with older members still use, it must violate L2 (the assignment converges). That failure
+// shows that the seed still produces its scenario. If it stops doing so after a change to the
+// simulator, find another seed that fails in the same way with "go -C dev run ./sim/run -level 5 -all".
+func TestCoPartitionAssignmentConvergesForSeedsThatFailAtFeatureLevel5(t *testing.T) {
 	for _, c := range []struct {
 		seed              uint64
 		scenario, symptom string

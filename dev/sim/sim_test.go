@@ -42,8 +42,8 @@ func requireNoViolation(t *testing.T, results []Result) {
 	}
 }
 
-// TestEveryInvariantHolds runs a small, fixed set of seeds. "make sim" runs more.
-func TestEveryInvariantHolds(t *testing.T) {
+// TestEveryProtocolInvariantHoldsUnderSimulatedFaults runs a small, fixed set of seeds. "make sim" runs more.
+func TestEveryProtocolInvariantHoldsUnderSimulatedFaults(t *testing.T) {
 	seeds := uint64(400)
 	if raceEnabled || testing.Short() {
 		seeds = 40
@@ -58,9 +58,10 @@ func TestEveryInvariantHolds(t *testing.T) {
 	assert.Less(t, len(table.Zeros()), rows/4, "even these few seeds must reach three quarters of the coverage table's rows; missing: %v", table.Zeros())
 }
 
-// The test runs the mix of faults that is meant for each broken rule, but with all rules intact. That
-// shows that the violations in TestEveryBrokenRuleIsCaught come from the broken rule, not from the mix.
-func TestBrokenRuleFaultMixesPassWithRulesIntact(t *testing.T) {
+// For each protocol rule that can be switched off, the simulator has a mix of faults that exposes the
+// resulting bug. The test runs each mix with all rules intact. That shows that the violations in
+// TestEveryBrokenRuleIsCaughtByTheSimulator come from the broken rule, not from the mix.
+func TestFaultsThatExposeBrokenRulesAreHarmlessWithTheRulesIntact(t *testing.T) {
 	seeds := uint64(6)
 	if raceEnabled || testing.Short() {
 		seeds = 1
@@ -70,7 +71,7 @@ func TestBrokenRuleFaultMixesPassWithRulesIntact(t *testing.T) {
 	}
 }
 
-func TestSameSeedSameResult(t *testing.T) {
+func TestSimulatorReturnsTheSameResultForTheSameSeed(t *testing.T) {
 	traced := func(seed uint64) (Result, uint64, int) {
 		h := fnv.New64a()
 		lines := 0
@@ -117,7 +118,7 @@ var regressionSeeds = []struct {
 	{102705, "a fencing token that stemmed from a lost record was compared with later tokens, although lost records are an exception of S3"},
 }
 
-func TestRegressionSeeds(t *testing.T) {
+func TestSeedsThatOnceFoundBugsBreakNoInvariant(t *testing.T) {
 	for _, f := range regressionSeeds {
 		res := Run(Config{Schedule: Schedule{Seed: f.seed}})
 		assert.Nil(t, res.Violation, "seed %d: %s", f.seed, f.cause)
@@ -141,7 +142,7 @@ var regressionSchedules = map[string]string{
 	"5292808,pace=2,often=log-loses-its-tail,fork=5,forkto=73863": "the only member waited forever for a heartbeat that the brokers had acknowledged and then lost",
 }
 
-func TestRegressionSchedules(t *testing.T) {
+func TestSimulatorSchedulesThatOnceFoundBugsBreakNoInvariant(t *testing.T) {
 	for text, cause := range regressionSchedules {
 		schedule, err := ParseSchedule(text)
 		require.NoError(t, err)
@@ -149,7 +150,7 @@ func TestRegressionSchedules(t *testing.T) {
 	}
 }
 
-func TestCoverageTableRowsHaveUniqueNames(t *testing.T) {
+func TestSimulatorCoverageTableRowsHaveUniqueNames(t *testing.T) {
 	seen := map[string]bool{}
 	for i := range rows {
 		name := rowName(i)
@@ -160,7 +161,7 @@ func TestCoverageTableRowsHaveUniqueNames(t *testing.T) {
 }
 
 // The test compares the queue's order with that of a stable sort.
-func TestEventQueuePopsInTimeOrder(t *testing.T) {
+func TestSimulatorEventQueuePopsInTimeOrder(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 200 {
 		var q queue
@@ -181,7 +182,7 @@ func TestEventQueuePopsInTimeOrder(t *testing.T) {
 	}
 }
 
-func TestMonotonicClockStopsWhileSuspended(t *testing.T) {
+func TestSimulatedMonotonicClockStopsWhileTheMachineIsSuspended(t *testing.T) {
 	c := clock{rate: 1.05, mono: time.Hour, wall: 2 * time.Hour, boot: 3 * time.Hour}
 	before := c.at(10*time.Second, true)
 	c.suspended += 5 * time.Second

@@ -103,7 +103,9 @@ func (p *process) tickBaseWaiter() {
 	records, wake := p.baseWaiter.Tick(p.nowClocks().Mono, p.tokenBase())
 	for _, rec := range records {
 		if rec.Kind == lease.KindBase {
-			// Rule a (the last record is an hour old) applies immediately. Rule b (silence) takes the maximum TTL.
+			// Tell apart the two rules that allow a Base (docs/contributing/protocol.md §7). Rule a
+			// (the last record is an hour old) applies immediately. Rule b (the group is silent) takes
+			// the maximum TTL.
 			if s.now-p.firstProbeAt > lease.MaxTTL*9/10 {
 				s.table.branch(baseAfterSilenceBranch)
 			} else {

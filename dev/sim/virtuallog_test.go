@@ -13,7 +13,7 @@ func offsets(es []*entry) (list []int64) {
 	return list
 }
 
-func TestVirtualLogReadsAndTruncatesAcrossOffsetHoles(t *testing.T) {
+func TestSimulatedTopicReadsAndTruncatesAcrossMissingOffsets(t *testing.T) {
 	l := virtualLog{first: 10, start: 10, next: 10}
 	for range 3 {
 		l.add(&entry{group: true})
@@ -49,7 +49,7 @@ func TestVirtualLogReadsAndTruncatesAcrossOffsetHoles(t *testing.T) {
 
 // Once an ended instance is forgotten, a duplicate of its Join creates it again. That instance must be
 // evicted, and no agent may deliver under its leases.
-func TestForgottenInstanceIsResurrectedAndEvicted(t *testing.T) {
+func TestEndedInstanceRecreatedByALateDuplicateJoinIsEvicted(t *testing.T) {
 	var table Table
 	for seed := uint64(1); seed <= 400 && table.Count[branchRows+int(resurrectedEvictedBranch)] == 0; seed++ {
 		res := Run(Config{Schedule: Schedule{Seed: seed}.with(often1, int(skipFault)+1).with(often2, int(crashFault)+1).with(numFaults, 8)})

@@ -13,7 +13,7 @@ import (
 
 // Replaying a counterexample's script without the search's interned states must cause the same
 // violation. With the rule intact, it must cause none.
-func TestBrokenRuleCounterexampleReplays(t *testing.T) {
+func TestCounterexampleForABrokenRuleReproducesTheViolation(t *testing.T) {
 	t.Cleanup(func() { rule.Break(rule.None) })
 	for r, config := range map[rule.Rule]string{rule.EvictEarly: "three", rule.BaseWait: "base", rule.ReleaseGate: "leave", rule.Started: "unread"} {
 		rule.Break(r)

@@ -13,7 +13,7 @@ import (
 )
 
 // The test explores only the first few thousand states of each configuration. "make explore" covers all of them.
-func TestSearchFindsNoViolationInFirstStates(t *testing.T) {
+func TestExplorerFindsNoViolationInTheFirstFewThousandStates(t *testing.T) {
 	states := 5000
 	if testing.Short() {
 		states = 1000
@@ -30,9 +30,9 @@ func TestSearchFindsNoViolationInFirstStates(t *testing.T) {
 	}
 }
 
-// TestInterningChangesNothing takes the same random walk twice: with interned process states, as the
+// TestExplorerBehavesTheSameWithAndWithoutStateInterning takes the same random walk twice: with interned process states, as the
 // search does, and without. Both walks must offer the same actions, and allow the same deliveries.
-func TestInterningChangesNothing(t *testing.T) {
+func TestExplorerBehavesTheSameWithAndWithoutStateInterning(t *testing.T) {
 	for i := range Configs {
 		c := &Configs[i]
 		if len(c.Authors) > 0 {
@@ -88,7 +88,7 @@ func linesOf(sp *space, s *state, actions []action) []string {
 	return lines
 }
 
-func TestVisitedSetAddsEachStateOnce(t *testing.T) {
+func TestExplorerAddsEachStateToItsVisitedSetOnce(t *testing.T) {
 	tr := newVisitedSet(state{})
 	assert.False(t, tr.add(&state{}, 0, action{}))
 	for i := range int32(200_000) {
@@ -110,7 +110,7 @@ func TestVisitedSetAddsEachStateOnce(t *testing.T) {
 	assert.NotEqual(t, full.hash(), other.hash())
 }
 
-func TestRecordsInFlightAreSortedAndUnique(t *testing.T) {
+func TestExplorerKeepsRecordsInFlightSortedAndUnique(t *testing.T) {
 	var s state
 	require.True(t, s.addInFlight([]int32{5, 3, 9, 3}))
 	assert.Equal(t, []int32{3, 5, 9}, s.inFlight[:s.n])
@@ -122,7 +122,7 @@ func TestRecordsInFlightAreSortedAndUnique(t *testing.T) {
 	assert.False(t, s.addInFlight([]int32{1000}), "adding a record beyond the limit must fail")
 }
 
-func TestReplayFollowsPrintedScript(t *testing.T) {
+func TestExplorerReplaysAScriptThatItPrinted(t *testing.T) {
 	c := Named("balance")
 	sp := newSpace(c)
 	s, err := sp.setUp()
@@ -150,7 +150,7 @@ func TestReplayFollowsPrintedScript(t *testing.T) {
 	assert.Equal(t, strings.Split(strings.TrimSpace(script), "\n"), trace[len(trace)-len(path):])
 }
 
-func TestReplayRejectsInvalidScript(t *testing.T) {
+func TestExplorerRefusesToReplayAnInvalidScript(t *testing.T) {
 	for _, c := range []struct{ script, says string }{
 		{"jump", "no such action"},
 		{"read", "missing argument"},
@@ -174,7 +174,7 @@ func TestReplayRejectsInvalidScript(t *testing.T) {
 }
 
 // The test gives checkRecord pairs of world states that World.Apply would never produce from the record.
-func TestCheckRecordDetectsIllegalChanges(t *testing.T) {
+func TestExplorerDetectsIllegalWorldStateChanges(t *testing.T) {
 	world := func(records ...lease.Record) *lease.World {
 		w := lease.NewWorld(topicID)
 		for i := range records {
@@ -219,7 +219,7 @@ var regressionScripts = []struct{ config, cause, script string }{
 		advance`},
 }
 
-func TestRegressionScripts(t *testing.T) {
+func TestExplorerScriptsThatOnceFailedBreakNoInvariant(t *testing.T) {
 	for _, f := range regressionScripts {
 		c := *Named(f.config)
 		c.Setup = "start a\nfair 250ms\nstart b\nfair 500ms\ntake a t/0"

@@ -146,7 +146,7 @@ func (sp *space) deliverableKeys(proc int, id int32, age uint8) mask {
 	return h
 }
 
-// newInstance creates the process's next instance, on top of the records that the process has read.
+// newInstance creates the process's next instance, which starts from the records that the process has read.
 func (sp *space) newInstance(proc int, l *procState, instances uint8) (*procState, member.Output) {
 	p := &sp.cfg.Procs[proc]
 	l = &procState{node: l.node, shared: l.shared, now: l.now, lateMessage: l.lateMessage, written: l.written, instances: instances}

@@ -15,7 +15,7 @@ import (
 // result is one line of the results file, which sums up one run of the command.
 type result struct {
 	date, commit       string
-	first, last        uint64 // the range of plain seeds; mutated schedules reuse those or draw random ones
+	first, last        uint64 // the range of seeds that ran unmodified; mutated schedules reuse those seeds or draw random ones
 	schedules, mutated int64
 	steps              int64
 	violations, zeros  int

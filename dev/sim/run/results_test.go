@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestResultLineRoundTrip(t *testing.T) {
+func TestResultsFileLineRoundTrips(t *testing.T) {
 	for _, failed := range []string{"", "77,members=3"} {
 		r := result{"2026-01-02T03:04:05Z", "0123456789ab-dirty", 5, 104, 200, 100, 12345, 0, 1, 999, 90 * time.Second, failed}
 		read, err := parseResult(r.String())
@@ -23,7 +23,7 @@ func TestResultLineRoundTrip(t *testing.T) {
 	assert.Error(t, err)
 }
 
-func TestResultsSumCountsEachSeedOnce(t *testing.T) {
+func TestResultsFileTotalsCountEachSeedOnce(t *testing.T) {
 	rs := results{
 		{commit: "a", first: 1, last: 100, schedules: 200, mutated: 100, steps: 10},
 		{commit: "a-dirty", first: 51, last: 150, schedules: 200, mutated: 100, steps: 10},
@@ -36,7 +36,7 @@ func TestResultsSumCountsEachSeedOnce(t *testing.T) {
 
 // The test runs a few schedules twice with a results file. A third run, without the file and in one
 // goroutine, must print the same summary as the first.
-func TestResultsFileRecordsRunAndResumesAfterIt(t *testing.T) {
+func TestSimulatorAppendsToTheResultsFileAndResumesAtTheNextSeed(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "results.txt")
 	require.NoError(t, os.WriteFile(file, []byte("# what this is\n\n"), 0o644))
 	line := func(args ...string) string {

@@ -10,7 +10,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
-func TestBrokenRulesAreCaught(t *testing.T) {
+func TestEachBrokenExactlyOnceRuleLosesOrRepeatsOutput(t *testing.T) {
 	for r, want := range map[rule.Rule]string{
 		rule.TxnHeartbeat: "repeated output", rule.TxnCheck: "repeated output", rule.Stable: "repeated output", rule.Reload: "repeated output",
 		rule.SeekMark: "lost output", rule.LostMark: "lost output",

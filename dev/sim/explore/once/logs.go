@@ -19,8 +19,8 @@ type change uint8
 
 const (
 	newOwner    change = iota // the owner is evicted, and a new instance joins and claims the partition
-	seek                      // the member at feature level 4 seeks to the start
-	oldSnapshot               // that member announces a snapshot, which lacks the seek marks (the offsets of the latest Seeks)
+	seek                      // an older member, at feature level 4, seeks to the start of the partition
+	oldSnapshot               // the older member announces a snapshot, which lacks the seek marks (the offsets of the latest Seeks)
 )
 
 // log is the state that a reader has derived from the coordination topic.

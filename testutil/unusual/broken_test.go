@@ -8,8 +8,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
-// With the rule broken, a worker stops reading the coordination topic at an empty Fetch response. That
-// must show up as overlapping owners in the delivery logs.
+// This test deliberately breaks a protocol rule, so that a worker stops reading the coordination topic
+// at an empty Fetch response. The delivery logs must then show overlapping owners.
 func TestBrokenRules(t *testing.T) {
 	t.Run(rule.EmptyFetch.String(), func(t *testing.T) {
 		rule.Break(rule.EmptyFetch)

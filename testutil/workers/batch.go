@@ -11,7 +11,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// These ways to read use Consumer.RunBatch, for the chaos test.
+// These values of Reading make a worker use Consumer.RunBatch. The chaos test uses them.
 const (
 	runBatch            Reading = "run-batch"
 	runBatchByPartition Reading = "run-batch-by-partition"
@@ -159,7 +159,8 @@ func (h *handler) startBatch(ms []*marshal.Message, replayed bool) (runs []keyRu
 	return runs, fresh, nil
 }
 
-// batchKey returns the state of a message's key. A token can outlive a topic, but a context cannot.
+// batchKey returns the state of a message's key. The state is kept per message context, because
+// re-creating the topic ends that context but may keep the fencing token.
 func (c *claimState) batchKey(msg *marshal.Message) *batchKey {
 	if c.batchKeys[msg.Context()] == nil {
 		c.batchKeys[msg.Context()] = new([keysPerPartition]batchKey)

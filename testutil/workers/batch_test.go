@@ -13,7 +13,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestBatchKeyDetectsKeyOrderViolations(t *testing.T) {
+func TestRunBatchWorkerDetectsKeyOrderViolations(t *testing.T) {
 	for name, c := range map[string]struct { // after a batch of 0, 1 and 8, in which 1 failed
 		offsets         []int64
 		running, replay bool

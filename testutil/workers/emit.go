@@ -9,8 +9,8 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-// These ways to read emit one output for each message, for the tests of exactly-once processing. They
-// write no delivery log, because the outputs are the evidence.
+// These values of Reading make a worker emit one output for each message, for the tests of exactly-once
+// processing. Such a worker writes no delivery log, because the tests check its outputs.
 //
 // The output goes to the topic <topic>-out. It has the message's key, and the value
 // "<partition> <offset> <value>". Poison is the key whose messages always fail.

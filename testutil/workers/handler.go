@@ -52,8 +52,9 @@ type keyState struct {
 	finished bool
 }
 
-// start returns an error if the previous message should have come later, or finished first. A replayed
-// message may be older than the previous one, and does not count as the key's latest.
+// start records that a message of this key has started. It returns an error if the key's previous
+// message is unfinished, or does not have a lower offset. A replayed message may be older than the
+// previous one, and does not count as the key's latest.
 func (k *keyState) start(ctx context.Context, offset int64, replayed bool) error {
 	current := k.ctx != nil && k.ctx.Err() == nil
 	if current && (offset <= k.offset && !replayed || !k.finished) {
@@ -111,8 +112,9 @@ func (h *handler) withClaim(msg *marshal.Message, f func(*claimState)) {
 	f(c)
 }
 
-// key also records when the message was queued. Run checks the lease between then and the first
-// attempt, so that interval takes the place of a FetchMessage call in the delivery log.
+// key returns a message's key, and records when the message was queued. Run checks the lease between
+// then and the first attempt, so that interval takes the place of a FetchMessage call in the delivery
+// log.
 func (h *handler) key(msg *marshal.Message) []byte {
 	h.withClaim(msg, func(c *claimState) { c.queuedAt[msg.Offset] = testutil.Now() })
 	if h.poisoned(msg) {

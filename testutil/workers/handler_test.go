@@ -12,7 +12,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestKeyStateDetectsKeyOrderViolations(t *testing.T) {
+func TestRunWorkerDetectsKeyOrderViolations(t *testing.T) {
 	live := t.Context()
 	ended, cancel := context.WithCancel(live)
 	cancel()
@@ -52,7 +52,7 @@ func TestRunWorkerAcceptsARecreatedTopic(t *testing.T) {
 	})
 }
 
-func TestKeyStateAllowsAnOlderReplayButNoConcurrentOne(t *testing.T) {
+func TestKeyOrderCheckAllowsAReplayOnlyWhenTheKeyIsIdle(t *testing.T) {
 	k := keyState{ctx: t.Context(), offset: 5}
 	assert.Error(t, k.start(t.Context(), 1, true))
 	k.finished = true

@@ -39,7 +39,8 @@ func (m *Member) recordedHooks() *marshal.ClaimHooks {
 				<-ctx.Done()
 			}
 			err := hookWork()
-			// The end of ctx does not make the hook late, because a premature Release ends it too.
+			// Lateness is measured against the deadline and not by the end of ctx, because a premature
+			// Release also ends ctx.
 			now := testutil.Now()
 			deadline, _ := ctx.Deadline()
 			returned(now, leased && m.leased() && time.Now().Before(deadline))
@@ -65,7 +66,8 @@ func (m *Member) startHook(hook hooklog.Hook, c *marshal.Claim) func(at int64, o
 
 func (m *Member) leased() bool { return !errors.Is(m.Marshaler.Healthy(), marshal.ErrSuspended) }
 
-// hookWork ignores the hook's context, so that a library that does not wait for it is caught.
+// hookWork simulates a hook's work. It ignores the hook's context, so that the tests notice if Marshal
+// does not wait for the hook to return.
 func hookWork() error {
 	<-time.After(rand.N(hookTime))
 	if rand.N(hookFailsOneIn) == 0 {

@@ -199,7 +199,7 @@ func (m *Member) close() error {
 func (m *Member) Run(ctx context.Context) error {
 	m.mustBeReal()
 	ended := make(chan struct{})
-	stop := context.AfterFunc(ctx, func() { // SIGTERM
+	stop := context.AfterFunc(ctx, func() { // in a worker process, SIGTERM ends ctx
 		defer close(ended)
 		m.record.Note(testutil.Ending)
 		if m.Keep {

@@ -41,7 +41,7 @@ func finished(t *testing.T, dir string) int {
 	return n
 }
 
-func TestStartReadsWithEachAPIAndExitsOnSIGTERM(t *testing.T) {
+func TestWorkerProcessReadsWithEachAPIAndExitsOnSIGTERM(t *testing.T) {
 	t.Parallel()
 	c := testutil.NewCluster(t)
 	require.NoError(t, c.CreateTopic("t", 2, nil))
@@ -91,7 +91,7 @@ func TestStartReadsWithEachAPIAndExitsOnSIGTERM(t *testing.T) {
 	}
 }
 
-func TestProcessFailedReportsAnExitButNotAKill(t *testing.T) {
+func TestWorkerProcessCountsAsFailedIfItExitsButNotIfKilled(t *testing.T) {
 	t.Parallel()
 	c := testutil.NewCluster(t)
 	bad, err := Start(Worker{Brokers: c.Addrs(), Process: "bad", Group: "g", Dir: t.TempDir()}) // no topic
@@ -109,7 +109,7 @@ func TestProcessFailedReportsAnExitButNotAKill(t *testing.T) {
 	assert.NoError(t, good.Wait(within(t)))
 }
 
-func TestProcessExitsWithItsParent(t *testing.T) {
+func TestWorkerProcessExitsWithItsParent(t *testing.T) {
 	t.Parallel()
 	c := testutil.NewCluster(t)
 	p, err := Start(Worker{Brokers: c.Addrs(), Process: "w", Group: "g", Topics: []string{"t"}, Dir: t.TempDir()})
@@ -120,7 +120,7 @@ func TestProcessExitsWithItsParent(t *testing.T) {
 	assert.Error(t, p.Failed())
 }
 
-func TestKeepParksTheMemberOnEnd(t *testing.T) {
+func TestWorkerWithKeepReservesItsPartitionsWhenItStops(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		c := testutil.NewCluster(t)
 		require.NoError(t, c.CreateTopic("t", 2, nil))
@@ -148,7 +148,7 @@ func TestKeepParksTheMemberOnEnd(t *testing.T) {
 	})
 }
 
-func TestLoadStopReturnsTheProducedOffsets(t *testing.T) {
+func TestLoadGeneratorReturnsTheProducedOffsetsWhenStopped(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		c := testutil.NewCluster(t)
 		require.NoError(t, c.CreateTopic("t", 2, nil))

@@ -209,7 +209,7 @@ var methods = map[string]method{
 	"Consumer.Events":         {after: 0, call: func(s *fixture, ctx context.Context) any { return firstClaimStarted(s.c.Events(ctx)) }},
 	"Consumer.FetchMessage":   {after: ErrTerminated, call: func(s *fixture, ctx context.Context) any { return errorOf(s.c.FetchMessage(ctx)) }},
 	"Consumer.Flush": {needsOwnFixture: true, after: ErrTerminated, call: func(s *fixture, ctx context.Context) any {
-		_ = s.batch.Commit() // leaves something to flush, unless the consumer has terminated
+		_ = s.batch.Commit() // leaves an offset to flush, unless the consumer has terminated
 		return s.c.Flush(ctx)
 	}},
 	"Consumer.GetCurrentLag":  {after: int64(0), call: func(s *fixture, _ context.Context) any { return s.c.GetCurrentLag() }},
@@ -282,7 +282,7 @@ func takesContext() map[string]bool {
 	return takes
 }
 
-func TestMethodTableListsEveryPublicMethod(t *testing.T) {
+func TestAPITestTableCoversEveryPublicMethod(t *testing.T) {
 	takes := takesContext()
 	for name, m := range methods {
 		if assert.Contains(t, takes, name) && takes[name] {
@@ -320,7 +320,7 @@ func TestCallsAfterTerminateFailImmediately(t *testing.T) {
 	for _, end := range []struct {
 		name string
 		by   func(*fixture)
-		of   []string // the types that this terminates
+		of   []string // the public types that this case terminates
 		lost error    // the error from committing a message in flight
 	}{
 		{"KafkaCluster", func(s *fixture) { s.cluster.Terminate() }, everything, ErrClaimLost},
@@ -418,7 +418,7 @@ func TestCallsWithANilContextHaveNoEffect(t *testing.T) {
 				break
 			}
 		}
-		for name, m := range methods { // the calls above have terminated nothing
+		for name, m := range methods { // checks that the calls with a nil context have terminated nothing
 			if strings.HasSuffix(name, ".Terminated") {
 				assert.Equal(t, false, m.call(s, context.Background()), name)
 			}
@@ -1532,8 +1532,9 @@ func (s *chaosRun) verify() {
 		holes := a.holes()
 		certain.Finishes = slices.DeleteFunc(a.confirmed, func(f testutil.Finish) bool {
 			hole, there := holes[place{f.Place, f.Token}]
-			// Commits after a hole are forgotten when their consumer ends, and a consumer that resumes
-			// under the same token may fill the hole.
+			// A hole is an offset that was delivered but not committed. Commits after a hole are
+			// forgotten when their consumer ends, and a consumer that resumes under the same token may
+			// fill the hole.
 			return s.lostTokens[f.Token] || s.keptTokens[f.Token] || there && f.Last >= hole
 		})
 		confirmed.Logs = append(confirmed.Logs, certain)

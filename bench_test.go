@@ -120,7 +120,7 @@ func (o *offsetSource) reserve(chunk *[chunkSize]Message) {
 
 func (o *offsetSource) withWindow(use func(*window.Window)) {
 	buffer := &o.p.buffer
-	_ = fetch.DoneAll([]*fetch.Partition{buffer}, func(l fetch.Locked) { use(l.Window(buffer)) }) // it is never closed
+	_ = fetch.DoneAll([]*fetch.Partition{buffer}, func(l fetch.Locked) { use(l.Window(buffer)) }) // the buffer is never closed
 }
 
 func (o *offsetSource) add(win *window.Window) int64 {

@@ -140,7 +140,7 @@ func TestRestartedPartitionKeepsItsLeaderEpoch(t *testing.T) {
 
 // A Seek changes the claim's epoch, so a Release that is being written has no effect. The member keeps
 // its lease, but restarts the claim only when it knows the outcome of that Release.
-func TestSeekThatVoidsAReleaseLosesNoMessagesOfOtherPartitions(t *testing.T) {
+func TestSeekThatCancelsAReleaseLosesNoMessagesOfOtherPartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		o, m, tool := newOrderChecker(t), b.marshaler("a"), b.marshaler("tool")

@@ -43,7 +43,7 @@ func TestClaimResumesAfterMessagesAlreadyDelivered(t *testing.T) {
 	})
 }
 
-func TestClaimDeliversMessagesFetchedBeforeItWasYielded(t *testing.T) {
+func TestClaimDeliversMessagesFetchedBeforeTheApplicationReceivedIt(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)
@@ -99,7 +99,7 @@ func TestReleaseWhileDrainingHandsOverAtOnce(t *testing.T) {
 	})
 }
 
-func TestTerminateWithReleaseDrainsYieldedClaims(t *testing.T) {
+func TestTerminateWithReleaseDrainsClaimsThatTheApplicationHolds(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)
@@ -193,7 +193,7 @@ func TestManualClaimFetchesOnlyOnceMessagesIsCalled(t *testing.T) {
 	})
 }
 
-func TestProgressPastBufferedMessagesFreesTheBuffer(t *testing.T) {
+func TestClaimProgressPastBufferedMessagesFreesTheFetchBuffer(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 5000)
@@ -209,7 +209,7 @@ func TestProgressPastBufferedMessagesFreesTheBuffer(t *testing.T) {
 	})
 }
 
-func TestClaimThatEndsWhileStartingIsNotYielded(t *testing.T) {
+func TestClaimsIteratorSkipsAClaimThatEndsWhileStarting(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)

@@ -154,7 +154,7 @@ func TestTerminateKeepsPartitionsWhileAnotherConsumerSubscribes(t *testing.T) {
 	})
 }
 
-func TestRunHandlesNothingUntilThePatternExcludesItsDeadLetters(t *testing.T) {
+func TestRunIgnoresItsDeadLetterTopicEvenIfTopicPatternMatchesIt(t *testing.T) {
 	t.Parallel() // on the real clock, because the fake one stops while a goroutine waits for a lock
 	b := newEnv(t)
 	b.CreateFilled("dlq", 1)

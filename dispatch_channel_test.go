@@ -52,7 +52,7 @@ func (b *testEnv) expireLease(m *Marshaler) (restore func()) {
 	}
 }
 
-func TestCommitRefillsTheChannel(t *testing.T) {
+func TestCommitPutsTheNextMessageInConsumeChannel(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 1000)
@@ -66,7 +66,7 @@ func TestCommitRefillsTheChannel(t *testing.T) {
 	})
 }
 
-func TestChannelSendsAheadOnlyWhileCommitsAreDeferred(t *testing.T) {
+func TestConsumeChannelQueuesASecondMessageOnlyWhileCommitsLag(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 2*maxSendAhead)
@@ -198,7 +198,7 @@ func TestChannelDoesNotSlowAReceiverThatCommitsInGroups(t *testing.T) {
 }
 
 // A process that was frozen while it handled a message must find at most one message waiting.
-func TestChannelDoesNotSendAheadToASlowReceiver(t *testing.T) {
+func TestConsumeChannelQueuesOnlyOneMessageForASlowReceiver(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -215,7 +215,7 @@ func TestChannelDoesNotSendAheadToASlowReceiver(t *testing.T) {
 	})
 }
 
-func TestChannelWithdrawalWaitsForAConcurrentWithdrawal(t *testing.T) {
+func TestWithdrawingAChannelMessageWaitsForAConcurrentWithdrawal(t *testing.T) {
 	t.Parallel() // on the real clock, because the fake one stops while a goroutine waits for a lock
 	b := newEnv(t)
 	b.CreateFilled("t", 100)
@@ -223,7 +223,7 @@ func TestChannelWithdrawalWaitsForAConcurrentWithdrawal(t *testing.T) {
 	c.ConsumeChannel()
 	eventually(t, "a message in the channel", func() bool { return c.dispatcher.offering() == 0 })
 	var given *Claim
-	eventually(t, "the claim", func() bool { // it is listed only after its fetching has started
+	eventually(t, "the claim", func() bool { // the claim is listed only after its fetching has started
 		c.dispatcher.mu.Lock()
 		defer c.dispatcher.mu.Unlock()
 		given = c.dispatcher.nextUnyielded() // as nextClaim does
@@ -327,7 +327,7 @@ func TestFetchMessageAndBatchesTakeTheChannelMessageFirst(t *testing.T) {
 	})
 }
 
-func TestChannelWithdrawalRacesWithReceiveAndStop(t *testing.T) {
+func TestConsumeChannelSurvivesConcurrentReceiveWithdrawalAndStop(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -399,7 +399,7 @@ func TestChannelDeliversNothingFromAnEndedClaim(t *testing.T) {
 	}
 }
 
-func TestPartitionTurnQuotaFollowsTheHandlerSpeed(t *testing.T) {
+func TestMessagesDeliveredInARowPerPartitionFollowHandlerSpeed(t *testing.T) {
 	current := turn{quota: chunkSize}
 	for _, step := range []struct {
 		each time.Duration
@@ -436,7 +436,7 @@ func TestPartitionsTakeTurnsWithASlowHandler(t *testing.T) {
 	})
 }
 
-func TestChannelPollsSlowDownWhileNoReceiverNeedsThem(t *testing.T) {
+func TestConsumeChannelIsPolledLessOftenWhileCommitsRefillIt(t *testing.T) {
 	const ms = time.Millisecond
 	assert.Equal(t, ms, pollPace{neededAt: time.Hour, refills: steadyRefills}.interval(time.Hour, ms))
 	assert.Equal(t, 10*ms, pollPace{refills: steadyRefills}.interval(160*ms, ms))
@@ -444,7 +444,7 @@ func TestChannelPollsSlowDownWhileNoReceiverNeedsThem(t *testing.T) {
 	assert.Equal(t, 8*ms, pollPace{}.interval(time.Hour, ms), "commits are not known to refill the channel")
 }
 
-func TestChannelPollsSpeedUpAfterADeferredCommit(t *testing.T) {
+func TestConsumeChannelIsPolledMoreOftenOnceTheReceiverDelaysCommits(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 200)
@@ -459,12 +459,12 @@ func TestChannelPollsSpeedUpAfterADeferredCommit(t *testing.T) {
 			require.NoError(t, (<-ch).Commit())
 		}
 		require.Greater(t, refills(), manyRefills)
-		receive(t, ch, 100, 10) // waits for the pump
+		receive(t, ch, 100, 10) // these receives wait for the goroutine that fills the channel
 		assert.Zero(t, refills())
 	})
 }
 
-func TestLockSoonWaitsForTheHolder(t *testing.T) {
+func TestSpinningOnAMutexKeepsMutualExclusion(t *testing.T) {
 	var mu sync.Mutex
 	var callers sync.WaitGroup
 	count := 0
@@ -473,7 +473,7 @@ func TestLockSoonWaitsForTheHolder(t *testing.T) {
 			for range 100 {
 				lockSoon(&mu)
 				before := count
-				runtime.Gosched() // the others use up their tries meanwhile
+				runtime.Gosched() // lets the other goroutines use up their TryLock attempts and block
 				count = before + 1
 				mu.Unlock()
 			}

@@ -68,7 +68,7 @@ func TestEventsEndWithTheContext(t *testing.T) {
 	})
 }
 
-func TestEventsSayHowManyWereMissed(t *testing.T) {
+func TestEventsReportHowManyEventsAListenerMissed(t *testing.T) {
 	m := &Marshaler{closed: make(chan struct{})}
 	events := m.Events(t.Context())
 	for range event.QueueSize + 10 {
@@ -109,7 +109,7 @@ func TestWithoutListenersAnEventAllocatesNothing(t *testing.T) {
 	assert.Zero(t, testing.AllocsPerRun(100, func() { cl.publish(ClaimStarted, "is ours") }))
 }
 
-func TestHistoryDiffersAndUpgradeNeededReachConsumerEvents(t *testing.T) {
+func TestConsumerReceivesHistoryDiffersAndUpgradeNeededEvents(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
@@ -142,6 +142,6 @@ func TestEachKindOfForeignRecordIsReported(t *testing.T) {
 		heard.waitText(t, ForeignRecord, "has never joined")
 		heard.waitText(t, ForeignRecord, "cannot be read")
 		assert.Len(t, heard.of(ForeignRecord), 3, "repeats of one kind must still be suppressed")
-		_ = m.Close(within(t, time.Millisecond)) // its Leave would be ignored, as older than the forged record
+		_ = m.Close(within(t, time.Millisecond)) // the group would ignore the member's Leave, whose sequence number is below the forged record's
 	})
 }

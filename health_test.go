@@ -41,7 +41,7 @@ func fetchOne(t *testing.T, c *Consumer) *Message { return fetchUncommitted(t, c
 
 func fromChannel(_ *testing.T, c *Consumer) *Message { return <-c.ConsumeChannel() }
 
-func TestHealthyReportsAReleasedStallUntilTheApplicationIsActive(t *testing.T) {
+func TestHealthyReportsAStallEvenAfterReleaseUntilTheApplicationResumes(t *testing.T) {
 	ended, cancel := context.WithCancel(context.Background())
 	cancel()
 	for name, s := range map[string]struct {

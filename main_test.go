@@ -295,7 +295,7 @@ func (r *dispatcher) offering() int64 {
 	return -1
 }
 
-// skipCommit fetches messages and does not commit them.
+// fetchUncommitted fetches n messages and does not commit them.
 func fetchUncommitted(t *testing.T, c *Consumer, n int) []*Message {
 	t.Helper()
 	held := make([]*Message, n)

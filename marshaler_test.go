@@ -13,9 +13,9 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// A lease is renewed for all partitions at once, so a process loses only one of its two partitions only
-// if a record gives it to another member. Here that is a forged Release in the owner's name. Every API
-// must report the loss at once, and the other partition must continue.
+// One lease covers all partitions of a process. So the process can lose just one of its two partitions
+// only if a record gives that partition to another member. Here that record is a forged Release in the
+// owner's name. Every API must report the loss at once, and the other partition must continue.
 func TestLossOfOnePartitionIsReportedAndTheOtherContinues(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
@@ -68,7 +68,7 @@ func TestLossOfOnePartitionIsReportedAndTheOtherContinues(t *testing.T) {
 	})
 }
 
-func TestFastReclaimAfterACrash(t *testing.T) {
+func TestFastReclaimAfterACrashDoesNotWaitForTheOldLease(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)

@@ -149,7 +149,7 @@ func TestCommitsJustBeforeShutdownAreKept(t *testing.T) {
 	}
 }
 
-func TestSeekSurvivesTheEndOfItsInstance(t *testing.T) {
+func TestPendingSeekCompletesAfterTheMemberRejoins(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -220,7 +220,7 @@ func TestSeeksSupersededBeforeTheyAreWrittenSucceed(t *testing.T) {
 		fault := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.Produce}, Do: testutil.Freeze})
 		m.group.mu.Lock()
 		m.end("forced by the test")
-		m.rejoin() // its Seeks wait until its Join is read back
+		m.rejoin() // the new instance's Seeks wait until its Join is read back
 		m.group.mu.Unlock()
 		ctx, cancel := context.WithTimeout(context.Background(), patience)
 		defer cancel()

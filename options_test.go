@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestSettingsDefaultsAndLeaseLimits(t *testing.T) {
+func TestOptionsHaveDefaultsAndRejectInvalidLeases(t *testing.T) {
 	s, err := newSettings(nil)
 	require.NoError(t, err)
 	assert.Equal(t, LeaseTTL, s.ttl)

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestPauseAndResumeSequences(t *testing.T) {
+func TestPauseAndResumeCallsLeaveTheExpectedPartitionsPaused(t *testing.T) {
 	type call struct {
 		pause bool
 		parts []int32

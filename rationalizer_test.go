@@ -191,7 +191,7 @@ func TestForeignRecordIsReportedOnceAndCounted(t *testing.T) {
 }
 
 // A Base record resets the group's history. Records that the earlier members had in flight may still arrive after it.
-func TestRecordsJustAfterABaseAreNotForeign(t *testing.T) {
+func TestLateRecordsJustAfterAHistoryResetAreNotReportedAsForeign(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		m := b.marshaler("a")
@@ -319,7 +319,7 @@ func TestHostileValuesFromAMemberDoNotAffectOthers(t *testing.T) {
 
 // The test appends copies of the members' records, both at once and later. It also copies another
 // group's records into this group.
-func TestHostileCopiesOfRecordsChangeNothing(t *testing.T) {
+func TestDuplicatedCoordinationRecordsChangeNothing(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		x := newHostileEnv(t)
 		records := x.Records()
@@ -447,7 +447,7 @@ func TestHostileRecordsForgedForAMemberAreReportedAndLoseNothing(t *testing.T) {
 // Exclusive ownership depends on members following the protocol. If an owner cannot read the
 // coordination topic, a forged Evict gives its partitions to others while it keeps delivering, until
 // its lease expires. Its fencing token is the older one.
-func TestHostileEvictionOfAnIsolatedOwnerOverlapsUntilLeaseExpiry(t *testing.T) {
+func TestForgedEvictionOfAnIsolatedOwnerAllowsTwoOwnersUntilLeaseExpiry(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		x := newHostileEnv(t, WithLease(5*time.Second, 0))
 		k := x.partitionOfA()
@@ -514,7 +514,7 @@ func (x *hostileEnv) ownedBy(client string) int {
 // Moving a committed offset forward skips messages. Any member can move any offset with a Seek in its
 // own name, and an event says who moved it and to where. A heartbeat forged in the owner's name moves
 // the offset at which the next owner starts, and is reported too.
-func TestHostileOffsetsSkipMessagesAndAreReported(t *testing.T) {
+func TestHostileOffsetChangesSkipMessagesButAreReported(t *testing.T) {
 	simulateSubtest(t, "a seek", func(t *testing.T) {
 		x := newHostileEnv(t)
 		k := x.partitionOfA()
@@ -546,7 +546,7 @@ func TestHostileOffsetsSkipMessagesAndAreReported(t *testing.T) {
 }
 
 // One record of an unknown version stops a whole group, until an operator deletes it from the coordination topic.
-func TestHostileVersionStopsAGroupUntilTheRecordIsDeleted(t *testing.T) {
+func TestRecordOfAnUnknownVersionStopsAGroupUntilItIsDeleted(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		x := newHostileEnv(t)
 		eve := x.NewFakeMember(9)
@@ -660,7 +660,7 @@ func TestProcessReadsOnlyTheShardsOfItsGroups(t *testing.T) {
 	})
 }
 
-func TestUnusedGroupsAreForgotten(t *testing.T) {
+func TestClusterStopsFollowingAGroupWhenItsLastMarshalerTerminates(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		cluster, err := Dial("a", b.Addrs(), b.network(), longLease, WithLogger(testutil.Logger(t)))
@@ -713,7 +713,7 @@ func TestFastReclaimAfterACrashAdoptsExternallySetOffsets(t *testing.T) {
 // A heartbeat carries a different history hash, after retention has deleted every record from which the
 // group's history could be replayed. The process then compares the remaining records with those that it
 // remembers.
-func TestHashMismatchAfterRetentionEndsNoClaim(t *testing.T) {
+func TestHistoryHashMismatchAfterRetentionEndsNoClaim(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
@@ -736,7 +736,7 @@ func TestHashMismatchAfterRetentionEndsNoClaim(t *testing.T) {
 }
 
 // A hash mismatch makes a process reread the group's history. A reread that fails decides nothing.
-func TestHistoryStaysInDoubtUntilARereadSucceeds(t *testing.T) {
+func TestHistoryHashMismatchIsUnresolvedUntilARereadSucceeds(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.SkipAudit = "a heartbeat reports a different history hash"
@@ -753,7 +753,8 @@ func TestHistoryStaysInDoubtUntilARereadSucceeds(t *testing.T) {
 			defer m.group.mu.Unlock()
 			return m.group.Log().Doubted()
 		}
-		// The consumer sends ListOffsets too, so the fault's hits say nothing about the reread.
+		// The consumer sends ListOffsets requests too, so the number of requests that the fault has hit
+		// does not show whether the reread has started.
 		eventually(t, "a reread that keeps failing", func() bool {
 			return slices.ContainsFunc(own.of(Trouble), func(e Event) bool {
 				return strings.Contains(e.Text, "cannot read the group's history again")

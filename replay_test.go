@@ -292,7 +292,7 @@ func TestReplayReportsAFailingFetchAndTriesAgain(t *testing.T) {
 	})
 }
 
-func TestSkipAndReplayUndoEachOther(t *testing.T) {
+func TestSkipCancelsAReplayAndASkippedMessageCanBeReplayed(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newReplayEnv(t, 1)
 		b.produce(0, 1)
@@ -323,7 +323,7 @@ func TestSkipAndReplayUndoEachOther(t *testing.T) {
 	})
 }
 
-func TestWhyNamesAReplayedMessageThatIsBlocked(t *testing.T) {
+func TestAdminWhyNamesAReplayedMessageThatKeepsFailing(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newReplayEnv(t, 1)
 		b.produce(0, 3)
@@ -359,7 +359,7 @@ func TestWhyNamesAReplayedMessageThatIsBlocked(t *testing.T) {
 	})
 }
 
-func TestReplayWaitsForResumeAndOutlivesItsCommand(t *testing.T) {
+func TestReplayOfAPausedPartitionRunsAfterResumeEvenIfTheCommandExits(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newReplayEnv(t, 1)
 		b.produce(0, 3)
@@ -442,7 +442,7 @@ func TestACleanShutdownReportsTheLastOutcomesOfAReplay(t *testing.T) {
 	}
 }
 
-func TestReplayNamesAnOwnerThatCannotReplay(t *testing.T) {
+func TestReplayReportsWhichOwnerDoesNotSupportIt(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newReplayEnv(t, 1)
 		b.produce(0, 1)

@@ -58,7 +58,7 @@ func TestStateShowsPausedFailedAndDrainingClaims(t *testing.T) {
 	})
 }
 
-func TestNewMarshalerReturnsOnceTheMemberIsInTheState(t *testing.T) {
+func TestNewMarshalerReturnsOnlyOnceStateListsTheMember(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		m1 := b.marshaler("a")
@@ -156,7 +156,7 @@ func (f fixedMetadata) Topics(context.Context, ...string) (map[string]kafka.Topi
 	return f.known, nil
 }
 
-func TestStateOnlyCopiesUnderTheGroupLock(t *testing.T) {
+func TestStateHoldsTheGroupLockOnlyToCopyData(t *testing.T) {
 	m := largeGroup(t) // the members' planner is nil, so using it would panic
 	failing := topics.New(topics.Config{Client: fixedMetadata{known: map[string]kafka.Topic{"t": {Err: lockProbe{m.group.mu}}}}})
 	require.NoError(t, failing.Load(t.Context()))

@@ -27,7 +27,7 @@ func onFakeClock(t *testing.T, f func(*testing.T, *testEnv, *Consumer)) {
 	})
 }
 
-func TestFlushBacksOffWhileItsRecordsHaveNoEffect(t *testing.T) {
+func TestFlushBacksOffWhileHeartbeatsDoNotCommitItsOffset(t *testing.T) {
 	onFakeClock(t, func(t *testing.T, _ *testEnv, c *Consumer) {
 		msg, err := c.FetchMessage(t.Context())
 		require.NoError(t, err)
@@ -70,7 +70,7 @@ func TestRunningClaimCorrectsAnOutdatedTopicIDInItsHeartbeat(t *testing.T) {
 	})
 }
 
-func TestWaitingForAnOffsetEndsWhenItsTopicIsRecreated(t *testing.T) {
+func TestWaitForADurableCommitFailsWhenTheTopicIsRecreated(t *testing.T) {
 	onFakeClock(t, func(t *testing.T, b *testEnv, c *Consumer) {
 		msg, err := c.FetchMessage(t.Context())
 		require.NoError(t, err)
@@ -103,7 +103,7 @@ func TestTopicRecreatedWhileAPartitionStartsIsReadUnderItsNewID(t *testing.T) {
 		c.m.group.mu.Lock()
 		p.claim.restart(ErrClaimLost)
 		c.m.group.mu.Unlock()
-		startingClaim{p.claim, &startHost{c: c}}.Begin(0, start.Position{TopicID: old.topicID}, false) // as a starter would that looked up the offset before the topic was re-created
+		startingClaim{p.claim, &startHost{c: c}}.Begin(0, start.Position{TopicID: old.topicID}, false) // simulates a partition start that looked up its offset before the topic was re-created
 		c.starter.Wake()
 		msg, err := c.FetchMessage(within(t, patience))
 		require.NoError(t, err)

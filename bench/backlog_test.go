@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestBacklogsAreSelectedByTheirKind(t *testing.T) {
+func TestTopicsFlagSelectsBacklogWorkloadsByKind(t *testing.T) {
 	defer func(names string, short bool) { *topics, *quick = names, short }(*topics, *quick)
 	*topics, *quick = "lagging,distant", false
 	require.NoError(t, checkSelection())
@@ -25,7 +25,7 @@ func TestBacklogsAreSelectedByTheirKind(t *testing.T) {
 	assert.Len(t, backlogContents(), 2)
 }
 
-func TestDownloadTargetUsesTheWorseOrderingMode(t *testing.T) {
+func TestDownloadedBytesTargetUsesTheWorseOfKeyAndPartitionOrder(t *testing.T) {
 	text, _ := verdicts(measured{Topics: []readings{{content: content{Name: "lag_100k"}, Rounds: []map[string]result{{
 		"marshal-by-key":       {Downloaded: 110, Stored: 100},
 		"marshal-by-partition": {Downloaded: 130, Stored: 100},
@@ -34,13 +34,13 @@ func TestDownloadTargetUsesTheWorseOrderingMode(t *testing.T) {
 	assert.Contains(t, text, "bar downloads_lag_100k 1.300 ratio limit<=1.200 missed\n")
 }
 
-func TestCopyWorkloadsHaveTheirOwnTableAndTargets(t *testing.T) {
+func TestTopicCopyBenchmarksHaveTheirOwnTableAndTargets(t *testing.T) {
 	defer func(names, other string) { *topics, *beside = names, other }(*topics, *beside)
 	*topics, *beside = "distant_once,distant_emit", "another"
 	var m measured
 	for _, c := range backlogContents() {
 		results := map[string]result{}
-		for i, mode := range c.modesOfRound(0) { // Marshal, franz-go, the other commit
+		for i, mode := range c.modesOfRound(0) { // the modes are Marshal, franz-go, and Marshal at the Git commit that it is compared with
 			results[mode] = result{Messages: 1e6, Bytes: 84e6, CPU: 3, RSS: 90, FirstData: 1, Seconds: 1 + []float64{2, 0.84, 8}[i]}
 		}
 		m.Topics = append(m.Topics, readings{c, []map[string]result{results}})
@@ -66,7 +66,7 @@ func TestTrafficMeterTimesTheFirstLargeResponse(t *testing.T) {
 		}()
 		var meter trafficMeter
 		conn := &meteredConn{Conn: near, meter: &meter}
-		_, err := io.CopyN(io.Discard, iotest.OneByteReader(conn), 20) // a size may arrive in pieces
+		_, err := io.CopyN(io.Discard, iotest.OneByteReader(conn), 20) // a response's size prefix may arrive in pieces
 		require.NoError(t, err)
 		n, err := io.Copy(io.Discard, conn)
 		require.NoError(t, err)

@@ -18,7 +18,7 @@ func round(cpu map[string]float64) map[string]result {
 	return all
 }
 
-func TestRatiosAreTakenWithinARound(t *testing.T) {
+func TestBenchmarkRatiosCompareClientsWithinTheSameRound(t *testing.T) {
 	rs := readings{Rounds: []map[string]result{
 		round(map[string]float64{"a": 1, "b": 2, "c": 4}),
 		round(map[string]float64{"a": 10, "b": 20, "c": 5}), // the machine was slow, but not for c
@@ -33,7 +33,7 @@ func TestRatiosAreTakenWithinARound(t *testing.T) {
 	assert.Empty(t, rs.ratios(cpuPerMillion, "a", "nobody"))
 }
 
-func TestMedian(t *testing.T) {
+func TestMedianAndMaximumOfSamplesAreCorrectOrNaNIfEmpty(t *testing.T) {
 	assert.Equal(t, 3.0, median([]float64{9, 1, 3}))
 	assert.Equal(t, 2.5, median([]float64{2, 9, 3, 1}))
 	assert.True(t, math.IsNaN(median(nil)))
@@ -54,7 +54,7 @@ func TestOffsetChecksumDetectsMissingAndRepeatedMessages(t *testing.T) {
 				all = append(all, message{p, o})
 			}
 		}
-		*total = n + 2 // so that the sink never reaches its total
+		*total = n + 2 // so that the handler never sees the expected number of messages
 		var s sink
 		for _, m := range change(all) {
 			s.add([]byte("value"), m.partition, m.offset)
@@ -83,7 +83,7 @@ func (b bar) line(v float64) string {
 	return line + map[bool]string{true: " met", false: " missed"}[met]
 }
 
-func TestTargetIsMetExactlyAtItsLimit(t *testing.T) {
+func TestBenchmarkTargetIsMetExactlyAtItsLimit(t *testing.T) {
 	most := bar{name: "x", unit: "ratio", limit: 0.85}
 	assert.Equal(t, "bar x 0.850 ratio limit<=0.850 met", most.line(0.85))
 	assert.Equal(t, "bar x 0.930 ratio limit<=0.850 missed", most.line(0.93))
@@ -93,7 +93,7 @@ func TestTargetIsMetExactlyAtItsLimit(t *testing.T) {
 	assert.Equal(t, "bar y 999999 per_s limit>=1000000 missed", least.line(999_999.4))
 }
 
-func TestVerdictsListsAndCountsMetAndMissedTargets(t *testing.T) {
+func TestBenchmarkReportListsAndCountsMetAndMissedTargets(t *testing.T) {
 	all := round(map[string]float64{
 		"marshal-batches": 0.7, "marshal-fetch": 0.9, "marshal-messages": 0.8, "marshal-channel": 0.8,
 		"franz-group": 1, "sarama-group": 1, "kafkago-reader": 4,

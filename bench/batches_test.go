@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-func TestInBatchesFillsBatchesAcrossPolls(t *testing.T) {
+func TestFranzGoBaselineFillsBatchesAcrossPolls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		polls := make(chan []*kgo.Record, 3)
 		for _, n := range []int{1700, 200, 1300} {
@@ -22,7 +22,7 @@ func TestInBatchesFillsBatchesAcrossPolls(t *testing.T) {
 	})
 }
 
-func TestRunBatchTargets(t *testing.T) {
+func TestRunBatchResultsAreCheckedAgainstCPUAndRateTargets(t *testing.T) {
 	rounds := []map[string]result{round(map[string]float64{"marshal-run-batch": 1.2, "franz-group": 1, "franz-writers": 3})}
 	m := measured{Topics: []readings{{content{Name: "batch_noop"}, rounds}, {content{Name: "batch_20ms"}, rounds}}}
 	lines, _ := evaluateAll(m, true)

@@ -42,7 +42,7 @@ const (
 	dataBroker          = 1 // leads the application's topics; broker 0 leads the coordination topic
 )
 
-// fleetSetup is a row of the table. Zero selects a default.
+// fleetSetup describes the group that one row of the results table measures. A zero field selects a default.
 type fleetSetup struct {
 	name          string
 	franz         bool
@@ -248,7 +248,7 @@ type fleetConn struct {
 	net.Conn
 	fleet   *meteredFleet
 	toData  bool
-	counted atomic.Bool // whether the latest request counts
+	counted atomic.Bool // whether the bytes of the latest request are counted
 }
 
 func (c *fleetConn) Write(request []byte) (int, error) {

@@ -11,15 +11,15 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestTailMeterRequiresEachRecordExactlyOnce(t *testing.T) {
+func TestLatencyBenchmarkRequiresEachRecordExactlyOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var got result
 		var failure error
 		handle := newMeter(content{Partitions: 2, Rate: 40, N: 100}, func(r result, err error) { got, failure = r, err })
-		deliver := func(n int64) { // n milliseconds late
+		deliver := func(n int64) { // delivers record n with a latency of n milliseconds
 			handle(binary.BigEndian.AppendUint64(nil, uint64(time.Now().UnixNano()-n*1e6)), int32(n%2), n/2)
 		}
-		for n := range int64(200) { // it measures 11 to 110
+		for n := range int64(200) { // the meter measures only records 11 to 110
 			if n != 50 {
 				deliver(n)
 			}
@@ -33,7 +33,7 @@ func TestTailMeterRequiresEachRecordExactlyOnce(t *testing.T) {
 	})
 }
 
-func TestTurnMeterCountsAPartitionThatNeverDelivers(t *testing.T) {
+func TestPartitionWaitBenchmarkCountsAPartitionThatNeverDelivers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for served, want := range map[int32]float64{3: 3, 2: 9} {
 			var got result
@@ -46,7 +46,7 @@ func TestTurnMeterCountsAPartitionThatNeverDelivers(t *testing.T) {
 	})
 }
 
-func TestTailCPUTargetIsAlsoMetNearAMinimalClient(t *testing.T) {
+func TestLiveTrafficCPUTargetIsMetIfCloseToAMinimalClientsCPU(t *testing.T) {
 	for floor, want := range map[float64]string{0.8: "1.125 of_floor limit<=1.150 met", 0.75: "1.200 of_floor limit<=1.150 missed"} {
 		text, _ := verdicts(measured{Topics: []readings{{
 			content: content{Name: "tail_5k", Modes: []string{"marshal-channel", "franz-group"}},

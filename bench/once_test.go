@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestExactlyOnceTargets(t *testing.T) {
+func TestExactlyOnceResultsAreCheckedAgainstCPUAndRateTargets(t *testing.T) {
 	topic := func(name string, cost float64) readings {
 		costs := map[string]float64{"marshal-once": cost, "marshal-emit": 1, "franz-transact": 1}
 		return readings{content{Name: name}, []map[string]result{round(costs)}}
@@ -19,7 +19,7 @@ func TestExactlyOnceTargets(t *testing.T) {
 	assert.Equal(t, "bar cpu_once 1.600 ratio limit<=1.250 missed\nbar rate_once_noop 0.625 ratio limit>=0.700 missed\n", lines)
 }
 
-func TestEmitTargets(t *testing.T) {
+func TestEmitResultsAreCheckedAgainstCPUAndByteTargets(t *testing.T) {
 	results := map[string]result{"marshal-zstd": {Messages: 1, CPU: 1.1, Written: 120}, "franz-zstd": {Messages: 1, CPU: 1, Written: 100}}
 	lines, _ := evaluateAll(measured{Topics: []readings{{content{Name: "emit_zstd"}, []map[string]result{results}}}}, true)
 	assert.Equal(t, "bar cpu_emit 1.100 ratio limit<=1.150 met\nbar bytes_emit 1.200 ratio limit<=1.100 missed\n", lines)

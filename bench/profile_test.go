@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestTopCostsParsesPprofOutput(t *testing.T) {
+func TestCostliestFunctionsAreParsedFromPprofOutput(t *testing.T) {
 	assert.Equal(t, []string{"40.00% runtime.memmove", "10.00% records.(*Reader).Next", "0% marshal.open"}, topCosts(`File: bench
 Type: cpu
 Duration: 1.21s, Total samples = 1.00s (82.64%)

@@ -40,7 +40,7 @@ func TestGeneratedBatchesHaveTheRequestedSizeAndRecords(t *testing.T) {
 	}
 }
 
-func TestKeysStayInOnePartitionAndFollowTheirDistribution(t *testing.T) {
+func TestGeneratedKeysKeepTheirPartitionAndAreUniformOrZipf(t *testing.T) {
 	const keys, draws = 400, 10_000
 	for _, zipf := range []bool{false, true} {
 		counts := make([]int, keys)

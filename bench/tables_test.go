@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestBetweenReplacesTheTextBetweenMarkers(t *testing.T) {
+func TestPageUpdateReplacesOnlyTheTextBetweenMarkers(t *testing.T) {
 	page := "before\n<!-- tables -->\nold\n<!-- /tables -->\nafter\n"
 	for range 2 { // the replacement is idempotent
 		var err error
@@ -20,14 +20,14 @@ func TestBetweenReplacesTheTextBetweenMarkers(t *testing.T) {
 	assert.Error(t, err)
 }
 
-func TestSummaryCondensesAllButTheFirstTopic(t *testing.T) {
+func TestResultsSummaryShowsOnlyTheFirstWorkloadInFull(t *testing.T) {
 	rounds := []map[string]result{round(map[string]float64{"marshal-batches": 0.25, "franz-group": 0.5})}
 	all := []readings{{content{Name: "100b"}, rounds}, {content{Name: "1k"}, rounds}}
 	assert.Contains(t, summary(all), tables(all[:1]))
 	assert.Contains(t, summary(all), "\n| 1k | 2.00 (0.250) | | 1.00 (0.500) | | |\n")
 }
 
-func TestOverheadTableComparesBothCommitsWithTheSameClient(t *testing.T) {
+func TestOverheadTableComparesTwoMarshalVersionsWithOneBaselineClient(t *testing.T) {
 	*beside = "another"
 	defer func() { *beside = "" }()
 	c := content{Name: "run_2us", Modes: []string{"marshal-run", "franz-pool"}}
@@ -39,7 +39,7 @@ func TestOverheadTableComparesBothCommitsWithTheSameClient(t *testing.T) {
 	assert.NotContains(t, overheadTable(all, false), besideMode)
 }
 
-func TestBenchmarksPageHasEveryMarker(t *testing.T) {
+func TestBenchmarksPageHasAMarkerForEveryGeneratedTable(t *testing.T) {
 	page, err := os.ReadFile("../docs/contributing/benchmarks.md")
 	require.NoError(t, err)
 	for _, name := range []string{"machine", "tables", "live", "run", "batch", "once", "emit", "control", "micro", "overhead", "copied", "copied-3"} {

@@ -79,7 +79,7 @@ var passwords = map[string]string{
 	module + `username="$ConnectionString" password="Endpoint=sb://x/;SharedAccessKey=k=";`: "Endpoint=sb://x/;SharedAccessKey=k=",
 }
 
-func TestPasswordsInEveryEncoding(t *testing.T) {
+func TestParseReadsPasswordsInEveryFileEncoding(t *testing.T) {
 	for lines, want := range passwords {
 		text := plain + lines
 		for _, variant := range []string{
@@ -162,13 +162,13 @@ func TestParseErrorsNameTheCauseAndHideSecrets(t *testing.T) {
 	assert.NotContains(t, fmt.Sprintf("%v %+[1]v %#[1]v %[1]s %[2]q %#[2]v", c, *c), secret)
 }
 
-func TestParseBrokersClientIDAndRack(t *testing.T) {
+func TestParseReadsBrokersClientIDAndRack(t *testing.T) {
 	c := mustParse(t, ssl+"metadata.broker.list=a, ssl://b\\:1,\\\n [::1],\nclient.id=id\nclient.rack=r1\nacks=all\nsasl.oauthbearer.allow.unverified.issuer=true")
 	assert.Equal(t, []string{"a:9092", "b:1", "[::1]:9092"}, c.Brokers)
 	assert.Equal(t, "id r1", c.Sarama.ClientID+" "+c.Sarama.RackID)
 }
 
-func TestConfigProviders(t *testing.T) {
+func TestConfigProvidersResolveEnvFileAndDirectoryReferences(t *testing.T) {
 	t.Setenv("TEST_PASSWORD", "${p:X}")
 	using := func(class, reference string) string {
 		return plain + "config.providers=p\nconfig.providers.p.class=org.apache.kafka.common.config.provider." + class + "ConfigProvider\n" +
@@ -195,7 +195,7 @@ func keytabData(t *testing.T) []byte {
 	return data
 }
 
-func TestKeytab(t *testing.T) {
+func TestParseAcceptsAValidKeytabAndRefusesAnUnusableOne(t *testing.T) {
 	t.Setenv("KRB5_CONFIG", tempFile(t, "[libdefaults]\ndefault_realm = TEST\n"))
 	t.Setenv("KRB5CCNAME", tempFile(t, ""))
 	data := keytabData(t)
@@ -214,7 +214,7 @@ func TestKeytab(t *testing.T) {
 }
 
 // sarama reads the keytab again for each connection.
-func TestKeytabTruncatedAfterLoadingStaysSecret(t *testing.T) {
+func TestDialErrorForATruncatedKeytabRevealsNoSecret(t *testing.T) {
 	t.Setenv("KRB5_CONFIG", tempFile(t, "[libdefaults]\ndefault_realm = TEST\n"))
 	data := keytabData(t)
 	path := tempFile(t, string(data))
@@ -228,7 +228,7 @@ func TestKeytabTruncatedAfterLoadingStaysSecret(t *testing.T) {
 	assert.NotContains(t, err.Error(), secret)
 }
 
-func TestDialWithSCRAM(t *testing.T) {
+func TestDialAuthenticatesWithBothSCRAMMechanisms(t *testing.T) {
 	for mechanism, client := range map[string]func() sarama.SCRAMClient{"SCRAM-SHA-256": SCRAMSHA256, "SCRAM-SHA-512": SCRAMSHA512} {
 		broker := testutil.NewCluster(t, testutil.WithUser(mechanism, "u", secret))
 		text := "security.protocol=sasl_plaintext\nsasl.username=u\nsasl.password=hunter2\nsasl.mechanism=" + mechanism + "\nbootstrap.servers=" + broker.Addrs()[0]
@@ -246,7 +246,7 @@ func TestDialWithSCRAM(t *testing.T) {
 	}
 }
 
-func TestDelegationToken(t *testing.T) {
+func TestDelegationTokenLoginSendsTheSCRAMTokenauthExtension(t *testing.T) {
 	c := mustParse(t, plain+"sasl.mechanism=SCRAM-SHA-256\n"+module+`password="p" tokenauth=true;`).Sarama.Net.SASL.SCRAMClientGeneratorFunc()
 	require.NoError(t, c.Begin("u", "p", ""))
 	first, err := c.Step("")

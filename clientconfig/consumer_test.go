@@ -32,7 +32,7 @@ func writeAbortedThenCommitted(t *testing.T, broker *testutil.Cluster) {
 	transact("committed", p.CommitTxn)
 }
 
-func TestIsolationLevelApplies(t *testing.T) {
+func TestIsolationLevelPropertyAppliesToConsumerAndReader(t *testing.T) {
 	broker := testutil.NewCluster(t, testutil.WithTopic("t", 1))
 	writeAbortedThenCommitted(t, broker)
 	for line, want := range map[string]string{

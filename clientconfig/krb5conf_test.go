@@ -27,7 +27,7 @@ func keytabProperties(t *testing.T) string {
 	return gssapi + "\nsasl.kerberos.principal=hunter2/host\nsasl.kerberos.keytab=" + tempFile(t, string(keytabData(t)))
 }
 
-func TestDistributionKrb5ConfWorksWithAnySaramaClient(t *testing.T) {
+func TestKrb5ConfWithIncludesWorksWithAnySaramaClient(t *testing.T) {
 	t.Setenv("KRB5_CONFIG", distributionKrb5Conf(t, "127.0.0.1"))
 	c := mustParse(t, keytabProperties(t)).Sarama.Net.SASL.GSSAPI
 	assert.Equal(t, "TEST", c.Realm)

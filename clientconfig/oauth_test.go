@@ -26,7 +26,7 @@ func fetchToken(t *testing.T, text string) (*sarama.AccessToken, error) {
 	return got, err
 }
 
-func TestOAuthClientCredentials(t *testing.T) {
+func TestOAuthTokenIsFetchedWithClientCredentials(t *testing.T) {
 	server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
 		switch id, password, _ := r.BasicAuth(); {
@@ -65,7 +65,7 @@ func TestOAuthClientCredentials(t *testing.T) {
 	}
 }
 
-func TestTokenFromCommandOrFile(t *testing.T) {
+func TestOAuthTokenIsReadFromACommandOrFile(t *testing.T) {
 	for _, text := range []string{
 		tokenCommand + "=echo hunter2\nsasl.mechanism=AWS_MSK_IAM",
 		tokenCommand + `=printf '{"access_token":"hunter2","expires_in":900}\n' | cat`,
@@ -84,7 +84,7 @@ func TestTokenFromCommandOrFile(t *testing.T) {
 	}
 }
 
-func TestTokenExpiry(t *testing.T) {
+func TestOAuthTokenExpiryComesFromTheJWTOrExpiresIn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		jwt := "e30." + base64.RawURLEncoding.EncodeToString(fmt.Appendf(nil, `{"exp":%d}`, time.Now().Unix()+60)) + "."
 		for _, text := range []string{jwt, `{"token":"x","expires_in":"60"}`, `{"access_token":"` + jwt + `","expires_in":90}`} {
@@ -95,7 +95,7 @@ func TestTokenExpiry(t *testing.T) {
 	})
 }
 
-func TestTokenCacheRefreshesAndOutlastsAnOutage(t *testing.T) {
+func TestOAuthTokenCacheRefreshesAndOutlastsAnOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var issued atomic.Int32
 		var down atomic.Bool

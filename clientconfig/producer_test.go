@@ -11,7 +11,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 )
 
-func TestCompression(t *testing.T) {
+func TestCompressionPropertiesSetTheProducersCodecAndLevel(t *testing.T) {
 	t.Setenv("CODEC", "lz4")
 	const (
 		standard = sarama.CompressionLevelDefault

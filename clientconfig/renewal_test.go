@@ -121,7 +121,7 @@ func connect(t *testing.T, c *Config, server *tls.Config, host string) error {
 	return err
 }
 
-func TestEverySourceOfCertificatesIsRenewed(t *testing.T) {
+func TestRenewedCertificatesAreReloadedFromEveryKindOfSource(t *testing.T) {
 	old, renewed := newIssuer(t), newIssuer(t)
 	inline := strings.NewReplacer("\n", " ").Replace
 	for name, properties := range map[string]func(dir string, i issuer) string{
@@ -175,7 +175,7 @@ func TestEverySourceOfCertificatesIsRenewed(t *testing.T) {
 	}
 }
 
-func TestKeystoreIsRenewedWithItsPassword(t *testing.T) {
+func TestRenewedKeystoreIsReloadedWithTheCurrentPassword(t *testing.T) {
 	keys := tempFile(t, fixture(t, "key.jks"))
 	text := ssl + "ssl.keystore.location=" + keys + "\nssl.keystore.password=store-hunter2\nssl.key.password="
 	path := tempFile(t, text+"key-hunter2")

@@ -58,7 +58,7 @@ func store(kind, file string) string {
 	return fmt.Sprintf("ssl.%sstore.location=testdata/%s\nssl.%[1]sstore.password=store-hunter2\n", kind, file)
 }
 
-func TestKeystoreAndTruststoreFormats(t *testing.T) {
+func TestTLSHandshakeWorksWithEveryKeystoreAndTruststoreFormat(t *testing.T) {
 	inline := func(name, file, lineEnd string) string {
 		return name + "=" + strings.ReplaceAll(strings.TrimSpace(fixture(t, file)), "\n", lineEnd) + "\n"
 	}
@@ -82,7 +82,7 @@ func TestKeystoreAndTruststoreFormats(t *testing.T) {
 	assert.Len(t, mustParse(t, ssl+store("key", "both.p12")).Sarama.Net.TLS.Config.Certificates[0].Certificate, 2, "the CA certificate must be sent only once")
 }
 
-func TestKeystoreAndTruststoreErrors(t *testing.T) {
+func TestKeystoreAndTruststoreErrorsNameTheCause(t *testing.T) {
 	for text, cause := range map[string]string{
 		store("trust", "trust.jks") + "ssl.truststore.password=hunter2":                    "ssl.truststore.password is wrong",
 		"ssl.truststore.location=testdata/trust.p12":                                       "ssl.truststore.password is wrong or missing",
@@ -99,7 +99,7 @@ func TestKeystoreAndTruststoreErrors(t *testing.T) {
 	}
 }
 
-func TestTLSServerVerificationSettings(t *testing.T) {
+func TestTLSServerIsVerifiedUnlessAPropertyTurnsThatOff(t *testing.T) {
 	const algorithm = "ssl.endpoint.identification.algorithm="
 	for text, accepted := range map[string]bool{
 		pemTrust: false, pemTrust + algorithm + "HTTPS": false, pemTrust + algorithm: true, pemTrust + algorithm + "none": true,
@@ -114,7 +114,7 @@ func TestTLSServerVerificationSettings(t *testing.T) {
 	}
 }
 
-func TestTLSVersionsAndCipherSuites(t *testing.T) {
+func TestTLSVersionAndCipherSuitePropertiesAreApplied(t *testing.T) {
 	for _, text := range []string{
 		"ssl.protocol=TLSv1.2\nssl.cipher.suites=TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384, OTHER",
 		"ssl.enabled.protocols=TLSv1.2,TLSv1.1\nssl.cipher.suites=ECDHE-ECDSA-AES256-GCM-SHA384:OTHER",

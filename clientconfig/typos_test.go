@@ -52,7 +52,7 @@ func TestBootstrapServersToleratesCommonTypos(t *testing.T) {
 	assert.Contains(t, typosOf(t, c), "line 3: bootstrap.servers: ignoring the comment")
 }
 
-func TestListenerNamesInBootstrapServers(t *testing.T) {
+func TestTLSListenerNameWithAPlaintextProtocolWarnsOrIsRefused(t *testing.T) {
 	const fine, warned, refused = "", "line 1: bootstrap.servers: a listener's name suggests TLS", "asks for TLS"
 	protocols := []string{"", "security.protocol=plaintext", "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.username=u\nsasl.password=p"}
 	for names, results := range map[string][3]string{
@@ -167,7 +167,7 @@ func TestOrdinaryCredentialsGetNoWarning(t *testing.T) {
 	}
 }
 
-func TestWarningNamesALineThatHasNoEffect(t *testing.T) {
+func TestWarningNamesAPropertyLineThatIsIgnoredForItsSyntax(t *testing.T) {
 	for _, line := range []string{`"client.rack=hunter2"`, `"client.rack": "hunter2",`, "KAFKA_CLIENT_RACK=hunter2", "export CLIENT_RACK=hunter2", "client-rack: hunter2"} {
 		assert.Contains(t, typosOf(t, mustParse(t, ssl+line)), "line 2 has no effect; write it as client.rack=VALUE", line)
 	}

@@ -89,9 +89,9 @@ func offsetsBetween(from, to int64) (offsets []int64) {
 	return offsets
 }
 
-// The two directions together cover an upgrade and a rollback, each from the records and from a
-// checkpoint alone.
-func TestPauseSkipAndRangesSurviveAnUpgradeAndARollback(t *testing.T) {
+// The test runs in both directions, so it covers an upgrade and a rollback. In each, the next worker
+// starts once from the coordination records and once from a checkpoint alone.
+func TestPauseSkipAndFinishedRangesSurviveAnUpgradeAndARollback(t *testing.T) {
 	inBothDirections(t, built(laterReleases), func(fleet *fleet, writer, reader string) {
 		f := withRun(fleet)
 		f.start(writer)
@@ -114,7 +114,7 @@ func TestPauseSkipAndRangesSurviveAnUpgradeAndARollback(t *testing.T) {
 	})
 }
 
-func TestCheckpointFixturesReplayAndResume(t *testing.T) {
+func TestCurrentVersionResumesFromEachReleasesCheckpoint(t *testing.T) {
 	forEachReleaseInParallel(t, laterReleases, func(t *testing.T, release version) {
 		x := loadFixture(t, checkpointFixtures, release)
 		for start := range x.Digests {
@@ -126,12 +126,12 @@ func TestCheckpointFixturesReplayAndResume(t *testing.T) {
 				assert.Len(t, state.Pauses, 1)
 				assert.Len(t, state.Drains, 1)
 				if !release.isBuilt() {
-					running.release = lastRelease // it reads every older fixture too
+					running.release = lastRelease // the last release can read every older fixture too
 				}
 				running.assertSameOutput(t, "state -o json", 0)
 
 				f, h := withRun(x.replay(t, start)), *x.Held
-				f.template.Poison = "" // the restored topic has none
+				f.template.Poison = "" // the restored topic has no poison message
 				f.launch("current-1")
 				f.await("the partitions that are not paused", func() bool {
 					return !slices.ContainsFunc(f.offsets()[1:], func(o committedOffset) bool { return o.Offset != h.End })

@@ -79,7 +79,7 @@ func testFirstCommands(t *testing.T, release version) {
 
 // This test covers the commands that the first release lacks. Its group has pauses, drains, finished
 // ranges and load figures.
-func TestCLIDiagnosisAndControls(t *testing.T) {
+func TestCLIDiagnosisAndControlCommandsAreBackwardCompatible(t *testing.T) {
 	forEachRelease(t, built(laterReleases), func(t *testing.T, release version) {
 		x := loadFixture(t, checkpointFixtures, release)
 		f := x.restore(t, x.Records)
@@ -109,7 +109,7 @@ func TestCLIDiagnosisAndControls(t *testing.T) {
 }
 
 // This test covers the commands of feature level 5. Its group has crash records and a pending replay.
-func TestCLIPeekAndReplay(t *testing.T) {
+func TestCLIPeekAndReplayAreBackwardCompatible(t *testing.T) {
 	forEachRelease(t, built(level5OrLater), func(t *testing.T, release version) {
 		x := loadFixture(t, recoveryFixtures, release)
 		f := x.restore(t, x.Records)
@@ -131,7 +131,7 @@ func TestCLIPeekAndReplay(t *testing.T) {
 }
 
 // This test covers the commands of feature level 6. Its group has dead letters that are waiting.
-func TestCLIDiscardAndForward(t *testing.T) {
+func TestCLIDiscardAndForwardAreBackwardCompatible(t *testing.T) {
 	forEachRelease(t, built(level6OrLater), func(t *testing.T, release version) {
 		f := newFleet(t, release, testutil.WithTopic(deadLetterTopic, 2))
 		f.produce(1)

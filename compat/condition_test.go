@@ -12,7 +12,7 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-func TestConditionsInAGroupWithTheFirstRelease(t *testing.T) {
+func TestFirstReleaseToleratesPartitionConditionsOfNewerWorkers(t *testing.T) {
 	t.Parallel()
 	f := newRunFleet(t, firstRelease)
 	f.start("current-1")
@@ -30,7 +30,7 @@ func TestConditionsInAGroupWithTheFirstRelease(t *testing.T) {
 	f.verify()
 }
 
-func TestConditionsAreReadByTheOtherVersion(t *testing.T) {
+func TestPartitionConditionsAreReadableAcrossVersions(t *testing.T) {
 	inBothDirections(t, built(laterReleases), func(f *fleet, writer, reader string) {
 		r := withRun(f)
 		r.start(writer)

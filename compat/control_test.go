@@ -19,7 +19,7 @@ func (f *fleet) partitionOf(worker string) string {
 	return fmt.Sprint(" -topic orders -partition ", slices.IndexFunc(f.offsets(), func(o committedOffset) bool { return o.owner() == worker }))
 }
 
-func TestPauseAndDrainInAGroupWithTheFirstRelease(t *testing.T) {
+func TestPauseAndDrainAreRefusedForWorkersOfTheFirstRelease(t *testing.T) {
 	t.Parallel()
 	f := newFleet(t, firstRelease)
 	f.start("released-1", "current-1")
@@ -38,7 +38,7 @@ func TestPauseAndDrainInAGroupWithTheFirstRelease(t *testing.T) {
 		return !slices.ContainsFunc(f.offsets(), func(o committedOffset) bool { return o.owner() != "released-1" })
 	})
 	f.cli(current, "undrain -client current-1")
-	f.start("released-2") // replays the directives
+	f.start("released-2") // this worker replays the pause and drain directives
 	assert.Zero(t, f.finish(0).Duplicates)
 }
 
@@ -71,7 +71,7 @@ func TestPauseSurvivesARollbackToTheFirstRelease(t *testing.T) {
 	f.finish(0)
 }
 
-func TestSkipInAGroupWithTheFirstRelease(t *testing.T) {
+func TestSkipWorksInAGroupWithTheFirstRelease(t *testing.T) {
 	t.Parallel()
 	f := newRunFleet(t, firstRelease)
 	f.start("current-1")
@@ -88,7 +88,7 @@ func TestSkipInAGroupWithTheFirstRelease(t *testing.T) {
 }
 
 // Each version's command controls the other version's worker.
-func TestPauseAndDrainInAMixedGroup(t *testing.T) {
+func TestPauseAndDrainCommandsWorkAcrossVersions(t *testing.T) {
 	forEachReleaseInParallel(t, built(laterReleases), func(t *testing.T, release version) {
 		f := newFleet(t, release)
 		f.start("released-1", "current-1")

@@ -58,7 +58,7 @@ func orders() []testutil.Message {
 	return messages
 }
 
-// deadLetters has v reject the messages in one partition, and returns their dead letters in order.
+// deadLetters makes version v reject the messages in one partition, and returns their dead letters in order.
 func (v version) deadLetters(t *testing.T, partition int32, messages []testutil.Message) []deadLetter {
 	broker := testutil.NewCluster(t, testutil.WithTopic(topic, partitions), testutil.WithTopic(deadLetterTopic, partitions))
 	_, err := broker.Produce(topic, partition, messages...)

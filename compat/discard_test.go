@@ -14,7 +14,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestDiscardInAGroupWithEveryRelease(t *testing.T) {
+func TestDiscardSurvivesASnapshotByEveryRelease(t *testing.T) {
 	// rejecter is the oldest built release that writes dead letters, and keeper the oldest that keeps
 	// discards. They are the second and the third release, unless QUICK is set.
 	rejecter, keeper := built(laterReleases)[0], built(level5OrLater)[0]

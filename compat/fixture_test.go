@@ -146,7 +146,7 @@ func (x fixture) replay(t *testing.T, start int64) *fleet {
 	return f
 }
 
-func TestFixturesReplayAndResume(t *testing.T) {
+func TestCurrentVersionResumesAGroupRecordedByEachRelease(t *testing.T) {
 	forEachReleaseInParallel(t, releases, func(t *testing.T, release version) {
 		x := loadFixture(t, groupFixtures, release)
 		for start := range x.Digests {

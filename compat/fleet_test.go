@@ -49,7 +49,7 @@ var (
 type fleet struct {
 	*testutil.Cluster
 	t        *testing.T
-	release  version        // of the workers named "released-N"
+	release  version        // the version of the workers named "released-N"
 	template workers.Worker // for the workers started from now on
 	running  map[string]*workers.Process
 	started  []string
@@ -105,7 +105,7 @@ func (f *fleet) launch(names ...string) {
 		w := f.template
 		w.Process = name
 		if f.versionOf(name) == firstRelease && w.Read == workers.Run {
-			w.Read = workers.Fetch // it has no Run
+			w.Read = workers.Fetch // the first release has no Consumer.Run
 		}
 		require.NoError(f.t, os.Symlink(f.versionOf(name).binary("marshal"), workerBinary(w)))
 		p, err := workers.Start(w)
@@ -284,8 +284,8 @@ func (f *fleet) logEnd() int64 {
 	return end
 }
 
-// joinFromSnapshot deletes the coordination records below offset, which must include every
-// snapshot, and starts a worker. It can then join only from a snapshot by a running worker.
+// joinFromSnapshot deletes the coordination records below offset, which must include every snapshot,
+// and starts a worker. The new worker can then join only from a snapshot that a running worker writes.
 func (f *fleet) joinFromSnapshot(name string, offset int64) {
 	f.t.Helper()
 	// Retention must not overtake the running workers. Wait until all have written again.

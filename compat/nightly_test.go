@@ -48,7 +48,8 @@ func testNightlyJob(t *testing.T, release version) {
 	require.Zero(t, f.count("base", 0), "the group's history was reset")
 }
 
-// backdate makes each coordination record a day older for each of the offsets that lies above it.
+// backdate makes the coordination records look older. A record ages by one day for each of the given
+// offsets that is greater than its own.
 func (f *fleet) backdate(offsets []int64) (restore func()) {
 	const firstTimestamp, maxTimestamp = 27, 35 // positions in a record batch
 	return f.OnBatch(marshal.MarshalTopic, shard, func(batch []byte) []byte {

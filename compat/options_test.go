@@ -21,7 +21,7 @@ import (
 
 // CoPartition and BalanceByLoad fall back to the default assignment in a group with the first release,
 // and stay in effect in a group with a later one.
-func TestAssignmentOptionsInAMixedGroup(t *testing.T) {
+func TestCoPartitionAndBalanceByLoadApplyOnlyIfAllVersionsSupportThem(t *testing.T) {
 	forEachReleaseInParallel(t, builtReleases, testAssignmentOptions)
 }
 

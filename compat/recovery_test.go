@@ -98,7 +98,7 @@ func (x fixture) extensionStates(t *testing.T) map[string]*extension.State {
 	return states
 }
 
-func TestRecoveryFixturesHaveTheRecordedValues(t *testing.T) {
+func TestCrashReplayAndTransactionStateOfEachReleaseIsDecoded(t *testing.T) {
 	forEachRelease(t, level5OrLater, func(t *testing.T, release version) {
 		x := loadFixture(t, recoveryFixtures, release)
 		for source, state := range x.extensionStates(t) {
@@ -166,7 +166,7 @@ func (x fixture) assertCheckpoints(t *testing.T) {
 	}
 }
 
-func TestRecoveryFixturesResume(t *testing.T) {
+func TestCurrentVersionResumesAReleasesReplaysAndTransactions(t *testing.T) {
 	forEachReleaseInParallel(t, level5OrLater, func(t *testing.T, release version) {
 		x := loadFixture(t, recoveryFixtures, release)
 		for start := range x.Digests {

@@ -80,7 +80,7 @@ func (f *fleet) requestReplay(v version, args string) {
 	require.Error(f.t, command.Wait())
 }
 
-func TestReplayIsCarriedOutByTheOtherVersion(t *testing.T) {
+func TestReplayCommandWorksAcrossVersions(t *testing.T) {
 	inBothDirections(t, built(level5OrLater), func(f *fleet, command, worker string) {
 		withRun(f).start(worker)
 		f.cli(f.versionOf(command), "replay -topic orders -partition 0 -offset 0")
@@ -90,7 +90,7 @@ func TestReplayIsCarriedOutByTheOtherVersion(t *testing.T) {
 	})
 }
 
-func TestReplayInAGroupWithAReleaseThatLacksIt(t *testing.T) {
+func TestReplayIsRefusedForOldOwnersAndSurvivesOldSnapshots(t *testing.T) {
 	forEachReleaseInParallel(t, built([]version{firstRelease, secondRelease}), func(t *testing.T, release version) {
 		const first = " -topic orders -partition 0"
 		const replay = "replay" + first + " -offset 0"

@@ -33,7 +33,7 @@ const discardedOffset = 1 // in replayPartition
 
 var restoredPartitions = []int32{stuckPartition, crashPartition}
 
-func TestRestoreFixturesHaveTheRecordedValues(t *testing.T) {
+func TestDiscardSkipAndCrashStateOfEachReleaseIsDecoded(t *testing.T) {
 	forEachRelease(t, level6OrLater, func(t *testing.T, release version) {
 		x := loadFixture(t, restoreFixtures, release)
 		discard := x.assertDiscard(t)
@@ -87,7 +87,7 @@ func (x fixture) assertRestored(t *testing.T, state *extension.State) {
 }
 
 // A current worker delivers both partitions again, except for the skipped message and the one that crashes.
-func TestRestoreFixturesResume(t *testing.T) {
+func TestCurrentVersionKeepsAReleasesSkipsAndCrashesAfterASeekBack(t *testing.T) {
 	forEachReleaseInParallel(t, level6OrLater, func(t *testing.T, release version) {
 		x := loadFixture(t, restoreFixtures, release)
 		for start := range x.Digests {

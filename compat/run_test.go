@@ -32,7 +32,7 @@ func withRun(f *fleet) *runFleet {
 	return &runFleet{fleet: f}
 }
 
-func TestRunUpgradeFromAndRollBackToTheFirstRelease(t *testing.T) {
+func TestRunSurvivesUpgradeFromAndRollbackToTheFirstRelease(t *testing.T) {
 	t.Parallel()
 	f := newRunFleet(t, firstRelease)
 	f.start("released-1", "released-2")
@@ -63,7 +63,7 @@ func TestRunUpgradeFromAndRollBackToTheFirstRelease(t *testing.T) {
 // A Seek to the committed offset changes nothing that the first release knows of, but must clear the
 // finished ranges. The next worker sees either the Seek in the coordination topic, or only a released
 // worker's snapshot.
-func TestRunAfterASeekByTheFirstRelease(t *testing.T) {
+func TestSeekByTheFirstReleaseClearsFinishedRanges(t *testing.T) {
 	t.Parallel()
 	for _, when := range []string{"running", "stopped", "snapshot"} {
 		t.Run(when, func(t *testing.T) {

@@ -21,7 +21,7 @@ import (
 // Feature level 6 adds the restoring Seek, a directive about interrupted partitions, and checkpoint
 // sections. One worker of level 5 reads these records as they are written, and another one starts from
 // the snapshot.
-func TestSeekToStoredOffsetInAGroupWithTheThirdRelease(t *testing.T) {
+func TestSeekToStoredOffsetWorksInAGroupWithTheThirdRelease(t *testing.T) {
 	forEachReleaseInParallel(t, built([]version{thirdRelease}), testStoredOffsetsBesideLevel5)
 }
 
@@ -43,7 +43,7 @@ func testStoredOffsetsBesideLevel5(t *testing.T, release version) {
 			return nil
 		}
 		if sought.Swap(true) {
-			select { // a commit would clear the crash history, and with it the notice
+			select { // waits, because a commit would clear the crash history, and with it the notice about the older member
 			case <-noticed:
 			case <-ctx.Done():
 			}

@@ -14,9 +14,10 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// A current owner corrects a Seek for a deleted topic. Every release then has the live topic's offset, and a
-// released worker continues from it.
-func TestReleasesApplyTheCorrectionOfATopicID(t *testing.T) {
+// A Seek names the ID of a deleted topic, and an owner of the current version corrects it. Every
+// release must then see the existing topic's offset, and a released worker must continue from that
+// offset.
+func TestReleasesReadTheCorrectedOffsetAfterASeekInADeletedTopic(t *testing.T) {
 	forEachReleaseInParallel(t, builtReleases, func(t *testing.T, release version) {
 		f := newFleet(t, release)
 		f.start("current-1")
@@ -36,7 +37,7 @@ func TestReleasesApplyTheCorrectionOfATopicID(t *testing.T) {
 		f.await("the release to read the next offset", releaseHasTheOffset)
 
 		f.start("released-1")
-		f.requestSnapshot() // every member compares it with its own world state
+		f.requestSnapshot() // every member compares the snapshot with its own world state
 		f.stop("current-1")
 		assert.Zero(t, f.finish(0).Duplicates)
 	})

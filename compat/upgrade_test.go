@@ -16,7 +16,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil/workers"
 )
 
-func TestUpgradeRollBackAndUpgradeAgain(t *testing.T) {
+func TestGroupSurvivesAnUpgradeARollbackAndASecondUpgrade(t *testing.T) {
 	forEachReleaseInParallel(t, builtReleases, testUpgradeAndRollBack)
 }
 
@@ -52,7 +52,7 @@ func TestAllVersionsShareAGroup(t *testing.T) {
 	for _, release := range builtReleases {
 		names = append(names, string(release)+"-1")
 	}
-	f.partitions = int32(2*len(names) - 1) // each version gets one or two, however many releases there are
+	f.partitions = int32(2*len(names) - 1) // each version gets one or two partitions, however many releases there are
 	require.NoError(t, f.DeleteTopic(topic))
 	require.NoError(t, f.CreateTopic(topic, f.partitions, nil))
 	f.start(names...)
@@ -100,7 +100,7 @@ func inBothDirections(t *testing.T, releases []version, test func(f *fleet, writ
 	})
 }
 
-func TestJoinFromSnapshot(t *testing.T) {
+func TestWorkerJoinsFromASnapshotWrittenByAnotherVersion(t *testing.T) {
 	inBothDirections(t, builtReleases, func(f *fleet, writer, reader string) {
 		f.start(writer)
 		f.joinFromSnapshot(reader, f.logEnd())
@@ -109,7 +109,7 @@ func TestJoinFromSnapshot(t *testing.T) {
 	})
 }
 
-func TestResumeFromKafkaOffsetsAlone(t *testing.T) {
+func TestWorkerResumesFromKafkaOffsetsCommittedByAnotherVersion(t *testing.T) {
 	inBothDirections(t, builtReleases, func(f *fleet, writer, reader string) {
 		f.start(writer)
 		f.stop(writer)
@@ -120,7 +120,7 @@ func TestResumeFromKafkaOffsetsAlone(t *testing.T) {
 }
 
 // A worker that took the other version's commit for an operator's reset would rewind to it.
-func TestLaggingKafkaOffsetIsNotAReset(t *testing.T) {
+func TestLaggingKafkaOffsetOfAnotherVersionIsNotTakenForAReset(t *testing.T) {
 	inBothDirections(t, builtReleases, func(f *fleet, writer, reader string) {
 		f.start(writer)
 		f.stop(writer)
@@ -134,7 +134,7 @@ func TestLaggingKafkaOffsetIsNotAReset(t *testing.T) {
 }
 
 // A current owner records a stray consumer in directives that the first release does not know.
-func TestStrayCommitInAMixedGroup(t *testing.T) {
+func TestStrayConsumersCommitIsHandledInAMixedVersionGroup(t *testing.T) {
 	forEachReleaseInParallel(t, builtReleases, testStrayCommit)
 }
 
@@ -162,7 +162,7 @@ func testStrayCommit(t *testing.T, release version) {
 	stray.Close()
 	f.awaitCommits()
 	f.await("a directive about its departure", func() bool { return f.count("directive", before) > 0 })
-	f.start("released-2") // replays the directives
+	f.start("released-2") // this worker replays the directives about the stray consumer
 	f.stop("released-1", "released-2")
 	f.joinFromSnapshot("released-3", f.logEnd())
 	f.stop("current-1")

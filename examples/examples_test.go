@@ -86,7 +86,7 @@ func assertNoLag(t *testing.T, broker *testutil.Cluster) {
 	}
 }
 
-func TestReadmeShowsTheWorker(t *testing.T) {
+func TestReadmeQuotesTheWorkerExampleExactly(t *testing.T) {
 	readme, err := os.ReadFile("../README.md")
 	require.NoError(t, err)
 	source, err := os.ReadFile("worker/main.go")
@@ -192,7 +192,7 @@ func consumeWithSarama(t *testing.T, broker *testutil.Cluster) string {
 	return handler.value
 }
 
-func TestMigrationAndRollback(t *testing.T) {
+func TestMigrationFromSaramaAndRollbackKeepCommittedOffsets(t *testing.T) {
 	t.Parallel()
 	broker := newBroker(t)
 	produce(t, broker, "old", 0, 1)

@@ -169,7 +169,7 @@ func valuesByKey(t *testing.T, broker *testutil.Cluster, topic string) map[strin
 	return values
 }
 
-func TestForwardToFrameworksThroughAnOutage(t *testing.T) {
+func TestForwardToFastAPIAndFlaskSurvivesADatabaseOutage(t *testing.T) {
 	t.Parallel()
 	binary := build(t, "../marshal")
 	withEachServer(t, func(t *testing.T, service *webService) {

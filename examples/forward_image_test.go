@@ -16,8 +16,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// This needs no Docker. It runs the Dockerfile's build command, and then the binary as the manifest does.
-func TestForwardAsASidecar(t *testing.T) {
+// This test needs no Docker. It runs the Dockerfile's build command, and then runs the binary as the
+// Kubernetes manifest does.
+func TestForwardRunsAsTheSidecarManifestConfiguresIt(t *testing.T) {
 	t.Parallel()
 	files := readAll(t, "docker/Dockerfile", "examples/kubernetes/forward.yaml")
 	binary := filepath.Join(buildStage(t, files["docker/Dockerfile"], "..",

@@ -150,7 +150,7 @@ func TestForwardFindsTheMessageThatKillsTheService(t *testing.T) {
 	t.Logf("the service started %d times", strings.Count(service.output(), "listening on"))
 }
 
-func TestForwardedRecordsSuitThePythonSDK(t *testing.T) {
+func TestForwardedRecordsAreDecodedByThePythonCloudEventsSDK(t *testing.T) {
 	t.Parallel()
 	broker := newBroker(t)
 	var records []testutil.Message

@@ -28,7 +28,7 @@ type site struct {
 	t       *testing.T
 	dir     string
 	workers int
-	work    time.Duration // for which the handler sleeps
+	work    time.Duration // how long the handler sleeps
 	limit   int           // see serverCase
 }
 

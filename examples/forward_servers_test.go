@@ -105,7 +105,8 @@ func TestRealServers(t *testing.T) {
 	})
 }
 
-// testLateNginx starts an nginx that drops "OPTIONS *" after its forwarder, while another forwarder has all partitions.
+// testLateNginx starts a forwarder before its nginx, while another forwarder owns all partitions. That
+// nginx drops "OPTIONS *" requests, but its forwarder must still get half of the partitions.
 func testLateNginx(t *testing.T, binary string) {
 	const messages = 10 * orderPartitions * messagesPerKey
 	broker := testutil.NewCluster(t, testutil.WithTopic("orders", orderPartitions), testutil.WithTopic("orders.dlq", 1))
@@ -312,8 +313,9 @@ func (f *fleet) requests() map[string]int {
 	return counts
 }
 
-// sample records the progress. It counts the responses of 200 that the forwarders have seen,
-// which leaves out work on abandoned requests, but no more than the distinct messages finished.
+// sample records how many messages have been accepted. It counts the 200 responses that the forwarders
+// have seen, which leaves out work on abandoned requests. The count is capped at the number of distinct
+// messages finished.
 func (f *fleet) sample() {
 	f.samples = append(f.samples, progress{time.Now(), min(f.requests()["200"], f.site.finished().messages)})
 }
@@ -354,7 +356,7 @@ func (s *site) finished() (work finishedWork) {
 	seen, last, newest := map[int]bool{}, map[string]int{}, map[string]int{}
 	for line := range strings.Lines(string(log)) {
 		if !strings.HasSuffix(line, "\n") {
-			break // a handler is still writing it
+			break // a handler is still writing this line
 		}
 		number, rest, _ := strings.Cut(line, " ")
 		key, _, _ := strings.Cut(rest, " ")

@@ -28,7 +28,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestKubernetesWorker(t *testing.T) {
+func TestKubernetesWorkerShutsDownAndRestartsSafely(t *testing.T) {
 	t.Parallel()
 	binary := build(t, "kubernetes")
 	t.Run("shutdown", func(t *testing.T) { testPodShutdown(t, binary) })
@@ -171,7 +171,7 @@ func readPod(t *testing.T, manifest string) podSpec {
 	return workload.Spec.Template.Spec
 }
 
-func TestManifestsAreRestrictedAndTagged(t *testing.T) {
+func TestKubernetesManifestsDropPrivilegesAndUseTaggedImages(t *testing.T) {
 	for name := range readAll(t, "examples/kubernetes/*.yaml") {
 		t.Run(path.Base(name), func(t *testing.T) {
 			pod := readPod(t, path.Base(name))
@@ -194,7 +194,7 @@ func TestManifestsAreRestrictedAndTagged(t *testing.T) {
 }
 
 // The services in the manual listen only on localhost, which only a probe inside the container can reach.
-func TestTheServiceIsASidecarThatIsProbedOnLocalhost(t *testing.T) {
+func TestManifestRunsTheHTTPServiceAsASidecarProbedOnLocalhost(t *testing.T) {
 	t.Parallel()
 	pod := readPod(t, "forward.yaml")
 	require.Len(t, pod.InitContainers, 1)

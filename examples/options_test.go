@@ -35,7 +35,7 @@ func option(t *testing.T, code, field string) time.Duration {
 	return time.Duration(n) * units[value[2]]
 }
 
-func TestRunOptionsInExamplesAndManualAreConsistent(t *testing.T) {
+func TestExamplesAndManualUseSafeCombinationsOfRunOptions(t *testing.T) {
 	advice := programs(t)
 	for page, blocks := range snippets(t) {
 		for i, block := range blocks {
@@ -61,7 +61,7 @@ func TestRunOptionsInExamplesAndManualAreConsistent(t *testing.T) {
 	}
 }
 
-func TestTheGracePeriodCoversAShutdown(t *testing.T) {
+func TestTerminationGracePeriodCoversAWorkersShutdown(t *testing.T) {
 	drain := cmp.Or(option(t, programs(t)["examples/kubernetes/main.go"], "DrainTimeout"), defaultDrain)
 	for name, manifest := range readAll(t, "examples/kubernetes/*.yaml") {
 		set := regexp.MustCompile(`terminationGracePeriodSeconds: (\d+)`).FindStringSubmatch(manifest)

@@ -124,7 +124,7 @@ func (s *student) enter(command string) {
 		worker := s.start(command)
 		s.workers, s.output = append(s.workers, worker), worker.output
 	case regexp.MustCompile(`^marshal (state|why|deadletters) `).MatchString(command):
-		s.output = func() string { // these only read, so a student repeats them until the group has caught up
+		s.output = func() string { // these commands only read, so the test repeats them until the group has caught up
 			out, _ := s.shell(command).CombinedOutput()
 			return string(out)
 		}

@@ -14,7 +14,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestGroupListSurvivesALongSearchThenReadsOnlyNewRecords(t *testing.T) {
+func TestGroupListFinishesASlowFirstScanThenReadsOnlyNewRecords(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		const shard, groups = 0, 20
 		b := testenv.NewBroker(t)

@@ -49,7 +49,7 @@ func startChromium(t *testing.T) *chromium {
 	cmd.ExtraFiles = []*os.File{in, out}
 	require.NoError(t, cmd.Start())
 	t.Cleanup(func() {
-		requests.Close() // makes it exit
+		requests.Close() // makes Chromium exit
 		responses.Close()
 		defer time.AfterFunc(10*time.Second, func() { cmd.Process.Kill() }).Stop()
 		cmd.Wait()

@@ -35,7 +35,7 @@ func getView[View any](t *testing.T, h http.Handler, target string) (view View) 
 	return view
 }
 
-func TestOnlyReadsOfAllowedGroupsAreServed(t *testing.T) {
+func TestStatusPageServesOnlyReadRequestsForAllowedGroups(t *testing.T) {
 	src := newFakeSource(1, 1, 1)
 	h := newHandler(src, "billing")
 	for _, method := range []string{"POST", "PUT", "DELETE", "OPTIONS"} {
@@ -56,7 +56,7 @@ func TestOnlyReadsOfAllowedGroupsAreServed(t *testing.T) {
 }
 
 // In these tests, synctest also fails the test if a goroutine leaks.
-func TestViewersShareASampleAndAnIdleHandlerDoesNothing(t *testing.T) {
+func TestStatusPageReadsStateOnceForAllViewersAndNotWhileIdle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		src := newFakeSource(1, 1, 1)
 		h := newHandler(src)
@@ -73,7 +73,7 @@ func TestViewersShareASampleAndAnIdleHandlerDoesNothing(t *testing.T) {
 	})
 }
 
-func TestTheLastSampleIsMarkedStaleWithoutKafka(t *testing.T) {
+func TestStatusPageMarksItsLastStateStaleWhileKafkaIsDown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		src := newFakeSource(1, 1, 1)
 		h := newHandler(src)
@@ -109,7 +109,7 @@ func TestUnknownGroupsDoNotEvictARealOneFromTheCache(t *testing.T) {
 	assert.Equal(t, "billing", h.watched[0].name)
 }
 
-func TestRatesIgnoreRewindsAndGapsAndTheSeriesIsBounded(t *testing.T) {
+func TestMessageRatesIgnoreRewindsAndGapsAndKeepABoundedHistory(t *testing.T) {
 	var trend trend
 	sample := func(second, next, end int64) figures {
 		p := []partitionView{{offsets: offsets{next, end}, figures: unknownFigures}}
@@ -127,7 +127,7 @@ func TestRatesIgnoreRewindsAndGapsAndTheSeriesIsBounded(t *testing.T) {
 	assert.Equal(t, 6, len(trend.recent))
 }
 
-func TestViewOfAWholeTopicAndAnUnownedPartition(t *testing.T) {
+func TestStatusPageShowsAWholeTopicClaimAndAnUnownedPartition(t *testing.T) {
 	v := newStateView(&marshal.GroupState{
 		State: marshal.State{
 			Instances: []marshal.InstanceState{{Instance: "i", Client: "w", Rate: 100, Busy: 3}},
@@ -149,7 +149,7 @@ func TestViewOfAWholeTopicAndAnUnownedPartition(t *testing.T) {
 	assert.EqualValues(t, 10, v.Series[0].Lag)
 }
 
-func TestHistoryIsMergedAndBounded(t *testing.T) {
+func TestOwnershipHistoryMergesRelatedChangesAndIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		src := newFakeSource(1, 1, 2)
 		h := newHandler(src)

@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestTableHasOneColumnPerClient(t *testing.T) {
+func TestReportTableHasOneColumnPerClient(t *testing.T) {
 	var r report
 	r.bar("join_900_s", 0.5, "s", 2.5)
 	r.peer("bystander_gap_join_900", "ours", 1, "x")

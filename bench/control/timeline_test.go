@@ -10,7 +10,8 @@ var origin = time.Unix(1_000_000, 0)
 
 func ms(n int) time.Time { return origin.Add(time.Duration(n) * time.Millisecond) }
 
-// flow returns the deliveries of one partition by process who, one every 50 ms between two times.
+// flow returns the deliveries of one partition, one every 50 ms between two times. who is the number of
+// the process that receives them.
 func flow(who, from, to int) (all []delivery) {
 	for t := from; t <= to; t += 50 {
 		all = append(all, delivery{at: ms(t), offset: int64(t / 50), who: who})
@@ -22,7 +23,7 @@ func TestTimelineReportsSettleTimeAndOwnerChange(t *testing.T) {
 	change := span{ms(1000), ms(5000)}
 	for name, c := range map[string]struct {
 		lines   timeline
-		settled int // ms after the change; -1: never
+		settled int // milliseconds from the change until the group has settled; -1 means never
 		stayed  bool
 	}{
 		"nothing happens":               {timeline{flow(0, 0, 5000)}, 0, true},
@@ -68,7 +69,7 @@ func TestTimelineReportsHandovers(t *testing.T) {
 	}
 }
 
-func TestAssignmentIsEvenWithinOnePartitionAmongLiveWorkers(t *testing.T) {
+func TestAssignmentIsEvenIfLiveWorkersDifferByAtMostOnePartition(t *testing.T) {
 	for _, c := range []struct {
 		owners []int
 		living []bool
@@ -86,7 +87,7 @@ func TestAssignmentIsEvenWithinOnePartitionAmongLiveWorkers(t *testing.T) {
 	}
 }
 
-func TestJournalReaderReturnsEachNewEntryOnce(t *testing.T) {
+func TestDeliveryJournalReaderReturnsEachNewEntryOnce(t *testing.T) {
 	dir := t.TempDir()
 	r, path, err := newReader(dir, "journal")
 	if err != nil {

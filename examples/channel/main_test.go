@@ -85,7 +85,7 @@ func TestASignalLetsTheCurrentMessageFinish(t *testing.T) {
 // varying matches what differs between two runs: client and instance IDs, hosts and numbers.
 var varying = regexp.MustCompile(`\w+ \([0-9a-f]+\)( on \S+:)?|\d+`)
 
-func TestTheManualShowsRealLinesOfPrintState(t *testing.T) {
+func TestPrintStateSamplesInTheManualMatchRealOutput(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		m, seen := join(t, newBroker(t), "a")
 		c, err := m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{})
@@ -93,7 +93,7 @@ func TestTheManualShowsRealLinesOfPrintState(t *testing.T) {
 		require.NoError(t, c.Commit(<-c.ConsumeChannel()))
 		require.NoError(t, c.Flush(t.Context()))
 		m.PrintState()
-		<-c.ConsumeChannel() // and never committed
+		<-c.ConsumeChannel() // this message is never committed
 		time.Sleep(5 * time.Second)
 		m.PrintState()
 		printed := strings.Split(varying.ReplaceAllString(strings.Join(seen.Messages(), "\n"), "_"), "\n")

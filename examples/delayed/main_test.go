@@ -17,7 +17,7 @@ import (
 
 func TestMain(m *testing.M) { testutil.VerifyNoLeaks(m) }
 
-func TestAnEarlyMessageIsPostponed(t *testing.T) {
+func TestMessageIsPostponedUntilItsDelayHasPassed(t *testing.T) {
 	handled := 0
 	handle := withDelay(10*time.Minute, func(context.Context, *marshal.Message) error {
 		handled++
@@ -34,7 +34,7 @@ func TestAnEarlyMessageIsPostponed(t *testing.T) {
 	}
 }
 
-func TestNoOrderIsEarlyOrLostWhileTheStoreFails(t *testing.T) {
+func TestDelayedOrdersAreNeitherEarlyNorLostWhileTheStoreFails(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		const orders, delay = 9, 2 * time.Second
 		broker := testutil.NewCluster(t, testutil.WithTopic("orders", 1), testutil.WithTopic("orders.dlq", 1))

@@ -25,7 +25,7 @@ func TestBalancesSurviveKillsAndFreezes(t *testing.T) {
 	assert.Equal(t, want, got)
 }
 
-func TestBalancesAreWrongWithoutTheGuard(t *testing.T) {
+func TestBalancesAreTooHighWithoutDeduplicationAndFencing(t *testing.T) {
 	t.Parallel()
 	want, got := runWithFaults(t, "-unguarded")
 	for _, f := range []pgtest.Fault{killAfterCommit, freezeBeforeBegin} {
@@ -60,7 +60,7 @@ var (
 	unguarded = flag.Bool("unguarded", false, "run the worker without the guard")
 )
 
-// inject makes a fault hit the first worker that handles a payment to the account of its name.
+// inject triggers fault f in the first worker that handles a payment to the account that is named after f.
 func inject(f pgtest.Fault, m *marshal.Message) {
 	if string(m.Key) == f.Name {
 		f.Inject()

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestRecoverPanics(t *testing.T) {
+func TestPanicInAnHTTPHandlerResponds500OrAbortsTheResponse(t *testing.T) {
 	defer log.SetOutput(log.Writer())
 	log.SetOutput(io.Discard)
 	status := func(handler http.HandlerFunc) int {

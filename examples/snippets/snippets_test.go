@@ -112,7 +112,7 @@ func TestMiddlewareLogsTheOutcomeAndKeepsTheResult(t *testing.T) {
 	}
 }
 
-func TestAShardThatHangsTakesOnlyItsOwnSlots(t *testing.T) {
+func TestHangingDatabaseShardDoesNotBlockCallsToOtherShards(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		repaired := make(chan struct{})
 		shardOf := func(msg *marshal.Message) int { return int(msg.Partition) }
@@ -139,7 +139,7 @@ func TestAShardThatHangsTakesOnlyItsOwnSlots(t *testing.T) {
 	})
 }
 
-func TestReadOrdersResumesAtTheFailedMessage(t *testing.T) {
+func TestReadOrdersSnippetResumesAtTheFailedMessage(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		broker := newBroker(t)
 		m := join(t, broker)
@@ -163,7 +163,7 @@ func TestReadOrdersResumesAtTheFailedMessage(t *testing.T) {
 	})
 }
 
-func TestReadInPoolStopsAtAFailureAndLosesNothing(t *testing.T) {
+func TestWorkerPoolSnippetStopsAtAFailureAndLosesNothing(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		broker := newBroker(t)
 		m := join(t, broker)
@@ -181,7 +181,7 @@ func TestReadInPoolStopsAtAFailureAndLosesNothing(t *testing.T) {
 	})
 }
 
-func TestReadInPoolIsConcurrentAndEndsAtTerminate(t *testing.T) {
+func TestWorkerPoolSnippetIsConcurrentAndEndsAtTerminate(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		m := join(t, newBroker(t))
 		var started atomic.Int32
@@ -209,7 +209,7 @@ func (w *cancelAfterWrite) Write(p []byte) (int, error) {
 	return w.Buffer.Write(p)
 }
 
-func TestPrintPartitionStartsAtTheFirstMessage(t *testing.T) {
+func TestPrintPartitionSnippetStartsAtTheFirstMessage(t *testing.T) {
 	t.Parallel()
 	broker := newBroker(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -219,7 +219,7 @@ func TestPrintPartitionStartsAtTheFirstMessage(t *testing.T) {
 	assert.Regexp(t, `^0: "{\\"id\\":0,`, out.String())
 }
 
-func TestWorkSecurelyUsesTheTeamsCoordinationTopic(t *testing.T) {
+func TestSecureWorkerSnippetUsesItsOwnCoordinationTopic(t *testing.T) {
 	t.Parallel()
 	broker := testutil.NewCluster(t, testutil.WithUser("SCRAM-SHA-512", "worker", "secret"))
 	file := filepath.Join(t.TempDir(), "client.properties")
@@ -236,7 +236,7 @@ func TestWorkSecurelyUsesTheTeamsCoordinationTopic(t *testing.T) {
 	assert.NoError(t, err)
 }
 
-func TestALargeGroupHasTheLongestLease(t *testing.T) {
+func TestLargeGroupSnippetSetsTheMaximumLeaseTTL(t *testing.T) {
 	t.Parallel()
 	m, err := joinLargeGroup("a", newBroker(t).Addrs())
 	require.NoError(t, err)

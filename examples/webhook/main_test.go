@@ -23,7 +23,7 @@ import (
 
 func TestMain(m *testing.M) { testutil.VerifyNoLeaks(m) }
 
-func TestResultMapsHTTPStatusesToHandlerErrors(t *testing.T) {
+func TestWebhookMapsHTTPStatusesToHandlerErrors(t *testing.T) {
 	response := func(status int, retryAfter string) *http.Response {
 		return &http.Response{StatusCode: status, Header: http.Header{"Retry-After": {retryAfter}}}
 	}

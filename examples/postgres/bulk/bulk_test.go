@@ -80,7 +80,7 @@ func TestOnlyBadReadingsAreDeadLettersInAnOutage(t *testing.T) {
 }
 
 // Middleware wraps every non-nil result, so success must be nil.
-func TestAStoredBatchReturnsNil(t *testing.T) {
+func TestBatchHandlerReturnsNilUnlessAMessageFails(t *testing.T) {
 	t.Parallel()
 	server, _ := pgtest.StartServer(t, schema)
 	db, err := connect(t.Context(), server.Config(), time.Minute)
@@ -96,7 +96,7 @@ func TestAStoredBatchReturnsNil(t *testing.T) {
 	assert.True(t, marshal.IsPermanent(failed[bad]))
 }
 
-func TestAChangedSchemaDoesNotBlameAGoodReading(t *testing.T) {
+func TestSchemaChangeDoesNotMakeAValidReadingADeadLetter(t *testing.T) {
 	t.Parallel()
 	server, _ := pgtest.StartServer(t, schema)
 	good := marshal.NewTestMessage(sarama.ConsumerMessage{Value: []byte(`{"sensor": "a", "humidity": 1}`)}, 1)

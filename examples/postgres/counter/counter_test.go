@@ -64,7 +64,7 @@ func TestTotalsSurviveAHandoverInAnOutage(t *testing.T) {
 	f.click()
 	f.AwaitCommits()
 	whileDown(func() {
-		f.StartWorker() // it cannot load its counters
+		f.StartWorker() // this worker cannot load its counters
 		for range 4 {
 			f.click()
 			time.Sleep(time.Second)
@@ -77,7 +77,7 @@ func TestTotalsSurviveAHandoverInAnOutage(t *testing.T) {
 	assert.Empty(t, f.DeadLetters())
 }
 
-func TestLateWritesChangeNothing(t *testing.T) {
+func TestLateDatabaseWritesAreFencedAndChangeNoTotal(t *testing.T) {
 	t.Parallel()
 	db, _ := pgtest.StartServer(t, schema)
 	ctx, s := t.Context(), newStore(db)

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestOffsetsAreASet(t *testing.T) {
+func TestOffsetSetDetectsDuplicatesAndMergesAdjacentRanges(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	var s offsets
 	seen := map[int64]bool{}

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestBootstrapAddressesWithSchemes(t *testing.T) {
+func TestBootstrapAddressesMayHaveListenerSchemes(t *testing.T) {
 	s := settings{user: sarama.NewConfig()}
 	s.user.Net.TLS.Enable = true
 	got, err := s.seeds([]string{"SASL_SSL://a:1, SSL://[::1]:2/", "PLAINTEXT://c:3", "kafka://d"})

@@ -37,7 +37,7 @@ func TestFetchDoesNotTakeAnUnusedReservedConnection(t *testing.T) {
 	}
 }
 
-func TestSpareConnectionsOpenOnceASlowDialIsForgotten(t *testing.T) {
+func TestSpareConnectionsOpenOnlyIfNoRecentDialWasSlow(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newBusyLeader(t)
 		spares := func() int {
@@ -57,7 +57,7 @@ func TestSpareConnectionsOpenOnceASlowDialIsForgotten(t *testing.T) {
 	})
 }
 
-func TestDialQueueingLastsWhileSlowDialsRecur(t *testing.T) {
+func TestDialDelayEstimateLastsWhileSlowDialsRecur(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		c := dial(t, nil, newCluster(t).ListenAddrs()...)
 		for _, took := range []time.Duration{5 * time.Second, time.Second, time.Second, time.Millisecond} {
@@ -72,7 +72,7 @@ func TestDialQueueingLastsWhileSlowDialsRecur(t *testing.T) {
 	})
 }
 
-func TestAnOldDisconnectDoesNotMakeADialSlow(t *testing.T) {
+func TestDialDurationExcludesAFailedAttemptLongAgo(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		addr, config := newCluster(t, kfake.NumBrokers(1)).ListenAddrs()[0], sarama.NewConfig()
 		var rejects atomic.Bool
@@ -95,7 +95,7 @@ func TestAnOldDisconnectDoesNotMakeADialSlow(t *testing.T) {
 	})
 }
 
-func TestDialQueueingExcludesLatencyToANewCluster(t *testing.T) {
+func TestDialDelayEstimateExcludesNetworkLatencyToANewCluster(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		c := dial(t, nil, newCluster(t).ListenAddrs()...)
 		require.True(t, c.changeCluster(c.ClusterID(), "distant", "a test"))

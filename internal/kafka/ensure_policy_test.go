@@ -74,7 +74,7 @@ func ensureOn(t *testing.T, k *kfake.Cluster) (Topic, string, error) {
 	return topic, strings.Join(warnings, "\n"), err
 }
 
-func TestEnsureTopicOnMSKDefaults(t *testing.T) {
+func TestEnsureTopicAcceptsAmazonMSKDefaultsWithoutWarnings(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(3))
 		useMSKDefaults(k)
@@ -154,7 +154,7 @@ func TestEnsureTopicWithABrokerDown(t *testing.T) {
 	})
 }
 
-func TestEnsureTopicOnKafka24(t *testing.T) {
+func TestEnsureTopicWorksOnKafka24WithoutTopicIDs(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(3), kfake.MaxVersions(kversion.V2_4_0()),
 			kfake.BrokerConfigs(map[string]string{"message.max.bytes": "1000012"}))

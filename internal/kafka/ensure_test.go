@@ -47,7 +47,7 @@ func TestEnsureTopicCreatesAMissingTopicWithSafeSettings(t *testing.T) {
 	})
 }
 
-func TestEnsureTopicWithoutMayCreateChangesNothing(t *testing.T) {
+func TestEnsureTopicChangesNothingIfCreationIsDisabled(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.AllowAutoTopicCreation())
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -65,7 +65,7 @@ func TestEnsureTopicWithoutMayCreateChangesNothing(t *testing.T) {
 	})
 }
 
-func TestEnsureTopicFromManyClientsAtOnce(t *testing.T) {
+func TestEnsureTopicSucceedsFromManyClientsAtOnce(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(3))
 		var wg sync.WaitGroup

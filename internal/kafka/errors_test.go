@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 )
 
-func TestBrokerErrorClassification(t *testing.T) {
+func TestBrokerErrorCodesAreClassifiedAsRetriableStaleOrRefused(t *testing.T) {
 	for _, c := range []struct {
 		code               int16
 		is                 error
@@ -71,7 +71,7 @@ func TestBrokerErrorIncludesTheBrokersMessage(t *testing.T) {
 	assert.ErrorContains(t, brokerError(25, nil), "the broker refused a commit from outside the group")
 }
 
-func TestClientSideErrorClassification(t *testing.T) {
+func TestClientSideErrorsAreClassifiedAsRetriableStaleOrRefused(t *testing.T) {
 	disconnected := &ConnError{Addr: "a:1", Op: "read", Err: io.EOF}
 	for err, want := range map[error][2]bool{
 		nil:                      {false, false},

@@ -223,7 +223,7 @@ func TestBackupRequestsAreDelayedOnlyByConsistentSlowness(t *testing.T) {
 	assert.Equal(t, IOLimit, twice.with(time.Millisecond).patience())
 }
 
-func TestDialPatienceGrowsWithTheOutage(t *testing.T) {
+func TestDelayBeforeABackupDialGrowsWithTheOutage(t *testing.T) {
 	for _, c := range []struct {
 		failing, connected bool
 		outage, want       time.Duration

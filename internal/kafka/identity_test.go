@@ -154,7 +154,7 @@ func TestANewClusterIsAcceptedOnlyWhenNoAddressReportsTheOldOne(t *testing.T) {
 	})
 }
 
-func TestClientReturnsToItsClusterWhenBootstrapAddressesDo(t *testing.T) {
+func TestClientReturnsToItsClusterOnceBootstrapAddressesLeadThereAgain(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newFaultyCluster(t, 1)
 		other := newCluster(t, kfake.NumBrokers(1), kfake.ClusterID("other"), kfake.SeedTopics(1, "t"))

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestIgnoredProducerSettings(t *testing.T) {
+func TestIgnoredSaramaProducerSettingsAreListed(t *testing.T) {
 	assert.Empty(t, IgnoredSettings(nil))
 	c := sarama.NewConfig()
 	assert.Empty(t, IgnoredSettings(c))

@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 )
 
-func TestClientBasicCallsEndToEnd(t *testing.T) {
+func TestBasicClientCallsWorkEndToEnd(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(3), kfake.SeedTopics(4, "t"))
 		c := dial(t, nil, k.ListenAddrs()...)

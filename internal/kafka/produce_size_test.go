@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestVarintSizeAtEachBoundary(t *testing.T) {
+func TestVarintSizeMatchesTheEncodingAtEachBoundary(t *testing.T) {
 	for shift := range 31 {
 		for _, n := range []int{1<<shift - 1, 1 << shift} {
 			require.Len(t, binary.AppendVarint(nil, int64(n)), varintSize(n), n)

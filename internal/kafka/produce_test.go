@@ -71,7 +71,7 @@ func produceResponse(req kmsg.Request, code int16) kmsg.Response {
 	return resp
 }
 
-func TestAppendReportsWhichBrokerErrorsAreRefusals(t *testing.T) {
+func TestAppendReportsWhichErrorsMeanThatNothingWasWritten(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
 		c := dial(t, nil, k.ListenAddrs()...)

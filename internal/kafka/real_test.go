@@ -44,7 +44,7 @@ func deleteTopic(t testing.TB, c *Client, name string) {
 	assert.NoError(t, err)
 }
 
-func TestRealKafka(t *testing.T) {
+func TestClientWorksAgainstARealKafkaCluster(t *testing.T) {
 	c := dial(t, nil, realBrokers(t)...)
 	ctx := within(t, time.Minute)
 

@@ -101,7 +101,7 @@ func TestTLSConnectionsUseTheConfiguredProxy(t *testing.T) {
 	})
 }
 
-func TestPlainSASL(t *testing.T) {
+func TestSASLPlainWorksOnEachKindOfConnection(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"), kfake.EnableSASL(), kfake.Superuser("PLAIN", "u", "pw"))
 		cfg := sarama.NewConfig()

@@ -310,7 +310,7 @@ func TestFetchSessionSkipsNoRecordsUnderRandomRequests(t *testing.T) {
 	})
 }
 
-func TestResendNamesOnlyChangesAndSurvivesALostSession(t *testing.T) {
+func TestIncrementalFetchNamesOnlyChangesAndSurvivesALostSession(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newSessionRecorder(t)
 		parts := k.parts(0, minSessionPartitions)
@@ -342,7 +342,7 @@ func TestResendNamesOnlyChangesAndSurvivesALostSession(t *testing.T) {
 	})
 }
 
-func TestResendOmitsLastEpochOnlyIfItIsTheLeadersCurrentOne(t *testing.T) {
+func TestIncrementalFetchOmitsLastFetchedEpochOnlyIfItIsTheLeaders(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for name, test := range map[string]struct {
 			replica           Replica

@@ -37,7 +37,7 @@ func splitFrame(frame []byte, version int16, budget int) *splitter {
 	return s
 }
 
-func TestSplitterRemovesUncompressedBatchesInEveryVersion(t *testing.T) {
+func TestUncompressedBatchesAreSplitOffFetchResponsesOfEveryVersion(t *testing.T) {
 	plain, compressed, none := sizedBatch(0, 200), sizedBatch(1, 70_000), []byte{}
 	for version := int16(4); version <= 18; version++ {
 		frame := fetchFrame(version, slices.Concat(plain, plain, plain[:99]), nil, sizedBatch(0, 300_000), slices.Concat(plain, compressed, plain))
@@ -49,7 +49,7 @@ func TestSplitterRemovesUncompressedBatchesInEveryVersion(t *testing.T) {
 	}
 }
 
-func TestSplitterSurvivesDamageToAnyByte(t *testing.T) {
+func TestSplittingAFetchResponseSurvivesDamageToAnyByte(t *testing.T) {
 	for _, version := range []int16{4, 11, 12, 18} {
 		frame := fetchFrame(version, sizedBatch(0, 70), sizedBatch(1, 70))
 		for i := range frame {

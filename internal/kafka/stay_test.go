@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-func TestClusterChangeKeepsOldRequestsFromTheNewCluster(t *testing.T) {
+func TestRequestsForTheOldClusterFailAfterAClusterChange(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newFaultyCluster(t, 1)
 		c, other := k.client, otherCluster(t).ListenAddrs()[0]
@@ -36,7 +36,7 @@ func TestClusterChangeKeepsOldRequestsFromTheNewCluster(t *testing.T) {
 	})
 }
 
-func TestClusterChangeStopsWorkBeforeCallingOnMove(t *testing.T) {
+func TestClusterChangeStopsWorkBeforeRunningItsCallback(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newFaultyCluster(t, 1)
 		c := k.client

@@ -23,7 +23,7 @@ func control(k *kfake.Cluster, key kmsg.Key, f func(req kmsg.Request) kmsg.Respo
 	})
 }
 
-func TestTopicsNeverCreatesATopic(t *testing.T) {
+func TestMetadataLookupNeverCreatesATopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.AllowAutoTopicCreation())
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -36,7 +36,7 @@ func TestTopicsNeverCreatesATopic(t *testing.T) {
 	})
 }
 
-func TestTopicsReportsATopicMissingFromTheResponse(t *testing.T) {
+func TestMetadataLookupReportsATopicMissingFromTheResponse(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -51,7 +51,7 @@ func TestTopicsReportsATopicMissingFromTheResponse(t *testing.T) {
 	})
 }
 
-func TestReadTopicSortsPartitionsAndRejectsGaps(t *testing.T) {
+func TestTopicMetadataSortsPartitionsAndRejectsGaps(t *testing.T) {
 	topic := func(ps ...int32) *kmsg.MetadataResponseTopic {
 		r := kmsg.NewMetadataResponseTopic()
 		r.Topic = kmsg.StringPtr("t")
@@ -81,7 +81,7 @@ func TestALaggingBrokerDoesNotBringBackAnOldLeader(t *testing.T) {
 	assert.Equal(t, []Partition{{Leader: 2}}, recreated.Partitions)
 }
 
-func TestLeaderReturnsCachedMetadataWithoutARequest(t *testing.T) {
+func TestLeaderLookupUsesCachedMetadataWithoutARequest(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(2, "t"))
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -151,7 +151,7 @@ func TestMetadataRequestsFailOverWhenABrokerDies(t *testing.T) {
 	})
 }
 
-func TestOffsetsReturnsAResultForEachQuery(t *testing.T) {
+func TestListOffsetsReturnsAResultForEachQuery(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(3), kfake.SeedTopics(8, "t", "u"))
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -185,7 +185,7 @@ func TestOffsetsReturnsAResultForEachQuery(t *testing.T) {
 	})
 }
 
-func TestOffsetsFollowLeadersThatMoved(t *testing.T) {
+func TestListOffsetsFollowsLeadersThatMoved(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(3), kfake.SeedTopics(9, "t"))
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -204,7 +204,7 @@ func TestOffsetsFollowLeadersThatMoved(t *testing.T) {
 	})
 }
 
-func TestOffsetsIsNotDelayedLongByOneDeadLeader(t *testing.T) {
+func TestListOffsetsIsNotDelayedLongByOneDeadLeader(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(2), kfake.SeedTopics(2, "t"))
 		require.NoError(t, k.MoveTopicPartition("t", 0, 0))
@@ -228,7 +228,7 @@ func TestOffsetsIsNotDelayedLongByOneDeadLeader(t *testing.T) {
 	})
 }
 
-func TestOffsetsReportsErrorsAndOmissionsPerPartition(t *testing.T) {
+func TestListOffsetsReportsErrorsAndOmissionsPerPartition(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(4, "t"))
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -276,7 +276,7 @@ func TestLowerLeaderEpochIsAcceptedOnceItPersists(t *testing.T) {
 	}
 }
 
-func TestReadTopicWithNoPartitionsOrAnUnavailableReplica(t *testing.T) {
+func TestTopicMetadataNeedsPartitionsButToleratesAnUnavailableReplica(t *testing.T) {
 	topic := kmsg.MetadataResponseTopic{Topic: kmsg.StringPtr("t")}
 	assert.True(t, Retriable(readTopic(&topic).Err), "a topic without partitions is not ready")
 	topic.ErrorCode = int16(sarama.ErrReplicaNotAvailable)

@@ -200,7 +200,7 @@ func TestTransactorRetriesOnlyTemporaryRefusals(t *testing.T) {
 	}
 }
 
-func TestTransactorBlamesOnlyTheRefusedRecord(t *testing.T) {
+func TestTransactionErrorIsAttributedOnlyToTheRefusedRecord(t *testing.T) {
 	for name, c := range map[string]struct {
 		record Record
 		advice string
@@ -230,7 +230,7 @@ func TestTransactorBlamesOnlyTheRefusedRecord(t *testing.T) {
 	}
 }
 
-func TestTransactorBlamesOnlyRecordsOfAnUnavailablePartition(t *testing.T) {
+func TestTransactionErrorIsAttributedOnlyToTheUnavailablePartition(t *testing.T) {
 	for _, code := range []*kerr.Error{kerr.NotLeaderForPartition, kerr.NotEnoughReplicas, kerr.NotEnoughReplicasAfterAppend, kerr.UnknownServerError} {
 		simulateSubtest(t, code.Message, func(t *testing.T) {
 			k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t", "healthy"))
@@ -298,7 +298,7 @@ func TestTransactionErrorExplainsSingleBrokerSettings(t *testing.T) {
 	})
 }
 
-func TestCheckTransactions(t *testing.T) {
+func TestTransactionSupportCheckRejectsOrWarnsOfOldBrokers(t *testing.T) {
 	without := kversion.Stable()
 	without.SetMaxKeyVersion(int16(kmsg.EndTxn), -1)
 	for name, c := range map[string]struct {
@@ -326,7 +326,7 @@ func TestCheckTransactions(t *testing.T) {
 	}
 }
 
-func TestLastWriteDurationExcludesCoordinatorRequests(t *testing.T) {
+func TestTransactionWriteTimeExcludesCoordinatorRequests(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.SeedTopics(1, "t"))
 		for key, takes := range map[kmsg.Key]time.Duration{kmsg.AddPartitionsToTxn: time.Second, kmsg.Produce: 100 * time.Millisecond} {
@@ -344,7 +344,7 @@ func TestLastWriteDurationExcludesCoordinatorRequests(t *testing.T) {
 	})
 }
 
-func TestResumeAddsOnlyRecentlyWrittenPartitions(t *testing.T) {
+func TestNextTransactionAddsOnlyRecentlyWrittenPartitionsInAdvance(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.SeedTopics(1, "t", "other"))
 		added := make(chan string, 10)

@@ -16,7 +16,7 @@ func transactionalQueue(s *sender) *produceQueue {
 	return &produceQueue{sender: s, rules: &topicRules{batches: batchLimit{safe: maxBatchBytes}}, sequence: newSequence()}
 }
 
-func TestEarlyEncodingDoesNotChangeABatch(t *testing.T) {
+func TestEncodingRecordsAsTheyAreQueuedProducesTheSameBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // synctest stops the clock, so the timestamps are equal
 		s := new(sender)
 		for _, limit := range []int{0, 10_000, maxEarlyBytes, 10_000, 0} {

@@ -127,7 +127,7 @@ func TestSimultaneousDisconnectsDoNotLowerTheRequestSizeLimit(t *testing.T) {
 	})
 }
 
-func TestWriterChecksOnlyIfBeforeEachRequest(t *testing.T) {
+func TestWriterChecksThatItMayStillWriteBeforeEachRequest(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
 		requests := countRequests(k, kmsg.Produce)
@@ -150,7 +150,7 @@ func TestWriterSpreadsKeylessRecordsOnlyIfTheirTotalIsLarge(t *testing.T) {
 	}
 }
 
-func TestStreamReportsAPartitionWithoutWaitingForOthers(t *testing.T) {
+func TestAsyncWriterFinishesAPartitionWithoutWaitingForOthers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(2, "t"))
 		control(k, kmsg.Produce, func(kmsg.Request) kmsg.Response {

@@ -80,7 +80,7 @@ func slowLeader(t *testing.T) (k *kfake.Cluster, requests *atomic.Int32, release
 	return k, requests, release
 }
 
-func TestStreamBatchesForASlowLeaderWithoutDelayingOthers(t *testing.T) {
+func TestAsyncWriterBatchesForASlowLeaderWithoutDelayingOthers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k, requests, release := slowLeader(t)
 		c := dial(t, nil, k.ListenAddrs()...)
@@ -101,7 +101,7 @@ func TestStreamBatchesForASlowLeaderWithoutDelayingOthers(t *testing.T) {
 	})
 }
 
-func TestStreamWithholdsDroppedOrForbiddenRecords(t *testing.T) {
+func TestAsyncWriterDoesNotSendQueuedRecordsThatItsCallerCancels(t *testing.T) {
 	for _, forbid := range []bool{false, true} {
 		simulate(t, func(t *testing.T) {
 			k, _, release := slowLeader(t)
@@ -126,7 +126,7 @@ func TestStreamWithholdsDroppedOrForbiddenRecords(t *testing.T) {
 	}
 }
 
-func TestStreamSendsQueuedRecordsToTheNewLeader(t *testing.T) {
+func TestAsyncWriterSendsQueuedRecordsToTheNewLeader(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := twoLeaders(t)
 		k.ControlKey(int16(kmsg.Produce), func(kmsg.Request) (kmsg.Response, error, bool) {
@@ -143,7 +143,7 @@ func TestStreamSendsQueuedRecordsToTheNewLeader(t *testing.T) {
 	})
 }
 
-func TestStreamWithholdsLaterRecordsOfAKeyAfterARejection(t *testing.T) {
+func TestAsyncWriterWithholdsLaterRecordsOfAKeyAfterARejection(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1))
 		require.NoError(t, k.CreateTopic("t", 1, map[string]string{"max.message.bytes": "1000"}))
@@ -162,7 +162,7 @@ func TestStreamWithholdsLaterRecordsOfAKeyAfterARejection(t *testing.T) {
 	})
 }
 
-func TestStreamBacksOffWhileATopicIsMissing(t *testing.T) {
+func TestAsyncWriterBacksOffWhileATopicIsMissing(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(1))
 		s := newTestStream(t, dial(t, nil, k.ListenAddrs()...))

@@ -12,7 +12,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 )
 
-func TestRemindReportsEveryNewCauseAmongMany(t *testing.T) {
+func TestEveryNewCauseOfAProblemIsLoggedEvenAmongMany(t *testing.T) {
 	var ps Problems
 	now := time.Now()
 	for i := range 100 {
@@ -21,7 +21,7 @@ func TestRemindReportsEveryNewCauseAmongMany(t *testing.T) {
 	assert.False(t, ps.Remind("x", errors.New("a"), now))
 }
 
-func TestCauseOfSeparatesFailuresButNotRepeats(t *testing.T) {
+func TestDifferentFailuresHaveDifferentCausesButRepeatsShareOne(t *testing.T) {
 	denied := func(topic string) error {
 		return fmt.Errorf("cannot start: %w", fmt.Errorf("%w: grant Read on topic %s", kafka.ErrTopicAuthorization, topic))
 	}
@@ -44,7 +44,7 @@ func TestCauseOfSeparatesFailuresButNotRepeats(t *testing.T) {
 	}
 }
 
-func TestLimiterRepeatsEachReportOnItsOwnSchedule(t *testing.T) {
+func TestLogRateLimiterRepeatsEachReportOnItsOwnSchedule(t *testing.T) {
 	var l Limiter
 	now := time.Now()
 	assert.True(t, l.Allow("a", now))
@@ -54,7 +54,7 @@ func TestLimiterRepeatsEachReportOnItsOwnSchedule(t *testing.T) {
 	assert.False(t, l.Allow("b", now.Add(RemindEvery)))
 }
 
-func TestLimiterAllowsEveryNewReportInBoundedMemory(t *testing.T) {
+func TestLogRateLimiterAllowsEveryNewReportInBoundedMemory(t *testing.T) {
 	var l Limiter
 	now := time.Now()
 	for i := range maxLimited + 10 {

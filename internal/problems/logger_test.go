@@ -40,7 +40,7 @@ func TestAsyncLoggerPassesLevelAndFieldsToSlog(t *testing.T) {
 	})
 }
 
-func TestWarnIfLastingLogsOnlyOnceTheProblemHasLasted(t *testing.T) {
+func TestWarningIsLoggedOnlyOnceTheProblemHasLasted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log slowLog
 		l := log.logger()
@@ -70,7 +70,7 @@ func TestCloseStopsWritingToASlowLoggerAfterTheFlushTimeout(t *testing.T) {
 	})
 }
 
-func TestLogNowWaitsForRoomInTheQueue(t *testing.T) {
+func TestSynchronousLoggingWaitsForRoomInTheQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := slowLog{delay: FlushTimeout / (2 * QueueSize)}
 		l := log.logger()
@@ -86,7 +86,7 @@ func TestLogNowWaitsForRoomInTheQueue(t *testing.T) {
 	})
 }
 
-func TestLogNowCountsLinesDroppedFromAFullQueue(t *testing.T) {
+func TestSynchronousLoggingCountsLinesDroppedFromAFullQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := slowLog{delay: 2 * FlushTimeout}
 		l := log.logger()
@@ -103,7 +103,7 @@ func TestLogNowCountsLinesDroppedFromAFullQueue(t *testing.T) {
 	})
 }
 
-func TestLogNowWritesOnceAndLastWhileCloseFlushes(t *testing.T) {
+func TestSynchronousLogLineIsWrittenOnceAndLastWhileCloseFlushes(t *testing.T) {
 	for _, queued := range []int{0, 75, 500} { // Close gives up on most of the 500
 		synctest.Test(t, func(t *testing.T) {
 			log := slowLog{delay: FlushTimeout / 100}
@@ -123,7 +123,7 @@ func TestLogNowWritesOnceAndLastWhileCloseFlushes(t *testing.T) {
 	}
 }
 
-func TestLogNowWaitsAgainIfTheLoggerFinishesJustAtTheTimeout(t *testing.T) {
+func TestSynchronousLoggingKeepsWaitingIfEachWriteEndsJustAtTheTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := slowLog{delay: FlushTimeout}
 		l := log.logger()

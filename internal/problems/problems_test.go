@@ -12,7 +12,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 )
 
-func TestReportLogsAProblemOnlyIfItLasts(t *testing.T) {
+func TestTransientProblemIsLoggedOnlyIfItLasts(t *testing.T) {
 	var ps Problems
 	at, logged := time.Now(), 0
 	for range 300 { // a problem that recurs five times a second for a minute
@@ -30,7 +30,7 @@ func TestReportLogsAProblemOnlyIfItLasts(t *testing.T) {
 	assert.Empty(t, ps.Lasting(at))
 }
 
-func TestReportTreatsARarelyRetriedProblemAsLasting(t *testing.T) {
+func TestRarelyRetriedProblemCountsAsLasting(t *testing.T) {
 	var ps Problems
 	at := time.Now()
 	assert.False(t, ps.Report("x", errors.New("bad"), time.Minute, at, at))
@@ -56,7 +56,7 @@ func TestRateLimitDoesNotHideADifferentCause(t *testing.T) {
 	assert.False(t, logs(errors.New("stalled for 1.5s")))
 }
 
-func TestRemindLogsAtOnceAndThenEveryMinute(t *testing.T) {
+func TestOngoingProblemIsLoggedAtOnceAndThenEveryMinute(t *testing.T) {
 	var ps Problems
 	at, logged := time.Now(), 0
 	for range 300 { // five minutes

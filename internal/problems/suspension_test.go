@@ -12,7 +12,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestExplainSuspensionBlamesABrokerOnlyForUnknownCauses(t *testing.T) {
+func TestLeaseExpiryMessageSuspectsABrokerOnlyIfTheCauseIsUnknown(t *testing.T) {
 	explain := func(err error, ttl time.Duration) string { return ExplainSuspension(err, "log", "g", ttl) }
 	assert.Regexp(t, fmt.Sprintf(`^; no heartbeat .* log/%d .* 10s lease.* may be down.*follower.*WithLease, up to 30s`, lease.ShardOf("g")), explain(nil, 10*time.Second))
 	assert.Regexp(t, `^: context deadline exceeded; no heartbeat`, explain(context.DeadlineExceeded, 10*time.Second))

@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestBacklogCopiesEntriesUntilItIsFull(t *testing.T) {
+func TestReplayBufferCopiesRecordsAndDropsThemAllOnOverflow(t *testing.T) {
 	var b Backlog
 	e := Entry{Value: []byte("a")}
 	b.Add(&e)

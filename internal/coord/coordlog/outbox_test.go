@@ -83,7 +83,7 @@ func TestOutboxSendsAllPartsToASlowBroker(t *testing.T) {
 	assert.Equal(t, []uint64{1, 2, 3, 10, 11, 12}, sent)
 }
 
-func TestOutboxSubstituteForRejectedHeartbeatPartReplacesNothing(t *testing.T) {
+func TestOutboxKeepsQueuedHeartbeatsIfARejectedPartIsReplaced(t *testing.T) {
 	w := writer{Outbox: NewOutbox()}
 	substitute := member.Append{Record: lease.Record{Kind: lease.KindHeartbeat}}
 	w.heartbeat(2, false)

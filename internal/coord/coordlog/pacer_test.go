@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestPacerLingersOnlyWhenHeartbeatsAreFrequent(t *testing.T) {
+func TestCoordinationReaderLingersOnlyWhenHeartbeatsAreFrequent(t *testing.T) {
 	const beat = 2 * time.Second
 	t0 := time.Unix(1_000_000, 0)
 	// run feeds perBeat heartbeats per interval, one at a time, and returns the last result.

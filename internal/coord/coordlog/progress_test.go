@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestAnIdleLimitCountsFromTheLastProgress(t *testing.T) {
+func TestIdleTimeoutCountsFromTheLastProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		limited, cancel := WithIdleLimit(t.Context(), time.Minute)
 		defer cancel()

@@ -38,7 +38,7 @@ func newTestReader(t *testing.T) (*Reader, *testutil.Cluster) {
 	return r, broker
 }
 
-func TestReadToStopsAndResumesInsideABatch(t *testing.T) {
+func TestCoordinationReaderStopsAndResumesInsideABatch(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		r, _ := newTestReader(t)
 		var offsets []int64
@@ -51,7 +51,7 @@ func TestReadToStopsAndResumesInsideABatch(t *testing.T) {
 	})
 }
 
-func TestWhichFetchResponsesCauseErrLogChanged(t *testing.T) {
+func TestCoordinationReaderDetectsATruncatedOrRecreatedTopic(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		r, broker := newTestReader(t)
 		handle := func(at int64, p kafka.FetchedPart) error {
@@ -77,7 +77,7 @@ func TestWhichFetchResponsesCauseErrLogChanged(t *testing.T) {
 	})
 }
 
-func TestEndsBelowComparesLastOffsetOfBatch(t *testing.T) {
+func TestBatchIsBelowAnOffsetOnlyIfItsLastRecordIs(t *testing.T) {
 	raw := make([]byte, 61)
 	binary.BigEndian.PutUint64(raw, 100)
 	binary.BigEndian.PutUint32(raw[23:], 9) // offsets 100 to 109
@@ -87,7 +87,7 @@ func TestEndsBelowComparesLastOffsetOfBatch(t *testing.T) {
 	assert.False(t, endsBelow(raw[:20], 200), "incomplete header")
 }
 
-func TestLogChangeIsConfirmedOnlyByRepeatedSignsOverTime(t *testing.T) {
+func TestCoordinationTopicChangeIsConfirmedOnlyByRepeatedSignsOverTime(t *testing.T) {
 	for name, c := range map[string]struct {
 		signs     int
 		apart     time.Duration

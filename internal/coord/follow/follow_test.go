@@ -148,7 +148,7 @@ func TestListenerReceivesOnlyRecordsAfterTheReplay(t *testing.T) {
 	})
 }
 
-func TestAcquireSharesAGroupUntilItsLastRelease(t *testing.T) {
+func TestGroupStateIsSharedUntilItsLastUserReleasesIt(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		f := newEnv(t).follower
 		g := f.Acquire("g")
@@ -185,7 +185,7 @@ func TestAReplayRefusesANewerProtocolVersion(t *testing.T) {
 	})
 }
 
-func TestAResetGroupIsRestoredAfterItsLongestLease(t *testing.T) {
+func TestGroupStateIsRestoredOnlyOnceItsLongestLeasePassesAfterAReset(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		e := newEnv(t)
 		short, long := e.NewFakeMember(1), e.NewFakeMember(2)
@@ -223,7 +223,7 @@ func TestWrongSnapshotsAreAllCountedAndReportedOnce(t *testing.T) {
 	})
 }
 
-func TestRecheckOfUnchangedHistoryDoesNotResetTheGroup(t *testing.T) {
+func TestRereadingAnUnchangedHistoryDoesNotResetTheGroup(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		e := newEnv(t)
 		owner := e.addOwner()
@@ -273,7 +273,7 @@ func TestReplayBoundsMemoryForRecordsThatArriveMeanwhile(t *testing.T) {
 	assert.Less(t, testenv.LiveHeap()-before, int64(coordlog.MaxBacklog+16<<20))
 }
 
-func TestAReplayReadsFurtherIfItsBacklogOverflowed(t *testing.T) {
+func TestReplayReadsFurtherIfItsBufferOfNewRecordsOverflowed(t *testing.T) {
 	g := newRationalizer(New(t.Context(), Config{NewListener: func(*Group) Listener { return new(fakeListener) }}), 0).group("g")
 	g.r.setPosition(0)
 	at := g.collect()

@@ -27,7 +27,8 @@ rooted.example. = IGNORED
 		"both.corp.test": "HOST", "a.both.corp.test": "BELOW",
 		"notkafka.corp.test": "CORP", "a.caps.corp.test": "CORP",
 		"corp.test": "", "rooted.example.": "", "a.rooted.example": "", "10.0.0.1": "",
-		// MIT Kerberos finds no realm for these two. Marshal does, for compatibility with its earlier releases.
+		// MIT Kerberos finds no realm for the next two hosts. Marshal does, for compatibility with its
+		// earlier releases.
 		"a.legacy.example": "LEGACY", "10.0.0.2": "ADDRESS",
 	} {
 		c := asSaramaSees(t, path)

@@ -46,7 +46,7 @@ func kdcsOf(c *config.Config, realm string) []string {
 	return nil
 }
 
-func TestRedHatLayout(t *testing.T) {
+func TestRedHatStyleKrb5ConfWithIncludesIsLoaded(t *testing.T) {
 	dir := writeFiles(t, map[string]string{
 		"krb5.conf": `includedir DIR/conf.d/
 includedir DIR/missing/
@@ -93,7 +93,7 @@ include DIR/domains
 	assert.ErrorIs(t, loaded.Skipped[0], os.ErrNotExist)
 }
 
-func TestValuesThatGokrb5RefusesOrMisreads(t *testing.T) {
+func TestValuesThatGokrb5RefusesOrMisreadsAreTranslated(t *testing.T) {
 	l := asSaramaSees(t, writeFile(t, `[libdefaults]
 	default_realm = "A"
 	forwardable = on
@@ -127,7 +127,7 @@ func TestValuesThatGokrb5RefusesOrMisreads(t *testing.T) {
 	assert.Equal(t, []int32{23, 16}, l.DefaultTGSEnctypeIDs)
 }
 
-func TestRealmsSectionSyntax(t *testing.T) {
+func TestKrb5ConfRealmsSectionAcceptsMITSyntax(t *testing.T) {
 	const text = `[realms]
 A =
 {
@@ -153,7 +153,7 @@ A = {
 	}
 }
 
-func TestLoadMergesAListOfFiles(t *testing.T) {
+func TestListOfKrb5ConfFilesIsMerged(t *testing.T) {
 	paths := []string{filepath.Join(t.TempDir(), "missing"), writeFile(t, "[libdefaults]\ndefault_realm = A"), writeFile(t, "[libdefaults]\ndefault_realm = B\nforwardable = yes")}
 	l := asSaramaSees(t, strings.Join(paths, string(filepath.ListSeparator))).LibDefaults
 	assert.Equal(t, "A", l.DefaultRealm)
@@ -162,7 +162,7 @@ func TestLoadMergesAListOfFiles(t *testing.T) {
 	assert.ErrorIs(t, err, os.ErrNotExist)
 }
 
-func TestTranslatedFileIsReusedAndTracksTheOriginal(t *testing.T) {
+func TestTranslatedKrb5ConfIsReusedAndTracksTheOriginal(t *testing.T) {
 	const plain = "[realms]\nA = {\nkdc = a\n}\n[libdefaults]\ndefault_realm = A\n"
 	path := writeFile(t, plain)
 	load := func(from string) string {
@@ -179,14 +179,14 @@ func TestTranslatedFileIsReusedAndTracksTheOriginal(t *testing.T) {
 	assert.True(t, asSaramaSees(t, translation).LibDefaults.Proxiable)
 }
 
-func TestTemporaryFileHoldsItsText(t *testing.T) {
+func TestTemporaryKrb5ConfContainsTheGivenText(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	path, err := temporaryFile("text")
 	require.NoError(t, err)
 	assert.True(t, holds(path, "text"))
 }
 
-func TestErrorsNameTheLine(t *testing.T) {
+func TestKrb5ConfErrorsNameTheLine(t *testing.T) {
 	for text, want := range map[string]string{
 		"include DIR/krb5.conf":                          "includes itself",
 		"includedir DIR":                                 "includes itself",
@@ -219,12 +219,12 @@ func TestADirectoryIsReadAndAnIncludeIsRelativeToItsFile(t *testing.T) {
 	assert.EqualError(t, c.Skipped[0], filepath.Join(dir, "more")+" is not a regular file")
 }
 
-func TestAValueThatIsMarkedFinalHidesLaterOnes(t *testing.T) {
+func TestKrb5ConfValueMarkedFinalHidesLaterOnes(t *testing.T) {
 	c := asSaramaSees(t, writeFile(t, "[realms]\nA = {\nkdc = a\nkdc = b*\nkdc = c\n}\n"))
 	assert.Equal(t, []string{"a:88", "b:88"}, kdcsOf(c, "A"))
 }
 
-func TestNumbersAreTranslatedOrRefused(t *testing.T) {
+func TestKrb5ConfNumbersAreTranslatedOrRefused(t *testing.T) {
 	l := asSaramaSees(t, writeFile(t, "[libdefaults]\nudp_preference_limit = -1\nkdc_default_options = 00000010\n")).LibDefaults
 	assert.Equal(t, 1465, l.UDPPreferenceLimit, "MIT Kerberos's default")
 	assert.Equal(t, []byte{0, 0, 0, 0x10}, l.KDCDefaultOptions.Bytes)

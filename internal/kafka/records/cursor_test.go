@@ -55,7 +55,7 @@ func TestDetachedBatchStaysReadableWhileTheReaderContinues(t *testing.T) {
 	}
 }
 
-func TestCursorSkipToSkipsLowerOffsets(t *testing.T) {
+func TestCursorSkipsRecordsBelowAGivenOffset(t *testing.T) {
 	b := batchSpec{records: numbered(10)}
 	b.FirstOffset, b.LastOffsetDelta = 20, 14
 	var r Reader
@@ -78,7 +78,7 @@ func TestCursorSkipToSkipsLowerOffsets(t *testing.T) {
 	}
 }
 
-func TestCheckFindsAMalformedRecordWithoutConsumingAny(t *testing.T) {
+func TestBatchCheckFindsAMalformedRecordWithoutConsumingAny(t *testing.T) {
 	good, bad := batchSpec{records: numbered(4)}, batchSpec{records: numbered(4)}
 	bad.FirstOffset = 4
 	bad.records[2].OffsetDelta = 1
@@ -120,7 +120,7 @@ func TestCursorTrimKeepsOnlyUnreadRecords(t *testing.T) {
 	assert.NoError(t, c.Err())
 }
 
-func TestSizesReportsTheFullSizeOfATruncatedBatch(t *testing.T) {
+func TestTruncatedBatchIsReportedWithItsFullSize(t *testing.T) {
 	small, large := batchSpec{records: numbered(1)}.build(), batchSpec{records: numbered(9)}.build()
 	for kept, want := range map[int]int{0: 0, magicEnd - 1: 0, magicEnd: len(large), len(large) - 1: len(large)} {
 		smallest, largest, cut := Sizes(slices.Concat(large, small, large[:kept]))

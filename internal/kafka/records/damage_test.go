@@ -25,9 +25,10 @@ func batchAt(base int64, records []kmsg.Record) batchSpec {
 	return batchSpec{RecordBatch: kmsg.RecordBatch{FirstOffset: base}, records: records}
 }
 
-// The damaged batch has the offsets 40 to 79. The good one after it has a size that is a power of two, so that one
-// wrong bit in the damaged batch's length leads to the start of a third.
-func TestLostOffsetsNeverIncludeAGoodMessageAfterAnyBitFlips(t *testing.T) {
+// The damaged batch has the offsets 40 to 79, and two good batches follow it. The size of the first
+// good batch is a power of two, so one wrong bit in the damaged batch's length leads to the start of
+// the second good batch.
+func TestSkippingACorruptBatchLosesNoGoodMessageWhicheverBitFlips(t *testing.T) {
 	following := func(base int64) []byte {
 		one := []kmsg.Record{{Value: make([]byte, 442)}}
 		b := batchAt(base, one).build()
@@ -63,7 +64,7 @@ func TestLostOffsetsNeverIncludeAGoodMessageAfterAnyBitFlips(t *testing.T) {
 	}
 }
 
-func TestLostOffsetsAreUnknownUnlessTheirRangeIsCertain(t *testing.T) {
+func TestCorruptBatchReportsItsOffsetRangeOnlyIfItIsCertain(t *testing.T) {
 	next := batchAt(80, numbered(40)).build()
 
 	garbled := batchAt(40, numbered(40)).build()
@@ -87,7 +88,7 @@ func TestLostOffsetsAreUnknownUnlessTheirRangeIsCertain(t *testing.T) {
 
 // The header of a compressed batch in an older format holds the batch's last offset, which does not
 // show where the previous batch ends.
-func TestLostOffsetsNeverIncludeAGoodMessageInAnOlderFormat(t *testing.T) {
+func TestSkippingACorruptBatchLosesNoGoodMessageInAnOlderFormat(t *testing.T) {
 	wrapper := func(magic int8, first int64) []byte {
 		var inner []byte
 		for offset := first; offset < first+40; offset++ {

@@ -57,7 +57,7 @@ func FuzzReaderBesideOthers(f *testing.F) {
 		var r Reader
 		ours := normalize(readAllMessages(t, &r, in, o))
 		if len(ours) == 0 || r.Err() != nil && r.attrs&attrCodec != 0 {
-			return // they would decompress whatever it is, without a limit
+			return // franz-go and sarama would decompress the batch without any size limit
 		}
 		franz, err := franzReads(in, o)
 		if err == nil {

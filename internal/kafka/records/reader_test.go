@@ -33,7 +33,7 @@ func span(from, to int64) (out []int64) {
 var opts = Options{Topic: "topic", Partition: 1}
 
 // This package and sarama must read the same messages, whatever a batch holds and however it is compressed.
-func TestReadsWhatSaramaReads(t *testing.T) {
+func TestReaderDecodesTheSameMessagesAsSarama(t *testing.T) {
 	for name, p := range packers {
 		t.Run(name, func(t *testing.T) {
 			r := rand.New(rand.NewPCG(1, uint64(len(name))))
@@ -65,7 +65,7 @@ func TestReadsWhatSaramaReads(t *testing.T) {
 	}
 }
 
-func TestReadsWhatSaramaWrites(t *testing.T) {
+func TestReaderDecodesBatchesThatSaramaWrites(t *testing.T) {
 	for c, name := range map[sarama.CompressionCodec]string{sarama.CompressionNone: "none", sarama.CompressionGZIP: "gzip",
 		sarama.CompressionSnappy: "snappy", sarama.CompressionLZ4: "lz4", sarama.CompressionZSTD: "zstd"} {
 		t.Run(name, func(t *testing.T) {
@@ -129,7 +129,7 @@ func TestLogAppendTimeOverridesRecordTimestamps(t *testing.T) {
 	}
 }
 
-func TestReaderSkipsRecordsBelowFrom(t *testing.T) {
+func TestReaderSkipsRecordsBelowTheStartOffset(t *testing.T) {
 	first, second := batchSpec{records: numbered(10)}, batchSpec{records: numbered(10)}
 	first.FirstOffset, second.FirstOffset = 100, 110
 	raw := append(first.build(), second.build()...)

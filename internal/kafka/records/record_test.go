@@ -9,7 +9,7 @@ import (
 
 // recordHead reads a record's length, timestamp delta and offset delta in one step if each varint has
 // one or two bytes. Otherwise it reads them one by one.
-func TestRecordHeadReadsVarintsOfEveryLength(t *testing.T) {
+func TestRecordDecoderReadsVarintsOfEveryLength(t *testing.T) {
 	numbers := []int64{0, -1, 1, 63, 64, -64, -65, 8191, 8192, -8192, -8193, 1 << 20, 1 << 40, -1 << 62}
 	for _, time := range numbers {
 		for _, offset := range numbers {
@@ -34,7 +34,7 @@ func TestRecordHeadReadsVarintsOfEveryLength(t *testing.T) {
 	}
 }
 
-func TestRecordHeadRejectsATooShortRecord(t *testing.T) {
+func TestRecordDecoderRejectsATooShortRecord(t *testing.T) {
 	for _, rec := range [][]byte{{}, {0}, {10, 0, 0, 0, 0, 0, 0, 0, 0, 0}, {0x80}, {1}, {12, 0, 0x80, 0x80, 0x80, 0x80, 0x80}, {12, 0, 0, 0x80, 0x80, 0x80, 0x80, 1, 1, 1}} {
 		_, _, _, _, ok := recordHead(rec, 0)
 		assert.False(t, ok, "%v", rec)

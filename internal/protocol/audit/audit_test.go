@@ -373,7 +373,7 @@ func TestAuditChecksSnapshots(t *testing.T) {
 	})
 }
 
-func TestAuditOfATruncatedCoordinationTopic(t *testing.T) {
+func TestAuditAllowsForRecordsThatRetentionHasDeleted(t *testing.T) {
 	full := newScript(t)
 	full.join("a", "b")
 	e := full.claim("a", "t/0")
@@ -480,7 +480,7 @@ func TestAuditDescribesRecordsAndTheirEffects(t *testing.T) {
 	assert.Equal(t, "a text record of the original marshal", s.a.entry.Text)
 }
 
-func TestEveryReasonAndKindHasADescription(t *testing.T) {
+func TestAuditDescribesEveryReasonEventAndRecordKind(t *testing.T) {
 	for r := lease.AuthorUnknown; r <= lease.OldOffset; r++ {
 		assert.NotEmpty(t, reasons[r], "reason %d", r)
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestKeyListPrintsConsecutivePartitionsAsRanges(t *testing.T) {
+func TestAuditPrintsConsecutivePartitionsAsRanges(t *testing.T) {
 	for want, keys := range map[string][]string{
 		"":                                 nil,
 		"t/3":                              {"t/3"},
@@ -38,7 +38,7 @@ func TestKeyListPrintsConsecutivePartitionsAsRanges(t *testing.T) {
 
 // The text in Entry.Effects abbreviates a long list of partitions. Entry.Changes is for programs, and
 // must list every one.
-func TestChangesListEveryPartition(t *testing.T) {
+func TestAuditEntryListsEveryChangedPartition(t *testing.T) {
 	s := newScript(t)
 	s.join("a", "b")
 	require.Equal(t, []Change{{Kind: "joined", Partition: -1, Client: "client-b", Instance: "62000000", Offset: -1}}, s.last.Changes)

@@ -22,7 +22,7 @@ func TestConditionCausesAndRatesKeepTheReleasedEncoding(t *testing.T) {
 	assert.Equal(t, report.outline, NewConditionReport(conditions).outline)
 }
 
-func TestBatchConditionIsDecodedFromItsFlagOrLevel5Text(t *testing.T) {
+func TestConditionOfAFailingBatchIsDecodedFromItsFlagOrItsText(t *testing.T) {
 	c := Condition{Key: key, Kind: ConditionRetrying, Batch: true, Reason: "why"}
 	const numbers, text = "\x03\x00\x00\x01\x00\x00\x00\x01t", "\x23it is one of a batch, for which why"
 	assert.Equal(t, "\x00\x86\x02"+numbers+text, NewConditionReport([]Condition{c}).body)
@@ -49,7 +49,7 @@ func TestPostponedConditionIsEncodedAsPausedForOldReaders(t *testing.T) {
 	assert.Equal(t, conditions, decoded)
 }
 
-func TestConditionEncodesDeadLettersInItsFlagsAndText(t *testing.T) {
+func TestConditionEncodingKeepsTheCountOfRecentDeadLetters(t *testing.T) {
 	c := Condition{Key: key, Kind: ConditionRetrying, Batch: true, Reason: "why", Letters: 488, LettersToCallback: true}
 	report := NewConditionReport([]Condition{c})
 	assert.Contains(t, report.body, "why; recent dead letters had the same error")

@@ -34,9 +34,10 @@ func TestFullConditionReportDropsAdditionalConditionsFirst(t *testing.T) {
 	assert.Equal(t, ConditionStalled, got[len(got)-1].Kind)
 }
 
-// A report whose outline changes is published immediately. The outline must change when the number of
-// failing messages reaches ManyMessages, because the advice to the operator changes there.
-func TestConditionOutlineChangesAtManyMessages(t *testing.T) {
+// A condition report is published immediately if its outline changes. The outline is the report without
+// its counters. It must still change when the number of failing messages reaches ManyMessages, because
+// the advice to the operator changes there.
+func TestConditionReportBecomesUrgentOnceManyMessagesFail(t *testing.T) {
 	outline := func(n int) string {
 		return NewConditionReport([]Condition{{Kind: ConditionRetrying, Failing: n}}).outline
 	}

@@ -20,7 +20,7 @@ func (g *group) conditionsOf(author byte) []Condition {
 	return conditions
 }
 
-func TestEventsThatClearACondition(t *testing.T) {
+func TestConditionIsClearedByACommitSeekLeaveOrEmptyReport(t *testing.T) {
 	for name, end := range map[string]func(*group){
 		"empty report": func(g *group) { g.reportConditions(1) },
 		"committed":    (*group).progress,
@@ -44,7 +44,7 @@ func TestEventsThatClearACondition(t *testing.T) {
 	}
 }
 
-func TestOnlyTheOwnersConditionCounts(t *testing.T) {
+func TestOnlyAPartitionsOwnerCanReportItsCondition(t *testing.T) {
 	g := newGroup()
 	g.write(2, lease.Record{Kind: lease.KindClaim, Claim: lease.Claim{Keys: []lease.Key{{Topic: "u"}}}})
 	c := Condition{Key: key, Epoch: g.epoch, Kind: ConditionPaused}
@@ -71,7 +71,7 @@ func TestConditionReportKeepsTheMostSeriousAndCountsTheRest(t *testing.T) {
 	assert.Equal(t, all[1:len(kept)], kept[1:])
 }
 
-func TestConditionReportsPerMinute(t *testing.T) {
+func TestConditionReportsAreRateLimitedAndResentIfLost(t *testing.T) {
 	steady := func(int) []Condition { return []Condition{{Key: key, Kind: ConditionStalled}} }
 	for name, c := range map[string]struct {
 		at                     func(tick int) []Condition

@@ -11,7 +11,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestControlEncodingAndValidation(t *testing.T) {
+func TestOperatorCommandsRoundTripAndInvalidOnesAreRejected(t *testing.T) {
 	text := func(n int) string { return strings.Repeat("x", n) }
 	for i, c := range []struct{ valid, invalid Control }{
 		{Control{Kind: Pause, Key: key}, Control{Kind: Pause - 1, Key: key}},
@@ -33,7 +33,7 @@ func TestControlEncodingAndValidation(t *testing.T) {
 	}
 }
 
-func TestControlVerb(t *testing.T) {
+func TestEachOperatorCommandHasItsName(t *testing.T) {
 	for kind, want := range map[lease.DirectiveKind]string{
 		Pause - 1: "unknown", Pause: "pause", Resume: "resume", Drain: "drain", Undrain: "undrain", Skip: "skip", Acknowledge: "unknown",
 	} {
@@ -41,7 +41,7 @@ func TestControlVerb(t *testing.T) {
 	}
 }
 
-func TestControlsMayFillTheirLimitExactly(t *testing.T) {
+func TestOperatorControlsMayFillTheirLimitExactly(t *testing.T) {
 	c := Control{Kind: Drain, Key: lease.Key{Topic: "t"}, Client: "cc", By: "byby", Reason: "reasoned"}
 	controls := Controls{size: 2<<20 - 64 - 15}
 	assert.True(t, controls.Fits(c))
@@ -49,7 +49,7 @@ func TestControlsMayFillTheirLimitExactly(t *testing.T) {
 	assert.False(t, controls.Fits(c))
 }
 
-func TestHasControls(t *testing.T) {
+func TestSnapshotShowsWhetherItRecordsOperatorControls(t *testing.T) {
 	for checkpoint, want := range map[string]bool{
 		"": false, "\x01\x01\x04": false, "\x04\x00": true, "\x04\x00\x63\x01x": true, "\x04\x00\x63\x02x": false, new(State).Checkpoint(): true,
 	} {
@@ -57,7 +57,7 @@ func TestHasControls(t *testing.T) {
 	}
 }
 
-func TestNeedsCheckpoint(t *testing.T) {
+func TestLevel4JoinsAndOperatorCommandsNeedASnapshotCheckpoint(t *testing.T) {
 	needs := func(kind lease.Kind, level uint8, directive lease.DirectiveKind) bool {
 		return NeedsCheckpoint(&lease.Record{Kind: kind, Join: lease.Join{MaxVersion: level}, Directive: lease.Directive{Kind: directive}})
 	}
@@ -67,7 +67,7 @@ func TestNeedsCheckpoint(t *testing.T) {
 	assert.False(t, needs(lease.KindDirective, 4, Pause-1))
 }
 
-func TestRestoreIgnoresOutOfOrderAndFutureControls(t *testing.T) {
+func TestLoadingASnapshotIgnoresOutOfOrderAndFutureControls(t *testing.T) {
 	g := newGroup() // its last record is at offset 2
 	drain := func(client string, at int64) Control { return Control{Kind: Drain, Client: client, At: at} }
 	list := []Control{drain("a", 1), drain("b", 1), drain("c", 2), drain("d", 1)}

@@ -10,7 +10,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// The members of newControlledGroup.
+// These are the IDs of the members in the group that newControlledGroup returns.
 const newWorker, oldWorker, spareWorker, operator = 1, 2, 3, 4
 
 func partitionOfT(id int32) lease.Key { return lease.Key{Topic: "t", Partition: id} }
@@ -73,7 +73,7 @@ func TestDrainAppliesUntilUndrain(t *testing.T) {
 	assert.True(t, controls.Empty())
 }
 
-func TestTheLast32CommandsAreRemembered(t *testing.T) {
+func TestTheLast32OperatorCommandsAreRemembered(t *testing.T) {
 	g := newControlledGroup()
 	var all []Control
 	for p := range int32(40) {
@@ -105,7 +105,7 @@ func TestPausesAndSkipsRestrictTheirPartitionAndItsTopic(t *testing.T) {
 	}
 }
 
-func TestEffectOfASkip(t *testing.T) {
+func TestSkipStatusShowsThatACommitHasPassedItsMessage(t *testing.T) {
 	g := newControlledGroup()
 	skip := g.command(Control{Kind: Skip, Key: key, TopicID: topicID, Offset: 5})
 	other := skip
@@ -116,7 +116,7 @@ func TestEffectOfASkip(t *testing.T) {
 	assert.Equal(t, Effect{Recorded: true, Passed: true}, g.effectOf(skip))
 }
 
-func TestEffectOfPausingATopic(t *testing.T) {
+func TestTopicPauseStatusListsAwaitedAndTooOldMembers(t *testing.T) {
 	g := newControlledGroup()
 	unwritten := controlOf(Pause, lease.WholeTopic)
 	pause := g.command(unwritten)
@@ -143,7 +143,7 @@ func TestEffectOfPausingATopic(t *testing.T) {
 	assert.False(t, Effect{Recorded: true, TooOld: instanceIDs(oldWorker)}.Done())
 }
 
-func TestEffectOfADrain(t *testing.T) {
+func TestDrainStatusListsWhichPartitionsMoveAndWhichStay(t *testing.T) {
 	g := newControlledGroup()
 	// effect returns the command's effect if the assignment can choose a successor among candidates.
 	effect := func(c Control, candidates ...byte) Effect {
@@ -172,7 +172,7 @@ func TestEffectOfADrain(t *testing.T) {
 	assert.Equal(t, Effect{Recorded: true, Staying: []Staying{{t0, StaysParked}, {t1, StaysParked}}}, effect(drain, spareWorker))
 }
 
-func TestCommandAcknowledgement(t *testing.T) {
+func TestAuthorNeedNotAcknowledgeItsCommandUnlessItDrainsItself(t *testing.T) {
 	g := newControlledGroup()
 	acknowledged := func(member byte, c Control) bool {
 		return g.controls.Acknowledged(g.world.Instance(lease.InstanceID{member}), c.At)

@@ -73,7 +73,7 @@ func TestRepeatedCrashesBlameASingleMessage(t *testing.T) {
 	}
 }
 
-func TestEventsThatAddOrClearCrashBlame(t *testing.T) {
+func TestCrashBlameRisesOnACrashAndClearsOnACommitOrSeek(t *testing.T) {
 	for name, c := range map[string]struct {
 		blames int
 		event  func(*crashGroup)

@@ -18,7 +18,7 @@ func discardOf(letters ...Letter) *Discard {
 	return d
 }
 
-func TestDiscardMarksOnlyItsDeadLettersAndTheirGaps(t *testing.T) {
+func TestDiscardCoversOnlyItsDeadLettersAndEmptyOffsetsBeforeThem(t *testing.T) {
 	g := replayGroup()
 	afterGap := letterAt(6)
 	afterGap.Gap = 2
@@ -73,7 +73,7 @@ func TestDiscardInARecreatedTopicHidesNoOtherDeadLetter(t *testing.T) {
 	}
 }
 
-func TestRoomForReportsWhetherDiscardsFit(t *testing.T) {
+func TestDeadLetterDiscardsAreCheckedAgainstTheRangeLimit(t *testing.T) {
 	scattered := func(partition int32, n int64) (discards []*Discard) {
 		for i := range n {
 			l := letterAt(2 * i)

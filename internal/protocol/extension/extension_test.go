@@ -54,7 +54,7 @@ func (g *group) progress() {
 	}})
 }
 
-func TestConsumingMarkIsClearedOnlyByACleanExit(t *testing.T) {
+func TestTopicStaysMarkedAsBeingConsumedAfterACrashButNotALeave(t *testing.T) {
 	g := newGroup()
 	require.False(t, g.Consuming("t"), "a claim alone must not set the mark, since the worker may be on standby")
 	g.progress()
@@ -74,7 +74,7 @@ func TestConsumingMarkIsClearedOnlyByACleanExit(t *testing.T) {
 }
 
 // A stray is another Kafka client that uses the group's ID.
-func TestStraysAreRecordedByMembersOnly(t *testing.T) {
+func TestOnlyMembersCanReportAStrayConsumerOfTheGroupID(t *testing.T) {
 	g := newGroup()
 	strays := []Stray{{0, -1, true}, {math.MaxInt32, math.MaxInt64, false}}
 	g.writeDirectives(3, StrayDirectives(lease.StraysSeen, "t", strays)...)
@@ -92,7 +92,7 @@ func TestStraysAreRecordedByMembersOnly(t *testing.T) {
 	assert.True(t, before.HasStrayMember("t"))
 }
 
-func TestRestoreDistinguishesEmptyAndMissingSections(t *testing.T) {
+func TestLoadingASnapshotDistinguishesEmptyAndMissingSections(t *testing.T) {
 	g := newGroup()
 	empty := g.Checkpoint()
 	g.progress()

@@ -11,7 +11,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// The members of newRangesGroup.
+// These are the IDs of the members in the group that newRangesGroup returns.
 const owner, peer, oldPeer = 1, 2, 3
 
 var (
@@ -75,7 +75,7 @@ func (g *group) takeOver(level uint8) {
 	g.write(4, lease.Record{Kind: lease.KindEvict, Evict: lease.Evict{Takeover: true, Targets: []lease.Target{target}}})
 }
 
-func TestFinishedRangesAfterEachKindOfRecord(t *testing.T) {
+func TestEachKindOfRecordKeepsReplacesOrDropsFinishedRanges(t *testing.T) {
 	const anyEpoch = lease.NoEpoch
 	for name, test := range map[string]struct {
 		want string

@@ -32,7 +32,7 @@ func TestCheckpointOmitsASectionThatDoesNotFit(t *testing.T) {
 	assert.Greater(t, len(appendSection(before, sectionStrays, section[1:])), 256<<10)
 }
 
-func TestStraysAreSplitAmongDirectives(t *testing.T) {
+func TestReportOfManyStrayCommitsIsSplitAmongDirectives(t *testing.T) {
 	assert.Len(t, StrayDirectives(lease.StraysSeen, "t", make([]Stray, 8192)), 1)
 	assert.Len(t, StrayDirectives(lease.StraysSeen, "t", make([]Stray, 8193)), 2)
 
@@ -43,7 +43,7 @@ func TestStraysAreSplitAmongDirectives(t *testing.T) {
 	assert.Equal(t, Stray{Offset: 5}, stray)
 }
 
-func TestConsumingMarkIsSetAgainAfterACleanExit(t *testing.T) {
+func TestTopicCountsAsBeingConsumedOnlyWithAnOwnerAndACommit(t *testing.T) {
 	g := newGroup()
 	claimed := Restore(g.world, "")
 	assert.False(t, claimed.Consuming("t"), "the topic has no committed offset")
@@ -126,7 +126,7 @@ func TestConditionsAreSortedAndEndWhenTheirMessageIsCommitted(t *testing.T) {
 	assert.Zero(t, omitted)
 }
 
-func TestConditionPublisherTiming(t *testing.T) {
+func TestConditionReportsAreDelayedForCounterChangesAndBursts(t *testing.T) {
 	g := newGroup()
 	var p ConditionPublisher
 	writes := func(offset int64, attempts int, now time.Duration, arrives bool) bool {
@@ -178,7 +178,7 @@ func TestStallThresholdIsCappedAndForgetsOldWaits(t *testing.T) {
 	assert.Equal(t, 40*time.Second, threshold.At(now))
 }
 
-func TestAFullStrayTableStillTakesUpdates(t *testing.T) {
+func TestFullTableOfStrayCommitsStillTakesUpdates(t *testing.T) {
 	s := State{strays: make(map[lease.Key]Stray, lease.MaxKeys)}
 	for p := range int32(lease.MaxKeys) {
 		s.strays[lease.Key{Topic: "t", Partition: p}] = Stray{}
@@ -188,7 +188,7 @@ func TestAFullStrayTableStillTakesUpdates(t *testing.T) {
 	assert.Equal(t, Stray{Offset: 5}, s.strays[key])
 }
 
-func TestRestoreKeepsOptionsOnlyForExistingSubscriptions(t *testing.T) {
+func TestLoadingASnapshotKeepsOptionsOnlyForExistingSubscriptions(t *testing.T) {
 	g := newGroup()
 	var stale State
 	for member := range byte(3) { // 0 is not a member, and the others have no subscriptions
@@ -215,12 +215,12 @@ func TestFinishedRangesMayFillTheirLimitsExactly(t *testing.T) {
 		g.finished.set(lease.Key{Topic: "t", Partition: p}, finishedEntry{topicID, strings.Repeat("r", 32<<10-33)})
 	}
 	assert.Equal(t, 16<<20, g.finished.size)
-	g.join(4, "d", 3) // the first level that knows ranges
+	g.join(4, "d", 3) // level 3 is the first feature level that supports finished ranges
 	g.announceSnapshot(4)
 	assert.Equal(t, 192<<10, g.finished.size)
 }
 
-func TestTruncatedRangesDoNotCoverALongerLastRange(t *testing.T) {
+func TestTruncatedFinishedRangesCoverNothingBeyondTheirEnd(t *testing.T) {
 	encoded := EncodeRanges(0, spaced(200_000, 1))
 	require.Len(t, encoded, MaxRangeBytes)
 	_, have := DecodeRanges(encoded)

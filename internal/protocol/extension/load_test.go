@@ -54,7 +54,7 @@ func TestLoadIsTakenOnlyFromWellFormedReportsOfTheOwner(t *testing.T) {
 	assert.EqualValues(t, 1, g.Demand(loadKey).Rate)
 }
 
-func TestLoadIsDroppedOnLastReportersLeaveOrOldSnapshot(t *testing.T) {
+func TestLoadDataIsDroppedIfItsLastReporterLeavesOrAtAnOldSnapshot(t *testing.T) {
 	announceSnapshot := lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{Announces: true}}
 	for author, rec := range map[byte]lease.Record{1: {Kind: lease.KindLeave}, 2: announceSnapshot} {
 		g := newLoadGroup()
@@ -86,7 +86,7 @@ func FuzzLoad(f *testing.F) {
 	})
 }
 
-func TestLoadMeter(t *testing.T) {
+func TestLoadMeterSmoothsBurstsAndFollowsLastingRateChanges(t *testing.T) {
 	measure := func(arrivals ...int64) (f LoadFigure) {
 		var r LoadReading
 		m := NewLoadMeter(r, LoadFigure{Rate: 100_000, Samples: maxSamples})
@@ -120,7 +120,7 @@ func TestLoadMeterLeavesOutTheRetriesOfAPoisonMessage(t *testing.T) {
 	assert.EqualValues(t, time.Millisecond, f.Cost)
 }
 
-func TestLoadOfAWholeTopicAndItsFirstPartitionIsDeterministic(t *testing.T) {
+func TestLoadTableIsDeterministicIfATopicAndItsPartitionBothMove(t *testing.T) {
 	first, whole := lease.Key{Topic: "t"}, lease.Key{Topic: "t", Partition: lease.WholeTopic}
 	for range 100 {
 		var table loadTable

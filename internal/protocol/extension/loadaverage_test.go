@@ -37,7 +37,7 @@ func TestLoadAverageFollowsLastingChangesAndSmoothsNoise(t *testing.T) {
 	}
 }
 
-func TestHandlerCostNeedsEnoughCallsToBePrecise(t *testing.T) {
+func TestMeanHandlerTimeIsPreciseOnlyAfterEnoughCalls(t *testing.T) {
 	const ms = time.Millisecond
 	var before HandlerCost
 	for range 3 {
@@ -79,7 +79,7 @@ func TestHandlerCostNeedsEnoughCallsToBePrecise(t *testing.T) {
 	}
 }
 
-func TestLoadMeterCountsUncertainCostOnlyOnBusyPartitions(t *testing.T) {
+func TestLoadMeterReportsHandlerTimeVariationOnlyForBusyPartitions(t *testing.T) {
 	// measure returns the figures after each second in which ten messages took the given time each.
 	measure := func(previous LoadFigure, costs ...time.Duration) (figures []LoadFigure) {
 		r := LoadReading{At: time.Hour, End: 1000}

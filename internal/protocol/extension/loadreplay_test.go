@@ -179,15 +179,15 @@ func assertLoadTableDigest(t *testing.T, histories uint64, steps, calm int, want
 	assert.Equal(t, want, digest.Sum64())
 }
 
-func TestLoadTableMatchesTheReleaseUnderFrequentChanges(t *testing.T) {
+func TestLoadTableMatchesEarlierReleaseUnderFrequentChanges(t *testing.T) {
 	assertLoadTableDigest(t, 100, 150, 4, 0xf9167b0741b1d290)
 }
 
-func TestLoadTableMatchesTheReleaseUnderOccasionalChanges(t *testing.T) {
+func TestLoadTableMatchesEarlierReleaseUnderOccasionalChanges(t *testing.T) {
 	assertLoadTableDigest(t, 20, 1000, 20, 0x41f5e263ca03806c)
 }
 
-func TestLoadTableMatchesTheReleaseInAStableGroup(t *testing.T) {
+func TestLoadTableMatchesEarlierReleaseInAStableGroup(t *testing.T) {
 	assertLoadTableDigest(t, 4, 8000, 200, 0x07f3149567f042d4)
 }
 

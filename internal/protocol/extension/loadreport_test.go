@@ -75,7 +75,7 @@ func TestLoadReportOmitsUnchangedFigures(t *testing.T) {
 	assert.True(t, includes(1, known), "a figure is repeated after 16 ticks")
 }
 
-func TestLoadFigureBusyAndIdle(t *testing.T) {
+func TestPartitionIsIdleOnlyIfItsRateAndHandlerLoadAreLow(t *testing.T) {
 	assert.Equal(t, 0.5, LoadFigure{Rate: 25_000, Cost: 20e6}.Busy())
 	assert.True(t, LoadFigure{Rate: 999}.Idle())
 	assert.False(t, LoadFigure{Rate: 1000}.Idle())

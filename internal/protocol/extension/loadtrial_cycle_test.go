@@ -11,7 +11,7 @@ import (
 )
 
 // A trial gives work to a member that was found to be slow, to measure whether it has recovered.
-func TestSlowMemberTrialPhaseTransitions(t *testing.T) {
+func TestSlowMemberTrialMovesThroughItsPhases(t *testing.T) {
 	const now = 1000
 	ago := func(phase TrialPhase, ticks, doublings int64) trial { return trial{phase, now - ticks, doublings} }
 	var none trialEvidence
@@ -38,7 +38,7 @@ func TestSlowMemberTrialPhaseTransitions(t *testing.T) {
 	}
 }
 
-func TestTrialEvidenceFromAMembersPartitions(t *testing.T) {
+func TestSlowMemberTrialMeasuresOnlyUnpausedPartitionsWithTraffic(t *testing.T) {
 	member, previous := lease.InstanceID{1}, lease.InstanceID{2}
 	evidence := func(f LoadFigure, timedBy lease.InstanceID, measured ...lease.InstanceID) trialEvidence {
 		table := loadTable{topics: map[string]loadEntries{"t": {
@@ -55,7 +55,7 @@ func TestTrialEvidenceFromAMembersPartitions(t *testing.T) {
 	assert.Zero(t, evidence(LoadFigure{Rate: 250, Cost: 1, Paused: true}, previous))
 }
 
-func TestTrialsAdvanceWithReportsAndEndAtALevel4Snapshot(t *testing.T) {
+func TestSlowMemberTrialAdvancesWithReportsAndEndsAtAnOldSnapshot(t *testing.T) {
 	const fast, slow, level4 = 1, 2, 3
 	g := &group{world: lease.NewWorld(lease.TopicID{}), seq: map[byte]uint64{}}
 	g.join(fast, "fast", 5)
@@ -92,7 +92,7 @@ func TestTrialsAdvanceWithReportsAndEndAtALevel4Snapshot(t *testing.T) {
 	assert.Empty(t, g.load.trials)
 }
 
-func TestLoadMeterRecoveryNeedsAPreviousCostAndEnoughCalls(t *testing.T) {
+func TestLoadMeterNeedsEnoughCallsToConfirmThePreviousOwnersHandlerTime(t *testing.T) {
 	calls := func(sum HandlerCost, n int, took time.Duration) HandlerCost {
 		for range n {
 			sum.Add(took, true)

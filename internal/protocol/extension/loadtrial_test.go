@@ -9,7 +9,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestLoadMeterNoticesARecoveryDuringItsFirstSample(t *testing.T) {
+func TestLoadMeterNoticesASlowMembersRecoveryInItsFirstSample(t *testing.T) {
 	costAfterRecovery := func(previous time.Duration) time.Duration {
 		var r LoadReading
 		m := NewLoadMeter(r, LoadFigure{Cost: int64(previous)})
@@ -29,7 +29,7 @@ func TestLoadMeterNoticesARecoveryDuringItsFirstSample(t *testing.T) {
 	assert.Zero(t, costAfterRecovery(400*time.Millisecond), "slow calls are part of this partition's cost")
 }
 
-func TestMalformedTrialsAreNotRestored(t *testing.T) {
+func TestMalformedSlowMemberTrialsInASnapshotAreIgnored(t *testing.T) {
 	g := newLoadGroup()
 	g.report(1, rateReport(1))
 	restore := func(figures string, id lease.InstanceID, phase, doublings int64) map[lease.InstanceID]trial {

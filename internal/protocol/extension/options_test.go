@@ -8,7 +8,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestOptionsFollowJoinsAndStayOutOfTheWorldState(t *testing.T) {
+func TestSubscriptionOptionsComeFromJoinsAndStayOutOfTheWorldState(t *testing.T) {
 	join := func(options lease.Options) lease.Record {
 		return lease.Record{Kind: lease.KindJoin, Join: lease.Join{Interests: []lease.Interest{{}, {Options: options}}}}
 	}

@@ -20,7 +20,7 @@ func spaced(n, length int64) (ranges window.Ranges) {
 	return ranges
 }
 
-func TestRangeEncodingIsStable(t *testing.T) {
+func TestFinishedRangeEncodingIsStable(t *testing.T) {
 	ranges := window.Ranges{{From: 3, To: 6}, {From: 7, To: 10}}
 	assert.Equal(t, string([]byte{0b1_00100_01, 0b1_1_011_000}), EncodeRanges(0, ranges))
 	assert.Empty(t, EncodeRanges(-1, ranges))

@@ -53,7 +53,7 @@ func pendingLetters(r *Replays) (offsets []int64) {
 	return offsets
 }
 
-func TestReplayCountsOnlyTheOwnersFirstOutcome(t *testing.T) {
+func TestDeadLetterReplayCountsOnlyTheOwnersFirstOutcome(t *testing.T) {
 	g := replayGroup()
 	request := requestOf(7, 0, 8).Directive()
 	g.writeDirectives(3, request, outcomesOf(7, ReplayHandled))
@@ -75,7 +75,7 @@ func TestReplayCountsOnlyTheOwnersFirstOutcome(t *testing.T) {
 	assert.False(t, before.replays.Done(letterAt(0)))
 }
 
-func TestASkipEndsAReplayBelowTheCommittedOffset(t *testing.T) {
+func TestSkipEndsADeadLetterReplayBelowTheCommittedOffset(t *testing.T) {
 	g := replayGroup()
 	g.progress()
 	g.writeDirectives(3, requestOf(7, 1, 2).Directive())
@@ -90,7 +90,7 @@ func TestASkipEndsAReplayBelowTheCommittedOffset(t *testing.T) {
 
 // The snapshot of an older release has no replay state. The oldest member of this release, and no
 // other, must write that state again.
-func TestReplayStateIsRewrittenAfterAnOldSnapshotDropsIt(t *testing.T) {
+func TestDeadLetterReplayStateIsRewrittenAfterAnOldSnapshotDropsIt(t *testing.T) {
 	g := replayGroup()
 	g.writeDirectives(3, PublishLetterTopic("dead"), requestOf(7, 0, 2).Directive())
 	g.writeDirectives(1, outcomesOf(7, ReplayHandled))
@@ -124,7 +124,7 @@ func TestReplayStateIsRewrittenAfterAnOldSnapshotDropsIt(t *testing.T) {
 	}
 }
 
-func TestReplayRequestsAreBoundedAndExpire(t *testing.T) {
+func TestDeadLetterReplayRequestsAreBoundedAndExpire(t *testing.T) {
 	g := replayGroup()
 	const fitting = maxReplayed / MaxReplayEntries
 	for id := range uint64(fitting + 1) {
@@ -147,7 +147,7 @@ func TestReplayRequestsAreBoundedAndExpire(t *testing.T) {
 	}
 }
 
-func TestDoneTableMatchesASimpleSet(t *testing.T) {
+func TestTableOfReplayedDeadLettersMatchesASimpleSet(t *testing.T) {
 	var table doneTable
 	rng, want := rand.New(rand.NewPCG(1, 2)), map[int64]bool{}
 	for range 60 {
@@ -179,7 +179,7 @@ func TestDoneTableMatchesASimpleSet(t *testing.T) {
 	assert.Equal(t, many.ranges[1:], table[0].ranges)
 }
 
-func TestDoneMarksDoNotApplyToARecreatedDeadLetterTopic(t *testing.T) {
+func TestDeadLettersInARecreatedTopicDoNotCountAsReplayed(t *testing.T) {
 	for _, id := range []lease.TopicID{{9}, {}} {
 		g, q, l := replayGroup(), requestOf(1, 0, 2), letterAt(1)
 		q.LetterTopicID, l.TopicID = id, id
@@ -196,7 +196,7 @@ func TestDoneMarksDoNotApplyToARecreatedDeadLetterTopic(t *testing.T) {
 	}
 }
 
-func TestFingerprint(t *testing.T) {
+func TestMessageFingerprintIsStableAndDiffersBetweenMessages(t *testing.T) {
 	f := Fingerprint(1, []byte("k"), []byte("v"))
 	assert.Equal(t, uint64(0x6936aac1e50f302b), f, "fingerprints are stored, so the value must not change")
 	assert.NotEqual(t, f, Fingerprint(2, []byte("k"), []byte("v")))
@@ -204,7 +204,7 @@ func TestFingerprint(t *testing.T) {
 	assert.Equal(t, Fingerprint(-1, nil, nil), Fingerprint(time.Time{}.UnixMilli(), nil, nil))
 }
 
-func TestReplayPacer(t *testing.T) {
+func TestDeadLetterReplayOutcomesAreRateLimitedAndResent(t *testing.T) {
 	var p ReplayPacer
 	one, two := outcomesOf(1, ReplayHandled), outcomesOf(1, ReplayHandled, ReplayHandled)
 	assert.True(t, p.Due(one, 0, false))

@@ -77,7 +77,7 @@ func TestCrashCountResetsOnlyOnNewCommitsAfterARestoringSeek(t *testing.T) {
 	assert.Zero(t, g.history())
 }
 
-func TestOnlyTheOwnerClearsAPartitionsInterruptedFlag(t *testing.T) {
+func TestOnlyTheOwnerCanReportThatDeliveryResumedAfterACrash(t *testing.T) {
 	g := newCrashGroup(key)
 	g.crash(false)
 	g.commit(60)
@@ -89,8 +89,9 @@ func TestOnlyTheOwnerClearsAPartitionsInterruptedFlag(t *testing.T) {
 	assert.False(t, g.HasInterruptions())
 }
 
-// The notice appears only while a restoring Seek keeps a skip or a crash blame that the older member would drop.
-func TestRestoreNoticeNamesAMemberTooOldForRestoringSeeks(t *testing.T) {
+// A notice names a member that is too old for restoring Seeks. It appears only while such a Seek keeps
+// a skip or a crash blame that this member would drop.
+func TestNoticeNamesAMemberTooOldForRestoringSeeks(t *testing.T) {
 	const older = 9
 	for name, prepare := range map[string]func(*crashGroup){
 		"a blame": func(g *crashGroup) { g.blameOffset7(false) },

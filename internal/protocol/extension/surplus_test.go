@@ -16,7 +16,7 @@ func (g *group) announceKeepingSurplus(author byte) {
 // Surplus ranges are the finished ranges that do not fit in the checkpoint's section for them. The
 // fixtures recorded from earlier releases have too few ranges to cover their encoding, so this test
 // does.
-func TestSurplusRangesKeepTheReleasedEncoding(t *testing.T) {
+func TestSurplusFinishedRangesKeepTheReleasedEncoding(t *testing.T) {
 	const stored = "\x40\x17" + "\x09" + "\x01t\x00" + "\x10\x07\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00" + "\x01r"
 	s := Restore(newRangesGroup(key).world, stored)
 	assert.EqualValues(t, 9, s.surplus.since)
@@ -24,7 +24,7 @@ func TestSurplusRangesKeepTheReleasedEncoding(t *testing.T) {
 	assert.Equal(t, stored, string(s.surplus.appendSection(nil)))
 }
 
-func TestSurplusRangesAfterEachKindOfRecord(t *testing.T) {
+func TestEachKindOfRecordKeepsReplacesOrDropsSurplusFinishedRanges(t *testing.T) {
 	const keeper = 4 // the other members are of earlier releases
 	evict := func(g *group) { g.write(keeper, (&crashGroup{group: g, owner: owner}).eviction(false)) }
 	for name, test := range map[string]struct {
@@ -60,7 +60,7 @@ func TestSurplusRangesAfterEachKindOfRecord(t *testing.T) {
 	}
 }
 
-func TestReadersAgreeOnSurplusRangesAfterAnOldSnapshot(t *testing.T) {
+func TestReadersAgreeOnSurplusFinishedRangesAfterAnOldSnapshot(t *testing.T) {
 	g := newRangesGroup(key)
 	g.announceSnapshot(peer)
 	assert.Equal(t, g.surplus, Restore(g.world, "").surplus)

@@ -16,7 +16,7 @@ func chunkRecord(upto int64, index, count uint32, chunk []byte) *lease.Record {
 		Author: id("a"), Upto: upto, Index: index, Count: count, Chunk: chunk}}
 }
 
-func TestAssemblerValidatesChunks(t *testing.T) {
+func TestSnapshotAssemblerValidatesChunks(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		rec  *lease.Record

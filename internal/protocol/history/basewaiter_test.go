@@ -170,7 +170,7 @@ func TestBaseWaiterCountsNoTimeDuringAnOutage(t *testing.T) {
 	assert.Equal(t, time.Second, s.b.live, "no time may count until a Probe is read back")
 }
 
-func TestBaseWaiterSetsSeenToTheLastOffsetRead(t *testing.T) {
+func TestBaseRecordStatesTheHighestOffsetThatItsAuthorRead(t *testing.T) {
 	s := newWaiterEnv(t)
 	s.pass(30 * time.Second)
 	s.b.Read(5000, s.now)

@@ -72,7 +72,7 @@ func TestAGroupOfOldMembersStartsFromItsNewestSnapshot(t *testing.T) {
 	}
 }
 
-func TestJoiningWorkerRequestsACheckpointForOneTTL(t *testing.T) {
+func TestJoiningWorkerRequestsASnapshotWithACheckpointForOneTTL(t *testing.T) {
 	s := newMixedShard(t)
 	from := s.oldSnapshot()
 	b := NewBaseWaiter(s.scan(from), s.next-1, 7, 0)

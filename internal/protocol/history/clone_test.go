@@ -32,7 +32,7 @@ func assertIdenticalLogs(t *testing.T, want, got *Log) {
 	assert.Equal(t, w, g)
 }
 
-func TestLogCloneIsEqualAndIndependent(t *testing.T) {
+func TestCloneOfAGroupHistoryIsEqualAndIndependent(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	s.claim("a", 1, 2, 3)
@@ -68,7 +68,7 @@ func TestLogCloneIsEqualAndIndependent(t *testing.T) {
 	}
 }
 
-func TestLogCloneWritesNoSnapshots(t *testing.T) {
+func TestCloneOfAGroupHistoryWritesNoSnapshots(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	s.log.Own(id("a"))
@@ -91,7 +91,7 @@ func appendDurations(b []byte, ds ...time.Duration) []byte {
 	return b
 }
 
-func TestLogAppendTimesIsRelativeToNowAndClampedAtTheHorizon(t *testing.T) {
+func TestSnapshotTimersAreEncodedRelativeToNowWithAMaximumAge(t *testing.T) {
 	const now, horizon = time.Hour, 10 * time.Second
 	l := NewLog(emptyBase(coordination, 0))
 	assert.Equal(t, []byte{9, byte(unset), byte(unset), byte(unset)}, l.AppendTimes([]byte{9}, now, horizon))
@@ -108,7 +108,7 @@ func TestLogAppendTimesIsRelativeToNowAndClampedAtTheHorizon(t *testing.T) {
 	}
 }
 
-func TestBaseWaiterAppendTimesIsRelativeToNowAndClamped(t *testing.T) {
+func TestBaseWaiterTimersAreEncodedRelativeToNowWithAMaximumAge(t *testing.T) {
 	const now, horizon = time.Hour, 10 * time.Second
 	b := newWaiterEnv(t).b
 	b.countedTo, b.lastReadBack, b.nextProbe, b.nextBase, b.live = now-1, now-horizon-1, now+3, now-horizon, 3*horizon
@@ -146,7 +146,7 @@ func TestBaseWaiterCloneIsEqualAndIndependent(t *testing.T) {
 	assert.Equal(t, s.b, whole, "the original must be unchanged")
 }
 
-func TestLogDoubtFlagIsSetClonedAndCleared(t *testing.T) {
+func TestFlagThatAHistoryIsBeingRereadIsSetClonedAndCleared(t *testing.T) {
 	l := newShard(t).log
 	assert.False(t, l.Doubted())
 	l.Doubt(true)

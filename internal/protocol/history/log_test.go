@@ -207,7 +207,7 @@ func TestRollingHashDependsOnOffsetOrderAndValue(t *testing.T) {
 	assert.InDelta(t, 32, float64(ones)/float64(len(seen)), 0.1, "half of the bits are set")
 }
 
-func TestTakeReportsRewoundForAnOffsetNotAboveTheLast(t *testing.T) {
+func TestRecordAtAnAlreadyAppliedOffsetIsReportedAsARewind(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	s.probe()
@@ -225,7 +225,7 @@ func TestTakeReportsRewoundForAnOffsetNotAboveTheLast(t *testing.T) {
 	assert.Equal(t, before, s.log.World().Digest())
 }
 
-func TestTakeDetectsAHeartbeatWithADifferentHash(t *testing.T) {
+func TestReaderDetectsAHeartbeatWithADifferentRollingHash(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	s.join("b")
@@ -250,7 +250,7 @@ func TestTakeDetectsAHeartbeatWithADifferentHash(t *testing.T) {
 	assert.Equal(t, Fine, s.outcome, "a hash for the heartbeat's own offset must be ignored")
 }
 
-func TestTakeIgnoresHashesForOffsetsBelowTheBase(t *testing.T) {
+func TestReaderIgnoresRollingHashesForOffsetsBelowItsBase(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	old, _ := s.log.Position()
@@ -276,7 +276,7 @@ func TestTakeIgnoresHashesForOffsetsBelowTheBase(t *testing.T) {
 	assert.Equal(t, Fine, at(0, 9))
 }
 
-func TestHashRingRemembersTheLatest4096Offsets(t *testing.T) {
+func TestRollingHashesOfTheLatest4096OffsetsAreRemembered(t *testing.T) {
 	var r ring
 	r2 := rand.New(rand.NewPCG(5, 5))
 	_, ok := r.find(0)
@@ -311,7 +311,7 @@ func TestHashRingRemembersTheLatest4096Offsets(t *testing.T) {
 	assert.False(t, ok)
 }
 
-func TestHashRingResetForgetsEarlierOffsets(t *testing.T) {
+func TestResetForgetsTheRollingHashesOfEarlierOffsets(t *testing.T) {
 	var r ring
 	for o := range int64(300) {
 		r.add(o, 5)
@@ -331,7 +331,7 @@ func TestHashRingResetForgetsEarlierOffsets(t *testing.T) {
 	assert.False(t, ok)
 }
 
-func TestHashRingForgetsAnEntryOverwrittenFromTheSameBucket(t *testing.T) {
+func TestOldestRollingHashIsForgottenEvenIfTheNewestSharesItsBucket(t *testing.T) {
 	var r ring
 	for o := range int64(ringSize) {
 		r.add(o, uint64(o))

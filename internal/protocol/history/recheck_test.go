@@ -23,7 +23,7 @@ func (s *shard) reread(l *Log, b Base, change func(*entry) bool) *Recheck {
 
 func keepEntry(*entry) bool { return true }
 
-func TestRecheckOfUnchangedRecordsMatches(t *testing.T) {
+func TestRereadingAnUnchangedHistoryFindsNoDifference(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	s.foreign()
@@ -44,7 +44,7 @@ func TestRecheckOfUnchangedRecordsMatches(t *testing.T) {
 	assert.True(t, same && reached)
 }
 
-func TestRecheckDetectsAChangedOrMissingRecord(t *testing.T) {
+func TestRereadingAHistoryDetectsAChangedOrMissingRecord(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	for range 5 {
@@ -68,7 +68,7 @@ func TestRecheckDetectsAChangedOrMissingRecord(t *testing.T) {
 	assert.True(t, !same && reached)
 }
 
-func TestLogMayAdvanceDuringARecheck(t *testing.T) {
+func TestNewRecordsMayBeAppliedWhileAHistoryIsReread(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	r := s.log.Recheck(emptyBase(coordination, 0))
@@ -82,7 +82,7 @@ func TestLogMayAdvanceDuringARecheck(t *testing.T) {
 
 // If the Log stops taking records, the Recheck is compared with it at the Log's last offset, however
 // much further the Recheck reads.
-func TestRecheckMayReadPastTheLogsLastOffset(t *testing.T) {
+func TestRereadingAHistoryMayGoPastTheLastAppliedOffset(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	upto := s.snapshot("a", 1<<20)
@@ -104,7 +104,7 @@ func TestRecheckMayReadPastTheLogsLastOffset(t *testing.T) {
 
 // The Recheck starts from a base that is ahead of the Log. When the Log gets there, the two differ if
 // the Log has another hash at the base's offset, or no record at all.
-func TestRecheckFromANewerBaseDetectsAWrongOrMissingHash(t *testing.T) {
+func TestRereadingFromANewerBaseDetectsAWrongOrMissingHash(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	behind, without := s.follow(emptyBase(coordination, 0)), s.follow(emptyBase(coordination, 0))
@@ -126,7 +126,7 @@ func TestRecheckFromANewerBaseDetectsAWrongOrMissingHash(t *testing.T) {
 	assert.True(t, !same && reached, "the Log has no hash at that offset, which must not match a hash of 0")
 }
 
-func TestRecheckFromANewerBaseWaitsForTheLogToCatchUp(t *testing.T) {
+func TestRereadingFromANewerBaseWaitsForTheLiveReaderToCatchUp(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	behind := s.follow(emptyBase(coordination, 0))
@@ -151,7 +151,7 @@ func TestRecheckFromANewerBaseWaitsForTheLogToCatchUp(t *testing.T) {
 
 // Retention may have removed every base. A reader that has applied records which the brokers have since
 // lost must still detect that, so RecheckFrom starts from a hash that the Log remembers.
-func TestRecheckWithoutABaseStartsFromARememberedHash(t *testing.T) {
+func TestRereadingWithoutABaseStartsFromARememberedHash(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	for range 6 {

@@ -32,7 +32,7 @@ func (s *shard) turns(now time.Duration) turns {
 	return waits
 }
 
-func TestFirstMembersToJoinTakeTurnsRefreshingAnOldBase(t *testing.T) {
+func TestFirstMembersToJoinTakeTurnsWritingAnOverdueSnapshot(t *testing.T) {
 	s := newShard(t)
 	s.joinRefreshers("x")
 	s.next = snapshotAge.Milliseconds() // timestamps follow offsets

@@ -9,7 +9,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestOffset0IsABase(t *testing.T) {
+func TestReplayFromOffset0NeedsNoSnapshot(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	b, ok := s.scan(0).Base()
@@ -123,7 +123,7 @@ func TestScanRejectsMalformedAndInconsistentSnapshots(t *testing.T) {
 	assert.False(t, try(func(r *lease.Record) { r.Snapshot.Chunk, r.Snapshot.Upto = later, at }), "Upto is not the offset of the author's heartbeat")
 }
 
-func TestScanUsesABaseOnlyIfItReadEverythingAfterSeen(t *testing.T) {
+func TestScanUsesABaseRecordOnlyIfItReadAllThatTheAuthorHadNot(t *testing.T) {
 	s := newShard(t)
 	s.foreign() // 0
 	s.foreign() // 1
@@ -166,7 +166,7 @@ func TestScanRejectsABaseWithInvalidSeenOrTokenBase(t *testing.T) {
 	assert.Equal(t, o, b.From)
 }
 
-func TestBaseBoundsForSeenAndTokenBase(t *testing.T) {
+func TestBaseRecordWithAnOutOfRangeOffsetOrTokenBaseIsInvalid(t *testing.T) {
 	for _, c := range []struct {
 		name            string
 		seen, tokenBase int64

@@ -78,7 +78,7 @@ func TestRecordWithoutAnInstanceIDIsMalformed(t *testing.T) {
 	s.ignored(Malformed)
 }
 
-func TestSeqNotAboveTheLastIsIgnored(t *testing.T) {
+func TestRecordWithARepeatedOrLowerSequenceNumberIsIgnored(t *testing.T) {
 	s := newScript(t)
 	s.join("a")
 	e := s.claim("a", "t/0") // seq 2
@@ -231,7 +231,7 @@ func TestEndedInstancesAreForgotten65536OffsetsLater(t *testing.T) {
 	s.assertEvents("joined a")
 }
 
-func TestEveryRecordExceptAProbeAdvancesLast(t *testing.T) {
+func TestEveryRecordExceptAProbeAdvancesTheLastAppliedOffset(t *testing.T) {
 	s := newScript(t)
 	assert.EqualValues(t, -1, s.w.Last())
 	s.join("a")
@@ -256,7 +256,7 @@ func TestForeignRecordsAreCountedAndSkipped(t *testing.T) {
 	s.ignored(Malformed)
 }
 
-func TestAnOffsetNotAboveTheLastChangesNothing(t *testing.T) {
+func TestRecordAtAnAlreadyAppliedOffsetChangesNothing(t *testing.T) {
 	s := newScript(t)
 	s.join("a")
 	e := s.claim("a", "t/0")

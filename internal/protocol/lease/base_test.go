@@ -64,7 +64,7 @@ func TestValidBaseEmptiesTheWorldAndSetsTheTokenBase(t *testing.T) {
 	assert.EqualValues(t, 9, s.w.TokenBase())
 }
 
-func TestABaseWithoutATokenBaseLeavesItToTheFirstJoin(t *testing.T) {
+func TestFirstJoinSetsTheTokenBaseIfTheBaseRecordHasNone(t *testing.T) {
 	s := newScript(t)
 	s.base(-1, 0)
 	rec := join("client")

@@ -170,7 +170,7 @@ func TestParseWorldRejectsWellFormedBytesWithInvalidValues(t *testing.T) {
 	}
 }
 
-func TestSizeBoundCountsEveryField(t *testing.T) {
+func TestRecordSizeBoundCountsEveryField(t *testing.T) {
 	id, number, length := 2+5+16, 2+10, 2+5
 	head := 2 + id + 2*number + length
 	k := length + length + len("topic") + number
@@ -204,7 +204,7 @@ func twin(in *instance) *instance {
 
 // Reading a missing, truncated or oversized number fails and returns zero. The parser then keeps that
 // first error, and has no input left.
-func TestAParserReadsZerosAfterItsFirstError(t *testing.T) {
+func TestSnapshotParserReadsZerosAfterItsFirstError(t *testing.T) {
 	for name, read := range map[string]func(p *parser) any{
 		"uint":   func(p *parser) any { return p.uint() },
 		"int":    func(p *parser) any { return p.int(5) },

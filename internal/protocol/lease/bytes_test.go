@@ -30,14 +30,14 @@ func sampleWorld(t *testing.T) *script {
 	return s
 }
 
-func TestEncodingOfTheEmptyWorld(t *testing.T) {
+func TestEmptyWorldStateHasTheExpectedEncoding(t *testing.T) {
 	w := NewWorld(TopicID{})
 	b := w.AppendBinary(nil)
 	assert.Equal(t, append([]byte{format}, make([]byte, 16+5)...), b)
 	require.NoError(t, checkWorld(w))
 }
 
-func TestAppendBinaryAppends(t *testing.T) {
+func TestWorldStateEncodingAppendsToTheCallersBuffer(t *testing.T) {
 	w := sampleWorld(t).w
 	assert.Equal(t, append([]byte("before"), w.AppendBinary(nil)...), w.AppendBinary([]byte("before")))
 }
@@ -131,7 +131,7 @@ func TestCoordinationTopicIDIsEncodedButNotInTheDigest(t *testing.T) {
 	assert.Equal(t, TopicID{1}, parsed.TopicID())
 }
 
-func TestCloneIsIndependent(t *testing.T) {
+func TestCloneOfAWorldStateIsIndependent(t *testing.T) {
 	s := sampleWorld(t)
 	c := s.w.Clone()
 	was, version, digest := c.AppendBinary(nil), c.Version(), c.Digest()
@@ -246,7 +246,7 @@ func TestParseWorldAllocatesInProportionToItsInput(t *testing.T) {
 	}
 }
 
-func TestVersionChangesOnlyWithTheInputsOfTheAssignment(t *testing.T) {
+func TestWorldVersionChangesOnlyWhenAnAssignmentInputChanges(t *testing.T) {
 	s := newScript(t)
 	s.joinAs("old", "client")
 	s.join("b")

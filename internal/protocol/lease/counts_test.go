@@ -83,7 +83,7 @@ func checkCounts(w *World) error {
 	return nil
 }
 
-func TestHashStringDependsOnEveryByte(t *testing.T) {
+func TestStringHashDependsOnEveryByte(t *testing.T) {
 	seen := map[uint64]string{}
 	for length := range 20 {
 		text := slices.Repeat([]byte{'a'}, length)
@@ -141,7 +141,7 @@ func TestDigestIncludesAFreePartitionsLastOwner(t *testing.T) {
 }
 
 // The partitions of a topic share one idChain (the history of topic IDs) if their histories are equal, and only then.
-func TestInternChainSharesOnlyEqualTopicIDHistories(t *testing.T) {
+func TestPartitionsShareATopicIDHistoryOnlyIfItIsEqual(t *testing.T) {
 	var topic topic
 	of := func(id string, before ...string) *idChain {
 		return topic.internChain(topicID(id), chainOf(before...))
@@ -159,7 +159,7 @@ func TestInternChainSharesOnlyEqualTopicIDHistories(t *testing.T) {
 }
 
 // AppendBinary numbers the instances. Clone must not rely on those numbers, since instances may have left in between.
-func TestCloneIsCorrectAfterChangesSinceTheLastEncoding(t *testing.T) {
+func TestWorldCloneIsCorrectAfterChangesSinceTheLastEncoding(t *testing.T) {
 	s := sampleWorld(t)
 	s.join("c", "d")
 	s.claim("d", "z/1")

@@ -25,7 +25,7 @@ func smallWorld(t *testing.T) (f *bulkWriter, held, whole int64) {
 	return f, held, f.w.Last()
 }
 
-func TestMaxKeysBoundary(t *testing.T) {
+func TestWorldAcceptsPartitionsExactlyUpToItsLimit(t *testing.T) {
 	seek := func(k string) Record {
 		return Record{Kind: KindDirective, Directive: Directive{Kind: Seek, Key: key(k), Epoch: NoEpoch, Next: 5}}
 	}
@@ -68,7 +68,7 @@ func TestMaxKeysBoundary(t *testing.T) {
 	assert.NotEqual(t, TooMany, events[len(events)-1].Reason, "one of its partitions is known")
 }
 
-func TestMaxMarksBoundary(t *testing.T) {
+func TestWorldAcceptsUnfitMarksExactlyUpToItsLimit(t *testing.T) {
 	for marked, taken := range map[int]bool{MaxMarks - 1: true, MaxMarks: false} {
 		f, held, _ := smallWorld(t)
 		f.w.marked = marked
@@ -81,7 +81,7 @@ func TestMaxMarksBoundary(t *testing.T) {
 	assert.False(t, newBulkWriter(t).w.HasMarks())
 }
 
-func TestMaxJoinsSizeBoundary(t *testing.T) {
+func TestWorldAcceptsJoinsExactlyUpToTheirTotalSizeLimit(t *testing.T) {
 	rec := plainJoin()
 	size := joinSize(rec.Join.Client, rec.Join.Host, nil, nil)
 	for before, taken := range map[int]bool{MaxJoinsSize - size: true, MaxJoinsSize - size + 1: false} {
@@ -99,7 +99,7 @@ func TestMaxJoinsSizeBoundary(t *testing.T) {
 	}
 }
 
-func TestParserEnforcesEachLimit(t *testing.T) {
+func TestSnapshotParserEnforcesEachLimit(t *testing.T) {
 	parse := func(b []byte, set func(*World), read func(*parser)) string {
 		p := parser{rest: b, w: NewWorld(TopicID{}), former: map[string]*instance{}}
 		if set != nil {
@@ -185,7 +185,7 @@ func TestPartitionIteratorStopsAtBreak(t *testing.T) {
 	}
 }
 
-func TestCloneRenumbersInstances(t *testing.T) {
+func TestWorldCloneDoesNotRelyOnStaleInstanceIndexes(t *testing.T) {
 	s := sampleWorld(t)
 	for _, in := range s.w.present {
 		in.index = 99
@@ -198,7 +198,7 @@ func TestCloneRenumbersInstances(t *testing.T) {
 	require.NoError(t, checkWorld(copied))
 }
 
-func TestProbeAppendsNoEventsAndDoesNotAdvanceLast(t *testing.T) {
+func TestProbeProducesNoEventsAndKeepsTheLastAppliedOffset(t *testing.T) {
 	before := []Event{{Kind: Renewed}}
 	w := NewWorld(TopicID{})
 	assert.Equal(t, before, w.Apply(&Record{Kind: KindProbe, Offset: 5}, before))
@@ -207,7 +207,7 @@ func TestProbeAppendsNoEventsAndDoesNotAdvanceLast(t *testing.T) {
 
 // A topic's index keeps low partition numbers in a slice, and high ones elsewhere. dropSlot must remove
 // a partition from either place.
-func TestDropSlotRemovesDenseAndSparsePartitions(t *testing.T) {
+func TestPartitionIndexRemovesLowAndHighPartitionNumbers(t *testing.T) {
 	for far := int32(16); far < 48; far++ {
 		for near := range far {
 			w := NewWorld(TopicID{})

@@ -247,7 +247,7 @@ func randomBytes(seed uint64, n int) []byte {
 
 // Besides comparing with the model, this test checks that the random records produce every kind of
 // event and every reason.
-func TestRandomLogsMatchTheModel(t *testing.T) {
+func TestWorldMatchesASimpleModelOnRandomRecords(t *testing.T) {
 	occurred := map[string]int{}
 	for seed := range rounds.Count(40, 10) {
 		for what, n := range runLog(t, randomBytes(seed, 3000)) {

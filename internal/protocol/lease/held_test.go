@@ -10,8 +10,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// ordered must return every element in order, whatever was added and removed since it was last called.
-func TestHeldListIsAnOrderedSet(t *testing.T) {
+// The list's method ordered must return every element in order, whatever was added and removed since it
+// was last called.
+func TestListOfHeldLeasesBehavesLikeAnOrderedSet(t *testing.T) {
 	for seed := range rounds.Count(50, 10) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		topics := []*topic{{name: "a"}, {name: "b"}, {name: "c"}}

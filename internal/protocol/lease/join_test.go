@@ -16,7 +16,7 @@ func subscribe(client string, topics ...TopicInterest) Record {
 	return rec
 }
 
-func TestFirstJoinSetsClientTTLHostVersion(t *testing.T) {
+func TestOnlyTheFirstJoinSetsClientIDHostTTLAndVersion(t *testing.T) {
 	s := newScript(t)
 	rec := join("first")
 	rec.Join.TTL, rec.Join.MaxVersion = 3*time.Second, 4
@@ -32,7 +32,7 @@ func TestFirstJoinSetsClientTTLHostVersion(t *testing.T) {
 	assert.Equal(t, o, in.FirstJoin)
 }
 
-func TestTTLIsClamped(t *testing.T) {
+func TestLeaseTTLIsClampedToTheAllowedRange(t *testing.T) {
 	for ttl, want := range map[time.Duration]time.Duration{
 		0: MinTTL, -time.Hour: MinTTL, MinTTL: MinTTL, MinTTL + 1: MinTTL + 1, MaxTTL: MaxTTL, MaxTTL + 1: MaxTTL, time.Hour: MaxTTL,
 	} {

@@ -61,7 +61,7 @@ func (f *bulkWriter) fill(author InstanceID) {
 	}
 }
 
-func TestMaxKeysLimitsKnownPartitions(t *testing.T) {
+func TestWorldLimitsTheNumberOfKnownPartitions(t *testing.T) {
 	f := newBulkWriter(t)
 	f.write(numbered(1), plainJoin())
 	f.write(numbered(1), Record{Kind: KindClaim, Claim: Claim{Keys: keys("whole")}})
@@ -96,7 +96,7 @@ func TestMaxKeysLimitsKnownPartitions(t *testing.T) {
 	assert.Equal(t, f.w.Digest(), parsed.Digest())
 }
 
-func TestMaxMarksLimitsUnfitMarks(t *testing.T) {
+func TestWorldLimitsTheNumberOfUnfitMarks(t *testing.T) {
 	f := newBulkWriter(t)
 	f.write(numbered(1), plainJoin())
 	for range MaxMarks / 1024 {
@@ -120,7 +120,7 @@ func TestMaxMarksLimitsUnfitMarks(t *testing.T) {
 	require.NoError(t, checkWorld(f.w))
 }
 
-func TestMaxInstancesLimitsNewMembers(t *testing.T) {
+func TestWorldLimitsTheNumberOfMembers(t *testing.T) {
 	f := newBulkWriter(t)
 	for i := range MaxInstances {
 		rec := plainJoin()
@@ -187,7 +187,7 @@ func fillKeys(ks []Key) {
 	}
 }
 
-func TestMaxJoinsSizeLimitsTheTotalOfAllJoins(t *testing.T) {
+func TestWorldLimitsTheTotalSizeOfAllJoins(t *testing.T) {
 	f := newBulkWriter(t)
 	rec := plainJoin()
 	topic := strings.Repeat("t", MaxTopicName)

@@ -68,7 +68,7 @@ func TestHeartbeatWithANewTopicIDReplacesTheOffset(t *testing.T) {
 	assert.Equal(t, Progress{TopicID: topicID("B"), Next: 5, Replaced: []TopicID{topicID("A")}, Client: "client-a", Epoch: e}, p)
 }
 
-func TestHeartbeatSkipsTheLastFourReplacedTopicIDs(t *testing.T) {
+func TestHeartbeatIgnoresCommitsForTheLastFourReplacedTopicIDs(t *testing.T) {
 	s := newScript(t)
 	s.join("a")
 	e := s.claim("a", "t/0")
@@ -148,12 +148,12 @@ func TestFreePartitionKeepsItsOffsetAndLastOwner(t *testing.T) {
 	assert.True(t, known)
 	assert.Equal(t, Progress{Next: NoProgress, Client: "client-a", Epoch: e}, p)
 
-	// They remain after the evicted instance is forgotten.
+	// The committed offset and the last owner remain after the evicted instance is forgotten.
 	s.foreign(2 * EndedMemory)
 	p, _ = s.w.Progress("t", 0)
 	assert.Equal(t, want, p)
 
-	// The next owner starts at that offset.
+	// The next owner starts at the committed offset.
 	f := s.claim("b", "t/0")
 	p, _ = s.w.Progress("t", 0)
 	assert.Equal(t, Progress{TopicID: topicID("A"), Next: 5, Client: "client-b", Epoch: f}, p)

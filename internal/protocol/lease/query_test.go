@@ -12,14 +12,14 @@ import (
 
 // A group's shard is the first eight bytes of the SHA-256 of its name, big-endian, modulo 32. The
 // expected values were computed independently.
-func TestShardOfKnownGroups(t *testing.T) {
+func TestGroupNamesHashToTheExpectedShards(t *testing.T) {
 	assert.Equal(t, 32, Shards)
 	for group, want := range map[string]int32{"": 20, "a": 10, "billing": 23, "orders": 4} {
 		assert.Equal(t, want, ShardOf(group), group)
 	}
 }
 
-func TestRankSortsByDescendingPlace(t *testing.T) {
+func TestRendezvousOrderSortsInstancesByDescendingSortKey(t *testing.T) {
 	ids := []InstanceID{id("a"), id("b"), id("c"), id("d"), id("e")}
 	Rank([]byte("x"), ids)
 	for i, in := range ids[1:] {
@@ -57,7 +57,7 @@ func TestWorldIteratorsStopWhenYieldReturnsFalse(t *testing.T) {
 	}
 }
 
-func TestConflictsListsConflictingLeases(t *testing.T) {
+func TestWorldListsTheLeasesThatConflictWithAClaim(t *testing.T) {
 	s := sampleWorld(t)
 	s.claim("a", "t/2")
 	ways := func(k string) (in []string) {
@@ -77,7 +77,7 @@ func TestConflictsListsConflictingLeases(t *testing.T) {
 	assert.False(t, ok)
 }
 
-func TestHasMarkAndHasMarksReportUnfitMarks(t *testing.T) {
+func TestUnfitMarksCanBeQueried(t *testing.T) {
 	s := sampleWorld(t)
 	assert.True(t, s.w.HasMarks())
 	assert.True(t, s.w.HasMark(key("t/1")))

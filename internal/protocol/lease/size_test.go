@@ -39,7 +39,7 @@ func (b *worstEncoding) key(k Key) {
 	b.bytes(in)
 }
 
-func TestSizeBoundIsAboveTheWorstEncoding(t *testing.T) {
+func TestRecordSizeBoundCoversTheLargestPossibleEncoding(t *testing.T) {
 	long := strings.Repeat("t", MaxTopicName)
 	id := make([]byte, 16)
 	records := map[Kind]struct {
@@ -139,7 +139,7 @@ func TestSizeBoundIsAboveTheWorstEncoding(t *testing.T) {
 	}
 }
 
-func TestRankIsBySHA256LargestFirst(t *testing.T) {
+func TestRendezvousOrderIsBySHA256LargestFirst(t *testing.T) {
 	ids := []InstanceID{id("a"), id("b"), id("c"), id("d"), id("e"), id("f")}
 	sum := func(i InstanceID) string {
 		s := sha256.Sum256(append([]byte("key"), i[:]...))

@@ -12,7 +12,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
-func TestEveryRuleIsListedOnceWithAChecker(t *testing.T) {
+func TestEveryBreakableRuleIsListedOnceWithAChecker(t *testing.T) {
 	listed := map[rule.Rule]int{}
 	for _, m := range List() {
 		listed[m.Rule]++
@@ -26,8 +26,8 @@ func TestEveryRuleIsListedOnceWithAChecker(t *testing.T) {
 	assert.Len(t, listed, len(rule.All()))
 }
 
-// TestProtocolMarksEveryRule checks that the specification marks exactly the rules that can be broken.
-func TestProtocolMarksEveryRule(t *testing.T) {
+// TestSpecificationMarksEveryBreakableRule checks that the specification marks exactly the rules that can be broken.
+func TestSpecificationMarksEveryBreakableRule(t *testing.T) {
 	page, err := os.ReadFile(filepath.Join("..", "..", "..", "docs", "contributing", "protocol.md"))
 	require.NoError(t, err)
 	var marked, rules []string

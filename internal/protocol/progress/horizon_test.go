@@ -15,7 +15,7 @@ import (
 
 // A hole is a run of unfinished offsets between finished ranges. Whichever of its offsets finish, the
 // checkpoint must not grow beyond what holeBits allows for.
-func TestHoleBitsBoundsAnyChoiceOfFinishedOffsets(t *testing.T) {
+func TestCheckpointSizeEstimateHoldsWhicheverOffsetsFinish(t *testing.T) {
 	lengths := []int64{1, 2, 3, 4, 7, 15}
 	for length := int64(1); length <= 9; length++ {
 		for _, before := range lengths {
@@ -77,7 +77,7 @@ func (o *owner) recorded() Set {
 
 func noGap() int64 { return 0 }
 
-func TestHorizonKeepsTheCheckpointWithinCapacityWithoutStalling(t *testing.T) {
+func TestReadAheadLimitKeepsTheCheckpointWithinItsSizeWithoutStalling(t *testing.T) {
 	const capacity, end = 100, 20_000
 	for seed := range rounds.Count(60, 12) {
 		rng := rand.New(rand.NewPCG(seed, 0))
@@ -99,7 +99,7 @@ func TestHorizonKeepsTheCheckpointWithinCapacityWithoutStalling(t *testing.T) {
 	}
 }
 
-func TestHorizonLetsABlockedKeyUseNearlyAllTheCapacity(t *testing.T) {
+func TestReadAheadPastABlockedKeyMayNearlyFillTheCheckpoint(t *testing.T) {
 	const capacity = 3000
 	for _, every := range []int64{2, 3, 10, 100} {
 		o := newOwner(capacity, Set{})
@@ -116,7 +116,7 @@ func TestHorizonLetsABlockedKeyUseNearlyAllTheCapacity(t *testing.T) {
 	}
 }
 
-func TestHorizonAlwaysAdmitsTheMessageAtTheCommittedOffset(t *testing.T) {
+func TestReadAheadLimitAlwaysAdmitsTheMessageAtTheCommittedOffset(t *testing.T) {
 	o := newOwner(0, Set{Next: 5, Ranges: ranges(15, 16)})
 	for want := range int64(3) {
 		o.take(100, noGap)
@@ -125,7 +125,7 @@ func TestHorizonAlwaysAdmitsTheMessageAtTheCommittedOffset(t *testing.T) {
 	}
 }
 
-func TestHorizonIsUnlimitedByDefault(t *testing.T) {
+func TestReadAheadIsUnlimitedWithoutACheckpointSizeLimit(t *testing.T) {
 	r := NewRecord(window.New(0, 1), Finished{})
 	r.UseCheckpoint(0)
 	assert.EqualValues(t, int64(math.MaxInt64), r.Horizon(0))

@@ -25,7 +25,7 @@ func inherit(checkpoint window.Ranges) *Record {
 	return &r
 }
 
-func TestInheritedRangesAfterALeaderElection(t *testing.T) {
+func TestInheritedFinishedRangesAreCheckedForTruncationAfterAnElection(t *testing.T) {
 	all := ranges(2, 4, 6, 8, 10, 12)
 	for name, test := range map[string]struct {
 		checkpoint window.Ranges
@@ -52,7 +52,7 @@ func TestInheritedRangesAfterALeaderElection(t *testing.T) {
 	}
 }
 
-func TestFailedEpochRequestsDropRangesButNeverACheckpoint(t *testing.T) {
+func TestFailedLeaderEpochRequestsDropFinishedRangesButNotACheckpoint(t *testing.T) {
 	failuresUntilDrop := func(r *Record) int {
 		for failures := 1; failures < 1000; failures++ {
 			require.Equal(t, Ask, r.Fetched(0, 12, 4))
@@ -66,7 +66,7 @@ func TestFailedEpochRequestsDropRangesButNeverACheckpoint(t *testing.T) {
 	assert.Equal(t, math.MaxInt, failuresUntilDrop(inherit(ranges(2, 4))))
 }
 
-func TestAdvanceDropsInheritedRangesOnlyBeforeTheFirstFetch(t *testing.T) {
+func TestAdvancingTheOffsetDropsInheritedRangesOnlyBeforeTheFirstFetch(t *testing.T) {
 	assert.Equal(t, Withdraw, inherit(nil).Advance(1, 0, false))
 	assert.Equal(t, Proceed, inherit(nil).Advance(0, 0, false))
 	assert.Equal(t, Proceed, inherit(nil).Advance(1, 0, true))

@@ -8,7 +8,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestJudgeDecidesWhetherACheckpointIsUsable(t *testing.T) {
+func TestCheckpointIsObsoleteAfterALaterSeekOrTopicRecreation(t *testing.T) {
 	id := lease.TopicID{1}
 	mark := Mark{TokenBase: 1000, Offset: 50}
 	sought, lost := func(at int64) SeekMark { return SeekMark{Offset: at, Exact: true} }, func(at int64) SeekMark { return SeekMark{Offset: at} }

@@ -29,7 +29,7 @@ func requireNormal(t *testing.T, p Set) {
 	}
 }
 
-func TestUnionMatchesSetSemantics(t *testing.T) {
+func TestUnionOfFinishedOffsetsMatchesSetSemantics(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	for range 2000 {
 		a, b := random(r, r.Int64N(8), 16, r.Float64()), random(r, r.Int64N(8), 16, r.Float64())

@@ -17,7 +17,7 @@ func parseIndex(encoded string, offset int64) *Index {
 	return IndexOf(&lease.Record{Kind: lease.KindProbe, Offset: offset, Probe: lease.Probe{Index: encoded}}, topicID)
 }
 
-func TestIndexEncodingIsStable(t *testing.T) {
+func TestShardIndexEncodingIsStable(t *testing.T) {
 	x := NewIndex(lease.Span{From: 100, To: 300})
 	x.Note("billing", 299, true)
 	x.Note("junk", 105, false)
@@ -64,7 +64,7 @@ func TestIndexesStaySmallAndSearchesShortWithManyGroups(t *testing.T) {
 	assert.Less(t, found.read, s.end()/3)
 }
 
-func TestIndexIsDueOnlyIfItCoversMoreThanTheLastOne(t *testing.T) {
+func TestShardIndexIsDueOnlyIfItCoversMoreThanTheLastOne(t *testing.T) {
 	s := newShard(t)
 	due := func(k *Indexer, start int64) bool {
 		_, due := k.Due(start)

@@ -51,7 +51,7 @@ func TestSearchResultIsIndependentOfIndexesAndWindowSize(t *testing.T) {
 
 // A gap is a Probe that removes a range of offsets from the group's history. The gaps here are random,
 // so they overlap, repeat and contradict each other.
-func TestSearchAndRunningLogAgreeOnGaps(t *testing.T) {
+func TestHistorySearchAndLiveReaderAgreeOnWhichRecordsAGapRemoves(t *testing.T) {
 	voided := 0
 	for seed := range uint64(150) {
 		r, s := rand.New(rand.NewPCG(seed, 2)), newShard(t)
@@ -91,7 +91,7 @@ func TestSearchAndRunningLogAgreeOnGaps(t *testing.T) {
 	assert.Greater(t, voided, 100)
 }
 
-func TestSnapshotAnnouncedInAGapIsNotABase(t *testing.T) {
+func TestSnapshotAnnouncedInAHistoryGapIsNotABase(t *testing.T) {
 	s := newShard(t)
 	base := s.base("g")
 	s.snapshot("g", false, func() {
@@ -105,7 +105,7 @@ func TestSnapshotAnnouncedInAGapIsNotABase(t *testing.T) {
 
 // A joining worker that has skipped offsets declares a gap. It may join only if the group's next record
 // is a valid gap with the same start.
-func TestGapIsConfirmedOnlyByAValidGapWithTheSameStart(t *testing.T) {
+func TestHistoryGapIsConfirmedOnlyByAValidGapWithTheSameStart(t *testing.T) {
 	s := newShard(t)
 	s.base("g")
 	last := s.addHeartbeats("g", 3)
@@ -141,7 +141,7 @@ func TestGapIsConfirmedOnlyByAValidGapWithTheSameStart(t *testing.T) {
 	assert.EqualValues(t, 14, next.read, "the next worker must use the gap to skip those offsets")
 }
 
-func TestLongSearchDeclaresAGapThatNeedsNoConfirmation(t *testing.T) {
+func TestLongHistorySearchDeclaresAGapThatNeedsNoConfirmation(t *testing.T) {
 	s := newShard(t)
 	s.addHeartbeats("neighbour", MinIndexed-1)
 	_, needed := s.search(Options{Group: "g", Purpose: ToJoin}).Gap()
@@ -169,7 +169,7 @@ func TestSearchIgnoresAnIndexThatMissedTheLatestRecords(t *testing.T) {
 	assert.EqualValues(t, 105, wrong.absent("g").From, "merging the search's index must correct the wrong one")
 }
 
-func TestASearchLooksForACheckpointBeforeAnOldSnapshot(t *testing.T) {
+func TestHistorySearchPrefersANearbySnapshotThatHasACheckpoint(t *testing.T) {
 	for _, distance := range []int{1000, history.CheckpointReach + 20_000} {
 		s := newShard(t)
 		checkpoint := s.snapshot("g", false, func() {})
@@ -181,7 +181,7 @@ func TestASearchLooksForACheckpointBeforeAnOldSnapshot(t *testing.T) {
 	}
 }
 
-func TestTrailKeepsRecordsUpToItsLimitAndListsTheRest(t *testing.T) {
+func TestHistorySearchBoundsItsMemoryButFindsEveryRecord(t *testing.T) {
 	s, large := newShard(t), make([]byte, 1<<20)
 	s.snapshot("g", false, func() { s.addHeartbeats("neighbour", 10) })
 	for range 30 {

@@ -13,7 +13,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
-func TestParseAcceptsTheLowestAndHighestValues(t *testing.T) {
+func TestCheckpointParserAcceptsTheLowestAndHighestValues(t *testing.T) {
 	var lowest, highest Checkpoint
 	lowest.LeaderEpoch = -1
 	highest.Next, highest.Ranges = 5, window.Ranges{{From: 6, To: math.MaxInt64}}
@@ -24,7 +24,7 @@ func TestParseAcceptsTheLowestAndHighestValues(t *testing.T) {
 	}
 }
 
-func TestParseRejectsValuesThatNoOwnerWrites(t *testing.T) {
+func TestCheckpointParserRejectsValuesThatNoOwnerWrites(t *testing.T) {
 	for name, spoil := range map[string]func(*Checkpoint){
 		"negative offset":                             func(c *Checkpoint) { c.Next = -1 },
 		"negative leader epoch":                       func(c *Checkpoint) { c.LeaderEpoch = -2 },

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestSizerAdaptsChunkSizeToWriteTime(t *testing.T) {
+func TestTransactionChunkSizeAdaptsToWriteTime(t *testing.T) {
 	const capacity = 3 << 20
 	var s Sizer
 	write := func(bytesPerSecond int64, now time.Duration) int {
@@ -32,7 +32,7 @@ func TestSizerAdaptsChunkSizeToWriteTime(t *testing.T) {
 	assert.Equal(t, minChunk, write(10, time.Hour))
 }
 
-func TestSizerDoesNotShrinkChunksForLatencyAlone(t *testing.T) {
+func TestTransactionChunksDoNotShrinkForLatencyAlone(t *testing.T) {
 	const capacity = 1 << 20
 	for _, latency := range []time.Duration{600 * time.Millisecond, 1100 * time.Millisecond, 4 * time.Second} {
 		for _, start := range []int{minChunk, firstChunk, capacity} {
@@ -45,7 +45,7 @@ func TestSizerDoesNotShrinkChunksForLatencyAlone(t *testing.T) {
 	}
 }
 
-func TestALargeMessageMustBeginEarlyInItsTransaction(t *testing.T) {
+func TestLargeMessageIsAddedOnlyEarlyInATransaction(t *testing.T) {
 	var s Sizer
 	assert.True(t, s.MayAdd(firstChunk, fillFor-1))
 	assert.False(t, s.MayAdd(1, fillFor))
@@ -53,7 +53,7 @@ func TestALargeMessageMustBeginEarlyInItsTransaction(t *testing.T) {
 	assert.False(t, s.MayAdd(firstChunk+1, chunkTime))
 }
 
-func TestTooSlowPredictsATransactionTimeout(t *testing.T) {
+func TestTransactionTimeoutIsPredictedFromWriteProgress(t *testing.T) {
 	const s = time.Second
 	for _, c := range []struct {
 		progress Progress

@@ -21,7 +21,7 @@ func TestCommitStepsRunInOrderUntilOneFails(t *testing.T) {
 	assert.True(t, Committed.Over())
 }
 
-func TestHoldsRequiresARunningClaimWithTheCurrentLease(t *testing.T) {
+func TestOwnershipCheckRequiresARunningClaimWithTheCurrentLease(t *testing.T) {
 	g, owner, key := newGroup(), lease.InstanceID{1}, lease.Key{Topic: "t"}
 	g.join(owner)
 	g.write(owner, lease.Record{Kind: lease.KindClaim, Claim: lease.Claim{Keys: []lease.Key{key}}})
@@ -34,7 +34,7 @@ func TestHoldsRequiresARunningClaimWithTheCurrentLease(t *testing.T) {
 	assert.False(t, Holds(g.world, Claim{lease.Key{Topic: "free"}, owner, epoch}, true), "a free partition")
 }
 
-func TestCommitPaceDependsOnGroupSize(t *testing.T) {
+func TestTransactionCommitRateDependsOnGroupSize(t *testing.T) {
 	const ms = time.Millisecond
 	assert.Equal(t, Pace{Usual: 100 * ms, Urgent: 2 * ms}, PaceOf(1))
 	assert.Equal(t, Pace{Usual: 400 * ms, Urgent: 400 * ms}, PaceOf(200))

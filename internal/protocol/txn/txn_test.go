@@ -76,7 +76,7 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-func TestFitKeepsWhatIsCommittedAndAddsTheLowestOffsets(t *testing.T) {
+func TestFullCheckpointKeepsCommittedOffsetsAndAddsTheLowestNewOnes(t *testing.T) {
 	r := rand.New(rand.NewPCG(5, 6))
 	for range rounds.Count(100, 20) {
 		limit := MinMetadata + r.IntN(30)
@@ -105,7 +105,7 @@ func TestCheckpointFits100000MessagesWithOnePercentUnfinished(t *testing.T) {
 	assert.Equal(t, wanted, progress.Fit(progress.Set{}, wanted, Capacity(MaxMetadata)))
 }
 
-func TestCommitPaceLimitsAGroupTo1000RecordsPerSecond(t *testing.T) {
+func TestCommitRateLimitKeepsAGroupTo1000RecordsPerSecond(t *testing.T) {
 	assert.Equal(t, 100*time.Millisecond, PaceOf(50).Usual)
 	for members := 1; members <= 1000; members++ {
 		pace := PaceOf(members)
@@ -135,7 +135,7 @@ func TestEvictorAndNewOwnerBothFenceAnEvictedMember(t *testing.T) {
 	}
 }
 
-func TestCapacityIsTheMostRangeBytesThatFit(t *testing.T) {
+func TestCheckpointUsesAllOfTheMetadataSizeLimitForRanges(t *testing.T) {
 	length := func(rangeBytes int) int {
 		return len(metadataPrefix) + base64.RawURLEncoding.EncodedLen(headerSize+rangeBytes)
 	}

@@ -123,7 +123,7 @@ func TestForwarderStaysSubscribedIfItsPinsDoNotFitInAJoin(t *testing.T) {
 	assert.Empty(t, topics)
 }
 
-func TestPartitionIsInheritedOnlyFromAForwarderThatLostItsService(t *testing.T) {
+func TestForwarderNoticesAHandoverFromAPeerThatLostItsService(t *testing.T) {
 	s, k := newForwarderEnv(0, "orders"), lease.Key{Topic: "orders"}
 	release := func(from, to lease.InstanceID) {
 		l, _ := s.World.Lease(k)
